@@ -261,11 +261,7 @@ func (m *Manager) ControlData(ctx context.Context) (pgconf.ControlData, error) {
 	if last := m.control.Load(); err == nil && !running && last != nil && os.SameFile(last.file, st) && last.file.ModTime().Equal(st.ModTime()) {
 		return last.data, nil
 	}
-	out, err := m.run(ctx, tool{name: "pg_controldata", args: []string{"-D", m.cfg.DataDir}})
-	if err != nil {
-		return pgconf.ControlData{}, err
-	}
-	c, err := pgconf.ParseControlData(out)
+	c, err := m.controlOf(ctx, m.cfg.DataDir)
 	if err == nil && !running && st != nil {
 		m.control.Store(&control{st, c})
 	}

@@ -44,28 +44,26 @@ func (p *program) backupVerb() *cli.Command {
 	}
 }
 
-// chosenGroups are all, or the one that --group names.
-func chosenGroups(c *cli.Context, st view.Status) ([]fsm.Group, error) {
-	f := view.NewCluster(st)
-	if err := onlyGroup(c, &f); err != nil {
-		return nil, err
-	}
-	var out []fsm.Group
-	for _, g := range f.Groups {
-		out = append(out, st.State.Groups[g.ID])
-	}
-	return out, nil
-}
-
-func (p *program) backupCreate(c *cli.Context) error {
+// onGroups is onCluster for all groups, or the one that --group names.
+func (p *program) onGroups(c *cli.Context, do func(cluster, view.Status, []fsm.Group) error) error {
 	if _, err := arguments(c); err != nil {
 		return err
 	}
 	return p.onCluster(c, func(cl cluster, st view.Status) error {
-		groups, err := chosenGroups(c, st)
-		if err != nil {
+		f := view.NewCluster(st)
+		if err := onlyGroup(c, &f); err != nil {
 			return err
 		}
+		var groups []fsm.Group
+		for _, g := range f.Groups {
+			groups = append(groups, st.State.Groups[g.ID])
+		}
+		return do(cl, st, groups)
+	})
+}
+
+func (p *program) backupCreate(c *cli.Context) error {
+	return p.onGroups(c, func(cl cluster, _ view.Status, groups []fsm.Group) error {
 		begin := func(g fsm.GroupID, id string) admin.Request {
 			return admin.Request{BackupBegin: &fsm.BackupBegin{Group: g, ID: id, Full: c.Bool("full"), By: operator()}}
 		}
@@ -82,14 +80,7 @@ func (p *program) backupCreate(c *cli.Context) error {
 }
 
 func (p *program) backupTest(c *cli.Context) error {
-	if _, err := arguments(c); err != nil {
-		return err
-	}
-	return p.onCluster(c, func(cl cluster, st view.Status) error {
-		groups, err := chosenGroups(c, st)
-		if err != nil {
-			return err
-		}
+	return p.onGroups(c, func(cl cluster, _ view.Status, groups []fsm.Group) error {
 		begin := func(g fsm.GroupID, id string) admin.Request {
 			return admin.Request{RestoreTestBegin: &fsm.RestoreTestBegin{Group: g, ID: id, By: operator()}}
 		}
@@ -184,14 +175,7 @@ type backupsOf struct {
 }
 
 func (p *program) backupList(c *cli.Context) error {
-	if _, err := arguments(c); err != nil {
-		return err
-	}
-	return p.onCluster(c, func(_ cluster, st view.Status) error {
-		groups, err := chosenGroups(c, st)
-		if err != nil {
-			return err
-		}
+	return p.onGroups(c, func(_ cluster, st view.Status, groups []fsm.Group) error {
 		if st.State.Cluster.Settings.Backups.Tool == "" {
 			return errors.New("backup list: nobody keeps backups: choose who does (matriarch config set backup=pgbackrest)")
 		}
@@ -266,14 +250,7 @@ func sizeText(n int64) string {
 }
 
 func (p *program) backupVerify(c *cli.Context) error {
-	if _, err := arguments(c); err != nil {
-		return err
-	}
-	return p.onCluster(c, func(cl cluster, st view.Status) error {
-		groups, err := chosenGroups(c, st)
-		if err != nil {
-			return err
-		}
+	return p.onGroups(c, func(cl cluster, st view.Status, groups []fsm.Group) error {
 		wrong := false
 		for _, g := range groups {
 			n, ok := st.State.Primary(g.ID)

@@ -52,18 +52,12 @@ const (
 
 // makeBackups makes those that the state gives to this node, until ctx ends. An agent that was restarted meanwhile begins anew: its tool has ended with it.
 func (n *node) makeBackups(ctx context.Context) error {
-	tick := time.NewTicker(backupLook)
-	defer tick.Stop()
-	for {
-		select {
-		case <-ctx.Done():
-			return ctx.Err()
-		case <-tick.C:
-		}
+	return admin.Poll(ctx, backupLook, func() (bool, error) {
 		if run := n.backupHere(); run != nil {
 			n.makeBackup(ctx, *run)
 		}
-	}
+		return false, nil
+	})
 }
 
 // backupHere is the backup that this node is to make; nil: none.

@@ -14,52 +14,54 @@ import (
 
 // makeRestores makes the copies of the past that the state gives to this node, until ctx ends. An agent that was restarted meanwhile begins anew.
 func (n *node) makeRestores(ctx context.Context) error {
-	tick := time.NewTicker(backupLook)
-	defer tick.Stop()
-	for {
-		select {
-		case <-ctx.Done():
-			return ctx.Err()
-		case <-tick.C:
-		}
+	// An agent that has just started may know a state from before the restore whose copy lies here, and would remove that.
+	err := admin.Poll(ctx, backupLook, func() (bool, error) {
+		_, err := n.consensus.Read(ctx)
+		return err == nil, nil
+	})
+	if err != nil {
+		return err
+	}
+	return admin.Poll(ctx, backupLook, func() (bool, error) {
 		if t := n.testHere(); t != nil {
 			n.testRestore(ctx, *t)
 		}
-		r := n.restoreHere()
-		if r == nil {
-			if n.consensus.State().Groups[n.group()].Restore == nil {
-				if err := n.pg.DropPast(); err != nil {
-					n.log.Warn("the copy of a restore that was given up is still there", "error", err)
-				}
-			}
-			continue
-		}
-		over := fsm.RestoreMove{Group: n.group(), ID: r.ID}
-		if !n.pg.HasPast(r.ID) {
-			err := n.whileTrue(ctx, func() bool { return n.goesOn(r) }, func(ctx context.Context) error { return n.makePast(ctx, *r) })
-			n.backup.Store(nil)
-			if ctx.Err() != nil {
-				return ctx.Err()
-			}
-			if err != nil {
-				over.Failed = err.Error()
-				n.log.Error("restore failed", "error", err)
+		if r := n.restoreHere(); r != nil {
+			n.makeRestore(ctx, r)
+		} else if n.consensus.State().Groups[n.group()].Restore == nil {
+			if err := n.pg.DropPast(); err != nil {
+				n.log.Warn("the copy of a restore that was given up is still there", "error", err)
 			}
 		}
-		if over.Failed == "" {
-			var err error
-			if over.Fork, err = n.pg.PastFork(ctx); err != nil {
-				over.Failed = err.Error()
-			}
-		}
-		res, err := n.consensus.Submit(ctx, over)
-		if err == nil && !res.OK && over.Failed == "" {
-			over.Failed = res.Reason
-			_, err = n.consensus.Submit(ctx, over)
-		}
-		if err != nil {
-			n.log.Warn("the end of a restore is not told yet", "error", err)
-		}
+		return false, nil
+	})
+}
+
+// makeRestore makes one, if it is not there yet, and tells how that ended.
+func (n *node) makeRestore(ctx context.Context, r *fsm.Restore) {
+	over := fsm.RestoreMove{Group: n.group(), ID: r.ID}
+	var err error
+	if !n.pg.HasPast(r.ID) {
+		err = n.whileTrue(ctx, func() bool { return n.goesOn(r) }, func(ctx context.Context) error { return n.makePast(ctx, *r) })
+		n.backup.Store(nil)
+	}
+	if err == nil {
+		over.Fork, err = n.pg.PastFork(ctx)
+	}
+	if ctx.Err() != nil {
+		return // the next agent begins anew
+	}
+	if err != nil {
+		over.Failed = err.Error()
+		n.log.Error("restore failed", "error", err)
+	}
+	res, err := n.consensus.Submit(ctx, over)
+	if err == nil && !res.OK && over.Failed == "" {
+		over.Failed = res.Reason
+		_, err = n.consensus.Submit(ctx, over)
+	}
+	if err != nil {
+		n.log.Warn("the end of a restore is not told yet", "error", err)
 	}
 }
 
@@ -84,12 +86,8 @@ func (n *node) makePast(ctx context.Context, r fsm.Restore) error {
 	if !n.primaryHere(s) || g.Epoch != r.Epoch {
 		return fmt.Errorf("group %d has another primary, or timeline, than when the restore began: restore again", g.ID)
 	}
-	t, err := n.keeper.Tool(s)
-	if err != nil {
-		return err
-	}
-	say := func(line string) { n.backup.Store(&line) }
-	say("waiting until the archive has the log up to now")
+	const waits = "waiting until the archive has the log up to now"
+	n.say(waits)
 	tl, end, err := n.pg.EndLog(ctx)
 	if err != nil {
 		return err
@@ -97,31 +95,49 @@ func (n *node) makePast(ctx context.Context, r fsm.Restore) error {
 	err = admin.Poll(ctx, admin.Often, func() (bool, error) {
 		now := n.consensus.State()
 		if why := now.Nodes[n.id.NodeID].Report.Archiving; why != "" {
-			say("waiting until the archive has the log up to now: " + why)
+			n.say(waits + ": " + why)
 		}
 		return now.Groups[n.group()].Archived.Has(tl, end), nil
 	})
 	if err != nil {
 		return fmt.Errorf("wait until the archive has the log up to %s: %w", end, err)
 	}
+	return n.copyPast(ctx, pgmanager.Past{ID: r.ID, To: r.To, Point: r.Point}, r.To, "")
+}
+
+func (n *node) say(line string) { n.backup.Store(&line) }
+
+// copyPast makes a copy from the newest backup that ended before a time, along the group's own history.
+func (n *node) copyPast(ctx context.Context, p pgmanager.Past, before time.Time, doing string) error {
+	s := n.consensus.State()
+	g := s.Groups[n.group()]
+	t, err := n.keeper.Tool(s)
+	if err != nil {
+		return err
+	}
+	if t == nil {
+		return errors.New("nobody keeps backups any more")
+	}
 	all, err := t.List(ctx)
 	if err != nil {
 		return err
 	}
-	from, ok := g.BackupFor(all, r.To)
+	from, ok := g.BackupFor(all, before)
 	if !ok {
-		return fmt.Errorf("no backup ended before %s", r.To.UTC().Format(time.DateTime))
+		return fmt.Errorf("no backup ended before %s", before.UTC().Format(time.DateTime))
 	}
-	say("restoring backup " + from.Label)
+	n.say(doing + "restoring backup " + from.Label)
 	last, _ := g.LastGrant()
-	return n.pg.MakePast(ctx, pgmanager.Past{
-		ID: r.ID, To: r.To, Point: r.Point, Timeline: last.Timeline, Size: from.Size,
-		Unpack: func(ctx context.Context, dir, wal string, spaces map[string]string) error {
-			err := t.Restore(ctx, from.Label, backup.Place{Dir: dir, WAL: wal, Spaces: spaces})
-			say("replaying the log up to " + r.To.UTC().Format(time.DateTime) + " UTC")
-			return err
-		},
-	})
+	p.Timeline, p.Size = last.Timeline, from.Size
+	p.Unpack = func(ctx context.Context, dir, wal string, spaces map[string]string) error {
+		err := t.Restore(ctx, from.Label, backup.Place{Dir: dir, WAL: wal, Spaces: spaces})
+		n.say(doing + "replaying the log up to " + before.UTC().Format(time.DateTime) + " UTC")
+		return err
+	}
+	if err := n.pg.MakePast(ctx, p); err != nil {
+		return fmt.Errorf("backup %s: %w", from.Label, err)
+	}
+	return nil
 }
 
 var errUnwanted = errors.New("it was given up, or the group has another primary since")

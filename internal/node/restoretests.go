@@ -2,12 +2,9 @@ package node
 
 import (
 	"context"
-	"errors"
-	"fmt"
 	"time"
 
 	"matriarch/fsm"
-	"matriarch/internal/backup"
 	"matriarch/pgmanager"
 )
 
@@ -41,38 +38,12 @@ func (n *node) testRestore(ctx context.Context, t fsm.RestoreTest) {
 	}
 }
 
-func (n *node) tryPast(ctx context.Context, test fsm.RestoreTest) error {
-	s := n.consensus.State()
-	g := s.Groups[n.group()]
-	t, err := n.keeper.Tool(s)
-	if err != nil {
+func (n *node) tryPast(ctx context.Context, t fsm.RestoreTest) error {
+	const doing = "restore test: "
+	end := n.consensus.State().Groups[n.group()].Archived.LSN
+	if err := n.copyPast(ctx, pgmanager.Past{ID: t.ID}, time.Now(), doing); err != nil {
 		return err
 	}
-	if t == nil {
-		return errors.New("nobody keeps backups")
-	}
-	all, err := t.List(ctx)
-	if err != nil {
-		return err
-	}
-	from, ok := g.BackupFor(all, time.Now())
-	if !ok {
-		return errors.New("no backup can be restored")
-	}
-	say := func(line string) { n.backup.Store(&line) }
-	say("restore test: restoring backup " + from.Label)
-	last, _ := g.LastGrant()
-	err = n.pg.MakePast(ctx, pgmanager.Past{
-		ID: test.ID, Timeline: last.Timeline, Size: from.Size,
-		Unpack: func(ctx context.Context, dir, wal string, spaces map[string]string) error {
-			err := t.Restore(ctx, from.Label, backup.Place{Dir: dir, WAL: wal, Spaces: spaces})
-			say("restore test: replaying the log")
-			return err
-		},
-	})
-	if err != nil {
-		return fmt.Errorf("backup %s: %w", from.Label, err)
-	}
-	say("restore test: checking the copy")
-	return n.pg.CheckPast(ctx, g.Archived.LSN)
+	n.say(doing + "checking the copy")
+	return n.pg.CheckPast(ctx, end)
 }

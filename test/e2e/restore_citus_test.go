@@ -68,14 +68,14 @@ func TestRestoreTogether(t *testing.T) {
 		p.Exec("postgres", "CREATE TABLE kept AS SELECT 1 AS n")
 	}
 	at := waitPoint(c, time.Now())
+	later := time.Now() // which stands for the last point before it
 	for _, p := range primaries() {
 		p.Exec("postgres", "DROP TABLE kept")
 	}
 	if r := c.Nodes[0].CLI("restore", "--group", "1", "--to", at.Format(time.RFC3339), "--yes"); r.Code == 0 {
 		t.Errorf("one group went back alone: %s", r.Out)
 	}
-	time.Sleep(time.Until(at.Add(time.Second))) // a time that is yet to come is refused
-	if r := c.Nodes[0].CLI("restore", "--to", at.Add(time.Second).Format(time.RFC3339), "--yes"); r.Code != 0 {
+	if r := c.Nodes[0].CLI("restore", "--to", later.Format(time.RFC3339), "--yes"); r.Code != 0 {
 		t.Fatalf("restore: exit %d %s%s", r.Code, r.Out, r.Err)
 	}
 	c.WaitHealthy()
