@@ -102,7 +102,7 @@ func (m *Manager) adoptCheck(ctx context.Context) (Adoption, error) {
 
 // adoptable refuses directories that belong to another account.
 func (m *Manager) adoptable(c pgconf.ControlData, running bool) error {
-	standby := m.exists(filepath.Join(m.cfg.DataDir, "standby.signal")) || m.exists(filepath.Join(m.cfg.DataDir, "recovery.signal"))
+	standby := m.Standby() || m.exists(filepath.Join(m.cfg.DataDir, "recovery.signal"))
 	if !running {
 		standby = standby || c.State == "shut down in recovery" || c.State == "in archive recovery"
 	}

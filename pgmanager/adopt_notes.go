@@ -95,7 +95,7 @@ const recoveryLimit = 5 * time.Minute
 // a server, so that there is no other copy to differ from.
 func (m *Manager) leaveMinimal(ctx context.Context) error {
 	c, err := m.ControlData(ctx)
-	if err != nil || c.WALLevel != "minimal" || m.exists(filepath.Join(m.cfg.DataDir, "standby.signal")) {
+	if err != nil || c.WALLevel != "minimal" || m.Standby() {
 		return err
 	}
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), recoveryLimit) // begun again it would take as long again

@@ -119,11 +119,10 @@ func TestSkip(t *testing.T) {
 	s.must(s.SetLineage(map[fsm.Timeline]fsm.Epoch{2: epoch(1), 5: epoch(2)}))
 	s.must(s.EnsureRoles(s.ctx()))
 	s.fill(1)
-	u.follow(s, epoch(2))
-	u.end(syscall.SIGINT)
-	u.follow(s, epoch(2))
-	if tl := u.answer().Timeline; tl != 5 {
-		t.Errorf("the standby is on timeline %d", tl)
+	for range 2 { // after a restart it streams before it has replayed up to the fork again
+		u.follow(s, epoch(2))
+		u.eventually("reaches the new timeline", func(o Observation) bool { return o.Timeline == 5 })
+		u.end(syscall.SIGINT)
 	}
 }
 

@@ -220,3 +220,6 @@ func (m *Manager) stripAutoConf(dir string) (removed []string, err error) {
 	m.log.Warn("settings in postgresql.auto.conf removed, they would beat the managed ones", "path", path, "settings", removed)
 	return removed, m.replace(path, text, 0o600)
 }
+
+// Standby reports whether the data directory has standby.signal.
+func (m *Manager) Standby() bool { return m.exists(filepath.Join(m.cfg.DataDir, "standby.signal")) }

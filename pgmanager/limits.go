@@ -147,7 +147,7 @@ func (m *Manager) values(ctx context.Context, c *pgx.Conn, names []string) (stri
 func (m *Manager) LowerLimits(ctx context.Context) error {
 	log, err := m.ControlData(ctx)
 	const asPrimary = "shut down"
-	if err != nil || log.State != asPrimary || m.exists(filepath.Join(m.cfg.DataDir, "standby.signal")) {
+	if err != nil || log.State != asPrimary || m.Standby() {
 		return err
 	}
 	next, lower := m.nextLimits(pgconf.ControlData{}, nil), false

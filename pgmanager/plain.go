@@ -34,7 +34,7 @@ func (m *Manager) MakePlain(ctx context.Context) (Plain, error) {
 
 func (m *Manager) makePlain(ctx context.Context) (Plain, error) {
 	p := Plain{
-		Standby: m.exists(filepath.Join(m.cfg.DataDir, "standby.signal")), User: m.os.Name,
+		Standby: m.Standby(), User: m.os.Name,
 		Start:      []string{m.tools.Path("pg_ctl"), "-D", m.cfg.DataDir, "-l", m.cfg.LogFile},
 		ConfigFile: m.cfg.ConfigFile, HBAFile: filepath.Join(m.cfg.DataDir, plainHBA),
 	}

@@ -268,6 +268,10 @@ var nodeExamples = []nodeExample{
 	{"stray server beside a primary", "R143", primary(func(v *View) {
 		v.Sentinel, v.Local.Unmanaged, v.PG.InRecovery, v.Conf = Sentinel{Connected: true}, true, false, Conf{}
 	}, group(openB)), KillAll{}},
+	{"unmanaged server beside a primary, and it does not answer", "R143", primary(byHand, group(openB), func(v *View) { v.PG, v.Local.Writable = Postgres{}, true }), KillAll{}},
+	{"unmanaged standby that is starting", "R148", primary(byHand, group(openB), func(v *View) { v.PG = Postgres{} }), nil},
+	{"half killed server", "R128", primary(byHand, group(free), func(v *View) { v.PG, v.Local.Frozen = Postgres{}, true }), KillAll{}},
+	{"frozen server during maintenance", "R025", primary(kept, byHand, func(v *View) { v.PG, v.Local.Frozen = Postgres{}, true }), Watch{ep(1)}},
 	{"stray server", "R148", primary(func(v *View) { v.Sentinel, v.Local.Unmanaged = Sentinel{Connected: true}, true }, group(free)), nil},
 	{"stopped", "R150", standby(func(v *View) { v.Sentinel = Sentinel{Connected: true} }), StartPG{}},
 	{"limits raised on the primary", "R155", standby(func(v *View) { v.PG.Starved = true }), StopPG{}},

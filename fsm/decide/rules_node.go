@@ -138,6 +138,13 @@ var startingRules = []NodeRule{
 		},
 	},
 	{
+		"R128", "frozen unmanaged server", "a kill freezes the postmaster first; an agent that dies in between leaves it so",
+		func(f Facts) bool { return f.Local.Unmanaged && f.Local.Frozen && f.HasLast },
+		func(Facts) (Action, string) {
+			return KillAll{}, "an unmanaged PostgreSQL is stopped by a signal and cannot answer: killing it"
+		},
+	},
+	{
 		"R130", "foreign data directory", "another system identifier is another database",
 		func(f Facts) bool {
 			return f.Group.SystemID != "" && f.Local.SystemID != "" && f.Local.SystemID != f.Group.SystemID
@@ -179,7 +186,8 @@ var startingRules = []NodeRule{
 	{
 		"R143", "writable server outside the lease", "a server that something else started would take writes beside the group's primary",
 		func(f Facts) bool {
-			return f.Local.Unmanaged && f.PG.Reachable && !f.PG.InRecovery && f.Group.Held() && !f.HoldsAny && !f.Stale
+			writable := f.Local.Writable || f.PG.Reachable && !f.PG.InRecovery // one that refuses the agent may still serve clients
+			return f.Local.Unmanaged && writable && f.Group.Held() && !f.HoldsAny && !f.Stale
 		},
 		func(f Facts) (Action, string) {
 			return KillAll{}, fmt.Sprintf("a writable PostgreSQL that matriarch did not start runs here, while the lease of group %d is %s: killing it; disable whatever starts it", f.Group.ID, f.leaseText())

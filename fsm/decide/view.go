@@ -85,6 +85,8 @@ type Local struct {
 	SystemID   string
 	Pledge     time.Duration // the longest pledge not to become primary that may still be in force, from its start on; 0: none
 	Unmanaged  bool          // a postmaster runs here that no sentinel of ours started or watches
+	Frozen     bool          // that postmaster is stopped by a signal
+	Writable   bool          // that postmaster runs without standby.signal
 	Free       uint64        // the entry that began the maintenance in which the server here is left alone; 0: it is managed
 	Older      bool          // the data directory is an older copy than this node had: it may lack commits that the node confirmed
 }

@@ -16,11 +16,10 @@ func (p *Postgres) Try(ctx context.Context, primary bool, connected func()) fsm.
 func (p *Postgres) Disks() []fsm.Disk { return p.m.Disks() }
 
 // Stopped implements agent.Postgres. It touches no file but the kernel's, as the disk may hang.
-func (p *Postgres) Stopped() bool {
-	pid := p.sentinel.Status().Postmaster
-	if pid == 0 {
-		return false
-	}
+func (p *Postgres) Stopped() bool { return frozen(p.sentinel.Status().Postmaster) }
+
+// frozen reports whether a process exists and is stopped by a signal.
+func frozen(pid int) bool {
 	b, err := os.ReadFile(procFile(pid, "stat"))
 	if err != nil {
 		return false

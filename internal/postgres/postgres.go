@@ -73,7 +73,7 @@ func (p *Postgres) Local() (decide.Local, error) {
 		}
 	}
 	if pid, ok := p.m.RunningPostmaster(); ok && pid != p.sentinel.Status().Postmaster {
-		d.Unmanaged = true
+		d.Unmanaged, d.Frozen, d.Writable = true, frozen(pid), !p.m.Standby()
 	}
 	return d, nil
 }

@@ -71,8 +71,12 @@ func TestMaintenance(t *testing.T) {
 	})
 
 	c.Run("nothing stops the server that was started by hand", func(t *testing.T) {
-		p.Kill9(cluster.Sentinel)
-		p.Kill9(cluster.Agent)
+		postmaster := p.PID(cluster.Postmaster)
+		sentinel := p.PID(cluster.Sentinel)
+		p.Kill9(cluster.Agent) // first, or it would kill the server
+		if err := syscall.Kill(sentinel, syscall.SIGKILL); err != nil {
+			t.Fatal(err)
+		}
 		now := c.WaitPrimary(0, p)
 		c.Eventually("the list names it", func() error {
 			if r := now.CLI("list"); !strings.Contains(r.Out, "may still run there") {
@@ -83,6 +87,7 @@ func TestMaintenance(t *testing.T) {
 		if r := now.CLI("dsn"); !strings.Contains(r.Out, now.IP) || strings.Contains(r.Out, p.IP) {
 			t.Errorf("the way to %s, and not to %s: %+v", now.Name, p.Name, r)
 		}
+		_ = syscall.Kill(postmaster, syscall.SIGSTOP) // as an agent leaves it that dies while it kills
 		p.Start()
 		c.WaitHealthy()
 	})
