@@ -16,6 +16,8 @@ type Backups struct {
 	Full time.Duration `json:"full,omitempty"` // a full backup is made once the newest is as old; 0: a week
 	Keep int           `json:"keep,omitempty"` // full backups kept; 0: two
 	Test time.Duration `json:"test,omitempty"` // a restore is tried as often; 0: only when people ask
+
+	Points time.Duration `json:"points,omitempty"` // between restore points of a Citus cluster; 0: a minute; negative: only when people ask
 }
 
 // PgBackRest is the tool that Matriarch knows by itself.
@@ -29,6 +31,9 @@ func (b Backups) Daily() string { return cmp.Or(b.At, "01:00") }
 
 // FullEvery is Full, or its default.
 func (b Backups) FullEvery() time.Duration { return cmp.Or(b.Full, 7*24*time.Hour) }
+
+// PointEvery is Points, or its default; 0: off.
+func (b Backups) PointEvery() time.Duration { return max(0, cmp.Or(b.Points, time.Minute)) }
 
 // Kept is Keep, or its default.
 func (b Backups) Kept() int { return cmp.Or(b.Keep, 2) }
@@ -147,6 +152,7 @@ func (g Group) BackupFor(all []Backup, to time.Time) (from Backup, ok bool) {
 
 // otherKeeper forgets what the former one had. A backup that it makes still is nobody's.
 func (e entry) otherKeeper() {
+	e.Points, e.NamedPoints = nil, nil
 	for id, g := range e.Groups {
 		g.Backups = GroupBackups{}
 		e.Groups[id] = g

@@ -1,23 +1,110 @@
 package fsm
 
 import (
+	"fmt"
+	"regexp"
 	"slices"
 	"time"
 )
 
-// Points are restore points that all groups have, one at each whole minute from the first to the last.
-type Points struct {
-	From time.Time `json:"from"`
-	To   time.Time `json:"to"`
+// Point is a restore point that all groups have.
+type Point struct {
+	Name string    `json:"name,omitempty"` // a person's; empty: the schedule made it
+	From time.Time `json:"from"`           // it has everything that was committed before
+	At   time.Time `json:"at"`             // it has nothing that was committed later
 }
 
-// PointName is what the restore point of a minute is called in PostgreSQL's log.
-func PointName(at time.Time) string { return "matriarch " + at.UTC().Format("2006-01-02T15:04Z") }
+// Points is a run of scheduled restore points without a gap.
+type Points struct {
+	From  time.Time     `json:"from"`
+	To    time.Time     `json:"to"`
+	Every time.Duration `json:"every"`
+}
+
+// PointLimit bounds how long a restore point may take, and so how long commits wait for it.
+const PointLimit = 3 * time.Second
+
+// Scheduled is the restore point of a time on the schedule. It is written just before that time, so that it holds nothing later.
+func Scheduled(at time.Time, every time.Duration) Point {
+	return Point{From: at.Add(-min(every, PointLimit)).UTC(), At: at.UTC()}
+}
+
+// PointName is the name of a scheduled restore point in the WAL.
+func PointName(at time.Time) string { return "matriarch " + at.UTC().Format(time.RFC3339) }
+
+// InWAL is the name of the point in the WAL. A person's name is followed by a time: recovery stops at the first record of a name, and a failed attempt may have left one.
+func (p Point) InWAL() string {
+	if p.Name == "" {
+		return PointName(p.At)
+	}
+	return p.Name + " " + p.From.UTC().Format("2006-01-02T15:04:05.000Z")
+}
+
+// Latest stands for the newest state that can be restored.
+const Latest = "latest"
+
+// pointName leaves room for the time within PostgreSQL's 63 bytes.
+var pointName = regexp.MustCompile(`^[A-Za-z][A-Za-z0-9_.-]{0,37}$`)
+
+// MayNamePoint returns why a new restore point cannot have a name, or nil.
+func (s *State) MayNamePoint(name string) error {
+	if !pointName.MatchString(name) || name == Latest || name == "matriarch" {
+		return fmt.Errorf("%q cannot name a restore point: begin with a letter and use up to 38 letters, digits, '_', '.' and '-'; latest and matriarch are reserved", name)
+	}
+	if p, ok := s.PointNamed(name); ok {
+		return fmt.Errorf("restore point %s exists since %s: choose another name", name, p.At.Format(toSecond))
+	}
+	return nil
+}
+
+// PointNamed finds a person's restore point.
+func (s *State) PointNamed(name string) (Point, bool) {
+	if i := slices.IndexFunc(s.NamedPoints, func(p Point) bool { return p.Name == name }); i >= 0 {
+		return s.NamedPoints[i], true
+	}
+	return Point{}, false
+}
+
+// PointBefore is the last restore point at a time or before it.
+func (s *State) PointBefore(to time.Time) (last Point, ok bool) {
+	if runs := upTo(s.Points, to); len(runs) > 0 {
+		run := runs[len(runs)-1]
+		last = Scheduled(run.To, run.Every)
+	}
+	for _, p := range s.NamedPoints {
+		if !p.At.After(to) && p.From.After(last.From) {
+			last = p
+		}
+	}
+	return last, !last.At.IsZero()
+}
+
+// upTo leaves out the points after a time.
+func upTo(runs []Points, to time.Time) (out []Points) {
+	for _, r := range runs {
+		if r.From.After(to) {
+			break
+		}
+		if r.To.After(to) {
+			r.To = r.From.Add(to.Sub(r.From).Truncate(r.Every))
+		}
+		out = append(out, r)
+	}
+	return out
+}
+
+// forgetPoints drops the points of a history that a restore has left.
+func (e entry) forgetPoints(r Restore) {
+	e.Points = upTo(e.Points, r.To)
+	e.NamedPoints = slices.DeleteFunc(slices.Clone(e.NamedPoints), func(p Point) bool { return p.At.After(r.Since) && p.InWAL() != r.Point })
+}
 
 // PointMade records a restore point. It counts only if no group has begun another timeline since it was asked for: a standby that took over may lack it.
 type PointMade struct {
-	At     time.Time         `json:"at"` // a whole minute
+	At     time.Time         `json:"at"`
 	Epochs map[GroupID]Epoch `json:"epochs"`
+	Name   string            `json:"name,omitempty"`
+	From   time.Time         `json:"from,omitzero"` // of one with a name
 }
 
 // Kind implements Command.
@@ -25,39 +112,43 @@ func (PointMade) Kind() string { return "point_made" }
 
 func (PointMade) since() int { return 2 }
 
-// PointBefore is the last restore point at a time or before it.
-func (s *State) PointBefore(to time.Time) (at time.Time, ok bool) {
-	for _, p := range slices.Backward(s.Points) {
-		switch {
-		case p.From.After(to):
-		case p.To.After(to):
-			return to.UTC().Truncate(time.Minute), true
-		default:
-			return p.To, true
-		}
-	}
-	return at, false
-}
-
-// maxPoints is how many gaps between restore points are remembered.
+// maxPoints is how many runs of scheduled points are remembered, and how many named points.
 const maxPoints = 1000
 
 func (e entry) pointMade(c PointMade) Result {
-	at := c.At.UTC().Truncate(time.Minute)
-	for id, g := range e.Groups {
-		if c.Epochs[id] != g.Epoch {
-			return refuse("group %d has begun another timeline meanwhile", id)
+	for _, id := range e.Active() {
+		if g := e.Groups[id]; c.Epochs[id] != g.Epoch || !g.Held() || g.Lease.Revoked {
+			return refuse("group %d has lost its primary, or begun another timeline, meanwhile", id)
 		}
 	}
-	all := slices.Clone(e.Points)
+	at := c.At.UTC()
+	if c.Name != "" {
+		if err := e.MayNamePoint(c.Name); err != nil {
+			return refuse("%v", err)
+		}
+		all := append(slices.Clone(e.NamedPoints), Point{c.Name, c.From.UTC(), at})
+		e.NamedPoints = all[max(0, len(all)-maxPoints):]
+		return done
+	}
+	all, every := slices.Clone(e.Points), e.Cluster.Settings.Backups.PointEvery()
 	switch last := len(all) - 1; {
+	case every == 0:
+		return refuse("restore_point_every is off")
 	case last >= 0 && !at.After(all[last].To):
 		return refuse("there is a newer restore point")
-	case last >= 0 && at.Sub(all[last].To) == time.Minute:
+	case last >= 0 && all[last].Every == every && at.Sub(all[last].To) == every:
 		all[last].To = at
 	default:
-		all = append(all, Points{at, at})
+		all = append(all, Points{at, at, every})
 	}
 	e.Points = all[max(0, len(all)-maxPoints):]
 	return done
 }
+
+// Active lists the groups that have data and are not retired.
+func (s *State) Active() []GroupID {
+	return slices.DeleteFunc(slices.Clone(s.GroupIDs()), func(id GroupID) bool { return s.Groups[id].Retired || s.Groups[id].SystemID == "" })
+}
+
+// Together reports whether the groups share transactions, and so can only be restored to a common restore point.
+func (s *State) Together() bool { return s.Cluster.Settings.Citus && len(s.Active()) > 1 }

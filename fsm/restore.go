@@ -18,6 +18,10 @@ type Restore struct {
 	Point string    `json:"point,omitempty"` // the restore point that all groups go back to together; empty: the group goes alone, to the time
 	Ready bool      `json:"ready,omitempty"` // the copy is complete
 	Final bool      `json:"final,omitempty"` // and takes the place of the data
+
+	Since  time.Time `json:"since,omitzero"`   // everything that was committed before is in it: the backup must be older
+	Latest bool      `json:"latest,omitempty"` // the copy replays the whole archive
+	Down   bool      `json:"down,omitempty"`   // the group has no open primary, so the archive gets nothing more
 }
 
 // RestoreResult is how a restore ended.
@@ -35,6 +39,9 @@ type RestoreBegin struct {
 	ID    string    `json:"id"`
 	To    time.Time `json:"to"`
 	By    string    `json:"by"`
+
+	Name   string   `json:"name,omitempty"`   // of a restore point, or Latest, instead of To
+	Silent []NodeID `json:"silent,omitempty"` // nodes that cannot make a copy
 }
 
 // RestoreMove takes a restore on: to the point from which there is only forward, to its end, or, with Failed, off.
@@ -57,47 +64,15 @@ func (RestoreMove) Kind() string { return "restore_move" }
 func (RestoreMove) since() int { return 2 }
 
 func (e entry) restoreBegin(c RestoreBegin) Result {
-	groups, point, asked := []GroupID{c.Group}, "", c.To
-	if together := e.Cluster.Settings.Citus && len(e.Groups) > 1; together {
-		if !c.All {
-			return refuse("group %d belongs to a Citus cluster of %d groups, and alone would not fit the others any more: restore all of them, without --group", c.Group, len(e.Groups))
-		}
-		at, ok := e.PointBefore(c.To)
-		if !ok {
-			return refuse("there is no restore point that all groups have at %s or before it", c.To.UTC().Format(toSecond))
-		}
-		groups, point, c.To = e.GroupIDs(), PointName(at), at
+	plan, err := e.PlanRestore(c, e.at)
+	if err != nil {
+		return refuse("%v", err)
 	}
-	for _, id := range groups {
-		g, ok := e.Groups[id]
-		switch {
-		case !ok:
-			return refuse("group %d is not known", id)
-		case e.Cluster.Settings.Backups.Tool == "":
-			return refuse("nobody keeps backups: choose who does (matriarch config set backup=pgbackrest)")
-		case g.Restore != nil:
-			return refuse("group %d: a restore that %s asked for is under way: 'matriarch restore --abort' gives it up", id, g.Restore.By)
-		case !g.Opened():
-			return refuse("group %d has no open primary, beside whose data the copy is made", id)
-		case g.TakenBack(asked) != "":
-			return refuse("%s", g.TakenBack(asked))
-		case e.Nodes[g.Lease.Holder].Report.Archiving != "":
-			return refuse("the archive does not take the log of group %d, without which no restore is complete: %s", id, e.Nodes[g.Lease.Holder].Report.Archiving)
-		case c.To.After(e.at):
-			return refuse("%s is yet to come", c.To.UTC().Format(toSecond))
-		}
-		for _, n := range e.Members(id) { // each sets its data aside once more
-			if n.Report.AsideFull {
-				return refuse("%s keeps as many data directories aside as it may: 'matriarch status %s' shows where; look at them, delete what nobody needs, and restore then", n.Name, n.Name)
-			}
-		}
-		if res := g.maintained(); !res.OK {
-			return res
-		}
-		g.Backups.Testing = nil // it would be in the way
-		g.Restore = &Restore{ID: c.ID, Node: g.Lease.Holder, Epoch: g.Epoch, To: c.To, By: c.By, At: e.at, Point: point}
-		e.Groups[id] = g
-		e.note(id, History{Kind: "restore", Node: g.Restore.Node, Epoch: g.Epoch, Text: fmt.Sprintf("a copy of the data as of %s is being made%s", c.To.UTC().Format(toSecond), askedBy(c.By))})
+	for _, part := range plan {
+		g := e.Groups[part.Group]
+		g.Restore, g.Backups.Testing = &part.Restore, nil // a test would be in the way
+		e.Groups[g.ID] = g
+		e.note(g.ID, History{Kind: "restore", Node: part.Node, Epoch: g.Epoch, Text: fmt.Sprintf("a copy of the data as of %s is being made%s", part.To.Format(toSecond), askedBy(c.By))})
 	}
 	return done
 }
@@ -136,10 +111,7 @@ func (e entry) restoreMove(c RestoreMove) Result {
 	}
 	switch r := g.Restore; {
 	case c.Failed != "":
-		text := "restore given up, the data stays as it is: " + c.Failed
-		if e.restoredPart(c.ID) { // the node with the copy may be lost for ever
-			text += "; other groups have gone back already and do not fit this one: restore all of them again, to the same time"
-		}
+		text := c.Failed + ": " + e.AfterAbort(c.ID)
 		for _, id := range e.restoring(c.ID) {
 			e.restoreOver(id, c.Failed, text)
 		}
@@ -151,26 +123,22 @@ func (e entry) restoreMove(c RestoreMove) Result {
 		// Nobody else has this history: the data there counts because people have decided so.
 		g = e.Groups[c.Group]
 		g.Sync.Unknown, g.Ended, g.Eligible = true, nil, nil
-		for len(e.Points) > 0 && e.Points[len(e.Points)-1].To.After(r.To) { // they are of a history that was left
-			last := e.Points[len(e.Points)-1]
-			e.Points = slices.Clone(e.Points[:len(e.Points)-1])
-			if !last.From.After(r.To) {
-				e.Points = append(e.Points, Points{last.From, r.To.UTC().Truncate(time.Minute)})
-			}
+		if e.Together() || len(e.Active()) == 1 { // else the other groups still have them
+			e.forgetPoints(*r)
 		}
 		return e.begin(g, Operation{ID: "restore-" + r.ID, Kind: Failover, To: r.Node, Trust: true, By: r.By, At: e.at})
 	}
 	return e.restoreReady(g, c.Fork)
 }
 
-// restoredPart reports whether some group has ended a restore that others have not.
-func (e entry) restoredPart(id string) bool {
-	for _, g := range e.Groups {
+// AfterAbort says what is left when a restore is given up now. That is allowed to the end: the node with a copy may be lost for ever.
+func (s *State) AfterAbort(id string) string {
+	for _, g := range s.Groups {
 		if g.LastRestore != nil && g.LastRestore.ID == id && g.LastRestore.Failed == "" {
-			return true
+			return "the restore is given up, but some groups have gone back already and do not fit the others: restore all of them again, to the same target"
 		}
 	}
-	return false
+	return "the restore is given up, and the data stays as it is"
 }
 
 func (e entry) restoreOver(id GroupID, failed, text string) {

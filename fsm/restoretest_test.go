@@ -7,7 +7,7 @@ import (
 )
 
 func TestRestoreTest(t *testing.T) {
-	have := seq(alone, BackupBegin{Group: 0, ID: "k", By: "me"}, BackupOver{Group: 0, ID: "k", Kept: []Backup{{Label: "f", Full: true, Ended: epochZero, Start: 1, Stop: 2, Timeline: 2}}})
+	have := alone
 	begin, over := RestoreTestBegin{Group: 0, ID: "t", By: "me"}, RestoreTestOver{Group: 0, ID: "t", Failed: "why"}
 	for _, tc := range []struct {
 		name   string
@@ -16,7 +16,7 @@ func TestRestoreTest(t *testing.T) {
 		refuse string
 	}{
 		{"begin", have, begin, ""},
-		{"without a backup", alone, begin, "no backup to test"},
+		{"without a backup", alone[:len(alone)-2], begin, "no backup to test"},
 		{"twice", seq(have, begin), begin, "is under way"},
 		{"no primary", seq(have, Expire{0, ep(1)}), begin, "no open primary"},
 		{"during a restore", seq(have, RestoreBegin{Group: 0, ID: "r", To: epochZero}), begin, "is being restored"},

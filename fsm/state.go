@@ -20,7 +20,8 @@ type State struct {
 
 	Users map[string]User `json:"users,omitempty" since:"2"` // by name: who may ask the nodes without being one
 
-	Points []Points `json:"points,omitempty" since:"2"` // restore points of a Citus cluster, oldest first
+	Points      []Points `json:"points,omitempty" since:"2"`       // scheduled restore points of a Citus cluster, oldest first
+	NamedPoints []Point  `json:"named_points,omitempty" since:"2"` // people's restore points, oldest first
 
 	moved  uint64 // see Moved
 	roster *roster

@@ -138,6 +138,9 @@ func within(dir, path string) (string, error) {
 // SegmentSize is that of the log's files in bytes.
 func (m *Manager) SegmentSize(ctx context.Context) (uint64, error) {
 	c, err := m.ControlData(ctx)
+	if past, perr := m.InPast("."); err != nil && perr == nil && m.exists(past) { // a restore of data that is lost
+		c, err = m.controlOf(ctx, past)
+	}
 	return c.SegmentSize, err
 }
 

@@ -22,8 +22,11 @@ type Past struct {
 	ID       string       // of the restore
 	To       time.Time    // nothing that was committed later is in it; zero: it has all that the archive has
 	Point    string       // the restore point that it ends at; empty: at the time
+	Least    fsm.LSN      // without a target: how far the archive should reach
 	Timeline fsm.Timeline // the history that it goes along
 	Size     int64        // of the data in the backup, in bytes
+	// Settle, unless nil, works as superuser in every database of the promoted copy. No library is preloaded, and no trigger fires.
+	Settle func(context.Context, *pgx.Conn) error
 	// Unpack writes the backup: into dir, its log into wal unless that is empty, and each tablespace, by its OID, into the folder named.
 	Unpack func(ctx context.Context, dir, wal string, spaces map[string]string) error
 }
@@ -102,13 +105,13 @@ func (m *Manager) planPast(size int64) (layout, error) {
 }
 
 // pastLook is how often a recovering copy is looked at.
-const pastLook = time.Second
+const pastLook = 200 * time.Millisecond
 
 // recoverPast replays the log up to the target. PostgreSQL promotes the copy there, so that no later start goes beyond it, and is stopped.
 func (m *Manager) recoverPast(ctx context.Context, dir string, p Past) error {
 	hba := filepath.Join(dir, "matriarch-restore.hba")
 	err := errors.Join(
-		m.replace(hba, []byte("local all all reject\n"), 0o600),
+		m.replace(hba, []byte("local all all trust\n"), 0o600), // only PostgreSQL's account can open the socket
 		m.replace(filepath.Join(dir, "recovery.signal"), nil, 0o600),
 		m.remove(filepath.Join(dir, "standby.signal")))
 	if err != nil {
@@ -128,7 +131,13 @@ func (m *Manager) recoverPast(ctx context.Context, dir string, p Past) error {
 	if err := m.awaitPast(ctx, dir, ended); err != nil {
 		return fmt.Errorf("replay the archived log: %w", err)
 	}
-	if _, err := m.run(ctx, tool{name: "pg_ctl", args: []string{"-D", dir, "-m", "fast", "-t", "3600", "stop"}}); err != nil {
+	err = m.settle(ctx, p.Settle)
+	if err == nil {
+		_, err = m.run(ctx, tool{name: "pg_ctl", args: []string{"-D", dir, "-m", "fast", "-t", "3600", "stop"}})
+	}
+	if err != nil {
+		cancel()
+		<-ended // its files are removed next
 		return err
 	}
 	if err := <-ended; err != nil {
@@ -137,6 +146,9 @@ func (m *Manager) recoverPast(ctx context.Context, dir string, p Past) error {
 	now, err := m.controlOf(ctx, dir)
 	if err == nil && now.State != "shut down" {
 		err = fmt.Errorf("the copy did not stop cleanly: it is %s", now.State)
+	}
+	if err == nil && p.Least != 0 {
+		err = m.reaches(ctx, p.Least)
 	}
 	return errors.Join(err, m.remove(hba))
 }
@@ -153,7 +165,7 @@ func (m *Manager) pastArgs(dir, hba string, log pgconf.ControlData, p Past) []st
 	}
 	for name, v := range map[string]string{
 		"config_file": os.DevNull, "hba_file": hba, "ident_file": os.DevNull, "listen_addresses": "", "ssl": "off",
-		"unix_socket_directories": m.cfg.SocketDir, "port": "1", // it insists on one way in
+		"unix_socket_directories": m.cfg.SocketDir, "port": strconv.Itoa(pastPort), "unix_socket_permissions": "0700",
 		"shared_preload_libraries": "", "shared_buffers": "128MB", "huge_pages": "off", "hot_standby": "off", "autovacuum": "off", "max_logical_replication_workers": "0",
 		"wal_level": "logical", "wal_log_hints": "on", "archive_mode": "off", "synchronous_standby_names": "", "restart_after_crash": "off",
 		"logging_collector": "off", "log_destination": "stderr",
@@ -187,14 +199,20 @@ func (m *Manager) awaitPast(ctx context.Context, dir string, ended chan error) e
 	return nil
 }
 
-// CheckPast looks whether the finished copy has the group's log up to end, and whether its pages are whole where they have checksums.
-func (m *Manager) CheckPast(ctx context.Context, end fsm.LSN) error {
-	dir, now, fork, err := m.pastFork(ctx)
+// reaches checks where recovery without a target has ended: PostgreSQL takes a missing segment for the end of the WAL.
+func (m *Manager) reaches(ctx context.Context, end fsm.LSN) error {
+	_, now, fork, err := m.pastFork(ctx)
+	if err == nil && fork.At+fsm.LSN(now.SegmentSize) <= end { // the last segment may end in nothing but zeros
+		err = fmt.Errorf("it ends at %s, though the archive should have the WAL up to %s: 'matriarch backup verify' looks for what is missing", fork.At, end)
+	}
+	return err
+}
+
+// CheckPast looks whether the pages of the finished copy are whole, where they have checksums.
+func (m *Manager) CheckPast(ctx context.Context) error {
+	dir, now, _, err := m.pastFork(ctx)
 	if err != nil {
 		return fmt.Errorf("check a copy of the past: %w", err)
-	}
-	if fork.At+fsm.LSN(now.SegmentSize) < end { // the last segment may end in nothing but zeros
-		return fmt.Errorf("check a copy of the past: it ends at %s, though the archive should have the log up to %s: 'matriarch backup verify' looks for what is missing", fork.At, end)
 	}
 	if now.Checksums {
 		if _, err := m.run(ctx, tool{name: "pg_checksums", args: []string{"--check", "-D", dir}}); err != nil {

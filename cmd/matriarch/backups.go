@@ -33,6 +33,10 @@ func (p *program) backupVerb() *cli.Command {
 				Description: "Example:\n   matriarch backup list --output json", Flags: []cli.Flag{groupFlag("only this group")},
 			},
 			{
+				Name: "point", Usage: "write a restore point with a name in all groups", ArgsUsage: "NAME", Action: p.backupPoint,
+				Description: "'matriarch restore --to NAME' goes back to it.\nExample:\n   matriarch backup point before-migration",
+			},
+			{
 				Name: "test", Usage: "try a restore of everything, beside the data, and remove it again", Action: p.backupTest,
 				Description: "A standby makes it, if one streams, and needs room for a second copy. The setting restore_test_every has the cluster do it by itself.\nExample:\n   matriarch backup test --group 0", Flags: []cli.Flag{groupFlag("only this group")},
 			},
@@ -171,6 +175,8 @@ type backupsOf struct {
 	Last      *fsm.BackupResult `json:"last,omitempty"`
 	Tested    *fsm.RestoreTest  `json:"restore_test,omitempty"`
 	Returns   []fsm.Return      `json:"taken_back,omitempty"`
+	Points    []fsm.Points      `json:"restore_points,omitempty"`
+	Named     []fsm.Point       `json:"named_restore_points,omitempty"`
 	Archiving string            `json:"archive_error,omitempty"`
 }
 
@@ -182,13 +188,19 @@ func (p *program) backupList(c *cli.Context) error {
 		out := []backupsOf{}
 		for _, g := range groups {
 			b := backupsOf{Group: g.ID, Backups: g.Backups.Kept, Run: g.Backups.Run, Last: g.Backups.Last, Tested: g.Backups.Tested, Returns: g.Returns, Archiving: st.State.Nodes[g.Lease.Holder].Report.Archiving}
+			b.Points, b.Named = st.State.Points, st.State.NamedPoints
 			b.From, b.To = g.Recoverable()
 			out = append(out, b)
 		}
 		return emit(c, out, func(w io.Writer) {
+			var from time.Time
 			for _, b := range out {
 				b.render(w)
+				if b.From.After(from) {
+					from = b.From
+				}
 			}
+			renderPoints(w, st, from)
 		})
 	})
 }

@@ -117,8 +117,12 @@ func citusAsk(c *cli.Context, do admin.CitusDo, g fsm.GroupID) admin.CitusReques
 // leaderWait is how long a command waits for a Raft leader: an election takes a second or two.
 const leaderWait = 10 * time.Second
 
-// leadCitus has the leader do something. Another leader is asked only by a refusal of one that leads no more: nothing was done.
-func leadCitus(c *cli.Context, cl cluster, req admin.CitusRequest) (out []admin.CitusAnswer, err error) {
+func leadCitus(c *cli.Context, cl cluster, req admin.CitusRequest) ([]admin.CitusAnswer, error) {
+	return atLeader(c, cl, func(leader fsm.Node) ([]admin.CitusAnswer, error) { return cl.Citus(c.Context, leader, req) })
+}
+
+// atLeader has the leader do something. Another leader is asked only by a refusal of one that leads no more: nothing was done.
+func atLeader[T any](c *cli.Context, cl cluster, ask func(leader fsm.Node) (T, error)) (out T, err error) {
 	ctx, cancel := context.WithTimeout(c.Context, leaderWait)
 	defer cancel()
 	failed := errors.New("there is no Raft leader just now: see 'matriarch list'")
@@ -131,7 +135,7 @@ func leadCitus(c *cli.Context, cl cluster, req admin.CitusRequest) (out []admin.
 		if !ok {
 			return false, nil
 		}
-		out, err = cl.Citus(c.Context, leader, req)
+		out, err = ask(leader)
 		if e, ok := errors.AsType[*transport.Error](err); ok && e.Code == transport.CodeNotLeader {
 			return false, nil
 		}

@@ -4,8 +4,11 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
+	"slices"
 	"strings"
 	"time"
+	"unicode"
 
 	"github.com/google/uuid"
 	"github.com/urfave/cli/v2"
@@ -20,10 +23,10 @@ func (p *program) restoreVerb() *cli.Command {
 		Name: "restore", Usage: "take the cluster, or a group, back to an earlier time", Category: "Change", Action: p.restore,
 		Description: "A copy of the past is made beside the data, while clients go on. Once it is complete the servers stop, the copy takes the place of the data on one of them, and the\n" +
 			"others are cloned from it. What was there before is set aside on each host, with all that was written since.\n" +
-			"Example:\n   matriarch restore --to '2026-12-21 02:10' --dry-run\n   matriarch restore --to '2026-12-21 02:10'",
+			"Example:\n   matriarch restore --to '2026-12-21 02:10' --dry-run\n   matriarch restore --to before-migration\n   matriarch restore --to latest",
 		Flags: []cli.Flag{
 			groupFlag("only this group; those of a Citus cluster go together"),
-			&cli.StringFlag{Name: "to", Usage: "`TIME` after which nothing stays: 2026-12-21 02:10:30 in this terminal's time zone, or with one of its own: 2026-12-21T02:10:30+01:00"},
+			&cli.StringFlag{Name: "to", Usage: "`TARGET`: a time (2026-12-21 02:10:30 in this terminal's time zone, or 2026-12-21T02:10:30+01:00), the name of a restore point, or latest"},
 			&cli.BoolFlag{Name: "abort", Usage: "give up a restore that is under way; the data of before stays"},
 			&cli.BoolFlag{Name: "dry-run", Usage: "only say what would happen"}, yesFlag(),
 		},
@@ -34,21 +37,26 @@ func (p *program) restore(c *cli.Context) error {
 	if _, err := arguments(c); err != nil {
 		return err
 	}
+	if c.Bool("abort") && (c.IsSet("to") || c.Bool("dry-run")) {
+		return usagef(c, "--abort takes neither --to nor --dry-run")
+	}
 	return p.onCluster(c, func(cl cluster, st view.Status) error {
-		r, err := restoring(c, st)
-		if err != nil {
-			return err
-		}
 		if c.Bool("abort") {
-			return abortRestore(c, cl, r)
+			return abortRestore(c, cl, st.State)
 		}
-		if r.to, err = pastTime(c, c.String("to"), p.now()); err != nil {
-			return err
-		}
-		text, err := r.plan(st.State, p.now())
+		begin, err := restoring(c, st, p.now())
 		if err != nil {
 			return err
 		}
+		plan, err := st.State.PlanRestore(begin, p.now())
+		if err != nil {
+			return fmt.Errorf("restore: %w", err)
+		}
+		zone := p.now().Location()
+		if begin.Name == "" {
+			zone = begin.To.Location()
+		}
+		text := restoreText(st.State, plan, p.now().In(zone))
 		if c.Bool("dry-run") {
 			return done(c, "%s\nNothing was changed.", text)
 		}
@@ -56,85 +64,78 @@ func (p *program) restore(c *cli.Context) error {
 			return err
 		}
 		defer follows(c)()
-		id := uuid.NewString()
-		if err := submit(c, cl, admin.Request{RestoreBegin: &fsm.RestoreBegin{Group: r.groups[0].ID, All: len(r.groups) > 1, ID: id, To: r.to.UTC(), By: operator()}}); err != nil {
+		if err := submit(c, cl, admin.Request{RestoreBegin: &begin}); err != nil {
 			return err
 		}
-		for _, g := range r.groups {
-			err := p.awaitRestore(c, cl, g.ID, id)
-			if errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded) {
-				return errors.New("restore: not finished; it goes on without you: 'matriarch list' shows it, 'matriarch restore --abort' gives it up")
-			}
-			if err != nil {
-				return fmt.Errorf("restore: %w", err)
-			}
+		to, err := awaitRestore(c, cl, plan)
+		if errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded) {
+			return errors.New("restore: not finished; it goes on without you: 'matriarch list' shows it, 'matriarch restore --abort' gives it up")
 		}
-		return done(c, "restored to %s; what was there before is set aside on each host: 'matriarch status NODE' names the place", r.to.Format(stampZone))
+		if err != nil {
+			return fmt.Errorf("restore: %w", err)
+		}
+		return done(c, "restored to %s; what was there before is set aside on each host: 'matriarch status NODE' names the place", to.In(zone).Format(stampZone))
 	})
 }
 
-// aims is what a restore is about.
-type aims struct {
-	groups []fsm.Group // more than one: all, which go back together
-	to     time.Time
-}
-
-// restoring finds the groups: those of a Citus cluster have to go back together.
-func restoring(c *cli.Context, st view.Status) (r aims, err error) {
-	if !c.IsSet("group") && st.State.Cluster.Settings.Citus {
-		for _, id := range st.State.GroupIDs() {
-			r.groups = append(r.groups, st.State.Groups[id])
+// restoring reads the command line. The groups of a Citus cluster go back together.
+func restoring(c *cli.Context, st view.Status, now time.Time) (r fsm.RestoreBegin, err error) {
+	r = fsm.RestoreBegin{ID: uuid.NewString(), By: operator(), All: !c.IsSet("group") && st.State.Cluster.Settings.Citus}
+	f := view.NewCluster(st)
+	if !r.All {
+		if err := theGroup(c, st); err != nil {
+			return r, err
 		}
-		return r, nil
+		r.Group = fsm.GroupID(c.Int("group"))
+		if _, ok := st.State.Groups[r.Group]; !ok {
+			return r, fmt.Errorf("restore: there is no group %d: %s", r.Group, groupNames(f))
+		}
 	}
-	if err := theGroup(c, st); err != nil {
-		return r, err
+	for _, m := range f.Members {
+		if m.Silent {
+			r.Silent = append(r.Silent, m.ID)
+		}
 	}
-	g, ok := st.State.Groups[fsm.GroupID(c.Int("group"))]
-	if !ok {
-		return r, fmt.Errorf("restore: there is no group %d: %s", c.Int("group"), groupNames(view.NewCluster(st)))
+	if to := c.String("to"); to != "" && unicode.IsLetter(rune(to[0])) {
+		r.Name = to
+	} else {
+		r.To, err = pastTime(c, to, now)
 	}
-	r.groups = []fsm.Group{g}
-	return r, nil
+	return r, err
 }
 
-func abortRestore(c *cli.Context, cl cluster, r aims) error {
-	for _, g := range r.groups {
-		if g.Restore != nil {
-			return carryOut(c, cl, admin.Request{RestoreMove: &fsm.RestoreMove{Group: g.ID, ID: g.Restore.ID, Failed: "given up by " + operator()}}, "the restore is given up: the data stays as it is")
+func abortRestore(c *cli.Context, cl cluster, s *fsm.State) error {
+	for _, id := range s.GroupIDs() {
+		if r := s.Groups[id].Restore; r != nil && (!c.IsSet("group") || int(id) == c.Int("group")) {
+			return carryOut(c, cl, admin.Request{RestoreMove: &fsm.RestoreMove{Group: id, ID: r.ID, Failed: "given up by " + operator()}}, s.AfterAbort(r.ID))
 		}
 	}
 	return errors.New("restore: none is under way")
 }
 
-// plan says what will happen, or why it cannot. Groups that go together go to the last restore point that all of them have.
-func (r *aims) plan(s *fsm.State, now time.Time) (string, error) {
-	if s.Cluster.Settings.Backups.Tool == "" {
-		return "", errors.New("restore: nobody keeps backups: choose who does (matriarch config set backup=pgbackrest)")
+// restoreText says what will happen, with times in the zone of now.
+func restoreText(s *fsm.State, plan []fsm.RestorePart, now time.Time) string {
+	r, what := plan[0], fmt.Sprintf("Group %d goes", plan[0].Group)
+	if len(plan) > 1 {
+		what = fmt.Sprintf("All %d groups go", len(plan))
 	}
-	what, asked := fmt.Sprintf("Group %d goes", r.groups[0].ID), r.to
-	if len(r.groups) > 1 {
-		at, ok := s.PointBefore(r.to)
-		if !ok {
-			return "", fmt.Errorf("restore: there is no restore point that all groups have at %s or before it", r.to.Format(stampZone))
-		}
-		what, r.to = fmt.Sprintf("All %d groups go", len(r.groups)), at.In(r.to.Location())
+	lines := []string{fmt.Sprintf("%s back to %s, which is %s ago.", what, r.To.In(now.Location()).Format(stampZone), now.Sub(r.To).Round(time.Second))}
+	if r.Point != "" {
+		lines = append(lines, fmt.Sprintf("That is the restore point %q.", r.Point))
 	}
-	for _, g := range r.groups {
-		if why := g.TakenBack(asked); why != "" {
-			return "", fmt.Errorf("restore: %s", why)
-		}
-		if _, ok := g.BackupFor(g.Backups.Kept, r.to); ok {
-			continue
-		}
-		first, _ := g.Recoverable()
-		if first.IsZero() {
-			return "", fmt.Errorf("restore: group %d has no backup to restore: 'matriarch backup create' makes one", g.ID)
-		}
-		return "", fmt.Errorf("restore: %s is before the first backup: group %d can be restored to %s and later", r.to.Format(stampZone), g.ID, first.In(r.to.Location()).Format(stampZone))
+	if r.Latest {
+		lines = append(lines, "That is the end of the archive. Later commits may be missing afterwards.")
+	} else {
+		lines = append(lines, "Later commits are in none of the databases afterwards.")
 	}
-	return fmt.Sprintf("%s back to %s, which is %s ago. Whatever was committed since is in none of the databases afterwards.\nFirst a copy of that time is made beside the data, and clients go on. Then they are cut off until it has taken the place of the data.",
-		what, r.to.Format(stampZone), now.Sub(r.to).Round(time.Second)), nil
+	for _, part := range plan {
+		line := fmt.Sprintf("  group %d: on %s, from backup %s", part.Group, s.Name(part.Node), part.Backup.Label)
+		if part.Backup.Size > 0 {
+			line += ", needs " + sizeText(part.Backup.Size)
+		}
+		lines = append(lines, line)
+	}
+	return strings.Join(append(lines, "Matriarch first makes a copy beside the data, while clients go on.", "Then clients are cut off until the copy has taken the place of the data."), "\n")
 }
 
 const stampZone = "2006-01-02 15:04:05 MST"
@@ -142,13 +143,13 @@ const stampZone = "2006-01-02 15:04:05 MST"
 // pastTime reads a time as people write it.
 func pastTime(c *cli.Context, text string, now time.Time) (time.Time, error) {
 	if text == "" {
-		return now, usagef(c, "--to is missing: to which time?")
+		return now, usagef(c, "--to is missing: give a time, the name of a restore point, or latest")
 	}
 	zone := now.Location()
 	if utc, ok := strings.CutSuffix(text, " UTC"); ok { // as 'matriarch backup list' writes it
 		text, zone = utc, time.UTC
 	}
-	for _, layout := range []string{time.RFC3339, "2006-01-02 15:04:05", "2006-01-02 15:04", "2006-01-02T15:04:05", "2006-01-02T15:04"} {
+	for _, layout := range []string{time.RFC3339, "2006-01-02 15:04:05Z07", "2006-01-02 15:04:05Z07:00", "2006-01-02 15:04:05", "2006-01-02 15:04", "2006-01-02T15:04:05", "2006-01-02T15:04"} {
 		if t, err := time.ParseInLocation(layout, text, zone); err == nil {
 			if t.After(now) {
 				return t, fmt.Errorf("restore: %s is yet to come; it is %s", t.Format(stampZone), now.Format(stampZone))
@@ -159,36 +160,86 @@ func pastTime(c *cli.Context, text string, now time.Time) (time.Time, error) {
 	return now, usagef(c, "--to %q is no time: write 2026-12-21 02:10:30, or 2026-12-21T02:10:30+01:00", text)
 }
 
-// awaitRestore returns once the group takes writes again, with the data of the past.
-func (p *program) awaitRestore(c *cli.Context, cl cluster, g fsm.GroupID, id string) error {
-	said := ""
-	say := func(text string) {
-		if text != "" && text != said {
-			said = text
-			fmt.Fprintln(c.App.ErrWriter, text)
-		}
-	}
-	return admin.Poll(c.Context, time.Second, func() (bool, error) {
+// awaitRestore returns once all groups take writes again, and tells the time that they went back to.
+func awaitRestore(c *cli.Context, cl cluster, plan []fsm.RestorePart) (to time.Time, err error) {
+	said := map[fsm.GroupID]string{}
+	err = admin.Poll(c.Context, time.Second, func() (bool, error) {
 		st, err := cl.Cluster(c.Context)
 		if err != nil {
 			return false, nil //nolint:nilerr // the next node may answer
 		}
-		now := st.State.Groups[g]
-		switch last := now.LastRestore; {
-		case last != nil && last.ID == id && last.Failed != "":
-			return false, errors.New(last.Failed)
-		case last != nil && last.ID == id:
-			say("the restored data is in place; waiting for a primary")
-			return now.Opened(), nil
-		case now.Restore == nil || now.Restore.ID != id:
-			return false, errors.New("it is not under way any more: 'matriarch history' may tell why")
-		case now.Restore.Final:
-			say("the copy is complete, and takes the place of the data")
-			return false, nil
+		open := 0
+		for _, part := range plan {
+			g, text := st.State.Groups[part.Group], ""
+			switch last := g.LastRestore; {
+			case last != nil && last.ID == part.ID && last.Failed != "":
+				return false, errors.New(last.Failed)
+			case last != nil && last.ID == part.ID && g.Opened():
+				open, to = open+1, last.To
+			case last != nil && last.ID == part.ID:
+				text = "the restored data is in place; waiting for a primary"
+			case g.Restore == nil || g.Restore.ID != part.ID:
+				return false, errors.New("it is not under way any more: 'matriarch history' may tell why")
+			case g.Restore.Ready:
+				text = "the copy is complete"
+			default:
+				maker, err := cl.StatusOf(c.Context, st.State.Nodes[g.Restore.Node])
+				if text = maker.Backup; err != nil {
+					text = st.State.Name(g.Restore.Node) + ", which makes the copy, does not answer"
+				}
+			}
+			if text != "" && text != said[g.ID] {
+				said[g.ID] = text
+				fmt.Fprintf(c.App.ErrWriter, "group %d: %s\n", g.ID, text)
+			}
 		}
-		if maker, err := cl.StatusOf(c.Context, st.State.Nodes[now.Restore.Node]); err == nil {
-			say(maker.Backup)
-		}
-		return false, nil
+		return open == len(plan), nil
 	})
+	return to, err
+}
+
+func (p *program) backupPoint(c *cli.Context) error {
+	args, err := arguments(c, "NAME")
+	if err != nil {
+		return err
+	}
+	return p.onCluster(c, func(cl cluster, st view.Status) error {
+		if err := st.State.MayNamePoint(args[0]); err != nil {
+			return fmt.Errorf("backup point: %w", err)
+		}
+		a, err := atLeader(c, cl, func(leader fsm.Node) (admin.BackupsAnswer, error) {
+			return cl.Backups(c.Context, leader, admin.BackupsRequest{Do: admin.BackupsPoint, Name: args[0]})
+		})
+		if err != nil {
+			return fmt.Errorf("backup %w; no restore point was recorded", err)
+		}
+		return done(c, "restore point %s written at %s", a.Point.Name, a.Point.At.In(p.now().Location()).Format(stampZone))
+	})
+}
+
+// renderPoints shows the restore points that are not older than the oldest backup.
+func renderPoints(w io.Writer, st view.Status, from time.Time) {
+	s := st.State
+	if s.Together() {
+		fmt.Fprintln(w, "The groups go back together, and only to a restore point:")
+		runs := slices.DeleteFunc(slices.Clone(s.Points), func(r fsm.Points) bool { return r.To.Before(from) })
+		const shown = 5
+		if len(runs) == 0 {
+			fmt.Fprintln(w, "  none by the schedule yet (restore_point_every)")
+		} else if more := len(runs) - shown; more > 0 {
+			fmt.Fprintf(w, "  from %s to %s, with gaps\n", runs[0].From.Format(stampUTC), runs[more-1].To.Format(stampUTC))
+			runs = runs[more:]
+		}
+		for _, r := range runs {
+			fmt.Fprintf(w, "  every %s from %s to %s\n", r.Every, r.From.Format(stampUTC), r.To.Format(stampUTC))
+		}
+	}
+	if st.NoPoint != "" {
+		fmt.Fprintf(w, "The last scheduled restore point was left out: %s\n", st.NoPoint)
+	}
+	for _, p := range s.NamedPoints {
+		if !p.From.Before(from) {
+			fmt.Fprintf(w, "Restore point %s: %s\n", p.Name, p.At.Format(stampUTC))
+		}
+	}
 }

@@ -15,7 +15,7 @@ import (
 // recoverable is a cluster whose group 1 has a backup that ended a day ago.
 func recoverable() *fake {
 	f := newFake()
-	f.st.State.Cluster.Settings.Backups.Tool = fsm.PgBackRest
+	f.st.State.Cluster.Settings.Backups.Tool, f.st.State.Cluster.Settings.Citus = fsm.PgBackRest, false
 	f.group(1, func(g *fsm.Group) {
 		last, _ := g.LastGrant()
 		g.Backups.Kept = []fsm.Backup{{Label: "f", Full: true, Ended: viewtest.Now.Add(-24 * time.Hour), Timeline: last.Timeline}}
@@ -37,7 +37,9 @@ func TestRestoreTimes(t *testing.T) {
 		at.Add(-200 * time.Hour).Format(stampUTC): "is before the first backup",
 		at.Add(2 * time.Hour).Format(stampUTC):    "is yet to come",
 		at.Format("2006-01-02 15:04:05") + " CET": "is no time",
-		"yesterday": "is no time",
+		"yesterday":                             "there is no restore point",
+		"latest":                                "from backup f",
+		at.Format("2006-01-02 15:04:05.000-07"): "Nothing was changed",
 	} {
 		got := invoke(t, f, "", "restore", "--group", "1", "--to", to, "--dry-run")
 		if !strings.Contains(got.out+got.err, want) {

@@ -1,6 +1,10 @@
 package decide
 
-import "fmt"
+import (
+	"fmt"
+
+	"matriarch/fsm"
+)
 
 // restoredData and restoredGroup bring a copy of the past into force.
 var (
@@ -29,3 +33,13 @@ var (
 		},
 	}
 )
+
+// RestoresLost gives up restores that a failover has overtaken. The node with the copy may be gone, and cannot say so itself.
+func RestoresLost(s *fsm.State) (out []fsm.Command) {
+	for _, id := range s.GroupIDs() {
+		if g := s.Groups[id]; g.Restore != nil && !g.Restore.Final && g.Restore.Epoch != g.Epoch {
+			out = append(out, fsm.RestoreMove{Group: id, ID: g.Restore.ID, Failed: fmt.Sprintf("group %d has elected a primary meanwhile; restore again", id)})
+		}
+	}
+	return out
+}

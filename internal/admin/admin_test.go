@@ -37,7 +37,7 @@ func TestSettingsRoundTrip(t *testing.T) {
 	}
 	// Shown, and so read back, where nobody has set another.
 	want.SickAfter, want.SickCooldown = want.Patience(), want.Cooldown()
-	want.Backups = fsm.Backups{At: want.Backups.Daily(), Full: want.Backups.FullEvery(), Keep: want.Backups.Kept()}
+	want.Backups = fsm.Backups{At: want.Backups.Daily(), Full: want.Backups.FullEvery(), Keep: want.Backups.Kept(), Points: want.Backups.PointEvery()}
 	if diff := cmp.Diff(want, got); diff != "" {
 		t.Error("a setting is missing:", diff)
 	}
@@ -48,7 +48,7 @@ func TestSettingsRefuse(t *testing.T) {
 		"ttl", "ttl=3s", "ttl=5", "ttl=", "tll=5s", "maximum_lag=-1", "maximum_lag=1.5MB", "maximum_lag=99999999999TB", "leader_avoid=perhaps", "databases=,", "databases=a,a",
 		"databases=postgres", "databases=a;b", "default_mode=sync", "degrade_after=1ms",
 		"backup=barman", "backup=backup.sh", "backup=", "backup_name=shop", "backup_name=%g-%g", "backup_name=%x-%g", "backup_name=a/%g", "backup_at=25:00", "backup_at=1", "backup_at=",
-		"backup_full_every=1m", "backup_keep=0", "backup_keep=many", "restore_test_every=1s", "restore_test_every=weekly",
+		"backup_full_every=1m", "backup_keep=0", "backup_keep=many", "restore_test_every=1s", "restore_test_every=weekly", "restore_point_every=0s", "restore_point_every=1500ms",
 	} {
 		s := fsm.DefaultSettings()
 		if err := admin.SetSetting(&s, bad); err == nil {

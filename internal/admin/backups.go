@@ -14,6 +14,7 @@ const CallBackups = "backups"
 // What a tool can be asked for.
 const (
 	BackupsCheck  = "check"  // whether it is there, and its repository ready for this group
+	BackupsPoint  = "point"  // of the Raft leader: to write a restore point in all groups
 	BackupsList   = "list"   // what the repository has
 	BackupsVerify = "verify" // whether all of that is whole
 )
@@ -22,10 +23,13 @@ const (
 type BackupsRequest struct {
 	Do string      `json:"do"`
 	By fsm.Backups `json:"by,omitzero"` // settings to check before they are in force; zero: those in force
+
+	Name string `json:"name,omitempty"` // of a restore point
 }
 
 // BackupsAnswer is the answer.
 type BackupsAnswer struct {
+	Point    fsm.Point    `json:"point,omitzero"`
 	Kept     []fsm.Backup `json:"kept,omitempty"`
 	Problems []string     `json:"problems,omitempty"`
 }
@@ -45,4 +49,27 @@ func (c *Client) Backups(ctx context.Context, n fsm.Node, r BackupsRequest) (a B
 		return a, fmt.Errorf("%s: %w", n.Name, err)
 	}
 	return a, nil
+}
+
+func pointEvery() Setting {
+	return Setting{
+		"restore_point_every", "a Citus cluster writes a restore point as often, and can be restored to these only; off: only with 'matriarch backup point'",
+		func(s fsm.Settings) string {
+			if s.Backups.PointEvery() == 0 {
+				return off
+			}
+			return s.Backups.PointEvery().String()
+		},
+		func(s *fsm.Settings, v string) error {
+			d, err := time.ParseDuration(v)
+			switch {
+			case v == off:
+				d = -1
+			case err != nil || d < time.Second || d > 24*time.Hour || d%time.Second != 0:
+				return fmt.Errorf("%q: write whole seconds from 1s to 24h, or off", v)
+			}
+			s.Backups.Points = d
+			return nil
+		},
+	}
 }

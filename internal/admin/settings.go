@@ -129,6 +129,7 @@ func backupSettings() []Setting {
 				return nil
 			},
 		},
+		pointEvery(),
 		orOff(duration("restore_test_every", "a standby tries a restore as often, beside its data; off: only with 'matriarch backup test'", time.Hour, 366*24*time.Hour, func(s *fsm.Settings) *time.Duration { return &s.Backups.Test }), func(s *fsm.Settings) *time.Duration { return &s.Backups.Test }),
 	}
 }

@@ -62,6 +62,7 @@ type Archiver struct {
 	at      fsm.Archived  // what this primary knows to be there
 	behind  pgmanager.Unarchived
 	lacks   lack
+	missed  lack   // by a copy of the past
 	size    uint64 // of a segment, in bytes; 0: not known yet
 }
 

@@ -66,7 +66,15 @@ func (a *Archiver) past(ctx context.Context, r request) answer {
 	for {
 		err = keeper.Get(ctx, r.Name, to)
 		if err == nil {
+			a.set(func() {
+				if f.End == a.missed.end { // PostgreSQL tries newer timelines first
+					a.missed = lack{}
+				}
+			})
 			return answer{}
+		}
+		if errors.Is(err, backup.ErrMissing) && f.Kind == fsm.Segment && g.Archived.Has(f.Timeline, f.End) {
+			a.set(func() { a.missed = lack{end: f.End, name: r.Name} })
 		}
 		if errors.Is(err, backup.ErrMissing) || ctx.Err() != nil {
 			return answer{failed, err.Error()}
@@ -78,6 +86,12 @@ func (a *Archiver) past(ctx context.Context, r request) answer {
 		case <-time.After(tendEvery):
 		}
 	}
+}
+
+// Missed names, and forgets, the segment that a copy of the past asked for in vain although it was archived; empty: none.
+func (a *Archiver) Missed() (name string) {
+	a.set(func() { name, a.missed = a.missed.name, lack{} })
+	return name
 }
 
 // missing notes what is in the archive under no timeline: PostgreSQL asks for the newest first, and begins anew when none is there.

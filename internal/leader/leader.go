@@ -4,6 +4,7 @@ import (
 	"context"
 	"log/slog"
 	"maps"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -47,6 +48,7 @@ type Leader struct {
 	meta    chan struct{}
 	plans   atomic.Pointer[map[fsm.GroupID]Decision]
 	report  atomic.Pointer[MetadataReport]
+	noPoint atomic.Pointer[string]
 	left    []string  // databases that were listed before; keepMetadata's own, as is the next
 	awaited fsm.Epoch // of the last new primary whose rows were written ahead
 }
@@ -203,7 +205,7 @@ func (t *term) look(ctx context.Context) (busy bool) {
 		t.commit(ctx, end)
 	}
 	silent := func(n fsm.NodeID) bool { ago, ok := t.lead.Heard(n); return ok && ago > lostAfter }
-	for _, c := range append(decide.BackupsDue(s, time.Now()), decide.RestoreTestsDue(s, time.Now(), silent)...) {
+	for _, c := range slices.Concat(decide.BackupsDue(s, time.Now()), decide.RestoreTestsDue(s, time.Now(), silent), decide.RestoresLost(s)) {
 		t.commit(ctx, c)
 	}
 	return busy

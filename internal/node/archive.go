@@ -33,10 +33,10 @@ type keeper struct {
 	pg   *pgmanager.Manager
 	self fsm.NodeID
 
-	mu   sync.Mutex
-	of   fsm.Backups // that tool was made for
-	name string
-	tool backup.Tool
+	mu     sync.Mutex
+	of     fsm.Backups // that tool was made for
+	server backup.Server
+	tool   backup.Tool
 }
 
 // Tool is the cluster's backup tool for this node's server; nil: there is none.
@@ -46,17 +46,24 @@ func (k *keeper) Tool(s *fsm.State) (backup.Tool, error) {
 		return nil, nil //nolint:nilnil // as said above
 	}
 	name := s.RepositoryName(s.Nodes[k.self].Group)
+	dir := k.cfg.DataDir
+	if r := s.Groups[s.Nodes[k.self].Group].Restore; r != nil && r.Down && r.Node == k.self { // tools read pg_control, which may be lost
+		var err error
+		if dir, err = k.pg.InPast("."); err != nil {
+			return nil, err
+		}
+	}
+	server := backup.Server{Name: name, DataDir: dir, SocketDir: k.cfg.SocketDir, Port: k.cfg.Port, User: k.cfg.Superuser, Full: b.Kept()}
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	if k.tool != nil && k.of == b && k.name == name {
+	if k.tool != nil && k.of == b && k.server == server {
 		return k.tool, nil
 	}
-	server := backup.Server{Name: name, DataDir: k.cfg.DataDir, SocketDir: k.cfg.SocketDir, Port: k.cfg.Port, User: k.cfg.Superuser, Full: b.Kept()}
 	t, err := backup.New(b.Tool, server, k.pg)
 	if err != nil {
 		return nil, err
 	}
-	k.of, k.name, k.tool = b, name, t
+	k.of, k.server, k.tool = b, server, t
 	return t, nil
 }
 

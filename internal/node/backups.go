@@ -35,6 +35,8 @@ func (s source) Backups(ctx context.Context, r admin.BackupsRequest) (a admin.Ba
 		if err == nil {
 			_, err = t.List(ctx)
 		}
+	case admin.BackupsPoint:
+		a.Point, err = n.namePoint(ctx, r.Name)
 	case admin.BackupsList:
 		a.Kept, err = t.List(ctx)
 	case admin.BackupsVerify:

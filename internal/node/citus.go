@@ -20,10 +20,13 @@ import (
 
 // openCitus makes the pool of sessions that the metadata is kept with; none without Citus.
 func (n *node) openCitus(pg pgmanager.Config) {
-	if !pg.Citus {
-		return
+	if pg.Citus {
+		n.citus = n.newPool(pg)
 	}
-	n.citus = citus.NewPool(citus.Config{User: pg.Superuser, Secret: n.pg.Password, TLS: n.pg.TLSPaths(), Files: n.pg.Account().Do, Access: func() pgconf.Security {
+}
+
+func (n *node) newPool(pg pgmanager.Config) *citus.Pool {
+	return citus.NewPool(citus.Config{User: pg.Superuser, Secret: n.pg.Password, TLS: n.pg.TLSPaths(), Files: n.pg.Account().Do, Access: func() pgconf.Security {
 		if !pg.TLS {
 			return pgconf.Passwords
 		}

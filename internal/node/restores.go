@@ -4,12 +4,18 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
+	"github.com/jackc/pgx/v5"
+
+	"matriarch/citus"
 	"matriarch/fsm"
 	"matriarch/internal/admin"
 	"matriarch/internal/backup"
+	"matriarch/internal/leader"
 	"matriarch/pgmanager"
+	"matriarch/transport"
 )
 
 // makeRestores makes the copies of the past that the state gives to this node, until ctx ends. An agent that was restarted meanwhile begins anew.
@@ -68,7 +74,7 @@ func (n *node) makeRestore(ctx context.Context, r *fsm.Restore) {
 // restoreHere is the copy that this node is to make; nil: none.
 func (n *node) restoreHere() *fsm.Restore {
 	r := n.consensus.State().Groups[n.group()].Restore
-	if r == nil || r.Node != n.id.NodeID || r.Final {
+	if r == nil || r.Node != n.id.NodeID || r.Ready {
 		return nil
 	}
 	return r
@@ -77,16 +83,72 @@ func (n *node) restoreHere() *fsm.Restore {
 // goesOn reports whether a copy can still come to something. A former primary may have to be cloned itself.
 func (n *node) goesOn(r *fsm.Restore) bool {
 	now, s := n.restoreHere(), n.consensus.State()
-	return now != nil && now.ID == r.ID && s.Groups[n.group()].Epoch == r.Epoch && n.primaryHere(s)
+	return now != nil && now.ID == r.ID && s.Groups[n.group()].Epoch == r.Epoch && (r.Down || n.primaryHere(s))
 }
 
 func (n *node) makePast(ctx context.Context, r fsm.Restore) error {
-	s := n.consensus.State()
-	g := s.Groups[n.group()]
-	if !n.primaryHere(s) || g.Epoch != r.Epoch {
-		return fmt.Errorf("group %d has another primary, or timeline, than when the restore began: restore again", g.ID)
+	if !n.goesOn(&r) {
+		return fmt.Errorf("group %d has another primary, or timeline, than when the restore began: restore again", n.group())
 	}
-	const waits = "waiting until the archive has the log up to now"
+	if !r.Down {
+		if err := n.archiveAll(ctx); err != nil {
+			return err
+		}
+	}
+	s := n.consensus.State()
+	p := pgmanager.Past{ID: r.ID, To: r.To, Point: r.Point}
+	if r.Latest {
+		p.To, p.Least = time.Time{}, s.Groups[n.group()].Archived.LSN
+	}
+	if s.Cluster.Settings.Citus {
+		p.Settle = func(ctx context.Context, c *pgx.Conn) error { return settleCitus(ctx, c, s) }
+	}
+	return n.copyPast(ctx, p, r.Since, "")
+}
+
+// settleCitus makes a database of the copy fit the cluster as it will be after the restore.
+func settleCitus(ctx context.Context, c *pgx.Conn, s *fsm.State) error {
+	if !slices.Contains(s.Cluster.Settings.Databases, c.Config().Database) {
+		return nil
+	}
+	primaries := map[fsm.GroupID]citus.Addr{}
+	for id, g := range s.Groups {
+		if g.Restore == nil {
+			continue
+		}
+		addr, err := citus.ParseAddr(s.Nodes[g.Restore.Node].Postgres)
+		if err != nil {
+			return err
+		}
+		primaries[id] = addr
+	}
+	if err := citus.AfterRestore(ctx, c); err != nil {
+		return err
+	}
+	return citus.Readdress(ctx, c, primaries)
+}
+
+// namePoint writes a person's restore point.
+func (n *node) namePoint(ctx context.Context, name string) (fsm.Point, error) {
+	l := n.leading.Load()
+	if l == nil {
+		return fsm.Point{}, &transport.Error{Code: transport.CodeNotLeader, Message: "this node is not the Raft leader"}
+	}
+	if err := n.consensus.State().MayNamePoint(name); err != nil {
+		return fsm.Point{}, err
+	}
+	pool := n.citus
+	if pool == nil {
+		pool = n.newPool(n.keeper.cfg)
+		defer pool.Close()
+	}
+	now := time.Now()
+	return leader.WritePoint(ctx, leadership{*l}, pool, fsm.Point{Name: name, From: now, At: now.Add(fsm.PointLimit)})
+}
+
+// archiveAll returns when the archive has all WAL that the primary has written until now.
+func (n *node) archiveAll(ctx context.Context) error {
+	const waits = "waiting until the archive has the WAL up to now"
 	n.say(waits)
 	tl, end, err := n.pg.EndLog(ctx)
 	if err != nil {
@@ -102,7 +164,7 @@ func (n *node) makePast(ctx context.Context, r fsm.Restore) error {
 	if err != nil {
 		return fmt.Errorf("wait until the archive has the log up to %s: %w", end, err)
 	}
-	return n.copyPast(ctx, pgmanager.Past{ID: r.ID, To: r.To, Point: r.Point}, r.To, "")
+	return nil
 }
 
 func (n *node) say(line string) { n.backup.Store(&line) }
@@ -131,10 +193,14 @@ func (n *node) copyPast(ctx context.Context, p pgmanager.Past, before time.Time,
 	p.Timeline, p.Size = last.Timeline, from.Size
 	p.Unpack = func(ctx context.Context, dir, wal string, spaces map[string]string) error {
 		err := t.Restore(ctx, from.Label, backup.Place{Dir: dir, WAL: wal, Spaces: spaces})
-		n.say(doing + "replaying the log up to " + before.UTC().Format(time.DateTime) + " UTC")
+		n.say(doing + "replaying the archived WAL")
 		return err
 	}
+	n.archive.Missed()
 	if err := n.pg.MakePast(ctx, p); err != nil {
+		if name := n.archive.Missed(); name != "" && ctx.Err() == nil {
+			return fmt.Errorf("WAL segment %s of group %d is missing from the archive: put it back, or choose a target before it or after a later backup; 'matriarch backup verify' looks for more", name, g.ID)
+		}
 		return fmt.Errorf("backup %s: %w", from.Label, err)
 	}
 	return nil

@@ -41,9 +41,9 @@ func (n *node) testRestore(ctx context.Context, t fsm.RestoreTest) {
 func (n *node) tryPast(ctx context.Context, t fsm.RestoreTest) error {
 	const doing = "restore test: "
 	end := n.consensus.State().Groups[n.group()].Archived.LSN
-	if err := n.copyPast(ctx, pgmanager.Past{ID: t.ID}, time.Now(), doing); err != nil {
+	if err := n.copyPast(ctx, pgmanager.Past{ID: t.ID, Least: end}, time.Now(), doing); err != nil {
 		return err
 	}
 	n.say(doing + "checking the copy")
-	return n.pg.CheckPast(ctx, end)
+	return n.pg.CheckPast(ctx)
 }

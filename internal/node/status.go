@@ -34,7 +34,7 @@ func (s source) Status(context.Context) view.Status {
 	waits := n.archive.Behind()
 	st.Log = view.Log{Files: len(waits.Names), Since: waits.Oldest}
 	if st.Raft.Leads {
-		st.Metadata = n.leader.MetadataReport()
+		st.Metadata, st.NoPoint = n.leader.MetadataReport(), n.leader.NoPoint()
 		st.Heard = n.heard(st.State)
 	} else {
 		st.Missed = n.agent.Missed()

@@ -141,11 +141,11 @@ CREATE FUNCTION citus_standin.local_group() RETURNS int LANGUAGE sql STABLE AS
 CREATE FUNCTION citus_standin.node_options(node int) RETURNS TABLE (keyword text, value text) LANGUAGE sql STABLE AS $$
     SELECT DISTINCT ON (o.keyword) o.keyword, o.value FROM (
         SELECT 1, k.keyword, k.value FROM pg_catalog.pg_dist_poolinfo p, citus_standin.keywords(p.poolinfo) k WHERE p.nodeid = node
-        UNION ALL SELECT 2, k.keyword, k.value FROM citus_standin.keywords(current_setting('citus.node_conninfo')) k
+        UNION ALL SELECT 2, k.keyword, k.value FROM citus_standin.keywords(coalesce(current_setting('citus.node_conninfo', true), '')) k
         UNION ALL SELECT 3, v.keyword, v.value FROM pg_catalog.pg_dist_node n, LATERAL (VALUES
             ('host', n.nodename), ('port', n.nodeport::text), ('dbname', current_database()::text),
             ('application_name', 'citus_internal gpid=%p'),
-            ('connect_timeout', greatest(2, ceil(extract(epoch FROM current_setting('citus.node_connection_timeout')::interval)))::text)
+            ('connect_timeout', greatest(2, ceil(extract(epoch FROM current_setting('citus.node_connection_timeout', true)::interval)))::text)
         ) v(keyword, value) WHERE n.nodeid = node
     ) o(rank, keyword, value) ORDER BY o.keyword, o.rank $$;
 
@@ -241,6 +241,8 @@ CREATE TRIGGER pg_dist_node_trigger BEFORE INSERT OR UPDATE ON citus.pg_dist_nod
     FOR EACH ROW EXECUTE FUNCTION citus_standin.check_node_row();
 CREATE TRIGGER refresh_servers AFTER INSERT OR UPDATE ON citus.pg_dist_node
     FOR EACH STATEMENT EXECUTE FUNCTION citus_standin.refresh_servers();
+-- Citus goes by the rows however they were written, also in a restored copy that has not loaded the library.
+ALTER TABLE citus.pg_dist_node ENABLE ALWAYS TRIGGER refresh_servers;
 CREATE TRIGGER refresh_servers AFTER INSERT OR UPDATE OR DELETE ON citus.pg_dist_authinfo
     FOR EACH STATEMENT EXECUTE FUNCTION citus_standin.refresh_servers();
 CREATE TRIGGER refresh_servers AFTER INSERT OR UPDATE OR DELETE ON citus.pg_dist_poolinfo

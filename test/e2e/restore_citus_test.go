@@ -5,9 +5,8 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
-	"os"
-	"path/filepath"
 	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -15,6 +14,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"matriarch/fsm"
 	"matriarch/internal/view"
 	"matriarch/pgmanager/pgtest"
 	"matriarch/test/harness/cluster"
@@ -24,6 +24,12 @@ import (
 // withBackups has two groups of two nodes whose log and backups pgBackRest keeps.
 func withBackups(t *testing.T) *cluster.Cluster {
 	t.Helper()
+	return backedUp(t, []string{"w1", "w2"})
+}
+
+// backedUp has a coordinator of two nodes and these worker groups, each with a backup.
+func backedUp(t *testing.T, workers ...[]string) *cluster.Cluster {
+	t.Helper()
 	needsPgBackRest(t)
 	turn.Long(t)
 	t.Parallel()
@@ -31,12 +37,12 @@ func withBackups(t *testing.T) *cluster.Cluster {
 	c.Flags = []string{"--pg-bin", pgtest.Bin()}
 	c.Bootstrap("n1")
 	c.Join(0, "n2")
-	c.Join(1, "w1", "w2")
-	c.WaitHealthy()
-	if r := c.Nodes[0].CLI("config", "set", "backup=pgbackrest"); r.Code != 0 {
-		t.Fatalf("%s%s", r.Out, r.Err)
+	for i, names := range workers {
+		c.Join(i+1, names...)
 	}
-	c.WaitState("both groups have a backup", func(st view.Status) error {
+	c.WaitHealthy()
+	mustRun(t, c.Nodes[0], "config", "set", "backup=pgbackrest", "restore_point_every=3s")
+	c.WaitState("all groups have a backup", func(st view.Status) error {
 		for id, g := range st.State.Groups {
 			if len(g.Backups.Kept) == 0 {
 				return fmt.Errorf("group %d: none yet: %+v", id, g.Backups)
@@ -47,107 +53,230 @@ func withBackups(t *testing.T) *cluster.Cluster {
 	return c
 }
 
-// waitPoint waits for a restore point of all groups after a time.
+// waitPoint waits for a restore point of all groups that has everything up to a time.
 func waitPoint(c *cluster.Cluster, after time.Time) (at time.Time) {
 	c.T.Helper()
 	c.WaitState("a restore point of all groups", func(st view.Status) error {
-		if all := st.State.Points; len(all) > 0 && all[len(all)-1].To.After(after) {
-			at = all[len(all)-1].To
-			return nil
+		p, _ := st.State.PointBefore(time.Now())
+		if at = p.At; !p.From.After(after) {
+			return fmt.Errorf("none after %s: %s %+v", after, st.NoPoint, st.State.Points)
 		}
-		return fmt.Errorf("none after %s: %+v", after, st.State.Points)
+		return nil
 	})
 	return at
 }
 
-// TestRestoreTogether: the groups of a Citus cluster go back to one restore point, and none of them alone.
+// namePoint repeats the command, which gives up when the machine is too busy.
+func namePoint(c *cluster.Cluster, name string) {
+	c.T.Helper()
+	c.Eventually("restore point "+name, func() error {
+		if r := c.Nodes[0].CLI("backup", "point", name); r.Code != 0 && !strings.Contains(r.Err, "exists since") {
+			return errors.New(r.Err)
+		}
+		return nil
+	})
+}
+
+// TestRestoreTogether: the groups of a Citus cluster go back to one restore point, none of them alone, and the first query finds the primaries of now.
 func TestRestoreTogether(t *testing.T) {
 	c := withBackups(t)
-	primaries := func() []*cluster.Node { return []*cluster.Node{c.WaitPrimary(0), c.WaitPrimary(1)} }
-	for _, p := range primaries() {
-		p.Exec("postgres", "CREATE TABLE kept AS SELECT 1 AS n")
-	}
+	c.WaitPrimary(0).Exec(cluster.Database, "CREATE TABLE kept (n int)", "SELECT create_distributed_table('kept', 'n')", "INSERT INTO kept SELECT generate_series(1, 100)")
 	at := waitPoint(c, time.Now())
-	later := time.Now() // which stands for the last point before it
-	for _, p := range primaries() {
-		p.Exec("postgres", "DROP TABLE kept")
-	}
+	later := time.Now().Format(time.RFC3339Nano) // which stands for the last point before it
+	c.WaitPrimary(0).Exec(cluster.Database, "DELETE FROM kept")
+	failOver(c, 1)
 	if r := c.Nodes[0].CLI("restore", "--group", "1", "--to", at.Format(time.RFC3339), "--yes"); r.Code == 0 {
 		t.Errorf("one group went back alone: %s", r.Out)
 	}
-	if r := c.Nodes[0].CLI("restore", "--to", later.Format(time.RFC3339), "--yes"); r.Code != 0 {
-		t.Fatalf("restore: exit %d %s%s", r.Code, r.Out, r.Err)
-	}
+	mustRun(t, c.Nodes[0], "restore", "--to", later, "--yes")
+	wantNumber(t, c.WaitPrimary(0), "SELECT count(*) FROM kept", 100)
 	c.WaitHealthy()
-	for _, p := range primaries() {
-		if n, err := cluster.Query[int](p, "postgres", "SELECT n FROM kept"); err != nil || n != 1 {
-			t.Errorf("%s: %d, %v", p.Name, n, err)
+	c.WaitPrimary(0).Exec(cluster.Database, "INSERT INTO kept SELECT generate_series(1, 100)")
+}
+
+// TestRestoreInterrupted: whatever dies at whichever step, all groups have the old data afterwards, or all the restored data.
+func TestRestoreInterrupted(t *testing.T) {
+	c := withBackups(t)
+	each := func(sql string) {
+		for g := range 2 {
+			c.WaitPrimary(g).Exec("postgres", sql)
+		}
+	}
+	each("CREATE TABLE age AS SELECT 'past' AS era")
+	namePoint(c, "past")
+	steps := []struct {
+		name    string
+		reached func(fsm.Group) bool
+	}{
+		{"copying", func(fsm.Group) bool { return true }},
+		{"final", func(g fsm.Group) bool { return g.Restore == nil || g.Restore.Final }},
+		{"in place", func(g fsm.Group) bool { return g.Restore == nil }},
+	}
+	for _, step := range steps {
+		for _, victim := range []string{"agent", "leader", "host"} {
+			c.Run(victim+" dies, "+step.name, func(t *testing.T) {
+				each("UPDATE age SET era = 'present'")
+				dropSetAside(c)
+				n, before := c.WaitPrimary(1), time.Now()
+				if victim == "leader" {
+					n = c.Leader()
+				}
+				var command sync.WaitGroup
+				command.Go(func() { c.Nodes[0].CLI("restore", "--to", "past", "--yes") })
+				c.WaitState(step.name, func(st view.Status) error {
+					g := st.State.Groups[1]
+					if begun := g.Restore != nil || g.LastRestore != nil && g.LastRestore.At.After(before); !begun || !step.reached(g) {
+						return errors.New("not yet")
+					}
+					return nil
+				})
+				if victim == "host" {
+					n.PowerOff()
+				} else {
+					n.Kill9(cluster.Agent)
+				}
+				if victim == "host" && step.name == "copying" {
+					command.Wait() // it ends without that host
+				}
+				n.Start()
+				command.Wait()
+				c.WaitHealthy()
+				allOfOneAge(c, step.name != "copying")
+			})
 		}
 	}
 }
 
-// TestTransfers: money goes from shard to shard through the coordinator and through the workers, and none is made or lost by going back.
-func TestTransfers(t *testing.T) {
-	needsRealCitus(t)
-	c := withBackups(t)
-	const accounts, each = 200, 100
-	coordinator := c.WaitPrimary(0)
-	coordinator.Exec(cluster.Database, "CREATE TABLE accounts (id int PRIMARY KEY, balance int NOT NULL)", "SELECT create_distributed_table('accounts', 'id', shard_count => 16)",
-		fmt.Sprintf("INSERT INTO accounts SELECT n, %d FROM generate_series(1, %d) n", each, accounts))
-	ctx, stop := context.WithCancel(t.Context())
-	var clients sync.WaitGroup
-	var done atomic.Int64
-	for _, n := range []*cluster.Node{coordinator, coordinator, c.WaitPrimary(1)} {
-		clients.Go(func() {
-			conn, err := n.Connect(ctx, cluster.Database)
-			if err != nil {
-				t.Error(err)
-				return
-			}
-			defer conn.Close(context.WithoutCancel(ctx))
-			for ctx.Err() == nil {
-				from, to, sum := 1+rand.IntN(accounts), 1+rand.IntN(accounts), rand.IntN(10)
-				err := pgx.BeginFunc(ctx, conn, func(tx pgx.Tx) error {
-					_, err := tx.Exec(ctx, "UPDATE accounts SET balance = balance - $2 WHERE id = $1", min(from, to), sum)
-					if err == nil {
-						_, err = tx.Exec(ctx, "UPDATE accounts SET balance = balance + $2 WHERE id = $1", max(from, to), sum)
-					}
-					return err
-				})
-				if err == nil {
-					done.Add(1)
-				}
-			}
-		})
+func allOfOneAge(c *cluster.Cluster, final bool) {
+	c.T.Helper()
+	want, failed := "past", c.GroupState(0).LastRestore.Failed
+	if failed != "" && !final {
+		want = "present"
 	}
-	var points []time.Time
-	for at := time.Now(); len(points) < 3; {
-		at = waitPoint(c, at)
-		points = append(points, at)
-	}
-	stop()
-	clients.Wait()
-	t.Logf("%d transfers", done.Load())
-	for _, at := range slices.Backward(points) { // each is before the last restore
-		for _, n := range c.Nodes { // as the restore would ask for
-			aside, err := filepath.Glob(n.DataDir() + ".set-aside-*")
-			for _, dir := range aside {
-				err = errors.Join(err, os.RemoveAll(dir))
-			}
-			if err != nil {
-				t.Fatal(err)
-			}
-		}
-		if r := c.Nodes[0].CLI("restore", "--to", at.Format(time.RFC3339), "--yes"); r.Code != 0 {
-			t.Fatalf("restore to %s: exit %d %s%s", at, r.Code, r.Out, r.Err)
-		}
-		c.WaitHealthy()
-		c.Eventually("no money was made or lost", func() error {
-			sum, err := cluster.Query[int](c.WaitPrimary(0), cluster.Database, "SELECT sum(balance) FROM accounts")
-			if err == nil && sum != accounts*each {
-				err = fmt.Errorf("%d instead of %d", sum, accounts*each)
+	c.T.Logf("the %s %s", want, failed)
+	for _, n := range c.Nodes {
+		c.Eventually(n.Name+" has the data of the "+want, func() error {
+			got, err := cluster.Query[string](n, "postgres", "TABLE age")
+			if err == nil && got != want {
+				err = errors.New(got)
 			}
 			return err
 		})
 	}
+}
+
+const bankAccounts, bankBalance = 200, 100
+
+func openBank(c *cluster.Cluster) {
+	c.WaitPrimary(0).Exec(cluster.Database,
+		"CREATE TABLE accounts (id int PRIMARY KEY, balance int NOT NULL)", "SELECT create_distributed_table('accounts', 'id', shard_count => 8)",
+		fmt.Sprintf("INSERT INTO accounts SELECT n, %d FROM generate_series(1, %d) n", bankBalance, bankAccounts),
+		"CREATE TABLE rates AS SELECT 0 AS n", "SELECT create_reference_table('rates')")
+}
+
+// transfer moves money between two accounts, which mostly lie in different groups.
+func transfer(ctx context.Context, conn *pgx.Conn) error {
+	from, to, sum := 1+rand.IntN(bankAccounts), 1+rand.IntN(bankAccounts), 1+rand.IntN(10)
+	return pgx.BeginFunc(ctx, conn, func(tx pgx.Tx) error {
+		_, err := tx.Exec(ctx, "UPDATE accounts SET balance = balance - $2 WHERE id = $1", min(from, to), sum)
+		if err == nil {
+			_, err = tx.Exec(ctx, "UPDATE accounts SET balance = balance + $2 WHERE id = $1", max(from, to), sum)
+		}
+		return err
+	})
+}
+
+// teller works at one node whenever that takes writes.
+func teller(ctx context.Context, n *cluster.Node, done *atomic.Int64) {
+	again := time.NewTicker(500 * time.Millisecond)
+	defer again.Stop()
+	for ; ctx.Err() == nil; <-again.C {
+		conn, err := n.Connect(ctx, cluster.Database)
+		if err != nil {
+			continue
+		}
+		for transfer(ctx, conn) == nil {
+			if done.Add(1)%20 == 0 {
+				_, _ = conn.Exec(ctx, "UPDATE rates SET n = n + 1")
+			}
+		}
+		_ = conn.Close(context.WithoutCancel(ctx))
+	}
+}
+
+// TestTransfers: money goes from shard to shard through the coordinator and the workers while each of them fails over. At ten random restore points
+// the very first query finds all of it.
+func TestTransfers(t *testing.T) {
+	needsRealCitus(t)
+	c := backedUp(t, []string{"w1", "w2"}, []string{"x1", "x2"})
+	openBank(c)
+	mustRun(t, c.Nodes[0], "config", "set", "restore_point_every=1s")
+	ctx, stop := context.WithCancel(t.Context())
+	defer stop()
+	var clients sync.WaitGroup
+	var done atomic.Int64
+	for _, n := range c.Nodes {
+		clients.Go(func() { teller(ctx, n, &done) })
+	}
+	first := waitPoint(c, time.Now())
+	for _, g := range []int{1, 0, 2} {
+		failOver(c, g)
+		for range 3 {
+			waitPoint(c, time.Now())
+		}
+	}
+	var points []time.Time
+	s := c.State()
+	for p, ok := s.PointBefore(time.Now()); ok && !p.At.Before(first); p, ok = s.PointBefore(p.At.Add(-1)) {
+		points = append(points, p.At)
+	}
+	stop()
+	clients.Wait()
+	t.Logf("%d transfers, %d restore points", done.Load(), len(points))
+	for _, i := range slices.Sorted(slices.Values(rand.Perm(len(points))[:10])) { // each is before the last restore
+		dropSetAside(c)
+		mustRun(t, c.Nodes[0], "restore", "--to", points[i].Format(time.RFC3339), "--yes")
+		rate, err := cluster.Query[int](c.WaitPrimary(0), cluster.Database, "TABLE rates")
+		if err != nil {
+			t.Fatal(err)
+		}
+		for g := range 3 {
+			p := c.WaitPrimary(g)
+			wantNumber(t, p, "SELECT sum(balance) FROM accounts", bankAccounts*bankBalance)
+			wantNumber(t, p, "TABLE rates", rate) // each node reads its own copy
+		}
+		t.Logf("%s: the reference table is at %d", points[i].Format(time.TimeOnly), rate)
+		c.WaitHealthy()
+	}
+}
+
+// TestRestoreDuringMove: a shard move that was under way at the restore point is over afterwards, leaves nothing behind, and can be made again.
+func TestRestoreDuringMove(t *testing.T) {
+	needsRealCitus(t)
+	c := backedUp(t, []string{"w1"}, []string{"x1"})
+	openBank(c)
+	p := c.WaitPrimary(0)
+	reader, err := p.Connect(t.Context(), cluster.Database)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer reader.Close(t.Context())
+	// A move waits for writers before its last step.
+	if _, err := reader.Exec(t.Context(), "BEGIN; SELECT lock_shard_metadata(5, array_agg(shardid)) FROM pg_dist_shard WHERE logicalrelid = 'accounts'::regclass"); err != nil {
+		t.Fatal(err)
+	}
+	const start = "SELECT citus_rebalance_start(drain_only => true)"
+	p.Exec(cluster.Database, "SELECT citus_set_node_property(nodename, nodeport, 'shouldhaveshards', false) FROM pg_dist_node WHERE groupid = 1", start)
+	waitNumber(c, c.WaitPrimary(2), "SELECT count(*) FROM pg_subscription", 1)
+	namePoint(c, "moving")
+	mustRun(t, p, "restore", "--to", "moving", "--yes")
+	p = c.WaitPrimary(0)
+	wantNumber(t, p, "SELECT count(*) FROM pg_dist_background_job WHERE state <> 'cancelled'", 0)
+	wantNumber(t, c.WaitPrimary(2), "SELECT count(*) FROM pg_subscription WHERE subenabled", 0)
+	wantNumber(t, p, "SELECT sum(balance) FROM accounts", bankAccounts*bankBalance)
+	waitNumber(c, p, "SELECT count(*) FROM pg_dist_cleanup", 0)
+	c.WaitHealthy()
+	p.Exec(cluster.Database, start)
+	waitNumber(c, p, "SELECT count(*) FROM pg_dist_background_job WHERE state = 'finished'", 1)
+	wantNumber(t, p, "SELECT sum(balance) FROM accounts", bankAccounts*bankBalance)
 }

@@ -3,10 +3,13 @@ package e2e
 import (
 	"errors"
 	"fmt"
+	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 	"time"
 
+	"matriarch/internal/view"
 	"matriarch/test/harness/cluster"
 	"matriarch/test/harness/turn"
 )
@@ -55,17 +58,10 @@ func TestRestore(t *testing.T) {
 		}
 	}
 	undone("after the restore")
-	fail := func() {
-		p = c.WaitPrimary(0)
-		p.PowerOff()
-		c.WaitPrimary(0, p)
-		p.Start()
-		c.WaitHealthy()
-	}
-	fail()
+	failOver(c, 0)
 	undone("after a failover")
 	again := deleteAll(t, c.WaitPrimary(0))
-	fail()
+	failOver(c, 0)
 	p = c.WaitPrimary(0)
 	if r := p.CLI("restore", "--to", again, "--yes"); r.Code != 0 {
 		t.Fatalf("restore to a time before the last failover: exit %d %s%s", r.Code, r.Out, r.Err)
@@ -89,4 +85,129 @@ func deleteAll(t *testing.T, p *cluster.Node) string {
 	}
 	p.Exec(cluster.Database, "DELETE FROM accounts WHERE n > 10", "CREATE TABLE later AS SELECT 1")
 	return right.UTC().Format(time.RFC3339Nano)
+}
+
+// TestRestoreTargets: a name, a time at which the group was idle, and latest after the data directories of all nodes are lost. A missing segment is named and changes nothing.
+func TestRestoreTargets(t *testing.T) {
+	needsPgBackRest(t)
+	turn.Long(t)
+	c, nodes := three(t)
+	mustRun(t, nodes[0], "config", "set", "backup=pgbackrest")
+	waitBackups(c, 1)
+	add := func() { c.WaitPrimary(0).Exec(cluster.Database, "INSERT INTO marks VALUES (1)") }
+	restore := func(to string, rows int) {
+		t.Helper()
+		dropSetAside(c)
+		mustRun(t, nodes[0], "restore", "--to", to, "--yes")
+		wantNumber(t, c.WaitPrimary(0), "SELECT count(*) FROM marks", rows)
+		c.WaitHealthy()
+	}
+	c.WaitPrimary(0).Exec(cluster.Database, "CREATE TABLE marks AS SELECT 1")
+	namePoint(c, "one")
+	add()
+	restore("one", 1)
+	add()
+	restore(time.Now().Format(time.RFC3339Nano), 2)
+
+	add()
+	archived(c)
+	add()
+	segment := archived(c)
+	files, err := filepath.Glob(filepath.Join(os.Getenv("PGBACKREST_REPO1_PATH"), "archive", c.State().RepositoryName(0), "*", "*", segment+"-*"))
+	if err != nil || len(files) != 1 {
+		t.Fatal(files, err)
+	}
+	hidden := filepath.Join(os.Getenv("PGBACKREST_REPO1_PATH"), segment)
+	if err := os.Rename(files[0], hidden); err != nil {
+		t.Fatal(err)
+	}
+	dropSetAside(c)
+	for _, to := range []string{"latest", time.Now().Format(time.RFC3339Nano)} {
+		if r := nodes[0].CLI("restore", "--to", to, "--yes"); r.Code == 0 || !strings.Contains(r.Err, segment+" of group 0 is missing") {
+			t.Fatalf("to %s without %s: %+v", to, segment, r)
+		}
+	}
+	if err := os.Rename(hidden, files[0]); err != nil {
+		t.Fatal(err)
+	}
+
+	for _, n := range nodes {
+		n.PowerOff()
+	}
+	for _, n := range nodes {
+		if err := os.RemoveAll(n.DataDir()); err != nil {
+			t.Fatal(err)
+		}
+		n.Start()
+	}
+	c.WaitState("the lease is over", func(st view.Status) error {
+		if st.State.Groups[0].Held() {
+			return errors.New("not yet")
+		}
+		return nil
+	})
+	restore("latest", 4)
+	for range 2 {
+		failOver(c, 0)
+		wantNumber(t, c.WaitPrimary(0), "SELECT count(*) FROM marks", 4)
+	}
+}
+
+// archived ends the current segment of group 0, waits until the archive has it, and returns its name.
+func archived(c *cluster.Cluster) string {
+	c.T.Helper()
+	p := c.WaitPrimary(0)
+	name, err := cluster.Query[string](p, "postgres", "SELECT pg_walfile_name(pg_switch_wal())")
+	if err != nil {
+		c.T.Fatal(err)
+	}
+	waitNumber(c, p, "SELECT count(*) FROM pg_stat_archiver WHERE last_archived_wal >= '"+name+"'", 1)
+	return name
+}
+
+// failOver cuts the power of a group's primary, and brings that host back as a standby.
+func failOver(c *cluster.Cluster, group int) {
+	c.T.Helper()
+	p := c.WaitPrimary(group)
+	p.PowerOff()
+	c.WaitPrimary(group, p)
+	p.Start()
+	c.WaitHealthy()
+}
+
+// dropSetAside deletes what earlier restores have set aside, as the next one would demand.
+func dropSetAside(c *cluster.Cluster) {
+	c.T.Helper()
+	c.WaitState("nothing is set aside", func(st view.Status) (err error) {
+		for _, n := range c.Nodes {
+			aside, _ := filepath.Glob(n.DataDir() + ".set-aside-*")
+			for _, dir := range aside {
+				err = errors.Join(err, os.RemoveAll(dir))
+			}
+			if st.State.Nodes[n.ID()].Report.AsideFull {
+				err = errors.Join(err, errors.New(n.Name+" has not noticed"))
+			}
+		}
+		return err
+	})
+}
+
+func isNumber(n *cluster.Node, sql string, want int) error {
+	got, err := cluster.Query[int](n, cluster.Database, sql)
+	if err == nil && got != want {
+		err = fmt.Errorf("%d, want %d", got, want)
+	}
+	return err
+}
+
+func wantNumber(t *testing.T, n *cluster.Node, sql string, want int) {
+	t.Helper()
+	if err := isNumber(n, sql, want); err != nil {
+		t.Errorf("%s on %s: %v", sql, n.Name, err)
+	}
+}
+
+func waitNumber(c *cluster.Cluster, n *cluster.Node, sql string, want int) {
+	c.T.Helper()
+	c.Eventually(sql, func() error { return isNumber(n, sql, want) })
 }

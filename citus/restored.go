@@ -1,0 +1,60 @@
+package citus
+
+import (
+	"context"
+	"fmt"
+
+	"github.com/jackc/pgx/v5"
+
+	"matriarch/fsm"
+)
+
+// The functions here work on one database of a restored copy that has not loaded Citus and reaches no other server. They do nothing where Citus is not installed.
+
+// AfterRestore ends the shard moves that were under way: their replication slots are in no backup. Citus drops the half-copied shards itself, by pg_dist_cleanup.
+func AfterRestore(ctx context.Context, c *pgx.Conn) error {
+	const sql = `DO $$
+	DECLARE sub name;
+	BEGIN
+		IF to_regclass('pg_catalog.pg_dist_background_job') IS NULL THEN RETURN; END IF;
+		UPDATE pg_dist_background_task SET status = 'cancelled', pid = NULL, message = 'cancelled by a restore' WHERE status IN ('blocked', 'runnable', 'running', 'cancelling');
+		UPDATE pg_dist_background_job SET state = 'cancelled', finished_at = now() WHERE state IN ('scheduled', 'running', 'cancelling', 'failing');
+		FOR sub IN SELECT subname FROM pg_subscription s JOIN pg_database d ON d.oid = s.subdbid
+			WHERE datname = current_database() AND subname ~ '^citus_shard_(move|split)_subscription_' LOOP
+			EXECUTE format('ALTER SUBSCRIPTION %1$I DISABLE; ALTER SUBSCRIPTION %1$I SET (slot_name = NONE)', sub);
+		END LOOP;
+	END $$`
+	if _, err := c.Exec(ctx, sql); err != nil {
+		return fmt.Errorf("end interrupted shard moves: %w", err)
+	}
+	return nil
+}
+
+// Readdress points pg_dist_node at the servers that become the primaries, before a client or Citus' daemon can follow the addresses of the past. The leader registers
+// standbys again. It refuses data that needs a group which is not among them.
+func Readdress(ctx context.Context, c *pgx.Conn, primaries map[fsm.GroupID]Addr) error {
+	var installed bool
+	if err := c.QueryRow(ctx, "SELECT to_regclass('pg_catalog.pg_dist_node') IS NOT NULL").Scan(&installed); err != nil || !installed {
+		return err
+	}
+	rows, _ := c.Query(ctx, "SELECT groupid FROM pg_dist_node WHERE noderole = 'primary'")
+	groups, err := pgx.CollectRows(rows, pgx.RowTo[fsm.GroupID])
+	if err != nil {
+		return fmt.Errorf("read pg_dist_node: %w", err)
+	}
+	b := &pgx.Batch{}
+	b.Queue("DELETE FROM pg_dist_poolinfo WHERE nodeid IN (SELECT nodeid FROM pg_dist_node WHERE noderole <> 'primary')")
+	b.Queue("DELETE FROM pg_dist_node WHERE noderole <> 'primary'")
+	b.Queue("UPDATE pg_dist_node SET nodename = 'restoring-' || nodeid") // two groups may have exchanged their addresses
+	for _, g := range groups {
+		to, ok := primaries[g]
+		if !ok {
+			return fmt.Errorf("group %d was part of the cluster at that time and has been removed since: choose a later target, or make a new cluster with 'matriarch bootstrap --from-backup'", g)
+		}
+		b.Queue("UPDATE pg_dist_node SET nodename = $2, nodeport = $3 WHERE groupid = $1", int(g), to.Host, to.Port)
+	}
+	if err := c.SendBatch(ctx, b).Close(); err != nil {
+		return fmt.Errorf("write pg_dist_node: %w", err)
+	}
+	return nil
+}

@@ -1,0 +1,131 @@
+package fsm
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+)
+
+// RestorePart is what a restore does in one group.
+type RestorePart struct {
+	Restore
+
+	Group  GroupID
+	Backup Backup // that it starts from
+}
+
+// PlanRestore works out what a restore does in each group, or why it is refused. The dry run and the log go by the same plan.
+func (s *State) PlanRestore(c RestoreBegin, now time.Time) ([]RestorePart, error) {
+	groups := []GroupID{c.Group}
+	switch _, known := s.Groups[c.Group]; {
+	case !known:
+		return nil, fmt.Errorf("group %d is not known", c.Group)
+	case s.Cluster.Settings.Backups.Tool == "":
+		return nil, errors.New("backups are off: choose a tool (matriarch config set backup=pgbackrest)")
+	case c.To.After(now):
+		return nil, fmt.Errorf("%s is yet to come", c.To.UTC().Format(toSecond))
+	case s.Together() && !c.All:
+		return nil, fmt.Errorf("group %d belongs to a Citus cluster of %d groups, and alone would not fit the others any more: restore all of them, without --group", c.Group, len(s.Active()))
+	case s.Together():
+		groups = s.Active()
+	}
+	r, err := s.target(c, groups, now)
+	if err != nil {
+		return nil, err
+	}
+	r.ID, r.By, r.At = c.ID, c.By, now
+	var plan []RestorePart
+	for _, id := range groups {
+		g := s.Groups[id]
+		r.Epoch, r.Node, r.Down = g.Epoch, s.restorer(g, c.Silent), !g.Opened()
+		if err := s.mayRestore(g, r, c.To); err != nil {
+			return nil, err
+		}
+		b, err := g.startOf(r)
+		if err != nil {
+			return nil, err
+		}
+		plan = append(plan, RestorePart{r, id, b})
+	}
+	return plan, nil
+}
+
+// target says where recovery stops.
+func (s *State) target(c RestoreBegin, groups []GroupID, now time.Time) (Restore, error) {
+	to := c.To.UTC()
+	if c.Name == Latest {
+		to = now.UTC()
+		for _, id := range groups {
+			if g := s.Groups[id]; !g.Opened() && g.Archived.To.Before(to) {
+				to = g.Archived.To.UTC()
+			}
+		}
+	}
+	p, ok := s.PointBefore(to)
+	switch {
+	case c.Name != "" && c.Name != Latest:
+		if p, ok = s.PointNamed(c.Name); !ok {
+			return Restore{}, fmt.Errorf("there is no restore point %q: 'matriarch backup list' shows them; a time is written as 2026-12-21 02:10:30", c.Name)
+		}
+	case !s.Together() && c.Name == Latest:
+		return Restore{To: to, Since: now, Latest: true}, nil
+	case !s.Together():
+		return Restore{To: to, Since: to}, nil
+	case !ok:
+		return Restore{}, fmt.Errorf("there is no restore point that all groups have at %s or before it: 'matriarch backup list' shows them", to.Format(toSecond))
+	}
+	return Restore{To: p.At, Since: p.From, Point: p.InWAL()}, nil
+}
+
+// restorer is the node that makes the copy and becomes primary with it; empty: none can.
+func (s *State) restorer(g Group, silent []NodeID) (best NodeID) {
+	if g.Held() {
+		return g.Lease.Holder
+	}
+	for _, n := range s.Members(g.ID) {
+		if !slices.Contains(silent, n.ID) && !n.Tags.NoFailover && (best == "" || n.ID == g.LastHolder) {
+			best = n.ID
+		}
+	}
+	return best
+}
+
+// mayRestore returns what keeps a group from a restore just now. asked is the time that the person gave, if any.
+func (s *State) mayRestore(g Group, r Restore, asked time.Time) error {
+	switch archiving := s.Nodes[r.Node].Report.Archiving; {
+	case g.Restore != nil:
+		return fmt.Errorf("group %d: a restore that %s asked for is under way: 'matriarch restore --abort' gives it up", g.ID, g.Restore.By)
+	case g.Maintenance != nil:
+		return errors.New(g.maintained().Reason)
+	case r.Node == "":
+		return fmt.Errorf("group %d has no running node that may become primary: start one, or join a new one", g.ID)
+	case g.TakenBack(asked) != "":
+		return errors.New(g.TakenBack(asked))
+	case g.TakenBack(r.To) != "" && !r.Latest:
+		return errors.New(g.TakenBack(r.To))
+	case r.Down && r.To.After(g.Archived.To):
+		return fmt.Errorf("group %d has no open primary, and its archive ends at %s: choose an earlier target, or --to latest", g.ID, g.Archived.To.UTC().Format(toSecond))
+	case !r.Down && archiving != "":
+		return fmt.Errorf("the archive does not take the WAL of group %d, which the restore needs: %s", g.ID, archiving)
+	}
+	for _, n := range s.Members(g.ID) { // each sets its data aside once more
+		if n.Report.AsideFull {
+			return fmt.Errorf("%s keeps as many data directories aside as it may: 'matriarch status %s' shows where; look at them, delete what nobody needs, and restore then", n.Name, n.Name)
+		}
+	}
+	return nil
+}
+
+// startOf is the backup that a restore starts from.
+func (g Group) startOf(r Restore) (Backup, error) {
+	b, ok := g.BackupFor(g.Backups.Kept, r.Since)
+	switch first, _ := g.Recoverable(); {
+	case ok:
+		return b, nil
+	case first.IsZero():
+		return b, fmt.Errorf("group %d has no backup to restore: 'matriarch backup create' makes one", g.ID)
+	default:
+		return b, fmt.Errorf("%s is before the first backup: group %d can be restored to %s and later", r.Since.Format(toSecond), g.ID, first.UTC().Format(toSecond))
+	}
+}
