@@ -31,11 +31,8 @@ func newFolder(c *cluster.Cluster) folder {
 			c.T.Fatal(err)
 		}
 	}
-	r := c.Nodes[0].CLI("config", "set", "-p", "archive_command=test ! -e "+f.dir+"/blocked && test ! -f "+f.dir+"/%f && cp %p "+f.dir+"/%f.part && mv "+f.dir+"/%f.part "+f.dir+"/%f",
-		"-p", "restore_command=cp "+f.dir+"/%f %p")
-	if r.Code != 0 {
-		c.T.Fatalf("%s%s", r.Out, r.Err)
-	}
+	t := c.T
+	manual(t, "An archive_command of your own").run(c.Nodes[0], "/mnt/wal", f.dir, "test ! -f", "test ! -e "+f.dir+"/blocked && test ! -f")
 	return f
 }
 

@@ -66,9 +66,7 @@ func TestBackups(t *testing.T) {
 	if r := nodes[0].CLI("config", "set", "backup=/no/such/program"); r.Code == 0 || !strings.Contains(r.Err, "nothing was changed") {
 		t.Errorf("a program that is not there: exit %d %s%s", r.Code, r.Out, r.Err)
 	}
-	if r := nodes[0].CLI("config", "set", "backup=pgbackrest"); r.Code != 0 {
-		t.Fatalf("%s%s", r.Out, r.Err)
-	}
+	manual(t, "Switching it on").run(nodes[0])
 	waitBackups(c, 1)
 	p := c.WaitPrimary(0)
 	fill(p, 1)
@@ -77,13 +75,10 @@ func TestBackups(t *testing.T) {
 	}
 	c.WaitHealthy()
 	p = c.WaitPrimary(0, p)
-	if r := others(nodes, p)[0].CLI("backup", "create"); r.Code != 0 {
-		t.Fatalf("backup create: %s%s", r.Out, r.Err)
-	}
+	manual(t, "Schedule and retention").run(others(nodes, p)[0], "--group 1", "--group 0", "23:30", time.Now().UTC().Add(12*time.Hour).Format("15:04"))
 	waitBackups(c, 2)
-	r := p.CLI("backup", "list")
-	if r.Code != 0 || !strings.Contains(r.Out, "can be restored to any time from") || strings.Count(r.Out, "\n| 2") != 2 {
-		t.Errorf("backup list: exit %d %s%s", r.Code, r.Out, r.Err)
+	if out := manual(t, "What can be restored").run(p); !strings.Contains(out, "can be restored to any time from") || strings.Count(out, "\n| 2") != 2 {
+		t.Errorf("backup list: %s", out)
 	}
 	if r := p.CLI("backup", "verify"); r.Code != 0 {
 		t.Errorf("backup verify: exit %d %s%s", r.Code, r.Out, r.Err)
@@ -132,16 +127,6 @@ func TestBackups(t *testing.T) {
 // bringBack follows the manual's way to one table of the past.
 func bringBack(t *testing.T, c *cluster.Cluster, p *cluster.Node) {
 	t.Helper()
-	manual, err := os.ReadFile("../../docs/backup.md")
-	if err != nil {
-		t.Fatal(err)
-	}
-	_, chapter, _ := strings.Cut(string(manual), "## Bringing back one table\n")
-	_, block, _ := strings.Cut(chapter, "```\n")
-	block, _, found := strings.Cut(block, "```\n")
-	if !found {
-		t.Fatal("docs/backup.md has no commands for one table")
-	}
 	p.Exec(cluster.Database, "CREATE TABLE orders AS SELECT 'kept' AS what")
 	right, err := cluster.Query[time.Time](p, "postgres", "SELECT clock_timestamp()")
 	if err != nil {
@@ -160,19 +145,14 @@ func bringBack(t *testing.T, c *cluster.Cluster, p *cluster.Node) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	as := ""
-	if os.Getuid() == 0 {
-		as = "runuser -u postgres -- "
-	}
-	script := strings.NewReplacer("sudo -u postgres ", as, "/var/tmp/past", dir+"/past", "matriarch-67bcb861-0", c.State().RepositoryName(0), "2026-03-01 11:42:00+00", right.UTC().Format("2006-01-02 15:04:05.999999+00"),
-		"/usr/lib/postgresql/15/bin", tools.Dir, " app\n", " "+cluster.Database+"\n").Replace(block)
 	c.Eventually("the log up to the mistake is in the archive", func() error {
 		if to := c.GroupState(0).Archived.To; to.Before(right) {
 			return fmt.Errorf("it ends at %s", to)
 		}
 		return nil
 	})
-	out, err := exec.Command("sh", "-euc", script).CombinedOutput() //nolint:noctx,gosec // the manual's commands
+	out, err := manual(t, "Bringing back one table").try(p, "/var/tmp/past", dir+"/past", "matriarch-67bcb861-0", c.State().RepositoryName(0),
+		"2026-03-01 11:42:00+00", right.UTC().Format("2006-01-02 15:04:05.999999+00"), "/usr/lib/postgresql/15/bin", tools.Dir, " app\n", " "+cluster.Database+"\n")
 	dump, _ := os.ReadFile(dir + "/past/orders.sql")
 	if err != nil || !strings.Contains(string(dump), "kept") {
 		log, _ := os.ReadFile(dir + "/past/log")

@@ -103,9 +103,12 @@ func TestRestoreTargets(t *testing.T) {
 		c.WaitHealthy()
 	}
 	c.WaitPrimary(0).Exec(cluster.Database, "CREATE TABLE marks AS SELECT 1")
-	namePoint(c, "one")
+	back := manual(t, "Going back in time")
+	back.run(nodes[0])
 	add()
-	restore("one", 1)
+	back.run(nodes[0], "2026-03-01 11:42", time.Now().Format(time.RFC3339Nano), "before-migration", "before-migration --yes")
+	wantNumber(t, c.WaitPrimary(0), "SELECT count(*) FROM marks", 1)
+	c.WaitHealthy()
 	add()
 	restore(time.Now().Format(time.RFC3339Nano), 2)
 

@@ -1,0 +1,112 @@
+package e2e
+
+import (
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"testing"
+
+	"matriarch/test/harness/cluster"
+)
+
+// TestManualIsRun fails when a section of docs/backup.md has commands and no test opens it with manual.
+func TestManualIsRun(t *testing.T) {
+	files, err := filepath.Glob("*_test.go")
+	if err != nil {
+		t.Fatal(err)
+	}
+	var tests strings.Builder
+	for _, file := range files {
+		text, err := os.ReadFile(file)
+		if err != nil {
+			t.Fatal(err)
+		}
+		tests.Write(text)
+	}
+	for heading := range commandBlocks(t) {
+		if call := "manual(t, " + strconv.Quote(heading) + ")"; !strings.Contains(tests.String(), call) {
+			t.Errorf("no test runs the commands of %q in docs/backup.md: call %s, and its run once for each block", heading, call)
+		}
+	}
+}
+
+// commandBlocks returns the commands of docs/backup.md by heading. A block marked ini, yaml or text has none. In a block that begins with
+// a prompt, lines without one are output.
+func commandBlocks(t *testing.T) map[string][]string {
+	t.Helper()
+	text, err := os.ReadFile("../../docs/backup.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+	blocks, heading := map[string][]string{}, ""
+	for i, part := range strings.Split(string(text), "```") {
+		if i%2 == 0 {
+			for line := range strings.Lines(part) {
+				if strings.HasPrefix(line, "#") {
+					heading = strings.Trim(line, "# \n")
+				}
+			}
+			continue
+		}
+		kind, body, _ := strings.Cut(part, "\n")
+		if kind == "ini" || kind == "yaml" || kind == "text" {
+			continue
+		}
+		var script strings.Builder
+		for line := range strings.Lines(body) {
+			if command, prompt := strings.CutPrefix(strings.TrimLeft(line, " "), "$ "); prompt || !strings.HasPrefix(strings.TrimSpace(body), "$ ") {
+				script.WriteString(command)
+			}
+		}
+		blocks[heading] = append(blocks[heading], script.String())
+	}
+	return blocks
+}
+
+// section has the command blocks under one heading that have not run yet.
+type section struct {
+	t      *testing.T
+	blocks []string
+}
+
+// manual opens a section of docs/backup.md. The test fails unless it runs all of its blocks.
+func manual(t *testing.T, heading string) *section {
+	t.Helper()
+	s := &section{t, commandBlocks(t)[heading]}
+	t.Cleanup(func() {
+		if len(s.blocks) > 0 && !t.Failed() && !t.Skipped() {
+			t.Errorf("docs/backup.md, %q: these commands were not run:\n%s", heading, strings.Join(s.blocks, "\n"))
+		}
+	})
+	return s
+}
+
+// run is try for commands that must succeed.
+func (s *section) run(n *cluster.Node, replace ...string) string {
+	s.t.Helper()
+	out, err := s.try(n, replace...)
+	if err != nil {
+		s.t.Fatalf("commands of docs/backup.md: %v\n%s", err, out)
+	}
+	return out
+}
+
+// try runs the next block in a shell on a node, up to the first command that fails. replace has pairs: the document's text, and this test's.
+func (s *section) try(n *cluster.Node, replace ...string) (string, error) {
+	s.t.Helper()
+	if len(s.blocks) == 0 {
+		s.t.Fatal("docs/backup.md has no further commands in this section")
+	}
+	as := ""
+	if os.Getuid() == 0 {
+		as = "runuser -u postgres -- "
+	}
+	script := strings.NewReplacer(append(replace, "sudo -u postgres ", as)...).Replace(s.blocks[0])
+	s.blocks = s.blocks[1:]
+	cmd := exec.CommandContext(s.t.Context(), "sh", "-euc", `matriarch() { "$0" "$@"; }`+"\n"+script, cluster.Program(s.t)) //nolint:gosec // the manual's commands
+	cmd.Dir, cmd.Env = "/", append(os.Environ(), "MATRIARCH_CONFIG="+n.Config())
+	out, err := cmd.CombinedOutput()
+	return string(out), err
+}
