@@ -23,6 +23,8 @@ type Cluster struct {
 	Groups      []Group                `json:"groups"`
 	Raft        RaftView               `json:"raft"`
 	Metadata    *leader.MetadataReport `json:"metadata,omitempty"`
+	Summary     Summary                `json:"summary"`
+	Findings    []Trouble              `json:"findings"` // gravest first; the three fields below are derived from it
 	Healthy     bool                   `json:"healthy"`
 	Troubles    []string               `json:"troubles,omitempty"` // what keeps it from being healthy, one sentence each
 	Notes       []string               `json:"notes,omitempty"`    // what an operator should know besides
@@ -108,6 +110,13 @@ func NewCluster(st Status) Cluster {
 	}
 	f.Troubles = troubles(st, f)
 	f.Healthy, f.Notes = len(f.Troubles) == 0, slices.Concat(notes(f), settingNotes(s), upgradeNotes(s))
+	for _, text := range f.Troubles {
+		f.Findings = append(f.Findings, Trouble{Grade: Risk, Group: fsm.NoGroup, Text: text})
+	}
+	for _, text := range f.Notes {
+		f.Findings = append(f.Findings, Trouble{Grade: Note, Group: fsm.NoGroup, Text: text})
+	}
+	f.Summary = summary(st, f)
 	return f
 }
 
