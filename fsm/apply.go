@@ -114,6 +114,8 @@ func (e entry) apply(cmd Command) Result {
 		return e.gateSet(c)
 	case Recovered:
 		return e.recovered(c)
+	case Timed:
+		return e.timed(c)
 	case Tick:
 		return e.tick(c)
 	}

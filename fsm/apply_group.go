@@ -196,7 +196,7 @@ func (e entry) revoke(c Revoke) Result {
 			e.over(&g, false, "the lease was revoked: "+c.Reason)
 		}
 		e.Groups[c.Group] = g
-		e.note(c.Group, History{Kind: "revoked", Node: g.Lease.Holder, Epoch: c.Epoch, Text: c.Reason})
+		e.note(c.Group, History{Kind: "revoked", Node: g.Lease.Holder, Epoch: c.Epoch, Text: c.Reason, Rule: c.Rule, Silent: c.Silent})
 	}
 	return done
 }

@@ -120,6 +120,9 @@ type Revoke struct {
 	Reason string  `json:"reason"`
 	Early  bool    `json:"early,omitempty"`          // the next Grant does not wait for the end of the lease
 	Sick   bool    `json:"sick,omitempty" since:"2"` // the holder is taken off for sickness
+
+	Rule   string        `json:"rule,omitempty" since:"2"`   // that decided it, for people
+	Silent time.Duration `json:"silent,omitempty" since:"2"` // since the holder's last keepalive, for people
 }
 
 // Promoted records the timeline a promotion made, before a standby may follow it.
@@ -292,7 +295,7 @@ var decoders = map[string]func(json.RawMessage) (Command, error){
 	"release": decode[Release], "expire": decode[Expire], "revoke": decode[Revoke], "promoted": decode[Promoted],
 	"sync_propose": decode[SyncPropose], "sync_confirm": decode[SyncConfirm], "group_set": decode[GroupSet],
 	"operation_put": decode[OperationPut], "operation_drop": decode[OperationDrop], "operation_move": decode[OperationMove], "gate_set": decode[GateSet],
-	"recovered": decode[Recovered], "eligible_set": decode[EligibleSet],
+	"recovered": decode[Recovered], "eligible_set": decode[EligibleSet], "timed": decode[Timed],
 	"slot_put": decode[SlotPut], "slot_drop": decode[SlotDrop], "slot_made": decode[SlotMade],
 	"parameters_put": decode[ParametersPut], "maintenance_set": decode[MaintenanceSet], "maintenance_over": decode[MaintenanceOver],
 	"backup_begin": decode[BackupBegin], "backup_over": decode[BackupOver],

@@ -327,18 +327,6 @@ type Token struct {
 	Made    time.Time `json:"made"`
 }
 
-// History is one line of a group's past.
-type History struct {
-	Index    uint64    `json:"index"`
-	At       time.Time `json:"at"`
-	Kind     string    `json:"kind"`
-	Node     NodeID    `json:"node,omitempty"`
-	Epoch    Epoch     `json:"epoch"`
-	Timeline Timeline  `json:"timeline,omitempty"`
-	LSN      LSN       `json:"lsn,omitempty"`
-	Text     string    `json:"text"`
-}
-
 // Request remembers how a proposal ended, since its proposer may not have heard.
 type Request struct {
 	ID     string `json:"id"`

@@ -18,7 +18,9 @@ func (t *term) act(ctx context.Context, s *fsm.State, g fsm.Group, p decide.Clus
 	case decide.ClaimGroup:
 		t.commit(ctx, fsm.Claim{Group: g.ID, Node: a.Node})
 	case decide.RevokeLease:
-		t.commit(ctx, fsm.Revoke{Group: g.ID, Epoch: a.Epoch, Reason: a.Reason, Early: a.Early, Sick: a.Sick})
+		silent, _ := t.lead.Heard(g.Lease.Holder)
+		cmd := fsm.Revoke{Group: g.ID, Epoch: a.Epoch, Reason: a.Reason, Early: a.Early, Sick: a.Sick, Rule: p.Rule, Silent: silent}
+		t.commit(ctx, fsm.Known(cmd, max(s.Cluster.Gate, 1)))
 	case decide.DropOperation:
 		t.commit(ctx, fsm.OperationDrop{Group: g.ID, ID: a.ID, Reason: a.Reason})
 	case decide.BeginOperation:

@@ -49,6 +49,7 @@ type Leader struct {
 	plans   atomic.Pointer[map[fsm.GroupID]Decision]
 	report  atomic.Pointer[MetadataReport]
 	noPoint atomic.Pointer[string]
+	watch   stopwatch
 	left    []string  // databases that were listed before; keepMetadata's own, as is the next
 	awaited fsm.Epoch // of the last new primary whose rows were written ahead
 }
@@ -59,6 +60,8 @@ type Decision struct {
 	Rule   string    `json:"rule"`
 	Name   string    `json:"name"`
 	Reason string    `json:"reason"`
+
+	Past []Decision `json:"past,omitempty"` // when each rule of this term began to hold, newest last
 }
 
 // New makes a Leader.
@@ -68,6 +71,7 @@ func New(cfg Config) *Leader {
 
 // Changed tells the leader of every applied entry. It never blocks, and does not wake the loop for an entry that moves nothing.
 func (c *Leader) Changed(prev, next *fsm.State) {
+	c.watch.entry(time.Now(), prev, next)
 	if fsm.Moved(prev, next) {
 		nudge(c.wake)
 		nudge(c.meta)
@@ -110,7 +114,10 @@ func (c *Leader) Run(ctx context.Context, lead Lead) {
 		wg.Go(func() { c.keepPoints(ctx, lead) })
 	}
 	t := &term{Leader: c, lead: lead, elections: map[fsm.GroupID]*election{}, answers: make(chan answer), last: map[fsm.GroupID]string{}, works: map[fsm.GroupID]*work{}, results: make(chan worked), probes: map[fsm.GroupID]*probing{}, seen: make(chan sight), began: time.Now()}
+	t.past = map[fsm.GroupID][]Decision{}
+	c.watch.lead(t.began)
 	t.run(ctx)
+	c.watch.follow()
 	c.plans.Store(nil)
 }
 
@@ -121,6 +128,7 @@ type term struct {
 	elections map[fsm.GroupID]*election
 	answers   chan answer
 	last      map[fsm.GroupID]string
+	past      map[fsm.GroupID][]Decision
 	works     map[fsm.GroupID]*work
 	results   chan worked
 	probes    map[fsm.GroupID]*probing
@@ -189,15 +197,22 @@ func (t *term) look(ctx context.Context) (busy bool) {
 		v.Probes, v.Probing = t.probed(g)
 		memories(s, g, &v)
 		p := decide.Cluster(v)
-		plans[id] = Decision{At: time.Now(), Rule: p.Rule, Name: p.Name, Reason: p.Reason}
+		t.watch.alive(id, t.signs(g))
+		d := Decision{At: time.Now(), Rule: p.Rule, Name: p.Name, Reason: p.Reason}
 		if t.last[id] != p.Rule {
-			t.last[id] = p.Rule
+			t.last[id], t.past[id] = p.Rule, remember(t.past[id], d)
+			t.watch.decided(id, d)
 			t.cfg.Log.Info("decided", "group", int(id), "rule", p.Rule, "name", p.Name, "reason", p.Reason)
 			if t.cfg.Decided != nil {
 				t.cfg.Decided(id, p)
 			}
 		}
+		d.Past = t.past[id]
+		plans[id] = d
 		t.act(ctx, s, g, p)
+		if timed, ok := t.watch.take(s, id); ok {
+			t.wg.Go(func() { t.commit(ctx, timed) }) // no election waits for it
+		}
 		busy = busy || t.elections[id] != nil || t.works[id] != nil || p.Rule == "C130" || p.Rule == "C135"
 	}
 	t.plans.Store(&plans)
@@ -209,6 +224,18 @@ func (t *term) look(ctx context.Context) (busy bool) {
 		t.commit(ctx, c)
 	}
 	return busy
+}
+
+// maxPast is how many decisions about a group are remembered.
+const maxPast = 50
+
+// remember adds a decision to a new list. Probes of a silent primary alternate with C220 four times a second: that is noted once a minute.
+func remember(past []Decision, d Decision) []Decision {
+	n := len(past)
+	if n >= 2 && past[n-2].Rule == "C135" && past[n-1].Rule == "C220" && (d.Rule == "C220" || d.Rule == "C135" && d.At.Sub(past[n-2].At) < time.Minute) {
+		return past
+	}
+	return append(slices.Clone(past[max(0, n-maxPast+1):]), d)
 }
 
 // lostAfter is how long the node of a restore test may be silent.

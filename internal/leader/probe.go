@@ -18,6 +18,7 @@ type probing struct {
 	epoch  fsm.Epoch
 	asked  time.Time
 	asking int
+	alive  time.Time // when a standby last reached the holder
 	found  map[fsm.NodeID]found
 }
 
@@ -67,7 +68,21 @@ func (t *term) saw(x sight) {
 	pr.asking--
 	if x.err == nil {
 		pr.found[x.node] = found{x.p, time.Now()}
+		if !x.p.Dead {
+			pr.alive = time.Now()
+		}
 	}
+}
+
+// signs are the last signs of life of a group's holder.
+func (t *term) signs(g fsm.Group) (s signs) {
+	if ago, ok := t.lead.Heard(g.Lease.Holder); ok {
+		s.keepalive = time.Now().Add(-ago)
+	}
+	if pr := t.probes[g.ID]; pr != nil {
+		s.probe = pr.alive
+	}
+	return s
 }
 
 // probed gives the fresh answers about the present holder.

@@ -1,0 +1,236 @@
+package leader
+
+import (
+	"slices"
+	"sync"
+	"time"
+
+	"matriarch/fsm"
+)
+
+const (
+	maxMarks    = 24                      // steps of one change; beyond that the middle is dropped
+	lostContact = 3 * time.Second         // without a log entry: what comes next may be old
+	caughtUp    = time.Second             // of steady entries after that: they arrive as they are made
+	fenceAhead  = 1500 * time.Millisecond // a sentinel stops its primary so long before the lease ends
+)
+
+// stopwatch times changes of primary. It runs on every node and reads only that node's monotonic clock, as entries are applied: wall clocks
+// differ between hosts, and any voter may lead by the time the change ends. See ADR 74.
+type stopwatch struct {
+	mu      sync.Mutex
+	applied []time.Time // of the last entries, oldest first
+	steady  time.Time   // since when entries have come without a break
+	led     time.Time   // since when this node leads; zero: it does not
+	quiet   time.Time   // of the last entry from the leader before; zero: unknown
+	signs   map[fsm.GroupID]signs
+	laps    map[fsm.GroupID]*lap
+}
+
+// signs are the last signs of life of a group's primary that this leader had.
+type signs struct{ keepalive, probe time.Time }
+
+// lap is one change of primary.
+type lap struct {
+	marks   []mark
+	atLeast bool
+	opened  fsm.Epoch // zero until clients write again
+}
+
+type mark struct {
+	at               time.Time
+	kind, rule, text string
+}
+
+func (l *lap) add(m mark) {
+	if len(l.marks) >= maxMarks {
+		l.marks = slices.Delete(l.marks, maxMarks/2, maxMarks/2+1)
+	}
+	l.marks = append(l.marks, m)
+}
+
+// serves reports whether a group acknowledges commits, as far as the state knows.
+func serves(g fsm.Group) bool {
+	return g.Opened() && !g.Lease.Revoked && !g.Op.Forward() && (g.Attached() || g.Sync.Target().K == 0)
+}
+
+// entry notes one applied log entry.
+func (w *stopwatch) entry(now time.Time, prev, next *fsm.State) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if n := len(w.applied); n == 0 || now.Sub(w.applied[n-1]) > lostContact {
+		w.steady = now
+	}
+	w.applied = append(w.applied[max(0, len(w.applied)-63):], now)
+	if !fsm.Moved(prev, next) {
+		return
+	}
+	if w.laps == nil {
+		w.laps = map[fsm.GroupID]*lap{}
+	}
+	for id, g := range next.Groups {
+		was, l := prev.Groups[id], w.laps[id]
+		switch {
+		case was.Sync.Confirmed.IsZero(), serves(was) && serves(g):
+			continue
+		case w.led.IsZero() && now.Sub(w.steady) < caughtUp: // it replays the past
+			delete(w.laps, id)
+			continue
+		case serves(was):
+			l = &lap{}
+		case l == nil || !l.opened.IsZero():
+			l = &lap{atLeast: true}
+		}
+		w.laps[id] = l
+		w.steps(now, l, prev, next, id)
+	}
+}
+
+// steps adds what one entry did to a group.
+func (w *stopwatch) steps(now time.Time, l *lap, prev, next *fsm.State, id fsm.GroupID) {
+	was, g := prev.Groups[id], next.Groups[id]
+	if g.Op.Forward() && !was.Op.Forward() {
+		l.add(mark{now, "paused", "C170", "clients wait, and " + next.Name(g.Op.From) + " shuts down"})
+	}
+	for _, h := range next.History[id] {
+		rule, step := StepRule(h)
+		if h.Index <= prev.Index || !step {
+			continue
+		}
+		if h.Kind == "opened" && !g.Attached() {
+			rule = "R210" // it had all WAL of the last primary, and opened with its promotion
+		}
+		if len(l.marks) == 0 && !l.atLeast {
+			w.begin(now, l, was, h, next.Name(h.Node))
+		}
+		l.add(mark{now, h.Kind, rule, h.Text})
+	}
+	switch {
+	case was.Opened() && was.Op.Forward() && g.Op == nil && g.LastOp != nil && g.LastOp.Done:
+		l.add(mark{now, "resumed", "C198", "waiting clients continue"})
+	case was.Opened() && !was.Attached() && g.Attached():
+		l.add(mark{now, "attached", "R220", "the synchronous set confirms commits"})
+	}
+	if serves(g) {
+		l.opened = g.Epoch
+	}
+}
+
+// StepRule reports whether a line of history is a step of a change of primary, and which rule decided it. A lease expires by no rule.
+func StepRule(h fsm.History) (string, bool) {
+	switch h.Kind {
+	case "revoked", "expired":
+		return h.Rule, true
+	case "released":
+		return "R115", true
+	case "granted":
+		return "C400", true
+	case "promoted":
+		return "R210", true
+	case "opened":
+		return "R220", true
+	}
+	return "", false
+}
+
+// begin finds when writes stopped, given the line that ended the lease.
+func (w *stopwatch) begin(now time.Time, l *lap, was fsm.Group, h fsm.History, name string) {
+	s, leads := w.signs[was.ID], !w.led.IsZero()
+	silent := h.Kind == "expired" || h.Rule == "C130"
+	elected := mark{w.led, "leader", "", "a new Raft leader takes over"}
+	newLeader := leads && (s.keepalive.IsZero() || now.Sub(w.led) < lostContact)
+	switch {
+	case h.Kind == "expired" && s.probe.After(s.keepalive.Add(lostContact)): // PostgreSQL outlived its agent
+		l.add(mark{s.probe, "silent", "C135", "a standby reaches " + name + " for the last time"})
+	case silent && !s.keepalive.IsZero():
+		l.add(mark{s.keepalive, "silent", "", "last keepalive of " + name})
+	case silent && !leads && h.Kind == "expired":
+		l.add(mark{now.Add(-was.Lease.TTL), "silent", "", "last keepalive of " + name})
+	case silent && !leads:
+		l.add(mark{now.Add(-h.Silent), "silent", "", "last keepalive of " + name})
+	case newLeader && w.quiet.IsZero():
+		l.atLeast = true
+		l.add(elected)
+	case silent:
+		l.add(mark{w.quiet, "silent", "", "last contact with the previous Raft leader; no keepalive of " + name + " since"})
+		l.add(elected)
+	case newLeader && h.Kind == "released" && !was.Failsafe && w.led.Sub(w.quiet) > was.Lease.TTL-fenceAhead:
+		l.add(mark{w.quiet.Add(was.Lease.TTL - fenceAhead), "fenced", "R110", name + " stops: no Raft leader renews its lease"})
+		l.add(elected)
+	default: // an unhealthy primary refuses writes before it is reported, and a release waits for a leader
+		l.atLeast = h.Rule == "C136" || newLeader && h.Kind == "released"
+	}
+}
+
+// lead begins a term. The election is the longest of the last breaks between entries: a winner first applies what its predecessor left.
+func (w *stopwatch) lead(now time.Time) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.led, w.quiet, w.signs = now, time.Time{}, map[fsm.GroupID]signs{}
+	end, longest := now, time.Duration(0)
+	for _, at := range slices.Backward(w.applied) {
+		if end.Sub(at) > longest {
+			w.quiet, longest = at, end.Sub(at)
+		}
+		if end = at; now.Sub(end) > caughtUp {
+			break
+		}
+	}
+	if since := w.quiet.Sub(w.steady); since >= 0 && since < caughtUp || len(w.applied) > 0 && w.quiet.Equal(w.applied[0]) {
+		w.quiet = time.Time{} // this node has just started
+	}
+	for _, l := range w.laps {
+		if l.opened.IsZero() {
+			l.add(mark{now, "leader", "", "a new Raft leader takes over"})
+		}
+	}
+}
+
+// follow ends the term.
+func (w *stopwatch) follow() {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.led, w.signs = time.Time{}, nil
+}
+
+// alive notes signs of life of a group's primary.
+func (w *stopwatch) alive(g fsm.GroupID, s signs) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if w.signs != nil {
+		w.signs[g] = s
+	}
+}
+
+// decided notes a rule of an election that leaves no line in the history: what the leader waited for.
+func (w *stopwatch) decided(g fsm.GroupID, d Decision) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	l := w.laps[g]
+	switch {
+	case l == nil || !l.opened.IsZero() || d.Rule < "C230" || d.Rule >= "C400":
+	case d.Rule == "C300":
+		l.add(mark{d.At, "recruiting", d.Rule, d.Reason})
+	default:
+		l.add(mark{d.At, "waiting", d.Rule, d.Name})
+	}
+}
+
+// take returns, once, the timing of a change that has ended, unless the state has it.
+func (w *stopwatch) take(s *fsm.State, g fsm.GroupID) (fsm.Timed, bool) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	l := w.laps[g]
+	if l == nil || l.opened.IsZero() {
+		return fsm.Timed{}, false
+	}
+	delete(w.laps, g)
+	c := fsm.Timed{Group: g, Epoch: l.opened, Timing: fsm.Timing{AtLeast: l.atLeast}}
+	var ms int64
+	for _, m := range l.marks {
+		ms = max(ms, m.at.Sub(l.marks[0].at).Milliseconds())
+		c.Timing.Steps = append(c.Timing.Steps, fsm.Moment{MS: ms, Kind: m.kind, Rule: m.rule, Text: m.text})
+	}
+	known := slices.ContainsFunc(s.History[g], func(h fsm.History) bool { return h.Epoch == c.Epoch && h.Timing != nil })
+	return c, !known && fsm.Needs(c) <= s.Cluster.Gate
+}
