@@ -293,7 +293,7 @@ func (p *program) backupVerify(c *cli.Context) error {
 // checkBackups asks every server whether it could work with other settings of backups, before they are in force. The primaries come first: they make the repository ready,
 // and the others have to find it so.
 func checkBackups(c *cli.Context, cl cluster, s *fsm.State, next fsm.Backups) error {
-	if next.Tool == "" || next == s.Cluster.Settings.Backups {
+	if now := s.Cluster.Settings.Backups; next.Tool == "" || next.Tool == now.Tool && next.Name == now.Name { // a schedule needs no repository
 		return nil
 	}
 	var first, then []fsm.Node

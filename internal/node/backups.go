@@ -101,7 +101,16 @@ func (n *node) makeBackup(ctx context.Context, run fsm.BackupRun) {
 	} else {
 		n.log.Info("backup done", "full", run.Full, "took", time.Since(began).String())
 	}
-	if _, err := n.consensus.Submit(ctx, over); err != nil {
+	if _, err := n.finish(ctx, over); err != nil {
 		n.log.Warn("the end of a backup is not told yet", "error", err) // it is made once more
 	}
+}
+
+// finish records the end of a job, and waits until this node's own state has it: by an older one it would begin the job again.
+func (n *node) finish(ctx context.Context, over fsm.Command) (fsm.Result, error) {
+	res, err := n.consensus.Submit(ctx, over)
+	if err == nil {
+		_, err = n.consensus.Read(ctx)
+	}
+	return res, err
 }

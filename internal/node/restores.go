@@ -61,10 +61,10 @@ func (n *node) makeRestore(ctx context.Context, r *fsm.Restore) {
 		over.Failed = err.Error()
 		n.log.Error("restore failed", "error", err)
 	}
-	res, err := n.consensus.Submit(ctx, over)
+	res, err := n.finish(ctx, over)
 	if err == nil && !res.OK && over.Failed == "" {
 		over.Failed = res.Reason
-		_, err = n.consensus.Submit(ctx, over)
+		_, err = n.finish(ctx, over)
 	}
 	if err != nil {
 		n.log.Warn("the end of a restore is not told yet", "error", err)

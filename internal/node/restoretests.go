@@ -33,7 +33,7 @@ func (n *node) testRestore(ctx context.Context, t fsm.RestoreTest) {
 		over.Failed = err.Error()
 		n.log.Error("restore test failed", "error", err)
 	}
-	if _, err := n.consensus.Submit(ctx, over); err != nil {
+	if _, err := n.finish(ctx, over); err != nil {
 		n.log.Warn("the end of a restore test is not told yet", "error", err) // it is made once more
 	}
 }

@@ -19,7 +19,7 @@ import (
 // options come from flags; the Makefile passes its variables.
 type options struct {
 	exe, dir, out, pgBin string
-	runs                 int
+	runs, backupGB       int
 	scenarios            []scenario
 	peers                []string
 	coord                []string
@@ -59,6 +59,7 @@ func parse(args []string) (options, error) {
 	f.StringVar(&o.out, "out", "bench-out", "directory for results.json, table.txt and the pictures")
 	f.StringVar(&o.pgBin, "pg-bin", os.Getenv("MATRIARCH_PG_BIN"), "directory of PostgreSQL's programs; empty: the distribution's newest")
 	f.IntVar(&o.runs, "runs", 5, "runs of each scenario")
+	f.IntVar(&o.backupGB, "backup", 0, "instead of the scenarios: measure archiving, restore points, and a restore of so many GB")
 	names := f.String("scenarios", "", "some of them, with commas; empty: all")
 	peers := f.String("peer", "", "compare with: patroni")
 	floor := f.Bool("floor", false, "compare switchovers with the same steps by hand")
@@ -105,6 +106,9 @@ func bench(ctx context.Context, o options) error {
 	defer unlock()
 	if err := os.MkdirAll(o.out, 0o755); err != nil {
 		return fmt.Errorf("results: %w", err)
+	}
+	if o.backupGB > 0 {
+		return benchBackups(ctx, o)
 	}
 	res := &results{At: time.Now().UTC(), Runs: o.runs, Machine: describeMachine(o.pgBin), Systems: map[string]string{}}
 	var errs []error

@@ -34,7 +34,8 @@ type scenario struct {
 	watch time.Duration // at least, after the event
 }
 
-const everything = "node" // what kill names for all of a node's processes
+// What kill names for all of a node's processes, and for none.
+const everything, nothing = "node", "nothing"
 
 // strikes reports whether the group loses its primary without having been asked.
 func (sc scenario) strikes() bool { return sc.kill == "postmaster" || sc.kill == everything }
@@ -250,6 +251,8 @@ func (st *stage) strike(ctx context.Context, sc scenario, r *run) (err error) {
 	case "":
 		r.Switched, err = st.switchover(ctx, sc.group)
 		return err
+	case nothing:
+		return nil
 	case "agent":
 		if sc.hold > 0 {
 			return st.freeze(ctx, r.Victim, sc.hold)
