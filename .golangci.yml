@@ -131,6 +131,15 @@ linters:
           list-mode: strict
           files: ["**/internal/obs/*.go", "!$test"]
           allow: [$gostd, github.com/prometheus/client_golang, golang.org/x/term, matriarch/fsm, matriarch/internal/view$, matriarch/internal/proxy$]
+        ui:
+          list-mode: strict
+          files: ["**/internal/ui/*.go", "!$test"]
+          allow: [$gostd, matriarch/fsm, matriarch/citus$, matriarch/internal/view$, matriarch/internal/admin$, matriarch/docs/runbooks$]
+        browser:
+          list-mode: lax
+          files: ["$all", "!$test", "!**/test/**"]
+          deny:
+            - { pkg: github.com/chromedp, desc: "only tests drive a browser" }
         internal:
           list-mode: lax
           files: ["**/internal/agent/**", "**/internal/leader/**", "**/internal/api/**", "**/internal/proxy/**", "!$test"]

@@ -347,6 +347,7 @@ func (e entry) settingsPut(c SettingsPut) Result {
 		e.otherKeeper()
 	}
 	e.Cluster.Settings = c.Settings
+	e.sign(c.By, c.Keys...)
 	return done
 }
 

@@ -24,6 +24,7 @@ func (e entry) groupSet(c GroupSet) Result {
 		return refuse("group 0 is the coordinator: it cannot be retired")
 	}
 	e.replication(&g, c)
+	e.sign(c.By, c.keys()...)
 	if c.Paused != nil && g.Paused != *c.Paused {
 		g.Paused = *c.Paused
 		e.notePaused(g, c.By)

@@ -131,7 +131,7 @@ func TestApplyRefusals(t *testing.T) {
 		{"remove a synchronous standby", quorate, NodeRemove{"b"}, "synchronous set"},
 		{"remove the last primary", freed, NodeRemove{"a"}, "may be the only copy"},
 		{"drop a strange token", members, TokenDrop{"x"}, "not known"},
-		{"settings with a short ttl", members, SettingsPut{weak()}, "at least 4s"},
+		{"settings with a short ttl", members, SettingsPut{Settings: weak()}, "at least 4s"},
 		{"recover into the same incarnation", members, Recovered{1}, "not newer"},
 		{"claim for a stranger", members, Claim{0, "x"}, "not a member"},
 		{"claim for another group's node", members, Claim{0, "w"}, "not a member"},

@@ -9,7 +9,7 @@ import (
 )
 
 // keeping has a tool that keeps backups, and an open primary a.
-var keeping = seq(opened, SettingsPut{with(recorded(), func(s *Settings) { s.Backups.Tool = PgBackRest })})
+var keeping = seq(opened, SettingsPut{Settings: with(recorded(), func(s *Settings) { s.Backups.Tool = PgBackRest })})
 
 func TestBackupCommands(t *testing.T) {
 	begin := BackupBegin{Group: 0, ID: "k", By: "me"}
@@ -57,7 +57,7 @@ func TestUsableBackups(t *testing.T) {
 		return []Command{BackupBegin{Group: 0, ID: "k"}, BackupOver{Group: 0, ID: "k", Failed: failed, Kept: kept}}
 	}
 	tool := func(name string) Command {
-		return SettingsPut{with(recorded(), func(s *Settings) { s.Backups.Tool = name })}
+		return SettingsPut{Settings: with(recorded(), func(s *Settings) { s.Backups.Tool = name })}
 	}
 	a, b, c := begunAt("a", 10), begunAt("b", 20), begunAt("c", 30)
 	torn := with(b, func(b *Backup) { b.Failed = "torn" })

@@ -63,6 +63,8 @@ type TokenDrop struct {
 // SettingsPut replaces the cluster's settings.
 type SettingsPut struct {
 	Settings Settings `json:"settings"`
+	By       string   `json:"by,omitempty" since:"2"`
+	Keys     []string `json:"keys,omitempty" since:"2"` // those that change, as people write them
 }
 
 // Claim lets one node create a group's first data directory.

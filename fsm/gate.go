@@ -81,6 +81,9 @@ func Fit(c Command, gate int) (Command, error) {
 	case GroupSet:
 		informs.By = ""
 		c = informs
+	case SettingsPut:
+		informs.By, informs.Keys = "", nil
+		c = informs
 	case GateSet:
 		return c, nil // the state decides
 	}

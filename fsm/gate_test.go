@@ -40,7 +40,7 @@ func TestNeeds(t *testing.T) {
 		"gate":             {GateSet{7}, 7},
 		"bootstrap":        {Bootstrap{Node: Node{Protocol: 2}}, 2},
 		"old bootstrap":    {Bootstrap{}, 1},
-		"today's defaults": {SettingsPut{DefaultSettings()}, 2},
+		"today's defaults": {SettingsPut{Settings: DefaultSettings()}, 2},
 		"links as before":  {links(""), 1},
 	} {
 		if got := Needs(tt.c); got != tt.want {

@@ -31,7 +31,7 @@ func everyCommand() []Command {
 		NodePut{full},
 		TokenPut{Token{ID: "u", Hash: "h", Expires: epochZero, Uses: 1, Made: epochZero}},
 		TokenDrop{"u"},
-		SettingsPut{recorded()},
+		SettingsPut{Settings: recorded()},
 		Claim{0, "a"},
 		Initialised{0, "a", "7301", 1},
 		Tick{map[NodeID]Report{"b": report}},
@@ -82,7 +82,7 @@ func everyCommand() []Command {
 		UserLogin{"u", "key"},
 		UserDrop{"bob", "me"},
 		Asked{"a", "restart", "ann"},
-		SettingsPut{with(recorded(), func(s *Settings) {
+		SettingsPut{Settings: with(recorded(), func(s *Settings) {
 			s.Backups = Backups{Tool: PgBackRest, Name: "x-%g", At: "02:30", Full: time.Hour, Keep: 3}
 		})},
 		BackupBegin{Group: 0, ID: "k", Full: true, By: "me"},

@@ -6,7 +6,7 @@ import "testing"
 func links(l LinkSecurity) SettingsPut {
 	s := DefaultSettings()
 	s.PostgresTLS, s.ClosedByDefault = l, false
-	return SettingsPut{s}
+	return SettingsPut{Settings: s}
 }
 
 func TestLinksGoStepByStep(t *testing.T) {

@@ -96,7 +96,7 @@ func drawCommand(t *rapid.T, s *State) Command {
 			return MaintenanceOver{Group: gid, Number: g.Maintenance.Number, Instance: "j"}
 		}
 	case 31:
-		return SettingsPut{with(s.Cluster.Settings, func(s *Settings) { s.Backups.Tool = rapid.SampledFrom([]string{"", PgBackRest}).Draw(t, "tool") })}
+		return SettingsPut{Settings: with(s.Cluster.Settings, func(s *Settings) { s.Backups.Tool = rapid.SampledFrom([]string{"", PgBackRest}).Draw(t, "tool") })}
 	case 32, 33:
 		return BackupBegin{Group: gid, ID: "k"}
 	case 34:

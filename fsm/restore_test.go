@@ -11,7 +11,7 @@ import (
 // together are two open groups, a and b in group 0 and w in group 1, of a Citus cluster with backups and a restore point.
 var together = seq(opened1, Claim{0, "a"}, Initialised{0, "a", "sys0", 1}, GrantCmd{Group: 0, Holder: "a", Instance: "i", TTL: 5 * time.Second, Pair: NewPair(0)},
 	Promoted{0, ep(1), 2, 1, 100, false}, SyncConfirm{Group: 0, Epoch: ep(1), Pair: Pair{}},
-	SettingsPut{with(recorded(), func(s *Settings) { s.Backups.Tool, s.Citus = PgBackRest, true })},
+	SettingsPut{Settings: with(recorded(), func(s *Settings) { s.Backups.Tool, s.Citus = PgBackRest, true })},
 	BackupBegin{Group: 0, ID: "b"}, yesterdays(0), BackupBegin{Group: 1, ID: "b"}, yesterdays(1),
 	PointMade{At: epochZero, Epochs: map[GroupID]Epoch{0: ep(1), 1: ep(1)}})
 
@@ -20,7 +20,7 @@ func yesterdays(g GroupID) BackupOver {
 }
 
 // alone is one such group without Citus.
-var alone = seq(opened, SettingsPut{with(recorded(), func(s *Settings) { s.Backups.Tool, s.Citus = PgBackRest, false })}, BackupBegin{ID: "b"}, yesterdays(0))
+var alone = seq(opened, SettingsPut{Settings: with(recorded(), func(s *Settings) { s.Backups.Tool, s.Citus = PgBackRest, false })}, BackupBegin{ID: "b"}, yesterdays(0))
 
 func TestRestore(t *testing.T) {
 	begin, ready, done := RestoreBegin{Group: 0, ID: "r", To: epochZero, By: "me"}, RestoreMove{Group: 0, ID: "r"}, RestoreMove{Group: 0, ID: "r", Done: true}
@@ -35,7 +35,7 @@ func TestRestore(t *testing.T) {
 		refuse string
 	}{
 		{"begin", alone, begin, ""},
-		{"nobody keeps backups", seq(opened, SettingsPut{with(recorded(), func(s *Settings) { s.Citus = false })}), begin, "config set backup="},
+		{"nobody keeps backups", seq(opened, SettingsPut{Settings: with(recorded(), func(s *Settings) { s.Citus = false })}), begin, "config set backup="},
 		{"the future", alone, with(begin, func(c *RestoreBegin) { c.To = epochZero.Add(time.Hour) }), "is yet to come"},
 		{"twice", seq(alone, begin), begin, "--abort"},
 		{"no primary", seq(alone, stop), begin, "no open primary"},

@@ -20,6 +20,8 @@ type State struct {
 
 	Users map[string]User `json:"users,omitempty" since:"2"` // by name: who may ask the nodes without being one
 
+	Authors map[string]Author `json:"authors,omitempty" since:"2"` // by the key of a setting, or its GroupKey
+
 	Points      []Points `json:"points,omitempty" since:"2"`       // scheduled restore points of a Citus cluster, oldest first
 	NamedPoints []Point  `json:"named_points,omitempty" since:"2"` // people's restore points, oldest first
 

@@ -185,6 +185,10 @@ func (f *fake) OwnParameters(_ context.Context, n fsm.Node) (fsm.Parameters, err
 	return own, nil
 }
 
+func (f *fake) Page(_ context.Context, n fsm.Node, _ string) (admin.PageLink, error) {
+	return admin.PageLink{URL: "https://" + n.API + "/ui/login", Code: "CODE"}, nil
+}
+
 func (f *fake) Support(_ context.Context, n fsm.Node) (map[string]string, error) {
 	if text, ok := f.support[n.Name]; ok {
 		return map[string]string{"logs/journal.txt": text}, nil

@@ -175,7 +175,7 @@ func (p *program) configSet(c *cli.Context) error {
 		if err := checkBackups(c, cl, st.State, s.Backups); err != nil {
 			return err
 		}
-		if err := submit(c, cl, admin.Request{SettingsPut: &fsm.SettingsPut{Settings: s}}); err != nil {
+		if err := submit(c, cl, admin.Request{SettingsPut: &fsm.SettingsPut{Settings: s, By: operator()}}); err != nil {
 			return err
 		}
 		if !slices.Equal(s.Databases, st.State.Cluster.Settings.Databases) {

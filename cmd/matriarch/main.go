@@ -53,6 +53,7 @@ type cluster interface {
 	Support(ctx context.Context, n fsm.Node) (map[string]string, error)
 	Backups(ctx context.Context, n fsm.Node, r admin.BackupsRequest) (admin.BackupsAnswer, error)
 	Keys(ctx context.Context, n fsm.Node, r admin.KeysRequest) (admin.KeysAnswer, error)
+	Page(ctx context.Context, n fsm.Node, by string) (admin.PageLink, error)
 	Snapshot(ctx context.Context) ([]byte, error)
 	Close()
 }
@@ -131,7 +132,7 @@ func (p *program) app() *cli.App {
 			p.listVerb(), p.topologyVerb(), p.dsnVerb(), p.psqlVerb(), p.reloadVerb(), p.statusVerb(), p.explainVerb(), p.historyVerb(), p.tokenVerb(), p.leaveVerb(), p.removeVerb(), p.failoverVerb(), p.switchoverVerb(), p.restartVerb(), p.maintenanceVerb(), p.reinitVerb(), p.transferVerb(),
 			p.citusVerb(), p.slotsVerb(), p.backupVerb(), p.restoreVerb(), p.certificatesVerb(), p.caVerb(), p.passwordVerb(),
 			p.configVerb(), p.demoVerb(), p.doctorVerb(), p.supportVerb(), p.completionVerb(), p.manpagesVerb(), p.versionVerb(), p.upgradeVerb(), p.snapshotVerb(),
-			p.userVerb(), p.loginVerb(), p.contextVerb(),
+			p.userVerb(), p.loginVerb(), p.contextVerb(), p.uiVerb(),
 		},
 		Action:         p.noVerb,
 		Before:         checkGlobal,

@@ -26,6 +26,7 @@ type Takes struct {
 var calls = map[string]func(*fsm.State, json.RawMessage) (Takes, error){
 	CallStatus:      always(fsm.Viewer, ""),
 	CallWouldSwitch: always(fsm.Viewer, ""),
+	CallPage:        always(fsm.Viewer, ""), // the session has the user's role
 	CallJudge:       always(fsm.Viewer, ""),
 	CallBackups:     always(fsm.Operator, ""), // it takes the repository's time
 	CallRestart:     always(fsm.Operator, "restart"),
@@ -200,6 +201,9 @@ func powerful(name string) bool {
 
 // InNameOf makes a request the user's own: what the client says of who asks does not count, nor what only Matriarch itself may ask for.
 func InNameOf(user, call string, req json.RawMessage) (json.RawMessage, error) {
+	if call == CallPage {
+		return json.Marshal(PageRequest{By: user, User: true})
+	}
 	if call != CallAdmin {
 		return req, nil
 	}
@@ -251,10 +255,10 @@ func ForViewer(call string, answer json.RawMessage) (json.RawMessage, error) {
 		}
 		t := &st.State.Cluster.Tuning
 		for scope, p := range t.Scopes {
-			t.Scopes[scope] = discreet(p)
+			t.Scopes[scope] = Discreet(p)
 		}
 		for i := range t.Past {
-			t.Past[i].Was = discreet(t.Past[i].Was)
+			t.Past[i].Was = Discreet(t.Past[i].Was)
 		}
 		return json.Marshal(st)
 	case CallJudge:
@@ -273,7 +277,8 @@ func ForViewer(call string, answer json.RawMessage) (json.RawMessage, error) {
 	return answer, nil
 }
 
-func discreet(p fsm.Parameters) fsm.Parameters {
+// Discreet hides the values that may hold secrets.
+func Discreet(p fsm.Parameters) fsm.Parameters {
 	p.Values = maps.Clone(p.Values)
 	for name := range p.Values {
 		if telling.MatchString(name) {

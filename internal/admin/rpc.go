@@ -192,6 +192,8 @@ func Carry(ctx context.Context, src Source, cmd fsm.Command) (res fsm.Result, er
 	switch c := cmd.(type) {
 	case fsm.NodePut:
 		cmd, err = retagged(src.Status(ctx).State, c)
+	case fsm.SettingsPut:
+		cmd = keyed(src.Status(ctx).State, c)
 	case fsm.GroupSet:
 		err = confirmable(src.Status(ctx).State, c)
 	case fsm.RestoreMove:

@@ -236,7 +236,7 @@ func changes(s *fsm.State, n fsm.Node, doc map[string]any, by string) (todo []fs
 		todo = append(todo, more...)
 	}
 	if !reflect.DeepEqual(set, s.Cluster.Settings) {
-		todo = append(todo, fsm.SettingsPut{Settings: set})
+		todo = append(todo, fsm.SettingsPut{Settings: set, By: by})
 	}
 	if policy != (fsm.GroupSet{Group: g.ID, By: by}) { // first, as it may be refused for want of standbys
 		todo = append([]fsm.Command{policy}, todo...)

@@ -40,6 +40,7 @@ type Server struct {
 	cfg  Config
 	gate *gate
 	http *http.Server
+	page http.Handler // nil: none
 }
 
 // New makes a server; Serve starts it.
@@ -75,6 +76,10 @@ func (s *Server) Handler() http.Handler {
 	}
 	for path, v := range resources() {
 		mux.HandleFunc(path, s.reading(s.show(v)))
+	}
+	if s.page != nil {
+		mux.Handle("/ui", s.page)
+		mux.Handle("/ui/", s.page)
 	}
 	if s.cfg.Metrics != nil {
 		mux.HandleFunc("/metrics", s.reading(s.metrics))

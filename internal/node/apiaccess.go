@@ -27,14 +27,22 @@ func (n *node) openAPI(s admin.Source) (err error) {
 	}
 	access.Revoked = n.revoked
 	cfg := api.Config{Source: s, Metrics: n.metrics, Log: n.log, Access: access, Judge: n.judge}
-	if n.cfg.API.HTTPS() {
-		var own pgconf.KeyPair
-		if n.pg != nil {
-			own = n.pg.TLSPaths().Server
-		}
-		cfg.TLS = apiTLS(n.cfg.API, own, n.log)
+	var own pgconf.KeyPair
+	if n.pg != nil {
+		own = n.pg.TLSPaths().Server
+	}
+	n.https = apiTLS(n.cfg.API, own, n.log)
+	page := n.cfg.API.UI != "off"
+	switch {
+	case n.cfg.API.HTTPS():
+		cfg.TLS = n.https
+	case page:
+		cfg.TLS = n.whileInvited()
 	}
 	n.api = api.New(cfg)
+	if page {
+		n.openPage(s)
+	}
 	return nil
 }
 

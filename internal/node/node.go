@@ -2,6 +2,7 @@ package node
 
 import (
 	"context"
+	"crypto/tls"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -29,6 +30,7 @@ import (
 	"matriarch/internal/obs"
 	"matriarch/internal/postgres"
 	"matriarch/internal/proxy"
+	"matriarch/internal/ui"
 	"matriarch/internal/version"
 	"matriarch/pgmanager"
 	"matriarch/pgmanager/fence"
@@ -61,6 +63,8 @@ type node struct {
 	leader    *leader.Leader
 	citus     *citus.Pool // nil without Citus
 	api       *api.Server
+	https     *tls.Config // of the HTTP port
+	page      *ui.Server  // nil: api.ui is off
 	apiPort   net.Listener
 	metrics   *obs.Metrics
 	events    *obs.Events
@@ -291,6 +295,9 @@ func (n *node) serve(ctx context.Context, g *errgroup.Group) {
 	g.Go(func() error { return n.learnRemoval(ctx) })
 	g.Go(func() error { return n.settle(ctx) })
 	g.Go(func() error { return n.certs.Run(ctx) })
+	if n.page != nil {
+		g.Go(func() error { return n.page.Run(ctx) })
+	}
 }
 
 // settle gives start-up's memory back once the node has found its place.

@@ -1,0 +1,55 @@
+package api
+
+import (
+	"crypto/sha256"
+	"fmt"
+	"net/http"
+)
+
+// Mount serves the web page at /ui/, behind the port's checks of address, rate and host name. Call it before Serve.
+func (s *Server) Mount(page http.Handler) {
+	s.page = page
+	s.http.Handler = s.Handler()
+}
+
+// Certified is the name in a request's client certificate, and whether it has one that counts.
+func (s *Server) Certified(r *http.Request) (string, bool) {
+	if !s.cfg.Access.certified(r) {
+		return "", false
+	}
+	return r.TLS.VerifiedChains[0][0].Subject.CommonName, true
+}
+
+// Guess tries a credential under the port's limit on wrong ones. It answers 200, 403 or 429.
+func (s *Server) Guess(r *http.Request, right func() bool) int {
+	from := clientOf(r)
+	switch {
+	case !s.gate.guesses.has(from, s.gate.now()):
+		return http.StatusTooManyRequests
+	case right():
+		return http.StatusOK
+	}
+	s.gate.guesses.take(from, s.gate.now())
+	return http.StatusForbidden
+}
+
+// Password reports whether these are api.username and its password.
+func (s *Server) Password(user, password string) bool {
+	c := s.credentials()
+	return c.User != "" && c.Password != "" && same(user+"\x00"+password, c.User+"\x00"+c.Password)
+}
+
+// Seal changes when the port's credentials do.
+func (s *Server) Seal() [sha256.Size]byte {
+	return sha256.Sum256(fmt.Appendf(nil, "%q", s.credentials()))
+}
+
+// credentials are none while their files cannot be read.
+func (s *Server) credentials() Credentials {
+	if read := s.cfg.Access.Credentials; read != nil {
+		if c, err := read(); err == nil {
+			return c
+		}
+	}
+	return Credentials{}
+}

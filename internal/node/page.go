@@ -1,0 +1,55 @@
+package node
+
+import (
+	"context"
+	"crypto/sha256"
+	"crypto/tls"
+	"errors"
+	"fmt"
+
+	"matriarch/fsm"
+	"matriarch/internal/admin"
+	"matriarch/internal/ui"
+	"matriarch/transport"
+)
+
+// openPage puts the web page on the HTTP port.
+func (n *node) openPage(s admin.Source) {
+	a := n.cfg.API
+	n.page = ui.New(ui.Config{
+		Source: s, Door: n.api, Log: n.log, Writes: a.Writes == "on", ReadsClosed: a.Reads == "closed", HTTPS: a.HTTPS(), Passwords: a.Username != "",
+		Call: func(ctx context.Context, to fsm.Node, call string, req, resp any) error {
+			err := n.client.Call(ctx, to.Peer, string(to.ID), call, req, resp)
+			if said, ok := errors.AsType[*transport.Error](err); ok {
+				return said
+			}
+			return err
+		},
+	})
+	n.api.Mount(n.page)
+}
+
+// whileInvited is TLS for a port that has no other need of it: strangers see a certificate only while a login code or a session exists.
+func (n *node) whileInvited() *tls.Config {
+	return &tls.Config{MinVersion: tls.VersionTLS12, GetConfigForClient: func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
+		if !n.page.Expects() {
+			return nil, errors.New("no login to the web page is expected")
+		}
+		return n.https.GetConfigForClient(hello)
+	}}
+}
+
+// invite answers 'matriarch ui'.
+func (n *node) invite(ctx context.Context, _ transport.Peer, r admin.PageRequest) (link admin.PageLink, err error) {
+	if n.page == nil {
+		return link, refusal("api.ui is off on this node: name another node, or set it to on")
+	}
+	cfg, err := n.https.GetConfigForClient(nil)
+	if err != nil {
+		return link, refusal("a login needs HTTPS, and this node has no certificate for it: name another node, or set api.cert_file (%v)", err)
+	}
+	return admin.PageLink{
+		URL: "https://" + n.cfg.API.Advertise + "/ui/login", Code: n.page.Invite(ctx, r), Writes: n.cfg.API.Writes == "on",
+		Fingerprint: fmt.Sprintf("%x", sha256.Sum256(cfg.Certificates[0].Certificate[0])),
+	}, nil
+}

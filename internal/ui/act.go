@@ -1,0 +1,180 @@
+package ui
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/http"
+	"net/url"
+	"strings"
+	"time"
+	"unicode"
+
+	"matriarch/fsm"
+	"matriarch/internal/admin"
+)
+
+// actLimit ends an action, and its dry run, before the port ends the answer.
+const actLimit = 8 * time.Second
+
+// plan is what an action would do.
+type plan struct {
+	Title, Button string
+	Fields        []field // changing one takes another dry run
+	Effects       []string
+	Command       string // that does the same
+	Confirm       string // a name that the person has to type
+	Reason        bool   // the person says why
+	Refusal       string
+	Form          string // the secret of the form, once the dry run has passed
+
+	s       *Server
+	state   *fsm.State
+	g       fsm.Group
+	leader  fsm.Node
+	by      string
+	options url.Values                  // the dry run adds what it chose
+	cmd     fsm.Command                 // goes into the log
+	then    func(context.Context) error // follows it; nil: nothing
+}
+
+type field struct {
+	Name, Label, Type, Value string
+	Choices                  []string
+}
+
+// form is a dry run that has passed. It is good for one action, on what the person saw.
+type form struct {
+	who, path, command string
+	lease              fsm.Lease
+	epoch              fsm.Epoch
+	options            url.Values
+}
+
+// forbidden says why the visitor may change nothing; empty: the visitor may. A visitor exists over HTTPS only.
+func (p *screen) forbidden(s *fsm.State) string {
+	switch {
+	case !p.s.cfg.Writes:
+		return "This page only reads: api.writes is off on this node."
+	case p.Who == nil:
+		return "Actions need a login."
+	case !p.Who.role(s, p.s.now()).Covers(fsm.Operator):
+		return "Actions need the role operator."
+	}
+	return ""
+}
+
+// admit answers a request for an action that the visitor may not make, or that does not exist.
+func (s *Server) admit(w http.ResponseWriter, p *screen) bool {
+	switch why := p.forbidden(p.st.State); {
+	case why != "":
+		s.say(w, p, http.StatusForbidden, "Not allowed", why)
+	case actions[p.r.PathValue("action")] == nil || !p.findGroup():
+		s.notFound(w, p)
+	default:
+		return true
+	}
+	return false
+}
+
+// plan changes nothing. It reads the state through the log: a node that is cut off may not know of a new primary, or of a removed user.
+func (p *screen) plan(ctx context.Context, options url.Values, reason string) (*plan, error) {
+	a := &plan{Title: "Not possible", s: p.s, options: options, by: fmt.Sprintf("%s (web page, %s%s)", p.Who.Name, client(p.r), either(reason == "", "", ": "+reason))}
+	state, err := p.s.cfg.Source.Snapshot(ctx)
+	if err != nil {
+		return a, fmt.Errorf("no Raft leader answers this node: %w", err)
+	}
+	if why := p.forbidden(state); why != "" {
+		return a, errors.New(why)
+	}
+	var known bool
+	if a.g, known = state.Groups[p.Group]; !known {
+		return a, errors.New("the group was removed")
+	}
+	a.state, a.leader = state, state.Nodes[p.s.cfg.Source.Status(ctx).Raft.Leader]
+	if err := actions[p.r.PathValue("action")](a, ctx); err != nil {
+		return a, err
+	}
+	cmd, err := fsm.Fit(a.cmd, state.Cluster.Gate)
+	if err != nil {
+		return a, err
+	}
+	data, err := fsm.Encode(cmd, "", p.s.now())
+	if err != nil {
+		return a, err
+	}
+	if _, res := fsm.Apply(state, state.Index+1, data); !res.OK { // on a copy
+		return a, errors.New(res.Reason)
+	}
+	return a, nil
+}
+
+func (s *Server) dryRun(w http.ResponseWriter, r *http.Request) {
+	p := s.screen(r)
+	if !s.admit(w, p) {
+		return
+	}
+	ctx, cancel := context.WithTimeout(r.Context(), actLimit)
+	defer cancel()
+	a, err := p.plan(ctx, r.URL.Query(), "")
+	if err != nil {
+		a.Refusal = err.Error()
+	} else {
+		a.Form = s.forms.put(s.now(), form{p.Who.Name, p.Path, a.Command, a.g.Lease, a.g.Epoch, a.options})
+	}
+	p.Title, p.At, p.Body = a.Title, stamp(s.now()), a
+	s.render(w, p, http.StatusOK, "action")
+}
+
+// mostReason bounds what a person adds to the history, in characters.
+const mostReason = 100
+
+// act repeats the dry run, and carries the action out if nothing has changed. A browser that hangs up stops nothing.
+func (s *Server) act(w http.ResponseWriter, r *http.Request) {
+	p := s.screen(r)
+	if !s.admit(w, p) {
+		return
+	}
+	f, ok := s.forms.get(s.now(), r.PostFormValue("form"), true)
+	if !ok || f.who != p.Who.Name || f.path != p.Path {
+		s.say(w, p, http.StatusConflict, "Form already used", "This form was sent before, or is older than ten minutes. This request changed nothing. Look at the group before you try again.")
+		return
+	}
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(r.Context()), actLimit)
+	defer cancel()
+	reason := strings.TrimSpace(r.PostFormValue("reason"))
+	a, err := p.plan(ctx, f.options, reason)
+	switch {
+	case a.state != nil && (a.g.Epoch != f.epoch || a.g.Lease != f.lease):
+		err = errors.New("the primary of the group has changed since the dry run")
+	case err != nil:
+	case a.Command != f.command:
+		err = errors.New("the group has changed since the dry run")
+	case strings.TrimSpace(r.PostFormValue("confirm")) != a.Confirm:
+		err = fmt.Errorf("the name that you typed is not %s", a.Confirm)
+	case a.Reason && reason == "", len([]rune(reason)) > mostReason, strings.ContainsFunc(reason, unprintable):
+		err = fmt.Errorf("give a reason of 1 to %d printable characters", mostReason)
+	}
+	if err != nil {
+		s.say(w, p, http.StatusConflict, "Nothing was changed", "Refused: "+err.Error())
+		return
+	}
+	s.cfg.Log.Info("action on the web page", "by", a.by, "command", a.Command)
+	res, err := admin.Carry(ctx, s.cfg.Source, a.cmd)
+	if err == nil && res.OK && a.then != nil {
+		err = a.then(ctx)
+	}
+	s.statuses.forget()
+	s.citus.forget()
+	switch {
+	case err != nil:
+		s.say(w, p, http.StatusServiceUnavailable, "Not confirmed", "Look at the group before you try again: "+err.Error())
+	case !res.OK:
+		s.say(w, p, http.StatusConflict, "Nothing was changed", "Refused: "+res.Reason)
+	default:
+		http.Redirect(w, r, either(r.PathValue("action") == "rebalance-stop", "/ui/citus", fmt.Sprintf("/ui/group/%d", p.Group)), http.StatusSeeOther)
+	}
+}
+
+// unprintable keeps escape sequences out of the terminals that show the history.
+func unprintable(r rune) bool { return !unicode.IsPrint(r) }

@@ -1,0 +1,219 @@
+package ui
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"sync"
+	"time"
+
+	"matriarch/fsm"
+	"matriarch/internal/admin"
+	"matriarch/internal/view"
+)
+
+// patience is how long a page waits for other nodes. After 3 s without a page the script says that this node does not answer.
+const patience = 700 * time.Millisecond
+
+var errPending = errors.New("no answer yet")
+
+// collector asks a question once in a while at most, however many tabs want its answer, and only while one does.
+type collector[V any] struct {
+	every, limit time.Duration
+
+	mu    sync.Mutex
+	asked map[string]*question[V]
+}
+
+type question[V any] struct {
+	at   time.Time
+	done chan struct{}
+	busy bool
+	last answer[V]
+}
+
+type answer[V any] struct {
+	value V
+	err   error
+	at    time.Time // when it was asked for
+}
+
+// get waits for the answer until ctx ends, and then takes the one before, if that is recent.
+func (c *collector[V]) get(ctx context.Context, now time.Time, key string, ask func(context.Context) (V, error)) answer[V] {
+	c.sweep(now)
+	c.mu.Lock()
+	if c.asked == nil {
+		c.asked = map[string]*question[V]{}
+	}
+	q := c.asked[key]
+	if q == nil {
+		q = &question[V]{last: answer[V]{err: errPending}}
+		c.asked[key] = q
+	}
+	if !q.busy && now.Sub(q.at) >= c.every {
+		q.at, q.busy, q.done = now, true, make(chan struct{})
+		go c.ask(context.WithoutCancel(ctx), q, ask)
+	}
+	done := q.done
+	c.mu.Unlock()
+	select {
+	case <-done:
+	case <-ctx.Done():
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return q.last
+}
+
+func (c *collector[V]) ask(ctx context.Context, q *question[V], ask func(context.Context) (V, error)) {
+	ctx, cancel := context.WithTimeout(ctx, c.limit)
+	defer cancel()
+	var a answer[V]
+	defer func() {
+		if p := recover(); p != nil { // a page must not end the process that renews the lease
+			a.err = fmt.Errorf("internal error: %v", p)
+		}
+		c.mu.Lock()
+		defer c.mu.Unlock()
+		a.at = q.at
+		q.last, q.busy = a, false
+		close(q.done)
+	}()
+	a.value, a.err = ask(ctx)
+}
+
+// sweep forgets answers that are too old to show.
+func (c *collector[V]) sweep(now time.Time) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	maps.DeleteFunc(c.asked, func(_ string, q *question[V]) bool { return !q.busy && now.Sub(q.at) > 2*c.every+c.limit })
+}
+
+// forget makes the next page show what an action did.
+func (c *collector[V]) forget() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	clear(c.asked)
+}
+
+func (s *Server) statusOf(ctx context.Context, n fsm.Node) (st view.Status, err error) {
+	if err = s.cfg.Call(ctx, n, admin.CallStatus, struct{}{}, &st); err == nil && st.State == nil {
+		err = errors.New("it has no copy of the cluster's state")
+	}
+	return st, err
+}
+
+// collect asks the leader, and the members of the group on screen. Without the leader's answer the screen keeps this node's own copy.
+func (s *Server) collect(p *screen, citus bool) {
+	ctx, cancel := context.WithTimeout(p.r.Context(), patience)
+	defer cancel()
+	own, now := p.st, s.now()
+	var wg sync.WaitGroup
+	var mu sync.Mutex
+	p.selves = map[fsm.NodeID]*view.Self{own.Node: own.Self}
+	for id, n := range own.State.Nodes {
+		onScreen := p.Who != nil && !n.Arbiter() && n.Group == p.Group
+		if id == own.Node || id != own.Raft.Leader && !onScreen {
+			continue
+		}
+		wg.Go(func() {
+			a := s.statuses.get(ctx, now, string(id), func(ctx context.Context) (view.Status, error) { return s.statusOf(ctx, n) })
+			if a.err != nil {
+				return
+			}
+			mu.Lock()
+			defer mu.Unlock()
+			if p.selves[id] = a.value.Self; id == own.Raft.Leader && a.value.Raft.Leads {
+				p.st, p.age = a.value, max(now.Sub(a.at), 0)
+			}
+		})
+	}
+	if citus && own.State.Cluster.Settings.Citus {
+		wg.Go(func() { p.rows = s.askCitus(ctx, own, admin.CitusStatus) })
+		wg.Go(func() { p.moves = s.askCitus(ctx, own, admin.CitusProgress) })
+	}
+	wg.Wait()
+}
+
+// askCitus reads from PostgreSQL. An arbiter cannot, and asks the leader.
+func (s *Server) askCitus(ctx context.Context, own view.Status, do admin.CitusDo) answer[[]admin.CitusAnswer] {
+	return s.citus.get(ctx, s.now(), string(do), func(ctx context.Context) (out []admin.CitusAnswer, err error) {
+		if leader, ok := own.State.Nodes[own.Raft.Leader]; ok && own.State.Nodes[own.Node].Arbiter() {
+			err = s.cfg.Call(ctx, leader, admin.CallCitus, admin.CitusRequest{Do: do}, &out)
+			return out, err
+		}
+		return s.cfg.Source.Citus(ctx, admin.CitusRequest{Do: do})
+	})
+}
+
+const (
+	sampleEvery = 5 * time.Second
+	samples     = 120 // ten minutes
+)
+
+// lags are the last samples of each member's lag in bytes, oldest first; -1: unknown. A list is never changed.
+type lags struct {
+	mu sync.Mutex
+	of map[fsm.NodeID][]int64
+}
+
+// Run samples the lag from this node's own copy of the state until ctx ends.
+func (s *Server) Run(ctx context.Context) error {
+	tick := time.NewTicker(sampleEvery)
+	defer tick.Stop()
+	for {
+		select {
+		case <-ctx.Done():
+			return nil
+		case <-tick.C:
+			s.lags.sample(view.Members(s.cfg.Source.Status(ctx)))
+			s.statuses.sweep(s.now())
+			s.citus.sweep(s.now())
+		}
+	}
+}
+
+func (l *lags) sample(members []view.Member) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	next := map[fsm.NodeID][]int64{}
+	for _, m := range members {
+		past := l.of[m.ID]
+		next[m.ID] = append(past[max(0, len(past)-samples+1):], lagOf(m))
+	}
+	l.of = next
+}
+
+func lagOf(m view.Member) int64 {
+	if m.ReplayLag == nil || m.Silent {
+		return -1
+	}
+	return *m.ReplayLag
+}
+
+// chart is a line in a box of 120 by 30.
+type chart struct{ Path, Peak string }
+
+func (l *lags) chart(id fsm.NodeID) *chart {
+	l.mu.Lock()
+	past := l.of[id]
+	l.mu.Unlock()
+	peak := int64(-1)
+	for _, v := range past {
+		peak = max(peak, v)
+	}
+	if peak < 0 {
+		return nil
+	}
+	var path []byte
+	pen := 'M'
+	for i, v := range past {
+		if v < 0 {
+			pen = 'M'
+			continue
+		}
+		path, pen = fmt.Appendf(path, "%c%d %dh1", pen, samples-len(past)+i, 28-26*v/max(peak, 1<<20)), 'L'
+	}
+	return &chart{string(path), size(peak)}
+}

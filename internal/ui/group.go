@@ -1,0 +1,250 @@
+package ui
+
+import (
+	"cmp"
+	"fmt"
+	"net/url"
+	"slices"
+	"strings"
+	"time"
+
+	"matriarch/fsm"
+	"matriarch/fsm/decide"
+	"matriarch/internal/view"
+)
+
+type groupBody struct {
+	Card          card
+	Lease         string
+	LeftMS, TTLMS int64
+	Sync, IfLost  string
+	Work          string
+	Members       []member
+	Troubles      []view.Trouble
+	Changes       []timeline
+	Actions       []link
+}
+
+type member struct {
+	seat
+	Host, Flush, Tags string
+	Timeline          fsm.Timeline
+	Copied, ToCopy    int64
+	Chart             *chart
+}
+
+func (p *screen) group() {
+	g := p.st.State.Groups[p.Group]
+	b := groupBody{Lease: "No member holds it.", IfLost: p.ifLost(g), Work: work(g), Changes: timelines(view.ChangesOf(p.st.State, p.Group), 5)}
+	for _, v := range p.cluster.Groups {
+		if v.ID == p.Group {
+			b.Card, b.Sync = p.card(v), fmt.Sprintf("Commits wait for %s. Mode %s.", cmp.Or(strings.Join(v.Joint, " and "), v.Sync), g.Replication())
+		}
+	}
+	holder, primary := fmt.Sprintf("%s, epoch %s: ", p.st.State.Name(g.Lease.Holder), g.Epoch), p.selves[g.Lease.Holder]
+	switch {
+	case !g.Held():
+	case g.Lease.Revoked:
+		b.Lease = holder + "revoked."
+	case g.Maintenance != nil:
+		b.Lease = holder + "it does not expire during maintenance."
+	case primary == nil:
+		b.Lease = holder + "the time left is unknown, as that node does not answer."
+	default:
+		b.LeftMS, b.TTLMS = primary.LeaseLeft.Milliseconds(), g.Lease.TTL.Milliseconds()
+		b.Lease = holder + fmt.Sprintf("%.1f of %s left.", primary.LeaseLeft.Seconds(), view.Span(g.Lease.TTL))
+	}
+	for _, m := range p.cluster.Members {
+		if m.Group == p.Group {
+			b.Members = append(b.Members, p.member(m, primary))
+		}
+	}
+	b.Troubles = slices.DeleteFunc(slices.Clone(p.cluster.Findings), func(t view.Trouble) bool { return t.Group != p.Group })
+	b.Actions = p.offered(g)
+	p.Title, p.Body = fmt.Sprintf("Group %d", p.Group), b
+}
+
+// member prefers the primary's own view of a standby: the state's is up to 5 s old.
+func (p *screen) member(m view.Member, primary *view.Self) member {
+	out := member{seat: p.seat(m), Host: m.Host, Timeline: m.Timeline, Copied: m.Copied, ToCopy: m.ToCopy}
+	if !out.Primary {
+		out.Chart = p.s.lags.chart(m.ID)
+	}
+	if m.ReceiveLag != nil && !m.Silent {
+		out.Flush = size(*m.ReceiveLag)
+	}
+	for _, x := range cmp.Or(primary, &view.Self{}).Postgres.Senders {
+		if x.Node == m.ID && x.Streaming {
+			out.Flush = size(x.Lag)
+		}
+	}
+	var tags []string
+	for k, v := range m.Tags {
+		tags = append(tags, strings.TrimSuffix(fmt.Sprintf("%s=%v", k, v), "=true"))
+	}
+	slices.Sort(tags)
+	out.Tags = strings.Join(tags, ", ")
+	return out
+}
+
+// work is the operation under way, or how the last one ended: an action leads here.
+func work(g fsm.Group) string {
+	switch {
+	case g.Op != nil:
+		return fmt.Sprintf("A %s requested by %s is under way%s.", g.Op.Kind, g.Op.By, either(g.Op.Phase == "", "", ", in phase "+g.Op.Phase))
+	case g.Planned != nil:
+		return fmt.Sprintf("%s planned a %s for %s.", g.Planned.By, g.Planned.Kind, stamp(g.Planned.Due))
+	case g.LastOp != nil:
+		return fmt.Sprintf("The %s requested at %s %s: %s.", g.LastOp.Kind, stamp(g.LastOp.At), either(g.LastOp.Done, "is done", "was given up"), g.LastOp.Outcome)
+	}
+	return ""
+}
+
+// ifLost says what the loss of the primary's host would lead to now.
+func (p *screen) ifLost(g fsm.Group) string {
+	s := p.st.State
+	var all, alive []fsm.NodeID
+	for _, n := range s.Members(g.ID) {
+		all = append(all, n.ID)
+		if ago, ok := p.st.Heard[n.ID]; ok && ago < decide.AliveWithin && n.ID != g.Lease.Holder {
+			alive = append(alive, n.ID)
+		}
+	}
+	enough, _ := decide.Sufficient(g, all, alive, false)
+	to, unfit := decide.Fit(s, g, "", p.st.Heard)
+	switch late := view.NotEarly(p.st, g); {
+	case !g.Opened() || p.old():
+		return ""
+	case g.Maintenance != nil:
+		return "No member would take over: the group is under maintenance."
+	case g.Paused:
+		return "No member would take over: automatic failover is off."
+	case unfit != nil:
+		return fmt.Sprintf("No standby is ready to take over (%v).", unfit)
+	case g.Mode != fsm.Off && !enough:
+		return "The group would wait: the standbys that answer may lack acknowledged commits."
+	case late != "":
+		return fmt.Sprintf("A standby, probably %s, would take over when the lease ends, in about %s. It cannot fail over early: %s.", s.Name(to), view.Span(g.Lease.TTL), late)
+	}
+	return fmt.Sprintf("A standby, probably %s, would take over in about 2 s.", s.Name(to))
+}
+
+// offered are the actions that make sense for a group now.
+func (p *screen) offered(g fsm.Group) (out []link) {
+	offer := func(when bool, text, action string) {
+		if when && p.ReadOnly == "" {
+			out = append(out, link{Text: text + "…", To: fmt.Sprintf("/ui/group/%d/%s", g.ID, action)})
+		}
+	}
+	calm := g.Opened() && g.Op == nil && g.Maintenance == nil
+	offer(calm, "Switch over", "switchover")
+	offer(g.Planned != nil || g.Op.Pausing() && !g.Op.Forward(), "Cancel the operation", "cancel")
+	offer(!g.Paused, "Pause failover", "pause")
+	offer(g.Paused, "Resume failover", "resume")
+	offer(calm, "Begin maintenance", "maintenance-begin")
+	offer(g.Maintenance != nil, "End maintenance", "maintenance-end")
+	offer(calm && len(p.st.State.Members(g.ID)) > 1, "Restart a standby", "restart")
+	return out
+}
+
+func (p *screen) why() {
+	s := p.st.State
+	g := s.Groups[p.Group]
+	b := struct {
+		Rules         []view.Checked
+		Members, Past table
+		Resume        bool
+	}{Rules: view.Why(p.st, p.Group), Resume: g.Paused && p.ReadOnly == ""}
+	b.Members.Head, b.Past.Head = []string{"Member", "What it does", "Ready for a switchover", "Rule"}, []string{"Since", "Decision", "Rule"}
+	for _, n := range s.Members(p.Group) {
+		self, ready := cmp.Or(p.selves[n.ID], &view.Self{Reason: "it does not answer"}), either(p.old(), "unknown", "no: the group has no primary")
+		if g.Held() && !p.old() {
+			why := decide.Unfit(s, g, n, p.st.Heard)
+			ready = either(why == "", "yes", "no: "+why)
+		}
+		b.Members.add(n.Name, self.Reason, ready, self.Rule)
+	}
+	for _, d := range slices.Backward(p.st.Plans[p.Group].Past) {
+		b.Past.add(stamp(d.At), d.Reason, d.Rule)
+	}
+	p.Title, p.Body = fmt.Sprintf("Why does group %d not fail over?", p.Group), b
+}
+
+// timeline is a change of primary with a bar for each step, in thousandths of the whole.
+type timeline struct {
+	view.Change
+	Open bool
+	Bars []bar
+}
+
+type bar struct {
+	view.Step
+	X, Width int64
+}
+
+// timelines are the newest changes, the newest first.
+func timelines(all []view.Change, most int) (out []timeline) {
+	const thinnest = 6
+	for _, c := range slices.Backward(all) {
+		if c.Kind == view.First || len(out) == most {
+			continue
+		}
+		t := timeline{Change: c, Open: len(out) == 0}
+		for _, s := range c.Steps {
+			whole := max(c.GapMS, 1)
+			t.Bars = append(t.Bars, bar{s, min(1000*s.MS/whole, 1000-thinnest), max(1000*s.TookMS/whole, thinnest)})
+		}
+		out = append(out, t)
+	}
+	return out
+}
+
+func (p *screen) failovers() {
+	p.Title, p.Body = "Changes of primary", timelines(view.Changes(p.st.State), 30)
+}
+
+// mostLines bounds the history of all groups; one group has fewer.
+const mostLines = 200
+
+func (p *screen) history() {
+	s, group, show := p.st.State, p.r.FormValue("group"), p.r.FormValue("show")
+	filter := func(text, g, sh string) link {
+		return link{text, "/ui/history?" + url.Values{"group": {g}, "show": {sh}}.Encode(), g == group && sh == show}
+	}
+	b := struct {
+		Groups, Kinds []link
+		Lines         table
+	}{
+		[]link{filter("All groups", "", show)},
+		[]link{filter("All events", group, ""), filter("Changes of primary", group, "changes"), filter("Unplanned", group, view.Unplanned)},
+		table{Head: []string{"Time", "Group", "Event", "What happened"}},
+	}
+	type line struct {
+		index             uint64
+		at                time.Time
+		group, kind, text string
+	}
+	var lines []line
+	for _, id := range s.GroupIDs() {
+		name := fmt.Sprint(id)
+		if b.Groups = append(b.Groups, filter("Group "+name, name, show)); group != "" && group != name {
+			continue
+		}
+		for _, h := range s.History[id] {
+			if show == "" {
+				lines = append(lines, line{h.Index, h.At, name, h.Kind, h.Text})
+			}
+		}
+		for _, c := range view.ChangesOf(s, id) {
+			if show == "changes" || show == c.Kind {
+				text := cmp.Or(c.From, "no primary") + " → " + cmp.Or(c.To, "no primary yet") + either(c.Timed, ", no writes for "+c.Gap(), "") + either(c.By == "", "", ", requested by "+c.By)
+				lines = append(lines, line{c.Index, c.At, name, c.Kind, text})
+			}
+		}
+	}
+	slices.SortStableFunc(lines, func(a, b line) int { return cmp.Compare(a.index, b.index) })
+	for _, l := range slices.Backward(lines[max(0, len(lines)-mostLines):]) {
+		b.Lines.add(stamp(l.at), l.group, l.kind, l.text)
+	}
+	p.Title, p.Body = "History", b
+}

@@ -1,0 +1,212 @@
+package ui
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"matriarch/citus"
+	"matriarch/fsm"
+	"matriarch/internal/admin"
+	"matriarch/internal/view"
+)
+
+// section is one box of the pages that list what the cluster keeps.
+type section struct {
+	Title       string
+	Faults      []string
+	Facts       [][2]string
+	Done, Whole int // of a progress bar
+	Table       table
+	Hint        string
+	Actions     []link
+	Folded      bool
+}
+
+func (s *section) fact(name, format string, args ...any) {
+	s.Facts = append(s.Facts, [2]string{name, fmt.Sprintf(format, args...)})
+}
+
+// ago tells a time and its age, by the clock of the node that answered.
+func (p *screen) ago(t time.Time) string { return stamp(t) + ", " + view.Span(p.st.At.Sub(t)) + " ago" }
+
+func (p *screen) citus() {
+	var out []section
+	switch err := cmp.Or(p.rows.err, p.moves.err); {
+	case !p.st.State.Cluster.Settings.Citus:
+		out = append(out, section{Title: "Citus is off", Hint: "Matriarch keeps no Citus metadata in this cluster."})
+	case err != nil:
+		out = append(out, section{Title: "Not read from PostgreSQL", Faults: []string{err.Error()}, Hint: "The page keeps asking. On a node: 'matriarch citus status'."})
+	}
+	for _, a := range p.rows.value {
+		if a.Status != nil {
+			out = append(out, metadata(*a.Status, p.s.now().Sub(p.rows.at)))
+		}
+	}
+	for _, a := range p.moves.value {
+		out = append(out, p.shardMoves(a))
+	}
+	p.Title, p.Body = "Citus", out
+}
+
+func metadata(d citus.DatabaseStatus, age time.Duration) section {
+	s := section{Title: "Metadata of " + d.Database, Faults: slices.Concat(d.Problems, d.Waits, d.Differences)}
+	s.fact("pg_dist_node", "%s, read %s ago", either(d.Right(), "in sync on every primary", "not in sync"), view.Span(age))
+	for _, n := range d.Nodes {
+		if n.Error != "" {
+			s.Faults = append(s.Faults, fmt.Sprintf("group %d at %s: %s", n.Group, n.Addr, n.Error))
+		}
+	}
+	for _, x := range d.Prepared {
+		s.Faults = append(s.Faults, x.String())
+	}
+	s.Table.Head = []string{"Group", "Role", "Address", "Copies that have this row", "Takes shards"}
+	for _, want := range d.Wanted {
+		copies, shards := 0, ""
+		for _, n := range d.Nodes {
+			if i := slices.IndexFunc(n.Rows, func(r citus.NodeRow) bool { return r.Group == want.Group && r.Role == want.Role && r.Addr == want.Addr }); i >= 0 {
+				if copies++; n.Group == 0 && want.Role == "primary" {
+					shards = either(n.Rows[i].TakesShards, "yes", "no")
+				}
+			}
+		}
+		s.Table.add(fmt.Sprint(want.Group), want.Role, want.Addr, fmt.Sprintf("%d of %d", copies, len(d.Nodes)), shards)
+	}
+	return s
+}
+
+func (p *screen) shardMoves(a admin.CitusAnswer) section {
+	s := section{Title: "Shard moves in " + a.Database, Hint: "No rebalance is running. 'matriarch citus rebalance --plan' shows what one would move."}
+	if a.Progress == nil || a.Error != "" {
+		return section{Title: s.Title, Faults: []string{a.Error}}
+	}
+	if j := a.Progress.Job; j != nil {
+		done, all := j.Done()
+		s.fact(fmt.Sprintf("Job %d", j.ID), "%s, %d of %d moves done", j.State, done, all)
+		if s.Faults = j.Errors; j.Active() {
+			s.Done, s.Whole, s.Hint = done, all, "A switchover is refused while a shard moves. 'matriarch citus rebalance --stop' stops the job."
+			if j.Started != nil && done > 0 {
+				s.fact("Time left", "about %s", view.Span(p.st.At.Sub(*j.Started)/time.Duration(done)*time.Duration(all-done)))
+			}
+			if p.ReadOnly == "" {
+				s.Actions = []link{{Text: "Stop the rebalance…", To: "/ui/group/0/rebalance-stop"}}
+			}
+		}
+	}
+	s.Table.Head = []string{"Shard", "From", "To", "State", "Copied"}
+	for _, m := range a.Progress.Moves[:min(len(a.Progress.Moves), mostLines)] {
+		s.Table.add(fmt.Sprint(m.Table, " ", m.Shard), m.From.String(), m.To.String(), cmp.Or(m.Detail, m.State), size(m.Copied)+" of "+size(m.Bytes))
+	}
+	return s
+}
+
+func (p *screen) backups() {
+	state := p.st.State
+	set := state.Cluster.Settings.Backups
+	p.Title = "Archive and backups"
+	if set.Tool == "" {
+		p.Body = []section{{Title: "Unknown", Hint: "No backup tool is set: Matriarch makes no backups of this cluster, and does not know of yours. See 'matriarch backup --help'."}}
+		return
+	}
+	all := section{Title: "Schedule", Hint: "To make a backup: 'matriarch backup --help'. To restore: 'matriarch restore --help'."}
+	all.fact("Tool", "%s", set.Tool)
+	all.fact("Backups", "%s; a full one every %s; %d full ones are kept", either(set.Daily() == fsm.Never, "on request only", "daily at "+set.Daily()+" UTC"), view.Span(set.FullEvery()), set.Kept())
+	if point, ok := state.PointBefore(p.st.At); ok {
+		all.fact("Last restore point", "%s", p.ago(point.At))
+	}
+	out := []section{all}
+	for _, id := range state.GroupIDs() {
+		out = append(out, p.backupsOf(state.Groups[id]))
+	}
+	p.Body = out
+}
+
+func (p *screen) backupsOf(g fsm.Group) section {
+	s, b := section{Title: fmt.Sprintf("Group %d", g.ID)}, g.Backups
+	if why := p.st.State.Nodes[g.Lease.Holder].Report.Archiving; why != "" {
+		s.Faults = append(s.Faults, "WAL archiving fails: "+why)
+	}
+	if b.Last != nil && b.Last.Failed != "" {
+		s.Faults = append(s.Faults, "the last backup failed: "+b.Last.Failed)
+	}
+	s.fact("WAL archived", "%s", either(g.Archived.To.IsZero(), "none yet", "up to "+p.ago(g.Archived.To)))
+	if from, to := g.Recoverable(); from.IsZero() {
+		s.Faults = append(s.Faults, "the group cannot be restored: it has no usable backup")
+	} else {
+		s.fact("Can be restored", "from %s to %s", stamp(from), stamp(to))
+	}
+	if b.Run != nil {
+		s.fact("Backup under way", "on %s since %s", p.st.State.Name(b.Run.Node), p.ago(b.Run.At))
+	}
+	if r := g.Restore; r != nil {
+		s.fact("Restore under way", "requested by %s", r.By)
+	}
+	switch t := b.Tested; {
+	case b.Testing != nil:
+		s.fact("Restore test", "under way since %s", p.ago(b.Testing.At))
+	case t == nil:
+		s.fact("Restore test", "never run")
+	case t.Failed != "":
+		s.Faults = append(s.Faults, "the last restore test failed: "+t.Failed)
+	default:
+		s.fact("Restore test", "passed %s", p.ago(t.Ended))
+	}
+	s.Table.Head = []string{"Backup", "Kind", "Finished", "Data", "In the repository"}
+	for _, k := range slices.Backward(b.Kept) {
+		s.Table.add(k.Label, either(k.Full, "full", "incremental")+either(k.Failed == "", "", ", damaged: "+k.Failed), stamp(k.Ended), size(k.Size), size(k.Stored))
+	}
+	return s
+}
+
+func (p *screen) settings() {
+	state := p.st.State
+	author := func(key string) string {
+		a, ok := state.Authors[key]
+		return either(ok, a.By+", "+stamp(a.At), "")
+	}
+	head := []string{"Setting", "Value", "Default", "Changed by", "Meaning"}
+	all := section{Title: "Cluster", Table: table{Head: head}, Hint: "To change one: 'matriarch config set KEY=VALUE'."}
+	for _, x := range admin.ClusterSettings() {
+		all.Table.add(x.Key, x.Get(state.Cluster.Settings), x.Get(fsm.DefaultSettings()), author(x.Key), x.Help)
+	}
+	slices.SortStableFunc(all.Table.Rows, func(a, b []string) int { return either(a[1] == a[2], 1, 0) - either(b[1] == b[2], 1, 0) })
+	out := []section{parameters(state), all}
+	usual := admin.Policy(fsm.Group{Mode: state.Cluster.Settings.DefaultMode})
+	for _, id := range state.GroupIDs() {
+		own := admin.Policy(state.Groups[id])
+		s := section{Title: fmt.Sprintf("Group %d", id), Table: table{Head: head[:4]}, Folded: slices.Equal(own, usual), Hint: fmt.Sprintf("To change one: 'matriarch config set --group %d KEY=VALUE'.", id)}
+		for i, x := range own {
+			s.Table.add(x[0], x[1], usual[i][1], author(fsm.GroupKey(id, x[0])))
+		}
+		out = append(out, s)
+	}
+	p.Title, p.Body = "Settings", out
+}
+
+// parameters hides values that may hold secrets from every role: pages end up in screenshots.
+func parameters(state *fsm.State) section {
+	t := state.Cluster.Tuning
+	s := section{Title: "PostgreSQL parameters", Hint: "To set one: 'matriarch config set -p NAME=VALUE'. Those in the file of a node are not shown."}
+	s.Table.Head = []string{"Parameter", "Value", "For", "Changed by"}
+	for _, scope := range slices.Sorted(maps.Keys(t.Scopes)) {
+		authors, after := map[string]string{}, t.Scopes[scope]
+		for _, c := range slices.Backward(t.Past) {
+			if c.Scope != scope {
+				continue
+			}
+			for _, name := range fsm.Changed(c.Was, after) {
+				authors[name] = cmp.Or(authors[name], c.By+", "+stamp(c.At))
+			}
+			after = c.Was
+		}
+		now := admin.Discreet(t.Scopes[scope])
+		lines := map[string][]string{"pg_hba.conf": now.HBA, "pg_ident.conf": now.Ident}
+		for _, name := range fsm.Changed(fsm.Parameters{}, now) {
+			s.Table.add(name, cmp.Or(now.Values[name], strings.Join(lines[name], "\n")), state.ScopeName(scope), authors[name])
+		}
+	}
+	return s
+}

@@ -1,0 +1,260 @@
+package ui
+
+import (
+	"cmp"
+	"fmt"
+	"net/http"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"matriarch/fsm"
+	"matriarch/internal/admin"
+	"matriarch/internal/view"
+)
+
+// screen is one page in the making. Templates see its exported fields only, and for a stranger only public fills those.
+type screen struct {
+	Page, Title string
+	Path        string
+	Node        string   // that serves it
+	Who         *visitor // nil: a stranger
+	Live        bool     // it refreshes itself
+	Busy        bool     // an operation is under way: it does so more often
+	Summary     *view.Summary
+	Age, At     string      // of the picture
+	Troubled    fsm.GroupID // the first group that is down
+	Group       fsm.GroupID // on screen
+	Others      []link      // for when this node stops answering
+	Facts       []string
+	ReadOnly    string // why no action is offered
+	Body        any
+
+	s           *Server
+	r           *http.Request
+	st          view.Status // the leader's, or else this node's
+	age         time.Duration
+	cluster     view.Cluster
+	selves      map[fsm.NodeID]*view.Self
+	rows, moves answer[[]admin.CitusAnswer]
+}
+
+type link struct {
+	Text, To string
+	Current  bool
+}
+
+// table is text in rows. On a phone each row becomes a list.
+type table struct {
+	Head []string
+	Rows [][]string
+}
+
+func (t *table) add(cells ...string) { t.Rows = append(t.Rows, cells) }
+
+func (s *Server) screen(r *http.Request) *screen {
+	p := &screen{s: s, r: r, st: s.cfg.Source.Status(r.Context()), Path: r.URL.Path, Group: fsm.NoGroup, Troubled: fsm.NoGroup}
+	if p.Who = s.visitor(r, p.st.State); p.Who != nil || !s.cfg.ReadsClosed {
+		p.Node = p.st.Name
+	}
+	return p
+}
+
+// findGroup reports false if the path names a group that does not exist.
+func (p *screen) findGroup() bool {
+	text := p.r.PathValue("group")
+	id, err := strconv.Atoi(text)
+	if _, ok := p.st.State.Groups[fsm.GroupID(id)]; ok && err == nil {
+		p.Group = fsm.GroupID(id)
+		return true
+	}
+	return text == ""
+}
+
+// Nav is the main menu.
+func (p *screen) Nav() []link {
+	out := []link{{"Overview", "/ui/", p.Page == "overview"}}
+	for _, name := range []string{"failovers", "citus", "backups", "settings", "history"} {
+		if p.Who != nil {
+			out = append(out, link{capital(name), "/ui/" + name, p.Page == name})
+		}
+	}
+	return append(out, link{"Runbooks", "/ui/runbook", p.Page == "runbook"})
+}
+
+// date makes the view, and says how old it is. A picture that is not the leader's is old: it cannot tell which nodes are silent.
+func (p *screen) date() {
+	p.cluster = view.NewCluster(p.st)
+	p.At, p.Age = stamp(p.st.At), fmt.Sprintf("%.1f s old", (p.age+max(p.cluster.Summary.Age, 0)).Seconds())
+	switch ago := p.st.Raft.LastContact; {
+	case ago < 0:
+		p.Age = "age unknown"
+	case ago > 10*time.Second:
+		p.Age = view.Span(ago) + " old"
+	}
+}
+
+func (p *screen) old() bool { return !p.st.Raft.Leads }
+
+// summarise fills what stands above and below every page.
+func (p *screen) summarise() {
+	p.date()
+	f := p.cluster
+	p.Summary, p.ReadOnly = &f.Summary, p.forbidden(p.st.State)
+	if p.Summary.Old = p.old(); p.ReadOnly == "" && p.old() {
+		p.ReadOnly = "Actions are off while no Raft leader answers."
+	}
+	automatic, voters := 0, 0
+	for _, g := range slices.Backward(f.Groups) {
+		p.Busy = p.Busy || g.Operation != nil
+		if p.grade(g.ID) == view.Down {
+			p.Troubled = g.ID
+		}
+		if !g.Paused && g.Maintenance == nil {
+			automatic++
+		}
+	}
+	scheme := "http://"
+	if p.s.cfg.HTTPS {
+		scheme = "https://"
+	}
+	for _, m := range f.Members {
+		if m.Suffrage == "voter" && !m.Silent {
+			voters++
+		}
+		if m.Name != p.Node && m.API != "" && (len(p.Others) < 4 || m.Suffrage == "voter") {
+			p.Others = append(p.Others, link{Text: m.Name, To: scheme + m.API + "/ui/"})
+		}
+	}
+	p.Facts = []string{fmt.Sprintf("Automatic failover on in %d of %d groups", automatic, len(f.Groups))}
+	if p.old() {
+		p.Facts = append(p.Facts, "No Raft leader answers")
+		return
+	}
+	p.Facts = append(p.Facts, fmt.Sprintf("Raft leader %s hears %d of %d voters", f.Raft.Leader, voters, len(f.Raft.Voters)))
+	if md := f.Metadata; md != nil && p.st.State.Cluster.Settings.Citus {
+		p.Facts = append(p.Facts, "Citus metadata "+either(md.Synced && md.Error == "", "in sync", "not in sync"))
+	}
+}
+
+// grade is that of a group's gravest trouble that pages a person.
+func (p *screen) grade(g fsm.GroupID) view.Grade {
+	for _, t := range p.cluster.Findings {
+		if t.Group == g && t.Grade != view.Note {
+			return t.Grade
+		}
+	}
+	return ""
+}
+
+// card is a group at a glance. It has nothing that /cluster and /metrics do not tell a stranger.
+type card struct {
+	ID                fsm.GroupID
+	Kind, State, Tone string
+	Marks             []string
+	Open              bool
+	Members           []seat
+}
+
+type seat struct {
+	Name, Role, State, Lag string
+	Primary, Troubled      bool
+}
+
+func (p *screen) seat(m view.Member) seat {
+	s := seat{Name: m.Name, Role: strings.ToLower(m.Role), State: m.State, Primary: m.Role == view.RolePrimary}
+	if lag := lagOf(m); lag >= 0 {
+		s.Lag = size(lag)
+	}
+	if p.old() {
+		s.Role = "was " + s.Role
+		return s
+	}
+	s.Troubled = m.Silent || slices.ContainsFunc(p.cluster.Findings, func(t view.Trouble) bool { return t.Node == m.Name && t.Grade != view.Note })
+	return s
+}
+
+func (p *screen) card(g view.Group) card {
+	c := card{ID: g.ID, State: "takes writes", Tone: "fine"}
+	if p.st.State.Cluster.Settings.Citus {
+		c.Kind = either(g.ID == 0, "coordinator", "worker")
+	}
+	switch grade := p.grade(g.ID); {
+	case p.old():
+		c.State, c.Tone = "? unknown", "old"
+	case grade == view.Down || !g.Open:
+		c.State, c.Tone = "X no writes", "down"
+	case grade == view.Risk:
+		c.State, c.Tone = "! at risk", "risk"
+	}
+	if g.Paused {
+		c.Marks = append(c.Marks, "= automatic failover is off")
+	}
+	if g.Maintenance != nil {
+		c.Marks = append(c.Marks, "= under maintenance")
+	}
+	if op := g.Operation; op != nil {
+		c.Marks = append(c.Marks, op.Kind+" under way")
+	}
+	if op := g.Planned; op != nil {
+		c.Marks = append(c.Marks, op.Kind+" planned for "+stamp(op.Due))
+	}
+	for _, m := range p.cluster.Members {
+		if m.Group == g.ID {
+			c.Members = append(c.Members, p.seat(m))
+		}
+	}
+	c.Open = c.Tone != "fine" || len(c.Marks) > 0 || len(p.cluster.Groups) <= 6
+	return c
+}
+
+type overview struct {
+	Cards    []card
+	Arbiters []seat
+	Troubles []view.Trouble
+	Last     []timeline
+}
+
+// cards are all groups, the troubled ones first.
+func (p *screen) cards() (o overview) {
+	for _, g := range p.cluster.Groups {
+		o.Cards = append(o.Cards, p.card(g))
+	}
+	rank := map[string]int{"down": -2, "risk": -1}
+	slices.SortStableFunc(o.Cards, func(a, b card) int { return cmp.Compare(rank[a.Tone], rank[b.Tone]) })
+	for _, m := range p.cluster.Members {
+		if m.Role == view.RoleArbiter {
+			o.Arbiters = append(o.Arbiters, p.seat(m))
+		}
+	}
+	return o
+}
+
+func (p *screen) overview() {
+	o := p.cards()
+	o.Troubles, o.Last = p.cluster.Findings, timelines(view.Changes(p.st.State), 1)
+	p.Title, p.Body = "Overview", o
+}
+
+// public is the overview for a stranger. It has a headline of its own: the texts of troubles name people, addresses and files.
+func (p *screen) public() {
+	p.date()
+	o := p.cards()
+	var down []string
+	for _, c := range o.Cards {
+		if c.Tone == "down" {
+			down = append(down, fmt.Sprint(c.ID))
+		}
+	}
+	sum := view.Summary{Headline: "All groups take writes"}
+	switch {
+	case p.old():
+		sum = view.Summary{Sign: "?", Old: true, Headline: "Old picture: no Raft leader answers this node"}
+	case len(down) > 0:
+		sum = view.Summary{Grade: view.Down, Sign: view.Down.Sign(), Headline: fmt.Sprintf(either(len(down) == 1, "Group %s takes no writes", "Groups %s take no writes"), strings.Join(down, ", "))}
+	case !p.cluster.Healthy:
+		sum = view.Summary{Grade: view.Risk, Sign: view.Risk.Sign(), Headline: "All groups take writes, but the cluster needs attention"}
+	}
+	p.Title, p.Summary, p.Body = "Overview", &sum, o
+}

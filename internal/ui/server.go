@@ -1,0 +1,176 @@
+package ui
+
+import (
+	"bytes"
+	"context"
+	"crypto/sha256"
+	"embed"
+	"html/template"
+	"log/slog"
+	"net/http"
+	"sync"
+	"time"
+
+	"matriarch/fsm"
+	"matriarch/internal/admin"
+	"matriarch/internal/view"
+)
+
+// Config is what a Server is made of.
+type Config struct {
+	Source admin.Source // this node
+	// Call makes one of admin's calls on any node.
+	Call func(ctx context.Context, to fsm.Node, call string, req, resp any) error
+	Door Door
+	Log  *slog.Logger
+
+	Writes      bool // api.writes
+	ReadsClosed bool // api.reads
+	HTTPS       bool // the port always speaks it, and so, presumably, do those of the other nodes
+	Passwords   bool // api.username is set
+}
+
+// Door is what the HTTP port knows of credentials. See api.Server.
+type Door interface {
+	Certified(*http.Request) (name string, ok bool)
+	Guess(r *http.Request, right func() bool) (status int)
+	Password(user, password string) bool
+	Seal() [sha256.Size]byte
+}
+
+const (
+	mostRendering = 8
+	turnLimit     = 500 * time.Millisecond // for one of those turns
+	policy        = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; form-action 'self'; base-uri 'none'; frame-ancestors 'none'"
+)
+
+//go:embed templates static
+var files embed.FS
+
+// templates are parsed on first use: the sentinel and the command line are the same binary.
+var templates = sync.OnceValue(func() *template.Template {
+	return template.Must(template.New("").Funcs(template.FuncMap{"time": stamp, "inline": inline, "prose": prose, "capital": capital}).ParseFS(files, "templates/*.html"))
+})
+
+// Server serves the page.
+type Server struct {
+	cfg     Config
+	handler http.Handler
+	now     func() time.Time
+	turns   chan struct{}
+
+	codes    vault[visitor]
+	sessions vault[visitor]
+	forms    vault[form]
+	statuses collector[view.Status]
+	citus    collector[[]admin.CitusAnswer]
+	lags     lags
+}
+
+// New makes a Server.
+func New(cfg Config) *Server {
+	s := &Server{cfg: cfg, now: time.Now, turns: make(chan struct{}, mostRendering)}
+	s.codes.life, s.codes.idle = time.Minute, time.Minute
+	s.sessions.life, s.sessions.idle = 12*time.Hour, 30*time.Minute
+	s.forms.life, s.forms.idle = 10*time.Minute, 10*time.Minute
+	s.statuses.every, s.statuses.limit = time.Second, time.Second
+	s.citus.every, s.citus.limit = 5*time.Second, 15*time.Second
+	mux := http.NewServeMux() // the port has cut the slash off the end of a path
+	mux.HandleFunc("GET /ui", s.show("overview", (*screen).overview))
+	mux.HandleFunc("GET /ui/group/{group}", s.show("group", (*screen).group))
+	mux.HandleFunc("GET /ui/group/{group}/why", s.show("why", (*screen).why))
+	mux.HandleFunc("GET /ui/failovers", s.show("failovers", (*screen).failovers))
+	mux.HandleFunc("GET /ui/citus", s.show("citus", (*screen).citus))
+	mux.HandleFunc("GET /ui/backups", s.show("backups", (*screen).backups))
+	mux.HandleFunc("GET /ui/settings", s.show("settings", (*screen).settings))
+	mux.HandleFunc("GET /ui/history", s.show("history", (*screen).history))
+	mux.HandleFunc("GET /ui/runbook", s.runbook)
+	mux.HandleFunc("GET /ui/runbook/{name}", s.runbook)
+	mux.HandleFunc("GET /ui/group/{group}/{action}", s.dryRun)
+	mux.HandleFunc("POST /ui/group/{group}/{action}", s.act)
+	mux.HandleFunc("GET /ui/login", func(w http.ResponseWriter, r *http.Request) { s.loginForm(w, r, http.StatusOK, "") })
+	mux.HandleFunc("POST /ui/login", s.login)
+	mux.HandleFunc("POST /ui/logout", s.logout)
+	for name, kind := range map[string]string{"page.css": "text/css", "page.js": "text/javascript", "icon.svg": "image/svg+xml"} {
+		mux.HandleFunc("GET /ui/static/"+name, func(w http.ResponseWriter, r *http.Request) {
+			w.Header().Set("Content-Type", kind+"; charset=utf-8")
+			http.ServeFileFS(w, r, files, "static/"+name)
+		})
+	}
+	mux.HandleFunc("/", func(w http.ResponseWriter, r *http.Request) { s.notFound(w, s.screen(r)) })
+	s.handler = http.NewCrossOriginProtection().Handler(mux)
+	return s
+}
+
+// ServeHTTP implements http.Handler. It sets no HSTS, which would bind the host's other ports, too.
+func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	h := w.Header()
+	h.Set("Content-Security-Policy", policy)
+	h.Set("X-Content-Type-Options", "nosniff")
+	h.Set("Referrer-Policy", "no-referrer")
+	h.Set("Cache-Control", "no-store")
+	s.handler.ServeHTTP(w, r)
+}
+
+// show serves a page that refreshes itself. A stranger gets the public overview in the place of the overview and of a group, which is where alerts lead.
+func (s *Server) show(name string, fill func(*screen)) http.HandlerFunc {
+	return func(w http.ResponseWriter, r *http.Request) {
+		p := s.screen(r)
+		p.Live = true
+		switch {
+		case p.Who == nil && (s.cfg.ReadsClosed || name != "overview" && name != "group"):
+			s.loginForm(w, r, http.StatusForbidden, "")
+			return
+		case p.st.State == nil || p.st.State.Cluster.ID == "":
+			s.say(w, p, http.StatusOK, "No picture yet", "This node has not heard of a Raft leader since it started, and has no copy of the cluster's state. Open the page of another node, or see 'matriarch runbook lost-majority'.")
+			return
+		case !p.findGroup():
+			s.notFound(w, p)
+			return
+		}
+		s.collect(p, name == "citus")
+		if p.Who == nil {
+			s.render(w, p, http.StatusOK, "overview", (*screen).public)
+			return
+		}
+		s.render(w, p, http.StatusOK, name, (*screen).summarise, fill)
+	}
+}
+
+// render fills a screen and sends it. A slow reader holds no turn.
+func (s *Server) render(w http.ResponseWriter, p *screen, status int, name string, fill ...func(*screen)) {
+	select {
+	case s.turns <- struct{}{}:
+	case <-time.After(turnLimit):
+		w.Header().Set("Retry-After", "2")
+		http.Error(w, "This node is rendering too many pages. Try again, or open another node.", http.StatusServiceUnavailable)
+		return
+	}
+	var b bytes.Buffer
+	err := func() error {
+		defer func() { <-s.turns }()
+		for _, f := range fill {
+			f(p)
+		}
+		p.Page = name
+		return templates().ExecuteTemplate(&b, name, p)
+	}()
+	if err != nil {
+		s.cfg.Log.Error("could not render the web page", "page", name, "error", err)
+		http.Error(w, "Could not render the page: see the node's log, and use 'matriarch status'.", http.StatusInternalServerError)
+		return
+	}
+	w.Header().Set("Content-Type", "text/html; charset=utf-8")
+	w.WriteHeader(status)
+	_, _ = w.Write(b.Bytes())
+}
+
+func (s *Server) say(w http.ResponseWriter, p *screen, status int, title, text string) {
+	p.Title, p.Body = title, text
+	s.render(w, p, status, "message")
+}
+
+func (s *Server) notFound(w http.ResponseWriter, p *screen) {
+	p.Live = false
+	s.say(w, p, http.StatusNotFound, "Not found", "There is no such page, group or runbook.")
+}

@@ -1,0 +1,196 @@
+package ui
+
+import (
+	"context"
+	"crypto/rand"
+	"crypto/sha256"
+	"maps"
+	"net"
+	"net/http"
+	"regexp"
+	"strings"
+	"sync"
+	"time"
+
+	"matriarch/fsm"
+	"matriarch/internal/admin"
+)
+
+const (
+	cookieName = "__Host-matriarch"
+	mostKept   = 1000 // values in a vault; one more ends the least recently used
+)
+
+// vault keeps values for a while, each under a random secret. Nothing of it is replicated or written to disk.
+type vault[V any] struct {
+	life, idle time.Duration
+
+	mu   sync.Mutex
+	kept map[[sha256.Size]byte]kept[V] // by hash: the time of a lookup tells nothing of a secret
+}
+
+type kept[V any] struct {
+	value      V
+	made, used time.Time
+}
+
+func (v *vault[V]) sweep(now time.Time) {
+	maps.DeleteFunc(v.kept, func(_ [sha256.Size]byte, k kept[V]) bool { return now.Sub(k.made) > v.life || now.Sub(k.used) > v.idle })
+}
+
+func (v *vault[V]) put(now time.Time, value V) (secret string) {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	if v.kept == nil {
+		v.kept = map[[sha256.Size]byte]kept[V]{}
+	}
+	if v.sweep(now); len(v.kept) >= mostKept {
+		var oldest [sha256.Size]byte
+		for key, k := range v.kept {
+			if o, ok := v.kept[oldest]; !ok || k.used.Before(o.used) {
+				oldest = key
+			}
+		}
+		delete(v.kept, oldest)
+	}
+	secret = rand.Text()
+	v.kept[sha256.Sum256([]byte(secret))] = kept[V]{value, now, now}
+	return secret
+}
+
+// get finds a value; with last, for the last time.
+func (v *vault[V]) get(now time.Time, secret string, last bool) (V, bool) {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	v.sweep(now)
+	key := sha256.Sum256([]byte(secret))
+	k, ok := v.kept[key]
+	if delete(v.kept, key); ok && !last {
+		v.kept[key] = kept[V]{k.value, k.made, now}
+	}
+	return k.value, ok
+}
+
+func (v *vault[V]) any(now time.Time) bool {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	v.sweep(now)
+	return len(v.kept) > 0
+}
+
+// visitor is a person who has logged in.
+type visitor struct {
+	Name      string
+	Certified bool // by a client certificate, from which there is no logging out
+
+	user bool   // of the state, which has the role
+	key  string // of that user, at the login
+	seal [sha256.Size]byte
+}
+
+// role is what the visitor may do by this state; empty: nothing any more. No action of the page takes more than an operator.
+func (v visitor) role(s *fsm.State, now time.Time) fsm.Role {
+	if !v.user {
+		return fsm.Operator
+	}
+	if u, ok := s.UserOf(v.key); ok && (u.Expires.IsZero() || now.Before(u.Expires)) {
+		return u.Role
+	}
+	return ""
+}
+
+// Invite makes a code that logs in once, within a minute.
+func (s *Server) Invite(ctx context.Context, r admin.PageRequest) string {
+	v := visitor{Name: r.By, user: r.User}
+	if r.User {
+		v.key = s.cfg.Source.Status(ctx).State.Users[r.By].Key
+	}
+	return s.codes.put(s.now(), v)
+}
+
+// Expects reports whether a login code or a session exists.
+func (s *Server) Expects() bool { return s.codes.any(s.now()) || s.sessions.any(s.now()) }
+
+// visitor is who sent a request; nil: a stranger.
+func (s *Server) visitor(r *http.Request, state *fsm.State) *visitor {
+	if c, err := r.Cookie(cookieName); err == nil && r.TLS != nil {
+		if v, ok := s.sessions.get(s.now(), c.Value, false); ok && v.seal == s.cfg.Door.Seal() && v.role(state, s.now()) != "" {
+			return &v
+		}
+	}
+	if name, ok := s.cfg.Door.Certified(r); ok {
+		return &visitor{Name: "certificate " + name, Certified: true}
+	}
+	return nil
+}
+
+// ownPath is where a login may lead.
+var ownPath = regexp.MustCompile(`^/ui/(group/\d+(/why)?|failovers|citus|backups|settings|history|runbook/[a-z-]+)$`)
+
+func next(r *http.Request) string {
+	for _, path := range []string{r.FormValue("next"), r.URL.Path} {
+		if ownPath.MatchString(path) {
+			return path
+		}
+	}
+	return "/ui/"
+}
+
+func (s *Server) loginForm(w http.ResponseWriter, r *http.Request, status int, refusal string) {
+	p := s.screen(r)
+	body := struct {
+		Refusal, Next, Elsewhere string
+		Secure, Passwords        bool
+	}{Refusal: refusal, Next: next(r), Secure: r.TLS != nil, Passwords: s.cfg.Passwords}
+	if s.cfg.HTTPS {
+		body.Elsewhere = "https://" + r.Host + "/ui/login?next=" + body.Next
+	}
+	p.Title, p.Body = "Log in", body
+	s.render(w, p, status, "login")
+}
+
+func (s *Server) login(w http.ResponseWriter, r *http.Request) {
+	if r.TLS == nil {
+		s.loginForm(w, r, http.StatusForbidden, "A login needs HTTPS. Replace a password that was sent in clear.")
+		return
+	}
+	v := visitor{Name: r.PostFormValue("user")}
+	status := s.cfg.Door.Guess(r, func() (ok bool) {
+		if v.Name != "" {
+			return s.cfg.Door.Password(v.Name, r.PostFormValue("password"))
+		}
+		v, ok = s.codes.get(s.now(), strings.ToUpper(strings.TrimSpace(r.PostFormValue("code"))), true)
+		return ok
+	})
+	switch {
+	case status == http.StatusTooManyRequests:
+		s.loginForm(w, r, status, "Too many logins from this address failed. Wait a minute.")
+	case status != http.StatusOK && v.Name != "":
+		s.loginForm(w, r, status, "The user name or the password is wrong.")
+	case status != http.StatusOK:
+		s.loginForm(w, r, status, "The code is used, older than 60 s, or for another node. Get a new one.")
+	default:
+		v.seal = s.cfg.Door.Seal()
+		s.cfg.Log.Info("login to the web page", "name", v.Name, "client", client(r))
+		setCookie(w, s.sessions.put(s.now(), v), int(s.sessions.life.Seconds()))
+		http.Redirect(w, r, next(r), http.StatusSeeOther)
+	}
+}
+
+func (s *Server) logout(w http.ResponseWriter, r *http.Request) {
+	if c, err := r.Cookie(cookieName); err == nil {
+		s.sessions.get(s.now(), c.Value, true)
+	}
+	setCookie(w, "", -1)
+	http.Redirect(w, r, "/ui/login", http.StatusSeeOther)
+}
+
+// setCookie uses Lax, so that links in alerts work.
+func setCookie(w http.ResponseWriter, value string, seconds int) {
+	http.SetCookie(w, &http.Cookie{Name: cookieName, Value: value, Path: "/", MaxAge: seconds, Secure: true, HttpOnly: true, SameSite: http.SameSiteLaxMode})
+}
+
+func client(r *http.Request) string {
+	host, _, _ := net.SplitHostPort(r.RemoteAddr)
+	return host
+}

@@ -1,0 +1,139 @@
+// Keeps the page current, and says when it cannot. The page works without it. It never reads the browser's wall clock.
+'use strict';
+
+const $ = (id) => document.getElementById(id);
+const FETCH_LIMIT = 2000;
+const STALE_AFTER = 2750; // with one look every 250 ms: within 3 s
+
+// morph makes a node like another, and touches only what differs: focus, selected text and open <details> stay.
+function morph(old, next) {
+  if (old.isEqualNode(next)) return;
+  if (old.nodeType !== Node.ELEMENT_NODE) {
+    const selection = getSelection();
+    const selected = !selection.isCollapsed && selection.containsNode(old, true);
+    // Selected text waits only while nothing but its numbers changes.
+    if (!selected || words(old.data) !== words(next.data)) old.data = next.data;
+    return;
+  }
+  for (const name of new Set([...old.getAttributeNames(), ...next.getAttributeNames()])) {
+    if (name === 'open' || old.getAttribute(name) === next.getAttribute(name)) continue;
+    if (next.hasAttribute(name)) old.setAttribute(name, next.getAttribute(name));
+    else old.removeAttribute(name);
+  }
+  const wanted = [...next.childNodes];
+  const keys = new Set(wanted.map(key));
+  for (const child of [...old.childNodes]) if (!keys.has(key(child))) child.remove();
+  let at = old.firstChild;
+  for (const child of wanted) {
+    let match = at;
+    while (match && key(match) !== key(child)) match = child.id ? match.nextSibling : null;
+    if (!match) {
+      old.insertBefore(child, at);
+      continue;
+    }
+    while (at !== match) at = drop(at);
+    morph(at, child);
+    at = at.nextSibling;
+  }
+  while (at) at = drop(at);
+}
+
+// A link is never turned into another under the reader's hand.
+const key = (node) => `${node.nodeName} ${node.id ?? ''} ${node.getAttribute?.('href') ?? ''}`;
+
+// words is a text without its ages, sizes and times of day.
+const words = (text) => text.replace(/[\d.]+ ?(ms|s|min|h|[kMGT]?B|%)(?!\w)|\d+:\d\d:\d\d/g, '');
+
+function drop(node) {
+  const next = node.nextSibling;
+  node.remove();
+  return next;
+}
+
+function keepCurrent() {
+  let answered = performance.now();
+  let asked = answered;
+  let title = document.title;
+  let asking = false;
+  let failure = '';
+  let frozen = false;
+
+  async function ask() {
+    asking = true;
+    asked = performance.now();
+    try {
+      const answer = await fetch(location.href, { signal: AbortSignal.timeout(FETCH_LIMIT) });
+      const next = new DOMParser().parseFromString(await answer.text(), 'text/html');
+      if (frozen) return;
+      if (!next.getElementById('live')) {
+        failure = `has refused the page (HTTP ${answer.status})`;
+      } else if (!answer.ok || next.body.dataset.who !== document.body.dataset.who) {
+        location.reload(); // the session has ended, or the group is gone
+      } else {
+        for (const id of ['live', 'others']) morph($(id), next.getElementById(id));
+        [answered, title, failure] = [performance.now(), next.title, ''];
+      }
+    } catch {
+      failure = 'has not answered';
+    } finally {
+      asking = false;
+      tell();
+    }
+  }
+
+  function tell() {
+    const age = performance.now() - answered;
+    const seconds = Math.round(age / 1000);
+    let text = '';
+    if (frozen) text = `Frozen for ${seconds} s.`;
+    else if (failure || age > STALE_AFTER) text = `? ${document.body.dataset.node} ${failure || 'has not answered'} for ${seconds} s.`;
+    $('stale-text').textContent = text;
+    $('stale').hidden = !text;
+    $('others').hidden = frozen;
+    document.body.classList.toggle('lost', !!text && !frozen);
+    document.body.classList.toggle('frozen', frozen);
+    document.title = text ? `? ${title}` : title;
+    // A screen reader hears the headline when its meaning changes, not each time a second passes.
+    const spoken = text || $('headline')?.textContent || '';
+    if (words(spoken) !== words($('spoken').textContent)) $('spoken').textContent = spoken;
+  }
+
+  function look() {
+    const idle = frozen || document.hidden;
+    if (!idle && !asking && performance.now() - asked >= $('live').dataset.every - 250) ask();
+    // A tab that comes back gets a moment for its first answer.
+    if (!asking || failure || performance.now() - asked > 500) tell();
+  }
+
+  $('freeze').hidden = false;
+  $('freeze').addEventListener('click', () => {
+    frozen = !frozen;
+    $('freeze').setAttribute('aria-pressed', frozen);
+    look();
+  });
+  document.addEventListener('visibilitychange', look);
+  setInterval(look, 250);
+}
+
+// The code of a login link stands behind the #, which no server or proxy logs.
+function logIn() {
+  if (!$('login') || !/^#[A-Z2-7]{26,}$/.test(location.hash)) return;
+  $('login').elements.code.value = location.hash.slice(1);
+  history.replaceState(null, '', location.pathname + location.search);
+  $('login').submit();
+}
+
+// The server refuses a second click, and that answer would hide the first.
+for (const form of document.querySelectorAll('#outcome form')) {
+  form.addEventListener('submit', () => { form.querySelector('button').disabled = true; });
+}
+
+// A dry run holds for the options that it was made with.
+$('options')?.addEventListener('input', () => {
+  $('outcome').hidden = true;
+  $('edited').hidden = false;
+});
+
+addEventListener('hashchange', logIn);
+logIn();
+if ($('live').dataset.every) keepCurrent();

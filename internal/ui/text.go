@@ -1,0 +1,127 @@
+package ui
+
+import (
+	"fmt"
+	"html"
+	"html/template"
+	"net/http"
+	"regexp"
+	"strings"
+	"time"
+
+	"matriarch/docs/runbooks"
+	"matriarch/internal/view"
+)
+
+func stamp(t time.Time) string { return view.Time(t, nil) }
+
+func either[T any](first bool, a, b T) T {
+	if first {
+		return a
+	}
+	return b
+}
+
+// capital begins one of the page's own words with a capital letter.
+func capital(word string) string {
+	return strings.ToUpper(word[:min(1, len(word))]) + word[min(1, len(word)):]
+}
+
+func size(n int64) string {
+	v, unit := float64(n), 0
+	for ; v >= 1024 && unit < 4; unit++ {
+		v /= 1024
+	}
+	return fmt.Sprintf("%.*f %s", min(unit, 1), v, []string{"B", "kB", "MB", "GB", "TB"}[unit])
+}
+
+var (
+	command = regexp.MustCompile("(?:&#39;|`)((?:matriarch|systemctl|journalctl) .*?)(?:&#39;|`)")
+	markup  = regexp.MustCompile("`([^`]+)`" + `|\*\*(.+?)\*\*|\[([^]]+)\]\(([^)#]*)[^)]*\)`)
+	item    = regexp.MustCompile(`^([-*]|\d+\.) +(.*)`)
+)
+
+// prose escapes a message, and sets the commands that it quotes as code.
+func prose(text string) template.HTML {
+	return template.HTML(command.ReplaceAllString(html.EscapeString(text), "<code>$1</code>"))
+}
+
+// inline escapes a line of a runbook, and renders its code, bold text and links. Only links to other runbooks lead anywhere.
+func inline(text string) template.HTML { return template.HTML(marked(html.EscapeString(text))) }
+
+func marked(escaped string) string {
+	return markup.ReplaceAllStringFunc(escaped, func(found string) string {
+		m := markup.FindStringSubmatch(found)
+		name := strings.TrimSuffix(m[4], ".md")
+		switch _, known := runbooks.Text(name); {
+		case m[1] != "":
+			return "<code>" + m[1] + "</code>"
+		case m[2] != "":
+			return "<strong>" + marked(m[2]) + "</strong>"
+		case known:
+			return `<a href="/ui/runbook/` + name + `">` + marked(m[3]) + "</a>"
+		}
+		return marked(m[3]) + either(m[4] == "", "", " ("+strings.Replace(m[4], "../", "docs/", 1)+")")
+	})
+}
+
+// block is a part of a runbook. Its kind is the name of its element.
+type block struct {
+	Kind, Start string
+	Lines       []string
+}
+
+// blocks reads the Markdown that runbooks.Text promises, without the title.
+func blocks(text string) (out []block) {
+	open := ""
+	begin := func(kind, start string) {
+		if open != kind {
+			out, open = append(out, block{Kind: kind, Start: start}), kind
+		}
+	}
+	add := func(line string) { out[len(out)-1].Lines = append(out[len(out)-1].Lines, line) }
+	for _, raw := range strings.Split(text, "\n")[1:] {
+		line := strings.TrimSpace(raw)
+		switch m, fence := item.FindStringSubmatch(line), strings.HasPrefix(line, "```"); {
+		case open == "pre" && !fence:
+			add(raw)
+		case open == "pre" || line == "":
+			open = ""
+		case fence:
+			begin("pre", "")
+		case line[0] == '#':
+			out, open = append(out, block{Kind: either(strings.HasPrefix(line, "###"), "h3", "h2"), Lines: []string{strings.TrimLeft(line, "# ")}}), ""
+		case m != nil:
+			begin(either(len(m[1]) == 1, "ul", "ol"), strings.TrimSuffix(m[1], "."))
+			add(m[2])
+		case open == "":
+			begin("p", "")
+			add(line)
+		default:
+			lines := out[len(out)-1].Lines
+			lines[len(lines)-1] += " " + line
+		}
+	}
+	return out
+}
+
+// runbook needs no login where reads are open: it tells nothing of this cluster.
+func (s *Server) runbook(w http.ResponseWriter, r *http.Request) {
+	p, name := s.screen(r), r.PathValue("name")
+	text, known := runbooks.Text(name)
+	switch {
+	case p.Who == nil && s.cfg.ReadsClosed:
+		s.loginForm(w, r, http.StatusForbidden, "")
+	case known:
+		s.render(w, p, http.StatusOK, "runbook", func(p *screen) { p.Title, p.Body = runbooks.Title(name), blocks(text) })
+	case name == "":
+		list := block{Kind: "ul"}
+		for _, name := range runbooks.Names() {
+			list.Lines = append(list.Lines, fmt.Sprintf("[%s](%s.md) `%s`", runbooks.Title(name), name, name))
+		}
+		p.Title, p.Body = "Runbooks", []block{list}
+		s.render(w, p, http.StatusOK, "runbook")
+	default:
+		s.notFound(w, p)
+	}
+}
