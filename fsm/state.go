@@ -176,6 +176,7 @@ type Report struct {
 	Waits        string `json:"waits,omitempty" since:"2"`         // settings that wait for a restart, with the values now and then
 	Parameters   uint64 `json:"parameters,omitempty" since:"2"`    // the revision of the operators' parameters that its PostgreSQL has read
 	Free         bool   `json:"free,omitempty" since:"2"`          // its PostgreSQL is left alone, for maintenance
+	Expiring     string `json:"expiring,omitempty" since:"2"`      // the names of its certificates that expire within 14 days
 	AsideFull    bool   `json:"aside_full,omitempty" since:"2"`    // it keeps as many data directories aside as it may
 
 	Archived  Archived `json:"archived,omitzero" since:"2"`   // of a primary: what the archive has

@@ -9,7 +9,6 @@ import (
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
 	"matriarch/internal/leader"
-	"matriarch/pgmanager/fence"
 )
 
 // Cluster is the whole cluster as list and status show it.
@@ -108,15 +107,15 @@ func NewCluster(st Status) Cluster {
 	for _, id := range s.GroupIDs() {
 		f.Groups = append(f.Groups, newGroup(st, s.Groups[id]))
 	}
-	f.Troubles = troubles(st, f)
-	f.Healthy, f.Notes = len(f.Troubles) == 0, slices.Concat(notes(f), settingNotes(s), upgradeNotes(s))
-	for _, text := range f.Troubles {
-		f.Findings = append(f.Findings, Trouble{Grade: Risk, Group: fsm.NoGroup, Text: text})
+	f.Findings = findings(st, f)
+	for _, t := range f.Findings {
+		if t.unhealthy() {
+			f.Troubles = append(f.Troubles, t.Text)
+		} else {
+			f.Notes = append(f.Notes, t.Text)
+		}
 	}
-	for _, text := range f.Notes {
-		f.Findings = append(f.Findings, Trouble{Grade: Note, Group: fsm.NoGroup, Text: text})
-	}
-	f.Summary = summary(st, f)
+	f.Healthy, f.Summary = len(f.Troubles) == 0, summary(st, f)
 	return f
 }
 
@@ -204,172 +203,4 @@ func pairText(s *fsm.State, g fsm.Group, p fsm.Pair) string {
 	}
 	slices.Sort(names)
 	return fmt.Sprintf("any %d of (%s)", p.K, strings.Join(names, ", "))
-}
-
-// troubles lists what keeps the cluster from being healthy, the gravest first.
-func troubles(st Status, f Cluster) []string {
-	var out []string
-	add := func(format string, args ...any) { out = append(out, fmt.Sprintf(format, args...)) }
-	switch {
-	case f.Raft.Leader == "" && st.Self != nil && st.Self.Failsafe != nil && st.Self.Failsafe.Active:
-		add("no Raft leader: nothing can be changed; by failsafe the primary here, %s, stays up as long as every member of its group answers it", st.Name)
-	case f.Raft.Leader == "":
-		add("no Raft leader: nothing can be changed, and primaries stop at the end of their lease; most of the voters have to run and reach each other: %s", strings.Join(f.Raft.Voters, ", "))
-	case !st.Raft.Leads:
-		add("the Raft leader %s did not answer: this is what %s knows, and who is silent is unknown", f.Raft.Leader, st.Name)
-	}
-	if st.State.Nodes[st.Raft.Leader].Arbiter() {
-		add("the arbiter %s leads, and elects no primary: it hands leadership on as soon as another voter has all of the log", f.Raft.Leader)
-	}
-	for _, g := range f.Groups {
-		groupTroubles(st, g, add)
-	}
-	for _, m := range f.Members {
-		if !st.blind() || m.ID == st.Node {
-			memberTroubles(st, m, add)
-		}
-	}
-	switch md := f.Metadata; {
-	case !st.State.Cluster.Settings.Citus || !st.Raft.Leads:
-	case md == nil:
-		add("Citus metadata has not been looked at yet")
-	case md.Error != "":
-		add("Citus metadata: %s", md.Error)
-	case !md.Synced:
-		why := slices.Concat(md.Differences, md.Waits)
-		if len(why) == 0 { // a leader of an older version does not say
-			why = []string{"see 'matriarch citus status'"}
-		}
-		add("Citus metadata is not in sync: %s", strings.Join(why, "; "))
-	}
-	return out
-}
-
-func groupTroubles(st Status, g Group, add func(string, ...any)) {
-	because := ""
-	if g.Reason != "" {
-		because = ": " + g.Reason
-	}
-	switch raw := st.State.Groups[g.ID]; {
-	case raw.SystemID == "":
-		add("group %d is not initialised%s", g.ID, because)
-	case g.Primary == "":
-		add("group %d has no primary%s", g.ID, because)
-	case g.Waiting && !g.Open:
-		add("group %d is strict and waiting for a standby: %s opens once %d have confirmed its first commit; bring one back, or 'matriarch config set --group %d strict=false'", g.ID, g.Primary, raw.Sync.Target().K, g.ID)
-	case g.Waiting:
-		add("group %d is strict and waiting for a standby: commits of %s need %s; bring one back, or 'matriarch config set --group %d strict=false'", g.ID, g.Primary, g.Sync, g.ID)
-	case !g.Open:
-		add("group %d: %s is about to become primary, clients must wait", g.ID, g.Primary)
-	case raw.Sync.Unknown:
-		add("group %d: the synchronous set is unknown since the control plane was rebuilt", g.ID)
-	case !raw.Attached() && raw.Sync.Target().K > 0:
-		add("group %d: commits of %s wait for its first standby", g.ID, g.Primary)
-	case g.Degraded && raw.Sync.Target().K > 0:
-		add("group %d is degraded: commits of %s wait for %d standby instead of %d", g.ID, g.Primary, raw.Sync.Target().K, g.SyncCount)
-	case g.Degraded:
-		add("group %d is degraded: commits of %s do not wait for any standby", g.ID, g.Primary)
-	case len(g.Joint) > 0:
-		add("group %d: the synchronous set is changing: %s", g.ID, strings.Join(g.Joint, " and "))
-	}
-}
-
-func memberTroubles(st Status, m Member, add func(string, ...any)) {
-	n := st.State.Nodes[m.ID]
-	switch {
-	case m.Sick == "" || m.Silent:
-	case m.Role == RolePrimary && strings.HasPrefix(st.Plans[m.Group].Rule, "C138"):
-		add("%s", st.Plans[m.Group].Reason)
-	default:
-		add("%s is sick: %s", m.Name, m.Sick)
-	}
-	switch {
-	case st.Unfenced(n):
-		add("%s is %s, and its PostgreSQL, which was the primary, may still run there and take writes that do not count: start matriarch on that host, which stops it, or stop it by hand", m.Name, m.State)
-	case m.Silent:
-		add("%s is %s", m.Name, m.State)
-	case m.Role == RolePrimary && m.State == "stopped" && st.State.Groups[m.Group].Maintenance != nil:
-		add("PostgreSQL of %s, the primary of group %d, is stopped", m.Name, m.Group)
-	case n.Postgres == "" || m.Role == RolePrimary:
-	case n.Report.Role == "primary" && st.State.Groups[m.Group].Maintenance != nil:
-		add("%s was made writable by hand, beside the primary of group %d: stop one of them, and 'matriarch maintenance end --primary NODE' says whose data stays", m.Name, m.Group)
-	case m.State != "streaming" && m.Why != "":
-		add("%s does not stream: %s; %s", m.Name, m.State, m.Why)
-	case m.State != "streaming":
-		add("%s does not stream: %s", m.Name, m.State)
-	case m.Role == RoleStandby && !n.Tags.NoSync && st.State.Groups[m.Group].Mode != fsm.Off:
-		add("%s streams but acknowledges no commits yet", m.Name)
-	}
-}
-
-// notes lists what an operator wanted so, or what needs a decision that can wait.
-func notes(f Cluster) []string {
-	var out []string
-	for _, g := range f.Groups {
-		if g.Paused {
-			out = append(out, fmt.Sprintf("group %d: automatic_failover is off: its primary stays where it is", g.ID))
-		}
-		out = append(out, byHand(f, g)...)
-		if why, no := strings.CutPrefix(g.Early, "no: "); no && !g.Paused && g.Maintenance == nil && g.Mode != fsm.Off {
-			out = append(out, fmt.Sprintf("group %d could fail over only at the end of a lease just now: %s", g.ID, why))
-		}
-		if g.Retired {
-			out = append(out, fmt.Sprintf("group %d is retired: 'matriarch remove NODE' takes its nodes out, 'matriarch citus add-group %d' takes it back", g.ID, g.ID))
-		}
-	}
-	if f.Metadata != nil {
-		for _, x := range f.Metadata.Prepared {
-			out = append(out, x.String())
-		}
-		for _, db := range f.Metadata.Left {
-			out = append(out, fmt.Sprintf("database %s is not listed in the settings any more: it is left as it is, and nobody keeps its rows of pg_dist_node right", db))
-		}
-	}
-	for _, m := range f.Members {
-		if m.Role == RoleArbiter && len(f.Members) == 2 {
-			out = append(out, fmt.Sprintf("the arbiter %s has no vote while there is only one host with a database: join another", m.Name))
-		}
-		if m.Waits != "" {
-			out = append(out, fmt.Sprintf("%s waits for a restart of PostgreSQL: %s", m.Name, m.Waits))
-		}
-		if m.Fence == "weak" {
-			out = append(out, fmt.Sprintf("%s: fence: %s, until PostgreSQL has been restarted by Matriarch", m.Name, m.Fence))
-		}
-		if m.Unfit != "" {
-			out = append(out, fmt.Sprintf("%s cannot become primary just now: %s", m.Name, m.Unfit))
-		} else if strings.Contains(m.Watchdog, string(fence.WatchdogFailed)) {
-			out = append(out, fmt.Sprintf("%s: watchdog: %s", m.Name, m.Watchdog))
-		}
-		fails := ""
-		if m.Role == RolePrimary {
-			fails = m.Why
-		}
-		for _, trouble := range []string{fails, m.Slots, m.Login} {
-			if trouble != "" {
-				out = append(out, m.Name+": "+trouble)
-			}
-		}
-		for _, d := range m.Doubts {
-			out = append(out, m.Name+": "+d)
-		}
-		if m.SetAside > 0 {
-			out = append(out, fmt.Sprintf("%s keeps %d data set(s) aside that its group does not have: `matriarch status %s` shows where; look at them, then delete them", m.Name, m.SetAside, m.Name))
-		}
-	}
-	return out
-}
-
-// byHand says what people have begun in a group, and have to end or may give up.
-func byHand(f Cluster, g Group) (out []string) {
-	if r := g.Restore; r != nil {
-		out = append(out, fmt.Sprintf("group %d: a restore to %s that %s asked for is under way; 'matriarch restore --abort' gives it up", g.ID, r.To.UTC().Format("2006-01-02 15:04:05 UTC"), r.By))
-	}
-	if m := g.Maintenance; m != nil {
-		late := ""
-		if f.At.After(m.Until) {
-			late = ", which is over"
-		}
-		out = append(out, fmt.Sprintf("group %d is under maintenance, begun by %s, until %s%s: PostgreSQL is left alone, and nothing fails over; end it with 'matriarch maintenance end --group %d'", g.ID, m.By, m.Until.UTC().Format("2006-01-02 15:04 UTC"), late, g.ID))
-	}
-	return out
 }

@@ -3,7 +3,6 @@ package view
 import (
 	"cmp"
 	"fmt"
-	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -80,14 +79,7 @@ func Members(st Status) []Member {
 
 func member(st Status, n fsm.Node) Member {
 	g := st.State.Groups[n.Group]
-	r := n.Report
-	blind := st.blind()
-	switch { // the state's is as old as the last leader
-	case blind && n.ID == st.Node && st.Self != nil:
-		r = st.Self.Report
-	case blind:
-		r = fsm.Report{}
-	}
+	r, blind := st.reportOf(n), st.blind()
 	m := Member{
 		Group: n.Group, Name: n.Name, ID: n.ID, Host: n.Postgres, Peer: n.Peer, API: n.API, Role: roleOf(g, n), State: r.State, Timeline: r.Timeline,
 		Tags: TagMap(n.Tags), Zone: n.Zone, Version: n.Version, Fence: r.Fence, Pending: r.Pending, Waits: r.Waits, SetAside: r.SetAside, Delay: r.Delay, Slots: r.Slots,
@@ -96,17 +88,10 @@ func member(st Status, n fsm.Node) Member {
 	if r.Doubts != "" {
 		m.Doubts = strings.Split(r.Doubts, "\n")
 	}
-	if r.Archiving != "" {
-		m.Doubts = append(m.Doubts, "the archive does not take PostgreSQL's log, which stays on the disk: "+r.Archiving)
-	}
 	for _, text := range []string{r.NoStart, r.Without} {
 		if text != "" {
 			m.Doubts = append(m.Doubts, text)
 		}
-	}
-	if p := st.State.Cluster.Tuning.Scopes[fsm.OnTrial(n.ID)]; !p.Until.IsZero() {
-		m.Doubts = append(m.Doubts, fmt.Sprintf("it tries %s until %s, and takes over after the others; 'matriarch config try --end --node %s' ends that",
-			strings.Join(slices.Sorted(maps.Keys(p.Values)), ", "), p.Until.Format(time.RFC3339), n.Name))
 	}
 	m.State += Progress(r)
 	if r.State == "" {
@@ -135,6 +120,17 @@ func member(st Status, n fsm.Node) Member {
 		m.ReceiveLag, m.ReplayLag = lag(primary.Report.Replay, r.Receive), lag(primary.Report.Replay, r.Replay)
 	}
 	return m
+}
+
+// reportOf is what is known of a node now. The reports in the state are as old as the last leader.
+func (st Status) reportOf(n fsm.Node) fsm.Report {
+	switch {
+	case !st.blind():
+		return n.Report
+	case n.ID == st.Node && st.Self != nil:
+		return st.Self.Report
+	}
+	return fsm.Report{}
 }
 
 // Progress is how far a node's clone has come, in words; empty when there is none.

@@ -1,7 +1,6 @@
 package view
 
 import (
-	"fmt"
 	"maps"
 	"slices"
 	"strings"
@@ -16,30 +15,24 @@ var ofHost = []string{
 	"max_parallel_workers", "max_parallel_workers_per_gather", "max_parallel_maintenance_workers",
 }
 
-// settingNotes names what would be set otherwise after a failover. A node that has told nothing, as an older one does, is not compared.
-func settingNotes(s *fsm.State) []string {
-	var out []string
-	for _, id := range s.GroupIDs() {
-		members := s.Members(id)
-		i := slices.IndexFunc(members, func(n fsm.Node) bool { return n.ID == s.Groups[id].Lease.Holder })
-		if i < 0 {
+// settings notes what a failover would change. A node that has reported no settings, as an older version does, is not compared.
+func (f *finder) settings(g fsm.Group) {
+	s := f.st.State
+	primary, ok := s.Nodes[g.Lease.Holder]
+	if !ok {
+		return
+	}
+	if have := syncable(s, g); g.Mode != fsm.Off && g.SyncCount > have {
+		f.add("too-few-standbys", g.ID, "", "group %d: synchronous_node_count is %d, but %s can confirm commits", g.ID, g.SyncCount, counted(have, "standby", "standbys"))
+	}
+	for _, n := range s.Members(g.ID) {
+		if len(n.Settings) == 0 || len(primary.Settings) == 0 {
 			continue
 		}
-		primary := members[i]
-		if g := s.Groups[id]; g.Mode != fsm.Off && g.SyncCount > syncable(s, g) {
-			out = append(out, fmt.Sprintf("group %d: synchronous_node_count is %d, and %d other members can confirm commits: add a standby, or set a lower one", id, g.SyncCount, syncable(s, g)))
-		}
-		for _, n := range members {
-			if len(n.Settings) == 0 || len(primary.Settings) == 0 {
-				continue
-			}
-			if names := differing(primary.Settings, n.Settings); len(names) > 0 {
-				out = append(out, fmt.Sprintf("%s has other settings than the primary %s, which a failover would bring into force: %s; make postgresql.parameters and postgresql.hba the same",
-					n.Name, primary.Name, strings.Join(names, ", ")))
-			}
+		if names := differing(primary.Settings, n.Settings); len(names) > 0 {
+			f.add("settings-differ", g.ID, n.Name, "a failover from %s to %s would change these settings: %s", primary.Name, n.Name, strings.Join(names, ", "))
 		}
 	}
-	return out
 }
 
 func differing(a, b map[string]string) []string {

@@ -23,6 +23,7 @@ type Status struct {
 	Self     *Self                           `json:"self,omitempty"`      // nil until the first decision
 	Heard    map[fsm.NodeID]time.Duration    `json:"heard_ns,omitempty"`  // on the leader: since each node's last keepalive
 	NoPoint  string                          `json:"no_point,omitempty"`  // on the leader: why the last scheduled restore point was left out
+	Onsets   map[string]time.Time            `json:"onsets,omitempty"`    // on voters: when troubles began, by Trouble.Key
 	Missed   map[fsm.NodeID]time.Duration    `json:"missed_ns,omitempty"` // on the others: which members of the node's group the leader does not hear, and since when
 	Plans    map[fsm.GroupID]leader.Decision `json:"plans,omitempty"`     // on the leader
 	Metadata *leader.MetadataReport          `json:"metadata,omitempty"`  // on the leader

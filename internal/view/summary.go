@@ -1,6 +1,14 @@
 package view
 
-import "time"
+import (
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"matriarch/fsm"
+)
 
 // Summary answers what a person who was paged asks first. It tells times as ages, so it is the same in every zone.
 type Summary struct {
@@ -15,11 +23,160 @@ type Summary struct {
 	Old      bool          `json:"old,omitempty"`  // the picture may no longer be true
 }
 
-func summary(st Status, f Cluster) Summary {
-	s := Summary{Headline: "All groups take writes", Age: st.Raft.LastContact, Old: st.blind()}
-	if !f.Healthy {
-		t := f.Findings[0]
-		s.Grade, s.Sign, s.Headline = t.Grade, t.Grade.Sign(), t.Text
+const allWrite = "All groups take writes"
+
+func summary(st Status, c Cluster) Summary {
+	s := Summary{Headline: allWrite, Last: lastChange(st), Age: max(st.Raft.LastContact, 0), Old: !st.Raft.Leads}
+	var t Trouble
+	if len(c.Findings) > 0 {
+		t = c.Findings[0]
+	}
+	switch {
+	case st.Raft.Leader == "" && st.Raft.Suffrage[st.Node] == "voter":
+		s.Sign, s.Headline = Down.Sign(), noMajority(st)
+	case s.Old:
+		k := Kinds[rank("old-picture")]
+		t = Trouble{Grade: k.Grade, Does: k.Does, Next: k.Next, Runbook: k.Runbook}
+		s.Sign, s.Headline = "?", fmt.Sprintf("Old picture: %s heard the leader %s ago", st.Name, Span(s.Age))
+		if st.Raft.LastContact < 0 {
+			s.Headline = fmt.Sprintf("Old picture: %s has heard no leader since it started", st.Name)
+		}
+	case t.Grade == Down:
+		s.Sign, s.Headline = Down.Sign(), noWrites(st, c.Findings)
+	case t.Grade == Risk:
+		s.Sign, s.Headline = Risk.Sign(), allWrite+". "+atRisk(t)
+	case t.Code == "paused" || t.Code == "maintenance" || t.Code == "maintenance-overdue":
+		s.Sign, s.Headline = "=", allWrite+". "+unattended(st, c)
+	default:
+		t = Trouble{}
+	}
+	s.Grade, s.Now, s.You, s.Runbook = t.Grade, t.Does, t.Next, t.Runbook
+	for _, g := range c.Groups {
+		if op := g.Operation; op != nil && s.Now == "" {
+			s.Now = working(g.ID, op.Kind, op.By)
+		}
 	}
 	return s
+}
+
+// Unanswered is the summary of a picture whose node has not answered since, for a time.
+func (c Cluster) Unanswered(d time.Duration) Summary {
+	s := Summary{
+		Grade: Risk, Sign: "?", Headline: fmt.Sprintf("%s does not answer for %s", c.AnsweredBy, Span(d)),
+		You: "check the host of " + c.AnsweredBy, Runbook: "node-down", Age: c.Summary.Age + d, Old: true,
+	}
+	var others []string
+	for _, m := range c.Members {
+		if m.Name != c.AnsweredBy && !m.Silent && len(others) < 3 {
+			others = append(others, m.Name)
+		}
+	}
+	if len(others) > 0 {
+		s.You = "ask another node: " + strings.Join(others, ", ")
+	}
+	return s
+}
+
+// noMajority is the headline of a voter without a leader. It cannot tell whether the others are down or it is cut off from them.
+func noMajority(st Status) string {
+	age, ttl := st.Raft.LastContact, st.State.Cluster.Settings.TTL
+	switch {
+	case st.failsafeActive():
+		return fmt.Sprintf("No majority: nothing can change, %s stays primary by failsafe", st.Name)
+	case age < 0:
+		return fmt.Sprintf("No majority, or %s is cut off: no leader since it started", st.Name)
+	case age >= ttl:
+		return fmt.Sprintf("No majority, or %s is cut off: it heard the leader %s ago", st.Name, Span(age))
+	case slices.ContainsFunc(st.State.GroupIDs(), func(id fsm.GroupID) bool { return st.State.Groups[id].Failsafe }):
+		return "No majority: nothing can change, only failsafe keeps primaries up"
+	}
+	return "No majority: nothing can change, primaries stop within " + Span(ttl)
+}
+
+func noWrites(st Status, all []Trouble) string {
+	t := all[0]
+	text := fmt.Sprintf("Group %d takes no writes", t.Group)
+	switch t.Code {
+	case "two-primaries":
+		text = fmt.Sprintf("Group %d has two writable servers", t.Group)
+	case "primary-silent":
+		text = fmt.Sprintf("Group %d may take no writes: %s is silent", t.Group, t.Node)
+	case "primary-unhealthy":
+		text = fmt.Sprintf("Group %d may take no writes: %s is unhealthy", t.Group, t.Node)
+	}
+	if !t.Since.IsZero() {
+		text += " for " + Span(st.At.Sub(t.Since))
+	}
+	if g := st.State.Groups[t.Group]; g.Maintenance != nil || g.Paused && g.Op == nil && t.Code != "primary-opening" {
+		text += ". Failover is off: nobody will act but you"
+	}
+	var more []fsm.GroupID
+	for _, x := range all {
+		if x.Grade == Down && x.Group != t.Group {
+			more = append(more, x.Group)
+		}
+	}
+	if len(more) > 0 {
+		text += ". Also down: " + groupList(more)
+	}
+	return text
+}
+
+// atRisk leaves out the details of a trouble, which may be a tool's whole message.
+func atRisk(t Trouble) string {
+	text, _, _ := strings.Cut(strings.TrimPrefix(t.Text, fmt.Sprintf("group %d: ", t.Group)), ": ")
+	if t.Group == fsm.NoGroup {
+		return "At risk: " + text
+	}
+	return fmt.Sprintf("Group %d at risk: %s", t.Group, text)
+}
+
+// unattended names the groups that do not fail over and, if it is one, who asked for that.
+func unattended(st Status, c Cluster) string {
+	var ids []fsm.GroupID
+	for _, g := range c.Groups {
+		if g.Paused || g.Maintenance != nil {
+			ids = append(ids, g.ID)
+		}
+	}
+	text := "Automatic failover is off in " + groupList(ids)
+	if len(ids) > 1 {
+		return text
+	}
+	if m := st.State.Groups[ids[0]].Maintenance; m != nil {
+		return fmt.Sprintf("Group %d is under maintenance: %s, %s ago", ids[0], m.By, Span(st.At.Sub(m.At)))
+	}
+	h := st.newest(ids[0], "paused", "")
+	if _, by, ok := strings.Cut(h.Text, " by "); ok {
+		text += fmt.Sprintf(": %s, %s ago", by, Span(st.At.Sub(h.At)))
+	}
+	return text
+}
+
+func groupList(ids []fsm.GroupID) string {
+	var names []string
+	for _, id := range slices.Compact(slices.Sorted(slices.Values(ids))) {
+		names = append(names, strconv.Itoa(int(id)))
+	}
+	if len(names) == 1 {
+		return "group " + names[0]
+	}
+	return "groups " + strings.Join(names, ", ")
+}
+
+// lastChange is the newest event of any group, routine aside.
+func lastChange(st Status) string {
+	var last fsm.History
+	var group fsm.GroupID
+	for _, id := range st.State.GroupIDs() {
+		for _, h := range st.State.History[id] {
+			if h.Index >= last.Index && h.Kind != "backup" {
+				last, group = h, id
+			}
+		}
+	}
+	if last.Text == "" {
+		return ""
+	}
+	return fmt.Sprintf("%s ago, group %d: %s", Span(st.At.Sub(last.At)), group, last.Text)
 }

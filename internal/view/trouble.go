@@ -1,6 +1,11 @@
 package view
 
 import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
 	"time"
 
 	"matriarch/fsm"
@@ -9,7 +14,7 @@ import (
 // Grade says how grave a trouble is. The empty grade means that there is no trouble.
 type Grade string
 
-// The grades. Down and Risk page a person, and make the cluster unhealthy.
+// The grades. Down and Risk page a person.
 const (
 	Down Grade = "down" // clients cannot write, or cannot within seconds
 	Risk Grade = "risk" // clients can write, but a safeguard is missing
@@ -30,4 +35,116 @@ type Trouble struct {
 	Does    string      `json:"does"`           // what Matriarch does about it
 	Next    string      `json:"next"`           // what the reader does
 	Runbook string      `json:"runbook"`        // a name for 'matriarch runbook'
+}
+
+// Key stays the same for as long as the trouble lasts.
+func (t Trouble) Key() string { return fmt.Sprintf("%s/%d/%s", t.Code, t.Group, t.Node) }
+
+// finder collects the troubles of one status.
+type finder struct {
+	st      Status
+	cluster Cluster
+	found   []*Trouble
+}
+
+// add notes a trouble. The caller may then set Since, and replace Does and Next where it knows better than the table.
+func (f *finder) add(code string, group fsm.GroupID, node, format string, args ...any) *Trouble {
+	k := Kinds[rank(code)]
+	t := &Trouble{Code: code, Grade: k.Grade, Group: group, Node: node, Text: fmt.Sprintf(format, args...), Does: k.Does, Next: k.Next, Runbook: k.Runbook}
+	f.found = append(f.found, t)
+	return t
+}
+
+// before is the time an age ago; an unknown age gives an unknown time.
+func (f *finder) before(age time.Duration) time.Time {
+	if age <= 0 {
+		return time.Time{}
+	}
+	return f.st.At.Add(-age)
+}
+
+func findings(st Status, c Cluster) []Trouble {
+	f := &finder{st: st, cluster: c}
+	f.raft()
+	f.citus()
+	f.restorePoints()
+	f.upgrade()
+	for _, g := range c.Groups {
+		f.group(g)
+	}
+	for _, m := range c.Members {
+		if !st.blind() || m.ID == st.Node {
+			f.member(m)
+		}
+	}
+	out := make([]Trouble, 0, len(f.found))
+	for _, t := range f.found {
+		fill := strings.NewReplacer("{group}", strconv.Itoa(int(t.Group)), "{node}", t.Node)
+		t.Does, t.Next = fill.Replace(t.Does), fill.Replace(t.Next)
+		if t.Since.IsZero() {
+			t.Since = st.Onsets[t.Key()]
+		}
+		if t.Since.After(st.At) { // another host's clock stamped it
+			t.Since = st.At
+		}
+		out = append(out, *t)
+	}
+	slices.SortStableFunc(out, func(a, b Trouble) int { return cmp.Compare(rank(a.Code), rank(b.Code)) })
+	return out
+}
+
+// slowTick is the limit of the alert MatriarchSlowTick.
+const slowTick = time.Second
+
+func (f *finder) raft() {
+	st, r := f.st, f.cluster.Raft
+	switch {
+	case r.Leader == "":
+		t := f.add("no-leader", fsm.NoGroup, "", "%s hears no Raft leader: a majority of the voters (%s) must run and reach each other", st.Name, strings.Join(r.Voters, ", "))
+		t.Since = f.before(st.Raft.LastContact)
+		if st.failsafeActive() {
+			t.Does = fmt.Sprintf("keeps the primary %s up by failsafe while every member of its group answers", st.Name)
+		}
+	case !st.Raft.Leads:
+		f.add("old-picture", fsm.NoGroup, "", "the Raft leader %s did not answer, and %s may not know of every trouble", r.Leader, st.Name)
+	case st.Raft.SlowestTick > slowTick:
+		f.add("slow-raft", fsm.NoGroup, "", "a Raft commit took %.1f s within the last minute", st.Raft.SlowestTick.Seconds())
+	}
+	if st.State.Nodes[st.Raft.Leader].Arbiter() {
+		f.add("arbiter-leads", fsm.NoGroup, r.Leader, "the arbiter %s is the Raft leader and cannot elect primaries", r.Leader)
+	}
+}
+
+func (st Status) failsafeActive() bool {
+	return st.Self != nil && st.Self.Failsafe != nil && st.Self.Failsafe.Active
+}
+
+func (f *finder) citus() {
+	md := f.st.Metadata
+	switch {
+	case !f.st.State.Cluster.Settings.Citus || !f.st.Raft.Leads:
+	case md == nil:
+		f.add("citus-metadata", fsm.NoGroup, "", "Citus metadata has not been checked yet")
+	case md.Error != "":
+		f.add("citus-metadata", fsm.NoGroup, "", "Citus metadata: %s", md.Error)
+	case !md.Synced:
+		f.add("citus-metadata", fsm.NoGroup, "", "Citus metadata is not in sync%s", because(strings.Join(slices.Concat(md.Differences, md.Waits), "; ")))
+	}
+	if md == nil {
+		return
+	}
+	for _, x := range md.Prepared {
+		f.add("prepared-transaction", x.Group, "", "%s", x).Since = md.At.Add(-time.Duration(x.Seconds) * time.Second)
+	}
+	for _, db := range md.Left {
+		f.add("database-unlisted", fsm.NoGroup, "", "database %s is no longer in the setting databases", db)
+	}
+}
+
+// because appends a reason that may be missing.
+func because(reason string) string {
+	if reason == "" {
+		return ""
+	}
+	return ": " + reason
 }

@@ -1,10 +1,6 @@
 package view
 
-import (
-	"fmt"
-
-	"matriarch/fsm"
-)
+import "matriarch/fsm"
 
 // Upgrade is how far the cluster's binaries and the command version in its log have come.
 type Upgrade struct {
@@ -36,11 +32,8 @@ func NewUpgrade(s *fsm.State) Upgrade {
 // Open reports whether every node knows a newer version than the cluster works with: it may be finished, or still be taken back.
 func (u Upgrade) Open() bool { return u.Known > u.Gate }
 
-func upgradeNotes(s *fsm.State) []string {
-	u := NewUpgrade(s)
-	if !u.Open() {
-		return nil
+func (f *finder) upgrade() {
+	if u := NewUpgrade(f.st.State); u.Open() {
+		f.add("upgrade-open", fsm.NoGroup, "", "the upgrade is not finished: every node knows command version %d, the cluster uses %d", u.Known, u.Gate)
 	}
-	return []string{fmt.Sprintf("every node runs a matriarch that knows command version %d, and the formation still works with %d, so that each may go back: "+
-		"`matriarch upgrade finish` turns the new one on", u.Known, u.Gate)}
 }

@@ -1,0 +1,83 @@
+package view
+
+import "slices"
+
+// Kind is what all troubles with one code have in common. In Does and Next, {group} and {node} stand for the trouble's own.
+type Kind struct {
+	Code    string
+	Grade   Grade
+	Runbook string
+	Does    string // completes "Matriarch ..."
+	Next    string
+}
+
+// Kinds is the table of troubles. Its order is the order of the list: the gravest first, and a cause before its effects.
+// Alerts and scripts rely on the codes, so a code never changes its meaning.
+var Kinds = []Kind{
+	{"no-leader", Down, "lost-majority", "keeps trying to elect a Raft leader", "start the voters that are down, or repair the network between them"},
+	{"two-primaries", Down, "maintenance", "stops no server during maintenance", "stop one, and name the other: matriarch maintenance end --group {group} --primary NODE"},
+	{"not-initialised", Down, "no-primary", "lets one member create the first data directory", "if it lasts: matriarch explain --group {group}"},
+	{"no-primary", Down, "no-primary", "elects a member that has every acknowledged commit", "if it lasts: matriarch explain --group {group}"},
+	{"primary-silent", Down, "node-down", "fails over, at the latest when the lease ends", "check the host of {node}"},
+	{"primary-stopped", Down, "maintenance", "starts no server during maintenance", "start PostgreSQL, or: matriarch maintenance end --group {group}"},
+	{"commits-wait", Down, "commits-wait", "lets commits wait until enough standbys confirm them", "bring a standby back, or: matriarch config set --group {group} strict=false"},
+	{"primary-opening", Down, "no-primary", "promotes {node} and connects its standbys", "if it lasts: matriarch explain {node}"},
+	{"primary-unhealthy", Down, "sick-host", "hands the group over to a healthy standby", "repair the host: matriarch status {node}"},
+
+	{"old-picture", Risk, "lost-majority", "shows this node's copy of the cluster state", "on another host: matriarch status"},
+	{"arbiter-leads", Risk, "lost-majority", "hands leadership over once another voter has caught up", "start the voters that have a database"},
+	{"unfenced", Risk, "weak-fence", "stops that server as soon as the agent there runs", "start matriarch on {node}, or stop PostgreSQL there"},
+	{"sync-unknown", Risk, "lost-majority", "records a new synchronous set", "if it lasts: matriarch explain --group {group}"},
+	{"degraded", Risk, "node-does-not-stream", "makes each standby synchronous once it has caught up", "bring the standbys back: matriarch list --group {group}"},
+	{"node-silent", Risk, "node-down", "takes {node} back when it returns", "on {node}: systemctl status matriarch"},
+	{"node-unhealthy", Risk, "sick-host", "prefers other members in a failover", "repair the host: matriarch status {node}"},
+	{"not-streaming", Risk, "node-does-not-stream", "starts, rewinds or clones {node} as needed", "matriarch explain {node}"},
+	{"citus-metadata", Risk, "citus-metadata", "keeps trying to repair pg_dist_node", "matriarch citus status"},
+	{"archive-failing", Risk, "archive-behind", "keeps the WAL on every member and tries again", "repair the archive before pg_wal fills the disk"},
+	{"lease-late", Risk, "slow-disk", "stops the primary if its lease ends", "on {node} and on each voter: matriarch doctor"},
+	{"sync-changing", Risk, "node-does-not-stream", "waits until the new set has confirmed a commit", "if it lasts: matriarch explain {node}"},
+	{"not-synchronous", Risk, "standby-lags", "makes {node} synchronous once it has caught up", "if it lasts: matriarch status {node}"},
+	{"slow-raft", Risk, "slow-disk", "stops the primaries if a commit outlasts their leases", "on each voter: matriarch doctor"},
+	{"primary-flaps", Risk, "after-failover", "fails over each time the primary fails", "find the cause: matriarch history --group {group}"},
+
+	{"maintenance-overdue", Note, "maintenance", "leaves PostgreSQL alone and does not fail over", "if the work is done: matriarch maintenance end --group {group}"},
+	{"maintenance", Note, "maintenance", "leaves PostgreSQL alone and does not fail over", "when the work is done: matriarch maintenance end --group {group}"},
+	{"paused", Note, "paused", "promotes no other member if the primary fails", "matriarch config set --group {group} automatic_failover=true"},
+	{"restoring", Note, "unfinished-work", "restores a copy beside the data, then switches to it", "wait, or cancel it: matriarch restore --abort"},
+	{"primary-changed", Note, "after-failover", "takes a former primary back as a standby", "find the cause: matriarch history --group {group}"},
+	{"no-backup", Note, "no-backup", "makes backups as backup_at says", "matriarch backup create --group {group}"},
+	{"backup-failed", Note, "no-backup", "repeats a scheduled backup after 15 minutes", "fix the cause, then: matriarch backup create --group {group}"},
+	{"restore-test-failed", Note, "no-backup", "keeps the backups as they are", "matriarch backup verify --group {group}"},
+	{"no-restore-point", Note, "no-restore-point", "tries again in each period of restore_point_every", "fix the cause, then: matriarch backup point NAME"},
+	{"certificate-expires", Note, "certificate-expires", "renews the certificates that it issued, but not the CA", "matriarch certificates show"},
+	{"standby-lags", Note, "standby-lags", "keeps the WAL that {node} still needs", "on {node}: matriarch doctor"},
+	{"slow-failover", Note, "node-down", "fails over only after the lease has ended", "matriarch explain --group {group}"},
+	{"cannot-promote", Note, "node-warning", "does not promote {node}", "on {node}: matriarch doctor"},
+	{"watchdog-failed", Note, "node-warning", "fences PostgreSQL without the watchdog", "on {node}: matriarch doctor"},
+	{"action-fails", Note, "node-warning", "tries again", "matriarch explain {node}"},
+	{"slots", Note, "node-warning", "leaves the decision to you", "matriarch slots list"},
+	{"login", Note, "node-warning", "repairs its own roles, and restarts nothing", "matriarch status {node}"},
+	{"prepared-transaction", Note, "citus-metadata", "ends only those that Citus began in a listed database", "matriarch citus status"},
+	{"database-unlisted", Note, "citus-metadata", "does not update its pg_dist_node after a failover", "drop the database, or add it to the setting databases"},
+	{"bad-setting", Note, "settings", "leaves the correction to you", "on {node}: matriarch doctor"},
+	{"settings-differ", Note, "settings", "lets each node keep the settings of its own file", "make postgresql.parameters and postgresql.hba the same in both files"},
+	{"too-few-standbys", Note, "settings", "uses the standbys that exist, unless the group is strict", "add a standby, or lower synchronous_node_count"},
+	{"restart-pending", Note, "restart-pending", "restarts it only when you ask", "matriarch restart --group {group} --pending"},
+	{"weak-fence", Note, "weak-fence", "has to search for its processes to stop it", "matriarch restart --node {node}"},
+	{"set-aside", Note, "set-aside", "keeps whatever may be the only copy of a write", "inspect the data, then delete it: matriarch status {node}"},
+	{"trial", Note, "unfinished-work", "prefers other members in a failover", "to end it now: matriarch config try --end --node {node}"},
+	{"retired", Note, "unfinished-work", "keeps its servers running", "remove its nodes, or: matriarch citus add-group {group}"},
+	{"arbiter-idle", Note, "unfinished-work", "gives it a vote once there are three nodes", "join a second host with a database"},
+	{"upgrade-open", Note, "unfinished-work", "keeps new features off, so that you can still downgrade", "matriarch upgrade finish"},
+}
+
+// rank is the place of a code in Kinds.
+func rank(code string) int {
+	return slices.IndexFunc(Kinds, func(k Kind) bool { return k.Code == code })
+}
+
+// unhealthy reports whether the trouble keeps the cluster from being healthy. Two risks look back over a period and outlast their
+// cause. They do not count, or a playbook that waits for health would sit that period out.
+func (t Trouble) unhealthy() bool {
+	return t.Grade != Note && t.Code != "slow-raft" && t.Code != "primary-flaps"
+}

@@ -1,0 +1,45 @@
+package view
+
+import (
+	"maps"
+	"time"
+
+	"matriarch/fsm"
+)
+
+// settleTime is how long a new Raft leader needs to hear every node and to check the Citus metadata.
+const settleTime = 5 * time.Second
+
+// Onsets remembers when troubles began whose beginning the replicated state does not record. The zero value is ready for use.
+type Onsets struct {
+	leader fsm.NodeID
+	steady time.Time // since when the pictures have come under this leader, without a gap
+	last   time.Time
+	began  map[string]time.Time
+}
+
+// See takes a node's next status and returns the value for Status.Onsets. A trouble that may have begun unseen keeps the zero time:
+// an unknown time is better than a wrong one.
+func (o *Onsets) See(st Status) map[string]time.Time {
+	gap := st.At.Sub(o.last) > settleTime
+	if gap {
+		o.began = nil
+	}
+	if gap || st.Raft.Leader == "" || st.Raft.Leader != o.leader {
+		o.leader, o.steady = st.Raft.Leader, st.At
+	}
+	settled := st.At.Sub(o.steady) >= settleTime
+	next := map[string]time.Time{}
+	if !settled { // what the picture lacks may not have ended
+		maps.Copy(next, o.began)
+	}
+	for _, t := range NewCluster(st).Findings {
+		at, known := o.began[t.Key()]
+		if !known && settled {
+			at = st.At
+		}
+		next[t.Key()] = at
+	}
+	o.last, o.began = st.At, next
+	return next
+}

@@ -1,0 +1,61 @@
+package view
+
+import (
+	"time"
+
+	"matriarch/fsm"
+)
+
+const (
+	backupTooOld = 36 * time.Hour // as in the alert MatriarchNoBackup
+	pointsMissed = 3              // a switchover or a busy moment costs one or two
+)
+
+func (f *finder) backups(g fsm.Group) {
+	if f.st.State.Cluster.Settings.Backups.Tool == "" || g.SystemID == "" || g.Retired {
+		return
+	}
+	var missing *Trouble
+	if have := g.Usable(); len(have) == 0 {
+		missing = f.add("no-backup", g.ID, "", "group %d has no backup that can be restored", g.ID)
+	} else if last := have[len(have)-1].Ended; f.st.At.Sub(last) > backupTooOld {
+		missing = f.add("no-backup", g.ID, "", "group %d: the newest backup is %s old", g.ID, Span(f.st.At.Sub(last)))
+		missing.Since = last.Add(backupTooOld)
+	}
+	if missing != nil && g.Backups.Run != nil {
+		missing.Does, missing.Next = "is making a backup now", "follow it: matriarch backup list --group {group}"
+	}
+	if b := g.Backups.Last; b != nil && b.Failed != "" {
+		f.add("backup-failed", g.ID, "", "group %d: the last backup failed: %s", g.ID, b.Failed).Since = b.Ended
+	}
+	if t := g.Backups.Tested; t != nil && t.Failed != "" {
+		f.add("restore-test-failed", g.ID, "", "group %d: the last restore test failed: %s", g.ID, t.Failed).Since = t.Ended
+	}
+}
+
+// restorePoints notes that the schedule has left out several points in a row. Without any point it counts from the time when every
+// group had a backup, since a point is of no use before.
+func (f *finder) restorePoints() {
+	s := f.st.State
+	every := s.Cluster.Settings.Backups.PointEvery()
+	if f.st.NoPoint == "" || every == 0 || !s.Together() {
+		return
+	}
+	p, found := s.PointBefore(f.st.At)
+	since, effect := p.At, "newer commits cannot be restored"
+	if !found {
+		effect = "the cluster cannot be restored"
+		for _, id := range s.Active() {
+			from, _ := s.Groups[id].Recoverable()
+			if from.IsZero() {
+				return
+			}
+			if from.After(since) {
+				since = from
+			}
+		}
+	}
+	if age := f.st.At.Sub(since); age > pointsMissed*every {
+		f.add("no-restore-point", fsm.NoGroup, "", "no restore point for %s, so %s: %s", Span(age), effect, f.st.NoPoint).Since = since
+	}
+}

@@ -1,0 +1,215 @@
+package view
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"matriarch/fsm"
+)
+
+func (f *finder) group(g Group) {
+	raw := f.st.State.Groups[g.ID]
+	if f.writes(g, raw) {
+		f.durability(g, raw)
+	}
+	f.policy(g, raw)
+	f.failovers(g)
+	f.backups(raw)
+	f.settings(raw)
+}
+
+// writes notes what keeps a group from taking writes, and reports whether it found nothing.
+func (f *finder) writes(g Group, raw fsm.Group) bool {
+	lost := f.lostPrimary(raw)
+	switch k := raw.Sync.Target().K; {
+	case raw.SystemID == "":
+		f.add("not-initialised", g.ID, "", "group %d is not initialised", g.ID)
+	case g.Primary == "" || raw.Lease.Revoked:
+		t := f.add("no-primary", g.ID, "", "group %d has no primary", g.ID)
+		t.Since = lost
+		f.election(t, raw)
+	case g.Waiting && !g.Open:
+		f.add("commits-wait", g.ID, "", "group %d is strict and waiting for a standby: %s opens once %s confirmed its first commit", g.ID, g.Primary, counted(k, "standby has", "standbys have")).Since = lost
+	case g.Waiting:
+		f.add("commits-wait", g.ID, "", "group %d is strict and waiting for a standby: commits on %s need %s", g.ID, g.Primary, g.Sync)
+	case !g.Open:
+		f.add("primary-opening", g.ID, g.Primary, "group %d: clients wait while %s becomes primary", g.ID, g.Primary).Since = lost
+	case !raw.Sync.Unknown && !raw.Attached() && k > 0:
+		f.add("primary-opening", g.ID, g.Primary, "group %d: commits on %s wait for its first standby", g.ID, g.Primary)
+	default:
+		return true
+	}
+	return false
+}
+
+// lostPrimary is when the group's last open primary went. Promotions that failed since then do not restart the count.
+func (f *finder) lostPrimary(g fsm.Group) time.Time {
+	var end fsm.History
+	for _, h := range slices.Backward(f.st.State.History[g.ID]) {
+		switch h.Kind {
+		case "revoked", "expired", "released":
+			end = h
+		case "opened":
+			if ago, silent := f.st.Silence(end.Node); silent && ago > 0 && f.before(ago).Before(end.At) {
+				return f.before(ago)
+			}
+			return end.At
+		}
+	}
+	return time.Time{} // the history does not reach back that far
+}
+
+// election says what the election of a primary waits for.
+func (f *finder) election(t *Trouble, g fsm.Group) {
+	s, plan := f.st.State, f.st.Plans[g.ID]
+	var missing []string
+	for _, n := range s.Members(g.ID) {
+		needed := n.ID == g.LastHolder || g.Sync.Unknown || slices.ContainsFunc(g.Sync.Pairs, func(p fsm.Pair) bool { return p.Has(n.ID) })
+		if _, silent := f.st.Silence(n.ID); silent && needed {
+			missing = append(missing, n.Name)
+		}
+	}
+	switch {
+	case g.Paused && g.Op == nil:
+		t.Does = fmt.Sprintf("waits for %s and promotes no other member", s.Name(g.LastHolder))
+		t.Next = fmt.Sprintf("start %s, or: matriarch failover --group {group}", s.Name(g.LastHolder))
+	case plan.Rule == "C310" && len(missing) > 0:
+		t.Does = fmt.Sprintf("waits for %s, which may have newer commits (C310)", strings.Join(missing, " or "))
+		t.Next = "start " + strings.Join(missing, " and ")
+	case plan.Rule == "C310":
+		t.Does = "waits until it is sure that a member has every commit (C310)"
+	case plan.Rule == "C340":
+		t.Does, t.Next = "finds no member that it may promote (C340)", "matriarch explain --group {group}"
+	case plan.Rule == "C210":
+		t.Does = fmt.Sprintf("waits up to %s for the lease of %s to end (C210)", Span(g.Lease.TTL), s.Name(g.Lease.Holder))
+	case g.Op != nil:
+		t.Does = working(g.ID, g.Op.Kind, g.Op.By)
+	}
+}
+
+func working(g fsm.GroupID, kind, by string) string {
+	return fmt.Sprintf("runs a %s of group %d for %s", kind, g, by)
+}
+
+func (f *finder) durability(g Group, raw fsm.Group) {
+	switch k := raw.Sync.Target().K; {
+	case raw.Sync.Unknown:
+		f.add("sync-unknown", g.ID, "", "group %d: the synchronous set is unknown after 'matriarch recover'", g.ID).Since = f.st.newest(g.ID, "recovered", "").At
+	case g.Degraded && k > 0:
+		f.add("degraded", g.ID, "", "group %d: commits wait for %s instead of %d", g.ID, counted(k, "standby", "standbys"), g.SyncCount)
+	case g.Degraded:
+		f.add("degraded", g.ID, "", "group %d: commits stand on %s alone", g.ID, g.Primary).Since = f.aloneSince(raw)
+	case len(g.Joint) > 0:
+		f.add("sync-changing", g.ID, g.Primary, "group %d: the synchronous set is changing from %s", g.ID, strings.Join(g.Joint, " to "))
+	}
+}
+
+// aloneSince is when the present primary lost its last synchronous standby.
+func (f *finder) aloneSince(g fsm.Group) time.Time {
+	if h := f.st.newest(g.ID, "sync", ""); h.Epoch == g.Epoch {
+		return h.At
+	}
+	return time.Time{}
+}
+
+// policy notes what people have set or begun in a group.
+func (f *finder) policy(g Group, raw fsm.Group) {
+	if g.Paused {
+		f.add("paused", g.ID, "", "group %d: automatic_failover is off", g.ID).Since = f.st.newest(g.ID, "paused", "").At
+	}
+	if r := g.Restore; r != nil {
+		t := f.add("restoring", g.ID, "", "group %d: %s is restoring it to %s", g.ID, r.By, Time(r.To, time.UTC))
+		if t.Since = r.At; r.Final {
+			t.Next = "wait: it can no longer be cancelled"
+		}
+	}
+	switch m := g.Maintenance; {
+	case m == nil:
+	case f.st.At.After(m.Until):
+		f.add("maintenance-overdue", g.ID, "", "group %d is under maintenance by %s, which should have ended %s ago", g.ID, m.By, Span(f.st.At.Sub(m.Until))).Since = m.Until
+	default:
+		f.add("maintenance", g.ID, "", "group %d is under maintenance by %s, planned for another %s", g.ID, m.By, Span(m.Until.Sub(f.st.At))).Since = m.At
+	}
+	if why, no := strings.CutPrefix(g.Early, "no: "); no && !g.Paused && g.Maintenance == nil && g.Mode != fsm.Off && !raw.Lease.Revoked {
+		f.slowFailover(raw, why)
+	}
+	if g.Retired {
+		f.add("retired", g.ID, "", "group %d is retired: Citus no longer uses it", g.ID).Since = f.st.newest(g.ID, "retired", "").At
+	}
+}
+
+func (f *finder) slowFailover(g fsm.Group, why string) {
+	members := f.st.State.Members(g.ID)
+	if len(members) < 2 {
+		t := f.add("too-few-standbys", g.ID, "", "group %d has no standby, so it cannot fail over", g.ID)
+		t.Does, t.Next = "restarts the primary if it fails", "join another host to the group: matriarch token create"
+		return
+	}
+	if g.Sync.Target().K == 0 { // no standby could take over at all, however long it waited
+		f.add("slow-failover", g.ID, "", "group %d cannot fail over while it has no synchronous standby", g.ID).Does = "waits for the primary to return if it fails"
+		return
+	}
+	for _, n := range members {
+		if _, silent := f.st.Silence(n.ID); silent && g.Sync.Target().Has(n.ID) && !g.NoEarly {
+			why = n.Name + " is silent"
+		}
+	}
+	f.add("slow-failover", g.ID, "", "group %d: a failover would wait for the lease (%s): %s", g.ID, Span(g.Lease.TTL), why)
+}
+
+// A group that lost its primary is noted for changedFor. It flaps with more than flapsAbove losses in an hour.
+const (
+	changedFor = 10 * time.Minute
+	flapsAbove = 4
+)
+
+func (f *finder) failovers(g Group) {
+	var times []time.Time
+	for _, c := range f.st.openings(g.ID) {
+		if c.unplanned && f.st.At.Sub(c.At) < time.Hour {
+			times = append(times, c.At)
+		}
+	}
+	switch n := len(times); {
+	case n > flapsAbove:
+		f.add("primary-flaps", g.ID, "", "group %d lost its primary %d times in the last hour", g.ID, n).Since = times[0]
+	case n > 0 && f.st.At.Sub(times[n-1]) < changedFor:
+		f.add("primary-changed", g.ID, "", "group %d has recovered from the loss of its primary", g.ID).Since = times[n-1]
+	}
+}
+
+type opening struct {
+	fsm.History
+
+	unplanned bool
+}
+
+func (st Status) openings(g fsm.GroupID) (out []opening) {
+	asked := false
+	for _, h := range st.State.History[g] {
+		asked = asked || h.Kind == "operation" && strings.Contains(h.Text, "asked for by")
+		if h.Kind == "opened" {
+			out, asked = append(out, opening{h, !asked && len(out) > 0}), false
+		}
+	}
+	return out
+}
+
+// newest is the last entry of a kind in a group's history, about one node or, without one, about any. It is zero if there is none.
+func (st Status) newest(g fsm.GroupID, kind string, node fsm.NodeID) fsm.History {
+	for _, h := range slices.Backward(st.State.History[g]) {
+		if h.Kind == kind && (node == "" || h.Node == node) {
+			return h
+		}
+	}
+	return fsm.History{}
+}
+
+func counted(n int, one, many string) string {
+	if n == 1 {
+		return "1 " + one
+	}
+	return fmt.Sprintf("%d %s", n, many)
+}

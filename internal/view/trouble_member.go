@@ -1,0 +1,149 @@
+package view
+
+import (
+	"maps"
+	"slices"
+	"strings"
+
+	"matriarch/fsm"
+	"matriarch/pgmanager/fence"
+)
+
+// The limits of the alerts MatriarchLag and MatriarchLeaseShort.
+const (
+	lagLimit   = 256 << 20
+	leaseShort = 0.45
+)
+
+func (f *finder) of(m Member, code, format string, args ...any) *Trouble {
+	return f.add(code, m.Group, m.Name, format, args...)
+}
+
+func (f *finder) member(m Member) {
+	n, g := f.st.State.Nodes[m.ID], f.st.State.Groups[m.Group]
+	n.Report = f.st.reportOf(n)
+	switch {
+	case m.Silent:
+		f.silent(m, n, g)
+	case m.Role == RolePrimary:
+		f.primary(m, n, g)
+	case n.Postgres != "":
+		f.standby(m, n, g)
+	}
+	if m.Sick != "" && !m.Silent {
+		f.unhealthy(m, n)
+	}
+	f.warnings(m, n.Report)
+}
+
+func (f *finder) silent(m Member, n fsm.Node, g fsm.Group) {
+	var t *Trouble
+	ago, _ := f.st.Silence(m.ID)
+	switch {
+	case f.st.Unfenced(n):
+		t = f.of(m, "unfenced", "%s is silent, and the former primary may still run there and take writes that will be lost", m.Name)
+	case m.Role == RolePrimary && g.Maintenance == nil && !g.Lease.Revoked:
+		t = f.of(m, "primary-silent", "%s is silent, and it is the primary of group %d", m.Name, m.Group)
+		if g.Paused {
+			t.Does, t.Next = "waits for {node} and promotes no other member", "start {node}, or: matriarch failover --group {group}"
+		} else if ago > 0 {
+			t.Does = "elects a new primary when the lease ends, within " + Span(g.Lease.TTL-ago)
+		}
+	default:
+		t = f.of(m, "node-silent", "%s is silent", m.Name)
+	}
+	t.Since = f.before(ago)
+}
+
+func (f *finder) primary(m Member, n fsm.Node, g fsm.Group) {
+	if m.State == "stopped" && g.Maintenance != nil {
+		f.of(m, "primary-stopped", "PostgreSQL is stopped on %s, the primary of group %d", m.Name, m.Group)
+	}
+	if self := f.st.Self; m.ID == f.st.Node && self != nil && g.Maintenance == nil && !g.Lease.Revoked && !f.st.failsafeActive() {
+		if left := self.LeaseLeft.Seconds(); left > 0 && left < leaseShort*g.Lease.TTL.Seconds() {
+			f.of(m, "lease-late", "%s renews its lease late: %.1f of %s are left", m.Name, left, Span(g.Lease.TTL))
+		}
+	}
+	if why := n.Report.Archiving; why != "" {
+		f.of(m, "archive-failing", "%s cannot archive WAL: %s", m.Name, why)
+	}
+	if m.Why != "" {
+		f.of(m, "action-fails", "%s: %s", m.Name, m.Why)
+	}
+}
+
+func (f *finder) standby(m Member, n fsm.Node, g fsm.Group) {
+	switch {
+	case n.Report.Role == "primary" && g.Maintenance != nil:
+		f.of(m, "two-primaries", "%s was made writable by hand, beside the primary of group %d", m.Name, m.Group)
+	case m.State != "streaming":
+		t := f.of(m, "not-streaming", "%s does not stream: %s%s", m.Name, m.State, because(m.Why))
+		switch {
+		case g.Maintenance != nil:
+			t.Does = "starts no server during maintenance"
+		case n.Report.Rule == "R130" || n.Report.Rule == "R136":
+			t.Does = "leaves its data directory alone until you decide"
+		}
+	case m.Role == RoleStandby && !n.Tags.NoSync && g.Mode != fsm.Off:
+		f.of(m, "not-synchronous", "%s streams but is not synchronous yet", m.Name)
+	}
+	if m.State == "streaming" && m.ReceiveLag != nil && *m.ReceiveLag > lagLimit {
+		f.of(m, "standby-lags", "%s is %d MB behind its primary", m.Name, *m.ReceiveLag>>20)
+	}
+}
+
+func (f *finder) unhealthy(m Member, n fsm.Node) {
+	code := "node-unhealthy"
+	if m.Role == RolePrimary {
+		code = "primary-unhealthy"
+	}
+	t := f.of(m, code, "%s is unhealthy: %s", m.Name, m.Sick)
+	t.Since = f.st.newest(m.Group, "sick", n.ID).At
+	if m.Role != RolePrimary {
+		return
+	}
+	switch plan := f.st.Plans[m.Group]; plan.Rule {
+	case "C138": // only the leader's rule knows why
+		_, why, _ := strings.Cut(plan.Reason, m.Sick)
+		t.Text += why
+		t.Does, t.Next = "leaves {node} primary (C138)", "repair the host, or: matriarch failover --group {group}"
+	case "C050":
+		t.Does = "does not fail over during maintenance"
+	}
+}
+
+// warnings notes what a node last reported about itself and can wait.
+func (f *finder) warnings(m Member, r fsm.Report) {
+	if m.Role == RoleArbiter && len(f.cluster.Members) == 2 {
+		f.of(m, "arbiter-idle", "the arbiter %s has no vote while only one host has a database", m.Name)
+	}
+	if r.Waits != "" {
+		f.of(m, "restart-pending", "%s needs a restart of PostgreSQL: %s", m.Name, r.Waits)
+	}
+	if r.Fence == "weak" {
+		f.of(m, "weak-fence", "%s has a weak fence: Matriarch did not start its PostgreSQL", m.Name)
+	}
+	if r.Unfit != "" {
+		f.of(m, "cannot-promote", "%s cannot become primary: %s", m.Name, r.Unfit)
+	} else if strings.Contains(r.Watchdog, string(fence.WatchdogFailed)) {
+		f.of(m, "watchdog-failed", "%s cannot use its watchdog: %s", m.Name, r.Watchdog)
+	}
+	if r.Expiring != "" {
+		f.of(m, "certificate-expires", "%s has certificates that expire within 14 days: %s", m.Name, r.Expiring)
+	}
+	if r.Slots != "" {
+		f.of(m, "slots", "%s: %s", m.Name, r.Slots)
+	}
+	if r.Login != "" {
+		f.of(m, "login", "%s: %s", m.Name, r.Login)
+	}
+	for _, text := range m.Doubts {
+		f.of(m, "bad-setting", "%s: %s", m.Name, text)
+	}
+	if p := f.st.State.Cluster.Tuning.Scopes[fsm.OnTrial(m.ID)]; !p.Until.IsZero() {
+		f.of(m, "trial", "%s tries %s for another %s", m.Name, strings.Join(slices.Sorted(maps.Keys(p.Values)), ", "), Span(p.Until.Sub(f.st.At)))
+	}
+	if r.SetAside > 0 {
+		f.of(m, "set-aside", "%s has set aside %s of its former data", m.Name, counted(r.SetAside, "copy", "copies"))
+	}
+}

@@ -1,0 +1,122 @@
+package viewtest
+
+import (
+	"time"
+
+	"matriarch/fsm"
+	"matriarch/internal/agent"
+	"matriarch/internal/leader"
+	"matriarch/internal/view"
+)
+
+// States has the sample in each state that has a headline of its own, by a name that suits a golden file.
+func States() map[string]view.Status {
+	return map[string]view.Status{
+		"healthy": Healthy(), "degraded": Degraded(), "no-primary": NoPrimary(), "paused": Paused(), "paused-no-primary": PausedNoPrimary(),
+		"maintenance": Maintenance(), "no-leader": NoLeader(), "failsafe": Failsafe(), "cut-off": CutOff(),
+	}
+}
+
+// ChangeGroup edits a group of a status.
+func ChangeGroup(st *view.Status, id fsm.GroupID, change func(*fsm.Group)) {
+	g := st.State.Groups[id]
+	change(&g)
+	st.State.Groups[id] = g
+}
+
+// ChangeNode edits a node of a status.
+func ChangeNode(st *view.Status, id fsm.NodeID, change func(*fsm.Node)) {
+	n := st.State.Nodes[id]
+	change(&n)
+	st.State.Nodes[id] = n
+}
+
+// Happened appends an entry to the history of a group.
+func Happened(st *view.Status, g fsm.GroupID, ago time.Duration, kind string, node fsm.NodeID, text string) {
+	st.State.Index++
+	st.State.History[g] = append(st.State.History[g], fsm.History{Index: st.State.Index, At: Now.Add(-ago), Kind: kind, Node: node, Epoch: st.State.Groups[g].Epoch, Text: text})
+}
+
+func opened(id fsm.NodeID) view.Status {
+	st := Status(id)
+	Happened(&st, 0, time.Hour, "opened", Coord1, "coord-1 is primary: its first commit is confirmed, clients may enter")
+	Happened(&st, 1, time.Hour, "opened", Work2, "work1-2 is primary: its first commit is confirmed, clients may enter")
+	return st
+}
+
+// Healthy is the leader's status an hour after both primaries opened.
+func Healthy() view.Status { return opened(Coord1) }
+
+// Degraded has lost the only standby of group 1.
+func Degraded() view.Status {
+	st := Healthy()
+	st.Heard[Work1] = 12 * time.Second
+	ChangeGroup(&st, 1, func(g *fsm.Group) { g.Sync.Pairs = []fsm.Pair{{}} })
+	Happened(&st, 1, 10*time.Second, "sync", Work2, "work1-1 leaves the synchronous set")
+	return st
+}
+
+// NoPrimary has lost both members of group 1.
+func NoPrimary() view.Status {
+	st := Healthy()
+	st.Heard[Work1] = 12 * time.Second
+	return withoutPrimary(st, leader.Decision{
+		At: Now, Rule: "C310", Name: "not enough to be sure of every acknowledged commit",
+		Reason: "0 of 2 members recruited after 7s: any 1 of 1 standbys could have acknowledged a commit; work1-1 did not answer",
+	})
+}
+
+func withoutPrimary(st view.Status, plan leader.Decision) view.Status {
+	st.Heard[Work2], st.Plans[1] = 12*time.Second, plan
+	ChangeGroup(&st, 1, func(g *fsm.Group) { g.Lease = fsm.Lease{} })
+	Happened(&st, 1, 7*time.Second, "expired", Work2, "work1-2 is primary no more: its lease expired")
+	return st
+}
+
+// Paused has automatic failover off in group 1.
+func Paused() view.Status {
+	st := Healthy()
+	ChangeGroup(&st, 1, func(g *fsm.Group) { g.Paused = true })
+	Happened(&st, 1, 20*time.Minute, "paused", "", "paused: no automatic change of primary, asked for by anna")
+	return st
+}
+
+// PausedNoPrimary has then lost the primary of that group.
+func PausedNoPrimary() view.Status {
+	st := Paused()
+	ChangeNode(&st, Work1, func(n *fsm.Node) { n.Report.State = "running" })
+	return withoutPrimary(st, leader.Decision{
+		At: Now, Rule: "C230", Name: "automatic_failover off, and the last primary is away", Reason: "group 1 has no primary, and automatic_failover is off",
+	})
+}
+
+// Maintenance has group 1 under maintenance.
+func Maintenance() view.Status {
+	st := Healthy()
+	ChangeGroup(&st, 1, func(g *fsm.Group) {
+		g.Maintenance = &fsm.Maintenance{By: "anna", At: Now.Add(-20 * time.Minute), Until: Now.Add(time.Hour)}
+	})
+	Happened(&st, 1, 20*time.Minute, "maintenance", Work2, "maintenance begins: Matriarch leaves PostgreSQL alone, asked for by anna")
+	st.Plans[1] = leader.Decision{At: Now, Rule: "C050", Name: "under maintenance", Reason: "group 1 is under maintenance"}
+	return st
+}
+
+func leaderless(id fsm.NodeID, age time.Duration) view.Status {
+	st := opened(id)
+	st.Raft.Leader, st.Raft.State, st.Raft.LastContact = "", "candidate", age
+	return st
+}
+
+// NoLeader is the status of a voter that has just lost the majority.
+func NoLeader() view.Status { return leaderless(Coord2, 4*time.Second) }
+
+// Failsafe is the status of a primary that stays up without a majority.
+func Failsafe() view.Status {
+	st := leaderless(Work2, 42*time.Second)
+	ChangeGroup(&st, 1, func(g *fsm.Group) { g.Failsafe, g.Eligible = true, []fsm.NodeID{Work1, Work2} })
+	st.Self.Failsafe = &agent.Failsafe{On: true, Active: true, Since: Now.Add(-40 * time.Second)}
+	return st
+}
+
+// CutOff is the status of a node without a vote that no longer hears the leader.
+func CutOff() view.Status { return leaderless(Coord3, 42*time.Second) }
