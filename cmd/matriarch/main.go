@@ -131,7 +131,7 @@ func (p *program) app() *cli.App {
 			p.listVerb(), p.topologyVerb(), p.dsnVerb(), p.psqlVerb(), p.reloadVerb(), p.statusVerb(), p.explainVerb(), p.historyVerb(), p.tokenVerb(), p.leaveVerb(), p.removeVerb(), p.failoverVerb(), p.switchoverVerb(), p.restartVerb(), p.maintenanceVerb(), p.reinitVerb(), p.transferVerb(),
 			p.citusVerb(), p.slotsVerb(), p.backupVerb(), p.restoreVerb(), p.certificatesVerb(), p.caVerb(), p.passwordVerb(),
 			p.configVerb(), p.demoVerb(), p.doctorVerb(), p.supportVerb(), p.completionVerb(), p.manpagesVerb(), p.versionVerb(), p.upgradeVerb(), p.snapshotVerb(),
-			p.userVerb(), p.loginVerb(), p.contextVerb(),
+			runbookVerb(), p.userVerb(), p.loginVerb(), p.contextVerb(),
 		},
 		Action:         p.noVerb,
 		Before:         checkGlobal,

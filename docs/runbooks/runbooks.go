@@ -7,6 +7,7 @@ package runbooks
 
 import (
 	"embed"
+	"regexp"
 	"strings"
 )
 
@@ -35,4 +36,29 @@ func Title(name string) string {
 	text, _ := Text(name)
 	first, _, _ := strings.Cut(text, "\n")
 	return strings.TrimPrefix(first, "# ")
+}
+
+var link = regexp.MustCompile(`\[([^\]]+)\]\([^)]+\)`)
+
+// Plain turns a runbook's Markdown into text for a terminal. It keeps the lines, which are written to fit 80 columns.
+func Plain(text string) string {
+	var b strings.Builder
+	marks, code := strings.NewReplacer("**", "", "`", "'"), false
+	for line := range strings.Lines(text) {
+		switch {
+		case strings.HasPrefix(line, "```"):
+			code = !code
+		case code:
+			b.WriteString("    " + line)
+		case strings.HasPrefix(line, "#"):
+			heading, rule := strings.Trim(line, "# \n"), "="
+			if strings.HasPrefix(line, "##") {
+				rule = "-"
+			}
+			b.WriteString(heading + "\n" + strings.Repeat(rule, len(heading)) + "\n")
+		default:
+			b.WriteString(marks.Replace(link.ReplaceAllString(line, "'$1'")))
+		}
+	}
+	return b.String()
 }

@@ -31,6 +31,8 @@ type Config struct {
 	Decided func(decide.Plan)
 	// Alive is told of every round of the loop, at least one a second or two while it is healthy. It never blocks. nil: not wanted.
 	Alive func()
+	// Expiring names the certificates that expire soon, for the report. It never blocks. nil: none.
+	Expiring func() string
 }
 
 // Agent runs one node.

@@ -249,6 +249,9 @@ func (a *Agent) report(v decide.View, p decide.Plan) fsm.Report {
 	}
 	r.Watchdog, r.Unfit = v.Sentinel.Watchdog, a.unfitNow()
 	r = a.withHealth(r)
+	if a.cfg.Expiring != nil {
+		r.Expiring = a.cfg.Expiring()
+	}
 	r.Slots, r.Login, r.Doubts, r.LowersLimits, r.Delay = a.obs.SlotTrouble, a.obs.Login, a.obs.Doubts, a.obs.Lowers, a.obs.Delay
 	r.NoStart, r.Without, r.Fails = a.obs.NoStart, a.obs.Without, a.starts > 2 // the second goes by what worked before
 	r.Parameters, r.Waits = v.Conf.Revision, a.obs.Waits

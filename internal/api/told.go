@@ -22,6 +22,7 @@ func resources() map[string]resource {
 		"/patroni":  {of: func(st view.Status) any { return nodeStatus(st) }, told: toldOfNode},
 		"/failsafe": {of: func(st view.Status) any { return failsafeView(st) }, told: toldOfFailsafe},
 		"/cluster":  {of: clusterView, state: true, told: toldOfCluster},
+		"/troubles": {of: troublesView, state: true},
 		"/history":  {of: historyView, state: true},
 		"/config":   {of: configView, state: true},
 	}

@@ -23,7 +23,7 @@ func diskSpace(f Facts, r *report) {
 		case d.ReadOnly:
 			r.fail("look at the kernel's log for errors of the disk, then remount", "%s is read-only", where)
 		case d.Free < 256*mib || d.Free < d.Total/50:
-			r.fail("make room: docs/runbooks/disk-full.md", "%s has %d MB left", where, d.Free/mib)
+			r.fail("make room: see 'matriarch runbook disk-full'", "%s has %d MB left", where, d.Free/mib)
 		case d.Free < gib || d.Free < d.Total/10:
 			r.warn("make room before it is needed: a clone sets the old data directory aside", "%s has %d MB left of %d", where, d.Free/mib, d.Total/mib)
 		}

@@ -5,6 +5,7 @@ import (
 	"maps"
 	"net"
 	"slices"
+	"strings"
 	"time"
 
 	"matriarch/fsm"
@@ -30,6 +31,20 @@ func (n *node) certificates(ctx context.Context, pg pgmanager.Config) error {
 		n.metrics.Certificate(use, func() time.Time { return n.certs.Expires(use) })
 	}
 	return n.certs.Ensure(ctx)
+}
+
+// expiresSoon is the limit of the alert MatriarchCertificateExpires.
+const expiresSoon = 14 * 24 * time.Hour
+
+// expiring names the node's certificates that expire soon.
+func (n *node) expiring() string {
+	var soon []string
+	for _, use := range certificates.Uses(true) {
+		if end := n.certs.Expires(use); !end.IsZero() && time.Until(end) < expiresSoon {
+			soon = append(soon, use)
+		}
+	}
+	return strings.Join(soon, ", ")
 }
 
 // serverNames are the names and addresses under which PostgreSQL is reached.

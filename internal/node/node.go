@@ -71,6 +71,7 @@ type node struct {
 	joins joins
 
 	changed chan struct{}                        // the nodes of the state moved: peers.json is written anew
+	onsets  atomic.Pointer[map[string]time.Time] // when troubles began
 	opened  atomic.Bool                          // consensus is there: connections come in before it is
 	backup  atomic.Pointer[string]               // how far the backup or restore under way is, by its tool; nil: none is
 	leaving atomic.Bool                          // this run ends: no commit shall wait for this node any more
@@ -218,6 +219,7 @@ func (n *node) openSentinel(ctx context.Context, pgcfg pgmanager.Config) (err er
 	n.agent = agent.New(agent.Config{
 		Self: n.id.NodeID, Control: control{n.consensus}, Postgres: n.postgres, Sentinel: n.sentinel, Peers: peers{n}, Clock: clock,
 		Hooks: postgres.NewHooks(ctx, n.cfg.Hooks, obs.Scope(n.id.ClusterID), n.pg, n.log), Log: n.log, Decided: n.nodeDecided, Alive: n.service.alive, Reloaded: reloaded,
+		Expiring: n.expiring,
 	})
 	return nil
 }
@@ -247,6 +249,7 @@ func (n *node) run(ctx context.Context) error {
 	if n.arbiter != nil {
 		return n.runArbiter(ctx, g)
 	}
+	g.Go(func() error { return n.keepOnsets(ctx) })
 	g.Go(func() error { return n.rebalanceAsked(ctx) })
 	g.Go(func() error { return n.postgres.Tend(ctx) })
 	g.Go(func() error { return n.archive.Run(ctx) })

@@ -31,6 +31,9 @@ func (s source) Status(context.Context) view.Status {
 	if b := n.backup.Load(); b != nil {
 		st.Backup = *b
 	}
+	if began := n.onsets.Load(); began != nil {
+		st.Onsets = *began
+	}
 	waits := n.archive.Behind()
 	st.Log = view.Log{Files: len(waits.Names), Since: waits.Oldest}
 	if st.Raft.Leads {

@@ -115,6 +115,7 @@ func (c *statusCollector) Describe(ch chan<- *prometheus.Desc) {
 	for _, d := range []*prometheus.Desc{
 		formationHealthy, formationVoters, formationTick, formationMetadata, groupPrimary, groupOpen, groupDegraded, groupWaiting, groupPaused, groupWork, groupEarly,
 		groupArchived, groupBackup, groupFailed, groupTested,
+		trouble, troubleSince,
 		memberSilent, memberLag, slotActive, slotLost, slotRetained, proxyAccepted, proxyActive, proxyWaiting, proxyRefused, proxyCancels, proxyDeposed, proxyBytes,
 	} {
 		ch <- d
@@ -140,8 +141,12 @@ func (c *statusCollector) Collect(ch chan<- prometheus.Metric) {
 	for _, l := range st.Proxy {
 		collectProxy(ch, l)
 	}
-	if st.Raft.Leads && st.State != nil && st.State.Cluster.ID != "" {
+	switch {
+	case st.State == nil || st.State.Cluster.ID == "":
+	case st.Raft.Leads:
 		collectCluster(gauge, *st)
+	case st.Raft.Leader == "":
+		collectTroubles(gauge, view.NewCluster(*st).Findings, false)
 	}
 }
 
@@ -164,6 +169,7 @@ func collectProxy(ch chan<- prometheus.Metric, l proxy.ListenerStats) {
 
 func collectCluster(gauge func(*prometheus.Desc, float64, ...string), st view.Status) {
 	f := view.NewCluster(st)
+	collectTroubles(gauge, f.Findings, true)
 	gauge(formationHealthy, number(f.Healthy))
 	gauge(formationVoters, float64(len(f.Raft.Voters)))
 	gauge(formationTick, st.Raft.SlowestTick.Seconds())

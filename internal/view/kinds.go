@@ -71,6 +71,14 @@ var Kinds = []Kind{
 	{"upgrade-open", Note, "unfinished-work", "keeps new features off, so that you can still downgrade", "matriarch upgrade finish"},
 }
 
+// KindOf finds a code in the table.
+func KindOf(code string) (Kind, bool) {
+	if i := rank(code); i >= 0 {
+		return Kinds[i], true
+	}
+	return Kind{}, false
+}
+
 // rank is the place of a code in Kinds.
 func rank(code string) int {
 	return slices.IndexFunc(Kinds, func(k Kind) bool { return k.Code == code })

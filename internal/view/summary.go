@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"matriarch/fsm"
+	"matriarch/internal/leader"
 )
 
 // Summary answers what a person who was paged asks first. It tells times as ages, so it is the same in every zone.
@@ -178,5 +179,31 @@ func lastChange(st Status) string {
 	if last.Text == "" {
 		return ""
 	}
-	return fmt.Sprintf("%s ago, group %d: %s", Span(st.At.Sub(last.At)), group, last.Text)
+	text := last.Text
+	if changes := ChangesOf(st.State, group); len(changes) > 0 {
+		// A change of primary says more than its last step, or than the standbys that return after it.
+		c := changes[len(changes)-1]
+		if _, step := leader.StepRule(last); step || last.Kind == "sync" && last.At.Sub(c.At) < changedFor {
+			last.At, text = c.At, changeText(c)
+		}
+	}
+	return fmt.Sprintf("%s ago, group %d: %s", Span(st.At.Sub(last.At)), group, text)
+}
+
+func changeText(c Change) string {
+	why := c.Kind
+	if c.By != "" {
+		why += " by " + c.By
+	}
+	switch {
+	case !c.Done && c.From == "":
+		return "the election of a primary began"
+	case !c.Done:
+		return fmt.Sprintf("%s stopped being primary (%s)", c.From, why)
+	case c.From == "":
+		return c.To + " became primary"
+	case c.From == c.To:
+		return fmt.Sprintf("%s became primary again (%s)", c.To, why)
+	}
+	return fmt.Sprintf("%s took over from %s (%s)", c.To, c.From, why)
 }

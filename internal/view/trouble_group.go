@@ -167,34 +167,17 @@ const (
 
 func (f *finder) failovers(g Group) {
 	var times []time.Time
-	for _, c := range f.st.openings(g.ID) {
-		if c.unplanned && f.st.At.Sub(c.At) < time.Hour {
+	for _, c := range ChangesOf(f.st.State, g.ID) {
+		if c.Kind == Unplanned && c.Done && c.From != "" && f.st.At.Sub(c.At) < time.Hour {
 			times = append(times, c.At)
 		}
 	}
 	switch n := len(times); {
 	case n > flapsAbove:
 		f.add("primary-flaps", g.ID, "", "group %d lost its primary %d times in the last hour", g.ID, n).Since = times[0]
-	case n > 0 && f.st.At.Sub(times[n-1]) < changedFor:
+	case n > 0 && g.Open && f.st.At.Sub(times[n-1]) < changedFor:
 		f.add("primary-changed", g.ID, "", "group %d has recovered from the loss of its primary", g.ID).Since = times[n-1]
 	}
-}
-
-type opening struct {
-	fsm.History
-
-	unplanned bool
-}
-
-func (st Status) openings(g fsm.GroupID) (out []opening) {
-	asked := false
-	for _, h := range st.State.History[g] {
-		asked = asked || h.Kind == "operation" && strings.Contains(h.Text, "asked for by")
-		if h.Kind == "opened" {
-			out, asked = append(out, opening{h, !asked && len(out) > 0}), false
-		}
-	}
-	return out
 }
 
 // newest is the last entry of a kind in a group's history, about one node or, without one, about any. It is zero if there is none.

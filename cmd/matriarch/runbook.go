@@ -1,0 +1,58 @@
+package main
+
+import (
+	"fmt"
+	"io"
+
+	"github.com/urfave/cli/v2"
+
+	"matriarch/docs/runbooks"
+	"matriarch/internal/view"
+)
+
+type runbook struct {
+	Name  string `json:"name"`
+	Title string `json:"title"`
+	Text  string `json:"text,omitempty"` // Markdown
+}
+
+func runbookVerb() *cli.Command {
+	return &cli.Command{
+		Name: "runbook", Usage: "show what to do about a trouble", ArgsUsage: "[NAME]", Category: "Look",
+		Description: "NAME is a runbook, or the code of a trouble or an alert. Without it, the\nrunbooks are listed. No cluster is needed.\nExample:\n   matriarch runbook no-primary",
+		Action: func(c *cli.Context) error {
+			args, err := arguments(c, "[NAME]")
+			if err != nil {
+				return err
+			}
+			if len(args) == 0 {
+				return listRunbooks(c)
+			}
+			return showRunbook(c, args[0])
+		},
+	}
+}
+
+func listRunbooks(c *cli.Context) error {
+	var all []runbook
+	for _, name := range runbooks.Names() {
+		all = append(all, runbook{Name: name, Title: runbooks.Title(name)})
+	}
+	return emit(c, all, func(w io.Writer) {
+		for _, r := range all {
+			fmt.Fprintf(w, "%-22s %s\n", r.Name, r.Title)
+		}
+		fmt.Fprintln(w, "\nRead one with: matriarch runbook NAME")
+	})
+}
+
+func showRunbook(c *cli.Context, name string) error {
+	if k, ok := view.KindOf(name); ok {
+		name = k.Runbook
+	}
+	text, ok := runbooks.Text(name)
+	if !ok {
+		return usageError("runbook: there is no runbook %q: 'matriarch runbook' lists them", name)
+	}
+	return emit(c, runbook{name, runbooks.Title(name), text}, func(w io.Writer) { fmt.Fprint(w, runbooks.Plain(text)) })
+}
