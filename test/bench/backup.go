@@ -62,7 +62,7 @@ func (b backupBench) inTurns(ctx context.Context, sc scenario, settings ...[]str
 // failovers compares no archive with the worst one: it never answers.
 func (b backupBench) failovers(ctx context.Context) error {
 	all, err := b.inTurns(ctx, scenario{group: struckWorker, kill: "postmaster"},
-		[]string{"-p", "archive_command=sleep 3600", "-p", "restore_command=sleep 3600"}, []string{"-p", "archive_command=", "-p", "restore_command="})
+		[]string{"-p", "archive_command=sleep 3600", "-p", "restore_command=sleep 3600"}, []string{"-p", "archive_command=null", "-p", "restore_command=null"})
 	for i, runs := range all {
 		gap := spreadRuns(runs, func(r run) float64 { return r.Clients[0].GapMS })
 		fmt.Fprintf(os.Stdout, "postmaster killed, %s: %s away for %.0f ms (%.0f-%.0f)\n", []string{"archive hangs", "no archive"}[i], runs[0].Clients[0].Client, gap.Median, gap.Min, gap.Max)
