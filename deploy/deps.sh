@@ -211,6 +211,32 @@ fetch_pgbouncer() {
   say "$($dir/pgbouncer --version | head -n 1) put into $dir (out of Debian's package, which is not installed)"
 }
 
+# The browser for the tests of the web page. Ubuntu has it as a snap only, so it is not required.
+install_chromium() {
+  if ! command -v chromium >/dev/null && grep -qsx ID=debian /etc/os-release && can_be_root; then
+    say "installing chromium, for the tests of the web page"
+    { as_root apt-get update -qq && as_root env DEBIAN_FRONTEND=noninteractive apt-get install -qq --no-install-recommends chromium fonts-dejavu-core; } >/dev/null || true
+  fi
+  command -v chromium >/dev/null || say "Chromium: NOT here; the tests of the web page that need a browser are skipped"
+}
+
+# The accessibility checker for the same tests. Debian has no package of it; npm only downloads it, and runs nothing.
+fetch_axe() {
+  local version=4.14.1 sum=29348999450cdf2849a8e70b7912fc2da85a849da39c0d0d5394f51d4a9ed95c file=.cache/axe.min.js dir
+  if sha256sum --status -c <<<"$sum  $file" 2>/dev/null; then
+    return
+  fi
+  dir=$(mktemp -d)
+  if (cd "$dir" && timeout 60 npm pack --ignore-scripts "axe-core@$version" && tar xzf ./*.tgz && sha256sum -c <<<"$sum  package/axe.min.js") >/dev/null 2>&1; then
+    mkdir -p .cache
+    mv "$dir/package/axe.min.js" $file
+    say "axe-core $version put into $file"
+  else
+    say "axe-core: NOT here (it takes npm and its registry); the web page is checked by Chromium's accessibility tree alone"
+  fi
+  rm -rf "$dir"
+}
+
 main() {
   check_go
   find_missing
@@ -222,6 +248,8 @@ main() {
   say "PostgreSQL $("$PG_BIN/postgres" --version | awk '{print $3}') in $PG_BIN"
   install_citus
   fetch_promtool
+  install_chromium
+  fetch_axe
   [ "${1:-}" != pools ] || fetch_pgbouncer
 }
 

@@ -58,7 +58,7 @@ type API struct {
 
 	Reads        string   `yaml:"reads" values:"open closed" help:"What is told without a credential. open: what health checks and monitoring need (docs/security.md); closed: the status of health checks."`
 	Writes       string   `yaml:"writes" values:"off on" help:"on: whoever shows a credential may change things with Patroni's requests and on the web page, over HTTPS (docs/operations.md)."`
-	UI           string   `yaml:"ui" values:"on off" help:"on: the node serves the web page at /ui/ (docs/page.md)."`
+	UI           string   `yaml:"ui,omitempty" derived:"on" help:"on: the node serves the web page at /ui/ (docs/page.md); off: it does not."`
 	Names        []string `yaml:"names,omitempty" help:"Further host names and addresses by which the API is asked, such as a load balancer's. Requests for others are refused. The node's own are known."`
 	Allow        []string `yaml:"allow,omitempty" help:"Addresses and networks of the clients that are answered; empty: all."`
 	RateLimit    int      `yaml:"rate_limit" help:"Requests a second that one address may make, and twice that at once; 0: no limit."`
@@ -185,7 +185,7 @@ func Default() Config {
 	return Config{
 		Node:     Node{Tags: Tags{FailoverPriority: 1}},
 		Listen:   "0.0.0.0:7400",
-		API:      API{Listen: "0.0.0.0:8008", Reads: "open", Writes: "off", UI: "on", RateLimit: 200, TLS: "off"},
+		API:      API{Listen: "0.0.0.0:8008", Reads: "open", Writes: "off", RateLimit: 200, TLS: "off"},
 		StateDir: "/var/lib/matriarch",
 		PostgreSQL: PostgreSQL{
 			Listen:          "0.0.0.0:5432",

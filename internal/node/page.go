@@ -6,6 +6,7 @@ import (
 	"crypto/tls"
 	"errors"
 	"fmt"
+	"time"
 
 	"matriarch/fsm"
 	"matriarch/internal/admin"
@@ -17,7 +18,7 @@ import (
 func (n *node) openPage(s admin.Source) {
 	a := n.cfg.API
 	n.page = ui.New(ui.Config{
-		Source: s, Door: n.api, Log: n.log, Writes: a.Writes == "on", ReadsClosed: a.Reads == "closed", HTTPS: a.HTTPS(), Passwords: a.Username != "",
+		Source: s, Door: n.api, Log: n.log, Now: time.Now, Writes: a.Writes == "on", ReadsClosed: a.Reads == "closed", HTTPS: a.HTTPS(), Passwords: a.Username != "",
 		Call: func(ctx context.Context, to fsm.Node, call string, req, resp any) error {
 			err := n.client.Call(ctx, to.Peer, string(to.ID), call, req, resp)
 			if said, ok := errors.AsType[*transport.Error](err); ok {
@@ -29,7 +30,7 @@ func (n *node) openPage(s admin.Source) {
 	n.api.Mount(n.page)
 }
 
-// whileInvited is TLS for a port that has no other need of it: strangers see a certificate only while a login code or a session exists.
+// whileInvited is TLS for a port that has no other need of it: strangers see a certificate only for 12 hours after 'matriarch ui'.
 func (n *node) whileInvited() *tls.Config {
 	return &tls.Config{MinVersion: tls.VersionTLS12, GetConfigForClient: func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
 		if !n.page.Expects() {

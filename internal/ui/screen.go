@@ -102,7 +102,7 @@ func (p *screen) summarise() {
 	p.date()
 	f := p.cluster
 	p.Summary, p.ReadOnly = &f.Summary, p.forbidden(p.st.State)
-	if p.Summary.Old = p.old(); p.ReadOnly == "" && p.old() {
+	if p.ReadOnly == "" && p.old() {
 		p.ReadOnly = "Actions are off while no Raft leader answers."
 	}
 	automatic, voters := 0, 0
@@ -175,6 +175,8 @@ func (p *screen) seat(m view.Member) seat {
 	return s
 }
 
+const noWrites = "X no writes"
+
 func (p *screen) card(g view.Group) card {
 	c := card{ID: g.ID, State: "takes writes", Tone: "fine"}
 	if p.st.State.Cluster.Settings.Citus {
@@ -183,8 +185,10 @@ func (p *screen) card(g view.Group) card {
 	switch grade := p.grade(g.ID); {
 	case p.old():
 		c.State, c.Tone = "? unknown", "old"
-	case grade == view.Down || !g.Open:
-		c.State, c.Tone = "X no writes", "down"
+	case !g.Open || g.Waiting:
+		c.State, c.Tone = noWrites, "down"
+	case grade == view.Down:
+		c.State, c.Tone = "X writes in doubt", "down"
 	case grade == view.Risk:
 		c.State, c.Tone = "! at risk", "risk"
 	}
@@ -244,7 +248,7 @@ func (p *screen) public() {
 	var down []string
 	for _, c := range o.Cards {
 		if c.Tone == "down" {
-			down = append(down, fmt.Sprint(c.ID))
+			down = append(down, fmt.Sprintf("Group %d %s no writes", c.ID, either(c.State == noWrites, "takes", "may take")))
 		}
 	}
 	sum := view.Summary{Headline: "All groups take writes"}
@@ -252,7 +256,7 @@ func (p *screen) public() {
 	case p.old():
 		sum = view.Summary{Sign: "?", Old: true, Headline: "Old picture: no Raft leader answers this node"}
 	case len(down) > 0:
-		sum = view.Summary{Grade: view.Down, Sign: view.Down.Sign(), Headline: fmt.Sprintf(either(len(down) == 1, "Group %s takes no writes", "Groups %s take no writes"), strings.Join(down, ", "))}
+		sum = view.Summary{Grade: view.Down, Sign: view.Down.Sign(), Headline: strings.Join(down, ". ")}
 	case !p.cluster.Healthy:
 		sum = view.Summary{Grade: view.Risk, Sign: view.Risk.Sign(), Headline: "All groups take writes, but the cluster needs attention"}
 	}

@@ -9,6 +9,7 @@ import (
 	"log/slog"
 	"net/http"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"matriarch/fsm"
@@ -23,6 +24,7 @@ type Config struct {
 	Call func(ctx context.Context, to fsm.Node, call string, req, resp any) error
 	Door Door
 	Log  *slog.Logger
+	Now  func() time.Time
 
 	Writes      bool // api.writes
 	ReadsClosed bool // api.reads
@@ -59,6 +61,7 @@ type Server struct {
 	now     func() time.Time
 	turns   chan struct{}
 
+	invited  atomic.Pointer[time.Time] // when the last code was made
 	codes    vault[visitor]
 	sessions vault[visitor]
 	forms    vault[form]
@@ -69,7 +72,7 @@ type Server struct {
 
 // New makes a Server.
 func New(cfg Config) *Server {
-	s := &Server{cfg: cfg, now: time.Now, turns: make(chan struct{}, mostRendering)}
+	s := &Server{cfg: cfg, now: cfg.Now, turns: make(chan struct{}, mostRendering)}
 	s.codes.life, s.codes.idle = time.Minute, time.Minute
 	s.sessions.life, s.sessions.idle = 12*time.Hour, 30*time.Minute
 	s.forms.life, s.forms.idle = 10*time.Minute, 10*time.Minute

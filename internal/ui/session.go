@@ -71,13 +71,6 @@ func (v *vault[V]) get(now time.Time, secret string, last bool) (V, bool) {
 	return k.value, ok
 }
 
-func (v *vault[V]) any(now time.Time) bool {
-	v.mu.Lock()
-	defer v.mu.Unlock()
-	v.sweep(now)
-	return len(v.kept) > 0
-}
-
 // visitor is a person who has logged in.
 type visitor struct {
 	Name      string
@@ -105,11 +98,15 @@ func (s *Server) Invite(ctx context.Context, r admin.PageRequest) string {
 	if r.User {
 		v.key = s.cfg.Source.Status(ctx).State.Users[r.By].Key
 	}
+	s.invited.Store(new(s.now()))
 	return s.codes.put(s.now(), v)
 }
 
-// Expects reports whether a login code or a session exists.
-func (s *Server) Expects() bool { return s.codes.any(s.now()) || s.sessions.any(s.now()) }
+// Expects reports whether a login code, or a session made with one, may exist.
+func (s *Server) Expects() bool {
+	at := s.invited.Load()
+	return at != nil && s.now().Sub(*at) < s.codes.life+s.sessions.life
+}
 
 // visitor is who sent a request; nil: a stranger.
 func (s *Server) visitor(r *http.Request, state *fsm.State) *visitor {

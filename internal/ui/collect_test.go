@@ -1,0 +1,57 @@
+package ui
+
+import (
+	"context"
+	"errors"
+	"net/http/httptest"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"matriarch/internal/view"
+)
+
+func TestCollectorSurvives(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := collector[int]{every: time.Second, limit: time.Second}
+		get := func(ask func(context.Context) (int, error)) answer[int] {
+			time.Sleep(time.Second)
+			ctx, cancel := context.WithTimeout(t.Context(), patience)
+			defer cancel()
+			return c.get(ctx, time.Now(), "leader", ask)
+		}
+		hang := func(ctx context.Context) (int, error) { <-ctx.Done(); return 0, ctx.Err() }
+		get(func(context.Context) (int, error) { return 7, nil })
+		if a := get(hang); a.value != 7 || time.Since(a.at) != time.Second+patience {
+			t.Errorf("while the leader is slow: %+v, want the last answer with its age", a)
+		}
+		if a := get(hang); !errors.Is(a.err, context.DeadlineExceeded) {
+			t.Errorf("the leader hangs: %+v", a)
+		}
+		if a := get(func(context.Context) (int, error) { panic("bug") }); a.err == nil {
+			t.Error("a panic is no error")
+		}
+	})
+}
+
+func TestNinthPageIsRefused(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s, w := New(Config{}), httptest.NewRecorder()
+		for range mostRendering {
+			s.turns <- struct{}{}
+		}
+		if s.say(w, &screen{}, 200, "", ""); w.Code != 503 {
+			t.Errorf("status %d", w.Code)
+		}
+	})
+}
+
+func TestChartLeavesOutWhatIsUnknown(t *testing.T) {
+	var l lags
+	for _, lag := range append(make([]*int64, 2*samples), new(int64(0)), new(int64(2<<20)), nil, new(int64(1<<20))) {
+		l.sample([]view.Member{{ID: "a", ReplayLag: lag}})
+	}
+	if got, want := *l.chart("a"), (chart{"M116 28h1L117 2h1M119 15h1", "2.0 MB"}); got != want || len(l.of["a"]) != samples {
+		t.Errorf("%v of %d samples, want %v", got, len(l.of["a"]), want)
+	}
+}

@@ -1,0 +1,208 @@
+package ui_test
+
+import (
+	"flag"
+	"net/http"
+	"net/http/httptest"
+	"net/url"
+	"os"
+	"regexp"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/google/go-cmp/cmp"
+
+	"matriarch/docs/runbooks"
+	"matriarch/internal/admin"
+	"matriarch/internal/api"
+	"matriarch/internal/ui/uitest"
+)
+
+var update = flag.Bool("update", false, "rewrite the golden files")
+
+func TestMain(m *testing.M) {
+	time.Local = time.FixedZone("CET", 3600)
+	m.Run()
+}
+
+// visit is a browser without a screen.
+type visit struct {
+	*uitest.Cluster
+	t      *testing.T
+	base   string
+	header http.Header
+}
+
+func stranger(t *testing.T, state string, a api.Access) *visit {
+	a.Names = []string{"coord-1"}
+	return &visit{uitest.New(t, state, a), t, "https://coord-1", http.Header{}}
+}
+
+func root(t *testing.T, state string) *visit {
+	return stranger(t, state, api.Access{Writes: true}).as(admin.PageRequest{By: "root@h1"})
+}
+
+func (v *visit) as(who admin.PageRequest) *visit {
+	v.want(v.post("/ui/login", url.Values{"code": {v.Page.Invite(v.t.Context(), who)}}), 303, "")
+	return v
+}
+
+func (v *visit) ask(method, path string, form url.Values) *httptest.ResponseRecorder {
+	r, w := httptest.NewRequest(method, v.base+path, strings.NewReader(form.Encode())), httptest.NewRecorder()
+	r.Header = v.header.Clone()
+	r.Header.Set("Content-Type", "application/x-www-form-urlencoded")
+	v.Handler.ServeHTTP(w, r)
+	for _, c := range w.Result().Cookies() {
+		if c.Value != "" { // it keeps a cookie after the logout, as a thief would
+			v.header.Set("Cookie", c.Name+"="+c.Value)
+		}
+	}
+	return w
+}
+
+func (v *visit) get(path string) *httptest.ResponseRecorder { return v.ask("GET", path, nil) }
+
+func (v *visit) post(path string, form url.Values) *httptest.ResponseRecorder {
+	return v.ask("POST", path, form)
+}
+
+func (v *visit) want(w *httptest.ResponseRecorder, status int, text string) {
+	v.t.Helper()
+	if w.Code != status || !strings.Contains(w.Body.String(), text) {
+		v.t.Fatalf("want %d with %q, got %d:\n%s", status, text, w.Code, w.Body)
+	}
+}
+
+func (v *visit) pass(d time.Duration) { v.With(func() { v.Now = v.Now.Add(d) }) }
+
+var (
+	formSecret = regexp.MustCompile(`name="form" value="(\w+)"`)
+	// Lists that other packages own: all rules, and the settings that nobody has changed.
+	lists = regexp.MustCompile(`<details id="rules">.*|<tr>.*"Changed by"></td>.*`)
+)
+
+// A golden file has each line once, and none that the healthy cluster's has.
+func TestEveryPageInEveryState(t *testing.T) {
+	pages := func(t *testing.T, state string, seen map[string]bool) string {
+		v := root(t, state)
+		var all strings.Builder
+		for _, path := range uitest.Pages {
+			w := v.get(path)
+			if w.Code != 200 && (state != "no-state" || w.Code != 404) || !strings.HasPrefix(w.Header().Get("Content-Security-Policy"), "default-src 'none';") {
+				t.Errorf("%s: %d %v", path, w.Code, w.Header())
+			}
+			for _, bad := range []string{uitest.Secret, "<img src=x", " style=", "ZgotmplZ", "%!"} {
+				if strings.Contains(w.Body.String(), bad) {
+					t.Errorf("%s has %q", path, bad)
+				}
+			}
+			all.WriteString("<!-- " + path + " -->\n")
+			for line := range strings.Lines(lists.ReplaceAllString(formSecret.ReplaceAllString(w.Body.String(), ""), "")) {
+				if !seen[line] {
+					seen[line] = true
+					all.WriteString(line)
+				}
+			}
+		}
+		return all.String()
+	}
+	for state := range uitest.States {
+		t.Run(state, func(t *testing.T) {
+			seen, file := map[string]bool{}, "testdata/"+state+".html"
+			if state != "healthy" {
+				pages(t, "healthy", seen)
+			}
+			got := pages(t, state, seen)
+			if *update {
+				os.WriteFile(file, []byte(got), 0o644)
+			}
+			want, _ := os.ReadFile(file)
+			if d := cmp.Diff(string(want), got); d != "" {
+				t.Errorf("%s differs; -update rewrites it:\n%s", file, d)
+			}
+		})
+	}
+}
+
+func TestAnswers(t *testing.T) {
+	for _, x := range [][3]string{
+		{"healthy", "/ui/group/1", "probably work1-1, would take over in about 2 s"},
+		{"healthy", "/ui/failovers", "no writes for 1840 ms"},
+		{"degraded", "/ui/group/1", "No standby is ready to take over"},
+		{"no-primary", "/ui/", "/ui/group/1/why"},
+		{"paused", "/ui/settings", `>false</td><td data-label="Default">true</td><td data-label="Changed by">anna, `},
+		{"paused-no-primary", "/ui/group/1/why", "/ui/group/1/resume"},
+		{"cut-off", "/ui/", "was primary"},
+		{"no-leader", "/ui/group/1", "Actions are off"},
+	} {
+		v := root(t, x[0])
+		v.want(v.get(x[1]), 200, x[2])
+	}
+}
+
+func TestStrangersAreToldLittle(t *testing.T) {
+	for state := range uitest.States {
+		for _, closed := range []bool{false, true} {
+			v := stranger(t, state, api.Access{ReadsClosed: closed, Writes: true})
+			untold := `10\.0\.|anna|onerror|epoch|work_mem|pgbackrest|\b[CR]\d{3}\b|` + uitest.Secret
+			if closed {
+				untold += `|coord-|work1|take`
+			}
+			for _, path := range append([]string{"/ui/login", "/ui/nothing"}, uitest.Pages...) {
+				if told := regexp.MustCompile(untold).FindString(v.get(path).Body.String()); told != "" {
+					t.Errorf("%s, closed %v: %s tells %q", state, closed, path, told)
+				}
+			}
+		}
+	}
+	v := stranger(t, "no-primary", api.Access{})
+	v.want(v.get("/ui/group/1"), 200, "Group 1 takes no writes")
+}
+
+func TestRunbooksRender(t *testing.T) {
+	v, code := stranger(t, "healthy", api.Access{}), regexp.MustCompile(`(?s)<pre>.*?</pre>|<code>.*?</code>`)
+	for _, name := range runbooks.Names() {
+		v.want(v.get("/ui/runbook"), 200, `href="/ui/runbook/`+name+`"`)
+		w := v.get("/ui/runbook/" + name)
+		v.want(w, 200, "<p>")
+		if left := regexp.MustCompile("(`|\\*\\*|]\\(|\\|---).{0,40}").FindString(code.ReplaceAllString(w.Body.String(), "")); left != "" {
+			t.Errorf("%s has Markdown that the page does not render: %s", name, left)
+		}
+	}
+	v.want(v.get("/ui/runbook/none"), 404, "")
+}
+
+func TestHealthChecksIgnoreAccept(t *testing.T) {
+	v := root(t, "healthy")
+	for _, primary := range []int{200, 503} {
+		for _, path := range []string{"/", "/ui/..", "/primary", "/replica", "/read-only", "/health", "/liveness", "/readiness"} {
+			v.header.Del("Accept")
+			plain := v.get(path)
+			for _, accept := range []string{"text/html,application/xhtml+xml", "application/json", "*/*"} {
+				v.header.Set("Accept", accept)
+				v.want(v.get(path), plain.Code, plain.Body.String())
+			}
+		}
+		v.want(v.get("/"), primary, `"role"`)
+		v.Elect("coord-3")
+	}
+}
+
+func TestTenTabsAskOnceASecond(t *testing.T) {
+	v := root(t, "healthy")
+	for second := 1; second <= 3; second++ {
+		var wg sync.WaitGroup
+		for range 10 {
+			wg.Go(func() { v.get("/ui/group/1") })
+		}
+		wg.Wait()
+		v.With(func() {
+			if d := cmp.Diff(map[string]int{"status coord-2": second, "status work1-1": second, "status work1-2": second, "status work1-3": second}, v.Calls); d != "" {
+				t.Error(d)
+			}
+		})
+		v.pass(time.Second)
+	}
+}

@@ -1,0 +1,116 @@
+package uitest
+
+import (
+	"fmt"
+	"time"
+
+	"matriarch/fsm"
+)
+
+// Secret stands wherever the cluster keeps one, and Hostile wherever people choose a name.
+const (
+	Secret  = "not-for-any-page"
+	Hostile = `"><img src=x onerror=alert(1)>`
+)
+
+// Pages are all that show the cluster.
+var Pages = []string{"/ui/", "/ui/group/1", "/ui/group/1/why", "/ui/failovers", "/ui/citus", "/ui/backups", "/ui/settings", "/ui/history", "/ui/history?group=1&show=unplanned", "/ui/group/1/switchover", "/ui/group/1/pause"}
+
+// States lead from a healthy cluster to what a person may be paged for.
+var States = map[string]func(*Cluster){
+	"healthy": func(*Cluster) {},
+	"degraded": func(c *Cluster) {
+		c.Silent = []fsm.NodeID{"work1-1", "work1-3"}
+		c.confirm(1, fsm.Pair{})
+	},
+	"no-primary": losePrimary,
+	"paused": func(c *Cluster) {
+		c.Apply(fsm.GroupSet{Group: 1, Paused: new(true), By: "anna"})
+	},
+	"paused-no-primary": func(c *Cluster) {
+		c.Apply(fsm.GroupSet{Group: 1, Paused: new(true), By: Hostile})
+		losePrimary(c)
+	},
+	"no-leader": func(c *Cluster) { c.Unheard = 2 * time.Second },
+	"cut-off":   func(c *Cluster) { c.Unheard, c.NoVote = 42*time.Second, true },
+	"no-state":  func(c *Cluster) { c.Unheard, c.State = time.Second, fsm.NewState() },
+}
+
+func losePrimary(c *Cluster) {
+	c.Silent = []fsm.NodeID{"work1-1", "work1-2"}
+	c.Apply(fsm.Expire{Group: 1, Epoch: c.State.Groups[1].Epoch})
+	c.Now = c.Now.Add(12 * time.Second)
+}
+
+func (c *Cluster) confirm(g fsm.GroupID, p fsm.Pair) {
+	e := c.State.Groups[g].Epoch
+	c.Apply(fsm.SyncPropose{Group: g, Epoch: e, Pair: p, Reason: "standbys are missing"}, fsm.SyncConfirm{Group: g, Epoch: e, Pair: p})
+}
+
+// Elect makes a member the primary of its group.
+func (c *Cluster) Elect(to fsm.NodeID) {
+	g := c.State.Groups[c.State.Nodes[to].Group]
+	if g.Held() {
+		c.Apply(fsm.Revoke{Group: g.ID, Epoch: g.Epoch, Early: true, Rule: "C130", Reason: "the primary is silent"})
+	}
+	e, tl := fsm.Epoch{Inc: 1, N: g.Epoch.N + 1}, fsm.Timeline(g.Epoch.N+2)
+	pair, reports := fsm.Pair{K: 1}, map[fsm.NodeID]fsm.Report{}
+	for _, n := range c.State.Members(g.ID) {
+		r := fsm.Report{State: "running", Role: "primary", Rule: "R250", Epoch: e, Timeline: tl, Replay: 64 << 20, Open: true, Archived: fsm.Archived{Timeline: tl, LSN: 64 << 20, To: c.Now}}
+		if n.ID != to {
+			at := r.Replay - fsm.LSN(len(pair.S))*1200<<10
+			r, pair.S = fsm.Report{State: "streaming", Role: "standby", Rule: "R340", Epoch: e, Timeline: tl, Receive: at, Replay: at}, append(pair.S, n.ID)
+		}
+		reports[n.ID] = r
+	}
+	c.Apply(
+		fsm.GrantCmd{Group: g.ID, Prev: g.Epoch, Holder: to, Instance: "i", TTL: 20 * time.Second, Pair: pair, Reason: "it has every commit"},
+		fsm.Promoted{Group: g.ID, Epoch: e, Timeline: tl, Parent: tl - 1, Fork: fsm.LSN(e.N) * 16 << 20},
+		fsm.SyncConfirm{Group: g.ID, Epoch: e, Pair: pair}, fsm.Tick{Reports: reports},
+	)
+}
+
+func (c *Cluster) build() {
+	set := fsm.DefaultSettings()
+	set.Backups.Tool = fsm.PgBackRest
+	for g, prefix := range []string{"coord", "work1"} {
+		id, first := fsm.GroupID(g), fsm.NodeID(prefix+"-1")
+		for i := 1; i <= 3; i++ {
+			name, host := fmt.Sprintf("%s-%d", prefix, i), fmt.Sprintf("10.0.%d.%d", g, i)
+			n := fsm.Node{ID: fsm.NodeID(name), Name: name, Group: id, Peer: host + ":7400", Postgres: host + ":5432", API: host + ":8008", Protocol: fsm.Protocol}
+			if name == "work1-3" {
+				n.Tags.User = map[string]string{"rack": Hostile}
+			}
+			if name == "coord-1" {
+				c.Apply(fsm.Bootstrap{ClusterID: "cluster", Incarnation: 1, Settings: set, Node: n, Token: &fsm.Token{ID: "t", Hash: Secret, Uses: 9}})
+			}
+			c.Apply(fsm.Join{Node: n, Token: "t"})
+		}
+		c.Apply(fsm.Claim{Group: id, Node: first}, fsm.Initialised{Group: id, Node: first, SystemID: prefix, Timeline: 1})
+		c.Elect(first)
+		c.Apply(fsm.BackupBegin{Group: id, ID: prefix, Full: true, By: "anna"}, fsm.BackupOver{Group: id, ID: prefix, Kept: []fsm.Backup{
+			{Label: "20300301-010000F", Full: true, Began: c.Now, Ended: c.Now, Start: 20 << 20, Stop: 21 << 20, Timeline: 2, Size: 40 << 30, Stored: 9 << 30},
+		}})
+	}
+	set.DegradeAfter = 3 * time.Second
+	c.Apply(
+		fsm.SettingsPut{Settings: set, By: "anna", Keys: []string{"degrade_after"}},
+		fsm.ParametersPut{Scope: fsm.EveryServer, By: Hostile, Parameters: fsm.Parameters{
+			Values: map[string]string{"work_mem": "64MB", "ssl_passphrase_command": "echo " + Secret}, HBA: []string{"hostssl all all all ldap ldapbindpasswd=" + Secret},
+		}},
+	)
+	for _, role := range []fsm.Role{fsm.Viewer, fsm.Operator} {
+		name := string(role)
+		c.Apply(fsm.UserPut{User: fsm.User{Name: name, Role: role, Token: &fsm.Token{ID: name, Hash: Secret}}}, fsm.UserLogin{Token: name, Key: Secret + name})
+	}
+	c.Now = c.Now.Add(14 * time.Minute)
+	c.Elect("work1-2")
+	c.Apply(fsm.Timed{Group: 1, Epoch: c.State.Groups[1].Epoch, Timing: fsm.Timing{Steps: []fsm.Moment{
+		{Kind: "silent", Text: "last keepalive of work1-1"},
+		{MS: 1020, Kind: "revoked", Rule: "C130", Text: "work1-1 has been silent for 1s"},
+		{MS: 1065, Kind: "granted", Rule: "C400", Text: "work1-2 has every commit"},
+		{MS: 1610, Kind: "promoted", Rule: "R210", Text: "work1-2 is on timeline 3"},
+		{MS: 1840, Kind: "opened", Rule: "R220", Text: "the first commit is confirmed"},
+	}}})
+	c.Now = c.Now.Add(2 * time.Hour)
+}

@@ -1,0 +1,179 @@
+// Package uitest is a cluster in memory behind the real HTTP port and web page.
+//
+// Called by: the tests of internal/ui and test/page.
+//
+// It must never be part of the binary.
+package uitest
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"net/http"
+	"slices"
+	"sync"
+	"testing"
+	"time"
+
+	"matriarch/citus"
+	"matriarch/fsm"
+	"matriarch/fsm/decide"
+	"matriarch/internal/admin"
+	"matriarch/internal/api"
+	"matriarch/internal/leader"
+	"matriarch/internal/ui"
+	"matriarch/internal/view"
+)
+
+// Cluster has two groups of three. coord-1 serves the page, and coord-2 is the Raft leader. Change its fields inside With while it is served.
+type Cluster struct {
+	admin.Source // the page calls nothing else
+
+	Page    *ui.Server
+	Handler http.Handler
+
+	State    *fsm.State
+	Now      time.Time
+	Silent   []fsm.NodeID
+	Unheard  time.Duration // since coord-1 heard a leader; 0: it has one
+	NoVote   bool          // coord-1 has none
+	Writable fsm.NodeID    // a standby that was promoted by hand
+	Password string
+	Calls    map[string]int // by call and node
+
+	t  testing.TB
+	mu sync.Mutex
+}
+
+// New makes a cluster in one of the States.
+func New(t testing.TB, state string, access api.Access) *Cluster {
+	c := &Cluster{t: t, State: fsm.NewState(), Now: time.Date(2030, 3, 1, 1, 0, 0, 0, time.UTC), Password: Secret, Calls: map[string]int{}}
+	c.build()
+	States[state](c)
+	access.Credentials = func() (cr api.Credentials, _ error) {
+		c.With(func() { cr = api.Credentials{User: "admin", Password: c.Password} })
+		return cr, nil
+	}
+	log := slog.New(slog.NewTextHandler(t.Output(), &slog.HandlerOptions{Level: slog.LevelError}))
+	port := api.New(api.Config{Source: c, Log: log, Access: access})
+	c.Page = ui.New(ui.Config{
+		Source: c, Call: c.call, Door: port, Log: log, Writes: access.Writes, ReadsClosed: access.ReadsClosed, HTTPS: true, Passwords: true,
+		Now: func() (now time.Time) { c.With(func() { now = c.Now }); return now },
+	})
+	port.Mount(c.Page)
+	c.Handler = port.Handler()
+	return c
+}
+
+// With runs f while no request looks at the cluster.
+func (c *Cluster) With(f func()) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	f()
+}
+
+// Apply applies commands that must not be refused.
+func (c *Cluster) Apply(all ...fsm.Command) {
+	for _, cmd := range all {
+		if res, err := c.apply(cmd); err != nil || !res.OK {
+			c.t.Fatalf("%s: %s %v", cmd.Kind(), res.Reason, err)
+		}
+	}
+}
+
+func (c *Cluster) apply(cmd fsm.Command) (res fsm.Result, err error) {
+	data, err := fsm.Encode(cmd, "", c.Now)
+	c.State, res = fsm.Apply(c.State, c.State.Index+1, data)
+	return res, err
+}
+
+// Submit implements admin.Source.
+func (c *Cluster) Submit(_ context.Context, cmd fsm.Command) (res fsm.Result, err error) {
+	c.With(func() { res, err = c.apply(cmd) })
+	return res, err
+}
+
+// Snapshot implements admin.Source.
+func (c *Cluster) Snapshot(ctx context.Context) (*fsm.State, error) {
+	if st := c.Status(ctx); st.Raft.Leader != "" {
+		return st.State, nil
+	}
+	return nil, errors.New("no leader")
+}
+
+// Status implements admin.Source.
+func (c *Cluster) Status(context.Context) (st view.Status) {
+	c.With(func() { st = c.status("coord-1") })
+	return st
+}
+
+func (c *Cluster) status(id fsm.NodeID) view.Status {
+	s, r := c.State, c.State.Nodes[id].Report
+	g := s.Groups[s.Nodes[id].Group]
+	r.Free = g.Maintenance != nil
+	st := view.Status{
+		Node: id, Name: string(id), At: c.Now, State: s,
+		Raft: view.Raft{Leader: "coord-2", Leads: id == "coord-2", LastContact: c.Unheard, Suffrage: map[fsm.NodeID]string{"coord-2": "voter", "work1-3": "voter"}},
+		Self: &view.Self{
+			Rule: r.Rule, Reason: r.State, Report: r, LeaseLeft: 19200 * time.Millisecond, Epoch: g.Epoch, Writable: g.Lease.Holder == id,
+			Postgres: view.Postgres{Reachable: true, InRecovery: g.Lease.Holder != id && c.Writable != id},
+		},
+	}
+	if !c.NoVote {
+		st.Raft.Suffrage["coord-1"] = "voter"
+	}
+	if c.Unheard > 0 {
+		st.Raft.Leader = ""
+	}
+	if !st.Raft.Leads {
+		return st
+	}
+	st.Heard, st.Plans, st.Metadata = map[fsm.NodeID]time.Duration{}, map[fsm.GroupID]leader.Decision{}, &leader.MetadataReport{At: c.Now, Synced: true}
+	for id := range s.Nodes {
+		st.Heard[id] = 200 * time.Millisecond
+	}
+	for _, id := range c.Silent {
+		st.Heard[id] = 12 * time.Second
+	}
+	for id, g := range s.Groups {
+		p := decide.Cluster(decide.GroupView{State: s, Group: g, Heard: st.Heard, Asking: 12 * time.Second})
+		d := leader.Decision{At: c.Now, Rule: p.Rule, Name: p.Name, Reason: p.Reason}
+		d.Past = []leader.Decision{d}
+		st.Plans[id] = d
+	}
+	return st
+}
+
+func (c *Cluster) call(ctx context.Context, to fsm.Node, call string, req, resp any) (err error) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.Calls[call+" "+to.Name]++
+	if c.Unheard > 0 || slices.Contains(c.Silent, to.ID) {
+		return errors.New("connection refused")
+	}
+	switch out := resp.(type) {
+	case *view.Status:
+		*out = c.status(to.ID)
+	case *fsm.NodeID:
+		q := req.(admin.SwitchQuestion)
+		*out, err = decide.Fit(c.State, c.State.Groups[q.Group], q.To, c.status(to.ID).Heard)
+	case *[]admin.CitusAnswer:
+		c.Calls[string(req.(admin.CitusRequest).Do)]++
+		*out, err = c.Citus(ctx, admin.CitusRequest{})
+	}
+	return err
+}
+
+// Citus implements admin.Source: a rebalance is half done.
+func (c *Cluster) Citus(context.Context, admin.CitusRequest) ([]admin.CitusAnswer, error) {
+	rows := []citus.NodeRow{{Role: "primary", Addr: "10.0.0.1:5432"}, {Group: 1, Role: "primary", Addr: "10.0.1.2:5432", TakesShards: true}}
+	d := citus.DatabaseStatus{Database: "app"}
+	for _, r := range rows {
+		d.Wanted = append(d.Wanted, citus.WantedRow{Group: r.Group, Role: r.Role, Addr: r.Addr})
+		d.Nodes = append(d.Nodes, citus.NodeStatus{Group: r.Group, Addr: r.Addr, Rows: rows})
+	}
+	return []admin.CitusAnswer{{Database: "app", Status: &d, Progress: &citus.Progress{
+		Job:   &citus.Job{ID: 5, State: "running", Tasks: map[string]int{"done": 1, "running": 1}},
+		Moves: []citus.Move{{Table: Hostile, Shard: 102008, Bytes: 40 << 20, Copied: 25 << 20, State: "moving", From: citus.Addr{Host: "10.0.0.1", Port: 5432}, To: citus.Addr{Host: "10.0.1.2", Port: 5432}}},
+	}}}, nil
+}

@@ -1,0 +1,205 @@
+package e2e
+
+import (
+	"crypto/sha256"
+	"crypto/tls"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"matriarch/fsm"
+	"matriarch/internal/admin"
+	"matriarch/internal/config"
+	"matriarch/internal/view"
+	"matriarch/test/harness/browser"
+	"matriarch/test/harness/cluster"
+	"matriarch/test/harness/turn"
+)
+
+func pageLink(t *testing.T, n *cluster.Node) (link admin.PageLink) {
+	t.Helper()
+	if r := n.CLI("-o", "json", "ui", n.Name); json.Unmarshal([]byte(r.Out), &link) != nil {
+		t.Fatalf("%s%s", r.Out, r.Err)
+	}
+	return link
+}
+
+// timedChange waits for the timing of the change that follows an epoch.
+func timedChange(c *cluster.Cluster, g fsm.GroupID, after fsm.Epoch) (last view.Change) {
+	c.WaitState("the change is timed", func(st view.Status) error {
+		all := view.ChangesOf(st.State, g)
+		if last = all[len(all)-1]; !last.Timed || last.Epoch == after.String() {
+			return fmt.Errorf("%+v", last)
+		}
+		return nil
+	})
+	return last
+}
+
+// TestPage: the page of a node with the default configuration, through a failover and the loss of the majority.
+func TestPage(t *testing.T) {
+	browser.Need(t)
+	c, nodes := three(t)
+	old := c.WaitPrimary(0)
+	n, epoch := others(nodes, old)[0], c.GroupState(0).Epoch
+	certificate := func() string {
+		conn, err := tls.Dial("tcp", n.API(), &tls.Config{InsecureSkipVerify: true})
+		if err != nil {
+			return ""
+		}
+		defer conn.Close()
+		return fmt.Sprintf("%x", sha256.Sum256(conn.ConnectionState().PeerCertificates[0].Raw))
+	}
+	if certificate() != "" {
+		t.Error("a stranger is shown a certificate before anybody asked for a login")
+	}
+	if link := pageLink(t, n); link.Fingerprint != certificate() || link.URL != "https://"+n.API()+"/ui/login" {
+		t.Errorf("%+v does not lead to certificate %s", link, certificate())
+	}
+	b := browser.Open(t, n.API())
+	b.LogIn(pageLink(t, n).Code)
+	c.WaitHealthy()
+	mustRun(t, n, "config", "set", "restart_wait=31s")
+	b.Go("/ui/settings")
+	b.Until(`/restart_wait\s+31s\s+30s\s+\S+@/.test(document.body.innerText)`)
+	b.Go("/ui/group/0")
+	b.Sees("api.writes is off")
+
+	old.PowerOff()
+	b.Sees("no writes for " + timedChange(c, 0, epoch).Gap())
+
+	others(nodes, old, n)[0].PowerOff()
+	b.Sees("No majority")
+	b.Keys("Log out", "\r")
+	b.Sees("Log in with the code")
+	b.LogIn(pageLink(t, n).Code)
+	b.Sees("was primary")
+	n.PowerOff()
+	b.Sees(n.Name + " has not answered")
+}
+
+// TestPageActs: ten tabs on the host of a primary cost no lease, and clicks change a real cluster. README's picture is from here.
+func TestPageActs(t *testing.T) {
+	turn.Long(t)
+	browser.Need(t)
+	c := cluster.New(t)
+	n := c.Bootstrap("coord-1")
+	c.Join(0, "coord-2", "coord-3")
+	c.Join(1, "work1-1", "work1-2", "work1-3")
+	cfg, err := config.Load(n.Config())
+	cfg.API.Writes, cfg.API.TokenFile = "on", filepath.Join(t.TempDir(), "token")
+	if err := errors.Join(err, os.WriteFile(cfg.API.TokenFile, []byte(strings.Repeat("x", 20)), 0o600), cfg.Save(n.Config())); err != nil {
+		t.Fatal(err)
+	}
+	c.WaitHealthy()
+	mustRun(t, n, "reload", n.Name)
+	b := browser.Open(t, n.API())
+	b.LogIn(pageLink(t, n).Code)
+	b.Look(1100, "light")
+	c.WaitHealthy()
+	w := c.Write(1)
+
+	old, epoch := c.WaitPrimary(1), c.GroupState(1).Epoch
+	old.PowerOff()
+	b.Sees("no writes for " + timedChange(c, 1, epoch).Gap())
+	b.Until("stale.hidden && /is silent/.test(headline.innerText)")
+	b.Check("readme")
+	old.Start()
+	c.WaitHealthy()
+
+	act := func(action, label, keys string) {
+		c.Eventually("the dry run of "+action+" passes", func() error {
+			b.Go("/ui/group/1/" + action)
+			if text := b.Eval("outcome.innerText"); strings.Contains(text, "not possible") {
+				return errors.New(text)
+			}
+			return nil
+		})
+		b.Keys(label, keys+"\r")
+		b.Sees("Synchronous set")
+	}
+	act("maintenance-begin", "Type", c.WaitPrimary(1).Name)
+	b.Sees("= under maintenance")
+	act("maintenance-end", "End maintenance", "")
+	b.Sees("Begin maintenance…")
+	c.WaitHealthy()
+	act("switchover?node="+old.Name, "Type", c.WaitPrimary(1).Name)
+	b.Sees("→ " + old.Name)
+	c.WaitHealthy()
+	for path, text := range map[string]string{"citus": "in sync on every primary", "group/1": "peak", "group/1/why": "sends its keepalives"} {
+		b.Go("/ui/" + path)
+		b.Sees(text)
+		b.Check("real/" + path)
+	}
+	w.Check()
+
+	var tabs []*browser.Tab
+	epoch = c.GroupState(0).Epoch
+	for range 10 {
+		tab := b.Another()
+		tab.Go("/ui/group/0")
+		tabs = append(tabs, tab)
+	}
+	for _, tab := range tabs { // six refreshes outlast two leases
+		tab.Until("stale.hidden && performance.getEntriesByType('resource').filter(e => e.initiatorType == 'fetch' && e.responseStatus == 200).length >= 6")
+	}
+	if now := c.GroupState(0).Epoch; now != epoch {
+		t.Errorf("epoch %s became %s", epoch, now)
+	}
+}
+
+// TestTimelineIsTheClientsGap: the two differ by one keepalive at most. A busy machine delays the client alone, so each case has several tries.
+func TestTimelineIsTheClientsGap(t *testing.T) {
+	turn.Long(t)
+	c, nodes := three(t)
+	mustRun(t, nodes[0], "config", "set", "leader_avoid=false")
+	w := c.Write(0)
+	for _, x := range []struct {
+		name, step string
+		leads      bool
+		fault      func(*cluster.Node)
+	}{
+		{"host lost with the Raft leader", "leader", true, func(p *cluster.Node) { p.PowerOff() }},
+		{"host lost", "silent", false, func(p *cluster.Node) { p.PowerOff() }},
+		{"switchover", "paused", false, func(p *cluster.Node) { switchOver(c, p, "--yes") }},
+		{"PostgreSQL killed", "released", false, func(p *cluster.Node) { p.Kill9(cluster.Postmaster) }},
+	} {
+		c.Run(x.name, func(t *testing.T) {
+			for range 4 {
+				p := c.WaitPrimary(0)
+				c.Eventually("the Raft leader is in place", func() error {
+					if (c.Leader() == p) == x.leads {
+						return nil
+					}
+					to := map[bool]*cluster.Node{true: p, false: others(nodes, p)[0]}[x.leads]
+					return fmt.Errorf("%+v", p.CLI("transfer-leader", to.Name))
+				})
+				for range 4 { // a node that has just started times nothing
+					renewed(c, p)
+				}
+				epoch, at := c.GroupState(0).Epoch, time.Now()
+				w.WaitAck()
+				x.fault(p)
+				change := timedChange(c, 0, epoch)
+				w.WaitAck()
+				gap, _ := w.Gap(at)
+				t.Logf("the client measured %d ms, the timeline says %s: %+v", gap.Milliseconds(), change.Gap(), change.Steps)
+				if !p.Running() {
+					p.Start()
+				}
+				c.WaitHealthy()
+				if (gap-time.Duration(change.GapMS)*time.Millisecond).Abs() <= 500*time.Millisecond && !change.AtLeast && slices.ContainsFunc(change.Steps, func(s view.Step) bool { return s.Kind == x.step }) {
+					return
+				}
+			}
+			t.Error("the timeline never matched")
+		})
+	}
+	w.Check()
+}
