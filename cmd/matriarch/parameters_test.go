@@ -323,7 +323,7 @@ func TestTryParameters(t *testing.T) {
 	if got.code != 0 || now.Values["max_connections"] != "300" || !now.Until.Equal(viewtest.Now.Add(2*time.Hour).Truncate(time.Second)) || !slices.Equal(f.restarted, []string{"coord-2"}) {
 		t.Errorf("%+v: %+v, restarted %v", got, now, f.restarted)
 	}
-	if got := invoke(t, f, "", "list"); !strings.Contains(got.out, "it tries max_connections until") {
+	if got := invoke(t, f, "", "list"); !strings.Contains(got.out, "tries max_connections for another") {
 		t.Errorf("%+v", got)
 	}
 	if got := invoke(t, f, "", "config", "try", "--end", "--node", "coord-2"); got.code != 0 || f.st.State.Tries(viewtest.Coord2) {

@@ -178,7 +178,7 @@ func TestUpgradeFinish(t *testing.T) {
 		f.node(id, func(n *fsm.Node) { n.Protocol = fsm.Protocol })
 	}
 	golden(t, "upgrade-status", invoke(t, f, "", "upgrade", "status").out)
-	if got := invoke(t, f, "", "list"); !strings.Contains(got.out, "`matriarch upgrade finish` turns the new one on") {
+	if got := invoke(t, f, "", "list"); !strings.Contains(got.out, "the upgrade is not finished") {
 		t.Errorf("list says nothing of it: %s", got.out)
 	}
 	if got := invoke(t, f, "", "upgrade", "finish"); got.code != 0 || len(f.got) != 1 || f.got[0].GateSet.Gate != fsm.Protocol {

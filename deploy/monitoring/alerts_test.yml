@@ -6,7 +6,7 @@ tests:
     interval: 5s
     input_series:
       - { series: 'up{job="matriarch",instance="a:8008"}', values: '1x200' }
-      - { series: 'matriarch_raft_leader{scope="c",name="n1"}', values: '1x200' }
+      - { series: 'matriarch_raft_leader{scope="c",name="n1",instance="a:8008"}', values: '1x200' }
       - { series: 'matriarch_group_open{scope="c",name="n1",group="0"}', values: '1x200' }
       - { series: 'matriarch_group_degraded{scope="c",name="n1",group="0"}', values: '0x200' }
       - { series: 'patroni_primary{scope="c",name="n1"}', values: '1x200' }
@@ -18,17 +18,19 @@ tests:
   - name: no leader, then no primary
     interval: 5s
     input_series:
-      - { series: 'matriarch_raft_leader{scope="c",name="n1"}', values: '1x3 0x100' }
-      - { series: 'matriarch_raft_leader{scope="c",name="n2"}', values: '0x103' }
+      - { series: 'matriarch_raft_leader{scope="c",name="n1",instance="a:8008"}', values: '1x3 0x100' }
+      - { series: 'matriarch_raft_leader{scope="c",name="n2",instance="a:8008"}', values: '0x103' }
     alert_rule_test:
       - eval_time: 2m
         alertname: MatriarchNoLeader
         exp_alerts:
-          - exp_labels: { severity: page, scope: c }
+          - exp_labels: { severity: page, code: no-leader, grade: down, scope: c }
             exp_annotations:
               summary: c has no Raft leader
               description: Nothing can change, and primaries stop at the end of their leases.
-              runbook: docs/runbooks/lost-majority.md
+              next: "start the voters that are down, or repair the network between them"
+              runbook: matriarch runbook lost-majority
+              page: http://a:8008/ui/
   - name: the leader moves, and the primary changes
     interval: 5s
     input_series:
@@ -41,11 +43,13 @@ tests:
       - eval_time: 3m
         alertname: MatriarchPrimaryChanged
         exp_alerts:
-          - exp_labels: { severity: ticket, scope: c, group: "1" }
+          - exp_labels: { severity: ticket, code: primary-changed, grade: note, scope: c, group: "1" }
             exp_annotations:
               summary: Group 1 of c has a new primary
               description: "A switchover, a failover or a restart: the history says which."
-              runbook: docs/runbooks/after-failover.md
+              next: "find the cause: matriarch history --group 1"
+              runbook: matriarch runbook after-failover
+              page: /ui/group/1
   - name: a standby that runs and does not stream
     interval: 5s
     input_series:
@@ -55,11 +59,13 @@ tests:
       - eval_time: 4m
         alertname: MatriarchNotStreaming
         exp_alerts:
-          - exp_labels: { severity: ticket, scope: c, name: n3 }
+          - exp_labels: { severity: page, code: not-streaming, grade: risk, scope: c, name: n3 }
             exp_annotations:
               summary: n3 does not stream
-              description: The standby runs, but receives no log from its primary.
-              runbook: docs/runbooks/node-does-not-stream.md
+              description: The standby runs, but receives no WAL.
+              next: "matriarch explain n3"
+              runbook: matriarch runbook node-does-not-stream
+              page: /ui/
   - name: a lease that gets short at one scrape, and one that has just begun
     interval: 5s
     input_series:
@@ -72,11 +78,13 @@ tests:
       - eval_time: 3m45s
         alertname: MatriarchLeaseShort
         exp_alerts:
-          - exp_labels: { severity: page, scope: c, name: n1 }
+          - exp_labels: { severity: page, code: lease-late, grade: risk, scope: c, name: n1 }
             exp_annotations:
               summary: The lease of n1 is renewed late
               description: "In the last minute more than half of it went by without a renewal: at its end the primary is stopped."
-              runbook: docs/runbooks/slow-disk.md
+              next: "on n1 and on each voter: matriarch doctor"
+              runbook: matriarch runbook slow-disk
+              page: /ui/
       - { eval_time: 6m, alertname: MatriarchLeaseShort, exp_alerts: [] }
   - name: the archive takes nothing, and a group has no backup
     interval: 1m
@@ -95,35 +103,87 @@ tests:
       - eval_time: 20m
         alertname: MatriarchBackupFailed
         exp_alerts:
-          - exp_labels: { severity: ticket, scope: c, name: n1, group: "0" }
+          - exp_labels: { severity: ticket, code: backup-failed, grade: note, scope: c, name: n1, group: "0" }
             exp_annotations:
               summary: The last backup of group 0 of c failed
               description: "Another one begins a quarter of an hour later. matriarch backup list says why it failed."
-              runbook: docs/runbooks/no-backup.md
+              next: "fix the cause, then: matriarch backup create --group 0"
+              runbook: matriarch runbook no-backup
+              page: /ui/group/0
       - eval_time: 20m
         alertname: MatriarchRestoreTestFailed
         exp_alerts:
-          - exp_labels: { severity: ticket, scope: c, name: n1, group: "1" }
+          - exp_labels: { severity: ticket, code: restore-test-failed, grade: note, scope: c, name: n1, group: "1" }
             exp_annotations:
               summary: The last restore test of group 1 of c failed
               description: "Its backups may be of no use. matriarch backup list says why it failed."
-              runbook: docs/runbooks/no-backup.md
+              next: "matriarch backup verify --group 1"
+              runbook: matriarch runbook no-backup
+              page: /ui/group/1
       - { eval_time: 15m, alertname: MatriarchArchiveBehind, exp_alerts: [] }
       - eval_time: 17m
         alertname: MatriarchArchiveBehind
         exp_alerts:
-          - exp_labels: { severity: page, scope: c, name: n1 }
+          - exp_labels: { severity: page, code: archive-failing, grade: risk, scope: c, name: n1 }
             exp_annotations:
-              summary: The archive has not taken the log of n1 for 6m 0s
-              description: "What was written since cannot be restored from backups, and the log fills the disks of all members."
-              runbook: docs/runbooks/archive-behind.md
+              summary: n1 has archived no WAL for 6m 0s
+              description: Backups do not cover the newer commits, and WAL fills the disks of all members.
+              next: "repair the archive before pg_wal fills the disk"
+              runbook: matriarch runbook archive-behind
+              page: /ui/
       - { eval_time: 20m, alertname: MatriarchArchiveBehind, exp_alerts: [] }
       - { eval_time: 59m, alertname: MatriarchNoBackup, exp_alerts: [] }
       - eval_time: 61m
         alertname: MatriarchNoBackup
         exp_alerts:
-          - exp_labels: { severity: ticket, scope: c, name: n1, group: "1" }
+          - exp_labels: { severity: ticket, code: no-backup, grade: note, scope: c, name: n1, group: "1" }
             exp_annotations:
               summary: Group 1 of c has no backup of the last 36 hours
               description: "A restore would take long, or there is nothing to restore. See matriarch backup list."
-              runbook: docs/runbooks/no-backup.md
+              next: "matriarch backup create --group 1"
+              runbook: matriarch runbook no-backup
+              page: /ui/group/1
+  - name: links lead to the group's page on the Raft leader
+    interval: 1m
+    input_series:
+      - { series: 'matriarch_raft_leader{scope="c",name="n1",instance="a:8008"}', values: '0x30' }
+      - { series: 'matriarch_raft_leader{scope="c",name="n2",instance="b:8008"}', values: '1x30' }
+      - { series: 'matriarch_member_silent_seconds{scope="c",name="n2",instance="b:8008",member="n1",group="1"}', values: '0x30' }
+      - { series: 'matriarch_member_silent_seconds{scope="c",name="n2",instance="b:8008",member="n3",group="2"}', values: '0+60x30' }
+      - { series: 'matriarch_trouble{scope="c",name="n2",instance="b:8008",code="node-unhealthy",grade="risk",member="n1",group="1"}', values: '1x30' }
+      - { series: 'matriarch_trouble{scope="c",name="n2",instance="b:8008",code="unfenced",grade="risk"}', values: '0x30' }
+      - { series: 'patroni_postgres_running{scope="c",name="n1",instance="a:8008"}', values: '0x30' }
+      - { series: 'matriarch_raft_term{scope="c",name="n3",instance="d:8008"}', values: '4 stale' }
+      - { series: 'up{job="matriarch",instance="d:8008"}', values: '1 0x30' }
+    alert_rule_test:
+      - { eval_time: 20m, alertname: MatriarchUnfenced, exp_alerts: [] }
+      - eval_time: 20m
+        alertname: MatriarchNodeUnhealthy
+        exp_alerts:
+          - exp_labels: { severity: page, code: node-unhealthy, grade: risk, scope: "c", member: "n1", group: "1" }
+            exp_annotations:
+              summary: n1 is unhealthy
+              description: PostgreSQL or its disk does not work.
+              next: "repair the host: matriarch status n1"
+              runbook: matriarch runbook sick-host
+              page: http://b:8008/ui/group/1
+      - eval_time: 20m
+        alertname: MatriarchServerDown
+        exp_alerts:
+          - exp_labels: { severity: page, code: not-streaming, grade: risk, scope: "c", name: "n1", instance: "a:8008" }
+            exp_annotations:
+              summary: PostgreSQL does not run on n1
+              description: The agent answers, but its server is stopped or refuses connections.
+              next: "matriarch explain n1"
+              runbook: matriarch runbook node-does-not-stream
+              page: http://b:8008/ui/group/1
+      - eval_time: 20m
+        alertname: MatriarchNodeDown
+        exp_alerts:
+          - exp_labels: { severity: page, code: node-silent, grade: risk, job: "matriarch", instance: "d:8008" }
+            exp_annotations:
+              summary: d:8008 does not answer
+              description: Its HTTP port has not answered for a minute. The host, the agent or the network is down.
+              next: "on d:8008: systemctl status matriarch"
+              runbook: matriarch runbook node-down
+              page: http://b:8008/ui/group/2

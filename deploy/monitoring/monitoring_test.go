@@ -26,67 +26,6 @@ import (
 	"matriarch/internal/view/viewtest"
 )
 
-// followed says which end-to-end test goes through what the alert's runbook tells.
-var followed = map[string]string{
-	"MatriarchNodeDown":             "TestAgent",
-	"MatriarchNodeSilent":           "TestFailover",
-	"MatriarchNoLeader":             "TestMajority",
-	"MatriarchNoPrimary":            "TestOneStandbyIsNotEnough",
-	"MatriarchCommitsWait":          "TestMonitoring",
-	"MatriarchPrimaryChanged":       "TestFailover",
-	"MatriarchPrimaryFlaps":         "TestRunbooks",
-	"MatriarchDegraded":             "TestMonitoring",
-	"MatriarchNotStreaming":         "TestReinit",
-	"MatriarchServerDown":           "TestColdStart",
-	"MatriarchLag":                  "TestRunbooks",
-	"MatriarchSlowTick":             "TestRunbooks",
-	"MatriarchLeaseShort":           "TestRunbooks",
-	"MatriarchCitusMetadata":        "TestCitus",
-	"MatriarchCertificateExpires":   "TestRunbooks",
-	"MatriarchPaused":               "TestMonitoring",
-	"MatriarchMaintenanceForgotten": "TestMaintenance",
-	"MatriarchArchiveBehind":        "TestArchive",
-	"MatriarchNoBackup":             "TestBackups",
-	"MatriarchBackupFailed":         "TestBackups",
-	"MatriarchRestoreTestFailed":    "TestBackups",
-	"MatriarchSetAside":             "TestDiverged",
-	"MatriarchWeakFence":            "TestLegacyRunning",
-	"MatriarchRestartPending":       "TestSwitchover",
-	"MatriarchClientsWait":          "TestProxy",
-}
-
-func TestEveryAlertHasARunbookThatWasFollowed(t *testing.T) {
-	alerts := mustAlerts(t)
-	e2e := endToEnd(t)
-	seen := map[string]bool{}
-	for _, a := range alerts {
-		if seen[a.Name] {
-			t.Errorf("%s is there twice", a.Name)
-		}
-		seen[a.Name] = true
-		if !slices.Contains([]string{"page", "ticket"}, a.Labels["severity"]) || a.Annotations["summary"] == "" || a.Annotations["description"] == "" {
-			t.Errorf("%s: severity %q, annotations %v", a.Name, a.Labels["severity"], a.Annotations)
-		}
-		book := a.Annotations["runbook"]
-		text, err := os.ReadFile(filepath.Join("..", "..", book))
-		if err != nil || !strings.HasPrefix(book, "docs/runbooks/") {
-			t.Errorf("%s: runbook %q: %v", a.Name, book, err)
-		}
-		if !strings.Contains(string(text), a.Name) {
-			t.Errorf("%s does not say that %s leads to it", book, a.Name)
-		}
-		test, ok := followed[a.Name]
-		if !ok || !strings.Contains(e2e, "func "+test+"(t *testing.T)") {
-			t.Errorf("%s: there is no end-to-end test %q", a.Name, test)
-		}
-	}
-	for name := range followed {
-		if !seen[name] {
-			t.Errorf("there is no alert %s", name)
-		}
-	}
-}
-
 func mustAlerts(t *testing.T) []Alert {
 	t.Helper()
 	alerts, err := Alerts()
@@ -94,23 +33,6 @@ func mustAlerts(t *testing.T) []Alert {
 		t.Fatalf("%d alerts, %v", len(alerts), err)
 	}
 	return alerts
-}
-
-func endToEnd(t *testing.T) string {
-	t.Helper()
-	files, err := filepath.Glob("../../test/e2e/*_test.go")
-	if err != nil || files == nil {
-		t.Fatalf("no end-to-end tests: %v", err)
-	}
-	var all strings.Builder
-	for _, f := range files {
-		b, err := os.ReadFile(f)
-		if err != nil {
-			t.Fatal(err)
-		}
-		all.Write(b)
-	}
-	return all.String()
 }
 
 type source struct {
@@ -208,7 +130,7 @@ func TestSummariesUseLabelsThatAreThere(t *testing.T) {
 	by := regexp.MustCompile(`^(?:sum|max|count) by \(([^)]*)\)`)
 	for _, a := range mustAlerts(t) {
 		kept := by.FindStringSubmatch(a.Expr)
-		for _, m := range label.FindAllStringSubmatch(a.Annotations["summary"]+a.Annotations["description"], -1) {
+		for _, m := range label.FindAllStringSubmatch(a.Annotations["summary"]+a.Annotations["description"]+a.Annotations["next"], -1) {
 			if kept != nil && !strings.Contains(kept[1], m[1]) {
 				t.Errorf("%s: the expression drops %s", a.Name, m[1])
 			}

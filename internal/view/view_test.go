@@ -46,87 +46,6 @@ func TestLag(t *testing.T) {
 	}
 }
 
-func TestTroubles(t *testing.T) {
-	change := func(g fsm.GroupID, f func(*fsm.Group)) func(*view.Status) {
-		return func(st *view.Status) {
-			gr := st.State.Groups[g]
-			f(&gr)
-			st.State.Groups[g] = gr
-		}
-	}
-	for name, c := range map[string]struct {
-		change func(*view.Status)
-		want   string // empty: healthy
-	}{
-		"healthy":       {func(*view.Status) {}, ""},
-		"no leader":     {func(st *view.Status) { st.Raft.Leader, st.Raft.Leads = "", false }, "no Raft leader"},
-		"leader silent": {func(st *view.Status) { st.Raft.Leads = false }, "coord-1 did not answer"},
-		"silent":        {func(st *view.Status) { st.Heard[viewtest.Work1] = 12 * time.Second }, "work1-1 is silent for 12s"},
-		"never heard":   {func(st *view.Status) { delete(st.Heard, viewtest.Work1) }, "work1-1 is silent"},
-		"a former primary that no sentinel stopped": {func(st *view.Status) {
-			n := st.State.Nodes[viewtest.Coord2]
-			n.Report.Role, n.Report.Fence, st.Heard[n.ID] = "primary", "weak", time.Minute
-			st.State.Nodes[n.ID] = n
-		}, "coord-2 is silent for 1m0s, and its PostgreSQL, which was the primary, may still run there"},
-		"no primary":      {change(1, func(g *fsm.Group) { g.Lease = fsm.Lease{} }), "group 1 has no primary"},
-		"not open":        {change(1, func(g *fsm.Group) { g.Sync.Confirmed = fsm.Epoch{} }), "work1-2 is about to become primary"},
-		"not initialised": {change(1, func(g *fsm.Group) { g.SystemID = "" }), "group 1 is not initialised"},
-		"unknown":         {change(1, func(g *fsm.Group) { g.Sync.Unknown = true }), "unknown since the control plane was rebuilt"},
-		"degraded":        {change(1, func(g *fsm.Group) { g.Sync.Pairs = []fsm.Pair{{}} }), "group 1 is degraded"},
-		"degraded below k": {func(st *view.Status) {
-			n := st.State.Nodes[viewtest.Coord3]
-			n.Tags.NoSync = false
-			st.State.Nodes[n.ID] = n
-			change(0, func(g *fsm.Group) { g.SyncCount = 2 })(st)
-		}, "wait for 1 standby instead of 2"},
-		"strict, waiting": {change(1, func(g *fsm.Group) { g.Strict, g.SyncCount, g.Sync.Pairs[0].K = true, 2, 2 }), "strict and waiting for a standby: commits of work1-2 need any 2 of (work1-1)"},
-		"strict, waiting for one whose host is gone": {func(st *view.Status) {
-			change(1, func(g *fsm.Group) { g.Strict = true })(st)
-			st.Heard[viewtest.Work1] = time.Minute
-		}, "strict and waiting for a standby: commits of work1-2 need any 1 of (work1-1)"},
-		"strict, waiting to open": {change(1, func(g *fsm.Group) {
-			g.Strict, g.SyncCount, g.Sync.Pairs[0].K, g.Sync.Confirmed = true, 2, 2, fsm.Epoch{}
-		}), "strict and waiting for a standby: work1-2 opens once 2"},
-		"joint, by priority": {change(1, func(g *fsm.Group) {
-			g.Mode, g.Sync.Pairs = fsm.On, append([]fsm.Pair{{}}, g.Sync.Pairs...)
-		}), "no standby and the first 1 of (work1-1)"},
-		"joint": {change(1, func(g *fsm.Group) { g.Sync.Pairs = append([]fsm.Pair{{}}, g.Sync.Pairs...) }), "no standby and any 1 of (work1-1)"},
-		"metadata": {func(st *view.Status) {
-			st.Metadata.Synced, st.Metadata.Differences = false, []string{"row of group 1"}
-		}, "row of group 1"},
-		"metadata, a moment after a failover": {func(st *view.Status) {
-			st.Metadata.Synced, st.Metadata.Waits = false, []string{"app: group 2 has no row yet"}
-		}, "Citus metadata is not in sync: app: group 2 has no row yet"},
-		"metadata, and the leader does not say why": {func(st *view.Status) { st.Metadata.Synced = false }, "Citus metadata is not in sync: see 'matriarch citus status'"},
-		"no metadata yet": {func(st *view.Status) { st.Metadata = nil }, "has not been looked at"},
-		"not streaming": {func(st *view.Status) {
-			n := st.State.Nodes[viewtest.Coord2]
-			n.Report.State = "starting"
-			st.State.Nodes[n.ID] = n
-		}, "coord-2 does not stream: starting"},
-		"promoted by hand": {func(st *view.Status) {
-			n, g := st.State.Nodes[viewtest.Coord2], st.State.Groups[0]
-			n.Report.State, n.Report.Role, g.Maintenance = "running", "primary", &fsm.Maintenance{}
-			st.State.Nodes[n.ID], st.State.Groups[0] = n, g
-		}, "coord-2 was made writable by hand, beside the primary of group 0"},
-		"cannot start": {func(st *view.Status) {
-			n := st.State.Nodes[viewtest.Coord2]
-			n.Report.State, n.Report.Why = "stopped", `could not access file "pg_cron": No such file or directory`
-			st.State.Nodes[n.ID] = n
-		}, `coord-2 does not stream: stopped; could not access file "pg_cron"`},
-	} {
-		st := viewtest.Status(viewtest.Coord1)
-		c.change(&st)
-		f := view.NewCluster(st)
-		switch {
-		case c.want == "" && !f.Healthy:
-			t.Errorf("%s: %v", name, f.Troubles)
-		case c.want != "" && !slices.ContainsFunc(f.Troubles, func(s string) bool { return strings.Contains(s, c.want) }):
-			t.Errorf("%s: %q not among %q", name, c.want, f.Troubles)
-		}
-	}
-}
-
 // TestWithoutLeader: what a node heard last says nothing of now, but of itself it knows.
 func TestWithoutLeader(t *testing.T) {
 	st := viewtest.Status(viewtest.Coord2)
@@ -143,7 +62,7 @@ func TestWithoutLeader(t *testing.T) {
 			t.Errorf("%s is %q, want %q", m.Name, m.State, want)
 		}
 	}
-	if f := view.NewCluster(st); !strings.Contains(f.Troubles[0], "voters have to run and reach each other: coord-1") {
+	if f := view.NewCluster(st); !strings.Contains(f.Troubles[0], "majority of the voters (coord-1") {
 		t.Errorf("%q", f.Troubles)
 	}
 }
@@ -188,9 +107,8 @@ func TestSettingsDiffer(t *testing.T) {
 	f := view.NewCluster(st)
 	want := []string{
 		"coord-2: one thing", "coord-2: and another",
-		"group 0: synchronous_node_count is 3, and 1 other members can confirm commits: add a standby, or set a lower one",
-		"coord-2 has other settings than the primary coord-1, which a failover would bring into force: archive_command, archive_mode, wal_compression; " +
-			"make postgresql.parameters and postgresql.hba the same",
+		"a failover from coord-1 to coord-2 would change these settings: archive_command, archive_mode, wal_compression",
+		"group 0: synchronous_node_count is 3, but 1 standby can confirm commits",
 	}
 	if diff := cmp.Diff(want, f.Notes); diff != "" || !f.Healthy {
 		t.Errorf("healthy %v: %s", f.Healthy, diff)

@@ -47,7 +47,7 @@ func TestLegacyRunning(t *testing.T) {
 	c.WaitPrimary(0)
 	epoch := c.GroupState(0).Epoch
 	c.Eventually("list says what adoption means", func() error {
-		if err := listed(t, l.Node, "fence: weak", true); err != nil {
+		if err := listed(t, l.Node, "weak fence", true); err != nil {
 			return err
 		}
 		return listed(t, l.Node, "restart pending", true)

@@ -76,7 +76,7 @@ func TestEarlyFailover(t *testing.T) {
 		}
 		old := c.WaitPrimary(0)
 		c.Eventually("list says so", func() error {
-			if r := old.CLI("list"); !strings.Contains(r.Out, "could fail over only at the end of a lease just now: early_failover is off") {
+			if r := old.CLI("list"); !strings.Contains(r.Out, "early_failover is off") {
 				return fmt.Errorf("exit %d\n%s%s", r.Code, r.Out, r.Err)
 			}
 			return nil

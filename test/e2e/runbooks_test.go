@@ -22,7 +22,7 @@ func TestRunbooks(t *testing.T) {
 	turn.Take(t, 1, duties...)
 	c, nodes := three(t)
 
-	c.Run("certificate expires", func(t *testing.T) {
+	followRunbook(c, "certificate-expires", func(t *testing.T, o *operator) {
 		standby := others(nodes, c.WaitPrimary(0))[0]
 		const soon = 14 * 24 * time.Hour // as in the alert
 		left := func() time.Duration {
@@ -47,8 +47,13 @@ func TestRunbooks(t *testing.T) {
 			}
 			return nil
 		})
-		configure(t, standby, func(f *config.Config) { f.Certificates.Lifetime = 365 * 24 * time.Hour })
-		renew()
+		o.sees("certificate-expires")
+		o.next(nodes[0], standby.Name)
+		edit(t, standby, func(f *config.Config) { f.Certificates.Lifetime = 365 * 24 * time.Hour })
+		mustRun(t, nodes[0], "reload", standby.Name)
+		o.next(nodes[0])
+		o.fixed("certificate-expires")
+		o.next(nodes[0])
 		c.Eventually("its end", func() error { return short(left(), soon, 10*365*24*time.Hour) })
 		if r := standby.CLI("doctor"); strings.Contains(r.Out, "expires on") {
 			t.Errorf("doctor is not content:\n%s", r.Out)
@@ -56,7 +61,7 @@ func TestRunbooks(t *testing.T) {
 		c.WaitHealthy()
 	})
 
-	c.Run("standby lags", func(t *testing.T) {
+	followRunbook(c, "standby-lags", func(t *testing.T, o *operator) {
 		p := c.WaitPrimary(0)
 		standby := others(nodes, p)[0]
 		lag := func() float64 { return anybody(t, c, "matriarch_member_lag_bytes", `member="`+standby.Name+`"`) }
@@ -73,46 +78,31 @@ func TestRunbooks(t *testing.T) {
 			}
 			return nil
 		})
-		if r := standby.CLI("doctor"); !strings.Contains(r.Out, "disk-fsync") || !strings.Contains(r.Out, "reach") {
-			t.Errorf("doctor looks at neither disk nor network:\n%s%s", r.Out, r.Err)
-		}
+		o.next(standby, "disk-fsync", "reach")
 		signal(t, receiver, syscall.SIGCONT)
 		c.Eventually("its end", func() error { return above(-lag(), -1<<20) })
 		c.WaitHealthy()
 	})
 
-	c.Run("primary flaps", func(t *testing.T) {
+	followRunbook(c, "after-failover", func(t *testing.T, o *operator) {
+		old := c.WaitPrimary(0)
+		at := others(nodes, old)[0]
 		opened := func() float64 {
-			n, _ := series(t, nodes[0], "matriarch_failovers_total", `group="0"`)
+			n, _ := series(t, at, "matriarch_failovers_total", `group="0"`)
 			return n
 		}
-		before, at := opened(), time.Now()
-		for range 2 {
-			switchOver(c, nodes[0], "--yes")
-			c.WaitHealthy()
-		}
-		c.Eventually("the alert's metric", func() error { return above(opened(), before+1) })
-		c.Eventually("the history tells why", func() error {
-			if r := nodes[0].CLI("history", "--group", "0"); strings.Count(r.Out, "switchover asked for by ") < 2 {
-				return fmt.Errorf("%s%s", r.Out, r.Err)
-			}
-			return nil
-		})
-		mustRun(t, nodes[0], "config", "set", "--group", "0", "automatic_failover=false")
-		c.Eventually("another node's history tells who paused the group", func() error {
-			if r := nodes[1].CLI("history", "--group", "0"); !regexp.MustCompile(`paused.*asked for by \w+@`).MatchString(r.Out) {
-				return fmt.Errorf("it says:\n%s%s", r.Out, r.Err)
-			}
-			return nil
-		})
-		for _, n := range nodes {
-			if r := n.CLI("doctor"); !strings.Contains(r.Out, "clock") {
-				t.Errorf("doctor on %s:\n%s%s", n.Name, r.Out, r.Err)
-			}
-		}
-		mustRun(t, nodes[0], "config", "set", "--group", "0", "automatic_failover=true")
+		before := opened()
+		old.PowerOff()
+		c.WaitPrimary(0, old)
+		old.Start()
 		c.WaitHealthy()
-		t.Logf("two switchovers and a look in %s", time.Since(at).Round(time.Millisecond))
+		c.Eventually("the alert's metric", func() error { return above(opened(), before) })
+		o.sees("primary-changed")
+		o.with("NODE", old.Name).next(at, old.Name)
+		o.next(at, "clock")
+		listSays(c, old, "automatic_failover is off")
+		o.next(at)
+		o.fixed("paused")
 	})
 
 	c.Run("lease short", func(t *testing.T) {
@@ -137,12 +127,12 @@ func TestRunbooks(t *testing.T) {
 		c.Eventually("its end", func() error { p = c.WaitPrimary(0); return above(left(), 2) })
 	})
 
-	c.Run("slow disk", func(t *testing.T) { slowDisk(t, c) })
+	followRunbook(c, "slow-disk", func(t *testing.T, o *operator) { slowDisk(t, c, o) })
 	timelinesAgree(t, c)
 }
 
 // slowDisk gives the log of the control plane a disk of its own, as the runbook says, and has it hang for a moment again and again.
-func slowDisk(t *testing.T, c *cluster.Cluster) {
+func slowDisk(t *testing.T, c *cluster.Cluster, o *operator) {
 	if os.Geteuid() != 0 {
 		t.Skip("mounts a file system: needs root")
 	}
@@ -175,17 +165,14 @@ func slowDisk(t *testing.T, c *cluster.Cluster) {
 		if err := above(slowest, 1); err != nil {
 			return err
 		}
-		if r := n.CLI("list"); !strings.Contains(r.Out, "slowest tick") { // once it leads no more, it has none
+		if r := n.CLI("list"); !strings.Contains(r.Out, "a Raft commit took") { // once it leads no more, it has none
 			return fmt.Errorf("list does not show it:\n%s%s", r.Out, r.Err)
 		}
 		return nil
 	})
-	if r := n.CLI("doctor"); !strings.Contains(r.Out, "disk-fsync") {
-		t.Errorf("doctor does not look at the disk:\n%s%s", r.Out, r.Err)
-	}
-	mustRun(t, n, "config", "set", "ttl=10s")
+	o.next(n, "disk-fsync")
 	c.WaitHealthy()
-	switchOver(c, n, "--yes")
+	o.next(n)
 	c.WaitHealthy()
 	c.Eventually("a longer lease", func() error {
 		left, _ := series(t, c.WaitPrimary(0), "matriarch_lease_remaining_seconds")

@@ -276,7 +276,7 @@ func TestSickDisk(t *testing.T) {
 			gap, _ := w.Gap(at)
 			tell(t, "the gap after: "+name, gap)
 			waitSick(c, sick, reason)
-			listSays(c, other, sick.Name+" is sick: "+words)
+			listSays(c, other, sick.Name+" is unhealthy: "+words)
 			epoch := c.GroupState(0).Epoch
 			cure()
 			waitSick(c, sick, "")

@@ -1,0 +1,102 @@
+package monitoring
+
+import (
+	"flag"
+	"fmt"
+	"os"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/google/go-cmp/cmp"
+
+	"matriarch/docs/runbooks"
+	"matriarch/internal/view"
+)
+
+var update = flag.Bool("update", false, "write the table of docs/troubles.md")
+
+// pagedBy names the alert that fires for a trouble without one of its own.
+var pagedBy = map[string]string{"not-initialised": "MatriarchNoPrimary", "primary-opening": "MatriarchNoPrimary", "old-picture": "MatriarchNodeDown"}
+
+func alertsFor(all []Alert, code string) (names []string) {
+	for _, a := range all {
+		if a.Labels["code"] == code || a.Name == pagedBy[code] {
+			names = append(names, a.Name)
+		}
+	}
+	return names
+}
+
+func TestAlertsFollowTheTroubles(t *testing.T) {
+	alerts := mustAlerts(t)
+	name := regexp.MustCompile(`\{\{ \$labels\.\w+ \}\}|\{group\}|\{node\}|\bG\b`)
+	seen := map[string]bool{}
+	for _, a := range alerts {
+		k, ok := view.KindOf(a.Labels["code"])
+		if !ok || seen[a.Name] || a.Annotations["summary"] == "" || a.Annotations["description"] == "" {
+			t.Errorf("%s needs a name of its own, a code of view.Kinds, a summary and a description", a.Name)
+			continue
+		}
+		seen[a.Name] = true
+		severity := "page"
+		if k.Grade == view.Note {
+			severity = "ticket"
+		}
+		want := []string{string(k.Grade), severity, "matriarch runbook " + k.Runbook, name.ReplaceAllString(k.Next, "_")}
+		got := []string{a.Labels["grade"], a.Labels["severity"], a.Annotations["runbook"], name.ReplaceAllString(a.Annotations["next"], "_")}
+		if !slices.Equal(got, want) {
+			t.Errorf("%s has %q, the table %q", a.Name, got, want)
+		}
+		if page := a.Annotations["page"]; !strings.Contains(page, "/ui/") || !strings.Contains(page, "group/") {
+			t.Errorf("%s has no link to its group's page", a.Name)
+		}
+		if strings.Contains(a.Expr, "matriarch_trouble") && !strings.Contains(a.Expr, `code="`+k.Code+`"`) {
+			t.Errorf("%s asks for another code than its own: %s", a.Name, a.Expr)
+		}
+	}
+	for _, k := range view.Kinds {
+		if k.Grade != view.Note && alertsFor(alerts, k.Code) == nil {
+			t.Errorf("no alert pages for %s", k.Code)
+		}
+	}
+}
+
+func TestRunbooksNameTheirAlerts(t *testing.T) {
+	for _, book := range runbooks.Names() {
+		var want []string
+		for _, a := range mustAlerts(t) {
+			if a.Annotations["runbook"] == "matriarch runbook "+book {
+				want = append(want, a.Name)
+			}
+		}
+		text, _ := runbooks.Text(book)
+		got := regexp.MustCompile(`Matriarch[A-Z]\w+`).FindAllString(text, -1)
+		slices.Sort(got)
+		if slices.Sort(want); !slices.Equal(got, want) {
+			t.Errorf("%s names %q; these lead to it: %q", book, got, want)
+		}
+	}
+}
+
+func TestTroublesAreDocumented(t *testing.T) {
+	const file, header = "../../docs/troubles.md", "| code | grade | Matriarch | you | runbook | alerts |\n|---|---|---|---|---|---|\n"
+	page, err := os.ReadFile(file)
+	if err != nil {
+		t.Fatal(err)
+	}
+	var want strings.Builder
+	alerts, words := mustAlerts(t), strings.NewReplacer("{group}", "G", "{node}", "NODE")
+	for _, k := range view.Kinds {
+		fmt.Fprintf(&want, "| `%s` | %s | %s | %s | [%s](runbooks/%[5]s.md) | %s |\n", k.Code, k.Grade, words.Replace(k.Does), words.Replace(k.Next), k.Runbook, strings.Join(alertsFor(alerts, k.Code), ", "))
+	}
+	intro, got, _ := strings.Cut(string(page), header)
+	if *update {
+		if err := os.WriteFile(file, []byte(intro+header+want.String()), 0o644); err != nil {
+			t.Fatal(err)
+		}
+	} else if diff := cmp.Diff(want.String(), got); diff != "" {
+		t.Errorf("run this test with -update:\n%s", diff)
+	}
+}

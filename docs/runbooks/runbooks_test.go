@@ -1,0 +1,50 @@
+package runbooks
+
+import (
+	"os"
+	"regexp"
+	"strings"
+	"testing"
+)
+
+func TestReadableInATerminal(t *testing.T) {
+	unreadable := regexp.MustCompile("(?m)^.{81,}$|^.*([^ -~\n]|`|\\*\\*|\\]\\().*$|^\\|.*$")
+	for _, name := range Names() {
+		text, _ := Text(name)
+		for _, line := range unreadable.FindAllString(Plain(text), -1) {
+			t.Errorf("%s: wider than 80 columns, not ASCII, or still Markdown: %s", name, line)
+		}
+	}
+}
+
+func TestReferencesExist(t *testing.T) {
+	for pattern, file := range map[string]string{
+		`\b[CR]\d{3}\b`: "../rules.md",
+		"`(?:postgresql|certificates|sentinel|node)\\.[a-z_]+`": "../configuration.md",
+	} {
+		known, err := os.ReadFile(file)
+		if err != nil {
+			t.Fatal(err)
+		}
+		for _, name := range Names() {
+			text, _ := Text(name)
+			for _, word := range regexp.MustCompile(pattern).FindAllString(text, -1) {
+				if isFile := strings.HasSuffix(word, ".log`") || strings.HasSuffix(word, ".conf`"); !isFile && !strings.Contains(string(known), word) {
+					t.Errorf("%s names %s, which %s does not have", name, word, file)
+				}
+			}
+		}
+	}
+}
+
+// A reader in a terminal can follow a link only by its text, and only to another runbook.
+func TestLinksLeadToRunbooks(t *testing.T) {
+	for _, name := range Names() {
+		text, _ := Text(name)
+		for _, m := range link.FindAllStringSubmatch(text, -1) {
+			if _, ok := Text(m[1]); !ok || !strings.HasSuffix(m[0], "("+m[1]+".md)") {
+				t.Errorf("%s: %s", name, m[0])
+			}
+		}
+	}
+}

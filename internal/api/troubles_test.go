@@ -1,0 +1,30 @@
+package api
+
+import (
+	"encoding/json"
+	"net/http"
+	"testing"
+
+	"github.com/google/go-cmp/cmp"
+
+	"matriarch/internal/view"
+	"matriarch/internal/view/viewtest"
+)
+
+func TestTroublesAreThoseOfTheList(t *testing.T) {
+	read := func(st view.Status) (out troubles) {
+		if err := json.Unmarshal(get(t, st, http.MethodGet, "/troubles").Body.Bytes(), &out); err != nil {
+			t.Fatal(err)
+		}
+		return out
+	}
+	for name, st := range viewtest.States() {
+		got, want := read(st), view.NewCluster(st)
+		if diff := cmp.Diff(want.Findings, got.Troubles) + cmp.Diff(&want.Summary, got.Summary); diff != "" || got.Complete != st.Raft.Leads {
+			t.Errorf("%s: complete %v\n%s", name, got.Complete, diff)
+		}
+	}
+	if got := read(viewtest.Status(viewtest.Coord2)); got.Complete || got.Leader != "10.0.0.1:8008" || got.Summary != nil || len(got.Troubles) > 0 {
+		t.Errorf("a follower of a healthy cluster: %+v", got)
+	}
+}

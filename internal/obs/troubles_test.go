@@ -1,0 +1,30 @@
+package obs
+
+import (
+	"strings"
+	"testing"
+
+	"matriarch/fsm"
+	"matriarch/internal/view/viewtest"
+)
+
+func TestTroubleSeries(t *testing.T) {
+	m := NewMetrics("c", "n1", "1")
+	st := viewtest.Degraded()
+	viewtest.ChangeNode(&st, viewtest.Coord2, func(n *fsm.Node) { n.Report.Doubts = "two with\nthe same labels" })
+	m.Show(st)
+	for series, want := range map[string]string{
+		`{code="degraded",grade="risk",group="1",member=""`:                         "1",
+		`_since_timestamp_seconds{code="degraded",grade="risk",group="1",member=""`: "1.77236639e+09",
+		`{code="bad-setting",grade="note",group="0",member="coord-2"`:               "1",
+		`{code="no-primary",grade="down",group="",member=""`:                        "0",
+	} {
+		if got := value(t, m, "matriarch_trouble"+series+`,name="n1",scope="c"}`); got != want {
+			t.Errorf("%s: %q, want %q", series, got, want)
+		}
+	}
+	m.Show(viewtest.NoLeader())
+	if got := scrape(t, m); strings.Count(got, "matriarch_trouble{") != 1 || !strings.Contains(got, `matriarch_trouble{code="no-leader"`) {
+		t.Errorf("without a leader:\n%s", got)
+	}
+}

@@ -1,0 +1,320 @@
+package view_test
+
+import (
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"matriarch/citus"
+	"matriarch/docs/runbooks"
+	"matriarch/fsm"
+	"matriarch/internal/leader"
+	"matriarch/internal/view"
+	"matriarch/internal/view/viewtest"
+)
+
+type edit = func(*view.Status)
+
+func group1(f func(*fsm.Group)) edit { return func(st *view.Status) { viewtest.ChangeGroup(st, 1, f) } }
+
+func report(id fsm.NodeID, f func(*fsm.Report)) edit {
+	return func(st *view.Status) { viewtest.ChangeNode(st, id, func(n *fsm.Node) { f(&n.Report) }) }
+}
+
+func standby(f func(*fsm.Report)) edit { return report(viewtest.Work1, f) }
+func primary(f func(*fsm.Report)) edit { return report(viewtest.Work2, f) }
+func from(f func() view.Status) edit   { return func(st *view.Status) { *st = f() } }
+func silent(id fsm.NodeID) edit        { return func(st *view.Status) { st.Heard[id] = 4 * time.Second } }
+func ago(d time.Duration) time.Time    { return viewtest.Now.Add(-d) }
+
+func backedUp(age time.Duration) edit {
+	return func(st *view.Status) {
+		st.State.Cluster.Settings.Backups.Tool = fsm.PgBackRest
+		for id := range st.State.Groups {
+			viewtest.ChangeGroup(st, id, func(g *fsm.Group) { g.Backups.Kept = []fsm.Backup{{Ended: ago(age)}} })
+		}
+	}
+}
+
+func pointFails(st *view.Status) { st.NoPoint = "timeout" }
+
+func lastPoint(age time.Duration) edit {
+	return func(st *view.Status) {
+		st.State.Points = []fsm.Points{{From: ago(time.Hour), To: ago(age), Every: time.Minute}}
+	}
+}
+
+func changedPrimary(times int, asked bool) edit {
+	return func(st *view.Status) {
+		for i := range times {
+			age := time.Duration(times-i) * time.Minute
+			if asked {
+				viewtest.Happened(st, 1, age, "operation", "", "switchover asked for by anna")
+			}
+			viewtest.Happened(st, 1, age, "released", viewtest.Work1, "released")
+			viewtest.Happened(st, 1, age, "opened", viewtest.Work2, "opened")
+		}
+	}
+}
+
+func arbiterLeads(st *view.Status) {
+	viewtest.ChangeNode(st, viewtest.Coord1, func(n *fsm.Node) { n.Group, n.Postgres = fsm.NoGroup, "" })
+}
+
+func edited(edits ...edit) view.Status {
+	st := viewtest.Healthy()
+	for _, e := range edits {
+		e(&st)
+	}
+	return st
+}
+
+// wordings has every code at least once. An age of 0 means that the state does not tell since when.
+var wordings = []struct {
+	code, text string
+	age        time.Duration
+	st         view.Status
+}{
+	{"no-leader", "coord-2 hears no Raft leader: a majority of the voters (coord-1, coord-2, work1-2) must run and reach each other", 4 * time.Second, viewtest.NoLeader()},
+	{"two-primaries", "work1-1 was made writable by hand, beside the primary of group 1", 0, edited(from(viewtest.Maintenance), standby(func(r *fsm.Report) { r.Role = "primary" }))},
+	{"not-initialised", "group 1 is not initialised", 0, edited(group1(func(g *fsm.Group) { g.SystemID = "" }))},
+	{"no-primary", "group 1 has no primary", 12 * time.Second, viewtest.NoPrimary()},
+	{"no-primary", "group 1 has no primary", 0, edited(group1(func(g *fsm.Group) { g.Lease.Revoked = true }))},
+	{"no-primary", "group 1 has no primary", 7 * time.Second, edited(from(viewtest.NoPrimary), func(st *view.Status) { // a promotion has failed since
+		st.Heard[viewtest.Work2] = time.Second
+		viewtest.Happened(st, 1, 2*time.Second, "granted", viewtest.Work2, "")
+		viewtest.Happened(st, 1, time.Second, "released", viewtest.Work2, "")
+	})},
+	{"primary-silent", "work1-2 is silent, and it is the primary of group 1", 4 * time.Second, edited(silent(viewtest.Work2))},
+	{"primary-stopped", "PostgreSQL is stopped on work1-2, the primary of group 1", 0, edited(from(viewtest.Maintenance), primary(func(r *fsm.Report) { r.State = "stopped" }))},
+	{"commits-wait", "group 1 is strict and waiting for a standby: commits on work1-2 need any 1 of (work1-1)", 0, edited(silent(viewtest.Work1), group1(func(g *fsm.Group) { g.Strict = true }))},
+	{"commits-wait", "group 1 is strict and waiting for a standby: work1-2 opens once 2 standbys have confirmed its first commit", 0, edited(group1(func(g *fsm.Group) {
+		g.Strict, g.SyncCount, g.Sync.Pairs[0].K, g.Sync.Confirmed = true, 2, 2, fsm.Epoch{}
+	}))},
+	{"primary-opening", "group 1: clients wait while work1-2 becomes primary", 0, edited(group1(func(g *fsm.Group) { g.Sync.Confirmed = fsm.Epoch{} }))},
+	{"primary-opening", "group 1: commits on work1-2 wait for its first standby", 0, edited(group1(func(g *fsm.Group) { g.Ended = &fsm.End{} }))},
+	{"primary-unhealthy", "work1-2 is unhealthy: it hangs; it stays primary: why", time.Minute, edited(primary(func(r *fsm.Report) { r.SickText = "it hangs" }), func(st *view.Status) {
+		st.Plans[1] = leader.Decision{Rule: "C138", Reason: "work1-2: it hangs; it stays primary: why"}
+		viewtest.Happened(st, 1, time.Minute, "sick", viewtest.Work2, "")
+		viewtest.Happened(st, 1, time.Second, "sick", viewtest.Work1, "")
+	})},
+	{"old-picture", "the Raft leader coord-1 did not answer, and coord-2 may not know of every trouble", 0, viewtest.Status(viewtest.Coord2)},
+	{"arbiter-leads", "the arbiter coord-1 is the Raft leader and cannot elect primaries", 0, edited(arbiterLeads)},
+	{"unfenced", "work1-1 is silent, and the former primary may still run there and take writes that will be lost", 4 * time.Second, edited(silent(viewtest.Work1), standby(func(r *fsm.Report) { r.Role, r.Fence = "primary", "weak" }))},
+	{"sync-unknown", "group 1: the synchronous set is unknown after 'matriarch recover'", 0, edited(group1(func(g *fsm.Group) { g.Sync.Unknown = true }))},
+	{"degraded", "group 1: commits stand on work1-2 alone", 10 * time.Second, viewtest.Degraded()},
+	{"degraded", "group 0: commits wait for 1 standby instead of 2", 0, edited(func(st *view.Status) {
+		viewtest.ChangeNode(st, viewtest.Coord3, func(n *fsm.Node) { n.Tags.NoSync = false })
+		viewtest.ChangeGroup(st, 0, func(g *fsm.Group) { g.SyncCount = 2 })
+	})},
+	{"node-silent", "work1-1 is silent", 12 * time.Second, viewtest.Degraded()},
+	{"node-silent", "work1-1 is silent", 0, edited(func(st *view.Status) { delete(st.Heard, viewtest.Work1) })},
+	{"node-unhealthy", "work1-1 is unhealthy: it hangs", 0, edited(standby(func(r *fsm.Report) { r.SickText = "it hangs" }))},
+	{"not-streaming", "work1-1 does not stream: stopped: no pg_cron", 0, edited(standby(func(r *fsm.Report) { r.State, r.Why = "stopped", "no pg_cron" }))},
+	{"citus-metadata", "Citus metadata has not been checked yet", 0, edited(func(st *view.Status) { st.Metadata = nil })},
+	{"citus-metadata", "Citus metadata is not in sync", 0, edited(func(st *view.Status) { st.Metadata.Synced = false })},
+	{"citus-metadata", "Citus metadata is not in sync: a; b", 0, edited(func(st *view.Status) {
+		st.Metadata = &leader.MetadataReport{Differences: []string{"a"}, Waits: []string{"b"}}
+	})},
+	{"archive-failing", "work1-2 cannot archive WAL: no space", 0, edited(primary(func(r *fsm.Report) { r.Archiving = "no space" }))},
+	{"lease-late", "coord-1 renews its lease late: 2.0 of 5 s are left", 0, edited(func(st *view.Status) { st.Self.LeaseLeft = 2 * time.Second })},
+	{"sync-changing", "group 1: the synchronous set is changing from no standby to the first 1 of (work1-1)", 0, edited(group1(func(g *fsm.Group) { g.Mode, g.Sync.Pairs = fsm.On, append([]fsm.Pair{{}}, g.Sync.Pairs...) }))},
+	{"not-synchronous", "work1-1 streams but is not synchronous yet", 0, edited(group1(func(g *fsm.Group) { g.Sync.Pairs = []fsm.Pair{{}} }))},
+	{"slow-raft", "a Raft commit took 2.0 s within the last minute", 0, edited(func(st *view.Status) { st.Raft.SlowestTick = 2 * time.Second })},
+	{"primary-flaps", "group 1 lost its primary 5 times in the last hour", 5 * time.Minute, edited(changedPrimary(5, false))},
+	{"maintenance-overdue", "group 1 is under maintenance by anna, which should have ended 5 min ago", 5 * time.Minute, edited(from(viewtest.Maintenance), group1(func(g *fsm.Group) { g.Maintenance.Until = ago(5 * time.Minute) }))},
+	{"maintenance", "group 1 is under maintenance by anna, planned for another 60 min", 20 * time.Minute, viewtest.Maintenance()},
+	{"paused", "group 1: automatic_failover is off", 20 * time.Minute, viewtest.Paused()},
+	{"restoring", "group 1: anna is restoring it to 2026-03-01 11:00:00 UTC", time.Minute, edited(group1(func(g *fsm.Group) { g.Restore = &fsm.Restore{By: "anna", To: ago(time.Hour), At: ago(time.Minute)} }))},
+	{"primary-changed", "group 1 has recovered from the loss of its primary", time.Minute, edited(changedPrimary(4, false))},
+	{"no-backup", "group 0: the newest backup is 40 h old", 4 * time.Hour, edited(backedUp(40 * time.Hour))},
+	{"no-backup", "group 1 has no backup that can be restored", 0, edited(backedUp(time.Hour), group1(func(g *fsm.Group) { g.Archived.Gap = 1 }))},
+	{"backup-failed", "group 1: the last backup failed: why", time.Minute, edited(backedUp(time.Hour), group1(func(g *fsm.Group) { g.Backups.Last = &fsm.BackupResult{Failed: "why", Ended: ago(time.Minute)} }))},
+	{"restore-test-failed", "group 1: the last restore test failed: why", time.Minute, edited(backedUp(time.Hour), group1(func(g *fsm.Group) { g.Backups.Tested = &fsm.RestoreTest{Failed: "why", Ended: ago(time.Minute)} }))},
+	{"no-restore-point", "no restore point for 4 min, so newer commits cannot be restored: timeout", 4 * time.Minute, edited(backedUp(time.Hour), pointFails, lastPoint(4*time.Minute))},
+	{"no-restore-point", "no restore point for 60 min, so the cluster cannot be restored: timeout", time.Hour, edited(backedUp(time.Hour), pointFails)},
+	{"certificate-expires", "work1-1 has certificates that expire within 14 days: node", 0, edited(standby(func(r *fsm.Report) { r.Expiring = "node" }))},
+	{"standby-lags", "work1-1 is 300 MB behind its primary", 0, edited(primary(func(r *fsm.Report) { r.Replay += 300 << 20 }))},
+	{"slow-failover", "group 1: a failover would wait for the lease (5 s): work1-1 is silent", 0, edited(silent(viewtest.Work1))},
+	{"slow-failover", "group 1 cannot fail over while it has no synchronous standby", 0, viewtest.Degraded()},
+	{"cannot-promote", "work1-1 cannot become primary: why", 0, edited(standby(func(r *fsm.Report) { r.Unfit = "why" }))},
+	{"watchdog-failed", "work1-1 cannot use its watchdog: automatic, failed", 0, edited(standby(func(r *fsm.Report) { r.Watchdog = "automatic, failed" }))},
+	{"action-fails", "work1-2: why", 0, edited(primary(func(r *fsm.Report) { r.Why = "why" }))},
+	{"slots", "work1-2: why", 0, edited(primary(func(r *fsm.Report) { r.Slots = "why" }))},
+	{"login", "work1-2: why", 0, edited(primary(func(r *fsm.Report) { r.Login = "why" }))},
+	{"prepared-transaction", citus.Prepared{Seconds: 200}.String(), 201 * time.Second, edited(func(st *view.Status) { st.Metadata.Prepared = []citus.Prepared{{Seconds: 200}} })},
+	{"database-unlisted", "database old is no longer in the setting databases", 0, edited(func(st *view.Status) { st.Metadata.Left = []string{"old"} })},
+	{"bad-setting", "work1-1: why", 0, edited(standby(func(r *fsm.Report) { r.NoStart = "why" }))},
+	{"settings-differ", "a failover from work1-2 to work1-1 would change these settings: jit", 0, edited(func(st *view.Status) {
+		for id := range st.State.Nodes {
+			viewtest.ChangeNode(st, id, func(n *fsm.Node) { n.Settings = map[string]string{"jit": strings.Repeat(n.Name, int(n.Group))} })
+		}
+	})},
+	{"too-few-standbys", "group 1 has no standby, so it cannot fail over", 0, edited(func(st *view.Status) { delete(st.State.Nodes, viewtest.Work1) })},
+	{"restart-pending", "work1-1 needs a restart of PostgreSQL: port 1 -> 2", 0, edited(standby(func(r *fsm.Report) { r.Waits = "port 1 -> 2" }))},
+	{"weak-fence", "work1-2 has a weak fence: Matriarch did not start its PostgreSQL", 0, edited(primary(func(r *fsm.Report) { r.Fence = "weak" }))},
+	{"set-aside", "work1-1 has set aside 2 copies of its former data", 0, edited(standby(func(r *fsm.Report) { r.SetAside = 2 }))},
+	{"trial", "work1-1 tries jit for another 5 min", 0, edited(func(st *view.Status) {
+		st.State.Cluster.Tuning.Scopes = map[fsm.Scope]fsm.Parameters{fsm.OnTrial(viewtest.Work1): {Values: map[string]string{"jit": "on"}, Until: ago(-5 * time.Minute)}}
+	})},
+	{"retired", "group 1 is retired: Citus no longer uses it", 0, edited(group1(func(g *fsm.Group) { g.Retired = true }))},
+	{"arbiter-idle", "the arbiter coord-1 has no vote while only one host has a database", 0, edited(arbiterLeads, func(st *view.Status) {
+		for _, id := range []fsm.NodeID{viewtest.Coord2, viewtest.Coord3, viewtest.Work1} {
+			delete(st.State.Nodes, id)
+		}
+	})},
+	{"upgrade-open", "the upgrade is not finished: every node knows command version 1, the cluster uses 0", 0, edited(func(st *view.Status) { st.State.Cluster.Gate = 0 })},
+}
+
+func troubleOf(st view.Status, code string) view.Trouble {
+	for _, t := range view.NewCluster(st).Findings {
+		if t.Code == code {
+			return t
+		}
+	}
+	return view.Trouble{}
+}
+
+func TestTroubles(t *testing.T) {
+	unfit := regexp.MustCompile(`[{}]|%!|  |\d\d:\d\d:\d\d($|[^ ]| [^A-Z])|\b(sick|formation|mended)\b`)
+	for _, c := range wordings {
+		got, since := troubleOf(c.st, c.code), time.Time{}
+		if c.age > 0 {
+			since = ago(c.age)
+		}
+		if got.Text != c.text || !got.Since.Equal(since) {
+			t.Errorf("%s: %q since %s, want %q since %s", c.code, got.Text, got.Since, c.text, since)
+		}
+		f := view.NewCluster(c.st)
+		for _, text := range []string{got.Does, got.Next, f.Summary.Headline, strings.Join(strings.Fields(got.Text), " ")} {
+			if text == "" || unfit.MatchString(text) {
+				t.Errorf("%s: %q is empty, or has a placeholder, a time without a zone or a word to avoid", c.code, text)
+			}
+		}
+		if got.Grade == view.Down && (f.Healthy || f.Summary.Sign != "X") || got.Grade == view.Risk && f.Summary.Sign == "" {
+			t.Errorf("%s: healthy %v, %+v", c.code, f.Healthy, f.Summary)
+		}
+	}
+}
+
+func TestEveryCodeHasAGradeARunbookAndAWording(t *testing.T) {
+	worded := map[string]bool{}
+	for _, c := range wordings {
+		worded[c.code] = true
+	}
+	grades := []view.Grade{view.Down, view.Risk, view.Note}
+	for _, k := range view.Kinds {
+		if _, ok := runbooks.Text(k.Runbook); !ok {
+			t.Errorf("%s: there is no runbook %q", k.Code, k.Runbook)
+		}
+		if !worded[k.Code] {
+			t.Errorf("%s is twice in the table, or missing in wordings", k.Code)
+		}
+		delete(worded, k.Code)
+		i := slices.Index(grades, k.Grade)
+		if i < 0 {
+			t.Fatalf("%s: grade %q is unknown or out of order", k.Code, k.Grade)
+		}
+		grades = grades[i:]
+	}
+}
+
+func TestWhatIsNoTrouble(t *testing.T) {
+	for name, st := range map[string]view.Status{
+		"healthy":                  viewtest.Healthy(),
+		"switchovers":              edited(changedPrimary(6, true)),
+		"two points left out":      edited(backedUp(time.Hour), pointFails, lastPoint(2*time.Minute)),
+		"the schedule just began":  edited(backedUp(time.Hour), lastPoint(time.Hour)),
+		"the first point left out": edited(backedUp(time.Minute), pointFails),
+	} {
+		if f := view.NewCluster(st); len(f.Findings) > 0 || !f.Healthy {
+			t.Errorf("%s: %+v", name, f.Findings)
+		}
+	}
+	if f := view.NewCluster(edited(changedPrimary(6, false))); !f.Healthy {
+		t.Errorf("the past keeps the cluster unhealthy: %q", f.Troubles)
+	}
+}
+
+func TestHeadlines(t *testing.T) {
+	states := viewtest.States()
+	states["two down"] = edited(from(viewtest.NoPrimary), silent(viewtest.Coord1))
+	states["a voter alone"] = edited(from(viewtest.NoLeader), func(st *view.Status) { st.Raft.LastContact = time.Minute })
+	states["a note"] = edited(standby(func(r *fsm.Report) { r.SetAside = 1 }))
+	want := map[string]string{
+		"healthy":           " All groups take writes",
+		"a note":            " All groups take writes",
+		"degraded":          "! All groups take writes. Group 1 at risk: commits stand on work1-2 alone",
+		"no-primary":        "X Group 1 takes no writes for 12 s",
+		"two down":          "X Group 1 takes no writes for 12 s. Also down: group 0",
+		"paused":            "= All groups take writes. Automatic failover is off in group 1: anna, 20 min ago",
+		"paused-no-primary": "X Group 1 takes no writes for 12 s. Failover is off: nobody will act but you",
+		"maintenance":       "= All groups take writes. Group 1 is under maintenance: anna, 20 min ago",
+		"no-leader":         "X No majority: nothing can change, primaries stop within 5 s",
+		"a voter alone":     "X No majority, or coord-2 is cut off: it heard the leader 60 s ago",
+		"failsafe":          "X No majority: nothing can change, work1-2 stays primary by failsafe",
+		"cut-off":           "? Old picture: coord-3 heard the leader 42 s ago",
+	}
+	for name, st := range states {
+		s := view.NewCluster(st).Summary
+		if s.Sign+" "+s.Headline != want[name] || s.Old == st.Raft.Leads || (s.Sign == "") != (s.You == "") {
+			t.Errorf("%s: %+v, want %q", name, s, want[name])
+		}
+	}
+	if s := view.NewCluster(viewtest.Healthy()).Unanswered(9 * time.Second); s.Headline != "coord-1 does not answer for 9 s" || !s.Old || !strings.Contains(s.You, "coord-2") {
+		t.Errorf("no answer: %+v", s)
+	}
+}
+
+func TestFiveAnswers(t *testing.T) {
+	want := view.Summary{
+		Grade: view.Down, Sign: "X", Headline: "Group 1 takes no writes for 12 s", Now: "waits for work1-1 or work1-2, which may have newer commits (C310)",
+		You: "start work1-1 and work1-2", Runbook: "no-primary", Last: "7 s ago, group 1: work1-2 stopped being primary (unplanned)",
+	}
+	if got := view.NewCluster(viewtest.NoPrimary()).Summary; got != want {
+		t.Errorf("%+v", got)
+	}
+	if got := view.NewCluster(edited(changedPrimary(1, true))).Summary.Last; got != "60 s ago, group 1: work1-2 took over from work1-1 (switchover by anna)" {
+		t.Error(got)
+	}
+}
+
+func TestOnsets(t *testing.T) {
+	stopped := standby(func(r *fsm.Report) { r.State = "stopped" })
+	newLeader := func(st *view.Status) { st.Raft.Leader = viewtest.Coord2 }
+	var onsets view.Onsets
+	now := viewtest.Now
+	look := func(seconds int, edits ...edit) (since time.Time) {
+		for range seconds {
+			st := edited(edits...)
+			st.At, now = now, now.Add(time.Second)
+			st.Onsets = onsets.See(st)
+			since = troubleOf(st, "not-streaming").Since
+		}
+		return since
+	}
+	if since := look(10, stopped); !since.IsZero() {
+		t.Errorf("what was there at the first look began at %s", since)
+	}
+	look(1)
+	began := now
+	if since := look(10, stopped); !since.Equal(began) {
+		t.Errorf("since %s, want %s", since, began)
+	}
+	look(2, newLeader, stopped, silent(viewtest.Work1)) // it has not heard the node yet
+	if since := look(10, newLeader, stopped); !since.Equal(began) {
+		t.Errorf("under a new leader: since %s, want %s", since, began)
+	}
+	now = now.Add(time.Hour)
+	if since := look(10, newLeader, stopped); !since.IsZero() {
+		t.Errorf("after an hour without a look: since %s", since)
+	}
+}
+
+func TestTimeHasItsZone(t *testing.T) {
+	if got := view.Time(viewtest.Now, time.FixedZone("CET", 3600)); got != "2026-03-01 13:00:00 CET" {
+		t.Error(got)
+	}
+}

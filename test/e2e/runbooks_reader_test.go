@@ -1,0 +1,175 @@
+package e2e
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+
+	"matriarch/docs/runbooks"
+	"matriarch/internal/view"
+	"matriarch/test/harness/cluster"
+)
+
+func TestEveryRunbookIsFollowed(t *testing.T) {
+	files, err := filepath.Glob("*_test.go")
+	if err != nil {
+		t.Fatal(err)
+	}
+	var tests []byte
+	for _, file := range files {
+		text, err := os.ReadFile(file)
+		if err != nil {
+			t.Fatal(err)
+		}
+		tests = append(tests, text...)
+	}
+	for _, name := range runbooks.Names() {
+		if call := fmt.Sprintf("followRunbook(c, %q", name); !strings.Contains(string(tests), call) {
+			t.Errorf("no test follows the runbook %s: call %s, ...)", name, call)
+		}
+	}
+}
+
+// operator types the command blocks of a runbook, in their order.
+type operator struct {
+	c       *cluster.Cluster
+	runbook string
+	blocks  []string
+	done    int
+	words   map[string]string // for the placeholders
+}
+
+// followRunbook is a chapter that fails unless it runs every block of the runbook.
+func followRunbook(c *cluster.Cluster, name string, chapter func(*testing.T, *operator)) {
+	o := &operator{c: c, runbook: name, words: map[string]string{"G": "0"}}
+	text, _ := runbooks.Text(name)
+	for i, part := range strings.Split(text, "```\n") {
+		if i%2 == 1 {
+			o.blocks = append(o.blocks, part)
+		}
+	}
+	c.Run(name, func(t *testing.T) {
+		chapter(t, o)
+		if o.done == 0 || o.done < len(o.blocks) {
+			t.Errorf("these commands were not run:\n%s", strings.Join(o.blocks[o.done:], "\n"))
+		}
+	})
+}
+
+// with gives a placeholder its value.
+func (o *operator) with(placeholder, value string) *operator {
+	o.words[placeholder] = value
+	return o
+}
+
+// again goes back to the block that ran last.
+func (o *operator) again() *operator {
+	o.done--
+	return o
+}
+
+var placeholder = regexp.MustCompile(`\b[A-Z]+\b`)
+
+// next runs the next block on a node. Its output must contain all of want.
+func (o *operator) next(n *cluster.Node, want ...string) string {
+	t := o.c.T
+	t.Helper()
+	if o.done == len(o.blocks) {
+		t.Fatal("the runbook has no further commands")
+	}
+	var all strings.Builder
+	for line := range strings.Lines(placeholder.ReplaceAllStringFunc(o.blocks[o.done], func(p string) string { return o.words[p] })) {
+		o.c.Eventually(line, func() error { // a node that has just started refuses at first
+			out, err := o.enter(n, strings.TrimSpace(line))
+			if err != nil {
+				return fmt.Errorf("%w: %s", err, out)
+			}
+			all.WriteString(out)
+			return nil
+		})
+	}
+	for _, w := range want {
+		if !strings.Contains(all.String(), w) {
+			t.Errorf("no %q in the output of\n%s\n%s", w, o.blocks[o.done], &all)
+		}
+	}
+	o.done++
+	return all.String()
+}
+
+var (
+	asksFirst   = regexp.MustCompile(`^matriarch (switchover|failover|restart|reinit|remove|maintenance end|config set|ca rotate)\b`)
+	exitsByFind = regexp.MustCompile(`^matriarch (doctor|citus status)\b`) // 1 says that it found something
+)
+
+func (o *operator) enter(n *cluster.Node, line string) (string, error) {
+	args := strings.Fields(line)
+	switch {
+	case line == "systemctl start matriarch":
+		n.Start()
+		return "", nil
+	case line == "systemctl stop matriarch":
+		n.Interrupt()
+		return "", nil
+	case args[0] != "matriarch":
+		out, err := exec.CommandContext(o.c.T.Context(), "sh", "-ec", strings.ReplaceAll(line, "/var/lib/matriarch", n.Dir)).CombinedOutput()
+		return string(out), err
+	case args[1] == "join":
+		args = append(args, "--state-dir", n.Dir)
+	case asksFirst.MatchString(line):
+		args = append(args, "--yes")
+	}
+	r := n.Type(n.Name+"\n", args[1:]...) // recover asks for the name
+	if r.Code == 0 || r.Code == 1 && r.Out != "" && exitsByFind.MatchString(line) {
+		return r.Out + r.Err, nil
+	}
+	return r.Out + r.Err, fmt.Errorf("exit %d", r.Code)
+}
+
+// troubles asks a node as the command line does.
+func (o *operator) troubles() (f view.Cluster, err error) {
+	n := o.c.Nodes[slices.IndexFunc(o.c.Nodes, (*cluster.Node).Running)]
+	r := n.CLI("list", "--output", "json")
+	if err := json.Unmarshal([]byte(r.Out), &f); err != nil {
+		return f, fmt.Errorf("%w: %s", err, r.Err)
+	}
+	return f, nil
+}
+
+// sees waits until both the list and the metric have a trouble.
+func (o *operator) sees(code string) (found view.Trouble) {
+	o.c.T.Helper()
+	o.c.Eventually("the trouble "+code, func() error {
+		f, err := o.troubles()
+		i := slices.IndexFunc(f.Findings, func(t view.Trouble) bool { return t.Code == code })
+		if i < 0 || f.Summary.Old && code != "no-leader" {
+			return errors.Join(err, fmt.Errorf("listed are %q and %q", f.Troubles, f.Notes))
+		}
+		found = f.Findings[i]
+		o.c.T.Logf("%+v\n%+v", f.Summary, found)
+		return above(anybody(o.c.T, o.c, "matriarch_trouble", `code="`+code+`"`), 0)
+	})
+	if text, _ := runbooks.Text(found.Runbook); found.Runbook != o.runbook && !strings.Contains(text, "("+o.runbook+".md)") {
+		o.c.T.Errorf("%s leads to the runbook %s, and that not to this one", code, found.Runbook)
+	}
+	return found
+}
+
+// fixed waits until the leader no longer lists a trouble.
+func (o *operator) fixed(code string) {
+	o.c.T.Helper()
+	o.c.Eventually("the end of the trouble "+code, func() error {
+		f, err := o.troubles()
+		if f.Summary.Old || slices.ContainsFunc(f.Findings, func(t view.Trouble) bool { return t.Code == code }) {
+			return fmt.Errorf("listed are %q and %q", f.Troubles, f.Notes)
+		}
+		return err
+	})
+}
