@@ -1,0 +1,122 @@
+// Package progress measures long work and words how far it is, in one way for clones, rewinds, replay, shard moves, backups and restores.
+// It does no I/O, and time is an input.
+package progress
+
+import (
+	"fmt"
+	"strings"
+	"time"
+)
+
+// Figures say how far some work is.
+type Figures struct {
+	What  string        `json:"what"`              // cloning, replaying WAL, ...
+	Done  int64         `json:"done,omitempty"`    // bytes
+	Total int64         `json:"total,omitempty"`   // bytes; 0: unknown
+	Rate  int64         `json:"rate,omitempty"`    // bytes per second; 0: unknown, or it stands still
+	Left  time.Duration `json:"left_ns,omitempty"` // 0: unknown, or the end comes no nearer
+}
+
+// Percent is 0 to 100, and 0 while the total is unknown.
+func (f Figures) Percent() int {
+	if f.Total <= 0 {
+		return 0
+	}
+	return int(min(max(100*f.Done/f.Total, 0), 100))
+}
+
+// String is the progress line. It leaves out what is unknown.
+func (f Figures) String() string { return f.Line(0) }
+
+// Line is String without the bar if it would be longer than width; 0: no limit.
+func (f Figures) Line(width int) string {
+	var parts []string
+	switch {
+	case f.Total > 0:
+		done, total := Size(min(f.Done, f.Total)), Size(f.Total)
+		_, unit, _ := strings.Cut(total, " ")
+		parts = append(parts, fmt.Sprintf("%d %%, %s of %s", f.Percent(), strings.TrimSuffix(done, " "+unit), total))
+	case f.Done > 0:
+		parts = append(parts, Size(f.Done))
+	default:
+		return f.What
+	}
+	if f.Rate > 0 {
+		parts = append(parts, Size(f.Rate)+"/s")
+	}
+	if f.Left > 0 {
+		parts = append(parts, span(f.Left)+" left")
+	}
+	text, full := strings.Join(parts, ", "), f.Percent()/10
+	if f.Total <= 0 {
+		return f.What + ", " + text
+	}
+	line := fmt.Sprintf("%s [%s%s] %s", f.What, strings.Repeat("#", full), strings.Repeat(".", 10-full), text)
+	if width > 0 && len(line) > width {
+		return f.What + " " + text
+	}
+	return line
+}
+
+func span(d time.Duration) string {
+	switch {
+	case d < 2*time.Minute:
+		return fmt.Sprintf("%.0f s", max(d.Seconds(), 1))
+	case d < 2*time.Hour:
+		return fmt.Sprintf("%.0f min", d.Minutes())
+	}
+	return fmt.Sprintf("%.1f h", d.Hours())
+}
+
+// Size rounds bytes for people, in PostgreSQL's units.
+func Size(n int64) string {
+	switch {
+	case n >= 1<<40:
+		return fmt.Sprintf("%.1f TB", float64(n)/(1<<40))
+	case n >= 1<<30:
+		return fmt.Sprintf("%.1f GB", float64(n)/(1<<30))
+	case n >= 1<<20:
+		return fmt.Sprintf("%.1f MB", float64(n)/(1<<20))
+	case n >= 1<<10:
+		return fmt.Sprintf("%d kB", n>>10)
+	}
+	return fmt.Sprintf("%d B", max(n, 0))
+}
+
+// window is how far a Meter looks back. Some tools count only whole files, of up to 1 GB.
+const window = time.Minute
+
+// Meter finds rate and time left. Its zero value is ready; it is for one goroutine.
+type Meter struct{ past []sample }
+
+type sample struct {
+	Figures
+
+	at time.Time
+}
+
+// Measure returns f with its rate and time left. Other work, or a count that goes back, starts a new measurement.
+func (m *Meter) Measure(now time.Time, f Figures) Figures {
+	if n := len(m.past); n > 0 && (m.past[n-1].What != f.What || m.past[n-1].Done > f.Done || (m.past[n-1].Total == 0) != (f.Total == 0)) {
+		m.past = nil
+	}
+	if n := len(m.past); n == 0 || now.Sub(m.past[n-1].at) >= time.Second {
+		m.past = append(m.past, sample{f, now})
+	}
+	for len(m.past) > 1 && now.Sub(m.past[1].at) >= window {
+		m.past = m.past[1:]
+	}
+	first := m.past[0]
+	took := now.Sub(first.at).Seconds()
+	if took < 1 {
+		return f
+	}
+	f.Rate = int64(float64(f.Done-first.Done) / took)
+	// The total may grow, as WAL does during replay: what counts is how fast the rest shrinks.
+	rest := f.Total - f.Done
+	if gained := first.Total - first.Done - rest; rest > 0 && gained > 0 {
+		const year = 365 * 24 * 3600 // keeps a crawl from overflowing
+		f.Left = time.Duration(min(float64(rest)/float64(gained)*took, year) * float64(time.Second))
+	}
+	return f
+}

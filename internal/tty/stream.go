@@ -1,0 +1,100 @@
+// Package tty fits text to a terminal: width, colour, tables, progress lines and a full screen. It knows nothing of clusters.
+// What goes into a pipe is never wrapped or cut, and has no escape sequence unless the user asks for colour.
+package tty
+
+import (
+	"fmt"
+	"io"
+	"os"
+	"strings"
+
+	"golang.org/x/term"
+)
+
+// Stream is a writer and what is known of its other end.
+type Stream struct {
+	io.Writer
+
+	Width  int  // columns; 0: no terminal
+	Color  bool // styles are shown
+	Cursor bool // the cursor can be moved
+}
+
+// Of examines a writer. A Stream stays as it is.
+func Of(w io.Writer) Stream {
+	if s, ok := w.(Stream); ok {
+		return s
+	}
+	f, ok := w.(*os.File)
+	if !ok || !term.IsTerminal(int(f.Fd())) {
+		return Stream{Writer: w}
+	}
+	width, _ := size(f)
+	able := os.Getenv("TERM") != "dumb" && os.Getenv("TERM") != ""
+	return Stream{Writer: w, Width: width, Cursor: able, Color: able && os.Getenv("NO_COLOR") == ""}
+}
+
+func size(f *os.File) (width, height int) {
+	width, height, err := term.GetSize(int(f.Fd()))
+	if err != nil || width <= 0 || height <= 0 { // a serial console does not tell
+		return 80, 24
+	}
+	return width, height
+}
+
+// Colored applies the user's choice: always, never, or anything else for what Of found.
+func (s Stream) Colored(when string) Stream {
+	s.Color = when == "always" || s.Color && when != "never"
+	return s
+}
+
+// To is the same stream with another writer, such as a buffer.
+func (s Stream) To(w io.Writer) Stream {
+	s.Writer = w
+	return s
+}
+
+// Style is one of ANSI's basic renditions, so that the user's theme decides how it looks.
+type Style string
+
+// The styles.
+const (
+	Plain  Style = ""
+	Bold   Style = "1"
+	Red    Style = "31"
+	Yellow Style = "33"
+)
+
+func (s Stream) println(style Style, line string) {
+	line = strings.TrimRight(line, " ")
+	if s.Color && style != Plain {
+		line = "\x1b[" + string(style) + "m" + line + "\x1b[0m"
+	}
+	fmt.Fprintln(s, line)
+}
+
+// Item prints text behind a label, wrapped so that it stays to the right of it. Empty text prints nothing.
+func (s Stream) Item(style Style, label, text string) {
+	if text == "" {
+		return
+	}
+	room := 0
+	if s.Width > 0 {
+		room = max(s.Width-length(label), 10)
+	}
+	for _, line := range wrap(text, room) {
+		s.println(style, label+line)
+		label = spaces(length(label))
+	}
+}
+
+// Linef prints wrapped text. Each of its lines keeps its indentation.
+func (s Stream) Linef(format string, args ...any) {
+	for line := range strings.SplitSeq(fmt.Sprintf(format, args...), "\n") {
+		text := strings.TrimLeft(line, " ")
+		if text == "" {
+			fmt.Fprintln(s)
+		}
+		s.Item(Plain, spaces(len(line)-len(text)), text)
+	}
+}

@@ -1,0 +1,153 @@
+package tty
+
+import (
+	"slices"
+	"strings"
+
+	"github.com/jedib0t/go-pretty/v6/table"
+	"github.com/jedib0t/go-pretty/v6/text"
+)
+
+// Table is rows under a header.
+type Table struct {
+	Header []string
+	Right  []string // the headers of columns that are aligned right
+	Indent int      // room for the rows' signs
+	Rows   []Row
+}
+
+// Row is cells or, without any, a text across all columns.
+type Row struct {
+	Sign  string // stands before the cells, or the text
+	Cells []string
+	Text  string
+	Style Style
+}
+
+const gap = "  "
+
+// Table prints a table without borders, and cuts nothing. On a narrow terminal it wraps the widest cells. If that is not enough, it prints
+// a line for each cell, as psql's expanded display does.
+func (s Stream) Table(t Table) {
+	widths, fits := t.fit(s.Width)
+	if fits {
+		s.row(t, Row{Cells: t.Header}, widths)
+	}
+	for _, r := range t.Rows {
+		switch {
+		case r.Cells == nil:
+			s.Item(r.Style, r.Sign, r.Text)
+		case fits:
+			s.row(t, r, widths)
+		default:
+			s.record(t, r)
+		}
+	}
+}
+
+func (t Table) fit(width int) (widths []int, ok bool) {
+	widths, least := make([]int, len(t.Header)), make([]int, len(t.Header))
+	for _, r := range append([]Row{{Cells: t.Header}}, t.Rows...) {
+		for i, cell := range r.Cells {
+			for _, line := range wrap(cell, 0) {
+				widths[i] = max(widths[i], length(line))
+				for _, p := range phrase.FindAllString(line, -1) {
+					if p = strings.TrimSpace(p); strings.Contains(p, "'") { // a command may break, rather than the table
+						p = slices.MaxFunc(strings.Fields(p), func(a, b string) int { return length(a) - length(b) })
+					}
+					least[i] = max(least[i], length(p))
+				}
+			}
+		}
+	}
+	total := t.Indent - len(gap)
+	for _, w := range widths {
+		total += w + len(gap)
+	}
+	for ; width > 0 && total > width; total-- {
+		widest := -1
+		for i, w := range widths {
+			if w > least[i] && (widest < 0 || w > widths[widest]) {
+				widest = i
+			}
+		}
+		if widest < 0 {
+			return nil, false
+		}
+		widths[widest]--
+	}
+	return widths, true
+}
+
+func pad(s string, width int) string { return s + spaces(width-length(s)) }
+
+func (s Stream) row(t Table, r Row, widths []int) {
+	cells, height := make([][]string, len(r.Cells)), 0
+	for i, cell := range r.Cells {
+		cells[i] = wrap(cell, widths[i])
+		height = max(height, len(cells[i]))
+	}
+	for y := range height {
+		parts := make([]string, len(cells))
+		for i, lines := range cells {
+			if y < len(lines) {
+				parts[i] = lines[y]
+			}
+			if slices.Contains(t.Right, t.Header[i]) {
+				parts[i] = spaces(widths[i]-length(parts[i])) + parts[i]
+			}
+			parts[i] = pad(parts[i], widths[i])
+		}
+		s.println(r.Style, pad(r.Sign, t.Indent)+strings.Join(parts, gap))
+		r.Sign = ""
+	}
+}
+
+func (s Stream) record(t Table, r Row) {
+	width := 0
+	for _, h := range t.Header {
+		width = max(width, length(h))
+	}
+	for i, cell := range r.Cells {
+		s.Item(r.Style, pad(r.Sign, t.Indent)+pad(t.Header[i], width)+gap, cell)
+		r.Sign = ""
+	}
+	s.println(Plain, "")
+}
+
+// Grid prints the cells of a table with borders, or as Table does if the terminal is too narrow for them. A rule separates rows that differ
+// in column separateBy; -1: none.
+func (s Stream) Grid(title string, t Table, separateBy int) {
+	g, style := table.NewWriter(), table.StyleDefault
+	style.Format.Header, style.Title.Format = text.FormatDefault, text.FormatDefault
+	g.SetStyle(style)
+	g.SetTitle("%s", printable(title))
+	g.AppendHeader(gridRow(t.Header))
+	for i, r := range t.Rows {
+		if separateBy >= 0 && i > 0 && t.Rows[i-1].Cells[separateBy] != r.Cells[separateBy] {
+			g.AppendSeparator()
+		}
+		g.AppendRow(gridRow(r.Cells))
+	}
+	var columns []table.ColumnConfig
+	for i, h := range t.Header {
+		if slices.Contains(t.Right, h) {
+			columns = append(columns, table.ColumnConfig{Number: i + 1, Align: text.AlignRight, AlignHeader: text.AlignRight})
+		}
+	}
+	g.SetColumnConfigs(columns)
+	if out := g.Render(); s.Width == 0 || text.LongestLineLen(out) <= s.Width {
+		s.println(Plain, out)
+		return
+	}
+	s.Item(Plain, "", title)
+	s.Table(t)
+}
+
+func gridRow(cells []string) table.Row {
+	out := make(table.Row, 0, len(cells))
+	for _, c := range cells {
+		out = append(out, printable(c))
+	}
+	return out
+}
