@@ -224,7 +224,7 @@ func (t *term) worth(s *fsm.State, b beat) bool {
 		return false
 	case !b.Report.SameButLSN(r):
 		return true
-	case b.Report.Receive == r.Receive && b.Report.Replay == r.Replay:
+	case b.Report.Receive == r.Receive && b.Report.Replay == r.Replay && b.Report.Copied == r.Copied && b.Report.ToReplay == r.ToReplay && b.Report.Rate == r.Rate:
 		return false
 	}
 	return time.Since(t.lsnAt[b.Node]) >= max(lsnEvery, time.Duration(len(s.Nodes))*lsnApart)

@@ -158,7 +158,7 @@ type Report struct {
 	Open      bool      `json:"open,omitempty"`                // pg_hba.conf in force lets clients in
 	Unfit     string    `json:"unfit,omitempty"`               // why it must not become primary just now
 	Watchdog  string    `json:"watchdog,omitempty"`            // mode and state, unless it is off
-	Copied    int64     `json:"copied,omitempty"`              // bytes of the clone under way
+	Copied    int64     `json:"copied,omitempty"`              // bytes of the clone or rewind under way
 	ToCopy    int64     `json:"to_copy,omitempty"`             // its size in bytes
 	Sick      string    `json:"sick,omitempty" since:"2"`      // the short name of what ails PostgreSQL or its disks; empty: well
 	SickText  string    `json:"sick_text,omitempty" since:"2"` // the same in words, with the remedy; without numbers that change
@@ -179,14 +179,20 @@ type Report struct {
 	Expiring     string `json:"expiring,omitempty" since:"2"`      // the names of its certificates that expire within 14 days
 	AsideFull    bool   `json:"aside_full,omitempty" since:"2"`    // it keeps as many data directories aside as it may
 
+	Replayed int64         `json:"replayed,omitempty" since:"2"`  // bytes of WAL that a standby has replayed since it fell far behind
+	ToReplay int64         `json:"to_replay,omitempty" since:"2"` // bytes from there to the end of WAL
+	Rate     int64         `json:"rate,omitempty" since:"2"`      // of the clone, rewind or replay, in bytes per second
+	Left     time.Duration `json:"left,omitempty" since:"2"`      // until its end; 0: unknown
+
 	Archived  Archived `json:"archived,omitzero" since:"2"`   // of a primary: what the archive has
 	Archiving string   `json:"archiving,omitempty" since:"2"` // why the archive does not take its log, with the remedy
 }
 
-// SameButLSN reports whether only positions, the progress of a clone and times differ.
+// SameButLSN reports whether only positions, progress and times differ.
 func (r Report) SameButLSN(o Report) bool {
 	r.At, r.Receive, r.Replay, r.Copied, r.ToCopy, r.SickAt = o.At, o.Receive, o.Replay, o.Copied, o.ToCopy, o.SickAt
 	r.Archived.Timeline, r.Archived.LSN, r.Archived.To = o.Archived.Timeline, o.Archived.LSN, o.Archived.To
+	r.Replayed, r.ToReplay, r.Rate, r.Left = o.Replayed, o.ToReplay, o.Rate, o.Left
 	return r == o
 }
 

@@ -159,7 +159,7 @@ func rewindAfter(t *testing.T, sig syscall.Signal) {
 	}
 
 	a.must(a.ensureSignal(a.cfg.DataDir)) // as left behind by a start that failed
-	if err := a.Rewind(a.ctx(), b.upstream(a, epoch(2)), fork, nil); err != nil {
+	if err := a.Rewind(a.ctx(), b.upstream(a, epoch(2)), fork, nil, nil); err != nil {
 		t.Fatal(err)
 	}
 	l, err := a.Local()
@@ -246,7 +246,7 @@ func TestRewindKeepsLog(t *testing.T) {
 		t.Fatalf("the new primary still has %s: %v", first, err)
 	}
 	_, _, fork := b.promotionPoint()
-	if err := a.Rewind(a.ctx(), b.upstream(a, epoch(2)), fork, nil); err != nil {
+	if err := a.Rewind(a.ctx(), b.upstream(a, epoch(2)), fork, nil, nil); err != nil {
 		t.Fatal(err)
 	}
 	a.follow(b, epoch(2))
@@ -300,7 +300,7 @@ func TestRewindFetchesLog(t *testing.T) {
 	a.cfg.Parameters = map[string]string{"restore_command": "cp " + archive + "/%f %p"}
 	_, err = a.Apply(Conf{})
 	a.must(err)
-	if err := a.Rewind(a.ctx(), b.upstream(a, epoch(2)), fork, nil); err != nil {
+	if err := a.Rewind(a.ctx(), b.upstream(a, epoch(2)), fork, nil, nil); err != nil {
 		t.Fatal(err)
 	}
 }
@@ -315,7 +315,7 @@ func TestFailedRewindLeavesTheMark(t *testing.T) {
 	_, _, fork := b.promotionPoint()
 	n := a.tools
 	a.tools.Dir = toolsWith(t, n, "pg_rewind", "#!/bin/sh\nrm -f \"${1#--target-pgdata=}/standby.signal\"\necho broke in the middle >&2\nexit 1\n")
-	err := a.Rewind(a.ctx(), b.upstream(a, epoch(2)), fork, nil)
+	err := a.Rewind(a.ctx(), b.upstream(a, epoch(2)), fork, nil, nil)
 	contains(t, err, "pg_rewind", "broke in the middle")
 	a.tools = n
 	l, err := a.Local()

@@ -101,13 +101,8 @@ func (m *Manager) baseBackup(ctx context.Context, up Upstream, useSlot bool, l l
 	if useSlot {
 		args = append(args, "-S", up.Slot)
 	}
-	report := func(line string) {
-		if d, t, ok := parseProgress(line); ok && progress != nil {
-			progress(d, t)
-		}
-	}
 	env := append(m.linkEnv(up, m.cfg.tls().Replication), pass...)
-	_, err = m.run(ctx, tool{name: "pg_basebackup", args: args, env: env, onLine: report, end: syscall.SIGKILL}) // an election may wait for its end
+	_, err = m.run(ctx, tool{name: "pg_basebackup", args: args, env: env, onLine: progressLines(progress), end: syscall.SIGKILL}) // an election may wait for its end
 	return err
 }
 
@@ -121,6 +116,15 @@ func (m *Manager) linkEnv(up Upstream, as pgconf.KeyPair) []string {
 		env = append(env, "PG"+strings.ToUpper(key)+"="+v)
 	}
 	return env
+}
+
+// progressLines hands the figures in a tool's lines to progress, which may be nil.
+func progressLines(progress func(done, total int64)) func(string) {
+	return func(line string) {
+		if d, t, ok := parseProgress(line); ok && progress != nil {
+			progress(d, t)
+		}
+	}
 }
 
 var progressPattern = regexp.MustCompile(`^\s*(\d+)/(\d+) kB \(`)

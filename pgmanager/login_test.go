@@ -274,7 +274,7 @@ func TestMembersFromAnywhere(t *testing.T) {
 			s.sql("CREATE TABLE public.gone()")
 			_, _, fork := s.promotionPoint()
 			s.end(syscall.SIGINT)
-			s.must(s.Rewind(s.ctx(), up, fork, nil))
+			s.must(s.Rewind(s.ctx(), up, fork, nil, nil))
 			s.streamFrom(up, pgconf.Required)
 			s.end(syscall.SIGINT)
 			s.must(s.Clone(s.ctx(), up, false, nil))

@@ -21,9 +21,9 @@ import (
 // a standby of up. The log from there on is copied to RunDir/set-aside first; ErrNoRoom: it does not fit, nothing has changed. up has to be a primary. Files that up changes
 // meanwhile are only right again with the log up to the end of the copy, which may be missing here: catchUp has to start the
 // server as a standby of up and return once it answers. Nil leaves that out, for an up that takes no writes. After a
-// failure the mark stays and only Clone helps.
-func (m *Manager) Rewind(ctx context.Context, up Upstream, from fsm.LSN, catchUp func(context.Context) error) error {
-	err := m.rewind(ctx, up, from, catchUp)
+// failure the mark stays and only Clone helps. progress (may be nil) gets bytes.
+func (m *Manager) Rewind(ctx context.Context, up Upstream, from fsm.LSN, catchUp func(context.Context) error, progress func(done, total int64)) error {
+	err := m.rewind(ctx, up, from, catchUp, progress)
 	if err == nil {
 		return nil
 	}
@@ -36,7 +36,7 @@ func (m *Manager) Rewind(ctx context.Context, up Upstream, from fsm.LSN, catchUp
 	}))
 }
 
-func (m *Manager) rewind(ctx context.Context, up Upstream, from fsm.LSN, catchUp func(context.Context) error) error {
+func (m *Manager) rewind(ctx context.Context, up Upstream, from fsm.LSN, catchUp func(context.Context) error, progress func(done, total int64)) error {
 	if err := m.checkDataDir(); err != nil {
 		return err
 	}
@@ -69,7 +69,7 @@ func (m *Manager) rewind(ctx context.Context, up Upstream, from fsm.LSN, catchUp
 	if err := m.recoverAlone(ctx); err != nil {
 		return err
 	}
-	if err := m.pgRewind(ctx, up, src, from); err != nil {
+	if err := m.pgRewind(ctx, up, src, from, progress); err != nil {
 		return err
 	}
 	if err := m.makeStandby(m.cfg.DataDir); err != nil {
@@ -89,7 +89,7 @@ func (m *Manager) rewind(ctx context.Context, up Upstream, from fsm.LSN, catchUp
 	return nil
 }
 
-func (m *Manager) pgRewind(ctx context.Context, up Upstream, src source, fork fsm.LSN) error {
+func (m *Manager) pgRewind(ctx context.Context, up Upstream, src source, fork fsm.LSN, progress func(done, total int64)) error {
 	held, err := m.holdLog(ctx, fork)
 	if err != nil {
 		return err
@@ -104,12 +104,12 @@ func (m *Manager) pgRewind(ctx context.Context, up Upstream, src source, fork fs
 		"host": up.Host, "port": strconv.Itoa(up.Port), "user": src.role, "dbname": src.database,
 		"application_name": "matriarch rewind", "options": pgconf.Options(m.session("")),
 	}
-	args := []string{"--target-pgdata=" + m.cfg.DataDir, "--source-server=" + ci.String(), "--no-ensure-shutdown"}
+	args := []string{"--target-pgdata=" + m.cfg.DataDir, "--source-server=" + ci.String(), "--no-ensure-shutdown", "--progress"}
 	restore, err := m.restoreArgs(ctx)
 	if err != nil {
 		return err
 	}
-	if _, err := m.run(ctx, tool{name: "pg_rewind", args: append(args, restore...), env: append(m.linkEnv(up, m.cfg.tls().Superuser), pass...)}); err != nil {
+	if _, err := m.run(ctx, tool{name: "pg_rewind", args: append(args, restore...), env: append(m.linkEnv(up, m.cfg.tls().Superuser), pass...), onLine: progressLines(progress)}); err != nil {
 		return err
 	}
 	return m.putBack(ctx, held)

@@ -207,6 +207,6 @@ func (m membership) print(c *cli.Context, cfg config.Config) error {
 		fmt.Fprintf(c.App.Writer, "cluster %s is ready to run; its first node is %s, group %d\n", r.ClusterID, m.id.Name, cfg.Node.Group)
 		fmt.Fprintf(c.App.Writer, "configuration  %s\n", r.Config)
 		fmt.Fprintf(c.App.Writer, "start it with  matriarch run --config %s\n\n", r.Config)
-		fmt.Fprintf(c.App.Writer, "on every other host (%d uses, until %s; add --name and --group):\n  %s\n", m.first.Token.Uses, m.first.Token.Expires.Local().Format("2006-01-02 15:04"), r.Join)
+		fmt.Fprintf(c.App.Writer, "on every other host (%d uses, until %s; add --name and --group):\n  %s\n", m.first.Token.Uses, stamp(m.first.Token.Expires), r.Join)
 	})
 }

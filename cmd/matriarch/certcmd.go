@@ -6,7 +6,6 @@ import (
 	"io"
 	"slices"
 	"strings"
-	"time"
 
 	"github.com/urfave/cli/v2"
 
@@ -122,7 +121,7 @@ func (p *program) certificates(c *cli.Context, do string) error {
 			}
 			out = append(out, a.Report)
 			for _, x := range a.Report.Certs {
-				rows = append(rows, []string{s.Name(id), x.Use, short(x.Issuer), x.NotAfter.Format(time.RFC3339), x.Due.Format(time.RFC3339), strings.Join(x.Hosts, " ")})
+				rows = append(rows, []string{s.Name(id), x.Use, short(x.Issuer), stamp(x.NotAfter), stamp(x.Due), strings.Join(x.Hosts, " ")})
 			}
 		}
 		if err := emit(c, out, func(w io.Writer) {

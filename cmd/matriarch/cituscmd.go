@@ -24,9 +24,12 @@ func (p *program) citusVerb() *cli.Command {
 		Subcommands: []*cli.Command{
 			{
 				Name: "status", Usage: "compare the metadata of every node with what is wanted",
-				Description: "Exit code 1 when a node does not answer or anything differs.\nExample:\n   matriarch citus status --database app",
-				Flags:       []cli.Flag{databaseFlag()},
-				Action:      p.onCitus(0, p.citusStatus),
+				Description: "Says for each database whether pg_dist_node is right, and shows its rows.\nExample:\n   matriarch citus status --database app",
+				Flags: []cli.Flag{
+					databaseFlag(), columnsFlag(citusColumns.Names()),
+					&cli.BoolFlag{Name: "check", Usage: "exit with 1 if a node does not answer or anything differs"},
+				},
+				Action: p.onCitus(0, p.citusStatus),
 			},
 			{
 				Name: "rebalance", Usage: "spread shards over the groups",

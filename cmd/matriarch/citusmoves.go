@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"fmt"
 	"io"
 	"os"
@@ -10,11 +11,12 @@ import (
 	"time"
 
 	"github.com/urfave/cli/v2"
-	"golang.org/x/term"
 
 	"matriarch/citus"
 	"matriarch/fsm"
 	"matriarch/internal/admin"
+	"matriarch/internal/progress"
+	"matriarch/internal/tty"
 )
 
 func (p *program) citusRebalance(c *cli.Context, cl cluster, _ fsm.GroupID) error {
@@ -92,7 +94,7 @@ func (p *program) started(c *cli.Context, cl cluster, answers []admin.CitusAnswe
 			}
 		}
 		if len(jobs) > 0 && !watch {
-			fmt.Fprintln(p.out, "watch it with 'matriarch citus rebalance --watch', cancel it with 'matriarch citus rebalance --stop'")
+			stdout(c).Linef("watch it with 'matriarch citus rebalance --watch', cancel it with 'matriarch citus rebalance --stop'")
 		}
 	} else if !watch {
 		if err := emit(c, answers, nil); err != nil {
@@ -127,7 +129,10 @@ func activeJobs(c *cli.Context, cl cluster) map[string]int64 {
 func (p *program) watchMoves(c *cli.Context, cl cluster, jobs map[string]int64) error {
 	ctx, stop := signal.NotifyContext(c.Context, os.Interrupt, syscall.SIGTERM)
 	defer stop()
-	show := newCanvas(p.out, c.String("output") == "table")
+	show, meters := tty.NewLive(io.Discard), meters{}
+	if c.String("output") == "table" {
+		show = tty.NewLive(p.out)
+	}
 	t := time.NewTicker(time.Duration(c.Float64("interval") * float64(time.Second)))
 	defer t.Stop()
 	for {
@@ -140,9 +145,9 @@ func (p *program) watchMoves(c *cli.Context, cl cluster, jobs map[string]int64) 
 		case ctx.Err() != nil:
 			return fmt.Errorf("%s: not finished; it goes on without you: 'matriarch citus rebalance --watch' shows it again", c.Command.Name)
 		case err != nil:
-			show.draw(fmt.Sprintf("no progress to be seen just now, asking again: %v\n", err))
+			show.Show(step("progress unknown, asking again", err.Error()))
 		default:
-			show.draw(progressText(answers))
+			show.Show(meters.moves(p.now(), answers)...)
 			if ended(answers, jobs) {
 				return p.endOfMoves(c, answers)
 			}
@@ -191,34 +196,6 @@ func (p *program) endOfMoves(c *cli.Context, answers []admin.CitusAnswer) error 
 	return nil
 }
 
-// canvas shows a picture that changes: on a terminal in its place, elsewhere one below the other.
-type canvas struct {
-	w    io.Writer
-	tty  bool
-	on   bool
-	last string
-}
-
-func newCanvas(w io.Writer, on bool) *canvas {
-	return &canvas{w: w, on: on, tty: terminal(w)}
-}
-
-func terminal(w io.Writer) bool {
-	f, ok := w.(*os.File)
-	return ok && term.IsTerminal(int(f.Fd()))
-}
-
-func (v *canvas) draw(text string) {
-	if !v.on || text == v.last {
-		return
-	}
-	if n := strings.Count(v.last, "\n"); v.tty && n > 0 {
-		fmt.Fprintf(v.w, "\x1b[%dA\x1b[J", n)
-	}
-	fmt.Fprint(v.w, text)
-	v.last = text
-}
-
 func renderPlan(w io.Writer, answers []admin.CitusAnswer) {
 	for _, a := range answers {
 		if len(a.Moves) == 0 {
@@ -235,41 +212,53 @@ func renderPlan(w io.Writer, answers []admin.CitusAnswer) {
 	}
 }
 
-const barWidth = 30
+// step is a progress line without figures.
+func step(name, what string) tty.Task {
+	return tty.Task{Name: name, Figures: progress.Figures{What: what}}
+}
 
-// progressText is one line with a bar for each database, and one for each shard on its way.
-func progressText(answers []admin.CitusAnswer) string {
-	var b strings.Builder
+// meters measure jobs and shards by their names: Citus tells only sizes.
+type meters map[string]progress.Meter
+
+func (ms meters) measure(now time.Time, name string, done, total int64) progress.Figures {
+	m := ms[name]
+	f := m.Measure(now, progress.Figures{Done: done, Total: total})
+	ms[name] = m
+	return f
+}
+
+// moves is a line for each database, and one for each shard on its way.
+func (ms meters) moves(now time.Time, answers []admin.CitusAnswer) (out []tty.Task) {
 	for _, a := range answers {
 		j := a.Progress.Job
 		if j == nil {
-			fmt.Fprintf(&b, "%s: nothing is under way\n", a.Database)
+			out = append(out, step(a.Database, "nothing is under way"))
 			continue
 		}
 		did, all := j.Done()
-		part := float64(did)
+		part, job := float64(did), len(out)
+		out = append(out, step(a.Database, fmt.Sprintf("job %d %s, %d of %d moves done", j.ID, j.State, did, all)))
+		var copied citus.Move
 		for _, m := range a.Progress.Moves {
-			if m.State == "moving" {
-				part += share(m)
+			if m.State != "moving" {
+				continue
 			}
+			name := fmt.Sprintf("  %s %d", m.Table, m.Shard)
+			f := ms.measure(now, a.Database+name, m.Copied, m.Bytes)
+			f.What = strings.ToLower(cmp.Or(m.Detail, m.State)) + " to " + m.To.String()
+			out = append(out, tty.Task{Name: name, Figures: f})
+			copied.Copied, copied.Bytes = copied.Copied+m.Copied, copied.Bytes+m.Bytes
 		}
-		whole := 1.0
-		if all > 0 {
-			whole = min(part/float64(all), 1)
-		}
-		full := int(whole * barWidth)
-		fmt.Fprintf(&b, "%s: job %d %-9s [%s%s] %3.0f %%, %d of %d moves\n", a.Database, j.ID, j.State,
-			strings.Repeat("#", full), strings.Repeat(".", barWidth-full), whole*100, did, all)
-		for _, m := range a.Progress.Moves {
-			if m.State != "done" {
-				b.WriteString("  " + moveText(m) + "\n")
-			}
+		// Citus does not tell the sizes of moves that have not begun, so all count alike. One move may copy many colocated shards.
+		const unit = 1 << 20
+		if part += share(copied) * float64(max(j.Tasks["running"], 1)); j.Active() {
+			out[job].Left = ms.measure(now, a.Database, int64(part*unit), int64(all)*unit).Left
 		}
 		for _, e := range j.Errors {
-			fmt.Fprintf(&b, "  ! %s\n", strings.Join(strings.Fields(e), " "))
+			out = append(out, step("  error", strings.Join(strings.Fields(e), " ")))
 		}
 	}
-	return b.String()
+	return out
 }
 
 func share(m citus.Move) float64 {
@@ -277,15 +266,4 @@ func share(m citus.Move) float64 {
 		return 0
 	}
 	return min(float64(m.Copied)/float64(m.Bytes), 1)
-}
-
-func moveText(m citus.Move) string {
-	out := fmt.Sprintf("%s shard %d, %s -> %s: %s", m.Table, m.Shard, m.From, m.To, m.State)
-	if m.State == "moving" {
-		out += fmt.Sprintf(", %s of %s", size(m.Copied), size(m.Bytes))
-	}
-	if m.Detail != "" {
-		out += ", " + m.Detail
-	}
-	return out
 }

@@ -12,6 +12,7 @@ import (
 	"matriarch/citus"
 	"matriarch/fsm"
 	"matriarch/internal/admin"
+	"matriarch/internal/tty"
 )
 
 func (p *program) citusStatus(c *cli.Context, cl cluster, _ fsm.GroupID) error {
@@ -25,33 +26,53 @@ func (p *program) citusStatus(c *cli.Context, cl cluster, _ fsm.GroupID) error {
 		all = append(all, *a.Status)
 		right = right && a.Status.Right()
 	}
-	err = emit(c, all, func(w io.Writer) {
+	err = emit(c, all, func(out io.Writer) {
+		w := tty.Of(out)
+		for _, d := range all {
+			if d.Right() {
+				w.Linef("Database %s: the Citus metadata is right on every node", d.Database)
+			} else {
+				w.Item(tty.Yellow, "! ", fmt.Sprintf("Database %s: the Citus metadata is not right", d.Database))
+			}
+			renderDifferences(w, d)
+		}
 		var prepared []citus.Prepared
 		for _, d := range all {
-			renderDatabase(w, d)
 			prepared = citus.MergePrepared(prepared, d.Prepared)
 		}
 		for _, x := range prepared {
-			fmt.Fprintf(w, "- %s\n", x)
+			w.Item(tty.Plain, "- ", x.String())
+		}
+		for _, d := range all {
+			renderDatabase(w, d, columns(c))
 		}
 		if len(all) == 0 {
-			fmt.Fprintln(w, "No database is listed: 'matriarch config set databases=...' names those of which the metadata is kept.")
+			w.Linef("No database is listed: 'matriarch config set databases=...' names those of which the metadata is kept.")
 		}
 	})
-	if err == nil && !right {
+	if err == nil && !right && c.Bool("check") {
 		err = errSaid
 	}
 	return err
 }
 
-var citusHeader = []string{"Group", "Role", "Wanted", "Node ID", "On the coordinator", "Other copies", "Synced", "Shards", "Pool"}
+// citusColumns are in the order of databaseRow's cells.
+var citusColumns = tty.Columns[[]string]{
+	{Header: "Group", Right: true, Cell: cell(0)},
+	{Header: "Role", Cell: cell(1)},
+	{Header: "Wanted", Cell: cell(2)},
+	{Header: "Node ID", From: 120, Right: true, Cell: cell(3)},
+	{Header: "On coordinator", Cell: cell(4)},
+	{Header: "Other copies", Cell: cell(5)},
+	{Header: "Synced", From: 120, Cell: cell(6)},
+	{Header: "Shards", From: 120, Cell: cell(7)},
+	{Header: "Pool", From: 200, Cell: cell(8)},
+}
+
+func cell(i int) func([]string) string { return func(cells []string) string { return cells[i] } }
 
 // renderDatabase has a line for every row that is wanted or there.
-func renderDatabase(w io.Writer, d citus.DatabaseStatus) {
-	verdict := "right on every node"
-	if !d.Right() {
-		verdict = "not right"
-	}
+func renderDatabase(w tty.Stream, d citus.DatabaseStatus, columns []string) {
 	first := copyOf(d, 0)
 	seen := map[int]bool{}
 	var rows [][]string
@@ -70,20 +91,33 @@ func renderDatabase(w io.Writer, d citus.DatabaseStatus) {
 		y, _ := strconv.Atoi(b[0])
 		return x - y
 	})
-	grid(w, fmt.Sprintf("Database %s: %s", d.Database, verdict), citusHeader, rows, 0, "Node ID")
+	w.Linef("\npg_dist_node in %s:", d.Database)
+	if t := citusColumns.Pick(columns, w.Width).Table(rows...); w.Width > 0 {
+		w.Table(t)
+	} else {
+		w.Grid("", t, slices.Index(t.Header, "Group"))
+	}
+}
+
+func renderDifferences(w tty.Stream, d citus.DatabaseStatus) {
 	for _, n := range d.Nodes {
 		if n.Error != "" {
-			fmt.Fprintf(w, "! group %d at %s: %s\n", n.Group, n.Addr, n.Error)
+			w.Item(tty.Yellow, "  ! ", fmt.Sprintf("group %d at %s: %s", n.Group, n.Addr, n.Error))
+		}
+		for _, r := range n.Rows {
+			if n.Group == 0 && r.HasMetadata && !r.Synced {
+				w.Item(tty.Plain, "  - ", fmt.Sprintf("group %d: Citus has not synced its metadata yet", r.Group))
+			}
 		}
 	}
 	for _, x := range d.Problems {
-		fmt.Fprintf(w, "! %s\n", x)
+		w.Item(tty.Yellow, "  ! ", x)
 	}
 	for _, x := range d.Waits {
-		fmt.Fprintf(w, "- %s\n", x)
+		w.Item(tty.Plain, "  - ", x)
 	}
 	for _, x := range d.Differences {
-		fmt.Fprintf(w, "- to be put right: %s\n", x)
+		w.Item(tty.Plain, "  - ", "to be put right: "+x)
 	}
 }
 

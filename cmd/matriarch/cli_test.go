@@ -245,7 +245,7 @@ func invoke(t *testing.T, f *fake, typed string, args ...string) outcome {
 	t.Setenv("MATRIARCH_CONFIG", host(t))
 	var out, errOut bytes.Buffer
 	p := &program{
-		in: strings.NewReader(typed), out: &out, err: &errOut, now: func() time.Time { return viewtest.Now },
+		in: strings.NewReader(typed), out: &out, err: &errOut, now: viewtest.Now.Local,
 		open: func(config.Config) (cluster, error) { return f, nil },
 		enter: func(a *access) (cluster, error) {
 			errOut.WriteString("asked as " + a.User + "\n")
@@ -535,7 +535,7 @@ func TestDemoTable(t *testing.T) {
 }
 
 func TestSize(t *testing.T) {
-	for n, want := range map[int64]string{0: "0", 1: "1 B", 1023: "1023 B", 1024: "1 kB", 1 << 20: "1.0 MB", 16 << 20: "16.0 MB", 3 << 30: "3.0 GB"} {
+	for n, want := range map[int64]string{0: "0 B", 1: "1 B", 1023: "1023 B", 1024: "1 kB", 1 << 20: "1.0 MB", 16 << 20: "16.0 MB", 3 << 30: "3.0 GB"} {
 		if got := size(n); got != want {
 			t.Errorf("%d: %s", n, got)
 		}

@@ -4,17 +4,20 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 
 	"github.com/urfave/cli/v2"
 
+	"matriarch/fsm"
 	"matriarch/internal/clidoc"
+	"matriarch/internal/identity"
 	"matriarch/internal/version"
 )
 
 func (p *program) completionVerb() *cli.Command {
 	return &cli.Command{
-		Name: "completion", Usage: "print what makes a shell complete verbs and flags", ArgsUsage: strings.Join(clidoc.Shells(), "|"), Category: "Look",
+		Name: "completion", Usage: "print what makes a shell complete verbs, flags, nodes and groups", ArgsUsage: strings.Join(clidoc.Shells(), "|"), Category: "Look",
 		Description: "The packages install it already.\nExample:\n   matriarch completion bash > /etc/bash_completion.d/matriarch",
 		Action: func(c *cli.Context) error {
 			args, err := arguments(c, "SHELL")
@@ -45,6 +48,33 @@ func (p *program) manpagesVerb() *cli.Command {
 				if err := os.WriteFile(filepath.Join(args[0], name), page, 0o644); err != nil { //nolint:gosec // for everybody to read
 					return fmt.Errorf("write man pages: %w", err)
 				}
+			}
+			return nil
+		},
+	}
+}
+
+// namesVerb is for the completion scripts. It asks no node, and is silent where it may not read: a shell must neither hang nor complain.
+func namesVerb() *cli.Command {
+	return &cli.Command{
+		Name: "names", Usage: "print the nodes or groups that this host knows", ArgsUsage: "nodes|groups", Category: "Look", Hidden: true,
+		Description: "Example:\n   matriarch names nodes",
+		Action: func(c *cli.Context) error {
+			var peers []identity.Peer
+			if cfg, err := loadConfig(c); err == nil && !c.IsSet("context") {
+				peers, _ = identity.Dir(cfg.StateDir).Peers()
+			}
+			var names []string
+			for _, p := range peers {
+				if c.Args().First() == "nodes" {
+					names = append(names, p.Name)
+				} else if p.Group != fsm.NoGroup {
+					names = append(names, fmt.Sprint(p.Group))
+				}
+			}
+			slices.Sort(names)
+			for _, name := range slices.Compact(names) {
+				fmt.Fprintln(c.App.Writer, name)
 			}
 			return nil
 		},

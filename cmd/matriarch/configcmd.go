@@ -61,7 +61,7 @@ func settingsHelp() string {
 	var b strings.Builder
 	b.WriteString("The keys:\n")
 	for _, s := range admin.ClusterSettings() {
-		fmt.Fprintf(&b, "   %-20s %s\n", s.Key, s.Help)
+		fmt.Fprintf(&b, "   %-24s  %s\n", s.Key, s.Help)
 	}
 	return b.String()
 }

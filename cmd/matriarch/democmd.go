@@ -10,11 +10,11 @@ import (
 	"path/filepath"
 	"strconv"
 	"syscall"
-	"time"
 
 	"github.com/urfave/cli/v2"
 
 	"matriarch/internal/demo"
+	"matriarch/internal/tty"
 	"matriarch/internal/view"
 )
 
@@ -124,7 +124,7 @@ func (p *program) demo(c *cli.Context, do func(context.Context, *demo.Demo) erro
 	}
 	d := demo.New(demo.Config{
 		Dir: dir, Exe: exe, PGBin: c.String("pg-bin"), Out: out,
-		List: func(w io.Writer, f view.Cluster) { renderList(w, f, time.Now()) },
+		List: func(w io.Writer, f view.Cluster) { renderList(tty.Of(w).Colored(c.String("color")), f) },
 	})
 	ctx, stop := signal.NotifyContext(c.Context, os.Interrupt, syscall.SIGTERM)
 	defer stop()

@@ -1,21 +1,25 @@
 package main
 
 import (
+	"cmp"
 	"fmt"
 	"io"
+	"slices"
 	"time"
 
 	"github.com/urfave/cli/v2"
 
 	"matriarch/fsm"
+	"matriarch/fsm/decide"
 	"matriarch/internal/agent"
 	"matriarch/internal/leader"
+	"matriarch/internal/tty"
 	"matriarch/internal/view"
 )
 
 func (p *program) explainVerb() *cli.Command {
 	return &cli.Command{
-		Name: "explain", Usage: "say which rule holds for a node or group, with its numbers", ArgsUsage: "[NODE]", Category: "Look",
+		Name: "explain", Usage: "say what a node or group does, and why", ArgsUsage: "[NODE]", Category: "Look",
 		Description: "Every decision is the first matching rule of a table. This shows the one that holds now, why, and the last ones before it.\n" +
 			"Without a node: this one.\nExample:\n   matriarch explain work1-2\n   matriarch explain --group 1",
 		Flags: []cli.Flag{groupFlag("explain what the leader does about group")},
@@ -47,6 +51,8 @@ func (p *program) explainVerb() *cli.Command {
 // explanation is why something is as it is.
 type explanation struct {
 	Subject   string           `json:"subject"`
+	Answer    string           `json:"answer"`
+	IfLost    string           `json:"if_lost,omitempty"` // what would follow if the group's primary failed now
 	Rule      string           `json:"rule"`
 	Name      string           `json:"name"`
 	Reason    string           `json:"reason"`
@@ -56,6 +62,7 @@ type explanation struct {
 	History   []fsm.History    `json:"history,omitempty"`   // of a group, oldest first
 	Lease     *fsm.Lease       `json:"lease,omitempty"`
 	Sync      *fsm.Sync        `json:"sync,omitempty"`
+	Findings  []view.Trouble   `json:"findings,omitempty"` // of a group
 }
 
 func explainNode(c *cli.Context, cl cluster, st view.Status, name string) error {
@@ -80,56 +87,104 @@ func nodeExplanation(n fsm.Node, own view.Status) (explanation, error) {
 	if self == nil {
 		return explanation{}, fmt.Errorf("explain %s: it has decided nothing yet", n.Name)
 	}
-	return explanation{Subject: n.Name, Rule: self.Rule, Name: self.Name, Reason: self.Reason, Without: self.Report.Without, Since: self.Since, Decisions: self.Past}, nil
+	return explanation{Subject: n.Name, Answer: nodeAnswer(n, own), Rule: self.Rule, Name: self.Name, Reason: self.Reason, Without: self.Report.Without, Since: self.Since, Decisions: self.Past}, nil
 }
 
 const shownHistory = 15
 
+func nodeAnswer(n fsm.Node, own view.Status) string {
+	r := own.Self.Report
+	switch writable, why := own.Writable(); {
+	case n.Arbiter():
+		return n.Name + " is an arbiter: it only votes."
+	case writable:
+		return fmt.Sprintf("%s is the primary of group %d.", n.Name, n.Group)
+	case r.Role == "primary":
+		return fmt.Sprintf("%s takes no writes: %s.", n.Name, why)
+	case r.State == "streaming":
+		return fmt.Sprintf("%s is a streaming standby of group %d.", n.Name, n.Group)
+	}
+	return fmt.Sprintf("%s of group %d does not stream: %s.", n.Name, n.Group, cmp.Or(agent.Progress(r).String(), r.State))
+}
+
 func explainGroup(c *cli.Context, st view.Status) error {
-	e, err := groupExplanation(st, fsm.GroupID(c.Int("group")))
-	if err != nil {
+	f := view.NewCluster(st)
+	if err := onlyGroup(c, &f); err != nil {
 		return err
 	}
-	return emit(c, e, func(w io.Writer) { renderGroup(w, e) })
+	e := groupExplanation(st, f, f.Groups[0])
+	return emit(c, e, func(w io.Writer) { renderExplanation(w, e) })
 }
 
 // groupExplanation is what the leader does about a group.
-func groupExplanation(st view.Status, id fsm.GroupID) (explanation, error) {
-	g, ok := st.State.Groups[id]
-	if !ok {
-		return explanation{}, fmt.Errorf("there is no group %d: %s", id, groupNames(view.NewCluster(st)))
-	}
-	plan, ok := st.Plans[id]
+func groupExplanation(st view.Status, f view.Cluster, v view.Group) explanation {
+	g, past := st.State.Groups[v.ID], st.State.History[v.ID]
+	plan, ok := st.Plans[g.ID]
 	if !ok {
 		plan = leader.Decision{Rule: "-", Name: "unknown", Reason: "no Raft leader answered, and only the leader decides about groups"}
 	}
-	past := st.State.History[id]
-	return explanation{
-		Subject: fmt.Sprintf("group %d", id), Rule: plan.Rule, Name: plan.Name, Reason: plan.Reason, History: past[max(0, len(past)-shownHistory):], Lease: &g.Lease, Sync: &g.Sync,
-	}, nil
+	e := explanation{
+		Subject: fmt.Sprintf("group %d", g.ID), Rule: plan.Rule, Name: plan.Name, Reason: plan.Reason, History: past[max(0, len(past)-shownHistory):], Lease: &g.Lease, Sync: &g.Sync,
+		Findings: slices.DeleteFunc(slices.Clone(f.Findings), func(t view.Trouble) bool { return t.Group != g.ID || t.Grade == view.Note }),
+	}
+	switch {
+	case f.Summary.Old:
+		e.Answer = fmt.Sprintf("Whether group %d takes writes is not known: this picture is old.", g.ID)
+	case takesWrites(f, v):
+		e.Answer = fmt.Sprintf("Group %d: %s takes writes.", g.ID, v.Primary)
+		if st.Raft.Leads {
+			e.IfLost = ifLost(st, g, v)
+		}
+	default:
+		e.Answer = fmt.Sprintf("Group %d takes no writes.", g.ID)
+	}
+	for _, text := range underWay(f, v) {
+		e.Answer += "\nOperation: " + text + "."
+	}
+	return e
 }
 
-func renderGroup(w io.Writer, e explanation) {
-	renderExplanation(w, e)
-	for _, h := range e.History {
-		fmt.Fprintf(w, "  %s  %-11s %s\n", h.At.Format(stamp), h.Kind, h.Text)
+// ifLost says which node would take over from the primary, and when.
+func ifLost(st view.Status, g fsm.Group, v view.Group) string {
+	to, err := decide.Fit(st.State, g, "", st.Heard)
+	switch {
+	case g.Paused || g.Maintenance != nil:
+		return "no node would take over: automatic failover is " + automaticText(v)
+	case err != nil:
+		return "no standby is ready to take over: " + err.Error()
+	case v.Early == "yes":
+		return st.State.Name(to) + " would take over in about 2 s"
 	}
+	return fmt.Sprintf("%s would take over when the lease ends, in about %s", st.State.Name(to), view.Span(g.Lease.TTL))
 }
 
-const stamp = "2006-01-02 15:04:05.000"
+// shownEarlier keeps the answer on a terminal's screen.
+const shownEarlier = 5
 
-func renderExplanation(w io.Writer, e explanation) {
-	fmt.Fprintf(w, "%s: %s %s\n  %s\n", e.Subject, e.Rule, e.Name, e.Reason)
-	if e.Without != "" {
-		fmt.Fprintf(w, "  %s\n", e.Without)
-	}
+func renderExplanation(out io.Writer, e explanation) {
+	w := tty.Of(out)
+	w.Linef("%s", e.Answer)
+	w.Item(tty.Plain, "If it failed now: ", e.IfLost)
+	renderTroubles(w, view.Cluster{Findings: e.Findings}, true)
+	w.Item(tty.Yellow, "! ", e.Without)
+	w.Item(tty.Plain, "Rule ", fmt.Sprintf("%s %s: %s", e.Rule, e.Name, localTimes(e.Reason)))
 	if !e.Since.IsZero() {
-		fmt.Fprintf(w, "  since %s\n", e.Since.Format(stamp))
+		w.Linef("     since %s", stamp(e.Since))
 	}
-	if len(e.Decisions) > 0 || len(e.History) > 0 {
-		fmt.Fprintln(w, "before, oldest first:")
-	}
+	var earlier []tty.Row
 	for _, d := range e.Decisions {
-		fmt.Fprintf(w, "  %s  %s %s: %s\n", d.At.Format(stamp), d.Rule, d.Name, d.Reason)
+		earlier = append(earlier, tty.Row{Sign: stamp(d.At), Text: fmt.Sprintf("%s %s: %s", d.Rule, d.Name, d.Reason)})
+	}
+	for _, h := range e.History {
+		earlier = append(earlier, tty.Row{Sign: stamp(h.At), Text: h.Kind + ": " + h.Text})
+	}
+	if n := len(earlier); w.Width > 0 && n > shownEarlier {
+		w.Linef("\nEarlier (the last %d; '| less' shows %d):", shownEarlier, n)
+		earlier = earlier[n-shownEarlier:]
+	} else if n > 0 {
+		w.Linef("\nEarlier:")
+	}
+	for _, r := range earlier {
+		w.Item(tty.Plain, r.Sign+"  ", localTimes(r.Text))
 	}
 }

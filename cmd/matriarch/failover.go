@@ -60,7 +60,11 @@ func (p *program) failover(c *cli.Context, cl cluster) error {
 	if err != nil {
 		return err
 	}
-	if err := p.confirm(c, "yes", failoverQuestion(c, st, g, to)); err != nil {
+	word := "yes"
+	if c.Bool("trust") || c.Bool("accept-data-loss") { // habit must not give commits up
+		word = st.State.Name(to)
+	}
+	if err := p.confirm(c, word, failoverQuestion(c, st, g, to)); err != nil {
 		return err
 	}
 	op := fsm.Operation{ID: uuid.NewString(), Kind: "failover", To: to, Trust: c.Bool("trust"), AcceptLoss: c.Bool("accept-data-loss"), By: operator(), At: p.now().UTC().Truncate(time.Millisecond)}
@@ -146,14 +150,12 @@ func bestStandby(ctx context.Context, cl cluster, id fsm.GroupID) (to fsm.NodeID
 
 func failoverQuestion(c *cli.Context, st view.Status, g fsm.Group, to fsm.NodeID) string {
 	var b strings.Builder
-	fmt.Fprintf(&b, "Group %d fails over", g.ID)
+	b.WriteString(handOverText(st, g, to) + "\n")
 	if g.Held() {
-		fmt.Fprintf(&b, " from %s", st.State.Name(g.Lease.Holder))
+		fmt.Fprintf(&b, "Open transactions end with an error. Clients wait about 2 s, or up to %s more if %s does not answer.", view.Span(g.Lease.TTL), st.State.Name(g.Lease.Holder))
+	} else {
+		b.WriteString("Clients can write again as soon as the new primary has replayed its WAL.")
 	}
-	if to != "" {
-		fmt.Fprintf(&b, " to %s", st.State.Name(to))
-	}
-	b.WriteString(": open transactions end with an error.")
 	if c.Bool("trust") {
 		fmt.Fprintf(&b, " Commits that %s does not have are given up.", st.State.Name(to))
 	}

@@ -1,25 +1,35 @@
 package main
 
 import (
+	"cmp"
+	"fmt"
 	"io"
 	"slices"
-	"strconv"
+	"strings"
 	"time"
 
 	"github.com/urfave/cli/v2"
 
 	"matriarch/fsm"
+	"matriarch/internal/tty"
 	"matriarch/internal/view"
 )
 
 func (p *program) historyVerb() *cli.Command {
 	return &cli.Command{
-		Name: "history", Usage: "show what happened to the groups", Category: "Look",
-		Description: "Shows grants, promotions, failovers and changes of the synchronous set, oldest first; the last 100 of each group are kept.\nExample:\n   matriarch history --group 1",
-		Flags:       []cli.Flag{groupFlag("only this group")},
+		Name: "history", Usage: "show the changes of primary, or everything that happened", Category: "Look",
+		Description: "Shows a line for each change of primary, oldest first. The cluster keeps the last 100 events of each group.\n" +
+			"JSON and YAML always have every event.\nExample:\n   matriarch history --group 1",
+		Flags: []cli.Flag{
+			groupFlag("only this group"), columnsFlag(changeColumns.Names()),
+			&cli.BoolFlag{Name: "all", Usage: "show every event: leases, promotions, the synchronous set, settings, requests"},
+		},
 		Action: func(c *cli.Context) error {
 			if _, err := arguments(c); err != nil {
 				return err
+			}
+			if c.Bool("all") && c.IsSet("columns") {
+				return usagef(c, "give --all or --columns, not both")
 			}
 			return p.on(c, func(cl cluster) error {
 				st, err := cl.Status(c.Context)
@@ -31,7 +41,13 @@ func (p *program) historyVerb() *cli.Command {
 					return err
 				}
 				lines := historyOf(st.State, f.Groups)
-				return emit(c, lines, func(w io.Writer) { renderHistory(w, lines) })
+				return emit(c, lines, func(w io.Writer) {
+					if s := tty.Of(w); c.Bool("all") {
+						s.Table(eventColumns.Pick(nil, s.Width).Table(lines...))
+					} else {
+						renderChanges(s, changesOf(st.State, f.Groups), f.At, columns(c))
+					}
+				})
 			})
 		},
 	}
@@ -71,10 +87,65 @@ func historyOf(s *fsm.State, groups []view.Group) []historyLine {
 	return out
 }
 
-func renderHistory(w io.Writer, lines []historyLine) {
-	rows := make([][]string, 0, len(lines))
-	for _, l := range lines {
-		rows = append(rows, []string{l.At.Format(stamp), strconv.Itoa(int(l.Group)), l.Kind, l.Node, l.Epoch, timelineText(l.Timeline), l.LSN, l.Text})
+var eventColumns = tty.Columns[historyLine]{
+	{Header: "Time", Cell: func(l historyLine) string { return stamp(l.At) }},
+	{Header: "Group", Right: true, Cell: func(l historyLine) string { return fmt.Sprint(l.Group) }},
+	{Header: "Event", Cell: func(l historyLine) string { return l.Kind }},
+	{Header: "Node", From: 200, Cell: func(l historyLine) string { return l.Node }},
+	{Header: "Epoch", From: 120, Cell: func(l historyLine) string { return l.Epoch }},
+	{Header: "TL", From: 120, Right: true, Cell: func(l historyLine) string { return timelineText(l.Timeline) }},
+	{Header: "LSN", From: 200, Right: true, Cell: func(l historyLine) string { return l.LSN }},
+	{Header: "What", Cell: func(l historyLine) string { return localTimes(l.Text) }},
+}
+
+var changeColumns = tty.Columns[view.Change]{
+	{Header: "Time", Cell: func(c view.Change) string { return stamp(c.At) }},
+	{Header: "Group", Right: true, Cell: func(c view.Change) string { return fmt.Sprint(c.Group) }},
+	{Header: "Kind", Cell: func(c view.Change) string { return c.Kind }},
+	{Header: "Primary", Cell: func(c view.Change) string { return strings.TrimPrefix(c.From+" -> "+cmp.Or(c.To, "?"), " -> ") }},
+	{Header: "No writes", Right: true, Cell: gapText},
+	{Header: "By", From: 120, Cell: func(c view.Change) string { return c.By }},
+	{Header: "TL", From: 120, Right: true, Cell: func(c view.Change) string { return timelineText(c.Timeline) }},
+	{Header: "Epoch", From: 120, Cell: func(c view.Change) string { return c.Epoch }},
+	{Header: "Steps", From: 200, Cell: stepsText},
+}
+
+func gapText(c view.Change) string {
+	switch {
+	case !c.Done:
+		return "not over"
+	case c.Kind == view.First:
+		return ""
 	}
-	grid(w, "", []string{"Time", "Group", "Event", "Node", "Epoch", "TL", "LSN", "What"}, rows, -1, "Group", "TL", "LSN")
+	return cmp.Or(c.Gap(), "unknown")
+}
+
+func stepsText(c view.Change) string {
+	var parts []string
+	for _, s := range c.Steps {
+		if c.Timed {
+			s.Kind += fmt.Sprintf(" %d ms", s.MS)
+		}
+		parts = append(parts, s.Kind)
+	}
+	return strings.Join(parts, ", ")
+}
+
+func changesOf(s *fsm.State, groups []view.Group) []view.Change {
+	return slices.DeleteFunc(view.Changes(s), func(c view.Change) bool {
+		return !slices.ContainsFunc(groups, func(g view.Group) bool { return g.ID == c.Group })
+	})
+}
+
+func renderChanges(w tty.Stream, changes []view.Change, now time.Time, columns []string) {
+	if len(changes) == 0 {
+		w.Linef("The history has no change of primary. 'matriarch history --all' shows every event.")
+		return
+	}
+	last := changes[len(changes)-1]
+	if last.By != "" {
+		last.Kind += " by " + last.By
+	}
+	w.Linef("Last change of primary: %s ago in group %d (%s).\n", ago(now, last.At), last.Group, last.Kind)
+	w.Table(changeColumns.Pick(columns, w.Width).Table(changes...))
 }

@@ -18,7 +18,7 @@ import (
 )
 
 func yesFlag() cli.Flag {
-	return &cli.BoolFlag{Name: "yes", Aliases: []string{"y"}, Usage: "do not ask"}
+	return &cli.BoolFlag{Name: "yes", Aliases: []string{"y"}, Usage: "answer the question with yes; nothing else changes"}
 }
 
 // drainWait is how long a standby may take to get out of the synchronous set.

@@ -1,21 +1,18 @@
 package main
 
 import (
-	"context"
 	"fmt"
 	"io"
 	"maps"
-	"os"
-	"os/signal"
 	"slices"
 	"strconv"
 	"strings"
-	"syscall"
 	"time"
 
 	"github.com/urfave/cli/v2"
 
 	"matriarch/fsm"
+	"matriarch/internal/progress"
 	"matriarch/internal/view"
 )
 
@@ -26,10 +23,12 @@ func groupFlag(usage string) *cli.IntFlag {
 func (p *program) listVerb() *cli.Command {
 	return &cli.Command{
 		Name: "list", Usage: "show all members with role, state and lag", Category: "Look",
-		Description: "Shows the whole formation as the Raft leader knows it, or as any node knows it when there is none.\nExample:\n   matriarch list --watch\n   matriarch list --group 1 --output json",
+		Description: "Shows the cluster as the Raft leader knows it, or as any node knows it when there is none.\n" +
+			"A terminal shows more columns from a width of 120, and of 200. A pipe gets the full table.\n" +
+			"Example:\n   matriarch list --watch\n   matriarch list --group 1 --output json",
 		Flags: []cli.Flag{
-			groupFlag("only this group"),
-			&cli.BoolFlag{Name: "watch", Aliases: []string{"W"}, Usage: "show it again and again until Ctrl-C"},
+			groupFlag("only this group"), columnsFlag(memberColumns.Names()),
+			&cli.BoolFlag{Name: "watch", Aliases: []string{"W"}, Usage: "keep it current on the whole screen, until q; in a pipe, print a line for each change"},
 			&cli.Float64Flag{Name: "interval", Aliases: []string{"w"}, Usage: "watch, every so many `SECONDS`", Value: 2},
 		},
 		Action: func(c *cli.Context) error {
@@ -46,54 +45,27 @@ func (p *program) list(c *cli.Context) error {
 	if every < 100*time.Millisecond || every > time.Hour {
 		return usagef(c, "interval %v must be 0.1 to 3600 seconds", c.Float64("interval"))
 	}
-	return p.on(c, func(cl cluster) error {
-		show := func(ctx context.Context) error {
-			st, err := cl.Cluster(ctx)
-			if err != nil {
-				return err
-			}
-			f := view.NewCluster(st)
-			if err := onlyGroup(c, &f); err != nil {
-				return err
-			}
-			return emit(c, f, func(w io.Writer) { renderList(w, f, p.now()) })
-		}
-		if !c.Bool("watch") && !c.IsSet("interval") {
-			return show(c.Context)
-		}
-		ctx, stop := signal.NotifyContext(c.Context, os.Interrupt, syscall.SIGTERM)
-		defer stop()
-		return repeat(ctx, every, func() {
-			if c.String("output") == "table" && terminal(p.out) {
-				fmt.Fprint(p.out, "\x1b[2J\x1b[H")
-			}
-			if err := show(ctx); err != nil && ctx.Err() == nil {
-				fmt.Fprintf(p.err, "matriarch: %v\n", err)
-			}
-		})
-	})
-}
-
-// repeat calls do now and every so often until ctx ends, which is no error.
-func repeat(ctx context.Context, every time.Duration, do func()) error {
-	t := time.NewTicker(every)
-	defer t.Stop()
-	for {
-		do()
-		select {
-		case <-ctx.Done():
-			return nil
-		case <-t.C:
-		}
+	if c.Bool("watch") || c.IsSet("interval") {
+		return p.on(c, func(cl cluster) error { return p.watch(c, cl, every) })
 	}
+	return p.onCluster(c, func(_ cluster, st view.Status) error {
+		f := view.NewCluster(st)
+		if err := onlyGroup(c, &f); err != nil {
+			return err
+		}
+		return emit(c, f, func(w io.Writer) { renderList(w, f, columns(c)...) })
+	})
 }
 
 // onlyGroup leaves in f what --group asks for.
 func onlyGroup(c *cli.Context, f *view.Cluster) error {
-	want := fsm.GroupID(c.Int("group"))
 	if !c.IsSet("group") {
 		return nil
 	}
+	return keepGroup(f, fsm.GroupID(c.Int("group")))
+}
+
+func keepGroup(f *view.Cluster, want fsm.GroupID) error {
 	if !slices.ContainsFunc(f.Groups, func(g view.Group) bool { return g.ID == want }) {
 		return fmt.Errorf("there is no group %d: %s", want, groupNames(*f))
 	}
@@ -110,47 +82,12 @@ func groupNames(f view.Cluster) string {
 	return "groups are " + strings.Join(ids, ", ")
 }
 
-var listHeader = []string{"Group", "Member", "Host", "Role", "State", "TL", "Receive LSN", "Lag", "Replay LSN", "Lag", "Tags"}
-
-// renderList prints the table and, under it, everything that is not as it should be.
-func renderList(w io.Writer, f view.Cluster, now time.Time) {
-	rows := make([][]string, 0, len(f.Members))
-	for _, m := range f.Members {
-		rows = append(rows, []string{
-			groupNumber(m), m.Name, m.Host, m.Role, stateText(m), timelineText(m.Timeline), m.ReceiveLSN, lagText(m, m.ReceiveLag), m.ReplayLSN,
-			lagText(m, m.ReplayLag), tagText(m.Tags),
-		})
-	}
-	grid(w, "Cluster: "+f.ClusterID, listHeader, rows, 0, "Group", "TL", "Receive LSN", "Lag", "Replay LSN")
-	for _, g := range f.Groups {
-		for _, op := range []*view.OperationView{g.Operation, g.Planned} {
-			if op != nil {
-				fmt.Fprintf(w, "Group %d: %s\n", g.ID, operationText(*op, now))
-			}
-		}
-	}
-	renderTroubles(w, f)
-	fmt.Fprintln(w, raftText(f.Raft))
-	if f.Metadata != nil && f.Metadata.Synced {
-		fmt.Fprintf(w, "Citus metadata: in sync, looked at %s ago\n", ago(now, f.Metadata.At))
-	}
-}
-
-func renderTroubles(w io.Writer, f view.Cluster) {
-	for _, t := range f.Troubles {
-		fmt.Fprintf(w, "! %s\n", t)
-	}
-	for _, n := range f.Notes {
-		fmt.Fprintf(w, "- %s\n", n)
-	}
-}
-
 func raftText(r view.RaftView) string {
 	leader := r.Leader
 	if leader == "" {
 		leader = "none"
 	}
-	out := fmt.Sprintf("Raft: leader %s, term %d, voters %s", leader, r.Term, strings.Join(r.Voters, " "))
+	out := fmt.Sprintf("leader %s, term %d, voters %s", leader, r.Term, strings.Join(r.Voters, " "))
 	if r.SlowestTickMS > 0 {
 		out += fmt.Sprintf(", slowest tick of the last minute %d ms", r.SlowestTickMS)
 	}
@@ -170,7 +107,7 @@ func operationText(op view.OperationView, now time.Time) string {
 		what = "restart of the primary"
 	}
 	if op.Phase == "" && !op.Due.IsZero() {
-		return fmt.Sprintf("%s planned for %s by %s", what, op.Due.Format(time.RFC3339), op.By)
+		return fmt.Sprintf("%s planned for %s by %s", what, stamp(op.Due), op.By)
 	}
 	out := fmt.Sprintf("%s asked for by %s %s ago", what, op.By, ago(now, op.At))
 	if op.Phase != "" {
@@ -184,8 +121,6 @@ func operationText(op view.OperationView, now time.Time) string {
 	}
 	return out
 }
-
-func ago(now, then time.Time) string { return max(now.Sub(then), 0).Round(time.Second).String() }
 
 func stateText(m view.Member) string {
 	text := m.State
@@ -216,7 +151,7 @@ func timelineText(tl fsm.Timeline) string {
 // lagText is empty for a primary and an arbiter, which have none.
 func lagText(m view.Member, n *int64) string {
 	switch {
-	case m.Role == view.RolePrimary || m.Role == view.RoleArbiter:
+	case m.Role == view.RolePrimary || m.Role == wasPrimary || m.Role == view.RoleArbiter:
 		return ""
 	case n == nil:
 		return "unknown"
@@ -224,20 +159,7 @@ func lagText(m view.Member, n *int64) string {
 	return size(*n)
 }
 
-// size rounds bytes for people.
-func size(n int64) string {
-	switch {
-	case n >= 1<<30:
-		return fmt.Sprintf("%.1f GB", float64(n)/(1<<30))
-	case n >= 1<<20:
-		return fmt.Sprintf("%.1f MB", float64(n)/(1<<20))
-	case n >= 1<<10:
-		return fmt.Sprintf("%d kB", n>>10)
-	case n > 0:
-		return fmt.Sprintf("%d B", n)
-	}
-	return "0"
-}
+func size(n int64) string { return progress.Size(n) }
 
 func tagText(tags map[string]any) string {
 	parts := make([]string, 0, len(tags))

@@ -18,6 +18,7 @@ import (
 	"matriarch/internal/config"
 	"matriarch/internal/doctor"
 	"matriarch/internal/identity"
+	"matriarch/internal/tty"
 	"matriarch/internal/view"
 	"matriarch/pgmanager"
 	"matriarch/transport"
@@ -82,11 +83,12 @@ func (p *program) run(ctx context.Context, args []string) int {
 	if code, ok := errors.AsType[exitCode](err); ok {
 		return int(code)
 	}
-	if !errors.Is(err, errSaid) {
-		fmt.Fprintf(p.err, "matriarch: %v\n", err)
-	}
 	if _, ok := errors.AsType[misuse](err); ok {
+		tty.Of(p.err).Linef("matriarch: %v", err)
 		return 2
+	}
+	if !errors.Is(err, errSaid) {
+		tty.Of(p.err).Linef("matriarch: %s", localTimes(err.Error()))
 	}
 	return 1
 }
@@ -125,9 +127,10 @@ func (p *program) app() *cli.App {
 			configFlag(),
 			&cli.StringFlag{Name: "context", Usage: "work as a user on the cluster that 'matriarch login' made known as `NAME`"},
 			&cli.StringFlag{Name: "output", Aliases: []string{"o"}, Usage: "print as table, json or yaml", Value: "table"},
+			&cli.StringFlag{Name: "color", Usage: "`WHEN` to colour troubles: auto, always or never", Value: "auto"},
 		},
 		Commands: []*cli.Command{
-			bootstrapVerb(), joinVerb(), runVerb(), stopVerb(), sentinelVerb(), walVerb(), recoverVerb(), p.uninstallVerb(),
+			namesVerb(), bootstrapVerb(), joinVerb(), runVerb(), stopVerb(), sentinelVerb(), walVerb(), recoverVerb(), p.uninstallVerb(),
 			p.listVerb(), p.topologyVerb(), p.dsnVerb(), p.psqlVerb(), p.reloadVerb(), p.statusVerb(), p.explainVerb(), p.historyVerb(), p.tokenVerb(), p.leaveVerb(), p.removeVerb(), p.failoverVerb(), p.switchoverVerb(), p.restartVerb(), p.maintenanceVerb(), p.reinitVerb(), p.transferVerb(),
 			p.citusVerb(), p.slotsVerb(), p.backupVerb(), p.restoreVerb(), p.certificatesVerb(), p.caVerb(), p.passwordVerb(),
 			p.configVerb(), p.demoVerb(), p.doctorVerb(), p.supportVerb(), p.completionVerb(), p.manpagesVerb(), p.versionVerb(), p.upgradeVerb(), p.snapshotVerb(),
@@ -201,6 +204,7 @@ GLOBAL OPTIONS:
    --config FILE             the node's configuration (default: "` + defaultConfig + `") [$MATRIARCH_CONFIG]
    --context NAME            work as a user on the cluster that 'matriarch login' made known
    --output table|json|yaml  how to print the result (default: "table")
+   --color WHEN              colour troubles: auto, always or never (default: "auto")
 `
 
 func wrongUsage(c *cli.Context, err error, _ bool) error {

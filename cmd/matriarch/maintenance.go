@@ -313,7 +313,7 @@ func maintenanceStatus(c *cli.Context, cl cluster, st view.Status) error {
 			fmt.Fprintln(w, "no group is under maintenance")
 		}
 		for _, m := range out {
-			fmt.Fprintf(w, "group %d is under maintenance since %s, begun by %s, until %s\n%s\n", m.Group, m.Since.Format(time.RFC3339), m.By, m.Until.Format(time.RFC3339), serversText(m.Servers))
+			fmt.Fprintf(w, "group %d is under maintenance since %s, begun by %s, until %s\n%s\n", m.Group, stamp(m.Since), m.By, stamp(m.Until), serversText(m.Servers))
 		}
 	})
 }

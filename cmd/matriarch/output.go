@@ -10,11 +10,11 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/jedib0t/go-pretty/v6/table"
-	"github.com/jedib0t/go-pretty/v6/text"
 	"github.com/urfave/cli/v2"
 	"go.yaml.in/yaml/v3"
 	"golang.org/x/term"
+
+	"matriarch/internal/tty"
 )
 
 // ofHost are the verbs that are about the host that they run on, whatever cluster a person has in mind.
@@ -26,6 +26,9 @@ func checkGlobal(c *cli.Context) error {
 	}
 	if o := c.String("output"); !slices.Contains([]string{"table", "json", "yaml"}, o) {
 		return usagef(c, "output %q must be table, json or yaml", o)
+	}
+	if when := c.String("color"); !slices.Contains([]string{"auto", "always", "never"}, when) {
+		return usagef(c, "color %q must be auto, always or never", when)
 	}
 	return nil
 }
@@ -48,7 +51,7 @@ func emit(c *cli.Context, v any, human func(w io.Writer)) error {
 		return writeYAML(w, v)
 	}
 	b := bufio.NewWriter(w)
-	human(b)
+	human(stdout(c).To(b))
 	return b.Flush()
 }
 
@@ -71,45 +74,56 @@ func writeYAML(w io.Writer, v any) error {
 	return enc.Close()
 }
 
+// oldBooleans stay quoted: readers of YAML 1.1, such as Ansible, take them for true and false.
+var oldBooleans = []string{"yes", "no", "on", "off", "y", "n"}
+
 func plain(n *yaml.Node) {
-	n.Style = 0
+	if !slices.Contains(oldBooleans, strings.ToLower(n.Value)) {
+		n.Style = 0
+	}
 	for _, c := range n.Content {
 		plain(c)
 	}
 }
 
-// grid prints a bordered table. Columns named in right are aligned right.
+// grid prints a table, with borders where they fit. Columns named in right are aligned right.
 func grid(w io.Writer, title string, header []string, rows [][]string, separateBy int, right ...string) {
-	t := table.NewWriter()
-	style := table.StyleDefault
-	style.Format.Header, style.Title.Format = text.FormatDefault, text.FormatDefault
-	t.SetStyle(style)
-	if title != "" {
-		t.SetTitle("%s", title)
+	t := tty.Table{Header: header, Right: right}
+	for _, cells := range rows {
+		t.Rows = append(t.Rows, tty.Row{Cells: cells})
 	}
-	t.AppendHeader(row(header))
-	for i, r := range rows {
-		if separateBy >= 0 && i > 0 && rows[i-1][separateBy] != r[separateBy] {
-			t.AppendSeparator()
-		}
-		t.AppendRow(row(r))
-	}
-	var columns []table.ColumnConfig
-	for i, h := range header {
-		if slices.Contains(right, h) {
-			columns = append(columns, table.ColumnConfig{Number: i + 1, Align: text.AlignRight, AlignHeader: text.AlignRight})
-		}
-	}
-	t.SetColumnConfigs(columns)
-	fmt.Fprintln(w, t.Render())
+	tty.Of(w).Grid(title, t, separateBy)
 }
 
-func row(cells []string) table.Row {
-	out := make(table.Row, 0, len(cells))
-	for _, c := range cells {
-		out = append(out, c)
+// stdout is standard output with its width, and with colour as --color says.
+func stdout(c *cli.Context) tty.Stream { return tty.Of(c.App.Writer).Colored(c.String("color")) }
+
+// columnsFlag lets the user choose among the columns named.
+func columnsFlag(names []string) cli.Flag {
+	return &cli.StringFlag{
+		Name: "columns", Usage: "show this comma-separated `LIST` of columns, whatever the width: " + strings.Join(names, ", "),
+		Action: func(c *cli.Context, _ string) error {
+			for _, name := range columns(c) {
+				if !slices.Contains(names, name) {
+					return usagef(c, "unknown column %q (there are %s)", name, strings.Join(names, ", "))
+				}
+			}
+			return nil
+		},
 	}
-	return out
+}
+
+func columns(c *cli.Context) []string {
+	return strings.Fields(strings.ReplaceAll(strings.ToLower(c.String("columns")), ",", " "))
+}
+
+// The library has one printer of help for the whole process.
+func init() {
+	cli.HelpPrinter = func(w io.Writer, template string, data any) {
+		var b strings.Builder
+		cli.HelpPrinterCustom(&b, template, data, nil)
+		tty.Of(w).Help(strings.ReplaceAll(b.String(), " (default: false)", ""))
+	}
 }
 
 // pairs prints "key: value" lines with the values in one column; empty values are left out.
@@ -121,9 +135,7 @@ func pairs(w io.Writer, kv ...string) {
 		}
 	}
 	for i := 0; i < len(kv); i += 2 {
-		if kv[i+1] != "" {
-			fmt.Fprintf(w, "%-*s  %s\n", width+1, kv[i]+":", kv[i+1])
-		}
+		tty.Of(w).Item(tty.Plain, fmt.Sprintf("%-*s  ", width+1, kv[i]+":"), kv[i+1])
 	}
 }
 
@@ -138,7 +150,8 @@ func (p *program) confirm(c *cli.Context, word, question string) error {
 	if p.context != "" {
 		question = "Context " + p.context + ": " + question
 	}
-	fmt.Fprintf(p.err, "%s\nType %q to go on: ", question, word)
+	tty.Of(p.err).Linef("%s", question)
+	fmt.Fprintf(p.err, "Type %q to go on: ", word)
 	line, err := bufio.NewReader(p.in).ReadString('\n')
 	if err != nil && err != io.EOF {
 		return fmt.Errorf("%s: read the confirmation: %w", c.Command.Name, err)

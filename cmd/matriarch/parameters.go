@@ -307,7 +307,7 @@ func renderJudged(w io.Writer, v judged) {
 	case restart && over:
 		fmt.Fprintln(w, "PostgreSQL restarts there to be rid of it")
 	case v.Trial != "" && !over:
-		fmt.Fprintf(w, "it ends at %s, or with 'matriarch config try --end --node %s'\n", v.Until.Format(time.RFC3339), v.Trial)
+		fmt.Fprintf(w, "it ends at %s, or with 'matriarch config try --end --node %s'\n", stamp(v.Until), v.Trial)
 	case restart:
 		fmt.Fprintln(w, "what takes effect at a restart waits for 'matriarch restart --all --pending'")
 	}

@@ -12,7 +12,6 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"time"
 
 	"github.com/urfave/cli/v2"
 	"go.yaml.in/yaml/v3"
@@ -292,7 +291,7 @@ func (p *program) configHistory(c *cli.Context) error {
 		return emit(c, t.Past, func(w io.Writer) {
 			rows := [][]string{}
 			for _, x := range slices.Backward(t.Past) {
-				rows = append(rows, []string{strconv.FormatUint(x.Revision, 10), x.At.Local().Format(time.DateTime), x.By, st.State.ScopeName(x.Scope), strings.Join(differences(t, x.Revision-1, x.Revision), "\n")})
+				rows = append(rows, []string{strconv.FormatUint(x.Revision, 10), stamp(x.At), x.By, st.State.ScopeName(x.Scope), strings.Join(differences(t, x.Revision-1, x.Revision), "\n")})
 			}
 			grid(w, "", []string{"Revision", "Time", "By", "For", "Change"}, rows, -1, "Revision")
 		})

@@ -91,7 +91,7 @@ func TestSwitchoverIsNotAskedForTwice(t *testing.T) {
 		put  bool
 	}{
 		{"not confirmed", []string{"--group", "1"}, "no\n", 1, "nothing was changed", false},
-		{"forced", []string{"--group", "1", "--force"}, "", 0, "", true},
+		{"forced", []string{"--group", "1", "--force", "--yes"}, "", 0, "", true},
 		{"no group", nil, "", 2, "--group is missing", false},
 		{"a strange group", []string{"--group", "9", "--force"}, "", 1, "there is no group 9", false},
 		{"a strange node", []string{"--group", "1", "--candidate", "x", "--force"}, "", 1, `there is no node "x"`, false},
@@ -120,7 +120,7 @@ func TestSwitchoverGivenUp(t *testing.T) {
 
 func TestSwitchoverPlanned(t *testing.T) {
 	f := newFake()
-	if got := invoke(t, f, "", "switchover", "--group", "1", "--at", "11:30", "--yes"); got.code != 0 || !strings.Contains(got.out, "planned for 2026-03-02T11:30:00Z") {
+	if got := invoke(t, f, "", "switchover", "--group", "1", "--at", "12:30", "--yes"); got.code != 0 || !strings.Contains(got.out, "planned for 2026-03-02 12:30:00 CET") {
 		t.Fatal(got)
 	}
 	op := f.got[0].OperationPut.Operation
@@ -129,7 +129,7 @@ func TestSwitchoverPlanned(t *testing.T) {
 	}
 	f.group(1, func(g *fsm.Group) { g.Planned = &op })
 	list := invoke(t, f, "", "list", "--group", "1")
-	if !strings.Contains(list.out, "Group 1: switchover to the best candidate planned for 2026-03-02T11:30:00Z") {
+	if !strings.Contains(list.out, "Group 1: switchover to the best candidate planned for 2026-03-02 12:30:00 CET") {
 		t.Errorf("list does not show it:\n%s", list.out)
 	}
 	got := invoke(t, f, "", "switchover", "--group", "1", "--cancel")

@@ -8,17 +8,18 @@ import (
 	"strings"
 
 	"matriarch/internal/proxy"
+	"matriarch/internal/tty"
 )
 
 func renderProxy(w io.Writer, listeners []proxy.ListenerStats) {
 	for _, l := range listeners {
-		fmt.Fprintf(w, "  proxy %s at %s: %s\n", l.Kind, l.Addr, strings.Join(proxyCounts(l), ", "))
+		tty.Of(w).Linef("  proxy %s at %s: %s", l.Kind, l.Addr, strings.Join(proxyCounts(l), ", "))
 		for _, s := range l.Servers {
 			draining := ""
 			if s.Draining {
 				draining = ", takes no new ones"
 			}
-			fmt.Fprintf(w, "    to %s at %s: %d sessions%s\n", s.Name, s.Addr, s.Sessions, draining)
+			tty.Of(w).Linef("    to %s at %s: %d sessions%s", s.Name, s.Addr, s.Sessions, draining)
 		}
 	}
 }

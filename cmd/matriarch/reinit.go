@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -13,6 +14,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/admin"
 	"matriarch/internal/agent"
+	"matriarch/internal/tty"
 	"matriarch/internal/view"
 )
 
@@ -58,7 +60,7 @@ func (p *program) reinit(c *cli.Context, cl cluster, name string) error {
 	if err != nil {
 		return fmt.Errorf("reinit %s: %w", n.Name, err)
 	}
-	if err := p.agree(c, fmt.Sprintf("PostgreSQL of %s is stopped, cloned anew from %s, and its data directory set aside.", n.Name, src.Name)); err != nil {
+	if err := p.confirm(c, "yes", fmt.Sprintf("PostgreSQL of %s is stopped, cloned anew from %s, and its data directory set aside.", n.Name, src.Name)); err != nil {
 		return err
 	}
 	before, err := cl.StatusOf(c.Context, n)
@@ -81,7 +83,8 @@ func (p *program) reinit(c *cli.Context, cl cluster, name string) error {
 
 // followClone shows the progress until the node streams again, with another server than before.
 func (p *program) followClone(ctx context.Context, cl cluster, n fsm.Node, before view.Status) error {
-	var shown, why string
+	var why string
+	live := tty.NewLive(p.err)
 	err := admin.Poll(ctx, admin.Often, func() (bool, error) {
 		st, err := cl.StatusOf(ctx, n)
 		if err != nil || st.Self == nil {
@@ -94,14 +97,14 @@ func (p *program) followClone(ctx context.Context, cl cluster, n fsm.Node, befor
 		if why = self.Reason; self.Failed != "" {
 			why = self.Failed
 		}
-		text := self.Report.State + view.Progress(self.Report)
+		task := tty.Task{Name: n.Name, Figures: agent.Progress(self.Report)}
+		task.What = cmp.Or(task.What, self.Report.State)
 		if self.Failed != "" && self.Job == "" {
-			text = self.Failed
+			task = step(n.Name, self.Failed)
 		}
 		same := before.Self != nil && before.Self.Postmaster == self.Postmaster
-		if text != shown && !same {
-			shown = text
-			say(p.err, n.Name, text)
+		if !same {
+			live.Show(task)
 		}
 		if self.Report.State != "streaming" || same {
 			return false, nil

@@ -35,7 +35,7 @@ func (p *program) restartVerb() *cli.Command {
 			&cli.StringFlag{Name: "older-than", Usage: "only servers that run a `VERSION` of PostgreSQL before this one, as after an upgrade of its package"},
 			&cli.StringFlag{Name: "at", Usage: "restart the primary at this `TIME`, as 2026-03-01T03:00:00Z or 03:00 (today or tomorrow, local time)"},
 			&cli.BoolFlag{Name: "cancel", Usage: "drop a restart that is planned"},
-			&cli.BoolFlag{Name: "force", Usage: "do not ask; transactions in the way of the pause are ended instead of refusing"},
+			&cli.BoolFlag{Name: "force", Usage: "end transactions that are in the way, and go on although another server did not start"},
 			&cli.DurationFlag{Name: "wait", Usage: "how long one server may take", Value: 3 * time.Minute},
 			yesFlag(),
 		},
@@ -99,7 +99,7 @@ func (p *program) restart(c *cli.Context, cl cluster) error {
 	if err != nil && !c.Bool("force") {
 		return err
 	}
-	names, err := p.agreeToRestart(c, slices.Concat(standbys, primaries, after))
+	names, err := p.agreeToRestart(c, st.State, due, slices.Concat(standbys, primaries, after))
 	if err != nil {
 		return err
 	}
@@ -160,14 +160,21 @@ func refresh(ctx context.Context, cl cluster, s *fsm.State) {
 }
 
 // agreeToRestart names the servers, if all of them would start again and nobody objects.
-func (p *program) agreeToRestart(c *cli.Context, nodes []fsm.Node) (names []string, err error) {
+func (p *program) agreeToRestart(c *cli.Context, s *fsm.State, due time.Time, nodes []fsm.Node) (names []string, err error) {
+	when, clients := "", "Sessions on a standby end. Commits wait while no other synchronous standby runs."
+	if !due.IsZero() {
+		when = ", at " + stamp(due)
+	}
 	for _, n := range nodes {
+		if g := s.Groups[n.Group]; g.Lease.Holder == n.ID {
+			clients = pauseText(s, g, fsm.Restart, c.Bool("force"))
+		}
 		names = append(names, n.Name)
 		if n.Report.NoStart != "" {
 			return nil, fmt.Errorf("restart: %s: %s; nothing was restarted", n.Name, n.Report.NoStart)
 		}
 	}
-	return names, p.agree(c, fmt.Sprintf("PostgreSQL restarts on %s, one after the other.", strings.Join(names, ", ")))
+	return names, p.confirm(c, "yes", fmt.Sprintf("PostgreSQL restarts on %s%s.\n%s", strings.Join(names, ", then "), when, clients))
 }
 
 // unattended refuses to restart servers that are left to people.

@@ -88,7 +88,7 @@ func viewBackup(file string, b backup, s *fsm.State) snapshotView {
 }
 
 func (v snapshotView) render(w io.Writer) {
-	fmt.Fprintf(w, "%s, made %s by matriarch %s\ncluster %s: incarnation %d, index %d, %d nodes\n", v.File, v.Made.Format(time.RFC3339), v.Version, v.ClusterID, v.Incarnation, v.Index, len(v.Nodes))
+	fmt.Fprintf(w, "%s, made %s by matriarch %s\ncluster %s: incarnation %d, index %d, %d nodes\n", v.File, stamp(v.Made), v.Version, v.ClusterID, v.Incarnation, v.Index, len(v.Nodes))
 	for _, g := range v.Groups {
 		fmt.Fprintf(w, "  group %d: last primary %s, epoch %s, members", g.ID, g.Primary, g.Epoch)
 		for _, m := range g.Members {
@@ -200,7 +200,7 @@ func (p *program) snapshotRestore(c *cli.Context) error {
 	fmt.Fprintf(c.App.Writer, "control plane rebuilt as of %s: %s is the only voter, incarnation %d\n%s"+
 		"1. start it: matriarch run --config %s\n2. make a token: matriarch token create\n"+
 		"3. on every other host: stop matriarch, run the join line it prints with the host's own flags, start matriarch\n",
-		b.Made.Format(time.RFC3339), id.Name, id.Incarnation, aside, c.String("config"))
+		stamp(b.Made), id.Name, id.Incarnation, aside, c.String("config"))
 	return nil
 }
 

@@ -14,22 +14,26 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/agent"
 	"matriarch/internal/proxy"
+	"matriarch/internal/tty"
 	"matriarch/internal/view"
 )
 
 func (p *program) statusVerb() *cli.Command {
 	return &cli.Command{
-		Name: "status", Usage: "show the formation in short, or one node in detail", ArgsUsage: "[NODE]", Category: "Look",
-		Description: "Without a node: is the formation healthy, and if not, why. With one: what that node itself says.\nExample:\n   matriarch status\n   matriarch status work1-2",
+		Name: "status", Usage: "say whether clients can write and what to do, or show one node", ArgsUsage: "[NODE]", Category: "Look",
+		Description: "Without a node: whether clients can write, and each trouble with its next step. With a node: what that node reports.\nExample:\n   matriarch status\n   matriarch status work1-2",
+		Flags:       []cli.Flag{&cli.BoolFlag{Name: "check", Usage: "exit with 1 if a group takes no writes, or if that is not known"}},
 		Action: func(c *cli.Context) error {
 			args, err := arguments(c, "[NODE]")
 			if err != nil {
 				return err
 			}
+			if len(args) > 0 && c.Bool("check") {
+				return usagef(c, "--check is about the cluster: leave the node out")
+			}
 			return p.onCluster(c, func(cl cluster, st view.Status) error {
 				if len(args) == 0 {
-					f := view.NewCluster(st)
-					return emit(c, f, func(w io.Writer) { renderStatus(w, f, st.State) })
+					return clusterStatus(c, st)
 				}
 				return p.statusOf(c, cl, st, args[0])
 			})
@@ -59,7 +63,7 @@ func (p *program) statusOf(c *cli.Context, cl cluster, st view.Status, name stri
 	} else {
 		v.Version, v.Self, v.Raft, v.Proxy = own.Version, own.Self, &own.Raft, own.Proxy
 	}
-	if err := emit(c, v, func(w io.Writer) { renderNode(w, v, st.State) }); err != nil {
+	if err := emit(c, v, func(w io.Writer) { renderNode(tty.Of(w), v, view.NewCluster(st), st.State) }); err != nil {
 		return err
 	}
 	if v.Error != "" {
@@ -90,40 +94,71 @@ func serverNamed(s *fsm.State, name string) (fsm.Node, error) {
 	return n, err
 }
 
-func renderStatus(w io.Writer, f view.Cluster, s *fsm.State) {
-	health := "healthy"
-	if !f.Healthy {
-		health = "not healthy"
+func clusterStatus(c *cli.Context, st view.Status) error {
+	f := view.NewCluster(st)
+	err := emit(c, f, func(w io.Writer) { renderStatus(tty.Of(w), f, st.State) })
+	down := f.Summary.Grade == view.Down || slices.ContainsFunc(f.Groups, func(g view.Group) bool { return !g.Retired && !takesWrites(f, g) })
+	if err == nil && down && c.Bool("check") {
+		return errSaid
 	}
-	pairs(w,
-		"cluster", fmt.Sprintf("%s, incarnation %d", f.ClusterID, f.Incarnation),
-		"formation", fmt.Sprintf("%s: %d nodes in %d groups", health, len(f.Members), len(f.Groups)),
-		"raft", strings.TrimPrefix(raftText(f.Raft), "Raft: "),
-		"answered by", f.AnsweredBy,
-		"lease", s.Cluster.Settings.TTL.String(),
-	)
-	for _, g := range f.Groups {
-		text := groupText(g)
-		if g.Primary != "" {
-			text += ", primary " + g.Primary
-		}
-		fmt.Fprintf(w, "  %s\n", text)
-	}
-	renderTroubles(w, f)
+	return err
 }
 
-func renderNode(w io.Writer, v nodeView, s *fsm.State) {
+func renderStatus(w tty.Stream, f view.Cluster, s *fsm.State) {
+	renderSummary(w, f)
+	if len(f.Findings) > 0 {
+		fmt.Fprintln(w)
+		renderTroubles(w, f, true)
+	}
+	t := tty.Columns[view.Group]{
+		{Header: "Group", Right: true, Cell: func(g view.Group) string { return fmt.Sprint(g.ID) }},
+		{Header: "State", Cell: func(g view.Group) string { text, _ := writesText(f, g); return text }},
+		{Header: "Primary", Cell: func(g view.Group) string { return orNone(g.Primary) }},
+		{Header: "Epoch", From: 120, Cell: func(g view.Group) string { return g.Epoch }},
+		{Header: "Commits wait for", Cell: commitsText},
+		{Header: "Automatic failover", Cell: automaticText},
+		{Header: "Rule", From: 200, Cell: func(g view.Group) string { return g.Rule }},
+	}.Pick(nil, w.Width).Table(f.Groups...)
+	for i, g := range f.Groups {
+		_, t.Rows[i].Style = writesText(f, g)
+	}
+	fmt.Fprintln(w)
+	w.Table(t)
+	renderUnderWay(w, f)
+	fmt.Fprintln(w)
+	renderControl(w, f)
+	w.Item(tty.Plain, "Cluster: ", fmt.Sprintf("%s, incarnation %d, lease %s", f.ClusterID, f.Incarnation, view.Span(s.Cluster.Settings.TTL)))
+}
+
+func commitsText(g view.Group) string {
+	switch {
+	case g.Mode == fsm.Off:
+		return "no standby (asynchronous)"
+	case g.Strict:
+		return g.Sync + ", strict"
+	}
+	return g.Sync
+}
+
+// renderNodeSummary says what the node is, and what is wrong with it.
+func renderNodeSummary(w tty.Stream, v nodeView, f view.Cluster) {
+	w.Item(tty.Plain, v.Member.Name+": ", v.Member.Role+", "+stateText(v.Member))
+	w.Item(tty.Plain, "  ", v.Member.Progress.Line(w.Width-2))
+	w.Item(tty.Yellow, "! ", v.Error)
+	own := slices.DeleteFunc(f.Findings, func(t view.Trouble) bool { return t.Node != v.Member.Name })
+	renderTroubles(w, view.Cluster{Findings: own}, true)
+	fmt.Fprintln(w)
+}
+
+func renderNode(w tty.Stream, v nodeView, f view.Cluster, s *fsm.State) {
+	renderNodeSummary(w, v, f)
 	m := v.Member
 	pairs(w,
 		"node", fmt.Sprintf("%s (%s), version %s", m.Name, m.ID, v.Version),
 		"group", groupNumber(m),
-		"role", m.Role+", "+stateText(m),
 		"postgresql", m.Host, "peers", m.Peer, "api", m.API, "zone", m.Zone, "tags", tagText(m.Tags), "raft", m.Suffrage, "fence", m.Fence,
 		"watchdog", m.Watchdog, "unfit", m.Unfit, "sick", m.Sick,
 	)
-	if v.Error != "" {
-		fmt.Fprintf(w, "! %s\n", v.Error)
-	}
 	if v.Self == nil {
 		return
 	}
@@ -134,7 +169,7 @@ func renderNode(w io.Writer, v nodeView, s *fsm.State) {
 	}
 	pairs(w,
 		"rule", fmt.Sprintf("%s %s: %s", self.Rule, self.Name, self.Reason),
-		"since", self.Since.Format(time.RFC3339),
+		"since", stamp(self.Since),
 		"action", self.Job, "failed", self.Failed, "set aside", strings.Join(self.SetAside, "\n"),
 		"lease", leaseText(self),
 		"failsafe", failsafeText(self.Failsafe, s),
@@ -147,17 +182,14 @@ func renderNode(w io.Writer, v nodeView, s *fsm.State) {
 		if !x.Streaming {
 			state = fmt.Sprintf("missing for %s", x.Missing.Round(time.Second))
 		}
-		fmt.Fprintf(w, "  standby %s: %s\n", s.Name(x.Node), state)
+		w.Linef("  standby %s: %s", s.Name(x.Node), state)
 	}
 	for _, x := range self.Slots {
 		use := "not in use"
 		if x.Active {
 			use = "in use"
 		}
-		fmt.Fprintf(w, "  slot %s (%s, %s): %s, WAL %s, keeps %s\n", x.Name, x.Type, view.SlotKind(s.Groups[m.Group], x.Name), use, orNone(x.WALStatus), size(x.Retained))
-	}
-	if m.Slots != "" {
-		fmt.Fprintf(w, "- %s\n", m.Slots)
+		w.Linef("  slot %s (%s, %s): %s, WAL %s, keeps %s", x.Name, x.Type, view.SlotKind(s.Groups[m.Group], x.Name), use, orNone(x.WALStatus), size(x.Retained))
 	}
 	renderProxy(w, v.Proxy)
 }
@@ -184,7 +216,7 @@ func failsafeText(f *agent.Failsafe, s *fsm.State) string {
 	var parts []string
 	switch {
 	case f.Active:
-		parts = append(parts, "active since "+f.Since.Format(time.RFC3339)+": the primary is up on the words of the members")
+		parts = append(parts, "active since "+stamp(f.Since)+": the primary is up on the words of the members")
 	case f.On:
 		parts = append(parts, fmt.Sprintf("on, %s %s", f.Rule, f.Name))
 	}

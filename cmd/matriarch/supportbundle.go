@@ -132,14 +132,12 @@ func (p *program) formationFiles(st view.Status, files map[string]string) {
 	files["formation/state.json"] = indented(st.Public().State)
 	files["formation/history.json"] = indented(st.State.History)
 	var list bytes.Buffer
-	renderList(&list, f, p.now())
+	renderList(&list, f)
 	files["formation/list.txt"] = list.String()
-	for id := range st.State.Groups {
-		if e, err := groupExplanation(st, id); err == nil {
-			var b bytes.Buffer
-			renderGroup(&b, e)
-			files[fmt.Sprintf("formation/explain-group-%d.txt", id)] = b.String()
-		}
+	for _, g := range f.Groups {
+		var b bytes.Buffer
+		renderExplanation(&b, groupExplanation(st, f, g))
+		files[fmt.Sprintf("formation/explain-group-%d.txt", g.ID)] = b.String()
 	}
 }
 

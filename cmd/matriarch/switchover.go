@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -14,6 +15,7 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"matriarch/fsm"
+	"matriarch/fsm/decide"
 	"matriarch/internal/admin"
 	"matriarch/internal/view"
 )
@@ -30,7 +32,7 @@ func (p *program) switchoverVerb() *cli.Command {
 			&cli.StringFlag{Name: "at", Usage: "wait until this `TIME`, as 2026-03-01T03:00:00Z or 03:00 (today or tomorrow, local time)"},
 			&cli.BoolFlag{Name: "cancel", Usage: "drop what is planned, or roll back what has not come to the point of no return"},
 			&cli.BoolFlag{Name: "dry-run", Usage: "say who would take over, or what stands against it, and change nothing"},
-			&cli.BoolFlag{Name: "force", Usage: "do not ask; transactions in the way of the pause are ended instead of refusing, and permanent slots that are not copied yet are given up"},
+			&cli.BoolFlag{Name: "force", Usage: "end transactions that are in the way, and give up permanent slots that are not copied yet"},
 			&cli.DurationFlag{Name: "wait-moves", Usage: "wait up to this `TIME` for shards on the move, and begin then; without: they are a refusal"},
 			&cli.DurationFlag{Name: "wait", Usage: "how long to follow what happens", Value: 3 * time.Minute},
 			yesFlag(),
@@ -74,18 +76,58 @@ func (p *program) switchover(c *cli.Context, cl cluster) error {
 	if c.Bool("dry-run") {
 		return drySwitch(c, cl, st, g, op.To)
 	}
-	if err := p.agree(c, fmt.Sprintf("Group %d switches over from %s to %s: clients wait for a moment.", g.ID, nameOr(st.State, g.Lease.Holder, "nobody"), nameOr(st.State, op.To, "its best standby"))); err != nil {
+	if err := p.confirm(c, "yes", switchoverQuestion(st, g, op)); err != nil {
 		return err
 	}
 	return p.operate(c, cl, g, op)
 }
 
-// agree asks on a terminal; --force and --yes answer before.
-func (p *program) agree(c *cli.Context, question string) error {
-	if c.Bool("force") {
-		return nil
+func switchoverQuestion(st view.Status, g fsm.Group, op fsm.Operation) string {
+	to, err := decide.Fit(st.State, g, op.To, st.Heard)
+	text := handOverText(st, g, cmp.Or(to, op.To))
+	switch {
+	case !op.Due.IsZero():
+		text += " It begins at " + stamp(op.Due) + "."
+	case err != nil && st.Raft.Leads:
+		text += " As things are, it will be refused: " + err.Error() + "."
 	}
-	return p.confirm(c, "yes", question)
+	if op.To == "" && len(st.State.Members(g.ID)) > 2 {
+		text += " Without --candidate, the standby that is best by then takes over."
+	}
+	text += "\n" + pauseText(st.State, g, op.Kind, op.Force)
+	if op.Force {
+		text += " It also gives up permanent slots that are not copied yet."
+	}
+	return text
+}
+
+// handOverText names the old and the new primary, with the lag of the new one.
+func handOverText(st view.Status, g fsm.Group, to fsm.NodeID) string {
+	text := fmt.Sprintf("Group %d: %s -> %s", g.ID, nameOr(st.State, g.Lease.Holder, "no primary"), nameOr(st.State, to, "the best standby"))
+	for _, m := range view.Members(st) {
+		if lag := greaterLag(m); m.ID == to && lag != nil {
+			text += " (" + size(*lag) + " behind)"
+		}
+	}
+	return text + "."
+}
+
+// pauseText says what clients notice of a switchover or of a primary's restart. The group's last one is the best guess.
+func pauseText(s *fsm.State, g fsm.Group, kind string, force bool) string {
+	text := "Clients usually wait less than 1 s"
+	if kind == fsm.Restart {
+		text = "Clients wait while a primary restarts, usually about 1 s"
+	}
+	if last := g.LastOp; last != nil && last.Kind == kind && last.Done && last.PausedMS > 0 {
+		text = fmt.Sprintf("Clients wait about %.2f s, as in the last %s of group %d", float64(last.PausedMS)/1000, kind, g.ID)
+	}
+	text += "; sessions on the primary end."
+	if limit := s.Cluster.Settings.PauseLockTimeout; force {
+		text += " --force ends transactions that are in the way."
+	} else if s.Cluster.Settings.Citus && limit > 0 {
+		text += " Open transactions can add up to " + view.Span(limit) + "."
+	}
+	return text
 }
 
 // theGroup stands for --group where there is one group.
@@ -126,9 +168,12 @@ func dueTime(c *cli.Context, at string, now time.Time) (time.Time, error) {
 	if at == "" {
 		return time.Time{}, nil
 	}
+	if t, ok := unstamp(at, now.Location()); ok {
+		at = t.Format(time.RFC3339)
+	}
 	if t, err := time.Parse(time.RFC3339, at); err == nil {
 		if !t.After(now) {
-			return t, fmt.Errorf("%s: --at %s is over; it is %s", c.Command.Name, at, now.Format(time.RFC3339))
+			return t, fmt.Errorf("%s: --at %s is over; it is %s", c.Command.Name, at, stamp(now))
 		}
 		return t.UTC(), nil
 	}
@@ -184,7 +229,7 @@ func (p *program) operate(c *cli.Context, cl cluster, g fsm.Group, op fsm.Operat
 		return err
 	}
 	if !op.Due.IsZero() {
-		return done(c, "%s of group %d planned for %s; 'matriarch list' shows it, 'matriarch %s --group %d --cancel' drops it", op.Kind, g.ID, op.Due.Format(time.RFC3339), op.Kind, g.ID)
+		return done(c, "%s of group %d planned for %s; 'matriarch list' shows it, 'matriarch %s --group %d --cancel' drops it", op.Kind, g.ID, stamp(op.Due), op.Kind, g.ID)
 	}
 	show := io.Discard
 	if c.String("output") == "table" {

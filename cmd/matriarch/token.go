@@ -13,6 +13,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/internal/admin"
+	"matriarch/internal/tty"
 	"matriarch/transport"
 )
 
@@ -69,7 +70,7 @@ func (p *program) tokenList(c *cli.Context) error {
 		return emit(c, out, func(w io.Writer) {
 			rows := make([][]string, 0, len(out))
 			for _, t := range out {
-				rows = append(rows, []string{t.ID, t.State, strconv.Itoa(t.Uses), t.Expires.Format(time.RFC3339), t.Made.Format(time.RFC3339)})
+				rows = append(rows, []string{t.ID, t.State, strconv.Itoa(t.Uses), stamp(t.Expires), stamp(t.Made)})
 			}
 			grid(w, "", []string{"ID", "State", "Uses left", "Expires", "Made"}, rows, -1, "Uses left")
 		})
@@ -125,7 +126,7 @@ func (p *program) tokenCreate(c *cli.Context) error {
 	made := tokenMade{ID: t.ID, Token: text, Join: withToken("join", addr, text), Expires: now.Add(ttl), Uses: uses}
 	return emit(c, made, func(w io.Writer) {
 		fmt.Fprintf(w, "%s\n\nRun this on the new host, with --name and --group. Good until %s for %d hosts; revoke it with: matriarch token revoke %s\n", made.Join,
-			made.Expires.Format(time.RFC3339), uses, made.ID)
+			stamp(made.Expires), uses, made.ID)
 	})
 }
 
@@ -178,7 +179,7 @@ func carryOut(c *cli.Context, cl cluster, r admin.Request, format string, args .
 // done says what was done.
 func done(c *cli.Context, format string, args ...any) error {
 	text := fmt.Sprintf(format, args...)
-	return emit(c, map[string]string{"done": text}, func(w io.Writer) { fmt.Fprintln(w, text) })
+	return emit(c, map[string]string{"done": text}, func(w io.Writer) { tty.Of(w).Linef("%s", text) })
 }
 
 // withToken is the line for another host. Shells take the brackets of an IPv6 address for a pattern.

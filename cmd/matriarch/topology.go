@@ -66,11 +66,7 @@ func renderTopology(w io.Writer, f view.Cluster) {
 }
 
 func groupText(g view.Group) string {
-	kind := "worker"
-	if g.ID == 0 {
-		kind = "coordinator"
-	}
-	parts := []string{fmt.Sprintf("group %d (%s)", g.ID, kind), "epoch " + g.Epoch}
+	parts := []string{fmt.Sprintf("group %d (%s)", g.ID, groupKind(g)), "epoch " + g.Epoch}
 	if g.Mode == fsm.Off {
 		parts = append(parts, "asynchronous")
 	} else {

@@ -95,7 +95,7 @@ func (p *program) userAdd(c *cli.Context) error {
 	return p.onCluster(c, func(cl cluster, st view.Status) error {
 		if known := st.State.Users[u.Name]; c.String("for") == "" {
 			if u.Expires = known.Expires; !u.Expires.IsZero() && !now.Before(u.Expires) {
-				return usagef(c, "the access of %s ended at %s: say with --for how long the new one lasts, as 90d or %s", u.Name, u.Expires.Format(time.RFC3339), forEver)
+				return usagef(c, "the access of %s ended at %s: say with --for how long the new one lasts, as 90d or %s", u.Name, stamp(u.Expires), forEver)
 			}
 		}
 		t, addr, err := newToken(c, cl, now.Add(loginLimit))
@@ -112,7 +112,7 @@ func (p *program) userAdd(c *cli.Context) error {
 		}
 		made := userMade{User: u.Name, Role: u.Role, Token: text, Login: withToken("login", addr, text), Expires: u.Token.Expires}
 		return emit(c, made, func(w io.Writer) {
-			fmt.Fprintf(w, "%s\n\nRun this on the machine of %s, who may then do what the role %s allows. Good once, until %s.\n", made.Login, u.Name, u.Role, made.Expires.Format(time.RFC3339))
+			fmt.Fprintf(w, "%s\n\nRun this on the machine of %s, who may then do what the role %s allows. Good once, until %s.\n", made.Login, u.Name, u.Role, stamp(made.Expires))
 		})
 	})
 }
@@ -183,7 +183,7 @@ func (p *program) userList(c *cli.Context) error {
 			for _, u := range out {
 				until := "never"
 				if !u.Expires.IsZero() {
-					until = u.Expires.Format(time.RFC3339)
+					until = stamp(u.Expires)
 				}
 				rows = append(rows, []string{u.Name, string(u.Role), u.State, until})
 			}

@@ -76,6 +76,7 @@ type Agent struct {
 	lastRule   string
 	restarting bool // PostgreSQL is stopped on request, to start again
 	course     course
+	pace       pace
 
 	view atomic.Pointer[Snapshot]
 }

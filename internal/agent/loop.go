@@ -294,5 +294,5 @@ func (a *Agent) report(v decide.View, p decide.Plan) fsm.Report {
 	if g.Held() && g.Lease.Holder == v.Self && !g.Opened() && v.Sentinel.Primary {
 		r.State = "promoting"
 	}
-	return r
+	return a.pace.measure(time.Now(), r, v.State.Nodes[g.Lease.Holder].Report.Replay)
 }

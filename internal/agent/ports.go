@@ -83,7 +83,7 @@ type Postgres interface {
 	Clone(ctx context.Context, from fsm.Node, epoch fsm.Epoch, lineage map[fsm.Timeline]fsm.Epoch, prefix bool) error
 	// CheckCloneSpace reports why a clone of the node could not be made now. It changes nothing.
 	CheckCloneSpace(ctx context.Context, from fsm.Node) error
-	// Progress is how far the clone under way has come, in bytes; 0, 0 when there is none.
+	// Progress is how far the clone or rewind under way has come, in bytes; 0, 0 when there is none.
 	Progress() (copied, size int64)
 	Rewind(ctx context.Context, from fsm.Node, epoch fsm.Epoch, lineage map[fsm.Timeline]fsm.Epoch, fork fsm.LSN) error
 	// Configure writes, reloads and verifies by the effective values. Leaving an upstream ends the walreceiver.

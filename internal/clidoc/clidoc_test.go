@@ -19,6 +19,7 @@ func tree() *cli.App {
 		Commands: []*cli.Command{
 			{Name: "list", Usage: "show members - it's all", Description: ".starts like a request\nsecond\\line\nExample:\n   matriarch list --watch", Flags: []cli.Flag{
 				&cli.BoolFlag{Name: "watch", Aliases: []string{"W"}}, &cli.BoolFlag{Name: "secret-flag", Hidden: true}, &cli.IntFlag{Name: "group", Usage: "only `G`", Value: -1},
+				&cli.StringFlag{Name: "from", Usage: "this `NODE`"},
 			}},
 			{Name: "config", Usage: "settings", Subcommands: []*cli.Command{{Name: "set", Usage: "change", ArgsUsage: "KEY=VALUE"}, {Name: "show", Usage: "look"}}},
 			{Name: "ghost", Usage: "unseen", Hidden: true},
@@ -79,11 +80,10 @@ func TestBashCompletes(t *testing.T) {
 		"l":                        "list",
 		"config ":                  "set show",
 		"config set --o":           "--output",
-		"list --":                  "--config --group --help --output --watch",
+		"list --":                  "--config --from --group --help --output --watch",
 		"list -o ":                 "json table yaml",
 		"-o json li":               "list",
 		"--config list conf":       "config", // the word behind --config is its value, not a verb
-		"list --group ":            "",
 		"config show --output=":    "",
 		"config nothing set --wat": "",
 	} {
@@ -106,5 +106,36 @@ func TestBashCompletes(t *testing.T) {
 		if strings.Join(got, " ") != want {
 			t.Errorf("%q offers %q, want %q", typed, got, want)
 		}
+	}
+}
+
+// TestShellsCompleteNames has a program that tells how it was called in place of names.
+func TestShellsCompleteNames(t *testing.T) {
+	app, dir := tree(), t.TempDir()
+	app.Commands = append(app.Commands, &cli.Command{Name: "status", ArgsUsage: "[NODE]"})
+	if err := os.WriteFile(filepath.Join(dir, "matriarch"), []byte("#!/bin/sh\necho \"$*\" | tr -d - | tr ' =' __\n"), 0o700); err != nil {
+		t.Fatal(err)
+	}
+	t.Setenv("PATH", dir+":"+os.Getenv("PATH"))
+	t.Setenv("HOME", dir)
+	for shell, ask := range map[string][2]string{
+		"bash": {"", `COMP_WORDS=(matriarch LINE ''); COMP_CWORD=$((${#COMP_WORDS[@]} - 1)); _matriarch; echo "${COMPREPLY[@]}"`},
+		"zsh":  {"compdef() { :; }; compadd() { shift; echo $@; }\n", `words=(matriarch LINE ''); CURRENT=$#words; _matriarch`},
+		"fish": {"", `complete -C 'matriarch LINE ' | cut -f1`},
+	} {
+		t.Run(shell, func(t *testing.T) {
+			if _, err := exec.LookPath(shell); err != nil {
+				t.Skip("it is not installed")
+			}
+			script, _ := Completion(app, shell)
+			for line, want := range map[string]string{
+				"status": "names_nodes", "list --from": "names_nodes", "list --group": "names_groups", "--config f status": "config_f_names_nodes", "list": "",
+			} {
+				out, err := exec.Command(shell, "-c", ask[0]+string(script)+strings.Replace(ask[1], "LINE", line, 1)).CombinedOutput()
+				if err != nil || strings.TrimSpace(string(out)) != want {
+					t.Errorf("%q offers %q, want %q (%v)", line, out, want, err)
+				}
+			}
+		})
 	}
 }

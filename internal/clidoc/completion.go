@@ -11,7 +11,8 @@ import (
 // Shells lists what Completion knows.
 func Shells() []string { return []string{"bash", "fish", "zsh"} }
 
-// Completion is the script that makes a shell complete verbs and flags; ok is false for an unknown shell. It asks nothing of the program.
+// Completion is the script that makes a shell complete verbs and flags; ok is false for an unknown shell. For nodes and groups it calls
+// the verb "names", with the --config and --context of the line.
 func Completion(app *cli.App, shell string) (script []byte, ok bool) {
 	root := treeOf(app)
 	switch shell {
@@ -44,24 +45,38 @@ func flagWords(of []option) []string {
 	return slices.Compact(out)
 }
 
-// takers are all flags whose next word is a value; of those, files are paths.
-func takers(root verb) (all, files []string) {
+// kindOf says what a placeholder, or a verb's first argument, stands for: files, nodes, groups, or empty for anything else.
+func kindOf(placeholder string) string {
+	first, _, _ := strings.Cut(placeholder, " ")
+	switch strings.Trim(first, "[]") {
+	case "FILE", "DIR", "SOCKET", "PATH":
+		return "files"
+	case "NODE":
+		return "nodes"
+	case "G", "GROUP":
+		return "groups"
+	}
+	return ""
+}
+
+// takers are the flags whose next word is a value of a kind; empty: of any.
+func takers(root verb, kind string) (out []string) {
 	root.walk(func(v verb) {
 		for _, o := range v.flags {
 			for _, n := range o.names {
-				if o.value == "" {
-					continue
-				}
-				all = append(all, dashed(n))
-				if slices.Contains([]string{"FILE", "DIR", "SOCKET", "PATH"}, o.value) {
-					files = append(files, dashed(n))
+				if o.value != "" && (kind == "" || kindOf(o.value) == kind) {
+					out = append(out, dashed(n))
 				}
 			}
 		}
 	})
-	slices.Sort(all)
-	slices.Sort(files)
-	return slices.Compact(all), slices.Compact(files)
+	slices.Sort(out)
+	return slices.Compact(out)
+}
+
+// patterns are what the scripts of bash and zsh are filled with.
+func patterns(program string, root verb) []any {
+	return []any{program, caseOf(takers(root, "")), caseOf(paths(root)), caseOf(takers(root, "files")), caseOf(takers(root, "nodes")), caseOf(takers(root, "groups"))}
 }
 
 func paths(root verb) []string {
@@ -95,14 +110,21 @@ func caseOf(words []string) string {
 func quote(s string) string { return "'" + strings.ReplaceAll(s, "'", `'\''`) + "'" }
 
 func bash(program string, root verb) []byte {
-	all, files := takers(root)
 	var b strings.Builder
 	fmt.Fprintf(&b, `# Completion of %[1]s for bash, made from its verbs.
+_%[1]s_names() {
+    local name
+    while read -r name; do
+        [[ $name == "$cur"* ]] && COMPREPLY+=("$name")
+    done < <("${COMP_WORDS[0]}" "${where[@]}" names "$1" 2>/dev/null)
+    return 0
+}
 _%[1]s() {
-    local cur=${COMP_WORDS[COMP_CWORD]} prev=${COMP_WORDS[COMP_CWORD-1]} path= word i
+    local cur=${COMP_WORDS[COMP_CWORD]} prev=${COMP_WORDS[COMP_CWORD-1]} path= word i where=()
     for ((i = 1; i < COMP_CWORD; i++)); do
         word=${COMP_WORDS[i]}
         case $word in
+            --config|--context) [[ ${COMP_WORDS[i+1]} == = ]] && ((i++)); where+=("$word" "${COMP_WORDS[++i]}"); continue ;;
             %[2]s) ((i++)); continue ;;
             -*) continue ;;
         esac
@@ -114,18 +136,23 @@ _%[1]s() {
     case $prev in
         --output|-o) COMPREPLY=($(compgen -W 'table json yaml' -- "$cur")); return ;;
         %[4]s) COMPREPLY=($(compgen -f -- "$cur")); return ;;
+        --color) COMPREPLY=($(compgen -W 'auto always never' -- "$cur")); return ;;
+        %[5]s) _%[1]s_names nodes; return ;;
+        %[6]s) _%[1]s_names groups; return ;;
         %[2]s) return ;;
     esac
-    local verbs= flags=
+    local kind= verbs= flags=
     case $path in
-`, program, caseOf(all), caseOf(paths(root)), caseOf(files))
+`, patterns(program, root)...)
 	root.walk(func(v verb) {
-		fmt.Fprintf(&b, "        %s) verbs=%s flags=%s ;;\n", quote(strings.Join(v.path, " ")), quote(strings.Join(childNames(v), " ")), quote(strings.Join(flagWords(spoken(root, v)), " ")))
+		fmt.Fprintf(&b, "        %s) kind=%s verbs=%s flags=%s ;;\n", quote(strings.Join(v.path, " ")), kindOf(v.argsUsage), quote(strings.Join(childNames(v), " ")), quote(strings.Join(flagWords(spoken(root, v)), " ")))
 	})
 	fmt.Fprintf(&b, `    esac
-    case $cur in
+    case $cur:$kind in
         -*) COMPREPLY=($(compgen -W "$flags" -- "$cur")) ;;
-        *) if [[ -n $verbs ]]; then COMPREPLY=($(compgen -W "$verbs" -- "$cur")); else COMPREPLY=($(compgen -f -- "$cur")); fi ;;
+        *:files) COMPREPLY=($(compgen -f -- "$cur")) ;;
+        *:nodes|*:groups) _%[1]s_names "$kind" ;;
+        *) COMPREPLY=($(compgen -W "$verbs" -- "$cur")) ;;
     esac
 }
 complete -o filenames -F _%[1]s %[1]s
@@ -134,15 +161,20 @@ complete -o filenames -F _%[1]s %[1]s
 }
 
 func zsh(program string, root verb) []byte {
-	all, files := takers(root)
 	var b strings.Builder
 	fmt.Fprintf(&b, `#compdef %[1]s
 # Completion of %[1]s for zsh, made from its verbs.
+_%[1]s_names() {
+    compadd -- ${(f)"$(${words[1]} $where names $1 2>/dev/null)"}
+}
 _%[1]s() {
-    local cur=${words[CURRENT]} prev=${words[CURRENT-1]} at='' word i
+    local cur=${words[CURRENT]} prev=${words[CURRENT-1]} at='' kind word i
+    local -a where
     for ((i = 2; i < CURRENT; i++)); do
         word=${words[i]}
         case $word in
+            (--config|--context) ((i++)); where+=($word ${words[i]}); continue ;;
+            (--config=*|--context=*) where+=($word); continue ;;
             (%[2]s) ((i++)); continue ;;
             (-*) continue ;;
         esac
@@ -153,25 +185,30 @@ _%[1]s() {
     case $prev in
         (--output|-o) compadd table json yaml; return ;;
         (%[4]s) _files; return ;;
+        (--color) compadd auto always never; return ;;
+        (%[5]s) _%[1]s_names nodes; return ;;
+        (%[6]s) _%[1]s_names groups; return ;;
         (%[2]s) return ;;
     esac
     local -a verbs flags
     case $at in
-`, program, caseOf(all), caseOf(paths(root)), caseOf(files))
+`, patterns(program, root)...)
 	root.walk(func(v verb) {
 		verbs := make([]string, 0, len(v.children))
 		for _, c := range v.children {
 			verbs = append(verbs, quote(c.name()+":"+c.usage))
 		}
-		fmt.Fprintf(&b, "        (%s) verbs=(%s) flags=(%s) ;;\n", quote(strings.Join(v.path, " ")), strings.Join(verbs, " "), strings.Join(flagWords(spoken(root, v)), " "))
+		fmt.Fprintf(&b, "        (%s) kind=%s verbs=(%s) flags=(%s) ;;\n", quote(strings.Join(v.path, " ")), kindOf(v.argsUsage), strings.Join(verbs, " "), strings.Join(flagWords(spoken(root, v)), " "))
 	})
 	fmt.Fprintf(&b, `    esac
     if [[ $cur == -* ]]; then
         compadd -a flags
     elif (( ${#verbs} )); then
         _describe verb verbs
-    else
+    elif [[ $kind == files ]]; then
         _files
+    elif [[ -n $kind ]]; then
+        _%[1]s_names $kind
     fi
 }
 if [[ $funcstack[1] == _%[1]s ]]; then
@@ -184,7 +221,6 @@ fi
 }
 
 func fish(program string, root verb) []byte {
-	all, _ := takers(root)
 	var b strings.Builder
 	fmt.Fprintf(&b, `# Completion of %[1]s for fish, made from its verbs.
 function __%[1]s_path
@@ -195,21 +231,29 @@ function __%[1]s_path
             set skip 0
         else if contains -- $word %[2]s
             set skip 1
-        else if contains -- (string join ' ' $path $word) %[3]s
+        else if contains -- (string join -- ' ' $path $word) %[3]s
             set path $path $word
         end
     end
-    string join ' ' $path
+    string join -- ' ' $path
 end
 function __%[1]s_at
-    test (__%[1]s_path) = "$argv"
+    set -l path (__%[1]s_path)
+    test "$path" = "$argv"
+end
+function __%[1]s_names
+    set -l line (commandline -opc)
+    $line[1] (string match -ar -- '--con(?:fig|text)[ =]\S+' "$line" | string replace ' ' =) names $argv 2>/dev/null
 end
 complete -c %[1]s -f
-`, program, strings.Join(all, " "), strings.ReplaceAll(caseOf(paths(root)), "|", " "))
+`, program, strings.Join(takers(root, ""), " "), strings.ReplaceAll(caseOf(paths(root)), "|", " "))
 	root.walk(func(v verb) {
 		at := "'__" + program + `_at "` + strings.Join(v.path, " ") + `"'`
 		for _, c := range v.children {
 			fmt.Fprintf(&b, "complete -c %s -n %s -a %s -d %s\n", program, at, quote(c.name()), quote(c.usage))
+		}
+		if kindOf(v.argsUsage) != "" {
+			fmt.Fprintf(&b, "complete -c %s -n %s%s\n", program, at, fishValues(program, v.argsUsage))
 		}
 		for _, o := range spoken(root, v) {
 			fmt.Fprintf(&b, "complete -c %s -n %s", program, at)
@@ -223,11 +267,24 @@ complete -c %[1]s -f
 			switch {
 			case o.names[0] == "output":
 				b.WriteString(" -x -a 'table json yaml'")
+			case o.names[0] == "color":
+				b.WriteString(" -x -a 'auto always never'")
 			case o.value != "":
-				b.WriteString(" -r -F")
+				b.WriteString(" -r" + fishValues(program, o.value))
 			}
 			fmt.Fprintf(&b, " -d %s\n", quote(o.usage))
 		}
 	})
 	return []byte(b.String())
+}
+
+func fishValues(program, placeholder string) string {
+	switch kind := kindOf(placeholder); kind {
+	case "":
+		return " -f"
+	case "files":
+		return " -F"
+	default:
+		return fmt.Sprintf(" -f -a '(__%s_names %s)'", program, kind)
+	}
 }

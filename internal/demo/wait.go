@@ -9,9 +9,8 @@ import (
 	"strings"
 	"time"
 
-	"golang.org/x/term"
-
 	"matriarch/internal/admin"
+	"matriarch/internal/tty"
 	"matriarch/internal/view"
 )
 
@@ -31,8 +30,7 @@ type progress struct {
 }
 
 func newProgress(w io.Writer, began time.Time) *progress {
-	f, ok := w.(*os.File)
-	return &progress{w: w, tty: ok && term.IsTerminal(int(f.Fd())), began: began}
+	return &progress{w: w, tty: tty.Of(w).Cursor, began: began}
 }
 
 func (p *progress) show(text string) {
@@ -45,7 +43,7 @@ func (p *progress) show(text string) {
 		fmt.Fprintln(p.w, line)
 		return
 	}
-	line = line[:min(len(line), 110)]
+	line = line[:min(len(line), max(tty.Of(p.w).Width-1, 0))]
 	fmt.Fprintf(p.w, "\r%-*s", p.width, line)
 	p.width = len(line)
 }

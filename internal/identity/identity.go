@@ -30,6 +30,8 @@ type Peer struct {
 	ID   fsm.NodeID `json:"id"`
 	Name string     `json:"name"`
 	Addr string     `json:"addr"` // host:port of the peer port
+
+	Group fsm.GroupID `json:"group,omitempty"` // for the completion of shells; known once the node has run
 }
 
 // Names of the generated secrets.

@@ -51,7 +51,7 @@ func (n *node) nodesMoved() {
 func peersOf(s *fsm.State) []identity.Peer {
 	var out []identity.Peer
 	for _, id := range s.NodeIDs() {
-		out = append(out, identity.Peer{ID: id, Name: s.Nodes[id].Name, Addr: s.Nodes[id].Peer})
+		out = append(out, identity.Peer{ID: id, Name: s.Nodes[id].Name, Addr: s.Nodes[id].Peer, Group: s.Nodes[id].Group})
 	}
 	return out
 }

@@ -69,7 +69,12 @@ func (p *Postgres) Rewind(ctx context.Context, from fsm.Node, epoch fsm.Epoch, l
 		return err
 	}
 	up.Lineage = lineage
-	return p.m.Rewind(ctx, up, fork, func(ctx context.Context) error { return p.catchUp(ctx, from, up) })
+	defer p.copied.Store(nil)
+	catchUp := func(ctx context.Context) error {
+		p.copied.Store(nil)
+		return p.catchUp(ctx, from, up)
+	}
+	return p.m.Rewind(ctx, up, fork, catchUp, func(done, total int64) { p.copied.Store(&[2]int64{done, total}) })
 }
 
 // catchUp starts a rewound server, and waits until it has what it lacks. Its name is not one that

@@ -38,7 +38,7 @@ func (f Figures) Line(width int) string {
 		parts = append(parts, fmt.Sprintf("%d %%, %s of %s", f.Percent(), strings.TrimSuffix(done, " "+unit), total))
 	case f.Done > 0:
 		parts = append(parts, Size(f.Done))
-	default:
+	case f.Left == 0:
 		return f.What
 	}
 	if f.Rate > 0 {

@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"matriarch/fsm"
+	"matriarch/internal/agent"
+	"matriarch/internal/progress"
 )
 
 // Roles of a member, as list shows them.
@@ -55,6 +57,8 @@ type Member struct {
 	Watchdog   string         `json:"watchdog,omitempty"` // mode and state
 	Silent     bool           `json:"silent,omitempty"`   // no keepalive lately, by the leader's word
 	Suffrage   string         `json:"suffrage,omitempty"`
+
+	Progress progress.Figures `json:"progress,omitzero"` // of a clone, a rewind or a long replay
 }
 
 // Members lists the nodes by group, in each the primary first, then the synchronous standbys, then by name; arbiters come last.
@@ -93,7 +97,6 @@ func member(st Status, n fsm.Node) Member {
 			m.Doubts = append(m.Doubts, text)
 		}
 	}
-	m.State += Progress(r)
 	if r.State == "" {
 		m.State = "not heard of yet"
 	}
@@ -109,6 +112,9 @@ func member(st Status, n fsm.Node) Member {
 		if ago := st.Raft.LastContact; ago > 0 {
 			m.State += " for " + ago.Round(time.Second).String()
 		}
+	}
+	if !m.Silent {
+		m.Progress = agent.Progress(r)
 	}
 	if r.Receive != 0 && m.Role != RolePrimary { // a former standby still remembers
 		m.ReceiveLSN = r.Receive.String()
@@ -131,14 +137,6 @@ func (st Status) reportOf(n fsm.Node) fsm.Report {
 		return st.Self.Report
 	}
 	return fsm.Report{}
-}
-
-// Progress is how far a node's clone has come, in words; empty when there is none.
-func Progress(r fsm.Report) string {
-	if r.ToCopy <= 0 {
-		return ""
-	}
-	return fmt.Sprintf(" %d %%, %d of %d MB", min(100, 100*r.Copied/r.ToCopy), r.Copied>>20, r.ToCopy>>20)
 }
 
 // blind reports whether the status is that of a node which knows of no leader: what the others do it cannot know.

@@ -24,7 +24,7 @@ func TestCitusSwitchoverBroken(t *testing.T) {
 
 	c.Run("one after the other", func(t *testing.T) { // Citus' daemon writes the workers' metadata a moment after each
 		for range 2 {
-			if r := a1.CLI("switchover", "--group", "2", "--force"); strings.Contains(r.Err, "not in sync") {
+			if r := a1.CLI("switchover", "--group", "2", "--force", "--yes"); strings.Contains(r.Err, "not in sync") {
 				t.Errorf("it was not waited for: %s", r.Err)
 			}
 		}
@@ -50,7 +50,7 @@ func TestCitusSwitchoverBroken(t *testing.T) {
 				before := c.GroupState(2).LastOp
 				asked := make(chan cluster.Result, 1)
 				go func() {
-					asked <- a1.CLI("switchover", "--group", "2", "--candidate", to.Name, "--force", "--wait", "30s")
+					asked <- a1.CLI("switchover", "--group", "2", "--candidate", to.Name, "--force", "--yes", "--wait", "30s")
 				}()
 				seen := meet(a1, 2, phase, before)
 				victim.PowerOff()

@@ -58,7 +58,7 @@ func right(c *cluster.Cluster, from *cluster.Node, args ...string) []citus.Datab
 	c.T.Helper()
 	var out []citus.DatabaseStatus
 	c.Eventually("the metadata is right", func() error {
-		r := from.CLI(append([]string{"--output", "json", "citus", "status"}, args...)...)
+		r := from.CLI(append([]string{"--output", "json", "citus", "status", "--check"}, args...)...)
 		if r.Code != 0 {
 			return fmt.Errorf("exit %d\n%s%s", r.Code, r.Out, r.Err)
 		}
@@ -225,7 +225,7 @@ func thereAndBack(t *testing.T, c *cluster.Cluster, from *cluster.Node) {
 			break
 		}
 		c.Eventually("group 2 switches over", func() error { // on a busy machine it can be refused
-			if r := from.CLI("switchover", "--group", "2", "--force"); r.Code != 0 {
+			if r := from.CLI("switchover", "--group", "2", "--force", "--yes"); r.Code != 0 {
 				return fmt.Errorf("exit %d\n%s%s", r.Code, r.Out, r.Err)
 			}
 			return nil

@@ -103,7 +103,7 @@ func TestHooks(t *testing.T) {
 	old.Start()
 	c.WaitHealthy()
 	fenced = read(t, filepath.Join(dir, "fenced"))
-	switchOver(c, taker, "--candidate", old.Name, "--force")
+	switchOver(c, taker, "--candidate", old.Name, "--force", "--yes")
 	if more := read(t, filepath.Join(dir, "fenced")); more != fenced {
 		t.Errorf("a primary that ended in good order was fenced:\n%s", more)
 	}

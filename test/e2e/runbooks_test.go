@@ -93,14 +93,14 @@ func TestRunbooks(t *testing.T) {
 		}
 		c.Eventually("the alert's metric", func() error { return above(opened(), before+1) })
 		c.Eventually("the history tells why", func() error {
-			if r := nodes[0].CLI("history", "--group", "0"); strings.Count(r.Out, "switchover asked for by ") < 2 {
+			if r := nodes[0].CLI("history", "--all", "--group", "0"); strings.Count(r.Out, "switchover asked for by ") < 2 {
 				return fmt.Errorf("%s%s", r.Out, r.Err)
 			}
 			return nil
 		})
 		mustRun(t, nodes[0], "config", "set", "--group", "0", "automatic_failover=false")
 		c.Eventually("another node's history tells who paused the group", func() error {
-			if r := nodes[1].CLI("history", "--group", "0"); !regexp.MustCompile(`paused.*asked for by \w+@`).MatchString(r.Out) {
+			if r := nodes[1].CLI("history", "--all", "--group", "0"); !regexp.MustCompile(`paused.*asked for by \w+@`).MatchString(r.Out) {
 				return fmt.Errorf("it says:\n%s%s", r.Out, r.Err)
 			}
 			return nil

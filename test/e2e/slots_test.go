@@ -99,7 +99,7 @@ func TestSlots(t *testing.T) {
 	c.Run("switchover", func(t *testing.T) {
 		old := c.WaitPrimary(0)
 		missed := insert()
-		switchOver(c, old, "--force")
+		switchOver(c, old, "--force", "--yes")
 		next := c.WaitPrimary(0, old)
 		c.WaitHealthy()
 		consume(t, next, missed, insert())

@@ -62,7 +62,7 @@ func TestSwitchover(t *testing.T) {
 
 	c.Run("to the best", func(t *testing.T) {
 		old := c.WaitPrimary(0)
-		if r, _ := switchOver(c, old, "--force"); !strings.Contains(r.Out, "switched over group 0: "+old.Name+" -> ") {
+		if r, _ := switchOver(c, old, "--force", "--yes"); !strings.Contains(r.Out, "switched over group 0: "+old.Name+" -> ") {
 			t.Fatalf("exit %d\n%s%s", r.Code, r.Out, r.Err)
 		}
 		c.WaitPrimary(0, old)
@@ -77,7 +77,7 @@ func TestSwitchover(t *testing.T) {
 			to = standbys[1]
 		}
 		to.Freeze(cluster.Agent)
-		r := others(standbys, to)[0].CLI("switchover", "--group", "0", "--candidate", to.Name, "--force")
+		r := others(standbys, to)[0].CLI("switchover", "--group", "0", "--candidate", to.Name, "--force", "--yes")
 		to.Thaw(cluster.Agent)
 		if r.Code != 1 || c.GroupState(0).Epoch != epoch && !stoodStill(c.State(), epoch) {
 			t.Errorf("exit %d, epoch %s after %s\n%s%s", r.Code, c.GroupState(0).Epoch, epoch, r.Out, r.Err)
@@ -97,7 +97,7 @@ func TestSwitchover(t *testing.T) {
 			{"--dry-run --candidate " + old.Name, "it is the primary already"},
 		} {
 			c.Eventually("it is refused: "+tc.args, func() error { // the leader may move in between
-				r := old.CLI(append([]string{"switchover", "--group", "0", "--force"}, strings.Fields(tc.args)...)...)
+				r := old.CLI(append([]string{"switchover", "--group", "0", "--force", "--yes"}, strings.Fields(tc.args)...)...)
 				if r.Code == 0 {
 					t.Fatalf("%s: it was done\n%s%s", tc.args, r.Out, r.Err)
 				}
@@ -201,7 +201,7 @@ func TestSwitchoverBroken(t *testing.T) {
 				watch := leader
 				asked := make(chan cluster.Result, 1)
 				go func() {
-					asked <- others(nodes, old)[1].CLI("switchover", "--group", "0", "--candidate", to.Name, "--force", "--wait", "20s")
+					asked <- others(nodes, old)[1].CLI("switchover", "--group", "0", "--candidate", to.Name, "--force", "--yes", "--wait", "20s")
 				}()
 				seen := ""
 				for end := time.Now().Add(20 * time.Second); time.Now().Before(end); {

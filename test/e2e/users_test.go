@@ -105,7 +105,7 @@ func TestUsers(t *testing.T) {
 		} {
 			refused(anna(args...), "this takes the role admin")
 		}
-		r := n1.CLI("history")
+		r := n1.CLI("history", "--all")
 		for _, want := range []string{"switchover asked for by anna", "restart, asked for by anna", "revision 1): work_mem, asked for by anna", "no longer paused, asked for by anna", "reload, asked for by anna"} {
 			if !strings.Contains(r.Out, want) {
 				t.Errorf("the history does not say %q:\n%s", want, r.Out)

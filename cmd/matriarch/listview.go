@@ -1,0 +1,114 @@
+package main
+
+import (
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+
+	"matriarch/fsm"
+	"matriarch/internal/tty"
+	"matriarch/internal/view"
+)
+
+var memberColumns = tty.Columns[view.Member]{
+	{Header: "Group", Below: 1, Right: true, Cell: groupNumber}, // a terminal has it in the headings
+	{Header: "Member", Cell: func(m view.Member) string { return m.Name }},
+	{Header: "Host", From: 120, Cell: func(m view.Member) string { return m.Host }},
+	{Header: "Role", Cell: func(m view.Member) string { return m.Role }},
+	{Header: "State", Cell: stateText},
+	{Header: "Lag", Below: 120, Right: true, Cell: func(m view.Member) string { return lagText(m, greaterLag(m)) }},
+	{Header: "TL", From: 120, Right: true, Cell: func(m view.Member) string { return timelineText(m.Timeline) }},
+	{Header: "Receive LSN", From: 200, Right: true, Cell: func(m view.Member) string { return m.ReceiveLSN }},
+	{Header: "Receive lag", From: 120, Right: true, Cell: func(m view.Member) string { return lagText(m, m.ReceiveLag) }},
+	{Header: "Replay LSN", From: 200, Right: true, Cell: func(m view.Member) string { return m.ReplayLSN }},
+	{Header: "Replay lag", From: 120, Right: true, Cell: func(m view.Member) string { return lagText(m, m.ReplayLag) }},
+	{Header: "Zone", From: 200, Cell: func(m view.Member) string { return m.Zone }},
+	{Header: "Tags", From: 200, Cell: func(m view.Member) string { return tagText(m.Tags) }},
+	{Header: "Version", From: 200, Cell: func(m view.Member) string { return m.Version }},
+}
+
+// pipedColumns are patronictl's, in its order, on which scripts rely.
+var pipedColumns = []string{"group", "member", "host", "role", "state", "tl", "receive_lsn", "receive_lag", "replay_lsn", "replay_lag", "tags"}
+
+func greaterLag(m view.Member) *int64 {
+	if m.ReplayLag == nil || m.ReceiveLag != nil && *m.ReceiveLag > *m.ReplayLag {
+		return m.ReceiveLag
+	}
+	return m.ReplayLag
+}
+
+// renderList prints the summary, the members and the troubles.
+func renderList(w io.Writer, f view.Cluster, columns ...string) {
+	renderSummary(tty.Of(w), f)
+	renderMembers(tty.Of(w), f, columns)
+}
+
+func renderMembers(w tty.Stream, f view.Cluster, columns []string) {
+	if w.Width == 0 {
+		renderMemberGrid(w, f, columns)
+	} else {
+		fmt.Fprintln(w)
+		w.Table(memberTable(f, memberColumns.Pick(columns, w.Width), w.Width))
+		fmt.Fprintln(w)
+	}
+	renderTroubles(w, f, false)
+	renderControl(w, f)
+}
+
+func renderMemberGrid(w tty.Stream, f view.Cluster, columns []string) {
+	title := ""
+	if len(columns) == 0 {
+		title, columns = "Cluster: "+f.ClusterID, pipedColumns
+	}
+	w.Grid(title, memberColumns.Pick(columns, 0).Table(f.Members...), slices.Index(columns, "group"))
+	renderUnderWay(w, f)
+}
+
+// renderUnderWay prints the operations of all groups, and the progress of all members.
+func renderUnderWay(w tty.Stream, f view.Cluster) {
+	for _, g := range f.Groups {
+		for _, text := range underWay(f, g) {
+			w.Item(tty.Plain, fmt.Sprintf("Group %d: ", g.ID), text)
+		}
+	}
+	for _, m := range f.Members {
+		if !f.Summary.Old {
+			w.Item(tty.Plain, m.Name+": ", m.Progress.Line(w.Width-len(m.Name)-2))
+		}
+	}
+}
+
+func memberTable(f view.Cluster, columns tty.Columns[view.Member], width int) tty.Table {
+	t := columns.Table()
+	t.Indent = 4
+	members := func(id fsm.GroupID) {
+		for _, m := range f.Members {
+			if m.Group != id {
+				continue
+			}
+			if f.Summary.Old && m.Role == view.RolePrimary {
+				m.Role = wasPrimary
+			}
+			r, grade := columns.Row(m), gravest(f, func(t view.Trouble) bool { return t.Node == m.Name })
+			if r.Sign, r.Style = "  "+grade.Sign(), styleOf(grade); grade == "" && m.Role == view.RolePrimary {
+				r.Style = tty.Bold
+			}
+			t.Rows = append(t.Rows, r, tty.Row{Sign: "      ", Text: m.Progress.Line(width - 6)})
+		}
+	}
+	for _, g := range f.Groups {
+		writes, style := writesText(f, g)
+		lines := append([]string{writes + ", automatic failover " + automaticText(g)}, underWay(f, g)...)
+		t.Rows = append(t.Rows, tty.Row{Sign: fmt.Sprintf("Group %d (%s): ", g.ID, groupKind(g)), Text: strings.Join(lines, "\n"), Style: style})
+		members(g.ID)
+	}
+	if slices.ContainsFunc(f.Members, func(m view.Member) bool { return m.Role == view.RoleArbiter }) {
+		t.Rows = append(t.Rows, tty.Row{Text: "No group:"})
+		members(fsm.NoGroup)
+	}
+	return t
+}
+
+// wasPrimary is the role of a primary in an old picture.
+const wasPrimary = "was Primary"

@@ -1,0 +1,116 @@
+package main
+
+import (
+	"slices"
+	"strings"
+	"time"
+
+	"matriarch/internal/tty"
+	"matriarch/internal/view"
+)
+
+// styleOf colours only what pages a person.
+func styleOf(g view.Grade) tty.Style {
+	return map[view.Grade]tty.Style{view.Down: tty.Red, view.Risk: tty.Yellow}[g]
+}
+
+// renderSummary prints the first lines of status and list: whether clients can write, whether that is current, what Matriarch does, what
+// the reader does, and what changed last.
+func renderSummary(w tty.Stream, f view.Cluster) {
+	s := f.Summary
+	w.Item(styleOf(s.Grade), strings.TrimLeft(s.Sign+" ", " "), localTimes(s.Headline))
+	seen := stamp(f.At) + " by " + f.AnsweredBy
+	if s.Age >= time.Second {
+		seen += ", which heard the Raft leader " + view.Span(s.Age) + " before"
+	}
+	w.Item(tty.Plain, "  Seen  ", seen)
+	w.Item(tty.Plain, "  Now   ", localTimes(s.Now))
+	w.Item(tty.Plain, "  You   ", localTimes(withRunbook(s.You, s.Runbook)))
+	w.Item(tty.Plain, "  Last  ", localTimes(s.Last))
+}
+
+func withRunbook(next, runbook string) string {
+	if next == "" || runbook == "" || strings.Contains(next, "matriarch runbook") {
+		return next
+	}
+	return next + " ('matriarch runbook " + runbook + "')"
+}
+
+// renderTroubles prints every trouble with the reader's next step, unless the summary has it. In full it adds since when, what Matriarch
+// does, and the runbook.
+func renderTroubles(w tty.Stream, f view.Cluster, full bool) {
+	for _, t := range f.Findings {
+		w.Item(styleOf(t.Grade), t.Grade.Sign()+" ", localTimes(t.Text))
+		if full && !t.Since.IsZero() {
+			w.Item(tty.Plain, "  Since ", stamp(t.Since))
+		}
+		if full && t.Does != f.Summary.Now {
+			w.Item(tty.Plain, "  Now   ", localTimes(t.Does))
+		}
+		switch {
+		case t.Next == f.Summary.You:
+		case full:
+			w.Item(tty.Plain, "  You   ", localTimes(withRunbook(t.Next, t.Runbook)))
+		default:
+			w.Item(tty.Plain, "  -> ", localTimes(t.Next))
+		}
+	}
+}
+
+// gravest is the grade of the first trouble that matches and is more than a note; empty: there is none.
+func gravest(f view.Cluster, match func(view.Trouble) bool) view.Grade {
+	if i := slices.IndexFunc(f.Findings, match); i >= 0 && f.Findings[i].Grade != view.Note {
+		return f.Findings[i].Grade
+	}
+	return ""
+}
+
+// takesWrites is false, too, where that is not known.
+func takesWrites(f view.Cluster, g view.Group) bool {
+	return g.Open && !f.Summary.Old && gravest(f, func(t view.Trouble) bool { return t.Group == g.ID }) != view.Down
+}
+
+// writesText says whether clients can write to a group.
+func writesText(f view.Cluster, g view.Group) (string, tty.Style) {
+	switch {
+	case f.Summary.Old:
+		return "state unknown", tty.Yellow
+	case takesWrites(f, g):
+		return "takes writes", tty.Plain
+	}
+	return "NO WRITES", tty.Red
+}
+
+func automaticText(g view.Group) string {
+	switch {
+	case g.Maintenance != nil:
+		return "OFF (maintenance)"
+	case g.Paused:
+		return "OFF"
+	}
+	return "on"
+}
+
+func groupKind(g view.Group) string {
+	if g.ID == 0 {
+		return "coordinator"
+	}
+	return "worker"
+}
+
+// underWay lists a group's operations, running or planned.
+func underWay(f view.Cluster, g view.Group) (out []string) {
+	for _, op := range []*view.OperationView{g.Operation, g.Planned} {
+		if op != nil {
+			out = append(out, operationText(*op, f.At))
+		}
+	}
+	return out
+}
+
+func renderControl(w tty.Stream, f view.Cluster) {
+	w.Item(tty.Plain, "Raft: ", raftText(f.Raft))
+	if f.Metadata != nil && f.Metadata.Synced && !f.Summary.Old {
+		w.Linef("Citus metadata: in sync, checked %s ago", ago(f.At, f.Metadata.At))
+	}
+}
