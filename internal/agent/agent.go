@@ -78,7 +78,7 @@ type Agent struct {
 	lastRule   string
 	restarting bool // PostgreSQL is stopped on request, to start again
 	course     course
-	pace       pace
+	gauge      gauge
 
 	view atomic.Pointer[Snapshot]
 }

@@ -13,14 +13,14 @@ const (
 	nearlyThere = 1 << 20
 )
 
-// pace measures a clone, a rewind or a long replay.
-type pace struct {
+// gauge measures a clone, a rewind or a long replay.
+type gauge struct {
 	meter progress.Meter
 	from  fsm.LSN // where the long replay began; 0: there is none
 }
 
 // measure adds the figures to a report. primary is where the primary last was; 0: there is none.
-func (p *pace) measure(now time.Time, r fsm.Report, primary fsm.LSN) fsm.Report {
+func (p *gauge) measure(now time.Time, r fsm.Report, primary fsm.LSN) fsm.Report {
 	end := max(primary, r.Receive, r.Replay)
 	switch behind := end - r.Replay; {
 	case r.Role != "standby" || r.Delay != "" || r.Replay < p.from || behind < nearlyThere:

@@ -7,9 +7,9 @@ import (
 	"matriarch/fsm"
 )
 
-func TestPace(t *testing.T) {
+func TestGauge(t *testing.T) {
 	standby := func(mb fsm.LSN) fsm.Report { return fsm.Report{Role: "standby", State: "streaming", Replay: mb << 20} }
-	var p pace
+	var p gauge
 	for i, c := range []struct {
 		r    fsm.Report
 		want string

@@ -5,7 +5,6 @@ import (
 	"net"
 	"slices"
 	"strconv"
-	"sync"
 
 	"matriarch/fsm"
 	"matriarch/internal/obs"
