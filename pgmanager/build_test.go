@@ -159,8 +159,12 @@ func rewindAfter(t *testing.T, sig syscall.Signal) {
 	}
 
 	a.must(a.ensureSignal(a.cfg.DataDir)) // as left behind by a start that failed
-	if err := a.Rewind(a.ctx(), b.upstream(a, epoch(2)), fork, nil, nil); err != nil {
+	var done, total int64
+	if err := a.Rewind(a.ctx(), b.upstream(a, epoch(2)), fork, nil, func(d, all int64) { done, total = d, all }); err != nil {
 		t.Fatal(err)
+	}
+	if done == 0 || done != total {
+		t.Errorf("the progress ended at %d of %d bytes", done, total)
 	}
 	l, err := a.Local()
 	a.must(err)

@@ -121,7 +121,7 @@ func (m *Manager) linkEnv(up Upstream, as pgconf.KeyPair) []string {
 // progressLines hands the figures in a tool's lines to progress, which may be nil.
 func progressLines(progress func(done, total int64)) func(string) {
 	return func(line string) {
-		if d, t, ok := parseProgress(line); ok && progress != nil {
+		if d, t, ok := ParseProgress(line); ok && progress != nil {
 			progress(d, t)
 		}
 	}
@@ -129,8 +129,8 @@ func progressLines(progress func(done, total int64)) func(string) {
 
 var progressPattern = regexp.MustCompile(`^\s*(\d+)/(\d+) kB \(`)
 
-// parseProgress reads a progress line of pg_basebackup or pg_rewind; the numbers are bytes.
-func parseProgress(line string) (done, total int64, ok bool) {
+// ParseProgress reads a progress line of pg_basebackup or pg_rewind; the numbers are bytes.
+func ParseProgress(line string) (done, total int64, ok bool) {
 	f := progressPattern.FindStringSubmatch(line)
 	if f == nil {
 		return 0, 0, false

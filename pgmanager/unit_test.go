@@ -108,7 +108,7 @@ func TestProgress(t *testing.T) {
 		{"waiting for checkpoint", 0, 0, false},
 		{"99999999999999999999/1 kB (1%)", 0, 0, false},
 	} {
-		d, tot, ok := parseProgress(tc.line)
+		d, tot, ok := ParseProgress(tc.line)
 		if ok != tc.ok || (ok && (d != tc.done || tot != tc.total)) {
 			t.Errorf("%q: %d %d %v", tc.line, d, tot, ok)
 		}

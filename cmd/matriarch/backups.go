@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -15,6 +16,8 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/internal/admin"
+	"matriarch/internal/progress"
+	"matriarch/internal/tty"
 	"matriarch/internal/view"
 )
 
@@ -143,7 +146,8 @@ func eachGroup(c *cli.Context, cl cluster, groups []fsm.Group, what string, begi
 
 // awaitJob returns how it ended.
 func awaitJob(c *cli.Context, cl cluster, g fsm.GroupID, id string, of jobs) (last job, err error) {
-	said := ""
+	live := tty.NewLive(c.App.ErrWriter)
+	defer live.Show()
 	err = admin.Poll(c.Context, time.Second, func() (bool, error) {
 		st, err := cl.Cluster(c.Context)
 		if err != nil {
@@ -154,15 +158,19 @@ func awaitJob(c *cli.Context, cl cluster, g fsm.GroupID, id string, of jobs) (la
 		case last.id == id:
 			return true, nil
 		case run.id != id:
-			return false, errors.New("it is not under way any more: 'matriarch history' may tell why")
+			return false, errors.New("it is not under way any more: 'matriarch history --all' may tell why")
 		}
-		if now, err := cl.StatusOf(c.Context, st.State.Nodes[run.node]); err == nil && now.Backup != "" && now.Backup != said {
-			said = now.Backup
-			fmt.Fprintf(c.App.ErrWriter, "group %d: %s\n", g, said)
+		if now, err := cl.StatusOf(c.Context, st.State.Nodes[run.node]); err == nil && now.Backup != "" {
+			live.Show(backupTask(g, now))
 		}
 		return false, nil
 	})
 	return last, err
+}
+
+// backupTask is how far a node's backup, restore or restore test is.
+func backupTask(g fsm.GroupID, st view.Status) tty.Task {
+	return tty.Task{Name: fmt.Sprintf("group %d", g), Figures: cmp.Or(st.Progress, progress.Figures{What: st.Backup})}
 }
 
 // backupsOf is what backup list shows of a group.
@@ -208,30 +216,30 @@ func (p *program) backupList(c *cli.Context) error {
 func (b backupsOf) render(w io.Writer) {
 	switch {
 	case b.From.IsZero():
-		fmt.Fprintf(w, "Group %d cannot be restored: it has no backup.\n", b.Group)
+		tty.Of(w).Linef("Group %d cannot be restored: it has no backup.", b.Group)
 	case b.To.Before(b.From):
-		fmt.Fprintf(w, "Group %d can be restored to %s.\n", b.Group, b.From.UTC().Format(stampUTC))
+		tty.Of(w).Linef("Group %d can be restored to %s.", b.Group, stamp(b.From))
 	default:
-		fmt.Fprintf(w, "Group %d can be restored to any time from %s to %s.\n", b.Group, b.From.UTC().Format(stampUTC), b.To.UTC().Format(stampUTC))
+		tty.Of(w).Linef("Group %d can be restored to any time from %s to %s.", b.Group, stamp(b.From), stamp(b.To))
 	}
 	for _, r := range b.Returns {
 		if r.From.After(b.From) {
-			fmt.Fprintf(w, "Not to a time between %s and %s: a restore has taken it back.\n", r.To.UTC().Format(stampUTC), r.From.UTC().Format(stampUTC))
+			tty.Of(w).Linef("Not to a time between %s and %s: a restore has taken it back.", stamp(r.To), stamp(r.From))
 		}
 	}
 	if b.Archiving != "" {
-		fmt.Fprintf(w, "The archive does not take the log: %s\n", b.Archiving)
+		tty.Of(w).Linef("The archive does not take the log: %s", b.Archiving)
 	}
 	if b.Run != nil {
-		fmt.Fprintf(w, "A backup is under way since %s, asked for by %s.\n", b.Run.At.UTC().Format(stampUTC), b.Run.By)
+		tty.Of(w).Linef("A backup is under way since %s, asked for by %s.", stamp(b.Run.At), b.Run.By)
 	}
 	if b.Last != nil && b.Last.Failed != "" {
-		fmt.Fprintf(w, "The last one failed at %s: %s\n", b.Last.Ended.UTC().Format(stampUTC), b.Last.Failed)
+		tty.Of(w).Linef("The last one failed at %s: %s", stamp(b.Last.Ended), b.Last.Failed)
 	}
 	if t := b.Tested; t != nil && t.Failed != "" {
-		fmt.Fprintf(w, "The last restore test failed at %s: %s\n", t.Ended.UTC().Format(stampUTC), t.Failed)
+		tty.Of(w).Linef("The last restore test failed at %s: %s", stamp(t.Ended), t.Failed)
 	} else if t != nil {
-		fmt.Fprintf(w, "The last restore test, at %s, passed in %s.\n", t.Ended.UTC().Format(stampUTC), t.Ended.Sub(t.At).Round(time.Second))
+		tty.Of(w).Linef("The last restore test, at %s, passed in %s.", stamp(t.Ended), t.Ended.Sub(t.At).Round(time.Second))
 	}
 	if len(b.Backups) == 0 {
 		return
@@ -245,12 +253,10 @@ func (b backupsOf) render(w io.Writer) {
 		if k.Failed != "" {
 			kind = "damaged: " + k.Failed
 		}
-		rows = append(rows, []string{k.Label, kind, k.Ended.UTC().Format("2006-01-02 15:04"), sizeText(k.Size), sizeText(k.Stored)})
+		rows = append(rows, []string{k.Label, kind, stamp(k.Ended), sizeText(k.Size), sizeText(k.Stored)})
 	}
-	grid(w, "", []string{"Backup", "Kind", "Ended (UTC)", "Data", "Stored"}, rows, -1, "Data", "Stored")
+	grid(w, "", []string{"Backup", "Kind", "Ended", "Data", "Stored"}, rows, -1, "Data", "Stored")
 }
-
-const stampUTC = "2006-01-02 15:04:05 UTC"
 
 // sizeText writes bytes for people.
 func sizeText(n int64) string {

@@ -94,10 +94,10 @@ const shownHistory = 15
 
 func nodeAnswer(n fsm.Node, own view.Status) string {
 	r := own.Self.Report
-	switch writable, why := own.Writable(); {
+	switch open, why := own.Writable(); {
 	case n.Arbiter():
 		return n.Name + " is an arbiter: it only votes."
-	case writable:
+	case open:
 		return fmt.Sprintf("%s is the primary of group %d.", n.Name, n.Group)
 	case r.Role == "primary":
 		return fmt.Sprintf("%s takes no writes: %s.", n.Name, why)
@@ -130,7 +130,7 @@ func groupExplanation(st view.Status, f view.Cluster, v view.Group) explanation 
 	switch {
 	case f.Summary.Old:
 		e.Answer = fmt.Sprintf("Whether group %d takes writes is not known: this picture is old.", g.ID)
-	case takesWrites(f, v):
+	case servesWrites(f, v):
 		e.Answer = fmt.Sprintf("Group %d: %s takes writes.", g.ID, v.Primary)
 		if st.Raft.Leads {
 			e.IfLost = ifLost(st, g, v)
@@ -138,7 +138,7 @@ func groupExplanation(st view.Status, f view.Cluster, v view.Group) explanation 
 	default:
 		e.Answer = fmt.Sprintf("Group %d takes no writes.", g.ID)
 	}
-	for _, text := range underWay(f, v) {
+	for _, text := range operationsOf(f, v) {
 		e.Answer += "\nOperation: " + text + "."
 	}
 	return e
@@ -158,13 +158,15 @@ func ifLost(st view.Status, g fsm.Group, v view.Group) string {
 	return fmt.Sprintf("%s would take over when the lease ends, in about %s", st.State.Name(to), view.Span(g.Lease.TTL))
 }
 
-// shownEarlier keeps the answer on a terminal's screen.
+// shownEarlier is what a terminal shows of the past.
 const shownEarlier = 5
 
 func renderExplanation(out io.Writer, e explanation) {
-	w := tty.Of(out)
-	w.Linef("%s", e.Answer)
-	w.Item(tty.Plain, "If it failed now: ", e.IfLost)
+	tty.Of(out).Answer(func(w tty.Stream) { w.Linef("%s", e.Answer) }, func(w tty.Stream) { renderReasons(w, e) })
+}
+
+func renderReasons(w tty.Stream, e explanation) {
+	w.Item(tty.Plain, "If the primary failed now: ", e.IfLost)
 	renderTroubles(w, view.Cluster{Findings: e.Findings}, true)
 	w.Item(tty.Yellow, "! ", e.Without)
 	w.Item(tty.Plain, "Rule ", fmt.Sprintf("%s %s: %s", e.Rule, e.Name, localTimes(e.Reason)))

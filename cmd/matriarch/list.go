@@ -89,7 +89,7 @@ func raftText(r view.RaftView) string {
 	}
 	out := fmt.Sprintf("leader %s, term %d, voters %s", leader, r.Term, strings.Join(r.Voters, " "))
 	if r.SlowestTickMS > 0 {
-		out += fmt.Sprintf(", slowest tick of the last minute %d ms", r.SlowestTickMS)
+		out += fmt.Sprintf(", slowest tick %d ms", r.SlowestTickMS)
 	}
 	if r.LastContactMS > 2000 {
 		out += fmt.Sprintf(", last heard %d ms ago", r.LastContactMS)

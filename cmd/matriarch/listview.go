@@ -40,8 +40,7 @@ func greaterLag(m view.Member) *int64 {
 
 // renderList prints the summary, the members and the troubles.
 func renderList(w io.Writer, f view.Cluster, columns ...string) {
-	renderSummary(tty.Of(w), f)
-	renderMembers(tty.Of(w), f, columns)
+	tty.Of(w).Answer(func(w tty.Stream) { renderSummary(w, f) }, func(w tty.Stream) { renderMembers(w, f, columns) })
 }
 
 func renderMembers(w tty.Stream, f view.Cluster, columns []string) {
@@ -68,7 +67,7 @@ func renderMemberGrid(w tty.Stream, f view.Cluster, columns []string) {
 // renderUnderWay prints the operations of all groups, and the progress of all members.
 func renderUnderWay(w tty.Stream, f view.Cluster) {
 	for _, g := range f.Groups {
-		for _, text := range underWay(f, g) {
+		for _, text := range operationsOf(f, g) {
 			w.Item(tty.Plain, fmt.Sprintf("Group %d: ", g.ID), text)
 		}
 	}
@@ -99,7 +98,7 @@ func memberTable(f view.Cluster, columns tty.Columns[view.Member], width int) tt
 	}
 	for _, g := range f.Groups {
 		writes, style := writesText(f, g)
-		lines := append([]string{writes + ", automatic failover " + automaticText(g)}, underWay(f, g)...)
+		lines := append([]string{writes + ", automatic failover " + automaticText(g)}, operationsOf(f, g)...)
 		t.Rows = append(t.Rows, tty.Row{Sign: fmt.Sprintf("Group %d (%s): ", g.ID, groupKind(g)), Text: strings.Join(lines, "\n"), Style: style})
 		members(g.ID)
 	}

@@ -69,7 +69,7 @@ func (p *program) configTry(c *cli.Context) error {
 		}
 		restarts := slices.ContainsFunc(v.Changes, judgedGroup.restarts)
 		if restarts {
-			if err := p.agree(c, fmt.Sprintf("PostgreSQL restarts on %s now, and when the trial is over.", n.Name)); err != nil {
+			if err := p.confirm(c, "yes", fmt.Sprintf("PostgreSQL restarts on %s now, and when the trial is over.", n.Name)); err != nil {
 				return err
 			}
 		}

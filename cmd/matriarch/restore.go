@@ -15,6 +15,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/internal/admin"
+	"matriarch/internal/tty"
 	"matriarch/internal/view"
 )
 
@@ -74,7 +75,7 @@ func (p *program) restore(c *cli.Context) error {
 		if err != nil {
 			return fmt.Errorf("restore: %w", err)
 		}
-		return done(c, "restored to %s; what was there before is set aside on each host: 'matriarch status NODE' names the place", to.In(zone).Format(stampZone))
+		return done(c, "restored to %s; what was there before is set aside on each host: 'matriarch status NODE' names the place", view.Time(to, zone))
 	})
 }
 
@@ -119,7 +120,7 @@ func restoreText(s *fsm.State, plan []fsm.RestorePart, now time.Time) string {
 	if len(plan) > 1 {
 		what = fmt.Sprintf("All %d groups go", len(plan))
 	}
-	lines := []string{fmt.Sprintf("%s back to %s, which is %s ago.", what, r.To.In(now.Location()).Format(stampZone), now.Sub(r.To).Round(time.Second))}
+	lines := []string{fmt.Sprintf("%s back to %s, which is %s ago.", what, view.Time(r.To, now.Location()), now.Sub(r.To).Round(time.Second))}
 	if r.Point != "" {
 		lines = append(lines, fmt.Sprintf("That is the restore point %q.", r.Point))
 	}
@@ -138,21 +139,22 @@ func restoreText(s *fsm.State, plan []fsm.RestorePart, now time.Time) string {
 	return strings.Join(append(lines, "Matriarch first makes a copy beside the data, while clients go on.", "Then clients are cut off until the copy has taken the place of the data."), "\n")
 }
 
-const stampZone = "2006-01-02 15:04:05 MST"
-
 // pastTime reads a time as people write it.
 func pastTime(c *cli.Context, text string, now time.Time) (time.Time, error) {
 	if text == "" {
 		return now, usagef(c, "--to is missing: give a time, the name of a restore point, or latest")
 	}
 	zone := now.Location()
-	if utc, ok := strings.CutSuffix(text, " UTC"); ok { // as 'matriarch backup list' writes it
+	if t, ok := unstamp(text, zone); ok { // as 'matriarch backup list' writes it
+		text = t.Format(time.RFC3339)
+	}
+	if utc, ok := strings.CutSuffix(text, " UTC"); ok {
 		text, zone = utc, time.UTC
 	}
 	for _, layout := range []string{time.RFC3339, "2006-01-02 15:04:05Z07", "2006-01-02 15:04:05Z07:00", "2006-01-02 15:04:05", "2006-01-02 15:04", "2006-01-02T15:04:05", "2006-01-02T15:04"} {
 		if t, err := time.ParseInLocation(layout, text, zone); err == nil {
 			if t.After(now) {
-				return t, fmt.Errorf("restore: %s is yet to come; it is %s", t.Format(stampZone), now.Format(stampZone))
+				return t, fmt.Errorf("restore: %s is yet to come; it is %s", stamp(t), stamp(now))
 			}
 			return t, nil
 		}
@@ -162,12 +164,14 @@ func pastTime(c *cli.Context, text string, now time.Time) (time.Time, error) {
 
 // awaitRestore returns once all groups take writes again, and tells the time that they went back to.
 func awaitRestore(c *cli.Context, cl cluster, plan []fsm.RestorePart) (to time.Time, err error) {
-	said := map[fsm.GroupID]string{}
+	live := tty.NewLive(c.App.ErrWriter)
+	defer live.Show()
 	err = admin.Poll(c.Context, time.Second, func() (bool, error) {
 		st, err := cl.Cluster(c.Context)
 		if err != nil {
 			return false, nil //nolint:nilerr // the next node may answer
 		}
+		var tasks []tty.Task
 		open := 0
 		for _, part := range plan {
 			g, text := st.State.Groups[part.Group], ""
@@ -179,20 +183,20 @@ func awaitRestore(c *cli.Context, cl cluster, plan []fsm.RestorePart) (to time.T
 			case last != nil && last.ID == part.ID:
 				text = "the restored data is in place; waiting for a primary"
 			case g.Restore == nil || g.Restore.ID != part.ID:
-				return false, errors.New("it is not under way any more: 'matriarch history' may tell why")
+				return false, errors.New("it is not under way any more: 'matriarch history --all' may tell why")
 			case g.Restore.Ready:
 				text = "the copy is complete"
 			default:
 				maker, err := cl.StatusOf(c.Context, st.State.Nodes[g.Restore.Node])
-				if text = maker.Backup; err != nil {
+				if tasks = append(tasks, backupTask(g.ID, maker)); err != nil {
 					text = st.State.Name(g.Restore.Node) + ", which makes the copy, does not answer"
 				}
 			}
-			if text != "" && text != said[g.ID] {
-				said[g.ID] = text
-				fmt.Fprintf(c.App.ErrWriter, "group %d: %s\n", g.ID, text)
+			if text != "" {
+				tasks = append(tasks, step(fmt.Sprintf("group %d", g.ID), text))
 			}
 		}
+		live.Show(tasks...)
 		return open == len(plan), nil
 	})
 	return to, err
@@ -213,7 +217,7 @@ func (p *program) backupPoint(c *cli.Context) error {
 		if err != nil {
 			return fmt.Errorf("backup %w; no restore point was recorded", err)
 		}
-		return done(c, "restore point %s written at %s", a.Point.Name, a.Point.At.In(p.now().Location()).Format(stampZone))
+		return done(c, "restore point %s written at %s", a.Point.Name, view.Time(a.Point.At, p.now().Location()))
 	})
 }
 
@@ -227,19 +231,19 @@ func renderPoints(w io.Writer, st view.Status, from time.Time) {
 		if len(runs) == 0 {
 			fmt.Fprintln(w, "  none by the schedule yet (restore_point_every)")
 		} else if more := len(runs) - shown; more > 0 {
-			fmt.Fprintf(w, "  from %s to %s, with gaps\n", runs[0].From.Format(stampUTC), runs[more-1].To.Format(stampUTC))
+			tty.Of(w).Linef("  from %s to %s, with gaps", stamp(runs[0].From), stamp(runs[more-1].To))
 			runs = runs[more:]
 		}
 		for _, r := range runs {
-			fmt.Fprintf(w, "  every %s from %s to %s\n", r.Every, r.From.Format(stampUTC), r.To.Format(stampUTC))
+			tty.Of(w).Linef("  every %s from %s to %s", r.Every, stamp(r.From), stamp(r.To))
 		}
 	}
 	if st.NoPoint != "" {
-		fmt.Fprintf(w, "The last scheduled restore point was left out: %s\n", st.NoPoint)
+		tty.Of(w).Linef("The last scheduled restore point was left out: %s", st.NoPoint)
 	}
 	for _, p := range s.NamedPoints {
 		if !p.From.Before(from) {
-			fmt.Fprintf(w, "Restore point %s: %s\n", p.Name, p.At.Format(stampUTC))
+			tty.Of(w).Linef("Restore point %s: %s", p.Name, stamp(p.At))
 		}
 	}
 }

@@ -30,13 +30,14 @@ func TestRestoreTimes(t *testing.T) {
 		g.Returns = []fsm.Return{{To: at.Add(-3 * time.Hour), From: at.Add(-time.Hour)}}
 	})
 	for to, want := range map[string]string{
-		at.Format(stampUTC):                       "back to " + at.Format(stampUTC),
-		at.Format("2006-01-02 15:04 UTC"):         "back to " + at.Format("2006-01-02 15:04") + ":00 UTC",
-		at.Format(time.RFC3339):                   "Nothing was changed",
-		at.Add(-2 * time.Hour).Format(stampUTC):   "has taken " + at.Add(-2*time.Hour).Format(stampUTC) + " back",
-		at.Add(-200 * time.Hour).Format(stampUTC): "is before the first backup",
-		at.Add(2 * time.Hour).Format(stampUTC):    "is yet to come",
-		at.Format("2006-01-02 15:04:05") + " CET": "is no time",
+		at.Format(time.DateTime + " MST"):                       "back to " + stamp(at),
+		at.Format("2006-01-02 15:04 UTC"):                       "back to " + stamp(at),
+		stamp(at):                                               "back to " + stamp(at),
+		at.Format(time.RFC3339):                                 "Nothing was changed",
+		at.Add(-2 * time.Hour).Format(time.DateTime + " MST"):   "has taken " + stamp(at.Add(-2*time.Hour)) + " back",
+		at.Add(-200 * time.Hour).Format(time.DateTime + " MST"): "is before the first backup",
+		at.Add(2 * time.Hour).Format(time.DateTime + " MST"):    "is yet to come",
+		at.Format("2006-01-02 15:04:05") + " JST":               "is no time",
 		"yesterday":                             "there is no restore point",
 		"latest":                                "from backup f",
 		at.Format("2006-01-02 15:04:05.000-07"): "Nothing was changed",

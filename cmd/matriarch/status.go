@@ -96,8 +96,10 @@ func serverNamed(s *fsm.State, name string) (fsm.Node, error) {
 
 func clusterStatus(c *cli.Context, st view.Status) error {
 	f := view.NewCluster(st)
-	err := emit(c, f, func(w io.Writer) { renderStatus(tty.Of(w), f, st.State) })
-	down := f.Summary.Grade == view.Down || slices.ContainsFunc(f.Groups, func(g view.Group) bool { return !g.Retired && !takesWrites(f, g) })
+	err := emit(c, f, func(w io.Writer) {
+		tty.Of(w).Answer(func(w tty.Stream) { renderSummary(w, f) }, func(w tty.Stream) { renderStatus(w, f, st.State) })
+	})
+	down := f.Summary.Grade == view.Down || slices.ContainsFunc(f.Groups, func(g view.Group) bool { return !g.Retired && !servesWrites(f, g) })
 	if err == nil && down && c.Bool("check") {
 		return errSaid
 	}
@@ -105,7 +107,6 @@ func clusterStatus(c *cli.Context, st view.Status) error {
 }
 
 func renderStatus(w tty.Stream, f view.Cluster, s *fsm.State) {
-	renderSummary(w, f)
 	if len(f.Findings) > 0 {
 		fmt.Fprintln(w)
 		renderTroubles(w, f, true)

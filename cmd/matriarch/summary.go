@@ -33,14 +33,15 @@ func withRunbook(next, runbook string) string {
 	if next == "" || runbook == "" || strings.Contains(next, "matriarch runbook") {
 		return next
 	}
-	return next + " ('matriarch runbook " + runbook + "')"
+	return next + "; more: matriarch runbook " + runbook
 }
 
 // renderTroubles prints every trouble with the reader's next step, unless the summary has it. In full it adds since when, what Matriarch
-// does, and the runbook.
+// does, and the runbook, except to notes.
 func renderTroubles(w tty.Stream, f view.Cluster, full bool) {
 	for _, t := range f.Findings {
 		w.Item(styleOf(t.Grade), t.Grade.Sign()+" ", localTimes(t.Text))
+		full := full && t.Grade != view.Note
 		if full && !t.Since.IsZero() {
 			w.Item(tty.Plain, "  Since ", stamp(t.Since))
 		}
@@ -65,8 +66,8 @@ func gravest(f view.Cluster, match func(view.Trouble) bool) view.Grade {
 	return ""
 }
 
-// takesWrites is false, too, where that is not known.
-func takesWrites(f view.Cluster, g view.Group) bool {
+// servesWrites is false, too, where that is not known.
+func servesWrites(f view.Cluster, g view.Group) bool {
 	return g.Open && !f.Summary.Old && gravest(f, func(t view.Trouble) bool { return t.Group == g.ID }) != view.Down
 }
 
@@ -75,7 +76,7 @@ func writesText(f view.Cluster, g view.Group) (string, tty.Style) {
 	switch {
 	case f.Summary.Old:
 		return "state unknown", tty.Yellow
-	case takesWrites(f, g):
+	case servesWrites(f, g):
 		return "takes writes", tty.Plain
 	}
 	return "NO WRITES", tty.Red
@@ -98,8 +99,8 @@ func groupKind(g view.Group) string {
 	return "worker"
 }
 
-// underWay lists a group's operations, running or planned.
-func underWay(f view.Cluster, g view.Group) (out []string) {
+// operationsOf lists a group's operations, running or planned.
+func operationsOf(f view.Cluster, g view.Group) (out []string) {
 	for _, op := range []*view.OperationView{g.Operation, g.Planned} {
 		if op != nil {
 			out = append(out, operationText(*op, f.At))

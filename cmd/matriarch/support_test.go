@@ -78,9 +78,9 @@ func TestSupportBundle(t *testing.T) {
 		}
 	}
 	for name, want := range map[string]string{
-		"formation/list.txt": "coord-1", "formation/state.json": `"cluster"`, "formation/formation.json": `"members"`, "formation/history.json": "{", "formation/explain-group-1.txt": "group 1",
+		"formation/list.txt": "coord-1", "formation/state.json": `"cluster"`, "formation/formation.json": `"members"`, "formation/history.json": "{", "formation/explain-group-1.txt": "Group 1",
 		"nodes/coord-2/doctor.txt": "fail", "nodes/coord-2/matriarch.yml": "work_mem: 4MB", "nodes/coord-2/version.txt": version.Number, "nodes/coord-2/logs/postgresql.log": "checkpoint complete",
-		"nodes/coord-2/logs/sentinel.log": "[removed]", "nodes/coord-2/errors.txt": "metrics.txt: ", "nodes/coord-2/status.json": `"node"`, "nodes/coord-2/explain.txt": "coord-2: ",
+		"nodes/coord-2/logs/sentinel.log": "[removed]", "nodes/coord-2/errors.txt": "metrics.txt: ", "nodes/coord-2/status.json": `"node"`, "nodes/coord-2/explain.txt": "coord-2 is a",
 		"nodes/coord-1/logs/journal.txt": "a line\npassword=[removed]", "nodes/work1-2/status.json": `"name"`, "missing.txt": "coord-3",
 	} {
 		if !strings.Contains(files[name], want) {

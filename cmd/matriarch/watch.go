@@ -241,7 +241,7 @@ func factsOf(f view.Cluster) (out []fact) {
 	state(strings.TrimSpace(f.Summary.Sign + " " + f.Summary.Headline))
 	state("Raft leader: " + orNone(f.Raft.Leader))
 	for _, g := range f.Groups {
-		for _, text := range underWay(f, g) {
+		for _, text := range operationsOf(f, g) {
 			state(fmt.Sprintf("group %d: %s", g.ID, text))
 		}
 	}

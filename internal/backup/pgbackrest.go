@@ -2,9 +2,11 @@ package backup
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"math"
 	"os/exec"
 	"path/filepath"
 	"regexp"
@@ -151,7 +153,7 @@ func (p pgBackRest) server(args ...string) []string {
 func (p pgBackRest) call(ctx context.Context, progress func(string), args ...string) (out []byte, code int, err error) {
 	level := "error"
 	if progress != nil {
-		level, progress = "detail", eachPercent(progress)
+		level, progress = "detail", asBaseBackup(progress)
 	}
 	out, code, err = call(ctx, p.run, append([]string{"pgbackrest", "--stanza=" + p.Name, "--log-level-console=off", "--log-level-stderr=" + level}, args...), nil, progress)
 	if errors.Is(err, exec.ErrNotFound) {
@@ -163,19 +165,29 @@ func (p pgBackRest) call(ctx context.Context, progress func(string), args ...str
 	return out, code, err
 }
 
-var percent = regexp.MustCompile(`(\d+)\.\d+%\)`)
+// fileDone matches a file's size, and how much of the backup is done with it.
+var fileDone = regexp.MustCompile(`([\d.]+)([KMGT]?)B, ([\d.]+)%\)`)
 
-// eachPercent hands on what is said of single files once for each per cent of the backup.
-func eachPercent(progress func(string)) func(string) {
-	last := ""
+// asBaseBackup turns what pgBackRest says of single files into pg_basebackup's progress lines. It does not tell the total, which follows from
+// sizes and percentages. Both are rounded, so an estimate stays as long as it is nearly right.
+func asBaseBackup(progress func(string)) func(string) {
+	var sum, total float64 // kB
 	return func(line string) {
-		if strings.HasPrefix(line, "DETAIL: ") {
-			done := percent.FindStringSubmatch(line)
-			if done == nil || done[1] == last {
-				return
-			}
-			last = done[1]
+		if !strings.HasPrefix(line, "DETAIL: ") {
+			line, _, _ = strings.Cut(strings.TrimPrefix(line, "INFO: "), ": --") // its first line repeats all options
+			progress(line)
+			return
 		}
-		progress(line)
+		m := fileDone.FindStringSubmatch(line)
+		if m == nil {
+			return
+		}
+		size, _ := strconv.ParseFloat(m[1], 64) // what is no number counts as 0
+		percent, _ := strconv.ParseFloat(m[3], 64)
+		sum += size * map[string]float64{"": 1.0 / 1024, "K": 1, "M": 1 << 10, "G": 1 << 20, "T": 1 << 30}[m[2]]
+		if estimate := 100 * sum / percent; percent >= 0.5 && math.Abs(estimate-total) > 0.02*estimate {
+			total = estimate
+		}
+		progress(fmt.Sprintf("%.0f/%.0f kB (%.0f%%)", cmp.Or(total*percent/100, sum), total, percent))
 	}
 }

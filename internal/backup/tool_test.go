@@ -230,8 +230,12 @@ func full(s *site) {
 func backups(s *site) {
 	s.sql("CREATE TABLESPACE other LOCATION '"+s.space+"'", "CREATE TABLE rows TABLESPACE other AS SELECT generate_series(1, 1000) AS n", "ALTER SYSTEM SET work_mem = '5MB'")
 	before := time.Now().Add(-time.Second)
-	said := 0
-	s.must(s.Create(s.ctx(), true, func(string) { said++ }))
+	var said, done, total int64
+	s.must(s.Create(s.ctx(), true, func(line string) {
+		if said++; strings.Contains(line, " kB (") {
+			_, _ = fmt.Sscanf(line, "%d/%d kB", &done, &total)
+		}
+	}))
 	if said < 5 {
 		s.t.Errorf("it has told %d lines of its work", said)
 	}
@@ -240,6 +244,9 @@ func backups(s *site) {
 	s.must(err)
 	if len(all) != 2 || !all[0].Full || all[0].Label == all[1].Label || all[0].Stop > all[1].Start {
 		s.t.Fatalf("%+v", all)
+	}
+	if _, ours := s.Tool.(pgBackRest); ours && (done != total || total<<10 < all[0].Size*9/10 || total<<10 > all[0].Size*11/10) {
+		s.t.Errorf("its progress ended at %d of %d kB, and the backup has %d bytes", done, total, all[0].Size)
 	}
 	for _, b := range all {
 		if b.Began.Before(before) || b.Ended.Before(b.Began) || time.Since(b.Ended) > enough || b.Start == 0 || b.Stop < b.Start || b.Timeline != 1 || b.Size < 10<<20 ||

@@ -8,6 +8,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/internal/admin"
+	"matriarch/pgmanager"
 )
 
 // Backups implements admin.Source.
@@ -80,7 +81,14 @@ func (n *node) makeBackup(ctx context.Context, run fsm.BackupRun) {
 			if err := t.Prepare(ctx); err != nil {
 				return err
 			}
-			return t.Create(ctx, run.Full, func(line string) { n.backup.Store(&line) })
+			copied := n.measured("backing up")
+			return t.Create(ctx, run.Full, func(line string) {
+				if done, total, ok := pgmanager.ParseProgress(line); ok {
+					copied(done, total)
+				} else {
+					n.say(line)
+				}
+			})
 		})
 		n.backup.Store(nil)
 		lctx, cancel := context.WithTimeout(ctx, listLimit)

@@ -28,6 +28,7 @@ import (
 	"matriarch/internal/leader"
 	"matriarch/internal/obs"
 	"matriarch/internal/postgres"
+	"matriarch/internal/progress"
 	"matriarch/internal/proxy"
 	"matriarch/internal/version"
 	"matriarch/pgmanager"
@@ -73,7 +74,7 @@ type node struct {
 	changed chan struct{}                        // the nodes of the state moved: peers.json is written anew
 	onsets  atomic.Pointer[map[string]time.Time] // when troubles began
 	opened  atomic.Bool                          // consensus is there: connections come in before it is
-	backup  atomic.Pointer[string]               // how far the backup or restore under way is, by its tool; nil: none is
+	backup  atomic.Pointer[progress.Figures]     // how far the backup or restore under way is, by its tool; nil: none is
 	leaving atomic.Bool                          // this run ends: no commit shall wait for this node any more
 	service service                              // systemd, if it is the parent
 	leading atomic.Pointer[consensus.Leadership] // while this node leads

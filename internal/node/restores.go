@@ -14,6 +14,7 @@ import (
 	"matriarch/internal/admin"
 	"matriarch/internal/backup"
 	"matriarch/internal/leader"
+	"matriarch/internal/progress"
 	"matriarch/pgmanager"
 	"matriarch/transport"
 )
@@ -167,7 +168,16 @@ func (n *node) archiveAll(ctx context.Context) error {
 	return nil
 }
 
-func (n *node) say(line string) { n.backup.Store(&line) }
+func (n *node) say(line string) { n.backup.Store(&progress.Figures{What: line}) }
+
+// measured returns a function that reports how far one step is, in bytes. Its calls must not overlap.
+func (n *node) measured(what string) func(done, total int64) {
+	var m progress.Meter
+	return func(done, total int64) {
+		f := m.Measure(time.Now(), progress.Figures{What: what, Done: done, Total: total})
+		n.backup.Store(&f)
+	}
+}
 
 // copyPast makes a copy from the newest backup that ended before a time, along the group's own history.
 func (n *node) copyPast(ctx context.Context, p pgmanager.Past, before time.Time, doing string) error {

@@ -29,7 +29,7 @@ func (s source) Status(context.Context) view.Status {
 	now := st.At
 	st.Plans, st.Proxy = n.leader.Plans(), n.proxyStats()
 	if b := n.backup.Load(); b != nil {
-		st.Backup = *b
+		st.Backup, st.Progress = b.String(), *b
 	}
 	if began := n.onsets.Load(); began != nil {
 		st.Onsets = *began

@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"io"
 	"math/bits"
-	"os"
 	"strings"
 
 	"github.com/jedib0t/go-pretty/v6/text"
@@ -50,9 +49,8 @@ func (l *Live) Show(tasks ...Task) {
 		fmt.Fprint(s, next)
 		return
 	}
-	if f, ok := l.w.(*os.File); ok { // the cursor cannot go back to lines that have scrolled away
-		_, height := size(f)
-		if lines, room := strings.SplitAfter(next, "\n"), max(height-2, 1); len(lines)-1 > room+1 {
+	if s.Height > 0 { // the cursor cannot go back to lines that have scrolled away
+		if lines, room := strings.SplitAfter(next, "\n"), max(s.Height-2, 1); len(lines)-1 > room+1 {
 			next = fmt.Sprintf("%sand %d more lines\n", strings.Join(lines[:room], ""), len(lines)-1-room)
 		}
 	}

@@ -178,7 +178,7 @@ func (s *Screen) draw(p Page) {
 
 func (s *Screen) layout(p Page) []string {
 	width, height := size(s.out)
-	s.stream.Width = width
+	s.stream.Width, s.stream.Height = width, 0 // nothing scrolls away
 	var h, b strings.Builder
 	foot := p.Draw(s.stream.To(&h), s.stream.To(&b))
 	all := rows(h.String()+b.String(), width)

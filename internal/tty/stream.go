@@ -16,6 +16,7 @@ type Stream struct {
 	io.Writer
 
 	Width  int  // columns; 0: no terminal
+	Height int  // lines
 	Color  bool // styles are shown
 	Cursor bool // the cursor can be moved
 }
@@ -29,9 +30,9 @@ func Of(w io.Writer) Stream {
 	if !ok || !term.IsTerminal(int(f.Fd())) {
 		return Stream{Writer: w}
 	}
-	width, _ := size(f)
+	width, height := size(f)
 	able := os.Getenv("TERM") != "dumb" && os.Getenv("TERM") != ""
-	return Stream{Writer: w, Width: width, Cursor: able, Color: able && os.Getenv("NO_COLOR") == ""}
+	return Stream{Writer: w, Width: width, Height: height, Cursor: able, Color: able && os.Getenv("NO_COLOR") == ""}
 }
 
 func size(f *os.File) (width, height int) {
@@ -97,4 +98,16 @@ func (s Stream) Linef(format string, args ...any) {
 		}
 		s.Item(Plain, spaces(len(line)-len(text)), text)
 	}
+}
+
+// Answer prints an answer and then its details. If they push it off the screen, it prints the answer again.
+func (s Stream) Answer(answer, details func(Stream)) {
+	var b strings.Builder
+	answer(s.To(&b))
+	first := b.String()
+	details(s.To(&b))
+	if s.Height > 0 && strings.Count(b.String(), "\n") >= s.Height {
+		b.WriteString("\n" + first)
+	}
+	fmt.Fprint(s, b.String())
 }

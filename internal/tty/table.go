@@ -52,7 +52,7 @@ func (t Table) fit(width int) (widths []int, ok bool) {
 			for _, line := range wrap(cell, 0) {
 				widths[i] = max(widths[i], length(line))
 				for _, p := range phrase.FindAllString(line, -1) {
-					if p = strings.TrimSpace(p); strings.Contains(p, "'") { // a command may break, rather than the table
+					if p = strings.TrimSpace(p); strings.Contains(p, "'") || strings.HasPrefix(p, "matriarch ") { // a command may break, rather than the table
 						p = slices.MaxFunc(strings.Fields(p), func(a, b string) int { return length(a) - length(b) })
 					}
 					least[i] = max(least[i], length(p))

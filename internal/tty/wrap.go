@@ -24,8 +24,8 @@ func printable(s string) string {
 
 var (
 	word = regexp.MustCompile(` *\S+`)
-	// phrase is a word, or what people copy or read as one: a quoted command, a time, a number with its unit.
-	phrase = regexp.MustCompile(` *(?:\(?'[^' ][^']*'\S*|\d{4}-\d\d-\d\d \d\d:\d\d:\d\d \S+|\(?[\d.]+ (?:ms|s|min|h|[kMGT]?B)\b\S*|\S+)`)
+	// phrase is a word, or what people copy or read as one: a command, a time, a number with its unit.
+	phrase = regexp.MustCompile(` *(?:\(?'[^' ][^']*'\S*|matriarch(?: +[\w=.-]+)+\S*|\d{4}-\d\d-\d\d \d\d:\d\d:\d\d \S+|\(?[\d.]+ (?:ms|s|min|h|[kMGT]?B)\b\S*|\S+)`)
 )
 
 // wrap breaks text into lines of at most width columns; 0: no limit. A longer word stays whole, so that a path can be copied.

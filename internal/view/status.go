@@ -8,6 +8,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/agent"
 	"matriarch/internal/leader"
+	"matriarch/internal/progress"
 	"matriarch/internal/proxy"
 )
 
@@ -28,7 +29,8 @@ type Status struct {
 	Plans    map[fsm.GroupID]leader.Decision `json:"plans,omitempty"`     // on the leader
 	Metadata *leader.MetadataReport          `json:"metadata,omitempty"`  // on the leader
 	Proxy    []proxy.ListenerStats           `json:"proxy,omitempty"`     // the node's listeners for clients
-	Backup   string                          `json:"backup,omitempty"`    // how far the backup that it makes is, in the tool's words
+	Backup   string                          `json:"backup,omitempty"`    // how far the backup or restore that it makes is, as a line
+	Progress progress.Figures                `json:"progress,omitzero"`   // the same in figures
 	Log      Log                             `json:"log,omitzero"`        // that waits for the archive
 }
 
