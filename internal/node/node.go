@@ -2,6 +2,7 @@ package node
 
 import (
 	"context"
+	"crypto/tls"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -30,6 +31,7 @@ import (
 	"matriarch/internal/postgres"
 	"matriarch/internal/progress"
 	"matriarch/internal/proxy"
+	"matriarch/internal/ui"
 	"matriarch/internal/version"
 	"matriarch/pgmanager"
 	"matriarch/pgmanager/fence"
@@ -62,6 +64,8 @@ type node struct {
 	leader    *leader.Leader
 	citus     *citus.Pool // nil without Citus
 	api       *api.Server
+	https     *tls.Config // of the HTTP port
+	page      *ui.Server  // nil: api.ui is off
 	apiPort   net.Listener
 	metrics   *obs.Metrics
 	events    *obs.Events
@@ -295,6 +299,9 @@ func (n *node) serve(ctx context.Context, g *errgroup.Group) {
 	g.Go(func() error { return n.learnRemoval(ctx) })
 	g.Go(func() error { return n.settle(ctx) })
 	g.Go(func() error { return n.certs.Run(ctx) })
+	if n.page != nil {
+		g.Go(func() error { return n.page.Run(ctx) })
+	}
 }
 
 // settle gives start-up's memory back once the node has found its place.
