@@ -61,7 +61,7 @@ func settingsHelp() string {
 	var b strings.Builder
 	b.WriteString("The keys:\n")
 	for _, s := range admin.ClusterSettings() {
-		fmt.Fprintf(&b, "   %-20s %s\n", s.Key, s.Help)
+		fmt.Fprintf(&b, "   %-24s  %s\n", s.Key, s.Help)
 	}
 	return b.String()
 }
@@ -175,7 +175,7 @@ func (p *program) configSet(c *cli.Context) error {
 		if err := checkBackups(c, cl, st.State, s.Backups); err != nil {
 			return err
 		}
-		if err := submit(c, cl, admin.Request{SettingsPut: &fsm.SettingsPut{Settings: s}}); err != nil {
+		if err := submit(c, cl, admin.Request{SettingsPut: &fsm.SettingsPut{Settings: s, By: operator()}}); err != nil {
 			return err
 		}
 		if !slices.Equal(s.Databases, st.State.Cluster.Settings.Databases) {

@@ -2,6 +2,7 @@ package node
 
 import (
 	"context"
+	"crypto/tls"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -28,7 +29,9 @@ import (
 	"matriarch/internal/leader"
 	"matriarch/internal/obs"
 	"matriarch/internal/postgres"
+	"matriarch/internal/progress"
 	"matriarch/internal/proxy"
+	"matriarch/internal/ui"
 	"matriarch/internal/version"
 	"matriarch/pgmanager"
 	"matriarch/pgmanager/fence"
@@ -61,6 +64,8 @@ type node struct {
 	leader    *leader.Leader
 	citus     *citus.Pool // nil without Citus
 	api       *api.Server
+	https     *tls.Config // of the HTTP port
+	page      *ui.Server  // nil: api.ui is off
 	apiPort   net.Listener
 	metrics   *obs.Metrics
 	events    *obs.Events
@@ -73,7 +78,7 @@ type node struct {
 	changed chan struct{}                        // the nodes of the state moved: peers.json is written anew
 	onsets  atomic.Pointer[map[string]time.Time] // when troubles began
 	opened  atomic.Bool                          // consensus is there: connections come in before it is
-	backup  atomic.Pointer[string]               // how far the backup or restore under way is, by its tool; nil: none is
+	backup  atomic.Pointer[progress.Figures]     // how far the backup or restore under way is, by its tool; nil: none is
 	leaving atomic.Bool                          // this run ends: no commit shall wait for this node any more
 	service service                              // systemd, if it is the parent
 	leading atomic.Pointer[consensus.Leadership] // while this node leads
@@ -294,6 +299,9 @@ func (n *node) serve(ctx context.Context, g *errgroup.Group) {
 	g.Go(func() error { return n.learnRemoval(ctx) })
 	g.Go(func() error { return n.settle(ctx) })
 	g.Go(func() error { return n.certs.Run(ctx) })
+	if n.page != nil {
+		g.Go(func() error { return n.page.Run(ctx) })
+	}
 }
 
 // settle gives start-up's memory back once the node has found its place.
