@@ -78,6 +78,7 @@ type Agent struct {
 	lastRule   string
 	restarting bool // PostgreSQL is stopped on request, to start again
 	course     course
+	gauge      gauge
 
 	view atomic.Pointer[Snapshot]
 }
