@@ -96,6 +96,11 @@ func everyCommand() []Command {
 		RestoreTestBegin{Group: 0, ID: "t", By: "me"},
 		RestoreTestOver{Group: 0, ID: "t", Failed: "why"},
 		RestoreMove{Group: 0, ID: "r", Fork: &Fork{Timeline: 3, Parent: 2, At: 8}},
+		Revoke{Group: 0, Epoch: ep(1), Reason: "why", Rule: "C130", Silent: time.Second},
+		Timed{Group: 0, Epoch: ep(1), Timing: Timing{Steps: []Moment{{MS: 1, Kind: "opened", Rule: "R220", Text: "why"}}, AtLeast: true}},
+		SettingsPut{Settings: with(recorded(), func(s *Settings) {
+			s.Backups = Backups{Tool: PgBackRest, Name: "x-%g", At: "02:30", Full: time.Hour, Keep: 4}
+		}), By: "me", Keys: []string{"backup_keep"}},
 	}
 }
 

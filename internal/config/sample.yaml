@@ -34,8 +34,10 @@ api:
   advertise: ""
   # What is told without a credential. open: what health checks and monitoring need (docs/security.md); closed: the status of health checks.
   reads: open
-  # on: whoever shows a credential may change things with Patroni's requests, over HTTPS (docs/operations.md).
+  # on: whoever shows a credential may change things with Patroni's requests and on the web page, over HTTPS (docs/operations.md).
   writes: "off"
+  # on: the node serves the web page at /ui/ (docs/page.md); off: it does not.
+  ui: ""
   # Further host names and addresses by which the API is asked, such as a load balancer's. Requests for others are refused. The node's own are known.
   names: []
   # Addresses and networks of the clients that are answered; empty: all.

@@ -1,0 +1,136 @@
+package leader
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	"matriarch/fsm"
+)
+
+// watched is a node that applies the log of a group of a and b. The clocks of the proposers are 20 s apart.
+type watched struct {
+	stopwatch
+	t   *testing.T
+	s   *fsm.State
+	now time.Time
+}
+
+func epoch(n uint64) fsm.Epoch { return fsm.Epoch{Inc: 1, N: n} }
+
+func (w *watched) wait(ms time.Duration) { w.now = w.now.Add(ms * time.Millisecond) }
+
+func (w *watched) apply(ms time.Duration, all ...fsm.Command) {
+	w.t.Helper()
+	for _, c := range all {
+		w.wait(ms)
+		data, _ := fsm.Encode(c, "", w.now.Add(time.Duration(w.s.Index%2)*20*time.Second))
+		next, res := fsm.Apply(w.s, w.s.Index+1, data)
+		if !res.OK {
+			w.t.Fatalf("%s: %s", c.Kind(), res.Reason)
+		}
+		w.entry(w.now, w.s, next)
+		w.s = next
+	}
+}
+
+func (w *watched) ticks(n int) {
+	for range n {
+		w.apply(500, fsm.Tick{})
+	}
+}
+
+func (w *watched) elect(to fsm.NodeID, n uint64) {
+	w.apply(100, fsm.GrantCmd{Prev: w.s.Groups[0].Epoch, Holder: to, Instance: "i", TTL: 20 * time.Second},
+		fsm.Promoted{Epoch: epoch(n), Timeline: fsm.Timeline(n + 1)}, fsm.SyncConfirm{Epoch: epoch(n)})
+}
+
+func (w *watched) leadLong() {
+	w.lead(w.now)
+	w.ticks(10)
+	w.alive(0, signs{keepalive: w.now})
+}
+
+func TestStopwatch(t *testing.T) {
+	revoke, release := fsm.Revoke{Epoch: epoch(1), Early: true, Rule: "C130", Silent: time.Second}, fsm.Release{Epoch: epoch(1)}
+	for name, x := range map[string]struct {
+		lose func(*watched)
+		want string // before the election, which takes 300 ms
+		gap  int64
+	}{
+		"host lost": {func(w *watched) {
+			w.leadLong()
+			w.apply(1000, revoke)
+			w.decided(0, Decision{At: w.now, Rule: "C310"})
+		}, "0 silent, 1000 revoked C130, 1000 waiting C310", 1300},
+		"with the Raft leader": {func(w *watched) {
+			w.apply(900, fsm.Tick{}) // its last entry, which the winner commits
+			w.lead(w.now)
+			w.apply(1000, revoke)
+		}, "0 silent, 900 leader, 1900 revoked C130", 2200},
+		"Raft leader lost in the middle": {func(w *watched) {
+			w.apply(500, revoke)
+			w.wait(800)
+			w.lead(w.now)
+		}, "0 silent, 1000 revoked C130, 1800 leader", 2100},
+		"only the agent lost": {func(w *watched) {
+			w.leadLong()
+			w.alive(0, signs{w.now, w.now.Add(18500 * time.Millisecond)})
+			w.ticks(40)
+			w.apply(0, fsm.Expire{Epoch: epoch(1)})
+		}, "0 silent C135, 1500 expired", 1800},
+		"PostgreSQL crashed": {func(w *watched) { w.leadLong(); w.apply(200, release) }, "0 released R115", 300},
+		"no majority for a minute": {func(w *watched) {
+			w.apply(60_000, fsm.Tick{})
+			w.lead(w.now)
+			w.apply(100, release)
+		}, "0 fenced R110, 41500 leader, 41600 released R115", 41900},
+		"all nodes restarted": {func(w *watched) {
+			w.applied = nil
+			w.apply(1, fsm.Tick{}, fsm.Tick{})
+			w.lead(w.now)
+			w.apply(1000, revoke)
+		}, "at least, 0 leader, 1000 revoked C130", 1300},
+		"the log is replayed": {func(w *watched) { w.applied = nil; w.apply(1, revoke) }, "", 0},
+		"older binaries":      {func(w *watched) { w.s.Cluster.Gate = 1; w.apply(1, release) }, "", 0},
+	} {
+		t.Run(name, func(t *testing.T) {
+			w := &watched{t: t, s: fsm.NewState(), now: time.Now()}
+			w.apply(1, fsm.Bootstrap{ClusterID: "c", Incarnation: 1, Settings: fsm.DefaultSettings(), Node: fsm.Node{ID: "a", Name: "a", Protocol: 2}, Token: &fsm.Token{ID: "t", Uses: 1}},
+				fsm.Join{Node: fsm.Node{ID: "b", Name: "b", Peer: "b", Protocol: 2}, Token: "t"}, fsm.Claim{Node: "a"}, fsm.Initialised{Node: "a", SystemID: "1", Timeline: 1})
+			w.elect("a", 1)
+			w.ticks(10)
+			x.lose(w)
+			w.elect("b", 2)
+			c, ok := w.take(w.s, 0)
+			if ok != (x.want != "") {
+				t.Fatalf("timed: %v, %+v", ok, c)
+			} else if !ok {
+				return
+			}
+			w.apply(1, c, fsm.Timed{Epoch: c.Epoch, Timing: fsm.Timing{Steps: []fsm.Moment{{Kind: "of a later leader"}}}})
+			kept := w.s.History[0][len(w.s.History[0])-1].Timing
+			var got []string
+			if kept.AtLeast {
+				got = append(got, "at least")
+			}
+			for _, m := range kept.Steps {
+				got = append(got, strings.TrimSpace(fmt.Sprint(m.MS, " ", m.Kind, " ", m.Rule)))
+			}
+			if want := fmt.Sprintf("%s, %d granted C400, %d promoted R210, %d opened R220", x.want, x.gap-200, x.gap-100, x.gap); strings.Join(got, ", ") != want {
+				t.Errorf("got  %s\nwant %s", strings.Join(got, ", "), want)
+			}
+		})
+	}
+}
+
+func TestProbesDoNotFloodTheDecisions(t *testing.T) {
+	var past []Decision
+	for _, rule := range strings.Fields(strings.Repeat("C220 C135 ", 80) + "C130") {
+		past = remember(past, Decision{Rule: rule})
+	}
+	if len(past) != 4 || past[3].Rule != "C130" {
+		t.Errorf("%+v", past)
+	}
+}

@@ -1,0 +1,31 @@
+package view_test
+
+import (
+	"fmt"
+	"testing"
+
+	"github.com/google/go-cmp/cmp"
+
+	"matriarch/fsm"
+	"matriarch/internal/api"
+	"matriarch/internal/ui/uitest"
+	"matriarch/internal/view"
+)
+
+func TestChanges(t *testing.T) {
+	c := uitest.New(t, "healthy", api.Access{})
+	c.Apply(fsm.OperationPut{Operation: fsm.Operation{ID: "a", Kind: fsm.Failover, To: "coord-2", By: "anna"}})
+	c.Elect("coord-2")
+	c.Apply(fsm.OperationPut{Operation: fsm.Operation{ID: "b", Kind: fsm.Switchover, By: "bob"}}, fsm.OperationDrop{ID: "b"})
+	c.Apply(fsm.Expire{Epoch: c.State.Groups[0].Epoch})
+	var got []string
+	for _, x := range view.Changes(c.State) {
+		got = append(got, fmt.Sprintf("%d %s(%s) %s>%s %v %q", x.Group, x.Kind, x.By, x.From, x.To, x.Done, x.Gap()))
+	}
+	if d := cmp.Diff([]string{
+		`0 start() >coord-1 true ""`, `1 start() >work1-1 true ""`, `1 unplanned() work1-1>work1-2 true "1840 ms"`,
+		`0 failover(anna) coord-1>coord-2 true ""`, `0 unplanned() coord-2> false ""`,
+	}, got); d != "" {
+		t.Error(d)
+	}
+}
