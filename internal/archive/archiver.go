@@ -330,8 +330,12 @@ const hangs = time.Minute
 
 // Report is what this primary says of the archive. trouble is in words, without numbers that change; empty: none.
 func (a *Archiver) Report() (at fsm.Archived, trouble string) {
+	keeper, _, err := a.cfg.Store(a.cfg.State())
 	a.mu.Lock()
 	defer a.mu.Unlock()
+	if keeper == nil && err == nil { // archiving is off, so no further file comes that would end the failure
+		a.failure = ""
+	}
 	switch {
 	case a.deaf != "":
 		trouble = a.deaf

@@ -245,6 +245,19 @@ func TestFailureIsToldOnceAndCleared(t *testing.T) {
 	})
 }
 
+func TestFailureEndsWithArchiving(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r := newRig(t, "a")
+		r.store.push = func(context.Context, string) error { return errors.New("the disk is full") }
+		r.want(r.hand(t.Context(), name(2, 4)), failed)
+		synctest.Wait()
+		r.cfg.Store = func(*fsm.State) (Store, bool, error) { return nil, false, nil }
+		if _, trouble := r.Report(); trouble != "" {
+			t.Errorf("reported %q", trouble)
+		}
+	})
+}
+
 func TestStoreThatHangs(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newRig(t, "a")

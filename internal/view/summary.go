@@ -60,24 +60,6 @@ func summary(st Status, c Cluster) Summary {
 	return s
 }
 
-// Unanswered is the summary of a picture whose node has not answered since, for a time.
-func (c Cluster) Unanswered(d time.Duration) Summary {
-	s := Summary{
-		Grade: Risk, Sign: "?", Headline: fmt.Sprintf("%s does not answer for %s", c.AnsweredBy, Span(d)),
-		You: "check the host of " + c.AnsweredBy, Runbook: "node-down", Age: c.Summary.Age + d, Old: true,
-	}
-	var others []string
-	for _, m := range c.Members {
-		if m.Name != c.AnsweredBy && !m.Silent && len(others) < 3 {
-			others = append(others, m.Name)
-		}
-	}
-	if len(others) > 0 {
-		s.You = "ask another node: " + strings.Join(others, ", ")
-	}
-	return s
-}
-
 // noMajority is the headline of a voter without a leader. It cannot tell whether the others are down or it is cut off from them.
 func noMajority(st Status) string {
 	age, ttl := st.Raft.LastContact, st.State.Cluster.Settings.TTL
@@ -165,29 +147,32 @@ func groupList(ids []fsm.GroupID) string {
 	return "groups " + strings.Join(names, ", ")
 }
 
-// lastChange is the newest event of any group, routine aside.
+// lastChange is the newest event of any group. It leaves out backups, and changes of the synchronous set that merely follow an event.
 func lastChange(st Status) string {
 	var last fsm.History
 	var group fsm.GroupID
 	for _, id := range st.State.GroupIDs() {
+		var event fsm.History
 		for _, h := range st.State.History[id] {
-			if h.Index >= last.Index && h.Kind != "backup" {
-				last, group = h, id
+			follows := h.Kind == "sync" && event.Kind != "sync" && h.At.Sub(event.At) < time.Minute
+			if h.Kind != "backup" && !follows {
+				event = h
 			}
+		}
+		if event.Index >= last.Index {
+			last, group = event, id
 		}
 	}
 	if last.Text == "" {
 		return ""
 	}
-	text := last.Text
-	if changes := ChangesOf(st.State, group); len(changes) > 0 {
-		// A change of primary says more than its last step, or than the standbys that return after it.
-		c := changes[len(changes)-1]
-		if _, step := leader.StepRule(last); step || last.Kind == "sync" && last.At.Sub(c.At) < changedFor {
-			last.At, text = c.At, changeText(c)
+	if _, step := leader.StepRule(last); step { // a change of primary says more than its last step
+		if changes := ChangesOf(st.State, group); len(changes) > 0 {
+			c := changes[len(changes)-1]
+			last.At, last.Text = c.At, changeText(c)
 		}
 	}
-	return fmt.Sprintf("%s ago, group %d: %s", Span(st.At.Sub(last.At)), group, text)
+	return fmt.Sprintf("%s ago, group %d: %s", Span(st.At.Sub(last.At)), group, last.Text)
 }
 
 func changeText(c Change) string {

@@ -263,9 +263,6 @@ func TestHeadlines(t *testing.T) {
 			t.Errorf("%s: %+v, want %q", name, s, want[name])
 		}
 	}
-	if s := view.NewCluster(viewtest.Healthy()).Unanswered(9 * time.Second); s.Headline != "coord-1 does not answer for 9 s" || !s.Old || !strings.Contains(s.You, "coord-2") {
-		t.Errorf("no answer: %+v", s)
-	}
 }
 
 func TestFiveAnswers(t *testing.T) {
@@ -276,7 +273,9 @@ func TestFiveAnswers(t *testing.T) {
 	if got := view.NewCluster(viewtest.NoPrimary()).Summary; got != want {
 		t.Errorf("%+v", got)
 	}
-	if got := view.NewCluster(edited(changedPrimary(1, true))).Summary.Last; got != "60 s ago, group 1: work1-2 took over from work1-1 (switchover by anna)" {
+	st := edited(changedPrimary(1, true))
+	viewtest.Happened(&st, 1, 55*time.Second, "sync", viewtest.Work2, "work1-1 is back")
+	if got := view.NewCluster(st).Summary.Last; got != "60 s ago, group 1: work1-2 took over from work1-1 (switchover by anna)" {
 		t.Error(got)
 	}
 }

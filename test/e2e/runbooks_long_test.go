@@ -97,7 +97,7 @@ func TestRunbooksOfNotes(t *testing.T) {
 		cloned.Interrupt()
 		walDisk{t: t}.sh("rm " + cloned.DataDir() + "/pg_wal/????????????????????????")
 		cloned.Start()
-		listSays(c, at, "checkpoint")
+		listSays(c, at, cloned.Name+" does not stream: starting")
 		o.sees("not-streaming")
 		o.with("NODE", cloned.Name).next(at)
 		o.next(cloned)
@@ -190,7 +190,7 @@ func TestRunbooksOfOutages(t *testing.T) {
 	followRunbook(c, "paused", func(t *testing.T, o *operator) {
 		mustRun(t, at, "config", "set", "--group", "0", "automatic_failover=false")
 		o.sees("paused")
-		o.next(at, "automatic_failover is off")
+		o.next(at, "paused", "@")
 		p := c.WaitPrimary(0)
 		p.PowerOff()
 		listSays(c, at, "group 0 has no primary")

@@ -153,9 +153,9 @@ func (o *operator) sees(code string) (found view.Trouble) {
 			return errors.Join(err, fmt.Errorf("listed are %q and %q", f.Troubles, f.Notes))
 		}
 		found = f.Findings[i]
-		o.c.T.Logf("%+v\n%+v", f.Summary, found)
 		return above(anybody(o.c.T, o.c, "matriarch_trouble", `code="`+code+`"`), 0)
 	})
+	o.c.T.Log(found.Text)
 	if text, _ := runbooks.Text(found.Runbook); found.Runbook != o.runbook && !strings.Contains(text, "("+o.runbook+".md)") {
 		o.c.T.Errorf("%s leads to the runbook %s, and that not to this one", code, found.Runbook)
 	}
