@@ -330,10 +330,14 @@ const hangs = time.Minute
 
 // Report is what this primary says of the archive. trouble is in words, without numbers that change; empty: none.
 func (a *Archiver) Report() (at fsm.Archived, trouble string) {
-	keeper, _, err := a.cfg.Store(a.cfg.State())
+	off := false
+	if s := a.cfg.State(); s.Cluster.Settings.Backups.Tool == "" { // to set a tool up may touch the disk
+		keeper, _, err := a.cfg.Store(s)
+		off = keeper == nil && err == nil
+	}
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if keeper == nil && err == nil { // archiving is off, so no further file comes that would end the failure
+	if off { // no further file comes that would end the failure
 		a.failure = ""
 	}
 	switch {
