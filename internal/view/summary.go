@@ -88,7 +88,11 @@ func noWrites(st Status, all []Trouble) string {
 		text = fmt.Sprintf("Group %d may take no writes: %s is unhealthy", t.Group, t.Node)
 	}
 	if !t.Since.IsZero() {
-		text += " for " + Span(st.At.Sub(t.Since))
+		text += " for "
+		if ago, silent := st.Silence(st.State.Groups[t.Group].LastHolder); silent && ago == 0 { // it went before this leader came
+			text += "at least "
+		}
+		text += Span(st.At.Sub(t.Since))
 	}
 	if g := st.State.Groups[t.Group]; g.Maintenance != nil || g.Paused && g.Op == nil && t.Code != "primary-opening" {
 		text += ". Failover is off: nobody will act but you"

@@ -242,12 +242,14 @@ func TestHeadlines(t *testing.T) {
 	states := viewtest.States()
 	states["two down"] = edited(from(viewtest.NoPrimary), silent(viewtest.Coord1))
 	states["a voter alone"] = edited(from(viewtest.NoLeader), func(st *view.Status) { st.Raft.LastContact = time.Minute })
+	states["a new leader"] = edited(from(viewtest.NoPrimary), func(st *view.Status) { delete(st.Heard, viewtest.Work2) })
 	states["a note"] = edited(standby(func(r *fsm.Report) { r.SetAside = 1 }))
 	want := map[string]string{
 		"healthy":           " All groups take writes",
 		"a note":            " All groups take writes",
 		"degraded":          "! All groups take writes. Group 1 at risk: commits stand on work1-2 alone",
 		"no-primary":        "X Group 1 takes no writes for 12 s",
+		"a new leader":      "X Group 1 takes no writes for at least 7 s",
 		"two down":          "X Group 1 takes no writes for 12 s. Also down: group 0",
 		"paused":            "= All groups take writes. Automatic failover is off in group 1: anna, 20 min ago",
 		"paused-no-primary": "X Group 1 takes no writes for 12 s. Failover is off: nobody will act but you",
