@@ -127,6 +127,10 @@ linters:
           list-mode: strict
           files: ["**/internal/config/*.go", "!$test"]
           allow: [$gostd, go.yaml.in/yaml/v3, github.com/google/renameio/v2, github.com/google/uuid]
+        terminal:
+          list-mode: strict
+          files: ["**/internal/tty/*.go", "**/internal/progress/*.go", "!$test"]
+          allow: [$gostd, golang.org/x/term, github.com/jedib0t/go-pretty/v6, matriarch/internal/progress$]
         obs:
           list-mode: strict
           files: ["**/internal/obs/*.go", "!$test"]

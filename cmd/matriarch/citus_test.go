@@ -70,7 +70,7 @@ func TestCitusStatus(t *testing.T) {
 	}{
 		"citus-status":       {databaseStatus(), "citus status", 0},
 		"citus-status-yaml":  {databaseStatus(), "citus status -o yaml", 0},
-		"citus-status-wrong": {wrong(), "citus status", 1},
+		"citus-status-wrong": {wrong(), "citus status --check", 1},
 	} {
 		f := newFake()
 		f.citus = func(to fsm.NodeID, r admin.CitusRequest) ([]admin.CitusAnswer, error) {

@@ -181,7 +181,7 @@ func renderReasons(w tty.Stream, e explanation) {
 		earlier = append(earlier, tty.Row{Sign: stamp(h.At), Text: h.Kind + ": " + h.Text})
 	}
 	if n := len(earlier); w.Width > 0 && n > shownEarlier {
-		w.Linef("\nEarlier (the last %d; '| less' shows %d):", shownEarlier, n)
+		w.Linef("\nEarlier (the last %d; a pipe gets %d):", shownEarlier, n)
 		earlier = earlier[n-shownEarlier:]
 	} else if n > 0 {
 		w.Linef("\nEarlier:")

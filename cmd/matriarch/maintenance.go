@@ -13,6 +13,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/internal/admin"
+	"matriarch/internal/tty"
 	"matriarch/internal/view"
 )
 
@@ -313,7 +314,7 @@ func maintenanceStatus(c *cli.Context, cl cluster, st view.Status) error {
 			fmt.Fprintln(w, "no group is under maintenance")
 		}
 		for _, m := range out {
-			fmt.Fprintf(w, "group %d is under maintenance since %s, begun by %s, until %s\n%s\n", m.Group, stamp(m.Since), m.By, stamp(m.Until), serversText(m.Servers))
+			tty.Of(w).Linef("group %d is under maintenance since %s, begun by %s, until %s\n%s", m.Group, stamp(m.Since), m.By, stamp(m.Until), serversText(m.Servers))
 		}
 	})
 }

@@ -47,7 +47,7 @@ func TestSwitchover(t *testing.T) {
 	if diff := cmp.Diff(want, put.Operation); diff != "" || put.Group != 1 {
 		t.Error(diff)
 	}
-	if !strings.Contains(got.err, "Group 1 switches over from work1-2 to work1-1") {
+	if !strings.Contains(got.err, "Group 1: work1-2 -> work1-1") {
 		t.Errorf("asked %q", got.err)
 	}
 }

@@ -53,11 +53,7 @@ func (p *program) restore(c *cli.Context) error {
 		if err != nil {
 			return fmt.Errorf("restore: %w", err)
 		}
-		zone := p.now().Location()
-		if begin.Name == "" {
-			zone = begin.To.Location()
-		}
-		text := restoreText(st.State, plan, p.now().In(zone))
+		text := restoreText(st.State, plan, p.now())
 		if c.Bool("dry-run") {
 			return done(c, "%s\nNothing was changed.", text)
 		}
@@ -75,7 +71,7 @@ func (p *program) restore(c *cli.Context) error {
 		if err != nil {
 			return fmt.Errorf("restore: %w", err)
 		}
-		return done(c, "restored to %s; what was there before is set aside on each host: 'matriarch status NODE' names the place", view.Time(to, zone))
+		return done(c, "restored to %s; what was there before is set aside on each host: 'matriarch status NODE' names the place", stamp(to))
 	})
 }
 
@@ -136,7 +132,7 @@ func restoreText(s *fsm.State, plan []fsm.RestorePart, now time.Time) string {
 		}
 		lines = append(lines, line)
 	}
-	return strings.Join(append(lines, "Matriarch first makes a copy beside the data, while clients go on.", "Then clients are cut off until the copy has taken the place of the data."), "\n")
+	return strings.Join(append(lines, "Matriarch first makes a copy beside the data, while clients go on.", "Then clients are cut off until the copy has taken the place of the data, usually for some seconds."), "\n")
 }
 
 // pastTime reads a time as people write it.

@@ -25,15 +25,15 @@ func renderSummary(w tty.Stream, f view.Cluster) {
 	}
 	w.Item(tty.Plain, "  Seen  ", seen)
 	w.Item(tty.Plain, "  Now   ", localTimes(s.Now))
-	w.Item(tty.Plain, "  You   ", localTimes(withRunbook(s.You, s.Runbook)))
+	renderNext(w, s.You, s.Runbook)
 	w.Item(tty.Plain, "  Last  ", localTimes(s.Last))
 }
 
-func withRunbook(next, runbook string) string {
-	if next == "" || runbook == "" || strings.Contains(next, "matriarch runbook") {
-		return next
+func renderNext(w tty.Stream, next, runbook string) {
+	w.Item(tty.Plain, "  You   ", localTimes(next))
+	if runbook != "" && !strings.Contains(next, "matriarch runbook") {
+		w.Item(tty.Plain, "  Help  ", "matriarch runbook "+runbook)
 	}
-	return next + "; more: matriarch runbook " + runbook
 }
 
 // renderTroubles prints every trouble with the reader's next step, unless the summary has it. In full it adds since when, what Matriarch
@@ -51,7 +51,7 @@ func renderTroubles(w tty.Stream, f view.Cluster, full bool) {
 		switch {
 		case t.Next == f.Summary.You:
 		case full:
-			w.Item(tty.Plain, "  You   ", localTimes(withRunbook(t.Next, t.Runbook)))
+			renderNext(w, t.Next, t.Runbook)
 		default:
 			w.Item(tty.Plain, "  -> ", localTimes(t.Next))
 		}

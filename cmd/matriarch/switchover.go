@@ -118,8 +118,17 @@ func pauseText(s *fsm.State, g fsm.Group, kind string, force bool) string {
 	if kind == fsm.Restart {
 		text = "Clients wait while a primary restarts, usually about 1 s"
 	}
-	if last := g.LastOp; last != nil && last.Kind == kind && last.Done && last.PausedMS > 0 {
-		text = fmt.Sprintf("Clients wait about %.2f s, as in the last %s of group %d", float64(last.PausedMS)/1000, kind, g.ID)
+	var ms int64
+	for _, c := range view.ChangesOf(s, g.ID) {
+		if c.Kind == kind && c.Timed {
+			ms = c.GapMS
+		}
+	}
+	if last := g.LastOp; last != nil && last.Kind == kind && last.Done {
+		ms = max(ms, last.PausedMS)
+	}
+	if ms > 0 {
+		text = fmt.Sprintf("Clients wait about %.2f s, as in the last %s of group %d", float64(ms)/1000, kind, g.ID)
 	}
 	text += "; sessions on the primary end."
 	if limit := s.Cluster.Settings.PauseLockTimeout; force {

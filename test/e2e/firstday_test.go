@@ -1,13 +1,17 @@
 package e2e
 
 import (
+	"bytes"
 	"fmt"
+	"io"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"regexp"
 	"strings"
 	"testing"
+
+	"github.com/creack/pty"
 
 	"matriarch/pgmanager"
 	"matriarch/pgmanager/pgtest"
@@ -110,8 +114,8 @@ func (d *day) run(n *cluster.Node, command string) string {
 		d.t.Fatal(err)
 	}
 	cmd := exec.CommandContext(d.t.Context(), "sh", "-c", tokens.ReplaceAllString(strings.NewReplacer(names...).Replace(command), d.token))
-	cmd.Env = append(os.Environ(), "PATH="+filepath.Join(d.dir, n.Name)+":"+filepath.Dir(tools.Path("psql"))+":"+os.Getenv("PATH"))
-	out, err := cmd.CombinedOutput()
+	cmd.Env = append(os.Environ(), "TZ=UTC", "TERM=dumb", "PSQL_PAGER=cat", "PATH="+filepath.Join(d.dir, n.Name)+":"+filepath.Dir(tools.Path("psql"))+":"+os.Getenv("PATH"))
+	out, err := onTerminal(cmd)
 	if err != nil {
 		d.t.Fatalf("%s$ %s: %v\n%s", n.Name, command, err, out)
 	}
@@ -121,18 +125,19 @@ func (d *day) run(n *cluster.Node, command string) string {
 	for i := 0; i < len(names); i += 2 {
 		names[i], names[i+1] = names[i+1], names[i]
 	}
-	inDocument := strings.NewReplacer(names...)
-	var said strings.Builder
-	for line := range strings.Lines(tokens.ReplaceAllString(string(out), "mt1...")) {
-		if strings.HasPrefix(line, "|") { // a table keeps its columns
-			for _, o := range d.c.Nodes {
-				line = strings.ReplaceAll(line, o.PG(), fmt.Sprintf("%-*s", len(o.PG()), inDocument.Replace(o.PG())))
-			}
-		}
-		said.WriteString(inDocument.Replace(line))
-	}
-	d.got = said.String()
+	d.got = strings.NewReplacer(names...).Replace(tokens.ReplaceAllString(string(out), "mt1..."))
 	return d.got
+}
+
+// onTerminal returns what a command shows on a terminal of 80 columns.
+func onTerminal(cmd *exec.Cmd) ([]byte, error) {
+	f, err := pty.StartWithSize(cmd, &pty.Winsize{Cols: 80, Rows: 50})
+	if err != nil {
+		return nil, err
+	}
+	defer f.Close()
+	out, _ := io.ReadAll(f) // it ends with EIO
+	return bytes.ReplaceAll(out, []byte("\r\n"), []byte("\n")), cmd.Wait()
 }
 
 // said takes a line of the document that is the last command's output.
