@@ -111,7 +111,7 @@ func (p *screen) backups() {
 		p.Body = []section{{Title: "Unknown", Hint: "No backup tool is set: Matriarch makes no backups of this cluster, and does not know of yours. See 'matriarch backup --help'."}}
 		return
 	}
-	all := section{Title: "Schedule", Hint: "To make a backup: 'matriarch backup --help'. To restore: 'matriarch restore --help'."}
+	all := section{Title: "Schedule", Hint: "To make a backup: 'matriarch backup create --group G'. To restore: 'matriarch restore --help'."}
 	all.fact("Tool", "%s", set.Tool)
 	all.fact("Backups", "%s; a full one every %s; %d full ones are kept", either(set.Daily() == fsm.Never, "on request only", "daily at "+set.Daily()+" UTC"), view.Span(set.FullEvery()), set.Kept())
 	if point, ok := state.PointBefore(p.st.At); ok {

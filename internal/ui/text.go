@@ -37,13 +37,15 @@ func size(n int64) string {
 
 var (
 	command = regexp.MustCompile("(?:&#39;|`)((?:matriarch|systemctl|journalctl) .*?)(?:&#39;|`)")
+	closing = regexp.MustCompile(`(^|: )((?:matriarch|systemctl|journalctl) [-\w =.]+)$`)
 	markup  = regexp.MustCompile("`([^`]+)`" + `|\*\*(.+?)\*\*|\[([^]]+)\]\(([^)#]*)[^)]*\)`)
 	item    = regexp.MustCompile(`^([-*]|\d+\.) +(.*)`)
 )
 
-// prose escapes a message, and sets the commands that it quotes as code.
+// prose escapes a message, and sets the commands that it quotes, or ends with, as code.
 func prose(text string) template.HTML {
-	return template.HTML(command.ReplaceAllString(html.EscapeString(text), "<code>$1</code>"))
+	text = closing.ReplaceAllString(html.EscapeString(text), "$1<code>$2</code>")
+	return template.HTML(command.ReplaceAllString(text, "<code>$1</code>"))
 }
 
 // inline escapes a line of a runbook, and renders its code, bold text and links. Only links to other runbooks lead anywhere.

@@ -89,6 +89,7 @@ func TestPageActs(t *testing.T) {
 	turn.Long(t)
 	browser.Need(t)
 	c := cluster.New(t)
+	c.Flags = slices.DeleteFunc(c.Flags, func(f string) bool { return f == "--no-citus" })
 	n := c.Bootstrap("coord-1")
 	c.Join(0, "coord-2", "coord-3")
 	c.Join(1, "work1-1", "work1-2", "work1-3")
