@@ -10,7 +10,6 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"matriarch/fsm"
-	"matriarch/fsm/decide"
 	"matriarch/internal/agent"
 	"matriarch/internal/leader"
 	"matriarch/internal/tty"
@@ -133,7 +132,7 @@ func groupExplanation(st view.Status, f view.Cluster, v view.Group) explanation 
 	case servesWrites(f, v):
 		e.Answer = fmt.Sprintf("Group %d: %s takes writes.", g.ID, v.Primary)
 		if st.Raft.Leads {
-			e.IfLost = ifLost(st, g, v)
+			e.IfLost = view.IfLost(st, g)
 		}
 	default:
 		e.Answer = fmt.Sprintf("Group %d takes no writes.", g.ID)
@@ -142,20 +141,6 @@ func groupExplanation(st view.Status, f view.Cluster, v view.Group) explanation 
 		e.Answer += "\nOperation: " + text + "."
 	}
 	return e
-}
-
-// ifLost says which node would take over from the primary, and when.
-func ifLost(st view.Status, g fsm.Group, v view.Group) string {
-	to, err := decide.Fit(st.State, g, "", st.Heard)
-	switch {
-	case g.Paused || g.Maintenance != nil:
-		return "no node would take over: automatic failover is " + automaticText(v)
-	case err != nil:
-		return "no standby is ready to take over: " + err.Error()
-	case v.Early == "yes":
-		return st.State.Name(to) + " would take over in about 2 s"
-	}
-	return fmt.Sprintf("%s would take over when the lease ends, in about %s", st.State.Name(to), view.Span(g.Lease.TTL))
 }
 
 // shownEarlier is what a terminal shows of the past.

@@ -35,7 +35,7 @@ type member struct {
 
 func (p *screen) group() {
 	g := p.st.State.Groups[p.Group]
-	b := groupBody{Lease: "No member holds it.", IfLost: p.ifLost(g), Work: work(g), Changes: timelines(view.ChangesOf(p.st.State, p.Group), 5)}
+	b := groupBody{Lease: "No member holds it.", IfLost: view.IfLost(p.st, g), Work: work(g), Changes: timelines(view.ChangesOf(p.st.State, p.Group), 5)}
 	for _, v := range p.cluster.Groups {
 		if v.ID == p.Group {
 			b.Card, b.Sync = p.card(v), fmt.Sprintf("Commits wait for %s. Mode %s.", cmp.Or(strings.Join(v.Joint, " and "), v.Sync), g.Replication())
@@ -98,35 +98,6 @@ func work(g fsm.Group) string {
 		return fmt.Sprintf("The %s requested at %s %s: %s.", g.LastOp.Kind, stamp(g.LastOp.At), either(g.LastOp.Done, "is done", "was given up"), g.LastOp.Outcome)
 	}
 	return ""
-}
-
-// ifLost says what the loss of the primary's host would lead to now.
-func (p *screen) ifLost(g fsm.Group) string {
-	s := p.st.State
-	var all, alive []fsm.NodeID
-	for _, n := range s.Members(g.ID) {
-		all = append(all, n.ID)
-		if ago, ok := p.st.Heard[n.ID]; ok && ago < decide.AliveWithin && n.ID != g.Lease.Holder {
-			alive = append(alive, n.ID)
-		}
-	}
-	enough, _ := decide.Sufficient(g, all, alive, false)
-	to, unfit := decide.Fit(s, g, "", p.st.Heard)
-	switch late := view.NotEarly(p.st, g); {
-	case !g.Opened() || p.old():
-		return ""
-	case g.Maintenance != nil:
-		return "No member would take over: the group is under maintenance."
-	case g.Paused:
-		return "No member would take over: automatic failover is off."
-	case unfit != nil:
-		return fmt.Sprintf("No standby is ready to take over (%v).", unfit)
-	case g.Mode != fsm.Off && !enough:
-		return "The group would wait: the standbys that answer may lack acknowledged commits."
-	case late != "":
-		return fmt.Sprintf("A standby, probably %s, would take over when the lease ends, in about %s. It cannot fail over early: %s.", s.Name(to), view.Span(g.Lease.TTL), late)
-	}
-	return fmt.Sprintf("A standby, probably %s, would take over in about 2 s.", s.Name(to))
 }
 
 // offered are the actions that make sense for a group now.

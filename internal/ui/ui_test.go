@@ -128,9 +128,9 @@ func TestEveryPageInEveryState(t *testing.T) {
 
 func TestAnswers(t *testing.T) {
 	for _, x := range [][3]string{
-		{"healthy", "/ui/group/1", "probably work1-1, would take over in about 2 s"},
+		{"healthy", "/ui/group/1", "work1-1 would take over in about 2 s"},
 		{"healthy", "/ui/failovers", "no writes for 1840 ms"},
-		{"degraded", "/ui/group/1", "No standby is ready to take over"},
+		{"degraded", "/ui/group/1", "no standby is ready to take over"},
 		{"no-primary", "/ui/", "/ui/group/1/why"},
 		{"paused", "/ui/settings", `>false</td><td data-label="Default">true</td><td data-label="Changed by">anna, `},
 		{"paused-no-primary", "/ui/group/1/why", "/ui/group/1/resume"},
@@ -140,6 +140,9 @@ func TestAnswers(t *testing.T) {
 		v := root(t, x[0])
 		v.want(v.get(x[1]), 200, x[2])
 	}
+	v := root(t, "healthy")
+	v.Silent = append(v.Silent, "work1-3") // still in the synchronous set
+	v.want(v.get("/ui/group/1"), 200, "the group would wait")
 }
 
 func TestStrangersAreToldLittle(t *testing.T) {

@@ -36,8 +36,8 @@ func Why(st Status, id fsm.GroupID) (out []Checked) {
 	return out
 }
 
-// NotEarly says why a failover of the group would now wait for the end of the lease; empty: it would not.
-func NotEarly(st Status, g fsm.Group) string {
+// notEarly says why a failover of the group would now wait for the end of the lease; empty: it would not.
+func notEarly(st Status, g fsm.Group) string {
 	v := decide.GroupView{State: st.State, Group: g, Heard: st.Heard}
 	if !g.Moved.IsZero() {
 		v.Moved = max(st.At.Sub(g.Moved), 1)
@@ -53,8 +53,8 @@ func whyNot(st Status, g fsm.Group, rule string) string {
 		return "the group is not under maintenance"
 	case rule == "C130" && heard && ago < decide.EarlyAfter:
 		return holder.Name + " sends its keepalives"
-	case rule == "C130" && NotEarly(st, g) != "":
-		return "the group cannot fail over early: " + NotEarly(st, g)
+	case rule == "C130" && notEarly(st, g) != "":
+		return "the group cannot fail over early: " + notEarly(st, g)
 	case rule == "C130":
 		return holder.Name + " is silent, but the standbys have not found its PostgreSQL gone"
 	case rule == "C136" && g.Held() && holder.Report.Sick == "":
@@ -69,4 +69,33 @@ func whyNot(st Status, g fsm.Group, rule string) string {
 		return "enough members have answered"
 	}
 	return ""
+}
+
+// IfLost says which node would take over if the primary's host were lost now, and when. It is empty without an open primary, and unless the
+// status is the leader's.
+func IfLost(st Status, g fsm.Group) string {
+	var all, alive []fsm.NodeID
+	for _, n := range st.State.Members(g.ID) {
+		all = append(all, n.ID)
+		if ago, ok := st.Heard[n.ID]; ok && ago < decide.AliveWithin && n.ID != g.Lease.Holder {
+			alive = append(alive, n.ID)
+		}
+	}
+	enough, _ := decide.Sufficient(g, all, alive, false)
+	switch to, unfit := decide.Fit(st.State, g, "", st.Heard); {
+	case !g.Opened() || !st.Raft.Leads:
+		return ""
+	case g.Maintenance != nil:
+		return "no node would take over: the group is under maintenance"
+	case g.Paused:
+		return "no node would take over: automatic failover is off"
+	case unfit != nil:
+		return "no standby is ready to take over: " + unfit.Error()
+	case g.Mode != fsm.Off && !enough:
+		return "the group would wait: the standbys that answer may lack acknowledged commits"
+	case notEarly(st, g) != "":
+		return st.State.Name(to) + " would take over when the lease ends, in about " + Span(g.Lease.TTL)
+	default:
+		return st.State.Name(to) + " would take over in about 2 s"
+	}
 }
