@@ -10,6 +10,7 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/google/go-cmp/cmp"
@@ -109,7 +110,7 @@ func TestEveryPageInEveryState(t *testing.T) {
 		return all.String()
 	}
 	for state := range uitest.States {
-		t.Run(state, func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) { // in virtual time no answer is late
 			seen, file := map[string]bool{}, "testdata/"+state+".html"
 			if state != "healthy" {
 				pages(t, "healthy", seen)
@@ -126,7 +127,9 @@ func TestEveryPageInEveryState(t *testing.T) {
 	}
 }
 
-func TestAnswers(t *testing.T) {
+func TestAnswers(t *testing.T) { synctest.Test(t, answers) }
+
+func answers(t *testing.T) {
 	for _, x := range [][3]string{
 		{"healthy", "/ui/group/1", "work1-1 would take over in about 2 s"},
 		{"healthy", "/ui/failovers", "no writes for 1840 ms"},
@@ -145,7 +148,9 @@ func TestAnswers(t *testing.T) {
 	v.want(v.get("/ui/group/1"), 200, "the group would wait")
 }
 
-func TestStrangersAreToldLittle(t *testing.T) {
+func TestStrangersAreToldLittle(t *testing.T) { synctest.Test(t, strangersAreToldLittle) }
+
+func strangersAreToldLittle(t *testing.T) {
 	for state := range uitest.States {
 		for _, closed := range []bool{false, true} {
 			v := stranger(t, state, api.Access{ReadsClosed: closed, Writes: true})
@@ -193,7 +198,9 @@ func TestHealthChecksIgnoreAccept(t *testing.T) {
 	}
 }
 
-func TestTenTabsAskOnceASecond(t *testing.T) {
+func TestTenTabsAskOnceASecond(t *testing.T) { synctest.Test(t, tenTabsAskOnceASecond) }
+
+func tenTabsAskOnceASecond(t *testing.T) {
 	v := root(t, "healthy")
 	for second := 1; second <= 3; second++ {
 		var wg sync.WaitGroup
