@@ -127,7 +127,7 @@ func TestStopwatch(t *testing.T) {
 
 func TestProbesDoNotFloodTheDecisions(t *testing.T) {
 	var past []Decision
-	for _, rule := range strings.Fields(strings.Repeat("C220 C135 ", 80) + "C130") {
+	for rule := range strings.FieldsSeq(strings.Repeat("C220 C135 ", 80) + "C130") {
 		past = remember(past, Decision{Rule: rule})
 	}
 	if len(past) != 4 || past[3].Rule != "C130" {
