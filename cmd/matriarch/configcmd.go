@@ -15,6 +15,7 @@ import (
 	"matriarch/internal/admin"
 	"matriarch/internal/config"
 	"matriarch/internal/postgres"
+	"matriarch/internal/tty"
 	"matriarch/internal/view"
 )
 
@@ -129,7 +130,8 @@ func (p *program) configShow(c *cli.Context) error {
 		renderSettings(w, st.State.Cluster.Settings)
 		renderParameters(w, st.State)
 		if text != nil {
-			fmt.Fprintf(w, "\nThis node, %s with everything filled in:\n%s", c.String("config"), text)
+			tty.Of(w).Linef("\nThis node, %s with everything filled in:", c.String("config"))
+			fmt.Fprintf(w, "%s", text)
 		}
 	})
 }

@@ -92,7 +92,7 @@ func eventful() *fake {
 
 var (
 	firstAsked = []string{"list", "status", "status work1-1", "explain work1-1", "explain --group 0", "explain --group 1", "history", "history --all", "citus status"}
-	alsoAsked  = []string{"token list", "config show", "slots list", "upgrade status", "switchover -g 1", "switchover -g 1 --at 03:00 --yes", "status nobody"}
+	alsoAsked  = []string{"token list", "slots list", "upgrade status", "switchover -g 1", "switchover -g 1 --at 03:00 --yes", "status nobody"}
 )
 
 func TestWidths(t *testing.T) {

@@ -170,6 +170,9 @@ func (d *day) compare() {
 	d.open = false
 	got := lasting(d.got)
 	for _, l := range d.want {
+		if strings.HasPrefix(l, "  Last  ") { // its age and its event depend on the pace of the machine
+			continue
+		}
 		if l = strings.TrimSpace(lasting(l)); !strings.Contains(got, l) && os.Getenv("MATRIARCH_WRITE_DOC") == "" {
 			d.t.Errorf("%s: the document has %q, and it said:\n%s", d.command, l, d.got)
 		}
