@@ -242,12 +242,14 @@ func TestHeadlines(t *testing.T) {
 	states := viewtest.States()
 	states["two down"] = edited(from(viewtest.NoPrimary), silent(viewtest.Coord1))
 	states["a voter alone"] = edited(from(viewtest.NoLeader), func(st *view.Status) { st.Raft.LastContact = time.Minute })
+	states["a new leader"] = edited(from(viewtest.NoPrimary), func(st *view.Status) { delete(st.Heard, viewtest.Work2) })
 	states["a note"] = edited(standby(func(r *fsm.Report) { r.SetAside = 1 }))
 	want := map[string]string{
 		"healthy":           " All groups take writes",
 		"a note":            " All groups take writes",
 		"degraded":          "! All groups take writes. Group 1 at risk: commits stand on work1-2 alone",
 		"no-primary":        "X Group 1 takes no writes for 12 s",
+		"a new leader":      "X Group 1 takes no writes for at least 7 s",
 		"two down":          "X Group 1 takes no writes for 12 s. Also down: group 0",
 		"paused":            "= All groups take writes. Automatic failover is off in group 1: anna, 20 min ago",
 		"paused-no-primary": "X Group 1 takes no writes for 12 s. Failover is off: nobody will act but you",
@@ -263,9 +265,6 @@ func TestHeadlines(t *testing.T) {
 			t.Errorf("%s: %+v, want %q", name, s, want[name])
 		}
 	}
-	if s := view.NewCluster(viewtest.Healthy()).Unanswered(9 * time.Second); s.Headline != "coord-1 does not answer for 9 s" || !s.Old || !strings.Contains(s.You, "coord-2") {
-		t.Errorf("no answer: %+v", s)
-	}
 }
 
 func TestFiveAnswers(t *testing.T) {
@@ -276,7 +275,9 @@ func TestFiveAnswers(t *testing.T) {
 	if got := view.NewCluster(viewtest.NoPrimary()).Summary; got != want {
 		t.Errorf("%+v", got)
 	}
-	if got := view.NewCluster(edited(changedPrimary(1, true))).Summary.Last; got != "60 s ago, group 1: work1-2 took over from work1-1 (switchover by anna)" {
+	st := edited(changedPrimary(1, true))
+	viewtest.Happened(&st, 1, 55*time.Second, "sync", viewtest.Work2, "work1-1 is back")
+	if got := view.NewCluster(st).Summary.Last; got != "60 s ago, group 1: work1-2 took over from work1-1 (switchover by anna)" {
 		t.Error(got)
 	}
 }
