@@ -62,8 +62,9 @@ type Archiver struct {
 	at      fsm.Archived  // what this primary knows to be there
 	behind  pgmanager.Unarchived
 	lacks   lack
-	missed  lack   // by a copy of the past
-	size    uint64 // of a segment, in bytes; 0: not known yet
+	missed  lack    // by a copy of the past
+	fetched fsm.LSN // see Fetched
+	size    uint64  // of a segment, in bytes; 0: not known yet
 }
 
 // lack is what a standby asked for in vain.

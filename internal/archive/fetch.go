@@ -67,6 +67,7 @@ func (a *Archiver) past(ctx context.Context, r request) answer {
 		err = keeper.Get(ctx, r.Name, to)
 		if err == nil {
 			a.set(func() {
+				a.fetched = max(a.fetched, f.Start)
 				if f.End == a.missed.end { // PostgreSQL tries newer timelines first
 					a.missed = lack{}
 				}
@@ -92,6 +93,12 @@ func (a *Archiver) past(ctx context.Context, r request) answer {
 func (a *Archiver) Missed() (name string) {
 	a.set(func() { name, a.missed = a.missed.name, lack{} })
 	return name
+}
+
+// Fetched returns, and forgets, the start of the newest segment that a copy of the past has got; 0: none.
+func (a *Archiver) Fetched() (at fsm.LSN) {
+	a.set(func() { at, a.fetched = a.fetched, 0 })
+	return at
 }
 
 // missing notes what is in the archive under no timeline: PostgreSQL asks for the newest first, and begins anew when none is there.

@@ -202,10 +202,9 @@ func (n *node) copyPast(ctx context.Context, p pgmanager.Past, before time.Time,
 	last, _ := g.LastGrant()
 	p.Timeline, p.Size = last.Timeline, from.Size
 	p.Unpack = func(ctx context.Context, dir, wal string, spaces map[string]string) error {
-		err := t.Restore(ctx, from.Label, backup.Place{Dir: dir, WAL: wal, Spaces: spaces})
-		n.say(doing + "replaying the archived WAL")
-		return err
+		return t.Restore(ctx, from.Label, backup.Place{Dir: dir, WAL: wal, Spaces: spaces})
 	}
+	defer n.measurePast(&p, from, g.Archived.LSN, doing)()
 	n.archive.Missed()
 	if err := n.pg.MakePast(ctx, p); err != nil {
 		if name := n.archive.Missed(); name != "" && ctx.Err() == nil {
