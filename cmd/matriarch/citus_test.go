@@ -5,6 +5,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/google/go-cmp/cmp"
 
@@ -262,5 +263,14 @@ func TestSwitchoverWaitsForMoves(t *testing.T) {
 	f := switching(func(op *fsm.Operation) { op.Done = true })
 	if got := invoke(t, f, "", "switchover", "--group", "1", "--yes", "--wait-moves", "10m"); got.code != 0 || f.got[0].OperationPut.Operation.WaitMoves.String() != "10m0s" {
 		t.Errorf("%+v", got)
+	}
+}
+
+func TestMovesShowRateAndTimeLeft(t *testing.T) {
+	ms := meters{}
+	ms.moves(viewtest.Now, moving("running", 0, 2, move("moving", 10<<20)))
+	got := ms.moves(viewtest.Now.Add(10*time.Second), moving("running", 0, 2, move("moving", 30<<20)))
+	if len(got) != 2 || got[0].Left == 0 || !strings.HasSuffix(got[1].String(), "75 %, 30.0 of 40.0 MB, 2.0 MB/s, 5 s left") {
+		t.Error(got)
 	}
 }

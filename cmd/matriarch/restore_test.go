@@ -9,6 +9,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/internal/admin"
+	"matriarch/internal/progress"
 	"matriarch/internal/view/viewtest"
 )
 
@@ -61,6 +62,21 @@ func TestRestoreGoesOn(t *testing.T) {
 	}
 	got := invoke(t, f, "", "restore", "--group", "1", "--to", viewtest.Now.Add(-time.Hour).Format(time.RFC3339), "--yes")
 	if got.code != 1 || !strings.Contains(got.err, "it goes on without you") || !strings.Contains(got.err, "--abort") {
+		t.Errorf("%+v", got)
+	}
+}
+
+func TestRestoreShowsProgress(t *testing.T) {
+	f := recoverable()
+	maker := f.nodes[viewtest.Work2]
+	maker.Progress = progress.Figures{What: "replaying WAL", Done: 1 << 30, Total: 4 << 30, Rate: 50 << 20, Left: time.Minute}
+	f.nodes[viewtest.Work2] = maker
+	f.submit = func(r admin.Request) (fsm.Result, error) {
+		f.group(1, func(g *fsm.Group) { g.Restore = &fsm.Restore{ID: r.RestoreBegin.ID, Node: viewtest.Work2} })
+		return fsm.Result{OK: true}, syscall.Kill(os.Getpid(), syscall.SIGINT)
+	}
+	got := invoke(t, f, "", "restore", "--group", "1", "--to", "latest", "--yes")
+	if !strings.Contains(got.err, "group 1: replaying WAL [##........] 25 %, 1.0 of 4.0 GB, 50.0 MB/s, 60 s left\n") {
 		t.Errorf("%+v", got)
 	}
 }
