@@ -151,10 +151,15 @@ func (f *finder) slowFailover(g fsm.Group, why string) {
 		f.add("slow-failover", g.ID, "", "group %d cannot fail over while it has no synchronous standby", g.ID).Does = "waits for the primary to return if it fails"
 		return
 	}
+	var missing []string
 	for _, n := range members {
-		if _, silent := f.st.Silence(n.ID); silent && g.Sync.Target().Has(n.ID) && !g.NoEarly {
-			why = n.Name + " is silent"
+		if _, silent := f.st.Silence(n.ID); silent && g.Sync.Target().Has(n.ID) {
+			missing = append(missing, n.Name)
 		}
+	}
+	if len(missing) >= g.Sync.Target().K { // they alone may have confirmed a commit
+		f.add("slow-failover", g.ID, "", "group %d: a failover would wait for %s to return", g.ID, strings.Join(missing, " or ")).Does = "promotes no standby that may lack commits"
+		return
 	}
 	f.add("slow-failover", g.ID, "", "group %d: a failover would wait for the lease (%s): %s", g.ID, Span(g.Lease.TTL), why)
 }
