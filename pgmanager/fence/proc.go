@@ -36,15 +36,25 @@ func (p proc) postgres() bool { return p.comm == "postgres" || p.comm == "postma
 
 // collector reports whether it is the server's logging collector, the only one that ignores every request to end.
 func (p proc) collector() bool {
-	b, err := os.ReadFile(procPath(p.pid, "status"))
-	_, mask, ok := strings.Cut(string(b), "\nSigIgn:")
-	if err != nil || !ok || !p.postgres() {
-		return false
-	}
-	mask, _, _ = strings.Cut(strings.TrimSpace(mask), "\n")
-	ignored, err := strconv.ParseUint(mask, 16, 64)
 	const requests = 1<<(unix.SIGINT-1) | 1<<(unix.SIGQUIT-1) | 1<<(unix.SIGTERM-1)
-	return err == nil && ignored&requests == requests
+	return p.postgres() && p.signals("SigIgn")&requests == requests
+}
+
+// stuck reports whether it was killed and waits in the kernel, as an archive_command does on a file system that hangs. It never runs again.
+func (p proc) stuck() bool {
+	return p.state == 'D' && (p.signals("SigPnd")|p.signals("ShdPnd"))&(1<<(unix.SIGKILL-1)) != 0
+}
+
+// signals reads one of the masks in /proc/PID/status; 0: it cannot be read.
+func (p proc) signals(name string) uint64 {
+	b, _ := os.ReadFile(procPath(p.pid, "status"))
+	_, text, _ := strings.Cut(string(b), "\n"+name+":")
+	text, _, _ = strings.Cut(strings.TrimSpace(text), "\n")
+	mask, err := strconv.ParseUint(text, 16, 64)
+	if err != nil {
+		return 0
+	}
+	return mask
 }
 
 // startedAt returns the wall time of the process's start, as the present wall clock counts back.
@@ -136,7 +146,8 @@ func descendants(root int) ([]proc, error) {
 }
 
 // inDir lists the processes of an account whose working directory is dir: PostgreSQL's, and programs that they started. The caller itself and
-// people's shells (with a terminal, and not postgres) are let alone. A zombie has no working directory and does not count.
+// people's shells (with a terminal, and not postgres) are let alone. A zombie has no working directory and does not count,
+// nor does a stuck program other than postgres.
 func inDir(as account.Account, dir string) ([]proc, error) {
 	all, err := pids()
 	if err != nil {
@@ -149,7 +160,7 @@ func inDir(as account.Account, dir string) ([]proc, error) {
 			continue
 		}
 		p, err := readProc(pid)
-		if err == nil && p.state != 'Z' && (p.postgres() || p.tty == 0) {
+		if err == nil && p.state != 'Z' && (p.postgres() || p.tty == 0 && !p.stuck()) {
 			out = append(out, p)
 		}
 	}
