@@ -144,7 +144,7 @@ func (m *Manager) recoverAlone(ctx context.Context) error {
 	if err != nil || c.Clean() {
 		return err
 	}
-	if err := m.freeLocks(); err != nil {
+	if err := errors.Join(m.cancelExclusiveBackup(), m.freeLocks()); err != nil {
 		return err
 	}
 	err = m.os.Do(func() error { return os.Remove(filepath.Join(m.cfg.DataDir, "standby.signal")) })

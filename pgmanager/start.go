@@ -72,7 +72,7 @@ func (m *Manager) prepareStart(ctx context.Context) error {
 	if pid, ok := m.RunningPostmaster(); ok {
 		return fmt.Errorf("%w already (pid %d)", ErrRunning, pid)
 	}
-	if err := errors.Join(m.forgetClone(), m.freeLocks()); err != nil {
+	if err := errors.Join(m.forgetClone(), m.cancelExclusiveBackup(), m.freeLocks()); err != nil {
 		return err
 	}
 	if err := m.makeRunDirs(); err != nil {
