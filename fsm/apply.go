@@ -174,6 +174,8 @@ func (e entry) applyGroup(cmd Command) Result {
 		return e.backupBegin(c)
 	case BackupOver:
 		return e.backupOver(c)
+	case ArchiveChecked:
+		return e.archiveChecked(c)
 	case RestoreTestBegin:
 		return e.restoreTestBegin(c)
 	case RestoreTestOver:

@@ -88,6 +88,9 @@ type GroupBackups struct {
 
 	Testing *RestoreTest `json:"testing,omitempty"` // under way
 	Tested  *RestoreTest `json:"tested,omitempty"`  // how the last one ended
+
+	Holes   []Hole     `json:"holes,omitempty"`   // in the archive since the oldest backup, oldest first
+	Foreign []Timeline `json:"foreign,omitempty"` // that other servers have begun in the archive, in order
 }
 
 // BackupRun is a backup under way. One node makes it, the primary, and it ends with the lease.
@@ -124,8 +127,12 @@ type Backup struct {
 
 // Usable are the backups that can be restored to any time since, oldest first.
 func (g Group) Usable() (out []Backup) {
+	whole := g.Archived.Gap
+	for _, h := range g.Backups.Holes {
+		whole = max(whole, h.End)
+	}
 	for _, b := range g.Backups.Kept {
-		if b.Failed == "" && b.Start >= g.Archived.Gap {
+		if b.Failed == "" && b.Start >= whole {
 			out = append(out, b)
 		}
 	}

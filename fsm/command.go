@@ -296,7 +296,7 @@ var decoders = map[string]func(json.RawMessage) (Command, error){
 	"slot_put": decode[SlotPut], "slot_drop": decode[SlotDrop], "slot_made": decode[SlotMade],
 	"parameters_put": decode[ParametersPut], "maintenance_set": decode[MaintenanceSet], "maintenance_over": decode[MaintenanceOver],
 	"backup_begin": decode[BackupBegin], "backup_over": decode[BackupOver],
-	"restore_test_begin": decode[RestoreTestBegin], "restore_test_over": decode[RestoreTestOver],
+	"restore_test_begin": decode[RestoreTestBegin], "restore_test_over": decode[RestoreTestOver], "archive_checked": decode[ArchiveChecked],
 	"point_made": decode[PointMade], "restore_begin": decode[RestoreBegin], "restore_move": decode[RestoreMove],
 	"user_put": decode[UserPut], "user_login": decode[UserLogin], "user_drop": decode[UserDrop], "asked": decode[Asked],
 }

@@ -96,6 +96,7 @@ func everyCommand() []Command {
 		RestoreTestBegin{Group: 0, ID: "t", By: "me"},
 		RestoreTestOver{Group: 0, ID: "t", Failed: "why"},
 		RestoreMove{Group: 0, ID: "r", Fork: &Fork{Timeline: 3, Parent: 2, At: 8}},
+		ArchiveChecked{Group: 0, Epoch: ep(3), Holes: []Hole{{First: "a", Last: "b", Segments: 2, End: 8}}, Foreign: []Timeline{4}, Gone: []string{"e"}},
 	}
 }
 

@@ -177,6 +177,7 @@ type backupsOf struct {
 	Returns   []fsm.Return      `json:"taken_back,omitempty"`
 	Points    []fsm.Points      `json:"restore_points,omitempty"`
 	Named     []fsm.Point       `json:"named_restore_points,omitempty"`
+	Holes     []fsm.Hole        `json:"missing_wal,omitempty"`
 	Archiving string            `json:"archive_error,omitempty"`
 }
 
@@ -189,6 +190,7 @@ func (p *program) backupList(c *cli.Context) error {
 		for _, g := range groups {
 			b := backupsOf{Group: g.ID, Backups: g.Backups.Kept, Run: g.Backups.Run, Last: g.Backups.Last, Tested: g.Backups.Tested, Returns: g.Returns, Archiving: st.State.Nodes[g.Lease.Holder].Report.Archiving}
 			b.Points, b.Named = st.State.Points, st.State.NamedPoints
+			b.Holes = g.Backups.Holes
 			b.From, b.To = g.Recoverable()
 			out = append(out, b)
 		}
@@ -207,12 +209,17 @@ func (p *program) backupList(c *cli.Context) error {
 
 func (b backupsOf) render(w io.Writer) {
 	switch {
+	case b.From.IsZero() && len(b.Holes) > 0:
+		fmt.Fprintf(w, "Group %d cannot be restored to the present: it has no backup from after the missing WAL.\n", b.Group)
 	case b.From.IsZero():
 		fmt.Fprintf(w, "Group %d cannot be restored: it has no backup.\n", b.Group)
 	case b.To.Before(b.From):
 		fmt.Fprintf(w, "Group %d can be restored to %s.\n", b.Group, b.From.UTC().Format(stampUTC))
 	default:
 		fmt.Fprintf(w, "Group %d can be restored to any time from %s to %s.\n", b.Group, b.From.UTC().Format(stampUTC), b.To.UTC().Format(stampUTC))
+	}
+	for _, h := range b.Holes {
+		fmt.Fprintf(w, "%s: an older backup can be restored only up to there.\n", h)
 	}
 	for _, r := range b.Returns {
 		if r.From.After(b.From) {

@@ -47,6 +47,18 @@ func TestBackupList(t *testing.T) {
 	}
 }
 
+func TestListsShowTheArchive(t *testing.T) {
+	f := backedUp()
+	f.group(1, func(g *fsm.Group) {
+		g.Archived = fsm.Archived{Timeline: 2, LSN: 0x2000000, To: viewtest.Now.Add(-time.Hour)}
+		g.Backups = fsm.GroupBackups{
+			Kept: []fsm.Backup{{Label: "20260228-020000F", Full: true, Ended: viewtest.Now.AddDate(0, 0, -1)}}, Foreign: []fsm.Timeline{9},
+			Holes: []fsm.Hole{{First: "000000020000000000000001", Segments: 1, End: 0x2000000}},
+		}
+	})
+	golden(t, "list-archive", invoke(t, f, "", "list").out+invoke(t, f, "", "backup", "list", "--group", "1").out)
+}
+
 func TestBackupCreate(t *testing.T) {
 	for _, tc := range []struct {
 		name, args, failed string

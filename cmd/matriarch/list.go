@@ -123,6 +123,9 @@ func renderList(w io.Writer, f view.Cluster, now time.Time) {
 	}
 	grid(w, "Cluster: "+f.ClusterID, listHeader, rows, 0, "Group", "TL", "Receive LSN", "Lag", "Replay LSN")
 	for _, g := range f.Groups {
+		if g.Archive != nil {
+			renderArchive(w, g.ID, *g.Archive, now)
+		}
 		for _, op := range []*view.OperationView{g.Operation, g.Planned} {
 			if op != nil {
 				fmt.Fprintf(w, "Group %d: %s\n", g.ID, operationText(*op, now))
@@ -133,6 +136,22 @@ func renderList(w io.Writer, f view.Cluster, now time.Time) {
 	fmt.Fprintln(w, raftText(f.Raft))
 	if f.Metadata != nil && f.Metadata.Synced {
 		fmt.Fprintf(w, "Citus metadata: in sync, looked at %s ago\n", ago(now, f.Metadata.At))
+	}
+}
+
+func renderArchive(w io.Writer, g fsm.GroupID, a view.Archive, now time.Time) {
+	switch {
+	case a.Until.IsZero():
+		fmt.Fprintf(w, "Group %d: no WAL is archived yet\n", g)
+	case a.Behind == nil:
+		fmt.Fprintf(w, "Group %d: the newest archived WAL is %s old\n", g, ago(now, a.Until))
+	default:
+		fmt.Fprintf(w, "Group %d: the archive is %s behind, its newest WAL is %s old\n", g, sizeText(*a.Behind), ago(now, a.Until))
+	}
+	if !a.From.IsZero() {
+		fmt.Fprintf(w, "Group %d: recoverable from %s to %s\n", g, a.From.UTC().Format(stampUTC), a.To.UTC().Format(stampUTC))
+	} else if a.Backups {
+		fmt.Fprintf(w, "Group %d: not recoverable to the present; 'matriarch backup list' says why\n", g)
 	}
 }
 

@@ -1,6 +1,6 @@
 #!/bin/bash
 # Keeps WAL and base backups by Barman (https://pgbarman.org), on a host of its own. Needs barman-cli and jq here. All backups are full ones.
-# Tried with Barman 3.4 of Debian 12, PostgreSQL 15 and backup_method = postgres.
+# Tried with Barman 3.4 of Debian 12 and backup_method = postgres.
 #
 # On Barman's host each group is a server with the name that Matriarch gives it, with
 #   archiver = on
@@ -23,29 +23,38 @@ described() {
     jq -c '.[] | select(.status == "DONE" or .status == "WAITING_FOR_WALS")' | sort
 }
 
-prepare() { remote barman show-servers "$name" >/dev/null; }
+# Prints a setting of the group on Barman's host, quoted for the shell there.
+setting() { remote barman -f json show-servers "$name" | jq -er ".[].$1 | @sh"; }
+
+# Barman takes a disk that is not mounted for one without files, so prepare leaves a mark there.
+prepare() {
+  local dir
+  dir=$(setting backup_directory)
+  remote "mkdir -p $dir && touch $dir/matriarch"
+}
+
+ready() { remote "test -e $(setting backup_directory)/matriarch" || fault "Barman's folder of $name is not the one that was prepared: is it mounted?"; }
 
 push() { # NAME PATH
-  local stored status=0
+  local status=0
   [ "${2##*/}" = "$1" ] || fault "Barman stores a file under the name that it has: $2"
   # Barman takes what has other content, too, and puts it aside later.
   stored=$(mktemp)
-  if remote barman get-wal "$name" "$1" >"$stored" 2>/dev/null; then
-    cmp -s "$stored" "$2" || status=$?
-    rm "$stored"
-    [ $status != 1 ] || exit $differs
-    return $status
-  fi
-  rm "$stored"
-  barman-wal-archive "$host" "$name" "$2"
+  trap 'rm -f "$stored"' EXIT
+  (get "$1" "$stored") || status=$?
+  case $status in
+    0) cmp -s "$stored" "$2" || exit $(($? == 1 ? differs : 1)) ;;
+    "$missing") barman-wal-archive "$host" "$name" "$2" ;;
+    *) exit 1 ;;
+  esac
 }
 
 get() { # NAME PATH
   local why
   if why=$(remote barman get-wal "$name" "$1" 2>&1 >"$2"); then return; fi
-  # Barman says so, too, when its disk is not mounted. Then it has no backup either.
-  if [[ $why == *'not found in server'* && -n $(described) ]]; then exit $missing; fi
-  fault "$why"
+  [[ $why == *'not found in server'* ]] || fault "$why"
+  ready
+  exit $missing
 }
 
 create() { # full|incremental
@@ -60,17 +69,24 @@ create() { # full|incremental
 }
 
 list() {
+  ready
   described | jq -c '.base_backup_information as $b | {label: .backup_id, full: true, began: ($b.begin_time | sub(" "; "T")), ended: ($b.end_time | sub(" "; "T")),
     start: $b.begin_lsn, stop: $b.end_lsn, timeline: $b.timeline, size: $b.disk_usage_bytes, stored: $b.disk_usage_bytes}'
 }
 
+# By the files: Barman's catalog lacks those that have just come, and still has those that were deleted. They move from the first folder to the second.
 segments() {
-  remote "ids=\$(barman list-backups --minimal $name) || exit; for id in \$ids; do barman list-files --target wal $name \$id || exit; done" |
-    sed -n 's/.*\/\([0-9A-F]\{24\}\)$/\1/p' | sort -u
+  ready
+  remote "find $(setting incoming_wals_directory) $(setting wals_directory) -ignore_readdir_race -type f" | sed -n 's/.*\/\([0-9A-F]\{24\}\)$/\1/p'
 }
 
 verify() {
-  local id why
+  local id why wals
+  ready
+  # Barman keeps no checksums of WAL, but its catalog has the sizes.
+  wals=$(setting wals_directory)
+  remote "cat $wals/xlog.db && find $wals -type f -printf '%f %s\n'" |
+    awk 'NF > 2 { size[$1] = $2 } NF == 2 && $1 in size && size[$1] != $2 { print $1 " has " $2 " bytes instead of " size[$1] }'
   while read -r id; do
     why=$(remote barman verify-backup "$name" "$id" 2>&1) || echo "backup $id: $(grep ERROR <<<"$why" | tr '\n' ' ')"
   done < <(described | jq -r .backup_id)

@@ -1,6 +1,6 @@
 #!/bin/bash
 # Keeps WAL and base backups by WAL-G (https://github.com/wal-g/wal-g). Needs jq.
-# Written by the documentation and the source of WAL-G 3.0.9, and never run against WAL-G itself: restore a backup before you rely on it.
+# Tried with WAL-G 3.0.9 and a folder.
 #
 # /etc/wal-g/env has WAL-G's settings, with a place of its own for each group, for instance WALG_S3_PREFIX=s3://bucket/$MATRIARCH_NAME
 set -euo pipefail
@@ -33,15 +33,16 @@ push() { # NAME PATH
   ready
   # With more uploads at once it would push other files as well.
   if WALG_PREVENT_WAL_OVERWRITE=true WALG_UPLOAD_CONCURRENCY=1 wal-g wal-push "$2"; then return; fi
-  stored=$(mktemp)
-  if (get "$1" "$stored"); then cmp -s "$stored" "$2" || status=$?; fi
-  rm -f "$stored"
+  stored=$(mktemp -d)
+  if (get "$1" "$stored/$1"); then cmp -s "$stored/$1" "$2" || status=$?; fi
+  rm -r "$stored"
   [ $status != 1 ] || exit $differs
   fault "WAL-G did not store $2"
 }
 
 get() { # NAME PATH
   local status=0
+  rm -f "$2" # WAL-G replaces no file
   WALG_DOWNLOAD_CONCURRENCY=1 wal-g wal-fetch "$1" "$2" || status=$? # with more it would fetch others ahead
   [ $status != 74 ] || { ready; exit $missing; }
   return $status
@@ -68,11 +69,22 @@ list() {
 
 segments() {
   ready
-  wal-g st ls wal_005/ | sed -n 's/.*[^0-9A-F]\([0-9A-F]\{24\}\)\(\.[a-z0-9]*\)\{0,1\}$/\1/p' | grep -v partial || true
+  wal-g st ls wal_005/ | sed -n '/partial/d; s/.*[^0-9A-F]\([0-9A-F]\{24\}\)\(\.[a-z0-9]*\)\{0,1\}$/\1/p'
 }
 
-# WAL-G does not check what is stored.
-verify() { ready; }
+# WAL-G has no command for it: each file is unpacked, and each part that a backup names.
+verify() {
+  local name file
+  ready
+  {
+    wal-g st ls -r | awk '$1 == "obj" && $NF ~ /\.(lz4|lzma|zst|br)$/ { print $NF }'
+    list | jq -r .label | while read -r name; do
+      wal-g st cat "basebackups_005/$name/files_metadata.json" | jq -r --arg in "basebackups_005/$name/tar_partitions/" '.TarFileSets // {} | $in + keys[]'
+    done
+  } | sort -u | while read -r file; do
+    wal-g st cat --decrypt --decompress "$file" >/dev/null 2>&1 </dev/null || echo "$file cannot be read"
+  done
+}
 
 empty() { # DIR: makes it; it has to have nothing in it
   mkdir -p "$1"

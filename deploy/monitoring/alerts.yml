@@ -161,14 +161,31 @@ groups:
           summary: "The archive has not taken the log of {{ $labels.name }} for {{ $value | humanizeDuration }}"
           description: "What was written since cannot be restored from backups, and the log fills the disks of all members."
           runbook: docs/runbooks/archive-behind.md
+      - alert: MatriarchArchiveGap
+        expr: matriarch_group_archive_missing_segments > 0
+        labels:
+          severity: page
+        annotations:
+          summary: "WAL of group {{ $labels.group }} of {{ $labels.scope }} is missing from the archive"
+          description: "No restore gets past the gap. matriarch backup list names the segments."
+          runbook: docs/runbooks/no-backup.md
       - alert: MatriarchNoBackup
-        expr: matriarch_group_backup_age_seconds > 36 * 3600
+        expr: matriarch_group_backup_age_seconds == +Inf
+        for: 1h
+        labels:
+          severity: ticket
+        annotations:
+          summary: "Group {{ $labels.group }} of {{ $labels.scope }} has no usable backup"
+          description: "There has never been one, or WAL is missing since the last. See matriarch backup list."
+          runbook: docs/runbooks/no-backup.md
+      - alert: MatriarchBackupTooOld
+        expr: matriarch_group_backup_age_seconds > 36 * 3600 < +Inf
         for: 1h
         labels:
           severity: ticket
         annotations:
           summary: "Group {{ $labels.group }} of {{ $labels.scope }} has no backup of the last 36 hours"
-          description: "A restore would take long, or there is nothing to restore. See matriarch backup list."
+          description: "A restore would take long. See matriarch backup list."
           runbook: docs/runbooks/no-backup.md
       - alert: MatriarchBackupFailed
         expr: matriarch_group_backup_failed == 1

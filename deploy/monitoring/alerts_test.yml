@@ -118,12 +118,38 @@ tests:
               description: "What was written since cannot be restored from backups, and the log fills the disks of all members."
               runbook: docs/runbooks/archive-behind.md
       - { eval_time: 20m, alertname: MatriarchArchiveBehind, exp_alerts: [] }
+      - { eval_time: 59m, alertname: MatriarchBackupTooOld, exp_alerts: [] }
+      - eval_time: 61m
+        alertname: MatriarchBackupTooOld
+        exp_alerts:
+          - exp_labels: { severity: ticket, scope: c, name: n1, group: "1" }
+            exp_annotations:
+              summary: Group 1 of c has no backup of the last 36 hours
+              description: "A restore would take long. See matriarch backup list."
+              runbook: docs/runbooks/no-backup.md
+  - name: a segment is deleted and put back, and a group has never had a backup
+    interval: 5m
+    input_series:
+      - { series: 'matriarch_group_archive_missing_segments{scope="c",name="n1",group="0"}', values: '0 1 0' }
+      - { series: 'matriarch_group_backup_age_seconds{scope="c",name="n1",group="0"}', values: '60x13' }
+      - { series: 'matriarch_group_backup_age_seconds{scope="c",name="n1",group="1"}', values: 'Inf Inf Inf Inf Inf Inf Inf Inf Inf Inf Inf Inf Inf Inf' }
+    alert_rule_test:
+      - eval_time: 6m
+        alertname: MatriarchArchiveGap
+        exp_alerts:
+          - exp_labels: { severity: page, scope: c, name: n1, group: "0" }
+            exp_annotations:
+              summary: WAL of group 0 of c is missing from the archive
+              description: "No restore gets past the gap. matriarch backup list names the segments."
+              runbook: docs/runbooks/no-backup.md
+      - { eval_time: 11m, alertname: MatriarchArchiveGap, exp_alerts: [] }
       - { eval_time: 59m, alertname: MatriarchNoBackup, exp_alerts: [] }
+      - { eval_time: 61m, alertname: MatriarchBackupTooOld, exp_alerts: [] }
       - eval_time: 61m
         alertname: MatriarchNoBackup
         exp_alerts:
           - exp_labels: { severity: ticket, scope: c, name: n1, group: "1" }
             exp_annotations:
-              summary: Group 1 of c has no backup of the last 36 hours
-              description: "A restore would take long, or there is nothing to restore. See matriarch backup list."
+              summary: Group 1 of c has no usable backup
+              description: "There has never been one, or WAL is missing since the last. See matriarch backup list."
               runbook: docs/runbooks/no-backup.md

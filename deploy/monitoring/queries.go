@@ -130,7 +130,7 @@ func Uses(query string) []Use {
 		before := rest[:at[0]]
 		rest = rest[at[1]:]
 		switch {
-		case strings.HasSuffix(name, "("), slices.Contains([]string{"and", "or", "unless", "bool", "offset"}, name):
+		case strings.HasSuffix(name, "("), slices.Contains([]string{"and", "or", "unless", "bool", "offset", "Inf"}, name):
 			continue
 		case before != "" && before[len(before)-1] >= '0' && before[len(before)-1] <= '9': // 5m, 1e9
 			continue

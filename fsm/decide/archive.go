@@ -97,7 +97,7 @@ func Serves(s *fsm.State, self fsm.NodeID, promised fsm.Epoch, f fsm.LogFile) bo
 }
 
 // Taken lists the timelines whose numbers the promotion to come must not use, in order: PostgreSQL takes the next one that it sees no history of, and in an archive two
-// timelines of one number would meet. There are some after a promotion that nobody followed.
+// timelines of one number would meet. There are some after a promotion that nobody followed, and where another server archives into the same place.
 func Taken(g fsm.Group) (taken []fsm.Timeline) {
 	last, ok := g.LastGrant()
 	if !ok || last.Timeline != 0 || last.From.IsZero() {
@@ -109,6 +109,9 @@ func Taken(g fsm.Group) (taken []fsm.Timeline) {
 		if gr.Epoch == last.From {
 			stands = gr.Timeline
 		}
+	}
+	for _, tl := range g.Backups.Foreign {
+		most = max(most, tl)
 	}
 	for tl := stands + 1; stands != 0 && tl <= most; tl++ {
 		taken = append(taken, tl)

@@ -110,6 +110,7 @@ func TestTaken(t *testing.T) {
 		{"the next number is free", []func(*fsm.Group){elected(1)}, nil},
 		{"one is taken", []func(*fsm.Group){branch(3), elected(1)}, []fsm.Timeline{3}},
 		{"two are, the first by a branch of no group's", []func(*fsm.Group){branch(4), elected(1)}, []fsm.Timeline{3, 4}},
+		{"another server has begun two", []func(*fsm.Group){func(g *fsm.Group) { g.Backups.Foreign = []fsm.Timeline{3, 4} }, elected(1)}, []fsm.Timeline{3, 4}},
 		{"it stands on that branch itself", []func(*fsm.Group){branch(3), elected(2)}, nil},
 		{"nobody knows where it stands", []func(*fsm.Group){branch(3), elected(0)}, nil},
 	} {

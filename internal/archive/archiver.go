@@ -167,7 +167,11 @@ func (a *Archiver) push(ctx context.Context, r request) answer {
 		switch verdict {
 		case decide.Forget:
 			a.cfg.Log.Debug("a file of the log may go", "file", r.Name, "rule", rule)
-			a.set(func() { a.failure = "" })
+			a.set(func() {
+				if a.failure = ""; keeper == nil { // list shows no archive that was switched off
+					a.at = fsm.Archived{Gap: a.at.Gap}
+				}
+			})
 			return answer{}
 		case decide.HandIn:
 			wanted, cancel := a.while(ctx, func() bool {

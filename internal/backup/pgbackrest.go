@@ -12,7 +12,7 @@ import (
 	"strings"
 )
 
-// pgBackRest runs the program of that name, which has to reach the repository itself. Its configuration file is the operator's and says where
+// pgBackRest runs the program of that name. Its configuration file is the operator's and says where
 // the repository is. All that concerns the server, and what would break a promise of Tool, is on the command line, where it counts more.
 type pgBackRest struct {
 	Server
@@ -31,7 +31,7 @@ var advice = map[int]string{
 	37: "take the servers (pg1-path, pg2-path ...) out of pgBackRest's configuration: Matriarch names the one that it is about",
 	56: "take the servers (pg2-host ...) out of pgBackRest's configuration: Matriarch names the one that it is about",
 	62: "pgbackrest start lets it work again",
-	72: "pgBackRest has to reach the repository itself, without repo1-host: use a shared folder or an object store",
+	72: "backups to a repository host (repo1-host) need pgBackRest 2.55 or later: upgrade it on all hosts, or use a shared folder or an object store",
 }
 
 func (p pgBackRest) Prepare(ctx context.Context) error {
@@ -121,7 +121,8 @@ func (p pgBackRest) List(ctx context.Context) ([]Backup, error) {
 
 func (p pgBackRest) Restore(ctx context.Context, label string, to Place) error {
 	args := []string{
-		"--set=" + label, "--type=none", "--pg1-path=" + to.Dir, "--reset-pg1-host", "--no-delta", "--no-link-all", "--archive-mode=preserve",
+		"--set=" + label, "--pg1-path=" + to.Dir, "--reset-pg1-host", "--no-delta", "--no-link-all", "--archive-mode=preserve",
+		"--type=default", "--target-timeline=current", "--reset-recovery-option", // else newer versions insist on the newest timeline, which may be another server's
 		"--reset-db-include", "--reset-db-exclude", "--reset-tablespace-map-all",
 	}
 	for oid, dir := range to.Spaces {
@@ -136,6 +137,10 @@ func (p pgBackRest) Restore(ctx context.Context, label string, to Place) error {
 		args = append(args, "--link-map=pg_wal="+to.WAL)
 	}
 	if _, _, err := p.call(ctx, nil, append(args, "restore")...); err != nil {
+		return wrap("restore "+label, err)
+	}
+	const added = `/^(# Recovery settings generated|restore_command =|recovery_target_timeline =)/d`
+	if _, _, err := call(ctx, p.run, []string{"sed", "-i", "-E", added, filepath.Join(to.Dir, "postgresql.auto.conf")}, nil, nil); err != nil {
 		return wrap("restore "+label, err)
 	}
 	// It writes recovery.signal for every type but "preserve", which leaves postgresql.auto.conf out.

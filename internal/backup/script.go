@@ -116,22 +116,13 @@ func (s script) List(ctx context.Context) ([]Backup, error) {
 }
 
 func (s script) Verify(ctx context.Context) ([]string, error) {
-	const doing = "verify the repository"
 	damaged, _, err := s.call(ctx, nil, nil, "verify")
-	if err != nil {
-		return nil, wrap(doing, err)
-	}
-	problems := lines(damaged)
-	segments, _, err := s.call(ctx, nil, nil, "segments")
-	if err != nil {
-		return problems, wrap(doing, err)
-	}
-	backups, err := s.List(ctx)
-	if err != nil {
-		return problems, err
-	}
-	missing, err := s.missing(ctx, s.run, lines(segments), backups)
-	return append(problems, missing...), wrap(doing, err)
+	return lines(damaged), wrap("verify the repository", err)
+}
+
+func (s script) Segments(ctx context.Context) ([]string, error) {
+	names, _, err := s.call(ctx, nil, nil, "segments")
+	return lines(names), wrap("list the archived WAL", err)
 }
 
 func lines(out []byte) (all []string) {

@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"log/slog"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"strings"
 	"syscall"
@@ -23,30 +22,11 @@ func TestMain(m *testing.M) { os.Exit(pgserver.Main(m)) }
 // enough is the limit for what takes some seconds on an idle machine.
 const enough = 3 * time.Minute
 
-// kind is a tool under test. Its environment names the folder that has its repository.
-type kind struct {
-	name string
-	tool string
-	env  func(t *testing.T, repository string) []string
-}
-
-var kinds = []kind{
-	{"pgBackRest", "pgbackrest", func(t *testing.T, repository string) []string {
-		if _, err := exec.LookPath("pgbackrest"); err != nil {
-			t.Skip("pgbackrest is not installed: make deps")
-		}
-		file := repository + ".conf"
-		write(t, file, fmt.Sprintf(operators, repository, repository))
-		return []string{"PGBACKREST_CONFIG=" + file}
-	}},
-	{"folder.sh", shipped("folder.sh"), func(_ *testing.T, repository string) []string { return []string{"BACKUP_FOLDER=" + repository} }},
-}
-
 // operators is a configuration that was made for another setup, and has what goes wrong here.
 const operators = `
 [global]
-repo1-path=%s
-lock-path=%s/lock
+%s
+lock-path=%s.lock
 log-path=/nowhere
 repo1-bundle=y
 archive-async=y
@@ -96,6 +76,7 @@ type site struct {
 	manager    *pgmanager.Manager
 	repository string
 	space      string
+	env        []string // leads to the repository
 }
 
 func newSite(t *testing.T, k kind) *site {
@@ -116,15 +97,16 @@ func newSite(t *testing.T, k kind) *site {
 		Superuser: "postgres", ReplicationUser: "repl", SuperuserPassword: "x", ReplicationPassword: "x",
 	}, slog.New(slog.DiscardHandler))
 	s.must(err)
-	s.Tool = s.tool(s.repository, 0)
+	s.env = k.env(s, s.repository)
+	s.Tool = s.tool(s.env, 0)
 	s.archive(ask, answer)
 	s.Start()
 	return s
 }
 
-func (s *site) tool(repository string, keep int) Tool {
+func (s *site) tool(env []string, keep int) Tool {
 	about := Server{Name: "group", DataDir: s.Data(), SocketDir: s.Dir, Port: s.Port, User: "postgres", Full: keep}
-	tool, err := New(s.kind.tool, about, runner{s.manager, s.kind.env(s.t, repository)})
+	tool, err := New(s.kind.tool, about, runner{s.manager, env})
 	s.must(err)
 	return tool
 }
@@ -185,7 +167,7 @@ func (s *site) file(name, content string) string {
 	path := filepath.Join(s.Dir, "files", name)
 	s.must(os.MkdirAll(filepath.Dir(path), 0o755)) //nolint:gosec // the account reads it
 	write(s.t, path, content)
-	s.must(s.give(path))
+	s.must(errors.Join(s.give(path), s.give(filepath.Dir(path))))
 	return path
 }
 

@@ -50,7 +50,9 @@ type Tool interface {
 	Create(ctx context.Context, full bool, progress func(line string)) error
 	// List tells what there is, oldest first. A repository that is not prepared, or not mounted, is an error.
 	List(ctx context.Context) ([]Backup, error)
-	// Verify reads the whole repository. Problems are sentences for people.
+	// Segments names the WAL segments in the repository, of all timelines.
+	Segments(ctx context.Context) ([]string, error)
+	// Verify reads the whole repository, and says in sentences what is damaged. It need not notice missing WAL.
 	Verify(ctx context.Context) (problems []string, err error)
 	// Restore writes a backup and its backup_label, and neither settings for a recovery nor a signal file.
 	Restore(ctx context.Context, label string, to Place) error

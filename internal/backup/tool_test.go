@@ -21,6 +21,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/pgmanager/pgconf"
 	"matriarch/test/harness/pgserver"
+	"matriarch/test/harness/turn"
 )
 
 // contract is what each tool has to keep, in an order in which one case builds on those before.
@@ -43,17 +44,42 @@ var contract = []struct {
 func TestContract(t *testing.T) {
 	for _, kind := range kinds {
 		t.Run(kind.name, func(t *testing.T) {
+			if kind.long {
+				turn.Long(t)
+			}
+			for _, program := range kind.needs {
+				if _, err := exec.LookPath(program); err != nil {
+					t.Skipf("%s is not installed: see deploy/backup/README.md", program)
+				}
+			}
 			t.Parallel()
 			s := newSite(t, kind)
 			for _, c := range contract {
-				began := time.Now()
-				if !t.Run(c.name, func(t *testing.T) { in := *s; in.t = t; c.test(&in) }) {
+				if c.name == "backups" && kind.name == "pgBackRest over TLS" && tooOldForHost(s) {
 					return
 				}
-				t.Logf("%s: %s", c.name, time.Since(began).Round(time.Millisecond))
+				if why := kind.skips[c.name]; why != "" {
+					t.Logf("%s: left out: %s", c.name, why)
+				} else if !t.Run(c.name, func(t *testing.T) { in := *s; in.t = t; c.test(&in) }) {
+					return
+				}
 			}
 		})
 	}
+}
+
+// tooOldForHost reports whether this pgBackRest sends only WAL to a repository host. Then a backup has to say what to do.
+func tooOldForHost(s *site) bool {
+	version, _, err := call(s.ctx(), s.manager, []string{"pgbackrest", "version"}, nil, nil)
+	s.must(err)
+	if string(version) >= "pgBackRest 2.55" {
+		return false
+	}
+	if err := s.Create(s.ctx(), true, nil); err == nil || !strings.Contains(err.Error(), "2.55 or later") {
+		s.t.Errorf("a backup by %s: %v", version, err)
+	}
+	s.t.Logf("backups to a repository host are left out with %s", version)
+	return true
 }
 
 func unprepared(s *site) {
@@ -136,11 +162,20 @@ func killed(s *site) {
 		if err := s.Get(s.ctx(), name, s.file("got", "")); err != nil && !errors.Is(err, ErrMissing) {
 			s.t.Errorf("half a file is there: %v", err)
 		}
-		s.must(s.Push(s.ctx(), name, path))
+		s.must(s.pushInTurn(name, path))
 		s.has(name, content)
 		return
 	}
 	s.t.Skip("all were quicker than their end")
+}
+
+// pushInTurn tries again as PostgreSQL does: pgBackRest's repository host takes one file at a time.
+func (s *site) pushInTurn(name, path string) error {
+	for ctx := s.ctx(); ; {
+		if err := s.Push(ctx, name, path); err == nil || !strings.Contains(err.Error(), "unable to acquire lock") {
+			return err
+		}
+	}
 }
 
 // kill ends the programs that have a path among their arguments, with all that belongs to them, as a crash does.
@@ -164,7 +199,7 @@ func several(s *site) {
 		name := old(3 + i/2) // each by two
 		path := s.file(fmt.Sprint(i, "/", name), content)
 		all.Go(func() {
-			if err := s.Push(s.ctx(), name, path); err != nil && !strings.Contains(err.Error(), "under way") {
+			if err := s.pushInTurn(name, path); err != nil && !strings.Contains(err.Error(), "under way") {
 				s.t.Error(err)
 			}
 			if _, err := s.List(s.ctx()); err != nil {
@@ -215,7 +250,7 @@ func full(s *site) {
 	small := s.folder("small")
 	s.must(syscall.Mount("tmpfs", small, "tmpfs", 0, "size=1500k,mode=0777"))
 	s.t.Cleanup(func() { _ = syscall.Unmount(small, syscall.MNT_DETACH) })
-	tool := s.tool(small, 0)
+	tool := s.tool(s.kind.env(s, small), 0)
 	s.must(tool.Prepare(s.ctx()))
 	s.must(tool.Push(s.ctx(), old(1), s.file(old(1), s.wal(1000<<10))))
 	if err := tool.Push(s.ctx(), old(2), s.file(old(2), s.wal(1000<<10))); err == nil || errors.Is(err, ErrDiffers) {
@@ -261,7 +296,7 @@ func damage(s *site) {
 	}{
 		{"nothing", func(string) error { return nil }, nil},
 		{"files are cut off", func(path string) error { return os.Truncate(path, size(path)/2) }, []string{all[0].Label, inside, last}},
-		{"files are gone", os.Remove, []string{all[0].Label, "WAL", "missing"}},
+		{"files are gone", os.Remove, []string{all[0].Label}},
 	} {
 		kept := map[string][]byte{}
 		for _, path := range files {
@@ -277,6 +312,10 @@ func damage(s *site) {
 			if !strings.Contains(strings.Join(problems, "\n"), word) {
 				s.t.Errorf("%s: %q does not say %s", f.what, problems, word)
 			}
+		}
+		names, err := s.Segments(s.ctx())
+		if there := size(files[1]) > 0; err != nil || slices.Contains(names, inside) != there || slices.Contains(names, last) != there {
+			s.t.Errorf("%s: segments %q, %v", f.what, names, err)
 		}
 		for path, b := range kept {
 			s.must(errors.Join(os.WriteFile(path, b, 0o600), s.give(path)))
@@ -296,6 +335,9 @@ func restore(s *site) {
 	all, err := s.List(s.ctx())
 	s.must(err)
 
+	// Another server has begun the newest timeline, before all backups.
+	s.must(s.Push(s.ctx(), "000000FF.history", s.file("000000FF.history", "1\t0/100\tno recovery target specified\n")))
+
 	r := pgserver.New(s.t, s.Login)
 	to := Place{Dir: r.Data(), WAL: filepath.Join(r.Dir, "wal"), Spaces: map[string]string{fmt.Sprint(oid): filepath.Join(r.Dir, "space")}}
 	if err := s.Restore(s.ctx(), "no-such-backup", to); err == nil {
@@ -313,6 +355,9 @@ func restore(s *site) {
 		if _, err := os.Stat(filepath.Join(r.Data(), name)); (err == nil) != want || (err != nil && !errors.Is(err, fs.ErrNotExist)) {
 			s.t.Errorf("%s: %v", name, err)
 		}
+	}
+	if b, _ := os.ReadFile(filepath.Join(r.Data(), "postgresql.auto.conf")); strings.Contains(string(b), "restore_command") || strings.Contains(string(b), "recovery_") || strings.Contains(string(b), "archive_") {
+		s.t.Errorf("it has left settings of its own:\n%s", b)
 	}
 	for link, want := range map[string]string{"pg_wal": to.WAL, fmt.Sprint("pg_tblspc/", oid): to.Spaces[fmt.Sprint(oid)]} {
 		if got, err := os.Readlink(filepath.Join(r.Data(), link)); got != want {
@@ -342,7 +387,7 @@ func restore(s *site) {
 func retention(s *site) {
 	before, err := s.List(s.ctx())
 	s.must(err)
-	s.must(s.tool(s.repository, 1).Create(s.ctx(), true, func(string) {}))
+	s.must(s.tool(s.env, 1).Create(s.ctx(), true, func(string) {}))
 	all, err := s.List(s.ctx())
 	s.must(err)
 	if len(all) != 1 || !all[0].Full || all[0].Start < before[1].Stop {
@@ -431,35 +476,6 @@ func TestListOfAScript(t *testing.T) {
 	for _, out := range []string{"no backup", `{"full":true}`, `{"label":"a"}`, strings.Replace(good, "1/2000138", "0/1", 1), strings.Replace(good, "1/2000028", "x", 1), good + "\n{"} {
 		if got, err := (script{run: answer(out)}).List(t.Context()); err == nil {
 			t.Errorf("%q: %+v", out, got)
-		}
-	}
-}
-
-func TestGaps(t *testing.T) {
-	const size = 64 << 20
-	between := []Backup{{Start: 0x1_F8000028, Stop: 0x1_F8000100}, {Start: 0x2_04000028, Stop: 0x2_08000010}}
-	all := []string{"00000001000000010000003C", "00000001000000010000003E", "00000001000000010000003F", "000000010000000200000000", "000000020000000200000001", "000000020000000200000002"}
-	without := func(i int) []string { return slices.Delete(slices.Clone(all), i, i+1) }
-	for _, tc := range []struct {
-		name     string
-		segments []string
-		backups  []Backup
-		want     []string
-	}{
-		{"whole", all, between, nil},
-		{"older than the oldest backup", without(0), between, nil},
-		{"at its start", without(1), between, []string{"1/F8000000 to 1/FC000000"}},
-		{"where the number wraps", without(3), between, []string{"2/0 to 2/4000000"}},
-		{"what the newest backup ends with", without(5), between, []string{"2/8000000 to 2/8000010"}},
-		{"no backup", without(1), nil, nil},
-		{"nothing", nil, between, []string{"1/F8000000 to 2/8000010"}},
-	} {
-		got := gaps(tc.segments, tc.backups, size)
-		for i := range got {
-			got[i], _, _ = strings.Cut(strings.TrimPrefix(got[i], "WAL from "), " is missing")
-		}
-		if diff := cmp.Diff(tc.want, got); diff != "" {
-			t.Errorf("%s: %s", tc.name, diff)
 		}
 	}
 }

@@ -33,6 +33,8 @@ type keeper struct {
 	pg   *pgmanager.Manager
 	self fsm.NodeID
 
+	checking sync.Mutex // one check of the archive at a time: older findings must not replace newer ones
+
 	mu     sync.Mutex
 	of     fsm.Backups // that tool was made for
 	server backup.Server

@@ -40,7 +40,7 @@ func (s source) Backups(ctx context.Context, r admin.BackupsRequest) (a admin.Ba
 	case admin.BackupsList:
 		a.Kept, err = t.List(ctx)
 	case admin.BackupsVerify:
-		a.Problems, err = t.Verify(ctx)
+		a.Problems, err = n.verifyBackups(ctx, t)
 	default:
 		err = fmt.Errorf("this version does not know how to %q backups: upgrade it", r.Do)
 	}
@@ -77,8 +77,10 @@ func (n *node) makeBackup(ctx context.Context, run fsm.BackupRun) {
 	t, err := n.keeper.Tool(n.consensus.State())
 	if err == nil && t != nil {
 		err = n.whileTrue(ctx, func() bool { now := n.backupHere(); return now != nil && now.ID == run.ID }, func(ctx context.Context) error {
-			if err := t.Prepare(ctx); err != nil {
-				return err
+			if _, err := t.List(ctx); err != nil { // only then: on a repository host Prepare fails while WAL is being archived
+				if err := t.Prepare(ctx); err != nil {
+					return err
+				}
 			}
 			return t.Create(ctx, run.Full, func(line string) { n.backup.Store(&line) })
 		})

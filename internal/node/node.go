@@ -250,6 +250,7 @@ func (n *node) run(ctx context.Context) error {
 	g.Go(func() error { return n.rebalanceAsked(ctx) })
 	g.Go(func() error { return n.postgres.Tend(ctx) })
 	g.Go(func() error { return n.archive.Run(ctx) })
+	g.Go(func() error { return n.watchArchive(ctx) })
 	g.Go(func() error { return n.makeBackups(ctx) })
 	g.Go(func() error { return n.makeRestores(ctx) })
 	if n.proxy != nil {

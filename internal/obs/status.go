@@ -79,6 +79,9 @@ var (
 
 	groupArchived = leaderDesc("group_archived_until_timestamp_seconds", "Up to when the archive has everything of the group's log; 0: it has nothing.", "group")
 	groupBackup   = leaderDesc("group_backup_age_seconds", "Time since the newest backup of the group that can be restored, infinite if there is none, 0 if nobody keeps backups.", "group")
+	groupFrom     = leaderDesc("group_recoverable_from_timestamp_seconds", "From when on the group can be restored to any time; 0: it cannot.", "group")
+	groupMissing  = leaderDesc("group_archive_missing_segments", "WAL segments since the oldest backup that are missing from the archive.", "group")
+	groupForeign  = leaderDesc("group_archive_foreign_timelines", "Timelines that other servers have begun in the group's archive.", "group")
 	groupTested   = leaderDesc("group_restore_test_failed", "1 if the group's last restore test failed, else 0.", "group")
 	groupFailed   = leaderDesc("group_backup_failed", "1 if the group's last backup failed, else 0.", "group")
 
@@ -114,7 +117,7 @@ var (
 func (c *statusCollector) Describe(ch chan<- *prometheus.Desc) {
 	for _, d := range []*prometheus.Desc{
 		formationHealthy, formationVoters, formationTick, formationMetadata, groupPrimary, groupOpen, groupDegraded, groupWaiting, groupPaused, groupWork, groupEarly,
-		groupArchived, groupBackup, groupFailed, groupTested,
+		groupArchived, groupBackup, groupFailed, groupTested, groupFrom, groupMissing, groupForeign,
 		memberSilent, memberLag, slotActive, slotLost, slotRetained, proxyAccepted, proxyActive, proxyWaiting, proxyRefused, proxyCancels, proxyDeposed, proxyBytes,
 	} {
 		ch <- d
@@ -207,6 +210,14 @@ func collectBackups(gauge func(*prometheus.Desc, float64, ...string), st view.St
 			age = max(0, st.At.Sub(have[len(have)-1].Ended).Seconds())
 		}
 	}
+	from, _ := g.Recoverable()
+	missing := 0
+	for _, h := range g.Backups.Holes {
+		missing += h.Segments
+	}
+	gauge(groupFrom, seconds(from), id)
+	gauge(groupMissing, float64(missing), id)
+	gauge(groupForeign, float64(len(g.Backups.Foreign)), id)
 	gauge(groupArchived, seconds(g.Archived.To), id)
 	gauge(groupBackup, age, id)
 	gauge(groupFailed, number(g.Backups.Last != nil && g.Backups.Last.Failed != ""), id)

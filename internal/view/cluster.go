@@ -43,6 +43,7 @@ type Group struct {
 	Waiting   bool        `json:"waiting,omitempty"`                 // strict, and commits wait for a standby
 	Paused    bool        `json:"paused,omitempty"`
 
+	Archive     *Archive         `json:"archive,omitempty"`        // nil: its WAL is not archived
 	Restore     *fsm.Restore     `json:"restore,omitempty"`        // nil: none is under way
 	Maintenance *fsm.Maintenance `json:"maintenance,omitempty"`    // nil: Matriarch manages the servers
 	Early       string           `json:"early_failover,omitempty"` // yes, or why a failover now would have to wait for the end of the lease; when the leader answered
@@ -107,7 +108,7 @@ func NewCluster(st Status) Cluster {
 		f.Groups = append(f.Groups, newGroup(st, s.Groups[id]))
 	}
 	f.Troubles = troubles(st, f)
-	f.Healthy, f.Notes = len(f.Troubles) == 0, slices.Concat(notes(f), settingNotes(s), upgradeNotes(s))
+	f.Healthy, f.Notes = len(f.Troubles) == 0, slices.Concat(notes(f), archiveNotes(s), settingNotes(s), upgradeNotes(s))
 	return f
 }
 
@@ -129,6 +130,7 @@ func newGroup(st Status, g fsm.Group) Group {
 			v.Joint = append(v.Joint, pairText(s, g, p))
 		}
 	}
+	v.Archive = newArchive(s, g)
 	v.Operation, v.Planned = operationView(s, g.Op), operationView(s, g.Planned)
 	if st.Raft.Leads && g.Held() {
 		v.Early = orYes(decide.Early(decide.GroupView{State: s, Group: g, Heard: st.Heard}))

@@ -95,6 +95,7 @@ func fill(n *cluster.Node, segments int) {
 func TestArchive(t *testing.T) {
 	turn.Take(t, 1, archives...)
 	c, nodes := three(t)
+	const refuses = "the archive does not take"
 	arch := newFolder(c)
 	first := c.WaitPrimary(0)
 	fill(first, 2)
@@ -105,13 +106,23 @@ func TestArchive(t *testing.T) {
 		fill(p, 1)
 		to := position(t, p)
 		c.Eventually("the archive has everything", func() error { return arch.whole(from, to) })
-		c.Eventually("nobody complains", func() error { return listed(t, p, "archive", false) })
+		c.Eventually("nobody complains", func() error { return listed(t, p, refuses, false) })
+		for _, n := range nodes { // no standby is stuck at a file that the archive has already
+			waitNumber(c, n, "SELECT count(*) FROM pg_ls_archive_statusdir() WHERE name LIKE '%.ready'", 0)
+		}
 	}
 	c.RunSome(3, cluster.Chapter{Name: "the primary is lost", Play: func(t *testing.T) {
 		p := c.WaitPrimary(0)
 		arch.block(true)
 		fill(p, 5)
-		c.Eventually("list says that the archive takes nothing", func() error { return listed(t, p, "archive", true) })
+		for _, n := range nodes {
+			c.Eventually("list says that the archive takes nothing", func() error { return listed(t, n, refuses, true) })
+		}
+		c.Eventually("list says how far it is behind", func() error { return listed(t, p, " MB behind", true) })
+		c.Eventually("the alert's metric rises", func() error {
+			age, _ := series(t, p, "matriarch_archive_oldest_waiting_seconds")
+			return above(age, 1)
+		})
 		p.PowerOff()
 		c.WaitPrimary(0, p)
 		arch.block(false)

@@ -67,6 +67,8 @@ func TestRestore(t *testing.T) {
 		t.Fatalf("restore to a time before the last failover: exit %d %s%s", r.Code, r.Out, r.Err)
 	}
 	undone("after the second restore")
+	archivedInState(c)
+	mustRun(t, p, "backup", "verify")
 	p = c.WaitPrimary(0)
 	if r := p.CLI("restore", "--to", again, "--yes"); r.Code == 0 || !strings.Contains(r.Err, "delete what nobody needs") {
 		t.Errorf("a third one, with two directories aside: exit %d %s%s", r.Code, r.Out, r.Err)

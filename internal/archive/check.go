@@ -1,0 +1,78 @@
+package archive
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+
+	"matriarch/fsm"
+	"matriarch/internal/backup"
+	"matriarch/pgmanager/pgconf"
+)
+
+// Holes finds the WAL that a group has archived since its oldest backup, and that is not among the segments. A segment of another history
+// fills no hole. size is that of a segment.
+func Holes(g fsm.Group, backups []fsm.Backup, segments []string, size uint64) (holes []fsm.Hole) {
+	i := slices.IndexFunc(backups, func(b fsm.Backup) bool {
+		_, ok := g.BackupFor([]fsm.Backup{b}, b.Ended)
+		return ok
+	})
+	if i < 0 {
+		return nil
+	}
+	have := map[fsm.LSN]bool{}
+	for _, name := range segments {
+		f, err := pgconf.ParseLogFile(name, size)
+		if _, all := g.OnWay(f); err == nil && all && f.Kind == fsm.Segment {
+			have[f.Start] = true
+		}
+	}
+	step := fsm.LSN(size)
+	for at := backups[i].Start / step * step; at+step <= g.Archived.LSN; at += step {
+		if have[at] {
+			continue
+		}
+		tl := g.TimelineOf(at + step)
+		if !g.Archived.Has(tl, at+step) { // the new primary has yet to archive it
+			break
+		}
+		name := pgconf.SegmentName(tl, at, size)
+		if len(holes) == 0 || holes[len(holes)-1].End != at {
+			holes = append(holes, fsm.Hole{First: name})
+		}
+		h := &holes[len(holes)-1]
+		h.Last, h.End, h.Segments = name, at+step, h.Segments+1
+	}
+	return holes
+}
+
+// mostForeign ends the search in an archive that answers every name with a file.
+const mostForeign = 64
+
+// Foreign finds the timelines that other servers have begun in a group's archive: those known that are still there, and those that follow the
+// group's own numbers, as PostgreSQL hands them out. get fetches a file, with the errors of Store.
+func Foreign(ctx context.Context, g fsm.Group, get func(ctx context.Context, name string) error) (found []fsm.Timeline, err error) {
+	var most fsm.Timeline
+	for _, gr := range g.Grants {
+		most = max(most, gr.Timeline)
+	}
+	ask := slices.Clone(g.Backups.Foreign)
+	next := func(tl fsm.Timeline) {
+		if tl >= most && !slices.Contains(ask, tl+1) {
+			ask = append(ask, tl+1)
+		}
+	}
+	next(most)
+	for i := 0; i < len(ask) && len(found) < mostForeign; i++ {
+		switch err := get(ctx, pgconf.HistoryName(ask[i])); {
+		case err == nil:
+			found = append(found, ask[i])
+			next(ask[i])
+		case !errors.Is(err, backup.ErrMissing):
+			return nil, fmt.Errorf("look for timelines of other servers: %w", err)
+		}
+	}
+	slices.Sort(found)
+	return found, nil
+}

@@ -1,0 +1,73 @@
+package archive
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"testing"
+
+	"matriarch/fsm"
+	"matriarch/internal/backup"
+	"matriarch/pgmanager/pgconf"
+)
+
+// TestHoles: timeline 2 left 1 in segment 3, and the oldest backup began in segment 1.
+func TestHoles(t *testing.T) {
+	all := []string{name(1, 0), name(1, 1), name(1, 2), name(2, 3), name(2, 4), name(2, 5)}
+	others := []string{name(1, 3), name(1, 4), name(3, 4), name(2, 4) + ".partial"} // fill no hole
+	hole := func(from, to int) fsm.Hole {
+		return fsm.Hole{First: all[from], Last: all[to], Segments: to - from + 1, End: fsm.LSN((to + 1) * size)}
+	}
+	backups := []fsm.Backup{{Timeline: 3, Start: 40, Stop: 90}, {Timeline: 1, Start: size + 40, Stop: size + 90}, {Timeline: 2, Start: 4*size + 40, Stop: 4*size + 90}}
+	for what, tc := range map[string]struct {
+		lost []int
+		edit func(*fsm.Group)
+		want []fsm.Hole
+	}{
+		"none":                      {},
+		"before the oldest backup":  {lost: []int{0}},
+		"the first and the last":    {lost: []int{1, 5}, want: []fsm.Hole{hole(1, 1), hole(5, 5)}},
+		"across the fork":           {lost: []int{2, 3, 4}, want: []fsm.Hole{hole(2, 4)}},
+		"not archived yet":          {lost: []int{5}, edit: archived(2, 5)},
+		"the old primary was ahead": {lost: []int{3, 4, 5}, edit: archived(1, 5)},
+		"while archiving was off":   {lost: []int{2}, edit: func(g *fsm.Group) { g.Archived.Gap = 4 * size }},
+		"no backup counts":          {lost: []int{5}, edit: func(g *fsm.Group) { g.Archived.Gap = 5 * size }},
+		"a fork between segments":   {lost: []int{2, 3}, edit: func(g *fsm.Group) { g.Grants[1].Fork = 3 * size }, want: []fsm.Hole{hole(2, 3)}},
+		"known already":             {lost: []int{2}, edit: func(g *fsm.Group) { g.Backups.Holes = []fsm.Hole{hole(2, 2)} }, want: []fsm.Hole{hole(2, 2)}},
+	} {
+		g := newRig(t, "a").state.Load().Groups[0]
+		if archived(2, 6)(&g); tc.edit != nil {
+			tc.edit(&g)
+		}
+		have := slices.DeleteFunc(slices.Concat(all, others), func(n string) bool { return slices.Contains(tc.lost, slices.Index(all, n)) })
+		if got := Holes(g, backups, have, size); !slices.Equal(got, tc.want) {
+			t.Errorf("%s: %v, want %v", what, got, tc.want)
+		}
+	}
+}
+
+// TestForeign: the group has the timelines 1, 2 and 4.
+func TestForeign(t *testing.T) {
+	type timelines = []fsm.Timeline
+	g := fsm.Group{Grants: []fsm.Grant{{Timeline: 1}, {Timeline: 2}, {Timeline: 4}}}
+	for what, tc := range map[string]struct{ known, there, want timelines }{
+		"none":                    {nil, timelines{2, 4}, nil},
+		"two":                     {nil, timelines{2, 4, 5, 6}, timelines{5, 6}},
+		"one that was skipped":    {timelines{3}, timelines{2, 3, 4}, timelines{3}},
+		"one goes, another comes": {timelines{5, 6}, timelines{2, 4, 6, 7}, timelines{6, 7}},
+	} {
+		g.Backups.Foreign = tc.known
+		got, err := Foreign(t.Context(), g, func(_ context.Context, name string) error {
+			if tl, _ := pgconf.ParseHistoryName(name); !slices.Contains(tc.there, tl) {
+				return backup.ErrMissing
+			}
+			return nil
+		})
+		if err != nil || !slices.Equal(got, tc.want) {
+			t.Errorf("%s: %v, %v", what, got, err)
+		}
+	}
+	if _, err := Foreign(t.Context(), g, func(context.Context, string) error { return errors.New("no route") }); err == nil {
+		t.Error("an archive that does not answer counts as one without foreign timelines")
+	}
+}

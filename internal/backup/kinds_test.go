@@ -1,0 +1,141 @@
+package backup
+
+import (
+	"context"
+	"fmt"
+	"net"
+	"net/http"
+	"net/http/httptest"
+	"net/http/httputil"
+	"net/url"
+	"os"
+	"os/exec"
+	"os/user"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"syscall"
+)
+
+// kind is a tool under test. env sets up a repository in a folder, and returns the environment that leads the tool there.
+type kind struct {
+	name  string
+	tool  string
+	needs []string // programs
+	long  bool
+	env   func(s *site, repository string) []string
+	skips map[string]string // cases of the contract, and why
+}
+
+const notFiles = "the test cannot reach the files of an object store"
+
+var kinds = []kind{
+	{name: "pgBackRest", tool: "pgbackrest", needs: []string{"pgbackrest"}, env: func(s *site, repository string) []string {
+		return s.pgBackRest(repository, "repo1-path="+repository)
+	}},
+	{name: "pgBackRest over TLS", tool: "pgbackrest", needs: []string{"pgbackrest", "openssl"}, env: repositoryHost},
+	{name: "pgBackRest on S3", tool: "pgbackrest", needs: []string{"pgbackrest", "weed"}, long: true, env: objectStore, skips: map[string]string{
+		"a push is killed": notFiles, "a repository that cannot be used": notFiles, "no room": notFiles, "damage is found": notFiles,
+	}},
+	{name: "folder.sh", tool: shipped("folder.sh"), env: func(_ *site, repository string) []string { return []string{"BACKUP_FOLDER=" + repository} }},
+	{name: "barman.sh", tool: shipped("barman.sh"), needs: []string{"barman", "barman-wal-archive", "jq", "rsync"}, long: true, env: barman},
+	{name: "wal-g.sh", tool: shipped("wal-g.sh"), needs: []string{"wal-g", "jq"}, long: true, env: func(s *site, repository string) []string {
+		write(s.t, repository+".env", "WALG_FILE_PREFIX="+repository+"\nWALG_DELTA_MAX_STEPS=3\n")
+		return []string{"WALG_ENV=" + repository + ".env"}
+	}},
+}
+
+func (s *site) pgBackRest(repository string, options ...string) []string {
+	write(s.t, repository+".conf", fmt.Sprintf(operators, strings.Join(options, "\n"), repository))
+	return []string{"PGBACKREST_CONFIG=" + repository + ".conf"}
+}
+
+// repositoryHost serves the folder by pgBackRest's own TLS server, which knows no database host.
+func repositoryHost(s *site, repository string) []string {
+	port, cert, key := s.freePort(), repository+".crt", repository+".key"
+	_, _, err := call(s.ctx(), s.manager, []string{
+		"openssl", "req", "-x509", "-newkey", "rsa:2048", "-nodes", "-subj", "/CN=localhost", "-out", cert, "-keyout", key,
+	}, nil, nil)
+	s.must(err)
+	write(s.t, repository+".host", strings.Join([]string{
+		"[global]", "repo1-path=" + repository, "lock-path=" + repository + ".host-lock", "log-level-file=off", "tls-server-address=localhost", "tls-server-port=" + port,
+		"tls-server-auth=localhost=group", "tls-server-ca-file=" + cert, "tls-server-cert-file=" + cert, "tls-server-key-file=" + key,
+	}, "\n"))
+	s.daemon("localhost:"+port, "pgbackrest", "--config="+repository+".host", "server")
+	return s.pgBackRest(repository, "repo1-host=localhost", "repo1-host-type=tls", "repo1-host-port="+port, "repo1-host-config="+repository+".host",
+		"repo1-host-ca-file="+cert, "repo1-host-cert-file="+cert, "repo1-host-key-file="+key)
+}
+
+// objectStore is SeaweedFS behind TLS.
+func objectStore(s *site, repository string) []string {
+	port := s.freePort()
+	write(s.t, repository+".json", `{"identities":[{"name":"anonymous","actions":["Admin"]},{"name":"a","credentials":[{"accessKey":"a","secretKey":"b"}],"actions":["Admin"]}]}`)
+	s.daemon(s.IP+":"+port, "weed", "server", "-dir="+repository, "-ip="+s.IP, "-ip.bind="+s.IP, "-master.volumeSizeLimitMB=64", "-master.telemetry=false", "-volume.max=30",
+		"-s3", "-s3.port="+port, "-s3.port.grpc="+s.freePort(), "-s3.config="+repository+".json")
+	front := httptest.NewTLSServer(&httputil.ReverseProxy{Rewrite: func(r *httputil.ProxyRequest) {
+		r.SetURL(&url.URL{Scheme: "http", Host: s.IP + ":" + port})
+		r.Out.Host = r.In.Host // it is signed
+	}})
+	s.t.Cleanup(front.Close)
+	s.Eventually("has a bucket", func(ctx context.Context) bool {
+		req, err := http.NewRequestWithContext(ctx, http.MethodPut, front.URL+"/backups", nil)
+		s.must(err)
+		res, err := front.Client().Do(req)
+		return err == nil && res.Body.Close() == nil && res.StatusCode == http.StatusOK
+	})
+	// pgBackRest 2.45 cannot match a certificate to an IP address.
+	return s.pgBackRest(repository, "repo1-type=s3", "repo1-path=/shop", "repo1-s3-bucket=backups", "repo1-s3-endpoint="+front.Listener.Addr().String(),
+		"repo1-s3-region=us-east-1", "repo1-s3-uri-style=path", "repo1-s3-key=a", "repo1-s3-key-secret=b", "repo1-storage-verify-tls=n")
+}
+
+// barman has Barman's host be this one: its ssh runs the command here, so that the test needs no accounts and no keys.
+func barman(s *site, repository string) []string {
+	home := s.folder(filepath.Base(repository) + ".home")
+	uid := os.Getuid()
+	if s.Cred != nil {
+		uid = int(s.Cred.Uid)
+	}
+	account, err := user.LookupId(strconv.Itoa(uid))
+	s.must(err)
+	write(s.t, home+"/.barman.conf", fmt.Sprintf(`[barman]
+barman_user = %s
+barman_home = %s
+barman_lock_directory = %s
+log_file = %[3]s/log
+compression = gzip
+[group]
+description = a test
+conninfo = host=%s port=%d user=postgres dbname=postgres
+backup_method = postgres
+archiver = on
+`, account.Username, repository, home, s.Dir, s.Port))
+	write(s.t, home+"/ssh", "#!/bin/sh\nwhile case $1 in -o | -l) shift ;; -*) ;; *) false ;; esac; do shift; done\nshift\nexec sh -c \"$*\"\n")
+	s.must(os.Chmod(home+"/ssh", 0o755)) //nolint:gosec // a program
+	return []string{"HOME=" + home, "PATH=" + home + ":" + s.Bin + ":" + os.Getenv("PATH"), "BARMAN_HOST=localhost", "BARMAN_CLIENT=localhost"}
+}
+
+func (s *site) freePort() string {
+	l, err := new(net.ListenConfig).Listen(s.ctx(), "tcp", "127.0.0.1:0")
+	s.must(err)
+	defer l.Close()
+	return strconv.Itoa(l.Addr().(*net.TCPAddr).Port)
+}
+
+// daemon runs a server as PostgreSQL's account until the test ends, and waits until it listens.
+func (s *site) daemon(address string, argv ...string) {
+	cmd := exec.CommandContext(s.t.Context(), argv[0], argv[1:]...) //nolint:gosec // of a test
+	var said strings.Builder
+	cmd.Dir, cmd.Env, cmd.Stderr = s.Dir, append(os.Environ(), "HOME="+s.Dir), &said
+	cmd.SysProcAttr = &syscall.SysProcAttr{Credential: s.Cred, Setpgid: true}
+	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) }
+	s.must(cmd.Start())
+	s.t.Cleanup(func() {
+		if err := cmd.Wait(); s.t.Failed() {
+			s.t.Logf("%s: %v\n%.2000s", argv[0], err, &said)
+		}
+	})
+	s.Eventually("finds "+argv[0]+" listening", func(ctx context.Context) bool {
+		c, err := new(net.Dialer).DialContext(ctx, "tcp", address)
+		return err == nil && c.Close() == nil
+	})
+}

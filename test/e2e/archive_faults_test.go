@@ -1,0 +1,283 @@
+package e2e
+
+import (
+	"bufio"
+	"errors"
+	"fmt"
+	"math"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"syscall"
+	"testing"
+	"time"
+
+	"matriarch/fsm"
+	"matriarch/internal/view"
+	"matriarch/pgmanager"
+	"matriarch/pgmanager/pgconf"
+	"matriarch/pgmanager/pgtest"
+	"matriarch/test/harness/cluster"
+	"matriarch/test/harness/turn"
+)
+
+// threeWithBackup is a group of three with its first backup.
+func threeWithBackup(t *testing.T) (c *cluster.Cluster, primary *cluster.Node) {
+	t.Helper()
+	needsPgBackRest(t)
+	c, nodes := three(t)
+	mustRun(t, nodes[0], "config", "set", "backup=pgbackrest", "backup_at=off")
+	waitBackups(c, 1)
+	return c, c.WaitPrimary(0)
+}
+
+// archivedInState writes a segment, and waits until the state says that the archive has it.
+func archivedInState(c *cluster.Cluster) (name string, f fsm.LogFile) {
+	c.T.Helper()
+	c.WaitPrimary(0).Exec("postgres", "SELECT pg_logical_emit_message(false, 'x', 'x')")
+	name = archived(c)
+	f, err := pgconf.ParseLogFile(name, 16<<20)
+	if err != nil {
+		c.T.Fatal(err)
+	}
+	c.WaitState(name+" is archived", func(st view.Status) error {
+		if a := st.State.Groups[0].Archived; !a.Has(f.Timeline, f.End) {
+			return fmt.Errorf("%+v", a)
+		}
+		return nil
+	})
+	return name, f
+}
+
+func waitGauge(c *cluster.Cluster, metric string, want float64) {
+	c.T.Helper()
+	c.Eventually(metric, func() error {
+		if got := anybody(c.T, c, metric); got != want {
+			return fmt.Errorf("%g, want %g", got, want)
+		}
+		return nil
+	})
+}
+
+// TestMissingSegment follows the manual after a segment was deleted from the repository.
+func TestMissingSegment(t *testing.T) {
+	turn.Take(t, 1, archives...)
+	c, p := threeWithBackup(t)
+	const missing, example = "matriarch_group_archive_missing_segments", "000000020000000000000007"
+	says := func(text string) { c.Eventually(text, func() error { return listed(t, p, text, true) }) }
+	lose := func() string {
+		name, _ := archivedInState(c)
+		files, _ := filepath.Glob(filepath.Join(os.Getenv("PGBACKREST_REPO1_PATH"), "archive", c.State().RepositoryName(0), "*", "*", name+"-*"))
+		if len(files) != 1 || os.Remove(files[0]) != nil {
+			t.Fatalf("remove %s: %v", name, files)
+		}
+		return name
+	}
+	steps, name := manual(t, "When a segment is missing"), lose()
+	if out, err := steps.try(p); err == nil || !strings.Contains(out, name+" is missing") {
+		t.Fatalf("backup verify without %s: %v\n%s", name, err, out)
+	}
+	says(name + " is missing")
+	says("not recoverable")
+	waitGauge(c, missing, 1)
+	waitGauge(c, "matriarch_group_backup_age_seconds", math.Inf(1))
+
+	steps.run(p, example, name, "matriarch-67bcb861-0", c.State().RepositoryName(0), "/var/lib/matriarch/pgdata", p.DataDir())
+	says("recoverable from")
+	waitGauge(c, missing, 0)
+
+	p.Exec(cluster.Database, "CREATE TABLE accounts AS SELECT n FROM generate_series(1, 1000) n")
+	before := deleteAll(t, p)
+	archived(c)
+	name = lose() // for good, and no one runs backup verify
+	if r := p.CLI("backup", "test"); r.Code == 0 || !strings.Contains(r.Err, name) {
+		t.Errorf("a restore test without %s: %+v", name, r)
+	}
+	waitGauge(c, "matriarch_group_restore_test_failed", 1)
+	steps.run(p)
+	waitGauge(c, missing, 1)
+	waitGauge(c, "matriarch_group_restore_test_failed", 0)
+	says("recoverable from " + c.GroupState(0).Backups.Kept[1].Ended.UTC().Format(time.DateTime))
+
+	mustRun(t, p, "restore", "--to", before, "--yes")
+	wantNumber(t, c.WaitPrimary(0), "SELECT count(*) FROM accounts", 1000)
+	waitGauge(c, missing, 0) // the gap is in a history that was left
+	if strings.Contains(p.Log(), `"msg":"backup failed"`) {
+		t.Error("a backup failed, or was begun twice")
+	}
+}
+
+// TestArchiveAheadOfStandbys: a primary archives WAL that no standby has, and dies. Neither its successor nor a restore replays that.
+func TestArchiveAheadOfStandbys(t *testing.T) {
+	turn.Take(t, 1, archives...)
+	c, old := threeWithBackup(t)
+	mustRun(t, old, "config", "set", "degrade_after=1h")
+	c.WaitHealthy()
+	old.Exec(cluster.Database, "CREATE TABLE marks AS SELECT 1")
+	old.FreezeSenders()
+	fill(old, 1)
+	old.Exec(cluster.Database, "SET synchronous_commit = local; INSERT INTO marks VALUES (2)")
+	_, ahead := archivedInState(c)
+	old.PowerOff()
+	p := c.WaitPrimary(0, old)
+	if last, _ := c.GroupState(0).LastGrant(); last.Fork > ahead.Start {
+		t.Errorf("%s left the old timeline at %s, in WAL that only the archive has", p.Name, last.Fork)
+	}
+	old.Start()
+	c.WaitHealthy()
+	p.Exec(cluster.Database, "INSERT INTO marks VALUES (4)")
+	const sum = "SELECT sum(n) FROM marks m(n)"
+	for _, n := range c.Nodes {
+		waitNumber(c, n, sum, 5)
+	}
+	archivedInState(c)
+	mustRun(t, p, "backup", "verify")
+	dropSetAside(c)
+	mustRun(t, p, "restore", "--to", "latest", "--yes")
+	wantNumber(t, c.WaitPrimary(0), sum, 5)
+}
+
+// TestForeignHistory: a copy is promoted, and archives into production's repository. No restart, clone, failover or restore follows it.
+func TestForeignHistory(t *testing.T) {
+	turn.Long(t)
+	c, p := threeWithBackup(t)
+	p.Exec(cluster.Database, "CREATE TABLE marks AS SELECT 1 AS n")
+	_, own := archivedInState(c)
+	promoteCopy(t, c, "INSERT INTO marks VALUES (2)")
+	foreign := own.Timeline + 1
+	p.Exec(cluster.Database, "INSERT INTO marks VALUES (4)")
+	fill(p, 1)
+	mustRun(t, p, "backup", "create") // which the newest timeline in the archive does not descend from
+	c.Eventually("list names it", func() error {
+		return listed(t, p, fmt.Sprintf("another server has begun timeline %d", foreign), true)
+	})
+	waitGauge(c, "matriarch_group_archive_foreign_timelines", 1)
+	mustRun(t, p, "backup", "test")
+	ours := func() {
+		t.Helper()
+		c.WaitHealthy()
+		for _, n := range c.Nodes {
+			waitNumber(c, n, "SELECT sum(n) FROM marks", 5)
+		}
+		if name, f := archivedInState(c); f.Timeline == foreign {
+			t.Fatalf("the group writes %s", name)
+		}
+		mustRun(t, p, "backup", "verify")
+	}
+	standbys := others(c.Nodes, p)
+	standbys[0].PowerOff()
+	standbys[0].Start()
+	c.WaitHealthy()
+	mustRun(t, p, "reinit", standbys[1].Name, "--yes")
+	ours()
+	failOver(c, 0)
+	ours()
+
+	promoteCopy(t, c, "INSERT INTO marks VALUES (8)")
+	mustRun(t, p, "backup", "verify")
+	foreign += 2
+	switchOver(c, p, "--yes")
+	ours()
+
+	promoteCopy(t, c, "INSERT INTO marks VALUES (16)")
+	foreign += 2
+	dropSetAside(c)
+	mustRun(t, p, "restore", "--to", "latest", "--yes")
+	ours()
+}
+
+// promoteCopy restores the newest backup by hand, runs a statement there, and lets the copy archive it.
+func promoteCopy(t *testing.T, c *cluster.Cluster, sql string) {
+	t.Helper()
+	tools, err := pgmanager.Find(pgtest.Bin())
+	if err != nil {
+		t.Fatal(err)
+	}
+	cmd := exec.CommandContext(t.Context(), "sh", "-euc", `
+		d=$(mktemp -d /tmp/matriarch-copy-XXXXXX); cd $d
+		trap 'cat log; pg_ctl stop -D data -m immediate || true; rm -rf $d' EXIT
+		tool="pgbackrest --stanza=$1 --pg1-path=$d/data"
+		$tool restore
+		echo 'local all all trust' >hba
+		printf '%s\n' "hba_file='$d/hba'" "ident_file='/dev/null'" "listen_addresses=''" "unix_socket_directories='$d'" hot_standby=off archive_mode=on \
+			"archive_command='$tool archive-push %p'" >data/postgresql.conf
+		pg_ctl start -D data -l log -t 600
+		until pg_isready -q -h $d; do pg_ctl status -D data >/dev/null; sleep 0.2; done
+		psql -h $d -U postgres -v ON_ERROR_STOP=1 -c "$3" -c 'SELECT pg_switch_wal()' "$2"
+		pg_ctl stop -D data -t 600`, "sh", c.State().RepositoryName(0), cluster.Database, sql)
+	cmd.Dir, cmd.SysProcAttr, cmd.Env = "/", cluster.AsPostgres(t), append(os.Environ(), "PATH="+tools.Dir+":"+os.Getenv("PATH"))
+	if out, err := cmd.CombinedOutput(); err != nil {
+		t.Fatalf("promote a copy: %v\n%s", err, out)
+	}
+}
+
+// TestFrozenArchive: the archive's file system stands still, so that the command which writes there cannot even be killed. Primaries give their
+// lease back and are replaced all the same, and afterwards no segment is missing.
+func TestFrozenArchive(t *testing.T) {
+	turn.Long(t)
+	if _, err := exec.LookPath("fsfreeze"); err != nil || os.Geteuid() != 0 {
+		t.Skip("mounts and freezes a file system: needs root and fsfreeze")
+	}
+	c, _ := three(t)
+	dir := filepath.Join(c.Dir, "archive")
+	walDisk{t, dir}.sh(fmt.Sprintf("truncate -s 600M %[1]s.img; mkfs.ext4 -q %[1]s.img; mkdir %[1]s; mount -o loop %[1]s.img %[1]s", dir))
+	t.Cleanup(func() { _ = syscall.Unmount(dir, syscall.MNT_DETACH) })
+	arch := newFolder(c)
+	_, first := archivedInState(c)
+	thaw := freezeLoop(t, dir)
+	defer thaw()
+	stuck := func() (*cluster.Node, fsm.Epoch) {
+		p := c.WaitPrimary(0)
+		fill(p, 1)
+		c.Eventually("the archive_command of "+p.Name+" hangs", func() error {
+			return exec.CommandContext(t.Context(), "pgrep", "--runstates", "D", "--full", "^cp "+p.DataDir()).Run()
+		})
+		return p, c.GroupState(0).Epoch
+	}
+
+	p, epoch := stuck()
+	at := time.Now()
+	p.Interrupt()
+	c.WaitPrimary(0, p)
+	tell(t, "the stop of a primary with a frozen archive", time.Since(at))
+	if h := c.State().History[0]; !slices.ContainsFunc(h, func(h fsm.History) bool { return h.Epoch == epoch && h.Kind == "released" }) {
+		t.Errorf("%s did not give its lease back: %+v", p.Name, h)
+	}
+	p.Start()
+	c.WaitHealthy()
+
+	p, epoch = stuck()
+	at = p.Kill9(cluster.Postmaster)
+	waitNext(c, epoch)
+	tell(t, "a failover with a frozen archive", time.Since(at))
+	c.WaitHealthy()
+
+	thaw()
+	_, last := archivedInState(c)
+	if err := arch.whole(first.Start, last.End); err != nil {
+		t.Error(err)
+	}
+}
+
+// freezeLoop freezes a loop mount, and no other file system. A process of its own thaws it, also when the test is killed.
+func freezeLoop(t *testing.T, dir string) (thaw func()) {
+	t.Helper()
+	cmd := exec.Command("sh", "-ec", `findmnt -no SOURCE -M "$DISK" | grep -q ^/dev/loop; trap '' PIPE; trap 'fsfreeze -u "$DISK"' EXIT; fsfreeze -f "$DISK"; echo; cat`)
+	cmd.Dir, cmd.Env, cmd.SysProcAttr = "/", append(os.Environ(), "DISK="+dir), &syscall.SysProcAttr{Setsid: true}
+	in, err1 := cmd.StdinPipe()
+	out, err2 := cmd.StdoutPipe()
+	if err := errors.Join(err1, err2, cmd.Start()); err != nil {
+		t.Fatal(err)
+	}
+	if !bufio.NewScanner(out).Scan() {
+		t.Fatalf("freeze %s: %v", dir, cmd.Wait())
+	}
+	return sync.OnceFunc(func() {
+		if err := errors.Join(in.Close(), cmd.Wait()); err != nil {
+			t.Errorf("thaw %s: %v", dir, err)
+		}
+	})
+}
