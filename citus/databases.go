@@ -74,6 +74,9 @@ func (p *Pool) createDatabase(ctx context.Context, addr Addr, database string) e
 	if made, err := wasMade(ctx, c, database); err != nil || made {
 		return err
 	}
+	if _, err := c.Exec(ctx, "SET citus.enable_ddl_propagation = off"); err != nil { // Citus may be in this database, too
+		return err
+	}
 	if !there {
 		_, err = c.Exec(ctx, "CREATE DATABASE "+pgx.Identifier{database}.Sanitize())
 		const duplicate, alsoDuplicate = "42P04", "23505" // another session was quicker

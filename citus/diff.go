@@ -60,7 +60,7 @@ func Problems(want Wanted, actual map[fsm.GroupID]Actual) []string {
 		}
 	}
 	for _, r := range actual[0].Rows {
-		if _, known := want.Primaries[r.Group]; !known && !want.gone(r.Group) {
+		if _, known := want.Primaries[r.Group]; !known && !want.gone(r.Group) && !want.Origin.Awaits(r.Group) {
 			out = append(out, fmt.Sprintf("row %d at %s belongs to group %d, which the formation does not have: remove it by citus_remove_node",
 				r.NodeID, r.Addr, r.Group))
 		}
@@ -77,7 +77,8 @@ func Waits(want Wanted, actual map[fsm.GroupID]Actual) []string {
 	case !answers || c.Missing || c.Extension == "": // that is said elsewhere
 		return nil
 	}
-	var out, away []string
+	var away []string
+	out := awaited(want, c)
 	for _, g := range want.groups() {
 		if row, has := c.rowOf(g); has && row.HasMetadata && want.Primaries[g].Addr.IsZero() {
 			away = append(away, fmt.Sprint(g))
@@ -93,6 +94,16 @@ func Waits(want Wanted, actual map[fsm.GroupID]Actual) []string {
 			out = append(out, fmt.Sprintf("group %d has no row yet: Citus adds one as soon as all others answer and are in sync", g))
 		case !row.Synced:
 			out = append(out, fmt.Sprintf("Citus has yet to bring the copy of group %d up to date", g))
+		}
+	}
+	return out
+}
+
+// awaited names the workers that have a row and are not members yet.
+func awaited(want Wanted, coordinator Actual) (out []string) {
+	for _, g := range want.Origin.Awaited {
+		if row, has := coordinator.rowOf(g); has {
+			out = append(out, fmt.Sprintf("group %d (%s) is not managed yet: run %s, and start matriarch there", g, row.Addr, want.Origin.HowToJoin(g)))
 		}
 	}
 	return out

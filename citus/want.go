@@ -53,6 +53,7 @@ type Wanted struct {
 	Secondaries map[fsm.GroupID][]Secondary // nil: no standby is registered
 	PoolPort    int                         // of the connection pool beside every PostgreSQL; 0: pg_dist_poolinfo has no row of ours
 	Gone        []fsm.GroupID               // groups whose rows have to go, members of Primaries or not
+	Origin      fsm.Origin                  // rows of the groups that it awaits stay as they are
 	Recover     bool                        // prepared transactions are due for recovery; Reconcile sets it from time to time
 }
 
@@ -72,7 +73,7 @@ func WantAll(s *fsm.State) ([]Wanted, error) {
 // Want reads from the replicated state what a database's metadata should say.
 func Want(s *fsm.State, database string) (Wanted, error) {
 	set := s.Cluster.Settings
-	w := Wanted{Database: database, Listed: set.Databases, Primaries: map[fsm.GroupID]Primary{}, PoolPort: set.CitusPoolPort}
+	w := Wanted{Database: database, Listed: set.Databases, Primaries: map[fsm.GroupID]Primary{}, PoolPort: set.CitusPoolPort, Origin: s.Cluster.Origin}
 	if set.CitusSecondaries {
 		w.Secondaries = map[fsm.GroupID][]Secondary{}
 	}

@@ -202,7 +202,7 @@ func (e entry) bootstrap(c Bootstrap) Result {
 	if e.Cluster.ID != "" {
 		return refuse("cluster %s is bootstrapped already", e.Cluster.ID)
 	}
-	e.Cluster = Cluster{ID: c.ClusterID, Incarnation: c.Incarnation, Gate: c.since(), Settings: c.Settings}
+	e.Cluster = Cluster{ID: c.ClusterID, Incarnation: c.Incarnation, Gate: c.since(), Settings: c.Settings, Origin: c.Origin}
 	if c.Token != nil {
 		e.Tokens[c.Token.ID] = *c.Token
 	}
@@ -217,6 +217,9 @@ func (e entry) join(c Join) Result {
 		return refuse("join token %s is not known here: it was revoked, or belongs to another cluster; make one with `matriarch token create`", c.Token)
 	case !known && t.Uses <= 0:
 		return refuse("join token %s is used up: make another with `matriarch token create`", c.Token)
+	}
+	if res := e.mayEnter(c.Node); !res.OK {
+		return res
 	}
 	if res := e.putNode(c.Node); !res.OK {
 		return res

@@ -32,6 +32,7 @@ func (e entry) initialised(c Initialised) Result {
 		return refuse("group %d may be initialised by %s only", c.Group, e.Name(g.ClaimedBy))
 	}
 	g.SystemID, g.LastHolder = c.SystemID, c.Node
+	e.arrived(c.Group)
 	g.Sync.Pairs = []Pair{{}}
 	// The zero epoch made the timeline the group begins with.
 	g.Grants = []Grant{{Holder: c.Node, Timeline: c.Timeline}}

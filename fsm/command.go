@@ -32,6 +32,7 @@ type Bootstrap struct {
 	Settings    Settings `json:"settings"`
 	Node        Node     `json:"node"`
 	Token       *Token   `json:"token,omitempty"`
+	Origin      Origin   `json:"origin,omitzero" since:"2"`
 }
 
 // Join adds a node on the strength of a token, or renews what a known node says of itself.

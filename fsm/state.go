@@ -34,6 +34,7 @@ type Cluster struct {
 	Gate        int      `json:"gate"`        // command version that every node is known to understand
 	Settings    Settings `json:"settings"`
 	Tuning      Tuning   `json:"tuning,omitzero" since:"2"` // what operators set for PostgreSQL
+	Origin      Origin   `json:"origin,omitzero" since:"2"`
 }
 
 // Settings hold for the whole cluster and may be changed live.

@@ -134,7 +134,7 @@ func (m *Manager) adjustable() []string {
 	var out []string
 	for name, v := range base.Managed() {
 		base.Parameters = map[string]string{name: v}
-		if base.Validate() == nil {
+		if base.Validate() == nil && !strings.HasPrefix(name, "citus.") { // those are fixed, and a stopped server does not know them
 			out = append(out, name)
 		}
 	}

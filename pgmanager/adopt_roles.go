@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strconv"
 	"strings"
 
 	"matriarch/pgmanager/pgconf"
@@ -39,7 +40,7 @@ func (m *Manager) adoptStopped(ctx context.Context, a Adoption) error {
 	if err != nil {
 		return err
 	}
-	if err := m.single(ctx, a.ConfigFile, sql); err != nil {
+	if _, err := m.singleIn(ctx, m.cfg.DataDir, a.ConfigFile, MaintenanceDB, sql); err != nil {
 		return fmt.Errorf("make our roles in single-user mode: %w", err)
 	}
 	a.HBAFile = "" // ours from the first start on
@@ -76,10 +77,25 @@ func (m *Manager) roleSQL(load func(rows [][2]string) string) (string, error) {
 // single runs one line of SQL, or none, in single-user mode. The server recovers from a crash first. It leaves log behind that
 // a standby can replay, and neither loads libraries nor waits for standbys.
 func (m *Manager) single(ctx context.Context, configFile, sql string) error {
-	if err := m.freeLocks(); err != nil {
-		return err
+	_, err := m.runSingle(ctx, m.cfg.DataDir, configFile, MaintenanceDB, sql)
+	return err
+}
+
+// singleIn is for data whose files do not have our settings yet. Citus, which is not loaded here, raises max_prepared_transactions by itself, and recovery needs room
+// for what is prepared.
+func (m *Manager) singleIn(ctx context.Context, dir, configFile, database, sql string) (string, error) {
+	control, err := m.controlOf(ctx, dir)
+	if err != nil {
+		return "", err
 	}
-	args := append([]string{"--single", "-D", m.cfg.DataDir}, configArgs(m.cfg.DataDir, configFile)...)
+	return m.runSingle(ctx, dir, configFile, database, sql, "-c", "max_prepared_transactions="+strconv.Itoa(control.MaxPreparedXacts))
+}
+
+func (m *Manager) runSingle(ctx context.Context, dir, configFile, database, sql string, more ...string) (string, error) {
+	if err := m.freeLocks(); err != nil {
+		return "", err
+	}
+	args := slices.Concat([]string{"--single", "-D", dir}, configArgs(dir, configFile), more)
 	settings := pgconf.Session(m.tools.Version.Major(), map[string]string{
 		"exit_on_error": "on", "wal_level": "logical", "wal_log_hints": "on", "shared_preload_libraries": "", "synchronous_standby_names": "",
 		"log_destination": "stderr", "log_min_messages": "warning", "log_error_verbosity": "terse", "log_min_error_statement": "panic",
@@ -89,6 +105,6 @@ func (m *Manager) single(ctx context.Context, configFile, sql string) error {
 	for _, name := range slices.Sorted(maps.Keys(settings)) {
 		args = append(args, "-c", name+"="+settings[name])
 	}
-	_, err := m.run(ctx, tool{name: "postgres", in: sql, args: append(args, MaintenanceDB)})
-	return err
+	out, err := m.run(ctx, tool{name: "postgres", in: sql, args: append(args, "--", database)})
+	return string(out), err
 }

@@ -96,12 +96,16 @@ func (m *Manager) notLetIn(a *Adoption, err error) error {
 
 // psql runs statements in one session of the OS user's; the first error ends it. The answer is without column names.
 func (m *Manager) psql(ctx context.Context, a Adoption, settings map[string]string, sql string) (string, error) {
+	return m.psqlIn(ctx, a, MaintenanceDB, settings, sql)
+}
+
+func (m *Manager) psqlIn(ctx context.Context, a Adoption, database string, settings map[string]string, sql string) (string, error) {
 	if !m.exists(m.tools.Path("psql")) {
 		return "", fmt.Errorf("%s is missing: install PostgreSQL's client package of the same version", m.tools.Path("psql"))
 	}
 	out, err := m.run(ctx, tool{name: "psql", in: sql, env: []string{"PGOPTIONS=" + pgconf.Options(settings)}, args: []string{
 		"-X", "-q", "-A", "-t", "-w", "-v", "ON_ERROR_STOP=1", "-v", "VERBOSITY=terse", "-v", "SHOW_CONTEXT=never",
-		"-h", a.SocketDir, "-p", strconv.Itoa(a.Port), "-U", m.os.Name, "-d", MaintenanceDB,
+		"-h", a.SocketDir, "-p", strconv.Itoa(a.Port), "-U", m.os.Name, "-d", pgconf.Conninfo{"dbname": database}.String(),
 	}})
 	return strings.TrimSpace(string(out)), err
 }

@@ -190,7 +190,10 @@ const warned = "warned"
 
 // session is what our sessions begin with, whatever the server or a user of it has set.
 func (m *Manager) session(app string) map[string]string {
-	return pgconf.Session(m.tools.Version.Major(), map[string]string{"application_name": app, "synchronous_commit": "local"})
+	return pgconf.Session(m.tools.Version.Major(), map[string]string{
+		"application_name": app, "synchronous_commit": "local",
+		"citus.enable_ddl_propagation": "off", // Citus may be in MaintenanceDB, and every group makes its own roles
+	})
 }
 
 // closeConn says goodbye without waiting for long.

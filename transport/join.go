@@ -50,6 +50,7 @@ type JoinRequest struct {
 	Now       time.Time         `json:"now"`                 // the host's clock
 	PGVersion int               `json:"pg_version"`          // major, 0 without PostgreSQL
 	SystemID  string            `json:"system_id,omitempty"` // of an existing data directory
+	Census    json.RawMessage   `json:"census,omitempty"`    // the Citus metadata of a worker that is to be adopted
 	From      string            `json:"-"`                   // remote address as the server sees it
 }
 

@@ -85,18 +85,32 @@ func bootstrap(c *cli.Context) error {
 	if err != nil {
 		return err
 	}
+	return m.found(c, cfg, dir)
+}
+
+// found writes the first node, with the data that it brings along.
+func (m membership) found(c *cli.Context, cfg config.Config, dir identity.Dir) (err error) {
+	var data existing
+	if c.Bool("adopt") {
+		data, err = examineExisting(c, &cfg, false)
+	}
+	if err != nil {
+		return err
+	}
+	data.begin(c, &m.first)
 	if err := m.write(dir); err != nil {
 		return err
 	}
-	if c.Bool("adopt") {
-		if err := adoptExisting(c, &cfg, dir); err != nil {
-			return errors.Join(err, m.undo(dir))
-		}
+	if err := data.handOver(c, cfg, m.secrets); err != nil {
+		return errors.Join(err, m.undo(dir))
 	}
 	if err := saveConfig(cfg, c.String("config")); err != nil {
 		return errors.Join(fmt.Errorf("write the configuration: %w", err), m.undo(dir))
 	}
-	return m.print(c, full)
+	for _, g := range data.origin.Awaited {
+		printNotes(c, fmt.Sprintf("worker group %d comes next: once this node runs, run %s", g, data.origin.HowToJoin(g)))
+	}
+	return m.print(c, cfg.Complete())
 }
 
 // checkDataForBootstrap refuses to begin a new database beside an old one.

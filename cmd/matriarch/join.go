@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
+	"maps"
 	"os"
 	"path/filepath"
 	"slices"
@@ -36,6 +37,7 @@ func joinVerb() *cli.Command {
 			"         matriarch join 10.0.0.11:7400 --token mt1.... --arbiter --zone c",
 		Flags: append([]cli.Flag{
 			&cli.BoolFlag{Name: "arbiter", Usage: "only vote, without PostgreSQL and without the cluster's secrets: the third host beside two with a database"},
+			&cli.BoolFlag{Name: "adopt", Usage: "take over the Citus worker that is in the data directory, running or stopped; its group comes from the data"},
 			&cli.BoolFlag{Name: "rebalance", Usage: "move shards to this host's group once it is registered with Citus; without: 'matriarch citus rebalance' does, later"},
 			&cli.StringFlag{Name: "token", Usage: "join token, the `TOKEN` that bootstrap or 'matriarch token create' printed", EnvVars: []string{"MATRIARCH_TOKEN"}},
 			&cli.StringFlag{Name: "token-file", Usage: "`FILE` with the token, so that it is on no command line; -: standard input"},
@@ -56,6 +58,7 @@ func joinVerb() *cli.Command {
 
 // ofServers are the flags that mean nothing to an arbiter.
 var ofServers = []string{
+	"adopt",
 	"rebalance", "group", "pg-listen", "proxy-coordinator", "proxy-worker", "proxy-standby", "pg-bin", "data-dir", "pg-user", "tag", "no-citus",
 }
 
@@ -85,7 +88,7 @@ func join(c *cli.Context) error {
 	if err != nil {
 		return err
 	}
-	tools, err := hostTools(cfg, again)
+	tools, err := hostTools(cfg, again, c.Bool("adopt"))
 	if err != nil {
 		return err
 	}
@@ -97,17 +100,8 @@ func join(c *cli.Context) error {
 		again = d.NodeID
 	}
 	cfg.Node.ID = again
-	ctx, cancel := context.WithTimeout(c.Context, joinLimit)
-	defer cancel()
-	req, err := joinRequest(cfg.Complete(), d, tools.Version.Major())
+	res, err := becomeMember(c, &cfg, addr, token, d, tools.Version.Major())
 	if err != nil {
-		return err
-	}
-	res, err := transport.Join(ctx, transport.TCP{Source: transport.SourceOf(cfg.Listen)}, addr, token, req)
-	if err != nil {
-		return refusedArbiter(err)
-	}
-	if err := settle(dir, &cfg, d, res); err != nil {
 		return err
 	}
 	if err := saveConfig(cfg, c.String("config")); err != nil {
@@ -122,6 +116,48 @@ func join(c *cli.Context) error {
 	return output(c, map[string]string{"cluster_id": res.ClusterID, "node_id": cfg.Node.ID, "config": c.String("config")}, func() {
 		fmt.Fprintf(c.App.Writer, "%s has joined cluster %s\nconfiguration  %s\nstart it with  matriarch run --config %s\n", called(cfg.Node), res.ClusterID, c.String("config"), c.String("config"))
 	})
+}
+
+// becomeMember asks the cluster, and hands existing data over only when the cluster has accepted it.
+func becomeMember(c *cli.Context, cfg *config.Config, addr string, token transport.Token, d draft, pgMajor int) (res transport.JoinResponse, err error) {
+	data, err := broughtAlong(c, cfg)
+	if err != nil {
+		return res, err
+	}
+	req, err := joinRequest(cfg.Complete(), d, pgMajor)
+	if err == nil && data.census != nil {
+		req.Census, err = json.Marshal(data.census.Of(fsm.GroupID(req.Group)))
+	}
+	if err != nil {
+		return res, err
+	}
+	ctx, cancel := context.WithTimeout(c.Context, joinLimit)
+	defer cancel()
+	if res, err = transport.Join(ctx, transport.TCP{Source: transport.SourceOf(cfg.Listen)}, addr, token, req); err != nil {
+		return res, refusedArbiter(err)
+	}
+	own := maps.Clone(cfg.PostgreSQL.Parameters)
+	if err := settle(identity.Dir(cfg.StateDir), cfg, d, res); err != nil {
+		return res, err
+	}
+	if c.Bool("adopt") { // a worker does not get the coordinator's
+		cfg.PostgreSQL.Parameters = own
+	}
+	if err := data.handOver(c, *cfg, res.Secrets); err != nil {
+		return res, fmt.Errorf("%w; then repeat this command", err)
+	}
+	return res, nil
+}
+
+// broughtAlong is the data of a group's first node. A join that has written its configuration has handed it over.
+func broughtAlong(c *cli.Context, cfg *config.Config) (existing, error) {
+	if !c.Bool("adopt") {
+		return existing{}, nil
+	}
+	if first, err := config.Free(c.String("config")); err != nil || !first {
+		return existing{}, err
+	}
+	return examineExisting(c, cfg, true)
 }
 
 // refusedArbiter explains the answer of a leader that is older than arbiters: it takes theirs for the number of a group.
@@ -204,14 +240,14 @@ func joinedBefore(dir identity.Dir, token transport.Token, cfg *config.Config, c
 }
 
 // hostTools checks the host before a first join; a repeated one finds its own ports in use.
-func hostTools(cfg config.Config, again string) (pgmanager.Tools, error) {
+func hostTools(cfg config.Config, again string, adopt bool) (pgmanager.Tools, error) {
 	if again != "" && cfg.Node.Arbiter {
 		return pgmanager.Tools{}, nil
 	}
 	if again != "" {
 		return pgmanager.Find(cfg.PostgreSQL.BinDir)
 	}
-	return checkHost(cfg, false)
+	return checkHost(cfg, adopt)
 }
 
 // draft is what must not change between two tries of one join: else the first would have taken the name.

@@ -41,6 +41,9 @@ func (n *node) admit(ctx context.Context, r transport.JoinRequest) (transport.Jo
 	if err := mayJoin(n.consensus.State(), raft, r, time.Now(), n.joins.again(r)); err != nil {
 		return transport.JoinResponse{}, err
 	}
+	if err := n.checkAdopted(ctx, n.consensus.State(), r); err != nil {
+		return transport.JoinResponse{}, err
+	}
 	node := fsm.Node{
 		ID: fsm.NodeID(r.NodeID), Name: r.Name, Group: fsm.GroupID(r.Group), Peer: r.Addresses.Peer, Postgres: r.Addresses.PG, API: r.Addresses.API,
 		Zone: r.Zone, Tags: identity.TagsFromWire(r.Tags), Version: r.Version, Protocol: r.Commands,
@@ -128,6 +131,12 @@ func checkData(s *fsm.State, r transport.JoinRequest) error {
 	_, known := s.Nodes[fsm.NodeID(r.NodeID)]
 	id := s.Groups[fsm.GroupID(r.Group)].SystemID
 	switch {
+	case s.Cluster.Origin.Awaits(fsm.GroupID(r.Group)):
+		return checkAwaited(s, r)
+	case r.Census != nil && id != "":
+		return refusal("group %d has its data already: further hosts join with an empty data directory and --group %[1]d, and clone", r.Group)
+	case r.Census != nil:
+		return refusal("the data directory of %s holds group %d, which is not a worker that the coordinator brought along: it belongs to another Citus cluster", r.Name, r.Group)
 	case r.SystemID == "" || r.SystemID == id:
 		return nil
 	case id != "":

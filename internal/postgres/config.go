@@ -23,6 +23,11 @@ func ConfigOf(cfg config.Config, dir identity.Dir) (pgmanager.Config, error) {
 	if err != nil {
 		return pgmanager.Config{}, err
 	}
+	return ConfigWith(cfg, super, repl)
+}
+
+// ConfigWith is ConfigOf for a host that has not stored the passwords.
+func ConfigWith(cfg config.Config, super, repl string) (pgmanager.Config, error) {
 	p := cfg.PostgreSQL
 	host, _, err := net.SplitHostPort(p.Advertise)
 	if err != nil {

@@ -34,7 +34,7 @@ type legacy struct {
 const shopPassword = "shop's own"
 
 // newLegacy makes the server's data in the place of a node that does not exist yet, and runs it.
-func newLegacy(t *testing.T, c *cluster.Cluster, name string) *legacy {
+func newLegacy(t *testing.T, c *cluster.Cluster, name string, settings ...string) *legacy {
 	t.Helper()
 	tools, err := pgmanager.Find(pgtest.Bin())
 	if err != nil {
@@ -55,7 +55,7 @@ func newLegacy(t *testing.T, c *cluster.Cluster, name string) *legacy {
 	l.run("initdb", "-D", l.DataDir(), "--auth=peer", "--no-sync", "--data-checksums")
 	host, port, _ := strings.Cut(l.PG(), ":")
 	l.change("postgresql.conf", func(s string) string {
-		return s + fmt.Sprintf("listen_addresses = '%s'\nport = %s\nunix_socket_directories = '%s'\nmax_connections = 50\nshared_buffers = 16MB\n", host, port, l.sock)
+		return s + fmt.Sprintf("listen_addresses = '%s'\nport = %s\nunix_socket_directories = '%s'\nmax_connections = 50\nshared_buffers = 16MB\n", host, port, l.sock) + strings.Join(settings, "\n") + "\n"
 	})
 	l.change("pg_hba.conf", func(s string) string {
 		return "local shop auditor trust # over the socket only\nhost shop shop 127.0.0.0/8 md5\n" + s

@@ -1,0 +1,134 @@
+package citus
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+
+	"matriarch/fsm"
+)
+
+// Census is what a data directory says about its Citus cluster, for each database that has the extension.
+type Census map[string]Layout
+
+// Layout is one database's view of the cluster.
+type Layout struct {
+	Group   fsm.GroupID            `json:"group"` // of this server
+	Workers map[fsm.GroupID]Worker `json:"workers,omitempty"`
+}
+
+// Worker is the primary of a worker group.
+type Worker struct {
+	NodeID int    `json:"node_id"`
+	Addr   Addr   `json:"addr"`
+	Shards string `json:"shards"` // digest of the group's shards and their tables
+}
+
+// LayoutSQL returns a Layout as JSON. It works without the library.
+const LayoutSQL = `SELECT json_build_object('group', (SELECT groupid FROM pg_dist_local_group), 'workers',
+	(SELECT json_object_agg(groupid, json_build_object('node_id', nodeid, 'addr', json_build_object('host', nodename, 'port', nodeport), 'shards',
+		(SELECT encode(sha256(convert_to(coalesce(string_agg(shardid || ' ' || logicalrelid::text, ' ' ORDER BY shardid), ''), 'UTF8')), 'hex')
+		FROM pg_dist_placement p JOIN pg_dist_shard USING (shardid) JOIN pg_dist_partition USING (logicalrelid) WHERE p.groupid = n.groupid AND partmethod IN ('h', 'n'))))
+	FROM pg_dist_node n WHERE noderole = 'primary' AND groupid <> 0))`
+
+// Databases lists those that have workers.
+func (c Census) Databases() []string {
+	return slices.DeleteFunc(slices.Sorted(maps.Keys(c)), func(db string) bool { return len(c[db].Workers) == 0 })
+}
+
+// Workers lists the worker groups of all databases.
+func (c Census) Workers() (all []fsm.GroupID) {
+	for _, l := range c {
+		all = slices.AppendSeq(all, maps.Keys(l.Workers))
+	}
+	slices.Sort(all)
+	return slices.Compact(all)
+}
+
+// Group returns the server's own group. Citus numbers groups in each database; Matriarch needs one number for a server.
+func (c Census) Group() (fsm.GroupID, error) {
+	const need = "Matriarch needs the same group number for a server in every database"
+	dbs := c.Databases()
+	if len(dbs) == 0 {
+		return 0, nil
+	}
+	for i, db := range dbs {
+		for _, other := range dbs[:i] {
+			if c[db].Group != c[other].Group {
+				return 0, fmt.Errorf("it is group %d in database %s and group %d in database %s: %s", c[other].Group, other, c[db].Group, db, need)
+			}
+			if g, h, ok := renumbered(c[other], c[db]); ok {
+				return 0, fmt.Errorf("worker %s is group %d in database %s and group %d in database %s: %s", c[db].Workers[h].Addr, g, other, h, db, need)
+			}
+		}
+	}
+	return c[dbs[0]].Group, nil
+}
+
+func renumbered(a, b Layout) (inA, inB fsm.GroupID, ok bool) {
+	for g, x := range a.Workers {
+		for h, y := range b.Workers {
+			if x.Addr == y.Addr && g != h {
+				return g, h, true
+			}
+		}
+	}
+	return 0, 0, false
+}
+
+// Of leaves out all other groups, and the databases that do not know this one.
+func (c Census) Of(g fsm.GroupID) Census {
+	own := Census{}
+	for db, l := range c {
+		if w, ok := l.Workers[g]; ok {
+			own[db] = Layout{Group: l.Group, Workers: map[fsm.GroupID]Worker{g: w}}
+		}
+	}
+	return own
+}
+
+// Owns returns nil if a worker's data is the coordinator's group g. Citus has no identifier for a cluster, so both must say the same of that group.
+func (c Census) Owns(worker Census, g fsm.GroupID) error {
+	ours, theirs := c.Of(g), worker.Of(g)
+	if len(ours) == 0 {
+		return fmt.Errorf("the coordinator has no group %d in pg_dist_node", g)
+	}
+	for _, db := range ours.Databases() {
+		want := ours[db].Workers[g]
+		have, ok := theirs[db].Workers[g]
+		switch {
+		case !ok || theirs[db].Group != g:
+			return fmt.Errorf("it is not group %d in database %s", g, db)
+		case have.NodeID != want.NodeID || have.Addr != want.Addr:
+			return fmt.Errorf("in database %s it is node %d at %s, and the coordinator's group %d is node %d at %s", db, have.NodeID, have.Addr, g, want.NodeID, want.Addr)
+		case have.Shards != want.Shards:
+			return fmt.Errorf("in database %s it has other shards than the coordinator places on group %d", db, g)
+		}
+	}
+	return nil
+}
+
+// Census asks the coordinator's primary.
+func (p *Pool) Census(ctx context.Context, wants []Wanted) (Census, error) {
+	all := Census{}
+	for _, w := range wants {
+		at, ok := w.places()[0]
+		if !ok {
+			return nil, errors.New("the coordinator has no primary")
+		}
+		c, err := p.dialFor(ctx, 0, at.addr, at.database, closeTimeout)
+		if err != nil {
+			return nil, err
+		}
+		var l Layout
+		err = c.QueryRow(ctx, LayoutSQL).Scan(&l)
+		closeConn(c)
+		if err != nil {
+			return nil, fmt.Errorf("database %s: %w", w.Database, err)
+		}
+		all[w.Database] = l
+	}
+	return all, nil
+}

@@ -1,0 +1,78 @@
+package node
+
+import (
+	"context"
+	"encoding/json"
+	"net"
+	"slices"
+	"time"
+
+	"matriarch/citus"
+	"matriarch/fsm"
+	"matriarch/transport"
+)
+
+// checkAwaited refuses a first node of an awaited group that does not bring the group's data.
+func checkAwaited(s *fsm.State, r transport.JoinRequest) error {
+	g, o := fsm.GroupID(r.Group), s.Cluster.Origin
+	_, known := s.Nodes[fsm.NodeID(r.NodeID)]
+	switch {
+	case r.Census != nil, known && r.SystemID != "":
+		return nil
+	case !known && len(s.Members(g)) > 0: // the state refuses it, and names the node that it waits for
+		return nil
+	}
+	return refusal("group %d has data that is not in this cluster yet: first run %s", g, o.HowToJoin(g))
+}
+
+// checkAdopted compares a worker that is to be adopted with what the coordinator says now.
+func (n *node) checkAdopted(ctx context.Context, s *fsm.State, r transport.JoinRequest) error {
+	if r.Census == nil {
+		return nil
+	}
+	var theirs citus.Census
+	if err := json.Unmarshal(r.Census, &theirs); err != nil {
+		return refusal("read the Citus metadata of %s: %v", r.Name, err)
+	}
+	wants, err := citus.WantAll(s)
+	if err != nil {
+		return err
+	}
+	if n.citus == nil {
+		return refusal("this cluster runs without Citus, so it adopts no worker")
+	}
+	ours, err := n.citus.Census(ctx, wants)
+	if err != nil {
+		return refusal("compare %s with the coordinator: %v; try again when 'matriarch list' shows a primary of group 0", r.Name, err)
+	}
+	g := fsm.GroupID(r.Group)
+	if err := ours.Owns(theirs, g); err != nil {
+		return refusal("the data directory of %s does not belong to this coordinator: %v; it is of another cluster or another time, or shards are being moved", r.Name, err)
+	}
+	at, err := citus.ParseAddr(r.Addresses.PG)
+	if err != nil {
+		return refusal("%v", err)
+	}
+	for _, l := range ours.Of(g) {
+		if row := l.Workers[g].Addr; servedElsewhere(ctx, row, at) {
+			return refusal("the coordinator reaches group %d at %s, where a server answers, and %s is at %s: adopt that server; if it is the same one, give that address with --pg-listen, or change the row with citus_update_node", g, row, r.Name, at)
+		}
+	}
+	return nil
+}
+
+// servedElsewhere reports whether another server may be the worker: adopting a copy of it would leave its newer writes behind.
+func servedElsewhere(ctx context.Context, row, newcomer citus.Addr) bool {
+	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
+	defer cancel()
+	there, _ := net.DefaultResolver.LookupHost(ctx, row.Host) // a name that leads nowhere serves nothing
+	here, _ := net.DefaultResolver.LookupHost(ctx, newcomer.Host)
+	if row.Port == newcomer.Port && slices.ContainsFunc(there, func(ip string) bool { return slices.Contains(here, ip) }) {
+		return false
+	}
+	c, err := new(net.Dialer).DialContext(ctx, "tcp", row.String())
+	if err == nil {
+		_ = c.Close()
+	}
+	return err == nil
+}

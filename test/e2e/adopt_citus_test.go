@@ -1,0 +1,135 @@
+package e2e
+
+import (
+	"fmt"
+	"strings"
+	"syscall"
+	"testing"
+
+	"matriarch/pgmanager/pgtest"
+	"matriarch/test/harness/cluster"
+)
+
+// refusedWith wants a command to have failed with these words.
+func refusedWith(t *testing.T, r cluster.Result, words string) {
+	t.Helper()
+	if r.Code == 0 || !strings.Contains(r.Err, words) {
+		t.Fatalf("want a refusal with %q: exit %d\n%s%s", words, r.Code, r.Out, r.Err)
+	}
+}
+
+// prints repeats a command until it prints some words.
+func prints(c *cluster.Cluster, words string, command func() cluster.Result) {
+	c.T.Helper()
+	c.Eventually("it says "+words, func() error {
+		if r := command(); !strings.Contains(r.Out+r.Err, words) {
+			return fmt.Errorf("exit %d\n%s%s", r.Code, r.Out, r.Err)
+		}
+		return nil
+	})
+}
+
+// becomes waits until a query returns a number.
+func becomes(c *cluster.Cluster, n *cluster.Node, database, sql string, want int) {
+	c.T.Helper()
+	c.Eventually(n.Name+": "+sql, func() error {
+		got, err := cluster.Query[int](n, database, sql)
+		if err == nil && got != want {
+			err = fmt.Errorf("%d, want %d", got, want)
+		}
+		return err
+	})
+}
+
+// legacyCitus is a coordinator with the groups 3 and 7. Citus is in database postgres, too, as many have it.
+func legacyCitus(t *testing.T, c *cluster.Cluster) (coord, w3, w7 *legacy) {
+	t.Helper()
+	databases := []string{"postgres", "shop"}
+	server := func(name string, group int) *legacy {
+		l := newLegacy(t, c, name, "shared_preload_libraries = citus", "citus.recover_2pc_interval = -1", "citus.node_conninfo = 'sslmode=prefer'")
+		l.Group = group
+		l.change("pg_hba.conf", func(s string) string { return "host all all 127.0.0.0/8 trust\n" + s })
+		for _, db := range databases {
+			l.psql(db, "SELECT pg_reload_conf()", "CREATE EXTENSION citus")
+		}
+		return l
+	}
+	coord, w3, w7 = server("c1", 0), server("a1", 3), server("b1", 7)
+	for _, db := range databases {
+		coord.psql(db, "SELECT citus_set_coordinator_host('"+coord.IP+"', 6432)", "SELECT citus_add_node('"+w3.IP+"', 6432, 3)", "SELECT citus_add_node('"+w7.IP+"', 6432, 7)")
+	}
+	coord.psql("shop", "CREATE TABLE items (n int)", "SELECT create_distributed_table('items', 'n', shard_count => 4)", "INSERT INTO items SELECT generate_series(1, 100)")
+	return coord, w3, w7
+}
+
+// TestAdoptCitus: a Citus cluster comes under Matriarch server by server, and serves in between.
+func TestAdoptCitus(t *testing.T) {
+	needsCitus(t)
+	t.Parallel()
+	c := cluster.New(t)
+	c.Flags = []string{"--pg-bin", pgtest.Bin()}
+	coord, w3, w7 := legacyCitus(t, c)
+	join := func(n *cluster.Node, more ...string) cluster.Result { // without --group
+		return n.CLI(append([]string{
+			"join", coord.Peer(), "--token", c.Token, "--adopt", "--name", n.Name, "--state-dir", n.Dir, "--listen", n.Peer(), "--api", n.API(), "--pg-listen", n.PG(), "--pg-bin", pgtest.Bin(),
+		}, more...)...)
+	}
+	items := 100
+	serves := func() {
+		t.Helper()
+		items += 20
+		if got := coord.psql("shop", "INSERT INTO items SELECT generate_series(1, 20)", "SELECT count(*) FROM items"); got != fmt.Sprint(items) {
+			t.Fatalf("%s items, want %d", got, items)
+		}
+	}
+	for _, w := range []*legacy{w3, w7} { // committed on the coordinator, and left prepared on the workers
+		gid := fmt.Sprintf("citus_0_999999_999999_%d", w.Group)
+		w.psql("shop", "BEGIN", "INSERT INTO orders VALUES (1)", "PREPARE TRANSACTION '"+gid+"'")
+		coord.psql("shop", fmt.Sprintf("INSERT INTO pg_dist_transaction (groupid, gid) VALUES (%d, '%s')", w.Group, gid))
+	}
+	const rows = "SELECT string_agg(concat_ws(' ', nodeid, groupid, nodename, isactive), ', ' ORDER BY nodeid) FROM pg_dist_node"
+	before, running := coord.psql("shop", rows), w3.PID(cluster.Postmaster)
+
+	refusedWith(t, w3.BootstrapOnly("--adopt"), "it is a worker, group 3")
+	c.Adopt(coord.Node)
+	c.WaitPrimary(0)
+	prints(c, "group 7 ("+w7.PG()+") is not managed yet", func() cluster.Result { return coord.CLI("citus", "status") })
+	serves()
+
+	standby := c.Lay("a2", 3)
+	refusedWith(t, standby.JoinOnly(c.Token, coord.Peer()), "join --adopt")
+	refusedWith(t, join(w3.Node, "--group", "3", "--data-dir", w7.DataDir()), w7.DataDir()+": it holds group 7, not group 3")
+	prints(c, "the coordinator reaches group 7 at "+w7.PG(), func() cluster.Result { return join(w3.Node, "--data-dir", w7.DataDir()) })
+	w3.psql("shop", "UPDATE pg_dist_placement SET groupid = 10 - groupid") // as a directory from before shards were moved
+	prints(c, "a1 does not belong to this coordinator: in database shop it has other shards", func() cluster.Result { return join(w3.Node) })
+	w3.psql("shop", "UPDATE pg_dist_placement SET groupid = 10 - groupid")
+	if n := w3.psql("postgres", "SELECT count(*) FROM pg_roles WHERE rolname LIKE 'matriarch%'"); n != "0" {
+		t.Errorf("a worker that was refused has %s roles of ours", n)
+	}
+
+	for range 2 {
+		prints(c, "a1 of group 3 has joined", func() cluster.Result { return join(w3.Node) })
+	}
+	refusedWith(t, standby.JoinOnly(c.Token, coord.Peer()), "waits for the data of a1")
+	w3.Start()
+	becomes(c, c.WaitPrimary(3), "shop", "SELECT count(*) FROM orders", 2)
+	serves()
+	if now := coord.psql("shop", rows); now != before || w3.PID(cluster.Postmaster) != running {
+		t.Errorf("the worker was restarted, or the rows %s became %s", before, now)
+	}
+
+	w7.end(syscall.SIGINT)
+	prints(c, "b1 of group 7 has joined", func() cluster.Result { return join(w7.Node) })
+	w7.Start()
+	becomes(c, c.WaitPrimary(7), "shop", "SELECT count(*) FROM orders", 2) // its commit record has outlived the recovery of group 3
+
+	prints(c, "cluster_id", func() cluster.Result { return standby.JoinOnly(c.Token, coord.Peer()) })
+	standby.Start()
+	c.WaitHealthy()
+	if d := right(c, coord.Node); len(d) != 2 {
+		t.Errorf("want the databases postgres and shop: %+v", d)
+	}
+	w3.PowerOff()
+	c.WaitPrimary(3, w3.Node)
+	becomes(c, coord.Node, "shop", "SELECT count(*) FROM items", items)
+}
