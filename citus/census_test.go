@@ -25,7 +25,7 @@ func TestCensus(t *testing.T) {
 		}
 	}
 	for want, c := range map[string]Census{
-		"3 <nil>":                                 {"a": {}, "b": view(3, 3, here)},
+		"3 <nil>": {"a": {}, "b": view(3, 3, here)},
 		"it is group 3 in database a and group 4": {"a": view(3, 3, here), "b": view(4, 4, here)},
 		"w:5432 is group 3 in database a":         {"a": view(0, 3, here), "b": view(0, 4, here)},
 	} {

@@ -7,6 +7,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"matriarch/fsm"
+	"matriarch/pgmanager/pgconf"
 )
 
 // The functions here work on one database of a restored copy that has not loaded Citus and reaches no other server. They do nothing where Citus is not installed.
@@ -57,4 +58,41 @@ func Readdress(ctx context.Context, c *pgx.Conn, primaries map[fsm.GroupID]Addr)
 		return fmt.Errorf("write pg_dist_node: %w", err)
 	}
 	return nil
+}
+
+// Nowhere begins a host name that leads to no server. libpq takes it for a socket's folder, so it fails at once and asks no name server.
+const Nowhere = "/detached/"
+
+// Detach cuts a database of a separate copy off from the cluster that it was copied from, and returns its layout; nil without Citus. The leader writes the real addresses as
+// groups join. Roles that had a password for Citus' links get the new cluster's certificates instead.
+func Detach(ctx context.Context, c *pgx.Conn, superuser string) (l *Layout, err error) {
+	var installed bool
+	if err := c.QueryRow(ctx, "SELECT to_regclass('pg_catalog.pg_dist_node') IS NOT NULL").Scan(&installed); err != nil || !installed {
+		return nil, err
+	}
+	if err := c.QueryRow(ctx, LayoutSQL).Scan(&l); err != nil {
+		return nil, fmt.Errorf("read pg_dist_node: %w", err)
+	}
+	sql := `DO $$
+	DECLARE who name;
+	BEGIN
+		FOR who IN SELECT rolname FROM pg_roles WHERE rolname <> ` + pgconf.QuoteLiteral(superuser) + ` AND to_regrole('` + pgconf.LinkRole + `') IS NOT NULL
+			AND (rolname IN (SELECT rolename FROM pg_dist_authinfo) OR oid = (SELECT extowner FROM pg_extension WHERE extname = 'citus')) LOOP
+			EXECUTE format('GRANT ` + pgconf.LinkRole + ` TO %I', who);
+		END LOOP;
+		DELETE FROM pg_dist_authinfo;
+		DELETE FROM pg_dist_poolinfo;
+		IF to_regclass('matriarch.conductor') IS NOT NULL THEN DELETE FROM matriarch.conductor; END IF; -- the new cluster counts its terms from 1
+	END $$`
+	if _, err := c.Exec(ctx, sql); err != nil {
+		return nil, fmt.Errorf("remove the credentials for the original's nodes: %w", err)
+	}
+	nowhere := map[fsm.GroupID]Addr{}
+	for _, g := range append(Census{"": *l}.Workers(), 0) {
+		nowhere[g] = Addr{Host: fmt.Sprint(Nowhere, g), Port: 1}
+	}
+	if err := Readdress(ctx, c, nowhere); err != nil {
+		return nil, err
+	}
+	return l, AfterRestore(ctx, c)
 }

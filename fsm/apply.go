@@ -344,6 +344,9 @@ func (e entry) settingsPut(c SettingsPut) Result {
 	case from != to && from != LinksBoth && to != LinksBoth:
 		return refuse("postgresql_tls goes from %s to %s by way of both: nodes that are a step ahead would not be understood; set it to both, wait until 'matriarch list' shows everybody streaming, then to %s", from, to, to)
 	}
+	if err := e.Cluster.Origin.MayArchive(c.Settings.Backups); err != nil {
+		return refuse("%v", err)
+	}
 	if was, will := e.Cluster.Settings.Backups, c.Settings.Backups; was.Tool != will.Tool || was.Name != will.Name {
 		e.otherKeeper()
 	}

@@ -47,8 +47,8 @@ func (m *Manager) adoptStopped(ctx context.Context, a Adoption) error {
 	return m.saveAdopted(a)
 }
 
-// roleMark tells our roles from the user's.
-const roleMark = "made by Matriarch"
+// RoleMark tells our roles from the user's.
+const RoleMark = "made by Matriarch"
 
 // roleSQL makes both roles or none. Every statement has one line, as single-user mode wants it. load hands the verifiers over.
 func (m *Manager) roleSQL(load func(rows [][2]string) string) (string, error) {
@@ -64,7 +64,7 @@ func (m *Manager) roleSQL(load func(rows [][2]string) string) (string, error) {
 			return "", err
 		}
 		verifiers = append(verifiers, [2]string{r.name, v})
-		name, ident, mark := pgconf.QuoteLiteral(r.name), pgconf.QuoteIdent(r.name), pgconf.QuoteLiteral(roleMark)
+		name, ident, mark := pgconf.QuoteLiteral(r.name), pgconf.QuoteIdent(r.name), pgconf.QuoteLiteral(RoleMark)
 		here := "EXISTS (SELECT FROM pg_catalog.pg_authid WHERE rolname = " + name
 		fmt.Fprintf(&b, "IF %s AND pg_catalog.shobj_description(oid, 'pg_authid') IS DISTINCT FROM %s) THEN RAISE EXCEPTION 'role %% exists and was not made by Matriarch: rename it (ALTER ROLE ... RENAME TO ...)', %s; END IF; ", here, mark, name)
 		fmt.Fprintf(&b, "IF NOT %s) THEN CREATE ROLE %s; COMMENT ON ROLE %s IS %s; END IF; ", here, ident, ident, mark)

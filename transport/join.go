@@ -51,6 +51,7 @@ type JoinRequest struct {
 	PGVersion int               `json:"pg_version"`          // major, 0 without PostgreSQL
 	SystemID  string            `json:"system_id,omitempty"` // of an existing data directory
 	Census    json.RawMessage   `json:"census,omitempty"`    // the Citus metadata of a worker that is to be adopted
+	Point     string            `json:"point,omitempty"`     // the restore point of the copy that it has made from a backup
 	From      string            `json:"-"`                   // remote address as the server sees it
 }
 

@@ -28,7 +28,7 @@ func bootstrapVerb() *cli.Command {
 		Usage: "make this host the first node of a new cluster",
 		Description: "Makes the cluster's CA and passwords, writes the configuration file and prints one line that makes any other host join.\n" +
 			"Example: matriarch bootstrap --name coord-1 --advertise 10.0.0.11:7400",
-		Flags: append(hostFlags(),
+		Flags: append(append(hostFlags(), fromBackupFlags()...),
 			&cli.StringSliceFlag{Name: "database", Usage: "database that every group has; repeatable", Value: cli.NewStringSlice(fsm.DefaultSettings().Databases...)},
 			&cli.DurationFlag{Name: "ttl", Usage: "length of a primary's lease", Value: fsm.DefaultSettings().TTL},
 			&cli.BoolFlag{Name: "adopt", Usage: "take over the PostgreSQL that is in the data directory, running or stopped"},
@@ -91,7 +91,13 @@ func bootstrap(c *cli.Context) error {
 // found writes the first node, with the data that it brings along.
 func (m membership) found(c *cli.Context, cfg config.Config, dir identity.Dir) (err error) {
 	var data existing
-	if c.Bool("adopt") {
+	switch {
+	case c.IsSet("from-backup"):
+		data, err = copyCoordinator(c, &cfg)
+		m.first.Settings.Citus = cfg.Citus.Enabled
+	case c.IsSet("to") || c.IsSet("backup-tool") || c.IsSet("timeline"):
+		err = usagef(c, "--to, --backup-tool and --timeline need --from-backup")
+	case c.Bool("adopt"):
 		data, err = examineExisting(c, &cfg, false)
 	}
 	if err != nil {

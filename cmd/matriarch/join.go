@@ -38,6 +38,7 @@ func joinVerb() *cli.Command {
 		Flags: append([]cli.Flag{
 			&cli.BoolFlag{Name: "arbiter", Usage: "only vote, without PostgreSQL and without the cluster's secrets: the third host beside two with a database"},
 			&cli.BoolFlag{Name: "adopt", Usage: "take over the Citus worker that is in the data directory, running or stopped; its group comes from the data"},
+			&cli.BoolFlag{Name: "from-backup", Usage: "restore --group as the first node of that group, in a cluster that 'bootstrap --from-backup' made"},
 			&cli.BoolFlag{Name: "rebalance", Usage: "move shards to this host's group once it is registered with Citus; without: 'matriarch citus rebalance' does, later"},
 			&cli.StringFlag{Name: "token", Usage: "join token, the `TOKEN` that bootstrap or 'matriarch token create' printed", EnvVars: []string{"MATRIARCH_TOKEN"}},
 			&cli.StringFlag{Name: "token-file", Usage: "`FILE` with the token, so that it is on no command line; -: standard input"},
@@ -51,6 +52,9 @@ func joinVerb() *cli.Command {
 					return usagef(c, "--%s is for a node with a PostgreSQL, which an arbiter does not have", name)
 				}
 			}
+			if c.Bool("adopt") && c.Bool("from-backup") {
+				return usagef(c, "--adopt takes existing data, --from-backup needs an empty data directory: use one")
+			}
 			return join(c)
 		},
 	}
@@ -58,7 +62,7 @@ func joinVerb() *cli.Command {
 
 // ofServers are the flags that mean nothing to an arbiter.
 var ofServers = []string{
-	"adopt",
+	"adopt", "from-backup",
 	"rebalance", "group", "pg-listen", "proxy-coordinator", "proxy-worker", "proxy-standby", "pg-bin", "data-dir", "pg-user", "tag", "no-citus",
 }
 
@@ -120,11 +124,14 @@ func join(c *cli.Context) error {
 
 // becomeMember asks the cluster, and hands existing data over only when the cluster has accepted it.
 func becomeMember(c *cli.Context, cfg *config.Config, addr string, token transport.Token, d draft, pgMajor int) (res transport.JoinResponse, err error) {
-	data, err := broughtAlong(c, cfg)
+	data, err := broughtAlong(c, cfg, addr, token)
 	if err != nil {
 		return res, err
 	}
 	req, err := joinRequest(cfg.Complete(), d, pgMajor)
+	if from := data.origin.Source; from != nil {
+		req.Point = from.Point
+	}
 	if err == nil && data.census != nil {
 		req.Census, err = json.Marshal(data.census.Of(fsm.GroupID(req.Group)))
 	}
@@ -150,12 +157,15 @@ func becomeMember(c *cli.Context, cfg *config.Config, addr string, token transpo
 }
 
 // broughtAlong is the data of a group's first node. A join that has written its configuration has handed it over.
-func broughtAlong(c *cli.Context, cfg *config.Config) (existing, error) {
-	if !c.Bool("adopt") {
+func broughtAlong(c *cli.Context, cfg *config.Config, addr string, token transport.Token) (existing, error) {
+	if !c.Bool("adopt") && !c.Bool("from-backup") {
 		return existing{}, nil
 	}
 	if first, err := config.Free(c.String("config")); err != nil || !first {
 		return existing{}, err
+	}
+	if c.Bool("from-backup") {
+		return copyWorker(c, *cfg, addr, token)
 	}
 	return examineExisting(c, cfg, true)
 }

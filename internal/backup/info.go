@@ -22,7 +22,8 @@ type info struct {
 	}
 	DB []struct { // of each repository one more after each pg_upgrade
 		database
-		Version string
+		Version  string
+		SystemID uint64 `json:"system-id"`
 	}
 	Backup []struct {
 		Label, Type  string

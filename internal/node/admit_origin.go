@@ -12,12 +12,21 @@ import (
 	"matriarch/transport"
 )
 
+// tellOrigin answers a host that is about to restore a group.
+func (n *node) tellOrigin(r transport.JoinRequest) (any, error) {
+	s := n.consensus.State()
+	if t, known := s.Tokens[r.TokenID]; !known || !transport.SecretMatches(r.Secret, t.Hash) || time.Now().After(t.Expires) {
+		return nil, refusal("the join token is not known to this cluster, or has expired: make one with `matriarch token create` on a node")
+	}
+	return s.Cluster.Origin, nil
+}
+
 // checkAwaited refuses a first node of an awaited group that does not bring the group's data.
 func checkAwaited(s *fsm.State, r transport.JoinRequest) error {
 	g, o := fsm.GroupID(r.Group), s.Cluster.Origin
 	_, known := s.Nodes[fsm.NodeID(r.NodeID)]
 	switch {
-	case r.Census != nil, known && r.SystemID != "":
+	case o.Source == nil && r.Census != nil, o.Source != nil && r.Point == o.Source.Point, known && r.SystemID != "":
 		return nil
 	case !known && len(s.Members(g)) > 0: // the state refuses it, and names the node that it waits for
 		return nil

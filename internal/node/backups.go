@@ -20,6 +20,9 @@ func (s source) Backups(ctx context.Context, r admin.BackupsRequest) (a admin.Ba
 	if r.By != (fsm.Backups{}) {
 		state.Cluster.Settings.Backups = r.By
 	}
+	if err := state.Cluster.Origin.MayArchive(r.By); err != nil { // not even the check may touch it
+		return a, err
+	}
 	t, err := n.keeper.Tool(&state)
 	switch {
 	case err != nil:

@@ -102,7 +102,7 @@ func wire(ctx context.Context, cfg config.Config, file string, waits []error, lo
 		log.Warn("the configuration is older than the file", "reason", w)
 		pgcfg.Doubts = append(pgcfg.Doubts, w.Error())
 	}
-	if pgcfg.LogClient, err = logClient(pgcfg); err != nil {
+	if pgcfg.LogClient, err = LogClient(pgcfg); err != nil {
 		return n, err
 	}
 	if n.pg, err = pgmanager.New(pgcfg, log); err != nil {
@@ -157,6 +157,7 @@ func (n *node) network() error {
 	n.rpc = transport.NewRPCServer(n.log)
 	n.rpc.Guard(n.mayCall)
 	n.join = transport.NewJoinServer(n.log, n.admit)
+	n.join.Origins(n.tellOrigin)
 	n.admitUsers()
 	n.consensus, err = consensus.Open(consensus.Config{
 		ID: n.id.NodeID, Name: n.id.Name, Advertise: n.cfg.Advertise, Dir: n.cfg.RaftDir, Seeds: n.seeds(), Contacts: n.cfg.Peers,
@@ -213,7 +214,7 @@ func (n *node) openSentinel(ctx context.Context, pgcfg pgmanager.Config) (err er
 		return err
 	}
 	n.keeper = &keeper{cfg: pgcfg, pg: n.pg, self: n.id.NodeID}
-	n.archive = archive.New(archive.Config{Self: n.id.NodeID, Socket: logSocket(pgcfg), State: n.consensus.State, Server: n.pg, Store: n.keeper.Store, Log: n.log})
+	n.archive = archive.New(archive.Config{Self: n.id.NodeID, Socket: LogSocket(pgcfg), State: n.consensus.State, Server: n.pg, Store: n.keeper.Store, Log: n.log})
 	n.postgres = postgres.NewPostgres(n.pg, pgcfg, n.sentinel, n.archive, n.linkSecurity, n.log)
 	n.agent = agent.New(agent.Config{
 		Self: n.id.NodeID, Control: control{n.consensus}, Postgres: n.postgres, Sentinel: n.sentinel, Peers: peers{n}, Clock: clock,

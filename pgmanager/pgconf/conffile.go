@@ -142,3 +142,19 @@ func SameValue(a, b string) bool {
 	}
 	return plain(a) == plain(b)
 }
+
+// ForCopy returns the settings of a configuration file that a separate copy of its server may keep, and names the others: commands, libraries and paths can lead back
+// to the original.
+func ForCopy(content []byte) (kept []byte, removed []string) {
+	for _, s := range ParseFile(content) {
+		outward := slices.ContainsFunc([]string{"_command", "file", "_dir", "_directory", "_libraries"}, func(end string) bool { return strings.HasSuffix(s.Name, end) })
+		switch {
+		case s.Name == "include" && filepath.Base(s.Value) == "managed.conf": // ours: no news
+		case outward || beatsUs(s.Name) || s.Name == "recovery_min_apply_delay":
+			removed = append(removed, s.Name)
+		default:
+			kept = append(kept, s.Name+" = "+QuoteSetting(s.Value)+"\n"...)
+		}
+	}
+	return kept, removed
+}

@@ -109,6 +109,7 @@ func (l *legacy) serve() {
 	defer log.Close()
 	cmd := exec.Command(l.tools.Path("postgres"), "-D", l.DataDir())
 	cmd.Stdout, cmd.Stderr, cmd.Dir, cmd.SysProcAttr = log, log, "/", cluster.AsPostgres(l.t)
+	cmd.Env = append(os.Environ(), "HOME="+l.Dir) // Citus' links look for a certificate there, and must be allowed to
 	l.must(cmd.Start())
 	l.cmd = cmd
 	for deadline := time.Now().Add(30 * time.Second); ; <-time.After(20 * time.Millisecond) {

@@ -1,0 +1,145 @@
+package main
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"strings"
+	"time"
+	"unicode"
+
+	"github.com/urfave/cli/v2"
+
+	"matriarch/fsm"
+	"matriarch/internal/account"
+	"matriarch/internal/admin"
+	"matriarch/internal/config"
+	"matriarch/internal/node"
+	"matriarch/internal/postgres"
+	"matriarch/internal/source"
+	"matriarch/pgmanager"
+	"matriarch/pgmanager/pgconf"
+	"matriarch/transport"
+)
+
+func fromBackupFlags() []cli.Flag {
+	return []cli.Flag{
+		&cli.StringFlag{Name: "from-backup", Usage: "begin as a separate copy of another cluster: `NAME` of its coordinator in the repository, or its backup_name with %g"},
+		&cli.StringFlag{Name: "to", Usage: "with --from-backup: a `TIME`, the name of a restore point, or latest", Value: fsm.Latest},
+		&cli.StringFlag{Name: "backup-tool", Usage: "with --from-backup: pgbackrest, or the `PROGRAM` that keeps those backups", Value: fsm.PgBackRest},
+		&cli.StringSliceFlag{Name: "timeline", Usage: "with --from-backup: `GROUP=TIMELINE` to follow instead of the newest in the archive; repeatable"},
+	}
+}
+
+// copyOrder is what the command line says about a copy.
+type copyOrder struct {
+	from      fsm.Source
+	to        source.Target
+	timelines map[fsm.GroupID]fsm.Timeline
+}
+
+func readCopyOrder(c *cli.Context) (o copyOrder, err error) {
+	o.from, o.timelines = fsm.Source{Tool: c.String("backup-tool"), Name: c.String("from-backup")}, map[fsm.GroupID]fsm.Timeline{}
+	if c.Bool("adopt") || c.Int("group") != 0 {
+		return o, usagef(c, "--from-backup makes group 0 in an empty data directory: leave --adopt and --group out")
+	}
+	if stem, ok := strings.CutSuffix(o.from.Name, "0"); ok && !strings.Contains(stem, "%g") {
+		o.from.Name = stem + "%g"
+	}
+	if o.from.Name == "" || admin.SetSetting(new(fsm.Settings), "backup_name="+o.from.Name) != nil {
+		return o, usagef(c, "--from-backup %q: give the name of group 0, as matriarch-67bcb861-0, or a name with %%g for the group; 'pgbackrest info' lists the names", c.String("from-backup"))
+	}
+	for _, pair := range c.StringSlice("timeline") {
+		var g fsm.GroupID
+		var tl fsm.Timeline
+		if _, err := fmt.Sscanf(pair+"\n", "%d=%d\n", &g, &tl); err != nil || tl == 0 {
+			return o, usagef(c, "--timeline %q: write GROUP=TIMELINE, as 0=12", pair)
+		}
+		o.timelines[g] = tl
+	}
+	switch to := c.String("to"); {
+	case to == fsm.Latest:
+	case to != "" && unicode.IsLetter(rune(to[0])):
+		o.to.Name = to
+	default:
+		o.to.Time, err = pastTime(c, to, time.Now())
+	}
+	return o, err
+}
+
+// copyCoordinator makes the data of a new cluster's first node from another cluster's backups.
+func copyCoordinator(c *cli.Context, cfg *config.Config) (x existing, err error) {
+	o, err := readCopyOrder(c)
+	if err != nil {
+		return x, err
+	}
+	cp, err := newCopier(c, *cfg, o.from)
+	if err != nil {
+		return x, err
+	}
+	defer cp.PG.Close()
+	made, err := cp.Coordinator(c.Context, o.to, o.timelines)
+	if err == nil && made.Census != nil && !cfg.Citus.Enabled {
+		err = errors.New("its data needs Citus: leave --no-citus out")
+	}
+	if err != nil {
+		return x, errors.Join(fmt.Errorf("copy %s: %w", o.from.Of(0), err), cp.PG.DropSeparate())
+	}
+	cfg.PostgreSQL.Superuser, cfg.Citus.Enabled = made.Superuser, made.Census != nil
+	printNotes(c, append(made.Notes, "the copy archives nothing, and has none of the settings that 'matriarch config set' gave the original")...)
+	return existing{
+		origin: fsm.Origin{Awaited: made.Census.Workers(), Source: &cp.From}, databases: append(made.Databases, made.Census.Databases()...),
+		take: func(m *pgmanager.Manager) error { return m.TakeSeparate(c.Context) },
+	}, nil
+}
+
+// copyWorker makes the data of a worker group's first node, up to the restore point of the cluster that it joins.
+func copyWorker(c *cli.Context, cfg config.Config, addr string, token transport.Token) (x existing, err error) {
+	b, err := transport.Origin(c.Context, transport.TCP{Source: transport.SourceOf(cfg.Listen)}, addr, token)
+	if err == nil {
+		err = json.Unmarshal(b, &x.origin)
+	}
+	g := fsm.GroupID(cfg.Node.Group)
+	switch {
+	case err != nil:
+		return x, err
+	case x.origin.Source == nil:
+		return x, errors.New("join --from-backup: this cluster was not made by 'matriarch bootstrap --from-backup': check the address and the token")
+	case !x.origin.Awaits(g):
+		return x, fmt.Errorf("join --from-backup: the cluster waits for the groups %v, not for group %d: name one with --group; standbys join without --from-backup", x.origin.Awaited, g)
+	}
+	cp, err := newCopier(c, cfg, *x.origin.Source)
+	if err != nil {
+		return x, err
+	}
+	defer cp.PG.Close()
+	made, err := cp.Worker(c.Context, g)
+	if err != nil {
+		return x, fmt.Errorf("copy %s: %w", cp.From.Of(g), err)
+	}
+	printNotes(c, made.Notes...)
+	x.take = func(m *pgmanager.Manager) error { return m.TakeSeparate(c.Context) }
+	return x, nil
+}
+
+func newCopier(c *cli.Context, cfg config.Config, from fsm.Source) (*source.Copier, error) {
+	pgcfg, err := postgres.ConfigWith(cfg.Complete(), newPassword(), newPassword())
+	if err != nil {
+		return nil, err
+	}
+	if id, err := pgmanager.DataSystemID(pgcfg.User, pgcfg.DataDir); err != nil {
+		return nil, err
+	} else if id != "" {
+		return nil, fmt.Errorf("data directory %s is not empty: move it away, or name another with --data-dir", pgcfg.DataDir)
+	}
+	if err := account.Passage(cfg.StateDir); err != nil {
+		return nil, fmt.Errorf("make the state directory: %w", err)
+	}
+	pgcfg.Superuser = pgconf.ManagerRole
+	if pgcfg.LogClient, err = node.LogClient(pgcfg); err != nil {
+		return nil, err
+	}
+	m, err := earlyManager(c, pgcfg)
+	say := func(format string, args ...any) { fmt.Fprintf(c.App.ErrWriter, format+"\n", args...) }
+	return &source.Copier{PG: m, Socket: node.LogSocket(pgcfg), From: from, Say: say}, err
+}

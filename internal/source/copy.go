@@ -1,0 +1,199 @@
+package source
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"os"
+	"path/filepath"
+	"slices"
+	"sync"
+	"time"
+
+	"matriarch/fsm"
+	"matriarch/internal/archive"
+	"matriarch/internal/backup"
+	"matriarch/pgmanager"
+	"matriarch/pgmanager/pgconf"
+)
+
+// Copier makes one group's copy beside an empty data directory. pgmanager's TakeSeparate puts it in place.
+type Copier struct {
+	PG     *pgmanager.Manager // with pgconf.ManagerRole as its superuser, which every cluster has
+	Socket string             // that its LogClient calls
+	From   fsm.Source
+	Say    func(format string, args ...any)
+
+	scratch string
+	control []byte
+}
+
+// Coordinator copies group 0, and completes From with what the workers need. Only the data tells which workers there were, and only their archives where all can stop:
+// so the copy is made again until both agree.
+func (c *Copier) Coordinator(ctx context.Context, to Target, timelines map[fsm.GroupID]fsm.Timeline) (made Copy, err error) {
+	var remove func() error
+	if c.scratch, c.control, remove, err = c.PG.Scratch(ctx); err != nil {
+		return made, err
+	}
+	defer func() { err = errors.Join(err, remove()) }()
+	groups := map[fsm.GroupID]*group{}
+	for next := []fsm.GroupID{0}; len(next) > 0; {
+		for _, id := range next {
+			g, err := c.open(ctx, id)
+			if err == nil {
+				err = g.survey(ctx, timelines[id], to)
+			}
+			if err != nil {
+				return made, fmt.Errorf("read %s: %w", c.From.Of(id), err)
+			}
+			groups[id] = g
+		}
+		before := c.From.Point
+		if err := c.plan(ctx, groups, to); err != nil {
+			return made, err
+		}
+		if before == "" || before != c.From.Point {
+			if made, err = c.make(ctx, groups[0], 0, to.Time); err != nil {
+				return made, err
+			}
+		}
+		next = slices.DeleteFunc(made.Census.Workers(), func(id fsm.GroupID) bool { return groups[id] != nil })
+	}
+	if c.From.Point == "" && to.Time.IsZero() {
+		err = c.reachedEnd(ctx, groups[0])
+	}
+	return made, err
+}
+
+// plan chooses the restore point, where one is needed, and each group's backup.
+func (c *Copier) plan(ctx context.Context, groups map[fsm.GroupID]*group, to Target) (err error) {
+	if to.Name != "" || len(groups) > 1 {
+		c.Say("looking for the restore point in the WAL of groups %v", slices.Sorted(maps.Keys(groups)))
+		if c.From.Point, err = commonPoint(ctx, slices.Collect(maps.Values(groups)), to); err != nil {
+			return err
+		}
+	}
+	c.From.Parts = map[fsm.GroupID]fsm.SourcePart{}
+	for id, g := range groups {
+		b, ok := g.points[c.From.Point]
+		if !ok {
+			b = g.newest()
+		}
+		c.From.Parts[id] = fsm.SourcePart{Backup: b.Label, Size: b.Size, Timeline: g.history.Timeline}
+	}
+	return nil
+}
+
+// reachedEnd checks a recovery without a target: PostgreSQL takes a missing segment for the end of the WAL.
+func (c *Copier) reachedEnd(ctx context.Context, g *group) error {
+	fork, err := c.PG.PastFork(ctx)
+	if err != nil {
+		return err
+	}
+	return g.endsAt(ctx, (uint64(fork.At)+g.size-1)/g.size)
+}
+
+// Worker copies a group as the coordinator's copy has planned it. A finished copy of an earlier try counts.
+func (c *Copier) Worker(ctx context.Context, id fsm.GroupID) (made Copy, err error) {
+	if c.PG.HasPast(c.copyID(id)) {
+		return made, nil
+	}
+	var remove func() error
+	if c.scratch, c.control, remove, err = c.PG.Scratch(ctx); err != nil {
+		return made, err
+	}
+	defer func() { err = errors.Join(err, remove()) }()
+	g, err := c.open(ctx, id)
+	if err != nil {
+		return made, err
+	}
+	return c.make(ctx, g, id, time.Time{})
+}
+
+func (c *Copier) copyID(id fsm.GroupID) string { return c.From.Of(id) + " " + c.From.Point }
+
+const mostSegment = 1 << 30
+
+// open reaches a group in the repository. The tool gets a folder with nothing but a control file for a data directory.
+func (c *Copier) open(ctx context.Context, id fsm.GroupID) (*group, error) {
+	dir, as := filepath.Join(c.scratch, fmt.Sprint("group-", id)), c.PG.Account()
+	r, systemID, err := backup.NewReader(ctx, c.From.Tool, backup.Server{Name: c.From.Of(id), DataDir: dir}, c.PG)
+	if err != nil {
+		return nil, err
+	}
+	err = as.Do(func() error {
+		global := filepath.Join(dir, "global")
+		return errors.Join(os.MkdirAll(global, 0o700), os.WriteFile(filepath.Join(global, "pg_control"), pgconf.WithSystemID(c.control, systemID), 0o600))
+	})
+	fetch := func(ctx context.Context, file string) ([]byte, error) {
+		path := filepath.Join(dir, file)
+		if err := r.Get(ctx, file, path); err != nil {
+			return nil, err
+		}
+		b, err := as.ReadFile(path, mostSegment)
+		return b, errors.Join(err, as.Do(func() error { return os.Remove(path) }))
+	}
+	return &group{Reader: r, name: c.From.Of(id), fetch: fetch, points: map[string]fsm.Backup{}}, err
+}
+
+func (c *Copier) make(ctx context.Context, g *group, id fsm.GroupID, to time.Time) (made Copy, err error) {
+	if err := c.PG.DropSeparate(); err != nil {
+		return made, err
+	}
+	part := c.From.Parts[id]
+	p := pgmanager.Past{ID: c.copyID(id), To: to, Point: c.From.Point, Timeline: part.Timeline, Size: part.Size, Settle: made.detach}
+	made.group = id
+	target := "the end of the archive"
+	if p.Point != "" {
+		p.To, _ = pointTime(p.Point)
+		target = fmt.Sprintf("restore point %q", p.Point)
+	} else if !to.IsZero() {
+		target = to.Format("2006-01-02 15:04:05 MST")
+	}
+	p.Unpack = func(ctx context.Context, dir, wal string, spaces map[string]string) error {
+		c.Say("restoring backup %s of %s", part.Backup, g.name)
+		if err := g.Restore(ctx, part.Backup, backup.Place{Dir: dir, WAL: wal, Spaces: spaces}); err != nil {
+			return err
+		}
+		removed, err := c.PG.Separate(dir)
+		made.note("settings removed from the copy", removed)
+		c.Say("replaying WAL along timeline %d up to %s", part.Timeline, target)
+		return err
+	}
+	l, err := c.PG.ListenForLog(c.Socket)
+	if err != nil {
+		return made, err
+	}
+	var serving sync.WaitGroup
+	defer serving.Wait()
+	defer l.Close()
+	serving.Go(func() { archive.ServePast(ctx, l, c.wal(g, part.Timeline)) })
+	err = c.PG.MakePast(ctx, p)
+	return made, err
+}
+
+// wal hands the copy its WAL, but none that would write into another server's tablespace.
+func (c *Copier) wal(g *group, timeline fsm.Timeline) func(ctx context.Context, name, path string) error {
+	var marks pgconf.Marks
+	return func(ctx context.Context, name, path string) error {
+		tl, history := pgconf.ParseHistoryName(name)
+		if tl > timeline {
+			return backup.ErrMissing
+		}
+		path, err := c.PG.InPast(path)
+		if err == nil {
+			err = g.Get(ctx, name, path)
+		}
+		if err != nil || history {
+			return err
+		}
+		segment, err := c.PG.Account().ReadFile(path, mostSegment)
+		for _, m := range marks.In(segment) {
+			if m.Tablespace && err == nil {
+				err = c.PG.MayFill(m.Name)
+			}
+		}
+		return err
+	}
+}

@@ -1,0 +1,87 @@
+package source
+
+import (
+	"context"
+	"fmt"
+	"strings"
+
+	"github.com/jackc/pgx/v5"
+
+	"matriarch/citus"
+	"matriarch/fsm"
+	"matriarch/pgmanager"
+)
+
+// Copy is what a finished copy holds.
+type Copy struct {
+	Superuser string       // that Matriarch worked as in the original
+	Databases []string     // that Matriarch managed there
+	Census    citus.Census // nil: no database has Citus
+	Notes     []string     // what was changed, for the operator
+
+	group fsm.GroupID
+}
+
+func (x *Copy) note(what string, names []string) {
+	if len(names) > 0 {
+		x.Notes = append(x.Notes, what+": "+strings.Join(names, ", "))
+	}
+}
+
+const (
+	superuserSQL = `SELECT rolname FROM pg_roles WHERE oid = 10 OR rolsuper AND shobj_description(oid, 'pg_authid') = $1 ORDER BY oid DESC LIMIT 1`
+
+	// The catalog is shared, so this reaches closed databases, too. With its connection even DROP SUBSCRIPTION could drop slots of the original.
+	subscriptionsSQL = `UPDATE pg_subscription SET subenabled = false, subslotname = NULL, subconninfo = 'host=' || $1 WHERE subconninfo <> 'host=' || $1 RETURNING subname::text`
+
+	// The former host stays readable. An empty hostaddr beats that of a service file.
+	serversSQL = `UPDATE pg_foreign_server SET srvoptions = ARRAY(SELECT o FROM unnest(srvoptions) o WHERE o !~ '^host(addr)?=')
+			|| ('host=' || $1 || coalesce((SELECT replace(min(split_part(o, '=', 2)), ',', ',' || $1) FROM unnest(srvoptions) o WHERE o ~ '^host(addr)?=.'), ''))
+			|| ARRAY(SELECT 'hostaddr=' FROM unnest(srvoptions) o WHERE o ~ '^service=')
+		FROM pg_foreign_data_wrapper w WHERE w.oid = srvfdw AND fdwname IN ('postgres_fdw', 'dblink_fdw') RETURNING srvname::text`
+
+	othersSQL = `SELECT srvname::text FROM pg_foreign_server WHERE NOT EXISTS (SELECT FROM unnest(srvoptions) o WHERE starts_with(o, 'host=' || $1))`
+)
+
+// detach cuts one database off from all that the original was connected to.
+func (x *Copy) detach(ctx context.Context, c *pgx.Conn) error {
+	db := c.Config().Database
+	if err := c.QueryRow(ctx, superuserSQL, pgmanager.RoleMark).Scan(&x.Superuser); err != nil {
+		return fmt.Errorf("find the superuser: %w", err)
+	}
+	l, err := citus.Detach(ctx, c, x.Superuser)
+	if err != nil {
+		return err
+	}
+	if l != nil {
+		if len(l.Workers) > 0 && l.Group != x.group {
+			return fmt.Errorf("this backup holds group %d, not group %d: check the name given to --from-backup", l.Group, x.group)
+		}
+		if x.Census == nil {
+			x.Census = citus.Census{}
+		}
+		x.Census[db] = *l
+	}
+	for _, step := range []struct{ sql, what string }{
+		{subscriptionsSQL, "subscriptions disabled, without slot and connection"},
+		{serversSQL, "foreign servers of database " + db + " that lead nowhere now"},
+		{othersSQL, "foreign servers of database " + db + " that are unchanged, and may reach what the original reaches"},
+	} {
+		rows, _ := c.Query(ctx, step.sql, citus.Nowhere)
+		names, err := pgx.CollectRows(rows, pgx.RowTo[string])
+		if err != nil {
+			return fmt.Errorf("detach subscriptions and foreign servers: %w", err)
+		}
+		x.note(step.what, names)
+	}
+	return x.readDatabases(ctx, c)
+}
+
+func (x *Copy) readDatabases(ctx context.Context, c *pgx.Conn) error {
+	var listed bool
+	err := c.QueryRow(ctx, "SELECT current_database() = $1 AND to_regclass('matriarch.databases') IS NOT NULL", pgmanager.MaintenanceDB).Scan(&listed)
+	if err != nil || !listed {
+		return err
+	}
+	return c.QueryRow(ctx, "SELECT array_agg(name ORDER BY made) FROM matriarch.databases JOIN pg_database ON datname = name").Scan(&x.Databases)
+}

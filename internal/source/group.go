@@ -1,0 +1,202 @@
+package source
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"matriarch/fsm"
+	"matriarch/internal/backup"
+	"matriarch/pgmanager/pgconf"
+)
+
+// Target is where a copy ends. The zero value is the end of the archive.
+type Target struct {
+	Time time.Time
+	Name string // of a person's restore point
+}
+
+// group is what the repository has of one group.
+type group struct {
+	backup.Reader
+	name    string
+	fetch   func(ctx context.Context, file string) ([]byte, error)
+	history pgconf.History
+	backups []fsm.Backup // on that history, oldest first
+	size    uint64       // of a segment, in bytes
+
+	searched int                   // backups, from the newest, whose WAL was searched
+	points   map[string]fsm.Backup // restore points found, each with the backup that leads to it
+}
+
+// lookAhead is how many timelines, or segments, in a row have to be missing for the archive to end there. Promotions skip numbers.
+const lookAhead = 16
+
+// survey finds the history, the newest one unless a timeline is given, and its backups from before the target.
+func (g *group) survey(ctx context.Context, timeline fsm.Timeline, to Target) error {
+	all, err := g.List(ctx)
+	if err != nil {
+		return err
+	}
+	first, ahead := timeline, fsm.Timeline(0)
+	if timeline == 0 {
+		first, ahead = 1, lookAhead
+		for _, b := range all {
+			first = max(first, b.Timeline)
+		}
+	}
+	g.history = pgconf.History{Timeline: first}
+	for tl := first; tl <= g.history.Timeline+ahead; tl++ {
+		file, err := g.fetch(ctx, pgconf.HistoryName(tl))
+		if errors.Is(err, backup.ErrMissing) {
+			continue
+		} else if err != nil {
+			return err
+		}
+		h, err := pgconf.ParseHistory(tl, file)
+		if err != nil {
+			return err
+		}
+		if len(h.Entries) > 0 { // else the number was skipped
+			g.history = h
+		}
+	}
+	g.backups = slices.DeleteFunc(all, func(b fsm.Backup) bool {
+		late := !to.Time.IsZero() && b.Ended.Add(time.Second).After(to.Time) // tools tell whole seconds
+		return b.Failed != "" || late || g.history.At(b.Stop) != b.Timeline
+	})
+	if len(g.backups) == 0 {
+		return fmt.Errorf("no backup on the way to timeline %d ended before the target: choose a later one", g.history.Timeline)
+	}
+	return g.measure(ctx)
+}
+
+func (g *group) newest() fsm.Backup { return g.backups[len(g.backups)-1] }
+
+// measure finds the size of the segments, on which their names depend.
+func (g *group) measure(ctx context.Context) error {
+	for _, mb := range []uint64{16, 1, 2, 4, 8, 32, 64, 128, 256, 512, 1024} {
+		file, err := g.fetch(ctx, pgconf.SegmentName(g.newest().Timeline, g.newest().Start, mb<<20))
+		if err != nil && !errors.Is(err, backup.ErrMissing) {
+			return err
+		}
+		if g.size = uint64(len(file)); pgconf.ValidSegmentSize(g.size) {
+			return nil
+		}
+	}
+	return fmt.Errorf("the archive lacks the WAL of backup %s: choose a time before it", g.newest().Label)
+}
+
+// segment names the nth segment of the history.
+func (g *group) segment(n uint64) string {
+	return pgconf.SegmentName(g.history.Begun(fsm.LSN((n + 1) * g.size))[0], fsm.LSN(n*g.size), g.size)
+}
+
+// endsAt returns an error if the nth segment is missing and later ones are there.
+func (g *group) endsAt(ctx context.Context, n uint64) error {
+	later := g.history.At(fsm.LSN((n+2)*g.size)) != g.history.Timeline && g.has(ctx, g.history.Entries[len(g.history.Entries)-1].End)
+	for i := n + 1; i <= n+lookAhead && !later; i++ {
+		later = g.has(ctx, fsm.LSN(i*g.size))
+	}
+	if later && !g.has(ctx, fsm.LSN(n*g.size)) { // the original may be archiving meanwhile
+		return fmt.Errorf("WAL segment %s of %s is missing from the archive: put it back, or choose a target before it", g.segment(n), g.name)
+	}
+	return nil
+}
+
+func (g *group) has(ctx context.Context, at fsm.LSN) bool {
+	_, err := g.fetch(ctx, g.segment(uint64(at)/g.size))
+	return err == nil
+}
+
+// search reads the WAL after one more backup, going back, for restore points that the target can mean.
+func (g *group) search(ctx context.Context, to Target) error {
+	g.searched++
+	from, until := g.backups[len(g.backups)-g.searched], ^fsm.LSN(0)
+	if g.searched > 1 {
+		until = g.backups[len(g.backups)-g.searched+1].Stop
+	}
+	var marks pgconf.Marks
+	for n := uint64(from.Stop) / g.size; n <= uint64(until)/g.size; n++ {
+		file, err := g.fetch(ctx, g.segment(n))
+		switch {
+		case errors.Is(err, backup.ErrMissing) && to.Name != "": // a name means no other point for it
+			return nil
+		case errors.Is(err, backup.ErrMissing):
+			return g.endsAt(ctx, n)
+		case err != nil:
+			return err
+		}
+		for _, m := range marks.In(file) {
+			at, ours := pointTime(m.Name)
+			if !ours || m.Tablespace || m.End <= from.Stop || m.End > until {
+				continue
+			}
+			if to.admits(m.Name, at) {
+				g.points[m.Name] = from
+			}
+			if m.Name == fsm.PointName(at) && !to.Time.IsZero() && !at.Before(to.Time) {
+				return nil
+			}
+		}
+	}
+	return nil
+}
+
+func (t Target) admits(point string, at time.Time) bool {
+	if t.Name != "" {
+		return strings.HasPrefix(point, t.Name+" ")
+	}
+	return t.Time.IsZero() || !at.After(t.Time)
+}
+
+// pointTime returns the time after which a restore point of ours has no commit. See fsm.Point.InWAL.
+func pointTime(name string) (at time.Time, ours bool) {
+	_, stamp, _ := strings.Cut(name, " ")
+	at, err := time.Parse(time.RFC3339, stamp)
+	if name != fsm.PointName(at) {
+		at = at.Add(fsm.PointLimit)
+	}
+	return at, err == nil
+}
+
+// commonPoint is the newest restore point for the target that every group's archive has. Archives end at different times, and a failover can lose a point in one.
+func commonPoint(ctx context.Context, groups []*group, to Target) (string, error) {
+	for depth := 1; ; depth++ {
+		more := false
+		for _, g := range groups {
+			more = more || depth < len(g.backups)
+			if g.searched >= min(depth, len(g.backups)) {
+				continue
+			}
+			if err := g.search(ctx, to); err != nil {
+				return "", fmt.Errorf("look for restore points: %w", err)
+			}
+		}
+		if best := newestShared(groups); best != "" {
+			return best, nil
+		}
+		if !more {
+			break
+		}
+	}
+	var found []string
+	for _, g := range groups {
+		found = append(found, fmt.Sprintf("%s has %d", g.name, len(g.points)))
+	}
+	return "", fmt.Errorf("no restore point for this target is in the archive of every group (%s): choose another target, or wait until its WAL is archived", strings.Join(found, ", "))
+}
+
+func newestShared(groups []*group) (best string) {
+	var newest time.Time
+	for name := range groups[0].points {
+		lacks := func(g *group) bool { _, ok := g.points[name]; return !ok }
+		if at, _ := pointTime(name); at.After(newest) && !slices.ContainsFunc(groups, lacks) {
+			best, newest = name, at
+		}
+	}
+	return best
+}

@@ -1,0 +1,106 @@
+package source
+
+import (
+	"context"
+	"encoding/binary"
+	"fmt"
+	"hash/crc32"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"matriarch/fsm"
+	"matriarch/internal/backup"
+	"matriarch/pgmanager/pgconf"
+)
+
+const size, page = 1 << 20, 8192
+
+func minute(n int) time.Time { return time.Date(2026, 3, 1, 11, n, 0, 0, time.UTC) }
+
+// repository has one segment a minute, each with one restore point.
+type repository struct {
+	backup.Reader
+	files   map[string][]byte
+	backups []fsm.Backup
+}
+
+func (r *repository) List(context.Context) ([]fsm.Backup, error) { return slices.Clone(r.backups), nil }
+
+func (r *repository) fetch(_ context.Context, name string) ([]byte, error) {
+	if b, ok := r.files[name]; ok {
+		return b, nil
+	}
+	return nil, backup.ErrMissing
+}
+
+// point writes a segment whose record crosses the end of a page.
+func (r *repository) point(tl fsm.Timeline, n int, name string) *repository {
+	record, table := make([]byte, 98), crc32.MakeTable(crc32.Castagnoli)
+	binary.NativeEndian.PutUint32(record, 98)
+	record[16], record[24], record[25] = 0x70, 255, 72
+	copy(record[34:], name)
+	binary.NativeEndian.PutUint32(record[20:], crc32.Update(crc32.Checksum(record[24:], table), table, record[:20]))
+	segment := make([]byte, size)
+	binary.NativeEndian.PutUint64(segment[8:], uint64(n*size))
+	binary.NativeEndian.PutUint32(segment[36:], page)
+	copy(segment[page-8*n:], record[:8*n])
+	copy(segment[page+24:], record[8*n:])
+	r.files[pgconf.SegmentName(tl, fsm.LSN(n*size), size)] = segment
+	return r
+}
+
+func (r *repository) minutes(tl fsm.Timeline, all ...int) *repository {
+	for _, n := range all {
+		r.point(tl, n, fsm.PointName(minute(n)))
+	}
+	return r
+}
+
+// backup ends after the point of its minute.
+func (r *repository) backup(n int) *repository {
+	r.backups = append(r.backups, fsm.Backup{Label: fmt.Sprint("b", n), Timeline: 1, Start: fsm.LSN(n * size), Stop: fsm.LSN(n*size + 2*page), Ended: minute(n)})
+	return r
+}
+
+func (r *repository) fork(tl fsm.Timeline, n int) *repository {
+	r.files[pgconf.HistoryName(tl)] = fmt.Appendf(nil, "1\t%s\twhy\n", fsm.LSN(n*size+64))
+	return r
+}
+
+func TestCommonPoint(t *testing.T) {
+	with := func(minutes ...int) *repository {
+		return (&repository{files: map[string][]byte{}}).backup(1).minutes(1, minutes...)
+	}
+	release := fsm.Point{Name: "release", From: minute(3)}.InWAL()
+	for name, tc := range map[string]struct {
+		worker   *repository
+		to       Target
+		timeline fsm.Timeline
+		want     string
+	}{
+		"a worker's archive ends earlier":  {worker: with(1, 2, 3, 4), want: "11:04:00Z b1"},
+		"a time":                           {worker: with(1, 2, 3, 4, 5).backup(2), to: Target{Time: minute(5).Add(-time.Second)}, want: "11:04:00Z b2"},
+		"no point after the newest backup": {worker: with(1, 2, 3, 4).backup(4), want: "11:04:00Z b1"},
+		"a name before the newest backup":  {worker: with(1, 2, 4, 5).point(1, 3, release).backup(4), to: Target{Name: "release"}, want: release + " b1"},
+		"a name that one group lacks":      {worker: with(1, 2, 3), to: Target{Name: "release"}, want: "no restore point"},
+		"a gap":                            {worker: with(1, 2, 4, 5), want: "000000010000000000000003 of g1 is missing"},
+		"a time before the gap":            {worker: with(1, 2, 4, 5), to: Target{Time: minute(2)}, want: "11:02:00Z b1"},
+		"a history that was left":          {worker: with(1, 2, 3, 4, 5, 6).backup(4).fork(4, 3).minutes(4, 3, 4, 5), want: "11:05:00Z b1"},
+		"a timeline that is named":         {worker: with(1, 2, 3, 4, 5, 6).backup(4).fork(4, 3).minutes(4, 3, 4, 5), timeline: 1, want: "11:06:00Z b4"},
+	} {
+		var groups []*group
+		for i, r := range []*repository{with(1, 2, 4, 5, 6).point(1, 3, release), tc.worker} {
+			g := &group{Reader: r, name: fmt.Sprint("g", i), fetch: r.fetch, points: map[string]fsm.Backup{}}
+			if err := g.survey(t.Context(), tc.timeline, tc.to); err != nil {
+				t.Fatalf("%s: %v", name, err)
+			}
+			groups = append(groups, g)
+		}
+		point, err := commonPoint(t.Context(), groups, tc.to)
+		if got := fmt.Sprintln(point, groups[1].points[point].Label, err); !strings.Contains(got, tc.want) {
+			t.Errorf("%s: want %q: %s", name, tc.want, got)
+		}
+	}
+}

@@ -1,0 +1,151 @@
+package pgmanager
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"matriarch/pgmanager/pgconf"
+)
+
+// The functions here turn a copy of another cluster's past, which MakePast makes, into the first data directory of a group.
+
+// Scratch makes a folder beside the data directory, and returns a control file of this version of PostgreSQL.
+func (m *Manager) Scratch(ctx context.Context) (dir string, control []byte, remove func() error, err error) {
+	p, err := m.home()
+	if err != nil {
+		return "", nil, nil, err
+	}
+	dir = p.dir + ".initdb"
+	if err := m.freshSibling(dir); err != nil {
+		return "", nil, nil, err
+	}
+	remove = func() error { return m.removeBeside(p, dir) }
+	if _, err = m.run(ctx, tool{name: "initdb", args: []string{"--no-sync", "-D", dir}}); err == nil {
+		control, err = m.os.ReadFile(filepath.Join(dir, "global", "pg_control"), mostSmall)
+	}
+	if err != nil {
+		return "", nil, nil, errors.Join(err, remove())
+	}
+	return dir, control, remove, nil
+}
+
+// Separate prepares an unpacked backup before any server runs on it, and names the settings that it removes.
+func (m *Manager) Separate(dir string) (removed []string, err error) {
+	if major := m.majorOf(dir); major != m.tools.Version.Major() {
+		return nil, fmt.Errorf("the backup is of PostgreSQL %d, the programs in %s are %s: name the right folder with --pg-bin", major, m.tools.Dir, m.tools.Version)
+	}
+	for _, name := range []string{"postgresql.conf", autoConf} {
+		path := filepath.Join(dir, name)
+		old, err := m.os.ReadFile(path, mostConf)
+		if err != nil && !errors.Is(err, fs.ErrNotExist) {
+			return nil, err
+		}
+		kept, gone := pgconf.ForCopy(old)
+		removed = append(removed, gone...)
+		if err := errors.Join(m.remove(path), m.replace(path, kept, 0o600)); err != nil { // it may be a link to the original's
+			return nil, err
+		}
+	}
+	return slices.Compact(sorted(removed)), m.sharesNothing(dir)
+}
+
+// sharesNothing refuses the tablespaces of a server that runs on this host. Backup tools refuse them only while they hold files.
+func (m *Manager) sharesNothing(dir string) error {
+	parts, err := m.parts(dir)
+	if err != nil || len(parts) == 0 {
+		return err
+	}
+	return m.os.Do(func() error {
+		links, err := filepath.Glob("/proc/[0-9]*/cwd/pg_tblspc/*")
+		for _, link := range links {
+			if to, _ := os.Readlink(link); slices.ContainsFunc(parts, func(p part) bool { return p.dir == to }) {
+				return spaceTaken(to)
+			}
+		}
+		return err
+	})
+}
+
+func spaceTaken(dir string) error {
+	return fmt.Errorf("the copy needs %s for a tablespace, and other data lies there: make the copy on a host where this folder is empty", dir)
+}
+
+// MayFill returns nil if the copy may replay the creation of a tablespace: PostgreSQL would write into the original's files.
+func (m *Manager) MayFill(tablespace string) error {
+	parts, err := m.pastParts()
+	if err != nil || slices.ContainsFunc(parts, func(p part) bool { return p.dir == tablespace }) {
+		return err
+	}
+	empty, err := isEmpty(m.os, tablespace)
+	if err == nil && !empty {
+		err = spaceTaken(tablespace)
+	}
+	return err
+}
+
+func (m *Manager) pastParts() ([]part, error) {
+	p, err := m.home()
+	if err != nil {
+		return nil, err
+	}
+	return m.parts(p.dir + pastDir)
+}
+
+// DropSeparate removes a finished copy that was never used, with what it has put into tablespaces.
+func (m *Manager) DropSeparate() error {
+	if l, err := m.Local(); err != nil || l.Past == "" {
+		return err
+	}
+	parts, err := m.pastParts()
+	if err != nil {
+		return err
+	}
+	for _, p := range parts {
+		entries, _ := m.os.ReadDir(p.dir) // the next copy refuses what stays
+		for _, e := range entries {
+			if strings.HasPrefix(e.Name(), fmt.Sprintf("PG_%d_", m.tools.Version.Major())) {
+				err = errors.Join(err, m.os.Do(func() error { return os.RemoveAll(filepath.Join(p.dir, e.Name())) }))
+			}
+		}
+	}
+	return errors.Join(err, m.DropPast())
+}
+
+// TakeSeparate gives our roles in the finished copy this cluster's passwords, and puts it in the place of an empty data directory.
+func (m *Manager) TakeSeparate(ctx context.Context) error {
+	p, err := m.home()
+	if err != nil {
+		return err
+	}
+	dir, sql := p.dir+pastDir, ""
+	for role, password := range map[string]string{m.cfg.Superuser: m.cfg.SuperuserPassword, pgconf.ManagerRole: m.cfg.SuperuserPassword, m.cfg.ReplicationUser: m.cfg.ReplicationPassword} {
+		v, err := newVerifier(password)
+		if err != nil {
+			return err
+		}
+		sql += fmt.Sprintf("UPDATE pg_authid SET rolpassword = %s WHERE rolname = %s;\n", pgconf.QuoteLiteral(v), pgconf.QuoteLiteral(role))
+	}
+	if err = m.remove(filepath.Join(dir, "standby.signal")); err == nil {
+		_, err = m.singleIn(ctx, dir, os.DevNull, MaintenanceDB, sql)
+	}
+	if err = errors.Join(err, m.ensureSignal(dir)); err != nil {
+		return fmt.Errorf("set the passwords of the copy: %w", err)
+	}
+	id, err := systemIDOf(m.os, dir)
+	if err == nil {
+		err = m.change(func(l *Local) error {
+			l.Past, l.SystemID = "", id
+			return nil
+		})
+	}
+	if err != nil {
+		return err
+	}
+	return m.moveIn(dir)
+}

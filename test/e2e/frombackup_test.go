@@ -1,0 +1,243 @@
+package e2e
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"testing"
+	"time"
+
+	"matriarch/fsm"
+	"matriarch/pgmanager/pgtest"
+	"matriarch/test/harness/cluster"
+	"matriarch/test/harness/turn"
+)
+
+// asInManual runs the line of docs/backup.md that has a verb with --from-backup.
+func asInManual(t *testing.T, n *cluster.Node, verb string, replace ...string) cluster.Result {
+	t.Helper()
+	manual, err := os.ReadFile("../../docs/backup.md")
+	line := regexp.MustCompile(`(?m)^matriarch ` + verb + ` (.*--from-backup.*)$`).FindSubmatch(manual)
+	if line == nil {
+		t.Fatalf("docs/backup.md has no %s --from-backup: %v", verb, err)
+	}
+	args := []string{"--output", "json", verb}
+	for _, word := range regexp.MustCompile(`'[^']*'|\S+`).FindAllString(string(line[1]), -1) {
+		args = append(args, strings.NewReplacer(replace...).Replace(strings.Trim(word, "'")))
+	}
+	return cluster.CLI(t, append(args, n.HostFlags()...)...)
+}
+
+// fromBackup starts a new cluster's first node from a repository.
+func fromBackup(t *testing.T, name, to string) (*cluster.Cluster, *cluster.Node) {
+	t.Helper()
+	c := cluster.New(t)
+	c.Flags = []string{"--pg-bin", pgtest.Bin()}
+	n := c.Lay("s0", 0)
+	r := asInManual(t, n, "bootstrap", "matriarch-67bcb861-0", name, "2026-03-01 11:42", to)
+	t.Log(r.Err)
+	c.Token = cluster.TokenOf(t, r.Out)
+	n.Start()
+	return c, c.WaitPrimary(0)
+}
+
+// archiveNow waits until the archive has all that a primary has written, and names the last segment.
+func archiveNow(c *cluster.Cluster, p *cluster.Node) string {
+	c.T.Helper()
+	p.Exec("postgres", "SELECT pg_logical_emit_message(true, 'test', '')")
+	segment := query[string](c.T, p, "SELECT pg_walfile_name(pg_switch_wal())")
+	becomes(c, p, "postgres", "SELECT count(*) FROM pg_stat_archiver WHERE length(last_archived_wal) >= 24 AND last_archived_wal >= '"+segment+"'", 1)
+	return segment
+}
+
+// inRepository lists a group's files with size and time.
+func inRepository(t *testing.T, name string) string {
+	t.Helper()
+	top := os.Getenv("PGBACKREST_REPO1_PATH")
+	out, err := exec.CommandContext(t.Context(), "find", top+"/archive/"+name, top+"/backup/"+name, "-printf", "%p %s %T@\n").Output() //nolint:gosec // the test's own folder
+	if err != nil {
+		t.Fatal(err)
+	}
+	return string(out)
+}
+
+// backedUpAlone is one node without Citus whose backup holds a command that no copy may run.
+func backedUpAlone(t *testing.T) (c *cluster.Cluster, p *cluster.Node, name string) {
+	t.Helper()
+	needsPgBackRest(t)
+	t.Parallel()
+	c = cluster.New(t)
+	p = c.Bootstrap("n1")
+	c.WaitHealthy()
+	becomes(c, p, "app", "SELECT 1", 1)
+	p.Exec("app", "ALTER SYSTEM SET recovery_end_command = 'touch ran'", "ALTER SYSTEM SET work_mem = '7MB'", "CREATE TABLE kept AS SELECT 1 AS n")
+	work(c, p, "config", "set", "backup=pgbackrest")
+	waitBackups(c, 1)
+	return c, p, c.State().RepositoryName(0)
+}
+
+// TestFromBackup: a lost cluster comes back from its repository, which stays as it is.
+func TestFromBackup(t *testing.T) {
+	prod, p, name := backedUpAlone(t)
+	epoch := prod.GroupState(0).Epoch
+	p.Kill9(cluster.Postmaster) // the rest is on a later timeline than the backup
+	waitNext(prod, epoch)
+	prod.WaitHealthy()
+	p.Exec("app", "INSERT INTO kept VALUES (2)", "CREATE EXTENSION postgres_fdw", "CREATE SERVER billing FOREIGN DATA WRAPPER postgres_fdw OPTIONS (hostaddr '"+p.IP+"', port '6432')",
+		"CREATE SUBSCRIPTION feed CONNECTION 'host="+p.IP+" port=1' PUBLICATION news WITH (connect = false)", "ALTER SUBSCRIPTION feed ENABLE")
+	password := query[string](t, p, "SELECT rolpassword FROM pg_authid WHERE oid = 10")
+	archiveNow(prod, p)
+	p.PowerOff()
+	before := inRepository(t, name)
+
+	c, s := fromBackup(t, name, fsm.Latest)
+	for sql, want := range map[string]string{
+		"SELECT sum(n)::text FROM kept": "3",
+		"SHOW work_mem":                 "7MB",
+		"SELECT concat_ws(' ', subenabled, subslotname, subconninfo) FROM pg_subscription": "f host=/detached/",
+		"SELECT srvoptions::text FROM pg_foreign_server":                                   "{port=6432,host=/detached/" + p.IP + "}",
+		"SELECT count(*)::text FROM pg_ls_dir('.') f WHERE f = 'ran'":                      "0",
+		"SELECT count(*)::text FROM pg_authid WHERE rolpassword = '" + password + "'":      "0",
+	} {
+		if got := query[string](t, s, sql); got != want {
+			t.Errorf("%s: %s, want %s", sql, got, want)
+		}
+	}
+	refusedWith(t, s.CLI("config", "set", "backup=pgbackrest", "backup_name="+strings.TrimSuffix(name, "0")+"%g"), "was copied from")
+	work(c, s, "config", "set", "backup=pgbackrest")
+	c.Join(0, "s1")
+	c.WaitHealthy()
+	waitBackups(c, 1)
+	if after := inRepository(t, name); after != before {
+		t.Errorf("the original's repository was\n%s\nand is\n%s", before, after)
+	}
+}
+
+// TestFromBackupTargets: a copy stops where it is told, and what would be wrong or harmful is refused.
+func TestFromBackupTargets(t *testing.T) {
+	turn.Long(t)
+	prod, p, name := backedUpAlone(t)
+	work(prod, p, "backup", "point", "release")
+	p.Exec("app", "INSERT INTO kept VALUES (2)")
+	becomes(prod, p, "app", fmt.Sprintf("SELECT (now() > to_timestamp(%d))::int", prod.GroupState(0).Backups.Kept[0].Ended.Unix()+1), 1)
+	between := query[time.Time](t, p, "SELECT now()")
+	p.Exec("app", "INSERT INTO kept VALUES (4)")
+	archiveNow(prod, p)
+	space := filepath.Join(p.DataDir(), "space")
+	p.Exec("app", "COPY (SELECT WHERE false) TO PROGRAM 'mkdir space'", "CREATE TABLESPACE space LOCATION '"+space+"'")
+	segment := archiveNow(prod, p)
+	archiveNow(prod, p)
+
+	n := cluster.New(t).Lay("x", 0)
+	refusedWith(t, n.BootstrapOnly("--from-backup", "nobody-0"), "knows nothing of nobody-0")
+	refusedWith(t, n.BootstrapOnly("--from-backup", name, "--to", "2020-01-01 00:00"), "no backup")
+	refusedWith(t, n.BootstrapOnly("--from-backup", name, "--to", "other"), "no restore point")
+	refusedWith(t, n.BootstrapOnly("--from-backup", name), "needs "+space+" for a tablespace")
+	files, _ := filepath.Glob(filepath.Join(os.Getenv("PGBACKREST_REPO1_PATH"), "archive", name, "*", "*", segment+"-*"))
+	if len(files) != 1 || os.Remove(files[0]) != nil {
+		t.Fatalf("remove %s: %v", segment, files)
+	}
+	refusedWith(t, n.BootstrapOnly("--from-backup", name), segment+" of "+name+" is missing")
+	mustRun(t, p, "backup", "create") // too new for both targets below, and with the tablespace
+	refusedWith(t, n.BootstrapOnly("--from-backup", name), "needs "+space+" for a tablespace")
+	if left, _ := filepath.Glob(n.DataDir() + "*"); len(left) > 0 {
+		t.Errorf("refused copies left %v", left)
+	}
+	epoch := prod.GroupState(0).Epoch
+	p.Kill9(cluster.Postmaster) // the newest timeline begins after the targets
+	waitNext(prod, epoch)
+	prod.WaitHealthy()
+	archiveNow(prod, p)
+	for to, want := range map[string]int{"release": 1, between.Format(time.RFC3339Nano): 3} {
+		c, _ := fromBackup(t, name, to)
+		standby := c.Join(0, "s1")[0]
+		c.WaitHealthy()
+		becomes(c, standby, "app", "SELECT sum(n) FROM kept", want)
+	}
+}
+
+// TestCopyBesideProduction: a copy from the middle of a shard move changes nothing in production, and does not even try to reach it.
+func TestCopyBesideProduction(t *testing.T) {
+	needsRealCitus(t)
+	prod := backedUp(t, []string{"a1"}, []string{"b1"})
+	coord, a, b := prod.WaitPrimary(0), prod.WaitPrimary(1), prod.WaitPrimary(2)
+	right(prod, coord)
+	coord.Exec("app", "CREATE TABLE accounts (id int PRIMARY KEY, balance int)", "SELECT create_distributed_table('accounts', 'id', shard_count => 4)",
+		"INSERT INTO accounts SELECT n, 10 FROM generate_series(1, 100) n", "CREATE ROLE shop LOGIN", "INSERT INTO pg_dist_authinfo VALUES (0, 'shop', 'password=secret')")
+	hold, err := coord.Connect(t.Context(), "app")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer hold.Close(context.WithoutCancel(t.Context()))
+	// The move replicates, and then waits for this writer.
+	if _, err := hold.Exec(t.Context(), "BEGIN; SELECT lock_shard_metadata(5, array_agg(shardid)) FROM pg_dist_shard"); err != nil {
+		t.Fatal(err)
+	}
+	coord.Exec("app", "SELECT citus_set_node_property('"+a.IP+"', 6432, 'shouldhaveshards', false)", "SELECT citus_rebalance_start(drain_only => true, shard_transfer_mode => 'force_logical')")
+	becomes(prod, b, "app", "SELECT count(*) FROM pg_subscription WHERE subenabled", 1)
+	a.Exec("postgres", "BEGIN", "CREATE TABLE undecided ()", "PREPARE TRANSACTION 'of a client'")
+	for _, g := range []string{"0", "1", "2"} {
+		work(prod, coord, "backup", "create", "--group", g)
+	}
+	waitPoint(prod, time.Now())
+	archiveNow(prod, b) // its archive ends before those of the others, and before this table
+	coord.Exec("app", "CREATE TABLE too_late ()")
+	waitPoint(prod, time.Now())
+	archiveNow(prod, coord)
+	archiveNow(prod, a)
+
+	picture := func() (out string) {
+		for _, p := range []*cluster.Node{coord, a, b} {
+			for _, of := range []string{
+				"nodeid, nodename, nodeport FROM pg_dist_node WHERE noderole = 'primary'", "shardid, groupid FROM pg_dist_placement", "* FROM pg_dist_cleanup", "job_id, state FROM pg_dist_background_job",
+				"gid FROM pg_prepared_xacts", "slot_name, active FROM pg_replication_slots WHERE slot_type = 'logical'", "subname, subenabled FROM pg_subscription", "pubname FROM pg_publication",
+				"typname FROM pg_type WHERE typname LIKE 'accounts%'", "sum(balance) FROM accounts",
+			} {
+				out += p.Name + " " + query[string](t, p, "SELECT coalesce(string_agg(x::text, ' ' ORDER BY x::text), '') FROM (SELECT "+of+") x") + "\n"
+			}
+		}
+		return out
+	}
+	before := picture()
+
+	c, s := fromBackup(t, prod.State().RepositoryName(0), fsm.Latest)
+	becomes(c, s, "app", "SELECT count(*) FROM pg_dist_node WHERE nodename LIKE '/detached/%' AND groupid > 0", 2)
+	for g := 1; g <= 2; g++ {
+		w := c.Lay(fmt.Sprint("s", g), g)
+		refusedWith(t, w.JoinOnly(c.Token, s.Peer()), "join --from-backup")
+		if r := asInManual(t, w, "join", "10.0.1.11:7400", s.Peer(), "mt1....", c.Token); r.Code != 0 {
+			t.Fatalf("%s%s", r.Out, r.Err)
+		}
+		w.Start()
+	}
+	c.WaitHealthy()
+	right(c, s)
+	becomes(c, s, "app", "SELECT count(*) FROM pg_class WHERE relname = 'too_late'", 0)
+	becomes(c, s, "app", "SELECT count(*) FROM pg_dist_background_job WHERE state = 'cancelled'", 1)
+	becomes(c, s, "app", "SELECT count(*) FROM pg_dist_authinfo", 0)
+	for _, n := range c.Nodes {
+		becomes(c, n, "app", "SELECT sum(balance) FROM accounts", 1000)
+	}
+	c.Named("s1").Exec("postgres", "ROLLBACK PREPARED 'of a client'")
+	s.Exec("app", "CALL citus_cleanup_orphaned_resources()", "SELECT recover_prepared_transactions()", "UPDATE accounts SET balance = 0", "DROP TABLE accounts")
+	becomes(c, s, "app", "SELECT count(*) FROM pg_dist_cleanup", 0)
+	becomes(c, c.Named("s2"), "app", "SELECT count(*) FROM pg_subscription", 0)
+
+	if after := picture(); after != before {
+		t.Errorf("production was\n%s\nand is\n%s", before, after)
+	}
+	for _, n := range c.Nodes { // production's CA would refuse a link, and the copy would log that
+		log, err := os.ReadFile(filepath.Join(n.Dir, "postgresql.log"))
+		if network := a.IP[:strings.LastIndex(a.IP, ".")+1]; err != nil || strings.Contains(string(log), network) {
+			t.Errorf("%s has tried to reach production: %v\n%s", n.Name, err, log)
+		}
+	}
+	a.Exec("postgres", "COMMIT PREPARED 'of a client'")
+	_ = hold.Close(t.Context())
+	becomes(prod, coord, "app", "SELECT count(*) FROM pg_dist_background_job WHERE state = 'finished'", 1)
+	becomes(prod, coord, "app", "SELECT sum(balance) FROM accounts", 1000)
+}
