@@ -8,6 +8,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -170,6 +171,9 @@ func (c *Copier) make(ctx context.Context, g *group, id fsm.GroupID, to time.Tim
 	defer l.Close()
 	serving.Go(func() { archive.ServePast(ctx, l, c.wal(g, part.Timeline)) })
 	err = c.PG.MakePast(ctx, p)
+	if err != nil && p.Point == "" && strings.Contains(err.Error(), "recovery ended before configured recovery target") {
+		err = fmt.Errorf("the archive has no commit after %s, or lacks WAL before it: choose an earlier time, or --to latest", target)
+	}
 	return made, err
 }
 

@@ -74,12 +74,18 @@ func (x *Copy) detach(ctx context.Context, c *pgx.Conn) error {
 		}
 		x.note(step.what, names)
 	}
-	return x.readDatabases(ctx, c)
+	if db != pgmanager.MaintenanceDB {
+		return nil
+	}
+	return x.describe(ctx, c)
 }
 
-func (x *Copy) readDatabases(ctx context.Context, c *pgx.Conn) error {
+// describe reads what concerns the whole server.
+func (x *Copy) describe(ctx context.Context, c *pgx.Conn) error {
 	var listed bool
-	err := c.QueryRow(ctx, "SELECT current_database() = $1 AND to_regclass('matriarch.databases') IS NOT NULL", pgmanager.MaintenanceDB).Scan(&listed)
+	var last []string
+	err := c.QueryRow(ctx, "SELECT to_regclass('matriarch.databases') IS NOT NULL, array_remove(ARRAY[pg_last_xact_replay_timestamp()::text], NULL)").Scan(&listed, &last)
+	x.note("last transaction in the copy", last)
 	if err != nil || !listed {
 		return err
 	}

@@ -127,8 +127,8 @@ func TestFromBackupTargets(t *testing.T) {
 	between := query[time.Time](t, p, "SELECT now()")
 	p.Exec("app", "INSERT INTO kept VALUES (4)")
 	archiveNow(prod, p)
-	space := filepath.Join(p.DataDir(), "space")
-	p.Exec("app", "COPY (SELECT WHERE false) TO PROGRAM 'mkdir space'", "CREATE TABLESPACE space LOCATION '"+space+"'")
+	space := filepath.Join(p.Dir, "run", "space")
+	p.Exec("app", "COPY (SELECT WHERE false) TO PROGRAM 'mkdir "+space+"'", "CREATE TABLESPACE space LOCATION '"+space+"'")
 	segment := archiveNow(prod, p)
 	archiveNow(prod, p)
 
@@ -157,7 +157,20 @@ func TestFromBackupTargets(t *testing.T) {
 		standby := c.Join(0, "s1")[0]
 		c.WaitHealthy()
 		becomes(c, standby, "app", "SELECT sum(n) FROM kept", want)
+		cluster.PowerOff(t, c.Nodes...)
 	}
+	p.Exec("app", "ALTER TABLE kept SET TABLESPACE space")
+	archiveNow(prod, p)
+	p.PowerOff()
+	if err := os.RemoveAll(space); err != nil {
+		t.Fatal(err)
+	}
+	refusedWith(t, n.BootstrapOnly("--from-backup", name, "--to", time.Now().Format(time.RFC3339Nano)), "no commit after")
+	if err := os.RemoveAll(space); err != nil {
+		t.Fatal(err)
+	}
+	c, s := fromBackup(t, name, fsm.Latest)
+	becomes(c, s, "app", "SELECT sum(n) FROM kept", 7)
 }
 
 // TestCopyBesideProduction: a copy from the middle of a shard move changes nothing in production, and does not even try to reach it.
