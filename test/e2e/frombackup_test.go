@@ -6,7 +6,6 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"regexp"
 	"strings"
 	"testing"
 	"time"
@@ -17,32 +16,17 @@ import (
 	"matriarch/test/harness/turn"
 )
 
-// asInManual runs the line of docs/backup.md that has a verb with --from-backup.
-func asInManual(t *testing.T, n *cluster.Node, verb string, replace ...string) cluster.Result {
-	t.Helper()
-	manual, err := os.ReadFile("../../docs/backup.md")
-	line := regexp.MustCompile(`(?m)^matriarch ` + verb + ` (.*--from-backup.*)$`).FindSubmatch(manual)
-	if line == nil {
-		t.Fatalf("docs/backup.md has no %s --from-backup: %v", verb, err)
-	}
-	args := []string{"--output", "json", verb}
-	for _, word := range regexp.MustCompile(`'[^']*'|\S+`).FindAllString(string(line[1]), -1) {
-		args = append(args, strings.NewReplacer(replace...).Replace(strings.Trim(word, "'")))
-	}
-	return cluster.CLI(t, append(args, n.HostFlags()...)...)
-}
-
 // fromBackup starts a new cluster's first node from a repository.
 func fromBackup(t *testing.T, name, to string) (*cluster.Cluster, *cluster.Node) {
 	t.Helper()
 	c := cluster.New(t)
 	c.Flags = []string{"--pg-bin", pgtest.Bin()}
 	n := c.Lay("s0", 0)
-	r := asInManual(t, n, "bootstrap", "matriarch-67bcb861-0", name, "2026-03-01 11:42", to)
-	t.Log(r.Err)
-	c.Token = cluster.TokenOf(t, r.Out)
+	manual(t, "A separate copy, or a cluster that is lost").run(n, "matriarch-67bcb861-0", name+" "+strings.Join(n.HostFlags(), " "), "2026-03-01 11:42", to)
 	n.Start()
-	return c, c.WaitPrimary(0)
+	c.WaitPrimary(0)
+	c.Token = n.NewToken("--uses", "9")
+	return c, n
 }
 
 // archiveNow waits until the archive has all that a primary has written, and names the last segment.
@@ -222,9 +206,7 @@ func TestCopyBesideProduction(t *testing.T) {
 	for g := 1; g <= 2; g++ {
 		w := c.Lay(fmt.Sprint("s", g), g)
 		refusedWith(t, w.JoinOnly(c.Token, s.Peer()), "join --from-backup")
-		if r := asInManual(t, w, "join", "10.0.1.11:7400", s.Peer(), "mt1....", c.Token); r.Code != 0 {
-			t.Fatalf("%s%s", r.Out, r.Err)
-		}
+		manual(t, "The workers of a copy").run(w, "10.0.1.11:7400", s.Peer(), "mt1....", c.Token, "--group 1", strings.Join(w.HostFlags(), " "))
 		w.Start()
 	}
 	c.WaitHealthy()
