@@ -204,7 +204,7 @@ func (e entry) bootstrap(c Bootstrap) Result {
 	if e.Cluster.ID != "" {
 		return refuse("cluster %s is bootstrapped already", e.Cluster.ID)
 	}
-	e.Cluster = Cluster{ID: c.ClusterID, Incarnation: c.Incarnation, Gate: c.since(), Settings: c.Settings}
+	e.Cluster = Cluster{ID: c.ClusterID, Incarnation: c.Incarnation, Gate: c.since(), Settings: c.Settings, Origin: c.Origin}
 	if c.Token != nil {
 		e.Tokens[c.Token.ID] = *c.Token
 	}
@@ -219,6 +219,9 @@ func (e entry) join(c Join) Result {
 		return refuse("join token %s is not known here: it was revoked, or belongs to another cluster; make one with `matriarch token create`", c.Token)
 	case !known && t.Uses <= 0:
 		return refuse("join token %s is used up: make another with `matriarch token create`", c.Token)
+	}
+	if res := e.mayEnter(c.Node); !res.OK {
+		return res
 	}
 	if res := e.putNode(c.Node); !res.OK {
 		return res
@@ -342,6 +345,9 @@ func (e entry) settingsPut(c SettingsPut) Result {
 		return refuse("postgresql_tls %q: off, both or on", to)
 	case from != to && from != LinksBoth && to != LinksBoth:
 		return refuse("postgresql_tls goes from %s to %s by way of both: nodes that are a step ahead would not be understood; set it to both, wait until 'matriarch list' shows everybody streaming, then to %s", from, to, to)
+	}
+	if err := e.Cluster.Origin.MayArchive(c.Settings.Backups); err != nil {
+		return refuse("%v", err)
 	}
 	if was, will := e.Cluster.Settings.Backups, c.Settings.Backups; was.Tool != will.Tool || was.Name != will.Name {
 		e.otherKeeper()
