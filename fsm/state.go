@@ -55,6 +55,10 @@ type Settings struct {
 	MemberSlotsTTL time.Duration `json:"member_slots_ttl,omitempty" since:"2"` // see SlotsTTL
 	RewindFailure  string        `json:"rewind_failure,omitempty" since:"2"`   // stop: a failed rewind waits for an operator; else a clone follows
 
+	ReplicaSources string `json:"replica_sources,omitempty" since:"2"`  // backup or member; empty: the cheaper one
+	ReplicaMaxRate int64  `json:"replica_max_rate,omitempty" since:"2"` // of a clone from a member, in bytes a second; 0: no limit
+	ReplicaOneCopy bool   `json:"replica_one_copy,omitempty" since:"2"` // a standby without room for its clone may delete its data first
+
 	CitusSecondaries  bool          `json:"citus_secondaries,omitempty"`   // register standbys in pg_dist_node as secondaries
 	CitusSecondaryLag int64         `json:"citus_secondary_lag,omitempty"` // bytes a registered standby may have left to replay
 	CitusPause        string        `json:"citus_pause,omitempty"`         // full, group or off: what waits during a switchover

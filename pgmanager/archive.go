@@ -115,8 +115,11 @@ func (m *Manager) LogFile(name string) (path string, written time.Time) {
 // InData is the full path of a file that PostgreSQL names as seen from its data directory. It has to lie in there.
 func (m *Manager) InData(path string) (string, error) { return within(m.cfg.DataDir, path) }
 
-// InPast is the same for the copy of a restore.
+// InPast is the same for the copy of a restore, or of a clone from a backup.
 func (m *Manager) InPast(path string) (string, error) {
+	if u := m.replaying.Load(); u != nil {
+		return within(u.layout.dir, path)
+	}
 	p, err := m.home()
 	if err != nil {
 		return "", err

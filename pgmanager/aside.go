@@ -118,7 +118,7 @@ func (m *Manager) fits(l layout) (spare []string, err error) {
 	if err != nil {
 		return nil, err
 	}
-	if over := len(all) + 1 - m.cfg.SetAsideLimit; m.cfg.SetAsideLimit > 0 && over > 0 && !empty {
+	if over := len(all) + 1 - m.cfg.SetAsideLimit; m.cfg.SetAsideLimit > 0 && over > 0 && !empty && !l.deletes {
 		for _, a := range all {
 			if a.Note.Prefix && len(spare) < over {
 				spare = append(spare, a.Path)
@@ -134,8 +134,11 @@ func (m *Manager) fits(l layout) (spare []string, err error) {
 		return nil, err
 	}
 	for _, d := range disks {
+		if d.free < d.need && l.deletes {
+			return nil, fmt.Errorf("%w on the disk of %s: even without the old data a clone needs %d MB more than is free: make room", ErrNoRoom, d.dir, (d.need-d.free)>>20+1)
+		}
 		if d.free < d.need && len(spare) == 0 {
-			return nil, fmt.Errorf("%w on the disk of %s: a clone needs %d MB there, %d MB are free, and the old data stays until it is complete: make room",
+			return nil, fmt.Errorf("%w on the disk of %s: a clone needs %d MB there, %d MB are free, and the old data stays until it is complete: make room, or see 'matriarch reinit --one-copy'",
 				ErrNoRoom, d.dir, d.need>>20, d.free>>20)
 		}
 	}
@@ -143,8 +146,8 @@ func (m *Manager) fits(l layout) (spare []string, err error) {
 }
 
 // makeRoom deletes what fits found to be of no use any more, and looks again.
-func (m *Manager) makeRoom(src source) (layout, error) {
-	l, err := m.plan(src)
+func (m *Manager) makeRoom(ctx context.Context, src source, one OneCopy) (layout, error) {
+	l, err := m.planClone(ctx, src, one)
 	if err != nil {
 		return l, err
 	}
@@ -158,8 +161,7 @@ func (m *Manager) makeRoom(src source) (layout, error) {
 			return l, fmt.Errorf("delete what was set aside: %w", err)
 		}
 	}
-	_, err = m.fits(l)
-	return l, err
+	return m.makeRoom(ctx, src, one)
 }
 
 func freeBytes(dir string) (int64, error) {
@@ -179,6 +181,9 @@ func (m *Manager) beginClone(up Upstream, prefix bool, l layout) (Note, error) {
 		}
 		n.Lineage = rec.Lineage
 		rec.Unfinished = &Unfinished{Kind: "clone", Since: now, Prefix: n.Prefix, Epoch: up.Epoch, Whole: (u == nil || u.Whole) && m.HasData()}
+		if rec.Unfinished.Asked = up.Method.Asked; u != nil {
+			rec.Unfinished.Places = u.Places
+		}
 		rec.Scrap = l.folders()
 		return nil
 	})
@@ -199,7 +204,7 @@ func (m *Manager) CheckCloneSpace(ctx context.Context, up Upstream) error {
 	src, err := m.askSource(ctx, up)
 	var l layout
 	if err == nil {
-		l, err = m.plan(src)
+		l, err = m.planClone(ctx, src, up.Method.OneCopy)
 	}
 	if err == nil {
 		_, err = m.fits(l)

@@ -23,9 +23,18 @@ var ErrRunning = errors.New("PostgreSQL is running")
 // ErrOtherSystem means that the other server belongs to another cluster.
 var ErrOtherSystem = errors.New("another system identifier")
 
+// CloneMethod says how a clone is made. The zero value is pg_basebackup at full speed, beside the old data.
+type CloneMethod struct {
+	Backup  *CloneBackup // in place of pg_basebackup
+	MaxRate int64        // of pg_basebackup, in bytes a second; 0: no limit
+	OneCopy OneCopy
+	Primary *Upstream // of the group, with this node's slot; nil: it is the source
+	Asked   string    // the source that an operator chose: recorded for the next agent
+}
+
 // Clone replaces the data directory by a base backup of up, which is made beside it, on the same disk. The log and tablespaces that lie elsewhere get
 // new folders where the old ones lie. Until the backup is complete the old directory stays as it is, and can be started, which ends the clone; then it is renamed to
-// <DataDir>.set-aside-<UTC time>. progress (may be nil) gets bytes.
+// <DataDir>.set-aside-<UTC time>. progress (may be nil) gets bytes. up.Method chooses other ways.
 //
 // prefix says that every byte of the old directory came from the present primary. Only such directories are ever deleted, the oldest first, when
 // more than Config.SetAsideLimit are kept; while all of them may hold the only copy of something, ErrAsideFull is returned. ErrNoRoom means that the
@@ -39,6 +48,9 @@ func (m *Manager) Clone(ctx context.Context, up Upstream, prefix bool, progress 
 	}
 	if ctx.Err() == nil { // it failed: what this node has is worth more than another try
 		err = errors.Join(err, m.forgetClone())
+	}
+	if errors.Is(err, ErrFromBackup) {
+		return err
 	}
 	return fmt.Errorf("clone from %s: %w", up.address(), err)
 }
@@ -57,7 +69,10 @@ func (m *Manager) clone(ctx context.Context, up Upstream, prefix bool, progress 
 	if err := m.sweep(true); err != nil {
 		return fmt.Errorf("remove the rest of an interrupted clone: %w", err)
 	}
-	l, err := m.makeRoom(src)
+	if err := m.finishDelete(); err != nil {
+		return err
+	}
+	l, err := m.makeRoom(ctx, src, up.Method.OneCopy)
 	if err != nil {
 		return err
 	}
@@ -65,27 +80,45 @@ func (m *Manager) clone(ctx context.Context, up Upstream, prefix bool, progress 
 	if err != nil {
 		return err
 	}
+	if l.deletes {
+		if err := m.deleteOld(ctx, up.primary(), l, note); err != nil {
+			return err
+		}
+	}
 	if err := m.freshSibling(l.dir); err != nil {
 		return err
 	}
-	if err := m.baseBackup(ctx, up, src.slotFree, l, progress); err != nil {
+	tl, err := m.fillClone(ctx, up, src, l, progress)
+	if err != nil {
 		return err
 	}
 	if err := m.makeStandby(l.dir); err != nil {
 		return err
 	}
-	if err := m.takeOver(ctx, up, l.dir); err != nil { // a copy without it is better than none
-		m.log.Warn("log that the source has not archived yet is not here: the archive lacks it if the source is lost before", "from", up.address(), "error", err)
-	}
-	tl, err := m.backupTimeline(l.dir)
-	if err != nil {
-		return err
-	}
 	if err := m.replaceData(Swap{From: l.dir, Stamp: l.stamp, Note: note, SystemID: src.systemID, Lineage: up.Lineage}); err != nil {
 		return err
 	}
-	m.log.Info("data directory cloned", "from", up.address(), "timeline", tl)
+	m.log.Info("data directory cloned", "from", up.address(), "timeline", tl, "by_backup", up.Method.Backup != nil)
 	return nil
+}
+
+func (u Upstream) primary() Upstream { return *cmp.Or(u.Method.Primary, &u) }
+
+// fillClone writes the new data directory, and says which timeline it is on.
+func (m *Manager) fillClone(ctx context.Context, up Upstream, src source, l layout, progress func(done, total int64)) (fsm.Timeline, error) {
+	if b := up.Method.Backup; b != nil {
+		if err := m.fromBackup(ctx, up.primary(), *b, l, progress); err != nil {
+			return 0, fmt.Errorf("%w: %w", ErrFromBackup, err)
+		}
+		return b.Past.Timeline, nil
+	}
+	if err := m.baseBackup(ctx, up, src.slotFree, l, progress); err != nil {
+		return 0, err
+	}
+	if err := m.takeOver(ctx, up, l.dir); err != nil { // a copy without it is better than none
+		m.log.Warn("log that the source has not archived yet is not here: the archive lacks it if the source is lost before", "from", up.address(), "error", err)
+	}
+	return m.backupTimeline(l.dir)
 }
 
 func (m *Manager) baseBackup(ctx context.Context, up Upstream, useSlot bool, l layout, progress func(done, total int64)) error {
@@ -98,6 +131,9 @@ func (m *Manager) baseBackup(ctx context.Context, up Upstream, useSlot bool, l l
 		"-D", l.dir, "-X", "stream", "-c", "fast", "-w", "-P",
 		"-h", up.Host, "-p", strconv.Itoa(up.Port), "-U", m.cfg.ReplicationUser,
 	}, l.args()...)
+	if rate := up.Method.MaxRate; rate > 0 {
+		args = append(args, fmt.Sprintf("--max-rate=%dk", rate>>10))
+	}
 	if useSlot {
 		args = append(args, "-S", up.Slot)
 	}

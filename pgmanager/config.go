@@ -46,6 +46,9 @@ type Config struct {
 	SystemID            string   // expected system identifier; empty means not known yet
 	Doubts              []string // about the node's own configuration: told with those about the server's, see Observation
 	LogClient           string   // for the shell: the program by which PostgreSQL hands its log to the agent; empty: the operator's commands are PostgreSQL's own
+
+	WALDir        string            // where new data directories get their pg_wal; empty: where the old one has it
+	TablespaceMap map[string]string // location of a tablespace -> where new data directories get it
 }
 
 // Upstream is the server that a standby follows or is built from.
@@ -61,6 +64,7 @@ type Upstream struct {
 	Lineage  map[fsm.Timeline]fsm.Epoch
 	SystemID string // expected of it; empty means Config.SystemID; used by Clone and Rewind only
 	Security pgconf.Security
+	Method   CloneMethod // used by Clone only
 }
 
 // Manager works on one PostgreSQL. Its methods may be called from several goroutines, but only one of InitDB, Clone and Rewind
@@ -88,6 +92,8 @@ type Manager struct {
 
 	sweeping sync.Mutex // held while what an interrupted clone left is removed
 	copying  sync.Mutex // held while another data directory is made: by a clone, or of the past
+
+	replaying atomic.Pointer[unpacked] // the copy beside the data directory that asks for archived WAL
 
 	programs atomic.Int32 // that RunProgram has started, and that have not ended
 

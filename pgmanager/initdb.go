@@ -31,7 +31,7 @@ func (m *Manager) InitDB(ctx context.Context) (systemID string, err error) {
 		return "", fmt.Errorf("initialise %s: %w", m.cfg.DataDir, err)
 	}
 	tmp := p.dir + ".initdb"
-	if err := m.freshSibling(tmp); err != nil {
+	if err := errors.Join(m.discard(p, tmp), m.freshSibling(tmp)); err != nil {
 		return "", fmt.Errorf("initialise %s: %w", m.cfg.DataDir, err)
 	}
 	if err := m.initdb(ctx, tmp); err != nil {
@@ -82,10 +82,14 @@ func (m *Manager) initdb(ctx context.Context, dir string) error {
 	}
 	defer done()
 	args := func(locale string) []string {
-		return []string{
+		all := []string{
 			"-D", dir, "--username=" + m.cfg.Superuser, "--pwfile=" + pwfile, "--auth=scram-sha-256",
 			"--encoding=UTF8", "--locale=" + locale, "--data-checksums",
 		}
+		if m.cfg.WALDir != "" {
+			all = append(all, "--waldir="+folderFor(m.cfg.WALDir, "wal", stamp(time.Now())))
+		}
+		return all
 	}
 	_, err = m.run(ctx, tool{name: "initdb", args: args("C.UTF-8")})
 	if err == nil || !strings.Contains(err.Error(), "invalid locale") {

@@ -1,9 +1,11 @@
 package pgmanager
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io/fs"
+	"maps"
 	"path/filepath"
 	"strings"
 	"time"
@@ -19,6 +21,10 @@ type layout struct {
 	wal    string // folder for its log; empty: inside
 	spaces []move // tablespaces
 	needs  []need
+
+	places  map[string]string // where the old directory has pg_wal, and its tablespaces by OID
+	mapped  map[string]string // see Config.TablespaceMap
+	deletes bool              // the old directory goes first
 }
 
 // move is a tablespace of the source's, and its folder here.
@@ -40,26 +46,36 @@ func (m *Manager) plan(src source) (layout, error) {
 	if err != nil {
 		return layout{}, err
 	}
+	rec, err := m.Local()
+	if err != nil {
+		return layout{}, err
+	}
 	at := map[string]string{}
+	if rec.Unfinished != nil {
+		maps.Copy(at, rec.Unfinished.Places)
+	}
 	for _, o := range old {
 		at[filepath.Base(o.link)] = chosen(o.dir)
 	}
-	l := layout{place: p, dir: p.dir + ".clone", stamp: stamp(time.Now())}
+	l := layout{place: p, dir: p.dir + ".clone", stamp: stamp(time.Now()), places: at, mapped: m.cfg.TablespaceMap}
 	l.needs = []need{{filepath.Dir(p.dir), src.size}}
 	log := filepath.Dir(p.dir)
-	if dir, ok := at[walDir]; ok {
+	if dir := cmp.Or(m.cfg.WALDir, at[walDir]); dir != "" {
 		l.wal, log = folderFor(dir, "wal", l.stamp), dir
 	}
 	l.needs = append(l.needs, need{log, backupSlack})
 	for _, s := range src.spaces {
-		dir, ok := at[s.oid]
-		if !ok {
-			dir = chosen(s.path)
-		}
-		l.spaces = append(l.spaces, move{s.path, folderFor(dir, s.oid, l.stamp)})
-		l.needs = append(l.needs, need{dir, s.size})
+		dir := l.folderOf(s.oid, s.path)
+		l.spaces = append(l.spaces, move{s.path, dir})
+		l.needs = append(l.needs, need{filepath.Dir(dir), s.size})
 	}
 	return l, nil
+}
+
+// folderOf names the new folder of a tablespace that the source has at location.
+func (l layout) folderOf(oid, location string) string {
+	dir := cmp.Or(l.places[oid], chosen(location))
+	return folderFor(cmp.Or(l.mapped[dir], dir), oid, l.stamp)
 }
 
 // folders are all that the clone makes.

@@ -31,6 +31,12 @@ type Unfinished struct {
 	Epoch fsm.Epoch `json:"epoch,omitzero"`
 	// Prefix: a clone that will set aside nothing that its group has not.
 	Prefix bool `json:"prefix,omitempty"`
+	// Asked: see CloneMethod.
+	Asked string `json:"asked,omitempty"`
+	// Delete: the old data directory is being deleted, under this stamp.
+	Delete string `json:"delete,omitempty"`
+	// Places: where the deleted directory had its WAL and its tablespaces.
+	Places map[string]string `json:"places,omitempty"`
 	// Why: the error of a rewind that failed; empty when it was interrupted.
 	Why string `json:"why,omitempty"`
 }

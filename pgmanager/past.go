@@ -29,6 +29,8 @@ type Past struct {
 	Settle func(context.Context, *pgx.Conn) error
 	// Unpack writes the backup: into dir, its log into wal unless that is empty, and each tablespace, by its OID, into the folder named.
 	Unpack func(ctx context.Context, dir, wal string, spaces map[string]string) error
+	// Spaces are the tablespaces in the backup: where each was, by its OID.
+	Spaces map[string]string
 }
 
 // pastDir lies beside the data directory.
@@ -44,7 +46,7 @@ func (m *Manager) HasPast(restore string) bool {
 func (m *Manager) MakePast(ctx context.Context, p Past) error {
 	m.copying.Lock()
 	defer m.copying.Unlock()
-	l, err := m.planPast(p.Size)
+	l, err := m.planPast(ctx, p.Size)
 	if err != nil {
 		return fmt.Errorf("make a copy of the past: %w", err)
 	}
@@ -58,12 +60,15 @@ func (m *Manager) MakePast(ctx context.Context, p Past) error {
 	if err != nil {
 		return fmt.Errorf("make a copy of the past: %w", err)
 	}
-	spaces := map[string]string{}
-	for _, s := range l.spaces {
-		spaces[s.from] = s.to
-	}
-	if err = p.Unpack(ctx, l.dir, l.wal, spaces); err == nil {
-		err = m.recoverPast(ctx, l.dir, p)
+	u := m.newUnpacked(l)
+	if err = u.unpack(ctx, p); err == nil {
+		err = u.replay(func() (fsm.LSN, error) {
+			if err := m.recoverPast(ctx, l.dir, p); err != nil {
+				return 0, err
+			}
+			_, _, fork, err := m.pastFork(ctx)
+			return fork.At, err
+		})
 	}
 	if err == nil {
 		err = m.makeStandby(l.dir)
@@ -77,8 +82,8 @@ func (m *Manager) MakePast(ctx context.Context, p Past) error {
 	})
 }
 
-// planPast lays it out as the data directory lies, and reports whether there is room. Tablespaces are named by their OID.
-func (m *Manager) planPast(size int64) (layout, error) {
+// planPast lays it out as the data directory lies, and reports whether there is room. Tablespaces count with their present size.
+func (m *Manager) planPast(ctx context.Context, size int64) (layout, error) {
 	var now source
 	old, err := m.parts(m.cfg.DataDir)
 	if err != nil {
@@ -87,7 +92,8 @@ func (m *Manager) planPast(size int64) (layout, error) {
 	now.size = size
 	for _, o := range old {
 		if oid := filepath.Base(o.link); oid != walDir {
-			now.spaces = append(now.spaces, tablespace{oid: oid, path: oid})
+			t := tablespace{oid: oid, path: o.dir, size: min(now.size, m.sizeOf(ctx, o.dir))}
+			now.spaces, now.size = append(now.spaces, t), now.size-t.size
 		}
 	}
 	l, err := m.plan(now)

@@ -118,7 +118,14 @@ func (f *fake) RestartStandby(_ context.Context, n fsm.Node) error {
 	return nil
 }
 
-func (f *fake) Reinit(_ context.Context, n fsm.Node, from fsm.NodeID) error {
+func (f *fake) Reinit(_ context.Context, n fsm.Node, r admin.ReinitRequest) error {
+	from := r.From
+	if r.FromBackup {
+		from = "a backup"
+	}
+	if r.OneCopy {
+		from += ", one copy"
+	}
 	f.restarted = append(f.restarted, n.Name+" from "+string(from))
 	if f.reinit != nil {
 		f.reinit()

@@ -35,6 +35,8 @@ func hostFlags() []cli.Flag {
 		&cli.StringFlag{Name: "pg-bin", Usage: "`DIR` of PostgreSQL's programs", DefaultText: "the distribution's"},
 		&cli.StringFlag{Name: "state-dir", Usage: "`DIR` for everything of Matriarch's on this host", Value: config.Default().StateDir},
 		&cli.StringFlag{Name: "data-dir", Usage: "PostgreSQL's data `DIR`", DefaultText: "pgdata in the state directory"},
+		&cli.StringFlag{Name: "wal-dir", Usage: "`DIR` on a disk for WAL", DefaultText: "in the data directory"},
+		&cli.StringSliceFlag{Name: "tablespace-map", Usage: "`OLD=NEW`: this host keeps the tablespace of location OLD in directory NEW; repeatable"},
 		&cli.StringFlag{Name: "pg-user", Usage: "operating system `USER` that PostgreSQL runs as", DefaultText: "postgres when run as root"},
 		&cli.StringSliceFlag{Name: "tag", Usage: "`KEY=VALUE`: nofailover, nosync, noloadbalance, clonefrom, failover_priority, sync_priority, or your own; repeatable"},
 		&cli.BoolFlag{Name: "no-citus", Usage: "plain PostgreSQL, without the Citus extension"},
@@ -59,7 +61,18 @@ func hostConfig(c *cli.Context) (config.Config, error) {
 		}
 		cfg.Node.Name, _, _ = strings.Cut(strings.ToLower(name), ".")
 	}
-	for _, path := range []*string{&cfg.StateDir, &cfg.PostgreSQL.DataDir, &cfg.PostgreSQL.BinDir} {
+	cfg.PostgreSQL.WALDir = c.String("wal-dir")
+	for _, pair := range c.StringSlice("tablespace-map") {
+		from, to, ok := strings.Cut(pair, "=")
+		if !ok {
+			return cfg, fmt.Errorf("--tablespace-map %s: want OLD=NEW", pair)
+		}
+		if cfg.PostgreSQL.TablespaceMap == nil {
+			cfg.PostgreSQL.TablespaceMap = map[string]string{}
+		}
+		cfg.PostgreSQL.TablespaceMap[filepath.Clean(from)] = filepath.Clean(to)
+	}
+	for _, path := range []*string{&cfg.StateDir, &cfg.PostgreSQL.WALDir, &cfg.PostgreSQL.DataDir, &cfg.PostgreSQL.BinDir} {
 		if *path == "" {
 			continue
 		}

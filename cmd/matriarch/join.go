@@ -56,7 +56,7 @@ func joinVerb() *cli.Command {
 
 // ofServers are the flags that mean nothing to an arbiter.
 var ofServers = []string{
-	"rebalance", "group", "pg-listen", "proxy-coordinator", "proxy-worker", "proxy-standby", "pg-bin", "data-dir", "pg-user", "tag", "no-citus",
+	"rebalance", "group", "pg-listen", "proxy-coordinator", "proxy-worker", "proxy-standby", "pg-bin", "data-dir", "wal-dir", "tablespace-map", "pg-user", "tag", "no-citus",
 }
 
 const joinLimit = 30 * time.Second

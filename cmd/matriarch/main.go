@@ -43,7 +43,7 @@ type cluster interface {
 	Cluster(ctx context.Context) (view.Status, error)
 	Submit(ctx context.Context, r admin.Request) (fsm.Result, error)
 	RestartStandby(ctx context.Context, n fsm.Node) error
-	Reinit(ctx context.Context, n fsm.Node, from fsm.NodeID) error
+	Reinit(ctx context.Context, n fsm.Node, r admin.ReinitRequest) error
 	TransferLeader(ctx context.Context, leader fsm.Node, to fsm.NodeID) (fsm.NodeID, error)
 	WouldSwitch(ctx context.Context, leader fsm.Node, q admin.SwitchQuestion) (fsm.NodeID, error)
 	Citus(ctx context.Context, to fsm.Node, req admin.CitusRequest) ([]admin.CitusAnswer, error)

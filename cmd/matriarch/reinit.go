@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -11,6 +12,7 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"matriarch/fsm"
+	"matriarch/fsm/decide"
 	"matriarch/internal/admin"
 	"matriarch/internal/agent"
 	"matriarch/internal/view"
@@ -21,9 +23,12 @@ func (p *program) reinitVerb() *cli.Command {
 		Name: "reinit", Usage: "clone a standby anew", ArgsUsage: "NODE", Category: "Change",
 		Description: "The node's data directory is set aside once the clone is complete; until then both need room. Refused for a primary, when the disk is too small, and when\n" +
 			"postgresql.set_aside_limit directories are kept that may hold writes the group does not have.\n" +
-			"Example:\n   matriarch reinit work1-2 --wait\n   matriarch reinit work1-2 --from work1-3",
+			"The data comes from a backup or from the primary, by the setting replica_sources. If the backup or the archive fails, it comes from the primary.\n" +
+			"Example:\n   matriarch reinit work1-2 --wait\n   matriarch reinit work1-2 --from work1-3\n   matriarch reinit work1-2 --from-backup --one-copy",
 		Flags: []cli.Flag{
 			&cli.StringFlag{Name: "from", Usage: "clone from this `NODE`, a standby that streams, to spare the primary"},
+			&cli.BoolFlag{Name: "from-backup", Usage: "restore the newest backup and replay the archive, to spare all members"},
+			&cli.BoolFlag{Name: "one-copy", Usage: "delete the node's data first, where the disk has no room for two copies; only if all of it came from the primary"},
 			&cli.BoolFlag{Name: "wait", Usage: "show the progress and return when the node streams"},
 			yesFlag(),
 		},
@@ -31,6 +36,9 @@ func (p *program) reinitVerb() *cli.Command {
 			args, err := arguments(c, "NODE")
 			if err != nil {
 				return err
+			}
+			if c.IsSet("from") && c.Bool("from-backup") {
+				return usagef(c, "give --from or --from-backup, not both")
 			}
 			return p.on(c, func(cl cluster) error {
 				return p.reinit(c, cl, args[0])
@@ -58,31 +66,53 @@ func (p *program) reinit(c *cli.Context, cl cluster, name string) error {
 	if err != nil {
 		return fmt.Errorf("reinit %s: %w", n.Name, err)
 	}
-	if err := p.agree(c, fmt.Sprintf("PostgreSQL of %s is stopped, cloned anew from %s, and its data directory set aside.", n.Name, src.Name)); err != nil {
+	req, source := admin.ReinitRequest{From: from.ID, FromBackup: c.Bool("from-backup"), OneCopy: c.Bool("one-copy")}, src.Name
+	if rule, b := decide.Source(decide.SourceView{State: st.State, Group: n.Group, Asked: req.Options().Source}); rule.Then == decide.SourceBackup {
+		source = "backup " + b.Label
+	} else if req.FromBackup {
+		return fmt.Errorf("reinit %s from a backup: %s: see 'matriarch backup list', or leave --from-backup out", n.Name, rule.Name)
+	}
+	if err := p.agree(c, reinitQuestion(st.State, n, source, req.OneCopy)); err != nil {
 		return err
 	}
 	before, err := cl.StatusOf(c.Context, n)
 	if err != nil {
 		return fmt.Errorf("reinit: %w", err)
 	}
-	if err := cl.Reinit(c.Context, n, from.ID); err != nil {
+	if err := cl.Reinit(c.Context, n, req); err != nil {
 		return err
 	}
 	if !c.Bool("wait") {
-		return done(c, "%s is being cloned from %s: 'matriarch list' shows the progress", n.Name, src.Name)
+		return done(c, "%s is being cloned from %s: 'matriarch list' shows the progress", n.Name, source)
 	}
 	defer follows(c)()
 	began := time.Now()
-	if err := p.followClone(c.Context, cl, n, before); err != nil {
+	made, err := p.followClone(c.Context, cl, n, before)
+	if err != nil {
 		return err
 	}
-	return done(c, "%s was cloned from %s in %s and streams", n.Name, src.Name, time.Since(began).Round(time.Second))
+	if made.Fallback != "" {
+		say(p.err, n.Name, made.Fallback)
+	}
+	return done(c, "%s was cloned from %s in %s and streams", n.Name, cmp.Or(made.From, source), time.Since(began).Round(time.Second))
+}
+
+// reinitQuestion says what is about to happen.
+func reinitQuestion(s *fsm.State, n fsm.Node, source string, oneCopy bool) string {
+	if !oneCopy {
+		return fmt.Sprintf("PostgreSQL of %s is stopped, cloned anew from %s, and its data directory set aside.", n.Name, source)
+	}
+	text := fmt.Sprintf("PostgreSQL of %s is stopped, its data directory DELETED, and then cloned anew from %s.", n.Name, source)
+	if !slices.ContainsFunc(s.Members(n.Group), func(o fsm.Node) bool { return o.ID != n.ID && o.Report.State == "streaming" }) {
+		text += " No other standby streams: until the clone is complete, no node can take over from the primary."
+	}
+	return text
 }
 
 // followClone shows the progress until the node streams again, with another server than before.
-func (p *program) followClone(ctx context.Context, cl cluster, n fsm.Node, before view.Status) error {
+func (p *program) followClone(ctx context.Context, cl cluster, n fsm.Node, before view.Status) (made agent.Cloned, err error) {
 	var shown, why string
-	err := admin.Poll(ctx, admin.Often, func() (bool, error) {
+	err = admin.Poll(ctx, admin.Often, func() (bool, error) {
 		st, err := cl.StatusOf(ctx, n)
 		if err != nil || st.Self == nil {
 			if now, err := cl.Cluster(ctx); err == nil && now.State.Removed[n.ID] != "" {
@@ -106,15 +136,19 @@ func (p *program) followClone(ctx context.Context, cl cluster, n fsm.Node, befor
 		if self.Report.State != "streaming" || same {
 			return false, nil
 		}
+		if c, b := self.Cloned, before.Self; c != nil && (b == nil || b.Cloned == nil || !c.At.Equal(b.Cloned.At)) {
+			made = *c
+			return true, nil
+		}
 		if b := before.Self; b != nil && b.Postmaster != 0 && !slices.ContainsFunc(self.SetAside, func(path string) bool { return !slices.Contains(b.SetAside, path) }) {
 			return false, fmt.Errorf("reinit %s: the clone was given up, and the node streams with the data that it had: its log tells why; try again", n.Name)
 		}
 		return true, nil
 	})
 	if errors.Is(err, context.DeadlineExceeded) || errors.Is(err, context.Canceled) {
-		return fmt.Errorf("reinit %s: it goes on, last seen: %s", n.Name, why)
+		return made, fmt.Errorf("reinit %s: it goes on, last seen: %s", n.Name, why)
 	}
-	return err
+	return made, err
 }
 
 func say(w io.Writer, name, text string) { fmt.Fprintf(w, "%s: %s\n", name, text) }

@@ -22,6 +22,17 @@ func TestReinit(t *testing.T) {
 		{"from a standby", "", []string{"coord-2", "--from", "coord-3", "--yes"}, nil, "coord-2 from " + string(viewtest.Coord3), "coord-2 is being cloned from coord-3"},
 		{"asked and agreed", "yes\n", []string{"coord-2"}, nil, "coord-2 from ", "PostgreSQL of coord-2 is stopped, cloned anew from coord-1, and its data directory set aside"},
 		{"asked and not agreed", "no\n", []string{"coord-2"}, nil, "", "nothing was changed"},
+		{"from a backup", "", []string{"coord-2", "--from-backup", "--yes"}, func(f *fake) {
+			f.group(0, func(g *fsm.Group) {
+				g.Grants, g.Backups.Kept = []fsm.Grant{{Epoch: g.Epoch, Timeline: 2}}, []fsm.Backup{{Label: "monday", Timeline: 2}}
+			})
+		}, "coord-2 from a backup", "coord-2 is being cloned from backup monday"},
+		{"without a backup", "", []string{"coord-2", "--from-backup", "--yes"}, nil, "", "no usable backup"},
+		{"two sources", "", []string{"coord-2", "--from-backup", "--from", "coord-3", "--yes"}, nil, "", "not both"},
+		{"one copy", "yes\n", []string{"coord-2", "--one-copy"}, nil, "coord-2 from , one copy", "its data directory DELETED"},
+		{"one copy of the last standby", "no\n", []string{"coord-2", "--one-copy"}, func(f *fake) {
+			f.node(viewtest.Coord3, func(n *fsm.Node) { n.Report.State = "stopped" })
+		}, "", "No other standby streams"},
 		{"a primary", "", []string{"coord-1", "--yes"}, nil, "", "switch over first"},
 		{"from itself", "", []string{"coord-2", "--from", "coord-2", "--yes"}, nil, "", "cannot be cloned from itself"},
 		{"from another group", "", []string{"coord-2", "--from", "work1-1", "--yes"}, nil, "", "not a member of its group"},

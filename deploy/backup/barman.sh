@@ -82,6 +82,13 @@ empty() { # DIR: makes it; it has to have nothing in it
   [ -z "$(ls -A "$1")" ] || fault "$1 is not empty"
 }
 
+tablespaces() { # LABEL
+  local backup
+  backup=$(described | jq -c --arg id "$1" 'select(.backup_id == $id)')
+  [ -n "$backup" ] || fault "there is no backup $1"
+  jq -r '.tablespaces[]? | "\(.oid)=\(.location)"' <<<"$backup"
+}
+
 restore() { # LABEL DIR
   local backup spaces=() oid space path file
   backup=$(described | jq -c --arg id "$1" 'select(.backup_id == $id)')
@@ -106,6 +113,6 @@ restore() { # LABEL DIR
 }
 
 case ${1:-} in
-  prepare | push | get | create | list | segments | verify | restore) "$@" ;;
-  *) fault "usage: $0 prepare | push NAME PATH | get NAME PATH | create full|incremental | list | segments | verify | restore LABEL DIR" ;;
+  prepare | push | get | create | list | segments | verify | tablespaces | restore) "$@" ;;
+  *) fault "usage: $0 prepare | push NAME PATH | get NAME PATH | create full|incremental | list | segments | verify | tablespaces LABEL | restore LABEL DIR" ;;
 esac

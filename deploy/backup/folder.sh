@@ -113,6 +113,13 @@ empty() { # DIR: makes it; it has to have nothing in it
   [ -z "$(ls -A "$1")" ] || fault "$1 is not empty"
 }
 
+tablespaces() { # LABEL
+  ready
+  [ -e "$backups/$1/backup.json" ] || fault "there is no backup $1"
+  compgen -G "$backups/$1/[0-9]*.tar.gz" >/dev/null || return 0
+  tar -xzOf "$backups/$1/base.tar.gz" --occurrence tablespace_map | sed 's/ /=/'
+}
+
 restore() { # LABEL DIR
   local backup=$backups/$1 oid path
   ready
@@ -136,6 +143,6 @@ restore() { # LABEL DIR
 }
 
 case ${1:-} in
-  prepare | push | get | create | list | segments | verify | restore) "$@" ;;
-  *) fault "usage: $0 prepare | push NAME PATH | get NAME PATH | create full|incremental | list | segments | verify | restore LABEL DIR" ;;
+  prepare | push | get | create | list | segments | verify | tablespaces | restore) "$@" ;;
+  *) fault "usage: $0 prepare | push NAME PATH | get NAME PATH | create full|incremental | list | segments | verify | tablespaces LABEL | restore LABEL DIR" ;;
 esac

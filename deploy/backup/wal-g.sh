@@ -80,6 +80,11 @@ empty() { # DIR: makes it; it has to have nothing in it
   [ -z "$(ls -A "$1")" ] || fault "$1 is not empty"
 }
 
+tablespaces() { # LABEL
+  ready
+  wal-g st cat "basebackups_005/$1_backup_stop_sentinel.json" | jq -r '(.Spec // {}) as $s | $s.tablespaces[]? | "\(.)=\($s[.].loc)"'
+}
+
 restore() { # LABEL DIR
   local spec path
   ready
@@ -102,6 +107,6 @@ restore() { # LABEL DIR
 }
 
 case ${1:-} in
-  prepare | push | get | create | list | segments | verify | restore) "$@" ;;
-  *) fault "usage: $0 prepare | push NAME PATH | get NAME PATH | create full|incremental | list | segments | verify | restore LABEL DIR" ;;
+  prepare | push | get | create | list | segments | verify | tablespaces | restore) "$@" ;;
+  *) fault "usage: $0 prepare | push NAME PATH | get NAME PATH | create full|incremental | list | segments | verify | tablespaces LABEL | restore LABEL DIR" ;;
 esac

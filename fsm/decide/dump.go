@@ -29,5 +29,9 @@ func Dump() string {
 	for _, r := range ArchiveRules {
 		fmt.Fprintf(&b, "| %s | %s | %s | %s |\n", r.ID, r.Name, r.Why, r.Then)
 	}
+	b.WriteString("\n## The source of a clone\n\n| id | rule | why | source |\n|---|---|---|---|\n")
+	for _, r := range SourceRules {
+		fmt.Fprintf(&b, "| %s | %s | %s | %s |\n", r.ID, r.Name, r.Why, r.Then)
+	}
 	return b.String()
 }

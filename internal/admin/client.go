@@ -201,10 +201,10 @@ func (c *Client) RestartStandby(ctx context.Context, n fsm.Node) error {
 }
 
 // Reinit has a node clone its PostgreSQL, which must be a standby, anew. It returns when that is on its way.
-func (c *Client) Reinit(ctx context.Context, n fsm.Node, from fsm.NodeID) error {
+func (c *Client) Reinit(ctx context.Context, n fsm.Node, r ReinitRequest) error {
 	ctx, cancel := context.WithTimeout(ctx, submitTimeout)
 	defer cancel()
-	if err := c.call(ctx, c.addr(n), string(n.ID), CallReinit, ReinitRequest{from}, &struct{}{}); err != nil {
+	if err := c.call(ctx, c.addr(n), string(n.ID), CallReinit, r, &struct{}{}); err != nil {
 		return fmt.Errorf("reinit %s: %w", n.Name, err)
 	}
 	return nil

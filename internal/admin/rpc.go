@@ -8,6 +8,7 @@ import (
 	"fmt"
 
 	"matriarch/fsm"
+	"matriarch/internal/agent"
 	"matriarch/internal/view"
 	"matriarch/pgmanager"
 	"matriarch/transport"
@@ -37,8 +38,8 @@ type Source interface {
 	Submit(ctx context.Context, c fsm.Command) (fsm.Result, error)
 	// RestartStandby stops this node's PostgreSQL, a standby, so that it starts again.
 	RestartStandby(ctx context.Context) error
-	// Reinit sets this node's data directory aside and clones it anew from the node given; empty: from the primary.
-	Reinit(ctx context.Context, from fsm.NodeID) error
+	// Reinit sets this node's data directory aside and clones it anew.
+	Reinit(ctx context.Context, r ReinitRequest) error
 	// Snapshot is the whole replicated state, secrets' hashes included, with everything that was committed when it was called.
 	Snapshot(ctx context.Context) (*fsm.State, error)
 	// WouldSwitch names, on the leader, the node that a switchover would make primary. It changes nothing; an error is the refusal.
@@ -67,9 +68,7 @@ type SwitchQuestion struct {
 }
 
 // ReinitRequest asks a node to be cloned anew.
-type ReinitRequest struct {
-	From fsm.NodeID `json:"from,omitempty"` // empty: the primary
-}
+type ReinitRequest = agent.ReinitRequest
 
 // TransferRequest asks the leader to hand leadership over.
 type TransferRequest struct {
@@ -153,7 +152,7 @@ func Register(rpc *transport.RPCServer, src Source) {
 		return struct{}{}, refused(src.RestartStandby(ctx))
 	})
 	transport.Register(rpc, CallReinit, func(ctx context.Context, _ transport.Peer, r ReinitRequest) (struct{}, error) {
-		return struct{}{}, refused(src.Reinit(ctx, r.From))
+		return struct{}{}, refused(src.Reinit(ctx, r))
 	})
 	transport.Register(rpc, CallSnapshot, func(ctx context.Context, _ transport.Peer, _ struct{}) (json.RawMessage, error) {
 		s, err := src.Snapshot(ctx)

@@ -75,7 +75,7 @@ func ClusterSettings() []Setting {
 		},
 		boolean("closed_by_default", "clients need TLS, and the superuser a line of its own, unless lines of pg_hba.conf say otherwise", func(s *fsm.Settings) *bool { return &s.ClosedByDefault }),
 	}
-	return slices.Concat(out, backupSettings(), citusSettings())
+	return slices.Concat(out, backupSettings(), replicaSettings(), citusSettings())
 }
 
 func backupSettings() []Setting {

@@ -38,7 +38,7 @@ const (
 	barrierTimeout = time.Second
 	promoteTimeout = time.Minute
 	initTimeout    = 5 * time.Minute
-	longTimeout    = 24 * time.Hour
+	longTimeout    = 30 * 24 * time.Hour
 	maxBackoff     = 10 * time.Second
 	breath         = 50 * time.Millisecond
 	informedWithin = 2 * time.Second        // the first start waits so long for the newest state, and goes on without
@@ -276,18 +276,18 @@ func (a *Agent) clone(ctx context.Context, v decide.View, x decide.Clone) error 
 	if err := a.still(ctx, a.roster(v.State), x.Epoch); err != nil {
 		return err
 	}
+	// A standby that follows and finds the log gone has nothing of its own.
+	how := CloneOptions{Prefix: v.PG.WALRemoved && v.Conf.Upstream != ""}
 	if v.Sentinel.Postmaster != 0 {
 		// While it runs it answers clients, and has what it has.
-		if err := a.cfg.Postgres.CheckCloneSpace(ctx, v.State.Nodes[x.From]); err != nil {
+		if err := a.cfg.Postgres.CheckCloneSpace(ctx, v.State.Nodes[x.From], how); err != nil {
 			return err
 		}
 		if err := a.stop(ctx); err != nil {
 			return err
 		}
 	}
-	// A standby that follows and finds the log gone has nothing of its own.
-	prefix := v.PG.WALRemoved && v.Conf.Upstream != ""
-	return a.cfg.Postgres.Clone(ctx, v.State.Nodes[x.From], x.Epoch, a.roster(v.State).Group.Lineage(), prefix)
+	return a.cfg.Postgres.Clone(ctx, v.State.Nodes[x.From], x.Epoch, a.roster(v.State).Group.Lineage(), how)
 }
 
 func (a *Agent) rewind(ctx context.Context, v decide.View, x decide.Rewind) error {

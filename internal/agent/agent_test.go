@@ -590,15 +590,24 @@ func TestRefusedPromotionGivesTheLeaseBack(t *testing.T) {
 func TestReinit(t *testing.T) {
 	inBed(t, "b", standbyBed, func(b *bed) {
 		time.Sleep(time.Second)
-		if err := b.agent.Reinit(context.Background(), ""); err != nil {
+		if err := b.agent.Reinit(context.Background(), ReinitRequest{}); err != nil {
 			b.t.Fatal(err)
 		}
 		time.Sleep(time.Second)
 		b.order("stop immediate=false", "clone a 1.1 prefix=")
 	})
+	inBed(t, "b", func(b *bed) {
+		standbyBed(b)
+		b.obs.PG.Streaming = false
+	}, func(b *bed) {
+		time.Sleep(time.Second)
+		if err := b.agent.Reinit(context.Background(), ReinitRequest{OneCopy: true}); err == nil || !strings.Contains(err.Error(), "no other node has") {
+			b.t.Errorf("one copy of a standby that does not stream: %v", err)
+		}
+	})
 	inBed(t, "a", primaryBed, func(b *bed) {
 		time.Sleep(time.Second)
-		if err := b.agent.Reinit(context.Background(), ""); err == nil || b.count("stop")+b.count("clone") != 0 {
+		if err := b.agent.Reinit(context.Background(), ReinitRequest{}); err == nil || b.count("stop")+b.count("clone") != 0 {
 			b.t.Errorf("%v, calls %v", err, b.calls)
 		}
 	})
@@ -612,7 +621,7 @@ func TestAnElectionEndsAClone(t *testing.T) {
 			b.hooks["clone"] = hang
 		}, func(b *bed) {
 			time.Sleep(time.Second)
-			if err := b.agent.Reinit(context.Background(), ""); err != nil {
+			if err := b.agent.Reinit(context.Background(), ReinitRequest{}); err != nil {
 				b.t.Fatal(err)
 			}
 			time.Sleep(time.Second)

@@ -237,11 +237,11 @@ func (p fakePostgres) Identify(ctx context.Context) (string, fsm.Timeline, error
 	return "sys", 1, p.call(ctx, "identify")
 }
 
-func (p fakePostgres) Clone(ctx context.Context, n fsm.Node, e fsm.Epoch, _ map[fsm.Timeline]fsm.Epoch, prefix bool) error {
-	return p.call(ctx, "clone %s %s prefix=%v", n.ID, e, prefix)
+func (p fakePostgres) Clone(ctx context.Context, n fsm.Node, e fsm.Epoch, _ map[fsm.Timeline]fsm.Epoch, how CloneOptions) error {
+	return p.call(ctx, "clone %s %s prefix=%v", n.ID, e, how.Prefix)
 }
 
-func (p fakePostgres) CheckCloneSpace(ctx context.Context, n fsm.Node) error {
+func (p fakePostgres) CheckCloneSpace(ctx context.Context, n fsm.Node, _ CloneOptions) error {
 	return p.call(ctx, "room %s", n.ID)
 }
 

@@ -81,7 +81,7 @@ func (a *Agent) idle(ctx context.Context, wait time.Duration) error {
 	case reply := <-a.restarts:
 		reply <- a.restart(ctx)
 	case c := <-a.reinits:
-		c.reply <- a.reinit(ctx, c.from)
+		c.reply <- a.reinit(ctx, c.request)
 	}
 	return nil
 }

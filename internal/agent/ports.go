@@ -78,11 +78,11 @@ type Postgres interface {
 	InitDB(ctx context.Context) error
 	// Identify reads system identifier and timeline of the data directory.
 	Identify(ctx context.Context) (string, fsm.Timeline, error)
-	// Clone replaces the data directory. prefix says that the group has all of the old one.
+	// Clone replaces the data directory. from is the member to copy unless a backup serves.
 	// lineage is that of the primary of epoch: see decide.Local.
-	Clone(ctx context.Context, from fsm.Node, epoch fsm.Epoch, lineage map[fsm.Timeline]fsm.Epoch, prefix bool) error
+	Clone(ctx context.Context, from fsm.Node, epoch fsm.Epoch, lineage map[fsm.Timeline]fsm.Epoch, how CloneOptions) error
 	// CheckCloneSpace reports why a clone of the node could not be made now. It changes nothing.
-	CheckCloneSpace(ctx context.Context, from fsm.Node) error
+	CheckCloneSpace(ctx context.Context, from fsm.Node, how CloneOptions) error
 	// Progress is how far the clone under way has come, in bytes; 0, 0 when there is none.
 	Progress() (copied, size int64)
 	Rewind(ctx context.Context, from fsm.Node, epoch fsm.Epoch, lineage map[fsm.Timeline]fsm.Epoch, fork fsm.LSN) error

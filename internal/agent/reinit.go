@@ -4,21 +4,56 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"time"
 
 	"matriarch/fsm"
+	"matriarch/fsm/decide"
 )
 
-type reinitCall struct {
-	from  fsm.NodeID
-	reply chan error
+// ReinitRequest asks a node to be cloned anew.
+type ReinitRequest struct {
+	From       fsm.NodeID `json:"from,omitempty"` // empty: a backup or the primary, by replica_sources
+	FromBackup bool       `json:"from_backup,omitempty"`
+	OneCopy    bool       `json:"one_copy,omitempty"`
 }
 
-// Reinit clones this standby anew, from the node given or, when that is empty, from the primary. It returns when the work is on its way, or
+// Options are those that the request sets.
+func (r ReinitRequest) Options() CloneOptions {
+	how := CloneOptions{OneCopy: r.OneCopy}
+	switch {
+	case r.FromBackup:
+		how.Source = decide.SourceBackup
+	case r.From != "":
+		how.Source = decide.SourceMember
+	}
+	return how
+}
+
+// CloneOptions say how a data directory is replaced.
+type CloneOptions struct {
+	Prefix  bool   // the primary has all of the old one
+	OneCopy bool   // the old one is deleted first
+	Source  string // in place of the setting replica_sources
+}
+
+// Cloned tells of a finished clone.
+type Cloned struct {
+	At       time.Time `json:"at"`
+	From     string    `json:"from"`               // a member's name, or "backup" and a label
+	Fallback string    `json:"fallback,omitempty"` // why the backup that was chosen did not serve
+}
+
+type reinitCall struct {
+	request ReinitRequest
+	reply   chan error
+}
+
+// Reinit clones this standby anew. It returns when the work is on its way, or
 // why it cannot be. Once begun it is carried on after a restart of the agent, by the rules. It ends when it fails, or when an election needs the old
 // data before the new is complete: that is then started again.
-func (a *Agent) Reinit(ctx context.Context, from fsm.NodeID) error {
+func (a *Agent) Reinit(ctx context.Context, req ReinitRequest) error {
 	return patient(ctx, func() error {
-		c := reinitCall{from, make(chan error, 1)}
+		c := reinitCall{req, make(chan error, 1)}
 		select {
 		case a.reinits <- c:
 			return <-c.reply
@@ -29,10 +64,10 @@ func (a *Agent) Reinit(ctx context.Context, from fsm.NodeID) error {
 }
 
 // reinit runs in the loop.
-func (a *Agent) reinit(ctx context.Context, from fsm.NodeID) error {
+func (a *Agent) reinit(ctx context.Context, req ReinitRequest) error {
 	s := a.cfg.Control.State()
 	r := a.roster(s)
-	src, err := CloneSource(s, a.cfg.Self, from)
+	src, err := CloneSource(s, a.cfg.Self, req.From)
 	if err != nil {
 		return err
 	}
@@ -53,8 +88,12 @@ func (a *Agent) reinit(ctx context.Context, from fsm.NodeID) error {
 		return errors.New("a PostgreSQL runs here that matriarch did not start: stop it first")
 	}
 	epoch := r.Group.Epoch
-	// Whatever streams under this epoch came from its primary.
-	prefix := a.obs.PG.Streaming && a.obs.Conf.Epoch == epoch && local.LineageOf(a.obs.PG.Timeline) == epoch
+	// Whatever streams under this epoch came from its primary, and so did all of a standby that follows it and finds the WAL gone.
+	how, pg := req.Options(), a.obs.PG
+	how.Prefix = a.obs.Conf.Epoch == epoch && (pg.Streaming && local.LineageOf(pg.Timeline) == epoch || pg.WALRemoved && a.obs.Conf.Upstream != "")
+	if how.OneCopy && !how.Prefix && local.HasData {
+		return errors.New("it does not follow the primary, so its data directory may have writes that no other node has: stop its agent, move or delete the directory yourself, and start the agent")
+	}
 	a.start(ctx, cloning, quick, longTimeout, func(ctx context.Context) error {
 		if err := a.still(ctx, r, epoch); err != nil {
 			return err
@@ -64,7 +103,7 @@ func (a *Agent) reinit(ctx context.Context, from fsm.NodeID) error {
 				return err
 			}
 		}
-		return a.cfg.Postgres.Clone(ctx, src, epoch, r.Group.Lineage(), prefix)
+		return a.cfg.Postgres.Clone(ctx, src, epoch, r.Group.Lineage(), how)
 	})
 	return nil
 }

@@ -98,7 +98,7 @@ func (w *writer) RestartStandby(context.Context) error {
 	return nil
 }
 
-func (w *writer) Reinit(context.Context, fsm.NodeID) error {
+func (w *writer) Reinit(context.Context, admin.ReinitRequest) error {
 	w.acts++
 	return nil
 }

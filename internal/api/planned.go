@@ -315,7 +315,7 @@ func (s *Server) reinitialize(ctx context.Context, r request) (answer, error) {
 	case g.Lease.Holder == n.ID:
 		err = refuse(http.StatusServiceUnavailable, "I am the leader, can not reinitialize")
 	default:
-		err = s.cfg.Source.Reinit(ctx, "")
+		err = s.cfg.Source.Reinit(ctx, admin.ReinitRequest{})
 	}
 	return answer{http.StatusOK, "reinitialize started"}, err
 }

@@ -34,6 +34,7 @@ type Server interface {
 	LogFile(name string) (path string, written time.Time)
 	InData(path string) (string, error)
 	InPast(path string) (string, error)
+	ScreenWAL(start fsm.LSN, path string) error
 	Local() (pgmanager.Local, error)
 }
 

@@ -61,6 +61,8 @@ func (s *server) Unarchived() (pgmanager.Unarchived, error) {
 	return pgmanager.Unarchived{Names: slices.Clone(s.waits), Oldest: written}, nil
 }
 
+func (*server) ScreenWAL(fsm.LSN, string) error { return nil }
+
 func (s *server) InPast(path string) (string, error) { return s.InData(path) }
 
 func (s *server) InData(path string) (string, error) {

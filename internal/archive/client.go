@@ -20,6 +20,8 @@ const (
 	push = "push"
 	get  = "get"
 	past = "past" // for a copy of the past, which recovers by itself
+
+	clone = "clone" // the same for a clone from a backup
 )
 
 // request is one line to the agent, answer the line that comes back.
@@ -74,9 +76,9 @@ func parse(args []string) (request, error) {
 	switch {
 	case len(args) == 2 && args[0] == push:
 		return request{Do: push, Name: args[1]}, nil
-	case len(args) == 3 && args[0] == past:
+	case len(args) == 3 && (args[0] == past || args[0] == clone):
 		path, err := filepath.Abs(args[2])
-		return request{Do: past, Name: args[1], Path: path}, err
+		return request{Do: args[0], Name: args[1], Path: path}, err
 	case len(args) >= 3 && len(args) <= 4 && args[0] == get:
 		return request{Do: get, Name: args[1], Path: args[2], Restart: strings.Join(args[3:], "")}, nil
 	}

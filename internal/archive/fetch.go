@@ -47,6 +47,9 @@ func (a *Archiver) get(ctx context.Context, r request) answer {
 	return answer{failed, err.Error()}
 }
 
+// cloneTries is how often a clone asks an archive that fails: unlike a restore it can turn to a member.
+const cloneTries = 3
+
 // past answers a copy of the past, which goes along the group's own history.
 func (a *Archiver) past(ctx context.Context, r request) answer {
 	f, err := a.file(ctx, r.Name)
@@ -63,8 +66,13 @@ func (a *Archiver) past(ctx context.Context, r request) answer {
 	if err != nil || keeper == nil || !gives || !all && !newer {
 		return answer{failed, r.Name + " is not on the way"}
 	}
-	for {
+	for try := 1; ; try++ {
 		err = keeper.Get(ctx, r.Name, to)
+		if err == nil && f.Kind == fsm.Segment {
+			if err := a.cfg.Server.ScreenWAL(f.Start, to); err != nil {
+				return answer{endsNow, err.Error()}
+			}
+		}
 		if err == nil {
 			a.set(func() {
 				if f.End == a.missed.end { // PostgreSQL tries newer timelines first
@@ -78,6 +86,9 @@ func (a *Archiver) past(ctx context.Context, r request) answer {
 		}
 		if errors.Is(err, backup.ErrMissing) || ctx.Err() != nil {
 			return answer{failed, err.Error()}
+		}
+		if r.Do == clone && try == cloneTries {
+			return answer{endsNow, err.Error()}
 		}
 		// PostgreSQL would take a fault for the end of the log.
 		a.cfg.Log.Warn("the archive does not answer a restore, which waits for it", "file", r.Name, "error", err)

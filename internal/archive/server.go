@@ -112,7 +112,7 @@ func (a *Archiver) answer(ctx context.Context, c net.Conn) {
 		out = a.push(ctx, r)
 	case get:
 		out = a.get(ctx, r)
-	case past:
+	case past, clone:
 		out = a.past(ctx, r)
 	}
 	_ = json.NewEncoder(c).Encode(out) // it is gone, and PostgreSQL asks again

@@ -52,6 +52,8 @@ type Tool interface {
 	List(ctx context.Context) ([]Backup, error)
 	// Verify reads the whole repository. Problems are sentences for people.
 	Verify(ctx context.Context) (problems []string, err error)
+	// Tablespaces tells where each tablespace of a backup was, by its OID.
+	Tablespaces(ctx context.Context, label string) (map[string]string, error)
 	// Restore writes a backup and its backup_label, and neither settings for a recovery nor a signal file.
 	Restore(ctx context.Context, label string, to Place) error
 }

@@ -296,6 +296,15 @@ func restore(s *site) {
 	all, err := s.List(s.ctx())
 	s.must(err)
 
+	var location string
+	s.must(archived.QueryRow(s.ctx(), "SELECT pg_tablespace_location($1)", oid).Scan(&location))
+	if got, err := s.Tablespaces(s.ctx(), all[1].Label); len(got) != 1 || got[fmt.Sprint(oid)] != location {
+		s.t.Errorf("tablespaces: %v: %v", got, err)
+	}
+	if _, err := s.Tablespaces(s.ctx(), "20200101-000000F"); err == nil {
+		s.t.Error("it lists the tablespaces of a backup that is not there")
+	}
+
 	r := pgserver.New(s.t, s.Login)
 	to := Place{Dir: r.Data(), WAL: filepath.Join(r.Dir, "wal"), Spaces: map[string]string{fmt.Sprint(oid): filepath.Join(r.Dir, "space")}}
 	if err := s.Restore(s.ctx(), "no-such-backup", to); err == nil {

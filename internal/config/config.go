@@ -79,6 +79,8 @@ func (a API) HTTPS() bool { return a.TLS == "on" || a.credential() }
 type PostgreSQL struct {
 	BinDir          string            `yaml:"bin_dir,omitempty" derived:"found: the newest of 14 to 18" help:"Directory of postgres, initdb and the other programs; all of them are taken from here."`
 	DataDir         string            `yaml:"data_dir,omitempty" derived:"<state_dir>/pgdata" help:"PostgreSQL's data directory. Nothing of Matriarch's is kept inside."`
+	WALDir          string            `yaml:"wal_dir,omitempty" help:"Directory on a disk for WAL, owned by PostgreSQL's user. Each new data directory (initdb, clone, restore) gets its pg_wal in there. Empty: where the old one has it."`
+	TablespaceMap   map[string]string `yaml:"tablespace_map,omitempty" help:"Locations of tablespaces, each with the directory where clones and restores put it on this host instead."`
 	Listen          string            `yaml:"listen" help:"Address and port of PostgreSQL."`
 	Advertise       string            `yaml:"advertise,omitempty" derived:"host of advertise, port of postgresql.listen" help:"Address and port under which clients, standbys and Citus reach PostgreSQL."`
 	User            string            `yaml:"user,omitempty" derived:"postgres when run as root, else the current user" help:"Operating system user that PostgreSQL runs as."`

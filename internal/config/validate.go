@@ -270,6 +270,7 @@ func (ps *problems) paths(c Config) {
 		ps.add("sentinel.socket", "is %d bytes long, a Unix socket allows %d: set a shorter one", n, maxSocketPath)
 	}
 	ps.nesting(c)
+	ps.disks(c)
 }
 
 func goodPath(path string) bool {

@@ -81,7 +81,7 @@ func (a arbiter) Status(context.Context) view.Status {
 func (arbiter) RestartStandby(context.Context) error { return errArbiter }
 
 // Reinit implements admin.Source.
-func (arbiter) Reinit(context.Context, fsm.NodeID) error { return errArbiter }
+func (arbiter) Reinit(context.Context, admin.ReinitRequest) error { return errArbiter }
 
 // Citus implements admin.Source.
 func (arbiter) Citus(context.Context, admin.CitusRequest) ([]admin.CitusAnswer, error) {

@@ -214,7 +214,8 @@ func (n *node) openSentinel(ctx context.Context, pgcfg pgmanager.Config) (err er
 	}
 	n.keeper = &keeper{cfg: pgcfg, pg: n.pg, self: n.id.NodeID}
 	n.archive = archive.New(archive.Config{Self: n.id.NodeID, Socket: logSocket(pgcfg), State: n.consensus.State, Server: n.pg, Store: n.keeper.Store, Log: n.log})
-	n.postgres = postgres.NewPostgres(n.pg, pgcfg, n.sentinel, n.archive, n.linkSecurity, n.log)
+	sources := postgres.Sources{Self: n.id.NodeID, State: n.consensus.State, Open: n.openBackup}
+	n.postgres = postgres.NewPostgres(n.pg, pgcfg, n.sentinel, n.archive, sources, n.linkSecurity, n.log)
 	n.agent = agent.New(agent.Config{
 		Self: n.id.NodeID, Control: control{n.consensus}, Postgres: n.postgres, Sentinel: n.sentinel, Peers: peers{n}, Clock: clock,
 		Hooks: postgres.NewHooks(ctx, n.cfg.Hooks, obs.Scope(n.id.ClusterID), n.pg, n.log), Log: n.log, Decided: n.nodeDecided, Alive: n.service.alive, Reloaded: reloaded,

@@ -188,6 +188,9 @@ func (n *node) copyPast(ctx context.Context, p pgmanager.Past, before time.Time,
 	if !ok {
 		return fmt.Errorf("no backup ended before %s", before.UTC().Format(time.DateTime))
 	}
+	if p.Spaces, err = t.Tablespaces(ctx, from.Label); err != nil {
+		return err
+	}
 	n.say(doing + "restoring backup " + from.Label)
 	last, _ := g.LastGrant()
 	p.Timeline, p.Size = last.Timeline, from.Size

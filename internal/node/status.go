@@ -44,6 +44,9 @@ func (s source) Status(context.Context) view.Status {
 	if f := n.agent.Failsafe(); st.Self != nil && (f.On || f.Active || f.PledgeLeft > 0) {
 		st.Self.Failsafe = &f
 	}
+	if st.Self != nil {
+		st.Self.Cloned = n.postgres.Cloned()
+	}
 	return st
 }
 
@@ -138,13 +141,13 @@ func (s source) TransferLeader(_ context.Context, to fsm.NodeID) (fsm.NodeID, er
 }
 
 // Reinit implements admin.Source. What takes time to look at is looked at before the node's loop is asked.
-func (s source) Reinit(ctx context.Context, from fsm.NodeID) error {
-	src, err := agent.CloneSource(s.n.consensus.State(), s.n.id.NodeID, from)
+func (s source) Reinit(ctx context.Context, r admin.ReinitRequest) error {
+	src, err := agent.CloneSource(s.n.consensus.State(), s.n.id.NodeID, r.From)
 	if err != nil {
 		return err
 	}
-	if err := s.n.postgres.CheckCloneSpace(ctx, src); err != nil {
+	if err := s.n.postgres.CheckCloneSpace(ctx, src, r.Options()); err != nil {
 		return err
 	}
-	return s.n.agent.Reinit(ctx, src.ID)
+	return s.n.agent.Reinit(ctx, r)
 }

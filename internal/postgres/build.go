@@ -29,17 +29,6 @@ func (p *Postgres) Identify(ctx context.Context) (string, fsm.Timeline, error) {
 	return c.SystemID, c.LastTimeline(), nil
 }
 
-// Clone implements agent.Postgres.
-func (p *Postgres) Clone(ctx context.Context, from fsm.Node, epoch fsm.Epoch, lineage map[fsm.Timeline]fsm.Epoch, prefix bool) error {
-	up, err := p.source(from, epoch)
-	if err != nil {
-		return err
-	}
-	up.Lineage = lineage
-	defer p.copied.Store(nil)
-	return p.m.Clone(ctx, up, prefix, func(done, total int64) { p.copied.Store(&[2]int64{done, total}) })
-}
-
 // PutRestored implements agent.Postgres.
 func (p *Postgres) PutRestored(_ context.Context, restore string) error {
 	return p.m.PutRestored(restore)
@@ -51,15 +40,6 @@ func (p *Postgres) Progress() (copied, size int64) {
 		return c[0], c[1]
 	}
 	return 0, 0
-}
-
-// CheckCloneSpace reports why a clone of the node could not be made now, before anything is touched.
-func (p *Postgres) CheckCloneSpace(ctx context.Context, from fsm.Node) error {
-	up, err := p.source(from, fsm.Epoch{})
-	if err != nil {
-		return err
-	}
-	return p.m.CheckCloneSpace(ctx, up)
 }
 
 // Rewind implements agent.Postgres.

@@ -41,6 +41,7 @@ func ConfigOf(cfg config.Config, dir identity.Dir) (pgmanager.Config, error) {
 		ListenAddresses: listenAddresses(listen), User: p.User, Superuser: p.Superuser, ReplicationUser: p.ReplicationUser, SuperuserPassword: super,
 		ReplicationPassword: repl, Name: cfg.Node.Name, Parameters: p.Parameters, HBA: p.HBA, Citus: cfg.Citus.Enabled, LogFile: p.LogFile,
 		SetAsideLimit: p.SetAsideLimit, TLS: !ownSSL(p.Parameters), ForeignCA: cfg.Certificates.CAFile != "",
+		WALDir: p.WALDir, TablespaceMap: p.TablespaceMap,
 	}, nil
 }
 

@@ -35,6 +35,7 @@ type Postgres struct {
 	slots   slotBox
 	trouble atomic.Pointer[string] // with the way into the server, as Tend found it
 	archive Archive
+	clones
 }
 
 // Archive is what the agent's archiver knows.
@@ -48,8 +49,8 @@ type Archive interface {
 }
 
 // NewPostgres wraps a manager, whose server the sentinel is parent of. security tells how links prove themselves.
-func NewPostgres(m *pgmanager.Manager, cfg pgmanager.Config, sentinel *Sentinel, archive Archive, security func() fsm.LinkSecurity, log *slog.Logger) *Postgres {
-	return &Postgres{m: m, cfg: cfg, sentinel: sentinel, archive: archive, security: security, log: log}
+func NewPostgres(m *pgmanager.Manager, cfg pgmanager.Config, sentinel *Sentinel, archive Archive, sources Sources, security func() fsm.LinkSecurity, log *slog.Logger) *Postgres {
+	return &Postgres{m: m, cfg: cfg, sentinel: sentinel, archive: archive, clones: clones{sources: sources}, security: security, log: log}
 }
 
 // Local implements agent.Postgres.

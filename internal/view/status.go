@@ -69,6 +69,7 @@ type Self struct {
 	Sentinel   string           `json:"sentinel"`   // ok, silent or gone
 	Report     fsm.Report       `json:"report"`
 	SetAside   []string         `json:"set_aside,omitempty"` // paths of what this node had and its group has not
+	Cloned     *agent.Cloned    `json:"cloned,omitempty"`    // the last clone since the agent started
 	Postgres   Postgres         `json:"postgres"`
 	Failsafe   *agent.Failsafe  `json:"failsafe,omitempty"` // nil: off, and no pledge of its is in force
 

@@ -53,13 +53,17 @@ func (l *testLog) header(rest int) {
 }
 
 func (l *testLog) record(data []byte, rmid, info byte) {
+	for i := range data {
+		data[i] = byte(i)&0x7f | l.mark
+	}
+	l.exactly(data, rmid, info)
+}
+
+func (l *testLog) exactly(data []byte, rmid, info byte) {
 	if l.end()%testPage == 0 {
 		l.header(0)
 	}
 	start := l.end()
-	for i := range data {
-		data[i] = byte(i)&0x7f | l.mark
-	}
 	b := make([]byte, recordHeader, recordHeader+len(data))
 	binary.NativeEndian.PutUint32(b, uint32(recordHeader+len(data)))
 	binary.NativeEndian.PutUint64(b[8:], uint64(l.before))

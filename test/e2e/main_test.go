@@ -166,5 +166,5 @@ var (
 	modes     = []string{"TestModes", "TestFailsafe", "TestEarlyFailover", "TestHooks"}
 	losses    = []string{"TestMajority", "TestColdStart", "TestOneStandbyIsNotEnough", "TestSnapshotRestore", "TestFormerDataDirectory", "TestDiverged", "TestReinit", "TestSpentEpoch", "TestSlots", "TestArbiter"}
 	duties    = []string{"TestMonitoring", "TestRunbooks", "TestRefusals", "TestOrderlyStop", "TestSettings", "TestHabits", "TestAgent", "TestUpgrade", "TestNetworks"}
-	archives  = []string{"TestArchive", "TestBackups", "TestRestore"}
+	archives  = []string{"TestArchive", "TestStandbyFromBackup", "TestDisks", "TestBackups", "TestRestore"}
 )

@@ -126,7 +126,7 @@ func (s *server) Identify(context.Context) (string, fsm.Timeline, error) {
 	return s.systemID, s.tl, nil
 }
 
-func (s *server) Clone(_ context.Context, from fsm.Node, _ fsm.Epoch, lineage map[fsm.Timeline]fsm.Epoch, _ bool) error {
+func (s *server) Clone(_ context.Context, from fsm.Node, _ fsm.Epoch, lineage map[fsm.Timeline]fsm.Epoch, _ agent.CloneOptions) error {
 	s.w.mu.Lock()
 	defer s.w.mu.Unlock()
 	up := s.w.servers[from.ID]
@@ -138,7 +138,7 @@ func (s *server) Clone(_ context.Context, from fsm.Node, _ fsm.Epoch, lineage ma
 }
 
 func (s *server) Rewind(ctx context.Context, from fsm.Node, e fsm.Epoch, lineage map[fsm.Timeline]fsm.Epoch, _ fsm.LSN) error {
-	return s.Clone(ctx, from, e, lineage, false)
+	return s.Clone(ctx, from, e, lineage, agent.CloneOptions{})
 }
 
 func (s *server) Configure(_ context.Context, _ agent.Roster, c decide.Conf) error {
@@ -225,7 +225,7 @@ func (s *server) Barrier(ctx context.Context, r agent.Roster, c decide.Conf) err
 }
 
 // What a server that is only simulated has nothing of.
-func (*server) CheckCloneSpace(context.Context, fsm.Node) error                     { return nil }
+func (*server) CheckCloneSpace(context.Context, fsm.Node, agent.CloneOptions) error { return nil }
 func (*server) Progress() (copied, size int64)                                      { return 0, 0 }
 func (*server) RepairRoles(context.Context) error                                   { return nil }
 func (*server) FreeReplay(context.Context) error                                    { return nil }

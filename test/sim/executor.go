@@ -233,7 +233,7 @@ func (h executor) Stopped() bool { return false }
 
 func (h executor) Progress() (copied, size int64) { return 0, 0 }
 
-func (h executor) Clone(ctx context.Context, from fsm.Node, e fsm.Epoch, lineage map[fsm.Timeline]fsm.Epoch, _ bool) error {
+func (h executor) Clone(ctx context.Context, from fsm.Node, e fsm.Epoch, lineage map[fsm.Timeline]fsm.Epoch, _ agent.CloneOptions) error {
 	if err := h.enter(ctx, 0, 20); err != nil {
 		return err
 	}

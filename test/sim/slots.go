@@ -15,4 +15,4 @@ func (h executor) KeepSlots(context.Context, agent.Roster, fsm.Node) ([]string, 
 
 func (h executor) DropUnready(context.Context, agent.Roster) error { return nil }
 
-func (h executor) CheckCloneSpace(context.Context, fsm.Node) error { return nil }
+func (h executor) CheckCloneSpace(context.Context, fsm.Node, agent.CloneOptions) error { return nil }

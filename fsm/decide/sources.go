@@ -1,0 +1,83 @@
+package decide
+
+import (
+	"cmp"
+	"time"
+
+	"matriarch/fsm"
+)
+
+// The values of replica_sources.
+const (
+	SourceAuto   = "auto"
+	SourceBackup = "backup"
+	SourceMember = "member"
+)
+
+// cheapWAL is how much WAL, in per cent of the data, a backup may need and still be the cheaper source.
+const cheapWAL = 30
+
+// SourceView is what the source of a clone depends on.
+type SourceView struct {
+	State  *fsm.State
+	Group  fsm.GroupID
+	Asked  string // by an operator, in place of the setting
+	Failed string // the label of a backup that has failed this node before
+}
+
+// SourceRule is one row of the table.
+type SourceRule struct {
+	ID, Name, Why string
+	When          func(SourceView, fsm.Backup) bool
+	Then          string // SourceBackup or SourceMember
+}
+
+// SourceRules is ordered: the first row that holds decides.
+var SourceRules = []SourceRule{
+	{
+		"B10", "a member was asked for", "by replica_sources or reinit --from",
+		func(v SourceView, _ fsm.Backup) bool { return v.wanted() == SourceMember }, SourceMember,
+	},
+	{
+		"B20", "the group has no usable backup", "one from before a gap in the archive, or of a history that a restore or a failover has left, does not lead to the primary",
+		func(_ SourceView, b fsm.Backup) bool { return b.Label == "" }, SourceMember,
+	},
+	{
+		"B30", "the archive takes no WAL", "a clone from a member takes over the WAL that is not archived",
+		func(v SourceView, _ fsm.Backup) bool {
+			return v.State.Nodes[v.State.Groups[v.Group].Lease.Holder].Report.Archiving != ""
+		}, SourceMember,
+	},
+	{
+		"B40", "the newest backup has failed on this node", "it is tried again only when an operator asks",
+		func(v SourceView, b fsm.Backup) bool { return v.Asked == "" && v.Failed == b.Label }, SourceMember,
+	},
+	{
+		"B50", "a backup was asked for", "by replica_sources or reinit --from-backup",
+		func(v SourceView, _ fsm.Backup) bool { return v.wanted() == SourceBackup }, SourceBackup,
+	},
+	{
+		"B60", "the WAL since the backup is less than 30% of the data", "a restore spares the members",
+		func(v SourceView, b fsm.Backup) bool {
+			return int64(max(v.State.Groups[v.Group].Archived.LSN, b.Stop)-b.Start) < b.Size/100*cheapWAL
+		}, SourceBackup,
+	},
+	{
+		"B70", "much WAL was written since the backup", "copying is quicker than replaying",
+		func(SourceView, fsm.Backup) bool { return true }, SourceMember,
+	},
+}
+
+// Source says where a clone comes from. b is the newest usable backup.
+func Source(v SourceView) (rule SourceRule, b fsm.Backup) {
+	g := v.State.Groups[v.Group]
+	b, _ = g.BackupFor(g.Backups.Kept, time.Date(9999, 1, 1, 0, 0, 0, 0, time.UTC))
+	for _, rule = range SourceRules {
+		if rule.When(v, b) {
+			break
+		}
+	}
+	return rule, b
+}
+
+func (v SourceView) wanted() string { return cmp.Or(v.Asked, v.State.Cluster.Settings.ReplicaSources) }

@@ -1,0 +1,48 @@
+package decide
+
+import (
+	"testing"
+
+	"matriarch/fsm"
+)
+
+// b is primary on timeline 3, which left 2 at 180 (openB); the archive ends at 400.
+func TestSource(t *testing.T) {
+	cheap := fsm.Backup{Label: "cheap", Timeline: 2, Start: 140, Stop: 150, Size: 1000}
+	dear := fsm.Backup{Label: "dear", Timeline: 2, Start: 140, Stop: 150, Size: 800}
+	left := fsm.Backup{Label: "left", Timeline: 2, Start: 170, Stop: 190, Size: 1000}
+	won := map[string]bool{}
+	for name, tc := range map[string]struct {
+		kept                            []fsm.Backup
+		setting, asked, failed, trouble string
+		gap                             fsm.LSN
+		rule, label                     string
+	}{
+		"members only":            {kept: []fsm.Backup{cheap}, setting: SourceMember, rule: "B10"},
+		"a named member":          {kept: []fsm.Backup{cheap}, setting: SourceBackup, asked: SourceMember, rule: "B10"},
+		"no backup":               {asked: SourceBackup, rule: "B20"},
+		"of another history":      {kept: []fsm.Backup{left}, rule: "B20"},
+		"before a gap":            {kept: []fsm.Backup{cheap}, gap: 160, rule: "B20"},
+		"the archive is full":     {kept: []fsm.Backup{cheap}, asked: SourceBackup, trouble: "no space", rule: "B30"},
+		"failed before":           {kept: []fsm.Backup{cheap}, setting: SourceBackup, failed: "cheap", rule: "B40"},
+		"failed, and asked for":   {kept: []fsm.Backup{cheap}, setting: SourceMember, asked: SourceBackup, failed: "cheap", rule: "B50", label: "cheap"},
+		"backups at any price":    {kept: []fsm.Backup{dear}, setting: SourceBackup, rule: "B50", label: "dear"},
+		"the newest that is ours": {kept: []fsm.Backup{dear, cheap, left}, failed: "dear", rule: "B60", label: "cheap"},
+		"too much WAL":            {kept: []fsm.Backup{dear}, rule: "B70"},
+	} {
+		s := world(openB, archived(3, 400), func(g *fsm.Group) { g.Backups.Kept, g.Archived.Gap = tc.kept, tc.gap })
+		primary := s.Nodes["b"]
+		primary.Report.Archiving = tc.trouble
+		s.Nodes["b"], s.Cluster.Settings.ReplicaSources = primary, tc.setting
+		r, b := Source(SourceView{State: s, Group: primary.Group, Asked: tc.asked, Failed: tc.failed})
+		if r.Then == SourceMember {
+			b.Label = ""
+		}
+		if won[r.ID] = true; r.ID != tc.rule || b.Label != tc.label {
+			t.Errorf("%s: rule %s, backup %q", name, r.ID, b.Label)
+		}
+	}
+	if len(won) != len(SourceRules) {
+		t.Errorf("only these rules decide: %v", won)
+	}
+}

@@ -1,0 +1,121 @@
+package postgres
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"sync/atomic"
+	"time"
+
+	"matriarch/fsm"
+	"matriarch/fsm/decide"
+	"matriarch/internal/agent"
+	"matriarch/pgmanager"
+	"matriarch/pgmanager/pgconf"
+)
+
+// Sources is what a clone has to know of the cluster.
+type Sources struct {
+	Self  fsm.NodeID
+	State func() *fsm.State
+	// Open asks the repository about a backup, and says how to unpack it.
+	Open func(context.Context, fsm.Backup) (pgmanager.Past, error)
+}
+
+func (s Sources) group() fsm.Group {
+	now := s.State()
+	return now.Groups[now.Nodes[s.Self].Group]
+}
+
+// clones is what Postgres keeps for them. One runs at a time.
+type clones struct {
+	sources   Sources
+	badBackup string // the label of the last one that failed
+	cloned    atomic.Pointer[agent.Cloned]
+}
+
+// backupPatience is how long a clone waits for a repository that hangs.
+const backupPatience = 10 * time.Minute
+
+// Clone implements agent.Postgres. It takes a backup where the rules prefer one, and the member where that fails.
+func (p *Postgres) Clone(ctx context.Context, from fsm.Node, epoch fsm.Epoch, lineage map[fsm.Timeline]fsm.Epoch, how agent.CloneOptions) error {
+	up, err := p.cloneSource(from, epoch, how)
+	if err != nil {
+		return err
+	}
+	up.Lineage = lineage
+	if l, err := p.m.Local(); err == nil && l.Unfinished != nil && how.Source == "" { // the agent was restarted meanwhile
+		up.Method.Asked = l.Unfinished.Asked
+	}
+	defer p.copied.Store(nil)
+	made := agent.Cloned{From: from.Name}
+	rule, b := decide.Source(decide.SourceView{State: p.sources.State(), Group: from.Group, Asked: up.Method.Asked, Failed: p.badBackup})
+	p.log.Info("source of the clone chosen", "from", rule.Then, "rule", rule.ID, "reason", rule.Name)
+	if rule.Then == decide.SourceBackup {
+		err := p.cloneBackup(ctx, up, b, how.Prefix)
+		if err == nil {
+			p.cloned.Store(&agent.Cloned{At: time.Now(), From: "backup " + b.Label})
+		}
+		if !errors.Is(err, pgmanager.ErrFromBackup) || ctx.Err() != nil || p.sources.group().Lease.Epoch != epoch {
+			return err
+		}
+		p.log.Warn("the clone from a backup failed: cloning from a member", "backup", b.Label, "from", from.Name, "error", err)
+		p.badBackup, up.Method.Asked, made.Fallback = b.Label, decide.SourceMember, "backup "+b.Label+" failed: "+err.Error()
+	}
+	if err := p.m.Clone(ctx, up, how.Prefix, p.copying); err != nil {
+		return err
+	}
+	made.At = time.Now()
+	p.cloned.Store(&made)
+	return nil
+}
+
+func (p *Postgres) cloneBackup(ctx context.Context, up pgmanager.Upstream, b fsm.Backup, prefix bool) error {
+	octx, cancel := context.WithTimeout(ctx, backupPatience)
+	defer cancel()
+	past, err := p.sources.Open(octx, b)
+	if err != nil {
+		return fmt.Errorf("%w: %w", pgmanager.ErrFromBackup, err)
+	}
+	up.Method.Backup = &pgmanager.CloneBackup{Past: past, Patience: backupPatience, Archived: func() (fsm.Archived, error) {
+		g := p.sources.group()
+		if g.Lease.Epoch != up.Epoch {
+			return fsm.Archived{}, errors.New("the group has another primary by now")
+		}
+		if why := p.sources.State().Nodes[g.Lease.Holder].Report.Archiving; why != "" {
+			return fsm.Archived{}, errors.New(why)
+		}
+		return g.Archived, nil
+	}}
+	return p.m.Clone(ctx, up, prefix, p.copying)
+}
+
+func (p *Postgres) copying(done, total int64) { p.copied.Store(&[2]int64{done, total}) }
+
+// Cloned is the last clone that this agent has finished; nil: none.
+func (p *Postgres) Cloned() *agent.Cloned { return p.cloned.Load() }
+
+// CheckCloneSpace reports why a clone of the node could not be made now, before anything is touched.
+func (p *Postgres) CheckCloneSpace(ctx context.Context, from fsm.Node, how agent.CloneOptions) error {
+	up, err := p.cloneSource(from, fsm.Epoch{}, how)
+	if err != nil {
+		return err
+	}
+	return p.m.CheckCloneSpace(ctx, up)
+}
+
+func (p *Postgres) cloneSource(from fsm.Node, epoch fsm.Epoch, how agent.CloneOptions) (pgmanager.Upstream, error) {
+	s := p.sources.State()
+	up, err1 := p.source(from, epoch)
+	primary, err2 := p.source(s.Nodes[cmp.Or(s.Groups[from.Group].Lease.Holder, from.ID)], epoch)
+	primary.Slot = pgconf.SlotName(p.sources.Self)
+	up.Method = pgmanager.CloneMethod{Primary: &primary, Asked: how.Source, MaxRate: s.Cluster.Settings.ReplicaMaxRate}
+	switch {
+	case how.OneCopy:
+		up.Method.OneCopy = pgmanager.DeleteFirst
+	case how.Prefix && s.Cluster.Settings.ReplicaOneCopy:
+		up.Method.OneCopy = pgmanager.DeleteIfShort
+	}
+	return up, errors.Join(err1, err2)
+}

@@ -1,0 +1,134 @@
+package pgconf
+
+import (
+	"bytes"
+	"encoding/binary"
+	"fmt"
+	"hash/crc32"
+	"slices"
+
+	"matriarch/fsm"
+)
+
+// NewTablespace is a CREATE TABLESPACE record.
+type NewTablespace struct {
+	At       fsm.LSN // a position inside the record
+	OID      uint32
+	Location string // empty: inside pg_tblspc
+}
+
+// TablespaceFilter hides CREATE TABLESPACE records from a server that replays them. Such a record has an absolute path, and PostgreSQL has no setting
+// that maps it: a second copy on the same host would write into the files of the first. The zero value is ready for use.
+type TablespaceFilter struct {
+	begun  map[fsm.LSN][]byte  // the first bytes of the record that goes on in the segment at that position
+	hidden map[fsm.LSN][8]byte // what Hide wrote where
+}
+
+// As in PostgreSQL's rmgrlist.h, pg_control.h and xlogrecord.h.
+const (
+	kindAt       = 16 // in a record's header: xl_info, xl_rmid, padding and xl_crc. Records are aligned, so these 8 bytes lie on one page
+	rmTablespace = 5
+	infoNoop     = 0x20
+
+	idTopXid, idOrigin, idLongData, idShortData = 252, 253, 254, 255
+
+	tablespaceMost = 2048 // bytes of a record with the longest path
+)
+
+// Hide turns the CREATE TABLESPACE records of a segment into no-op records, and returns those that end in it. A record that begins in the segment before
+// is found if Hide has seen that segment. changed reports whether the segment is now another.
+func (f *TablespaceFilter) Hide(start fsm.LSN, segment []byte) (found []NewTablespace, changed bool, err error) {
+	if f.begun == nil {
+		f.begun, f.hidden = map[fsm.LSN][]byte{}, map[fsm.LSN][8]byte{}
+	}
+	end := start + fsm.LSN(len(segment))
+	w := wal{read: func(at fsm.LSN, b []byte) bool { return at < end && copy(b, segment[at-start:]) == len(b) }}
+	if w.page = w.pageSize(start); w.page == 0 || fsm.LSN(len(segment))%w.page != 0 {
+		return nil, false, fmt.Errorf("read the WAL segment at %s: its header or its size is wrong", start)
+	}
+	record := slices.Clone(f.begun[start]) // as far as it is of interest
+	for page := start; page < end; page += w.page {
+		h, ok := w.head(page)
+		if !ok {
+			return found, changed, nil
+		}
+		var left fsm.LSN
+		if h.flags&flagContinues != 0 {
+			left = fsm.LSN(h.rest)
+		}
+		for at := page + h.size; at < page+w.page; {
+			wanted := len(record) > 0
+			if left == 0 {
+				left, record = fsm.LSN(binary.NativeEndian.Uint32(segment[at-start:])), record[:0]
+				if wanted = left <= tablespaceMost; left < recordHeader {
+					return found, changed, nil
+				}
+			}
+			n, had := min(left, page+w.page-at), len(record)
+			if wanted {
+				record = append(record, segment[at-start:][:n]...)
+			}
+			if had <= kindAt && createsTablespace(record) {
+				kind := at + fsm.LSN(kindAt-had)
+				flip(segment[kind-start:])
+				f.hidden[kind], changed = [8]byte(segment[kind-start:]), true
+			}
+			if left -= n; left == 0 && createsTablespace(record) {
+				t, ok := parseTablespace(record[recordHeader:])
+				if t.At = at; !ok {
+					return nil, changed, fmt.Errorf("read the CREATE TABLESPACE record at %s: its format is not known", at)
+				}
+				found = append(found, t)
+			}
+			at += aligned(n)
+		}
+	}
+	if len(record) < recordHeader || createsTablespace(record) {
+		f.begun[end] = record
+	}
+	return found, changed, nil
+}
+
+// Touches reports whether Hide has changed anything between two positions.
+func (f *TablespaceFilter) Touches(start, end fsm.LSN) bool {
+	for at := range f.hidden {
+		if start <= at && at < end {
+			return true
+		}
+	}
+	return false
+}
+
+// Reveal undoes Hide in a segment, or in the copy of it with which a new timeline begins.
+func (f *TablespaceFilter) Reveal(start fsm.LSN, segment []byte) {
+	for at, kind := range f.hidden {
+		if start <= at && at < start+fsm.LSN(len(segment)) && bytes.HasPrefix(segment[at-start:], kind[:]) {
+			flip(segment[at-start:])
+		}
+	}
+}
+
+func createsTablespace(record []byte) bool {
+	return len(record) >= recordHeader && record[kindAt]&0xF0 == 0 && record[kindAt+1] == rmTablespace
+}
+
+// flip changes the one kind of record into the other. A CRC is linear, and these are the last bytes that it covers: the rest of the record is not
+// needed, and a damaged record stays damaged.
+func flip(kind []byte) {
+	sum := binary.NativeEndian.Uint32(kind[4:]) ^ crc32.Checksum(kind[:4], castagnoli)
+	kind[0] ^= infoNoop
+	kind[1] ^= rmTablespace
+	binary.NativeEndian.PutUint32(kind[4:], sum^crc32.Checksum(kind[:4], castagnoli))
+}
+
+func parseTablespace(b []byte) (t NewTablespace, ok bool) {
+	sizes := map[byte]int{idTopXid: 5, idOrigin: 3, idLongData: 5, idShortData: 2}
+	for data := false; !data; {
+		if len(b) == 0 || sizes[b[0]] == 0 || len(b) < sizes[b[0]]+4 {
+			return t, false
+		}
+		data, b = b[0] >= idLongData, b[sizes[b[0]]:]
+	}
+	path, _, ok := bytes.Cut(b[4:], []byte{0})
+	return NewTablespace{OID: binary.NativeEndian.Uint32(b), Location: string(path)}, ok
+}

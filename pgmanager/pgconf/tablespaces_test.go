@@ -1,0 +1,55 @@
+package pgconf
+
+import (
+	"bytes"
+	"encoding/binary"
+	"slices"
+	"strings"
+	"testing"
+
+	"matriarch/fsm"
+)
+
+// TestTablespaceFilter: wherever the end of a page or of a segment cuts the record, the result is the WAL that has a no-op record in its place.
+func TestTablespaceFilter(t *testing.T) {
+	for path, head := range map[string][]byte{"/srv/ts": {idShortData, 12}, "/" + strings.Repeat("x", 300): {idOrigin, 1, 0, idLongData, 50, 1, 0, 0}} {
+		data := slices.Concat(head, binary.NativeEndian.AppendUint32(nil, 16384), []byte(path), []byte{0})
+		for _, edge := range []int{testPage, testSegment} {
+			for before := 0; before <= 56; before += 8 {
+				write := func(rmid, info byte) *testLog {
+					l := &testLog{from: testSegment}
+					l.record(make([]byte, edge-before-longHeader-(edge/testPage-1)*shortHeader-recordHeader), 10, 0)
+					l.exactly(data, rmid, info)
+					l.exactly(data[:6], rmTablespace, 0x10) // DROP TABLESPACE
+					l.record(nil, 0, 0x40)
+					return l
+				}
+				l := write(rmTablespace, 0)
+				var f TablespaceFilter
+				var all []NewTablespace
+				for at := 0; at < len(l.bytes); at += testSegment {
+					start := l.from + fsm.LSN(at)
+					found, changed, err := f.Hide(start, l.bytes[at:at+testSegment])
+					if err != nil || changed != f.Touches(start, start+testSegment) {
+						t.Fatalf("%d bytes before %d: changed %t: %v", before, edge, changed, err)
+					}
+					all = append(all, found...)
+				}
+				if len(all) != 1 || all[0].OID != 16384 || all[0].Location != path || all[0].At < l.ends[0] || all[0].At >= l.ends[1] {
+					t.Errorf("%d bytes before %d: found %+v", before, edge, all)
+				}
+				if !bytes.Equal(l.bytes, write(0, infoNoop).bytes) {
+					t.Errorf("%d bytes before %d: it is not a no-op record", before, edge)
+				}
+				for range 2 {
+					if f.Reveal(l.from, l.bytes); !bytes.Equal(l.bytes, write(rmTablespace, 0).bytes) {
+						t.Errorf("%d bytes before %d: the WAL is not as it was", before, edge)
+					}
+				}
+			}
+		}
+	}
+	if _, _, err := new(TablespaceFilter).Hide(testSegment, []byte("no WAL")); err == nil {
+		t.Error("a file that is no segment passes")
+	}
+}

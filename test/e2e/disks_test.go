@@ -1,0 +1,110 @@
+package e2e
+
+import (
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"matriarch/test/harness/cluster"
+	"matriarch/test/harness/turn"
+)
+
+// TestDisks: a WAL disk and tablespaces, some created or dropped after the backup, stay in their places through clones, a restore and a failover.
+// No copy writes into the files of another.
+func TestDisks(t *testing.T) {
+	needsPgBackRest(t)
+	turn.Take(t, 1, archives...)
+	t.Parallel()
+	c := cluster.New(t)
+	dir := func(node, part string) string { return postgresFolder(c, "disk-"+node+"-"+part) }
+	p := c.Bootstrap("n1", "--wal-dir", dir("n1", "wal"))
+	c.JoinArbiter("vote")
+	c.WaitHealthy()
+	create := func(name, place string) {
+		p.Exec(cluster.Database, "CREATE TABLESPACE "+name+" LOCATION '"+dir("n1", place)+"'", "CREATE TABLE "+name+" TABLESPACE "+name+" AS SELECT n FROM generate_series(1, 1000) n")
+	}
+	drop := func(name string) { p.Exec(cluster.Database, "DROP TABLE "+name, "DROP TABLESPACE "+name) }
+	lies := func(n *cluster.Node, spaces map[string]string) {
+		t.Helper()
+		if to, err := os.Readlink(filepath.Join(n.DataDir(), "pg_wal")); filepath.Dir(to) != dir(n.Name, "wal") {
+			t.Errorf("%s has its WAL in %q: %v", n.Name, to, err)
+		}
+		for name, place := range spaces {
+			comesTrue(c, n, "starts_with(pg_tablespace_location(oid), $1) FROM pg_tablespace WHERE spcname = $2", dir(n.Name, place)+"/matriarch-", name)
+			comesTrue(c, n, "count(*) > 0 FROM "+name)
+		}
+		if links, err := os.ReadDir(filepath.Join(n.DataDir(), "pg_tblspc")); len(links) != len(spaces) {
+			t.Errorf("%s has the tablespaces %v: %v", n.Name, links, err)
+		}
+	}
+	create("kept", "a")
+	create("early", "b")
+	create("late", "c")
+	succeeds(c, p, "config", "set", "backup=pgbackrest", "replica_sources=backup")
+	waitBackups(c, 1)
+	drop("early")
+	create("accounts", "b") // where the backup has another
+	to := deleteAll(t, p)
+	drop("late")
+	create("after", "c")
+	p.Exec(cluster.Database, "VACUUM FREEZE accounts", "CHECKPOINT")
+	file, err := cluster.Query[string](p, cluster.Database, "SELECT pg_relation_filepath('accounts')")
+	if err != nil {
+		t.Fatal(err)
+	}
+	living, err := os.Stat(filepath.Join(p.DataDir(), file))
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	flags := []string{"--wal-dir", dir("n2", "wal")}
+	for _, place := range []string{"a", "b", "c"} {
+		flags = append(flags, "--tablespace-map", dir("n1", place)+"="+dir("n2", place))
+	}
+	s := joinWith(c, "n2", flags...)
+	waitCloned(c, s, "backup ")
+	lies(s, map[string]string{"kept": "a", "accounts": "b", "after": "c"})
+	if left, err := os.ReadDir(dir("n2", "b")); len(left) != 1 {
+		t.Errorf("the folder of a dropped tablespace is left: %v: %v", left, err)
+	}
+
+	succeeds(c, p, "backup", "create") // of the history that the restore leaves
+	succeeds(c, p, "restore", "--to", to, "--yes")
+	then := map[string]string{"kept": "a", "accounts": "b", "late": "c"}
+	for _, n := range []*cluster.Node{p, s} {
+		comesTrue(c, n, "count(*) = 1000 FROM accounts")
+		lies(n, then)
+	}
+	waitCloned(c, s, "backup ")
+	aside, _ := filepath.Glob(filepath.Join(p.DataDir()+".set-aside-*", file))
+	if len(aside) != 1 {
+		t.Fatalf("set aside: %v", aside)
+	}
+	if now, err := os.Stat(aside[0]); err != nil || !now.ModTime().Equal(living.ModTime()) {
+		t.Errorf("a copy has written into the living tablespace: %v", err)
+	}
+
+	manual, err := os.ReadFile("../../docs/backup.md")
+	_, chapter, _ := strings.Cut(string(manual), "## Where new standbys come from\n")
+	blocks := strings.Split(chapter, "```\n")
+	if len(blocks) < 3 {
+		t.Fatalf("docs/backup.md has no commands for new standbys: %v", err)
+	}
+	for line := range strings.Lines(blocks[1]) {
+		line, _, _ = strings.Cut(line, "#")
+		r := p.Type("yes\n", strings.Fields(line)[1:]...)
+		if r.Code != 0 || strings.Contains(line, "--from-backup") != strings.Contains(r.Out, "was cloned from backup") {
+			t.Fatalf("%s: exit %d %s%s", line, r.Code, r.Out, r.Err)
+		}
+		c.WaitHealthy()
+		lies(s, then)
+	}
+
+	p.PowerOff()
+	c.WaitPrimary(0, p).Exec(cluster.Database, "INSERT INTO accounts VALUES (0)")
+	p.Start()
+	c.WaitHealthy()
+	comesTrue(c, p, "count(*) = 1001 FROM accounts")
+	lies(p, then)
+}

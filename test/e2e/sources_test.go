@@ -1,0 +1,252 @@
+package e2e
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"golang.org/x/sys/unix"
+
+	"matriarch/test/harness/cluster"
+	"matriarch/test/harness/turn"
+)
+
+// succeeds runs a command that has to, and returns all that it prints.
+func succeeds(c *cluster.Cluster, n *cluster.Node, args ...string) string {
+	c.T.Helper()
+	r := n.CLI(args...)
+	if r.Code != 0 {
+		c.T.Fatalf("%v: exit %d %s%s", args, r.Code, r.Out, r.Err)
+	}
+	return r.Out + r.Err
+}
+
+// comesTrue waits for a condition in SQL.
+func comesTrue(c *cluster.Cluster, n *cluster.Node, sql string, args ...any) {
+	c.T.Helper()
+	c.Eventually(n.Name+": "+sql, func() error {
+		yes, err := cluster.Query[bool](n, cluster.Database, "SELECT "+sql, args...)
+		if err == nil && !yes {
+			err = errors.New("false")
+		}
+		return err
+	})
+}
+
+// postgresFolder makes a folder that belongs to PostgreSQL's account.
+func postgresFolder(c *cluster.Cluster, name string) string {
+	c.T.Helper()
+	dir := filepath.Join(c.Dir, name)
+	err := os.MkdirAll(dir, 0o700)
+	if err == nil && os.Getuid() == 0 {
+		uid, gid := cluster.IDs(c.T, "postgres")
+		err = os.Chown(dir, int(uid), int(gid))
+	}
+	if err != nil {
+		c.T.Fatal(err)
+	}
+	return dir
+}
+
+// waitCloned waits until the cluster is healthy with a clone whose source begins with from.
+func waitCloned(c *cluster.Cluster, n *cluster.Node, from string) {
+	c.T.Helper()
+	c.Eventually(n.Name+" is cloned", func() error {
+		st, err := n.Status()
+		if err != nil || st.Self == nil || st.Self.Cloned == nil || st.Self.Report.State != "streaming" {
+			return errors.Join(err, errors.New("not yet"))
+		}
+		if !strings.HasPrefix(st.Self.Cloned.From, from) {
+			c.T.Fatalf("%s was not cloned from %s: %+v", n.Name, from, st.Self.Cloned)
+		}
+		return nil
+	})
+	c.WaitHealthy()
+}
+
+// outrun has the primary remove all WAL that it has now.
+func outrun(c *cluster.Cluster, p *cluster.Node) {
+	c.T.Helper()
+	name, err := cluster.Query[string](p, "postgres", "SELECT pg_walfile_name(pg_current_wal_insert_lsn())")
+	if err != nil {
+		c.T.Fatal(err)
+	}
+	c.Eventually("the primary has removed "+name, func() error {
+		fill(p, 1)
+		p.Exec("postgres", "CHECKPOINT")
+		if _, err := os.Stat(filepath.Join(p.DataDir(), "pg_wal", name)); err == nil {
+			return errors.New("it is there")
+		}
+		return nil
+	})
+}
+
+// steered is folder.sh with a way to hold or fail each verb.
+type steered struct {
+	c   *cluster.Cluster
+	dir string
+}
+
+func newSteered(c *cluster.Cluster) steered {
+	s := steered{c, postgresFolder(c, "repository")}
+	script, err := os.ReadFile("../../deploy/backup/folder.sh")
+	head := "#!/bin/bash\nBACKUP_FOLDER=" + s.dir + `
+hold() { touch "$BACKUP_FOLDER/held"; while [ -e "$BACKUP_FOLDER/$1" ]; do sleep 0.1; done; }
+eval "$(cat "$BACKUP_FOLDER/$1" 2>/dev/null)"
+`
+	if err := errors.Join(err, os.WriteFile(s.dir+".sh", append([]byte(head), script...), 0o755)); err != nil {
+		c.T.Fatal(err)
+	}
+	succeeds(c, c.Nodes[0], "config", "set", "backup="+s.dir+".sh")
+	waitBackups(c, 1)
+	return s
+}
+
+// before has a verb begin with a command of the shell.
+func (s steered) before(verb, command string) (undo func()) {
+	path := filepath.Join(s.dir, verb)
+	if err := errors.Join(os.RemoveAll(filepath.Join(s.dir, "held")), os.WriteFile(path, []byte(command), 0o644)); err != nil {
+		s.c.T.Fatal(err)
+	}
+	return func() { _ = os.Remove(path) }
+}
+
+// holdClone begins a clone from a backup, which stands still at a verb.
+func (s steered) holdClone(n *cluster.Node, verb string, flags ...string) (release func()) {
+	release = s.before(verb, "hold "+verb)
+	succeeds(s.c, n, append([]string{"reinit", n.Name, "--from-backup", "--yes"}, flags...)...)
+	s.c.Eventually("the clone has come to "+verb, func() error { return os.Remove(filepath.Join(s.dir, "held")) })
+	return release
+}
+
+// TestStandbyFromBackup: the backup is of an older timeline, the primary no longer has the WAL since, the old data is deleted first, and the host dies
+// in the middle. The standby streams all the same, without a second clone, and can take over.
+func TestStandbyFromBackup(t *testing.T) {
+	turn.Take(t, 1, archives...)
+	c, nodes := three(t)
+	repo := newSteered(c)
+	w := c.Write(0)
+	s := c.WaitPrimary(0)
+	succeeds(c, s, "config", "set", "-p", "wal_keep_size=0")
+	switchOver(c, s, "--group", "0")
+	p := c.WaitPrimary(0, s)
+	c.WaitHealthy()
+	p.Exec("postgres", "ALTER SYSTEM SET geqo_effort = 7")
+
+	release := repo.holdClone(s, "get", "--one-copy")
+	if _, err := os.Stat(s.DataDir()); err == nil {
+		t.Error("the old data is there beside the new")
+	}
+	s.PowerOff()
+	release()
+	release = repo.before("get", "hold get")
+	s.Start()
+	c.Eventually("the clone has begun anew", func() error { return os.Remove(filepath.Join(repo.dir, "held")) })
+	outrun(c, p) // the node's slot does not keep it
+	release()
+	waitCloned(c, s, "backup ")
+	if left, _ := filepath.Glob(s.DataDir() + ".*"); len(left) > 0 {
+		t.Errorf("beside the data directory: %v", left)
+	}
+	comesTrue(c, s, "current_setting('geqo_effort') = '7'")
+
+	switchOver(c, p, "--group", "0", "--candidate", s.Name)
+	c.WaitPrimary(0, others(nodes, s)...)
+	w.Check()
+	succeeds(c, s, "backup", "create")
+	succeeds(c, s, "backup", "verify")
+}
+
+// TestBackupFailsAClone: a member takes the place of a backup that fails, and the old data counts in an election until the new is complete.
+func TestBackupFailsAClone(t *testing.T) {
+	turn.Long(t)
+	c, nodes := three(t)
+	repo := newSteered(c)
+	w := c.Write(0)
+	p := c.WaitPrimary(0)
+	s := others(nodes, p)[0]
+	fill(p, 1)
+	lost, err := cluster.Query[string](p, "postgres", "SELECT pg_walfile_name(pg_current_wal_insert_lsn())")
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, tc := range []struct{ verb, command, says string }{
+		{"restore", "echo damaged >&2; exit 1", "damaged"},
+		{"get", "[ $2 != " + lost + " ] || exit 44", "before configured recovery target"},
+		{"get", "echo unreachable >&2; exit 1", "unreachable"},
+		{"restore", "echo 'echo disk full >&2; exit 1' >$BACKUP_FOLDER/push", "disk full"},
+	} {
+		undo := repo.before(tc.verb, tc.command)
+		if out := succeeds(c, p, "reinit", s.Name, "--from-backup", "--wait", "--yes"); !strings.Contains(out, "was cloned from "+p.Name) || !strings.Contains(out, tc.says) {
+			t.Errorf("%+v: %s", tc, out)
+		}
+		undo()
+		c.WaitHealthy()
+	}
+	repo.before("push", "")
+	fill(p, 1)
+	succeeds(c, p, "backup", "create")
+
+	defer repo.holdClone(s, "restore")()
+	p.PowerOff()
+	c.WaitPrimary(0, p)
+	p.Start()
+	c.WaitHealthy()
+	w.Check()
+}
+
+// TestDiskForOneCopy: a standby that has fallen too far behind keeps its data on a disk that is too small for two, until the setting lets it go.
+func TestDiskForOneCopy(t *testing.T) {
+	turn.Long(t)
+	t.Parallel()
+	c := cluster.New(t)
+	disk := postgresFolder(c, "small")
+	if err := unix.Mount("none", disk, "tmpfs", 0, "size=1g"); err != nil {
+		t.Skipf("needs the right to mount: %v", err)
+	}
+	t.Cleanup(func() { _ = unix.Unmount(disk, unix.MNT_DETACH) })
+	p := c.Bootstrap("n1")
+	c.JoinArbiter("vote")
+	c.WaitHealthy()
+	ts := postgresFolder(c, "ts")
+	p.Exec(cluster.Database, "CREATE TABLESPACE ts LOCATION '"+ts+"'", "CREATE TABLE large TABLESPACE ts AS SELECT n, repeat('x', 1000) FROM generate_series(1, 10000) n")
+	s := joinWith(c, "n2", "--tablespace-map", ts+"="+disk)
+	waitCloned(c, s, p.Name)
+	if err := unix.Mount("none", disk, "tmpfs", unix.MS_REMOUNT, "size=16m"); err != nil {
+		t.Fatal(err)
+	}
+	if r := p.CLI("reinit", s.Name, "--yes"); r.Code == 0 || !strings.Contains(r.Err, "--one-copy") {
+		t.Errorf("a second copy: exit %d %s%s", r.Code, r.Out, r.Err)
+	}
+	succeeds(c, p, "reinit", s.Name, "--one-copy", "--wait", "--yes")
+
+	succeeds(c, p, "config", "set", "-p", "max_slot_wal_keep_size=16MB", "-p", "wal_keep_size=0")
+	s.PowerOff()
+	outrun(c, p)
+	s.Start()
+	c.Eventually("the standby lacks room", func() error {
+		if st, err := s.Status(); err != nil || st.Self == nil || !strings.Contains(st.Self.Failed, "not enough room") {
+			return errors.Join(err, fmt.Errorf("%+v", st.Self))
+		}
+		return nil
+	})
+	succeeds(c, p, "config", "set", "replica_one_copy=true")
+	waitCloned(c, s, p.Name)
+	comesTrue(c, s, "count(*) = 10000 FROM large")
+}
+
+func joinWith(c *cluster.Cluster, name string, flags ...string) *cluster.Node {
+	c.T.Helper()
+	n := c.Lay(name, 0)
+	c.Eventually("the cluster takes "+name, func() error {
+		if r := n.JoinOnly(c.Token, c.Nodes[0].Peer(), flags...); r.Code != 0 {
+			return errors.New(r.Err)
+		}
+		return nil
+	})
+	n.Start()
+	return n
+}
