@@ -60,6 +60,12 @@ func (m *Manager) fromBackup(ctx context.Context, primary Upstream, b CloneBacku
 	return nil
 }
 
+// CloneReplays reports whether a clone from a backup is replaying archived WAL. There may be no data directory meanwhile.
+func (m *Manager) CloneReplays() bool {
+	u := m.replaying.Load()
+	return u != nil && strings.HasSuffix(u.layout.dir, cloneDir)
+}
+
 // markClone has the primary write a checkpoint and then p's restore point, and end the segment.
 func (m *Manager) markClone(ctx context.Context, primary Upstream, p Past) (checkpoint, end fsm.LSN, err error) {
 	c, err := m.connect(ctx, primary)
@@ -91,7 +97,8 @@ func (m *Manager) replayClone(ctx context.Context, dir string, p Past, checkpoin
 	if err != nil {
 		return err
 	}
-	args := append(m.pastArgs(dir, hba, c, p), "-c", "recovery_target_action=shutdown", "-c", "restore_command="+m.cfg.LogClient+" clone %f %p")
+	args := append(m.pastArgs(dir, hba, c, p), "-c", "log_min_messages=fatal", "-c", "log_line_prefix=", // the error is shown to people
+		"-c", "recovery_target_action=shutdown", "-c", "restore_command="+m.cfg.LogClient+" clone %f %p")
 	if _, err := m.run(ctx, tool{name: "postgres", args: args}); err != nil {
 		return err
 	}

@@ -27,6 +27,9 @@ type layout struct {
 	deletes bool              // the old directory goes first
 }
 
+// cloneDir lies beside the data directory.
+const cloneDir = ".clone"
+
 // move is a tablespace of the source's, and its folder here.
 type move struct{ from, to string }
 
@@ -57,7 +60,7 @@ func (m *Manager) plan(src source) (layout, error) {
 	for _, o := range old {
 		at[filepath.Base(o.link)] = chosen(o.dir)
 	}
-	l := layout{place: p, dir: p.dir + ".clone", stamp: stamp(time.Now()), places: at, mapped: m.cfg.TablespaceMap}
+	l := layout{place: p, dir: p.dir + cloneDir, stamp: stamp(time.Now()), places: at, mapped: m.cfg.TablespaceMap}
 	l.needs = []need{{filepath.Dir(p.dir), src.size}}
 	log := filepath.Dir(p.dir)
 	if dir := cmp.Or(m.cfg.WALDir, at[walDir]); dir != "" {

@@ -318,8 +318,12 @@ func (m *Manager) PutRestored(restore string) error {
 	return nil
 }
 
-// DropPast removes the copy of a restore that was given up.
+// DropPast removes the copy of a restore that was given up. During a clone it does nothing.
 func (m *Manager) DropPast() error {
+	if !m.copying.TryLock() { // Local.Scrap is the clone's until it ends
+		return nil
+	}
+	defer m.copying.Unlock()
 	l, err := m.Local()
 	if err != nil || l.Past == "" {
 		return err

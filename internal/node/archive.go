@@ -47,7 +47,7 @@ func (k *keeper) Tool(s *fsm.State) (backup.Tool, error) {
 	}
 	name := s.RepositoryName(s.Nodes[k.self].Group)
 	dir := k.cfg.DataDir
-	if r := s.Groups[s.Nodes[k.self].Group].Restore; r != nil && r.Down && r.Node == k.self { // tools read pg_control, which may be lost
+	if r := s.Groups[s.Nodes[k.self].Group].Restore; r != nil && r.Down && r.Node == k.self || k.pg.CloneReplays() { // tools read pg_control, which may be lost
 		var err error
 		if dir, err = k.pg.InPast("."); err != nil {
 			return nil, err

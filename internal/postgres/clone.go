@@ -30,6 +30,7 @@ func (s Sources) group() fsm.Group {
 
 // clones is what Postgres keeps for them. One runs at a time.
 type clones struct {
+	copied    atomic.Pointer[[2]int64] // of the clone under way, and of how many bytes
 	sources   Sources
 	badBackup string // the label of the last one that failed
 	cloned    atomic.Pointer[agent.Cloned]

@@ -27,10 +27,9 @@ type Postgres struct {
 	log      *slog.Logger
 
 	mu      sync.Mutex
-	applied decide.Conf              // what Configure wrote last
-	loaded  bool                     // and the server was seen to go by it
-	armed   *arming                  // the checkpoint after which commits wait; nil: none since they last did not
-	copied  atomic.Pointer[[2]int64] // of the clone under way, and of how many bytes
+	applied decide.Conf // what Configure wrote last
+	loaded  bool        // and the server was seen to go by it
+	armed   *arming     // the checkpoint after which commits wait; nil: none since they last did not
 	gap     gap
 	slots   slotBox
 	trouble atomic.Pointer[string] // with the way into the server, as Tend found it

@@ -85,21 +85,12 @@ func TestDisks(t *testing.T) {
 		t.Errorf("a copy has written into the living tablespace: %v", err)
 	}
 
-	manual, err := os.ReadFile("../../docs/backup.md")
-	_, chapter, _ := strings.Cut(string(manual), "## Where new standbys come from\n")
-	blocks := strings.Split(chapter, "```\n")
-	if len(blocks) < 3 {
-		t.Fatalf("docs/backup.md has no commands for new standbys: %v", err)
+	out := manual(t, "Where new standbys come from").run(p, "--wait", "--wait --yes")
+	if !strings.Contains(out, "was cloned from n1") || !strings.Contains(out, "was cloned from backup") {
+		t.Errorf("the manual's clones: %s", out)
 	}
-	for line := range strings.Lines(blocks[1]) {
-		line, _, _ = strings.Cut(line, "#")
-		r := p.Type("yes\n", strings.Fields(line)[1:]...)
-		if r.Code != 0 || strings.Contains(line, "--from-backup") != strings.Contains(r.Out, "was cloned from backup") {
-			t.Fatalf("%s: exit %d %s%s", line, r.Code, r.Out, r.Err)
-		}
-		c.WaitHealthy()
-		lies(s, then)
-	}
+	c.WaitHealthy()
+	lies(s, then)
 
 	p.PowerOff()
 	c.WaitPrimary(0, p).Exec(cluster.Database, "INSERT INTO accounts VALUES (0)")

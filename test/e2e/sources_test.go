@@ -131,7 +131,7 @@ func TestStandbyFromBackup(t *testing.T) {
 	w := c.Write(0)
 	s := c.WaitPrimary(0)
 	succeeds(c, s, "config", "set", "-p", "wal_keep_size=0")
-	switchOver(c, s, "--group", "0")
+	switchOver(c, s, "--yes")
 	p := c.WaitPrimary(0, s)
 	c.WaitHealthy()
 	p.Exec("postgres", "ALTER SYSTEM SET geqo_effort = 7")
@@ -153,7 +153,7 @@ func TestStandbyFromBackup(t *testing.T) {
 	}
 	comesTrue(c, s, "current_setting('geqo_effort') = '7'")
 
-	switchOver(c, p, "--group", "0", "--candidate", s.Name)
+	switchOver(c, p, "--yes", "--candidate", s.Name)
 	c.WaitPrimary(0, others(nodes, s)...)
 	w.Check()
 	succeeds(c, s, "backup", "create")
