@@ -41,6 +41,7 @@ func TestSampleIsTheDefault(t *testing.T) {
 	}
 	want := Default().Complete()
 	want.Peers, want.PostgreSQL.HBA, want.PostgreSQL.Parameters = []string{}, []string{}, map[string]string{}
+	want.PostgreSQL.TablespaceMap = map[string]string{}
 	want.API.Allow, want.API.Names, want.Certificates.Names = []string{}, []string{}, []string{}
 	want.Hooks.PrePromote, want.Hooks.FenceCommand, want.Hooks.OnRoleChange, want.Hooks.BeforeStop = []string{}, []string{}, []string{}, []string{}
 	want.Hooks.Patroni = Callbacks{[]string{}, []string{}, []string{}, []string{}, []string{}}

@@ -65,6 +65,10 @@ postgresql:
   bin_dir: ""
   # PostgreSQL's data directory. Nothing of Matriarch's is kept inside.
   data_dir: /var/lib/matriarch/pgdata
+  # Directory on a disk for WAL, owned by PostgreSQL's user. Each new data directory (initdb, clone, restore) gets its pg_wal in there. Empty: where the old one has it.
+  wal_dir: ""
+  # Locations of tablespaces, each with the directory where clones and restores put it on this host instead.
+  tablespace_map: {}
   # Address and port of PostgreSQL.
   listen: 0.0.0.0:5432
   # Address and port under which clients, standbys and Citus reach PostgreSQL.

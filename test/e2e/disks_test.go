@@ -19,6 +19,7 @@ func TestDisks(t *testing.T) {
 	c := cluster.New(t)
 	dir := func(node, part string) string { return postgresFolder(c, "disk-"+node+"-"+part) }
 	p := c.Bootstrap("n1", "--wal-dir", dir("n1", "wal"))
+	c.WaitPrimary(0)
 	c.JoinArbiter("vote")
 	c.WaitHealthy()
 	create := func(name, place string) {

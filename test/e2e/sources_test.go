@@ -209,6 +209,7 @@ func TestDiskForOneCopy(t *testing.T) {
 	}
 	t.Cleanup(func() { _ = unix.Unmount(disk, unix.MNT_DETACH) })
 	p := c.Bootstrap("n1")
+	c.WaitPrimary(0)
 	c.JoinArbiter("vote")
 	c.WaitHealthy()
 	ts := postgresFolder(c, "ts")
