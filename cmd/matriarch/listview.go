@@ -67,7 +67,7 @@ func renderMemberGrid(w tty.Stream, f view.Cluster, columns []string) {
 // renderUnderWay prints the operations of all groups, and the progress of all members.
 func renderUnderWay(w tty.Stream, f view.Cluster) {
 	for _, g := range f.Groups {
-		for _, text := range operationsOf(f, g) {
+		for _, text := range append(archiveOf(f, g), operationsOf(f, g)...) {
 			w.Item(tty.Plain, fmt.Sprintf("Group %d: ", g.ID), text)
 		}
 	}
@@ -76,6 +76,27 @@ func renderUnderWay(w tty.Stream, f view.Cluster) {
 			w.Item(tty.Plain, m.Name+": ", m.Progress.Line(w.Width-len(m.Name)-2))
 		}
 	}
+}
+
+// archiveOf says how far a group's archive is behind, and what can be restored.
+func archiveOf(f view.Cluster, g view.Group) (lines []string) {
+	a := g.Archive
+	switch {
+	case a == nil:
+		return nil
+	case a.Until.IsZero():
+		lines = append(lines, "no WAL is archived yet")
+	case a.Behind == nil:
+		lines = append(lines, fmt.Sprintf("the newest archived WAL is %s old", ago(f.At, a.Until)))
+	default:
+		lines = append(lines, fmt.Sprintf("the archive is %s behind, its newest WAL is %s old", sizeText(*a.Behind), ago(f.At, a.Until)))
+	}
+	if !a.From.IsZero() {
+		lines = append(lines, fmt.Sprintf("recoverable from %s to %s", stamp(a.From), stamp(a.To)))
+	} else if a.Backups {
+		lines = append(lines, "not recoverable to the present; 'matriarch backup list' says why")
+	}
+	return lines
 }
 
 func memberTable(f view.Cluster, columns tty.Columns[view.Member], width int) tty.Table {

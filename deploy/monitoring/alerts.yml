@@ -83,7 +83,7 @@ groups:
           runbook: matriarch runbook node-does-not-stream
           page: *group_page
       - alert: MatriarchNotStreaming
-        expr: patroni_replica == 1 and on (scope, name) patroni_postgres_streaming == 0
+        expr: patroni_replica == 1 and on (scope, name) patroni_postgres_streaming == 0 unless on (scope, name) patroni_postgres_in_archive_recovery == 1
         for: 2m
         labels: { severity: page, code: not-streaming, grade: risk }
         annotations:
@@ -180,13 +180,32 @@ groups:
           next: "repair the archive before pg_wal fills the disk"
           runbook: matriarch runbook archive-behind
           page: *node_page
+      - alert: MatriarchArchiveGap
+        expr: matriarch_group_archive_missing_segments > 0
+        labels: { severity: page, code: archive-gap, grade: risk }
+        annotations:
+          summary: "WAL of group {{ $labels.group }} of {{ $labels.scope }} is missing from the archive"
+          description: "No restore gets past the gap. matriarch backup list names the segments."
+          next: "put the WAL back, or: matriarch backup create --group {{ $labels.group }} --full"
+          runbook: matriarch runbook no-backup
+          page: *group_page
       - alert: MatriarchNoBackup
-        expr: matriarch_group_backup_age_seconds > 36 * 3600
+        expr: matriarch_group_backup_age_seconds == +Inf
+        for: 1h
+        labels: { severity: ticket, code: no-backup, grade: note }
+        annotations:
+          summary: "Group {{ $labels.group }} of {{ $labels.scope }} has no usable backup"
+          description: "There has never been one, or WAL is missing since the last. See matriarch backup list."
+          next: "matriarch backup create --group {{ $labels.group }}"
+          runbook: matriarch runbook no-backup
+          page: *group_page
+      - alert: MatriarchBackupTooOld
+        expr: matriarch_group_backup_age_seconds > 36 * 3600 < +Inf
         for: 1h
         labels: { severity: ticket, code: no-backup, grade: note }
         annotations:
           summary: "Group {{ $labels.group }} of {{ $labels.scope }} has no backup of the last 36 hours"
-          description: "A restore would take long, or there is nothing to restore. See matriarch backup list."
+          description: "A restore would take long. See matriarch backup list."
           next: "matriarch backup create --group {{ $labels.group }}"
           runbook: matriarch runbook no-backup
           page: *group_page

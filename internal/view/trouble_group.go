@@ -16,6 +16,7 @@ func (f *finder) group(g Group) {
 	}
 	f.policy(g, raw)
 	f.failovers(g)
+	f.archive(raw)
 	f.backups(raw)
 	f.settings(raw)
 }

@@ -1,0 +1,32 @@
+package view
+
+import (
+	"time"
+
+	"matriarch/fsm"
+)
+
+// Archive is the state of a group's WAL archive.
+type Archive struct {
+	Behind  *int64    `json:"behind,omitempty"` // bytes of the primary's WAL that it lacks; nil: unknown
+	Until   time.Time `json:"until,omitzero"`   // when its newest WAL was written
+	Backups bool      `json:"backups"`          // Matriarch makes them, and so knows what is recoverable
+	From    time.Time `json:"recoverable_from,omitzero"`
+	To      time.Time `json:"recoverable_to,omitzero"`
+}
+
+// newArchive is nil for a group whose WAL is not archived.
+func newArchive(s *fsm.State, g fsm.Group) *Archive {
+	a := Archive{Until: g.Archived.To, Backups: s.Cluster.Settings.Backups.Tool != ""}
+	primary := s.Nodes[g.Lease.Holder].Report
+	if !a.Backups && primary.Archived.Timeline == 0 && primary.Archiving == "" {
+		return nil
+	}
+	if primary.Replay != 0 {
+		a.Behind = lag(primary.Replay, g.Archived.LSN)
+	}
+	if a.From, a.To = g.Recoverable(); a.To.Before(a.From) {
+		a.To = a.From
+	}
+	return &a
+}
