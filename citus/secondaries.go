@@ -40,7 +40,7 @@ func standbys(s *fsm.State, g fsm.Group, primary fsm.Node) ([]Secondary, error) 
 	var lagging []int
 	serving := false
 	for _, n := range s.Members(g.ID) {
-		if n.ID == primary.ID || n.Tags.NoLoadBalance {
+		if n.ID == primary.ID || n.Tags.NoLoadBalance || n.Report.Delay != "" {
 			continue
 		}
 		addr, err := ParseAddr(n.Postgres)

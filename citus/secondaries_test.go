@@ -40,6 +40,7 @@ func TestWantStandbys(t *testing.T) {
 		{"a position that does not move is lag", []fsm.Node{streaming("a", 100*mb, 0), streaming("b", 50*mb, -time.Minute)}, []Secondary{standby("a", Serving), standby("b", Away)}},
 		{"following an older epoch", []fsm.Node{with(streaming("a", 100*mb, 0), func(n *fsm.Node) { n.Report.Epoch = fsm.Epoch{Inc: 1, N: 1} })}, []Secondary{standby("a", Away)}},
 		{"not streaming", []fsm.Node{with(streaming("a", 100*mb, 0), func(n *fsm.Node) { n.Report.State = "running" })}, []Secondary{standby("a", Away)}},
+		{"delayed", []fsm.Node{with(streaming("a", 100*mb, 0), func(n *fsm.Node) { n.Report.Delay = "1h" })}, []Secondary{}},
 		{"not to be read from", []fsm.Node{with(streaming("a", 100*mb, 0), func(n *fsm.Node) { n.Tags.NoLoadBalance = true })}, []Secondary{}},
 		{"node cluster", []fsm.Node{tagged}, []Secondary{{Addr: addr("a"), NodeCluster: "reader"}}},
 	}

@@ -139,6 +139,9 @@ type Tags struct {
 	FailoverPriority int               `json:"failover_priority,omitempty"`
 	SyncPriority     int               `json:"sync_priority,omitempty"` // in mode on: the greatest confirm commits
 	User             map[string]string `json:"user,omitempty"`
+
+	ReplicateFrom string `json:"replicatefrom,omitempty" since:"2"` // name of the member that it streams from
+	NoStream      bool   `json:"nostream,omitempty" since:"2"`      // it gets WAL from the archive only
 }
 
 // Report is what a node last said of its PostgreSQL. It informs people and hints; no election rests on it.
@@ -177,6 +180,10 @@ type Report struct {
 	Parameters   uint64 `json:"parameters,omitempty" since:"2"`    // the revision of the operators' parameters that its PostgreSQL has read
 	Free         bool   `json:"free,omitempty" since:"2"`          // its PostgreSQL is left alone, for maintenance
 	AsideFull    bool   `json:"aside_full,omitempty" since:"2"`    // it keeps as many data directories aside as it may
+
+	Via      NodeID `json:"via,omitempty" since:"2"`      // the standby that it streams from; empty: the primary
+	Cascades bool   `json:"cascades,omitempty" since:"2"` // it streams from a standby, or will once it has left the synchronous set
+	Fallback string `json:"fallback,omitempty" since:"2"` // why it does not use the standby that replicatefrom names
 
 	Archived  Archived `json:"archived,omitzero" since:"2"`   // of a primary: what the archive has
 	Archiving string   `json:"archiving,omitempty" since:"2"` // why the archive does not take its log, with the remedy

@@ -29,6 +29,7 @@ type Conf struct {
 	Given      Given             // what operators have set
 	Archive    string            // the cluster's backup tool, which takes the log; empty: it has none
 	Fetch      bool              // a standby gets log from there that its upstream has no more
+	NoStream   bool              // it gets all WAL from there
 }
 
 // Apply writes the managed settings and the hba file, each by rename, and reports whether one changed. It does not tell

@@ -61,6 +61,7 @@ type Upstream struct {
 	Lineage  map[fsm.Timeline]fsm.Epoch
 	SystemID string // expected of it; empty means Config.SystemID; used by Clone and Rewind only
 	Security pgconf.Security
+	Relay    bool // it is a standby
 }
 
 // Manager works on one PostgreSQL. Its methods may be called from several goroutines, but only one of InitDB, Clone and Rewind
@@ -242,6 +243,7 @@ func (c Config) settings(w Conf) pgconf.Settings {
 	maps.Copy(s.Parameters, w.Parameters)
 	delete(s.Parameters, identSetting) // names the user's file, which ours has a copy of
 	s.Archive, s.Fetch = c.hand(s.Parameters, w)
+	s.NoStream = w.NoStream
 	if u := w.Upstream; u != nil {
 		s.PrimaryConninfo, s.PrimarySlotName = c.conninfo(*u), u.Slot
 	}
@@ -290,6 +292,9 @@ func (c Config) conninfo(u Upstream) string {
 	}
 	if !c.certificates(u.Security) || u.Security.PasswordLinks() {
 		ci["passfile"] = u.PassFile
+	}
+	if u.Relay { // the epoch in the slot's name protects this link
+		ci["target_session_attrs"] = "standby"
 	}
 	if u.Database != "" {
 		ci["dbname"] = u.Database

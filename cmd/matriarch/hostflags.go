@@ -85,12 +85,16 @@ func applyTags(cfg *config.Config, tags []string) error {
 		if !ok || k == "" {
 			return fmt.Errorf("tag %q: want KEY=VALUE", kv)
 		}
-		flags := map[string]*bool{"nofailover": &t.NoFailover, "nosync": &t.NoSync, "noloadbalance": &t.NoLoadBalance, "clonefrom": &t.CloneFrom}
+		flags := map[string]*bool{"nofailover": &t.NoFailover, "nosync": &t.NoSync, "noloadbalance": &t.NoLoadBalance, "clonefrom": &t.CloneFrom, "nostream": &t.NoStream}
 		if f, ok := flags[k]; ok {
 			if v != "true" && v != "false" {
 				return fmt.Errorf("tag %s: want true or false, not %q", k, v)
 			}
 			*f = v == "true"
+			continue
+		}
+		if k == "replicatefrom" {
+			t.ReplicateFrom = v
 			continue
 		}
 		numbers := map[string]*int{"failover_priority": &t.FailoverPriority, "sync_priority": &t.SyncPriority}

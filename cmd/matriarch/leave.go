@@ -91,7 +91,7 @@ func (p *program) takeOut(c *cli.Context, cl cluster, name string) error {
 	case g.Lease.Holder == n.ID:
 		return fmt.Errorf("%s refused: %s is the primary of group %d: first 'matriarch switchover --group %d'", c.Command.Name, n.Name, n.Group, n.Group)
 	}
-	if g.Maintenance != nil && inSync(g, n.ID) {
+	if g.Maintenance != nil && g.Sync.Has(n.ID) {
 		return fmt.Errorf("%s refused: commits of group %d may wait for %s, which cannot be changed under maintenance: first 'matriarch maintenance end --group %d'", c.Command.Name, n.Group, n.Name, n.Group)
 	}
 	question := fmt.Sprintf("%s (group %d, %s) leaves cluster %s for good.", n.Name, n.Group, n.Peer, st.State.Cluster.ID)
@@ -163,15 +163,10 @@ func confirmersWithout(s *fsm.State, g fsm.Group, leaver fsm.NodeID) (n int) {
 	return n
 }
 
-// inSync reports whether commits of the group may wait for a member.
-func inSync(g fsm.Group, id fsm.NodeID) bool {
-	return slices.ContainsFunc(g.Sync.Pairs, func(p fsm.Pair) bool { return p.Has(id) })
-}
-
 // drain has the primary let go of a standby, by the tag nosync. undrain puts the tag back as it was.
 func (p *program) drain(c *cli.Context, cl cluster, n fsm.Node) (undrain func() error, err error) {
 	undrain = func() error { return nil }
-	inSet := func(s *fsm.State) bool { return inSync(s.Groups[n.Group], n.ID) }
+	inSet := func(s *fsm.State) bool { return s.Groups[n.Group].Sync.Has(n.ID) }
 	st, err := cl.Cluster(c.Context)
 	if err != nil || !inSet(st.State) || !st.State.Groups[n.Group].Held() {
 		return undrain, err // without a primary no member can be let go: the removal will be refused with the reason

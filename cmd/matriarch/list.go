@@ -189,6 +189,9 @@ func ago(now, then time.Time) string { return max(now.Sub(then), 0).Round(time.S
 
 func stateText(m view.Member) string {
 	text := m.State
+	if m.Upstream != "" {
+		text += " from " + m.Upstream
+	}
 	if m.Delay != "" {
 		text += ", delayed by " + m.Delay
 	}

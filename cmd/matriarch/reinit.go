@@ -103,7 +103,7 @@ func (p *program) followClone(ctx context.Context, cl cluster, n fsm.Node, befor
 			shown = text
 			say(p.err, n.Name, text)
 		}
-		if self.Report.State != "streaming" || same {
+		if !self.Report.Follows() || same {
 			return false, nil
 		}
 		if b := before.Self; b != nil && b.Postmaster != 0 && !slices.ContainsFunc(self.SetAside, func(path string) bool { return !slices.Contains(b.SetAside, path) }) {

@@ -289,7 +289,7 @@ func (p *program) awaitStream(c *cli.Context, cl cluster, n fsm.Node) error {
 	defer cancel()
 	err := admin.Poll(ctx, admin.Often, func() (bool, error) {
 		st, err := cl.StatusOf(ctx, n)
-		return err == nil && st.Self != nil && st.Self.Report.State == "streaming", nil
+		return err == nil && st.Self != nil && st.Self.Report.Follows(), nil
 	})
 	if err != nil {
 		return fmt.Errorf("restart %s: it does not stream from the restarted primary: %w: see 'matriarch explain %s'", n.Name, err, n.Name)

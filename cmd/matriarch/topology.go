@@ -3,6 +3,7 @@ package main
 import (
 	"fmt"
 	"io"
+	"slices"
 	"strings"
 
 	"github.com/urfave/cli/v2"
@@ -50,19 +51,41 @@ func renderTopology(w io.Writer, f view.Cluster) {
 			fmt.Fprintf(w, "%s`-- %s\n", indent, memberText(members[0]))
 			members, indent = members[1:], indent+"    "
 		}
-		for j, m := range members {
-			branch = "+-- "
-			if j == len(members)-1 {
-				branch = "`-- "
-			}
-			fmt.Fprintf(w, "%s%s%s\n", indent, branch, memberText(m))
-		}
+		renderStandbys(w, indent, members, "")
 	}
 	for _, m := range f.Members {
 		if m.Role == view.RoleArbiter {
 			fmt.Fprintf(w, "%s  arbiter, %s\n", m.Name, stateText(m))
 		}
 	}
+}
+
+// renderStandbys prints the standbys that stream from upstream, each with those below it; empty: from the primary.
+func renderStandbys(w io.Writer, indent string, all []view.Member, upstream string) {
+	below := slices.DeleteFunc(slices.Clone(all), func(m view.Member) bool { return parent(all, m) != upstream })
+	for i, m := range below {
+		branch, trunk := "+-- ", "|   "
+		if i == len(below)-1 {
+			branch, trunk = "`-- ", "    "
+		}
+		fmt.Fprintf(w, "%s%s%s\n", indent, branch, memberText(m))
+		renderStandbys(w, indent+trunk, all, m.Name)
+	}
+}
+
+// parent is the standby under which m is shown. Reports are of different moments: where they do not lead to the primary, it has none.
+func parent(all []view.Member, m view.Member) string {
+	next := m.Upstream
+	for range all {
+		i := slices.IndexFunc(all, func(x view.Member) bool { return x.Name == next })
+		if i < 0 {
+			break
+		}
+		if next = all[i].Upstream; next == "" {
+			return m.Upstream
+		}
+	}
+	return ""
 }
 
 func groupText(g view.Group) string {

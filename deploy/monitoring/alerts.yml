@@ -74,7 +74,7 @@ groups:
           description: "Commits wait for fewer standbys than they should: the loss of the primary's disk may lose them."
           runbook: docs/runbooks/node-does-not-stream.md
       - alert: MatriarchNotStreaming
-        expr: patroni_replica == 1 and on (scope, name) patroni_postgres_streaming == 0
+        expr: patroni_replica == 1 and on (scope, name) patroni_postgres_streaming == 0 unless on (scope, name) patroni_postgres_in_archive_recovery == 1
         for: 2m
         labels:
           severity: ticket

@@ -51,6 +51,9 @@ tests:
     input_series:
       - { series: 'patroni_replica{scope="c",name="n3"}', values: '1x100' }
       - { series: 'patroni_postgres_streaming{scope="c",name="n3"}', values: '0x100' }
+      - { series: 'patroni_replica{scope="c",name="n4"}', values: '1x100' }
+      - { series: 'patroni_postgres_streaming{scope="c",name="n4"}', values: '0x100' }
+      - { series: 'patroni_postgres_in_archive_recovery{scope="c",name="n4"}', values: '1x100' }
     alert_rule_test:
       - eval_time: 4m
         alertname: MatriarchNotStreaming

@@ -96,6 +96,14 @@ func Serves(s *fsm.State, self fsm.NodeID, promised fsm.Epoch, f fsm.LogFile) bo
 	return g.Held() && g.Lease.Holder != self && last.Epoch == g.Lease.Epoch && !g.Lease.Epoch.Less(promised)
 }
 
+// Unrecorded reports whether an archive-only standby asks for a timeline before its agent has recorded which epoch made it. Its restore_command
+// is always set, and with that WAL it would count as another history.
+func Unrecorded(s *fsm.State, self fsm.NodeID, lineage map[fsm.Timeline]fsm.Epoch, f fsm.LogFile) bool {
+	n := s.Nodes[self]
+	made, known := s.Groups[n.Group].Lineage()[f.Timeline]
+	return n.Tags.NoStream && known && lineage[f.Timeline] != made
+}
+
 // Taken lists the timelines whose numbers the promotion to come must not use, in order: PostgreSQL takes the next one that it sees no history of, and in an archive two
 // timelines of one number would meet. There are some after a promotion that nobody followed.
 func Taken(g fsm.Group) (taken []fsm.Timeline) {

@@ -43,6 +43,11 @@ func TestWhoIsElected(t *testing.T) {
 	async := func(v *GroupView) {
 		v.Group.Mode, v.Group.Sync.Pairs, v.Asking = fsm.Off, []fsm.Pair{{}}, time.Hour
 	}
+	delayed := func(v *GroupView) {
+		n := v.State.Nodes["b"]
+		n.Report.Delay = "1h"
+		v.State.Nodes["b"] = n
+	}
 	strict := edit(func(g *fsm.Group) { g.Strict, g.SyncCount = true, 2 })
 	for _, tc := range []struct {
 		name string
@@ -51,6 +56,9 @@ func TestWhoIsElected(t *testing.T) {
 		pair string
 		says string
 	}{
+		{"not a delayed standby", election(recruits(rec("b", 201), rec("c", 200)), lost, delayed), "c", "0 []", ""},
+		{"nor in an asynchronous group", election(recruits(rec("b", 200), rec("c", 200)), async, delayed), "c", "0 []", ""},
+		{"unless only it may have a commit", election(recruits(rec("b", 201), rec("c", 200)), delayed), "b", "1 [c]", ""},
 		{"same zone", election(recruits(rec("b", 200), rec("c", 200)), zones(ZoneSame)), "c", "1 [b]", ""},
 		{"other zone", election(recruits(rec("b", 200), rec("c", 200)), zones(ZoneOther)), "b", "1 [c]", ""},
 		{"no preference", election(recruits(rec("b", 200), rec("c", 200)), zones("")), "b", "1 [c]", ""},

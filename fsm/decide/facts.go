@@ -217,7 +217,12 @@ func (f Facts) wantPrimaryConf() Conf {
 // what was never acknowledged.
 func (f Facts) wantStandbyConf() Conf {
 	c := f.shared(Conf{Phase: f.Conf.Phase, Epoch: f.Epoch, Upstream: f.Group.Lease.Holder, Fetch: f.fetches()})
-	if f.PG.Streaming && f.Conf.Upstream == c.Upstream && f.Conf.Epoch == c.Epoch {
+	if f.Group.ArchiveOnly(f.Node) {
+		c.NoStream, c.Fetch, c.Histories = true, true, f.skipsTimeline()
+	} else {
+		c.Via = f.via()
+	}
+	if (f.PG.Streaming || c.NoStream) && f.Conf.Upstream == c.Upstream && f.Conf.Epoch == c.Epoch {
 		c.Phase = Open
 	}
 	return c

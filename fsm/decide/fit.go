@@ -34,6 +34,10 @@ func Unfit(s *fsm.State, g fsm.Group, n fsm.Node, heard map[fsm.NodeID]time.Dura
 		return fmt.Sprintf("its agent has been silent for %s", round(ago))
 	case n.Report.Delay != "":
 		return fmt.Sprintf("it replays %s late: set its recovery_min_apply_delay to 0 first", n.Report.Delay)
+	case n.Tags.NoStream:
+		return "it gets WAL from the archive only: remove its tag nostream first"
+	case n.Report.Cascades || n.Report.Via != "":
+		return "it streams from another standby: remove its tag replicatefrom first"
 	case n.Report.State != "streaming" || n.Report.Epoch != g.Epoch:
 		return fmt.Sprintf("it does not stream from %s: %s", s.Name(g.Lease.Holder), orElse(n.Report.State, "nothing known"))
 	case g.Mode != fsm.Off && !g.Sync.Target().Has(n.ID):

@@ -43,6 +43,8 @@ func TestFit(t *testing.T) {
 		{"one with all slots", "", func(n nodes, _ *fsm.Group, _ ago) { n["b"].Report.Role, n["b"].Report.Slots = "standby", "no copy" }, "c", ""},
 		{"the one asked for, without all slots", "b", func(n nodes, _ *fsm.Group, _ ago) { n["b"].Report.Role, n["b"].Report.Slots = "standby", "no copy" }, "b", ""},
 		{"the primary", "a", func(nodes, *fsm.Group, ago) {}, "", "the primary already"},
+		{"archive only", "b", func(n nodes, _ *fsm.Group, _ ago) { n["b"].Tags.NoStream = true }, "", "nostream"},
+		{"cascading", "b", func(n nodes, g *fsm.Group, _ ago) { g.Mode, n["b"].Report.Via = fsm.Off, "c" }, "", "replicatefrom"},
 		{"tagged", "b", func(n nodes, _ *fsm.Group, _ ago) { n["b"].Tags.NoFailover = true }, "", "nofailover"},
 		{"silent", "b", func(_ nodes, _ *fsm.Group, h ago) { h["b"] = time.Minute }, "", "silent for 1m"},
 		{"never heard of", "b", func(_ nodes, _ *fsm.Group, h ago) { delete(h, "b") }, "", "silent"},

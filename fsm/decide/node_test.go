@@ -438,7 +438,7 @@ var everywhere = regexp.MustCompile(`Access:[a-c:2 ]* Links:\d+ Spaces:\d+`)
 
 func TestNodeExamples(t *testing.T) {
 	won := map[string]bool{}
-	for _, e := range nodeExamples {
+	for _, e := range slices.Concat(nodeExamples, routeExamples) {
 		t.Run(e.rule+" "+e.name, func(t *testing.T) {
 			before := cmp.Diff(View{}, e.view)
 			p := Node(e.view)

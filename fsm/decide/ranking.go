@@ -13,7 +13,7 @@ import (
 //
 //  1. the newest timeline, by the epoch that made it: the numbers of dead branches may be higher;
 //  2. the greatest position, as all others can follow it without a rewind;
-//  3. a member that has not just failed to promote;
+//  3. a member that has not just failed to promote, then one that is not delayed;
 //  4. the operator's wishes, see compareWishes;
 //  5. a member of the synchronous set;
 //  6. the name.
@@ -36,6 +36,7 @@ func Candidates(s *fsm.State, g fsm.Group, recruits []Recruit) []Recruit {
 			compareEpoch(b.Lineage, a.Lineage),
 			cmp.Compare(b.LSN, a.LSN),
 			compareBool(a.Node != failed(g), b.Node != failed(g)),
+			compareBool(na.Report.Delay == "", nb.Report.Delay == ""),
 			compareWishes(s, g, na, nb),
 			compareBool(target.Has(a.Node), target.Has(b.Node)),
 			cmp.Compare(na.Name, nb.Name),
@@ -63,7 +64,7 @@ func (f GroupFacts) preferred() []Recruit {
 			return 5
 		case f.weak(r):
 			return 4
-		case r.Waits != "" || Uncopied(f.State.Nodes[r.Node]) != "":
+		case r.Waits != "" || f.State.Nodes[r.Node].Report.Delay != "" || Uncopied(f.State.Nodes[r.Node]) != "":
 			return 3
 		case f.State.Tries(r.Node):
 			return 2

@@ -5,10 +5,34 @@ import "fmt"
 // standbyRules bring a standby to its primary, and say what is in the way.
 var standbyRules = []NodeRule{
 	{
+		"R290", "a delayed standby has WAL that the primary lacks", "once that is replayed only a rewind helps, which brings the data up to the present",
+		func(f Facts) bool { return f.Clonable && f.Conf.Upstream == "" && f.excess() != 0 },
+		func(f Facts) (Action, string) {
+			return TrimWAL{f.Epoch, f.PG.EndTimeline, f.excess()}, fmt.Sprintf("timeline %d ends at %s here, but %s left it at %s: restarting to set the rest aside before it is replayed", f.PG.EndTimeline, f.PG.End, f.State.Name(f.Group.Lease.Holder), f.excess())
+		},
+	},
+	{
+		"R295", "a relay was promoted by hand", "its cascading standbys have followed it onto a timeline that is not the group's",
+		Facts.misled,
+		func(f Facts) (Action, string) {
+			return Configure{f.Conf.Detached()}, fmt.Sprintf("timeline %d is not of the primary's history: leaving %s", f.PG.Timeline, f.source())
+		},
+	},
+	{
 		"R300", "detach from a former primary", "its position is compared with the new one's once nothing more arrives, and that server may come back on another timeline",
 		func(f Facts) bool { return f.outlived() },
 		func(f Facts) (Action, string) {
 			return Configure{f.Conf.Detached()}, fmt.Sprintf("epoch %s ended: leaving %s", f.Conf.Epoch, f.State.Name(f.Conf.Upstream))
+		},
+	},
+	{
+		"R301", "a delayed standby replays what it has", "PostgreSQL streams only after that; settings, a shorter delay among them, do not wait so long",
+		func(f Facts) bool { return f.Upstream && f.Conf.Upstream == "" && f.replaysLate() },
+		func(f Facts) (Action, string) {
+			if c := f.shared(Conf{Phase: Phase(orElse(string(f.Conf.Phase), string(Closed)))}); !f.Conf.Equal(c) {
+				return Configure{c}, "applying the settings while replay is delayed"
+			}
+			return nil, fmt.Sprintf("replaying with recovery_min_apply_delay, at %s of %s; it follows the primary after that", f.PG.LSN, f.PG.End)
 		},
 	},
 	{
@@ -45,7 +69,9 @@ var standbyRules = []NodeRule{
 	},
 	{
 		"R320", "the primary no longer has the WAL needed", "all this node has is a prefix of the primary's, so a clone loses nothing; the archive is asked first",
-		func(f Facts) bool { return f.Clonable && f.PG.WALRemoved && !f.PG.Streaming && !f.fetches() },
+		func(f Facts) bool {
+			return f.Clonable && f.PG.WALRemoved && !f.PG.Streaming && !f.fetches() && f.via() == "" && !f.Group.ArchiveOnly(f.Node)
+		},
 		func(f Facts) (Action, string) {
 			from := f.cloneSource()
 			return Clone{from, f.Epoch}, fmt.Sprintf("%s has removed the WAL this node needs: cloning from %s", f.State.Name(f.Group.Lease.Holder), f.State.Name(from))
@@ -59,10 +85,10 @@ var standbyRules = []NodeRule{
 		},
 	},
 	{
-		"R335", "slots of a former primary", "nothing moves them on a standby, so they would keep its log for ever",
+		"R335", "slots on a standby", "members that cascade from it need one; those of a former primary would keep WAL for ever",
 		func(f Facts) bool { return f.Upstream && f.PG.SlotsWrong },
 		func(Facts) (Action, string) {
-			return Slots{}, "dropping the slots this node kept for others as primary"
+			return Slots{}, "keeping slots only for the members that cascade from this node"
 		},
 	},
 	{
@@ -74,21 +100,28 @@ var standbyRules = []NodeRule{
 	},
 	{
 		"R338", "the end of a trial", "some settings change by a restart only",
-		func(f Facts) bool { return f.Upstream && f.PG.Streaming && f.Tried },
+		func(f Facts) bool { return f.Upstream && (f.PG.Streaming || f.Conf.NoStream) && f.Tried },
 		func(Facts) (Action, string) { return StopPG{}, "restarting without the settings whose trial has ended" },
 	},
 	{
 		"R340", "standby", "",
 		func(f Facts) bool { return f.Upstream && f.PG.Streaming },
 		func(f Facts) (Action, string) {
-			return nil, fmt.Sprintf("streaming from %s, epoch %s, timeline %d, at %s", f.State.Name(f.Group.Lease.Holder), f.Epoch, f.PG.Timeline, f.PG.LSN)
+			return nil, fmt.Sprintf("streaming from %s, epoch %s, timeline %d, at %s", f.source(), f.Epoch, f.PG.Timeline, f.PG.LSN)
+		},
+	},
+	{
+		"R345", "archive-only standby", "by the tag nostream",
+		func(f Facts) bool { return f.Upstream && f.Conf.NoStream },
+		func(f Facts) (Action, string) {
+			return nil, orElse(f.archiveTrouble(), fmt.Sprintf("replaying WAL from the archive, epoch %s, timeline %d, at %s", f.Epoch, f.PG.Timeline, f.PG.LSN))
 		},
 	},
 	{
 		"R350", "standby that does not stream", "",
 		func(f Facts) bool { return f.Upstream },
 		func(f Facts) (Action, string) {
-			text := fmt.Sprintf("connecting to %s, epoch %s, at %s", f.State.Name(f.Group.Lease.Holder), f.Epoch, f.PG.LSN)
+			text := fmt.Sprintf("connecting to %s, epoch %s, at %s", f.source(), f.Epoch, f.PG.LSN)
 			if f.PG.Refusal != "" {
 				text += ": " + f.PG.Refusal
 			}

@@ -67,7 +67,7 @@ func (f Facts) wantedChange() (fsm.Pair, string, bool) {
 	}
 	for _, s := range f.PG.Senders {
 		n, member := f.State.Nodes[s.Node]
-		if member && s.Streaming && !target.Has(s.Node) && !n.Tags.NoSync && s.Lag <= f.joinLag() {
+		if member && s.Streaming && !target.Has(s.Node) && f.excused(n) == "" && s.Lag <= f.joinLag() {
 			return f.pairOf(append([]fsm.NodeID{s.Node}, target.S...)), fmt.Sprintf("%s joins the synchronous set: streams, %d bytes behind", n.Name, s.Lag), true
 		}
 	}
@@ -129,8 +129,8 @@ func (f Facts) leaves(id fsm.NodeID) string {
 	switch {
 	case !member:
 		return ": it is no member"
-	case n.Tags.NoSync:
-		return ": it confirms no commits any more (nosync)"
+	case f.excused(n) != "":
+		return ": " + f.excused(n)
 	case i < 0:
 		return ""
 	}
@@ -139,6 +139,21 @@ func (f Facts) leaves(id fsm.NodeID) string {
 		return fmt.Sprintf(": missing for %s", s.Missing.Round(100*time.Millisecond))
 	case s.Streaming && f.Group.SyncLag > 0 && s.Lag > f.Group.SyncLag:
 		return fmt.Sprintf(": %d bytes behind, more than maximum_lag_on_syncnode %d", s.Lag, f.Group.SyncLag)
+	}
+	return ""
+}
+
+// excused says why a member should confirm no commits although it streams, or "". A delayed standby confirms only where too few others do: as the
+// only one with the last commits it would have to take over, and lose its delay.
+func (f Facts) excused(n fsm.Node) string {
+	delayed := func(id fsm.NodeID) bool { return f.State.Nodes[id].Report.Delay != "" }
+	switch {
+	case n.Tags.NoSync:
+		return "it confirms no commits any more (nosync)"
+	case n.Report.Cascades:
+		return "it is to stream from " + n.Tags.ReplicateFrom + " (replicatefrom)"
+	case delayed(n.ID) && f.present(slices.DeleteFunc(slices.Clone(f.Group.Sync.Target().S), delayed)) >= f.Group.Confirmers():
+		return "it is delayed, and enough other standbys confirm commits"
 	}
 	return ""
 }

@@ -38,6 +38,12 @@ func (f Facts) confText(c Conf) string {
 	if c.Upstream != "" {
 		up = "follows " + f.State.Name(c.Upstream)
 	}
+	switch {
+	case c.Via != "":
+		up += " through " + f.State.Name(c.Via)
+	case c.NoStream:
+		up += " through the archive"
+	}
 	return fmt.Sprintf("access %s, %d of %s confirm, %s", c.Phase, c.Sync.K, f.names(c.Sync.S), up)
 }
 

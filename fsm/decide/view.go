@@ -28,6 +28,10 @@ type View struct {
 	Links      uint64        // what Conf.Links should be by now
 	Revision   uint64        // and Conf.Revision
 	Tried      bool          // PostgreSQL still runs with a setting whose trial has ended
+
+	Silent      []fsm.NodeID  // members that the leader does not hear
+	RelayFailed bool          // the standby that replicatefrom names sent no WAL lately
+	Standstill  time.Duration // how long replay has stood still while the archive has more
 }
 
 // Sentinel is what the parent of PostgreSQL says.
@@ -63,8 +67,12 @@ type Postgres struct {
 	Lacks      bool    // it does not
 	Starved    bool    // replay has stopped: a limit is lower than where the log was written
 	CopySlots  bool    // logical slots of the primary can be copied while this standby is stopped
-	SlotsWrong bool    // the members' slots here are not those wanted: a primary has them all, a standby none
+	SlotsWrong bool    // the members' slots here are not those wanted: a primary has them all, a standby those that cascade from it
 	Senders    []Sender
+
+	Delayed     bool         // recovery_min_apply_delay is set
+	End         fsm.LSN      // of the WAL of a delayed standby without an upstream, replayed or not; otherwise 0
+	EndTimeline fsm.Timeline // that End is on
 }
 
 // Sender is one standby as the primary sees it, matched by its name of this epoch.
@@ -128,17 +136,23 @@ type Conf struct {
 	Fetch    bool         // a standby gets log from there that its upstream has no more
 
 	ClosedByDefault bool // as the cluster's setting
+
+	Via       fsm.NodeID // the standby through which the WAL of Upstream arrives; empty: it arrives directly
+	NoStream  bool       // it arrives through the archive only
+	Histories bool       // with NoStream: a walreceiver fetches timeline history files; without a slot it gets no WAL
 }
 
 // Equal compares two configurations.
 func (c Conf) Equal(o Conf) bool {
 	return c.Phase == o.Phase && c.Sync.Equal(o.Sync) && slices.Equal(c.Order, o.Order) && c.Epoch == o.Epoch && c.Upstream == o.Upstream && c.Access == o.Access &&
-		c.Links == o.Links && c.Spaces == o.Spaces && c.Logical == o.Logical && c.Security == o.Security && c.Revision == o.Revision && c.Alone == o.Alone && c.ClosedByDefault == o.ClosedByDefault && c.Archive == o.Archive && c.Fetch == o.Fetch
+		c.Links == o.Links && c.Spaces == o.Spaces && c.Logical == o.Logical && c.Security == o.Security && c.Revision == o.Revision && c.Alone == o.Alone && c.ClosedByDefault == o.ClosedByDefault && c.Archive == o.Archive && c.Fetch == o.Fetch &&
+		c.Via == o.Via && c.NoStream == o.NoStream && c.Histories == o.Histories
 }
 
 // Detached is the configuration of a standby that stops following. All else stays: every other change makes the sessions of Citus connect anew.
 func (c Conf) Detached() Conf {
 	c.Upstream, c.Epoch, c.Sync, c.Order, c.Fetch = "", fsm.Epoch{}, fsm.Pair{}, nil, false
+	c.Via, c.NoStream, c.Histories = "", false, false
 	return c
 }
 
@@ -183,6 +197,12 @@ type (
 		From  fsm.NodeID
 		Epoch fsm.Epoch
 		Fork  fsm.LSN
+	}
+	// TrimWAL sets aside the WAL of a timeline from Fork on, which is not replayed yet and which the primary of Epoch does not have.
+	TrimWAL struct {
+		Epoch    fsm.Epoch
+		Timeline fsm.Timeline
+		Fork     fsm.LSN
 	}
 	// PutRestored puts the finished copy of the past in the place of the data directory, which is set aside.
 	PutRestored struct{ ID string }
@@ -254,6 +274,7 @@ func (InitDB) action()          {}
 func (Announce) action()        {}
 func (Clone) action()           {}
 func (Rewind) action()          {}
+func (TrimWAL) action()         {}
 func (PutRestored) action()     {}
 func (StartPG) action()         {}
 func (Adopt) action()           {}

@@ -38,5 +38,5 @@ func Restarted(before, now *view.Self) (ok bool, why string, err error) {
 		return false, "", fmt.Errorf("it does not start any more: %s; correct its settings, and have its agent read them (systemctl reload matriarch)",
 			cmp.Or(now.Report.Why, "its log tells why"))
 	}
-	return now.Report.State == "streaming", "it does not stream yet: " + now.Reason, nil
+	return now.Report.Follows(), "it does not stream yet: " + now.Reason, nil
 }

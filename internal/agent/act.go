@@ -141,6 +141,8 @@ func (a *Agent) executor(v decide.View, action decide.Action) (name string, f fo
 		return cloning, quick, longTimeout, func(ctx context.Context) error { return a.clone(ctx, v, x) }
 	case decide.Rewind:
 		return "rewinding", quick, longTimeout, func(ctx context.Context) error { return a.rewind(ctx, v, x) }
+	case decide.TrimWAL:
+		return "setting WAL aside", quick, initTimeout, func(ctx context.Context) error { return a.trimWAL(ctx, r, x) }
 	case decide.PutRestored:
 		return "putting restored data in place", quick, initTimeout, func(ctx context.Context) error { return a.putRestored(ctx, r, x.ID) }
 	case decide.StartPG:

@@ -70,6 +70,7 @@ type Agent struct {
 	missing    map[fsm.NodeID]time.Time // when a standby was last seen streaming
 	primaryAt  time.Time
 	links      links
+	route      routeWatch
 	revision   revision
 	tried      tried
 	informed   bool // the newest state was asked for before the first start; only a job that starts PostgreSQL uses it

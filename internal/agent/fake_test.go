@@ -311,6 +311,8 @@ func (p fakePostgres) SetPledge(length time.Duration) error {
 	return p.call(context.Background(), "set-word %s", length)
 }
 
+func (fakePostgres) TrimWAL(context.Context, fsm.Timeline, fsm.LSN) error { return nil }
+
 func (p fakePostgres) PutRestored(context.Context, string) error {
 	return p.call(context.Background(), "put-restored")
 }

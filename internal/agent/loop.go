@@ -131,7 +131,7 @@ func (a *Agent) observe(ctx context.Context) decide.View {
 	if g := s.Groups[s.Nodes[a.cfg.Self].Group]; v.Sentinel.Free && g.Lease.Holder == a.cfg.Self && (g.Maintenance != nil || local.Free > s.Index) {
 		v.LeaseLeft = g.Lease.TTL // it does not end
 	}
-	return v
+	return a.withRoute(v)
 }
 
 // links is what this node's PostgreSQL is told of decide.Links, and since when there is something newer.
@@ -294,5 +294,5 @@ func (a *Agent) report(v decide.View, p decide.Plan) fsm.Report {
 	if g.Held() && g.Lease.Holder == v.Self && !g.Opened() && v.Sentinel.Primary {
 		r.State = "promoting"
 	}
-	return r
+	return reportRoute(r, v)
 }

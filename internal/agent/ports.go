@@ -86,6 +86,8 @@ type Postgres interface {
 	// Progress is how far the clone under way has come, in bytes; 0, 0 when there is none.
 	Progress() (copied, size int64)
 	Rewind(ctx context.Context, from fsm.Node, epoch fsm.Epoch, lineage map[fsm.Timeline]fsm.Epoch, fork fsm.LSN) error
+	// TrimWAL sets aside the WAL of a timeline from fork on, unless the stopped standby has replayed some of it.
+	TrimWAL(ctx context.Context, tl fsm.Timeline, fork fsm.LSN) error
 	// Configure writes, reloads and verifies by the effective values. Leaving an upstream ends the walreceiver.
 	Configure(ctx context.Context, r Roster, c decide.Conf) error
 	// Applied is what Configure set last and saw in force.
@@ -118,7 +120,7 @@ type Postgres interface {
 	Ended(ctx context.Context) (tl fsm.Timeline, last fsm.LSN, ok bool, err error)
 	// EndSenders ends every walsender: a fast stop waits for them.
 	EndSenders(ctx context.Context) error
-	// Slots makes the slots of the members on a primary, and drops them on a standby.
+	// Slots makes the slots of the members on a primary, and on a standby keeps only those of Roster.Downstream.
 	Slots(ctx context.Context, r Roster) error
 	// KeepSlots looks after the group's permanent slots, on its primary or on a standby of it, and says which are now made.
 	KeepSlots(ctx context.Context, r Roster, primary fsm.Node) (made []string, err error)

@@ -32,7 +32,7 @@ func (b *presenceBox) last(n fsm.NodeID) time.Time {
 // slotPace is how often permanent slots are looked after: what a consumer has confirmed since then may come again after a failover.
 const slotPace = 2 * time.Second
 
-// keepSlots looks after the group's permanent slots, beside the loop: no decision waits for it. It costs nothing where there are none.
+// keepSlots looks after the group's permanent slots and the idle ones of cascading standbys, beside the loop: no decision waits for it. It costs nothing where there are none.
 func (a *Agent) keepSlots(ctx context.Context) {
 	t := time.NewTicker(slotPace)
 	defer t.Stop()
@@ -62,11 +62,12 @@ func (a *Agent) lookAtSlots(ctx context.Context) error {
 	g := s.Groups[s.Nodes[a.cfg.Self].Group]
 	primary, open := s.Primary(g.ID)
 	unsynced := slices.ContainsFunc(snap.Slots, func(x SlotSeen) bool { return x.Failover && !x.Synced })
-	if !open || len(g.Slots) == 0 && (!unsynced || primary.ID == a.cfg.Self) {
+	cascade := slices.ContainsFunc(s.Members(g.ID), func(n fsm.Node) bool { return n.Tags.ReplicateFrom != "" })
+	if !open || len(g.Slots) == 0 && !cascade && (!unsynced || primary.ID == a.cfg.Self) {
 		return nil
 	}
 	r := a.roster(s)
-	settled := snap.View.PG.Streaming && snap.View.Conf.Epoch == r.Group.Epoch
+	settled := (snap.View.PG.Streaming || snap.View.Conf.NoStream) && snap.View.Conf.Epoch == r.Group.Epoch
 	if primary.ID == a.cfg.Self {
 		settled = snap.View.Sentinel.Primary && snap.View.Sentinel.Epoch == r.Group.Epoch
 	}

@@ -89,7 +89,7 @@ func standby(st view.Status, q url.Values) (bool, error) {
 	if !st.State.Groups[n.Group].Current(st.Self.Report.Timeline) {
 		return false, nil // a restore has taken back what it shows
 	}
-	if want := q.Get("replication_state"); want != "" && (want != "streaming" || !st.Self.Postgres.Streaming) {
+	if want := q.Get("replication_state"); want != "" && want != replicationState(st.Self) {
 		return false, nil
 	}
 	tags := view.TagMap(n.Tags)
@@ -102,6 +102,17 @@ func standby(st view.Status, q url.Values) (bool, error) {
 		return false, nil // what it shows is old on purpose
 	}
 	return lagAllowed(st, q.Get("lag"), -1, st.Self.Report.Replay)
+}
+
+// replicationState is Patroni's name for how a standby gets WAL; empty: it gets none.
+func replicationState(self *view.Self) string {
+	switch {
+	case self.Postgres.Streaming:
+		return "streaming"
+	case self.Report.State == fsm.InArchiveRecovery:
+		return fsm.InArchiveRecovery
+	}
+	return ""
 }
 
 // lagAllowed compares a position with the primary's last known one. limit is Patroni's ?lag=: bytes or a size with a unit; empty means

@@ -175,9 +175,7 @@ func fillSelf(out *node, st view.Status) {
 	if at := self.Postgres.Replay.At; !at.IsZero() {
 		out.Xlog.ReplayedAt = at.UTC().Format(postgresTime)
 	}
-	if self.Postgres.Streaming {
-		out.ReplicationState = "streaming"
-	}
+	out.ReplicationState = replicationState(self)
 	out.QuorumStandby, _ = inQuorum(st, nil)
 	out.SyncStandby, _ = hasEveryCommit(st, nil)
 }
@@ -298,7 +296,7 @@ func patroniMetrics(st view.Status) obs.Patroni {
 	}
 	p.Replica, p.Streaming, p.ReceivedLocation, p.ReplayedLocation = true, st.Self.Postgres.Streaming, r.Receive, r.Replay
 	p.ReplayPaused, p.ReplayedTime = st.Self.Postgres.Replay.Paused, st.Self.Postgres.Replay.At
-	p.InArchiveRecovery = !p.Streaming
+	p.InArchiveRecovery = !p.Streaming && r.Follows()
 	p.QuorumStandby, _ = inQuorum(st, nil)
 	p.SyncStandby, _ = hasEveryCommit(st, nil)
 	return p

@@ -23,7 +23,7 @@ func (a *Archiver) get(ctx context.Context, r request) answer {
 		return answer{failed, err.Error()}
 	}
 	serves := func() bool { return decide.Serves(a.cfg.State(), a.cfg.Self, local.Promise, f) }
-	if keeper == nil || !gives || !serves() {
+	if keeper == nil || !gives || !serves() || decide.Unrecorded(a.cfg.State(), a.cfg.Self, local.Lineage, f) {
 		return answer{failed, r.Name + " is not for this server"}
 	}
 	ctx, cancel := a.while(ctx, serves) // a promotion does not wait for an archive that hangs

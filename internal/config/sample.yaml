@@ -19,6 +19,10 @@ node:
     noloadbalance: false
     # Prefer this standby as the source of new nodes' clones, to spare the primary.
     clonefrom: false
+    # Name of the member of the group to stream from, in place of the primary. While that member is away, this standby streams from the primary.
+    replicatefrom: ""
+    # Get WAL from the archive only, without a replication slot. Implies nosync.
+    nostream: false
     # Among equally good candidates the greatest becomes primary; 0 means never (0 to 1000).
     failover_priority: 1
     # In groups of mode on, the standbys with the greatest confirm commits while they are connected (0 to 1000).

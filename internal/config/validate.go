@@ -168,12 +168,19 @@ func (ps *problems) node(n Node) {
 	if p := n.Tags.SyncPriority; p < 0 || p > 1000 {
 		ps.add("node.tags.sync_priority", "%d must be 0 to 1000", p)
 	}
+	switch from := n.Tags.ReplicateFrom; {
+	case from == "":
+	case !nodeName.MatchString(from) || from == n.Name:
+		ps.add("node.tags.replicatefrom", "%q must be the name of another member of the group", from)
+	case n.Tags.NoStream:
+		ps.add("node.tags.replicatefrom", "a node tagged nostream streams from no member: remove one of the two tags")
+	}
 	ps.userTags(n.Tags)
 }
 
 // userTags refuses what looks like a mistyped tag of ours: it would silently do nothing.
 func (ps *problems) userTags(t Tags) {
-	known := []string{"nofailover", "nosync", "noloadbalance", "clonefrom", "failover_priority", "sync_priority"}
+	known := []string{"nofailover", "nosync", "noloadbalance", "clonefrom", "replicatefrom", "nostream", "failover_priority", "sync_priority"}
 	for _, name := range slices.Sorted(maps.Keys(t.User)) {
 		path := "node.tags." + name
 		if !tagName.MatchString(name) {

@@ -58,6 +58,8 @@ func TestValidateRefuses(t *testing.T) {
 		"zone with space":           {func(c *Config) { c.Node.Zone = "a b" }, "node.zone: "},
 		"priority too great":        {func(c *Config) { c.Node.Tags.FailoverPriority = 1001 }, "node.tags.failover_priority: "},
 		"negative priority":         {func(c *Config) { c.Node.Tags.FailoverPriority = -1 }, "node.tags.failover_priority: "},
+		"streams from itself":       {func(c *Config) { c.Node.Tags.ReplicateFrom = c.Node.Name }, "node.tags.replicatefrom: "},
+		"streams, and does not":     {func(c *Config) { c.Node.Tags.ReplicateFrom, c.Node.Tags.NoStream = "x", true }, "node.tags.replicatefrom: "},
 		"mistyped tag":              {func(c *Config) { c.Node.Tags.User = map[string]string{"nofailovr": "true"} }, "node.tags.nofailovr: did you mean nofailover?"},
 		"tag with space":            {func(c *Config) { c.Node.Tags.User = map[string]string{"a b": ""} }, "node.tags.a b: "},
 		"listen without port":       {func(c *Config) { c.Listen = "0.0.0.0" }, "listen: "},

@@ -24,8 +24,9 @@ func Member(cfg config.Config, id fsm.NodeID) fsm.Node {
 		ID: id, Name: cfg.Node.Name, Group: fsm.GroupID(cfg.Node.Group), Peer: cfg.Advertise, Postgres: cfg.PostgreSQL.Advertise,
 		API: cfg.API.Advertise, Zone: cfg.Node.Zone, Version: version.Number, Protocol: fsm.Protocol, Settings: settingsOf(cfg.PostgreSQL),
 		Tags: fsm.Tags{
-			NoFailover: t.NoFailover || t.FailoverPriority == 0, NoSync: t.NoSync, NoLoadBalance: t.NoLoadBalance,
+			NoFailover: t.NoFailover || t.FailoverPriority == 0, NoSync: t.NoSync || t.NoStream, NoLoadBalance: t.NoLoadBalance,
 			CloneFrom: t.CloneFrom, FailoverPriority: t.FailoverPriority, SyncPriority: t.SyncPriority, User: t.User,
+			ReplicateFrom: t.ReplicateFrom, NoStream: t.NoStream,
 		},
 	}
 }
@@ -50,10 +51,13 @@ func settingsOf(p config.PostgreSQL) map[string]string {
 // TagsToWire writes tags for a join, whose protocol knows texts only.
 func TagsToWire(t fsm.Tags) map[string]string {
 	out := map[string]string{"failover_priority": strconv.Itoa(t.FailoverPriority), "sync_priority": strconv.Itoa(t.SyncPriority)}
-	for name, set := range map[string]bool{"nofailover": t.NoFailover, "nosync": t.NoSync, "noloadbalance": t.NoLoadBalance, "clonefrom": t.CloneFrom} {
+	for name, set := range map[string]bool{"nofailover": t.NoFailover, "nosync": t.NoSync, "noloadbalance": t.NoLoadBalance, "clonefrom": t.CloneFrom, "nostream": t.NoStream} {
 		if set {
 			out[name] = "true"
 		}
+	}
+	if t.ReplicateFrom != "" {
+		out["replicatefrom"] = t.ReplicateFrom
 	}
 	for k, v := range t.User {
 		out["user."+k] = v
@@ -64,6 +68,7 @@ func TagsToWire(t fsm.Tags) map[string]string {
 // TagsFromWire reads what TagsToWire wrote.
 func TagsFromWire(m map[string]string) fsm.Tags {
 	t := fsm.Tags{NoFailover: m["nofailover"] == "true", NoSync: m["nosync"] == "true", NoLoadBalance: m["noloadbalance"] == "true", CloneFrom: m["clonefrom"] == "true"}
+	t.ReplicateFrom, t.NoStream = m["replicatefrom"], m["nostream"] == "true"
 	t.FailoverPriority, _ = strconv.Atoi(m["failover_priority"])
 	t.SyncPriority, _ = strconv.Atoi(m["sync_priority"]) // older nodes do not send it
 	for k, v := range m {

@@ -7,9 +7,11 @@ import (
 	"io"
 	"net"
 	"os"
+	"strings"
 	"time"
 
 	"matriarch/fsm/decide"
+	"matriarch/pgmanager/pgconf"
 	"matriarch/transport"
 )
 
@@ -32,7 +34,7 @@ func (n *node) probe(ctx context.Context, r probeRequest) (decide.Probe, error) 
 	port := func(ctx context.Context) error { return answers(ctx, n.cfg.Listen, p.Postgres) }
 	return witness(ctx, port, func(ctx context.Context) (ago time.Duration, streams bool) {
 		rec := n.pg.Observe(ctx).Receiver
-		if rec == nil {
+		if rec == nil || strings.HasPrefix(rec.SlotName, pgconf.RelayPrefix) { // a relay also speaks when the primary is dead
 			return 0, false
 		}
 		return rec.LastMsgAge, true

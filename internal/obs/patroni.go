@@ -110,7 +110,7 @@ var patroniSeries = []series{
 	gaugeOf("patroni_xlog_replayed_timestamp", "Unix time of the last replayed commit, 0 if there is none.", func(p *Patroni) float64 { return seconds(p.ReplayedTime) }),
 	gaugeOf("patroni_xlog_paused", "1 if replay is paused, else 0.", func(p *Patroni) float64 { return number(p.ReplayPaused) }),
 	gaugeOf("patroni_postgres_streaming", "1 if PostgreSQL streams from another server, else 0.", func(p *Patroni) float64 { return number(p.Streaming) }),
-	gaugeOf("patroni_postgres_in_archive_recovery", "1 if PostgreSQL replays from the archive, else 0.", func(p *Patroni) float64 { return number(p.InArchiveRecovery) }),
+	gaugeOf("patroni_postgres_in_archive_recovery", "1 if PostgreSQL replays from the archive or works off its delay without streaming, else 0.", func(p *Patroni) float64 { return number(p.InArchiveRecovery) }),
 	gaugeOf("patroni_postgres_server_version", "Version of PostgreSQL, 0 if it does not run.", func(p *Patroni) float64 { return float64(p.ServerVersion) }),
 	gaugeOf("patroni_cluster_unlocked", "1 if nobody holds the lease of this node's group, else 0.", func(p *Patroni) float64 { return number(p.ClusterUnlocked) }),
 	gaugeOf("patroni_failsafe_mode_is_active", "1 if failsafe mode is active, else 0.", func(p *Patroni) float64 { return number(p.FailsafeActive) }),

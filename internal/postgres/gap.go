@@ -50,7 +50,7 @@ func (g *gap) answer(from fsm.NodeID, at fsm.LSN, removed bool, refusal string, 
 func (p *Postgres) unsent(ctx context.Context, r agent.Roster, c decide.Conf, o pgmanager.Observation) (removed bool, refusal string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if c.Upstream == "" || streams(o) {
+	if c.Upstream == "" || c.NoStream || streams(o) {
 		return false, "" // a receiver says so for a moment, too, before it is refused: what is known stays
 	}
 	from, ok := member(r, c.Upstream)

@@ -36,7 +36,9 @@ func (p *Postgres) Observe(ctx context.Context, r agent.Roster) agent.Observatio
 		out.PG.Waits, out.Delay = o.ReplayWaits, o.ReplayDelay
 		out.Replay = agent.Replay{Paused: o.ReplayPaused, At: o.Replayed}
 		out.PG.Streaming = streams(o)
-		out.PG.SlotsWrong = slotsWrong(nil, o)
+		out.PG.SlotsWrong = slotsWrong(relaySlots(r), o)
+		out.PG.Delayed = o.ReplayDelay != ""
+		out.PG.EndTimeline, out.PG.End = p.delayedEnd(r, out.Conf, o)
 		out.PG.CopySlots = p.restartForSlots(r)
 		out.SlotTrouble = p.lackingSlots(r, o)
 		out.PG.Starved = o.ReplayPaused && p.starved(ctx)
@@ -142,7 +144,7 @@ func (p *Postgres) effective(r agent.Roster, o pgmanager.Observation) decide.Con
 		return applied
 	}
 	now := readConninfo(r, o.Conninfo)
-	if now.Upstream == applied.Upstream && (now.Upstream == "" || now.Epoch == applied.Epoch) && syncNames(applied) == o.SyncNames {
+	if sender(now) == sender(applied) && (now.Upstream == "" || now.Epoch == applied.Epoch) && syncNames(applied) == o.SyncNames {
 		return applied
 	}
 	p.mu.Lock()
@@ -169,6 +171,9 @@ func readConninfo(r agent.Roster, conninfo string) decide.Conf {
 		for _, g := range r.Group.Grants {
 			if pgconf.AppName(r.Self, g.Epoch) == ci["application_name"] {
 				c.Epoch = g.Epoch
+				if ci["target_session_attrs"] == "standby" {
+					c.Upstream, c.Via = g.Holder, n.ID
+				}
 			}
 		}
 		return c

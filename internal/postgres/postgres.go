@@ -32,6 +32,7 @@ type Postgres struct {
 	armed   *arming                  // the checkpoint after which commits wait; nil: none since they last did not
 	copied  atomic.Pointer[[2]int64] // of the clone under way, and of how many bytes
 	gap     gap
+	end     atomic.Pointer[walEnd]
 	slots   slotBox
 	trouble atomic.Pointer[string] // with the way into the server, as Tend found it
 	archive Archive
@@ -111,8 +112,11 @@ func (p *Postgres) Configure(ctx context.Context, r agent.Roster, c decide.Conf)
 	if err != nil {
 		return err
 	}
+	if err := p.endRelaying(ctx, c.Epoch); err != nil {
+		return err
+	}
 	p.mu.Lock()
-	leaving := c.Upstream == "" && p.applied.Upstream != ""
+	leaving := sender(c) == "" && (sender(p.applied) != "" || c.NoStream && !p.applied.NoStream)
 	same := p.loaded && p.applied.Equal(c)
 	if c.Sync.K == 0 {
 		p.armed = nil
@@ -178,28 +182,9 @@ func (p *Postgres) wanted(r agent.Roster, c decide.Conf) (pgmanager.Conf, error)
 		}
 		return w, nil
 	}
-	for _, n := range r.Members {
-		if n.ID != c.Upstream {
-			continue
-		}
-		host, port, err := splitAddress(n.Postgres)
-		if err != nil {
-			return w, err
-		}
-		pass, err := p.m.WriteCredential(c.Epoch, how)
-		if err != nil {
-			return w, err
-		}
-		w.Upstream = &pgmanager.Upstream{
-			Host: host, Port: port, AppName: pgconf.AppName(r.Self, c.Epoch), Slot: pgconf.SlotName(r.Self), PassFile: pass, Epoch: c.Epoch,
-			Security: how,
-		}
-		if w.SlotSync {
-			w.Upstream.Database = pgmanager.MaintenanceDB
-		}
-		return w, nil
-	}
-	return w, fmt.Errorf("follow %s: it is not a member of the group", c.Upstream)
+	up, err := p.upstream(r, c, w.SlotSync)
+	w.Upstream, w.NoStream = up, c.NoStream
+	return w, err
 }
 
 // promptReplay lets nobody hold up replay: not by a delay, nor by reading what the log removes.

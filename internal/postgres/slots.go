@@ -37,7 +37,7 @@ type slotBox struct {
 func wantedSlots(r agent.Roster) []string {
 	var want []string
 	for _, n := range r.Members {
-		if n.ID != r.Self && !slices.Contains(r.Absent, n.ID) {
+		if n.ID != r.Self && !slices.Contains(r.Absent, n.ID) && !r.Group.ArchiveOnly(n) {
 			want = append(want, pgconf.SlotName(n.ID))
 		}
 	}
@@ -48,7 +48,7 @@ func wantedSlots(r agent.Roster) []string {
 func (p *Postgres) Slots(ctx context.Context, r agent.Roster) error {
 	want := wantedSlots(r)
 	if p.m.Observe(ctx).InRecovery {
-		want = nil
+		want = relaySlots(r)
 	}
 	_, err := p.m.EnsureSlots(ctx, want)
 	return err
@@ -63,13 +63,19 @@ func (p *Postgres) KeepSlots(ctx context.Context, r agent.Roster, primary fsm.No
 	if !o.Reachable || o.InRecovery == (primary.ID == r.Self) {
 		return nil, nil // on its way from one role to the other
 	}
+	idle := p.advanceIdle(ctx, r, o)
 	v := slotView(r, o)
-	if v.Primary {
-		if v.Databases, err = p.m.Databases(ctx); err != nil {
-			return nil, err
-		}
-	} else if v, err = p.compare(ctx, r, v, primary); err != nil {
-		return nil, err
+	switch {
+	case len(v.Wanted) == 0 && !slices.ContainsFunc(v.Here, func(s decide.SlotSeen) bool { return s.Failover }):
+	case v.Primary:
+		v.Databases, err = p.m.Databases(ctx)
+	case p.Applied().NoStream:
+		v = withoutCopies(v)
+	default:
+		v, err = p.compare(ctx, r, v, primary)
+	}
+	if err != nil {
+		return nil, errors.Join(idle, err)
 	}
 	steps := decide.PlanSlots(v)
 	for _, s := range steps {
@@ -77,7 +83,8 @@ func (p *Postgres) KeepSlots(ctx context.Context, r agent.Roster, primary fsm.No
 			p.makeLogical(life, s)
 		}
 	}
-	return p.slotSteps(ctx, steps, pgmanager.ReadySlots{Epoch: r.Group.Epoch, Names: v.Ready})
+	made, err = p.slotSteps(ctx, steps, pgmanager.ReadySlots{Epoch: r.Group.Epoch, Names: v.Ready})
+	return made, errors.Join(idle, err)
 }
 
 func slotView(r agent.Roster, o pgmanager.Observation) decide.SlotView {
@@ -99,6 +106,11 @@ func (p *Postgres) compare(ctx context.Context, r agent.Roster, v decide.SlotVie
 		return v, err
 	}
 	v.There, v.Feedback = seen(src.Slots), src.Feedback
+	if via := p.Applied().Via; via != "" {
+		if v.Feedback, err = p.relayedFeedback(ctx, r, via); err != nil {
+			return v, err
+		}
+	}
 	here := func(name string) bool {
 		return slices.ContainsFunc(v.Here, func(s decide.SlotSeen) bool { return s.Name == name })
 	}
@@ -277,7 +289,7 @@ func seen(all []pgmanager.Slot) []decide.SlotSeen {
 // slotParameters are what PostgreSQL needs so that logical slots get to the standbys. A commit that a logical consumer sees is then on
 // every standby that could be elected without the others.
 func slotParameters(c decide.Conf, major int) map[string]string {
-	if !c.Logical || c.Phase == decide.Closed && c.Upstream == "" {
+	if !c.Logical || c.NoStream || c.Phase == decide.Closed && c.Upstream == "" {
 		return nil
 	}
 	out := map[string]string{}

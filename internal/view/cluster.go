@@ -149,7 +149,7 @@ func orYes(why string) string {
 // syncable counts the members that could acknowledge commits of the holder.
 func syncable(s *fsm.State, g fsm.Group) (n int) {
 	for _, m := range s.Members(g.ID) {
-		if m.ID != g.Lease.Holder && !m.Tags.NoSync {
+		if m.ID != g.Lease.Holder && !m.Tags.NoSync && !m.Report.Cascades {
 			n++
 		}
 	}
@@ -284,10 +284,12 @@ func memberTroubles(st Status, m Member, add func(string, ...any)) {
 	case n.Postgres == "" || m.Role == RolePrimary:
 	case n.Report.Role == "primary" && st.State.Groups[m.Group].Maintenance != nil:
 		add("%s was made writable by hand, beside the primary of group %d: stop one of them, and 'matriarch maintenance end --primary NODE' says whose data stays", m.Name, m.Group)
+	case m.State == fsm.InArchiveRecovery || m.State == fsm.Replaying:
 	case m.State != "streaming" && m.Why != "":
 		add("%s does not stream: %s; %s", m.Name, m.State, m.Why)
 	case m.State != "streaming":
 		add("%s does not stream: %s", m.Name, m.State)
+	case n.Report.Cascades || m.Delay != "":
 	case m.Role == RoleStandby && !n.Tags.NoSync && st.State.Groups[m.Group].Mode != fsm.Off:
 		add("%s streams but acknowledges no commits yet", m.Name)
 	}
@@ -322,6 +324,9 @@ func notes(f Cluster) []string {
 		}
 		if m.Waits != "" {
 			out = append(out, fmt.Sprintf("%s waits for a restart of PostgreSQL: %s", m.Name, m.Waits))
+		}
+		if m.Fallback != "" {
+			out = append(out, fmt.Sprintf("%s streams from the primary, not from %v: %s", m.Name, m.Tags["replicatefrom"], m.Fallback))
 		}
 		if m.Fence == "weak" {
 			out = append(out, fmt.Sprintf("%s: fence: %s, until PostgreSQL has been restarted by Matriarch", m.Name, m.Fence))

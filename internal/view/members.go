@@ -45,6 +45,8 @@ type Member struct {
 	Waits      string         `json:"pending_settings,omitempty"` // that wait for a restart, with the values now and then
 	SetAside   int            `json:"set_aside,omitempty"`
 	Delay      string         `json:"delay,omitempty"`    // recovery_min_apply_delay of a standby
+	Upstream   string         `json:"upstream,omitempty"` // the standby that it streams from; empty: the primary
+	Fallback   string         `json:"fallback,omitempty"` // why it does not use the standby that replicatefrom names
 	Slots      string         `json:"slots,omitempty"`    // what is wrong with its replication slots
 	Login      string         `json:"login,omitempty"`    // what is wrong with the ways into it
 	Copied     int64          `json:"copied,omitempty"`   // bytes of a clone under way
@@ -125,6 +127,9 @@ func member(st Status, n fsm.Node) Member {
 			m.State += " for " + ago.Round(time.Second).String()
 		}
 	}
+	if m.State == "streaming" {
+		m.Upstream, m.Fallback = nameOf(st.State, r.Via), r.Fallback
+	}
 	if r.Receive != 0 && m.Role != RolePrimary { // a former standby still remembers
 		m.ReceiveLSN = r.Receive.String()
 	}
@@ -198,10 +203,14 @@ func TagMap(t fsm.Tags) map[string]any {
 	}
 	for k, on := range map[string]bool{
 		"nofailover": t.NoFailover, "nosync": t.NoSync, "noloadbalance": t.NoLoadBalance, "clonefrom": t.CloneFrom, "never_voter": t.NeverVoter,
+		"nostream": t.NoStream,
 	} {
 		if on {
 			out[k] = true
 		}
+	}
+	if t.ReplicateFrom != "" {
+		out["replicatefrom"] = t.ReplicateFrom
 	}
 	if t.FailoverPriority > 1 {
 		out["failover_priority"] = t.FailoverPriority

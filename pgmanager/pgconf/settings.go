@@ -36,6 +36,7 @@ type Settings struct {
 	ReadOnly        bool              // transactions begin read-only, but for sessions that say otherwise
 	Archive         string            // archive_command, which hands a file of the log to the agent; empty: the log is kept nowhere else
 	Fetch           string            // restore_command of a standby that lacks log; empty: it has what it streams
+	NoStream        bool              // the standby gets all WAL by Fetch
 	Parameters      map[string]string // the user's own; Validate tells which are refused
 }
 
@@ -118,6 +119,9 @@ func (s Settings) fixed() map[string]string {
 		"archive_mode":    "always",
 		"archive_command": cmp.Or(s.Archive, keepNowhere),
 		"restore_command": s.Fetch,
+	}
+	if s.NoStream { // each attempt asks the repository
+		m["wal_retrieve_retry_interval"] = "5s"
 	}
 	if s.TLS != nil {
 		m["ssl"], m["ssl_cert_file"], m["ssl_key_file"], m["ssl_ca_file"] = "on", s.TLS.Server.Cert, s.TLS.Server.Key, s.TLS.CAFile

@@ -43,6 +43,15 @@ func SlotName(node fsm.NodeID) string {
 	return n[:min(len(n), MaxName)]
 }
 
+// RelayPrefix begins the names of the slots on a standby.
+const RelayPrefix = SlotPrefix + "via_"
+
+// RelaySlotName is the member's slot on the standby that it cascades from. It changes with the epoch, so that a walreceiver of an older one gets no WAL.
+func RelaySlotName(node fsm.NodeID, e fsm.Epoch) string {
+	n := RelayPrefix + e.Suffix() + "_" + sanitize(string(node))
+	return n[:min(len(n), MaxName)]
+}
+
 // sanitize maps a node id to the letters that slot names allow.
 func sanitize(s string) string {
 	return strings.Map(func(r rune) rune {

@@ -229,6 +229,7 @@ func (*server) CheckCloneSpace(context.Context, fsm.Node) error                 
 func (*server) Progress() (copied, size int64)                                      { return 0, 0 }
 func (*server) RepairRoles(context.Context) error                                   { return nil }
 func (*server) FreeReplay(context.Context) error                                    { return nil }
+func (*server) TrimWAL(context.Context, fsm.Timeline, fsm.LSN) error                { return nil }
 func (*server) PutRestored(context.Context, string) error                           { return nil }
 func (*server) SetFree(uint64) error                                                { return nil }
 func (*server) SetPledge(time.Duration) error                                       { return nil }

@@ -63,6 +63,7 @@ func (h executor) Observe(ctx context.Context, r agent.Roster) agent.Observation
 	if !p.primary {
 		o.PG.Settled, o.PG.Waits = p.replayed == len(d.wal) && p.receiver == nil, p.waits()
 		o.PG.Streaming = p.receiver != nil && p.receiver.streaming
+		o.PG.SlotsWrong = !maps.Equal(d.relays, relaySlots(r))
 		return o
 	}
 	o.PG.LSN = lsn(len(d.wal))
@@ -270,7 +271,7 @@ func (h executor) take(d *dataDir, lineage map[fsm.Timeline]fsm.Epoch) {
 	h.s.copies++
 	h.s.older, h.s.writes = false, fsm.Epoch{}
 	h.s.lineage = maps.Clone(lineage)
-	d.slots = map[fsm.NodeID]bool{}
+	d.slots, d.relays = map[fsm.NodeID]bool{}, nil
 	if d != h.s.dir {
 		d.ended = 0
 	}

@@ -64,6 +64,7 @@ func (w *World) addMachine(group fsm.GroupID) (*machine, error) {
 		raw: 1 + (w.rng.Float64()*2-1)*lease.Drift/1000, boot: 1 + (w.rng.Float64()*2-1)*0.02,
 	}
 	m.tags = w.tag(group)
+	m.tags.ReplicateFrom = w.replicateFrom(m.name)
 	m.server = &server{w: w, m: m, lineage: map[fsm.Timeline]fsm.Epoch{}, credentials: map[fsm.Epoch]bool{}}
 	w.machines = append(w.machines, m)
 	key, csr, err := transport.NewKeyAndCSR()

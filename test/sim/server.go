@@ -190,7 +190,7 @@ func (p *proc) recovery() {
 		case p.replayed < n:
 		case r == nil:
 			p.fork(p.conf)
-		case (r.conf.Upstream != p.conf.Upstream || r.conf.Epoch != p.conf.Epoch) && p.w.rng.IntN(20) == 0:
+		case (source(r.conf) != source(p.conf) || r.conf.Epoch != p.conf.Epoch) && p.w.rng.IntN(20) == 0:
 			r.cancel()
 		}
 		wait := p.between(5, 60)
@@ -251,7 +251,7 @@ func (p *proc) serve(c net.Conn) {
 		_ = p.w.send(c, refusal{errStopping.Error()})
 	case phase == decide.Closed || phase == "" || (h.kind == "client" && phase != decide.Open):
 		_ = p.w.send(c, refusal{"no pg_hba.conf entry"})
-	case h.kind == "replication":
+	case h.kind == "replication" || h.kind == "cascade":
 		p.walsender(c, h)
 	case h.kind == "backup":
 		p.backup(c)

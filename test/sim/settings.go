@@ -62,6 +62,7 @@ func (h executor) Configure(ctx context.Context, _ agent.Roster, c decide.Conf) 
 	if err := p.query(ctx, p.m.answers); err != nil {
 		return err
 	}
+	p.endRelaying(c.Epoch)
 	opening := p.primary && c.Phase == decide.Open && p.conf.Phase != decide.Open
 	p.set(c)
 	if opening {
@@ -219,7 +220,11 @@ func (h executor) Slots(ctx context.Context, r agent.Roster) error {
 	if err != nil {
 		return err
 	}
-	h.s.dir.slots = wantedSlots(r)
+	if p.primary {
+		h.s.dir.slots = wantedSlots(r)
+	} else {
+		h.s.dir.relays = relaySlots(r)
+	}
 	return nil
 }
 

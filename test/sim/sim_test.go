@@ -110,6 +110,7 @@ func (w *World) live(ctx context.Context, cancel context.CancelFunc) (why string
 	w.liars, w.early = w.seed%5 == 4, w.seed%2 == 0
 	w.refusals, w.hangs = 0.05, 0.1
 	w.sickly = w.seed%7 == 3
+	w.cascade = w.seed%3 == 2
 	groups := []int{3}
 	if w.seed%8 == 7 {
 		groups = []int{3, 2}
@@ -246,7 +247,7 @@ func (w *World) unwell(groups int) string {
 			case m.id == st.Lease.Holder:
 			case p.receiver == nil || !p.receiver.streaming:
 				return m.name + " does not stream"
-			case st.Mode != fsm.Off && !m.tags.NoSync && !st.Sync.Target().Has(m.id):
+			case st.Mode != fsm.Off && !m.tags.NoSync && p.conf.Via == "" && !st.Sync.Target().Has(m.id):
 				return m.name + " is not in the synchronous set"
 			}
 		}

@@ -16,3 +16,6 @@ func (h executor) KeepSlots(context.Context, agent.Roster, fsm.Node) ([]string, 
 func (h executor) DropUnready(context.Context, agent.Roster) error { return nil }
 
 func (h executor) CheckCloneSpace(context.Context, fsm.Node) error { return nil }
+
+// TrimWAL is never asked for: a delay here is no setting that the agent sees.
+func (h executor) TrimWAL(context.Context, fsm.Timeline, fsm.LSN) error { return nil }

@@ -20,7 +20,8 @@ type sender struct {
 	next    *decide.Conf // reloaded, not read yet
 	lag     int          // replies until it is read: 0 or 1
 	flushed int
-	replies int // how many came
+	relayed bool // it serves a cascading standby
+	replies int  // how many came
 	cancel  context.CancelFunc
 }
 
@@ -46,13 +47,13 @@ const (
 func (p *proc) walsender(c net.Conn, h hello) {
 	p.w.mu.Lock()
 	d := p.s.dir
-	why := ""
+	why, relayed := "", h.kind == "cascade"
 	switch {
 	case p.stopping:
 		why = errStopping.Error()
-	case !p.primary:
-		why = "server is in hot standby mode"
-	case !d.slots[h.node]:
+	case p.primary == relayed:
+		why = "server does not match target_session_attrs"
+	case relayed && d.relays[h.node] != h.epoch, !relayed && !d.slots[h.node]:
 		why = "replication slot does not exist"
 	case p.slotBusy(h.node):
 		why = "replication slot is active"
@@ -66,7 +67,7 @@ func (p *proc) walsender(c net.Conn, h hello) {
 	}
 	ctx, cancel := context.WithCancel(p.ctx)
 	defer cancel()
-	s := &sender{node: h.node, epoch: h.epoch, conf: p.conf, cancel: cancel}
+	s := &sender{node: h.node, epoch: h.epoch, conf: p.conf, cancel: cancel, relayed: relayed}
 	p.senders[s] = true
 	p.w.mu.Unlock()
 	stop := context.AfterFunc(ctx, func() { _ = c.Close() })
@@ -84,6 +85,9 @@ func (p *proc) walsender(c net.Conn, h hello) {
 			return
 		}
 		b := batch{recs: slices.Clone(p.s.dir.wal[min(sent, len(p.s.dir.wal)):]), from: sent, history: append(slices.Clone(p.s.dir.history), fork{p.s.dir.tl, 0}), epoch: p.epoch}
+		if relayed && len(b.recs) > 0 && h.epoch.Less(p.conf.Epoch) && ctx.Err() == nil {
+			p.w.violate("group %d: %s, in epoch %s, relays WAL to a standby of epoch %s", p.m.group, p.m.name, p.conf.Epoch, h.epoch)
+		}
 		if sent > 0 {
 			b.prev = p.s.dir.wal[sent-1].id
 		}
@@ -207,10 +211,13 @@ func (p *proc) follow(ctx context.Context, r *receiver) string {
 		return "terminated"
 	}
 	p.w.mu.Lock()
-	up := p.w.byID(r.conf.Upstream)
+	up := p.w.byID(source(r.conf))
 	may := p.s.credentials[r.conf.Epoch]
 	h := hello{kind: "replication", node: p.m.id, epoch: r.conf.Epoch, tl: p.s.dir.tl, have: len(p.s.dir.wal)}
 	p.w.mu.Unlock()
+	if r.conf.Via != "" {
+		h.kind = "cascade"
+	}
 	if !may || up == nil {
 		return "no credential"
 	}

@@ -28,12 +28,14 @@ type dataDir struct {
 	history  []fork       // of tl, oldest first
 	known    fsm.Timeline // highest number of a timeline whose history file is here
 	slots    map[fsm.NodeID]bool
-	ended    int // records at a stop cleanly as primary, until the next start; 0: any other end
+	relays   map[fsm.NodeID]fsm.Epoch // slots of cascading standbys
+	ended    int                      // records at a stop cleanly as primary, until the next start; 0: any other end
 }
 
 func (d *dataDir) clone() *dataDir {
 	c := *d
 	c.wal, c.history, c.slots = slices.Clone(d.wal), slices.Clone(d.history), maps.Clone(d.slots)
+	c.relays = maps.Clone(d.relays)
 	return &c
 }
 

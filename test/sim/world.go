@@ -28,6 +28,7 @@ type World struct {
 	early      bool          // groups fail over before the end of a lease: a primary cut off may write what nobody acknowledges, and show the past
 	without    rule          // the one that does not hold here
 	sickly     bool          // PostgreSQL's disks hang often, and a group may be taken from a sick primary again soon
+	cascade    bool          // see replicateFrom
 	plain      bool          // nodes without tags, groups as a cluster makes them
 	confirm    int           // of plain groups: synchronous_node_count
 	ttl        time.Duration // of its leases; 0: the short one

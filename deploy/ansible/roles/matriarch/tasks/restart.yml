@@ -21,7 +21,7 @@
   register: matriarch_after
   until:
     - matriarch_after.rc == 0
-    - (matriarch_after.stdout | from_json).member.state in ['running', 'streaming']
+    - (matriarch_after.stdout | from_json).member.state in ['running', 'streaming', 'in archive recovery', 'replaying']
   retries: "{{ (matriarch_wait / 2) | int }}"
   delay: 2
   changed_when: false

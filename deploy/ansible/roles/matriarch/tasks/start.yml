@@ -12,7 +12,7 @@
   register: matriarch_status
   until:
     - matriarch_status.rc == 0
-    - (matriarch_status.stdout | from_json).member.state in ['running', 'streaming']
+    - (matriarch_status.stdout | from_json).member.state in ['running', 'streaming', 'in archive recovery', 'replaying']
     - not matriarch_server or (matriarch_status.stdout | from_json).self.postgres.phase | default('') == 'open'
   retries: "{{ (matriarch_wait / 3) | int }}"
   delay: 3

@@ -1,0 +1,171 @@
+package decide
+
+import (
+	"fmt"
+	"slices"
+	"time"
+
+	"matriarch/fsm"
+)
+
+// A standby always follows the primary of one epoch. This file decides by which route the WAL arrives: directly, through another standby (a relay),
+// or through the archive. See docs/adr/0068-standbys-follow-an-epoch-by-any-route.md.
+
+// Route is what a standby reports about the way in which it gets WAL.
+type Route struct {
+	State    string // of a healthy standby that does not stream; otherwise empty
+	Why      string // why an archive-only or delayed standby does not follow
+	Cascades bool   // see fsm.Report
+	Fallback string // see fsm.Report
+}
+
+// RouteOf describes the route of a standby.
+func RouteOf(v View) Route {
+	f := facts(v)
+	if !f.Upstream || !f.PG.InRecovery {
+		return Route{}
+	}
+	relay, fallback := f.relay()
+	r := Route{Cascades: relay != "", Fallback: fallback}
+	switch {
+	case f.PG.Streaming:
+	case f.Conf.NoStream && f.Conf.Epoch == f.Epoch:
+		if r.Why = f.archiveTrouble(); r.Why == "" {
+			r.State = fsm.InArchiveRecovery
+		}
+	case f.replaysLate() && f.Relation == Foreign:
+		r.Why = fmt.Sprintf("it keeps a history that the group has left, and clones when its delay has run out; 'matriarch reinit %s' clones it now", f.Node.Name)
+	case f.replaysLate():
+		r.State = fsm.Replaying
+	}
+	return r
+}
+
+// relay is the standby that the tag replicatefrom names, if this node can stream from it. Otherwise fallback says why it cannot; both are empty
+// without the tag, and when it names the primary.
+func (f Facts) relay() (id fsm.NodeID, fallback string) {
+	name := f.Node.Tags.ReplicateFrom
+	if name == "" {
+		return "", ""
+	}
+	n, known := f.memberNamed(name)
+	switch {
+	case !known:
+		return "", fmt.Sprintf("group %d has no member of that name", f.Group.ID)
+	case n.ID == f.Group.Lease.Holder:
+		return "", ""
+	case f.inCycle():
+		return "", "the replicatefrom tags form a cycle"
+	case slices.Contains(f.Silent, n.ID):
+		return "", name + " is silent"
+	case !f.streams(n) || !n.Report.Open:
+		return "", name + " does not stream"
+	case f.RelayFailed:
+		return "", name + " sent no WAL at the last attempt, which is repeated later"
+	case f.Local.Older:
+		return "", "its data directory is an older copy, which has to catch up with the primary first"
+	case f.Group.Op != nil && f.Group.Op.To == f.Self:
+		return "", "it is about to become the primary"
+	case f.Group.Waits() && f.otherConfirmers() < f.Group.Confirmers():
+		return "", "the group is strict and needs it to confirm commits"
+	case f.Group.HasLogicalSlots() && n.Report.PGVersion >= FailoverSlots:
+		return "", "PostgreSQL synchronizes logical slots from a primary only"
+	}
+	return n.ID, ""
+}
+
+// via is the relay to stream from now. A standby stays with the primary until no commit waits for it any more.
+func (f Facts) via() fsm.NodeID {
+	if f.Group.Sync.Has(f.Self) {
+		return ""
+	}
+	id, _ := f.relay()
+	return id
+}
+
+func (f Facts) memberNamed(name string) (fsm.Node, bool) {
+	for _, n := range f.State.Members(f.Group.ID) {
+		if n.Name == name {
+			return n, true
+		}
+	}
+	return fsm.Node{}, false
+}
+
+// inCycle reports whether the tags lead back to this node without passing the primary.
+func (f Facts) inCycle() bool {
+	n := f.Node
+	for range f.members() {
+		next, known := f.memberNamed(n.Tags.ReplicateFrom)
+		if !known || next.ID == f.Group.Lease.Holder {
+			return false
+		}
+		if n = next; n.ID == f.Self {
+			return true
+		}
+	}
+	return false
+}
+
+func (f Facts) streams(n fsm.Node) bool {
+	return n.Report.State == "streaming" && n.Report.Epoch == f.Epoch && !slices.Contains(f.Silent, n.ID)
+}
+
+// otherConfirmers counts the other members of the synchronous set that stream and may stay in it.
+func (f Facts) otherConfirmers() (count int) {
+	for _, id := range f.Group.Sync.Target().S {
+		if n := f.State.Nodes[id]; id != f.Self && f.streams(n) && !n.Tags.NoSync && !n.Report.Cascades {
+			count++
+		}
+	}
+	return count
+}
+
+// misled reports whether a relay that a person promoted has led this standby onto its own timeline.
+func (f Facts) misled() bool {
+	return f.Upstream && f.Conf.Upstream != "" && f.Node.Tags.ReplicateFrom != "" && f.PG.Timeline > f.Last.Timeline && f.Relation == Foreign
+}
+
+// skipsTimeline reports whether a number is left out between this standby's timeline and the primary's. PostgreSQL asks an archive for one
+// history file after the other, and stops at the first that is missing.
+func (f Facts) skipsTimeline() bool {
+	return slices.ContainsFunc(f.Group.Descent(f.Last), func(g fsm.Grant) bool {
+		return g.Timeline > f.PG.Timeline && g.Timeline > g.Parent+1
+	})
+}
+
+// stalledAfter is how long replay may stand still while the archive has more.
+const stalledAfter = time.Minute
+
+// archiveTrouble says why an archive-only standby gets no WAL, or "".
+func (f Facts) archiveTrouble() string {
+	switch {
+	case !f.PG.Archive:
+		return "it is tagged nostream, and there is no WAL archive to read: set 'backup' or a restore_command, or remove the tag"
+	case f.PG.Waits == "" && f.Standstill >= stalledAfter:
+		return fmt.Sprintf("the archive does not deliver the WAL after %s: check this host's access to the repository; if the segment is lost, run 'matriarch reinit %s'", f.PG.LSN, f.Node.Name)
+	}
+	return ""
+}
+
+// replaysLate reports whether a delayed standby has no walreceiver because it still has WAL to replay.
+func (f Facts) replaysLate() bool {
+	return f.PG.Delayed && !f.PG.Streaming && (f.PG.Waits != "" || f.Conf.Upstream == "" && !f.PG.Settled)
+}
+
+// excess is where the WAL of a delayed standby leaves the primary's history, if replay has not passed that point; otherwise 0.
+func (f Facts) excess() fsm.LSN {
+	relation, fork := Relate(f.Group, f.PG.EndTimeline, f.PG.End, f.Local.LineageOf(f.PG.EndTimeline))
+	if relation != Diverged || f.PG.LSN > fork {
+		return 0
+	}
+	return fork
+}
+
+// source names the server that a standby is set to stream from.
+func (f Facts) source() string {
+	if f.Conf.Via != "" {
+		return f.State.Name(f.Conf.Via)
+	}
+	return f.State.Name(f.Group.Lease.Holder)
+}

@@ -1,0 +1,43 @@
+package agent
+
+import (
+	"testing"
+	"time"
+
+	"matriarch/fsm/decide"
+)
+
+// TestRelayFailed looks once a second: s streams, - gets no WAL, w waits in replay, p is set to the primary; F is a look that says "failed".
+func TestRelayFailed(t *testing.T) {
+	for name, tc := range map[string][2]string{
+		"short breaks":         {"ss----ss----ss", ".............."},
+		"refused at once":      {"--s-s-p", ".....FF"},
+		"replay waits":         {"wwwwwwww--", ".........."},
+		"dead, and tried anew": {"------pppppppppppppppp", ".....FFFFFFFFFFFFFFF.."},
+	} {
+		var w routeWatch
+		for i, look := range tc[0] {
+			v := decide.View{PG: decide.Postgres{Reachable: true, Streaming: look == 's'}}
+			if look != 'p' {
+				v.Conf.Via = "b"
+			}
+			if look == 'w' {
+				v.PG.Waits = "a delay"
+			}
+			if got := w.relayFailed(v, time.Unix(int64(i), 0)); got != (tc[1][i] == 'F') {
+				t.Errorf("%s: look %d says %t", name, i, got)
+			}
+		}
+	}
+}
+
+func TestStandstill(t *testing.T) {
+	var w routeWatch
+	w.standstill(1, 2, time.Unix(0, 0))
+	idle := w.standstill(1, 2, time.Unix(100, 0))
+	behind := w.standstill(1, 1<<30, time.Unix(107, 0))
+	moving := w.standstill(2, 1<<30, time.Unix(200, 0))
+	if idle != 0 || behind != 7*time.Second || moving != 0 {
+		t.Errorf("idle %s, behind %s, moving %s", idle, behind, moving)
+	}
+}

@@ -1,0 +1,163 @@
+package e2e
+
+import (
+	"errors"
+	"fmt"
+	"net/http"
+	"strings"
+	"syscall"
+	"testing"
+
+	"matriarch/fsm"
+	"matriarch/internal/config"
+	"matriarch/internal/view"
+	"matriarch/pgmanager/pgconf"
+	"matriarch/test/harness/cluster"
+	"matriarch/test/harness/turn"
+)
+
+// TestKindsOfStandbys takes a cascading, an archive-only and a delayed standby through the loss of the relay, a switchover, restarts and a failover.
+// None is cloned on the way, and the delayed one never shows the mistake.
+func TestKindsOfStandbys(t *testing.T) {
+	turn.Long(t)
+	c, nodes := three(t)
+	more := c.Join(0, "n4", "n5")
+	p, relay, leaf, cold, late := nodes[0], nodes[1], nodes[2], more[0], more[1]
+	c.WaitHealthy()
+	newFolder(c)
+	holds := func(n *cluster.Node, sql string, args ...any) {
+		t.Helper()
+		c.Eventually(fmt.Sprint(n.Name, ": ", sql, args), func() error {
+			yes, err := cluster.Query[bool](n, "postgres", sql, args...)
+			if err == nil && !yes {
+				err = errors.New("false")
+			}
+			return err
+		})
+	}
+	shows := func(text string) {
+		t.Helper()
+		c.Eventually("list says "+text, func() error { return listed(t, leaf, text, true) })
+	}
+	const from = "SELECT sender_host = $1 AND status = 'streaming' FROM pg_stat_wal_receiver"
+	round := 0
+	settled := func(upstream, confirmer *cluster.Node) {
+		t.Helper()
+		holds(leaf, from, upstream.IP)
+		c.WaitState("the cluster is healthy", func(st view.Status) error {
+			sync := st.State.Groups[0].Sync
+			if troubles := view.NewCluster(st).Troubles; len(troubles) > 0 || !sync.Has(confirmer.ID()) || sync.Has(cold.ID()) || sync.Has(late.ID()) {
+				return fmt.Errorf("%v, %+v", troubles, sync)
+			}
+			return nil
+		})
+		round++
+		now := c.WaitPrimary(0)
+		now.Exec("postgres", fmt.Sprint("UPDATE public.t SET n = ", round), "SELECT pg_switch_wal()")
+		holds(leaf, "SELECT n = $1 FROM public.t", round)
+		holds(cold, "SELECT n = $1 AND NOT EXISTS (SELECT FROM pg_stat_wal_receiver) FROM public.t", round)
+		holds(late, "SELECT n = 0 FROM public.t")
+		holds(now, "SELECT count(*) = 0 FROM pg_replication_slots WHERE slot_name = $1", pgconf.SlotName(cold.ID()))
+	}
+	p.Exec("postgres", "CREATE TABLE public.t AS SELECT 0 AS n")
+	holds(late, "SELECT n = 0 FROM public.t")
+	retag(t, leaf, func(tags *config.Tags) { tags.ReplicateFrom = relay.Name })
+	retag(t, cold, func(tags *config.Tags) { tags.NoStream = true })
+	retag(t, late, func(tags *config.Tags) { tags.NoFailover = true })
+	mustRun(t, p, "config", "set", "--node", late.Name, "-p", "recovery_min_apply_delay=1h")
+	for _, text := range []string{"streaming from n2", fsm.InArchiveRecovery, "delayed by 1h"} {
+		shows(text)
+	}
+	settled(relay, relay)
+	holds(p, "SELECT NOT active AND restart_lsn >= $2::pg_lsn FROM pg_replication_slots WHERE slot_name = $1", pgconf.SlotName(leaf.ID()), position(t, p).String())
+	for url, want := range map[string]int{
+		leaf.API() + "/replica": 200, leaf.API() + "/quorum": 503, late.API() + "/replica": 503,
+		cold.API() + "/replica?replication_state=in+archive+recovery": 200, cold.API() + "/replica?replication_state=streaming": 503,
+	} {
+		c.Eventually(url, func() error { return answersWith(url, want) })
+	}
+	if out := p.CLI("topology").Out; !strings.Contains(out, "|   `-- n3") {
+		t.Errorf("n3 is not below n2:\n%s", out)
+	}
+	if r := p.CLI("switchover", "--group", "0", "--to", leaf.Name, "--yes"); r.Code == 0 || !strings.Contains(r.Out+r.Err, "replicatefrom") {
+		t.Errorf("a switchover to a cascading standby: exit %d %s%s", r.Code, r.Out, r.Err)
+	}
+
+	t.Log("the relay is lost, and comes back")
+	relay.PowerOff()
+	holds(leaf, from, p.IP)
+	shows("n3 streams from the primary, not from n2")
+	relay.Start()
+	settled(relay, relay)
+
+	t.Log("the primary is lost, and only the delayed standby has its last WAL")
+	w := c.Write(0)
+	w.WaitAck()
+	sender, err := cluster.Query[int](p, "postgres", "SELECT active_pid FROM pg_replication_slots WHERE slot_name = $1", pgconf.SlotName(relay.ID()))
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := syscall.Kill(sender, syscall.SIGSTOP); err != nil {
+		t.Fatal(err)
+	}
+	p.Exec("postgres", "SET synchronous_commit = local", "CREATE TABLE public.lost ()")
+	holds(late, "SELECT pg_last_wal_receive_lsn() >= $1::pg_lsn", position(t, p).String())
+	p.PowerOff()
+	next := c.WaitPrimary(0, p)
+	w.WaitAck()
+	w.Check()
+	p.Start()
+	shows("n5 keeps 1 data set")
+	shows("replaying, delayed by 1h")
+	c.WaitState("the former primary confirms commits", func(st view.Status) error {
+		if sync := st.State.Groups[0].Sync; !sync.Target().Has(p.ID()) || sync.Joint() {
+			return fmt.Errorf("%+v", sync)
+		}
+		return nil
+	})
+	holds(next, "SELECT count(*) = 0 FROM pg_replication_slots WHERE starts_with(slot_name, $1)", pgconf.RelayPrefix)
+
+	t.Log("a switchover, and restarts")
+	mustRun(t, p, "switchover", "--group", "0", "--to", p.Name, "--yes")
+	settled(relay, relay)
+	mustRun(t, p, "restart", "--role", "standby", "--yes")
+	settled(relay, relay)
+
+	t.Log("all become ordinary standbys")
+	retag(t, leaf, func(tags *config.Tags) { tags.ReplicateFrom = "" })
+	retag(t, cold, func(tags *config.Tags) { tags.NoStream = false })
+	mustRun(t, p, "config", "set", "--node", late.Name, "-p", "recovery_min_apply_delay=0")
+	c.WaitHealthy()
+	holds(late, "SELECT n = $1 AND to_regclass('public.lost') IS NULL FROM public.t", round)
+	holds(relay, "SELECT count(*) = 0 FROM pg_replication_slots")
+	for _, n := range []*cluster.Node{leaf, cold, late} {
+		if log := n.Log(); strings.Contains(log, "R310") || strings.Contains(log, "R312") || strings.Contains(log, "R320") {
+			t.Errorf("%s was cloned or rewound", n.Name)
+		}
+	}
+}
+
+func retag(t *testing.T, n *cluster.Node, change func(*config.Tags)) {
+	t.Helper()
+	cfg, err := config.Load(n.Config())
+	if err != nil {
+		t.Fatal(err)
+	}
+	change(&cfg.Node.Tags)
+	if err := cfg.Save(n.Config()); err != nil {
+		t.Fatal(err)
+	}
+	mustRun(t, n, "reload", n.Name)
+}
+
+func answersWith(url string, want int) error {
+	resp, err := http.Get("http://" + url)
+	if err != nil {
+		return err
+	}
+	defer resp.Body.Close()
+	if resp.StatusCode != want {
+		return fmt.Errorf("status %d, want %d", resp.StatusCode, want)
+	}
+	return nil
+}

@@ -1,0 +1,50 @@
+package sim
+
+import (
+	"fmt"
+	"testing"
+	"time"
+)
+
+// TestCascade takes the relay away from a cascading standby in two ways. Then it loses the primary while that standby's agent sleeps: no WAL of
+// the next epoch may reach it.
+func TestCascade(t *testing.T) {
+	for seed := range uint64(2) {
+		t.Run(fmt.Sprint(seed), func(t *testing.T) {
+			act(t, seed, []int{5}, (*scene).cascade, func(w *World) { w.cascade = true })
+		})
+	}
+}
+
+func (s *scene) cascade() string {
+	relay, leaf := s.w.machines[1], s.w.machines[2]
+	streams := func(from *machine) bool {
+		return s.soon(time.Minute, func() bool {
+			confirms := leaf.agent.node.State().Groups[0].Sync.Has(leaf.id)
+			r := leaf.server.proc.receiver
+			return r != nil && r.streaming && source(r.conf) == from.id && confirms == (from == s.old)
+		})
+	}
+	cut := func() func() {
+		s.link(relay.pgHost, leaf.pgHost, true)
+		return func() { s.link(relay.pgHost, leaf.pgHost, false) }
+	}
+	if !streams(relay) {
+		return "it does not stream from its relay"
+	}
+	for i, fault := range []func() func(){cut, func() func() { return s.away(relay) }} {
+		repair := fault()
+		fellBack := streams(s.old)
+		repair()
+		if !fellBack || !streams(relay) {
+			return fmt.Sprintf("fault %d: fell back to the primary: %t; it did not return to its relay", i, fellBack)
+		}
+	}
+	epoch, _ := s.w.lease(0)
+	defer s.asleep(leaf)()
+	defer s.away(s.old)()
+	if s.nextHolder(0, epoch, time.Minute) == nil {
+		return "no failover"
+	}
+	return s.w.writable(s.clients)
+}
