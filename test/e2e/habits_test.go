@@ -196,7 +196,7 @@ func TestHabits(t *testing.T) {
 		late := others(nodes, p)[0]
 		onSocket(t, late, "ALTER SYSTEM SET recovery_min_apply_delay = '1h'", "SELECT pg_reload_conf()")
 		c.Eventually("list calls it delayed", func() error { return listed(t, p, "delayed by 1h", true) })
-		if r := p.CLI("switchover", "--group", "0", "--to", late.Name, "--yes"); r.Code == 0 {
+		if r := p.CLI("switchover", "--group", "0", "--candidate", late.Name, "--yes"); r.Code == 0 {
 			t.Errorf("a switchover to a standby that is an hour late: %s", r.Out)
 		}
 		p.PowerOff()

@@ -79,7 +79,7 @@ func TestKindsOfStandbys(t *testing.T) {
 	if out := p.CLI("topology").Out; !strings.Contains(out, "|   `-- n3") {
 		t.Errorf("n3 is not below n2:\n%s", out)
 	}
-	if r := p.CLI("switchover", "--group", "0", "--to", leaf.Name, "--yes"); r.Code == 0 || !strings.Contains(r.Out+r.Err, "replicatefrom") {
+	if r := p.CLI("switchover", "--group", "0", "--candidate", leaf.Name, "--yes"); r.Code == 0 || !strings.Contains(r.Out+r.Err, "replicatefrom") {
 		t.Errorf("a switchover to a cascading standby: exit %d %s%s", r.Code, r.Out, r.Err)
 	}
 
@@ -105,7 +105,6 @@ func TestKindsOfStandbys(t *testing.T) {
 	p.PowerOff()
 	next := c.WaitPrimary(0, p)
 	w.WaitAck()
-	w.Check()
 	p.Start()
 	shows("n5 keeps 1 data set")
 	shows("replaying, delayed by 1h")
@@ -118,7 +117,7 @@ func TestKindsOfStandbys(t *testing.T) {
 	holds(next, "SELECT count(*) = 0 FROM pg_replication_slots WHERE starts_with(slot_name, $1)", pgconf.RelayPrefix)
 
 	t.Log("a switchover, and restarts")
-	mustRun(t, p, "switchover", "--group", "0", "--to", p.Name, "--yes")
+	mustRun(t, p, "switchover", "--group", "0", "--candidate", p.Name, "--yes")
 	settled(relay, relay)
 	mustRun(t, p, "restart", "--role", "standby", "--yes")
 	settled(relay, relay)
@@ -128,6 +127,7 @@ func TestKindsOfStandbys(t *testing.T) {
 	retag(t, cold, func(tags *config.Tags) { tags.NoStream = false })
 	mustRun(t, p, "config", "set", "--node", late.Name, "-p", "recovery_min_apply_delay=0")
 	c.WaitHealthy()
+	w.Check()
 	holds(late, "SELECT n = $1 AND to_regclass('public.lost') IS NULL FROM public.t", round)
 	holds(relay, "SELECT count(*) = 0 FROM pg_replication_slots")
 	for _, n := range []*cluster.Node{leaf, cold, late} {
