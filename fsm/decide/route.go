@@ -1,6 +1,7 @@
 package decide
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"time"
@@ -153,9 +154,22 @@ func (f Facts) replaysLate() bool {
 	return f.PG.Delayed && !f.PG.Streaming && (f.PG.Waits != "" || f.Conf.Upstream == "" && !f.PG.Settled)
 }
 
+// lateConf is what a delayed standby without an upstream is set to. It opens without having streamed if the primary has all of its WAL.
+func (f Facts) lateConf() Conf {
+	c := Conf{Phase: cmp.Or(f.Conf.Phase, Closed)}
+	if relation, _ := f.relateEnd(); relation == Follows {
+		c.Phase = Open
+	}
+	return f.shared(c)
+}
+
+func (f Facts) relateEnd() (Relation, fsm.LSN) {
+	return Relate(f.Group, f.PG.EndTimeline, f.PG.End, f.Local.LineageOf(f.PG.EndTimeline))
+}
+
 // excess is where the WAL of a delayed standby leaves the primary's history, if replay has not passed that point; otherwise 0.
 func (f Facts) excess() fsm.LSN {
-	relation, fork := Relate(f.Group, f.PG.EndTimeline, f.PG.End, f.Local.LineageOf(f.PG.EndTimeline))
+	relation, fork := f.relateEnd()
 	if relation != Diverged || f.PG.LSN > fork {
 		return 0
 	}

@@ -53,6 +53,8 @@ var routeExamples = []nodeExample{
 	{"not once it is replayed", "R301", standby(delayedAt(181, 190)), nil},
 	{"delayed, on the primary's history", "R301", standby(delayedAt(150, 180)), nil},
 	{"settings do not wait for the delay", "R301", standby(delayedAt(150, 180), func(v *View) { v.Revision = 7 }), Configure{Conf{Phase: Open, Revision: 7}}},
+	{"it opens after a restart", "R301", standby(delayedAt(150, 180), func(v *View) { v.Conf.Phase = Closed }), Configure{Conf{Phase: Open}}},
+	{"not with what the primary lacks", "R301", standby(delayedAt(181, 190), func(v *View) { v.Conf.Phase = Closed }), nil},
 	{"led astray", "R295", standby(cascading, func(v *View) { v.PG.Timeline = 3 }), Configure{Conf{Phase: Open}}},
 	{"cascades", "R340", standby(cascading), nil},
 	{"leaves its relay with the epoch", "R300", standby(cascading, group(free)), Configure{Conf{Phase: Open}}},

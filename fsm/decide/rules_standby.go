@@ -29,7 +29,7 @@ var standbyRules = []NodeRule{
 		"R301", "a delayed standby replays what it has", "PostgreSQL streams only after that; settings, a shorter delay among them, do not wait so long",
 		func(f Facts) bool { return f.Upstream && f.Conf.Upstream == "" && f.replaysLate() },
 		func(f Facts) (Action, string) {
-			if c := f.shared(Conf{Phase: Phase(orElse(string(f.Conf.Phase), string(Closed)))}); !f.Conf.Equal(c) {
+			if c := f.lateConf(); !f.Conf.Equal(c) {
 				return Configure{c}, "applying the settings while replay is delayed"
 			}
 			return nil, fmt.Sprintf("replaying with recovery_min_apply_delay, at %s of %s; it follows the primary after that", f.PG.LSN, f.PG.End)

@@ -144,7 +144,7 @@ func (p *Postgres) effective(r agent.Roster, o pgmanager.Observation) decide.Con
 		return applied
 	}
 	now := readConninfo(r, o.Conninfo)
-	if sender(now) == sender(applied) && (now.Upstream == "" || now.Epoch == applied.Epoch) && syncNames(applied) == o.SyncNames {
+	if streamSource(now) == streamSource(applied) && (now.Upstream == "" || now.Epoch == applied.Epoch) && syncNames(applied) == o.SyncNames {
 		return applied
 	}
 	p.mu.Lock()

@@ -116,7 +116,7 @@ func (p *Postgres) Configure(ctx context.Context, r agent.Roster, c decide.Conf)
 		return err
 	}
 	p.mu.Lock()
-	leaving := sender(c) == "" && (sender(p.applied) != "" || c.NoStream && !p.applied.NoStream)
+	leaving := streamSource(c) == "" && (streamSource(p.applied) != "" || c.NoStream && !p.applied.NoStream)
 	same := p.loaded && p.applied.Equal(c)
 	if c.Sync.K == 0 {
 		p.armed = nil

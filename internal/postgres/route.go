@@ -113,8 +113,8 @@ func (p *Postgres) TrimWAL(ctx context.Context, tl fsm.Timeline, fork fsm.LSN) e
 	return p.m.TrimWAL(ctx, tl, fork)
 }
 
-// sender is the member that primary_conninfo names; empty: none.
-func sender(c decide.Conf) fsm.NodeID {
+// streamSource is the member that primary_conninfo names; empty: none.
+func streamSource(c decide.Conf) fsm.NodeID {
 	if c.NoStream && !c.Histories {
 		return ""
 	}
@@ -135,12 +135,12 @@ func (p *Postgres) endRelaying(ctx context.Context, e fsm.Epoch) error {
 
 // upstream is how the walreceiver connects; nil: there is none.
 func (p *Postgres) upstream(r agent.Roster, c decide.Conf, slotSync bool) (*pgmanager.Upstream, error) {
-	if sender(c) == "" {
+	if streamSource(c) == "" {
 		return nil, nil //nolint:nilnil // as said above
 	}
-	n, ok := member(r, sender(c))
+	n, ok := member(r, streamSource(c))
 	if !ok {
-		return nil, fmt.Errorf("follow %s: it is not a member of the group", sender(c))
+		return nil, fmt.Errorf("follow %s: it is not a member of the group", streamSource(c))
 	}
 	up := &pgmanager.Upstream{AppName: pgconf.AppName(r.Self, c.Epoch), Slot: pgconf.SlotName(r.Self), Epoch: c.Epoch, Security: pgconf.Security(r.Security)}
 	if c.Via != "" {
