@@ -146,6 +146,9 @@ type Tags struct {
 	FailoverPriority int               `json:"failover_priority,omitempty"`
 	SyncPriority     int               `json:"sync_priority,omitempty"` // in mode on: the greatest confirm commits
 	User             map[string]string `json:"user,omitempty"`
+
+	ReplicateFrom string `json:"replicatefrom,omitempty" since:"2"` // name of the member that it streams from
+	NoStream      bool   `json:"nostream,omitempty" since:"2"`      // it gets WAL from the archive only
 }
 
 // Report is what a node last said of its PostgreSQL. It informs people and hints; no election rests on it.
@@ -190,6 +193,10 @@ type Report struct {
 	ToReplay int64         `json:"to_replay,omitempty" since:"2"` // bytes from there to the end of WAL
 	Rate     int64         `json:"rate,omitempty" since:"2"`      // of the clone, rewind or replay, in bytes per second
 	Left     time.Duration `json:"left,omitempty" since:"2"`      // until its end; 0: unknown
+
+	Via      NodeID `json:"via,omitempty" since:"2"`      // the standby that it streams from; empty: the primary
+	Cascades bool   `json:"cascades,omitempty" since:"2"` // it streams from a standby, or will once it has left the synchronous set
+	Fallback string `json:"fallback,omitempty" since:"2"` // why it does not use the standby that replicatefrom names
 
 	Archived  Archived `json:"archived,omitzero" since:"2"`   // of a primary: what the archive has
 	Archiving string   `json:"archiving,omitempty" since:"2"` // why the archive does not take its log, with the remedy

@@ -124,6 +124,9 @@ func operationText(op view.OperationView, now time.Time) string {
 
 func stateText(m view.Member) string {
 	text := m.State
+	if m.Upstream != "" {
+		text += " from " + m.Upstream
+	}
 	if m.Delay != "" {
 		text += ", delayed by " + m.Delay
 	}

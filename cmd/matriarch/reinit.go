@@ -135,7 +135,7 @@ func (p *program) followClone(ctx context.Context, cl cluster, n fsm.Node, befor
 		if !same {
 			live.Show(task)
 		}
-		if self.Report.State != "streaming" || same {
+		if !self.Report.Follows() || same {
 			return false, nil
 		}
 		if c, b := self.Cloned, before.Self; c != nil && (b == nil || b.Cloned == nil || !c.At.Equal(b.Cloned.At)) {

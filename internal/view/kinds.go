@@ -54,6 +54,7 @@ var Kinds = []Kind{
 	{"foreign-timeline", Note, "archive-behind", "follows no such timeline, and skips its number", "find that server, and stop its archiving"},
 	{"certificate-expires", Note, "certificate-expires", "renews the certificates that it issued, but not the CA", "matriarch certificates show"},
 	{"standby-lags", Note, "standby-lags", "keeps the WAL that {node} still needs", "on {node}: matriarch doctor"},
+	{"upstream-unused", Note, "node-does-not-stream", "returns to that standby when it can", "repair that standby, or correct the tag replicatefrom of {node}"},
 	{"slow-failover", Note, "node-down", "fails over only after the lease has ended", "matriarch explain --group {group}"},
 	{"cannot-promote", Note, "node-warning", "does not promote {node}", "on {node}: matriarch doctor"},
 	{"watchdog-failed", Note, "node-warning", "fences PostgreSQL without the watchdog", "on {node}: matriarch doctor"},

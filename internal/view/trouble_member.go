@@ -76,6 +76,7 @@ func (f *finder) standby(m Member, n fsm.Node, g fsm.Group) {
 	switch {
 	case n.Report.Role == "primary" && g.Maintenance != nil:
 		f.of(m, "two-primaries", "%s was made writable by hand, beside the primary of group %d", m.Name, m.Group)
+	case m.State == fsm.InArchiveRecovery || m.State == fsm.Replaying: // as its tags or its delay ask
 	case m.State != "streaming":
 		t := f.of(m, "not-streaming", "%s does not stream: %s%s", m.Name, m.State, because(m.Why))
 		switch {
@@ -84,8 +85,12 @@ func (f *finder) standby(m Member, n fsm.Node, g fsm.Group) {
 		case n.Report.Rule == "R130" || n.Report.Rule == "R136":
 			t.Does = "leaves its data directory alone until you decide"
 		}
+	case n.Report.Cascades || m.Delay != "": // not meant to be synchronous
 	case m.Role == RoleStandby && !n.Tags.NoSync && g.Mode != fsm.Off:
 		f.of(m, "not-synchronous", "%s streams but is not synchronous yet", m.Name)
+	}
+	if m.Fallback != "" {
+		f.of(m, "upstream-unused", "%s streams from the primary, not from %s: %s", m.Name, n.Tags.ReplicateFrom, m.Fallback)
 	}
 	if m.State == "streaming" && m.ReceiveLag != nil && *m.ReceiveLag > lagLimit {
 		f.of(m, "standby-lags", "%s is %d MB behind its primary", m.Name, *m.ReceiveLag>>20)
