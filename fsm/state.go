@@ -36,6 +36,7 @@ type Cluster struct {
 	Gate        int      `json:"gate"`        // command version that every node is known to understand
 	Settings    Settings `json:"settings"`
 	Tuning      Tuning   `json:"tuning,omitzero" since:"2"` // what operators set for PostgreSQL
+	Origin      Origin   `json:"origin,omitzero" since:"2"`
 }
 
 // Settings hold for the whole cluster and may be changed live.
@@ -56,6 +57,10 @@ type Settings struct {
 
 	MemberSlotsTTL time.Duration `json:"member_slots_ttl,omitempty" since:"2"` // see SlotsTTL
 	RewindFailure  string        `json:"rewind_failure,omitempty" since:"2"`   // stop: a failed rewind waits for an operator; else a clone follows
+
+	ReplicaSources string `json:"replica_sources,omitempty" since:"2"`  // backup or member; empty: the cheaper one
+	ReplicaMaxRate int64  `json:"replica_max_rate,omitempty" since:"2"` // of a clone from a member, in bytes a second; 0: no limit
+	ReplicaOneCopy bool   `json:"replica_one_copy,omitempty" since:"2"` // a standby without room for its clone may delete its data first
 
 	CitusSecondaries  bool          `json:"citus_secondaries,omitempty"`   // register standbys in pg_dist_node as secondaries
 	CitusSecondaryLag int64         `json:"citus_secondary_lag,omitempty"` // bytes a registered standby may have left to replay
@@ -141,6 +146,9 @@ type Tags struct {
 	FailoverPriority int               `json:"failover_priority,omitempty"`
 	SyncPriority     int               `json:"sync_priority,omitempty"` // in mode on: the greatest confirm commits
 	User             map[string]string `json:"user,omitempty"`
+
+	ReplicateFrom string `json:"replicatefrom,omitempty" since:"2"` // name of the member that it streams from
+	NoStream      bool   `json:"nostream,omitempty" since:"2"`      // it gets WAL from the archive only
 }
 
 // Report is what a node last said of its PostgreSQL. It informs people and hints; no election rests on it.
@@ -185,6 +193,10 @@ type Report struct {
 	ToReplay int64         `json:"to_replay,omitempty" since:"2"` // bytes from there to the end of WAL
 	Rate     int64         `json:"rate,omitempty" since:"2"`      // of the clone, rewind or replay, in bytes per second
 	Left     time.Duration `json:"left,omitempty" since:"2"`      // until its end; 0: unknown
+
+	Via      NodeID `json:"via,omitempty" since:"2"`      // the standby that it streams from; empty: the primary
+	Cascades bool   `json:"cascades,omitempty" since:"2"` // it streams from a standby, or will once it has left the synchronous set
+	Fallback string `json:"fallback,omitempty" since:"2"` // why it does not use the standby that replicatefrom names
 
 	Archived  Archived `json:"archived,omitzero" since:"2"`   // of a primary: what the archive has
 	Archiving string   `json:"archiving,omitempty" since:"2"` // why the archive does not take its log, with the remedy

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strconv"
 	"strings"
 
 	"matriarch/pgmanager/pgconf"
@@ -39,15 +40,15 @@ func (m *Manager) adoptStopped(ctx context.Context, a Adoption) error {
 	if err != nil {
 		return err
 	}
-	if err := m.single(ctx, a.ConfigFile, sql); err != nil {
+	if _, err := m.singleIn(ctx, m.cfg.DataDir, a.ConfigFile, MaintenanceDB, sql); err != nil {
 		return fmt.Errorf("make our roles in single-user mode: %w", err)
 	}
 	a.HBAFile = "" // ours from the first start on
 	return m.saveAdopted(a)
 }
 
-// roleMark tells our roles from the user's.
-const roleMark = "made by Matriarch"
+// RoleMark tells our roles from the user's.
+const RoleMark = "made by Matriarch"
 
 // roleSQL makes both roles or none. Every statement has one line, as single-user mode wants it. load hands the verifiers over.
 func (m *Manager) roleSQL(load func(rows [][2]string) string) (string, error) {
@@ -63,7 +64,7 @@ func (m *Manager) roleSQL(load func(rows [][2]string) string) (string, error) {
 			return "", err
 		}
 		verifiers = append(verifiers, [2]string{r.name, v})
-		name, ident, mark := pgconf.QuoteLiteral(r.name), pgconf.QuoteIdent(r.name), pgconf.QuoteLiteral(roleMark)
+		name, ident, mark := pgconf.QuoteLiteral(r.name), pgconf.QuoteIdent(r.name), pgconf.QuoteLiteral(RoleMark)
 		here := "EXISTS (SELECT FROM pg_catalog.pg_authid WHERE rolname = " + name
 		fmt.Fprintf(&b, "IF %s AND pg_catalog.shobj_description(oid, 'pg_authid') IS DISTINCT FROM %s) THEN RAISE EXCEPTION 'role %% exists and was not made by Matriarch: rename it (ALTER ROLE ... RENAME TO ...)', %s; END IF; ", here, mark, name)
 		fmt.Fprintf(&b, "IF NOT %s) THEN CREATE ROLE %s; COMMENT ON ROLE %s IS %s; END IF; ", here, ident, ident, mark)
@@ -76,10 +77,25 @@ func (m *Manager) roleSQL(load func(rows [][2]string) string) (string, error) {
 // single runs one line of SQL, or none, in single-user mode. The server recovers from a crash first. It leaves log behind that
 // a standby can replay, and neither loads libraries nor waits for standbys.
 func (m *Manager) single(ctx context.Context, configFile, sql string) error {
-	if err := m.freeLocks(); err != nil {
-		return err
+	_, err := m.runSingle(ctx, m.cfg.DataDir, configFile, MaintenanceDB, sql)
+	return err
+}
+
+// singleIn is for data whose files do not have our settings yet. Citus, which is not loaded here, raises max_prepared_transactions by itself, and recovery needs room
+// for what is prepared.
+func (m *Manager) singleIn(ctx context.Context, dir, configFile, database, sql string) (string, error) {
+	control, err := m.controlOf(ctx, dir)
+	if err != nil {
+		return "", err
 	}
-	args := append([]string{"--single", "-D", m.cfg.DataDir}, configArgs(m.cfg.DataDir, configFile)...)
+	return m.runSingle(ctx, dir, configFile, database, sql, "-c", "max_prepared_transactions="+strconv.Itoa(control.MaxPreparedXacts))
+}
+
+func (m *Manager) runSingle(ctx context.Context, dir, configFile, database, sql string, more ...string) (string, error) {
+	if err := m.freeLocks(); err != nil {
+		return "", err
+	}
+	args := slices.Concat([]string{"--single", "-D", dir}, configArgs(dir, configFile), more)
 	settings := pgconf.Session(m.tools.Version.Major(), map[string]string{
 		"exit_on_error": "on", "wal_level": "logical", "wal_log_hints": "on", "shared_preload_libraries": "", "synchronous_standby_names": "",
 		"log_destination": "stderr", "log_min_messages": "warning", "log_error_verbosity": "terse", "log_min_error_statement": "panic",
@@ -89,6 +105,6 @@ func (m *Manager) single(ctx context.Context, configFile, sql string) error {
 	for _, name := range slices.Sorted(maps.Keys(settings)) {
 		args = append(args, "-c", name+"="+settings[name])
 	}
-	_, err := m.run(ctx, tool{name: "postgres", in: sql, args: append(args, MaintenanceDB)})
-	return err
+	out, err := m.run(ctx, tool{name: "postgres", in: sql, args: append(args, "--", database)})
+	return string(out), err
 }

@@ -28,7 +28,7 @@ func bootstrapVerb() *cli.Command {
 		Usage: "make this host the first node of a new cluster",
 		Description: "Makes the cluster's CA and passwords, writes the configuration file and prints one line that makes any other host join.\n" +
 			"Example: matriarch bootstrap --name coord-1 --advertise 10.0.0.11:7400",
-		Flags: append(hostFlags(),
+		Flags: append(append(hostFlags(), fromBackupFlags()...),
 			&cli.StringSliceFlag{Name: "database", Usage: "database that every group has; repeatable", Value: cli.NewStringSlice(fsm.DefaultSettings().Databases...)},
 			&cli.DurationFlag{Name: "ttl", Usage: "length of a primary's lease", Value: fsm.DefaultSettings().TTL},
 			&cli.BoolFlag{Name: "adopt", Usage: "take over the PostgreSQL that is in the data directory, running or stopped"},
@@ -85,18 +85,38 @@ func bootstrap(c *cli.Context) error {
 	if err != nil {
 		return err
 	}
+	return m.found(c, cfg, dir)
+}
+
+// found writes the first node, with the data that it brings along.
+func (m membership) found(c *cli.Context, cfg config.Config, dir identity.Dir) (err error) {
+	var data existing
+	switch {
+	case c.IsSet("from-backup"):
+		data, err = copyCoordinator(c, &cfg)
+		m.first.Settings.Citus = cfg.Citus.Enabled
+	case c.IsSet("to") || c.IsSet("backup-tool") || c.IsSet("timeline"):
+		err = usagef(c, "--to, --backup-tool and --timeline need --from-backup")
+	case c.Bool("adopt"):
+		data, err = examineExisting(c, &cfg, false)
+	}
+	if err != nil {
+		return err
+	}
+	data.begin(c, &m.first)
 	if err := m.write(dir); err != nil {
 		return err
 	}
-	if c.Bool("adopt") {
-		if err := adoptExisting(c, &cfg, dir); err != nil {
-			return errors.Join(err, m.undo(dir))
-		}
+	if err := data.handOver(c, cfg, m.secrets); err != nil {
+		return errors.Join(err, m.undo(dir))
 	}
 	if err := saveConfig(cfg, c.String("config")); err != nil {
 		return errors.Join(fmt.Errorf("write the configuration: %w", err), m.undo(dir))
 	}
-	return m.print(c, full)
+	for _, g := range data.origin.Awaited {
+		printNotes(c, fmt.Sprintf("worker group %d comes next: once this node runs, run %s", g, data.origin.HowToJoin(g)))
+	}
+	return m.print(c, cfg.Complete())
 }
 
 // checkDataForBootstrap refuses to begin a new database beside an old one.

@@ -34,6 +34,7 @@ type Server interface {
 	LogFile(name string) (path string, written time.Time)
 	InData(path string) (string, error)
 	InPast(path string) (string, error)
+	ScreenWAL(start fsm.LSN, path string) error
 	Local() (pgmanager.Local, error)
 }
 
@@ -168,7 +169,11 @@ func (a *Archiver) push(ctx context.Context, r request) answer {
 		switch verdict {
 		case decide.Forget:
 			a.cfg.Log.Debug("a file of the log may go", "file", r.Name, "rule", rule)
-			a.set(func() { a.failure = "" })
+			a.set(func() {
+				if a.failure = ""; keeper == nil { // list shows no archive that was switched off
+					a.at = fsm.Archived{Gap: a.at.Gap}
+				}
+			})
 			return answer{}
 		case decide.HandIn:
 			wanted, cancel := a.while(ctx, func() bool {
@@ -339,7 +344,7 @@ func (a *Archiver) Report() (at fsm.Archived, trouble string) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if off { // no further file comes that would end the failure
-		a.failure = ""
+		a.failure, a.at = "", fsm.Archived{Gap: a.at.Gap}
 	}
 	switch {
 	case a.deaf != "":

@@ -46,6 +46,8 @@ type Tags struct {
 	NoSync           bool              `yaml:"nosync" help:"Never count this node among those that acknowledge commits."`
 	NoLoadBalance    bool              `yaml:"noloadbalance" help:"Answer 503 to GET /replica, so that load balancers send no reads here; the proxies send none either."`
 	CloneFrom        bool              `yaml:"clonefrom" help:"Prefer this standby as the source of new nodes' clones, to spare the primary."`
+	ReplicateFrom    string            `yaml:"replicatefrom" help:"Name of the member of the group to stream from, in place of the primary. While that member is away, this standby streams from the primary."`
+	NoStream         bool              `yaml:"nostream" help:"Get WAL from the archive only, without a replication slot. Implies nosync."`
 	FailoverPriority int               `yaml:"failover_priority" help:"Among equally good candidates the greatest becomes primary; 0 means never (0 to 1000)."`
 	SyncPriority     int               `yaml:"sync_priority" help:"In groups of mode on, the standbys with the greatest confirm commits while they are connected (0 to 1000)."`
 	User             map[string]string `yaml:",inline" help:"Any further tag of your own; shown by list and the API."`
@@ -80,6 +82,8 @@ func (a API) HTTPS() bool { return a.TLS == "on" || a.credential() }
 type PostgreSQL struct {
 	BinDir          string            `yaml:"bin_dir,omitempty" derived:"found: the newest of 14 to 18" help:"Directory of postgres, initdb and the other programs; all of them are taken from here."`
 	DataDir         string            `yaml:"data_dir,omitempty" derived:"<state_dir>/pgdata" help:"PostgreSQL's data directory. Nothing of Matriarch's is kept inside."`
+	WALDir          string            `yaml:"wal_dir,omitempty" help:"Directory on a disk for WAL, owned by PostgreSQL's user. Each new data directory (initdb, clone, restore) gets its pg_wal in there. Empty: where the old one has it."`
+	TablespaceMap   map[string]string `yaml:"tablespace_map,omitempty" help:"Locations of tablespaces, each with the directory where clones and restores put it on this host instead."`
 	Listen          string            `yaml:"listen" help:"Address and port of PostgreSQL."`
 	Advertise       string            `yaml:"advertise,omitempty" derived:"host of advertise, port of postgresql.listen" help:"Address and port under which clients, standbys and Citus reach PostgreSQL."`
 	User            string            `yaml:"user,omitempty" derived:"postgres when run as root, else the current user" help:"Operating system user that PostgreSQL runs as."`

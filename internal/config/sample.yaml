@@ -19,6 +19,10 @@ node:
     noloadbalance: false
     # Prefer this standby as the source of new nodes' clones, to spare the primary.
     clonefrom: false
+    # Name of the member of the group to stream from, in place of the primary. While that member is away, this standby streams from the primary.
+    replicatefrom: ""
+    # Get WAL from the archive only, without a replication slot. Implies nosync.
+    nostream: false
     # Among equally good candidates the greatest becomes primary; 0 means never (0 to 1000).
     failover_priority: 1
     # In groups of mode on, the standbys with the greatest confirm commits while they are connected (0 to 1000).
@@ -67,6 +71,10 @@ postgresql:
   bin_dir: ""
   # PostgreSQL's data directory. Nothing of Matriarch's is kept inside.
   data_dir: /var/lib/matriarch/pgdata
+  # Directory on a disk for WAL, owned by PostgreSQL's user. Each new data directory (initdb, clone, restore) gets its pg_wal in there. Empty: where the old one has it.
+  wal_dir: ""
+  # Locations of tablespaces, each with the directory where clones and restores put it on this host instead.
+  tablespace_map: {}
   # Address and port of PostgreSQL.
   listen: 0.0.0.0:5432
   # Address and port under which clients, standbys and Citus reach PostgreSQL.

@@ -13,18 +13,18 @@ import (
 	"matriarch/pgmanager/pgconf"
 )
 
-// logSocket is where PostgreSQL hands its log in: its account has to get there, and the name is no longer than that of PostgreSQL's own socket.
-func logSocket(cfg pgmanager.Config) string {
+// LogSocket is where PostgreSQL hands its log in: its account has to get there, and the name is no longer than that of PostgreSQL's own socket.
+func LogSocket(cfg pgmanager.Config) string {
 	return filepath.Join(cfg.SocketDir, fmt.Sprintf(".s.WAL.%d", cfg.Port))
 }
 
-// logClient is what PostgreSQL calls for that.
-func logClient(cfg pgmanager.Config) (string, error) {
+// LogClient is what PostgreSQL calls for that.
+func LogClient(cfg pgmanager.Config) (string, error) {
 	exe, err := os.Executable()
 	if err != nil {
 		return "", fmt.Errorf("find our own program: %w", err)
 	}
-	return pgconf.QuoteWord(exe) + " wal --socket " + pgconf.QuoteWord(logSocket(cfg)), nil
+	return pgconf.QuoteWord(exe) + " wal --socket " + pgconf.QuoteWord(LogSocket(cfg)), nil
 }
 
 // keeper knows who keeps the log and the backups of this node's group.
@@ -32,6 +32,8 @@ type keeper struct {
 	cfg  pgmanager.Config
 	pg   *pgmanager.Manager
 	self fsm.NodeID
+
+	checking sync.Mutex // one check of the archive at a time: older findings must not replace newer ones
 
 	mu     sync.Mutex
 	of     fsm.Backups // that tool was made for
@@ -47,7 +49,7 @@ func (k *keeper) Tool(s *fsm.State) (backup.Tool, error) {
 	}
 	name := s.RepositoryName(s.Nodes[k.self].Group)
 	dir := k.cfg.DataDir
-	if r := s.Groups[s.Nodes[k.self].Group].Restore; r != nil && r.Down && r.Node == k.self { // tools read pg_control, which may be lost
+	if r := s.Groups[s.Nodes[k.self].Group].Restore; r != nil && r.Down && r.Node == k.self || k.pg.CloneReplays() { // tools read pg_control, which may be lost
 		var err error
 		if dir, err = k.pg.InPast("."); err != nil {
 			return nil, err

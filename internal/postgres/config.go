@@ -23,6 +23,11 @@ func ConfigOf(cfg config.Config, dir identity.Dir) (pgmanager.Config, error) {
 	if err != nil {
 		return pgmanager.Config{}, err
 	}
+	return ConfigWith(cfg, super, repl)
+}
+
+// ConfigWith is ConfigOf for a host that has not stored the passwords.
+func ConfigWith(cfg config.Config, super, repl string) (pgmanager.Config, error) {
 	p := cfg.PostgreSQL
 	host, _, err := net.SplitHostPort(p.Advertise)
 	if err != nil {
@@ -41,6 +46,7 @@ func ConfigOf(cfg config.Config, dir identity.Dir) (pgmanager.Config, error) {
 		ListenAddresses: listenAddresses(listen), User: p.User, Superuser: p.Superuser, ReplicationUser: p.ReplicationUser, SuperuserPassword: super,
 		ReplicationPassword: repl, Name: cfg.Node.Name, Parameters: p.Parameters, HBA: p.HBA, Citus: cfg.Citus.Enabled, LogFile: p.LogFile,
 		SetAsideLimit: p.SetAsideLimit, TLS: !ownSSL(p.Parameters), ForeignCA: cfg.Certificates.CAFile != "",
+		WALDir: p.WALDir, TablespaceMap: p.TablespaceMap,
 	}, nil
 }
 

@@ -1,6 +1,7 @@
 package view
 
 import (
+	"slices"
 	"time"
 
 	"matriarch/fsm"
@@ -10,6 +11,20 @@ const (
 	backupTooOld = 36 * time.Hour // as in the alert MatriarchNoBackup
 	pointsMissed = 3              // a switchover or a busy moment costs one or two
 )
+
+// archive notes what the primary has found in the group's archive.
+func (f *finder) archive(g fsm.Group) {
+	for _, h := range g.Backups.Holes {
+		if slices.ContainsFunc(g.Usable(), func(b fsm.Backup) bool { return b.Start >= h.End }) {
+			f.add("old-archive-gap", g.ID, "", "group %d: %s: a newer backup covers the present", g.ID, h)
+		} else {
+			f.add("archive-gap", g.ID, "", "group %d: %s: no restore gets past that", g.ID, h)
+		}
+	}
+	for _, tl := range g.Backups.Foreign {
+		f.add("foreign-timeline", g.ID, "", "group %d: another server has begun timeline %d in the archive", g.ID, tl)
+	}
+}
 
 func (f *finder) backups(g fsm.Group) {
 	if f.st.State.Cluster.Settings.Backups.Tool == "" || g.SystemID == "" || g.Retired {

@@ -38,6 +38,8 @@ func backedUp(age time.Duration) edit {
 	}
 }
 
+func gap(g *fsm.Group) { g.Backups.Holes = []fsm.Hole{{First: "07", Segments: 1, End: 8}} }
+
 func pointFails(st *view.Status) { st.NoPoint = "timeout" }
 
 func lastPoint(age time.Duration) edit {
@@ -119,6 +121,9 @@ var wordings = []struct {
 		st.Metadata = &leader.MetadataReport{Differences: []string{"a"}, Waits: []string{"b"}}
 	})},
 	{"archive-failing", "work1-2 cannot archive WAL: no space", 0, edited(primary(func(r *fsm.Report) { r.Archiving = "no space" }))},
+	{"archive-gap", "group 1: WAL segment 07 is missing from the archive: no restore gets past that", 0, edited(backedUp(time.Hour), group1(gap))},
+	{"old-archive-gap", "group 1: WAL segment 07 is missing from the archive: a newer backup covers the present", 0, edited(backedUp(time.Hour), group1(gap), group1(func(g *fsm.Group) { g.Backups.Kept[0].Start = 8 }))},
+	{"foreign-timeline", "group 1: another server has begun timeline 9 in the archive", 0, edited(group1(func(g *fsm.Group) { g.Backups.Foreign = []fsm.Timeline{9} }))},
 	{"lease-late", "coord-1 renews its lease late: 2.0 of 5 s are left", 0, edited(func(st *view.Status) { st.Self.LeaseLeft = 2 * time.Second })},
 	{"sync-changing", "group 1: the synchronous set is changing from no standby to the first 1 of (work1-1)", 0, edited(group1(func(g *fsm.Group) { g.Mode, g.Sync.Pairs = fsm.On, append([]fsm.Pair{{}}, g.Sync.Pairs...) }))},
 	{"not-synchronous", "work1-1 streams but is not synchronous yet", 0, edited(group1(func(g *fsm.Group) { g.Sync.Pairs = []fsm.Pair{{}} }))},
@@ -140,6 +145,9 @@ var wordings = []struct {
 	{"slow-failover", "group 1: a failover would wait for work1-1 to return", 0, edited(silent(viewtest.Work1))},
 	{"slow-failover", "group 1: a failover would wait for the lease (5 s): early_failover is off", 0, edited(group1(func(g *fsm.Group) { g.NoEarly = true }))},
 	{"slow-failover", "group 1 cannot fail over while it has no synchronous standby", 0, viewtest.Degraded()},
+	{"upstream-unused", "work1-1 streams from the primary, not from relay: why", 0, edited(func(st *view.Status) {
+		viewtest.ChangeNode(st, viewtest.Work1, func(n *fsm.Node) { n.Tags.ReplicateFrom, n.Report.Fallback = "relay", "why" })
+	})},
 	{"cannot-promote", "work1-1 cannot become primary: why", 0, edited(standby(func(r *fsm.Report) { r.Unfit = "why" }))},
 	{"watchdog-failed", "work1-1 cannot use its watchdog: automatic, failed", 0, edited(standby(func(r *fsm.Report) { r.Watchdog = "automatic, failed" }))},
 	{"action-fails", "work1-2: why", 0, edited(primary(func(r *fsm.Report) { r.Why = "why" }))},
@@ -224,7 +232,11 @@ func TestEveryCodeHasAGradeARunbookAndAWording(t *testing.T) {
 
 func TestWhatIsNoTrouble(t *testing.T) {
 	for name, st := range map[string]view.Status{
-		"healthy":                  viewtest.Healthy(),
+		"healthy":                 viewtest.Healthy(),
+		"an archive-only standby": edited(report(viewtest.Coord3, func(r *fsm.Report) { r.State = fsm.InArchiveRecovery })),
+		"a cascading standby": edited(func(st *view.Status) {
+			viewtest.ChangeNode(st, viewtest.Coord3, func(n *fsm.Node) { n.Tags.NoSync, n.Report.Cascades = false, true })
+		}),
 		"switchovers":              edited(changedPrimary(6, true)),
 		"two points left out":      edited(backedUp(time.Hour), pointFails, lastPoint(2*time.Minute)),
 		"the schedule just began":  edited(backedUp(time.Hour), lastPoint(time.Hour)),

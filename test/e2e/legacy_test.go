@@ -34,7 +34,7 @@ type legacy struct {
 const shopPassword = "shop's own"
 
 // newLegacy makes the server's data in the place of a node that does not exist yet, and runs it.
-func newLegacy(t *testing.T, c *cluster.Cluster, name string) *legacy {
+func newLegacy(t *testing.T, c *cluster.Cluster, name string, settings ...string) *legacy {
 	t.Helper()
 	tools, err := pgmanager.Find(pgtest.Bin())
 	if err != nil {
@@ -55,7 +55,7 @@ func newLegacy(t *testing.T, c *cluster.Cluster, name string) *legacy {
 	l.run("initdb", "-D", l.DataDir(), "--auth=peer", "--no-sync", "--data-checksums")
 	host, port, _ := strings.Cut(l.PG(), ":")
 	l.change("postgresql.conf", func(s string) string {
-		return s + fmt.Sprintf("listen_addresses = '%s'\nport = %s\nunix_socket_directories = '%s'\nmax_connections = 50\nshared_buffers = 16MB\n", host, port, l.sock)
+		return s + fmt.Sprintf("listen_addresses = '%s'\nport = %s\nunix_socket_directories = '%s'\nmax_connections = 50\nshared_buffers = 16MB\n", host, port, l.sock) + strings.Join(settings, "\n") + "\n"
 	})
 	l.change("pg_hba.conf", func(s string) string {
 		return "local shop auditor trust # over the socket only\nhost shop shop 127.0.0.0/8 md5\n" + s
@@ -109,6 +109,7 @@ func (l *legacy) serve() {
 	defer log.Close()
 	cmd := exec.Command(l.tools.Path("postgres"), "-D", l.DataDir())
 	cmd.Stdout, cmd.Stderr, cmd.Dir, cmd.SysProcAttr = log, log, "/", cluster.AsPostgres(l.t)
+	cmd.Env = append(os.Environ(), "HOME="+l.Dir) // Citus' links look for a certificate there, and must be allowed to
 	l.must(cmd.Start())
 	l.cmd = cmd
 	for deadline := time.Now().Add(30 * time.Second); ; <-time.After(20 * time.Millisecond) {
