@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"strings"
+	"sync"
 	"time"
 	"unicode"
 
@@ -16,7 +17,9 @@ import (
 	"matriarch/internal/config"
 	"matriarch/internal/node"
 	"matriarch/internal/postgres"
+	"matriarch/internal/progress"
 	"matriarch/internal/source"
+	"matriarch/internal/tty"
 	"matriarch/pgmanager"
 	"matriarch/pgmanager/pgconf"
 	"matriarch/transport"
@@ -140,6 +143,18 @@ func newCopier(c *cli.Context, cfg config.Config, from fsm.Source) (*source.Copi
 		return nil, err
 	}
 	m, err := earlyManager(c, pgcfg)
-	say := func(format string, args ...any) { fmt.Fprintf(c.App.ErrWriter, format+"\n", args...) }
-	return &source.Copier{PG: m, Socket: node.LogSocket(pgcfg), From: from, Say: say}, err
+	var mu sync.Mutex // guards live
+	live := tty.NewLive(c.App.ErrWriter)
+	say := func(format string, args ...any) {
+		mu.Lock()
+		defer mu.Unlock()
+		live = tty.NewLive(c.App.ErrWriter) // the last progress line stays
+		tty.Of(c.App.ErrWriter).Linef(format, args...)
+	}
+	show := func(f progress.Figures) {
+		mu.Lock()
+		defer mu.Unlock()
+		live.Show(tty.Task{Name: "copy", Figures: f})
+	}
+	return &source.Copier{PG: m, Socket: node.LogSocket(pgcfg), From: from, Say: say, Show: show}, err
 }

@@ -122,6 +122,7 @@ func memberTable(f view.Cluster, columns tty.Columns[view.Member], width int) tt
 		lines := append([]string{writes + ", automatic failover " + automaticText(g)}, operationsOf(f, g)...)
 		t.Rows = append(t.Rows, tty.Row{Sign: fmt.Sprintf("Group %d (%s): ", g.ID, groupKind(g)), Text: strings.Join(lines, "\n"), Style: style})
 		members(g.ID)
+		t.Rows = append(t.Rows, tty.Row{Sign: "    ", Text: strings.Join(archiveOf(f, g), "\n")})
 	}
 	if slices.ContainsFunc(f.Members, func(m view.Member) bool { return m.Role == view.RoleArbiter }) {
 		t.Rows = append(t.Rows, tty.Row{Text: "No group:"})

@@ -15,6 +15,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/archive"
 	"matriarch/internal/backup"
+	"matriarch/internal/progress"
 	"matriarch/pgmanager"
 	"matriarch/pgmanager/pgconf"
 )
@@ -25,6 +26,7 @@ type Copier struct {
 	Socket string             // that its LogClient calls
 	From   fsm.Source
 	Say    func(format string, args ...any)
+	Show   func(progress.Figures) // between calls of Say
 
 	scratch string
 	control []byte
@@ -150,11 +152,16 @@ func (c *Copier) make(ctx context.Context, g *group, id fsm.GroupID, to time.Tim
 		p.To, _ = pointTime(p.Point)
 		target = fmt.Sprintf("restore point %q", p.Point)
 	} else if !to.IsZero() {
-		target = to.Format("2006-01-02 15:04:05 MST")
+		target = to.Local().Format("2006-01-02 15:04:05 MST")
 	}
 	p.Unpack = func(ctx context.Context, dir, wal string, spaces map[string]string) error {
 		c.Say("restoring backup %s of %s", part.Backup, g.name)
-		if err := g.Restore(ctx, part.Backup, backup.Place{Dir: dir, WAL: wal, Spaces: spaces}); err != nil {
+		var meter progress.Meter
+		stop := c.PG.WatchUnpack(ctx, dir, spaces, func(size int64) {
+			c.Show(meter.Measure(time.Now(), progress.Figures{What: "restoring backup", Done: size, Total: part.Size}))
+		})
+		err := g.Restore(ctx, part.Backup, backup.Place{Dir: dir, WAL: wal, Spaces: spaces})
+		if stop(); err != nil {
 			return err
 		}
 		removed, err := c.PG.Separate(dir)
@@ -180,6 +187,8 @@ func (c *Copier) make(ctx context.Context, g *group, id fsm.GroupID, to time.Tim
 // wal hands the copy its WAL, but none that would write into another server's tablespace.
 func (c *Copier) wal(g *group, timeline fsm.Timeline) func(ctx context.Context, name, path string) error {
 	var marks pgconf.Marks
+	var meter progress.Meter
+	replayed := progress.Figures{What: "replaying WAL"} // the end of the archive is not known
 	return func(ctx context.Context, name, path string) error {
 		tl, history := pgconf.ParseHistoryName(name)
 		if tl > timeline {
@@ -193,6 +202,8 @@ func (c *Copier) wal(g *group, timeline fsm.Timeline) func(ctx context.Context, 
 			return err
 		}
 		segment, err := c.PG.Account().ReadFile(path, mostSegment)
+		replayed.Done += int64(len(segment))
+		c.Show(meter.Measure(time.Now(), replayed))
 		for _, m := range marks.In(segment) {
 			if m.Tablespace && err == nil {
 				err = c.PG.MayFill(m.Name)
