@@ -159,7 +159,7 @@ func orYes(why string) string {
 // syncable counts the members that could acknowledge commits of the holder.
 func syncable(s *fsm.State, g fsm.Group) (n int) {
 	for _, m := range s.Members(g.ID) {
-		if m.ID != g.Lease.Holder && !m.Tags.NoSync {
+		if m.ID != g.Lease.Holder && !m.Tags.NoSync && !m.Report.Cascades {
 			n++
 		}
 	}

@@ -145,6 +145,9 @@ var wordings = []struct {
 	{"slow-failover", "group 1: a failover would wait for work1-1 to return", 0, edited(silent(viewtest.Work1))},
 	{"slow-failover", "group 1: a failover would wait for the lease (5 s): early_failover is off", 0, edited(group1(func(g *fsm.Group) { g.NoEarly = true }))},
 	{"slow-failover", "group 1 cannot fail over while it has no synchronous standby", 0, viewtest.Degraded()},
+	{"upstream-unused", "work1-1 streams from the primary, not from relay: why", 0, edited(func(st *view.Status) {
+		viewtest.ChangeNode(st, viewtest.Work1, func(n *fsm.Node) { n.Tags.ReplicateFrom, n.Report.Fallback = "relay", "why" })
+	})},
 	{"cannot-promote", "work1-1 cannot become primary: why", 0, edited(standby(func(r *fsm.Report) { r.Unfit = "why" }))},
 	{"watchdog-failed", "work1-1 cannot use its watchdog: automatic, failed", 0, edited(standby(func(r *fsm.Report) { r.Watchdog = "automatic, failed" }))},
 	{"action-fails", "work1-2: why", 0, edited(primary(func(r *fsm.Report) { r.Why = "why" }))},
@@ -229,7 +232,11 @@ func TestEveryCodeHasAGradeARunbookAndAWording(t *testing.T) {
 
 func TestWhatIsNoTrouble(t *testing.T) {
 	for name, st := range map[string]view.Status{
-		"healthy":                  viewtest.Healthy(),
+		"healthy":                 viewtest.Healthy(),
+		"an archive-only standby": edited(report(viewtest.Coord3, func(r *fsm.Report) { r.State = fsm.InArchiveRecovery })),
+		"a cascading standby": edited(func(st *view.Status) {
+			viewtest.ChangeNode(st, viewtest.Coord3, func(n *fsm.Node) { n.Tags.NoSync, n.Report.Cascades = false, true })
+		}),
 		"switchovers":              edited(changedPrimary(6, true)),
 		"two points left out":      edited(backedUp(time.Hour), pointFails, lastPoint(2*time.Minute)),
 		"the schedule just began":  edited(backedUp(time.Hour), lastPoint(time.Hour)),

@@ -42,7 +42,7 @@ func TestRunbooks(t *testing.T) {
 		c.Eventually("the alert's metric", func() error { return short(left(), 0, soon) })
 		c.Eventually("it is shown until when", func() error {
 			at, _ := series(t, standby, "matriarch_certificate_expiry_timestamp_seconds", `certificate="node"`)
-			if r := nodes[0].CLI("certificates", "show"); !strings.Contains(r.Out, time.Unix(int64(at), 0).UTC().Format("2006-01-02T15:")) {
+			if r := nodes[0].CLI("certificates", "show"); !strings.Contains(r.Out, time.Unix(int64(at), 0).Format("2006-01-02 15:")) {
 				return fmt.Errorf("%s%s", r.Out, r.Err)
 			}
 			return nil
