@@ -132,6 +132,9 @@ func (p *screen) backupsOf(g fsm.Group) section {
 	if b.Last != nil && b.Last.Failed != "" {
 		s.Faults = append(s.Faults, "the last backup failed: "+b.Last.Failed)
 	}
+	for _, h := range b.Holes {
+		s.Faults = append(s.Faults, h.String())
+	}
 	s.fact("WAL archived", "%s", either(g.Archived.To.IsZero(), "none yet", "up to "+p.ago(g.Archived.To)))
 	if from, to := g.Recoverable(); from.IsZero() {
 		s.Faults = append(s.Faults, "the group cannot be restored: it has no usable backup")
