@@ -119,7 +119,7 @@ func memberTable(f view.Cluster, columns tty.Columns[view.Member], width int) tt
 	}
 	for _, g := range f.Groups {
 		writes, style := writesText(f, g)
-		lines := slices.Concat([]string{writes + ", automatic failover " + automaticText(g)}, operationsOf(f, g), archiveOf(f, g))
+		lines := append([]string{writes + ", automatic failover " + automaticText(g)}, operationsOf(f, g)...)
 		t.Rows = append(t.Rows, tty.Row{Sign: fmt.Sprintf("Group %d (%s): ", g.ID, groupKind(g)), Text: strings.Join(lines, "\n"), Style: style})
 		members(g.ID)
 		t.Rows = append(t.Rows, tty.Row{Sign: "    ", Text: strings.Join(archiveOf(f, g), "\n")})
