@@ -118,7 +118,7 @@ func (n *node) RestartStandby(context.Context) error {
 	return errors.New("it is the primary: restart it with its group")
 }
 
-func (n *node) Reinit(context.Context, ReinitRequest) error {
+func (n *node) Reinit(context.Context, admin.ReinitRequest) error {
 	return errors.New("it is a primary: switch over first")
 }
 

@@ -10,7 +10,7 @@ import (
 // TestKeeper: the tool is that of the settings in force, also after others were tried, and none once it is off.
 func TestKeeper(t *testing.T) {
 	s := fsm.NewState()
-	k := &keeper{cfg: pgmanager.Config{DataDir: "/data"}, self: "a"}
+	k := &keeper{cfg: pgmanager.Config{DataDir: "/data"}, pg: &pgmanager.Manager{}, self: "a"}
 	use := func(tool string) bool {
 		t.Helper()
 		s.Cluster.Settings.Backups.Tool = tool
