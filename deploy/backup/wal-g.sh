@@ -3,6 +3,7 @@
 # Tried with WAL-G 3.0.9 and a folder.
 #
 # /etc/wal-g/env has WAL-G's settings, with a place of its own for each group, for instance WALG_S3_PREFIX=s3://bucket/$MATRIARCH_NAME
+# If wal_segment_size is not 16 MB, set WALG_PG_WAL_SIZE there.
 set -euo pipefail
 readonly missing=44 differs=45
 

@@ -40,7 +40,7 @@ var kinds = []kind{
 	{name: "folder.sh", tool: shipped("folder.sh"), env: func(_ *site, repository string) []string { return []string{"BACKUP_FOLDER=" + repository} }},
 	{name: "barman.sh", tool: shipped("barman.sh"), needs: []string{"barman", "barman-wal-archive", "jq", "rsync"}, long: true, env: barman},
 	{name: "wal-g.sh", tool: shipped("wal-g.sh"), needs: []string{"wal-g", "jq"}, long: true, env: func(s *site, repository string) []string {
-		write(s.t, repository+".env", "WALG_FILE_PREFIX="+repository+"\nWALG_DELTA_MAX_STEPS=3\n")
+		write(s.t, repository+".env", "WALG_FILE_PREFIX="+repository+"\nWALG_DELTA_MAX_STEPS=3\nWALG_PG_WAL_SIZE=1\n")
 		return []string{"WALG_ENV=" + repository + ".env"}
 	}},
 }
