@@ -14,11 +14,11 @@ func TestCrashInExclusiveBackup(t *testing.T) {
 		t.Skip("only PostgreSQL 14 has exclusive backups: name it in MATRIARCH_PG_BIN")
 	}
 	p.sql("SELECT pg_start_backup('nightly', true)")
-	p.sql("CREATE TABLE meanwhile AS SELECT 1")
+	p.sql("CREATE TABLE public.meanwhile AS SELECT 1")
 	p.end(syscall.SIGKILL)
 	p.start()
 	p.promote()
-	p.sql("INSERT INTO meanwhile VALUES (2)")
+	p.sql("INSERT INTO public.meanwhile VALUES (2)")
 }
 
 // TestBackupLabelStays: a restored backup that starts without its label is corrupt.
