@@ -93,7 +93,7 @@ func TestCloneMethods(t *testing.T) {
 			return os.Symlink(filepath.Join(p.cfg.DataDir, walDir), filepath.Join(dir, walDir))
 		},
 	} {
-		up.Method.Backup.Past.Unpack = unpack
+		up.Method.Backup.Past = Past{Unpack: unpack, Spaces: map[string]string{}}
 		contains(t, s.Clone(s.ctx(), up, true, nil), ErrFromBackup.Error(), says)
 		whole()
 	}

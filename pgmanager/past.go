@@ -29,7 +29,7 @@ type Past struct {
 	Settle func(context.Context, *pgx.Conn) error
 	// Unpack writes the backup: into dir, its log into wal unless that is empty, and each tablespace, by its OID, into the folder named.
 	Unpack func(ctx context.Context, dir, wal string, spaces map[string]string) error
-	// Spaces are the tablespaces in the backup: where each was, by its OID.
+	// Spaces are the tablespaces in the backup: where each was, by its OID. nil: all go to their original locations, and the caller checks that these are free.
 	Spaces map[string]string
 }
 

@@ -27,7 +27,7 @@ type unpacked struct {
 
 	mu      sync.Mutex
 	folders map[string]string // by OID
-	size    uint64            // of a WAL segment
+	size    uint64            // of a WAL segment; 0: the tablespaces are the caller's matter, see Past.Spaces
 	filter  pgconf.TablespaceFilter
 	created []pgconf.NewTablespace
 	failed  error // why a segment was kept from it
@@ -45,7 +45,7 @@ func (u *unpacked) unpack(ctx context.Context, p Past) error {
 			return err
 		}
 	}
-	if err := p.Unpack(ctx, l.dir, l.wal, u.folders); err != nil {
+	if err := p.Unpack(ctx, l.dir, l.wal, u.folders); err != nil || p.Spaces == nil {
 		return err
 	}
 	parts, err := m.parts(l.dir)
@@ -100,7 +100,7 @@ func (u *unpacked) replay(run func() (end fsm.LSN, err error)) error {
 	switch {
 	case u.failed != nil:
 		return u.failed
-	case err != nil:
+	case err != nil || u.size == 0:
 		return err
 	}
 	return errors.Join(u.eachSegment(u.reveal), u.dropUnused(end))

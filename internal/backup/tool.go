@@ -54,7 +54,7 @@ type Tool interface {
 	Segments(ctx context.Context) ([]string, error)
 	// Verify reads the whole repository, and says in sentences what is damaged. It need not notice missing WAL.
 	Verify(ctx context.Context) (problems []string, err error)
-	// Tablespaces tells where each tablespace of a backup was, by its OID.
+	// Tablespaces tells where each tablespace of a backup was, by its OID. Without any the map is empty, not nil.
 	Tablespaces(ctx context.Context, label string) (map[string]string, error)
 	// Restore writes a backup and its backup_label, and neither settings for a recovery nor a signal file.
 	Restore(ctx context.Context, label string, to Place) error
