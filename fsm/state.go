@@ -193,10 +193,9 @@ type Report struct {
 	ToReplay int64         `json:"to_replay,omitempty" since:"2"` // bytes from there to the end of WAL
 	Rate     int64         `json:"rate,omitempty" since:"2"`      // of the clone, rewind or replay, in bytes per second
 	Left     time.Duration `json:"left,omitempty" since:"2"`      // until its end; 0: unknown
-
-	Via      NodeID `json:"via,omitempty" since:"2"`      // the standby that it streams from; empty: the primary
-	Cascades bool   `json:"cascades,omitempty" since:"2"` // it streams from a standby, or will once it has left the synchronous set
-	Fallback string `json:"fallback,omitempty" since:"2"` // why it does not use the standby that replicatefrom names
+	Via      NodeID        `json:"via,omitempty" since:"2"`       // the standby that it streams from; empty: the primary
+	Cascades bool          `json:"cascades,omitempty" since:"2"`  // it streams from a standby, or will once it has left the synchronous set
+	Fallback string        `json:"fallback,omitempty" since:"2"`  // why it does not use the standby that replicatefrom names
 
 	Archived  Archived `json:"archived,omitzero" since:"2"`   // of a primary: what the archive has
 	Archiving string   `json:"archiving,omitempty" since:"2"` // why the archive does not take its log, with the remedy
