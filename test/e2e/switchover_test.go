@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"matriarch/fsm"
+	"matriarch/internal/view"
 	"matriarch/test/harness/cluster"
 	"matriarch/test/harness/turn"
 )
@@ -120,11 +121,11 @@ func TestSwitchover(t *testing.T) {
 
 	c.Run("planned, over a restart of the leader", func(t *testing.T) {
 		old, epoch := c.WaitPrimary(0), c.GroupState(0).Epoch
-		due := time.Now().Add(12 * time.Second).UTC().Format(time.RFC3339) // behind two commands and the end of the leader
-		if r := old.CLI("switchover", "--group", "0", "--at", due, "--yes"); r.Code != 0 {
+		due := time.Now().Add(12 * time.Second) // behind two commands and the end of the leader
+		if r := old.CLI("switchover", "--group", "0", "--at", due.UTC().Format(time.RFC3339), "--yes"); r.Code != 0 {
 			t.Fatalf("exit %d\n%s%s", r.Code, r.Out, r.Err)
 		}
-		listSays(c, old, "planned for "+due)
+		listSays(c, old, "planned for "+view.Time(due, nil))
 		leader := c.Named(c.State().Name(c.Status().Node))
 		leader.Kill9(cluster.Agent)
 		leader.Start()
