@@ -8,7 +8,6 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
-	"strings"
 
 	"matriarch/pgmanager/pgconf"
 )
@@ -52,69 +51,7 @@ func (m *Manager) Separate(dir string) (removed []string, err error) {
 			return nil, err
 		}
 	}
-	return slices.Compact(sorted(removed)), m.sharesNothing(dir)
-}
-
-// sharesNothing refuses the tablespaces of a server that runs on this host. Backup tools refuse them only while they hold files.
-func (m *Manager) sharesNothing(dir string) error {
-	parts, err := m.parts(dir)
-	if err != nil || len(parts) == 0 {
-		return err
-	}
-	return m.os.Do(func() error {
-		links, err := filepath.Glob("/proc/[0-9]*/cwd/pg_tblspc/*")
-		for _, link := range links {
-			if to, _ := os.Readlink(link); slices.ContainsFunc(parts, func(p part) bool { return p.dir == to }) {
-				return spaceTaken(to)
-			}
-		}
-		return err
-	})
-}
-
-func spaceTaken(dir string) error {
-	return fmt.Errorf("the copy needs %s for a tablespace, and other data lies there: make the copy on a host where this folder is empty", dir)
-}
-
-// MayFill returns nil if the copy may replay the creation of a tablespace: PostgreSQL would write into the original's files.
-func (m *Manager) MayFill(tablespace string) error {
-	parts, err := m.pastParts()
-	if err != nil || slices.ContainsFunc(parts, func(p part) bool { return p.dir == tablespace }) {
-		return err
-	}
-	empty, err := isEmpty(m.os, tablespace)
-	if err == nil && !empty {
-		err = spaceTaken(tablespace)
-	}
-	return err
-}
-
-func (m *Manager) pastParts() ([]part, error) {
-	p, err := m.home()
-	if err != nil {
-		return nil, err
-	}
-	return m.parts(p.dir + pastDir)
-}
-
-// DropSeparate removes a finished copy that was never used, with what it has put into tablespaces.
-func (m *Manager) DropSeparate() error {
-	if l, err := m.Local(); err != nil || l.Past == "" {
-		return err
-	}
-	parts, err := m.pastParts()
-	if err != nil {
-		return err
-	}
-	for _, p := range parts {
-		entries, _ := m.os.ReadDir(p.dir) // the next copy refuses what stays
-		for _, e := range entries {
-			if strings.HasPrefix(e.Name(), fmt.Sprintf("PG_%d_", m.tools.Version.Major())) {
-				err = errors.Join(err, m.os.Do(func() error { return os.RemoveAll(filepath.Join(p.dir, e.Name())) }))
-			}
-		}
-	}
-	return errors.Join(err, m.DropPast())
+	return slices.Compact(sorted(removed)), nil
 }
 
 // TakeSeparate gives our roles in the finished copy this cluster's passwords, and puts it in the place of an empty data directory.

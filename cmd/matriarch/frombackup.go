@@ -15,7 +15,6 @@ import (
 	"matriarch/internal/account"
 	"matriarch/internal/admin"
 	"matriarch/internal/config"
-	"matriarch/internal/node"
 	"matriarch/internal/postgres"
 	"matriarch/internal/progress"
 	"matriarch/internal/source"
@@ -86,7 +85,7 @@ func copyCoordinator(c *cli.Context, cfg *config.Config) (x existing, err error)
 		err = errors.New("its data needs Citus: leave --no-citus out")
 	}
 	if err != nil {
-		return x, errors.Join(fmt.Errorf("copy %s: %w", o.from.Of(0), err), cp.PG.DropSeparate())
+		return x, errors.Join(fmt.Errorf("copy %s: %w", o.from.Of(0), err), cp.PG.DropPast())
 	}
 	cfg.PostgreSQL.Superuser, cfg.Citus.Enabled = made.Superuser, made.Census != nil
 	printNotes(c, append(made.Notes, "the copy archives nothing, and has none of the settings that 'matriarch config set' gave the original")...)
@@ -139,7 +138,7 @@ func newCopier(c *cli.Context, cfg config.Config, from fsm.Source) (*source.Copi
 		return nil, fmt.Errorf("make the state directory: %w", err)
 	}
 	pgcfg.Superuser = pgconf.ManagerRole
-	if pgcfg.LogClient, err = node.LogClient(pgcfg); err != nil {
+	if pgcfg.LogClient, err = postgres.LogClient(pgcfg); err != nil {
 		return nil, err
 	}
 	m, err := earlyManager(c, pgcfg)
@@ -156,5 +155,5 @@ func newCopier(c *cli.Context, cfg config.Config, from fsm.Source) (*source.Copi
 		defer mu.Unlock()
 		live.Show(tty.Task{Name: "copy", Figures: f})
 	}
-	return &source.Copier{PG: m, Socket: node.LogSocket(pgcfg), From: from, Say: say, Show: show}, err
+	return &source.Copier{PG: m, Socket: postgres.LogSocket(pgcfg), From: from, Say: say, Show: show}, err
 }

@@ -108,7 +108,7 @@ func wire(ctx context.Context, cfg config.Config, file string, waits []error, lo
 		log.Warn("the configuration is older than the file", "reason", w)
 		pgcfg.Doubts = append(pgcfg.Doubts, w.Error())
 	}
-	if pgcfg.LogClient, err = LogClient(pgcfg); err != nil {
+	if pgcfg.LogClient, err = postgres.LogClient(pgcfg); err != nil {
 		return n, err
 	}
 	if n.pg, err = pgmanager.New(pgcfg, log); err != nil {
@@ -220,7 +220,7 @@ func (n *node) openSentinel(ctx context.Context, pgcfg pgmanager.Config) (err er
 		return err
 	}
 	n.keeper = &keeper{cfg: pgcfg, pg: n.pg, self: n.id.NodeID}
-	n.archive = archive.New(archive.Config{Self: n.id.NodeID, Socket: LogSocket(pgcfg), State: n.consensus.State, Server: n.pg, Store: n.keeper.Store, Log: n.log})
+	n.archive = archive.New(archive.Config{Self: n.id.NodeID, Socket: postgres.LogSocket(pgcfg), State: n.consensus.State, Server: n.pg, Store: n.keeper.Store, Log: n.log})
 	sources := postgres.Sources{Self: n.id.NodeID, State: n.consensus.State, Open: n.openBackup}
 	n.postgres = postgres.NewPostgres(n.pg, pgcfg, n.sentinel, n.archive, sources, n.linkSecurity, n.log)
 	n.agent = agent.New(agent.Config{

@@ -141,11 +141,14 @@ func (c *Copier) open(ctx context.Context, id fsm.GroupID) (*group, error) {
 }
 
 func (c *Copier) make(ctx context.Context, g *group, id fsm.GroupID, to time.Time) (made Copy, err error) {
-	if err := c.PG.DropSeparate(); err != nil {
+	if err := c.PG.DropPast(); err != nil {
 		return made, err
 	}
 	part := c.From.Parts[id]
 	p := pgmanager.Past{ID: c.copyID(id), To: to, Point: c.From.Point, Timeline: part.Timeline, Size: part.Size, Settle: made.detach}
+	if p.Spaces, err = g.Tablespaces(ctx, part.Backup); err != nil {
+		return made, err
+	}
 	made.group = id
 	target := "the end of the archive"
 	if p.Point != "" {
@@ -184,9 +187,8 @@ func (c *Copier) make(ctx context.Context, g *group, id fsm.GroupID, to time.Tim
 	return made, err
 }
 
-// wal hands the copy its WAL, but none that would write into another server's tablespace.
+// wal hands the copy its WAL, screened so that it writes into no tablespace of the original.
 func (c *Copier) wal(g *group, timeline fsm.Timeline) func(ctx context.Context, name, path string) error {
-	var marks pgconf.Marks
 	var meter progress.Meter
 	replayed := progress.Figures{What: "replaying WAL"} // the end of the archive is not known
 	return func(ctx context.Context, name, path string) error {
@@ -201,14 +203,16 @@ func (c *Copier) wal(g *group, timeline fsm.Timeline) func(ctx context.Context, 
 		if err != nil || history {
 			return err
 		}
-		segment, err := c.PG.Account().ReadFile(path, mostSegment)
-		replayed.Done += int64(len(segment))
-		c.Show(meter.Measure(time.Now(), replayed))
-		for _, m := range marks.In(segment) {
-			if m.Tablespace && err == nil {
-				err = c.PG.MayFill(m.Name)
-			}
+		st, err := c.PG.Account().Stat(path)
+		if err != nil {
+			return err
 		}
-		return err
+		_, start, ok := pgconf.ParseSegmentName(name, uint64(st.Size()))
+		if !ok {
+			return fmt.Errorf("WAL segment %s of %s has %d bytes: the repository is damaged", name, g.name, st.Size())
+		}
+		replayed.Done += st.Size()
+		c.Show(meter.Measure(time.Now(), replayed))
+		return c.PG.ScreenWAL(start, path)
 	}
 }

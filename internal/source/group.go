@@ -132,7 +132,7 @@ func (g *group) search(ctx context.Context, to Target) error {
 		}
 		for _, m := range marks.In(file) {
 			at, ours := pointTime(m.Name)
-			if !ours || m.Tablespace || m.End <= from.Stop || m.End > until {
+			if !ours || m.End <= from.Stop || m.End > until {
 				continue
 			}
 			if to.admits(m.Name, at) {

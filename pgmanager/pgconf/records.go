@@ -9,19 +9,18 @@ import (
 	"matriarch/fsm"
 )
 
-// Mark is a WAL record that names something.
+// Mark is the WAL record of a restore point.
 type Mark struct {
-	Name       string // of a restore point, or the folder of a new tablespace
-	Tablespace bool
-	End        fsm.LSN
+	Name string
+	End  fsm.LSN
 }
 
 // Marks finds such records in segments, given in order. It knows a record by its checksum, so it can begin anywhere and is not misled by one that a crash cut off.
 type Marks struct{ tail []byte }
 
 const (
-	markHeader = 24   // bytes of XLogRecord
-	markMost   = 1200 // more than a record with the longest path
+	markHeader = 24  // bytes of XLogRecord
+	markMost   = 128 // more than such a record has
 )
 
 var crc32c = crc32.MakeTable(crc32.Castagnoli)
@@ -52,33 +51,16 @@ func (m *Marks) In(segment []byte) (found []Mark) {
 }
 
 func markOf(record []byte) (Mark, bool) {
-	const xlog, restorePoint, tablespace, create = 0, 0x70, 5, 0
-	info, manager, body := record[16]&0xF0, record[17], record[markHeader:]
-	skip := 8 // the time of a restore point
-	switch {
-	case manager == tablespace && info == create:
-		skip = 4 // its OID
-	case manager != xlog || info != restorePoint:
+	const xlog, restorePoint, nameSize = 0, 0x70, 64
+	body := record[markHeader:]
+	if record[17] != xlog || record[16]&0xF0 != restorePoint || len(body) < nameSize {
 		return Mark{}, false
 	}
 	if crc32.Update(crc32.Checksum(body, crc32c), crc32c, record[:20]) != binary.NativeEndian.Uint32(record[20:]) {
 		return Mark{}, false
 	}
-	// The headers for an origin, a top-level transaction, long data and short data, in the order in which they come.
-	for _, h := range []struct {
-		id   byte
-		size int
-		last bool
-	}{{253, 3, false}, {252, 5, false}, {254, 5, true}, {255, 2, true}} {
-		if len(body) <= h.size+skip || body[0] != h.id {
-			continue
-		}
-		if body = body[h.size:]; h.last {
-			name, _, _ := bytes.Cut(body[skip:], []byte{0})
-			return Mark{Name: string(name), Tablespace: manager == tablespace}, true
-		}
-	}
-	return Mark{}, false
+	name, _, _ := bytes.Cut(body[len(body)-nameSize:], []byte{0})
+	return Mark{Name: string(name)}, true
 }
 
 // WithSystemID returns a control file with another system identifier; nil if it is damaged. Its checksum is where the fields end, which differs between versions.

@@ -20,7 +20,7 @@ import (
 func fromBackup(t *testing.T, name, to string) (*cluster.Cluster, *cluster.Node) {
 	t.Helper()
 	c := cluster.New(t)
-	c.Flags = []string{"--pg-bin", pgtest.Bin()}
+	c.Flags = []string{"--pg-bin=" + pgtest.Bin()} // one word for the shell, also when it is empty
 	n := c.Lay("s0", 0)
 	manual(t, "A separate copy, or a cluster that is lost").run(n, "matriarch-67bcb861-0", name+" "+strings.Join(n.HostFlags(), " "), "2026-03-01 11:42", to)
 	n.Start()
@@ -112,49 +112,41 @@ func TestFromBackupTargets(t *testing.T) {
 	p.Exec("app", "INSERT INTO kept VALUES (4)")
 	archiveNow(prod, p)
 	space := filepath.Join(p.Dir, "run", "space")
-	p.Exec("app", "COPY (SELECT WHERE false) TO PROGRAM 'mkdir "+space+"'", "CREATE TABLESPACE space LOCATION '"+space+"'")
+	p.Exec("app", "COPY (SELECT WHERE false) TO PROGRAM 'mkdir "+space+"'", "CREATE TABLESPACE space LOCATION '"+space+"'", "ALTER TABLE kept SET TABLESPACE space")
 	segment := archiveNow(prod, p)
 	archiveNow(prod, p)
+	holds := func(to string, want int) {
+		t.Helper()
+		c, s := fromBackup(t, name, to)
+		becomes(c, c.Join(0, "s1")[0], "app", "SELECT sum(n) FROM kept", want)
+		s.Exec("app", "DROP TABLE kept")
+		cluster.PowerOff(t, c.Nodes...)
+		becomes(prod, p, "app", "SELECT sum(n) FROM kept", 7) // the copy had files of its own
+	}
+	holds(fsm.Latest, 7) // the tablespace comes by the WAL
 
 	n := cluster.New(t).Lay("x", 0)
 	refusedWith(t, n.BootstrapOnly("--from-backup", "nobody-0"), "knows nothing of nobody-0")
 	refusedWith(t, n.BootstrapOnly("--from-backup", name, "--to", "2020-01-01 00:00"), "no backup")
 	refusedWith(t, n.BootstrapOnly("--from-backup", name, "--to", "other"), "no restore point")
-	refusedWith(t, n.BootstrapOnly("--from-backup", name), "needs "+space+" for a tablespace")
+	refusedWith(t, n.BootstrapOnly("--from-backup", name, "--to", time.Now().Format(time.RFC3339Nano)), "no commit after")
 	files, _ := filepath.Glob(filepath.Join(os.Getenv("PGBACKREST_REPO1_PATH"), "archive", name, "*", "*", segment+"-*"))
 	if len(files) != 1 || os.Remove(files[0]) != nil {
 		t.Fatalf("remove %s: %v", segment, files)
 	}
 	refusedWith(t, n.BootstrapOnly("--from-backup", name), segment+" of "+name+" is missing")
-	mustRun(t, p, "backup", "create") // too new for both targets below, and with the tablespace
-	refusedWith(t, n.BootstrapOnly("--from-backup", name), "needs "+space+" for a tablespace")
 	if left, _ := filepath.Glob(n.DataDir() + "*"); len(left) > 0 {
 		t.Errorf("refused copies left %v", left)
 	}
+	work(prod, p, "backup", "create")
 	epoch := prod.GroupState(0).Epoch
-	p.Kill9(cluster.Postmaster) // the newest timeline begins after the targets
+	p.Kill9(cluster.Postmaster) // the newest backup and timeline come after the next two targets
 	waitNext(prod, epoch)
 	prod.WaitHealthy()
 	archiveNow(prod, p)
-	for to, want := range map[string]int{"release": 1, between.Format(time.RFC3339Nano): 3} {
-		c, _ := fromBackup(t, name, to)
-		standby := c.Join(0, "s1")[0]
-		c.WaitHealthy()
-		becomes(c, standby, "app", "SELECT sum(n) FROM kept", want)
-		cluster.PowerOff(t, c.Nodes...)
-	}
-	p.Exec("app", "ALTER TABLE kept SET TABLESPACE space")
-	archiveNow(prod, p)
-	p.PowerOff()
-	if err := os.RemoveAll(space); err != nil {
-		t.Fatal(err)
-	}
-	refusedWith(t, n.BootstrapOnly("--from-backup", name, "--to", time.Now().Format(time.RFC3339Nano)), "no commit after")
-	if err := os.RemoveAll(space); err != nil {
-		t.Fatal(err)
-	}
-	c, s := fromBackup(t, name, fsm.Latest)
-	becomes(c, s, "app", "SELECT sum(n) FROM kept", 7)
+	holds("release", 1)
+	holds(between.Format(time.RFC3339Nano), 3)
+	holds(fsm.Latest, 7) // the tablespace is in the backup
 }
 
 // TestCopyBesideProduction: a copy from the middle of a shard move changes nothing in production, and does not even try to reach it.
