@@ -59,10 +59,14 @@ create() { # full|incremental
 
 list() {
   local name began ended start stop size stored full
+  local -A sizes=()
   ready
-  wal-g backup-list --detail --json | jq -r '.[]? | [.backup_name, .start_time, .finish_time, .start_lsn, .finish_lsn, .uncompressed_size, .compressed_size] | @tsv' |
+  wal-g backup-list --detail --json | jq -r '.[]? | [.backup_name, .start_time, .finish_time, .start_lsn, .finish_lsn, .uncompressed_size, .compressed_size] | @tsv' | sort |
     while IFS=$'\t' read -r name began ended start stop size stored; do
       case $name in *_D_*) full=false ;; *) full=true ;; esac
+      # WAL-G counts only the changes of an incremental backup. The data takes at most as much as the whole chain.
+      $full || size=$((size + ${sizes[${name##*_D_}]:-0}))
+      sizes[${name:5:24}]=$size
       printf '{"label":"%s","full":%s,"began":"%s","ended":"%s","start":"%X/%X","stop":"%X/%X","timeline":%d,"size":%s,"stored":%s}\n' \
         "$name" $full "$began" "$ended" $((start >> 32)) $((start & 0xffffffff)) $((stop >> 32)) $((stop & 0xffffffff)) "$((16#${name:5:8}))" "$size" "$stored"
     done
@@ -70,21 +74,22 @@ list() {
 
 segments() {
   ready
-  wal-g st ls wal_005/ | sed -n '/partial/d; s/.*[^0-9A-F]\([0-9A-F]\{24\}\)\(\.[a-z0-9]*\)\{0,1\}$/\1/p'
+  wal-g st ls wal_005/ | sed -n '/partial/d; s/.*[^0-9A-F]\([0-9A-F]\{24\}\)\(\.[a-z0-9]*\)\{0,1\} *$/\1/p'
 }
 
 # WAL-G has no command for it: each file is unpacked, and each part that a backup names.
 verify() {
-  local name file
+  local name parts files file
   ready
-  {
-    wal-g st ls -r | awk '$1 == "obj" && $NF ~ /\.(lz4|lzma|zst|br)$/ { print $NF }'
-    list | jq -r .label | while read -r name; do
-      wal-g st cat "basebackups_005/$name/files_metadata.json" | jq -r --arg in "basebackups_005/$name/tar_partitions/" '.TarFileSets // {} | $in + keys[]'
-    done
-  } | sort -u | while read -r file; do
+  files=$(wal-g st ls -r | awk '$1 == "obj" && $NF ~ /\.(lz4|lzma|zst|br)$/ { print $NF }')
+  while read -r name; do
+    file=basebackups_005/$name/files_metadata.json
+    parts=$(wal-g st cat "$file" | jq -r --arg in "${file%/*}/tar_partitions/" '.TarFileSets // {} | $in + keys[]') || echo "$file cannot be read"
+    files+=$'\n'$parts
+  done < <(list | jq -r .label)
+  while read -r file; do
     wal-g st cat --decrypt --decompress "$file" >/dev/null 2>&1 </dev/null || echo "$file cannot be read"
-  done
+  done < <(sort -u <<<"$files" | grep .)
 }
 
 empty() { # DIR: makes it; it has to have nothing in it

@@ -295,7 +295,7 @@ func damage(s *site) {
 	all, err := s.List(s.ctx())
 	s.must(err)
 	inside, last := pgconf.SegmentName(1, all[0].Start, segmentSize), pgconf.SegmentName(1, all[1].Stop-1, segmentSize)
-	files := []string{s.stored("/" + all[0].Label + "/"), s.stored(inside), s.stored(last)}
+	files := []string{s.stored("/" + all[0].Label + "/"), s.stored("/" + inside), s.stored("/" + last)}
 	for _, f := range []struct {
 		what string
 		harm func(string) error
