@@ -59,7 +59,7 @@ type API struct {
 	Advertise string `yaml:"advertise,omitempty" derived:"host of advertise, port of api.listen" help:"Address and port under which others reach the API."`
 
 	Reads        string   `yaml:"reads" values:"open closed" help:"What is told without a credential. open: what health checks and monitoring need (docs/security.md); closed: the status of health checks."`
-	Writes       string   `yaml:"writes" values:"off on" help:"on: whoever shows a credential may change things with Patroni's requests and on the web page, over HTTPS (docs/operations.md)."`
+	Writes       string   `yaml:"writes" values:"off on" help:"on: whoever shows a credential may change things with Patroni's requests and on the web page, over HTTPS (docs/clients.md)."`
 	UI           string   `yaml:"ui,omitempty" derived:"on" help:"on: the node serves the web page at /ui/ (docs/page.md); off: it does not."`
 	Names        []string `yaml:"names,omitempty" help:"Further host names and addresses by which the API is asked, such as a load balancer's. Requests for others are refused. The node's own are known."`
 	Allow        []string `yaml:"allow,omitempty" help:"Addresses and networks of the clients that are answered; empty: all."`

@@ -38,7 +38,7 @@ api:
   advertise: ""
   # What is told without a credential. open: what health checks and monitoring need (docs/security.md); closed: the status of health checks.
   reads: open
-  # on: whoever shows a credential may change things with Patroni's requests and on the web page, over HTTPS (docs/operations.md).
+  # on: whoever shows a credential may change things with Patroni's requests and on the web page, over HTTPS (docs/clients.md).
   writes: "off"
   # on: the node serves the web page at /ui/ (docs/page.md); off: it does not.
   ui: ""

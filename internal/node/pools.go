@@ -26,7 +26,7 @@ func (n *node) poolsReady(ctx context.Context, c fsm.Command) error {
 	}
 	return &transport.Error{
 		Code: transport.CodeRefused, Message: "citus_pool_port: nothing was changed, as Citus would not get through the pools: " + strings.ReplaceAll(err.Error(), "\n", "; "),
-		Hint: "every node needs a pool on this port that takes and shows the node's certificates and leads to its own PostgreSQL: see 'Connection pools' in docs/operations.md",
+		Hint: "every node needs a pool on this port that takes and shows the node's certificates and leads to its own PostgreSQL: see 'Connection pools' in docs/citus.md",
 	}
 }
 
