@@ -15,7 +15,7 @@ import (
 const appName = "matriarch conductor term="
 
 // ErrDeposed says that a leader of a higher term has written since, in this cluster or in the one that the database was restored from.
-var ErrDeposed = errors.New("a leader of a higher term is at work")
+var ErrDeposed = errors.New("a leader of a higher term is active")
 
 // errStale says that a row is no longer what was observed; the next round sees what is there.
 var errStale = errors.New("row changed meanwhile")

@@ -74,7 +74,7 @@ var ofCitus = regexp.MustCompile(`^citus_(\d+)_\d+_\d+_\d+$`)
 // endPrepared says how a prepared transaction ends. Only the group that began a distributed one knows whether it was committed.
 func endPrepared(gid string) string {
 	if m := ofCitus.FindStringSubmatch(gid); m != nil {
-		return fmt.Sprintf("group %s began it and Matriarch has it ended there: do not end it by hand", m[1])
+		return fmt.Sprintf("group %s began it and Matriarch resolves it there: do not end it by hand", m[1])
 	}
 	return fmt.Sprintf("ROLLBACK PREPARED %s there ends it, or COMMIT PREPARED %[1]s", pgconf.QuoteLiteral(gid))
 }
@@ -199,7 +199,7 @@ type Blocked struct {
 
 func (e *Blocked) Error() string {
 	if len(e.Blockers) == 0 {
-		return fmt.Sprintf("the metadata was never free within %s: try again when there is less traffic", e.Waited)
+		return fmt.Sprintf("could not lock the metadata within %s: try again when there is less traffic", e.Waited)
 	}
 	var list []string
 	remedy := "--force does not end prepared transactions"
@@ -209,7 +209,7 @@ func (e *Blocked) Error() string {
 			remedy = "wait for them, end them, or use --force"
 		}
 	}
-	return fmt.Sprintf("transactions in the way for %s: %s; %s", e.Waited, strings.Join(list, "; "), remedy)
+	return fmt.Sprintf("blocking transactions for %s: %s; %s", e.Waited, strings.Join(list, "; "), remedy)
 }
 
 // Prepared is a prepared transaction that keeps its locks, and holds up VACUUM, for long: Matriarch has those of Citus ended every minute.
@@ -255,9 +255,9 @@ func (x Prepared) String() string {
 	m := ofCitus.FindStringSubmatch(x.GID)
 	switch {
 	case m == nil:
-		return what + ": if nobody else ends it, " + endPrepared(x.GID)
+		return what + ": if its client does not end it, " + endPrepared(x.GID)
 	case x.Listed:
 		return what + ": it ends by itself when group " + m[1] + ", which began it, and this group both have a primary that answers; do not end it by hand"
 	}
-	return what + ": it is Citus' own, and nobody ends it as the database is not listed: 'matriarch config set databases=...' with " + x.Database + " added has it ended"
+	return what + ": Citus began it, and Matriarch does not resolve it because the database is not listed: 'matriarch config set databases=...' with " + x.Database + " added resolves it"
 }

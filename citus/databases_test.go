@@ -24,7 +24,7 @@ func TestDroppedDatabaseStaysAway(t *testing.T) {
 		if there() {
 			t.Fatal("an empty database is back")
 		}
-		if d := f.pool.Status(t.Context(), f.wants())[0]; d.Right() || !strings.Contains(strings.Join(d.Problems, ""), "somebody dropped it") || len(d.Differences) > 0 {
+		if d := f.pool.Status(t.Context(), f.wants())[0]; d.Right() || !strings.Contains(strings.Join(d.Problems, ""), "it was dropped") || len(d.Differences) > 0 {
 			t.Errorf("status %+v", d)
 		}
 		if len(rep.Differences) > 0 || rep.Synced {

@@ -48,7 +48,7 @@ func Problems(want Wanted, actual map[fsm.GroupID]Actual) []string {
 			continue
 		}
 		if a.Dropped {
-			out = append(out, fmt.Sprintf("group %d at %s has no database %s any more: somebody dropped it, and Matriarch makes each once; make it there yourself, "+
+			out = append(out, fmt.Sprintf("group %d at %s has no database %s any more: it was dropped, and Matriarch creates a database only once; create it there yourself, "+
 				"or take it off the list: 'matriarch config set databases=...'", g, want.Primaries[g].Addr, want.Database))
 			continue
 		}
@@ -61,7 +61,7 @@ func Problems(want Wanted, actual map[fsm.GroupID]Actual) []string {
 	}
 	for _, r := range actual[0].Rows {
 		if _, known := want.Primaries[r.Group]; !known && !want.gone(r.Group) && !want.Origin.Awaits(r.Group) {
-			out = append(out, fmt.Sprintf("row %d at %s belongs to group %d, which the formation does not have: remove it by citus_remove_node",
+			out = append(out, fmt.Sprintf("row %d at %s belongs to group %d, which the cluster does not have: remove it by citus_remove_node",
 				r.NodeID, r.Addr, r.Group))
 		}
 	}
@@ -73,7 +73,7 @@ func Waits(want Wanted, actual map[fsm.GroupID]Actual) []string {
 	c, answers := actual[0]
 	switch {
 	case want.Primaries[0].Addr.IsZero():
-		return []string{"the coordinator has no primary, so nobody can compare its rows"}
+		return []string{"the coordinator has no primary, so its rows cannot be compared"}
 	case !answers || c.Missing || c.Extension == "": // that is said elsewhere
 		return nil
 	}
@@ -93,7 +93,7 @@ func Waits(want Wanted, actual map[fsm.GroupID]Actual) []string {
 		case !has:
 			out = append(out, fmt.Sprintf("group %d has no row yet: Citus adds one as soon as all others answer and are in sync", g))
 		case !row.Synced:
-			out = append(out, fmt.Sprintf("Citus has yet to bring the copy of group %d up to date", g))
+			out = append(out, fmt.Sprintf("Citus has not synced the metadata of group %d yet", g))
 		}
 	}
 	return out

@@ -111,7 +111,7 @@ func (p *Pool) tryOwners(ctx context.Context, want Wanted, owners []owner) []str
 
 func (o owner) text(at Addr, certificates bool) string {
 	role := pgconf.QuoteIdent(o.name)
-	what := fmt.Sprintf("role %s owns table %s, and Citus cannot log in as it to group %d at %s: making, copying and moving tables fails for everybody; ", o.name, o.table, o.group, at)
+	what := fmt.Sprintf("role %s owns table %s, and Citus cannot log in as it to group %d at %s: making, copying and moving tables fails for all roles; ", o.name, o.table, o.group, at)
 	switch {
 	case !o.login:
 		return what + "run ALTER ROLE " + role + " LOGIN there and on all other groups"

@@ -94,7 +94,7 @@ func (c *checker) refuse(kind RefusalKind, g fsm.GroupID, format string, args ..
 func (c *checker) servers() {
 	for _, g := range c.want.groups() {
 		if a, ok := c.seen[g]; ok && mismatch(c.want.Primaries[g], a) {
-			c.refuse(RefusalRows, g, "the server of group %d at %s is not the primary that was meant", g, c.want.Primaries[g].Addr)
+			c.refuse(RefusalRows, g, "the server of group %d at %s is not the expected primary", g, c.want.Primaries[g].Addr)
 		}
 	}
 }

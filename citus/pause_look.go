@@ -27,7 +27,7 @@ func (h *Pause) look(ctx context.Context) ([]Blocker, error) {
 	errs := h.each(func(s *seat) error {
 		found, err := h.lookAt(ctx, s)
 		if err != nil {
-			return fmt.Errorf("look who is in the way: %w", err)
+			return fmt.Errorf("find blocking sessions: %w", err)
 		}
 		mu.Lock()
 		defer mu.Unlock()
@@ -60,7 +60,7 @@ func (p *Pool) InTheWay(ctx context.Context, wants []Wanted, group fsm.GroupID, 
 			end()
 			const undefinedTable, invalidSchema = "42P01", "3F000" // there is no extension yet
 			if code := sqlState(err); err != nil && code != undefinedTable && code != invalidSchema {
-				return fmt.Errorf("look who is in the way at %s: %w", at.addr, err)
+				return fmt.Errorf("find blocking sessions at %s: %w", at.addr, err)
 			}
 			for _, b := range strangers(found) {
 				if b.Group, b.Node = g, at.addr; b.Age >= time.Second {
@@ -84,7 +84,7 @@ func spares(ctx context.Context, q Querier, group fsm.GroupID) (yes bool, err er
 	const only = `SELECT to_regproc('pg_catalog.citus_pause_node_within_txn') IS NOT NULL AND NOT EXISTS (SELECT FROM pg_dist_placement p JOIN pg_dist_shard s USING (shardid)
 		JOIN pg_dist_partition t USING (logicalrelid) WHERE p.groupid = $1::int AND NOT (t.partmethod = 'n' AND t.repmodel = 't'))`
 	if err := q.QueryRow(ctx, only, int(group)).Scan(&yes); err != nil {
-		return false, fmt.Errorf("look what the coordinator holds: %w", err)
+		return false, fmt.Errorf("read the coordinator's locks: %w", err)
 	}
 	return yes, nil
 }

@@ -72,7 +72,7 @@ func recoverFrom(ctx context.Context, tx pgx.Tx, rows []Row, asked []fsm.GroupID
 	}
 	if len(passedOver) > 0 {
 		if _, err := tx.Exec(ctx, active, passedOver, false); err != nil {
-			return 0, fmt.Errorf("pass over groups without a proven primary: %w", err)
+			return 0, fmt.Errorf("skip groups without a proven primary: %w", err)
 		}
 	}
 	if err := tx.QueryRow(ctx, "SELECT recover_prepared_transactions()").Scan(&n); err != nil {
@@ -80,7 +80,7 @@ func recoverFrom(ctx context.Context, tx pgx.Tx, rows []Row, asked []fsm.GroupID
 	}
 	if len(passedOver) > 0 {
 		if _, err := tx.Exec(ctx, active, passedOver, true); err != nil {
-			return 0, fmt.Errorf("take back the groups that were passed over: %w", err)
+			return 0, fmt.Errorf("restore the rows of the skipped groups: %w", err)
 		}
 	}
 	return n, nil

@@ -151,7 +151,7 @@ func (s AddNode) String() string {
 }
 
 func (s RemoveNode) String() string {
-	return fmt.Sprintf("row %d of group %d at %s has to go", s.Row.NodeID, s.Row.Group, s.Row.Addr)
+	return fmt.Sprintf("row %d of group %d at %s must be removed", s.Row.NodeID, s.Row.Group, s.Row.Addr)
 }
 
 func (s UpdateNode) String() string {

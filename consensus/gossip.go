@@ -125,7 +125,7 @@ func (g *gossip) run(ctx context.Context) error {
 		}
 		rand.Shuffle(len(missing), func(i, j int) { missing[i], missing[j] = missing[j], missing[i] })
 		if _, err := g.list.Join(missing[:min(len(missing), joinAtOnce)]); err != nil {
-			g.n.cfg.Log.Debug("gossip reaches nobody new", "error", err)
+			g.n.cfg.Log.Debug("gossip reaches no new node", "error", err)
 		}
 		t.Reset(joinEvery)
 		if len(g.list.Members()) == 1 {

@@ -122,8 +122,8 @@ func (n *Node) lead(ctx context.Context, rf *raft.Raft, number uint64) {
 			if t == nil {
 				return
 			}
-			n.cfg.Log.Info("this node leads", "term", number)
-			defer n.cfg.Log.Info("this node leads no more", "term", number)
+			n.cfg.Log.Info("this node is the Raft leader", "term", number)
+			defer n.cfg.Log.Info("this node is no longer the Raft leader", "term", number)
 			n.term.Store(t)
 			defer n.term.Store(nil)
 			wg.Go(func() { t.run(ctx) })
@@ -169,7 +169,7 @@ func (n *Node) handOver(rf *raft.Raft) {
 // transfer hands leadership over; what becomes of it shows by itself.
 func (n *Node) transfer(begin func() raft.Future) {
 	if err := n.handedOver(begin); err != nil {
-		n.cfg.Log.Debug("leadership not handed over", "error", err)
+		n.cfg.Log.Debug("could not transfer Raft leadership", "error", err)
 	}
 }
 

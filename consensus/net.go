@@ -16,7 +16,7 @@ import (
 )
 
 // errStalled is what a leader with a hung disk gets instead of an answer.
-var errStalled = errors.New("not sent: this node's own log write hangs, another node shall lead")
+var errStalled = errors.New("not sent: this node's Raft log write hangs, so another node must lead")
 
 // network is Raft's transport. It embeds the library's by its concrete type: by the interface, pre-vote would be lost silently.
 type network struct {

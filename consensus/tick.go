@@ -240,7 +240,7 @@ func (t *term) expire(ctx context.Context, wg *sync.WaitGroup) time.Duration {
 			continue
 		}
 		t.expiring[e.Group] = time.Time{}
-		t.n.cfg.Log.Warn("lease expires: its holder was not heard of", "group", e.Group, "epoch", e.Epoch.String())
+		t.n.cfg.Log.Warn("lease expires: its holder sent no keepalive", "group", e.Group, "epoch", e.Epoch.String())
 		t.append(ctx, wg, encode(e), settled{nudge: true, news: true, expire: &e.Group}, func(outcome) {})
 	}
 	wait, ok := t.lessor.Next(now)

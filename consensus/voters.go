@@ -63,7 +63,7 @@ func (n *Node) setPace(rf *raft.Raft, votes bool) {
 	}
 	c.HeartbeatTimeout, c.ElectionTimeout = heartbeat, election
 	if err := rf.ReloadConfig(c); err != nil {
-		n.cfg.Log.Warn("times after which a leader is missed not changed", "error", err)
+		n.cfg.Log.Warn("could not change the Raft election timeouts", "error", err)
 	}
 }
 
@@ -155,7 +155,7 @@ func (n *Node) reconcile(t *term, s *fsm.State) bool {
 	case c.Op == decide.DemoteVoter && c.Node == n.cfg.ID:
 		return n.moveTo(t, electors, c.Reason)
 	case c.Op == decide.DemoteVoter:
-		n.change(t, "node is a voter no more", c.Node, c.Reason, t.rf.DemoteVoter(id, f.Index(), changeTimeout))
+		n.change(t, "node is no longer a voter", c.Node, c.Reason, t.rf.DemoteVoter(id, f.Index(), changeTimeout))
 		return true
 	}
 	return false
@@ -165,7 +165,7 @@ func (n *Node) reconcile(t *term, s *fsm.State) bool {
 // what a new voter has only from the next entry on, and in a silent cluster there might never be one.
 func (n *Node) change(t *term, what string, id fsm.NodeID, reason string, f raft.IndexFuture) bool {
 	if err := errors.Join(t.rf.Barrier(changeTimeout).Error(), f.Error()); err != nil {
-		n.cfg.Log.Debug("change of Raft's servers not made", "change", what, "node", id, "error", err)
+		n.cfg.Log.Debug("could not change the Raft membership", "change", what, "node", id, "error", err)
 		return false // look again before anything else is done
 	}
 	n.cfg.Log.Info("servers change", "what", what, "node", id, "name", n.State().Name(id), "reason", reason)
@@ -206,7 +206,7 @@ func (n *Node) moveAway(t *term, s *fsm.State) {
 		return
 	}
 	free := slices.DeleteFunc(n.electors(t, s, f.Configuration().Servers), func(e decide.Elector) bool { return holdsLease(s, e.ID) })
-	n.moveTo(t, free, "this host holds a lease, the other none")
+	n.moveTo(t, free, "this host holds a lease, and the new leader's host does not")
 }
 
 // TransferLeader hands this node's leadership to another voter, or, when to is empty, to the best that holds no lease. It answers the new leader.
@@ -228,10 +228,10 @@ func (n *Node) TransferLeader(to fsm.NodeID) (fsm.NodeID, error) {
 	case !ok && s.Nodes[to].Arbiter():
 		return "", fmt.Errorf("transfer leadership: %s is an arbiter, which only votes: name another voter, or none", s.Name(to))
 	case !ok && to != "":
-		return "", fmt.Errorf("transfer leadership: %s cannot lead now: it must be another voter that answers and has nearly all of the log; 'matriarch list' shows the voters", s.Name(to))
+		return "", fmt.Errorf("transfer leadership: %s cannot lead now: it must be another voter that answers and has nearly all of the Raft log; 'matriarch list' shows the voters", s.Name(to))
 	case !ok:
 		if best, ok = decide.Successor(all); !ok {
-			return "", errors.New("transfer leadership: no other voter answers and has nearly all of the log: 'matriarch list' shows the voters")
+			return "", errors.New("transfer leadership: no other voter answers and has nearly all of the Raft log: 'matriarch list' shows the voters")
 		}
 	}
 	n.cfg.Log.Info("leadership moves", "to", best.ID, "name", best.Name, "reason", "an operator asked for it")

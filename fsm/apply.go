@@ -249,10 +249,10 @@ func (e entry) nodePut(c NodePut) Result {
 // putNode is the one place where a node enters the state: names and addresses are unique, groups come into being.
 func (e entry) putNode(n Node) Result {
 	if _, gone := e.Removed[n.ID]; gone {
-		return refuse("node %s was removed from this cluster for good: put its state folder and its configuration file aside, and join again as a new node", n.Name)
+		return refuse("node %s was removed from this cluster permanently: put its state folder and its configuration file aside, and join again as a new node", n.Name)
 	}
 	if max(n.Protocol, 1) < e.Cluster.Gate {
-		return refuse("node %s runs matriarch %s, which knows version %d of the commands; this formation works with version %d: install what the other nodes run", n.Name, n.Version, n.Protocol, e.Cluster.Gate)
+		return refuse("node %s runs matriarch %s, which knows version %d of the commands; this cluster works with version %d: install what the other nodes run", n.Name, n.Version, n.Protocol, e.Cluster.Gate)
 	}
 	switch {
 	case n.Arbiter() && e.Cluster.Gate < arbiters:
@@ -304,7 +304,7 @@ func (e entry) nodeRemove(c NodeRemove) Result {
 	case slices.ContainsFunc(g.pairs(), func(p Pair) bool { return p.Has(c.Node) }):
 		return refuse("node %s is in the synchronous set of group %d: stop it and wait until the group has let it go", n.Name, n.Group)
 	case g.LastHolder == c.Node && !g.Held() && g.SystemID != "":
-		return refuse("node %s was the last primary of group %d and nobody has taken over: its data may be the only copy", n.Name, n.Group)
+		return refuse("node %s was the last primary of group %d and no member has taken over: its data may be the only copy", n.Name, n.Group)
 	}
 	delete(e.Nodes, c.Node)
 	e.roster = &roster{}
@@ -346,7 +346,7 @@ func (e entry) settingsPut(c SettingsPut) Result {
 	case !to.Known():
 		return refuse("postgresql_tls %q: off, both or on", to)
 	case from != to && from != LinksBoth && to != LinksBoth:
-		return refuse("postgresql_tls goes from %s to %s by way of both: nodes that are a step ahead would not be understood; set it to both, wait until 'matriarch list' shows everybody streaming, then to %s", from, to, to)
+		return refuse("postgresql_tls goes from %s to %s by way of both: nodes that are a step ahead would not be understood; set it to both, wait until 'matriarch list' shows all standbys streaming, then to %s", from, to, to)
 	}
 	if err := e.Cluster.Origin.MayArchive(c.Settings.Backups); err != nil {
 		return refuse("%v", err)

@@ -115,7 +115,7 @@ func TestApplyRefusals(t *testing.T) {
 		{"join a negative group", []Command{boot}, Join{node("x", -2), "t"}, "numbered from 0"},
 		{"join an arbiter to older binaries", []Command{boot}, Join{node("x", NoGroup), "t"}, "upgrade every node"},
 		{"join another group", members, Join{node("b", 1), "t"}, "belongs to group 0"},
-		{"join after removal", append(members[:3:3], NodeRemove{"c"}), Join{node("c", 0), "t"}, "removed from this cluster for good"},
+		{"join after removal", append(members[:3:3], NodeRemove{"c"}), Join{node("c", 0), "t"}, "removed from this cluster permanently"},
 		{"put of a stranger", members, NodePut{node("x", 0)}, "not a member"},
 		{"put into another group", members, NodePut{node("b", 1)}, "cannot move to group 1"},
 		{"a gate that a node does not know", seq(members, knowing("a", "b", "w")...), GateSet{2}, "upgrade matriarch on n-c"},

@@ -55,7 +55,7 @@ type Newer struct {
 
 // Error implements error.
 func (n *Newer) Error() string {
-	return fmt.Sprintf("this needs command version %d (%s), and the formation still works with version %d, so that older binaries can take part: "+
+	return fmt.Sprintf("this needs command version %d (%s), and the cluster still works with version %d, so that older binaries can take part: "+
 		"upgrade every node, then run `matriarch upgrade finish`", n.Needs, n.Kind, n.Gate)
 }
 

@@ -30,7 +30,7 @@ func Invariant(prev, next *State) error {
 		}
 	}
 	if pausing > 1 {
-		return fmt.Errorf("%d operations may pause the formation, not one", pausing)
+		return fmt.Errorf("%d operations may pause the cluster, not one", pausing)
 	}
 	return nil
 }

@@ -27,7 +27,7 @@ type Operation struct {
 	Outcome  string `json:"outcome,omitempty"`   // one sentence, once it is over
 
 	Anyway bool `json:"anyway,omitempty" since:"2"` // a person asks, who knows that the group's automatic_failover is off
-	Sick   bool `json:"sick,omitempty" since:"2"`   // Matriarch's own switchover: the primary is sick, but still stops cleanly
+	Sick   bool `json:"sick,omitempty" since:"2"`   // Matriarch's own switchover: the primary is unhealthy, but still stops cleanly
 
 	WaitMoves time.Duration `json:"wait_moves,omitempty"` // how long the check waits for shards on the move; 0: they are a refusal
 }
@@ -218,7 +218,7 @@ func (e entry) mayPause(g Group, op Operation) Result {
 	}
 	for _, id := range e.GroupIDs() {
 		if o := e.Groups[id].Op; o.Pausing() {
-			return refuse("group %d: a %s of group %d is under way, and one at a time may pause the formation", g.ID, o.Kind, id)
+			return refuse("group %d: a %s of group %d is under way, and one at a time may pause the cluster", g.ID, o.Kind, id)
 		}
 	}
 	return done
@@ -287,7 +287,7 @@ func (e entry) operationDrop(c OperationDrop) Result {
 	case g.Op == nil || g.Op.ID != c.ID:
 		return refuse("group %d has no such operation", c.Group)
 	case c.Cancel && g.Op.Forward():
-		return refuse("group %d: the %s is in phase %s, from which there is only forward", c.Group, g.Op.Kind, g.Op.Phase)
+		return refuse("group %d: the %s is in phase %s, and can no longer be cancelled", c.Group, g.Op.Kind, g.Op.Phase)
 	default:
 		e.over(&g, false, c.Reason)
 	}

@@ -119,7 +119,7 @@ func TestOperationRefusals(t *testing.T) {
 		{"while a failover is under way", append(slices.Clip(quorate), Revoke{Group: 0, Epoch: ep(1)}), ask(Restart, ""), "revoked"},
 		{"while another is under way", running, other, "under way"},
 		{"out of order", running, move(Pause, Demote), "is in phase check, not pause"},
-		{"cancelled too late", forward, OperationDrop{Group: 0, ID: "op", Cancel: true}, "only forward"},
+		{"cancelled too late", forward, OperationDrop{Group: 0, ID: "op", Cancel: true}, "can no longer be cancelled"},
 		{"planned twice", append(slices.Clip(quorate), later(ask(Switchover, "b"))), later(other), "planned for"},
 		{"begun before it is planned", quorate, OperationMove{Group: 0, ID: "op", To: Check}, "no such operation planned"},
 	} {

@@ -116,11 +116,11 @@ func (e entry) parametersPut(c ParametersPut) Result {
 		return refuse("%s", why)
 	}
 	if was.Revision > c.Base {
-		who := "somebody"
+		who := "an unknown user"
 		if i := slices.IndexFunc(t.Past, func(p ParametersChange) bool { return p.Revision == was.Revision }); i >= 0 {
 			who = t.Past[i].By
 		}
-		return refuse("%s was quicker: revision %d changed the same parameters, and yours began with revision %d; see 'matriarch config history', then edit again", who, was.Revision, c.Base)
+		return refuse("%s made a concurrent change: revision %d changed the same parameters, and yours began with revision %d; see 'matriarch config history', then edit again", who, was.Revision, c.Base)
 	}
 	for name, v := range c.Parameters.Values {
 		if !parameterName.MatchString(name) || strings.ContainsAny(v, "\n\r\x00") {
@@ -162,7 +162,7 @@ func (s *State) noTrial(c ParametersPut) string {
 	begins, n := c.Scope.Trial() && len(c.Parameters.Values) > 0, s.Nodes[NodeID(id)]
 	switch {
 	case begins == c.Parameters.Until.IsZero():
-		return "a trial has an end, and nothing else has"
+		return "a trial needs an end time, and only a trial may have one"
 	case begins && s.Groups[n.Group].Lease.Holder == n.ID:
 		return fmt.Sprintf("%s is the primary of group %d: only a standby tries parameters", n.Name, n.Group)
 	}

@@ -64,7 +64,7 @@ func TestParametersRefused(t *testing.T) {
 		put  ParametersPut
 		want string
 	}{
-		{"somebody was quicker", ParametersPut{Scope: EveryServer, Parameters: values("jit", "off")}, "anna was quicker"},
+		{"somebody was quicker", ParametersPut{Scope: EveryServer, Parameters: values("jit", "off")}, "anna made a concurrent change"},
 		{"no such group", ParametersPut{Scope: OfGroup(7), Base: 1}, "group 7 is not known"},
 		{"no such node", ParametersPut{Scope: OfNode("x"), Base: 1}, "node x is not a member"},
 		{"a scope of another version", ParametersPut{Scope: "zone/a", Base: 1}, "names no servers"},
@@ -111,10 +111,10 @@ func TestTrial(t *testing.T) {
 	g.Lease.Holder = "a"
 	s.Groups[0] = g
 	for want, put := range map[string]ParametersPut{
-		"is the primary":       {Scope: OnTrial("a"), Base: 3, Parameters: until(values("work_mem", "2MB"))},
-		"a trial has an end":   {Scope: OnTrial("a"), Base: 3, Parameters: values("work_mem", "2MB")},
-		"nothing else has":     {Scope: EveryServer, Base: 3, Parameters: until(values("work_mem", "2MB"))},
-		"node x is not a memb": {Scope: OnTrial("x"), Base: 3, Parameters: until(values("work_mem", "2MB"))},
+		"is the primary":            {Scope: OnTrial("a"), Base: 3, Parameters: until(values("work_mem", "2MB"))},
+		"a trial needs an end time": {Scope: OnTrial("a"), Base: 3, Parameters: values("work_mem", "2MB")},
+		"only a trial may have one": {Scope: EveryServer, Base: 3, Parameters: until(values("work_mem", "2MB"))},
+		"node x is not a memb":      {Scope: OnTrial("x"), Base: 3, Parameters: until(values("work_mem", "2MB"))},
 	} {
 		if _, res := play(t, s, put); res.OK || !strings.Contains(res.Reason, want) {
 			t.Errorf("%s: %+v", want, res)

@@ -6,7 +6,7 @@ import (
 	"time"
 )
 
-// Restore takes a group back to an earlier time. Until Final nothing has changed: clients go on with the data that they have, and a copy of the past is made beside it.
+// Restore takes a group back to an earlier time. Until Final nothing has changed: clients go on with the data that they have, and a restored copy is made beside it.
 type Restore struct {
 	ID    string    `json:"id"`
 	Node  NodeID    `json:"node"`  // on whose disks the copy is made
@@ -32,7 +32,7 @@ type RestoreResult struct {
 	Failed string    `json:"failed,omitempty"` // why; empty: it is done
 }
 
-// RestoreBegin has the primary of a group, or of each, make a copy of the past.
+// RestoreBegin has the primary of a group, or of each, make a restored copy.
 type RestoreBegin struct {
 	Group GroupID   `json:"group"`
 	All   bool      `json:"all,omitempty"`

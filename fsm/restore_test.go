@@ -36,10 +36,10 @@ func TestRestore(t *testing.T) {
 	}{
 		{"begin", alone, begin, ""},
 		{"nobody keeps backups", seq(opened, SettingsPut{Settings: with(recorded(), func(s *Settings) { s.Citus = false })}), begin, "config set backup="},
-		{"the future", alone, with(begin, func(c *RestoreBegin) { c.To = epochZero.Add(time.Hour) }), "is yet to come"},
+		{"the future", alone, with(begin, func(c *RestoreBegin) { c.To = epochZero.Add(time.Hour) }), "is in the future"},
 		{"twice", seq(alone, begin), begin, "--abort"},
 		{"no primary", seq(alone, stop), begin, "no open primary"},
-		{"no room for one more aside", seq(alone, Tick{map[NodeID]Report{"a": {AsideFull: true}}}), begin, "delete what nobody needs"},
+		{"no room for one more aside", seq(alone, Tick{map[NodeID]Report{"a": {AsideFull: true}}}), begin, "delete those you do not need"},
 		{"under maintenance", seq(alone, MaintenanceSet{Group: 0, On: true, For: time.Hour}), begin, "under maintenance"},
 		{"ready", seq(alone, begin), ready, ""},
 		{"another one is ready", seq(alone, begin), RestoreMove{Group: 0, ID: "q"}, "not under way"},

@@ -24,7 +24,7 @@ func (s *State) PlanRestore(c RestoreBegin, now time.Time) ([]RestorePart, error
 	case s.Cluster.Settings.Backups.Tool == "":
 		return nil, errors.New("backups are off: choose a tool (matriarch config set backup=pgbackrest)")
 	case c.To.After(now):
-		return nil, fmt.Errorf("%s is yet to come", c.To.UTC().Format(toSecond))
+		return nil, fmt.Errorf("%s is in the future", c.To.UTC().Format(toSecond))
 	case s.Together() && !c.All:
 		return nil, fmt.Errorf("group %d belongs to a Citus cluster of %d groups, and alone would not fit the others any more: restore all of them, without --group", c.Group, len(s.Active()))
 	case s.Together():
@@ -111,7 +111,7 @@ func (s *State) mayRestore(g Group, r Restore, asked time.Time) error {
 	}
 	for _, n := range s.Members(g.ID) { // each sets its data aside once more
 		if n.Report.AsideFull {
-			return fmt.Errorf("%s keeps as many data directories aside as it may: 'matriarch status %s' shows where; look at them, delete what nobody needs, and restore then", n.Name, n.Name)
+			return fmt.Errorf("%s keeps as many data directories aside as it may: 'matriarch status %s' shows where; look at them, delete those you do not need, and restore then", n.Name, n.Name)
 		}
 	}
 	return nil

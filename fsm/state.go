@@ -229,7 +229,7 @@ type Group struct {
 	Mode       Mode       `json:"mode"`
 	Paused     bool       `json:"paused,omitempty"`                  // no automatic change of primary
 	NoEarly    bool       `json:"no_early,omitempty"`                // a failover always waits for the end of the lease
-	NoSick     bool       `json:"no_sick,omitempty" since:"2"`       // a sick primary stays: no failover for sickness
+	NoSick     bool       `json:"no_sick,omitempty" since:"2"`       // an unhealthy primary stays: no failover for sickness
 	Stay       bool       `json:"stay_on_crash,omitempty" since:"2"` // on_crash is stay: a crashed primary that lives gets a moment to be primary again
 	SickMoved  time.Time  `json:"sick_moved,omitzero" since:"2"`     // when it was last taken from a primary that was sick, by the leader's clock
 	Moved      time.Time  `json:"moved,omitzero" since:"2"`          // when it last changed its primary without being asked, by the leader's clock

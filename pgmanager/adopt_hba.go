@@ -122,7 +122,7 @@ func (m *Manager) leaveHBA() error {
 		}
 		_, err := m.edit(path, func(b []byte) []byte { return withBlock(b, nil) })
 		if err != nil && !errors.Is(err, fs.ErrNotExist) {
-			m.log.Warn("our lines stay in the former pg_hba.conf", "path", path, "error", err)
+			m.log.Warn("could not remove Matriarch's lines from the former pg_hba.conf", "path", path, "error", err)
 		}
 	}
 	if a.HBAFile == "" {

@@ -85,7 +85,7 @@ func (m *Manager) weakCopies(c pgconf.ControlData) []string {
 	if c.Checksums || c.WALLogHints {
 		return nil
 	}
-	return []string{"neither data checksums nor wal_log_hints were on: until the next checkpoint after a restart a diverged copy has to be cloned anew"}
+	return []string{"neither data checksums nor wal_log_hints were on: until the next checkpoint after a restart a diverged copy has to be cloned again"}
 }
 
 // recoveryLimit bounds a recovery in single-user mode.

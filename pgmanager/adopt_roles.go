@@ -41,7 +41,7 @@ func (m *Manager) adoptStopped(ctx context.Context, a Adoption) error {
 		return err
 	}
 	if _, err := m.singleIn(ctx, m.cfg.DataDir, a.ConfigFile, MaintenanceDB, sql); err != nil {
-		return fmt.Errorf("make our roles in single-user mode: %w", err)
+		return fmt.Errorf("create Matriarch's roles in single-user mode: %w", err)
 	}
 	a.HBAFile = "" // ours from the first start on
 	return m.saveAdopted(a)

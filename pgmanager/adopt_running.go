@@ -42,7 +42,7 @@ func (m *Manager) askRunning(ctx context.Context, a *Adoption) (map[string]strin
 		return nil, m.notLetIn(a, err)
 	}
 	if super != "on" {
-		return nil, fmt.Errorf("role %s of the running server is no superuser: as one run ALTER ROLE %s SUPERUSER, or stop the server and adopt it stopped", m.os.Name, pgconf.QuoteIdent(m.os.Name))
+		return nil, fmt.Errorf("role %s of the running server is not a superuser: as one run ALTER ROLE %s SUPERUSER, or stop the server and adopt it stopped", m.os.Name, pgconf.QuoteIdent(m.os.Name))
 	}
 	names := append(m.adjustable(), asked...)
 	out, err := m.psql(ctx, *a, m.session("psql"), fmt.Sprintf(askSQL, pgconf.QuoteLiteral("{"+strings.Join(names, ",")+"}")))
@@ -126,7 +126,7 @@ func (m *Manager) adoptRunning(ctx context.Context, a Adoption) error {
 		sql += "CHECKPOINT;\n"
 	}
 	if _, err := m.psql(ctx, a, m.session("psql"), sql); err != nil {
-		return fmt.Errorf("make our roles: %w", err)
+		return fmt.Errorf("create Matriarch's roles: %w", err)
 	}
 	if err := m.saveAdopted(a); err != nil {
 		return err

@@ -43,7 +43,7 @@ func (m *Manager) keepAge(o Observation, checkpoint fsm.LSN) error {
 				return nil
 			})
 			if err != nil { // an older copy would be noticed later; nothing that works is to end for that
-				m.log.Warn("how far the data directory has come is not recorded", "error", err)
+				m.log.Warn("could not record the data directory's WAL position", "error", err)
 			}
 		}()
 	default:

@@ -36,7 +36,7 @@ func (m *Manager) Unarchived() (u Unarchived, err error) {
 	dir := filepath.Join(m.cfg.DataDir, walDir, statusDir)
 	entries, err := m.os.ReadDir(dir)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return u, fmt.Errorf("look for log that waits for the archive: %w", err)
+		return u, fmt.Errorf("look for WAL that waits for the archive: %w", err)
 	}
 	for _, e := range entries {
 		name, waits := strings.CutSuffix(e.Name(), ready)
@@ -86,7 +86,7 @@ func (m *Manager) HandInAgain(wanted func(name string) bool) error {
 	wal := filepath.Join(m.cfg.DataDir, walDir)
 	entries, err := m.os.ReadDir(wal)
 	if err != nil {
-		return fmt.Errorf("look for log that was not marked: %w", err)
+		return fmt.Errorf("look for WAL that was not marked: %w", err)
 	}
 	for _, e := range entries {
 		status := filepath.Join(wal, statusDir, e.Name())
@@ -150,7 +150,7 @@ func (m *Manager) SegmentSize(ctx context.Context) (uint64, error) {
 // ListenForLog opens the socket by which PostgreSQL hands its log in. Its account alone reaches it.
 func (m *Manager) ListenForLog(path string) (l net.Listener, err error) {
 	if err := m.makeDir(filepath.Dir(path), 0o755); err != nil { // after a boot it is not there yet
-		return nil, fmt.Errorf("listen for PostgreSQL's log: %w", err)
+		return nil, fmt.Errorf("listen for WAL requests: %w", err)
 	}
 	err = m.os.Do(func() error {
 		if err := os.Remove(path); err != nil && !errors.Is(err, fs.ErrNotExist) { // of an agent that was killed
@@ -165,7 +165,7 @@ func (m *Manager) ListenForLog(path string) (l net.Listener, err error) {
 		return os.Chmod(path, 0o600)
 	})
 	if err != nil {
-		return nil, fmt.Errorf("listen for PostgreSQL's log on %s: %w", path, err)
+		return nil, fmt.Errorf("listen for WAL requests on %s: %w", path, err)
 	}
 	return l, nil
 }

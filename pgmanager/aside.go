@@ -156,7 +156,7 @@ func (m *Manager) makeRoom(ctx context.Context, src source, one OneCopy) (layout
 		return l, err
 	}
 	for _, path := range spare {
-		m.log.Info("deleting a data directory set aside: all of it is the group's", "path", path)
+		m.log.Info("deleting a data directory set aside: the group has all of its writes", "path", path)
 		if err := m.discard(l.place, path); err != nil {
 			return l, fmt.Errorf("delete what was set aside: %w", err)
 		}

@@ -135,7 +135,7 @@ func (m *Manager) judgeLines(ctx context.Context, lines []string) (refused []Cha
 		}
 	})
 	if len(refused) == 0 && ctx.Err() == nil && !goesOn.MatchString(fmt.Sprint(err)) {
-		return nil, fmt.Errorf("judge the lines of pg_hba.conf: %w", err)
+		return nil, fmt.Errorf("validate the lines of pg_hba.conf: %w", err)
 	}
 	return refused, ctx.Err()
 }

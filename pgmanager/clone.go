@@ -40,7 +40,7 @@ type CloneMethod struct {
 // more than Config.SetAsideLimit are kept; while all of them may hold the only copy of something, ErrAsideFull is returned. ErrNoRoom means that the
 // backup would not fit, ErrMountPoint that nothing could take the old directory's place. All of these come before anything is touched.
 func (m *Manager) Clone(ctx context.Context, up Upstream, prefix bool, progress func(done, total int64)) error {
-	m.copying.Lock() // a copy of the past ends soon, as no server runs here
+	m.copying.Lock() // a restored copy ends soon, as no server runs here
 	defer m.copying.Unlock()
 	err := m.clone(ctx, up, prefix, progress)
 	if err == nil {
@@ -116,7 +116,7 @@ func (m *Manager) fillClone(ctx context.Context, up Upstream, src source, l layo
 		return 0, err
 	}
 	if err := m.takeOver(ctx, up, l.dir); err != nil { // a copy without it is better than none
-		m.log.Warn("log that the source has not archived yet is not here: the archive lacks it if the source is lost before", "from", up.address(), "error", err)
+		m.log.Warn("could not copy the source's unarchived WAL: the archive has a gap if the source is lost before it archives that WAL", "from", up.address(), "error", err)
 	}
 	return m.backupTimeline(l.dir)
 }

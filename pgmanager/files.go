@@ -187,17 +187,17 @@ func (m *Manager) resetSystem(ctx context.Context, c *pgx.Conn) (removed []strin
 		return nil, fmt.Errorf("read the settings of ALTER SYSTEM: %w", err)
 	}
 	_, removed = pgconf.StripManaged(b)
-	return removed, m.reset(ctx, c, removed, "they would beat the managed ones")
+	return removed, m.reset(ctx, c, removed, "they would override the managed ones")
 }
 
 func (m *Manager) reset(ctx context.Context, c *pgx.Conn, names []string, why string) error {
 	if len(names) == 0 {
 		return nil
 	}
-	m.log.Warn("settings of ALTER SYSTEM are taken back", "settings", names, "reason", why)
+	m.log.Warn("settings of ALTER SYSTEM are reset", "settings", names, "reason", why)
 	for _, name := range names {
 		if _, err := c.Exec(ctx, "ALTER SYSTEM RESET "+name); err != nil {
-			return fmt.Errorf("take back the setting %s: %w", name, err)
+			return fmt.Errorf("reset the setting %s: %w", name, err)
 		}
 	}
 	return nil
@@ -217,7 +217,7 @@ func (m *Manager) stripAutoConf(dir string) (removed []string, err error) {
 	if len(removed) == 0 {
 		return nil, nil
 	}
-	m.log.Warn("settings in postgresql.auto.conf removed, they would beat the managed ones", "path", path, "settings", removed)
+	m.log.Warn("settings in postgresql.auto.conf removed, they would override the managed ones", "path", path, "settings", removed)
 	return removed, m.replace(path, text, 0o600)
 }
 

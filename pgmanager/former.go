@@ -44,7 +44,7 @@ func (b *begun) String() string {
 	if b.Why != "" {
 		why = " (" + b.Why + ")"
 	}
-	return fmt.Sprintf("PostgreSQL did not start with %s%s%s, and runs with what it had before: set another value; after a repair of the host 'matriarch restart --node' tries this one again", strings.Join(names, ", "), revision, why)
+	return fmt.Sprintf("PostgreSQL did not start with %s%s%s, and runs with its previous settings: set another value; after a repair of the host 'matriarch restart --node' tries this one again", strings.Join(names, ", "), revision, why)
 }
 
 // retry is a start with former values.
@@ -64,7 +64,7 @@ func (m *Manager) readBegun() {
 	if err == nil {
 		m.begun.Store(&b)
 	} else if !errors.Is(err, fs.ErrNotExist) {
-		m.log.Warn("what the last start of PostgreSQL went by is not known", "error", err)
+		m.log.Warn("could not read the settings of PostgreSQL's last start", "error", err)
 	}
 }
 

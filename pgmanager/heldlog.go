@@ -49,7 +49,7 @@ func (m *Manager) holdLog(ctx context.Context, fork fsm.LSN) (held heldLog, err 
 		f, err := m.os.Open(path)
 		if err != nil {
 			held.close()
-			return nil, fmt.Errorf("hold the log: %w", err)
+			return nil, fmt.Errorf("keep the WAL: %w", err)
 		}
 		held = append(held, f)
 	}
@@ -80,13 +80,13 @@ func (m *Manager) putBack(ctx context.Context, held heldLog) error {
 		case err == nil:
 			back++
 		case !errors.Is(err, fs.ErrExist):
-			return fmt.Errorf("put the log back: %w", err)
+			return fmt.Errorf("put the WAL back: %w", err)
 		}
 	}
 	if back == 0 {
 		return nil
 	}
-	m.log.Info("log put back that the source of the rewind has no more", "files", back, "from", from)
+	m.log.Info("restored WAL that the source of the rewind no longer has", "files", back, "from", from)
 	return m.os.Do(func() error { return syncDir(filepath.Join(m.cfg.DataDir, "pg_wal")) })
 }
 

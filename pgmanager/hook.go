@@ -43,6 +43,6 @@ func (m *Manager) RunHook(ctx context.Context, name string, argv, env []string) 
 	case err != nil:
 		return fmt.Errorf("%s: %w: %s", what, err, out)
 	}
-	m.log.Info("hook ended well", "hook", name, "took", time.Since(began).String())
+	m.log.Info("hook succeeded", "hook", name, "took", time.Since(began).String())
 	return nil
 }

@@ -102,7 +102,7 @@ func (m *Manager) Judge(ctx context.Context, next Given) ([]Change, error) {
 	}
 	maps.Copy(names, now.Parameters)
 	out := []Change{}
-	err := m.withConn(ctx, "judge the parameters", func(c *pgx.Conn) error {
+	err := m.withConn(ctx, "validate the parameters", func(c *pgx.Conn) error {
 		for _, name := range slices.Sorted(maps.Keys(names)) {
 			was, had := now.Parameters[name]
 			is, has := next.Parameters[name]
@@ -217,7 +217,7 @@ func (m *Manager) forbidden(name string, next map[string]string) string {
 		}
 	case "unix_socket_permissions":
 		if n, err := strconv.ParseUint(value, 8, 32); err == nil && n&0o777 != 0o777 {
-			return "Matriarch enters through the socket; lines of pg_hba.conf that begin with local say who else may"
+			return "Matriarch connects through the socket; lines of pg_hba.conf that begin with local say who else may"
 		}
 	case "dynamic_library_path":
 		if !strings.Contains(value, "$libdir") {

@@ -47,7 +47,7 @@ func TestGivenParameters(t *testing.T) {
 		{Name: "shared_preload_libraries", Refused: "no_such_library is not installed"},
 		{Name: "superuser_reserved_connections", Refused: "50 connections would be reserved"},
 		{Name: "synchronous_standby_names", Refused: "sets it itself"},
-		{Name: "unix_socket_permissions", Refused: "enters through the socket"},
+		{Name: "unix_socket_permissions", Refused: "connects through the socket"},
 		{Name: "work_mem", When: AtOnce, Own: "7MB"},
 	}
 	same := cmp.Comparer(func(a, b Change) bool {

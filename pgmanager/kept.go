@@ -23,7 +23,7 @@ func (m *Manager) KeepsWAL(ctx context.Context, up Upstream, from fsm.LSN) (kept
 	}
 	defer closeConn(c)
 	if err := c.QueryRow(ctx, keptSQL, from.String()).Scan(&kept); err != nil {
-		return false, fmt.Errorf("ask %s for its log from %s on: %w", up.address(), from, err)
+		return false, fmt.Errorf("ask %s for its WAL from %s on: %w", up.address(), from, err)
 	}
 	return kept, nil
 }
@@ -41,7 +41,7 @@ func (m *Manager) EndSegment(ctx context.Context, up Upstream, at fsm.LSN) error
 		err = writeMark(ctx, c) // the segment begins with what is written next
 	}
 	if err != nil {
-		return fmt.Errorf("have %s begin another segment of its log: %w", up.address(), err)
+		return fmt.Errorf("have %s begin another segment of its WAL: %w", up.address(), err)
 	}
 	return nil
 }

@@ -12,7 +12,7 @@ import (
 // Mark writes a small record into a primary's log, makes it durable here only, and returns a position at or behind it.
 // Standbys answer it at once, which a barrier needs.
 func (m *Manager) Mark(ctx context.Context) (lsn fsm.LSN, err error) {
-	err = m.withConn(ctx, "mark the log", func(c *pgx.Conn) error {
+	err = m.withConn(ctx, "mark the WAL", func(c *pgx.Conn) error {
 		if err := writeMark(ctx, c); err != nil {
 			return err
 		}
@@ -53,7 +53,7 @@ const endBlocking = `WITH replay AS (
 // FreeReplay lets a standby's replay go on: it is resumed where somebody paused it, and the sessions that are in its way now are ended. Others
 // may be in the way of what follows.
 func (m *Manager) FreeReplay(ctx context.Context) (ended int, err error) {
-	err = m.withConn(ctx, "free the replay", func(c *pgx.Conn) error {
+	err = m.withConn(ctx, "unblock replay", func(c *pgx.Conn) error {
 		if _, err := c.Exec(ctx, "SELECT pg_wal_replay_resume() WHERE pg_is_in_recovery() AND pg_is_wal_replay_paused()"); err != nil {
 			return err
 		}

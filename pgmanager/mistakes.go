@@ -58,7 +58,7 @@ func (m *Manager) unblock(ctx context.Context, c *pgx.Conn, pid int) error {
 		return fmt.Errorf("%w: %w", ErrUnverified, err)
 	}
 	if !m.putOut(found) {
-		return fmt.Errorf("PostgreSQL reads none of its settings for the sake of these lines, correct them: %v", found)
+		return fmt.Errorf("PostgreSQL reads none of its settings because of these lines, correct them: %v", found)
 	}
 	return m.hangUp(pid)
 }
@@ -79,12 +79,12 @@ func (m *Manager) putOut(found []mistake) (done bool) {
 			changed, err = m.edit(file, out)
 		}
 		if err != nil {
-			m.log.Error("lines that PostgreSQL refuses cannot be put out of force: correct them", "file", file, "lines", lines[file], "error", err)
+			m.log.Error("lines that PostgreSQL refuses cannot be commented out: correct them", "file", file, "lines", lines[file], "error", err)
 		}
 		done = done || changed
 	}
 	if done {
-		m.log.Error("lines that PostgreSQL refuses were put out of force", "mistakes", fmt.Sprint(found))
+		m.log.Error("lines that PostgreSQL refuses were commented out", "mistakes", fmt.Sprint(found))
 	}
 	return done
 }
@@ -390,8 +390,8 @@ func (m *Manager) otherCollations(ctx context.Context, c *pgx.Conn) ([]string, e
 	var out []string
 	var names, made, here string
 	_, err = pgx.ForEachRow(rows, []any{&names, &made, &here}, func() error {
-		out = append(out, fmt.Sprintf("indexes on text may be wrong on this host: the order of text in %s is of version %s, and this host has %s. "+
-			"Install the same system libraries on all hosts; where they are the same, REINDEX DATABASE and then ALTER DATABASE ... REFRESH COLLATION VERSION on the primary", names, made, here))
+		out = append(out, fmt.Sprintf("indexes on text may be wrong on this host: the collation in %s is of version %s, and this host has %s. "+
+			"Instanyway system libraries on all hosts; where they are the same, REINDEX DATABASE and then ALTER DATABASE ... REFRESH COLLATION VERSION on the primary", names, made, here))
 		return nil
 	})
 	return out, err

@@ -241,7 +241,7 @@ func (m *Manager) look(ctx context.Context) (Observation, error) {
 	}
 	if m.unanswered.Swap(false) || m.begun.Load() == nil {
 		if err := m.noteStart(ctx, m.conn, o.InRecovery); err != nil {
-			m.log.Warn("what PostgreSQL has started with is not written down", "error", err)
+			m.log.Warn("could not record the settings that PostgreSQL started with", "error", err)
 		}
 	}
 	if withPending {
@@ -313,7 +313,7 @@ func (m *Manager) place(o *Observation, r row) error {
 	case event == "RecoveryApplyDelay":
 		o.ReplayWaits = "recovery_min_apply_delay is " + o.ReplayDelay
 	case kind == "Lock", strings.HasPrefix(kind, "Buffer"), strings.HasPrefix(event, "RecoveryConflict"):
-		o.ReplayWaits = "sessions there read what the log removes"
+		o.ReplayWaits = "queries on the standby conflict with recovery"
 	}
 	o.Torn = o.Receiver != nil && o.Receiver.StartLSN > o.ReplayLSN && o.Receiver.FlushedLSN <= o.Receiver.StartLSN
 	newest := max(r.checkpoint, r.minRecovery)

@@ -17,7 +17,7 @@ import (
 	"matriarch/pgmanager/pgconf"
 )
 
-// Past says which copy of the past is to be made, and of what.
+// Past says which restored copy is to be made, and of what.
 type Past struct {
 	ID       string       // of the restore
 	To       time.Time    // nothing that was committed later is in it; zero: it has all that the archive has
@@ -42,13 +42,13 @@ func (m *Manager) HasPast(restore string) bool {
 	return err == nil && l.Past == restore
 }
 
-// MakePast makes a copy of the past beside the data directory, whose server runs on. The copy recovers by itself, is reached by nobody, and ends on a timeline of its own.
+// MakePast makes a restored copy beside the data directory, whose server runs on. The copy recovers by itself, is reached by nobody, and ends on a timeline of its own.
 func (m *Manager) MakePast(ctx context.Context, p Past) error {
 	m.copying.Lock()
 	defer m.copying.Unlock()
 	l, err := m.planPast(ctx, p.Size)
 	if err != nil {
-		return fmt.Errorf("make a copy of the past: %w", err)
+		return fmt.Errorf("make a restored copy: %w", err)
 	}
 	err = m.change(func(rec *Local) error {
 		rec.Past, rec.Scrap = "", l.folders()
@@ -58,7 +58,7 @@ func (m *Manager) MakePast(ctx context.Context, p Past) error {
 		err = m.freshSibling(l.dir)
 	}
 	if err != nil {
-		return fmt.Errorf("make a copy of the past: %w", err)
+		return fmt.Errorf("make a restored copy: %w", err)
 	}
 	u := m.newUnpacked(l)
 	if err = u.unpack(ctx, p); err == nil {
@@ -74,7 +74,7 @@ func (m *Manager) MakePast(ctx context.Context, p Past) error {
 		err = m.makeStandby(l.dir)
 	}
 	if err != nil {
-		return errors.Join(fmt.Errorf("make a copy of the past: %w", err), m.sweep(true))
+		return errors.Join(fmt.Errorf("make a restored copy: %w", err), m.sweep(true))
 	}
 	return m.change(func(rec *Local) error {
 		rec.Past, rec.Scrap = p.ID, nil
@@ -135,7 +135,7 @@ func (m *Manager) recoverPast(ctx context.Context, dir string, p Past) error {
 		ended <- err
 	}()
 	if err := m.awaitPast(ctx, dir, ended); err != nil {
-		return fmt.Errorf("replay the archived log: %w", err)
+		return fmt.Errorf("replay the archived WAL: %w", err)
 	}
 	err = m.settle(ctx, p.Settle)
 	if err == nil {
@@ -218,11 +218,11 @@ func (m *Manager) reaches(ctx context.Context, end fsm.LSN) error {
 func (m *Manager) CheckPast(ctx context.Context) error {
 	dir, now, _, err := m.pastFork(ctx)
 	if err != nil {
-		return fmt.Errorf("check a copy of the past: %w", err)
+		return fmt.Errorf("check a restored copy: %w", err)
 	}
 	if now.Checksums {
 		if _, err := m.run(ctx, tool{name: "pg_checksums", args: []string{"--check", "-D", dir}}); err != nil {
-			return fmt.Errorf("check a copy of the past: %w", err)
+			return fmt.Errorf("check a restored copy: %w", err)
 		}
 	}
 	return nil
@@ -232,7 +232,7 @@ func (m *Manager) CheckPast(ctx context.Context) error {
 func (m *Manager) PastFork(ctx context.Context) (*fsm.Fork, error) {
 	_, _, fork, err := m.pastFork(ctx)
 	if err != nil {
-		return nil, fmt.Errorf("read the history of the copy of the past: %w", err)
+		return nil, fmt.Errorf("read the history of the restored copy: %w", err)
 	}
 	return &fork, nil
 }
@@ -298,7 +298,7 @@ func (m *Manager) PutRestored(restore string) error {
 	case l.Restored == restore:
 		return nil
 	case l.Past != restore:
-		return errors.New("put restored data in place: the copy is not here any more: 'matriarch restore --abort' goes on with the data of before")
+		return errors.New("put restored data in place: the copy is not here any more: 'matriarch restore --abort' goes on with the former data")
 	}
 	p, err := m.home()
 	if err != nil {
@@ -352,9 +352,9 @@ func (m *Manager) DropPast() error {
 	return m.sweep(true)
 }
 
-// EndLog commits something and ends the segment that it is in: a copy of the past stops at the first commit that is too late, and looks for it in the archive.
+// EndLog commits something and ends the segment that it is in: a restored copy stops at the first commit that is too late, and looks for it in the archive.
 func (m *Manager) EndLog(ctx context.Context) (tl fsm.Timeline, end fsm.LSN, err error) {
-	err = m.withConn(ctx, "end a segment of the log", func(c *pgx.Conn) error {
+	err = m.withConn(ctx, "switch to a new WAL segment", func(c *pgx.Conn) error {
 		var segment, at string
 		if _, err := c.Exec(ctx, "SELECT pg_logical_emit_message(true, 'matriarch', 'restore')"); err != nil {
 			return err

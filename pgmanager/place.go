@@ -117,7 +117,7 @@ func notMounted(dir string) error {
 	}
 	log := filepath.Join(dir, walDir)
 	if mounted, err := mountPoint(log); mounted || err != nil {
-		return cmp.Or(err, fmt.Errorf("%w: the log of a clone would not lie on the disk that is mounted at %s: mount it elsewhere while PostgreSQL is stopped, and let %s be a link to a folder in it", ErrMountPoint, log, log))
+		return cmp.Or(err, fmt.Errorf("%w: the WAL of a clone would not lie on the disk that is mounted at %s: mount it elsewhere while PostgreSQL is stopped, and let %s be a link to a folder in it", ErrMountPoint, log, log))
 	}
 	return nil
 }
@@ -210,7 +210,7 @@ func (m *Manager) parts(dir string) (out []part, err error) {
 func (m *Manager) setApart(dir, stamp string) {
 	all, err := m.parts(dir)
 	if err != nil {
-		m.log.Warn("what lies outside of the old data directory stays where it is", "error", err)
+		m.log.Warn("files outside the old data directory stay in place", "error", err)
 	}
 	major := m.majorOf(dir)
 	for _, p := range all {

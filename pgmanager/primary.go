@@ -98,7 +98,7 @@ func (m *Manager) ownTimeline(ctx context.Context, c *pgx.Conn, e fsm.Epoch) err
 // FreshSegment begins another segment of the log, unless the present one is hardly used: a standby that follows anew asks for the
 // whole of it.
 func (m *Manager) FreshSegment(ctx context.Context) error {
-	return m.withConn(ctx, "begin a segment of the log", func(c *pgx.Conn) error {
+	return m.withConn(ctx, "begin a WAL segment", func(c *pgx.Conn) error {
 		const unlessFresh = `SELECT CASE WHEN pg_is_in_recovery() THEN NULL
 			WHEN (pg_current_wal_lsn() - '0/0') % (SELECT setting::int8 FROM pg_settings WHERE name = 'wal_segment_size') > 65536 THEN pg_switch_wal() END`
 		_, err := c.Exec(ctx, unlessFresh)
@@ -135,7 +135,7 @@ func (m *Manager) Arm(ctx context.Context) error {
 func (m *Manager) EnsureSlots(ctx context.Context, want []string) (created []string, err error) {
 	for _, n := range want {
 		if !strings.HasPrefix(n, pgconf.SlotPrefix) || len(n) > pgconf.MaxName {
-			return nil, fmt.Errorf("ensure slots: %q is not a name of ours", n)
+			return nil, fmt.Errorf("ensure slots: %q is not a Matriarch slot name", n)
 		}
 	}
 	err = m.withConn(ctx, "ensure slots", func(c *pgx.Conn) error {
@@ -172,7 +172,7 @@ func notNil(s []string) []string {
 // DropSlot drops one of Matriarch's slots, ending the walsender that uses it. A missing slot is no error.
 func (m *Manager) DropSlot(ctx context.Context, name string) error {
 	if !strings.HasPrefix(name, pgconf.SlotPrefix) {
-		return fmt.Errorf("drop slot %q: not one of ours", name)
+		return fmt.Errorf("drop slot %q: not a Matriarch slot", name)
 	}
 	if _, err := m.TerminateSenders(ctx, []string{name}, nil); err != nil {
 		return fmt.Errorf("drop slot %s: %w", name, err)

@@ -86,7 +86,7 @@ func (m *Manager) freeLock(path, dataDir string) error {
 		return nil // PostgreSQL judges these itself
 	}
 	_, rest, _ := strings.Cut(string(b), "\n")
-	m.log.Info("the lock file of a server that is gone does not keep the next one away", "path", path, "pid", p.PID)
+	m.log.Info("releasing the stale lock file of an earlier server", "path", path, "pid", p.PID)
 	if err := m.replace(path, []byte(strconv.Itoa(noProcess)+"\n"+rest), 0o600); err != nil {
 		return fmt.Errorf("free the lock of the last start: %w", err)
 	}

@@ -169,7 +169,7 @@ const controlSlack = 64 << 20
 func (m *Manager) saveLog(ctx context.Context, from fsm.LSN) error {
 	names, size, err := m.logBehind(ctx, from)
 	if err != nil {
-		return fmt.Errorf("set the log aside: %w", err)
+		return fmt.Errorf("set the WAL aside: %w", err)
 	}
 	base := m.asideDir()
 	var free int64
@@ -181,7 +181,7 @@ func (m *Manager) saveLog(ctx context.Context, from fsm.LSN) error {
 		return err
 	}
 	if free < size+controlSlack {
-		return fmt.Errorf("%w in %s: %d MB of log have to be set aside before the rewind, %d MB are free, and %d MB have to stay free: look at what is there, move or delete it, or make room",
+		return fmt.Errorf("%w in %s: %d MB of WAL have to be set aside before the rewind, %d MB are free, and %d MB have to stay free: look at what is there, move or delete it, or make room",
 			ErrNoRoom, base, size>>20, free>>20, controlSlack>>20)
 	}
 	dir := filepath.Join(base, stamp(time.Now()))
@@ -190,9 +190,9 @@ func (m *Manager) saveLog(ctx context.Context, from fsm.LSN) error {
 	}
 	if err := m.copyLog(ctx, names, dir); err != nil {
 		// Half a copy is of no use: the log itself is where it was.
-		return errors.Join(fmt.Errorf("set the log aside: %w", err), account.Own(func() error { return os.RemoveAll(dir) }))
+		return errors.Join(fmt.Errorf("set the WAL aside: %w", err), account.Own(func() error { return os.RemoveAll(dir) }))
 	}
-	m.log.Info("log set aside before the rewind", "path", dir, "from", from)
+	m.log.Info("WAL set aside before the rewind", "path", dir, "from", from)
 	return account.Own(func() error { return errors.Join(syncDir(dir), syncDir(base)) })
 }
 

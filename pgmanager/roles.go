@@ -47,7 +47,7 @@ func (m *Manager) RepairRoles(ctx context.Context) error {
 	sql.WriteString("END $matriarch$;\n")
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), recoveryLimit)
 	defer cancel()
-	m.log.Warn("the roles are put right, as PostgreSQL has refused every login", "roles", m.cfg.Superuser+", "+pgconf.ManagerRole)
+	m.log.Warn("the roles are repaired, as PostgreSQL has refused every login", "roles", m.cfg.Superuser+", "+pgconf.ManagerRole)
 	if err := m.single(ctx, m.cfg.ConfigFile, sql.String()); err != nil {
 		return fmt.Errorf("repair the roles: %w", err)
 	}
@@ -97,7 +97,7 @@ func (m *Manager) ensureRoles(ctx context.Context, pw passwords, keepSuper, keep
 				return err
 			}
 			if was != "" {
-				m.log.Info("role put right", "role", r.name, "was", was)
+				m.log.Info("role repaired", "role", r.name, "was", was)
 			}
 		}
 		if err := m.ensureMaintenance(ctx, c); err != nil || !m.cfg.Citus {

@@ -39,8 +39,8 @@ func (m *Manager) withoutCollector() []string {
 	if err == nil {
 		return nil
 	}
-	why = fmt.Sprintf("PostgreSQL was started without its logging collector and logs to %s, as %s cannot write to log_directory: %v: put that right, and restart it", m.cfg.LogFile, m.os.Name, err)
-	m.log.Error("the logging collector is left out: it could not write", "error", err)
+	why = fmt.Sprintf("PostgreSQL was started without its logging collector and logs to %s, as %s cannot write to log_directory: %v: fix that, and restart it", m.cfg.LogFile, m.os.Name, err)
+	m.log.Error("logging collector disabled: it could not write", "error", err)
 	return []string{"-c", "logging_collector=off"}
 }
 

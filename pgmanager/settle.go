@@ -7,10 +7,10 @@ import (
 	"github.com/jackc/pgx/v5"
 )
 
-// pastPort names the socket of a copy of the past, which listens on no address.
+// pastPort names the socket of a restored copy, which listens on no address.
 const pastPort = 1
 
-// settle calls f in every database of the running copy of the past.
+// settle calls f in every database of the running restored copy.
 func (m *Manager) settle(ctx context.Context, f func(context.Context, *pgx.Conn) error) error {
 	if f == nil {
 		return nil

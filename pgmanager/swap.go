@@ -62,7 +62,7 @@ func (m *Manager) Resume() (done bool, err error) {
 	}
 	err = m.swap(*l.Unfinished.Swap)
 	if errors.Is(err, errSwapLost) {
-		m.log.Warn("a clone has to be made anew", "error", err)
+		m.log.Warn("a clone has to be made again", "error", err)
 		return false, m.change(func(l *Local) error {
 			l.Unfinished.Swap = nil
 			return nil
@@ -136,7 +136,7 @@ func (m *Manager) putAside(p place, s Swap) error {
 		return m.around(p, func() error { return os.Remove(p.dir) })
 	}
 	if err := m.writeNote(s.Note); err != nil { // without one it counts as the only copy of something
-		m.log.Warn("the old data directory gets no note", "error", err)
+		m.log.Warn("could not write the note for the old data directory", "error", err)
 	}
 	m.setApart(p.dir, s.Stamp+"-old")
 	aside := p.dir + asideMark + s.Stamp
@@ -204,7 +204,7 @@ func (m *Manager) sweep(all bool) error {
 // tidy is sweep for the background: it may take long, and a server that has to start does not wait for it.
 func (m *Manager) tidy() {
 	if err := m.sweep(false); err != nil {
-		m.log.Warn("what an interrupted clone left is still there: the next clone removes it", "error", err)
+		m.log.Warn("could not remove the files of an interrupted clone: the next clone removes them", "error", err)
 	}
 }
 
@@ -214,7 +214,7 @@ func (m *Manager) forgetClone() error {
 	if err != nil || l.Unfinished == nil || !l.Unfinished.Whole {
 		return err
 	}
-	m.log.Warn("a clone is given up before it was complete; the data directory is used as before", "path", m.cfg.DataDir)
+	m.log.Warn("incomplete clone abandoned; the existing data directory stays in use", "path", m.cfg.DataDir)
 	err = m.change(func(l *Local) error {
 		l.Unfinished = nil
 		return nil

@@ -18,16 +18,16 @@ import (
 func (m *Manager) WALEnd(o Observation) (fsm.Timeline, fsm.LSN, error) {
 	h, err := m.history(max(o.newest, m.newestSegment(math.MaxUint64, o.segmentSize)))
 	if err != nil {
-		return 0, 0, fmt.Errorf("find the end of the log: %w", err)
+		return 0, 0, fmt.Errorf("find the end of the WAL: %w", err)
 	}
 	f := walFiles{m: m, history: h, size: fsm.LSN(o.segmentSize)}
 	defer f.close()
 	if h.Timeline > 1 && len(h.Entries) == 0 && !f.has(o.ReplayLSN) && !f.has(o.ReplayLSN-1) {
-		return 0, 0, fmt.Errorf("find the end of the log: no history of timeline %d in pg_wal", h.Timeline)
+		return 0, 0, fmt.Errorf("find the end of the WAL: no history of timeline %d in pg_wal", h.Timeline)
 	}
 	end := pgconf.WALEnd(o.ReplayLSN, o.segmentSize, f.read)
 	if f.err != nil {
-		return 0, 0, fmt.Errorf("find the end of the log: %w", f.err)
+		return 0, 0, fmt.Errorf("find the end of the WAL: %w", f.err)
 	}
 	return h.At(end), end, nil
 }

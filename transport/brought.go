@@ -80,7 +80,7 @@ func CheckCAs(caPEM []byte, now time.Time) error {
 	var errs []error
 	for _, c := range cas {
 		if !c.IsCA {
-			return fmt.Errorf("the certificate of %q is no CA's", c.Subject.CommonName)
+			return fmt.Errorf("the certificate of %q is not a CA certificate", c.Subject.CommonName)
 		}
 		errs = append(errs, CheckTime(c, now))
 	}

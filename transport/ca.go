@@ -234,7 +234,7 @@ func parseCerts(certPEM []byte) ([]*x509.Certificate, error) {
 		var block *pem.Block
 		if block, rest = pem.Decode(rest); block == nil {
 			if len(certs) == 0 || len(bytes.TrimSpace(rest)) > 0 {
-				return nil, errors.New("no certificate in the PEM text, or rubbish after it")
+				return nil, errors.New("no certificate in the PEM text, or extra data after it")
 			}
 			return certs, nil
 		}

@@ -128,7 +128,7 @@ func TestCALoad(t *testing.T) {
 		{"node certificate", nodeCert, nodeKey, "not a cluster's CA"},
 		{"no certificate", nil, key(ca), "no certificate"},
 		{"key as certificate", key(ca), key(ca), "where a certificate belongs"},
-		{"rubbish behind", append(ca.CertPEM(), "rubbish"...), key(ca), "rubbish"},
+		{"rubbish behind", append(ca.CertPEM(), "rubbish"...), key(ca), "extra data"},
 		{"no key", ca.CertPEM(), []byte("x"), "no private key"},
 		{"damaged key", ca.CertPEM(), encodePEM(pemKey, []byte("x")), "parse private key"},
 		{"damaged certificate", encodePEM(pemCert, []byte("x")), key(ca), "parse certificate"},

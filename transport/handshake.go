@@ -191,7 +191,7 @@ func (m *material) explain(err error) error {
 		return err
 	}
 	if unwelcome(err) {
-		return fmt.Errorf("%w, or is no matriarch node: check the address (ours is %s)", ErrForeignCluster, m.self.ClusterID)
+		return fmt.Errorf("%w, or is not a matriarch node: check the address (ours is %s)", ErrForeignCluster, m.self.ClusterID)
 	}
 	return fmt.Errorf("%w: %w: is this node's certificate expired, or from another cluster? its log says more", ErrRefused, op.Err)
 }

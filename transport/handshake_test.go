@@ -257,7 +257,7 @@ func TestDialExplainsAlerts(t *testing.T) {
 			if err == nil {
 				t.Fatalf("%s: dial succeeded", addr)
 			}
-			if addr == "n1:1" && (!errors.Is(err, ErrForeignCluster) || !strings.Contains(err.Error(), "or is no matriarch node")) {
+			if addr == "n1:1" && (!errors.Is(err, ErrForeignCluster) || !strings.Contains(err.Error(), "or is not a matriarch node")) {
 				t.Fatalf("no application protocol: %v", err)
 			}
 			if addr == "n1:2" && !errors.Is(err, ErrRefused) {

@@ -239,7 +239,7 @@ func dialJoin(ctx context.Context, network Network, addr string, token Token) (n
 			m := &material{self: Peer{ClusterID: token.ClusterID}}
 			return nil, m.explain(err)
 		case !time.Now().Before(until):
-			return nil, fmt.Errorf("%w: the token is not known there: it was used, revoked or copied wrongly, or this is no node of its cluster (%s): check the address, or make another token on a node (for a host 'matriarch token create', for a person 'matriarch user add')", ErrRefused, token.ClusterID)
+			return nil, fmt.Errorf("%w: the token is not known there: it was used, revoked or copied wrongly, or this is not a node of its cluster (%s): check the address, or make another token on a node (for a host 'matriarch token create', for a person 'matriarch user add')", ErrRefused, token.ClusterID)
 		}
 		select {
 		case <-time.After(tokenRetry):

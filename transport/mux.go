@@ -258,7 +258,7 @@ func (m *Mux) deliver(c *conn, k Kind) {
 	case l.conns <- c:
 		return
 	case <-t.C:
-		m.complain(string(k), "connection dropped: nobody accepts this kind", nil, "kind", k)
+		m.complain(string(k), "connection dropped: no listener accepts this kind", nil, "kind", k)
 	case <-l.done:
 	case <-m.done:
 	}

@@ -146,7 +146,7 @@ func TestMuxConnectionNobodyAcceptsIsDropped(t *testing.T) {
 		if _, err := c.Read(make([]byte, 1)); !errors.Is(err, io.EOF) || time.Since(start) != 5*time.Second {
 			t.Fatalf("%v after %v", err, time.Since(start))
 		}
-		if !strings.Contains(b.logs.String(), "nobody accepts this kind") {
+		if !strings.Contains(b.logs.String(), "no listener accepts this kind") {
 			t.Fatalf("log %q", b.logs.String())
 		}
 		b.mux.Listener(KindGossip).Close() // then it is refused at once

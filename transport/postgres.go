@@ -176,7 +176,7 @@ func Describe(certPEM, caPEM []byte) (Certificate, error) {
 // CheckPair reports why a certificate and a key, of any kind that TLS knows, do not make a pair.
 func CheckPair(certPEM, keyPEM []byte) error {
 	if _, err := tls.X509KeyPair(certPEM, keyPEM); err != nil {
-		return fmt.Errorf("key and certificate are no pair: %w", err)
+		return fmt.Errorf("key and certificate do not match: %w", err)
 	}
 	return nil
 }

@@ -98,7 +98,7 @@ func examineExisting(c *cli.Context, cfg *config.Config, worker bool) (x existin
 		cfg.Certificates.CertFile, cfg.Certificates.KeyFile, cfg.Certificates.CAFile = a.TLS.CertFile, a.TLS.KeyFile, a.TLS.CAFile
 	}
 	if err := cfg.Validate(); err != nil {
-		return x, fmt.Errorf("what was found cannot be configured: %w", err)
+		return x, fmt.Errorf("the adopted server's settings make no valid configuration: %w", err)
 	}
 	x.origin.Awaited, x.databases = x.census.Workers(), x.census.Databases()
 	if !worker && len(x.origin.Awaited) > 0 {

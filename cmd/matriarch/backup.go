@@ -40,7 +40,7 @@ func (b backup) sum() (string, error) {
 	b.Sum = ""
 	text, err := json.Marshal(b)
 	if err != nil {
-		return "", fmt.Errorf("sum up the snapshot: %w", err)
+		return "", fmt.Errorf("checksum the snapshot: %w", err)
 	}
 	h := sha256.Sum256(text)
 	return hex.EncodeToString(h[:]), nil
@@ -122,7 +122,7 @@ func readBackup(path string) (backup, *fsm.State, error) {
 		return b, nil, fmt.Errorf("read the snapshot: %s was written by matriarch %s in a form that this one does not know: install a newer one", path, b.Version)
 	}
 	if sum, err := b.sum(); err != nil || sum != b.Sum {
-		return b, nil, fmt.Errorf("read the snapshot: %s is damaged or was changed: its contents do not have the sum that it names; take another copy", path)
+		return b, nil, fmt.Errorf("read the snapshot: %s is damaged or was changed: its checksum does not match; take another copy", path)
 	}
 	s, err := fsm.ReadSnapshot(bytes.NewReader(b.State))
 	return b, s, err

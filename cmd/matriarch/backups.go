@@ -29,7 +29,7 @@ func (p *program) backupVerb() *cli.Command {
 			{
 				Name: "create", Usage: "have the primary of each group make a backup now", Action: p.backupCreate,
 				Description: "Waits for the end. Without --full a backup has what changed since the last one, unless a full one is due.\nExample:\n   matriarch backup create --group 1 --full",
-				Flags:       []cli.Flag{groupFlag("only this group"), &cli.BoolFlag{Name: "full", Usage: "a backup that needs no other"}},
+				Flags:       []cli.Flag{groupFlag("only this group"), &cli.BoolFlag{Name: "full", Usage: "make a full backup"}},
 			},
 			{
 				Name: "list", Usage: "show the backups, and to which times each group can be restored", Action: p.backupList,
@@ -40,11 +40,11 @@ func (p *program) backupVerb() *cli.Command {
 				Description: "'matriarch restore --to NAME' goes back to it.\nExample:\n   matriarch backup point before-migration",
 			},
 			{
-				Name: "test", Usage: "try a restore of everything, beside the data, and remove it again", Action: p.backupTest,
+				Name: "test", Usage: "test a full restore in a temporary directory", Action: p.backupTest,
 				Description: "A standby makes it, if one streams, and needs room for a second copy. The setting restore_test_every has the cluster do it by itself.\nExample:\n   matriarch backup test --group 0", Flags: []cli.Flag{groupFlag("only this group")},
 			},
 			{
-				Name: "verify", Usage: "have the tool read the whole repository, and say what is wrong with it", Action: p.backupVerify,
+				Name: "verify", Usage: "check the whole repository with the backup tool", Action: p.backupVerify,
 				Description: "It may take as long as a backup.\nExample:\n   matriarch backup verify --group 0", Flags: []cli.Flag{groupFlag("only this group")},
 			},
 		},
@@ -128,7 +128,7 @@ func eachGroup(c *cli.Context, cl cluster, groups []fsm.Group, what string, begi
 	for _, g := range groups {
 		last, err := awaitJob(c, cl, g.ID, ids[g.ID], of)
 		if errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded) {
-			return fmt.Errorf("%s: not finished; it goes on without you: 'matriarch backup list' shows how it ends", what)
+			return fmt.Errorf("%s: not finished; it continues in the background: 'matriarch backup list' shows how it ends", what)
 		}
 		if err == nil && last.failed != "" {
 			err = errors.New(last.failed)
@@ -158,7 +158,7 @@ func awaitJob(c *cli.Context, cl cluster, g fsm.GroupID, id string, of jobs) (la
 		case last.id == id:
 			return true, nil
 		case run.id != id:
-			return false, errors.New("it is not under way any more: 'matriarch history --all' may tell why")
+			return false, errors.New("it is no longer running: 'matriarch history --all' may tell why")
 		}
 		if now, err := cl.StatusOf(c.Context, st.State.Nodes[run.node]); err == nil && now.Backup != "" {
 			live.Show(backupTask(g, now))
@@ -192,7 +192,7 @@ type backupsOf struct {
 func (p *program) backupList(c *cli.Context) error {
 	return p.onGroups(c, func(_ cluster, st view.Status, groups []fsm.Group) error {
 		if st.State.Cluster.Settings.Backups.Tool == "" {
-			return errors.New("backup list: nobody keeps backups: choose who does (matriarch config set backup=pgbackrest)")
+			return errors.New("backup list: backups are off: choose a tool (matriarch config set backup=pgbackrest)")
 		}
 		out := []backupsOf{}
 		for _, g := range groups {
@@ -231,11 +231,11 @@ func (b backupsOf) render(w io.Writer) {
 	}
 	for _, r := range b.Returns {
 		if r.From.After(b.From) {
-			tty.Of(w).Linef("Not to a time between %s and %s: a restore has taken it back.", stamp(r.To), stamp(r.From))
+			tty.Of(w).Linef("Not to a time between %s and %s: a restore discarded that period.", stamp(r.To), stamp(r.From))
 		}
 	}
 	if b.Archiving != "" {
-		tty.Of(w).Linef("The archive does not take the log: %s", b.Archiving)
+		tty.Of(w).Linef("WAL archiving fails: %s", b.Archiving)
 	}
 	if b.Run != nil {
 		tty.Of(w).Linef("A backup is under way since %s, asked for by %s.", stamp(b.Run.At), b.Run.By)
@@ -280,7 +280,7 @@ func (p *program) backupVerify(c *cli.Context) error {
 		for _, g := range groups {
 			n, ok := st.State.Primary(g.ID)
 			if !ok {
-				return fmt.Errorf("backup verify: group %d has no primary, which has the tool read its backups", g.ID)
+				return fmt.Errorf("backup verify: group %d has no primary to verify its backups", g.ID)
 			}
 			a, err := cl.Backups(c.Context, n, admin.BackupsRequest{Do: admin.BackupsVerify})
 			if err != nil {
@@ -291,7 +291,7 @@ func (p *program) backupVerify(c *cli.Context) error {
 				fmt.Fprintf(c.App.Writer, "group %d: %s\n", g.ID, x)
 			}
 			if len(a.Problems) == 0 {
-				if err := done(c, "group %d: all backups and the log between them are whole", g.ID); err != nil {
+				if err := done(c, "group %d: all backups and the WAL between them are intact", g.ID); err != nil {
 					return err
 				}
 			}

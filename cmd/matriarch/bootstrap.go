@@ -32,7 +32,7 @@ func bootstrapVerb() *cli.Command {
 			&cli.StringSliceFlag{Name: "database", Usage: "database that every group has; repeatable", Value: cli.NewStringSlice(fsm.DefaultSettings().Databases...)},
 			&cli.DurationFlag{Name: "ttl", Usage: "length of a primary's lease", Value: fsm.DefaultSettings().TTL},
 			&cli.BoolFlag{Name: "adopt", Usage: "take over the PostgreSQL that is in the data directory, running or stopped"},
-			&cli.DurationFlag{Name: "token-ttl", Usage: "how long the printed join token is good", Value: 24 * time.Hour},
+			&cli.DurationFlag{Name: "token-ttl", Usage: "how long the printed join token is valid", Value: 24 * time.Hour},
 			&cli.IntFlag{Name: "token-uses", Usage: "how many hosts may use it", Value: 50}),
 		Action: bootstrap,
 	}

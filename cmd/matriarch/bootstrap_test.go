@@ -9,7 +9,7 @@ import (
 
 // Names of databases that the cluster's settings refuse are refused at its beginning, before anything is written.
 func TestBootstrapRefusesDatabases(t *testing.T) {
-	for name, want := range map[string]string{"My-App": "must be 1 to 63 of a-z", "postgres": "PostgreSQL's own", "a,a": "stands there twice"} {
+	for name, want := range map[string]string{"My-App": "must be 1 to 63 of a-z", "postgres": "PostgreSQL's own", "a,a": "is listed twice"} {
 		dir := t.TempDir()
 		var out, errs bytes.Buffer
 		args := []string{"matriarch", "bootstrap", "--config", filepath.Join(dir, "m.yml"), "--name", "n1", "--advertise", "127.0.0.1:7400", "--state-dir", filepath.Join(dir, "state"), "--database", name}

@@ -92,7 +92,7 @@ func rotateStep(c *cli.Context, cl cluster, text string, r admin.KeysRequest) er
 	if err == nil || some && c.Bool("force") && !missing.refused() {
 		return nil
 	}
-	return fmt.Errorf("ca rotate stopped before the next step, nothing is broken: %w: run it again when all nodes answer, or with --force, after which those have to join again", err)
+	return fmt.Errorf("ca rotate stopped before the next step, nothing is broken: %w: run it again when all nodes answer, or with --force, after which the missing nodes must join again", err)
 }
 
 // refused reports whether one of the nodes is there, and says no.
@@ -113,7 +113,7 @@ func finished(c *cli.Context, cl cluster, ca string) error {
 	}
 	for _, id := range s.NodeIDs() {
 		if a, ok := answers[id]; ok && (a.Report.Signing != ca || a.Report.Next != "" || a.Report.Old != "" || !a.Report.Signed()) {
-			return fmt.Errorf("ca rotate: %s was not there for all steps: run it again", s.Name(id))
+			return fmt.Errorf("ca rotate: %s missed some steps: run it again", s.Name(id))
 		}
 	}
 	// Hosts compare the CA with their token, but nobody makes an attacker do so.
@@ -149,9 +149,9 @@ func (p *program) caAbandon(c *cli.Context, cl cluster, s *fsm.State, answers ma
 		}
 	}
 	if len(staged) == 0 {
-		return done(c, "no replacement of the CA is under way")
+		return done(c, "no CA rotation is under way")
 	}
-	if err := p.confirm(c, "yes", "The replacement of the CA that was begun is forgotten. Nobody else may be at it."); err != nil {
+	if err := p.confirm(c, "yes", "The unfinished CA rotation is abandoned. Make sure that no other operator is running it."); err != nil {
 		return err
 	}
 	for ca := range staged {
@@ -159,7 +159,7 @@ func (p *program) caAbandon(c *cli.Context, cl cluster, s *fsm.State, answers ma
 			return fmt.Errorf("ca rotate --abandon stopped, nothing is broken: %w: run it again", err)
 		}
 	}
-	return done(c, "the replacement of the CA is forgotten")
+	return done(c, "the CA rotation is abandoned")
 }
 
 // present is what all nodes show; with --force those that answer will do.
@@ -193,7 +193,7 @@ func nextCA(c *cli.Context, cl cluster, s *fsm.State, answers map[fsm.NodeID]adm
 		return fingerprint, h.Cert, h.Key, err
 	}
 	if len(signing) > 1 {
-		return "", nil, nil, errors.New("ca rotate refused: nodes disagree about the CA and no rotation is under way: see 'matriarch certificates show'; those that were away have to join again")
+		return "", nil, nil, errors.New("ca rotate refused: nodes disagree about the CA and no rotation is under way: see 'matriarch certificates show'; nodes that were down have to join again")
 	}
 	ca, err := transport.NewCA(cl.Self().ClusterID, time.Now())
 	if err != nil {

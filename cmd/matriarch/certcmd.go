@@ -20,12 +20,12 @@ func (p *program) certificatesVerb() *cli.Command {
 		Description: "Certificates renew themselves after two thirds of their life.\nExample:\n   matriarch certificates show",
 		Subcommands: []*cli.Command{
 			{
-				Name: "show", Usage: "show what every node has, and until when",
-				Description: "Asks every node; one that is away is said to be.\nExample:\n   matriarch certificates show",
+				Name: "show", Usage: "show each node's certificates and when they expire",
+				Description: "Asks every node, and names those that do not answer.\nExample:\n   matriarch certificates show",
 				Action:      func(c *cli.Context) error { return p.certificates(c, admin.KeysShow) },
 			},
 			{
-				Name: "renew", Usage: "issue every certificate anew, now",
+				Name: "renew", Usage: "issue every certificate again, now",
 				Description: "Nothing is restarted and no connection ends.\nExample:\n   matriarch certificates renew",
 				Action:      func(c *cli.Context) error { return p.certificates(c, admin.KeysRenew) },
 			},
@@ -40,10 +40,10 @@ func (p *program) caVerb() *cli.Command {
 		Subcommands: []*cli.Command{{
 			Name: "rotate", Usage: "replace the CA while everything runs",
 			Description: "In three steps, each finished on all nodes before the next: trust the new CA too, have it sign everything, trust no other. Run it again when it was\n" +
-				"interrupted, on any node: it goes on from where it was. Join tokens made before are worthless afterwards.\nExample:\n   matriarch ca rotate",
+				"interrupted, on any node: it goes on from where it was. Join tokens made before are invalid afterwards.\nExample:\n   matriarch ca rotate",
 			Flags: []cli.Flag{
-				&cli.BoolFlag{Name: "force", Usage: "go on although a node is away: it has to join again"},
-				&cli.BoolFlag{Name: "abandon", Usage: "forget a replacement that was begun, as long as no node shows certificates of the new CA; nobody else may be at it"},
+				&cli.BoolFlag{Name: "force", Usage: "continue although a node is down; that node must join again"},
+				&cli.BoolFlag{Name: "abandon", Usage: "abandon an unfinished rotation, if no node uses certificates of the new CA yet; no other operator may be running it"},
 				yesFlag(),
 			},
 			Action: p.caRotate,
@@ -56,7 +56,7 @@ func (p *program) passwordVerb() *cli.Command {
 		Name: "password", Usage: "change the generated passwords", Category: "Change",
 		Description: "Those of the superuser and of the replication user.\nExample:\n   matriarch password rotate",
 		Subcommands: []*cli.Command{{
-			Name: "rotate", Usage: "draw new passwords and put them in force while everything runs",
+			Name: "rotate", Usage: "generate and apply new passwords without downtime",
 			Description: "Needs all nodes, and postgresql_tls both or on: links that log in with the password would fail in between. Run it again when it was interrupted.\n" +
 				"Example:\n   matriarch password rotate",
 			Flags:  []cli.Flag{yesFlag()},

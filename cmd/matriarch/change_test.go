@@ -225,7 +225,7 @@ func TestFailoverChoosesAsASwitchoverDoes(t *testing.T) {
 	}
 	f.node(viewtest.Coord3, func(n *fsm.Node) { n.Report.State = "starting" })
 	got := invoke(t, f, "", "failover", "--group", "0", "--yes")
-	if got.code != 1 || len(f.got) != 0 || !strings.Contains(got.err, "coord-2: it is sick: its disk is full; coord-3: it does not stream") {
+	if got.code != 1 || len(f.got) != 0 || !strings.Contains(got.err, "coord-2: it is unhealthy: its disk is full; coord-3: it does not stream") {
 		t.Errorf("%+v, %d requests", got, len(f.got))
 	}
 	f.st.Heard[viewtest.Coord1] = time.Minute // nobody streams from a dead primary: whoever has everything will do
@@ -253,7 +253,7 @@ func TestConfigSetGroup(t *testing.T) {
 
 func TestConfigSetSaysWhatIsAGroups(t *testing.T) {
 	got := invoke(t, newFake(), "", "config", "set", "mode=off")
-	if got.code != 2 || !strings.Contains(got.err, "mode=off is for one group: say for which with --group") {
+	if got.code != 2 || !strings.Contains(got.err, "mode=off is for one group: name it with --group") {
 		t.Errorf("%+v", got)
 	}
 }

@@ -59,7 +59,7 @@ func wrong() citus.DatabaseStatus {
 	other[0].Addr = "10.0.0.2:5432"
 	d.Nodes = append(d.Nodes, citus.NodeStatus{Group: 2, Addr: "10.0.0.6:5432", Error: "connection refused"})
 	d.Differences = []string{"group 1: row 1 goes from 10.0.0.2:5432 to 10.0.0.1:5432"}
-	d.Problems = []string{"row 9 at 10.0.0.9:5432 belongs to group 7, which the formation does not have"}
+	d.Problems = []string{"row 9 at 10.0.0.9:5432 belongs to group 7, which the cluster does not have"}
 	return d
 }
 

@@ -20,7 +20,7 @@ import (
 func (p *program) citusVerb() *cli.Command {
 	return &cli.Command{
 		Name: "citus", Usage: "show the Citus metadata, move shards, take worker groups out", Category: "Change",
-		Description: "Rows of pg_dist_node are kept right without any command; these are for what an operator decides.\nExample:\n   matriarch citus status",
+		Description: "Matriarch maintains pg_dist_node by itself; these commands are for an operator's decisions.\nExample:\n   matriarch citus status",
 		Subcommands: []*cli.Command{
 			{
 				Name: "status", Usage: "compare the metadata of every node with what is wanted",
@@ -39,13 +39,13 @@ func (p *program) citusVerb() *cli.Command {
 				Flags: append(moveFlags(),
 					&cli.StringFlag{Name: "strategy", Usage: "`NAME` in pg_dist_rebalance_strategy: by_disk_size, by_shard_count; without: the database's default"},
 					&cli.BoolFlag{Name: "plan", Aliases: []string{"dry-run"}, Usage: "say what would move, and change nothing"},
-					&cli.BoolFlag{Name: "stop", Usage: "cancel what is under way; what was moved stays where it is"},
+					&cli.BoolFlag{Name: "stop", Usage: "cancel the running job; moved shards stay where they are"},
 				),
 				Action: p.onCitus(0, p.citusRebalance),
 			},
 			{
 				Name: "drain", Usage: "move all shards away from a worker group", ArgsUsage: "GROUP",
-				Description: "The group takes no new shards, either. It stays a part of the formation.\nExample:\n   matriarch citus drain 2 --watch\n   matriarch citus drain 2 --undo",
+				Description: "The group takes no new shards, either. It stays a part of the cluster.\nExample:\n   matriarch citus drain 2 --watch\n   matriarch citus drain 2 --undo",
 				Flags:       append(moveFlags(), &cli.BoolFlag{Name: "undo", Usage: "let it take shards again; nothing moves before the next rebalance"}),
 				Action:      p.onCitus(1, p.citusDrain),
 			},

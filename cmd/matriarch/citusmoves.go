@@ -31,7 +31,7 @@ func (p *program) citusRebalance(c *cli.Context, cl cluster, _ fsm.GroupID) erro
 		if err != nil {
 			return err
 		}
-		return done(c, "what was under way is cancelled; shards that were moved stay where they are")
+		return done(c, "the running job is cancelled; shards that were moved stay where they are")
 	case c.Bool("watch"): // a job under way is joined
 		if jobs := activeJobs(c, cl); len(jobs) > 0 {
 			return p.watchMoves(c, cl, jobs)
@@ -54,7 +54,7 @@ func (p *program) citusRebalance(c *cli.Context, cl cluster, _ fsm.GroupID) erro
 	if err != nil {
 		return err
 	}
-	return p.started(c, cl, answers, "shards are spread as they should be")
+	return p.started(c, cl, answers, "shards are balanced")
 }
 
 func (p *program) citusDrain(c *cli.Context, cl cluster, g fsm.GroupID) error {
@@ -143,7 +143,7 @@ func (p *program) watchMoves(c *cli.Context, cl cluster, jobs map[string]int64) 
 		}
 		switch {
 		case ctx.Err() != nil:
-			return fmt.Errorf("%s: not finished; it goes on without you: 'matriarch citus rebalance --watch' shows it again", c.Command.Name)
+			return fmt.Errorf("%s: not finished; it continues in the background: 'matriarch citus rebalance --watch' shows it again", c.Command.Name)
 		case err != nil:
 			show.Show(step("progress unknown, asking again", err.Error()))
 		default:

@@ -47,7 +47,7 @@ func (p *program) citusStatus(c *cli.Context, cl cluster, _ fsm.GroupID) error {
 			renderDatabase(w, d, columns(c))
 		}
 		if len(all) == 0 {
-			w.Linef("No database is listed: 'matriarch config set databases=...' names those of which the metadata is kept.")
+			w.Linef("No database is listed: 'matriarch config set databases=...' names the databases whose metadata Matriarch maintains.")
 		}
 	})
 	if err == nil && !right && c.Bool("check") {
@@ -117,7 +117,7 @@ func renderDifferences(w tty.Stream, d citus.DatabaseStatus) {
 		w.Item(tty.Plain, "  - ", x)
 	}
 	for _, x := range d.Differences {
-		w.Item(tty.Plain, "  - ", "to be put right: "+x)
+		w.Item(tty.Plain, "  - ", "to be repaired: "+x)
 	}
 }
 

@@ -408,7 +408,7 @@ func TestRefusals(t *testing.T) {
 		args string
 		want string
 	}{
-		"nobody answers":      {broken, "list", "no node of the cluster answered"},
+		"no node answers":     {broken, "list", "no node of the cluster answered"},
 		"unknown node":        {newFake(), "status nobody", `there is no node "nobody": nodes are coord-1, coord-2, coord-3, work1-1, work1-2`},
 		"unknown group":       {newFake(), "list --group 7", "there is no group 7: groups are 0, 1"},
 		"revoke refused":      {refusing(), "token revoke abc", "revoke refused: not today"},

@@ -17,7 +17,7 @@ import (
 
 func (p *program) completionVerb() *cli.Command {
 	return &cli.Command{
-		Name: "completion", Usage: "print what makes a shell complete verbs, flags, nodes and groups", ArgsUsage: strings.Join(clidoc.Shells(), "|"), Category: "Look",
+		Name: "completion", Usage: "print a shell completion script", ArgsUsage: strings.Join(clidoc.Shells(), "|"), Category: "Look",
 		Description: "The packages install it already.\nExample:\n   matriarch completion bash > /etc/bash_completion.d/matriarch",
 		Action: func(c *cli.Context) error {
 			args, err := arguments(c, "SHELL")

@@ -22,7 +22,7 @@ import (
 func (p *program) configVerb() *cli.Command {
 	return &cli.Command{
 		Name: "config", Usage: "show and change the cluster's settings and PostgreSQL's parameters", Category: "Change",
-		Description: "The cluster's settings and PostgreSQL's parameters change live, on all servers at once; a node's file says who it is and where things are, and what holds for its host alone.\n" +
+		Description: "The cluster's settings and PostgreSQL's parameters change live, on all servers at once; a node's file has its identity, its paths and the settings of its host.\n" +
 			"Example:\n   matriarch config show\n   matriarch config set -p work_mem=64MB",
 		Subcommands: append(p.parameterVerbs(), []*cli.Command{
 			{
@@ -37,7 +37,7 @@ func (p *program) configVerb() *cli.Command {
 			},
 			{
 				Name: "set", Usage: "change settings of the cluster, or PostgreSQL's parameters", ArgsUsage: "[KEY=VALUE ...]",
-				Description: "With -p, PostgreSQL's parameters. Every server judges them before anything changes:\n   matriarch config set -p work_mem=64MB -p jit=null --workers\n" + settingsHelp() + "With --group, the policy of one group:\n" +
+				Description: "With -p, PostgreSQL's parameters. Every server validates them before anything changes:\n   matriarch config set -p work_mem=64MB -p jit=null --workers\n" + settingsHelp() + "With --group, the policy of one group:\n" +
 					"   mode                 quorum: a commit waits for any of the standbys; on: for the first by tag sync_priority; off: for none, and a failover may lose it\n" +
 					"   strict               true: commits wait while too few standbys are there, instead of going on\n" +
 					"   synchronous_node_count  how many standbys confirm a commit\n" +
@@ -46,12 +46,12 @@ func (p *program) configVerb() *cli.Command {
 					"   on_crash             stay: a primary whose PostgreSQL crashed gets 10 s to be primary again; failover: the best standby takes over at once\n" +
 					"   early_failover       false: a failover always waits for the end of the lease\n" +
 					"   failsafe             true: without a Raft majority the primary stays up as long as every member of the group answers it\n" +
-					"   failover_on_sick     false: a primary that is sick (full, hung or read-only disk, hung server) stays primary while it lives\n" +
+					"   failover_on_sick     false: a primary that is unhealthy (full, hung or read-only disk, hung server) stays primary while it lives\n" +
 					"Example:\n   matriarch config set ttl=6s degrade_after=3s\n   matriarch config set --group 2 mode=off\n   matriarch config set --group 1 mode=on strict=true synchronous_node_count=2",
 				Flags: append(scopeFlags(),
 					parameterFlag(),
 					&cli.GenericFlag{Name: "add-hba", Usage: "`LINE` of pg_hba.conf to put before all others; repeatable", Value: &texts{}},
-					&cli.GenericFlag{Name: "drop-hba", Usage: "such a `LINE` to take away; repeatable", Value: &texts{}}, dryRunFlag(), withoutFlag(), yesFlag()),
+					&cli.GenericFlag{Name: "drop-hba", Usage: "`LINE` of pg_hba.conf to remove; repeatable", Value: &texts{}}, dryRunFlag(), withoutFlag(), yesFlag()),
 				Action: p.configSet,
 			},
 		}...),
@@ -161,7 +161,7 @@ func (p *program) configSet(c *cli.Context) error {
 	for _, a := range c.Args().Slice() {
 		err := admin.SetSetting(&probe, a)
 		if err != nil && admin.SetPolicy(&fsm.GroupSet{}, a) == nil {
-			return usagef(c, "%s is for one group: say for which with --group", a)
+			return usagef(c, "%s is for one group: name it with --group", a)
 		}
 		if err != nil {
 			return usagef(c, "%v", err)

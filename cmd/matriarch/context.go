@@ -160,7 +160,7 @@ func (p *program) place(c *cli.Context) (place, error) {
 	}
 	name := inUse()
 	if name == "" {
-		return place{}, fmt.Errorf("%w; 'matriarch login' makes a cluster known to a machine that is no node", err)
+		return place{}, fmt.Errorf("%w; 'matriarch login' makes a cluster known to a machine that is not a node", err)
 	}
 	a, err := readContext(name)
 	return place{user: a}, err
@@ -176,7 +176,7 @@ func (p *program) openAt(at place) (cluster, error) {
 
 func (p *program) loginVerb() *cli.Command {
 	return &cli.Command{
-		Name: "login", Usage: "work on a cluster from this machine, which is no node", ArgsUsage: "[ADDRESS]", Category: "Look",
+		Name: "login", Usage: "work on a cluster from this machine, which is not a node", ArgsUsage: "[ADDRESS]", Category: "Look",
 		Description: "Makes a key, which never leaves this machine, and a context that other verbs use from then on, unless another is in use. The token is from 'matriarch user add' and good once.\n" +
 			"With --context the context gets that name; without: default.\n" +
 			"Example:\n   matriarch login 10.0.0.11:7400 --token mt1....\n   matriarch --context prod login 10.0.0.11:7400 --token-file -",
@@ -330,5 +330,5 @@ func contextRemove(c *cli.Context) error {
 	if err != nil {
 		return fmt.Errorf("remove context %s: %w", args[0], err)
 	}
-	return done(c, "context %s is forgotten", args[0])
+	return done(c, "context %s is removed", args[0])
 }

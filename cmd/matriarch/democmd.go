@@ -22,7 +22,7 @@ func (p *program) demoVerb() *cli.Command {
 	keep := func(usage string) cli.Flag { return &cli.BoolFlag{Name: "keep", Usage: usage} }
 	return &cli.Command{
 		Name: "demo", Usage: "seven nodes on this machine: start, kill, count what survived", Category: "Demo",
-		Description: "Without a verb: the whole show. It starts a formation on loopback addresses, writes to it, kills the postmaster of a worker's primary and then\n" +
+		Description: "Without a verb: the whole show. It starts a cluster on loopback addresses, writes to it, kills the postmaster of a worker's primary and then\n" +
 			"a whole coordinator node, counts, and leaves nothing behind. Exit code 1 if a single acknowledged write is missing.\n" +
 			"Example:\n   matriarch demo\n   matriarch demo up && matriarch demo kill work1-1",
 		Flags: demoFlags(keep("leave the nodes running at the end")),
@@ -57,8 +57,8 @@ func (p *program) demoVerbs(keep func(usage string) cli.Flag) []*cli.Command {
 		},
 		{
 			Name: "down", Usage: "end all nodes and remove their directory",
-			Description: "Kills whatever runs. With --keep it stops everything in good order and leaves the files.\nExample:\n   matriarch demo down",
-			Flags:       demoFlags(keep("stop in good order and keep the files, for 'up --keep'")),
+			Description: "Kills whatever runs. With --keep it stops everything cleanly and leaves the files.\nExample:\n   matriarch demo down",
+			Flags:       demoFlags(keep("stop cleanly and keep the files, for 'up --keep'")),
 			Action: p.demoDo(func(ctx context.Context, c *cli.Context, d *demo.Demo) error {
 				return d.Down(ctx, c.Bool("keep"))
 			}),
@@ -71,7 +71,7 @@ func (p *program) demoVerbs(keep func(usage string) cli.Flag) []*cli.Command {
 		},
 		{
 			Name: "measure", Usage: "repeat the outages and print medians",
-			Description: "Each run starts a new formation, watches it idle, kills the postmaster of a worker's primary, then that whole node, then the coordinator's\n" +
+			Description: "Each run starts a new cluster, watches it idle, kills the postmaster of a worker's primary, then that whole node, then the coordinator's\n" +
 				"primary node, all under writes. Takes about a minute a run.\nExample:\n   matriarch demo measure --runs 5 --output json",
 			Flags:  demoFlags(&cli.IntFlag{Name: "runs", Usage: "how many", Value: 5}),
 			Action: p.demoMeasure,
@@ -83,7 +83,7 @@ func (p *program) demoNodeVerbs() []*cli.Command {
 	return []*cli.Command{
 		p.demoNodeVerb("start", "start a node", "Starts the agent, which starts the rest.\nExample:\n   matriarch demo start work1-1", nil,
 			func(_ context.Context, _ *cli.Context, d *demo.Demo, node string) error { return d.Start(node) }),
-		p.demoNodeVerb("stop", "stop a node in good order", "Stops PostgreSQL, then agent and sentinel.\nExample:\n   matriarch demo stop work1-1", nil,
+		p.demoNodeVerb("stop", "stop a node cleanly", "Stops PostgreSQL, then agent and sentinel.\nExample:\n   matriarch demo stop work1-1", nil,
 			func(ctx context.Context, _ *cli.Context, d *demo.Demo, node string) error { return d.Stop(ctx, node) }),
 		p.demoNodeVerb("kill", "kill a node with SIGKILL", "Kills everything of the node in one go: agent, sentinel, postmaster and all its processes.\n"+
 			"Example:\n   matriarch demo kill work1-1\n   matriarch demo kill work1-1 --only postmaster",

@@ -23,8 +23,8 @@ import (
 func (p *program) doctorVerb() *cli.Command {
 	return &cli.Command{
 		Name: "doctor", Usage: "examine this host, before it becomes a node and afterwards", Category: "Look",
-		Description: "Looks at PostgreSQL, Citus, clocks, disks, ports, the other nodes, kernel settings, names, watchdog, rights and certificates, and says what to do about\n" +
-			"what it does not like. Changes nothing. Exit code 1: at least one line says fail.\n" +
+		Description: "Looks at PostgreSQL, Citus, clocks, disks, ports, the other nodes, kernel settings, names, watchdog, rights and certificates, and says how to fix\n" +
+			"each problem. Changes nothing. Exit code 1: at least one line says fail.\n" +
 			"Example:\n   matriarch doctor\n   matriarch doctor --peer 10.0.0.11:7400 --data-dir /data/pg",
 		Flags: []cli.Flag{
 			&cli.StringSliceFlag{Name: "peer", Usage: "`HOST:PORT` that must be reached; may be repeated"},

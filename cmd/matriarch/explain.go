@@ -19,7 +19,7 @@ import (
 func (p *program) explainVerb() *cli.Command {
 	return &cli.Command{
 		Name: "explain", Usage: "say what a node or group does, and why", ArgsUsage: "[NODE]", Category: "Look",
-		Description: "Every decision is the first matching rule of a table. This shows the one that holds now, why, and the last ones before it.\n" +
+		Description: "Every decision is the first matching rule of a table. This shows the current rule, its reason, and the rules before it.\n" +
 			"Without a node: this one.\nExample:\n   matriarch explain work1-2\n   matriarch explain --group 1",
 		Flags: []cli.Flag{groupFlag("explain what the leader does about group")},
 		Action: func(c *cli.Context) error {

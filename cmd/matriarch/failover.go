@@ -23,12 +23,12 @@ func (p *program) failoverVerb() *cli.Command {
 		Name: "failover", Usage: "give a group another primary", Category: "Change",
 		Description: "Takes the lease from the present primary, if there is one, and elects another that has every acknowledged commit. Clients see a short break.\n" +
 			"--trust is for a group whose synchronous set is unknown after 'matriarch recover': the candidate's data counts, whatever others have.\n" +
-			"--accept-data-loss is for a candidate that lacks acknowledged commits, when those who have them are gone: it says how many bytes are given up.\n" +
+			"--accept-data-loss is for a candidate that lacks acknowledged commits, when the nodes that have them are gone: it says how many bytes are given up.\n" +
 			"Example:\n   matriarch failover --group 1 --candidate work1-2",
 		Flags: []cli.Flag{
 			groupFlag("the group"),
 			&cli.StringFlag{Name: "candidate", Usage: "the `NODE` that becomes primary; without: the best standby"},
-			&cli.BoolFlag{Name: "trust", Usage: "declare the candidate's data to be the truth"},
+			&cli.BoolFlag{Name: "trust", Usage: "accept the candidate's data as authoritative"},
 			&cli.BoolFlag{Name: "accept-data-loss", Usage: "the candidate wins even if it lacks acknowledged commits"},
 			&cli.DurationFlag{Name: "wait", Usage: "how long to follow what happens", Value: time.Minute},
 			yesFlag(),
@@ -38,10 +38,10 @@ func (p *program) failoverVerb() *cli.Command {
 				return err
 			}
 			if c.Bool("trust") && c.String("candidate") == "" {
-				return usagef(c, "--trust needs --candidate: whose data is to be trusted")
+				return usagef(c, "--trust needs --candidate: name the node whose data to trust")
 			}
 			if c.Bool("accept-data-loss") && (c.String("candidate") == "" || c.Bool("trust")) {
-				return usagef(c, "--accept-data-loss needs --candidate, and goes without --trust")
+				return usagef(c, "--accept-data-loss needs --candidate, and excludes --trust")
 			}
 			return p.on(c, func(cl cluster) error {
 				return p.failover(c, cl)
@@ -178,9 +178,9 @@ func lossText(s *fsm.State, g fsm.Group, to fsm.NodeID) string {
 	case have == 0 || ahead == 0:
 		return fmt.Sprintf("How much %s lacks is not known: every commit that it does not have is lost.", c.Name)
 	case most.Report.Timeline != c.Report.Timeline:
-		return fmt.Sprintf("%s stands on timeline %d at %s and %s on timeline %d at %s: everything since they parted is lost, %d bytes or more.", c.Name, c.Report.Timeline, have, most.Name, most.Report.Timeline, ahead, max(int64(ahead)-int64(have), 0))
+		return fmt.Sprintf("%s is on timeline %d at %s and %s on timeline %d at %s: everything since they diverged is lost, %d bytes or more.", c.Name, c.Report.Timeline, have, most.Name, most.Report.Timeline, ahead, max(int64(ahead)-int64(have), 0))
 	case ahead > have:
-		return fmt.Sprintf("By the last reports %s lacks %d bytes that %s has: commits in them are LOST, though acknowledged, as are later ones that nobody reported.", c.Name, ahead-have, most.Name)
+		return fmt.Sprintf("By the last reports %s lacks %d bytes that %s has: commits in them are LOST, though acknowledged, as are later ones that were not reported.", c.Name, ahead-have, most.Name)
 	}
 	return fmt.Sprintf("By the last reports %s lacks 0 bytes; commits after them that it does not have are LOST, though acknowledged.", c.Name)
 }
@@ -211,7 +211,7 @@ func follow(ctx context.Context, cl cluster, before fsm.Group, op string, wait t
 		return false, nil
 	})
 	if err != nil && (errors.Is(err, context.DeadlineExceeded) || errors.Is(err, context.Canceled)) {
-		reason := "nobody answers"
+		reason := "no node answers"
 		if p, ok := last.Plans[before.ID]; ok {
 			reason = p.Reason
 		}

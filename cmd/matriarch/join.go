@@ -114,7 +114,7 @@ func join(c *cli.Context) error {
 	noteLibraries(c, tools, cfg)
 	if c.Bool("rebalance") {
 		if err := os.WriteFile(dir.RebalanceFile(), nil, 0o600); err != nil {
-			return fmt.Errorf("note the wish for a rebalance (the node has joined; 'matriarch citus rebalance' does it later): %w", err)
+			return fmt.Errorf("record the rebalance request (the node has joined; 'matriarch citus rebalance' does it later): %w", err)
 		}
 	}
 	return output(c, map[string]string{"cluster_id": res.ClusterID, "node_id": cfg.Node.ID, "config": c.String("config")}, func() {
@@ -201,7 +201,7 @@ func joinToken(c *cli.Context) (transport.Token, error) {
 	case file == "":
 		return transport.ParseToken(text)
 	case c.IsSet("token") && text != "":
-		return transport.Token{}, usagef(c, "--token and --token-file are two ways to say the same: use one")
+		return transport.Token{}, usagef(c, "--token and --token-file exclude each other: use one")
 	}
 	in := c.App.Reader
 	if file != "-" {
@@ -323,7 +323,7 @@ func leaveOldLog(dir identity.Dir, raftDir string, incarnation uint64) error {
 	}
 	aside := fmt.Sprintf("%s.incarnation-%d-%s", raftDir, id.Incarnation, time.Now().UTC().Format("20060102T150405"))
 	if err := os.Rename(raftDir, aside); err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return fmt.Errorf("set the log of incarnation %d aside: %w", id.Incarnation, err)
+		return fmt.Errorf("set the Raft log of incarnation %d aside: %w", id.Incarnation, err)
 	}
 	return nil
 }

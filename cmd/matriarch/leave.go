@@ -26,7 +26,7 @@ const drainWait = 30 * time.Second
 
 func (p *program) leaveVerb() *cli.Command {
 	return &cli.Command{
-		Name: "leave", Usage: "take this node out of the cluster for good", Category: "Change",
+		Name: "leave", Usage: "take this node out of the cluster permanently", Category: "Change",
 		Description: "The node stops PostgreSQL and itself; its data directory stays as it is. A primary is refused: fail over first.\nExample:\n   matriarch leave",
 		Flags:       []cli.Flag{yesFlag()},
 		Action: func(c *cli.Context) error {
@@ -35,7 +35,7 @@ func (p *program) leaveVerb() *cli.Command {
 			}
 			return p.on(c, func(cl cluster) error {
 				if cl.Self().NodeID == "" {
-					return usagef(c, "this machine is no node: 'matriarch remove NODE' takes another one out")
+					return usagef(c, "this machine is not a node: 'matriarch remove NODE' takes another one out")
 				}
 				return p.takeOut(c, cl, string(cl.Self().NodeID))
 			})
@@ -45,8 +45,8 @@ func (p *program) leaveVerb() *cli.Command {
 
 func (p *program) removeVerb() *cli.Command {
 	return &cli.Command{
-		Name: "remove", Usage: "take a node out of the cluster for good", ArgsUsage: "NODE", Category: "Change",
-		Description: "For a node that will not come back, or that should go. Its identity can never be used again; the host may join anew with an empty state\n" +
+		Name: "remove", Usage: "take a node out of the cluster permanently", ArgsUsage: "NODE", Category: "Change",
+		Description: "For a node that will not come back, or that should go. Its identity can never be used again; the host may join again with an empty state\n" +
 			"directory. A primary is refused: fail over first. The last node of a group goes only after 'matriarch citus remove-group'.\nExample:\n   matriarch remove work1-2",
 		Flags: []cli.Flag{yesFlag()},
 		Action: func(c *cli.Context) error {
@@ -94,7 +94,7 @@ func (p *program) takeOut(c *cli.Context, cl cluster, name string) error {
 	if g.Maintenance != nil && g.Sync.Has(n.ID) {
 		return fmt.Errorf("%s refused: commits of group %d may wait for %s, which cannot be changed under maintenance: first 'matriarch maintenance end --group %d'", c.Command.Name, n.Group, n.Name, n.Group)
 	}
-	question := fmt.Sprintf("%s (group %d, %s) leaves cluster %s for good.", n.Name, n.Group, n.Peer, st.State.Cluster.ID)
+	question := fmt.Sprintf("%s (group %d, %s) leaves cluster %s permanently.", n.Name, n.Group, n.Peer, st.State.Cluster.ID)
 	if left := confirmersWithout(st.State, g, n.ID); g.Waits() && left < g.Confirmers() && left < confirmersWithout(st.State, g, "") {
 		return fmt.Errorf("%s refused: group %d is strict and its commits need %d standbys: %s would leave %d, and they would wait for ever; first add a standby, or 'matriarch config set --group %d strict=false', or a lower synchronous_node_count",
 			c.Command.Name, n.Group, g.Confirmers(), n.Name, left, n.Group)
@@ -140,7 +140,7 @@ func votesWithout(c *cli.Context, st view.Status, leaver fsm.Node) error {
 }
 
 func (p *program) takeOutArbiter(c *cli.Context, cl cluster, s *fsm.State, n fsm.Node) error {
-	question := fmt.Sprintf("%s (an arbiter, %s) leaves cluster %s for good.", n.Name, n.Peer, s.Cluster.ID)
+	question := fmt.Sprintf("%s (an arbiter, %s) leaves cluster %s permanently.", n.Name, n.Peer, s.Cluster.ID)
 	if left := s.Servers(); len(left) == 2 {
 		question += fmt.Sprintf(" Then one of %s and %s has the only vote: when that host is lost, the other stops, too.", left[0].Name, left[1].Name)
 	}

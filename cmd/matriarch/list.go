@@ -117,7 +117,7 @@ func operationText(op view.OperationView, now time.Time) string {
 		out += ", its data to be trusted"
 	}
 	if op.AcceptLoss {
-		out += ", whatever is lost"
+		out += ", data loss accepted"
 	}
 	return out
 }

@@ -27,10 +27,10 @@ func (p *program) maintenanceVerb() *cli.Command {
 		Subcommands: []*cli.Command{
 			{
 				Name: "begin", Usage: "leave the PostgreSQL servers of a group alone",
-				Description: "Returns when the primary's node has let go of its PostgreSQL.\nExample:\n   matriarch maintenance begin --group 1 --for 2h",
+				Description: "Returns when the primary's node has stopped managing its PostgreSQL.\nExample:\n   matriarch maintenance begin --group 1 --for 2h",
 				Flags: []cli.Flag{
 					groupFlag("the group"), wait, yesFlag(),
-					&cli.DurationFlag{Name: "for", Usage: "after this `TIME` an alert tells that the maintenance was forgotten; it ends by 'maintenance end' only", Value: 4 * time.Hour},
+					&cli.DurationFlag{Name: "for", Usage: "after this `TIME` an alert reports the maintenance as overdue; it ends by 'maintenance end' only", Value: 4 * time.Hour},
 				},
 				Action: func(c *cli.Context) error {
 					return p.on(c, func(cl cluster) error { return p.beginMaintenance(c, cl) })
@@ -38,11 +38,11 @@ func (p *program) maintenanceVerb() *cli.Command {
 			},
 			{
 				Name: "end", Usage: "manage the PostgreSQL servers of a group again",
-				Description: "Says first which server is what. The primary stays one if it runs; what was stopped is started.\nExample:\n   matriarch maintenance end --group 1\n   matriarch maintenance end --group 1 --primary work1-2",
+				Description: "Shows each server's role first. A running primary stays primary; stopped servers are started.\nExample:\n   matriarch maintenance end --group 1\n   matriarch maintenance end --group 1 --primary work1-2",
 				Flags: []cli.Flag{
 					groupFlag("the group"), wait, yesFlag(),
 					&cli.BoolFlag{Name: "accept-data-loss", Usage: "with --primary: also if another server has commits that this one lacks"},
-					&cli.StringFlag{Name: "primary", Usage: "the `NODE` whose data counts, where another server was promoted by hand or the primary's host is lost"},
+					&cli.StringFlag{Name: "primary", Usage: "the `NODE` whose data to keep, if another server was promoted by hand or the primary's host is lost"},
 				},
 				Action: func(c *cli.Context) error { return p.on(c, func(cl cluster) error { return p.endMaintenance(c, cl) }) },
 			},
@@ -92,7 +92,7 @@ func (p *program) beginMaintenance(c *cli.Context, cl cluster) error {
 		return err == nil && now.Self != nil && now.Self.Report.Free, nil
 	})
 	if err != nil {
-		return fmt.Errorf("maintenance begin: %s, the primary, still ends its PostgreSQL with the lease, and the maintenance has begun: 'matriarch maintenance end --group %d' takes it back; see 'matriarch explain %s'", primary.Name, g.ID, primary.Name)
+		return fmt.Errorf("maintenance begin: %s, the primary, still stops PostgreSQL when its lease ends, although the maintenance has begun: 'matriarch maintenance end --group %d' takes it back; see 'matriarch explain %s'", primary.Name, g.ID, primary.Name)
 	}
 	return done(c, "group %d is under maintenance: PostgreSQL on %s and its standbys is left alone; end it with 'matriarch maintenance end --group %d'", g.ID, primary.Name, g.ID)
 }
@@ -267,12 +267,12 @@ func objection(servers []atWorkServer, to fsm.Node, named, acceptsLoss bool) str
 		case w.Primary && w.State == takesWrites:
 			return fmt.Sprintf("%s still takes writes. Stop its PostgreSQL first", w.Node)
 		case w.Primary && w.State == unwatched:
-			return fmt.Sprintf("PostgreSQL of %s runs, and nobody would stop it, as its agent does not answer. Stop it first, or it takes writes beside %s", w.Node, to.Name)
+			return fmt.Sprintf("PostgreSQL of %s runs, and Matriarch cannot stop it, as its agent does not answer. Stop it first, or it takes writes beside %s", w.Node, to.Name)
 		case chosen.Primary || chosen.State == takesWrites || acceptsLoss:
 		case chosen.State != "standby":
-			return fmt.Sprintf("what %s has is not known while its PostgreSQL is stopped. Start it, or add --accept-data-loss", to.Name)
+			return fmt.Sprintf("the WAL position of %s is not known while its PostgreSQL is stopped. Start it, or add --accept-data-loss", to.Name)
 		case w.Timeline == chosen.Timeline && w.LSN > chosen.LSN:
-			return fmt.Sprintf("%s lacks commits that %s has. Name that one, or add --accept-data-loss", to.Name, w.Node)
+			return fmt.Sprintf("%s lacks commits that %s has. Name that node, or add --accept-data-loss", to.Name, w.Node)
 		}
 	}
 	return ""
@@ -288,7 +288,7 @@ func endQuestion(g fsm.Group, servers []atWorkServer, to fsm.Node) string {
 			text += fmt.Sprintf(" %s does not answer: make sure that its PostgreSQL is stopped.", w.Node)
 		}
 	}
-	return text + " What the other servers have alone does not count any more, and is set aside there."
+	return text + " Writes that exist only on the other servers are set aside there."
 }
 
 // maintenanceView is a group under maintenance.

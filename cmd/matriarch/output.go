@@ -164,7 +164,7 @@ func (p *program) confirm(c *cli.Context, word, question string) error {
 
 // operator names who asks, for the history.
 func operator() string {
-	name := "somebody"
+	name := "an unknown user"
 	if u, err := user.Current(); err == nil {
 		name = u.Username
 	}

@@ -109,7 +109,7 @@ func changeParameters(c *cli.Context, cl cluster, st view.Status, scope fsm.Scop
 			return emit(c, v, func(w io.Writer) { renderJudged(w, v); fmt.Fprintln(w, "nothing was changed") })
 		}
 		if by.confirm != nil && standard(was.HBA) && !standard(next.HBA) {
-			if err := by.confirm(fmt.Sprintf("The lines of pg_hba.conf that hold now for %s go. Whom the new lines do not let in is locked out; a line 'default' among them keeps the others.", v.Scope)); err != nil {
+			if err := by.confirm(fmt.Sprintf("The current lines of pg_hba.conf for %s are replaced. Clients that match no new line are locked out; a line 'default' among them keeps the others.", v.Scope)); err != nil {
 				return err
 			}
 		}
@@ -224,7 +224,7 @@ func judge(c *cli.Context, cl cluster, st view.Status, scope fsm.Scope, next fsm
 	case len(refused) > 0:
 		return v, fmt.Errorf("%s: nothing was changed: %s", c.Command.Name, strings.Join(refused, "; "))
 	case len(silent) > 0 && !c.Bool("force"):
-		return v, fmt.Errorf("%s: nothing was changed, as not every server could judge it; --force goes on without them: %s", c.Command.Name, strings.Join(silent, "; "))
+		return v, fmt.Errorf("%s: nothing was changed, as not every server could validate it; --force goes on without them: %s", c.Command.Name, strings.Join(silent, "; "))
 	}
 	return v, nil
 }
@@ -248,7 +248,7 @@ func inForce(c *cli.Context, cl cluster, scope fsm.Scope, before uint64, v judge
 		return len(v.Waiting) == 0, nil
 	})
 	if err != nil && v.Revision == 0 {
-		return errors.New("the change is committed, and no node tells yet whether it is in force: see 'matriarch config history'")
+		return errors.New("the change is committed, and no node has reported yet whether it is in force: see 'matriarch config history'")
 	}
 	return emit(c, v, func(w io.Writer) { renderJudged(w, v) })
 }
@@ -289,7 +289,7 @@ func renderJudged(w io.Writer, v judged) {
 		fmt.Fprintln(w, "note: "+l)
 	}
 	for _, x := range v.Above {
-		fmt.Fprintf(w, "not where it is set more closely: %s\n", x)
+		fmt.Fprintf(w, "overridden by a more specific setting: %s\n", x)
 	}
 	over := v.Trial != "" && v.Until.IsZero()
 	switch {
@@ -305,11 +305,11 @@ func renderJudged(w io.Writer, v judged) {
 	switch {
 	case v.Revision == 0:
 	case restart && over:
-		fmt.Fprintln(w, "PostgreSQL restarts there to be rid of it")
+		fmt.Fprintln(w, "PostgreSQL restarts there to restore the former values")
 	case v.Trial != "" && !over:
 		fmt.Fprintf(w, "it ends at %s, or with 'matriarch config try --end --node %s'\n", stamp(v.Until), v.Trial)
 	case restart:
-		fmt.Fprintln(w, "what takes effect at a restart waits for 'matriarch restart --all --pending'")
+		fmt.Fprintln(w, "parameters that need a restart wait for 'matriarch restart --all --pending'")
 	}
 }
 
@@ -360,7 +360,7 @@ func revision(c *cli.Context, t fsm.Tuning, arg int, before uint64) (uint64, err
 	if text := c.Args().Get(arg); text != "" {
 		v, err := strconv.ParseUint(text, 10, 64)
 		if err != nil {
-			return 0, usagef(c, "%q is no revision", text)
+			return 0, usagef(c, "%q is not a revision", text)
 		}
 		n = v
 	}

@@ -151,7 +151,7 @@ func TestHiddenParameters(t *testing.T) {
 			t.Errorf("%+v", got)
 		}
 	}
-	if got := invoke(t, f, "", "config", "set", "-p", "work_mem=2MB"); got.code != 0 || strings.Contains(got.out, "at once") || !strings.Contains(got.out, "not where it is set more closely: work_mem for group 0") {
+	if got := invoke(t, f, "", "config", "set", "-p", "work_mem=2MB"); got.code != 0 || strings.Contains(got.out, "at once") || !strings.Contains(got.out, "overridden by a more specific setting: work_mem for group 0") {
 		t.Errorf("%+v", got)
 	}
 }
@@ -207,7 +207,7 @@ func TestParametersTwoPeople(t *testing.T) {
 	if err := os.WriteFile(file, []byte("parameters: {work_mem: 2MB}\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if got := invoke(t, f, "", "config", "apply", file, "--replace"); got.code == 0 || !strings.Contains(got.err, "anna was quicker") {
+	if got := invoke(t, f, "", "config", "apply", file, "--replace"); got.code == 0 || !strings.Contains(got.err, "anna made a concurrent change") {
 		t.Errorf("%+v", got)
 	}
 }
@@ -309,7 +309,7 @@ func TestTryParameters(t *testing.T) {
 		{args, "not confirmed"},
 		{[]string{"config", "try", "--node", "coord-2"}, "or --end"},
 		{append(args, "--end"), "or --end"},
-		{append(args, "--for", "0s"), "before it begins"},
+		{append(args, "--for", "0s"), "must be positive"},
 		{[]string{"config", "try", "-p", "max_connections=null", "--node", "coord-2"}, "no value is left"},
 		{[]string{"config", "try", "-p", "work_mem=1MB", "--node", "coord-1"}, "is the primary of group 0"},
 		{[]string{"config", "try", "-p", "wrk_mem=1MB", "--node", "coord-2"}, "no such parameter"},

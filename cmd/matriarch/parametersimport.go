@@ -31,7 +31,7 @@ func (p *program) configImport(c *cli.Context) error {
 	return p.onCluster(c, func(cl cluster, st view.Status) error {
 		files, err := ownParameters(c.Context, cl, st.State)
 		if err != nil && !c.Bool("force") {
-			return fmt.Errorf("config import: nothing was changed, as not every node tells what its file says; --force goes on without them: %w", err)
+			return fmt.Errorf("config import: nothing was changed, as not every node reported its file; --force goes on without them: %w", err)
 		}
 		found, rest := shared(st.State, files)
 		for _, x := range found {
@@ -171,7 +171,7 @@ func renderImported(w io.Writer, v imported) {
 	if len(v.Remove) == 0 {
 		fmt.Fprintln(w, "the nodes' files have no parameters in common")
 	} else {
-		fmt.Fprintln(w, "\nA node's own file stands above what is set for the cluster. Once the import is made, take these keys out of the files, then run 'matriarch reload':")
+		fmt.Fprintln(w, "\nA node's own file overrides what is set for the cluster. Once the import is made, take these keys out of the files, then run 'matriarch reload':")
 		list(v.Remove)
 	}
 	if len(v.Keep) > 0 {

@@ -16,13 +16,13 @@ import (
 func (p *program) tryVerb() *cli.Command {
 	return &cli.Command{
 		Name: "try", Usage: "try PostgreSQL's parameters on one standby for a while",
-		Description: "The standby restarts if a value needs it, and again when the time is over. Until then it takes over only after the others. 'config set' keeps a value for good.\nExample:\n" +
+		Description: "The standby restarts if a value needs it, and again when the time is over. Until then it takes over only after the others. 'config set' keeps a value permanently.\nExample:\n" +
 			"   matriarch config try -p shared_buffers=8GB --node work1-2 --for 2h\n   matriarch config try --end --node work1-2",
 		Flags: []cli.Flag{
 			parameterFlag(),
 			&cli.StringFlag{Name: "node", Usage: "the standby's `NODE`", Required: true},
 			&cli.DurationFlag{Name: "for", Usage: "for this `TIME`", Value: 2 * time.Hour},
-			&cli.BoolFlag{Name: "end", Usage: "end what it tries now"},
+			&cli.BoolFlag{Name: "end", Usage: "end the trial now"},
 			&cli.DurationFlag{Name: "wait", Usage: "`TIME` that the restart may take", Value: 3 * time.Minute},
 			yesFlag(),
 		},
@@ -41,7 +41,7 @@ func (p *program) configTry(c *cli.Context) error {
 	case c.Bool("end") == (len(set) > 0):
 		return usagef(c, "write -p NAME=VALUE, or --end")
 	case c.Duration("for") <= 0:
-		return usagef(c, "--for %s is over before it begins", c.Duration("for"))
+		return usagef(c, "--for %s must be positive", c.Duration("for"))
 	}
 	return p.onCluster(c, func(cl cluster, st view.Status) error {
 		n, err := nodeNamed(st.State, c.String("node"))

@@ -21,7 +21,7 @@ import (
 )
 
 func dryRunFlag() cli.Flag {
-	return &cli.BoolFlag{Name: "dry-run", Usage: "only show what each server would make of it"}
+	return &cli.BoolFlag{Name: "dry-run", Usage: "validate on each server, and change nothing"}
 }
 
 func withoutFlag() cli.Flag {
@@ -34,13 +34,13 @@ func (p *program) parameterVerbs() []*cli.Command {
 		p.importVerb(), p.tryVerb(),
 		{
 			Name: "edit", Usage: "edit PostgreSQL's parameters in your editor",
-			Description: "Opens what is set for the cluster, or for the servers named, in $VISUAL or $EDITOR. Every server judges it before anything changes.\nExample:\n   matriarch config edit --workers",
+			Description: "Opens what is set for the cluster, or for the servers named, in $VISUAL or $EDITOR. Every server validates it before anything changes.\nExample:\n   matriarch config edit --workers",
 			Flags:       append(scopeFlags(), withoutFlag(), yesFlag()), Action: p.configEdit,
 		},
 		{
 			Name: "apply", Usage: "take PostgreSQL's parameters from a file", ArgsUsage: "FILE",
 			Description: "The file, - for standard input, has what 'config edit' shows. What it does not name stays; null takes a parameter away, and a list of lines replaces the one that is set, where the line default keeps those that hold without it.\nExample:\n   matriarch config apply parameters.yml --dry-run",
-			Flags:       append(scopeFlags(), &cli.BoolFlag{Name: "replace", Usage: "take away what the file does not name"}, dryRunFlag(), withoutFlag(), yesFlag()), Action: p.configApply,
+			Flags:       append(scopeFlags(), &cli.BoolFlag{Name: "replace", Usage: "remove the parameters that the file does not name"}, dryRunFlag(), withoutFlag(), yesFlag()), Action: p.configApply,
 		},
 		{
 			Name: "history", Usage: "show who changed PostgreSQL's parameters, and when", Action: p.configHistory,
@@ -51,7 +51,7 @@ func (p *program) parameterVerbs() []*cli.Command {
 			Description: "Without a revision it shows the last change.\nExample:\n   matriarch config diff 12",
 		},
 		{
-			Name: "rollback", Usage: "go back to PostgreSQL's parameters of a former revision", ArgsUsage: "[REVISION]", Action: p.configRollback,
+			Name: "rollback", Usage: "roll back to PostgreSQL's parameters of a former revision", ArgsUsage: "[REVISION]", Action: p.configRollback,
 			Description: "Without a revision it takes the last change back, and once more the one before it. The old parameters become a new revision.\nExample:\n   matriarch config rollback 12",
 			Flags:       []cli.Flag{dryRunFlag(), withoutFlag()},
 		},
@@ -98,7 +98,7 @@ func (p *program) surely(c *cli.Context) func(string) error {
 }
 
 func parameterFlag() cli.Flag {
-	return &cli.GenericFlag{Name: "p", Usage: "PostgreSQL's `NAME=VALUE`, or NAME=null to take it away; repeatable", Value: &texts{}}
+	return &cli.GenericFlag{Name: "p", Usage: "PostgreSQL's `NAME=VALUE`, or NAME=null to remove it; repeatable", Value: &texts{}}
 }
 
 // assignments reads each -p; nil takes a parameter away.
@@ -108,7 +108,7 @@ func assignments(c *cli.Context) (map[string]*string, error) {
 		name, value, ok := strings.Cut(a, "=")
 		name = strings.ToLower(strings.TrimSpace(name))
 		if !ok || name == "" {
-			return nil, usagef(c, "-p %q: write NAME=VALUE, or NAME=null to take it away", a)
+			return nil, usagef(c, "-p %q: write NAME=VALUE, or NAME=null to remove it", a)
 		}
 		set[name] = nil
 		if value = strings.TrimSpace(value); value != "null" {

@@ -95,8 +95,8 @@ func TestSwitchoverIsNotAskedForTwice(t *testing.T) {
 		{"no group", nil, "", 2, "--group is missing", false},
 		{"a strange group", []string{"--group", "9", "--force"}, "", 1, "there is no group 9", false},
 		{"a strange node", []string{"--group", "1", "--candidate", "x", "--force"}, "", 1, `there is no node "x"`, false},
-		{"a time that is over", []string{"--group", "1", "--at", "2020-01-01T00:00:00Z", "--force"}, "", 1, "is over", false},
-		{"no time", []string{"--group", "1", "--at", "soon", "--force"}, "", 2, "is no time", false},
+		{"a time that is over", []string{"--group", "1", "--at", "2020-01-01T00:00:00Z", "--force"}, "", 1, "is in the past", false},
+		{"no time", []string{"--group", "1", "--at", "soon", "--force"}, "", 2, "is not a time", false},
 		{"nothing to cancel", []string{"--group", "1", "--cancel"}, "", 1, "nothing planned", false},
 		{"an extra word", []string{"--group", "1", "now"}, "", 2, "now", false},
 	} {

@@ -53,9 +53,9 @@ func (p *program) dsnVerb() *cli.Command {
 func (p *program) psqlVerb() *cli.Command {
 	return &cli.Command{
 		Name: "psql", Usage: "open psql on a group's primary", ArgsUsage: "[DATABASE] [-- PSQL'S OPTIONS]", Category: "Look",
-		Description: "For root on a node: it enters as the superuser, or with --user as that role, with the role's own password. From elsewhere it enters as psql itself would, and has to reach PostgreSQL.\n" +
+		Description: "For root on a node: it connects as the superuser, or with --user as that role, with the role's own password. From elsewhere it connects as psql itself would, and has to reach PostgreSQL.\n" +
 			"Example:\n   matriarch psql\n   matriarch psql --group 1 --standby app -- -c 'SELECT count(*) FROM orders'",
-		Flags: append(connectionFlags(), &cli.StringFlag{Name: "user", Aliases: []string{"U"}, Usage: "enter as this `ROLE`"}),
+		Flags: append(connectionFlags(), &cli.StringFlag{Name: "user", Aliases: []string{"U"}, Usage: "connect as this `ROLE`"}),
 		Action: func(c *cli.Context) error {
 			at, err := p.place(c)
 			if err != nil {
@@ -127,7 +127,7 @@ func psql(c *cli.Context, at place, ci pgconf.Conninfo, more []string) error {
 		}
 		pg, err := postgres.ConfigOf(cfg, identity.Dir(cfg.StateDir))
 		if err != nil {
-			return fmt.Errorf("psql: %w: only root enters as the superuser; name a role with --user", err)
+			return fmt.Errorf("psql: %w: only root connects as the superuser; name a role with --user", err)
 		}
 		maps.Copy(ci, pg.SuperuserLink())
 		ci["user"] = pg.Superuser

@@ -16,7 +16,7 @@ import (
 func recoverVerb() *cli.Command {
 	return &cli.Command{
 		Name:  "recover",
-		Usage: "rebuild the control plane from this node after the Raft majority is lost for good",
+		Usage: "rebuild the control plane from this node after the Raft majority is lost permanently",
 		Description: "Stop matriarch on this host first, and make sure that the lost nodes stay off. This node becomes the only voter of a new incarnation; every other node must\n" +
 			"join again. What the synchronous sets were is unknown afterwards: a group gets a primary once all its members are back, or when an operator names\n" +
 			"the data directory to trust (matriarch failover --group G --candidate N --trust).\n" +

@@ -21,7 +21,7 @@ import (
 
 func (p *program) reinitVerb() *cli.Command {
 	return &cli.Command{
-		Name: "reinit", Usage: "clone a standby anew", ArgsUsage: "NODE", Category: "Change",
+		Name: "reinit", Usage: "clone a standby again", ArgsUsage: "NODE", Category: "Change",
 		Description: "The node's data directory is set aside once the clone is complete; until then both need room. Refused for a primary, when the disk is too small, and when\n" +
 			"postgresql.set_aside_limit directories are kept that may hold writes the group does not have.\n" +
 			"The data comes from a backup or from the primary, by the setting replica_sources. If the backup or the archive fails, it comes from the primary.\n" +
@@ -101,9 +101,9 @@ func (p *program) reinit(c *cli.Context, cl cluster, name string) error {
 // reinitQuestion says what is about to happen.
 func reinitQuestion(s *fsm.State, n fsm.Node, source string, oneCopy bool) string {
 	if !oneCopy {
-		return fmt.Sprintf("PostgreSQL of %s is stopped, cloned anew from %s, and its data directory set aside.", n.Name, source)
+		return fmt.Sprintf("PostgreSQL of %s is stopped, cloned again from %s, and its data directory set aside.", n.Name, source)
 	}
-	text := fmt.Sprintf("PostgreSQL of %s is stopped, its data directory DELETED, and then cloned anew from %s.", n.Name, source)
+	text := fmt.Sprintf("PostgreSQL of %s is stopped, its data directory DELETED, and then cloned again from %s.", n.Name, source)
 	if !slices.ContainsFunc(s.Members(n.Group), func(o fsm.Node) bool { return o.ID != n.ID && o.Report.State == "streaming" }) {
 		text += " No other standby streams: until the clone is complete, no node can take over from the primary."
 	}
@@ -143,7 +143,7 @@ func (p *program) followClone(ctx context.Context, cl cluster, n fsm.Node, befor
 			return true, nil
 		}
 		if b := before.Self; b != nil && b.Postmaster != 0 && !slices.ContainsFunc(self.SetAside, func(path string) bool { return !slices.Contains(b.SetAside, path) }) {
-			return false, fmt.Errorf("reinit %s: the clone was given up, and the node streams with the data that it had: its log tells why; try again", n.Name)
+			return false, fmt.Errorf("reinit %s: the clone was given up, and the node streams with the data that it had: its log has the reason; try again", n.Name)
 		}
 		return true, nil
 	})

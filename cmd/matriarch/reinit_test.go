@@ -20,7 +20,7 @@ func TestReinit(t *testing.T) {
 	}{
 		{"from the primary", "", []string{"coord-2", "--yes"}, nil, "coord-2 from ", "coord-2 is being cloned from coord-1: 'matriarch list' shows the progress"},
 		{"from a standby", "", []string{"coord-2", "--from", "coord-3", "--yes"}, nil, "coord-2 from " + string(viewtest.Coord3), "coord-2 is being cloned from coord-3"},
-		{"asked and agreed", "yes\n", []string{"coord-2"}, nil, "coord-2 from ", "PostgreSQL of coord-2 is stopped, cloned anew from coord-1, and its data directory set aside"},
+		{"asked and agreed", "yes\n", []string{"coord-2"}, nil, "coord-2 from ", "PostgreSQL of coord-2 is stopped, cloned again from coord-1, and its data directory set aside"},
 		{"asked and not agreed", "no\n", []string{"coord-2"}, nil, "", "nothing was changed"},
 		{"from a backup", "", []string{"coord-2", "--from-backup", "--yes"}, func(f *fake) {
 			f.group(0, func(g *fsm.Group) {

@@ -21,7 +21,7 @@ const reloadWait = 30 * time.Second
 
 func (p *program) reloadVerb() *cli.Command {
 	return &cli.Command{
-		Name: "reload", Usage: "have nodes read their configuration files again", ArgsUsage: "[NODE ...]", Category: "Change",
+		Name: "reload", Usage: "reload the nodes' configuration files", ArgsUsage: "[NODE ...]", Category: "Change",
 		Description: "One after the other; without a name all of them. PostgreSQL runs on; clients of that node's proxy have to connect again. A file that 'config validate' refuses changes nothing.\nExample:\n   matriarch reload work1-1",
 		Action: func(c *cli.Context) error {
 			return p.onCluster(c, func(cl cluster, st view.Status) error {
@@ -73,7 +73,7 @@ func reload(ctx context.Context, cl cluster, n fsm.Node) error {
 		return err == nil && now.Began.After(before.Began), nil
 	})
 	if err != nil {
-		return fmt.Errorf("reload %s: its agent has not begun anew: see 'journalctl -u matriarch' there", n.Name)
+		return fmt.Errorf("reload %s: its agent has not restarted: see 'journalctl -u matriarch' there", n.Name)
 	}
 	return nil
 }

@@ -29,19 +29,19 @@ func (p *program) restartVerb() *cli.Command {
 		Flags: []cli.Flag{
 			groupFlag("the group"),
 			&cli.StringFlag{Name: "node", Usage: "only this `NODE`"},
-			&cli.BoolFlag{Name: "all", Usage: "the whole formation, standbys first"},
+			&cli.BoolFlag{Name: "all", Usage: "the whole cluster, standbys first"},
 			&cli.BoolFlag{Name: "pending", Usage: "only where a setting waits for a restart"},
 			&cli.StringFlag{Name: "role", Usage: "only servers that are `primary` or standby"},
 			&cli.StringFlag{Name: "older-than", Usage: "only servers that run a `VERSION` of PostgreSQL before this one, as after an upgrade of its package"},
 			&cli.StringFlag{Name: "at", Usage: "restart the primary at this `TIME`, as 2026-03-01T03:00:00Z or 03:00 (today or tomorrow, local time)"},
 			&cli.BoolFlag{Name: "cancel", Usage: "drop a restart that is planned"},
-			&cli.BoolFlag{Name: "force", Usage: "end transactions that are in the way, and go on although another server did not start"},
+			&cli.BoolFlag{Name: "force", Usage: "end blocking transactions, and continue although another server did not start"},
 			&cli.DurationFlag{Name: "wait", Usage: "how long one server may take", Value: 3 * time.Minute},
 			yesFlag(),
 		},
 		Action: func(c *cli.Context) error {
 			if c.NArg() == 1 {
-				return usagef(c, "to restart one node say --node %s", c.Args().First())
+				return usagef(c, "to restart one node use --node %s", c.Args().First())
 			}
 			if _, err := arguments(c); err != nil {
 				return err
@@ -135,7 +135,7 @@ func (p *program) restartPrimary(c *cli.Context, cl cluster, g fsm.Group, n fsm.
 func (p *program) restartStandbys(c *cli.Context, cl cluster, nodes []fsm.Node, all []string) error {
 	for _, n := range nodes {
 		if err := p.restartStandby(c, cl, n); err != nil {
-			return fmt.Errorf("%w; those before it are restarted, those behind it are not: %s", err, strings.Join(all, ", "))
+			return fmt.Errorf("%w; the servers before it were restarted, these were not: %s", err, strings.Join(all, ", "))
 		}
 	}
 	return nil
@@ -216,7 +216,7 @@ func untried(s *fsm.State, nodes []fsm.Node) error {
 	for _, n := range nodes {
 		for _, m := range s.Members(n.Group) {
 			if m.Report.Without != "" {
-				return fmt.Errorf("restart: %s: %s; nothing was restarted, --force does it all the same", m.Name, m.Report.Without)
+				return fmt.Errorf("restart: %s: %s; nothing was restarted, --force does it anyway", m.Name, m.Report.Without)
 			}
 		}
 	}
@@ -232,7 +232,7 @@ func cameBack(n fsm.Node, st view.Status) error {
 }
 
 // failure is why a server does not start.
-func failure(r fsm.Report) string { return cmp.Or(r.Why, "its log tells why") }
+func failure(r fsm.Report) string { return cmp.Or(r.Why, "its log has the reason") }
 
 // toRestart lists the nodes asked for, in the order in which they restart: the standbys of a primary whose limits are lowered come after it, as
 // they must have what its log was written with.
@@ -282,7 +282,7 @@ func restartFilter(c *cli.Context) (func(n fsm.Node, primary bool) bool, error) 
 	if v := c.String("older-than"); v != "" {
 		var err error
 		if before, err = pgconf.ParseVersion(v); err != nil {
-			return nil, usagef(c, "--older-than %q is no version: write for instance 15.18", v)
+			return nil, usagef(c, "--older-than %q is not a version: write for instance 15.18", v)
 		}
 	}
 	return func(n fsm.Node, primary bool) bool {

@@ -22,13 +22,13 @@ import (
 func (p *program) restoreVerb() *cli.Command {
 	return &cli.Command{
 		Name: "restore", Usage: "take the cluster, or a group, back to an earlier time", Category: "Change", Action: p.restore,
-		Description: "A copy of the past is made beside the data, while clients go on. Once it is complete the servers stop, the copy takes the place of the data on one of them, and the\n" +
+		Description: "The backup is restored beside the data, while clients keep working. Once it is complete the servers stop, the copy takes the place of the data on one of them, and the\n" +
 			"others are cloned from it. What was there before is set aside on each host, with all that was written since.\n" +
 			"Example:\n   matriarch restore --to '2026-12-21 02:10' --dry-run\n   matriarch restore --to before-migration\n   matriarch restore --to latest",
 		Flags: []cli.Flag{
 			groupFlag("only this group; those of a Citus cluster go together"),
 			&cli.StringFlag{Name: "to", Usage: "`TARGET`: a time (2026-12-21 02:10:30 in this terminal's time zone, or 2026-12-21T02:10:30+01:00), the name of a restore point, or latest"},
-			&cli.BoolFlag{Name: "abort", Usage: "give up a restore that is under way; the data of before stays"},
+			&cli.BoolFlag{Name: "abort", Usage: "cancel a running restore and keep the current data"},
 			&cli.BoolFlag{Name: "dry-run", Usage: "only say what would happen"}, yesFlag(),
 		},
 	}
@@ -66,12 +66,12 @@ func (p *program) restore(c *cli.Context) error {
 		}
 		to, err := awaitRestore(c, cl, plan)
 		if errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded) {
-			return errors.New("restore: not finished; it goes on without you: 'matriarch list' shows it, 'matriarch restore --abort' gives it up")
+			return errors.New("restore: not finished; it continues in the background: 'matriarch list' shows it, 'matriarch restore --abort' gives it up")
 		}
 		if err != nil {
 			return fmt.Errorf("restore: %w", err)
 		}
-		return done(c, "restored to %s; what was there before is set aside on each host: 'matriarch status NODE' names the place", stamp(to))
+		return done(c, "restored to %s; the former data is set aside on each host: 'matriarch status NODE' names the place", stamp(to))
 	})
 }
 
@@ -123,7 +123,7 @@ func restoreText(s *fsm.State, plan []fsm.RestorePart, now time.Time) string {
 	if r.Latest {
 		lines = append(lines, "That is the end of the archive. Later commits may be missing afterwards.")
 	} else {
-		lines = append(lines, "Later commits are in none of the databases afterwards.")
+		lines = append(lines, "Later commits will be missing from all databases.")
 	}
 	for _, part := range plan {
 		line := fmt.Sprintf("  group %d: on %s, from backup %s", part.Group, s.Name(part.Node), part.Backup.Label)
@@ -132,7 +132,7 @@ func restoreText(s *fsm.State, plan []fsm.RestorePart, now time.Time) string {
 		}
 		lines = append(lines, line)
 	}
-	return strings.Join(append(lines, "Matriarch first makes a copy beside the data, while clients go on.", "Then clients are cut off until the copy has taken the place of the data, usually for some seconds."), "\n")
+	return strings.Join(append(lines, "Matriarch first makes a copy beside the data, while clients keep working.", "Then clients are cut off until the copy has taken the place of the data, usually for some seconds."), "\n")
 }
 
 // pastTime reads a time as people write it.
@@ -150,12 +150,12 @@ func pastTime(c *cli.Context, text string, now time.Time) (time.Time, error) {
 	for _, layout := range []string{time.RFC3339, "2006-01-02 15:04:05Z07", "2006-01-02 15:04:05Z07:00", "2006-01-02 15:04:05", "2006-01-02 15:04", "2006-01-02T15:04:05", "2006-01-02T15:04"} {
 		if t, err := time.ParseInLocation(layout, text, zone); err == nil {
 			if t.After(now) {
-				return t, fmt.Errorf("restore: %s is yet to come; it is %s", stamp(t), stamp(now))
+				return t, fmt.Errorf("restore: %s is in the future; it is %s", stamp(t), stamp(now))
 			}
 			return t, nil
 		}
 	}
-	return now, usagef(c, "--to %q is no time: write 2026-12-21 02:10:30, or 2026-12-21T02:10:30+01:00", text)
+	return now, usagef(c, "--to %q is not a time: write 2026-12-21 02:10:30, or 2026-12-21T02:10:30+01:00", text)
 }
 
 // awaitRestore returns once all groups take writes again, and tells the time that they went back to.
@@ -179,7 +179,7 @@ func awaitRestore(c *cli.Context, cl cluster, plan []fsm.RestorePart) (to time.T
 			case last != nil && last.ID == part.ID:
 				text = "the restored data is in place; waiting for a primary"
 			case g.Restore == nil || g.Restore.ID != part.ID:
-				return false, errors.New("it is not under way any more: 'matriarch history --all' may tell why")
+				return false, errors.New("it is no longer running: 'matriarch history --all' may tell why")
 			case g.Restore.Ready:
 				text = "the copy is complete"
 			default:
@@ -235,7 +235,7 @@ func renderPoints(w io.Writer, st view.Status, from time.Time) {
 		}
 	}
 	if st.NoPoint != "" {
-		tty.Of(w).Linef("The last scheduled restore point was left out: %s", st.NoPoint)
+		tty.Of(w).Linef("The last scheduled restore point was skipped: %s", st.NoPoint)
 	}
 	for _, p := range s.NamedPoints {
 		if !p.From.Before(from) {

@@ -37,8 +37,8 @@ func TestRestoreTimes(t *testing.T) {
 		at.Format(time.RFC3339):                                 "Nothing was changed",
 		at.Add(-2 * time.Hour).Format(time.DateTime + " MST"):   "has taken " + stamp(at.Add(-2*time.Hour)) + " back",
 		at.Add(-200 * time.Hour).Format(time.DateTime + " MST"): "is before the first backup",
-		at.Add(2 * time.Hour).Format(time.DateTime + " MST"):    "is yet to come",
-		at.Format("2006-01-02 15:04:05") + " JST":               "is no time",
+		at.Add(2 * time.Hour).Format(time.DateTime + " MST"):    "is in the future",
+		at.Format("2006-01-02 15:04:05") + " JST":               "is not a time",
 		"yesterday":                             "there is no restore point",
 		"latest":                                "from backup f",
 		at.Format("2006-01-02 15:04:05.000-07"): "Nothing was changed",
@@ -61,7 +61,7 @@ func TestRestoreGoesOn(t *testing.T) {
 		return fsm.Result{OK: true}, syscall.Kill(os.Getpid(), syscall.SIGINT)
 	}
 	got := invoke(t, f, "", "restore", "--group", "1", "--to", viewtest.Now.Add(-time.Hour).Format(time.RFC3339), "--yes")
-	if got.code != 1 || !strings.Contains(got.err, "it goes on without you") || !strings.Contains(got.err, "--abort") {
+	if got.code != 1 || !strings.Contains(got.err, "it continues in the background") || !strings.Contains(got.err, "--abort") {
 		t.Errorf("%+v", got)
 	}
 }

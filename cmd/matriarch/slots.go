@@ -23,7 +23,7 @@ func (p *program) slotsVerb() *cli.Command {
 	its := &cli.IntFlag{Name: "group", Aliases: []string{"g"}, Usage: "of this `GROUP`; without it: the only one that has it"}
 	return &cli.Command{
 		Name: "slots", Usage: "show and change replication slots that survive a failover", Category: "Change",
-		Description: "A permanent slot is made on the primary of its group, whoever that is, and kept on the standbys. Slots of the members and of Citus are none of these; any other\n" +
+		Description: "A permanent slot is made on the current primary of its group and kept on the standbys. Slots of the members and of Citus are none of these; any other\n" +
 			"slot is left alone.\nExample:\n   matriarch slots add cdc --type logical --database app --plugin pgoutput\n   matriarch slots list",
 		Subcommands: []*cli.Command{
 			{
@@ -44,14 +44,14 @@ func (p *program) slotsVerb() *cli.Command {
 				Action: p.slotAdd,
 			},
 			{
-				Name: "drop", Usage: "drop a permanent slot everywhere, once nobody uses it", ArgsUsage: "NAME",
+				Name: "drop", Usage: "drop a permanent slot everywhere, once no client uses it", ArgsUsage: "NAME",
 				Description: "Example:\n   matriarch slots drop archive --group 1",
 				Flags:       []cli.Flag{its},
 				Action:      p.slotDrop,
 			},
 			{
-				Name: "reset", Usage: "make a logical slot again that was lost; its consumer has to begin anew", ArgsUsage: "NAME",
-				Description: "A logical slot that did not survive is not made again by itself: its consumer would lack changes and not notice.\nExample:\n   matriarch slots reset cdc",
+				Name: "reset", Usage: "make a logical slot again that was lost; its consumer has to begin again", ArgsUsage: "NAME",
+				Description: "A logical slot that did not survive is not made again by itself: its consumer would silently miss changes.\nExample:\n   matriarch slots reset cdc",
 				Flags:       []cli.Flag{its},
 				Action:      p.slotReset,
 			},
@@ -116,7 +116,7 @@ func (p *program) slotDrop(c *cli.Context) error {
 		if err != nil {
 			return err
 		}
-		return carryOut(c, cl, admin.Request{SlotDrop: &fsm.SlotDrop{Group: id, Name: s.Name}}, "slot %s of group %d is dropped once nobody uses it", s.Name, id)
+		return carryOut(c, cl, admin.Request{SlotDrop: &fsm.SlotDrop{Group: id, Name: s.Name}}, "slot %s of group %d is dropped once no client uses it", s.Name, id)
 	})
 }
 
@@ -130,7 +130,7 @@ func (p *program) slotReset(c *cli.Context) error {
 		if err != nil {
 			return err
 		}
-		return carryOut(c, cl, admin.Request{SlotPut: &fsm.SlotPut{Group: id, Slot: s, Anew: true}}, "slot %s of group %d is made anew where it is lost", s.Name, id)
+		return carryOut(c, cl, admin.Request{SlotPut: &fsm.SlotPut{Group: id, Slot: s, Anew: true}}, "slot %s of group %d is made again where it is lost", s.Name, id)
 	})
 }
 

@@ -24,8 +24,8 @@ func TestSlotsChange(t *testing.T) {
 		{"add cdc --type logical", nil, "needs a database and a plugin"},
 		{"add m_x", nil, "the members' own"},
 		{"add", nil, "NAME"},
-		{"drop archive --group 1", &admin.Request{SlotDrop: &fsm.SlotDrop{Group: 1, Name: "archive"}}, "dropped once nobody uses it"},
-		{"reset cdc", &admin.Request{SlotPut: &fsm.SlotPut{Slot: fsm.Slot{Name: "cdc", Type: fsm.Logical, Database: "app", Plugin: "pgoutput", Made: true}, Anew: true}}, "made anew"},
+		{"drop archive --group 1", &admin.Request{SlotDrop: &fsm.SlotDrop{Group: 1, Name: "archive"}}, "dropped once no client uses it"},
+		{"reset cdc", &admin.Request{SlotPut: &fsm.SlotPut{Slot: fsm.Slot{Name: "cdc", Type: fsm.Logical, Database: "app", Plugin: "pgoutput", Made: true}, Anew: true}}, "made again"},
 		{"drop archive", &admin.Request{SlotDrop: &fsm.SlotDrop{Group: 1, Name: "archive"}}, "slot archive of group 1 is dropped"},
 		{"drop archive --group 0", nil, "not a permanent slot here"},
 		{"reset other", nil, "not a permanent slot here"},
@@ -65,12 +65,12 @@ func TestSlotsList(t *testing.T) {
 	st := f.nodes[viewtest.Coord1]
 	st.Self.Slots = []agent.SlotSeen{{Name: "m_a", Type: fsm.Physical, Active: true, WALStatus: "reserved", Retained: 2048}, {Name: "theirs", Type: fsm.Physical, WALStatus: "lost"}}
 	f.node(viewtest.Coord1, func(n *fsm.Node) {
-		n.Report.Slots = "slot theirs, which is none of Matriarch's, has lost the log that it needs"
+		n.Report.Slots = "slot theirs, which Matriarch does not manage, has lost the WAL that it needs"
 	})
 	delete(f.nodes, viewtest.Coord3)
 	got := invoke(t, f, "", "slots", "list")
 	golden(t, "slots-list", got.out)
-	if got := invoke(t, f, "", "list"); !strings.Contains(got.out, "- coord-1: slot theirs, which is none") {
+	if got := invoke(t, f, "", "list"); !strings.Contains(got.out, "- coord-1: slot theirs, which Matriarch does not manage") {
 		t.Errorf("list does not mention it:\n%s", got.out)
 	}
 	if got := invoke(t, f, "", "status", "coord-1"); !strings.Contains(got.out, "slot theirs (physical, other): not in use, WAL lost") {

@@ -158,7 +158,7 @@ func renderNode(w tty.Stream, v nodeView, f view.Cluster, s *fsm.State) {
 		"node", fmt.Sprintf("%s (%s), version %s", m.Name, m.ID, v.Version),
 		"group", groupNumber(m),
 		"postgresql", m.Host, "peers", m.Peer, "api", m.API, "zone", m.Zone, "tags", tagText(m.Tags), "raft", m.Suffrage, "fence", m.Fence,
-		"watchdog", m.Watchdog, "unfit", m.Unfit, "sick", m.Sick,
+		"watchdog", m.Watchdog, "unfit", m.Unfit, "unhealthy", m.Sick,
 	)
 	if v.Self == nil {
 		return
@@ -217,15 +217,15 @@ func failsafeText(f *agent.Failsafe, s *fsm.State) string {
 	var parts []string
 	switch {
 	case f.Active:
-		parts = append(parts, "active since "+stamp(f.Since)+": the primary is up on the words of the members")
+		parts = append(parts, "active since "+stamp(f.Since)+": the primary stays up on the members' pledges")
 	case f.On:
 		parts = append(parts, fmt.Sprintf("on, %s %s", f.Rule, f.Name))
 	}
 	for _, id := range slices.Sorted(maps.Keys(f.Without)) {
-		parts = append(parts, fmt.Sprintf("%s did not give its word: %s", s.Name(id), f.Without[id]))
+		parts = append(parts, fmt.Sprintf("%s did not pledge: %s", s.Name(id), f.Without[id]))
 	}
 	if f.PledgeLeft > 0 {
-		parts = append(parts, fmt.Sprintf("gave its word not to become primary for another %s", f.PledgeLeft.Round(100*time.Millisecond)))
+		parts = append(parts, fmt.Sprintf("pledged not to become primary for another %s", f.PledgeLeft.Round(100*time.Millisecond)))
 	}
 	return strings.Join(parts, "\n")
 }

@@ -16,7 +16,7 @@ import (
 func stopVerb() *cli.Command {
 	return &cli.Command{
 		Name:  "stop",
-		Usage: "end a running node in good order (started by systemd, not by hand)",
+		Usage: "end a running node cleanly (started by systemd, not by hand)",
 		Description: "A primary is handed over, PostgreSQL is stopped, the lease is given back. While systemd restarts the unit it does nothing, so that PostgreSQL runs on.\n" +
 			"By hand use 'systemctl stop matriarch', or kill -INT where there is no systemd.\n" +
 			"Example: matriarch stop --unit matriarch.service --pid 4711",
@@ -34,7 +34,7 @@ func stopVerb() *cli.Command {
 			}
 			var pid int
 			if _, err := fmt.Sscanf(c.String("pid"), "%d", &pid); err != nil || pid < 2 {
-				return usagef(c, "--pid %q is no process", c.String("pid"))
+				return usagef(c, "--pid %q is not a process", c.String("pid"))
 			}
 			if restarting(c.Context, c.String("unit")) {
 				return nil

@@ -24,7 +24,7 @@ import (
 func (p *program) supportVerb() *cli.Command {
 	return &cli.Command{
 		Name: "support-bundle", Usage: "gather state, logs and settings, without secrets, in one archive", ArgsUsage: "[FILE]", Category: "Look",
-		Description: "Gathers what somebody needs who helps from afar: the state, list, explain and history, and of every node that answers its status, doctor's answer, logs, metrics,\n" +
+		Description: "Gathers what remote support needs: the state, list, explain and history, and of every node that answers its status, doctor's answer, logs, metrics,\n" +
 			"PostgreSQL's settings and pg_controldata. Passwords, keys and tokens are taken out; names, addresses and SQL in PostgreSQL's log are not: look before you send it.\n" +
 			"Example:\n   matriarch support-bundle /tmp/support.tar.gz\n   matriarch support-bundle --local",
 		Flags: []cli.Flag{&cli.BoolFlag{Name: "local", Usage: "only this host; ask no other"}},
@@ -76,7 +76,7 @@ func (p *program) supportBundle(c *cli.Context, at place, file string) (err erro
 		return errors.Join(fmt.Errorf("support-bundle: %w", err), os.Remove(file))
 	}
 	for _, m := range missing {
-		fmt.Fprintf(p.err, "matriarch: not in it: %s\n", m)
+		fmt.Fprintf(p.err, "matriarch: not collected: %s\n", m)
 	}
 	return emit(c, map[string]any{"file": file, "missing": missing}, func(w io.Writer) {
 		fmt.Fprintf(w, "wrote %s (%d files)\n", file, len(files))

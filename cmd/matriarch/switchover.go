@@ -23,17 +23,17 @@ import (
 func (p *program) switchoverVerb() *cli.Command {
 	return &cli.Command{
 		Name: "switchover", Usage: "hand a group over to a standby without a client error", Category: "Change",
-		Description: "Clients of the whole formation wait for a moment, mostly less than a second, while the primary stops in good order and the standby takes over. Nothing has\n" +
+		Description: "Clients of the whole cluster wait for a moment, mostly less than a second, while the primary stops cleanly and the standby takes over. Nothing has\n" +
 			"changed when it is refused or gives up before the primary stops.\n" +
 			"Example:\n   matriarch switchover --group 1\n   matriarch switchover --group 1 --candidate work1-2 --at 2026-03-01T03:00:00Z\n   matriarch switchover --group 1 --cancel",
 		Flags: []cli.Flag{
 			groupFlag("the group"),
 			&cli.StringFlag{Name: "candidate", Usage: "the `NODE` that becomes primary; without: the best standby"},
 			&cli.StringFlag{Name: "at", Usage: "wait until this `TIME`, as 2026-03-01T03:00:00Z or 03:00 (today or tomorrow, local time)"},
-			&cli.BoolFlag{Name: "cancel", Usage: "drop what is planned, or roll back what has not come to the point of no return"},
-			&cli.BoolFlag{Name: "dry-run", Usage: "say who would take over, or what stands against it, and change nothing"},
-			&cli.BoolFlag{Name: "force", Usage: "end transactions that are in the way, and give up permanent slots that are not copied yet"},
-			&cli.DurationFlag{Name: "wait-moves", Usage: "wait up to this `TIME` for shards on the move, and begin then; without: they are a refusal"},
+			&cli.BoolFlag{Name: "cancel", Usage: "cancel a planned switchover, or roll one back before its point of no return"},
+			&cli.BoolFlag{Name: "dry-run", Usage: "show which standby would take over, or why none can, and change nothing"},
+			&cli.BoolFlag{Name: "force", Usage: "end blocking transactions, and give up permanent slots that are not copied yet"},
+			&cli.DurationFlag{Name: "wait-moves", Usage: "wait up to this `TIME` for shard moves to finish; without: refuse while shards move"},
 			&cli.DurationFlag{Name: "wait", Usage: "how long to follow what happens", Value: 3 * time.Minute},
 			yesFlag(),
 		},
@@ -132,7 +132,7 @@ func pauseText(s *fsm.State, g fsm.Group, kind string, force bool) string {
 	}
 	text += "; sessions on the primary end."
 	if limit := s.Cluster.Settings.PauseLockTimeout; force {
-		text += " --force ends transactions that are in the way."
+		text += " --force ends blocking transactions."
 	} else if s.Cluster.Settings.Citus && limit > 0 {
 		text += " Open transactions can add up to " + view.Span(limit) + "."
 	}
@@ -182,13 +182,13 @@ func dueTime(c *cli.Context, at string, now time.Time) (time.Time, error) {
 	}
 	if t, err := time.Parse(time.RFC3339, at); err == nil {
 		if !t.After(now) {
-			return t, fmt.Errorf("%s: --at %s is over; it is %s", c.Command.Name, at, stamp(now))
+			return t, fmt.Errorf("%s: --at %s is in the past; it is %s", c.Command.Name, at, stamp(now))
 		}
 		return t.UTC(), nil
 	}
 	clock, err := time.Parse("15:04", at)
 	if err != nil {
-		return clock, usagef(c, "--at %q is no time: use 2026-03-01T03:00:00Z or 03:00", at)
+		return clock, usagef(c, "--at %q is not a time: use 2026-03-01T03:00:00Z or 03:00", at)
 	}
 	t := time.Date(now.Year(), now.Month(), now.Day(), clock.Hour(), clock.Minute(), 0, 0, now.Location())
 	if !t.After(now) {
@@ -217,7 +217,7 @@ func drySwitch(c *cli.Context, cl cluster, st view.Status, g fsm.Group, to fsm.N
 	if err != nil {
 		return fmt.Errorf("%s would be refused: %w", c.Command.Name, err)
 	}
-	return done(c, "group %d would switch over from %s to %s; nothing was changed", g.ID, nameOr(st.State, g.Lease.Holder, "nobody"), st.State.Name(to))
+	return done(c, "group %d would switch over from %s to %s; nothing was changed", g.ID, nameOr(st.State, g.Lease.Holder, "no primary"), st.State.Name(to))
 }
 
 // follows has Ctrl-C end the waiting for what was asked of the cluster, and not the program: it says that the work goes on, and how to see it.

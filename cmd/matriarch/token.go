@@ -24,20 +24,20 @@ func (p *program) tokenVerb() *cli.Command {
 		Subcommands: []*cli.Command{
 			{
 				Name: "list", Usage: "show the tokens",
-				Description: "Shows what is left of every token; secrets are not kept anywhere.\nExample:\n   matriarch token list",
+				Description: "Shows each token's remaining time and uses; secrets are not kept anywhere.\nExample:\n   matriarch token list",
 				Action:      p.tokenList,
 			},
 			{
 				Name: "create", Usage: "make a token and print the whole join line",
 				Description: "Prints one line for the other hosts. It is shown once: the cluster keeps only a hash.\nExample:\n   matriarch token create --ttl 24h --uses 20",
 				Flags: []cli.Flag{
-					&cli.DurationFlag{Name: "ttl", Usage: "how long it is good", Value: 24 * time.Hour},
+					&cli.DurationFlag{Name: "ttl", Usage: "how long the token is valid", Value: 24 * time.Hour},
 					&cli.IntFlag{Name: "uses", Usage: "how many hosts may join by it", Value: 20},
 				},
 				Action: p.tokenCreate,
 			},
 			{
-				Name: "revoke", Usage: "make a token worthless", ArgsUsage: "ID",
+				Name: "revoke", Usage: "revoke a token", ArgsUsage: "ID",
 				Description: "Hosts that have joined by it stay.\nExample:\n   matriarch token revoke a1b2c3d4",
 				Action:      p.tokenRevoke,
 			},
@@ -156,7 +156,7 @@ func submit(c *cli.Context, cl cluster, r admin.Request) error {
 	select {
 	case err = <-answer:
 	case <-time.After(quiet):
-		fmt.Fprintf(c.App.ErrWriter, "%s: no answer from a Raft leader yet, without whom nothing can be changed: 'matriarch list' tells which nodes are silent\n", c.Command.Name)
+		fmt.Fprintf(c.App.ErrWriter, "%s: no answer from a Raft leader yet, and changes need one: 'matriarch list' tells which nodes are silent\n", c.Command.Name)
 		err = <-answer
 	}
 	switch {

@@ -10,7 +10,7 @@ import (
 
 func (p *program) transferVerb() *cli.Command {
 	return &cli.Command{
-		Name: "transfer-leader", Usage: "have another node lead Raft", ArgsUsage: "[NODE]", Category: "Change",
+		Name: "transfer-leader", Usage: "transfer Raft leadership to another node", ArgsUsage: "[NODE]", Category: "Change",
 		Description: "No primary changes and no client notices. Without NODE a voter is chosen whose host holds no lease. With the setting leader_avoid on, leadership leaves\n" +
 			"a host that holds a lease again while another voter is free.\n" +
 			"Example:\n   matriarch transfer-leader\n   matriarch transfer-leader work1-2",

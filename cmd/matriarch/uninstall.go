@@ -24,7 +24,7 @@ func (p *program) uninstallVerb() *cli.Command {
 		Description: "For the node that was the last primary of its group, once all nodes are stopped. PostgreSQL keeps its data, settings and access rules, and commits\n" +
 			"wait for no standby any more. Nothing is deleted; 'matriarch run' takes it back.\n" +
 			"Example: matriarch uninstall",
-		Flags: []cli.Flag{&cli.BoolFlag{Name: "force", Usage: "also where this host may lack writes that its group acknowledged"}, yesFlag()},
+		Flags: []cli.Flag{&cli.BoolFlag{Name: "force", Usage: "even if this host may lack writes that its group acknowledged"}, yesFlag()},
 		Action: func(c *cli.Context) error {
 			if _, err := arguments(c); err != nil {
 				return err
@@ -57,7 +57,7 @@ func (p *program) uninstall(c *cli.Context) error {
 		return err
 	}
 	defer m.Close()
-	question := fmt.Sprintf("PostgreSQL in %s is set up to run without Matriarch: commits wait for no standby, and the other members are cloned anew if it comes back.", cfg.PostgreSQL.DataDir)
+	question := fmt.Sprintf("PostgreSQL in %s is set up to run without Matriarch: commits wait for no standby, and the other members are cloned again if it comes back.", cfg.PostgreSQL.DataDir)
 	if err := p.confirm(c, "yes", question); err != nil {
 		return err
 	}
@@ -93,10 +93,10 @@ func hasAllWrites(c *cli.Context, cfg config.Config) error {
 		s, unread = st.State, nil
 	}
 	if unread != nil {
-		return fmt.Errorf("uninstall: whether this host has all writes of its group is not known: nothing was changed: %w; --force goes on all the same", unread)
+		return fmt.Errorf("uninstall: whether this host has all writes of its group is not known: nothing was changed: %w; --force goes on anyway", unread)
 	}
 	if why := mayLack(s, cl.Self().NodeID); why != "" {
-		return fmt.Errorf("uninstall: this host may lack acknowledged writes: nothing was changed: %s; --force goes on all the same", why)
+		return fmt.Errorf("uninstall: this host may lack acknowledged writes: nothing was changed: %s; --force goes on anyway", why)
 	}
 	return nil
 }

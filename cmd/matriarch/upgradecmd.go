@@ -21,11 +21,11 @@ func (p *program) upgradeVerb() *cli.Command {
 		Subcommands: []*cli.Command{
 			{
 				Name: "status", Usage: "show each node's version",
-				Description: "Shows each node's binary, the command version that it knows, and the one the formation works with.\nExample:\n   matriarch upgrade status --output json",
+				Description: "Shows each node's binary, the command version that it knows, and the one the cluster works with.\nExample:\n   matriarch upgrade status --output json",
 				Action:      p.upgradeStatus,
 			},
 			{
-				Name: "finish", Usage: "let the formation use what every node's binary knows",
+				Name: "finish", Usage: "enable the features that every node's binary supports",
 				Description: "From then on older binaries cannot take part any more: they stop and say so. Refused while a node's binary is older.\nExample:\n   matriarch upgrade finish",
 				Action:      p.upgradeFinish,
 			},
@@ -48,9 +48,9 @@ func (p *program) upgradeStatus(c *cli.Context) error {
 		grid(w, "", []string{"Member", "Version", "Knows commands"}, rows, -1, "Knows commands")
 		switch {
 		case u.Open():
-			fmt.Fprintf(w, "The formation works with command version %d; every node knows %d.\nEach node may still go back to its older binary. To end that: matriarch upgrade finish\n", u.Gate, u.Known)
+			fmt.Fprintf(w, "The cluster works with command version %d; every node knows %d.\nEach node may still go back to its older binary. To end that: matriarch upgrade finish\n", u.Gate, u.Known)
 		default:
-			fmt.Fprintf(w, "The formation works with command version %d: nothing to finish.\n", u.Gate)
+			fmt.Fprintf(w, "The cluster works with command version %d: nothing to finish.\n", u.Gate)
 		}
 	})
 }
@@ -62,9 +62,9 @@ func (p *program) upgradeFinish(c *cli.Context) error {
 	}
 	defer cl.Close()
 	if !u.Open() {
-		return done(c, "nothing to finish: the formation works with command version %d, and so much do all nodes know", u.Gate)
+		return done(c, "nothing to finish: the cluster works with command version %d, the newest that all nodes know", u.Gate)
 	}
-	return carryOut(c, cl, admin.Request{GateSet: &fsm.GateSet{Gate: u.Known}}, "the formation works with command version %d from now on; binaries that do not know it cannot take part", u.Known)
+	return carryOut(c, cl, admin.Request{GateSet: &fsm.GateSet{Gate: u.Known}}, "the cluster works with command version %d from now on; binaries that do not know it cannot take part", u.Known)
 }
 
 func (p *program) upgrade(c *cli.Context) (view.Upgrade, cluster, error) {

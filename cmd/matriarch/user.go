@@ -20,15 +20,15 @@ import (
 func (p *program) userVerb() *cli.Command {
 	role := &cli.StringFlag{Name: "role", Usage: "what the user may do: the `ROLE` viewer, operator or admin", Required: true}
 	return &cli.Command{
-		Name: "user", Usage: "let people and machines work on the cluster from elsewhere", Category: "Change",
+		Name: "user", Usage: "manage remote access for users and programs", Category: "Change",
 		Description: "Each has a key of its own, which opens neither PostgreSQL nor the nodes' own links.\n" +
 			"   viewer    sees everything but secrets, and may try what --dry-run tries\n" +
-			"   operator  switches over, fails over, restarts, clones anew, begins a maintenance, and sets parameters that reach no program, no file and no confirmed commit\n" +
+			"   operator  switches over, fails over, restarts, clones again, begins a maintenance, and sets parameters that reach no program, no file and no confirmed commit\n" +
 			"   admin     everything that root on a node may\n" +
 			"Example:\n   matriarch user add anna --role operator",
 		Subcommands: []*cli.Command{
 			{
-				Name: "add", Usage: "print the line by which a user logs in", ArgsUsage: "NAME",
+				Name: "add", Usage: "print a login command for a user", ArgsUsage: "NAME",
 				Description: "The line is for the user's machine, and good once, within an hour. For a user that is known, the new key takes the place of the old one.\n" +
 					"Example:\n   matriarch user add anna --role operator --for 90d",
 				Flags:  []cli.Flag{role, &cli.StringFlag{Name: "for", Usage: "end the access after this `TIME`, as 90d, 12h or never; without: as before, and never for a new user"}},
@@ -40,7 +40,7 @@ func (p *program) userVerb() *cli.Command {
 				Action: p.userSetRole,
 			},
 			{
-				Name: "remove", Usage: "take a user's access away", ArgsUsage: "NAME",
+				Name: "remove", Usage: "revoke a user's access", ArgsUsage: "NAME",
 				Description: "At once, and what the user has under way is given up where that is possible. An admin may have kept the CA's key: see 'matriarch ca rotate'.\nExample:\n   matriarch user remove anna",
 				Flags:       []cli.Flag{yesFlag()},
 				Action: func(c *cli.Context) error {
@@ -126,7 +126,7 @@ func days(text string) (time.Duration, error) {
 		d = time.Duration(count) * 24 * time.Hour
 	}
 	if err != nil || d < time.Minute {
-		return 0, fmt.Errorf("%q is no time of a minute or more: write 90d or 12h", text)
+		return 0, fmt.Errorf("%q is not a time of a minute or more: write 90d or 12h", text)
 	}
 	return d, nil
 }

@@ -11,7 +11,7 @@ import (
 func walVerb() *cli.Command {
 	return &cli.Command{
 		Name:  "wal",
-		Usage: "hand PostgreSQL's log to the agent (called by PostgreSQL, not by hand)",
+		Usage: "archive or fetch WAL through the agent (called by PostgreSQL, not by hand)",
 		Description: "PostgreSQL's archive_command and restore_command. The agent runs the backup tool, or the commands that operators have set.\n" +
 			"Example: matriarch wal --socket /run/postgresql/.s.WAL.5432 push 000000010000000000000001",
 		ArgsUsage: "push FILE | get FILE PATH",

@@ -1,6 +1,6 @@
 ---
 # Makes every host of the inventory a node. It may be repeated: what is done stays as it is.
-- name: Make the hosts nodes of one formation
+- name: Make the hosts nodes of one cluster
   hosts: matriarch
   become: true
   roles:
@@ -19,12 +19,12 @@
         tasks_from: restart
       when: matriarch_stale | default(false)
 
-- name: Put the cluster's settings right
+- name: Apply the cluster's settings
   hosts: matriarch
   become: true
   gather_facts: false
   tasks:
-    - name: Put them right
+    - name: Apply the settings
       ansible.builtin.include_role:
         name: matriarch
         tasks_from: settings

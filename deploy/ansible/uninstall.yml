@@ -1,12 +1,12 @@
 ---
-# Ends the formation and removes Matriarch from the hosts. Data directories, configuration and secrets stay where they are.
+# Ends the cluster and removes Matriarch from the hosts. Data directories, configuration and secrets stay where they are.
 - name: Ask once more
   hosts: matriarch
   become: true
   any_errors_fatal: true
   vars_prompt:
     - name: matriarch_confirm
-      prompt: "PostgreSQL stops on ALL hosts of this inventory and is managed by nobody. Type 'uninstall' to go on"
+      prompt: "PostgreSQL stops on ALL hosts of this inventory and is no longer managed. Type 'uninstall' to go on"
       private: false
   tasks:
     - name: Check the confirmation

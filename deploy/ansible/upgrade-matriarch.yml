@@ -1,7 +1,7 @@
 ---
 # Replaces Matriarch on one node after the other, the Raft leader last. PostgreSQL keeps running, with the same process and the same lease.
 # It ends at the first node that does not get well; put right what is wrong and run it again: nodes that are done are passed over.
-- name: See who leads
+- name: Find which host leads
   hosts: matriarch
   become: true
   any_errors_fatal: true
@@ -11,7 +11,7 @@
         name: matriarch
         tasks_from: check
 
-    - name: Check the formation
+    - name: Check the cluster
       ansible.builtin.include_role:
         name: matriarch
         tasks_from: healthy

@@ -1,7 +1,7 @@
 ---
 # Installs PostgreSQL's (and Citus') newest minor version: the standbys one by one, then each primary after it has handed over. Nothing is
 # restarted that runs the newest already.
-- name: See who is primary
+- name: Find which host is primary
   hosts: matriarch
   become: true
   any_errors_fatal: true
@@ -11,7 +11,7 @@
         name: matriarch
         tasks_from: check
 
-    - name: Check the formation
+    - name: Check the cluster
       ansible.builtin.include_role:
         name: matriarch
         tasks_from: healthy

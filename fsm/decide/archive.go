@@ -31,35 +31,35 @@ type ArchiveRule struct {
 // ArchiveRules is ordered: the first row that holds decides.
 var ArchiveRules = []ArchiveRule{
 	{
-		"A10", "nobody keeps the log", "",
+		"A10", "archiving is off", "",
 		func(v ArchiveView) bool { return !v.Kept }, Forget,
 	},
 	{
-		"A20", "the archive has it", "every member keeps its log until then, as it may be the next primary",
+		"A20", "the file is archived", "every member keeps its WAL until then, as it may be the next primary",
 		func(v ArchiveView) bool {
 			return v.onWay() && v.group().Archived.Has(v.File.Timeline, v.File.End)
 		}, Forget,
 	},
 	{
-		"A30", "a primary hands its log in", "one node of a group does, and only of timelines that the state knows: no two histories meet under one name",
+		"A30", "a primary archives its WAL", "one node of a group archives, and only recorded timelines, so two histories never share a file name",
 		func(v ArchiveView) bool {
 			begins, all := v.group().OnWay(v.File)
 			return v.primary() && (all || begins && v.File.Kind == fsm.Partial)
 		}, HandIn,
 	},
 	{
-		"A40", "a branch that was left", "nothing of it was acknowledged that the primary's own log lacks",
+		"A40", "an abandoned timeline", "the primary's WAL has every acknowledged commit of that timeline",
 		func(v ArchiveView) bool {
 			last, _ := v.group().LastGrant()
 			return v.primary() || v.File.Timeline < last.Timeline && v.group().Opened() && !v.onWay()
 		}, Forget,
 	},
 	{
-		"A50", "a standby whose archive cannot be compared", "most archive commands refuse a file that is there, so it must not come twice: after a failover the archive may lack log",
+		"A50", "a standby whose archive cannot be compared", "most archive commands refuse a file that is there, so it must not come twice: after a failover the archive may lack WAL",
 		func(v ArchiveView) bool { return !v.Compares }, Forget,
 	},
 	{
-		"A60", "waiting for the archive", "this node hands it in if it becomes primary before the primary has",
+		"A60", "waiting for the archive", "this node archives the file if it becomes primary before the file is archived",
 		func(ArchiveView) bool { return true }, Keep,
 	},
 }

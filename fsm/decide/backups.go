@@ -39,7 +39,7 @@ func RestoreTestsDue(s *fsm.State, now time.Time, silent func(fsm.NodeID) bool) 
 		g := s.Groups[id]
 		switch run, last := g.Backups.Testing, g.Backups.Tested; {
 		case run != nil && (s.Nodes[run.Node].ID == "" || silent(run.Node)):
-			out = append(out, fsm.RestoreTestOver{Group: id, ID: run.ID, Failed: s.Name(run.Node) + ", on whose disks it was made, does not answer"})
+			out = append(out, fsm.RestoreTestOver{Group: id, ID: run.ID, Failed: s.Name(run.Node) + ", which was running it, does not answer"})
 		case run != nil || every == 0 || !g.Opened() || g.Maintenance != nil || g.Restore != nil || g.Backups.Run != nil || len(g.Usable()) == 0:
 		case last == nil || now.Sub(last.At) >= every || last.Failed != "" && now.Sub(last.Ended) >= dayBetween:
 			out = append(out, fsm.RestoreTestBegin{Group: id, ID: fmt.Sprintf("%d-%d", id, s.Index), By: "matriarch"})

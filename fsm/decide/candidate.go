@@ -73,7 +73,7 @@ func (f GroupFacts) refusalText() string {
 			switch {
 			case r.Node != n.ID:
 			case r.Older:
-				why = "its data directory is an older copy than it had, and may lack commits that it confirmed: put the newer one back, if it is there"
+				why = "its data directory was replaced by an older copy, and may lack commits that it confirmed: put the newer one back, if it is there"
 			case r.Unfit == "" && outdated(f.State, f.Group, r):
 				why = fmt.Sprintf("has not reached the newest timeline, which the setting check_timeline asks for: it is on timeline %d", r.Timeline)
 			default:

@@ -21,11 +21,11 @@ func Dump() string {
 	for _, r := range HoldRules {
 		fmt.Fprintf(&b, "| %s | %s | %s |\n", r.ID, r.Name, r.Why)
 	}
-	b.WriteString("\n## A member that is asked for its word\n\n| id | rule | why |\n|---|---|---|\n")
+	b.WriteString("\n## A member that is asked for its pledge\n\n| id | rule | why |\n|---|---|---|\n")
 	for _, r := range PledgeRules {
 		fmt.Fprintf(&b, "| %s | %s | %s |\n", r.ID, r.Name, r.Why)
 	}
-	b.WriteString("\n## A file of its log that PostgreSQL wants to forget\n\n| id | rule | why | answer |\n|---|---|---|---|\n")
+	b.WriteString("\n## A WAL file that PostgreSQL wants to archive\n\n| id | rule | why | answer |\n|---|---|---|---|\n")
 	for _, r := range ArchiveRules {
 		fmt.Fprintf(&b, "| %s | %s | %s | %s |\n", r.ID, r.Name, r.Why, r.Then)
 	}

@@ -109,7 +109,7 @@ func (f Facts) unseen() (a Action, how string) {
 	case known && relation == Diverged && f.Clonable:
 		return Rewind{f.Group.Lease.Holder, f.Epoch, fork}, "rewinding to"
 	}
-	return nil, "its data is of another history ('matriarch reinit' clones it) than that of"
+	return nil, "its data has another history ('matriarch reinit' clones it) than that of"
 }
 
 // Relation says how a node's data relates to the group's primary.

@@ -35,9 +35,9 @@ type HoldRule struct {
 var HoldRules = []HoldRule{
 	{"F10", "failsafe is off", "", func(_ HoldView, g fsm.Group) bool { return !g.Failsafe }, false},
 	{"F15", "under maintenance", "the lease does not end", func(_ HoldView, g fsm.Group) bool { return g.Maintenance != nil }, false},
-	{"F20", "not an open primary", "only who writes under a valid lease has something to prolong", HoldView.idle, false},
+	{"F20", "not an open primary", "only a primary with a valid lease can extend its deadline", HoldView.idle, false},
 	{
-		"F30", "its fence does not answer", "what nobody could stop must run out",
+		"F30", "its fence does not answer", "a server that cannot be fenced gets no extension",
 		func(v HoldView, _ fsm.Group) bool {
 			return !v.Sentinel.Connected || v.Sentinel.Silent >= SentinelSilence
 		}, false,
@@ -47,14 +47,14 @@ var HoldRules = []HoldRule{
 		func(v HoldView, _ fsm.Group) bool { return !v.Confirmed }, false,
 	},
 	{
-		"F50", "newcomers could be elected", "until the list of who may take over is in force, a member nobody here knows could be granted the lease",
+		"F50", "newcomers could be elected", "until the list of eligible members is in force, a member unknown to this node could get the lease",
 		func(v HoldView, g fsm.Group) bool { return g.Eligible == nil || !g.MayHold(v.Self) }, false,
 	},
 	{
 		"F60", "the lease is long enough", "a change of the Raft leader takes a second or two",
 		func(v HoldView, g fsm.Group) bool { return v.LeaseLeft > askBelow(g.Lease.TTL) }, false,
 	},
-	{"F90", "ask every member for its word", "whoever gives it does not become primary while it lasts", func(HoldView, fsm.Group) bool { return true }, true},
+	{"F90", "ask every member for a pledge", "a member does not become primary while its pledge lasts", func(HoldView, fsm.Group) bool { return true }, true},
 }
 
 // askBelow is what may be left of a lease before the members are asked. Asking needs time before PostgreSQL is stopped softly, a
@@ -127,10 +127,10 @@ var PledgeRules = []PledgeRule{
 		}, false,
 	},
 	{
-		"W20", "no length for a word", "",
+		"W20", "invalid pledge duration", "",
 		func(v PledgeView, _ fsm.Group) bool { return v.Asked.Length <= 0 || v.Asked.Length > MaxPledge },
 		func(v PledgeView, _ fsm.Group) string {
-			return fmt.Sprintf("%s is no length for a word", v.Asked.Length)
+			return fmt.Sprintf("%s is not a valid pledge duration", v.Asked.Length)
 		}, false,
 	},
 	{
@@ -139,7 +139,7 @@ var PledgeRules = []PledgeRule{
 		func(PledgeView, fsm.Group) string { return "it is being promoted" }, false,
 	},
 	{
-		"W40", "primary itself", "writable, ordered to be, or run by somebody else",
+		"W40", "primary itself", "writable, being promoted, or unmanaged",
 		func(v PledgeView, _ fsm.Group) bool {
 			return v.Sentinel.Primary || !v.Sentinel.Epoch.IsZero() || v.Local.Unmanaged
 		},
@@ -172,7 +172,7 @@ var PledgeRules = []PledgeRule{
 		func(PledgeView, fsm.Group) string { return "its sentinel does not answer" }, false,
 	},
 	{
-		"W90", "give the word", "", func(PledgeView, fsm.Group) bool { return true },
+		"W90", "give the pledge", "", func(PledgeView, fsm.Group) bool { return true },
 		func(v PledgeView, _ fsm.Group) string {
 			return fmt.Sprintf("it stays a standby for %s", v.Asked.Length)
 		}, true,

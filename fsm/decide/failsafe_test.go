@@ -30,7 +30,7 @@ func TestHold(t *testing.T) {
 		rule string
 		edit func(*HoldView, *fsm.Group)
 	}{
-		{"nobody answers", "F90", func(*HoldView, *fsm.Group) {}},
+		{"no node answers", "F90", func(*HoldView, *fsm.Group) {}},
 		{"just in time", "F90", func(v *HoldView, _ *fsm.Group) { v.LeaseLeft = 3 * time.Second }},
 		{"off", "F10", func(_ *HoldView, g *fsm.Group) { g.Failsafe = false }},
 		{"under maintenance", "F15", func(_ *HoldView, g *fsm.Group) { g.Maintenance = &fsm.Maintenance{} }},
@@ -130,7 +130,7 @@ func TestNewcomersAreNotElected(t *testing.T) {
 	s := world()
 	g := s.Groups[0]
 	g.Eligible = []fsm.NodeID{"a", "b"}
-	if why := Unfit(s, g, s.Nodes["c"], nil); !strings.Contains(why, "taken it in") {
+	if why := Unfit(s, g, s.Nodes["c"], nil); !strings.Contains(why, "made it eligible") {
 		t.Errorf("fit for a switchover: %q", why)
 	}
 }

@@ -23,11 +23,11 @@ func Unfit(s *fsm.State, g fsm.Group, n fsm.Node, heard map[fsm.NodeID]time.Dura
 	case n.Tags.NoFailover || n.Tags.FailoverPriority < 0:
 		return "it is tagged nofailover"
 	case !g.MayHold(n.ID):
-		return "the primary has not taken it in among those that may take over yet"
+		return "the primary has not made it eligible for failover yet"
 	case n.Report.Unfit != "":
 		return n.Report.Unfit
 	case n.Report.Sick != "":
-		return "it is sick: " + n.Report.SickText
+		return "it is unhealthy: " + n.Report.SickText
 	case !known:
 		return "its agent is silent"
 	case ago >= AliveWithin:

@@ -96,7 +96,7 @@ func fresh(g *fsm.Group) { // b holds a Grant it has not promoted under
 	g.Grants = append(g.Grants, fsm.Grant{Epoch: ep(2), Holder: "b"})
 }
 
-// restored: the copy of the past on b takes the place of the data.
+// restored: the restored copy on b takes the place of the data.
 func restored(g *fsm.Group) {
 	free(g)
 	g.Restore = &fsm.Restore{ID: "r", Node: "b", Final: true}

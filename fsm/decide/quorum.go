@@ -39,7 +39,7 @@ func Sufficient(g fsm.Group, members, r []fsm.NodeID, atEnd bool) (bool, string)
 		return true, ""
 	}
 	if e := g.Ended; !atEnd && e != nil && !e.Seen.IsZero() {
-		return false, fmt.Sprintf("clients may have read all that the primary of epoch %s had when it stopped; who answered lacks some of it", e.Epoch)
+		return false, fmt.Sprintf("clients may have read all that the primary of epoch %s had when it stopped; the members that answered lack some of that WAL", e.Epoch)
 	}
 	pairs, since := pairsInForce(g)
 	if atEnd {

@@ -35,7 +35,7 @@ func RouteOf(v View) Route {
 			r.State = fsm.InArchiveRecovery
 		}
 	case f.replaysLate() && f.Relation == Foreign:
-		r.Why = fmt.Sprintf("it keeps a history that the group has left, and clones when its delay has run out; 'matriarch reinit %s' clones it now", f.Node.Name)
+		r.Why = fmt.Sprintf("it is on an abandoned timeline, and clones when its delay has run out; 'matriarch reinit %s' clones it now", f.Node.Name)
 	case f.replaysLate():
 		r.State = fsm.Replaying
 	}

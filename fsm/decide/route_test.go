@@ -115,7 +115,7 @@ func TestStateWithoutStream(t *testing.T) {
 		{"a delay is no hole", standby(archiveOnly, stalled, func(v *View) { v.PG.Waits = "a delay" }), fsm.InArchiveRecovery, ""},
 		{"delayed", standby(delayedAt(150, 180)), fsm.Replaying, ""},
 		{"delayed, and nothing left", standby(delayedAt(180, 180), detached), "", ""},
-		{"delayed, after a restore", standby(delayedAt(150, 180), group(func(g *fsm.Group) { g.Grants[2].Timeline, g.Grants[2].Parent = 4, 3 })), "", "a history that the group has left"},
+		{"delayed, after a restore", standby(delayedAt(150, 180), group(func(g *fsm.Group) { g.Grants[2].Timeline, g.Grants[2].Parent = 4, 3 })), "", "an abandoned timeline"},
 	} {
 		if r := RouteOf(tc.view); r.State != tc.state || !strings.Contains(r.Why, tc.why) {
 			t.Errorf("%s: %+v", tc.name, r)

@@ -215,13 +215,13 @@ var ClusterRules = slices.Concat(beginRules, earlyRules, sickRules, plannedRules
 
 var beginRules = []ClusterRule{
 	{
-		"C050", "under maintenance", "people work on the servers; the log keeps the lease where it is",
+		"C050", "under maintenance", "operators work on the servers; the lease stays with its holder",
 		func(f GroupFacts) bool { return f.Group.Maintenance != nil },
 		func(f GroupFacts) (ClusterAction, string) { return nil, maintenanceText(f.Group) },
 	},
 	restoredGroup,
 	{
-		"C100", "let a node begin the group", "one node, and only one, creates the first data directory",
+		"C100", "let a node initialise the group", "one node, and only one, creates the first data directory",
 		func(f GroupFacts) bool {
 			return f.Group.SystemID == "" && f.beginner() != "" && f.beginner() != f.Group.ClaimedBy
 		},
@@ -233,14 +233,14 @@ var beginRules = []ClusterRule{
 		"C110", "waiting for the first data directory", "",
 		func(f GroupFacts) bool { return f.Group.SystemID == "" },
 		func(f GroupFacts) (ClusterAction, string) {
-			return nil, fmt.Sprintf("group %d is being initialised by %s", f.Group.ID, orElse(f.State.Name(f.Group.ClaimedBy), "nobody yet"))
+			return nil, fmt.Sprintf("group %d is being initialised by %s", f.Group.ID, orElse(f.State.Name(f.Group.ClaimedBy), "no member yet"))
 		},
 	},
 }
 
 var electionRules = []ClusterRule{
 	{
-		"C200", "revoke for a failover asked for", "renewals end; the holder stops and gives the lease back, or it expires",
+		"C200", "revoke for a requested failover", "renewals end; the holder stops and gives the lease back, or it expires",
 		func(f GroupFacts) bool {
 			return f.Group.Held() && f.Group.Op != nil && !f.Group.Op.Pausing() && !f.Group.Lease.Revoked
 		},
@@ -271,7 +271,7 @@ var electionRules = []ClusterRule{
 		},
 	},
 	{
-		"C300", "recruit", "members promise to follow no older epoch, and say where they stand",
+		"C300", "recruit", "members promise to follow no older epoch, and report their WAL positions",
 		func(f GroupFacts) bool { return f.Asking == 0 },
 		func(f GroupFacts) (ClusterAction, string) {
 			return RecruitAll{}, fmt.Sprintf("the lease of group %d is free since epoch %s: recruiting %d members", f.Group.ID, f.Group.Epoch, len(f.Members))
@@ -286,7 +286,7 @@ var electionRules = []ClusterRule{
 		},
 	},
 	{
-		"C310", "not enough to be sure of every acknowledged commit", "a set that lacks one could elect it away",
+		"C310", "too few members to be sure of every acknowledged commit", "an election among these members could lose a commit",
 		func(f GroupFacts) bool { return !f.Suffices },
 		func(f GroupFacts) (ClusterAction, string) {
 			return RecruitAll{}, fmt.Sprintf("%d of %d members recruited after %s: %s%s", len(f.Recruits), len(f.Members), round(f.Asking), f.Lacking, f.refusalText()) + f.wayOut()
@@ -302,22 +302,22 @@ var electionRules = []ClusterRule{
 		},
 	},
 	{
-		"C322", "waiting for a member that is well", "one that is sick, or was lately, is elected only where nobody else can be",
+		"C322", "waiting for a healthy member", "a member that is or recently was unhealthy is elected only if no other can be",
 		func(f GroupFacts) bool {
 			c := f.chosen()
 			return c != nil && f.weak(*c) && c.Node != f.opCandidate() && len(f.Pending) > 0 && f.Enough < WellGrace
 		},
 		func(f GroupFacts) (ClusterAction, string) {
-			return RecruitAll{}, fmt.Sprintf("%s could be elected, but is or was sick: waiting up to %s for %d more", f.State.Name(f.chosen().Node), WellGrace, len(f.Pending))
+			return RecruitAll{}, fmt.Sprintf("%s could be elected, but is or was unhealthy: waiting up to %s for %d more", f.State.Name(f.chosen().Node), WellGrace, len(f.Pending))
 		},
 	},
 	{
-		"C325", "the holder comes back, as the group has just changed", "at most one unplanned change in 30 s while the holder lives: a group must not be passed round",
+		"C325", "the holder comes back, as the group has just changed", "at most one unplanned change in 30 s while the holder lives: this prevents flapping",
 		func(f GroupFacts) bool {
 			return f.spent() && !f.recruited(f.Group.LastHolder) && (!f.lastIsSick() || f.chosen() == nil || f.weak(*f.chosen()))
 		},
 		func(f GroupFacts) (ClusterAction, string) {
-			return RecruitAll{}, fmt.Sprintf("%s took over %s ago and lives: waiting up to %s for it to come back%s", f.State.Name(f.Group.LastHolder), round(f.Moved), round(ChangeBudget-f.Moved), f.refusalText())
+			return RecruitAll{}, fmt.Sprintf("%s took over %s ago and is up: waiting up to %s for it to come back%s", f.State.Name(f.Group.LastHolder), round(f.Moved), round(ChangeBudget-f.Moved), f.refusalText())
 		},
 	},
 	{
@@ -328,14 +328,14 @@ var electionRules = []ClusterRule{
 		},
 	},
 	{
-		"C328", "waiting for the candidate asked for", "a server that restarts on request gets time to start",
+		"C328", "waiting for the requested candidate", "a server that restarts on request gets time to start",
 		func(f GroupFacts) bool { return f.lacksCandidate() && f.Asking <= f.candidateGrace() },
 		func(f GroupFacts) (ClusterAction, string) {
 			return RecruitAll{}, fmt.Sprintf("waiting up to %s for %s%s", f.candidateGrace(), f.State.Name(f.opCandidate()), f.refusalText())
 		},
 	},
 	{
-		"C330", "the candidate asked for cannot be", "",
+		"C330", "the requested candidate cannot be elected", "",
 		func(f GroupFacts) bool { return f.lacksCandidate() },
 		func(f GroupFacts) (ClusterAction, string) {
 			why := fmt.Sprintf("%s does not have everything that %s has%s", f.State.Name(f.opCandidate()), f.State.Name(f.Ranked[0].Node), f.refusalText())

@@ -28,7 +28,7 @@ const (
 // more, so that it can acknowledge no synchronous commit, whatever it still does until its sentinel stops it.
 var earlyRules = []ClusterRule{
 	{
-		"C130", "holder gone, by its silence and by what its standbys see", "evidence of both kinds; then nobody renews the lease, and the standbys decide",
+		"C130", "holder gone, by its silence and by what its standbys see", "evidence of both kinds; then the lease is not renewed, and the standbys decide",
 		func(f GroupFacts) bool { return f.mayEarly() == "" && f.missing() >= EarlyAfter && f.foundDead() },
 		func(f GroupFacts) (ClusterAction, string) {
 			why := fmt.Sprintf("%s has been silent for %s, and %s", f.State.Name(f.Group.Lease.Holder), round(f.missing()), f.probeText())
@@ -36,7 +36,7 @@ var earlyRules = []ClusterRule{
 		},
 	},
 	{
-		"C135", "look whether the holder lives", "its standbys open its port and know when they last heard of it",
+		"C135", "probe the lease holder", "its standbys probe its port and report when they last heard from it",
 		func(f GroupFacts) bool { return f.mayEarly() == "" && f.missing() >= ProbeAfter && !f.Probing },
 		func(f GroupFacts) (ClusterAction, string) {
 			return ProbeHolder{f.witnesses()}, fmt.Sprintf("%s has been silent for %s%s", f.State.Name(f.Group.Lease.Holder), round(f.missing()), f.andProbes())
@@ -109,13 +109,13 @@ func (f GroupFacts) mayEarly() string {
 	case g.Sync.Unknown:
 		return "the synchronous set is unknown"
 	case g.MovedEarly && f.movedLately():
-		return fmt.Sprintf("it did so %s ago", round(f.Moved))
+		return fmt.Sprintf("it failed over early %s ago", round(f.Moved))
 	}
 	alive := slices.DeleteFunc(f.witnesses(), func(id fsm.NodeID) bool { return f.State.Nodes[id].Tags.NoFailover && len(f.witnesses()) == 1 })
 	pairs, _ := pairsInForce(g)
 	for _, p := range pairs {
 		if !meets(p, alive) {
-			return "not enough of its standbys live: " + f.named(lacking(p, alive))
+			return "not enough of its standbys are up: " + f.named(lacking(p, alive))
 		}
 	}
 	if len(pairs) == 0 {

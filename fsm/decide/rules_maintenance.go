@@ -34,28 +34,28 @@ var maintenanceRules = whileAlone([]NodeRule{
 		func(f Facts) (Action, string) { return nil, f.Job + " is under way" },
 	},
 	{
-		"R015", "sentinel lost during maintenance", "its end took the PostgreSQL that it had started with it; one that a person started lives",
+		"R015", "sentinel lost during maintenance", "a PostgreSQL that the sentinel started has ended with it; one started by hand still runs",
 		func(f Facts) bool { return !f.Sentinel.Connected },
 		func(Facts) (Action, string) {
 			return ReplaceSentinel{}, "the sentinel is gone: starting another, and leaving PostgreSQL alone"
 		},
 	},
 	{
-		"R020", "maintenance, the state is older", "after a restart without a majority the log does not say yet that it has begun",
+		"R020", "maintenance, the state is older", "after a restart without a majority the Raft log does not say yet that it has begun",
 		func(f Facts) bool { return f.Group.Maintenance == nil },
 		func(Facts) (Action, string) {
 			return nil, "PostgreSQL is left alone: when this node last heard of its group it was under maintenance"
 		},
 	},
 	{
-		"R025", "watch a server that a person started", "it is not stopped; health checks and proxies know it again",
+		"R025", "watch a server started by hand", "it is not stopped; health checks and proxies know it again",
 		func(f Facts) bool { return f.Local.Unmanaged && f.Sentinel.Free },
 		func(f Facts) (Action, string) {
 			return Watch{f.heldEpoch()}, "PostgreSQL was started by hand: watching it"
 		},
 	},
 	{
-		"R028", "the maintenance ends with another database", "its history says nothing of this data, and standbys would be cloned from it",
+		"R028", "the maintenance ends with another database", "the group's history does not cover this data, and standbys would be cloned from it",
 		func(f Facts) bool {
 			return f.Group.Maintenance.Ending && f.HoldsAny && f.Local.SystemID != "" && f.Local.SystemID != f.Group.SystemID
 		},
@@ -72,7 +72,7 @@ var maintenanceRules = whileAlone([]NodeRule{
 		},
 	},
 	{
-		"R035", "leave PostgreSQL alone", "no deadline, no watchdog: the log keeps the lease",
+		"R035", "leave PostgreSQL alone", "no deadline, no watchdog: the Raft log keeps the lease",
 		func(f Facts) bool { return !f.Sentinel.Free },
 		func(f Facts) (Action, string) { return LetGo{f.Group.Maintenance.Number}, maintenanceText(f.Group) },
 	},
@@ -82,7 +82,7 @@ var maintenanceRules = whileAlone([]NodeRule{
 		func(Facts) (Action, string) { return Slots{}, "the members' replication slots need work" },
 	},
 	{
-		"R045", "commits wait for standbys that are there", "people stop standbys, too, perhaps without a majority; an election takes no standby for proof after this",
+		"R045", "commits wait for standbys that are there", "operators may stop standbys, even without a majority; a later election does not rely on any standby to have every commit",
 		func(f Facts) bool { return f.PG.Reachable && !f.Conf.Equal(f.maintainedConf()) },
 		func(f Facts) (Action, string) { return Configure{f.maintainedConf()}, f.confText(f.maintainedConf()) },
 	},

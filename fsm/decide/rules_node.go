@@ -50,7 +50,7 @@ var startingRules = []NodeRule{
 		},
 	},
 	{
-		"R110", "primary without a lease", "nobody may write once another node could be elected",
+		"R110", "primary without a lease", "a primary must not write once another node could be elected",
 		func(f Facts) bool { return f.Primary && f.LeaseLeft <= 0 },
 		func(f Facts) (Action, string) {
 			return Fence{Late: true}, fmt.Sprintf("PostgreSQL is writable under epoch %s, whose lease is over", f.Sentinel.Epoch)
@@ -64,7 +64,7 @@ var startingRules = []NodeRule{
 		},
 	},
 	{
-		"R113", "primary, the state is older", "after a restart of the agent the log is read first; the sentinel keeps the deadline",
+		"R113", "primary, the state is older", "after a restart of the agent the Raft log is read first; the sentinel keeps the deadline",
 		func(f Facts) bool { return f.Primary && (f.Stale || !f.Fresh) && !f.Removed },
 		func(f Facts) (Action, string) {
 			if !f.Stale {
@@ -74,12 +74,12 @@ var startingRules = []NodeRule{
 		},
 	},
 	{
-		"R114", "maintenance over", "a server that a person made writable, without being the group's primary, stops",
+		"R114", "maintenance over", "a server that an operator made writable, without being the group's primary, stops",
 		func(f Facts) bool { return (f.Sentinel.Free || f.Local.Free != 0) && f.Job == "" },
 		func(Facts) (Action, string) { return Guard{}, "the maintenance is over: PostgreSQL is managed again" },
 	},
 	{
-		"R115", "holder without PostgreSQL", "a lease is given back at once when the last process is known to be gone; one from before a boot ends by itself: a copy of a host cannot know",
+		"R115", "holder without PostgreSQL", "a lease is given back at once when the last process is known to be gone; a lease from before a boot must expire, because this host may be a copy",
 		func(f Facts) bool {
 			return f.Ours && !f.Removed && !f.Running && !f.Local.Unmanaged && f.Sentinel.Connected && !f.sentinelSilent()
 		},
@@ -93,18 +93,18 @@ var startingRules = []NodeRule{
 			return f.Primary && f.Mine && f.Group.Op.Demoting(f.Epoch) && f.Job == ""
 		},
 		func(f Facts) (Action, string) {
-			return StepDown{f.Epoch}, fmt.Sprintf("a %s was asked for by %s: stopping in good order", f.Group.Op.Kind, f.Group.Op.By)
+			return StepDown{f.Epoch}, fmt.Sprintf("a %s was asked for by %s: stopping cleanly", f.Group.Op.Kind, f.Group.Op.By)
 		},
 	},
 	{
-		"R118", "holder must give way", "a revoked lease, or one of an earlier sentinel, cannot be renewed",
+		"R118", "holder must release the lease", "a revoked lease, or one of an earlier sentinel, cannot be renewed",
 		func(f Facts) bool { return f.Ours && !f.Mine && !f.Stale && f.Running && f.Job == "" },
 		func(f Facts) (Action, string) {
 			return Fence{}, fmt.Sprintf("epoch %s is %s: stopping so that it can be given back", f.Epoch, f.leaseText())
 		},
 	},
 	{
-		"R119", "the Grant is used up", "one epoch, one timeline: PostgreSQL that stopped under a lease needs another Grant to be promoted again",
+		"R119", "the grant is used up", "one epoch, one timeline: PostgreSQL that stopped under a lease needs another Grant to be promoted again",
 		func(f Facts) bool { return f.Mine && !f.Primary && !f.Stale && f.Running && f.spent() && f.Job == "" },
 		func(f Facts) (Action, string) {
 			return Fence{}, fmt.Sprintf("epoch %s has made its timeline already: stopping so that the lease can be given back", f.Epoch)
@@ -116,17 +116,17 @@ var startingRules = []NodeRule{
 		func(f Facts) (Action, string) { return nil, f.Job + " is under way" },
 	},
 	{
-		"R122", "node removed", "a node taken out for good stops its PostgreSQL and itself",
+		"R122", "node removed", "a node taken out permanently stops its PostgreSQL and itself",
 		func(f Facts) bool { return f.Removed },
 		func(f Facts) (Action, string) {
 			if f.Running {
 				return StopPG{}, "this node was removed from the cluster: stopping PostgreSQL"
 			}
-			return Exit{}, "this node was removed from the cluster for good"
+			return Exit{}, "this node was removed from the cluster permanently"
 		},
 	},
 	{
-		"R124", "not a member yet", "the log has not reached this node",
+		"R124", "not a member yet", "the Raft log has not reached this node",
 		func(f Facts) bool { return !f.Member },
 		func(Facts) (Action, string) { return nil, "waiting for the cluster's state" },
 	},
@@ -163,12 +163,12 @@ var startingRules = []NodeRule{
 			return f.Settings.RewindFailure == RewindStop && !f.Running && strings.HasPrefix(f.Local.Unfinished, UnfinishedRewind)
 		},
 		func(f Facts) (Action, string) {
-			return nil, fmt.Sprintf("%s: the setting rewind_failure says stop; its data stays as it is until 'matriarch reinit %s' clones it anew", f.Local.Unfinished, f.Node.Name)
+			return nil, fmt.Sprintf("%s: the setting rewind_failure says stop; its data stays as it is until 'matriarch reinit %s' clones it again", f.Local.Unfinished, f.Node.Name)
 		},
 	},
 	restoredData,
 	{
-		"R140", "create the group's first data directory", "the leader let this node, and only this one, begin",
+		"R140", "create the group's first data directory", "the leader let this node, and only this one, initialise the group",
 		func(f Facts) bool { return !f.Local.HasData && f.Group.SystemID == "" && f.Group.ClaimedBy == f.Self },
 		func(f Facts) (Action, string) {
 			return InitDB{}, fmt.Sprintf("group %d has no data yet and this node may create it", f.Group.ID)
@@ -204,14 +204,14 @@ var startingRules = []NodeRule{
 		},
 	},
 	{
-		"R145", "watch a standby that a person started", "it needs no lease",
+		"R145", "watch a standby started by hand", "it needs no lease",
 		func(f Facts) bool { return f.Local.Unmanaged && f.PG.Reachable && f.PG.InRecovery },
 		func(Facts) (Action, string) {
 			return Watch{}, "a standby runs here that matriarch did not start: watching it"
 		},
 	},
 	{
-		"R146", "waiting for something to clone", "",
+		"R146", "waiting for a primary to clone", "",
 		func(f Facts) bool { return f.needsClone() && !f.Running },
 		func(f Facts) (Action, string) {
 			return nil, fmt.Sprintf("no usable data here (%s); waiting for a primary of group %d to clone from", orElse(f.Local.Unfinished, "no data directory"), f.Group.ID)
@@ -232,12 +232,12 @@ var startingRules = []NodeRule{
 		},
 	},
 	{
-		"R149", "nobody of ours is let in", "without a primary nobody could repair the roles; the last one does it while it is stopped, where no standby has more",
+		"R149", "Matriarch cannot log in", "only a primary can repair the roles; the last primary does so while stopped, if no standby has more WAL",
 		func(f Facts) bool {
 			return f.PG.Refuses && !f.Group.Held() && f.wroteLast() && !f.Local.Older && !f.Stale
 		},
 		func(f Facts) (Action, string) {
-			return RepairRoles{f.Last.Epoch}, "PostgreSQL refuses every login of Matriarch's, and no primary is there to repair that: starting again with the roles put right"
+			return RepairRoles{f.Last.Epoch}, "PostgreSQL refuses every login of Matriarch's, and no primary is there to repair that: starting again with the roles repaired"
 		},
 	},
 	{
@@ -248,7 +248,7 @@ var startingRules = []NodeRule{
 		},
 	},
 	{
-		"R151", "follow without being let in", "the primary's log brings the repaired roles; where the primary may lack some of what is here, a rewind does",
+		"R151", "follow without a login", "the primary's WAL brings the repaired roles; where the primary may lack some of what is here, a rewind does",
 		func(f Facts) bool { return f.PG.Refuses && f.Upstream },
 		func(f Facts) (Action, string) {
 			a, how := f.unseen()
@@ -261,17 +261,17 @@ var startingRules = []NodeRule{
 		func(f Facts) (Action, string) { return nil, "PostgreSQL does not answer: " + f.PG.Why },
 	},
 	{
-		"R155", "limits too low for the log", "max_connections and others must be at least the primary's, or replay stops; the next start raises them",
+		"R155", "limits too low for the WAL", "max_connections and others must be at least the primary's, or replay stops; the next start raises them",
 		func(f Facts) bool { return f.PG.InRecovery && f.PG.Starved },
 		func(f Facts) (Action, string) {
-			return StopPG{}, fmt.Sprintf("replay stopped at %s, as the log was written with higher limits than those here: starting again with as much", f.PG.LSN)
+			return StopPG{}, fmt.Sprintf("replay stopped at %s, as the WAL was written with higher limits than those here: starting again with those limits", f.PG.LSN)
 		},
 	},
 }
 
 var primaryRules = []NodeRule{
 	{
-		"R210", "record the new timeline", "nobody follows before it is recorded",
+		"R210", "record the new timeline", "no standby follows a timeline before it is recorded",
 		func(f Facts) bool { return f.Primary && f.Last.Timeline == 0 },
 		func(f Facts) (Action, string) {
 			return Record{f.Epoch}, fmt.Sprintf("recording the timeline of epoch %s", f.Epoch)
@@ -286,21 +286,21 @@ var primaryRules = []NodeRule{
 		},
 	},
 	{
-		"R218", "slots for those who are to confirm", "without its slot a new member streams nothing, and a strict group would wait for ever",
+		"R218", "slots for synchronous standbys", "without its slot a new member streams nothing, and a strict group would wait for ever",
 		func(f Facts) bool {
 			t := f.Group.Sync.Target()
 			return f.Primary && f.PG.SlotsWrong && (f.Group.Sync.Joint() || !f.Group.Attached()) && f.present(t.S) < t.K
 		},
 		func(f Facts) (Action, string) {
-			return Slots{}, "too few stream to confirm commits, and the members' replication slots need work"
+			return Slots{}, "too few standbys stream to confirm commits, and the members' replication slots need work"
 		},
 	},
 	{
-		"R220", "confirm the synchronous set", "a change ends only behind its barrier; after a failure clients enter with the first synchronous commit",
+		"R220", "confirm the synchronous set", "a change ends only after its barrier; after a failure clients connect after the first synchronous commit",
 		func(f Facts) bool { return f.Primary && (f.Group.Sync.Joint() || !f.Group.Attached()) },
 		func(f Facts) (Action, string) {
 			t := f.Group.Sync.Target()
-			return Confirm{f.Epoch, t, f.wantPrimaryConf(), f.unarmed()}, fmt.Sprintf("waiting until %d of %s have everything", t.K, f.names(t.S))
+			return Confirm{f.Epoch, t, f.wantPrimaryConf(), f.unarmed()}, fmt.Sprintf("waiting until %d of %s have all WAL", t.K, f.names(t.S))
 		},
 	},
 	{
@@ -309,10 +309,10 @@ var primaryRules = []NodeRule{
 		func(f Facts) (Action, string) { return Configure{f.wantPrimaryConf()}, f.confText(f.wantPrimaryConf()) },
 	},
 	{
-		"R235", "take members in among those that may take over", "with failsafe nobody is elected whom the primary would not ask for his word",
+		"R235", "make members eligible for failover", "with failsafe, only members that the primary would ask for a pledge can be elected",
 		func(f Facts) bool { return f.Primary && f.Leased && f.newcomer() },
 		func(f Facts) (Action, string) {
-			return MakeEligible{f.Epoch, f.members()}, "failsafe: telling the formation that every member that this node knows may take over"
+			return MakeEligible{f.Epoch, f.members()}, "failsafe: recording every member that this node knows as eligible for failover"
 		},
 	},
 	{
@@ -321,9 +321,9 @@ var primaryRules = []NodeRule{
 		func(Facts) (Action, string) { return Slots{}, "the members' replication slots need work" },
 	},
 	{
-		"R245", "roles and databases", "every group has the same",
+		"R245", "roles and databases", "every group has the same roles and databases",
 		func(f Facts) bool { return f.Primary && f.Equipped != f.Epoch },
-		func(f Facts) (Action, string) { return Equip{f.Epoch}, "looking after roles and databases" },
+		func(f Facts) (Action, string) { return Equip{f.Epoch}, "checking roles and databases" },
 	},
 	{
 		"R250", "primary", "",

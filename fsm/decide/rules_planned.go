@@ -37,7 +37,7 @@ const (
 // plannedRules lead a switchover or a restart through its phases. Check and pause roll back; then there is only forward.
 var plannedRules = []ClusterRule{
 	{
-		"C145", "too late for what was planned", "nobody expects it any more",
+		"C145", "too late for planned work", "operators no longer expect it",
 		func(f GroupFacts) bool { return f.Due && f.Group.Planned != nil && f.Late > MaxLate },
 		func(f GroupFacts) (ClusterAction, string) {
 			why := fmt.Sprintf("its time was %s ago, and no leader was there to begin it", f.Late.Round(time.Second))
@@ -45,7 +45,7 @@ var plannedRules = []ClusterRule{
 		},
 	},
 	{
-		"C150", "begin what was planned", "one group after the other: only one at a time may make clients wait",
+		"C150", "begin planned work", "one group after the other: only one at a time may make clients wait",
 		func(f GroupFacts) bool {
 			return f.Due && f.Group.Planned != nil && f.Group.Op == nil && f.itsTurn()
 		},
@@ -63,7 +63,7 @@ var plannedRules = []ClusterRule{
 		},
 	},
 	{
-		"C165", "check or pause", "who takes over, whether it may, and that clients wait instead of failing",
+		"C165", "check or pause", "choose and check the candidate, and make clients wait instead of fail",
 		func(f GroupFacts) bool { return f.rollsBack() && !f.Work.Ready },
 		func(f GroupFacts) (ClusterAction, string) {
 			why := fmt.Sprintf("%s: phase %s for %s", f.opText(), f.Group.Op.Phase, round(f.Work.For))
@@ -83,7 +83,7 @@ var plannedRules = []ClusterRule{
 		},
 	},
 	{
-		"C180", "the holder does not stop", "from here on there is only forward: a failover",
+		"C180", "the holder does not stop", "it is too late to roll back: the group fails over",
 		func(f GroupFacts) bool {
 			return f.Group.Held() && f.Group.Op.Demoting(f.Group.Epoch) && f.Work.For > demoteLimit
 		},
@@ -102,7 +102,7 @@ var plannedRules = []ClusterRule{
 		},
 	},
 	{
-		"C195", "let clients go on", "rows of pg_dist_node first, then everybody who waits",
+		"C195", "resume clients", "update pg_dist_node first, then resume waiting clients",
 		func(f GroupFacts) bool {
 			return f.Group.Op.Pausing() && f.Group.Op.Phase == fsm.Resume && !f.Work.Ready && f.Work.Refused == ""
 		},
@@ -163,10 +163,10 @@ func (f GroupFacts) outcome() string {
 		text += fmt.Sprintf(", writes paused %d ms", f.Work.Paused.Milliseconds())
 	}
 	if len(f.Work.Ended) > 0 {
-		text += "; ended what stood in the way: " + strings.Join(f.Work.Ended, ", ")
+		text += "; ended blocking transactions: " + strings.Join(f.Work.Ended, ", ")
 	}
 	if f.Work.Refused != "" {
-		text += "; not all rows of pg_dist_node could be written in the pause, which is made up for: " + f.Work.Refused
+		text += "; not all rows of pg_dist_node could be written in the pause, Matriarch writes them later: " + f.Work.Refused
 	}
 	return text
 }

@@ -8,11 +8,11 @@ import (
 	"matriarch/fsm"
 )
 
-// sickRules take a group from a primary that is sick, where a standby is well, lives and has every acknowledged commit. Once only in a
+// sickRules take a group from a primary that is unhealthy, where a standby is well, lives and has every acknowledged commit. Once only in a
 // while: whatever ails one host may ail the next.
 var sickRules = []ClusterRule{
 	{
-		"C136", "holder sick, a standby that is well takes over", "it takes writes no more: its lease is revoked, it is stopped at once, and the standbys decide",
+		"C136", "holder unhealthy, a healthy standby takes over", "it takes writes no more: its lease is revoked, it is stopped at once, and the standbys decide",
 		func(f GroupFacts) bool { return f.ails() && !StillWrites(f.sickness().Reason) && f.stays() == "" },
 		func(f GroupFacts) (ClusterAction, string) {
 			why := f.sickText()
@@ -20,19 +20,19 @@ var sickRules = []ClusterRule{
 		},
 	},
 	{
-		"C137", "holder sick, and still stops in good order", "it takes writes yet: a switchover, once, as a refusal would be repeated",
+		"C137", "holder unhealthy, but can shut down cleanly", "it still takes writes: a switchover is tried once, as a refusal would repeat",
 		func(f GroupFacts) bool {
 			return f.ails() && StillWrites(f.sickness().Reason) && f.stays() == "" && f.Group.Opened() && !f.tried() && !f.pausing()
 		},
 		func(f GroupFacts) (ClusterAction, string) {
 			to := bestFit(f.State, f.Group, f.wellStandbys()).ID
 			return BeginOperation{fsm.Operation{
-				ID: fmt.Sprintf("sick-%d-%s", f.Group.ID, f.Group.Epoch), Kind: fsm.Switchover, To: to, By: "matriarch, as the primary is sick", Sick: true,
+				ID: fmt.Sprintf("sick-%d-%s", f.Group.ID, f.Group.Epoch), Kind: fsm.Switchover, To: to, By: "matriarch, as the primary is unhealthy", Sick: true,
 			}}, f.sickText() + "; switching over to " + f.State.Name(to)
 		},
 	},
 	{
-		"C138", "holder sick, and stays", "",
+		"C138", "holder unhealthy, and stays", "",
 		func(f GroupFacts) bool { return f.ails() },
 		func(f GroupFacts) (ClusterAction, string) {
 			return nil, fmt.Sprintf("%s; it stays primary: %s", f.sickText(), f.stayText())
@@ -46,17 +46,17 @@ func (f GroupFacts) sickness() Sickness {
 	return Sickness{r.Sick, r.SickText}
 }
 
-// ails: the holder, which lives, says that it is sick, and nothing else is under way.
+// ails: the holder, which lives, says that it is unhealthy, and nothing else is under way.
 func (f GroupFacts) ails() bool {
 	ago, heard := f.Heard[f.Group.Lease.Holder]
 	return f.Group.Held() && !f.Group.Lease.Revoked && f.Group.Op == nil && (!f.Due || f.Group.Planned == nil) && heard && ago < AliveWithin && f.sickness().Reason != ""
 }
 
 func (f GroupFacts) sickText() string {
-	return fmt.Sprintf("%s is sick: %s", f.State.Name(f.Group.Lease.Holder), f.sickness().Text)
+	return fmt.Sprintf("%s is unhealthy: %s", f.State.Name(f.Group.Lease.Holder), f.sickness().Text)
 }
 
-// stays says why the group keeps a holder that is sick, or "".
+// stays says why the group keeps a holder that is unhealthy, or "".
 func (f GroupFacts) stays() string {
 	g, cool := f.Group, f.State.Cluster.Settings.Cooldown()
 	switch {
@@ -69,7 +69,7 @@ func (f GroupFacts) stays() string {
 	case g.Sync.Unknown:
 		return "the synchronous set is unknown"
 	case f.SinceSick > 0 && f.SinceSick < cool && !f.ending():
-		return fmt.Sprintf("the group was taken from a sick primary %s ago, and is left alone for %s", f.SinceSick.Round(time.Second), cool)
+		return fmt.Sprintf("the group was taken from an unhealthy primary %s ago, and is left alone for %s", f.SinceSick.Round(time.Second), cool)
 	}
 	if len(f.wellStandbys()) == 0 {
 		return "no standby could take over" + f.unwellText()
@@ -77,7 +77,7 @@ func (f GroupFacts) stays() string {
 	pairs, _ := pairsInForce(g)
 	for _, p := range pairs {
 		if well := f.wellWitnesses(); !meets(p, well) {
-			return "the standbys that are well may lack commits: " + f.named(lacking(p, well)) + f.unwellText()
+			return "the healthy standbys may lack commits: " + f.named(lacking(p, well)) + f.unwellText()
 		}
 	}
 	return ""
@@ -131,7 +131,7 @@ func (f GroupFacts) unwellText() string {
 	for _, n := range f.Members {
 		why := Unfit(f.State, f.Group, n, f.Heard)
 		if why == "" && f.ailed(n.ID) {
-			why = fmt.Sprintf("it was sick %s ago", f.Unhealthy[n.ID].Round(time.Second))
+			why = fmt.Sprintf("it was unhealthy %s ago", f.Unhealthy[n.ID].Round(time.Second))
 		}
 		if why != "" && n.ID != f.Group.Lease.Holder {
 			parts = append(parts, n.Name+": "+why)

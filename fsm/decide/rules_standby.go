@@ -46,7 +46,7 @@ var standbyRules = []NodeRule{
 		},
 	},
 	{
-		"R310", "foreign timeline", "equal numbers can hide different histories: only a clone is safe",
+		"R310", "foreign timeline", "equal timeline numbers can hide different histories: only a clone is safe",
 		func(f Facts) bool { return f.Clonable && f.Conf.Upstream == "" && f.Relation == Foreign },
 		func(f Facts) (Action, string) {
 			from := f.cloneSource()
@@ -54,10 +54,10 @@ var standbyRules = []NodeRule{
 		},
 	},
 	{
-		"R312", "diverged", "what only this node has is set aside, then taken back",
+		"R312", "diverged", "WAL that only this node has is set aside, then rewound",
 		func(f Facts) bool { return f.Clonable && f.Conf.Upstream == "" && f.Relation == Diverged },
 		func(f Facts) (Action, string) {
-			return Rewind{f.Group.Lease.Holder, f.Epoch, f.Fork}, fmt.Sprintf("timeline %d stands at %s here, but %s left it at %s and is on timeline %d: rewinding, what is behind that is set aside first", f.PG.Timeline, f.PG.LSN, f.State.Name(f.Group.Lease.Holder), f.Fork, f.Last.Timeline)
+			return Rewind{f.Group.Lease.Holder, f.Epoch, f.Fork}, fmt.Sprintf("timeline %d stands at %s here, but %s left it at %s and is on timeline %d: rewinding, the later WAL is set aside first", f.PG.Timeline, f.PG.LSN, f.State.Name(f.Group.Lease.Holder), f.Fork, f.Last.Timeline)
 		},
 	},
 	{
@@ -68,7 +68,7 @@ var standbyRules = []NodeRule{
 		},
 	},
 	{
-		"R320", "the primary no longer has the WAL needed", "all this node has is a prefix of the primary's, so a clone loses nothing; the archive is asked first",
+		"R320", "the primary no longer has the WAL needed", "this node's WAL is a prefix of the primary's, so a clone loses nothing; the archive is asked first",
 		func(f Facts) bool {
 			return f.Clonable && f.PG.WALRemoved && !f.PG.Streaming && !f.fetches() && f.via() == "" && !f.Group.ArchiveOnly(f.Node)
 		},
@@ -126,7 +126,7 @@ var standbyRules = []NodeRule{
 				text += ": " + f.PG.Refusal
 			}
 			if f.Conf.Fetch {
-				text += "; getting what it has removed from the archive"
+				text += "; getting the WAL it has removed from the archive"
 			}
 			return nil, text
 		},
@@ -137,7 +137,7 @@ var standbyRules = []NodeRule{
 		func(f Facts) (Action, string) {
 			text := fmt.Sprintf("standing at timeline %d, %s; group %d has no primary to follow: %s", f.PG.Timeline, f.PG.LSN, f.Group.ID, f.leaseText())
 			if f.Local.Older {
-				text += "; the data directory here is an older copy than the one before: put that back, if it is there, as it may have commits that nobody else has"
+				text += "; the data directory here is an older copy than the one before: put that back, if it is there, as it may have commits that no other member has"
 			}
 			return nil, text
 		},

@@ -44,7 +44,7 @@ const (
 // SickReasons lists them all.
 var SickReasons = []string{SickDiskHangs, SickReadOnly, SickStopped, SickNoSessions, SickLogHangs, SickNoSpace, SickIO, SickOutOfMemory, SickRefuses, SickEnding, SickDiskFull}
 
-// StillWrites reports whether a PostgreSQL that is sick for this reason still takes writes: then it is handed over as a switchover does it.
+// StillWrites reports whether a PostgreSQL that is unhealthy for this reason still takes writes: then it is handed over as a switchover does it.
 func StillWrites(reason string) bool { return reason == SickDiskFull }
 
 const (
@@ -67,7 +67,7 @@ func says(text string) func(Signs) string { return func(Signs) string { return t
 // not in it is no sickness: another host would not be better at a wrong password.
 var signTable = []sign{
 	{SickDiskHangs, func(s Signs) bool { return s.Silent }, says("the file system of its data directory does not answer: look at the disk and at the kernel's log")},
-	{SickDiskHangs, func(s Signs) bool { return s.Remains }, says("processes of it do not end: they wait for a disk that hangs, or are stopped (SIGSTOP)")},
+	{SickDiskHangs, func(s Signs) bool { return s.Remains }, says("PostgreSQL processes do not exit: they wait for a disk that hangs, or are stopped (SIGSTOP)")},
 	{SickReadOnly, anyDisk(readOnly), func(s Signs) string {
 		return fmt.Sprintf("the file system of %s is read-only: look at the kernel's log, repair it and mount it again", s.path(readOnly))
 	}},
@@ -82,7 +82,7 @@ var signTable = []sign{
 		SickNoSessions, func(s Signs) bool { return s.Hangs && (!s.Trial.Connected || !s.Primary) || s.Trial.Errno == "EAGAIN" },
 		says("new sessions get no answer: look for a postmaster that hangs, a disk that hangs, or a lock on pg_authid or pg_database"),
 	},
-	{SickLogHangs, func(s Signs) bool { return s.Hangs }, says("a write through its log does not end: the disk of pg_wal hangs or is overloaded")},
+	{SickLogHangs, func(s Signs) bool { return s.Hangs }, says("a WAL write does not finish: the disk of pg_wal hangs or is overloaded")},
 	{SickNoSpace, func(s Signs) bool { return s.failed("53100", "ENOSPC", "No space left on device") }, says("it finds no space to write: free some on the disks of the data directory and of pg_wal")},
 	{SickReadOnly, func(s Signs) bool { return s.failed("", "EROFS", "Read-only file system") }, says("it writes to a read-only file system: look at the kernel's log, repair it and mount it again")},
 	{SickIO, func(s Signs) bool { return s.failed("58030", "EIO", "Input/output error") }, says("reading or writing its files fails with input/output errors: look at the disk and at the kernel's log")},
@@ -90,7 +90,7 @@ var signTable = []sign{
 	{SickEnding, func(s Signs) bool {
 		return s.Primary && s.Trial.Failed && !s.Hangs && s.Trial.Code == "57P03"
 	}, says("it is shutting down, takes no new session, and waits for the present ones to end, as 'pg_ctl stop -m smart' or SIGTERM asks it to")},
-	{SickRefuses, func(s Signs) bool { return s.Primary && s.failed("", "ECONNREFUSED", "") }, says("it refuses sessions: its own log tells why")},
+	{SickRefuses, func(s Signs) bool { return s.Primary && s.failed("", "ECONNREFUSED", "") }, says("it refuses sessions: its own log has the reason")},
 }
 
 func readOnly(d fsm.Disk) bool { return d.ReadOnly || d.Errno == "EROFS" }
@@ -132,7 +132,7 @@ func Diagnose(s Signs, was string) Sickness {
 	}
 	full := func(d fsm.Disk) bool { return d.Errno == "" && (d.Free < low || d.Inodes == 0) }
 	if p := s.path(full); p != "" {
-		return Sickness{SickDiskFull, fmt.Sprintf("the disk of %s is full, or has less than %d MB left: make room, PostgreSQL ends when it finds none for its log", p, low>>20)}
+		return Sickness{SickDiskFull, fmt.Sprintf("the disk of %s is full, or has less than %d MB left: make room, PostgreSQL ends when it finds none for its WAL", p, low>>20)}
 	}
 	return Sickness{}
 }
@@ -143,9 +143,9 @@ func CannotTell(t fsm.Trial) string {
 	case !t.Failed:
 		return ""
 	case t.Code == "53300":
-		return "all connections are in use, those reserved for superusers too: that is no sickness, but raise max_connections or superuser_reserved_connections, or end some"
+		return "all connections are in use, those reserved for superusers too: the server counts as healthy, but raise max_connections or superuser_reserved_connections, or end some"
 	case t.Errno == "ENOENT":
-		return "its Unix socket was removed: that is no sickness, and the next start of PostgreSQL makes it again"
+		return "its Unix socket was removed: the server counts as healthy, and the next start of PostgreSQL makes it again"
 	}
 	return t.Text
 }

@@ -29,7 +29,7 @@ func sick(id fsm.NodeID, reason string) func(*GroupView) {
 	}
 }
 
-// ill is a recruit that says of itself that it is sick.
+// ill is a recruit that says of itself that it is unhealthy.
 func ill(id fsm.NodeID, lsn fsm.LSN) Recruit {
 	r := rec(id, lsn)
 	r.Sick = "its disk is full"
@@ -112,7 +112,7 @@ func TestDiagnose(t *testing.T) {
 			}
 		})
 	}
-	if why := CannotTell(failedWith("53300", "", "sorry")); !strings.Contains(why, "no sickness") {
+	if why := CannotTell(failedWith("53300", "", "sorry")); !strings.Contains(why, "counts as healthy") {
 		t.Errorf("too many clients: %q", why)
 	}
 }
@@ -147,7 +147,7 @@ func TestCourse(t *testing.T) {
 type ward struct {
 	*lab
 	now   time.Time
-	moves []time.Time // when it was taken from a sick primary
+	moves []time.Time // when it was taken from an unhealthy primary
 }
 
 func (w *ward) ago(at time.Time) time.Duration {
@@ -208,7 +208,7 @@ func (w *ward) report(sick map[fsm.NodeID]string) {
 }
 
 // TestSickNeverFlaps: whoever falls sick whenever, a group is taken from sick primaries at most once in the cool-down, only while a
-// standby that is well streams synchronously, and never goes to a node that is sick or was in the cool-down.
+// standby that is well streams synchronously, and never goes to a node that is unhealthy or was in the cool-down.
 func TestSickNeverFlaps(t *testing.T) {
 	handovers := 0
 	turn.Property(t, func(t *rapid.T) {

@@ -90,24 +90,24 @@ var slotRules = []slotRule{
 	{"S110", func(c slotCase) bool { return c.Slot.Dropped }, "", ""},
 	{"S120", func(c slotCase) bool { return c.Here != nil && !c.Here.is(c.Slot) }, SlotTell, "another slot has this name here: drop it, or give this one another name"},
 
-	{"S200", func(c slotCase) bool { return c.Primary && c.Here == nil && c.logical() && c.Slot.Made }, SlotTell, "it did not get here before the failover, or was dropped by hand: its consumer may lack changes; have the consumer begin anew, then 'matriarch slots reset NAME'"},
+	{"S200", func(c slotCase) bool { return c.Primary && c.Here == nil && c.logical() && c.Slot.Made }, SlotTell, "it did not get here before the failover, or was dropped by hand: its consumer may lack changes; have the consumer begin again, then 'matriarch slots reset NAME'"},
 	{"S210", func(c slotCase) bool { return c.Primary && c.Here == nil && c.logical() && !c.hasDatabase() }, SlotTell, "its database does not exist"},
 	{"S220", func(c slotCase) bool { return c.Primary && c.Here == nil }, SlotCreate, "a permanent slot is missing"},
-	{"S230", func(c slotCase) bool { return c.Primary && c.Here.Lost() && c.logical() && c.Slot.Made }, SlotTell, "the log that it needs is gone (max_slot_wal_keep_size): its consumer lacks changes; have the consumer begin anew, then 'matriarch slots reset NAME'"},
-	{"S240", func(c slotCase) bool { return c.Primary && c.Here.Lost() && !c.Here.Active }, SlotDrop, "the log that it needs is gone: it is made anew"},
-	{"S245", func(c slotCase) bool { return c.Primary && c.Here.begun() }, SlotTell, "it is there once all transactions that are open now have ended: see pg_stat_activity and pg_prepared_xacts"},
+	{"S230", func(c slotCase) bool { return c.Primary && c.Here.Lost() && c.logical() && c.Slot.Made }, SlotTell, "the WAL that it needs is gone (max_slot_wal_keep_size): its consumer lacks changes; have the consumer begin again, then 'matriarch slots reset NAME'"},
+	{"S240", func(c slotCase) bool { return c.Primary && c.Here.Lost() && !c.Here.Active }, SlotDrop, "the WAL that it needs is gone: it is made again"},
+	{"S245", func(c slotCase) bool { return c.Primary && c.Here.begun() }, SlotTell, "it is created once all transactions that are open now have ended: see pg_stat_activity and pg_prepared_xacts"},
 	{"S250", func(c slotCase) bool { return c.Primary && !c.Slot.Made }, SlotMade, "it is there"},
 	{"S260", func(c slotCase) bool { return c.Primary && c.synced() && !c.Here.Failover }, SlotTell, "it was not made as a failover slot and will not survive a failover: drop it, so that it is made as one"},
 	{"S290", func(c slotCase) bool { return c.Primary }, "", ""},
 
 	{"S300", func(c slotCase) bool { return c.There == nil || c.There.Lost() || !c.There.is(c.Slot) }, "", ""},
-	{"S310", func(c slotCase) bool { return c.synced() && c.Here != nil && !c.Here.Synced && !c.Here.Active }, SlotDrop, "it stands here since this was the primary, and keeps the new primary's from being copied"},
+	{"S310", func(c slotCase) bool { return c.synced() && c.Here != nil && !c.Here.Synced && !c.Here.Active }, SlotDrop, "it is left from this node's time as primary, and blocks the copy of the new primary's slot"},
 	{"S320", func(c slotCase) bool { return c.synced() }, "", ""},
-	{"S330", func(c slotCase) bool { return c.Here != nil && c.Here.Lost() && !c.Here.Active }, SlotDrop, "the log that it needs is gone here: another copy follows"},
+	{"S330", func(c slotCase) bool { return c.Here != nil && c.Here.Lost() && !c.Here.Active }, SlotDrop, "the WAL that it needs is gone here: another copy follows"},
 	{"S340", func(c slotCase) bool { return c.Here == nil && !c.logical() }, SlotCreate, "the primary has it"},
 	{"S350", func(c slotCase) bool { return c.Here == nil }, SlotCopy, "the primary has it"},
 	{"S360", func(c slotCase) bool { return c.whole() }, SlotReady, "its catalog rows are kept"},
-	{"S370", func(c slotCase) bool { return !c.Here.Active && c.target() > c.Here.at() }, SlotAdvance, "the primary's has moved"},
+	{"S370", func(c slotCase) bool { return !c.Here.Active && c.target() > c.Here.at() }, SlotAdvance, "the primary's slot has advanced"},
 }
 
 // PlanSlots says what to do about a server's permanent slots, by the first rule that holds for each.
@@ -133,7 +133,7 @@ func (v SlotView) strays() (out []SlotStep) {
 	for _, s := range v.Here {
 		named := slices.ContainsFunc(v.Wanted, func(w fsm.Slot) bool { return w.Name == s.Name })
 		if !v.Primary && s.Failover && !s.Synced && !s.Active && !named && slotNamed(v.There, s.Name) != nil {
-			out = append(out, SlotStep{Do: SlotDrop, Rule: "S400", Slot: fsm.Slot{Name: s.Name, Type: s.Type}, Reason: "a failover slot of the primary that this once was, which keeps the new primary's from being copied"})
+			out = append(out, SlotStep{Do: SlotDrop, Rule: "S400", Slot: fsm.Slot{Name: s.Name, Type: s.Type}, Reason: "a failover slot left from this node's time as primary, which blocks the copy of the new primary's slot"})
 		}
 	}
 	return out
@@ -211,7 +211,7 @@ func LackingSlots(v SlotView) string {
 	if len(out) == 0 {
 		return ""
 	}
-	return "it has no whole copy of " + strings.Join(out, ", ") + " yet: what is not copied does not survive a failover to it"
+	return "it has no complete copy of " + strings.Join(out, ", ") + " yet: a slot that is not copied does not survive a failover to it"
 }
 
 // SlotTroubles says in words what is wrong with a primary's slots. own is the beginning of the names of the members' slots.
@@ -226,13 +226,13 @@ func SlotTroubles(v SlotView, own string) string {
 		switch {
 		case s.Temporary || citusSlot(s.Name):
 		case s.WALStatus == "unreserved":
-			out = append(out, fmt.Sprintf("slot %s: the log that it needs is about to be removed (max_slot_wal_keep_size)", s.Name))
+			out = append(out, fmt.Sprintf("slot %s: the WAL that it needs is about to be removed (max_slot_wal_keep_size)", s.Name))
 		case strings.HasPrefix(s.Name, own):
 		case slices.ContainsFunc(v.Wanted, func(w fsm.Slot) bool { return w.Name == s.Name }):
 		case s.Lost():
-			out = append(out, fmt.Sprintf("slot %s, which is none of Matriarch's, has lost the log that it needs", s.Name))
+			out = append(out, fmt.Sprintf("slot %s, which Matriarch does not manage, has lost the WAL that it needs", s.Name))
 		case !s.Active && !s.Synced:
-			out = append(out, fmt.Sprintf("slot %s, which is none of Matriarch's, is not in use and keeps log", s.Name))
+			out = append(out, fmt.Sprintf("slot %s, which Matriarch does not manage, is not in use and keeps WAL", s.Name))
 		}
 	}
 	return strings.Join(out, "; ")

@@ -124,7 +124,7 @@ func TestSlotTroubles(t *testing.T) {
 	)}
 	want := "slot cdc: it did not get here before the failover"
 	got := SlotTroubles(v, "m_")
-	for _, w := range []string{want, "slot archive: the log that it needs is about to be removed", "slot left, which is none", "slot gone, which is none of Matriarch's, has lost"} {
+	for _, w := range []string{want, "slot archive: the WAL that it needs is about to be removed", "slot left, which Matriarch does not manage", "slot gone, which Matriarch does not manage, has lost"} {
 		if !strings.Contains(got, w) {
 			t.Errorf("%q lacks %q", got, w)
 		}

@@ -48,7 +48,7 @@ func (f Facts) syncChange() (fsm.Pair, string, bool) {
 func (f Facts) wantedChange() (fsm.Pair, string, bool) {
 	target := f.Group.Sync.Target()
 	if f.Group.Mode == fsm.Off {
-		return fsm.Pair{}, fmt.Sprintf("commits wait for nobody any more, not for %d of %s: mode off", target.K, f.names(target.S)), target.K > 0
+		return fsm.Pair{}, fmt.Sprintf("commits wait for no standby any more, not for %d of %s: mode off", target.K, f.names(target.S)), target.K > 0
 	}
 	for _, id := range target.S {
 		if why := f.leaves(id); why != "" && f.maySpare(target, id) {
@@ -128,7 +128,7 @@ func (f Facts) leaves(id fsm.NodeID) string {
 	i := slices.IndexFunc(f.PG.Senders, func(s Sender) bool { return s.Node == id })
 	switch {
 	case !member:
-		return ": it is no member"
+		return ": it is not a member"
 	case f.excused(n) != "":
 		return ": " + f.excused(n)
 	case i < 0:

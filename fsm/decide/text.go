@@ -34,7 +34,7 @@ func (f Facts) names(ids []fsm.NodeID) string {
 }
 
 func (f Facts) confText(c Conf) string {
-	up := "follows nobody"
+	up := "follows no server"
 	if c.Upstream != "" {
 		up = "follows " + f.State.Name(c.Upstream)
 	}

@@ -204,7 +204,7 @@ type (
 		Timeline fsm.Timeline
 		Fork     fsm.LSN
 	}
-	// PutRestored puts the finished copy of the past in the place of the data directory, which is set aside.
+	// PutRestored puts the finished restored copy in the place of the data directory, which is set aside.
 	PutRestored struct{ ID string }
 	// StartPG starts PostgreSQL, always as a standby.
 	StartPG struct{}

@@ -14,7 +14,7 @@ import (
 )
 
 // ErrNotRegular means that something else than a file is where a file is expected: a pipe, a device, a folder.
-var ErrNotRegular = errors.New("this is no regular file")
+var ErrNotRegular = errors.New("this is not a regular file")
 
 // ErrTooLarge means that a file is larger than one of its kind can be.
 var ErrTooLarge = errors.New("the file is too large")
@@ -182,7 +182,7 @@ func Guarded(path string) error {
 	if uid != Others {
 		who = fmt.Sprintf("uid %d", uid)
 	}
-	return fmt.Errorf("%s can be changed by %s, who could become root by it: choose a folder that is root's on the whole way, with no right to write for others", path, who)
+	return fmt.Errorf("%s can be changed by %s, who could become root by it: choose a folder whose whole path belongs to root and is not writable by others", path, who)
 }
 
 // maxLinks is where the kernel gives up, too.

@@ -408,7 +408,7 @@ func TestClientSaysWhoDidNotAnswer(t *testing.T) {
 			t.Errorf("%q not in %v", want, err)
 		}
 	}
-	addr := serve(t, host(t, ca, viewtest.Work1), &node{refuse: errors.New("this node was removed from the cluster for good")})
+	addr := serve(t, host(t, ca, viewtest.Work1), &node{refuse: errors.New("this node was removed from the cluster permanently")})
 	if err := identity.Dir(cfg.StateDir).SavePeers([]identity.Peer{{ID: viewtest.Work1, Name: "work1-1", Addr: addr}}); err != nil {
 		t.Fatal(err)
 	}

@@ -53,7 +53,7 @@ func (c *Client) Backups(ctx context.Context, n fsm.Node, r BackupsRequest) (a B
 
 func pointEvery() Setting {
 	return Setting{
-		"restore_point_every", "a Citus cluster writes a restore point as often, and can be restored to these only; off: only with 'matriarch backup point'",
+		"restore_point_every", "how often a Citus cluster writes a restore point; it can be restored to these only; off: only with 'matriarch backup point'",
 		func(s fsm.Settings) string {
 			if s.Backups.PointEvery() == 0 {
 				return off

@@ -174,7 +174,7 @@ func (c *Client) silent(errs []error) error {
 	}
 	hint := "is matriarch running here? systemctl status matriarch"
 	if c.via != nil {
-		hint = "one of them has to be within reach from here"
+		hint = "one of them must be reachable from here"
 	}
 	return fmt.Errorf("no node of the cluster answered: tried %s; %s (%w)", strings.Join(tried, ", "), hint, errs[0])
 }

@@ -36,7 +36,7 @@ func Restarted(before, now *view.Self) (ok bool, why string, err error) {
 		return false, "it has not stopped", nil
 	case now.Report.Fails:
 		return false, "", fmt.Errorf("it does not start any more: %s; correct its settings, and have its agent read them (systemctl reload matriarch)",
-			cmp.Or(now.Report.Why, "its log tells why"))
+			cmp.Or(now.Report.Why, "its log has the reason"))
 	}
 	return now.Report.Follows(), "it does not stream yet: " + now.Reason, nil
 }

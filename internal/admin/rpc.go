@@ -197,7 +197,7 @@ func Carry(ctx context.Context, src Source, cmd fsm.Command) (res fsm.Result, er
 		err = confirmable(src.Status(ctx).State, c)
 	case fsm.RestoreMove:
 		if c.Done || c.Failed == "" {
-			err = &transport.Error{Code: transport.CodeRefused, Message: "people can only give a restore up"}
+			err = &transport.Error{Code: transport.CodeRefused, Message: "an operator can only abort a restore"}
 		}
 	}
 	if err != nil {

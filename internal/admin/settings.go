@@ -37,7 +37,7 @@ func ClusterSettings() []Setting {
 		boolean("leader_avoid", "keep Raft leadership off hosts of primaries", func(s *fsm.Settings) *bool { return &s.LeaderAvoid }),
 		boolean("citus", "create the extension and keep pg_dist_node right", func(s *fsm.Settings) *bool { return &s.Citus }),
 		{
-			"databases", "databases that every group has, separated by commas; each is made once, and left alone when it is taken off",
+			"databases", "databases that every group has, separated by commas; each is made once, and left alone when it is removed from the list",
 			func(s fsm.Settings) string { return strings.Join(s.Databases, ",") },
 			func(s *fsm.Settings, v string) (err error) { s.Databases, err = parseDatabases(v); return err },
 		},
@@ -57,10 +57,10 @@ func ClusterSettings() []Setting {
 			},
 		},
 		duration("maximum_clock_skew", "how far the clock of a joining host may be off", time.Second, time.Hour, func(s *fsm.Settings) *time.Duration { return &s.MaximumClockSkew }),
-		orDefault(duration("sick_after", "PostgreSQL counts as sick, or well again, when it has looked so this long", time.Second, 10*time.Minute, func(s *fsm.Settings) *time.Duration { return &s.SickAfter }), fsm.Settings.Patience),
-		orDefault(duration("sick_cooldown", "a group leaves a sick primary once in this time, never for a node sick in it", time.Second, 24*time.Hour, func(s *fsm.Settings) *time.Duration { return &s.SickCooldown }), fsm.Settings.Cooldown),
+		orDefault(duration("sick_after", "how long PostgreSQL must look unhealthy, or healthy again, to count as such", time.Second, 10*time.Minute, func(s *fsm.Settings) *time.Duration { return &s.SickAfter }), fsm.Settings.Patience),
+		orDefault(duration("sick_cooldown", "least time between failovers from an unhealthy primary; a node that was unhealthy within it does not take over", time.Second, 24*time.Hour, func(s *fsm.Settings) *time.Duration { return &s.SickCooldown }), fsm.Settings.Cooldown),
 		{
-			"postgresql_tls", "how the nodes' PostgreSQL prove themselves to each other: on (certificates only), both (certificates, passwords still accepted) or off",
+			"postgresql_tls", "how the nodes' PostgreSQL servers authenticate to each other: on (certificates only), both (certificates, passwords still accepted) or off",
 			func(s fsm.Settings) string { return string(s.PostgresTLS.Or()) },
 			func(s *fsm.Settings, v string) error {
 				if v == "" || !fsm.LinkSecurity(v).Known() {
@@ -81,7 +81,7 @@ func ClusterSettings() []Setting {
 func backupSettings() []Setting {
 	return []Setting{
 		{
-			"backup", "who keeps the log and the backups: pgbackrest, the path of a program of your own, or off",
+			"backup", "tool for WAL archiving and backups: pgbackrest, the path of a program of your own, or off",
 			func(s fsm.Settings) string { return cmp.Or(s.Backups.Tool, off) },
 			func(s *fsm.Settings, v string) error {
 				if v != off && v != fsm.PgBackRest && !path.IsAbs(v) {
@@ -110,15 +110,15 @@ func backupSettings() []Setting {
 			func(s fsm.Settings) string { return s.Backups.Daily() },
 			func(s *fsm.Settings, v string) error {
 				if _, err := time.Parse("15:04", v); err != nil && v != fsm.Never {
-					return fmt.Errorf("%q is no time of day: write 01:30, or off", v)
+					return fmt.Errorf("%q is not a time of day: write 01:30, or off", v)
 				}
 				s.Backups.At = v
 				return nil
 			},
 		},
-		orDefault(duration("backup_full_every", "a full backup is made once the newest is as old; those between have only what changed", time.Hour, 366*24*time.Hour, func(s *fsm.Settings) *time.Duration { return &s.Backups.Full }), func(s fsm.Settings) time.Duration { return s.Backups.FullEvery() }),
+		orDefault(duration("backup_full_every", "a full backup is made once the newest is this old; those between have only what changed", time.Hour, 366*24*time.Hour, func(s *fsm.Settings) *time.Duration { return &s.Backups.Full }), func(s fsm.Settings) time.Duration { return s.Backups.FullEvery() }),
 		{
-			"backup_keep", "full backups that are kept; older ones go, and with them the log from before the oldest",
+			"backup_keep", "full backups that are kept; older ones expire, and with them the WAL from before the oldest",
 			func(s fsm.Settings) string { return strconv.Itoa(s.Backups.Kept()) },
 			func(s *fsm.Settings, v string) error {
 				n, err := strconv.Atoi(v)
@@ -130,7 +130,7 @@ func backupSettings() []Setting {
 			},
 		},
 		pointEvery(),
-		orOff(duration("restore_test_every", "a standby tries a restore as often, beside its data; off: only with 'matriarch backup test'", time.Hour, 366*24*time.Hour, func(s *fsm.Settings) *time.Duration { return &s.Backups.Test }), func(s *fsm.Settings) *time.Duration { return &s.Backups.Test }),
+		orOff(duration("restore_test_every", "how often a standby tests a restore, beside its data; off: only with 'matriarch backup test'", time.Hour, 366*24*time.Hour, func(s *fsm.Settings) *time.Duration { return &s.Backups.Test }), func(s *fsm.Settings) *time.Duration { return &s.Backups.Test }),
 	}
 }
 
@@ -162,7 +162,7 @@ func citusSettings() []Setting {
 			func(s *fsm.Settings, v string) error {
 				n, err := strconv.ParseUint(v, 10, 16)
 				if err != nil {
-					return fmt.Errorf("%q is no port: write 1 to 65535, or 0 for none", v)
+					return fmt.Errorf("%q is not a port: write 1 to 65535, or 0 for none", v)
 				}
 				s.CitusPoolPort = int(n)
 				return nil
@@ -285,7 +285,7 @@ func duration(key, help string, least, most time.Duration, at func(*fsm.Settings
 		func(s *fsm.Settings, v string) error {
 			d, err := time.ParseDuration(v)
 			if err != nil {
-				return fmt.Errorf("%q is no duration: write 5s, 500ms or 1m", v)
+				return fmt.Errorf("%q is not a duration: write 5s, 500ms or 1m", v)
 			}
 			if d < least || d > most {
 				return fmt.Errorf("%s must be %s to %s", d, least, most)
@@ -353,7 +353,7 @@ func parseDatabases(v string) ([]string, error) {
 		case name == "postgres" || name == "template0" || name == "template1":
 			return nil, fmt.Errorf("%s is PostgreSQL's own: choose another", name)
 		case slices.Contains(out, name):
-			return nil, fmt.Errorf("%s stands there twice", name)
+			return nil, fmt.Errorf("%s is listed twice", name)
 		}
 		out = append(out, name)
 	}
@@ -378,7 +378,7 @@ func ParseBytes(v string) (int64, error) {
 		}
 		return n * u.size, nil
 	}
-	return 0, fmt.Errorf("%q is no size: write bytes, or 100kB, 16MB, 1GB", v)
+	return 0, fmt.Errorf("%q is not a size: write bytes, or 100kB, 16MB, 1GB", v)
 }
 
 // FormatBytes writes a size so that ParseBytes reads the same.

@@ -105,7 +105,7 @@ func (a *Agent) finish(d jobDone) {
 			limit = safetyBackoff
 		}
 		a.backoff = time.Now().Add(min(100*time.Millisecond<<min(a.failures, 10), limit))
-		a.cfg.Log.Error("action ended with an error", "action", d.name, "error", d.err, "again_in", time.Until(a.backoff).String())
+		a.cfg.Log.Error("action failed", "action", d.name, "error", d.err, "again_in", time.Until(a.backoff).String())
 	}
 	nudge(a.wake)
 }
@@ -128,7 +128,7 @@ func (a *Agent) executor(v decide.View, action decide.Action) (name string, f fo
 	case decide.StopPG:
 		return "stopping PostgreSQL", fencing, promoteTimeout, a.stopUnplanned
 	case decide.RepairRoles:
-		return "putting the roles right", fencing, promoteTimeout, func(ctx context.Context) error { return a.repairRoles(ctx, r, x.Epoch) }
+		return "repairing the roles", fencing, promoteTimeout, func(ctx context.Context) error { return a.repairRoles(ctx, r, x.Epoch) }
 	case decide.StepDown:
 		return "stopping for planned work", quick, promoteTimeout, a.stepDown
 	case decide.Release:
@@ -152,7 +152,7 @@ func (a *Agent) executor(v decide.View, action decide.Action) (name string, f fo
 	case decide.Configure:
 		return "configuring", quick, quickTimeout, func(ctx context.Context) error { return a.configure(ctx, r, x.Conf) }
 	case decide.FreeReplay:
-		return "freeing the replay", quick, quickTimeout, pg.FreeReplay
+		return "unblocking replay", quick, quickTimeout, pg.FreeReplay
 	case decide.GiveBack:
 		return "giving the lease back", quick, quickTimeout, func(ctx context.Context) error { return a.strayed(ctx, r, x) }
 	case decide.Promote:
@@ -166,7 +166,7 @@ func (a *Agent) executor(v decide.View, action decide.Action) (name string, f fo
 	case decide.Equip:
 		return "equipping", quick, promoteTimeout, func(ctx context.Context) error { return a.equip(ctx, r, x.Epoch) }
 	case decide.MakeEligible:
-		return "taking members in", quick, quickTimeout, func(ctx context.Context) error { return a.takeIn(ctx, r, x) }
+		return "making members eligible", quick, quickTimeout, func(ctx context.Context) error { return a.takeIn(ctx, r, x) }
 	case decide.ProposeSync:
 		return "changing the synchronous set", quick, quickTimeout, func(ctx context.Context) error {
 			return a.submit(ctx, fsm.SyncPropose{Group: r.Group.ID, Epoch: x.Epoch, Pair: x.Pair, Reason: x.Reason})
@@ -360,7 +360,7 @@ func (a *Agent) firstBreath(ctx context.Context) error {
 		return fmt.Errorf("ask the sentinel after the start: %w", err)
 	}
 	if st := a.sentinel.get(); st.Postmaster == 0 {
-		return fmt.Errorf("PostgreSQL ended at once (%s): its log tells why", st.Exit)
+		return fmt.Errorf("PostgreSQL ended at once (%s): its log has the reason", st.Exit)
 	}
 	return nil
 }

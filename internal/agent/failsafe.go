@@ -101,16 +101,16 @@ func (a *Agent) tellFailsafe(s *fsm.State, f Failsafe, active bool) {
 	switch {
 	case active && !before.Active:
 		f.Active, f.Since = true, time.Now()
-		a.cfg.Log.Warn("failsafe begins: no Raft leader answers, but every member of the group gave its word not to become primary; the primary stays up")
+		a.cfg.Log.Warn("failsafe begins: no Raft leader answers, but every member of the group pledged not to become primary; the primary stays up")
 	case !active && before.Active && a.sentinel.get().Primary && without == "":
 		f.Active = false
 		a.cfg.Log.Warn("failsafe ends: the Raft leader answers again", "lasted", time.Since(before.Since).String())
 	case !active && before.Active:
 		f.Active = false
-		a.cfg.Log.Warn("failsafe ends: not every member gave its word; the primary stops with its lease", "lasted", time.Since(before.Since).String(), "without", without)
+		a.cfg.Log.Warn("failsafe ends: not every member pledged; the primary stops with its lease", "lasted", time.Since(before.Since).String(), "without", without)
 	}
 	if without != "" && !maps.Equal(f.Without, before.Without) {
-		a.cfg.Log.Warn("failsafe: no Raft leader answers and not every member gave its word: the primary stops at the end of its lease unless that changes", "without", without)
+		a.cfg.Log.Warn("failsafe: no Raft leader answers and not every member pledged: the primary stops at the end of its lease unless that changes", "without", without)
 	}
 	a.failsafe.put(f)
 }
@@ -251,7 +251,7 @@ func (b *pledgeBox) give(received lease.Stamp, length time.Duration, s pledgeSto
 	}
 	if b.stored < length {
 		if err := s.SetPledge(length); err != nil {
-			return fmt.Errorf("write its word down: %w", err)
+			return fmt.Errorf("record the pledge: %w", err)
 		}
 		b.stored = length
 	}

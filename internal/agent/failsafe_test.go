@@ -136,7 +136,7 @@ func TestGivingAWord(t *testing.T) {
 				b.t.Fatal(err)
 			}
 			b.order("set-word 5s")
-			if _, err := b.agent.Recruit(context.Background(), ep(2)); err == nil || !strings.Contains(err.Error(), "its word") {
+			if _, err := b.agent.Recruit(context.Background(), ep(2)); err == nil || !strings.Contains(err.Error(), "pledged") {
 				b.t.Errorf("recruited: %v", err)
 			}
 			at := time.Since(b.began)

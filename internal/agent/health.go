@@ -35,7 +35,7 @@ type tidings struct {
 	fsm.Trial
 }
 
-// examiner finds out whether PostgreSQL is sick; one goroutine owns it.
+// examiner finds out whether PostgreSQL is unhealthy; one goroutine owns it.
 type examiner struct {
 	a       *Agent
 	server  int // pid of the postmaster the trials are of; 0: none
@@ -184,7 +184,7 @@ func (e *examiner) judge(began time.Time) {
 	e.tell(before, e.course.Now)
 	if why := decide.CannotTell(e.last); why != e.warned {
 		if e.warned = why; why != "" && e.course.Now.Reason == "" && !e.course.Turning() {
-			e.a.cfg.Log.Warn("whether PostgreSQL is well is not known", "reason", why)
+			e.a.cfg.Log.Warn("could not check PostgreSQL's health", "reason", why)
 		}
 	}
 }
@@ -195,9 +195,9 @@ func (e *examiner) tell(before, now decide.Sickness) {
 	}
 	e.a.health.Store(&now)
 	if now.Reason != "" {
-		e.a.cfg.Log.Error("the server is sick", "reason", now.Reason, "text", now.Text)
+		e.a.cfg.Log.Error("the server is unhealthy", "reason", now.Reason, "text", now.Text)
 	} else {
-		e.a.cfg.Log.Info("the server is well again", "was", before.Text)
+		e.a.cfg.Log.Info("the server is healthy again", "was", before.Text)
 	}
 	nudge(e.a.wake)
 	nudge(e.a.news)

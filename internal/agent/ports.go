@@ -103,7 +103,7 @@ type Postgres interface {
 	Flushed(ctx context.Context) (tl fsm.Timeline, end fsm.LSN, waits string, err error)
 	// FreeReplay ends what keeps replay from going on: a pause, or sessions that read what the log removes.
 	FreeReplay(ctx context.Context) error
-	// PutRestored puts the copy of the past that a restore has made in the place of the data directory of this stopped server. It may be repeated.
+	// PutRestored puts the restored copy that a restore has made in the place of the data directory of this stopped server. It may be repeated.
 	PutRestored(ctx context.Context, restore string) error
 	// SetLineage writes down which epoch made each of these timelines; timeline 0 stands for any that is not listed.
 	SetLineage(made map[fsm.Timeline]fsm.Epoch) error

@@ -101,7 +101,7 @@ func (a *Agent) record(ctx context.Context, r Roster, e fsm.Epoch, x *decide.Pro
 		return fmt.Errorf("make the members' slots: %w", err)
 	}
 	if err := a.cfg.Postgres.DropUnready(ctx, r); err != nil {
-		return fmt.Errorf("drop slots that are not whole: %w", err)
+		return fmt.Errorf("drop incomplete slots: %w", err)
 	}
 	done := fsm.Promoted{Group: r.Group.ID, Epoch: e, Timeline: tl, Parent: parent, Fork: fork, Armed: x != nil && x.Armed}
 	if err := a.submit(ctx, fsm.Known(done, max(a.cfg.Control.State().Cluster.Gate, 1))); err != nil || x == nil {

@@ -117,7 +117,7 @@ func (a *Agent) recruitable(ctx context.Context, s *fsm.State, e fsm.Epoch) erro
 	word := a.pledge.left(a.cfg.Clock())
 	switch {
 	case word > 0: // a promise would leave that primary, which is up
-		return fmt.Errorf("it gave a primary without a majority its word to stay its standby for another %s", word.Round(100*time.Millisecond))
+		return fmt.Errorf("it pledged to a primary without a majority to stay its standby for another %s", word.Round(100*time.Millisecond))
 	case e.N != g.Epoch.N+1:
 		return fmt.Errorf("its copy of the state, with epoch %s, is not the one this election rests on", g.Epoch)
 	case !local.HasData:
@@ -152,7 +152,7 @@ func (a *Agent) promise(ctx context.Context, r Roster, e fsm.Epoch) (decide.Recr
 	}
 	tl, lsn, waits, err := a.cfg.Postgres.Flushed(ctx)
 	if err != nil {
-		return rec, fmt.Errorf("find the end of its log: %w", err)
+		return rec, fmt.Errorf("find the end of its WAL: %w", err)
 	}
 	if local, err = a.cfg.Postgres.Local(); err != nil { // it knows the age of the data from the first look on
 		return rec, err

@@ -92,7 +92,7 @@ func (a *Agent) endSenders(ctx context.Context) {
 		}
 	}
 	if err := a.cfg.Postgres.EndSenders(ctx); err != nil && ctx.Err() == nil {
-		a.cfg.Log.Warn("walsenders hold up the stop", "error", err)
+		a.cfg.Log.Warn("walsenders delay the shutdown", "error", err)
 	}
 }
 
@@ -154,7 +154,7 @@ func (a *Agent) restart(ctx context.Context) error {
 func (a *Agent) release(ctx context.Context, r Roster, e fsm.Epoch, why string) error {
 	c := fsm.Release{Group: r.Group.ID, Epoch: e, Reason: cmp.Or(why, "its PostgreSQL has ended")}
 	if tl, last, ok, err := a.ended(ctx, e); err != nil {
-		a.cfg.Log.Warn("how PostgreSQL ended is not known: an election will have to do without", "error", err)
+		a.cfg.Log.Warn("could not read PostgreSQL's shutdown state: the election continues without it", "error", err)
 	} else if ok {
 		c.Timeline, c.LSN = tl, last
 	}

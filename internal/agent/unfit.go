@@ -65,7 +65,7 @@ func (a *Agent) giveBack(ctx context.Context, r Roster, e fsm.Epoch, why error) 
 	if err := a.release(ctx, r, e, why.Error()); err != nil {
 		return fmt.Errorf("%w; %w", why, err)
 	}
-	a.cfg.Log.Error("lease given back, another node is to take it", "epoch", e.String(), "error", why)
+	a.cfg.Log.Error("lease released so that another node can take it", "epoch", e.String(), "error", why)
 	return errNotYet
 }
 
@@ -82,5 +82,5 @@ func (a *Agent) strayed(ctx context.Context, r Roster, x decide.GiveBack) error 
 	if at >= x.Stood && local.LineageOf(tl) == x.From {
 		return errNotYet
 	}
-	return a.giveBack(ctx, r, x.Epoch, fmt.Errorf("its log was to reach %s, and replay ended at %s on timeline %d: damaged WAL, or another branch in the WAL archive", x.Stood, at, tl))
+	return a.giveBack(ctx, r, x.Epoch, fmt.Errorf("its WAL was to reach %s, and replay ended at %s on timeline %d: damaged WAL, or another branch in the WAL archive", x.Stood, at, tl))
 }

@@ -84,14 +84,14 @@ func (g *gate) enter(next http.Handler) http.Handler {
 		from := clientOf(r)
 		switch {
 		case !g.allowed(from):
-			writeError(w, http.StatusForbidden, "forbidden", "this address may not ask here", "api.allow in the node's configuration lists those that may")
+			writeError(w, http.StatusForbidden, "forbidden", "requests from this address are not allowed", "api.allow in the node's configuration lists the allowed addresses")
 		case g.access.Rate > 0 && !g.rate.take(from, g.now()):
 			w.Header().Set("Retry-After", "1")
-			writeError(w, http.StatusTooManyRequests, "too_many", "too many requests from this address", "ask less often, or raise api.rate_limit")
+			writeError(w, http.StatusTooManyRequests, "too_many", "too many requests from this address", "send fewer requests, or raise api.rate_limit")
 		case g.access.TLSOnly && r.TLS == nil:
-			writeError(w, http.StatusBadRequest, "plain_http", "this port speaks HTTPS only", "ask by https://, or set api.tls: off in the node's configuration")
+			writeError(w, http.StatusBadRequest, "plain_http", "this port speaks HTTPS only", "use https://, or set api.tls: off in the node's configuration")
 		case !g.access.own(r):
-			writeError(w, http.StatusMisdirectedRequest, "misdirected", fmt.Sprintf("%q is no name or address of this node", r.Host),
+			writeError(w, http.StatusMisdirectedRequest, "misdirected", fmt.Sprintf("%q is not a name or address of this node", r.Host),
 				"ask for the node's own name or address, or add this one to api.names in the node's configuration")
 		default:
 			next.ServeHTTP(w, r)
@@ -140,7 +140,7 @@ func (g *gate) authorised(w http.ResponseWriter, r *http.Request) bool {
 	}
 	w.Header().Set("WWW-Authenticate", `Basic realm="matriarch"`)
 	writeError(w, http.StatusUnauthorized, "unauthorized", "this needs a client certificate, a bearer token or a user name with password",
-		"see api in docs/configuration.md; on a node, the command line shows the same without")
+		"see api in docs/configuration.md; on a node, the command line shows the same without a credential")
 	return false
 }
 
@@ -228,5 +228,5 @@ func ParseAllow(list []string) ([]netip.Prefix, error) {
 type badNetwork struct{ text string }
 
 func (e *badNetwork) Error() string {
-	return strconv.Quote(e.text) + " is no address or network: write 10.0.0.7 or 10.0.0.0/8"
+	return strconv.Quote(e.text) + " is not an address or network: write 10.0.0.7 or 10.0.0.0/8"
 }

@@ -88,7 +88,7 @@ func (s *Server) Handler() http.Handler {
 		mux.HandleFunc(pattern, s.writing(do))
 	}
 	mux.HandleFunc("/", s.reading(func(w http.ResponseWriter, r *http.Request) {
-		writeError(w, http.StatusNotFound, "not_found", fmt.Sprintf("there is no %s here", r.URL.Path), "see docs for the paths; /cluster shows the formation")
+		writeError(w, http.StatusNotFound, "not_found", fmt.Sprintf("there is no %s here", r.URL.Path), "see docs for the paths; /cluster shows the cluster")
 	}))
 	return secured(s.gate.enter(spelled(http.MaxBytesHandler(mux, maxBody))))
 }

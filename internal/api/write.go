@@ -128,7 +128,7 @@ func (s *Server) notOffered(w http.ResponseWriter, r *http.Request) {
 	allow := []string{"GET", "HEAD", "OPTIONS"}
 	code, why, hint := "read_only", ": this interface only reads", "use the command line: matriarch --help; or set api.writes"
 	if s.cfg.Access.Writes {
-		code, why, hint = "method_not_allowed", " for "+r.URL.Path, "see docs/operations.md for what is"
+		code, why, hint = "method_not_allowed", " for "+r.URL.Path, "see docs/operations.md for the supported requests"
 		for pattern := range s.writes() {
 			if method, path, _ := strings.Cut(pattern, " "); path == r.URL.Path {
 				allow = append(allow, method)

@@ -9,7 +9,7 @@ import (
 	"matriarch/internal/backup"
 )
 
-// ServePast answers a copy of the past on a host where no agent runs yet, until l is closed. It takes no WAL in. A fault ends the recovery: PostgreSQL must not take
+// ServePast answers a restored copy on a host where no agent runs yet, until l is closed. It takes no WAL in. A fault ends the recovery: PostgreSQL must not take
 // it for the end of the WAL.
 func ServePast(ctx context.Context, l net.Listener, get func(ctx context.Context, name, path string) error) {
 	for {

@@ -63,7 +63,7 @@ type Archiver struct {
 	at      fsm.Archived  // what this primary knows to be there
 	behind  pgmanager.Unarchived
 	lacks   lack
-	missed  lack    // by a copy of the past
+	missed  lack    // by a restored copy
 	fetched fsm.LSN // see Fetched
 	size    uint64  // of a segment, in bytes; 0: not known yet
 }
@@ -121,7 +121,7 @@ func (a *Archiver) tend(ctx context.Context) {
 func (a *Archiver) count() {
 	u, err := a.cfg.Server.Unarchived()
 	if err != nil {
-		a.cfg.Log.Warn("how much log waits for the archive is not known", "error", err)
+		a.cfg.Log.Warn("could not measure the WAL that waits for the archive", "error", err)
 		return
 	}
 	a.mu.Lock()
@@ -147,7 +147,7 @@ func (a *Archiver) forget(ctx context.Context, g fsm.Group) {
 		}))
 	}
 	if err != nil && ctx.Err() == nil {
-		a.cfg.Log.Warn("log that the archive has stays", "error", err)
+		a.cfg.Log.Warn("could not release archived WAL", "error", err)
 	}
 }
 
@@ -168,7 +168,7 @@ func (a *Archiver) push(ctx context.Context, r request) answer {
 		}
 		switch verdict {
 		case decide.Forget:
-			a.cfg.Log.Debug("a file of the log may go", "file", r.Name, "rule", rule)
+			a.cfg.Log.Debug("WAL file released", "file", r.Name, "rule", rule)
 			a.set(func() {
 				if a.failure = ""; keeper == nil { // list shows no archive that was switched off
 					a.at = fsm.Archived{Gap: a.at.Gap}
@@ -280,12 +280,12 @@ func (a *Archiver) differs(s *fsm.State, name string, f fsm.LogFile, err error) 
 	_, all := g.OnWay(f)
 	switch {
 	case f.Timeline == last.Timeline:
-		return fmt.Errorf("%w: another server archives there under timeline %d, too: see to it that each has a place of its own; then 'matriarch restart --group %d' begins another timeline", err, f.Timeline, g.ID)
+		return fmt.Errorf("%w: another server archives there under timeline %d, too: give each server its own archive; then 'matriarch restart --group %d' begins another timeline", err, f.Timeline, g.ID)
 	case f.Kind == fsm.Segment && all:
 		a.set(func() { a.at.Gap = max(a.at.Gap, f.End) })
-		a.cfg.Log.Error("the archive has another server's log under this name: backups that began before cannot be restored to a later time", "file", name)
+		a.cfg.Log.Error("the archive has another server's WAL under this name: backups that began before cannot be restored to a later time", "file", name)
 	default: // what counts of it is in the next timeline's first segment
-		a.cfg.Log.Warn("the archive keeps what it has under this name, of a timeline that was left", "file", name)
+		a.cfg.Log.Warn("the archive keeps its existing file of this name, from an abandoned timeline", "file", name)
 	}
 	return nil
 }
@@ -300,7 +300,7 @@ func (a *Archiver) refused(ctx context.Context, name string, err error) answer {
 	a.failure = err.Error()
 	a.mu.Unlock()
 	if news {
-		a.cfg.Log.Error("the archive does not take PostgreSQL's log, which stays here", "file", name, "error", err)
+		a.cfg.Log.Error("WAL archiving failed: the WAL stays on this node", "file", name, "error", err)
 	}
 	return answer{failed, fmt.Sprintf("%s: %v", name, err)}
 }

@@ -316,7 +316,7 @@ func TestAnotherContent(t *testing.T) {
 		{"the newest timeline's history", "00000002.history", failed, 0, "matriarch restart --group 0"},
 		{"its log", name(2, 4), failed, 0, "matriarch restart --group 0"},
 		{"log of a timeline before", name(1, 2), 0, 3 * size, "cannot be restored"},
-		{"the end of a timeline before", name(1, 3) + ".partial", 0, 0, "keeps what it has"},
+		{"the end of a timeline before", name(1, 3) + ".partial", 0, 0, "keeps its existing file"},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {

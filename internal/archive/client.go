@@ -19,7 +19,7 @@ import (
 const (
 	push = "push"
 	get  = "get"
-	past = "past" // for a copy of the past, which recovers by itself
+	past = "past" // for a restored copy, which recovers by itself
 
 	clone = "clone" // the same for a clone from a backup
 )

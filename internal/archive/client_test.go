@@ -52,7 +52,7 @@ func TestAsk(t *testing.T) {
 		args []string
 		want string
 	}{
-		{[]string{push, "x"}, "no file of PostgreSQL's log"},
+		{[]string{push, "x"}, "not a WAL file name"},
 		{[]string{get, name(2, 4), "pg_wal/x", name(2, 1)}, "not for this server"},
 		{[]string{push}, "push %f"},
 		{nil, "push %f"},

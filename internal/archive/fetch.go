@@ -38,7 +38,7 @@ func (a *Archiver) get(ctx context.Context, r request) answer {
 	case errors.Is(err, backup.ErrMissing):
 		a.missing(r.Name, f)
 	default: // nobody knows whether it is there: PostgreSQL would ask ten times a second
-		a.cfg.Log.Warn("the archive does not say whether it has a file", "file", r.Name, "error", err)
+		a.cfg.Log.Warn("could not look up a file in the archive", "file", r.Name, "error", err)
 		select {
 		case <-ctx.Done():
 		case <-time.After(tendEvery):
@@ -50,7 +50,7 @@ func (a *Archiver) get(ctx context.Context, r request) answer {
 // cloneTries is how often a clone asks an archive that fails: unlike a restore it can turn to a member.
 const cloneTries = 3
 
-// past answers a copy of the past, which goes along the group's own history.
+// past answers a restored copy, which goes along the group's own history.
 func (a *Archiver) past(ctx context.Context, r request) answer {
 	f, err := a.file(ctx, r.Name)
 	to, perr := a.cfg.Server.InPast(r.Path)
@@ -100,13 +100,13 @@ func (a *Archiver) past(ctx context.Context, r request) answer {
 	}
 }
 
-// Missed names, and forgets, the segment that a copy of the past asked for in vain although it was archived; empty: none.
+// Missed names, and forgets, the segment that a restored copy asked for in vain although it was archived; empty: none.
 func (a *Archiver) Missed() (name string) {
 	a.set(func() { name, a.missed = a.missed.name, lack{} })
 	return name
 }
 
-// Fetched returns, and forgets, the start of the newest segment that a copy of the past has got; 0: none.
+// Fetched returns, and forgets, the start of the newest segment that a restored copy has got; 0: none.
 func (a *Archiver) Fetched() (at fsm.LSN) {
 	a.set(func() { at, a.fetched = a.fetched, 0 })
 	return at

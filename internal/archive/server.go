@@ -31,7 +31,7 @@ func (a *Archiver) Run(ctx context.Context) error {
 			}
 		}
 		if err == nil {
-			a.cfg.Log.Warn("somebody removed the socket by which PostgreSQL hands its log in: it is made anew", "socket", a.cfg.Socket)
+			a.cfg.Log.Warn("the WAL archiving socket was removed: creating it again", "socket", a.cfg.Socket)
 		}
 	}
 	return ctx.Err()
@@ -44,7 +44,7 @@ func (a *Archiver) unheard(err error) {
 	a.deaf = err.Error()
 	a.mu.Unlock()
 	if news {
-		a.cfg.Log.Error("no way for PostgreSQL to hand its log in", "error", err)
+		a.cfg.Log.Error("could not open the WAL archiving socket", "error", err)
 	}
 }
 

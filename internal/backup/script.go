@@ -106,7 +106,7 @@ func (s script) List(ctx context.Context) ([]Backup, error) {
 		start, err1 := fsm.ParseLSN(l.Start)
 		stop, err2 := fsm.ParseLSN(l.Stop)
 		if err := cmp.Or(err, err1, err2); err != nil || l.Label == "" || start == 0 || stop < start {
-			return nil, fmt.Errorf("list the backups: read what %s says: %w: %.300s", s.path, cmp.Or(err, errors.New("want a label, and start and stop in the log")), line)
+			return nil, fmt.Errorf("list the backups: read what %s says: %w: %.300s", s.path, cmp.Or(err, errors.New("want a label, and start and stop in the WAL")), line)
 		}
 		all = append(all, Backup{
 			Label: l.Label, Full: l.Full, Began: l.Began, Ended: l.Ended, Start: start, Stop: stop, Timeline: l.Timeline, Size: l.Size, Stored: l.Stored, Failed: l.Failed,

@@ -87,7 +87,7 @@ func Host(ctx context.Context, q doctor.Request, examine func(context.Context, d
 		h.add("postgresql/"+name+".tsv", text, nil)
 	}
 	if len(h.errs) > 0 {
-		h.files["errors.txt"] = "What could not be had:\n" + strings.Join(h.errs, "\n") + "\n"
+		h.files["errors.txt"] = "Could not collect:\n" + strings.Join(h.errs, "\n") + "\n"
 	}
 	return h.files
 }

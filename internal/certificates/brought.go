@@ -24,7 +24,7 @@ func (k *Keeper) brought(installed pgmanager.TLSFiles, cluster []byte, now time.
 	before := files{installed.ServerCert, installed.ServerKey, transport.Foreign(installed.CA)}
 	cas, caErr := k.broughtCAs(now)
 	if caErr != nil {
-		cas, caErr = before.cas, fmt.Errorf("certificates.ca_file: %w; what was in use before stays", caErr)
+		cas, caErr = before.cas, fmt.Errorf("certificates.ca_file: %w; the previous one stays in use", caErr)
 	}
 	if k.cfg.Own.CertFile == "" {
 		return files{cas: cas}, caErr
@@ -34,7 +34,7 @@ func (k *Keeper) brought(installed pgmanager.TLSFiles, cluster []byte, now time.
 	if err == nil {
 		return files{cert, key, cas}, caErr
 	}
-	refused = errors.Join(caErr, fmt.Errorf("certificates.cert_file and key_file: %w; what was in use before stays", err))
+	refused = errors.Join(caErr, fmt.Errorf("certificates.cert_file and key_file: %w; the previous ones stay in use", err))
 	if c, err := transport.Describe(before.cert, cluster); err != nil || c.Issuer != "" {
 		return files{cas: cas}, refused
 	}

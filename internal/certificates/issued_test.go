@@ -63,7 +63,7 @@ func TestIssuedByAnother(t *testing.T) {
 	if _, err := os.Stat(dir.CAKeyFile()); !os.IsNotExist(err) {
 		t.Errorf("it has the CA's key: %v", err)
 	}
-	away = errors.New("nobody answers")
+	away = errors.New("no node answers")
 	if err := k.issued(t.Context(), time.Now().Add(300*24*time.Hour), false); err == nil || strings.Contains(err.Error(), "join again") {
 		t.Errorf("due: %v", err)
 	}

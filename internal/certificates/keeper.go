@@ -116,7 +116,7 @@ func (k *Keeper) say(err error) {
 	}
 	if text := err.Error(); !k.told[text] {
 		k.told[text] = true
-		k.cfg.Log.Warn("certificates not all in order", "error", err)
+		k.cfg.Log.Warn("could not update all certificates", "error", err)
 	}
 }
 

@@ -182,7 +182,7 @@ func TestLoadNamesLinesOfInvalidValues(t *testing.T) {
 		`FILE:6: postgresql.listen: "10.0.0.1" must be host:port, for instance 10.0.0.1:7400 or [2001:db8::1]:7400`,
 		`FILE:12: peers[1]: "n3" must be host:port, for instance 10.0.0.1:7400 or [2001:db8::1]:7400`,
 		`FILE:13: state_dir: "relative" must be an absolute path in its shortest form, for instance /var/lib/matriarch`,
-		`FILE:9: postgresql.parameters.bad-name: is no name of a PostgreSQL setting`,
+		`FILE:9: postgresql.parameters.bad-name: is not a name of a PostgreSQL setting`,
 	}
 	if diff := cmp.Diff(want, lines(err, path)); diff != "" {
 		t.Errorf("(-want +got):\n%s", diff)

@@ -9,7 +9,7 @@ import (
 
 func (ps *problems) postgresql(p PostgreSQL) {
 	if p.User != "" && !osUser.MatchString(p.User) {
-		ps.add("postgresql.user", "%q is no name of an operating system user", p.User)
+		ps.add("postgresql.user", "%q is not a name of an operating system user", p.User)
 	}
 	if p.User == "root" {
 		ps.add("postgresql.user", "PostgreSQL refuses to run as root: set postgres")
@@ -24,7 +24,7 @@ func (ps *problems) postgresql(p PostgreSQL) {
 	}
 	for _, name := range slices.Sorted(maps.Keys(p.Parameters)) {
 		if path := "postgresql.parameters." + name; !parameter.MatchString(name) {
-			ps.add(path, "is no name of a PostgreSQL setting")
+			ps.add(path, "is not a name of a PostgreSQL setting")
 		} else if strings.ContainsAny(p.Parameters[name], "\n\r\x00") {
 			ps.add(path, "must be one line")
 		}

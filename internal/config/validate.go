@@ -109,7 +109,7 @@ func (ps *problems) api(a API) {
 	}
 	for i, s := range a.Allow {
 		if _, err := netip.ParsePrefix(s); err != nil && net.ParseIP(s) == nil {
-			ps.add(fmt.Sprintf("api.allow[%d]", i), "%q is no address or network: write 10.0.0.7 or 10.0.0.0/8", s)
+			ps.add(fmt.Sprintf("api.allow[%d]", i), "%q is not an address or network: write 10.0.0.7 or 10.0.0.0/8", s)
 		}
 	}
 	for i, n := range a.Names {
@@ -148,9 +148,9 @@ func (ps *problems) certificates(c Certificates) {
 
 func (ps *problems) node(n Node) {
 	if id, err := uuid.Parse(n.ID); n.ID == "" {
-		ps.add("node.id", "is missing: let 'matriarch bootstrap' or 'matriarch join' write this file, they draw it")
+		ps.add("node.id", "is missing: let 'matriarch bootstrap' or 'matriarch join' write this file, they generate it")
 	} else if err != nil || id.String() != n.ID {
-		ps.add("node.id", "%q is no UUID in lower case with hyphens: put back what bootstrap or join wrote", n.ID)
+		ps.add("node.id", "%q is not a UUID in lower case with hyphens: put back what bootstrap or join wrote", n.ID)
 	}
 	if n.Name == "" {
 		ps.add("node.name", "is missing: give the node a name of 1 to 40 letters a-z, digits and hyphens")
@@ -212,7 +212,7 @@ func (ps *problems) addresses(c Config) {
 		}
 	}
 	if c.Advertise == "" {
-		ps.add("advertise", "is missing, and %q is no address others can dial: set host:port of this node", c.Listen)
+		ps.add("advertise", "is missing, and %q is not an address others can dial: set host:port of this node", c.Listen)
 	} else {
 		ps.address("advertise", c.Advertise, false)
 	}
@@ -242,7 +242,7 @@ func (ps *problems) address(path, value string, listen bool) bool {
 	}
 	switch {
 	case !listen && everyAddress(value):
-		ps.add(path, "%q is no address others can dial: set the host's own address or name", value)
+		ps.add(path, "%q is not an address others can dial: set the host's own address or name", value)
 	case host != "" && !validHost(host):
 		ps.add(path, "%q in %q is neither an IP address nor a host name", host, value)
 	}

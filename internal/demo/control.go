@@ -157,7 +157,7 @@ func (d *Demo) stop(ctx context.Context, n Node, wait time.Duration) error {
 		if len(n.everything(all)) == 0 {
 			return nil
 		}
-		return fmt.Errorf("stop %s: its agent does not run, so nobody stops its PostgreSQL in good order: start it first, or kill the node", n.Name)
+		return fmt.Errorf("stop %s: its agent does not run, so its PostgreSQL cannot be stopped cleanly: start it first, or kill the node", n.Name)
 	}
 	if err := harness.Signal(ids.Agent, syscall.SIGINT); err != nil {
 		return err

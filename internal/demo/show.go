@@ -71,7 +71,7 @@ func (d *Demo) outages(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	d.say("Writes were away for %d ms.", gap1.Milliseconds())
+	d.say("Writes were unavailable for %d ms.", gap1.Milliseconds())
 	coordinator, err := d.primary(ctx, 0)
 	if err != nil {
 		return err
@@ -81,7 +81,7 @@ func (d *Demo) outages(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	d.say("Writes were away for %d ms. Starting %s again.", gap2.Milliseconds(), coordinator.Name)
+	d.say("Writes were unavailable for %d ms. Starting %s again.", gap2.Milliseconds(), coordinator.Name)
 	if err := d.Start(coordinator.Name); err != nil {
 		return err
 	}
@@ -97,10 +97,10 @@ func (d *Demo) outages(ctx context.Context) error {
 	d.say("Write gap after the killed coordinator node:   %5d ms", gap2.Milliseconds())
 	d.say("acknowledged %d, present %d, lost %d", t.Acknowledged, t.Present, t.Lost)
 	if t.Unknown > 0 {
-		d.say("(%d further inserts ended without an answer; %d of them are there. Both is right.)", t.Unknown, t.UnknownPresent)
+		d.say("(%d further inserts ended without an answer; %d of them are there. Either outcome is correct.)", t.Unknown, t.UnknownPresent)
 	}
 	if t.Lost > 0 || t.Strange > 0 {
-		return fmt.Errorf("%w: %d of %d are missing, %d rows are there that nobody wrote", ErrLost, t.Lost, t.Acknowledged, t.Strange)
+		return fmt.Errorf("%w: %d of %d are missing, %d rows are there that no client wrote", ErrLost, t.Lost, t.Acknowledged, t.Strange)
 	}
 	return nil
 }
@@ -171,7 +171,7 @@ func (d *Demo) waitRecovered(ctx context.Context) error {
 		return f.Metadata != nil && f.Metadata.Synced, nil
 	})
 	if errors.Is(err, context.DeadlineExceeded) {
-		return fmt.Errorf("the formation has not recovered after %s: %s", healthyWait, last)
+		return fmt.Errorf("the cluster has not recovered after %s: %s", healthyWait, last)
 	}
 	return err
 }

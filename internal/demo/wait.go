@@ -132,7 +132,7 @@ func (d *Demo) waitHealthy(ctx context.Context, began time.Time) (time.Duration,
 		return healthy, nil
 	})
 	if errors.Is(err, context.DeadlineExceeded) {
-		return 0, fmt.Errorf("the formation is not healthy after %s: %s; logs are in %s/*/matriarch.log", healthyWait, last, d.cfg.Dir)
+		return 0, fmt.Errorf("the cluster is not healthy after %s: %s; logs are in %s/*/matriarch.log", healthyWait, last, d.cfg.Dir)
 	}
 	return time.Since(began), err
 }

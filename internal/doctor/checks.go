@@ -95,7 +95,7 @@ func clock(f Facts, r *report) {
 		r.warn("install chrony or systemd-timesyncd and see that it reaches a time source", "the kernel says that the clock is not synchronised")
 	}
 	if jump := c.Jump.Abs(); jump > 50*time.Millisecond {
-		r.warn("let the time service slew instead of step; look for two of them", "the wall clock jumped by %s while it was looked at", c.Jump.Round(time.Millisecond))
+		r.warn("let the time service slew instead of step; look for two of them", "the wall clock jumped by %s during the check", c.Jump.Round(time.Millisecond))
 	}
 	if c.Drift > 500 || c.Drift < -500 {
 		r.fail("look at the hypervisor's time settings and at the clocksource", "the steady clock runs %.0f ppm off the raw one: leases count on less than 500", c.Drift)
@@ -138,9 +138,9 @@ func ports(f Facts, r *report) {
 		case p.Err != "":
 			r.fail("change "+p.Key+" in the configuration", "%s %s cannot be listened on: %s", p.Key, p.Addr, p.Err)
 		case p.InUse && !ours:
-			r.fail("'ss -ltnp' shows by whom: stop it, or change "+p.Key, "%s %s is in use by another program", p.Key, p.Addr)
+			r.fail("'ss -ltnp' shows the process: stop it, or change "+p.Key, "%s %s is in use by another program", p.Key, p.Addr)
 		case !p.InUse && ours && p.Key != "postgresql.listen":
-			r.warn("restart the node: it was configured after it started", "%s %s: the node runs, and nobody listens there", p.Key, p.Addr)
+			r.warn("restart the node: it was configured after it started", "%s %s: the node runs, and nothing listens there", p.Key, p.Addr)
 		}
 	}
 	r.quiet("%d ports free or this node's own", len(f.Ports))
@@ -174,9 +174,9 @@ func sites(f Facts, r *report) {
 	case len(f.Places) == 0:
 		r.ok("no other node is known")
 	case len(arbiters) > 0 && !zoned:
-		r.warn("set node.zone on every node, and place the arbiter at a third site", "whether the loss of one site leaves most of the votes cannot be told: not every node has a zone")
+		r.warn("set node.zone on every node, and place the arbiter at a third site", "cannot tell whether a majority survives the loss of one site: not every node has a zone")
 	case f.Config.Node.Arbiter:
-		r.ok("while a server is lost, every lease waits for this host: its fsync has to take less than 1 s, the way to the servers less than 100 ms, at any time of the day")
+		r.ok("while a server is lost, every lease waits for this host: its fsync has to take less than 1 s, the network path to the servers less than 100 ms, at any time of the day")
 	}
 	r.quiet("hosts with a database: %d, arbiters: %d", len(servers), len(arbiters))
 }
@@ -204,12 +204,12 @@ func names(f Facts, r *report) {
 		case n.Err != "":
 			r.fail("put it into /etc/hosts, or use addresses", "%s is not found: %s", n.Name, n.Err)
 		case n.Took > time.Second:
-			r.fail("put it into /etc/hosts, or mend /etc/resolv.conf: a failover would wait for it", "%s took %s to be found", n.Name, n.Took.Round(time.Millisecond))
+			r.fail("put it into /etc/hosts, or fix /etc/resolv.conf: a failover would wait for it", "%s took %s to resolve", n.Name, n.Took.Round(time.Millisecond))
 		case n.Took > 100*time.Millisecond:
-			r.warn("put it into /etc/hosts", "%s took %s to be found", n.Name, n.Took.Round(time.Millisecond))
+			r.warn("put it into /etc/hosts", "%s took %s to resolve", n.Name, n.Took.Round(time.Millisecond))
 		}
 	}
-	r.quiet("%d names found at once", len(f.Names))
+	r.quiet("%d names resolve quickly", len(f.Names))
 }
 
 // joinAgain is how a node enters anew without a loss.

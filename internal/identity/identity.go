@@ -295,7 +295,7 @@ func (d Dir) SaveSecrets(secrets map[string]string) error {
 	}
 	for name, s := range secrets {
 		if name != filepath.Base(name) || name == "." || name == ".." {
-			return fmt.Errorf("save secrets: %q is no name of a secret", name)
+			return fmt.Errorf("save secrets: %q is not a name of a secret", name)
 		}
 		if err := writeFile(d.SecretFile(name), []byte(s+"\n")); err != nil {
 			return fmt.Errorf("save secret %s: %w", name, err)

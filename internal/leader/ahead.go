@@ -34,7 +34,7 @@ func (c *Leader) ahead(ctx context.Context, lead Lead) {
 		select {
 		case err := <-done:
 			if err != nil {
-				c.cfg.Log.Debug("rows not written ahead of the new primary", "group", int(g.ID), "error", err)
+				c.cfg.Log.Debug("could not update pg_dist_node before the new primary opens", "group", int(g.ID), "error", err)
 			}
 			return
 		case <-c.meta:

@@ -118,7 +118,7 @@ func (c *Leader) takeOver(ctx context.Context, term uint64, s *fsm.State) {
 		err = c.cfg.Citus.TakeOver(ctx, term, ws, everyGroup)
 	}
 	if err != nil {
-		c.cfg.Log.Debug("sessions of earlier leaders not all ended", "error", err)
+		c.cfg.Log.Debug("could not end all sessions of earlier Raft leaders", "error", err)
 	}
 }
 
@@ -172,10 +172,10 @@ func (c *Leader) leave(databases []string) []string {
 func (c *Leader) noteMetadata(rep MetadataReport) {
 	old := c.report.Load()
 	if rep.Error != "" && (old == nil || old.Error != rep.Error) {
-		c.cfg.Log.Warn("citus metadata not in order", "error", rep.Error)
+		c.cfg.Log.Warn("could not repair citus metadata", "error", rep.Error)
 	}
 	for _, d := range rep.Differences {
-		c.cfg.Log.Info("citus metadata mended", "difference", d)
+		c.cfg.Log.Info("citus metadata repaired", "difference", d)
 	}
 	c.report.Store(&rep)
 }

@@ -42,7 +42,7 @@ func (c *Leader) keepPoints(ctx context.Context, lead Lead) {
 		why := ""
 		if _, err := WritePoint(ctx, lead, c.cfg.Citus, p); err != nil && ctx.Err() == nil {
 			why = err.Error()
-			c.cfg.Log.Warn("a scheduled restore point is left out", "at", p.At, "error", err)
+			c.cfg.Log.Warn("scheduled restore point skipped", "at", p.At, "error", err)
 		}
 		c.noPoint.Store(&why)
 	}

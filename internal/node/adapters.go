@@ -44,7 +44,7 @@ func (p peers) Pledge(ctx context.Context, to fsm.Node, r decide.PledgeRequest) 
 // givePledge answers a primary that has no leader.
 func (n *node) givePledge(ctx context.Context, from transport.Peer, r decide.PledgeRequest) (struct{}, error) {
 	if string(r.Holder) != from.NodeID {
-		return struct{}{}, &transport.Error{Code: transport.CodeRefused, Message: fmt.Sprintf("node %s asked for a word to node %s", from.NodeID, r.Holder)}
+		return struct{}{}, &transport.Error{Code: transport.CodeRefused, Message: fmt.Sprintf("node %s asked for a pledge to node %s", from.NodeID, r.Holder)}
 	}
 	if err := n.agent.Pledge(ctx, r); err != nil {
 		return struct{}{}, &transport.Error{Code: transport.CodeRefused, Message: err.Error()}

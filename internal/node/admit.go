@@ -136,7 +136,7 @@ func checkData(s *fsm.State, r transport.JoinRequest) error {
 	case (r.Census != nil || r.Point != "") && id != "":
 		return refusal("group %d has its data already: further hosts join with an empty data directory and --group %[1]d, and clone", r.Group)
 	case r.Census != nil:
-		return refusal("the data directory of %s holds group %d, which is not a worker that the coordinator brought along: it belongs to another Citus cluster", r.Name, r.Group)
+		return refusal("the data directory of %s holds group %d, which is not a worker of the adopted coordinator: it belongs to another Citus cluster", r.Name, r.Group)
 	case r.SystemID == "" || r.SystemID == id:
 		return nil
 	case id != "":

@@ -54,7 +54,7 @@ func (f *apiFiles) current() (*tls.Config, error) {
 	cfg, expired, err := f.load()
 	bad := errors.Join(err, expired)
 	if bad != nil && (!f.bad || now != f.of) {
-		f.log.Warn("certificate of the HTTP port refused, what was in use before stays", "error", bad)
+		f.log.Warn("certificate of the HTTP port refused, the previous one stays in use", "error", bad)
 	}
 	f.of, f.bad = now, bad != nil
 	switch {

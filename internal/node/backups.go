@@ -29,7 +29,7 @@ func (s source) Backups(ctx context.Context, r admin.BackupsRequest) (a admin.Ba
 	case err != nil:
 		return a, err
 	case t == nil:
-		return a, errors.New("nobody keeps backups: choose who does (matriarch config set backup=pgbackrest)")
+		return a, errors.New("backups are off: choose a tool (matriarch config set backup=pgbackrest)")
 	}
 	switch r.Do {
 	case admin.BackupsCheck:
@@ -100,7 +100,7 @@ func (n *node) makeBackup(ctx context.Context, run fsm.BackupRun) {
 		kept, lerr := t.List(lctx)
 		cancel()
 		if lerr != nil {
-			n.log.Warn("what the repository has is not known", "error", lerr)
+			n.log.Warn("could not list the backups in the repository", "error", lerr)
 		} else {
 			over.Kept = append([]fsm.Backup{}, kept...) // none is an answer, too
 		}
@@ -115,7 +115,7 @@ func (n *node) makeBackup(ctx context.Context, run fsm.BackupRun) {
 		n.log.Info("backup done", "full", run.Full, "took", time.Since(began).String())
 	}
 	if _, err := n.finish(ctx, over); err != nil {
-		n.log.Warn("the end of a backup is not told yet", "error", err) // it is made once more
+		n.log.Warn("could not record the end of a backup yet", "error", err) // it is made once more
 	}
 }
 

@@ -39,7 +39,7 @@ func (s source) Citus(ctx context.Context, r admin.CitusRequest) ([]admin.CitusA
 	n := s.n
 	state := n.consensus.State()
 	if n.citus == nil || !state.Cluster.Settings.Citus {
-		return nil, errors.New("this formation has no Citus: see citus and citus.enabled in 'matriarch config show'")
+		return nil, errors.New("this cluster has no Citus: see citus and citus.enabled in 'matriarch config show'")
 	}
 	ws, err := chosen(state, r.Database)
 	if err != nil {

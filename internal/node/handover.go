@@ -26,13 +26,13 @@ func (n *node) handOver(ctx context.Context) {
 		began := time.Now()
 		switch err := n.switchAway(ctx); {
 		case err != nil:
-			n.log.Warn("stops without having handed over: another member takes over once PostgreSQL is down", "group", int(n.group()), "error", err)
+			n.log.Warn("stopping without a switchover: another member takes over once PostgreSQL is down", "group", int(n.group()), "error", err)
 		default:
 			n.log.Info("handed over before the stop", "group", int(n.group()), "took", time.Since(began).String())
 		}
 	}
 	if err := n.drain(ctx); err != nil {
-		n.log.Info("stops without having left the synchronous set: commits may wait until it counts as missing", "error", err)
+		n.log.Info("stopping while still in the synchronous set: commits may wait until it counts as missing", "error", err)
 	}
 }
 

@@ -180,7 +180,7 @@ func (n *node) seeds() map[fsm.NodeID]string {
 	out := map[fsm.NodeID]string{}
 	peers, err := n.dir.Peers()
 	if err != nil {
-		n.log.Warn("last known peers not read", "error", err)
+		n.log.Warn("could not read the last known peers", "error", err)
 	}
 	for _, p := range peers {
 		out[p.ID] = p.Addr
@@ -315,7 +315,7 @@ func (n *node) settle(ctx context.Context) error {
 	case <-ctx.Done():
 	case <-t.C:
 		if _, err := fence.DropStartup(); err != nil {
-			n.log.Debug("start-up's memory not given back", "error", err)
+			n.log.Debug("could not release start-up memory", "error", err)
 		}
 		debug.FreeOSMemory()
 	}
@@ -329,7 +329,7 @@ func (n *node) stopPostgres() error {
 	ctx, cancel := context.WithTimeout(context.Background(), stopLimit)
 	defer cancel()
 	if err := n.agent.Stop(ctx, orderlyLimit); err != nil {
-		n.log.Warn("not everything could be ended in good order", "error", err)
+		n.log.Warn("could not shut down cleanly", "error", err)
 	}
 	return n.sentinel.Shutdown(ctx)
 }

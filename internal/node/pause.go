@@ -86,7 +86,7 @@ func (p planner) Pause(ctx context.Context, term uint64, s *fsm.State, g fsm.Gro
 		return nil, err
 	}
 	for _, b := range h.Ended() {
-		p.n.log.Warn("ended a transaction in the way of the pause", "blocker", b.String())
+		p.n.log.Warn("ended a transaction that blocked the pause", "blocker", b.String())
 	}
 	return pause{h, p.n, g.ID}, nil
 }
@@ -106,7 +106,7 @@ func (h pause) Resume(ctx context.Context, s *fsm.State) error {
 		return err
 	}
 	if err := h.n.waitOpen(ctx, s, h.g); err != nil {
-		h.n.log.Warn("clients go on although the new primary may not let them in yet", "group", int(h.g), "error", err)
+		h.n.log.Warn("resuming clients, although the new primary may not accept them yet", "group", int(h.g), "error", err)
 	}
 	t, err := h.Pause.Resume(ctx, ws)
 	h.n.log.Info("pause over", "lock", t.Lock.String(), "rows", t.Rows.String(), "write", t.Write.String(), "held", t.Held.String())

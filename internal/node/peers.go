@@ -67,7 +67,7 @@ func (n *node) keepPeers(ctx context.Context) error {
 		s := n.consensus.State()
 		if peers := peersOf(s); len(peers) > 0 {
 			if err := n.dir.SavePeers(peers); err != nil {
-				n.log.Warn("known peers not written", "error", err)
+				n.log.Warn("could not save the known peers", "error", err)
 			}
 		}
 		n.announceSelf(ctx, s)
@@ -101,7 +101,7 @@ func (n *node) announceSelf(ctx context.Context, s *fsm.State) bool {
 	defer cancel()
 	res, err := n.consensus.Submit(pctx, fsm.NodePut{Node: want})
 	if err != nil || !res.OK {
-		n.log.Warn("the cluster did not take what this node's configuration says of it", "reason", res.Reason, "error", err)
+		n.log.Warn("the cluster refused this node's configuration", "reason", res.Reason, "error", err)
 	}
 	return !errors.Is(err, consensus.ErrNoLeader) && !errors.Is(err, consensus.ErrUnknownOutcome)
 }

@@ -46,7 +46,7 @@ func (n *node) rebalanceAsked(ctx context.Context) error {
 			continue
 		}
 		if err := account.Own(func() error { return os.Remove(file) }); err != nil && !errors.Is(err, fs.ErrNotExist) {
-			n.log.Warn("the wish for a rebalance could not be taken back", "file", file, "error", err)
+			n.log.Warn("could not clear the rebalance request", "file", file, "error", err)
 		}
 		return nil
 	}

@@ -121,7 +121,7 @@ func (n *node) stays(p transport.Peer) error {
 		return nil
 	}
 	if _, gone := n.consensus.State().Removed[fsm.NodeID(p.NodeID)]; gone {
-		return errors.New("this node was removed from the cluster for good")
+		return errors.New("this node was removed from the cluster permanently")
 	}
 	return nil
 }

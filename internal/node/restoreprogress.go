@@ -7,7 +7,7 @@ import (
 	"matriarch/pgmanager"
 )
 
-// measurePast makes a copy of the past report its progress: the size of its folders while the tool fills them, then the WAL that it has
+// measurePast makes a restored copy report its progress: the size of its folders while the tool fills them, then the WAL that it has
 // fetched. Where a target lies in the WAL is not known beforehand, so that counts up to the end of the archive. Call stop when the copy ends.
 func (n *node) measurePast(p *pgmanager.Past, from fsm.Backup, end fsm.LSN, doing string) (stop func()) {
 	unpack, stopReplay := p.Unpack, func() {}

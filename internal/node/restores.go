@@ -37,7 +37,7 @@ func (n *node) makeRestores(ctx context.Context) error {
 			n.makeRestore(ctx, r)
 		} else if n.consensus.State().Groups[n.group()].Restore == nil {
 			if err := n.pg.DropPast(); err != nil {
-				n.log.Warn("the copy of a restore that was given up is still there", "error", err)
+				n.log.Warn("could not remove the copy of an aborted restore", "error", err)
 			}
 		}
 		return false, nil
@@ -68,7 +68,7 @@ func (n *node) makeRestore(ctx context.Context, r *fsm.Restore) {
 		_, err = n.finish(ctx, over)
 	}
 	if err != nil {
-		n.log.Warn("the end of a restore is not told yet", "error", err)
+		n.log.Warn("could not record the end of a restore yet", "error", err)
 	}
 }
 
@@ -163,7 +163,7 @@ func (n *node) archiveAll(ctx context.Context) error {
 		return now.Groups[n.group()].Archived.Has(tl, end), nil
 	})
 	if err != nil {
-		return fmt.Errorf("wait until the archive has the log up to %s: %w", end, err)
+		return fmt.Errorf("wait until the archive has the WAL up to %s: %w", end, err)
 	}
 	return nil
 }
@@ -188,7 +188,7 @@ func (n *node) copyPast(ctx context.Context, p pgmanager.Past, before time.Time,
 		return err
 	}
 	if t == nil {
-		return errors.New("nobody keeps backups any more")
+		return errors.New("backups were switched off")
 	}
 	all, err := t.List(ctx)
 	if err != nil {

@@ -34,7 +34,7 @@ func (n *node) testRestore(ctx context.Context, t fsm.RestoreTest) {
 		n.log.Error("restore test failed", "error", err)
 	}
 	if _, err := n.finish(ctx, over); err != nil {
-		n.log.Warn("the end of a restore test is not told yet", "error", err) // it is made once more
+		n.log.Warn("could not record the end of a restore test yet", "error", err) // it is made once more
 	}
 }
 

@@ -36,7 +36,7 @@ func Run(ctx context.Context, cfg config.Config, file string, log *slog.Logger) 
 	defer signal.Stop(signals)
 	signal.Notify(make(chan os.Signal, 1), syscall.SIGUSR1, syscall.SIGUSR2) // by them other programs open their log anew; nobody listens
 	if err := slacken(); err != nil {
-		log.Debug("timers stay as punctual as they are", "error", err)
+		log.Debug("could not set the timer slack", "error", err)
 	}
 	started := postgres.AsStarted(ctx, cfg)
 	waits := outlast(started, cfg)
@@ -54,7 +54,7 @@ func Run(ctx context.Context, cfg config.Config, file string, log *slog.Logger) 
 	err = n.run(ctx)
 	cause, _ := errors.AsType[signalled](context.Cause(ctx))
 	if cause.Signal == syscall.SIGHUP {
-		log.Info("node begins anew with its configuration; PostgreSQL stays under its sentinel")
+		log.Info("node restarts with its configuration; PostgreSQL stays under its sentinel")
 		return errors.Join(err, n.close(), beginAnew())
 	}
 	n.service.stopping("ends")
@@ -68,7 +68,7 @@ func Run(ctx context.Context, cfg config.Config, file string, log *slog.Logger) 
 	case n.arbiter != nil:
 		log.Info("arbiter ends", "signal", cause.String())
 	case cause.Signal == syscall.SIGINT:
-		log.Info("node ends, and PostgreSQL with it")
+		log.Info("node stops, and stops PostgreSQL")
 	case cause.Signal != nil:
 		log.Info("node ends; PostgreSQL stays under its sentinel", "signal", cause.String())
 	}
@@ -80,7 +80,7 @@ const begunAnew = "MATRIARCH_BEGUN_ANEW"
 
 // beginAnew replaces this program by itself. systemd goes on with the process, and the sentinel with its lease.
 func beginAnew() error {
-	return fmt.Errorf("begin anew: %w", syscall.Exec("/proc/self/exe", os.Args, append(os.Environ(), begunAnew+"=1")))
+	return fmt.Errorf("begin again: %w", syscall.Exec("/proc/self/exe", os.Args, append(os.Environ(), begunAnew+"=1")))
 }
 
 // obey ends ctx with the first signal; SIGINT hands over before, until it is done, takes too long, or another signal comes. A SIGHUP counts only while
@@ -97,7 +97,7 @@ func (n *node) obey(ctx context.Context, end context.CancelCauseFunc, signals <-
 			break
 		}
 		if err := valid(); err != nil {
-			n.log.Error("the configuration is not read again: the node goes on with the one that it has", "error", err)
+			n.log.Error("could not reload the configuration: the node keeps the current one", "error", err)
 			first = nil
 		}
 	}

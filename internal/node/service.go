@@ -18,7 +18,7 @@ type service struct {
 func newService(log *slog.Logger) service {
 	within, err := daemon.SdWatchdogEnabled(false)
 	if err != nil {
-		log.Warn("systemd's watchdog is not served", "error", err)
+		log.Warn("could not notify systemd's watchdog", "error", err)
 	}
 	return service{log, within / 4, &atomic.Int64{}}
 }
@@ -45,6 +45,6 @@ func (s service) alive() {
 
 func (s service) tell(what string) {
 	if _, err := daemon.SdNotify(false, what); err != nil {
-		s.log.Debug("systemd not told", "what", what, "error", err)
+		s.log.Debug("could not notify systemd", "what", what, "error", err)
 	}
 }

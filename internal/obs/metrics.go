@@ -76,10 +76,10 @@ func NewMetrics(scope, name, version string) *Metrics {
 	m.arbiter = gauge("matriarch_arbiter", "1 if this node is an arbiter, without PostgreSQL, else 0.")
 	m.leaseRemaining = gauge("matriarch_lease_remaining_seconds", "Time left of the lease this node holds, 0 if it holds none.")
 	m.leaseIncarnation = gauge("matriarch_lease_incarnation", "First half of the epoch of the lease this node holds, 0 if it holds none.")
-	m.failsafe = gauge("matriarch_failsafe_active", "1 while the primary here is up without a Raft majority, on the words of its group's members.")
+	m.failsafe = gauge("matriarch_failsafe_active", "1 while the primary here is up without a Raft majority, on the pledges of its group's members.")
 	m.leaseEpoch = gauge("matriarch_lease_epoch", "Second half of the epoch of the lease this node holds, 0 if it holds none.")
-	m.logWaits = gauge("matriarch_archive_waiting_files", "Files of PostgreSQL's log that are kept here until the archive has them.")
-	m.logAge = gauge("matriarch_archive_oldest_waiting_seconds", "For how long the first of these has waited, 0 if there is none.")
+	m.logWaits = gauge("matriarch_archive_waiting_files", "Files of PostgreSQL's WAL that are kept here until the archive has them.")
+	m.logAge = gauge("matriarch_archive_oldest_waiting_seconds", "How long the oldest unarchived WAL file has waited, 0 if there is none.")
 	m.setAside = gauge("matriarch_set_aside", "Former data directories that this node keeps aside.")
 	m.weakFence = gauge("matriarch_fence_weak", "1 while an adopted server has not been restarted under the sentinel, else 0.")
 	m.leaderContact = gauge("matriarch_raft_leader_contact_seconds", "Time since this node heard of the leader of the control plane, 0 on the leader.")
@@ -93,7 +93,7 @@ func NewMetrics(scope, name, version string) *Metrics {
 	m.tick = prometheus.NewHistogram(prometheus.HistogramOpts{
 		Name: "matriarch_tick_duration_seconds", Help: "From the proposal of a tick of leases to its commit, on the leader.", Buckets: tickBuckets,
 	})
-	m.sick = prometheus.NewGaugeVec(prometheus.GaugeOpts{Name: "matriarch_postgres_sick", Help: "1 for what ails this node's PostgreSQL or its disks, 0 for every other reason."}, []string{"reason"})
+	m.sick = prometheus.NewGaugeVec(prometheus.GaugeOpts{Name: "matriarch_postgres_sick", Help: "1 for the reason why this node's PostgreSQL or disks are unhealthy, 0 for every other reason."}, []string{"reason"})
 	build := prometheus.NewGauge(prometheus.GaugeOpts{
 		Name: "matriarch_build_info", Help: "Always 1; the version is the label.", ConstLabels: prometheus.Labels{"version": version},
 	})

@@ -77,8 +77,8 @@ var (
 	groupWork     = leaderDesc("group_maintenance_until_timestamp_seconds", "When the group's maintenance was to be over; 0: it is not under maintenance.", "group")
 	groupEarly    = leaderDesc("group_early_failover", "1 if the group could fail over before the end of the lease and lose nothing, else 0.", "group")
 
-	groupArchived = leaderDesc("group_archived_until_timestamp_seconds", "Up to when the archive has everything of the group's log; 0: it has nothing.", "group")
-	groupBackup   = leaderDesc("group_backup_age_seconds", "Time since the newest backup of the group that can be restored, infinite if there is none, 0 if nobody keeps backups.", "group")
+	groupArchived = leaderDesc("group_archived_until_timestamp_seconds", "Up to when the archive has all of the group's WAL; 0: it has nothing.", "group")
+	groupBackup   = leaderDesc("group_backup_age_seconds", "Time since the newest backup of the group that can be restored, infinite if there is none, 0 if backups are off.", "group")
 	groupFrom     = leaderDesc("group_recoverable_from_timestamp_seconds", "From when on the group can be restored to any time; 0: it cannot.", "group")
 	groupMissing  = leaderDesc("group_archive_missing_segments", "WAL segments since the oldest backup that are missing from the archive.", "group")
 	groupForeign  = leaderDesc("group_archive_foreign_timelines", "Timelines that other servers have begun in the group's archive.", "group")
@@ -86,7 +86,7 @@ var (
 	groupFailed   = leaderDesc("group_backup_failed", "1 if the group's last backup failed, else 0.", "group")
 
 	memberSilent = leaderDesc("member_silent_seconds", "Time since the node's last keepalive, infinite if this leader has had none.", "member", "group")
-	memberLag    = leaderDesc("member_lag_bytes", "Bytes of the log that the standby has not received, by the last reports.", "member", "group")
+	memberLag    = leaderDesc("member_lag_bytes", "Bytes of the WAL that the standby has not received, by the last reports.", "member", "group")
 )
 
 func slotDesc(name, help string) *prometheus.Desc {
@@ -94,9 +94,9 @@ func slotDesc(name, help string) *prometheus.Desc {
 }
 
 var (
-	slotActive   = slotDesc("active", "1 if somebody uses the slot, else 0.")
-	slotLost     = slotDesc("lost", "1 if the log that the slot needs is gone, else 0.")
-	slotRetained = slotDesc("retained_bytes", "Log that is kept for the slot.")
+	slotActive   = slotDesc("active", "1 if a client uses the slot, else 0.")
+	slotLost     = slotDesc("lost", "1 if the WAL that the slot needs is gone, else 0.")
+	slotRetained = slotDesc("retained_bytes", "WAL that is kept for the slot.")
 )
 
 func proxyDesc(name, help string, labels ...string) *prometheus.Desc {

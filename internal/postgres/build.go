@@ -122,7 +122,7 @@ func (p *Postgres) hopeless(ctx context.Context, from pgmanager.Upstream) error 
 	ctx, cancel := context.WithTimeout(ctx, askLimit)
 	defer cancel()
 	if kept, err := p.m.KeepsWAL(ctx, from, c.MinRecoveryEnd); err == nil && !kept {
-		return fmt.Errorf("the source has removed the log that PostgreSQL needs to replay, up to %s", c.MinRecoveryEnd)
+		return fmt.Errorf("the source has removed the WAL that PostgreSQL needs to replay, up to %s", c.MinRecoveryEnd)
 	}
 	return nil
 }

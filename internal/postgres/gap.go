@@ -76,14 +76,14 @@ func (p *Postgres) askForWAL(ctx context.Context, from fsm.Node, o pgmanager.Obs
 	switch {
 	case err != nil:
 	case o.Torn:
-		refusal = fmt.Sprintf("the log here ends within a record of a server that died, and %s has yet to come to %s", from.Name, o.Receiver.StartLSN)
+		refusal = fmt.Sprintf("the WAL here ends within a record of a server that died, and %s has yet to come to %s", from.Name, o.Receiver.StartLSN)
 		err = p.m.EndSegment(ctx, up, o.Receiver.StartLSN)
 	default:
 		refusal = p.m.Refusal(ctx, up)
 		kept, err = p.m.KeepsWAL(ctx, up, o.Position)
 	}
 	if err != nil {
-		p.log.Debug("whether the primary has the log needed here is not known", "error", err)
+		p.log.Debug("could not check whether the primary has the WAL that this node needs", "error", err)
 		kept = true
 	}
 	p.mu.Lock()

@@ -54,7 +54,7 @@ func (h *Hooks) PrePromote(ctx context.Context, r agent.Roster, e fsm.Epoch) err
 			return err
 		}
 		if err != nil {
-			h.log.Error("fence_command failed, promoting all the same", "error", err)
+			h.log.Error("fence_command failed, promoting anyway", "error", err)
 		}
 	}
 	if len(h.cfg.PrePromote) == 0 {
@@ -75,7 +75,7 @@ func (h *Hooks) BeforeStop(ctx context.Context, r agent.Roster, role string) {
 		return
 	}
 	if err := h.one(ctx, "before_stop", h.cfg.BeforeStop, append(environment(r, r.Group.Epoch), "MATRIARCH_ROLE="+role)); err != nil {
-		h.log.Error("before_stop failed, PostgreSQL is stopped all the same", "error", err)
+		h.log.Error("before_stop failed, PostgreSQL is stopped anyway", "error", err)
 	}
 }
 
@@ -105,7 +105,7 @@ func (h *Hooks) later(n notice) {
 	select {
 	case h.news <- n:
 	default:
-		h.log.Warn("a hook is left out: earlier runs have not ended", "hook", n.hook)
+		h.log.Warn("hook skipped: earlier runs have not ended", "hook", n.hook)
 	}
 }
 

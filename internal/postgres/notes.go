@@ -142,11 +142,11 @@ func hbaMistake(line string) string {
 	}
 	if f[0] != "local" && strings.Contains(f[3], "/") {
 		if _, err := netip.ParsePrefix(f[3]); err != nil {
-			return fmt.Sprintf("%s is no network", f[3])
+			return fmt.Sprintf("%s is not a network", f[3])
 		}
 	}
 	if !slices.Contains(hbaMethods, f[method]) {
-		return fmt.Sprintf("%s is no method of authentication", f[method])
+		return fmt.Sprintf("%s is not a method of authentication", f[method])
 	}
 	return ""
 }

@@ -55,7 +55,7 @@ func TestCheckHBA(t *testing.T) {
 	for line, want := range map[string]string{
 		"host all all 10.0.0.0/8 scram-sha-256": "", "default": "", "local all all peer map=mine": "", "hostssl app app samenet cert clientcert=verify-full # ours": "",
 		"host all all 10.0.0.0 255.0.0.0 md5": "", `host "my app" all all trust`: "", "host app, web all all trust": "", "include_dir hba.d": "",
-		"host all all 10.0.0.0/33 scram-sha-256": "no network", "host all all 10.0.0.0/8 scramsha": "scramsha is no method", "hots all all all trust": "begins with", "host all all trust": "lacks a column",
+		"host all all 10.0.0.0/33 scram-sha-256": "not a network", "host all all 10.0.0.0/8 scramsha": "scramsha is not a method", "hots all all all trust": "begins with", "host all all trust": "lacks a column",
 	} {
 		var cfg config.Config
 		cfg.PostgreSQL.HBA = []string{line}

@@ -80,7 +80,7 @@ func unconfirmed(r agent.Roster, o pgmanager.Observation) string {
 func (p *Postgres) starved(ctx context.Context) bool {
 	low, err := p.m.LimitsTooLow(ctx)
 	if err != nil {
-		p.log.Warn("why replay is paused is not known", "error", err)
+		p.log.Warn("could not find out why replay is paused", "error", err)
 	}
 	return low
 }

@@ -91,7 +91,7 @@ func (p *Postgres) Prepare(ctx context.Context, r agent.Roster, c decide.Conf) e
 	}
 	if op := r.Group.Op; op != nil && op.Kind == fsm.Restart && op.To == r.Self {
 		if err := p.m.LowerLimits(ctx); err != nil {
-			p.log.Warn("the higher limits of PostgreSQL stay", "error", err)
+			p.log.Warn("could not lower PostgreSQL's limits", "error", err)
 		}
 	}
 	p.remember(c)
@@ -309,7 +309,7 @@ func (p *Postgres) Flushed(ctx context.Context) (tl fsm.Timeline, end fsm.LSN, w
 func (p *Postgres) FreeReplay(ctx context.Context) error {
 	n, err := p.m.FreeReplay(ctx)
 	if n > 0 {
-		p.log.Warn("sessions ended that held up replay before a promotion", "sessions", n)
+		p.log.Warn("ended sessions that blocked replay before a promotion", "sessions", n)
 	}
 	return err
 }

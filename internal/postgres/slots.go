@@ -266,7 +266,7 @@ func (p *Postgres) DropUnready(ctx context.Context, r agent.Roster) error {
 	v := slotView(r, o)
 	v.Ready = l.ReadySlots.Under(followed)
 	for _, s := range decide.Unready(v) {
-		p.log.Warn("a logical slot is dropped: the copy here was not complete at the promotion, so that its consumer would lack changes in silence", "slot", s.Name)
+		p.log.Warn("a logical slot is dropped: the copy here was not complete at the promotion, so that its consumer would silently miss changes", "slot", s.Name)
 		if err := p.m.DropReplicationSlot(ctx, s.Name); err != nil {
 			return err
 		}

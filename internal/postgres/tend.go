@@ -34,7 +34,7 @@ func (p *Postgres) Tend(ctx context.Context) error {
 			reason = err.Error()
 		}
 		if reason != said && reason != "" && ctx.Err() == nil {
-			p.log.Warn("the way into PostgreSQL needs attention", "reason", reason)
+			p.log.Warn("could not check or repair Matriarch's access to PostgreSQL", "reason", reason)
 		}
 		said = reason
 	}

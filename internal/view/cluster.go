@@ -129,7 +129,7 @@ func newGroup(st Status, g fsm.Group) Group {
 	}
 	switch {
 	case g.Failsafe && g.Eligible == nil:
-		v.Failsafe = "on, but the primary has not seen to it yet"
+		v.Failsafe = "on, but the primary has not applied it yet"
 	case g.Failsafe:
 		v.Failsafe = "on"
 	}

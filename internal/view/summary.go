@@ -95,7 +95,7 @@ func noWrites(st Status, all []Trouble) string {
 		text += Span(st.At.Sub(t.Since))
 	}
 	if g := st.State.Groups[t.Group]; g.Maintenance != nil || g.Paused && g.Op == nil && t.Code != "primary-opening" {
-		text += ". Failover is off: nobody will act but you"
+		text += ". Failover is off: you must act"
 	}
 	var more []fsm.GroupID
 	for _, x := range all {

@@ -265,7 +265,7 @@ func TestHeadlines(t *testing.T) {
 		"a new leader":      "X Group 1 takes no writes for at least 7 s",
 		"two down":          "X Group 1 takes no writes for 12 s. Also down: group 0",
 		"paused":            "= All groups take writes. Automatic failover is off in group 1: anna, 20 min ago",
-		"paused-no-primary": "X Group 1 takes no writes for 12 s. Failover is off: nobody will act but you",
+		"paused-no-primary": "X Group 1 takes no writes for 12 s. Failover is off: you must act",
 		"maintenance":       "= All groups take writes. Group 1 is under maintenance: anna, 20 min ago",
 		"no-leader":         "X No majority: nothing can change, primaries stop within 5 s",
 		"a voter alone":     "X No majority, or coord-2 is cut off: it heard the leader 60 s ago",

@@ -97,7 +97,7 @@ func (s *sentinel) wind(now Stamp) {
 		return
 	}
 	if err := s.alarm.set(at.Boot); err != nil {
-		s.log.Error("the deadline is looked at often from now on", "error", err)
+		s.log.Error("polling the deadline from now on", "error", err)
 		s.alarm.close()
 		s.alarm = nil
 	}

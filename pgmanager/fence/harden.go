@@ -28,7 +28,7 @@ func harden(log *slog.Logger) {
 	}
 	for _, s := range steps {
 		if err := s.do(); err != nil {
-			log.Info("hardening left out", "step", s.name, "error", err)
+			log.Info("hardening step skipped", "step", s.name, "error", err)
 		}
 	}
 }

@@ -95,7 +95,7 @@ func Run(ctx context.Context, cfg Config) error {
 	harden(log)
 	bell, err := newAlarm()
 	if err != nil {
-		log.Warn("no alarm: the deadline is looked at often instead", "error", err)
+		log.Warn("no timer: polling the deadline instead", "error", err)
 	}
 	defer bell.close()
 	s := &sentinel{cfg: cfg, log: log, srv: srv, alarm: bell, childless: true}

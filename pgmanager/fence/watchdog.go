@@ -121,7 +121,7 @@ func (w *watchdog) tryArm(now, end Stamp) error {
 	if w.dev == nil {
 		dev, err := w.open(w.Device)
 		if err != nil {
-			return fmt.Errorf("open watchdog: %w: load a driver (modprobe softdog), give this user the right to it, and see that nobody else uses it (systemd: RuntimeWatchdogSec=0)", err)
+			return fmt.Errorf("open watchdog: %w: load a driver (modprobe softdog), give this user the right to it, and see that no other program uses it (systemd: RuntimeWatchdogSec=0)", err)
 		}
 		w.dev = dev
 	}
@@ -161,7 +161,7 @@ func (w *watchdog) tend(now, end Stamp) {
 	}
 	if err := w.dev.pat(); err != nil {
 		if w.problem == "" {
-			w.log.Error("watchdog not patted", "device", w.Device, "error", err)
+			w.log.Error("could not ping the watchdog", "device", w.Device, "error", err)
 		}
 		w.problem = fmt.Sprintf("pat the watchdog: %v", err)
 		return
@@ -188,7 +188,7 @@ func (w *watchdog) disarm(now Stamp) {
 	if err := w.dev.disarm(); err != nil {
 		w.stuck = true
 		w.problem = w.stuckText()
-		w.log.Error("watchdog not stopped: it is patted on", "device", w.Device, "error", err)
+		w.log.Error("could not stop the watchdog: the sentinel keeps pinging it", "device", w.Device, "error", err)
 		w.last = now.Add(-patEvery)
 		return
 	}

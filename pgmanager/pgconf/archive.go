@@ -26,7 +26,7 @@ func ParseLogFile(name string, segSize uint64) (fsm.LogFile, error) {
 		f.Kind = fsm.Label
 	}
 	if f.Kind == "" {
-		return fsm.LogFile{}, fmt.Errorf("%q is no file of PostgreSQL's log", name)
+		return fsm.LogFile{}, fmt.Errorf("%q is not a WAL file name", name)
 	}
 	return f, nil
 }

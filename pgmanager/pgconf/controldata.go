@@ -91,7 +91,7 @@ func (r *controlReader) number(key string) uint64 {
 	v := r.text(key)
 	n, err := strconv.ParseUint(v, 10, 32)
 	if err != nil && r.err == nil {
-		r.err = fmt.Errorf("parse pg_controldata: %s: %q is no number", key, v)
+		r.err = fmt.Errorf("parse pg_controldata: %s: %q is not a number", key, v)
 	}
 	return n
 }

@@ -68,7 +68,7 @@ var never = map[string]struct {
 	"fsync":                      {why: "without it a crash loses acknowledged writes", safe: new("on")},
 	"full_page_writes":           {why: "without it a crash can tear pages, and pg_rewind refuses", safe: new("on")},
 	"data_sync_retry":            {why: "after a failed write to the disk PostgreSQL would go on without what was lost", safe: new("off")},
-	"archive_library":            {why: "the log leaves by archive_command", safe: new(""), from: 15},
+	"archive_library":            {why: "Matriarch archives WAL with archive_command", safe: new(""), from: 15},
 	"promote_trigger_file":       {why: "only the manager promotes", safe: new(""), before: 16},
 	"recovery_target":            {why: "a standby has to follow to the end", safe: new("")},
 	"recovery_target_action":     {why: "a standby has to follow to the end", safe: new("pause")},

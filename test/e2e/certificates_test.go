@@ -176,7 +176,7 @@ func TestCertificates(t *testing.T) {
 		})
 
 		put(first, nextKey, mine.pem())
-		refused(t, "no pair")
+		refused(t, "key and certificate do not match")
 		shows(t, next)
 		expired, expiredKey := mine.issue(n1.IP, past.Add(-time.Hour), past)
 		put(expired, expiredKey, mine.pem())

@@ -131,7 +131,7 @@ func remove(t *testing.T, c *cluster.Cluster, group0 []*cluster.Node, from *clus
 	if code := s.WaitExit(); code != 0 {
 		t.Errorf("the removed node ended with code %d, want 0", code)
 	}
-	if !strings.Contains(s.Log(), "removed from the cluster for good") {
+	if !strings.Contains(s.Log(), "removed from the cluster permanently") {
 		t.Error("its log does not say why it ended")
 	}
 	allGone(c, s)

@@ -46,10 +46,10 @@ func waitSick(c *cluster.Cluster, n *cluster.Node, reason string) {
 	})
 }
 
-// taken tells how often the group was taken from a sick primary, by its history.
+// taken tells how often the group was taken from an unhealthy primary, by its history.
 func taken(c *cluster.Cluster) (n int) {
 	for _, h := range c.State().History[0] {
-		if h.Kind == "revoked" && strings.Contains(h.Text, "is sick: ") || h.Kind == "operation" && strings.Contains(h.Text, "asked for by matriarch, as the primary is sick") {
+		if h.Kind == "revoked" && strings.Contains(h.Text, "is unhealthy: ") || h.Kind == "operation" && strings.Contains(h.Text, "asked for by matriarch, as the primary is unhealthy") {
 			n++
 		}
 	}
@@ -123,7 +123,7 @@ func TestSickPostmaster(t *testing.T) {
 		defer conn.Close(context.WithoutCancel(t.Context()))
 		second.Freeze(cluster.Postmaster)
 		waitSick(c, second, "stopped")
-		listSays(c, old, "it stays primary: the group was taken from a sick primary")
+		listSays(c, old, "it stays primary: the group was taken from an unhealthy primary")
 		if r := second.CLI("status", second.Name); !strings.Contains(r.Out, "SIGCONT lets it go on") {
 			t.Errorf("status says:\n%s%s", r.Out, r.Err)
 		}
@@ -297,7 +297,7 @@ func TestSickDisk(t *testing.T) {
 		d.fill(0)
 		go sick.SwitchWAL() // the next segment does not fit
 	}, func() { d.ease() })
-	chapter("hangs", "disk_hangs", "processes of it do not end: they wait for a disk that hangs", func() {
+	chapter("hangs", "disk_hangs", "PostgreSQL processes do not exit: they wait for a disk that hangs", func() {
 		// Also when this test is killed: what touches a frozen disk can never be killed.
 		d.sh(fmt.Sprintf("setsid bash -c 'sleep 120; fsfreeze -u %[1]s' >/dev/null 2>&1 </dev/null & fsfreeze -f %[1]s", d.at))
 	}, func() { d.sh("fsfreeze -u " + d.at) })

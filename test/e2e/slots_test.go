@@ -115,7 +115,7 @@ func TestSlots(t *testing.T) {
 		}
 		c.Eventually("list tells of the slot that was lost, by its owner", func() error {
 			r := p.CLI("list")
-			if !strings.Contains(r.Out, "slot cdc: the log that it needs is gone") || !strings.Contains(r.Out, "slot stranger, which is none of Matriarch's, has lost") || strings.Contains(r.Out, "citus_shard") {
+			if !strings.Contains(r.Out, "slot cdc: the WAL that it needs is gone") || !strings.Contains(r.Out, "slot stranger, which Matriarch does not manage, has lost") || strings.Contains(r.Out, "citus_shard") {
 				return fmt.Errorf("%s%s", r.Out, r.Err)
 			}
 			return nil

@@ -31,7 +31,7 @@ func TestOrderlyStop(t *testing.T) {
 		if p := c.WaitPrimary(0); p != to {
 			t.Fatalf("the primary is %s, not %s", p.Name, to.Name)
 		}
-		if log := old.Log(); strings.Contains(log, "stops without having handed over") {
+		if log := old.Log(); strings.Contains(log, "stopping without a switchover") {
 			t.Log("no leader answered in time on this machine: that it was a switchover is not judged")
 		} else if op := c.GroupState(0).LastOp; op == nil || !op.Done || op.By != "the stop of "+old.Name {
 			t.Errorf("the last operation is no finished switchover of the stop: %+v", op)
@@ -71,7 +71,7 @@ func TestOrderlyStop(t *testing.T) {
 		tell(t, "stopping everything", time.Since(began))
 		for _, n := range c.Nodes {
 			allGone(c, n)
-			if log := n.Log(); !strings.Contains(log, "node ends, and PostgreSQL with it") {
+			if log := n.Log(); !strings.Contains(log, "node stops, and stops PostgreSQL") {
 				t.Errorf("%s did not end in good order", n.Name)
 			}
 		}

@@ -61,7 +61,7 @@ func NoPrimary() view.Status {
 	st := Healthy()
 	st.Heard[Work1] = 12 * time.Second
 	return withoutPrimary(st, leader.Decision{
-		At: Now, Rule: "C310", Name: "not enough to be sure of every acknowledged commit",
+		At: Now, Rule: "C310", Name: "too few members to be sure of every acknowledged commit",
 		Reason: "0 of 2 members recruited after 7s: any 1 of 1 standbys could have acknowledged a commit; work1-1 did not answer",
 	})
 }

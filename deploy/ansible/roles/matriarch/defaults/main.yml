@@ -45,7 +45,7 @@ matriarch_state_dir: /var/lib/matriarch
 matriarch_data_dir: "{{ matriarch_state_dir }}/pgdata"
 matriarch_config_file: /etc/matriarch/matriarch.yml
 
-# For the first node only, which begins the formation.
+# For the first node only, which begins the cluster.
 matriarch_databases: [app]
 matriarch_ttl: 20s
 

@@ -26,7 +26,7 @@
         flat: true
       no_log: true
 
-    - name: Keep it from others
+    - name: Restrict the file's permissions
       ansible.builtin.file:
         path: "{{ matriarch_backup_dir }}/{{ matriarch_backup_file }}"
         mode: "0600"

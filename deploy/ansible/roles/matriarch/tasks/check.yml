@@ -6,7 +6,7 @@
     fail_msg: "This is {{ ansible_facts.hostname }}, not {{ inventory_hostname }}: correct the inventory (or ssh's ControlPath) first; nothing was changed."
     quiet: true
 
-- name: Look whether this host is a member
+- name: Check whether this host is a member
   ansible.builtin.slurp:
     src: "{{ matriarch_state_dir }}/identity.json"
   register: matriarch_identity_file

@@ -1,5 +1,5 @@
 ---
-- name: Wait until the formation is healthy
+- name: Wait until the cluster is healthy
   ansible.builtin.command:
     argv: [matriarch, --config, "{{ matriarch_config_file }}", --output, json, status]
   register: matriarch_formation

@@ -1,5 +1,5 @@
 ---
-# Makes the hosts of a play nodes of one formation. Members stay what they are; a host that fails leaves the play, the others go on, and the
+# Makes the hosts of a play nodes of one cluster. Members stay what they are; a host that fails leaves the play, the others go on, and the
 # play can be run again.
 - name: Check the inventory
   ansible.builtin.import_tasks: check.yml
@@ -7,7 +7,7 @@
 - name: Prepare the host
   ansible.builtin.import_tasks: host.yml
 
-- name: Join the formation
+- name: Join the cluster
   ansible.builtin.import_tasks: member.yml
 
 - name: Configure the node

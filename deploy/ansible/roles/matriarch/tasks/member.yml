@@ -1,7 +1,7 @@
 ---
-# One formation: whoever is a member says which; without any, the first coordinator begins it, but only when every host of the inventory was
-# looked at. Otherwise a host that is away for a moment could find a second formation beside its own.
-- name: See who is a member
+# One cluster: whoever is a member says which; without any, the first coordinator begins it, but only when every host of the inventory was
+# looked at. Otherwise a host that is away for a moment could find a second cluster beside its own.
+- name: Find which host is a member
   ansible.builtin.set_fact:
     matriarch_members: "{{ ansible_play_hosts | select('in', matriarch_known) | list }}"
     matriarch_first: "{{ (ansible_play_hosts | select('in', matriarch_known) | list
@@ -11,23 +11,23 @@
     matriarch_coordinators: "{{ ansible_play_hosts | map('extract', hostvars) | selectattr('matriarch_server') | selectattr('matriarch_group', 'defined')
       | rejectattr('matriarch_group') | map(attribute='inventory_hostname') | list }}"
 
-- name: Check that the members belong to one formation
+- name: Check that the members belong to one cluster
   ansible.builtin.assert:
     that: (matriarch_members | map('extract', hostvars, 'matriarch_cluster') | unique | length) <= 1
-    fail_msg: "The members belong to different formations: {{ matriarch_members | map('extract', hostvars, 'matriarch_cluster') | list }}"
+    fail_msg: "The members belong to different clusters: {{ matriarch_members | map('extract', hostvars, 'matriarch_cluster') | list }}"
     quiet: true
 
-- name: Check that nobody is overlooked before a formation begins
+- name: Check that no host is overlooked before a cluster begins
   ansible.builtin.assert:
     that:
       - groups['matriarch'] | difference(ansible_play_hosts) | length == 0
       - matriarch_first != ''
-    fail_msg: "No host here is a member, and these were not looked at: {{ groups['matriarch'] | difference(ansible_play_hosts) }}.
-      A new formation is begun only when all are there, without --limit, and one has matriarch_group 0."
+    fail_msg: "No host here is a member, and these were not checked: {{ groups['matriarch'] | difference(ansible_play_hosts) }}.
+      A new cluster is created only when all hosts are reached, without --limit, and one has matriarch_group 0."
     quiet: true
   when: matriarch_members | length == 0
 
-- name: Begin the formation
+- name: Create the cluster
   ansible.builtin.command:
     argv: "{{ ['matriarch', '--config', matriarch_config_file, '--output', 'json', 'bootstrap'] + matriarch_host_flags
       + ['--ttl', matriarch_ttl] + (['--database'] | product(matriarch_databases) | flatten) + ['--token-ttl', '1m', '--token-uses', '1'] }}"
@@ -39,7 +39,7 @@
     - matriarch_members | length == 0
     - inventory_hostname == matriarch_first
 
-- name: Say why it could not begin
+- name: Report why bootstrap failed
   ansible.builtin.assert:
     that: matriarch_begun.rc | default(0) == 0
     fail_msg: "{{ matriarch_begun.stderr | default('') }}"

@@ -5,7 +5,7 @@
     matriarch_packages_state: latest
 
 # A server whose program was replaced runs on with the old one, which has no name any more. A library of Citus is loaded the same way.
-- name: Look whether the server runs what is installed
+- name: Check whether the server runs what is installed
   ansible.builtin.shell: |
     set -eu
     pid=$(head -1 '{{ matriarch_data_dir }}/postmaster.pid')
@@ -17,7 +17,7 @@
 - name: Restart it
   when: matriarch_running.stdout == 'old' or matriarch_force_restart | default(false)
   block:
-    - name: Begin from a healthy formation
+    - name: Begin from a healthy cluster
       ansible.builtin.include_tasks: healthy.yml
 
     - name: Hand over
@@ -34,5 +34,5 @@
         argv: [matriarch, --config, "{{ matriarch_config_file }}", restart, --node, "{{ inventory_hostname }}", --yes]
       changed_when: true
 
-    - name: Wait until all is well again
+    - name: Wait until the cluster is healthy again
       ansible.builtin.include_tasks: healthy.yml

@@ -12,5 +12,5 @@
     name: matriarch.service
     state: started
 
-- name: Wait until the formation is healthy
+- name: Wait until the cluster is healthy
   ansible.builtin.include_tasks: healthy.yml

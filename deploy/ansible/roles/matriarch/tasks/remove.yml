@@ -4,7 +4,7 @@
     matriarch_actor: "{{ ansible_play_hosts | reject('eq', matriarch_node) | map('extract', hostvars) | selectattr('matriarch_member')
       | map(attribute='inventory_hostname') | first }}"
 
-- name: Read the formation
+- name: Read the cluster
   ansible.builtin.command:
     argv: [matriarch, --config, "{{ matriarch_config_file }}", --output, json, status]
   register: matriarch_formation

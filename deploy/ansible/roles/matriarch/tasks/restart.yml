@@ -1,6 +1,6 @@
 ---
 # Restarts the agent of one node. PostgreSQL and its lease have to be what they were; with anything else the play ends here, before the next.
-- name: Begin from a healthy formation
+- name: Begin from a healthy cluster
   ansible.builtin.include_tasks: healthy.yml
 
 - name: See what runs
@@ -27,7 +27,7 @@
   changed_when: false
   check_mode: false
 
-- name: Wait until all is well again
+- name: Wait until the cluster is healthy again
   ansible.builtin.include_tasks: healthy.yml
 
 - name: Check that PostgreSQL did not notice
@@ -37,7 +37,7 @@
       - now.epoch == was.epoch
       - now.writable == was.writable
     fail_msg: "PostgreSQL or its lease are not what they were: process {{ was.postmaster }} is {{ now.postmaster }}, epoch {{ was.epoch }} is {{ now.epoch }}.
-      The formation is healthy; see 'matriarch history' and the log of {{ inventory_hostname }} before you go on."
+      The cluster is healthy; see 'matriarch history' and the log of {{ inventory_hostname }} before you go on."
     quiet: true
   vars:
     was: "{{ (matriarch_before.stdout | from_json).self }}"

@@ -3,7 +3,7 @@
   when: inventory_hostname == (ansible_play_hosts | map('extract', hostvars) | selectattr('matriarch_member') | selectattr('matriarch_server')
     | map(attribute='inventory_hostname') | first)
   block:
-    - name: Begin from a healthy formation
+    - name: Begin from a healthy cluster
       ansible.builtin.include_tasks: healthy.yml
 
     - name: Renew the certificates of all nodes
@@ -12,11 +12,11 @@
       changed_when: true
       when: not matriarch_rotate_ca | default(false) | bool
 
-    - name: Replace the CA in the running formation
+    - name: Replace the CA in the running cluster
       ansible.builtin.command:
         argv: [matriarch, --config, "{{ matriarch_config_file }}", ca, rotate, --yes]
       changed_when: true
       when: matriarch_rotate_ca | default(false) | bool
 
-    - name: Wait until all is well again
+    - name: Wait until the cluster is healthy again
       ansible.builtin.include_tasks: healthy.yml

@@ -5,7 +5,7 @@
     matriarch_replace: true
 
 # Not whether the file was just replaced: a run that was broken off between file and restart is to be finished.
-- name: Compare the program on disk with the one at work
+- name: Compare the program on disk with the running one
   ansible.builtin.shell: |
     set -eu
     pid=$(systemctl show -p MainPID --value matriarch.service)
