@@ -377,7 +377,7 @@ func TestWaits(t *testing.T) {
 			w.Primaries[3] = Primary{Addr: addr("w3")}
 			a[3] = Actual{Extension: "13.2-1", Ready: true}
 			edit(a, 0, func(x *Actual) { x.Rows[1].Synced = false })
-		}, "copy of group 1"},
+		}, "not synced the metadata of group 1"},
 	} {
 		w, a := formation()
 		c.do(&w, a)
