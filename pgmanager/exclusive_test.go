@@ -1,6 +1,7 @@
 package pgmanager
 
 import (
+	"fmt"
 	"os"
 	"path/filepath"
 	"syscall"
@@ -24,20 +25,26 @@ func TestCrashInExclusiveBackup(t *testing.T) {
 // TestBackupLabelStays: a restored backup that starts without its label is corrupt.
 func TestBackupLabelStays(t *testing.T) {
 	for name, tc := range map[string]struct {
-		method                string
-		died, restored, stays bool
+		method                        string
+		died, restored, copied, stays bool
 	}{
-		"a crash in an exclusive backup":   {"pg_start_backup", true, false, false},
-		"a restored one":                   {"pg_start_backup", false, false, true},
-		"one restored with postmaster.pid": {"pg_start_backup", true, true, true},
-		"a clone whose first start died":   {"streamed", true, false, true},
+		"a crash in an exclusive backup":   {"pg_start_backup", true, false, false, false},
+		"a restored one":                   {"pg_start_backup", false, false, false, true},
+		"one restored with postmaster.pid": {"pg_start_backup", true, true, false, true},
+		"one copied by cp -r":              {"pg_start_backup", true, false, true, true},
+		"a clone whose first start died":   {"streamed", true, false, false, true},
 	} {
 		n := newNode(t)
 		label := filepath.Join(n.cfg.DataDir, "backup_label")
 		n.must(n.makeDir(n.cfg.DataDir, 0o700))
 		n.must(n.os.Do(func() error { return os.WriteFile(label, []byte("BACKUP METHOD: "+tc.method+"\n"), 0o600) }))
+		n.must(n.replace(filepath.Join(n.cfg.DataDir, "PG_VERSION"), nil, 0o600))
+		started := time.Now()
+		if tc.copied {
+			started = started.Add(-time.Hour)
+		}
 		if tc.died {
-			n.must(n.replace(filepath.Join(n.cfg.DataDir, "postmaster.pid"), nil, 0o600))
+			n.must(n.replace(filepath.Join(n.cfg.DataDir, "postmaster.pid"), fmt.Appendf(nil, "999999\n%s\n%d\n", n.cfg.DataDir, started.Unix()), 0o600))
 		}
 		if tc.restored {
 			n.must(os.Chtimes(label, time.Time{}, time.Now().Add(-time.Hour)))

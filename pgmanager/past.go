@@ -143,7 +143,7 @@ func (m *Manager) recoverPast(ctx context.Context, dir string, p Past) error {
 	}
 	if err != nil {
 		cancel()
-		<-ended // its files are removed next
+		<-ended //nolint:errcheck // only its end matters: its files are removed next
 		return err
 	}
 	if err := <-ended; err != nil {

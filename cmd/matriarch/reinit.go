@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"slices"
 	"time"
 
@@ -152,5 +151,3 @@ func (p *program) followClone(ctx context.Context, cl cluster, n fsm.Node, befor
 	}
 	return made, err
 }
-
-func say(w io.Writer, name, text string) { fmt.Fprintf(w, "%s: %s\n", name, text) }

@@ -104,7 +104,7 @@ func restoring(c *cli.Context, st view.Status, now time.Time) (r fsm.RestoreBegi
 func abortRestore(c *cli.Context, cl cluster, s *fsm.State) error {
 	for _, id := range s.GroupIDs() {
 		if r := s.Groups[id].Restore; r != nil && (!c.IsSet("group") || int(id) == c.Int("group")) {
-			return carryOut(c, cl, admin.Request{RestoreMove: &fsm.RestoreMove{Group: id, ID: r.ID, Failed: "given up by " + operator()}}, s.AfterAbort(r.ID))
+			return carryOut(c, cl, admin.Request{RestoreMove: &fsm.RestoreMove{Group: id, ID: r.ID, Failed: "given up by " + operator()}}, "%s", s.AfterAbort(r.ID))
 		}
 	}
 	return errors.New("restore: none is under way")
@@ -131,6 +131,12 @@ func restoreText(s *fsm.State, plan []fsm.RestorePart, now time.Time) string {
 			line += ", needs " + sizeText(part.Backup.Size)
 		}
 		lines = append(lines, line)
+		for _, h := range s.Groups[part.Group].Backups.Holes {
+			if h.End > part.Backup.Start {
+				lines = append(lines, "    It fails unless the target lies before the missing WAL segment "+h.First+".")
+				break
+			}
+		}
 	}
 	return strings.Join(append(lines, "Matriarch first makes a copy beside the data, while clients keep working.", "Then clients are cut off until the copy has taken the place of the data, usually for some seconds."), "\n")
 }

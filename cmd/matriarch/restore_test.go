@@ -28,6 +28,7 @@ func TestRestoreTimes(t *testing.T) {
 	f := recoverable()
 	at := viewtest.Now.Add(-time.Hour).UTC()
 	f.group(1, func(g *fsm.Group) {
+		g.Backups.Holes = []fsm.Hole{{First: "000000020000000000000007", End: 1 << 27}}
 		g.Returns = []fsm.Return{{To: at.Add(-3 * time.Hour), From: at.Add(-time.Hour)}}
 	})
 	for to, want := range map[string]string{
@@ -39,9 +40,10 @@ func TestRestoreTimes(t *testing.T) {
 		at.Add(-200 * time.Hour).Format(time.DateTime + " MST"): "is before the first backup",
 		at.Add(2 * time.Hour).Format(time.DateTime + " MST"):    "is in the future",
 		at.Format("2006-01-02 15:04:05") + " JST":               "is not a time",
-		"yesterday":                             "there is no restore point",
-		"latest":                                "from backup f",
-		at.Format("2006-01-02 15:04:05.000-07"): "Nothing was changed",
+		"yesterday":                              "there is no restore point",
+		at.Add(time.Minute).Format(time.RFC3339): "before the missing WAL segment 000000020000000000000007",
+		"latest":                                 "from backup f",
+		at.Format("2006-01-02 15:04:05.000-07"):  "Nothing was changed",
 	} {
 		got := invoke(t, f, "", "restore", "--group", "1", "--to", to, "--dry-run")
 		if !strings.Contains(got.out+got.err, want) {

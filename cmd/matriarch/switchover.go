@@ -106,7 +106,7 @@ func handOverText(st view.Status, g fsm.Group, to fsm.NodeID) string {
 	text := fmt.Sprintf("Group %d: %s -> %s", g.ID, nameOr(st.State, g.Lease.Holder, "no primary"), nameOr(st.State, to, "the best standby"))
 	for _, m := range view.Members(st) {
 		if lag := greaterLag(m); m.ID == to && lag != nil {
-			text += " (" + size(*lag) + " behind)"
+			return text + " (" + size(*lag) + " behind)."
 		}
 	}
 	return text + "."

@@ -76,8 +76,10 @@ func eventful() *fake {
 		n.Report.Copied, n.Report.ToCopy, n.Report.Rate, n.Report.Left = 37<<30, 100<<30, 215<<20, 5*time.Minute
 	})
 	f.st.State.History[1] = append(f.st.State.History[1],
-		fsm.History{Index: 12, At: at, Kind: "opened", Node: viewtest.Work2, Epoch: viewtest.Epoch, Timeline: 2, Text: "work1-2 is open",
-			Timing: &fsm.Timing{Steps: []fsm.Moment{{Kind: "silent"}, {Kind: "granted", MS: 1065}, {Kind: "opened", MS: 1840}}}},
+		fsm.History{
+			Index: 12, At: at, Kind: "opened", Node: viewtest.Work2, Epoch: viewtest.Epoch, Timeline: 2, Text: "work1-2 is open",
+			Timing: &fsm.Timing{Steps: []fsm.Moment{{Kind: "silent"}, {Kind: "granted", MS: 1065}, {Kind: "opened", MS: 1840}}},
+		},
 		fsm.History{Index: 13, At: at, Kind: "operation", Text: "switchover planned for 2026-03-02T02:00:00Z by anna"})
 	f.citus = func(fsm.NodeID, admin.CitusRequest) ([]admin.CitusAnswer, error) {
 		row := citus.NodeRow{NodeID: 2, Group: 1, Role: "primary", Addr: "10.0.0.4:5432", Active: true}

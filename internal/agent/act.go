@@ -112,8 +112,7 @@ func (a *Agent) finish(d jobDone) {
 
 // executor maps an action to what is done. Everything that can hurt checks its epoch again.
 func (a *Agent) executor(v decide.View, action decide.Action) (name string, f force, timeout time.Duration, run func(context.Context) error) {
-	pg := a.cfg.Postgres
-	r := a.roster(v.State)
+	pg, r := a.cfg.Postgres, a.roster(v.State)
 	if name, run := a.atMaintenance(r, action); run != nil {
 		return name, quick, quickTimeout, run
 	}
