@@ -135,7 +135,7 @@ func (p *program) restartPrimary(c *cli.Context, cl cluster, g fsm.Group, n fsm.
 func (p *program) restartStandbys(c *cli.Context, cl cluster, nodes []fsm.Node, all []string) error {
 	for _, n := range nodes {
 		if err := p.restartStandby(c, cl, n); err != nil {
-			return fmt.Errorf("%w; the servers before it were restarted, these were not: %s", err, strings.Join(all, ", "))
+			return fmt.Errorf("%w; the restart stopped at this server; the order was: %s", err, strings.Join(all, ", "))
 		}
 	}
 	return nil
