@@ -12,6 +12,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"matriarch/fsm"
 	"matriarch/pgmanager/pgconf"
 )
 
@@ -366,11 +367,11 @@ func (m *Manager) readOnlyFor(ctx context.Context, c *pgx.Conn) ([]string, error
 	}
 	from, err := pgx.CollectRows(rows, pgx.RowTo[string])
 	for i := range from {
-		from[i] = "clients find no server that takes writes: default_transaction_read_only is on by " + from[i]
+		from[i] = fsm.ReadOnlyDoubt + " by " + from[i]
 	}
 	const name = "default_transaction_read_only"
 	if pgconf.SameValue(m.settings(Conf{}).Parameters[name], "on") {
-		from = append(from, "clients find no server that takes writes: "+name+" is on: "+m.remedy(name))
+		from = append(from, fsm.ReadOnlyDoubt+": "+m.remedy(name))
 	}
 	return from, err
 }

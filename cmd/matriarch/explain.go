@@ -124,9 +124,11 @@ func groupExplanation(st view.Status, f view.Cluster, v view.Group) explanation 
 	}
 	e := explanation{
 		Subject: fmt.Sprintf("group %d", g.ID), Rule: plan.Rule, Name: plan.Name, Reason: plan.Reason, History: past[max(0, len(past)-shownHistory):], Lease: &g.Lease, Sync: &g.Sync,
-		Findings: slices.DeleteFunc(slices.Clone(f.Findings), func(t view.Trouble) bool { return t.Group != g.ID || t.Grade == view.Note }),
+		Findings: slices.DeleteFunc(slices.Clone(f.Findings), func(t view.Trouble) bool { return t.Group != g.ID && t.Code != "no-leader" || t.Grade == view.Note }),
 	}
 	switch {
+	case f.Summary.Old && f.Summary.Grade == view.Down:
+		e.Answer = f.Summary.Sign + " " + f.Summary.Headline
 	case f.Summary.Old:
 		e.Answer = fmt.Sprintf("Whether group %d takes writes is not known: this picture is old.", g.ID)
 	case servesWrites(f, v):
@@ -134,6 +136,8 @@ func groupExplanation(st view.Status, f view.Cluster, v view.Group) explanation 
 		if st.Raft.Leads {
 			e.IfLost = view.IfLost(st, g)
 		}
+	case mayWrite(f, v):
+		e.Answer = fmt.Sprintf("Group %d may take no writes.", g.ID)
 	default:
 		e.Answer = fmt.Sprintf("Group %d takes no writes.", g.ID)
 	}

@@ -41,7 +41,11 @@ func (p *program) historyVerb() *cli.Command {
 					return err
 				}
 				lines := historyOf(st.State, f.Groups)
+				if c.String("output") != "table" {
+					warnOfOldHistory(tty.Of(c.App.ErrWriter), f)
+				}
 				return emit(c, lines, func(w io.Writer) {
+					warnOfOldHistory(tty.Of(w), f)
 					if s := tty.Of(w); c.Bool("all") {
 						s.Table(eventColumns.Pick(nil, s.Width).Table(lines...))
 					} else {
@@ -50,6 +54,15 @@ func (p *program) historyVerb() *cli.Command {
 				})
 			})
 		},
+	}
+}
+
+// warnOfOldHistory is silent on a follower that has a leader: its history is current.
+func warnOfOldHistory(w tty.Stream, f view.Cluster) {
+	if s := f.Summary; f.Raft.Leader == "" {
+		w.Item(styleOf(s.Grade), s.Sign+" ", s.Headline)
+		renderNext(w, s.You, s.Runbook)
+		w.Linef("This history lacks what happened since %s lost the Raft leader.\n", f.AnsweredBy)
 	}
 }
 
@@ -143,9 +156,13 @@ func renderChanges(w tty.Stream, changes []view.Change, now time.Time, columns [
 		return
 	}
 	last := changes[len(changes)-1]
-	if last.By != "" {
-		last.Kind += " by " + last.By
-	}
-	w.Linef("Last change of primary: %s ago in group %d (%s).\n", ago(now, last.At), last.Group, last.Kind)
+	w.Linef("Last change of primary: %s ago in group %d (%s).\n", ago(now, last.At), last.Group, last.Origin())
 	w.Table(changeColumns.Pick(columns, w.Width).Table(changes...))
+	caused := slices.DeleteFunc(slices.Clone(changes), func(c view.Change) bool { return c.Cause == "" })
+	if len(caused) > 0 && len(columns) == 0 {
+		w.Linef("\nCauses of the last unplanned changes:")
+		for _, c := range caused[max(0, len(caused)-shownEarlier):] {
+			w.Item(tty.Plain, stamp(c.At)+"  ", localTimes(c.Cause))
+		}
+	}
 }

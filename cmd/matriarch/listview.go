@@ -114,6 +114,9 @@ func memberTable(f view.Cluster, columns tty.Columns[view.Member], width int) tt
 			if r.Sign, r.Style = "  "+grade.Sign(), styleOf(grade); grade == "" && m.Role == view.RolePrimary {
 				r.Style = tty.Bold
 			}
+			if grade == "" && m.Silent {
+				r.Sign, r.Style = "  ?", tty.Yellow
+			}
 			t.Rows = append(t.Rows, r, tty.Row{Sign: "      ", Text: m.Progress.Line(width - 6)})
 		}
 	}

@@ -25,6 +25,7 @@ func connectionFlags() []cli.Flag {
 	return []cli.Flag{
 		groupFlag("of group"),
 		&cli.BoolFlag{Name: "standby", Usage: "to a standby, while there is one"},
+		&cli.StringFlag{Name: "node", Usage: "to the server of this `NODE`, whatever its role"},
 	}
 }
 
@@ -85,6 +86,16 @@ func serversOf(c *cli.Context, cl cluster, database []string) (pgconf.Conninfo, 
 	}
 	id := fsm.GroupID(max(c.Int("group"), 0))
 	servers := slices.DeleteFunc(st.State.Members(id), st.Unfenced)
+	if name := c.String("node"); name != "" {
+		if c.IsSet("group") || c.Bool("standby") {
+			return nil, usagef(c, "--node excludes --group and --standby")
+		}
+		n, err := serverNamed(st.State, name)
+		if err != nil {
+			return nil, err
+		}
+		servers = []fsm.Node{n}
+	}
 	primary := func(n fsm.Node) int {
 		if n.ID == st.State.Groups[id].Lease.Holder {
 			return 0
@@ -102,10 +113,7 @@ func serversOf(c *cli.Context, cl cluster, database []string) (pgconf.Conninfo, 
 	if len(hosts) == 0 {
 		return nil, fmt.Errorf("%s: group %d has no server: %s", c.Command.Name, id, groupNames(view.NewCluster(st)))
 	}
-	ci := pgconf.Conninfo{"host": strings.Join(hosts, ","), "port": strings.Join(ports, ","), "target_session_attrs": "read-write", "connect_timeout": "3"}
-	if c.Bool("standby") {
-		ci["target_session_attrs"] = "prefer-standby"
-	}
+	ci := pgconf.Conninfo{"host": strings.Join(hosts, ","), "port": strings.Join(ports, ","), "target_session_attrs": sessionKind(c, st.State, id), "connect_timeout": "3"}
 	switch all := st.State.Cluster.Settings.Databases; {
 	case len(database) > 0:
 		ci["dbname"] = database[0]
@@ -115,6 +123,19 @@ func serversOf(c *cli.Context, cl cluster, database []string) (pgconf.Conninfo, 
 		ci["dbname"] = "postgres"
 	}
 	return ci, nil
+}
+
+// sessionKind is the value of target_session_attrs. psql has to reach a read-only primary, since the setting is corrected there.
+func sessionKind(c *cli.Context, s *fsm.State, id fsm.GroupID) string {
+	switch g := s.Groups[id]; {
+	case c.String("node") != "":
+		return "any"
+	case c.Bool("standby"):
+		return "prefer-standby"
+	case c.Command.Name == "psql" && g.Opened() && strings.Contains(s.Nodes[g.Lease.Holder].Report.Doubts, fsm.ReadOnlyDoubt):
+		return "primary"
+	}
+	return "read-write"
 }
 
 func psql(c *cli.Context, at place, ci pgconf.Conninfo, more []string) error {

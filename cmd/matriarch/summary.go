@@ -71,6 +71,12 @@ func servesWrites(f view.Cluster, g view.Group) bool {
 	return g.Open && !f.Summary.Old && gravest(f, func(t view.Trouble) bool { return t.Group == g.ID }) != view.Down
 }
 
+// mayWrite reports whether the group's gravest trouble leaves open if clients can write.
+func mayWrite(f view.Cluster, g view.Group) bool {
+	i := slices.IndexFunc(f.Findings, func(t view.Trouble) bool { return t.Group == g.ID })
+	return i >= 0 && f.Findings[i].Uncertain()
+}
+
 // writesText says whether clients can write to a group.
 func writesText(f view.Cluster, g view.Group) (string, tty.Style) {
 	switch {
@@ -78,6 +84,8 @@ func writesText(f view.Cluster, g view.Group) (string, tty.Style) {
 		return "state unknown", tty.Yellow
 	case servesWrites(f, g):
 		return "takes writes", tty.Plain
+	case mayWrite(f, g):
+		return "WRITES IN DOUBT", tty.Red
 	}
 	return "NO WRITES", tty.Red
 }

@@ -83,7 +83,7 @@ func (p *program) switchover(c *cli.Context, cl cluster) error {
 }
 
 func switchoverQuestion(st view.Status, g fsm.Group, op fsm.Operation) string {
-	to, err := decide.Fit(st.State, g, op.To, st.Heard)
+	to, err := decide.FitToSwitch(st.State, g, op.To, st.Heard)
 	text := handOverText(st, g, cmp.Or(to, op.To))
 	switch {
 	case !op.Due.IsZero():

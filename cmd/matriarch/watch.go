@@ -216,7 +216,7 @@ func (w *watch) lines(ctx context.Context, c *cli.Context, cl cluster) error {
 			return false, err
 		}
 		was := before
-		if before = factsOf(f); was == nil || !table {
+		if before = factsAfter(was, f); was == nil || !table {
 			return false, emit(c, f, func(out io.Writer) { renderList(out, f, w.columns...) })
 		}
 		for _, text := range news(was, before) {
@@ -231,7 +231,25 @@ func (w *watch) lines(ctx context.Context, c *cli.Context, cl cluster) error {
 }
 
 // fact is one statement about the cluster, with what is said when it begins and when it ends.
-type fact struct{ key, begins, ends string }
+type fact struct {
+	key, begins, ends string
+	needsLeader       bool // an old picture cannot tell that it has ended
+}
+
+// factsAfter keeps the troubles that an old picture merely does not see.
+func factsAfter(before []fact, f view.Cluster) []fact {
+	now := factsOf(f)
+	for _, x := range before {
+		if f.Summary.Old && x.needsLeader && lacksFact(now, x) {
+			now = append(now, x)
+		}
+	}
+	return now
+}
+
+func lacksFact(in []fact, x fact) bool {
+	return !slices.ContainsFunc(in, func(y fact) bool { return y.key == x.key })
+}
 
 // ticking are ages, which change though nothing happens.
 var ticking = regexp.MustCompile(`(?: for)? (?:[\d.]+ ?(?:ms|s|min|m|h|days))+\b`)
@@ -253,22 +271,19 @@ func factsOf(f view.Cluster) (out []fact) {
 		}
 	}
 	for _, t := range f.Findings {
-		out = append(out, fact{fmt.Sprint(t.Code, t.Grade, t.Group, t.Node), t.Grade.Sign() + " " + t.Text, "over: " + t.Text})
+		out = append(out, fact{fmt.Sprint(t.Code, t.Grade, t.Group, t.Node), t.Grade.Sign() + " " + t.Text, "over: " + t.Text, t.Code != "no-leader"})
 	}
 	return out
 }
 
 func news(before, now []fact) (out []string) {
-	lacks := func(in []fact, x fact) bool {
-		return !slices.ContainsFunc(in, func(y fact) bool { return y.key == x.key })
-	}
 	for _, x := range now {
-		if x.begins != "" && lacks(before, x) {
+		if x.begins != "" && lacksFact(before, x) {
 			out = append(out, x.begins)
 		}
 	}
 	for _, x := range before {
-		if x.ends != "" && lacks(now, x) {
+		if x.ends != "" && lacksFact(now, x) {
 			out = append(out, x.ends)
 		}
 	}

@@ -377,3 +377,13 @@ groups:
           next: "fix the cause, then: matriarch backup point NAME"
           runbook: matriarch runbook no-restore-point
           page: *group_page
+      - alert: MatriarchReadOnly
+        expr: max by (scope, group, member) (matriarch_trouble{code="read-only"}) == 1
+        for: 30s
+        labels: { severity: page, code: read-only, grade: down }
+        annotations:
+          summary: "The primary {{ $labels.member }} is read-only"
+          description: "default_transaction_read_only is on, so clients find no server that takes writes."
+          next: "reset default_transaction_read_only with the command in: matriarch status"
+          runbook: matriarch runbook settings
+          page: *group_page

@@ -72,13 +72,28 @@ func confirmersOf(s *fsm.State, g fsm.Group, candidate fsm.NodeID, heard map[fsm
 
 // Fit chooses the candidate of a planned change: the one asked for, or the best of those that are fit. The error says what is against each.
 func Fit(s *fsm.State, g fsm.Group, to fsm.NodeID, heard map[fsm.NodeID]time.Duration) (fsm.NodeID, error) {
+	return choose(s, g, to, func(n fsm.Node) string { return Unfit(s, g, n, heard) })
+}
+
+// FitToSwitch is Fit for a switchover, which also refuses a standby that would take no writes. A failover may have no other.
+func FitToSwitch(s *fsm.State, g fsm.Group, to fsm.NodeID, heard map[fsm.NodeID]time.Duration) (fsm.NodeID, error) {
+	return choose(s, g, to, func(n fsm.Node) string {
+		why := Unfit(s, g, n, heard)
+		if why == "" && n.Report.ReadOnlyItself() {
+			return "it would take no writes, as default_transaction_read_only is on there: 'matriarch status' shows the fix"
+		}
+		return why
+	})
+}
+
+func choose(s *fsm.State, g fsm.Group, to fsm.NodeID, unfit func(fsm.Node) string) (fsm.NodeID, error) {
 	var fit []fsm.Node
 	var against []string
 	for _, n := range s.Members(g.ID) {
 		if n.ID == g.Lease.Holder && to != n.ID || to != "" && n.ID != to {
 			continue
 		}
-		if why := Unfit(s, g, n, heard); why != "" {
+		if why := unfit(n); why != "" {
 			against = append(against, n.Name+": "+why)
 			continue
 		}

@@ -38,7 +38,7 @@ func postgresql(f Facts, r *report) {
 		r.fail("name the directory of version "+p.Data+" in postgresql.bin_dir", "the data directory is of PostgreSQL %s, the programs are of %s", p.Data, server)
 	}
 	for _, d := range p.Doubts {
-		r.warn("see 'matriarch list'", "%s", d)
+		r.warn("correct the setting where it was made: matriarch runbook settings", "%s", d)
 	}
 	r.quiet("PostgreSQL %s in %s, all programs of that version", server, p.Dir)
 }

@@ -25,6 +25,7 @@ type stopwatch struct {
 	quiet   time.Time   // of the last entry from the leader before; zero: unknown
 	signs   map[fsm.GroupID]signs
 	laps    map[fsm.GroupID]*lap
+	manual  map[fsm.GroupID]time.Time // when each group was last seen under maintenance
 }
 
 // signs are the last signs of life of a group's primary that this leader had.
@@ -66,10 +67,13 @@ func (w *stopwatch) entry(now time.Time, prev, next *fsm.State) {
 		return
 	}
 	if w.laps == nil {
-		w.laps = map[fsm.GroupID]*lap{}
+		w.laps, w.manual = map[fsm.GroupID]*lap{}, map[fsm.GroupID]time.Time{}
 	}
 	for id, g := range next.Groups {
 		was, l := prev.Groups[id], w.laps[id]
+		if was.Maintenance != nil {
+			w.manual[id] = now
+		}
 		switch {
 		case was.Sync.Confirmed.IsZero(), serves(was) && serves(g):
 			continue
@@ -159,6 +163,14 @@ func (w *stopwatch) begin(now time.Time, l *lap, was fsm.Group, h fsm.History, n
 		l.add(elected)
 	default: // an unhealthy primary refuses writes before it is reported, and a release waits for a leader
 		l.atLeast = h.Rule == "C136" || newLeader && h.Kind == "released"
+	}
+	first := now
+	if len(l.marks) > 0 {
+		first = l.marks[0].at
+	}
+	// The primary may have stopped unrecorded: while there was no majority, or by hand during maintenance.
+	if first.Before(w.steady.Add(caughtUp)) || first.Before(w.manual[was.ID].Add(was.Lease.TTL)) {
+		l.atLeast = true
 	}
 }
 

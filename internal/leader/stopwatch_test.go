@@ -85,7 +85,20 @@ func TestStopwatch(t *testing.T) {
 			w.apply(60_000, fsm.Tick{})
 			w.lead(w.now)
 			w.apply(100, release)
-		}, "0 fenced R110, 41500 leader, 41600 released R115", 41900},
+		}, "at least, 0 fenced R110, 41500 leader, 41600 released R115", 41900},
+		"stopped by hand during maintenance": {func(w *watched) {
+			w.leadLong()
+			during, g := *w.s, w.s.Groups[0]
+			g.Maintenance = &fsm.Maintenance{}
+			during.Groups = map[fsm.GroupID]fsm.Group{0: g}
+			w.entry(w.now, &during, w.s)
+			w.apply(200, release)
+		}, "at least, 0 released R115", 300},
+		"lost with the majority": {func(w *watched) {
+			w.wait(18_000)
+			w.ticks(41)
+			w.apply(0, fsm.Expire{Epoch: epoch(1)})
+		}, "at least, 0 silent, 20000 expired", 20300},
 		"all nodes restarted": {func(w *watched) {
 			w.applied = nil
 			w.apply(1, fsm.Tick{}, fsm.Tick{})

@@ -58,9 +58,13 @@ const fitLimit = 3 * time.Second
 
 // fit chooses the candidate, the one asked for if any.
 func (p planner) fit(ctx context.Context, s *fsm.State, g fsm.Group, asked fsm.NodeID) (fsm.NodeID, error) {
+	choose := decide.FitToSwitch
+	if g.Op != nil && g.Op.Sick { // the leader's rule has chosen, and would choose the same again
+		choose = decide.Fit
+	}
 	for end := time.Now().Add(fitLimit); ; {
 		heard := p.n.heard(s)
-		to, err := decide.Fit(s, g, asked, heard)
+		to, err := choose(s, g, asked, heard)
 		quiet := false
 		for _, m := range s.Members(g.ID) {
 			ago, ok := heard[m.ID]

@@ -185,7 +185,7 @@ func (p *screen) card(g view.Group) card {
 	switch grade := p.grade(g.ID); {
 	case p.old():
 		c.State, c.Tone = "? unknown", "old"
-	case !g.Open || g.Waiting:
+	case !g.Open || g.Waiting || slices.ContainsFunc(p.cluster.Findings, func(t view.Trouble) bool { return t.Group == g.ID && t.Code == "read-only" }):
 		c.State, c.Tone = noWrites, "down"
 	case grade == view.Down:
 		c.State, c.Tone = "X writes in doubt", "down"
@@ -253,6 +253,8 @@ func (p *screen) public() {
 	}
 	sum := view.Summary{Headline: "All groups take writes"}
 	switch {
+	case p.old() && p.cluster.Summary.Grade == view.Down: // no majority; that headline names only this node
+		sum = view.Summary{Grade: view.Down, Sign: view.Down.Sign(), Old: true, Headline: p.cluster.Summary.Headline}
 	case p.old():
 		sum = view.Summary{Sign: "?", Old: true, Headline: "Old picture: no Raft leader answers this node"}
 	case len(down) > 0:

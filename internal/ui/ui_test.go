@@ -167,6 +167,8 @@ func strangersAreToldLittle(t *testing.T) {
 	}
 	v := stranger(t, "no-primary", api.Access{})
 	v.want(v.get("/ui/group/1"), 200, "Group 1 takes no writes")
+	v = stranger(t, "no-leader", api.Access{})
+	v.want(v.get("/ui/"), 200, "No majority: ")
 }
 
 func TestRunbooksRender(t *testing.T) {

@@ -22,7 +22,8 @@ type Change struct {
 	Group    fsm.GroupID  `json:"group"`
 	At       time.Time    `json:"at"` // of its first line in the history, by the proposer's clock
 	Kind     string       `json:"kind"`
-	By       string       `json:"by,omitempty"` // who asked for it
+	By       string       `json:"by,omitempty"`    // who asked for it or, if it is unplanned, for the failover that ended it
+	Cause    string       `json:"cause,omitempty"` // of an unplanned one
 	From     string       `json:"from,omitempty"`
 	To       string       `json:"to,omitempty"` // empty: no member is elected yet
 	Epoch    string       `json:"epoch,omitempty"`
@@ -54,6 +55,17 @@ func (c Change) Gap() string {
 		return "at least " + text
 	}
 	return text
+}
+
+// Origin is the kind of the change, with who asked for it.
+func (c Change) Origin() string {
+	switch {
+	case c.By == "":
+		return c.Kind
+	case c.Kind == Unplanned:
+		return "unplanned, then failover by " + c.By
+	}
+	return c.Kind + " by " + c.By
 }
 
 // Changes lists the changes of primary that the history still has, of all groups, oldest first.
@@ -97,6 +109,9 @@ func ChangesOf(s *fsm.State, g fsm.GroupID) (out []Change) {
 			c.To = ""
 		}
 		if c.Done {
+			if c.Kind == Unplanned && kind == fsm.Failover {
+				c.By = by
+			}
 			c.time(h.Timing)
 			kind, by = Unplanned, ""
 		}
@@ -108,7 +123,9 @@ func newChange(s *fsm.State, g fsm.GroupID, h fsm.History, kind, by string) Chan
 	c := Change{Group: g, At: h.At, Kind: kind, By: by, Index: h.Index}
 	switch {
 	case h.Kind == "revoked" || h.Kind == "expired" || h.Kind == "released":
-		c.From = s.Name(h.Node)
+		if c.From = s.Name(h.Node); kind == Unplanned {
+			c.Cause = h.Text
+		}
 	case h.Epoch.N <= 1:
 		c.Kind = First
 	default:

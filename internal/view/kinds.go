@@ -22,6 +22,7 @@ var Kinds = []Kind{
 	{"primary-stopped", Down, "maintenance", "starts no server during maintenance", "start PostgreSQL, or: matriarch maintenance end --group {group}"},
 	{"commits-wait", Down, "commits-wait", "lets commits wait until enough standbys confirm them", "bring a standby back, or: matriarch config set --group {group} strict=false"},
 	{"primary-opening", Down, "no-primary", "promotes {node} and connects its standbys", "if it lasts: matriarch explain {node}"},
+	{"read-only", Down, "settings", "leaves the correction to you, and does not fail over", "reset default_transaction_read_only with the command in: matriarch status"},
 	{"primary-unhealthy", Down, "sick-host", "hands the group over to a healthy standby", "repair the host: matriarch status {node}"},
 
 	{"old-picture", Risk, "lost-majority", "shows this node's copy of the cluster state", "on another host: matriarch status"},
@@ -63,7 +64,7 @@ var Kinds = []Kind{
 	{"login", Note, "node-warning", "repairs its own roles, and restarts nothing", "matriarch status {node}"},
 	{"prepared-transaction", Note, "citus-metadata", "ends only those that Citus began in a listed database", "matriarch citus status"},
 	{"database-unlisted", Note, "citus-metadata", "does not update its pg_dist_node after a failover", "drop the database, or add it to the setting databases"},
-	{"bad-setting", Note, "settings", "leaves the correction to you", "on {node}: matriarch doctor"},
+	{"bad-setting", Note, "settings", "leaves the correction to you", "correct the setting where it was made: matriarch runbook settings"},
 	{"settings-differ", Note, "settings", "lets each node keep the settings of its own file", "make postgresql.parameters and postgresql.hba the same in both files"},
 	{"too-few-standbys", Note, "settings", "uses the standbys that exist, unless the group is strict", "add a standby, or lower synchronous_node_count"},
 	{"restart-pending", Note, "restart-pending", "restarts it only when you ask", "matriarch restart --group {group} --pending"},

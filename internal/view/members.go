@@ -110,10 +110,7 @@ func member(st Status, n fsm.Node) Member {
 		}
 	}
 	if blind && n.ID != st.Node {
-		m.Silent, m.State = true, "not heard of"
-		if ago := st.Raft.LastContact; ago > 0 {
-			m.State += " for " + ago.Round(time.Second).String()
-		}
+		m.Silent, m.State = true, "unknown" // only a leader hears the nodes, so there is no age to tell
 	}
 	if !m.Silent {
 		m.Progress = agent.Progress(r)

@@ -27,7 +27,7 @@ type Summary struct {
 const allWrite = "All groups take writes"
 
 func summary(st Status, c Cluster) Summary {
-	s := Summary{Headline: allWrite, Last: lastChange(st), Age: max(st.Raft.LastContact, 0), Old: !st.Raft.Leads}
+	s := Summary{Headline: allWrite, Last: lastChange(st, c.Groups), Age: max(st.Raft.LastContact, 0), Old: !st.Raft.Leads}
 	var t Trouble
 	if len(c.Findings) > 0 {
 		t = c.Findings[0]
@@ -65,15 +65,17 @@ func noMajority(st Status) string {
 	age, ttl := st.Raft.LastContact, st.State.Cluster.Settings.TTL
 	switch {
 	case st.failsafeActive():
-		return fmt.Sprintf("No majority: nothing can change, %s stays primary by failsafe", st.Name)
-	case age < 0:
-		return fmt.Sprintf("No majority, or %s is cut off: no leader since it started", st.Name)
-	case age >= ttl:
-		return fmt.Sprintf("No majority, or %s is cut off: it heard the leader %s ago", st.Name, Span(age))
+		return fmt.Sprintf("No majority: nothing can change, %s takes writes by failsafe", st.Name)
 	case slices.ContainsFunc(st.State.GroupIDs(), func(id fsm.GroupID) bool { return st.State.Groups[id].Failsafe }):
-		return "No majority: nothing can change, only failsafe keeps primaries up"
+		return "No majority: writes go on only where failsafe keeps a primary up"
+	case slices.ContainsFunc(st.State.GroupIDs(), func(id fsm.GroupID) bool { return st.State.Groups[id].Maintenance != nil }):
+		return "No majority: writes can go on only in groups under maintenance"
+	case age < 0:
+		return fmt.Sprintf("No majority: writes stop or have stopped, unless %s is only cut off", st.Name)
+	case age >= ttl:
+		return fmt.Sprintf("No majority: no group takes writes, unless %s is only cut off", st.Name)
 	}
-	return "No majority: nothing can change, primaries stop within " + Span(ttl)
+	return "No majority: writes have stopped, or stop within " + Span(ttl)
 }
 
 func noWrites(st Status, all []Trouble) string {
@@ -82,6 +84,8 @@ func noWrites(st Status, all []Trouble) string {
 	switch t.Code {
 	case "two-primaries":
 		text = fmt.Sprintf("Group %d has two writable servers", t.Group)
+	case "read-only":
+		text = fmt.Sprintf("Group %d takes no writes: %s is read-only", t.Group, t.Node)
 	case "primary-silent":
 		text = fmt.Sprintf("Group %d may take no writes: %s is silent", t.Group, t.Node)
 	case "primary-unhealthy":
@@ -151,20 +155,21 @@ func groupList(ids []fsm.GroupID) string {
 	return "groups " + strings.Join(names, ", ")
 }
 
-// lastChange is the newest event of any group. It leaves out backups, and changes of the synchronous set that merely follow an event.
-func lastChange(st Status) string {
+// lastChange is the newest event of any group. It leaves out backups, and changes of the synchronous set that merely follow an event,
+// unless they left the group degraded.
+func lastChange(st Status, groups []Group) string {
 	var last fsm.History
 	var group fsm.GroupID
-	for _, id := range st.State.GroupIDs() {
+	for _, g := range groups {
 		var event fsm.History
-		for _, h := range st.State.History[id] {
-			follows := h.Kind == "sync" && event.Kind != "sync" && h.At.Sub(event.At) < time.Minute
+		for _, h := range st.State.History[g.ID] {
+			follows := !g.Degraded && h.Kind == "sync" && event.Kind != "sync" && h.At.Sub(event.At) < time.Minute
 			if h.Kind != "backup" && !follows {
 				event = h
 			}
 		}
 		if event.Index >= last.Index {
-			last, group = event, id
+			last, group = event, g.ID
 		}
 	}
 	if last.Text == "" {
@@ -173,17 +178,16 @@ func lastChange(st Status) string {
 	if _, step := leader.StepRule(last); step { // a change of primary says more than its last step
 		if changes := ChangesOf(st.State, group); len(changes) > 0 {
 			c := changes[len(changes)-1]
-			last.At, last.Text = c.At, changeText(c)
+			if last.Text = changeText(c); !c.Done {
+				last.At = c.At
+			}
 		}
 	}
 	return fmt.Sprintf("%s ago, group %d: %s", Span(st.At.Sub(last.At)), group, last.Text)
 }
 
 func changeText(c Change) string {
-	why := c.Kind
-	if c.By != "" {
-		why += " by " + c.By
-	}
+	why := c.Origin()
 	switch {
 	case !c.Done && c.From == "":
 		return "the election of a primary began"

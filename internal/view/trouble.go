@@ -79,6 +79,9 @@ func findings(st Status, c Cluster) []Trouble {
 	}
 	out := make([]Trouble, 0, len(f.found))
 	for _, t := range f.found {
+		if t.Code == "primary-changed" && f.down(t.Group) { // that recovery is past
+			continue
+		}
 		fill := strings.NewReplacer("{group}", strconv.Itoa(int(t.Group)), "{node}", t.Node)
 		t.Does, t.Next = fill.Replace(t.Does), fill.Replace(t.Next)
 		if t.Since.IsZero() {
@@ -93,6 +96,13 @@ func findings(st Status, c Cluster) []Trouble {
 	return out
 }
 
+func (f *finder) down(g fsm.GroupID) bool {
+	return slices.ContainsFunc(f.found, func(t *Trouble) bool { return t.Grade == Down && (t.Group == g || t.Group == fsm.NoGroup) })
+}
+
+// Uncertain reports whether clients may still write although the trouble has the grade Down.
+func (t Trouble) Uncertain() bool { return t.Code == "primary-silent" || t.Code == "primary-unhealthy" }
+
 // slowTick is the limit of the alert MatriarchSlowTick.
 const slowTick = time.Second
 
@@ -102,6 +112,9 @@ func (f *finder) raft() {
 	case r.Leader == "":
 		t := f.add("no-leader", fsm.NoGroup, "", "%s hears no Raft leader: a majority of the voters (%s) must run and reach each other", st.Name, strings.Join(r.Voters, ", "))
 		t.Since = f.before(st.Raft.LastContact)
+		if others := slices.DeleteFunc(slices.Clone(r.Voters), func(name string) bool { return name == st.Name }); len(others) > 0 {
+			t.Next = "repair the network, or on " + strings.Join(others, " and ") + ": systemctl start matriarch"
+		}
 		if st.failsafeActive() {
 			t.Does = fmt.Sprintf("keeps the primary %s up by failsafe while every member of its group answers", st.Name)
 		}

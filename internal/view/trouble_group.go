@@ -99,12 +99,24 @@ func (f *finder) durability(g Group, raw fsm.Group) {
 	case raw.Sync.Unknown:
 		f.add("sync-unknown", g.ID, "", "group %d: the synchronous set is unknown after 'matriarch recover'", g.ID).Since = f.st.newest(g.ID, "recovered", "").At
 	case g.Degraded && k > 0:
-		f.add("degraded", g.ID, "", "group %d: commits wait for %s instead of %d", g.ID, counted(k, "standby", "standbys"), g.SyncCount)
+		f.add("degraded", g.ID, "", "group %d: commits wait for %s instead of %d", g.ID, counted(k, "standby", "standbys"), g.SyncCount).Next = f.degradedNext(g.ID)
 	case g.Degraded:
-		f.add("degraded", g.ID, "", "group %d: commits stand on %s alone", g.ID, g.Primary).Since = f.aloneSince(raw)
+		t := f.add("degraded", g.ID, "", "group %d: commits stand on %s alone", g.ID, g.Primary)
+		t.Since, t.Next = f.aloneSince(raw), f.degradedNext(g.ID)
 	case len(g.Joint) > 0:
 		f.add("sync-changing", g.ID, g.Primary, "group %d: the synchronous set is changing from %s", g.ID, strings.Join(g.Joint, " to "))
 	}
+}
+
+// degradedNext does not ask for the return of a standby that the list shows as streaming.
+func (f *finder) degradedNext(g fsm.GroupID) string {
+	for _, m := range f.cluster.Members {
+		n := f.st.State.Nodes[m.ID]
+		if m.Group == g && m.Role == RoleStandby && m.State == "streaming" && m.Delay == "" && !n.Tags.NoSync && !n.Report.Cascades {
+			return fmt.Sprintf("%s is connected, but lags or hangs; if it lasts, check its walreceiver process, disk and network: matriarch status %[1]s", m.Name)
+		}
+	}
+	return Kinds[rank("degraded")].Next
 }
 
 // aloneSince is when the present primary lost its last synchronous standby.

@@ -77,7 +77,11 @@ func (f *finder) standby(m Member, n fsm.Node, g fsm.Group) {
 	case n.Report.Role == "primary" && g.Maintenance != nil:
 		f.of(m, "two-primaries", "%s was made writable by hand, beside the primary of group %d", m.Name, m.Group)
 	case m.State == fsm.InArchiveRecovery || m.State == fsm.Replaying: // as its tags or its delay ask
+	case m.State == "running" && m.Why == "" && f.noSource(g): // the trouble is the primary's
 	case m.State != "streaming":
+		if m.State == "running" {
+			m.State = "PostgreSQL is up but receives no WAL"
+		}
 		t := f.of(m, "not-streaming", "%s does not stream: %s%s", m.Name, m.State, because(m.Why))
 		switch {
 		case g.Maintenance != nil:
@@ -95,6 +99,12 @@ func (f *finder) standby(m Member, n fsm.Node, g fsm.Group) {
 	if m.State == "streaming" && m.ReceiveLag != nil && *m.ReceiveLag > lagLimit {
 		f.of(m, "standby-lags", "%s is %d MB behind its primary", m.Name, *m.ReceiveLag>>20)
 	}
+}
+
+// noSource reports whether the standbys of a group have no primary to stream from, as far as this node knows.
+func (f *finder) noSource(g fsm.Group) bool {
+	_, silent := f.st.Silence(g.Lease.Holder)
+	return f.st.Raft.Leader == "" || !g.Held() || g.Lease.Revoked || silent && g.Maintenance == nil
 }
 
 func (f *finder) unhealthy(m Member, n fsm.Node) {
@@ -143,7 +153,7 @@ func (f *finder) warnings(m Member, r fsm.Report) {
 		f.of(m, "login", "%s: %s", m.Name, r.Login)
 	}
 	for _, text := range m.Doubts {
-		f.of(m, "bad-setting", "%s: %s", m.Name, text)
+		f.doubt(m, text)
 	}
 	if p := f.st.State.Cluster.Tuning.Scopes[fsm.OnTrial(m.ID)]; !p.Until.IsZero() {
 		f.of(m, "trial", "%s tries %s for another %s", m.Name, strings.Join(slices.Sorted(maps.Keys(p.Values)), ", "), Span(p.Until.Sub(f.st.At)))

@@ -102,6 +102,7 @@ var wordings = []struct {
 		viewtest.Happened(st, 1, time.Minute, "sick", viewtest.Work2, "")
 		viewtest.Happened(st, 1, time.Second, "sick", viewtest.Work1, "")
 	})},
+	{"read-only", "work1-2: " + alterSystem, 0, edited(primary(func(r *fsm.Report) { r.Doubts = alterSystem }))},
 	{"old-picture", "the Raft leader coord-1 did not answer, and coord-2 may not know of every trouble", 0, viewtest.Status(viewtest.Coord2)},
 	{"arbiter-leads", "the arbiter coord-1 is the Raft leader and cannot elect primaries", 0, edited(arbiterLeads)},
 	{"unfenced", "work1-1 is silent, and the former primary may still run there and take writes that will be lost", 4 * time.Second, edited(silent(viewtest.Work1), standby(func(r *fsm.Report) { r.Role, r.Fence = "primary", "weak" }))},
@@ -267,9 +268,9 @@ func TestHeadlines(t *testing.T) {
 		"paused":            "= All groups take writes. Automatic failover is off in group 1: anna, 20 min ago",
 		"paused-no-primary": "X Group 1 takes no writes for 12 s. Failover is off: you must act",
 		"maintenance":       "= All groups take writes. Group 1 is under maintenance: anna, 20 min ago",
-		"no-leader":         "X No majority: nothing can change, primaries stop within 5 s",
-		"a voter alone":     "X No majority, or coord-2 is cut off: it heard the leader 60 s ago",
-		"failsafe":          "X No majority: nothing can change, work1-2 stays primary by failsafe",
+		"no-leader":         "X No majority: writes have stopped, or stop within 5 s",
+		"a voter alone":     "X No majority: no group takes writes, unless coord-2 is only cut off",
+		"failsafe":          "X No majority: nothing can change, work1-2 takes writes by failsafe",
 		"cut-off":           "? Old picture: coord-3 heard the leader 42 s ago",
 	}
 	for name, st := range states {

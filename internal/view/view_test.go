@@ -54,7 +54,7 @@ func TestWithoutLeader(t *testing.T) {
 	self.Report.State = "running"
 	st.Self = &self
 	for _, m := range view.Members(st) {
-		want := "not heard of for 1m33s"
+		want := "unknown"
 		if m.ID == viewtest.Coord2 {
 			want = "running"
 		}

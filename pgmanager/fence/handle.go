@@ -289,7 +289,7 @@ func (s *sentinel) requestStop(r *StopRequest) error {
 		killAt = &end
 	}
 	if !s.fenced {
-		s.reason = "stop " + string(r.Mode) + " was requested"
+		s.reason = "Matriarch stopped PostgreSQL (" + string(r.Mode) + " shutdown)"
 	}
 	s.log.Info("stopping PostgreSQL", "postmaster", s.pm.pid, "mode", string(r.Mode), "timeout_ms", r.TimeoutMS)
 	s.stop(sig, killAt)
@@ -300,7 +300,7 @@ func (s *sentinel) requestKill() error {
 	if s.phase != idle {
 		s.log.Info("killing PostgreSQL", "postmaster", s.pm.pid)
 		if !s.fenced {
-			s.reason = "kill was requested"
+			s.reason = "Matriarch killed PostgreSQL"
 		}
 		s.startKill(s.reason)
 	}

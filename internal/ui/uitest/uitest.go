@@ -156,7 +156,7 @@ func (c *Cluster) call(ctx context.Context, to fsm.Node, call string, req, resp 
 		*out = c.status(to.ID)
 	case *fsm.NodeID:
 		q := req.(admin.SwitchQuestion)
-		*out, err = decide.Fit(c.State, c.State.Groups[q.Group], q.To, c.status(to.ID).Heard)
+		*out, err = decide.FitToSwitch(c.State, c.State.Groups[q.Group], q.To, c.status(to.ID).Heard)
 	case *[]admin.CitusAnswer:
 		c.Calls[string(req.(admin.CitusRequest).Do)]++
 		*out, err = c.Citus(ctx, admin.CitusRequest{})

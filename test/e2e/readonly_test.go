@@ -1,0 +1,31 @@
+package e2e
+
+import (
+	"strings"
+	"testing"
+
+	"matriarch/test/harness/turn"
+)
+
+// TestReadOnlyServers runs the commands that the status advises.
+func TestReadOnlyServers(t *testing.T) {
+	turn.Long(t)
+	c, nodes := three(t)
+	p, standby := c.WaitPrimary(0), nodes[0]
+	if standby == p {
+		standby = nodes[1]
+	}
+	const name, reload = "default_transaction_read_only", "SELECT pg_reload_conf()"
+	mustRun(t, p, "psql", "--node", standby.Name, "--", "-c", "ALTER SYSTEM SET "+name+" = on", "-c", reload)
+	listSays(c, p, standby.Name+" would take no writes")
+	if r := p.CLI("switchover", "--candidate", standby.Name, "--yes"); r.Code == 0 || !strings.Contains(r.Err, name) {
+		t.Fatalf("%+v", r)
+	}
+	onSocket(t, p, "ALTER SYSTEM SET "+name+" = on", "ALTER DATABASE app SET "+name+" = on", reload)
+	listSays(c, p, "X Group 0 takes no writes")
+	mustRun(t, p, "psql", "--", "-c", `BEGIN READ WRITE; ALTER DATABASE "app" RESET `+name+"; COMMIT")
+	for _, node := range []string{p.Name, standby.Name} {
+		mustRun(t, p, "psql", "--node", node, "--", "-c", "ALTER SYSTEM RESET "+name, "-c", reload)
+	}
+	c.Eventually("the trouble is over", func() error { return listed(t, p, name, false) })
+}
