@@ -132,7 +132,7 @@ func (g Group) Usable() (out []Backup) {
 		whole = max(whole, h.End)
 	}
 	for _, b := range g.Backups.Kept {
-		if b.Failed == "" && b.Start >= whole {
+		if b.Failed == "" && b.Start >= whole && !g.Abandoned(b) {
 			out = append(out, b)
 		}
 	}
@@ -150,7 +150,7 @@ func (g Group) Recoverable() (from, to time.Time) {
 // BackupFor is the newest backup from which the group can go to a time along its own history.
 func (g Group) BackupFor(all []Backup, to time.Time) (from Backup, ok bool) {
 	for _, b := range all {
-		if _, way := g.OnWay(LogFile{Kind: Segment, Timeline: b.Timeline, Start: b.Start, End: b.Stop}); way && b.Failed == "" && b.Start >= g.Archived.Gap && !b.Ended.After(to) {
+		if g.leadsThrough(b) && b.Failed == "" && b.Start >= g.Archived.Gap && !b.Ended.After(to) {
 			from, ok = b, true
 		}
 	}

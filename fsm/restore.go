@@ -123,6 +123,9 @@ func (e entry) restoreMove(c RestoreMove) Result {
 		// Nobody else has this history: the data there counts because people have decided so.
 		g = e.Groups[c.Group]
 		g.Sync.Unknown, g.Ended, g.Eligible = true, nil, nil
+		if r.Fork != nil { // what the archive has beyond it is of the history that was left
+			g.Archived = Archived{Timeline: r.Fork.Timeline, LSN: r.Fork.At, To: r.To, Gap: g.Archived.Gap}
+		}
 		if e.Together() || len(e.Active()) == 1 { // else the other groups still have them
 			e.forgetPoints(*r)
 		}

@@ -132,6 +132,7 @@ func TestRestoreTargets(t *testing.T) {
 		{"latest", alone, RestoreBegin{Name: Latest}, Restore{Node: "a", To: epochZero, Latest: true}, ""},
 		{"latest without a primary", seq(alone, down...), RestoreBegin{Name: Latest}, Restore{Node: "a", To: ago(time.Minute), Latest: true, Down: true}, ""},
 		{"the primary's host is lost", seq(alone, down...), RestoreBegin{To: ago(time.Hour), Silent: []NodeID{"a"}}, Restore{Node: "b", To: ago(time.Hour), Down: true}, ""},
+		{"the next primary was lost before its promotion", seq(seq(alone, down...), GrantCmd{Prev: ep(1), Holder: "a", Instance: "i", TTL: 5 * time.Second, Pair: NewPair(0)}, Expire{0, ep(2)}), RestoreBegin{To: ago(time.Hour)}, Restore{Node: "a", To: ago(time.Hour), Down: true}, ""},
 		{"all hosts are lost", seq(alone, down...), RestoreBegin{Name: Latest, Silent: []NodeID{"a", "b", "c"}}, Restore{}, "no running node"},
 		{"beyond the archive", seq(alone, down...), RestoreBegin{To: epochZero}, Restore{}, "--to latest"},
 		{"latest of all groups", seq(together, release), RestoreBegin{All: true, Name: Latest}, Restore{Node: "a", To: epochZero, Point: PointName(epochZero)}, ""},

@@ -65,3 +65,31 @@ func (g Group) ancestry(last Grant) []Grant {
 		}
 	}
 }
+
+// Recorded is the group without its newest grants that made no timeline: their holders may be lost. Its history is the one that a restore follows.
+func (g Group) Recorded() Group {
+	for last, ok := g.LastGrant(); ok && last.Timeline == 0; last, ok = g.LastGrant() {
+		g.Grants = g.Grants[:len(g.Grants)-1]
+	}
+	return g
+}
+
+// LeftAt is where the group's history leaves a timeline; 0: nowhere.
+func (g Group) LeftAt(tl Timeline) LSN {
+	last, _ := g.LastGrant()
+	for _, gr := range g.ancestry(last) {
+		if gr.Parent == tl {
+			return gr.Fork
+		}
+	}
+	return 0
+}
+
+// leadsThrough reports whether a backup is of the group's history.
+func (g Group) leadsThrough(b Backup) bool {
+	_, all := g.Recorded().OnWay(LogFile{Kind: Segment, Timeline: b.Timeline, Start: b.Start, End: b.Stop})
+	return all
+}
+
+// Abandoned reports whether a backup is of a history that a restore has left.
+func (g Group) Abandoned(b Backup) bool { return len(g.Returns) > 0 && !g.leadsThrough(b) }

@@ -137,6 +137,7 @@ func (m *Manager) recoverPast(ctx context.Context, dir string, p Past) error {
 	if err := m.awaitPast(ctx, dir, ended); err != nil {
 		return fmt.Errorf("replay the archived WAL: %w", err)
 	}
+	last := m.lastReplayed(ctx)
 	err = m.settle(ctx, p.Settle)
 	if err == nil {
 		_, err = m.run(ctx, tool{name: "pg_ctl", args: []string{"-D", dir, "-m", "fast", "-t", "3600", "stop"}})
@@ -154,7 +155,7 @@ func (m *Manager) recoverPast(ctx context.Context, dir string, p Past) error {
 		err = fmt.Errorf("the copy did not stop cleanly: it is %s", now.State)
 	}
 	if err == nil && p.Least != 0 {
-		err = m.reaches(ctx, p.Least)
+		err = m.reaches(ctx, p.Least, last)
 	}
 	return errors.Join(err, m.remove(hba))
 }
@@ -203,15 +204,6 @@ func (m *Manager) awaitPast(ctx context.Context, dir string, ended chan error) e
 		}
 	}
 	return nil
-}
-
-// reaches checks where recovery without a target has ended: PostgreSQL takes a missing segment for the end of the WAL.
-func (m *Manager) reaches(ctx context.Context, end fsm.LSN) error {
-	_, now, fork, err := m.pastFork(ctx)
-	if err == nil && fork.At+fsm.LSN(now.SegmentSize) <= end { // the last segment may end in nothing but zeros
-		err = fmt.Errorf("it ends at %s, though the archive should have the WAL up to %s: 'matriarch backup verify' looks for what is missing", fork.At, end)
-	}
-	return err
 }
 
 // CheckPast looks whether the pages of the finished copy are whole, where they have checksums.

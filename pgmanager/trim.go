@@ -40,7 +40,7 @@ func (m *Manager) trimWAL(ctx context.Context, tl fsm.Timeline, fork fsm.LSN) er
 	}
 	for _, name := range slices.Backward(names) { // the newest first: what a crash leaves has no hole
 		if of, start, ok := pgconf.ParseSegmentName(name, c.SegmentSize); ok && of == tl {
-			if err := m.trimSegment(filepath.Join(m.cfg.DataDir, walDir, name), fork-min(start, fork)); err != nil {
+			if err := m.TrimSegment(filepath.Join(m.cfg.DataDir, walDir, name), fork-min(start, fork)); err != nil {
 				return err
 			}
 		}
@@ -48,8 +48,8 @@ func (m *Manager) trimWAL(ctx context.Context, tl fsm.Timeline, fork fsm.LSN) er
 	return nil
 }
 
-// trimSegment keeps the first bytes of a segment, and fills it up with zeros.
-func (m *Manager) trimSegment(path string, keep fsm.LSN) error {
+// TrimSegment keeps the first bytes of a segment, and fills it up with zeros.
+func (m *Manager) TrimSegment(path string, keep fsm.LSN) error {
 	if keep == 0 {
 		return m.os.Do(func() error {
 			if err := os.Remove(path); err != nil {

@@ -66,6 +66,9 @@ func (p *program) psqlVerb() *cli.Command {
 			if len(more) > 0 && !strings.HasPrefix(more[0], "-") {
 				database, more = more[:1], more[1:]
 			}
+			if slices.ContainsFunc(more, func(o string) bool { return strings.HasPrefix(o, "-d") || strings.HasPrefix(o, "--dbname") }) {
+				return usagef(c, "psql's -d would lead to another server: name the database before the --")
+			}
 			return p.on(c, func(cl cluster) error {
 				ci, err := serversOf(c, cl, database)
 				if err != nil {

@@ -34,6 +34,7 @@ type Server interface {
 	LogFile(name string) (path string, written time.Time)
 	InData(path string) (string, error)
 	InPast(path string) (string, error)
+	TrimSegment(path string, keep fsm.LSN) error
 	ScreenWAL(start fsm.LSN, path string) error
 	Local() (pgmanager.Local, error)
 }
@@ -44,6 +45,8 @@ type Config struct {
 	Socket string // where PostgreSQL asks
 	State  func() *fsm.State
 	Server Server
+	// Current returns once State has caught up with the Raft log after the agent's start.
+	Current func(context.Context) error
 	// Store answers who keeps the log now; nil: nobody. It may be asked for files, too, if gives says so.
 	Store func(*fsm.State) (keeper Store, gives bool, err error)
 	Log   *slog.Logger
@@ -157,6 +160,9 @@ func (a *Archiver) push(ctx context.Context, r request) answer {
 	if err != nil {
 		return answer{failed, err.Error()}
 	}
+	if a.cfg.Current(ctx) != nil { // by an old state archiving is off, or this timeline unknown: the file would be dropped
+		return answer{Code: endsNow}
+	}
 	a.set(func() { a.busy = r.Name })
 	defer a.set(func() { a.since = time.Time{} })
 	for {
@@ -258,7 +264,13 @@ func (a *Archiver) sweep(ctx context.Context, s *fsm.State, keeper Store) error 
 		return err
 	}
 	if _, gives, _ := a.cfg.Store(s); gives { // it takes a file twice
-		for tl := range g.Lineage() {
+		timelines := g.Lineage()
+		for _, r := range g.Returns { // no grant made theirs, and PostgreSQL's search for the latest timeline stops at a missing number
+			if r.Fork != nil {
+				timelines[r.Fork.Timeline] = r.Epoch
+			}
+		}
+		for tl := range timelines {
 			name := pgconf.HistoryName(tl)
 			path, written := a.cfg.Server.LogFile(name)
 			if written.IsZero() {

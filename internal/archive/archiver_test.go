@@ -40,6 +40,7 @@ type server struct {
 	pasts    []string // histories of timelines
 	forgot   []string
 	sweeps   int
+	kept     fsm.LSN // bytes of the last segment that was cut
 	promise  fsm.Epoch
 }
 
@@ -60,6 +61,8 @@ func (s *server) Unarchived() (pgmanager.Unarchived, error) {
 	defer s.mu.Unlock()
 	return pgmanager.Unarchived{Names: slices.Clone(s.waits), Oldest: written}, nil
 }
+
+func (s *server) TrimSegment(_ string, keep fsm.LSN) error { s.kept = keep; return nil }
 
 func (*server) ScreenWAL(fsm.LSN, string) error { return nil }
 
@@ -125,7 +128,8 @@ func newRig(t *testing.T, self fsm.NodeID) *rig {
 	r.state.Store(s)
 	r.Archiver = New(Config{
 		Self: self, State: r.state.Load, Server: &r.pg, Log: slog.New(slog.NewTextHandler(&r.log, nil)),
-		Store: func(*fsm.State) (Store, bool, error) { return r.store, true, nil },
+		Current: func(context.Context) error { return nil },
+		Store:   func(*fsm.State) (Store, bool, error) { return r.store, true, nil },
 	})
 	return r
 }

@@ -47,8 +47,8 @@ func (a *Archiver) get(ctx context.Context, r request) answer {
 	return answer{failed, err.Error()}
 }
 
-// cloneTries is how often a clone asks an archive that fails: unlike a restore it can turn to a member.
-const cloneTries = 3
+// A copy asks an archive that fails so often, every few seconds. A clone gives up sooner, as it can turn to a member.
+const pastTries, cloneTries = 24, 3
 
 // past answers a restored copy, which goes along the group's own history.
 func (a *Archiver) past(ctx context.Context, r request) answer {
@@ -59,40 +59,48 @@ func (a *Archiver) past(ctx context.Context, r request) answer {
 	}
 	s := a.cfg.State()
 	keeper, gives, err := a.cfg.Store(s)
-	g := s.Groups[s.Nodes[a.cfg.Self].Group]
+	g := s.Groups[s.Nodes[a.cfg.Self].Group].Recorded()
 	last, _ := g.LastGrant()
-	_, all := g.OnWay(f)
+	begins, all := g.OnWay(f)
 	newer := f.Kind == fsm.Past && f.Timeline > last.Timeline // which are taken: the copy begins one of its own
-	if err != nil || keeper == nil || !gives || !all && !newer {
-		return answer{failed, r.Name + " is not on the way"}
+	// The next timeline's first segment may be lost with its server. Up to the fork its parent's has the same.
+	cut := r.Do == past && f.Kind == fsm.Segment && begins && !all && !g.Archived.Has(g.TimelineOf(f.End), f.End)
+	if err != nil || keeper == nil || !gives || !all && !newer && !cut {
+		return answer{failed, r.Name + " is not part of the group's history"}
 	}
-	for try := 1; ; try++ {
-		err = keeper.Get(ctx, r.Name, to)
-		if err == nil && f.Kind == fsm.Segment {
-			if err := a.cfg.Server.ScreenWAL(f.Start, to); err != nil {
-				return answer{endsNow, err.Error()}
-			}
-		}
-		if err == nil {
-			a.set(func() {
-				a.fetched = max(a.fetched, f.Start)
-				if f.End == a.missed.end { // PostgreSQL tries newer timelines first
-					a.missed = lack{}
-				}
-			})
-			return answer{}
-		}
-		if errors.Is(err, backup.ErrMissing) && f.Kind == fsm.Segment && g.Archived.Has(f.Timeline, f.End) {
+	err = a.insist(ctx, keeper, r, to)
+	if errors.Is(err, backup.ErrMissing) {
+		if all && f.Kind == fsm.Segment && g.Archived.Has(f.Timeline, f.End) {
 			a.set(func() { a.missed = lack{end: f.End, name: r.Name} })
 		}
-		if errors.Is(err, backup.ErrMissing) || ctx.Err() != nil {
-			return answer{failed, err.Error()}
+		return answer{failed, err.Error()}
+	}
+	if err == nil && cut {
+		err = a.cfg.Server.TrimSegment(to, g.LeftAt(f.Timeline)-f.Start)
+	}
+	if err == nil && f.Kind == fsm.Segment {
+		err = a.cfg.Server.ScreenWAL(f.Start, to)
+	}
+	if err != nil { // PostgreSQL would take a mere failure for the end of the WAL
+		return answer{endsNow, err.Error()}
+	}
+	a.set(func() {
+		a.fetched = max(a.fetched, f.Start)
+		if f.End == a.missed.end { // PostgreSQL tries newer timelines first
+			a.missed = lack{}
 		}
-		if r.Do == clone && try == cloneTries {
-			return answer{endsNow, err.Error()}
+	})
+	return answer{}
+}
+
+// insist fetches a file through a short outage of the repository. A damaged file fails for ever.
+func (a *Archiver) insist(ctx context.Context, keeper Store, r request, to string) error {
+	for try := 1; ; try++ {
+		err := keeper.Get(ctx, r.Name, to)
+		if err == nil || errors.Is(err, backup.ErrMissing) || ctx.Err() != nil || try == pastTries || r.Do == clone && try == cloneTries {
+			return err
 		}
-		// PostgreSQL would take a fault for the end of the log.
-		a.cfg.Log.Warn("the archive does not answer a restore, which waits for it", "file", r.Name, "error", err)
+		a.cfg.Log.Warn("could not fetch WAL for a restore: trying again", "file", r.Name, "error", err)
 		select {
 		case <-ctx.Done():
 		case <-time.After(tendEvery):

@@ -8,7 +8,7 @@ import (
 )
 
 var (
-	badFile     = regexp.MustCompile(`^INFO: ((?:file missing|invalid) .+)`)
+	badFile     = regexp.MustCompile(`^((?:file missing|invalid) .+)`)
 	badBackup   = regexp.MustCompile(`backup: (\S+), status: ([^,]+),`)
 	noInfo      = regexp.MustCompile(`No usable .+`)
 	segmentFile = regexp.MustCompile(`(?m)/([0-9A-F]{24})-[0-9a-f]{40}(?:\.\w+)?$`) // of the repository, and not half written

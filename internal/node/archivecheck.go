@@ -62,6 +62,9 @@ func (n *node) checkArchive(ctx context.Context, list bool) (holes []fsm.Hole, e
 		return nil, fmt.Errorf("check the archive: %w", err)
 	}
 	g := s.Groups[n.group()]
+	if at, _ := n.archive.Report(); at.Has(g.Archived.Timeline, g.Archived.LSN) { // the state is some seconds behind
+		g.Archived.Timeline, g.Archived.LSN = at.Timeline, at.LSN
+	}
 	same := func() bool {
 		now := n.consensus.State()
 		return n.primaryHere(now) && now.Cluster.Settings.Backups == s.Cluster.Settings.Backups

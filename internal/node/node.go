@@ -75,13 +75,14 @@ type node struct {
 	certs *certificates.Keeper
 	joins joins
 
-	changed chan struct{}                        // the nodes of the state moved: peers.json is written anew
-	onsets  atomic.Pointer[map[string]time.Time] // when troubles began
-	opened  atomic.Bool                          // consensus is there: connections come in before it is
-	backup  atomic.Pointer[progress.Figures]     // how far the backup or restore under way is, by its tool; nil: none is
-	leaving atomic.Bool                          // this run ends: no commit shall wait for this node any more
-	service service                              // systemd, if it is the parent
-	leading atomic.Pointer[consensus.Leadership] // while this node leads
+	changed  chan struct{}                        // the nodes of the state moved: peers.json is written anew
+	onsets   atomic.Pointer[map[string]time.Time] // when troubles began
+	opened   atomic.Bool                          // consensus is there: connections come in before it is
+	backup   atomic.Pointer[progress.Figures]     // how far the backup or restore under way is, by its tool; nil: none is
+	leaving  atomic.Bool                          // this run ends: no commit shall wait for this node any more
+	service  service                              // systemd, if it is the parent
+	leading  atomic.Pointer[consensus.Leadership] // while this node leads
+	caughtUp atomic.Bool
 }
 
 // wire makes a node. waits is what of its file does not count yet. Nothing outside its own folders is changed, and nothing runs yet but the sentinel.
@@ -220,7 +221,7 @@ func (n *node) openSentinel(ctx context.Context, pgcfg pgmanager.Config) (err er
 		return err
 	}
 	n.keeper = &keeper{cfg: pgcfg, pg: n.pg, self: n.id.NodeID}
-	n.archive = archive.New(archive.Config{Self: n.id.NodeID, Socket: postgres.LogSocket(pgcfg), State: n.consensus.State, Server: n.pg, Store: n.keeper.Store, Log: n.log})
+	n.archive = archive.New(archive.Config{Self: n.id.NodeID, Socket: postgres.LogSocket(pgcfg), State: n.consensus.State, Current: n.catchUp, Server: n.pg, Store: n.keeper.Store, Log: n.log})
 	sources := postgres.Sources{Self: n.id.NodeID, State: n.consensus.State, Open: n.openBackup}
 	n.postgres = postgres.NewPostgres(n.pg, pgcfg, n.sentinel, n.archive, sources, n.linkSecurity, n.log)
 	n.agent = agent.New(agent.Config{

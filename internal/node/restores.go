@@ -22,11 +22,7 @@ import (
 // makeRestores makes the copies of the past that the state gives to this node, until ctx ends. An agent that was restarted meanwhile begins anew.
 func (n *node) makeRestores(ctx context.Context) error {
 	// An agent that has just started may know a state from before the restore whose copy lies here, and would remove that.
-	err := admin.Poll(ctx, backupLook, func() (bool, error) {
-		_, err := n.consensus.Read(ctx)
-		return err == nil, nil
-	})
-	if err != nil {
+	if err := n.catchUp(ctx); err != nil {
 		return err
 	}
 	return admin.Poll(ctx, backupLook, func() (bool, error) {
@@ -202,7 +198,7 @@ func (n *node) copyPast(ctx context.Context, p pgmanager.Past, before time.Time,
 		return err
 	}
 	n.say(doing + "restoring backup " + from.Label)
-	last, _ := g.LastGrant()
+	last, _ := g.Recorded().LastGrant()
 	p.Timeline, p.Size = last.Timeline, from.Size
 	p.Unpack = func(ctx context.Context, dir, wal string, spaces map[string]string) error {
 		return t.Restore(ctx, from.Label, backup.Place{Dir: dir, WAL: wal, Spaces: spaces})
@@ -211,9 +207,13 @@ func (n *node) copyPast(ctx context.Context, p pgmanager.Past, before time.Time,
 	n.archive.Missed()
 	if err := n.pg.MakePast(ctx, p); err != nil {
 		if name := n.archive.Missed(); name != "" && ctx.Err() == nil {
-			return fmt.Errorf("WAL segment %s of group %d is missing from the archive: put it back, or choose a target before it or after a later backup; 'matriarch backup verify' looks for more", name, g.ID)
+			before := "a target before it"
+			if short, ok := errors.AsType[*pgmanager.ShortError](err); ok && !short.Last.IsZero() {
+				before += " (the latest is " + short.Last.Add(-time.Microsecond).UTC().Format(time.RFC3339Nano) + ")"
+			}
+			return fmt.Errorf("WAL segment %s of group %d is missing from the archive: put it back, or choose %s or one after a later backup", name, g.ID, before)
 		}
-		return fmt.Errorf("backup %s: %w", from.Label, err)
+		return fmt.Errorf("group %d, backup %s: %w", g.ID, from.Label, err)
 	}
 	return nil
 }
@@ -230,4 +230,16 @@ func (n *node) whileTrue(ctx context.Context, wanted func() bool, f func(context
 		}
 	}()
 	return f(ctx)
+}
+
+// catchUp returns once this node's state has been the newest at some time since the agent started. Until then it replays the Raft log.
+func (n *node) catchUp(ctx context.Context) error {
+	return admin.Poll(ctx, backupLook, func() (bool, error) {
+		if !n.caughtUp.Load() {
+			if _, err := n.consensus.Read(ctx); err == nil {
+				n.caughtUp.Store(true)
+			}
+		}
+		return n.caughtUp.Load(), nil
+	})
 }

@@ -136,21 +136,7 @@ func TestRestoreTargets(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	for _, n := range nodes {
-		n.PowerOff()
-	}
-	for _, n := range nodes {
-		if err := os.RemoveAll(n.DataDir()); err != nil {
-			t.Fatal(err)
-		}
-		n.Start()
-	}
-	c.WaitState("the lease is over", func(st view.Status) error {
-		if st.State.Groups[0].Held() {
-			return errors.New("not yet")
-		}
-		return nil
-	})
+	loseAllData(c)
 	restore("latest", 4)
 	for range 2 {
 		failOver(c, 0)
@@ -215,4 +201,53 @@ func wantNumber(t *testing.T, n *cluster.Node, sql string, want int) {
 func waitNumber(c *cluster.Cluster, n *cluster.Node, sql string, want int) {
 	c.T.Helper()
 	c.Eventually(sql, func() error { return isNumber(n, sql, want) })
+}
+
+func loseAllData(c *cluster.Cluster) {
+	c.T.Helper()
+	for _, n := range c.Nodes {
+		n.PowerOff()
+	}
+	for _, n := range c.Nodes {
+		if err := os.RemoveAll(n.DataDir()); err != nil {
+			c.T.Fatal(err)
+		}
+		n.Start()
+	}
+	c.WaitState("the lease is over", func(st view.Status) error {
+		if st.State.Groups[0].Held() {
+			return errors.New("not yet")
+		}
+		return nil
+	})
+}
+
+// TestLossAfterRestore: the data is lost before the restored timeline has a segment in the archive. What the restore took back stays away.
+func TestLossAfterRestore(t *testing.T) {
+	needsPgBackRest(t)
+	turn.Long(t)
+	t.Parallel()
+	c := cluster.New(t)
+	n := c.Bootstrap("n1")
+	c.WaitHealthy()
+	mustRun(t, n, "config", "set", "backup=pgbackrest")
+	waitBackups(c, 1)
+	n.Exec(cluster.Database, "CREATE TABLE marks AS SELECT 1")
+	namePoint(c, "one")
+	n.Exec(cluster.Database, "INSERT INTO marks VALUES (2)")
+	mustRun(t, n, "backup", "create")
+	for i, to := range []string{"one", "latest", "one"} {
+		if i > 0 {
+			loseAllData(c)
+		}
+		mustRun(t, n, "restore", "--to", to, "--yes")
+		wantNumber(t, n, "SELECT count(*) FROM marks", 1)
+		waitNumber(c, n, "SELECT count(*) FROM pg_ls_archive_statusdir() WHERE name LIKE '%.ready'", 0)
+	}
+	if usable := c.GroupState(0).Usable(); len(usable) != 1 {
+		t.Errorf("a backup of the abandoned history counts: %+v", usable)
+	}
+	archived(c)
+	mustRun(t, n, "backup", "verify")
+	mustRun(t, n, "backup", "test")
 }
