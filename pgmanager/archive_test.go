@@ -155,3 +155,20 @@ func TestInData(t *testing.T) {
 		}
 	}
 }
+
+// TestTwoPromotionsInOneSegment: a standby that has missed both catches up.
+func TestTwoPromotionsInOneSegment(t *testing.T) {
+	p := primary(t)
+	s := clone(t, p, epoch(1))
+	s.end(syscall.SIGINT)
+	p.sql("CREATE TABLE public.missed AS SELECT 1")
+	for range 2 {
+		p.end(syscall.SIGQUIT) // a clean shutdown would end the segment
+		p.start()
+		p.promote()
+	}
+	_, err := p.Tend(p.ctx(), true)
+	p.must(err)
+	s.follow(p, epoch(3))
+	s.eventually("reaches the newest timeline", func(o Observation) bool { return o.Timeline == 4 })
+}

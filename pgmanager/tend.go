@@ -52,6 +52,9 @@ func (m *Manager) Tend(ctx context.Context, primary bool) (trouble string, err e
 	if primary {
 		err = errors.Join(err, m.EnsureRoles(ctx), m.keepSender(ctx))
 	}
+	if !m.Standby() { // also before it is open, for which it may need such a standby
+		err = errors.Join(err, m.bridgeTimelines(ctx))
+	}
 	socket := filepath.Join(m.cfg.SocketDir, fmt.Sprintf(".s.PGSQL.%d", m.cfg.Port))
 	if _, serr := m.os.Stat(socket); errors.Is(serr, fs.ErrNotExist) {
 		trouble = fmt.Sprintf("its Unix socket %s was removed: programs on this host cannot log in through it until PostgreSQL is restarted", socket)
