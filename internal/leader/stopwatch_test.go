@@ -88,10 +88,10 @@ func TestStopwatch(t *testing.T) {
 		}, "at least, 0 fenced R110, 41500 leader, 41600 released R115", 41900},
 		"stopped by hand during maintenance": {func(w *watched) {
 			w.leadLong()
-			during, g := *w.s, w.s.Groups[0]
+			during, g := fsm.NewState(), w.s.Groups[0]
 			g.Maintenance = &fsm.Maintenance{}
 			during.Groups = map[fsm.GroupID]fsm.Group{0: g}
-			w.entry(w.now, &during, w.s)
+			w.entry(w.now, during, w.s)
 			w.apply(200, release)
 		}, "at least, 0 released R115", 300},
 		"lost with the majority": {func(w *watched) {
