@@ -120,7 +120,13 @@ func (s *State) mayRestore(g Group, r Restore, asked time.Time) error {
 // startOf is the backup that a restore starts from.
 func (g Group) startOf(r Restore) (Backup, error) {
 	b, ok := g.BackupFor(g.Backups.Kept, r.Since)
-	switch first, _ := g.Recoverable(); {
+	var first time.Time // a backup before a gap in the archive counts, too
+	for _, kept := range g.Backups.Kept {
+		if _, usable := g.BackupFor([]Backup{kept}, kept.Ended); usable && first.IsZero() {
+			first = kept.Ended
+		}
+	}
+	switch {
 	case ok:
 		return b, nil
 	case first.IsZero():
