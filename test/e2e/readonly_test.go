@@ -27,5 +27,5 @@ func TestReadOnlyServers(t *testing.T) {
 	for _, node := range []string{p.Name, standby.Name} {
 		mustRun(t, p, "psql", "--node", node, "--", "-c", "ALTER SYSTEM RESET "+name, "-c", reload)
 	}
-	c.Eventually("the trouble is over", func() error { return listed(t, p, name, false) })
+	c.Eventually("the trouble is over", func() error { return listed(t, p, name+" is on by", false) })
 }
