@@ -319,5 +319,6 @@ func Encode(c Command, id string, at time.Time) ([]byte, error) {
 	if err != nil {
 		return nil, fmt.Errorf("encode %s: %w", c.Kind(), err)
 	}
-	return json.Marshal(Envelope{V: Needs(c), Type: c.Kind(), ID: id, At: at.UTC().Truncate(time.Millisecond), Body: body})
+	_, optional := c.(interface{ optional() })
+	return json.Marshal(Envelope{V: Needs(c), Type: c.Kind(), ID: id, Ignore: optional, At: at.UTC().Truncate(time.Millisecond), Body: body})
 }

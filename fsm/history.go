@@ -47,6 +47,9 @@ func (Timed) Kind() string { return "timed" }
 
 func (Timed) since() int { return 2 }
 
+// optional lets an older binary skip it: it follows every failover, also during an upgrade, and no decision reads it.
+func (Timed) optional() {}
+
 // timed keeps the first timing: a later leader knows less.
 func (e entry) timed(c Timed) Result {
 	past := slices.Clone(e.History[c.Group])
