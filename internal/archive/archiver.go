@@ -71,13 +71,6 @@ type Archiver struct {
 	size    uint64  // of a segment, in bytes; 0: not known yet
 }
 
-// lack is what a standby asked for in vain.
-type lack struct {
-	start, end fsm.LSN
-	name       string
-	again      bool // for the second time
-}
-
 // New makes an archiver; Run starts it.
 func New(cfg Config) *Archiver { return &Archiver{cfg: cfg, changed: make(chan struct{})} }
 

@@ -10,6 +10,13 @@ import (
 	"matriarch/internal/backup"
 )
 
+// lack is what a standby asked for in vain.
+type lack struct {
+	start, end fsm.LSN
+	name       string
+	again      bool // for the second time
+}
+
 // get answers PostgreSQL, which lacks a file.
 func (a *Archiver) get(ctx context.Context, r request) answer {
 	f, err := a.file(ctx, r.Name)
