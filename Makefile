@@ -98,7 +98,7 @@ demo: deps build ## seven nodes on this machine: start, kill, count what survive
 bench: deps build ## measure what clients notice: make bench RUNS=n SCENARIOS=a,b PEER=patroni FLOOR=1 BACKUP=gb OUT=dir
 	@[ -z "$(PEER)" ] || test/bench/peer.sh
 	@go build -buildvcs=false -tags $(TAGS) -o bin/bench ./test/bench
-	@bin/bench -runs $(RUNS) -scenarios '$(SCENARIOS)' -peer '$(PEER)' $(if $(FLOOR),-floor) $(if $(BACKUP),-backup $(BACKUP)) -coordinator '$(COORDINATOR)' -out $(OUT)
+	@bin/bench -runs $(RUNS) -scenarios '$(SCENARIOS)' -peer '$(PEER)' $(if $(FLOOR),-floor) $(if $(MEMBERS),-members $(MEMBERS)) $(if $(BACKUP),-backup $(BACKUP)) -coordinator '$(COORDINATOR)' -out $(OUT)
 
 chaos: deps build ## break five nodes at random, in network namespaces, as root: make chaos MINUTES=n SEED=s | SCENARIO=list|name|all
 	@go build -buildvcs=false -tags $(TAGS) -o bin/chaos ./test/chaos

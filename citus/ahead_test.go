@@ -3,6 +3,7 @@ package citus
 import (
 	"context"
 	"errors"
+	"maps"
 	"testing"
 
 	"matriarch/fsm"
@@ -64,5 +65,70 @@ func TestAhead(t *testing.T) {
 		if s := f.pool.open(place{f.servers[g].addr, appDB}); s == nil {
 			t.Errorf("the session with group %d is gone", g)
 		}
+	}
+}
+
+// Rows that were staged for a candidate do not outlive a switchover that ends otherwise, and clients wait all the time.
+func TestStageInVain(t *testing.T) {
+	turn.Take(t, 3, changes...)
+	t.Parallel()
+	f := newTrial(t, 2)
+	f.items(100)
+	before, send := f.agreed(), f.waiters(appDB, 0, 2)
+	for i, c := range []struct {
+		name          string
+		next          Addr
+		fails, cancel bool
+	}{
+		{name: "cancelled", next: Addr{Host: "127.0.0.9", Port: 9}, cancel: true},
+		{name: "another node wins", next: Addr{Host: "127.0.0.9", Port: 9}},
+		{name: "the statement fails", next: Addr{Host: "no\x00text", Port: 9}, fails: true},
+	} {
+		h := f.hold(1, PauseOptions{})
+		if err := h.Stage(f.wanting(), c.next); (err != nil) != c.fails {
+			t.Fatalf("%s: %v", c.name, err)
+		}
+		ws := send(1000 * (i + 1))
+		allWait(t, ws)
+		if c.cancel {
+			h.Cancel()
+		} else if _, err := h.Resume(t.Context(), f.wanting()); err != nil {
+			t.Fatalf("%s: %v", c.name, err)
+		}
+		allPass(t, ws)
+		f.settle()
+		if now := f.agreed(); !maps.Equal(now, before) {
+			t.Errorf("%s: rows %v, want %v", c.name, now, before)
+		}
+	}
+}
+
+// A writer to a reference table holds a shard and then asks for pg_dist_node.
+func TestAheadLocksShardsFirst(t *testing.T) {
+	turn.Take(t, 3, changes...)
+	t.Parallel()
+	f := newTrial(t, 2)
+	coordinator := f.servers[0]
+	if !coordinator.Real {
+		t.Skip("needs real Citus: the stand-in takes its locks in another order")
+	}
+	f.items(100)
+	writer := coordinator.Session(appDB)
+	if _, err := writer.Exec(t.Context(), "BEGIN; UPDATE items SET id = id WHERE id < 0"); err != nil {
+		t.Fatal(err)
+	}
+	want := f.want()
+	want.Primaries[1] = Primary{Addr: Addr{Host: "127.0.0.9", Port: 9}}
+	open, done := make(chan struct{}), make(chan error, 1)
+	close(open)
+	go func() { done <- f.pool.Ahead(t.Context(), f.term, []Wanted{want}, 1, open) }()
+	var inTheWay bool
+	coordinator.Eventually("the leader waits for a shard", func(ctx context.Context) bool {
+		const look = `SELECT EXISTS (SELECT FROM pg_locks t WHERE t.pid = w.pid AND t.relation = 'pg_dist_node'::regclass AND t.mode = 'ExclusiveLock')
+			FROM pg_locks w WHERE locktype = 'advisory' AND NOT granted`
+		return coordinator.Query(ctx, appDB, &inTheWay, look) == nil
+	})
+	if err := <-done; err != nil || inTheWay {
+		t.Errorf("Ahead: %v; it kept the writer from pg_dist_node while it waited: %v", err, inTheWay)
 	}
 }

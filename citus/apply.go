@@ -176,12 +176,43 @@ func run(ctx context.Context, tx pgx.Tx, force bool, steps ...Step) error {
 		return nil
 	}
 	b := &pgx.Batch{}
+	if force {
+		if err := queueShardLocks(ctx, tx, b, steps); err != nil {
+			return err
+		}
+	}
 	for _, s := range steps {
 		if err := queueStep(b, s, force); err != nil {
 			return err
 		}
 	}
 	return tx.SendBatch(ctx, b).Close()
+}
+
+// cooldown is after how many milliseconds Citus ends the sessions in the way of a forced change.
+const cooldown = 1000
+
+// queueShardLocks locks the shards of the primaries that move, where Citus can (12.1). citus_update_node locks pg_dist_node first and the shards
+// second, a writer to a reference table the other way round: all clients would wait for deadlock_timeout.
+func queueShardLocks(ctx context.Context, tx pgx.Tx, b *pgx.Batch, steps []Step) error {
+	var nodes []int
+	for _, s := range steps {
+		if u, ok := s.(UpdateNode); ok {
+			nodes = append(nodes, u.NodeID)
+		}
+	}
+	if nodes == nil {
+		return nil
+	}
+	var can bool
+	const look = "SELECT to_regproc('pg_catalog.citus_pause_node_within_txn') IS NOT NULL"
+	if err := tx.QueryRow(ctx, look).Scan(&can); err != nil || !can {
+		return err
+	}
+	const pause = `SELECT citus_pause_node_within_txn(nodeid, true, $2::int) FROM pg_dist_node WHERE nodeid = ANY($1::int[]) AND noderole = 'primary'`
+	queue(b, "lock shards", nil, "SET LOCAL lock_timeout = '8s'")
+	queue(b, "lock shards", nil, pause, nodes, cooldown)
+	return nil
 }
 
 // wakeNobody keeps a commit from waking Citus' maintenance daemon while none runs, as just after a promotion, or when all worker processes are in
@@ -193,7 +224,6 @@ func queueStep(b *pgx.Batch, step Step, force bool) error {
 	what := step.String()
 	switch s := step.(type) {
 	case UpdateNode:
-		const cooldown = 1000 // milliseconds
 		const update = `SELECT citus_update_node(nodeid, $4, $5::int, $7, $6::int) FROM pg_dist_node
 			WHERE nodeid = $1::int AND nodename = $2 AND nodeport = $3::int`
 		queue(b, what, nil, "SET LOCAL lock_timeout = '8s'")

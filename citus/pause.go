@@ -52,13 +52,13 @@ type PauseOptions struct {
 // Timings says how long the parts of a Pause took.
 type Timings struct {
 	Lock  time.Duration // the attempt that got every lock
-	Rows  time.Duration // reading the rows when the new primary is known
-	Write time.Duration // writing and committing them; the slowest node
+	Rows  time.Duration // Stage; no client waits longer for it
+	Write time.Duration // from Resume to the last commit that clients wait for
 	Held  time.Duration // from the first statement that had to wait to the last commit
 }
 
 // Pause makes clients wait while a group gets another primary: one session per database on every other primary holds its copy
-// of pg_dist_node. Prepare opens them, Hold locks, Resume writes the new address everywhere and lets go, Cancel lets go.
+// of pg_dist_node. Prepare opens them, Hold locks, Stage writes the new address, Resume commits it, Cancel lets go.
 // Nothing is held after Resume or Cancel, whatever they return, nor 2 s after the process vanished. The methods may be called
 // from several goroutines.
 type Pause struct {
@@ -96,6 +96,7 @@ type seat struct {
 	group  fsm.GroupID
 	spared bool   // as spares says
 	tx     pgx.Tx // nil: none open
+	staged Addr   // where the group's row leads in tx; zero: as before
 }
 
 func (s *seat) wrap(err error) error {

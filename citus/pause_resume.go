@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
+	"slices"
 	"sync"
 	"time"
 
@@ -13,11 +15,66 @@ import (
 )
 
 const (
-	resumeLook  = time.Second // for all nodes to show their rows; those that do not are left to Reconcile
-	resumeWrite = 3 * time.Second
+	stageLimit  = time.Second // well within deadMan: no session is pinged meanwhile
+	resumeWrite = 4 * time.Second
 )
 
-// Resume writes the new primary's address, which wants name, into every copy and lets clients go on. A node that cannot be
+// Stage writes the address of the primary to be into every locked copy, so that Resume has only to commit. Call it while the old primary stops.
+// A copy that fails stays locked and as it was: Resume writes it.
+func (h *Pause) Stage(wants []Wanted, next Addr) error {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if h.phase != held {
+		return ErrNotHeld
+	}
+	ctx, cancel := context.WithTimeout(h.life, h.pool.times(stageLimit))
+	defer cancel()
+	defer func(start time.Time) { h.timings.Rows = time.Since(start) }(time.Now())
+	return errors.Join(h.each(func(s *seat) error {
+		w := wantOf(wants, s.database)
+		w.Primaries = maps.Clone(w.Primaries)
+		w.Primaries[h.group] = Primary{Addr: next}
+		if _, err := s.tx.Exec(ctx, "SAVEPOINT stage"); err != nil {
+			return err
+		}
+		steps, err := h.plan(ctx, s.tx, w, s.group)
+		if err == nil {
+			err = run(ctx, s.tx, false, direct(steps)...)
+		}
+		if err != nil {
+			back, cancel := context.WithTimeout(h.life, h.pool.times(pauseGrace))
+			defer cancel()
+			_, undo := s.tx.Exec(back, "ROLLBACK TO SAVEPOINT stage")
+			return errors.Join(err, undo)
+		}
+		s.staged = next
+		return nil
+	})...)
+}
+
+// direct writes the coordinator's rows as those of a worker. The Pause has the locks that citus_update_node would take, and writes all copies
+// itself: Citus' daemon would only do so again, just when clients reconnect.
+func direct(steps []Step) []Step {
+	for i, step := range steps {
+		if u, ok := step.(UpdateNode); ok {
+			steps[i] = UpdateRow{NodeID: u.NodeID, From: u.From, To: u.To}
+		}
+	}
+	return steps
+}
+
+// wantOf is what a Pause writes in one database.
+func wantOf(wants []Wanted, database string) Wanted {
+	for _, w := range wants {
+		if w.Database == database {
+			w.Secondaries = nil // their rows swap addresses with the primaries'; more is for Reconcile
+			return w
+		}
+	}
+	return Wanted{Database: database, Primaries: map[fsm.GroupID]Primary{}}
+}
+
+// Resume writes the new primary's address, which wants name, into every copy that lacks it, and lets clients go on. A node that cannot be
 // written to holds up no other: its rows are named in the error and left to the next round of Reconcile. There is no way back:
 // the new primary is the primary, so rows written elsewhere stay, even if the coordinator's could not be. In wants the databases
 // of the Pause must be among; ErrNotHeld means that clients went on before, with the old rows.
@@ -30,203 +87,56 @@ func (h *Pause) Resume(ctx context.Context, wants []Wanted) (Timings, error) {
 	ctx, cancel := h.bound(ctx)
 	defer cancel()
 	defer h.release()
+	ctx, stop := context.WithTimeout(ctx, h.pool.times(resumeWrite))
+	defer stop()
 	start := time.Now()
-	r := &resumption{Pause: h, seen: map[string]map[fsm.GroupID]Actual{}, plan: map[place][]Step{}}
-	for _, w := range wants {
-		w.Secondaries = nil // their rows swap addresses with the primaries'; more is for Reconcile
-		r.wants = append(r.wants, w)
+	var wg sync.WaitGroup
+	own := make([]error, len(wants))
+	for i, w := range wants {
+		wg.Go(func() {
+			if err := h.writeOwn(ctx, wantOf(wants, w.Database)); err != nil {
+				own[i] = fmt.Errorf("new primary, database %s: %w", w.Database, err)
+			}
+		})
 	}
-	r.meet(ctx)
-	r.decide()
-	h.timings.Rows = time.Since(start)
-	write := time.Now()
-	r.write(ctx)
-	h.timings.Write, h.timings.Held = time.Since(write), time.Since(h.since)
-	if err := errors.Join(r.errs...); err != nil {
+	errs := h.each(func(s *seat) error { return h.finish(ctx, s, wantOf(wants, s.database)) })
+	h.timings.Write, h.timings.Held = time.Since(start), time.Since(h.since)
+	wg.Wait()
+	if err := errors.Join(append(errs, own...)...); err != nil {
 		return h.timings, fmt.Errorf("resume group %d: %w", h.group, err)
 	}
 	return h.timings, nil
 }
 
-// resumption is one call of Resume.
-type resumption struct {
-	*Pause
-	wants []Wanted
-	seen  map[string]map[fsm.GroupID]Actual // by database
-	plan  map[place][]Step
-
-	mu   sync.Mutex
-	errs []error
-}
-
-func (r *resumption) fail(err error) {
+// plan reads one copy and finds the changes of address that lead it to the new primary.
+func (h *Pause) plan(ctx context.Context, q Querier, w Wanted, on fsm.GroupID) ([]Step, error) {
+	a, err := Observe(ctx, q)
 	if err != nil {
-		r.mu.Lock()
-		defer r.mu.Unlock()
-		r.errs = append(r.errs, err)
+		return nil, err
 	}
-}
-
-func (r *resumption) note(database string, g fsm.GroupID, a Actual) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	if r.seen[database] == nil {
-		r.seen[database] = map[fsm.GroupID]Actual{}
-	}
-	r.seen[database][g] = a
-}
-
-// own lists where the new primary keeps its own copy.
-func (r *resumption) own() map[place]Wanted {
-	out := map[place]Wanted{}
-	for _, w := range r.wants {
-		if at, ok := w.places()[r.group]; ok {
-			out[at] = w
+	steps := addresses(Diff(w, map[fsm.GroupID]Actual{on: a}))
+	row, ok := a.rowOf(h.group)
+	for _, step := range direct(slices.Clone(steps)) {
+		if u, _ := step.(UpdateRow); u.NodeID == row.NodeID {
+			row.Addr = u.To
 		}
 	}
-	return out
-}
-
-// meet reads the rows, on the locked nodes within the pause. A new coordinator is not asked: its first statement puts its rows
-// right.
-func (r *resumption) meet(ctx context.Context) {
-	ctx, cancel := context.WithTimeout(ctx, r.pool.times(resumeLook))
-	defer cancel()
-	var wg sync.WaitGroup
-	for at := range r.own() {
-		wg.Go(func() {
-			a, err := r.meetOwn(ctx, at)
-			if err != nil {
-				r.fail(fmt.Errorf("new primary, database %s: %w", at.database, err))
-				return
-			}
-			if r.group != 0 {
-				r.note(at.database, r.group, a)
-			}
-		})
+	if want := w.Primaries[h.group].Addr; ok && row.Addr != want {
+		return nil, fmt.Errorf("row %d stays at %s, wanted %s", row.NodeID, row.Addr, want)
 	}
-	wg.Go(func() {
-		for _, err := range r.each(func(s *seat) error {
-			a, err := Observe(ctx, s.tx)
-			if err == nil {
-				r.note(s.database, s.group, a)
-			}
-			return err
-		}) {
-			r.fail(err)
-		}
-	})
-	wg.Wait()
-}
-
-// meetOwn finds a session with the new primary. A warm one may not have survived the promotion.
-func (r *resumption) meetOwn(ctx context.Context, at place) (Actual, error) {
-	look := func(s *session) (Actual, error) {
-		if r.group == 0 {
-			return Actual{}, s.Ping(ctx) // an empty query wakes no daemon
-		}
-		return Observe(ctx, s)
-	}
-	r.mu.Lock()
-	s := r.warm[at]
-	r.mu.Unlock()
-	if s != nil {
-		if a, err := look(s); err == nil {
-			return a, nil
-		}
-		closeConn(s.Conn)
-	}
-	s, err := r.dial(ctx, at)
-	if err != nil {
-		return Actual{}, err
-	}
-	r.mu.Lock()
-	r.warm[at] = s
-	r.mu.Unlock()
-	return look(s)
-}
-
-// decide finds the steps of every node: changes of address, nothing else.
-func (r *resumption) decide() {
-	for _, w := range r.wants {
-		at := w.places()
-		for _, step := range addresses(Diff(w, r.seen[w.Database])) {
-			r.plan[at[step.On()]] = append(r.plan[at[step.On()]], step)
-		}
-		for g, a := range r.seen[w.Database] {
-			r.fail(r.covered(w, g, a, r.plan[at[g]]))
-		}
-	}
-}
-
-// covered checks that a node's row leads to the new primary after the steps.
-func (r *resumption) covered(w Wanted, on fsm.GroupID, a Actual, steps []Step) error {
-	row, ok := a.rowOf(r.group)
-	want := w.Primaries[r.group].Addr
-	if !ok {
-		return nil
-	}
-	for _, s := range steps {
-		switch s := s.(type) {
-		case UpdateNode:
-			if s.NodeID == row.NodeID {
-				row.Addr = s.To
-			}
-		case UpdateRow:
-			if s.NodeID == row.NodeID {
-				row.Addr = s.To
-			}
-		}
-	}
-	if row.Addr != want {
-		return fmt.Errorf("database %s of group %d: row %d stays at %s, wanted %s", w.Database, on, row.NodeID, row.Addr, want)
-	}
-	return nil
-}
-
-// write carries the steps out and commits, every node on its own.
-func (r *resumption) write(ctx context.Context) {
-	ctx, cancel := context.WithTimeout(ctx, r.pool.times(resumeWrite))
-	defer cancel()
-	var wg sync.WaitGroup
-	for at, w := range r.own() {
-		s := r.warm[at]
-		if s == nil || s.IsClosed() {
-			continue
-		}
-		wg.Go(func() {
-			if err := r.writeOwn(ctx, s, w, r.plan[at]); err != nil {
-				r.fail(fmt.Errorf("new primary, database %s: %w", at.database, err))
-			}
-		})
-	}
-	for _, err := range r.each(func(s *seat) error { return s.finish(ctx, r.plan[s.place], r.opts.Mode) }) {
-		r.fail(err)
-	}
-	wg.Wait()
-}
-
-func (r *resumption) writeOwn(ctx context.Context, s *session, w Wanted, steps []Step) error {
-	if r.group == 0 {
-		if _, err := r.pool.settle(ctx, s, w); err != nil {
-			return err
-		}
-		a, err := Observe(ctx, s)
-		if err != nil {
-			return err
-		}
-		return r.covered(w, 0, a, nil)
-	}
-	if len(steps) == 0 {
-		return nil
-	}
-	return r.pool.write(ctx, s, false, func(tx pgx.Tx) error { return run(ctx, tx, true, steps...) })
+	return steps, nil
 }
 
 // finish ends the transaction of the pause on one node.
-func (s *seat) finish(ctx context.Context, steps []Step, mode PauseMode) error {
-	if err := run(ctx, s.tx, mode != PauseFull, steps...); err != nil {
-		return errors.Join(err, s.rollback(ctx, pauseGrace))
+func (h *Pause) finish(ctx context.Context, s *seat, w Wanted) error {
+	if s.staged.IsZero() || s.staged != w.Primaries[h.group].Addr {
+		steps, err := h.plan(ctx, s.tx, w, s.group)
+		if err == nil {
+			err = run(ctx, s.tx, h.opts.Mode != PauseFull, steps...)
+		}
+		if err != nil {
+			return errors.Join(err, s.rollback(ctx, pauseGrace))
+		}
 	}
 	err := s.tx.Commit(ctx)
 	s.tx = nil
@@ -234,4 +144,29 @@ func (s *seat) finish(ctx context.Context, steps []Step, mode PauseMode) error {
 		return fmt.Errorf("commit: %w", err)
 	}
 	return nil
+}
+
+// writeOwn puts the new primary's own copy right. For a coordinator that must be the first statement.
+func (h *Pause) writeOwn(ctx context.Context, w Wanted) (err error) {
+	at, ok := w.places()[h.group]
+	if !ok {
+		return nil
+	}
+	s := h.warm[at]
+	if s == nil || s.Ping(ctx) != nil { // it may not have survived the promotion; an empty query wakes no daemon
+		if s, err = h.dial(ctx, at); err != nil {
+			return err
+		}
+		defer closeConn(s.Conn)
+	}
+	if h.group == 0 {
+		if _, err := h.pool.settle(ctx, s, w); err != nil {
+			return err
+		}
+	}
+	steps, err := h.plan(ctx, s, w, h.group)
+	if err != nil || len(steps) == 0 {
+		return err
+	}
+	return h.pool.write(ctx, s, false, func(tx pgx.Tx) error { return run(ctx, tx, true, steps...) })
 }

@@ -164,6 +164,9 @@ func TestPauseOfWorkerSwitchover(t *testing.T) {
 	if err := h.Hold(t.Context()); err != nil {
 		t.Fatal(err)
 	}
+	if err := h.Stage(f.wanting(), b.addr); err != nil {
+		t.Fatal(err)
+	}
 	ws := send(1000)
 	allWait(t, ws)
 	if _, err := f.pool.Reconcile(t.Context(), f.term, Wanted{Database: appDB}); !errors.Is(err, ErrPaused) {
@@ -205,6 +208,9 @@ func TestPauseOfCoordinatorSwitchover(t *testing.T) {
 	if err := h.Hold(t.Context()); err != nil {
 		t.Fatal(err)
 	}
+	if err := h.Stage(f.wanting(), b.addr); err != nil {
+		t.Fatal(err)
+	}
 	town := waiter{name: "write to a reference table", done: make(chan error, 1)}
 	go func() {
 		_, err := c.Exec(t.Context(), "INSERT INTO towns VALUES (2)")
@@ -244,6 +250,9 @@ func TestPauseSwapsRows(t *testing.T) {
 	before := f.agreed()
 	f.servers[0].Exec(appDB, fmt.Sprintf("SELECT citus_add_node('%s', %d, 1, 'secondary')", b.addr.Host, b.addr.Port))
 	h := f.hold(1, PauseOptions{})
+	if err := h.Stage(f.wanting(), b.addr); err != nil {
+		t.Fatal(err)
+	}
 	f.change(1, b)
 	if _, err := h.Resume(t.Context(), f.wanting()); err != nil {
 		t.Fatal(err)

@@ -113,6 +113,9 @@ func (f *trial) switchOver(g fsm.GroupID, to *server) (Timings, time.Duration) {
 	if err := h.Hold(ctx); err != nil {
 		f.t.Fatal(err)
 	}
+	if err := h.Stage(f.wanting(), to.addr); err != nil {
+		f.t.Fatal(err)
+	}
 	start := time.Now()
 	old.Stop(syscall.SIGINT)
 	if _, err := control.Exec(ctx, "SELECT pg_promote(false)"); err != nil {

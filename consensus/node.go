@@ -56,6 +56,7 @@ type Timing struct {
 	Commit                     time.Duration // 50 ms: how late a follower learns what is committed when nothing follows
 	Transport                  time.Duration // 2 s: for one message between peers
 	Patience                   time.Duration // 1 s: with the leader's own log write
+	SnapshotEvery              time.Duration // 2 min: between looks at the threshold
 	SnapshotThreshold          uint64        // 1024 entries
 	TrailingLogs               uint64        // 2048 entries
 }
@@ -72,6 +73,7 @@ func (t Timing) withDefaults() Timing {
 	d(&t.Commit, 50*time.Millisecond)
 	d(&t.Transport, 2*time.Second)
 	d(&t.Patience, time.Second)
+	d(&t.SnapshotEvery, 2*time.Minute)
 	if t.SnapshotThreshold == 0 {
 		t.SnapshotThreshold = 1024
 	}
@@ -226,7 +228,7 @@ func (n *Node) start(peers *streams) (rf *raft.Raft, err error) {
 	c := raft.DefaultConfig()
 	c.LocalID = raft.ServerID(n.cfg.ID)
 	c.HeartbeatTimeout, c.ElectionTimeout, c.LeaderLeaseTimeout, c.CommitTimeout = t.Heartbeat, t.Election, t.Lease, t.Commit
-	c.SnapshotThreshold, c.TrailingLogs = t.SnapshotThreshold, t.TrailingLogs
+	c.SnapshotInterval, c.SnapshotThreshold, c.TrailingLogs = t.SnapshotEvery, t.SnapshotThreshold, t.TrailingLogs
 	c.ShutdownOnRemove, c.NoLegacyTelemetry, c.Logger = false, true, log
 	defer func() {
 		if p := recover(); p != nil {

@@ -50,6 +50,7 @@ func (n *Node) register() {
 		if err != nil {
 			return proposeAnswer{}, toWire(err)
 		}
+		n.net.tell(a.State.Index, fsm.NodeID(from.NodeID))
 		return proposeAnswer{a.Result, a.State.Index}, nil
 	})
 	transport.Register(n.cfg.RPC, "keepalive", func(ctx context.Context, from transport.Peer, k lease.Keepalive) (lease.KeepaliveAnswer, error) {

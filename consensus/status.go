@@ -2,6 +2,7 @@ package consensus
 
 import (
 	"strings"
+	"sync"
 	"time"
 
 	"matriarch/fsm"
@@ -47,4 +48,39 @@ func (n *Node) Status() Status {
 		s.LastContact = time.Since(at)
 	}
 	return s
+}
+
+// slowest remembers the longest wait for a commit in the last minute.
+type slowest struct {
+	mu   sync.Mutex
+	past []took
+}
+
+type took struct {
+	at time.Time
+	d  time.Duration
+}
+
+const slowWindow = time.Minute
+
+// note keeps only what no later, slower one has made uninteresting.
+func (s *slowest) note(d time.Duration) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for len(s.past) > 0 && s.past[len(s.past)-1].d <= d {
+		s.past = s.past[:len(s.past)-1]
+	}
+	s.past = append(s.past, took{time.Now(), d})
+}
+
+func (s *slowest) get() time.Duration {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for len(s.past) > 0 && time.Since(s.past[0].at) > slowWindow {
+		s.past = s.past[1:]
+	}
+	if len(s.past) == 0 {
+		return 0
+	}
+	return s.past[0].d
 }

@@ -17,6 +17,8 @@ import (
 
 const (
 	tickWindow     = 5 * time.Millisecond  // keepalives this close together share an entry
+	tickPerNode    = 50 * time.Microsecond // the window of a large cluster: all nodes store every entry
+	nodesPerTurn   = 256                   // whose keepalives come together
 	enqueueTimeout = time.Second           // for Raft's main goroutine to take an entry
 	lsnEvery       = 5 * time.Second       // how often a report is replicated in which only positions moved
 	lsnApart       = 50 * time.Millisecond // between such reports of different nodes: all nodes get them, so a large cluster replicates them less often
@@ -64,7 +66,7 @@ type beat struct {
 
 type proposal struct {
 	data  []byte
-	read  bool // an empty tick, whose state somebody wants
+	news  []fsm.GroupID // none: an empty tick, for a read
 	reply chan outcome
 }
 
@@ -76,9 +78,9 @@ type outcome struct {
 // settled tells the loop that an entry's outcome is known.
 type settled struct {
 	seq    uint64
-	news   bool         // nodes without a vote are to have it at once
-	nudge  bool         // the voters are
-	expire *fsm.GroupID // it was this group's Expire
+	news   []fsm.GroupID // the groups of which it has news for nodes without a vote
+	nudge  bool          // the voters are to learn at once that it is committed
+	expire *fsm.GroupID  // it was this group's Expire
 	failed bool
 }
 
@@ -99,26 +101,27 @@ func (t *term) run(ctx context.Context) {
 	defer wg.Wait()
 	window := time.NewTimer(time.Hour)
 	defer window.Stop()
+	expiry := time.NewTimer(0)
+	defer expiry.Stop()
 	for {
-		expiry := time.NewTimer(t.expire(ctx, &wg))
 		select {
 		case <-ctx.Done():
-			expiry.Stop()
 			return
 		case b := <-t.beats:
 			t.batch = append(t.batch, b)
 			switch {
 			case t.first(b): // a Grant is worth nothing before it
-				t.tick(ctx, &wg, true)
+				t.tick(ctx, &wg, b.Group)
 			case len(t.batch) == 1:
-				window.Reset(tickWindow)
+				window.Reset(max(tickWindow, time.Duration(len(t.n.State().Nodes))*tickPerNode))
 			}
+			continue // no lease ends sooner for it, and a look at all of them for each keepalive would be quadratic
 		case <-window.C:
 			if len(t.batch) > 0 {
-				t.tick(ctx, &wg, false)
+				t.tick(ctx, &wg)
 			}
 		case p := <-t.proposals:
-			t.append(ctx, &wg, p.data, settled{nudge: true, news: !p.read}, func(o outcome) { p.reply <- o })
+			t.append(ctx, &wg, p.data, settled{nudge: true, news: p.news}, func(o outcome) { p.reply <- o })
 		case s := <-t.settled:
 			switch {
 			case s.expire != nil && s.failed: // Raft refuses everything at once while leadership is being handed over
@@ -132,7 +135,7 @@ func (t *term) run(ctx context.Context) {
 			}
 		case <-expiry.C:
 		}
-		expiry.Stop()
+		expiry.Reset(t.expire(ctx, &wg))
 	}
 }
 
@@ -158,8 +161,8 @@ func (t *term) append(ctx context.Context, wg *sync.WaitGroup, data []byte, s se
 		if t.n.cfg.OnTick != nil {
 			t.n.cfg.OnTick(time.Since(began))
 		}
-		if s.news && o.State != nil {
-			t.n.net.tell(o.State.Index, "")
+		if o.State != nil {
+			t.n.net.announce(o.State, s.news)
 		}
 		then(o)
 		s.failed = o.err != nil
@@ -191,9 +194,9 @@ func result(f raft.ApplyFuture) outcome {
 	return outcome{err: fmt.Errorf("%w: the entry has no answer", ErrUnknownOutcome)}
 }
 
-// tick appends one entry for all keepalives of the window. Their deadlines move now: too late a deadline is always safe. Some node may wait for it,
+// tick appends one entry for all keepalives of the window. Their deadlines move now: too late a deadline is always safe. A group's holder may wait for it,
 // which makes it news.
-func (t *term) tick(ctx context.Context, wg *sync.WaitGroup, news bool) {
+func (t *term) tick(ctx context.Context, wg *sync.WaitGroup, news ...fsm.GroupID) {
 	s, batch := t.n.State(), t.batch
 	t.batch = nil
 	t.lessor.Applied(t.n.cfg.Clock(), s)
@@ -204,7 +207,9 @@ func (t *term) tick(ctx context.Context, wg *sync.WaitGroup, news bool) {
 			t.lessor.Enter(b.received, g, b.Epoch, b.Instance)
 		}
 		if t.worth(s, b) {
-			news = news || !b.Report.SameButLSN(s.Nodes[b.Node].Report)
+			if !b.Report.SameButLSN(s.Nodes[b.Node].Report) {
+				news = append(news, b.Group)
+			}
 			reports[b.Node] = b.Report
 			t.lsnAt[b.Node] = time.Now()
 		}
@@ -241,7 +246,7 @@ func (t *term) expire(ctx context.Context, wg *sync.WaitGroup) time.Duration {
 		}
 		t.expiring[e.Group] = time.Time{}
 		t.n.cfg.Log.Warn("lease expires: its holder sent no keepalive", "group", e.Group, "epoch", e.Epoch.String())
-		t.append(ctx, wg, encode(e), settled{nudge: true, news: true, expire: &e.Group}, func(outcome) {})
+		t.append(ctx, wg, encode(e), settled{nudge: true, news: []fsm.GroupID{e.Group}, expire: &e.Group}, func(outcome) {})
 	}
 	wait, ok := t.lessor.Next(now)
 	switch {
@@ -272,7 +277,7 @@ func (t *term) answer(b beat, s *fsm.State) lease.KeepaliveAnswer {
 	_, known := s.Nodes[b.Node]
 	_, removed := s.Removed[b.Node]
 	return lease.KeepaliveAnswer{
-		Held: held, Lease: l, Index: s.Index, NextIn: t.nextIn(s), Removed: removed, Unknown: !known && !removed,
+		Held: held, Lease: l, Index: s.Index, NextIn: t.nextIn(s, b.Group), Removed: removed, Unknown: !known && !removed,
 		Term: t.number, Time: time.Now(), Present: t.present(s, b.Group),
 	}
 }
@@ -293,13 +298,16 @@ func (t *term) present(s *fsm.State, g fsm.GroupID) (out []fsm.NodeID) {
 	return out
 }
 
-// nextIn leads to the point of the grid after the nearest, so that nodes meet there however they begin.
-func (t *term) nextIn(s *fsm.State) time.Duration {
+// nextIn leads to the point of the grid after the nearest, so that nodes meet there however they begin. The groups of a large
+// cluster take turns: the last of one burst would seem silent.
+func (t *term) nextIn(s *fsm.State, g fsm.GroupID) time.Duration {
 	every := lease.Interval(s.Cluster.Settings.TTL)
 	if every <= 0 {
 		every = lease.Interval(fsm.DefaultSettings().TTL)
 	}
-	in := every - time.Since(t.ready)%every
+	turns := 1 + len(s.Nodes)/nodesPerTurn
+	shift := every * time.Duration(max(int(g), 0)%turns) / time.Duration(turns)
+	in := every - (time.Since(t.ready)+shift)%every
 	if in <= every/2 {
 		in += every
 	}
@@ -308,12 +316,12 @@ func (t *term) nextIn(s *fsm.State) time.Duration {
 
 // propose appends an entry in this term and waits for its answer.
 func (t *term) propose(ctx context.Context, data []byte) (fsm.Applied, error) {
-	return t.pose(ctx, proposal{data: data})
+	return t.pose(ctx, proposal{data: data, news: []fsm.GroupID{concerned(data)}})
 }
 
 // read answers a state that includes everything committed when it was called.
 func (t *term) read(ctx context.Context) (fsm.Applied, error) {
-	return t.pose(ctx, proposal{data: encode(fsm.Tick{}), read: true})
+	return t.pose(ctx, proposal{data: encode(fsm.Tick{})})
 }
 
 func (t *term) pose(ctx context.Context, p proposal) (fsm.Applied, error) {
@@ -353,39 +361,4 @@ func encode(c fsm.Command) []byte {
 		panic(err) // a struct of plain values
 	}
 	return b
-}
-
-// slowest remembers the longest wait for a commit in the last minute.
-type slowest struct {
-	mu   sync.Mutex
-	past []took
-}
-
-type took struct {
-	at time.Time
-	d  time.Duration
-}
-
-const slowWindow = time.Minute
-
-// note keeps only what no later, slower one has made uninteresting.
-func (s *slowest) note(d time.Duration) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	for len(s.past) > 0 && s.past[len(s.past)-1].d <= d {
-		s.past = s.past[:len(s.past)-1]
-	}
-	s.past = append(s.past, took{time.Now(), d})
-}
-
-func (s *slowest) get() time.Duration {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	for len(s.past) > 0 && time.Since(s.past[0].at) > slowWindow {
-		s.past = s.past[1:]
-	}
-	if len(s.past) == 0 {
-		return 0
-	}
-	return s.past[0].d
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"time"
 
@@ -37,8 +38,9 @@ func (n *Node) keepPace(ctx context.Context, rf *raft.Raft) {
 					votes[s.ID] = struct{}{}
 				}
 			}
-			n.net.votes.Store(&votes)
-			n.net.news.fire()
+			if was := n.net.votes.Swap(&votes); was == nil || !maps.Equal(*was, votes) {
+				n.net.news.fire()
+			}
 			n.setPace(rf, n.net.hasVote(raft.ServerID(n.cfg.ID)))
 		}
 		select {
@@ -119,9 +121,12 @@ func (n *Node) reconcile(t *term, s *fsm.State) bool {
 		return false
 	}
 	servers := f.Configuration().Servers
-	joined := false
+	joined, has := false, map[raft.ServerID]bool{}
+	for _, v := range servers {
+		has[v.ID] = true
+	}
 	for _, id := range s.NodeIDs() {
-		if slices.ContainsFunc(servers, func(v raft.Server) bool { return v.ID == raft.ServerID(id) }) {
+		if has[raft.ServerID(id)] {
 			continue
 		}
 		if !n.change(t, "node joins Raft", id, "", t.rf.AddNonvoter(raft.ServerID(id), raft.ServerAddress(id), 0, changeTimeout)) {

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"maps"
 	"slices"
+	"strings"
 	"sync"
 )
 
@@ -27,11 +28,19 @@ func (s *State) Servers() []Node {
 	return out
 }
 
-// roster is what is asked of the nodes again and again. States share it until a node comes or goes.
+// Large reports whether the cluster has so many nodes that what does not concern a node or a group may reach it a second late. See ADR 75.
+func (s *State) Large() bool { return len(s.Nodes) >= 50 }
+
+// Addresses lists where the servers listen, each followed by a space. It costs nothing while no node changes.
+func (s *State) Addresses() string { return s.roster.read(s).addresses }
+
+// roster is what is asked of the nodes again and again. States share it until a node comes, changes or goes.
 type roster struct {
 	once    sync.Once
 	all     []NodeID // in order
 	members map[GroupID][]NodeID
+
+	addresses string
 }
 
 func (r *roster) read(s *State) *roster {
@@ -40,10 +49,15 @@ func (r *roster) read(s *State) *roster {
 	}
 	r.once.Do(func() {
 		r.all, r.members = slices.Sorted(maps.Keys(s.Nodes)), map[GroupID][]NodeID{}
+		var addresses strings.Builder
 		for _, id := range r.all {
-			g := s.Nodes[id].Group
-			r.members[g] = append(r.members[g], id)
+			n := s.Nodes[id]
+			r.members[n.Group] = append(r.members[n.Group], id)
+			if !n.Arbiter() {
+				addresses.WriteString(n.Postgres + " ")
+			}
 		}
+		r.addresses = addresses.String()
 		for _, ids := range r.members {
 			slices.SortStableFunc(ids, func(a, b NodeID) int { return cmp.Compare(s.Nodes[a].Joined, s.Nodes[b].Joined) })
 		}

@@ -141,6 +141,14 @@ func (m *Manager) Reload(ctx context.Context) error {
 	return ended
 }
 
+// Notify tells a server that may still be starting to read what Apply wrote. It does not wait: Observe shows later what is in force.
+func (m *Manager) Notify() error {
+	if pid, ok := m.RunningPostmaster(); ok {
+		return m.hangUp(pid)
+	}
+	return nil
+}
+
 func loadTime(ctx context.Context, c *pgx.Conn, connErr error) (t time.Time, err error) {
 	if connErr != nil {
 		return t, connErr

@@ -216,7 +216,7 @@ func (n *node) promotionPoint() (tl, parent fsm.Timeline, fork fsm.LSN) {
 	n.t.Helper()
 	n.eventually("answers", func(Observation) bool {
 		var err error
-		tl, parent, fork, err = n.PromotionPoint(n.ctx())
+		tl, parent, fork, err = n.PromotionPoint(n.Observe(n.ctx()))
 		if err != nil && strings.Contains(err.Error(), "does not answer") {
 			return false
 		}

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"strconv"
 	"strings"
+	"time"
 
 	"github.com/jackc/pgx/v5"
 
@@ -16,10 +17,20 @@ import (
 // ErrNotConfirmed means that a commit is on this disk, but its synchronous standbys have not been waited for.
 var ErrNotConfirmed = errors.New("not confirmed by synchronous standbys")
 
+// AwaitPromotion waits, for at most limit, until PostgreSQL removes standby.signal, one of the last steps of a promotion. Queries would slow it down.
+func (m *Manager) AwaitPromotion(ctx context.Context, limit time.Duration) {
+	ctx, cancel := context.WithTimeout(ctx, limit)
+	defer cancel()
+	tick := time.NewTicker(reloadPoll)
+	defer tick.Stop()
+	for ctx.Err() == nil && m.Standby() {
+		<-tick.C
+	}
+}
+
 // PromotionPoint returns the timeline that the last promotion made, the one it left, and where. A server that was never
 // promoted has parent 0.
-func (m *Manager) PromotionPoint(ctx context.Context) (tl, parent fsm.Timeline, fork fsm.LSN, err error) {
-	o := m.Observe(ctx)
+func (m *Manager) PromotionPoint(o Observation) (tl, parent fsm.Timeline, fork fsm.LSN, err error) {
 	switch {
 	case !o.Reachable:
 		return 0, 0, 0, fmt.Errorf("read the promotion point: the server does not answer: %s", o.Reason)

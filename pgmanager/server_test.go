@@ -27,7 +27,7 @@ func TestPromotionPoint(t *testing.T) {
 	if !o.InRecovery || o.Timeline != 1 || o.SystemID != id || o.Position == 0 || o.Position != o.ReplayLSN || o.Receiver != nil {
 		t.Fatalf("fresh standby: %+v", o)
 	}
-	if _, _, _, err := n.PromotionPoint(n.ctx()); err == nil {
+	if _, _, _, err := n.PromotionPoint(n.Observe(n.ctx())); err == nil {
 		t.Fatal("a standby has a promotion point")
 	}
 	n.promote()

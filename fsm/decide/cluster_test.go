@@ -86,6 +86,12 @@ func probes(dead ...bool) func(*GroupView) {
 	}
 }
 
+func closedPort(v *GroupView) {
+	for id := range v.Probes {
+		v.Probes[id] = Probe{Dead: true, Closed: true}
+	}
+}
+
 func early(g *fsm.Group) { g.Lease.Revoked, g.Lease.Early = true, true }
 
 func asked(v *GroupView) { v.Asking, v.Enough = time.Minute, time.Minute }
@@ -132,6 +138,11 @@ var clusterExamples = []struct {
 	{"silent, asked already", "C220", election(held, silent(700*time.Millisecond), func(v *GroupView) { v.Probing = true }), ""},
 	{"silent, but its standbys see it", "C135", election(held, silent(2*time.Second), probes(true, false)), "ProbeHolder"},
 	{"gone", "C130", election(held, silent(time.Second), probes(true, true)), "RevokeLease{Epoch:1.1 Reason:n-a has been silent for 1s, and n-b: no answer; n-c: no answer Early:true Sick:false}"},
+	{"its port is closed", "C130", election(held, silent(ProbeAfter), probes(true, true), closedPort), "RevokeLease"},
+	{"its port is only slow", "C135", election(held, silent(ProbeAfter), probes(true, true)), "ProbeHolder"},
+	{"its port is closed, one standby has not said", "C135", election(held, silent(ProbeAfter), probes(true), closedPort), "ProbeHolder"},
+	{"its port is closed, it may start again", "C135", election(held, silent(ProbeAfter), probes(true, true), closedPort, stay), "ProbeHolder"},
+	{"its port is closed, its agent lives", "C220", election(held, probes(true, true), closedPort), ""},
 	{"gone, one standby is away", "C220", election(held, silent(3*time.Second), probes(true), func(v *GroupView) { v.Heard["c"] = time.Minute }), ""},
 	{"gone, but early failover is off", "C220", election(held, silent(3*time.Second), probes(true, true), edit(func(g *fsm.Group) { g.NoEarly = true })), ""},
 	{"gone, but the group is paused", "C220", election(held, silent(3*time.Second), probes(true, true), edit(func(g *fsm.Group) { g.Paused = true })), ""},

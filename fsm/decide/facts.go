@@ -3,7 +3,6 @@ package decide
 import (
 	"math"
 	"slices"
-	"strings"
 	"time"
 
 	"matriarch/fsm"
@@ -110,6 +109,16 @@ func (f Facts) unseen() (a Action, how string) {
 		return Rewind{f.Group.Lease.Holder, f.Epoch, fork}, "rewinding to"
 	}
 	return nil, "its data has another history ('matriarch reinit' clones it) than that of"
+}
+
+// followsUnseen reports whether the primary has the last record of a clean shutdown here: then this server can follow it before it answers.
+func (f Facts) followsUnseen() bool {
+	end := f.Shutdown
+	if !f.Upstream || end.LSN == 0 || f.Group.ArchiveOnly(f.Node) {
+		return false
+	}
+	relation, _ := Relate(f.Group, end.Timeline, end.LSN+1, f.Local.LineageOf(end.Timeline))
+	return relation == Follows
 }
 
 // Relation says how a node's data relates to the group's primary.
@@ -235,7 +244,7 @@ func (f Facts) fetches() bool {
 
 // shared fills in what is the same on all nodes.
 func (f Facts) shared(c Conf) Conf {
-	c.Access, c.Links, c.Spaces, c.Logical, c.Security = Access(f.State), f.Links, len(f.Settings.Databases), f.Group.HasLogicalSlots(), Security(f.State)
+	c.Access, c.Links, c.Spaces, c.Logical, c.Security = f.State.Addresses(), f.Links, len(f.Settings.Databases), f.Group.HasLogicalSlots(), Security(f.State)
 	c.Revision, c.ClosedByDefault, c.Archive = f.Revision, f.Settings.ClosedByDefault, f.Settings.Backups.Tool
 	return c
 }
@@ -306,15 +315,6 @@ func Revision(s *fsm.State, self fsm.NodeID, now uint64, waited time.Duration) u
 		return now
 	}
 	return next
-}
-
-// Access names the nodes whose addresses a PostgreSQL must let in: when it changes, the generated hba does.
-func Access(s *fsm.State) string {
-	var b strings.Builder
-	for _, n := range s.Servers() {
-		b.WriteString(n.Postgres + " ")
-	}
-	return b.String()
 }
 
 // spent: a timeline was made under our lease, by the state or by our own record, and PostgreSQL is a standby again.

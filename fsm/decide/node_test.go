@@ -133,6 +133,10 @@ func begunBy(id fsm.NodeID) func(*fsm.Group) {
 // first: this node has only followed, or made, the group's first timeline.
 func first(v *View) { v.Local.Lineage = map[fsm.Timeline]fsm.Epoch{1: {}} }
 
+func startsFrom(last fsm.LSN) func(*View) {
+	return func(v *View) { v.PG, v.Shutdown = Postgres{Why: "starting"}, Shutdown{1, last} }
+}
+
 // lockedOut: PostgreSQL runs as a standby and lets the agent in by no way.
 func lockedOut(v *View) { v.Sentinel.Primary, v.PG = false, Postgres{Refuses: true, Why: "no"} }
 
@@ -281,6 +285,9 @@ var nodeExamples = []nodeExample{
 		Promote{Epoch: ep(2), From: 2, Conf: Conf{Phase: Closed, Sync: fsm.NewPair(1, "c"), Epoch: ep(2)}, Armed: true},
 	},
 	{"locked out, the last primary", "R149", primary(group(free), lockedOut), RepairRoles{ep(1)}},
+	{"starting, the primary has its shutdown record", "R152", standby(detached, first, startsFrom(99)), Preset{Conf{Phase: Closed, Epoch: ep(1), Upstream: "a"}}},
+	{"starting, the primary lacks its shutdown record", "R152", standby(detached, first, startsFrom(100)), nil},
+	{"starting after a clean shutdown, no primary", "R152", standby(detached, first, startsFrom(99), group(free)), nil},
 	{"locked out, the last primary has the lease", "R152", primary(lockedOut), nil},
 	{"locked out, another was the last primary", "R152", standby(detached, group(free), lockedOut), nil},
 	{"locked out, the primary is as before", "R151", standby(detached, lockedOut), Configure{Conf{Phase: Closed, Epoch: ep(1), Upstream: "a"}}},

@@ -11,8 +11,9 @@ import (
 
 // Probe is what a standby found when it looked at its primary.
 type Probe struct {
-	Dead bool   `json:"dead"` // the port gives no answer, and the walreceiver has heard nothing for a while
-	Text string `json:"text"`
+	Dead   bool   `json:"dead"`             // the port gives no answer, and the walreceiver has heard nothing for a while
+	Closed bool   `json:"closed,omitempty"` // the host answers that nothing listens there
+	Text   string `json:"text"`
 }
 
 const (
@@ -29,7 +30,7 @@ const (
 var earlyRules = []ClusterRule{
 	{
 		"C130", "holder gone, by its silence and by what its standbys see", "evidence of both kinds; then the lease is not renewed, and the standbys decide",
-		func(f GroupFacts) bool { return f.mayEarly() == "" && f.missing() >= EarlyAfter && f.foundDead() },
+		func(f GroupFacts) bool { return f.mayEarly() == "" && f.missing() >= f.patience() && f.foundDead() },
 		func(f GroupFacts) (ClusterAction, string) {
 			why := fmt.Sprintf("%s has been silent for %s, and %s", f.State.Name(f.Group.Lease.Holder), round(f.missing()), f.probeText())
 			return RevokeLease{Epoch: f.Group.Epoch, Reason: why, Early: true}, why
@@ -50,6 +51,20 @@ func (f GroupFacts) missing() time.Duration {
 		return ago
 	}
 	return f.Leading
+}
+
+// patience is how long a holder that was found dead must be silent. A closed port is no slow one: there is nothing to wait for, unless
+// PostgreSQL is expected to start again.
+func (f GroupFacts) patience() time.Duration {
+	for _, p := range f.Probes {
+		if !p.Closed {
+			return EarlyAfter
+		}
+	}
+	if f.Group.Stay || f.Group.Op.Pausing() || len(f.Probes) < len(f.witnesses()) {
+		return EarlyAfter
+	}
+	return ProbeAfter
 }
 
 // witnesses are the members that live, the holder excepted.

@@ -256,9 +256,14 @@ var startingRules = []NodeRule{
 		},
 	},
 	{
-		"R152", "PostgreSQL does not answer yet", "",
+		"R152", "PostgreSQL does not answer yet", "a former primary that stopped cleanly gets its upstream meanwhile: commits may wait for it",
 		func(f Facts) bool { return !f.PG.Reachable },
-		func(f Facts) (Action, string) { return nil, "PostgreSQL does not answer: " + f.PG.Why },
+		func(f Facts) (Action, string) {
+			if f.followsUnseen() {
+				return Preset{f.wantStandbyConf()}, fmt.Sprintf("PostgreSQL is starting after a clean shutdown: following %s, which has all its WAL", f.State.Name(f.Group.Lease.Holder))
+			}
+			return nil, "PostgreSQL does not answer: " + f.PG.Why
+		},
 	},
 	{
 		"R155", "limits too low for the WAL", "max_connections and others must be at least the primary's, or replay stops; the next start raises them",

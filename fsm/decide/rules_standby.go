@@ -86,7 +86,7 @@ var standbyRules = []NodeRule{
 	},
 	{
 		"R335", "slots on a standby", "members that cascade from it need one; those of a former primary would keep WAL for ever",
-		func(f Facts) bool { return f.Upstream && f.PG.SlotsWrong },
+		func(f Facts) bool { return f.Upstream && f.PG.SlotsWrong && (f.PG.Streaming || f.Conf.Fetch) },
 		func(Facts) (Action, string) {
 			return Slots{}, "keeping slots only for the members that cascade from this node"
 		},

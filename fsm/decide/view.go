@@ -29,9 +29,17 @@ type View struct {
 	Revision   uint64        // and Conf.Revision
 	Tried      bool          // PostgreSQL still runs with a setting whose trial has ended
 
+	Shutdown Shutdown // how this postmaster found the data directory, until it answers or follows
+
 	Silent      []fsm.NodeID  // members that the leader does not hear
 	RelayFailed bool          // the standby that replicatefrom names sent no WAL lately
 	Standstill  time.Duration // how long replay has stood still while the archive has more
+}
+
+// Shutdown is the last record of a primary that stopped cleanly; zero after any other end.
+type Shutdown struct {
+	Timeline fsm.Timeline
+	LSN      fsm.LSN // where the record begins
 }
 
 // Sentinel is what the parent of PostgreSQL says.
@@ -125,7 +133,7 @@ type Conf struct {
 	Order    []fsm.NodeID // of Sync.S: the first k connected confirm; nil: any k
 	Epoch    fsm.Epoch    // names in Sync, or the upstream, are of this epoch
 	Upstream fsm.NodeID   // empty: it follows no server
-	Access   string       // the nodes that Members lets in, as Access names them
+	Access   string       // the nodes that Members lets in, as fsm.State.Addresses names them
 	Links    uint64       // when it changes, sessions give up their connections to other groups, as Links says
 	Spaces   int          // how many databases need worker processes
 	Logical  bool         // the group has logical slots that standbys keep, too
@@ -212,6 +220,8 @@ type (
 	Adopt struct{ Epoch fsm.Epoch }
 	// Configure writes and reloads the configuration. With an upstream it is what following means.
 	Configure struct{ Conf Conf }
+	// Preset is Configure for a server that is still starting: it does not wait for an answer.
+	Preset struct{ Conf Conf }
 	// FreeReplay ends what keeps a winner's replay from going on.
 	FreeReplay struct{}
 	// GiveBack returns the lease of Epoch: replay ended short of Stood, or on a timeline that another epoch than From made.
@@ -279,6 +289,7 @@ func (PutRestored) action()     {}
 func (StartPG) action()         {}
 func (Adopt) action()           {}
 func (Configure) action()       {}
+func (Preset) action()          {}
 func (FreeReplay) action()      {}
 func (GiveBack) action()        {}
 func (Promote) action()         {}

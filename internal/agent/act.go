@@ -149,7 +149,9 @@ func (a *Agent) executor(v decide.View, action decide.Action) (name string, f fo
 	case decide.Adopt:
 		return "adopting", quick, quickTimeout, func(ctx context.Context) error { return a.adopt(ctx, r, x.Epoch) }
 	case decide.Configure:
-		return "configuring", quick, quickTimeout, func(ctx context.Context) error { return a.configure(ctx, r, x.Conf) }
+		return "configuring", quick, quickTimeout, func(ctx context.Context) error { return a.configure(ctx, r, x.Conf, pg.Configure) }
+	case decide.Preset:
+		return "configuring", quick, quickTimeout, func(ctx context.Context) error { return a.configure(ctx, r, x.Conf, pg.Prepare) }
 	case decide.FreeReplay:
 		return "unblocking replay", quick, quickTimeout, pg.FreeReplay
 	case decide.GiveBack:
@@ -323,45 +325,6 @@ func (a *Agent) whileHeld(ctx context.Context, end context.CancelFunc, g fsm.Gro
 			return
 		}
 	}
-}
-
-// startPG starts a standby that follows no server. It serves readers what it has.
-func (a *Agent) startPG(ctx context.Context, r Roster) error {
-	if !a.informed { // what was set while this host was away is to count from the start
-		a.informed = true
-		rctx, cancel := context.WithTimeout(ctx, informedWithin)
-		s, err := a.cfg.Control.Read(rctx)
-		cancel()
-		if err == nil && s.RevisionOf(a.cfg.Self) != r.Set.Revision {
-			return errNotYet
-		}
-	}
-	if err := a.cfg.Postgres.Prepare(ctx, r, decide.Conf{Phase: decide.Closed}); err != nil {
-		return fmt.Errorf("prepare the start: %w", err)
-	}
-	if err := a.cfg.Sentinel.Start(ctx); err != nil {
-		return fmt.Errorf("start PostgreSQL: %w", err)
-	}
-	return a.firstBreath(ctx)
-}
-
-// firstBreath waits until the new postmaster has outlived the moment in which most failed starts end, so that one that
-// cannot start is not started again at once.
-func (a *Agent) firstBreath(ctx context.Context) error {
-	t := time.NewTimer(breath)
-	defer t.Stop()
-	select {
-	case <-t.C:
-	case <-ctx.Done():
-		return ctx.Err()
-	}
-	if err := a.ping(ctx); err != nil {
-		return fmt.Errorf("ask the sentinel after the start: %w", err)
-	}
-	if st := a.sentinel.get(); st.Postmaster == 0 {
-		return fmt.Errorf("PostgreSQL ended at once (%s): its log has the reason", st.Exit)
-	}
-	return nil
 }
 
 func (a *Agent) adopt(ctx context.Context, r Roster, e fsm.Epoch) error {

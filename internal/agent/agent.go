@@ -60,6 +60,8 @@ type Agent struct {
 	removed  atomic.Bool // by the leader's word
 	presence presenceBox
 
+	cleanStart atomic.Pointer[cleanStart] // nil once that server has answered or was configured
+
 	// Below: owned by the loop.
 	job        *job
 	obs        Observation

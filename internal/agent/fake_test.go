@@ -73,7 +73,7 @@ func primaryBed(b *bed) {
 	b.sentinel = decide.Sentinel{Postmaster: 1, Primary: true, Epoch: ep(1)}
 	b.remembers = ep(1)
 	b.local = decide.Local{HasData: true, SystemID: "sys", Promise: ep(1), Lineage: map[fsm.Timeline]fsm.Epoch{1: {}, 2: ep(1)}}
-	b.obs = Observation{PG: decide.Postgres{Reachable: true, Timeline: 2, LSN: 100}, Conf: decide.Conf{Phase: decide.Open, Epoch: ep(1), Access: decide.Access(b.state)}}
+	b.obs = Observation{PG: decide.Postgres{Reachable: true, Timeline: 2, LSN: 100}, Conf: decide.Conf{Phase: decide.Open, Epoch: ep(1), Access: b.state.Addresses()}}
 }
 
 func standbyBed(b *bed) {

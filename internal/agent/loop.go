@@ -111,12 +111,16 @@ func (a *Agent) observe(ctx context.Context) decide.View {
 		cancel()
 		if a.obs.PG.Reachable {
 			a.starts = 0
+			a.cleanStart.Store(nil)
 		}
 	} else {
 		a.obs = Observation{SetAside: a.obs.SetAside, AsideFull: a.obs.AsideFull, Aside: a.obs.Aside}
 	}
 	if e := a.equipped.Load(); e != nil && slices.Equal(e.databases, s.Cluster.Settings.Databases) {
 		v.Equipped = e.epoch
+	}
+	if c := a.cleanStart.Load(); c != nil && c.postmaster == v.Sentinel.Postmaster {
+		v.Shutdown = c.Shutdown
 	}
 	v.PG, v.Conf = a.obs.PG, a.obs.Conf
 	v.Tried = a.tried.outlived(v, a.obs)
@@ -145,7 +149,7 @@ func (l *links) told(s *fsm.State) uint64 {
 	if now := decide.Links(s); now != l.now || !l.known {
 		l.now, l.since = now, time.Now()
 	}
-	if !l.known || decide.TellLinks(s, time.Since(l.since)) {
+	if !l.known || l.tell != l.now && decide.TellLinks(s, time.Since(l.since)) {
 		l.known, l.tell = true, l.now
 	}
 	return l.tell
@@ -203,7 +207,7 @@ func (a *Agent) roster(s *fsm.State) Roster {
 	n := s.Nodes[a.cfg.Self]
 	set := s.Cluster.Settings
 	r := Roster{
-		Self: a.cfg.Self, Group: s.Groups[n.Group], Members: s.Members(n.Group), Nodes: s.Servers(), Databases: set.Databases, Citus: set.Citus,
+		Self: a.cfg.Self, Group: s.Groups[n.Group], Members: s.Members(n.Group), Addresses: s.Addresses(), Databases: set.Databases, Citus: set.Citus,
 		Security: set.PostgresTLS.Or(), Set: s.ParametersOf(a.cfg.Self, a.revision.aim.Load()), ClosedByDefault: set.ClosedByDefault, Backups: set.Backups,
 	}
 	r.Absent = a.absent(s, r.Members)

@@ -27,7 +27,7 @@ type Roster struct {
 	Self      fsm.NodeID
 	Group     fsm.Group
 	Members   []fsm.Node // of the group
-	Nodes     []fsm.Node // of the whole cluster but its arbiters, whose managers and Citus nodes may connect
+	Addresses string     // of all servers, as fsm.State.Addresses: their managers and Citus nodes may connect
 	Databases []string
 	Citus     bool
 	Absent    []fsm.NodeID     // members that have not been heard of for so long that nothing is kept for them
@@ -92,7 +92,7 @@ type Postgres interface {
 	Configure(ctx context.Context, r Roster, c decide.Conf) error
 	// Applied is what Configure set last and saw in force.
 	Applied() decide.Conf
-	// Prepare gets everything ready for a start as standby with this configuration.
+	// Prepare gets everything ready for a start as standby with this configuration. With an upstream the server is starting already, and is told.
 	Prepare(ctx context.Context, r Roster, c decide.Conf) error
 	// RepairRoles gives our superusers back, in the data directory of a stopped server, what they need to log in. No other server has what it writes.
 	RepairRoles(ctx context.Context) error
@@ -120,7 +120,7 @@ type Postgres interface {
 	Ended(ctx context.Context) (tl fsm.Timeline, last fsm.LSN, ok bool, err error)
 	// EndSenders ends every walsender: a fast stop waits for them.
 	EndSenders(ctx context.Context) error
-	// Slots makes the slots of the members on a primary, and on a standby keeps only those of Roster.Downstream.
+	// Slots makes the slots of the members on the lease holder, and on another standby keeps only those of Roster.Downstream.
 	Slots(ctx context.Context, r Roster) error
 	// KeepSlots looks after the group's permanent slots, on its primary or on a standby of it, and says which are now made.
 	KeepSlots(ctx context.Context, r Roster, primary fsm.Node) (made []string, err error)

@@ -50,7 +50,8 @@ func (a *Agent) promote(ctx context.Context, r Roster, x decide.Promote) error {
 }
 
 // configure applies a configuration. Following an epoch is written down before the first byte of it can arrive.
-func (a *Agent) configure(ctx context.Context, r Roster, c decide.Conf) error {
+func (a *Agent) configure(ctx context.Context, r Roster, c decide.Conf, apply func(context.Context, Roster, decide.Conf) error) error {
+	a.cleanStart.Store(nil)
 	if c.Upstream != "" {
 		local, err := a.cfg.Postgres.Local()
 		if err != nil {
@@ -65,7 +66,7 @@ func (a *Agent) configure(ctx context.Context, r Roster, c decide.Conf) error {
 			return fmt.Errorf("record the timelines followed: %w", err)
 		}
 	}
-	return a.cfg.Postgres.Configure(ctx, r, c)
+	return apply(ctx, r, c)
 }
 
 // claim writes down, before the promotion, that whatever timeline stands above the present one is of this epoch. Older claims
@@ -87,18 +88,18 @@ func (a *Agent) claim(e fsm.Epoch, present fsm.Timeline) error {
 	return a.cfg.Postgres.SetLineage(made)
 }
 
-// record makes the slots, then tells the state which timeline the promotion made. Only then may standbys follow, and whoever the state by then lets
+// record makes the slots while PostgreSQL ends recovery, then tells the state which timeline the promotion made. Only then may standbys follow, and whoever the state by then lets
 // in enters. x is nil for a late record.
 func (a *Agent) record(ctx context.Context, r Roster, e fsm.Epoch, x *decide.Promote) error {
+	if err := a.cfg.Postgres.Slots(ctx, r); err != nil {
+		return fmt.Errorf("make the members' slots: %w", err)
+	}
 	tl, parent, fork, err := a.cfg.Postgres.Promoted(ctx)
 	if err != nil {
 		return fmt.Errorf("wait for the end of recovery: %w", err)
 	}
 	if err := a.cfg.Postgres.SetLineage(map[fsm.Timeline]fsm.Epoch{tl: e}); err != nil {
 		return fmt.Errorf("record the new timeline: %w", err)
-	}
-	if err := a.cfg.Postgres.Slots(ctx, r); err != nil {
-		return fmt.Errorf("make the members' slots: %w", err)
 	}
 	if err := a.cfg.Postgres.DropUnready(ctx, r); err != nil {
 		return fmt.Errorf("drop incomplete slots: %w", err)

@@ -35,6 +35,7 @@ type Config struct {
 	Exe   string // this very binary
 	PGBin string // of PostgreSQL's programs; empty: the distribution's
 	Out   io.Writer
+	Extra int                           // standbys in worker group 1 beyond its one
 	List  func(io.Writer, view.Cluster) // prints the table
 }
 
@@ -52,13 +53,13 @@ type Node struct {
 	dir   string
 }
 
-// Nodes are the same in every demo.
+// Nodes lists them by group.
 func (d *Demo) Nodes() []Node {
 	var out []Node
 	for group, g := range []struct {
 		name  string
 		count int
-	}{{"coord", 3}, {"work1", 2}, {"work2", 2}} {
+	}{{"coord", 3}, {"work1", 2 + d.cfg.Extra}, {"work2", 2}} {
 		for i := 1; i <= g.count; i++ {
 			name := fmt.Sprintf("%s-%d", g.name, i)
 			out = append(out, Node{name, group, fmt.Sprintf("127.0.77.%d", (group+1)*10+i), filepath.Join(d.cfg.Dir, name)})

@@ -43,6 +43,9 @@ func (c *Leader) ahead(ctx context.Context, lead Lead) {
 		switch at := now.Groups[g.ID]; {
 		case open == nil:
 		case at.Epoch == g.Epoch && at.Opened():
+			if c.cfg.WaitOpen != nil {
+				_ = c.cfg.WaitOpen(ctx, now, g.ID) // the rows are right either way
+			}
 			close(open)
 			open = nil
 		case at.Epoch != g.Epoch, !at.Held(), !slices.Equal(primaries(now, before), before): // nothing, or not this alone, comes of it

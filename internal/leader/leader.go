@@ -35,8 +35,9 @@ type Recruiter interface {
 // Config is what a Leader is made of.
 type Config struct {
 	Recruiter Recruiter
-	Citus     *citus.Pool // nil: no Citus
-	Planner   Planner     // nil: planned work checks nothing and pauses no clients
+	Citus     *citus.Pool                                          // nil: no Citus
+	Planner   Planner                                              // nil: planned work checks nothing and pauses no clients
+	WaitOpen  func(context.Context, *fsm.State, fsm.GroupID) error // returns when the primary's PostgreSQL accepts clients; nil: the state says so
 	Log       *slog.Logger
 	Decided   func(fsm.GroupID, decide.ClusterPlan) // told every decision whose rule differs from the one before
 }
@@ -97,7 +98,9 @@ func (c *Leader) Plans() map[fsm.GroupID]Decision {
 func (c *Leader) MetadataReport() *MetadataReport { return c.report.Load() }
 
 const (
-	lookEvery    = 100 * time.Millisecond // a silent holder is noticed that late
+	lookEvery    = 100 * time.Millisecond                   // a silent holder is noticed that late
+	quietLook    = time.Second                              // between looks at a quiet group of a large cluster
+	quietSilence = decide.ProbeAfter + 200*time.Millisecond // there a busy leader would probe hundreds of primaries, and so become busier
 	fastLook     = 25 * time.Millisecond
 	recruitAgain = 100 * time.Millisecond
 	unfitAgain   = time.Second // between questions to a member that promised, but may not become primary just now
@@ -165,27 +168,45 @@ func (t *term) run(ctx context.Context) {
 			wait = fastLook
 		}
 		timer := time.NewTimer(wait)
-		select {
-		case <-ctx.Done():
-		case <-timer.C:
-		case <-t.wake:
-		case a := <-t.answers:
-			t.take(a)
-		case r := <-t.results:
-			t.took(r)
-		case x := <-t.seen:
-			t.saw(x)
+		t.hear(ctx, timer.C)
+		if t.lead.State().Large() { // a look costs more than an answer: gather those that come together
+			timer.Reset(fastLook)
+			for more := true; more; {
+				more = t.hear(ctx, timer.C)
+			}
 		}
 		timer.Stop()
 	}
 }
 
+// hear takes the next event, and reports whether one came before the end.
+func (t *term) hear(ctx context.Context, end <-chan time.Time) bool {
+	select {
+	case <-ctx.Done():
+		return false
+	case <-end:
+		return false
+	case <-t.wake:
+	case a := <-t.answers:
+		t.take(a)
+	case r := <-t.results:
+		t.took(r)
+	case x := <-t.seen:
+		t.saw(x)
+	}
+	return true
+}
+
 // look decides about every group once. It reports whether an election is under way.
 func (t *term) look(ctx context.Context) (busy bool) {
 	s := t.lead.State()
-	plans := map[fsm.GroupID]Decision{}
+	before, plans := t.Plans(), make(map[fsm.GroupID]Decision, len(s.Groups))
 	for _, id := range s.GroupIDs() {
 		g := s.Groups[id]
+		if s.Large() && t.quiet(g, before[id]) {
+			plans[id] = before[id]
+			continue
+		}
 		if e := t.elections[id]; e != nil && (g.Held() && !g.Lease.Early || e.prev != g.Epoch) {
 			delete(t.elections, id)
 		}
@@ -224,6 +245,15 @@ func (t *term) look(ctx context.Context) (busy bool) {
 		t.commit(ctx, c)
 	}
 	return busy
+}
+
+// quiet reports whether a group can wait for its next look: it had nothing to do a moment ago, and its primary is open and heard.
+func (t *term) quiet(g fsm.Group, last Decision) bool {
+	if last.Rule != "C220" || time.Since(last.At) >= quietLook || !g.Attached() || g.Lease.Revoked || g.Op != nil {
+		return false
+	}
+	ago, heard := t.lead.Heard(g.Lease.Holder)
+	return heard && ago < quietSilence
 }
 
 // maxPast is how many decisions about a group are remembered.

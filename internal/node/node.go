@@ -142,7 +142,7 @@ func wire(ctx context.Context, cfg config.Config, file string, waits []error, lo
 		return n, err
 	}
 	n.openCitus(pgcfg)
-	n.leader = leader.New(leader.Config{Recruiter: recruiter{n}, Citus: n.citus, Planner: planner{n}, Log: log, Decided: n.groupDecided})
+	n.leader = leader.New(leader.Config{Recruiter: recruiter{n}, Citus: n.citus, Planner: planner{n}, WaitOpen: n.waitOpen, Log: log, Decided: n.groupDecided})
 	n.services()
 	return n, nil
 }

@@ -74,12 +74,12 @@ func (p planner) Pause(ctx context.Context, term uint64, s *fsm.State, g fsm.Gro
 	if err != nil {
 		return nil, err
 	}
-	if to, ok := s.Nodes[g.Op.To]; ok {
-		if addr, err := citus.ParseAddr(to.Postgres); err == nil {
-			if err := h.Warm(ctx, addr); err != nil {
-				p.n.log.Debug("no session with the candidate before the pause", "error", err)
-			}
-		}
+	next, err := citus.ParseAddr(s.Nodes[g.Op.To].Postgres)
+	if err == nil {
+		err = h.Warm(ctx, next)
+	}
+	if err != nil {
+		p.n.log.Debug("no session with the candidate before the pause", "error", err)
 	}
 	if err := h.Hold(ctx); err != nil {
 		h.Cancel()
@@ -88,6 +88,11 @@ func (p planner) Pause(ctx context.Context, term uint64, s *fsm.State, g fsm.Gro
 	for _, b := range h.Ended() {
 		p.n.log.Warn("ended a transaction that blocked the pause", "blocker", b.String())
 	}
+	go func() { // it ends with the pause
+		if err := h.Stage(ws, next); err != nil {
+			p.n.log.Info("pg_dist_node is updated after the promotion instead of before it", "error", err)
+		}
+	}()
 	return pause{h, p.n, g.ID}, nil
 }
 

@@ -8,6 +8,7 @@ import (
 	"net"
 	"os"
 	"strings"
+	"syscall"
 	"time"
 
 	"matriarch/fsm/decide"
@@ -72,7 +73,7 @@ func witness(ctx context.Context, port func(context.Context) error, heard func(c
 	if late := time.Since(began) - probeTimeout; late > stall {
 		return decide.Probe{}, fmt.Errorf("probe the primary: this host stood still for %d ms and cannot tell", late.Milliseconds())
 	}
-	return decide.Probe{Dead: true, Text: "its port: " + shortly(err)}, nil
+	return decide.Probe{Dead: true, Closed: errors.Is(err, syscall.ECONNREFUSED), Text: "its port: " + shortly(err)}, nil
 }
 
 // answers sends PostgreSQL's question for encryption, which a postmaster's child answers with one byte.

@@ -155,7 +155,7 @@ func oldPrimary(r agent.Roster) ([]string, bool) {
 			return nil, false
 		}
 		env := []string{"MATRIARCH_OLD_PRIMARY=" + string(g.Holder), "MATRIARCH_OLD_EPOCH=" + g.Epoch.String()}
-		for _, n := range r.Nodes {
+		for _, n := range r.Members {
 			if n.ID == g.Holder {
 				env[0] = "MATRIARCH_OLD_PRIMARY=" + n.Name
 				env = append(env, "MATRIARCH_OLD_POSTGRES="+n.Postgres, "MATRIARCH_OLD_PEER="+n.Peer, fmt.Sprintf("MATRIARCH_OLD_ZONE=%s", n.Zone))

@@ -44,9 +44,8 @@ func rosterOf(grants []fsm.Grant, ended bool) agent.Roster {
 		r.Group.Ended = &fsm.End{}
 	}
 	for _, id := range []fsm.NodeID{"a", "b", "c"} {
-		r.Nodes = append(r.Nodes, fsm.Node{ID: id, Name: "host-" + string(id), Postgres: string(id) + ":5432"})
+		r.Members = append(r.Members, fsm.Node{ID: id, Name: "host-" + string(id), Postgres: string(id) + ":5432"})
 	}
-	r.Members = r.Nodes
 	return r
 }
 

@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"maps"
 	"net"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -81,7 +82,10 @@ func (p *Postgres) Local() (decide.Local, error) {
 
 // Prepare implements agent.Postgres.
 func (p *Postgres) Prepare(ctx context.Context, r agent.Roster, c decide.Conf) error {
-	p.copySlots(ctx, r)
+	starting := c.Upstream != ""
+	if !starting {
+		p.copySlots(ctx, r)
+	}
 	w, err := p.wanted(r, c)
 	if err != nil {
 		return err
@@ -89,12 +93,15 @@ func (p *Postgres) Prepare(ctx context.Context, r agent.Roster, c decide.Conf) e
 	if _, err := p.m.Apply(w); err != nil {
 		return err
 	}
+	p.remember(c)
+	if starting {
+		return p.m.Notify()
+	}
 	if op := r.Group.Op; op != nil && op.Kind == fsm.Restart && op.To == r.Self {
 		if err := p.m.LowerLimits(ctx); err != nil {
 			p.log.Warn("could not lower PostgreSQL's limits", "error", err)
 		}
 	}
-	p.remember(c)
 	if c.Alone { // a person starts it, without the command that this makes
 		if _, err := p.m.StartCommand(ctx); err != nil {
 			return err
@@ -160,13 +167,17 @@ func (p *Postgres) remember(c decide.Conf) {
 // wanted translates into PostgreSQL's terms.
 func (p *Postgres) wanted(r agent.Roster, c decide.Conf) (pgmanager.Conf, error) {
 	how := pgconf.Security(r.Security)
+	var members []string
+	for _, n := range r.Members {
+		members = append(members, n.Postgres)
+	}
 	w := pgmanager.Conf{
 		Phase: phases[c.Phase], SyncNames: syncNames(c), Databases: len(r.Databases), Links: c.Links, Security: how,
-		Nodes: hosts(r.Members), Standbys: hosts(r.Members), Given: GivenBy(r.Set),
+		Nodes: hosts(members), Standbys: hosts(members), Given: GivenBy(r.Set),
 	}
 	w.Given.ClosedByDefault, w.Archive, w.Fetch = r.ClosedByDefault, r.Backups.Tool, c.Fetch
 	if p.cfg.Citus {
-		w.Nodes = hosts(r.Nodes)
+		w.Nodes = hosts(strings.Fields(r.Addresses))
 	}
 	major := p.m.Tools().Version.Major()
 	w.Parameters = slotParameters(c, major)
@@ -218,11 +229,11 @@ func syncNames(c decide.Conf) string {
 	return render(c.Sync.K, names)
 }
 
-func hosts(nodes []fsm.Node) []string {
+func hosts(addresses []string) []string {
 	var out []string
 	seen := map[string]bool{}
-	for _, n := range nodes {
-		host, _, err := net.SplitHostPort(n.Postgres)
+	for _, addr := range addresses {
+		host, _, err := net.SplitHostPort(addr)
 		if err != nil {
 			continue
 		}
@@ -328,9 +339,10 @@ func (p *Postgres) Promoted(ctx context.Context) (tl, parent fsm.Timeline, fork 
 	tick := time.NewTicker(2 * time.Millisecond)
 	defer tick.Stop()
 	for {
+		p.m.AwaitPromotion(ctx, 100*time.Millisecond)
 		o := p.m.Observe(ctx)
 		if o.Reachable && !o.InRecovery {
-			return p.m.PromotionPoint(ctx)
+			return p.m.PromotionPoint(o)
 		}
 		if !o.Running {
 			return 0, 0, 0, errors.New("PostgreSQL ended during the promotion: see its log " + p.m.LogPath())

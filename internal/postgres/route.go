@@ -124,7 +124,7 @@ func streamSource(c decide.Conf) fsm.NodeID {
 // endRelaying keeps standbys that follow another epoch from getting the WAL of e through this server. A server that refuses the agent's login
 // cannot be asked, and has to follow its primary to be repaired.
 func (p *Postgres) endRelaying(ctx context.Context, e fsm.Epoch) error {
-	if e.IsZero() {
+	if e.IsZero() || e == p.Applied().Epoch {
 		return nil
 	}
 	if err := p.m.DropRelaySlots(ctx, e); err != nil && !p.m.Observe(ctx).Refused {

@@ -47,7 +47,7 @@ func wantedSlots(r agent.Roster) []string {
 // Slots implements agent.Postgres.
 func (p *Postgres) Slots(ctx context.Context, r agent.Roster) error {
 	want := wantedSlots(r)
-	if p.m.Observe(ctx).InRecovery {
+	if r.Group.Lease.Holder != r.Self && p.m.Observe(ctx).InRecovery {
 		want = relaySlots(r)
 	}
 	_, err := p.m.EnsureSlots(ctx, want)
@@ -249,8 +249,11 @@ func (p *Postgres) copySlots(ctx context.Context, r agent.Roster) {
 
 // DropUnready implements agent.Postgres.
 func (p *Postgres) DropUnready(ctx context.Context, r agent.Roster) error {
+	if len(r.Group.Slots) == 0 {
+		return nil
+	}
 	o := p.m.Observe(ctx)
-	if len(r.Group.Slots) == 0 || !o.Reachable {
+	if !o.Reachable {
 		return nil
 	}
 	l, err := p.m.Local()

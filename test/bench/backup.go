@@ -53,6 +53,7 @@ func (b backupBench) inTurns(ctx context.Context, sc scenario, settings ...[]str
 			if err != nil {
 				return nil, err
 			}
+			fmt.Fprintln(b.log, r.line(scenario{Title: strings.Join(s, " ")}))
 			out[i] = append(out[i], r)
 		}
 	}
@@ -128,6 +129,7 @@ func (b backupBench) restore(ctx context.Context) error {
 			return fmt.Errorf("fill a table: %w", err)
 		}
 	}
+	fmt.Fprintf(b.log, "%d GB are written: making a backup\n", b.backupGB)
 	if err := b.backUp(ctx); err != nil {
 		return err
 	}

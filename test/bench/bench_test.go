@@ -8,6 +8,7 @@ import (
 	"io"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"syscall"
 	"testing"
@@ -251,5 +252,18 @@ func TestPatroniConfiguration(t *testing.T) {
 		if !strings.Contains(string(b), want) {
 			t.Errorf("%q is missing in\n%s", want, b)
 		}
+	}
+}
+
+func TestMilestones(t *testing.T) {
+	const log = `{"time":"2026-01-01T00:00:00.5Z","rule":"C400"}
+{"time":"2026-01-01T00:00:01.9Z","event":"failover"}
+{"time":"2026-01-01T00:00:01.8Z","event":"failover"}
+time=2026-01-01T00:00:01.25Z msg="promotion ordered"
+time=2026-01-01T00:00:03Z msg="server ended"
+`
+	got := reached(log, time.Date(2026, 1, 1, 0, 0, 1, 0, time.UTC))
+	if want := []step{{"promotion ordered", 250}, {"open", 800}}; !slices.Equal(got, want) {
+		t.Errorf("%v, want %v", got, want)
 	}
 }

@@ -90,9 +90,6 @@ func (b *byHand) prepare(ctx context.Context, group int) error {
 		if err := harness.Signal(n.Pids.Agent, syscall.SIGSTOP); err != nil {
 			return err
 		}
-		if n.Group != group {
-			continue
-		}
 		if err := harness.Signal(n.Pids.Sentinel, syscall.SIGSTOP); err != nil {
 			return err
 		}

@@ -19,6 +19,7 @@ import (
 // options come from flags; the Makefile passes its variables.
 type options struct {
 	exe, dir, out, pgBin string
+	members              int // of the worker group that is struck
 	runs, backupGB       int
 	scenarios            []scenario
 	peers                []string
@@ -60,6 +61,7 @@ func parse(args []string) (options, error) {
 	f.StringVar(&o.pgBin, "pg-bin", os.Getenv("MATRIARCH_PG_BIN"), "directory of PostgreSQL's programs; empty: the distribution's newest")
 	f.IntVar(&o.runs, "runs", 5, "runs of each scenario")
 	f.IntVar(&o.backupGB, "backup", 0, "instead of the scenarios: measure archiving, restore points, and a restore of so many GB")
+	f.IntVar(&o.members, "members", 2, "nodes in worker group 1")
 	names := f.String("scenarios", "", "some of them, with commas; empty: all")
 	peers := f.String("peer", "", "compare with: patroni")
 	floor := f.Bool("floor", false, "compare switchovers with the same steps by hand")
@@ -78,6 +80,9 @@ func parse(args []string) (options, error) {
 	o.peers, o.coord = strings.FieldsFunc(*peers, comma), strings.FieldsFunc(*coord, comma)
 	if i := slices.IndexFunc(o.peers, func(p string) bool { return p != "patroni" }); i >= 0 {
 		return o, fmt.Errorf("there is no peer %q: there is patroni", o.peers[i])
+	}
+	if o.members < 2 || o.members > 9 || o.members > 2 && len(o.peers) > 0 {
+		return o, fmt.Errorf("members %d: want 2 to 9, and 2 with a peer", o.members)
 	}
 	if *floor {
 		o.peers = append(o.peers, handName)
@@ -211,7 +216,7 @@ func newStage(ctx context.Context, o options, name string, f system) (*stage, er
 	if st.slots, st.citus, err = createTables(ctx, dsn); err != nil {
 		return nil, err
 	}
-	fmt.Fprintf(o.log, "%s: seven nodes are up after %.1f s\n", name, time.Since(began).Seconds())
+	fmt.Fprintf(o.log, "%s: all nodes are up after %.1f s\n", name, time.Since(began).Seconds())
 	return st, nil
 }
 

@@ -27,7 +27,7 @@ type matriarch struct {
 
 func newMatriarch(o options) *matriarch {
 	dir := filepath.Join(o.dir, "matriarch")
-	return &matriarch{exe: o.exe, dir: dir, pgBin: o.pgBin, Demo: demo.New(demo.Config{Dir: dir, Exe: o.exe, PGBin: o.pgBin, Out: io.Discard})}
+	return &matriarch{exe: o.exe, dir: dir, pgBin: o.pgBin, Demo: demo.New(demo.Config{Dir: dir, Exe: o.exe, PGBin: o.pgBin, Extra: o.members - 2, Out: io.Discard})}
 }
 
 // command runs a verb as an operator would, through a node that no scenario touches.

@@ -29,6 +29,7 @@ type summary struct {
 	PausedMS spread          `json:"paused_ms,omitzero"`
 	Steps    []stepSummary   `json:"steps,omitempty"`
 	Pause    []stepSummary   `json:"pause,omitempty"`
+	Failover []stepSummary   `json:"failover,omitempty"`
 	WholeMS  spread          `json:"whole_ms,omitzero"`
 	LateMS   spread          `json:"late_ms"`
 	Load1    spread          `json:"load1"`
@@ -97,6 +98,7 @@ func (res *results) summarise(scs []scenario) {
 			s.switched(sc, runs)
 			if sc.strikes() {
 				s.WholeMS = spreadRuns(runs, func(r run) float64 { return r.WholeMS })
+				s.Failover = summariseSteps(runs, func(r run) []step { return r.Failover })
 			}
 			for i, k := range append(kinds(), sc.kinds...) {
 				if len(runs) == 0 {
@@ -227,6 +229,9 @@ func (res *results) tableOf(b *strings.Builder, sc scenario) {
 		b.WriteString("\n")
 		if len(s.Steps) > 0 {
 			fmt.Fprintf(b, "  phases, median (max): %s; writes paused %.0f (%.0f)\n", stepsText(s.Steps), s.PausedMS.Median, s.PausedMS.Max)
+		}
+		if len(s.Failover) > 0 {
+			fmt.Fprintf(b, "  from the kill, median (max): %s\n", stepsText(s.Failover))
 		}
 		if len(s.Pause) > 0 {
 			fmt.Fprintf(b, "  the pause of Citus, median (max): %s\n", stepsText(s.Pause))

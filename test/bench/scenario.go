@@ -87,6 +87,7 @@ type run struct {
 	Load     load           `json:"load"`
 	TookMS   float64        `json:"took_ms,omitempty"` // the command of the operator, from call to return
 	Switched switched       `json:"switched,omitzero"`
+	Failover []step         `json:"failover,omitempty"` // its milestones, from the event
 	WholeMS  float64        `json:"whole_ms,omitempty"` // until everything was redundant again: from the event, or from the start of the killed node
 	LateMS   float64        `json:"late_ms"`            // until acknowledged rows could all be read, from the cluster being whole
 	Clients  []clientResult `json:"clients,omitempty"`
@@ -308,6 +309,11 @@ func (st *stage) settle(ctx context.Context, sc scenario, r *run, clients []*cli
 		}
 	}
 	var err error
+	if m, ok := st.system.(*matriarch); ok && sc.strikes() {
+		if r.Failover, err = m.failover(r.At); err != nil {
+			return err
+		}
+	}
 	if sc.kill == "" {
 		if r.Switched.Pause, err = st.pauseParts(r.At); err != nil {
 			return err

@@ -16,7 +16,7 @@ import (
 )
 
 // previous is the commit whose program runs beside the present one.
-const previous = "eb5d936"
+const previous = "e54c771"
 
 // TestMixedVersions runs programs of two versions in one cluster, with failovers and switchovers among them, and goes back to the older one.
 func TestMixedVersions(t *testing.T) {

@@ -27,7 +27,6 @@ const (
 type figures struct {
 	Nodes      int     `json:"nodes"`
 	Groups     int     `json:"groups"`
-	Joined     float64 `json:"joined_s"` // until every group had an open primary
 	CPU        float64 `json:"leader_cpu_ms_per_s"`
 	Memory     float64 `json:"leader_memory_mb"`
 	Bytes      float64 `json:"leader_kb_per_s"`
@@ -87,9 +86,9 @@ func run() error {
 
 func show(w *os.File, all []figures) {
 	t := tabwriter.NewWriter(w, 0, 0, 2, ' ', tabwriter.AlignRight)
-	fmt.Fprintln(t, "nodes\tgroups\tjoined\tleader: CPU\tmemory\ttraffic\ttick median\tp99\tother node: CPU\tgrant after one failure\tafter many: median\tlongest\t")
+	fmt.Fprintln(t, "nodes\tgroups\tleader: CPU\tmemory\ttraffic\ttick median\tp99\tother node: CPU\tgrant after one failure\tafter many: median\tlongest\t")
 	for _, f := range all {
-		fmt.Fprintf(t, "%d\t%d\t%.0f s\t%.1f ms/s\t%.0f MB\t%.0f kB/s\t%.1f ms\t%.1f ms\t%.1f ms/s\t%.0f ms\t%d: %.0f ms\t%.0f ms\t\n", f.Nodes, f.Groups, f.Joined, f.CPU, f.Memory, f.Bytes,
+		fmt.Fprintf(t, "%d\t%d\t%.1f ms/s\t%.0f MB\t%.0f kB/s\t%.1f ms\t%.1f ms\t%.1f ms/s\t%.0f ms\t%d: %.0f ms\t%.0f ms\t\n", f.Nodes, f.Groups, f.CPU, f.Memory, f.Bytes,
 			f.TickMedian, f.TickP99, f.Node, f.One, f.Many.Lost, f.Many.Median, f.Many.Max)
 	}
 	_ = t.Flush()
@@ -122,7 +121,6 @@ func measure(n int, window time.Duration, profile string) (f figures, err error)
 		return f, err
 	}
 	defer leader.end()
-	began := time.Now()
 	if err := leader.ask("enrol", nil, nil); err != nil {
 		return f, err
 	}
@@ -131,20 +129,19 @@ func measure(n int, window time.Duration, profile string) (f figures, err error)
 		return f, err
 	}
 	defer few.end()
-	plain, err := begin(p, voters, voters+2)
+	plain, err := begin(p, voters, lender)
 	if err != nil {
 		return f, err
 	}
 	defer plain.end()
-	rest, err := begin(p, voters+2, n)
+	rest, err := begin(p, lender, n)
 	if err != nil {
 		return f, err
 	}
 	defer rest.end()
-	if err := leader.ask("settled", nil, nil); err != nil {
+	if err := warmUp(leader, rest, n); err != nil {
 		return f, err
 	}
-	f.Joined = time.Since(began).Seconds()
 
 	var at, others usage
 	if err := errors.Join(plain.ask("begin", nil, nil), rest.ask("begin", nil, nil), leader.ask("begin", nil, nil)); err != nil {
@@ -166,6 +163,21 @@ func measure(n int, window time.Duration, profile string) (f figures, err error)
 	f.One = one.Median
 	f.Many, err = lose(leader, rest, rack)
 	return f, err
+}
+
+// warmUp returns when all groups are open and every node runs on its own Raft peer.
+func warmUp(leader, rest *process, n int) error {
+	if err := leader.ask("settled", nil, nil); err != nil {
+		return err
+	}
+	for from := lender + 1; from < n; from += wave {
+		fmt.Fprintf(os.Stderr, "%d of %d nodes are ready\r", from, n)
+		if err := errors.Join(leader.ask("release", from, nil), rest.ask("wean", from, nil)); err != nil {
+			return err
+		}
+	}
+	fmt.Fprintln(os.Stderr)
+	return leader.ask("settled", nil, nil)
 }
 
 // lose switches off primaries at one moment, and tells how long their groups were without a lease for another.

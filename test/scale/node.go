@@ -8,6 +8,7 @@ import (
 	"net"
 	"os"
 	"path/filepath"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -32,6 +33,7 @@ type node struct {
 	client    *transport.Client
 	wire      *wire
 	stop      context.CancelFunc
+	borrows   atomic.Bool // see warmup.go
 }
 
 func nodeID(i int) fsm.NodeID { return fsm.NodeID(fmt.Sprintf("00000000-0000-4000-8000-%012d", i+1)) }
@@ -52,7 +54,10 @@ func (h *host) start() error {
 	if err != nil {
 		return err
 	}
-	h.ca = ca
+	h.ca, h.gates = ca, map[string]chan struct{}{}
+	for i := lender + 1; i < h.Nodes; i++ {
+		h.gates[address(i)] = make(chan struct{})
+	}
 	for i := h.From; i < h.To; i++ {
 		var first *fsm.Bootstrap
 		if i == 0 {
@@ -67,6 +72,9 @@ func (h *host) start() error {
 		h.nodes[n.id] = n
 		if h.first == nil {
 			h.first = n
+		}
+		if err := h.keepUp(i); err != nil {
+			return err
 		}
 	}
 	return nil
@@ -109,10 +117,12 @@ func (h *host) add(i int, first *fsm.Bootstrap) (*node, error) {
 		c.Seeds[nodeID(s)] = address(s)
 	}
 	if i == 0 {
-		c.OnTick = h.tick
+		c.OnTick, c.Timing = h.tick, consensus.Timing{SnapshotEvery: time.Second, SnapshotThreshold: 256}
+		c.Dialer = &transport.Dialer{Network: gated{n.wire, h.gates}, Identity: identity}
 	}
-	if h.To-h.From > voters {
+	if i > lender {
 		c.Apply = h.shared.apply
+		n.borrows.Store(true)
 	}
 	if n.consensus, err = consensus.Open(c); err != nil {
 		return nil, errors.Join(err, mux.Close())
@@ -122,7 +132,7 @@ func (h *host) add(i int, first *fsm.Bootstrap) (*node, error) {
 			return nil, err
 		}
 	}
-	n.agent = agent.New(agent.Config{Self: m.ID, Control: control{n.consensus}, Postgres: n.server, Sentinel: sentinel{n.server}, Peers: peers{n.client}, Clock: clock, Log: log})
+	n.agent = agent.New(agent.Config{Self: m.ID, Control: control{n}, Postgres: n.server, Sentinel: sentinel{n.server}, Peers: peers{n.client}, Clock: clock, Log: log})
 	transport.Register(rpc, "recruit", func(ctx context.Context, _ transport.Peer, e fsm.Epoch) (decide.Recruit, error) {
 		return n.agent.Recruit(ctx, e)
 	})
@@ -182,7 +192,9 @@ func (n *node) changed(prev, next *fsm.State) {
 	if n.agent != nil {
 		n.agent.Changed(prev, next)
 	}
-	n.duties.Changed(prev, next)
+	if n.h.From < lender { // the others never lead, and are not measured
+		n.duties.Changed(prev, next)
+	}
 	if n.id != nodeID(0) || !fsm.Moved(prev, next) {
 		return
 	}
@@ -211,30 +223,21 @@ func (h *host) enrol() error {
 			return fmt.Errorf("node %d joins: %s %w", i+1, res.Reason, err)
 		}
 	}
-	return nil
+	return until("all nodes are in Raft", func() bool { return len(h.first.consensus.Status().Suffrage) == h.Nodes })
 }
 
 // settled waits until every group has an open primary, and those of two a standby that confirms.
 func (h *host) settled() error {
-	for deadline := time.Now().Add(time.Hour); ; <-time.After(50 * time.Millisecond) {
-		s, open := h.first.consensus.State(), 0
-		for _, g := range s.Groups {
-			if g.Opened() && (len(s.Members(g.ID)) == 1 || g.Sync.Target().K > 0) {
-				open++
-			}
-		}
-		if open == h.groups() {
-			return nil
-		}
-		if time.Now().After(deadline) {
-			return fmt.Errorf("%d of %d groups are open", open, h.groups())
-		}
-	}
+	return until("all groups are open", func() bool {
+		s := h.first.consensus.State()
+		return !slices.ContainsFunc(s.GroupIDs(), func(g fsm.GroupID) bool { return !whole(s, g) })
+	})
 }
 
-type control struct{ *consensus.Node }
-
-func (c control) HeardLeader() time.Duration { return c.Status().LastContact }
+func whole(s *fsm.State, id fsm.GroupID) bool {
+	g := s.Groups[id]
+	return g.Opened() && (len(s.Members(id)) == 1 || g.Sync.Target().K > 0 && !g.Sync.Joint())
+}
 
 type peers struct{ client *transport.Client }
 

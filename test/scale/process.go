@@ -104,6 +104,7 @@ type host struct {
 	nodes  map[fsm.NodeID]*node
 	first  *node
 	shared shared
+	gates  map[string]chan struct{} // by address; see gated
 
 	mu     sync.Mutex
 	ticks  []time.Duration
@@ -159,6 +160,16 @@ func (h *host) do(r request) (any, error) {
 		return nil, h.start()
 	case "enrol":
 		return nil, h.enrol()
+	case "release", "wean":
+		var from int
+		if err := json.Unmarshal(r.Arg, &from); err != nil {
+			return nil, err
+		}
+		if r.Do == "wean" {
+			return nil, h.wean(from)
+		}
+		h.release(from)
+		return nil, nil
 	case "settled":
 		return nil, h.settled()
 	case "begin":

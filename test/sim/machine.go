@@ -380,7 +380,7 @@ func (p *process) probe(ctx context.Context, req probeRequest) (decide.Probe, er
 	}
 	p.gate.pass()
 	if err != nil {
-		return decide.Probe{Dead: true, Text: "its port: " + err.Error()}, nil
+		return decide.Probe{Dead: true, Closed: c == nil && pctx.Err() == nil, Text: "its port: " + err.Error()}, nil
 	}
 	return decide.Probe{Text: "its port answers"}, nil
 }

@@ -103,6 +103,15 @@ func (h executor) Prepare(ctx context.Context, _ agent.Roster, c decide.Conf) er
 		return err
 	}
 	defer h.leave()
+	if c.Upstream != "" {
+		if c.Epoch.Less(h.s.promise) {
+			return errors.New("write the credential: a newer epoch is promised")
+		}
+		h.s.credentials[c.Epoch] = true
+		if p := h.s.proc; p != nil {
+			p.set(c)
+		}
+	}
 	h.s.conf, h.s.writes = c, fsm.Epoch{}
 	return nil
 }
@@ -220,7 +229,7 @@ func (h executor) Slots(ctx context.Context, r agent.Roster) error {
 	if err != nil {
 		return err
 	}
-	if p.primary {
+	if p.primary || r.Group.Lease.Holder == r.Self {
 		h.s.dir.slots = wantedSlots(r)
 	} else {
 		h.s.dir.relays = relaySlots(r)

@@ -71,6 +71,9 @@ func Pick[T any](t testing.TB, count int, cases []T) []T {
 // Take skips a test in the runs that play others of its family: each plays so many of them. `make soak` plays them all.
 func Take(t testing.TB, count int, family ...string) {
 	t.Helper()
+	if !slices.Contains(family, t.Name()) {
+		t.Fatalf("no run would play this test: add it to its family %v", family)
+	}
 	if Soaking() {
 		return
 	}

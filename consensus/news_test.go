@@ -1,0 +1,55 @@
+package consensus
+
+import (
+	"fmt"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/hashicorp/raft"
+
+	"matriarch/fsm"
+)
+
+func TestWhoHearsNewsAtOnce(t *testing.T) {
+	for _, c := range []struct {
+		name             string
+		nodes            int
+		cmd              fsm.Command
+		member, stranger time.Duration
+	}{
+		{"a small cluster", 49, fsm.Release{Group: 1}, 0, 0},
+		{"a worker of a large one", 50, fsm.Release{Group: 1}, 0, time.Second},
+		{"its coordinator", 50, fsm.Release{}, 0, 0},
+		{"its settings", 50, fsm.SettingsPut{}, 0, 0},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			s := &fsm.State{Index: 11, Nodes: map[fsm.NodeID]fsm.Node{}}
+			for i := range c.nodes {
+				id := fsm.NodeID(fmt.Sprint(i))
+				s.Nodes[id] = fsm.Node{ID: id, Group: fsm.GroupID(i)}
+			}
+			n := &network{contacts: newContacts(), ctx: t.Context(), idle: time.Second}
+			n.votes.Store(&map[raft.ServerID]struct{}{})
+			send := func(id raft.ServerID, prev uint64) {
+				req := &raft.AppendEntriesRequest{Term: 1, PrevLogEntry: prev, LeaderCommitIndex: prev, Entries: []*raft.Log{{}}}
+				n.needless(id, req)
+				n.contacts.answered(id, req, &raft.AppendEntriesResponse{Term: 1, Success: true})
+			}
+			began := time.Now()
+			for id, want := range map[raft.ServerID]time.Duration{"1": c.member, "2": c.stranger} {
+				go func() {
+					send(id, 9)
+					send(id, 10) // has the entry
+					send(id, 11) // says that it is committed
+					if took := time.Since(began); took != want {
+						t.Errorf("%s: node %s knows after %s, want %s", c.name, id, took, want)
+					}
+				}()
+			}
+			synctest.Wait()
+			n.announce(s, []fsm.GroupID{concerned(encode(c.cmd))})
+			time.Sleep(time.Minute)
+		})
+	}
+}

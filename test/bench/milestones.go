@@ -1,0 +1,70 @@
+package main
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"time"
+)
+
+// milestones are the log lines that end the steps of a failover, in their order. The first match on any node counts: all share one clock here.
+var milestones = []struct {
+	name string
+	line *regexp.Regexp
+}{
+	{"last process gone", regexp.MustCompile(`msg="server ended"`)},
+	{"Raft leader elected", regexp.MustCompile(`"msg":"this node is the Raft leader"`)},
+	{"keepalive missed", regexp.MustCompile(`"rule":"C135"`)},
+	{"lease ended", regexp.MustCompile(`"rule":"C300"`)},
+	{"standbys recruited", regexp.MustCompile(`"rule":"C400"`)},
+	{"lease granted", regexp.MustCompile(`"rule":"R200"`)},
+	{"promotion ordered", regexp.MustCompile(`msg="promotion ordered"`)},
+	{"recovery ended", regexp.MustCompile(`msg="the server is a primary"`)},
+	{"timeline recorded", regexp.MustCompile(`"event":"promoted"`)},
+	{"standbys admitted", regexp.MustCompile(`"rule":"R220"`)},
+	{"open", regexp.MustCompile(`"event":"failover"`)},
+}
+
+var logTime = regexp.MustCompile(`\d{4}-\d\d-\d\dT[^" ]+`)
+
+// reached tells how many milliseconds after from each milestone was logged. Those that did not come before the last are left out.
+func reached(log string, from time.Time) (out []step) {
+	first := map[string]float64{}
+	for line := range strings.Lines(log) {
+		at, err := time.Parse(time.RFC3339Nano, logTime.FindString(line[:min(len(line), 60)]))
+		if err != nil || at.Before(from) {
+			continue
+		}
+		for _, m := range milestones {
+			if was, seen := first[m.name]; (!seen || ms(at.Sub(from)) < was) && m.line.MatchString(line) {
+				first[m.name] = ms(at.Sub(from))
+			}
+		}
+	}
+	if gone, seen := first["last process gone"]; seen && gone < first["lease ended"] {
+		delete(first, "keepalive missed") // the agent lives: a probe was about another group
+	}
+	for _, m := range milestones {
+		if at, seen := first[m.name]; seen && at <= first["open"] {
+			out = append(out, step{m.name, at})
+		}
+	}
+	return out
+}
+
+// failover reads the milestones of the failure at from.
+func (m *matriarch) failover(from time.Time) ([]step, error) {
+	var all strings.Builder
+	for _, agent := range m.logs() {
+		for _, file := range []string{agent, filepath.Join(filepath.Dir(agent), "state", "sentinel.log")} {
+			b, err := os.ReadFile(file)
+			if err != nil {
+				return nil, fmt.Errorf("read the log: %w", err)
+			}
+			all.Write(b)
+		}
+	}
+	return reached(all.String(), from), nil
+}
