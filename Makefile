@@ -25,7 +25,7 @@ SCENARIOS   ?=
 PEER        ?=
 COORDINATOR ?=
 OUT         ?= bench-out
-NODES       ?= 100,300 # sizes for make scale
+NODES       ?= 100,300,1000 # sizes for make scale
 # How long `make chaos` makes faults, and the seed that draws them; or the incident that it plays instead. `make soak` takes an hour without.
 MINUTES     ?= 2
 SOAK        := $(if $(filter command line environment,$(origin MINUTES)),$(MINUTES),60)
@@ -131,7 +131,7 @@ rollout: deps ## install, upgrade and break formations on systemd hosts by Ansib
 	@go build -buildvcs=false -tags $(TAGS) -o bin/rollout ./test/rollout
 	@bin/rollout -out rollout-out $(if $(filter reduced arbiter,$(FORM)),-reduced) $(if $(filter arbiter,$(FORM)),-arbiter) $(if $(STEPS),-only '$(STEPS)')
 
-scale: ## measure what large clusters cost the leader, on simulated servers: make scale NODES=100,300 OUT=dir
+scale: ## measure what large clusters cost the leader, on simulated servers: make scale NODES=100,300,1000 OUT=dir
 	@go build -buildvcs=false -tags $(TAGS) -o bin/scale ./test/scale
 	@bin/scale -nodes '$(NODES)' -out $(OUT)
 	@$(GOTEST) -run '^$$' -bench Round ./citus | grep ns/op

@@ -423,7 +423,7 @@ func TestRaisedLimits(t *testing.T) {
 var (
 	rewinds   = []string{"TestRewind", "TestRewindKeepsLog", "TestRewindFetchesLog", "TestFailedRewindLeavesTheMark"}
 	adoptions = []string{"TestAdoptStopped", "TestAdoptRunning", "TestAdoptRunningLacks", "TestAdoptConfigurationElsewhere", "TestAdoptRefusals"}
-	strangers = []string{"TestHostileDatabase", "TestPostgresRefusesStrangers", "TestNoStatementShowsASecret", "TestDroppedCredentialKeepsTheReceiverOut", "TestLinksByCertificate", "TestLinksMove"}
-	logins    = []string{"TestNobodyLocksTheManagerOut", "TestReplicationRoleIsRepaired", "TestRoomForTheManager", "TestAccountsOfTheHost", "TestMembersFromAnywhere", "TestDoubts", "TestNextStart", "TestAllRolesAreLocked"}
-	streams   = []string{"TestTimelineOfAStandby", "TestStandbyIsNoUpstream", "TestClearUpstreamEndsConfirmationsWhileReplayIsPaused", "TestFirstCommitWaitsForTheStandby", "TestCloneFollowsThroughItsSlot", "TestKeepsWAL", "TestLowerLimits", "TestWALEnd", "TestFreeReplay", "TestRoomForStandbys", "TestLeftSlotForgetsRows"}
+	strangers = []string{"TestClosedByDefault", "TestHostileDatabase", "TestPostgresRefusesStrangers", "TestNoStatementShowsASecret", "TestDroppedCredentialKeepsTheReceiverOut", "TestLinksByCertificate", "TestLinksMove"}
+	logins    = []string{"TestTheLastSessionServesAll", "TestNobodyLocksTheManagerOut", "TestReplicationRoleIsRepaired", "TestRoomForTheManager", "TestAccountsOfTheHost", "TestMembersFromAnywhere", "TestDoubts", "TestNextStart", "TestAllRolesAreLocked"}
+	streams   = []string{"TestTrimWAL", "TestGivenParameters", "TestTimelineOfAStandby", "TestStandbyIsNoUpstream", "TestClearUpstreamEndsConfirmationsWhileReplayIsPaused", "TestFirstCommitWaitsForTheStandby", "TestCloneFollowsThroughItsSlot", "TestKeepsWAL", "TestLowerLimits", "TestWALEnd", "TestFreeReplay", "TestRoomForStandbys", "TestLeftSlotForgetsRows"}
 )

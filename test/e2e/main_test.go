@@ -163,7 +163,7 @@ var (
 	adoptions = []string{"TestLegacyRunning", "TestLegacyRunningSentinelKilled", "TestLegacyStopped"}
 	ailments  = []string{"TestSickPostmaster", "TestSickDisk"}
 	broken    = []string{"TestSwitchoverBroken", "TestCitusSwitchoverBroken", "TestCertificates", "TestRotationInterrupted"}
-	modes     = []string{"TestModes", "TestFailsafe", "TestEarlyFailover", "TestHooks"}
+	modes     = []string{"TestCallbacks", "TestModes", "TestFailsafe", "TestEarlyFailover", "TestHooks"}
 	losses    = []string{"TestMajority", "TestColdStart", "TestOneStandbyIsNotEnough", "TestSnapshotRestore", "TestFormerDataDirectory", "TestDiverged", "TestReinit", "TestSpentEpoch", "TestSlots", "TestArbiter"}
 	duties    = []string{"TestMonitoring", "TestRunbooks", "TestRefusals", "TestOrderlyStop", "TestSettings", "TestHabits", "TestAgent", "TestUpgrade", "TestNetworks"}
 	archives  = []string{"TestArchive", "TestArchiveAheadOfStandbys", "TestMissingSegment", "TestStandbyFromBackup", "TestDisks", "TestBackups", "TestRestore"}

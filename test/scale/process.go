@@ -280,6 +280,7 @@ func (h *host) granted(which []holding) (out []time.Time, err error) {
 			h.mu.Unlock()
 			if w.Epoch.Less(g.epoch) {
 				out = append(out, g.at)
+				h.explain(w.Group, deadline.Add(-patience), g.at)
 				break
 			}
 			if time.Now().After(deadline) {
@@ -289,4 +290,13 @@ func (h *host) granted(which []holding) (out []time.Time, err error) {
 		}
 	}
 	return out, nil
+}
+
+// explain prints the leader's decisions about a group whose grant came late.
+func (h *host) explain(g fsm.GroupID, lost, granted time.Time) {
+	for _, d := range h.first.duties.Plans()[g].Past {
+		if granted.Sub(lost) > 5*time.Second && d.At.After(lost) {
+			fmt.Fprintf(os.Stderr, "group %d after %d ms: %s %s\n", g, d.At.Sub(lost).Milliseconds(), d.Rule, d.Reason)
+		}
+	}
 }

@@ -1,0 +1,43 @@
+package leader
+
+import (
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"matriarch/fsm"
+	"matriarch/fsm/decide"
+)
+
+type silentFor struct {
+	Lead
+	ago time.Duration
+}
+
+func (s silentFor) Heard(fsm.NodeID) (time.Duration, bool) { return s.ago, true }
+
+func TestQuietGroups(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		open := fsm.Group{Epoch: epoch(1), Lease: fsm.Lease{Holder: "a", Epoch: epoch(1)}, Sync: fsm.Sync{Confirmed: epoch(1)}}
+		released, revoked, planned := open, open, open
+		released.Lease.Holder, revoked.Lease.Revoked, planned.Op = "", true, &fsm.Operation{}
+		for _, c := range []struct {
+			name           string
+			group          fsm.Group
+			silent, looked time.Duration
+			want           bool
+		}{
+			{"a keepalive is a little late", open, decide.ProbeAfter, 0, true},
+			{"silent", open, decide.EarlyAfter, 0, false},
+			{"its turn", open, 0, time.Second, false},
+			{"released", released, 0, 0, false},
+			{"revoked", revoked, 0, 0, false},
+			{"work begins", planned, 0, 0, false},
+		} {
+			leader := &term{lead: silentFor{ago: c.silent}}
+			if got := leader.quiet(c.group, Decision{Rule: "C220", At: time.Now().Add(-c.looked)}); got != c.want {
+				t.Errorf("%s: quiet is %v", c.name, got)
+			}
+		}
+	})
+}
