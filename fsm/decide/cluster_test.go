@@ -163,6 +163,11 @@ var clusterExamples = []struct {
 	{"sick, but writes, another group pauses", "C138", election(held, sick("a", SickDiskFull), func(v *GroupView) {
 		v.State.Groups[1] = fsm.Group{ID: 1, Op: &fsm.Operation{Kind: fsm.Switchover}}
 	}), ""},
+	{"the first is read-only", "C400", election(takesNoWrites("b"), recruits(rec("a", 200), rec("b", 300), rec("c", 300))), "GrantLease{To:c"},
+	{"read-only, ahead by what was not acknowledged", "C400", election(takesNoWrites("a"), recruits(rec("a", 400), rec("b", 300), rec("c", 300))), "GrantLease{To:b"},
+	{"read-only, alone with every commit", "C400", election(takesNoWrites("b"), recruits(rec("b", 300), rec("c", 200))), "GrantLease{To:b"},
+	{"read-only, asynchronous, level", "C400", election(takesNoWrites("b"), edit(func(g *fsm.Group) { g.Mode = fsm.Off }), recruits(rec("a", 200), rec("b", 300), rec("c", 300))), "GrantLease{To:c"},
+	{"read-only, asynchronous, ahead", "C400", election(takesNoWrites("b"), edit(func(g *fsm.Group) { g.Mode = fsm.Off }), recruits(rec("a", 200), rec("b", 301), rec("c", 300))), "GrantLease{To:b"},
 	{"the best is sick", "C400", election(recruits(rec("a", 200), ill("b", 300), rec("c", 300))), "GrantLease{To:c"},
 	{"the best was sick lately", "C400", election(recruits(rec("a", 200), rec("b", 300), rec("c", 300)), func(v *GroupView) { v.Unhealthy["b"] = time.Minute }), "GrantLease{To:c"},
 	{"only a sick one has everything", "C400", election(recruits(ill("b", 300), rec("c", 200)), silent(time.Hour)), "GrantLease{To:b"},

@@ -13,7 +13,7 @@ import (
 //
 //  1. the newest timeline, by the epoch that made it: the numbers of dead branches may be higher;
 //  2. the greatest position, as all others can follow it without a rewind;
-//  3. a member that has not just failed to promote, then one that is not delayed;
+//  3. a member that has not just failed to promote, then one that is not read-only, then one that is not delayed;
 //  4. the operator's wishes, see compareWishes;
 //  5. a member of the synchronous set;
 //  6. the name.
@@ -36,6 +36,7 @@ func Candidates(s *fsm.State, g fsm.Group, recruits []Recruit) []Recruit {
 			compareEpoch(b.Lineage, a.Lineage),
 			cmp.Compare(b.LSN, a.LSN),
 			compareBool(a.Node != failed(g), b.Node != failed(g)),
+			compareBool(!na.Report.ReadOnlyItself(), !nb.Report.ReadOnlyItself()),
 			compareBool(na.Report.Delay == "", nb.Report.Delay == ""),
 			compareWishes(s, g, na, nb),
 			compareBool(target.Has(a.Node), target.Has(b.Node)),
@@ -50,8 +51,9 @@ func Candidates(s *fsm.State, g fsm.Group, recruits []Recruit) []Recruit {
 //  1. healthy members;
 //  2. members that have settings on trial;
 //  3. members whose replay is held up, by a delay for instance, and those that lack permanent slots;
-//  4. members that are or lately were unhealthy;
-//  5. the member that has just failed to promote.
+//  4. members whose own settings make sessions read-only: they take no writes until an operator acts;
+//  5. members that are or lately were unhealthy;
+//  6. the member that has just failed to promote.
 //
 // An asynchronous group has one class: there the position decides how much is lost.
 func (f GroupFacts) preferred() []Recruit {
@@ -61,8 +63,10 @@ func (f GroupFacts) preferred() []Recruit {
 	class := func(r Recruit) int {
 		switch {
 		case r.Node == failed(f.Group):
-			return 5
+			return 6
 		case f.weak(r):
+			return 5
+		case f.State.Nodes[r.Node].Report.ReadOnlyItself():
 			return 4
 		case r.Waits != "" || f.State.Nodes[r.Node].Report.Delay != "" || Uncopied(f.State.Nodes[r.Node]) != "":
 			return 3
@@ -79,7 +83,7 @@ func (f GroupFacts) preferred() []Recruit {
 // bestFit chooses the new primary of a planned change. All of fit are healthy, stream and, in a synchronous group, confirm commits, and the
 // old primary waits until the new one has everything. So the position comes late:
 //
-//  1. one that has copies of all permanent slots;
+//  1. one that is not read-only, then one that has copies of all permanent slots;
 //  2. one that has no settings on trial;
 //  3. the operator's wishes, see compareWishes;
 //  4. the greatest position;
@@ -87,6 +91,7 @@ func (f GroupFacts) preferred() []Recruit {
 func bestFit(s *fsm.State, g fsm.Group, fit []fsm.Node) fsm.Node {
 	return slices.MinFunc(fit, func(a, b fsm.Node) int {
 		return cmp.Or(
+			compareBool(!a.Report.ReadOnlyItself(), !b.Report.ReadOnlyItself()),
 			compareBool(Uncopied(a) == "", Uncopied(b) == ""), compareBool(!s.Tries(a.ID), !s.Tries(b.ID)), compareWishes(s, g, a, b),
 			cmp.Compare(b.Report.Receive, a.Report.Receive), cmp.Compare(a.Name, b.Name),
 		)

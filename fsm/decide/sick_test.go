@@ -337,3 +337,18 @@ func (w *ward) grantTo(to fsm.NodeID) {
 	w.grant(to, fsm.Pair{})
 	w.at(fsm.SyncConfirm{Epoch: w.group().Epoch, Pair: w.group().Sync.Target()})
 }
+
+func takesNoWrites(id fsm.NodeID) func(*GroupView) {
+	return func(v *GroupView) {
+		n := v.State.Nodes[id]
+		n.Report.Doubts = fsm.ReadOnlyDoubt + ": reset it"
+		v.State.Nodes[id] = n
+	}
+}
+
+func TestHandOverPrefersWritable(t *testing.T) {
+	fit := []fsm.Node{{Name: "a", Report: fsm.Report{Receive: 2, Doubts: fsm.ReadOnlyDoubt}}, {Name: "b"}}
+	if got := bestFit(fsm.NewState(), fsm.Group{}, fit); got.Name != "b" {
+		t.Errorf("it chose %s", got.Name)
+	}
+}
