@@ -95,6 +95,7 @@ type Manager struct {
 	copying  sync.Mutex // held while another data directory is made: by a clone, or of the past
 
 	replaying atomic.Pointer[unpacked] // the copy beside the data directory that asks for archived WAL
+	recovery  recoveryWatch
 
 	programs atomic.Int32 // that RunProgram has started, and that have not ended
 

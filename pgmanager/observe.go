@@ -147,9 +147,11 @@ func (m *Manager) Observe(ctx context.Context) Observation {
 	}
 	if m.conn == nil && p.Status == "starting" { // each session that it refuses costs it a process, and time to start
 		<-m.looking
+		m.followRecovery(p.PID)
 		o.Reason = "the database system is starting up"
 		return o
 	}
+	m.recovery.starting.Store(nil)
 	seen, failed := make(chan Observation, 1), make(chan error, 1)
 	go func() {
 		defer func() { <-m.looking }()

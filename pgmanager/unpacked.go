@@ -23,7 +23,8 @@ import (
 type unpacked struct {
 	m        *Manager
 	layout   layout
-	segments atomic.Int64 // that it has got
+	segments atomic.Int64  // that it has got
+	fetched  atomic.Uint64 // where the last of them begins
 
 	mu      sync.Mutex
 	folders map[string]string // by OID
@@ -119,6 +120,7 @@ func (m *Manager) ScreenWAL(start fsm.LSN, path string) error {
 		u.failed = u.screen(start, path)
 	}
 	u.segments.Add(1)
+	u.fetched.Store(uint64(start))
 	return u.failed
 }
 

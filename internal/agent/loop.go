@@ -297,5 +297,5 @@ func (a *Agent) report(v decide.View, p decide.Plan) fsm.Report {
 	if g.Held() && g.Lease.Holder == v.Self && !g.Opened() && v.Sentinel.Primary {
 		r.State = "promoting"
 	}
-	return a.gauge.measure(time.Now(), reportRoute(r, v), v.State.Nodes[g.Lease.Holder].Report.Replay)
+	return a.withProgress(reportRoute(r, v), v.State.Nodes[g.Lease.Holder].Report.Replay)
 }

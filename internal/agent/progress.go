@@ -1,6 +1,7 @@
 package agent
 
 import (
+	"cmp"
 	"time"
 
 	"matriarch/fsm"
@@ -19,17 +20,31 @@ type gauge struct {
 	from  fsm.LSN // where the long replay began; 0: there is none
 }
 
-// measure adds the figures to a report. primary is where the primary last was; 0: there is none.
-func (p *gauge) measure(now time.Time, r fsm.Report, primary fsm.LSN) fsm.Report {
-	end := max(primary, r.Receive, r.Replay)
-	switch behind := end - r.Replay; {
-	case r.Role != "standby" || r.Delay != "" || r.Replay < p.from || behind < nearlyThere:
+func (a *Agent) withProgress(r fsm.Report, primary fsm.LSN) fsm.Report {
+	var at, end fsm.LSN
+	if a.cfg.Recovery != nil {
+		at, end = a.cfg.Recovery()
+	}
+	return a.gauge.measure(time.Now(), r, primary, at, end)
+}
+
+// measure adds the figures to a report. primary is where the primary last was; 0: there is none. at and end are from Config.Recovery.
+func (p *gauge) measure(now time.Time, r fsm.Report, primary, at, end fsm.LSN) fsm.Report {
+	recovering := at != 0
+	if !recovering {
+		at, end = r.Replay, r.Receive
+	}
+	end = max(primary, end, at)
+	switch behind := end - at; {
+	case recovering:
+		p.from = min(cmp.Or(p.from, at), at) // PostgreSQL reads the checkpoint, then goes back to its redo point
+	case r.Role != "standby" || r.Delay != "" || at < p.from || behind < nearlyThere:
 		p.from = 0
 	case p.from == 0 && behind >= farBehind:
-		p.from = r.Replay
+		p.from = at
 	}
 	if p.from != 0 {
-		r.Replayed, r.ToReplay = int64(r.Replay-p.from), int64(end-p.from)
+		r.Replayed, r.ToReplay = int64(at-p.from), int64(end-p.from)
 	}
 	f := p.meter.Measure(now, Progress(r))
 	r.Rate, r.Left = f.Rate, f.Left.Round(time.Second)

@@ -24,9 +24,31 @@ func TestGauge(t *testing.T) {
 		{standby(190), ""}, // ordinary lag
 		{fsm.Report{Role: "standby", Replay: 1 << 20, Delay: "1h"}, ""},
 	} {
-		got := p.measure(time.Unix(int64(10*i), 0), c.r, 200<<20)
+		got := p.measure(time.Unix(int64(10*i), 0), c.r, 200<<20, 0, 0)
 		if Progress(got).String() != c.want || !got.SameButLSN(c.r) {
 			t.Errorf("step %d: %q, want %q", i, Progress(got), c.want)
+		}
+	}
+}
+
+func TestGaugeWithoutSQL(t *testing.T) {
+	clone, starting := fsm.Report{State: cloning, Copied: 1, ToCopy: 1}, fsm.Report{State: "starting"}
+	var p gauge
+	for i, c := range []struct {
+		r                fsm.Report
+		primary, at, end fsm.LSN // in MB
+		want             string
+	}{
+		{clone, 200, 100, 0, "replaying WAL [..........] 0 %, 0 B of 100.0 MB"},
+		{clone, 200, 150, 0, "replaying WAL [#####.....] 50 %, 50.0 of 100.0 MB, 5.0 MB/s, 10 s left"},
+		{starting, 0, 0, 0, ""},
+		{starting, 0, 200, 240, "replaying WAL [..........] 0 %, 0 B of 40.0 MB"}, // after a crash, with no primary
+		{starting, 0, 210, 240, "replaying WAL [##........] 25 %, 10.0 of 40.0 MB, 1.0 MB/s, 30 s left"},
+		{starting, 0, 190, 240, "replaying WAL [..........] 0 %, 0 B of 50.0 MB"},
+	} {
+		got := p.measure(time.Unix(int64(10*i), 0), c.r, c.primary<<20, c.at<<20, c.end<<20)
+		if Progress(got).String() != c.want || got.Replay != 0 {
+			t.Errorf("step %d: %q at %s, want %q", i, Progress(got), got.Replay, c.want)
 		}
 	}
 }

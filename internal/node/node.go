@@ -227,7 +227,7 @@ func (n *node) openSentinel(ctx context.Context, pgcfg pgmanager.Config) (err er
 	n.agent = agent.New(agent.Config{
 		Self: n.id.NodeID, Control: control{n.consensus}, Postgres: n.postgres, Sentinel: n.sentinel, Peers: peers{n}, Clock: clock,
 		Hooks: postgres.NewHooks(ctx, n.cfg.Hooks, obs.Scope(n.id.ClusterID), n.pg, n.log), Log: n.log, Decided: n.nodeDecided, Alive: n.service.alive, Reloaded: reloaded,
-		Expiring: n.expiring,
+		Recovery: n.pg.Recovery, Expiring: n.expiring,
 	})
 	return nil
 }

@@ -179,7 +179,8 @@ func (c *Copier) make(ctx context.Context, g *group, id fsm.GroupID, to time.Tim
 	var serving sync.WaitGroup
 	defer serving.Wait()
 	defer l.Close()
-	serving.Go(func() { archive.ServePast(ctx, l, c.wal(g, part.Timeline)) })
+	wal := c.wal(g, part.Timeline, g.lastSegment(ctx, part.Timeline))
+	serving.Go(func() { archive.ServePast(ctx, l, wal) })
 	err = c.PG.MakePast(ctx, p)
 	if err != nil && p.Point == "" && strings.Contains(err.Error(), "recovery ended before configured recovery target") {
 		err = fmt.Errorf("the archive has no commit after %s, or lacks WAL before it: choose an earlier time, or --to latest", target)
@@ -187,10 +188,10 @@ func (c *Copier) make(ctx context.Context, g *group, id fsm.GroupID, to time.Tim
 	return made, err
 }
 
-// wal hands the copy its WAL, screened so that it writes into no tablespace of the original.
-func (c *Copier) wal(g *group, timeline fsm.Timeline) func(ctx context.Context, name, path string) error {
+// wal hands the copy its WAL, screened so that it writes into no tablespace of the original. Progress counts up to the segment last.
+func (c *Copier) wal(g *group, timeline fsm.Timeline, last string) func(ctx context.Context, name, path string) error {
 	var meter progress.Meter
-	replayed := progress.Figures{What: "replaying WAL"} // the end of the archive is not known
+	first := ^fsm.LSN(0)
 	return func(ctx context.Context, name, path string) error {
 		tl, history := pgconf.ParseHistoryName(name)
 		if tl > timeline {
@@ -211,7 +212,11 @@ func (c *Copier) wal(g *group, timeline fsm.Timeline) func(ctx context.Context, 
 		if !ok {
 			return fmt.Errorf("WAL segment %s of %s has %d bytes: the repository is damaged", name, g.name, st.Size())
 		}
-		replayed.Done += st.Size()
+		first = min(first, start)
+		replayed := progress.Figures{What: "replaying WAL", Done: int64(start-first) + st.Size()}
+		if _, end, known := pgconf.ParseSegmentName(last, uint64(st.Size())); known {
+			replayed.Total = int64(max(end, start)-first) + st.Size()
+		}
 		c.Show(meter.Measure(time.Now(), replayed))
 		return c.PG.ScreenWAL(start, path)
 	}

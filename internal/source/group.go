@@ -95,6 +95,23 @@ func (g *group) segment(n uint64) string {
 	return pgconf.SegmentName(g.history.Begun(fsm.LSN((n + 1) * g.size))[0], fsm.LSN(n*g.size), g.size)
 }
 
+// lastSegment names the end of the archive on the way to a timeline. Only the progress line needs it, so a slow or failed listing yields "".
+func (g *group) lastSegment(ctx context.Context, timeline fsm.Timeline) (last string) {
+	ctx, cancel := context.WithTimeout(ctx, 30*time.Second)
+	defer cancel()
+	names, err := g.Segments(ctx)
+	if err != nil {
+		return ""
+	}
+	beyond := fmt.Sprintf("%08X", uint64(timeline)+1)
+	for _, name := range names {
+		if name < beyond {
+			last = max(last, name)
+		}
+	}
+	return last
+}
+
 // endsAt returns an error if the nth segment is missing and later ones are there.
 func (g *group) endsAt(ctx context.Context, n uint64) error {
 	later := g.history.At(fsm.LSN((n+2)*g.size)) != g.history.Timeline && g.has(ctx, g.history.Entries[len(g.history.Entries)-1].End)

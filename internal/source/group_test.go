@@ -5,6 +5,7 @@ import (
 	"encoding/binary"
 	"fmt"
 	"hash/crc32"
+	"maps"
 	"slices"
 	"strings"
 	"testing"
@@ -102,5 +103,16 @@ func TestCommonPoint(t *testing.T) {
 		if got := fmt.Sprintln(point, groups[1].points[point].Label, err); !strings.Contains(got, tc.want) {
 			t.Errorf("%s: want %q: %s", name, tc.want, got)
 		}
+	}
+}
+
+func (r *repository) Segments(context.Context) ([]string, error) {
+	return slices.Collect(maps.Keys(r.files)), nil
+}
+
+func TestLastSegment(t *testing.T) {
+	g := group{Reader: (&repository{files: map[string][]byte{}}).minutes(1, 1, 2, 6).minutes(2, 3, 4).minutes(3, 5)}
+	if got, want := g.lastSegment(t.Context(), 2), pgconf.SegmentName(2, 4*size, size); got != want {
+		t.Errorf("timeline 2 ends with %s, want %s", got, want)
 	}
 }

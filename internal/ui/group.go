@@ -10,6 +10,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
+	"matriarch/internal/progress"
 	"matriarch/internal/view"
 )
 
@@ -29,7 +30,7 @@ type member struct {
 	seat
 	Host, Flush, Tags string
 	Timeline          fsm.Timeline
-	Copied, ToCopy    int64
+	Progress          progress.Figures
 	Chart             *chart
 }
 
@@ -66,7 +67,7 @@ func (p *screen) group() {
 
 // member prefers the primary's own view of a standby: the state's is up to 5 s old.
 func (p *screen) member(m view.Member, primary *view.Self) member {
-	out := member{seat: p.seat(m), Host: m.Host, Timeline: m.Timeline, Copied: m.Copied, ToCopy: m.ToCopy}
+	out := member{seat: p.seat(m), Host: m.Host, Timeline: m.Timeline, Progress: m.Progress}
 	out.State += either(m.Upstream == "", "", " from "+m.Upstream) + either(m.Delay == "", "", ", delayed by "+m.Delay)
 	if !out.Primary {
 		out.Chart = p.s.lags.chart(m.ID)

@@ -136,7 +136,14 @@ func TestStandbyFromBackup(t *testing.T) {
 	c.WaitHealthy()
 	p.Exec("postgres", "ALTER SYSTEM SET geqo_effort = 7")
 
-	release := repo.holdClone(s, "get", "--one-copy")
+	release := repo.before("get", `case $2 in *.history) ;; *) mkdir "$BACKUP_FOLDER/first" || hold get ;; esac`) // at the second segment
+	succeeds(c, s, "reinit", s.Name, "--from-backup", "--yes", "--one-copy")
+	c.Eventually("list shows the replay", func() error {
+		if out := p.CLI("list").Out; !strings.Contains(out, s.Name+": replaying WAL [") {
+			return errors.New(out)
+		}
+		return os.Remove(filepath.Join(repo.dir, "held"))
+	})
 	if _, err := os.Stat(s.DataDir()); err == nil {
 		t.Error("the old data is there beside the new")
 	}

@@ -1,0 +1,97 @@
+package pgmanager
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"regexp"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"matriarch/fsm"
+	"matriarch/pgmanager/pgconf"
+)
+
+// recoveryWatch follows the replay of a server that accepts no connections yet.
+type recoveryWatch struct {
+	starting atomic.Pointer[time.Time] // when Observe last found it so; nil: it has answered since
+	position atomic.Pointer[[2]fsm.LSN]
+
+	busy sync.Mutex // guards the rest
+	pid  int
+	next time.Time
+}
+
+const (
+	recoveryEvery = time.Second
+	recoveryStale = 5 * time.Second // a stopped server is not observed
+)
+
+// Recovery tells how far a replay is that SQL cannot ask about: that of a starting server, or of a clone from a backup. at is the start of the
+// segment being replayed, or 0. end is that of the WAL in pg_wal, if known. Both are for display only. It does not block.
+func (m *Manager) Recovery() (at, end fsm.LSN) {
+	if u := m.replaying.Load(); u != nil && m.CloneReplays() {
+		return fsm.LSN(u.fetched.Load()), 0
+	}
+	if seen, p := m.recovery.starting.Load(), m.recovery.position.Load(); seen != nil && p != nil && time.Since(*seen) < recoveryStale {
+		return p[0], p[1]
+	}
+	return 0, 0
+}
+
+// followRecovery reads in the background, since the disk of pg_wal may hang. A quick start ends before the first reading.
+func (m *Manager) followRecovery(postmaster int) {
+	w, now := &m.recovery, time.Now()
+	w.starting.Store(&now)
+	if !w.busy.TryLock() {
+		return
+	}
+	if w.pid != postmaster {
+		w.pid, w.next = postmaster, now.Add(recoveryEvery)
+		w.position.Store(nil)
+	}
+	if now.Before(w.next) {
+		w.busy.Unlock()
+		return
+	}
+	w.next = now.Add(recoveryEvery)
+	go func() {
+		defer w.busy.Unlock()
+		m.readRecovery()
+	}()
+}
+
+// The startup process names its segment in its title, also with update_process_title off.
+var recovering = regexp.MustCompile(`recovering ([0-9A-F]{24})`)
+
+// readRecovery keeps the last position while the title names none, as when restore_command runs.
+func (m *Manager) readRecovery() {
+	pids, _ := m.children("startup")
+	if len(pids) == 0 {
+		return
+	}
+	title, _ := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", pids[0]))
+	found := recovering.FindStringSubmatch(string(title))
+	if found == nil {
+		return
+	}
+	dir := filepath.Join(m.cfg.DataDir, walDir)
+	st, err := m.os.Stat(filepath.Join(dir, found[1]))
+	if err != nil {
+		return
+	}
+	size := uint64(st.Size())
+	tl, at, ok := pgconf.ParseSegmentName(found[1], size)
+	if !ok {
+		return
+	}
+	end := at
+	if before := m.recovery.position.Load(); before != nil {
+		end = max(end, before[1])
+	}
+	for m.segmentUsed(filepath.Join(dir, pgconf.SegmentName(tl, end, size)), end) {
+		end += fsm.LSN(size)
+	}
+	m.recovery.position.Store(&[2]fsm.LSN{at, end})
+}
