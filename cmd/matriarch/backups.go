@@ -33,7 +33,7 @@ func (p *program) backupVerb() *cli.Command {
 			},
 			{
 				Name: "list", Usage: "show the backups, and to which times each group can be restored", Action: p.backupList,
-				Description: "Example:\n   matriarch backup list --output json", Flags: []cli.Flag{groupFlag("only this group")},
+				Description: "Example:\n   matriarch backup list --output json", Flags: []cli.Flag{groupFlag("only this group"), gridFlag(backupHeader)},
 			},
 			{
 				Name: "point", Usage: "write a restore point with a name in all groups", ArgsUsage: "NAME", Action: p.backupPoint,
@@ -215,6 +215,8 @@ func (p *program) backupList(c *cli.Context) error {
 	})
 }
 
+var backupHeader = []string{"Backup", "Kind", "Ended", "Data", "Stored"}
+
 func (b backupsOf) render(w io.Writer) {
 	switch {
 	case b.From.IsZero() && len(b.Holes) > 0:
@@ -262,7 +264,7 @@ func (b backupsOf) render(w io.Writer) {
 		}
 		rows = append(rows, []string{k.Label, kind, stamp(k.Ended), sizeText(k.Size), sizeText(k.Stored)})
 	}
-	grid(w, "", []string{"Backup", "Kind", "Ended", "Data", "Stored"}, rows, -1, "Data", "Stored")
+	grid(w, "", backupHeader, rows, -1, "Data", "Stored")
 }
 
 // sizeText writes bytes for people.

@@ -23,6 +23,7 @@ func (p *program) certificatesVerb() *cli.Command {
 				Name: "show", Usage: "show each node's certificates and when they expire",
 				Description: "Asks every node, and names those that do not answer.\nExample:\n   matriarch certificates show",
 				Action:      func(c *cli.Context) error { return p.certificates(c, admin.KeysShow) },
+				Flags:       []cli.Flag{gridFlag(certificateHeader)},
 			},
 			{
 				Name: "renew", Usage: "issue every certificate again, now",
@@ -102,6 +103,8 @@ func everyNode(c *cli.Context, cl cluster, r admin.KeysRequest) (answers map[fsm
 	return answers, st.State, nil
 }
 
+var certificateHeader = []string{"Node", "Certificate", "CA", "Valid until", "Renewed at", "Names"}
+
 func (p *program) certificates(c *cli.Context, do string) error {
 	if _, err := arguments(c); err != nil {
 		return err
@@ -125,7 +128,7 @@ func (p *program) certificates(c *cli.Context, do string) error {
 			}
 		}
 		if err := emit(c, out, func(w io.Writer) {
-			grid(w, "", []string{"Node", "Certificate", "CA", "Valid until", "Renewed at", "Names"}, rows, -1)
+			grid(w, "", certificateHeader, rows, -1)
 		}); err != nil {
 			return err
 		}

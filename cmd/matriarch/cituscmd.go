@@ -36,7 +36,7 @@ func (p *program) citusVerb() *cli.Command {
 				Description: "Shards move in the background, while clients read and write. With --watch it shows what moves until all is done; a job under way is joined, and a\n" +
 					"failover in between only makes it take longer.\n" +
 					"Example:\n   matriarch citus rebalance --plan\n   matriarch citus rebalance --watch\n   matriarch citus rebalance --stop",
-				Flags: append(moveFlags(),
+				Flags: append(moveFlags(), gridFlag(moveHeader),
 					&cli.StringFlag{Name: "strategy", Usage: "`NAME` in pg_dist_rebalance_strategy: by_disk_size, by_shard_count; without: the database's default"},
 					&cli.BoolFlag{Name: "plan", Aliases: []string{"dry-run"}, Usage: "say what would move, and change nothing"},
 					&cli.BoolFlag{Name: "stop", Usage: "cancel the running job; moved shards stay where they are"},

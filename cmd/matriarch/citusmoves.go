@@ -196,6 +196,8 @@ func (p *program) endOfMoves(c *cli.Context, answers []admin.CitusAnswer) error 
 	return nil
 }
 
+var moveHeader = []string{"Table", "Shard", "Size", "From", "To"}
+
 func renderPlan(w io.Writer, answers []admin.CitusAnswer) {
 	for _, a := range answers {
 		if len(a.Moves) == 0 {
@@ -208,7 +210,7 @@ func renderPlan(w io.Writer, answers []admin.CitusAnswer) {
 			all += m.Bytes
 			rows = append(rows, []string{m.Table, fmt.Sprint(m.Shard), size(m.Bytes), m.From.String(), m.To.String()})
 		}
-		grid(w, fmt.Sprintf("%s: %d to move, %s", a.Database, len(a.Moves), size(all)), []string{"Table", "Shard", "Size", "From", "To"}, rows, -1, "Shard", "Size")
+		grid(w, fmt.Sprintf("%s: %d to move, %s", a.Database, len(a.Moves), size(all)), moveHeader, rows, -1, "Shard", "Size")
 	}
 }
 

@@ -34,6 +34,7 @@ func (p *program) configVerb() *cli.Command {
 				Name: "show", Usage: "show the cluster's settings and this node's configuration",
 				Description: "Shows both with everything filled in that follows from other values.\nExample:\n   matriarch config show --output yaml",
 				Action:      p.configShow,
+				Flags:       []cli.Flag{gridFlag(settingHeader)},
 			},
 			{
 				Name: "set", Usage: "change settings of the cluster, or PostgreSQL's parameters", ArgsUsage: "[KEY=VALUE ...]",
@@ -136,12 +137,14 @@ func (p *program) configShow(c *cli.Context) error {
 	})
 }
 
+var settingHeader = []string{"Setting", "Value", "Default", "Meaning"}
+
 func renderSettings(w io.Writer, s fsm.Settings) {
 	var rows [][]string
 	for _, x := range admin.ClusterSettings() {
 		rows = append(rows, []string{x.Key, x.Get(s), x.Get(fsm.DefaultSettings()), x.Help})
 	}
-	grid(w, "", []string{"Setting", "Value", "Default", "Meaning"}, rows, -1)
+	grid(w, "", settingHeader, rows, -1)
 }
 
 func (p *program) configSet(c *cli.Context) error {

@@ -245,7 +245,7 @@ func (p *program) contextVerb() *cli.Command {
 		Name: "context", Usage: "choose among the clusters that 'matriarch login' made known to this account", Category: "Look",
 		Description: "A context is a cluster and this account's key to it. 'matriarch --context NAME' uses one for one verb. On a node, without --context, verbs are about that node's cluster.\nExample:\n   matriarch context use prod",
 		Subcommands: []*cli.Command{
-			{Name: "list", Usage: "show the contexts", Description: "Asks no node.\nExample:\n   matriarch context list", Action: contextList},
+			{Name: "list", Usage: "show the contexts", Description: "Asks no node.\nExample:\n   matriarch context list", Action: contextList, Flags: []cli.Flag{gridFlag(contextHeader)}},
 			{
 				Name: "use", Usage: "have verbs use a context from now on", ArgsUsage: "NAME", Description: "Example:\n   matriarch context use prod",
 				Action: func(c *cli.Context) error {
@@ -278,6 +278,8 @@ type contextView struct {
 	Nodes     []string `json:"nodes"`
 }
 
+var contextHeader = []string{"In use", "Context", "User", "Cluster", "Nodes"}
+
 func contextList(c *cli.Context) error {
 	if _, err := arguments(c); err != nil {
 		return err
@@ -308,7 +310,7 @@ func contextList(c *cli.Context) error {
 			}
 			rows = append(rows, []string{mark, x.Name, x.User, x.ClusterID, strings.Join(x.Nodes, "\n")})
 		}
-		grid(w, "", []string{"In use", "Context", "User", "Cluster", "Nodes"}, rows, -1)
+		grid(w, "", contextHeader, rows, -1)
 	})
 }
 

@@ -66,7 +66,7 @@ func (p *program) demoVerbs(keep func(usage string) cli.Flag) []*cli.Command {
 		{
 			Name: "status", Usage: "show where everything is and what runs",
 			Description: "Shows per node its group, address, directories, log and the pids of agent, sentinel and postmaster (0: it does not run).\nExample:\n   matriarch demo status --output json",
-			Flags:       demoFlags(),
+			Flags:       demoFlags(gridFlag(demoHeader)),
 			Action:      p.demoStatus,
 		},
 		{
@@ -166,6 +166,8 @@ func (p *program) demoStatus(c *cli.Context) error {
 	})
 }
 
+var demoHeader = []string{"Group", "Node", "PostgreSQL", "API", "Agent", "Sentinel", "Postmaster", "Role", "State", "Directory"}
+
 func renderDemo(w io.Writer, nodes []demo.NodeStatus) {
 	var rows [][]string
 	for _, n := range nodes {
@@ -173,7 +175,7 @@ func renderDemo(w io.Writer, nodes []demo.NodeStatus) {
 			strconv.Itoa(n.Group), n.Name, n.Postgres, "http://" + n.API, pidText(n.Pids.Agent), pidText(n.Pids.Sentinel), pidText(n.Pids.Postmaster), n.Role, n.State, n.Dir,
 		})
 	}
-	grid(w, "", []string{"Group", "Node", "PostgreSQL", "API", "Agent", "Sentinel", "Postmaster", "Role", "State", "Directory"}, rows, 0, "Group", "Agent", "Sentinel", "Postmaster")
+	grid(w, "", demoHeader, rows, 0, "Group", "Agent", "Sentinel", "Postmaster")
 	fmt.Fprintln(w, "On the address of every node: port 6433 leads clients to the coordinator's primary, 6434 to any worker's, 6435 to the coordinator's standbys.")
 }
 

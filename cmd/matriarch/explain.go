@@ -21,7 +21,7 @@ func (p *program) explainVerb() *cli.Command {
 		Name: "explain", Usage: "say what a node or group does, and why", ArgsUsage: "[NODE]", Category: "Look",
 		Description: "Every decision is the first matching rule of a table. This shows the current rule, its reason, and the rules before it.\n" +
 			"Without a node: this one.\nExample:\n   matriarch explain work1-2\n   matriarch explain --group 1",
-		Flags: []cli.Flag{groupFlag("explain what the leader does about group")},
+		Flags: []cli.Flag{groupFlag("explain what the leader does about group"), columnsFlag(earlierColumns.Names())},
 		Action: func(c *cli.Context) error {
 			args, err := arguments(c, "[NODE]")
 			if err != nil {
@@ -150,6 +150,9 @@ func groupExplanation(st view.Status, f view.Cluster, v view.Group) explanation 
 // shownEarlier is what a terminal shows of the past.
 const shownEarlier = 5
 
+// earlierColumns are those of the past. A node's decisions have no epoch, timeline or LSN.
+var earlierColumns = eventColumns.Pick([]string{"time", "event", "epoch", "tl", "lsn", "what"}, 0)
+
 func renderExplanation(out io.Writer, e explanation) {
 	tty.Of(out).Answer(func(w tty.Stream) { w.Linef("%s", e.Answer) }, func(w tty.Stream) { renderReasons(w, e) })
 }
@@ -162,12 +165,12 @@ func renderReasons(w tty.Stream, e explanation) {
 	if !e.Since.IsZero() {
 		w.Linef("     since %s", stamp(e.Since))
 	}
-	var earlier []tty.Row
+	var earlier []historyLine
 	for _, d := range e.Decisions {
-		earlier = append(earlier, tty.Row{Sign: stamp(d.At), Text: fmt.Sprintf("%s %s: %s", d.Rule, d.Name, d.Reason)})
+		earlier = append(earlier, historyLine{At: d.At, Kind: d.Rule + " " + d.Name, Text: d.Reason})
 	}
 	for _, h := range e.History {
-		earlier = append(earlier, tty.Row{Sign: stamp(h.At), Text: h.Kind + ": " + h.Text})
+		earlier = append(earlier, lineOf(h))
 	}
 	if n := len(earlier); w.Width > 0 && n > shownEarlier {
 		w.Linef("\nEarlier (the last %d; a pipe gets %d):", shownEarlier, n)
@@ -175,7 +178,11 @@ func renderReasons(w tty.Stream, e explanation) {
 	} else if n > 0 {
 		w.Linef("\nEarlier:")
 	}
-	for _, r := range earlier {
-		w.Item(tty.Plain, r.Sign+"  ", localTimes(r.Text))
+	if len(w.Columns) > 0 || w.Width >= 120 && len(e.History) > 0 {
+		w.Table(earlierColumns.Pick(w.Columns, w.Width).Table(earlier...))
+		return
+	}
+	for _, l := range earlier {
+		w.Item(tty.Plain, stamp(l.At)+"  ", view.EventName(l.Kind)+": "+localTimes(l.Text))
 	}
 }

@@ -21,15 +21,12 @@ func (p *program) historyVerb() *cli.Command {
 		Description: "Shows a line for each change of primary, oldest first. The cluster keeps the last 100 events of each group.\n" +
 			"JSON and YAML always have every event.\nExample:\n   matriarch history --group 1",
 		Flags: []cli.Flag{
-			groupFlag("only this group"), columnsFlag(changeColumns.Names()),
+			groupFlag("only this group"), historyColumnsFlag(),
 			&cli.BoolFlag{Name: "all", Usage: "show every event: leases, promotions, the synchronous set, settings, requests"},
 		},
 		Action: func(c *cli.Context) error {
 			if _, err := arguments(c); err != nil {
 				return err
-			}
-			if c.Bool("all") && c.IsSet("columns") {
-				return usagef(c, "give --all or --columns, not both")
 			}
 			return p.on(c, func(cl cluster) error {
 				st, err := cl.Status(c.Context)
@@ -47,12 +44,25 @@ func (p *program) historyVerb() *cli.Command {
 				return emit(c, lines, func(w io.Writer) {
 					warnOfOldHistory(tty.Of(w), f)
 					if s := tty.Of(w); c.Bool("all") {
-						s.Table(eventColumns.Pick(nil, s.Width).Table(lines...))
+						s.Table(eventColumns.Pick(s.Columns, s.Width).Table(lines...))
 					} else {
 						renderChanges(s, changesOf(st.State, f.Groups), f.At, columns(c))
 					}
 				})
 			})
+		},
+	}
+}
+
+func historyColumnsFlag() cli.Flag {
+	changes, events := columnsFlag(changeColumns.Names()), columnsFlag(eventColumns.Names())
+	return &cli.StringFlag{
+		Name: changes.Name, Usage: changes.Usage + "; with --all: " + strings.Join(eventColumns.Names(), ", "),
+		Action: func(c *cli.Context, list string) error {
+			if c.Bool("all") {
+				return events.Action(c, list)
+			}
+			return changes.Action(c, list)
 		},
 	}
 }
@@ -79,19 +89,25 @@ type historyLine struct {
 	index    uint64
 }
 
+func lineOf(h fsm.History) historyLine {
+	l := historyLine{At: h.At, Kind: h.Kind, Timeline: h.Timeline, Text: h.Text, index: h.Index}
+	if !h.Epoch.IsZero() {
+		l.Epoch = h.Epoch.String()
+	}
+	if h.LSN != 0 {
+		l.LSN = h.LSN.String()
+	}
+	return l
+}
+
 func historyOf(s *fsm.State, groups []view.Group) []historyLine {
 	out := []historyLine{}
 	for _, g := range groups {
 		for _, h := range s.History[g.ID] {
-			l := historyLine{Group: g.ID, At: h.At, Kind: h.Kind, Timeline: h.Timeline, Text: h.Text, index: h.Index}
+			l := lineOf(h)
+			l.Group = g.ID
 			if h.Node != "" {
 				l.Node = s.Name(h.Node)
-			}
-			if !h.Epoch.IsZero() {
-				l.Epoch = h.Epoch.String()
-			}
-			if h.LSN != 0 {
-				l.LSN = h.LSN.String()
 			}
 			out = append(out, l)
 		}
@@ -103,7 +119,7 @@ func historyOf(s *fsm.State, groups []view.Group) []historyLine {
 var eventColumns = tty.Columns[historyLine]{
 	{Header: "Time", Cell: func(l historyLine) string { return stamp(l.At) }},
 	{Header: "Group", Right: true, Cell: func(l historyLine) string { return fmt.Sprint(l.Group) }},
-	{Header: "Event", Cell: func(l historyLine) string { return l.Kind }},
+	{Header: "Event", Cell: func(l historyLine) string { return view.EventName(l.Kind) }},
 	{Header: "Node", From: 200, Cell: func(l historyLine) string { return l.Node }},
 	{Header: "Epoch", From: 120, Cell: func(l historyLine) string { return l.Epoch }},
 	{Header: "TL", From: 120, Right: true, Cell: func(l historyLine) string { return timelineText(l.Timeline) }},

@@ -51,7 +51,9 @@ func emit(c *cli.Context, v any, human func(w io.Writer)) error {
 		return writeYAML(w, v)
 	}
 	b := bufio.NewWriter(w)
-	human(stdout(c).To(b))
+	s := stdout(c).To(b)
+	s.Columns = columns(c)
+	human(s)
 	return b.Flush()
 }
 
@@ -86,20 +88,35 @@ func plain(n *yaml.Node) {
 	}
 }
 
-// grid prints a table, with borders where they fit. Columns named in right are aligned right.
+// grid prints a table, with borders where they fit. Columns named in right are aligned right. --columns applies if the table has all that it names.
 func grid(w io.Writer, title string, header []string, rows [][]string, separateBy int, right ...string) {
-	t := tty.Table{Header: header, Right: right}
-	for _, cells := range rows {
-		t.Rows = append(t.Rows, tty.Row{Cells: cells})
+	s, all := tty.Of(w), gridColumns(header, right...)
+	shown := all.Pick(s.Columns, 0)
+	if len(shown) < len(s.Columns) {
+		shown = all
 	}
-	tty.Of(w).Grid(title, t, separateBy)
+	t := shown.Table(rows...)
+	if separateBy >= 0 {
+		separateBy = slices.Index(t.Header, header[separateBy])
+	}
+	s.Grid(title, t, separateBy)
 }
+
+func gridColumns(header []string, right ...string) (all tty.Columns[[]string]) {
+	for i, h := range header {
+		all = append(all, tty.Column[[]string]{Header: h, Right: slices.Contains(right, h), Cell: func(row []string) string { return row[i] }})
+	}
+	return all
+}
+
+// gridFlag is --columns for a table that grid prints.
+func gridFlag(header []string) cli.Flag { return columnsFlag(gridColumns(header).Names()) }
 
 // stdout is standard output with its width, and with colour as --color says.
 func stdout(c *cli.Context) tty.Stream { return tty.Of(c.App.Writer).Colored(c.String("color")) }
 
 // columnsFlag lets the user choose among the columns named.
-func columnsFlag(names []string) cli.Flag {
+func columnsFlag(names []string) *cli.StringFlag {
 	return &cli.StringFlag{
 		Name: "columns", Usage: "show this comma-separated `LIST` of columns, whatever the width: " + strings.Join(names, ", "),
 		Action: func(c *cli.Context, _ string) error {

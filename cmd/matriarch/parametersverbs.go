@@ -44,6 +44,7 @@ func (p *program) parameterVerbs() []*cli.Command {
 		},
 		{
 			Name: "history", Usage: "show who changed PostgreSQL's parameters, and when", Action: p.configHistory,
+			Flags:       []cli.Flag{gridFlag(revisionHeader)},
 			Description: "The last 30 changes.\nExample:\n   matriarch config history",
 		},
 		{
@@ -282,6 +283,8 @@ func (p *program) configApply(c *cli.Context) error {
 	})
 }
 
+var revisionHeader = []string{"Revision", "Time", "By", "For", "Change"}
+
 func (p *program) configHistory(c *cli.Context) error {
 	if _, err := arguments(c); err != nil {
 		return err
@@ -293,7 +296,7 @@ func (p *program) configHistory(c *cli.Context) error {
 			for _, x := range slices.Backward(t.Past) {
 				rows = append(rows, []string{strconv.FormatUint(x.Revision, 10), stamp(x.At), x.By, st.State.ScopeName(x.Scope), strings.Join(differences(t, x.Revision-1, x.Revision), "\n")})
 			}
-			grid(w, "", []string{"Revision", "Time", "By", "For", "Change"}, rows, -1, "Revision")
+			grid(w, "", revisionHeader, rows, -1, "Revision")
 		})
 	})
 }

@@ -30,6 +30,7 @@ func (p *program) slotsVerb() *cli.Command {
 				Name: "list", Usage: "show all slots of every primary and standby that answers",
 				Description: "Example:\n   matriarch slots list --output json",
 				Action:      p.slotsList,
+				Flags:       []cli.Flag{gridFlag(slotHeader)},
 			},
 			{
 				Name: "add", Usage: "make a slot permanent", ArgsUsage: "NAME",
@@ -207,6 +208,8 @@ func slotsOf(ctx context.Context, cl cluster, st view.Status) slotView {
 	return v
 }
 
+var slotHeader = []string{"Group", "Member", "Slot", "Kind", "Type", "Database", "Plugin", "In use", "WAL", "Kept"}
+
 func renderSlots(w io.Writer, v slotView) {
 	rows := make([][]string, 0, len(v.Slots))
 	for _, s := range v.Slots {
@@ -216,7 +219,7 @@ func renderSlots(w io.Writer, v slotView) {
 		}
 		rows = append(rows, []string{strconv.Itoa(int(s.Group)), s.Node, s.Name, s.Kind, string(s.Type), s.Database, s.Plugin, use, s.WALStatus, size(s.Retained)})
 	}
-	grid(w, "", []string{"Group", "Member", "Slot", "Kind", "Type", "Database", "Plugin", "In use", "WAL", "Kept"}, rows, 0, "Group", "Kept")
+	grid(w, "", slotHeader, rows, 0, "Group", "Kept")
 	for _, n := range v.Notes {
 		fmt.Fprintf(w, "- %s\n", n)
 	}

@@ -22,14 +22,19 @@ func (p *program) statusVerb() *cli.Command {
 	return &cli.Command{
 		Name: "status", Usage: "say whether clients can write and what to do, or show one node", ArgsUsage: "[NODE]", Category: "Look",
 		Description: "Without a node: whether clients can write, and each trouble with its next step. With a node: what that node reports.\nExample:\n   matriarch status\n   matriarch status work1-2",
-		Flags:       []cli.Flag{&cli.BoolFlag{Name: "check", Usage: "exit with 1 if a group takes no writes, or if that is not known"}},
+		Flags: []cli.Flag{
+			columnsFlag(groupColumns(view.Cluster{}).Names()),
+			&cli.BoolFlag{Name: "check", Usage: "exit with 1 if a group takes no writes, or if that is not known"},
+		},
 		Action: func(c *cli.Context) error {
 			args, err := arguments(c, "[NODE]")
 			if err != nil {
 				return err
 			}
-			if len(args) > 0 && c.Bool("check") {
-				return usagef(c, "--check is about the cluster: leave the node out")
+			for _, flag := range []string{"check", "columns"} {
+				if len(args) > 0 && c.IsSet(flag) {
+					return usagef(c, "--%s is about the cluster: leave the node out", flag)
+				}
 			}
 			return p.onCluster(c, func(cl cluster, st view.Status) error {
 				if len(args) == 0 {
@@ -106,12 +111,8 @@ func clusterStatus(c *cli.Context, st view.Status) error {
 	return err
 }
 
-func renderStatus(w tty.Stream, f view.Cluster, s *fsm.State) {
-	if len(f.Findings) > 0 {
-		fmt.Fprintln(w)
-		renderTroubles(w, f, true)
-	}
-	t := tty.Columns[view.Group]{
+func groupColumns(f view.Cluster) tty.Columns[view.Group] {
+	return tty.Columns[view.Group]{
 		{Header: "Group", Right: true, Cell: func(g view.Group) string { return fmt.Sprint(g.ID) }},
 		{Header: "State", Cell: func(g view.Group) string { text, _ := writesText(f, g); return text }},
 		{Header: "Primary", Cell: func(g view.Group) string { return orNone(g.Primary) }},
@@ -119,7 +120,15 @@ func renderStatus(w tty.Stream, f view.Cluster, s *fsm.State) {
 		{Header: "Commits wait for", Cell: commitsText},
 		{Header: "Automatic failover", Cell: automaticText},
 		{Header: "Rule", From: 200, Cell: func(g view.Group) string { return g.Rule }},
-	}.Pick(nil, w.Width).Table(f.Groups...)
+	}
+}
+
+func renderStatus(w tty.Stream, f view.Cluster, s *fsm.State) {
+	if len(f.Findings) > 0 {
+		fmt.Fprintln(w)
+		renderTroubles(w, f, true)
+	}
+	t := groupColumns(f).Pick(w.Columns, w.Width).Table(f.Groups...)
 	for i, g := range f.Groups {
 		_, t.Rows[i].Style = writesText(f, g)
 	}

@@ -190,6 +190,13 @@ func TestColumnsAndCheck(t *testing.T) {
 	}{
 		{newFake(), "list --columns version,member", 0, "\n| 0.1.0   | coord-1 |\n"},
 		{newFake(), "list --columns member,weight", 2, `unknown column "weight"`},
+		{newFake(), "status --columns primary,group", 0, "\nPrimary  Group\ncoord-1      0\n"},
+		{newFake(), "status --columns group coord-1", 2, "leave the node out"},
+		{newFake(), "explain --group 1 --columns lsn,event", 0, "\n0/2000000  granted\n"},
+		{newFake(), "history --all --columns lsn,event", 0, "\n0/2000000  granted\n"},
+		{newFake(), "history --columns event", 2, `unknown column "event"`},
+		{newFake(), "upgrade status --columns version,member", 0, "\n| 0.1.0   | coord-1 |\n"},
+		{newFake(), "slots list --columns weight", 2, `unknown column "weight"`},
 		{troubled(), "status --check", 0, "takes writes"},
 		{down, "status", 0, "NO WRITES"},
 		{down, "status --check", 1, "NO WRITES"},

@@ -26,6 +26,7 @@ func (p *program) tokenVerb() *cli.Command {
 				Name: "list", Usage: "show the tokens",
 				Description: "Shows each token's remaining time and uses; secrets are not kept anywhere.\nExample:\n   matriarch token list",
 				Action:      p.tokenList,
+				Flags:       []cli.Flag{gridFlag(tokenHeader)},
 			},
 			{
 				Name: "create", Usage: "make a token and print the whole join line",
@@ -54,6 +55,8 @@ type tokenView struct {
 	State   string    `json:"state"` // good, expired, used up
 }
 
+var tokenHeader = []string{"ID", "State", "Uses left", "Expires", "Made"}
+
 func (p *program) tokenList(c *cli.Context) error {
 	if _, err := arguments(c); err != nil {
 		return err
@@ -72,7 +75,7 @@ func (p *program) tokenList(c *cli.Context) error {
 			for _, t := range out {
 				rows = append(rows, []string{t.ID, t.State, strconv.Itoa(t.Uses), stamp(t.Expires), stamp(t.Made)})
 			}
-			grid(w, "", []string{"ID", "State", "Uses left", "Expires", "Made"}, rows, -1, "Uses left")
+			grid(w, "", tokenHeader, rows, -1, "Uses left")
 		})
 	})
 }

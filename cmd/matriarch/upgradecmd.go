@@ -23,6 +23,7 @@ func (p *program) upgradeVerb() *cli.Command {
 				Name: "status", Usage: "show each node's version",
 				Description: "Shows each node's binary, the command version that it knows, and the one the cluster works with.\nExample:\n   matriarch upgrade status --output json",
 				Action:      p.upgradeStatus,
+				Flags:       []cli.Flag{gridFlag(versionHeader)},
 			},
 			{
 				Name: "finish", Usage: "enable the features that every node's binary supports",
@@ -32,6 +33,8 @@ func (p *program) upgradeVerb() *cli.Command {
 		},
 	}
 }
+
+var versionHeader = []string{"Member", "Version", "Knows commands"}
 
 func (p *program) upgradeStatus(c *cli.Context) error {
 	u, cl, err := p.upgrade(c)
@@ -45,7 +48,7 @@ func (p *program) upgradeStatus(c *cli.Context) error {
 			rows = append(rows, []string{n.Name, n.Version, strconv.Itoa(n.Protocol)})
 		}
 		slices.SortFunc(rows, func(a, b []string) int { return strings.Compare(a[0], b[0]) })
-		grid(w, "", []string{"Member", "Version", "Knows commands"}, rows, -1, "Knows commands")
+		grid(w, "", versionHeader, rows, -1, "Knows commands")
 		switch {
 		case u.Open():
 			fmt.Fprintf(w, "The cluster works with command version %d; every node knows %d.\nEach node may still go back to its older binary. To end that: matriarch upgrade finish\n", u.Gate, u.Known)

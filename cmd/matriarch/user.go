@@ -34,7 +34,7 @@ func (p *program) userVerb() *cli.Command {
 				Flags:  []cli.Flag{role, &cli.StringFlag{Name: "for", Usage: "end the access after this `TIME`, as 90d, 12h or never; without: as before, and never for a new user"}},
 				Action: p.userAdd,
 			},
-			{Name: "list", Usage: "show the users", Description: "Example:\n   matriarch user list", Action: p.userList},
+			{Name: "list", Usage: "show the users", Description: "Example:\n   matriarch user list", Action: p.userList, Flags: []cli.Flag{gridFlag(userHeader)}},
 			{
 				Name: "set-role", Usage: "change what a user may do", ArgsUsage: "NAME ROLE", Description: "From the next call on.\nExample:\n   matriarch user set-role anna viewer",
 				Action: p.userSetRole,
@@ -169,6 +169,8 @@ func viewUser(u fsm.User, now time.Time) userView {
 	return v
 }
 
+var userHeader = []string{"User", "Role", "State", "Ends"}
+
 func (p *program) userList(c *cli.Context) error {
 	if _, err := arguments(c); err != nil {
 		return err
@@ -187,7 +189,7 @@ func (p *program) userList(c *cli.Context) error {
 				}
 				rows = append(rows, []string{u.Name, string(u.Role), u.State, until})
 			}
-			grid(w, "", []string{"User", "Role", "State", "Ends"}, rows, -1)
+			grid(w, "", userHeader, rows, -1)
 		})
 	})
 }

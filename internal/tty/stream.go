@@ -19,6 +19,8 @@ type Stream struct {
 	Height int  // lines
 	Color  bool // styles are shown
 	Cursor bool // the cursor can be moved
+
+	Columns []string // that the user chose
 }
 
 // Of examines a writer. A Stream stays as it is.

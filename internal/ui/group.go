@@ -205,7 +205,7 @@ func (p *screen) history() {
 		}
 		for _, h := range s.History[id] {
 			if show == "" {
-				lines = append(lines, line{h.Index, h.At, name, h.Kind, h.Text})
+				lines = append(lines, line{h.Index, h.At, name, view.EventName(h.Kind), h.Text})
 			}
 		}
 		for _, c := range view.ChangesOf(s, id) {

@@ -78,7 +78,18 @@ func Changes(s *fsm.State) []Change {
 	return out
 }
 
-// Old logs replay to the same lines for ever, so these texts are stable.
+// EventName is the kind of a line of history for readers. JSON keeps the kind itself.
+func EventName(kind string) string {
+	switch kind {
+	case "sick":
+		return "unhealthy"
+	case "well":
+		return "healthy"
+	}
+	return kind
+}
+
+// Package fsm must keep these texts: snapshots and nodes of other versions have them.
 var (
 	operationBegun   = regexp.MustCompile(`^(failover|switchover|restart)(?: to \S+)? asked for by (.*)$`)
 	operationGivenUp = regexp.MustCompile(`^given up: `)
