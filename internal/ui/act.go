@@ -33,6 +33,7 @@ type plan struct {
 	g       fsm.Group
 	leader  fsm.Node
 	by      string
+	subject string                      // the operation or the jobs that it ends, which Command does not name
 	options url.Values                  // the dry run adds what it chose
 	cmd     fsm.Command                 // goes into the log
 	then    func(context.Context) error // follows it; nil: nothing
@@ -45,10 +46,10 @@ type field struct {
 
 // form is a dry run that has passed. It is good for one action, on what the person saw.
 type form struct {
-	who, path, command string
-	lease              fsm.Lease
-	epoch              fsm.Epoch
-	options            url.Values
+	who, path, command, subject string
+	lease                       fsm.Lease
+	epoch                       fsm.Epoch
+	options                     url.Values
 }
 
 // forbidden says why the visitor may change nothing; empty: the visitor may. A visitor exists over HTTPS only.
@@ -69,7 +70,10 @@ func (s *Server) admit(w http.ResponseWriter, p *screen) bool {
 	switch why := p.forbidden(p.st.State); {
 	case why != "":
 		s.say(w, p, http.StatusForbidden, "Not allowed", why)
-	case actions[p.r.PathValue("action")] == nil || !p.findGroup():
+	case strings.HasSuffix(p.r.Header.Get("Sec-Fetch-Site"), "-site"):
+		// A dry run is a GET, but costs an entry in the Raft log, and browsers send client certificates along for any site.
+		s.say(w, p, http.StatusForbidden, "Not allowed", "Another site sent this request. Open the group, and choose the action there.")
+	case actions[p.r.PathValue("action")] == nil || p.st.State == nil || !p.findGroup():
 		s.notFound(w, p)
 	default:
 		return true
@@ -120,7 +124,7 @@ func (s *Server) dryRun(w http.ResponseWriter, r *http.Request) {
 	if err != nil {
 		a.Refusal = err.Error()
 	} else {
-		a.Form = s.forms.put(s.now(), form{p.Who.Name, p.Path, a.Command, a.g.Lease, a.g.Epoch, a.options})
+		a.Form = s.forms.put(s.now(), p.Who.Name, form{p.Who.Name, p.Path, a.Command, a.subject, a.g.Lease, a.g.Epoch, a.options})
 	}
 	p.Title, p.At, p.Body = a.Title, stamp(s.now()), a
 	s.render(w, p, http.StatusOK, "action")
@@ -148,7 +152,7 @@ func (s *Server) act(w http.ResponseWriter, r *http.Request) {
 	case a.state != nil && (a.g.Epoch != f.epoch || a.g.Lease != f.lease):
 		err = errors.New("the primary of the group has changed since the dry run")
 	case err != nil:
-	case a.Command != f.command:
+	case a.Command != f.command || a.subject != f.subject:
 		err = errors.New("the group has changed since the dry run")
 	case strings.TrimSpace(r.PostFormValue("confirm")) != a.Confirm:
 		err = fmt.Errorf("the name that you typed is not %s", a.Confirm)

@@ -140,7 +140,12 @@ func TestLoginWithoutLeader(t *testing.T) {
 
 func TestSessionsEnd(t *testing.T) {
 	for name, end := range map[string]func(*visit){
-		"logout":       func(v *visit) { v.post("/ui/logout", nil) },
+		"logout": func(v *visit) { v.post("/ui/logout", nil) },
+		"another login": func(v *visit) {
+			first := v.header.Get("Cookie")
+			v.as(admin.PageRequest{By: "bob@h1"})
+			v.header.Set("Cookie", first)
+		},
 		"idle":         func(v *visit) { v.pass(31 * time.Minute) },
 		"new password": func(v *visit) { v.Password = "another" },
 		"12 hours": func(v *visit) {
@@ -159,4 +164,41 @@ func TestSessionsEnd(t *testing.T) {
 			v.want(v.get("/ui/history"), 403, "Log in")
 		})
 	}
+}
+
+func TestOtherSitesStartNoDryRun(t *testing.T) {
+	v := root(t, "healthy")
+	for site, status := range map[string]int{"cross-site": 403, "same-site": 403, "same-origin": 200, "none": 200} {
+		v.header.Set("Sec-Fetch-Site", site)
+		v.want(v.get(switchover), status, "")
+		v.want(v.get("/ui/group/1"), 200, "") // where alerts lead
+	}
+}
+
+func TestCancelEndsWhatItShowed(t *testing.T) {
+	const cancel = "/ui/group/1/cancel"
+	v := root(t, "healthy")
+	ask := func(id string, due time.Time) {
+		v.Apply(fsm.OperationPut{Group: 1, Operation: fsm.Operation{ID: id, Kind: fsm.Switchover, To: "work1-1", By: id, At: v.Now, Due: due}})
+	}
+	ask("planned", v.Now.Add(time.Hour))
+	ask("running", time.Time{})
+	stale := v.dry(cancel, "switchover", "", "")
+	v.want(v.post(cancel, v.dry(cancel+"?id=running", "switchover", "", "")), 303, "")
+	v.want(v.post(cancel, stale), 409, "has changed since the dry run")
+	if g := v.State.Groups[1]; g.Planned != nil || g.Op == nil {
+		t.Errorf("planned: %v, under way: %v", g.Planned, g.Op)
+	}
+}
+
+func TestViewerEndsNoOtherSession(t *testing.T) {
+	v := root(t, "healthy")
+	own := v.header.Get("Cookie")
+	v.pass(time.Second)
+	for range 1001 {
+		v.header.Del("Cookie")
+		v.as(admin.PageRequest{By: "viewer", User: true})
+	}
+	v.header.Set("Cookie", own)
+	v.want(v.get("/ui/history"), 200, "as root@h1")
 }

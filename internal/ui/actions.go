@@ -93,8 +93,8 @@ func (a *plan) cancel(context.Context) error {
 	}
 	a.about("Cancel the "+op.Kind+" of group %d?", "Cancel the "+op.Kind, "matriarch "+op.Kind+" --group %d --cancel")
 	a.effect("The %s that %s requested is dropped. The primary stays.", op.Kind, op.By)
-	a.options.Set("id", cmp.Or(a.options.Get("id"), op.ID))
-	a.cmd = fsm.OperationDrop{Group: a.g.ID, ID: a.options.Get("id"), Reason: "cancelled by " + a.by, Cancel: true}
+	a.subject = op.ID
+	a.cmd = fsm.OperationDrop{Group: a.g.ID, ID: op.ID, Reason: "cancelled by " + a.by, Cancel: true}
 	return nil
 }
 
@@ -217,6 +217,7 @@ func (a *plan) stopRebalance(ctx context.Context) error {
 	all, err := ask(ctx, admin.CitusProgress)
 	for _, x := range all {
 		if x.Progress != nil && x.Progress.Job != nil && x.Progress.Job.Active() {
+			a.subject += fmt.Sprintf("%q %d ", x.Database, x.Progress.Job.ID)
 			a.effect("Job %d in %s is cancelled. Shards that have moved stay where they are.", x.Progress.Job.ID, x.Database)
 		}
 	}

@@ -18,7 +18,7 @@ import (
 
 const (
 	cookieName = "__Host-matriarch"
-	mostKept   = 1000 // values in a vault; one more ends the least recently used
+	mostKept   = 1000 // values in a vault; see evict
 )
 
 // vault keeps values for a while, each under a random secret. Nothing of it is replicated or written to disk.
@@ -31,6 +31,7 @@ type vault[V any] struct {
 
 type kept[V any] struct {
 	value      V
+	owner      string
 	made, used time.Time
 }
 
@@ -38,24 +39,34 @@ func (v *vault[V]) sweep(now time.Time) {
 	maps.DeleteFunc(v.kept, func(_ [sha256.Size]byte, k kept[V]) bool { return now.Sub(k.made) > v.life || now.Sub(k.used) > v.idle })
 }
 
-func (v *vault[V]) put(now time.Time, value V) (secret string) {
+func (v *vault[V]) put(now time.Time, owner string, value V) (secret string) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	if v.kept == nil {
 		v.kept = map[[sha256.Size]byte]kept[V]{}
 	}
 	if v.sweep(now); len(v.kept) >= mostKept {
-		var oldest [sha256.Size]byte
-		for key, k := range v.kept {
-			if o, ok := v.kept[oldest]; !ok || k.used.Before(o.used) {
-				oldest = key
-			}
-		}
-		delete(v.kept, oldest)
+		v.evict()
 	}
 	secret = rand.Text()
-	v.kept[sha256.Sum256([]byte(secret))] = kept[V]{value, now, now}
+	v.kept[sha256.Sum256([]byte(secret))] = kept[V]{value, owner, now, now}
 	return secret
+}
+
+// evict drops the least recently used value of the owner who has most. So a viewer who logs in again and again ends no operator's session.
+func (v *vault[V]) evict() {
+	count, most := map[string]int{}, 0
+	for _, k := range v.kept {
+		count[k.owner]++
+		most = max(most, count[k.owner])
+	}
+	var oldest [sha256.Size]byte
+	for key, k := range v.kept {
+		if o, ok := v.kept[oldest]; count[k.owner] == most && (!ok || k.used.Before(o.used)) {
+			oldest = key
+		}
+	}
+	delete(v.kept, oldest)
 }
 
 // get finds a value; with last, for the last time.
@@ -66,7 +77,7 @@ func (v *vault[V]) get(now time.Time, secret string, last bool) (V, bool) {
 	key := sha256.Sum256([]byte(secret))
 	k, ok := v.kept[key]
 	if delete(v.kept, key); ok && !last {
-		v.kept[key] = kept[V]{k.value, k.made, now}
+		v.kept[key] = kept[V]{k.value, k.owner, k.made, now}
 	}
 	return k.value, ok
 }
@@ -99,7 +110,7 @@ func (s *Server) Invite(ctx context.Context, r admin.PageRequest) string {
 		v.key = s.cfg.Source.Status(ctx).State.Users[r.By].Key
 	}
 	s.invited.Store(new(s.now()))
-	return s.codes.put(s.now(), v)
+	return s.codes.put(s.now(), v.Name, v)
 }
 
 // Expects reports whether a login code, or a session made with one, may exist.
@@ -159,6 +170,9 @@ func (s *Server) login(w http.ResponseWriter, r *http.Request) {
 		v, ok = s.codes.get(s.now(), strings.ToUpper(strings.TrimSpace(r.PostFormValue("code"))), true)
 		return ok
 	})
+	if status == http.StatusForbidden { // without the name, which may be a mistyped password
+		s.cfg.Log.Warn("login to the web page failed", "client", client(r))
+	}
 	switch {
 	case status == http.StatusTooManyRequests:
 		s.loginForm(w, r, status, "Too many logins from this address failed. Wait a minute.")
@@ -167,17 +181,22 @@ func (s *Server) login(w http.ResponseWriter, r *http.Request) {
 	case status != http.StatusOK:
 		s.loginForm(w, r, status, "The code is used, older than 60 s, or for another node. Get a new one.")
 	default:
+		s.endSession(r) // a logout could no longer reach it
 		v.seal = s.cfg.Door.Seal()
 		s.cfg.Log.Info("login to the web page", "name", v.Name, "client", client(r))
-		setCookie(w, s.sessions.put(s.now(), v), int(s.sessions.life.Seconds()))
+		setCookie(w, s.sessions.put(s.now(), v.Name, v), int(s.sessions.life.Seconds()))
 		http.Redirect(w, r, next(r), http.StatusSeeOther)
 	}
 }
 
-func (s *Server) logout(w http.ResponseWriter, r *http.Request) {
+func (s *Server) endSession(r *http.Request) {
 	if c, err := r.Cookie(cookieName); err == nil {
 		s.sessions.get(s.now(), c.Value, true)
 	}
+}
+
+func (s *Server) logout(w http.ResponseWriter, r *http.Request) {
+	s.endSession(r)
 	setCookie(w, "", -1)
 	http.Redirect(w, r, "/ui/login", http.StatusSeeOther)
 }
