@@ -27,7 +27,7 @@ const (
 )
 
 // ErrRunning says that the folder is in use.
-var ErrRunning = errors.New("another matriarch runs on this folder: stop it first")
+var ErrRunning = errors.New("another matriarch runs on this directory: stop it first")
 
 // The keys by which the Raft library keeps what must survive.
 var (
@@ -90,9 +90,9 @@ func storeError(dir string, err error) error {
 	case errors.Is(err, syscall.ENOSPC), errors.Is(err, syscall.EDQUOT):
 		remedy = ": free some space there"
 	case errors.Is(err, fs.ErrPermission), errors.Is(err, syscall.EROFS):
-		remedy = ": the folder must be writable for this user"
+		remedy = ": the directory must be writable for this user"
 	case errors.Is(err, berrors.ErrInvalid), errors.Is(err, berrors.ErrChecksum), errors.Is(err, berrors.ErrVersionMismatch):
-		remedy = ": the file is damaged: remove this node, empty its state folder and join again"
+		remedy = ": the file is damaged: remove this node, empty its state directory and join again"
 	}
 	return fmt.Errorf("open Raft store in %s: %w%s", dir, err, remedy)
 }
@@ -156,7 +156,7 @@ func (s *store) vote() (term uint64, candidate []byte, err error) {
 
 func (s *store) must(err error) error {
 	if fatal := s.fatal.Load(); err != nil && fatal != nil {
-		(*fatal)(fmt.Errorf("write Raft's term or vote: %w: a node that cannot write must not take part: check the disk of the state folder", err))
+		(*fatal)(fmt.Errorf("write Raft's term or vote: %w: a node that cannot write must not take part: check the disk of the state directory", err))
 		runtime.Goexit()
 	}
 	return err

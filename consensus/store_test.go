@@ -99,7 +99,7 @@ func TestOpenStoreErrors(t *testing.T) {
 	dir := t.TempDir()
 	s := reopen(t, nil, dir)
 	defer s.Close()
-	if _, err := openStore(dir); err == nil || !strings.Contains(err.Error(), "another matriarch runs on this folder") {
+	if _, err := openStore(dir); err == nil || !strings.Contains(err.Error(), "another matriarch runs on this directory") {
 		t.Errorf("opened twice: %v", err)
 	}
 	file := t.TempDir() + "/file"

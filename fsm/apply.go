@@ -147,7 +147,7 @@ func (e entry) applyGroup(cmd Command) Result {
 	case Release:
 		return e.release(c)
 	case Expire:
-		return e.end(c.Group, c.Epoch, "expired", "the holder was not heard of for the length of its lease", nil)
+		return e.end(c.Group, c.Epoch, "expired", "its lease expired without a keepalive", nil)
 	case Revoke:
 		return e.revoke(c)
 	case Promoted:
@@ -227,7 +227,7 @@ func (e entry) nodePut(c NodePut) Result {
 // putNode is the one place where a node enters the state: names and addresses are unique, groups come into being.
 func (e entry) putNode(n Node) Result {
 	if _, gone := e.Removed[n.ID]; gone {
-		return refuse("node %s was removed from this cluster permanently: put its state folder and its configuration file aside, and join again as a new node", n.Name)
+		return refuse("node %s was removed from this cluster permanently: put its state directory and its configuration file aside, and join again as a new node", n.Name)
 	}
 	if max(n.Protocol, 1) < e.Cluster.Gate {
 		return refuse("node %s runs matriarch %s, which knows version %d of the commands; this cluster works with version %d: install what the other nodes run", n.Name, n.Version, n.Protocol, e.Cluster.Gate)
@@ -274,13 +274,13 @@ func (e entry) nodeRemove(c NodeRemove) Result {
 	switch {
 	case last:
 	case only && g.SystemID != "" && n.Group != 0:
-		return refuse("node %s is the only node of group %d, whose data would go with it: retire the group first (matriarch citus remove-group %d)", n.Name, n.Group, n.Group)
+		return refuse("node %s is the only node of group %d, whose data would be lost: retire the group first (matriarch citus remove-group %d)", n.Name, n.Group, n.Group)
 	case only && g.SystemID != "":
-		return refuse("node %s is the only node of the coordinator's group, whose data would go with it", n.Name)
+		return refuse("node %s is the only node of the coordinator's group, whose data would be lost", n.Name)
 	case g.Lease.Holder == c.Node:
 		return refuse("node %s holds the lease of group %d: fail over to another node first", n.Name, n.Group)
 	case slices.ContainsFunc(g.pairs(), func(p Pair) bool { return p.Has(c.Node) }):
-		return refuse("node %s is in the synchronous set of group %d: stop it and wait until the group has let it go", n.Name, n.Group)
+		return refuse("node %s is in the synchronous set of group %d: stop it and wait until the primary has removed it from the set", n.Name, n.Group)
 	case g.LastHolder == c.Node && !g.Held() && g.SystemID != "":
 		return refuse("node %s was the last primary of group %d and no member has taken over: its data may be the only copy", n.Name, n.Group)
 	}
@@ -316,7 +316,7 @@ func (e entry) settingsPut(c SettingsPut) Result {
 	case !to.Known():
 		return refuse("postgresql_tls %q: off, both or on", to)
 	case from != to && from != LinksBoth && to != LinksBoth:
-		return refuse("postgresql_tls goes from %s to %s by way of both: nodes that are a step ahead would not be understood; set it to both, wait until 'matriarch list' shows all standbys streaming, then to %s", from, to, to)
+		return refuse("postgresql_tls goes from %s to %s by way of both: otherwise the nodes that change first could not connect to the others; set it to both, wait until 'matriarch list' shows all standbys streaming, then to %s", from, to, to)
 	}
 	if err := e.Cluster.Origin.MayArchive(c.Settings.Backups); err != nil {
 		return refuse("%v", err)
@@ -341,7 +341,7 @@ func (e entry) recovered(c Recovered) Result {
 		g := e.Groups[id]
 		g.Sync.Unknown, g.Op, g.Planned, g.Ended = true, nil, nil, nil
 		e.Groups[id] = g
-		e.note(id, History{Kind: "recovered", Epoch: g.Epoch, Text: fmt.Sprintf("control plane rebuilt, incarnation %d: what the synchronous set was is unknown", c.Incarnation)})
+		e.note(id, History{Kind: "recovered", Epoch: g.Epoch, Text: fmt.Sprintf("control plane rebuilt, incarnation %d: the former synchronous set is unknown", c.Incarnation)})
 	}
 	return done
 }
@@ -371,8 +371,8 @@ func (e entry) noteHealth(n Node, r Report) {
 	switch was := n.Report.Sick; {
 	case r.Sick == was:
 	case r.Sick != "":
-		e.note(n.Group, History{Kind: "sick", Node: n.ID, Epoch: e.Groups[n.Group].Epoch, Text: fmt.Sprintf("%s is sick: %s", n.Name, r.SickText)})
+		e.note(n.Group, History{Kind: "sick", Node: n.ID, Epoch: e.Groups[n.Group].Epoch, Text: fmt.Sprintf("%s is unhealthy: %s", n.Name, r.SickText)})
 	default:
-		e.note(n.Group, History{Kind: "well", Node: n.ID, Epoch: e.Groups[n.Group].Epoch, Text: fmt.Sprintf("%s is well again; it was sick: %s", n.Name, n.Report.SickText)})
+		e.note(n.Group, History{Kind: "well", Node: n.ID, Epoch: e.Groups[n.Group].Epoch, Text: fmt.Sprintf("%s is healthy again; the fault was: %s", n.Name, n.Report.SickText)})
 	}
 }

@@ -161,7 +161,7 @@ func (e entry) end(id GroupID, epoch Epoch, kind, why string, end *End) Result {
 	if end != nil {
 		g.Ended = end
 	}
-	e.note(id, History{Kind: kind, Node: holder, Epoch: epoch, Text: fmt.Sprintf("%s is primary no more: %s", e.Name(holder), why)})
+	e.note(id, History{Kind: kind, Node: holder, Epoch: epoch, Text: fmt.Sprintf("%s is no longer primary: %s", e.Name(holder), why)})
 	switch {
 	case end != nil && g.Op.Demoting(epoch):
 		op := *g.Op
@@ -228,7 +228,7 @@ func (e entry) promoted(c Promoted) Result {
 			end.Seen = c.Epoch
 		}
 		g.Ended = &end
-		e.open(&g, "it has everything that the last primary had")
+		e.open(&g, "it has all WAL of the last primary")
 	}
 	e.Groups[c.Group] = g
 	return done
@@ -245,7 +245,7 @@ func (e entry) open(g *Group, why string) {
 		op.Phase, g.Op = Resume, &op
 	}
 	last, _ := g.LastGrant()
-	e.note(g.ID, History{Kind: "opened", Node: g.Lease.Holder, Epoch: g.Epoch, Timeline: last.Timeline, Text: fmt.Sprintf("%s is primary: %s, clients may enter", e.Name(g.Lease.Holder), why)})
+	e.note(g.ID, History{Kind: "opened", Node: g.Lease.Holder, Epoch: g.Epoch, Timeline: last.Timeline, Text: fmt.Sprintf("%s is primary: %s, accepting connections", e.Name(g.Lease.Holder), why)})
 }
 
 // holderMayChange is the guard of every change of a synchronous set: only the holder, and not once it is revoked.
@@ -302,9 +302,9 @@ func (e entry) syncConfirm(c SyncConfirm) Result {
 	last, _ := g.LastGrant()
 	switch {
 	case !g.Sync.Target().Equal(NewPair(c.Pair.K, c.Pair.S...)):
-		return refuse("group %d: the synchronous set to confirm is another one", c.Group)
+		return refuse("group %d: the synchronous set to confirm is not the proposed one", c.Group)
 	case c.Asked != 0 && c.Asked != g.Sync.Asked:
-		return refuse("group %d: the synchronous set to confirm was asked for again since", c.Group)
+		return refuse("group %d: the synchronous set to confirm was proposed again meanwhile", c.Group)
 	case c.Pair.K > len(c.Pair.S):
 		return refuse("group %d: nothing can be confirmed by %d of %d standbys", c.Group, c.Pair.K, len(c.Pair.S))
 	case last.Epoch != c.Epoch || last.Timeline == 0:

@@ -36,7 +36,7 @@ func (e entry) groupSet(c GroupSet) Result {
 		g.Failsafe = *c.Failsafe
 		text := "failsafe is off: without a majority the primary stops at the end of its lease"
 		if g.Failsafe {
-			text = "failsafe is on: without a majority the primary stays up as long as every member gives its word"
+			text = "failsafe is on: without a majority the primary stays up as long as every member pledges not to take over"
 		}
 		e.note(c.Group, History{Kind: "failsafe", Epoch: g.Epoch, Text: text + askedBy(c.By)})
 	}
@@ -48,7 +48,7 @@ func (e entry) groupSet(c GroupSet) Result {
 	}
 	if c.Retired != nil && g.Retired != *c.Retired {
 		g.Retired = *c.Retired
-		text := "group taken back into the Citus metadata"
+		text := "group returns to the Citus metadata"
 		if g.Retired {
 			text = "group retired: it leaves the Citus metadata"
 		}

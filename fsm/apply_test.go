@@ -178,7 +178,7 @@ func TestApplyRefusals(t *testing.T) {
 		{"sync change without a lease", freed, SyncPropose{Group: 0, Epoch: ep(1), Pair: NewPair(1, "b")}, "does not hold the lease"},
 		{"sync change under a revoked lease", append(slices.Clip(opened), Revoke{Group: 0, Epoch: ep(1)}), SyncPropose{Group: 0, Epoch: ep(1), Pair: NewPair(1, "b")}, "is revoked"},
 		{"sync change to the holder", opened, SyncPropose{Group: 0, Epoch: ep(1), Pair: NewPair(1, "a")}, "cannot be in the synchronous set"},
-		{"confirm another pair", append(slices.Clip(opened), SyncPropose{Group: 0, Epoch: ep(1), Pair: NewPair(1, "b")}), SyncConfirm{Group: 0, Epoch: ep(1), Pair: Pair{}}, "is another one"},
+		{"confirm another pair", append(slices.Clip(opened), SyncPropose{Group: 0, Epoch: ep(1), Pair: NewPair(1, "b")}), SyncConfirm{Group: 0, Epoch: ep(1), Pair: Pair{}}, "is not the proposed one"},
 		{"confirm before the promotion is recorded", granted, SyncConfirm{Group: 0, Epoch: ep(1), Pair: Pair{}}, "has not recorded its promotion"},
 		{"confirm under a revoked lease", append(slices.Clip(opened), Revoke{Group: 0, Epoch: ep(1)}), SyncConfirm{Group: 0, Epoch: ep(1), Pair: Pair{}}, "is revoked"},
 		{"confirm by another epoch", opened, SyncConfirm{Group: 0, Epoch: ep(2), Pair: Pair{}}, "does not hold the lease"},
@@ -468,7 +468,7 @@ func TestLateConfirmation(t *testing.T) {
 	s, _ := play(t, modern(t), propose("b"))
 	late := SyncConfirm{Group: 0, Epoch: ep(1), Pair: NewPair(1, "b"), Asked: s.Groups[0].Sync.Asked}
 	s, _ = play(t, s, propose("b", "c"), propose("b"))
-	if _, res := play(t, s, late); res.OK || !strings.Contains(res.Reason, "asked for again") {
+	if _, res := play(t, s, late); res.OK || !strings.Contains(res.Reason, "proposed again") {
 		t.Errorf("%+v", res)
 	}
 	late.Asked = s.Groups[0].Sync.Asked

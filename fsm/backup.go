@@ -198,7 +198,7 @@ func (e entry) backupBegin(c BackupBegin) Result {
 	case !ok:
 		return refuse("group %d is not known", c.Group)
 	case e.Cluster.Settings.Backups.Tool == "":
-		return refuse("nobody keeps backups: choose who does (matriarch config set backup=pgbackrest)")
+		return refuse("backups are off: choose a tool (matriarch config set backup=pgbackrest)")
 	case run != nil:
 		return refuse("group %d: a backup that %s asked for is under way since %s", c.Group, run.By, run.At.UTC().Format("15:04 UTC"))
 	case !g.Opened():

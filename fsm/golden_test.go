@@ -106,7 +106,8 @@ func everyCommand() []Command {
 }
 
 // TestOldLogsReplay: a log written by this version is in testdata for ever. A failure means that logs and snapshots of running
-// clusters would be read differently: add a field or a command instead.
+// clusters would be read differently: add a field or a command instead. Only the wording of history and refusals may change, since no node compares
+// it with another's. "asked for by" and "given up: " must stay: entry.asked and internal/view read them.
 func TestOldLogsReplay(t *testing.T) {
 	logFile, snapFile := filepath.Join("testdata", "log-v1.jsonl"), filepath.Join("testdata", "snapshot-v1.json")
 	log, err := os.ReadFile(logFile)
@@ -160,6 +161,19 @@ func TestOldLogsReplay(t *testing.T) {
 	must(t, err)
 	if dump(t, read) != dump(t, s) {
 		t.Error("the old snapshot is read differently")
+	}
+}
+
+// TestSnapshotKeepsItsTexts: history that a binary with other wording wrote is read as it is. -update leaves this file alone.
+func TestSnapshotKeepsItsTexts(t *testing.T) {
+	old, err := os.ReadFile(filepath.Join("testdata", "snapshot-v1-old-texts.json"))
+	must(t, err)
+	s, err := ReadSnapshot(bytes.NewReader(old))
+	must(t, err)
+	var again bytes.Buffer
+	must(t, WriteSnapshot(&again, s))
+	if d := cmp.Diff(string(old), again.String()); d != "" {
+		t.Error(d)
 	}
 }
 

@@ -84,7 +84,7 @@ func (e entry) endMaintenance(g Group, c MaintenanceSet) Result {
 		m := *g.Maintenance
 		m.Ending, g.Maintenance = true, &m
 		e.Groups[g.ID] = g
-		e.note(g.ID, History{Kind: "maintenance", Node: g.Lease.Holder, Epoch: g.Epoch, Text: "the maintenance is to end" + askedBy(c.By)})
+		e.note(g.ID, History{Kind: "maintenance", Node: g.Lease.Holder, Epoch: g.Epoch, Text: "maintenance is ending" + askedBy(c.By)})
 		return done
 	}
 	if n, ok := e.Nodes[c.Primary]; !ok || n.Group != g.ID {
@@ -95,7 +95,7 @@ func (e entry) endMaintenance(g Group, c MaintenanceSet) Result {
 	e.Groups[g.ID] = g
 	e.note(g.ID, History{
 		Kind: "maintenance", Node: was, Epoch: g.Epoch,
-		Text: fmt.Sprintf("maintenance over: %s is no primary any more, and the data of %s counts%s", e.Name(was), e.Name(c.Primary), askedBy(c.By)),
+		Text: fmt.Sprintf("maintenance over: %s is no longer primary, and the group keeps the data of %s%s", e.Name(was), e.Name(c.Primary), askedBy(c.By)),
 	})
 	return e.begin(g, Operation{ID: fmt.Sprintf("maintenance-%d", e.index), Kind: Failover, To: c.Primary, Trust: true, By: c.By, At: e.at})
 }

@@ -129,7 +129,7 @@ func (e entry) operationPut(c OperationPut) Result {
 	case g.Op != nil && g.Op.ID == op.ID || g.Planned != nil && g.Planned.ID == op.ID:
 		return done
 	case g.Restore != nil && op.Pausing() && op.Due.IsZero():
-		return refuse("group %d: a restore that %s asked for is under way, and this would end it: wait, or give it up with 'matriarch restore --abort'", c.Group, g.Restore.By)
+		return refuse("group %d: a restore that %s asked for is under way, and this would end it: wait, or cancel it with 'matriarch restore --abort'", c.Group, g.Restore.By)
 	case op.Pausing() && !op.Due.IsZero():
 		return e.plan(g, op)
 	}

@@ -182,7 +182,7 @@ func (e entry) restoreReady(g Group, f *Fork) Result {
 		final.Final, x.Restore = true, &final
 		x.Lease.Revoked = x.Held() // its holder stops, and gives it back
 		e.Groups[id] = x
-		e.note(id, History{Kind: "restore", Node: final.Node, Epoch: x.Epoch, Text: "the copy is complete and takes the place of the data"})
+		e.note(id, History{Kind: "restore", Node: final.Node, Epoch: x.Epoch, Text: "the restored copy is complete and replaces the data directory"})
 	}
 	return done
 }

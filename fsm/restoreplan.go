@@ -95,7 +95,7 @@ func (s *State) restorer(g Group, silent []NodeID) (best NodeID) {
 func (s *State) mayRestore(g Group, r Restore, asked time.Time) error {
 	switch archiving := s.Nodes[r.Node].Report.Archiving; {
 	case g.Restore != nil:
-		return fmt.Errorf("group %d: a restore that %s asked for is under way: 'matriarch restore --abort' gives it up", g.ID, g.Restore.By)
+		return fmt.Errorf("group %d: a restore that %s asked for is under way: 'matriarch restore --abort' cancels it", g.ID, g.Restore.By)
 	case g.Maintenance != nil:
 		return errors.New(g.maintained().Reason)
 	case r.Node == "":
@@ -111,7 +111,7 @@ func (s *State) mayRestore(g Group, r Restore, asked time.Time) error {
 	}
 	for _, n := range s.Members(g.ID) { // each sets its data aside once more
 		if n.Report.AsideFull {
-			return fmt.Errorf("%s keeps as many data directories aside as it may: 'matriarch status %s' shows where; look at them, delete those you do not need, and restore then", n.Name, n.Name)
+			return fmt.Errorf("%s keeps as many data directories aside as it may: 'matriarch status %s' shows where; delete those you do not need, then restore again", n.Name, n.Name)
 		}
 	}
 	return nil

@@ -125,7 +125,7 @@ func (e entry) slotPut(c SlotPut) Result {
 	case i >= 0 && !slots[i].Dropped && !c.Anew:
 		return refuse("slot %s is permanent already", slots[i])
 	case i < 0 && c.Anew:
-		return refuse("slot %s is not a permanent one of group %d", c.Slot.Name, c.Group)
+		return refuse("slot %s is not a permanent slot of group %d", c.Slot.Name, c.Group)
 	case i >= 0:
 		slots[i] = c.Slot
 	default:
@@ -138,13 +138,13 @@ func (e entry) slotPut(c SlotPut) Result {
 	e.Groups[c.Group] = g
 	text := "slot " + c.Slot.String() + " is permanent"
 	if c.Anew {
-		text = "slot " + c.Slot.String() + " may be made anew"
+		text = "slot " + c.Slot.String() + " may be created again"
 	}
 	e.note(c.Group, History{Kind: "slot", Epoch: g.Epoch, Text: text})
 	return done
 }
 
-// forgetDropped makes room: the oldest that is not wanted any more is forgotten.
+// forgetDropped makes room: the oldest that is no longer permanent is forgotten.
 func forgetDropped(slots []Slot) []Slot {
 	if len(slots) < MaxSlots {
 		return slots
@@ -158,7 +158,7 @@ func forgetDropped(slots []Slot) []Slot {
 func (e entry) slotDrop(c SlotDrop) Result {
 	return e.slotChange(c.Group, c.Name, func(s *Slot) bool {
 		s.Dropped = true
-		e.note(c.Group, History{Kind: "slot", Epoch: e.Groups[c.Group].Epoch, Text: "slot " + s.String() + " is not wanted any more"})
+		e.note(c.Group, History{Kind: "slot", Epoch: e.Groups[c.Group].Epoch, Text: "slot " + s.String() + " is no longer permanent"})
 		return true
 	})
 }
@@ -178,7 +178,7 @@ func (e entry) slotChange(id GroupID, name string, change func(*Slot) bool) Resu
 	}
 	i := slices.IndexFunc(g.Slots, func(s Slot) bool { return s.Name == name && !s.Dropped })
 	if i < 0 {
-		return refuse("slot %s is not a permanent one of group %d", name, id)
+		return refuse("slot %s is not a permanent slot of group %d", name, id)
 	}
 	slots := slices.Clone(g.Slots)
 	if change(&slots[i]) {

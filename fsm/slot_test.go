@@ -20,7 +20,7 @@ func TestSlotCommands(t *testing.T) {
 		{"another of that name", []Command{put(logical)}, put(Slot{Name: "cdc", Type: Physical}), "drop it first"},
 		{"after it was dropped", []Command{put(logical), SlotDrop{0, "cdc"}}, put(Slot{Name: "cdc", Type: Physical}), ""},
 		{"anew", []Command{put(logical)}, SlotPut{Group: 0, Slot: logical, Anew: true}, ""},
-		{"anew, unknown", nil, SlotPut{Group: 0, Slot: logical, Anew: true}, "not a permanent one"},
+		{"anew, unknown", nil, SlotPut{Group: 0, Slot: logical, Anew: true}, "not a permanent slot"},
 		{"a member's", nil, put(Slot{Name: "m_a", Type: Physical}), "members' own"},
 		{"Citus'", nil, put(Slot{Name: "citus_shard_move_slot_1", Type: Physical}), "Citus'"},
 		{"bad name", nil, put(Slot{Name: "A-b", Type: Physical}), "a-z"},
@@ -28,8 +28,8 @@ func TestSlotCommands(t *testing.T) {
 		{"physical with database", nil, put(Slot{Name: "a", Type: Physical, Database: "app"}), "neither"},
 		{"no type", nil, put(Slot{Name: "a"}), "physical or logical"},
 		{"unknown group", nil, SlotPut{Group: 7, Slot: logical}, "group 7"},
-		{"drop unknown", nil, SlotDrop{0, "cdc"}, "not a permanent one"},
-		{"made unknown", nil, SlotMade{0, "cdc"}, "not a permanent one"},
+		{"drop unknown", nil, SlotDrop{0, "cdc"}, "not a permanent slot"},
+		{"made unknown", nil, SlotMade{0, "cdc"}, "not a permanent slot"},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			s, _ := play(t, NewState(), append([]Command{boot}, tc.first...)...)

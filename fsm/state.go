@@ -66,7 +66,7 @@ type Settings struct {
 	CitusSecondaryLag int64         `json:"citus_secondary_lag,omitempty"` // bytes a registered standby may have left to replay
 	CitusPause        string        `json:"citus_pause,omitempty"`         // full, group or off: what waits during a switchover
 	PauseLockTimeout  time.Duration `json:"pause_lock_timeout,omitempty"`  // how long a switchover tries to get clients to wait
-	CitusPoolPort     int           `json:"citus_pool_port,omitempty"`     // the port of a connection pool beside every PostgreSQL, for Citus' own links; 0: none
+	CitusPoolPort     int           `json:"citus_pool_port,omitempty"`     // the port of a connection pool beside every PostgreSQL, for Citus' connections between nodes; 0: none
 
 	SickAfter    time.Duration `json:"sick_after,omitempty" since:"2"`    // PostgreSQL counts as sick, or well again, when it has looked so for this long; 0: DefaultSickAfter
 	SickCooldown time.Duration `json:"sick_cooldown,omitempty" since:"2"` // a group is handed over for sickness once in this time, never to a node that was sick in it; 0: DefaultSickCooldown

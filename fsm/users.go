@@ -124,7 +124,7 @@ func (e entry) userLogin(c UserLogin) Result {
 			return e.noteUser(fmt.Sprintf("user %s logged in with a new key", u.Name))
 		}
 	}
-	return refuse("token %s was used or revoked: have another made with 'matriarch user add'", c.Token)
+	return refuse("token %s was used or revoked: ask an admin to create another with 'matriarch user add'", c.Token)
 }
 
 func (e entry) userDrop(c UserDrop) Result {
@@ -132,7 +132,7 @@ func (e entry) userDrop(c UserDrop) Result {
 	case !ok:
 		return refuse("user %s is not known", c.Name)
 	case c.By == c.Name: // the answer would not arrive
-		return refuse("users do not remove themselves: another admin does, or root on a node")
+		return refuse("users cannot remove themselves: ask another admin, or root on a node")
 	}
 	e.Users = maps.Clone(e.Users)
 	delete(e.Users, c.Name)

@@ -22,7 +22,7 @@ func TestUsers(t *testing.T) {
 		"no role":                 {invited("eve", "", "t3"), "use viewer, operator or admin"},
 		"another role of nobody":  {UserPut{User{Name: "eve", Role: Admin}, "me"}, "not known"},
 		"removed, but never made": {UserDrop{"eve", "me"}, "not known"},
-		"itself":                  {UserDrop{"ann", "ann"}, "do not remove themselves"},
+		"itself":                  {UserDrop{"ann", "ann"}, "cannot remove themselves"},
 		"another role":            {UserPut{User{Name: "ann", Role: Admin}, "me"}, ""},
 		"logs in anew":            {invited("ann", Operator, "t3"), ""},
 	} {

@@ -199,7 +199,7 @@ func (c Config) check() error {
 		}
 	}
 	if rel, err := filepath.Rel(c.DataDir, c.RunDir); err == nil && filepath.IsLocal(rel) {
-		errs = append(errs, fmt.Errorf("run_dir %s lies inside data_dir, where a clone would replace it: choose another folder", c.RunDir))
+		errs = append(errs, fmt.Errorf("run_dir %s lies inside data_dir, where a clone would replace it: choose another directory", c.RunDir))
 	}
 	if c.Port < 1 || c.Port > 65535 {
 		errs = append(errs, fmt.Errorf("port %d: want 1 to 65535", c.Port))

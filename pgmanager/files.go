@@ -74,9 +74,9 @@ func (m *Manager) makeDirBy(by func(func() error) error, path string, mode fs.Fi
 	case err == nil && st.IsDir():
 		return nil
 	case err == nil:
-		return fmt.Errorf("create folder %s: a file is in its place", path)
+		return fmt.Errorf("create directory %s: a file is in its place", path)
 	case !errors.Is(err, fs.ErrNotExist):
-		return fmt.Errorf("create folder %s: %w", path, err)
+		return fmt.Errorf("create directory %s: %w", path, err)
 	}
 	parent := filepath.Dir(path)
 	err = by(func() error {
@@ -97,7 +97,7 @@ func (m *Manager) makeDirBy(by func(func() error) error, path string, mode fs.Fi
 		return syncDir(parent)
 	})
 	if err != nil {
-		return fmt.Errorf("create folder %s: %w", path, err)
+		return fmt.Errorf("create directory %s: %w", path, err)
 	}
 	return nil
 }
@@ -122,11 +122,11 @@ func isEmpty(as account.Account, dir string) (bool, error) {
 func syncDir(path string) error {
 	d, err := os.Open(path)
 	if err != nil {
-		return fmt.Errorf("sync folder %s: %w", path, err)
+		return fmt.Errorf("sync directory %s: %w", path, err)
 	}
 	defer d.Close()
 	if err := d.Sync(); err != nil {
-		return fmt.Errorf("sync folder %s: %w", path, err)
+		return fmt.Errorf("sync directory %s: %w", path, err)
 	}
 	return nil
 }

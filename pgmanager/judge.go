@@ -199,7 +199,7 @@ func (m *Manager) remedy(what string) string {
 		set = set && !strings.EqualFold(strings.TrimSpace(own), what)
 	}
 	if set || len(m.cfg.HBA) == 0 && slices.ContainsFunc(g.HBA, func(l string) bool { return strings.TrimSpace(l) == what }) {
-		return "'matriarch config show' tells for which servers it is set, and 'matriarch config edit' corrects it"
+		return "'matriarch config show' shows for which servers it is set, and 'matriarch config edit' corrects it"
 	}
 	return "correct it in this node's configuration, and reload the agent"
 }
@@ -225,7 +225,7 @@ func (m *Manager) forbidden(name string, next map[string]string) string {
 		}
 	case "log_filename":
 		if value == "" || strings.Contains(value, "/") {
-			return "it names a file in log_directory: with another folder the logging collector keeps the server from starting"
+			return "it names a file in log_directory: with another directory the logging collector keeps the server from starting"
 		}
 	case "log_file_mode":
 		if n, err := strconv.ParseUint(value, 8, 32); err == nil && n&0o600 != 0o600 {

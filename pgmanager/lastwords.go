@@ -48,7 +48,7 @@ func lastWords(log []byte) (words, fatal string) {
 		case logged && strings.Contains(said, " was terminated by signal "):
 			words = said
 			if strings.Contains(said, "signal 9") {
-				words += " (by the kernel, when memory was short? 'dmesg' or 'journalctl -k' tells)"
+				words += " (perhaps by the OOM killer: see 'dmesg' or 'journalctl -k')"
 			}
 		case strings.Contains(line, "PANIC:  "):
 			_, words, _ = strings.Cut(line, "PANIC:  ")

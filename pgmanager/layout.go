@@ -112,7 +112,7 @@ func (m *Manager) possible(l layout) error {
 	}
 	for _, dir := range l.folders()[1:] {
 		if err := m.os.Do(func() error { return probe(filepath.Dir(dir)) }); err != nil {
-			return fmt.Errorf("make a folder for the clone in %s: %w: mount or make it, and let it belong to %s", filepath.Dir(dir), err, m.os.Name)
+			return fmt.Errorf("make a directory for the clone in %s: %w: mount or make it, and let it belong to %s", filepath.Dir(dir), err, m.os.Name)
 		}
 	}
 	return nil

@@ -162,7 +162,7 @@ func (m *Manager) LowerLimits(ctx context.Context) error {
 		return fmt.Errorf("lower the limits: %w", err)
 	}
 	if n := next["max_prepared_transactions"]; len(prepared) > n {
-		return fmt.Errorf("lower the limits: %d prepared transactions are there, and max_prepared_transactions is %d: end them first (pg_prepared_xacts)", len(prepared), n)
+		return fmt.Errorf("lower the limits: %d prepared transactions exist, and max_prepared_transactions is %d: end them first (pg_prepared_xacts)", len(prepared), n)
 	}
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), recoveryLimit) // broken off it would leave a crash to recover from
 	defer cancel()

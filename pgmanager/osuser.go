@@ -58,7 +58,7 @@ func (m *Manager) checkDataDir() error {
 		return fmt.Errorf("data directory %s holds no PostgreSQL cluster: %w", m.cfg.DataDir, err)
 	}
 	if major := m.dataMajor(); major != m.tools.Version.Major() {
-		return fmt.Errorf("data directory %s is of PostgreSQL %d, the programs in %s are %s: name the right folder with --pg-bin",
+		return fmt.Errorf("data directory %s is of PostgreSQL %d, the programs in %s are %s: name the right directory with --pg-bin",
 			m.cfg.DataDir, major, m.tools.Dir, m.tools.Version)
 	}
 	return nil

@@ -18,7 +18,7 @@ import (
 )
 
 // ErrMountPoint means that the data directory, or its pg_wal, is a mount point: nothing can take its place.
-var ErrMountPoint = errors.New("a mount point is where a clone has to put a folder")
+var ErrMountPoint = errors.New("a mount point is where a clone has to put a directory")
 
 // place is where the data directory lies. What replaces it, and what is kept of it, lies beside it, on the same disk.
 type place struct {
@@ -75,7 +75,7 @@ func (m *Manager) checkPlace(p place) error {
 	}
 	err = m.around(p, func() error { return probe(filepath.Dir(p.dir)) })
 	if err != nil {
-		return fmt.Errorf("make a folder beside %s: %w: it takes another one there to replace this one; let %s write in %s, or set data_dir to %s, without a link that others than root can change",
+		return fmt.Errorf("make a directory beside %s: %w: the new data directory is built there; let %s write in %s, or set data_dir to %s, without a link that others than root can change",
 			p.dir, err, m.os.Name, filepath.Dir(p.dir), p.dir)
 	}
 	return nil
@@ -112,12 +112,12 @@ func CheckPlace(osUser, dataDir string) error {
 // notMounted refuses a data directory in whose place, or in that of its log, something is mounted. What is not there is no mount point.
 func notMounted(dir string) error {
 	if mounted, err := mountPoint(dir); mounted || err != nil {
-		return cmp.Or(err, fmt.Errorf("%w: nothing can take the place of %s: set data_dir to a folder in it, for instance %s; what is there already is moved into that while PostgreSQL is stopped",
+		return cmp.Or(err, fmt.Errorf("%w: nothing can take the place of %s: set data_dir to a directory in it, for instance %s; what is there already is moved into that while PostgreSQL is stopped",
 			ErrMountPoint, dir, filepath.Join(dir, "data")))
 	}
 	log := filepath.Join(dir, walDir)
 	if mounted, err := mountPoint(log); mounted || err != nil {
-		return cmp.Or(err, fmt.Errorf("%w: the WAL of a clone would not lie on the disk that is mounted at %s: mount it elsewhere while PostgreSQL is stopped, and let %s be a link to a folder in it", ErrMountPoint, log, log))
+		return cmp.Or(err, fmt.Errorf("%w: the WAL of a clone would not lie on the disk that is mounted at %s: mount it elsewhere while PostgreSQL is stopped, and let %s be a link to a directory in it", ErrMountPoint, log, log))
 	}
 	return nil
 }
@@ -350,10 +350,10 @@ func (m *Manager) alone() error {
 	for _, p := range all {
 		entries, err := m.os.ReadDir(p.dir)
 		if err != nil && !errors.Is(err, fs.ErrNotExist) {
-			return fmt.Errorf("look for what else is in a tablespace's folder: %w", err)
+			return fmt.Errorf("look for what else is in a tablespace's directory: %w", err)
 		}
 		if slices.ContainsFunc(entries, func(e fs.DirEntry) bool { return isOwn(e.Name()) }) {
-			return fmt.Errorf("%s also has folders of other copies of the data, which pg_rewind would delete: a clone gets a folder of its own", p.dir)
+			return fmt.Errorf("%s also has directories of other copies of the data, which pg_rewind would delete: a clone gets a directory of its own", p.dir)
 		}
 	}
 	return nil

@@ -95,7 +95,7 @@ func (m *Manager) makeOurs(path string) error {
 		return errors.Join(takeDir(path), syncDir(filepath.Dir(path)))
 	})
 	if err != nil {
-		return fmt.Errorf("create folder %s: %w", path, err)
+		return fmt.Errorf("create directory %s: %w", path, err)
 	}
 	return nil
 }

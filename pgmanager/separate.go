@@ -37,7 +37,7 @@ func (m *Manager) Scratch(ctx context.Context) (dir string, control []byte, remo
 // Separate prepares an unpacked backup before any server runs on it, and names the settings that it removes.
 func (m *Manager) Separate(dir string) (removed []string, err error) {
 	if major := m.majorOf(dir); major != m.tools.Version.Major() {
-		return nil, fmt.Errorf("the backup is of PostgreSQL %d, the programs in %s are %s: name the right folder with --pg-bin", major, m.tools.Dir, m.tools.Version)
+		return nil, fmt.Errorf("the backup is of PostgreSQL %d, the programs in %s are %s: name the right directory with --pg-bin", major, m.tools.Dir, m.tools.Version)
 	}
 	for _, name := range []string{"postgresql.conf", autoConf} {
 		path := filepath.Join(dir, name)

@@ -85,7 +85,7 @@ func (u *unpacked) makeFolder(oid, location string) error {
 		return err
 	}
 	if err := m.os.Do(func() error { return os.MkdirAll(dir, 0o700) }); err != nil {
-		return fmt.Errorf("make a folder for tablespace %s: %w: make %s and let it belong to %s, or name another place in postgresql.tablespace_map", oid, err, filepath.Dir(dir), m.os.Name)
+		return fmt.Errorf("make a directory for tablespace %s: %w: make %s and let it belong to %s, or name another place in postgresql.tablespace_map", oid, err, filepath.Dir(dir), m.os.Name)
 	}
 	u.folders[oid] = dir
 	return nil

@@ -158,7 +158,7 @@ func awaitJob(c *cli.Context, cl cluster, g fsm.GroupID, id string, of jobs) (la
 		case last.id == id:
 			return true, nil
 		case run.id != id:
-			return false, errors.New("it is no longer running: 'matriarch history --all' may tell why")
+			return false, errors.New("it is no longer running: 'matriarch history --all' may show why")
 		}
 		if now, err := cl.StatusOf(c.Context, st.State.Nodes[run.node]); err == nil && now.Backup != "" {
 			live.Show(backupTask(g, now))

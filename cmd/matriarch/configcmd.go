@@ -40,7 +40,7 @@ func (p *program) configVerb() *cli.Command {
 				Name: "set", Usage: "change settings of the cluster, or PostgreSQL's parameters", ArgsUsage: "[KEY=VALUE ...]",
 				Description: "With -p, PostgreSQL's parameters. Every server validates them before anything changes:\n   matriarch config set -p work_mem=64MB -p jit=null --workers\n" + settingsHelp() + "With --group, the policy of one group:\n" +
 					"   mode                 quorum: a commit waits for any of the standbys; on: for the first by tag sync_priority; off: for none, and a failover may lose it\n" +
-					"   strict               true: commits wait while too few standbys are there, instead of going on\n" +
+					"   strict               true: commits wait while too few standbys are connected\n" +
 					"   synchronous_node_count  how many standbys confirm a commit\n" +
 					"   maximum_lag_on_syncnode bytes that a synchronous standby may lack before it leaves the set; 0: any\n" +
 					"   automatic_failover   false: the primary stays where it is, also when it fails; all else is managed (see also: matriarch maintenance)\n" +

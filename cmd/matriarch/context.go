@@ -37,7 +37,7 @@ var contextName = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9_.-]{0,62}$`)
 func contextFile(name string) (string, error) {
 	dir, err := os.UserConfigDir()
 	if err != nil {
-		return "", fmt.Errorf("find the folder of contexts: %w", err)
+		return "", fmt.Errorf("find the directory of contexts: %w", err)
 	}
 	return filepath.Join(dir, "matriarch", name), nil
 }
@@ -242,7 +242,7 @@ func useFirst(name string) (text string, err error) {
 
 func (p *program) contextVerb() *cli.Command {
 	return &cli.Command{
-		Name: "context", Usage: "choose among the clusters that 'matriarch login' made known to this account", Category: "Look",
+		Name: "context", Usage: "choose among the clusters that this account has logged in to", Category: "Look",
 		Description: "A context is a cluster and this account's key to it. 'matriarch --context NAME' uses one for one verb. On a node, without --context, verbs are about that node's cluster.\nExample:\n   matriarch context use prod",
 		Subcommands: []*cli.Command{
 			{Name: "list", Usage: "show the contexts", Description: "Asks no node.\nExample:\n   matriarch context list", Action: contextList, Flags: []cli.Flag{gridFlag(contextHeader)}},

@@ -126,7 +126,7 @@ func (p *program) app() *cli.App {
 		Usage: "keeps a PostgreSQL and Citus cluster alive",
 		Flags: []cli.Flag{
 			configFlag(),
-			&cli.StringFlag{Name: "context", Usage: "work as a user on the cluster that 'matriarch login' made known as `NAME`"},
+			&cli.StringFlag{Name: "context", Usage: "work as a user on the cluster that 'matriarch login' saved as `NAME`"},
 			&cli.StringFlag{Name: "output", Aliases: []string{"o"}, Usage: "print as table, json or yaml", Value: "table"},
 			&cli.StringFlag{Name: "color", Usage: "`WHEN` to colour troubles: auto, always or never", Value: "auto"},
 		},
@@ -203,7 +203,7 @@ func required(flags []cli.Flag) cli.BeforeFunc {
 const globalHelp = `
 GLOBAL OPTIONS:
    --config FILE             the node's configuration (default: "` + defaultConfig + `") [$MATRIARCH_CONFIG]
-   --context NAME            work as a user on the cluster that 'matriarch login' made known
+   --context NAME            work as a user on a cluster that 'matriarch login' saved
    --output table|json|yaml  how to print the result (default: "table")
    --color WHEN              colour troubles: auto, always or never (default: "auto")
 `

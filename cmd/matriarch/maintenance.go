@@ -263,7 +263,7 @@ func objection(servers []atWorkServer, to fsm.Node, named, acceptsLoss bool) str
 		switch {
 		case w.node.ID == to.ID:
 		case w.State == takesWrites && !named:
-			return fmt.Sprintf("%s was made writable by hand. Name the node whose data counts with --primary; what the others wrote since is set aside there", w.Node)
+			return fmt.Sprintf("%s was made writable by hand. Name the node whose data to keep with --primary; what the others wrote since is set aside there", w.Node)
 		case w.Primary && w.State == takesWrites:
 			return fmt.Sprintf("%s still takes writes. Stop its PostgreSQL first", w.Node)
 		case w.Primary && w.State == unwatched:

@@ -39,7 +39,7 @@ func (p *program) parameterVerbs() []*cli.Command {
 		},
 		{
 			Name: "apply", Usage: "take PostgreSQL's parameters from a file", ArgsUsage: "FILE",
-			Description: "The file, - for standard input, has what 'config edit' shows. What it does not name stays; null takes a parameter away, and a list of lines replaces the one that is set, where the line default keeps those that hold without it.\nExample:\n   matriarch config apply parameters.yml --dry-run",
+			Description: "The file, - for standard input, has what 'config edit' shows. Parameters that it omits are unchanged, and null resets one. A list of lines replaces the current list; include the line default to keep the default rules.\nExample:\n   matriarch config apply parameters.yml --dry-run",
 			Flags:       append(scopeFlags(), &cli.BoolFlag{Name: "replace", Usage: "remove the parameters that the file does not name"}, dryRunFlag(), withoutFlag(), yesFlag()), Action: p.configApply,
 		},
 		{

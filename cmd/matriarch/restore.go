@@ -66,7 +66,7 @@ func (p *program) restore(c *cli.Context) error {
 		}
 		to, err := awaitRestore(c, cl, plan)
 		if errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded) {
-			return errors.New("restore: not finished; it continues in the background: 'matriarch list' shows it, 'matriarch restore --abort' gives it up")
+			return errors.New("restore: not finished; it continues in the background: 'matriarch list' shows it, 'matriarch restore --abort' cancels it")
 		}
 		if err != nil {
 			return fmt.Errorf("restore: %w", err)
@@ -138,7 +138,7 @@ func restoreText(s *fsm.State, plan []fsm.RestorePart, now time.Time) string {
 			}
 		}
 	}
-	return strings.Join(append(lines, "Matriarch first makes a copy beside the data, while clients keep working.", "Then clients are cut off until the copy has taken the place of the data, usually for some seconds."), "\n")
+	return strings.Join(append(lines, "Matriarch first makes a copy beside the data, while clients keep working.", "Then clients are cut off until the copy has replaced the data, usually for a few seconds."), "\n")
 }
 
 // pastTime reads a time as people write it.
@@ -185,7 +185,7 @@ func awaitRestore(c *cli.Context, cl cluster, plan []fsm.RestorePart) (to time.T
 			case last != nil && last.ID == part.ID:
 				text = "the restored data is in place; waiting for a primary"
 			case g.Restore == nil || g.Restore.ID != part.ID:
-				return false, errors.New("it is no longer running: 'matriarch history --all' may tell why")
+				return false, errors.New("it is no longer running: 'matriarch history --all' may show why")
 			case g.Restore.Ready:
 				text = "the copy is complete"
 			default:

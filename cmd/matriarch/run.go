@@ -12,7 +12,7 @@ func runVerb() *cli.Command {
 	return &cli.Command{
 		Name:  "run",
 		Usage: "run this node",
-		Description: "Runs until it is told to end. SIGTERM ends matriarch and leaves PostgreSQL running under its sentinel: start matriarch again within the time of a lease (ttl) " +
+		Description: "Runs until it is stopped. SIGTERM ends matriarch and leaves PostgreSQL running under its sentinel: start matriarch again within the time of a lease (ttl) " +
 			"and clients notice nothing. SIGHUP does both, and so reads the configuration again, if that is valid. SIGINT ends the whole node cleanly: a primary is handed over first (stop.handover_timeout), then PostgreSQL is stopped.\nExample: matriarch run --config /etc/matriarch/matriarch.yml",
 		Action: func(c *cli.Context) error {
 			cfg, err := config.Load(c.String("config"))

@@ -255,7 +255,7 @@ func serverText(self *view.Self) string {
 		}
 	}
 	r := self.Report
-	return fmt.Sprintf("pid %d, version %s, %s, timeline %d, at %s, lets in: %s", self.Postmaster, pgVersion(r.PGVersion), kind, r.Timeline, r.Replay, pg.Phase)
+	return fmt.Sprintf("pid %d, version %s, %s, timeline %d, at %s, access: %s", self.Postmaster, pgVersion(r.PGVersion), kind, r.Timeline, r.Replay, pg.Phase)
 }
 
 // pgVersion writes server_version_num as people know it.

@@ -159,7 +159,7 @@ func submit(c *cli.Context, cl cluster, r admin.Request) error {
 	select {
 	case err = <-answer:
 	case <-time.After(quiet):
-		fmt.Fprintf(c.App.ErrWriter, "%s: no answer from a Raft leader yet, and changes need one: 'matriarch list' tells which nodes are silent\n", c.Command.Name)
+		fmt.Fprintf(c.App.ErrWriter, "%s: no answer from a Raft leader yet, and changes need one: 'matriarch list' shows which nodes are silent\n", c.Command.Name)
 		err = <-answer
 	}
 	switch {

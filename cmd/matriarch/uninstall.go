@@ -67,7 +67,7 @@ func (p *program) uninstall(c *cli.Context) error {
 	}
 	return output(c, plain, func() {
 		w := c.App.Writer
-		fmt.Fprintf(w, "PostgreSQL in %s needs matriarch no more. It is stopped\nsettings  %s\naccess    %s\n", cfg.PostgreSQL.DataDir, plain.ConfigFile, plain.HBAFile)
+		fmt.Fprintf(w, "PostgreSQL in %s no longer needs matriarch. It is stopped\nsettings  %s\naccess    %s\n", cfg.PostgreSQL.DataDir, plain.ConfigFile, plain.HBAFile)
 		fmt.Fprintf(w, "start it  runuser -u %s -- %s\n", plain.User, quoted(plain.Start))
 		if plain.Standby {
 			fmt.Fprintln(w, "it was a standby when it stopped, and starts as one: 'pg_ctl promote' makes it take writes. Do that on one host of a group only")
@@ -120,7 +120,7 @@ func mayLack(s *fsm.State, self fsm.NodeID) string {
 	case g.Maintenance != nil:
 		return "its group is under maintenance, in which another server may have been promoted by hand"
 	case g.Mode == fsm.Off, g.Sync.Unknown, !slices.ContainsFunc(g.Sync.Pairs, alone):
-		return "it was the primary when it last heard of the cluster, and another member may have taken over since. If none has, this is the right host"
+		return "it was the primary when it last had contact with the cluster, and another member may have taken over since. If none has, this is the right host"
 	}
 	return ""
 }

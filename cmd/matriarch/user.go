@@ -21,9 +21,9 @@ func (p *program) userVerb() *cli.Command {
 	role := &cli.StringFlag{Name: "role", Usage: "what the user may do: the `ROLE` viewer, operator or admin", Required: true}
 	return &cli.Command{
 		Name: "user", Usage: "manage remote access for users and programs", Category: "Change",
-		Description: "Each has a key of its own, which opens neither PostgreSQL nor the nodes' own links.\n" +
+		Description: "Each has a key of its own, which gives no access to PostgreSQL or to the connections between nodes.\n" +
 			"   viewer    sees everything but secrets, and may try what --dry-run tries\n" +
-			"   operator  switches over, fails over, restarts, clones again, begins a maintenance, and sets parameters that reach no program, no file and no confirmed commit\n" +
+			"   operator  switches over, fails over, restarts, clones again, begins a maintenance, and sets parameters, except those that run programs, name files or affect durability\n" +
 			"   admin     everything that root on a node may\n" +
 			"Example:\n   matriarch user add anna --role operator",
 		Subcommands: []*cli.Command{

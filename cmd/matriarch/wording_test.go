@@ -13,9 +13,7 @@ import (
 // TestWording keeps terms out of messages that a reader of PostgreSQL's manual would not know.
 func TestWording(t *testing.T) {
 	jargon := regexp.MustCompile(`(?i)\b(formations?|in good order|mend(s|ed|ing)?|sick(ness)?|ailing|stray|(its|their) words?|taken in|` +
-		`whoever|nobody|somebody|people|copy of the past)\b`)
-	// Old Raft logs must replay to the same state, so these texts of package fsm stay.
-	replayed := regexp.MustCompile(`^"(%s is sick: |%s is well again; |failsafe is on: |nobody keeps backups: )`)
+		`whoever|nobody|somebody|people|copy of the past|anew|may enter|(primary|writes) no more|made known|folders?)\b`)
 	root := os.DirFS("../..")
 	check := func(path string, _ fs.DirEntry, err error) error {
 		if err != nil || !strings.HasSuffix(path, ".go") || strings.HasSuffix(path, "_test.go") {
@@ -30,7 +28,7 @@ func TestWording(t *testing.T) {
 		s.Init(file, src, nil, 0)
 		for pos, tok, text := s.Scan(); tok != token.EOF; pos, tok, text = s.Scan() {
 			message := tok == token.STRING && strings.Contains(text, " ") && !strings.HasPrefix(text, "`json:")
-			if !message || strings.HasPrefix(path, "fsm/") && replayed.MatchString(text) {
+			if !message {
 				continue
 			}
 			if found := jargon.FindString(text); found != "" {

@@ -44,7 +44,7 @@ var maintenanceRules = whileAlone([]NodeRule{
 		"R020", "maintenance, the state is older", "after a restart without a majority the Raft log does not say yet that it has begun",
 		func(f Facts) bool { return f.Group.Maintenance == nil },
 		func(Facts) (Action, string) {
-			return nil, "PostgreSQL is left alone: when this node last heard of its group it was under maintenance"
+			return nil, "PostgreSQL is left alone: when this node last had contact with its group, the group was under maintenance"
 		},
 	},
 	{

@@ -12,7 +12,7 @@ import (
 // while: whatever ails one host may ail the next.
 var sickRules = []ClusterRule{
 	{
-		"C136", "holder unhealthy, a healthy standby takes over", "it takes writes no more: its lease is revoked, it is stopped at once, and the standbys decide",
+		"C136", "holder unhealthy, a healthy standby takes over", "it no longer takes writes: its lease is revoked, it is stopped at once, and the standbys decide",
 		func(f GroupFacts) bool { return f.ails() && !StillWrites(f.sickness().Reason) && f.stays() == "" },
 		func(f GroupFacts) (ClusterAction, string) {
 			why := f.sickText()

@@ -86,7 +86,7 @@ type slotRule struct {
 
 // slotRules is ordered: what must go, the primary, the standby.
 var slotRules = []slotRule{
-	{"S100", func(c slotCase) bool { return c.Slot.Dropped && c.Here != nil && !c.Here.Active && !c.Here.Synced }, SlotDrop, "it is not wanted any more"},
+	{"S100", func(c slotCase) bool { return c.Slot.Dropped && c.Here != nil && !c.Here.Active && !c.Here.Synced }, SlotDrop, "it is no longer permanent"},
 	{"S110", func(c slotCase) bool { return c.Slot.Dropped }, "", ""},
 	{"S120", func(c slotCase) bool { return c.Here != nil && !c.Here.is(c.Slot) }, SlotTell, "another slot has this name here: drop it, or give this one another name"},
 

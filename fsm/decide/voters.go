@@ -151,7 +151,7 @@ func (e electorate) fault(in, out Elector) string {
 	case out.NeverVoter:
 		return "it is tagged never_voter"
 	case out.Heard >= e.deadAfter && !out.Leader:
-		return fmt.Sprintf("it has not been heard of for %s", out.Heard.Truncate(time.Second))
+		return fmt.Sprintf("it has been silent for %s", out.Heard.Truncate(time.Second))
 	case in.arbiter():
 		return "an arbiter votes where there is one"
 	}

@@ -112,7 +112,7 @@ func (w *wall) enter() error {
 		return fmt.Errorf("take the rights of root: %w", err)
 	}
 	if _, _, errno := syscall.Syscall(unix.SYS_LANDLOCK_RESTRICT_SELF, uintptr(w.rules), 0, 0); errno != 0 {
-		return fmt.Errorf("take the rights of root within their folders: %w", errno)
+		return fmt.Errorf("take the rights of root within their directories: %w", errno)
 	}
 	return nil
 }

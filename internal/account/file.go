@@ -182,7 +182,7 @@ func Guarded(path string) error {
 	if uid != Others {
 		who = fmt.Sprintf("uid %d", uid)
 	}
-	return fmt.Errorf("%s can be changed by %s, who could become root by it: choose a folder whose whole path belongs to root and is not writable by others", path, who)
+	return fmt.Errorf("%s can be changed by %s, who could become root by it: choose a directory whose whole path belongs to root and is not writable by others", path, who)
 }
 
 // maxLinks is where the kernel gives up, too.

@@ -130,7 +130,7 @@ func (c *Client) first(ctx context.Context) (reply, error) {
 			var st view.Status
 			err := c.call(ctx, p.Addr, string(p.ID), CallStatus, struct{}{}, &st)
 			if err == nil && (st.State == nil || st.State.Cluster.ID == "") {
-				err = fmt.Errorf("%s has no copy of the cluster's state yet: it has not heard of a leader", p.Addr)
+				err = fmt.Errorf("%s has no copy of the cluster's state yet: it has not heard from a leader", p.Addr)
 			}
 			replies <- reply{p, st, err}
 		}()

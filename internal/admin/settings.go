@@ -157,7 +157,7 @@ func citusSettings() []Setting {
 		},
 		duration("pause_lock_timeout", "how long a switchover waits for transactions in its way", 500*time.Millisecond, time.Minute, func(s *fsm.Settings) *time.Duration { return &s.PauseLockTimeout }),
 		{
-			"citus_pool_port", "port of a connection pool on every node, for Citus' own links; tried before it is set; 0: none",
+			"citus_pool_port", "port of a connection pool on every node, for Citus' connections between nodes; tried before it is set; 0: none",
 			func(s fsm.Settings) string { return strconv.Itoa(s.CitusPoolPort) },
 			func(s *fsm.Settings, v string) error {
 				n, err := strconv.ParseUint(v, 10, 16)
@@ -245,7 +245,7 @@ func defaultMode() Setting {
 
 func memberSlotsTTL() Setting {
 	var ttl time.Duration
-	plain := duration("member_slots_ttl", "a member not heard of for this long loses its replication slot; 0s: never", 0, 30*24*time.Hour, func(*fsm.Settings) *time.Duration { return &ttl })
+	plain := duration("member_slots_ttl", "a member that is silent for this long loses its replication slot; 0s: never", 0, 30*24*time.Hour, func(*fsm.Settings) *time.Duration { return &ttl })
 	plain.Get = func(s fsm.Settings) string { return s.SlotsTTL().String() }
 	parse := plain.set
 	plain.set = func(s *fsm.Settings, v string) error {

@@ -14,7 +14,7 @@ import (
 )
 
 // ErrRemoved ends Run when the node was taken out of the cluster for good.
-var ErrRemoved = errors.New("this node was removed from the cluster permanently; its data directory is untouched: to join again, put its state folder and configuration file aside and use a new token")
+var ErrRemoved = errors.New("this node was removed from the cluster permanently; its data directory is untouched: to join again, put its state directory and configuration file aside and use a new token")
 
 // Config is what an agent is made of.
 type Config struct {

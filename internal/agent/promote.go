@@ -182,7 +182,7 @@ func (a *Agent) WaitOpen(ctx context.Context, e fsm.Epoch) error {
 		}
 		select {
 		case <-ctx.Done():
-			return fmt.Errorf("wait until clients may enter: %w", ctx.Err())
+			return fmt.Errorf("wait until the primary accepts clients: %w", ctx.Err())
 		case <-tick.C:
 		}
 	}

@@ -102,7 +102,7 @@ func mergeParameters(into, now map[string]string, v any) error {
 		if value == nil {
 			_, here := into[low]
 			if _, there := now[low]; there && !here {
-				return bad("%s is set, but not for this group: 'matriarch config show' tells for which servers, 'matriarch config set -p %s=null' takes it away", low, low)
+				return bad("%s is set, but not for this group: 'matriarch config show' shows for which servers, 'matriarch config set -p %s=null' resets it", low, low)
 			}
 			delete(into, low)
 			continue

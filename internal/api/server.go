@@ -142,7 +142,7 @@ func (s *Server) show(v resource) http.HandlerFunc {
 		}
 		st := s.cfg.Source.Status(r.Context())
 		if v.state && (st.State == nil || st.State.Cluster.ID == "") { // it has just started
-			writeError(w, http.StatusServiceUnavailable, "no_state", "this node has no copy of the cluster's state yet", "ask another node, or wait until it has heard of a Raft leader")
+			writeError(w, http.StatusServiceUnavailable, "no_state", "this node has no copy of the cluster's state yet", "ask another node, or wait until it has heard from a Raft leader")
 			return
 		}
 		out := v.of(st)

@@ -33,7 +33,7 @@ var advice = map[int]string{
 	37: "take the servers (pg1-path, pg2-path ...) out of pgBackRest's configuration: Matriarch names the server itself",
 	56: "take the servers (pg2-host ...) out of pgBackRest's configuration: Matriarch names the server itself",
 	62: "pgbackrest start lets it work again",
-	72: "backups to a repository host (repo1-host) need pgBackRest 2.55 or later: upgrade it on all hosts, or use a shared folder or an object store",
+	72: "backups to a repository host (repo1-host) need pgBackRest 2.55 or later: upgrade it on all hosts, or use a shared directory or an object store",
 }
 
 func (p pgBackRest) Prepare(ctx context.Context) error {

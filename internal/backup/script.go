@@ -27,7 +27,7 @@ import (
 //	list                 print the backups, see listed
 //	segments             print the names of all WAL segments in the repository, a line each
 //	verify               read the repository, and print what is damaged, a sentence a line
-//	tablespaces LABEL    print OID=FOLDER for each tablespace of a backup, a line each
+//	tablespaces LABEL    print OID=DIRECTORY for each tablespace of a backup, a line each
 //	restore LABEL DIR    write a backup to the folder DIR, which is missing or empty
 //
 // It ends with 0 when that is done, with exitMissing and exitDiffers, and with any other code for a fault. What it says on stderr is the error's
@@ -135,7 +135,7 @@ func lines(out []byte) (all []string) {
 	return all
 }
 
-// Restore tells the script of other places by MATRIARCH_WAL_DIR, the folder for pg_wal, and MATRIARCH_TABLESPACES, lines of OID=FOLDER.
+// Restore tells the script of other places by MATRIARCH_WAL_DIR, the folder for pg_wal, and MATRIARCH_TABLESPACES, lines of OID=DIRECTORY.
 func (s script) Restore(ctx context.Context, label string, to Place) error {
 	var spaces []string
 	for _, oid := range slices.Sorted(maps.Keys(to.Spaces)) {

@@ -27,7 +27,7 @@ func (p pgBackRest) Tablespaces(ctx context.Context, label string) (map[string]s
 		return nil, wrap(doing, err)
 	}
 	if len(all) != 1 || len(all[0].Backup) != 1 {
-		return nil, fmt.Errorf("%s: the repository does not have it, or cannot be read: 'matriarch backup verify' tells which", doing)
+		return nil, fmt.Errorf("%s: the repository does not have it, or cannot be read: 'matriarch backup verify' shows which", doing)
 	}
 	spaces := map[string]string{}
 	for _, t := range all[0].Backup[0].Tablespace {
@@ -46,7 +46,7 @@ func (s script) Tablespaces(ctx context.Context, label string) (map[string]strin
 	for _, line := range lines(out) {
 		oid, dir, _ := strings.Cut(line, "=")
 		if _, err := strconv.ParseUint(oid, 10, 32); err != nil || !filepath.IsAbs(dir) {
-			return nil, fmt.Errorf("%s: %s prints %.300q: want OID=FOLDER", doing, s.path, line)
+			return nil, fmt.Errorf("%s: %s prints %.300q: want OID=DIRECTORY", doing, s.path, line)
 		}
 		spaces[oid] = dir
 	}

@@ -90,7 +90,7 @@ func clock(f Facts, r *report) {
 	c := f.Clock
 	switch {
 	case c.SyncErr != "":
-		r.warn("look with 'timedatectl' or 'chronyc tracking'", "whether the clock is synchronised could not be seen: %s", c.SyncErr)
+		r.warn("look with 'timedatectl' or 'chronyc tracking'", "could not check whether the clock is synchronised: %s", c.SyncErr)
 	case !c.Synced:
 		r.warn("install chrony or systemd-timesyncd and see that it reaches a time source", "the kernel says that the clock is not synchronised")
 	}
@@ -217,9 +217,9 @@ const joinAgain = "'matriarch token create --uses 1' on another node, here the j
 
 // renewals say what is to be done about a certificate that ends.
 var renewals = map[CertUse]string{
-	CertNode:     "start the agent, which renews it; one that runs is told by 'matriarch certificates renew', and its log says why it did not by itself",
+	CertNode:     "start the agent, which renews it; if it is running, run 'matriarch certificates renew', and see its log for why the renewal failed",
 	CertCA:       "matriarch ca rotate",
-	CertPostgres: "start the agent, which renews it; one that runs is told by 'matriarch certificates renew', and its log says why it did not by itself",
+	CertPostgres: "start the agent, which renews it; if it is running, run 'matriarch certificates renew', and see its log for why the renewal failed",
 	CertBrought:  "replace the files that the configuration names; they are read within ten seconds, and 'matriarch certificates show' says what is wrong with them",
 }
 

@@ -97,7 +97,7 @@ func kernel(f Facts, r *report) {
 		r.warn("echo madvise > /sys/kernel/mm/transparent_hugepage/enabled", "transparent huge pages are always on: their compaction stalls backends")
 	}
 	if n, ok := get("vm/nr_hugepages"); ok && n == 0 && f.MemoryBytes > 32*gib {
-		r.warn("set vm.nr_hugepages for shared_buffers ('postgres -C shared_memory_size_in_huge_pages' tells how many)", "no huge pages on a host with %d GB of memory", f.MemoryBytes/gib)
+		r.warn("set vm.nr_hugepages for shared_buffers ('postgres -C shared_memory_size_in_huge_pages' shows how many)", "no huge pages on a host with %d GB of memory", f.MemoryBytes/gib)
 	}
 	if len(f.Kernel) == 0 {
 		r.warn("look at /proc/sys/vm by hand", "the kernel's settings could not be read")

@@ -15,7 +15,7 @@ import (
 )
 
 // ErrNone says that this state directory belongs to no cluster yet.
-var ErrNone = errors.New("this host belongs to no cluster yet: start one with 'matriarch bootstrap' or enter one with 'matriarch join'")
+var ErrNone = errors.New("this host belongs to no cluster yet: start one with 'matriarch bootstrap' or join one with 'matriarch join'")
 
 // Identity is who this node is. The certificate says the same of node and cluster.
 type Identity struct {

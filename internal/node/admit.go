@@ -98,7 +98,7 @@ func mayJoin(s *fsm.State, raft consensus.Status, r transport.JoinRequest, now t
 	case !known || !transport.SecretMatches(r.Secret, t.Hash):
 		return refusal("the join token is not known to this cluster: it was revoked or copied wrongly, or is a user's, for 'matriarch login'; make one with `matriarch token create` on a node")
 	case !raft.Leading && raft.LeaderAddr == "":
-		return &transport.Error{Code: transport.CodeNotLeader, Message: "the cluster has no Raft leader just now", Hint: "try again in some seconds; `matriarch list` on a node shows the leader"}
+		return &transport.Error{Code: transport.CodeNotLeader, Message: "the cluster has no Raft leader just now", Hint: "try again in a few seconds; `matriarch list` on a node shows the leader"}
 	case !raft.Leading:
 		return &transport.Error{Code: transport.CodeNotLeader, Message: "another node leads", Leader: raft.LeaderAddr}
 	case now.After(t.Expires):
@@ -113,7 +113,7 @@ func mayJoin(s *fsm.State, raft consensus.Status, r transport.JoinRequest, now t
 func checkNewcomer(s *fsm.State, r transport.JoinRequest, now time.Time) error {
 	skew := now.Sub(r.Now).Abs()
 	if limit := s.Cluster.Settings.MaximumClockSkew; skew > limit {
-		return refusal("the clock of the new host is %s off (here it is %s, there %s); at most %s is allowed: set it right (chrony, systemd-timesyncd) and join again", skew.Round(time.Millisecond), now.UTC().Format(time.RFC3339), r.Now.UTC().Format(time.RFC3339), limit)
+		return refusal("the clock of the new host is %s off (here it is %s, there %s); at most %s is allowed: correct it (chrony, systemd-timesyncd) and join again", skew.Round(time.Millisecond), now.UTC().Format(time.RFC3339), r.Now.UTC().Format(time.RFC3339), limit)
 	}
 	if ours, theirs := major(version.Number), major(r.Version); ours != theirs && ours != "" && theirs != "" {
 		return refusal("the new host runs matriarch %s, the cluster %s: install a version of the same major number", r.Version, version.Number)

@@ -39,7 +39,7 @@ func confine(cfg config.Config, file string, log *slog.Logger) error {
 	case err != nil: // a build with cgo, as for the race detector, or a container that allows little
 		log.Warn("root's rights on files are kept", "error", err)
 	case !walled && os.Geteuid() == 0:
-		log.Info("this kernel has no Landlock: work on the node's own files is not restricted to their folders")
+		log.Info("this kernel has no Landlock: work on the node's own files is not restricted to their directories")
 	}
 	return nil
 }

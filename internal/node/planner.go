@@ -140,7 +140,7 @@ func (p planner) prepare(ctx context.Context, n fsm.Node) (at position, err erro
 		err = p.n.client.Call(ctx, n.Peer, string(n.ID), callWriteOut, struct{}{}, &at)
 	}
 	if err != nil {
-		return at, fmt.Errorf("have %s write its dirty pages out: %w; if it is just restarting, try again in some seconds", n.Name, err)
+		return at, fmt.Errorf("have %s write its dirty pages out: %w; if it is just restarting, try again in a few seconds", n.Name, err)
 	}
 	return at, nil
 }

@@ -49,7 +49,7 @@ func witness(ctx context.Context, port func(context.Context) error, heard func(c
 	alive := make(chan string, 1) // empty: not by the walreceiver
 	go func() {
 		if ago, streams := heard(ctx); streams && ago < quiet {
-			alive <- fmt.Sprintf("heard of it %d ms ago", ago.Milliseconds())
+			alive <- fmt.Sprintf("heard from it %d ms ago", ago.Milliseconds())
 		}
 		close(alive)
 	}()

@@ -167,7 +167,7 @@ func (a *plan) endMaintenance(ctx context.Context) error {
 		case self == nil || !self.Postgres.Reachable:
 			return fmt.Errorf("%s or its PostgreSQL does not answer: start it, or use the command", n.Name)
 		case self.Postgres.InRecovery == (n.ID == a.g.Lease.Holder) || self.Report.Timeline > last.Timeline:
-			return fmt.Errorf("the role of %s was changed by hand: use the command, which asks whose data counts", n.Name)
+			return fmt.Errorf("the role of %s was changed by hand: use the command, which asks whose data to keep", n.Name)
 		}
 		return nil
 	})

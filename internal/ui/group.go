@@ -10,7 +10,6 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
-	"matriarch/internal/progress"
 	"matriarch/internal/view"
 )
 
@@ -30,7 +29,8 @@ type member struct {
 	seat
 	Host, Flush, Tags string
 	Timeline          fsm.Timeline
-	Progress          progress.Figures
+	Done, Total       int64
+	Progress          string
 	Chart             *chart
 }
 
@@ -67,7 +67,8 @@ func (p *screen) group() {
 
 // member prefers the primary's own view of a standby: the state's is up to 5 s old.
 func (p *screen) member(m view.Member, primary *view.Self) member {
-	out := member{seat: p.seat(m), Host: m.Host, Timeline: m.Timeline, Progress: m.Progress}
+	out := member{seat: p.seat(m), Host: m.Host, Timeline: m.Timeline, Done: m.Progress.Done, Total: m.Progress.Total}
+	out.Progress = m.Progress.Line(1) // without the bar
 	out.State += either(m.Upstream == "", "", " from "+m.Upstream) + either(m.Delay == "", "", ", delayed by "+m.Delay)
 	if !out.Primary {
 		out.Chart = p.s.lags.chart(m.ID)

@@ -125,7 +125,7 @@ func (s *Server) show(name string, fill func(*screen)) http.HandlerFunc {
 			s.loginForm(w, r, http.StatusForbidden, "")
 			return
 		case p.st.State == nil || p.st.State.Cluster.ID == "":
-			s.say(w, p, http.StatusOK, "No picture yet", "This node has not heard of a Raft leader since it started, and has no copy of the cluster's state. Open the page of another node, or see 'matriarch runbook lost-majority'.")
+			s.say(w, p, http.StatusOK, "No picture yet", "This node has not heard from a Raft leader since it started, and has no copy of the cluster's state. Open the page of another node, or see 'matriarch runbook lost-majority'.")
 			return
 		case !p.findGroup():
 			s.notFound(w, p)

@@ -38,7 +38,7 @@ func isSick(n *cluster.Node, st status) string { return st.State.Nodes[n.ID()].R
 
 func waitSick(c *cluster.Cluster, n *cluster.Node, reason string) {
 	c.T.Helper()
-	c.WaitState(fmt.Sprintf("%s is sick: %q", n.Name, reason), func(st status) error {
+	c.WaitState(fmt.Sprintf("%s is unhealthy: %q", n.Name, reason), func(st status) error {
 		if have := isSick(n, st); have != reason {
 			return fmt.Errorf("it is %q", have)
 		}
@@ -103,7 +103,7 @@ func TestSickPostmaster(t *testing.T) {
 		gap, _ := w.Gap(at)
 		tell(t, "the gap of the writer, whose session went on at first,", gap)
 		history := fmt.Sprint(c.State().History[0])
-		if !strings.Contains(history, old.Name+" is sick: its postmaster is stopped (SIGSTOP") {
+		if !strings.Contains(history, old.Name+" is unhealthy: its postmaster is stopped (SIGSTOP") {
 			t.Errorf("the history does not say why: %s", history)
 		}
 		c.WaitHealthy() // fencing has killed it, and it began again as a standby

@@ -39,8 +39,8 @@ func Happened(st *view.Status, g fsm.GroupID, ago time.Duration, kind string, no
 
 func opened(id fsm.NodeID) view.Status {
 	st := Status(id)
-	Happened(&st, 0, time.Hour, "opened", Coord1, "coord-1 is primary: its first commit is confirmed, clients may enter")
-	Happened(&st, 1, time.Hour, "opened", Work2, "work1-2 is primary: its first commit is confirmed, clients may enter")
+	Happened(&st, 0, time.Hour, "opened", Coord1, "coord-1 is primary: its first commit is confirmed, accepting connections")
+	Happened(&st, 1, time.Hour, "opened", Work2, "work1-2 is primary: its first commit is confirmed, accepting connections")
 	return st
 }
 
@@ -69,7 +69,7 @@ func NoPrimary() view.Status {
 func withoutPrimary(st view.Status, plan leader.Decision) view.Status {
 	st.Heard[Work2], st.Plans[1] = 12*time.Second, plan
 	ChangeGroup(&st, 1, func(g *fsm.Group) { g.Lease = fsm.Lease{} })
-	Happened(&st, 1, 7*time.Second, "expired", Work2, "work1-2 is primary no more: its lease expired")
+	Happened(&st, 1, 7*time.Second, "expired", Work2, "work1-2 is no longer primary: its lease expired")
 	return st
 }
 
