@@ -147,7 +147,7 @@ func (m *Manager) Observe(ctx context.Context) Observation {
 	}
 	if m.conn == nil && p.Status == "starting" { // each session that it refuses costs it a process, and time to start
 		<-m.looking
-		m.followRecovery(p.PID)
+		m.followRecovery(ctx, p.PID)
 		o.Reason = "the database system is starting up"
 		return o
 	}

@@ -1,6 +1,7 @@
 package pgmanager
 
 import (
+	"context"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -20,6 +21,7 @@ type recoveryWatch struct {
 
 	busy sync.Mutex // guards the rest
 	pid  int
+	size uint64 // of a segment; 0: not read yet
 	next time.Time
 }
 
@@ -41,14 +43,14 @@ func (m *Manager) Recovery() (at, end fsm.LSN) {
 }
 
 // followRecovery reads in the background, since the disk of pg_wal may hang. A quick start ends before the first reading.
-func (m *Manager) followRecovery(postmaster int) {
+func (m *Manager) followRecovery(ctx context.Context, postmaster int) {
 	w, now := &m.recovery, time.Now()
 	w.starting.Store(&now)
 	if !w.busy.TryLock() {
 		return
 	}
 	if w.pid != postmaster {
-		w.pid, w.next = postmaster, now.Add(recoveryEvery)
+		w.pid, w.size, w.next = postmaster, 0, now.Add(recoveryEvery)
 		w.position.Store(nil)
 	}
 	if now.Before(w.next) {
@@ -58,15 +60,17 @@ func (m *Manager) followRecovery(postmaster int) {
 	w.next = now.Add(recoveryEvery)
 	go func() {
 		defer w.busy.Unlock()
-		m.readRecovery()
+		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), lookLimit)
+		defer cancel()
+		m.readRecovery(ctx)
 	}()
 }
 
 // The startup process names its segment in its title, also with update_process_title off.
-var recovering = regexp.MustCompile(`recovering ([0-9A-F]{24})`)
+var recovering = regexp.MustCompile(`(?:recovering|waiting for) ([0-9A-F]{24})`)
 
-// readRecovery keeps the last position while the title names none, as when restore_command runs.
-func (m *Manager) readRecovery() {
+// readRecovery keeps the last position while the title names none.
+func (m *Manager) readRecovery(ctx context.Context) {
 	pids, _ := m.children("startup")
 	if len(pids) == 0 {
 		return
@@ -76,12 +80,10 @@ func (m *Manager) readRecovery() {
 	if found == nil {
 		return
 	}
-	dir := filepath.Join(m.cfg.DataDir, walDir)
-	st, err := m.os.Stat(filepath.Join(dir, found[1]))
-	if err != nil {
-		return
+	if m.recovery.size == 0 {
+		m.recovery.size, _ = m.SegmentSize(ctx) // the next reading tries again
 	}
-	size := uint64(st.Size())
+	dir, size := filepath.Join(m.cfg.DataDir, walDir), m.recovery.size
 	tl, at, ok := pgconf.ParseSegmentName(found[1], size)
 	if !ok {
 		return

@@ -10,7 +10,7 @@ import (
 	"matriarch/test/harness/turn"
 )
 
-// A standby that lacks the last segment before its consistent point stays in its start, as one does that has much to replay.
+// A standby that lacks the last records before its consistent point stays in its start, as one does that has much to replay.
 func TestRecoveryOfAStartingServer(t *testing.T) {
 	turn.Take(t, 2, streams...)
 	p := primary(t)
@@ -24,14 +24,18 @@ func TestRecoveryOfAStartingServer(t *testing.T) {
 	s.apply(Conf{Phase: pgconf.Members, Nodes: everyone})
 	s.end(syscall.SIGINT)
 	segment := filepath.Join(s.cfg.DataDir, walDir, pgconf.SegmentName(o.Timeline, last, o.segmentSize))
-	s.must(os.Rename(segment, segment+".away"))
+	whole, err := os.ReadFile(segment)
+	s.must(err)
+	const header = 40
+	s.must(os.WriteFile(segment, append(whole[:header:header], make([]byte, len(whole)-header)...), 0o600))
 	s.launch()
 	s.eventually("tells its position without SQL", func(o Observation) bool {
 		at, end := s.Recovery()
-		return !o.Reachable && 0 < at && at <= first && first < end && end <= last
+		return !o.Reachable && first < at && at < last && uint64(end-at) == uint64(len(whole))
 	})
-	s.must(os.Rename(segment+".away", segment))
-	s.answer()
+	s.end(syscall.SIGQUIT)
+	s.must(os.WriteFile(segment, whole, 0o600))
+	s.start()
 	if at, _ := s.Recovery(); at != 0 {
 		t.Errorf("a server that answers is still recovering at %s", at)
 	}
