@@ -92,8 +92,10 @@ func (m *Manager) readRecovery(ctx context.Context) {
 	if before := m.recovery.position.Load(); before != nil {
 		end = max(end, before[1])
 	}
-	for m.segmentUsed(filepath.Join(dir, pgconf.SegmentName(tl, end, size)), end) {
-		end += fsm.LSN(size)
+	for ; ctx.Err() == nil; end += fsm.LSN(size) {
+		if path := filepath.Join(dir, pgconf.SegmentName(tl, end, size)); !m.exists(path) || !m.segmentUsed(path, end) {
+			break
+		}
 	}
 	m.recovery.position.Store(&[2]fsm.LSN{at, end})
 }
