@@ -95,6 +95,7 @@ type Manager struct {
 	copying  sync.Mutex // held while another data directory is made: by a clone, or of the past
 
 	replaying atomic.Pointer[unpacked] // the copy beside the data directory that asks for archived WAL
+	recovery  recoveryWatch
 
 	programs atomic.Int32 // that RunProgram has started, and that have not ended
 
@@ -198,7 +199,7 @@ func (c Config) check() error {
 		}
 	}
 	if rel, err := filepath.Rel(c.DataDir, c.RunDir); err == nil && filepath.IsLocal(rel) {
-		errs = append(errs, fmt.Errorf("run_dir %s lies inside data_dir, where a clone would replace it: choose another folder", c.RunDir))
+		errs = append(errs, fmt.Errorf("run_dir %s lies inside data_dir, where a clone would replace it: choose another directory", c.RunDir))
 	}
 	if c.Port < 1 || c.Port > 65535 {
 		errs = append(errs, fmt.Errorf("port %d: want 1 to 65535", c.Port))

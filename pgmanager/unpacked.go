@@ -23,7 +23,8 @@ import (
 type unpacked struct {
 	m        *Manager
 	layout   layout
-	segments atomic.Int64 // that it has got
+	segments atomic.Int64  // that it has got
+	fetched  atomic.Uint64 // where the last of them begins
 
 	mu      sync.Mutex
 	folders map[string]string // by OID
@@ -84,7 +85,7 @@ func (u *unpacked) makeFolder(oid, location string) error {
 		return err
 	}
 	if err := m.os.Do(func() error { return os.MkdirAll(dir, 0o700) }); err != nil {
-		return fmt.Errorf("make a folder for tablespace %s: %w: make %s and let it belong to %s, or name another place in postgresql.tablespace_map", oid, err, filepath.Dir(dir), m.os.Name)
+		return fmt.Errorf("make a directory for tablespace %s: %w: make %s and let it belong to %s, or name another place in postgresql.tablespace_map", oid, err, filepath.Dir(dir), m.os.Name)
 	}
 	u.folders[oid] = dir
 	return nil
@@ -119,6 +120,7 @@ func (m *Manager) ScreenWAL(start fsm.LSN, path string) error {
 		u.failed = u.screen(start, path)
 	}
 	u.segments.Add(1)
+	u.fetched.Store(uint64(start))
 	return u.failed
 }
 

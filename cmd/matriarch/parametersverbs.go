@@ -39,11 +39,12 @@ func (p *program) parameterVerbs() []*cli.Command {
 		},
 		{
 			Name: "apply", Usage: "take PostgreSQL's parameters from a file", ArgsUsage: "FILE",
-			Description: "The file, - for standard input, has what 'config edit' shows. What it does not name stays; null takes a parameter away, and a list of lines replaces the one that is set, where the line default keeps those that hold without it.\nExample:\n   matriarch config apply parameters.yml --dry-run",
+			Description: "The file, - for standard input, has what 'config edit' shows. Parameters that it omits are unchanged, and null resets one. A list of lines replaces the current list; include the line default to keep the default rules.\nExample:\n   matriarch config apply parameters.yml --dry-run",
 			Flags:       append(scopeFlags(), &cli.BoolFlag{Name: "replace", Usage: "remove the parameters that the file does not name"}, dryRunFlag(), withoutFlag(), yesFlag()), Action: p.configApply,
 		},
 		{
 			Name: "history", Usage: "show who changed PostgreSQL's parameters, and when", Action: p.configHistory,
+			Flags:       []cli.Flag{gridFlag(revisionHeader)},
 			Description: "The last 30 changes.\nExample:\n   matriarch config history",
 		},
 		{
@@ -282,6 +283,8 @@ func (p *program) configApply(c *cli.Context) error {
 	})
 }
 
+var revisionHeader = []string{"Revision", "Time", "By", "For", "Change"}
+
 func (p *program) configHistory(c *cli.Context) error {
 	if _, err := arguments(c); err != nil {
 		return err
@@ -293,7 +296,7 @@ func (p *program) configHistory(c *cli.Context) error {
 			for _, x := range slices.Backward(t.Past) {
 				rows = append(rows, []string{strconv.FormatUint(x.Revision, 10), stamp(x.At), x.By, st.State.ScopeName(x.Scope), strings.Join(differences(t, x.Revision-1, x.Revision), "\n")})
 			}
-			grid(w, "", []string{"Revision", "Time", "By", "For", "Change"}, rows, -1, "Revision")
+			grid(w, "", revisionHeader, rows, -1, "Revision")
 		})
 	})
 }

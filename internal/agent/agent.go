@@ -14,7 +14,7 @@ import (
 )
 
 // ErrRemoved ends Run when the node was taken out of the cluster for good.
-var ErrRemoved = errors.New("this node was removed from the cluster permanently; its data directory is untouched: to join again, put its state folder and configuration file aside and use a new token")
+var ErrRemoved = errors.New("this node was removed from the cluster permanently; its data directory is untouched: to join again, put its state directory and configuration file aside and use a new token")
 
 // Config is what an agent is made of.
 type Config struct {
@@ -33,6 +33,8 @@ type Config struct {
 	Alive func()
 	// Expiring names the certificates that expire soon, for the report. It never blocks. nil: none.
 	Expiring func() string
+	// Recovery is how far a replay is while PostgreSQL accepts no connections, and where the local WAL ends; 0: unknown. It may be nil.
+	Recovery func() (at, end fsm.LSN)
 }
 
 // Agent runs one node.

@@ -29,7 +29,8 @@ type member struct {
 	seat
 	Host, Flush, Tags string
 	Timeline          fsm.Timeline
-	Copied, ToCopy    int64
+	Done, Total       int64
+	Progress          string
 	Chart             *chart
 }
 
@@ -66,7 +67,8 @@ func (p *screen) group() {
 
 // member prefers the primary's own view of a standby: the state's is up to 5 s old.
 func (p *screen) member(m view.Member, primary *view.Self) member {
-	out := member{seat: p.seat(m), Host: m.Host, Timeline: m.Timeline, Copied: m.Copied, ToCopy: m.ToCopy}
+	out := member{seat: p.seat(m), Host: m.Host, Timeline: m.Timeline, Done: m.Progress.Done, Total: m.Progress.Total}
+	out.Progress = m.Progress.Line(1) // without the bar
 	out.State += either(m.Upstream == "", "", " from "+m.Upstream) + either(m.Delay == "", "", ", delayed by "+m.Delay)
 	if !out.Primary {
 		out.Chart = p.s.lags.chart(m.ID)
@@ -204,7 +206,7 @@ func (p *screen) history() {
 		}
 		for _, h := range s.History[id] {
 			if show == "" {
-				lines = append(lines, line{h.Index, h.At, name, h.Kind, h.Text})
+				lines = append(lines, line{h.Index, h.At, name, view.EventName(h.Kind), h.Text})
 			}
 		}
 		for _, c := range view.ChangesOf(s, id) {
