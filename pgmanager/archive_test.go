@@ -172,3 +172,13 @@ func TestTwoPromotionsInOneSegment(t *testing.T) {
 	s.follow(p, epoch(3))
 	s.eventually("reaches the newest timeline", func(o Observation) bool { return o.Timeline == 4 })
 }
+
+func TestArchiveTimeout(t *testing.T) {
+	own := keeping
+	own.Given.Parameters = map[string]string{"archive_timeout": "0"}
+	for want, w := range map[string]Conf{"": {}, "60s": keeping, "0": own} {
+		if got := (Config{}).settings(w).Managed()["archive_timeout"]; got != want {
+			t.Errorf("archive_timeout is %q, want %q", got, want)
+		}
+	}
+}

@@ -241,6 +241,9 @@ func (c Config) settings(w Conf) pgconf.Settings {
 	if c.TLS {
 		s.TLS = c.tls()
 	}
+	if w.Archive != "" { // else a quiet server's commits would wait for a full segment
+		s.Parameters["archive_timeout"] = "60s"
+	}
 	maps.Copy(s.Parameters, w.Given.Parameters)
 	for name, v := range c.Parameters {
 		s.Parameters[strings.ToLower(strings.TrimSpace(name))] = v
