@@ -25,6 +25,7 @@ type Past struct {
 	Least    fsm.LSN      // without a target: how far the archive should reach
 	Timeline fsm.Timeline // the history that it goes along
 	Size     int64        // of the data in the backup, in bytes
+	Separate bool         // the backup is another cluster's, whose tablespace directories this host may reach
 	// Settle, unless nil, works as superuser in every database of the promoted copy. No library is preloaded, and no trigger fires.
 	Settle func(context.Context, *pgx.Conn) error
 	// Unpack writes the backup: into dir, its log into wal unless that is empty, and each tablespace, by its OID, into the folder named.
@@ -46,6 +47,9 @@ func (m *Manager) HasPast(restore string) bool {
 func (m *Manager) MakePast(ctx context.Context, p Past) error {
 	m.copying.Lock()
 	defer m.copying.Unlock()
+	if err := m.dropPast(); err != nil {
+		return fmt.Errorf("remove an earlier restored copy: %w", err)
+	}
 	l, err := m.planPast(ctx, p.Size)
 	if err != nil {
 		return fmt.Errorf("make a restored copy: %w", err)
@@ -127,6 +131,9 @@ func (m *Manager) recoverPast(ctx context.Context, dir string, p Past) error {
 	if err != nil {
 		return err
 	}
+	if now, err := m.ControlData(ctx); err == nil { // it may have been raised since the backup, and replay needs it
+		log.MaxPreparedXacts = max(log.MaxPreparedXacts, now.MaxPreparedXacts)
+	}
 	ended := make(chan error, 1)
 	rctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -176,6 +183,7 @@ func (m *Manager) pastArgs(dir, hba string, log pgconf.ControlData, p Past) []st
 		"shared_preload_libraries": "", "shared_buffers": "128MB", "huge_pages": "off", "hot_standby": "off", "autovacuum": "off", "max_logical_replication_workers": "0",
 		"wal_level": "logical", "wal_log_hints": "on", "archive_mode": "off", "synchronous_standby_names": "", "restart_after_crash": "off",
 		"logging_collector": "off", "log_destination": "stderr",
+		"recovery_min_apply_delay": "0", "archive_cleanup_command": "", "recovery_end_command": "", // postgresql.auto.conf is read all the same
 		"restore_command": m.cfg.LogClient + " past %f %p", "recovery_target_timeline": strconv.Itoa(int(p.Timeline)), "recovery_target_action": "promote",
 	} {
 		args = append(args, "-c", name+"="+v)
@@ -316,9 +324,16 @@ func (m *Manager) DropPast() error {
 		return nil
 	}
 	defer m.copying.Unlock()
+	return m.dropPast()
+}
+
+func (m *Manager) dropPast() error {
 	l, err := m.Local()
-	if err != nil || l.Past == "" {
+	if err != nil {
 		return err
+	}
+	if l.Past == "" {
+		return m.sweep(false) // a copy that was interrupted
 	}
 	p, err := m.home()
 	if err != nil {

@@ -23,6 +23,7 @@ import (
 type unpacked struct {
 	m        *Manager
 	layout   layout
+	separate bool         // see Past.Separate
 	segments atomic.Int64 // that it has got
 
 	mu      sync.Mutex
@@ -40,6 +41,7 @@ func (m *Manager) newUnpacked(l layout) *unpacked {
 // unpack writes the backup, and checks that nothing in it leads to the files of another copy.
 func (u *unpacked) unpack(ctx context.Context, p Past) error {
 	m, l := u.m, u.layout
+	u.separate = p.Separate
 	for oid, location := range p.Spaces {
 		if err := u.makeFolder(oid, location); err != nil {
 			return err
@@ -74,6 +76,9 @@ func (u *unpacked) unpack(ctx context.Context, p Past) error {
 // makeFolder makes the folder of a tablespace that the group has, or had, at location.
 func (u *unpacked) makeFolder(oid, location string) error {
 	m, dir := u.m, u.layout.folderOf(oid, location)
+	if place := chosen(location); u.separate && u.layout.mapped[place] == "" && u.inUse(place) {
+		return fmt.Errorf("place tablespace %s: %s has the files of another server: name a directory for the copy with --tablespace-map %[2]s=DIRECTORY", oid, place)
+	}
 	err := m.change(func(rec *Local) error {
 		if !slices.Contains(rec.Scrap, dir) {
 			rec.Scrap = append(rec.Scrap, dir)
@@ -88,6 +93,14 @@ func (u *unpacked) makeFolder(oid, location string) error {
 	}
 	u.folders[oid] = dir
 	return nil
+}
+
+// inUse reports whether another data directory has a tablespace at a location.
+func (u *unpacked) inUse(location string) bool {
+	entries, _ := u.m.os.ReadDir(location) // what is missing has none
+	return slices.ContainsFunc(entries, func(e fs.DirEntry) bool {
+		return strings.HasPrefix(e.Name(), "PG_") || isOwn(e.Name()) && !strings.HasSuffix(e.Name(), u.layout.stamp)
+	})
 }
 
 // replay calls run, which starts PostgreSQL in the copy, stops it, and says where its recovery ended.

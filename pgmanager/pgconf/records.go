@@ -23,8 +23,6 @@ const (
 	markMost   = 128 // more than such a record has
 )
 
-var crc32c = crc32.MakeTable(crc32.Castagnoli)
-
 // In returns the marks that end in a segment.
 func (m *Marks) In(segment []byte) (found []Mark) {
 	const shortPage, longPage = 24, 40
@@ -56,7 +54,7 @@ func markOf(record []byte) (Mark, bool) {
 	if record[17] != xlog || record[16]&0xF0 != restorePoint || len(body) < nameSize {
 		return Mark{}, false
 	}
-	if crc32.Update(crc32.Checksum(body, crc32c), crc32c, record[:20]) != binary.NativeEndian.Uint32(record[20:]) {
+	if crc32.Update(crc32.Checksum(body, castagnoli), castagnoli, record[:20]) != binary.NativeEndian.Uint32(record[20:]) {
 		return Mark{}, false
 	}
 	name, _, _ := bytes.Cut(body[len(body)-nameSize:], []byte{0})
@@ -66,10 +64,10 @@ func markOf(record []byte) (Mark, bool) {
 // WithSystemID returns a control file with another system identifier; nil if it is damaged. Its checksum is where the fields end, which differs between versions.
 func WithSystemID(control []byte, id uint64) []byte {
 	for end := 8; end+4 <= len(control); end += 4 {
-		if crc32.Checksum(control[:end], crc32c) == binary.NativeEndian.Uint32(control[end:]) {
+		if crc32.Checksum(control[:end], castagnoli) == binary.NativeEndian.Uint32(control[end:]) {
 			out := slices.Clone(control)
 			binary.NativeEndian.PutUint64(out, id)
-			binary.NativeEndian.PutUint32(out[end:], crc32.Checksum(out[:end], crc32c))
+			binary.NativeEndian.PutUint32(out[end:], crc32.Checksum(out[:end], castagnoli))
 			return out
 		}
 	}
