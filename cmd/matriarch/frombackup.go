@@ -29,7 +29,7 @@ func fromBackupFlags() []cli.Flag {
 		&cli.StringFlag{Name: "from-backup", Usage: "begin as a separate copy of another cluster: `NAME` of its coordinator in the repository, or its backup_name with %g"},
 		&cli.StringFlag{Name: "to", Usage: "with --from-backup: a `TIME`, the name of a restore point, or latest", Value: fsm.Latest},
 		&cli.StringFlag{Name: "backup-tool", Usage: "with --from-backup: pgbackrest, or the `PROGRAM` that keeps those backups", Value: fsm.PgBackRest},
-		&cli.StringSliceFlag{Name: "timeline", Usage: "with --from-backup: `GROUP=TIMELINE` to follow instead of the newest in the archive; repeatable"},
+		&cli.StringSliceFlag{Name: "timeline", Usage: "with --from-backup: `GROUP=TIMELINE` to follow where the archive's history branches; repeatable"},
 	}
 }
 

@@ -10,6 +10,7 @@ import (
 type Reader interface {
 	Get(ctx context.Context, name, path string) error
 	List(ctx context.Context) ([]Backup, error)
+	Segments(ctx context.Context) ([]string, error)
 	Tablespaces(ctx context.Context, label string) (map[string]string, error)
 	Restore(ctx context.Context, label string, to Place) error
 }

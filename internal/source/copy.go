@@ -42,22 +42,26 @@ func (c *Copier) Coordinator(ctx context.Context, to Target, timelines map[fsm.G
 	defer func() { err = errors.Join(err, remove()) }()
 	groups := map[fsm.GroupID]*group{}
 	for next := []fsm.GroupID{0}; len(next) > 0; {
+		var failed []error // of all groups at once: each try restores the coordinator
 		for _, id := range next {
 			g, err := c.open(ctx, id)
 			if err == nil {
 				err = g.survey(ctx, timelines[id], to)
 			}
 			if err != nil {
-				return made, fmt.Errorf("read %s: %w", c.From.Of(id), err)
+				failed = append(failed, fmt.Errorf("read %s: %w", c.From.Of(id), err))
 			}
 			groups[id] = g
+		}
+		if len(failed) > 0 {
+			return made, errors.Join(failed...)
 		}
 		before := c.From.Point
 		if err := c.plan(ctx, groups, to); err != nil {
 			return made, err
 		}
 		if before == "" || before != c.From.Point {
-			if made, err = c.make(ctx, groups[0], 0, to.Time); err != nil {
+			if made, err = c.make(ctx, groups[0], to.Time); err != nil {
 				return made, err
 			}
 		}
@@ -94,7 +98,7 @@ func (c *Copier) reachedEnd(ctx context.Context, g *group) error {
 	if err != nil {
 		return err
 	}
-	return g.endsAt(ctx, (uint64(fork.At)+g.size-1)/g.size)
+	return g.endsAt(uint64(fork.At) / g.size)
 }
 
 // Worker copies a group as the coordinator's copy has planned it. A finished copy of an earlier try counts.
@@ -108,10 +112,13 @@ func (c *Copier) Worker(ctx context.Context, id fsm.GroupID) (made Copy, err err
 	}
 	defer func() { err = errors.Join(err, remove()) }()
 	g, err := c.open(ctx, id)
+	if err == nil {
+		g.history, err = g.historyOf(ctx, c.From.Parts[id].Timeline)
+	}
 	if err != nil {
 		return made, err
 	}
-	return c.make(ctx, g, id, time.Time{})
+	return c.make(ctx, g, time.Time{})
 }
 
 func (c *Copier) copyID(id fsm.GroupID) string { return c.From.Of(id) + " " + c.From.Point }
@@ -137,19 +144,16 @@ func (c *Copier) open(ctx context.Context, id fsm.GroupID) (*group, error) {
 		b, err := as.ReadFile(path, mostSegment)
 		return b, errors.Join(err, as.Do(func() error { return os.Remove(path) }))
 	}
-	return &group{Reader: r, name: c.From.Of(id), fetch: fetch, points: map[string]fsm.Backup{}}, err
+	return &group{Reader: r, id: id, name: c.From.Of(id), fetch: fetch, points: map[string]fsm.Backup{}}, err
 }
 
-func (c *Copier) make(ctx context.Context, g *group, id fsm.GroupID, to time.Time) (made Copy, err error) {
-	if err := c.PG.DropPast(); err != nil {
-		return made, err
-	}
-	part := c.From.Parts[id]
-	p := pgmanager.Past{ID: c.copyID(id), To: to, Point: c.From.Point, Timeline: part.Timeline, Size: part.Size, Settle: made.detach}
+func (c *Copier) make(ctx context.Context, g *group, to time.Time) (made Copy, err error) {
+	part := c.From.Parts[g.id]
+	p := pgmanager.Past{ID: c.copyID(g.id), Separate: true, To: to, Point: c.From.Point, Timeline: part.Timeline, Size: part.Size, Settle: made.detach}
 	if p.Spaces, err = g.Tablespaces(ctx, part.Backup); err != nil {
 		return made, err
 	}
-	made.group = id
+	made.group = g.id
 	target := "the end of the archive"
 	if p.Point != "" {
 		p.To, _ = pointTime(p.Point)
@@ -179,7 +183,7 @@ func (c *Copier) make(ctx context.Context, g *group, id fsm.GroupID, to time.Tim
 	var serving sync.WaitGroup
 	defer serving.Wait()
 	defer l.Close()
-	serving.Go(func() { archive.ServePast(ctx, l, c.wal(g, part.Timeline)) })
+	serving.Go(func() { archive.ServePast(ctx, l, c.wal(g)) })
 	err = c.PG.MakePast(ctx, p)
 	if err != nil && p.Point == "" && strings.Contains(err.Error(), "recovery ended before configured recovery target") {
 		err = fmt.Errorf("the archive has no commit after %s, or lacks WAL before it: choose an earlier time, or --to latest", target)
@@ -188,12 +192,12 @@ func (c *Copier) make(ctx context.Context, g *group, id fsm.GroupID, to time.Tim
 }
 
 // wal hands the copy its WAL, screened so that it writes into no tablespace of the original.
-func (c *Copier) wal(g *group, timeline fsm.Timeline) func(ctx context.Context, name, path string) error {
+func (c *Copier) wal(g *group) func(ctx context.Context, name, path string) error {
 	var meter progress.Meter
 	replayed := progress.Figures{What: "replaying WAL"} // the end of the archive is not known
 	return func(ctx context.Context, name, path string) error {
 		tl, history := pgconf.ParseHistoryName(name)
-		if tl > timeline {
+		if tl > g.history.Timeline {
 			return backup.ErrMissing
 		}
 		path, err := c.PG.InPast(path)
@@ -207,9 +211,18 @@ func (c *Copier) wal(g *group, timeline fsm.Timeline) func(ctx context.Context, 
 		if err != nil {
 			return err
 		}
-		_, start, ok := pgconf.ParseSegmentName(name, uint64(st.Size()))
+		tl, start, ok := pgconf.ParseSegmentName(name, uint64(st.Size()))
 		if !ok {
 			return fmt.Errorf("WAL segment %s of %s has %d bytes: the repository is damaged", name, g.name, st.Size())
+		}
+		// Where a timeline's first segment is missing PostgreSQL takes its parent's, and would replay it beyond the fork.
+		switch keep := onHistory(g.history, tl, start, fsm.LSN(st.Size())); {
+		case keep == 0:
+			return backup.ErrMissing
+		case keep < fsm.LSN(st.Size()):
+			if err := c.PG.TrimSegment(path, keep); err != nil {
+				return err
+			}
 		}
 		replayed.Done += st.Size()
 		c.Show(meter.Measure(time.Now(), replayed))

@@ -1,6 +1,7 @@
 package source
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -22,47 +23,37 @@ type Target struct {
 // group is what the repository has of one group.
 type group struct {
 	backup.Reader
-	name    string
-	fetch   func(ctx context.Context, file string) ([]byte, error)
-	history pgconf.History
-	backups []fsm.Backup // on that history, oldest first
-	size    uint64       // of a segment, in bytes
+	id       fsm.GroupID
+	name     string
+	fetch    func(ctx context.Context, file string) ([]byte, error)
+	history  pgconf.History
+	backups  []fsm.Backup    // on that history, oldest first
+	size     uint64          // of a segment, in bytes
+	segments map[string]bool // in the archive, of all timelines
 
 	searched int                   // backups, from the newest, whose WAL was searched
 	points   map[string]fsm.Backup // restore points found, each with the backup that leads to it
 }
 
-// lookAhead is how many timelines, or segments, in a row have to be missing for the archive to end there. Promotions skip numbers.
-const lookAhead = 16
-
-// survey finds the history, the newest one unless a timeline is given, and its backups from before the target.
+// survey finds the history, that of a timeline unless it is 0, and its backups from before the target.
 func (g *group) survey(ctx context.Context, timeline fsm.Timeline, to Target) error {
 	all, err := g.List(ctx)
 	if err != nil {
 		return err
 	}
-	first, ahead := timeline, fsm.Timeline(0)
-	if timeline == 0 {
-		first, ahead = 1, lookAhead
-		for _, b := range all {
-			first = max(first, b.Timeline)
-		}
+	if len(all) == 0 {
+		return errors.New("the repository has no backup of it: check the name")
 	}
-	g.history = pgconf.History{Timeline: first}
-	for tl := first; tl <= g.history.Timeline+ahead; tl++ {
-		file, err := g.fetch(ctx, pgconf.HistoryName(tl))
-		if errors.Is(err, backup.ErrMissing) {
-			continue
-		} else if err != nil {
-			return err
-		}
-		h, err := pgconf.ParseHistory(tl, file)
-		if err != nil {
-			return err
-		}
-		if len(h.Entries) > 0 { // else the number was skipped
-			g.history = h
-		}
+	if err := g.listSegments(ctx); err != nil {
+		return err
+	}
+	if timeline == 0 {
+		g.history, err = g.onlyHistory(ctx, all)
+	} else {
+		g.history, err = g.historyOf(ctx, timeline)
+	}
+	if err != nil {
+		return err
 	}
 	g.backups = slices.DeleteFunc(all, func(b fsm.Backup) bool {
 		late := !to.Time.IsZero() && b.Ended.Add(time.Second).After(to.Time) // tools tell whole seconds
@@ -71,23 +62,33 @@ func (g *group) survey(ctx context.Context, timeline fsm.Timeline, to Target) er
 	if len(g.backups) == 0 {
 		return fmt.Errorf("no backup on the way to timeline %d ended before the target: choose a later one", g.history.Timeline)
 	}
-	return g.measure(ctx)
+	if b := g.newest(); !g.segments[pgconf.SegmentName(b.Timeline, b.Start, g.size)] {
+		return fmt.Errorf("the archive lacks the WAL of backup %s: choose a time before it", b.Label)
+	}
+	return nil
 }
 
 func (g *group) newest() fsm.Backup { return g.backups[len(g.backups)-1] }
 
-// measure finds the size of the segments, on which their names depend.
-func (g *group) measure(ctx context.Context) error {
-	for _, mb := range []uint64{16, 1, 2, 4, 8, 32, 64, 128, 256, 512, 1024} {
-		file, err := g.fetch(ctx, pgconf.SegmentName(g.newest().Timeline, g.newest().Start, mb<<20))
-		if err != nil && !errors.Is(err, backup.ErrMissing) {
-			return err
-		}
-		if g.size = uint64(len(file)); pgconf.ValidSegmentSize(g.size) {
+// listSegments also finds their size, on which their names depend.
+func (g *group) listSegments(ctx context.Context) error {
+	names, err := g.Segments(ctx)
+	if err != nil {
+		return err
+	}
+	g.segments = map[string]bool{}
+	for _, name := range names {
+		g.segments[name] = true
+	}
+	const tries = 8 // a damaged segment need not matter for the target
+	for _, name := range names[max(0, len(names)-tries):] {
+		var file []byte
+		if file, err = g.fetch(ctx, name); err == nil && pgconf.ValidSegmentSize(uint64(len(file))) {
+			g.size = uint64(len(file))
 			return nil
 		}
 	}
-	return fmt.Errorf("the archive lacks the WAL of backup %s: choose a time before it", g.newest().Label)
+	return cmp.Or(err, errors.New("the archive has no WAL segment: check the repository"))
 }
 
 // segment names the nth segment of the history.
@@ -95,21 +96,17 @@ func (g *group) segment(n uint64) string {
 	return pgconf.SegmentName(g.history.Begun(fsm.LSN((n + 1) * g.size))[0], fsm.LSN(n*g.size), g.size)
 }
 
-// endsAt returns an error if the nth segment is missing and later ones are there.
-func (g *group) endsAt(ctx context.Context, n uint64) error {
-	later := g.history.At(fsm.LSN((n+2)*g.size)) != g.history.Timeline && g.has(ctx, g.history.Entries[len(g.history.Entries)-1].End)
-	for i := n + 1; i <= n+lookAhead && !later; i++ {
-		later = g.has(ctx, fsm.LSN(i*g.size))
+// endsAt returns an error if the history has a gap at its nth segment or later.
+func (g *group) endsAt(n uint64) error {
+	for g.segments[g.segment(n)] {
+		n++
 	}
-	if later && !g.has(ctx, fsm.LSN(n*g.size)) { // the original may be archiving meanwhile
-		return fmt.Errorf("WAL segment %s of %s is missing from the archive: put it back, or choose a target before it", g.segment(n), g.name)
+	for name := range g.segments {
+		if _, start, ok := pgconf.ParseSegmentName(name, g.size); ok && uint64(start) > n*g.size && name == g.segment(uint64(start)/g.size) {
+			return fmt.Errorf("WAL segment %s of %s is missing from the archive: put it back, or choose a target before it", g.segment(n), g.name)
+		}
 	}
 	return nil
-}
-
-func (g *group) has(ctx context.Context, at fsm.LSN) bool {
-	_, err := g.fetch(ctx, g.segment(uint64(at)/g.size))
-	return err == nil
 }
 
 // search reads the WAL after one more backup, going back, for restore points that the target can mean.
@@ -126,7 +123,7 @@ func (g *group) search(ctx context.Context, to Target) error {
 		case errors.Is(err, backup.ErrMissing) && to.Name != "": // a name means no other point for it
 			return nil
 		case errors.Is(err, backup.ErrMissing):
-			return g.endsAt(ctx, n)
+			return g.endsAt(n)
 		case err != nil:
 			return err
 		}

@@ -5,6 +5,7 @@ import (
 	"encoding/binary"
 	"fmt"
 	"hash/crc32"
+	"maps"
 	"slices"
 	"strings"
 	"testing"
@@ -27,6 +28,10 @@ type repository struct {
 }
 
 func (r *repository) List(context.Context) ([]fsm.Backup, error) { return slices.Clone(r.backups), nil }
+
+func (r *repository) Segments(context.Context) ([]string, error) {
+	return slices.DeleteFunc(slices.Sorted(maps.Keys(r.files)), func(name string) bool { return strings.Contains(name, ".") }), nil
+}
 
 func (r *repository) fetch(_ context.Context, name string) ([]byte, error) {
 	if b, ok := r.files[name]; ok {
@@ -69,10 +74,13 @@ func (r *repository) fork(tl fsm.Timeline, n int) *repository {
 	return r
 }
 
+func with(minutes ...int) *repository {
+	return (&repository{files: map[string][]byte{}}).backup(1).minutes(1, minutes...)
+}
+
 func TestCommonPoint(t *testing.T) {
-	with := func(minutes ...int) *repository {
-		return (&repository{files: map[string][]byte{}}).backup(1).minutes(1, minutes...)
-	}
+	long := with(1, 2)
+	long.files[pgconf.SegmentName(1, 99*size, size)] = make([]byte, size)
 	release := fsm.Point{Name: "release", From: minute(3)}.InWAL()
 	for name, tc := range map[string]struct {
 		worker   *repository
@@ -86,20 +94,49 @@ func TestCommonPoint(t *testing.T) {
 		"a name before the newest backup":  {worker: with(1, 2, 4, 5).point(1, 3, release).backup(4), to: Target{Name: "release"}, want: release + " b1"},
 		"a name that one group lacks":      {worker: with(1, 2, 3), to: Target{Name: "release"}, want: "no restore point"},
 		"a gap":                            {worker: with(1, 2, 4, 5), want: "000000010000000000000003 of g1 is missing"},
+		"a long gap":                       {worker: long, want: "000000010000000000000003 of g1 is missing"},
 		"a time before the gap":            {worker: with(1, 2, 4, 5), to: Target{Time: minute(2)}, want: "11:02:00Z b1"},
-		"a history that was left":          {worker: with(1, 2, 3, 4, 5, 6).backup(4).fork(4, 3).minutes(4, 3, 4, 5), want: "11:05:00Z b1"},
+		"a history that was left":          {worker: with(1, 2, 3, 4, 5, 6).backup(4).fork(4, 3).minutes(4, 3, 4, 5), timeline: 4, want: "11:05:00Z b1"},
 		"a timeline that is named":         {worker: with(1, 2, 3, 4, 5, 6).backup(4).fork(4, 3).minutes(4, 3, 4, 5), timeline: 1, want: "11:06:00Z b4"},
 	} {
 		var groups []*group
 		for i, r := range []*repository{with(1, 2, 4, 5, 6).point(1, 3, release), tc.worker} {
 			g := &group{Reader: r, name: fmt.Sprint("g", i), fetch: r.fetch, points: map[string]fsm.Backup{}}
-			if err := g.survey(t.Context(), tc.timeline, tc.to); err != nil {
+			if err := g.survey(t.Context(), []fsm.Timeline{0, tc.timeline}[i], tc.to); err != nil {
 				t.Fatalf("%s: %v", name, err)
 			}
 			groups = append(groups, g)
 		}
 		point, err := commonPoint(t.Context(), groups, tc.to)
 		if got := fmt.Sprintln(point, groups[1].points[point].Label, err); !strings.Contains(got, tc.want) {
+			t.Errorf("%s: want %q: %s", name, tc.want, got)
+		}
+	}
+}
+
+func TestBranches(t *testing.T) {
+	settled := with(1, 2, 3, 4).fork(2, 3).minutes(2, 3, 4).backup(4)
+	settled.backups[1].Timeline = 2
+	for name, tc := range map[string]struct {
+		*repository
+		want string
+	}{
+		"one timeline":                   {with(1, 2), "follows 1"},
+		"a failover that skips a number": {with(1, 2).fork(3, 3).minutes(3, 3), "follows 3"},
+		"a failover just now":            {with(1, 2).fork(2, 3), "follows 2"},
+		"a backup after the branch":      {settled, "follows 2"},
+		"a branch before all backups":    {with(1, 2).fork(2, 0).minutes(2, 1, 2, 3), "follows 1"},
+		"the parent goes on":             {with(1, 2, 3).backup(3).fork(2, 3).minutes(2, 3, 4), "choose --timeline 7=1 (WAL up to 0/400000, has the newest backup) or --timeline 7=2 (WAL up to 0/500000, left timeline 1 at 0/300040);"},
+		"the parent goes on after a gap": {with(1, 2, 9).fork(2, 3), "choose --timeline 7=1 "},
+		"two children":                   {with(1, 2).fork(2, 3).fork(3, 3).minutes(3, 3), "choose --timeline 7=2 (no WAL yet, left timeline 1 at 0/300040, has the newest backup) or --timeline 7=3 "},
+	} {
+		g := &group{Reader: tc.repository, id: 7, fetch: tc.fetch}
+		err := g.survey(t.Context(), 0, Target{})
+		got := fmt.Sprint("follows ", g.history.Timeline)
+		if err != nil {
+			got = err.Error()
+		}
+		if !strings.Contains(got, tc.want) {
 			t.Errorf("%s: want %q: %s", name, tc.want, got)
 		}
 	}
