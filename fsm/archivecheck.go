@@ -5,16 +5,22 @@ import (
 	"slices"
 )
 
-// Hole is a run of WAL segments that were archived and are not in the repository any more.
+// Hole is a run of WAL segments that were archived and are not in the repository any more, or are damaged there.
 type Hole struct {
 	First    string `json:"first"` // file names
 	Last     string `json:"last"`
 	Segments int    `json:"segments"`
-	End      LSN    `json:"end"` // the first byte after it
+	End      LSN    `json:"end"`                         // the first byte after it
+	Damaged  bool   `json:"damaged,omitempty" since:"2"` // at least one of them
 }
 
 func (h Hole) String() string {
-	if h.Segments == 1 {
+	switch {
+	case h.Damaged && h.Segments == 1:
+		return "WAL segment " + h.First + " is damaged in the archive"
+	case h.Damaged:
+		return fmt.Sprintf("%d WAL segments, %s to %s, are damaged or missing in the archive", h.Segments, h.First, h.Last)
+	case h.Segments == 1:
 		return "WAL segment " + h.First + " is missing from the archive"
 	}
 	return fmt.Sprintf("%d WAL segments, %s to %s, are missing from the archive", h.Segments, h.First, h.Last)
@@ -26,7 +32,8 @@ type ArchiveChecked struct {
 	Epoch   Epoch      `json:"epoch"` // in which the check began
 	Holes   []Hole     `json:"holes,omitempty"`
 	Foreign []Timeline `json:"foreign,omitempty"`
-	Gone    []string   `json:"gone,omitempty"` // labels of backups that only the state still lists
+	Gone    []string   `json:"gone,omitempty"`              // labels of backups that only the state still lists
+	Damaged []string   `json:"damaged,omitempty" since:"2"` // see GroupBackups
 }
 
 // Kind implements Command.
@@ -50,10 +57,25 @@ func (e entry) archiveChecked(c ArchiveChecked) Result {
 	for _, label := range c.Gone {
 		note("backup " + label + " is gone from the repository")
 	}
-	g.Backups.Holes, g.Backups.Foreign = c.Holes, c.Foreign
+	for _, b := range g.Backups.Kept {
+		if slices.Contains(c.Damaged, b.Label) && !slices.Contains(g.Backups.Damaged, b.Label) {
+			note("backup " + b.Label + " is damaged")
+		}
+	}
+	g.Backups.Holes, g.Backups.Foreign, g.Backups.Damaged = c.Holes, c.Foreign, c.Damaged
 	g.Backups.Kept = slices.DeleteFunc(slices.Clone(g.Backups.Kept), func(b Backup) bool { return slices.Contains(c.Gone, b.Label) })
 	e.Groups[c.Group] = g
 	return done
+}
+
+// Damaged reports whether the last verification found a backup damaged, or one that it builds on.
+func (g Group) Damaged(b Backup) (damaged bool) {
+	for _, k := range g.Backups.Kept {
+		if damaged = damaged && !k.Full || slices.Contains(g.Backups.Damaged, k.Label); k.Label == b.Label {
+			return damaged
+		}
+	}
+	return false
 }
 
 // TimelineOf is the timeline from which recovery along the group's history reads the segment that ends at end.

@@ -1,6 +1,9 @@
 package fsm
 
-import "testing"
+import (
+	"strings"
+	"testing"
+)
 
 func TestArchiveChecked(t *testing.T) {
 	start, _ := play(t, NewState(), alone...)
@@ -14,10 +17,32 @@ func TestArchiveChecked(t *testing.T) {
 		"a hole before":                 {[]Command{ArchiveChecked{Epoch: ep(1), Holes: []Hole{{Segments: 1, End: b.Start}}}}, 1},
 		"the segment is back":           {[]Command{hole, ArchiveChecked{Epoch: ep(1)}}, 1},
 		"found in another epoch":        {[]Command{ArchiveChecked{Epoch: ep(2), Holes: hole.Holes}}, 1},
+		"the backup is damaged":         {[]Command{ArchiveChecked{Epoch: ep(1), Damaged: []string{b.Label}}}, 0},
 		"the backup is gone":            {[]Command{ArchiveChecked{Epoch: ep(1), Gone: []string{b.Label}}}, 0},
 	} {
 		if s, _ := play(t, start, tc.log...); len(s.Groups[0].Usable()) != tc.usable {
 			t.Errorf("%s: %v are usable, want %d", name, s.Groups[0].Usable(), tc.usable)
+		}
+	}
+}
+
+func TestDamagedBackups(t *testing.T) {
+	s, _ := play(t, NewState(), alone...)
+	g := s.Groups[0]
+	b := g.Backups.Kept[0]
+	g.Backups.Kept = nil
+	for i, label := range []string{"A", "a", "B", "b"} {
+		b.Label, b.Full = label, i%2 == 0
+		g.Backups.Kept = append(g.Backups.Kept, b)
+	}
+	for damaged, want := range map[string]string{"": "AaBb from b", "A": "Bb from b", "b": "AaB from B", "B": "Aa from a", "A B": " from b"} {
+		g.Backups.Damaged = strings.Fields(damaged)
+		var usable strings.Builder
+		for _, u := range g.Usable() {
+			usable.WriteString(u.Label)
+		}
+		if from, _ := g.BackupFor(g.Backups.Kept, b.Ended); usable.String()+" from "+from.Label != want {
+			t.Errorf("%q damaged: %s from %s, want %s", damaged, &usable, from.Label, want)
 		}
 	}
 }

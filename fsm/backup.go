@@ -91,6 +91,8 @@ type GroupBackups struct {
 
 	Holes   []Hole     `json:"holes,omitempty"`   // in the archive since the oldest backup, oldest first
 	Foreign []Timeline `json:"foreign,omitempty"` // that other servers have begun in the archive, in order
+
+	Damaged []string `json:"damaged,omitempty" since:"2"` // names of WAL segments and labels of backups, by the last verification
 }
 
 // BackupRun is a backup under way. One node makes it, the primary, and it ends with the lease.
@@ -132,7 +134,7 @@ func (g Group) Usable() (out []Backup) {
 		whole = max(whole, h.End)
 	}
 	for _, b := range g.Backups.Kept {
-		if b.Failed == "" && b.Start >= whole && !g.Abandoned(b) {
+		if b.Failed == "" && b.Start >= whole && !g.Abandoned(b) && !g.Damaged(b) {
 			out = append(out, b)
 		}
 	}
@@ -147,10 +149,11 @@ func (g Group) Recoverable() (from, to time.Time) {
 	return from, to
 }
 
-// BackupFor is the newest backup from which the group can go to a time along its own history.
+// BackupFor is the newest backup from which the group can go to a time along its own history. A damaged one is the last resort: it may have been repaired.
 func (g Group) BackupFor(all []Backup, to time.Time) (from Backup, ok bool) {
 	for _, b := range all {
-		if g.leadsThrough(b) && b.Failed == "" && b.Start >= g.Archived.Gap && !b.Ended.After(to) {
+		worse := ok && g.Damaged(b) && !g.Damaged(from)
+		if !worse && g.leadsThrough(b) && b.Failed == "" && b.Start >= g.Archived.Gap && !b.Ended.After(to) {
 			from, ok = b, true
 		}
 	}

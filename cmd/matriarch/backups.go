@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -15,6 +16,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"matriarch/fsm"
+	"matriarch/fsm/decide"
 	"matriarch/internal/admin"
 	"matriarch/internal/progress"
 	"matriarch/internal/tty"
@@ -70,9 +72,10 @@ func (p *program) onGroups(c *cli.Context, do func(cluster, view.Status, []fsm.G
 }
 
 func (p *program) backupCreate(c *cli.Context) error {
-	return p.onGroups(c, func(cl cluster, _ view.Status, groups []fsm.Group) error {
+	return p.onGroups(c, func(cl cluster, st view.Status, groups []fsm.Group) error {
 		begin := func(g fsm.GroupID, id string) admin.Request {
-			return admin.Request{BackupBegin: &fsm.BackupBegin{Group: g, ID: id, Full: c.Bool("full"), By: operator()}}
+			full := c.Bool("full") || decide.NeedsFull(st.State.Cluster.Settings.Backups, st.State.Groups[g], p.now())
+			return admin.Request{BackupBegin: &fsm.BackupBegin{Group: g, ID: id, Full: full, By: operator()}}
 		}
 		return eachGroup(c, cl, groups, "backup", begin, func(b fsm.GroupBackups) (now, last job) {
 			if r := b.Run; r != nil {
@@ -196,9 +199,14 @@ func (p *program) backupList(c *cli.Context) error {
 		}
 		out := []backupsOf{}
 		for _, g := range groups {
-			b := backupsOf{Group: g.ID, Backups: g.Backups.Kept, Run: g.Backups.Run, Last: g.Backups.Last, Tested: g.Backups.Tested, Returns: g.Returns, Archiving: st.State.Nodes[g.Lease.Holder].Report.Archiving}
+			b := backupsOf{Group: g.ID, Backups: slices.Clone(g.Backups.Kept), Run: g.Backups.Run, Last: g.Backups.Last, Tested: g.Backups.Tested, Returns: g.Returns, Archiving: st.State.Nodes[g.Lease.Holder].Report.Archiving}
 			b.Points, b.Named = st.State.Points, st.State.NamedPoints
 			b.Holes = g.Backups.Holes
+			for i, k := range b.Backups {
+				if g.Damaged(k) {
+					b.Backups[i].Failed = cmp.Or(k.Failed, "see backup verify")
+				}
+			}
 			b.From, b.To = g.Recoverable()
 			out = append(out, b)
 		}
@@ -219,6 +227,8 @@ func (b backupsOf) render(w io.Writer) {
 	switch {
 	case b.From.IsZero() && len(b.Holes) > 0:
 		fmt.Fprintf(w, "Group %d cannot be restored to the present: it has no backup from after the missing WAL.\n", b.Group)
+	case b.From.IsZero() && len(b.Backups) > 0:
+		tty.Of(w).Linef("Group %d cannot be restored: it has no usable backup.", b.Group)
 	case b.From.IsZero():
 		tty.Of(w).Linef("Group %d cannot be restored: it has no backup.", b.Group)
 	case b.To.Before(b.From):

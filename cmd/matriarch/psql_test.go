@@ -57,3 +57,13 @@ func TestTheOnlyGroup(t *testing.T) {
 		t.Errorf("%+v", got)
 	}
 }
+
+// TestPsqlRefusesDbname: psql takes the last -d, which would replace the connection string.
+func TestPsqlRefusesDbname(t *testing.T) {
+	t.Setenv("PATH", "") // psql would take the place of the test
+	for _, args := range []string{"-- -d x", "app -- -At -dx", "-- --dbname=x"} {
+		if got := invoke(t, newFake(), "", strings.Fields("psql "+args)...); got.code != 2 || !strings.Contains(got.err, "psql's -d") {
+			t.Errorf("%s: %+v", args, got)
+		}
+	}
+}

@@ -79,7 +79,7 @@ func due(b fsm.Backups, g fsm.Group, now time.Time) bool {
 // NeedsFull reports whether the next backup has to be a full one.
 func NeedsFull(b fsm.Backups, g fsm.Group, now time.Time) bool {
 	newest, ok := newestBackup(g, true)
-	return !ok || now.Sub(newest.Began) >= b.FullEvery()-(24*time.Hour-dayBetween)
+	return !ok || g.Damaged(g.Backups.Kept[len(g.Backups.Kept)-1]) || now.Sub(newest.Began) >= b.FullEvery()-(24*time.Hour-dayBetween)
 }
 
 func newestBackup(g fsm.Group, full bool) (newest fsm.Backup, ok bool) {

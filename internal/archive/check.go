@@ -4,14 +4,16 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"regexp"
 	"slices"
+	"strings"
 
 	"matriarch/fsm"
 	"matriarch/internal/backup"
 	"matriarch/pgmanager/pgconf"
 )
 
-// Holes finds the WAL that a group has archived since its oldest backup, and that is not among the segments. A segment of another history
+// Holes finds the WAL that a group has archived since its oldest backup, and that is damaged or not among the segments. A segment of another history
 // fills no hole. size is that of a segment.
 func Holes(g fsm.Group, backups []fsm.Backup, segments []string, size uint64) (holes []fsm.Hole) {
 	i := slices.IndexFunc(backups, func(b fsm.Backup) bool {
@@ -25,12 +27,13 @@ func Holes(g fsm.Group, backups []fsm.Backup, segments []string, size uint64) (h
 	for _, name := range segments {
 		f, err := pgconf.ParseLogFile(name, size)
 		if _, all := g.OnWay(f); err == nil && all && f.Kind == fsm.Segment {
-			have[f.Start] = true
+			have[f.Start] = have[f.Start] || !slices.Contains(g.Backups.Damaged, name)
 		}
 	}
 	step := fsm.LSN(size)
 	for at := backups[i].Start / step * step; at+step <= g.Archived.LSN; at += step {
-		if have[at] {
+		intact, listed := have[at]
+		if intact {
 			continue
 		}
 		tl := g.TimelineOf(at + step)
@@ -42,9 +45,25 @@ func Holes(g fsm.Group, backups []fsm.Backup, segments []string, size uint64) (h
 			holes = append(holes, fsm.Hole{First: name})
 		}
 		h := &holes[len(holes)-1]
-		h.Last, h.End, h.Segments = name, at+step, h.Segments+1
+		h.Last, h.End, h.Segments, h.Damaged = name, at+step, h.Segments+1, h.Damaged || listed
 	}
 	return holes
+}
+
+// mostDamaged segments are in the state; the newest decide what is recoverable.
+const mostDamaged = 100
+
+// Damaged returns the WAL segments and the backups that a tool's problems name.
+func Damaged(problems []string, backups []fsm.Backup) (names []string) {
+	text := strings.Join(problems, "\n")
+	names = backup.SegmentsIn(text)
+	names = names[max(0, len(names)-mostDamaged):]
+	for _, b := range backups {
+		if regexp.MustCompile(`(^|\W)` + regexp.QuoteMeta(b.Label) + `(\W|$)`).MatchString(text) {
+			names = append(names, b.Label)
+		}
+	}
+	return names
 }
 
 // mostForeign ends the search in an archive that answers every name with a file.

@@ -33,6 +33,7 @@ func TestHoles(t *testing.T) {
 		"while archiving was off":   {lost: []int{2}, edit: func(g *fsm.Group) { g.Archived.Gap = 4 * size }},
 		"no backup counts":          {lost: []int{5}, edit: func(g *fsm.Group) { g.Archived.Gap = 5 * size }},
 		"a fork between segments":   {lost: []int{2, 3}, edit: func(g *fsm.Group) { g.Grants[1].Fork = 3 * size }, want: []fsm.Hole{hole(2, 3)}},
+		"damaged":                   {edit: func(g *fsm.Group) { g.Backups.Damaged = []string{all[4], others[0]} }, want: []fsm.Hole{{First: all[4], Last: all[4], Segments: 1, End: 5 * size, Damaged: true}}},
 		"known already":             {lost: []int{2}, edit: func(g *fsm.Group) { g.Backups.Holes = []fsm.Hole{hole(2, 2)} }, want: []fsm.Hole{hole(2, 2)}},
 	} {
 		g := newRig(t, "a").state.Load().Groups[0]
@@ -69,5 +70,15 @@ func TestForeign(t *testing.T) {
 	}
 	if _, err := Foreign(t.Context(), g, func(context.Context, string) error { return errors.New("no route") }); err == nil {
 		t.Error("an archive that does not answer counts as one without foreign timelines")
+	}
+}
+
+func TestDamaged(t *testing.T) {
+	got := Damaged([]string{
+		"invalid checksum '15-1/0000000200000000/" + name(2, 4) + "-5d1c.gz'", name(1, 2) + " has 8 bytes instead of 16", "backup 1-1F_1-2I is invalid",
+		"wal/" + name(1, 3) + ".partial.gz", "wal/" + name(1, 1) + ".00000028.backup.lz4", "base_" + name(1, 0) + "/part_1.tar.lz4",
+	}, []fsm.Backup{{Label: "1-1F"}, {Label: "1-1F_1-2I"}})
+	if want := []string{name(1, 2), name(2, 4), "1-1F_1-2I"}; !slices.Equal(got, want) {
+		t.Errorf("%q, want %q", got, want)
 	}
 }

@@ -320,6 +320,9 @@ func damage(s *site) {
 				s.t.Errorf("%s: %q does not say %s", f.what, problems, word)
 			}
 		}
+		if got := SegmentsIn(strings.Join(problems, "\n")); len(f.want) > 1 && !slices.Equal(got, f.want[1:]) {
+			s.t.Errorf("%s: %q names the segments %q", f.what, problems, got)
+		}
 		names, err := s.Segments(s.ctx())
 		if there := size(files[1]) > 0; err != nil || slices.Contains(names, inside) != there || slices.Contains(names, last) != there {
 			s.t.Errorf("%s: segments %q, %v", f.what, names, err)

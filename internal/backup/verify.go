@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"regexp"
+	"slices"
 	"strings"
 )
 
@@ -13,6 +14,19 @@ var (
 	noInfo      = regexp.MustCompile(`No usable .+`)
 	segmentFile = regexp.MustCompile(`(?m)/([0-9A-F]{24})-[0-9a-f]{40}(?:\.\w+)?$`) // of the repository, and not half written
 )
+
+var walFile = regexp.MustCompile(`\b([0-9A-F]{24})(\.partial|\.[0-9A-F]{8}\.backup)?\b`)
+
+// SegmentsIn returns the WAL segments that a message names, in order.
+func SegmentsIn(text string) (names []string) {
+	for _, m := range walFile.FindAllStringSubmatch(text, -1) {
+		if m[2] == "" {
+			names = append(names, m[1])
+		}
+	}
+	slices.Sort(names)
+	return slices.Compact(names)
+}
 
 // mostFiles is how many damaged files are named.
 const mostFiles = 20
@@ -31,9 +45,12 @@ func (p pgBackRest) Verify(ctx context.Context) ([]string, error) {
 	}
 	problems := noInfo.FindAllString(string(report), -1)
 	for _, m := range badBackup.FindAllStringSubmatch(string(report), -1) {
-		problems = append(problems, "backup "+m[1]+" is "+m[2])
+		if m[2] != "valid" && m[2] != "in-progress" {
+			problems = append(problems, "backup "+m[1]+" is "+m[2])
+		}
 	}
-	if len(files) > mostFiles {
+	if len(files) > mostFiles { // the newest segments decide what is recoverable
+		slices.SortStableFunc(files, func(a, b string) int { return strings.Compare(walFile.FindString(b), walFile.FindString(a)) })
 		files = append(files[:mostFiles], fmt.Sprintf("%d more files are damaged or missing", len(files)-mostFiles))
 	}
 	if problems = append(problems, files...); len(problems) == 0 && strings.Contains(string(report), "status: error") {

@@ -40,7 +40,7 @@ func (n *node) watchArchive(ctx context.Context) error {
 			return false, nil
 		}
 		list := time.Since(listed) >= holesEvery
-		_, err := n.checkArchive(ctx, list)
+		_, err := n.checkArchive(ctx, list, nil)
 		if asked = time.Now(); err == nil && list {
 			listed = asked
 		}
@@ -52,7 +52,8 @@ func (n *node) watchArchive(ctx context.Context) error {
 }
 
 // checkArchive looks for foreign timelines and, with list, for missing WAL and backups. It records what is new, and returns all holes.
-func (n *node) checkArchive(ctx context.Context, list bool) (holes []fsm.Hole, err error) {
+// damaged is what a verification has just found; nil: its former findings stay.
+func (n *node) checkArchive(ctx context.Context, list bool, damaged *[]string) (holes []fsm.Hole, err error) {
 	n.keeper.checking.Lock()
 	defer n.keeper.checking.Unlock()
 	ctx, cancel := context.WithTimeout(ctx, archiveLimit)
@@ -69,7 +70,11 @@ func (n *node) checkArchive(ctx context.Context, list bool) (holes []fsm.Hole, e
 		now := n.consensus.State()
 		return n.primaryHere(now) && now.Cluster.Settings.Backups == s.Cluster.Settings.Backups
 	}
-	c := fsm.ArchiveChecked{Group: g.ID, Epoch: g.Epoch, Holes: g.Backups.Holes}
+	known := g.Backups.Damaged
+	if damaged != nil {
+		g.Backups.Damaged = *damaged
+	}
+	c := fsm.ArchiveChecked{Group: g.ID, Epoch: g.Epoch, Holes: g.Backups.Holes, Damaged: g.Backups.Damaged}
 	err = n.whileTrue(ctx, same, func(ctx context.Context) (err error) {
 		if c.Foreign, err = n.keeper.foreign(ctx, s, g); err == nil && list {
 			holes, c.Gone, err = n.keeper.missing(ctx, s, g)
@@ -82,7 +87,7 @@ func (n *node) checkArchive(ctx context.Context, list bool) (holes []fsm.Hole, e
 		return nil, errors.New("check the archive: the primary or the backup settings changed meanwhile: try again")
 	case err != nil:
 		return nil, err
-	case len(c.Gone) == 0 && slices.Equal(c.Holes, g.Backups.Holes) && slices.Equal(c.Foreign, g.Backups.Foreign):
+	case len(c.Gone) == 0 && slices.Equal(c.Holes, g.Backups.Holes) && slices.Equal(c.Foreign, g.Backups.Foreign) && slices.Equal(c.Damaged, known):
 		return holes, nil
 	}
 	res, err := n.finish(ctx, c)
@@ -138,9 +143,17 @@ func (k *keeper) missing(ctx context.Context, s *fsm.State, g fsm.Group) (holes 
 
 // verifyBackups adds to what the tool finds damaged what no tool looks for: WAL of the group's own history that is missing.
 func (n *node) verifyBackups(ctx context.Context, t backup.Tool) (problems []string, err error) {
-	holes, err := n.checkArchive(ctx, true)
+	before := n.consensus.State()
+	found, err := t.Verify(ctx)
 	if err != nil {
 		return nil, err
+	}
+	if was, now := before.Cluster.Settings.Backups, n.consensus.State().Cluster.Settings.Backups; was.Tool != now.Tool || was.Name != now.Name {
+		return nil, errors.New("verify the repository: the cluster has changed to another one meanwhile: try again")
+	}
+	holes, err := n.checkArchive(ctx, true, new(archive.Damaged(found, before.Groups[n.group()].Backups.Kept)))
+	if err != nil { // the tool may have read for hours, so its findings are shown
+		problems = append(problems, err.Error())
 	}
 	for _, h := range holes {
 		problems = append(problems, h.String()+": no restore gets past that; put the WAL back, or run 'matriarch backup create --full'")
@@ -148,6 +161,5 @@ func (n *node) verifyBackups(ctx context.Context, t backup.Tool) (problems []str
 	if len(n.consensus.State().Groups[n.group()].Backups.Kept) == 0 {
 		problems = append(problems, "there is no backup: 'matriarch backup create' makes one")
 	}
-	damaged, err := t.Verify(ctx)
-	return append(problems, damaged...), err
+	return append(problems, found...), nil
 }

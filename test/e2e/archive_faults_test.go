@@ -52,6 +52,23 @@ func archivedInState(c *cluster.Cluster) (name string, f fsm.LogFile) {
 	return name, f
 }
 
+// storedSegment is the file of a segment of group 0 in the repository.
+func storedSegment(c *cluster.Cluster, name string) string {
+	c.T.Helper()
+	files, _ := filepath.Glob(filepath.Join(os.Getenv("PGBACKREST_REPO1_PATH"), "archive", c.State().RepositoryName(0), "*", "*", name+"-*"))
+	if len(files) != 1 {
+		c.T.Fatalf("find %s: %v", name, files)
+	}
+	return files[0]
+}
+
+func removeSegment(c *cluster.Cluster, name string) {
+	c.T.Helper()
+	if err := os.Remove(storedSegment(c, name)); err != nil {
+		c.T.Fatal(err)
+	}
+}
+
 func waitGauge(c *cluster.Cluster, metric string, want float64) {
 	c.T.Helper()
 	c.Eventually(metric, func() error {
@@ -70,10 +87,7 @@ func TestMissingSegment(t *testing.T) {
 	says := func(text string) { c.Eventually(text, func() error { return listed(t, p, text, true) }) }
 	lose := func() string {
 		name, _ := archivedInState(c)
-		files, _ := filepath.Glob(filepath.Join(os.Getenv("PGBACKREST_REPO1_PATH"), "archive", c.State().RepositoryName(0), "*", "*", name+"-*"))
-		if len(files) != 1 || os.Remove(files[0]) != nil {
-			t.Fatalf("remove %s: %v", name, files)
-		}
+		removeSegment(c, name)
 		return name
 	}
 	steps, name := manual(t, "When a segment is missing"), lose()
@@ -107,6 +121,54 @@ func TestMissingSegment(t *testing.T) {
 	waitGauge(c, missing, 0) // the gap is in a history that was left
 	if strings.Contains(p.Log(), `"msg":"backup failed"`) {
 		t.Error("a backup failed, or was begun twice")
+	}
+}
+
+// TestDamagedSegment: what backup verify finds counts in list until it is repaired, also in a segment that the state does not call archived yet.
+// A restore that ends at a gap names the last time that it can reach.
+func TestDamagedSegment(t *testing.T) {
+	turn.Long(t)
+	c, p, _ := backedUpAlone(t)
+	says := func(text string) { c.Eventually(text, func() error { return listed(t, p, text, true) }) }
+	wantNumber(t, p, "SELECT setting::int FROM pg_settings WHERE name = 'archive_timeout'", 60)
+	work(c, p, "config", "set", "-p", "archive_timeout=0") // the test says which segment has which row
+	becomes(c, p, "app", fmt.Sprintf("SELECT (now() > to_timestamp(%d))::int", c.GroupState(0).Backups.Kept[0].Ended.Unix()+1), 1)
+	p.Exec("app", "INSERT INTO kept VALUES (2)")
+	archiveNow(c, p)
+	p.Exec("app", "INSERT INTO kept VALUES (4)")
+	name := archiveNow(c, p)
+	file := storedSegment(c, name)
+	intact, err := os.ReadFile(file)
+	if err := errors.Join(err, os.Truncate(file, 100)); err != nil {
+		t.Fatal(err)
+	}
+	if r := p.CLI("backup", "verify"); r.Code == 0 || !strings.Contains(r.Out, name+" is damaged") {
+		t.Fatalf("backup verify: %+v", r)
+	}
+	says(name + " is damaged")
+	says("not recoverable")
+	if err := os.WriteFile(file, intact, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	mustRun(t, p, "backup", "verify")
+	says("recoverable from")
+
+	removeSegment(c, name)
+	r := p.CLI("restore", "--to", "latest", "--yes")
+	_, last, _ := strings.Cut(r.Err, "the latest is ")
+	last, _, named := strings.Cut(last, ")")
+	if !named {
+		t.Fatalf("a restore without %s: %+v", name, r)
+	}
+	mustRun(t, p, "restore", "--to", last, "--yes")
+	wantNumber(t, p, "SELECT sum(n) FROM kept", 3)
+
+	for range 3 { // the state is not always behind
+		name = archiveNow(c, p)
+		removeSegment(c, name)
+		if r := p.CLI("backup", "verify"); r.Code == 0 || !strings.Contains(r.Out, name) {
+			t.Fatalf("backup verify without the newest segment, %s: %+v", name, r)
+		}
 	}
 }
 
@@ -155,6 +217,7 @@ func TestForeignHistory(t *testing.T) {
 		return listed(t, p, fmt.Sprintf("another server has begun timeline %d", foreign), true)
 	})
 	waitGauge(c, "matriarch_group_archive_foreign_timelines", 1)
+	refusedWith(t, cluster.New(t).Lay("x", 0).BootstrapOnly("--from-backup", c.State().RepositoryName(0)), fmt.Sprint("--timeline 0=", own.Timeline))
 	mustRun(t, p, "backup", "test")
 	ours := func() {
 		t.Helper()

@@ -17,12 +17,12 @@ import (
 )
 
 // fromBackup starts a new cluster's first node from a repository.
-func fromBackup(t *testing.T, name, to string) (*cluster.Cluster, *cluster.Node) {
+func fromBackup(t *testing.T, name, to string, flags ...string) (*cluster.Cluster, *cluster.Node) {
 	t.Helper()
 	c := cluster.New(t)
 	c.Flags = []string{"--pg-bin=" + pgtest.Bin()} // one word for the shell, also when it is empty
 	n := c.Lay("s0", 0)
-	manual(t, "A separate copy, or a cluster that is lost").run(n, "matriarch-67bcb861-0", name+" "+strings.Join(n.HostFlags(), " "), "2026-03-01 11:42", to)
+	manual(t, "A separate copy, or a cluster that is lost").run(n, "matriarch-67bcb861-0", name+" "+strings.Join(append(flags, n.HostFlags()...), " "), "2026-03-01 11:42", to)
 	n.Start()
 	c.WaitPrimary(0)
 	c.Token = n.NewToken("--uses", "9")
@@ -105,6 +105,7 @@ func TestFromBackup(t *testing.T) {
 func TestFromBackupTargets(t *testing.T) {
 	turn.Long(t)
 	prod, p, name := backedUpAlone(t)
+	work(prod, p, "config", "set", "-p", "archive_timeout=0") // the test says where the archive ends
 	work(prod, p, "backup", "point", "release")
 	p.Exec("app", "INSERT INTO kept VALUES (2)")
 	becomes(prod, p, "app", fmt.Sprintf("SELECT (now() > to_timestamp(%d))::int", prod.GroupState(0).Backups.Kept[0].Ended.Unix()+1), 1)
@@ -117,8 +118,11 @@ func TestFromBackupTargets(t *testing.T) {
 	archiveNow(prod, p)
 	holds := func(to string, want int) {
 		t.Helper()
-		c, s := fromBackup(t, name, to)
+		c, s := fromBackup(t, name, to, "--tablespace-map="+space+"="+space+"-copy")
 		becomes(c, c.Join(0, "s1")[0], "app", "SELECT sum(n) FROM kept", want)
+		if in, err := os.ReadDir(space); err != nil || len(in) != 1 {
+			t.Errorf("production's tablespace directory has %v: %v", in, err)
+		}
 		s.Exec("app", "DROP TABLE kept")
 		cluster.PowerOff(t, c.Nodes...)
 		becomes(prod, p, "app", "SELECT sum(n) FROM kept", 7) // the copy had files of its own
@@ -129,11 +133,9 @@ func TestFromBackupTargets(t *testing.T) {
 	refusedWith(t, n.BootstrapOnly("--from-backup", "nobody-0"), "knows nothing of nobody-0")
 	refusedWith(t, n.BootstrapOnly("--from-backup", name, "--to", "2020-01-01 00:00"), "no backup")
 	refusedWith(t, n.BootstrapOnly("--from-backup", name, "--to", "other"), "no restore point")
-	refusedWith(t, n.BootstrapOnly("--from-backup", name, "--to", time.Now().Format(time.RFC3339Nano)), "no commit after")
-	files, _ := filepath.Glob(filepath.Join(os.Getenv("PGBACKREST_REPO1_PATH"), "archive", name, "*", "*", segment+"-*"))
-	if len(files) != 1 || os.Remove(files[0]) != nil {
-		t.Fatalf("remove %s: %v", segment, files)
-	}
+	refusedWith(t, n.BootstrapOnly("--from-backup", name, "--to", time.Now().Format(time.RFC3339Nano), "--tablespace-map="+space+"="+space+"-copy"), "no commit after")
+	refusedWith(t, n.BootstrapOnly("--from-backup", name), "--tablespace-map")
+	removeSegment(prod, segment)
 	refusedWith(t, n.BootstrapOnly("--from-backup", name), segment+" of "+name+" is missing")
 	if left, _ := filepath.Glob(n.DataDir() + "*"); len(left) > 0 {
 		t.Errorf("refused copies left %v", left)
@@ -149,12 +151,35 @@ func TestFromBackupTargets(t *testing.T) {
 	holds(fsm.Latest, 7) // the tablespace is in the backup
 }
 
+// TestFromBackupBranches: a copy follows the branch that the operator names, and replays nothing of the other.
+func TestFromBackupBranches(t *testing.T) {
+	turn.Long(t)
+	prod, p, name := backedUpAlone(t)
+	work(prod, p, "config", "set", "-p", "archive_timeout=0") // the restored timeline gets no segment
+	namePoint(prod, "one")
+	p.Exec("app", "INSERT INTO kept VALUES (2)")
+	left, _ := prod.GroupState(0).LastGrant()
+	mustRun(t, p, "restore", "--to", "one", "--yes")
+	waitNumber(prod, p, "SELECT count(*) FROM pg_ls_archive_statusdir() WHERE name LIKE '%.ready'", 0)
+	restored, _ := prod.GroupState(0).LastGrant()
+	p.PowerOff()
+
+	refused := cluster.New(t).Lay("x", 0).BootstrapOnly("--from-backup", name)
+	for tl, sum := range map[fsm.Timeline]int{left.Timeline: 3, restored.Timeline: 1} {
+		choice := fmt.Sprint("--timeline 0=", tl)
+		refusedWith(t, refused, choice)
+		_, s := fromBackup(t, name, fsm.Latest, choice)
+		wantNumber(t, s, "SELECT sum(n) FROM kept", sum)
+	}
+}
+
 // TestCopyBesideProduction: a copy from the middle of a shard move changes nothing in production, and does not even try to reach it.
 func TestCopyBesideProduction(t *testing.T) {
 	needsRealCitus(t)
 	prod := backedUp(t, []string{"a1"}, []string{"b1"})
 	coord, a, b := prod.WaitPrimary(0), prod.WaitPrimary(1), prod.WaitPrimary(2)
 	right(prod, coord)
+	work(prod, coord, "config", "set", "-p", "archive_timeout=0") // the test says where each archive ends
 	coord.Exec("app", "CREATE TABLE accounts (id int PRIMARY KEY, balance int)", "SELECT create_distributed_table('accounts', 'id', shard_count => 4)",
 		"INSERT INTO accounts SELECT n, 10 FROM generate_series(1, 100) n", "CREATE ROLE shop LOGIN", "INSERT INTO pg_dist_authinfo VALUES (0, 'shop', 'password=secret')")
 	hold, err := coord.Connect(t.Context(), "app")

@@ -118,12 +118,9 @@ func TestRestoreTargets(t *testing.T) {
 	archived(c)
 	add()
 	segment := archived(c)
-	files, err := filepath.Glob(filepath.Join(os.Getenv("PGBACKREST_REPO1_PATH"), "archive", c.State().RepositoryName(0), "*", "*", segment+"-*"))
-	if err != nil || len(files) != 1 {
-		t.Fatal(files, err)
-	}
+	file := storedSegment(c, segment)
 	hidden := filepath.Join(os.Getenv("PGBACKREST_REPO1_PATH"), segment)
-	if err := os.Rename(files[0], hidden); err != nil {
+	if err := os.Rename(file, hidden); err != nil {
 		t.Fatal(err)
 	}
 	dropSetAside(c)
@@ -132,7 +129,7 @@ func TestRestoreTargets(t *testing.T) {
 			t.Fatalf("to %s without %s: %+v", to, segment, r)
 		}
 	}
-	if err := os.Rename(hidden, files[0]); err != nil {
+	if err := os.Rename(hidden, file); err != nil {
 		t.Fatal(err)
 	}
 
@@ -232,6 +229,7 @@ func TestLossAfterRestore(t *testing.T) {
 	c.WaitHealthy()
 	mustRun(t, n, "config", "set", "backup=pgbackrest")
 	waitBackups(c, 1)
+	mustRun(t, n, "config", "set", "-p", "archive_timeout=0")
 	n.Exec(cluster.Database, "CREATE TABLE marks AS SELECT 1")
 	namePoint(c, "one")
 	n.Exec(cluster.Database, "INSERT INTO marks VALUES (2)")
