@@ -46,3 +46,17 @@ func TestSource(t *testing.T) {
 		t.Errorf("only these rules decide: %v", won)
 	}
 }
+
+// TestFindingsCount: no clone begins with a backup that cannot reach the present, and no backup builds on a damaged one.
+func TestFindingsCount(t *testing.T) {
+	kept := []fsm.Backup{{Label: "full", Full: true, Timeline: 1}, {Label: "changes", Timeline: 1}}
+	for want, found := range map[string]fsm.GroupBackups{"changes": {}, "full": {Damaged: []string{"changes"}}, "": {Holes: []fsm.Hole{{End: 8}}}} {
+		found.Kept = kept
+		s := fsm.NewState()
+		s.Groups[0] = fsm.Group{Grants: []fsm.Grant{{Timeline: 1}}, Backups: found}
+		_, b := Source(SourceView{State: s})
+		if full := NeedsFull(fsm.Backups{}, s.Groups[0], b.Began); b.Label != want || full != (want != "changes") {
+			t.Errorf("%+v: clones from %q; the next backup is full: %t", found, b.Label, full)
+		}
+	}
+}

@@ -100,8 +100,13 @@ func (a *Archiver) past(ctx context.Context, r request) answer {
 	return answer{}
 }
 
+// fetchLimit is for one file. Without it a restore test would hang with the repository, and raise no alert.
+const fetchLimit = 10 * time.Minute
+
 // insist fetches a file through a short outage of the repository. A damaged file fails for ever.
 func (a *Archiver) insist(ctx context.Context, keeper Store, r request, to string) error {
+	ctx, cancel := context.WithTimeoutCause(ctx, fetchLimit, errors.New("no answer for "+fetchLimit.String()+": check the repository"))
+	defer cancel()
 	for try := 1; ; try++ {
 		err := keeper.Get(ctx, r.Name, to)
 		if err == nil || errors.Is(err, backup.ErrMissing) || ctx.Err() != nil || try == pastTries || r.Do == clone && try == cloneTries {

@@ -47,5 +47,9 @@ func TestWALForARestore(t *testing.T) {
 		if code := ask(name(2, 4)); code != endsNow {
 			t.Errorf("a damaged file: code %d", code)
 		}
+		r.store.get = func(ctx context.Context, _ string) error { <-ctx.Done(); return context.Cause(ctx) }
+		if code := ask(name(2, 4)); code != endsNow {
+			t.Errorf("a repository that hangs: code %d", code)
+		}
 	})
 }
