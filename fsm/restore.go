@@ -141,6 +141,9 @@ func (s *State) AfterAbort(id string) string {
 			return "the restore is given up, but some groups have gone back already and do not fit the others: restore all of them again, to the same target"
 		}
 	}
+	if slices.ContainsFunc(s.restoring(id), s.Restorable) {
+		return "the restore is given up, but a node may have swapped its data directory already: 'matriarch status NODE' shows what it has set aside"
+	}
 	return "the restore is given up, and the data stays as it is"
 }
 

@@ -343,12 +343,12 @@ func TestGolden(t *testing.T) {
 
 func TestUsageErrors(t *testing.T) {
 	for args, want := range map[string]string{
-		"":                              "no verb given",
-		"maintenance start":             `unknown verb "start" ('matriarch maintenance begin')`,
-		"maintenance stop":              `unknown verb "stop" ('matriarch maintenance end')`,
-		"lst":                           `unknown verb "lst" (did you mean list?)`,
+		"":                              "no command given",
+		"maintenance start":             `unknown command "start" ('matriarch maintenance begin')`,
+		"maintenance stop":              `unknown command "stop" ('matriarch maintenance end')`,
+		"lst":                           `unknown command "lst" (did you mean list?)`,
 		"resume":                        "automatic_failover=true",
-		"frobnicate":                    `unknown verb "frobnicate": see 'matriarch --help'`,
+		"frobnicate":                    `unknown command "frobnicate": see 'matriarch --help'`,
 		"list --foo":                    "unknown flag --foo: see 'matriarch list --help'",
 		"list -x":                       "unknown flag -x",
 		"list extra":                    `unexpected argument "extra"`,
@@ -357,7 +357,7 @@ func TestUsageErrors(t *testing.T) {
 		"list --group one":              "invalid value",
 		"list --config":                 "flag --config needs a value",
 		"token":                         "say which: list, create, revoke",
-		"token mint":                    `unknown verb "mint"`,
+		"token mint":                    `unknown command "mint"`,
 		"token revoke":                  "ID is missing: see 'matriarch token revoke --help'",
 		"token create --ttl 1s":         "ttl",
 		"token create --uses 0":         "uses 0",
@@ -377,7 +377,7 @@ func TestUsageErrors(t *testing.T) {
 		"citus rebalance --mode x":      `mode "x" must be auto`,
 		"citus rebalance --plan --stop": "give one of them",
 		"switchover --group 1 --force --wait-moves 48h": "--wait-moves 48h0m0s must be",
-		"demo fly":              `unknown verb "fly"`,
+		"demo fly":              `unknown command "fly"`,
 		"demo kill":             "NODE is missing",
 		"demo measure --runs 0": "runs 0",
 	} {

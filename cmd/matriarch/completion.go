@@ -38,7 +38,7 @@ func (p *program) completionVerb() *cli.Command {
 func (p *program) manpagesVerb() *cli.Command {
 	return &cli.Command{
 		Name: "manpages", Usage: "write the man pages", ArgsUsage: "DIR", Category: "Look", Hidden: true,
-		Description: "Writes one page a verb into an existing directory.\nExample:\n   matriarch manpages man/",
+		Description: "Writes one page for each command into an existing directory.\nExample:\n   matriarch manpages man/",
 		Action: func(c *cli.Context) error {
 			args, err := arguments(c, "DIR")
 			if err != nil {

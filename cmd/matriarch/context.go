@@ -177,7 +177,7 @@ func (p *program) openAt(at place) (cluster, error) {
 func (p *program) loginVerb() *cli.Command {
 	return &cli.Command{
 		Name: "login", Usage: "work on a cluster from this machine, which is not a node", ArgsUsage: "[ADDRESS]", Category: "Look",
-		Description: "Makes a key, which never leaves this machine, and a context that other verbs use from then on, unless another is in use. The token is from 'matriarch user add' and good once.\n" +
+		Description: "Makes a key, which never leaves this machine, and a context that other commands use from then on, unless another is in use. The token is from 'matriarch user add' and good once.\n" +
 			"With --context the context gets that name; without: default.\n" +
 			"Example:\n   matriarch login 10.0.0.11:7400 --token mt1....\n   matriarch --context prod login 10.0.0.11:7400 --token-file -",
 		Flags: []cli.Flag{
@@ -235,7 +235,7 @@ func login(c *cli.Context, addr string, token transport.Token) error {
 func useFirst(name string) (text string, err error) {
 	now := inUse()
 	if _, err := readContext(now); err == nil && now != name {
-		return fmt.Sprintf("context %s stays in use; 'matriarch context use %s' changes that, 'matriarch --context %s' is for one verb", now, name, name), nil
+		return fmt.Sprintf("context %s stays in use; 'matriarch context use %s' changes that, 'matriarch --context %s' is for one command", now, name, name), nil
 	}
 	return fmt.Sprintf("context %s is in use", name), use(name)
 }
@@ -243,11 +243,11 @@ func useFirst(name string) (text string, err error) {
 func (p *program) contextVerb() *cli.Command {
 	return &cli.Command{
 		Name: "context", Usage: "choose among the clusters that this account has logged in to", Category: "Look",
-		Description: "A context is a cluster and this account's key to it. 'matriarch --context NAME' uses one for one verb. On a node, without --context, verbs are about that node's cluster.\nExample:\n   matriarch context use prod",
+		Description: "A context is a cluster and this account's key to it. 'matriarch --context NAME' uses one for one command. On a node, without --context, commands are about that node's cluster.\nExample:\n   matriarch context use prod",
 		Subcommands: []*cli.Command{
 			{Name: "list", Usage: "show the contexts", Description: "Asks no node.\nExample:\n   matriarch context list", Action: contextList, Flags: []cli.Flag{gridFlag(contextHeader)}},
 			{
-				Name: "use", Usage: "have verbs use a context from now on", ArgsUsage: "NAME", Description: "Example:\n   matriarch context use prod",
+				Name: "use", Usage: "have commands use a context from now on", ArgsUsage: "NAME", Description: "Example:\n   matriarch context use prod",
 				Action: func(c *cli.Context) error {
 					args, err := arguments(c, "NAME")
 					if err != nil {

@@ -22,7 +22,7 @@ func (p *program) demoVerb() *cli.Command {
 	keep := func(usage string) cli.Flag { return &cli.BoolFlag{Name: "keep", Usage: usage} }
 	return &cli.Command{
 		Name: "demo", Usage: "seven nodes on this machine: start, kill, count what survived", Category: "Demo",
-		Description: "Without a verb: the whole show. It starts a cluster on loopback addresses, writes to it, kills the postmaster of a worker's primary and then\n" +
+		Description: "Without a command: the whole show. It starts a cluster on loopback addresses, writes to it, kills the postmaster of a worker's primary and then\n" +
 			"a whole coordinator node, counts, and leaves nothing behind. Exit code 1 if a single acknowledged write is missing.\n" +
 			"Example:\n   matriarch demo\n   matriarch demo up && matriarch demo kill work1-1",
 		Flags: demoFlags(keep("leave the nodes running at the end")),
@@ -41,7 +41,7 @@ func (p *program) demoVerbs(keep func(usage string) cli.Flag) []*cli.Command {
 	return []*cli.Command{
 		{
 			Name: "up", Usage: "start all nodes and wait until they are healthy",
-			Description: "Makes the nodes by the same verbs that real hosts use.\nExample:\n   matriarch demo up --dir /var/tmp/demo",
+			Description: "Makes the nodes by the same commands that real hosts use.\nExample:\n   matriarch demo up --dir /var/tmp/demo",
 			Flags:       demoFlags(keep("start the nodes that are in the directory already")),
 			Action: p.demoDo(func(ctx context.Context, c *cli.Context, d *demo.Demo) error {
 				took, err := d.Up(ctx, c.Bool("keep"))

@@ -226,7 +226,7 @@ func dashed(name string) string {
 func (p *program) noVerb(c *cli.Context) error {
 	if name := c.Args().First(); name != "" {
 		if hint, ok := elsewhere[name]; ok {
-			return usagef(c, "unknown verb %q (%s)", name, hint)
+			return usagef(c, "unknown command %q (%s)", name, hint)
 		}
 		return unknownVerb(c, c.App.Commands, name)
 	}
@@ -234,13 +234,13 @@ func (p *program) noVerb(c *cli.Context) error {
 	if err := cli.ShowAppHelp(c); err != nil {
 		return err
 	}
-	return usagef(c, "no verb given")
+	return usagef(c, "no command given")
 }
 
 func noSubcommand(c *cli.Context) error {
 	if name := c.Args().First(); name != "" {
 		if hint, ok := elsewhere[c.Command.Name+" "+name]; ok {
-			return usagef(c, "unknown verb %q (%s)", name, hint)
+			return usagef(c, "unknown command %q (%s)", name, hint)
 		}
 		return unknownVerb(c, c.Command.Subcommands, name)
 	}
@@ -276,10 +276,10 @@ var elsewhere = map[string]string{
 func unknownVerb(c *cli.Context, among []*cli.Command, name string) error {
 	for _, other := range among {
 		if !other.Hidden && !lasting[other.Name] && strings.HasPrefix(other.Name, name[:1]) && strings.Contains(cli.SuggestCommand(among, name), strconv.Quote(other.Name)) {
-			return usagef(c, "unknown verb %q (did you mean %s?)", name, other.Name)
+			return usagef(c, "unknown command %q (did you mean %s?)", name, other.Name)
 		}
 	}
-	return usagef(c, "unknown verb %q", name)
+	return usagef(c, "unknown command %q", name)
 }
 
 // arguments checks how many there are; names describe them, those in brackets may be missing.

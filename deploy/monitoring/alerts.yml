@@ -285,7 +285,7 @@ groups:
           summary: "{{ $labels.member }} is unhealthy, and it is the primary of group {{ $labels.group }} of {{ $labels.scope }}"
           description: "The group may take no writes, and no standby has taken over."
           next: "repair the host: matriarch status {{ $labels.member }}"
-          runbook: matriarch runbook sick-host
+          runbook: matriarch runbook unhealthy-host
           page: *group_page
       - alert: MatriarchNodeUnhealthy
         expr: max by (scope, group, member) (matriarch_trouble{code="node-unhealthy"}) == 1
@@ -295,7 +295,7 @@ groups:
           summary: "{{ $labels.member }} is unhealthy"
           description: "PostgreSQL or its disk does not work."
           next: "repair the host: matriarch status {{ $labels.member }}"
-          runbook: matriarch runbook sick-host
+          runbook: matriarch runbook unhealthy-host
           page: *group_page
       - alert: MatriarchPrimaryStopped
         expr: max by (scope, group, member) (matriarch_trouble{code="primary-stopped"}) == 1

@@ -198,7 +198,7 @@ tests:
               summary: n1 is unhealthy
               description: PostgreSQL or its disk does not work.
               next: "repair the host: matriarch status n1"
-              runbook: matriarch runbook sick-host
+              runbook: matriarch runbook unhealthy-host
               page: http://b:8008/ui/group/1
       - eval_time: 20m
         alertname: MatriarchServerDown

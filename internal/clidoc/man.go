@@ -26,11 +26,11 @@ func head(b *strings.Builder, name, version, usage string) {
 func programPage(program string, root verb, version string) []byte {
 	var b strings.Builder
 	head(&b, program, version, root.usage)
-	fmt.Fprintf(&b, ".SH SYNOPSIS\n.B %s\n.I verb\n[\\fIoptions\\fR] [\\fIarguments\\fR]\n", roff(program))
+	fmt.Fprintf(&b, ".SH SYNOPSIS\n.B %s\n.I command\n[\\fIoptions\\fR] [\\fIarguments\\fR]\n", roff(program))
 	b.WriteString(".SH DESCRIPTION\n")
 	text(&b, "One binary runs on every host of a PostgreSQL and Citus cluster, elects one primary per group, fails over, switches over and keeps the Citus metadata right. "+
-		"All verbs that look at a cluster or change it work on any of its hosts.")
-	b.WriteString(".SH VERBS\n")
+		"All commands that look at a cluster or change it work on any of its hosts.")
+	b.WriteString(".SH COMMANDS\n")
 	for _, v := range root.children {
 		fmt.Fprintf(&b, ".TP\n\\fB%s\\fR(8)\n%s\n", roff(pageName(program, v)), roff(v.usage))
 	}

@@ -23,7 +23,7 @@ var Kinds = []Kind{
 	{"commits-wait", Down, "commits-wait", "lets commits wait until enough standbys confirm them", "bring a standby back, or: matriarch config set --group {group} strict=false"},
 	{"primary-opening", Down, "no-primary", "promotes {node} and connects its standbys", "if it lasts: matriarch explain {node}"},
 	{"read-only", Down, "settings", "leaves the correction to you, and does not fail over", "reset default_transaction_read_only with the command in: matriarch status"},
-	{"primary-unhealthy", Down, "sick-host", "hands the group over to a healthy standby", "repair the host: matriarch status {node}"},
+	{"primary-unhealthy", Down, "unhealthy-host", "hands the group over to a healthy standby", "repair the host: matriarch status {node}"},
 
 	{"old-picture", Risk, "lost-majority", "shows this node's copy of the cluster state", "on another host: matriarch status"},
 	{"arbiter-leads", Risk, "lost-majority", "hands leadership over once another voter has caught up", "start the voters that have a database"},
@@ -31,7 +31,7 @@ var Kinds = []Kind{
 	{"sync-unknown", Risk, "lost-majority", "records a new synchronous set", "if it lasts: matriarch explain --group {group}"},
 	{"degraded", Risk, "node-does-not-stream", "makes each standby synchronous once it has caught up", "bring the standbys back: matriarch list --group {group}"},
 	{"node-silent", Risk, "node-down", "takes {node} back when it returns", "on {node}: systemctl status matriarch"},
-	{"node-unhealthy", Risk, "sick-host", "prefers other members in a failover", "repair the host: matriarch status {node}"},
+	{"node-unhealthy", Risk, "unhealthy-host", "prefers other members in a failover", "repair the host: matriarch status {node}"},
 	{"not-streaming", Risk, "node-does-not-stream", "starts, rewinds or clones {node} as needed", "matriarch explain {node}"},
 	{"citus-metadata", Risk, "citus-metadata", "keeps trying to repair pg_dist_node", "matriarch citus status"},
 	{"archive-failing", Risk, "archive-behind", "keeps the WAL on every member and tries again", "repair the archive before pg_wal fills the disk"},

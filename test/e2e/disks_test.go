@@ -94,8 +94,7 @@ func TestDisks(t *testing.T) {
 	lies(s, then)
 
 	p.PowerOff()
-	comesTrue(c, c.WaitPrimary(0, p), "current_setting('transaction_read_only') = 'off'") // the state says open a moment earlier
-	s.Exec(cluster.Database, "INSERT INTO accounts VALUES (0)")
+	c.WaitPrimary(0, p).Exec(cluster.Database, "INSERT INTO accounts VALUES (0)")
 	p.Start()
 	c.WaitHealthy()
 	comesTrue(c, p, "count(*) = 1001 FROM accounts")

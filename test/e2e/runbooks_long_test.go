@@ -141,7 +141,7 @@ func TestRunbooksOfHosts(t *testing.T) {
 		o.fixed("node-unhealthy")
 		c.WaitHealthy()
 	})
-	followRunbook(c, "sick-host", func(t *testing.T, o *operator) {
+	followRunbook(c, "unhealthy-host", func(t *testing.T, o *operator) {
 		mustRun(t, at, "config", "set", "--group", "0", "failover_on_sick=false", "early_failover=false")
 		p := c.WaitPrimary(0)
 		p.Freeze(cluster.Postmaster)

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"time"
 
 	"matriarch/fsm"
 	"matriarch/internal/view"
@@ -71,10 +72,17 @@ func (c *Cluster) WaitPrimary(g int, other ...*Node) (p *Node) {
 			return fmt.Errorf("no open primary\n%s", describe(st))
 		case slices.Contains(other, p) || !p.Running():
 			return fmt.Errorf("the primary is %s", p.Name)
+		case opening(st.State.Nodes[p.ID()].Report, gr):
+			return fmt.Errorf("%s has not reloaded its configuration yet", p.Name)
 		}
 		return nil
 	})
 	return p
+}
+
+// opening reports whether the state says open a moment before PostgreSQL is. A primary that stays closed for long is a test's own doing.
+func opening(r fsm.Report, g fsm.Group) bool {
+	return (!r.Open || r.Epoch != g.Epoch) && time.Since(g.Moved) < 10*time.Second
 }
 
 func names(ns []*Node) []string {
