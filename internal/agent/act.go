@@ -169,11 +169,13 @@ func (a *Agent) executor(v decide.View, action decide.Action) (name string, f fo
 	case decide.MakeEligible:
 		return "making members eligible", quick, quickTimeout, func(ctx context.Context) error { return a.takeIn(ctx, r, x) }
 	case decide.ProposeSync:
-		return "changing the synchronous set", quick, quickTimeout, func(ctx context.Context) error {
-			return a.submit(ctx, fsm.SyncPropose{Group: r.Group.ID, Epoch: x.Epoch, Pair: x.Pair, Reason: x.Reason})
-		}
+		return "changing the synchronous set", quick, quickTimeout, func(ctx context.Context) error { return a.proposeSync(ctx, r, x) }
 	}
 	return "nothing", quick, quickTimeout, func(context.Context) error { return fmt.Errorf("action %T has no executor", action) }
+}
+
+func (a *Agent) proposeSync(ctx context.Context, r Roster, x decide.ProposeSync) error {
+	return a.submit(ctx, fsm.SyncPropose{Group: r.Group.ID, Epoch: x.Epoch, Pair: x.Pair, Reason: x.Reason})
 }
 
 // submit proposes; a refusal is an error.
