@@ -122,6 +122,7 @@ func (s *scene) third() (*machine, string) {
 			return nil, fmt.Sprintf("the three do not vote: %v", by.Status().Suffrage)
 		}
 	}
+	_ = pause(ctx, 2*time.Second) // the leader knows first; a new voter shortens its timeouts within a second
 	return m, ""
 }
 
