@@ -113,6 +113,12 @@ type BackupResult struct {
 	Failed string    `json:"failed,omitempty"` // why; empty: it is there
 }
 
+// BackupInterrupted is the reason of a backup that ended with its primary's lease. Nothing needs repair, and the cluster repeats it.
+const BackupInterrupted = "a change or restart of the primary interrupted it; Matriarch repeats it after a minute"
+
+// Interrupted reports whether there was a backup, and it ended for that reason.
+func (r *BackupResult) Interrupted() bool { return r != nil && r.Failed == BackupInterrupted }
+
 // Backup is one in the repository.
 type Backup struct {
 	Label    string    `json:"label"`
@@ -145,6 +151,18 @@ func (g Group) Usable() (out []Backup) {
 func (g Group) Recoverable() (from, to time.Time) {
 	if have := g.Usable(); len(have) > 0 {
 		return have[0].Ended, g.Archived.To
+	}
+	return from, to
+}
+
+// Recoverable is as Group.Recoverable, but groups that go back together begin at the first restore point after a backup of each.
+func (s *State) Recoverable(g Group) (from, to time.Time) {
+	if from, to = g.Recoverable(); !s.Together() || g.Retired || from.IsZero() {
+		return from, to
+	}
+	from = s.firstPoint(func(g Group) time.Time { ended, _ := g.Recoverable(); return ended })
+	if from.IsZero() || to.Before(from) {
+		to = from
 	}
 	return from, to
 }
@@ -220,6 +238,9 @@ func (e entry) backupOver(c BackupOver) Result {
 	run := g.Backups.Run
 	if run == nil || run.ID != c.ID {
 		return refuse("group %d: backup %s is not under way", c.Group, c.ID)
+	}
+	if c.Failed != "" && (g.Lease.Epoch != run.Epoch || g.Lease.Revoked || g.Op.Forward()) { // the tool knows only that its server went away
+		c.Failed = BackupInterrupted
 	}
 	kept := c.Kept
 	switch first := len(g.Backups.Kept) == 0; {

@@ -79,6 +79,41 @@ func (s *State) PointBefore(to time.Time) (last Point, ok bool) {
 	return last, !last.At.IsZero()
 }
 
+// firstPoint is the time of the first restore point that every group reaches from a backup; zero: there is none. ended tells when a group's first backup did.
+func (s *State) firstPoint(ended func(Group) time.Time) (first time.Time) {
+	var from time.Time
+	for _, id := range s.Active() {
+		switch at := ended(s.Groups[id]); {
+		case at.IsZero():
+			return first
+		case at.After(from):
+			from = at
+		}
+	}
+	if runs := s.PointsAfter(from); len(runs) > 0 {
+		first = runs[0].From
+	}
+	for _, p := range s.NamedPoints {
+		if !p.From.Before(from) && (first.IsZero() || p.At.Before(first)) {
+			first = p.At.Add(time.Second - 1).Truncate(time.Second) // people give whole seconds
+		}
+	}
+	return first
+}
+
+// PointsAfter leaves out the scheduled points that a backup which ended at a time cannot reach.
+func (s *State) PointsAfter(ended time.Time) (out []Points) {
+	for _, r := range s.Points {
+		if early := ended.Sub(Scheduled(r.From, r.Every).From); early > 0 {
+			r.From = r.From.Add((early + r.Every - 1).Truncate(r.Every))
+		}
+		if !r.From.After(r.To) {
+			out = append(out, r)
+		}
+	}
+	return out
+}
+
 // upTo leaves out the points after a time.
 func upTo(runs []Points, to time.Time) (out []Points) {
 	for _, r := range runs {

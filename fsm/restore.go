@@ -24,6 +24,9 @@ type Restore struct {
 	Down   bool      `json:"down,omitempty"`   // the group has no open primary, so the archive gets nothing more
 }
 
+// OperationID is that of the failover which promotes the restored copy.
+func (r Restore) OperationID() string { return "restore-" + r.ID }
+
 // RestoreResult is how a restore ended.
 type RestoreResult struct {
 	Restore
@@ -77,6 +80,9 @@ func (e entry) restoreBegin(c RestoreBegin) Result {
 	return done
 }
 
+// RestoreFinal is the line of history after which the primary stops for a restore. Snapshots have this text, so it must stay.
+const RestoreFinal = "the restored copy is complete and replaces the data directory"
+
 const toSecond = "2006-01-02 15:04:05 UTC"
 
 // restoring lists the groups that one restore is about.
@@ -129,7 +135,7 @@ func (e entry) restoreMove(c RestoreMove) Result {
 		if e.Together() || len(e.Active()) == 1 { // else the other groups still have them
 			e.forgetPoints(*r)
 		}
-		return e.begin(g, Operation{ID: "restore-" + r.ID, Kind: Failover, To: r.Node, Trust: true, By: r.By, At: e.at})
+		return e.begin(g, Operation{ID: r.OperationID(), Kind: Failover, To: r.Node, Trust: true, By: r.By, At: e.at})
 	}
 	return e.restoreReady(g, c.Fork)
 }
@@ -185,7 +191,7 @@ func (e entry) restoreReady(g Group, f *Fork) Result {
 		final.Final, x.Restore = true, &final
 		x.Lease.Revoked = x.Held() // its holder stops, and gives it back
 		e.Groups[id] = x
-		e.note(id, History{Kind: "restore", Node: final.Node, Epoch: x.Epoch, Text: "the restored copy is complete and replaces the data directory"})
+		e.note(id, History{Kind: "restore", Node: final.Node, Epoch: x.Epoch, Text: RestoreFinal})
 	}
 	return done
 }

@@ -168,3 +168,19 @@ func TestRestoreTargets(t *testing.T) {
 		t.Errorf("points after the restore: %+v", s.NamedPoints)
 	}
 }
+
+func TestFirstUsablePoint(t *testing.T) {
+	s, _ := play(t, NewState(), together...)
+	ended := epochZero.Add(-24 * time.Hour)
+	// The second point may have been written just before the backup ended.
+	s.Points = []Points{{ended.Add(-29 * time.Second), epochZero, 30 * time.Second}}
+	first, _ := s.Recoverable(s.Groups[1])
+	if _, err := s.PlanRestore(RestoreBegin{All: true, To: first}, epochZero); err != nil || first.Sub(ended) != 31*time.Second {
+		t.Errorf("%s: %v", first, err)
+	}
+	for _, early := range []time.Duration{time.Second, time.Hour} {
+		if _, err := s.PlanRestore(RestoreBegin{All: true, To: first.Add(-early)}, epochZero); err == nil || !strings.HasSuffix(err.Error(), first.Format(toSecond)) {
+			t.Errorf("%s earlier: %v", early, err)
+		}
+	}
+}

@@ -42,7 +42,7 @@ func (s *State) PlanRestore(c RestoreBegin, now time.Time) ([]RestorePart, error
 		if err := s.mayRestore(g, r, c.To); err != nil {
 			return nil, err
 		}
-		b, err := g.startOf(r)
+		b, err := s.startOf(g, r)
 		if err != nil {
 			return nil, err
 		}
@@ -73,7 +73,7 @@ func (s *State) target(c RestoreBegin, groups []GroupID, now time.Time) (Restore
 	case !s.Together():
 		return Restore{To: to, Since: to}, nil
 	case !ok:
-		return Restore{}, fmt.Errorf("there is no restore point that all groups have at %s or before it: 'matriarch backup list' shows them", to.Format(toSecond))
+		return Restore{}, fmt.Errorf("there is no restore point that all groups have at %s or before it: %s", to.Format(toSecond), s.earliest())
 	}
 	return Restore{To: p.At, Since: p.From, Point: p.InWAL()}, nil
 }
@@ -117,20 +117,34 @@ func (s *State) mayRestore(g Group, r Restore, asked time.Time) error {
 	return nil
 }
 
-// startOf is the backup that a restore starts from.
-func (g Group) startOf(r Restore) (Backup, error) {
-	b, ok := g.BackupFor(g.Backups.Kept, r.Since)
-	var first time.Time // a backup before a gap in the archive counts, too
+// firstBackup is when the oldest backup ended that a restore can start from. One before a gap in the archive counts, too.
+func (g Group) firstBackup() time.Time {
 	for _, kept := range g.Backups.Kept {
-		if _, usable := g.BackupFor([]Backup{kept}, kept.Ended); usable && first.IsZero() {
-			first = kept.Ended
+		if _, usable := g.BackupFor([]Backup{kept}, kept.Ended); usable {
+			return kept.Ended
 		}
 	}
-	switch {
+	return time.Time{}
+}
+
+// earliest says how far back the groups can go together.
+func (s *State) earliest() string {
+	if first := s.firstPoint(Group.firstBackup); !first.IsZero() {
+		return "the first usable restore point is at " + first.UTC().Format(toSecond)
+	}
+	return "no restore point follows a backup of every group yet: see 'matriarch backup list'"
+}
+
+// startOf is the backup that a restore starts from.
+func (s *State) startOf(g Group, r Restore) (Backup, error) {
+	b, ok := g.BackupFor(g.Backups.Kept, r.Since)
+	switch first := g.firstBackup(); {
 	case ok:
 		return b, nil
 	case first.IsZero():
 		return b, fmt.Errorf("group %d has no backup to restore: 'matriarch backup create' makes one", g.ID)
+	case s.Together():
+		return b, fmt.Errorf("the target means the restore point of %s, which began before the first backup of group %d ended: %s", r.To.Format(toSecond), g.ID, s.earliest())
 	default:
 		return b, fmt.Errorf("%s is before the first backup: group %d can be restored to %s and later", r.Since.Format(toSecond), g.ID, first.UTC().Format(toSecond))
 	}

@@ -10,6 +10,7 @@ import (
 	"strings"
 
 	"matriarch/fsm"
+	"matriarch/internal/account"
 	"matriarch/pgmanager/pgconf"
 )
 
@@ -237,8 +238,19 @@ func DataSystemID(osUser, dataDir string) (string, error) {
 	if err != nil || empty {
 		return "", err
 	}
+	if err := RefuseMountPoint(as, dataDir); err != nil {
+		return "", err
+	}
 	if _, err := as.Stat(filepath.Join(dataDir, "PG_VERSION")); err != nil {
 		return "", fmt.Errorf("data directory %s is not empty and holds no database cluster: move it away, or name another with --data-dir", dataDir)
 	}
 	return systemIDOf(as, dataDir)
+}
+
+// RefuseMountPoint returns an error if the data directory is the top of an empty file system, as initdb does.
+func RefuseMountPoint(as account.Account, dataDir string) error {
+	if entries, err := as.ReadDir(dataDir); err == nil && len(entries) == 1 && entries[0].Name() == "lost+found" {
+		return fmt.Errorf("data directory %s holds only lost+found, so it is a mount point: use a subdirectory, as in --data-dir %s", dataDir, filepath.Join(dataDir, "data"))
+	}
+	return nil
 }

@@ -176,10 +176,12 @@ func unwelcome(err error) bool {
 	return ok && op.Op == "remote error" && strings.Contains(op.Err.Error(), "no application protocol")
 }
 
+const needsPeerPort = "the address needs the peer port, 7400 unless 'listen' of that node names another"
+
 // explain turns what a dialer's handshake met into an error that names the likely cause.
 func (m *material) explain(err error) error {
 	if _, ok := errors.AsType[tls.RecordHeaderError](err); ok {
-		return fmt.Errorf("%w: no TLS is spoken there (%w): the address needs the peer port, 7400 unless 'listen' of that node names another", ErrRefused, err)
+		return fmt.Errorf("%w: no TLS is spoken there (%w): %s", ErrRefused, err, needsPeerPort)
 	}
 	var op *net.OpError
 	if !errors.As(err, &op) || op.Op != "remote error" {

@@ -236,10 +236,13 @@ func dialJoin(ctx context.Context, network Network, addr string, token Token) (n
 		case err == nil:
 			return c, nil
 		case !unwelcome(err):
+			if op, ok := errors.AsType[*net.OpError](err); ok && op.Op == "remote error" { // this host has shown no certificate that could be at fault
+				return nil, fmt.Errorf("%w: %w: is that the port of the HTTP API? %s", ErrRefused, op.Err, needsPeerPort)
+			}
 			m := &material{self: Peer{ClusterID: token.ClusterID}}
 			return nil, m.explain(err)
 		case !time.Now().Before(until):
-			return nil, fmt.Errorf("%w: the token is not known there: it was used, revoked or copied wrongly, or this is not a node of its cluster (%s): check the address, or make another token on a node (for a host 'matriarch token create', for a person 'matriarch user add')", ErrRefused, token.ClusterID)
+			return nil, fmt.Errorf("%w: the token is not known there: it was used, revoked or copied wrongly, or this is not a node of its cluster (%s): check the address (the peer port, usually 7400), or make another token on a node (for a host 'matriarch token create', for a person 'matriarch user add')", ErrRefused, token.ClusterID)
 		}
 		select {
 		case <-time.After(tokenRetry):

@@ -2,6 +2,7 @@ package transport
 
 import (
 	"context"
+	"crypto/tls"
 	"crypto/x509"
 	"errors"
 	"fmt"
@@ -348,5 +349,24 @@ func TestJoinTokenOfExpiredServerCert(t *testing.T) {
 	var invalid x509.CertificateInvalidError
 	if !errors.Is(err, ErrUntrusted) || !errors.As(err, &invalid) || invalid.Reason != x509.Expired {
 		t.Fatalf("got %v", err)
+	}
+}
+
+func TestJoinAtThePortOfTheAPI(t *testing.T) {
+	refuse := func(*tls.ClientHelloInfo) (*tls.Config, error) { return nil, errors.New("no certificate") }
+	l, err := tls.Listen("tcp", "127.0.0.1:0", &tls.Config{GetConfigForClient: refuse})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer l.Close()
+	go func() {
+		if c, err := l.Accept(); err == nil {
+			_, _ = io.ReadAll(c)
+			c.Close()
+		}
+	}()
+	_, err = dialJoin(t.Context(), TCP{}, l.Addr().String(), Token{ClusterID: clusterA})
+	if !errors.Is(err, ErrRefused) || !strings.Contains(err.Error(), "peer port") {
+		t.Error(err)
 	}
 }

@@ -190,6 +190,8 @@ type backupsOf struct {
 	Named     []fsm.Point       `json:"named_restore_points,omitempty"`
 	Holes     []fsm.Hole        `json:"missing_wal,omitempty"`
 	Archiving string            `json:"archive_error,omitempty"`
+
+	needsPoint bool // it has a usable backup, and goes back only together with the other groups
 }
 
 func (p *program) backupList(c *cli.Context) error {
@@ -207,15 +209,19 @@ func (p *program) backupList(c *cli.Context) error {
 					b.Backups[i].Failed = cmp.Or(k.Failed, "see backup verify")
 				}
 			}
-			b.From, b.To = g.Recoverable()
+			b.From, b.To = st.State.Recoverable(g)
+			b.needsPoint = st.State.Together() && !g.Retired && len(g.Usable()) > 0
 			out = append(out, b)
 		}
 		return emit(c, out, func(w io.Writer) {
-			var from time.Time
 			for _, b := range out {
 				b.render(w)
-				if b.From.After(from) {
-					from = b.From
+			}
+			var from time.Time
+			for _, g := range st.State.Groups {
+				counts := st.State.Together() && !g.Retired || slices.ContainsFunc(out, func(b backupsOf) bool { return b.Group == g.ID })
+				if ended, _ := g.Recoverable(); counts && ended.After(from) {
+					from = ended
 				}
 			}
 			renderPoints(w, st, from)
@@ -227,6 +233,10 @@ var backupHeader = []string{"Backup", "Kind", "Ended", "Data", "Stored"}
 
 func (b backupsOf) render(w io.Writer) {
 	switch {
+	case b.needsPoint && b.From.IsZero():
+		tty.Of(w).Linef("Group %d cannot be restored yet: no restore point follows a backup of every group.", b.Group)
+	case b.needsPoint:
+		tty.Of(w).Linef("Group %d can be restored to the restore points from %s to %s.", b.Group, stamp(b.From), stamp(b.To))
 	case b.From.IsZero() && len(b.Holes) > 0:
 		fmt.Fprintf(w, "Group %d cannot be restored to the present: it has no backup from after the missing WAL.\n", b.Group)
 	case b.From.IsZero() && len(b.Backups) > 0:

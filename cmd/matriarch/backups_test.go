@@ -36,7 +36,9 @@ func backedUp() *fake {
 
 func TestBackupList(t *testing.T) {
 	for name, args := range map[string]string{"backup-list": "backup list", "backup-list-js": "backup list --group 0 --output json"} {
-		got := invoke(t, backedUp(), "", strings.Fields(args)...)
+		f := backedUp()
+		f.st.State.Cluster.Settings.Citus = false
+		got := invoke(t, f, "", strings.Fields(args)...)
 		if got.code != 0 || got.err != "" {
 			t.Errorf("%s: exit code %d, stderr %q", args, got.code, got.err)
 		}
@@ -49,6 +51,7 @@ func TestBackupList(t *testing.T) {
 
 func TestListsShowTheArchive(t *testing.T) {
 	f := backedUp()
+	f.st.State.Cluster.Settings.Citus = false
 	f.group(1, func(g *fsm.Group) {
 		g.Archived = fsm.Archived{Timeline: 2, LSN: 0x2000000, To: viewtest.Now.Add(-time.Hour)}
 		g.Backups = fsm.GroupBackups{

@@ -125,6 +125,9 @@ func checkDataForBootstrap(osUser, dataDir string, adopt bool) error {
 	if err != nil {
 		return err
 	}
+	if err := pgmanager.RefuseMountPoint(as, dataDir); err != nil {
+		return err
+	}
 	entries, err := as.ReadDir(dataDir)
 	switch {
 	case err != nil && !errors.Is(err, fs.ErrNotExist):

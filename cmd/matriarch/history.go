@@ -174,6 +174,9 @@ func renderChanges(w tty.Stream, changes []view.Change, now time.Time, columns [
 	last := changes[len(changes)-1]
 	w.Linef("Last change of primary: %s ago in group %d (%s).\n", ago(now, last.At), last.Group, last.Origin())
 	w.Table(changeColumns.Pick(columns, w.Width).Table(changes...))
+	if len(columns) == 0 && slices.ContainsFunc(changes, func(c view.Change) bool { return c.AtLeast }) {
+		w.Linef(`"at least": the time until Matriarch detected the failure comes on top.`)
+	}
 	caused := slices.DeleteFunc(slices.Clone(changes), func(c view.Change) bool { return c.Cause == "" })
 	if len(caused) > 0 && len(columns) == 0 {
 		w.Linef("\nCauses of the last unplanned changes:")

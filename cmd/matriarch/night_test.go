@@ -11,7 +11,7 @@ import (
 )
 
 func TestAnswersInAnOutage(t *testing.T) {
-	const start = "on coord-1 and work1-2: systemctl start matriarch"
+	const start = "on each voter that is down (check coord-1, work1-2): systemctl start matriarch"
 	silent := viewtest.Paused()
 	silent.Heard[viewtest.Work2] = 4 * time.Second
 	for _, c := range []struct {

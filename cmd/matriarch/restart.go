@@ -23,7 +23,7 @@ import (
 
 func (p *program) restartVerb() *cli.Command {
 	return &cli.Command{
-		Name: "restart", Usage: "restart PostgreSQL without a client error", Category: "Change",
+		Name: "restart", Usage: "restart PostgreSQL; sessions on a restarted server end", Category: "Change",
 		Description: "Standbys restart one by one, each only after the one before streams again; then the primary, while clients wait as in a switchover.\n" +
 			"Example:\n   matriarch restart --group 1\n   matriarch restart --group 1 --node work1-2\n   matriarch restart --all --pending\n   matriarch restart --group 1 --role primary --at 03:00",
 		Flags: []cli.Flag{

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"slices"
 	"strings"
 	"time"
 	"unicode"
@@ -228,7 +227,7 @@ func renderPoints(w io.Writer, st view.Status, from time.Time) {
 	s := st.State
 	if s.Together() {
 		fmt.Fprintln(w, "The groups go back together, and only to a restore point:")
-		runs := slices.DeleteFunc(slices.Clone(s.Points), func(r fsm.Points) bool { return r.To.Before(from) })
+		runs := s.PointsAfter(from)
 		const shown = 5
 		if len(runs) == 0 {
 			fmt.Fprintln(w, "  none by the schedule yet (restore_point_every)")

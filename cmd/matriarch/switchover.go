@@ -22,9 +22,10 @@ import (
 
 func (p *program) switchoverVerb() *cli.Command {
 	return &cli.Command{
-		Name: "switchover", Usage: "hand a group over to a standby without a client error", Category: "Change",
+		Name: "switchover", Usage: "hand a group over to a standby; sessions on the old primary end", Category: "Change",
 		Description: "Clients of the whole cluster wait for a moment, mostly less than a second, while the primary stops cleanly and the standby takes over. Nothing has\n" +
 			"changed when it is refused or gives up before the primary stops.\n" +
+			"Sessions on the old primary end (SQLSTATE 57P01) and must reconnect. In a worker's switchover, sessions on the coordinator only wait.\n" +
 			"Example:\n   matriarch switchover --group 1\n   matriarch switchover --group 1 --candidate work1-2 --at 2026-03-01T03:00:00Z\n   matriarch switchover --group 1 --cancel",
 		Flags: []cli.Flag{
 			groupFlag("the group"),
@@ -136,6 +137,9 @@ func pauseText(s *fsm.State, g fsm.Group, kind string, force bool) string {
 	} else if s.Cluster.Settings.Citus && limit > 0 {
 		text += " Open transactions can add up to " + view.Span(limit) + "."
 	}
+	if g.Backups.Run != nil {
+		text += " The running backup ends, and Matriarch repeats it after a minute."
+	}
 	return text
 }
 
@@ -217,7 +221,8 @@ func drySwitch(c *cli.Context, cl cluster, st view.Status, g fsm.Group, to fsm.N
 	if err != nil {
 		return fmt.Errorf("%s would be refused: %w", c.Command.Name, err)
 	}
-	return done(c, "group %d would switch over from %s to %s; nothing was changed", g.ID, nameOr(st.State, g.Lease.Holder, "no primary"), st.State.Name(to))
+	return done(c, "group %d would switch over from %s to %s; nothing was changed\n%s",
+		g.ID, nameOr(st.State, g.Lease.Holder, "no primary"), st.State.Name(to), pauseText(st.State, g, fsm.Switchover, c.Bool("force")))
 }
 
 // follows has Ctrl-C end the waiting for what was asked of the cluster, and not the program: it says that the work goes on, and how to see it.

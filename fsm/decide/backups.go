@@ -10,6 +10,8 @@ import (
 const (
 	// backupAgain is how long after a failure the next backup begins by itself.
 	backupAgain = 15 * time.Minute
+	// backupResumed is the same after a change of primary: the standbys connect first.
+	backupResumed = time.Minute
 	// dayBetween is a little less than a day: backups of the same time of day are not always as far apart.
 	dayBetween = 23 * time.Hour
 )
@@ -21,12 +23,13 @@ func BackupsDue(s *fsm.State, now time.Time) (out []fsm.Command) {
 		g := s.Groups[id]
 		switch run := g.Backups.Run; {
 		case run != nil && (g.Lease.Holder != run.Node || g.Lease.Epoch != run.Epoch):
-			out = append(out, fsm.BackupOver{Group: id, ID: run.ID, Failed: fmt.Sprintf("%s is not the primary any more, which makes the backups", s.Name(run.Node))})
+			out = append(out, fsm.BackupOver{Group: id, ID: run.ID, Failed: fsm.BackupInterrupted})
 		case run != nil && b.Tool == "":
 			out = append(out, fsm.BackupOver{Group: id, ID: run.ID, Failed: "the setting backup is off"})
 		case run != nil || b.Tool == "" || !g.Opened() || g.Op != nil || g.Maintenance != nil || g.Restore != nil:
 		case due(b, g, now):
-			out = append(out, fsm.BackupBegin{Group: id, ID: fmt.Sprintf("%d-%d", id, s.Index), Full: NeedsFull(b, g, now), By: "matriarch"})
+			full := NeedsFull(b, g, now) || g.Backups.Last.Interrupted() && g.Backups.Last.Full
+			out = append(out, fsm.BackupBegin{Group: id, ID: fmt.Sprintf("%d-%d", id, s.Index), Full: full, By: "matriarch"})
 		}
 	}
 	return out
@@ -51,6 +54,9 @@ func RestoreTestsDue(s *fsm.State, now time.Time, silent func(fsm.NodeID) bool) 
 // due: the first backup comes at once, as without one the log in the archive is worth nothing, and the others at their time of day.
 func due(b fsm.Backups, g fsm.Group, now time.Time) bool {
 	last := g.Backups.Last
+	if last.Interrupted() {
+		return now.Sub(last.Ended) >= backupResumed
+	}
 	if last != nil && last.Failed != "" && now.Sub(last.Ended) < backupAgain {
 		return false
 	}

@@ -57,6 +57,8 @@ func TestBackupsDue(t *testing.T) {
 		{name: "not a day earlier", at: "01:30", now: "9 01:30", have: fsm.GroupBackups{Kept: copies("3 01:30 full", "8 01:30")}, want: "changes"},
 		{name: "the last one failed just now", at: "01:30", now: "4 01:50", have: fsm.GroupBackups{Kept: copies("3 01:30 full"), Last: over("4 01:30", "4 01:40", "why")}},
 		{name: "a while ago", at: "01:30", now: "4 01:55", have: fsm.GroupBackups{Kept: copies("3 01:30 full"), Last: over("4 01:30", "4 01:40", "why")}, want: "changes"},
+		{name: "interrupted just now", now: "4 01:40", have: fsm.GroupBackups{Last: over("4 01:30", "4 01:40", fsm.BackupInterrupted)}},
+		{name: "interrupted a minute ago", at: fsm.Never, now: "4 01:41", have: fsm.GroupBackups{Kept: copies("3 01:30 full"), Last: over("4 01:30", "4 01:40", fsm.BackupInterrupted)}, want: "changes"},
 		{name: "the first failed", now: "4 01:55", have: fsm.GroupBackups{Last: over("4 01:30", "4 01:40", "why")}, want: "full"},
 		{name: "done, but the tool does not tell what there is", at: "01:30", now: "4 02:30", have: fsm.GroupBackups{Kept: copies("3 01:30 full"), Last: over("4 01:30", "4 01:40", "")}},
 		{name: "what there is cannot be used", at: "01:30", now: "4 02:30", have: fsm.GroupBackups{Kept: copies("3 01:30 full")}, edit: func(g *fsm.Group) { g.Archived.Gap = 1 }, want: "full"},
@@ -64,8 +66,8 @@ func TestBackupsDue(t *testing.T) {
 		{name: "planned work", now: "3 12:00", edit: func(g *fsm.Group) { g.Op = &fsm.Operation{} }},
 		{name: "maintenance", now: "3 12:00", edit: func(g *fsm.Group) { g.Maintenance = &fsm.Maintenance{} }},
 		{name: "one is under way", now: "3 12:00", have: fsm.GroupBackups{Run: running}},
-		{name: "its primary is none any more", now: "3 12:00", have: fsm.GroupBackups{Run: running}, edit: openB, want: "n-a is not the primary any more"},
-		{name: "its primary was restarted", now: "3 12:00", have: fsm.GroupBackups{Run: &fsm.BackupRun{ID: "k", Node: "a"}}, want: "n-a is not the primary any more"},
+		{name: "its primary is none any more", now: "3 12:00", have: fsm.GroupBackups{Run: running}, edit: openB, want: fsm.BackupInterrupted},
+		{name: "its primary was restarted", now: "3 12:00", have: fsm.GroupBackups{Run: &fsm.BackupRun{ID: "k", Node: "a"}}, want: fsm.BackupInterrupted},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			s := world(func(g *fsm.Group) {

@@ -260,6 +260,9 @@ var electionRules = []ClusterRule{
 		"C220", "held", "",
 		func(f GroupFacts) bool { return f.Group.Held() && !f.Group.Lease.Early },
 		func(f GroupFacts) (ClusterAction, string) {
+			if _, heard := f.Heard[f.Group.Lease.Holder]; !heard {
+				return nil, fmt.Sprintf("%s holds epoch %s, not heard since this Raft leader took over %s ago", f.State.Name(f.Group.Lease.Holder), f.Group.Epoch, round(f.Leading))
+			}
 			return nil, fmt.Sprintf("%s holds epoch %s, last heard %s ago", f.State.Name(f.Group.Lease.Holder), f.Group.Epoch, round(f.Heard[f.Group.Lease.Holder]))
 		},
 	},

@@ -181,7 +181,7 @@ type Callbacks struct {
 
 // Stop is how a node ends cleanly, as systemctl stop and a shutdown of the host ask for.
 type Stop struct {
-	HandoverTimeout time.Duration `yaml:"handover_timeout" help:"How long a primary about to stop tries to switch its group over first, so that clients see no error; 0: not at all. Then, or without a standby that fits, PostgreSQL is stopped and the lease given back."`
+	HandoverTimeout time.Duration `yaml:"handover_timeout" help:"How long a primary about to stop tries to switch its group over first, so that the outage is short; 0: not at all. Then, or without a standby that fits, PostgreSQL is stopped and the lease given back."`
 }
 
 // Default is what an empty file says; derived values are still empty, see Complete.

@@ -170,7 +170,7 @@ hooks:
   # Longest time for one run of a hook; then it is killed, and counts as failed.
   timeout: 10s
 stop:
-  # How long a primary about to stop tries to switch its group over first, so that clients see no error; 0: not at all. Then, or without a standby that fits, PostgreSQL is stopped and the lease given back.
+  # How long a primary about to stop tries to switch its group over first, so that the outage is short; 0: not at all. Then, or without a standby that fits, PostgreSQL is stopped and the lease given back.
   handover_timeout: 30s
 # Addresses of other nodes. This node asks them for members that it cannot reach, so that nodes find each other after all have moved. The replicated state is what counts.
 peers: []

@@ -50,6 +50,10 @@ func (c *Copier) Coordinator(ctx context.Context, to Target, timelines map[fsm.G
 			}
 			if err != nil {
 				failed = append(failed, fmt.Errorf("read %s: %w", c.From.Of(id), err))
+			} else if timelines[id] != 0 {
+				if warning := g.superseded(ctx); warning != "" {
+					c.Say("warning: %s", warning)
+				}
 			}
 			groups[id] = g
 		}

@@ -117,6 +117,8 @@ func TestCommonPoint(t *testing.T) {
 func TestBranches(t *testing.T) {
 	settled := with(1, 2, 3, 4).fork(2, 3).minutes(2, 3, 4).backup(4)
 	settled.backups[1].Timeline = 2
+	restored := with(1, 2, 3)
+	restored.files[pgconf.HistoryName(2)] = []byte("1\t0/200040\tbefore 2026-03-01 11:02:00+00\n")
 	for name, tc := range map[string]struct {
 		*repository
 		want string
@@ -126,9 +128,10 @@ func TestBranches(t *testing.T) {
 		"a failover just now":            {with(1, 2).fork(2, 3), "follows 2"},
 		"a backup after the branch":      {settled, "follows 2"},
 		"a branch before all backups":    {with(1, 2).fork(2, 0).minutes(2, 1, 2, 3), "follows 1"},
-		"the parent goes on":             {with(1, 2, 3).backup(3).fork(2, 3).minutes(2, 3, 4), "choose --timeline 7=1 (WAL up to 0/400000, has the newest backup) or --timeline 7=2 (WAL up to 0/500000, left timeline 1 at 0/300040);"},
+		"the parent goes on":             {with(1, 2, 3).backup(3).fork(2, 3).minutes(2, 3, 4), "choose --timeline 7=1 (last restore point 2026-03-01 11:03:00 UTC, has the newest backup, of 2026-03-01 11:03:00 UTC) or --timeline 7=2 (last restore point 2026-03-01 11:04:00 UTC);"},
 		"the parent goes on after a gap": {with(1, 2, 9).fork(2, 3), "choose --timeline 7=1 "},
-		"two children":                   {with(1, 2).fork(2, 3).fork(3, 3).minutes(3, 3), "choose --timeline 7=2 (no WAL yet, left timeline 1 at 0/300040, has the newest backup) or --timeline 7=3 "},
+		"a restore":                      {restored, "7=2 (no WAL yet, follows a restore that stopped before 2026-03-01 11:02:00+00)"},
+		"two children":                   {with(1, 2).fork(2, 3).fork(3, 3).minutes(3, 3), "choose --timeline 7=2 (no WAL yet) or --timeline 7=3 "},
 	} {
 		g := &group{Reader: tc.repository, id: 7, fetch: tc.fetch}
 		err := g.survey(t.Context(), 0, Target{})
@@ -148,5 +151,18 @@ func TestLastSegment(t *testing.T) {
 	g.history.Timeline = 2
 	if got := g.lastSegment(); got != want {
 		t.Errorf("timeline 2 ends with %s, want %s", got, want)
+	}
+}
+
+func TestOlderTimelineWarns(t *testing.T) {
+	r := with(1, 2).fork(3, 3).minutes(3, 3)
+	for tl, warns := range map[fsm.Timeline]bool{1: true, 3: false} {
+		g := &group{Reader: r, id: 7, fetch: r.fetch}
+		if err := g.survey(t.Context(), tl, Target{}); err != nil {
+			t.Fatal(err)
+		}
+		if got := g.superseded(t.Context()); strings.HasSuffix(got, "--timeline 7=3") != warns {
+			t.Errorf("timeline %d: %q", tl, got)
+		}
 	}
 }

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"time"
 
 	"matriarch/fsm"
 	"matriarch/internal/backup"
@@ -51,35 +52,78 @@ func (g *group) onlyHistory(ctx context.Context, backups []fsm.Backup) (only pgc
 	if err != nil {
 		return only, err
 	}
-	var choices []string
+	var branches []pgconf.History
 	for _, h := range all {
 		end := g.end(h.Timeline)
 		continues := func(next pgconf.History) bool {
 			return slices.ContainsFunc(next.Entries, func(e pgconf.HistoryEntry) bool { return e.Timeline == h.Timeline && e.End >= end })
 		}
 		if !slices.ContainsFunc(all, continues) {
-			only, choices = h, append(choices, g.describe(h, backups))
+			only, branches = h, append(branches, h)
 		}
 	}
-	if len(choices) > 1 {
-		return only, fmt.Errorf("the archive's history branches, after a restore, a failover or because another server has archived there: choose %s; "+
-			"'matriarch list --columns member,tl' on the original, or its logs, show its timeline", strings.Join(choices, " or "))
+	if len(branches) < 2 {
+		return only, nil
 	}
-	return only, nil
+	var choices []string
+	for _, h := range branches {
+		choices = append(choices, g.describe(ctx, h, branches, backups[len(backups)-1]))
+	}
+	return only, fmt.Errorf("the archive's history branches: choose %s; unless another server has archived there, the original went on with timeline %d, "+
+		"and a lower one has what a restore or failover discarded; 'matriarch list --columns member,tl' on the original shows its current timeline", strings.Join(choices, " or "), only.Timeline)
 }
 
-func (g *group) describe(h pgconf.History, backups []fsm.Backup) string {
-	facts := []string{"no WAL yet"}
-	if end := g.end(h.Timeline); end != 0 {
-		facts[0] = "WAL up to " + end.String()
+// describe says what tells a branch from the others.
+func (g *group) describe(ctx context.Context, h pgconf.History, branches []pgconf.History, newest fsm.Backup) string {
+	facts := []string{g.reach(ctx, h.Timeline)}
+	for _, e := range h.Entries {
+		shared := !slices.ContainsFunc(branches, func(other pgconf.History) bool { return !slices.Contains(other.Entries, e) })
+		// PostgreSQL notes the recovery target: "before TIME", "after TIME" or "at restore point NAME".
+		if word, _, _ := strings.Cut(e.Reason, " "); !shared && slices.Contains([]string{"before", "after", "at"}, word) {
+			facts = append(facts, "follows a restore that stopped "+e.Reason)
+		}
 	}
-	if p, ok := h.Parent(); ok {
-		facts = append(facts, fmt.Sprintf("left timeline %d at %s", p.Timeline, p.End))
-	}
-	if b := backups[len(backups)-1]; h.At(b.Stop) == b.Timeline {
-		facts = append(facts, "has the newest backup")
+	lacks := func(h pgconf.History) bool { return h.At(newest.Stop) != newest.Timeline }
+	if !lacks(h) && slices.ContainsFunc(branches, lacks) {
+		facts = append(facts, "has the newest backup, of "+newest.Ended.UTC().Format(toSecond))
 	}
 	return fmt.Sprintf("--timeline %d=%d (%s)", g.id, h.Timeline, strings.Join(facts, ", "))
+}
+
+const toSecond = time.DateTime + " UTC"
+
+// reach says how far the WAL of a timeline goes: as a time if one of its last segments has a restore point.
+func (g *group) reach(ctx context.Context, tl fsm.Timeline) string {
+	end, size := g.end(tl), fsm.LSN(g.size)
+	if end == 0 {
+		return "no WAL yet"
+	}
+	const segments = 3
+	for back := size; back <= min(end, segments*size); back += size {
+		file, err := g.fetch(ctx, pgconf.SegmentName(tl, end-back, g.size))
+		if err != nil {
+			break
+		}
+		var marks pgconf.Marks
+		for _, m := range slices.Backward(marks.In(file)) {
+			if at, ours := pointTime(m.Name); ours {
+				return "last restore point " + at.UTC().Format(toSecond)
+			}
+		}
+	}
+	return "WAL up to " + end.String()
+}
+
+// superseded is a warning if the archive has a newer history than the one that survey chose; else it is empty.
+func (g *group) superseded(ctx context.Context) string {
+	all, err := g.histories(ctx, g.backups)
+	if err != nil { // naming a timeline is also the way around a damaged history file
+		return fmt.Sprintf("could not look for newer timelines of group %d: %v", g.id, err)
+	}
+	if newest := all[len(all)-1].Timeline; newest > g.history.Timeline {
+		return fmt.Sprintf("the copy of group %d ends on timeline %d, but the archive has newer history: for that, use --timeline %[1]d=%[3]d", g.id, g.history.Timeline, newest)
+	}
+	return ""
 }
 
 // end is the position after the last archived segment of a timeline; 0: it has none.

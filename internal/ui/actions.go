@@ -82,6 +82,9 @@ func (a *plan) switchover(ctx context.Context) error {
 		wait = either(c.Kind == fsm.Switchover && c.Timed, "last time for "+c.Gap(), wait)
 	}
 	a.effect("Clients wait, %s. Sessions on %s end.", wait, from.Name)
+	if a.g.Backups.Run != nil {
+		a.effect("The running backup ends, and Matriarch repeats it after a minute.")
+	}
 	a.cmd = fsm.OperationPut{Group: a.g.ID, Operation: op}
 	return nil
 }

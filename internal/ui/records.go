@@ -136,9 +136,12 @@ func (p *screen) backupsOf(g fsm.Group) section {
 		s.Faults = append(s.Faults, h.String())
 	}
 	s.fact("WAL archived", "%s", either(g.Archived.To.IsZero(), "none yet", "up to "+p.ago(g.Archived.To)))
-	if from, to := g.Recoverable(); from.IsZero() {
+	switch from, to := p.st.State.Recoverable(g); {
+	case len(g.Usable()) == 0:
 		s.Faults = append(s.Faults, "the group cannot be restored: it has no usable backup")
-	} else {
+	case from.IsZero():
+		s.fact("Can be restored", "not yet: no restore point follows a backup of every group")
+	default:
 		s.fact("Can be restored", "from %s to %s", stamp(from), stamp(to))
 	}
 	if b.Run != nil {

@@ -25,7 +25,7 @@ func newArchive(s *fsm.State, g fsm.Group) *Archive {
 	if primary.Replay != 0 {
 		a.Behind = lag(primary.Replay, g.Archived.LSN)
 	}
-	if a.From, a.To = g.Recoverable(); a.To.Before(a.From) {
+	if a.From, a.To = s.Recoverable(g); a.To.Before(a.From) {
 		a.To = a.From
 	}
 	return &a

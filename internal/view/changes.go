@@ -14,6 +14,7 @@ import (
 // The kinds of a Change besides fsm.Switchover, fsm.Failover and fsm.Restart, which somebody asked for.
 const (
 	Unplanned = "unplanned"
+	Restored  = "restore"
 	First     = "start" // the group's first primary
 )
 
@@ -22,7 +23,8 @@ type Change struct {
 	Group    fsm.GroupID  `json:"group"`
 	At       time.Time    `json:"at"` // of its first line in the history, by the proposer's clock
 	Kind     string       `json:"kind"`
-	By       string       `json:"by,omitempty"`    // who asked for it or, if it is unplanned, for the failover that ended it
+	By       string       `json:"by,omitempty"`    // who asked for it or, if it is unplanned, for what ended it
+	Then     string       `json:"then,omitempty"`  // failover or restore, if one ended an unplanned change
 	Cause    string       `json:"cause,omitempty"` // of an unplanned one
 	From     string       `json:"from,omitempty"`
 	To       string       `json:"to,omitempty"` // empty: no member is elected yet
@@ -63,7 +65,7 @@ func (c Change) Origin() string {
 	case c.By == "":
 		return c.Kind
 	case c.Kind == Unplanned:
-		return "unplanned, then failover by " + c.By
+		return "unplanned, then " + c.Then + " by " + c.By
 	}
 	return c.Kind + " by " + c.By
 }
@@ -99,11 +101,7 @@ var (
 func ChangesOf(s *fsm.State, g fsm.GroupID) (out []Change) {
 	kind, by := Unplanned, ""
 	for _, h := range s.History[g] {
-		if m := operationBegun.FindStringSubmatch(h.Text); h.Kind == "operation" && m != nil {
-			kind, by = m[1], m[2]
-		} else if h.Kind == "operation" && operationGivenUp.MatchString(h.Text) {
-			kind, by = Unplanned, ""
-		}
+		kind, by = requested(h, kind, by)
 		rule, step := leader.StepRule(h)
 		if !step {
 			continue
@@ -120,7 +118,10 @@ func ChangesOf(s *fsm.State, g fsm.GroupID) (out []Change) {
 			c.To = ""
 		}
 		if c.Done {
-			if c.Kind == Unplanned && kind == fsm.Failover {
+			switch {
+			case c.Kind == Unplanned && (kind == fsm.Failover || kind == Restored):
+				c.Then, c.By = kind, by
+			case c.Kind == Restored: // the history names the person after the primary has stopped
 				c.By = by
 			}
 			c.time(h.Timing)
@@ -128,6 +129,21 @@ func ChangesOf(s *fsm.State, g fsm.GroupID) (out []Change) {
 		}
 	}
 	return out
+}
+
+// requested is the kind of the next change and who asked for it, after one more line of history.
+func requested(h fsm.History, kind, by string) (string, string) {
+	switch m := operationBegun.FindStringSubmatch(h.Text); {
+	case h.Kind == "restore" && h.Text == fsm.RestoreFinal:
+		return Restored, ""
+	case h.Kind == "operation" && m != nil && kind == Restored: // a failover promotes the copy
+		return Restored, m[2]
+	case h.Kind == "operation" && m != nil:
+		return m[1], m[2]
+	case h.Kind == "operation" && operationGivenUp.MatchString(h.Text):
+		return Unplanned, ""
+	}
+	return kind, by
 }
 
 func newChange(s *fsm.State, g fsm.GroupID, h fsm.History, kind, by string) Change {

@@ -69,3 +69,55 @@ func TestTroublesAgree(t *testing.T) {
 		t.Error(got)
 	}
 }
+
+func TestAdviceFitsTheCause(t *testing.T) {
+	alone := group1(func(g *fsm.Group) { g.Sync.Pairs = []fsm.Pair{{}} })
+	interrupted := group1(func(g *fsm.Group) {
+		g.Backups = fsm.GroupBackups{Last: &fsm.BackupResult{Failed: fsm.BackupInterrupted}}
+	})
+	for _, c := range []struct {
+		st             view.Status
+		sign, now, you string
+	}{
+		{edited(alone, silent(viewtest.Work2)), "X", "waits for work1-2", "start work1-2"},
+		{edited(silent(viewtest.Work2)), "X", "elects a new primary", "check the host of work1-2"},
+		{viewtest.Degraded(), "!", "", "on work1-1: systemctl status matriarch"},
+		{edited(alone, standby(func(r *fsm.Report) { r.State = "creating replica" })), "!", "", "wait until work1-1"},
+		{edited(alone, standby(func(r *fsm.Report) { r.State, r.Why = "creating replica", "disk full" })), "!", "", "matriarch explain work1-1"},
+		{edited(backedUp(time.Hour), interrupted), "!", "repeats the interrupted backup", "wait"},
+		{viewtest.NoLeader(), "X", "", "each voter that is down"},
+	} {
+		f := view.NewCluster(c.st)
+		if s := f.Summary; s.Sign != c.sign || !strings.Contains(s.Now, c.now) || !strings.Contains(s.You, c.you) {
+			t.Errorf("%+v, want %s, %q, %q", s, c.sign, c.now, c.you)
+		}
+		for _, x := range f.Findings {
+			if strings.Contains(x.Next, "standbys back") || strings.Contains(x.Next, "fix the cause") {
+				t.Errorf("beside %q: %+v", c.you, x)
+			}
+		}
+	}
+}
+
+func TestUnheardPrimaryHasNoAge(t *testing.T) {
+	s := viewtest.State()
+	if p := decide.Cluster(decide.GroupView{State: s, Group: s.Groups[1], Leading: 8 * time.Second}); !strings.Contains(p.Reason, "not heard since this Raft leader took over 8s ago") {
+		t.Error(p)
+	}
+}
+
+func TestRestoreIsNoFailure(t *testing.T) {
+	for want, st := range map[string]view.Status{"restore by anna": viewtest.Healthy(), "unplanned, then restore by anna": viewtest.NoPrimary()} {
+		up := st.State.Groups[1].Held()
+		viewtest.Happened(&st, 1, 4*time.Second, "restore", viewtest.Work2, fsm.RestoreFinal)
+		if up {
+			viewtest.Happened(&st, 1, 3*time.Second, "released", viewtest.Work2, "immediate shutdown")
+		}
+		viewtest.Happened(&st, 1, 2*time.Second, "operation", "", "failover to work1-2 asked for by anna")
+		viewtest.Happened(&st, 1, time.Second, "opened", viewtest.Work2, "opened")
+		all := view.ChangesOf(st.State, 1)
+		if c := all[len(all)-1]; c.Origin() != want || (c.Cause == "") != up {
+			t.Errorf("%+v, want %s", c, want)
+		}
+	}
+}

@@ -32,6 +32,7 @@ func summary(st Status, c Cluster) Summary {
 	if len(c.Findings) > 0 {
 		t = c.Findings[0]
 	}
+	unsaved := slices.IndexFunc(c.Findings, func(t Trouble) bool { return t.Code == "no-backup" && len(st.State.Groups[t.Group].Usable()) == 0 })
 	switch {
 	case st.Raft.Leader == "" && st.Raft.Suffrage[st.Node] == "voter":
 		s.Sign, s.Headline = Down.Sign(), noMajority(st)
@@ -48,13 +49,16 @@ func summary(st Status, c Cluster) Summary {
 		s.Sign, s.Headline = Risk.Sign(), allWrite+". "+atRisk(t)
 	case t.Code == "paused" || t.Code == "maintenance" || t.Code == "maintenance-overdue":
 		s.Sign, s.Headline = "=", allWrite+". "+unattended(st, c)
+	case unsaved >= 0: // the trouble stays a note, or a playbook that waits for health would wait for the first backup
+		t = c.Findings[unsaved]
+		t.Grade, s.Sign, s.Headline = Risk, Risk.Sign(), fmt.Sprintf("%s. Group %d at risk: it has no usable backup", allWrite, t.Group)
 	default:
 		t = Trouble{}
 	}
 	s.Grade, s.Now, s.You, s.Runbook = t.Grade, t.Does, t.Next, t.Runbook
 	for _, g := range c.Groups {
-		if op := g.Operation; op != nil && s.Now == "" {
-			s.Now = working(g.ID, op.Kind, op.By)
+		if g.Operation != nil && s.Now == "" {
+			s.Now = working(st.State.Groups[g.ID])
 		}
 	}
 	return s

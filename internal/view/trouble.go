@@ -113,7 +113,7 @@ func (f *finder) raft() {
 		t := f.add("no-leader", fsm.NoGroup, "", "%s hears no Raft leader: a majority of the voters (%s) must run and reach each other", st.Name, strings.Join(r.Voters, ", "))
 		t.Since = f.before(st.Raft.LastContact)
 		if others := slices.DeleteFunc(slices.Clone(r.Voters), func(name string) bool { return name == st.Name }); len(others) > 0 {
-			t.Next = "repair the network, or on " + strings.Join(others, " and ") + ": systemctl start matriarch"
+			t.Next = "repair the network, or on each voter that is down (check " + strings.Join(others, ", ") + "): systemctl start matriarch" // only a leader knows which
 		}
 		if st.failsafeActive() {
 			t.Does = fmt.Sprintf("keeps the primary %s up by failsafe while every member of its group answers", st.Name)

@@ -40,8 +40,16 @@ func (f *finder) backups(g fsm.Group) {
 	if missing != nil && g.Backups.Run != nil {
 		missing.Does, missing.Next = "is making a backup now", "follow it: matriarch backup list --group {group}"
 	}
-	if b := g.Backups.Last; b != nil && b.Failed != "" {
+	switch b := g.Backups.Last; {
+	case b == nil || b.Failed == "":
+	case !b.Interrupted():
 		f.add("backup-failed", g.ID, "", "group %d: the last backup failed: %s", g.ID, b.Failed).Since = b.Ended
+	case g.Backups.Run == nil:
+		t := f.add("backup-failed", g.ID, "", "group %d: a change or restart of the primary interrupted the last backup", g.ID)
+		t.Since, t.Does, t.Next = b.Ended, "repeats the interrupted backup after a minute", "wait; to follow it: matriarch backup list --group {group}"
+		if missing != nil {
+			missing.Does, missing.Next = t.Does, t.Next
+		}
 	}
 	if t := g.Backups.Tested; t != nil && t.Failed != "" {
 		f.add("restore-test-failed", g.ID, "", "group %d: the last restore test failed: %s", g.ID, t.Failed).Since = t.Ended

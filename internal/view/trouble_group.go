@@ -1,6 +1,7 @@
 package view
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"strings"
@@ -53,8 +54,11 @@ func (f *finder) lostPrimary(g fsm.Group) time.Time {
 		case "revoked", "expired", "released":
 			end = h
 		case "opened":
-			if ago, silent := f.st.Silence(end.Node); silent && ago > 0 && f.before(ago).Before(end.At) {
+			switch ago, silent := f.st.Silence(end.Node); {
+			case silent && ago > 0 && f.before(ago).Before(end.At):
 				return f.before(ago)
+			case silent && ago == 0 && end.Kind == "expired": // this leader never heard it, but a lease expires only after a silence of ttl
+				return end.At.Add(-f.st.State.Cluster.Settings.TTL)
 			}
 			return end.At
 		}
@@ -86,12 +90,16 @@ func (f *finder) election(t *Trouble, g fsm.Group) {
 	case plan.Rule == "C210":
 		t.Does = fmt.Sprintf("waits up to %s for the lease of %s to end (C210)", Span(g.Lease.TTL), s.Name(g.Lease.Holder))
 	case g.Op != nil:
-		t.Does = working(g.ID, g.Op.Kind, g.Op.By)
+		t.Does = working(g)
 	}
 }
 
-func working(g fsm.GroupID, kind, by string) string {
-	return fmt.Sprintf("runs a %s of group %d for %s", kind, g, by)
+func working(g fsm.Group) string {
+	kind := g.Op.Kind
+	if r := g.LastRestore; r != nil && g.Op.ID == r.OperationID() {
+		kind = Restored
+	}
+	return fmt.Sprintf("runs a %s of group %d for %s", kind, g.ID, g.Op.By)
 }
 
 func (f *finder) durability(g Group, raw fsm.Group) {
@@ -108,15 +116,26 @@ func (f *finder) durability(g Group, raw fsm.Group) {
 	}
 }
 
-// degradedNext does not ask for the return of a standby that the list shows as streaming.
+// degradedNext names the member that needs a person most, and what to do there.
 func (f *finder) degradedNext(g fsm.GroupID) string {
+	var down, stuck, lagging, rebuilding string
 	for _, m := range f.cluster.Members {
-		n := f.st.State.Nodes[m.ID]
-		if m.Group == g && m.Role == RoleStandby && m.State == "streaming" && m.Delay == "" && !n.Tags.NoSync && !n.Report.Cascades {
-			return fmt.Sprintf("%s is connected, but lags or hangs; if it lasts, check its walreceiver process, disk and network: matriarch status %[1]s", m.Name)
+		switch n := f.st.State.Nodes[m.ID]; {
+		case m.Group != g || f.st.blind():
+		case m.Role == RolePrimary && m.Silent:
+			return "start " + m.Name
+		case m.Role != RoleStandby || m.Delay != "" || n.Tags.NoSync || n.Report.Cascades:
+		case m.Silent:
+			down = "on " + m.Name + ": systemctl status matriarch"
+		case m.rebuilding():
+			rebuilding = m.waitAdvice()
+		case m.State == "streaming":
+			lagging = fmt.Sprintf("%s is connected, but lags or hangs; if it lasts, check its walreceiver process, disk and network: matriarch status %[1]s", m.Name)
+		default:
+			stuck = "if it lasts: matriarch explain " + m.Name
 		}
 	}
-	return Kinds[rank("degraded")].Next
+	return cmp.Or(down, stuck, lagging, rebuilding, Kinds[rank("degraded")].Next)
 }
 
 // aloneSince is when the present primary lost its last synchronous standby.

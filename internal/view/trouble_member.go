@@ -44,9 +44,12 @@ func (f *finder) silent(m Member, n fsm.Node, g fsm.Group) {
 		t = f.of(m, "unfenced", "%s is silent, and the former primary may still run there and take writes that will be lost", m.Name)
 	case m.Role == RolePrimary && g.Maintenance == nil && !g.Lease.Revoked:
 		t = f.of(m, "primary-silent", "%s is silent, and it is the primary of group %d", m.Name, m.Group)
-		if g.Paused {
+		switch {
+		case needsPrimary(f.st, g):
+			t.Does, t.Next = "waits for {node}: no running standby is sure to have every commit", "start {node}"
+		case g.Paused:
 			t.Does, t.Next = "waits for {node} and promotes no other member", "start {node}, or: matriarch failover --group {group}"
-		} else if ago > 0 {
+		case ago > 0:
 			t.Does = "elects a new primary when the lease ends, within " + Span(g.Lease.TTL-ago)
 		}
 	default:
@@ -88,6 +91,8 @@ func (f *finder) standby(m Member, n fsm.Node, g fsm.Group) {
 			t.Does = "starts no server during maintenance"
 		case n.Report.Rule == "R130" || n.Report.Rule == "R136":
 			t.Does = "leaves its data directory alone until you decide"
+		case m.rebuilding():
+			t.Next = m.waitAdvice()
 		}
 	case n.Report.Cascades || m.Delay != "": // not meant to be synchronous
 	case m.Role == RoleStandby && !n.Tags.NoSync && g.Mode != fsm.Off:
@@ -161,4 +166,13 @@ func (f *finder) warnings(m Member, r fsm.Report) {
 	if r.SetAside > 0 {
 		f.of(m, "set-aside", "%s has set aside %s of its former data", m.Name, counted(r.SetAside, "copy", "copies"))
 	}
+}
+
+// rebuilding reports whether a standby is being cloned or rewound, and no earlier attempt has failed.
+func (m Member) rebuilding() bool {
+	return (m.State == "creating replica" || m.State == "rewinding") && m.Why == ""
+}
+
+func (m Member) waitAdvice() string {
+	return "wait until " + m.Name + " is rebuilt; to follow it: matriarch list --watch"
 }

@@ -263,7 +263,7 @@ func TestHeadlines(t *testing.T) {
 		"a note":            " All groups take writes",
 		"degraded":          "! All groups take writes. Group 1 at risk: commits stand on work1-2 alone",
 		"no-primary":        "X Group 1 takes no writes for 12 s",
-		"a new leader":      "X Group 1 takes no writes for at least 7 s",
+		"a new leader":      "X Group 1 takes no writes for at least 12 s",
 		"two down":          "X Group 1 takes no writes for 12 s. Also down: group 0",
 		"paused":            "= All groups take writes. Automatic failover is off in group 1: anna, 20 min ago",
 		"paused-no-primary": "X Group 1 takes no writes for 12 s. Failover is off: you must act",

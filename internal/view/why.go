@@ -74,14 +74,6 @@ func whyNot(st Status, g fsm.Group, rule string) string {
 // IfLost says which node would take over if the primary's host were lost now, and when. It is empty without an open primary, and unless the
 // status is the leader's.
 func IfLost(st Status, g fsm.Group) string {
-	var all, alive []fsm.NodeID
-	for _, n := range st.State.Members(g.ID) {
-		all = append(all, n.ID)
-		if ago, ok := st.Heard[n.ID]; ok && ago < decide.AliveWithin && n.ID != g.Lease.Holder {
-			alive = append(alive, n.ID)
-		}
-	}
-	enough, _ := decide.Sufficient(g, all, alive, false)
 	switch to, unfit := decide.Fit(st.State, g, "", st.Heard); {
 	case !g.Opened() || !st.Raft.Leads:
 		return ""
@@ -91,11 +83,24 @@ func IfLost(st Status, g fsm.Group) string {
 		return "no node would take over: automatic failover is off"
 	case unfit != nil:
 		return "no standby is ready to take over: " + unfit.Error()
-	case g.Mode != fsm.Off && !enough:
+	case needsPrimary(st, g):
 		return "the group would wait: the standbys that answer may lack acknowledged commits"
 	case notEarly(st, g) != "":
 		return st.State.Name(to) + " would take over when the lease ends, in about " + Span(g.Lease.TTL)
 	default:
 		return st.State.Name(to) + " would take over in about 2 s"
 	}
+}
+
+// needsPrimary reports whether the members that the leader hears are too few to replace the group's present or last primary.
+func needsPrimary(st Status, g fsm.Group) bool {
+	var all, alive []fsm.NodeID
+	for _, n := range st.State.Members(g.ID) {
+		all = append(all, n.ID)
+		if ago, ok := st.Heard[n.ID]; ok && ago < decide.AliveWithin && n.ID != g.LastHolder {
+			alive = append(alive, n.ID)
+		}
+	}
+	enough, _ := decide.Sufficient(g, all, alive, false)
+	return st.Raft.Leads && (len(alive) == 0 || g.Mode != fsm.Off && !enough)
 }
