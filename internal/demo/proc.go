@@ -1,8 +1,8 @@
 package demo
 
 import (
+	"path/filepath"
 	"slices"
-	"strings"
 
 	"matriarch/test/harness"
 )
@@ -24,7 +24,7 @@ func (n Node) pids(all []harness.Process) Pids {
 			out.Agent = p.PID
 		case len(p.Args) > 3 && p.Args[1] == "sentinel" && slices.Contains(p.Args, n.socket()):
 			out.Sentinel = p.PID
-		case p.Cwd == n.dataDir() && len(p.Args) > 0 && strings.HasSuffix(p.Args[0], "/postgres"): // an archive_command stands there, too
+		case p.Cwd == n.dataDir() && len(p.Args) > 0 && filepath.Base(p.Args[0]) == "postgres": // an archive_command stands there, too
 			postgres = append(postgres, p)
 		}
 	}
