@@ -11,7 +11,6 @@ import (
 	"time"
 	_ "time/tzdata" // the host may have none
 
-	"github.com/creack/pty"
 	"github.com/urfave/cli/v2"
 
 	"matriarch/citus"
@@ -21,6 +20,7 @@ import (
 	"matriarch/internal/identity"
 	"matriarch/internal/view"
 	"matriarch/internal/view/viewtest"
+	"matriarch/test/harness"
 )
 
 // TestMain puts the reader into another zone than the nodes.
@@ -49,10 +49,7 @@ func onTerminal(t *testing.T, f *fake, width int, args ...string) string {
 
 func openPty(t *testing.T, width int) (master, slave *os.File) {
 	t.Helper()
-	master, slave, err := pty.Open()
-	if err == nil {
-		err = pty.Setsize(master, &pty.Winsize{Cols: uint16(width), Rows: 24})
-	}
+	master, slave, err := harness.OpenTerminal(uint16(width), 24)
 	if err != nil {
 		t.Fatal(err)
 	}

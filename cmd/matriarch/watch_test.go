@@ -16,7 +16,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/creack/pty"
 	"golang.org/x/sys/unix"
 
 	"matriarch/fsm"
@@ -25,6 +24,7 @@ import (
 	"matriarch/internal/tty"
 	"matriarch/internal/view"
 	"matriarch/internal/view/viewtest"
+	"matriarch/test/harness"
 )
 
 // watchedBy makes the test binary run list --watch. It names a file that says how the cluster answers.
@@ -167,7 +167,7 @@ func TestWatch(t *testing.T) {
 	s.shows(" more  q quit")
 	text, _ := s.screen()
 	fits(t, "the screen", text, 80)
-	s.must(pty.Setsize(s.master, &pty.Winsize{Cols: 120, Rows: 24}))
+	s.must(harness.Resize(s.master, 120, 24))
 	s.shows("10.0.0.1:5432")
 	s.press(strings.Repeat("\x1b[6~", 5))
 	s.shows("Raft: leader")

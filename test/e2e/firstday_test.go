@@ -2,6 +2,7 @@ package e2e
 
 import (
 	"bytes"
+	"errors"
 	"fmt"
 	"io"
 	"os"
@@ -9,12 +10,12 @@ import (
 	"path/filepath"
 	"regexp"
 	"strings"
+	"syscall"
 	"testing"
-
-	"github.com/creack/pty"
 
 	"matriarch/pgmanager"
 	"matriarch/pgmanager/pgtest"
+	"matriarch/test/harness"
 	"matriarch/test/harness/cluster"
 )
 
@@ -131,7 +132,11 @@ func (d *day) run(n *cluster.Node, command string) string {
 
 // onTerminal returns what a command shows on a terminal of 80 columns.
 func onTerminal(cmd *exec.Cmd) ([]byte, error) {
-	f, err := pty.StartWithSize(cmd, &pty.Winsize{Cols: 80, Rows: 50})
+	f, slave, err := harness.OpenTerminal(80, 50)
+	if err == nil {
+		cmd.Stdin, cmd.Stdout, cmd.Stderr, cmd.SysProcAttr = slave, slave, slave, &syscall.SysProcAttr{Setsid: true, Setctty: true}
+		err = errors.Join(cmd.Start(), slave.Close())
+	}
 	if err != nil {
 		return nil, err
 	}
