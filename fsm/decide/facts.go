@@ -261,19 +261,19 @@ func Security(s *fsm.State) string {
 // Links is a number that changes after every change of primary anywhere. Citus' sessions keep a connection to a server that was
 // stopped, and COPY fails on it once that server is primary again at the same address: so they are told to forget in between.
 // After a change of primary that is a while later: see TellLinks. A restart leaves no such time: it is told while the server is down,
-// to those who are not waiting for it yet.
+// to those who are not waiting for it yet. A group's first primary does not count: a change can fail a session's next DDL, and tables are created just then.
 func Links(s *fsm.State) uint64 {
 	if !s.Cluster.Settings.Citus {
 		return 0
 	}
 	var n uint64
 	for _, g := range s.Groups {
-		n += g.Sync.Confirmed.N
+		n += max(g.Sync.Confirmed.N, 1) - 1
 		switch op := g.Op; {
 		case !op.Pausing():
 		case op.Kind == fsm.Restart && (op.Phase == fsm.Demote || op.Phase == fsm.Promote):
 			n++
-		case op.Kind == fsm.Switchover && op.Phase == fsm.Resume && g.Sync.Confirmed.N > 0:
+		case op.Kind == fsm.Switchover && op.Phase == fsm.Resume && g.Sync.Confirmed.N > 1:
 			n--
 		}
 	}

@@ -50,13 +50,13 @@ const access = "a:2 b:2 c:2 " // of this world
 // primary is node a at rest, standby is node b at rest.
 func primary(edit ...func(*View)) View {
 	v := View{
-		Self: "a", State: world(), Instance: "h-ia", LeaseLeft: 4 * time.Second, Fresh: true, Equipped: ep(1), Links: 1,
+		Self: "a", State: world(), Instance: "h-ia", LeaseLeft: 4 * time.Second, Fresh: true, Equipped: ep(1),
 		Sentinel: Sentinel{Connected: true, Postmaster: 7, Primary: true, Epoch: ep(1)},
 		PG: Postgres{Reachable: true, Timeline: 2, LSN: 200, Senders: []Sender{
 			{Node: "b", Streaming: true}, {Node: "c", Streaming: true},
 		}},
 		Local: Local{HasData: true, SystemID: "sys", Promise: ep(1), Lineage: map[fsm.Timeline]fsm.Epoch{1: {}, 2: ep(1)}},
-		Conf:  Conf{Phase: Open, Sync: fsm.NewPair(1, "b", "c"), Epoch: ep(1), Access: access, Links: 1, Spaces: 1},
+		Conf:  Conf{Phase: Open, Sync: fsm.NewPair(1, "b", "c"), Epoch: ep(1), Access: access, Spaces: 1},
 	}
 	for _, f := range edit {
 		f(&v)
@@ -66,11 +66,11 @@ func primary(edit ...func(*View)) View {
 
 func standby(edit ...func(*View)) View {
 	v := View{
-		Self: "b", State: world(), Instance: "ib", Links: 1,
+		Self: "b", State: world(), Instance: "ib",
 		Sentinel: Sentinel{Connected: true, Postmaster: 8},
 		PG:       Postgres{Reachable: true, InRecovery: true, Timeline: 2, LSN: 190, Streaming: true},
 		Local:    Local{HasData: true, SystemID: "sys", Promise: ep(1), Lineage: map[fsm.Timeline]fsm.Epoch{1: {}, 2: ep(1)}},
-		Conf:     Conf{Phase: Open, Epoch: ep(1), Upstream: "a", Access: access, Links: 1, Spaces: 1},
+		Conf:     Conf{Phase: Open, Epoch: ep(1), Upstream: "a", Access: access, Spaces: 1},
 	}
 	for _, f := range edit {
 		f(&v)
@@ -143,7 +143,7 @@ func lockedOut(v *View) { v.Sentinel.Primary, v.PG = false, Postgres{Refuses: tr
 // elsewhere lets another group have a primary of its own.
 func elsewhere(v *View) {
 	s := *v.State
-	s.Groups = map[fsm.GroupID]fsm.Group{0: s.Groups[0], 1: {ID: 1, Sync: fsm.Sync{Confirmed: ep(1)}}}
+	s.Groups = map[fsm.GroupID]fsm.Group{0: s.Groups[0], 1: {ID: 1, Sync: fsm.Sync{Confirmed: ep(2)}}}
 	v.State = &s
 	v.Links = Links(&s)
 }
@@ -233,7 +233,7 @@ var nodeExamples = []nodeExample{
 	{"granted, still replaying", "R190", standby(group(fresh), detached, func(v *View) { v.LeaseLeft, v.PG.Settled = time.Second, false }), nil},
 	{"granted, and its replay has a delay", "R185", standby(group(fresh), detached, func(v *View) { v.Fresh, v.PG.Settled, v.PG.Waits = true, false, "late" }), Configure{Conf{Phase: Closed, Sync: fsm.NewPair(1, "c"), Epoch: ep(2)}}},
 	{"granted, and readers hold up its replay", "R187", standby(group(fresh), detached, func(v *View) {
-		v.Fresh, v.PG.Settled, v.PG.Waits, v.Conf = true, false, "readers", Conf{Phase: Closed, Sync: fsm.NewPair(1, "c"), Epoch: ep(2), Access: access, Links: 1, Spaces: 1}
+		v.Fresh, v.PG.Settled, v.PG.Waits, v.Conf = true, false, "readers", Conf{Phase: Closed, Sync: fsm.NewPair(1, "c"), Epoch: ep(2), Access: access, Spaces: 1}
 	}), FreeReplay{}},
 	{"elected for more than it could replay", "R192", standby(group(fresh), group(stood(191)), detached, func(v *View) { v.Fresh = true }), GiveBack{ep(2), 191, ep(1)}},
 	{"replay went to another branch", "R192", standby(group(fresh), group(stood(190)), detached, func(v *View) { v.Fresh, v.PG.Timeline, v.PG.LSN, v.Local.Lineage[3] = true, 3, 300, ep(0) }), GiveBack{ep(2), 190, ep(1)}},
@@ -534,7 +534,7 @@ func TestLinks(t *testing.T) {
 	op := func(kind, phase string) *fsm.Operation { return &fsm.Operation{Kind: kind, Phase: phase} }
 	links := func(confirmed uint64, op *fsm.Operation) uint64 {
 		s := world(func(g *fsm.Group) { g.Sync.Confirmed, g.Op = ep(confirmed), op })
-		s.Groups[1] = fsm.Group{Sync: fsm.Sync{Confirmed: ep(10)}}
+		s.Groups[1] = fsm.Group{Sync: fsm.Sync{Confirmed: ep(12)}}
 		return Links(s)
 	}
 	type moment struct {
@@ -543,6 +543,7 @@ func TestLinks(t *testing.T) {
 		want      uint64
 	}
 	for name, story := range map[string][]moment{
+		"a new group":  {{0, nil, 11}, {1, nil, 11}, {2, nil, 12}},
 		"a failover":   {{3, nil, 13}, {3, op(fsm.Failover, ""), 13}, {4, nil, 14}},
 		"a switchover": {{3, op(fsm.Switchover, fsm.Check), 13}, {3, op(fsm.Switchover, fsm.Demote), 13}, {3, op(fsm.Switchover, fsm.Promote), 13}, {4, op(fsm.Switchover, fsm.Resume), 13}, {4, nil, 14}},
 		"a restart":    {{3, op(fsm.Restart, fsm.Pause), 13}, {3, op(fsm.Restart, fsm.Demote), 14}, {3, op(fsm.Restart, fsm.Promote), 14}, {4, op(fsm.Restart, fsm.Resume), 14}, {4, nil, 14}},
