@@ -45,7 +45,7 @@ const (
 	startPause     = 250 * time.Millisecond // between two starts of PostgreSQL: a recruit ends the job that waits for the first breath. It doubles
 	mostDoubled    = 4                      // so often at most while PostgreSQL does not answer
 	safetyBackoff  = 100 * time.Millisecond
-	echoTimeout    = 100 * time.Millisecond
+	echoTimeout    = 300 * time.Millisecond
 )
 
 // errNotYet is no failure: the same action will be decided again.

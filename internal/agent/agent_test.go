@@ -291,7 +291,7 @@ func TestPromotionOrder(t *testing.T) {
 			})
 		})
 		time.Sleep(200 * time.Millisecond)
-		b.order("configure closed", "lineage 0=1.2", "deadline 1.2", "promote 1.2", "promoted", "lineage 3=1.2", "slots", "submit-promoted")
+		b.order("configure closed", "lineage 0=1.2", "deadline 1.2", "promote 1.2", "slots", "promoted", "lineage 3=1.2", "submit-promoted")
 		b.set(func() {
 			b.group(func(g *fsm.Group) {
 				g.Grants[2] = fsm.Grant{Epoch: ep(2), Holder: "b", Timeline: 3, Parent: 2, Fork: 100}

@@ -199,14 +199,16 @@ func (p *Postgres) Barrier(ctx context.Context, r agent.Roster, c decide.Conf) e
 		}
 	}
 	var target fsm.LSN
-	ready := false
+	ready := len(old) == 0
 	for {
-		lsn, err := p.m.Mark(ctx) // standbys answer it, an idle one would answer once a second only
-		if err != nil {
-			return err
-		}
-		if ready && target == 0 {
-			target = lsn
+		if target == 0 {
+			lsn, err := p.m.Mark(ctx) // standbys answer it, an idle one would answer once a second only
+			if err != nil {
+				return err
+			}
+			if ready {
+				target = lsn
+			}
 		}
 		if o = p.m.Observe(ctx); !o.Reachable {
 			return fmt.Errorf("PostgreSQL does not answer: %s", o.Reason)
