@@ -49,11 +49,21 @@ func (b *byHand) up(ctx context.Context) error {
 	return b.matriarch.up(ctx)
 }
 
+// whole finishes the prepared transactions that the event left: no leader does it here.
 func (b *byHand) whole(ctx context.Context) error {
-	if b.over {
-		return nil
+	if !b.over {
+		return b.matriarch.whole(ctx)
 	}
-	return b.matriarch.whole(ctx)
+	dsn, err := b.dsn(b.hosts(coordinator))
+	if err != nil {
+		return err
+	}
+	c, err := pgx.Connect(ctx, dsn)
+	if err != nil {
+		return err
+	}
+	_, err = c.Exec(ctx, "SELECT recover_prepared_transactions()")
+	return errors.Join(err, c.Close(ctx))
 }
 
 var syncNames = regexp.MustCompile(`(?m)^(synchronous_standby_names|default_transaction_read_only) = .*$`)
@@ -86,6 +96,9 @@ func (b *byHand) prepare(ctx context.Context, group int) error {
 			}
 		}
 	}
+	if err := b.checkpoint(ctx); err != nil {
+		return err
+	}
 	for _, n := range all {
 		if err := harness.Signal(n.Pids.Agent, syscall.SIGSTOP); err != nil {
 			return err
@@ -109,6 +122,16 @@ func (b *byHand) prepare(ctx context.Context, group int) error {
 		}
 		return nil
 	}))
+}
+
+// checkpoint leaves the shutdown little to write, as Matriarch's switchover does.
+func (b *byHand) checkpoint(ctx context.Context) error {
+	c, err := b.open(ctx, b.from)
+	if err != nil {
+		return err
+	}
+	_, err = c.Exec(ctx, "CHECKPOINT")
+	return errors.Join(err, c.Close(ctx))
 }
 
 func (b *byHand) open(ctx context.Context, n demo.NodeStatus) (*pgx.Conn, error) {
