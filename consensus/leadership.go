@@ -61,13 +61,15 @@ func noLeader(err error) error {
 func (l Leadership) State() *fsm.State { return l.t.n.State() }
 
 // Heard tells how long ago a node's last keepalive came. ok is false when none has come in this term; then ago counts from the
-// beginning of the term, since an earlier leader may have had them.
+// beginning of the term, since an earlier leader may have had them. For a former leader that does not answer, it counts from its last message.
 func (l Leadership) Heard(id fsm.NodeID) (ago time.Duration, ok bool) {
-	h, ok := l.Live(id)
-	if !ok {
-		return time.Since(l.t.ready), false
+	if h, ok := l.Live(id); ok {
+		return time.Since(h.At), true
 	}
-	return time.Since(h.At), true
+	if answered, _ := l.t.n.net.contacts.of(id, l.Term); l.t.former != nil && id == *l.t.former && answered.IsZero() && !l.t.orphaned.IsZero() {
+		return time.Since(l.t.orphaned), false
+	}
+	return time.Since(l.t.ready), false
 }
 
 // Live is a node's last keepalive of this term, which is newer than the replicated report.
@@ -76,6 +78,17 @@ func (l Leadership) Live(id fsm.NodeID) (Heard, bool) {
 	defer l.t.mu.Unlock()
 	h, ok := l.t.heard[id]
 	return h, ok
+}
+
+// observe is a raft.FilterFn that notes each new leader and passes nothing on.
+func (n *Node) observe(o *raft.Observation) bool {
+	if l, ok := o.Data.(raft.LeaderObservation); ok && l.LeaderID != "" {
+		if id := fsm.NodeID(l.LeaderID); id != n.cfg.ID {
+			n.former.Store(&id)
+		}
+		n.elected.fire()
+	}
+	return false
 }
 
 // leadership leads whenever Raft says so. Its channel keeps the last value only and may show a loss and a gain as one, so it is

@@ -27,6 +27,7 @@ type network struct {
 	ctx      context.Context                            // of the node
 	idle     time.Duration                              // how often a node without a vote hears from a leader that has no news; 0: as often as a voter
 	votes    atomic.Pointer[map[raft.ServerID]struct{}] // who has one; nil: not known yet
+	lines    sync.Map                                   // by raft.ServerID, a channel that is full while a message to that node is under way
 	news     signal                                     // fires when there is something that all should know, and when votes change
 }
 
@@ -47,11 +48,22 @@ func (t *network) AppendEntries(id raft.ServerID, target raft.ServerAddress, req
 		*resp = raft.AppendEntriesResponse{RPCHeader: resp.RPCHeader, Term: req.Term, Success: true}
 		return nil
 	}
+	if !t.hasVote(id) { // heartbeats and entries share one connection
+		defer t.occupy(id)()
+	}
 	err := t.NetworkTransport.AppendEntries(id, target, req, resp)
 	if err == nil {
 		t.contacts.answered(id, req, resp)
 	}
 	return err
+}
+
+// occupy waits until no other message to the node is under way.
+func (t *network) occupy(id raft.ServerID) (free func()) {
+	v, _ := t.lines.LoadOrStore(id, make(chan struct{}, 1))
+	line := v.(chan struct{})
+	line <- struct{}{}
+	return func() { <-line }
 }
 
 // AppendEntriesPipeline implements raft.Transport: none, at a few entries a second it gains nothing.
@@ -66,6 +78,8 @@ type streams struct {
 	kind transport.Kind
 	self fsm.NodeID
 	book *book
+	// slack is added to the timeouts of connections to a node; nil: none.
+	slack func(raft.ServerID) time.Duration
 
 	mu     sync.Mutex
 	open   map[*tracked]struct{}
@@ -82,18 +96,18 @@ func (s *streams) Accept() (net.Conn, error) {
 	if err != nil {
 		return nil, err
 	}
-	return s.track(c)
+	return s.track(c, "")
 }
 
 // Dial implements raft.StreamLayer.
 func (s *streams) Dial(to raft.ServerAddress, timeout time.Duration) (net.Conn, error) {
-	ctx, cancel := context.WithTimeout(s.ctx, timeout)
+	ctx, cancel := context.WithTimeout(s.ctx, timeout+s.extra(raft.ServerID(to)))
 	defer cancel()
 	c, err := s.book.dial(ctx, s.kind, fsm.NodeID(to))
 	if err != nil {
 		return nil, fmt.Errorf("reach node %s: %w", to, err)
 	}
-	return s.track(c)
+	return s.track(c, raft.ServerID(to))
 }
 
 // Close implements net.Listener.
@@ -112,8 +126,15 @@ func (s *streams) Close() error {
 // Addr implements net.Listener.
 func (s *streams) Addr() net.Addr { return nodeAddr(s.self) }
 
-func (s *streams) track(c net.Conn) (net.Conn, error) {
-	t := &tracked{Conn: c, of: s}
+func (s *streams) extra(to raft.ServerID) time.Duration {
+	if s.slack == nil || to == "" {
+		return 0
+	}
+	return s.slack(to)
+}
+
+func (s *streams) track(c net.Conn, to raft.ServerID) (net.Conn, error) {
+	t := &tracked{Conn: c, of: s, to: to}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.closed {
@@ -127,6 +148,14 @@ func (s *streams) track(c net.Conn) (net.Conn, error) {
 type tracked struct {
 	net.Conn
 	of *streams
+	to raft.ServerID // empty if the other side dialed
+}
+
+func (t *tracked) SetDeadline(at time.Time) error {
+	if !at.IsZero() {
+		at = at.Add(t.of.extra(t.to))
+	}
+	return t.Conn.SetDeadline(at)
 }
 
 func (t *tracked) Close() error {

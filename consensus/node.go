@@ -36,6 +36,8 @@ type Config struct {
 
 	// Apply is fsm.Apply unless given. Many nodes of one process may share its answers: they are the same for all.
 	Apply func(*fsm.State, uint64, []byte) (*fsm.State, fsm.Result)
+	// Volatile keeps log entries in memory only. It is for simulated nodes that never vote and never start again.
+	Volatile bool
 	// OnFatal is told why the node cannot go on; Run ends by itself.
 	OnFatal func(error)
 	// OnChange is called after every applied entry, by one goroutine. It must not block.
@@ -100,7 +102,9 @@ type Node struct {
 	cancel  context.CancelFunc // ends Run
 	failure atomic.Pointer[error]
 	applied signal
-	moved   time.Time // when leadership was last given away on purpose; the steward's
+	elected signal                     // fires when a leader becomes known
+	former  atomic.Pointer[fsm.NodeID] // the leader that this node followed last
+	moved   time.Time                  // when leadership was last given away on purpose; the steward's
 }
 
 // Open opens the stores. Errors name the folder and the remedy.
@@ -221,8 +225,16 @@ func (n *Node) start(peers *streams) (rf *raft.Raft, err error) {
 		}),
 		busy: &n.store.busy, patience: t.Patience, contacts: newContacts(), ctx: peers.ctx, idle: idleBeats * t.Heartbeat,
 	}
-	logs, err := raft.NewLogCache(1024, n.store)
-	if err != nil {
+	peers.slack = func(to raft.ServerID) time.Duration {
+		if n.net.hasVote(to) || !n.State().Large() {
+			return 0
+		}
+		return 4 * t.Transport // no commit waits for this node, and each timeout costs a busy leader a handshake
+	}
+	var logs raft.LogStore
+	if n.cfg.Volatile {
+		logs = raft.NewInmemStore()
+	} else if logs, err = raft.NewLogCache(1024, n.store); err != nil {
 		return nil, fmt.Errorf("start Raft: %w", err)
 	}
 	c := raft.DefaultConfig()
@@ -241,6 +253,7 @@ func (n *Node) start(peers *streams) (rf *raft.Raft, err error) {
 	if rf, err = raft.NewRaft(c, guard{n.machine}, logs, n.store, n.snaps, n.net); err != nil {
 		return nil, fmt.Errorf("start Raft in %s: %w", n.cfg.Dir, err)
 	}
+	rf.RegisterObserver(raft.NewObserver(nil, false, n.observe))
 	fatal := n.fatal
 	n.store.fatal.Store(&fatal)
 	return rf, nil

@@ -138,11 +138,21 @@ func submittable(data []byte, gate int) error {
 }
 
 // Keepalive sends one keepalive to the leader, once: its sender has stamped it, so a repetition needs another stamp.
-// Any error means: not renewed.
+// Any error means: not renewed. It stops waiting when a leader is elected.
 func (n *Node) Keepalive(ctx context.Context, k lease.Keepalive) (lease.KeepaliveAnswer, error) {
 	if t := n.term.Load(); t != nil {
 		return t.keepalive(ctx, k)
 	}
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	elected := n.elected.wait()
+	go func() {
+		select {
+		case <-elected:
+			cancel()
+		case <-ctx.Done():
+		}
+	}()
 	var ans lease.KeepaliveAnswer
 	err := n.askLeader(ctx, "keepalive", k, &ans)
 	return ans, err

@@ -33,6 +33,9 @@ type term struct {
 	ready  time.Time
 	slow   slowest
 
+	former   *fsm.NodeID // the leader before this one, if known
+	orphaned time.Time   // when it was last heard, or later
+
 	beats     chan beat
 	proposals chan proposal
 	settled   chan settled
@@ -86,7 +89,7 @@ type settled struct {
 
 func newTerm(n *Node, rf *raft.Raft, number uint64) *term {
 	return &term{
-		n: n, number: number, rf: rf, ready: time.Now(),
+		n: n, number: number, rf: rf, ready: time.Now(), former: n.former.Swap(nil), orphaned: rf.LastContact(),
 		beats: make(chan beat), proposals: make(chan proposal), settled: make(chan settled), done: make(chan struct{}),
 		lessor: lease.NewLessor(n.cfg.Clock(), n.State()), expiring: map[fsm.GroupID]time.Time{}, firsts: map[fsm.GroupID]fsm.Epoch{},
 		lsnAt: map[fsm.NodeID]time.Time{}, heard: map[fsm.NodeID]Heard{},
@@ -139,10 +142,10 @@ func (t *term) run(ctx context.Context) {
 	}
 }
 
-// first reports whether this is an epoch's first keepalive to this leader.
+// first reports whether this is an epoch's first keepalive to this leader, and its primary waits for the answer to open.
 func (t *term) first(b beat) bool {
 	g, ok := t.n.State().Groups[b.Group]
-	if !ok || b.Epoch.IsZero() || g.Lease.Epoch != b.Epoch || g.Lease.Holder != b.Node || t.firsts[b.Group] == b.Epoch {
+	if !ok || g.Opened() || b.Epoch.IsZero() || g.Lease.Epoch != b.Epoch || g.Lease.Holder != b.Node || t.firsts[b.Group] == b.Epoch {
 		return false
 	}
 	t.firsts[b.Group] = b.Epoch

@@ -17,7 +17,7 @@ import (
 
 const (
 	defaultHandshakeTimeout = 5 * time.Second
-	defaultMaxHandshakes    = 256
+	defaultMaxHandshakes    = 2048 // all nodes come to a new Raft leader at once
 	// maxJoins bounds the connections of hosts that have no certificate yet.
 	maxJoins = 64
 )
@@ -35,7 +35,7 @@ type ServerConfig struct {
 	Tokens func() []string
 	// HandshakeTimeout bounds a handshake, and how long an accepted connection waits for its listener; 0 means 5 s.
 	HandshakeTimeout time.Duration
-	// MaxHandshakes bounds concurrent handshakes; one more ends the oldest. 0 means 256.
+	// MaxHandshakes bounds concurrent handshakes; one more ends the oldest. 0 means 2048.
 	MaxHandshakes int
 }
 

@@ -150,6 +150,8 @@ var clusterExamples = []struct {
 	{"gone, but a pair in force needs nobody", "C220", election(held, silent(3*time.Second), probes(true, true), edit(func(g *fsm.Group) { g.Sync.Pairs = append(g.Sync.Pairs, fsm.Pair{}) })), ""},
 	{"gone, but the group has just failed over early", "C220", election(held, silent(3*time.Second), probes(true, true), func(v *GroupView) { v.Moved, v.Group.MovedEarly = 5*time.Second, true }), ""},
 	{"gone, the group has just changed otherwise", "C130", election(held, silent(3*time.Second), probes(true, true), changed(5*time.Second)), "RevokeLease"},
+	{"it was the Raft leader, and its silence caused the election", "C130", election(held, probes(true, true), func(v *GroupView) { delete(v.Heard, "a"); v.Leading, v.Unheard = 0, time.Second }), "RevokeLease"},
+	{"it was the Raft leader, and a standby reaches it", "C135", election(held, probes(true, false), func(v *GroupView) { delete(v.Heard, "a"); v.Leading, v.Unheard = 0, time.Second }), "ProbeHolder"},
 	{"gone before this leader came", "C130", election(held, probes(true, true), func(v *GroupView) { delete(v.Heard, "a"); v.Leading = 2 * time.Second }), "RevokeLease"},
 	{"sick", "C136", election(held, sick("a", SickLogHangs)), "RevokeLease{Epoch:1.1 Reason:n-a is unhealthy: so it is Early:true Sick:true}"},
 	{"sick, early failover is off", "C136", election(held, sick("a", SickLogHangs), edit(func(g *fsm.Group) { g.NoEarly = true })), "RevokeLease{Epoch:1.1 Reason:n-a is unhealthy: so it is Early:false Sick:true}"},

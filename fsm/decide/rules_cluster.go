@@ -19,6 +19,7 @@ type GroupView struct {
 	Asking    time.Duration                // since recruiting for this epoch began; 0: not begun
 	Enough    time.Duration                // since the recruits have sufficed; 0: they do not
 	Leading   time.Duration                // since the leader's Ready: nodes not in Heard have been silent for as long
+	Unheard   time.Duration                // the silence of a holder that is not in Heard; longer than Leading if it was the Raft leader
 	Reference fsm.LSN                      // newest position the last holder reported
 	Ends      int                          // how often the last holder's lease has ended in the last ReturnWindow
 	Moved     time.Duration                // since the group last changed its primary without being asked; 0: never

@@ -45,12 +45,12 @@ var earlyRules = []ClusterRule{
 	},
 }
 
-// missing is how long the holder's keepalives have been missing, from the beginning of this term at the earliest.
+// missing is how long this leader knows the holder to be silent.
 func (f GroupFacts) missing() time.Duration {
 	if ago, ok := f.Heard[f.Group.Lease.Holder]; ok {
 		return ago
 	}
-	return f.Leading
+	return max(f.Leading, f.Unheard)
 }
 
 // patience is how long a holder that was found dead must be silent. A closed port is no slow one: there is nothing to wait for, unless

@@ -93,8 +93,12 @@ func (a *Agent) beat(ctx context.Context) (next time.Duration, answered bool) {
 	if l.Holder == a.cfg.Self && l.Instance == instance && a.sentinelAnswers() {
 		b.Epoch = l.Epoch
 	}
+	patience := 2 * every
+	if s.Large() { // giving up closes the connection, and a handshake costs a busy leader more than many keepalives
+		patience = s.Cluster.Settings.TTL / 4
+	}
 	sent := a.cfg.Clock()
-	actx, cancel := context.WithTimeout(ctx, 2*every)
+	actx, cancel := context.WithTimeout(ctx, patience)
 	ans, err := a.cfg.Control.Keepalive(actx, b)
 	cancel()
 	if err != nil {

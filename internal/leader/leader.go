@@ -201,7 +201,8 @@ func (t *term) hear(ctx context.Context, end <-chan time.Time) bool {
 func (t *term) look(ctx context.Context) (busy bool) {
 	s := t.lead.State()
 	before, plans := t.Plans(), make(map[fsm.GroupID]Decision, len(s.Groups))
-	for _, id := range s.GroupIDs() {
+	room := t.probeRoom()
+	for _, id := range t.bySilence(s) {
 		g := s.Groups[id]
 		if s.Large() && t.quiet(g, before[id]) {
 			plans[id] = before[id]
@@ -216,8 +217,12 @@ func (t *term) look(ctx context.Context) (busy bool) {
 			v.Due, v.Late = true, time.Since(pl.Due)
 		}
 		v.Probes, v.Probing = t.probed(g)
+		v.Probing = v.Probing || room <= 0
 		memories(s, g, &v)
 		p := decide.Cluster(v)
+		if _, ok := p.Action.(decide.ProbeHolder); ok {
+			room--
+		}
 		t.watch.alive(id, t.signs(g))
 		d := Decision{At: time.Now(), Rule: p.Rule, Name: p.Name, Reason: p.Reason}
 		if t.last[id] != p.Rule {
@@ -298,6 +303,8 @@ func (t *term) view(s *fsm.State, g fsm.Group, e *election) decide.GroupView {
 	for _, n := range s.Members(g.ID) {
 		if ago, ok := t.lead.Heard(n.ID); ok {
 			v.Heard[n.ID] = ago
+		} else if n.ID == g.Lease.Holder {
+			v.Unheard = ago
 		}
 	}
 	if e == nil {

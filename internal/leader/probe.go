@@ -1,7 +1,9 @@
 package leader
 
 import (
+	"cmp"
 	"context"
+	"slices"
 	"time"
 
 	"matriarch/fsm"
@@ -11,6 +13,7 @@ import (
 const (
 	probeLimit = 800 * time.Millisecond
 	probeAgain = 250 * time.Millisecond
+	mostProbes = 64 // groups at once: to a busy leader all primaries seem silent, and probes make it busier
 )
 
 // probing is what the members of a group have said of its holder.
@@ -21,6 +24,8 @@ type probing struct {
 	alive  time.Time // when a standby last reached the holder
 	found  map[fsm.NodeID]found
 }
+
+func (p *probing) busy() bool { return p.asking > 0 || time.Since(p.asked) < probeAgain }
 
 type found struct {
 	decide.Probe
@@ -34,6 +39,33 @@ type sight struct {
 	node  fsm.NodeID
 	p     decide.Probe
 	err   error
+}
+
+// probeRoom is how many more groups may be probed now.
+func (t *term) probeRoom() int {
+	room := mostProbes
+	for _, p := range t.probes {
+		if p.busy() {
+			room--
+		}
+	}
+	return room
+}
+
+// bySilence lists the groups. If not all can be probed at once, the longest silence comes first.
+func (t *term) bySilence(s *fsm.State) []fsm.GroupID {
+	ids := slices.Clone(s.GroupIDs())
+	if len(ids) <= mostProbes {
+		return ids
+	}
+	silent := map[fsm.GroupID]time.Duration{}
+	for _, id := range ids {
+		if ago, _ := t.lead.Heard(s.Groups[id].Lease.Holder); ago >= decide.ProbeAfter {
+			silent[id] = ago
+		}
+	}
+	slices.SortStableFunc(ids, func(a, b fsm.GroupID) int { return cmp.Compare(silent[b], silent[a]) })
+	return ids
 }
 
 // probe asks the witnesses at once.
@@ -98,5 +130,5 @@ func (t *term) probed(g fsm.Group) (map[fsm.NodeID]decide.Probe, bool) {
 			out[id] = f.Probe
 		}
 	}
-	return out, pr.asking > 0 || time.Since(pr.asked) < probeAgain
+	return out, pr.busy()
 }

@@ -35,6 +35,7 @@ type figures struct {
 	Node       float64 `json:"node_cpu_ms_per_s"` // of another node, on average
 	One        float64 `json:"grant_after_one_ms"`
 	Many       spread  `json:"grant_after_many_ms"`
+	Renewed    spread  `json:"renewed_after_leader_ms"`
 	Load       string  `json:"load"`
 }
 
@@ -86,15 +87,15 @@ func run() error {
 
 func show(w *os.File, all []figures) {
 	t := tabwriter.NewWriter(w, 0, 0, 2, ' ', tabwriter.AlignRight)
-	fmt.Fprintln(t, "nodes\tgroups\tleader: CPU\tmemory\ttraffic\ttick median\tp99\tother node: CPU\tgrant after one failure\tafter many: median\tlongest\t")
+	fmt.Fprintln(t, "nodes\tgroups\tleader: CPU\tmemory\ttraffic\ttick median\tp99\tother node: CPU\tgrant after one failure\tafter many: median\tlongest\tleader lost, leases renewed: median\tlast\texpired\t")
 	for _, f := range all {
-		fmt.Fprintf(t, "%d\t%d\t%.1f ms/s\t%.0f MB\t%.0f kB/s\t%.1f ms\t%.1f ms\t%.1f ms/s\t%.0f ms\t%d: %.0f ms\t%.0f ms\t\n", f.Nodes, f.Groups, f.CPU, f.Memory, f.Bytes,
-			f.TickMedian, f.TickP99, f.Node, f.One, f.Many.Lost, f.Many.Median, f.Many.Max)
+		fmt.Fprintf(t, "%d\t%d\t%.1f ms/s\t%.0f MB\t%.0f kB/s\t%.1f ms\t%.1f ms\t%.1f ms/s\t%.0f ms\t%d: %.0f ms\t%.0f ms\t%.0f ms\t%.0f ms\t%d\t\n", f.Nodes, f.Groups, f.CPU, f.Memory, f.Bytes,
+			f.TickMedian, f.TickP99, f.Node, f.One, f.Many.Lost, f.Many.Median, f.Many.Max, f.Renewed.Median, f.Renewed.Max, f.Renewed.Lost)
 	}
 	_ = t.Flush()
 }
 
-// measure takes one cluster from its first node to the loss of a rack.
+// measure takes one cluster from its first node to the loss of a rack, and then of the Raft leader.
 func measure(n int, window time.Duration, profile string) (f figures, err error) {
 	dir, err := os.MkdirTemp("", "matriarch-scale-")
 	if err != nil {
@@ -161,7 +162,14 @@ func measure(n int, window time.Duration, profile string) (f figures, err error)
 		return f, err
 	}
 	f.One = one.Median
-	f.Many, err = lose(leader, rest, rack)
+	if f.Many, err = lose(leader, rest, rack); err != nil {
+		return f, err
+	}
+	if err := errors.Join(leader.ask("open", nil, nil), rest.ask("collect", nil, nil)); err != nil {
+		return f, err
+	}
+	leader.end()
+	err = rest.ask("renewed", nil, &f.Renewed)
 	return f, err
 }
 
@@ -183,7 +191,7 @@ func warmUp(leader, rest *process, n int) error {
 // lose switches off primaries at one moment, and tells how long their groups were without a lease for another.
 func lose(leader, rest *process, most int) (spread, error) {
 	var held []holding
-	if err := leader.ask("holders", nil, &held); err != nil {
+	if err := errors.Join(rest.ask("collect", nil, nil), leader.ask("holders", nil, &held)); err != nil {
 		return spread{}, err
 	}
 	held = held[:min(most, len(held))]

@@ -33,7 +33,8 @@ type node struct {
 	client    *transport.Client
 	wire      *wire
 	stop      context.CancelFunc
-	borrows   atomic.Bool // see warmup.go
+	borrows   atomic.Bool  // see warmup.go
+	renewal   atomic.Int64 // when the last keepalive that renewed its lease was sent, since born
 }
 
 func nodeID(i int) fsm.NodeID { return fsm.NodeID(fmt.Sprintf("00000000-0000-4000-8000-%012d", i+1)) }
@@ -94,7 +95,10 @@ func (h *host) add(i int, first *fsm.Bootstrap) (*node, error) {
 	if err != nil {
 		return nil, err
 	}
-	n := &node{h: h, id: m.ID, server: h.world.add(m.ID), wire: &wire{bytes: &h.bytes, mu: &h.mu, open: map[net.Conn]bool{}}}
+	if h.worlds[m.Group] == nil {
+		h.worlds[m.Group] = &world{servers: map[fsm.NodeID]*server{}}
+	}
+	n := &node{h: h, id: m.ID, server: h.worlds[m.Group].add(m.ID), wire: &wire{bytes: &h.bytes, open: map[net.Conn]bool{}}}
 	log := slog.New(slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: slog.LevelError}))
 	mux, err := transport.Listen(n.wire, m.Peer, transport.ServerConfig{Identity: identity})
 	if err != nil {
@@ -121,7 +125,7 @@ func (h *host) add(i int, first *fsm.Bootstrap) (*node, error) {
 		c.Dialer = &transport.Dialer{Network: gated{n.wire, h.gates}, Identity: identity}
 	}
 	if i > lender {
-		c.Apply = h.shared.apply
+		c.Apply, c.Volatile, c.Timing.SnapshotEvery = h.shared.apply, true, time.Hour // each host would do this work with its own processor
 		n.borrows.Store(true)
 	}
 	if n.consensus, err = consensus.Open(c); err != nil {
@@ -140,7 +144,7 @@ func (h *host) add(i int, first *fsm.Bootstrap) (*node, error) {
 		return struct{}{}, n.agent.Pledge(ctx, r)
 	})
 	transport.Register(rpc, "probe", func(_ context.Context, _ transport.Peer, primary fsm.NodeID) (decide.Probe, error) {
-		return h.world.probe(primary), nil
+		return n.server.w.probe(primary), nil
 	})
 	ctx, stop := context.WithCancel(h.ctx)
 	n.stop = stop
@@ -152,8 +156,7 @@ func (h *host) add(i int, first *fsm.Bootstrap) (*node, error) {
 
 // shared keeps the newest results of fsm.Apply. They are the same on every node, and their cost is measured on nodes that do not share them.
 type shared struct {
-	mu    sync.Mutex
-	known map[uint64]applied
+	known sync.Map // applied, by index; a thousand nodes would queue for a mutex
 }
 
 type applied struct {
@@ -162,14 +165,13 @@ type applied struct {
 }
 
 func (s *shared) apply(prev *fsm.State, index uint64, data []byte) (*fsm.State, fsm.Result) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	a, ok := s.known[index]
+	v, ok := s.known.Load(index)
 	if !ok {
-		a.state, a.Result = fsm.Apply(prev, index, data)
-		s.known[index] = a
-		delete(s.known, index-1000)
+		next, res := fsm.Apply(prev, index, data)
+		v, _ = s.known.LoadOrStore(index, applied{next, res})
+		s.known.Delete(index - 1000)
 	}
+	a := v.(applied)
 	return a.state, a.Result
 }
 
@@ -226,14 +228,15 @@ func (h *host) enrol() error {
 	return until("all nodes are in Raft", func() bool { return len(h.first.consensus.Status().Suffrage) == h.Nodes })
 }
 
-// settled waits until every group has an open primary, and those of two a standby that confirms.
-func (h *host) settled() error {
+// allGroups waits until ok holds for every group.
+func (h *host) allGroups(ok func(*fsm.State, fsm.GroupID) bool) error {
 	return until("all groups are open", func() bool {
 		s := h.first.consensus.State()
-		return !slices.ContainsFunc(s.GroupIDs(), func(g fsm.GroupID) bool { return !whole(s, g) })
+		return !slices.ContainsFunc(s.GroupIDs(), func(g fsm.GroupID) bool { return !ok(s, g) })
 	})
 }
 
+// whole reports whether a group has an open primary and, if it has two nodes, a standby that confirms.
 func whole(s *fsm.State, id fsm.GroupID) bool {
 	g := s.Groups[id]
 	return g.Opened() && (len(s.Members(id)) == 1 || g.Sync.Target().K > 0 && !g.Sync.Joint())
@@ -265,7 +268,7 @@ func (r recruiter) Recruit(ctx context.Context, to fsm.Node, e fsm.Epoch) (rec d
 
 func (r recruiter) Probe(ctx context.Context, to, primary fsm.Node) (p decide.Probe, err error) {
 	if to.ID == r.n.id {
-		return r.n.h.world.probe(primary.ID), nil
+		return r.n.server.w.probe(primary.ID), nil
 	}
 	err = r.n.client.Call(ctx, to.Peer, string(to.ID), "probe", primary.ID, &p)
 	return p, err
@@ -275,8 +278,7 @@ func (r recruiter) Probe(ctx context.Context, to, primary fsm.Node) (p decide.Pr
 type wire struct {
 	transport.TCP
 	dead  atomic.Bool
-	mu    *sync.Mutex // guards bytes
-	bytes *int64
+	bytes *atomic.Int64
 
 	omu  sync.Mutex
 	open map[net.Conn]bool
@@ -335,21 +337,15 @@ type counted struct {
 	w *wire
 }
 
-func (c *counted) add(n int) {
-	c.w.mu.Lock()
-	*c.w.bytes += int64(n)
-	c.w.mu.Unlock()
-}
-
 func (c *counted) Read(b []byte) (int, error) {
 	n, err := c.Conn.Read(b)
-	c.add(n)
+	c.w.bytes.Add(int64(n))
 	return n, err
 }
 
 func (c *counted) Write(b []byte) (int, error) {
 	n, err := c.Conn.Write(b)
-	c.add(n)
+	c.w.bytes.Add(int64(n))
 	return n, err
 }
 

@@ -10,9 +10,12 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"runtime"
 	"runtime/pprof"
+	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -100,7 +103,8 @@ type host struct {
 	order
 	ca     *transport.CA
 	ctx    context.Context //nolint:containedctx // of the process
-	world  *world
+	worlds map[fsm.GroupID]*world
+	bytes  atomic.Int64
 	nodes  map[fsm.NodeID]*node
 	first  *node
 	shared shared
@@ -109,7 +113,6 @@ type host struct {
 	mu     sync.Mutex
 	ticks  []time.Duration
 	grants map[fsm.GroupID]grant // the newest of every group, and when it was seen
-	bytes  int64
 	since  mark
 }
 
@@ -128,7 +131,7 @@ type holding struct {
 func serve(name string) error {
 	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()
-	h := &host{ctx: ctx, world: &world{servers: map[fsm.NodeID]*server{}}, nodes: map[fsm.NodeID]*node{}, grants: map[fsm.GroupID]grant{}, shared: shared{known: map[uint64]applied{}}}
+	h := &host{ctx: ctx, worlds: map[fsm.GroupID]*world{}, nodes: map[fsm.NodeID]*node{}, grants: map[fsm.GroupID]grant{}}
 	in := bufio.NewScanner(os.Stdin)
 	in.Buffer(nil, 16<<20)
 	for in.Scan() {
@@ -171,11 +174,20 @@ func (h *host) do(r request) (any, error) {
 		h.release(from)
 		return nil, nil
 	case "settled":
-		return nil, h.settled()
+		return nil, h.allGroups(whole)
+	case "collect": // a collection of the shared heap stalls all nodes at once, which real hosts never do
+		runtime.GC()
+		<-time.After(2 * time.Second) // keepalives find their rhythm again
+		return nil, nil
+	case "open":
+		return nil, h.allGroups(func(s *fsm.State, g fsm.GroupID) bool { return s.Groups[g].Opened() })
+	case "renewed":
+		return h.renewed(), nil
 	case "begin":
 		h.mu.Lock()
 		defer h.mu.Unlock()
-		h.ticks, h.bytes, h.since = nil, 0, now()
+		h.ticks, h.since = nil, now()
+		h.bytes.Store(0)
 		if h.Profile != "" {
 			f, err := os.Create(filepath.Join(h.Profile, fmt.Sprintf("nodes-%d-%d.pprof", h.From+1, h.To)))
 			if err != nil {
@@ -232,7 +244,7 @@ func (h *host) usage() usage {
 	t := now()
 	seconds := t.at.Sub(h.since.at).Seconds()
 	u := usage{
-		CPU: float64((t.cpu - h.since.cpu).Milliseconds()) / seconds, Bytes: float64(h.bytes) / 1000 / seconds,
+		CPU: float64((t.cpu - h.since.cpu).Milliseconds()) / seconds, Bytes: float64(h.bytes.Load()) / 1000 / seconds,
 		TickMedian: percentile(h.ticks, 0.5), TickP99: percentile(h.ticks, 0.99),
 	}
 	b, _ := os.ReadFile("/proc/self/status")
@@ -249,7 +261,7 @@ func (h *host) usage() usage {
 func (h *host) holders() (out []holding) {
 	s := h.first.consensus.State()
 	for _, id := range s.GroupIDs() {
-		if g := s.Groups[id]; g.Opened() && int(id) > voters && g.Sync.Target().K > 0 {
+		if g := s.Groups[id]; g.Opened() && int(id) > h.group(lender) && g.Sync.Target().K > 0 {
 			out = append(out, holding{id, g.Lease.Holder, g.Epoch})
 		}
 	}
@@ -290,6 +302,28 @@ func (h *host) granted(which []holding) (out []time.Time, err error) {
 		}
 	}
 	return out, nil
+}
+
+// renewed tells how long from now this process's primaries take to renew their leases. Lost counts those that did not within a lease's time.
+func (h *host) renewed() spread {
+	s, from := h.first.consensus.State(), time.Since(born)
+	var waiting []*node
+	for _, g := range s.Groups {
+		if n := h.nodes[g.Lease.Holder]; n != nil && !n.wire.dead.Load() {
+			waiting = append(waiting, n)
+		}
+	}
+	var took []time.Duration
+	for ; len(waiting) > 0 && time.Since(born)-from < s.Cluster.Settings.TTL; <-time.After(10 * time.Millisecond) {
+		waiting = slices.DeleteFunc(waiting, func(n *node) bool {
+			done := time.Duration(n.renewal.Load()) > from
+			if done {
+				took = append(took, time.Since(born)-from)
+			}
+			return done
+		})
+	}
+	return spread{Lost: len(waiting), Median: percentile(took, 0.5), Max: percentile(took, 1)}
 }
 
 // explain prints the leader's decisions about a group whose grant came late.

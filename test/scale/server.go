@@ -14,7 +14,7 @@ import (
 	"matriarch/internal/agent"
 )
 
-// world holds the simulated servers of one process: a standby streams from the server that its settings name.
+// world holds the simulated servers of one group: a standby streams from the server that its settings name.
 type world struct {
 	mu      sync.Mutex
 	servers map[fsm.NodeID]*server

@@ -89,7 +89,11 @@ func (c control) Submit(ctx context.Context, cmd fsm.Command) (fsm.Result, error
 
 func (c control) Keepalive(ctx context.Context, k lease.Keepalive) (ans lease.KeepaliveAnswer, err error) {
 	if !c.n.borrows.Load() {
-		return c.n.consensus.Keepalive(ctx, k)
+		sent := time.Since(born)
+		if ans, err = c.n.consensus.Keepalive(ctx, k); ans.Held {
+			c.n.renewal.Store(int64(sent))
+		}
+		return ans, err
 	}
 	err = c.n.client.Call(ctx, address(0), string(nodeID(0)), "keepalive", k, &ans)
 	return ans, err

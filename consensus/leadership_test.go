@@ -1,0 +1,95 @@
+package consensus
+
+import (
+	"context"
+	"fmt"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/hashicorp/raft"
+
+	"matriarch/consensus/lease"
+	"matriarch/fsm"
+)
+
+func TestSilenceOfTheFormerLeader(t *testing.T) {
+	bubble(t, func(t *testing.T, h *harness) {
+		all := h.cluster(0, 1, 2)
+		former := h.leader()
+		h.kill(former)
+		next := h.leader()
+		term := next.term.Load()
+		beforeTerm := func(p *peer) time.Duration {
+			ago, _ := Leadership{Term: term.number, t: term}.Heard(p.id)
+			return ago - time.Since(term.ready)
+		}
+		if got, other := beforeTerm(former), beforeTerm(others(all, former, next)[0]); got < 500*time.Millisecond || other != 0 {
+			t.Errorf("before this term the former leader was silent for %s, another node for %s", got, other)
+		}
+		h.restart(former)
+		h.eventually(time.Minute, "an answer ends that", func() bool { return beforeTerm(former) == 0 })
+	})
+}
+
+func TestElectionEndsAKeepalive(t *testing.T) {
+	bubble(t, func(t *testing.T, h *harness) {
+		all := h.cluster(0, 1, 2)
+		l := h.leader()
+		p := others(all, l)[0]
+		if _, err := p.beat(0, "i", fsm.Epoch{}); err != nil { // opens the connection
+			t.Fatal(err)
+		}
+		h.fake.Isolate(l.addr)
+		ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
+		defer cancel()
+		if _, err := p.Keepalive(ctx, lease.Keepalive{Node: p.id}); err == nil || ctx.Err() != nil {
+			t.Errorf("it waited for the lost leader: %v", err)
+		}
+	})
+}
+
+// Every primary's keepalive is a first one to a new leader. An entry for each, sent to all nodes, grows with the square of the size.
+func TestOpenPrimariesShareAnEntry(t *testing.T) {
+	bubble(t, func(t *testing.T, h *harness) {
+		all := h.cluster(0, 1, 2)
+		l := h.leader()
+		for i, p := range all {
+			g := fsm.GroupID(i)
+			e := h.grant(p, g, "i")
+			h.submit(l, fsm.Promoted{Group: g, Epoch: e, Timeline: 2, Parent: 1, Fork: 1})
+			h.submit(l, fsm.SyncConfirm{Group: g, Epoch: e})
+		}
+		time.Sleep(time.Second)
+		s := l.State()
+		var wg sync.WaitGroup
+		for id, g := range s.Groups {
+			wg.Go(func() {
+				if a, err := l.Keepalive(t.Context(), lease.Keepalive{Node: g.Lease.Holder, Instance: "i", Group: id, Epoch: g.Epoch}); !a.Held || a.Index != s.Index+1 {
+					t.Errorf("group %d after entry %d: %+v, %v", id, s.Index, a, err)
+				}
+			})
+		}
+		wg.Wait()
+	})
+}
+
+func TestSlowNodeKeepsItsOneConnection(t *testing.T) {
+	bubble(t, func(t *testing.T, h *harness) {
+		all := h.cluster(0, 0)
+		l, slow := all[0], all[1]
+		for i := 0; !l.State().Large(); i++ {
+			token := fmt.Sprint("absent", i)
+			h.submit(l, fsm.TokenPut{Token: fsm.Token{ID: token, Uses: 1}})
+			h.submit(l, fsm.Join{Node: node(fsm.NodeID(token), token+":7400", fsm.GroupID(i+1)), Token: token})
+		}
+		time.Sleep(2 * time.Second)
+		h.fake.SetDelay(slow.addr, l.addr, 3*time.Second) // longer than a voter may take, and than a new handshake
+		for range 3 {
+			req := &raft.AppendEntriesRequest{RPCHeader: raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax}}
+			if err := l.net.AppendEntries(raft.ServerID(slow.id), raft.ServerAddress(slow.id), req, &raft.AppendEntriesResponse{}); err != nil {
+				t.Error(err)
+			}
+		}
+	})
+}

@@ -1,0 +1,61 @@
+package leader
+
+import (
+	"context"
+	"log/slog"
+	"strconv"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"matriarch/fsm"
+	"matriarch/fsm/decide"
+)
+
+// lateLeader hears standbys, and no primary: that of group g has been silent for g seconds. No probe is answered.
+type lateLeader struct {
+	bench
+	probed chan fsm.GroupID
+}
+
+func (l *lateLeader) Heard(n fsm.NodeID) (time.Duration, bool) {
+	g, _ := strconv.Atoi(string(n))
+	return time.Duration(g) * time.Second, true
+}
+
+func (l *lateLeader) Probe(ctx context.Context, standby, _ fsm.Node) (decide.Probe, error) {
+	l.probed <- standby.Group
+	<-ctx.Done()
+	return decide.Probe{}, ctx.Err()
+}
+
+func TestLongestSilenceIsProbedFirst(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const groups = 200
+		s := fsm.NewState()
+		s.Cluster.Settings = fsm.DefaultSettings()
+		for g := range fsm.GroupID(groups) {
+			primary := fsm.NodeID(strconv.Itoa(int(g)))
+			for _, id := range []fsm.NodeID{primary, primary + "b"} {
+				s.Nodes[id] = fsm.Node{ID: id, Group: g, Postgres: "host:1"}
+			}
+			s.Groups[g] = fsm.Group{
+				ID: g, Mode: fsm.Quorum, SystemID: "sys", Epoch: epoch(1), Lease: fsm.Lease{Holder: primary, Epoch: epoch(1)},
+				Sync: fsm.Sync{Confirmed: epoch(1), Pairs: []fsm.Pair{fsm.NewPair(1, primary+"b")}},
+			}
+		}
+		l := &lateLeader{bench{state: s}, make(chan fsm.GroupID, groups)}
+		ctx, cancel := context.WithTimeout(t.Context(), probeLimit/2)
+		defer cancel()
+		New(Config{Recruiter: l, Log: slog.New(slog.DiscardHandler)}).Run(ctx, l)
+		close(l.probed)
+		if len(l.probed) != mostProbes {
+			t.Fatalf("%d probes at once", len(l.probed))
+		}
+		for g := range l.probed {
+			if g < groups-mostProbes {
+				t.Errorf("group %d came before one with a longer silence", g)
+			}
+		}
+	})
+}
