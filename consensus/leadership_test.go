@@ -93,3 +93,27 @@ func TestSlowNodeKeepsItsOneConnection(t *testing.T) {
 		}
 	})
 }
+
+func TestLeaderStaysWhileItIsNeeded(t *testing.T) {
+	bubble(t, func(t *testing.T, h *harness) {
+		h.avoid = true
+		all := h.cluster(0, 1, 2)
+		time.Sleep(time.Minute)
+		l := h.leader()
+		hold := func(p *peer) (stop func()) {
+			g := l.State().Nodes[p.id].Group
+			return p.beats(g, "i", h.grant(p, g, "i"))
+		}
+		defer hold(l)()
+		silence := hold(others(all, l)[0])
+		time.Sleep(leaseSettle - 2*time.Second)
+		silence()
+		time.Sleep(6 * time.Second)
+		if h.leader() != l {
+			t.Fatal("leadership moved while a lease was running out")
+		}
+		if l.term.Load().calm(&fsm.State{Groups: map[fsm.GroupID]fsm.Group{1: {Op: &fsm.Operation{Kind: fsm.Switchover, Phase: fsm.Demote}}}}) {
+			t.Error("leadership may move during a switchover")
+		}
+	})
+}

@@ -203,7 +203,7 @@ func (n *Node) electors(t *term, s *fsm.State, servers []raft.Server) []decide.E
 // moveAway gives leadership to a voter whose host holds no lease when this one holds one: the loss of a primary's host shall not
 // cost an election of the leader, too.
 func (n *Node) moveAway(t *term, s *fsm.State) {
-	if !s.Cluster.Settings.LeaderAvoid || !holdsLease(s, n.cfg.ID) || time.Since(n.moved) < moveEvery {
+	if !s.Cluster.Settings.LeaderAvoid || !holdsLease(s, n.cfg.ID) || time.Since(n.moved) < moveEvery || !t.calm(s) {
 		return
 	}
 	f := t.rf.GetConfiguration()
@@ -212,6 +212,16 @@ func (n *Node) moveAway(t *term, s *fsm.State) {
 	}
 	free := slices.DeleteFunc(n.electors(t, s, f.Configuration().Servers), func(e decide.Elector) bool { return holdsLease(s, e.ID) })
 	n.moveTo(t, free, "this host holds a lease, and the new leader's host does not")
+}
+
+// calm reports whether a change of leader would cost nothing. It ends a switchover's pause, and gives a silent holder's lease a full TTL again.
+func (t *term) calm(s *fsm.State) bool {
+	for _, g := range s.Groups {
+		if ago, _ := (Leadership{Term: t.number, t: t}).Heard(g.Lease.Holder); g.Op.Pausing() || g.Held() && g.Maintenance == nil && ago > decide.EarlyAfter {
+			return false
+		}
+	}
+	return true
 }
 
 // TransferLeader hands this node's leadership to another voter, or, when to is empty, to the best that holds no lease. It answers the new leader.
