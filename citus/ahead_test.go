@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"maps"
+	"syscall"
 	"testing"
 
 	"matriarch/fsm"
@@ -130,5 +131,31 @@ func TestAheadLocksShardsFirst(t *testing.T) {
 	})
 	if err := <-done; err != nil || inTheWay {
 		t.Errorf("Ahead: %v; it kept the writer from pg_dist_node while it waited: %v", err, inTheWay)
+	}
+}
+
+// A backend that sends a cancel request to a frozen worker keeps its locks, and no signal ends it.
+func TestStuckSessionDelaysNoAddress(t *testing.T) {
+	turn.Take(t, 3, changes...)
+	t.Parallel()
+	f := newTrial(t, 2)
+	f.items(100)
+	writer := f.servers[0].Session(appDB)
+	if _, err := writer.Exec(t.Context(), "BEGIN; UPDATE items SET id = id WHERE id < 0"); err != nil {
+		t.Fatal(err)
+	}
+	pid := int(writer.PgConn().PID())
+	if err := syscall.Kill(pid, syscall.SIGSTOP); err != nil {
+		t.Fatal(err)
+	}
+	defer func() { _ = syscall.Kill(pid, syscall.SIGCONT) }()
+	want := f.want()
+	want.Primaries[1] = Primary{Addr: Addr{Host: "127.0.0.9", Port: 9}}
+	open := make(chan struct{})
+	close(open)
+	err := f.pool.Ahead(t.Context(), f.term, []Wanted{want}, 1, open)
+	var port int
+	if f.servers[0].Get(appDB, &port, "SELECT nodeport FROM pg_dist_node WHERE groupid = 1"); port != 9 || err != nil {
+		t.Errorf("the row has port %d: %v", port, err)
 	}
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/jackc/pgx/v5"
@@ -120,7 +121,6 @@ func lockRows(ctx context.Context, tx pgx.Tx) error {
 		WHERE locktype = 'relation' AND relation = 'pg_catalog.pg_dist_node'::regclass AND granted
 		AND database = (SELECT oid FROM pg_database WHERE datname = current_database())
 		AND application_name = 'Citus Metadata Sync Daemon' AND backend_type <> 'client backend'`
-	const notInTime = "55P03"
 	err := tryLock(ctx, tx)
 	if sqlState(err) != notInTime {
 		return err
@@ -176,7 +176,9 @@ func run(ctx context.Context, tx pgx.Tx, force bool, steps ...Step) error {
 		return nil
 	}
 	b := &pgx.Batch{}
+	force = force && slices.ContainsFunc(steps, func(s Step) bool { _, ok := s.(UpdateNode); return ok })
 	if force {
+		queue(b, "lock shards", nil, "SAVEPOINT shards")
 		if err := queueShardLocks(ctx, tx, b, steps); err != nil {
 			return err
 		}
@@ -186,8 +188,18 @@ func run(ctx context.Context, tx pgx.Tx, force bool, steps ...Step) error {
 			return err
 		}
 	}
-	return tx.SendBatch(ctx, b).Close()
+	if err := tx.SendBatch(ctx, b).Close(); !force || sqlState(err) != notInTime {
+		return err
+	}
+	// Some session cannot be ended. All others need the new address regardless, as those on the workers get it.
+	if _, err := tx.Exec(ctx, "ROLLBACK TO SAVEPOINT shards", pgx.QueryExecModeSimpleProtocol); err != nil {
+		return err
+	}
+	return run(ctx, tx, false, direct(slices.Clone(steps))...)
 }
+
+// notInTime is the SQLSTATE of a lock timeout.
+const notInTime = "55P03"
 
 // cooldown is after how many milliseconds Citus ends the sessions in the way of a forced change.
 const cooldown = 1000
@@ -201,16 +213,13 @@ func queueShardLocks(ctx context.Context, tx pgx.Tx, b *pgx.Batch, steps []Step)
 			nodes = append(nodes, u.NodeID)
 		}
 	}
-	if nodes == nil {
-		return nil
-	}
 	var can bool
 	const look = "SELECT to_regproc('pg_catalog.citus_pause_node_within_txn') IS NOT NULL"
 	if err := tx.QueryRow(ctx, look).Scan(&can); err != nil || !can {
 		return err
 	}
 	const pause = `SELECT citus_pause_node_within_txn(nodeid, true, $2::int) FROM pg_dist_node WHERE nodeid = ANY($1::int[]) AND noderole = 'primary'`
-	queue(b, "lock shards", nil, "SET LOCAL lock_timeout = '8s'")
+	queue(b, "lock shards", nil, "SET LOCAL lock_timeout = '2s'")
 	queue(b, "lock shards", nil, pause, nodes, cooldown)
 	return nil
 }
@@ -226,7 +235,7 @@ func queueStep(b *pgx.Batch, step Step, force bool) error {
 	case UpdateNode:
 		const update = `SELECT citus_update_node(nodeid, $4, $5::int, $7, $6::int) FROM pg_dist_node
 			WHERE nodeid = $1::int AND nodename = $2 AND nodeport = $3::int`
-		queue(b, what, nil, "SET LOCAL lock_timeout = '8s'")
+		queue(b, what, nil, "SET LOCAL lock_timeout = '2s'")
 		queue(b, what, nil, wakeNobody)
 		queue(b, what, one, update, s.NodeID, s.From.Host, s.From.Port, s.To.Host, s.To.Port, cooldown, force)
 	case UpdateRow: // the coordinator's daemon may have carried the new row there a moment before

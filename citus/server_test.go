@@ -132,7 +132,7 @@ func (s *server) rows() map[int]string {
 var (
 	pauses     = []string{"TestPauseOfWorkerSwitchover", "TestPauseOfCoordinatorSwitchover", "TestPauseSwapsRows", "TestPauseOfTwoDatabases", "TestPauseWithSilentNode", "TestPauseIn"}
 	silences   = []string{"TestSilentWorkerHoldsNobodyUp", "TestDeadWorkerDoesNotBlockOthers", "TestIdleWriterDoesNotHoldFailover", "TestWhoHoldsTheRowsUp", "TestAddressWithoutDaemon"}
-	changes    = []string{"TestHandEditIsRepaired", "TestPromotedCoordinatorCarriesNoOldRows", "TestWorkerFailover", "TestSecondaries", "TestDeposedConductorWritesNothing", "TestNewConductorEndsOlderSessions", "TestNewPrimaryIsToldOfAtOnce", "TestAhead", "TestStageInVain", "TestAheadLocksShardsFirst"}
+	changes    = []string{"TestHandEditIsRepaired", "TestPromotedCoordinatorCarriesNoOldRows", "TestWorkerFailover", "TestSecondaries", "TestDeposedConductorWritesNothing", "TestNewConductorEndsOlderSessions", "TestNewPrimaryIsToldOfAtOnce", "TestAhead", "TestStageInVain", "TestAheadLocksShardsFirst", "TestStuckSessionDelaysNoAddress"}
 	members    = []string{"TestDrain", "TestRemoveGroup", "TestNewGroup", "TestRegister", "TestTwoDatabases", "TestDroppedDatabaseStaysAway", "TestDatabaseFoundIsNoted", "TestOwnersWithoutAWay", "TestTryPools"}
 	recoveries = []string{"TestRecovery", "TestRecoveryIsTakenBack", "TestRecoveryWaitsWhileARowLeadsToAStandby", "TestUnguardedRecoveryLosesAcknowledgedRows", "TestRecoveryWithoutOneGroup", "TestPreparedIsTold"}
 )

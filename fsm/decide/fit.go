@@ -39,7 +39,7 @@ func Unfit(s *fsm.State, g fsm.Group, n fsm.Node, heard map[fsm.NodeID]time.Dura
 	case n.Report.Cascades || n.Report.Via != "":
 		return "it streams from another standby: remove its tag replicatefrom first"
 	case n.Report.State != "streaming" || n.Report.Epoch != g.Epoch:
-		return fmt.Sprintf("it does not stream from %s: %s", s.Name(g.Lease.Holder), orElse(n.Report.State, "nothing known"))
+		return fmt.Sprintf("it does not stream from %s (last reported: %s)", s.Name(g.Lease.Holder), orElse(n.Report.State, "nothing"))
 	case g.Mode != fsm.Off && !g.Sync.Target().Has(n.ID):
 		return "it is not in the synchronous set, so it may lack commits"
 	case g.Waits() && confirmersOf(s, g, n.ID, heard) < g.Confirmers():

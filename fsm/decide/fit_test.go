@@ -48,7 +48,7 @@ func TestFit(t *testing.T) {
 		{"tagged", "b", func(n nodes, _ *fsm.Group, _ ago) { n["b"].Tags.NoFailover = true }, "", "nofailover"},
 		{"silent", "b", func(_ nodes, _ *fsm.Group, h ago) { h["b"] = time.Minute }, "", "silent for 1m"},
 		{"never heard of", "b", func(_ nodes, _ *fsm.Group, h ago) { delete(h, "b") }, "", "silent"},
-		{"not streaming", "b", func(n nodes, _ *fsm.Group, _ ago) { n["b"].Report.State = "starting" }, "", "does not stream from n-a: starting"},
+		{"not streaming", "b", func(n nodes, _ *fsm.Group, _ ago) { n["b"].Report.State = "starting" }, "", "does not stream from n-a (last reported: starting)"},
 		{"streaming from an older primary", "b", func(n nodes, _ *fsm.Group, _ ago) { n["b"].Report.Epoch = ep(0) }, "", "does not stream"},
 		{"not synchronous", "b", func(_ nodes, g *fsm.Group, _ ago) { g.Sync.Pairs = []fsm.Pair{fsm.NewPair(1, "c")} }, "", "not in the synchronous set"},
 		{"strict, with enough to confirm", "b", func(_ nodes, g *fsm.Group, _ ago) { g.Strict, g.SyncCount = true, 2 }, "b", ""},

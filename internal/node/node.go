@@ -76,6 +76,7 @@ type node struct {
 	joins joins
 
 	changed  chan struct{}                        // the nodes of the state moved: peers.json is written anew
+	moved    chan struct{}                        // the state has news, for leaveDeposed
 	onsets   atomic.Pointer[map[string]time.Time] // when troubles began
 	opened   atomic.Bool                          // consensus is there: connections come in before it is
 	backup   atomic.Pointer[progress.Figures]     // how far the backup or restore under way is, by its tool; nil: none is
@@ -87,7 +88,7 @@ type node struct {
 
 // wire makes a node. waits is what of its file does not count yet. Nothing outside its own folders is changed, and nothing runs yet but the sentinel.
 func wire(ctx context.Context, cfg config.Config, file string, waits []error, log *slog.Logger) (n *node, err error) {
-	n = &node{cfg: cfg, file: file, dir: identity.Dir(cfg.StateDir), log: log, changed: make(chan struct{}, 1), service: newService(log)}
+	n = &node{cfg: cfg, file: file, dir: identity.Dir(cfg.StateDir), log: log, changed: make(chan struct{}, 1), moved: make(chan struct{}, 1), service: newService(log)}
 	defer func() {
 		if err != nil {
 			err = errors.Join(err, n.close())
@@ -258,6 +259,7 @@ func (n *node) run(ctx context.Context) error {
 		return n.runArbiter(ctx, g)
 	}
 	g.Go(func() error { return n.keepOnsets(ctx) })
+	g.Go(func() error { return n.leaveDeposed(ctx) })
 	g.Go(func() error { return n.rebalanceAsked(ctx) })
 	g.Go(func() error { return n.postgres.Tend(ctx) })
 	g.Go(func() error { return n.archive.Run(ctx) })

@@ -25,6 +25,12 @@ func (n *node) stateChanged(prev, next *fsm.State) {
 	if n.roles != nil {
 		n.roles.moved()
 	}
+	if fsm.Moved(prev, next) {
+		select {
+		case n.moved <- struct{}{}:
+		default:
+		}
+	}
 	if len(prev.Users) != len(next.Users) {
 		n.mux.Recheck() // what a removed user has begun ends
 	}

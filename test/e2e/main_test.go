@@ -162,7 +162,7 @@ var (
 	attackers = []string{"TestAttacker", "TestAttackerGroup", "TestAttackerBefore", "TestAttackerStorm"}
 	adoptions = []string{"TestLegacyRunning", "TestLegacyRunningSentinelKilled", "TestLegacyStopped"}
 	ailments  = []string{"TestSickPostmaster", "TestSickDisk"}
-	broken    = []string{"TestSwitchoverBroken", "TestCitusSwitchoverBroken", "TestCertificates", "TestRotationInterrupted"}
+	broken    = []string{"TestSwitchoverBroken", "TestCitusSwitchoverBroken", "TestCertificates", "TestRotationInterrupted", "TestFrozenWorker"}
 	modes     = []string{"TestCallbacks", "TestModes", "TestFailsafe", "TestEarlyFailover", "TestHooks"}
 	losses    = []string{"TestMajority", "TestColdStart", "TestOneStandbyIsNotEnough", "TestSnapshotRestore", "TestFormerDataDirectory", "TestDiverged", "TestReinit", "TestSpentEpoch", "TestSlots", "TestArbiter"}
 	duties    = []string{"TestMonitoring", "TestRunbooks", "TestRefusals", "TestOrderlyStop", "TestSettings", "TestHabits", "TestAgent", "TestUpgrade", "TestNetworks"}

@@ -1,0 +1,19 @@
+package decide
+
+import "matriarch/fsm"
+
+// Deposed lists the nodes of other Citus groups that were replaced as primary and have not reported since. Sessions on self may still wait for them.
+func Deposed(s *fsm.State, self fsm.NodeID) (out []fsm.Node) {
+	if !s.Cluster.Settings.Citus {
+		return nil
+	}
+	for _, n := range s.Nodes {
+		if n.Report.Role != "primary" || n.Group == s.Nodes[self].Group {
+			continue
+		}
+		if g := s.Groups[n.Group]; g.Held() && g.Lease.Holder != n.ID && !g.Op.Pausing() {
+			out = append(out, n)
+		}
+	}
+	return out
+}

@@ -1,0 +1,44 @@
+package e2e
+
+import (
+	"context"
+	"testing"
+	"time"
+
+	"matriarch/test/harness/turn"
+)
+
+// A frozen host accepts connections and never answers. The session that waits for it gets an error, and the group's shards take writes again.
+func TestFrozenWorker(t *testing.T) {
+	turn.Take(t, 1, broken...)
+	needsCitus(t)
+	c := withWorkers(t)
+	coordinator, old := c.WaitPrimary(0), c.WaitPrimary(2)
+	right(c, coordinator)
+	coordinator.Exec("app", "SET citus.shard_count = 4", "CREATE TABLE items (id int)", "SELECT create_distributed_table('items', 'id')")
+	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
+	defer cancel()
+	session, err := coordinator.Connect(ctx, "app")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer func() { _ = session.Close(ctx) }()
+	const write = "UPDATE items SET id = id"
+	if _, err := session.Exec(ctx, "BEGIN; "+write); err != nil {
+		t.Fatal(err)
+	}
+	old.FreezeAll()
+	defer old.PowerOff()
+	if _, err := session.Exec(ctx, write); err == nil || ctx.Err() != nil {
+		t.Fatalf("the session that waited: %v", err)
+	}
+	c.Eventually("its locks are free, and the new primary is used", func() error {
+		_ = session.Close(ctx)
+		next, err := coordinator.Connect(ctx, "app")
+		if err == nil {
+			session = next
+			_, err = session.Exec(ctx, write)
+		}
+		return err
+	})
+}
