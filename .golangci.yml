@@ -93,6 +93,7 @@ linters:
             - $gostd
             - github.com/jackc/pgx/v5
             - github.com/google/renameio/v2
+            - github.com/prometheus/procfs$
             - golang.org/x/sync
             - golang.org/x/sys
             - matriarch/fsm$
