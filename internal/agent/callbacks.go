@@ -74,10 +74,7 @@ func (a *Agent) tellCourse(v decide.View, rep fsm.Report) {
 	}
 	op := v.State.Groups[self.Group].Op
 	planned := op.Pausing() && op.Kind == fsm.Restart && op.From == v.Self && op.Forward()
-	g := glance{postmaster: v.Sentinel.Postmaster, role: rep.Role, restart: planned || a.restarting}
-	if v.Conf.Phase != "" {
-		g.revision = v.Conf.Revision + 1
-	}
+	g := glance{postmaster: v.Sentinel.Postmaster, role: rep.Role, restart: planned || a.restarting, revision: revisionSeen(v)}
 	if v.Job != "" || rep.State == "promoting" || planned && rep.Role != "primary" { // a primary starts as a standby
 		g.role = ""
 	}
@@ -85,6 +82,17 @@ func (a *Agent) tellCourse(v decide.View, rep fsm.Report) {
 		a.restarting = false
 	}
 	a.tell(v.State, a.course.sees(g), rep.Epoch)
+}
+
+// revisionSeen is glance.revision.
+func revisionSeen(v decide.View) uint64 {
+	switch {
+	case v.Conf.Phase == "":
+		return 0
+	case v.Conf.Access == "": // just started: it has the current parameters, but its Conf names none yet
+		return v.Revision + 1
+	}
+	return v.Conf.Revision + 1
 }
 
 func (a *Agent) tell(s *fsm.State, told [][2]string, e fsm.Epoch) {

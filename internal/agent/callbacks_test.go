@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"strings"
 	"testing"
+
+	"matriarch/fsm/decide"
 )
 
 // TestCourse: each thing that becomes of PostgreSQL is told once, in order.
@@ -11,6 +13,9 @@ func TestCourse(t *testing.T) {
 	up := func(pid int, role string) glance { return glance{postmaster: pid, role: role, revision: 1} }
 	down, restart := glance{}, glance{restart: true}
 	revision := func(g glance, r uint64) glance { g.revision = r; return g }
+	set := func(c decide.Conf) glance {
+		return revision(up(7, "standby"), revisionSeen(decide.View{Revision: 3, Conf: c}))
+	}
 	for _, tt := range []struct {
 		name     string
 		reloaded bool
@@ -26,6 +31,7 @@ func TestCourse(t *testing.T) {
 		{"a crash that no round has seen", false, []glance{up(7, "standby"), up(8, ""), up(8, "standby")}, "on_stop standby, on_start standby"},
 		{"another start in vain", false, []glance{up(7, "standby"), down, up(8, ""), down, up(9, "standby")}, "on_stop standby, on_start standby"},
 		{"other parameters", false, []glance{up(7, "standby"), revision(up(7, "standby"), 0), revision(up(7, "standby"), 2), revision(up(7, "standby"), 2)}, "on_reload standby"},
+		{"seen between its start and its first configuration", false, []glance{down, set(decide.Conf{Phase: decide.Closed}), set(decide.Conf{Phase: decide.Closed, Access: "a", Revision: 3})}, "on_start standby"},
 		{"other parameters by a restart", false, []glance{up(7, "standby"), restart, revision(up(8, "standby"), 2)}, "on_restart standby"},
 	} {
 		c, got := course{reloaded: tt.reloaded}, []string{}
