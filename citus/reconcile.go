@@ -41,6 +41,11 @@ type RowStatus struct {
 	Extension string      `json:"extension,omitempty"`
 }
 
+// Misleads reports whether the coordinator had another address for a worker group than that of its primary.
+func (r RowStatus) Misleads() bool {
+	return r.Group != 0 && r.Role == rolePrimary && r.NodeID != 0 && r.Answered && r.Actual != r.Wanted
+}
+
 // Reconcile looks once at every primary of a database and puts right what differs. It returns what it found in any case; the
 // error joins what could not be reached or done, and holds ErrDeposed when a higher term is at work. It is ErrPaused, and the
 // report is not whole, while a Pause takes or holds its locks. The caller repeats it, with want read afresh.

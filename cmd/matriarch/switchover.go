@@ -253,6 +253,8 @@ func (p *program) operate(c *cli.Context, cl cluster, g fsm.Group, op fsm.Operat
 	switch {
 	case err != nil:
 		return fmt.Errorf("%s: %w", c.Command.Name, err)
+	case !last.Done && last.Forward():
+		return fmt.Errorf("%s of group %d was given up: %s. The primary had been told to stop, so clients may have had errors: see 'matriarch status'", op.Kind, g.ID, last.Outcome)
 	case !last.Done:
 		return fmt.Errorf("%s of group %d was given up: %s", op.Kind, g.ID, last.Outcome)
 	}

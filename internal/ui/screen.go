@@ -259,6 +259,8 @@ func (p *screen) public() {
 		sum = view.Summary{Sign: "?", Old: true, Headline: "Old picture: no Raft leader answers this node"}
 	case len(down) > 0:
 		sum = view.Summary{Grade: view.Down, Sign: view.Down.Sign(), Headline: strings.Join(down, ". ")}
+	case p.cluster.Misrouted() != "":
+		sum = view.Summary{Grade: view.Risk, Sign: view.Risk.Sign(), Headline: p.cluster.Misrouted()}
 	case !p.cluster.Healthy:
 		sum = view.Summary{Grade: view.Risk, Sign: view.Risk.Sign(), Headline: "All groups take writes, but the cluster needs attention"}
 	}

@@ -102,6 +102,9 @@ func ChangesOf(s *fsm.State, g fsm.GroupID) (out []Change) {
 	kind, by := Unplanned, ""
 	for _, h := range s.History[g] {
 		kind, by = requested(h, kind, by)
+		if len(out) > 0 {
+			out[len(out)-1].giveUp(h)
+		}
 		rule, step := leader.StepRule(h)
 		if !step {
 			continue
@@ -129,6 +132,14 @@ func ChangesOf(s *fsm.State, g fsm.GroupID) (out []Change) {
 		}
 	}
 	return out
+}
+
+// giveUp makes a switchover or a restart unplanned if this line says that it failed halfway.
+func (c *Change) giveUp(h fsm.History) {
+	if !c.Done && (c.Kind == fsm.Switchover || c.Kind == fsm.Restart) && h.Kind == "operation" && operationGivenUp.MatchString(h.Text) {
+		c.Cause = "the " + c.Origin() + " was " + h.Text
+		c.Kind, c.By = Unplanned, ""
+	}
 }
 
 // requested is the kind of the next change and who asked for it, after one more line of history.

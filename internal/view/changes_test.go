@@ -29,3 +29,14 @@ func TestChanges(t *testing.T) {
 		t.Error(d)
 	}
 }
+
+func TestSwitchoverThatFailsHalfway(t *testing.T) {
+	c := uitest.New(t, "healthy", api.Access{})
+	c.Apply(fsm.OperationPut{Operation: fsm.Operation{ID: "a", Kind: fsm.Switchover, To: "coord-2", By: "anna"}},
+		fsm.OperationMove{ID: "a", From: fsm.Check, To: fsm.Demote}, fsm.Release{Epoch: c.State.Groups[0].Epoch, Reason: "it crashed"})
+	c.Elect("coord-1")
+	all := view.ChangesOf(c.State, 0)
+	if got := all[len(all)-1]; got.Origin() != view.Unplanned || got.Cause != "the switchover by anna was given up: coord-1 lost the lease in phase demote: it crashed" {
+		t.Errorf("%+v", got)
+	}
+}

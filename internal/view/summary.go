@@ -45,6 +45,10 @@ func summary(st Status, c Cluster) Summary {
 		}
 	case t.Grade == Down:
 		s.Sign, s.Headline = Down.Sign(), noWrites(st, c.Findings)
+	case c.Misrouted() != "":
+		k := Kinds[rank("citus-metadata")]
+		t = Trouble{Grade: k.Grade, Does: k.Does, Next: k.Next, Runbook: k.Runbook}
+		s.Sign, s.Headline = Risk.Sign(), c.Misrouted()
 	case t.Grade == Risk:
 		s.Sign, s.Headline = Risk.Sign(), allWrite+". "+atRisk(t)
 	case t.Code == "paused" || t.Code == "maintenance" || t.Code == "maintenance-overdue":
@@ -62,6 +66,25 @@ func summary(st Status, c Cluster) Summary {
 		}
 	}
 	return s
+}
+
+// Misrouted is the headline while the leader fails to give the coordinator the address of a worker's primary; otherwise it is empty.
+func (c Cluster) Misrouted() string {
+	if c.Metadata == nil || c.Metadata.Error == "" { // a round without an error has repaired what it found
+		return ""
+	}
+	var ids []fsm.GroupID
+	for _, db := range c.Metadata.Rows {
+		for _, row := range db.Rows {
+			if row.Misleads() {
+				ids = append(ids, row.Group)
+			}
+		}
+	}
+	if len(ids) == 0 {
+		return ""
+	}
+	return "Queries may not reach " + groupList(ids) + ": pg_dist_node has a wrong address"
 }
 
 // noMajority is the headline of a voter without a leader. It cannot tell whether the others are down or it is cut off from them.

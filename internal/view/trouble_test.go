@@ -258,7 +258,18 @@ func TestHeadlines(t *testing.T) {
 	states["a voter alone"] = edited(from(viewtest.NoLeader), func(st *view.Status) { st.Raft.LastContact = time.Minute })
 	states["a new leader"] = edited(from(viewtest.NoPrimary), func(st *view.Status) { delete(st.Heard, viewtest.Work2) })
 	states["a note"] = edited(standby(func(r *fsm.Report) { r.SetAside = 1 }))
+	wrongRow := func(err string) edit {
+		return func(st *view.Status) {
+			st.Metadata = &leader.MetadataReport{Error: err, Rows: []citus.Report{{Rows: []citus.RowStatus{
+				{Group: 1, Role: "primary", NodeID: 2, Answered: true, Wanted: "b:5432", Actual: "a:5432"},
+				{Group: 2, Role: "primary", Answered: true, Wanted: "c:5432", Actual: "none"},
+			}}}}
+		}
+	}
+	states["a stuck row"], states["a repaired row"] = edited(from(viewtest.Degraded), wrongRow("lock timeout")), edited(wrongRow(""))
 	want := map[string]string{
+		"a stuck row":       "! Queries may not reach group 1: pg_dist_node has a wrong address",
+		"a repaired row":    "! All groups take writes. At risk: Citus metadata is not in sync",
 		"healthy":           " All groups take writes",
 		"a note":            " All groups take writes",
 		"degraded":          "! All groups take writes. Group 1 at risk: commits stand on work1-2 alone",
