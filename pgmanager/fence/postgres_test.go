@@ -247,8 +247,10 @@ func TestCollector(t *testing.T) {
 			logs := filepath.Join(r.base, "logs")
 			r.write("postgresql.auto.conf", string(conf)+"logging_collector = on\nlog_filename = 'pg.log'\nlog_directory = '"+logs+"'\n")
 			hold := func() {
-				_, err := r.psql("COPY (SELECT 1) TO PROGRAM 'sleep 1000 </dev/null >/dev/null &'")
-				must(t, err)
+				// Without cat, the shell may end before PostgreSQL has written the row.
+				if out, err := r.psql("COPY (SELECT 1) TO PROGRAM 'cat >/dev/null; sleep 1000 </dev/null >/dev/null &'"); err != nil {
+					t.Fatalf("%v: %s", err, out)
+				}
 			}
 			last := "ready to accept connections"
 			if fence {
