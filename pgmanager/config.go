@@ -124,6 +124,9 @@ type Manager struct {
 	noStart string        // see Observation
 	loose   []string      // and subscriptions, see Observation.Unconfirmed
 	polls   int
+
+	followed bool      // the server had an upstream at the last look
+	detached time.Time // when this session saw it lose the upstream
 }
 
 // New checks the configuration, finds PostgreSQL's programs and the OS user. It changes nothing but the owner of RunDir, when that is from an older version.

@@ -112,14 +112,15 @@ type Slot struct {
 	WALStatus    string  `json:"wal"`      // lost as well when it was invalidated for another reason
 }
 
+// observeSQL has no parameter, so PostgreSQL plans it once per session. Planning costs more than running it.
+//
 //go:embed observe.sql
 var observeSQL string
 
 const (
 	observeTimeout = 2 * time.Second
 	// lookLimit ends a look that nobody waits for any more. A new session costs a busy server more than the answer.
-	lookLimit    = 10 * time.Second
-	pendingEvery = 20 // the list of all settings is the dear part of a look
+	lookLimit = 10 * time.Second
 )
 
 // Observe looks once at the server, over a session that it keeps. A server that is down, starts, refuses or is too slow is an answer, not an
@@ -210,8 +211,6 @@ type row struct {
 	receiver      []byte
 	senders       []byte
 	slots         []byte
-	pending       []string
-	unconfirmed   []string
 	receive       int64
 	replay        int64
 	current       int64
@@ -228,16 +227,14 @@ func (m *Manager) look(ctx context.Context) (Observation, error) {
 		if err != nil {
 			return Observation{}, err
 		}
-		m.conn = c
+		m.conn, m.followed, m.detached = c, false, time.Time{}
 	}
-	withPending := m.polls%pendingEvery == 0 || m.opened.Load() && m.reloaded.Swap(false) // while it is closed, somebody waits for the answer
-	m.polls++
 	var o Observation
 	var r row
-	err := m.conn.QueryRow(ctx, observeSQL, withPending).Scan(
+	err := m.conn.QueryRow(ctx, observeSQL).Scan(
 		&o.InRecovery, &r.receive, &r.replay, &r.current, &r.segment, &r.segmentSize, &o.ReplayPaused, &r.replayed, &r.startup, &r.delay,
 		&r.checkpoint, &r.checkpointLSN, &r.minRecovery, &o.SystemID, &o.PostmasterStart, &r.serverVersion,
-		&o.Conninfo, &o.SlotName, &o.SyncNames, &r.receiver, &r.senders, &r.slots, &r.pending, &r.unconfirmed)
+		&o.Conninfo, &o.SlotName, &o.SyncNames, &r.receiver, &r.senders, &r.slots)
 	if err != nil {
 		return o, err
 	}
@@ -246,27 +243,10 @@ func (m *Manager) look(ctx context.Context) (Observation, error) {
 			m.log.Warn("could not record the settings that PostgreSQL started with", "error", err)
 		}
 	}
-	if withPending {
-		if told := m.told.Load(); told != nil { // each session reads the files by itself, this one perhaps only now
-			if at, err := loadTime(ctx, m.conn, nil); err == nil && at.Before(*told) {
-				m.reloaded.Store(true)
-			}
-		}
-		if r.pending, err = m.asks(ctx, m.conn, r.pending); err != nil {
+	if m.auditDue(o, time.Now()) {
+		if err := m.audit(ctx, o.InRecovery); err != nil {
 			return o, err
 		}
-		if m.pending, m.lowers, err = m.waiting(ctx, m.conn, o.InRecovery, r.pending); err != nil {
-			return o, err
-		}
-		names := m.pending
-		m.waited.Store(&names)
-		if m.waits, err = m.values(ctx, m.conn, names); err != nil {
-			m.waits = strings.Join(names, ", ")
-		}
-		if err := m.forgive(ctx, m.conn); err != nil {
-			return o, err
-		}
-		m.doubt, m.noStart, m.loose = m.doubts(ctx, m.conn), m.nextStart(ctx, m.conn), r.unconfirmed
 	}
 	o.Waits, o.Stale, o.Without = m.waits, m.reloaded.Load(), m.begun.Load().String()
 	o.PendingRestart, o.LowersLimits, o.Doubts, o.NoStart, o.Unconfirmed = m.pending, m.lowers, m.doubt, m.noStart, m.loose

@@ -40,10 +40,5 @@ SELECT
      'retained', coalesce((CASE WHEN pg_is_in_recovery() THEN pg_last_wal_replay_lsn() ELSE pg_current_wal_lsn() END - l.restart_lsn)::int8, 0),
      'wal', CASE WHEN to_jsonb(l) ->> 'invalidation_reason' IS NOT NULL OR (to_jsonb(l) ->> 'conflicting')::bool THEN 'lost'
        ELSE coalesce(l.wal_status, '') END) ORDER BY l.slot_name)
-   FROM pg_replication_slots l),
-  CASE WHEN $1::bool THEN (SELECT array_agg(name::text ORDER BY name) FROM pg_settings s WHERE pending_restart
-    AND NOT (setting = boot_val AND NOT EXISTS (SELECT FROM pg_file_settings f WHERE lower(f.name) = lower(s.name)))) END, -- what was taken back in time goes on waiting
-  CASE WHEN $1::bool AND NOT pg_is_in_recovery() THEN
-    (SELECT array_agg(format('%s in database %s', u.subname, d.datname) ORDER BY u.subname) FROM pg_subscription u JOIN pg_database d ON d.oid = u.subdbid
-     WHERE u.subenabled AND u.subsynccommit IN ('off', 'local')) END
+   FROM pg_replication_slots l)
 FROM pg_control_checkpoint() c, pg_control_recovery() r, pg_control_system() s, pg_control_init() i

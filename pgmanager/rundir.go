@@ -57,6 +57,9 @@ func (m *Manager) keepIfChanged(path string, content []byte, who reader) (change
 
 // readOurs reads a file in RunDir.
 func readOurs(path string) (b []byte, err error) {
+	if _, err := os.Lstat(path); errors.Is(err, fs.ErrNotExist) { // Own starts a thread, which is slow on a busy host
+		return nil, err
+	}
 	err = account.Own(func() error {
 		b, err = os.ReadFile(path)
 		return err
