@@ -65,7 +65,7 @@ func (f Facts) relay() (id fsm.NodeID, fallback string) {
 		return "", name + " sent no WAL at the last attempt, which is repeated later"
 	case f.Local.Older:
 		return "", "its data directory is an older copy, which has to catch up with the primary first"
-	case f.Group.Op != nil && f.Group.Op.To == f.Self:
+	case f.Group.Op != nil && f.Group.Op.To == f.Self && f.Group.Op.Phase != fsm.Check: // the check of a switchover refuses it
 		return "", "it is about to become the primary"
 	case f.Group.Waits() && f.otherConfirmers() < f.Group.Confirmers():
 		return "", "the group is strict and needs it to confirm commits"

@@ -91,6 +91,7 @@ func TestRelay(t *testing.T) {
 		{"out of reach", standby(cascading, func(v *View) { v.RelayFailed = true }), "", false, "sent no WAL"},
 		{"an older copy", standby(cascading, func(v *View) { v.Local.Older = true }), "", false, "older copy"},
 		{"candidate", standby(cascading, group(func(g *fsm.Group) { g.Op = &fsm.Operation{To: "b"} })), "", false, "become the primary"},
+		{"named in a switchover", standby(cascading, group(func(g *fsm.Group) { g.Op = &fsm.Operation{Kind: fsm.Switchover, To: "b", Phase: fsm.Check} })), "c", true, ""},
 		{"strict", standby(cascading, strict), "c", true, ""},
 		{"strict, and needed", standby(cascading, strict, confirming(2, "c")), "", false, "strict"},
 	} {
