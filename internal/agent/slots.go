@@ -29,6 +29,9 @@ func (b *presenceBox) last(n fsm.NodeID) time.Time {
 	return b.since
 }
 
+// missed reports whether leaders have left a member out for some time: a new one has not heard everybody yet. The mutex is held.
+func (b *presenceBox) missed(n fsm.NodeID) bool { return b.told.Sub(b.last(n)) > decide.AliveWithin }
+
 // slotPace is how often permanent slots are looked after: what a consumer has confirmed since then may come again after a failover.
 const slotPace = 2 * time.Second
 
@@ -101,7 +104,7 @@ func (a *Agent) present(g []fsm.NodeID) {
 	}
 }
 
-// Missed tells for how long the leader has not heard the members of this node's group that it last left out.
+// Missed tells for how long the leader has not heard the members of this node's group that it keeps leaving out.
 func (a *Agent) Missed() map[fsm.NodeID]time.Duration {
 	s := a.cfg.Control.State()
 	a.presence.mu.Lock()
@@ -111,8 +114,8 @@ func (a *Agent) Missed() map[fsm.NodeID]time.Duration {
 	}
 	out := map[fsm.NodeID]time.Duration{}
 	for _, n := range s.Members(s.Nodes[a.cfg.Self].Group) {
-		if last := a.presence.last(n.ID); last.Before(a.presence.told) {
-			out[n.ID] = time.Since(last)
+		if a.presence.missed(n.ID) {
+			out[n.ID] = time.Since(a.presence.last(n.ID))
 		}
 	}
 	return out

@@ -107,6 +107,24 @@ func TestAbsentMembersLoseTheirSlots(t *testing.T) {
 	})
 }
 
+func TestNewLeaderMissesNobody(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var a Agent
+		a.present([]fsm.NodeID{"a", "b"})
+		time.Sleep(time.Second)
+		a.present([]fsm.NodeID{"a"}) // it has yet to hear from b
+		time.Sleep(time.Second)
+		if a.presence.missed("b") {
+			t.Error("b is missed after one answer")
+		}
+		time.Sleep(time.Second)
+		a.present([]fsm.NodeID{"a"})
+		if !a.presence.missed("b") {
+			t.Error("b is never missed")
+		}
+	})
+}
+
 func TestUnreadySlotsGoBeforeAnybodyComes(t *testing.T) {
 	inBed(t, "b", func(b *bed) {
 		standbyBed(b)
