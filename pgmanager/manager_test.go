@@ -292,6 +292,10 @@ func TestEndSendersLetsAShutdownEnd(t *testing.T) {
 	rec := s.eventually("streams", func(o Observation) bool { return o.Receiver != nil }).Receiver
 	s.must(syscall.Kill(rec.PID, syscall.SIGSTOP))
 	defer syscall.Kill(rec.PID, syscall.SIGCONT)
+	p.sql("SELECT pg_logical_emit_message(false, 'fills the socket', repeat('x', 1000000)) FROM generate_series(1, 40)")
+	for range 50 { // each wakes the walsender, which then uses up what room is left
+		p.sql("SELECT pg_reload_conf(), pg_sleep(0.01)")
+	}
 	p.Close()
 	p.must(p.cmd.Process.Signal(syscall.SIGINT))
 	<-time.After(300 * time.Millisecond)

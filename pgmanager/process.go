@@ -127,11 +127,11 @@ func (m *Manager) Ended(ctx context.Context) (fsm.Timeline, fsm.LSN, bool, error
 	return c.Timeline, c.Checkpoint, c.State == asPrimary, nil
 }
 
-// endChildren terminates the postmaster's children of one kind until a scan finds none.
+// endChildren terminates the postmaster's children of one kind until a scan finds none. It repeats the signal: after the first one,
+// a walsender with a full socket waits to send its error message.
 func (m *Manager) endChildren(ctx context.Context, kind string) error {
 	tick := time.NewTicker(endPoll)
 	defer tick.Stop()
-	told := map[int]bool{}
 	for {
 		pids, err := m.children(kind)
 		if err != nil {
@@ -141,13 +141,9 @@ func (m *Manager) endChildren(ctx context.Context, kind string) error {
 			return nil
 		}
 		for _, pid := range pids {
-			if told[pid] {
-				continue
-			}
 			if err := m.terminate(pid, kind); err != nil {
 				return fmt.Errorf("end the %s: %w", kind, err)
 			}
-			told[pid] = true
 		}
 		select {
 		case <-ctx.Done():
