@@ -211,6 +211,25 @@ func TestRestartOrder(t *testing.T) {
 	}
 }
 
+// A standby that streams may not have replayed the lower limits yet, and would start with the former ones.
+func TestStandbysRestartWithTheLowerLimits(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := switching(func(op *fsm.Operation) { op.Done, op.Outcome = true, "restarted" })
+		f.node(viewtest.Coord1, func(n *fsm.Node) { n.Report.Pending, n.Report.LowersLimits = true, true })
+		f.group(0, func(g *fsm.Group) { g.Grants = []fsm.Grant{{Epoch: g.Epoch, Timeline: 9, Fork: 5000}} })
+		f.node(viewtest.Coord2, func(n *fsm.Node) { n.Report.Replay, n.Report.Delay = 100, "1h" })
+		f.node(viewtest.Coord3, func(n *fsm.Node) { n.Report.Replay = 4999 })
+		got := invoke(t, f, "", "restart", "--yes", "--group", "0", "--pending")
+		if got.code != 1 || !strings.Contains(got.err, "coord-3: it has not caught up") || len(f.restarted) > 0 {
+			t.Errorf("%+v, restarted %v", got, f.restarted)
+		}
+		f.node(viewtest.Coord3, func(n *fsm.Node) { n.Report.Replay = 5000 })
+		if got := invoke(t, f, "", "restart", "--yes", "--group", "0", "--pending"); got.code != 0 || len(f.restarted) != 2 {
+			t.Errorf("%+v, restarted %v", got, f.restarted)
+		}
+	})
+}
+
 // TestNoRestartWithoutStart: nothing stops when one of the servers would not start again.
 func TestNoRestartWithoutStart(t *testing.T) {
 	for _, id := range []fsm.NodeID{viewtest.Work1, viewtest.Work2} {

@@ -112,8 +112,8 @@ func (p *program) restart(c *cli.Context, cl cluster) error {
 			return err
 		}
 	}
-	for _, n := range after { // they have the primary's new limits once they stream from it
-		if err := p.awaitStream(c, cl, n); err != nil {
+	for _, n := range after {
+		if err := p.awaitLimits(c, cl, n); err != nil {
 			return err
 		}
 	}
@@ -290,16 +290,26 @@ func restartFilter(c *cli.Context) (func(n fsm.Node, primary bool) bool, error) 
 	}, nil
 }
 
-// awaitStream returns when a standby streams.
-func (p *program) awaitStream(c *cli.Context, cl cluster, n fsm.Node) error {
+// awaitLimits returns when a standby has replayed its primary's restart. That WAL has the lower limits: before it, a start keeps the former ones.
+// A standby that is meant to be behind is not waited for.
+func (p *program) awaitLimits(c *cli.Context, cl cluster, n fsm.Node) error {
 	ctx, cancel := context.WithTimeout(c.Context, c.Duration("wait"))
 	defer cancel()
-	err := admin.Poll(ctx, admin.Often, func() (bool, error) {
+	now, err := cl.Cluster(ctx)
+	if err != nil {
+		return fmt.Errorf("restart %s: %w", n.Name, err)
+	}
+	restart, _ := now.State.Groups[n.Group].LastGrant()
+	err = admin.Poll(ctx, admin.Often, func() (bool, error) {
 		st, err := cl.StatusOf(ctx, n)
-		return err == nil && st.Self != nil && st.Self.Report.Follows(), nil
+		if err != nil || st.Self == nil {
+			return false, nil //nolint:nilerr // it may be busy
+		}
+		r := st.Self.Report
+		return r.Follows() && (r.Replay >= restart.Fork || r.Delay != "" || r.State == fsm.InArchiveRecovery), nil
 	})
 	if err != nil {
-		return fmt.Errorf("restart %s: it does not stream from the restarted primary: %w: see 'matriarch explain %s'", n.Name, err, n.Name)
+		return fmt.Errorf("restart %s: it has not caught up with the restarted primary: %w: see 'matriarch explain %s'", n.Name, err, n.Name)
 	}
 	return nil
 }
