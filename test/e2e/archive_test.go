@@ -100,6 +100,7 @@ func TestArchive(t *testing.T) {
 	first := c.WaitPrimary(0)
 	fill(first, 2)
 	from := position(t, first)
+	c.Eventually("the first segments are archived", func() error { return listed(t, first, "the archive is ", true) })
 	complete := func(t *testing.T) {
 		t.Helper()
 		p := c.WaitPrimary(0)
