@@ -534,6 +534,23 @@ func TestOpenIsReportedAtOnce(t *testing.T) {
 	})
 }
 
+// An open standby is read-only from its promotion until its first synchronous commit. A proxy must not hear "open" in between.
+func TestPromotingIsNotOpen(t *testing.T) {
+	inBed(t, "b", func(b *bed) {
+		standbyBed(b)
+		b.hooks["promoted"] = func(context.Context) error { time.Sleep(2 * time.Second); return nil }
+	}, func(b *bed) {
+		time.Sleep(time.Second)
+		b.set(func() { granted(b); b.obs.Conf.Phase = decide.Open })
+		time.Sleep(1900 * time.Millisecond)
+		b.mu.Lock()
+		defer b.mu.Unlock()
+		if r := b.beats[len(b.beats)-1].Report; r.Role != "primary" || r.Open {
+			b.t.Errorf("during the promotion it reports role %s, open %t", r.Role, r.Open)
+		}
+	})
+}
+
 func granted(b *bed) {
 	b.obs.PG.Streaming, b.obs.PG.Settled, b.obs.Conf = false, true, decide.Conf{Phase: decide.Closed}
 	b.group(func(g *fsm.Group) {

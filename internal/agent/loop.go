@@ -249,8 +249,10 @@ func (a *Agent) report(v decide.View, p decide.Plan) fsm.Report {
 	g := v.State.Groups[v.State.Nodes[v.Self].Group]
 	r := fsm.Report{
 		Timeline: v.PG.Timeline, Receive: a.obs.Receive, Replay: v.PG.LSN, PGVersion: a.obs.Version, Rule: p.Rule,
-		Pending: len(a.obs.Pending) > 0, SetAside: a.obs.SetAside, AsideFull: a.obs.AsideFull, Open: v.PG.Reachable && v.Conf.Phase == decide.Open,
+		Pending: len(a.obs.Pending) > 0, SetAside: a.obs.SetAside, AsideFull: a.obs.AsideFull,
 	}
+	promoting := v.Sentinel.Primary && v.PG.InRecovery // the last look still shows the standby, which was open
+	r.Open = v.PG.Reachable && v.Conf.Phase == decide.Open && !promoting
 	r.Watchdog, r.Unfit = v.Sentinel.Watchdog, a.unfitNow()
 	r = a.withHealth(r)
 	if a.cfg.Expiring != nil {

@@ -14,7 +14,7 @@ func (n *node) openProxy() (err error) {
 	if len(listeners) == 0 {
 		return nil
 	}
-	n.roles = newRoles(n.consensus.State, n.consensus.Status, n.upheld, n.cfg.Proxy.Standby)
+	n.roles = newRoles(n.consensus.State, n.consensus.Read, n.consensus.Status, n.upheld, n.cfg.Proxy.Standby)
 	n.proxy, err = proxy.New(proxy.Config{Listeners: listeners, Source: n.roles, Log: n.log})
 	return err
 }

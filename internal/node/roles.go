@@ -15,9 +15,11 @@ import (
 )
 
 const (
-	// openGrace is how long a primary that clients may enter gets to say that it lets them in: its pg_hba.conf is opened in between, and the
-	// refusals until then cannot be seen inside TLS.
-	openGrace = time.Second
+	// openGrace is how long a primary that clients may enter gets to report that it is open. Until then its transactions are read-only.
+	openGrace = 5 * time.Second
+
+	// readLimit is how long a new connection waits for the newest state during planned work.
+	readLimit = 500 * time.Millisecond
 
 	// staleLook is how often a node without a leader looks whether it has one.
 	staleLook = 500 * time.Millisecond
@@ -34,6 +36,7 @@ const (
 // that it is up, and go on bringing clients to it.
 type roles struct {
 	state   func() *fsm.State
+	read    func(context.Context) (*fsm.State, error) // the newest state, from the leader
 	status  func() consensus.Status
 	upheld  func(fsm.GroupID) bool // failsafe keeps the group's primary up, as far as this node knows
 	standby config.ProxyStandby
@@ -42,6 +45,9 @@ type roles struct {
 	mu      sync.Mutex
 	lists   map[proxy.Kind][]proxy.Target
 	changed chan struct{} // closed when lists change
+
+	reading sync.Mutex // connections that come together share a read
+	readAt  time.Time  // when the last one began
 
 	// Below: owned by run.
 	current bool                      // the log of before the start has been read to its end
@@ -55,9 +61,9 @@ type primaryship struct {
 	epoch fsm.Epoch
 }
 
-func newRoles(state func() *fsm.State, status func() consensus.Status, upheld func(fsm.GroupID) bool, standby config.ProxyStandby) *roles {
+func newRoles(state func() *fsm.State, read func(context.Context) (*fsm.State, error), status func() consensus.Status, upheld func(fsm.GroupID) bool, standby config.ProxyStandby) *roles {
 	return &roles{
-		state: state, status: status, upheld: upheld, standby: standby, wake: make(chan struct{}, 1), lists: map[proxy.Kind][]proxy.Target{}, changed: make(chan struct{}),
+		state: state, read: read, status: status, upheld: upheld, standby: standby, wake: make(chan struct{}, 1), lists: map[proxy.Kind][]proxy.Target{}, changed: make(chan struct{}),
 		open: map[primaryship]time.Time{}, lagging: map[fsm.NodeID]bool{},
 	}
 }
@@ -82,6 +88,34 @@ func (r *roles) Changed() <-chan struct{} {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return r.changed
+}
+
+// Stopping implements proxy.Source. A primary may stop for planned work before the log tells this node, and its clients come back at once.
+// So while such work is under way, this node catches up first.
+func (r *roles) Stopping(ctx context.Context, t proxy.Target) bool {
+	if t.Epoch.IsZero() { // a server for readers
+		return false
+	}
+	group := r.state().Nodes[t.Node].Group
+	if r.state().Groups[group].Op.Pausing() {
+		r.catchUp(ctx)
+	}
+	g := r.state().Groups[group]
+	return g.Op.Demoting(t.Epoch) || !g.Held() || g.Epoch != t.Epoch
+}
+
+// catchUp makes the state as new as it was on the leader at the call, if the leader answers in time.
+func (r *roles) catchUp(ctx context.Context) {
+	asked := time.Now()
+	r.reading.Lock()
+	defer r.reading.Unlock()
+	if r.readAt.After(asked) {
+		return
+	}
+	r.readAt = time.Now()
+	ctx, cancel := context.WithTimeout(ctx, readLimit)
+	defer cancel()
+	_, _ = r.read(ctx) // without it the lists decide, as at other times
 }
 
 // run keeps the lists until ctx ends.

@@ -60,7 +60,7 @@ func report(id fsm.NodeID, change func(*fsm.Report)) func(*fsm.State) {
 }
 
 func newTestRoles(standby config.ProxyStandby) *roles {
-	return newRoles(nil, nil, func(fsm.GroupID) bool { return false }, standby)
+	return newRoles(nil, nil, nil, func(fsm.GroupID) bool { return false }, standby)
 }
 
 // shown writes lists as text: a draining server in parentheses.
@@ -143,7 +143,7 @@ func TestTargetsSayWhoAndWhere(t *testing.T) {
 	}
 }
 
-// A primary that never says that it is open is entered after a second all the same, and what it says later ends nobody's session.
+// A primary that never says that it is open is entered after a while all the same, and what it says later ends nobody's session.
 func TestOpenGrace(t *testing.T) {
 	r, at := newTestRoles(config.ProxyStandby{Groups: "coordinator"}), time.Unix(1000, 0)
 	silent := castState(report("c1", func(r *fsm.Report) { r.Open = false }))
@@ -151,7 +151,7 @@ func TestOpenGrace(t *testing.T) {
 	if !lists[proxy.Coordinator][0].Draining || next != openGrace {
 		t.Errorf("at once: %s, look again after %s", shown(lists), next)
 	}
-	if lists, next = r.cast(silent, false, at.Add(700*time.Millisecond)); !lists[proxy.Coordinator][0].Draining || next != 300*time.Millisecond {
+	if lists, next = r.cast(silent, false, at.Add(700*time.Millisecond)); !lists[proxy.Coordinator][0].Draining || next != openGrace-700*time.Millisecond {
 		t.Errorf("after 700 ms: %s, look again after %s", shown(lists), next)
 	}
 	if lists, _ = r.cast(silent, false, at.Add(openGrace)); lists[proxy.Coordinator][0].Draining {
@@ -207,6 +207,44 @@ func TestStale(t *testing.T) {
 	}
 }
 
+// During planned work a new connection goes by the leader's state, and at other times it costs the leader nothing.
+func TestStoppingAsksTheLeader(t *testing.T) {
+	phase := func(p string) *fsm.State {
+		return castState(group(0, func(g *fsm.Group) { g.Op = &fsm.Operation{Kind: fsm.Switchover, Phase: p, Epoch: second} }))
+	}
+	released := castState(group(0, func(g *fsm.Group) { g.Lease = fsm.Lease{} }))
+	primary := proxy.Target{Node: "c1", Epoch: second}
+	for name, tc := range map[string]struct {
+		here, leader *fsm.State // nil: it does not answer
+		target       proxy.Target
+		want         bool
+		reads        int
+	}{
+		"no work":              {castState(), castState(), primary, false, 0},
+		"still checking":       {phase(fsm.Check), phase(fsm.Check), primary, false, 1},
+		"told to stop":         {phase(fsm.Check), phase(fsm.Demote), primary, true, 1},
+		"stopped":              {phase(fsm.Pause), released, primary, true, 1},
+		"the leader is silent": {phase(fsm.Check), nil, primary, false, 1},
+		"another group":        {phase(fsm.Check), phase(fsm.Demote), proxy.Target{Node: "w1", Epoch: second}, false, 0},
+		"a reader":             {phase(fsm.Check), phase(fsm.Demote), proxy.Target{Node: "c2"}, false, 0},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			state, reads := tc.here, 0
+			r := newRoles(func() *fsm.State { return state }, func(ctx context.Context) (*fsm.State, error) {
+				if reads++; tc.leader == nil {
+					<-ctx.Done()
+					return nil, ctx.Err()
+				}
+				state = tc.leader
+				return state, nil
+			}, nil, nil, config.ProxyStandby{})
+			if got := r.Stopping(t.Context(), tc.target); got != tc.want || reads != tc.reads {
+				t.Errorf("%s: stopping %t after %d reads, want %t after %d", name, got, reads, tc.want, tc.reads)
+			}
+		})
+	}
+}
+
 // The lists follow the state and the clock, and nobody is woken for nothing.
 func TestRolesRun(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
@@ -215,7 +253,7 @@ func TestRolesRun(t *testing.T) {
 		var upheld atomic.Bool
 		state.Store(castState())
 		heard.Store(new(time.Now()))
-		r := newRoles(state.Load, func() consensus.Status {
+		r := newRoles(state.Load, nil, func() consensus.Status {
 			return consensus.Status{Applied: 1, Commit: 1, LastContact: time.Since(*heard.Load())}
 		}, func(g fsm.GroupID) bool { return g == 0 && upheld.Load() }, config.ProxyStandby{Groups: "coordinator"})
 		ctx, cancel := context.WithCancel(t.Context())

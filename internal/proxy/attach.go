@@ -21,6 +21,7 @@ var (
 	errWaited   = errors.New("cannot connect now")       // WaitLimit is over
 	errClient   = errors.New("client side")              // the client went away, or sent nonsense
 	errIsCancel = errors.New("this is a cancel request") // after encryption was declined
+	errStopping = errors.New("it is stopping")
 	errGone     = fmt.Errorf("%w: it closed its connection while it waited", errClient)
 )
 
@@ -92,6 +93,9 @@ func (v *visit) wait(changed <-chan struct{}, retry, over <-chan time.Time) (boo
 func (v *visit) try(s *seat, limit time.Time) (*net.TCPConn, error) {
 	ctx, cancel := context.WithDeadline(s.ctx, v.soon(limit))
 	defer cancel()
+	if v.l.source.Stopping(ctx, s.Target) { // its refusal would come inside TLS, and reach the client
+		return nil, errStopping
+	}
 	server, err := v.l.connect(ctx, s.Addr)
 	if err != nil {
 		return nil, err

@@ -24,6 +24,8 @@ type source struct {
 	targets map[Kind][]Target
 	changed chan struct{}
 	proxy   *Proxy // that start made with it
+
+	stopping fsm.NodeID // though it is listed
 }
 
 func newSource() *source {
@@ -59,6 +61,8 @@ func (s *source) Changed() <-chan struct{} {
 	defer s.mu.Unlock()
 	return s.changed
 }
+
+func (s *source) Stopping(_ context.Context, t Target) bool { return t.Node == s.stopping }
 
 // backend is a server that lets everybody in and sends everything back.
 type backend struct {

@@ -27,6 +27,7 @@ type listener struct {
 	Listener
 
 	tcp         *net.TCPListener
+	source      Source
 	dialer      func(ctx context.Context, network, addr string) (net.Conn, error)
 	userTimeout time.Duration
 	log         *slog.Logger

@@ -50,6 +50,8 @@ type Source interface {
 	Targets(k Kind) []Target
 	// Changed returns a channel that is closed when Targets may answer differently from now on.
 	Changed() <-chan struct{}
+	// Stopping reports whether a listed server was told to stop since. It is asked before each connection, and may wait briefly.
+	Stopping(ctx context.Context, t Target) bool
 }
 
 // Listener is one port. Zero values mean the default.
@@ -130,7 +132,7 @@ func open(c Listener, cfg Config) (*listener, error) {
 		return nil, fmt.Errorf("open the %s proxy port: %w; give %s another address, or stop what uses it", c.Kind, err, c.Setting)
 	}
 	return &listener{
-		Listener: c, tcp: l.(*net.TCPListener), dialer: cfg.Dial, userTimeout: cfg.UserTimeout,
+		Listener: c, tcp: l.(*net.TCPListener), source: cfg.Source, dialer: cfg.Dial, userTimeout: cfg.UserTimeout,
 		log: cfg.Log.With("listener", string(c.Kind)), roster: newRoster(), clients: newClients(c.MaxPerClient),
 	}, nil
 }

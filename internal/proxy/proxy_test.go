@@ -165,6 +165,18 @@ func TestDrainingKeepsItsSessions(t *testing.T) {
 	c.echo("still there")
 }
 
+func TestStoppingServerGetsNoSession(t *testing.T) {
+	src, a, b := newSource(), newBackend(t, "a"), newBackend(t, "b")
+	src.stopping = a.target(1).Node
+	src.set(Worker, a.target(1), b.target(1))
+	p := start(t, src, Listener{Kind: Worker})
+	for range 3 {
+		if got := dial(t, p, 0).session(); got != "b" {
+			t.Fatalf("a stopping server got a session")
+		}
+	}
+}
+
 func TestWaitingClientsGetThrough(t *testing.T) {
 	src, a := newSource(), newBackend(t, "a")
 	p := start(t, src, Listener{Kind: Coordinator})
