@@ -224,7 +224,8 @@ func TestStandbysRestartWithTheLowerLimits(t *testing.T) {
 			t.Errorf("%+v, restarted %v", got, f.restarted)
 		}
 		f.node(viewtest.Coord3, func(n *fsm.Node) { n.Report.Replay = 5000 })
-		if got := invoke(t, f, "", "restart", "--yes", "--group", "0", "--pending"); got.code != 0 || len(f.restarted) != 2 {
+		got = invoke(t, f, "", "restart", "--yes", "--group", "0", "--pending")
+		if got.code != 0 || !slices.Equal(f.restarted, []string{"coord-3"}) || !strings.Contains(got.out, "coord-2 keeps its higher limits, as it replays 1h late") {
 			t.Errorf("%+v, restarted %v", got, f.restarted)
 		}
 	})

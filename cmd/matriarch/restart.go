@@ -113,11 +113,11 @@ func (p *program) restart(c *cli.Context, cl cluster) error {
 		}
 	}
 	for _, n := range after {
-		if err := p.awaitLimits(c, cl, n); err != nil {
+		if err := p.restartAfter(c, cl, n, names); err != nil {
 			return err
 		}
 	}
-	return p.restartStandbys(c, cl, after, names)
+	return nil
 }
 
 func (p *program) restartPrimary(c *cli.Context, cl cluster, g fsm.Group, n fsm.Node, due time.Time) error {
@@ -290,14 +290,28 @@ func restartFilter(c *cli.Context) (func(n fsm.Node, primary bool) bool, error) 
 	}, nil
 }
 
-// awaitLimits returns when a standby has replayed its primary's restart. That WAL has the lower limits: before it, a start keeps the former ones.
-// A standby that is meant to be behind is not waited for.
-func (p *program) awaitLimits(c *cli.Context, cl cluster, n fsm.Node) error {
+// restartAfter restarts a standby once it has its primary's lower limits. One that is held back would start with the former ones.
+func (p *program) restartAfter(c *cli.Context, cl cluster, n fsm.Node, all []string) error {
+	held, err := awaitLimits(c, cl, n)
+	if err != nil {
+		return fmt.Errorf("restart %s: it has not caught up with the restarted primary: %w: see 'matriarch explain %s'; then run 'matriarch restart --all --pending'", n.Name, err, n.Name)
+	}
+	if held == "" || n.Report.Pending || !c.Bool("pending") {
+		err = p.restartStandbys(c, cl, []fsm.Node{n}, all)
+	}
+	if held == "" || err != nil {
+		return err
+	}
+	return done(c, "%s keeps its higher limits, as %s; once it has caught up, run 'matriarch restart --all --pending'", n.Name, held)
+}
+
+// awaitLimits returns when a standby has replayed its primary's restart, whose WAL has the lower limits, or says what holds it back on purpose.
+func awaitLimits(c *cli.Context, cl cluster, n fsm.Node) (held string, err error) {
 	ctx, cancel := context.WithTimeout(c.Context, c.Duration("wait"))
 	defer cancel()
 	now, err := cl.Cluster(ctx)
 	if err != nil {
-		return fmt.Errorf("restart %s: %w", n.Name, err)
+		return "", err
 	}
 	restart, _ := now.State.Groups[n.Group].LastGrant()
 	err = admin.Poll(ctx, admin.Often, func() (bool, error) {
@@ -305,13 +319,19 @@ func (p *program) awaitLimits(c *cli.Context, cl cluster, n fsm.Node) error {
 		if err != nil || st.Self == nil {
 			return false, nil //nolint:nilerr // it may be busy
 		}
-		r := st.Self.Report
-		return r.Follows() && (r.Replay >= restart.Fork || r.Delay != "" || r.State == fsm.InArchiveRecovery), nil
+		switch r := st.Self.Report; {
+		case r.Replay >= restart.Fork:
+			return r.Follows(), nil
+		case st.Self.Postgres.Replay.Paused:
+			held = "its replay is paused"
+		case r.Delay != "":
+			held = "it replays " + r.Delay + " late"
+		case r.State == fsm.InArchiveRecovery:
+			held = "it gets WAL from the archive only"
+		}
+		return held != "", nil
 	})
-	if err != nil {
-		return fmt.Errorf("restart %s: it has not caught up with the restarted primary: %w: see 'matriarch explain %s'", n.Name, err, n.Name)
-	}
-	return nil
+	return held, err
 }
 
 // restartStandby returns when the node streams again, so that a group loses one standby at a time.
