@@ -95,6 +95,7 @@ func EventName(kind string) string {
 var (
 	operationBegun   = regexp.MustCompile(`^(failover|switchover|restart)(?: to \S+)? asked for by (.*)$`)
 	operationGivenUp = regexp.MustCompile(`^given up: `)
+	operationDone    = map[string]*regexp.Regexp{fsm.Switchover: regexp.MustCompile(`^switched over group `), fsm.Restart: regexp.MustCompile(`^restarted \S+, primary of group `)}
 )
 
 // ChangesOf lists those of one group.
@@ -104,6 +105,9 @@ func ChangesOf(s *fsm.State, g fsm.GroupID) (out []Change) {
 		kind, by = requested(h, kind, by)
 		if len(out) > 0 {
 			out[len(out)-1].giveUp(h)
+		}
+		if len(out) == 1 {
+			out[0].planned(h)
 		}
 		rule, step := leader.StepRule(h)
 		if !step {
@@ -139,6 +143,15 @@ func (c *Change) giveUp(h fsm.History) {
 	if !c.Done && (c.Kind == fsm.Switchover || c.Kind == fsm.Restart) && h.Kind == "operation" && operationGivenUp.MatchString(h.Text) {
 		c.Cause = "the " + c.Origin() + " was " + h.Text
 		c.Kind, c.By = Unplanned, ""
+	}
+}
+
+// planned knows a switchover or a restart by its last line: the history may have dropped the first.
+func (c *Change) planned(h fsm.History) {
+	for kind, done := range operationDone {
+		if c.Kind == Unplanned && h.Kind == "operation" && done.MatchString(h.Text) {
+			c.Kind, c.Cause = kind, ""
+		}
 	}
 }
 

@@ -40,3 +40,15 @@ func TestSwitchoverThatFailsHalfway(t *testing.T) {
 		t.Errorf("%+v", got)
 	}
 }
+
+func TestOldestSwitchoverStaysPlanned(t *testing.T) {
+	s := uitest.New(t, "healthy", api.Access{}).State
+	for text, want := range map[string]string{
+		"switched over group 0: coord-1 -> coord-2": fsm.Switchover, "restarted coord-1, primary of group 0": fsm.Restart, "restart asked for by anna": view.Unplanned,
+	} {
+		s.History[0] = []fsm.History{{Kind: "released", Text: "fast shutdown"}, {Kind: "granted"}, {Kind: "opened"}, {Kind: "operation", Text: text}}
+		if got := view.ChangesOf(s, 0)[0]; got.Kind != want || (got.Cause != "") != (want == view.Unplanned) {
+			t.Errorf("before %q: %+v", text, got)
+		}
+	}
+}
