@@ -222,6 +222,7 @@ var clusterExamples = []struct {
 	{"refused", "C160", election(held, work(fsm.Check, Work{Ready: true, Refused: "lag"})), "DropOperation{ID:o Reason:lag}"},
 	{"check takes for ever", "C160", election(held, work(fsm.Check, Work{Busy: true, For: time.Hour})), "DropOperation"},
 	{"paused", "C170", election(held, work(fsm.Pause, Work{Ready: true})), "MoveOperation{ID:o From:pause To:demote"},
+	{"the candidate fell out during the pause", "C162", election(held, work(fsm.Pause, Work{Ready: true}), edit(func(g *fsm.Group) { g.Sync.Pairs = []fsm.Pair{fsm.NewPair(1, "c")} })), "DropOperation"},
 	{"stopping", "C190", election(held, work(fsm.Demote, Work{For: time.Second})), ""},
 	{"does not stop", "C180", election(held, work(fsm.Demote, Work{For: time.Minute})), "RevokeLease{Epoch:1.1"},
 	{"stopped in good order", "C300", election(work(fsm.Promote, Work{}), nobody), "RecruitAll"},

@@ -63,6 +63,17 @@ var plannedRules = []ClusterRule{
 		},
 	},
 	{
+		"C162", "the candidate left the synchronous set", "it may lack commits by now, and the primary has not stopped yet",
+		func(f GroupFacts) bool {
+			op := f.Group.Op
+			return f.rollsBack() && op.Kind == fsm.Switchover && op.Phase == fsm.Pause && f.Group.Mode != fsm.Off && !f.Group.Sync.Target().Has(op.To)
+		},
+		func(f GroupFacts) (ClusterAction, string) {
+			why := fmt.Sprintf("%s has left the synchronous set since the check", f.State.Name(f.Group.Op.To))
+			return DropOperation{f.Group.Op.ID, why}, why
+		},
+	},
+	{
 		"C165", "check or pause", "choose and check the candidate, and make clients wait instead of fail",
 		func(f GroupFacts) bool { return f.rollsBack() && !f.Work.Ready },
 		func(f GroupFacts) (ClusterAction, string) {

@@ -240,6 +240,7 @@ func (n *node) services() {
 		return recruitAnswer{rec}, err
 	})
 	transport.Register(n.rpc, callWriteOut, func(ctx context.Context, _ transport.Peer, _ struct{}) (position, error) { return n.writeOut(ctx) })
+	transport.Register(n.rpc, callReach, func(ctx context.Context, _ transport.Peer, to position) (string, error) { return n.reach(ctx, to.LSN) })
 	transport.Register(n.rpc, callWaitOpen, func(ctx context.Context, _ transport.Peer, r recruitRequest) (struct{}, error) {
 		return struct{}{}, n.agent.WaitOpen(ctx, r.Epoch)
 	})

@@ -11,6 +11,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
 	"matriarch/internal/admin"
+	"matriarch/pgmanager"
 	"matriarch/transport"
 )
 
@@ -53,7 +54,7 @@ func slotsStay(to fsm.Node) error {
 	return nil
 }
 
-// fitLimit is how long a check waits for members that were not heard of lately: a busy machine, or a young leader.
+// fitLimit is how long a check waits for members that were not heard of lately, or have yet to report that they follow a new primary.
 const fitLimit = 3 * time.Second
 
 // fit chooses the candidate, the one asked for if any.
@@ -65,12 +66,13 @@ func (p planner) fit(ctx context.Context, s *fsm.State, g fsm.Group, asked fsm.N
 	for end := time.Now().Add(fitLimit); ; {
 		heard := p.n.heard(s)
 		to, err := choose(s, g, asked, heard)
-		quiet := false
+		soon := false
 		for _, m := range s.Members(g.ID) {
 			ago, ok := heard[m.ID]
-			quiet = quiet || !ok || ago >= decide.AliveWithin && ago < fitLimit+decide.AliveWithin
+			quiet := !ok || ago >= decide.AliveWithin && ago < fitLimit+decide.AliveWithin
+			soon = soon || quiet || g.Sync.Target().Has(m.ID) && m.Report.Epoch != g.Epoch
 		}
-		if err == nil || !quiet || time.Now().After(end) {
+		if err == nil || !soon || time.Now().After(end) {
 			return to, err
 		}
 		select {
@@ -78,6 +80,8 @@ func (p planner) fit(ctx context.Context, s *fsm.State, g fsm.Group, asked fsm.N
 			return "", ctx.Err()
 		case <-time.After(100 * time.Millisecond):
 		}
+		s = p.n.consensus.State()
+		g = s.Groups[g.ID]
 	}
 }
 
@@ -106,6 +110,26 @@ func (p planner) writeOut(ctx context.Context, s *fsm.State, holder, to fsm.Node
 		return fmt.Errorf("%s has not replayed what it received: %s", s.Name(to), cand.Replay)
 	case lag > decide.MaxPlannedLag:
 		return fmt.Errorf("%s is %d MB behind %s: wait until it has caught up", s.Name(to), lag>>20, s.Name(holder))
+	case holder != to:
+		return p.follows(ctx, s.Nodes[to], from.LSN)
+	}
+	return nil
+}
+
+// follows refuses a candidate that does not get to a position of its primary. A walreceiver that hangs still looks as if it streams.
+func (p planner) follows(ctx context.Context, n fsm.Node, to fsm.LSN) (err error) {
+	var why string
+	if n.ID == p.n.id.NodeID {
+		why, err = p.n.reach(ctx, to)
+	} else {
+		err = p.n.client.Call(ctx, n.Peer, string(n.ID), callReach, position{LSN: to}, &why)
+	}
+	switch e, answered := errors.AsType[*transport.Error](err); {
+	case answered && e.Code == transport.CodeNotFound: // an older version
+	case err != nil:
+		return fmt.Errorf("%s does not answer: %w", n.Name, err)
+	case why != "":
+		return fmt.Errorf("%s %s", n.Name, why)
 	}
 	return nil
 }
@@ -147,6 +171,7 @@ func (p planner) prepare(ctx context.Context, n fsm.Node) (at position, err erro
 
 const (
 	callWriteOut = "write_out"
+	callReach    = "reach"
 	callWaitOpen = "wait_open"
 	// openLimit bounds how long clients that wait wait for the new primary to let them in.
 	openLimit = 2 * time.Second
@@ -196,6 +221,29 @@ func (n *node) writeOut(ctx context.Context) (at position, err error) {
 	return position{LSN: o.CurrentLSN}, nil
 }
 
+// receiveLimit is how long a candidate may take to receive decide.MaxPlannedLag.
+const receiveLimit = 5 * time.Second
+
+// reach waits until this standby has received and replayed the WAL up to a position, or says what it has not done.
+func (n *node) reach(ctx context.Context, to fsm.LSN) (why string, err error) {
+	var o pgmanager.Observation
+	wait, cancel := context.WithTimeout(ctx, receiveLimit)
+	defer cancel()
+	if admin.Poll(wait, admin.Often, func() (bool, error) {
+		o = n.pg.Observe(wait)
+		return o.Position >= to || o.ReplayPaused, nil
+	}) != nil {
+		return fmt.Sprintf("has not received its primary's WAL up to %s within %s: check its walreceiver, its disk and the network", to, receiveLimit), ctx.Err()
+	}
+	if why = o.ReplayWaits; !o.ReplayPaused {
+		why, err = n.awaitReplay(ctx, o.Position)
+	}
+	if why != "" {
+		why = "does not keep up with replay: " + why
+	}
+	return why, err
+}
+
 // replayLimit is how long a candidate may take to replay what it has received: clients would wait for it.
 const replayLimit = 2 * time.Second
 
@@ -210,7 +258,7 @@ func (n *node) awaitReplay(ctx context.Context, to fsm.LSN) (why string, err err
 		}
 		why = o.ReplayWaits
 		if why == "" {
-			why = fmt.Sprintf("%d MB are left; wait until it has caught up", int64(to-min(o.ReplayLSN, to))>>20)
+			why = fmt.Sprintf("replay is at %s of %s; wait until it has caught up", o.ReplayLSN, to)
 		}
 		return o.ReplayLSN >= to, nil
 	})
@@ -254,6 +302,13 @@ func (n *node) wouldSwitch(ctx context.Context, q admin.SwitchQuestion) (fsm.Nod
 	}
 	ctx, cancel := context.WithTimeout(ctx, checkLimit)
 	defer cancel()
+	if last, heard := l.Live(g.Lease.Holder); heard {
+		wait, cancel := context.WithTimeout(ctx, 2*receiveLimit) // a frozen node never answers
+		defer cancel()
+		if err := (planner{n}).follows(wait, s.Nodes[to], last.Report.Replay); err != nil {
+			return "", err
+		}
+	}
 	if err := n.checkPause(ctx, leadership{*l}.Term(), s, g); err != nil || q.Force {
 		return to, err
 	}

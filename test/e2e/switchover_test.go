@@ -90,6 +90,27 @@ func TestSwitchover(t *testing.T) {
 		c.WaitHealthy()
 	})
 
+	c.Run("the candidate receives or replays nothing", func(t *testing.T) {
+		old, epoch := c.WaitPrimary(0), c.GroupState(0).Epoch
+		to := others(nodes, old)[0]
+		refused := func(why string, args ...string) {
+			t.Helper()
+			r := old.CLI(append([]string{"switchover", "--group", "0", "--candidate", to.Name, "--yes"}, args...)...)
+			if r.Code != 1 || c.GroupState(0).Epoch != epoch && !stoodStill(c.State(), epoch) {
+				t.Errorf("%s: exit %d, epoch %s after %s\n%s%s", why, r.Code, c.GroupState(0).Epoch, epoch, r.Out, r.Err)
+			}
+			t.Log(r.Err)
+		}
+		to.Exec("postgres", "SELECT pg_wal_replay_pause()")
+		refused("replay is paused", "--dry-run")
+		to.Exec("postgres", "SELECT pg_wal_replay_resume()")
+		to.FreezeReceiver()
+		refused("the walreceiver hangs")
+		to.PowerOff()
+		to.Start()
+		c.WaitHealthy()
+	})
+
 	c.Run("refused", func(t *testing.T) {
 		old, epoch := c.WaitPrimary(0), c.GroupState(0).Epoch
 		for _, tc := range []struct{ args, want string }{

@@ -263,6 +263,9 @@ func (n *Node) PostgresProcesses() int { return len(n.inDataDir()) }
 // FreezeSenders stops the processes that stream WAL to standbys: from then on nothing leaves this server.
 func (n *Node) FreezeSenders() { n.freeze("walsender") }
 
+// FreezeReceiver stops the walreceiver: the standby still looks as if it streams.
+func (n *Node) FreezeReceiver() { n.freeze("walreceiver") }
+
 // FreezeLogger stops the process that writes PostgreSQL's log, as a disk that hangs does.
 func (n *Node) FreezeLogger() { n.freeze("logger") }
 
