@@ -2,9 +2,11 @@ package e2e
 
 import (
 	"fmt"
+	"net"
 	"os"
 	"os/exec"
 	"path/filepath"
+	"strconv"
 	"strings"
 	"testing"
 
@@ -34,11 +36,11 @@ func TestPools(t *testing.T) {
 	c1.Exec("app", "CREATE TABLE notes (id bigint)", "SELECT create_distributed_table('notes', 'id', shard_count => 8)")
 
 	set := func() cluster.Result { return c1.CLI("config", "set", fmt.Sprintf("citus_pool_port=%d", poolPort)) }
-	pools := map[*cluster.Node]*exec.Cmd{c1: pool(t, bouncer, c1), workers[0]: pool(t, bouncer, workers[0])}
+	pools := map[*cluster.Node]*exec.Cmd{c1: pool(c, bouncer, c1), workers[0]: pool(c, bouncer, workers[0])}
 	if r := set(); r.Code != 1 || !strings.Contains(r.Err, "a2: ") || strings.Contains(r.Err, "a1: ") || strings.Contains(r.Err, "c1: ") {
 		t.Fatalf("without the pool of a2: exit %d %s", r.Code, r.Err)
 	}
-	pools[workers[1]] = pool(t, bouncer, workers[1])
+	pools[workers[1]] = pool(c, bouncer, workers[1])
 	c.Eventually("the port is set", func() error {
 		if r := set(); r.Code != 0 {
 			return fmt.Errorf("exit %d %s", r.Code, r.Err)
@@ -74,8 +76,9 @@ func TestPools(t *testing.T) {
 	})
 }
 
-// pool starts a PgBouncer beside a node's PostgreSQL, under its account.
-func pool(t *testing.T, program string, n *cluster.Node) *exec.Cmd {
+// pool starts a PgBouncer beside a node's PostgreSQL, under its account, and waits until it listens.
+func pool(c *cluster.Cluster, program string, n *cluster.Node) *exec.Cmd {
+	t := c.T
 	t.Helper()
 	dir := filepath.Join(n.Dir, "pool")
 	if err := os.Mkdir(dir, 0o755); err != nil { //nolint:gosec // read by PostgreSQL's account
@@ -121,6 +124,13 @@ server_tls_key_file = %[4]s/superuser.key
 		_ = cmd.Process.Kill()
 		_ = cmd.Wait()
 		_ = log.Close()
+	})
+	c.Eventually("the pool of "+n.Name+" listens", func() error {
+		conn, err := net.Dial("tcp", net.JoinHostPort(n.IP, strconv.Itoa(poolPort)))
+		if err != nil {
+			return err
+		}
+		return conn.Close()
 	})
 	return cmd
 }
