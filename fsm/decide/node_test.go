@@ -379,6 +379,8 @@ var nodeExamples = []nodeExample{
 	{"replaying", "R302", standby(func(v *View) { v.Self, v.Instance = "c", "ic" }, group(promotedB), detached, func(v *View) { v.PG.Settled = false }), nil},
 	{"another timeline 2", "R310", primary(func(v *View) { v.Sentinel.Primary, v.Local.Lineage[2] = false, ep(0) }, group(openB), detached), Clone{"b", ep(2)}},
 	{"has more than the fork", "R312", primary(func(v *View) { v.Sentinel.Primary = false }, group(openB), detached), Rewind{"b", ep(2), 180}},
+	{"follows with more than the fork", "R297", standby(first, func(v *View) { v.PG.Streaming, v.PG.Timeline, v.PG.LSN = false, 1, 101 }), Configure{Conf{Phase: Open}}},
+	{"follows, and stands at the fork", "R350", standby(first, func(v *View) { v.PG.Streaming, v.PG.Timeline, v.PG.LSN = false, 1, 100 }), nil},
 	{"diverged, not open", "R314", primary(func(v *View) { v.Sentinel.Primary = false }, group(promotedB), detached), nil},
 	{"WAL removed", "R320", standby(func(v *View) { v.PG.Streaming, v.PG.WALRemoved = false, true }), Clone{"a", ep(1)}},
 	{"WAL removed, an archive may have it", "R330", standby(removed), Configure{Conf{Phase: Open, Epoch: ep(1), Upstream: "a", Fetch: true}}},

@@ -19,6 +19,15 @@ var standbyRules = []NodeRule{
 		},
 	},
 	{
+		"R297", "follows a primary that lacks some of its WAL", "a server that was killed while it started can have WAL behind its shutdown record; PostgreSQL would try to follow for ever",
+		func(f Facts) bool {
+			return f.Upstream && f.Conf.Upstream != "" && !f.PG.Streaming && f.Relation == Diverged
+		},
+		func(f Facts) (Action, string) {
+			return Configure{f.Conf.Detached()}, fmt.Sprintf("timeline %d stands at %s here, but the primary left it at %s: leaving %s, to be rewound", f.PG.Timeline, f.PG.LSN, f.Fork, f.source())
+		},
+	},
+	{
 		"R300", "detach from a former primary", "its position is compared with the new one's once nothing more arrives, and that server may come back on another timeline",
 		func(f Facts) bool { return f.outlived() },
 		func(f Facts) (Action, string) {
