@@ -2,7 +2,6 @@
 version: "2"
 
 run:
-  build-tags: [hashicorpmetrics]
   timeout: 15m
 
 issues:

@@ -8,9 +8,8 @@ export PATH := $(PATH):/usr/local/go/bin:/usr/sbin:/sbin
 # All builds but those for the race detector agree, and share what is compiled.
 export CGO_ENABLED := 0
 
-TAGS    := hashicorpmetrics
 VERSION ?= $(shell git describe --tags --always --dirty 2>/dev/null || echo dev)
-GOTEST  := go test -buildvcs=false -tags $(TAGS)
+GOTEST  := go test -buildvcs=false
 LINT    := .cache/golangci-lint
 RUNNER  := .cache/gotestsum
 # Packages whose tests run real PostgreSQL or a browser, those that load the machine by themselves, and the one that cannot do its work in a program with cgo.
@@ -53,7 +52,7 @@ deps: ## install what is missing (PostgreSQL, tools, the Citus stand-in); asks n
 	@deploy/deps.sh
 
 build: ## build bin/matriarch, one static stripped binary
-	@go build -buildvcs=false -tags $(TAGS) -ldflags '-s -w -X matriarch/internal/version.Number=$(VERSION)' -o bin/matriarch ./cmd/matriarch
+	@go build -buildvcs=false -ldflags '-s -w -X matriarch/internal/version.Number=$(VERSION)' -o bin/matriarch ./cmd/matriarch
 	@echo "built bin/matriarch $(VERSION)"
 
 fmt: $(LINT) ## format the sources
@@ -63,7 +62,7 @@ lint: $(LINT) ## run the linters: format, go vet, import rules and more
 	@$(LINT) run
 
 # One run of the tests: its name, then what `go test` is given. `make check` does what `go vet` would.
-run_tests = $(RUNNER) --format pkgname-and-test-fails --hide-summary skipped --jsonfile .cache/test-$(1).json -- -vet=off -ldflags='-s -w' -buildvcs=false -tags $(TAGS) -count=1 -timeout 60m $(2)
+run_tests = $(RUNNER) --format pkgname-and-test-fails --hide-summary skipped --jsonfile .cache/test-$(1).json -- -vet=off -ldflags='-s -w' -buildvcs=false -count=1 -timeout 60m $(2)
 
 # The clusters are left alone: beside other servers they take longer than one after the other.
 # What tests draw at random follows from the sources: a second run of the same ones plays the same.
@@ -71,15 +70,15 @@ test: deps $(RUNNER) ## run every test that is not long, and list the ten slowes
 	@command -v gcc >/dev/null || { echo "the race detector needs a C compiler: run 'make deps'" >&2; exit 1; }
 	@rm -f .cache/test-*.json; rc=0; begin=$$SECONDS; \
 	export MATRIARCH_SEED=$${MATRIARCH_SEED:-$$(find . -name .cache -prune -o -name '*.go' -print | LC_ALL=C sort | xargs cat | cksum | cut -d ' ' -f 1)}; \
-	real="$$(go list -tags $(TAGS) $(CLUSTERS) $(SERVERS))"; \
-	CGO_ENABLED=1 $(call run_tests,pure,-race $$(go list -tags $(TAGS) ./... | grep -vxF "$$real")) || rc=1; \
+	real="$$(go list $(CLUSTERS) $(SERVERS))"; \
+	CGO_ENABLED=1 $(call run_tests,pure,-race $$(go list ./... | grep -vxF "$$real")) || rc=1; \
 	MATRIARCH_SIM_SEEDS=$(SEEDS) $(call run_tests,servers,$(SERVERS)) || rc=1; \
 	$(call run_tests,clusters,$(CLUSTERS)) || rc=1; \
 	echo "the ten slowest of $$((SECONDS - begin)) s:"; cat .cache/test-*.json | $(RUNNER) tool slowest --num 10; exit $$rc
 
 field: $(RUNNER) ## play the situations that have broken real clusters, and print a table of them
 	@deploy/deps.sh pools
-	@rm -f .cache/test-field.json; export GOFLAGS='-buildvcs=false -tags=$(TAGS)'; \
+	@rm -f .cache/test-field.json; export GOFLAGS='-buildvcs=false'; \
 	MATRIARCH_SOAK=1 $(call run_tests,field,-p 1 -run "$$(go run ./test/field -tests)" $$(go run ./test/field -packages)) || true; \
 	go run ./test/field .cache/test-field.json
 
@@ -97,11 +96,11 @@ demo: deps build ## seven nodes on this machine: start, kill, count what survive
 
 bench: deps build ## measure what clients notice: make bench RUNS=n SCENARIOS=a,b PEER=patroni FLOOR=1 BACKUP=gb OUT=dir
 	@[ -z "$(PEER)" ] || test/bench/peer.sh
-	@go build -buildvcs=false -tags $(TAGS) -o bin/bench ./test/bench
+	@go build -buildvcs=false -o bin/bench ./test/bench
 	@bin/bench -runs $(RUNS) -scenarios '$(SCENARIOS)' -peer '$(PEER)' $(if $(FLOOR),-floor) $(if $(MEMBERS),-members $(MEMBERS)) $(if $(BACKUP),-backup $(BACKUP)) -coordinator '$(COORDINATOR)' -out $(OUT)
 
 chaos: deps build ## break five nodes at random, in network namespaces, as root: make chaos MINUTES=n SEED=s | SCENARIO=list|name|all
-	@go build -buildvcs=false -tags $(TAGS) -o bin/chaos ./test/chaos
+	@go build -buildvcs=false -o bin/chaos ./test/chaos
 	@bin/chaos -minutes $(MINUTES) -seed $(SEED) -scenario '$(SCENARIO)' -out chaos-out
 
 # Everything that reads what a stranger, another node or a foreign file wrote: folder and target.
@@ -119,7 +118,7 @@ fuzz: ## fuzz every parser of what others write: make fuzz FUZZTIME=20s (each)
 vuln: ## look the dependencies up in Go's vulnerability database
 	@left="not checked: whether Go itself or one of the $$(go list -m all | wc -l) modules that go.mod leads to has a known vulnerability"; \
 	out=$$(cd tools && GOBIN=$(CURDIR)/.cache go install -buildvcs=false golang.org/x/vuln/cmd/govulncheck 2>&1) || { echo "$$left: govulncheck cannot be built here: $$out"; exit 0; }; \
-	rc=0; out=$$(timeout 300 .cache/govulncheck -tags $(TAGS) ./... 2>&1) || rc=$$?; echo "$$out"; \
+	rc=0; out=$$(timeout 300 .cache/govulncheck ./... 2>&1) || rc=$$?; echo "$$out"; \
 	if [ $$rc = 124 ]; then echo "$$left: no answer within five minutes"; exit 0; fi; \
 	if echo "$$out" | grep -q 'vuln.go.dev.*\(dial\|lookup\|timeout\|refused\|403\|502\)\|no such host\|fetching vulnerabilities'; then echo "$$left: the database at vuln.go.dev cannot be reached from here"; exit 0; fi; exit $$rc
 
@@ -128,11 +127,11 @@ secrets: $(LEAKS) ## look for keys, tokens and passwords in everything that was 
 
 rollout: deps ## install, upgrade and break formations on systemd hosts by Ansible, as root: make rollout FORM=reduced|arbiter|full
 	@deploy/deps-rollout.sh
-	@go build -buildvcs=false -tags $(TAGS) -o bin/rollout ./test/rollout
+	@go build -buildvcs=false -o bin/rollout ./test/rollout
 	@bin/rollout -out rollout-out $(if $(filter reduced arbiter,$(FORM)),-reduced) $(if $(filter arbiter,$(FORM)),-arbiter) $(if $(STEPS),-only '$(STEPS)')
 
 scale: ## measure what large clusters cost the leader, on simulated servers: make scale NODES=100,300,1000 OUT=dir
-	@go build -buildvcs=false -tags $(TAGS) -o bin/scale ./test/scale
+	@go build -buildvcs=false -o bin/scale ./test/scale
 	@bin/scale -nodes '$(NODES)' -out $(OUT)
 	@$(GOTEST) -run '^$$' -bench Round ./citus | grep ns/op
 

@@ -31,13 +31,13 @@ echo "  simulation   whole clusters with seeded faults"
 echo "  fuzz         every parser of what others write"
 echo "and once, as the time allows: every case of every test with real servers, with a table of what has broken other clusters, incidents, packages, rollout in full and with an arbiter"
 
-export GOFLAGS='-buildvcs=false -tags=hashicorpmetrics'
+export GOFLAGS='-buildvcs=false'
 if ((minutes >= 40)); then
   part tests env MATRIARCH_SOAK=1 .cache/gotestsum --format pkgname-and-test-fails --hide-summary skipped --jsonfile $out/tests.json -- \
     -count=1 -timeout 2h -p 1 $(go run ./test/field -packages) ./test/citus-standin ./test/page
   go run ./test/field $out/tests.json || failed+=(field)
 fi
-((minutes >= 20)) && part incidents env MATRIARCH_SOAK=1 go test -buildvcs=false -tags hashicorpmetrics -count=1 -timeout 1h -run TestIncidents ./test/chaos
+((minutes >= 20)) && part incidents env MATRIARCH_SOAK=1 go test -buildvcs=false -count=1 -timeout 1h -run TestIncidents ./test/chaos
 ((minutes >= 20)) && part packages make packages-test
 ((minutes >= 40)) && part rollout make rollout FORM=full
 ((minutes >= 40)) && part arbiter make rollout FORM=arbiter

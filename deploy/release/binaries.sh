@@ -5,6 +5,6 @@ version=$1 out=$(realpath -m "$2")
 cd "${3:-$(dirname "$0")/../..}"
 mkdir -p "$out"
 for arch in amd64 arm64; do
-  GOOS=linux GOARCH=$arch CGO_ENABLED=0 GOFLAGS= go build -buildvcs=false -trimpath -tags hashicorpmetrics \
+  GOOS=linux GOARCH=$arch CGO_ENABLED=0 GOFLAGS= go build -buildvcs=false -trimpath \
     -ldflags "-s -w -buildid= -X matriarch/internal/version.Number=$version" -o "$out/matriarch_linux_$arch" ./cmd/matriarch
 done

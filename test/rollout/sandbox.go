@@ -54,7 +54,7 @@ func outside(o options) error {
 		}
 	}
 	for name, version := range map[string]string{"matriarch": oldVersion, "matriarch-new": newVersion} {
-		build := exec.Command("go", "build", "-buildvcs=false", "-tags", "hashicorpmetrics", "-ldflags", "-s -w -X matriarch/internal/version.Number="+version, //nolint:noctx // ends with us
+		build := exec.Command("go", "build", "-buildvcs=false", "-ldflags", "-s -w -X matriarch/internal/version.Number="+version, //nolint:noctx // ends with us
 			"-o", filepath.Join(dir, name), "./cmd/matriarch")
 		build.Env, build.Stderr = append(os.Environ(), "CGO_ENABLED=0"), os.Stderr
 		if err := build.Run(); err != nil {

@@ -69,7 +69,7 @@ func bubble(t *testing.T, seed uint64, verbose bool) {
 			keepTrace(t, w, why)
 		}
 		if why != "" {
-			t.Errorf("seed %d: %s\nreplay: MATRIARCH_SIM_SEED=%d go test -tags hashicorpmetrics -run TestSeeds -v ./test/sim", seed, why, seed)
+			t.Errorf("seed %d: %s\nreplay: MATRIARCH_SIM_SEED=%d go test -run TestSeeds -v ./test/sim", seed, why, seed)
 		}
 	})
 }

@@ -109,7 +109,7 @@ func Build(t testing.TB, version string) string {
 		return path
 	}
 	path := filepath.Join(root, "matriarch-"+version)
-	cmd := exec.Command("go", "build", "-buildvcs=false", "-tags", "hashicorpmetrics", "-ldflags", "-X matriarch/internal/version.Number="+version, "-o", path, "matriarch/cmd/matriarch")
+	cmd := exec.Command("go", "build", "-buildvcs=false", "-ldflags", "-X matriarch/internal/version.Number="+version, "-o", path, "matriarch/cmd/matriarch")
 	cmd.Env = append(os.Environ(), "CGO_ENABLED=0")
 	if out, err := cmd.CombinedOutput(); err != nil {
 		t.Fatalf("build the program: %v\n%s", err, out)
@@ -195,7 +195,7 @@ func BuildOf(t testing.TB, commit, version string) string {
 	if out, err := exec.Command("bash", "-eo", "pipefail", "-c", script, "-", strings.TrimSpace(string(top)), commit, sources).CombinedOutput(); err != nil {
 		t.Fatalf("unpack %s: %v\n%s", commit, err, out)
 	}
-	cmd := exec.Command("go", "build", "-buildvcs=false", "-tags", "hashicorpmetrics", "-ldflags", "-X main.version="+version+" -X matriarch/internal/version.Number="+version, "-o", path, "./cmd/matriarch")
+	cmd := exec.Command("go", "build", "-buildvcs=false", "-ldflags", "-X main.version="+version+" -X matriarch/internal/version.Number="+version, "-o", path, "./cmd/matriarch")
 	cmd.Dir, cmd.Env = sources, append(os.Environ(), "CGO_ENABLED=0")
 	if out, err := cmd.CombinedOutput(); err != nil {
 		t.Fatalf("build %s: %v\n%s", commit, err, out)
