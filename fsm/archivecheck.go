@@ -12,6 +12,8 @@ type Hole struct {
 	Segments int    `json:"segments"`
 	End      LSN    `json:"end"`                         // the first byte after it
 	Damaged  bool   `json:"damaged,omitempty" since:"2"` // at least one of them
+
+	Repo int `json:"repo,omitempty" since:"2"` // Repo is the Repository.ID of the repository with the gap.
 }
 
 func (h Hole) String() string {

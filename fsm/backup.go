@@ -93,6 +93,8 @@ type GroupBackups struct {
 	Foreign []Timeline `json:"foreign,omitempty"` // that other servers have begun in the archive, in order
 
 	Damaged []string `json:"damaged,omitempty" since:"2"` // names of WAL segments and labels of backups, by the last verification
+
+	Repositories []Repository `json:"repositories,omitempty" since:"2"` // The repositories are ordered by ID.
 }
 
 // BackupRun is a backup under way. One node makes it, the primary, and it ends with the lease.
@@ -131,20 +133,8 @@ type Backup struct {
 	Size     int64     `json:"size,omitempty"`   // of the data, in bytes
 	Stored   int64     `json:"stored,omitempty"` // what it takes in the repository, in bytes
 	Failed   string    `json:"failed,omitempty"` // what is wrong with it, by the tool
-}
 
-// Usable are the backups that can be restored to any time since, oldest first.
-func (g Group) Usable() (out []Backup) {
-	whole := g.Archived.Gap
-	for _, h := range g.Backups.Holes {
-		whole = max(whole, h.End)
-	}
-	for _, b := range g.Backups.Kept {
-		if b.Failed == "" && b.Start >= whole && !g.Abandoned(b) && !g.Damaged(b) {
-			out = append(out, b)
-		}
-	}
-	return out
+	Repo int `json:"repo,omitempty" since:"2"` // Repo is the Repository.ID of the repository that stores the backup.
 }
 
 // Recoverable is the time from which on, and up to which, a group can be restored; both are zero where it cannot.
@@ -165,17 +155,6 @@ func (s *State) Recoverable(g Group) (from, to time.Time) {
 		to = from
 	}
 	return from, to
-}
-
-// BackupFor is the newest backup from which the group can go to a time along its own history. A damaged one is the last resort: it may have been repaired.
-func (g Group) BackupFor(all []Backup, to time.Time) (from Backup, ok bool) {
-	for _, b := range all {
-		worse := ok && g.Damaged(b) && !g.Damaged(from)
-		if !worse && g.leadsThrough(b) && b.Failed == "" && b.Start >= g.Archived.Gap && !b.Ended.After(to) {
-			from, ok = b, true
-		}
-	}
-	return from, ok
 }
 
 // otherKeeper forgets what the former one had. A backup that it makes still is nobody's.

@@ -90,6 +90,3 @@ func (g Group) leadsThrough(b Backup) bool {
 	_, all := g.Recorded().OnWay(LogFile{Kind: Segment, Timeline: b.Timeline, Start: b.Start, End: b.Stop})
 	return all
 }
-
-// Abandoned reports whether a backup is of a history that a restore has left.
-func (g Group) Abandoned(b Backup) bool { return len(g.Returns) > 0 && !g.leadsThrough(b) }

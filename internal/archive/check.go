@@ -16,10 +16,7 @@ import (
 // Holes finds the WAL that a group has archived since its oldest backup, and that is damaged or not among the segments. A segment of another history
 // fills no hole. size is that of a segment.
 func Holes(g fsm.Group, backups []fsm.Backup, segments []string, size uint64) (holes []fsm.Hole) {
-	i := slices.IndexFunc(backups, func(b fsm.Backup) bool {
-		_, ok := g.BackupFor([]fsm.Backup{b}, b.Ended)
-		return ok
-	})
+	i := slices.IndexFunc(backups, func(b fsm.Backup) bool { return !g.CheckBackup(b).IsPermanent() })
 	if i < 0 {
 		return nil
 	}

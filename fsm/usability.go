@@ -1,0 +1,137 @@
+package fsm
+
+import (
+	"slices"
+	"time"
+)
+
+// BackupDefect is the reason why a backup cannot be restored to every time since its end (decision 87).
+type BackupDefect string
+
+// The defects, in the order in which BackupFacts.Check looks for them.
+const (
+	BackupUsable          BackupDefect = ""
+	BackupChecksumErrors  BackupDefect = "checksum_errors"
+	BackupAbandoned       BackupDefect = "abandoned_timeline"
+	BackupBeforeArchiving BackupDefect = "before_archiving"
+	BackupUnreachable     BackupDefect = "repository_unavailable"
+	BackupHistoryMissing  BackupDefect = "history_missing"
+	BackupDamaged         BackupDefect = "damaged"
+	BackupWALMissing      BackupDefect = "wal_missing"
+)
+
+// Describe returns a phrase for display. It is empty for BackupUsable.
+func (d BackupDefect) Describe() string {
+	return map[BackupDefect]string{
+		BackupChecksumErrors:  "it has checksum errors",
+		BackupAbandoned:       "it is on an abandoned timeline",
+		BackupBeforeArchiving: "archiving was interrupted after it",
+		BackupUnreachable:     "its repository cannot be read",
+		BackupHistoryMissing:  "the timeline history is missing from its repository",
+		BackupDamaged:         "its files are damaged",
+		BackupWALMissing:      "later WAL is missing or damaged",
+	}[d]
+}
+
+// IsPermanent reports whether no repair of the repository can remove the defect.
+func (d BackupDefect) IsPermanent() bool {
+	return d == BackupChecksumErrors || d == BackupAbandoned || d == BackupBeforeArchiving
+}
+
+// BackupFacts is what is known about one backup besides the tool's own listing. A cluster takes the facts from its
+// state (Group.CheckBackup). A program without that state reads them from the repository.
+type BackupFacts struct {
+	Abandoned      bool // The backup is not on the way to the timeline that recovery follows.
+	Unreachable    bool // The backup's repository cannot be found or read.
+	HistoryMissing bool // That repository is missing the history file of the timeline that recovery follows.
+	Damaged        bool // Verification found the backup damaged, or a backup that it depends on.
+	ArchivedFrom   LSN  // WAL has been archived without interruption from this position on.
+	CompleteFrom   LSN  // The backup's repository has all archived WAL from this position on.
+}
+
+// Check returns the first defect of a backup, or BackupUsable. This is the only definition of a usable backup.
+func (f BackupFacts) Check(b Backup) BackupDefect {
+	switch {
+	case b.Failed != "":
+		return BackupChecksumErrors
+	case f.Abandoned:
+		return BackupAbandoned
+	case b.Start < f.ArchivedFrom:
+		return BackupBeforeArchiving
+	case f.Unreachable:
+		return BackupUnreachable
+	case f.HistoryMissing:
+		return BackupHistoryMissing
+	case f.Damaged:
+		return BackupDamaged
+	case b.Start < f.CompleteFrom:
+		return BackupWALMissing
+	}
+	return BackupUsable
+}
+
+// CheckBackup returns the first defect of one of the group's backups, or BackupUsable.
+func (g Group) CheckBackup(b Backup) BackupDefect {
+	repo := g.Backups.Repository(b.Repo)
+	_, hasTimeline := g.Recorded().LastGrant()
+	facts := BackupFacts{
+		Abandoned:      hasTimeline && !g.leadsThrough(b),
+		Unreachable:    repo.Unavailable != "",
+		HistoryMissing: repo.MissingHistory != 0,
+		Damaged:        g.Damaged(b),
+		ArchivedFrom:   g.Archived.Gap,
+	}
+	for _, h := range g.Backups.Holes {
+		if h.Repo == b.Repo {
+			facts.CompleteFrom = max(facts.CompleteFrom, h.End)
+		}
+	}
+	return facts.Check(b)
+}
+
+// Usable returns the backups without a defect, oldest first.
+func (g Group) Usable() (usable []Backup) {
+	for _, b := range g.Backups.Kept {
+		if g.CheckBackup(b) == BackupUsable {
+			usable = append(usable, b)
+		}
+	}
+	return usable
+}
+
+// UsableIn returns the backups without a defect in one repository, oldest first.
+func (g Group) UsableIn(repo int) []Backup { return BackupsIn(g.Usable(), repo) }
+
+// BackupsIn returns the backups that are stored in one repository, in their given order.
+func BackupsIn(all []Backup, repo int) []Backup {
+	return slices.DeleteFunc(slices.Clone(all), func(b Backup) bool { return b.Repo != repo })
+}
+
+// BackupFor returns the backup from which a restore to a time starts: the newest usable backup that ended by then.
+// Without such a backup it falls back on a backup whose defect need not affect this restore.
+func (g Group) BackupFor(all []Backup, to time.Time) (from Backup, ok bool) {
+	best := 0
+	for _, b := range all {
+		if rank := g.rankForRestore(b); rank > 0 && rank >= best && !b.Ended.After(to) {
+			from, best = b, rank
+		}
+	}
+	return from, best > 0
+}
+
+// rankForRestore is higher for the better start of a restore, and 0 if a restore must not start from the backup.
+func (g Group) rankForRestore(b Backup) int {
+	switch g.CheckBackup(b) {
+	case BackupUsable:
+		return 3
+	case BackupWALMissing: // The target may lie before the gap.
+		return 2
+	case BackupDamaged: // The files may have been repaired.
+		return 1
+	case BackupUnreachable, BackupHistoryMissing:
+		if !g.Opened() { // Only a primary checks the repository, so a repair would have gone unnoticed.
+			return 1
+		}
+	}
+	return 0
+}
