@@ -129,7 +129,7 @@ func (h *harness) open(id fsm.NodeID, addr string) *peer {
 			return lease.Stamp{Raw: e, Boot: e}
 		},
 		Log: h.log.With("on", string(id)), Timing: h.timing, Lead: h.lead,
-		OnFatal: func(err error) { p.fatal = err },
+		WatermarkFile: p.dir + ".applied", OnFatal: func(err error) { p.fatal = err },
 	})
 	if err != nil {
 		h.t.Fatal(err)

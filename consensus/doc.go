@@ -11,6 +11,8 @@
 //   - VerifyLeader, State() == Leader, heartbeats and gossip prove nothing and are never asked for a proof.
 //   - Raft knows nodes by UUID only (book.go): addresses are hints, found in state, gossip or log, checked by every connection.
 //   - A leader whose own log write hangs falls silent; a vote is stored with its term in one write (store.go, net.go).
+//   - A node whose log is missing or outdated takes no part in Raft until a majority has committed an entry without it
+//     (logloss.go).
 //   - Config.Lead has returned before the next term starts it again.
 //
 // It must never decide about PostgreSQL, and never touch a lease except by log entries.

@@ -29,6 +29,16 @@ type network struct {
 	votes    atomic.Pointer[map[raft.ServerID]struct{}] // who has one; nil: not known yet
 	lines    sync.Map                                   // by raft.ServerID, a channel that is full while a message to that node is under way
 	news     signal                                     // fires when there is something that all should know, and when votes change
+
+	admitted chan raft.RPC // the incoming messages that logCheck has let through; nil: all
+}
+
+// Consumer implements raft.Transport.
+func (t *network) Consumer() <-chan raft.RPC {
+	if t.admitted == nil {
+		return t.NetworkTransport.Consumer()
+	}
+	return t.admitted
 }
 
 // SetHeartbeatHandler does nothing, so that heartbeats take Raft's main goroutine like everything else: the library's short cut

@@ -26,6 +26,10 @@ type Config struct {
 	Seeds     map[fsm.NodeID]string // peer addresses known from the join, by node
 	Contacts  []string              // addresses where nodes may be, whichever: asked while nodes are missing
 
+	// WatermarkFile records how far the log has been applied, so that an older copy of Dir is recognized. It must lie
+	// outside Dir. Without it, only a missing log is recognized.
+	WatermarkFile string
+
 	Mux    *transport.Mux // its raft and gossip listeners are used
 	Dialer *transport.Dialer
 	RPC    *transport.RPCServer // calls are registered; serving it is the caller's
@@ -99,6 +103,10 @@ type Node struct {
 	raft    atomic.Pointer[raft.Raft] // set while Run runs
 	term    atomic.Pointer[term]      // set while this node leads and is ready
 
+	logCheck  logCheck
+	watermark *watermark
+	refilled  signal // fires when an incomplete log has become complete
+
 	cancel  context.CancelFunc // ends Run
 	failure atomic.Pointer[error]
 	applied signal
@@ -131,7 +139,13 @@ func Open(cfg Config) (*Node, error) {
 	if err != nil {
 		return nil, errors.Join(storeError(cfg.Dir, err), st.Close())
 	}
-	tail, _, err := replay(st, n.snaps)
+	tail, last, err := replay(st, n.snaps)
+	if err == nil {
+		n.watermark, err = loadWatermark(cfg.WatermarkFile, cfg.Dialer.Identity.Incarnation())
+	}
+	if err == nil {
+		err = n.checkLog(entryID{last.Term, last.Index})
+	}
 	if err != nil {
 		return nil, errors.Join(fmt.Errorf("read Raft log in %s: %w", cfg.Dir, err), st.Close())
 	}
@@ -170,6 +184,9 @@ func (n *Node) Bootstrap(c fsm.Bootstrap) error {
 	if err != nil {
 		return storeError(n.cfg.Dir, err)
 	}
+	n.watermark.index = 0
+	n.logCheck.required.Store(&entryID{})
+	n.logCheck.loss.Store(LogLoss(""))
 	return nil
 }
 
@@ -203,6 +220,7 @@ func (n *Node) Run(ctx context.Context) error {
 	})
 	both.Go(func() error { return g.run(ctx) })
 	both.Go(func() error { n.keepPace(ctx, rf); return nil })
+	both.Go(func() error { n.maintainLog(ctx); return nil })
 	err = errors.Join(err, both.Wait())
 	n.raft.Store(nil)
 	done := rf.Shutdown()
@@ -225,6 +243,8 @@ func (n *Node) start(peers *streams) (rf *raft.Raft, err error) {
 		}),
 		busy: &n.store.busy, patience: t.Patience, contacts: newContacts(), ctx: peers.ctx, idle: idleBeats * t.Heartbeat,
 	}
+	n.net.admitted = make(chan raft.RPC)
+	go n.logCheck.filterMessages(peers.ctx, n.net.NetworkTransport.Consumer(), n.net.admitted)
 	peers.slack = func(to raft.ServerID) time.Duration {
 		if n.net.hasVote(to) || !n.State().Large() {
 			return 0
@@ -240,6 +260,9 @@ func (n *Node) start(peers *streams) (rf *raft.Raft, err error) {
 	c := raft.DefaultConfig()
 	c.LocalID = raft.ServerID(n.cfg.ID)
 	c.HeartbeatTimeout, c.ElectionTimeout, c.LeaderLeaseTimeout, c.CommitTimeout = t.Heartbeat, t.Election, t.Lease, t.Commit
+	if n.logCheck.currentLoss() != "" {
+		c.HeartbeatTimeout, c.ElectionTimeout = never, never
+	}
 	c.SnapshotInterval, c.SnapshotThreshold, c.TrailingLogs = t.SnapshotEvery, t.SnapshotThreshold, t.TrailingLogs
 	c.ShutdownOnRemove, c.NoLegacyTelemetry, c.Logger = false, true, log
 	defer func() {

@@ -43,10 +43,29 @@ func Recover(dir string, id fsm.NodeID) (s *fsm.State, err error) {
 	if err = raft.RecoverCluster(c, guard{m}, b, b, snaps, unused, soleVoter(id)); err == nil {
 		err = broken
 	}
+	if err == nil {
+		err = acceptLog(b, snaps)
+	}
 	if err != nil {
 		return nil, fmt.Errorf("recover %s: %w", dir, err)
 	}
 	return m.State(), nil
+}
+
+// acceptLog makes a recovered store count as complete, even if it was being refilled or only its snapshots were left.
+func acceptLog(b *store, snaps raft.SnapshotStore) error {
+	list, err := snaps.List()
+	if err != nil {
+		return err
+	}
+	term, err := b.currentTerm()
+	if err != nil {
+		return err
+	}
+	for _, snapshot := range list {
+		term = max(term, snapshot.Term)
+	}
+	return errors.Join(b.BoltStore.SetUint64(keyCurrentTerm, term), b.saveRequiredEntry(entryID{}))
 }
 
 func openStopped(dir string, readOnly bool) (*store, raft.SnapshotStore, error) {

@@ -22,6 +22,7 @@ type proposeAnswer struct {
 
 type readAnswer struct {
 	Index uint64 `json:"index"` // everything committed at the time of the call is in the state of this index
+	Term  uint64 `json:"term"`  // of the entry at Index
 }
 
 // View is a node's state as it tells others, and how old it may be.
@@ -74,7 +75,7 @@ func (n *Node) register() {
 			return readAnswer{}, toWire(err)
 		}
 		n.net.tell(a.State.Index, fsm.NodeID(from.NodeID))
-		return readAnswer{a.State.Index}, nil
+		return readAnswer{Index: a.State.Index, Term: t.number}, nil
 	})
 	transport.Register(n.cfg.RPC, "state", func(context.Context, transport.Peer, struct{}) (View, error) { return n.View(), nil })
 }

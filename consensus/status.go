@@ -20,6 +20,8 @@ type Status struct {
 	LastContact time.Duration         `json:"last_contact"` // since the leader was heard of; 0 on the leader, negative: never
 	SlowestTick time.Duration         `json:"slowest_tick"` // longest commit of the last minute; on the leader only
 	Peers       map[fsm.NodeID]string `json:"peers"`        // where this node would look for the others
+
+	LogLoss LogLoss `json:"log_loss,omitempty"` // why this node does not vote; empty: its log is complete
 }
 
 // Status tells how this node stands. It never blocks for long.
@@ -28,8 +30,9 @@ func (n *Node) Status() Status {
 	for _, id := range n.book.peers() {
 		s.Peers[id] = n.book.addr(id)
 	}
+	s.LogLoss = n.logCheck.currentLoss()
 	rf := n.raft.Load()
-	if rf == nil {
+	if rf == nil || s.LogLoss != "" { // An incomplete log names neither the current voters nor a leader to rely on.
 		return s
 	}
 	s.Leader, s.Term, s.Commit = n.leader(), rf.CurrentTerm(), rf.CommitIndex()

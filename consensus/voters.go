@@ -31,6 +31,7 @@ func (n *Node) keepPace(ctx context.Context, rf *raft.Raft) {
 	every := time.NewTicker(stewardEvery)
 	defer every.Stop()
 	for {
+		refilled := n.refilled.wait()
 		if f := rf.GetConfiguration(); f.Error() == nil {
 			votes := map[raft.ServerID]struct{}{}
 			for _, s := range f.Configuration().Servers {
@@ -46,6 +47,7 @@ func (n *Node) keepPace(ctx context.Context, rf *raft.Raft) {
 		select {
 		case <-ctx.Done():
 			return
+		case <-refilled:
 		case <-every.C:
 		}
 	}
@@ -55,6 +57,8 @@ func (n *Node) setPace(rf *raft.Raft, votes bool) {
 	c, t := rf.ReloadableConfig(), n.cfg.Timing
 	heartbeat, election := t.Heartbeat, t.Election
 	switch {
+	case n.logCheck.currentLoss() != "":
+		heartbeat, election = never, never
 	case !votes:
 		heartbeat, election = idleMisses*t.Heartbeat, max(idleMisses*t.Heartbeat, t.Election)
 	case n.State().Nodes[n.cfg.ID].Arbiter():

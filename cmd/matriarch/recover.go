@@ -47,6 +47,10 @@ func recoverNode(c *cli.Context) error {
 	if err != nil {
 		return err
 	}
+	if s.Cluster.ID == "" {
+		return fmt.Errorf("the Raft log in %s is empty: nothing was changed; run 'matriarch recover' on another node, "+
+			"or use 'matriarch snapshot restore'", cfg.RaftDir)
+	}
 	showRecovery(c, id, s, index, term)
 	if c.Bool("dry-run") {
 		return nil

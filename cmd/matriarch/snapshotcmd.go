@@ -194,6 +194,9 @@ func (p *program) snapshotRestore(c *cli.Context) error {
 	if err != nil {
 		return err
 	}
+	if err := dir.DropWatermark(); err != nil {
+		return err
+	}
 	if err := consensus.Restore(cfg.RaftDir, id.NodeID, s); err != nil {
 		return err
 	}

@@ -50,6 +50,12 @@ func (d Dir) File() string { return filepath.Join(string(d), "identity.json") }
 // PeersFile lists the last known peers.
 func (d Dir) PeersFile() string { return filepath.Join(string(d), "peers.json") }
 
+// WatermarkFile records how far this node has applied the Raft log.
+func (d Dir) WatermarkFile() string { return filepath.Join(string(d), "applied-index") }
+
+// DropWatermark removes WatermarkFile, for a log that is replaced on purpose.
+func (d Dir) DropWatermark() error { return remove(d.WatermarkFile()) }
+
 // CertFile is the node's certificate.
 func (d Dir) CertFile() string { return filepath.Join(d.tlsDir(), "node.crt") }
 

@@ -170,7 +170,7 @@ func (n *node) network() error {
 	n.consensus, err = consensus.Open(consensus.Config{
 		ID: n.id.NodeID, Name: n.id.Name, Advertise: n.cfg.Advertise, Dir: n.cfg.RaftDir, Seeds: n.seeds(), Contacts: n.cfg.Peers,
 		Mux: n.mux, Dialer: n.dialer, RPC: n.rpc, Client: n.client, Clock: clock, Log: n.log,
-		OnChange: n.stateChanged, OnTick: n.metrics.Tick, Lead: n.lead,
+		OnChange: n.stateChanged, OnTick: n.metrics.Tick, Lead: n.lead, WatermarkFile: n.dir.WatermarkFile(),
 	})
 	n.opened.Store(err == nil)
 	n.mux.Recheck() // allow knew nobody removed until now

@@ -61,6 +61,7 @@ func (n *node) baseStatus() view.Status {
 		Raft: view.Raft{
 			Leader: raft.Leader, Leads: raft.Leading, State: raftState(raft.Leading, raft.Leader), Term: raft.Term, Applied: raft.Applied,
 			Commit: raft.Commit, Suffrage: raft.Suffrage, LastContact: raft.LastContact, SlowestTick: raft.SlowestTick,
+			LogLoss: string(raft.LogLoss),
 		},
 	}
 }

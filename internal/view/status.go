@@ -51,6 +51,9 @@ type Raft struct {
 	Suffrage    map[fsm.NodeID]string `json:"suffrage"`        // voter or nonvoter
 	LastContact time.Duration         `json:"last_contact_ns"` // since the leader was last heard of; 0 on the leader
 	SlowestTick time.Duration         `json:"slowest_tick_ns"` // of the last minute, on the leader
+
+	// LogLoss is "missing" or "outdated" while the node waits for a leader to fill its Raft log, and does not vote.
+	LogLoss string `json:"log_loss,omitempty"`
 }
 
 // Self is the node's own loop and server.

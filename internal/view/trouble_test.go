@@ -80,6 +80,8 @@ var wordings = []struct {
 	st         view.Status
 }{
 	{"no-leader", "coord-2 hears no Raft leader: a majority of the voters (coord-1, coord-2, work1-2) must run and reach each other", 4 * time.Second, viewtest.NoLeader()},
+	{"no-leader", "coord-1 does not vote: its Raft log is missing, and no leader has filled it", 0,
+		view.Status{Name: "coord-1", State: fsm.NewState(), Raft: view.Raft{LogLoss: "missing", LastContact: -1}}},
 	{"two-primaries", "work1-1 was made writable by hand, beside the primary of group 1", 0, edited(from(viewtest.Maintenance), standby(func(r *fsm.Report) { r.Role = "primary" }))},
 	{"not-initialised", "group 1 is not initialised", 0, edited(group1(func(g *fsm.Group) { g.SystemID = "" }))},
 	{"no-primary", "group 1 has no primary", 12 * time.Second, viewtest.NoPrimary()},

@@ -104,6 +104,9 @@ func (n *nemesis) one() {
 	if w.chance(0.06) {
 		n.pending.Go(func() { n.maintain(m.group) })
 	}
+	if w.chance(0.08) {
+		n.loseRaftLog(m)
+	}
 	if w.chance(0.4) {
 		recipe := n.twice
 		switch {
@@ -202,7 +205,10 @@ func (n *nemesis) powerCut(m *machine, wait time.Duration) {
 }
 
 // off is a power cut of a machine that is taken, and frees it.
-func (n *nemesis) off(m *machine, wait time.Duration) {
+func (n *nemesis) off(m *machine, wait time.Duration) { n.switchOff(m, wait, func() {}) }
+
+// switchOff cuts the power of a machine that is taken, calls whileOff once its agent has ended, and restarts it.
+func (n *nemesis) switchOff(m *machine, wait time.Duration, whileOff func()) {
 	w := n.w
 	n.isolate(m, true)
 	w.mu.Lock()
@@ -218,6 +224,7 @@ func (n *nemesis) off(m *machine, wait time.Duration) {
 	n.pending.Go(func() {
 		m.agent.kill()
 		w.net.Kill(m.pgHost)
+		whileOff()
 		_ = pause(n.ctx, wait)
 		n.isolate(m, false)
 		n.restart(m)

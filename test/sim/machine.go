@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"path/filepath"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -33,6 +32,9 @@ type machine struct {
 	boot     float64
 	boots    int // power cuts so far
 	identity *transport.NodeTLS
+
+	raftCopy      []byte   // raft.db as copyRaftLog found it
+	raftLogLostBy *process // the last agent before the Raft log was lost; nil once the log has been seen complete
 
 	server       *server
 	sentinel     *sentinel
@@ -166,8 +168,9 @@ func (m *machine) startAgent(first *fsm.Bootstrap) error {
 	}
 	p.cond = leader.New(leader.Config{Recruiter: recruiter{p}, Planner: planner{p}, Log: log})
 	p.node, err = consensus.Open(consensus.Config{
-		ID: m.id, Name: m.name, Advertise: m.host + ":7400", Dir: filepath.Join(w.dir, m.name), Seeds: seeds, Mux: mux, Dialer: dialer, RPC: rpc,
+		ID: m.id, Name: m.name, Advertise: m.host + ":7400", Dir: m.raftDir(), Seeds: seeds, Mux: mux, Dialer: dialer, RPC: rpc,
 		Client: p.client, Clock: p.leaderClock, Log: log, OnChange: p.changed, OnWrite: p.disk.pass,
+		WatermarkFile: m.watermarkFile(),
 		Lead: func(ctx context.Context, l consensus.Leadership) {
 			if m.group == fsm.NoGroup {
 				return

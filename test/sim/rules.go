@@ -38,6 +38,7 @@ const (
 	ruleAge         rule = "age of the data directory"
 	ruleSeen        rule = "what clients read after a clean end"
 	ruleHeld        rule = "deadline before the end of maintenance"
+	ruleRaftLog     rule = "a voter without its Raft log abstains"
 	ruleByHand      rule = "commits of a server restarted by hand"
 )
 

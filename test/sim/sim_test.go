@@ -225,6 +225,9 @@ func (w *World) unwell(groups int) string {
 			if m.agent == nil {
 				return m.name + " has no agent"
 			}
+			if loss := m.agent.node.Status().LogLoss; loss != "" {
+				return fmt.Sprintf("the Raft log of %s is %s", m.name, loss)
+			}
 			if s := m.agent.node.State(); newest == nil || s.Index > newest.Index {
 				newest = s
 			}

@@ -1,0 +1,89 @@
+package consensus
+
+import (
+	"context"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+
+	"matriarch/internal/account"
+)
+
+// watermark is the highest index that this node has applied, kept in a file outside the Raft directory. A log that ends
+// before the watermark is an older copy. The file holds the incarnation and the index, 8 bytes each.
+//
+// The file is overwritten in place and never synced, so that no commit waits for a second disk. After a power cut the
+// watermark may be too low, but it is never too high: an entry is durable in the log before it is applied.
+type watermark struct {
+	path        string // empty: no watermark is kept
+	incarnation uint64
+	index       uint64
+}
+
+// loadWatermark reads the file. A file that is missing, empty or from another incarnation gives the index 0.
+func loadWatermark(path string, incarnation uint64) (*watermark, error) {
+	w := &watermark{path: path, incarnation: incarnation}
+	if path == "" {
+		return w, nil
+	}
+	var data []byte
+	err := account.Own(func() (err error) {
+		data, err = os.ReadFile(path)
+		return err
+	})
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return nil, fmt.Errorf("read the last applied Raft index: %w", err)
+	}
+	if len(data) == 16 && binary.BigEndian.Uint64(data) == incarnation {
+		w.index = binary.BigEndian.Uint64(data[8:])
+	}
+	return w, nil
+}
+
+// advanceWatermark records each applied index until ctx ends, or until the file cannot be written.
+func (n *Node) advanceWatermark(ctx context.Context) error {
+	w := n.watermark
+	if w.path == "" {
+		return nil
+	}
+	var file *os.File
+	err := account.Own(func() (err error) {
+		file, err = os.OpenFile(w.path, os.O_WRONLY|os.O_CREATE, 0o600)
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	defer file.Close()
+	for {
+		applied := n.applied.wait()
+		if index := n.State().Index; index > w.index {
+			data := binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(nil, w.incarnation), index)
+			if _, err := file.WriteAt(data, 0); err != nil {
+				return err
+			}
+			w.index = index
+		}
+		select {
+		case <-applied:
+		case <-ctx.Done():
+			return nil
+		}
+	}
+}
+
+// maintainLog waits until the log is complete, and keeps the watermark current from then on.
+func (n *Node) maintainLog(ctx context.Context) {
+	if err := n.refillLog(ctx); err != nil {
+		if ctx.Err() == nil {
+			n.fatal(storeError(n.cfg.Dir, err))
+		}
+		return
+	}
+	if err := n.advanceWatermark(ctx); err != nil {
+		n.cfg.Log.Warn("could not record the applied Raft index: an older copy of the log may go unnoticed",
+			"error", err)
+	}
+}
