@@ -15,9 +15,18 @@ type Result struct {
 	Epoch  Epoch  `json:"epoch"` // the new epoch, of a Grant
 	Index  uint64 `json:"-"`     // of a state that has it; set for who proposed, not kept
 	Fatal  bool   `json:"-"`     // this binary does not know the command: the node must stop
+
+	// Conflict is true if the command was refused only because it was derived from an outdated revision. The proposer
+	// may read the state again and repeat its change.
+	Conflict bool `json:"conflict,omitempty"`
 }
 
 func refuse(format string, args ...any) Result { return Result{Reason: fmt.Sprintf(format, args...)} }
+
+// refuseConflict refuses a command that was derived from an outdated revision.
+func refuseConflict(format string, args ...any) Result {
+	return Result{Reason: fmt.Sprintf(format, args...), Conflict: true}
+}
 
 var done = Result{OK: true}
 
@@ -156,6 +165,8 @@ func (e entry) applyGroup(cmd Command) Result {
 		return e.syncPropose(c)
 	case SyncConfirm:
 		return e.syncConfirm(c)
+	case SyncOverridden:
+		return e.syncOverridden(c)
 	case GroupSet:
 		return e.groupSet(c)
 	case EligibleSet:
@@ -308,6 +319,10 @@ func (e entry) nodeRemove(c NodeRemove) Result {
 }
 
 func (e entry) settingsPut(c SettingsPut) Result {
+	if c.Base != nil && *c.Base != e.Cluster.SettingsRevision {
+		return refuseConflict("the settings were changed concurrently (revision %d, not %d); repeat the change",
+			e.Cluster.SettingsRevision, *c.Base)
+	}
 	if c.Settings.TTL < MinTTL {
 		return refuse("ttl %s: at least %s, or one change of the Raft leader stops every primary", c.Settings.TTL, MinTTL)
 	}
@@ -325,6 +340,9 @@ func (e entry) settingsPut(c SettingsPut) Result {
 		e.otherKeeper()
 	}
 	e.Cluster.Settings = c.Settings
+	if c.Base != nil {
+		e.Cluster.SettingsRevision++
+	}
 	e.sign(c.By, c.Keys...)
 	return done
 }

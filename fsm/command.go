@@ -64,8 +64,11 @@ type TokenDrop struct {
 // SettingsPut replaces the cluster's settings.
 type SettingsPut struct {
 	Settings Settings `json:"settings"`
-	By       string   `json:"by,omitempty" since:"2"`
-	Keys     []string `json:"keys,omitempty" since:"2"` // those that change, as people write them
+	// Base is the Cluster.SettingsRevision from which Settings were derived. If the revision has changed since, the
+	// command is refused with Result.Conflict. A nil Base skips that check; operators' requests must have one.
+	Base *uint64  `json:"base,omitempty" since:"2"`
+	By   string   `json:"by,omitempty" since:"2"`
+	Keys []string `json:"keys,omitempty" since:"2"` // those that change, as people write them
 }
 
 // Claim lets one node create a group's first data directory.
@@ -299,7 +302,8 @@ var decoders = map[string]func(json.RawMessage) (Command, error){
 	"sync_propose": decode[SyncPropose], "sync_confirm": decode[SyncConfirm], "group_set": decode[GroupSet],
 	"operation_put": decode[OperationPut], "operation_drop": decode[OperationDrop], "operation_move": decode[OperationMove], "gate_set": decode[GateSet],
 	"recovered": decode[Recovered], "eligible_set": decode[EligibleSet], "timed": decode[Timed],
-	"slot_put": decode[SlotPut], "slot_drop": decode[SlotDrop], "slot_made": decode[SlotMade],
+	"sync_overridden": decode[SyncOverridden],
+	"slot_put":        decode[SlotPut], "slot_drop": decode[SlotDrop], "slot_made": decode[SlotMade],
 	"parameters_put": decode[ParametersPut], "maintenance_set": decode[MaintenanceSet], "maintenance_over": decode[MaintenanceOver],
 	"backup_begin": decode[BackupBegin], "backup_over": decode[BackupOver],
 	"restore_test_begin": decode[RestoreTestBegin], "restore_test_over": decode[RestoreTestOver], "archive_checked": decode[ArchiveChecked],

@@ -82,7 +82,7 @@ func Fit(c Command, gate int) (Command, error) {
 		informs.By = ""
 		c = informs
 	case SettingsPut:
-		informs.By, informs.Keys = "", nil
+		informs.By, informs.Keys, informs.Base = "", nil, nil
 		c = informs
 	case GateSet:
 		return c, nil // the state decides

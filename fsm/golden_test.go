@@ -102,6 +102,7 @@ func everyCommand() []Command {
 		SettingsPut{Settings: with(recorded(), func(s *Settings) {
 			s.Backups = Backups{Tool: PgBackRest, Name: "x-%g", At: "02:30", Full: time.Hour, Keep: 4}
 		}), By: "me", Keys: []string{"backup_keep"}},
+		SyncOverridden{Group: 0, Epoch: ep(1)},
 	}
 }
 

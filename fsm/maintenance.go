@@ -2,7 +2,6 @@ package fsm
 
 import (
 	"fmt"
-	"slices"
 	"time"
 )
 
@@ -107,10 +106,7 @@ func (e entry) maintenanceOver(c MaintenanceOver) Result {
 	}
 	g.Maintenance = nil
 	// Commits of a server that was restarted by hand, or set otherwise, may have waited for no standby: until the next barrier only the holder proves anything.
-	if !g.Sync.Target().Equal(Pair{}) {
-		g.Sync.Pairs = slices.Insert(slices.DeleteFunc(slices.Clone(g.Sync.Pairs), Pair{}.Equal), 0, Pair{})
-		g.Sync.Asked = e.asked()
-	}
+	e.distrustStandbys(&g)
 	if g.Held() && c.Instance != "" {
 		g.Lease.Instance = c.Instance
 	}

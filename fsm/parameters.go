@@ -120,7 +120,8 @@ func (e entry) parametersPut(c ParametersPut) Result {
 		if i := slices.IndexFunc(t.Past, func(p ParametersChange) bool { return p.Revision == was.Revision }); i >= 0 {
 			who = t.Past[i].By
 		}
-		return refuse("%s made a concurrent change: revision %d changed the same parameters, and yours began with revision %d; see 'matriarch config history', then edit again", who, was.Revision, c.Base)
+		return refuseConflict("%s made a concurrent change: revision %d changed the same parameters, and yours began "+
+			"with revision %d; see 'matriarch config history', then edit again", who, was.Revision, c.Base)
 	}
 	for name, v := range c.Parameters.Values {
 		if !parameterName.MatchString(name) || strings.ContainsAny(v, "\n\r\x00") {

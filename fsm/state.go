@@ -37,6 +37,14 @@ type Cluster struct {
 	Settings    Settings `json:"settings"`
 	Tuning      Tuning   `json:"tuning,omitzero" since:"2"` // what operators set for PostgreSQL
 	Origin      Origin   `json:"origin,omitzero" since:"2"`
+
+	// SettingsRevision counts the changes of Settings. See SettingsPut.Base.
+	SettingsRevision uint64 `json:"settings_revision,omitempty" since:"2"`
+}
+
+// ReplaceSettings returns the command that replaces the settings, provided that they are still those of c.
+func (c Cluster) ReplaceSettings(settings Settings, by string) SettingsPut {
+	return SettingsPut{Settings: settings, Base: &c.SettingsRevision, By: by}
 }
 
 // Settings hold for the whole cluster and may be changed live.
@@ -325,6 +333,8 @@ type Sync struct {
 	Unknown   bool   `json:"unknown,omitempty"` // after recover: the pairs prove nothing
 	// Asked is the index of the entry that asked for the last pair.
 	Asked uint64 `json:"asked,omitempty" since:"2"`
+	// Overridden is true from a SyncOverridden command until the next barrier has passed.
+	Overridden bool `json:"overridden,omitempty" since:"2"`
 }
 
 // Target is the pair PostgreSQL is, or is being, set to.

@@ -194,7 +194,7 @@ func (m *Manager) foundConfig() string {
 		if dir {
 			path, ok = filepath.Join(word, "postgresql.conf"), true
 		}
-		if ok && m.exists(path) {
+		if path = m.resolveUserConf(path); ok && m.exists(path) {
 			return path
 		}
 		dir = word == "-D"

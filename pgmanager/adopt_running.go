@@ -53,7 +53,7 @@ func (m *Manager) askRunning(ctx context.Context, a *Adoption) (map[string]strin
 		return nil, fmt.Errorf("ask the running server: %w", err)
 	}
 	a.own = ans.Own
-	a.ConfigFile, a.HBAFile = ans.Settings["config_file"], ans.Settings["hba_file"]
+	a.ConfigFile, a.HBAFile = m.resolveUserConf(ans.Settings["config_file"]), ans.Settings["hba_file"]
 	if ans.InRecovery {
 		return nil, errStandby
 	}

@@ -39,7 +39,7 @@ func (m *Manager) Apply(w Conf) (changed bool, err error) {
 	if err != nil {
 		return false, fmt.Errorf("apply settings: %w", err)
 	}
-	if err := errors.Join(m.makeRunDirs(), m.take(w.Given)); err != nil {
+	if err := errors.Join(m.makeRunDirs(), m.writeMainConf(), m.take(w.Given)); err != nil {
 		return false, fmt.Errorf("apply settings: %w", err)
 	}
 	s := m.settings(w)

@@ -167,16 +167,13 @@ func (m *Manager) ensureInclude(dir string) error {
 	return err
 }
 
-// includeLast puts the managed file behind lines that a person has added since the start.
+// includeLast makes the include of the managed file the last line of postgresql.conf again. A server that was adopted
+// or started by hand reads the managed settings only through that line. Before an adoption the file is left alone.
 func (m *Manager) includeLast() error {
-	_, err := m.edit(m.cfg.ConfigFile, func(old []byte) []byte {
-		if !pgconf.Includes(old) { // an adopted server that does not go by it yet
-			return old
-		}
-		text, _ := pgconf.EnsureInclude(old, m.cfg.managedFile())
-		return text
-	})
-	return err
+	if !m.exists(m.cfg.managedFile()) {
+		return nil
+	}
+	return m.ensureInclude(m.cfg.DataDir)
 }
 
 // resetSystem takes back what ALTER SYSTEM set on a running server for settings that are ours. The server does it itself, as a session may be changing

@@ -32,10 +32,12 @@ func (x mistake) String() string {
 }
 
 // mistakes asks the running server. What only waits for a restart is none; of a line that was removed PostgreSQL names no file.
+// The managed file is included twice, and each of its lines is returned once.
 func mistakes(ctx context.Context, c *pgx.Conn) ([]mistake, error) {
 	rows, err := c.Query(ctx, `SELECT sourcefile, coalesce(sourceline, 0), coalesce(name, ''), error FROM pg_file_settings f
 		WHERE error IS NOT NULL AND sourcefile IS NOT NULL
-			AND NOT EXISTS (SELECT FROM pg_settings s WHERE lower(s.name) = lower(f.name) AND s.pending_restart) LIMIT 20`)
+			AND NOT EXISTS (SELECT FROM pg_settings s WHERE lower(s.name) = lower(f.name) AND s.pending_restart)
+		GROUP BY 1, 2, 3, 4 ORDER BY min(seqno) LIMIT 20`)
 	if err != nil {
 		return nil, err
 	}

@@ -31,7 +31,8 @@ func (m *Manager) StartCommand(ctx context.Context) (Start, error) {
 	if err := m.prepareStart(ctx); err != nil {
 		return Start{}, fmt.Errorf("prepare the start: %w", err)
 	}
-	argv := append([]string{m.tools.Path("postgres"), "-D", m.cfg.DataDir}, m.configFileArgs()...)
+	argv := []string{m.tools.Path("postgres"), "-D", m.cfg.DataDir}
+	argv = append(argv, configArgs(m.cfg.DataDir, m.cfg.mainConfFile())...)
 	former := m.former(ctx)
 	for _, name := range slices.Sorted(maps.Keys(former)) {
 		argv = append(argv, "-c", name+"="+former[name])
@@ -83,7 +84,7 @@ func (m *Manager) prepareStart(ctx context.Context) error {
 			return err
 		}
 	}
-	if err := errors.Join(m.leaveHBA(), m.leaveMinimal(ctx), m.unskip()); err != nil {
+	if err := errors.Join(m.writeMainConf(), m.leaveHBA(), m.leaveMinimal(ctx), m.unskip()); err != nil {
 		return err
 	}
 	if err := m.makeStandby(m.cfg.DataDir); err != nil {

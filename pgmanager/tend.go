@@ -41,7 +41,7 @@ func (m *Manager) keepSender(ctx context.Context) error {
 // whatever a person did to them. trouble is what only a person can repair, with the remedy.
 func (m *Manager) Tend(ctx context.Context, primary bool) (trouble string, err error) {
 	changed, err := m.keepIdent()
-	err = errors.Join(err, m.withConn(ctx, "check the settings", func(c *pgx.Conn) error {
+	err = errors.Join(err, m.includeLast(), m.withConn(ctx, "check the settings", func(c *pgx.Conn) error {
 		removed, err := m.resetSystem(ctx, c)
 		changed = changed || len(removed) > 0
 		return err

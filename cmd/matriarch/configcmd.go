@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"slices"
@@ -171,25 +172,43 @@ func (p *program) configSet(c *cli.Context) error {
 		}
 	}
 	return p.onCluster(c, func(cl cluster, st view.Status) error {
-		s := st.State.Cluster.Settings
-		for _, a := range c.Args().Slice() {
-			if err := admin.SetSetting(&s, a); err != nil {
-				return usagef(c, "%v", err)
-			}
-		}
-		if err := checkBackups(c, cl, st.State, s.Backups); err != nil {
+		before, s, err := applySettings(c, cl, st.State)
+		if err != nil {
 			return err
 		}
-		if err := submit(c, cl, admin.Request{SettingsPut: &fsm.SettingsPut{Settings: s, By: operator()}}); err != nil {
-			return err
-		}
-		if !slices.Equal(s.Databases, st.State.Cluster.Settings.Databases) {
-			if err := awaitDatabases(c, cl, st.State, s.Databases); err != nil {
+		if !slices.Equal(s.Databases, before.Cluster.Settings.Databases) {
+			if err := awaitDatabases(c, cl, before, s.Databases); err != nil {
 				return err
 			}
 		}
 		return done(c, "set %s", strings.Join(c.Args().Slice(), " "))
 	})
+}
+
+// applySettings commits the KEY=VALUE arguments on top of the settings in state. After a concurrent change it reads the
+// state again and starts over. It returns the state that the change was finally based on, and the new settings.
+func applySettings(c *cli.Context, cl cluster, state *fsm.State) (*fsm.State, fsm.Settings, error) {
+	for retries := 0; ; retries++ {
+		s := state.Cluster.Settings
+		for _, a := range c.Args().Slice() {
+			if err := admin.SetSetting(&s, a); err != nil {
+				return nil, s, usagef(c, "%v", err)
+			}
+		}
+		if err := checkBackups(c, cl, state, s.Backups); err != nil {
+			return nil, s, err
+		}
+		err := submit(c, cl, admin.Request{SettingsPut: new(state.Cluster.ReplaceSettings(s, operator()))})
+		refusal, refused := errors.AsType[*refusalError](err)
+		if !refused || !refusal.Conflict || retries == admin.MaxConflictRetries {
+			return state, s, err
+		}
+		st, err := cl.Cluster(c.Context)
+		if err != nil {
+			return nil, s, err
+		}
+		state = st.State
+	}
 }
 
 // databasesWait is how long primaries may take to make a database.

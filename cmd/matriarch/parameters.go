@@ -123,7 +123,7 @@ func changeParameters(c *cli.Context, cl cluster, st view.Status, scope fsm.Scop
 		if st, err = cl.Cluster(c.Context); err != nil {
 			return err
 		}
-		if !by.merges || tries == 3 || st.State.Cluster.Tuning.Scopes[scope].Revision <= t.Revision {
+		if !by.merges || !res.Conflict || tries == admin.MaxConflictRetries {
 			return fmt.Errorf("%s refused: %s", c.Command.Name, res.Reason)
 		}
 	}

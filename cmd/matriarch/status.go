@@ -24,7 +24,10 @@ func (p *program) statusVerb() *cli.Command {
 		Description: "Without a node: whether clients can write, and each trouble with its next step. With a node: what that node reports.\nExample:\n   matriarch status\n   matriarch status work1-2",
 		Flags: []cli.Flag{
 			columnsFlag(groupColumns(view.Cluster{}).Names()),
-			&cli.BoolFlag{Name: "check", Usage: "exit with 1 if a group takes no writes, or if that is not known"},
+			&cli.BoolFlag{
+				Name:  "check",
+				Usage: "exit with 1 if a group takes no writes, if that is not known, or if commits are unexpectedly unsafe",
+			},
 		},
 		Action: func(c *cli.Context) error {
 			args, err := arguments(c, "[NODE]")
@@ -104,8 +107,9 @@ func clusterStatus(c *cli.Context, st view.Status) error {
 	err := emit(c, f, func(w io.Writer) {
 		tty.Of(w).Answer(func(w tty.Stream) { renderSummary(w, f) }, func(w tty.Stream) { renderStatus(w, f, st.State) })
 	})
-	down := f.Summary.Grade == view.Down || slices.ContainsFunc(f.Groups, func(g view.Group) bool { return !g.Retired && !servesWrites(f, g) })
-	if err == nil && down && c.Bool("check") {
+	failed := slices.ContainsFunc(f.Findings, view.Trouble.FailsCheck) ||
+		slices.ContainsFunc(f.Groups, func(g view.Group) bool { return !g.Retired && !servesWrites(f, g) })
+	if err == nil && failed && c.Bool("check") {
 		return errSaid
 	}
 	return err

@@ -166,10 +166,19 @@ func submit(c *cli.Context, cl cluster, r admin.Request) error {
 	case err != nil:
 		return fmt.Errorf("%s: %w", c.Command.Name, err)
 	case !res.OK:
-		return fmt.Errorf("%s refused: %s", c.Command.Name, res.Reason)
+		return &refusalError{Result: res, command: c.Command.Name}
 	}
 	return nil
 }
+
+// refusalError reports that the state machine refused the proposal of a command.
+type refusalError struct {
+	fsm.Result
+	command string
+}
+
+// Error implements error.
+func (e *refusalError) Error() string { return fmt.Sprintf("%s refused: %s", e.command, e.Reason) }
 
 // carryOut submits a request and says what was done.
 func carryOut(c *cli.Context, cl cluster, r admin.Request, format string, args ...any) error {

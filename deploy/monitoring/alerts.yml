@@ -347,6 +347,16 @@ groups:
           next: "if it lasts: matriarch explain --group {{ $labels.group }}"
           runbook: matriarch runbook lost-majority
           page: *group_page
+      - alert: MatriarchSyncOverridden
+        expr: max by (scope, group, member) (matriarch_trouble{code="sync-overridden"}) == 1
+        for: 1m
+        labels: { severity: page, code: sync-overridden, grade: risk }
+        annotations:
+          summary: "synchronous_standby_names was overridden in group {{ $labels.group }} of {{ $labels.scope }}"
+          description: "Standbys may be missing acknowledged commits, so the group cannot fail over."
+          next: "if it lasts: matriarch explain {{ $labels.member }}"
+          runbook: matriarch runbook node-does-not-stream
+          page: *group_page
       - alert: MatriarchSyncChanging
         expr: max by (scope, group, member) (matriarch_trouble{code="sync-changing"}) == 1
         for: 5m

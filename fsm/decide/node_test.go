@@ -336,6 +336,17 @@ var nodeExamples = []nodeExample{
 		Confirm{ep(1), fsm.NewPair(1, "b"), Conf{Phase: Open, Sync: fsm.NewPair(1, "b"), Epoch: ep(1)}, false},
 	},
 	{
+		"synchronous_standby_names was overridden", "R212", primary(func(v *View) { v.PG.SyncOverridden = true }),
+		RestoreSync{ep(1), Conf{Phase: Open, Sync: fsm.NewPair(1, "b", "c"), Epoch: ep(1)}},
+	},
+	{
+		"the override is recorded before the first barrier", "R220",
+		primary(func(v *View) { v.PG.SyncOverridden = true }, group(func(g *fsm.Group) {
+			g.Sync = fsm.Sync{Pairs: []fsm.Pair{{}, fsm.NewPair(1, "b")}, Overridden: true}
+		})),
+		Confirm{ep(1), fsm.NewPair(1, "b"), Conf{Phase: Members, Sync: fsm.NewPair(1, "b"), Epoch: ep(1)}, true},
+	},
+	{
 		"a primary that was alone has a standby again", "R220", primary(group(func(g *fsm.Group) { g.Sync.Pairs = []fsm.Pair{{}, fsm.NewPair(1, "b")} })),
 		Confirm{ep(1), fsm.NewPair(1, "b"), Conf{Phase: Open, Sync: fsm.NewPair(1, "b"), Epoch: ep(1)}, true},
 	},

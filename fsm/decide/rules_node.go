@@ -283,6 +283,13 @@ var primaryRules = []NodeRule{
 		},
 	},
 	{
+		"R212", "restore synchronous_standby_names", "elections must not rely on a synchronous set that was not in force",
+		func(f Facts) bool { return f.Primary && f.PG.SyncOverridden && !f.lacked() },
+		func(f Facts) (Action, string) {
+			return RestoreSync{f.Epoch, f.wantPrimaryConf()}, "synchronous_standby_names differs from the recorded set"
+		},
+	},
+	{
 		"R215", "change the synchronous set", "a missing standby leaves, a streaming one enters, one at a time",
 		func(f Facts) bool { _, _, ok := f.syncChange(); return f.Primary && ok },
 		func(f Facts) (Action, string) {

@@ -78,12 +78,15 @@ func (f Facts) wantedChange() (fsm.Pair, string, bool) {
 // has told them that there are names, and a long checkpoint keeps it from reading them. A server starts with a name (0020), so names were missing
 //
 //   - while it was open with a pair that needs no standby, which stays in force until another is confirmed;
+//   - while the setting was overridden;
 //   - before it was adopted;
 //   - when it got an earlier Grant of that kind, and did not promote.
 func (f Facts) unarmed() bool {
 	switch g := f.Group; {
 	case g.Sync.Target().K == 0:
 		return false
+	case g.Sync.Overridden:
+		return true
 	case g.Attached():
 		return f.lacked()
 	}

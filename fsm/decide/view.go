@@ -78,6 +78,10 @@ type Postgres struct {
 	SlotsWrong bool    // the members' slots here are not those wanted: a primary has them all, a standby those that cascade from it
 	Senders    []Sender
 
+	// SyncOverridden is true if a primary's effective synchronous_standby_names matches no pair in force, or if it did
+	// so earlier and the Raft log does not record that yet.
+	SyncOverridden bool
+
 	Delayed     bool         // recovery_min_apply_delay is set
 	End         fsm.LSN      // of the WAL of a delayed standby without an upstream, replayed or not; otherwise 0
 	EndTimeline fsm.Timeline // that End is on
@@ -246,6 +250,11 @@ type (
 		Conf  Conf
 		Arm   bool // until now commits waited for no standby: make sure first that they do
 	}
+	// RestoreSync records that synchronous_standby_names was overridden, and sets the primary to Conf again.
+	RestoreSync struct {
+		Epoch fsm.Epoch
+		Conf  Conf
+	}
 	// Slots creates the members' slots and drops those of strangers.
 	Slots struct{}
 	// Equip makes the roles and databases that every group has.
@@ -295,6 +304,7 @@ func (GiveBack) action()        {}
 func (Promote) action()         {}
 func (Record) action()          {}
 func (Confirm) action()         {}
+func (RestoreSync) action()     {}
 func (Slots) action()           {}
 func (Equip) action()           {}
 func (MakeEligible) action()    {}

@@ -192,6 +192,9 @@ func Carry(ctx context.Context, src Source, cmd fsm.Command) (res fsm.Result, er
 	case fsm.NodePut:
 		cmd, err = retagged(src.Status(ctx).State, c)
 	case fsm.SettingsPut:
+		if c.Base == nil {
+			err = &transport.Error{Code: transport.CodeRefused, Message: "a change of the settings needs a base revision"}
+		}
 		cmd = keyed(src.Status(ctx).State, c)
 	case fsm.GroupSet:
 		err = confirmable(src.Status(ctx).State, c)

@@ -14,6 +14,10 @@ import (
 	"matriarch/fsm/decide"
 )
 
+// MaxConflictRetries limits how often a configuration change is repeated after fsm.Result.Conflict. Each conflict means
+// that another change succeeded, so this many concurrent changes all complete.
+const MaxConflictRetries = 50
+
 // Setting is one key of the cluster's settings, as people write it.
 type Setting struct {
 	Key  string

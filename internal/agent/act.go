@@ -162,6 +162,9 @@ func (a *Agent) executor(v decide.View, action decide.Action) (name string, f fo
 		return "recording", quick, quickTimeout, func(ctx context.Context) error { return a.record(ctx, r, x.Epoch, nil) }
 	case decide.Confirm:
 		return "confirming", quick, quickTimeout, func(ctx context.Context) error { return a.confirm(ctx, r, x) }
+	case decide.RestoreSync:
+		run = func(ctx context.Context) error { return a.restoreSync(ctx, r, x) }
+		return "restoring synchronous_standby_names", quick, quickTimeout, run
 	case decide.Slots:
 		return "slots", quick, quickTimeout, func(ctx context.Context) error { return pg.Slots(ctx, r) }
 	case decide.Equip:

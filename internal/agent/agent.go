@@ -64,6 +64,8 @@ type Agent struct {
 
 	cleanStart atomic.Pointer[cleanStart] // nil once that server has answered or was configured
 
+	unrecordedOverride atomic.Pointer[fsm.Epoch] // see restoreSync; nil if every override is in the Raft log
+
 	// Below: owned by the loop.
 	job        *job
 	obs        Observation

@@ -129,6 +129,7 @@ func (a *Agent) observe(ctx context.Context) decide.View {
 	if v.Sentinel.Primary {
 		epoch = v.Sentinel.Epoch
 	}
+	v.PG.SyncOverridden = v.PG.SyncOverridden || a.hasUnrecordedOverride(epoch)
 	now := a.cfg.Clock()
 	v.Fresh = a.lease.confirmed(v.Instance, epoch, s.Index)
 	v.LeaseLeft, v.Leased, v.PledgeLeft = a.lease.left(v.Instance, epoch, now), a.lease.leased(v.Instance, epoch, s.Index), max(a.pledge.left(now), 0)

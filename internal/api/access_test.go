@@ -41,6 +41,8 @@ type writer struct {
 
 func (w *writer) Status(context.Context) view.Status { return w.st }
 
+func (w *writer) Snapshot(context.Context) (*fsm.State, error) { return w.st.State, nil }
+
 func (w *writer) Submit(ctx context.Context, c fsm.Command) (fsm.Result, error) {
 	if ctx.Err() != nil {
 		return fsm.Result{}, ctx.Err()

@@ -117,26 +117,13 @@ func (s *Server) configure(ctx context.Context, r request, whole bool) (answer, 
 	if err != nil {
 		return answer{}, err
 	}
-	if whole {
-		shown := configView(st).(map[string]any)
-		delete(shown, "matriarch")
-		shown["postgresql"] = postgresqlView(st.State.Cluster.Tuning.Scopes[tuned(st.State, n)])
-		replace(doc, shown)
+	// A PATCH names only what changes, so it can be repeated on top of a concurrent change. A PUT would undo that change.
+	last, conflict, err := s.applyDocument(ctx, n, doc, whole, r.by)
+	for retries := 0; conflict && !whole && retries < admin.MaxConflictRetries; retries++ {
+		last, conflict, err = s.applyDocument(ctx, n, doc, whole, r.by)
 	}
-	todo, err := changes(st.State, n, doc, r.by)
 	if err != nil {
 		return answer{}, err
-	}
-	if err := s.wouldDo(ctx, st.State, todo); err != nil {
-		return answer{}, err
-	}
-	last := st.State.Index
-	for _, c := range todo {
-		res, err := s.submit(ctx, c, http.StatusConflict)
-		if err != nil {
-			return answer{}, err
-		}
-		last = max(last, res.Index)
 	}
 	ctx, cancel := context.WithTimeout(ctx, settled)
 	defer cancel()
@@ -145,6 +132,42 @@ func (s *Server) configure(ctx context.Context, r request, whole bool) (answer, 
 		return st.State.Index >= last, nil
 	})
 	return answer{http.StatusOK, configView(st)}, nil
+}
+
+// applyDocument commits the changes that doc makes to the newest state, and returns the index of a state that has them.
+// conflict is true if err is the refusal of a command because of a concurrent change.
+func (s *Server) applyDocument(
+	ctx context.Context, n fsm.Node, doc map[string]any, whole bool, by string,
+) (index uint64, conflict bool, err error) {
+	// Keys that already have the requested value are skipped, so this node's possibly older state is not enough.
+	readCtx, cancel := context.WithTimeout(ctx, submitTimeout)
+	defer cancel()
+	state, err := s.cfg.Source.Snapshot(readCtx)
+	if err != nil {
+		return 0, false, err
+	}
+	if whole {
+		shown := configView(view.Status{Node: n.ID, State: state}).(map[string]any)
+		delete(shown, "matriarch")
+		shown["postgresql"] = postgresqlView(state.Cluster.Tuning.Scopes[tuned(state, n)])
+		replace(doc, shown)
+	}
+	todo, err := changes(state, n, doc, by)
+	if err != nil {
+		return 0, false, err
+	}
+	if err := s.wouldDo(ctx, state, todo); err != nil {
+		return 0, false, err
+	}
+	index = state.Index
+	for _, c := range todo {
+		res, err := s.submit(ctx, c, http.StatusConflict)
+		if err != nil {
+			return 0, res.Conflict, err
+		}
+		index = max(index, res.Index)
+	}
+	return index, false, nil
 }
 
 // replace sets what is shown and missing in doc to null.
@@ -236,7 +259,7 @@ func changes(s *fsm.State, n fsm.Node, doc map[string]any, by string) (todo []fs
 		todo = append(todo, more...)
 	}
 	if !reflect.DeepEqual(set, s.Cluster.Settings) {
-		todo = append(todo, fsm.SettingsPut{Settings: set, By: by})
+		todo = append(todo, s.Cluster.ReplaceSettings(set, by))
 	}
 	if policy != (fsm.GroupSet{Group: g.ID, By: by}) { // first, as it may be refused for want of standbys
 		todo = append([]fsm.Command{policy}, todo...)

@@ -48,6 +48,7 @@ func (p *Postgres) Observe(ctx context.Context, r agent.Roster) agent.Observatio
 	}
 	out.Archived, out.Archiving = p.archive.Report()
 	out.PG.Senders = senders(r, o)
+	out.PG.SyncOverridden = !matchesPairInForce(o.SyncNames, r.Group)
 	out.PG.SlotsWrong = slotsWrong(wantedSlots(r), o)
 	out.SlotTrouble = strings.Join(slices.DeleteFunc([]string{decide.SlotTroubles(slotView(r, o), pgconf.SlotPrefix), unconfirmed(r, o)}, func(s string) bool { return s == "" }), "; ")
 	return out
@@ -151,6 +152,9 @@ func (p *Postgres) effective(r agent.Roster, o pgmanager.Observation) decide.Con
 	if p.applied.Equal(applied) {
 		p.loaded = false // somebody has set it otherwise since
 	}
+	if o.SyncNames == "" { // commits have stopped waiting, so an earlier checkpoint of Arm no longer counts
+		p.armed = nil
+	}
 	p.mu.Unlock()
 	now.Phase = decide.Closed
 	return now
@@ -212,6 +216,9 @@ func (p *Postgres) Barrier(ctx context.Context, r agent.Roster, c decide.Conf) e
 		}
 		if o = p.m.Observe(ctx); !o.Reachable {
 			return fmt.Errorf("PostgreSQL does not answer: %s", o.Reason)
+		}
+		if o.SyncNames != syncNames(c) {
+			return fmt.Errorf("synchronous_standby_names is %q, not %q", o.SyncNames, syncNames(c))
 		}
 		ready = ready || reloaded(o.Senders, old, replies)
 		if target != 0 && flushed(r, c, o, target) >= c.Sync.K {

@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"maps"
 	"net"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -219,14 +220,26 @@ func syncNames(c decide.Conf) string {
 	if c.Order != nil {
 		ids, render = c.Order, pgconf.FirstSyncNames
 	}
+	return render(c.Sync.K, standbyNames(ids, c.Epoch))
+}
+
+// standbyNames returns the application names under which the members stream from the primary of an epoch.
+func standbyNames(ids []fsm.NodeID, e fsm.Epoch) []string {
 	var names []string
 	for _, id := range ids {
-		names = append(names, pgconf.AppName(id, c.Epoch))
+		names = append(names, pgconf.AppName(id, e))
 	}
 	if len(names) == 0 { // without a name commits would not wait, whatever K
 		names = []string{nobody}
 	}
-	return render(c.Sync.K, names)
+	return names
+}
+
+// matchesPairInForce reports whether a value of synchronous_standby_names is one of the group's pairs in force.
+func matchesPairInForce(value string, g fsm.Group) bool {
+	return slices.ContainsFunc(g.Sync.Pairs, func(p fsm.Pair) bool {
+		return pgconf.SyncNamesMatch(value, p.K, standbyNames(p.S, g.Epoch))
+	})
 }
 
 func hosts(addresses []string) []string {

@@ -29,6 +29,10 @@ var Kinds = []Kind{
 	{"arbiter-leads", Risk, "lost-majority", "hands leadership over once another voter has caught up", "start the voters that have a database"},
 	{"unfenced", Risk, "weak-fence", "stops that server as soon as the agent there runs", "start matriarch on {node}, or stop PostgreSQL there"},
 	{"sync-unknown", Risk, "lost-majority", "records a new synchronous set", "if it lasts: matriarch explain --group {group}"},
+	{
+		"sync-overridden", Risk, "node-does-not-stream", "restores the setting, and elects no standby until they catch up",
+		"if it lasts: matriarch explain {node}",
+	},
 	{"degraded", Risk, "node-does-not-stream", "makes each standby synchronous once it has caught up", "bring the standbys back: matriarch list --group {group}"},
 	{"node-silent", Risk, "node-down", "takes {node} back when it returns", "on {node}: systemctl status matriarch"},
 	{"node-unhealthy", Risk, "unhealthy-host", "prefers other members in a failover", "repair the host: matriarch status {node}"},
@@ -94,3 +98,7 @@ func rank(code string) int {
 func (t Trouble) unhealthy() bool {
 	return t.Grade != Note && t.Code != "slow-raft" && t.Code != "primary-flaps"
 }
+
+// FailsCheck reports whether the problem makes 'status --check' exit with 1. That is so if clients cannot write, and if
+// acknowledged commits are less safe than the cluster has promised.
+func (t Trouble) FailsCheck() bool { return t.Grade == Down || t.Code == "sync-overridden" }

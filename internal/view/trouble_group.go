@@ -106,6 +106,9 @@ func (f *finder) durability(g Group, raw fsm.Group) {
 	switch k := raw.Sync.Target().K; {
 	case raw.Sync.Unknown:
 		f.add("sync-unknown", g.ID, "", "group %d: the synchronous set is unknown after 'matriarch recover'", g.ID).Since = f.st.newest(g.ID, "recovered", "").At
+	case raw.Sync.Overridden:
+		f.add("sync-overridden", g.ID, g.Primary, "group %d: synchronous_standby_names on %s was changed outside "+
+			"Matriarch, so its standbys may be missing commits", g.ID, g.Primary)
 	case g.Degraded && k > 0:
 		f.add("degraded", g.ID, "", "group %d: commits wait for %s instead of %d", g.ID, counted(k, "standby", "standbys"), g.SyncCount).Next = f.degradedNext(g.ID)
 	case g.Degraded:

@@ -128,6 +128,11 @@ var wordings = []struct {
 	{"old-archive-gap", "group 1: WAL segment 07 is missing from the archive: a newer backup covers the present", 0, edited(backedUp(time.Hour), group1(gap), group1(func(g *fsm.Group) { g.Backups.Kept[0].Start = 8 }))},
 	{"foreign-timeline", "group 1: another server has begun timeline 9 in the archive", 0, edited(group1(func(g *fsm.Group) { g.Backups.Foreign = []fsm.Timeline{9} }))},
 	{"lease-late", "coord-1 renews its lease late: 2.0 of 5 s are left", 0, edited(func(st *view.Status) { st.Self.LeaseLeft = 2 * time.Second })},
+	{
+		"sync-overridden",
+		"group 1: synchronous_standby_names on work1-2 was changed outside Matriarch, so its standbys may be missing commits",
+		0, edited(group1(func(g *fsm.Group) { g.Sync.Overridden = true })),
+	},
 	{"sync-changing", "group 1: the synchronous set is changing from no standby to the first 1 of (work1-1)", 0, edited(group1(func(g *fsm.Group) { g.Mode, g.Sync.Pairs = fsm.On, append([]fsm.Pair{{}}, g.Sync.Pairs...) }))},
 	{"not-synchronous", "work1-1 streams but is not synchronous yet", 0, edited(group1(func(g *fsm.Group) { g.Sync.Pairs = []fsm.Pair{{}} }))},
 	{"slow-raft", "a Raft commit took 2.0 s within the last minute", 0, edited(func(st *view.Status) { st.Raft.SlowestTick = 2 * time.Second })},

@@ -68,9 +68,6 @@ func EnsureInclude(content []byte, path string) (out []byte, changed bool) {
 	return out, !bytes.Equal(out, content)
 }
 
-// Includes reports whether EnsureInclude has been here.
-func Includes(content []byte) bool { return bytes.Contains(content, []byte(includeMark)) }
-
 // refusedMark begins a line that Disable has turned into a comment.
 const refusedMark = "# refused by PostgreSQL: "
 

@@ -306,12 +306,13 @@ func RenderManaged(s Settings) []byte {
 }
 
 // CommandLine returns the settings that the start command carries, where neither postgresql.conf nor ALTER SYSTEM beats
-// them: they cannot change while PostgreSQL runs, and a wrong one takes the server out of the manager's control.
+// them: they never change while PostgreSQL runs, and a wrong one takes the server out of the manager's control or lets
+// commits return before a standby has them.
 func CommandLine(s Settings) []Setting {
 	m := s.Managed()
 	keys := []string{
 		"listen_addresses", "port", "unix_socket_directories", "hba_file", "cluster_name", "wal_level", "hot_standby",
-		"wal_log_hints", "recovery_target_timeline", "restart_after_crash",
+		"wal_log_hints", "recovery_target_timeline", "restart_after_crash", "synchronous_commit",
 	}
 	out := make([]Setting, 0, len(keys)+len(atStart))
 	for _, k := range append(keys, atStart...) {

@@ -2,6 +2,7 @@ package pgconf
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 
 	"matriarch/fsm"
@@ -28,6 +29,17 @@ func syncNames(method string, k int, names []string) string {
 		quoted[i] = QuoteIdent(n)
 	}
 	return fmt.Sprintf("%s %d (%s)", method, k, strings.Join(quoted, ", "))
+}
+
+// SyncNamesMatch reports whether value is what SyncNames or FirstSyncNames renders for k of names, in any order.
+func SyncNamesMatch(value string, k int, names []string) bool {
+	head, list, found := strings.Cut(value, " (")
+	if !found {
+		return value == SyncNames(k, names)
+	}
+	items := strings.Split(strings.TrimSuffix(list, ")"), ", ")
+	return (head == fmt.Sprint("ANY ", k) || head == fmt.Sprint("FIRST ", k)) && len(items) == len(names) &&
+		!slices.ContainsFunc(names, func(name string) bool { return !slices.Contains(items, QuoteIdent(name)) })
 }
 
 // AppName is the application_name under which a member follows the primary of one epoch. It changes with the epoch, so

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"slices"
 	"time"
 
 	"matriarch/fsm"
@@ -67,6 +68,7 @@ func (h executor) Observe(ctx context.Context, r agent.Roster) agent.Observation
 		return o
 	}
 	o.PG.LSN = lsn(len(d.wal))
+	o.PG.SyncOverridden = !p.w.lacks(ruleOverride) && !slices.ContainsFunc(r.Group.Sync.Pairs, p.conf.Sync.Equal)
 	o.PG.SlotsWrong = !maps.Equal(d.slots, wantedSlots(r))
 	for _, n := range r.Members {
 		if n.ID == r.Self {

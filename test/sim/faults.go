@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"sync"
 	"time"
+
+	"matriarch/fsm"
 )
 
 // nemesis breaks things by the seed's order and repairs each after a while.
@@ -100,6 +102,10 @@ func (n *nemesis) one() {
 	}
 	if w.chance(0.08) {
 		n.resettle(m.group)
+	}
+	if w.chance(0.04) {
+		// An empty value would lose commits if the host failed before the agent noticed, so this one blocks them.
+		m.overrideSync(fsm.NewPair(1, "unknown"))
 	}
 	if w.chance(0.06) {
 		n.pending.Go(func() { n.maintain(m.group) })

@@ -40,6 +40,10 @@ var mutations = []mutation{
 	{ruleAge, "an older copy of a data directory counts as the one that the node had", []int{3, 2}, nil, (*scene).restored, 8},
 	{ruleSeen, "elections after a clean end ask for acknowledged commits only, though clients may have read others", []int{4, 1}, two, (*scene).readAtTheEnd, 8},
 	{ruleRaftLog, "a voter takes whatever Raft log it finds for its own", []int{3}, nil, (*scene).voteWithoutLog, 8},
+	{
+		ruleOverride, "an overridden synchronous_standby_names is restored, but the recorded set still counts",
+		[]int{3, 2}, nil, (*scene).overriddenThenLost, 8,
+	},
 	{ruleHeld, "the maintenance ends before the primary has a deadline", []int{3}, stubborn, (*scene).givenBack, 8},
 	{ruleByHand, "after maintenance its synchronous set proves what it did before", []int{3, 2}, busy, (*scene).restartedByHand, 8},
 }

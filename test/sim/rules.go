@@ -39,6 +39,7 @@ const (
 	ruleSeen        rule = "what clients read after a clean end"
 	ruleHeld        rule = "deadline before the end of maintenance"
 	ruleRaftLog     rule = "a voter without its Raft log abstains"
+	ruleOverride    rule = "overridden synchronous_standby_names"
 	ruleByHand      rule = "commits of a server restarted by hand"
 )
 

@@ -1,0 +1,45 @@
+package fsm
+
+import (
+	"fmt"
+	"slices"
+)
+
+// SyncOverridden records that the primary's effective synchronous_standby_names matched no pair in force, so that
+// commits may have been acknowledged without the recorded standbys. See decision 79.
+type SyncOverridden struct {
+	Group GroupID `json:"group"`
+	Epoch Epoch   `json:"epoch"` // the epoch under which the primary ran
+}
+
+// Kind implements Command.
+func (SyncOverridden) Kind() string { return "sync_overridden" }
+
+func (SyncOverridden) since() int { return 2 }
+
+// syncOverridden also accepts a lease that is revoked or has ended, because the command only makes elections stricter.
+func (e entry) syncOverridden(c SyncOverridden) Result {
+	g, ok := e.Groups[c.Group]
+	if !ok || c.Epoch.IsZero() || g.Epoch != c.Epoch {
+		return refuse("group %d: epoch %s is not the newest grant", c.Group, c.Epoch)
+	}
+	if g.Sync.Target().K == 0 {
+		return done
+	}
+	e.distrustStandbys(&g)
+	g.Sync.Overridden = true
+	e.Groups[c.Group] = g
+	text := fmt.Sprintf("synchronous_standby_names on %s was changed outside Matriarch", e.Name(g.LastHolder))
+	e.note(c.Group, History{Kind: "sync", Node: g.LastHolder, Epoch: c.Epoch, Text: text})
+	return done
+}
+
+// distrustStandbys puts the empty pair in force, which only the primary satisfies. Until a barrier that begins after
+// this entry has passed, no standby counts as having every commit.
+func (e entry) distrustStandbys(g *Group) {
+	if g.Sync.Target().Equal(Pair{}) {
+		return
+	}
+	g.Sync.Pairs = slices.Insert(slices.DeleteFunc(slices.Clone(g.Sync.Pairs), Pair{}.Equal), 0, Pair{})
+	g.Sync.Asked = e.asked()
+}

@@ -1,0 +1,17 @@
+package sim
+
+import "matriarch/fsm"
+
+// overrideSync changes the synchronous_standby_names of a primary behind its agent's back, as ALTER SYSTEM does.
+func (m *machine) overrideSync(pair fsm.Pair) {
+	m.w.mu.Lock()
+	defer m.w.mu.Unlock()
+	p := m.server.proc
+	if p == nil || p.dead || !p.primary {
+		return
+	}
+	m.w.noteLocked("FAULT %s: synchronous_standby_names is set to %d of %v", m.name, pair.K, pair.S)
+	c := p.conf
+	c.Sync, c.Order = pair, nil
+	p.set(c)
+}
