@@ -232,6 +232,10 @@ func (t *term) worth(s *fsm.State, b beat) bool {
 		return false
 	case !b.Report.SameButLSN(r):
 		return true
+	case b.Report.Archived != r.Archived:
+		if g := s.Groups[b.Group]; g.Backups.Run != nil || g.Restore != nil { // Both wait for the archive.
+			return true
+		}
 	case b.Report.Receive == r.Receive && b.Report.Replay == r.Replay && b.Report.Copied == r.Copied && b.Report.ToReplay == r.ToReplay && b.Report.Rate == r.Rate:
 		return false
 	}

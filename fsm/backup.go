@@ -52,7 +52,7 @@ func (s *State) RepositoryName(g GroupID) string {
 type Archived struct {
 	Timeline Timeline  `json:"timeline,omitempty"`
 	LSN      LSN       `json:"lsn,omitempty"` // first byte that it lacks
-	To       time.Time `json:"to,omitzero"`   // when the last of what it has was written
+	To       time.Time `json:"to,omitzero"`   // of its last transaction: the latest time that can be restored
 	Gap      LSN       `json:"gap,omitempty"` // log from before may be missing: a backup counts if it began later
 }
 
@@ -72,6 +72,9 @@ func (e entry) archived(n Node, r Report) {
 		next = g.Archived
 	}
 	next.Gap = max(r.Archived.Gap, g.Archived.Gap)
+	if next.To.Before(g.Archived.To) { // The newest segments need not have a transaction.
+		next.To = g.Archived.To
+	}
 	if next == g.Archived {
 		return
 	}

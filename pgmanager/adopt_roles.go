@@ -77,7 +77,11 @@ func (m *Manager) roleSQL(load func(rows [][2]string) string) (string, error) {
 // single runs one line of SQL, or none, in single-user mode. The server recovers from a crash first. It leaves log behind that
 // a standby can replay, and neither loads libraries nor waits for standbys.
 func (m *Manager) single(ctx context.Context, configFile, sql string) error {
-	_, err := m.runSingle(ctx, m.cfg.DataDir, configFile, MaintenanceDB, sql)
+	var args []string
+	if origins := len(m.readOrigins(m.cfg.DataDir)); origins > m.settings(Conf{}).Least(slotLimit) {
+		args = []string{"-c", slotLimit + "=" + strconv.Itoa(m.nextLimits(pgconf.ControlData{}, nil)[slotLimit])}
+	}
+	_, err := m.runSingle(ctx, m.cfg.DataDir, configFile, MaintenanceDB, sql, args...)
 	return err
 }
 

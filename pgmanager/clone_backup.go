@@ -51,7 +51,7 @@ func (m *Manager) fromBackup(ctx context.Context, primary Upstream, b CloneBacku
 	if err != nil {
 		return fmt.Errorf("wait until the archive has the WAL up to %s: %w", end, err)
 	}
-	if err := u.replay(func() (fsm.LSN, error) { return end, m.replayClone(ctx, l.dir, p, checkpoint) }); err != nil {
+	if err := u.replay(func() (fsm.LSN, error) { return end, m.replayClone(ctx, u, p, checkpoint) }); err != nil {
 		return fmt.Errorf("replay the archived WAL: %w", err)
 	}
 	if err := m.copyConfiguration(ctx, primary, l.dir); err != nil {
@@ -88,27 +88,29 @@ func (m *Manager) markClone(ctx context.Context, primary Upstream, p Past) (chec
 	return checkpoint, end, err
 }
 
-// replayClone runs PostgreSQL in dir until it stops at the restore point, still in recovery.
-func (m *Manager) replayClone(ctx context.Context, dir string, p Past, checkpoint fsm.LSN) error {
-	hba, signal := filepath.Join(dir, "matriarch-restore.hba"), filepath.Join(dir, "recovery.signal")
-	c, err := m.controlOf(ctx, dir)
-	err = errors.Join(err, m.replace(hba, []byte("local all all reject\n"), 0o600), m.replace(signal, nil, 0o600),
-		m.replace(filepath.Join(dir, "postgresql.auto.conf"), nil, 0o600)) // the primary's present one follows
+// replayClone runs PostgreSQL in the copy until it stops at the restore point, still in recovery.
+func (m *Manager) replayClone(ctx context.Context, u *unpacked, p Past, checkpoint fsm.LSN) error {
+	dir := u.layout.dir
+	plan, err := u.planRecovery(ctx, p, walForClone)
 	if err != nil {
 		return err
 	}
-	args := append(m.pastArgs(dir, hba, c, p), "-c", "log_min_messages=fatal", "-c", "log_line_prefix=", // the error is shown to people
-		"-c", "recovery_target_action=shutdown", "-c", "restore_command="+m.cfg.LogClient+" clone %f %p")
+	undo, err := m.prepareRecovery(dir, "reject")
+	if err != nil {
+		return err
+	}
+	args := m.recoveryArgs(dir, p, plan, walForClone, "shutdown")
 	if _, err := m.run(ctx, tool{name: "postgres", args: args}); err != nil {
 		return err
 	}
-	if c, err = m.controlOf(ctx, dir); err != nil {
+	c, err := m.controlOf(ctx, dir)
+	if err != nil {
 		return err
 	}
 	if c.State != "shut down in recovery" || c.Timeline != p.Timeline || c.Checkpoint < checkpoint {
 		return fmt.Errorf("the copy is %s at %s on timeline %d, and has to reach %s on timeline %d", c.State, c.Checkpoint, c.Timeline, checkpoint, p.Timeline)
 	}
-	return errors.Join(m.remove(hba), m.remove(signal), m.os.Do(func() error { return syncDir(dir) }))
+	return errors.Join(undo(), m.os.Do(func() error { return syncDir(dir) }))
 }
 
 // copyConfiguration brings the *.conf files of dir up to date: the WAL has no change to them, not even by ALTER SYSTEM.

@@ -29,8 +29,15 @@ var limits = []limit{
 	{"max_wal_senders", 10, func(c pgconf.ControlData) int { return c.MaxWALSenders }},
 	{"max_prepared_transactions", 0, func(c pgconf.ControlData) int { return c.MaxPreparedXacts }},
 	{"max_locks_per_transaction", 64, func(c pgconf.ControlData) int { return c.MaxLocksPerXact }},
-	{"max_replication_slots", 10, func(pgconf.ControlData) int { return 0 }},
+	{slotLimit, 10, func(pgconf.ControlData) int { return 0 }},
 }
+
+// slotLimit also limits the number of replication origins, until PostgreSQL 18 introduces originLimit for that.
+const (
+	slotLimit        = "max_replication_slots"
+	originLimit      = "max_active_replication_origins"
+	originLimitSince = 18
+)
 
 // nextLimits are those of the next start: what the files say, or the former values, but never less than the members need, or than the log held here.
 // They stand on the command line, which no file beats.
@@ -44,6 +51,8 @@ func (m *Manager) nextLimits(log pgconf.ControlData, former map[string]string) m
 		}
 		next[l.name] = max(v, least.Least(l.name), l.need(log))
 	}
+	// Restored or cloned data may have more replication origins than this node's configuration allows.
+	next[slotLimit] = max(next[slotLimit], len(m.readOrigins(m.cfg.DataDir)))
 	return next
 }
 

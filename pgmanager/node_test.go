@@ -122,6 +122,11 @@ func (n *node) launch() {
 	n.t.Helper()
 	s, err := n.StartCommand(n.ctx())
 	n.must(err)
+	n.launchCommand(s)
+}
+
+func (n *node) launchCommand(s Start) {
+	n.t.Helper()
 	log, err := os.OpenFile(s.LogFile, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
 	n.must(err)
 	defer log.Close()

@@ -22,7 +22,7 @@ type Past struct {
 	ID       string       // of the restore
 	To       time.Time    // nothing that was committed later is in it; zero: it has all that the archive has
 	Point    string       // the restore point that it ends at; empty: at the time
-	Least    fsm.LSN      // without a target: how far the archive should reach
+	Least    fsm.LSN      // unless 0, the archive is complete, or has every commit up to To, if it reaches this far
 	Timeline fsm.Timeline // the history that it goes along
 	Size     int64        // of the data in the backup, in bytes
 	Separate bool         // the backup is another cluster's, whose tablespace directories this host may reach
@@ -30,6 +30,8 @@ type Past struct {
 	Settle func(context.Context, *pgx.Conn) error
 	// Unpack writes the backup: into dir, its log into wal unless that is empty, and each tablespace, by its OID, into the folder named.
 	Unpack func(ctx context.Context, dir, wal string, spaces map[string]string) error
+	// BeforeReplay, unless nil, is called between the scan of the WAL and its replay. Both fetch the same segments.
+	BeforeReplay func()
 	// Spaces are the tablespaces in the backup: where each was, by its OID. nil: all go to their original locations, and the caller checks that these are free.
 	Spaces map[string]string
 }
@@ -67,7 +69,7 @@ func (m *Manager) MakePast(ctx context.Context, p Past) error {
 	u := m.newUnpacked(l)
 	if err = u.unpack(ctx, p); err == nil {
 		err = u.replay(func() (fsm.LSN, error) {
-			if err := m.recoverPast(ctx, l.dir, p); err != nil {
+			if err := m.recoverPast(ctx, u, p); err != nil {
 				return 0, err
 			}
 			_, _, fork, err := m.pastFork(ctx)
@@ -118,34 +120,31 @@ func (m *Manager) planPast(ctx context.Context, size int64) (layout, error) {
 const pastLook = 200 * time.Millisecond
 
 // recoverPast replays the log up to the target. PostgreSQL promotes the copy there, so that no later start goes beyond it, and is stopped.
-func (m *Manager) recoverPast(ctx context.Context, dir string, p Past) error {
-	hba := filepath.Join(dir, "matriarch-restore.hba")
-	err := errors.Join(
-		m.replace(hba, []byte("local all all trust\n"), 0o600), // only PostgreSQL's account can open the socket
-		m.replace(filepath.Join(dir, "recovery.signal"), nil, 0o600),
-		m.remove(filepath.Join(dir, "standby.signal")))
+func (m *Manager) recoverPast(ctx context.Context, u *unpacked, p Past) error {
+	dir := u.layout.dir
+	plan, err := u.planRecovery(ctx, p, walForRestore)
 	if err != nil {
 		return err
 	}
-	log, err := m.controlOf(ctx, dir)
+	undo, err := m.prepareRecovery(dir, "trust") // Only PostgreSQL's account can open the socket.
 	if err != nil {
 		return err
 	}
-	if now, err := m.ControlData(ctx); err == nil { // it may have been raised since the backup, and replay needs it
-		log.MaxPreparedXacts = max(log.MaxPreparedXacts, now.MaxPreparedXacts)
-	}
+	args := m.recoveryArgs(dir, p, plan, walForRestore, "promote")
 	ended := make(chan error, 1)
 	rctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	go func() {
-		_, err := m.run(rctx, tool{name: "postgres", args: m.pastArgs(dir, hba, log, p)})
+		_, err := m.run(rctx, tool{name: "postgres", args: args})
 		ended <- err
 	}()
 	if err := m.awaitPast(ctx, dir, ended); err != nil {
 		return fmt.Errorf("replay the archived WAL: %w", err)
 	}
-	last := m.lastReplayed(ctx)
-	err = m.settle(ctx, p.Settle)
+	err = m.checkDroppedObjects(ctx, p, plan.WALScan)
+	if err == nil {
+		err = m.settle(ctx, p.Settle)
+	}
 	if err == nil {
 		_, err = m.run(ctx, tool{name: "pg_ctl", args: []string{"-D", dir, "-m", "fast", "-t", "3600", "stop"}})
 	}
@@ -161,37 +160,22 @@ func (m *Manager) recoverPast(ctx context.Context, dir string, p Past) error {
 	if err == nil && now.State != "shut down" {
 		err = fmt.Errorf("the copy did not stop cleanly: it is %s", now.State)
 	}
-	if err == nil && p.Least != 0 {
-		err = m.reaches(ctx, p.Least, last)
+	if err == nil && p.Point == "" {
+		err = m.noteStopTime(dir, now.Timeline, plan.WALScan)
 	}
-	return errors.Join(err, m.remove(hba))
+	return errors.Join(err, undo())
 }
 
-// pastArgs has the copy recover by itself: nobody is let in, nothing of it reaches another server, and none of the operator's settings counts.
-func (m *Manager) pastArgs(dir, hba string, log pgconf.ControlData, p Past) []string {
-	target := "recovery_target_time=" + p.To.UTC().Format("2006-01-02 15:04:05.999999+00")
-	if p.Point != "" {
-		target = "recovery_target_name=" + p.Point
+// noteStopTime adds the time of the last transaction to the reason in the copy's timeline history file. PostgreSQL
+// writes only the LSN, which does not help an operator who has to choose between timelines.
+func (m *Manager) noteStopTime(dir string, timeline fsm.Timeline, scan pgconf.WALScan) error {
+	path := filepath.Join(dir, walDir, pgconf.HistoryName(timeline))
+	history, err := m.os.ReadFile(path, mostConf)
+	if err != nil || scan.LastTime.IsZero() {
+		return err
 	}
-	args := []string{"-D", dir}
-	if !p.To.IsZero() {
-		args = append(args, "-c", target)
-	}
-	for name, v := range map[string]string{
-		"config_file": os.DevNull, "hba_file": hba, "ident_file": os.DevNull, "listen_addresses": "", "ssl": "off",
-		"unix_socket_directories": m.cfg.SocketDir, "port": strconv.Itoa(pastPort), "unix_socket_permissions": "0700",
-		"shared_preload_libraries": "", "shared_buffers": "128MB", "huge_pages": "off", "hot_standby": "off", "autovacuum": "off", "max_logical_replication_workers": "0",
-		"wal_level": "logical", "wal_log_hints": "on", "archive_mode": "off", "synchronous_standby_names": "", "restart_after_crash": "off",
-		"logging_collector": "off", "log_destination": "stderr",
-		"recovery_min_apply_delay": "0", "archive_cleanup_command": "", "recovery_end_command": "", // postgresql.auto.conf is read all the same
-		"restore_command": m.cfg.LogClient + " past %f %p", "recovery_target_timeline": strconv.Itoa(int(p.Timeline)), "recovery_target_action": "promote",
-	} {
-		args = append(args, "-c", name+"="+v)
-	}
-	for _, l := range limits {
-		args = append(args, "-c", l.name+"="+strconv.Itoa(max(l.std, l.need(log))))
-	}
-	return args
+	note := scan.LastTime.Format(" (2006-01-02 15:04:05.999999+00)\n")
+	return m.replace(path, []byte(strings.TrimRight(string(history), "\n")+note), 0o600)
 }
 
 // awaitPast returns once the copy has been promoted.
@@ -359,7 +343,8 @@ func (m *Manager) dropPast() error {
 	return m.sweep(true)
 }
 
-// EndLog commits something and ends the segment that it is in: a restored copy stops at the first commit that is too late, and looks for it in the archive.
+// EndLog commits a transaction and switches to a new WAL segment. Once the old segment is archived, its last commit
+// proves that the archive can be restored to the time of the call.
 func (m *Manager) EndLog(ctx context.Context) (tl fsm.Timeline, end fsm.LSN, err error) {
 	err = m.withConn(ctx, "switch to a new WAL segment", func(c *pgx.Conn) error {
 		var segment, at string

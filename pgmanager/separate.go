@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"maps"
 	"os"
 	"path/filepath"
 	"slices"
@@ -69,7 +70,7 @@ func (m *Manager) TakeSeparate(ctx context.Context) error {
 		sql += fmt.Sprintf("UPDATE pg_authid SET rolpassword = %s WHERE rolname = %s;\n", pgconf.QuoteLiteral(v), pgconf.QuoteLiteral(role))
 	}
 	if err = m.remove(filepath.Join(dir, "standby.signal")); err == nil {
-		_, err = m.singleIn(ctx, dir, os.DevNull, MaintenanceDB, sql)
+		err = m.runSingleInCopy(ctx, dir, sql)
 	}
 	if err = errors.Join(err, m.ensureSignal(dir)); err != nil {
 		return fmt.Errorf("set the passwords of the copy: %w", err)
@@ -85,4 +86,32 @@ func (m *Manager) TakeSeparate(ctx context.Context) error {
 		return err
 	}
 	return m.moveIn(dir)
+}
+
+// runSingleInCopy runs SQL in the finished copy with the settings that its data needs. It also puts those that the
+// later server needs at the top of postgresql.conf, where any other value overrides them: the original may have had
+// them in its control plane, or in a file outside of the data directory.
+func (m *Manager) runSingleInCopy(ctx context.Context, dir, sql string) error {
+	control, err := m.controlOf(ctx, dir)
+	if err != nil {
+		return err
+	}
+	settings := m.dataSettings(dir, control, len(m.readOrigins(dir)))
+	if _, err := m.runSingle(ctx, dir, os.DevNull, MaintenanceDB, sql, settingArgs(settings)...); err != nil {
+		return err
+	}
+	path := filepath.Join(dir, "postgresql.conf")
+	content, err := m.os.ReadFile(path, mostConf)
+	if err != nil {
+		return err
+	}
+	lasting := formatSettings(control)
+	if value, ok := settings[originLimit]; ok {
+		lasting[originLimit] = value
+	}
+	var top []byte
+	for _, name := range slices.Sorted(maps.Keys(lasting)) {
+		top = append(top, name+" = "+pgconf.QuoteSetting(lasting[name])+"\n"...)
+	}
+	return m.replace(path, append(top, content...), 0o600)
 }

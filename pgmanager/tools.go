@@ -36,20 +36,29 @@ var usualPlaces = []string{"/usr/lib/postgresql/*/bin", "/usr/pgsql-*/bin"}
 // Lacks names those libraries of a shared_preload_libraries that are not installed beside the programs. It names none where it does not find
 // the server's own.
 func (t Tools) Lacks(libraries string) (missing []string) {
-	for _, dir := range []string{"lib", filepath.Join("lib", "postgresql")} {
-		dir = filepath.Join(filepath.Dir(t.Dir), dir)
-		if _, err := os.Stat(filepath.Join(dir, "plpgsql.so")); err != nil {
-			continue
+	dir := t.libraryDir()
+	if dir == "" {
+		return nil
+	}
+	for l := range strings.SplitSeq(libraries, ",") {
+		l = strings.Trim(l, `" `)
+		_, err := os.Stat(filepath.Join(dir, l+".so"))
+		if l != "" && !strings.Contains(l, "/") && errors.Is(err, fs.ErrNotExist) {
+			missing = append(missing, l)
 		}
-		for l := range strings.SplitSeq(libraries, ",") {
-			l = strings.Trim(l, `" `)
-			if _, err := os.Stat(filepath.Join(dir, l+".so")); l != "" && !strings.Contains(l, "/") && errors.Is(err, fs.ErrNotExist) {
-				missing = append(missing, l)
-			}
-		}
-		break
 	}
 	return missing
+}
+
+// libraryDir returns the server's $libdir, or "" if that directory is not beside the programs.
+func (t Tools) libraryDir() string {
+	for _, dir := range []string{"lib", filepath.Join("lib", "postgresql")} {
+		dir = filepath.Join(filepath.Dir(t.Dir), dir)
+		if _, err := os.Stat(filepath.Join(dir, "plpgsql.so")); err == nil {
+			return dir
+		}
+	}
+	return ""
 }
 
 // Find returns the programs in binDir; when it is empty, the newest of the distribution's places and PATH. The error

@@ -26,6 +26,7 @@ type unpacked struct {
 	separate bool          // see Past.Separate
 	segments atomic.Int64  // that it has got
 	fetched  atomic.Uint64 // where the last of them begins
+	scanning atomic.Bool   // the segments are fetched for planRecovery, not for PostgreSQL
 
 	mu      sync.Mutex
 	folders map[string]string // by OID
@@ -127,12 +128,16 @@ func (m *Manager) ScreenWAL(start fsm.LSN, path string) error {
 	if u == nil {
 		return errors.New("no restore is under way on this node")
 	}
+	u.segments.Add(1)
+	if u.scanning.Load() {
+		u.fetched.CompareAndSwap(0, uint64(start)) // The replay will begin with the first segment.
+		return nil
+	}
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	if u.failed == nil {
 		u.failed = u.screen(start, path)
 	}
-	u.segments.Add(1)
 	u.fetched.Store(uint64(start))
 	return u.failed
 }

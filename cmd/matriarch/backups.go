@@ -244,7 +244,7 @@ func (b backupsOf) render(w io.Writer) {
 	case b.From.IsZero():
 		tty.Of(w).Linef("Group %d cannot be restored: it has no backup.", b.Group)
 	case b.To.Before(b.From):
-		tty.Of(w).Linef("Group %d can be restored to %s.", b.Group, stamp(b.From))
+		tty.Of(w).Linef("Group %d can be restored to the end of its archive only: use --to latest.", b.Group)
 	default:
 		tty.Of(w).Linef("Group %d can be restored to any time from %s to %s.", b.Group, stamp(b.From), stamp(b.To))
 	}
@@ -253,7 +253,9 @@ func (b backupsOf) render(w io.Writer) {
 	}
 	for _, r := range b.Returns {
 		if r.From.After(b.From) {
-			tty.Of(w).Linef("Not to a time between %s and %s: a restore discarded that period.", stamp(r.To), stamp(r.From))
+			resumed := r.From.Add(time.Second - 1).Truncate(time.Second) // Both printed times can be restored.
+			tty.Of(w).Linef("Not to a time between %s and %s: a restore discarded that period.",
+				stamp(r.To), stamp(resumed))
 		}
 	}
 	if b.Archiving != "" {

@@ -32,6 +32,7 @@ type Server interface {
 	HandInAgain(wanted func(name string) bool) error
 	SegmentSize(ctx context.Context) (uint64, error)
 	LogFile(name string) (path string, written time.Time)
+	LastTimestamp(segment fsm.LogFile) time.Time
 	InData(path string) (string, error)
 	InPast(path string) (string, error)
 	TrimSegment(path string, keep fsm.LSN) error
@@ -221,7 +222,7 @@ func (a *Archiver) handIn(ctx context.Context, s *fsm.State, keeper Store, name 
 	if err := a.sweep(ctx, s, keeper); err != nil {
 		return a.refused(ctx, name, err)
 	}
-	path, written := a.cfg.Server.LogFile(name)
+	path, _ := a.cfg.Server.LogFile(name)
 	err := keeper.Push(ctx, name, path)
 	if errors.Is(err, backup.ErrDiffers) {
 		err = a.differs(s, name, f, err)
@@ -229,7 +230,7 @@ func (a *Archiver) handIn(ctx context.Context, s *fsm.State, keeper Store, name 
 	if err != nil {
 		return a.refused(ctx, name, err)
 	}
-	a.took(ctx, f, written)
+	a.took(ctx, f)
 	return answer{}
 }
 
@@ -311,7 +312,11 @@ func (a *Archiver) refused(ctx context.Context, name string, err error) answer {
 }
 
 // took notes how far the archive has the log. PostgreSQL hands older files in first, but for some that it finds later.
-func (a *Archiver) took(ctx context.Context, f fsm.LogFile, written time.Time) {
+func (a *Archiver) took(ctx context.Context, f fsm.LogFile) {
+	var last time.Time
+	if f.Kind == fsm.Segment {
+		last = a.cfg.Server.LastTimestamp(f)
+	}
 	u, err := a.cfg.Server.Unarchived()
 	size, serr := a.segment(ctx)
 	a.mu.Lock()
@@ -332,7 +337,10 @@ func (a *Archiver) took(ctx context.Context, f fsm.LogFile, written time.Time) {
 		end = min(end, w.Start)
 	}
 	if f.Timeline > a.at.Timeline || f.Timeline == a.at.Timeline && end > a.at.LSN {
-		a.at.Timeline, a.at.LSN, a.at.To = f.Timeline, end, written
+		a.at.Timeline, a.at.LSN = f.Timeline, end
+		if end == f.End && !last.IsZero() {
+			a.at.To = last
+		}
 	}
 }
 

@@ -54,6 +54,8 @@ func (s *server) LogFile(name string) (path string, at time.Time) {
 	return "/data/pg_wal/" + name, at
 }
 
+func (*server) LastTimestamp(fsm.LogFile) time.Time { return written }
+
 func (s *server) Local() (pgmanager.Local, error) { return pgmanager.Local{Promise: s.promise}, nil }
 
 func (s *server) Unarchived() (pgmanager.Unarchived, error) {

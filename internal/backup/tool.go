@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"path/filepath"
 	"sync"
+	"time"
 
 	"matriarch/fsm"
 )
@@ -90,4 +91,14 @@ func (s *single) Push(ctx context.Context, name, path string) error {
 	}
 	defer s.pushing.Delete(name)
 	return s.Tool.Push(ctx, name, path)
+}
+
+// List rounds the end of each backup up to the next second. Tools drop the fraction of the second, so a transaction may
+// have committed between the time that they report and the real end, and recovery cannot stop before the real end.
+func (s *single) List(ctx context.Context) ([]Backup, error) {
+	backups, err := s.Tool.List(ctx)
+	for i, b := range backups {
+		backups[i].Ended = b.Ended.Truncate(time.Second).Add(time.Second)
+	}
+	return backups, err
 }

@@ -95,6 +95,9 @@ func (n *node) makeBackup(ctx context.Context, run fsm.BackupRun) {
 				}
 			})
 		})
+		if err == nil {
+			n.archiveBackupEnd(ctx)
+		}
 		n.backup.Store(nil)
 		lctx, cancel := context.WithTimeout(ctx, listLimit)
 		kept, lerr := t.List(lctx)

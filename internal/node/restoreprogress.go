@@ -10,19 +10,25 @@ import (
 // measurePast makes a restored copy report its progress: the size of its folders while the tool fills them, then the WAL that it has
 // fetched. Where a target lies in the WAL is not known beforehand, so that counts up to the end of the archive. Call stop when the copy ends.
 func (n *node) measurePast(p *pgmanager.Past, from fsm.Backup, end fsm.LSN, doing string) (stop func()) {
-	unpack, stopReplay := p.Unpack, func() {}
+	unpack, stopWAL := p.Unpack, func() {}
+	var measureWAL func(step string)
 	p.Unpack = func(ctx context.Context, dir, wal string, spaces map[string]string) error {
-		restored, replayed := n.measured(doing+"restoring backup"), n.measured(doing+"replaying WAL")
+		restored := n.measured(doing + "restoring backup")
 		stopUnpack := n.pg.WatchUnpack(ctx, dir, spaces, func(size int64) { restored(size, from.Size) })
 		err := unpack(ctx, dir, wal, spaces)
 		stopUnpack()
-		n.archive.Fetched()
-		at := from.Start
-		stopReplay = pgmanager.Meanwhile(ctx, func(context.Context) {
-			at = max(at, n.archive.Fetched())
-			replayed(int64(at-from.Start), int64(max(end, at)-from.Start))
-		})
+		measureWAL = func(step string) {
+			stopWAL()
+			n.archive.Fetched()
+			at, fetched := from.Start, n.measured(doing+step)
+			stopWAL = pgmanager.Meanwhile(ctx, func(context.Context) {
+				at = max(at, n.archive.Fetched())
+				fetched(int64(at-from.Start), int64(max(end, at)-from.Start))
+			})
+		}
+		measureWAL("reading WAL")
 		return err
 	}
-	return func() { stopReplay() }
+	p.BeforeReplay = func() { measureWAL("replaying WAL") }
+	return func() { stopWAL() }
 }

@@ -93,9 +93,9 @@ func (n *node) makePast(ctx context.Context, r fsm.Restore) error {
 		}
 	}
 	s := n.consensus.State()
-	p := pgmanager.Past{ID: r.ID, To: r.To, Point: r.Point}
+	p := pgmanager.Past{ID: r.ID, To: r.To, Point: r.Point, Least: s.Groups[n.group()].Archived.LSN}
 	if r.Latest {
-		p.To, p.Least = time.Time{}, s.Groups[n.group()].Archived.LSN
+		p.To = time.Time{}
 	}
 	if s.Cluster.Settings.Citus {
 		p.Settle = func(ctx context.Context, c *pgx.Conn) error { return settleCitus(ctx, c, s) }
@@ -164,6 +164,22 @@ func (n *node) archiveAll(ctx context.Context) error {
 	return nil
 }
 
+// archiveBackupEnd archives a commit that is later than the listed end of the backup that has just finished. Without
+// that commit the archive would not cover the first time to which the backup can be restored. The backup is valid even
+// if this fails: the next archived segment has the same effect.
+func (n *node) archiveBackupEnd(ctx context.Context) {
+	const timeout = 30 * time.Second
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	select {
+	case <-ctx.Done():
+	case <-time.After(time.Until(time.Now().Truncate(time.Second).Add(time.Second))):
+	}
+	if err := n.whileTrue(ctx, func() bool { return n.backupHere() != nil }, n.archiveAll); err != nil {
+		n.log.Warn("the WAL that follows the backup is not archived yet", "error", err)
+	}
+}
+
 func (n *node) say(line string) { n.backup.Store(&progress.Figures{What: line}) }
 
 // measured returns a function that reports how far one step is, in bytes. Its calls must not overlap.
@@ -209,7 +225,7 @@ func (n *node) copyPast(ctx context.Context, p pgmanager.Past, before time.Time,
 		if name := n.archive.Missed(); name != "" && ctx.Err() == nil {
 			before := "a target before it"
 			if short, ok := errors.AsType[*pgmanager.ShortError](err); ok && !short.Last.IsZero() {
-				before += " (the latest is " + short.Last.Add(-time.Microsecond).UTC().Format(time.RFC3339Nano) + ")"
+				before += " (the latest is " + short.Last.Format(time.RFC3339Nano) + ")"
 			}
 			return fmt.Errorf("WAL segment %s of group %d is missing from the archive: put it back, or choose %s or one after a later backup", name, g.ID, before)
 		}

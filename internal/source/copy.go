@@ -1,6 +1,7 @@
 package source
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -8,8 +9,8 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
-	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"matriarch/fsm"
@@ -71,9 +72,6 @@ func (c *Copier) Coordinator(ctx context.Context, to Target, timelines map[fsm.G
 		}
 		next = slices.DeleteFunc(made.Census.Workers(), func(id fsm.GroupID) bool { return groups[id] != nil })
 	}
-	if c.From.Point == "" && to.Time.IsZero() {
-		err = c.reachedEnd(ctx, groups[0])
-	}
 	return made, err
 }
 
@@ -94,15 +92,6 @@ func (c *Copier) plan(ctx context.Context, groups map[fsm.GroupID]*group, to Tar
 		c.From.Parts[id] = fsm.SourcePart{Backup: b.Label, Size: b.Size, Timeline: g.history.Timeline}
 	}
 	return nil
-}
-
-// reachedEnd checks a recovery without a target: PostgreSQL takes a missing segment for the end of the WAL.
-func (c *Copier) reachedEnd(ctx context.Context, g *group) error {
-	fork, err := c.PG.PastFork(ctx)
-	if err != nil {
-		return err
-	}
-	return g.endsAt(uint64(fork.At) / g.size)
 }
 
 // Worker copies a group as the coordinator's copy has planned it. A finished copy of an earlier try counts.
@@ -164,6 +153,8 @@ func (c *Copier) make(ctx context.Context, g *group, to time.Time) (made Copy, e
 		target = fmt.Sprintf("restore point %q", p.Point)
 	} else if !to.IsZero() {
 		target = to.Local().Format("2006-01-02 15:04:05 MST")
+	} else {
+		p.Least = g.historyEnd()
 	}
 	p.Unpack = func(ctx context.Context, dir, wal string, spaces map[string]string) error {
 		c.Say("restoring backup %s of %s", part.Backup, g.name)
@@ -177,9 +168,15 @@ func (c *Copier) make(ctx context.Context, g *group, to time.Time) (made Copy, e
 		}
 		removed, err := c.PG.Separate(dir)
 		made.note("settings removed from the copy", removed)
-		c.Say("replaying WAL along timeline %d up to %s", part.Timeline, target)
+		c.Say("reading WAL along timeline %d up to %s", part.Timeline, target)
 		return err
 	}
+	var replaying atomic.Bool
+	p.BeforeReplay = func() {
+		c.Say("replaying WAL along timeline %d up to %s", part.Timeline, target)
+		replaying.Store(true)
+	}
+	scanWAL, replayWAL := c.wal(g, "reading WAL"), c.wal(g, "replaying WAL")
 	l, err := c.PG.ListenForLog(c.Socket)
 	if err != nil {
 		return made, err
@@ -187,16 +184,33 @@ func (c *Copier) make(ctx context.Context, g *group, to time.Time) (made Copy, e
 	var serving sync.WaitGroup
 	defer serving.Wait()
 	defer l.Close()
-	serving.Go(func() { archive.ServePast(ctx, l, c.wal(g)) })
-	err = c.PG.MakePast(ctx, p)
-	if err != nil && p.Point == "" && strings.Contains(err.Error(), "recovery ended before configured recovery target") {
-		err = fmt.Errorf("the archive has no commit after %s, or lacks WAL before it: choose an earlier time, or --to latest", target)
-	}
-	return made, err
+	serving.Go(func() {
+		archive.ServePast(ctx, l, func(ctx context.Context, name, path string) error {
+			if replaying.Load() {
+				return replayWAL(ctx, name, path)
+			}
+			return scanWAL(ctx, name, path)
+		})
+	})
+	err = c.PG.MakePast(ctx, p) // This fills made.
+	return made, g.explainShortWAL(err, p, target)
 }
 
-// wal hands the copy its WAL, screened so that it writes into no tablespace of the original.
-func (c *Copier) wal(g *group) func(ctx context.Context, name, path string) error {
+// explainShortWAL replaces a *pgmanager.ShortError by an error that names the missing segment or the latest target.
+func (g *group) explainShortWAL(err error, p pgmanager.Past, target string) error {
+	short, ok := errors.AsType[*pgmanager.ShortError](err)
+	if !ok || short.At == 0 {
+		return err
+	}
+	if gap := g.endsAt(uint64(short.At) / g.size); gap != nil || short.Last.IsZero() || p.Least != 0 {
+		return cmp.Or(gap, err)
+	}
+	return fmt.Errorf("the archive has no commit after %s: choose a time up to %s, or --to latest",
+		target, short.Last.Format(time.RFC3339Nano))
+}
+
+// wal hands the copy its WAL, screened so that it writes into no tablespace of the original. step labels the progress.
+func (c *Copier) wal(g *group, step string) func(ctx context.Context, name, path string) error {
 	var meter progress.Meter
 	first, last := ^fsm.LSN(0), g.lastSegment()
 	return func(ctx context.Context, name, path string) error {
@@ -220,7 +234,7 @@ func (c *Copier) wal(g *group) func(ctx context.Context, name, path string) erro
 			return fmt.Errorf("WAL segment %s of %s has %d bytes: the repository is damaged", name, g.name, st.Size())
 		}
 		first = min(first, start)
-		replayed := progress.Figures{What: "replaying WAL", Done: int64(start-first) + st.Size()}
+		replayed := progress.Figures{What: step, Done: int64(start-first) + st.Size()}
 		if _, end, known := pgconf.ParseSegmentName(last, uint64(st.Size())); known {
 			replayed.Total = int64(max(end, start)-first) + st.Size()
 		}

@@ -56,7 +56,7 @@ func (g *group) survey(ctx context.Context, timeline fsm.Timeline, to Target) er
 		return err
 	}
 	g.backups = slices.DeleteFunc(all, func(b fsm.Backup) bool {
-		late := !to.Time.IsZero() && b.Ended.Add(time.Second).After(to.Time) // tools tell whole seconds
+		late := !to.Time.IsZero() && b.Ended.After(to.Time)
 		return b.Failed != "" || late || g.history.At(b.Stop) != b.Timeline
 	})
 	if len(g.backups) == 0 {
@@ -107,15 +107,24 @@ func (g *group) lastSegment() (last string) {
 	return last
 }
 
+// historyEnd returns the position after the last archived segment of the chosen history.
+func (g *group) historyEnd() (end fsm.LSN) {
+	for name := range g.segments {
+		if _, start, ok := pgconf.ParseSegmentName(name, g.size); ok && name == g.segment(uint64(start)/g.size) {
+			end = max(end, start+fsm.LSN(g.size))
+		}
+	}
+	return end
+}
+
 // endsAt returns an error if the history has a gap at its nth segment or later.
 func (g *group) endsAt(n uint64) error {
 	for g.segments[g.segment(n)] {
 		n++
 	}
-	for name := range g.segments {
-		if _, start, ok := pgconf.ParseSegmentName(name, g.size); ok && uint64(start) > n*g.size && name == g.segment(uint64(start)/g.size) {
-			return fmt.Errorf("WAL segment %s of %s is missing from the archive: put it back, or choose a target before it", g.segment(n), g.name)
-		}
+	if uint64(g.historyEnd()) > n*g.size {
+		return fmt.Errorf("WAL segment %s of %s is missing from the archive: put it back, or choose a target before it",
+			g.segment(n), g.name)
 	}
 	return nil
 }

@@ -27,6 +27,8 @@ type ControlData struct {
 	MaxWALSenders       int
 	MaxPreparedXacts    int
 	MaxLocksPerXact     int
+
+	TrackCommitTimestamp bool
 }
 
 // Clean reports whether the server was shut down in order, as primary or as standby.
@@ -63,6 +65,8 @@ func ParseControlData(out []byte) (ControlData, error) {
 		MaxWALSenders:       int(r.number("max_wal_senders setting")),
 		MaxPreparedXacts:    int(r.number("max_prepared_xacts setting")),
 		MaxLocksPerXact:     int(r.number("max_locks_per_xact setting")),
+
+		TrackCommitTimestamp: r.fields["track_commit_timestamp setting"] == "on",
 	}
 	if r.err == nil && !ValidSegmentSize(c.SegmentSize) {
 		r.err = fmt.Errorf("parse pg_controldata: segment size %d", c.SegmentSize)

@@ -54,6 +54,7 @@ type wal struct {
 	segment fsm.LSN
 	page    fsm.LSN // size
 	read    ReadWAL
+	prefix  *[]byte // unless nil, record appends the first bytes of its record here, up to the capacity
 }
 
 // used reports whether a segment was written under its present name.
@@ -168,13 +169,16 @@ func (w wal) record(at, before fsm.LSN) (start, end fsm.LSN, ok bool) {
 	}
 	var header [recordHeader]byte
 	got, sum := 0, uint32(0)
-	buf := make([]byte, w.page)
+	buf := make([]byte, min(left, w.page))
 	for {
 		part := buf[:min(left, w.page-at%w.page)]
 		if !w.read(at, part) {
 			return 0, 0, false
 		}
 		at, left = at+fsm.LSN(len(part)), left-fsm.LSN(len(part))
+		if p := w.prefix; p != nil {
+			*p = append(*p, part[:min(len(part), cap(*p)-len(*p))]...)
+		}
 		n := copy(header[got:], part)
 		if got += n; got == recordHeader && n > 0 && !follows(header, start, before) {
 			return 0, 0, false
