@@ -28,6 +28,7 @@ left() { echo $(((end - SECONDS) / 60)); }
 echo "soak for $minutes minutes, SEED=$seed repeats it: in turn, until the time is over,"
 echo "  chaos        five nodes in network namespaces, with faults at random"
 echo "  simulation   whole clusters with seeded faults"
+echo "  backups      writes, failovers, backups, expiry and restores in random order"
 echo "  fuzz         every parser of what others write"
 echo "and once, as the time allows: every case of every test with real servers, with a table of what has broken other clusters, incidents, packages, rollout in full and with an arbiter"
 
@@ -45,6 +46,8 @@ for ((round = 1; $(left) >= 1; round++)); do
   each=$(($(left) < 15 ? 1 : 5))
   part "chaos-$round" make chaos MINUTES="$each" SEED=$((seed + round))
   (($(left) >= 1)) && part "simulation-$round" env MATRIARCH_SIM_FROM=$((seed + round * 100000)) make sim SEEDS=$((each * 200))
+  (($(left) >= 3)) && part "backups-$round" env MATRIARCH_SOAK=1 MATRIARCH_SEED=$((seed + round)) \
+    MATRIARCH_BACKUP_STEPS=$((each < 5 ? 13 : 39)) go test -count=1 -timeout 1h -v -run TestRandomBackups ./test/e2e
   (($(left) >= 1)) && part "fuzz-$round" make fuzz FUZZTIME="$((each * 3))s"
 done
 
