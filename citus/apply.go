@@ -257,6 +257,11 @@ func queueStep(b *pgx.Batch, step Step, force bool) error {
 		queue(b, what, nil, "SELECT citus_set_coordinator_host($1, $2::int)", s.Addr.Host, s.Addr.Port)
 	case AddNode:
 		queue(b, what, nil, "SELECT citus_add_node($1, $2::int, $3::int)", s.Addr.Host, s.Addr.Port, int(s.Group))
+	case AdvanceGroupSequence:
+		const advance = "SELECT setval('pg_dist_groupid_seq', $1::int) FROM pg_dist_groupid_seq WHERE last_value <= $1"
+		queue(b, what, nil, advance, int(s.Highest))
+	case recordSequenceBlock:
+		s.queue(b)
 	case AddSecondary:
 		const add = "SELECT citus_add_node($1, $2::int, $3::int, 'secondary', $4::name)"
 		queue(b, what, nil, add, s.Addr.Host, s.Addr.Port, int(s.Group), s.NodeCluster)

@@ -124,9 +124,10 @@ func (p *Pool) prepareDatabase(ctx context.Context, c *pgx.Conn) error {
 			"CREATE SCHEMA IF NOT EXISTS matriarch",
 			`CREATE TABLE IF NOT EXISTS matriarch.conductor (
 				one bool PRIMARY KEY DEFAULT true CHECK (one), term bigint NOT NULL, at timestamptz NOT NULL DEFAULT now())`,
+			createSequenceBlocks,
 		} {
 			if _, err := tx.Exec(ctx, sql); err != nil {
-				return fmt.Errorf("create table matriarch.conductor: %w", err)
+				return fmt.Errorf("create the tables of schema matriarch: %w", err)
 			}
 		}
 		if err := prove(ctx, tx, p.term); err != nil {

@@ -56,13 +56,15 @@ func Problems(want Wanted, actual map[fsm.GroupID]Actual) []string {
 			out = append(out, fmt.Sprintf("server of group %d calls itself group %d: it was registered elsewhere before", g, a.LocalGroup))
 		}
 		if row, has := actual[0].rowOf(g); ok && has && g != 0 && row.HasMetadata && a.LocalGroup == 0 && a.Extension != "" {
-			out = append(out, fmt.Sprintf("server of group %d is registered but holds no metadata: run citus_activate_node or restore it", g))
+			// An activation by hand would restart the worker's sequences at values that it has used.
+			out = append(out, fmt.Sprintf("server of group %d is registered but holds no metadata: restore it, or "+
+				"have Matriarch activate it by running UPDATE pg_dist_node SET isactive = false WHERE nodeid = %d "+
+				"on the coordinator", g, row.NodeID))
 		}
 	}
 	for _, r := range actual[0].Rows {
-		if _, known := want.Primaries[r.Group]; !known && !want.gone(r.Group) && !want.Origin.Awaits(r.Group) {
-			out = append(out, fmt.Sprintf("row %d at %s belongs to group %d, which the cluster does not have: remove it by citus_remove_node",
-				r.NodeID, r.Addr, r.Group))
+		if problem := describeForeignRow(want, r); problem != "" {
+			out = append(out, problem)
 		}
 	}
 	return out
@@ -242,6 +244,9 @@ func (d *differ) members() {
 	c := Actual{Rows: d.final}
 	if _, ok := c.rowOf(0); !ok && d.free(d.want.Primaries[0].Addr) {
 		d.add(SetCoordinatorHost{Addr: d.want.Primaries[0].Addr})
+	}
+	if next, highest := d.actual[0].NextGroup, slices.Max(d.want.groups()); next != 0 && next <= highest {
+		d.add(AdvanceGroupSequence{Highest: highest})
 	}
 	for _, r := range d.inactive {
 		if _, ok := d.usable(r.Group); ok {

@@ -84,6 +84,9 @@ func (p *Pool) Drain(ctx context.Context, term uint64, want Wanted, g fsm.GroupI
 		if err == nil {
 			job, err = start(ctx, s, o)
 		}
+		if err == nil && job == 0 {
+			err = checkNoReplicasLeft(ctx, s, g)
+		}
 		return err
 	})
 	if err != nil {
@@ -132,7 +135,9 @@ func (p *Pool) RemoveGroup(ctx context.Context, term uint64, wants []Wanted, g f
 		return err
 	}
 	for _, want := range wants {
-		err := p.onCoordinator(ctx, term, want, func(ctx context.Context, s *session) error { return p.removeRows(ctx, s, g) })
+		err := p.onCoordinator(ctx, term, want, func(ctx context.Context, s *session) error {
+			return p.removeRows(ctx, s, want.Database, g)
+		})
 		if err != nil {
 			return fmt.Errorf("remove group %d from %s: %w", g, want.Database, err)
 		}
@@ -169,6 +174,11 @@ func onlyHere(ctx context.Context, q Querier, g fsm.GroupID) ([]string, error) {
 	const sql = `SELECT logicalrelid::text, array_agg(shardid ORDER BY shardid) FROM pg_dist_placement p JOIN pg_dist_shard s USING (shardid)
 		WHERE groupid = $1::int AND NOT EXISTS (SELECT FROM pg_dist_placement o WHERE o.shardid = p.shardid AND o.groupid <> p.groupid)
 		GROUP BY logicalrelid ORDER BY logicalrelid::text`
+	return listShards(ctx, q, sql, g)
+}
+
+// listShards describes the rows of a query for the tables of group $1 and their shard ids.
+func listShards(ctx context.Context, q Querier, sql string, g fsm.GroupID) ([]string, error) {
 	const most = 5
 	rows, err := q.Query(ctx, sql, int(g))
 	if err != nil {
@@ -188,14 +198,23 @@ func onlyHere(ctx context.Context, q Querier, g fsm.GroupID) ([]string, error) {
 	})
 }
 
-func (p *Pool) removeRows(ctx context.Context, s *session, g fsm.GroupID) error {
+func (p *Pool) removeRows(ctx context.Context, s *session, database string, g fsm.GroupID) error {
+	// The worker is asked before the transaction, which holds pg_dist_node.
+	before, err := Observe(ctx, s)
+	if err != nil {
+		return err
+	}
+	var records []Step
+	if primary, ok := before.rowOf(g); ok {
+		records = p.sequenceRecord(ctx, database, primary)
+	}
 	return p.write(ctx, s, true, func(tx pgx.Tx) error {
 		a, err := Observe(ctx, tx)
 		if err != nil {
 			return err
 		}
 		slices.SortStableFunc(a.Rows, func(x, y Row) int { return strings.Compare(y.Role, x.Role) }) // the primary's row last
-		var steps []Step
+		steps := records
 		for _, r := range a.Rows {
 			if r.Group == g {
 				steps = append(steps, RemoveNode{Row: r})

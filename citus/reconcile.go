@@ -199,7 +199,7 @@ func (r *round) apply(ctx context.Context, steps []Step) bool {
 	}
 	wg.Wait()
 	for _, s := range members {
-		r.fail(r.transact(long, s.On(), true, s))
+		r.fail(r.applyMemberStep(long, s))
 	}
 	recovered := 0
 	for _, s := range recoveries {

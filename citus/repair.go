@@ -163,6 +163,13 @@ func (d *differ) targets() map[int]Addr {
 	for _, a := range t {
 		taken[a] = true
 	}
+	for _, r := range d.final {
+		// The address of a promoted clone is the only link between its shards and the member that has them.
+		_, managed := d.want.Primaries[r.Group]
+		if _, isMember := d.want.Standbys[r.Addr]; isMember && r.primary() && !managed {
+			taken[r.Addr] = true
+		}
+	}
 	seats := d.seats()
 	for _, r := range d.final {
 		if s, ok := seats[r.NodeID]; ok && !taken[s.Addr] {

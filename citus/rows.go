@@ -40,6 +40,7 @@ type Actual struct {
 	InRecovery bool
 	Timeline   fsm.Timeline // 0 in recovery
 	LocalGroup fsm.GroupID
+	NextGroup  fsm.GroupID    // the next value of pg_dist_groupid_seq; 0: not known
 	Rows       []Row          // by nodeid
 	Pool       map[int]string // pg_dist_poolinfo, by nodeid
 	Prepared   []Prepared     // the oldest prepared transactions of the whole server

@@ -25,6 +25,17 @@ type AddNode struct {
 	Addr  Addr
 }
 
+// AdvanceGroupSequence moves pg_dist_groupid_seq past the cluster's group numbers. Citus draws from that sequence for
+// a clone, and for a node that is added by hand.
+type AdvanceGroupSequence struct{ Highest fsm.GroupID }
+
+// On is the coordinator.
+func (AdvanceGroupSequence) On() fsm.GroupID { return 0 }
+
+func (s AdvanceGroupSequence) String() string {
+	return fmt.Sprintf("pg_dist_groupid_seq is not past group %d", s.Highest)
+}
+
 // AddSecondary registers a standby. Citus does not connect to it.
 type AddSecondary struct {
 	Group       fsm.GroupID

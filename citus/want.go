@@ -51,6 +51,7 @@ type Wanted struct {
 	Listed      []string                    // all databases of which the metadata is kept
 	Primaries   map[fsm.GroupID]Primary     // every group of the cluster; 0 is the coordinator
 	Secondaries map[fsm.GroupID][]Secondary // nil: no standby is registered
+	Standbys    map[Addr]Member             // all members that hold no lease, registered or not
 	PoolPort    int                         // of the connection pool beside every PostgreSQL; 0: pg_dist_poolinfo has no row of ours
 	Gone        []fsm.GroupID               // groups whose rows have to go, members of Primaries or not
 	Origin      fsm.Origin                  // rows of the groups that it awaits stay as they are
@@ -74,6 +75,7 @@ func WantAll(s *fsm.State) ([]Wanted, error) {
 func Want(s *fsm.State, database string) (Wanted, error) {
 	set := s.Cluster.Settings
 	w := Wanted{Database: database, Listed: set.Databases, Primaries: map[fsm.GroupID]Primary{}, PoolPort: set.CitusPoolPort, Origin: s.Cluster.Origin}
+	w.Standbys = standbysByAddr(s)
 	if set.CitusSecondaries {
 		w.Secondaries = map[fsm.GroupID][]Secondary{}
 	}

@@ -79,6 +79,7 @@ type JoinResponse struct {
 	ServerTime  time.Time         `json:"server_time"`
 	Settings    json.RawMessage   `json:"settings,omitempty"`
 	Rotation    *Rotation         `json:"rotation,omitempty"` // while the CA is being replaced
+	Warnings    []string          `json:"warnings,omitempty"` // for the operator who runs the join
 }
 
 // Rotation is what else is trusted while a CA is being replaced: the one that will take over, and the one that was replaced.

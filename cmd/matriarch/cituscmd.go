@@ -53,7 +53,9 @@ func (p *program) citusVerb() *cli.Command {
 				Name: "remove-group", Usage: "take a drained worker group out of the metadata", ArgsUsage: "GROUP",
 				Description: "Refused while it has the only copy of a shard. Its nodes go on until 'matriarch remove' takes them out, the last one included; data directories stay.\n" +
 					"Example:\n   matriarch citus remove-group 2",
-				Flags:  []cli.Flag{yesFlag()},
+				Flags: []cli.Flag{yesFlag(), &cli.BoolFlag{
+					Name: "drop-copies", Usage: "give up the group's copies of shards that other groups have, too",
+				}},
 				Action: p.onCitus(1, p.citusRemoveGroup),
 			},
 			{
@@ -174,10 +176,22 @@ func failures(c *cli.Context, answers []admin.CitusAnswer) error {
 }
 
 func (p *program) citusRemoveGroup(c *cli.Context, cl cluster, g fsm.GroupID) error {
-	if err := p.confirm(c, "yes", fmt.Sprintf("Group %d leaves the Citus metadata of every database. Its data directories stay as they are.", g)); err != nil {
+	st, err := cl.Cluster(c.Context)
+	if err != nil {
 		return err
 	}
-	if _, err := leadCitus(c, cl, citusAsk(c, admin.CitusRemove, g)); err != nil {
+	warnOfUnreadSlots(c, cl, st.State, g)
+	req := citusAsk(c, admin.CitusRemove, g)
+	req.DropCopies = c.Bool("drop-copies")
+	question := fmt.Sprintf("Group %d leaves the Citus metadata of every database. "+
+		"Its data directories stay as they are.", g)
+	if req.DropCopies {
+		question += " Each replicated shard that it holds will have one copy fewer."
+	}
+	if err := p.confirm(c, "yes", question); err != nil {
+		return err
+	}
+	if _, err := leadCitus(c, cl, req); err != nil {
 		return err
 	}
 	return done(c, "group %d is out of the metadata; take its nodes out with 'matriarch remove NODE', or the group back with 'matriarch citus add-group %d'", g, g)
@@ -195,6 +209,7 @@ func (p *program) citusAddGroup(c *cli.Context, cl cluster, id fsm.GroupID) erro
 	case !g.Retired:
 		return fmt.Errorf("add-group: group %d is not retired: it is registered by itself, see 'matriarch citus status'", id)
 	}
+	printWarnings(c, view.MissingSlotWarnings(st.State, id)...)
 	back := false
 	if err := submit(c, cl, admin.Request{GroupSet: &fsm.GroupSet{Group: id, Retired: &back, By: operator()}}); err != nil {
 		return err

@@ -44,6 +44,11 @@ func (p *program) citusRebalance(c *cli.Context, cl cluster, _ fsm.GroupID) erro
 	if err := failures(c, plan); err != nil {
 		return err
 	}
+	st, err := cl.Cluster(c.Context)
+	if err != nil {
+		return err
+	}
+	warnOfMissingSlots(c, st.State)
 	if c.Bool("plan") {
 		return emit(c, plan, func(w io.Writer) { renderPlan(w, plan) })
 	}
@@ -68,6 +73,12 @@ func (p *program) citusDrain(c *cli.Context, cl cluster, g fsm.GroupID) error {
 		}
 		return done(c, "group %d takes shards again; nothing moves before the next 'matriarch citus rebalance'", g)
 	}
+	st, err := cl.Cluster(c.Context)
+	if err != nil {
+		return err
+	}
+	warnOfUnreadSlots(c, cl, st.State, g)
+	warnOfMissingSlots(c, st.State, g)
 	answers, err := leadCitus(c, cl, citusAsk(c, admin.CitusDrain, g))
 	if err != nil {
 		return err

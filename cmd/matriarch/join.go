@@ -112,6 +112,7 @@ func join(c *cli.Context) error {
 		return fmt.Errorf("write the configuration: %w", err)
 	}
 	noteLibraries(c, tools, cfg)
+	printWarnings(c, res.Warnings...)
 	if c.Bool("rebalance") {
 		if err := os.WriteFile(dir.RebalanceFile(), nil, 0o600); err != nil {
 			return fmt.Errorf("record the rebalance request (the node has joined; 'matriarch citus rebalance' does it later): %w", err)

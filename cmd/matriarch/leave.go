@@ -82,6 +82,9 @@ func (p *program) takeOut(c *cli.Context, cl cluster, name string) error {
 	only := len(st.State.Members(n.Group)) == 1
 	switch {
 	case only && g.Retired:
+		if err := checkSlotsRead(c, cl, st.State, n); err != nil {
+			return err
+		}
 	case only && g.SystemID != "":
 		remedy := ""
 		if n.Group != 0 && st.State.Cluster.Settings.Citus {

@@ -38,6 +38,8 @@ type CitusRequest struct {
 	Database string                 `json:"database,omitempty"` // empty: all that are listed
 	Group    fsm.GroupID            `json:"group,omitempty"`
 	Options  citus.RebalanceOptions `json:"options,omitzero"`
+	// DropCopies lets CitusRemove give up the group's copies of shards that other groups have, too.
+	DropCopies bool `json:"drop_copies,omitempty"`
 }
 
 // CitusAnswer is what became of it in one database.

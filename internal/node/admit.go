@@ -12,6 +12,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/identity"
 	"matriarch/internal/version"
+	"matriarch/internal/view"
 	"matriarch/transport"
 )
 
@@ -42,6 +43,9 @@ func (n *node) admit(ctx context.Context, r transport.JoinRequest) (transport.Jo
 		return transport.JoinResponse{}, err
 	}
 	if err := n.checkAdopted(ctx, n.consensus.State(), r); err != nil {
+		return transport.JoinResponse{}, err
+	}
+	if err := n.checkGroupNumberFree(ctx, n.consensus.State(), fsm.GroupID(r.Group)); err != nil {
 		return transport.JoinResponse{}, err
 	}
 	node := fsm.Node{
@@ -167,6 +171,9 @@ func (n *node) welcome(r transport.JoinRequest) (transport.JoinResponse, error) 
 		c, err := n.sign(r.CSR, r.NodeID, r.Name)
 		out.CertPEM, out.CAPEM = c.Cert, c.CAs
 		return out, err
+	}
+	if g := fsm.GroupID(r.Group); g != 0 && len(s.Members(g)) == 1 {
+		out.Warnings = view.MissingSlotWarnings(s, g)
 	}
 	var ca *transport.CA
 	var rot identity.Rotation

@@ -143,17 +143,20 @@ func (n *node) citusWork(ctx context.Context, l *consensus.Leadership, ws []citu
 			return n.citus.Undrain(ctx, leadership{*l}.Term(), w, r.Group)
 		}), nil
 	case admin.CitusRemove:
-		return nil, n.retire(ctx, l, r.Group)
+		return nil, n.retire(ctx, l, r.Group, r.DropCopies)
 	}
 	return nil, &transport.Error{Code: transport.CodeBadRequest, Message: fmt.Sprintf("%q is not known here", r.Do), Hint: "use the same version of matriarch everywhere"}
 }
 
 // retire takes a group out of the metadata of every database: first out of what is wanted, or the next round would register it
 // again while its rows go.
-func (n *node) retire(ctx context.Context, l *consensus.Leadership, g fsm.GroupID) error {
+func (n *node) retire(ctx context.Context, l *consensus.Leadership, g fsm.GroupID, dropCopies bool) error {
 	ws, err := citus.WantAll(n.consensus.State())
 	if err == nil {
 		err = n.citus.Removable(ctx, ws, g)
+	}
+	if err == nil && !dropCopies {
+		err = n.citus.CheckNoReplicas(ctx, ws, g)
 	}
 	if err == nil {
 		err = n.setRetired(ctx, g, true)

@@ -226,7 +226,8 @@ func (n *node) openSentinel(ctx context.Context, pgcfg pgmanager.Config) (err er
 	sources := postgres.Sources{Self: n.id.NodeID, State: n.consensus.State, Open: n.openBackup}
 	n.postgres = postgres.NewPostgres(n.pg, pgcfg, n.sentinel, n.archive, sources, n.linkSecurity, n.log)
 	n.agent = agent.New(agent.Config{
-		Self: n.id.NodeID, Control: control{n.consensus}, Postgres: n.postgres, Sentinel: n.sentinel, Peers: peers{n}, Clock: clock,
+		Self: n.id.NodeID, Control: control{n.consensus}, Postgres: shardGuard{n.postgres, n},
+		Sentinel: n.sentinel, Peers: peers{n}, Clock: clock,
 		Hooks: postgres.NewHooks(ctx, n.cfg.Hooks, obs.Scope(n.id.ClusterID), n.pg, n.log), Log: n.log, Decided: n.nodeDecided, Alive: n.service.alive, Reloaded: reloaded,
 		Recovery: n.pg.Recovery, Expiring: n.expiring,
 	})

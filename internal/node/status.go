@@ -81,6 +81,9 @@ func (s source) Submit(ctx context.Context, c fsm.Command) (fsm.Result, error) {
 	if err := s.n.poolsReady(ctx, c); err != nil {
 		return fsm.Result{}, err
 	}
+	if err := s.n.checkCommandKeepsShards(ctx, c); err != nil {
+		return fsm.Result{}, err
+	}
 	if put, ok := c.(fsm.OperationPut); ok && s.n.consensus.State().Groups[put.Group].Paused {
 		put.Operation.Anyway = true
 		c = put
@@ -148,6 +151,9 @@ func (s source) TransferLeader(_ context.Context, to fsm.NodeID) (fsm.NodeID, er
 func (s source) Reinit(ctx context.Context, r admin.ReinitRequest) error {
 	src, err := agent.CloneSource(s.n.consensus.State(), s.n.id.NodeID, r.From)
 	if err != nil {
+		return err
+	}
+	if err := s.n.checkLocalDataUnneeded(ctx); err != nil {
 		return err
 	}
 	if err := s.n.postgres.CheckCloneSpace(ctx, src, r.Options()); err != nil {

@@ -1,0 +1,61 @@
+package citus
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+
+	"matriarch/fsm"
+)
+
+// ErrHasReplicas means that a group has placements of shards which other groups have, too. Such shards belong to
+// tables that were distributed with citus.shard_replication_factor above 1. Citus drops them with the node.
+var ErrHasReplicas = errors.New("holds copies of replicated shards")
+
+// replicasHint is the way out when Citus has no group to move a replica to.
+const replicasHint = "add a worker group and drain again, " +
+	"or give these copies up with 'matriarch citus remove-group %d --drop-copies'"
+
+// listReplicas names the distributed tables of which group g has a shard that another group has, too.
+func listReplicas(ctx context.Context, q Querier, g fsm.GroupID) ([]string, error) {
+	const sql = `SELECT logicalrelid::text, array_agg(shardid ORDER BY shardid)
+		FROM pg_dist_placement p JOIN pg_dist_shard USING (shardid) JOIN pg_dist_partition USING (logicalrelid)
+		WHERE groupid = $1::int AND partmethod <> 'n'
+			AND EXISTS (SELECT FROM pg_dist_placement o WHERE o.shardid = p.shardid AND o.groupid <> p.groupid)
+		GROUP BY logicalrelid ORDER BY logicalrelid::text`
+	return listShards(ctx, q, sql, g)
+}
+
+// checkNoReplicasLeft returns an ErrHasReplicas if a group still has replicas after Citus planned no move for it.
+func checkNoReplicasLeft(ctx context.Context, q Querier, g fsm.GroupID) error {
+	tables, err := listReplicas(ctx, q, g)
+	if err != nil || len(tables) == 0 {
+		return err
+	}
+	return fmt.Errorf("the group takes no new shards now, but %w that no other group can take: %s: "+replicasHint,
+		ErrHasReplicas, strings.Join(tables, "; "), g)
+}
+
+// CheckNoReplicas returns an ErrHasReplicas that names tables and shards if removing group g would leave a shard of a
+// distributed table with fewer copies. Reference tables do not count. CheckNoReplicas needs no term.
+func (p *Pool) CheckNoReplicas(ctx context.Context, wants []Wanted, g fsm.GroupID) error {
+	var found []string
+	for _, want := range wants {
+		err := p.onCoordinator(ctx, 0, want, func(ctx context.Context, s *session) error {
+			tables, err := listReplicas(ctx, s, g)
+			for _, table := range tables {
+				found = append(found, fmt.Sprintf("database %s: %s", want.Database, table))
+			}
+			return err
+		})
+		if err != nil {
+			return fmt.Errorf("look for replicated shards in group %d: %w", g, err)
+		}
+	}
+	if len(found) == 0 {
+		return nil
+	}
+	return fmt.Errorf("group %d %w: %s: move them with 'matriarch citus drain %[1]d', "+
+		"or keep one copy fewer of each with --drop-copies", g, ErrHasReplicas, strings.Join(found, "; "))
+}
