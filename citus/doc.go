@@ -17,6 +17,7 @@
 //   - Entries of pg_dist_poolinfo name a port only, so they hold through failovers. Those that are not ours are left alone, except
 //     where citus_pool_port asks for ours.
 //   - shouldhaveshards, noderack and clones (citus_add_clone_node) are the operator's.
+//   - A worker that is added or activated starts its sequences above all values that were drawn under its group number.
 //   - A Pause holds pg_dist_node on every primary but the changing group's, or on none, and for no longer than 2 s after its
 //     leader fell silent. It looks before it locks. What it writes is where the new primary is: it never goes back. No round
 //     of Reconcile runs meanwhile, as it would wait, and then apply what was wanted before.
