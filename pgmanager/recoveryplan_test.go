@@ -197,7 +197,8 @@ func TestRestoreWithinDropDatabase(t *testing.T) {
 	dropped := make(chan error)
 	go func() { _, err := c.Exec(b.ctx(), "DROP DATABASE shop"); dropped <- err }()
 	b.must(poll(b.ctx(), func() (bool, error) {
-		return value[bool](b.node, "SELECT count(*) > 0 FROM pg_stat_activity WHERE wait_event ~ '^Checkpoint(St|Do)'"), nil
+		const waits = "SELECT count(*) > 0 FROM pg_stat_activity WHERE wait_event ~ '^Checkpoint(Start|Done)'"
+		return value[bool](b.node, waits), nil
 	}))
 	b.sql("CREATE TABLE public.during ()")
 	during := b.now()
@@ -226,9 +227,10 @@ func TestRestoreOpensEveryDatabase(t *testing.T) {
 		oid = value[uint32](p, "SELECT oid FROM pg_database WHERE datname = 'shop'")
 	})
 	b.must(os.RemoveAll(filepath.Join(b.backup, "base", fmt.Sprint(oid))))
-	err := b.MakePast(b.ctx(), Past{Timeline: 2, Unpack: func(ctx context.Context, dir, _ string, _ map[string]string) error {
+	unpack := func(ctx context.Context, dir, _ string, _ map[string]string) error {
 		return exec.CommandContext(ctx, "cp", "-aT", b.backup, dir).Run()
-	}})
+	}
+	err := b.MakePast(b.ctx(), Past{Timeline: 2, Unpack: unpack})
 	contains(t, err, "database shop")
 }
 
