@@ -181,6 +181,8 @@ func (e entry) applyGroup(cmd Command) Result {
 		return e.slotPut(c)
 	case SlotDrop:
 		return e.slotDrop(c)
+	case SlotSafe:
+		return e.slotSafe(c)
 	case SlotMade:
 		return e.slotMade(c)
 	case BackupBegin:

@@ -75,7 +75,7 @@ func (e entry) grant(c GrantCmd) Result {
 	g.Sync.Pairs, g.Sync.Asked = addPair(g.Sync.Pairs, c.Pair), e.asked()
 	gr := Grant{Epoch: g.Epoch, Holder: c.Holder, From: c.From}
 	if e.Cluster.Gate >= 2 {
-		gr.Stood = c.LSN
+		gr.Stood, gr.AcceptedLoss = c.LSN, g.Op != nil && g.Op.AcceptLoss
 	}
 	if c.Adopt != 0 {
 		gr.Timeline, gr.Parent = c.Adopt, c.Adopt
@@ -222,6 +222,7 @@ func (e entry) promoted(c Promoted) Result {
 		Kind: "promoted", Node: last.Holder, Epoch: c.Epoch, Timeline: c.Timeline, LSN: c.Fork,
 		Text: fmt.Sprintf("%s left timeline %d at %s for timeline %d", e.Name(last.Holder), c.Parent, c.Fork, c.Timeline),
 	})
+	e.markUnsafeSlots(&g)
 	if c.Armed && e.holderMayChange(g, c.Epoch).OK && g.Ended.is(c.Parent, last.From, last.Stood) {
 		end := *g.Ended
 		if !end.Epoch.Less(end.Seen) {

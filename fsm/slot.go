@@ -16,6 +16,9 @@ type Slot struct {
 	Plugin   string   `json:"plugin,omitempty"`   // of a logical one
 	Made     bool     `json:"made,omitempty"`     // it has been there: a logical one is never made again without being asked for, since its consumer would miss changes in silence
 	Dropped  bool     `json:"dropped,omitempty"`  // not wanted any more: dropped wherever it is found unused
+
+	// Unsafe is set while the consumer of a logical slot may have skipped changes after a failover.
+	Unsafe *SlotFork `json:"unsafe,omitempty" since:"2"`
 }
 
 // SlotType is PostgreSQL's slot_type.
@@ -116,7 +119,7 @@ func (e entry) slotPut(c SlotPut) Result {
 	if err := c.Slot.Check(); err != nil {
 		return refuse("%v", err)
 	}
-	c.Slot.Made, c.Slot.Dropped = false, false
+	c.Slot.Made, c.Slot.Dropped, c.Slot.Unsafe = false, false, nil
 	slots := slices.Clone(g.Slots)
 	i := slices.IndexFunc(slots, func(s Slot) bool { return s.Name == c.Slot.Name })
 	switch {
@@ -127,6 +130,9 @@ func (e entry) slotPut(c SlotPut) Result {
 	case i < 0 && c.Anew:
 		return refuse("slot %s is not a permanent slot of group %d", c.Slot.Name, c.Group)
 	case i >= 0:
+		if slots[i].same(c.Slot) { // The report stays until the primary has dropped the unsafe slot.
+			c.Slot.Unsafe = slots[i].Unsafe
+		}
 		slots[i] = c.Slot
 	default:
 		if slots = forgetDropped(slots); len(slots) >= MaxSlots {

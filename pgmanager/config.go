@@ -76,6 +76,8 @@ type Manager struct {
 	os    account.Account // that PostgreSQL runs as
 	log   *slog.Logger
 
+	unloggedMu sync.Mutex // serializes the work on the preserved files of unlogged relations
+
 	localMu   sync.Mutex    // held while local.json, or what has to agree with it, is written: as long as the disk takes
 	readMu    sync.Mutex    // guards the two below
 	localSeen fs.FileInfo   // of local.json when it was read last

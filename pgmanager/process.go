@@ -127,6 +127,13 @@ func (m *Manager) Ended(ctx context.Context) (fsm.Timeline, fsm.LSN, bool, error
 	return c.Timeline, c.Checkpoint, c.State == asPrimary, nil
 }
 
+// WritesShutdownCheckpoint reports whether all sessions of a stopping primary have ended and the server is writing its
+// dirty pages.
+func (m *Manager) WritesShutdownCheckpoint(ctx context.Context) bool {
+	c, err := m.ControlData(ctx)
+	return err == nil && c.State == "shutting down"
+}
+
 // endChildren terminates the postmaster's children of one kind until a scan finds none. It repeats the signal: after the first one,
 // a walsender with a full socket waits to send its error message.
 func (m *Manager) endChildren(ctx context.Context, kind string) error {

@@ -87,6 +87,9 @@ func (m *Manager) prepareStart(ctx context.Context) error {
 	if err := errors.Join(m.writeMainConf(), m.leaveHBA(), m.leaveMinimal(ctx), m.unskip()); err != nil {
 		return err
 	}
+	if err := m.preserveUnlogged(ctx); err != nil {
+		return err
+	}
 	if err := m.makeStandby(m.cfg.DataDir); err != nil {
 		return err
 	}

@@ -50,12 +50,7 @@ func (p *program) slotsVerb() *cli.Command {
 				Flags:       []cli.Flag{its},
 				Action:      p.slotDrop,
 			},
-			{
-				Name: "reset", Usage: "make a logical slot again that was lost; its consumer has to begin again", ArgsUsage: "NAME",
-				Description: "A logical slot that did not survive is not made again by itself: its consumer would silently miss changes.\nExample:\n   matriarch slots reset cdc",
-				Flags:       []cli.Flag{its},
-				Action:      p.slotReset,
-			},
+			p.slotResetCommand(its),
 		},
 	}
 }
@@ -99,7 +94,8 @@ func awaitSlot(c *cli.Context, cl cluster, g fsm.GroupID, name string) error {
 				}
 			}
 		}
-		return slices.ContainsFunc(st.State.Groups[g].Slots, func(s fsm.Slot) bool { return s.Name == name && s.Made }), nil
+		created := func(s fsm.Slot) bool { return s.Name == name && s.Made && !s.IsUnsafe() }
+		return slices.ContainsFunc(st.State.Groups[g].Slots, created), nil
 	})
 	if err != nil {
 		return errors.New(why)
@@ -118,20 +114,6 @@ func (p *program) slotDrop(c *cli.Context) error {
 			return err
 		}
 		return carryOut(c, cl, admin.Request{SlotDrop: &fsm.SlotDrop{Group: id, Name: s.Name}}, "slot %s of group %d is dropped once no client uses it", s.Name, id)
-	})
-}
-
-func (p *program) slotReset(c *cli.Context) error {
-	args, err := arguments(c, "NAME")
-	if err != nil {
-		return err
-	}
-	return p.onCluster(c, func(cl cluster, st view.Status) error {
-		id, s, err := slotNamed(c, st.State, args[0])
-		if err != nil {
-			return err
-		}
-		return carryOut(c, cl, admin.Request{SlotPut: &fsm.SlotPut{Group: id, Slot: s, Anew: true}}, "slot %s of group %d is made again where it is lost", s.Name, id)
 	})
 }
 
@@ -162,6 +144,19 @@ type slotRow struct {
 	Role  string      `json:"role"`
 	Kind  string      `json:"kind"` // member, permanent, citus or other; missing: permanent and not there
 	agent.SlotSeen
+
+	// Unsafe is set if the slot's consumer may have skipped changes after a failover.
+	Unsafe *fsm.SlotFork `json:"unsafe,omitempty"`
+}
+
+func newSlotRow(g fsm.Group, m view.Member, kind string, s agent.SlotSeen) slotRow {
+	row := slotRow{Group: g.ID, Node: m.Name, Role: m.Role, Kind: kind, SlotSeen: s}
+	for _, permanent := range g.Slots {
+		if permanent.Name == s.Name && permanent.IsUnsafe() {
+			row.Unsafe = permanent.Unsafe
+		}
+	}
+	return row
 }
 
 type slotView struct {
@@ -194,15 +189,23 @@ func slotsOf(ctx context.Context, cl cluster, st view.Status) slotView {
 		here := map[string]bool{}
 		for _, s := range own.Self.Slots {
 			here[s.Name] = true
-			v.Slots = append(v.Slots, slotRow{m.Group, m.Name, m.Role, view.SlotKind(g, s.Name), s})
+			v.Slots = append(v.Slots, newSlotRow(g, m, view.SlotKind(g, s.Name), s))
 		}
 		for _, s := range g.Slots {
 			if m.Role == view.RolePrimary && !here[s.Name] && !s.Dropped {
-				v.Slots = append(v.Slots, slotRow{m.Group, m.Name, m.Role, "missing", agent.SlotSeen{Name: s.Name, Type: s.Type, Database: s.Database, Plugin: s.Plugin}})
+				missing := agent.SlotSeen{Name: s.Name, Type: s.Type, Database: s.Database, Plugin: s.Plugin}
+				v.Slots = append(v.Slots, newSlotRow(g, m, "missing", missing))
 			}
 		}
 		if m.Slots != "" {
 			v.Notes = append(v.Notes, m.Name+": "+m.Slots)
+		}
+	}
+	for _, id := range st.State.GroupIDs() {
+		for _, s := range st.State.Groups[id].Slots {
+			if s.IsUnsafe() {
+				v.Notes = append(v.Notes, view.UnsafeSlotText(id, s)+"; "+view.UnsafeSlotHint(id, s))
+			}
 		}
 	}
 	return v
@@ -216,6 +219,9 @@ func renderSlots(w io.Writer, v slotView) {
 		use := "no"
 		if s.Active {
 			use = "yes"
+		}
+		if s.Unsafe != nil {
+			s.Kind += ", unsafe"
 		}
 		rows = append(rows, []string{strconv.Itoa(int(s.Group)), s.Node, s.Name, s.Kind, string(s.Type), s.Database, s.Plugin, use, s.WALStatus, size(s.Retained)})
 	}

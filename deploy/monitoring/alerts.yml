@@ -72,6 +72,15 @@ groups:
           next: "find the cause: matriarch history --group {{ $labels.group }}"
           runbook: matriarch runbook after-failover
           page: *group_page
+      - alert: MatriarchSlotUnsafe
+        expr: max by (scope, group, member) (matriarch_trouble{code="slot-unsafe"}) == 1
+        labels: { severity: page, code: slot-unsafe, grade: risk }
+        annotations:
+          summary: "A logical slot of group {{ $labels.group }} of {{ $labels.scope }} is unsafe"
+          description: "Its consumer may have skipped changes after a failover. matriarch slots list names the slot."
+          next: "resynchronize the consumer: matriarch runbook unsafe-slot"
+          runbook: matriarch runbook unsafe-slot
+          page: *group_page
       - alert: MatriarchDegraded
         expr: matriarch_group_degraded == 1
         for: 1m

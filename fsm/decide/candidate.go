@@ -21,6 +21,8 @@ type Recruit struct {
 	Unfit    string       `json:"unfit,omitempty"`   // why it must not become primary just now; its promise counts all the same
 	Sick     string       `json:"sick,omitempty"`    // why it is unhealthy: healthy members come first
 	Older    bool         `json:"older,omitempty"`   // see Local.Older
+
+	StoppedAsPrimary bool `json:"stopped_as_primary,omitempty"` // see Local.StoppedAsPrimary
 }
 
 // related reports whether a recruit's data is of the group's history.

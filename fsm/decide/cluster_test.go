@@ -229,7 +229,10 @@ var clusterExamples = []struct {
 	{"the candidate has the end", "C400", election(work(fsm.Promote, Work{}), ended(199), recruits(rec("b", 200))), "GrantLease{To:b {1 [a c]}}"},
 	{"the candidate lacks the end", "C310", election(work(fsm.Promote, Work{}), ended(200), recruits(rec("b", 200))), "RecruitAll"},
 	{"the candidate lacks the end, the former holder is back", "C330", election(work(fsm.Promote, Work{}), ended(210), recruits(rec("a", 211), rec("b", 200)), func(v *GroupView) { v.Asking = time.Minute }), "DropOperation{ID:o"},
-	{"nobody asked, somebody has the end", "C400", election(ended(199), recruits(rec("b", 200))), "GrantLease{To:b"},
+	{
+		"nobody asked, somebody has the end", "C400",
+		election(ended(199), recruits(rec("b", 200)), func(v *GroupView) { v.Asking = RestartGrace }), "GrantLease{To:b",
+	},
 	{"the end is no proof for what came after it", "C310", election(edit(afterEnd), recruits(rec("b", 200))), "RecruitAll"},
 	{"the end, and who confirms what came after it", "C400", election(edit(afterEnd), asked, recruits(rec("a", 200), rec("b", 200))), "GrantLease{To:"},
 	{"a restart takes its time", "C328", election(work(fsm.Promote, Work{}), edit(func(g *fsm.Group) { g.Op.Kind, g.Op.To = fsm.Restart, "a" }), ended(199), recruits(rec("b", 200), rec("c", 200)), func(v *GroupView) { v.Asking = 10 * time.Second }), "RecruitAll"},
@@ -243,6 +246,25 @@ var clusterExamples = []struct {
 	{"resumed, by force", "C198", election(held, work(fsm.Resume, Work{Ready: true, Paused: time.Millisecond, Ended: []string{"pid 7 of app"}})), "MoveOperation{ID:o From:resume To: Node: Text:switched over group 0: n-a -> n-b, writes paused 1 ms; ended blocking transactions: pid 7 of app}"},
 	{"resumed, but not all rows", "C198", election(held, work(fsm.Resume, Work{Refused: "no answer"})), "MoveOperation{ID:o From:resume To:"},
 	{"free", "C300", election(nobody), "RecruitAll"},
+	{"shut down cleanly", "C327", election(ended(199), recruits(rec("b", 200), rec("c", 200))), "RecruitAll"},
+	{
+		"shut down cleanly, and is back", "C400",
+		election(ended(199), recruits(rec("b", 200), rec("a", 200), rec("c", 200))), "GrantLease{To:a",
+	},
+	{
+		"shut down cleanly, and its node is gone", "C400",
+		election(ended(199), recruits(rec("b", 200), rec("c", 200)), silent(time.Minute)), "GrantLease{To:b",
+	},
+	{
+		"shut down cleanly, and does not start", "C400",
+		election(ended(199), recruits(rec("b", 200), rec("c", 200)), fails("a")), "GrantLease{To:b",
+	},
+	{
+		"shut down cleanly for a reboot, and is back", "C400",
+		election(recruits(rec("b", 200), rec("a", 200), rec("c", 200)), func(v *GroupView) {
+			v.Recruits[1].StoppedAsPrimary = true
+		}), "GrantLease{To:a",
+	},
 	{"crashed, and stays", "C326", election(stay, recruits(rec("b", 200), rec("c", 200))), "RecruitAll"},
 	{"crashed, stays, and is back", "C400", election(stay, recruits(rec("b", 200), rec("a", 200), rec("c", 200)), tag("b", func(t *fsm.Tags) { t.FailoverPriority = 9 })), "GrantLease{To:a"},
 	{"crashed, and does not come back", "C400", election(stay, recruits(rec("b", 200), rec("c", 200)), func(v *GroupView) { v.Asking = ReturnWait }), "GrantLease{To:b"},

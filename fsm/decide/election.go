@@ -44,7 +44,7 @@ func (f GroupFacts) chosen() *Recruit {
 		}
 		return nil
 	}
-	if f.spent() || f.returns() {
+	if f.spent() || f.returns() || f.restartsCleanly() {
 		for _, r := range f.Ranked {
 			if r.Node == f.Group.LastHolder && f.safe(r) && !f.weak(r) {
 				return &r
@@ -155,6 +155,21 @@ func (f GroupFacts) returns() bool {
 	last := f.Group.LastHolder
 	return f.Group.Stay && f.Group.Op == nil && failed(f.Group) == "" && f.Asking < ReturnWait && f.Ends <= returnsMost &&
 		f.lives(last) && !f.lastIsSick() && !f.State.Nodes[last].Report.Fails
+}
+
+// restartsCleanly reports whether the last primary was shut down cleanly, no operator has asked for another primary,
+// and its node is about to start it again. Only that server has the unlogged tables and the original slots. A holder
+// whose lease expired during a reboot could not release it, and reports the clean shutdown as a recruit instead.
+func (f GroupFacts) restartsCleanly() bool {
+	g, last := f.Group, f.Group.LastHolder
+	if g.Op != nil || failed(g) != "" || f.lastIsSick() {
+		return false
+	}
+	if r := f.recruitOf(last); r != nil && r.StoppedAsPrimary {
+		return true
+	}
+	released := g.Ended != nil && g.Ended.Epoch == g.Epoch
+	return released && f.Asking < RestartGrace && f.lives(last) && !f.State.Nodes[last].Report.Fails
 }
 
 // stayed: the group is paused, so that it keeps the primary that it had, or none.

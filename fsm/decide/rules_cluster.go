@@ -331,6 +331,7 @@ var electionRules = []ClusterRule{
 			return RecruitAll{}, fmt.Sprintf("on_crash is stay: waiting up to %s for %s%s", ReturnWait, f.State.Name(f.Group.LastHolder), f.refusalText())
 		},
 	},
+	cleanRestartRule,
 	{
 		"C328", "waiting for the requested candidate", "a server that restarts on request gets time to start",
 		func(f GroupFacts) bool { return f.lacksCandidate() && f.Asking <= f.candidateGrace() },

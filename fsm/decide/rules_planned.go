@@ -25,6 +25,9 @@ const (
 	checkLimit = 2 * time.Minute
 	// demoteLimit is longer than the holder takes to stop, ending walsenders and backends on the way.
 	demoteLimit = 15 * time.Second
+	// RestartCheckpointLimit is the extra time for the shutdown checkpoint of a restart, which is the only checkpoint
+	// that writes the dirty pages of unlogged tables. The sentinel ends any fast shutdown after 30 s.
+	RestartCheckpointLimit = 24 * time.Second
 	// MaxLate is how long after its time planned work may still begin.
 	MaxLate = 10 * time.Minute
 	// PlannedRecruit is how long a planned election asks its candidate only.
@@ -96,7 +99,7 @@ var plannedRules = []ClusterRule{
 	{
 		"C180", "the holder does not stop", "it is too late to roll back: the group fails over",
 		func(f GroupFacts) bool {
-			return f.Group.Held() && f.Group.Op.Demoting(f.Group.Epoch) && f.Work.For > demoteLimit
+			return f.Group.Held() && f.Group.Op.Demoting(f.Group.Epoch) && f.Work.For > f.demoteLimit()
 		},
 		func(f GroupFacts) (ClusterAction, string) {
 			why := fmt.Sprintf("%s was asked to stop for a %s and has not for %s", f.State.Name(f.Group.Lease.Holder), f.Group.Op.Kind, round(f.Work.For))
@@ -154,6 +157,14 @@ func (f GroupFacts) checkLimit() time.Duration {
 		return checkLimit + f.Group.Op.WaitMoves
 	}
 	return checkLimit
+}
+
+// demoteLimit leaves a restart the time for its shutdown checkpoint.
+func (f GroupFacts) demoteLimit() time.Duration {
+	if f.Group.Op.Kind == fsm.Restart {
+		return demoteLimit + RestartCheckpointLimit
+	}
+	return demoteLimit
 }
 
 func (f GroupFacts) opText() string {

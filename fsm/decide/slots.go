@@ -40,6 +40,7 @@ type SlotView struct {
 	Feedback  bool              // the primary keeps catalog rows for this standby
 	Bounds    map[string]uint32 // where the primary's slot kept rows from when it was first seen to do that
 	Ready     []string          // copies known to be whole
+	Gone      []string          // logical slots that the primary of this standby has lost
 }
 
 // SlotDo is what is done about one slot.
@@ -52,6 +53,7 @@ const (
 	SlotAdvance SlotDo = "advance" // a standby's, to To
 	SlotCopy    SlotDo = "copy"    // the primary's, which takes a restart
 	SlotMade    SlotDo = "made"    // record that it is there
+	SlotSafe    SlotDo = "safe"    // record that the unsafe slot is gone
 	SlotReady   SlotDo = "ready"   // the copy is whole
 	SlotTell    SlotDo = "tell"    // nothing but to say so
 )
@@ -66,7 +68,7 @@ type SlotStep struct {
 }
 
 // FailoverSlots is the first version whose standbys copy logical slots by themselves.
-const FailoverSlots = 170000
+const FailoverSlots = fsm.FailoverSlotsVersion
 
 // slotCase is one wanted slot and what is there of it.
 type slotCase struct {
@@ -90,8 +92,24 @@ var slotRules = []slotRule{
 	{"S110", func(c slotCase) bool { return c.Slot.Dropped }, "", ""},
 	{"S120", func(c slotCase) bool { return c.Here != nil && !c.Here.is(c.Slot) }, SlotTell, "another slot has this name here: drop it, or give this one another name"},
 
-	{"S200", func(c slotCase) bool { return c.Primary && c.Here == nil && c.logical() && c.Slot.Made }, SlotTell, "it did not get here before the failover, or was dropped by hand: its consumer may lack changes; have the consumer begin again, then 'matriarch slots reset NAME'"},
-	{"S210", func(c slotCase) bool { return c.Primary && c.Here == nil && c.logical() && !c.hasDatabase() }, SlotTell, "its database does not exist"},
+	{
+		"S180", func(c slotCase) bool { return c.replacing() && c.Here == nil },
+		SlotSafe, "the unsafe slot is dropped",
+	},
+	{
+		"S185", func(c slotCase) bool { return c.replacing() && c.Here.Active },
+		SlotTell, "it cannot be reset while it is in use: stop its consumer",
+	},
+	{"S190", slotCase.replacing, SlotDrop, "it is unsafe, and an operator has reset it"},
+	{
+		"S210", func(c slotCase) bool { return c.Primary && c.Here == nil && c.logical() && !c.hasDatabase() },
+		SlotTell, "its database does not exist: create the database, or run 'matriarch slots drop NAME'",
+	},
+	{
+		"S200", func(c slotCase) bool { return c.Primary && c.Here == nil && c.logical() && c.Slot.Made },
+		SlotTell, "it did not get here before the failover or restore, or was dropped with SQL: its consumer may " +
+			"have missed changes; run 'matriarch slots reset NAME', then copy the consumer's data again",
+	},
 	{"S220", func(c slotCase) bool { return c.Primary && c.Here == nil }, SlotCreate, "a permanent slot is missing"},
 	{"S230", func(c slotCase) bool { return c.Primary && c.Here.Lost() && c.logical() && c.Slot.Made }, SlotTell, "the WAL that it needs is gone (max_slot_wal_keep_size): its consumer lacks changes; have the consumer begin again, then 'matriarch slots reset NAME'"},
 	{"S240", func(c slotCase) bool { return c.Primary && c.Here.Lost() && !c.Here.Active }, SlotDrop, "the WAL that it needs is gone: it is made again"},
@@ -104,6 +122,10 @@ var slotRules = []slotRule{
 	{"S310", func(c slotCase) bool { return c.synced() && c.Here != nil && !c.Here.Synced && !c.Here.Active }, SlotDrop, "it is left from this node's time as primary, and blocks the copy of the new primary's slot"},
 	{"S320", func(c slotCase) bool { return c.synced() }, "", ""},
 	{"S330", func(c slotCase) bool { return c.Here != nil && c.Here.Lost() && !c.Here.Active }, SlotDrop, "the WAL that it needs is gone here: another copy follows"},
+	{
+		"S335", slotCase.copyIsAhead,
+		SlotDrop, "the copy is ahead of the primary's slot and would skip changes: another copy follows",
+	},
 	{"S340", func(c slotCase) bool { return c.Here == nil && !c.logical() }, SlotCreate, "the primary has it"},
 	{"S350", func(c slotCase) bool { return c.Here == nil }, SlotCopy, "the primary has it"},
 	{"S360", func(c slotCase) bool { return c.whole() }, SlotReady, "its catalog rows are kept"},
@@ -153,6 +175,15 @@ func (c slotCase) logical() bool { return c.Slot.Type == fsm.Logical }
 // synced: PostgreSQL itself copies it to the standbys.
 func (c slotCase) synced() bool { return c.logical() && c.Version >= FailoverSlots }
 
+// replacing reports whether this primary has to replace an unsafe slot that an operator has reset.
+func (c slotCase) replacing() bool { return c.Primary && c.Slot.AwaitsReplacement() }
+
+// copyIsAhead reports whether a standby's copy has a position that neither the primary's slot nor replay has reached.
+// Such a position stems from a timeline that the group has left.
+func (c slotCase) copyIsAhead() bool {
+	return c.Here != nil && c.logical() && !c.Here.Active && c.Here.Confirmed > max(c.There.Confirmed, c.Replayed)
+}
+
 func (c slotCase) hasDatabase() bool {
 	return c.Databases == nil || slices.Contains(c.Databases, c.Slot.Database)
 }
@@ -198,13 +229,34 @@ func Unready(v SlotView) (out []fsm.Slot) {
 	return out
 }
 
+// LastServedGrant returns the newest grant with a recorded promotion that a node has held or followed, according to
+// the node's lineage. If the node held that grant itself, its slots are the originals and not copies.
+func LastServedGrant(g fsm.Group, lineage map[fsm.Timeline]fsm.Epoch) fsm.Grant {
+	for _, grant := range slices.Backward(g.Grants) {
+		if grant.Timeline != 0 && (Local{Lineage: lineage}).LineageOf(grant.Timeline) == grant.Epoch {
+			return grant
+		}
+	}
+	return fsm.Grant{}
+}
+
+// GoneSlots lists the logical slots that were created once and that the primary of a standby no longer has.
+func GoneSlots(v SlotView) (names []string) {
+	for _, w := range v.Wanted {
+		if s := slotNamed(v.There, w.Name); w.Type == fsm.Logical && w.Made && (s == nil || s.Lost()) {
+			names = append(names, w.Name)
+		}
+	}
+	return names
+}
+
 // LackingSlots names what a standby's promotion would cost: the group's logical slots of which it has no whole copy yet.
 func LackingSlots(v SlotView) string {
 	var out []string
 	for _, w := range v.Wanted {
 		s := slotNamed(v.Here, w.Name)
 		whole := s != nil && !s.Temporary && !s.Lost() && (s.Synced || v.Version < FailoverSlots && slices.Contains(v.Ready, w.Name))
-		if w.Type == fsm.Logical && w.Made && !w.Dropped && !whole {
+		if w.Type == fsm.Logical && w.Made && !w.Dropped && !whole && !slices.Contains(v.Gone, w.Name) {
 			out = append(out, w.Name)
 		}
 	}

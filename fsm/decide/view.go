@@ -109,6 +109,9 @@ type Local struct {
 	Writable   bool          // that postmaster runs without standby.signal
 	Free       uint64        // the entry that began the maintenance in which the server here is left alone; 0: it is managed
 	Older      bool          // the data directory is an older copy than this node had: it may lack commits that the node confirmed
+
+	// StoppedAsPrimary is set if the server has followed no other server since its clean shutdown as a primary.
+	StoppedAsPrimary bool
 }
 
 // LineageOf is the epoch that made a timeline held here. Before a promotion, key 0 gets its epoch: a timeline that is not

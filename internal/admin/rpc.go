@@ -87,6 +87,7 @@ type Request struct {
 	SettingsPut   *fsm.SettingsPut   `json:"settings_put,omitempty"`
 	SlotPut       *fsm.SlotPut       `json:"slot_put,omitempty"`
 	SlotDrop      *fsm.SlotDrop      `json:"slot_drop,omitempty"`
+	SlotSafe      *fsm.SlotSafe      `json:"slot_safe,omitempty"`
 	GateSet       *fsm.GateSet       `json:"gate_set,omitempty"`
 	ParametersPut *fsm.ParametersPut `json:"parameters_put,omitempty"`
 
@@ -112,6 +113,7 @@ func (r Request) Command() (fsm.Command, error) {
 	add(&out, r.SettingsPut)
 	add(&out, r.SlotPut)
 	add(&out, r.SlotDrop)
+	add(&out, r.SlotSafe)
 	add(&out, r.GateSet)
 	add(&out, r.ParametersPut)
 	add(&out, r.MaintenanceSet)

@@ -49,7 +49,9 @@ type bed struct {
 	disks     []fsm.Disk
 	block     chan struct{} // what touches the disk waits for it
 	made      []string      // slots that KeepSlots has made
-	present   []fsm.NodeID  // members that the leader hears of
+
+	checkpointing bool         // the answer of WritesShutdownCheckpoint
+	present       []fsm.NodeID // members that the leader hears of
 }
 
 // state with nodes a and b in group 0; a holds epoch 1 on timeline 2, open, without standbys.
@@ -245,13 +247,19 @@ func (p fakePostgres) CheckCloneSpace(ctx context.Context, n fsm.Node, _ CloneOp
 	return p.call(ctx, "room %s", n.ID)
 }
 
-func (p fakePostgres) KeepSlots(ctx context.Context, r Roster, primary fsm.Node) ([]string, error) {
-	return p.made, p.call(ctx, "keep-slots %s of %s absent=%v", r.Self, primary.ID, r.Absent)
+func (p fakePostgres) KeepSlots(ctx context.Context, r Roster, primary fsm.Node) ([]fsm.Command, error) {
+	var results []fsm.Command
+	for _, name := range p.made {
+		results = append(results, fsm.SlotMade{Group: r.Group.ID, Name: name})
+	}
+	return results, p.call(ctx, "keep-slots %s of %s absent=%v", r.Self, primary.ID, r.Absent)
 }
 
-func (p fakePostgres) DropUnready(ctx context.Context, _ Roster) error {
+func (p fakePostgres) PreparePromotion(ctx context.Context, _ Roster) error {
 	return p.call(ctx, "drop-unready")
 }
+
+func (p fakePostgres) WritesShutdownCheckpoint(context.Context) bool { return p.checkpointing }
 
 func (p fakePostgres) Progress() (copied, size int64) { return 0, 0 }
 

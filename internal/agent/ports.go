@@ -122,10 +122,14 @@ type Postgres interface {
 	EndSenders(ctx context.Context) error
 	// Slots makes the slots of the members on the lease holder, and on another standby keeps only those of Roster.Downstream.
 	Slots(ctx context.Context, r Roster) error
-	// KeepSlots looks after the group's permanent slots, on its primary or on a standby of it, and says which are now made.
-	KeepSlots(ctx context.Context, r Roster, primary fsm.Node) (made []string, err error)
-	// DropUnready drops, on a server just promoted, copies of logical slots that are not whole.
-	DropUnready(ctx context.Context, r Roster) error
+	// KeepSlots looks after the group's permanent slots, on its primary or on a standby of it.
+	// It returns the commands that record what it has done.
+	KeepSlots(ctx context.Context, r Roster, primary fsm.Node) (results []fsm.Command, err error)
+	// PreparePromotion drops incomplete copies of logical slots on a standby that has replayed all its WAL, and gives
+	// a cleanly stopped primary its unlogged tables back. The call may be repeated.
+	PreparePromotion(ctx context.Context, r Roster) error
+	// WritesShutdownCheckpoint reports whether a stopping primary has ended all sessions and is writing dirty pages.
+	WritesShutdownCheckpoint(ctx context.Context) bool
 	// Arm returns once every commit waits for the standbys that are named now. What it began goes on when ctx ends; the next call waits for that.
 	Arm(ctx context.Context) error
 	// Barrier passes when no walsender that releases commits goes by an older setting and K of S have flushed what the primary has now.

@@ -18,6 +18,9 @@ func (a *Agent) promote(ctx context.Context, r Roster, x decide.Promote) error {
 	if err := a.cfg.Hooks.PrePromote(ctx, r, x.Epoch); err != nil {
 		return a.giveBack(ctx, r, x.Epoch, err)
 	}
+	if err := a.cfg.Postgres.PreparePromotion(ctx, r); err != nil {
+		return fmt.Errorf("prepare the promotion: %w", err)
+	}
 	leave, err := a.pledge.enter(a.cfg.Clock())
 	if err != nil {
 		return err
@@ -100,9 +103,6 @@ func (a *Agent) record(ctx context.Context, r Roster, e fsm.Epoch, x *decide.Pro
 	}
 	if err := a.cfg.Postgres.SetLineage(map[fsm.Timeline]fsm.Epoch{tl: e}); err != nil {
 		return fmt.Errorf("record the new timeline: %w", err)
-	}
-	if err := a.cfg.Postgres.DropUnready(ctx, r); err != nil {
-		return fmt.Errorf("drop incomplete slots: %w", err)
 	}
 	done := fsm.Promoted{Group: r.Group.ID, Epoch: e, Timeline: tl, Parent: parent, Fork: fork, Armed: x != nil && x.Armed}
 	if err := a.submit(ctx, fsm.Known(done, max(a.cfg.Control.State().Cluster.Gate, 1))); err != nil || x == nil {

@@ -158,6 +158,7 @@ func (a *Agent) promise(ctx context.Context, r Roster, e fsm.Epoch) (decide.Recr
 		return rec, err
 	}
 	rec.Timeline, rec.LSN, rec.Lineage, rec.Waits, rec.Older = tl, lsn, local.LineageOf(tl), waits, local.Older
+	rec.StoppedAsPrimary = local.StoppedAsPrimary
 	if last, ok := r.Group.LastGrant(); ok && last.Holder == a.cfg.Self && last.Timeline == 0 && rec.Lineage == last.Epoch {
 		return rec, a.recordLate(ctx, r, tl, last.Epoch)
 	}

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"matriarch/fsm"
+	"matriarch/fsm/decide"
 )
 
 // While PostgreSQL stops for planned work, clients wait: what holds it up is ended, the more firmly the longer it takes.
@@ -66,10 +67,26 @@ func (a *Agent) stepDown(ctx context.Context) error {
 	fctx, cancel := context.WithTimeout(ctx, immediateAfter)
 	defer cancel()
 	err := a.stopped(fctx, false)
-	if err != nil && fctx.Err() != nil && ctx.Err() == nil {
-		return a.stopped(ctx, true)
+	if err == nil || fctx.Err() == nil || ctx.Err() != nil {
+		return err
 	}
-	return err
+	if a.awaitRestartCheckpoint(ctx) {
+		return nil
+	}
+	return a.stopped(ctx, true)
+}
+
+// awaitRestartCheckpoint lets a primary that restarts finish its shutdown checkpoint, because an immediate shutdown
+// would empty the unlogged tables. It reports whether PostgreSQL has stopped.
+func (a *Agent) awaitRestartCheckpoint(ctx context.Context) bool {
+	op := a.roster(a.cfg.Control.State()).Group.Op
+	if op == nil || op.Kind != fsm.Restart || !a.cfg.Postgres.WritesShutdownCheckpoint(ctx) {
+		return false
+	}
+	ctx, cancel := context.WithTimeout(ctx, decide.RestartCheckpointLimit)
+	defer cancel()
+	go a.endSenders(ctx)
+	return a.stopped(ctx, false) == nil
 }
 
 // endSenders ends the walsenders that hold up a stop. Without the last record no standby follows on and the former primary has to be rewound, so they

@@ -72,14 +72,14 @@ func (a *Agent) lookAtSlots(ctx context.Context) error {
 	r := a.roster(s)
 	settled := (snap.View.PG.Streaming || snap.View.Conf.NoStream) && snap.View.Conf.Epoch == r.Group.Epoch
 	if primary.ID == a.cfg.Self {
-		settled = snap.View.Sentinel.Primary && snap.View.Sentinel.Epoch == r.Group.Epoch
+		settled = snap.View.Fresh && snap.View.Sentinel.Primary && snap.View.Sentinel.Epoch == r.Group.Epoch
 	}
 	if !settled {
 		return nil
 	}
-	made, err := a.cfg.Postgres.KeepSlots(ctx, r, primary)
-	for _, name := range made {
-		if serr := a.submit(ctx, fsm.SlotMade{Group: r.Group.ID, Name: name}); serr != nil && err == nil {
+	results, err := a.cfg.Postgres.KeepSlots(ctx, r, primary)
+	for _, result := range results {
+		if serr := a.submit(ctx, result); serr != nil && err == nil {
 			err = serr
 		}
 	}

@@ -136,7 +136,7 @@ func TestUnreadySlotsGoBeforeAnybodyComes(t *testing.T) {
 	}, func(b *bed) {
 		time.Sleep(time.Second)
 		synctest.Wait()
-		b.order("promote", "promoted", "slots", "drop-unready", "submit-promoted")
+		b.order("drop-unready", "promote", "promoted", "slots", "submit-promoted")
 	})
 }
 

@@ -50,7 +50,8 @@ func (p *Postgres) Observe(ctx context.Context, r agent.Roster) agent.Observatio
 	out.PG.Senders = senders(r, o)
 	out.PG.SyncOverridden = !matchesPairInForce(o.SyncNames, r.Group)
 	out.PG.SlotsWrong = slotsWrong(wantedSlots(r), o)
-	out.SlotTrouble = strings.Join(slices.DeleteFunc([]string{decide.SlotTroubles(slotView(r, o), pgconf.SlotPrefix), unconfirmed(r, o)}, func(s string) bool { return s == "" }), "; ")
+	problems := []string{decide.SlotTroubles(p.reportedSlotView(r, o), pgconf.SlotPrefix), unconfirmed(r, o)}
+	out.SlotTrouble = strings.Join(slices.DeleteFunc(problems, func(s string) bool { return s == "" }), "; ")
 	return out
 }
 
@@ -63,7 +64,7 @@ func (p *Postgres) lackingSlots(r agent.Roster, o pgmanager.Observation) string 
 	if err != nil {
 		return "" // it is told elsewhere
 	}
-	v := slotView(r, o)
+	v := p.reportedSlotView(r, o)
 	v.Ready = l.ReadySlots.Under(r.Group.Epoch)
 	return decide.LackingSlots(v)
 }

@@ -62,6 +62,7 @@ func (p *Postgres) Local() (decide.Local, error) {
 		return decide.Local{}, err
 	}
 	d := decide.Local{HasData: p.m.HasData(), Promise: l.Promise, Lineage: l.Lineage, Pledge: l.Pledge, Free: l.Free, Older: l.Older}
+	d.StoppedAsPrimary = p.m.StoppedAsPrimary()
 	if l.Unfinished != nil && l.Unfinished.Whole {
 		d.Reclone = true
 	} else if l.Unfinished != nil {
@@ -193,6 +194,9 @@ func (p *Postgres) wanted(r agent.Roster, c decide.Conf) (pgmanager.Conf, error)
 			w.Parameters = prompt
 		}
 		return w, nil
+	}
+	if err := p.m.DiscardPreservedUnlogged(); err != nil { // The upstream's WAL makes the contents stale.
+		return w, err
 	}
 	up, err := p.upstream(r, c, w.SlotSync)
 	w.Upstream, w.NoStream = up, c.NoStream
@@ -346,27 +350,6 @@ func (p *Postgres) SetPledge(length time.Duration) error { return p.m.SetPledge(
 
 // SetFree implements agent.Postgres.
 func (p *Postgres) SetFree(maintenance uint64) error { return p.m.SetFree(maintenance) }
-
-// Promoted implements agent.Postgres.
-func (p *Postgres) Promoted(ctx context.Context) (tl, parent fsm.Timeline, fork fsm.LSN, err error) {
-	tick := time.NewTicker(2 * time.Millisecond)
-	defer tick.Stop()
-	for {
-		p.m.AwaitPromotion(ctx, 100*time.Millisecond)
-		o := p.m.Observe(ctx)
-		if o.Reachable && !o.InRecovery {
-			return p.m.PromotionPoint(o)
-		}
-		if !o.Running {
-			return 0, 0, 0, errors.New("PostgreSQL ended during the promotion: see its log " + p.m.LogPath())
-		}
-		select {
-		case <-ctx.Done():
-			return 0, 0, 0, fmt.Errorf("promotion still replays, at %s: %w", o.ReplayLSN, ctx.Err())
-		case <-tick.C:
-		}
-	}
-}
 
 // Origin implements agent.Postgres.
 func (p *Postgres) Origin(_ context.Context, tl fsm.Timeline) (fsm.Timeline, fsm.LSN, error) {

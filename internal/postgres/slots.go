@@ -3,6 +3,7 @@ package postgres
 import (
 	"context"
 	"errors"
+	"fmt"
 	"maps"
 	"slices"
 	"strings"
@@ -31,6 +32,9 @@ type slotBox struct {
 	since   time.Time         // when they were first seen to lack
 	tried   time.Time         // when they were last copied
 	making  map[string]bool   // logical slots that wait for open transactions
+
+	databases []string // as last seen on this primary; nil: not known
+	gone      []string // see decide.SlotView
 }
 
 // wantedSlots are those of the members that are, or may soon be, there.
@@ -55,7 +59,7 @@ func (p *Postgres) Slots(ctx context.Context, r agent.Roster) error {
 }
 
 // KeepSlots implements agent.Postgres.
-func (p *Postgres) KeepSlots(ctx context.Context, r agent.Roster, primary fsm.Node) (made []string, err error) {
+func (p *Postgres) KeepSlots(ctx context.Context, r agent.Roster, primary fsm.Node) (_ []fsm.Command, err error) {
 	life := ctx
 	ctx, cancel := context.WithTimeout(ctx, slotsLimit)
 	defer cancel()
@@ -74,6 +78,9 @@ func (p *Postgres) KeepSlots(ctx context.Context, r agent.Roster, primary fsm.No
 	default:
 		v, err = p.compare(ctx, r, v, primary)
 	}
+	p.slots.mu.Lock()
+	p.slots.databases, p.slots.gone = v.Databases, v.Gone
+	p.slots.mu.Unlock()
 	if err != nil {
 		return nil, errors.Join(idle, err)
 	}
@@ -83,8 +90,30 @@ func (p *Postgres) KeepSlots(ctx context.Context, r agent.Roster, primary fsm.No
 			p.makeLogical(life, s)
 		}
 	}
-	made, err = p.slotSteps(ctx, steps, pgmanager.ReadySlots{Epoch: r.Group.Epoch, Names: v.Ready})
-	return made, errors.Join(idle, err)
+	err = p.slotSteps(ctx, steps, pgmanager.ReadySlots{Epoch: r.Group.Epoch, Names: v.Ready})
+	return slotCommands(r.Group.ID, steps), errors.Join(idle, err)
+}
+
+// slotCommands returns the commands for the steps that change the replicated state.
+func slotCommands(group fsm.GroupID, steps []decide.SlotStep) (commands []fsm.Command) {
+	for _, s := range steps {
+		switch s.Do {
+		case decide.SlotMade:
+			commands = append(commands, fsm.SlotMade{Group: group, Name: s.Slot.Name})
+		case decide.SlotSafe:
+			commands = append(commands, fsm.SlotSafe{Group: group, Name: s.Slot.Name, Epoch: s.Slot.Unsafe.Epoch})
+		}
+	}
+	return commands
+}
+
+// reportedSlotView adds to slotView what the last call of KeepSlots has found out. It is for reports only.
+func (p *Postgres) reportedSlotView(r agent.Roster, o pgmanager.Observation) decide.SlotView {
+	v := slotView(r, o)
+	p.slots.mu.Lock()
+	defer p.slots.mu.Unlock()
+	v.Databases, v.Gone = p.slots.databases, p.slots.gone
+	return v
 }
 
 func slotView(r agent.Roster, o pgmanager.Observation) decide.SlotView {
@@ -106,6 +135,7 @@ func (p *Postgres) compare(ctx context.Context, r agent.Roster, v decide.SlotVie
 		return v, err
 	}
 	v.There, v.Feedback = seen(src.Slots), src.Feedback
+	v.Gone = decide.GoneSlots(v)
 	if via := p.Applied().Via; via != "" {
 		if v.Feedback, err = p.relayedFeedback(ctx, r, via); err != nil {
 			return v, err
@@ -136,7 +166,7 @@ func (p *Postgres) compare(ctx context.Context, r agent.Roster, v decide.SlotVie
 }
 
 // slotSteps does what the plan says. One slot's failure does not keep the others from being looked after.
-func (p *Postgres) slotSteps(ctx context.Context, steps []decide.SlotStep, ready pgmanager.ReadySlots) (made []string, err error) {
+func (p *Postgres) slotSteps(ctx context.Context, steps []decide.SlotStep, ready pgmanager.ReadySlots) error {
 	var errs []error
 	var lacking []string
 	for _, s := range steps {
@@ -154,11 +184,9 @@ func (p *Postgres) slotSteps(ctx context.Context, steps []decide.SlotStep, ready
 		case decide.SlotReady:
 			ready.Names = append(ready.Names, s.Slot.Name)
 			err = p.m.SetReadySlots(ready)
-		case decide.SlotMade:
-			made = append(made, s.Slot.Name)
 		case decide.SlotCopy:
 			lacking = append(lacking, s.Slot.Name)
-		case decide.SlotTell:
+		case decide.SlotTell, decide.SlotMade, decide.SlotSafe:
 		}
 		if err == nil && (s.Do == decide.SlotCreate || s.Do == decide.SlotDrop || s.Do == decide.SlotReady) {
 			p.log.Info("replication slot", "do", string(s.Do), "slot", s.Slot.Name, "rule", s.Rule, "reason", s.Reason)
@@ -166,7 +194,7 @@ func (p *Postgres) slotSteps(ctx context.Context, steps []decide.SlotStep, ready
 		errs = append(errs, err)
 	}
 	p.lack(lacking)
-	return made, errors.Join(errs...)
+	return errors.Join(errs...)
 }
 
 // makeLogical has PostgreSQL make a logical slot, which takes until every transaction that is open now has ended. Broken off it would begin anew.
@@ -247,27 +275,26 @@ func (p *Postgres) copySlots(ctx context.Context, r agent.Roster) {
 	}
 }
 
-// DropUnready implements agent.Postgres.
-func (p *Postgres) DropUnready(ctx context.Context, r agent.Roster) error {
-	if len(r.Group.Slots) == 0 {
-		return nil
-	}
-	o := p.m.Observe(ctx)
-	if !o.Reachable {
+// dropIncompleteCopies drops the copies of logical slots that a standby must not keep when it is promoted. A node that
+// was the last primary has the original slots, and keeps them.
+func (p *Postgres) dropIncompleteCopies(ctx context.Context, r agent.Roster) error {
+	if !r.Group.HasLogicalSlots() {
 		return nil
 	}
 	l, err := p.m.Local()
 	if err != nil {
 		return err
 	}
-	var followed fsm.Epoch
-	for _, e := range l.Lineage {
-		if e.Less(r.Group.Epoch) && followed.Less(e) {
-			followed = e
-		}
+	served := decide.LastServedGrant(r.Group, l.Lineage)
+	if served.Holder == r.Self {
+		return nil
+	}
+	o := p.m.Observe(ctx)
+	if !o.Reachable {
+		return fmt.Errorf("PostgreSQL does not answer: %s", o.Reason)
 	}
 	v := slotView(r, o)
-	v.Ready = l.ReadySlots.Under(followed)
+	v.Ready = l.ReadySlots.Under(served.Epoch)
 	for _, s := range decide.Unready(v) {
 		p.log.Warn("a logical slot is dropped: the copy here was not complete at the promotion, so that its consumer would silently miss changes", "slot", s.Name)
 		if err := p.m.DropReplicationSlot(ctx, s.Name); err != nil {

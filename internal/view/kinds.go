@@ -40,6 +40,10 @@ var Kinds = []Kind{
 	{"citus-metadata", Risk, "citus-metadata", "keeps trying to repair pg_dist_node", "matriarch citus status"},
 	{"archive-failing", Risk, "archive-behind", "keeps the WAL on every member and tries again", "repair the archive before pg_wal fills the disk"},
 	{"archive-gap", Risk, "no-backup", "checks the archive every hour and after each backup", "put the WAL back, or: matriarch backup create --group {group} --full"},
+	{
+		"slot-unsafe", Risk, "unsafe-slot", "keeps the slot, and reports it until you act",
+		"resynchronize the consumer: matriarch runbook unsafe-slot",
+	},
 	{"lease-late", Risk, "slow-disk", "stops the primary if its lease ends", "on {node} and on each voter: matriarch doctor"},
 	{"sync-changing", Risk, "node-does-not-stream", "waits until the new set has confirmed a commit", "if it lasts: matriarch explain {node}"},
 	{"not-synchronous", Risk, "standby-lags", "makes {node} synchronous once it has caught up", "if it lasts: matriarch status {node}"},

@@ -1,6 +1,7 @@
 package view
 
 import (
+	"fmt"
 	"slices"
 	"strings"
 
@@ -19,4 +20,24 @@ func SlotKind(g fsm.Group, name string) string {
 		return "citus"
 	}
 	return "other"
+}
+
+// UnsafeSlotText describes the risk to the consumer of a slot for which Slot.IsUnsafe holds.
+func UnsafeSlotText(group fsm.GroupID, s fsm.Slot) string {
+	return fmt.Sprintf("slot %s of group %d is unsafe: its consumer has skipped changes if it had read beyond %s "+
+		"before the primary changed", s.Name, group, s.Unsafe.LSN)
+}
+
+// UnsafeSlotHint says how to resynchronize the consumer of an unsafe slot.
+func UnsafeSlotHint(group fsm.GroupID, s fsm.Slot) string {
+	return fmt.Sprintf("stop the consumer, run 'matriarch slots reset %s --group %d', then copy its data again",
+		s.Name, group)
+}
+
+func (f *finder) unsafeSlots(g fsm.Group) {
+	for _, s := range g.Slots {
+		if s.IsUnsafe() {
+			f.add("slot-unsafe", g.ID, "", "%s", UnsafeSlotText(g.ID, s)).Next = UnsafeSlotHint(g.ID, s)
+		}
+	}
 }

@@ -17,6 +17,7 @@ func (f *finder) group(g Group) {
 	}
 	f.policy(g, raw)
 	f.failovers(g)
+	f.unsafeSlots(raw)
 	f.archive(raw)
 	f.backups(raw)
 	f.settings(raw)

@@ -127,6 +127,14 @@ var wordings = []struct {
 	{"archive-gap", "group 1: WAL segment 07 is missing from the archive: no restore gets past that", 0, edited(backedUp(time.Hour), group1(gap))},
 	{"old-archive-gap", "group 1: WAL segment 07 is missing from the archive: a newer backup covers the present", 0, edited(backedUp(time.Hour), group1(gap), group1(func(g *fsm.Group) { g.Backups.Kept[0].Start = 8 }))},
 	{"foreign-timeline", "group 1: another server has begun timeline 9 in the archive", 0, edited(group1(func(g *fsm.Group) { g.Backups.Foreign = []fsm.Timeline{9} }))},
+	{
+		"slot-unsafe",
+		"slot cdc of group 1 is unsafe: its consumer has skipped changes if it had read beyond 0/10 " +
+			"before the primary changed", 0,
+		edited(group1(func(g *fsm.Group) {
+			g.Slots = []fsm.Slot{{Name: "cdc", Type: fsm.Logical, Made: true, Unsafe: &fsm.SlotFork{LSN: 16}}}
+		})),
+	},
 	{"lease-late", "coord-1 renews its lease late: 2.0 of 5 s are left", 0, edited(func(st *view.Status) { st.Self.LeaseLeft = 2 * time.Second })},
 	{
 		"sync-overridden",

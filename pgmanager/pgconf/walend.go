@@ -36,6 +36,16 @@ func WALEnd(replayed fsm.LSN, segSize uint64, read ReadWAL) fsm.LSN {
 	return max(w.walk(replayed), replayed)
 }
 
+// RecordEnd returns the end of the WAL record that begins at start. ok is false if no valid record begins there.
+func RecordEnd(start fsm.LSN, segSize uint64, read ReadWAL) (end fsm.LSN, ok bool) {
+	w := wal{segment: fsm.LSN(segSize), read: read}
+	if w.page = w.pageSize(start - start%w.segment); w.page == 0 {
+		return 0, false
+	}
+	_, end, ok = w.record(start, 0)
+	return end, ok
+}
+
 // As in PostgreSQL's xlog_internal.h and xlogrecord.h, the same from version 9.5 on.
 const (
 	shortHeader = 24 // of a page

@@ -236,13 +236,18 @@ func (*server) SetPledge(time.Duration) error                                   
 func (*server) Ended(context.Context) (fsm.Timeline, fsm.LSN, bool, error)          { return 0, 0, false, nil }
 func (*server) EndSenders(context.Context) error                                    { return nil }
 func (*server) Slots(context.Context, agent.Roster) error                           { return nil }
-func (*server) KeepSlots(context.Context, agent.Roster, fsm.Node) ([]string, error) { return nil, nil }
-func (*server) DropUnready(context.Context, agent.Roster) error                     { return nil }
-func (*server) Arm(context.Context) error                                           { return nil }
-func (*server) FirstCommit(context.Context, fsm.Epoch) error                        { return nil }
-func (*server) Disks() []fsm.Disk                                                   { return nil }
-func (*server) Stopped() bool                                                       { return false }
-func (*server) Equip(context.Context, agent.Roster) error                           { return nil }
+func (*server) KeepSlots(context.Context, agent.Roster, fsm.Node) ([]fsm.Command, error) {
+	return nil, nil
+}
+
+func (*server) PreparePromotion(context.Context, agent.Roster) error { return nil }
+func (*server) WritesShutdownCheckpoint(context.Context) bool        { return false }
+
+func (*server) Arm(context.Context) error                    { return nil }
+func (*server) FirstCommit(context.Context, fsm.Epoch) error { return nil }
+func (*server) Disks() []fsm.Disk                            { return nil }
+func (*server) Stopped() bool                                { return false }
+func (*server) Equip(context.Context, agent.Roster) error    { return nil }
 func (*server) Try(_ context.Context, _ bool, connected func()) fsm.Trial {
 	connected()
 	return fsm.Trial{Connected: true}

@@ -9,11 +9,13 @@ import (
 
 // Permanent slots and the room on disk are no part of the model.
 
-func (h executor) KeepSlots(context.Context, agent.Roster, fsm.Node) ([]string, error) {
+func (h executor) KeepSlots(context.Context, agent.Roster, fsm.Node) ([]fsm.Command, error) {
 	return nil, nil
 }
 
-func (h executor) DropUnready(context.Context, agent.Roster) error { return nil }
+func (h executor) PreparePromotion(context.Context, agent.Roster) error { return nil }
+
+func (h executor) WritesShutdownCheckpoint(context.Context) bool { return false }
 
 func (h executor) CheckCloneSpace(context.Context, fsm.Node, agent.CloneOptions) error { return nil }
 

@@ -1,0 +1,48 @@
+package postgres
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"matriarch/fsm"
+	"matriarch/internal/agent"
+)
+
+// PreparePromotion implements agent.Postgres.
+func (p *Postgres) PreparePromotion(ctx context.Context, r agent.Roster) error {
+	if err := p.dropIncompleteCopies(ctx, r); err != nil {
+		return fmt.Errorf("drop incomplete copies of slots: %w", err)
+	}
+	return p.m.ReinstateUnlogged(ctx)
+}
+
+// Promoted implements agent.Postgres.
+func (p *Postgres) Promoted(ctx context.Context) (tl, parent fsm.Timeline, fork fsm.LSN, err error) {
+	tick := time.NewTicker(2 * time.Millisecond)
+	defer tick.Stop()
+	for {
+		p.m.AwaitPromotion(ctx, 100*time.Millisecond)
+		o := p.m.Observe(ctx)
+		if o.Reachable && !o.InRecovery {
+			if err := p.m.ForgetPreservedUnlogged(); err != nil {
+				return 0, 0, 0, err
+			}
+			return p.m.PromotionPoint(o)
+		}
+		if !o.Running {
+			return 0, 0, 0, errors.New("PostgreSQL ended during the promotion: see its log " + p.m.LogPath())
+		}
+		select {
+		case <-ctx.Done():
+			return 0, 0, 0, fmt.Errorf("promotion still replays, at %s: %w", o.ReplayLSN, ctx.Err())
+		case <-tick.C:
+		}
+	}
+}
+
+// WritesShutdownCheckpoint implements agent.Postgres.
+func (p *Postgres) WritesShutdownCheckpoint(ctx context.Context) bool {
+	return p.m.WritesShutdownCheckpoint(ctx)
+}
