@@ -304,7 +304,6 @@ var decoders = map[string]func(json.RawMessage) (Command, error){
 	"recovered": decode[Recovered], "eligible_set": decode[EligibleSet], "timed": decode[Timed],
 	"sync_overridden": decode[SyncOverridden],
 	"slot_put":        decode[SlotPut], "slot_drop": decode[SlotDrop], "slot_made": decode[SlotMade],
-	"slot_put": decode[SlotPut], "slot_drop": decode[SlotDrop], "slot_made": decode[SlotMade],
 	"slot_safe":      decode[SlotSafe],
 	"parameters_put": decode[ParametersPut], "maintenance_set": decode[MaintenanceSet], "maintenance_over": decode[MaintenanceOver],
 	"backup_begin": decode[BackupBegin], "backup_over": decode[BackupOver],

@@ -33,6 +33,8 @@ var update = flag.Bool("update", false, "rewrite the golden files")
 
 // fake is a cluster without nodes.
 type fake struct {
+	unlogged map[fsm.NodeID][]pgmanager.UnloggedTable // nil: every node answers that it has none
+
 	st     view.Status
 	nodes  map[fsm.NodeID]view.Status // who answers StatusOf
 	got    []admin.Request

@@ -60,6 +60,7 @@ func (p *program) failover(c *cli.Context, cl cluster) error {
 	if err != nil {
 		return err
 	}
+	p.warnOfUnloggedTables(c, cl, st, id)
 	word := "yes"
 	if c.Bool("trust") || c.Bool("accept-data-loss") { // habit must not give commits up
 		word = st.State.Name(to)

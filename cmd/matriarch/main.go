@@ -51,6 +51,7 @@ type cluster interface {
 	Reload(ctx context.Context, n fsm.Node) error
 	Judge(ctx context.Context, n fsm.Node, p fsm.Parameters) ([]pgmanager.Change, error)
 	OwnParameters(ctx context.Context, n fsm.Node) (fsm.Parameters, error)
+	UnloggedTables(ctx context.Context, n fsm.Node) ([]pgmanager.UnloggedTable, error)
 	Support(ctx context.Context, n fsm.Node) (map[string]string, error)
 	Backups(ctx context.Context, n fsm.Node, r admin.BackupsRequest) (admin.BackupsAnswer, error)
 	Keys(ctx context.Context, n fsm.Node, r admin.KeysRequest) (admin.KeysAnswer, error)

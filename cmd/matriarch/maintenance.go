@@ -121,6 +121,9 @@ func (p *program) endMaintenance(c *cli.Context, cl cluster) error {
 	if err != nil {
 		return err
 	}
+	if to.ID != g.Lease.Holder {
+		p.warnOfUnloggedTables(c, cl, st, g.ID)
+	}
 	if err := p.confirm(c, "yes", endQuestion(g, servers, to)); err != nil {
 		return err
 	}

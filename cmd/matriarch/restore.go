@@ -52,6 +52,9 @@ func (p *program) restore(c *cli.Context) error {
 		if err != nil {
 			return fmt.Errorf("restore: %w", err)
 		}
+		for _, part := range plan {
+			p.warnOfUnloggedTables(c, cl, st, part.Group)
+		}
 		text := restoreText(st.State, plan, p.now())
 		if c.Bool("dry-run") {
 			return done(c, "%s\nNothing was changed.", text)

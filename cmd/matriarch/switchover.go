@@ -74,6 +74,7 @@ func (p *program) switchover(c *cli.Context, cl cluster) error {
 	if op.Due, err = dueTime(c, c.String("at"), p.now()); err != nil {
 		return err
 	}
+	p.warnOfUnloggedTables(c, cl, st, g.ID)
 	if c.Bool("dry-run") {
 		return drySwitch(c, cl, st, g, op.To)
 	}

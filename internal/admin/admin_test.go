@@ -143,6 +143,8 @@ func (n *node) TransferLeader(context.Context, fsm.NodeID) (fsm.NodeID, error) {
 
 func (n *node) Reload() error { return nil }
 
+func (n *node) UnloggedTables(context.Context) ([]pgmanager.UnloggedTable, error) { return nil, nil }
+
 func (n *node) OwnParameters() fsm.Parameters { return fsm.Parameters{} }
 
 func (n *node) Judge(context.Context, fsm.Parameters) ([]pgmanager.Change, error) { return nil, nil }

@@ -39,6 +39,8 @@ var calls = map[string]func(*fsm.State, json.RawMessage) (Takes, error){
 	CallAdmin:       byRequest(takesCommand),
 	CallCitus:       byRequest(takesCitus),
 	CallKeys:        byRequest(takesKeys),
+
+	CallUnloggedTables: always(fsm.Viewer, ""), // A viewer may run switchover --dry-run, which names the tables.
 }
 
 // commands are those of a Request.

@@ -54,6 +54,8 @@ type Source interface {
 	Judge(ctx context.Context, p fsm.Parameters) ([]pgmanager.Change, error)
 	// OwnParameters are those of PostgreSQL that this node's own configuration file sets, but for what names files of its host.
 	OwnParameters() fsm.Parameters
+	// UnloggedTables lists the unlogged tables of this node's PostgreSQL. It changes nothing.
+	UnloggedTables(ctx context.Context) ([]pgmanager.UnloggedTable, error)
 	// Backups asks the backup tool of this node.
 	Backups(ctx context.Context, r BackupsRequest) (BackupsAnswer, error)
 	// Keys looks at or changes this node's certificates and passwords.
@@ -174,6 +176,7 @@ func Register(rpc *transport.RPCServer, src Source) {
 		return to, refused(err)
 	})
 	registerParameters(rpc, src)
+	registerUnloggedTables(rpc, src)
 	transport.Register(rpc, CallBackups, func(ctx context.Context, _ transport.Peer, r BackupsRequest) (BackupsAnswer, error) {
 		out, err := src.Backups(ctx, r)
 		return out, refused(err)

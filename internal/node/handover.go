@@ -23,6 +23,7 @@ const (
 // wait for a node that will not come back. What cannot be prepared is left, and logged: the end itself loses nothing. ctx bounds it.
 func (n *node) handOver(ctx context.Context) {
 	if s := n.consensus.State(); n.primaryHere(s) && len(s.Members(n.group())) > 1 {
+		n.warnOfUnloggedTables(ctx)
 		began := time.Now()
 		switch err := n.switchAway(ctx); {
 		case err != nil:
@@ -33,6 +34,17 @@ func (n *node) handOver(ctx context.Context) {
 	}
 	if err := n.drain(ctx); err != nil {
 		n.log.Info("stopping while still in the synchronous set: commits may wait until it counts as missing", "error", err)
+	}
+}
+
+// warnOfUnloggedTables logs the tables that a handover empties.
+func (n *node) warnOfUnloggedTables(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, askLimit)
+	defer cancel()
+	if tables, err := n.pg.UnloggedTables(ctx); err != nil {
+		n.log.Warn("could not list the unlogged tables, which are emptied if another member takes over", "error", err)
+	} else if len(tables) > 0 {
+		n.log.Warn("unlogged tables are emptied if another member takes over", "tables", fmt.Sprint(tables))
 	}
 }
 

@@ -2,6 +2,7 @@ package node
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"os"
 	"syscall"
@@ -127,6 +128,14 @@ func (s source) Reload() error {
 
 // OwnParameters implements admin.Source.
 func (s source) OwnParameters() fsm.Parameters { return postgres.OwnParameters(s.n.cfg.PostgreSQL) }
+
+// UnloggedTables implements admin.Source.
+func (s source) UnloggedTables(ctx context.Context) ([]pgmanager.UnloggedTable, error) {
+	if s.n.pg == nil || !s.n.pg.HasData() {
+		return nil, errors.New("this node has no data directory")
+	}
+	return s.n.pg.UnloggedTables(ctx)
+}
 
 // Judge implements admin.Source.
 func (s source) Judge(ctx context.Context, p fsm.Parameters) ([]pgmanager.Change, error) {

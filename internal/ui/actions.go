@@ -82,6 +82,7 @@ func (a *plan) switchover(ctx context.Context) error {
 		wait = either(c.Kind == fsm.Switchover && c.Timed, "last time for "+c.Gap(), wait)
 	}
 	a.effect("Clients wait, %s. Sessions on %s end.", wait, from.Name)
+	a.warnOfUnloggedTables(ctx, from)
 	if a.g.Backups.Run != nil {
 		a.effect("The running backup ends, and Matriarch repeats it after a minute.")
 	}

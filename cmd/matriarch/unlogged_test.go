@@ -1,0 +1,43 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"strings"
+	"testing"
+
+	"matriarch/fsm"
+	"matriarch/internal/view/viewtest"
+	"matriarch/pgmanager"
+)
+
+func (f *fake) UnloggedTables(_ context.Context, n fsm.Node) ([]pgmanager.UnloggedTable, error) {
+	if f.unlogged == nil {
+		return nil, nil
+	}
+	if tables, ok := f.unlogged[n.ID]; ok {
+		return tables, nil
+	}
+	return nil, errors.New("no answer")
+}
+
+func TestCommandsNameUnloggedTables(t *testing.T) {
+	type answers = map[fsm.NodeID][]pgmanager.UnloggedTable
+	cache := []pgmanager.UnloggedTable{{Database: "app", Name: "public.cache"}}
+	for _, tc := range []struct {
+		args     string
+		unlogged answers
+		want     string
+	}{
+		{"switchover --group 0 --dry-run", answers{viewtest.Coord1: cache, viewtest.Coord2: nil}, "public.cache"},
+		{"switchover --group 0 --yes --wait 1ms", answers{viewtest.Coord1: cache}, "public.cache"},
+		{"failover --group 0 --candidate coord-2 --yes --wait 1ms", answers{viewtest.Coord2: cache}, "public.cache"},
+		{"switchover --group 0 --dry-run", answers{}, "If group 0 has unlogged tables"},
+	} {
+		f := newFake()
+		f.unlogged = tc.unlogged
+		if got := invoke(t, f, "", strings.Fields(tc.args)...); !strings.Contains(got.err, tc.want) {
+			t.Errorf("%s: %+v, want %q", tc.args, got, tc.want)
+		}
+	}
+}
