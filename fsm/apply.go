@@ -371,6 +371,7 @@ func (e entry) tick(c Tick) Result {
 		r := c.Reports[id]
 		if n, ok := e.Nodes[id]; ok {
 			r.At, r.SickAt = e.at, n.Report.SickAt
+			r.Flushed = e.Groups[n.Group].highestFlushed(n.Report.Flushed, r.Flushed)
 			if r.Sick != "" || n.Report.Sick != "" {
 				r.SickAt = e.at
 			}

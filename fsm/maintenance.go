@@ -1,6 +1,7 @@
 package fsm
 
 import (
+	"cmp"
 	"fmt"
 	"time"
 )
@@ -24,7 +25,15 @@ type MaintenanceSet struct {
 	// that the former primary is stopped, and gives up what that one may have alone.
 	Primary NodeID `json:"primary,omitempty"`
 	By      string `json:"by"`
+	// AcceptLoss, at the end, discards the commits that other members have, or may have, and the next primary does not.
+	// Without it the node that receives the request calls decide.CheckMaintenanceEnd before it proposes the command.
+	AcceptLoss bool `json:"accept_loss,omitempty"`
+	// Number, at the end, is the maintenance that was checked. If it is not 0, the command ends no other maintenance.
+	Number uint64 `json:"number,omitempty"`
 }
+
+// NextPrimary returns the member of g whose data counts after the maintenance.
+func (c MaintenanceSet) NextPrimary(g Group) NodeID { return cmp.Or(c.Primary, g.Lease.Holder) }
 
 // MaintenanceOver ends it: the holder of the lease has a deadline again, or no server.
 type MaintenanceOver struct {
@@ -60,6 +69,8 @@ func (e entry) maintenanceSet(c MaintenanceSet) Result {
 		return refuse("group %d is not known", c.Group)
 	case !c.On && m == nil:
 		return refuse("group %d is not under maintenance", c.Group)
+	case !c.On && c.Number != 0 && c.Number != m.Number:
+		return refuse("group %d: another maintenance has begun in the meantime: repeat the command", c.Group)
 	case !c.On:
 		return e.endMaintenance(g, c)
 	case m != nil && !m.Ending:
@@ -79,7 +90,11 @@ func (e entry) maintenanceSet(c MaintenanceSet) Result {
 }
 
 func (e entry) endMaintenance(g Group, c MaintenanceSet) Result {
-	if c.Primary == "" || c.Primary == g.Lease.Holder {
+	if c.AcceptLoss {
+		text := "the maintenance ends with the loss of data accepted" + askedBy(c.By)
+		e.note(g.ID, History{Kind: "maintenance", Node: c.NextPrimary(g), Epoch: g.Epoch, Text: text})
+	}
+	if c.NextPrimary(g) == g.Lease.Holder {
 		m := *g.Maintenance
 		m.Ending, g.Maintenance = true, &m
 		e.Groups[g.ID] = g

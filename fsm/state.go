@@ -159,7 +159,8 @@ type Tags struct {
 	NoStream      bool   `json:"nostream,omitempty" since:"2"`      // it gets WAL from the archive only
 }
 
-// Report is what a node last said of its PostgreSQL. It informs people and hints; no election rests on it.
+// Report is what a node last said of its PostgreSQL. Elections use it only for hints, and to exclude a member whose WAL
+// no longer reaches Flushed.
 type Report struct {
 	At        time.Time `json:"at,omitzero"` // by the leader's clock, for people
 	State     string    `json:"state"`       // running, streaming, starting, stopped, creating replica, ...
@@ -207,6 +208,9 @@ type Report struct {
 
 	Archived  Archived `json:"archived,omitzero" since:"2"`   // of a primary: what the archive has
 	Archiving string   `json:"archiving,omitempty" since:"2"` // why the archive does not take its log, with the remedy
+
+	// Flushed is how far the node's WAL is durable. Apply keeps the highest position that the node has ever reported.
+	Flushed WALPosition `json:"flushed,omitzero" since:"2"`
 }
 
 // SameButLSN reports whether only positions, progress and times differ.
@@ -214,6 +218,7 @@ func (r Report) SameButLSN(o Report) bool {
 	r.At, r.Receive, r.Replay, r.Copied, r.ToCopy, r.SickAt = o.At, o.Receive, o.Replay, o.Copied, o.ToCopy, o.SickAt
 	r.Archived.Timeline, r.Archived.LSN, r.Archived.To = o.Archived.Timeline, o.Archived.LSN, o.Archived.To
 	r.Replayed, r.ToReplay, r.Rate, r.Left = o.Replayed, o.ToReplay, o.Rate, o.Left
+	r.Flushed = o.Flushed
 	return r == o
 }
 

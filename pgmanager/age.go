@@ -1,6 +1,7 @@
 package pgmanager
 
 import (
+	"context"
 	"fmt"
 	"path/filepath"
 
@@ -39,6 +40,7 @@ func (m *Manager) keepAge(o Observation, checkpoint fsm.LSN) error {
 			err := m.change(func(now *Local) error {
 				if now.Checkpoint == l.Checkpoint && now.Older == l.Older { // else the data directory is another by now
 					now.Checkpoint, now.Older, now.Copy = checkpoint, false, ""
+					now.Directory = m.which()
 				}
 				return nil
 			})
@@ -51,14 +53,43 @@ func (m *Manager) keepAge(o Observation, checkpoint fsm.LSN) error {
 	return nil
 }
 
+// detectHotCopy marks the data directory as an older copy if it was copied from a server that was not shut down. The
+// original may have confirmed commits after the copy was made, even if both have the same latest checkpoint. A copy of
+// a server that was shut down is an ordinary move to another disk or host.
+func (m *Manager) detectHotCopy(ctx context.Context, l Local) error {
+	current := m.which()
+	if current == "" || current == l.Directory {
+		return nil
+	}
+	isHotCopy := false
+	if l.Directory != "" {
+		c, err := m.ControlData(ctx)
+		if err != nil {
+			return err
+		}
+		isHotCopy = !c.Clean()
+	}
+	return m.change(func(l *Local) error {
+		switch {
+		case isHotCopy:
+			m.log.Warn("the data directory was copied from a server that was not shut down: " +
+				"this node does not count in elections until it has caught up with a primary")
+			l.Older, l.Copy = true, current
+		case !l.Older:
+			l.Directory = current
+		}
+		return nil
+	})
+}
+
 // which tells a data directory from its copies, wherever they are moved: PG_VERSION is written once, and that of a copy is another file, born at
 // another time. Empty: not known.
 func (m *Manager) which() (id string) {
 	_ = m.os.Do(func() error { // nothing may be concluded from a failed look
 		var st unix.Statx_t
-		err := unix.Statx(unix.AT_FDCWD, filepath.Join(m.cfg.DataDir, "PG_VERSION"), 0, unix.STATX_INO|unix.STATX_BTIME, &st)
+		err := unix.Statx(unix.AT_FDCWD, filepath.Join(m.cfg.DataDir, "PG_VERSION"), 0, unix.STATX_BTIME, &st)
 		if err == nil && st.Mask&unix.STATX_BTIME != 0 {
-			id = fmt.Sprintf("%d %d.%09d", st.Ino, st.Btime.Sec, st.Btime.Nsec)
+			id = fmt.Sprintf("%d.%09d", st.Btime.Sec, st.Btime.Nsec)
 		}
 		return err
 	})

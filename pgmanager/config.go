@@ -84,6 +84,9 @@ type Manager struct {
 	localRead []byte        // its content then
 	aging     chan struct{} // holds one token while keepAge writes
 
+	flushedWrite chan struct{} // holds one token while recordFlushed writes; the token guards flushedAt
+	flushedAt    time.Time     // when recordFlushed last began to write
+
 	passwords    atomic.Pointer[passwords]
 	passwordless atomic.Bool // no link uses the superuser's, by what was applied last
 
@@ -139,7 +142,10 @@ func New(cfg Config, log *slog.Logger) (*Manager, error) {
 	if cfg.ListenAddresses == "" {
 		cfg.ListenAddresses = cfg.Host
 	}
-	m := &Manager{cfg: cfg, log: log, looking: make(chan struct{}, 1), aging: make(chan struct{}, 1), spare: make(chan spare, 1)}
+	m := &Manager{
+		cfg: cfg, log: log, looking: make(chan struct{}, 1), aging: make(chan struct{}, 1),
+		flushedWrite: make(chan struct{}, 1), spare: make(chan spare, 1),
+	}
 	var err error
 	if m.os, err = AccountFor(cfg.User, cfg.DataDir); err != nil {
 		return nil, err
@@ -183,10 +189,12 @@ func (m *Manager) Close() {
 		<-m.looking
 	case <-time.After(observeTimeout): // a look at a server that hangs; its session ends by itself
 	}
-	select {
-	case m.aging <- struct{}{}:
-		<-m.aging
-	case <-time.After(observeTimeout): // a disk that hangs
+	for _, write := range []chan struct{}{m.aging, m.flushedWrite} {
+		select {
+		case write <- struct{}{}:
+			<-write
+		case <-time.After(observeTimeout): // a disk that hangs
+		}
 	}
 	m.dropSpare()
 }

@@ -56,6 +56,9 @@ type Local struct {
 	Copy       string                     `json:"copy,omitempty"`       // the older data directory, by which
 	Past       string                     `json:"past,omitempty"`       // the restore whose finished copy lies beside the data directory
 	Restored   string                     `json:"restored,omitempty"`   // the last one whose copy took its place
+
+	Directory string      `json:"directory,omitempty"` // identifies the data directory that ran here, see detectHotCopy
+	Flushed   FlushRecord `json:"flushed,omitzero"`
 }
 
 // Broken reports whether the data directory can be neither started nor trusted.
@@ -195,6 +198,7 @@ func (m *Manager) finish(systemID string, lineage map[fsm.Timeline]fsm.Epoch) er
 		}
 		l.Lineage = lineage
 		l.SystemID, l.Unfinished, l.ReadySlots, l.Checkpoint, l.Older, l.Copy = systemID, nil, nil, 0, false, ""
+		l.Directory, l.Flushed = "", FlushRecord{}
 		return nil
 	})
 }

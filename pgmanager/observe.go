@@ -41,6 +41,9 @@ type Observation struct {
 	ReplayDelay  string    // standby: recovery_min_apply_delay as SHOW tells it; empty: none
 	Receiver     *Receiver // nil when none streams
 
+	// Flushed is how far the WAL is durable, without the epoch. It is zero on a standby that has not streamed yet.
+	Flushed fsm.WALPosition
+
 	Conninfo  string // effective primary_conninfo
 	SlotName  string // effective primary_slot_name
 	SyncNames string // effective synchronous_standby_names
@@ -214,6 +217,7 @@ type row struct {
 	receive       int64
 	replay        int64
 	current       int64
+	flush         int64
 	segmentSize   int64
 	serverVersion int
 }
@@ -232,7 +236,8 @@ func (m *Manager) look(ctx context.Context) (Observation, error) {
 	var o Observation
 	var r row
 	err := m.conn.QueryRow(ctx, observeSQL).Scan(
-		&o.InRecovery, &r.receive, &r.replay, &r.current, &r.segment, &r.segmentSize, &o.ReplayPaused, &r.replayed, &r.startup, &r.delay,
+		&o.InRecovery, &r.receive, &r.replay, &r.current, &r.flush,
+		&r.segment, &r.segmentSize, &o.ReplayPaused, &r.replayed, &r.startup, &r.delay,
 		&r.checkpoint, &r.checkpointLSN, &r.minRecovery, &o.SystemID, &o.PostmasterStart, &r.serverVersion,
 		&o.Conninfo, &o.SlotName, &o.SyncNames, &r.receiver, &r.senders, &r.slots)
 	if err != nil {
@@ -259,6 +264,7 @@ func (m *Manager) look(ctx context.Context) (Observation, error) {
 	if err := m.place(&o, r); err != nil {
 		return o, err
 	}
+	m.recordFlushed(o)
 	return o, m.keepAge(o, fsm.LSN(r.checkpointLSN))
 }
 
@@ -277,6 +283,7 @@ func (m *Manager) place(o *Observation, r row) error {
 			return fmt.Errorf("read the timeline: %w", err)
 		}
 		o.Timeline, o.Position, o.Settled = fsm.Timeline(n), o.CurrentLSN, true
+		o.Flushed = fsm.WALPosition{Timeline: o.Timeline, LSN: fsm.LSN(r.flush)}
 		return nil
 	}
 	// Received starts at the beginning of a segment, before what is replayed already.
@@ -311,6 +318,13 @@ func (m *Manager) place(o *Observation, r row) error {
 		return err
 	}
 	o.Timeline = h.At(o.Position)
+	flushed := o.ReceiveLSN
+	if o.Receiver != nil { // The walreceiver's position and timeline were read together.
+		flushed = o.Receiver.FlushedLSN
+	}
+	if flushed != 0 {
+		o.Flushed = fsm.WALPosition{Timeline: h.At(flushed), LSN: flushed}
+	}
 	return nil
 }
 

@@ -3,6 +3,7 @@ SELECT
   coalesce((pg_last_wal_receive_lsn() - '0/0'::pg_lsn)::int8, 0),
   coalesce((pg_last_wal_replay_lsn() - '0/0'::pg_lsn)::int8, 0),
   CASE WHEN pg_is_in_recovery() THEN 0 ELSE (pg_current_wal_lsn() - '0/0'::pg_lsn)::int8 END,
+  CASE WHEN pg_is_in_recovery() THEN 0 ELSE (pg_current_wal_flush_lsn() - '0/0'::pg_lsn)::int8 END,
   CASE WHEN pg_is_in_recovery() THEN '' ELSE substr(pg_walfile_name(pg_current_wal_insert_lsn()), 1, 8) END,
   i.bytes_per_wal_segment::int8,
   CASE WHEN pg_is_in_recovery() THEN pg_is_wal_replay_paused() ELSE false END,

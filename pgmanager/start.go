@@ -79,6 +79,9 @@ func (m *Manager) prepareStart(ctx context.Context) error {
 	if err := m.makeRunDirs(); err != nil {
 		return err
 	}
+	if err := m.detectHotCopy(ctx, l); err != nil {
+		return err
+	}
 	if !m.exists(m.cfg.managedFile()) || !m.exists(m.cfg.hbaFile()) {
 		if _, err := m.Apply(Conf{}); err != nil {
 			return err

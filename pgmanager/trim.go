@@ -34,6 +34,9 @@ func (m *Manager) trimWAL(ctx context.Context, tl fsm.Timeline, fork fsm.LSN) er
 	if err := m.saveLog(ctx, fork); err != nil {
 		return err
 	}
+	if err := m.change(func(l *Local) error { l.Flushed = FlushRecord{}; return nil }); err != nil {
+		return err
+	}
 	names, _, err := m.logBehind(ctx, fork)
 	if err != nil {
 		return err

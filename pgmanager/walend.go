@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
-	"math"
 	"os"
 	"path/filepath"
 
@@ -16,12 +15,12 @@ import (
 // WALEnd finds where the log in a standby's pg_wal ends, replayed or not, and on which timeline. o is a look at it. Its receiver has to be gone:
 // as it ends it flushes what it has received.
 func (m *Manager) WALEnd(o Observation) (fsm.Timeline, fsm.LSN, error) {
-	h, err := m.history(max(o.newest, m.newestSegment(math.MaxUint64, o.segmentSize)))
+	f, err := m.openWAL(o.newest, o.segmentSize)
 	if err != nil {
 		return 0, 0, fmt.Errorf("find the end of the WAL: %w", err)
 	}
-	f := walFiles{m: m, history: h, size: fsm.LSN(o.segmentSize)}
 	defer f.close()
+	h := f.history
 	if h.Timeline > 1 && len(h.Entries) == 0 && !f.has(o.ReplayLSN) && !f.has(o.ReplayLSN-1) {
 		return 0, 0, fmt.Errorf("find the end of the WAL: no history of timeline %d in pg_wal", h.Timeline)
 	}

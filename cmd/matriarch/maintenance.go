@@ -41,7 +41,10 @@ func (p *program) maintenanceVerb() *cli.Command {
 				Description: "Shows each server's role first. A running primary stays primary; stopped servers are started.\nExample:\n   matriarch maintenance end --group 1\n   matriarch maintenance end --group 1 --primary work1-2",
 				Flags: []cli.Flag{
 					groupFlag("the group"), wait, yesFlag(),
-					&cli.BoolFlag{Name: "accept-data-loss", Usage: "with --primary: also if another server has commits that this one lacks"},
+					&cli.BoolFlag{
+						Name:  "accept-data-loss",
+						Usage: "also if another server has, or may have, commits that the next primary does not have",
+					},
 					&cli.StringFlag{Name: "primary", Usage: "the `NODE` whose data to keep, if another server was promoted by hand or the primary's host is lost"},
 				},
 				Action: func(c *cli.Context) error { return p.on(c, func(cl cluster) error { return p.endMaintenance(c, cl) }) },
@@ -132,7 +135,7 @@ func (p *program) endMaintenance(c *cli.Context, cl cluster) error {
 			return err
 		}
 	}
-	end := fsm.MaintenanceSet{Group: g.ID, By: operator()}
+	end := fsm.MaintenanceSet{Group: g.ID, By: operator(), AcceptLoss: c.Bool("accept-data-loss")}
 	if to.ID != g.Lease.Holder {
 		end.Primary = to.ID
 	}
@@ -250,14 +253,15 @@ func nextPrimary(c *cli.Context, s *fsm.State, g fsm.Group, servers []atWorkServ
 		}
 		to = n
 	}
-	if why := objection(servers, to, c.String("primary") != "", c.Bool("accept-data-loss")); why != "" {
+	if why := objection(servers, to, c.String("primary") != ""); why != "" {
 		return to, fmt.Errorf("maintenance end: nothing was changed: %s:\n%s", why, serversText(servers))
 	}
 	return to, nil
 }
 
 // objection says why a server must not be the primary when the maintenance ends; empty: it may. named: a person has chosen it.
-func objection(servers []atWorkServer, to fsm.Node, named, acceptsLoss bool) string {
+// The node that receives the request compares the members' commits, see decide.CheckMaintenanceEnd.
+func objection(servers []atWorkServer, to fsm.Node, named bool) string {
 	chosen := servers[slices.IndexFunc(servers, func(w atWorkServer) bool { return w.node.ID == to.ID })]
 	if chosen.State == noAnswer || chosen.State == unwatched {
 		return fmt.Sprintf("the agent of %s, the primary, does not answer. Start it; if the host is lost, name the node whose data counts with --primary", to.Name)
@@ -271,11 +275,6 @@ func objection(servers []atWorkServer, to fsm.Node, named, acceptsLoss bool) str
 			return fmt.Sprintf("%s still takes writes. Stop its PostgreSQL first", w.Node)
 		case w.Primary && w.State == unwatched:
 			return fmt.Sprintf("PostgreSQL of %s runs, and Matriarch cannot stop it, as its agent does not answer. Stop it first, or it takes writes beside %s", w.Node, to.Name)
-		case chosen.Primary || chosen.State == takesWrites || acceptsLoss:
-		case chosen.State != "standby":
-			return fmt.Sprintf("the WAL position of %s is not known while its PostgreSQL is stopped. Start it, or add --accept-data-loss", to.Name)
-		case w.Timeline == chosen.Timeline && w.LSN > chosen.LSN:
-			return fmt.Sprintf("%s lacks commits that %s has. Name that node, or add --accept-data-loss", to.Name, w.Node)
 		}
 	}
 	return ""

@@ -25,26 +25,23 @@ func TestObjection(t *testing.T) {
 		return atWorkServer{Node: name, Primary: name == "a", State: state, Timeline: 2, LSN: lsn, node: fsm.Node{ID: fsm.NodeID(name), Name: name}}
 	}
 	for _, tc := range []struct {
-		name        string
-		servers     []atWorkServer
-		to          string
-		named, loss bool
-		why         string // empty: it may
+		name    string
+		servers []atWorkServer
+		to      string
+		named   bool
+		why     string // empty: it may
 	}{
-		{"nothing happened", []atWorkServer{server("a", takesWrites, 9), server("b", "standby", 9)}, "a", false, false, ""},
-		{"stopped", []atWorkServer{server("a", "stopped", 0), server("b", "standby", 9)}, "a", false, false, ""},
-		{"its agent is dead", []atWorkServer{server("a", unwatched, 0), server("b", "standby", 9)}, "a", false, false, "does not answer"},
-		{"its host is dead", []atWorkServer{server("a", noAnswer, 0), server("b", "standby", 9)}, "a", false, false, "does not answer"},
-		{"another one takes over from a dead host", []atWorkServer{server("a", noAnswer, 0), server("b", "standby", 9)}, "b", true, false, ""},
-		{"another one, and nobody would stop the first", []atWorkServer{server("a", unwatched, 0), server("b", "standby", 9)}, "b", true, true, "beside b"},
-		{"another one, and the first takes writes", []atWorkServer{server("a", takesWrites, 9), server("b", takesWrites, 9)}, "b", true, true, "a still takes writes"},
-		{"another one was promoted", []atWorkServer{server("a", "stopped", 0), server("b", takesWrites, 9)}, "a", false, false, "b was made writable"},
-		{"another one was promoted, and is chosen", []atWorkServer{server("a", "stopped", 0), server("b", takesWrites, 9)}, "b", true, false, ""},
-		{"another one lacks commits", []atWorkServer{server("a", noAnswer, 0), server("b", "standby", 8), server("c", "standby", 9)}, "b", true, false, "b lacks commits that c has"},
-		{"another one lacks commits, which is accepted", []atWorkServer{server("a", noAnswer, 0), server("b", "standby", 8), server("c", "standby", 9)}, "b", true, true, ""},
-		{"another one is stopped", []atWorkServer{server("a", noAnswer, 0), server("b", "stopped", 0)}, "b", true, false, "not known while its PostgreSQL is stopped"},
+		{"nothing happened", []atWorkServer{server("a", takesWrites, 9), server("b", "standby", 9)}, "a", false, ""},
+		{"stopped", []atWorkServer{server("a", "stopped", 0), server("b", "standby", 9)}, "a", false, ""},
+		{"its agent is dead", []atWorkServer{server("a", unwatched, 0), server("b", "standby", 9)}, "a", false, "does not answer"},
+		{"its host is dead", []atWorkServer{server("a", noAnswer, 0), server("b", "standby", 9)}, "a", false, "does not answer"},
+		{"another one takes over from a dead host", []atWorkServer{server("a", noAnswer, 0), server("b", "standby", 9)}, "b", true, ""},
+		{"another one, and nobody would stop the first", []atWorkServer{server("a", unwatched, 0), server("b", "standby", 9)}, "b", true, "beside b"},
+		{"another one, and the first takes writes", []atWorkServer{server("a", takesWrites, 9), server("b", takesWrites, 9)}, "b", true, "a still takes writes"},
+		{"another one was promoted", []atWorkServer{server("a", "stopped", 0), server("b", takesWrites, 9)}, "a", false, "b was made writable"},
+		{"another one was promoted, and is chosen", []atWorkServer{server("a", "stopped", 0), server("b", takesWrites, 9)}, "b", true, ""},
 	} {
-		why := objection(tc.servers, fsm.Node{ID: fsm.NodeID(tc.to), Name: tc.to}, tc.named, tc.loss)
+		why := objection(tc.servers, fsm.Node{ID: fsm.NodeID(tc.to), Name: tc.to}, tc.named)
 		if (why == "") != (tc.why == "") || !strings.Contains(why, tc.why) {
 			t.Errorf("%s: %q, want %q", tc.name, why, tc.why)
 		}

@@ -10,17 +10,18 @@ import (
 
 // Recruit is a node's answer to recruitment: it follows no primary any more, and this is where its log ends, replayed or not.
 type Recruit struct {
-	Node     fsm.NodeID   `json:"node"`
-	Instance string       `json:"instance"`
-	Promise  fsm.Epoch    `json:"promise"`
-	Timeline fsm.Timeline `json:"timeline"`
-	Lineage  fsm.Epoch    `json:"lineage"` // the epoch that made this timeline, as the node's own record has it
-	LSN      fsm.LSN      `json:"lsn"`
-	Waits    string       `json:"waits,omitempty"`   // what keeps it from replaying that just now; it streams only after it
-	Primary  bool         `json:"primary,omitempty"` // an adopted server that is writable already
-	Unfit    string       `json:"unfit,omitempty"`   // why it must not become primary just now; its promise counts all the same
-	Sick     string       `json:"sick,omitempty"`    // why it is unhealthy: healthy members come first
-	Older    bool         `json:"older,omitempty"`   // see Local.Older
+	Node     fsm.NodeID    `json:"node"`
+	Instance string        `json:"instance"`
+	Promise  fsm.Epoch     `json:"promise"`
+	Timeline fsm.Timeline  `json:"timeline"`
+	Lineage  fsm.Epoch     `json:"lineage"` // the epoch that made this timeline, as the node's own record has it
+	LSN      fsm.LSN       `json:"lsn"`
+	Waits    string        `json:"waits,omitempty"`   // what keeps it from replaying that just now; it streams only after it
+	Primary  bool          `json:"primary,omitempty"` // an adopted server that is writable already
+	Unfit    string        `json:"unfit,omitempty"`   // why it must not become primary just now; its promise counts all the same
+	Sick     string        `json:"sick,omitempty"`    // why it is unhealthy: healthy members come first
+	Older    bool          `json:"older,omitempty"`   // see Local.Older
+	Extent   fsm.WALExtent `json:"extent,omitzero"`
 
 	StoppedAsPrimary bool `json:"stopped_as_primary,omitempty"` // see Local.StoppedAsPrimary
 }
@@ -31,7 +32,7 @@ func (r Recruit) related(g fsm.Group) bool {
 }
 
 // proves reports whether where a recruit's log ends says something about acknowledged commits.
-func (r Recruit) proves(g fsm.Group) bool { return !r.Older && r.related(g) }
+func (r Recruit) proves(s *fsm.State, g fsm.Group) bool { return r.related(g) && !r.HasLostWAL(s, g) }
 
 // lineageTrue reports whether the node's last timeline was made by the Grant recorded for that number. Two promotions can both
 // make timeline 2: such a node may neither be followed, followed on, rewound nor elected.
@@ -74,8 +75,8 @@ func (f GroupFacts) refusalText() string {
 		for _, r := range f.Recruits {
 			switch {
 			case r.Node != n.ID:
-			case r.Older:
-				why = "its data directory was replaced by an older copy, and may lack commits that it confirmed: put the newer one back, if it is there"
+			case r.HasLostWAL(f.State, f.Group):
+				why = r.describeLoss(f.State, f.Group)
 			case r.Unfit == "" && outdated(f.State, f.Group, r):
 				why = fmt.Sprintf("has not reached the newest timeline, which the setting check_timeline asks for: it is on timeline %d", r.Timeline)
 			default:

@@ -102,6 +102,11 @@ func (f GroupFacts) wayOut() string {
 	} else {
 		first, how = "'matriarch recover', and then ", "--trust" // data of another history is trusted only then
 	}
+	for _, r := range all { // A member that has lost WAL may still have more than the others.
+		if r.HasLostWAL(f.State, f.Group) && r.related(f.Group) && r.Lineage == best.Lineage && r.LSN > best.LSN {
+			best = r
+		}
+	}
 	name := f.State.Name(best.Node)
 	return fmt.Sprintf("; only if the others never come back: %s'matriarch failover --group %d --candidate %s %s' goes on with what %s has", first, f.Group.ID, name, how, name)
 }
@@ -120,8 +125,14 @@ func (f GroupFacts) merit(w Recruit) string {
 
 // sufficed reports whether the recruits suffice by themselves.
 func (f GroupFacts) sufficed() bool {
-	ok, _ := Sufficient(f.Group, f.memberIDs(), nodesOf(f.True), slices.ContainsFunc(f.True, func(r Recruit) bool { return atEnd(f.Group, r) }))
+	ok, _ := f.checkRecruits()
 	return ok
+}
+
+// checkRecruits reports whether the recruits that prove something have every acknowledged commit, and if not, why.
+func (f GroupFacts) checkRecruits() (bool, string) {
+	hasLastRecord := slices.ContainsFunc(f.True, func(r Recruit) bool { return atEnd(f.Group, r) })
+	return f.checkSufficient(nodesOf(f.True), hasLastRecord)
 }
 
 func (f GroupFacts) recruitOf(id fsm.NodeID) *Recruit {
@@ -201,6 +212,6 @@ func (f GroupFacts) safe(c Recruit) bool {
 			behind = append(behind, r.Node)
 		}
 	}
-	ok, _ := Sufficient(f.Group, f.memberIDs(), behind, atEnd(f.Group, c))
+	ok, _ := f.checkSufficient(behind, atEnd(f.Group, c))
 	return ok || f.Group.Mode == fsm.Off
 }

@@ -24,7 +24,7 @@ func Candidates(s *fsm.State, g fsm.Group, recruits []Recruit) []Recruit {
 		if !ok || r.Unfit != "" || !g.MayHold(r.Node) || n.Tags.NoFailover || n.Tags.FailoverPriority < 0 {
 			continue
 		}
-		if !r.proves(g) || outdated(s, g, r) {
+		if !r.proves(s, g) || outdated(s, g, r) {
 			continue
 		}
 		out = append(out, r)

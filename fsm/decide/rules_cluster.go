@@ -126,11 +126,11 @@ func groupFacts(v GroupView) GroupFacts {
 	var got []fsm.NodeID
 	for _, r := range v.Recruits {
 		got = append(got, r.Node)
-		if r.proves(v.Group) {
+		if r.proves(v.State, v.Group) {
 			f.True = append(f.True, r)
 		}
 	}
-	f.Suffices, f.Lacking = Sufficient(v.Group, f.memberIDs(), nodesOf(f.True), slices.ContainsFunc(f.True, func(r Recruit) bool { return atEnd(v.Group, r) }))
+	f.Suffices, f.Lacking = f.checkRecruits()
 	if v.Group.Mode == fsm.Off && !f.Suffices && !v.Group.Sync.Unknown && v.Group.Sync.Target().K == 0 {
 		f.Suffices, f.Lacking = f.asyncSufficient()
 	}

@@ -157,9 +157,9 @@ func takesPolicy(_ *fsm.State, c fsm.GroupSet) Takes {
 	return Takes{Role: fsm.Admin}
 }
 
-// takesMaintenance: who names the primary gives up what another may have alone.
+// takesMaintenance: naming the primary, or accepting a loss, gives up what another member may have alone.
 func takesMaintenance(_ *fsm.State, c fsm.MaintenanceSet) Takes {
-	if c.Primary != "" {
+	if c.Primary != "" || c.AcceptLoss {
 		return Takes{Role: fsm.Admin}
 	}
 	return Takes{Role: fsm.Operator}

@@ -291,11 +291,11 @@ func (p fakePostgres) Promise(ctx context.Context, _ Roster, e fsm.Epoch) error 
 	return err
 }
 
-func (p fakePostgres) Flushed(ctx context.Context) (fsm.Timeline, fsm.LSN, string, error) {
+func (p fakePostgres) Flushed(ctx context.Context) (WALEnd, error) {
 	p.mu.Lock()
-	tl, l, waits := p.obs.PG.Timeline, p.obs.PG.LSN, p.obs.PG.Waits
+	end := WALEnd{Timeline: p.obs.PG.Timeline, LSN: p.obs.PG.LSN, Waits: p.obs.PG.Waits}
 	p.mu.Unlock()
-	return tl, l, waits, p.call(ctx, "flushed")
+	return end, p.call(ctx, "flushed")
 }
 
 func (p fakePostgres) FreeReplay(ctx context.Context) error { return p.call(ctx, "free replay") }

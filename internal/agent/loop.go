@@ -263,6 +263,9 @@ func (a *Agent) report(v decide.View, p decide.Plan) fsm.Report {
 	r.NoStart, r.Without, r.Fails = a.obs.NoStart, a.obs.Without, a.starts > 2 // the second goes by what worked before
 	r.Parameters, r.Waits = v.Conf.Revision, a.obs.Waits
 	r.Archived, r.Archiving = a.obs.Archived, a.obs.Archiving
+	if r.Flushed = a.obs.Flushed; r.Flushed.LSN != 0 {
+		r.Flushed.Epoch = v.Local.LineageOf(r.Flushed.Timeline)
+	}
 	if a.obs.Stale && r.Parameters > 0 { // whoever waits for the revision wants to know what waits for a restart
 		r.Parameters--
 	}

@@ -44,6 +44,14 @@ type Replay struct {
 	At     time.Time `json:"at,omitzero"`      // when the last commit was made that it has replayed; zero: none
 }
 
+// WALEnd describes the end of the WAL on a standby's disk.
+type WALEnd struct {
+	Timeline fsm.Timeline
+	LSN      fsm.LSN // the end of the last complete record
+	Extent   fsm.WALExtent
+	Waits    string // what blocks replay, for display; empty if nothing does
+}
+
 // Observation is what PostgreSQL says of itself.
 type Observation struct {
 	PG        decide.Postgres // Senders without Missing
@@ -63,6 +71,8 @@ type Observation struct {
 	AsideFull bool     // no more may be kept
 	Aside     []string // where that is
 	Login     string   // what is wrong with the way into it, with the remedy
+
+	Flushed fsm.WALPosition // how far the WAL is durable, without the epoch; zero if unknown
 
 	Archived  fsm.Archived // of a primary: what the archive has
 	Archiving string       // see fsm.Report.Archiving
@@ -98,9 +108,8 @@ type Postgres interface {
 	RepairRoles(ctx context.Context) error
 	// Promise makes the promise durable and makes this server unable to follow any epoch below it.
 	Promise(ctx context.Context, r Roster, e fsm.Epoch) error
-	// Flushed says where the log on a standby's disk ends, replayed or not, once nothing more is received. waits is what keeps replay from going on,
-	// in words; empty: nothing.
-	Flushed(ctx context.Context) (tl fsm.Timeline, end fsm.LSN, waits string, err error)
+	// Flushed returns where the WAL on a standby's disk ends, replayed or not, once nothing more is received.
+	Flushed(ctx context.Context) (WALEnd, error)
 	// FreeReplay ends what keeps replay from going on: a pause, or sessions that read what the log removes.
 	FreeReplay(ctx context.Context) error
 	// PutRestored puts the restored copy that a restore has made in the place of the data directory of this stopped server. It may be repeated.

@@ -150,17 +150,18 @@ func (a *Agent) promise(ctx context.Context, r Roster, e fsm.Epoch) (decide.Recr
 	if err := a.cfg.Postgres.Promise(ctx, r, e); err != nil {
 		return rec, fmt.Errorf("promise epoch %s: %w", e, err)
 	}
-	tl, lsn, waits, err := a.cfg.Postgres.Flushed(ctx)
+	end, err := a.cfg.Postgres.Flushed(ctx)
 	if err != nil {
 		return rec, fmt.Errorf("find the end of its WAL: %w", err)
 	}
 	if local, err = a.cfg.Postgres.Local(); err != nil { // it knows the age of the data from the first look on
 		return rec, err
 	}
-	rec.Timeline, rec.LSN, rec.Lineage, rec.Waits, rec.Older = tl, lsn, local.LineageOf(tl), waits, local.Older
+	rec.Timeline, rec.LSN, rec.Extent, rec.Waits = end.Timeline, end.LSN, end.Extent, end.Waits
+	rec.Lineage, rec.Older = local.LineageOf(end.Timeline), local.Older
 	rec.StoppedAsPrimary = local.StoppedAsPrimary
 	if last, ok := r.Group.LastGrant(); ok && last.Holder == a.cfg.Self && last.Timeline == 0 && rec.Lineage == last.Epoch {
-		return rec, a.recordLate(ctx, r, tl, last.Epoch)
+		return rec, a.recordLate(ctx, r, end.Timeline, last.Epoch)
 	}
 	return a.adoptedLate(r, rec)
 }

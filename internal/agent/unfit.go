@@ -71,10 +71,11 @@ func (a *Agent) giveBack(ctx context.Context, r Roster, e fsm.Epoch, why error) 
 
 // strayed gives a lease back, unless replay has come to what it was granted for after all: a look may come just before its last step.
 func (a *Agent) strayed(ctx context.Context, r Roster, x decide.GiveBack) error {
-	tl, at, _, err := a.cfg.Postgres.Flushed(ctx)
+	end, err := a.cfg.Postgres.Flushed(ctx)
 	if err != nil {
 		return fmt.Errorf("find where replay ended: %w", err)
 	}
+	tl, at := end.Timeline, end.LSN
 	local, err := a.cfg.Postgres.Local()
 	if err != nil {
 		return err

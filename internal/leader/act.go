@@ -57,7 +57,8 @@ func (t *term) commit(ctx context.Context, c fsm.Command) {
 	}
 }
 
-// recruitAll asks every member that has not answered for the next epoch, again after a refusal. A member that was unfit may be fit by now.
+// recruitAll asks every member that has not answered for the next epoch, again after a refusal. It also asks members
+// that were ineligible or had lost WAL, because an operator may have repaired them.
 func (t *term) recruitAll(ctx context.Context, s *fsm.State, g fsm.Group) {
 	e := t.elections[g.ID]
 	if e == nil {
@@ -76,7 +77,9 @@ func (t *term) recruitAll(ctx context.Context, s *fsm.State, g fsm.Group) {
 		if only != "" && n.ID != only {
 			continue
 		}
-		if r, have := e.recruits[n.ID]; have && r.Unfit == "" || e.asking[n.ID] || time.Now().Before(e.again[n.ID]) || n.Postgres == "" {
+		r, answered := e.recruits[n.ID]
+		isFinal := answered && r.Unfit == "" && !r.HasLostWAL(s, g)
+		if isFinal || e.asking[n.ID] || time.Now().Before(e.again[n.ID]) || n.Postgres == "" {
 			continue
 		}
 		e.asking[n.ID] = true
@@ -113,9 +116,7 @@ func (t *term) take(a answer) {
 		return
 	}
 	delete(e.refusals, a.node)
-	if a.r.Unfit != "" {
-		e.again[a.node] = time.Now().Add(unfitAgain)
-	}
+	e.again[a.node] = time.Now().Add(unfitAgain)
 	if e.recruits[a.node] == a.r {
 		return
 	}

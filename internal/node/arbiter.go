@@ -49,6 +49,7 @@ func (n *node) wireArbiter() error {
 // commonServices are those that arbiters have, too.
 func (n *node) commonServices(s admin.Source) {
 	transport.Register(n.rpc, callRemoved, n.tellRemoved)
+	transport.Register(n.rpc, callIdentify, n.identify)
 	transport.Register(n.rpc, admin.CallSupport, n.support)
 	transport.Register(n.rpc, admin.CallPage, n.invite)
 	admin.Register(n.rpc, s)

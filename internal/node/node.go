@@ -97,6 +97,9 @@ func wire(ctx context.Context, cfg config.Config, file string, waits []error, lo
 	if n.id, err = n.dir.Load(); err != nil {
 		return n, err
 	}
+	if err := n.checkNotDuplicateAtStart(ctx); err != nil {
+		return n, err
+	}
 	n.metrics = obs.NewMetrics(obs.Scope(n.id.ClusterID), n.id.Name, version.Number)
 	n.events = obs.NewEvents(log, n.metrics, 200)
 	if cfg.Node.Arbiter {
@@ -248,6 +251,7 @@ func (n *node) services() {
 	transport.Register(n.rpc, callProbe, func(ctx context.Context, _ transport.Peer, r probeRequest) (decide.Probe, error) {
 		return n.probe(ctx, r)
 	})
+	transport.Register(n.rpc, callSummarizeWAL, n.summarizeWAL)
 	transport.Register(n.rpc, callPledge, n.givePledge)
 	transport.Register(n.rpc, callIssue, n.issue)
 	n.commonServices(source{n})
@@ -305,6 +309,7 @@ func (n *node) serve(ctx context.Context, g *errgroup.Group) {
 	g.Go(func() error { return n.keepPeers(ctx) })
 	g.Go(func() error { return n.announceStart(ctx) })
 	g.Go(func() error { return n.learnRemoval(ctx) })
+	g.Go(func() error { return n.watchForDuplicate(ctx) })
 	g.Go(func() error { return n.settle(ctx) })
 	g.Go(func() error { return n.certs.Run(ctx) })
 	if n.page != nil {

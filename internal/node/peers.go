@@ -103,6 +103,9 @@ func (n *node) announceSelf(ctx context.Context, s *fsm.State) bool {
 	if sameNode(have, want) {
 		return true
 	}
+	if n.checkNotDuplicate(ctx, n.client, have.Peer) != nil {
+		return true // The address stays with the original, and watchForDuplicate ends this process.
+	}
 	pctx, cancel := context.WithTimeout(ctx, 10*time.Second)
 	defer cancel()
 	res, err := n.consensus.Submit(pctx, fsm.NodePut{Node: want})

@@ -65,6 +65,8 @@ func Run(ctx context.Context, cfg config.Config, file string, log *slog.Logger) 
 			return n.close()
 		}
 		return errors.Join(n.sentinel.Shutdown(context.WithoutCancel(ctx)), n.close()) // it did what it was told
+	case errors.Is(err, errDuplicate) && n.arbiter == nil:
+		err = errors.Join(err, n.stopDuplicate(ctx))
 	case n.arbiter != nil:
 		log.Info("arbiter ends", "signal", cause.String())
 	case cause.Signal == syscall.SIGINT:

@@ -85,6 +85,9 @@ func (s source) Submit(ctx context.Context, c fsm.Command) (fsm.Result, error) {
 	if err := s.n.checkCommandKeepsShards(ctx, c); err != nil {
 		return fsm.Result{}, err
 	}
+	if set, ok := c.(fsm.MaintenanceSet); ok && !set.On && !set.AcceptLoss {
+		return s.n.endMaintenance(ctx, set)
+	}
 	if put, ok := c.(fsm.OperationPut); ok && s.n.consensus.State().Groups[put.Group].Paused {
 		put.Operation.Anyway = true
 		c = put

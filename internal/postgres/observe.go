@@ -29,7 +29,7 @@ func (p *Postgres) Observe(ctx context.Context, r agent.Roster) agent.Observatio
 	if !o.Reachable {
 		return out
 	}
-	out.Slots = seen(o.Slots)
+	out.Slots, out.Flushed = seen(o.Slots), o.Flushed
 	if o.InRecovery {
 		out.PG.LSN = o.ReplayLSN
 		out.PG.Settled = o.Settled && o.Receiver == nil

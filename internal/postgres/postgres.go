@@ -301,7 +301,7 @@ const (
 
 // Flushed implements agent.Postgres. Nothing is received any more. Replay is not waited for: what is on disk will be replayed, unless the startup
 // process has looked at it and asks for more all the same.
-func (p *Postgres) Flushed(ctx context.Context) (tl fsm.Timeline, end fsm.LSN, waits string, err error) {
+func (p *Postgres) Flushed(ctx context.Context) (agent.WALEnd, error) {
 	var at fsm.LSN
 	var since time.Time
 	tick := time.NewTicker(settlePoll)
@@ -310,24 +310,27 @@ func (p *Postgres) Flushed(ctx context.Context) (tl fsm.Timeline, end fsm.LSN, w
 		o := p.m.Observe(ctx)
 		switch {
 		case !o.Reachable:
-			return 0, 0, "", fmt.Errorf("PostgreSQL does not answer: %s", o.Reason)
+			return agent.WALEnd{}, fmt.Errorf("PostgreSQL does not answer: %s", o.Reason)
 		case !o.InRecovery:
-			return 0, 0, "", errors.New("it is not a standby")
+			return agent.WALEnd{}, errors.New("it is not a standby")
 		case o.Receiver != nil:
 		default:
 			tl, end, err := p.m.WALEnd(o)
-			if err != nil || !o.Settled || end == o.ReplayLSN {
-				return tl, end, o.ReplayWaits, err
+			if err != nil {
+				return agent.WALEnd{}, err
+			}
+			if !o.Settled || end == o.ReplayLSN {
+				return p.addExtent(o, agent.WALEnd{Timeline: tl, LSN: end, Waits: o.ReplayWaits})
 			}
 			if o.ReplayLSN != at {
 				at, since = o.ReplayLSN, time.Now()
 			} else if time.Since(since) >= settleFor {
-				return o.Timeline, o.ReplayLSN, "", nil
+				return p.addExtent(o, agent.WALEnd{Timeline: o.Timeline, LSN: o.ReplayLSN})
 			}
 		}
 		select {
 		case <-ctx.Done():
-			return 0, 0, "", fmt.Errorf("its walreceiver does not end: %w", ctx.Err())
+			return agent.WALEnd{}, fmt.Errorf("its walreceiver does not end: %w", ctx.Err())
 		case <-tick.C:
 		}
 	}

@@ -31,7 +31,9 @@ func WALEnd(replayed fsm.LSN, segSize uint64, read ReadWAL) fsm.LSN {
 		}
 	}
 	if passed, ok := w.passed(replayed); ok {
-		return max(w.walk(passed), replayed)
+		if end := w.walk(passed); end >= replayed { // Damage to records that are already replayed does no harm.
+			return end
+		}
 	}
 	return max(w.walk(replayed), replayed)
 }
@@ -87,9 +89,10 @@ func (w wal) pageSize(start fsm.LSN) fsm.LSN {
 
 // pageHead is what matters of a page's header.
 type pageHead struct {
-	flags uint16
-	rest  uint32  // bytes of the record that began before
-	size  fsm.LSN // of the header
+	flags    uint16
+	timeline fsm.Timeline
+	rest     uint32  // bytes of the record that began before
+	size     fsm.LSN // of the header
 }
 
 func (w wal) head(page fsm.LSN) (h pageHead, ok bool) {
@@ -98,6 +101,7 @@ func (w wal) head(page fsm.LSN) (h pageHead, ok bool) {
 		return h, false
 	}
 	h = pageHead{flags: binary.NativeEndian.Uint16(b[2:]), rest: binary.NativeEndian.Uint32(b[16:]), size: shortHeader}
+	h.timeline = fsm.Timeline(binary.NativeEndian.Uint32(b[4:]))
 	if h.flags&flagLong != 0 {
 		h.size = longHeader
 	}
@@ -159,23 +163,25 @@ func aligned(n fsm.LSN) fsm.LSN { return (n + 7) &^ 7 }
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-// record reads the record at a position and checks it as PostgreSQL does. start is 0 for one that was given up: the log goes on at end.
+// record reads the record at a position and checks it as PostgreSQL does. start is 0 for a record that was abandoned:
+// the WAL continues at end. If the record is not valid, end is the start of the page on which the check failed.
 func (w wal) record(at, before fsm.LSN) (start, end fsm.LSN, ok bool) {
-	if at%w.page == 0 {
+	page := at - at%w.page
+	if at == page {
 		h, ok := w.head(at)
 		if !ok || h.flags&flagContinues != 0 {
-			return 0, 0, false
+			return 0, page, false
 		}
 		at += h.size
 	}
 	start = at
 	var first [4]byte
 	if !w.read(at, first[:]) {
-		return 0, 0, false
+		return 0, page, false
 	}
 	left := fsm.LSN(binary.NativeEndian.Uint32(first[:]))
 	if left < recordHeader || left > recordMost {
-		return 0, 0, false
+		return 0, page, false
 	}
 	var header [recordHeader]byte
 	got, sum := 0, uint32(0)
@@ -183,7 +189,7 @@ func (w wal) record(at, before fsm.LSN) (start, end fsm.LSN, ok bool) {
 	for {
 		part := buf[:min(left, w.page-at%w.page)]
 		if !w.read(at, part) {
-			return 0, 0, false
+			return 0, page, false
 		}
 		at, left = at+fsm.LSN(len(part)), left-fsm.LSN(len(part))
 		if p := w.prefix; p != nil {
@@ -191,25 +197,26 @@ func (w wal) record(at, before fsm.LSN) (start, end fsm.LSN, ok bool) {
 		}
 		n := copy(header[got:], part)
 		if got += n; got == recordHeader && n > 0 && !follows(header, start, before) {
-			return 0, 0, false
+			return 0, page, false
 		}
 		sum = crc32.Update(sum, castagnoli, part[n:])
 		if left == 0 {
 			break
 		}
+		page = at
 		h, ok := w.head(at)
 		switch {
 		case !ok:
-			return 0, 0, false
+			return 0, page, false
 		case h.flags&flagOverwritten != 0:
 			return 0, at, true
 		case h.flags&flagContinues == 0 || fsm.LSN(h.rest) != left:
-			return 0, 0, false
+			return 0, page, false
 		}
 		at += h.size
 	}
 	if crc32.Update(sum, castagnoli, header[:checked]) != binary.NativeEndian.Uint32(header[checked:]) {
-		return 0, 0, false
+		return 0, page, false
 	}
 	end = aligned(at)
 	if header[17] == 0 && header[16]&0xF0 == 0x40 { // XLOG_SWITCH: the rest of the segment is empty

@@ -171,10 +171,10 @@ func (s *server) Promise(_ context.Context, _ agent.Roster, e fsm.Epoch) error {
 	return nil
 }
 
-func (s *server) Flushed(context.Context) (fsm.Timeline, fsm.LSN, string, error) {
+func (s *server) Flushed(context.Context) (agent.WALEnd, error) {
 	s.w.mu.Lock()
 	defer s.w.mu.Unlock()
-	return s.tl, s.lsn, "", nil
+	return agent.WALEnd{Timeline: s.tl, LSN: s.lsn}, nil
 }
 
 func (s *server) SetLineage(made map[fsm.Timeline]fsm.Epoch) error {

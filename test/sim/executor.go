@@ -60,6 +60,7 @@ func (h executor) Observe(ctx context.Context, r agent.Roster) agent.Observation
 	o := agent.Observation{
 		PG:   decide.Postgres{Reachable: true, InRecovery: !p.primary, Timeline: p.timeline(), LSN: lsn(p.replayed)},
 		Conf: p.conf, Receive: lsn(len(d.wal)), Version: 150004, SetAside: h.s.aside,
+		Flushed: fsm.WALPosition{Timeline: d.tl, LSN: lsn(len(d.wal))},
 	}
 	if !p.primary {
 		o.PG.Settled, o.PG.Waits = p.replayed == len(d.wal) && p.receiver == nil, p.waits()
@@ -272,6 +273,7 @@ func (h executor) Clone(ctx context.Context, from fsm.Node, e fsm.Epoch, lineage
 func (h executor) take(d *dataDir, lineage map[fsm.Timeline]fsm.Epoch) {
 	h.s.copies++
 	h.s.older, h.s.writes = false, fsm.Epoch{}
+	h.s.hasLostWAL, h.s.expectedWAL = false, 0
 	h.s.lineage = maps.Clone(lineage)
 	d.slots, d.relays = map[fsm.NodeID]bool{}, nil
 	if d != h.s.dir {

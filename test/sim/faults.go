@@ -113,6 +113,10 @@ func (n *nemesis) one() {
 	if w.chance(0.08) {
 		n.loseRaftLog(m)
 	}
+	if w.chance(0.15) {
+		n.pending.Go(func() { n.loseMemory(m.group) })
+		return
+	}
 	if w.chance(0.4) {
 		recipe := n.twice
 		switch {

@@ -19,6 +19,9 @@ func (n *nemesis) maintain(id fsm.GroupID) {
 			break
 		}
 	}
+	if w.chance(0.5) {
+		n.abandonPrimary(id)
+	}
 	n.endMaintenance(id)
 }
 
@@ -72,7 +75,7 @@ func (m *machine) byHand() {
 	case p != nil:
 		w.noteLocked("%s: pg_ctl stop", m.name)
 		p.halt()
-	case s.dir != nil && s.unfinished == "":
+	case s.dir != nil && s.unfinished == "" && (!s.isAbandoned || s.writes.IsZero()):
 		m.start()
 	}
 }

@@ -46,6 +46,9 @@ var mutations = []mutation{
 	},
 	{ruleHeld, "the maintenance ends before the primary has a deadline", []int{3}, stubborn, (*scene).givenBack, 8},
 	{ruleByHand, "after maintenance its synchronous set proves what it did before", []int{3, 2}, busy, (*scene).restartedByHand, 8},
+	{ruleDamagedWAL, "a standby answers where its readable WAL ends", []int{3, 2}, nil, (*scene).damageOnlyWitness, 8},
+	{ruleFlushed, "a copy of a machine counts as the original", []int{3, 2}, nil, (*scene).copyOnlyWitness, 8},
+	{ruleUnknownWAL, "a silent member counts as having no WAL", []int{3}, nil, (*scene).endWithSilentPrimary, 8},
 }
 
 // stubborn: what should end takes as long as it may, and who follows is quick.

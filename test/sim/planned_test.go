@@ -99,22 +99,6 @@ func (w *World) settled() string {
 // newest is group 0 as the node that knows most has it.
 func (w *World) newest() fsm.Group { return w.known().Groups[0] }
 
-// known is the newest state that any node has.
-func (w *World) known() *fsm.State {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	var s *fsm.State
-	for _, m := range w.machines {
-		if m.agent == nil {
-			continue
-		}
-		if o := m.agent.node.State(); s == nil || o.Index > s.Index {
-			s = o
-		}
-	}
-	return s
-}
-
 func (w *World) leader() *machine {
 	w.mu.Lock()
 	defer w.mu.Unlock()

@@ -5,8 +5,8 @@ import (
 	"math"
 	"time"
 
-	"matriarch/fsm"
 	"matriarch/fsm/decide"
+	"matriarch/internal/agent"
 )
 
 // A standby flushes what it receives, and replays it when it can: sessions that read there may be in the way, or a delay that was asked for.
@@ -46,23 +46,24 @@ func (h executor) FreeReplay(ctx context.Context) error {
 }
 
 // Flushed does not ask how far replay has come.
-func (h executor) Flushed(ctx context.Context) (fsm.Timeline, fsm.LSN, string, error) {
+func (h executor) Flushed(ctx context.Context) (agent.WALEnd, error) {
 	if err := h.enter(ctx, 0, 10); err != nil {
-		return 0, 0, "", err
+		return agent.WALEnd{}, err
 	}
 	defer h.leave()
 	p, err := h.answering(ctx)
 	if err != nil {
-		return 0, 0, "", err
+		return agent.WALEnd{}, err
 	}
 	if p.primary {
-		return 0, 0, "", errPrimary
+		return agent.WALEnd{}, errPrimary
 	}
 	if err := p.query(ctx, func() bool { return p.receiver == nil }); err != nil {
-		return 0, 0, "", err
+		return agent.WALEnd{}, err
 	}
 	d := h.s.dir
-	return d.wal[len(d.wal)-1].tl, lsn(len(d.wal)), p.waits(), nil
+	timeline := d.wal[len(d.wal)-1].tl
+	return agent.WALEnd{Timeline: timeline, LSN: lsn(len(d.wal)), Extent: h.s.walExtent(), Waits: p.waits()}, nil
 }
 
 // stray leads replay away from what was flushed, once, when the machine is told to: with another branch of the history in a WAL archive,

@@ -41,6 +41,9 @@ const (
 	ruleRaftLog     rule = "a voter without its Raft log abstains"
 	ruleOverride    rule = "overridden synchronous_standby_names"
 	ruleByHand      rule = "commits of a server restarted by hand"
+	ruleDamagedWAL  rule = "evidence of damaged WAL"
+	ruleFlushed     rule = "highest reported flush position"
+	ruleUnknownWAL  rule = "unknown WAL at the end of maintenance"
 )
 
 // lacks reports whether this world has to do without a rule. It is fixed before anything runs.
@@ -51,6 +54,9 @@ func (p *process) leaderState(s *fsm.State) *fsm.State {
 	w := p.m.w
 	if old := p.behind.Load(); old != nil {
 		return old // it leads without having applied what was committed before its term
+	}
+	if w.lacks(ruleFlushed) {
+		return withoutFlushPositions(s)
 	}
 	if w.lacks(ruleSick) {
 		return changed(s, func(g fsm.Group) fsm.Group { g.NoSick = true; return g })

@@ -31,6 +31,10 @@ type server struct {
 	copies      int // how often the data directory was taken from another server
 	free        uint64
 	writes      fsm.Epoch // whoever starts it by hand gets a primary of this epoch; zero: a standby
+
+	hasLostWAL  bool // a fault took WAL away, and the server has not caught up since
+	expectedWAL int  // how many records the server knows that it had before its WAL was damaged; 0: no damage
+	isAbandoned bool // an operator has named another primary, and no longer starts this one by hand
 }
 
 // proc is one run of the server.
@@ -399,6 +403,7 @@ func (p *proc) promote(e fsm.Epoch) {
 		p.w.lastID++
 		d.wal = append(d.wal, record{id: p.w.lastID, tl: d.tl})
 		p.primary, p.replayed, p.synced, p.s.older, p.s.writes = true, len(d.wal), 0, false, e
+		p.s.hasLostWAL, p.s.expectedWAL, p.s.isAbandoned = false, 0, false
 		p.w.noteLocked("%s: promoted under epoch %s, timeline %d at %s", p.m.name, e, d.tl, lsn(p.all))
 		p.w.judgeWriters(p.m)
 		p.cond.Broadcast()

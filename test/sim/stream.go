@@ -288,6 +288,7 @@ func (p *proc) flush(ctx context.Context, r *receiver, b batch) error {
 	err := p.write(p.ctx, func() {
 		d.append(b.recs, b.history)
 		p.s.older = false // a batch is all that the primary has
+		p.s.hasLostWAL, p.s.expectedWAL = false, 0
 	})
 	p.cond.Broadcast()
 	return err

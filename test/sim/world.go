@@ -240,3 +240,19 @@ func (w *World) judgeOpening(p *proc) {
 func everyEpoch(fsm.Epoch) bool { return true }
 
 func m0(g *groupTruth) int { return int(g.id) }
+
+// known is the newest state that any node has.
+func (w *World) known() *fsm.State {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	var s *fsm.State
+	for _, m := range w.machines {
+		if m.agent == nil {
+			continue
+		}
+		if o := m.agent.node.State(); s == nil || o.Index > s.Index {
+			s = o
+		}
+	}
+	return s
+}

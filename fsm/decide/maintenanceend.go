@@ -1,0 +1,151 @@
+package decide
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+
+	"matriarch/fsm"
+)
+
+// TimelineEnd is the position at which a server's history leaves a timeline.
+type TimelineEnd struct {
+	Timeline fsm.Timeline `json:"timeline"`
+	LSN      fsm.LSN      `json:"lsn"`
+}
+
+// WALSummary describes the WAL on a member's disk. The zero value stands for a member without a usable data directory.
+type WALSummary struct {
+	SystemID string        `json:"system_id"`
+	Timeline fsm.Timeline  `json:"timeline"`        // on which the WAL ends
+	Lineage  fsm.Epoch     `json:"lineage"`         // the epoch that created Timeline, by the member's own record
+	Forks    []TimelineEnd `json:"forks,omitempty"` // the ancestors of Timeline, oldest first
+	End      fsm.LSN       `json:"end"`             // of the last complete record
+	Extent   fsm.WALExtent `json:"extent"`
+	// LastCommit is a position after which the WAL has no commit of a client.
+	LastCommit  fsm.LSN `json:"last_commit"`
+	IsOlderCopy bool    `json:"older_copy,omitempty"` // see Local.Older
+	IsWritable  bool    `json:"writable,omitempty"`   // the server runs, and is not in recovery
+	IsStandby   bool    `json:"standby,omitempty"`    // the data directory has standby.signal
+}
+
+// CheckMaintenanceEnd returns an error if the end of a group's maintenance might discard acknowledged commits and the
+// operator has not accepted that (decision 81). summaries has an entry for every member that answered. The summary of
+// the next primary must be the newest, because that server may still be writing.
+//
+// The synchronous set proves nothing during maintenance, so the next primary must have every commit of every member.
+func CheckMaintenanceEnd(s *fsm.State, c fsm.MaintenanceSet, summaries map[fsm.NodeID]WALSummary) error {
+	g := s.Groups[c.Group]
+	next := c.NextPrimary(g)
+	if n, isMember := s.Nodes[next]; c.On || c.AcceptLoss || g.Maintenance == nil || !isMember || n.Group != g.ID {
+		return nil // The state machine refuses the commands that are invalid.
+	}
+	e := maintenanceEnd{s, g, next, summaries}
+	err := e.checkNextPrimary()
+	if err != nil {
+		return err
+	}
+	for _, n := range s.Members(g.ID) {
+		if n.ID != next && err == nil {
+			err = e.checkMember(n)
+		}
+	}
+	if err != nil {
+		return fmt.Errorf("%w. To go on with the data of %s and lose such commits: "+
+			"'matriarch maintenance end --group %d --primary %[2]s --accept-data-loss'", err, s.Name(next), g.ID)
+	}
+	return nil
+}
+
+// maintenanceEnd holds the inputs of CheckMaintenanceEnd.
+type maintenanceEnd struct {
+	state     *fsm.State
+	group     fsm.Group
+	next      fsm.NodeID
+	summaries map[fsm.NodeID]WALSummary
+}
+
+func (e maintenanceEnd) keepsPrimary() bool { return e.next == e.group.Lease.Holder }
+
+// checkNextPrimary returns an error if the next primary cannot take over at all. A holder of the lease whose WAL is
+// unknown may stay: the election that follows its failure applies its own rules.
+func (e maintenanceEnd) checkNextPrimary() error {
+	name, wal := e.state.Name(e.next), e.summaries[e.next]
+	switch {
+	case wal.SystemID != "" && wal.SystemID != e.group.SystemID:
+		return fmt.Errorf("the data directory of %s is of another database cluster: its system identifier is %s, and "+
+			"that of group %d is %s. Put the former directory back, or name another node with --primary",
+			name, wal.SystemID, e.group.ID, e.group.SystemID)
+	case wal.SystemID == "" && !e.keepsPrimary():
+		return errors.New(name + " does not answer or has no usable data directory. Name another node with --primary")
+	}
+	return nil
+}
+
+// checkMember returns an error if a member has, or may have, commits that the next primary does not have.
+func (e maintenanceEnd) checkMember(n fsm.Node) error {
+	next, isHolder := e.state.Name(e.next), n.ID == e.group.Lease.Holder
+	wal, answered := e.summaries[n.ID]
+	switch {
+	case !answered && (!e.keepsPrimary() || e.wasPromotedByHand(n)):
+		return fmt.Errorf("the WAL of %s is unknown, and may have commits that %s does not have. "+
+			"Start the agent of %[1]s; its PostgreSQL can stay stopped", n.Name, next)
+	case wal.SystemID != e.group.SystemID && isHolder:
+		return fmt.Errorf("%s, the former primary, no longer has the group's data directory, "+
+			"which may have had commits that %s does not have", n.Name, next)
+	case wal.SystemID != e.group.SystemID:
+		return nil
+	case wal.IsWritable:
+		return fmt.Errorf("%s still takes writes, so it may have commits that %s does not have. "+
+			"Stop its PostgreSQL first", n.Name, next)
+	}
+	answer := Recruit{
+		Node: n.ID, Timeline: wal.Timeline, Lineage: wal.Lineage, LSN: wal.End, Extent: wal.Extent,
+		Older: wal.IsOlderCopy,
+	}
+	if loss := answer.describeLoss(e.state, e.group); loss != "" && (isHolder || !wal.IsStandby) {
+		return fmt.Errorf("%s may have had commits that %s does not have: %s", n.Name, next, loss)
+	}
+	if !e.hasCommitsOf(wal) {
+		return fmt.Errorf("%s has commits that %s does not have, up to %s on timeline %d. Name %[1]s with --primary",
+			n.Name, next, wal.LastCommit, wal.timelineAt(wal.LastCommit))
+	}
+	return nil
+}
+
+// wasPromotedByHand reports whether a member that does not hold the lease last reported a promotion.
+func (e maintenanceEnd) wasPromotedByHand(n fsm.Node) bool {
+	_, isRecorded := e.group.GrantOf(n.Report.Timeline)
+	return n.Report.Free && (n.Report.Role == "primary" || !isRecorded && n.Report.Timeline != 0)
+}
+
+// hasCommitsOf reports whether the next primary has every commit of another member.
+func (e maintenanceEnd) hasCommitsOf(other WALSummary) bool {
+	next, timeline := e.summaries[e.next], other.timelineAt(other.LastCommit)
+	_, isRecorded := e.group.GrantOf(timeline)
+	if fork := e.group.LeftAt(timeline); fork != 0 {
+		other.LastCommit = min(other.LastCommit, fork) // An earlier election has discarded the rest.
+	}
+	switch {
+	case !isRecorded && !other.IsStandby:
+		return false // The member was promoted by hand. Another promotion may have chosen the same timeline number.
+	case next.SystemID == "":
+		return isRecorded
+	}
+	// Both servers must have reached that timeline through the same forks.
+	ancestors := slices.DeleteFunc(slices.Clone(other.Forks), func(f TimelineEnd) bool { return f.Timeline >= timeline })
+	path := append(slices.Clone(next.Forks), TimelineEnd{next.Timeline, next.End})
+	i := len(ancestors)
+	return i < len(path) && slices.Equal(ancestors, path[:i]) && path[i].Timeline == timeline &&
+		other.LastCommit <= path[i].LSN
+}
+
+// timelineAt returns the timeline of the record that ends at lsn.
+func (w WALSummary) timelineAt(lsn fsm.LSN) fsm.Timeline {
+	for _, f := range w.Forks {
+		if lsn <= f.LSN {
+			return f.Timeline
+		}
+	}
+	return w.Timeline
+}

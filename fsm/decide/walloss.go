@@ -1,0 +1,51 @@
+package decide
+
+import (
+	"fmt"
+	"slices"
+
+	"matriarch/fsm"
+)
+
+// describeLoss explains why a member may be missing commits that it once confirmed. The result is empty if there is no
+// sign of a loss. An answer with such a loss proves nothing (decision 80).
+func (r Recruit) describeLoss(s *fsm.State, g fsm.Group) string {
+	reported := s.Nodes[r.Node].Report.Flushed
+	if fork := g.Recorded().LeftAt(reported.Timeline); fork != 0 {
+		reported.LSN = min(reported.LSN, fork) // WAL behind a fork holds no acknowledged commit.
+	}
+	isBehindReport := r.Lineage.Less(reported.Epoch) ||
+		r.Lineage == reported.Epoch && !r.Extent.Reaches(r.LSN, reported.LSN)
+	switch {
+	case r.Older:
+		return "its data directory was replaced by an older copy, and may lack commits that it confirmed: " +
+			"put the newer one back, if it is there"
+	case !r.Extent.Reaches(r.LSN, r.Extent.Expected):
+		return fmt.Sprintf("its WAL is damaged or missing: it is readable up to %s, but once reached %s",
+			r.LSN, r.Extent.Expected)
+	case lineageTrue(g, r.Timeline, r.Lineage) && isBehindReport:
+		return fmt.Sprintf("its WAL ends at %s on timeline %d, but it once reported %s on timeline %d: "+
+			"it is an older copy of the node, or its WAL is damaged or missing",
+			r.LSN, r.Timeline, reported.LSN, reported.Timeline)
+	}
+	return ""
+}
+
+// HasLostWAL reports whether a member may be missing commits that it once confirmed.
+func (r Recruit) HasLostWAL(s *fsm.State, g fsm.Group) bool { return r.describeLoss(s, g) != "" }
+
+// checkSufficient is Sufficient for the given witnesses of this election.
+//
+// A winner may discover the damage to its WAL only during replay, and then releases the lease without a promotion.
+// Its Grant admitted no client, and that member can never vouch for the Grant. The previous holder does so instead.
+func (f GroupFacts) checkSufficient(witnesses []fsm.NodeID, atEnd bool) (bool, string) {
+	g := f.Group
+	for i := len(g.Grants) - 1; i > 0 && g.Grants[i].Timeline == 0; i-- {
+		isDamagedHolder := func(r Recruit) bool { return r.Node == g.Grants[i].Holder && r.HasLostWAL(f.State, g) }
+		if !slices.ContainsFunc(f.Recruits, isDamagedHolder) {
+			break
+		}
+		g.LastHolder = g.Grants[i-1].Holder
+	}
+	return Sufficient(g, f.memberIDs(), witnesses, atEnd)
+}

@@ -1,0 +1,142 @@
+package decide
+
+import (
+	"strings"
+	"testing"
+	"time"
+
+	"matriarch/fsm"
+)
+
+// reportedFlush sets the highest flush position that a member has reported on timeline 2.
+func reportedFlush(id fsm.NodeID, lsn fsm.LSN) func(*GroupView) {
+	return func(v *GroupView) {
+		n := v.State.Nodes[id]
+		n.Report.Flushed = fsm.WALPosition{Timeline: 2, Epoch: ep(1), LSN: lsn}
+		v.State.Nodes[id] = n
+	}
+}
+
+func TestMemberThatLostWALProvesNothing(t *testing.T) {
+	withExtent := func(r Recruit, partial, expected fsm.LSN) Recruit {
+		r.Extent = fsm.WALExtent{Partial: partial, PageSize: 128, Expected: expected}
+		return r
+	}
+	type edits = []func(*GroupView)
+	damaged, partial := withExtent(rec("b", 200), 0, 300), withExtent(rec("b", 200), 256, 256)
+	a, b, c := rec("a", 300), rec("b", 200), rec("c", 150)
+	releasedAlone := unpromoted("b", fsm.Pair{})
+	forked := edit(func(g *fsm.Group) {
+		g.Epoch = ep(2)
+		g.Grants = append(g.Grants, fsm.Grant{Epoch: ep(2), Holder: "a", Timeline: 3, Parent: 2, Fork: 200})
+	})
+	for _, tc := range []struct {
+		name   string
+		edits  edits
+		winner fsm.NodeID
+		reason string
+	}{
+		{"damaged WAL", edits{recruits(damaged, c)}, "", "n-b: its WAL is damaged or missing"},
+		{"the advice names the most WAL", edits{recruits(damaged, c)}, "", "--candidate n-b --accept-data-loss"},
+		{"a damaged last primary", edits{recruits(withExtent(a, 0, 400), c)}, "", "n-a: its WAL is damaged"},
+		{"a copy of the machine", edits{recruits(b, c), reportedFlush("b", 208)}, "", "older copy of the node"},
+		{"a copy on an earlier timeline", edits{recruits(Recruit{Node: "b", Timeline: 1, LSN: 90}, c),
+			reportedFlush("b", 120)}, "", "older copy of the node"},
+		{"the last primary returns", edits{recruits(a, damaged, c)}, "a", ""},
+		{"the operator accepts the loss", edits{recruits(damaged, c), accepts("b")}, "b", "accepts the loss"},
+		{"damage found after the Grant", edits{recruits(damaged, c), releasedAlone}, "", "damaged"},
+		{"the last primary returns after that Grant", edits{recruits(a, damaged), releasedAlone}, "a", ""},
+		{"the holder of that Grant is silent", edits{recruits(a, c), releasedAlone}, "", ""},
+		{"the reported position is reached", edits{recruits(b, c), reportedFlush("b", 200)}, "b", ""},
+		{"a record was received in part", edits{recruits(partial, c), reportedFlush("b", 256)}, "b", ""},
+		{"a damaged record only seems partial", edits{recruits(partial, c), reportedFlush("b", 248)}, "", "damaged"},
+		{"WAL behind a fork was set aside", edits{recruits(b, c), reportedFlush("b", 900), forked}, "b", ""},
+	} {
+		t.Run(tc.name, func(t *testing.T) {
+			v := election(tc.edits...)
+			v.Asking = time.Hour
+			p := Cluster(v)
+			if grant, _ := p.Action.(GrantLease); grant.To.Node != tc.winner || !strings.Contains(p.Reason, tc.reason) {
+				t.Errorf("%s elects %q: %s; want %q and %q", p.Rule, grant.To.Node, p.Reason, tc.winner, tc.reason)
+			}
+		})
+	}
+}
+
+func TestCheckMaintenanceEnd(t *testing.T) {
+	type summaries = map[fsm.NodeID]WALSummary
+	systemID := world().Groups[0].SystemID
+	// A server on timeline 2 has its last commit at lastCommit, and other records up to end.
+	server := func(lastCommit, end fsm.LSN, edits ...func(*WALSummary)) WALSummary {
+		w := WALSummary{
+			SystemID: systemID, Timeline: 2, Lineage: ep(1), Forks: []TimelineEnd{{1, 100}},
+			End: end, LastCommit: lastCommit,
+		}
+		for _, edit := range edits {
+			edit(&w)
+		}
+		return w
+	}
+	standby := func(w *WALSummary) { w.IsStandby = true }
+	writable := func(w *WALSummary) { w.IsWritable = true }
+	damaged := func(w *WALSummary) { w.Extent.Expected = w.End + 8 }
+	foreign := func(w *WALSummary) { w.SystemID = "another" }
+	promoted := func(w *WALSummary) { w.Timeline, w.Forks = 3, append(w.Forks, TimelineEnd{2, 200}) }
+	same, byHand := server(200, 200, standby), server(250, 260, promoted)
+	diverged := WALSummary{SystemID: systemID, Timeline: 1, End: 150, LastCommit: 150, IsStandby: true}
+	for _, tc := range []struct {
+		name    string
+		primary fsm.NodeID // The holder of the lease is a.
+		members summaries
+		refusal string
+	}{
+		{"nothing happened", "", summaries{"a": server(200, 200, writable), "b": same, "c": same}, ""},
+		{"the primary stays, and a standby is silent", "", summaries{"a": server(200, 200), "b": same}, ""},
+		{"the primary stays, and a member awaits its rewind", "", summaries{"a": server(200, 200), "b": diverged}, ""},
+		{"the primary stays with less than a standby", "", summaries{"a": server(150, 150), "b": same}, "n-b has"},
+		{"the primary has another database", "", summaries{"a": server(0, 9, foreign)}, "another database cluster"},
+		{"a promoted server has commits", "", summaries{"a": server(200, 300), "b": byHand}, "n-b has commits"},
+		{"a promoted server has none", "", summaries{"a": server(200, 300), "b": server(200, 260, promoted)}, ""},
+		{"a promoted server runs", "", summaries{"a": same, "b": server(200, 260, promoted, writable)}, "still takes"},
+		{"the primary is silent", "b", summaries{"b": same, "c": same}, "the WAL of n-a is unknown"},
+		{"a standby is silent", "b", summaries{"a": server(200, 200), "b": same}, "the WAL of n-c is unknown"},
+		{"the named node is silent", "b", summaries{"a": server(200, 200), "c": same}, "n-b does not answer"},
+		{"the stopped primary has more", "b", summaries{"a": server(208, 300), "b": same, "c": same}, "n-a has commits"},
+		{"the stopped primary has no more", "b", summaries{"a": server(200, 300), "b": same, "c": same}, ""},
+		{"the primary's WAL is damaged", "b", summaries{"a": server(200, 200, damaged), "b": same, "c": same}, "damaged"},
+		{"the primary's data is gone", "b", summaries{"a": {}, "b": same, "c": same}, "no longer has"},
+		{"a standby has no data", "b", summaries{"a": server(200, 200), "b": same, "c": {}}, ""},
+		{"commits behind the fork", "b", summaries{"a": server(208, 210), "b": byHand, "c": same}, "n-a has commits"},
+		{"no commits behind the fork", "b", summaries{"a": server(200, 900), "b": byHand, "c": same}, ""},
+		{"two promotions to one number", "b", summaries{"a": same, "b": byHand, "c": byHand}, "n-c has commits"},
+		{"a follower of the promoted server", "b",
+			summaries{"a": same, "b": byHand, "c": server(250, 260, promoted, standby)}, ""},
+	} {
+		t.Run(tc.name, func(t *testing.T) {
+			s := world()
+			g := s.Groups[0]
+			g.Maintenance = &fsm.Maintenance{}
+			s.Groups[0] = g
+			end := fsm.MaintenanceSet{Primary: tc.primary}
+			err := CheckMaintenanceEnd(s, end, tc.members)
+			if (err != nil) != (tc.refusal != "") || err != nil && !strings.Contains(err.Error(), tc.refusal) {
+				t.Errorf("got %v, want %q", err, tc.refusal)
+			}
+			end.AcceptLoss = true
+			if err := CheckMaintenanceEnd(s, end, tc.members); err != nil {
+				t.Errorf("with the loss accepted: %v", err)
+			}
+		})
+	}
+}
+
+func TestSilentMemberThatWasPromotedBlocksEndOfMaintenance(t *testing.T) {
+	s := world()
+	g, b := s.Groups[0], s.Nodes["b"]
+	g.Maintenance, b.Report = &fsm.Maintenance{}, fsm.Report{Free: true, Role: "primary", Timeline: 3}
+	s.Groups[0], s.Nodes["b"] = g, b
+	err := CheckMaintenanceEnd(s, fsm.MaintenanceSet{}, nil)
+	if err == nil || !strings.Contains(err.Error(), "the WAL of n-b is unknown") {
+		t.Errorf("got %v", err)
+	}
+}

@@ -1,0 +1,36 @@
+package fsm
+
+import "testing"
+
+func TestFlushPositionNeverMovesBack(t *testing.T) {
+	s, _ := play(t, NewState(), quorate...)
+	grant, _ := s.Groups[0].LastGrant()
+	at := func(lsn LSN) WALPosition { return WALPosition{grant.Timeline, grant.Epoch, lsn} }
+	for _, step := range []struct {
+		name           string
+		reported, want WALPosition
+	}{
+		{"the first report", at(500), at(500)},
+		{"a later position", at(600), at(600)},
+		{"a restarted server reports nothing", WALPosition{}, at(600)},
+		{"a copy reports less", at(550), at(600)},
+		{"an earlier timeline", WALPosition{Timeline: grant.Parent, LSN: 900}, at(600)},
+		{"a timeline that was made by hand", WALPosition{grant.Timeline + 1, grant.Epoch, 900}, at(600)},
+	} {
+		s, _ = play(t, s, Tick{Reports: map[NodeID]Report{"b": {Flushed: step.reported}}})
+		if got := s.Nodes["b"].Report.Flushed; got != step.want {
+			t.Errorf("%s: the state has %+v, want %+v", step.name, got, step.want)
+		}
+	}
+}
+
+func TestEndOfAnotherMaintenanceIsRefused(t *testing.T) {
+	s, _ := play(t, NewState(), maintained...)
+	number := s.Groups[0].Maintenance.Number
+	if _, res := play(t, s, MaintenanceSet{Group: 0, Primary: "b", Number: number + 1}); res.OK {
+		t.Error("a command that was checked for another maintenance ended this one")
+	}
+	if _, res := play(t, s, MaintenanceSet{Group: 0, Primary: "b", Number: number}); !res.OK {
+		t.Error(res.Reason)
+	}
+}

@@ -1,0 +1,64 @@
+package node
+
+import (
+	"context"
+	"fmt"
+	"sync"
+	"time"
+
+	"matriarch/fsm"
+	"matriarch/fsm/decide"
+	"matriarch/transport"
+)
+
+// callSummarizeWAL asks a member for its decide.WALSummary.
+const callSummarizeWAL = "summarize_wal"
+
+// summaryTimeout is how long a member may take to summarize its WAL.
+const summaryTimeout = 3 * time.Second
+
+func (n *node) summarizeWAL(ctx context.Context, _ transport.Peer, _ struct{}) (decide.WALSummary, error) {
+	return n.postgres.SummarizeWAL(ctx)
+}
+
+// endMaintenance asks the members for their WAL, and proposes the end of a maintenance unless that might discard
+// commits. Every such request without AcceptLoss comes through here, whichever client sent it.
+func (n *node) endMaintenance(ctx context.Context, end fsm.MaintenanceSet) (fsm.Result, error) {
+	s, err := n.consensus.Read(ctx)
+	if err != nil {
+		return fsm.Result{}, fmt.Errorf("read the newest state: %w", err)
+	}
+	g := s.Groups[end.Group]
+	if g.Maintenance == nil {
+		return fsm.Result{Reason: fmt.Sprintf("group %d is not under maintenance", end.Group)}, nil
+	}
+	var mu sync.Mutex
+	summaries := map[fsm.NodeID]decide.WALSummary{}
+	ask := func(member fsm.Node) {
+		ctx, cancel := context.WithTimeout(ctx, summaryTimeout)
+		defer cancel()
+		var summary decide.WALSummary
+		err := n.client.Call(ctx, member.Peer, string(member.ID), callSummarizeWAL, struct{}{}, &summary)
+		if err != nil {
+			n.log.Warn("could not get a summary of a member's WAL", "member", member.Name, "error", err)
+			return
+		}
+		mu.Lock()
+		defer mu.Unlock()
+		summaries[member.ID] = summary
+	}
+	next := end.NextPrimary(g)
+	var others sync.WaitGroup
+	for _, member := range s.Members(end.Group) {
+		if member.ID != next {
+			others.Go(func() { ask(member) })
+		}
+	}
+	others.Wait()
+	ask(s.Nodes[next])
+	if err := decide.CheckMaintenanceEnd(s, end, summaries); err != nil {
+		return fsm.Result{Reason: "nothing was changed: " + err.Error()}, nil //nolint:nilerr // A refusal is a Result.
+	}
+	end.Number = g.Maintenance.Number
+	return n.consensus.Submit(ctx, end)
+}

@@ -1,0 +1,203 @@
+package sim
+
+import (
+	"slices"
+	"time"
+
+	"matriarch/fsm"
+	"matriarch/fsm/decide"
+)
+
+// The faults in this file take from the group something that it once knew. Each leaves the last holder of the lease
+// intact, so the group can always recover without an operator once all machines are back.
+
+// loseMemory makes a standby lose WAL that it has confirmed, and often takes the primary away at the same moment.
+func (n *nemesis) loseMemory(id fsm.GroupID) {
+	primary, standbys := n.cast(id)
+	if primary == nil || len(standbys) == 0 {
+		return
+	}
+	victim := standbys[0]
+	if len(standbys) > 1 && n.w.chance(0.7) {
+		n.laggard(primary, standbys[1])
+	}
+	var isHit bool
+	if n.w.chance(0.5) {
+		_ = pause(n.ctx, n.w.draw(500*time.Millisecond, 2*time.Second))
+		isHit = n.damageWAL(victim, 1+int(n.w.draw(0, 60)))
+	} else {
+		isHit = n.replaceWithCopy(victim)
+	}
+	if isHit && n.w.chance(0.7) {
+		n.powerCut(primary, n.w.draw(6*time.Second, 20*time.Second))
+	}
+}
+
+// mayLoseWAL reports whether m streams directly from the open primary of g. The mutex is held.
+func (m *machine) mayLoseWAL(g fsm.Group) bool {
+	p := m.server.proc
+	isStreaming := p != nil && !p.dead && p.epoch.IsZero() && p.receiver != nil && p.receiver.streaming
+	isOrdinary := g.Opened() && g.Maintenance == nil && !g.Sync.Unknown && g.LastHolder != m.id
+	return isStreaming && isOrdinary && m.hung == nil && !m.frozen && m.tags.ReplicateFrom == ""
+}
+
+// damageWAL crashes a standby and makes its last records unreadable. The standby can tell how far its WAL reached.
+func (n *nemesis) damageWAL(m *machine, records int) bool {
+	w, state := n.w, n.w.known()
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if state == nil || !m.mayLoseWAL(state.Groups[m.group]) {
+		return false
+	}
+	s, d := m.server, m.server.dir
+	firstOfTimeline := slices.IndexFunc(d.wal, func(r record) bool { return r.tl == d.tl })
+	readable := max(len(d.wal)-records, firstOfTimeline+1)
+	w.noteLocked("FAULT %s: its WAL is damaged from %s to %s", m.name, lsn(readable), lsn(len(d.wal)))
+	s.proc.kill("damaged WAL")
+	s.hasLostWAL, s.expectedWAL = true, max(s.expectedWAL, len(d.wal))
+	d.wal = slices.Clone(d.wal[:readable])
+	return true
+}
+
+// replaceWithCopy copies a standby's disk, and starts the copy in its place after the standby has reported a later
+// flush position. The copy cannot tell by itself that it is one. The Raft log and the promises are not rolled back.
+func (n *nemesis) replaceWithCopy(m *machine) bool {
+	w, s := n.w, m.server
+	w.mu.Lock()
+	if s.dir == nil {
+		w.mu.Unlock()
+		return false
+	}
+	image, clones := s.dir.clone(), s.copies
+	w.mu.Unlock()
+	for end := time.Now().Add(10 * time.Second); time.Now().Before(end) && pause(n.ctx, 100*time.Millisecond) == nil; {
+		state := w.known()
+		if state == nil {
+			continue
+		}
+		reported := state.Nodes[m.id].Report.Flushed
+		w.mu.Lock()
+		isDue := m.mayLoseWAL(state.Groups[m.group]) && s.copies == clones && s.dir.tl == image.tl &&
+			reported.Timeline == image.tl && reported.LSN > lsn(len(image.wal))
+		if isDue {
+			w.noteLocked("FAULT %s: a copy of the machine at %s takes its place", m.name, lsn(len(image.wal)))
+			s.proc.kill("replaced by a copy")
+			s.dir, s.hasLostWAL = image, true
+		}
+		w.mu.Unlock()
+		if isDue {
+			n.powerCut(m, w.draw(100*time.Millisecond, 2*time.Second))
+			return true
+		}
+	}
+	return false
+}
+
+// walExtent is the server's own evidence of a loss of WAL. The mutex is held.
+func (s *server) walExtent() fsm.WALExtent {
+	var extent fsm.WALExtent
+	if s.expectedWAL != 0 && !s.w.lacks(ruleDamagedWAL) {
+		extent.Expected = lsn(s.expectedWAL)
+	}
+	return extent
+}
+
+// abandonPrimary stops the primary of a group under maintenance or cuts its power, perhaps after it has committed
+// without its standbys. It then asks to end the maintenance with another primary.
+func (n *nemesis) abandonPrimary(id fsm.GroupID) {
+	w := n.w
+	primary, standbys := n.cast(id)
+	if primary == nil || len(standbys) == 0 {
+		return
+	}
+	if w.chance(0.5) {
+		for _, m := range standbys {
+			m.stopByHand()
+		}
+		_ = pause(n.ctx, w.draw(time.Second, 4*time.Second))
+	}
+	if w.chance(0.5) {
+		n.powerCut(primary, w.draw(4*time.Second, 12*time.Second))
+	} else {
+		primary.stopByHand()
+	}
+	_ = pause(n.ctx, w.draw(500*time.Millisecond, 2*time.Second))
+	n.endMaintenanceWith(standbys[0])
+}
+
+// stopByHand runs pg_ctl stop, if the server runs and is left alone.
+func (m *machine) stopByHand() {
+	m.w.mu.Lock()
+	defer m.w.mu.Unlock()
+	if p := m.server.proc; p != nil && !m.frozen && !m.sentinel.dead && m.sentinel.free {
+		m.w.noteLocked("%s: pg_ctl stop", m.name)
+		p.halt()
+	}
+}
+
+// endMaintenanceWith does what a node does for 'maintenance end --primary' without --accept-data-loss.
+func (n *nemesis) endMaintenanceWith(next *machine) {
+	w, state := n.w, n.w.known()
+	if state == nil || state.Groups[next.group].Maintenance == nil {
+		return
+	}
+	g := state.Groups[next.group]
+	end := fsm.MaintenanceSet{Group: g.ID, Primary: next.id, Number: g.Maintenance.Number, By: "nemesis"}
+	summaries := map[fsm.NodeID]decide.WALSummary{}
+	w.mu.Lock()
+	for _, m := range w.machines {
+		switch {
+		case m.group != g.ID:
+		case m.server.hasLostWAL: // If the next primary failed, the group would wait for an operator's --trust.
+			w.mu.Unlock()
+			return
+		case !m.sentinel.dead && m.agent != nil && !m.frozen:
+			summaries[m.id] = m.server.summarizeWAL()
+		case w.lacks(ruleUnknownWAL):
+			summaries[m.id] = decide.WALSummary{SystemID: g.SystemID, Timeline: 1, IsStandby: true}
+			state = withoutFlushPositions(state)
+		}
+	}
+	err := decide.CheckMaintenanceEnd(state, end, summaries)
+	if err == nil {
+		w.byID(g.Lease.Holder).server.isAbandoned = true
+	}
+	w.noteLocked("maintenance of group %d is to end with %s as primary: refusal: %v", g.ID, next.name, err)
+	w.mu.Unlock()
+	if err == nil {
+		n.maintenance(n.ctx, end)
+	}
+}
+
+// summarizeWAL describes the server's WAL. Only records with a value are commits of clients. The mutex is held.
+func (s *server) summarizeWAL() decide.WALSummary {
+	d := s.dir
+	if d == nil || s.unfinished != "" {
+		return decide.WALSummary{}
+	}
+	summary := decide.WALSummary{
+		SystemID: d.systemID, Timeline: d.tl, Lineage: decide.Local{Lineage: s.lineage}.LineageOf(d.tl),
+		End: lsn(len(d.wal)), Extent: s.walExtent(), IsOlderCopy: s.older,
+		IsWritable: s.proc != nil && !s.writes.IsZero(), IsStandby: s.writes.IsZero(),
+	}
+	for _, f := range d.history {
+		summary.Forks = append(summary.Forks, decide.TimelineEnd{Timeline: f.tl, LSN: lsn(f.end)})
+	}
+	for i, r := range d.wal {
+		if r.value != 0 {
+			summary.LastCommit = lsn(i + 1)
+		}
+	}
+	return summary
+}
+
+// withoutFlushPositions returns a copy of the state that has forgotten how far each member has flushed its WAL.
+func withoutFlushPositions(s *fsm.State) *fsm.State {
+	c := *s
+	c.Nodes = make(map[fsm.NodeID]fsm.Node, len(s.Nodes))
+	for id, n := range s.Nodes {
+		n.Report.Flushed = fsm.WALPosition{}
+		c.Nodes[id] = n
+	}
+	return &c
+}
