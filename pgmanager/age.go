@@ -67,7 +67,9 @@ func (m *Manager) detectHotCopy(ctx context.Context, l Local) error {
 		if err != nil {
 			return err
 		}
-		isHotCopy = !c.Clean()
+		if isHotCopy = !c.Clean(); !isHotCopy && c.Checkpoint < l.Checkpoint {
+			return nil // keepAge will mark this directory, and the record still has to recognize the original.
+		}
 	}
 	return m.change(func(l *Local) error {
 		switch {
