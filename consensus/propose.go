@@ -112,7 +112,11 @@ func (n *Node) wrap(c fsm.Command, id string) ([]byte, error) {
 // ofArbiter refuses what would give an arbiter, which has no secret of the cluster's, the way to all of them.
 func ofArbiter(data []byte) error {
 	var env fsm.Envelope
-	if err := json.Unmarshal(data, &env); err != nil || env.Type == (fsm.UserPut{}).Kind() || env.Type == (fsm.TokenPut{}).Kind() {
+	err := json.Unmarshal(data, &env)
+	if env.Type == (fsm.Superseded{}).Kind() {
+		return &transport.Error{Code: transport.CodeRefused, Message: "an arbiter cannot declare the cluster superseded"}
+	}
+	if err != nil || env.Type == (fsm.UserPut{}).Kind() || env.Type == (fsm.TokenPut{}).Kind() {
 		return &transport.Error{Code: transport.CodeRefused, Message: "an arbiter makes no users and no tokens: do it on a node with a PostgreSQL"}
 	}
 	return nil

@@ -97,6 +97,9 @@ func (s *State) remember(id string, res Result) {
 }
 
 func (e entry) apply(cmd Command) Result {
+	if res := e.checkNotSuperseded(cmd); !res.OK {
+		return res
+	}
 	switch c := cmd.(type) {
 	case Bootstrap:
 		return e.bootstrap(c)
@@ -123,6 +126,8 @@ func (e entry) apply(cmd Command) Result {
 		return e.gateSet(c)
 	case Recovered:
 		return e.recovered(c)
+	case Superseded:
+		return e.superseded(c)
 	case Timed:
 		return e.timed(c)
 	case Tick:
@@ -356,10 +361,10 @@ func (e entry) recovered(c Recovered) Result {
 	if c.Incarnation <= e.Cluster.Incarnation {
 		return refuse("incarnation %d is not newer than %d", c.Incarnation, e.Cluster.Incarnation)
 	}
-	e.Cluster.Incarnation = c.Incarnation
+	e.Cluster.Incarnation, e.Cluster.Superseded = c.Incarnation, Superseded{}
 	for _, id := range e.GroupIDs() {
-		g := e.Groups[id]
-		g.Sync.Unknown, g.Op, g.Planned, g.Ended = true, nil, nil, nil
+		g := withLeaseRevoked(e.Groups[id])
+		g.Sync.Unknown, g.Ended = true, nil
 		e.Groups[id] = g
 		e.note(id, History{Kind: "recovered", Epoch: g.Epoch, Text: fmt.Sprintf("control plane rebuilt, incarnation %d: the former synchronous set is unknown", c.Incarnation)})
 	}

@@ -104,6 +104,7 @@ func everyCommand() []Command {
 		}), By: "me", Keys: []string{"backup_keep"}},
 		SyncOverridden{Group: 0, Epoch: ep(1)},
 		SlotSafe{Group: 0, Name: "cdc", Epoch: ep(1)},
+		Superseded{Incarnation: 1, Node: "name-a", Address: "a:7400"},
 	}
 }
 

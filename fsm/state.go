@@ -38,6 +38,8 @@ type Cluster struct {
 	Tuning      Tuning   `json:"tuning,omitzero" since:"2"` // what operators set for PostgreSQL
 	Origin      Origin   `json:"origin,omitzero" since:"2"`
 
+	Superseded Superseded `json:"superseded,omitzero" since:"2"` // zero unless a newer incarnation has replaced this one
+
 	// SettingsRevision counts the changes of Settings. See SettingsPut.Base.
 	SettingsRevision uint64 `json:"settings_revision,omitempty" since:"2"`
 }
@@ -62,6 +64,9 @@ type Settings struct {
 
 	FailoverZone  string `json:"failover_zone_preference,omitempty"` // same or other: which zone a new primary comes from where all else is equal
 	CheckTimeline bool   `json:"check_timeline,omitempty" since:"2"` // only members on the newest timeline may become primary
+
+	// SyncZone is "other" if standbys in the primary's zone are synchronous only when too few others are.
+	SyncZone string `json:"synchronous_zone_preference,omitempty" since:"2"`
 
 	MemberSlotsTTL time.Duration `json:"member_slots_ttl,omitempty" since:"2"` // see SlotsTTL
 	RewindFailure  string        `json:"rewind_failure,omitempty" since:"2"`   // stop: a failed rewind waits for an operator; else a clone follows
@@ -404,12 +409,12 @@ func (s *State) Promoted(g GroupID) (Node, bool) {
 	gr := s.Groups[g]
 	last, ok := gr.LastGrant()
 	n, member := s.Nodes[gr.Lease.Holder]
-	return n, ok && member && last.Epoch == gr.Lease.Epoch && last.Timeline != 0
+	return n, ok && member && last.Epoch == gr.Lease.Epoch && last.Timeline != 0 && !s.heldInEarlierIncarnation(gr)
 }
 
 // Primary returns the node that clients of the group may use, if there is one.
 func (s *State) Primary(g GroupID) (Node, bool) {
 	gr := s.Groups[g]
 	n, ok := s.Nodes[gr.Lease.Holder]
-	return n, ok && gr.Opened()
+	return n, ok && gr.Opened() && !s.heldInEarlierIncarnation(gr)
 }

@@ -30,6 +30,11 @@ func (m *Manager) Connect(ctx context.Context) (*pgx.Conn, error) {
 	return m.local(ctx, func(*pgx.ConnConfig) {})
 }
 
+// ConnectToDatabase is Connect for a database of the caller's choice.
+func (m *Manager) ConnectToDatabase(ctx context.Context, database string) (*pgx.Conn, error) {
+	return m.local(ctx, func(cfg *pgx.ConnConfig) { cfg.Database = database })
+}
+
 // local opens a session with this host's server. Where its socket was removed or replaced, the way leads over the address that it listens on.
 func (m *Manager) local(ctx context.Context, edit func(*pgx.ConnConfig)) (*pgx.Conn, error) {
 	c, err := m.open(ctx, Upstream{Host: m.cfg.SocketDir, Port: m.cfg.Port}, edit)

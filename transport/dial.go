@@ -4,6 +4,7 @@ import (
 	"context"
 	"crypto/tls"
 	"crypto/x509"
+	"errors"
 	"fmt"
 	"net"
 	"time"
@@ -14,6 +15,9 @@ type Dialer struct {
 	Network  Network
 	Identity *NodeTLS
 	Timeout  time.Duration
+	// OnNewerIncarnation is called when a server with a node certificate of this cluster claims a newer incarnation.
+	// It must not block, and may be nil.
+	OnNewerIncarnation func(peer Peer, incarnation uint64)
 }
 
 // Dial connects to addr and speaks kind (not KindJoin). The server must show a certificate of this cluster, and of node expectNodeID
@@ -29,11 +33,19 @@ func (d *Dialer) Dial(ctx context.Context, kind Kind, addr, expectNodeID string)
 		GetClientCertificate: func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return &m.leaf, nil },
 		InsecureSkipVerify:   true, // VerifyConnection checks the chain; peers have no host names
 		VerifyConnection: func(cs tls.ConnectionState) (err error) {
-			peer, err = m.accept(cs, want, expectNodeID, inc)
+			peer, err = m.accept(cs, want, expectNodeID)
 			return err
 		},
 	}
 	c, err := dialTLS(ctx, d.Network, addr, cfg, d.Timeout)
+	if err == nil && c.ConnectionState().NegotiatedProtocol != want {
+		c.raw.Close()
+		err = fmt.Errorf("%w: it refused the incarnation without naming its own", ErrRefused)
+	}
+	if other, ok := errors.AsType[*incarnationError](err); ok {
+		other.local = inc
+		other.notifyIfNewer(d.OnNewerIncarnation, peer)
+	}
 	if err != nil {
 		return nil, fmt.Errorf("dial %s at %s: %w", kind, addr, m.explain(err))
 	}
@@ -42,13 +54,13 @@ func (d *Dialer) Dial(ctx context.Context, kind Kind, addr, expectNodeID string)
 }
 
 // accept is the dialer's judgement of the server.
-func (m *material) accept(cs tls.ConnectionState, want, expectNodeID string, inc uint64) (Peer, error) {
+func (m *material) accept(cs tls.ConnectionState, want, expectNodeID string) (Peer, error) {
 	p, err := m.verify(cs, x509.ExtKeyUsageServerAuth)
 	switch {
 	case err != nil:
 		return Peer{}, err
 	case cs.NegotiatedProtocol == alpnIncarnation:
-		return Peer{}, fmt.Errorf("%w (ours is %d): after a recovery the older side joins again", ErrOtherIncarnation, inc)
+		return p, nil // The server has not yet proved that it has the key. It names its incarnation afterwards.
 	case cs.NegotiatedProtocol != want:
 		return Peer{}, fmt.Errorf("%w: it chose protocol %q", ErrRefused, cs.NegotiatedProtocol)
 	case expectNodeID != "" && p.NodeID != expectNodeID:
@@ -71,7 +83,11 @@ func dialTLS(ctx context.Context, network Network, addr string, cfg *tls.Config,
 	// One way for deadline and cancellation: whatever read or write is under way ends.
 	stop := context.AfterFunc(ctx, func() { _ = raw.SetDeadline(time.Unix(1, 0)) })
 	t := tls.Client(raw, cfg)
-	if err = t.HandshakeContext(context.WithoutCancel(ctx)); err == nil {
+	err = t.HandshakeContext(context.WithoutCancel(ctx))
+	if err == nil && t.ConnectionState().NegotiatedProtocol == alpnIncarnation {
+		_, err = t.Write([]byte{otherIncarnation})
+	}
+	if err == nil {
 		err = readWelcome(t)
 	}
 	if !stop() {

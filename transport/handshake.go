@@ -30,7 +30,7 @@ func Kinds() []Kind { return []Kind{KindRaft, KindRPC, KindGossip, KindJoin, Kin
 const (
 	alpnJoin = "matriarch/join/1"
 	// A dialer offers this beside the protocol it wants, so that a server of its cluster can refuse it with the reason. It is never
-	// spoken: either side ends the handshake once it is chosen.
+	// spoken: both sides show their certificates, the server names its incarnation, and the connection ends.
 	alpnIncarnation = "matriarch/refused/incarnation"
 	// alpnNone is offered by no client. A server that knows only this refuses every client alike.
 	alpnNone = "matriarch/refused"
@@ -68,6 +68,8 @@ func readWelcome(r io.Reader) error {
 	switch b[0] {
 	case welcome:
 		return nil
+	case otherIncarnation:
+		return readIncarnation(r)
 	case refusal:
 		if _, err := io.ReadFull(r, b[:]); err != nil {
 			return err
@@ -124,11 +126,7 @@ func (a *admission) choose(hello *tls.ClientHelloInfo) (*tls.Config, error) {
 			if offer == alpn(k, m.self.ClusterID, inc) {
 				a.kind = k
 				c.NextProtos = []string{offer}
-				c.ClientAuth, c.ClientCAs = tls.RequireAndVerifyClientCert, m.roots
-				c.VerifyConnection = func(cs tls.ConnectionState) (err error) {
-					a.peer, err = m.verify(cs, x509.ExtKeyUsageClientAuth)
-					return err
-				}
+				a.requireNodeCertificate(c, m)
 				return c, nil
 			}
 		}
@@ -138,8 +136,17 @@ func (a *admission) choose(hello *tls.ClientHelloInfo) (*tls.Config, error) {
 		return stranger(), nil
 	}
 	c.NextProtos = []string{alpnIncarnation}
-	c.VerifyConnection = func(tls.ConnectionState) error { return a.why }
+	a.requireNodeCertificate(c, m)
 	return c, nil
+}
+
+// requireNodeCertificate lets only a node of this cluster complete the handshake.
+func (a *admission) requireNodeCertificate(c *tls.Config, m *material) {
+	c.ClientAuth, c.ClientCAs = tls.RequireAndVerifyClientCert, m.roots
+	c.VerifyConnection = func(cs tls.ConnectionState) (err error) {
+		a.peer, err = m.verify(cs, x509.ExtKeyUsageClientAuth)
+		return err
+	}
 }
 
 // stranger ends a handshake before anything is told. It has no certificate that could be shown.
@@ -157,9 +164,8 @@ func judge(offers []string, clusterID string, incarnation uint64) error {
 		if part[2] != clusterID {
 			return fmt.Errorf("%w: it asks for cluster %q, ours is %s", ErrForeignCluster, part[2], clusterID)
 		}
-		if part[3] != strconv.FormatUint(incarnation, 10) {
-			return fmt.Errorf("%w: it asks for incarnation %q, ours is %d: after a recovery the older side joins again",
-				ErrOtherIncarnation, part[3], incarnation)
+		if offered, err := strconv.ParseUint(part[3], 10, 64); err == nil && offered != incarnation {
+			return &incarnationError{local: incarnation, remote: offered}
 		}
 	}
 	return errNotMatriarch

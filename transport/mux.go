@@ -33,6 +33,9 @@ type ServerConfig struct {
 	// Tokens are the hashes (HashSecret) of all join tokens that the cluster knows, used up and expired ones too. It is asked for every host
 	// that wants to join, before that host is told anything, and must not block. nil: no host may join here.
 	Tokens func() []string
+	// OnNewerIncarnation is called when a client with a node certificate of this cluster claims a newer incarnation.
+	// Allow has not been asked. It must not block, and may be nil.
+	OnNewerIncarnation func(peer Peer, incarnation uint64)
 	// HandshakeTimeout bounds a handshake, and how long an accepted connection waits for its listener; 0 means 5 s.
 	HandshakeTimeout time.Duration
 	// MaxHandshakes bounds concurrent handshakes; one more ends the oldest. 0 means 2048.
@@ -199,6 +202,11 @@ func (m *Mux) handshake(raw net.Conn) (*conn, Kind, error) {
 			err = a.why
 		}
 		return nil, a.kind, err
+	}
+	if other, ok := errors.AsType[*incarnationError](a.why); ok {
+		other.notifyIfNewer(m.cfg.OnNewerIncarnation, a.peer)
+		answerIncarnation(t, other.local)
+		return nil, a.kind, other
 	}
 	c := &conn{Conn: t, raw: raw, peer: a.peer, kind: a.kind, known: a.kind != KindJoin}
 	if err := m.admit(c, a.kind); err != nil {

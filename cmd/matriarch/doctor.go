@@ -98,6 +98,9 @@ func (p *program) askCluster(ctx context.Context, q *doctor.Request) {
 			host, _, _ := net.SplitHostPort(n.Peer)
 			q.Places = append(q.Places, doctor.Place{Name: n.Name, Zone: n.Zone, Host: host, Arbiter: n.Arbiter()})
 		}
+		for _, w := range view.ZoneWarnings(st) {
+			q.ZoneWarnings = append(q.ZoneWarnings, doctor.ZoneWarning{Text: w.Text, Hint: w.Hint})
+		}
 	}
 	for _, n := range othersOf(ctx, cl, q.Config.StateDir) {
 		q.Reach = append(q.Reach, doctor.Reach{Node: n.Name, What: "the peer port", Addr: n.Peer})

@@ -11,6 +11,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/config"
 	"matriarch/internal/identity"
+	"matriarch/internal/view"
 )
 
 func recoverVerb() *cli.Command {
@@ -52,6 +53,10 @@ func recoverNode(c *cli.Context) error {
 			"or use 'matriarch snapshot restore'", cfg.RaftDir)
 	}
 	showRecovery(c, id, s, index, term)
+	newest, err := newestIncarnation(c, dir, id, s)
+	if err != nil {
+		return err
+	}
 	if c.Bool("dry-run") {
 		return nil
 	}
@@ -59,7 +64,7 @@ func recoverNode(c *cli.Context) error {
 		return err
 	}
 	// The handshake's incarnation goes up first: should this end half-way, nobody of the old one is let in.
-	id.Incarnation++
+	id.Incarnation = newest + 1
 	if err := dir.Save(id); err != nil {
 		return err
 	}
@@ -70,6 +75,23 @@ func recoverNode(c *cli.Context) error {
 		"1. start it: matriarch run --config %s\n2. make a token: matriarch token create\n"+
 		"3. on every other host: stop matriarch, run the join line it prints with the host's own flags, start matriarch\n", id.Name, id.Incarnation, c.String("config"))
 	return nil
+}
+
+// newestIncarnation returns the highest incarnation that this node knows of, so that no number is used twice. It warns
+// if that incarnation is another node's recovery.
+func newestIncarnation(c *cli.Context, dir identity.Dir, id identity.Identity, s *fsm.State) (uint64, error) {
+	by, err := dir.Superseded()
+	if err != nil {
+		return 0, err
+	}
+	if s.Cluster.Superseded.Incarnation > by.Incarnation {
+		by = s.Cluster.Superseded
+	}
+	if by.Incarnation > id.Incarnation {
+		fmt.Fprintf(c.App.ErrWriter, "warning: this cluster was already recovered, as incarnation %d with node %s. "+
+			"Going on replaces that cluster too.\nTo join it instead, %s\n", by.Incarnation, by.Node, view.RejoinHint(by))
+	}
+	return max(id.Incarnation, by.Incarnation), nil
 }
 
 func showRecovery(c *cli.Context, id identity.Identity, s *fsm.State, index, term uint64) {

@@ -176,17 +176,21 @@ func (p *program) snapshotRestore(c *cli.Context) error {
 		return err
 	}
 	viewBackup(args[0], b, s).render(c.App.Writer)
+	dir := identity.Dir(cfg.StateDir)
+	newest, err := newestIncarnation(c, dir, id, s)
+	if err != nil {
+		return err
+	}
 	if err := confirmName(c, id.Name); err != nil {
 		return err
 	}
-	dir := identity.Dir(cfg.StateDir)
 	if !known {
 		if err := b.found(dir, s.Nodes[id.NodeID], p.now()); err != nil {
 			return err
 		}
 	}
 	// As in recover: should this end half-way, nobody of the old incarnation is let in.
-	id.Incarnation = max(id.Incarnation, b.Incarnation) + 1
+	id.Incarnation = max(newest, b.Incarnation) + 1
 	if err := dir.Save(id); err != nil {
 		return err
 	}

@@ -346,6 +346,16 @@ groups:
           next: "start the voters that have a database"
           runbook: matriarch runbook lost-majority
           page: *group_page
+      - alert: MatriarchSuperseded
+        expr: max by (scope, group, member) (matriarch_trouble{code="superseded"}) == 1
+        for: 1m
+        labels: { severity: page, code: superseded, grade: down }
+        annotations:
+          summary: "Nodes of {{ $labels.scope }} belong to a cluster that a recovery has replaced"
+          description: "They run no PostgreSQL until they have joined again."
+          next: "join the node to the new cluster with the command in: matriarch status"
+          runbook: matriarch runbook lost-majority
+          page: *group_page
       - alert: MatriarchSyncUnknown
         expr: max by (scope, group, member) (matriarch_trouble{code="sync-unknown"}) == 1
         for: 5m

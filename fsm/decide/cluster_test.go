@@ -124,6 +124,7 @@ var clusterExamples = []struct {
 	view       GroupView
 	want       string // of the action
 }{
+	{"superseded", "C040", election(func(v *GroupView) { v.State.Cluster.Superseded.Incarnation = 2 }), ""},
 	{"under maintenance, and the holder is silent", "C050", election(held, silent(time.Hour), probes(true, true), edit(func(g *fsm.Group) { g.Maintenance = &fsm.Maintenance{By: "anna", Ending: true} })), ""},
 	{"a restore", "C060", election(edit(restored)), ""},
 	{"a new group", "C100", election(edit(func(g *fsm.Group) { *g = fsm.Group{} })), "ClaimGroup{Node:a}"},

@@ -216,6 +216,9 @@ var nodeExamples = []nodeExample{
 		v.State = &s
 	}), StopPG{}},
 	{"it has stopped, and its log does not tell it more", "R122", primary(func(v *View) { v.Sentinel, v.Removed = Sentinel{Connected: true}, true }), Exit{}},
+	{"a superseded primary", "R116", primary(func(v *View) { v.Superseded, v.Fresh = true, false }), Fence{}},
+	{"a superseded standby", "R116", standby(func(v *View) { v.Superseded = true }), StopPG{}},
+	{"superseded and stopped", "R116", standby(func(v *View) { v.Superseded, v.Sentinel.Postmaster = true, 0 }), nil},
 	{"crashed", "R115", primary(func(v *View) { v.Sentinel = Sentinel{Connected: true, Exit: "signal 9"} }), Release{ep(1)}},
 	{"crashed with the lease of an earlier sentinel", "R115", primary(func(v *View) { v.Sentinel, v.Instance = Sentinel{Connected: true}, "h-new" }), Release{ep(1)}},
 	{"started with the lease of a sentinel before the boot, or of the host it is a copy of", "R150", primary(func(v *View) { v.Sentinel, v.Instance = Sentinel{Connected: true}, "copy-new" }), StartPG{}},

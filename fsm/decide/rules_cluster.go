@@ -216,6 +216,14 @@ var ClusterRules = slices.Concat(beginRules, earlyRules, sickRules, plannedRules
 
 var beginRules = []ClusterRule{
 	{
+		"C040", "cluster superseded", "only the incarnation that 'matriarch recover' made may have primaries",
+		func(f GroupFacts) bool { return f.State.Cluster.Superseded.Incarnation != 0 },
+		func(f GroupFacts) (ClusterAction, string) {
+			newer := f.State.Cluster.Superseded.Incarnation
+			return nil, fmt.Sprintf("incarnation %d has replaced this cluster: no primary is elected here", newer)
+		},
+	},
+	{
 		"C050", "under maintenance", "operators work on the servers; the lease stays with its holder",
 		func(f GroupFacts) bool { return f.Group.Maintenance != nil },
 		func(f GroupFacts) (ClusterAction, string) { return nil, maintenanceText(f.Group) },

@@ -15,7 +15,8 @@ func (f Facts) maintained() bool {
 // alone reports whether the server here is left alone, or is to be. One that writes under anything but the group's lease is not: it would have been stopped
 // before the maintenance began.
 func (f Facts) alone() bool {
-	return f.maintained() && !f.Removed && (f.Sentinel.Free || !f.Primary || f.Mine && f.Sentinel.Epoch == f.Epoch)
+	return f.maintained() && !f.Removed && !f.Superseded &&
+		(f.Sentinel.Free || !f.Primary || f.Mine && f.Sentinel.Epoch == f.Epoch)
 }
 
 func whileAlone(rules []NodeRule) []NodeRule {

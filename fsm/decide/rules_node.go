@@ -65,7 +65,7 @@ var startingRules = []NodeRule{
 	},
 	{
 		"R113", "primary, the state is older", "after a restart of the agent the Raft log is read first; the sentinel keeps the deadline",
-		func(f Facts) bool { return f.Primary && (f.Stale || !f.Fresh) && !f.Removed },
+		func(f Facts) bool { return f.Primary && (f.Stale || !f.Fresh) && !f.Removed && !f.Superseded },
 		func(f Facts) (Action, string) {
 			if !f.Stale {
 				return nil, fmt.Sprintf("PostgreSQL is writable under epoch %s; nothing is changed before the leader has answered this agent and the state has caught up", f.Sentinel.Epoch)
@@ -85,6 +85,22 @@ var startingRules = []NodeRule{
 		},
 		func(f Facts) (Action, string) {
 			return Release{f.Epoch}, "no process of PostgreSQL is left: " + orElse(f.Sentinel.Exit, "it is not running")
+		},
+	},
+	{
+		"R116", "node superseded", "the cluster that 'matriarch recover' replaced must not serve its successor's clients",
+		func(f Facts) bool { return f.Superseded && (f.Primary || f.Job == "") },
+		func(f Facts) (Action, string) {
+			const cause = "a newer incarnation has replaced this cluster: "
+			switch {
+			case f.Primary:
+				return Fence{}, cause + "stopping the primary"
+			case f.Running:
+				return StopPG{}, cause + "stopping PostgreSQL"
+			case f.Local.Unmanaged:
+				return KillAll{}, cause + "killing the PostgreSQL that matriarch did not start"
+			}
+			return nil, cause + "PostgreSQL stays stopped until this node has joined again"
 		},
 	},
 	{

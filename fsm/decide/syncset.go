@@ -149,16 +149,40 @@ func (f Facts) leaves(id fsm.NodeID) string {
 // excused says why a member should confirm no commits although it streams, or "". A delayed standby confirms only where too few others do: as the
 // only one with the last commits it would have to take over, and lose its delay.
 func (f Facts) excused(n fsm.Node) string {
-	delayed := func(id fsm.NodeID) bool { return f.State.Nodes[id].Report.Delay != "" }
 	switch {
 	case n.Tags.NoSync:
 		return "it confirms no commits any more (nosync)"
 	case n.Report.Cascades:
 		return "it is to stream from " + n.Tags.ReplicateFrom + " (replicatefrom)"
-	case delayed(n.ID) && f.present(slices.DeleteFunc(slices.Clone(f.Group.Sync.Target().S), delayed)) >= f.Group.Confirmers():
+	case !f.enoughPreferredTo(n):
+		return ""
+	case n.Report.Delay != "":
 		return "it is delayed, and enough other standbys confirm commits"
 	}
-	return ""
+	return "it is in the primary's zone, and enough standbys in other zones confirm commits"
+}
+
+// enoughPreferredTo reports whether the synchronous set has enough streaming members that rank before a standby.
+func (f Facts) enoughPreferredTo(n fsm.Node) bool {
+	rank := f.syncRank(n)
+	if rank == 0 {
+		return false
+	}
+	preferred := slices.DeleteFunc(slices.Clone(f.Group.Sync.Target().S), func(id fsm.NodeID) bool {
+		return f.syncRank(f.State.Nodes[id]) >= rank
+	})
+	return f.present(preferred) >= f.Group.Confirmers()
+}
+
+// syncRank orders standbys for the synchronous set, lowest first. A delay weighs more than the zone (decision 84).
+func (f Facts) syncRank(n fsm.Node) (rank int) {
+	if n.Report.Delay != "" {
+		rank += 2
+	}
+	if InPrimaryZone(f.State, f.Self, n) {
+		rank++
+	}
+	return rank
 }
 
 // maySpare: a strict group lets no member go before enough others are there.

@@ -12,6 +12,7 @@ type View struct {
 	Self       fsm.NodeID
 	State      *fsm.State
 	Removed    bool          // the leader says that this node was taken out for good
+	Superseded bool          // a newer incarnation has replaced this node's cluster
 	Instance   string        // of our sentinel, drawn at its start
 	LeaseLeft  time.Duration // how long the answered keepalive of Sentinel.Epoch or, on a standby, of our lease in State is still valid
 	Fresh      bool          // State is as new as a keepalive that was answered to this very process, for Sentinel.Epoch or our lease

@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"maps"
 	"strings"
 	"sync/atomic"
 	"time"
@@ -129,21 +130,26 @@ func (c *Client) first(ctx context.Context) (reply, error) {
 		go func() {
 			var st view.Status
 			err := c.call(ctx, p.Addr, string(p.ID), CallStatus, struct{}{}, &st)
-			if err == nil && (st.State == nil || st.State.Cluster.ID == "") {
-				err = fmt.Errorf("%s has no copy of the cluster's state yet: it has not heard from a leader", p.Addr)
+			if err == nil {
+				err = checkHasState(p, st)
 			}
 			replies <- reply{p, st, err}
 		}()
 	}
 	ask()
 	var errs []error
+	logLoss := map[string]string{}
 	for waiting > 0 {
 		t := time.NewTimer(hedge)
 		select {
 		case r := <-replies:
 			waiting--
+			maps.Copy(logLoss, r.st.LogLoss)
 			if r.err == nil {
 				t.Stop()
+				if len(logLoss) > 0 {
+					r.st.LogLoss = logLoss
+				}
 				if c.via != nil {
 					c.via.Store(&r.peer.Addr)
 				}
@@ -157,6 +163,19 @@ func (c *Client) first(ctx context.Context) (reply, error) {
 		t.Stop()
 	}
 	return reply{}, c.silent(errs)
+}
+
+// checkHasState returns an error if a node's answer says nothing about the cluster. A superseded node's answer is used
+// without a state: no other node is going to answer for it.
+func checkHasState(p identity.Peer, st view.Status) error {
+	switch {
+	case st.State != nil && (st.State.Cluster.ID != "" || st.Superseded != nil):
+		return nil
+	case len(st.LogLoss) > 0:
+		return fmt.Errorf("%s has no copy of the cluster's state yet: %s, and no leader has filled it; "+
+			"see: matriarch runbook lost-majority", p.Addr, st.Abstentions())
+	}
+	return fmt.Errorf("%s has no copy of the cluster's state yet: it has not heard from a leader", p.Addr)
 }
 
 // silent is the error when no node answers.
@@ -272,7 +291,7 @@ func (c *Client) TransferLeader(ctx context.Context, leader fsm.Node, to fsm.Nod
 // Cluster is the leader's status, or any node's when the leader does not answer.
 func (c *Client) Cluster(ctx context.Context) (view.Status, error) {
 	st, err := c.Status(ctx)
-	if err != nil || st.Raft.Leads {
+	if err != nil || st.Raft.Leads || st.Superseded != nil {
 		return st, err
 	}
 	leader, known := st.State.Nodes[st.Raft.Leader]

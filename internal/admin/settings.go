@@ -47,6 +47,7 @@ func ClusterSettings() []Setting {
 		},
 		defaultMode(),
 		zonePreference(),
+		syncZonePreference(),
 		boolean("check_timeline", "only members on the newest timeline may become primary", func(s *fsm.Settings) *bool { return &s.CheckTimeline }),
 		memberSlotsTTL(),
 		{

@@ -33,6 +33,8 @@ type Config struct {
 	Alive func()
 	// Expiring names the certificates that expire soon, for the report. It never blocks. nil: none.
 	Expiring func() string
+	// Superseded reports whether a newer incarnation has replaced this node's cluster. It never blocks. It may be nil.
+	Superseded func() bool
 	// Recovery is how far a replay is while PostgreSQL accepts no connections, and where the local WAL ends; 0: unknown. It may be nil.
 	Recovery func() (at, end fsm.LSN)
 }

@@ -90,6 +90,7 @@ func (a *Agent) idle(ctx context.Context, wait time.Duration) error {
 func (a *Agent) observe(ctx context.Context) decide.View {
 	s := a.cfg.Control.State()
 	v := decide.View{Self: a.cfg.Self, State: s, Instance: a.cfg.Sentinel.Instance(), Sentinel: a.sentinel.get(), Failed: a.failed, Removed: a.removed.Load(), Links: a.links.told(s), Revision: a.revision.told(s, a.cfg.Self)}
+	v.Superseded = a.cfg.Superseded != nil && a.cfg.Superseded()
 	if left := time.Until(a.backoff); left > 0 {
 		v.Backoff = left
 	}

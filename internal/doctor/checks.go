@@ -169,6 +169,9 @@ func sites(f Facts, r *report) {
 			r.warn("place the arbiter at a third site", "the arbiter %s is in zone %s, as %s is: the loss of %s may stop the servers elsewhere, too", a.Name, a.Zone, there, a.Zone)
 		}
 	}
+	for _, w := range f.ZoneWarnings {
+		r.warn(w.Hint, "%s", w.Text)
+	}
 	switch {
 	case len(r.found) > 0:
 	case len(f.Places) == 0:

@@ -83,6 +83,7 @@ var faults = []struct {
 	{"configuration", Fail, "permission denied", func(f *Facts) { f.ConfigErr = "permission denied" }},
 	{"configuration", OK, "not written yet", func(f *Facts) { f.Configured, f.Member = false, false }},
 	{"sites", Warn, "have one vote between them", func(f *Facts) { f.Places = []Place{{Name: "a"}, {Name: "b"}} }},
+	{"sites", Warn, "loss of zone a", func(f *Facts) { f.ZoneWarnings = []ZoneWarning{{"loss of zone a", "spread"}} }},
 	{"sites", Warn, "shares its host with b", func(f *Facts) { f.Places = places("x", "y", "z"); f.Places[2].Host = "b" }},
 	{"sites", Warn, "is in zone x, as a is: the loss of x", func(f *Facts) { f.Places = places("x", "y", "x") }},
 	{"sites", Warn, "not every node has a zone", func(f *Facts) { f.Places = places("x", "y", "") }},

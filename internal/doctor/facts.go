@@ -35,6 +35,8 @@ type Facts struct {
 	Certs       []Cert
 	Strangers   []string          // nodes that show certificates of another CA
 	Units       map[string]string // what systemd says of a unit: enabled, disabled, masked, not-found; empty map: no systemd
+
+	ZoneWarnings []ZoneWarning
 }
 
 // PostgreSQL is the server's programs and data directory.
@@ -100,6 +102,9 @@ type Reach struct {
 	Took             time.Duration
 	Err              string
 }
+
+// ZoneWarning says that the loss of a zone would leave a group without a primary, and what helps.
+type ZoneWarning struct{ Text, Hint string }
 
 // Place is where a node of the cluster stands.
 type Place struct {

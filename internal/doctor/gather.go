@@ -30,6 +30,8 @@ type Request struct {
 	PeerClocks []PeerClock // as the nodes that answered have them
 	Strangers  []string    // nodes that show certificates of another CA
 	Doubts     []string    // what the nodes' PostgreSQL find wrong with their settings and hosts, each with the node's name
+
+	ZoneWarnings []ZoneWarning
 	// Find looks for PostgreSQL's programs; it is pgmanager.Find, which this package does not import.
 	Find func(binDir string) (dir string, err error)
 }
@@ -44,6 +46,7 @@ func Gather(ctx context.Context, m Machine, q Request) Facts {
 	f := Facts{
 		Now: time.Now(), Config: q.Config, ConfigFile: q.ConfigFile, ConfigErr: q.ConfigErr, Configured: q.Configured, AgentPID: q.AgentPID, UID: os.Getuid(),
 		Member: identity.Dir(q.Config.StateDir).Exists(), Reach: q.Reach, Places: q.Places,
+		ZoneWarnings: q.ZoneWarnings,
 	}
 	f.Clock.Peers, f.Strangers, f.PostgreSQL.Doubts = q.PeerClocks, q.Strangers, q.Doubts
 	f.SentinelUp = account.Own(func() error { return m.Dial(ctx, "unix", q.Config.Sentinel.Socket) }) == nil

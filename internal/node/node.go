@@ -84,6 +84,9 @@ type node struct {
 	service  service                              // systemd, if it is the parent
 	leading  atomic.Pointer[consensus.Leadership] // while this node leads
 	caughtUp atomic.Bool
+
+	superseded    atomic.Pointer[fsm.Superseded] // nil unless a newer incarnation has replaced this node's cluster
+	supersededSet chan struct{}                  // closed when superseded is set
 }
 
 // wire makes a node. waits is what of its file does not count yet. Nothing outside its own folders is changed, and nothing runs yet but the sentinel.
@@ -98,6 +101,10 @@ func wire(ctx context.Context, cfg config.Config, file string, waits []error, lo
 		return n, err
 	}
 	if err := n.checkNotDuplicateAtStart(ctx); err != nil {
+		return n, err
+	}
+	n.supersededSet = make(chan struct{})
+	if err := n.loadSuperseded(); err != nil {
 		return n, err
 	}
 	n.metrics = obs.NewMetrics(obs.Scope(n.id.ClusterID), n.id.Name, version.Number)
@@ -159,11 +166,13 @@ func (n *node) network() error {
 	}
 	n.tls = tls
 	netw := transport.TCP{Source: transport.SourceOf(n.cfg.Listen)}
-	n.mux, err = transport.Listen(netw, n.cfg.Listen, transport.ServerConfig{Identity: tls, Log: n.log, Allow: n.allow, Tokens: n.joinTokens})
+	n.mux, err = transport.Listen(netw, n.cfg.Listen, transport.ServerConfig{
+		Identity: tls, Log: n.log, Allow: n.allow, Tokens: n.joinTokens, OnNewerIncarnation: n.onNewerIncarnation,
+	})
 	if err != nil {
 		return config.ListenError(err, "listen", n.cfg.Listen)
 	}
-	n.dialer = &transport.Dialer{Network: netw, Identity: tls}
+	n.dialer = &transport.Dialer{Network: netw, Identity: tls, OnNewerIncarnation: n.onNewerIncarnation}
 	n.client = transport.NewClient(n.dialer)
 	n.rpc = transport.NewRPCServer(n.log)
 	n.rpc.Guard(n.mayCall)
@@ -229,9 +238,10 @@ func (n *node) openSentinel(ctx context.Context, pgcfg pgmanager.Config) (err er
 	sources := postgres.Sources{Self: n.id.NodeID, State: n.consensus.State, Open: n.openBackup}
 	n.postgres = postgres.NewPostgres(n.pg, pgcfg, n.sentinel, n.archive, sources, n.linkSecurity, n.log)
 	n.agent = agent.New(agent.Config{
-		Self: n.id.NodeID, Control: control{n.consensus}, Postgres: shardGuard{n.postgres, n},
-		Sentinel: n.sentinel, Peers: peers{n}, Clock: clock,
-		Hooks: postgres.NewHooks(ctx, n.cfg.Hooks, obs.Scope(n.id.ClusterID), n.pg, n.log), Log: n.log, Decided: n.nodeDecided, Alive: n.service.alive, Reloaded: reloaded,
+		Self: n.id.NodeID, Control: control{n.consensus}, Sentinel: n.sentinel, Peers: peers{n}, Clock: clock,
+		Postgres:   &recoveringPostgres{Postgres: shardGuard{n.postgres, n}, node: n},
+		Superseded: func() bool { return n.superseded.Load() != nil },
+		Hooks:      postgres.NewHooks(ctx, n.cfg.Hooks, obs.Scope(n.id.ClusterID), n.pg, n.log), Log: n.log, Decided: n.nodeDecided, Alive: n.service.alive, Reloaded: reloaded,
 		Recovery: n.pg.Recovery, Expiring: n.expiring,
 	})
 	return nil
@@ -310,6 +320,7 @@ func (n *node) serve(ctx context.Context, g *errgroup.Group) {
 	g.Go(func() error { return n.announceStart(ctx) })
 	g.Go(func() error { return n.learnRemoval(ctx) })
 	g.Go(func() error { return n.watchForDuplicate(ctx) })
+	g.Go(func() error { return n.retireWhenSuperseded(ctx) })
 	g.Go(func() error { return n.settle(ctx) })
 	g.Go(func() error { return n.certs.Run(ctx) })
 	if n.page != nil {

@@ -13,6 +13,7 @@ import (
 
 // stateChanged runs after every applied entry and must not block.
 func (n *node) stateChanged(prev, next *fsm.State) {
+	n.supersede(next.Cluster.Superseded)
 	if n.agent != nil {
 		n.agent.Changed(prev, next)
 	}

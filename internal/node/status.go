@@ -57,12 +57,16 @@ func (s source) Status(context.Context) view.Status {
 // baseStatus is what every node knows, with a PostgreSQL or without.
 func (n *node) baseStatus() view.Status {
 	raft := n.consensus.Status()
+	var logLoss map[string]string
+	if raft.LogLoss != "" {
+		logLoss = map[string]string{n.id.Name: string(raft.LogLoss)}
+	}
 	return view.Status{
+		Superseded: n.superseded.Load(), LogLoss: logLoss,
 		Node: n.id.NodeID, Name: n.id.Name, Version: version.Number, At: time.Now(), Began: began, State: n.consensus.State(),
 		Raft: view.Raft{
 			Leader: raft.Leader, Leads: raft.Leading, State: raftState(raft.Leading, raft.Leader), Term: raft.Term, Applied: raft.Applied,
 			Commit: raft.Commit, Suffrage: raft.Suffrage, LastContact: raft.LastContact, SlowestTick: raft.SlowestTick,
-			LogLoss: string(raft.LogLoss),
 		},
 	}
 }

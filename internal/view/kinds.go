@@ -14,6 +14,10 @@ type Kind struct {
 // Kinds is the table of troubles. Its order is the order of the list: the gravest first, and a cause before its effects.
 // Alerts and scripts rely on the codes, so a code never changes its meaning.
 var Kinds = []Kind{
+	{
+		"superseded", Down, "lost-majority", "keeps PostgreSQL stopped on the nodes of the replaced cluster",
+		"join the node to the new cluster with the command in: matriarch status",
+	},
 	{"no-leader", Down, "lost-majority", "keeps trying to elect a Raft leader", "start the voters that are down, or repair the network between them"},
 	{"two-primaries", Down, "maintenance", "stops no server during maintenance", "stop one, and name the other: matriarch maintenance end --group {group} --primary NODE"},
 	{"not-initialised", Down, "no-primary", "lets one member create the first data directory", "if it lasts: matriarch explain --group {group}"},
@@ -65,6 +69,10 @@ var Kinds = []Kind{
 	{"standby-lags", Note, "standby-lags", "keeps the WAL that {node} still needs", "on {node}: matriarch doctor"},
 	{"upstream-unused", Note, "node-does-not-stream", "returns to that standby when it can", "repair that standby, or correct the tag replicatefrom of {node}"},
 	{"slow-failover", Note, "node-down", "fails over only after the lease has ended", "matriarch explain --group {group}"},
+	{
+		"zone-loss", Note, "settings", "would wait for that zone to return",
+		"spread voters and standbys over zones, and: matriarch config set synchronous_zone_preference=other",
+	},
 	{"cannot-promote", Note, "node-warning", "does not promote {node}", "on {node}: matriarch doctor"},
 	{"watchdog-failed", Note, "node-warning", "fences PostgreSQL without the watchdog", "on {node}: matriarch doctor"},
 	{"action-fails", Note, "node-warning", "tries again", "matriarch explain {node}"},

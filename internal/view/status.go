@@ -3,6 +3,8 @@ package view
 import (
 	"fmt"
 	"maps"
+	"slices"
+	"strings"
 	"time"
 
 	"matriarch/fsm"
@@ -32,6 +34,12 @@ type Status struct {
 	Backup   string                          `json:"backup,omitempty"`    // how far the backup or restore that it makes is, as a line
 	Progress progress.Figures                `json:"progress,omitzero"`   // the same in figures
 	Log      Log                             `json:"log,omitzero"`        // that waits for the archive
+
+	// Superseded is the newer incarnation that has replaced the node's cluster; nil if the node knows of none.
+	Superseded *fsm.Superseded `json:"superseded,omitempty"`
+	// LogLoss says, by node name, why a node does not vote: its Raft log is "missing" or "outdated". A node reports
+	// itself, and admin.Client adds the nodes whose answers it could not use.
+	LogLoss map[string]string `json:"log_loss,omitempty"`
 }
 
 // Log is what a node's PostgreSQL keeps until the archive has it.
@@ -51,9 +59,6 @@ type Raft struct {
 	Suffrage    map[fsm.NodeID]string `json:"suffrage"`        // voter or nonvoter
 	LastContact time.Duration         `json:"last_contact_ns"` // since the leader was last heard of; 0 on the leader
 	SlowestTick time.Duration         `json:"slowest_tick_ns"` // of the last minute, on the leader
-
-	// LogLoss is "missing" or "outdated" while the node waits for a leader to fill its Raft log, and does not vote.
-	LogLoss string `json:"log_loss,omitempty"`
 }
 
 // Self is the node's own loop and server.
@@ -108,6 +113,15 @@ type Sender struct {
 	Streaming bool          `json:"streaming"`
 	Lag       int64         `json:"lag"` // bytes
 	Missing   time.Duration `json:"missing_ns"`
+}
+
+// Abstentions names the nodes of LogLoss and their reasons in one sentence, which is empty if there are none.
+func (st Status) Abstentions() string {
+	var parts []string
+	for _, name := range slices.Sorted(maps.Keys(st.LogLoss)) {
+		parts = append(parts, fmt.Sprintf("%s does not vote, because its Raft log is %s", name, st.LogLoss[name]))
+	}
+	return strings.Join(parts, "; ")
 }
 
 // NewSelf makes a Self of the loop's newest decision; nil gives nil. now ages it: what was left of the lease then is less by now.

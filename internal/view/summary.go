@@ -34,9 +34,11 @@ func summary(st Status, c Cluster) Summary {
 	}
 	unsaved := slices.IndexFunc(c.Findings, func(t Trouble) bool { return t.Code == "no-backup" && len(st.State.Groups[t.Group].Usable()) == 0 })
 	switch {
-	case st.Raft.LogLoss != "":
+	case st.Superseded != nil:
 		s.Sign = Down.Sign()
-		s.Headline = fmt.Sprintf("No leader: %s does not vote, because its Raft log is %s", st.Name, st.Raft.LogLoss)
+		s.Headline = fmt.Sprintf("Superseded: incarnation %d has replaced this cluster", st.Superseded.Incarnation)
+	case st.Raft.Leader == "" && len(st.LogLoss) > 0:
+		s.Sign, s.Headline = Down.Sign(), "No leader: "+st.Abstentions()
 	case st.Raft.Leader == "" && st.Raft.Suffrage[st.Node] == "voter":
 		s.Sign, s.Headline = Down.Sign(), noMajority(st)
 	case s.Old:

@@ -65,7 +65,9 @@ func (f *finder) before(age time.Duration) time.Time {
 
 func findings(st Status, c Cluster) []Trouble {
 	f := &finder{st: st, cluster: c}
+	f.checkSuperseded()
 	f.raft()
+	f.checkZones()
 	f.citus()
 	f.restorePoints()
 	f.upgrade()
@@ -109,11 +111,10 @@ const slowTick = time.Second
 func (f *finder) raft() {
 	st, r := f.st, f.cluster.Raft
 	switch {
-	case st.Raft.LogLoss != "":
-		t := f.add("no-leader", fsm.NoGroup, "", "%s does not vote: its Raft log is %s, and no leader has filled it",
-			st.Name, st.Raft.LogLoss)
-		t.Does = "waits until a majority of the voters, not counting " + st.Name + ", has elected a leader"
-		t.Next = "start the other voters; if raft_dir is not mounted on " + st.Name + ", mount it and restart matriarch"
+	case r.Leader == "" && len(st.LogLoss) > 0:
+		t := f.add("no-leader", fsm.NoGroup, "", "%s", st.Abstentions())
+		t.Does = "waits until a majority of intact voters has elected a leader, which then fills the log"
+		t.Next = "start the other voters; where raft_dir is not mounted, mount it and restart matriarch"
 	case r.Leader == "":
 		t := f.add("no-leader", fsm.NoGroup, "", "%s hears no Raft leader: a majority of the voters (%s) must run and reach each other", st.Name, strings.Join(r.Voters, ", "))
 		t.Since = f.before(st.Raft.LastContact)

@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"matriarch/fsm"
+	"matriarch/fsm/decide"
 	"matriarch/pgmanager/fence"
 )
 
@@ -95,6 +96,7 @@ func (f *finder) standby(m Member, n fsm.Node, g fsm.Group) {
 			t.Next = m.waitAdvice()
 		}
 	case n.Report.Cascades || m.Delay != "": // not meant to be synchronous
+	case decide.InPrimaryZone(f.st.State, g.Lease.Holder, n): // It is synchronous only when too few others are.
 	case m.Role == RoleStandby && !n.Tags.NoSync && g.Mode != fsm.Off:
 		f.of(m, "not-synchronous", "%s streams but is not synchronous yet", m.Name)
 	}

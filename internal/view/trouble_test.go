@@ -61,6 +61,14 @@ func changedPrimary(times int, asked bool) edit {
 	}
 }
 
+func inZone(zone string, ids ...fsm.NodeID) edit {
+	return func(st *view.Status) {
+		for _, id := range ids {
+			viewtest.ChangeNode(st, id, func(n *fsm.Node) { n.Zone = zone })
+		}
+	}
+}
+
 func arbiterLeads(st *view.Status) {
 	viewtest.ChangeNode(st, viewtest.Coord1, func(n *fsm.Node) { n.Group, n.Postgres = fsm.NoGroup, "" })
 }
@@ -80,8 +88,19 @@ var wordings = []struct {
 	st         view.Status
 }{
 	{"no-leader", "coord-2 hears no Raft leader: a majority of the voters (coord-1, coord-2, work1-2) must run and reach each other", 4 * time.Second, viewtest.NoLeader()},
-	{"no-leader", "coord-1 does not vote: its Raft log is missing, and no leader has filled it", 0,
-		view.Status{Name: "coord-1", State: fsm.NewState(), Raft: view.Raft{LogLoss: "missing", LastContact: -1}}},
+	{
+		"no-leader", "coord-1 does not vote, because its Raft log is missing", 0,
+		edited(from(viewtest.NoLeader), func(st *view.Status) { st.LogLoss = map[string]string{"coord-1": "missing"} }),
+	},
+	{
+		"superseded", "coord-1 belongs to a cluster that 'matriarch recover' has replaced by incarnation 2", 0,
+		edited(func(st *view.Status) { st.Superseded = &fsm.Superseded{Incarnation: 2, Node: "n", Address: "n:7400"} }),
+	},
+	{
+		"zone-loss", "the loss of zone b would leave group 1 without a primary: " +
+			"no member in another zone may be promoted", 0,
+		edited(inZone("a", viewtest.Coord1), inZone("c", viewtest.Coord2), inZone("b", viewtest.Work1, viewtest.Work2)),
+	},
 	{"two-primaries", "work1-1 was made writable by hand, beside the primary of group 1", 0, edited(from(viewtest.Maintenance), standby(func(r *fsm.Report) { r.Role = "primary" }))},
 	{"not-initialised", "group 1 is not initialised", 0, edited(group1(func(g *fsm.Group) { g.SystemID = "" }))},
 	{"no-primary", "group 1 has no primary", 12 * time.Second, viewtest.NoPrimary()},

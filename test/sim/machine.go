@@ -85,7 +85,10 @@ func (m *machine) node() fsm.Node {
 	if m.group == fsm.NoGroup {
 		return fsm.Node{ID: m.id, Name: m.name, Group: m.group, Peer: m.host + ":7400", Protocol: fsm.Protocol}
 	}
-	return fsm.Node{ID: m.id, Name: m.name, Group: m.group, Peer: m.host + ":7400", Postgres: m.pgHost + ":5432", Protocol: fsm.Protocol, Tags: m.tags}
+	return fsm.Node{
+		ID: m.id, Name: m.name, Group: m.group, Peer: m.host + ":7400", Postgres: m.pgHost + ":5432",
+		Protocol: fsm.Protocol, Tags: m.tags, Zone: m.zone(),
+	}
 }
 
 // clock reads both clocks, which start anywhere and run at rates of their own.

@@ -111,6 +111,7 @@ func (w *World) live(ctx context.Context, cancel context.CancelFunc) (why string
 	w.refusals, w.hangs = 0.05, 0.1
 	w.sickly = w.seed%7 == 3
 	w.cascade = w.seed%3 == 2
+	w.zoned = w.seed%11 < 3
 	groups := []int{3}
 	if w.seed%8 == 7 {
 		groups = []int{3, 2}
@@ -168,6 +169,9 @@ func (w *World) form(ctx context.Context, groups []int) error {
 	settings.Citus, settings.TTL = false, cmp.Or(w.ttl, ttl)
 	if w.sickly {
 		settings.SickCooldown = 15 * time.Second
+	}
+	if w.zoned {
+		settings.SyncZone = decide.ZoneOther
 	}
 	first := machines[0]
 	err := first.startAgent(&fsm.Bootstrap{
@@ -250,6 +254,10 @@ func (w *World) unwell(groups int) string {
 			case m.id == st.Lease.Holder:
 			case p.receiver == nil || !p.receiver.streaming:
 				return m.name + " does not stream"
+			case w.excludedByZone(m, st):
+				if st.Sync.Target().Has(m.id) {
+					return m.name + " is synchronous in the primary's zone"
+				}
 			case st.Mode != fsm.Off && !m.tags.NoSync && p.conf.Via == "" && !st.Sync.Target().Has(m.id):
 				return m.name + " is not in the synchronous set"
 			}

@@ -29,6 +29,7 @@ type World struct {
 	without    rule          // the one that does not hold here
 	sickly     bool          // PostgreSQL's disks hang often, and a group may be taken from an unhealthy primary again soon
 	cascade    bool          // see replicateFrom
+	zoned      bool          // machines have zones, and synchronous_zone_preference is other
 	plain      bool          // nodes without tags, groups as a cluster makes them
 	confirm    int           // of plain groups: synchronous_node_count
 	ttl        time.Duration // of its leases; 0: the short one

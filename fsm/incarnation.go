@@ -1,0 +1,63 @@
+package fsm
+
+import "fmt"
+
+// Superseded records that 'matriarch recover' has replaced this control plane by a newer incarnation (decision 83). As
+// a command it revokes every lease. From then on the state refuses grants and joins.
+type Superseded struct {
+	Incarnation uint64 `json:"incarnation"` // the newer one
+	Node        string `json:"node"`        // the name of a node that belongs to the newer incarnation
+	Address     string `json:"address"`     // host:port of that node's peer port
+}
+
+// Kind implements Command.
+func (Superseded) Kind() string { return "superseded" }
+
+func (Superseded) since() int { return 2 }
+
+func (e entry) superseded(c Superseded) Result {
+	switch {
+	case c.Incarnation <= e.Cluster.Incarnation:
+		return refuse("incarnation %d is not newer than %d", c.Incarnation, e.Cluster.Incarnation)
+	case c.Incarnation <= e.Cluster.Superseded.Incarnation:
+		return done
+	}
+	e.Cluster.Superseded = c
+	for _, id := range e.GroupIDs() {
+		g := withLeaseRevoked(e.Groups[id])
+		e.Groups[id] = g
+		text := fmt.Sprintf("incarnation %d has replaced this cluster: no primary is elected here", c.Incarnation)
+		e.note(id, History{Kind: "superseded", Epoch: g.Epoch, Text: text})
+	}
+	return done
+}
+
+// withLeaseRevoked ends a group's lease, and the maintenance and operations that depend on the lease.
+func withLeaseRevoked(g Group) Group {
+	g.Lease.Revoked = g.Held()
+	g.Maintenance, g.Op, g.Planned = nil, nil, nil
+	return g
+}
+
+// checkNotSuperseded refuses a command that would keep a replaced cluster in service.
+func (e entry) checkNotSuperseded(cmd Command) Result {
+	switch by := e.Cluster.Superseded; cmd.(type) {
+	case GrantCmd, Join:
+		if by.Incarnation != 0 {
+			return refuse("this cluster was replaced by incarnation %d, in which %s is at %s",
+				by.Incarnation, by.Node, by.Address)
+		}
+	}
+	return done
+}
+
+// heldInEarlierIncarnation reports whether the group's lease dates from before the last recovery. The holder's address
+// may then lead to a primary of the replaced cluster.
+func (s *State) heldInEarlierIncarnation(g Group) bool {
+	return g.Lease.Revoked && g.Lease.Epoch.Inc < s.Cluster.Incarnation
+}
+
+// AwaitsFirstPrimary reports whether the group has had no open primary since the last recovery of the control plane.
+func (s *State) AwaitsFirstPrimary(id GroupID) bool {
+	return s.Cluster.Incarnation > 1 && s.Groups[id].Sync.Confirmed.Inc < s.Cluster.Incarnation
+}

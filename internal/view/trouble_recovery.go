@@ -1,0 +1,64 @@
+package view
+
+import (
+	"fmt"
+
+	"matriarch/fsm"
+	"matriarch/fsm/decide"
+)
+
+// RejoinHint tells an operator how a superseded node joins the newer incarnation.
+func RejoinHint(by fsm.Superseded) string {
+	return fmt.Sprintf("get a token on %s (matriarch token create), stop matriarch here, "+
+		"and run: matriarch join %s --token TOKEN", by.Node, by.Address)
+}
+
+// ZoneWarning is a zone whose loss would leave a group without a primary.
+type ZoneWarning struct {
+	Group fsm.GroupID // fsm.NoGroup: every group
+	Text  string
+	Hint  string
+}
+
+// ZoneWarnings words decide.ZoneRisks for status and doctor.
+func ZoneWarnings(st Status) (warnings []ZoneWarning) {
+	var voters []fsm.NodeID
+	for id, suffrage := range st.Raft.Suffrage {
+		if suffrage == "voter" {
+			voters = append(voters, id)
+		}
+	}
+	for _, risk := range decide.ZoneRisks(st.State, voters) {
+		who, why, hint := fmt.Sprintf("group %d", risk.Group), "", ""
+		switch risk.Cause {
+		case decide.ZoneHasRaftQuorum:
+			who, why = "every group", "the Raft voters in other zones are no majority"
+			hint = "use three zones; an arbiter is enough for the third: matriarch join --arbiter --zone ZONE"
+		case decide.ZoneHasAllEligible:
+			why = "no member in another zone may be promoted"
+			hint = fmt.Sprintf("join a host in another zone: matriarch join --group %d --zone ZONE", risk.Group)
+		case decide.ZoneHasSyncStandbys:
+			why = "a commit may be acknowledged by standbys in that zone alone"
+			hint = "matriarch config set synchronous_zone_preference=other"
+			if st.State.Cluster.Settings.SyncZone == decide.ZoneOther {
+				hint = fmt.Sprintf("start or add standbys in other zones: matriarch list --group %d", risk.Group)
+			}
+		}
+		text := fmt.Sprintf("the loss of zone %s would leave %s without a primary: %s", risk.Zone, who, why)
+		warnings = append(warnings, ZoneWarning{Group: risk.Group, Text: text, Hint: hint})
+	}
+	return warnings
+}
+
+func (f *finder) checkZones() {
+	for _, w := range ZoneWarnings(f.st) {
+		f.add("zone-loss", w.Group, "", "%s", w.Text).Next = w.Hint
+	}
+}
+
+func (f *finder) checkSuperseded() {
+	if by := f.st.Superseded; by != nil {
+		f.add("superseded", fsm.NoGroup, "", "%s belongs to a cluster that 'matriarch recover' has replaced by "+
+			"incarnation %d", f.st.Name, by.Incarnation).Next = RejoinHint(*by)
+	}
+}

@@ -1,0 +1,110 @@
+package transport
+
+import (
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"slices"
+	"testing"
+	"testing/synctest"
+	"time"
+)
+
+// incarnationClaims collects the calls of OnNewerIncarnation.
+type incarnationClaims []string
+
+func (c *incarnationClaims) add(p Peer, incarnation uint64) {
+	*c = append(*c, fmt.Sprint(p.NodeID, " ", incarnation))
+}
+
+func TestOlderSideLearnsOfNewerIncarnation(t *testing.T) {
+	for _, tc := range []struct {
+		client, server           uint64
+		wantClient, wantByServer incarnationClaims
+	}{
+		{client: 9, server: 10, wantClient: incarnationClaims{nodeS + " 10"}},
+		{client: 10, server: 9, wantByServer: incarnationClaims{nodeC + " 10"}},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			n, ca := NewFakeNet(), newCA(t, clusterA)
+			var byClient, byServer incarnationClaims
+			cfg := ServerConfig{Identity: identity(t, ca, nodeS, tc.server), OnNewerIncarnation: byServer.add}
+			listen(t, n.Host("n1"), addrS, cfg)
+			d := Dialer{Network: n.Host("n2"), Identity: identity(t, ca, nodeC, tc.client)}
+			d.OnNewerIncarnation = byClient.add
+			if _, err := d.Dial(t.Context(), KindRaft, addrS, nodeS); !errors.Is(err, ErrOtherIncarnation) {
+				t.Errorf("dial: %v", err)
+			}
+			synctest.Wait()
+			if !slices.Equal(byClient, tc.wantClient) || !slices.Equal(byServer, tc.wantByServer) {
+				t.Errorf("%+v: the client learned %q, the server %q", tc, byClient, byServer)
+			}
+		})
+	}
+}
+
+// forgedCertificates are certificates that do not prove a node of the CA's cluster.
+func forgedCertificates(t *testing.T, ca *CA) map[string]tls.Certificate {
+	leaf := func(ca *CA) tls.Certificate { return identity(t, ca, nodeC, 1).cur.Load().leaf }
+	copied := leaf(ca)
+	copied.PrivateKey = leaf(ca).PrivateKey
+	cert, key, err := ca.IssuePostgres(PostgresCert{NodeID: nodeC, Role: "postgres"}, time.Now())
+	if err != nil {
+		t.Fatal(err)
+	}
+	postgres, err := tls.X509KeyPair(cert, key)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return map[string]tls.Certificate{
+		"none": {}, "another CA": leaf(newCA(t, clusterA)), "a node's, without its key": copied, "PostgreSQL": postgres,
+	}
+}
+
+func TestUnauthenticatedClientCannotClaimIncarnation(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		n, ca := NewFakeNet(), newCA(t, clusterA)
+		var claims incarnationClaims
+		listen(t, n.Host("n1"), addrS, ServerConfig{Identity: identity(t, ca, nodeS, 1), OnNewerIncarnation: claims.add})
+		newer := []string{alpn(KindRPC, clusterA, 2), alpnIncarnation}
+		for name, cert := range forgedCertificates(t, ca) {
+			for _, offers := range [][]string{newer, append(newer, alpnUser(clusterA)), append(newer, alpnJoin)} {
+				_, err := dialTLS(t.Context(), n.Host("n2"), addrS, &tls.Config{
+					InsecureSkipVerify: true, NextProtos: offers,
+					GetClientCertificate: func(*tls.CertificateRequestInfo) (*tls.Certificate, error) {
+						return &cert, nil
+					},
+				}, 0)
+				synctest.Wait()
+				if err == nil || errors.Is(err, ErrOtherIncarnation) || len(claims) > 0 {
+					t.Errorf("certificate %q, offers %q: error %v, claims %q", name, offers, err, claims)
+				}
+			}
+		}
+	})
+}
+
+func TestUnauthenticatedServerCannotClaimIncarnation(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		n, ca := NewFakeNet(), newCA(t, clusterA)
+		ln, err := n.Host("n1").Listen(addrS)
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer ln.Close()
+		var claims incarnationClaims
+		d := Dialer{Network: n.Host("n2"), Identity: identity(t, ca, nodeS, 1), OnNewerIncarnation: claims.add}
+		for name, cert := range forgedCertificates(t, ca) {
+			go func() {
+				if raw, err := ln.Accept(); err == nil {
+					defer raw.Close()
+					cfg := &tls.Config{Certificates: []tls.Certificate{cert}, NextProtos: []string{alpnIncarnation}}
+					answerIncarnation(tls.Server(raw, cfg), 2)
+				}
+			}()
+			if _, err := d.Dial(t.Context(), KindRaft, addrS, ""); err == nil || len(claims) > 0 {
+				t.Errorf("certificate %q: error %v, claims %q", name, err, claims)
+			}
+		}
+	})
+}
