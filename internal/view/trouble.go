@@ -79,6 +79,9 @@ func findings(st Status, c Cluster) []Trouble {
 			f.member(m)
 		}
 	}
+	if st.Superseded != nil { // The other problems follow from this one, and their hints would mislead.
+		f.found = f.found[:1]
+	}
 	out := make([]Trouble, 0, len(f.found))
 	for _, t := range f.found {
 		if t.Code == "primary-changed" && f.down(t.Group) { // that recovery is past
