@@ -34,8 +34,10 @@ type ArchiveChecked struct {
 	Epoch   Epoch      `json:"epoch"` // in which the check began
 	Holes   []Hole     `json:"holes,omitempty"`
 	Foreign []Timeline `json:"foreign,omitempty"`
-	Gone    []string   `json:"gone,omitempty"`              // labels of backups that only the state still lists
-	Damaged []string   `json:"damaged,omitempty" since:"2"` // see GroupBackups
+
+	// Repositories is empty if the check only looked for foreign timelines. Holes and Kept are then ignored.
+	Repositories []Repository `json:"repositories,omitempty" since:"2"`
+	Kept         []Backup     `json:"kept,omitempty" since:"2"`
 }
 
 // Kind implements Command.
@@ -48,32 +50,27 @@ func (e entry) archiveChecked(c ArchiveChecked) Result {
 	if !ok || g.Epoch != c.Epoch { // a timeline that looked foreign may be the new primary's
 		return refuse("group %d: the primary changed while the archive was checked: try again", c.Group)
 	}
-	note := func(text string) {
-		e.note(c.Group, History{Kind: "backup", Node: g.Lease.Holder, Epoch: g.Epoch, Text: text})
-	}
-	for _, h := range c.Holes {
-		if !slices.Contains(g.Backups.Holes, h) {
-			note(h.String())
+	g.Backups.Foreign = c.Foreign
+	if len(c.Repositories) > 0 && g.Backups.HasInventory() {
+		found := c.Kept
+		if g.Backups.Run != nil { // A new backup counts only once its run has ended.
+			isNew := func(b Backup) bool { return !hasLabel(g.Backups.Kept, b.Label) }
+			found = slices.DeleteFunc(slices.Clone(found), isNew)
 		}
+		g = e.recordInventory(g, Inventory{Repositories: c.Repositories, Backups: found, Holes: c.Holes})
 	}
-	for _, label := range c.Gone {
-		note("backup " + label + " is gone from the repository")
-	}
-	for _, b := range g.Backups.Kept {
-		if slices.Contains(c.Damaged, b.Label) && !slices.Contains(g.Backups.Damaged, b.Label) {
-			note("backup " + b.Label + " is damaged")
-		}
-	}
-	g.Backups.Holes, g.Backups.Foreign, g.Backups.Damaged = c.Holes, c.Foreign, c.Damaged
-	g.Backups.Kept = slices.DeleteFunc(slices.Clone(g.Backups.Kept), func(b Backup) bool { return slices.Contains(c.Gone, b.Label) })
 	e.Groups[c.Group] = g
 	return done
 }
 
 // Damaged reports whether the last verification found a backup damaged, or one that it builds on.
 func (g Group) Damaged(b Backup) (damaged bool) {
-	for _, k := range g.Backups.Kept {
-		if damaged = damaged && !k.Full || slices.Contains(g.Backups.Damaged, k.Label); k.Label == b.Label {
+	labels := g.Backups.Repository(b.Repo).Damaged
+	if len(labels) == 0 {
+		return false
+	}
+	for _, k := range BackupsIn(g.Backups.Kept, b.Repo) {
+		if damaged = damaged && !k.Full || slices.Contains(labels, k.Label); k.Label == b.Label {
 			return damaged
 		}
 	}

@@ -8,17 +8,27 @@ import (
 func TestArchiveChecked(t *testing.T) {
 	start, _ := play(t, NewState(), alone...)
 	b := start.Groups[0].Backups.Kept[0]
-	hole := ArchiveChecked{Epoch: ep(1), Holes: []Hole{{Segments: 1, End: b.Start + 1}}}
+	checked := func(epoch Epoch, repo Repository, holes ...Hole) ArchiveChecked {
+		return ArchiveChecked{Epoch: epoch, Repositories: []Repository{repo}, Kept: []Backup{b}, Holes: holes}
+	}
+	intact, hole := checked(ep(1), Repository{}), checked(ep(1), Repository{}, Hole{Segments: 1, End: b.Start + 1})
+	emptied := ArchiveChecked{Epoch: ep(1), Repositories: []Repository{{}}}
+	unmounted := ArchiveChecked{Epoch: ep(1), Repositories: []Repository{{Unavailable: "not mounted"}}}
 	for name, tc := range map[string]struct {
 		log    []Command
 		usable int
 	}{
 		"a hole after the backup began": {[]Command{hole}, 0},
-		"a hole before":                 {[]Command{ArchiveChecked{Epoch: ep(1), Holes: []Hole{{Segments: 1, End: b.Start}}}}, 1},
-		"the segment is back":           {[]Command{hole, ArchiveChecked{Epoch: ep(1)}}, 1},
-		"found in another epoch":        {[]Command{ArchiveChecked{Epoch: ep(2), Holes: hole.Holes}}, 1},
-		"the backup is damaged":         {[]Command{ArchiveChecked{Epoch: ep(1), Damaged: []string{b.Label}}}, 0},
-		"the backup is gone":            {[]Command{ArchiveChecked{Epoch: ep(1), Gone: []string{b.Label}}}, 0},
+		"a hole before":                 {[]Command{checked(ep(1), Repository{}, Hole{Segments: 1, End: b.Start})}, 1},
+		"the segment is back":           {[]Command{hole, intact}, 1},
+		"only timelines were checked":   {[]Command{hole, ArchiveChecked{Epoch: ep(1)}}, 0},
+		"found in another epoch":        {[]Command{checked(ep(2), Repository{}, hole.Holes...)}, 1},
+		"the backup is damaged":         {[]Command{checked(ep(1), Repository{Damaged: []string{b.Label}})}, 0},
+		"the history is missing":        {[]Command{checked(ep(1), Repository{MissingHistory: 2})}, 0},
+		"the backup is gone":            {[]Command{emptied}, 0},
+		"the backup is found again":     {[]Command{emptied, intact}, 1},
+		"the mount is missing":          {[]Command{unmounted}, 0},
+		"the mount returns":             {[]Command{unmounted, intact}, 1},
 	} {
 		if s, _ := play(t, start, tc.log...); len(s.Groups[0].Usable()) != tc.usable {
 			t.Errorf("%s: %v are usable, want %d", name, s.Groups[0].Usable(), tc.usable)
@@ -36,7 +46,7 @@ func TestDamagedBackups(t *testing.T) {
 		g.Backups.Kept = append(g.Backups.Kept, b)
 	}
 	for damaged, want := range map[string]string{"": "AaBb from b", "A": "Bb from b", "b": "AaB from B", "B": "Aa from a", "A B": " from b"} {
-		g.Backups.Damaged = strings.Fields(damaged)
+		g.Backups.Repositories = []Repository{{Damaged: strings.Fields(damaged)}}
 		var usable strings.Builder
 		for _, u := range g.Usable() {
 			usable.WriteString(u.Label)

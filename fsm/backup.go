@@ -17,6 +17,9 @@ type Backups struct {
 	Keep int           `json:"keep,omitempty"` // full backups kept; 0: two
 	Test time.Duration `json:"test,omitempty"` // a restore is tried as often; 0: only when people ask
 
+	// SkipFirstTest turns off the restore test that follows the first backup in each repository.
+	SkipFirstTest bool `json:"skip_first_test,omitempty" since:"2"`
+
 	Points time.Duration `json:"points,omitempty"` // between restore points of a Citus cluster; 0: a minute; negative: only when people ask
 }
 
@@ -95,8 +98,6 @@ type GroupBackups struct {
 	Holes   []Hole     `json:"holes,omitempty"`   // in the archive since the oldest backup, oldest first
 	Foreign []Timeline `json:"foreign,omitempty"` // that other servers have begun in the archive, in order
 
-	Damaged []string `json:"damaged,omitempty" since:"2"` // names of WAL segments and labels of backups, by the last verification
-
 	Repositories []Repository `json:"repositories,omitempty" since:"2"` // The repositories are ordered by ID.
 }
 
@@ -116,6 +117,11 @@ type BackupResult struct {
 
 	Ended  time.Time `json:"ended"`
 	Failed string    `json:"failed,omitempty"` // why; empty: it is there
+
+	// Stored means that the run added a backup to a repository, even if the run failed.
+	Stored bool `json:"stored,omitempty" since:"2"`
+	// ChecksumErrors means that the run failed because pages on the node have wrong checksums.
+	ChecksumErrors bool `json:"checksum_errors,omitempty" since:"2"`
 }
 
 // BackupInterrupted is the reason of a backup that ended with its primary's lease. Nothing needs repair, and the cluster repeats it.
@@ -123,6 +129,11 @@ const BackupInterrupted = "a change or restart of the primary interrupted it; Ma
 
 // Interrupted reports whether there was a backup, and it ended for that reason.
 func (r *BackupResult) Interrupted() bool { return r != nil && r.Failed == BackupInterrupted }
+
+// FoundDamageOn reports whether there was a backup, and it found pages with wrong checksums on the node.
+func (r *BackupResult) FoundDamageOn(id NodeID) bool {
+	return r != nil && r.ChecksumErrors && r.Node == id
+}
 
 // Backup is one in the repository.
 type Backup struct {
@@ -183,6 +194,14 @@ type BackupOver struct {
 	ID     string   `json:"id"`
 	Failed string   `json:"failed,omitempty"`
 	Kept   []Backup `json:"kept"` // what the repository has by now; nil: not known
+
+	// The next four fields are those of Inventory. They are ignored if Kept is nil.
+	Repositories []Repository `json:"repositories,omitempty" since:"2"`
+	Holes        []Hole       `json:"holes,omitempty" since:"2"`
+	Made         []string     `json:"made,omitempty" since:"2"`
+	Expired      []string     `json:"expired,omitempty" since:"2"`
+
+	ChecksumErrors bool `json:"checksum_errors,omitempty" since:"2"` // See BackupResult.
 }
 
 // Kind implements Command.
@@ -208,12 +227,12 @@ func (e entry) backupBegin(c BackupBegin) Result {
 		return refuse("group %d has no open primary, which makes its backups", c.Group)
 	}
 	g.Backups.Run = &BackupRun{ID: c.ID, Node: g.Lease.Holder, Epoch: g.Epoch, Full: c.Full, By: c.By, At: e.at}
+	if t := g.Backups.Testing; t != nil && t.First { // The test is repeated after the backup.
+		g.Backups.Testing = nil
+	}
 	e.Groups[c.Group] = g
 	return done
 }
-
-// maxBackups are listed here; the repository may have more.
-const maxBackups = 100
 
 func (e entry) backupOver(c BackupOver) Result {
 	g := e.Groups[c.Group]
@@ -221,17 +240,16 @@ func (e entry) backupOver(c BackupOver) Result {
 	if run == nil || run.ID != c.ID {
 		return refuse("group %d: backup %s is not under way", c.Group, c.ID)
 	}
-	if c.Failed != "" && (g.Lease.Epoch != run.Epoch || g.Lease.Revoked || g.Op.Forward()) { // the tool knows only that its server went away
+	primaryLeft := g.Lease.Epoch != run.Epoch || g.Lease.Revoked || g.Op.Forward()
+	if c.Failed != "" && !c.ChecksumErrors && primaryLeft { // The tool knows only that its server went away.
 		c.Failed = BackupInterrupted
 	}
-	kept := c.Kept
-	switch first := len(g.Backups.Kept) == 0; {
-	case kept == nil || first && c.Failed != "":
-		kept = g.Backups.Kept
-	case first && len(kept) > 0: // nobody knows what became of the log since those before it
-		g.Archived.Gap = max(g.Archived.Gap, kept[len(kept)-1].Start)
+	if c.Kept != nil && (c.Failed == "" || len(c.Made) > 0 || g.Backups.HasInventory()) {
+		g = e.recordInventory(g, Inventory{c.Repositories, c.Kept, c.Holes, c.Made, c.Expired})
 	}
-	g.Backups.Run, g.Backups.Last, g.Backups.Kept = nil, &BackupResult{BackupRun: *run, Ended: e.at, Failed: c.Failed}, kept[max(0, len(kept)-maxBackups):]
+	g.Backups.Run, g.Backups.Last = nil, &BackupResult{
+		BackupRun: *run, Ended: e.at, Failed: c.Failed, Stored: len(c.Made) > 0, ChecksumErrors: c.ChecksumErrors,
+	}
 	e.Groups[c.Group] = g
 	text := "backup done"
 	if c.Failed != "" {

@@ -54,7 +54,11 @@ func labels(all []Backup) string {
 // TestUsableBackups: nothing is called recoverable that lies before a time in which nobody kept the log.
 func TestUsableBackups(t *testing.T) {
 	run := func(failed string, kept ...Backup) []Command {
-		return []Command{BackupBegin{Group: 0, ID: "k"}, BackupOver{Group: 0, ID: "k", Failed: failed, Kept: kept}}
+		over := BackupOver{Group: 0, ID: "k", Failed: failed, Kept: kept}
+		if failed == "" && len(kept) > 0 {
+			over.Made = []string{kept[len(kept)-1].Label}
+		}
+		return []Command{BackupBegin{Group: 0, ID: "k"}, over}
 	}
 	tool := func(name string) Command {
 		return SettingsPut{Settings: with(recorded(), func(s *Settings) { s.Backups.Tool = name })}

@@ -1,17 +1,51 @@
 package fsm
 
 import (
+	"fmt"
 	"slices"
+	"time"
 )
 
-// Repository is what the last check found in one of the places that hold a group's WAL and backups.
+// Repository is what is known about one of the places that hold a group's WAL and backups (decision 87).
 type Repository struct {
 	// ID is pgBackRest's number of the repository. The only repository of any other tool has the ID 0.
 	ID int `json:"id"`
-	// Unavailable is the error with which the repository could not be found or read.
+	// Unavailable is the error with which the last check failed to find or read the repository.
 	Unavailable string `json:"unavailable,omitempty"`
-	// MissingHistory is the newest archived timeline, if the repository does not have its history file.
+	// MissingHistory is the newest archived timeline, if the repository has no intact history file for it.
 	MissingHistory Timeline `json:"missing_history,omitempty"`
+	// Damaged lists the names of the WAL segments and the labels of the backups that failed the last verification.
+	Damaged []string `json:"damaged,omitempty"`
+
+	// The state machine maintains the remaining fields. A check leaves them empty.
+
+	// Since is when the repository was first found, or found to have lost all of its backups.
+	Since time.Time `json:"since,omitzero"`
+	// Proved is when a restore test from the repository last passed.
+	Proved time.Time `json:"proved,omitzero"`
+	// TestFailure is why the last restore test from the repository failed. It is empty if that test passed.
+	TestFailure string `json:"test_failure,omitempty"`
+	// NextTest is the earliest time at which the first restore test may be tried again.
+	NextTest time.Time `json:"next_test,omitzero"`
+}
+
+// Name returns "repo2" for pgBackRest's second repository, and "the repository" for the ID 0.
+func (r Repository) Name() string {
+	if r.ID == 0 {
+		return "the repository"
+	}
+	return fmt.Sprint("repo", r.ID)
+}
+
+// Problem returns a sentence for display if no backup in the repository can be restored, and else an empty string.
+func (r Repository) Problem() string {
+	switch {
+	case r.Unavailable != "":
+		return r.Name() + " cannot be read: " + r.Unavailable
+	case r.MissingHistory != 0:
+		return fmt.Sprintf("the history file of timeline %d is missing or damaged in %s", r.MissingHistory, r.Name())
+	}
+	return ""
 }
 
 // Repository returns the record of one repository. It has no findings if the repository was never checked.
@@ -20,4 +54,110 @@ func (b GroupBackups) Repository(id int) Repository {
 		return b.Repositories[i]
 	}
 	return Repository{ID: id}
+}
+
+// HasInventory reports whether the group has stored a backup since the backup tool and the name were chosen.
+func (b GroupBackups) HasInventory() bool { return len(b.Kept) > 0 || len(b.Repositories) > 0 }
+
+// DescribeHole returns a sentence for display, which names the repository if the group has several.
+func (b GroupBackups) DescribeHole(h Hole) string {
+	if len(b.Repositories) > 1 {
+		return b.Repository(h.Repo).Name() + ": " + h.String()
+	}
+	return h.String()
+}
+
+// Inventory is the result of one check of all repositories of a group.
+type Inventory struct {
+	Repositories []Repository // The repositories are ordered by ID.
+	Backups      []Backup     // The backups are ordered by their end.
+	Holes        []Hole
+	Made         []string // Made has the labels of the backups that were made just before the check.
+	Expired      []string // Expired has the labels of the backups that retention removed just before the check.
+}
+
+// WithInventory returns the group as it is after a check at the given time. A repository that could not be read keeps
+// the backups and the gaps that were known in it, because "cannot be read" does not mean "is empty".
+func (g Group) WithInventory(inv Inventory, now time.Time) Group {
+	known := g.Backups
+	if !known.HasInventory() && len(inv.Made) > 0 { // The WAL since older backups may not have been archived.
+		if i := slices.IndexFunc(inv.Backups, func(b Backup) bool { return b.Label == inv.Made[0] }); i >= 0 {
+			g.Archived.Gap = max(g.Archived.Gap, inv.Backups[i].Start)
+		}
+	}
+	backups, holes, repos := slices.Clone(inv.Backups), slices.Clone(inv.Holes), slices.Clone(inv.Repositories)
+	for i, found := range repos {
+		old, oldBackups := known.Repository(found.ID), BackupsIn(known.Kept, found.ID)
+		if found.Unavailable != "" {
+			old.Unavailable = found.Unavailable
+			repos[i], backups = old, append(backups, oldBackups...)
+			for _, h := range known.Holes {
+				if h.Repo == found.ID {
+					holes = append(holes, h)
+				}
+			}
+			continue
+		}
+		continues := slices.ContainsFunc(oldBackups, func(b Backup) bool {
+			return hasLabel(inv.Backups, b.Label) || slices.Contains(inv.Expired, b.Label)
+		})
+		stillEmpty := len(oldBackups) == 0 && old.Unavailable == ""
+		if repos[i].Since = now; !old.Since.IsZero() && (continues || stillEmpty) {
+			old.Unavailable, old.MissingHistory, old.Damaged = "", found.MissingHistory, found.Damaged
+			repos[i] = old
+		}
+	}
+	slices.SortStableFunc(backups, func(a, b Backup) int { return a.Ended.Compare(b.Ended) })
+	g.Backups.Kept, g.Backups.Holes, g.Backups.Repositories = backups, holes, repos
+	return g
+}
+
+func hasLabel(all []Backup, label string) bool {
+	return slices.ContainsFunc(all, func(b Backup) bool { return b.Label == label })
+}
+
+// maxBackups is how many backups of each repository the state lists. The repository may have more.
+const maxBackups = 100
+
+// newestBackups drops the oldest backups of each repository beyond maxBackups.
+func newestBackups(all []Backup) (newest []Backup) {
+	count := map[int]int{}
+	for _, b := range slices.Backward(all) {
+		if count[b.Repo]++; count[b.Repo] <= maxBackups {
+			newest = append(newest, b)
+		}
+	}
+	slices.Reverse(newest)
+	return newest
+}
+
+// recordInventory returns the group with the result of a check, and writes new findings to the group's history.
+func (e entry) recordInventory(g Group, inv Inventory) Group {
+	note := func(text string) {
+		e.note(g.ID, History{Kind: "backup", Node: g.Lease.Holder, Epoch: g.Epoch, Text: text})
+	}
+	next := g.WithInventory(inv, e.at)
+	for _, r := range next.Backups.Repositories {
+		switch was := g.Backups.Repository(r.ID).Problem(); {
+		case r.Problem() != "" && was == "":
+			note(r.Problem())
+		case r.Problem() == "" && was != "":
+			note(r.Name() + " can be used again")
+		}
+	}
+	for _, h := range next.Backups.Holes {
+		if !slices.Contains(g.Backups.Holes, h) {
+			note(next.Backups.DescribeHole(h))
+		}
+	}
+	for _, b := range g.Backups.Kept {
+		switch {
+		case !hasLabel(next.Backups.Kept, b.Label) && !slices.Contains(inv.Expired, b.Label):
+			note("backup " + b.Label + " is gone from the repository")
+		case next.Damaged(b) && !g.Damaged(b):
+			note("backup " + b.Label + " is damaged")
+		}
+	}
+	next.Backups.Kept = newestBackups(next.Backups.Kept)
+	return next
 }

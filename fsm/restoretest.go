@@ -14,6 +14,10 @@ type RestoreTest struct {
 	At     time.Time `json:"at"`
 	Ended  time.Time `json:"ended,omitzero"` // zero: under way
 	Failed string    `json:"failed,omitempty"`
+
+	Repo  int   `json:"repo,omitempty" since:"2"`  // Repo is the Repository.ID of the repository under test.
+	Epoch Epoch `json:"epoch,omitzero" since:"2"`  // Epoch is the group's epoch when the test began.
+	First bool  `json:"first,omitempty" since:"2"` // See RestoreTestBegin.
 }
 
 // RestoreTestBegin has a member of a group try a restore.
@@ -21,6 +25,11 @@ type RestoreTestBegin struct {
 	Group GroupID `json:"group"`
 	ID    string  `json:"id"`
 	By    string  `json:"by"`
+
+	// Repo is the Repository.ID to test. With 0, the repository that was proved longest ago is tested.
+	Repo int `json:"repo,omitempty" since:"2"`
+	// First marks the automatic test after the first backup in a repository. It gives way to any other work.
+	First bool `json:"first,omitempty" since:"2"`
 }
 
 // RestoreTestOver says how it ended.
@@ -28,6 +37,11 @@ type RestoreTestOver struct {
 	Group  GroupID `json:"group"`
 	ID     string  `json:"id"`
 	Failed string  `json:"failed,omitempty"` // why; empty: a restore works
+
+	// Interrupted means that the test's node stopped. NoRoom means that its disk is too small for the copy.
+	// In both cases a first test has no result, and is tried again later.
+	Interrupted bool `json:"interrupted,omitempty" since:"2"`
+	NoRoom      bool `json:"no_room,omitempty" since:"2"`
 }
 
 // Kind implements Command.
@@ -42,16 +56,21 @@ func (RestoreTestOver) since() int { return 2 }
 
 func (e entry) restoreTestBegin(c RestoreTestBegin) Result {
 	g, ok := e.Groups[c.Group]
+	repo, hasBackup := g.repositoryToTest(c.Repo)
 	switch run := g.Backups.Testing; {
 	case !ok:
 		return refuse("group %d is not known", c.Group)
-	case run != nil:
+	case run != nil && (c.First || !run.First):
 		return refuse("group %d: a restore test that %s asked for is under way since %s", c.Group, run.By, run.At.UTC().Format("15:04 UTC"))
 	case g.Restore != nil:
 		return refuse("group %d is being restored", c.Group)
 	case !g.Opened():
 		return refuse("group %d has no open primary: a restore test can wait until it has", c.Group)
-	case len(g.Usable()) == 0:
+	case c.First && g.Backups.Run != nil:
+		return refuse("group %d: a backup is under way", c.Group)
+	case !hasBackup && len(g.Backups.Kept) > 0:
+		return refuse("group %d has no usable backup to test: 'matriarch backup list' shows why", c.Group)
+	case !hasBackup:
 		return refuse("group %d has no backup to test: matriarch backup create", c.Group)
 	}
 	node := g.Lease.Holder
@@ -61,10 +80,29 @@ func (e entry) restoreTestBegin(c RestoreTestBegin) Result {
 			break
 		}
 	}
-	g.Backups.Testing = &RestoreTest{ID: c.ID, Node: node, By: c.By, At: e.at}
+	g.Backups.Testing = &RestoreTest{
+		ID: c.ID, Node: node, By: c.By, At: e.at, Repo: repo, Epoch: g.Epoch, First: c.First,
+	}
 	e.Groups[c.Group] = g
 	return done
 }
+
+// repositoryToTest resolves RestoreTestBegin.Repo. It reports false if that repository has no usable backup.
+func (g Group) repositoryToTest(asked int) (repo int, ok bool) {
+	for _, b := range g.Usable() {
+		older := !ok || g.Backups.Repository(b.Repo).Proved.Before(g.Backups.Repository(repo).Proved)
+		if b.Repo == asked || asked == 0 && older {
+			repo, ok = b.Repo, true
+		}
+	}
+	return repo, ok
+}
+
+// These are the delays before the first restore test of a repository is tried again.
+const (
+	retestAfterInterruption = time.Minute
+	retestAfterFailure      = 24 * time.Hour
+)
 
 func (e entry) restoreTestOver(c RestoreTestOver) Result {
 	g := e.Groups[c.Group]
@@ -72,14 +110,53 @@ func (e entry) restoreTestOver(c RestoreTestOver) Result {
 	if run == nil || run.ID != c.ID {
 		return refuse("group %d: restore test %s is not under way", c.Group, c.ID)
 	}
-	tested := *run
-	tested.Ended, tested.Failed = e.at, c.Failed
-	g.Backups.Testing, g.Backups.Tested = nil, &tested
-	e.Groups[c.Group] = g
-	text := fmt.Sprintf("restore test passed in %s", e.at.Sub(run.At).Round(time.Second))
-	if c.Failed != "" {
-		text = "restore test failed: " + c.Failed
+	interrupted := c.Failed != "" && (c.Interrupted || g.Epoch != run.Epoch)
+	postponed := run.First && (interrupted || c.NoRoom)
+	g.Backups.Testing, g.Backups.Repositories = nil, slices.Clone(g.Backups.Repositories)
+	for i := range g.Backups.Repositories {
+		r := &g.Backups.Repositories[i]
+		if r.ID != run.Repo {
+			continue
+		}
+		if !postponed {
+			r.TestFailure = c.Failed
+		}
+		switch {
+		case c.Failed == "":
+			r.Proved = e.at
+		case interrupted:
+			r.NextTest = e.at.Add(retestAfterInterruption)
+		default:
+			r.NextTest = e.at.Add(retestAfterFailure)
+		}
 	}
+	text := fmt.Sprintf("restore test passed in %s", e.at.Sub(run.At).Round(time.Second))
+	if postponed {
+		text = "restore test postponed: " + c.Failed
+	} else {
+		tested := *run
+		tested.Ended, tested.Failed = e.at, c.Failed
+		if g.Backups.Tested = &tested; c.Failed != "" {
+			text = "restore test failed: " + c.Failed
+		}
+	}
+	if len(g.Backups.Repositories) > 1 {
+		text = g.Backups.Repository(run.Repo).Name() + ": " + text
+	}
+	e.Groups[c.Group] = g
 	e.note(c.Group, History{Kind: "backup", Node: run.Node, Epoch: g.Epoch, Text: text + askedBy(run.By)})
 	return done
+}
+
+// RestoreTestFailure returns why the last restore test failed, in any of the repositories, or an empty string.
+func (b GroupBackups) RestoreTestFailure() string {
+	for _, r := range b.Repositories {
+		if r.TestFailure != "" && len(b.Repositories) > 1 {
+			return r.Name() + ": " + r.TestFailure
+		}
+	}
+	if b.Tested != nil {
+		return b.Tested.Failed
+	}
+	return ""
 }

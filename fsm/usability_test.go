@@ -28,7 +28,7 @@ func TestCheckBackup(t *testing.T) {
 		BackupAbandoned:      func(g *Group) { g.Backups.Kept[1].Stop = 101 }, // by a failover, without a restore
 		BackupUnreachable:    func(g *Group) { g.Backups.Repositories[1].Unavailable = "not mounted" },
 		BackupHistoryMissing: func(g *Group) { g.Backups.Repositories[1].MissingHistory = 3 },
-		BackupDamaged:        func(g *Group) { g.Backups.Damaged = []string{"newer"} },
+		BackupDamaged:        func(g *Group) { g.Backups.Repositories[1].Damaged = []string{"newer"} },
 		BackupWALMissing:     func(g *Group) { g.Backups.Holes = []Hole{{Repo: 2, End: 48}} },
 	} {
 		g := groupWithBackups(t)

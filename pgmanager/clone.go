@@ -76,6 +76,11 @@ func (m *Manager) clone(ctx context.Context, up Upstream, prefix bool, progress 
 	if err != nil {
 		return err
 	}
+	if l.deletes { // Also before a clone from a backup, which turns to this source if the backup fails.
+		if err := m.checkSourceReadable(ctx, up, src); err != nil {
+			return err
+		}
+	}
 	note, err := m.beginClone(up, prefix, l)
 	if err != nil {
 		return err

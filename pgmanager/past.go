@@ -88,6 +88,12 @@ func (m *Manager) MakePast(ctx context.Context, p Past) error {
 	})
 }
 
+// CheckRoomForCopy returns ErrNoRoom unless a restored copy of size bytes fits beside the data directory.
+func (m *Manager) CheckRoomForCopy(ctx context.Context, size int64) error {
+	_, err := m.planPast(ctx, size)
+	return err
+}
+
 // planPast lays it out as the data directory lies, and reports whether there is room. Tablespaces count with their present size.
 func (m *Manager) planPast(ctx context.Context, size int64) (layout, error) {
 	var now source

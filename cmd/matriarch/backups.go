@@ -13,7 +13,6 @@ import (
 
 	"github.com/google/uuid"
 	"github.com/urfave/cli/v2"
-	"golang.org/x/sync/errgroup"
 
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
@@ -89,20 +88,37 @@ func (p *program) backupCreate(c *cli.Context) error {
 	})
 }
 
+// backupTest tests each repository in turn, in all groups at once.
 func (p *program) backupTest(c *cli.Context) error {
 	return p.onGroups(c, func(cl cluster, _ view.Status, groups []fsm.Group) error {
-		begin := func(g fsm.GroupID, id string) admin.Request {
-			return admin.Request{RestoreTestBegin: &fsm.RestoreTestBegin{Group: g, ID: id, By: operator()}}
+		var failed []error
+		for round := 0; len(groups) > 0 && c.Err() == nil; round++ {
+			failed = append(failed, testRepositories(c, cl, groups, round))
+			groups = slices.DeleteFunc(groups, func(g fsm.Group) bool { return len(g.Backups.Repositories) <= round+1 })
 		}
-		return eachGroup(c, cl, groups, "restore test", begin, func(b fsm.GroupBackups) (now, last job) {
-			if r := b.Testing; r != nil {
-				now = job{id: r.ID, node: r.Node}
-			}
-			if r := b.Tested; r != nil {
-				last = job{r.ID, r.Node, r.Ended.Sub(r.At), r.Failed}
-			}
-			return now, last
-		})
+		return errors.Join(failed...)
+	})
+}
+
+// testRepositories runs a restore test from the repository with the given index in each group.
+func testRepositories(c *cli.Context, cl cluster, groups []fsm.Group, index int) error {
+	what, repos := "restore test", map[fsm.GroupID]int{}
+	for _, g := range groups {
+		if all := g.Backups.Repositories; len(all) > 1 {
+			what, repos[g.ID] = "restore test from "+all[index].Name(), all[index].ID
+		}
+	}
+	begin := func(g fsm.GroupID, id string) admin.Request {
+		return admin.Request{RestoreTestBegin: &fsm.RestoreTestBegin{Group: g, ID: id, By: operator(), Repo: repos[g]}}
+	}
+	return eachGroup(c, cl, groups, what, begin, func(b fsm.GroupBackups) (now, last job) {
+		if r := b.Testing; r != nil {
+			now = job{id: r.ID, node: r.Node}
+		}
+		if r := b.Tested; r != nil {
+			last = job{r.ID, r.Node, r.Ended.Sub(r.At), r.Failed}
+		}
+		return now, last
 	})
 }
 
@@ -181,7 +197,7 @@ type backupsOf struct {
 	Group     fsm.GroupID       `json:"group"`
 	From      time.Time         `json:"recoverable_from,omitzero"`
 	To        time.Time         `json:"recoverable_to,omitzero"`
-	Backups   []fsm.Backup      `json:"backups"`
+	Backups   []listedBackup    `json:"backups"`
 	Run       *fsm.BackupRun    `json:"under_way,omitempty"`
 	Last      *fsm.BackupResult `json:"last,omitempty"`
 	Tested    *fsm.RestoreTest  `json:"restore_test,omitempty"`
@@ -191,7 +207,17 @@ type backupsOf struct {
 	Holes     []fsm.Hole        `json:"missing_wal,omitempty"`
 	Archiving string            `json:"archive_error,omitempty"`
 
+	Repositories []fsm.Repository `json:"repositories,omitempty"`
+
+	group      fsm.Group
 	needsPoint bool // it has a usable backup, and goes back only together with the other groups
+}
+
+// listedBackup is a backup with the reason why it is not usable, if there is one.
+type listedBackup struct {
+	fsm.Backup
+
+	Defect fsm.BackupDefect `json:"defect,omitempty"`
 }
 
 func (p *program) backupList(c *cli.Context) error {
@@ -201,13 +227,13 @@ func (p *program) backupList(c *cli.Context) error {
 		}
 		out := []backupsOf{}
 		for _, g := range groups {
-			b := backupsOf{Group: g.ID, Backups: slices.Clone(g.Backups.Kept), Run: g.Backups.Run, Last: g.Backups.Last, Tested: g.Backups.Tested, Returns: g.Returns, Archiving: st.State.Nodes[g.Lease.Holder].Report.Archiving}
-			b.Points, b.Named = st.State.Points, st.State.NamedPoints
-			b.Holes = g.Backups.Holes
-			for i, k := range b.Backups {
-				if g.Damaged(k) {
-					b.Backups[i].Failed = cmp.Or(k.Failed, "see backup verify")
-				}
+			b := backupsOf{
+				Group: g.ID, Run: g.Backups.Run, Last: g.Backups.Last, Tested: g.Backups.Tested, Returns: g.Returns,
+				Archiving: st.State.Nodes[g.Lease.Holder].Report.Archiving, Repositories: g.Backups.Repositories,
+				Points: st.State.Points, Named: st.State.NamedPoints, Holes: g.Backups.Holes, group: g,
+			}
+			for _, k := range g.Backups.Kept {
+				b.Backups = append(b.Backups, listedBackup{k, g.CheckBackup(k)})
 			}
 			b.From, b.To = st.State.Recoverable(g)
 			b.needsPoint = st.State.Together() && !g.Retired && len(g.Usable()) > 0
@@ -248,11 +274,16 @@ func (b backupsOf) render(w io.Writer) {
 	default:
 		tty.Of(w).Linef("Group %d can be restored to any time from %s to %s.", b.Group, stamp(b.From), stamp(b.To))
 	}
+	for _, r := range b.Repositories {
+		if r.Problem() != "" {
+			tty.Of(w).Linef("Problem: %s", r.Problem())
+		}
+	}
 	for _, h := range b.Holes {
-		fmt.Fprintf(w, "%s: an older backup can be restored only up to there.\n", h)
+		fmt.Fprintf(w, "%s: an older backup can be restored only up to there.\n", b.group.Backups.DescribeHole(h))
 	}
 	for _, r := range b.Returns {
-		if r.From.After(b.From) {
+		if !b.From.IsZero() && r.From.After(b.From) {
 			resumed := r.From.Add(time.Second - 1).Truncate(time.Second) // Both printed times can be restored.
 			tty.Of(w).Linef("Not to a time between %s and %s: a restore discarded that period.",
 				stamp(r.To), stamp(resumed))
@@ -272,17 +303,21 @@ func (b backupsOf) render(w io.Writer) {
 	} else if t != nil {
 		tty.Of(w).Linef("The last restore test, at %s, passed in %s.", stamp(t.Ended), t.Ended.Sub(t.At).Round(time.Second))
 	}
-	if len(b.Backups) == 0 {
-		return
+	if len(b.Backups) > 0 {
+		b.renderTable(w)
 	}
+}
+
+func (b backupsOf) renderTable(w io.Writer) {
 	var rows [][]string
 	for _, k := range b.Backups {
 		kind := "changes"
 		if k.Full {
 			kind = "full"
 		}
-		if k.Failed != "" {
-			kind = "damaged: " + k.Failed
+		kind = cmp.Or(view.DescribeDefect(b.group, k.Backup), kind)
+		if len(b.Repositories) > 1 {
+			kind = fsm.Repository{ID: k.Repo}.Name() + ", " + kind
 		}
 		rows = append(rows, []string{k.Label, kind, stamp(k.Ended), sizeText(k.Size), sizeText(k.Stored)})
 	}
@@ -325,33 +360,4 @@ func (p *program) backupVerify(c *cli.Context) error {
 		}
 		return nil
 	})
-}
-
-// checkBackups asks every server whether it could work with other settings of backups, before they are in force. The primaries come first: they make the repository ready,
-// and the others have to find it so.
-func checkBackups(c *cli.Context, cl cluster, s *fsm.State, next fsm.Backups) error {
-	if now := s.Cluster.Settings.Backups; next.Tool == "" || next.Tool == now.Tool && next.Name == now.Name { // a schedule needs no repository
-		return nil
-	}
-	var first, then []fsm.Node
-	for _, n := range s.Servers() {
-		if p, _ := s.Primary(n.Group); p.ID == n.ID {
-			first = append(first, n)
-		} else {
-			then = append(then, n)
-		}
-	}
-	for _, nodes := range [][]fsm.Node{first, then} {
-		g, ctx := errgroup.WithContext(c.Context)
-		for _, n := range nodes {
-			g.Go(func() error {
-				_, err := cl.Backups(ctx, n, admin.BackupsRequest{Do: admin.BackupsCheck, By: next})
-				return err
-			})
-		}
-		if err := g.Wait(); err != nil {
-			return fmt.Errorf("config set: nothing was changed: %w", err)
-		}
-	}
-	return nil
 }

@@ -79,6 +79,7 @@ func TestBackupCreate(t *testing.T) {
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			f := backedUp()
+			f.group(0, func(g *fsm.Group) { g.Backups.Kept = g.Backups.Kept[:2] }) // The newest backup is usable.
 			var asked []string
 			f.submit = func(r admin.Request) (fsm.Result, error) {
 				b := r.BackupBegin
@@ -139,7 +140,11 @@ func TestBackupToolIsTriedFirst(t *testing.T) {
 		t.Errorf("%+v, submitted %+v", got, f.got)
 	}
 	slices.Sort(f.backups)
-	if d := cmp.Diff([]string{"coord-1 check", "coord-2 check", "coord-3 check", "work1-1 check", "work1-2 check"}, f.backups); d != "" {
+	want := []string{
+		"coord-1 check", "coord-1 prepare", "coord-2 check", "coord-3 check", "work1-1 check", "work1-2 check",
+		"work1-2 prepare",
+	}
+	if d := cmp.Diff(want, f.backups); d != "" {
 		t.Errorf("asked: %s", d)
 	}
 	f = newFake()

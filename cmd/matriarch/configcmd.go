@@ -172,7 +172,7 @@ func (p *program) configSet(c *cli.Context) error {
 		}
 	}
 	return p.onCluster(c, func(cl cluster, st view.Status) error {
-		before, s, err := applySettings(c, cl, st.State)
+		before, s, err := p.applySettings(c, cl, st.State)
 		if err != nil {
 			return err
 		}
@@ -187,7 +187,7 @@ func (p *program) configSet(c *cli.Context) error {
 
 // applySettings commits the KEY=VALUE arguments on top of the settings in state. After a concurrent change it reads the
 // state again and starts over. It returns the state that the change was finally based on, and the new settings.
-func applySettings(c *cli.Context, cl cluster, state *fsm.State) (*fsm.State, fsm.Settings, error) {
+func (p *program) applySettings(c *cli.Context, cl cluster, state *fsm.State) (*fsm.State, fsm.Settings, error) {
 	for retries := 0; ; retries++ {
 		s := state.Cluster.Settings
 		for _, a := range c.Args().Slice() {
@@ -195,7 +195,7 @@ func applySettings(c *cli.Context, cl cluster, state *fsm.State) (*fsm.State, fs
 				return nil, s, usagef(c, "%v", err)
 			}
 		}
-		if err := checkBackups(c, cl, state, s.Backups); err != nil {
+		if err := p.prepareRepositories(c, cl, state, s.Backups); err != nil {
 			return nil, s, err
 		}
 		err := submit(c, cl, admin.Request{SettingsPut: new(state.Cluster.ReplaceSettings(s, operator()))})

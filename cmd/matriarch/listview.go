@@ -96,6 +96,25 @@ func archiveOf(f view.Cluster, g view.Group) (lines []string) {
 	} else if a.Backups {
 		lines = append(lines, "not recoverable to the present; 'matriarch backup list' says why")
 	}
+	return append(lines, describeProofs(a)...)
+}
+
+// describeProofs says for each repository when a restore was last proved by a restore test.
+func describeProofs(a *view.Archive) (lines []string) {
+	if a == nil {
+		return nil
+	}
+	for _, p := range a.Proofs {
+		from := ""
+		if len(a.Proofs) > 1 {
+			from = " from " + fsm.Repository{ID: p.Repo}.Name()
+		}
+		if p.At.IsZero() {
+			lines = append(lines, "no restore"+from+" has been proved yet; 'matriarch backup test' tries one")
+		} else {
+			lines = append(lines, "a restore"+from+" was last proved at "+stamp(p.At))
+		}
+	}
 	return lines
 }
 

@@ -140,6 +140,11 @@ func renderStatus(w tty.Stream, f view.Cluster, s *fsm.State) {
 	w.Table(t)
 	renderUnderWay(w, f)
 	fmt.Fprintln(w)
+	for _, g := range f.Groups {
+		for _, line := range describeProofs(g.Archive) {
+			w.Item(tty.Plain, fmt.Sprintf("Backups of group %d: ", g.ID), line)
+		}
+	}
 	renderControl(w, f)
 	w.Item(tty.Plain, "Cluster: ", fmt.Sprintf("%s, incarnation %d, lease %s", f.ClusterID, f.Incarnation, view.Span(s.Cluster.Settings.TTL)))
 }

@@ -58,14 +58,14 @@ get() { # NAME PATH
 }
 
 create() { # full|incremental
-  local all
   remote barman switch-wal --force --archive "$name" >&2 # without one WAL file it makes no first backup
   remote barman backup --wait --immediate-checkpoint "$name" >&2
-  mapfile -t all < <(described | jq -r .backup_id)
-  while ((MATRIARCH_KEEP > 0 && ${#all[@]} > MATRIARCH_KEEP)); do
-    remote barman delete "$name" "${all[0]}" >&2
-    all=("${all[@]:1}")
-  done
+}
+
+# Barman's own retention_policy must be unset: it would count backups that cannot be restored.
+expire() { # LABEL
+  ready
+  remote barman delete "$name" "$1" >&2
 }
 
 list() {
@@ -129,6 +129,7 @@ restore() { # LABEL DIR
 }
 
 case ${1:-} in
-  prepare | push | get | create | list | segments | verify | tablespaces | restore) "$@" ;;
-  *) fault "usage: $0 prepare | push NAME PATH | get NAME PATH | create full|incremental | list | segments | verify | tablespaces LABEL | restore LABEL DIR" ;;
+  prepare | push | get | create | expire | list | segments | verify | tablespaces | restore) "$@" ;;
+  *) fault "usage: $0 prepare | push NAME PATH | get NAME PATH | create full|incremental | expire LABEL |" \
+    "list | segments | verify | tablespaces LABEL | restore LABEL DIR" ;;
 esac

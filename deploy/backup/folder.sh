@@ -6,7 +6,7 @@ set -euo pipefail
 readonly top=${BACKUP_FOLDER:-/mnt/backup}
 readonly folder=$top/$MATRIARCH_NAME
 readonly wal=$folder/wal backups=$folder/backups
-readonly missing=44 differs=45
+readonly missing=44 differs=45 checksums=46
 
 fault() { echo "$*" >&2; exit 1; }
 
@@ -54,14 +54,20 @@ get() { # NAME PATH
 }
 
 create() { # full|incremental
-  local began label new old timeline start stop
+  local began label new timeline start stop
   ready
   began=$(date -u +%FT%TZ) label=$(date -u +%Y%m%dT%H%M%SZ)
   new=$backups/.$label
   rm -rf "$backups"/.[0-9]* # of a run that was killed
   # Without WAL of its own a backup ends when the server has archived what it needs.
-  pg_basebackup -h "$MATRIARCH_SOCKET_DIR" -p "$MATRIARCH_PORT" -U "$MATRIARCH_USER" --no-password \
-    -D "$new" --format=tar --gzip --wal-method=none --checkpoint=fast --progress
+  if ! LC_ALL=C pg_basebackup -h "$MATRIARCH_SOCKET_DIR" -p "$MATRIARCH_PORT" -U "$MATRIARCH_USER" --no-password \
+    -D "$new" --format=tar --gzip --wal-method=none --checkpoint=fast --progress 2>&1 | tee "$new.log" >&2; then
+    rm -rf "$new"
+    grep -q 'checksum error occurred' "$new.log" || exit 1
+    grep -m 5 WARNING "$new.log" >&2 || true # Matriarch shows the last lines, and these name the files.
+    exit $checksums
+  fi
+  rm "$new.log"
   read -r timeline start stop < <(sed -n 's|.*"Timeline": \([0-9]*\), "Start-LSN": "\(.*\)", "End-LSN": "\(.*\)".*|\1 \2 \3|p' "$new/backup_manifest")
   printf '{"label":"%s","full":true,"began":"%s","ended":"%s","start":"%s","stop":"%s","timeline":%d,"size":%s,"stored":%s}\n' \
     "$label" "$began" "$(date -u +%FT%TZ)" "$start" "$stop" "$timeline" \
@@ -69,16 +75,20 @@ create() { # full|incremental
   sync "$new/backup.json" "$new"
   mv -T "$new" "$backups/$label"
   sync "$backups"
+}
 
-  local all=("$backups"/[0-9]*)
-  ((MATRIARCH_KEEP > 0 && ${#all[@]} > MATRIARCH_KEEP)) || return 0
-  for old in "${all[@]:0:${#all[@]}-MATRIARCH_KEEP}"; do
-    mv -T "$old" "$backups/.${old##*/}" # half a backup must not be listed
-    rm -rf "$backups/.${old##*/}"
-  done
-  start=$(sed 's/.*"start":"\([^"]*\)".*/\1/' "${all[-MATRIARCH_KEEP]}/backup.json")
-  start=$(psql -h "$MATRIARCH_SOCKET_DIR" -p "$MATRIARCH_PORT" -U "$MATRIARCH_USER" -w -d postgres -XAtc "SELECT pg_walfile_name('$start')")
-  pg_archivecleanup -x .gz "$wal" "$start"
+expire() { # LABEL
+  local starts oldest
+  ready
+  [ -e "$backups/$1/backup.json" ] || fault "there is no backup $1"
+  mv -T "$backups/$1" "$backups/.$1" # half a backup must not be listed
+  rm -rf "$backups/.$1"
+  # After a restore the oldest backup need not have the lowest LSN.
+  starts=$(list | sed 's/.*"start":"\([^"]*\)".*/\1/' | paste -sd ,)
+  [ -n "$starts" ] || return 0
+  oldest=$(psql -h "$MATRIARCH_SOCKET_DIR" -p "$MATRIARCH_PORT" -U "$MATRIARCH_USER" -w -d postgres -XAt \
+    -c "SELECT pg_walfile_name(min(lsn)) FROM unnest('{$starts}'::pg_lsn[]) lsn")
+  pg_archivecleanup -x .gz "$wal" "$oldest"
 }
 
 list() {
@@ -143,6 +153,7 @@ restore() { # LABEL DIR
 }
 
 case ${1:-} in
-  prepare | push | get | create | list | segments | verify | tablespaces | restore) "$@" ;;
-  *) fault "usage: $0 prepare | push NAME PATH | get NAME PATH | create full|incremental | list | segments | verify | tablespaces LABEL | restore LABEL DIR" ;;
+  prepare | push | get | create | expire | list | segments | verify | tablespaces | restore) "$@" ;;
+  *) fault "usage: $0 prepare | push NAME PATH | get NAME PATH | create full|incremental | expire LABEL |" \
+    "list | segments | verify | tablespaces LABEL | restore LABEL DIR" ;;
 esac

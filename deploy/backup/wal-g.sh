@@ -54,7 +54,12 @@ create() { # full|incremental
   ready
   if [ "$1" = full ]; then set -- --full; else set --; fi
   wal-g backup-push "$@" "$MATRIARCH_DATA_DIR"
-  [ "$MATRIARCH_KEEP" = 0 ] || wal-g delete retain FULL "$MATRIARCH_KEEP" --use-sentinel-time --confirm
+}
+
+expire() { # LABEL
+  ready
+  wal-g delete target "$1" --confirm
+  wal-g delete garbage ARCHIVES --confirm
 }
 
 list() {
@@ -125,6 +130,7 @@ restore() { # LABEL DIR
 }
 
 case ${1:-} in
-  prepare | push | get | create | list | segments | verify | tablespaces | restore) "$@" ;;
-  *) fault "usage: $0 prepare | push NAME PATH | get NAME PATH | create full|incremental | list | segments | verify | tablespaces LABEL | restore LABEL DIR" ;;
+  prepare | push | get | create | expire | list | segments | verify | tablespaces | restore) "$@" ;;
+  *) fault "usage: $0 prepare | push NAME PATH | get NAME PATH | create full|incremental | expire LABEL |" \
+    "list | segments | verify | tablespaces LABEL | restore LABEL DIR" ;;
 esac

@@ -2,6 +2,7 @@ package decide
 
 import (
 	"fmt"
+	"slices"
 	"time"
 
 	"matriarch/fsm"
@@ -35,20 +36,48 @@ func BackupsDue(s *fsm.State, now time.Time) (out []fsm.Command) {
 	return out
 }
 
-// RestoreTestsDue ends restore tests whose node cannot go on, and begins those that are due. A failed one is repeated after a day.
+// RestoreTestsDue ends restore tests whose node cannot go on, and begins those that are due: the first test of each
+// repository, and the tests of the setting restore_test_every. A failed test is repeated after a day.
 func RestoreTestsDue(s *fsm.State, now time.Time, silent func(fsm.NodeID) bool) (out []fsm.Command) {
-	every := s.Cluster.Settings.Backups.Test
+	set := s.Cluster.Settings.Backups
 	for _, id := range s.GroupIDs() {
 		g := s.Groups[id]
-		switch run, last := g.Backups.Testing, g.Backups.Tested; {
-		case run != nil && (s.Nodes[run.Node].ID == "" || silent(run.Node)):
-			out = append(out, fsm.RestoreTestOver{Group: id, ID: run.ID, Failed: s.Name(run.Node) + ", which was running it, does not answer"})
-		case run != nil || every == 0 || !g.Opened() || g.Maintenance != nil || g.Restore != nil || g.Backups.Run != nil || len(g.Usable()) == 0:
-		case last == nil || now.Sub(last.At) >= every || last.Failed != "" && now.Sub(last.Ended) >= dayBetween:
-			out = append(out, fsm.RestoreTestBegin{Group: id, ID: fmt.Sprintf("%d-%d", id, s.Index), By: "matriarch"})
+		run, last := g.Backups.Testing, g.Backups.Tested
+		if run != nil && (s.Nodes[run.Node].ID == "" || silent(run.Node)) {
+			why := s.Name(run.Node) + ", which was running it, does not answer"
+			out = append(out, fsm.RestoreTestOver{Group: id, ID: run.ID, Failed: why, Interrupted: true})
+		}
+		if run != nil || !g.Opened() || g.Maintenance != nil || g.Restore != nil || g.Backups.Run != nil {
+			continue
+		}
+		begin := fsm.RestoreTestBegin{Group: id, ID: fmt.Sprintf("%d-%d", id, s.Index), By: "matriarch"}
+		if !set.SkipFirstTest && g.Op == nil {
+			begin.Repo, begin.First = unprovedRepository(g, now)
+		}
+		scheduled := set.Test != 0 &&
+			(last == nil || now.Sub(last.At) >= set.Test || last.Failed != "" && now.Sub(last.Ended) >= dayBetween)
+		if begin.First || scheduled && len(g.Usable()) > 0 {
+			out = append(out, begin)
 		}
 	}
 	return out
+}
+
+// unprovedRepository returns a repository whose first restore test is due.
+func unprovedRepository(g fsm.Group, now time.Time) (id int, ok bool) {
+	for _, r := range g.Backups.Repositories {
+		if r.Proved.IsZero() && !now.Before(r.NextTest) && len(g.UsableIn(r.ID)) > 0 {
+			return r.ID, true
+		}
+	}
+	return 0, false
+}
+
+// hasNewEmptyRepository reports whether a repository without backups has appeared since a time.
+func hasNewEmptyRepository(g fsm.Group, since time.Time) bool {
+	return slices.ContainsFunc(g.Backups.Repositories, func(r fsm.Repository) bool {
+		return r.Problem() == "" && r.Since.After(since) && len(fsm.BackupsIn(g.Backups.Kept, r.ID)) == 0
+	})
 }
 
 // due: the first backup comes at once, as without one the log in the archive is worth nothing, and the others at their time of day.
@@ -57,14 +86,19 @@ func due(b fsm.Backups, g fsm.Group, now time.Time) bool {
 	if last.Interrupted() {
 		return now.Sub(last.Ended) >= backupResumed
 	}
+	if last != nil && hasNewEmptyRepository(g, last.Ended) {
+		return true
+	}
 	if last != nil && last.Failed != "" && now.Sub(last.Ended) < backupAgain {
 		return false
 	}
 	var began time.Time
-	if newest, ok := newestBackup(g, false); ok {
-		began = newest.Began
+	if usable := g.Usable(); len(usable) > 0 {
+		began = usable[len(usable)-1].Began
 	}
-	if last != nil && last.Failed == "" && last.At.After(began) { // the tool may not have told what there is
+	// A run that stored a backup or found bad pages is not repeated before the next time of day. Frequent repeats would
+	// fill the repository, or expire the older backups in a repository that works.
+	if last != nil && (last.Failed == "" || last.Stored || last.ChecksumErrors) && last.At.After(began) {
 		began = last.At
 	}
 	if began.IsZero() {
@@ -82,17 +116,25 @@ func due(b fsm.Backups, g fsm.Group, now time.Time) bool {
 	return began.Before(slot)
 }
 
-// NeedsFull reports whether the next backup has to be a full one.
+// NeedsFull reports whether the next backup has to be a full one, because any of the repositories needs one.
 func NeedsFull(b fsm.Backups, g fsm.Group, now time.Time) bool {
-	newest, ok := newestBackup(g, true)
-	return !ok || g.Damaged(g.Backups.Kept[len(g.Backups.Kept)-1]) || now.Sub(newest.Began) >= b.FullEvery()-(24*time.Hour-dayBetween)
+	if len(g.Backups.Repositories) == 0 {
+		return needsFullIn(b, g, 0, now)
+	}
+	return slices.ContainsFunc(g.Backups.Repositories, func(r fsm.Repository) bool {
+		return needsFullIn(b, g, r.ID, now)
+	})
 }
 
-func newestBackup(g fsm.Group, full bool) (newest fsm.Backup, ok bool) {
-	for _, k := range g.Usable() {
-		if k.Full || !full {
-			newest, ok = k, true
-		}
-	}
-	return newest, ok
+func needsFullIn(b fsm.Backups, g fsm.Group, repo int, now time.Time) bool {
+	return !CanExtend(g, repo) || !slices.ContainsFunc(g.UsableIn(repo), func(k fsm.Backup) bool {
+		return k.Full && now.Sub(k.Began) < b.FullEvery()-(24*time.Hour-dayBetween)
+	})
+}
+
+// CanExtend reports whether a repository may get an incremental backup. Tools base it on their newest backup, so that
+// backup has to be usable.
+func CanExtend(g fsm.Group, repo int) bool {
+	all := fsm.BackupsIn(g.Backups.Kept, repo)
+	return len(all) > 0 && g.CheckBackup(all[len(all)-1]) == fsm.BackupUsable
 }

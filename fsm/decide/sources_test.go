@@ -50,7 +50,11 @@ func TestSource(t *testing.T) {
 // TestFindingsCount: no clone begins with a backup that cannot reach the present, and no backup builds on a damaged one.
 func TestFindingsCount(t *testing.T) {
 	kept := []fsm.Backup{{Label: "full", Full: true, Timeline: 1}, {Label: "changes", Timeline: 1}}
-	for want, found := range map[string]fsm.GroupBackups{"changes": {}, "full": {Damaged: []string{"changes"}}, "": {Holes: []fsm.Hole{{End: 8}}}} {
+	for want, found := range map[string]fsm.GroupBackups{
+		"changes": {},
+		"full":    {Repositories: []fsm.Repository{{Damaged: []string{"changes"}}}},
+		"":        {Holes: []fsm.Hole{{End: 8}}},
+	} {
 		found.Kept = kept
 		s := fsm.NewState()
 		s.Groups[0] = fsm.Group{Grants: []fsm.Grant{{Timeline: 1}}, Backups: found}

@@ -76,7 +76,8 @@ func TestBackupSettings(t *testing.T) {
 			t.Error(err)
 		}
 	}
-	if s.Backups.Tool != "" || s.Backups.Name != "" || s.Backups.Daily() != fsm.Never || s.Backups.Test != 0 {
+	if s.Backups.Tool != "" || s.Backups.Name != "" || s.Backups.Daily() != fsm.Never || s.Backups.Test != 0 ||
+		!s.Backups.SkipFirstTest {
 		t.Errorf("off: %+v", s.Backups)
 	}
 }

@@ -13,10 +13,11 @@ const CallBackups = "backups"
 
 // What a tool can be asked for.
 const (
-	BackupsCheck  = "check"  // whether it is there, and its repository ready for this group
-	BackupsPoint  = "point"  // of the Raft leader: to write a restore point in all groups
-	BackupsList   = "list"   // what the repository has
-	BackupsVerify = "verify" // whether all of that is whole
+	BackupsCheck   = "check"   // whether it is there, and its repository ready for this group
+	BackupsPrepare = "prepare" // of a primary: to create the group in the repositories that do not have it
+	BackupsPoint   = "point"   // of the Raft leader: to write a restore point in all groups
+	BackupsList    = "list"    // what the repository has
+	BackupsVerify  = "verify"  // whether all of that is whole
 )
 
 // BackupsRequest is one question to a node's backup tool.
@@ -72,4 +73,39 @@ func pointEvery() Setting {
 			return nil
 		},
 	}
+}
+
+// restoreTestEvery is "once", "off" or an interval. An interval includes the test after the first backup.
+func restoreTestEvery() Setting {
+	const once = "once"
+	return Setting{
+		"restore_test_every",
+		"how often a restore is tested beside a member's data; once: after the first backup in each repository; " +
+			"off: only with 'matriarch backup test'",
+		func(s fsm.Settings) string {
+			switch {
+			case s.Backups.Test != 0:
+				return s.Backups.Test.String()
+			case s.Backups.SkipFirstTest:
+				return off
+			}
+			return once
+		},
+		func(s *fsm.Settings, v string) error {
+			d, err := time.ParseDuration(v)
+			if v != off && v != once && (err != nil || d < time.Hour || d > 366*24*time.Hour) {
+				return fmt.Errorf("%q must be once, off, or a duration from 1h to 8784h", v)
+			}
+			s.Backups.Test, s.Backups.SkipFirstTest = d, v == off
+			return nil
+		},
+	}
+}
+
+// takesBackups requires the admin role for a request that names a program to run, or that creates a repository.
+func takesBackups(_ *fsm.State, r BackupsRequest) (Takes, error) {
+	if r.Do == BackupsPrepare || r.By != (fsm.Backups{}) {
+		return Takes{Role: fsm.Admin, Node: true}, nil
+	}
+	return Takes{Role: fsm.Operator, Node: true}, nil // Even a listing takes the repository's time.
 }

@@ -135,7 +135,7 @@ func backupSettings() []Setting {
 			},
 		},
 		pointEvery(),
-		orOff(duration("restore_test_every", "how often a standby tests a restore, beside its data; off: only with 'matriarch backup test'", time.Hour, 366*24*time.Hour, func(s *fsm.Settings) *time.Duration { return &s.Backups.Test }), func(s *fsm.Settings) *time.Duration { return &s.Backups.Test }),
+		restoreTestEvery(),
 	}
 }
 
@@ -308,25 +308,6 @@ func orDefault(s Setting, effective func(fsm.Settings) time.Duration) Setting {
 }
 
 const off = "off"
-
-// orOff takes the word for 0.
-func orOff(s Setting, at func(*fsm.Settings) *time.Duration) Setting {
-	get, set := s.Get, s.set
-	s.Get = func(x fsm.Settings) string {
-		if *at(&x) == 0 {
-			return off
-		}
-		return get(x)
-	}
-	s.set = func(x *fsm.Settings, v string) error {
-		if v == off {
-			*at(x) = 0
-			return nil
-		}
-		return set(x, v)
-	}
-	return s
-}
 
 func boolean(key, help string, at func(*fsm.Settings) *bool) Setting {
 	return Setting{

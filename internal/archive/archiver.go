@@ -60,7 +60,7 @@ type Archiver struct {
 	mu      sync.Mutex
 	changed chan struct{} // closed when the state moves
 	busy    string        // the last file that PostgreSQL wanted to forget: it marks that itself
-	swept   fsm.Epoch     // under which this primary has looked for log that nobody had marked
+	swept   sweepKey      // under which this primary has looked for log that nobody had marked
 	since   time.Time     // when the store was given it; zero: it was not
 	deaf    string        // why PostgreSQL cannot ask; empty: it can
 	failure string        // why the last one was not taken; empty: it was
@@ -239,7 +239,7 @@ func (a *Archiver) handIn(ctx context.Context, s *fsm.State, keeper Store, name 
 func (a *Archiver) sweep(ctx context.Context, s *fsm.State, keeper Store) error {
 	g := s.Groups[s.Nodes[a.cfg.Self].Group]
 	a.mu.Lock()
-	done := a.swept == g.Epoch
+	done := a.swept == sweepKeyOf(s, g)
 	a.mu.Unlock()
 	if done {
 		return nil
@@ -258,13 +258,7 @@ func (a *Archiver) sweep(ctx context.Context, s *fsm.State, keeper Store) error 
 		return err
 	}
 	if _, gives, _ := a.cfg.Store(s); gives { // it takes a file twice
-		timelines := g.Lineage()
-		for _, r := range g.Returns { // no grant made theirs, and PostgreSQL's search for the latest timeline stops at a missing number
-			if r.Fork != nil {
-				timelines[r.Fork.Timeline] = r.Epoch
-			}
-		}
-		for tl := range timelines {
+		for _, tl := range ownTimelines(g) {
 			name := pgconf.HistoryName(tl)
 			path, written := a.cfg.Server.LogFile(name)
 			if written.IsZero() {
@@ -275,7 +269,7 @@ func (a *Archiver) sweep(ctx context.Context, s *fsm.State, keeper Store) error 
 			}
 		}
 	}
-	a.set(func() { a.swept = g.Epoch })
+	a.set(func() { a.swept = sweepKeyOf(s, g) })
 	return nil
 }
 

@@ -13,9 +13,9 @@ import (
 	"matriarch/pgmanager/pgconf"
 )
 
-// Holes finds the WAL that a group has archived since its oldest backup, and that is damaged or not among the segments. A segment of another history
-// fills no hole. size is that of a segment.
-func Holes(g fsm.Group, backups []fsm.Backup, segments []string, size uint64) (holes []fsm.Hole) {
+// Holes finds the WAL that a group has archived since the oldest of the backups in one repository, and that is damaged
+// or not among that repository's segments. A segment of another history fills no gap. size is that of a segment.
+func Holes(g fsm.Group, repo fsm.Repository, backups []fsm.Backup, segments []string, size uint64) (holes []fsm.Hole) {
 	i := slices.IndexFunc(backups, func(b fsm.Backup) bool { return !g.CheckBackup(b).IsPermanent() })
 	if i < 0 {
 		return nil
@@ -24,7 +24,7 @@ func Holes(g fsm.Group, backups []fsm.Backup, segments []string, size uint64) (h
 	for _, name := range segments {
 		f, err := pgconf.ParseLogFile(name, size)
 		if _, all := g.OnWay(f); err == nil && all && f.Kind == fsm.Segment {
-			have[f.Start] = have[f.Start] || !slices.Contains(g.Backups.Damaged, name)
+			have[f.Start] = have[f.Start] || !slices.Contains(repo.Damaged, name)
 		}
 	}
 	step := fsm.LSN(size)
@@ -39,7 +39,7 @@ func Holes(g fsm.Group, backups []fsm.Backup, segments []string, size uint64) (h
 		}
 		name := pgconf.SegmentName(tl, at, size)
 		if len(holes) == 0 || holes[len(holes)-1].End != at {
-			holes = append(holes, fsm.Hole{First: name})
+			holes = append(holes, fsm.Hole{First: name, Repo: repo.ID})
 		}
 		h := &holes[len(holes)-1]
 		h.Last, h.End, h.Segments, h.Damaged = name, at+step, h.Segments+1, h.Damaged || listed

@@ -33,7 +33,7 @@ func TestHoles(t *testing.T) {
 		"while archiving was off":   {lost: []int{2}, edit: func(g *fsm.Group) { g.Archived.Gap = 4 * size }},
 		"no backup counts":          {lost: []int{5}, edit: func(g *fsm.Group) { g.Archived.Gap = 5 * size }},
 		"a fork between segments":   {lost: []int{2, 3}, edit: func(g *fsm.Group) { g.Grants[1].Fork = 3 * size }, want: []fsm.Hole{hole(2, 3)}},
-		"damaged":                   {edit: func(g *fsm.Group) { g.Backups.Damaged = []string{all[4], others[0]} }, want: []fsm.Hole{{First: all[4], Last: all[4], Segments: 1, End: 5 * size, Damaged: true}}},
+		"damaged":                   {edit: func(g *fsm.Group) { markDamaged(g, all[4], others[0]) }, want: []fsm.Hole{{First: all[4], Last: all[4], Segments: 1, End: 5 * size, Damaged: true}}},
 		"known already":             {lost: []int{2}, edit: func(g *fsm.Group) { g.Backups.Holes = []fsm.Hole{hole(2, 2)} }, want: []fsm.Hole{hole(2, 2)}},
 	} {
 		g := newRig(t, "a").state.Load().Groups[0]
@@ -41,10 +41,14 @@ func TestHoles(t *testing.T) {
 			tc.edit(&g)
 		}
 		have := slices.DeleteFunc(slices.Concat(all, others), func(n string) bool { return slices.Contains(tc.lost, slices.Index(all, n)) })
-		if got := Holes(g, backups, have, size); !slices.Equal(got, tc.want) {
+		if got := Holes(g, g.Backups.Repository(0), backups, have, size); !slices.Equal(got, tc.want) {
 			t.Errorf("%s: %v, want %v", what, got, tc.want)
 		}
 	}
+}
+
+func markDamaged(g *fsm.Group, names ...string) {
+	g.Backups.Repositories = []fsm.Repository{{Damaged: names}}
 }
 
 // TestForeign: the group has the timelines 1, 2 and 4.

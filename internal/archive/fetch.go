@@ -75,6 +75,11 @@ func (a *Archiver) past(ctx context.Context, r request) answer {
 	if err != nil || keeper == nil || !gives || !all && !newer && !cut {
 		return answer{failed, r.Name + " is not part of the group's history"}
 	}
+	if tool, ok := keeper.(backup.Tool); ok && r.Do == past {
+		if test := g.Backups.Testing; test != nil && test.Node == a.cfg.Self {
+			keeper = tool.Select(test.Repo) // A test proves one repository, so the WAL must come from there.
+		}
+	}
 	err = a.insist(ctx, keeper, r, to)
 	if errors.Is(err, backup.ErrMissing) {
 		if all && f.Kind == fsm.Segment && g.Archived.Has(f.Timeline, f.End) {

@@ -9,5 +9,6 @@
 //   - a restore writes to empty folders only;
 //   - a call ends with its context.
 //
-// It must never decide which timeline is archived, when a backup is due or which one is restored, nor touch the data directory of a server.
+// It must never decide which timeline is archived, when a backup is due, which one is restored or which one expires,
+// nor touch the data directory of a server.
 package backup

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"slices"
 	"strconv"
+	"strings"
 	"time"
 
 	"matriarch/fsm"
@@ -18,7 +19,10 @@ type info struct {
 	Name string
 	Repo []struct {
 		Key    int
-		Status struct{ Message string }
+		Status struct {
+			Code    int
+			Message string
+		}
 	}
 	DB []struct { // of each repository one more after each pg_upgrade
 		database
@@ -29,6 +33,7 @@ type info struct {
 		Label, Type  string
 		Database     database
 		Error        bool
+		ErrorList    []string `json:"error-list"` // The files with bad pages are listed only with --set.
 		Archive, LSN struct{ Start, Stop string }
 		Timestamp    struct{ Start, Stop int64 }
 		Info         struct {
@@ -43,8 +48,12 @@ type database struct {
 	Repo int `json:"repo-key"`
 }
 
-func (p pgBackRest) info(ctx context.Context) (i info, err error) {
-	out, _, err := p.call(ctx, nil, "--output=json", "info")
+// These status codes of a repository mean that pgBackRest has read the stanza; see its src/command/info/info.c.
+const statusOK, statusNoBackup = 0, 2
+
+// readInfo runs pgbackrest info. It succeeds even if no repository has the stanza.
+func (p pgBackRest) readInfo(ctx context.Context, options ...string) (i info, err error) {
+	out, _, err := p.call(ctx, nil, append(options, "--output=json", "info")...)
 	if err != nil {
 		return i, err
 	}
@@ -52,30 +61,79 @@ func (p pgBackRest) info(ctx context.Context) (i info, err error) {
 	if err := json.Unmarshal(out, &all); err != nil || len(all) != 1 || len(all[0].Repo) == 0 {
 		return i, fmt.Errorf("read what pgbackrest info says: %w: %.200s", cmp.Or(err, errors.New("want one stanza")), out)
 	}
-	if i = all[0]; i.archive() == "" { // also where nothing is mounted
-		return i, fmt.Errorf("the repository knows nothing of %s: %s; it has to be reachable, and prepared", p.Name, i.Repo[0].Status.Message)
-	}
-	return i, nil
+	return all[0], nil
 }
 
-// archive is where the first repository has the server's WAL; empty: nowhere.
-func (i info) archive() (path string) {
+// info is readInfo, but fails unless at least one repository has the stanza.
+func (p pgBackRest) info(ctx context.Context) (info, error) {
+	i, err := p.readInfo(ctx)
+	if err == nil && len(i.readable()) == 0 {
+		err = i.repositories()[0].Err
+	}
+	return i, err
+}
+
+func (p pgBackRest) Repositories(ctx context.Context) ([]Repository, error) {
+	i, err := p.readInfo(ctx)
+	return i.repositories(), wrap("list the repositories", err)
+}
+
+func (i info) repositories() (all []Repository) {
+	for _, r := range i.Repo {
+		found := Repository{ID: r.Key}
+		if i.archive(r.Key) == "" || r.Status.Code != statusOK && r.Status.Code != statusNoBackup {
+			oneLine := strings.Join(strings.Fields(r.Status.Message), " ")
+			found.Err = fmt.Errorf("stanza %s was not found: %s", i.Name, oneLine)
+		}
+		all = append(all, found)
+	}
+	return all
+}
+
+// readable returns the IDs of the repositories that have the stanza.
+func (i info) readable() (ids []int) {
+	for _, r := range i.repositories() {
+		if r.Err == nil {
+			ids = append(ids, r.ID)
+		}
+	}
+	return ids
+}
+
+// archive returns the path of the server's WAL in one repository, or an empty string.
+func (i info) archive(repo int) (path string) {
 	for _, db := range i.DB {
-		if db.Repo == i.Repo[0].Key {
+		if db.Repo == repo {
 			path = fmt.Sprintf("archive/%s/%s-%d", i.Name, db.Version, db.ID)
 		}
 	}
 	return path
 }
 
+// filesWithBadPages names the first files in which a backup found wrong checksums. It returns an empty string if
+// pgBackRest does not report them.
+func (p pgBackRest) filesWithBadPages(ctx context.Context, b Backup) string {
+	const maxFiles = 5
+	p.repo = b.Repo
+	i, err := p.readInfo(ctx, "--set="+b.Label)
+	if err != nil || len(i.Backup) != 1 {
+		return ""
+	}
+	files := i.Backup[0].ErrorList
+	if len(files) > maxFiles {
+		return fmt.Sprintf("%s and %d more files", strings.Join(files[:maxFiles], ", "), len(files)-maxFiles)
+	}
+	return strings.Join(files, ", ")
+}
+
 // backups are those of the server as it is, oldest first: none from before a pg_upgrade.
 func (i info) backups() (all []Backup, err error) {
-	newest := map[int]int{}
+	newest, readable := map[int]int{}, i.readable()
 	for _, db := range i.DB {
 		newest[db.Repo] = db.ID
 	}
 	for _, b := range i.Backup {
-		if b.Database.ID != newest[b.Database.Repo] {
+		if b.Database.ID != newest[b.Database.Repo] || !slices.Contains(readable, b.Database.Repo) {
 			continue
 		}
 		start, err1 := fsm.ParseLSN(b.LSN.Start)
@@ -91,6 +149,7 @@ func (i info) backups() (all []Backup, err error) {
 		all = append(all, Backup{
 			Label: b.Label, Full: b.Type == "full", Began: time.Unix(b.Timestamp.Start, 0).UTC(), Ended: time.Unix(b.Timestamp.Stop, 0).UTC(),
 			Start: start, Stop: stop, Timeline: fsm.Timeline(timeline), Size: b.Info.Size, Stored: b.Info.Repository.Delta, Failed: failed,
+			Repo: b.Database.Repo,
 		})
 	}
 	slices.SortStableFunc(all, func(a, b Backup) int { return a.Ended.Compare(b.Ended) })

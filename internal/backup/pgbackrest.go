@@ -18,7 +18,13 @@ import (
 // the repository is. All that concerns the server, and what would break a promise of Tool, is on the command line, where it counts more.
 type pgBackRest struct {
 	Server
-	run Runner
+	run  Runner
+	repo int // repo is the selected repository, or 0.
+}
+
+func (p pgBackRest) Select(repo int) Tool {
+	p.repo = repo
+	return p
 }
 
 // Exit codes of pgBackRest, see its src/build/error.yaml.
@@ -26,6 +32,9 @@ const (
 	codeMissing = 1 // of archive-get and repo-get
 	codeForeign = 28
 	codeDiffers = 45
+
+	codeNotEmpty    = 40 // stanza-create: both info files are lost, but other files exist
+	codeFileMissing = 55 // stanza-create: one of the info files is lost
 )
 
 // advice says what to do about an exit code where pgBackRest does not.
@@ -37,7 +46,12 @@ var advice = map[int]string{
 }
 
 func (p pgBackRest) Prepare(ctx context.Context) error {
+	p.repo = 0
 	_, code, err := p.call(ctx, nil, p.server("--no-online", "stanza-create")...)
+	if code == codeNotEmpty || code == codeFileMissing {
+		err = fmt.Errorf("%w; put archive.info and backup.info back, or begin again under a new name: "+
+			"matriarch config set backup=pgbackrest backup_name=NAME-%%g", err)
+	}
 	if code == codeForeign {
 		err = fmt.Errorf("%w; after pg_upgrade run pgbackrest --stanza=%s --pg1-path=%s --no-online stanza-upgrade once; else this name is another server's: choose another one", err, p.Name, p.DataDir)
 	}
@@ -45,6 +59,7 @@ func (p pgBackRest) Prepare(ctx context.Context) error {
 }
 
 func (p pgBackRest) Push(ctx context.Context, name, path string) error {
+	p.repo = 0
 	if filepath.Base(path) != name {
 		return fmt.Errorf("archive %s: pgBackRest stores a file under the name that it has: %s", name, path)
 	}
@@ -64,23 +79,30 @@ func (p pgBackRest) Push(ctx context.Context, name, path string) error {
 // segment matches the names of the files whose content pgBackRest compares itself.
 var segment = regexp.MustCompile(`^[0-9A-F]{24}(\.partial)?$`)
 
-// same reports whether the repository has a file with the content of the one at path.
-func (p pgBackRest) same(ctx context.Context, name, path string) (bool, error) {
+// same reports whether every repository has a file with the content of the one at path. The error is ErrDiffers if
+// any repository has the file with other content.
+func (p pgBackRest) same(ctx context.Context, name, path string) (everywhere bool, err error) {
 	i, err := p.info(ctx)
 	if err != nil {
 		return false, err
 	}
-	stored, code, err := p.call(ctx, nil, "--ignore-missing", "repo-get", i.archive()+"/"+name)
-	if code == codeMissing {
-		return false, nil
-	} else if err != nil {
+	local, err := read(ctx, p.run, path)
+	if err != nil {
 		return false, err
 	}
-	ours, err := read(ctx, p.run, path)
-	if err == nil && !bytes.Equal(ours, stored) {
-		err = ErrDiffers
+	everywhere = len(i.readable()) == len(i.Repo)
+	for _, p.repo = range i.readable() {
+		stored, code, err := p.call(ctx, nil, "--ignore-missing", "repo-get", i.archive(p.repo)+"/"+name)
+		switch {
+		case code == codeMissing:
+			everywhere = false
+		case err != nil:
+			return false, err
+		case !bytes.Equal(local, stored):
+			return false, ErrDiffers
+		}
 	}
-	return err == nil, err
+	return everywhere, nil
 }
 
 func (p pgBackRest) Get(ctx context.Context, name, path string) error {
@@ -92,11 +114,6 @@ func (p pgBackRest) Get(ctx context.Context, name, path string) error {
 }
 
 func (p pgBackRest) Create(ctx context.Context, full bool, progress func(line string)) error {
-	i, err := p.info(ctx)
-	if err != nil {
-		return wrap("make a backup", err)
-	}
-	repo := fmt.Sprintf("repo%d-retention-", i.Repo[0].Key) // the first one; backups in others are the operator's
 	args := []string{
 		"--type=incr", "--start-fast", "--archive-check", "--no-backup-standby", "--reset-pg1-database",
 		"--no-archive-mode-check", // servers run with archive_mode=always, and yet only the primary pushes
@@ -105,11 +122,7 @@ func (p pgBackRest) Create(ctx context.Context, full bool, progress func(line st
 	if full {
 		args[0] = "--type=full"
 	}
-	if p.Full > 0 {
-		args[len(args)-1] = "--expire-auto"
-		args = append(args, "--"+repo+"full-type=count", "--"+repo+"full="+strconv.Itoa(p.Full), "--reset-"+repo+"archive", "--reset-"+repo+"archive-type")
-	}
-	_, _, err = p.call(ctx, progress, p.server(append(args, "backup")...)...)
+	_, _, err := p.call(ctx, progress, p.server(append(args, "backup")...)...)
 	return wrap("make a backup", err)
 }
 
@@ -118,7 +131,16 @@ func (p pgBackRest) List(ctx context.Context) ([]Backup, error) {
 	if err != nil {
 		return nil, wrap("list the backups", err)
 	}
-	return i.backups()
+	all, err := i.backups()
+	for n, b := range all {
+		if b.Failed == "" {
+			continue
+		}
+		if files := p.filesWithBadPages(ctx, b); files != "" {
+			all[n].Failed = "pages have wrong checksums in " + files
+		}
+	}
+	return all, err
 }
 
 func (p pgBackRest) Restore(ctx context.Context, label string, to Place) error {
@@ -156,6 +178,9 @@ func (p pgBackRest) server(args ...string) []string {
 
 // call runs pgBackRest once. code is its exit code, 0 if it has none.
 func (p pgBackRest) call(ctx context.Context, progress func(string), args ...string) (out []byte, code int, err error) {
+	if p.repo != 0 {
+		args = append([]string{"--repo=" + strconv.Itoa(p.repo)}, args...)
+	}
 	level := "error"
 	if progress != nil {
 		level, progress = "detail", asBaseBackup(progress)

@@ -22,7 +22,7 @@ func NewReader(ctx context.Context, kind string, s Server, run Runner) (r Reader
 	}
 	i, err := pgBackRest{Server: s, run: run}.info(ctx)
 	for _, db := range i.DB {
-		if err == nil && db.Repo == i.Repo[0].Key {
+		if err == nil && db.Repo == i.readable()[0] {
 			systemID = db.SystemID
 		}
 	}

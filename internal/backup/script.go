@@ -23,7 +23,8 @@ import (
 //	push NAME PATH       store the file at PATH as NAME
 //	get NAME PATH        write the file NAME to PATH
 //	create full|incremental
-//	                     make a backup of the running server, wait for its WAL, and remove what MATRIARCH_KEEP leaves out
+//	                     make a backup of the running server, and wait for its WAL
+//	expire LABEL         remove a backup, those that depend on it, and the WAL that no remaining backup needs
 //	list                 print the backups, see listed
 //	segments             print the names of all WAL segments in the repository, a line each
 //	verify               read the repository, and print what is damaged, a sentence a line
@@ -42,7 +43,25 @@ type script struct {
 const (
 	exitMissing = 44 // get: the repository does not have the file
 	exitDiffers = 45 // push: it has another file of that name
+
+	exitChecksums = 46 // create: pages of the server have wrong checksums
 )
+
+func (s script) Select(int) Tool { return s }
+
+func (s script) Repositories(ctx context.Context) ([]Repository, error) {
+	_, err := s.List(ctx)
+	return []Repository{{Err: err}}, nil
+}
+
+func (s script) Expire(ctx context.Context, labels []string, _ string) error {
+	for _, label := range labels {
+		if _, _, err := s.call(ctx, nil, nil, "expire", label); err != nil {
+			return wrap("expire backup "+label, err)
+		}
+	}
+	return nil
+}
 
 func (s script) Prepare(ctx context.Context) error {
 	_, _, err := s.call(ctx, nil, nil, "prepare")
@@ -73,7 +92,10 @@ func (s script) Create(ctx context.Context, full bool, progress func(line string
 	if full {
 		kind = "full"
 	}
-	_, _, err := s.call(ctx, nil, progress, "create", kind)
+	_, code, err := s.call(ctx, nil, progress, "create", kind)
+	if code == exitChecksums {
+		err = fmt.Errorf("%w: %w", ErrChecksums, err)
+	}
 	return wrap("make a backup", err)
 }
 
@@ -153,7 +175,7 @@ func (s script) Restore(ctx context.Context, label string, to Place) error {
 func (s script) env() []string {
 	return []string{
 		"MATRIARCH_NAME=" + s.Name, "MATRIARCH_DATA_DIR=" + s.DataDir, "MATRIARCH_SOCKET_DIR=" + s.SocketDir, "MATRIARCH_PORT=" + strconv.Itoa(s.Port),
-		"MATRIARCH_USER=" + s.User, "MATRIARCH_KEEP=" + strconv.Itoa(s.Full), // full backups to keep; 0: all
+		"MATRIARCH_USER=" + s.User,
 	}
 }
 

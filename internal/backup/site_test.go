@@ -34,7 +34,9 @@ spool-path=/nowhere
 archive-push-queue-max=1MB
 backup-standby=y
 archive-check=n
-expire-auto=n
+expire-auto=y
+repo1-retention-full=1
+repo1-retention-diff=1
 repo1-retention-archive=1
 delta=y
 link-all=y
@@ -69,7 +71,7 @@ const segmentSize = 1 << 20
 
 // site is a server with its tool. The server has a tablespace, and its log in a folder of its own.
 type site struct {
-	Tool // keeps all backups
+	Tool
 	*pgserver.Server
 	t          *testing.T
 	kind       kind
@@ -98,14 +100,14 @@ func newSite(t *testing.T, k kind) *site {
 	}, slog.New(slog.DiscardHandler))
 	s.must(err)
 	s.env = k.env(s, s.repository)
-	s.Tool = s.tool(s.env, 0)
+	s.Tool = s.tool(s.env)
 	s.archive(ask, answer)
 	s.Start()
 	return s
 }
 
-func (s *site) tool(env []string, keep int) Tool {
-	about := Server{Name: "group", DataDir: s.Data(), SocketDir: s.Dir, Port: s.Port, User: "postgres", Full: keep}
+func (s *site) tool(env []string) Tool {
+	about := Server{Name: "group", DataDir: s.Data(), SocketDir: s.Dir, Port: s.Port, User: "postgres"}
 	tool, err := New(s.kind.tool, about, runner{s.manager, env})
 	s.must(err)
 	return tool

@@ -16,6 +16,8 @@ var (
 	ErrMissing = errors.New("the repository does not have this file")
 	// ErrDiffers means that the repository has a file of that name with other content, which stays.
 	ErrDiffers = errors.New("the repository has another file of this name")
+	// ErrChecksums means that the tool stored no backup, because pages of the server have wrong checksums.
+	ErrChecksums = errors.New("pages have wrong checksums")
 )
 
 // Server is one group's PostgreSQL as a tool sees it.
@@ -25,11 +27,16 @@ type Server struct {
 	SocketDir string
 	Port      int
 	User      string // database role, let in on the socket by peer
-	Full      int    // full backups to keep; older ones go with the WAL that only they need; 0: all
 }
 
 // Backup is one base backup in the repository.
 type Backup = fsm.Backup
+
+// Repository is one of the places in which a tool keeps a group.
+type Repository struct {
+	ID  int   // ID is as in fsm.Repository.
+	Err error // Err is why the group cannot be found or read there.
+}
 
 // Place is where a backup is restored. Folders are missing or empty.
 type Place struct {
@@ -41,14 +48,25 @@ type Place struct {
 // Tool keeps the WAL and the backups of one group. Its methods may be called from several goroutines; the caller makes sure that only one
 // node of a group runs Create. Paths are absolute.
 type Tool interface {
-	// Prepare makes the repository ready for the server. It may be repeated.
+	// Repositories returns the configured repositories, ordered by ID. An error means that not even these are known.
+	Repositories(ctx context.Context) ([]Repository, error)
+	// Select returns a tool that uses only the repository with this ID. Prepare and Push always use all repositories.
+	// Without a selection Get, List, Segments, Tablespaces and Restore use every repository that can be read, and
+	// Create, Expire and Verify use the first.
+	Select(repo int) Tool
+	// Prepare creates the group in each repository that does not have it. A missing mount looks like such a
+	// repository, so Prepare must never be a reaction to an error.
 	Prepare(ctx context.Context) error
 	// Push stores one file of pg_wal under its name. With the same content it may be repeated; with another one the error is ErrDiffers.
 	Push(ctx context.Context, name, path string) error
 	// Get fetches one. What is at path counts only when the error is nil.
 	Get(ctx context.Context, name, path string) error
-	// Create makes a backup of the running primary, waits until the WAL that it needs is archived, and removes what Server.Full does not keep.
+	// Create makes a backup of the running primary and waits until its WAL is archived. It removes no backup. Pages
+	// with wrong checksums result in ErrChecksums, or in a backup that List reports as failed.
 	Create(ctx context.Context, full bool, progress func(line string)) error
+	// Expire removes backups, the backups that depend on them, and the WAL from before the oldest remaining backup.
+	// If oldestKept is not empty, it also removes older backups that List omits, such as those from before pg_upgrade.
+	Expire(ctx context.Context, labels []string, oldestKept string) error
 	// List tells what there is, oldest first. A repository that is not prepared, or not mounted, is an error.
 	List(ctx context.Context) ([]Backup, error)
 	// Segments names the WAL segments in the repository, of all timelines.
@@ -72,9 +90,9 @@ type Runner interface {
 func New(kind string, s Server, run Runner) (Tool, error) {
 	switch {
 	case kind == fsm.PgBackRest:
-		return &single{Tool: pgBackRest{s, run}}, nil
+		return single{pgBackRest{Server: s, run: run}, new(sync.Map)}, nil
 	case filepath.IsAbs(kind):
-		return &single{Tool: script{s, run, kind}}, nil
+		return single{script{s, run, kind}, new(sync.Map)}, nil
 	}
 	return nil, fmt.Errorf("backup tool %q: want pgbackrest, or the absolute path of a program that keeps backups, for instance /etc/matriarch/backup.sh", kind)
 }
@@ -82,20 +100,32 @@ func New(kind string, s Server, run Runner) (Tool, error) {
 // single stores no file twice at once: pgBackRest would write both to the same place, and leave half of one if the other is killed.
 type single struct {
 	Tool
-	pushing sync.Map // by name
+	pushing *sync.Map // The key is a file's name, and the value a channel that is closed when its push ends.
 }
 
-func (s *single) Push(ctx context.Context, name, path string) error {
-	if _, busy := s.pushing.LoadOrStore(name, nil); busy {
-		return fmt.Errorf("archive %s: this is under way", name)
+func (s single) Select(repo int) Tool { return single{s.Tool.Select(repo), s.pushing} }
+
+func (s single) Push(ctx context.Context, name, path string) error {
+	done := make(chan struct{})
+	for {
+		other, busy := s.pushing.LoadOrStore(name, done)
+		if !busy {
+			break
+		}
+		select {
+		case <-other.(chan struct{}):
+		case <-ctx.Done():
+			return wrap("archive "+name, ctx.Err())
+		}
 	}
+	defer close(done)
 	defer s.pushing.Delete(name)
 	return s.Tool.Push(ctx, name, path)
 }
 
 // List rounds the end of each backup up to the next second. Tools drop the fraction of the second, so a transaction may
 // have committed between the time that they report and the real end, and recovery cannot stop before the real end.
-func (s *single) List(ctx context.Context) ([]Backup, error) {
+func (s single) List(ctx context.Context) ([]Backup, error) {
 	backups, err := s.Tool.List(ctx)
 	for i, b := range backups {
 		backups[i].Ended = b.Ended.Truncate(time.Second).Add(time.Second)

@@ -199,7 +199,7 @@ func several(s *site) {
 		name := old(3 + i/2) // each by two
 		path := s.file(fmt.Sprint(i, "/", name), content)
 		all.Go(func() {
-			if err := s.pushInTurn(name, path); err != nil && !strings.Contains(err.Error(), "under way") {
+			if err := s.pushInTurn(name, path); err != nil {
 				s.t.Error(err)
 			}
 			if _, err := s.List(s.ctx()); err != nil {
@@ -250,7 +250,7 @@ func full(s *site) {
 	small := s.folder("small")
 	s.must(syscall.Mount("tmpfs", small, "tmpfs", 0, "size=1500k,mode=0777"))
 	s.t.Cleanup(func() { _ = syscall.Unmount(small, syscall.MNT_DETACH) })
-	tool := s.tool(s.kind.env(s, small), 0)
+	tool := s.tool(s.kind.env(s, small))
 	s.must(tool.Prepare(s.ctx()))
 	s.must(tool.Push(s.ctx(), old(1), s.file(old(1), s.wal(1000<<10))))
 	if err := tool.Push(s.ctx(), old(2), s.file(old(2), s.wal(1000<<10))); err == nil || errors.Is(err, ErrDiffers) {
@@ -406,8 +406,31 @@ func restore(s *site) {
 func retention(s *site) {
 	before, err := s.List(s.ctx())
 	s.must(err)
-	s.must(s.tool(s.env, 1).Create(s.ctx(), true, func(string) {}))
+	for range 2 {
+		s.must(s.Create(s.ctx(), true, func(string) {}))
+	}
 	all, err := s.List(s.ctx())
+	s.must(err)
+	if len(all) != len(before)+2 {
+		s.t.Fatalf("a backup has expired others: %+v are left", all)
+	}
+
+	// The removal of a backup in the middle leaves the WAL that leads from the older backups to the present.
+	s.must(s.Expire(s.ctx(), []string{all[2].Label}, ""))
+	names, err := s.Segments(s.ctx())
+	s.must(err)
+	for at := before[0].Start; at < all[3].Stop; at += segmentSize {
+		if name := pgconf.SegmentName(1, at, segmentSize); !slices.Contains(names, name) {
+			s.t.Errorf("%s has expired", name)
+		}
+	}
+
+	older := []string{all[0].Label}
+	if all[1].Full { // The tool makes no incremental backups.
+		older = append(older, all[1].Label)
+	}
+	s.must(s.Expire(s.ctx(), older, all[3].Label))
+	all, err = s.List(s.ctx())
 	s.must(err)
 	if len(all) != 1 || !all[0].Full || all[0].Start < before[1].Stop {
 		s.t.Fatalf("%+v are left", all)
@@ -465,7 +488,7 @@ func (a answer) RunProgram(context.Context, []string, []string, func(string)) ([
 
 // TestUpgraded: two repositories, of which the first has backups from before a pg_upgrade.
 func TestUpgraded(t *testing.T) {
-	p := pgBackRest{Server{Name: "group"}, answer(`[{"name":"group","repo":[{"key":1},{"key":3}],
+	p := pgBackRest{Server: Server{Name: "group"}, run: answer(`[{"name":"group","repo":[{"key":1},{"key":3}],
 		"db":[{"id":1,"repo-key":1,"version":"14"},{"id":2,"repo-key":1,"version":"15"},{"id":1,"repo-key":3,"version":"15"}],
 		"backup":[{"label":"before","type":"full","database":{"id":1,"repo-key":1},"archive":{"start":"000000010000000000000002"}},
 			{"label":"after","type":"full","database":{"id":2,"repo-key":1},"archive":{"start":"0000000A0000000000000002"},"lsn":{"start":"0/2000028","stop":"0/2000100"},"timestamp":{"start":20,"stop":30},"error":true},
@@ -475,8 +498,8 @@ func TestUpgraded(t *testing.T) {
 		!strings.Contains(all[1].Failed, "--set=after") {
 		t.Errorf("%+v, %v", all, err)
 	}
-	if i, err := p.info(t.Context()); err != nil || i.archive() != "archive/group/15-2" {
-		t.Errorf("%s, %v", i.archive(), err)
+	if i, err := p.info(t.Context()); err != nil || i.archive(1) != "archive/group/15-2" {
+		t.Errorf("%s, %v", i.archive(1), err)
 	}
 }
 

@@ -65,9 +65,15 @@ func (p pgBackRest) Segments(ctx context.Context) (names []string, err error) {
 	if err != nil {
 		return nil, wrap(doing, err)
 	}
-	list, _, err := p.call(ctx, nil, "--recurse", "repo-ls", i.archive())
-	for _, m := range segmentFile.FindAllSubmatch(list, -1) {
-		names = append(names, string(m[1]))
+	for _, p.repo = range i.readable() {
+		list, _, err := p.call(ctx, nil, "--recurse", "repo-ls", i.archive(p.repo))
+		if err != nil {
+			return nil, wrap(doing, err)
+		}
+		for _, m := range segmentFile.FindAllSubmatch(list, -1) {
+			names = append(names, string(m[1]))
+		}
 	}
-	return names, wrap(doing, err)
+	slices.Sort(names)
+	return slices.Compact(names), nil
 }

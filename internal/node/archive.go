@@ -37,7 +37,8 @@ func (k *keeper) Tool(s *fsm.State) (backup.Tool, error) {
 			return nil, err
 		}
 	}
-	server := backup.Server{Name: name, DataDir: dir, SocketDir: k.cfg.SocketDir, Port: k.cfg.Port, User: k.cfg.Superuser, Full: b.Kept()}
+	server := k.describeServer(name)
+	server.DataDir = dir
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	if k.tool != nil && k.of == b && k.server == server {
@@ -49,6 +50,13 @@ func (k *keeper) Tool(s *fsm.State) (backup.Tool, error) {
 	}
 	k.of, k.server, k.tool = b, server, t
 	return t, nil
+}
+
+// describeServer returns this node's server under a name in the repository.
+func (k *keeper) describeServer(name string) backup.Server {
+	return backup.Server{
+		Name: name, DataDir: k.cfg.DataDir, SocketDir: k.cfg.SocketDir, Port: k.cfg.Port, User: k.cfg.Superuser,
+	}
 }
 
 // Store is who takes the log: the cluster's tool, or else the commands that the operator gave PostgreSQL.

@@ -5,6 +5,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"os/exec"
+	"reflect"
 	"slices"
 	"time"
 
@@ -18,7 +20,6 @@ const (
 	foreignEvery = time.Minute // asks for one small file
 	holesEvery   = time.Hour   // lists the whole archive
 	archiveLimit = 10 * time.Minute
-	mostHoles    = 10 // in the state; the newest decide what is recoverable
 )
 
 // watchArchive has a primary check its archive from time to time, after a promotion and after each backup.
@@ -30,7 +31,10 @@ func (n *node) watchArchive(ctx context.Context) error {
 		s := n.consensus.State()
 		g := s.Groups[n.group()]
 		if last := g.Backups.Last; last != nil && (last.ID != made || g.Epoch != epoch) {
-			made, epoch, asked, listed = last.ID, g.Epoch, time.Time{}, time.Time{}
+			if g.Epoch != epoch { // A backup lists the repositories itself.
+				listed = time.Time{}
+			}
+			made, epoch, asked = last.ID, g.Epoch, time.Time{}
 		}
 		if !n.primaryHere(s) || g.Maintenance != nil || g.Restore != nil || time.Since(asked) < foreignEvery {
 			return false, nil
@@ -40,7 +44,7 @@ func (n *node) watchArchive(ctx context.Context) error {
 			return false, nil
 		}
 		list := time.Since(listed) >= holesEvery
-		_, err := n.checkArchive(ctx, list, nil)
+		err := n.checkArchive(ctx, list, nil)
 		if asked = time.Now(); err == nil && list {
 			listed = asked
 		}
@@ -51,50 +55,83 @@ func (n *node) watchArchive(ctx context.Context) error {
 	})
 }
 
-// checkArchive looks for foreign timelines and, with list, for missing WAL and backups. It records what is new, and returns all holes.
-// damaged is what a verification has just found; nil: its former findings stay.
-func (n *node) checkArchive(ctx context.Context, list bool, damaged *[]string) (holes []fsm.Hole, err error) {
-	n.keeper.checking.Lock()
-	defer n.keeper.checking.Unlock()
-	ctx, cancel := context.WithTimeout(ctx, archiveLimit)
-	defer cancel()
-	s, err := n.consensus.Read(ctx) // before the repository is read: all that it calls archived has to be there
+// readArchiveState returns the newest state and this node's group, with the archiver's own position. It must be called
+// before a repository is listed: all WAL that the group calls archived has to be in the listing.
+func (n *node) readArchiveState(ctx context.Context) (*fsm.State, fsm.Group, error) {
+	s, err := n.consensus.Read(ctx)
 	if err != nil {
-		return nil, fmt.Errorf("check the archive: %w", err)
+		return nil, fsm.Group{}, fmt.Errorf("check the archive: %w", err)
 	}
 	g := s.Groups[n.group()]
 	if at, _ := n.archive.Report(); at.Has(g.Archived.Timeline, g.Archived.LSN) { // the state is some seconds behind
 		g.Archived.Timeline, g.Archived.LSN = at.Timeline, at.LSN
 	}
+	return s, g, nil
+}
+
+// checkArchive looks for foreign timelines. It also lists the repositories if list is set, or if there is any sign of a
+// fault. It records what is new. damaged has the findings of a verification by repository; other repositories keep
+// their former findings.
+func (n *node) checkArchive(ctx context.Context, list bool, damaged map[int][]string) error {
+	n.keeper.checking.Lock()
+	defer n.keeper.checking.Unlock()
+	s, known, err := n.readArchiveState(ctx)
+	if err != nil {
+		return err
+	}
 	same := func() bool {
 		now := n.consensus.State()
 		return n.primaryHere(now) && now.Cluster.Settings.Backups == s.Cluster.Settings.Backups
 	}
-	known := g.Backups.Damaged
-	if damaged != nil {
-		g.Backups.Damaged = *damaged
-	}
-	c := fsm.ArchiveChecked{Group: g.ID, Epoch: g.Epoch, Holes: g.Backups.Holes, Damaged: g.Backups.Damaged}
+	g := withDamage(known, damaged)
+	c := fsm.ArchiveChecked{Group: g.ID, Epoch: g.Epoch}
+	var inv fsm.Inventory
+	var foreignErr error
 	err = n.whileTrue(ctx, same, func(ctx context.Context) (err error) {
-		if c.Foreign, err = n.keeper.foreign(ctx, s, g); err == nil && list {
-			holes, c.Gone, err = n.keeper.missing(ctx, s, g)
-			c.Holes = holes[max(0, len(holes)-mostHoles):]
+		if c.Foreign, foreignErr = n.keeper.foreign(ctx, s, g); foreignErr != nil {
+			c.Foreign = g.Backups.Foreign
+		}
+		_, archiveErr := n.archive.Report()
+		hasProblem := func(r fsm.Repository) bool { return r.Problem() != "" }
+		suspect := foreignErr != nil || archiveErr != "" || slices.ContainsFunc(g.Backups.Repositories, hasProblem)
+		if g.Backups.HasInventory() && (list || suspect) {
+			inv, err = n.keeper.inspect(ctx, s, g, nil)
 		}
 		return err
 	})
 	switch {
 	case !n.primaryHere(s) || !same():
-		return nil, errors.New("check the archive: the primary or the backup settings changed meanwhile: try again")
+		return errors.New("check the archive: the primary or the backup settings changed meanwhile: try again")
 	case err != nil:
-		return nil, err
-	case len(c.Gone) == 0 && slices.Equal(c.Holes, g.Backups.Holes) && slices.Equal(c.Foreign, g.Backups.Foreign) && slices.Equal(c.Damaged, known):
-		return holes, nil
+		return err
+	case len(inv.Repositories) == 0 && slices.Equal(c.Foreign, g.Backups.Foreign):
+		return foreignErr
+	}
+	c.Repositories, c.Kept, c.Holes = inv.Repositories, inv.Backups, inv.Holes
+	unchanged := len(inv.Repositories) > 0 && slices.Equal(c.Foreign, g.Backups.Foreign) &&
+		reflect.DeepEqual(known.WithInventory(inv, time.Now()).Backups, known.Backups)
+	if unchanged {
+		return nil
 	}
 	res, err := n.finish(ctx, c)
 	if err == nil && !res.OK {
 		err = errors.New(res.Reason)
 	}
-	return holes, err
+	return err
+}
+
+// withDamage returns the group with the findings of a verification, which are given by repository ID.
+func withDamage(g fsm.Group, damaged map[int][]string) fsm.Group {
+	repos := slices.Clone(g.Backups.Repositories)
+	for id, names := range damaged {
+		repo := g.Backups.Repository(id)
+		repo.Damaged = names
+		repos = append(slices.DeleteFunc(repos, func(r fsm.Repository) bool { return r.ID == id }), repo)
+	}
+	if g.Backups.HasInventory() {
+		g.Backups.Repositories = repos
+	}
+	return g
 }
 
 // foreign asks the archive for timelines of other servers, if it can be read.
@@ -103,63 +140,86 @@ func (k *keeper) foreign(ctx context.Context, s *fsm.State, g fsm.Group) ([]fsm.
 	if err != nil || !gives {
 		return nil, err
 	}
+	ctx, cancel := context.WithTimeout(ctx, archiveLimit)
+	defer cancel()
 	return archive.Foreign(ctx, g, func(ctx context.Context, name string) error {
-		const scratch = "matriarch-probe.tmp" // PostgreSQL must never find such a history under its name
-		path, _ := k.pg.LogFile(scratch)
-		err := store.Get(ctx, name, path)
-		if _, written := k.pg.LogFile(scratch); written.IsZero() {
-			return cmp.Or(err, backup.ErrMissing)
-		}
-		_, removed := k.pg.RunProgram(context.WithoutCancel(ctx), []string{"rm", "-f", path}, nil, func(string) {})
-		return cmp.Or(removed, err)
+		_, err := k.fetchHistory(ctx, store, name)
+		return err
 	})
 }
 
-// missing lists the repository, and returns the WAL and the backups that it should have and has not.
-func (k *keeper) missing(ctx context.Context, s *fsm.State, g fsm.Group) (holes []fsm.Hole, gone []string, err error) {
+// fetchHistory implements archive.Inspector.Fetch. The caller holds k.checking, which guards the scratch file.
+func (k *keeper) fetchHistory(ctx context.Context, from archive.Store, name string) (matches bool, err error) {
+	const scratch = "matriarch-probe.tmp" // PostgreSQL must never find such a history under its name
+	path, _ := k.pg.LogFile(scratch)
+	err = from.Get(ctx, name, path)
+	if _, written := k.pg.LogFile(scratch); written.IsZero() {
+		return false, cmp.Or(err, backup.ErrMissing)
+	}
+	matches = true
+	if local, written := k.pg.LogFile(name); err == nil && !written.IsZero() {
+		_, err = k.pg.RunProgram(ctx, []string{"cmp", "-s", local, path}, nil, func(string) {})
+		if exit, ok := errors.AsType[*exec.ExitError](err); ok && exit.ExitCode() == 1 {
+			matches, err = false, nil
+		}
+	}
+	_, removed := k.pg.RunProgram(context.WithoutCancel(ctx), []string{"rm", "-f", path}, nil, func(string) {})
+	return matches, cmp.Or(removed, err)
+}
+
+// inspect lists the group's repositories. The caller holds k.checking. A repository that fails or hangs is a finding;
+// the error is for faults of this node.
+func (k *keeper) inspect(ctx context.Context, s *fsm.State, g fsm.Group, made []string) (fsm.Inventory, error) {
 	t, err := k.Tool(s)
-	if err != nil || t == nil || len(g.Backups.Kept) == 0 {
-		return nil, nil, err
+	if err != nil || t == nil {
+		return fsm.Inventory{}, err
 	}
 	size, err := k.pg.SegmentSize(ctx)
 	if err != nil {
-		return nil, nil, fmt.Errorf("check the archive: %w", err)
+		return fsm.Inventory{}, fmt.Errorf("check the archive: %w", err)
 	}
-	segments, err := t.Segments(ctx)
-	if err != nil {
-		return nil, nil, err
+	inspector := archive.Inspector{Tool: t, SegmentSize: size, Fetch: k.fetchHistory}
+	inspector.LocalFile = func(name string) (string, bool) {
+		path, written := k.pg.LogFile(name)
+		return path, !written.IsZero()
 	}
-	backups, err := t.List(ctx) // second: retention removes a backup before its WAL
-	if err != nil {
-		return nil, nil, err
-	}
-	for _, b := range g.Backups.Kept {
-		if !slices.ContainsFunc(backups, func(o fsm.Backup) bool { return o.Label == b.Label }) {
-			gone = append(gone, b.Label)
-		}
-	}
-	return archive.Holes(g, backups, segments, size), gone, nil
+	limited, cancel := context.WithTimeout(ctx, archiveLimit)
+	defer cancel()
+	return inspector.Inspect(limited, g, made), context.Cause(ctx)
 }
 
-// verifyBackups adds to what the tool finds damaged what no tool looks for: WAL of the group's own history that is missing.
+// verifyBackups has the tool read each repository, records the findings, and returns all problems as sentences.
 func (n *node) verifyBackups(ctx context.Context, t backup.Tool) (problems []string, err error) {
-	before := n.consensus.State()
-	found, err := t.Verify(ctx)
-	if err != nil {
-		return nil, err
+	was := n.consensus.State().Cluster.Settings.Backups
+	repos, _ := t.Repositories(ctx) // The check below records and reports every repository that cannot be read.
+	damaged := map[int][]string{}
+	var toolProblems []string
+	for _, r := range repos {
+		var found []string
+		var backups []fsm.Backup
+		if r.Err == nil {
+			found, r.Err = t.Select(r.ID).Verify(ctx)
+		}
+		if r.Err == nil {
+			backups, r.Err = t.Select(r.ID).List(ctx)
+		}
+		if r.Err == nil {
+			damaged[r.ID] = archive.Damaged(found, backups)
+		} else {
+			found = append(found, r.Err.Error())
+		}
+		for _, text := range found {
+			if len(repos) > 1 {
+				text = fsm.Repository{ID: r.ID}.Name() + ": " + text
+			}
+			toolProblems = append(toolProblems, text)
+		}
 	}
-	if was, now := before.Cluster.Settings.Backups, n.consensus.State().Cluster.Settings.Backups; was.Tool != now.Tool || was.Name != now.Name {
+	if now := n.consensus.State().Cluster.Settings.Backups; was.Tool != now.Tool || was.Name != now.Name {
 		return nil, errors.New("verify the repository: the cluster has changed to another one meanwhile: try again")
 	}
-	holes, err := n.checkArchive(ctx, true, new(archive.Damaged(found, before.Groups[n.group()].Backups.Kept)))
-	if err != nil { // the tool may have read for hours, so its findings are shown
+	if err := n.checkArchive(ctx, true, damaged); err != nil { // The tool may have read for hours: show its findings.
 		problems = append(problems, err.Error())
 	}
-	for _, h := range holes {
-		problems = append(problems, h.String()+": no restore gets past that; put the WAL back, or run 'matriarch backup create --full'")
-	}
-	if len(n.consensus.State().Groups[n.group()].Backups.Kept) == 0 {
-		problems = append(problems, "there is no backup: 'matriarch backup create' makes one")
-	}
-	return append(problems, found...), nil
+	return slices.Concat(problems, archive.Problems(n.consensus.State().Groups[n.group()]), toolProblems), nil
 }

@@ -8,7 +8,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/internal/admin"
-	"matriarch/pgmanager"
+	"matriarch/internal/backup"
 )
 
 // Backups implements admin.Source.
@@ -33,12 +33,9 @@ func (s source) Backups(ctx context.Context, r admin.BackupsRequest) (a admin.Ba
 	}
 	switch r.Do {
 	case admin.BackupsCheck:
-		if n.primaryHere(&state) {
-			err = t.Prepare(ctx)
-		}
-		if err == nil {
-			_, err = t.List(ctx)
-		}
+		_, err = requireRepositories(ctx, t)
+	case admin.BackupsPrepare:
+		err = n.prepareRepositories(ctx, &state, t)
 	case admin.BackupsPoint:
 		a.Point, err = n.namePoint(ctx, r.Name)
 	case admin.BackupsList:
@@ -51,10 +48,26 @@ func (s source) Backups(ctx context.Context, r admin.BackupsRequest) (a admin.Ba
 	return a, err
 }
 
-const (
-	backupLook = time.Second
-	listLimit  = time.Minute
-)
+// prepareRepositories creates the group in the repositories that do not have it. If the settings are in force already,
+// it records the new repositories at once, so that their first backup begins.
+func (n *node) prepareRepositories(ctx context.Context, s *fsm.State, t backup.Tool) error {
+	if !n.primaryHere(s) {
+		return errors.New("prepare the repository: this node is not the primary any more: try again")
+	}
+	if err := t.Prepare(ctx); err != nil {
+		return err
+	}
+	if _, err := requireRepositories(ctx, t); err != nil {
+		return err
+	}
+	next, now := s.Cluster.Settings.Backups, n.consensus.State().Cluster.Settings.Backups
+	if next.Tool != now.Tool || next.Name != now.Name {
+		return nil
+	}
+	return n.checkArchive(ctx, true, nil)
+}
+
+const backupLook = time.Second
 
 // makeBackups makes those that the state gives to this node, until ctx ends. An agent that was restarted meanwhile begins anew: its tool has ended with it.
 func (n *node) makeBackups(ctx context.Context) error {
@@ -73,53 +86,6 @@ func (n *node) backupHere() *fsm.BackupRun {
 		return run
 	}
 	return nil
-}
-
-func (n *node) makeBackup(ctx context.Context, run fsm.BackupRun) {
-	began := time.Now()
-	over := fsm.BackupOver{Group: n.group(), ID: run.ID}
-	t, err := n.keeper.Tool(n.consensus.State())
-	if err == nil && t != nil {
-		err = n.whileTrue(ctx, func() bool { now := n.backupHere(); return now != nil && now.ID == run.ID }, func(ctx context.Context) error {
-			if _, err := t.List(ctx); err != nil { // only then: on a repository host Prepare fails while WAL is being archived
-				if err := t.Prepare(ctx); err != nil {
-					return err
-				}
-			}
-			copied := n.measured("backing up")
-			return t.Create(ctx, run.Full, func(line string) {
-				if done, total, ok := pgmanager.ParseProgress(line); ok {
-					copied(done, total)
-				} else {
-					n.say(line)
-				}
-			})
-		})
-		if err == nil {
-			n.archiveBackupEnd(ctx)
-		}
-		n.backup.Store(nil)
-		lctx, cancel := context.WithTimeout(ctx, listLimit)
-		kept, lerr := t.List(lctx)
-		cancel()
-		if lerr != nil {
-			n.log.Warn("could not list the backups in the repository", "error", lerr)
-		} else {
-			over.Kept = append([]fsm.Backup{}, kept...) // none is an answer, too
-		}
-	}
-	if ctx.Err() != nil {
-		return // the next agent begins anew
-	}
-	if err != nil {
-		over.Failed = err.Error()
-		n.log.Error("backup failed", "error", err)
-	} else {
-		n.log.Info("backup done", "full", run.Full, "took", time.Since(began).String())
-	}
-	if _, err := n.finish(ctx, over); err != nil {
-		n.log.Warn("could not record the end of a backup yet", "error", err) // it is made once more
-	}
 }
 
 // finish records the end of a job, and waits until this node's own state has it: by an older one it would begin the job again.

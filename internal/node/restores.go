@@ -202,6 +202,9 @@ func (n *node) copyPast(ctx context.Context, p pgmanager.Past, before time.Time,
 	if t == nil {
 		return errors.New("backups were switched off")
 	}
+	if test := g.Backups.Testing; test != nil && test.ID == p.ID {
+		t = t.Select(test.Repo)
+	}
 	all, err := t.List(ctx)
 	if err != nil {
 		return err

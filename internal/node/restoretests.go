@@ -2,6 +2,8 @@ package node
 
 import (
 	"context"
+	"errors"
+	"sync/atomic"
 	"time"
 
 	"matriarch/fsm"
@@ -17,31 +19,45 @@ func (n *node) testHere() *fsm.RestoreTest {
 	return t
 }
 
-// testRestore tries it, and tells how it ended. The copy is removed by the caller.
+// testRestore runs a restore test, and records how it ended. The caller removes the copy.
 func (n *node) testRestore(ctx context.Context, t fsm.RestoreTest) {
-	over := fsm.RestoreTestOver{Group: n.group(), ID: t.ID}
+	isCurrent := func() bool { now := n.testHere(); return now != nil && now.ID == t.ID }
+	var stopped atomic.Bool
 	err := n.whileTrue(ctx, func() bool {
-		now := n.testHere()
-		_, runs := n.pg.RunningPostmaster() // without one this node may have to be cloned
-		return now != nil && now.ID == t.ID && runs
+		if _, runs := n.pg.RunningPostmaster(); !runs { // Without a server this node may have to be cloned.
+			stopped.Store(true)
+		}
+		return isCurrent() && !stopped.Load()
 	}, func(ctx context.Context) error { return n.tryPast(ctx, t) })
 	n.backup.Store(nil)
-	if ctx.Err() != nil {
-		return // the next agent begins anew
+	if ctx.Err() != nil || !isCurrent() {
+		return // The next agent begins again, or other work has taken the test's place.
 	}
+	over := fsm.RestoreTestOver{Group: n.group(), ID: t.ID}
 	if err != nil {
-		over.Failed = err.Error()
-		n.log.Error("restore test failed", "error", err)
+		over.Failed, over.Interrupted, over.NoRoom = err.Error(), stopped.Load(), errors.Is(err, pgmanager.ErrNoRoom)
+		n.log.Warn("restore test did not pass", "error", err)
 	}
 	if _, err := n.finish(ctx, over); err != nil {
 		n.log.Warn("could not record the end of a restore test yet", "error", err) // it is made once more
 	}
 }
 
+// firstTestReserve is the free space, in bytes, that an unrequested restore test leaves for WAL, besides half the size
+// of the data. The copy shares its disk with a running server.
+const firstTestReserve = 1 << 30
+
 func (n *node) tryPast(ctx context.Context, t fsm.RestoreTest) error {
 	const doing = "restore test: "
-	end := n.consensus.State().Groups[n.group()].Archived.LSN
-	if err := n.copyPast(ctx, pgmanager.Past{ID: t.ID, Least: end}, time.Now(), doing); err != nil {
+	g := n.consensus.State().Groups[n.group()]
+	if usable := g.UsableIn(t.Repo); t.First && len(usable) > 0 {
+		size := usable[len(usable)-1].Size
+		if err := n.pg.CheckRoomForCopy(ctx, size+size/2+firstTestReserve); err != nil {
+			return err
+		}
+	}
+	anyTime := time.Now().AddDate(1, 0, 0) // The newest backup is tested, even if it ended within this second.
+	if err := n.copyPast(ctx, pgmanager.Past{ID: t.ID, Least: g.Archived.LSN}, anyTime, doing); err != nil {
 		return err
 	}
 	n.say(doing + "checking the copy")

@@ -172,6 +172,10 @@ func (s source) Reinit(ctx context.Context, r admin.ReinitRequest) error {
 	if err := s.n.checkLocalDataUnneeded(ctx); err != nil {
 		return err
 	}
+	if last := s.n.consensus.State().Groups[src.Group].Backups.Last; r.OneCopy && last.FoundDamageOn(src.ID) {
+		return fmt.Errorf("--one-copy would delete data that may be the only intact copy: "+
+			"the last backup, of the source %s, failed: %s", src.Name, last.Failed)
+	}
 	if err := s.n.postgres.CheckCloneSpace(ctx, src, r.Options()); err != nil {
 		return err
 	}

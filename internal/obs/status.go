@@ -227,5 +227,5 @@ func collectBackups(gauge func(*prometheus.Desc, float64, ...string), st view.St
 	gauge(groupArchived, seconds(g.Archived.To), id)
 	gauge(groupBackup, age, id)
 	gauge(groupFailed, number(g.Backups.Last != nil && g.Backups.Last.Failed != "" && !g.Backups.Last.Interrupted()), id)
-	gauge(groupTested, number(g.Backups.Tested != nil && g.Backups.Tested.Failed != ""), id)
+	gauge(groupTested, number(g.Backups.RestoreTestFailure() != ""), id)
 }

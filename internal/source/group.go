@@ -55,10 +55,16 @@ func (g *group) survey(ctx context.Context, timeline fsm.Timeline, to Target) er
 	if err != nil {
 		return err
 	}
+	historyMissing := g.history.Timeline > 1 && len(g.history.Entries) == 0
 	g.backups = slices.DeleteFunc(all, func(b fsm.Backup) bool {
 		late := !to.Time.IsZero() && b.Ended.After(to.Time)
-		return b.Failed != "" || late || g.history.At(b.Stop) != b.Timeline
+		facts := fsm.BackupFacts{Abandoned: g.history.At(b.Stop) != b.Timeline, HistoryMissing: historyMissing}
+		return late || facts.Check(b) != fsm.BackupUsable
 	})
+	if historyMissing {
+		return fmt.Errorf("no backup can be used: %s is missing from the repository: "+
+			"put the file back, or run 'matriarch backup verify' on the original", pgconf.HistoryName(g.history.Timeline))
+	}
 	if len(g.backups) == 0 {
 		return fmt.Errorf("no backup on the way to timeline %d ended before the target: choose a later one", g.history.Timeline)
 	}

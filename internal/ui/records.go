@@ -132,8 +132,13 @@ func (p *screen) backupsOf(g fsm.Group) section {
 	if b.Last != nil && b.Last.Failed != "" {
 		s.Faults = append(s.Faults, "the last backup failed: "+b.Last.Failed)
 	}
+	for _, r := range b.Repositories {
+		if r.Problem() != "" {
+			s.Faults = append(s.Faults, r.Problem())
+		}
+	}
 	for _, h := range b.Holes {
-		s.Faults = append(s.Faults, h.String())
+		s.Faults = append(s.Faults, b.DescribeHole(h))
 	}
 	s.fact("WAL archived", "%s", either(g.Archived.To.IsZero(), "none yet", "up to "+p.ago(g.Archived.To)))
 	switch from, to := p.st.State.Recoverable(g); {
@@ -155,14 +160,21 @@ func (p *screen) backupsOf(g fsm.Group) section {
 		s.fact("Restore test", "under way since %s", p.ago(b.Testing.At))
 	case t == nil:
 		s.fact("Restore test", "never run")
-	case t.Failed != "":
-		s.Faults = append(s.Faults, "the last restore test failed: "+t.Failed)
+	case b.RestoreTestFailure() != "":
+		s.Faults = append(s.Faults, "the last restore test failed: "+b.RestoreTestFailure())
 	default:
 		s.fact("Restore test", "passed %s", p.ago(t.Ended))
 	}
 	s.Table.Head = []string{"Backup", "Kind", "Finished", "Data", "In the repository"}
 	for _, k := range slices.Backward(b.Kept) {
-		s.Table.add(k.Label, either(k.Full, "full", "incremental")+either(k.Failed == "", "", ", damaged: "+k.Failed), stamp(k.Ended), size(k.Size), size(k.Stored))
+		kind := either(k.Full, "full", "incremental")
+		if len(b.Repositories) > 1 {
+			kind += " in " + b.Repository(k.Repo).Name()
+		}
+		if defect := view.DescribeDefect(g, k); defect != "" {
+			kind += ", " + defect
+		}
+		s.Table.add(k.Label, kind, stamp(k.Ended), size(k.Size), size(k.Stored))
 	}
 	return s
 }

@@ -13,6 +13,14 @@ type Archive struct {
 	Backups bool      `json:"backups"`          // Matriarch makes them, and so knows what is recoverable
 	From    time.Time `json:"recoverable_from,omitzero"`
 	To      time.Time `json:"recoverable_to,omitzero"`
+
+	Proofs []RestoreProof `json:"restore_proofs,omitempty"` // There is one for each repository.
+}
+
+// RestoreProof says when a restore test from a repository last passed.
+type RestoreProof struct {
+	Repo int       `json:"repo"`        // Repo is an fsm.Repository.ID.
+	At   time.Time `json:"at,omitzero"` // At is zero if no test has passed.
 }
 
 // newArchive is nil for a group whose WAL is not archived.
@@ -28,5 +36,22 @@ func newArchive(s *fsm.State, g fsm.Group) *Archive {
 	if a.From, a.To = s.Recoverable(g); a.To.Before(a.From) {
 		a.To = a.From
 	}
+	for _, r := range g.Backups.Repositories {
+		a.Proofs = append(a.Proofs, RestoreProof{r.ID, r.Proved})
+	}
 	return &a
+}
+
+// DescribeDefect says why a backup is not usable. It returns an empty string for a usable backup.
+func DescribeDefect(g fsm.Group, b fsm.Backup) string {
+	switch defect := g.CheckBackup(b); defect {
+	case fsm.BackupUsable:
+		return ""
+	case fsm.BackupChecksumErrors:
+		return "damaged: " + b.Failed
+	case fsm.BackupDamaged:
+		return "damaged: see backup verify"
+	default:
+		return "unusable: " + defect.Describe()
+	}
 }

@@ -42,11 +42,19 @@ var Kinds = []Kind{
 	{"node-unhealthy", Risk, "unhealthy-host", "prefers other members in a failover", "repair the host: matriarch status {node}"},
 	{"not-streaming", Risk, "node-does-not-stream", "starts, rewinds or clones {node} as needed", "matriarch explain {node}"},
 	{"citus-metadata", Risk, "citus-metadata", "keeps trying to repair pg_dist_node", "matriarch citus status"},
+	{
+		"repository-unusable", Risk, "archive-behind", "checks the repository every minute, and creates no new one",
+		"repair the mount or the configuration, then: matriarch backup verify --group {group}",
+	},
 	{"archive-failing", Risk, "archive-behind", "keeps the WAL on every member and tries again", "repair the archive before pg_wal fills the disk"},
 	{"archive-gap", Risk, "no-backup", "checks the archive every hour and after each backup", "put the WAL back, or: matriarch backup create --group {group} --full"},
 	{
 		"slot-unsafe", Risk, "unsafe-slot", "keeps the slot, and reports it until you act",
 		"resynchronize the consumer: matriarch runbook unsafe-slot",
+	},
+	{
+		"checksum-errors", Risk, "no-backup", "keeps the usable backups, and tries again as backup_at says",
+		"switch over from {node}, then: matriarch backup create --group {group} --full",
 	},
 	{"lease-late", Risk, "slow-disk", "stops the primary if its lease ends", "on {node} and on each voter: matriarch doctor"},
 	{"sync-changing", Risk, "node-does-not-stream", "waits until the new set has confirmed a commit", "if it lasts: matriarch explain {node}"},
@@ -61,6 +69,10 @@ var Kinds = []Kind{
 	{"primary-changed", Note, "after-failover", "takes a former primary back as a standby", "find the cause: matriarch history --group {group}"},
 	{"no-backup", Note, "no-backup", "makes backups as backup_at says", "matriarch backup create --group {group}"},
 	{"backup-failed", Note, "no-backup", "repeats a scheduled backup after 15 minutes", "fix the cause, then: matriarch backup create --group {group}"},
+	{
+		"backup-damaged", Note, "no-backup", "does not count that backup for the range or for retention",
+		"matriarch backup create --group {group} --full",
+	},
 	{"restore-test-failed", Note, "no-backup", "keeps the backups as they are", "matriarch backup verify --group {group}"},
 	{"no-restore-point", Note, "no-restore-point", "tries again in each period of restore_point_every", "fix the cause, then: matriarch backup point NAME"},
 	{"old-archive-gap", Note, "no-backup", "lists the gap until the older backups expire", "see what can be restored: matriarch backup list --group {group}"},

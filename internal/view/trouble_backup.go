@@ -14,11 +14,17 @@ const (
 
 // archive notes what the primary has found in the group's archive.
 func (f *finder) archive(g fsm.Group) {
+	for _, r := range g.Backups.Repositories {
+		if r.Problem() != "" {
+			f.add("repository-unusable", g.ID, "", "group %d: %s", g.ID, r.Problem())
+		}
+	}
 	for _, h := range g.Backups.Holes {
-		if slices.ContainsFunc(g.Usable(), func(b fsm.Backup) bool { return b.Start >= h.End }) {
-			f.add("old-archive-gap", g.ID, "", "group %d: %s: a newer backup covers the present", g.ID, h)
+		text := g.Backups.DescribeHole(h)
+		if slices.ContainsFunc(g.UsableIn(h.Repo), func(b fsm.Backup) bool { return b.Start >= h.End }) {
+			f.add("old-archive-gap", g.ID, "", "group %d: %s: a newer backup covers the present", g.ID, text)
 		} else {
-			f.add("archive-gap", g.ID, "", "group %d: %s: no restore gets past that", g.ID, h)
+			f.add("archive-gap", g.ID, "", "group %d: %s: no restore gets past that", g.ID, text)
 		}
 	}
 	for _, tl := range g.Backups.Foreign {
@@ -36,14 +42,23 @@ func (f *finder) backups(g fsm.Group) {
 	} else if last := have[len(have)-1].Ended; f.st.At.Sub(last) > backupTooOld {
 		missing = f.add("no-backup", g.ID, "", "group %d: the newest backup is %s old", g.ID, Span(f.st.At.Sub(last)))
 		missing.Since = last.Add(backupTooOld)
+	} else if repo, ok := repositoryWithoutBackup(g); ok {
+		missing = f.add("no-backup", g.ID, "", "group %d has no usable backup in %s", g.ID, repo.Name())
 	}
 	if missing != nil && g.Backups.Run != nil {
 		missing.Does, missing.Next = "is making a backup now", "follow it: matriarch backup list --group {group}"
 	}
 	switch b := g.Backups.Last; {
 	case b == nil || b.Failed == "":
+	case b.ChecksumErrors:
+		node := f.st.State.Name(b.Node)
+		t := f.add("checksum-errors", g.ID, node, "group %d: the last backup failed: %s", g.ID, b.Failed)
+		t.Since = b.Ended
 	case !b.Interrupted():
-		f.add("backup-failed", g.ID, "", "group %d: the last backup failed: %s", g.ID, b.Failed).Since = b.Ended
+		t := f.add("backup-failed", g.ID, "", "group %d: the last backup failed: %s", g.ID, b.Failed)
+		if t.Since = b.Ended; b.Stored {
+			t.Does = "makes the next backup as backup_at says"
+		}
 	case g.Backups.Run == nil:
 		t := f.add("backup-failed", g.ID, "", "group %d: a change or restart of the primary interrupted the last backup", g.ID)
 		t.Since, t.Does, t.Next = b.Ended, "repeats the interrupted backup after a minute", "wait; to follow it: matriarch backup list --group {group}"
@@ -51,9 +66,25 @@ func (f *finder) backups(g fsm.Group) {
 			missing.Does, missing.Next = t.Does, t.Next
 		}
 	}
-	if t := g.Backups.Tested; t != nil && t.Failed != "" {
-		f.add("restore-test-failed", g.ID, "", "group %d: the last restore test failed: %s", g.ID, t.Failed).Since = t.Ended
+	if why := g.Backups.RestoreTestFailure(); why != "" && g.Backups.Tested != nil {
+		t := f.add("restore-test-failed", g.ID, "", "group %d: the last restore test failed: %s", g.ID, why)
+		t.Since = g.Backups.Tested.Ended
 	}
+	for _, b := range g.Backups.Kept {
+		if slices.Contains(g.Backups.Repository(b.Repo).Damaged, b.Label) {
+			f.add("backup-damaged", g.ID, "", "group %d: files of backup %s are damaged", g.ID, b.Label)
+		}
+	}
+}
+
+// repositoryWithoutBackup returns a repository that can be read, but has no usable backup.
+func repositoryWithoutBackup(g fsm.Group) (fsm.Repository, bool) {
+	for _, r := range g.Backups.Repositories {
+		if r.Problem() == "" && len(g.UsableIn(r.ID)) == 0 {
+			return r, true
+		}
+	}
+	return fsm.Repository{}, false
 }
 
 // restorePoints notes that the schedule has left out several points in a row. Without any point it counts from the time when every

@@ -172,6 +172,25 @@ var wordings = []struct {
 	{"no-backup", "group 0: the newest backup is 40 h old", 4 * time.Hour, edited(backedUp(40 * time.Hour))},
 	{"no-backup", "group 1 has no backup that can be restored", 0, edited(backedUp(time.Hour), group1(func(g *fsm.Group) { g.Archived.Gap = 1 }))},
 	{"backup-failed", "group 1: the last backup failed: why", time.Minute, edited(backedUp(time.Hour), group1(func(g *fsm.Group) { g.Backups.Last = &fsm.BackupResult{Failed: "why", Ended: ago(time.Minute)} }))},
+	{
+		"repository-unusable", "group 1: repo2 cannot be read: why", 0,
+		withRepositories(fsm.Repository{}, fsm.Repository{ID: 2, Unavailable: "why"}),
+	},
+	{"no-backup", "group 1 has no usable backup in repo2", 0, withRepositories(fsm.Repository{}, fsm.Repository{ID: 2})},
+	{
+		"backup-damaged", "group 1: files of backup F are damaged", 0,
+		edited(backedUp(time.Hour), group1(func(g *fsm.Group) {
+			g.Backups.Kept = []fsm.Backup{{Label: "F"}}
+			g.Backups.Repositories = []fsm.Repository{{Damaged: []string{"F"}}}
+		})),
+	},
+	{
+		"checksum-errors", "group 1: the last backup failed: why", time.Minute,
+		edited(backedUp(time.Hour), group1(func(g *fsm.Group) {
+			g.Backups.Last = &fsm.BackupResult{Failed: "why", ChecksumErrors: true, Ended: ago(time.Minute)}
+			g.Backups.Last.Node = viewtest.Work2
+		})),
+	},
 	{"restore-test-failed", "group 1: the last restore test failed: why", time.Minute, edited(backedUp(time.Hour), group1(func(g *fsm.Group) { g.Backups.Tested = &fsm.RestoreTest{Failed: "why", Ended: ago(time.Minute)} }))},
 	{"no-restore-point", "no restore point for 4 min, so newer commits cannot be restored: timeout", 4 * time.Minute, edited(backedUp(time.Hour), pointFails, lastPoint(4*time.Minute))},
 	{"no-restore-point", "no restore point for 60 min, so the cluster cannot be restored: timeout", time.Hour, edited(backedUp(time.Hour), pointFails)},
@@ -219,6 +238,10 @@ func troubleOf(st view.Status, code string) view.Trouble {
 		}
 	}
 	return view.Trouble{}
+}
+
+func withRepositories(repos ...fsm.Repository) view.Status {
+	return edited(backedUp(time.Hour), group1(func(g *fsm.Group) { g.Backups.Repositories = repos }))
 }
 
 func TestTroubles(t *testing.T) {

@@ -28,7 +28,8 @@ func repository() (remove func(), err error) {
 			return nil, fmt.Errorf("%w: %s", err, out)
 		}
 	}
-	for name, v := range map[string]string{"REPO1_PATH": dir, "START_FAST": "y"} {
+	// A test configures its own stanza with a file in the include path.
+	for name, v := range map[string]string{"REPO1_PATH": dir, "START_FAST": "y", "CONFIG_INCLUDE_PATH": dir} {
 		if err := os.Setenv("PGBACKREST_"+name, v); err != nil {
 			return nil, err
 		}

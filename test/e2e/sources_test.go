@@ -100,7 +100,7 @@ eval "$(cat "$BACKUP_FOLDER/$1" 2>/dev/null)"
 	if err := errors.Join(err, os.WriteFile(s.dir+".sh", append([]byte(head), script...), 0o755)); err != nil {
 		c.T.Fatal(err)
 	}
-	succeeds(c, c.Nodes[0], "config", "set", "backup="+s.dir+".sh")
+	succeeds(c, c.Nodes[0], "config", "set", "backup="+s.dir+".sh", "restore_test_every=off")
 	waitBackups(c, 1)
 	return s
 }

@@ -1,0 +1,63 @@
+package main
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/urfave/cli/v2"
+	"golang.org/x/sync/errgroup"
+
+	"matriarch/fsm"
+	"matriarch/internal/admin"
+)
+
+// prepareRepositories is the part of config set that creates repositories, before the settings are in force. It acts
+// only if the command names the setting backup or backup_name. The primaries create what is missing, and then every
+// server has to find it.
+func (p *program) prepareRepositories(c *cli.Context, cl cluster, s *fsm.State, next fsm.Backups) error {
+	namesRepository := slices.ContainsFunc(c.Args().Slice(), func(assignment string) bool {
+		key, _, _ := strings.Cut(assignment, "=")
+		return key == "backup" || key == "backup_name"
+	})
+	if next.Tool == "" || !namesRepository {
+		return nil
+	}
+	var primaries []fsm.Node
+	for _, id := range s.GroupIDs() {
+		if n, ok := s.Primary(id); ok {
+			primaries = append(primaries, n)
+		}
+	}
+	now := s.Cluster.Settings.Backups
+	if next.Tool == now.Tool && next.Name == now.Name {
+		missing := askBackupTools(c, cl, primaries, admin.BackupsCheck, next)
+		if missing != nil {
+			question := fmt.Sprintf("%v. A new, empty repository will be created there. "+
+				"If a mount is missing, stop here and mount it.", missing)
+			if err := p.confirm(c, "yes", question); err != nil {
+				return fmt.Errorf("%w; a new, empty repository would be created, because %w", err, missing)
+			}
+		}
+	}
+	err := askBackupTools(c, cl, primaries, admin.BackupsPrepare, next)
+	if err == nil {
+		err = askBackupTools(c, cl, s.Servers(), admin.BackupsCheck, next)
+	}
+	if err != nil {
+		return fmt.Errorf("config set: nothing was changed: %w", err)
+	}
+	return nil
+}
+
+// askBackupTools sends a request to the backup tools of several nodes at once, and returns the first error.
+func askBackupTools(c *cli.Context, cl cluster, nodes []fsm.Node, do string, settings fsm.Backups) error {
+	g, ctx := errgroup.WithContext(c.Context)
+	for _, n := range nodes {
+		g.Go(func() error {
+			_, err := cl.Backups(ctx, n, admin.BackupsRequest{Do: do, By: settings})
+			return err
+		})
+	}
+	return g.Wait()
+}

@@ -1,0 +1,59 @@
+package decide
+
+import (
+	"slices"
+
+	"matriarch/fsm"
+)
+
+// Expiry is what retention removes from one repository.
+type Expiry struct {
+	// Labels names the backups to remove, oldest first. The backups that depend on them are removed, too.
+	Labels []string
+	// OldestKept is the label of the full backup before which everything expires. It is empty while the repository
+	// has too few usable full backups.
+	OldestKept string
+}
+
+// PlanExpiry applies the retention rules of decision 87 to one repository of a group. Only usable full backups count
+// towards keep, so an unusable backup never displaces a usable one.
+func PlanExpiry(g fsm.Group, repo, keep int) (plan Expiry) {
+	if g.Backups.Repository(repo).Problem() != "" {
+		return plan
+	}
+	all := fsm.BackupsIn(g.Backups.Kept, repo)
+	var usableFull []int
+	for i, b := range all {
+		if b.Full && g.CheckBackup(b) == fsm.BackupUsable {
+			usableFull = append(usableFull, i)
+		}
+	}
+	oldestKept := 0
+	if len(usableFull) >= keep {
+		oldestKept = usableFull[len(usableFull)-keep]
+		plan.OldestKept = all[oldestKept].Label
+	}
+	for i, b := range all {
+		if i < oldestKept && b.Full || i >= oldestKept && isSurplusFailure(g, all, i, keep) {
+			plan.Labels = append(plan.Labels, b.Label)
+		}
+	}
+	return plan
+}
+
+// isSurplusFailure reports whether all[i] has checksum errors and is of no use even for a restore by hand: usable
+// backups precede and follow it, or keep newer full backups have checksum errors, too. Without this rule a bad page
+// would add a full backup to the repository every day.
+func isSurplusFailure(g fsm.Group, all []fsm.Backup, i, keep int) bool {
+	if g.CheckBackup(all[i]) != fsm.BackupChecksumErrors || i+1 < len(all) && !all[i+1].Full {
+		return false
+	}
+	isUsable := func(b fsm.Backup) bool { return g.CheckBackup(b) == fsm.BackupUsable }
+	newerFailures := 0
+	for _, b := range all[i+1:] {
+		if b.Full && g.CheckBackup(b) == fsm.BackupChecksumErrors {
+			newerFailures++
+		}
+	}
+	return newerFailures >= keep || slices.ContainsFunc(all[:i], isUsable) && slices.ContainsFunc(all[i+1:], isUsable)
+}

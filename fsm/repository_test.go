@@ -1,0 +1,63 @@
+package fsm
+
+import "testing"
+
+// inventoried is a group of one with the backup "a" in repository 1.
+var inventoried = seq(keeping, BackupBegin{ID: "k"}, BackupOver{
+	ID: "k", Repositories: []Repository{{ID: 1}}, Made: []string{"a"},
+	Kept: []Backup{{Label: "a", Repo: 1, Full: true}},
+})
+
+func TestFirstRestoreTestGivesWay(t *testing.T) {
+	first := seq(inventoried, RestoreTestBegin{ID: "first", Repo: 1, First: true})
+	for _, cmd := range []Command{BackupBegin{ID: "l"}, RestoreTestBegin{ID: "asked"}} {
+		s, _ := play(t, NewState(), first...)
+		if s.Groups[0].Backups.Testing == nil {
+			t.Fatal("the first test has not begun")
+		}
+		s, res := play(t, s, cmd)
+		if test := s.Groups[0].Backups.Testing; !res.OK || test != nil && test.First {
+			t.Errorf("%s: %+v, under way: %+v", cmd.Kind(), res, test)
+		}
+	}
+}
+
+func TestResultOfFirstRestoreTest(t *testing.T) {
+	for name, tc := range map[string]struct {
+		over           RestoreTestOver
+		proved, failed bool
+	}{
+		"passed":      {RestoreTestOver{}, true, false},
+		"failed":      {RestoreTestOver{Failed: "why"}, false, true},
+		"no room":     {RestoreTestOver{Failed: "why", NoRoom: true}, false, false},
+		"interrupted": {RestoreTestOver{Failed: "why", Interrupted: true}, false, false},
+	} {
+		tc.over.ID = "t"
+		s, _ := play(t, NewState(), seq(inventoried, RestoreTestBegin{ID: "t", First: true}, tc.over)...)
+		b := s.Groups[0].Backups
+		repo := b.Repository(1)
+		if repo.Proved.IsZero() == tc.proved || repo.NextTest.IsZero() != tc.proved ||
+			(b.RestoreTestFailure() != "") != tc.failed {
+			t.Errorf("%s: %+v, last test %+v", name, repo, b.Tested)
+		}
+	}
+}
+
+// A restore test proves a repository for as long as the repository continues to exist.
+func TestProofEndsWithRepository(t *testing.T) {
+	s, _ := play(t, NewState(), seq(inventoried, RestoreTestBegin{ID: "t"}, RestoreTestOver{ID: "t"})...)
+	repo, replacement := []Repository{{ID: 1}}, []Backup{{Label: "b", Repo: 1}}
+	for name, tc := range map[string]struct {
+		found  Inventory
+		proved bool
+	}{
+		"retention replaced the backup": {Inventory{Repositories: repo, Backups: replacement, Expired: []string{"a"}}, true},
+		"the mount is missing":          {Inventory{Repositories: []Repository{{ID: 1, Unavailable: "why"}}}, true},
+		"another repository is there":   {Inventory{Repositories: repo, Backups: replacement}, false},
+	} {
+		got := s.Groups[0].WithInventory(tc.found, epochZero).Backups
+		if got.Repository(1).Proved.IsZero() == tc.proved || len(got.Kept) != 1 {
+			t.Errorf("%s: %+v", name, got)
+		}
+	}
+}

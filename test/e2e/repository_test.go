@@ -1,0 +1,199 @@
+package e2e
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"matriarch/internal/view"
+	"matriarch/test/harness/cluster"
+	"matriarch/test/harness/turn"
+)
+
+// hideStanza makes the first repository look as if it were not mounted, for one stanza.
+func hideStanza(t *testing.T, name string) (unhide func()) {
+	t.Helper()
+	move := func(from, to string) {
+		for _, part := range []string{"archive", "backup"} {
+			dir := filepath.Join(os.Getenv("PGBACKREST_REPO1_PATH"), part, name)
+			if err := errors.Join(os.RemoveAll(dir+to), os.Rename(dir+from, dir+to)); err != nil {
+				t.Fatal(err)
+			}
+		}
+	}
+	move("", ".hidden")
+	return func() { move(".hidden", "") }
+}
+
+// waitProved waits until each of that many repositories has a usable backup and has passed a restore test.
+func waitProved(c *cluster.Cluster, repositories int) {
+	c.T.Helper()
+	c.WaitState("restores are proved", func(st view.Status) error {
+		g := st.State.Groups[0]
+		proved := 0
+		for _, r := range g.Backups.Repositories {
+			if !r.Proved.IsZero() && len(g.UsableIn(r.ID)) > 0 {
+				proved++
+			}
+		}
+		if proved != repositories {
+			return fmt.Errorf("%+v, last backup %+v", g.Backups.Repositories, g.Backups.Last)
+		}
+		return nil
+	})
+}
+
+func wantOutput(t *testing.T, r cluster.Result, succeeds bool, words string) {
+	t.Helper()
+	if (r.Code == 0) != succeeds || !strings.Contains(strings.Join(strings.Fields(r.Out+r.Err), " "), words) {
+		t.Fatalf("want success %v and %q: exit %d\n%s%s", succeeds, words, r.Code, r.Out, r.Err)
+	}
+}
+
+// damagePage overwrites a few bytes of a new table on the disk of one node, and returns the table's file.
+func damagePage(t *testing.T, n *cluster.Node) (file string) {
+	t.Helper()
+	n.Exec("postgres", "CREATE TABLE big AS SELECT generate_series(1, 20000)", "VACUUM FREEZE big", "CHECKPOINT")
+	file, err := cluster.Query[string](n, "postgres", "SELECT pg_relation_filepath('big')")
+	if err != nil {
+		t.Fatal(err)
+	}
+	f, err := os.OpenFile(filepath.Join(n.DataDir(), file), os.O_WRONLY, 0)
+	if err != nil {
+		t.Fatal(err)
+	}
+	_, err = f.WriteAt([]byte("damaged!"), 8192*50+4000)
+	if err := errors.Join(err, f.Close()); err != nil {
+		t.Fatal(err)
+	}
+	return file
+}
+
+// TestMissingRepository checks that no backup creates a repository, that its backups return with it, and that a
+// repository which the operator creates in its place can be restored from.
+func TestMissingRepository(t *testing.T) {
+	c, p, name := backedUpAlone(t)
+	unhide := hideStanza(t, name)
+	wantOutput(t, p.CLI("backup", "create"), false, "cannot be read")
+	wantOutput(t, p.CLI("config", "set", "backup=pgbackrest"), false, "not confirmed")
+	wantOutput(t, p.CLI("backup", "verify"), false, "cannot be read")
+	wantOutput(t, p.CLI("backup", "list"), true, "cannot be restored")
+	unhide()
+	mustRun(t, p, "backup", "verify")
+	wantOutput(t, p.CLI("backup", "list"), true, "can be restored to")
+
+	hideStanza(t, name)
+	mustRun(t, p, "config", "set", "backup=pgbackrest", "--yes")
+	waitProved(c, 1)
+	wantOutput(t, p.CLI("status"), true, "a restore was last proved at")
+}
+
+// TestTimelineHistoryInRepository checks a new name, and history files that are lost or damaged later.
+func TestTimelineHistoryInRepository(t *testing.T) {
+	turn.Long(t)
+	c, p, name := backedUpAlone(t)
+	mustRun(t, p, "config", "set", "backup_name="+name+"-new-%g")
+	waitBackups(c, 1)
+	mustRun(t, p, "backup", "test")
+
+	archive := filepath.Join(os.Getenv("PGBACKREST_REPO1_PATH"), "archive", c.State().RepositoryName(0))
+	files, _ := filepath.Glob(filepath.Join(archive, "*", "*.history"))
+	if len(files) == 0 {
+		t.Fatal("the repository has no history file")
+	}
+	newest := files[len(files)-1]
+	if err := os.Truncate(newest, 3); err != nil {
+		t.Fatal(err)
+	}
+	wantOutput(t, p.CLI("backup", "verify"), false, "history file")
+	wantOutput(t, p.CLI("backup", "list"), true, "cannot be restored")
+	if err := os.Remove(newest); err != nil {
+		t.Fatal(err)
+	}
+	mustRun(t, p, "backup", "verify")
+	mustRun(t, p, "backup", "test")
+}
+
+// TestChecksumErrors checks that a bad page on the primary costs neither the good backup nor the standby's data.
+func TestChecksumErrors(t *testing.T) {
+	turn.Long(t)
+	c, p := threeWithBackup(t)
+	standby := others(c.Nodes, p)[0]
+	mustRun(t, p, "config", "set", "backup_keep=1", "replica_sources=member")
+	good := c.GroupState(0).Backups.Kept[0].Label
+	file := damagePage(t, p)
+
+	// No backup has seen the page yet, so the clone has to find it.
+	reinit := []string{"reinit", standby.Name, "--one-copy", "--wait", "--yes"}
+	wantOutput(t, p.CLI(reinit...), false, "streams with the data that it had")
+
+	for range 2 {
+		wantOutput(t, p.CLI("backup", "create", "--full"), false, file)
+	}
+	if g := c.GroupState(0); len(g.Backups.Kept) != 2 || len(g.Usable()) != 1 || g.Usable()[0].Label != good {
+		t.Fatalf("want the good backup and the newest damaged one: %+v", g.Backups.Kept)
+	}
+	wantOutput(t, p.CLI("status"), true, file)
+	wantOutput(t, p.CLI("backup", "verify"), false, file)
+	wantOutput(t, p.CLI(reinit...), false, "only intact copy")
+
+	c.WaitHealthy()
+	switchOver(c, p, "--yes")
+	c.WaitPrimary(0, p)
+	work(c, p, "backup", "create")
+	mustRun(t, p, "backup", "verify")
+	if kept := c.GroupState(0).Backups.Kept; len(kept) != 1 || kept[0].Label == good {
+		t.Errorf("want only the new backup: %+v", kept)
+	}
+}
+
+// TestChecksumErrorsWithScript checks the report and retention of a tool that stores no backup of damaged data.
+func TestChecksumErrorsWithScript(t *testing.T) {
+	turn.Long(t)
+	t.Parallel()
+	c := cluster.New(t)
+	p := c.Bootstrap("n1")
+	c.WaitHealthy()
+	newSteered(c)
+	mustRun(t, p, "config", "set", "backup_keep=1")
+	mustRun(t, p, "backup", "create")
+	file := damagePage(t, p)
+	wantOutput(t, p.CLI("backup", "create"), false, file)
+	if g := c.GroupState(0); !g.Backups.Last.ChecksumErrors || len(g.Backups.Kept) != 1 || len(g.Usable()) != 1 {
+		t.Errorf("%+v, last %+v", g.Backups.Kept, g.Backups.Last)
+	}
+	mustRun(t, p, "backup", "verify")
+}
+
+// TestSecondRepository adds a repository to a running cluster, and restores from it after the first one is lost.
+func TestSecondRepository(t *testing.T) {
+	turn.Long(t)
+	c, p, name := backedUpAlone(t)
+	waitProved(c, 1)
+	conf := fmt.Sprintf("[%s]\nrepo2-path=%s\nrepo2-retention-full=5\n", name, postgresFolder(c, "repo2"))
+	path := filepath.Join(os.Getenv("PGBACKREST_CONFIG_INCLUDE_PATH"), name+".conf")
+	if err := os.WriteFile(path, []byte(conf), 0o644); err != nil { //nolint:gosec // pgBackRest has to read it.
+		t.Fatal(err)
+	}
+	mustRun(t, p, "config", "set", "backup=pgbackrest", "backup_keep=1", "--yes")
+	waitProved(c, 2)
+	mustRun(t, p, "backup", "create", "--full")
+	if g := c.GroupState(0); len(g.Backups.Kept) != 2 || len(g.UsableIn(1)) != 1 || len(g.UsableIn(2)) != 1 {
+		t.Fatalf("want one backup in each repository: %+v", g.Backups.Kept)
+	}
+	wantOutput(t, p.CLI("backup", "test"), true, "restore test from repo2 done")
+
+	p.Exec("app", "INSERT INTO kept VALUES (2)")
+	segment := archiveNow(c, p)
+	removeSegment(c, segment)
+	wantOutput(t, p.CLI("backup", "verify"), false, "repo1: WAL segment "+segment+" is missing")
+	wantOutput(t, p.CLI("backup", "list"), true, "can be restored to any time")
+
+	p.PowerOff()
+	hideStanza(t, name)
+	_, restored := fromBackup(t, name, "latest")
+	wantNumber(t, restored, "SELECT sum(n) FROM kept", 3)
+}
