@@ -33,6 +33,9 @@ func (n *node) makeBackup(ctx context.Context, run fsm.BackupRun) {
 	wanted := func() bool { now := n.backupHere(); return now != nil && now.ID == run.ID }
 	job := backupJob{n: n, run: run}
 	err := n.whileTrue(ctx, wanted, job.createBackups)
+	if err == nil {
+		n.archiveBackupEnd(ctx)
+	}
 	n.keeper.checking.Lock() // Until the result is recorded, so that it cannot replace the findings of a later check.
 	defer n.keeper.checking.Unlock()
 	if wanted() {
