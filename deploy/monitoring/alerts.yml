@@ -198,6 +198,25 @@ groups:
           next: "put the WAL back, or: matriarch backup create --group {{ $labels.group }} --full"
           runbook: matriarch runbook no-backup
           page: *group_page
+      - alert: MatriarchRepositoryUnusable
+        expr: max by (scope, group, member) (matriarch_trouble{code="repository-unusable"}) == 1
+        for: 5m
+        labels: { severity: page, code: repository-unusable, grade: risk }
+        annotations:
+          summary: "A backup repository of group {{ $labels.group }} of {{ $labels.scope }} cannot be used"
+          description: "No backup in that repository can be restored. matriarch backup list shows why."
+          next: "repair the mount or the configuration, then: matriarch backup verify --group {{ $labels.group }}"
+          runbook: matriarch runbook archive-behind
+          page: *group_page
+      - alert: MatriarchChecksumErrors
+        expr: max by (scope, group, member) (matriarch_trouble{code="checksum-errors"}) == 1
+        labels: { severity: page, code: checksum-errors, grade: risk }
+        annotations:
+          summary: "A backup of group {{ $labels.group }} of {{ $labels.scope }} found pages with wrong checksums"
+          description: "The data of the node that made the backup is damaged. matriarch status names the files."
+          next: "switch over from {{ $labels.member }}, then: matriarch backup create --group {{ $labels.group }} --full"
+          runbook: matriarch runbook no-backup
+          page: *group_page
       - alert: MatriarchNoBackup
         expr: matriarch_group_backup_age_seconds == +Inf
         for: 1h
