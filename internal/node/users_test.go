@@ -11,7 +11,10 @@ import (
 
 // TestEveryCallHasARole: a call is for nodes only, which is said here, or has a line in the table of roles.
 func TestEveryCallHasARole(t *testing.T) {
-	ofNodes := []string{"recruit", callWriteOut, callReach, callWaitOpen, callProbe, callPledge, callRemoved, callIssue}
+	ofNodes := []string{
+		"recruit", callWriteOut, callReach, callWaitOpen, callProbe, callPledge, callRemoved, callIssue,
+		callIdentify, callSummarizeWAL,
+	}
 	n := &node{rpc: transport.NewRPCServer(nil)}
 	n.services()
 	for _, call := range n.rpc.Calls() {

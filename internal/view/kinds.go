@@ -124,5 +124,7 @@ func (t Trouble) unhealthy() bool {
 }
 
 // FailsCheck reports whether the problem makes 'status --check' exit with 1. That is so if clients cannot write, and if
-// acknowledged commits are less safe than the cluster has promised.
-func (t Trouble) FailsCheck() bool { return t.Grade == Down || t.Code == "sync-overridden" }
+// acknowledged commits may be missing from a standby or a logical consumer that was promised to have them.
+func (t Trouble) FailsCheck() bool {
+	return t.Grade == Down || t.Code == "sync-overridden" || t.Code == "slot-unsafe"
+}
