@@ -18,6 +18,7 @@ import (
 	"matriarch/fsm/decide"
 	"matriarch/internal/admin"
 	"matriarch/internal/view"
+	"matriarch/transport"
 )
 
 func (p *program) switchoverVerb() *cli.Command {
@@ -214,16 +215,38 @@ func cancelOperation(c *cli.Context, cl cluster, g fsm.Group) error {
 }
 
 func drySwitch(c *cli.Context, cl cluster, st view.Status, g fsm.Group, to fsm.NodeID) error {
-	leader, ok := st.State.Nodes[st.Raft.Leader]
-	if !ok {
+	if _, ok := st.State.Nodes[st.Raft.Leader]; !ok {
 		return fmt.Errorf("%s: there is no Raft leader just now: see 'matriarch list'", c.Command.Name)
 	}
-	to, err := cl.WouldSwitch(c.Context, leader, admin.SwitchQuestion{Group: g.ID, To: to, Force: c.Bool("force")})
+	question := admin.SwitchQuestion{Group: g.ID, To: to, Force: c.Bool("force")}
+	to, err := askWouldSwitch(c.Context, cl, st.State.Nodes[st.Raft.Leader], question)
 	if err != nil {
 		return fmt.Errorf("%s would be refused: %w", c.Command.Name, err)
 	}
 	return done(c, "group %d would switch over from %s to %s; nothing was changed\n%s",
 		g.ID, nameOr(st.State, g.Lease.Holder, "no primary"), st.State.Name(to), pauseText(st.State, g, fsm.Switchover, c.Bool("force")))
+}
+
+// leaderChangeTimeout limits how long a question follows a change of the Raft leader.
+const leaderChangeTimeout = 5 * time.Second
+
+// askWouldSwitch asks the Raft leader for the candidate of a switchover. It follows a change of the leader.
+func askWouldSwitch(
+	ctx context.Context, cl cluster, leader fsm.Node, q admin.SwitchQuestion,
+) (to fsm.NodeID, err error) {
+	retryCtx, cancel := context.WithTimeout(ctx, leaderChangeTimeout)
+	defer cancel()
+	_ = admin.Poll(retryCtx, admin.Often, func() (bool, error) { // After a timeout, err is the last answer.
+		to, err = cl.WouldSwitch(ctx, leader, q)
+		if answer, ok := errors.AsType[*transport.Error](err); !ok || answer.Code != transport.CodeNotLeader {
+			return true, nil
+		}
+		if st, err := cl.Cluster(retryCtx); err == nil && st.Raft.Leader != "" {
+			leader = st.State.Nodes[st.Raft.Leader]
+		}
+		return false, nil
+	})
+	return to, err
 }
 
 // follows has Ctrl-C end the waiting for what was asked of the cluster, and not the program: it says that the work goes on, and how to see it.
