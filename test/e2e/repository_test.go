@@ -129,6 +129,9 @@ func TestChecksumErrors(t *testing.T) {
 	// No backup has seen the page yet, so the clone has to find it.
 	reinit := []string{"reinit", standby.Name, "--one-copy", "--wait", "--yes"}
 	wantOutput(t, p.CLI(reinit...), false, "streams with the data that it had")
+	if log := standby.Log(); !strings.Contains(log, "was not deleted") || !strings.Contains(log, "checksum") {
+		t.Errorf("the log of %s does not say that the source has checksum errors", standby.Name)
+	}
 
 	for range 2 {
 		wantOutput(t, p.CLI("backup", "create", "--full"), false, file)
@@ -147,6 +150,13 @@ func TestChecksumErrors(t *testing.T) {
 	mustRun(t, p, "backup", "verify")
 	if kept := c.GroupState(0).Backups.Kept; len(kept) != 1 || kept[0].Label == good {
 		t.Errorf("want only the new backup: %+v", kept)
+	}
+
+	// The new primary passes the same check, and its clone replaces the damaged page.
+	c.WaitHealthy()
+	mustRun(t, p, "reinit", p.Name, "--one-copy", "--wait", "--yes")
+	if rows, err := cluster.Query[int](p, "postgres", "SELECT count(*) FROM big"); err != nil || rows != 20000 {
+		t.Errorf("the clone has %d rows: %v", rows, err)
 	}
 }
 
