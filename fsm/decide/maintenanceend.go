@@ -50,6 +50,9 @@ func CheckMaintenanceEnd(s *fsm.State, c fsm.MaintenanceSet, summaries map[fsm.N
 			err = e.checkMember(n)
 		}
 	}
+	if loss := e.describeLoss(next); loss != "" && err == nil {
+		err = fmt.Errorf("%s may no longer have all its commits: %s", s.Name(next), loss)
+	}
 	if err != nil {
 		return fmt.Errorf("%w. To go on with the data of %s and lose such commits: "+
 			"'matriarch maintenance end --group %d --primary %[2]s --accept-data-loss'", err, s.Name(next), g.ID)
@@ -68,7 +71,7 @@ type maintenanceEnd struct {
 func (e maintenanceEnd) keepsPrimary() bool { return e.next == e.group.Lease.Holder }
 
 // checkNextPrimary returns an error if the next primary cannot take over at all. A holder of the lease whose WAL is
-// unknown may stay: the election that follows its failure applies its own rules.
+// unknown may stay only if no other member shows any WAL of the group, see checkMember.
 func (e maintenanceEnd) checkNextPrimary() error {
 	name, wal := e.state.Name(e.next), e.summaries[e.next]
 	switch {
@@ -98,12 +101,11 @@ func (e maintenanceEnd) checkMember(n fsm.Node) error {
 	case wal.IsWritable:
 		return fmt.Errorf("%s still takes writes, so it may have commits that %s does not have. "+
 			"Stop its PostgreSQL first", n.Name, next)
+	case e.summaries[e.next].SystemID == "":
+		return fmt.Errorf("%s does not answer or has no usable data directory, so %s may have commits that %[1]s "+
+			"does not have. Start the agent of %[1]s; its PostgreSQL can stay stopped", next, n.Name)
 	}
-	answer := Recruit{
-		Node: n.ID, Timeline: wal.Timeline, Lineage: wal.Lineage, LSN: wal.End, Extent: wal.Extent,
-		Older: wal.IsOlderCopy,
-	}
-	if loss := answer.describeLoss(e.state, e.group); loss != "" && (isHolder || !wal.IsStandby) {
+	if loss := e.describeLoss(n.ID); loss != "" && (isHolder || !wal.IsStandby) {
 		return fmt.Errorf("%s may have had commits that %s does not have: %s", n.Name, next, loss)
 	}
 	if !e.hasCommitsOf(wal) {
@@ -111,6 +113,19 @@ func (e maintenanceEnd) checkMember(n fsm.Node) error {
 			n.Name, next, wal.LastCommit, wal.timelineAt(wal.LastCommit))
 	}
 	return nil
+}
+
+// describeLoss is Recruit.describeLoss for a member's summary. The result is empty if there is no usable summary.
+func (e maintenanceEnd) describeLoss(id fsm.NodeID) string {
+	wal := e.summaries[id]
+	if wal.SystemID == "" {
+		return ""
+	}
+	answer := Recruit{
+		Node: id, Timeline: wal.Timeline, Lineage: wal.Lineage, LSN: wal.End, Extent: wal.Extent,
+		Older: wal.IsOlderCopy,
+	}
+	return answer.describeLoss(e.state, e.group)
 }
 
 // wasPromotedByHand reports whether a member that does not hold the lease last reported a promotion.
@@ -126,11 +141,8 @@ func (e maintenanceEnd) hasCommitsOf(other WALSummary) bool {
 	if fork := e.group.LeftAt(timeline); fork != 0 {
 		other.LastCommit = min(other.LastCommit, fork) // An earlier election has discarded the rest.
 	}
-	switch {
-	case !isRecorded && !other.IsStandby:
+	if !isRecorded && !other.IsStandby {
 		return false // The member was promoted by hand. Another promotion may have chosen the same timeline number.
-	case next.SystemID == "":
-		return isRecorded
 	}
 	// Both servers must have reached that timeline through the same forks.
 	ancestors := slices.DeleteFunc(slices.Clone(other.Forks), func(f TimelineEnd) bool { return f.Timeline >= timeline })

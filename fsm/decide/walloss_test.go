@@ -80,6 +80,7 @@ func TestCheckMaintenanceEnd(t *testing.T) {
 	standby := func(w *WALSummary) { w.IsStandby = true }
 	writable := func(w *WALSummary) { w.IsWritable = true }
 	damaged := func(w *WALSummary) { w.Extent.Expected = w.End + 8 }
+	older := func(w *WALSummary) { w.IsOlderCopy = true }
 	foreign := func(w *WALSummary) { w.SystemID = "another" }
 	promoted := func(w *WALSummary) { w.Timeline, w.Forks = 3, append(w.Forks, TimelineEnd{2, 200}) }
 	same, byHand := server(200, 200, standby), server(250, 260, promoted)
@@ -95,6 +96,12 @@ func TestCheckMaintenanceEnd(t *testing.T) {
 		{"the primary stays, and a member awaits its rewind", "", summaries{"a": server(200, 200), "b": diverged}, ""},
 		{"the primary stays with less than a standby", "", summaries{"a": server(150, 150), "b": same}, "n-b has"},
 		{"the primary has another database", "", summaries{"a": server(0, 9, foreign)}, "another database cluster"},
+		{"the primary stays with damaged WAL", "", summaries{"a": server(200, 200, damaged)}, "n-a may no longer"},
+		{"the primary stays as an older copy", "", summaries{"a": server(200, 200, older), "b": same}, "older copy"},
+		{"the named node is an older copy", "b",
+			summaries{"a": server(200, 200), "b": server(200, 200, standby, older), "c": same}, "n-b may no longer"},
+		{"the primary stays, and is silent", "", summaries{"b": same}, "n-a does not answer"},
+		{"the primary stays without data", "", summaries{"a": {}, "b": same}, "n-b may have commits"},
 		{"a promoted server has commits", "", summaries{"a": server(200, 300), "b": byHand}, "n-b has commits"},
 		{"a promoted server has none", "", summaries{"a": server(200, 300), "b": server(200, 260, promoted)}, ""},
 		{"a promoted server runs", "", summaries{"a": same, "b": server(200, 260, promoted, writable)}, "still takes"},
@@ -127,6 +134,18 @@ func TestCheckMaintenanceEnd(t *testing.T) {
 				t.Errorf("with the loss accepted: %v", err)
 			}
 		})
+	}
+}
+
+func TestPrimaryBehindItsReportBlocksEndOfMaintenance(t *testing.T) {
+	s := world()
+	g, a := s.Groups[0], s.Nodes["a"]
+	g.Maintenance, a.Report.Flushed = &fsm.Maintenance{}, fsm.WALPosition{Timeline: 2, Epoch: ep(1), LSN: 300}
+	s.Groups[0], s.Nodes["a"] = g, a
+	wal := WALSummary{SystemID: g.SystemID, Timeline: 2, Lineage: ep(1), End: 200}
+	err := CheckMaintenanceEnd(s, fsm.MaintenanceSet{}, map[fsm.NodeID]WALSummary{"a": wal})
+	if err == nil || !strings.Contains(err.Error(), "it once reported") {
+		t.Errorf("got %v", err)
 	}
 }
 
