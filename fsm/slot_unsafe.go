@@ -89,11 +89,11 @@ func (e entry) keepsDecodedWAL(g Group) bool {
 	switch {
 	case continuesPrevious && g.Ended.is(promotion.Parent, previous.Epoch, promotion.Fork):
 		return true // The new primary has replayed the shutdown checkpoint of the previous primary.
-	case promotion.AcceptedLoss:
+	case promotion.AcceptedLoss || g.Sync.Unknown:
 		return false
 	case continuesPrevious && promotion.Holder == previous.Holder:
 		return true // A walsender sends only WAL that is flushed, so crash recovery has replayed all of it.
 	}
 	// The election that protects acknowledged commits also protects what synchronized_standby_slots has let through.
-	return g.Mode != Off && !g.Sync.Unknown && e.Nodes[promotion.Holder].Report.PGVersion >= FailoverSlotsVersion
+	return g.Mode != Off && e.Nodes[promotion.Holder].Report.PGVersion >= FailoverSlotsVersion
 }

@@ -56,6 +56,10 @@ func TestPromotionMarksUnsafeSlots(t *testing.T) {
 		},
 		{"restored copy on the same node", pg15, []Command{shutdown, toA, promotedAt(2, 7, 200)}, 200},
 		{"same node with accepted loss", pg15, []Command{crash, acceptLoss("a"), toA, promotedAt(2, 2, 400)}, 400},
+		{
+			"same node while the synchronous set is unknown", pg15,
+			[]Command{MaintenanceSet{On: true}, MaintenanceSet{Primary: "b"}, toA, promotedAt(2, 2, 400)}, 400,
+		},
 		{"17: failover", pg17, []Command{crash, toB, promotedAt(2, 2, 400)}, 0},
 		{"17: accepted loss", pg17, []Command{crash, acceptLoss("b"), toB, promotedAt(2, 2, 400)}, 400},
 		{"17: asynchronous", pg17, []Command{GroupSet{Mode: Off}, crash, grantTo("b", 1), promotedAt(2, 2, 400)}, 400},
