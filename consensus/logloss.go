@@ -28,9 +28,9 @@ const (
 // keyRequired holds the log's required entry in the stable store.
 var keyRequired = []byte("RequiredEntry")
 
-// never is the election timeout of a node that must not campaign. Refusing votes is not enough, because an early part
+// noElectionTimeout keeps a node from campaigning. Refusing votes is not enough, because an early part
 // of the log may name this node as the only voter.
-const never = 10 * 365 * 24 * time.Hour
+const noElectionTimeout = 10 * 365 * 24 * time.Hour
 
 var errLogIncomplete = errors.New("this node's Raft log is incomplete: it waits for a leader to fill it")
 

@@ -263,7 +263,7 @@ func (n *Node) start(peers *streams) (rf *raft.Raft, err error) {
 	c.LocalID = raft.ServerID(n.cfg.ID)
 	c.HeartbeatTimeout, c.ElectionTimeout, c.LeaderLeaseTimeout, c.CommitTimeout = t.Heartbeat, t.Election, t.Lease, t.Commit
 	if n.logCheck.currentLoss() != "" {
-		c.HeartbeatTimeout, c.ElectionTimeout = never, never
+		c.HeartbeatTimeout, c.ElectionTimeout = noElectionTimeout, noElectionTimeout
 	}
 	c.SnapshotInterval, c.SnapshotThreshold, c.TrailingLogs = t.SnapshotEvery, t.SnapshotThreshold, t.TrailingLogs
 	c.ShutdownOnRemove, c.NoLegacyTelemetry, c.Logger = false, true, log

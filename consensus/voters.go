@@ -58,7 +58,7 @@ func (n *Node) setPace(rf *raft.Raft, votes bool) {
 	heartbeat, election := t.Heartbeat, t.Election
 	switch {
 	case n.logCheck.currentLoss() != "":
-		heartbeat, election = never, never
+		heartbeat, election = noElectionTimeout, noElectionTimeout
 	case !votes:
 		heartbeat, election = idleMisses*t.Heartbeat, max(idleMisses*t.Heartbeat, t.Election)
 	case n.State().Nodes[n.cfg.ID].Arbiter():

@@ -18,17 +18,18 @@ func (m *Manager) keepAge(o Observation, checkpoint fsm.LSN) error {
 	if err != nil {
 		return err
 	}
-	back := false // the right one, in its place again
+	isOriginalRestored := false
 	if l.Older && l.Copy != "" && checkpoint >= l.Checkpoint {
-		now := m.which()
-		back = now != "" && now != l.Copy
+		now := m.directoryIdentity()
+		isOriginalRestored = now != "" && now != l.Copy && (l.Directory == "" || now == l.Directory)
 	}
 	switch {
-	case !l.Older && checkpoint == l.Checkpoint, l.Older && !back && !o.complete():
+	case !l.Older && checkpoint == l.Checkpoint, l.Older && !isOriginalRestored && !o.complete():
 		return nil
 	case !l.Older && checkpoint < l.Checkpoint:
 		m.log.Warn("the data directory is older than the one that ran here before", "checkpoint", checkpoint.String(), "before", l.Checkpoint.String())
-		if err := m.change(func(l *Local) error { l.Older, l.Copy = true, m.which(); return nil }); err != nil {
+		err := m.change(func(l *Local) error { l.Older, l.Copy = true, m.directoryIdentity(); return nil })
+		if err != nil {
 			return fmt.Errorf("record that the data directory is an older copy: %w", err)
 		}
 		return nil
@@ -40,7 +41,7 @@ func (m *Manager) keepAge(o Observation, checkpoint fsm.LSN) error {
 			err := m.change(func(now *Local) error {
 				if now.Checkpoint == l.Checkpoint && now.Older == l.Older { // else the data directory is another by now
 					now.Checkpoint, now.Older, now.Copy = checkpoint, false, ""
-					now.Directory = m.which()
+					now.Directory = m.directoryIdentity()
 				}
 				return nil
 			})
@@ -57,7 +58,7 @@ func (m *Manager) keepAge(o Observation, checkpoint fsm.LSN) error {
 // original may have confirmed commits after the copy was made, even if both have the same latest checkpoint. A copy of
 // a server that was shut down is an ordinary move to another disk or host.
 func (m *Manager) detectHotCopy(ctx context.Context, l Local) error {
-	current := m.which()
+	current := m.directoryIdentity()
 	if current == "" || current == l.Directory {
 		return nil
 	}
@@ -84,9 +85,9 @@ func (m *Manager) detectHotCopy(ctx context.Context, l Local) error {
 	})
 }
 
-// which tells a data directory from its copies, wherever they are moved: PG_VERSION is written once, and that of a copy is another file, born at
-// another time. Empty: not known.
-func (m *Manager) which() (id string) {
+// directoryIdentity tells a data directory from its copies, wherever they are moved. PG_VERSION is written once, and
+// that of a copy is another file with another birth time. The result is empty if the birth time is unknown.
+func (m *Manager) directoryIdentity() (id string) {
 	_ = m.os.Do(func() error { // nothing may be concluded from a failed look
 		var st unix.Statx_t
 		err := unix.Statx(unix.AT_FDCWD, filepath.Join(m.cfg.DataDir, "PG_VERSION"), 0, unix.STATX_BTIME, &st)

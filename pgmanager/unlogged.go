@@ -43,13 +43,13 @@ func (m *Manager) preserveUnlogged(ctx context.Context) error {
 		// A standby cannot have changed the preserved files. Recovery must find the init forks, however.
 		return m.eachPreservedDatabase(databaseDir.restoreInitForks)
 	}
-	if err := m.ForgetPreservedUnlogged(); err != nil || control.State != "shut down" {
+	if err := m.RemovePreservedLinks(); err != nil || control.State != "shut down" {
 		return err
 	}
 	if err := m.linkUnlogged(control); err != nil {
 		// A full disk or a file system without hard links must not keep the server from starting.
 		m.log.Error("could not preserve unlogged tables: this start empties them", "error", err)
-		return m.ForgetPreservedUnlogged()
+		return m.RemovePreservedLinks()
 	}
 	return nil
 }
@@ -90,7 +90,7 @@ func (m *Manager) linkUnlogged(control pgconf.ControlData) error {
 // clean shutdown as a primary, the unlogged relations get their contents back, and their init forks are moved away so
 // that the promotion leaves them alone. Otherwise the preserved contents are stale, and are discarded.
 //
-// The call may be repeated. The caller must call ForgetPreservedUnlogged after the promotion.
+// The call may be repeated. The caller must call RemovePreservedLinks after the promotion.
 func (m *Manager) ReinstateUnlogged(ctx context.Context) error {
 	text, err := m.os.ReadFile(m.shutdownRecordPath(), mostSmall)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -101,7 +101,7 @@ func (m *Manager) ReinstateUnlogged(ctx context.Context) error {
 	}
 	var record shutdownRecord
 	if json.Unmarshal(text, &record) != nil || record.Files == 0 {
-		return m.DiscardPreservedUnlogged()
+		return m.DiscardUnloggedContents()
 	}
 	if err := m.reinstateForks(ctx, record); err != nil {
 		return fmt.Errorf("reinstate unlogged tables: %w", err)
@@ -129,7 +129,7 @@ func (m *Manager) reinstateForks(ctx context.Context, record shutdownRecord) err
 	if o.ReplayLSN != record.End || files != record.Files {
 		m.log.Warn("unlogged tables are emptied: the server has changed since its clean shutdown",
 			"shutdown_lsn", record.End.String(), "replay_lsn", o.ReplayLSN.String(), "missing_files", record.Files-files)
-		return m.DiscardPreservedUnlogged()
+		return m.DiscardUnloggedContents()
 	}
 	control, err := m.ControlData(ctx)
 	if err != nil {
@@ -139,18 +139,18 @@ func (m *Manager) reinstateForks(ctx context.Context, record shutdownRecord) err
 	return m.eachPreservedDatabase(func(d databaseDir) error { return d.reinstateForks(control.Checksums) })
 }
 
-// DiscardPreservedUnlogged gives up the preserved contents on a standby, which must happen before the standby replays
+// DiscardUnloggedContents gives up the preserved contents on a standby, which must happen before the standby replays
 // another server's WAL. It also undoes ReinstateUnlogged. It costs one stat call if nothing is preserved.
-func (m *Manager) DiscardPreservedUnlogged() error {
+func (m *Manager) DiscardUnloggedContents() error {
 	if err := m.eachPreservedDatabase(databaseDir.unlinkReinstatedForks); err != nil {
 		return fmt.Errorf("discard preserved unlogged tables: %w", err)
 	}
-	return m.ForgetPreservedUnlogged()
+	return m.RemovePreservedLinks()
 }
 
-// ForgetPreservedUnlogged puts the init forks back and removes the preserved links. The relations keep the contents
+// RemovePreservedLinks puts the init forks back and removes the preserved links. The relations keep the contents
 // that they have. It costs one stat call if nothing is preserved.
-func (m *Manager) ForgetPreservedUnlogged() error {
+func (m *Manager) RemovePreservedLinks() error {
 	if !m.StoppedAsPrimary() {
 		return nil
 	}

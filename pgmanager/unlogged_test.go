@@ -23,7 +23,7 @@ func (n *node) promoteWithUnlogged() {
 	n.t.Helper()
 	n.must(n.ReinstateUnlogged(n.ctx()))
 	n.promote()
-	n.must(n.ForgetPreservedUnlogged())
+	n.must(n.RemovePreservedLinks())
 }
 
 func (n *node) restart(stop syscall.Signal) {
@@ -95,7 +95,7 @@ func TestStaleUnloggedContentsNeverReturn(t *testing.T) {
 			p.restart(syscall.SIGINT)
 			if prepared { // Otherwise the replay position alone has to expose the stale contents.
 				p.must(p.ReinstateUnlogged(p.ctx()))
-				p.must(p.DiscardPreservedUnlogged())
+				p.must(p.DiscardUnloggedContents())
 			}
 			s.apply(Conf{Phase: pgconf.Members, Nodes: everyone})
 			s.promote()

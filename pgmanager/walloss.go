@@ -92,7 +92,7 @@ func (m *Manager) WALExtent(o Observation, end fsm.LSN) (fsm.WALExtent, error) {
 	// A postmaster that has streamed up to the end knows its flush position exactly, so an ordinary failover needs no
 	// search. The start of a segment is only the position at which streaming was requested.
 	if hasStreamedToEnd := o.ReceiveLSN >= end && o.ReceiveLSN%f.size != 0; !hasStreamedToEnd {
-		extent.Expected = max(extent.Expected, f.findRecordsBehindGap(scanner, max(end, extent.Partial), l.Flushed))
+		extent.Expected = max(extent.Expected, f.findRecordsAfterGap(scanner, max(end, extent.Partial), l.Flushed))
 	}
 	if f.err != nil {
 		return fsm.WALExtent{}, fmt.Errorf("check the end of the WAL: %w", f.err)
@@ -110,12 +110,12 @@ func (r FlushRecord) limitTo(h pgconf.History) fsm.LSN {
 	return r.LSN
 }
 
-// findRecordsBehindGap returns the end of valid records behind the intact WAL that prove damage, or 0.
+// findRecordsAfterGap returns the end of valid records behind the intact WAL that prove damage, or 0.
 //
 // PostgreSQL syncs a segment before it writes the next, so a record in a later segment always proves damage. Within
 // one segment a power cut can leave the same pattern in WAL that was never flushed or confirmed. So can pg_rewind,
 // which copies segments while the source writes them.
-func (f *walFiles) findRecordsBehindGap(scanner pgconf.WALScanner, intact fsm.LSN, record FlushRecord) fsm.LSN {
+func (f *walFiles) findRecordsAfterGap(scanner pgconf.WALScanner, intact fsm.LSN, record FlushRecord) fsm.LSN {
 	const searchLimit = 16 << 20 // bytes of each segment
 	if record.Boot == "" {
 		return 0
@@ -172,8 +172,8 @@ func (m *Manager) SummarizeWAL(ctx context.Context) (WALSummary, error) {
 	s.Extent, s.LastCommit = scanner.FindExtent(), scanner.FindLastCommit(commitSearchLimit)
 	s.Extent.Expected = max(l.Flushed.limitTo(f.history), c.Checkpoint+1) // The checkpoint record must be complete.
 	if _, running := m.RunningPostmaster(); !running {
-		behindGap := f.findRecordsBehindGap(scanner, max(s.End, s.Extent.Partial), l.Flushed)
-		s.Extent.Expected = max(s.Extent.Expected, behindGap)
+		afterGap := f.findRecordsAfterGap(scanner, max(s.End, s.Extent.Partial), l.Flushed)
+		s.Extent.Expected = max(s.Extent.Expected, afterGap)
 	}
 	if f.err != nil {
 		return WALSummary{}, fmt.Errorf("read the WAL: %w", f.err)

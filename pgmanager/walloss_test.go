@@ -133,7 +133,7 @@ func TestHotCopyIsOlder(t *testing.T) {
 		original := s.cfg.DataDir + "-" + step.name
 		s.must(os.Rename(s.cfg.DataDir, original))
 		s.must(exec.CommandContext(t.Context(), "cp", "-a", original, s.cfg.DataDir).Run())
-		if s.which() == "" {
+		if s.directoryIdentity() == "" {
 			t.Skip("the file system does not record when a file was created")
 		}
 		s.start()

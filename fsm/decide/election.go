@@ -44,7 +44,7 @@ func (f GroupFacts) chosen() *Recruit {
 		}
 		return nil
 	}
-	if f.spent() || f.returns() || f.restartsCleanly() {
+	if f.spent() || f.returns() || f.lastPrimaryIsRestarting() {
 		for _, r := range f.Ranked {
 			if r.Node == f.Group.LastHolder && f.safe(r) && !f.weak(r) {
 				return &r
@@ -168,10 +168,10 @@ func (f GroupFacts) returns() bool {
 		f.lives(last) && !f.lastIsSick() && !f.State.Nodes[last].Report.Fails
 }
 
-// restartsCleanly reports whether the last primary was shut down cleanly, no operator has asked for another primary,
-// and its node is about to start it again. Only that server has the unlogged tables and the original slots. A holder
-// whose lease expired during a reboot could not release it, and reports the clean shutdown as a recruit instead.
-func (f GroupFacts) restartsCleanly() bool {
+// lastPrimaryIsRestarting reports whether the last primary was shut down cleanly, no operator has asked for another
+// primary, and its node is about to start it again. Only that server has the unlogged tables and the original slots. A
+// holder whose lease expired during a reboot could not release it, and reports the clean shutdown as a recruit instead.
+func (f GroupFacts) lastPrimaryIsRestarting() bool {
 	g, last := f.Group, f.Group.LastHolder
 	if g.Op != nil || failed(g) != "" || f.lastIsSick() {
 		return false

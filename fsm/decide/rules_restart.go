@@ -6,7 +6,7 @@ import "fmt"
 var cleanRestartRule = ClusterRule{
 	"C327", "the primary was shut down cleanly, and starts again",
 	"only the last primary has the contents of the unlogged tables",
-	func(f GroupFacts) bool { return f.restartsCleanly() && !f.recruited(f.Group.LastHolder) },
+	func(f GroupFacts) bool { return f.lastPrimaryIsRestarting() && !f.recruited(f.Group.LastHolder) },
 	func(f GroupFacts) (ClusterAction, string) {
 		return RecruitAll{}, fmt.Sprintf("%s was shut down cleanly: waiting up to %s for it to start again%s",
 			f.State.Name(f.Group.LastHolder), RestartGrace, f.refusalText())

@@ -12,7 +12,7 @@ import (
 func (r Recruit) describeLoss(s *fsm.State, g fsm.Group) string {
 	reported := s.Nodes[r.Node].Report.Flushed
 	if fork := g.Recorded().LeftAt(reported.Timeline); fork != 0 {
-		reported.LSN = min(reported.LSN, fork) // WAL behind a fork holds no acknowledged commit.
+		reported.LSN = min(reported.LSN, fork) // WAL after the fork point holds no acknowledged commit.
 	}
 	isBehindReport := r.Lineage.Less(reported.Epoch) ||
 		r.Lineage == reported.Epoch && !r.Extent.Reaches(r.LSN, reported.LSN)

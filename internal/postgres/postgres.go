@@ -195,7 +195,7 @@ func (p *Postgres) wanted(r agent.Roster, c decide.Conf) (pgmanager.Conf, error)
 		}
 		return w, nil
 	}
-	if err := p.m.DiscardPreservedUnlogged(); err != nil { // The upstream's WAL makes the contents stale.
+	if err := p.m.DiscardUnloggedContents(); err != nil { // The upstream's WAL makes the contents stale.
 		return w, err
 	}
 	up, err := p.upstream(r, c, w.SlotSync)

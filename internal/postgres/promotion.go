@@ -26,7 +26,7 @@ func (p *Postgres) Promoted(ctx context.Context) (tl, parent fsm.Timeline, fork 
 		p.m.AwaitPromotion(ctx, 100*time.Millisecond)
 		o := p.m.Observe(ctx)
 		if o.Reachable && !o.InRecovery {
-			if err := p.m.ForgetPreservedUnlogged(); err != nil {
+			if err := p.m.RemovePreservedLinks(); err != nil {
 				return 0, 0, 0, err
 			}
 			return p.m.PromotionPoint(o)
