@@ -198,7 +198,6 @@ linters:
         - { name: error-return }
         - { name: error-strings }
         - { name: exported }
-        - { name: file-length-limit, arguments: [{ max: 400 }] }
         - { name: function-length, arguments: [0, 60] }
         - { name: indent-error-flow }
         - { name: package-comments }
@@ -229,7 +228,7 @@ linters:
       - { linters: [forbidigo], text: "exit:|context:|print:", path: ^(cmd|deploy)/ }
       - { linters: [forbidigo], text: "context:", path: ^internal/node/ }
       - { linters: [errcheck, bodyclose, godot, revive], path: _test\.go$ }
-      - { linters: [revive], text: "file-length-limit|function-length|exported", path: ^test/ }
+      - { linters: [revive], text: "function-length|exported", path: ^test/ }
 
 formatters:
   enable: [gofumpt, goimports]

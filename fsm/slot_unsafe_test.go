@@ -44,28 +44,33 @@ func TestPromotionMarksUnsafeSlots(t *testing.T) {
 		{"crash restart", pg15, []Command{crash, toA, promotedAt(2, 2, 400)}, 0},
 		{
 			"crash restart after another node's failed promotion", pg15,
-			[]Command{crash, toB, Expire{0, ep(2)}, grantTo("a", 2, "b"), promotedAt(3, 2, 400)}, 0,
+			[]Command{crash, toB, Expire{0, ep(2)}, grantTo("a", 2, "b"), promotedAt(3, 2, 400)},
+			0,
 		},
 		{
 			"failover just after a switchover", pg15,
-			[]Command{shutdown, toB, promotedAt(2, 2, 600), Expire{0, ep(2)}, grantTo("c", 2), promotedAt(3, 2, 600)}, 600,
+			[]Command{shutdown, toB, promotedAt(2, 2, 600), Expire{0, ep(2)}, grantTo("c", 2), promotedAt(3, 2, 600)},
+			600,
 		},
 		{
 			"two failovers", pg15,
-			[]Command{crash, toB, promotedAt(2, 2, 400), Expire{0, ep(2)}, grantTo("c", 2), promotedAt(3, 3, 900)}, 400,
+			[]Command{crash, toB, promotedAt(2, 2, 400), Expire{0, ep(2)}, grantTo("c", 2), promotedAt(3, 3, 900)},
+			400,
 		},
 		{"restored copy on the same node", pg15, []Command{shutdown, toA, promotedAt(2, 7, 200)}, 200},
 		{"same node with accepted loss", pg15, []Command{crash, acceptLoss("a"), toA, promotedAt(2, 2, 400)}, 400},
 		{
 			"same node while the synchronous set is unknown", pg15,
-			[]Command{MaintenanceSet{On: true}, MaintenanceSet{Primary: "b"}, toA, promotedAt(2, 2, 400)}, 400,
+			[]Command{MaintenanceSet{On: true}, MaintenanceSet{Primary: "b"}, toA, promotedAt(2, 2, 400)},
+			400,
 		},
 		{"17: failover", pg17, []Command{crash, toB, promotedAt(2, 2, 400)}, 0},
 		{"17: accepted loss", pg17, []Command{crash, acceptLoss("b"), toB, promotedAt(2, 2, 400)}, 400},
 		{"17: asynchronous", pg17, []Command{GroupSet{Mode: Off}, crash, grantTo("b", 1), promotedAt(2, 2, 400)}, 400},
 		{
 			"17: trusted directory", pg17,
-			[]Command{MaintenanceSet{On: true}, MaintenanceSet{Primary: "b"}, toB, promotedAt(2, 2, 400)}, 400,
+			[]Command{MaintenanceSet{On: true}, MaintenanceSet{Primary: "b"}, toB, promotedAt(2, 2, 400)},
+			400,
 		},
 	} {
 		t.Run(tc.name, func(t *testing.T) {

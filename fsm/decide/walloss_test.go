@@ -40,8 +40,10 @@ func TestMemberThatLostWALProvesNothing(t *testing.T) {
 		{"the advice names the most WAL", edits{recruits(damaged, c)}, "", "--candidate n-b --accept-data-loss"},
 		{"a damaged last primary", edits{recruits(withExtent(a, 0, 400), c)}, "", "n-a: its WAL is damaged"},
 		{"a copy of the machine", edits{recruits(b, c), reportedFlush("b", 208)}, "", "older copy of the node"},
-		{"a copy on an earlier timeline", edits{recruits(Recruit{Node: "b", Timeline: 1, LSN: 90}, c),
-			reportedFlush("b", 120)}, "", "older copy of the node"},
+		{"a copy on an earlier timeline", edits{
+			recruits(Recruit{Node: "b", Timeline: 1, LSN: 90}, c),
+			reportedFlush("b", 120),
+		}, "", "older copy of the node"},
 		{"the last primary returns", edits{recruits(a, damaged, c)}, "a", ""},
 		{"the operator accepts the loss", edits{recruits(damaged, c), accepts("b")}, "b", "accepts the loss"},
 		{"damage found after the Grant", edits{recruits(damaged, c), releasedAlone}, "", "damaged"},
@@ -98,8 +100,11 @@ func TestCheckMaintenanceEnd(t *testing.T) {
 		{"the primary has another database", "", summaries{"a": server(0, 9, foreign)}, "another database cluster"},
 		{"the primary stays with damaged WAL", "", summaries{"a": server(200, 200, damaged)}, "n-a may no longer"},
 		{"the primary stays as an older copy", "", summaries{"a": server(200, 200, older), "b": same}, "older copy"},
-		{"the named node is an older copy", "b",
-			summaries{"a": server(200, 200), "b": server(200, 200, standby, older), "c": same}, "n-b may no longer"},
+		{
+			"the named node is an older copy", "b",
+			summaries{"a": server(200, 200), "b": server(200, 200, standby, older), "c": same},
+			"n-b may no longer",
+		},
 		{"the primary stays, and is silent", "", summaries{"b": same}, "n-a does not answer"},
 		{"the primary stays without data", "", summaries{"a": {}, "b": same}, "n-b may have commits"},
 		{"a promoted server has commits", "", summaries{"a": server(200, 300), "b": byHand}, "n-b has commits"},
@@ -116,8 +121,11 @@ func TestCheckMaintenanceEnd(t *testing.T) {
 		{"commits behind the fork", "b", summaries{"a": server(208, 210), "b": byHand, "c": same}, "n-a has commits"},
 		{"no commits behind the fork", "b", summaries{"a": server(200, 900), "b": byHand, "c": same}, ""},
 		{"two promotions to one number", "b", summaries{"a": same, "b": byHand, "c": byHand}, "n-c has commits"},
-		{"a follower of the promoted server", "b",
-			summaries{"a": same, "b": byHand, "c": server(250, 260, promoted, standby)}, ""},
+		{
+			"a follower of the promoted server", "b",
+			summaries{"a": same, "b": byHand, "c": server(250, 260, promoted, standby)},
+			"",
+		},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			s := world()

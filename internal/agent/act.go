@@ -158,23 +158,32 @@ func (a *Agent) executor(v decide.View, action decide.Action) (name string, f fo
 		return "giving the lease back", quick, quickTimeout, func(ctx context.Context) error { return a.strayed(ctx, r, x) }
 	case decide.Promote:
 		return "promoting", quick, promoteTimeout, func(ctx context.Context) error { return a.promote(ctx, r, x) }
-	case decide.Record:
-		return "recording", quick, quickTimeout, func(ctx context.Context) error { return a.record(ctx, r, x.Epoch, nil) }
-	case decide.Confirm:
-		return "confirming", quick, quickTimeout, func(ctx context.Context) error { return a.confirm(ctx, r, x) }
-	case decide.RestoreSync:
-		run = func(ctx context.Context) error { return a.restoreSync(ctx, r, x) }
-		return "restoring synchronous_standby_names", quick, quickTimeout, run
-	case decide.Slots:
-		return "slots", quick, quickTimeout, func(ctx context.Context) error { return pg.Slots(ctx, r) }
-	case decide.Equip:
-		return "equipping", quick, promoteTimeout, func(ctx context.Context) error { return a.equip(ctx, r, x.Epoch) }
-	case decide.MakeEligible:
-		return "making members eligible", quick, quickTimeout, func(ctx context.Context) error { return a.takeIn(ctx, r, x) }
-	case decide.ProposeSync:
-		return "changing the synchronous set", quick, quickTimeout, func(ctx context.Context) error { return a.proposeSync(ctx, r, x) }
 	}
-	return "nothing", quick, quickTimeout, func(context.Context) error { return fmt.Errorf("action %T has no executor", action) }
+	name, timeout, run = a.primaryExecutor(r, action)
+	return name, quick, timeout, run
+}
+
+// primaryExecutor maps the actions of a running primary to the functions that carry them out.
+func (a *Agent) primaryExecutor(r Roster, action decide.Action) (string, time.Duration, func(context.Context) error) {
+	switch x := action.(type) {
+	case decide.Record:
+		return "recording", quickTimeout, func(ctx context.Context) error { return a.record(ctx, r, x.Epoch, nil) }
+	case decide.Confirm:
+		return "confirming", quickTimeout, func(ctx context.Context) error { return a.confirm(ctx, r, x) }
+	case decide.RestoreSync:
+		run := func(ctx context.Context) error { return a.restoreSync(ctx, r, x) }
+		return "restoring synchronous_standby_names", quickTimeout, run
+	case decide.Slots:
+		return "slots", quickTimeout, func(ctx context.Context) error { return a.cfg.Postgres.Slots(ctx, r) }
+	case decide.Equip:
+		return "equipping", promoteTimeout, func(ctx context.Context) error { return a.equip(ctx, r, x.Epoch) }
+	case decide.MakeEligible:
+		return "making members eligible", quickTimeout, func(ctx context.Context) error { return a.takeIn(ctx, r, x) }
+	case decide.ProposeSync:
+		run := func(ctx context.Context) error { return a.proposeSync(ctx, r, x) }
+		return "changing the synchronous set", quickTimeout, run
+	}
+	return "nothing", quickTimeout, func(context.Context) error { return fmt.Errorf("action %T has no executor", action) }
 }
 
 func (a *Agent) proposeSync(ctx context.Context, r Roster, x decide.ProposeSync) error {

@@ -277,18 +277,7 @@ func (a *Agent) report(v decide.View, p decide.Plan) fsm.Report {
 	if v.Sentinel.Free {
 		r.Fence, r.Free = "none", true
 	}
-	switch {
-	case v.Sentinel.Primary:
-		if !a.backoff.IsZero() && time.Since(a.backoff) < maxBackoff { // it is tried again and again
-			r.Why = v.Failed
-		}
-	case !v.PG.Reachable && v.Sentinel.Words != "":
-		r.Why = "PostgreSQL last ended with: " + v.Sentinel.Words
-	case !v.PG.Reachable && v.Sentinel.Postmaster != 0 && !a.started.IsZero() && time.Since(a.started) > longStart:
-		r.Why = "it has been starting for more than a minute: 'matriarch reinit' clones it, if its log says that it waits for WAL"
-	case !v.PG.Streaming:
-		r.Why = v.Failed
-	}
+	r.Why = a.describeFailure(v)
 	switch {
 	case v.Job != "" && v.Sentinel.Postmaster == 0:
 		r.State = v.Job
@@ -309,4 +298,23 @@ func (a *Agent) report(v decide.View, p decide.Plan) fsm.Report {
 		r.State = "promoting"
 	}
 	return a.withProgress(reportRoute(r, v), v.State.Nodes[g.Lease.Holder].Report.Replay)
+}
+
+// describeFailure returns the value of fsm.Report.Why: the reason that a standby does not stream, or the action that
+// keeps failing on a primary. It is empty if nothing fails.
+func (a *Agent) describeFailure(v decide.View) string {
+	switch {
+	case v.Sentinel.Primary:
+		if !a.backoff.IsZero() && time.Since(a.backoff) < maxBackoff {
+			return v.Failed
+		}
+	case !v.PG.Reachable && v.Sentinel.Words != "":
+		return "PostgreSQL last ended with: " + v.Sentinel.Words
+	case !v.PG.Reachable && v.Sentinel.Postmaster != 0 && !a.started.IsZero() && time.Since(a.started) > longStart:
+		return "it has been starting for more than a minute: " +
+			"'matriarch reinit' clones it, if its log says that it waits for WAL"
+	case !v.PG.Streaming:
+		return v.Failed
+	}
+	return ""
 }

@@ -123,18 +123,7 @@ func wire(ctx context.Context, cfg config.Config, file string, waits []error, lo
 	if pgcfg.LogClient, err = postgres.LogClient(pgcfg); err != nil {
 		return n, err
 	}
-	if n.pg, err = pgmanager.New(pgcfg, log); err != nil {
-		return n, err
-	}
-	if staged, err := n.dir.StagedSecret(identity.Superuser); err != nil {
-		return n, err
-	} else if staged != "" { // a change of the passwords was interrupted
-		n.pg.StagePasswords(staged)
-	}
-	if _, err := n.pg.Resume(); err != nil { // the rules make another clone
-		log.Error("an interrupted clone", "error", err)
-	}
-	if err := n.pg.CheckData(); err != nil {
+	if err := n.openManager(pgcfg); err != nil {
 		return n, err
 	}
 	if err := errors.Join(n.openAPI(source{n}), n.network()); err != nil {
@@ -156,6 +145,24 @@ func wire(ctx context.Context, cfg config.Config, file string, waits []error, lo
 	n.leader = leader.New(leader.Config{Recruiter: recruiter{n}, Citus: n.citus, Planner: planner{n}, WaitOpen: n.waitOpen, Log: log, Decided: n.groupDecided})
 	n.services()
 	return n, nil
+}
+
+// openManager creates the manager of this node's PostgreSQL, resumes interrupted work, and checks the data directory.
+func (n *node) openManager(cfg pgmanager.Config) (err error) {
+	if n.pg, err = pgmanager.New(cfg, n.log); err != nil {
+		return err
+	}
+	staged, err := n.dir.StagedSecret(identity.Superuser)
+	if err != nil {
+		return err
+	}
+	if staged != "" { // A change of the passwords was interrupted.
+		n.pg.StagePasswords(staged)
+	}
+	if _, err := n.pg.Resume(); err != nil { // The rules make another clone.
+		n.log.Error("an interrupted clone", "error", err)
+	}
+	return n.pg.CheckData()
 }
 
 // network opens the peer port.

@@ -136,9 +136,12 @@ func (r *backupRun) useLimits() {
 func (r *backupRun) changeParameters() {
 	args := []string{"config", "set", "--yes"}
 	for _, p := range [][]string{
-		{"max_prepared_transactions", "0", "5", "9"}, {"max_connections", "60", "200", "300"},
-		{"max_locks_per_transaction", "64", "200"}, {"max_worker_processes", "16", "24"},
-		{"max_wal_senders", "10", "15"}, {"track_commit_timestamp", "on", "off"},
+		{"max_prepared_transactions", "0", "5", "9"},
+		{"max_connections", "60", "200", "300"},
+		{"max_locks_per_transaction", "64", "200"},
+		{"max_worker_processes", "16", "24"},
+		{"max_wal_senders", "10", "15"},
+		{"track_commit_timestamp", "on", "off"},
 	} {
 		args = append(args, "-p", p[0]+"="+p[1+r.rand.IntN(len(p)-1)])
 	}

@@ -85,7 +85,8 @@ func (o *operator) next(n *cluster.Node, want ...string) string {
 		t.Fatal("the runbook has no further commands")
 	}
 	var all strings.Builder
-	for line := range strings.Lines(placeholder.ReplaceAllStringFunc(o.blocks[o.done], func(p string) string { return o.words[p] })) {
+	block := placeholder.ReplaceAllStringFunc(o.blocks[o.done], func(p string) string { return o.words[p] })
+	for line := range strings.Lines(strings.TrimSpace(block)) {
 		o.c.Eventually(line, func() error { // a node that has just started refuses at first
 			out, err := o.enter(n, strings.TrimSpace(line))
 			if err != nil {

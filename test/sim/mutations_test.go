@@ -42,7 +42,8 @@ var mutations = []mutation{
 	{ruleRaftLog, "a voter takes whatever Raft log it finds for its own", []int{3}, nil, (*scene).voteWithoutLog, 8},
 	{
 		ruleOverride, "an overridden synchronous_standby_names is restored, but the recorded set still counts",
-		[]int{3, 2}, nil, (*scene).overriddenThenLost, 8,
+		[]int{3, 2},
+		nil, (*scene).overriddenThenLost, 8,
 	},
 	{ruleHeld, "the maintenance ends before the primary has a deadline", []int{3}, stubborn, (*scene).givenBack, 8},
 	{ruleByHand, "after maintenance its synchronous set proves what it did before", []int{3, 2}, busy, (*scene).restartedByHand, 8},
