@@ -169,6 +169,9 @@ func (a *Agent) restart(ctx context.Context) error {
 // release gives the lease back, with the last record of a PostgreSQL that stopped cleanly. A refusal means that it is free
 // already, which this node's state will show in a moment.
 func (a *Agent) release(ctx context.Context, r Roster, e fsm.Epoch, why string) error {
+	if err := a.recordOverride(ctx, r.Group.ID, e); err != nil { // The election that follows must know of it.
+		return err
+	}
 	c := fsm.Release{Group: r.Group.ID, Epoch: e, Reason: cmp.Or(why, "its PostgreSQL has ended")}
 	if tl, last, ok, err := a.ended(ctx, e); err != nil {
 		a.cfg.Log.Warn("could not read PostgreSQL's shutdown state: the election continues without it", "error", err)

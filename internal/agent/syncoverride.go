@@ -20,17 +20,29 @@ func (a *Agent) restoreSync(ctx context.Context, r Roster, x decide.RestoreSync)
 	recordCtx, cancel := context.WithTimeout(ctx, recordOverrideTimeout)
 	defer cancel()
 	a.unrecordedOverride.Store(&x.Epoch)
-	recordErr := a.submit(recordCtx, fsm.SyncOverridden{Group: r.Group.ID, Epoch: x.Epoch})
-	if recordErr == nil {
-		a.unrecordedOverride.Store(nil)
-	}
+	recordErr := a.recordOverride(recordCtx, r.Group.ID, x.Epoch)
 	if err := a.cfg.Postgres.Configure(ctx, r, x.Conf); err != nil {
 		return errors.Join(recordErr, fmt.Errorf("restore synchronous_standby_names: %w", err))
 	}
 	return recordErr
 }
 
-// hasUnrecordedOverride reports whether restoreSync has still to record an override under the given epoch.
+// recordOverride proposes the pending override of the given epoch, if there is one. The override stays pending only if
+// another attempt can succeed: a refusal means that a newer grant exists, and version 1 does not have the command.
+func (a *Agent) recordOverride(ctx context.Context, group fsm.GroupID, e fsm.Epoch) error {
+	if !a.hasUnrecordedOverride(e) {
+		return nil
+	}
+	if a.cfg.Control.State().Cluster.Gate == 1 {
+		a.cfg.Log.Warn("an override of synchronous_standby_names cannot be recorded before 'matriarch upgrade finish'")
+	} else if _, err := a.propose(ctx, fsm.SyncOverridden{Group: group, Epoch: e}); err != nil {
+		return fmt.Errorf("record the override of synchronous_standby_names: %w", err)
+	}
+	a.unrecordedOverride.Store(nil)
+	return nil
+}
+
+// hasUnrecordedOverride reports whether the agent has still to record an override under the given epoch.
 func (a *Agent) hasUnrecordedOverride(e fsm.Epoch) bool {
 	pending := a.unrecordedOverride.Load()
 	return pending != nil && *pending == e
