@@ -1,6 +1,17 @@
 package fsm
 
-import "fmt"
+import (
+	"fmt"
+	"regexp"
+)
+
+// maxIncarnationStep limits how many recoveries a cluster can have missed. It keeps the number far from an overflow.
+const maxIncarnationStep = 1000
+
+var (
+	nodeName = regexp.MustCompile(`^[a-z0-9-]{1,40}$`)
+	hostPort = regexp.MustCompile(`^(\w[\w.-]{0,253}|\[[\w:][\w:.%-]{0,253}\]):[0-9]{1,5}$`)
+)
 
 // Superseded records that 'matriarch recover' has replaced this control plane by a newer incarnation (decision 83). As
 // a command it revokes every lease. From then on the state refuses grants and joins.
@@ -15,11 +26,27 @@ func (Superseded) Kind() string { return "superseded" }
 
 func (Superseded) since() int { return 2 }
 
-func (e entry) superseded(c Superseded) Result {
+// Validate returns an error unless c can replace the given incarnation. Node and Address become part of a command that
+// an operator runs as root, so they must be a node name and a host:port.
+func (c Superseded) Validate(current uint64) error {
 	switch {
-	case c.Incarnation <= e.Cluster.Incarnation:
-		return refuse("incarnation %d is not newer than %d", c.Incarnation, e.Cluster.Incarnation)
-	case c.Incarnation <= e.Cluster.Superseded.Incarnation:
+	case c.Incarnation <= current:
+		return fmt.Errorf("incarnation %d is not newer than %d", c.Incarnation, current)
+	case c.Incarnation-current > maxIncarnationStep:
+		return fmt.Errorf("incarnation %d is more than %d ahead of %d", c.Incarnation, maxIncarnationStep, current)
+	case !nodeName.MatchString(c.Node):
+		return fmt.Errorf("invalid node name %q", c.Node)
+	case !hostPort.MatchString(c.Address):
+		return fmt.Errorf("invalid address %q", c.Address)
+	}
+	return nil
+}
+
+func (e entry) superseded(c Superseded) Result {
+	if err := c.Validate(e.Cluster.Incarnation); err != nil {
+		return refuse("%v", err)
+	}
+	if c.Incarnation <= e.Cluster.Superseded.Incarnation {
 		return done
 	}
 	e.Cluster.Superseded = c

@@ -84,8 +84,9 @@ func newestIncarnation(c *cli.Context, dir identity.Dir, id identity.Identity, s
 	if err != nil {
 		return 0, err
 	}
-	if s.Cluster.Superseded.Incarnation > by.Incarnation {
-		by = s.Cluster.Superseded
+	// A snapshot from the leader has not passed the checks of this node's state machine.
+	if logged := s.Cluster.Superseded; logged.Incarnation > by.Incarnation && logged.Validate(id.Incarnation) == nil {
+		by = logged
 	}
 	if by.Incarnation > id.Incarnation {
 		fmt.Fprintf(c.App.ErrWriter, "warning: this cluster was already recovered, as incarnation %d with node %s. "+

@@ -34,7 +34,12 @@ func maySupersede(s *fsm.State, id fsm.NodeID) (fsm.Node, bool) {
 
 // supersede takes this node out of service, if the incarnation is newer than its own. It does not block.
 func (n *node) supersede(by fsm.Superseded) {
-	if by.Incarnation > n.id.Incarnation && n.superseded.CompareAndSwap(nil, &by) {
+	if by.Incarnation <= n.id.Incarnation {
+		return
+	}
+	if err := by.Validate(n.id.Incarnation); err != nil {
+		n.log.Warn("ignoring an invalid claim of a newer incarnation", "error", err)
+	} else if n.superseded.CompareAndSwap(nil, &by) {
 		close(n.supersededSet)
 	}
 }
@@ -64,7 +69,9 @@ func (n *node) retireWhenSuperseded(ctx context.Context) error {
 		return nil
 	}
 	// Submit retries until a leader has answered, and fails only when the node stops.
-	if res, err := n.consensus.Submit(ctx, by); err == nil && !res.OK {
+	if res, err := n.consensus.Submit(ctx, by); err != nil {
+		n.log.Warn("could not revoke the leases of the replaced cluster", "error", err)
+	} else if !res.OK {
 		n.log.Warn("could not revoke the leases of the replaced cluster", "reason", res.Reason)
 	}
 	return nil
