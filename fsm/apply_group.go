@@ -81,6 +81,9 @@ func (e entry) grant(c GrantCmd) Result {
 		gr.Timeline, gr.Parent = c.Adopt, c.Adopt
 	}
 	g.Grants = append(roomForGrant(g.Grants), gr)
+	if c.Adopt != 0 && g.Sync.Unknown {
+		e.markUnsafeSlots(&g) // The server may have been promoted by hand, and no Promoted command follows.
+	}
 	switch {
 	case g.Op.promotes(c.Holder):
 		op := *g.Op

@@ -15,7 +15,8 @@ const FailoverSlotsVersion = 170000
 type SlotFork struct {
 	// Epoch is the epoch of the newest such promotion.
 	Epoch Epoch `json:"epoch"`
-	// LSN is the lowest position at which the group's history has forked since the slot was last safe.
+	// LSN is the lowest position at which the group's history has forked since the slot was last safe. It is 0 if
+	// the fork is unknown, because a running server was adopted.
 	LSN LSN `json:"lsn"`
 }
 

@@ -105,3 +105,12 @@ func TestUnsafeSlotStaysReportedUntilCleared(t *testing.T) {
 		t.Error("the report was not cleared")
 	}
 }
+
+func TestAdoptingServerPromotedByHandMarksUnsafeSlots(t *testing.T) {
+	adopt := grantTo("b", 1, "c")
+	adopt.Adopt = 3
+	s, res := play(t, stateWithSlots(t, 170002), MaintenanceSet{On: true}, MaintenanceSet{Primary: "b"}, adopt)
+	if !res.OK || !s.Groups[0].Slots[0].IsUnsafe() {
+		t.Errorf("%+v: slot %+v", res, s.Groups[0].Slots[0])
+	}
+}
