@@ -114,7 +114,7 @@ func ofArbiter(data []byte) error {
 	var env fsm.Envelope
 	err := json.Unmarshal(data, &env)
 	if env.Type == (fsm.Superseded{}).Kind() {
-		return &transport.Error{Code: transport.CodeRefused, Message: "an arbiter cannot declare the cluster superseded"}
+		return &transport.Error{Code: transport.CodeRefused, Message: "an arbiter cannot supersede the cluster"}
 	}
 	if err != nil || env.Type == (fsm.UserPut{}).Kind() || env.Type == (fsm.TokenPut{}).Kind() {
 		return &transport.Error{Code: transport.CodeRefused, Message: "an arbiter makes no users and no tokens: do it on a node with a PostgreSQL"}

@@ -38,7 +38,7 @@ type Cluster struct {
 	Tuning      Tuning   `json:"tuning,omitzero" since:"2"` // what operators set for PostgreSQL
 	Origin      Origin   `json:"origin,omitzero" since:"2"`
 
-	Superseded Superseded `json:"superseded,omitzero" since:"2"` // zero unless a newer incarnation has replaced this one
+	Superseded Superseded `json:"superseded,omitzero" since:"2"` // zero unless a newer incarnation exists
 
 	// SettingsRevision counts the changes of Settings. See SettingsPut.Base.
 	SettingsRevision uint64 `json:"settings_revision,omitempty" since:"2"`

@@ -7,7 +7,7 @@ import (
 	"matriarch/pgmanager/pgconf"
 )
 
-// mainConfName is the name of the file in RunDir that is the config_file of every server that Matriarch starts. The file
+// mainConfName names the file in RunDir that is the config_file of every server that Matriarch starts. The file
 // includes the user's postgresql.conf and then the managed file. So the managed settings stay in force however
 // postgresql.conf is rewritten (decision 79).
 const mainConfName = "matriarch-main.conf"

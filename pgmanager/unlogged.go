@@ -128,7 +128,8 @@ func (m *Manager) reinstateForks(ctx context.Context, record shutdownRecord) err
 	}
 	if o.ReplayLSN != record.End || files != record.Files {
 		m.log.Warn("unlogged tables are emptied: the server has changed since its clean shutdown",
-			"shutdown_lsn", record.End.String(), "replay_lsn", o.ReplayLSN.String(), "missing_files", record.Files-files)
+			"shutdown_lsn", record.End.String(), "replay_lsn", o.ReplayLSN.String(),
+			"missing_files", record.Files-files)
 		return m.DiscardUnloggedContents()
 	}
 	control, err := m.ControlData(ctx)

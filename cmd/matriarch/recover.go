@@ -90,7 +90,8 @@ func newestIncarnation(c *cli.Context, dir identity.Dir, id identity.Identity, s
 	}
 	if by.Incarnation > id.Incarnation {
 		fmt.Fprintf(c.App.ErrWriter, "warning: this cluster was already recovered, as incarnation %d with node %s. "+
-			"Going on replaces that cluster too.\nTo join it instead, %s\n", by.Incarnation, by.Node, view.RejoinHint(by))
+			"Going on replaces that cluster too.\nTo join it instead, %s\n",
+			by.Incarnation, by.Node, view.RejoinHint(by))
 	}
 	return max(id.Incarnation, by.Incarnation), nil
 }

@@ -17,11 +17,12 @@ func (p *program) slotResetCommand(group cli.Flag) *cli.Command {
 		Name: "reset", ArgsUsage: "NAME",
 		Usage: "create a lost or unsafe logical slot again; its consumer has to copy the data again",
 		Description: "Matriarch does not create a logical slot again by itself, because its consumer would silently " +
-			"miss changes.\nAn unsafe slot is dropped first, so stop its consumer. See 'matriarch runbook unsafe-slot'.\n" +
+			"miss changes.\nAn unsafe slot is dropped first, so stop its consumer. " +
+			"See 'matriarch runbook unsafe-slot'.\n" +
 			"Example:\n   matriarch slots reset cdc",
 		Flags: []cli.Flag{
 			group,
-			&cli.BoolFlag{Name: "keep", Usage: "keep an unsafe slot and only clear the report: its consumer was not ahead"},
+			&cli.BoolFlag{Name: "keep", Usage: "only clear the report: the consumer of the unsafe slot was not ahead"},
 			&cli.DurationFlag{Name: "wait", Usage: "how long to wait for the new slot", Value: 30 * time.Second},
 			&cli.BoolFlag{Name: "yes", Aliases: []string{"y"}, Usage: "has no effect: this command asks no question"},
 		},
@@ -42,7 +43,8 @@ func (p *program) slotReset(c *cli.Context) error {
 		reset := admin.Request{SlotPut: &fsm.SlotPut{Group: id, Slot: s, Anew: true}}
 		switch {
 		case c.Bool("keep") && !s.IsUnsafe():
-			return fmt.Errorf("slots reset: slot %s of group %d is not reported as unsafe: nothing was changed", s.Name, id)
+			return fmt.Errorf("slots reset: slot %s of group %d is not reported as unsafe: nothing was changed",
+				s.Name, id)
 		case c.Bool("keep"):
 			keep := admin.Request{SlotSafe: &fsm.SlotSafe{Group: id, Name: s.Name, Epoch: s.Unsafe.Epoch}}
 			return carryOut(c, cl, keep, "slot %s of group %d is kept, and is no longer reported as unsafe", s.Name, id)

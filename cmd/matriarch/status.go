@@ -26,7 +26,7 @@ func (p *program) statusVerb() *cli.Command {
 			columnsFlag(groupColumns(view.Cluster{}).Names()),
 			&cli.BoolFlag{
 				Name:  "check",
-				Usage: "exit with 1 if a group takes no writes, if that is not known, or if commits are unexpectedly unsafe",
+				Usage: "exit with 1 if a group takes no writes, if that is not known, or if commits may be missing",
 			},
 		},
 		Action: func(c *cli.Context) error {

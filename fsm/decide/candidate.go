@@ -16,9 +16,9 @@ type Recruit struct {
 	Timeline fsm.Timeline  `json:"timeline"`
 	Lineage  fsm.Epoch     `json:"lineage"` // the epoch that made this timeline, as the node's own record has it
 	LSN      fsm.LSN       `json:"lsn"`
-	Waits    string        `json:"waits,omitempty"`   // what keeps it from replaying that just now; it streams only after it
+	Waits    string        `json:"waits,omitempty"`   // what blocks its replay; it streams only after the replay
 	Primary  bool          `json:"primary,omitempty"` // an adopted server that is writable already
-	Unfit    string        `json:"unfit,omitempty"`   // why it must not become primary just now; its promise counts all the same
+	Unfit    string        `json:"unfit,omitempty"`   // why it must not become primary now; its promise still counts
 	Sick     string        `json:"sick,omitempty"`    // why it is unhealthy: healthy members come first
 	Older    bool          `json:"older,omitempty"`   // see Local.Older
 	Extent   fsm.WALExtent `json:"extent,omitzero"`

@@ -145,7 +145,9 @@ func (e maintenanceEnd) hasCommitsOf(other WALSummary) bool {
 		return false // The member was promoted by hand. Another promotion may have chosen the same timeline number.
 	}
 	// Both servers must have reached that timeline through the same forks.
-	ancestors := slices.DeleteFunc(slices.Clone(other.Forks), func(f TimelineEnd) bool { return f.Timeline >= timeline })
+	ancestors := slices.DeleteFunc(slices.Clone(other.Forks), func(f TimelineEnd) bool {
+		return f.Timeline >= timeline
+	})
 	path := append(slices.Clone(next.Forks), TimelineEnd{next.Timeline, next.End})
 	i := len(ancestors)
 	return i < len(path) && slices.Equal(ancestors, path[:i]) && path[i].Timeline == timeline &&

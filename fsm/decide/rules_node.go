@@ -88,7 +88,8 @@ var startingRules = []NodeRule{
 		},
 	},
 	{
-		"R116", "node superseded", "the cluster that 'matriarch recover' replaced must not serve its successor's clients",
+		"R116", "node superseded",
+		"the cluster that 'matriarch recover' replaced must not serve its successor's clients",
 		func(f Facts) bool { return f.Superseded && (f.Primary || f.Job == "") },
 		func(f Facts) (Action, string) {
 			const cause = "a newer incarnation has replaced this cluster: "
@@ -299,7 +300,8 @@ var primaryRules = []NodeRule{
 		},
 	},
 	{
-		"R212", "restore synchronous_standby_names", "elections must not rely on a synchronous set that was not in force",
+		"R212", "restore synchronous_standby_names",
+		"elections must not rely on a synchronous set that was not in force",
 		func(f Facts) bool { return f.Primary && f.PG.SyncOverridden && !f.lacked() },
 		func(f Facts) (Action, string) {
 			return RestoreSync{f.Epoch, f.wantPrimaryConf()}, "synchronous_standby_names differs from the recorded set"

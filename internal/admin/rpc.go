@@ -198,7 +198,7 @@ func Carry(ctx context.Context, src Source, cmd fsm.Command) (res fsm.Result, er
 		cmd, err = retagged(src.Status(ctx).State, c)
 	case fsm.SettingsPut:
 		if c.Base == nil {
-			err = &transport.Error{Code: transport.CodeRefused, Message: "a change of the settings needs a base revision"}
+			err = &transport.Error{Code: transport.CodeRefused, Message: "the settings name no base revision"}
 		}
 		cmd = keyed(src.Status(ctx).State, c)
 	case fsm.GroupSet:

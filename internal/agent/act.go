@@ -183,7 +183,8 @@ func (a *Agent) primaryExecutor(r Roster, action decide.Action) (string, time.Du
 		run := func(ctx context.Context) error { return a.proposeSync(ctx, r, x) }
 		return "changing the synchronous set", quickTimeout, run
 	}
-	return "nothing", quickTimeout, func(context.Context) error { return fmt.Errorf("action %T has no executor", action) }
+	err := fmt.Errorf("action %T has no executor", action)
+	return "nothing", quickTimeout, func(context.Context) error { return err }
 }
 
 func (a *Agent) proposeSync(ctx context.Context, r Roster, x decide.ProposeSync) error {

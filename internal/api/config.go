@@ -117,7 +117,7 @@ func (s *Server) configure(ctx context.Context, r request, whole bool) (answer, 
 	if err != nil {
 		return answer{}, err
 	}
-	// A PATCH names only what changes, so it can be repeated on top of a concurrent change. A PUT would undo that change.
+	// A PATCH names only what changes, so it can be repeated after a concurrent change. A PUT would undo that change.
 	last, conflict, err := s.applyDocument(ctx, n, doc, whole, r.by)
 	for retries := 0; conflict && !whole && retries < admin.MaxConflictRetries; retries++ {
 		last, conflict, err = s.applyDocument(ctx, n, doc, whole, r.by)

@@ -163,7 +163,8 @@ func (j *backupJob) checkAndExpire(ctx context.Context) error {
 	for _, label := range j.made {
 		i := slices.IndexFunc(g.Backups.Kept, func(b fsm.Backup) bool { return b.Label == label })
 		if i < 0 {
-			failures = append(failures, fmt.Errorf("backup %s was not found again: run 'matriarch backup verify'", label))
+			failures = append(failures,
+				fmt.Errorf("backup %s was not found again: run 'matriarch backup verify'", label))
 			continue
 		}
 		b := g.Backups.Kept[i]

@@ -248,7 +248,8 @@ func (n *node) openSentinel(ctx context.Context, pgcfg pgmanager.Config) (err er
 		Self: n.id.NodeID, Control: control{n.consensus}, Sentinel: n.sentinel, Peers: peers{n}, Clock: clock,
 		Postgres:   &recoveringPostgres{Postgres: shardGuard{n.postgres, n}, node: n},
 		Superseded: func() bool { return n.superseded.Load() != nil },
-		Hooks:      postgres.NewHooks(ctx, n.cfg.Hooks, obs.Scope(n.id.ClusterID), n.pg, n.log), Log: n.log, Decided: n.nodeDecided, Alive: n.service.alive, Reloaded: reloaded,
+		Hooks:      postgres.NewHooks(ctx, n.cfg.Hooks, obs.Scope(n.id.ClusterID), n.pg, n.log),
+		Log:        n.log, Decided: n.nodeDecided, Alive: n.service.alive, Reloaded: reloaded,
 		Recovery: n.pg.Recovery, Expiring: n.expiring,
 	})
 	return nil

@@ -63,7 +63,8 @@ func (g *group) survey(ctx context.Context, timeline fsm.Timeline, to Target) er
 	})
 	if historyMissing {
 		return fmt.Errorf("no backup can be used: %s is missing from the repository: "+
-			"put the file back, or run 'matriarch backup verify' on the original", pgconf.HistoryName(g.history.Timeline))
+			"put the file back, or run 'matriarch backup verify' on the original",
+			pgconf.HistoryName(g.history.Timeline))
 	}
 	if len(g.backups) == 0 {
 		return fmt.Errorf("no backup on the way to timeline %d ended before the target: choose a later one", g.history.Timeline)

@@ -33,7 +33,8 @@ func MissingSlotWarnings(s *fsm.State, id fsm.GroupID) []string {
 				add += fmt.Sprintf(" --database %s --plugin %s", slot.Database, slot.Plugin)
 			}
 			warnings = append(warnings, fmt.Sprintf("group %d has no slot %s, which group %d has: its consumer "+
-				"would miss the changes of shards on group %[1]d; add it first with '%[4]s'", id, slot.Name, other, add))
+				"would miss the changes of shards on group %[1]d; add it first with '%[4]s'",
+				id, slot.Name, other, add))
 		}
 	}
 	return warnings

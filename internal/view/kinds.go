@@ -34,8 +34,8 @@ var Kinds = []Kind{
 	{"unfenced", Risk, "weak-fence", "stops that server as soon as the agent there runs", "start matriarch on {node}, or stop PostgreSQL there"},
 	{"sync-unknown", Risk, "lost-majority", "records a new synchronous set", "if it lasts: matriarch explain --group {group}"},
 	{
-		"sync-overridden", Risk, "node-does-not-stream", "restores the setting, and elects no standby until they catch up",
-		"if it lasts: matriarch explain {node}",
+		"sync-overridden", Risk, "node-does-not-stream",
+		"restores the setting, and elects no standby until they catch up", "if it lasts: matriarch explain {node}",
 	},
 	{"degraded", Risk, "node-does-not-stream", "makes each standby synchronous once it has caught up", "bring the standbys back: matriarch list --group {group}"},
 	{"node-silent", Risk, "node-down", "takes {node} back when it returns", "on {node}: systemctl status matriarch"},

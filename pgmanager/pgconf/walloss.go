@@ -110,7 +110,8 @@ func (s WALScanner) findLastCommitIn(from, to fsm.LSN) (commit fsm.LSN, ok bool)
 			onlyProbe, seen := wroteOnlyProbe[xid]
 			isProbe := rmgr == rmgrLogicalMessageID && bytes.Contains(record, []byte("matriarch\x00"))
 			wroteOnlyProbe[xid] = isProbe && (onlyProbe || !seen)
-		} else if kind == recordTypeCommit && !wroteOnlyProbe[xid] || kind == recordTypePrepare || kind == recordTypeCommitPrepared {
+		} else if kind == recordTypeCommit && !wroteOnlyProbe[xid] ||
+			kind == recordTypePrepare || kind == recordTypeCommitPrepared {
 			commit = end
 		}
 	}

@@ -188,7 +188,8 @@ func BuildOf(t testing.TB, commit, version string) string {
 		t.Skipf("commit %s is not here: a clone with its whole history is needed to build the version before", commit)
 	}
 	sources, path := filepath.Join(root, "sources-"+commit), filepath.Join(root, "matriarch-"+commit)
-	script := `git -C "$1" archive "$2" | tar -x -C "$3"`
+	// The older sources are built with today's dependencies, so that no other module versions are needed.
+	script := `git -C "$1" archive "$2" | tar -x -C "$3"; cp "$1/go.mod" "$1/go.sum" "$3"`
 	if err := os.Mkdir(sources, 0o700); err != nil {
 		t.Fatal(err)
 	}
