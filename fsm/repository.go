@@ -25,6 +25,9 @@ type Repository struct {
 	Proved time.Time `json:"proved,omitzero"`
 	// TestFailure is why the last restore test from the repository failed. It is empty if that test passed.
 	TestFailure string `json:"test_failure,omitempty"`
+	// Unrestorable means that a restore test failed, neither for want of room nor by an interruption, and that no test
+	// has passed since.
+	Unrestorable bool `json:"unrestorable,omitempty"`
 	// NextTest is the earliest time at which the first restore test may be tried again.
 	NextTest time.Time `json:"next_test,omitzero"`
 }

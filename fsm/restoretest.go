@@ -123,11 +123,12 @@ func (e entry) restoreTestOver(c RestoreTestOver) Result {
 		}
 		switch {
 		case c.Failed == "":
-			r.Proved = e.at
+			r.Proved, r.Unrestorable = e.at, false
 		case interrupted:
 			r.NextTest = e.at.Add(retestAfterInterruption)
 		default:
 			r.NextTest = e.at.Add(retestAfterFailure)
+			r.Unrestorable = r.Unrestorable || !c.NoRoom
 		}
 	}
 	text := fmt.Sprintf("restore test passed in %s", e.at.Sub(run.At).Round(time.Second))

@@ -37,3 +37,23 @@ func TestRestoreTest(t *testing.T) {
 		t.Errorf("after the end, and another backup: %+v", b)
 	}
 }
+
+func TestOnlyRealFailureMarksRepositoryUnrestorable(t *testing.T) {
+	s, _ := play(t, NewState(), inventoried...)
+	repo := s.Groups[0].Usable()[0].Repo
+	for i, step := range []struct {
+		over RestoreTestOver
+		want bool
+	}{
+		{RestoreTestOver{Failed: "why", NoRoom: true}, false},
+		{RestoreTestOver{Failed: "why", Interrupted: true}, false},
+		{RestoreTestOver{Failed: "why"}, true},
+		{RestoreTestOver{Failed: "why", NoRoom: true}, true},
+		{RestoreTestOver{}, false},
+	} {
+		s, _ = play(t, s, RestoreTestBegin{Repo: repo}, step.over)
+		if got := s.Groups[0].Backups.Repository(repo).Unrestorable; got != step.want {
+			t.Errorf("after test %d: unrestorable is %v, want %v", i, got, step.want)
+		}
+	}
+}

@@ -19,13 +19,13 @@ import (
 
 // Past says which restored copy is to be made, and of what.
 type Past struct {
-	ID       string       // of the restore
-	To       time.Time    // nothing that was committed later is in it; zero: it has all that the archive has
-	Point    string       // the restore point that it ends at; empty: at the time
-	Least    fsm.LSN      // unless 0, the archive is complete, or has every commit up to To, if it reaches this far
-	Timeline fsm.Timeline // the history that it goes along
-	Size     int64        // of the data in the backup, in bytes
-	Separate bool         // the backup is another cluster's, whose tablespace directories this host may reach
+	ID         string       // of the restore
+	To         time.Time    // nothing that was committed later is in it; zero: it has all that the archive has
+	Point      string       // the restore point that it ends at; empty: at the time
+	ArchiveEnd fsm.LSN      // the position that the archived WAL must reach; 0 if unknown
+	Timeline   fsm.Timeline // the history that it goes along
+	Size       int64        // of the data in the backup, in bytes
+	Separate   bool         // the backup is another cluster's, whose tablespace directories this host may reach
 	// Settle, unless nil, works as superuser in every database of the promoted copy. No library is preloaded, and no trigger fires.
 	Settle func(context.Context, *pgx.Conn) error
 	// Unpack writes the backup: into dir, its log into wal unless that is empty, and each tablespace, by its OID, into the folder named.

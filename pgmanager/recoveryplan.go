@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"io/fs"
 	"maps"
 	"os"
@@ -73,7 +74,8 @@ func (u *unpacked) planRecovery(ctx context.Context, p Past, source walSource) (
 	if err = errors.Join(err, r.err); err != nil {
 		return plan, fmt.Errorf("read the archived WAL: %w", err)
 	}
-	if err := checkReachesTarget(p, plan.WALScan, r.fileEnd); err != nil {
+	endsCleanly := r.missing || wal.endsAtFork(plan.ValidEnd)
+	if err := checkReachesTarget(p, plan.WALScan, r.fileEnd, endsCleanly); err != nil {
 		return plan, err
 	}
 	if plan.settings, err = m.recoverySettings(dir, plan.WALScan); err == nil && p.BeforeReplay != nil {
@@ -83,11 +85,16 @@ func (u *unpacked) planRecovery(ctx context.Context, p Past, source walSource) (
 }
 
 // checkReachesTarget returns an error unless the scanned WAL leads to the target. readTo is the end of the last segment
-// that was read. PostgreSQL itself takes a missing segment for the end of the WAL.
-func checkReachesTarget(p Past, scan pgconf.WALScan, readTo fsm.LSN) error {
+// that was read. endsCleanly is false if an invalid record ended the scan. PostgreSQL itself takes both a missing
+// segment and an invalid record for the end of the WAL.
+func checkReachesTarget(p Past, scan pgconf.WALScan, readTo fsm.LSN, endsCleanly bool) error {
 	complete := scan.ReachedTarget
-	if p.Point == "" && !complete && (p.To.IsZero() || p.Least != 0) {
-		complete = readTo >= p.Least
+	if p.Point == "" && !complete && (p.To.IsZero() || p.ArchiveEnd != 0) {
+		if !endsCleanly && scan.ValidEnd < p.ArchiveEnd {
+			return fmt.Errorf("the archived WAL has an invalid record after %s, before its end at %s: "+
+				"run 'matriarch backup verify', or choose an earlier target", scan.ValidEnd, p.ArchiveEnd)
+		}
+		complete = readTo >= p.ArchiveEnd
 	}
 	switch {
 	case scan.ReachedTarget && !scan.Consistent:
@@ -143,12 +150,20 @@ func (w *archivedWAL) readHistory(ctx context.Context, timeline fsm.Timeline) er
 		return err
 	}
 	defer file.Close()
-	var content bytes.Buffer
-	if _, err := content.ReadFrom(file); err != nil {
+	content, err := io.ReadAll(io.LimitReader(file, mostConf+1))
+	if err != nil {
 		return err
+	} else if len(content) > mostConf {
+		return fmt.Errorf("timeline history file %s is longer than %d bytes", name, mostConf)
 	}
-	w.history, err = pgconf.ParseHistory(timeline, content.Bytes())
+	w.history, err = pgconf.ParseHistory(timeline, content)
 	return err
+}
+
+// endsAtFork reports whether the history has left the timeline of the last opened segment by the position end. Such a
+// segment stands in for the missing first segment of the next timeline, and is trimmed at the fork.
+func (w *archivedWAL) endsAtFork(end fsm.LSN) bool {
+	return slices.ContainsFunc(w.history.Begun(end+1), func(t fsm.Timeline) bool { return t > w.timeline })
 }
 
 // openSegment tries the newest timeline first, and never returns to an older timeline.

@@ -278,3 +278,38 @@ func TestRecoveryLoadsResourceManager(t *testing.T) {
 		t.Errorf("without the library: %v", err)
 	}
 }
+
+// TestInvalidRecordIsNotEndOfArchive damages the last archived segment, which ends with a switch record.
+func TestInvalidRecordIsNotEndOfArchive(t *testing.T) {
+	b := newBackedUp(t, nil)
+	b.sql("CREATE TABLE public.t AS SELECT 1 AS id")
+	const size = 16 << 20
+	damageAt := value[int64](b.node, "SELECT (pg_current_wal_insert_lsn() - '0/0')::bigint")
+	b.sql("INSERT INTO public.t VALUES (2)")
+	name := value[string](b.node, "SELECT pg_walfile_name(pg_switch_wal())")
+	b.cfg.LogClient = strings.Replace(b.cfg.LogClient, "00000002*", name+"|"+
+		pgconf.SegmentName(2, fsm.LSN(damageAt-size), size), 1)
+	p := Past{ArchiveEnd: fsm.LSN(damageAt/size+1) * size}
+	b.wantRestored(p, "postgres", "SELECT count(*) FROM public.t", "2")
+
+	path := filepath.Join(b.cfg.DataDir, walDir, name)
+	segment, err := b.os.ReadFile(path, size)
+	b.must(err)
+	segment[damageAt%size] ^= 0xFF
+	b.must(b.replace(path, segment, 0o600))
+	got, err := b.restore(p, "postgres", "SELECT count(*) FROM public.t")
+	if err == nil || !strings.Contains(err.Error(), "invalid record") {
+		t.Errorf("restored %q rows with error %v, want an error about an invalid record", got, err)
+	}
+}
+
+func TestTrimmedSegmentEndsAtFork(t *testing.T) {
+	history, err := pgconf.ParseHistory(2, []byte("1\t0/3000100\treason\n"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	parent, child := archivedWAL{history: history, timeline: 1}, archivedWAL{history: history, timeline: 2}
+	if !parent.endsAtFork(0x3000100) || parent.endsAtFork(0x30000F8) || child.endsAtFork(0x3000100) {
+		t.Error("only the parent's segment, read up to the fork, ends at the fork")
+	}
+}

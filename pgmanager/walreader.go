@@ -26,6 +26,7 @@ type segmentReader struct {
 	fileEnd    fsm.LSN // the position after the segment that was opened last
 	chunk      []byte
 	chunkStart fsm.LSN
+	missing    bool  // whether a read has asked for a segment that does not exist
 	err        error // why a read failed, unless the WAL simply ends there
 }
 
@@ -33,7 +34,7 @@ type segmentReader struct {
 func (r *segmentReader) read(at fsm.LSN, b []byte) bool {
 	if start := at - at%walChunk; r.chunk == nil || start != r.chunkStart {
 		if err := r.loadChunk(start); err != nil {
-			if !errors.Is(err, fs.ErrNotExist) {
+			if r.missing = errors.Is(err, fs.ErrNotExist); !r.missing {
 				r.err = err
 			}
 			return false

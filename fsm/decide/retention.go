@@ -18,7 +18,7 @@ type Expiry struct {
 // PlanExpiry applies the retention rules of decision 87 to one repository of a group. Only usable full backups count
 // towards keep, so an unusable backup never displaces a usable one.
 func PlanExpiry(g fsm.Group, repo, keep int) (plan Expiry) {
-	if g.Backups.Repository(repo).Problem() != "" {
+	if g.Backups.Repository(repo).Problem() != "" || IsExpirySuspended(g, repo) {
 		return plan
 	}
 	all := fsm.BackupsIn(g.Backups.Kept, repo)
@@ -41,9 +41,19 @@ func PlanExpiry(g fsm.Group, repo, keep int) (plan Expiry) {
 	return plan
 }
 
+// IsExpirySuspended reports whether a restore or a restore test keeps all backups in a repository from expiring.
+func IsExpirySuspended(g fsm.Group, repo int) bool {
+	// A running restore or restore test may be reading a backup that would expire.
+	if g.Restore != nil || g.Backups.Testing != nil {
+		return true
+	}
+	// After a failed test, an older backup may be the only one that can be restored.
+	return g.Backups.Repository(repo).Unrestorable
+}
+
 // isSurplusFailure reports whether all[i] has checksum errors and is of no use even for a restore by hand: usable
-// backups precede and follow it, or keep newer full backups have checksum errors, too. Without this rule a bad page
-// would add a full backup to the repository every day.
+// backups precede and follow it, or at least `keep` newer full backups also have checksum errors. Without this rule a
+// bad page would add a full backup to the repository every day.
 func isSurplusFailure(g fsm.Group, all []fsm.Backup, i, keep int) bool {
 	if g.CheckBackup(all[i]) != fsm.BackupChecksumErrors || i+1 < len(all) && !all[i+1].Full {
 		return false

@@ -116,3 +116,17 @@ func TestStoredBackupIsNotRepeatedAtOnce(t *testing.T) {
 		t.Error("a new repository gets no backup at once")
 	}
 }
+
+func TestRestoresSuspendExpiry(t *testing.T) {
+	for name, change := range map[string]func(*fsm.Group){
+		"a restore":      func(g *fsm.Group) { g.Restore = &fsm.Restore{} },
+		"a running test": func(g *fsm.Group) { g.Backups.Testing = &fsm.RestoreTest{} },
+		"a failed test":  func(g *fsm.Group) { g.Backups.Repositories[0].Unrestorable = true },
+	} {
+		g := groupWith("F1 F2 F3")
+		change(&g)
+		if plan := PlanExpiry(g, 1, 1); len(plan.Labels) > 0 {
+			t.Errorf("%q expire in spite of %s", plan.Labels, name)
+		}
+	}
+}

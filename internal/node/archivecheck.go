@@ -79,7 +79,7 @@ func (n *node) checkArchive(ctx context.Context, list bool, damaged map[int][]st
 	if err != nil {
 		return err
 	}
-	same := func() bool {
+	isPrimaryWithSameSettings := func() bool {
 		now := n.consensus.State()
 		return n.primaryHere(now) && now.Cluster.Settings.Backups == s.Cluster.Settings.Backups
 	}
@@ -87,7 +87,7 @@ func (n *node) checkArchive(ctx context.Context, list bool, damaged map[int][]st
 	c := fsm.ArchiveChecked{Group: g.ID, Epoch: g.Epoch}
 	var inv fsm.Inventory
 	var foreignErr error
-	err = n.whileTrue(ctx, same, func(ctx context.Context) (err error) {
+	err = n.whileTrue(ctx, isPrimaryWithSameSettings, func(ctx context.Context) (err error) {
 		if c.Foreign, foreignErr = n.keeper.foreign(ctx, s, g); foreignErr != nil {
 			c.Foreign = g.Backups.Foreign
 		}
@@ -100,7 +100,7 @@ func (n *node) checkArchive(ctx context.Context, list bool, damaged map[int][]st
 		return err
 	})
 	switch {
-	case !n.primaryHere(s) || !same():
+	case !n.primaryHere(s) || !isPrimaryWithSameSettings():
 		return errors.New("check the archive: the primary or the backup settings changed meanwhile: try again")
 	case err != nil:
 		return err

@@ -73,7 +73,7 @@ func (j *backupJob) createBackups(ctx context.Context) (err error) {
 		return cmp.Or(err, errors.New("backups were switched off"))
 	}
 	repos, err := requireRepositories(ctx, j.tool)
-	if err != nil && j.n.isNewGroupInRepository(ctx, s) {
+	if err != nil && j.n.mayCreateStanza(ctx, s) {
 		if err = j.tool.Prepare(ctx); err == nil {
 			repos, err = requireRepositories(ctx, j.tool)
 		}
@@ -174,7 +174,11 @@ func (j *backupJob) checkAndExpire(ctx context.Context) error {
 			continue
 		}
 		plan := decide.PlanExpiry(g, b.Repo, s.Cluster.Settings.Backups.Kept())
-		if len(plan.Labels) == 0 || g.Restore != nil || g.Backups.Testing != nil { // These read an older backup.
+		if len(plan.Labels) == 0 {
+			continue
+		}
+		if allowed, err := j.mayExpire(ctx, b.Repo); !allowed {
+			failures = append(failures, err)
 			continue
 		}
 		j.n.say("expiring old backups")
@@ -189,6 +193,15 @@ func (j *backupJob) checkAndExpire(ctx context.Context) error {
 		}
 	}
 	return errors.Join(append(failures, err)...)
+}
+
+// mayExpire reads the state again, because a restore or a restore test may have begun during the listing.
+func (j *backupJob) mayExpire(ctx context.Context, repo int) (bool, error) {
+	s, err := j.n.consensus.Read(ctx)
+	if err != nil {
+		return false, fmt.Errorf("expire old backups: %w", err)
+	}
+	return !decide.IsExpirySuspended(s.Groups[j.n.group()], repo), nil
 }
 
 // inspect checks the repositories, and returns the group as it will be once the findings are recorded.
@@ -224,10 +237,10 @@ func requireRepositories(ctx context.Context, t backup.Tool) ([]backup.Repositor
 	return repos, err
 }
 
-// isNewGroupInRepository reports whether the first backup of this node's group may create the group's stanza. That is
+// mayCreateStanza reports whether the first backup of this node's group may create the group's stanza. That is
 // so if this host sees another group's stanza, which rules out a missing mount. While no group has a backup, it is so
 // only for the attempt that directly follows the command which chose the tool.
-func (n *node) isNewGroupInRepository(ctx context.Context, s *fsm.State) bool {
+func (n *node) mayCreateStanza(ctx context.Context, s *fsm.State) bool {
 	own := s.Groups[n.group()].Backups
 	if own.HasInventory() {
 		return false

@@ -93,7 +93,7 @@ func (n *node) makePast(ctx context.Context, r fsm.Restore) error {
 		}
 	}
 	s := n.consensus.State()
-	p := pgmanager.Past{ID: r.ID, To: r.To, Point: r.Point, Least: s.Groups[n.group()].Archived.LSN}
+	p := pgmanager.Past{ID: r.ID, To: r.To, Point: r.Point, ArchiveEnd: s.Groups[n.group()].Archived.LSN}
 	if r.Latest {
 		p.To = time.Time{}
 	}

@@ -57,7 +57,7 @@ func (n *node) tryPast(ctx context.Context, t fsm.RestoreTest) error {
 		}
 	}
 	anyTime := time.Now().AddDate(1, 0, 0) // The newest backup is tested, even if it ended within this second.
-	if err := n.copyPast(ctx, pgmanager.Past{ID: t.ID, Least: g.Archived.LSN}, anyTime, doing); err != nil {
+	if err := n.copyPast(ctx, pgmanager.Past{ID: t.ID, ArchiveEnd: g.Archived.LSN}, anyTime, doing); err != nil {
 		return err
 	}
 	n.say(doing + "checking the copy")

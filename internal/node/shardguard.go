@@ -2,6 +2,7 @@ package node
 
 import (
 	"context"
+	"fmt"
 	"net"
 	"slices"
 	"time"
@@ -45,13 +46,22 @@ func (g shardGuard) Clone(
 	return g.Postgres.Clone(ctx, from, epoch, lineage, how)
 }
 
-// checkLocalDataUnneeded returns an error if this node's data directory has the shards of another group.
+// checkLocalDataUnneeded returns an error if this node's data directory has the shards of another group, or if
+// the primaries that could tell do not answer. The agent then tries again.
 func (n *node) checkLocalDataUnneeded(ctx context.Context) error {
 	if local, err := n.postgres.Local(); err == nil && !local.HasData {
 		return nil
 	}
 	s := n.consensus.State()
-	return n.checkNoForeignShards(ctx, s, []fsm.Node{s.Nodes[n.id.NodeID]})
+	holders, err := n.queryShardHolders(ctx, s, n.group())
+	if err != nil {
+		// A primary that is not open cannot be asked, and in a strict group it waits for this very standby.
+		if _, open := s.Primary(n.group()); open {
+			return fmt.Errorf("could not check whether this server has the only copy of shards: %w", err)
+		}
+		n.log.Warn("could not check where shards are placed", "group", n.group(), "error", err)
+	}
+	return citus.CheckNoForeignShards(s, []fsm.Node{s.Nodes[n.id.NodeID]}, holders, hostResolver(ctx))
 }
 
 // checkCommandKeepsShards refuses an operator's command that would discard a server with the shards of another group.
@@ -84,13 +94,17 @@ func (n *node) checkNoForeignShards(ctx context.Context, s *fsm.State, members [
 	if len(members) == 0 {
 		return nil
 	}
-	resolve := func(host string) []string {
+	return citus.CheckNoForeignShards(s, members, n.shardHolders(ctx, s, members[0].Group), hostResolver(ctx))
+}
+
+// hostResolver returns a function that looks up the IP addresses of a host.
+func hostResolver(ctx context.Context) func(host string) []string {
+	return func(host string) []string {
 		ctx, cancel := context.WithTimeout(ctx, resolveTimeout)
 		defer cancel()
 		ips, _ := net.DefaultResolver.LookupHost(ctx, host) // A name without an address matches no member.
 		return ips
 	}
-	return citus.CheckNoForeignShards(s, members, n.shardHolders(ctx, s, members[0].Group), resolve)
 }
 
 // checkGroupNumberFree refuses the first node of a new group if Citus keeps shards under the group's number.
@@ -107,15 +121,20 @@ func (n *node) checkGroupNumberFree(ctx context.Context, s *fsm.State, g fsm.Gro
 // shardHolders returns nil if no primary answers, so that a cluster whose servers are all stopped can leave
 // maintenance. A rewind or clone needs a running primary, and checks again.
 func (n *node) shardHolders(ctx context.Context, s *fsm.State, g fsm.GroupID) []citus.ShardHolder {
-	servers := metadataServers(s, g)
-	if n.citus == nil || !s.Cluster.Settings.Citus || len(servers) == 0 {
-		return nil
-	}
-	holders, err := n.citus.ShardHolders(ctx, servers, s.Cluster.Settings.Databases)
+	holders, err := n.queryShardHolders(ctx, s, g)
 	if err != nil {
 		n.log.Warn("could not check where shards are placed", "group", g, "error", err)
 	}
 	return holders
+}
+
+// queryShardHolders returns an error only if there are open primaries to ask, and the query fails on all of them.
+func (n *node) queryShardHolders(ctx context.Context, s *fsm.State, g fsm.GroupID) ([]citus.ShardHolder, error) {
+	servers := metadataServers(s, g)
+	if n.citus == nil || !s.Cluster.Settings.Citus || len(servers) == 0 {
+		return nil, nil
+	}
+	return n.citus.ShardHolders(ctx, servers, s.Cluster.Settings.Databases)
 }
 
 // metadataServers lists the primaries to ask about group g: the coordinator's, the group's own, and then others.

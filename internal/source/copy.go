@@ -154,7 +154,7 @@ func (c *Copier) make(ctx context.Context, g *group, to time.Time) (made Copy, e
 	} else if !to.IsZero() {
 		target = to.Local().Format("2006-01-02 15:04:05 MST")
 	} else {
-		p.Least = g.historyEnd()
+		p.ArchiveEnd = g.historyEnd()
 	}
 	p.Unpack = func(ctx context.Context, dir, wal string, spaces map[string]string) error {
 		c.Say("restoring backup %s of %s", part.Backup, g.name)
@@ -192,7 +192,7 @@ func (c *Copier) make(ctx context.Context, g *group, to time.Time) (made Copy, e
 			return scanWAL(ctx, name, path)
 		})
 	})
-	err = c.PG.MakePast(ctx, p) // This fills made.
+	err = c.PG.MakePast(ctx, p) // p.Unpack records its results in made.
 	return made, g.explainShortWAL(err, p, target)
 }
 
@@ -202,7 +202,7 @@ func (g *group) explainShortWAL(err error, p pgmanager.Past, target string) erro
 	if !ok || short.At == 0 {
 		return err
 	}
-	if gap := g.endsAt(uint64(short.At) / g.size); gap != nil || short.Last.IsZero() || p.Least != 0 {
+	if gap := g.endsAt(uint64(short.At) / g.size); gap != nil || short.Last.IsZero() || p.ArchiveEnd != 0 {
 		return cmp.Or(gap, err)
 	}
 	return fmt.Errorf("the archive has no commit after %s: choose a time up to %s, or --to latest",

@@ -27,6 +27,8 @@ type BackupState struct {
 type WALScan struct {
 	// LastRecord is the start of the last record that recovery has to replay, and End is the end of that record.
 	LastRecord, End fsm.LSN
+	// ValidEnd is the end of the last valid record that was read, which may lie after End.
+	ValidEnd fsm.LSN
 	// LastTime is the latest timestamp up to that record. It is zero if no record has a timestamp.
 	LastTime time.Time
 	// ReachedTarget is true if the WAL has the restore point, or a record from the target time or later.
@@ -83,6 +85,7 @@ func ScanWAL(backup BackupState, target RecoveryTarget, read ReadWAL) (WALScan, 
 		return s.WALScan, nil
 	}
 	for r := range w.records(start) {
+		s.ValidEnd = r.end
 		if !s.addRecord(r, target) {
 			break
 		}
