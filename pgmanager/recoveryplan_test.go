@@ -287,7 +287,7 @@ func TestInvalidRecordIsNotEndOfArchive(t *testing.T) {
 	damageAt := value[int64](b.node, "SELECT (pg_current_wal_insert_lsn() - '0/0')::bigint")
 	b.sql("INSERT INTO public.t VALUES (2)")
 	name := value[string](b.node, "SELECT pg_walfile_name(pg_switch_wal())")
-	b.cfg.LogClient = strings.Replace(b.cfg.LogClient, "00000002*", name+"|"+
+	b.cfg.LogClient = strings.Replace(b.cfg.LogClient, "00000002*", "*.history|"+name+"|"+
 		pgconf.SegmentName(2, fsm.LSN(damageAt-size), size), 1)
 	p := Past{ArchiveEnd: fsm.LSN(damageAt/size+1) * size}
 	b.wantRestored(p, "postgres", "SELECT count(*) FROM public.t", "2")
