@@ -19,7 +19,7 @@ type Querier interface {
 const observeServer = `SELECT pg_is_in_recovery(),
 	CASE WHEN pg_is_in_recovery() THEN 0 ELSE ('x' || substr(pg_walfile_name(pg_current_wal_insert_lsn()), 1, 8))::bit(32)::bigint END,
 	coalesce((SELECT extversion FROM pg_extension WHERE extname = 'citus'), ''),
-	to_regclass('matriarch.conductor') IS NOT NULL,
+	to_regclass('matriarch.conductor') IS NOT NULL AND to_regclass('matriarch.sequence_blocks') IS NOT NULL,
 	coalesce((SELECT json_agg(x) FROM (SELECT gid, database, owner AS user, extract(epoch FROM clock_timestamp() - prepared)::bigint AS seconds
 		FROM pg_prepared_xacts ORDER BY prepared LIMIT 20) x), '[]')`
 

@@ -36,7 +36,7 @@ type Actual struct {
 	Missing    bool   // the database does not exist
 	Dropped    bool   // it did once
 	Extension  string // version; empty: not created
-	Ready      bool   // the table of the term is there, and what a Pool wants its links to find
+	Ready      bool   // the tables of schema matriarch are there, and what a Pool wants its links to find
 	InRecovery bool
 	Timeline   fsm.Timeline // 0 in recovery
 	LocalGroup fsm.GroupID

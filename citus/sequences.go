@@ -56,11 +56,13 @@ func (s recordSequenceBlock) queue(b *pgx.Batch) {
 	queue(b, s.String(), nil, upsert, int(s.group), s.block)
 }
 
-// readReachedBlock returns the highest block from which a sequence of the worker has drawn a value.
+// readReachedBlock returns the highest block from which a sequence of the worker has drawn a value. It ignores
+// the last block and values beyond it: any user can set a sequence to such a value, which would use up the range.
 func readReachedBlock(ctx context.Context, worker Querier, g fsm.GroupID) (block int, err error) {
 	const sql = `SELECT coalesce(max((last_value - min_value) >> $2::int), 0)
-		FROM pg_sequences WHERE min_value = $1::bigint`
-	if err := worker.QueryRow(ctx, sql, sequenceRangeStart(g), sequenceBlockBits).Scan(&block); err != nil {
+		FROM pg_sequences WHERE min_value = $1::bigint AND (last_value - min_value) >> $2::int < $3::int`
+	err = worker.QueryRow(ctx, sql, sequenceRangeStart(g), sequenceBlockBits, lastSequenceBlock).Scan(&block)
+	if err != nil {
 		return 0, fmt.Errorf("read the sequences of group %d: %w", g, err)
 	}
 	return block, nil

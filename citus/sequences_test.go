@@ -51,12 +51,26 @@ func TestSequenceTrigger(t *testing.T) {
 			t.Errorf("sequence %s drew %d, want %d", name, got, want)
 		}
 	}
+	worker.Exec(appDB, "SET citus.enable_ddl_propagation = off",
+		fmt.Sprintf("CREATE SEQUENCE hostile MINVALUE %d", start),
+		fmt.Sprintf("SELECT setval('hostile', %d)", start+lastSequenceBlock<<40))
 	if block, err := readReachedBlock(t.Context(), worker.Session(appDB), 1); block != 5 || err != nil {
 		t.Errorf("reached block %d, error %v; want block 5", block, err)
 	}
 	var next int
 	if f.servers[0].Get(appDB, &next, "SELECT nextval('pg_dist_groupid_seq')"); next != 2 {
 		t.Errorf("Citus would give the next group the number %d, want 2", next)
+	}
+}
+
+func TestSequenceTableIsCreatedAgain(t *testing.T) {
+	t.Parallel()
+	f := newTrial(t, 1)
+	f.servers[0].Exec(appDB, "SET citus.enable_ddl_propagation = off", "DROP TABLE matriarch.sequence_blocks")
+	f.settle()
+	var exists bool
+	if f.servers[0].Get(appDB, &exists, "SELECT to_regclass('matriarch.sequence_blocks') IS NOT NULL"); !exists {
+		t.Error("matriarch.sequence_blocks is still missing")
 	}
 }
 

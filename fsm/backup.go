@@ -75,6 +75,10 @@ func (e entry) archived(n Node, r Report) {
 		next = g.Archived
 	}
 	next.Gap = max(r.Archived.Gap, g.Archived.Gap)
+	// To never decreases, so one commit with a timestamp in the future would promise times that are not archived.
+	if latest := e.at.Add(e.Cluster.Settings.MaximumClockSkew); next.To.After(latest) {
+		next.To = latest
+	}
 	if next.To.Before(g.Archived.To) { // The newest segments need not have a transaction.
 		next.To = g.Archived.To
 	}

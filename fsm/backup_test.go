@@ -142,6 +142,14 @@ func TestArchived(t *testing.T) {
 	}
 }
 
+func TestArchivedTimeIsCapped(t *testing.T) {
+	future := Archived{Timeline: 2, LSN: 16, To: epochZero.AddDate(1, 0, 0)}
+	s, _ := play(t, NewState(), seq(opened, Tick{map[NodeID]Report{"a": {Archived: future}}})...)
+	if got, want := s.Groups[0].Archived.To, epochZero.Add(s.Cluster.Settings.MaximumClockSkew); !got.Equal(want) {
+		t.Errorf("the archive reaches to %s, want %s", got, want)
+	}
+}
+
 func TestArchivedHas(t *testing.T) {
 	a := Archived{Timeline: 3, LSN: 32}
 	for _, tc := range []struct {
