@@ -37,6 +37,7 @@ func TestSlotsAndUnloggedTables(t *testing.T) {
 	})
 
 	c.Run("a switchover names the unlogged table", func(t *testing.T) {
+		consume(t, primary, 1) // A standby's copy of the slot may become complete only when the consumer advances.
 		waitSlots(t, c, nodes)
 		if r := primary.CLI("switchover", "--dry-run"); !strings.Contains(r.Out+r.Err, "cache") {
 			t.Errorf("%+v", r)
