@@ -90,7 +90,7 @@ func (e maintenanceEnd) checkMember(n fsm.Node) error {
 	next, isHolder := e.state.Name(e.next), n.ID == e.group.Lease.Holder
 	wal, answered := e.summaries[n.ID]
 	switch {
-	case !answered && (!e.keepsPrimary() || e.wasPromotedByHand(n)):
+	case !answered && (!e.keepsPrimary() || n.Report.Free): // Someone may have promoted a member in maintenance.
 		return fmt.Errorf("the WAL of %s is unknown, and may have commits that %s does not have. "+
 			"Start the agent of %[1]s; its PostgreSQL can stay stopped", n.Name, next)
 	case wal.SystemID != e.group.SystemID && isHolder:
@@ -126,12 +126,6 @@ func (e maintenanceEnd) describeLoss(id fsm.NodeID) string {
 		Older: wal.IsOlderCopy,
 	}
 	return answer.describeLoss(e.state, e.group)
-}
-
-// wasPromotedByHand reports whether a member that does not hold the lease last reported a promotion.
-func (e maintenanceEnd) wasPromotedByHand(n fsm.Node) bool {
-	_, isRecorded := e.group.GrantOf(n.Report.Timeline)
-	return n.Report.Free && (n.Report.Role == "primary" || !isRecorded && n.Report.Timeline != 0)
 }
 
 // hasCommitsOf reports whether the next primary has every commit of another member.

@@ -94,7 +94,7 @@ func TestCheckMaintenanceEnd(t *testing.T) {
 		refusal string
 	}{
 		{"nothing happened", "", summaries{"a": server(200, 200, writable), "b": same, "c": same}, ""},
-		{"the primary stays, and a standby is silent", "", summaries{"a": server(200, 200), "b": same}, ""},
+		{"a standby has been silent from the start", "", summaries{"a": server(200, 200), "b": same}, ""},
 		{"the primary stays, and a member awaits its rewind", "", summaries{"a": server(200, 200), "b": diverged}, ""},
 		{"the primary stays with less than a standby", "", summaries{"a": server(150, 150), "b": same}, "n-b has"},
 		{"the primary has another database", "", summaries{"a": server(0, 9, foreign)}, "another database cluster"},
@@ -157,10 +157,10 @@ func TestPrimaryBehindItsReportBlocksEndOfMaintenance(t *testing.T) {
 	}
 }
 
-func TestSilentMemberThatWasPromotedBlocksEndOfMaintenance(t *testing.T) {
+func TestMemberThatFellSilentBlocksEndOfMaintenance(t *testing.T) {
 	s := world()
 	g, b := s.Groups[0], s.Nodes["b"]
-	g.Maintenance, b.Report = &fsm.Maintenance{}, fsm.Report{Free: true, Role: "primary", Timeline: 3}
+	g.Maintenance, b.Report = &fsm.Maintenance{}, fsm.Report{Free: true, Role: "standby", Timeline: 2}
 	s.Groups[0], s.Nodes["b"] = g, b
 	err := CheckMaintenanceEnd(s, fsm.MaintenanceSet{}, nil)
 	if err == nil || !strings.Contains(err.Error(), "the WAL of n-b is unknown") {

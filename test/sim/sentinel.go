@@ -20,10 +20,13 @@ type sentinel struct {
 	frozen    chan struct{} // closed at the thaw; nil: runs
 	deadlines map[fsm.Epoch]lease.Stamp
 	newest    fsm.Epoch
+	promoted  fsm.Epoch // the newest epoch under which this sentinel has run a primary
 	renounced map[fsm.Epoch]bool
 	events    chan struct{}
 	exit      string
 	free      bool // it leaves the server alone
+
+	beforeHold func() // runs once, with the mutex held, just before the next Hold takes effect
 }
 
 func nudge(c chan struct{}) {
@@ -273,6 +276,7 @@ func (c port) Promote(ctx context.Context, e fsm.Epoch) error {
 		case s.left(e) <= 0:
 			return fmt.Errorf("no valid deadline for epoch %s", e)
 		}
+		s.promoted = e
 		p.promote(e)
 		return nil
 	})
@@ -288,14 +292,24 @@ func (c port) Renounce(ctx context.Context, e fsm.Epoch) error {
 	})
 }
 
-// Adopt watches a server that a person started.
+// adoptionGrace is how long the real sentinel lets an adopted primary run without a deadline.
+const adoptionGrace = 2 * time.Second
+
+// Adopt watches a server that a person started. Outside maintenance the sentinel runs only one primary per epoch, so
+// it stops a second one after adoptionGrace.
 func (c port) Adopt(ctx context.Context, _ fsm.Epoch) error {
 	return c.call(ctx, func(s *sentinel) error {
 		p := c.m.server.proc
-		if p == nil || p.dead || p.primary && !s.free {
+		if p == nil || p.dead {
 			return errors.New("nothing to adopt")
 		}
 		p.parent = s
+		if p.primary && !s.free {
+			if !s.promoted.Less(p.epoch) {
+				s.m.w.background.Go(func() { s.end(p, adoptionGrace) })
+			}
+			s.promoted = p.epoch
+		}
 		return nil
 	})
 }
@@ -309,11 +323,18 @@ func (c port) LetGo(ctx context.Context) error {
 
 func (c port) Hold(ctx context.Context, e fsm.Epoch, until lease.Stamp) error {
 	return c.call(ctx, func(s *sentinel) error {
+		if run := s.beforeHold; run != nil {
+			s.beforeHold = nil
+			run()
+		}
 		if s.m.w.lacks(ruleHeld) {
 			until = until.Add(time.Hour)
 		}
 		if !e.IsZero() {
 			s.deadlines[e], s.newest = until, e
+			if p := s.m.server.proc; s.free && p != nil && p.parent == s && p.primary {
+				s.promoted = e
+			}
 		}
 		s.free = false
 		return nil

@@ -1,0 +1,36 @@
+package sim
+
+import (
+	"fmt"
+	"testing"
+	"time"
+)
+
+// TestPrimaryStartedByHandAsMaintenanceEnds restarts the primary by hand just before the sentinel takes it back, so
+// that the agent finds a writable server that nobody watches. The group must open again.
+func TestPrimaryStartedByHandAsMaintenanceEnds(t *testing.T) {
+	for seed := range uint64(2) {
+		t.Run(fmt.Sprint(seed), func(t *testing.T) {
+			act(t, seed, []int{3}, func(s *scene) string {
+				if !s.maintained() {
+					return "no maintenance"
+				}
+				s.old.stopByHand()
+				if !s.soon(10*time.Second, func() bool { return s.old.server.proc == nil }) {
+					return "the primary does not stop"
+				}
+				_ = pause(s.ctx, 2*time.Second)
+				s.w.mu.Lock()
+				s.old.sentinel.beforeHold = func() {
+					s.old.start()
+					s.old.server.proc.goOn()
+				}
+				s.w.mu.Unlock()
+				if !s.released() {
+					return "the maintenance does not end"
+				}
+				return s.w.converge(1, 60*time.Second)
+			})
+		})
+	}
+}
