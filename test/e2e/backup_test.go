@@ -134,14 +134,7 @@ func bringBack(t *testing.T, c *cluster.Cluster, p *cluster.Node) {
 		t.Fatal(err)
 	}
 	p.Exec(cluster.Database, "DROP TABLE orders", "SELECT pg_switch_wal()")
-	dir, err := os.MkdirTemp("/tmp", "matriarch-past-")
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() { _ = os.RemoveAll(dir) })
-	if err := os.Chmod(dir, 0o777); err != nil { //nolint:gosec // postgres makes a folder in it
-		t.Fatal(err)
-	}
+	dir := makeScratchDir(t)
 	tools, err := pgmanager.Find(pgtest.Bin())
 	if err != nil {
 		t.Fatal(err)

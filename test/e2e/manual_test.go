@@ -105,8 +105,12 @@ func (s *section) try(n *cluster.Node, replace ...string) (string, error) {
 	}
 	script := strings.NewReplacer(append(replace, "sudo -u postgres ", as)...).Replace(s.blocks[0])
 	s.blocks = s.blocks[1:]
-	cmd := exec.CommandContext(s.t.Context(), "sh", "-euc", `matriarch() { "$0" "$@"; }`+"\n"+script, cluster.Program(s.t)) //nolint:gosec // the manual's commands
-	cmd.Dir, cmd.Env = "/", append(os.Environ(), "MATRIARCH_CONFIG="+n.Config())
+	bin := s.t.TempDir()
+	if err := os.Symlink(cluster.Program(s.t), filepath.Join(bin, "matriarch")); err != nil {
+		s.t.Fatal(err)
+	}
+	cmd := exec.CommandContext(s.t.Context(), "sh", "-euc", script) //nolint:gosec // the manual's commands
+	cmd.Dir, cmd.Env = "/", append(os.Environ(), "MATRIARCH_CONFIG="+n.Config(), "PATH="+bin+":"+os.Getenv("PATH"))
 	out, err := cmd.CombinedOutput()
 	return string(out), err
 }
