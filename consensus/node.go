@@ -103,10 +103,10 @@ type Node struct {
 	raft    atomic.Pointer[raft.Raft] // set while Run runs
 	term    atomic.Pointer[term]      // set while this node leads and is ready
 
-	replayed  *fsm.State // at the end of the log, when the node was opened
-	logCheck  logCheck
-	watermark *watermark
-	refilled  signal // fires when an incomplete log has become complete
+	stateAtOpen *fsm.State // at the end of the log, when the node was opened
+	logCheck    logCheck
+	watermark   *watermark
+	refilled    signal // fires when an incomplete log has become complete
 
 	cancel  context.CancelFunc // ends Run
 	failure atomic.Pointer[error]
@@ -151,7 +151,7 @@ func Open(cfg Config) (*Node, error) {
 		return nil, errors.Join(fmt.Errorf("read Raft log in %s: %w", cfg.Dir, err), st.Close())
 	}
 	n.book.learn(tail.State())
-	n.replayed = tail.State()
+	n.stateAtOpen = tail.State()
 	n.register()
 	return n, nil
 }
@@ -298,10 +298,10 @@ func (n *Node) State() *fsm.State { return n.machine.State() }
 // NewestState is State, or the state at the end of the log at start if that is newer. After a restart State is empty or
 // old until a leader is known. The result may contain entries that are never committed.
 func (n *Node) NewestState() *fsm.State {
-	if s := n.State(); s.Index >= n.replayed.Index {
+	if s := n.State(); s.Index >= n.stateAtOpen.Index {
 		return s
 	}
-	return n.replayed
+	return n.stateAtOpen
 }
 
 func (n *Node) publish(prev, next *fsm.State) {

@@ -186,7 +186,7 @@ func (e entry) applyGroup(cmd Command) Result {
 		return e.slotPut(c)
 	case SlotDrop:
 		return e.slotDrop(c)
-	case SlotSafe:
+	case SlotClearUnsafe:
 		return e.slotSafe(c)
 	case SlotMade:
 		return e.slotMade(c)
@@ -384,6 +384,7 @@ func (e entry) tick(c Tick) Result {
 				e.moved = e.index
 			}
 			e.noteHealth(n, r)
+			e.notePromotionByHand(n, r)
 			e.archived(n, r)
 			n.Report = r
 			e.Nodes[id] = n

@@ -75,7 +75,8 @@ func (e entry) grant(c GrantCmd) Result {
 	g.Sync.Pairs, g.Sync.Asked = addPair(g.Sync.Pairs, c.Pair), e.asked()
 	gr := Grant{Epoch: g.Epoch, Holder: c.Holder, From: c.From}
 	if e.Cluster.Gate >= 2 {
-		gr.Stood, gr.AcceptedLoss = c.LSN, g.Op != nil && g.Op.AcceptLoss
+		last, _ := g.LastGrant() // An accepted loss takes effect only with the next promotion.
+		gr.Stood, gr.AcceptedLoss = c.LSN, g.Op != nil && g.Op.AcceptLoss || last.AcceptedLoss && last.Timeline == 0
 	}
 	if c.Adopt != 0 {
 		gr.Timeline, gr.Parent = c.Adopt, c.Adopt

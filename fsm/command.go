@@ -303,7 +303,7 @@ var decoders = map[string]func(json.RawMessage) (Command, error){
 	"operation_put": decode[OperationPut], "operation_drop": decode[OperationDrop], "operation_move": decode[OperationMove], "gate_set": decode[GateSet],
 	"recovered": decode[Recovered], "eligible_set": decode[EligibleSet], "timed": decode[Timed],
 	"slot_put": decode[SlotPut], "slot_drop": decode[SlotDrop], "slot_made": decode[SlotMade],
-	"slot_safe": decode[SlotSafe], "sync_overridden": decode[SyncOverridden], "superseded": decode[Superseded],
+	"slot_safe": decode[SlotClearUnsafe], "sync_overridden": decode[SyncOverridden], "superseded": decode[Superseded],
 	"parameters_put": decode[ParametersPut], "maintenance_set": decode[MaintenanceSet], "maintenance_over": decode[MaintenanceOver],
 	"backup_begin": decode[BackupBegin], "backup_over": decode[BackupOver],
 	"restore_test_begin": decode[RestoreTestBegin], "restore_test_over": decode[RestoreTestOver], "archive_checked": decode[ArchiveChecked],

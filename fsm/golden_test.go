@@ -103,7 +103,7 @@ func everyCommand() []Command {
 			s.Backups = Backups{Tool: PgBackRest, Name: "x-%g", At: "02:30", Full: time.Hour, Keep: 4}
 		}), By: "me", Keys: []string{"backup_keep"}},
 		SyncOverridden{Group: 0, Epoch: ep(1)},
-		SlotSafe{Group: 0, Name: "cdc", Epoch: ep(1)},
+		SlotClearUnsafe{Group: 0, Name: "cdc", Epoch: ep(1)},
 		Superseded{Incarnation: 1, Node: "name-a", Address: "a:7400"},
 	}
 }

@@ -12,7 +12,7 @@ type Grant struct {
 	From     Epoch    `json:"from,omitzero" since:"2"`   // the epoch that made the timeline it stood on when it was elected; zero: the newest of that number
 	Stood    LSN      `json:"stood,omitempty" since:"2"` // where its log ended when it was elected; 0: not known
 
-	// AcceptedLoss is set if an operator chose the holder with --accept-data-loss.
+	// AcceptedLoss is set if an operator has used --accept-data-loss since the previous promotion.
 	AcceptedLoss bool `json:"accepted_loss,omitempty" since:"2"`
 }
 

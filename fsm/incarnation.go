@@ -16,9 +16,10 @@ var (
 // Superseded records that 'matriarch recover' has replaced this control plane by a newer incarnation (decision 83). As
 // a command it revokes every lease. From then on the state refuses grants and joins.
 type Superseded struct {
-	Incarnation uint64 `json:"incarnation"` // the newer one
-	Node        string `json:"node"`        // the name of a node that belongs to the newer incarnation
-	Address     string `json:"address"`     // host:port of that node's peer port
+	Incarnation uint64 `json:"incarnation"`  // the newer one
+	Node        string `json:"node"`         // the name of a node that belongs to the newer incarnation
+	Address     string `json:"address"`      // host:port of that node's peer port
+	ID          NodeID `json:"id,omitempty"` // of that node
 }
 
 // Kind implements Command.
@@ -45,6 +46,10 @@ func (c Superseded) Validate(current uint64) error {
 func (e entry) superseded(c Superseded) Result {
 	if err := c.Validate(e.Cluster.Incarnation); err != nil {
 		return refuse("%v", err)
+	}
+	// The proposer may not know yet that the node has been removed.
+	if n, isMember := e.Nodes[c.ID]; !isMember || n.Arbiter() {
+		return refuse("%s claims a newer incarnation, but is not a database node of this cluster", c.Node)
 	}
 	if c.Incarnation <= e.Cluster.Superseded.Incarnation {
 		return done

@@ -12,7 +12,7 @@ import (
 func TestNewIncarnationRevokesLeases(t *testing.T) {
 	maintained := append(slices.Clip(quorate), MaintenanceSet{Group: 0, On: true, For: time.Hour})
 	for name, before := range map[string][]Command{"granted": granted, "open": quorate, "maintenance": maintained} {
-		for _, c := range []Command{Recovered{2}, Superseded{2, "n-a", "a:7400"}} {
+		for _, c := range []Command{Recovered{2}, Superseded{2, "n-a", "a:7400", "a"}} {
 			s, res := play(t, NewState(), append(slices.Clip(before), c)...)
 			if g := s.Groups[0]; !res.OK || !g.Lease.Revoked || g.Maintenance != nil {
 				t.Errorf("%s, %s: %+v, lease %+v, maintenance %v", name, c.Kind(), res, g.Lease, g.Maintenance)
@@ -44,7 +44,7 @@ func TestNoPrimaryFromBeforeRecovery(t *testing.T) {
 }
 
 func TestSupersededClusterRefuses(t *testing.T) {
-	superseded, _ := play(t, NewState(), append(slices.Clip(freed), Superseded{2, "n-a", "a:7400"})...)
+	superseded, _ := play(t, NewState(), append(slices.Clip(freed), Superseded{2, "n-a", "a:7400", "a"})...)
 	for _, c := range []Command{grantTo("b", 1), Join{node("d", 0), "t"}} {
 		if _, res := play(t, superseded, c); res.OK || !strings.Contains(res.Reason, "replaced by incarnation 2") {
 			t.Errorf("%s: %+v", c.Kind(), res)
@@ -53,22 +53,25 @@ func TestSupersededClusterRefuses(t *testing.T) {
 	if _, res := play(t, superseded, Recovered{3}, grantTo("b", 1)); !res.OK {
 		t.Errorf("grant after another recovery: %+v", res)
 	}
-	if _, res := play(t, NewState(), boot, Superseded{1, "n-a", "a:7400"}); res.OK {
+	if _, res := play(t, NewState(), boot, Superseded{2, "n-x", "x:7400", "x"}); res.OK {
+		t.Error("the cluster was superseded by a node that is not a member")
+	}
+	if _, res := play(t, NewState(), boot, Superseded{1, "n-a", "a:7400", "a"}); res.OK {
 		t.Error("the cluster was superseded by its own incarnation")
 	}
 }
 
 func TestSupersededIsValidated(t *testing.T) {
 	for c, want := range map[Superseded]bool{
-		{2, "db-1", "db_1.example.com.:7400"}: true,
-		{9, "db-1", "[fe80::1%eth0]:7400"}:    true,
-		{2, "db-1", "10.0.0.1:7400"}:          true,
-		{math.MaxUint64, "db-1", "a:7400"}:    false,
-		{2, "db-1; id", "a:7400"}:             false,
-		{2, "db-1", "$(id):7400"}:             false,
-		{2, "db-1", "a:7400\nid"}:             false,
-		{2, "db-1", "--config:7400"}:          false,
-		{2, "db-1", "a"}:                      false,
+		{2, "db-1", "db_1.example.com.:7400", "a"}: true,
+		{9, "db-1", "[fe80::1%eth0]:7400", "a"}:    true,
+		{2, "db-1", "10.0.0.1:7400", "a"}:          true,
+		{math.MaxUint64, "db-1", "a:7400", "a"}:    false,
+		{2, "db-1; id", "a:7400", "a"}:             false,
+		{2, "db-1", "$(id):7400", "a"}:             false,
+		{2, "db-1", "a:7400\nid", "a"}:             false,
+		{2, "db-1", "--config:7400", "a"}:          false,
+		{2, "db-1", "a", "a"}:                      false,
 	} {
 		if _, res := play(t, NewState(), boot, c); res.OK != want {
 			t.Errorf("%+v: %+v", c, res)

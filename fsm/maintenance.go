@@ -3,6 +3,7 @@ package fsm
 import (
 	"cmp"
 	"fmt"
+	"slices"
 	"time"
 )
 
@@ -14,6 +15,21 @@ type Maintenance struct {
 	At     time.Time `json:"at"`
 	Until  time.Time `json:"until"`            // after that it counts as forgotten; nothing else happens then
 	Ending bool      `json:"ending,omitempty"` // the primary is to get its deadline back
+
+	// Promoted lists the members besides the holder of the lease that have reported being a primary.
+	Promoted []NodeID `json:"promoted,omitempty"`
+}
+
+// notePromotionByHand remembers that a member was promoted during maintenance. Its later reports no longer show that.
+func (e entry) notePromotionByHand(n Node, r Report) {
+	g := e.Groups[n.Group]
+	if g.Maintenance == nil || !r.Free || r.Role != "primary" || n.ID == g.Lease.Holder {
+		return
+	}
+	if m := *g.Maintenance; !slices.Contains(m.Promoted, n.ID) {
+		m.Promoted, g.Maintenance = append(slices.Clone(m.Promoted), n.ID), &m
+		e.Groups[g.ID] = g
+	}
 }
 
 // MaintenanceSet begins the maintenance of a group, or asks for its end.
@@ -111,7 +127,10 @@ func (e entry) endMaintenance(g Group, c MaintenanceSet) Result {
 		Kind: "maintenance", Node: was, Epoch: g.Epoch,
 		Text: fmt.Sprintf("maintenance over: %s is no longer primary, and the group keeps the data of %s%s", e.Name(was), e.Name(c.Primary), askedBy(c.By)),
 	})
-	return e.begin(g, Operation{ID: fmt.Sprintf("maintenance-%d", e.index), Kind: Failover, To: c.Primary, Trust: true, By: c.By, At: e.at})
+	return e.begin(g, Operation{
+		ID: fmt.Sprintf("maintenance-%d", e.index), Kind: Failover, To: c.Primary, By: c.By, At: e.at,
+		Trust: true, Compared: !c.AcceptLoss,
+	})
 }
 
 func (e entry) maintenanceOver(c MaintenanceOver) Result {

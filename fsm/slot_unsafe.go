@@ -20,9 +20,9 @@ type SlotFork struct {
 	LSN LSN `json:"lsn"`
 }
 
-// SlotSafe clears Slot.Unsafe. The primary proposes it after it has dropped the slot for a reset. An operator proposes
-// it after checking that the consumer was not ahead of the fork.
-type SlotSafe struct {
+// SlotClearUnsafe clears Slot.Unsafe. The primary proposes it after it has dropped the slot for a reset. An operator
+// proposes it after checking that the consumer was not ahead of the fork.
+type SlotClearUnsafe struct {
 	Group GroupID `json:"group"`
 	Name  string  `json:"name"`
 	// Epoch must equal SlotFork.Epoch, so that the command cannot clear the report of a later failover.
@@ -30,9 +30,9 @@ type SlotSafe struct {
 }
 
 // Kind implements Command.
-func (SlotSafe) Kind() string { return "slot_safe" }
+func (SlotClearUnsafe) Kind() string { return "slot_safe" }
 
-func (SlotSafe) since() int { return 2 }
+func (SlotClearUnsafe) since() int { return 2 }
 
 // IsUnsafe reports whether the consumer of a permanent slot may have skipped changes.
 func (s Slot) IsUnsafe() bool { return s.Unsafe != nil && !s.Dropped }
@@ -40,7 +40,7 @@ func (s Slot) IsUnsafe() bool { return s.Unsafe != nil && !s.Dropped }
 // AwaitsReplacement reports whether an operator has reset an unsafe slot that the primary has not dropped yet.
 func (s Slot) AwaitsReplacement() bool { return s.IsUnsafe() && !s.Made }
 
-func (e entry) slotSafe(c SlotSafe) Result {
+func (e entry) slotSafe(c SlotClearUnsafe) Result {
 	for _, s := range e.Groups[c.Group].Slots {
 		if s.Name == c.Name && s.IsUnsafe() && s.Unsafe.Epoch != c.Epoch {
 			return refuse("slot %s became unsafe again in epoch %s: see 'matriarch slots list'", c.Name, s.Unsafe.Epoch)

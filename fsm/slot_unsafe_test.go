@@ -66,6 +66,11 @@ func TestPromotionMarksUnsafeSlots(t *testing.T) {
 		},
 		{"17: failover", pg17, []Command{crash, toB, promotedAt(2, 2, 400)}, 0},
 		{"17: accepted loss", pg17, []Command{crash, acceptLoss("b"), toB, promotedAt(2, 2, 400)}, 400},
+		{
+			"17: accepted loss, and a second attempt to promote", pg17,
+			[]Command{crash, acceptLoss("b"), toB, Expire{0, ep(2)}, grantTo("b", 2, "c"), promotedAt(3, 2, 400)},
+			400,
+		},
 		{"17: asynchronous", pg17, []Command{GroupSet{Mode: Off}, crash, grantTo("b", 1), promotedAt(2, 2, 400)}, 400},
 		{
 			"17: trusted directory", pg17,
@@ -98,10 +103,10 @@ func TestUnsafeSlotStaysReportedUntilCleared(t *testing.T) {
 			t.Errorf("%s: %+v", name, s.Groups[0].Slots[0])
 		}
 	}
-	if _, res := play(t, unsafe, SlotSafe{Name: "cdc", Epoch: ep(1)}); !strings.Contains(res.Reason, "unsafe again") {
+	if _, res := play(t, unsafe, SlotClearUnsafe{Name: "cdc", Epoch: ep(1)}); !strings.Contains(res.Reason, "unsafe again") {
 		t.Errorf("the report of a later failover was cleared: %+v", res)
 	}
-	if s, _ := play(t, unsafe, SlotSafe{Name: "cdc", Epoch: ep(2)}); s.Groups[0].Slots[0].IsUnsafe() {
+	if s, _ := play(t, unsafe, SlotClearUnsafe{Name: "cdc", Epoch: ep(2)}); s.Groups[0].Slots[0].IsUnsafe() {
 		t.Error("the report was not cleared")
 	}
 }

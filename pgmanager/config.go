@@ -132,6 +132,8 @@ type Manager struct {
 
 	followed bool      // the server had an upstream at the last look
 	detached time.Time // when this session saw it lose the upstream
+
+	syncResets atomic.Uint64 // see Observation.SyncResets
 }
 
 // New checks the configuration, finds PostgreSQL's programs and the OS user. It changes nothing but the owner of RunDir, when that is from an older version.

@@ -8,6 +8,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
 
 	"github.com/google/renameio/v2"
 	"github.com/jackc/pgx/v5"
@@ -184,6 +185,9 @@ func (m *Manager) resetSystem(ctx context.Context, c *pgx.Conn) (removed []strin
 		return nil, fmt.Errorf("read the settings of ALTER SYSTEM: %w", err)
 	}
 	_, removed = pgconf.StripManaged(b)
+	if slices.Contains(removed, "synchronous_standby_names") {
+		m.syncResets.Add(1)
+	}
 	return removed, m.reset(ctx, c, removed, "they would override the managed ones")
 }
 

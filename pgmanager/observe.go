@@ -41,6 +41,10 @@ type Observation struct {
 	ReplayDelay  string    // standby: recovery_min_apply_delay as SHOW tells it; empty: none
 	Receiver     *Receiver // nil when none streams
 
+	// SyncResets counts how often this Manager has undone an ALTER SYSTEM SET synchronous_standby_names. Such a value
+	// may have been in force between two observations.
+	SyncResets uint64
+
 	// Flushed is how far the WAL is durable, without the epoch. It is zero on a standby that has not streamed yet.
 	Flushed fsm.WALPosition
 
@@ -255,13 +259,16 @@ func (m *Manager) look(ctx context.Context) (Observation, error) {
 	}
 	o.Waits, o.Stale, o.Without = m.waits, m.reloaded.Load(), m.begun.Load().String()
 	o.PendingRestart, o.LowersLimits, o.Doubts, o.NoStart, o.Unconfirmed = m.pending, m.lowers, m.doubt, m.noStart, m.loose
-	o.Version = pgconf.Version(r.serverVersion)
+	o.Version, o.SyncResets = pgconf.Version(r.serverVersion), m.syncResets.Load()
 	o.ReceiveLSN, o.ReplayLSN, o.CurrentLSN = fsm.LSN(r.receive), fsm.LSN(r.replay), fsm.LSN(r.current)
 	err = errors.Join(decode(r.receiver, &o.Receiver), decode(r.senders, &o.Senders), decode(r.slots, &o.Slots))
 	if err != nil {
 		return o, err
 	}
 	if err := m.place(&o, r); err != nil {
+		return o, err
+	}
+	if err := m.detectShortenedPrimary(o); err != nil {
 		return o, err
 	}
 	m.recordFlushed(o)

@@ -142,3 +142,36 @@ func TestHotCopyIsOlder(t *testing.T) {
 		}
 	}
 }
+
+// TestPrimaryInMaintenanceKeepsEvidenceOfLoss checks that new WAL does not hide that a primary has lost earlier WAL.
+func TestPrimaryInMaintenanceKeepsEvidenceOfLoss(t *testing.T) {
+	p := primary(t)
+	p.must(p.SetFree(1))
+	isOlder := func() bool {
+		p.answer()
+		l, err := p.Local()
+		p.must(err)
+		return l.Older
+	}
+	if isOlder() {
+		t.Fatal("an intact primary is marked as older")
+	}
+	lost := p.answer().Flushed
+	p.must(p.change(func(l *Local) error {
+		l.Flushed = FlushRecord{Timeline: lost.Timeline, LSN: lost.LSN + 100_000}
+		return nil
+	}))
+	if !isOlder() {
+		t.Fatal("a primary behind its own record is not marked")
+	}
+	p.sql("CREATE TABLE public.t AS SELECT generate_series(1, 10000)")
+	p.eventually("has recorded a later position", func(Observation) bool {
+		l, err := p.Local()
+		return err == nil && l.Flushed.LSN > lost.LSN+100_000
+	})
+	if !isOlder() {
+		t.Error("new WAL has removed the mark")
+	}
+	p.must(p.SetFree(0))
+	p.eventually("is trusted after the maintenance", func(Observation) bool { return !isOlder() })
+}

@@ -46,7 +46,7 @@ func (p *program) slotReset(c *cli.Context) error {
 			return fmt.Errorf("slots reset: slot %s of group %d is not reported as unsafe: nothing was changed",
 				s.Name, id)
 		case c.Bool("keep"):
-			keep := admin.Request{SlotSafe: &fsm.SlotSafe{Group: id, Name: s.Name, Epoch: s.Unsafe.Epoch}}
+			keep := admin.Request{SlotClearUnsafe: &fsm.SlotClearUnsafe{Group: id, Name: s.Name, Epoch: s.Unsafe.Epoch}}
 			return carryOut(c, cl, keep, "slot %s of group %d is kept, and is no longer reported as unsafe", s.Name, id)
 		case !s.IsUnsafe():
 			return carryOut(c, cl, reset, "slot %s of group %d is made again where it is lost", s.Name, id)

@@ -34,6 +34,9 @@ func (f GroupFacts) candidateGrace() time.Duration {
 func (f GroupFacts) chosen() *Recruit {
 	to := f.opCandidate()
 	if f.Group.Op != nil && f.Group.Op.Trust {
+		if f.isTrustVoid() {
+			return nil
+		}
 		return f.recruitOf(to)
 	}
 	if f.stayed() {
@@ -60,6 +63,13 @@ func (f GroupFacts) chosen() *Recruit {
 		return f.recruitOf(to)
 	}
 	return nil
+}
+
+// isTrustVoid reports whether the member that was named at the end of a maintenance has since shown a loss of WAL.
+// Replay reads every record, so it can find damage that the comparison of the members' WAL did not.
+func (f GroupFacts) isTrustVoid() bool {
+	r := f.recruitOf(f.opCandidate())
+	return r != nil && f.Group.Op.Compared && r.HasLostWAL(f.State, f.Group)
 }
 
 // failed is the node that had the last Grant and did not record a promotion under it, if there is one.
@@ -125,12 +135,13 @@ func (f GroupFacts) merit(w Recruit) string {
 
 // sufficed reports whether the recruits suffice by themselves.
 func (f GroupFacts) sufficed() bool {
-	ok, _ := f.checkRecruits()
+	ok, _ := f.witnessesHaveAllCommits()
 	return ok
 }
 
-// checkRecruits reports whether the recruits that prove something have every acknowledged commit, and if not, why.
-func (f GroupFacts) checkRecruits() (bool, string) {
+// witnessesHaveAllCommits reports whether the recruits that prove something have every acknowledged commit, and if not,
+// why.
+func (f GroupFacts) witnessesHaveAllCommits() (bool, string) {
 	hasLastRecord := slices.ContainsFunc(f.True, func(r Recruit) bool { return atEnd(f.Group, r) })
 	return f.checkSufficient(nodesOf(f.True), hasLastRecord)
 }

@@ -93,8 +93,8 @@ func (e maintenanceEnd) checkMember(n fsm.Node) error {
 	case !answered && (!e.keepsPrimary() || n.Report.Free): // Someone may have promoted a member in maintenance.
 		return fmt.Errorf("the WAL of %s is unknown, and may have commits that %s does not have. "+
 			"Start the agent of %[1]s; its PostgreSQL can stay stopped", n.Name, next)
-	case wal.SystemID != e.group.SystemID && isHolder:
-		return fmt.Errorf("%s, the former primary, no longer has the group's data directory, "+
+	case wal.SystemID != e.group.SystemID && (isHolder || slices.Contains(e.group.Maintenance.Promoted, n.ID)):
+		return fmt.Errorf("%s has been a primary, and no longer has the group's data directory, "+
 			"which may have had commits that %s does not have", n.Name, next)
 	case wal.SystemID != e.group.SystemID:
 		return nil

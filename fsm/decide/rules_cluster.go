@@ -130,11 +130,13 @@ func groupFacts(v GroupView) GroupFacts {
 			f.True = append(f.True, r)
 		}
 	}
-	f.Suffices, f.Lacking = f.checkRecruits()
+	f.Suffices, f.Lacking = f.witnessesHaveAllCommits()
 	if v.Group.Mode == fsm.Off && !f.Suffices && !v.Group.Sync.Unknown && v.Group.Sync.Target().K == 0 {
 		f.Suffices, f.Lacking = f.asyncSufficient()
 	}
-	if op := v.Group.Op; op != nil && op.Trust && slices.Contains(got, op.To) || f.acceptsLoss() && v.Asking >= AliveWithin {
+	op := v.Group.Op
+	isTrusted := op != nil && op.Trust && slices.Contains(got, op.To) && !f.isTrustVoid()
+	if isTrusted || f.acceptsLoss() && v.Asking >= AliveWithin {
 		f.Suffices, f.Lacking = true, ""
 	}
 	f.Lacking = f.named(f.Lacking)

@@ -30,17 +30,17 @@ func (s SlotSeen) Lost() bool { return s.WALStatus == "lost" }
 
 // SlotView holds everything that the plan for a server's permanent slots depends on.
 type SlotView struct {
-	Primary   bool
-	Version   int               // as server_version_num
-	Wanted    []fsm.Slot        // of the group, those not wanted any more included
-	Here      []SlotSeen        // on this server
-	There     []SlotSeen        // on the primary, of a standby
-	Databases []string          // on the primary; nil: not known
-	Replayed  fsm.LSN           // of a standby
-	Feedback  bool              // the primary keeps catalog rows for this standby
-	Bounds    map[string]uint32 // where the primary's slot kept rows from when it was first seen to do that
-	Ready     []string          // copies known to be whole
-	Gone      []string          // logical slots that the primary of this standby has lost
+	Primary       bool
+	Version       int               // as server_version_num
+	Wanted        []fsm.Slot        // of the group, those not wanted any more included
+	Here          []SlotSeen        // on this server
+	There         []SlotSeen        // on the primary, of a standby
+	Databases     []string          // on the primary; nil: not known
+	Replayed      fsm.LSN           // of a standby
+	Feedback      bool              // the primary keeps catalog rows for this standby
+	Bounds        map[string]uint32 // where the primary's slot kept rows from when it was first seen to do that
+	Ready         []string          // copies known to be whole
+	LostOnPrimary []string          // logical slots that the primary of this standby has lost
 }
 
 // SlotDo is what is done about one slot.
@@ -48,14 +48,14 @@ type SlotDo string
 
 // What is done about slots.
 const (
-	SlotCreate  SlotDo = "create"
-	SlotDrop    SlotDo = "drop"
-	SlotAdvance SlotDo = "advance" // a standby's, to To
-	SlotCopy    SlotDo = "copy"    // the primary's, which takes a restart
-	SlotMade    SlotDo = "made"    // record that it is there
-	SlotSafe    SlotDo = "safe"    // record that the unsafe slot is gone
-	SlotReady   SlotDo = "ready"   // the copy is whole
-	SlotTell    SlotDo = "tell"    // nothing but to say so
+	SlotCreate      SlotDo = "create"
+	SlotDrop        SlotDo = "drop"
+	SlotAdvance     SlotDo = "advance" // a standby's, to To
+	SlotCopy        SlotDo = "copy"    // the primary's, which takes a restart
+	SlotMade        SlotDo = "made"    // record that it is there
+	SlotClearUnsafe SlotDo = "safe"    // record that the unsafe slot is gone
+	SlotReady       SlotDo = "ready"   // the copy is whole
+	SlotTell        SlotDo = "tell"    // nothing but to say so
 )
 
 // SlotStep is one step of the plan.
@@ -93,14 +93,14 @@ var slotRules = []slotRule{
 	{"S120", func(c slotCase) bool { return c.Here != nil && !c.Here.is(c.Slot) }, SlotTell, "another slot has this name here: drop it, or give this one another name"},
 
 	{
-		"S180", func(c slotCase) bool { return c.replacing() && c.Here == nil },
-		SlotSafe, "the unsafe slot is dropped",
+		"S180", func(c slotCase) bool { return c.mustReplaceUnsafeSlot() && c.Here == nil },
+		SlotClearUnsafe, "the unsafe slot is dropped",
 	},
 	{
-		"S185", func(c slotCase) bool { return c.replacing() && c.Here.Active },
+		"S185", func(c slotCase) bool { return c.mustReplaceUnsafeSlot() && c.Here.Active },
 		SlotTell, "it cannot be reset while it is in use: stop its consumer",
 	},
-	{"S190", slotCase.replacing, SlotDrop, "it is unsafe, and an operator has reset it"},
+	{"S190", slotCase.mustReplaceUnsafeSlot, SlotDrop, "it is unsafe, and an operator has reset it"},
 	{
 		"S210", func(c slotCase) bool { return c.Primary && c.Here == nil && c.logical() && !c.hasDatabase() },
 		SlotTell, "its database does not exist: create the database, or run 'matriarch slots drop NAME'",
@@ -175,8 +175,8 @@ func (c slotCase) logical() bool { return c.Slot.Type == fsm.Logical }
 // synced: PostgreSQL itself copies it to the standbys.
 func (c slotCase) synced() bool { return c.logical() && c.Version >= FailoverSlots }
 
-// replacing reports whether this primary has to replace an unsafe slot that an operator has reset.
-func (c slotCase) replacing() bool { return c.Primary && c.Slot.AwaitsReplacement() }
+// mustReplaceUnsafeSlot reports whether this primary has to replace an unsafe slot that an operator has reset.
+func (c slotCase) mustReplaceUnsafeSlot() bool { return c.Primary && c.Slot.AwaitsReplacement() }
 
 // copyIsAhead reports whether a standby's copy has a position that neither the primary's slot nor replay has reached.
 // Such a position stems from a timeline that the group has left.
@@ -256,7 +256,7 @@ func LackingSlots(v SlotView) string {
 	for _, w := range v.Wanted {
 		s := slotNamed(v.Here, w.Name)
 		whole := s != nil && !s.Temporary && !s.Lost() && (s.Synced || v.Version < FailoverSlots && slices.Contains(v.Ready, w.Name))
-		if w.Type == fsm.Logical && w.Made && !w.Dropped && !whole && !slices.Contains(v.Gone, w.Name) {
+		if w.Type == fsm.Logical && w.Made && !w.Dropped && !whole && !slices.Contains(v.LostOnPrimary, w.Name) {
 			out = append(out, w.Name)
 		}
 	}

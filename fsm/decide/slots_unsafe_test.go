@@ -43,11 +43,11 @@ func TestPlanSlotsAfterFailover(t *testing.T) {
 
 func TestStandbyExpectsNoCopyOfALostSlot(t *testing.T) {
 	v := SlotView{Version: 150004, Wanted: wants(made(cdc))}
-	if v.Gone = GoneSlots(v); LackingSlots(v) != "" {
+	if v.LostOnPrimary = GoneSlots(v); LackingSlots(v) != "" {
 		t.Error(LackingSlots(v))
 	}
 	v.There = seenSlots(slot(cdc, 5))
-	if v.Gone = GoneSlots(v); LackingSlots(v) == "" {
+	if v.LostOnPrimary = GoneSlots(v); LackingSlots(v) == "" {
 		t.Error("the missing copy is not reported")
 	}
 }

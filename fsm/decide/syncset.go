@@ -154,7 +154,7 @@ func (f Facts) excused(n fsm.Node) string {
 		return "it confirms no commits any more (nosync)"
 	case n.Report.Cascades:
 		return "it is to stream from " + n.Tags.ReplicateFrom + " (replicatefrom)"
-	case !f.enoughPreferredTo(n):
+	case !f.hasEnoughBetterRankedStandbys(n):
 		return ""
 	case n.Report.Delay != "":
 		return "it is delayed, and enough other standbys confirm commits"
@@ -162,8 +162,9 @@ func (f Facts) excused(n fsm.Node) string {
 	return "it is in the primary's zone, and enough standbys in other zones confirm commits"
 }
 
-// enoughPreferredTo reports whether the synchronous set has enough streaming members that rank before a standby.
-func (f Facts) enoughPreferredTo(n fsm.Node) bool {
+// hasEnoughBetterRankedStandbys reports whether the synchronous set has enough streaming members that rank before a
+// standby.
+func (f Facts) hasEnoughBetterRankedStandbys(n fsm.Node) bool {
 	rank := f.syncRank(n)
 	if rank == 0 {
 		return false

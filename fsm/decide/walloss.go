@@ -37,7 +37,7 @@ func (r Recruit) HasLostWAL(s *fsm.State, g fsm.Group) bool { return r.describeL
 // checkSufficient is Sufficient for the given witnesses of this election.
 //
 // A winner may discover the damage to its WAL only during replay, and then releases the lease without a promotion.
-// Its Grant admitted no client, and that member can never vouch for the Grant. The previous holder does so instead.
+// That holder accepted no writes, so the previous holder counts as the last primary.
 func (f GroupFacts) checkSufficient(witnesses []fsm.NodeID, atEnd bool) (bool, string) {
 	g := f.Group
 	for i := len(g.Grants) - 1; i > 0 && g.Grants[i].Timeline == 0; i-- {

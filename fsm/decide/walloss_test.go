@@ -30,6 +30,12 @@ func TestMemberThatLostWALProvesNothing(t *testing.T) {
 		g.Epoch = ep(2)
 		g.Grants = append(g.Grants, fsm.Grant{Epoch: ep(2), Holder: "a", Timeline: 3, Parent: 2, Fork: 200})
 	})
+	namedAtEnd := func(isCompared bool) func(*GroupView) {
+		return edit(func(g *fsm.Group) {
+			g.Sync.Unknown = true
+			g.Op = &fsm.Operation{ID: "o", Kind: fsm.Failover, To: "b", Trust: true, Compared: isCompared}
+		})
+	}
 	for _, tc := range []struct {
 		name   string
 		edits  edits
@@ -46,6 +52,9 @@ func TestMemberThatLostWALProvesNothing(t *testing.T) {
 		}, "", "older copy of the node"},
 		{"the last primary returns", edits{recruits(a, damaged, c)}, "a", ""},
 		{"the operator accepts the loss", edits{recruits(damaged, c), accepts("b")}, "b", "accepts the loss"},
+		{"named at the end of a maintenance", edits{recruits(b, c), namedAtEnd(true)}, "b", ""},
+		{"damage found after the end of a maintenance", edits{recruits(a, damaged, c), namedAtEnd(true)}, "", "damaged"},
+		{"the same with the loss accepted", edits{recruits(a, damaged, c), namedAtEnd(false)}, "b", ""},
 		{"damage found after the Grant", edits{recruits(damaged, c), releasedAlone}, "", "damaged"},
 		{"the last primary returns after that Grant", edits{recruits(a, damaged), releasedAlone}, "a", ""},
 		{"the holder of that Grant is silent", edits{recruits(a, c), releasedAlone}, "", ""},
@@ -164,6 +173,18 @@ func TestMemberThatFellSilentBlocksEndOfMaintenance(t *testing.T) {
 	s.Groups[0], s.Nodes["b"] = g, b
 	err := CheckMaintenanceEnd(s, fsm.MaintenanceSet{}, nil)
 	if err == nil || !strings.Contains(err.Error(), "the WAL of n-b is unknown") {
+		t.Errorf("got %v", err)
+	}
+}
+
+func TestPromotedMemberWithoutDataBlocksEndOfMaintenance(t *testing.T) {
+	s := world()
+	g := s.Groups[0]
+	g.Maintenance = &fsm.Maintenance{Promoted: []fsm.NodeID{"b"}}
+	s.Groups[0] = g
+	primary := WALSummary{SystemID: g.SystemID, Timeline: 2, Lineage: ep(1), End: 200}
+	err := CheckMaintenanceEnd(s, fsm.MaintenanceSet{}, map[fsm.NodeID]WALSummary{"a": primary, "b": {}})
+	if err == nil || !strings.Contains(err.Error(), "n-b has been a primary") {
 		t.Errorf("got %v", err)
 	}
 }

@@ -52,7 +52,7 @@ var commands = map[string]func(*fsm.State, fsm.Command) Takes{
 	fsm.MaintenanceSet{}.Kind():   byCommand(takesMaintenance),
 	fsm.SlotPut{}.Kind():          plain(fsm.Operator, "permanent replication slot"),
 	fsm.SlotDrop{}.Kind():         plain(fsm.Operator, "end of a permanent replication slot"),
-	fsm.SlotSafe{}.Kind():         plain(fsm.Operator, "end of the report of an unsafe slot"),
+	fsm.SlotClearUnsafe{}.Kind():  plain(fsm.Operator, "end of the report of an unsafe slot"),
 	fsm.BackupBegin{}.Kind():      plain(fsm.Operator, ""),
 	fsm.RestoreTestBegin{}.Kind(): plain(fsm.Operator, "restore test"),
 	fsm.RestoreBegin{}.Kind():     plain(fsm.Admin, ""),

@@ -79,19 +79,19 @@ type TransferRequest struct {
 
 // Request carries one command that an operator may give: exactly one field is set.
 type Request struct {
-	TokenPut      *fsm.TokenPut      `json:"token_put,omitempty"`
-	TokenDrop     *fsm.TokenDrop     `json:"token_drop,omitempty"`
-	NodePut       *fsm.NodePut       `json:"node_put,omitempty"` // tags only: a node is drained before it leaves
-	NodeRemove    *fsm.NodeRemove    `json:"node_remove,omitempty"`
-	OperationPut  *fsm.OperationPut  `json:"operation_put,omitempty"`
-	OperationDrop *fsm.OperationDrop `json:"operation_drop,omitempty"`
-	GroupSet      *fsm.GroupSet      `json:"group_set,omitempty"`
-	SettingsPut   *fsm.SettingsPut   `json:"settings_put,omitempty"`
-	SlotPut       *fsm.SlotPut       `json:"slot_put,omitempty"`
-	SlotDrop      *fsm.SlotDrop      `json:"slot_drop,omitempty"`
-	SlotSafe      *fsm.SlotSafe      `json:"slot_safe,omitempty"`
-	GateSet       *fsm.GateSet       `json:"gate_set,omitempty"`
-	ParametersPut *fsm.ParametersPut `json:"parameters_put,omitempty"`
+	TokenPut        *fsm.TokenPut        `json:"token_put,omitempty"`
+	TokenDrop       *fsm.TokenDrop       `json:"token_drop,omitempty"`
+	NodePut         *fsm.NodePut         `json:"node_put,omitempty"` // tags only: a node is drained before it leaves
+	NodeRemove      *fsm.NodeRemove      `json:"node_remove,omitempty"`
+	OperationPut    *fsm.OperationPut    `json:"operation_put,omitempty"`
+	OperationDrop   *fsm.OperationDrop   `json:"operation_drop,omitempty"`
+	GroupSet        *fsm.GroupSet        `json:"group_set,omitempty"`
+	SettingsPut     *fsm.SettingsPut     `json:"settings_put,omitempty"`
+	SlotPut         *fsm.SlotPut         `json:"slot_put,omitempty"`
+	SlotDrop        *fsm.SlotDrop        `json:"slot_drop,omitempty"`
+	SlotClearUnsafe *fsm.SlotClearUnsafe `json:"slot_safe,omitempty"`
+	GateSet         *fsm.GateSet         `json:"gate_set,omitempty"`
+	ParametersPut   *fsm.ParametersPut   `json:"parameters_put,omitempty"`
 
 	MaintenanceSet   *fsm.MaintenanceSet   `json:"maintenance_set,omitempty"`
 	UserPut          *fsm.UserPut          `json:"user_put,omitempty"`
@@ -115,7 +115,7 @@ func (r Request) Command() (fsm.Command, error) {
 	add(&out, r.SettingsPut)
 	add(&out, r.SlotPut)
 	add(&out, r.SlotDrop)
-	add(&out, r.SlotSafe)
+	add(&out, r.SlotClearUnsafe)
 	add(&out, r.GateSet)
 	add(&out, r.ParametersPut)
 	add(&out, r.MaintenanceSet)

@@ -67,6 +67,7 @@ type Agent struct {
 	cleanStart atomic.Pointer[cleanStart] // nil once that server has answered or was configured
 
 	unrecordedOverride atomic.Pointer[fsm.Epoch] // see restoreSync; nil if every override is in the Raft log
+	seenSyncResets     uint64                    // the highest Observation.SyncResets; only the loop uses it
 
 	// Below: owned by the loop.
 	job        *job

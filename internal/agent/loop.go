@@ -130,6 +130,7 @@ func (a *Agent) observe(ctx context.Context) decide.View {
 	if v.Sentinel.Primary {
 		epoch = v.Sentinel.Epoch
 	}
+	a.noticeSyncResets(v)
 	v.PG.SyncOverridden = v.PG.SyncOverridden || a.hasUnrecordedOverride(epoch)
 	now := a.cfg.Clock()
 	v.Fresh = a.lease.confirmed(v.Instance, epoch, s.Index)

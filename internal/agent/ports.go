@@ -74,6 +74,8 @@ type Observation struct {
 
 	Flushed fsm.WALPosition // how far the WAL is durable, without the epoch; zero if unknown
 
+	SyncResets uint64 // how often an ALTER SYSTEM SET synchronous_standby_names was undone; 0 if unknown
+
 	Archived  fsm.Archived // of a primary: what the archive has
 	Archiving string       // see fsm.Report.Archiving
 

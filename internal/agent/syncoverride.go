@@ -27,6 +27,18 @@ func (a *Agent) restoreSync(ctx context.Context, r Roster, x decide.RestoreSync)
 	return recordErr
 }
 
+// noticeSyncResets treats an ALTER SYSTEM that was undone between two observations as an override. Routine checks and
+// reloads undo such settings too, and commits may have returned without a standby in the meantime.
+func (a *Agent) noticeSyncResets(v decide.View) {
+	if a.obs.SyncResets <= a.seenSyncResets {
+		return
+	}
+	a.seenSyncResets = a.obs.SyncResets
+	if g := v.State.Groups[v.State.Nodes[a.cfg.Self].Group]; v.Sentinel.Primary && !g.Sync.Overridden {
+		a.unrecordedOverride.Store(&v.Sentinel.Epoch)
+	}
+}
+
 // recordOverride proposes the pending override of the given epoch, if there is one. The override stays pending only if
 // another attempt can succeed: a refusal means that a newer grant exists, and version 1 does not have the command.
 func (a *Agent) recordOverride(ctx context.Context, group fsm.GroupID, e fsm.Epoch) error {

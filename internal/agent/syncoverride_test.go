@@ -3,6 +3,9 @@ package agent
 import (
 	"context"
 	"testing"
+
+	"matriarch/fsm"
+	"matriarch/fsm/decide"
 )
 
 func TestPendingOverrideIsRecordedBeforeRelease(t *testing.T) {
@@ -30,5 +33,21 @@ func TestPendingOverrideIsRecordedBeforeRelease(t *testing.T) {
 				t.Errorf("%s: %v, %d records, %d releases, pending %v", tc.name, err, records, releases, isPending)
 			}
 		})
+	}
+}
+
+func TestOverrideThatWasUndoneUnseenIsRecorded(t *testing.T) {
+	view := decide.View{State: fsm.NewState()}
+	view.Sentinel.Primary, view.Sentinel.Epoch = true, ep(7)
+	var a Agent
+	for i, step := range []struct {
+		resets    uint64
+		isPending bool
+	}{{0, false}, {1, true}, {1, false}, {0, false}, {1, false}, {2, true}} {
+		a.unrecordedOverride.Store(nil)
+		a.obs.SyncResets = step.resets
+		if a.noticeSyncResets(view); a.hasUnrecordedOverride(ep(7)) != step.isPending {
+			t.Errorf("step %d, after %d resets: want pending %v", i, step.resets, step.isPending)
+		}
 	}
 }

@@ -41,7 +41,7 @@ func askIdentity(ctx context.Context, client *transport.Client, id fsm.NodeID, a
 // checkNotDuplicate returns errDuplicate if another process answers as this node at addr, which is the address that the
 // cluster has for this node. If no process answers there, the node has moved.
 func (n *node) checkNotDuplicate(ctx context.Context, client *transport.Client, addr string) error {
-	if addr == "" || addr == n.cfg.Advertise {
+	if addr == "" || addr == n.cfg.Listen { // The advertised address proves nothing: a copy has the same one.
 		return nil
 	}
 	if answer, err := askIdentity(ctx, client, n.id.NodeID, addr); err == nil && answer.Process != processID {

@@ -21,7 +21,7 @@ func (n *node) onNewerIncarnation(peer transport.Peer, incarnation uint64) {
 		return // Both sides keep dialing, so another handshake follows.
 	}
 	if member, ok := maySupersede(n.consensus.NewestState(), fsm.NodeID(peer.NodeID)); ok {
-		n.supersede(fsm.Superseded{Incarnation: incarnation, Node: member.Name, Address: member.Peer})
+		n.supersede(fsm.Superseded{Incarnation: incarnation, Node: member.Name, Address: member.Peer, ID: member.ID})
 	}
 }
 
@@ -77,16 +77,16 @@ func (n *node) retireWhenSuperseded(ctx context.Context) error {
 	return nil
 }
 
-// recoveringPostgres invalidates the addresses in pg_dist_node before a group's first primary after a recovery opens.
+// addressInvalidator invalidates the addresses in pg_dist_node before a group's first primary after a recovery opens.
 // The leader could only do that after clients have entered.
-type recoveringPostgres struct {
+type addressInvalidator struct {
 	agent.Postgres
 	node        *node
 	invalidated sync.Map // by database, the epoch in which its addresses were invalidated
 }
 
 // Promoted implements agent.Postgres. The leader must not see the old rows either, or it would copy them to workers.
-func (p *recoveringPostgres) Promoted(ctx context.Context) (tl, parent fsm.Timeline, fork fsm.LSN, err error) {
+func (p *addressInvalidator) Promoted(ctx context.Context) (tl, parent fsm.Timeline, fork fsm.LSN, err error) {
 	if tl, parent, fork, err = p.Postgres.Promoted(ctx); err == nil {
 		err = p.invalidateAddresses(ctx)
 	}
@@ -94,14 +94,14 @@ func (p *recoveringPostgres) Promoted(ctx context.Context) (tl, parent fsm.Timel
 }
 
 // FirstCommit implements agent.Postgres. An adopted server opens without a promotion.
-func (p *recoveringPostgres) FirstCommit(ctx context.Context, e fsm.Epoch) error {
+func (p *addressInvalidator) FirstCommit(ctx context.Context, e fsm.Epoch) error {
 	if err := p.invalidateAddresses(ctx); err != nil {
 		return err
 	}
 	return p.Postgres.FirstCommit(ctx, e)
 }
 
-func (p *recoveringPostgres) invalidateAddresses(ctx context.Context) error {
+func (p *addressInvalidator) invalidateAddresses(ctx context.Context) error {
 	s := p.node.consensus.State()
 	group := s.Groups[s.Nodes[p.node.id.NodeID].Group]
 	if !s.Cluster.Settings.Citus || !s.AwaitsFirstPrimary(group.ID) {

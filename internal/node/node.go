@@ -246,7 +246,7 @@ func (n *node) openSentinel(ctx context.Context, pgcfg pgmanager.Config) (err er
 	n.postgres = postgres.NewPostgres(n.pg, pgcfg, n.sentinel, n.archive, sources, n.linkSecurity, n.log)
 	n.agent = agent.New(agent.Config{
 		Self: n.id.NodeID, Control: control{n.consensus}, Sentinel: n.sentinel, Peers: peers{n}, Clock: clock,
-		Postgres:   &recoveringPostgres{Postgres: shardGuard{n.postgres, n}, node: n},
+		Postgres:   &addressInvalidator{Postgres: shardGuard{n.postgres, n}, node: n},
 		Superseded: func() bool { return n.superseded.Load() != nil },
 		Hooks:      postgres.NewHooks(ctx, n.cfg.Hooks, obs.Scope(n.id.ClusterID), n.pg, n.log),
 		Log:        n.log, Decided: n.nodeDecided, Alive: n.service.alive, Reloaded: reloaded,

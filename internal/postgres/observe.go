@@ -29,7 +29,7 @@ func (p *Postgres) Observe(ctx context.Context, r agent.Roster) agent.Observatio
 	if !o.Reachable {
 		return out
 	}
-	out.Slots, out.Flushed = seen(o.Slots), o.Flushed
+	out.Slots, out.Flushed, out.SyncResets = seen(o.Slots), o.Flushed, o.SyncResets
 	if o.InRecovery {
 		out.PG.LSN = o.ReplayLSN
 		out.PG.Settled = o.Settled && o.Receiver == nil

@@ -79,7 +79,7 @@ func (p *Postgres) KeepSlots(ctx context.Context, r agent.Roster, primary fsm.No
 		v, err = p.compare(ctx, r, v, primary)
 	}
 	p.slots.mu.Lock()
-	p.slots.databases, p.slots.gone = v.Databases, v.Gone
+	p.slots.databases, p.slots.gone = v.Databases, v.LostOnPrimary
 	p.slots.mu.Unlock()
 	if err != nil {
 		return nil, errors.Join(idle, err)
@@ -100,8 +100,8 @@ func slotCommands(group fsm.GroupID, steps []decide.SlotStep) (commands []fsm.Co
 		switch s.Do {
 		case decide.SlotMade:
 			commands = append(commands, fsm.SlotMade{Group: group, Name: s.Slot.Name})
-		case decide.SlotSafe:
-			commands = append(commands, fsm.SlotSafe{Group: group, Name: s.Slot.Name, Epoch: s.Slot.Unsafe.Epoch})
+		case decide.SlotClearUnsafe:
+			commands = append(commands, fsm.SlotClearUnsafe{Group: group, Name: s.Slot.Name, Epoch: s.Slot.Unsafe.Epoch})
 		}
 	}
 	return commands
@@ -112,7 +112,7 @@ func (p *Postgres) reportedSlotView(r agent.Roster, o pgmanager.Observation) dec
 	v := slotView(r, o)
 	p.slots.mu.Lock()
 	defer p.slots.mu.Unlock()
-	v.Databases, v.Gone = p.slots.databases, p.slots.gone
+	v.Databases, v.LostOnPrimary = p.slots.databases, p.slots.gone
 	return v
 }
 
@@ -135,7 +135,7 @@ func (p *Postgres) compare(ctx context.Context, r agent.Roster, v decide.SlotVie
 		return v, err
 	}
 	v.There, v.Feedback = seen(src.Slots), src.Feedback
-	v.Gone = decide.GoneSlots(v)
+	v.LostOnPrimary = decide.GoneSlots(v)
 	if via := p.Applied().Via; via != "" {
 		if v.Feedback, err = p.relayedFeedback(ctx, r, via); err != nil {
 			return v, err
@@ -186,7 +186,7 @@ func (p *Postgres) slotSteps(ctx context.Context, steps []decide.SlotStep, ready
 			err = p.m.SetReadySlots(ready)
 		case decide.SlotCopy:
 			lacking = append(lacking, s.Slot.Name)
-		case decide.SlotTell, decide.SlotMade, decide.SlotSafe:
+		case decide.SlotTell, decide.SlotMade, decide.SlotClearUnsafe:
 		}
 		if err == nil && (s.Do == decide.SlotCreate || s.Do == decide.SlotDrop || s.Do == decide.SlotReady) {
 			p.log.Info("replication slot", "do", string(s.Do), "slot", s.Slot.Name, "rule", s.Rule, "reason", s.Reason)

@@ -45,12 +45,13 @@ func TestBringBackDistributedTable(t *testing.T) {
 	// The private copy of the coordinator must not reach a worker, even if its user loads Citus.
 	dir := filepath.Join(makeScratchDir(t), "private")
 	out, _ := manual(t, "Bringing back one table").try(coordinator, replacements(dir,
-		"shared_preload_libraries=", "shared_preload_libraries=citus", "-f /var/tmp/past/orders.sql app", "app || true")...)
+		"shared_preload_libraries=", "shared_preload_libraries=citus",
+		"-f /var/tmp/past/orders.sql app", "app || true")...)
 	if !strings.Contains(out, `invalid sslmode value: "cut-off"`) || strings.Contains(out, "today") {
 		t.Errorf("Citus in the private copy was not cut off:\n%s", out)
 	}
 
-	dir = filepath.Join(filepath.Dir(dir), "separate")
+	dir = filepath.Join(c.Dir, "separate")
 	manual(t, "A distributed table").run(coordinator, replacements(dir,
 		"127.0.0.1", coordinator.IP, "--state-dir", "--pg-bin "+tools.Dir+" --state-dir")...)
 	if running, _ := filepath.Glob(dir + "/*/pgdata/postmaster.pid"); len(running) > 0 {

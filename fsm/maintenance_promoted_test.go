@@ -1,0 +1,18 @@
+package fsm
+
+import (
+	"slices"
+	"testing"
+	"time"
+)
+
+func TestMaintenanceRemembersPromotionByHand(t *testing.T) {
+	primary, stopped := Report{Free: true, Role: "primary"}, Report{Free: true}
+	s, _ := play(t, NewState(), append(slices.Clip(quorate), MaintenanceSet{On: true, For: time.Hour},
+		Tick{Reports: map[NodeID]Report{"a": primary, "b": primary, "c": stopped}},
+		Tick{Reports: map[NodeID]Report{"b": primary}},
+		Tick{Reports: map[NodeID]Report{"b": stopped}})...)
+	if got := s.Groups[0].Maintenance.Promoted; !slices.Equal(got, []NodeID{"b"}) {
+		t.Errorf("promoted by hand: %v, want b", got)
+	}
+}

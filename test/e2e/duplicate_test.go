@@ -1,0 +1,44 @@
+package e2e
+
+import (
+	"os"
+	"os/exec"
+	"strings"
+	"testing"
+
+	"matriarch/test/harness/cluster"
+)
+
+// TestCopyOfRunningNodeExits starts a copy of a node's directory at another address, as a cloned machine would.
+func TestCopyOfRunningNodeExits(t *testing.T) {
+	c := cluster.New(t)
+	original := c.Bootstrap("n1", "--no-citus")
+	c.WaitPrimary(0)
+	original.Interrupt()
+	twin := c.Lay("twin", 0)
+	if out, err := exec.CommandContext(t.Context(), "cp", "-aT", original.Dir, twin.Dir).CombinedOutput(); err != nil {
+		t.Fatalf("copy the node: %v\n%s", err, out)
+	}
+	original.Start()
+	c.WaitPrimary(0)
+	config, err := os.ReadFile(original.Config())
+	if err != nil {
+		t.Fatal(err)
+	}
+	for i, advertise := range []string{twin.Peer(), original.Peer()} {
+		adapted := strings.NewReplacer(
+			"advertise: "+original.Peer(), "advertise: "+advertise, original.Dir, twin.Dir, original.IP, twin.IP,
+		).Replace(string(config))
+		if !strings.Contains(adapted, "advertise: "+advertise) {
+			t.Fatalf("the configuration does not advertise %s:\n%s", advertise, adapted)
+		}
+		if err := os.WriteFile(twin.Config(), []byte(adapted), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		twin.Start()
+		if code := twin.WaitExit(); code == 0 || strings.Count(twin.Log(), "is a copy of a running node") <= i {
+			t.Errorf("a copy that advertises %s exits with %d:\n%s", advertise, code, twin.Log())
+		}
+	}
+	original.Exec("postgres", "CREATE TABLE still_writable ()")
+}
