@@ -260,7 +260,7 @@ func queueStep(b *pgx.Batch, step Step, force bool) error {
 	case AdvanceGroupSequence:
 		const advance = "SELECT setval('pg_dist_groupid_seq', $1::int) FROM pg_dist_groupid_seq WHERE last_value <= $1"
 		queue(b, what, nil, advance, int(s.Highest))
-	case recordSequenceBlock:
+	case recordSequenceBlocks:
 		s.queue(b)
 	case AddSecondary:
 		const add = "SELECT citus_add_node($1, $2::int, $3::int, 'secondary', $4::name)"

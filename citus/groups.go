@@ -150,23 +150,36 @@ func (p *Pool) Removable(ctx context.Context, wants []Wanted, g fsm.GroupID) err
 	if g == 0 {
 		return errors.New("remove group 0: the coordinator cannot be removed")
 	}
-	var held []string
-	for _, want := range wants {
-		err := p.onCoordinator(ctx, 0, want, func(ctx context.Context, s *session) error {
-			shards, err := onlyHere(ctx, s, g)
-			for _, h := range shards {
-				held = append(held, fmt.Sprintf("database %s: %s", want.Database, h))
-			}
-			return err
-		})
-		if err != nil {
-			return fmt.Errorf("remove group %d: %w", g, err)
-		}
+	held, err := p.listInAllDatabases(ctx, wants, g, onlyHere)
+	if err != nil {
+		return fmt.Errorf("remove group %d: %w", g, err)
 	}
 	if len(held) > 0 {
 		return fmt.Errorf("remove group %d: it %w: %s: drain it first", g, ErrHasShards, strings.Join(held, "; "))
 	}
 	return nil
+}
+
+// listInAllDatabases calls list for group g in each database of the coordinator, and prefixes each entry with the
+// name of its database.
+func (p *Pool) listInAllDatabases(
+	ctx context.Context, wants []Wanted, g fsm.GroupID,
+	list func(context.Context, Querier, fsm.GroupID) ([]string, error),
+) ([]string, error) {
+	var all []string
+	for _, want := range wants {
+		err := p.onCoordinator(ctx, 0, want, func(ctx context.Context, s *session) error {
+			entries, err := list(ctx, s, g)
+			for _, entry := range entries {
+				all = append(all, fmt.Sprintf("database %s: %s", want.Database, entry))
+			}
+			return err
+		})
+		if err != nil {
+			return nil, err
+		}
+	}
+	return all, nil
 }
 
 // onlyHere names the tables with shards that no other group has.
@@ -206,7 +219,7 @@ func (p *Pool) removeRows(ctx context.Context, s *session, database string, g fs
 	}
 	var records []Step
 	if primary, ok := before.rowOf(g); ok {
-		records = p.sequenceRecord(ctx, database, primary)
+		records = p.stepsToRecordReachedBlocks(ctx, database, primary)
 	}
 	return p.write(ctx, s, true, func(tx pgx.Tx) error {
 		a, err := Observe(ctx, tx)

@@ -40,18 +40,9 @@ func checkNoReplicasLeft(ctx context.Context, q Querier, g fsm.GroupID) error {
 // CheckNoReplicas returns an ErrHasReplicas that names tables and shards if removing group g would leave a shard of a
 // distributed table with fewer copies. Reference tables do not count. CheckNoReplicas needs no term.
 func (p *Pool) CheckNoReplicas(ctx context.Context, wants []Wanted, g fsm.GroupID) error {
-	var found []string
-	for _, want := range wants {
-		err := p.onCoordinator(ctx, 0, want, func(ctx context.Context, s *session) error {
-			tables, err := listReplicas(ctx, s, g)
-			for _, table := range tables {
-				found = append(found, fmt.Sprintf("database %s: %s", want.Database, table))
-			}
-			return err
-		})
-		if err != nil {
-			return fmt.Errorf("look for replicated shards in group %d: %w", g, err)
-		}
+	found, err := p.listInAllDatabases(ctx, wants, g, listReplicas)
+	if err != nil {
+		return fmt.Errorf("look for replicated shards in group %d: %w", g, err)
 	}
 	if len(found) == 0 {
 		return nil

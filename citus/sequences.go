@@ -2,8 +2,11 @@ package citus
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
+	"maps"
+	"slices"
 
 	"github.com/jackc/pgx/v5"
 
@@ -19,74 +22,120 @@ const (
 	lastSequenceBlock = 1<<(sequenceRangeBits-sequenceBlockBits) - 1
 )
 
-// createSequenceBlocks makes the table in which the coordinator records the highest used block of each group number.
+// createSequenceBlocks makes the table in which the coordinator records the highest used blocks of each group number.
+// The row with the sequence 0 applies to all sequences.
 const createSequenceBlocks = `CREATE TABLE IF NOT EXISTS matriarch.sequence_blocks (
-	groupid int PRIMARY KEY, last_used int NOT NULL)`
+	groupid int, sequence regclass, last_used int NOT NULL, PRIMARY KEY (groupid, sequence))`
+
+// sequenceBlocks maps the quoted, schema-qualified names of sequences to blocks. A sequence that has run ahead of its
+// group has an entry of its own, so that a user who calls setval uses up the values of that sequence only.
+type sequenceBlocks map[string]int
+
+// allSequences is the key of the block that applies to every sequence without a higher entry.
+const allSequences = ""
 
 // sequenceRangeStart returns the MINVALUE that Citus gives the bigint sequences of a worker group.
 func sequenceRangeStart(g fsm.GroupID) int64 { return int64(g)<<sequenceRangeBits + 1 }
 
-// nextSequenceBlock returns the first block above both the block that the coordinator recorded and the block that the
+// nextSequenceBlocks returns the first blocks above both those that the coordinator recorded and those that the
 // worker's sequences have reached. Block 0 is never returned: the number may have been used before an adoption.
-func nextSequenceBlock(g fsm.GroupID, recorded, reached int) (int, error) {
-	next := max(recorded, reached) + 1
-	if next > lastSequenceBlock {
-		return 0, fmt.Errorf("group %d has used up its range of sequence values, and would repeat them: "+
-			"join its hosts under another group number", g)
+// A sequence that has used up its range gets the block after the last, in which nextval fails.
+func nextSequenceBlocks(recorded, reached sequenceBlocks) sequenceBlocks {
+	next := sequenceBlocks{allSequences: recorded[allSequences] + 1}
+	for _, used := range []sequenceBlocks{recorded, reached} {
+		for name, block := range used {
+			if block >= next[allSequences] {
+				next[name] = max(next[name], min(block, lastSequenceBlock)+1)
+			}
+		}
 	}
-	return next, nil
+	return next
 }
 
-// recordSequenceBlock is the step that marks the blocks of a group up to block as used.
-type recordSequenceBlock struct {
-	group fsm.GroupID
-	block int
+// recordSequenceBlocks is the step that marks the blocks of a group up to the given ones as used. It skips the
+// sequences that exist only on the worker, because Citus never restarts them.
+type recordSequenceBlocks struct {
+	group  fsm.GroupID
+	blocks sequenceBlocks
 }
 
 // On is the coordinator.
-func (recordSequenceBlock) On() fsm.GroupID { return 0 }
+func (recordSequenceBlocks) On() fsm.GroupID { return 0 }
 
-func (s recordSequenceBlock) String() string {
-	return fmt.Sprintf("record sequence block %d of group %d", s.block, s.group)
+func (s recordSequenceBlocks) String() string {
+	return fmt.Sprintf("record the used sequence blocks of group %d", s.group)
 }
 
-func (s recordSequenceBlock) queue(b *pgx.Batch) {
-	const upsert = `INSERT INTO matriarch.sequence_blocks AS b VALUES ($1::int, $2::int)
-		ON CONFLICT (groupid) DO UPDATE SET last_used = greatest(b.last_used, excluded.last_used)`
-	queue(b, s.String(), nil, upsert, int(s.group), s.block)
-}
-
-// readReachedBlock returns the highest block from which a sequence of the worker has drawn a value. It ignores
-// the last block and values beyond it: any user can set a sequence to such a value, which would use up the range.
-func readReachedBlock(ctx context.Context, worker Querier, g fsm.GroupID) (block int, err error) {
-	const sql = `SELECT coalesce(max((last_value - min_value) >> $2::int), 0)
-		FROM pg_sequences WHERE min_value = $1::bigint AND (last_value - min_value) >> $2::int < $3::int`
-	err = worker.QueryRow(ctx, sql, sequenceRangeStart(g), sequenceBlockBits, lastSequenceBlock).Scan(&block)
-	if err != nil {
-		return 0, fmt.Errorf("read the sequences of group %d: %w", g, err)
+func (s recordSequenceBlocks) queue(b *pgx.Batch) {
+	const upsert = `INSERT INTO matriarch.sequence_blocks AS b
+		SELECT $1::int, sequence, block FROM unnest($2::text[], $3::int[]) used (name, block),
+			LATERAL (SELECT CASE name WHEN '' THEN 0::regclass ELSE to_regclass(name) END) known (sequence)
+		WHERE sequence IS NOT NULL AND block > ALL (
+			SELECT last_used FROM matriarch.sequence_blocks g WHERE g.groupid = $1::int AND g.sequence::oid = 0)
+		ON CONFLICT (groupid, sequence) DO UPDATE SET last_used = greatest(b.last_used, excluded.last_used)`
+	names := slices.Sorted(maps.Keys(s.blocks))
+	blocks := make([]int, len(names))
+	for i, name := range names {
+		blocks[i] = s.blocks[name]
 	}
-	return block, nil
+	queue(b, s.String(), nil, upsert, int(s.group), names, blocks)
+}
+
+// readRecordedBlocks returns the highest used blocks of a group, according to the coordinator.
+func readRecordedBlocks(ctx context.Context, coordinator Querier, g fsm.GroupID) (blocks sequenceBlocks, err error) {
+	const sql = `SELECT jsonb_object_agg(coalesce(quote_ident(nspname) || '.' || quote_ident(relname), ''), last_used)
+		FROM matriarch.sequence_blocks
+			LEFT JOIN pg_class c ON c.oid = sequence LEFT JOIN pg_namespace n ON n.oid = relnamespace
+		WHERE groupid = $1::int AND (sequence::oid = 0 OR relkind = 'S')`
+	if err := coordinator.QueryRow(ctx, sql, int(g)).Scan(&blocks); err != nil {
+		return nil, fmt.Errorf("read the used sequence blocks of group %d: %w", g, err)
+	}
+	return blocks, nil
+}
+
+// readReachedBlocks returns the block from which each sequence of the worker has drawn its last value. The first value
+// of a block counts for the block before: the trigger sets sequences to that value, so no later registration draws it.
+func readReachedBlocks(ctx context.Context, worker Querier, g fsm.GroupID) (blocks sequenceBlocks, err error) {
+	const sql = `SELECT jsonb_object_agg(format('%I.%I', schemaname, sequencename),
+			least((last_value - min_value - 1) >> $2::int, $3::int))
+		FROM pg_sequences WHERE min_value = $1::bigint AND last_value > min_value`
+	err = worker.QueryRow(ctx, sql, sequenceRangeStart(g), sequenceBlockBits, lastSequenceBlock).Scan(&blocks)
+	if err != nil {
+		return nil, fmt.Errorf("read the sequences of group %d: %w", g, err)
+	}
+	return blocks, nil
 }
 
 const dropSequenceTrigger = `SET LOCAL citus.enable_ddl_propagation = off; SET LOCAL client_min_messages = warning;
 	DROP FUNCTION IF EXISTS matriarch.skip_used_sequence_values() CASCADE;`
 
-// sequenceTriggerSQL returns the statements that make a worker advance each sequence to a block as soon as Citus has
-// given the sequence its range. The trigger runs inside the transaction that activates the worker, so no client can
-// draw a value in between.
-func sequenceTriggerSQL(g fsm.GroupID, block int) string {
+// sequenceTriggerSQL returns the statements that make a worker advance each sequence to an unused block as soon as
+// Citus has given the sequence its range. The trigger runs inside the transaction that activates the worker, so no
+// client can draw a value in between.
+//
+// A sequence that keeps its value moves only past the recorded blocks. Its setval survives a rollback, so moving it
+// past the reached block would cost one block for each failed activation.
+func sequenceTriggerSQL(g fsm.GroupID, recorded, reached sequenceBlocks) string {
 	const create = `CREATE FUNCTION matriarch.skip_used_sequence_values() RETURNS event_trigger
 		LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+		DECLARE
+			kept jsonb := convert_from(decode('%x', 'hex'), 'UTF8');
+			restarted jsonb := convert_from(decode('%x', 'hex'), 'UTF8');
 		BEGIN
-			PERFORM setval(seqrelid, greatest(pg_sequence_last_value(seqrelid), %d))
-			FROM pg_event_trigger_ddl_commands() JOIN pg_sequence ON seqrelid = objid
+			PERFORM setval(seqrelid, greatest(last_value,
+				least(seqmax, seqmin + (coalesce(blocks ->> object_identity, blocks ->> '')::bigint << %d))))
+			FROM pg_event_trigger_ddl_commands() JOIN pg_sequence ON seqrelid = objid,
+				pg_sequence_last_value(seqrelid) last_value,
+				LATERAL (SELECT CASE WHEN last_value IS NULL THEN restarted ELSE kept END) chosen (blocks)
 			WHERE classid = 'pg_class'::regclass AND seqmin = %d;
 		END $$;
 		CREATE EVENT TRIGGER matriarch_skip_used_sequence_values ON ddl_command_end WHEN TAG IN ('ALTER SEQUENCE')
 			EXECUTE FUNCTION matriarch.skip_used_sequence_values();
 		ALTER EVENT TRIGGER matriarch_skip_used_sequence_values ENABLE ALWAYS`
-	start := sequenceRangeStart(g)
-	return dropSequenceTrigger + fmt.Sprintf(create, start+int64(block)<<sequenceBlockBits, start)
+	// Users choose the names, so the names enter the statement in hexadecimal. A map of integers always marshals.
+	kept, _ := json.Marshal(nextSequenceBlocks(recorded, nil))
+	restarted, _ := json.Marshal(nextSequenceBlocks(recorded, reached))
+	return dropSequenceTrigger + fmt.Sprintf(create, kept, restarted, sequenceBlockBits, sequenceRangeStart(g))
 }
 
 // applyMemberStep runs one step that adds, activates or removes a node.
@@ -97,47 +146,46 @@ func (r *round) applyMemberStep(ctx context.Context, step Step) error {
 	case ActivateNode:
 		return r.activateWorker(ctx, s.Row.Group, step)
 	case RemoveNode:
-		return r.transact(ctx, 0, true, append(r.sequenceRecord(ctx, r.want.Database, s.Row), step)...)
+		return r.transact(ctx, 0, true, append(r.stepsToRecordReachedBlocks(ctx, r.want.Database, s.Row), step)...)
 	}
 	return r.transact(ctx, step.On(), true, step)
 }
 
 // activateWorker runs a step in which Citus creates the sequences on a worker, and starts them in an unused block.
 func (r *round) activateWorker(ctx context.Context, g fsm.GroupID, step Step) error {
-	block, err := r.chooseSequenceBlock(ctx, g)
+	recorded, reached, err := r.readUsedBlocks(ctx, g)
+	if err == nil && recorded[allSequences] >= lastSequenceBlock {
+		err = errors.New("the group has used up its range of sequence values, and would repeat them: " +
+			"join its hosts under another group number")
+	}
 	if err == nil {
-		err = r.execOnPrimary(ctx, g, sequenceTriggerSQL(g, block))
+		err = r.execOnPrimary(ctx, g, sequenceTriggerSQL(g, recorded, reached))
 	}
 	if err != nil {
 		return fmt.Errorf("prepare the sequences of group %d: %w", g, err)
 	}
-	err = r.transact(ctx, 0, true, recordSequenceBlock{group: g, block: block}, step)
+	err = r.transact(ctx, 0, true, recordSequenceBlocks{group: g, blocks: nextSequenceBlocks(recorded, reached)}, step)
 	// A trigger that stays behind only moves sequences forward, and the next activation replaces it.
 	return errors.Join(err, r.execOnPrimary(ctx, g, dropSequenceTrigger))
 }
 
-func (r *round) chooseSequenceBlock(ctx context.Context, g fsm.GroupID) (int, error) {
+func (r *round) readUsedBlocks(ctx context.Context, g fsm.GroupID) (recorded, reached sequenceBlocks, err error) {
 	ctx, cancel := context.WithTimeout(ctx, memberTimeout)
 	defer cancel()
 	places := r.want.places()
 	coordinator, err := r.session(ctx, places[0])
 	if err != nil {
-		return 0, err
+		return nil, nil, err
 	}
-	const sql = "SELECT coalesce(max(last_used), 0) FROM matriarch.sequence_blocks WHERE groupid = $1::int"
-	var recorded int
-	if err := coordinator.QueryRow(ctx, sql, int(g)).Scan(&recorded); err != nil {
-		return 0, err
+	if recorded, err = readRecordedBlocks(ctx, coordinator, g); err != nil {
+		return nil, nil, err
 	}
 	worker, err := r.session(ctx, places[g])
 	if err != nil {
-		return 0, err
+		return nil, nil, err
 	}
-	reached, err := readReachedBlock(ctx, worker, g)
-	if err != nil {
-		return 0, err
-	}
-	return nextSequenceBlock(g, recorded, reached)
+	reached, err = readReachedBlocks(ctx, worker, g)
+	return recorded, reached, err
 }
 
 // execOnPrimary runs statements on a group's primary, in one transaction that proves the leader's term.
@@ -154,9 +202,10 @@ func (r *round) execOnPrimary(ctx context.Context, g fsm.GroupID, statements str
 	})
 }
 
-// sequenceRecord returns the step that records how far the sequences of a departing primary have come. It returns no
-// step for a secondary, or if the primary does not answer: the block of its registration then remains the last one.
-func (p *Pool) sequenceRecord(ctx context.Context, database string, row Row) []Step {
+// stepsToRecordReachedBlocks returns the step that records how far the sequences of a departing primary have come.
+// It returns no step for a secondary, or if the primary does not answer: the blocks of its registration then remain
+// the last ones.
+func (p *Pool) stepsToRecordReachedBlocks(ctx context.Context, database string, row Row) []Step {
 	if !row.primary() {
 		return nil
 	}
@@ -167,9 +216,9 @@ func (p *Pool) sequenceRecord(ctx context.Context, database string, row Row) []S
 		return nil
 	}
 	defer closeConn(worker)
-	block, err := readReachedBlock(ctx, worker, row.Group)
+	blocks, err := readReachedBlocks(ctx, worker, row.Group)
 	if err != nil {
 		return nil
 	}
-	return []Step{recordSequenceBlock{group: row.Group, block: block}}
+	return []Step{recordSequenceBlocks{group: row.Group, blocks: blocks}}
 }

@@ -2,24 +2,29 @@ package citus
 
 import (
 	"fmt"
+	"maps"
+	"strings"
 	"testing"
 
 	"matriarch/fsm"
 	"matriarch/test/harness/turn"
 )
 
-func TestNextSequenceBlock(t *testing.T) {
-	for name, tt := range map[string]struct{ recorded, reached, want int }{
-		"a number without a record":     {0, 0, 1},
-		"a new host, a former number":   {3, 0, 4},
-		"a worker ahead of its record":  {1, 7, 8},
-		"the last block":                {254, 0, 255},
-		"no block left":                 {255, 0, 0},
-		"a sequence at the range's end": {1, 256, 0},
+func TestNextSequenceBlocks(t *testing.T) {
+	type b = sequenceBlocks
+	for name, tt := range map[string]struct{ recorded, reached, want b }{
+		"a number without a record":      {nil, nil, b{"": 1}},
+		"a new host, a former number":    {b{"": 3}, nil, b{"": 4}},
+		"a sequence in its block":        {b{"": 3}, b{"s": 3}, b{"": 4}},
+		"a sequence ahead of its record": {b{"": 1}, b{"s": 7, "t": 1}, b{"": 2, "s": 8}},
+		"a sequence with a record":       {b{"": 2, "s": 8}, b{"s": 5}, b{"": 3, "s": 9}},
+		"a record that was overtaken":    {b{"": 9, "s": 8}, nil, b{"": 10}},
+		"the last block":                 {b{"": 254}, nil, b{"": 255}},
+		"a sequence near the end":        {b{"": 1}, b{"s": 254}, b{"": 2, "s": 255}},
+		"a sequence without values":      {b{"": 1, "s": 256}, b{"t": 255}, b{"": 2, "s": 256, "t": 256}},
 	} {
-		got, err := nextSequenceBlock(2, tt.recorded, tt.reached)
-		if got != tt.want || (err != nil) != (tt.want == 0) {
-			t.Errorf("%s: block %d, error %v; want block %d", name, got, err, tt.want)
+		if got := nextSequenceBlocks(tt.recorded, tt.reached); !maps.Equal(got, tt.want) {
+			t.Errorf("%s: blocks %v, want %v", name, got, tt.want)
 		}
 	}
 }
@@ -40,26 +45,72 @@ func TestSequenceTrigger(t *testing.T) {
 	f := newTrial(t, 1)
 	worker, start := f.servers[1], sequenceRangeStart(1)
 	restart := fmt.Sprintf("MINVALUE %d START %[1]d RESTART %[1]d", start)
-	worker.Exec(appDB, "SET citus.enable_ddl_propagation = off", sequenceTriggerSQL(1, 3),
+	const odd = `public."$$'é"`
+	trigger := sequenceTriggerSQL(1, sequenceBlocks{"": 2, "public.spent": 255}, sequenceBlocks{odd: 6})
+	worker.Exec(appDB, "SET citus.enable_ddl_propagation = off", trigger,
 		"CREATE SEQUENCE ranged", "ALTER SEQUENCE ranged "+restart,
+		"CREATE SEQUENCE "+odd, "ALTER SEQUENCE "+odd+" "+restart,
+		"CREATE SEQUENCE spent", fmt.Sprintf("ALTER SEQUENCE spent MAXVALUE %d %s", start+1<<48, restart),
 		"CREATE SEQUENCE local", "ALTER SEQUENCE local CACHE 1",
 		fmt.Sprintf("CREATE SEQUENCE ahead MINVALUE %d", start), fmt.Sprintf("SELECT setval('ahead', %d)", start+5<<40),
 		"ALTER SEQUENCE ahead CACHE 1")
-	for name, want := range map[string]int64{"ranged": start + 3<<40 + 1, "local": 1, "ahead": start + 5<<40 + 1} {
+	draws := map[string]int64{
+		"ranged": start + 3<<40 + 1, odd: start + 7<<40 + 1, "local": 1, "ahead": start + 5<<40 + 1,
+	}
+	for name, want := range draws {
 		var got int64
 		if worker.Get(appDB, &got, "SELECT nextval($1::text)", name); got != want {
 			t.Errorf("sequence %s drew %d, want %d", name, got, want)
 		}
 	}
-	worker.Exec(appDB, "SET citus.enable_ddl_propagation = off",
-		fmt.Sprintf("CREATE SEQUENCE hostile MINVALUE %d", start),
-		fmt.Sprintf("SELECT setval('hostile', %d)", start+lastSequenceBlock<<40))
-	if block, err := readReachedBlock(t.Context(), worker.Session(appDB), 1); block != 5 || err != nil {
-		t.Errorf("reached block %d, error %v; want block 5", block, err)
+	session := worker.Session(appDB)
+	if _, err := session.Exec(t.Context(), "SELECT nextval('spent')"); sqlState(err) != "2200H" {
+		t.Errorf("a sequence without unused values: %v, want the error of its maximum value", err)
+	}
+
+	// Each activation fails after Citus has altered a sequence from which clients keep drawing.
+	want := sequenceBlocks{"public.ranged": 3, odd: 7, "public.ahead": 5, "public.spent": 255}
+	for range 3 {
+		reached, err := readReachedBlocks(t.Context(), session, 1)
+		if err != nil || !maps.Equal(reached, want) {
+			t.Fatalf("reached blocks %v, error %v; want %v", reached, err, want)
+		}
+		worker.Exec(appDB, "SET citus.enable_ddl_propagation = off",
+			sequenceTriggerSQL(1, sequenceBlocks{"": 2}, reached),
+			"BEGIN", "ALTER SEQUENCE ranged OWNER TO CURRENT_USER", "ROLLBACK", "SELECT nextval('ranged')")
 	}
 	var next int
 	if f.servers[0].Get(appDB, &next, "SELECT nextval('pg_dist_groupid_seq')"); next != 2 {
 		t.Errorf("Citus would give the next group the number %d, want 2", next)
+	}
+}
+
+func TestSetvalUsesUpOnlyItsOwnSequence(t *testing.T) {
+	t.Parallel()
+	f := newTrial(t, 1)
+	const local = "SET citus.enable_ddl_propagation = off"
+	start := sequenceRangeStart(1)
+	f.servers[0].Exec(appDB, local, "CREATE SEQUENCE shared")
+	for _, name := range []string{"shared", "only_here"} {
+		f.servers[1].Exec(appDB, local, fmt.Sprintf("CREATE SEQUENCE %s MINVALUE %d", name, start),
+			fmt.Sprintf("SELECT setval('%s', %d)", name, start+254<<40+1))
+	}
+	if err := f.pool.RemoveGroup(t.Context(), f.term, f.wants(), 1); err != nil {
+		t.Fatal(err)
+	}
+	f.settle()
+	f.servers[0].Exec(appDB, local, "ALTER SEQUENCE shared RENAME TO renamed")
+	want := sequenceBlocks{"": 2, "public.renamed": 255}
+	if got, err := readRecordedBlocks(t.Context(), f.servers[0].Session(appDB), 1); !maps.Equal(got, want) {
+		t.Errorf("recorded blocks %v, error %v; want %v", got, err, want)
+	}
+
+	f.servers[0].Exec(appDB, "UPDATE matriarch.sequence_blocks SET last_used = 255")
+	if err := f.pool.RemoveGroup(t.Context(), f.term, f.wants(), 1); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := f.round(); err == nil || !strings.Contains(err.Error(), "used up its range") {
+		t.Errorf("a group without an unused block: %v, want a refusal", err)
 	}
 }
 
@@ -125,12 +176,16 @@ func TestSequenceValuesNeverRepeat(t *testing.T) {
 	f.servers[0].Exec(appDB, "UPDATE pg_dist_node SET isactive = false WHERE groupid = 2")
 	insert("after another activation")
 
-	// The worker outruns its block, into the values with which the next registration would begin.
+	// Two sequences outrun their block, into the values with which the next two registrations would begin.
 	var last int64
 	f.servers[0].Get(appDB, &last, "SELECT last_used FROM matriarch.sequence_blocks WHERE groupid = 2")
 	f.servers[2].Exec(appDB, fmt.Sprintf("SELECT setval('free', %d)", sequenceRangeStart(2)+(last+1)<<40))
+	f.servers[2].Exec(appDB,
+		fmt.Sprintf("SELECT setval('ids_identity_id_seq', %d)", sequenceRangeStart(2)+(last+2)<<40))
 	insert("beyond the block")
 	remove()
 	replaceHost()
 	insert("on a new host")
+	f.servers[0].Exec(appDB, "UPDATE pg_dist_node SET isactive = false WHERE groupid = 2")
+	insert("after an activation of the new host")
 }
