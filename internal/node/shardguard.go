@@ -30,7 +30,7 @@ type shardGuard struct {
 func (g shardGuard) Rewind(
 	ctx context.Context, from fsm.Node, epoch fsm.Epoch, lineage map[fsm.Timeline]fsm.Epoch, fork fsm.LSN,
 ) error {
-	if err := g.node.checkLocalDataUnneeded(ctx); err != nil {
+	if err := g.node.checkNoLocalForeignShards(ctx); err != nil {
 		return err
 	}
 	return g.Postgres.Rewind(ctx, from, epoch, lineage, fork)
@@ -40,28 +40,33 @@ func (g shardGuard) Rewind(
 func (g shardGuard) Clone(
 	ctx context.Context, from fsm.Node, epoch fsm.Epoch, lineage map[fsm.Timeline]fsm.Epoch, how agent.CloneOptions,
 ) error {
-	if err := g.node.checkLocalDataUnneeded(ctx); err != nil {
+	if err := g.node.checkNoLocalForeignShards(ctx); err != nil {
 		return err
 	}
 	return g.Postgres.Clone(ctx, from, epoch, lineage, how)
 }
 
-// checkLocalDataUnneeded returns an error if this node's data directory has the shards of another group, or if
-// the primaries that could tell do not answer. The agent then tries again.
-func (n *node) checkLocalDataUnneeded(ctx context.Context) error {
+// checkNoLocalForeignShards returns an error if this node's data directory has the shards of another group, or if
+// no primary answers. The agent then tries again.
+func (n *node) checkNoLocalForeignShards(ctx context.Context) error {
 	if local, err := n.postgres.Local(); err == nil && !local.HasData {
 		return nil
 	}
 	s := n.consensus.State()
-	holders, err := n.queryShardHolders(ctx, s, n.group())
+	return n.checkMemberMayBeDiscarded(ctx, s, s.Nodes[n.id.NodeID])
+}
+
+// checkMemberMayBeDiscarded returns an error if the member has the shards of another group, or if no primary answers.
+// The only exception is a strict group that is not open yet, because its primary may be waiting for this very member.
+func (n *node) checkMemberMayBeDiscarded(ctx context.Context, s *fsm.State, member fsm.Node) error {
+	holders, err := n.queryShardHolders(ctx, s, member.Group)
 	if err != nil {
-		// A primary that is not open cannot be asked, and in a strict group it waits for this very standby.
-		if _, open := s.Primary(n.group()); open {
+		if g := s.Groups[member.Group]; g.Opened() || !g.Waits() {
 			return fmt.Errorf("could not check whether this server has the only copy of shards: %w", err)
 		}
-		n.log.Warn("could not check where shards are placed", "group", n.group(), "error", err)
+		n.log.Warn("could not check where shards are placed", "group", member.Group, "error", err)
 	}
-	return citus.CheckNoForeignShards(s, []fsm.Node{s.Nodes[n.id.NodeID]}, holders, hostResolver(ctx))
+	return citus.CheckNoForeignShards(s, []fsm.Node{member}, holders, hostResolver(ctx))
 }
 
 // checkCommandKeepsShards refuses an operator's command that would discard a server with the shards of another group.
@@ -94,7 +99,8 @@ func (n *node) checkNoForeignShards(ctx context.Context, s *fsm.State, members [
 	if len(members) == 0 {
 		return nil
 	}
-	return citus.CheckNoForeignShards(s, members, n.shardHolders(ctx, s, members[0].Group), hostResolver(ctx))
+	holders := n.shardHoldersOrWarn(ctx, s, members[0].Group)
+	return citus.CheckNoForeignShards(s, members, holders, hostResolver(ctx))
 }
 
 // hostResolver returns a function that looks up the IP addresses of a host.
@@ -112,15 +118,15 @@ func (n *node) checkGroupNumberFree(ctx context.Context, s *fsm.State, g fsm.Gro
 	if _, exists := s.Groups[g]; exists || g == fsm.NoGroup || s.Cluster.Origin.Awaits(g) {
 		return nil
 	}
-	if err := citus.CheckGroupNumberFree(g, n.shardHolders(ctx, s, g)); err != nil {
+	if err := citus.CheckGroupNumberFree(g, n.shardHoldersOrWarn(ctx, s, g)); err != nil {
 		return refusal("%v", err)
 	}
 	return nil
 }
 
-// shardHolders returns nil if no primary answers, so that a cluster whose servers are all stopped can leave
+// shardHoldersOrWarn returns nil if no primary answers, so that a cluster whose servers are all stopped can leave
 // maintenance. A rewind or clone needs a running primary, and checks again.
-func (n *node) shardHolders(ctx context.Context, s *fsm.State, g fsm.GroupID) []citus.ShardHolder {
+func (n *node) shardHoldersOrWarn(ctx context.Context, s *fsm.State, g fsm.GroupID) []citus.ShardHolder {
 	holders, err := n.queryShardHolders(ctx, s, g)
 	if err != nil {
 		n.log.Warn("could not check where shards are placed", "group", g, "error", err)
@@ -128,22 +134,22 @@ func (n *node) shardHolders(ctx context.Context, s *fsm.State, g fsm.GroupID) []
 	return holders
 }
 
-// queryShardHolders returns an error only if there are open primaries to ask, and the query fails on all of them.
+// queryShardHolders returns an error if the cluster uses Citus and no primary answers, or there is none to ask.
 func (n *node) queryShardHolders(ctx context.Context, s *fsm.State, g fsm.GroupID) ([]citus.ShardHolder, error) {
-	servers := metadataServers(s, g)
-	if n.citus == nil || !s.Cluster.Settings.Citus || len(servers) == 0 {
+	if n.citus == nil || !s.Cluster.Settings.Citus {
 		return nil, nil
 	}
-	return n.citus.ShardHolders(ctx, servers, s.Cluster.Settings.Databases)
+	return n.citus.ShardHolders(ctx, metadataServers(s, g), s.Cluster.Settings.Databases)
 }
 
 // metadataServers lists the primaries to ask about group g: the coordinator's, the group's own, and then others.
+// A promoted server admits the cluster's nodes before it opens to clients, so it can be asked during a cold start.
 func metadataServers(s *fsm.State, g fsm.GroupID) []citus.Addr {
 	var servers []citus.Addr
 	for _, id := range append([]fsm.GroupID{0, g}, s.GroupIDs()...) {
-		primary, open := s.Primary(id)
+		primary, promoted := s.Promoted(id)
 		addr, err := citus.ParseAddr(primary.Postgres)
-		if !open || err != nil || s.Groups[id].Retired || slices.Contains(servers, addr) {
+		if !promoted || err != nil || s.Groups[id].Retired || slices.Contains(servers, addr) {
 			continue
 		}
 		if servers = append(servers, addr); len(servers) == maxMetadataServers {

@@ -169,7 +169,7 @@ func (s source) Reinit(ctx context.Context, r admin.ReinitRequest) error {
 	if err != nil {
 		return err
 	}
-	if err := s.n.checkLocalDataUnneeded(ctx); err != nil {
+	if err := s.n.checkNoLocalForeignShards(ctx); err != nil {
 		return err
 	}
 	if last := s.n.consensus.State().Groups[src.Group].Backups.Last; r.OneCopy && last.FoundDamageOn(src.ID) {
