@@ -76,7 +76,8 @@ type Manager struct {
 	os    account.Account // that PostgreSQL runs as
 	log   *slog.Logger
 
-	unloggedMu sync.Mutex // serializes the work on the preserved files of unlogged relations
+	unloggedMu      sync.Mutex    // serializes the work on the preserved files of unlogged relations
+	unloggedListing chan struct{} // holds one token while UnloggedTables lists
 
 	localMu   sync.Mutex    // held while local.json, or what has to agree with it, is written: as long as the disk takes
 	readMu    sync.Mutex    // guards the two below
@@ -146,7 +147,7 @@ func New(cfg Config, log *slog.Logger) (*Manager, error) {
 	}
 	m := &Manager{
 		cfg: cfg, log: log, looking: make(chan struct{}, 1), aging: make(chan struct{}, 1),
-		flushedWrite: make(chan struct{}, 1), spare: make(chan spare, 1),
+		flushedWrite: make(chan struct{}, 1), spare: make(chan spare, 1), unloggedListing: make(chan struct{}, 1),
 	}
 	var err error
 	if m.os, err = AccountFor(cfg.User, cfg.DataDir); err != nil {

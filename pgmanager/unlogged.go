@@ -173,10 +173,15 @@ func (m *Manager) eachPreservedDatabase(f func(databaseDir) error) error {
 	return m.eachDatabase(f)
 }
 
-// eachDatabase calls f, with the rights of PostgreSQL's account, for each database directory of each tablespace.
+// eachDatabase is walkDatabases for the work on preserved files, of which only one may run at a time.
 func (m *Manager) eachDatabase(f func(databaseDir) error) error {
 	m.unloggedMu.Lock()
 	defer m.unloggedMu.Unlock()
+	return m.walkDatabases(f)
+}
+
+// walkDatabases calls f, with the rights of PostgreSQL's account, for each database directory of each tablespace.
+func (m *Manager) walkDatabases(f func(databaseDir) error) error {
 	return m.os.Do(func() error {
 		dirs, err := listDatabaseDirs(m.cfg.DataDir, m.tools.Version.Major())
 		if err != nil {

@@ -36,9 +36,37 @@ const citusTablesSQL = `
 
 // UnloggedTables lists the unlogged tables of all databases that accept connections, ordered by database and name.
 // A standby gives the same answer as its primary. It connects only to databases that have an init fork.
+//
+// One listing runs at a time, and never delays a start or a promotion. The call returns when ctx ends, even if
+// the disk does not answer.
 func (m *Manager) UnloggedTables(ctx context.Context) ([]UnloggedTable, error) {
+	select {
+	case m.unloggedListing <- struct{}{}:
+	case <-ctx.Done():
+		return nil, fmt.Errorf("wait for another listing of unlogged tables: %w", ctx.Err())
+	}
+	var tables []UnloggedTable
+	done := make(chan error, 1)
+	go func() {
+		defer func() { <-m.unloggedListing }()
+		var err error
+		tables, err = m.listUnloggedTables(ctx)
+		done <- err
+	}()
+	select {
+	case err := <-done:
+		return tables, err
+	case <-ctx.Done():
+		return nil, fmt.Errorf("list unlogged tables: %w", ctx.Err())
+	}
+}
+
+func (m *Manager) listUnloggedTables(ctx context.Context) ([]UnloggedTable, error) {
 	var oids, databases []string
-	err := m.eachDatabase(func(d databaseDir) error {
+	err := m.walkDatabases(func(d databaseDir) error {
+		if err := ctx.Err(); err != nil {
+			return err
+		}
 		names, err := listNames(string(d))
 		if slices.ContainsFunc(names, func(name string) bool { return strings.HasSuffix(name, initForkSuffix) }) {
 			oids = append(oids, filepath.Base(string(d)))

@@ -1,10 +1,13 @@
 package pgmanager
 
 import (
+	"context"
+	"errors"
 	"fmt"
 	"path/filepath"
 	"syscall"
 	"testing"
+	"time"
 
 	"matriarch/pgmanager/pgconf"
 )
@@ -106,5 +109,23 @@ func TestStaleUnloggedContentsNeverReturn(t *testing.T) {
 			p.promoteWithUnlogged()
 			p.expectUnloggedRows(0)
 		})
+	}
+}
+
+func TestListingOfUnloggedTablesDelaysNoPromotion(t *testing.T) {
+	p := primary(t)
+	p.createUnlogged()
+	p.unloggedMu.Lock() // A start or a promotion holds the mutex while it works on the preserved files.
+	tables, err := p.UnloggedTables(p.ctx())
+	p.unloggedMu.Unlock()
+	if err != nil || len(tables) != 1 || tables[0].Name != "public.u" {
+		t.Errorf("tables %v, error %v; want public.u", tables, err)
+	}
+
+	p.unloggedListing <- struct{}{} // Another listing is under way.
+	ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+	defer cancel()
+	if tables, err := p.UnloggedTables(ctx); !errors.Is(err, context.DeadlineExceeded) {
+		t.Errorf("a second listing gave %v, error %v; want it to wait until its context ends", tables, err)
 	}
 }

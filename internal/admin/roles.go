@@ -40,7 +40,7 @@ var calls = map[string]func(*fsm.State, json.RawMessage) (Takes, error){
 	CallCitus:       byRequest(takesCitus),
 	CallKeys:        byRequest(takesKeys),
 
-	CallUnloggedTables: always(fsm.Viewer, ""), // A viewer may run switchover --dry-run, which names the tables.
+	CallUnloggedTables: always(fsm.Operator, ""), // The call opens a superuser's sessions, and reveals table names.
 }
 
 // commands are those of a Request.

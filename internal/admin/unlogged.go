@@ -58,17 +58,22 @@ func UnloggedWarning(ctx context.Context, group fsm.GroupID, members []fsm.Node,
 			return unloggedText(group, tables)
 		}
 	}
-	return fmt.Sprintf("If group %d has unlogged tables, they will be emptied: no member could list them.", group)
+	return fmt.Sprintf("If group %d has unlogged tables, they will be emptied: they could not be listed.", group)
 }
 
 func unloggedText(group fsm.GroupID, tables []pgmanager.UnloggedTable) string {
 	if len(tables) == 0 {
 		return ""
 	}
+	return fmt.Sprintf("These unlogged tables will lose the rows that group %d holds: %s. "+
+		"To keep a table's rows, first run ALTER TABLE ... SET LOGGED.", group, JoinUnloggedTables(tables))
+}
+
+// JoinUnloggedTables returns the tables with their databases, separated by commas, for display.
+func JoinUnloggedTables(tables []UnloggedTable) string {
 	names := make([]string, len(tables))
 	for i, t := range tables {
 		names[i] = t.String()
 	}
-	return fmt.Sprintf("These unlogged tables will lose the rows that group %d holds: %s. "+
-		"To keep a table's rows, first run ALTER TABLE ... SET LOGGED.", group, strings.Join(names, ", "))
+	return strings.Join(names, ", ")
 }

@@ -37,6 +37,11 @@ type writer struct {
 	wins     fsm.NodeID // in place of the candidate
 	fails    string     // why operations are given up
 	hangs    bool       // they never end
+	unlogged []admin.UnloggedTable
+}
+
+func (w *writer) UnloggedTables(context.Context) ([]admin.UnloggedTable, error) {
+	return w.unlogged, nil
 }
 
 func (w *writer) Status(context.Context) view.Status { return w.st }

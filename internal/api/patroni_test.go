@@ -11,6 +11,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"matriarch/fsm"
+	"matriarch/internal/admin"
 	"matriarch/internal/view"
 	"matriarch/internal/view/viewtest"
 )
@@ -42,6 +43,8 @@ func waiting(st *view.Status) { st.Self.Report.Pending = true }
 func TestPatronisRequests(t *testing.T) {
 	hangs := func(w *writer) { w.hangs = true }
 	standby := on(viewtest.Coord2, nil)
+	unlogged := func(w *writer) { w.unlogged = []admin.UnloggedTable{{Database: "app", Name: "public.cache"}} }
+	const emptied = "\nWarning: A change of primary empties these unlogged tables: public.cache (database app)."
 	for _, tc := range []struct {
 		request, body string
 		situation     func(*writer)
@@ -50,6 +53,14 @@ func TestPatronisRequests(t *testing.T) {
 	}{
 		{"POST /switchover", `{"leader":"coord-1","candidate":"coord-2"}`, nil, 200, `Successfully switched over to "coord-2"`},
 		{"POST /switchover", `{"leader":"coord-1","member":"coord-2"}`, standby, 200, `Successfully switched over to "coord-2"`},
+		{
+			"POST /switchover", `{"leader":"coord-1"}`, unlogged,
+			200, `Successfully switched over to "coord-2"` + emptied,
+		},
+		{
+			"POST /switchover", `{"leader":"coord-1","scheduled_at":"2030-01-01T03:00:00Z"}`, unlogged,
+			202, "Switchover scheduled" + emptied,
+		},
 		{"POST /switchover", `{"leader":"coord-1"}`, nil, 200, `Successfully switched over to "coord-2"`},
 		{"POST /switchover", `{"leader":"coord-1","candidate":"coord-3"}`, func(w *writer) { w.wins = viewtest.Coord2 }, 200, `Switched over to "coord-2" instead of "coord-3"`},
 		{"POST /switchover", `{"leader":"coord-1"}`, func(w *writer) { w.fails = "a session is in the way" }, 503, "Switchover failed: a session is in the way"},

@@ -22,6 +22,7 @@ import (
 const (
 	submitTimeout = 20 * time.Second
 	handOverLimit = 20 * time.Second // Patroni's clients wait little longer for an answer
+	unloggedLimit = time.Second      // A failover must not wait long for the names of unlogged tables.
 	restartLimit  = 5 * time.Minute  // as Patroni's primary_start_timeout
 )
 
@@ -79,6 +80,7 @@ func (s *Server) handOver(ctx context.Context, kind string, r request) (answer, 
 	if c.Leader != "" { // a failover from a primary that is named is a switchover
 		kind = fsm.Switchover
 	}
+	warning := s.unloggedWarningLine(ctx) // The asked node may be the primary that is about to stop.
 	op := operation(kind, r.by)
 	op.To, op.Force = to.ID, c.Force
 	if op.Due, err = due(c.ScheduledAt, kind, op.At); err != nil {
@@ -88,7 +90,7 @@ func (s *Server) handOver(ctx context.Context, kind string, r request) (answer, 
 		return answer{}, err
 	}
 	if !op.Due.IsZero() {
-		return answer{http.StatusAccepted, "Switchover scheduled"}, nil
+		return answer{http.StatusAccepted, "Switchover scheduled" + warning}, nil
 	}
 	title := strings.ToUpper(kind[:1]) + kind[1:]
 	now, why, ok := s.follow(ctx, g, op.ID, handOverLimit)
@@ -99,9 +101,26 @@ func (s *Server) handOver(ctx context.Context, kind string, r request) (answer, 
 	case now.Lease.Holder == "" || now.Lease.Holder == g.Lease.Holder:
 		return answer{}, fmt.Errorf("%s failed: %s", title, cmp.Or(why, "no other node became primary"))
 	case c.Candidate != "" && primary != c.Candidate:
-		return answer{http.StatusOK, fmt.Sprintf("%sed over to %q instead of %q", strings.TrimSuffix(title, "over"), primary, c.Candidate)}, nil
+		text := fmt.Sprintf("%sed over to %q instead of %q", strings.TrimSuffix(title, "over"), primary, c.Candidate)
+		return answer{http.StatusOK, text + warning}, nil
 	}
-	return answer{http.StatusOK, fmt.Sprintf("Successfully %sed over to %q", strings.TrimSuffix(kind, "over"), primary)}, nil
+	text := fmt.Sprintf("Successfully %sed over to %q", strings.TrimSuffix(kind, "over"), primary)
+	return answer{http.StatusOK, text + warning}, nil
+}
+
+// unloggedWarningLine returns a further line for the answer to a change of primary, which names the unlogged tables of
+// the asked node's group. It returns "" if there are none.
+func (s *Server) unloggedWarningLine(ctx context.Context) string {
+	ctx, cancel := context.WithTimeout(ctx, unloggedLimit)
+	defer cancel()
+	tables, err := s.cfg.Source.UnloggedTables(ctx)
+	if err != nil {
+		return "\nWarning: A change of primary empties unlogged tables. They could not be listed."
+	}
+	if len(tables) == 0 {
+		return ""
+	}
+	return "\nWarning: A change of primary empties these unlogged tables: " + admin.JoinUnloggedTables(tables) + "."
 }
 
 func operation(kind, by string) fsm.Operation {
