@@ -11,7 +11,7 @@ set -euo pipefail
 readonly host=${BARMAN_HOST:-backup} # of Barman
 readonly here=${BARMAN_CLIENT:-$(hostname -f)} # as Barman reaches it
 readonly name=$MATRIARCH_NAME
-readonly missing=44 differs=45
+readonly missing=44 differs=45 checksums=46
 
 fault() { echo "$*" >&2; exit 1; }
 
@@ -59,7 +59,14 @@ get() { # NAME PATH
 
 create() { # full|incremental
   remote barman switch-wal --force --archive "$name" >&2 # without one WAL file it makes no first backup
-  remote barman backup --wait --immediate-checkpoint "$name" >&2
+  output=$(mktemp)
+  trap 'rm -f "$output"' EXIT
+  # Only backup_method = postgres verifies checksums: Barman then repeats the messages of pg_basebackup.
+  if ! remote LC_ALL=C barman backup --wait --immediate-checkpoint "$name" 2>&1 | tee "$output" >&2; then
+    grep -q 'checksum error occurred' "$output" || exit 1
+    grep -m 5 'WARNING: .*checksum' "$output" >&2 || true # Matriarch shows the last lines, and these name the files.
+    exit $checksums
+  fi
 }
 
 # Barman's own retention_policy must be unset: it would count backups that cannot be restored.

@@ -4,6 +4,9 @@
 #
 # /etc/wal-g/env has WAL-G's settings, with a place of its own for each group, for instance WALG_S3_PREFIX=s3://bucket/$MATRIARCH_NAME
 # If wal_segment_size is not 16 MB, set WALG_PG_WAL_SIZE there.
+#
+# A backup succeeds even if pages have wrong checksums. backup-push --verify would only log such pages, and also
+# reports intact pages that PostgreSQL is writing at that moment. 'matriarch backup test' verifies the checksums.
 set -euo pipefail
 readonly missing=44 differs=45
 

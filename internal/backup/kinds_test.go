@@ -42,7 +42,7 @@ var kinds = []kind{
 	{name: "wal-g.sh", tool: shipped("wal-g.sh"), needs: []string{"wal-g", "jq"}, long: true, env: func(s *site, repository string) []string {
 		write(s.t, repository+".env", "WALG_FILE_PREFIX="+repository+"\nWALG_DELTA_MAX_STEPS=3\nWALG_PG_WAL_SIZE=1\n")
 		return []string{"WALG_ENV=" + repository + ".env"}
-	}},
+	}, skips: map[string]string{"a damaged page": "wal-g.sh verifies no checksums"}},
 }
 
 func (s *site) pgBackRest(repository string, options ...string) []string {

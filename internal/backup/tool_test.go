@@ -39,6 +39,7 @@ var contract = []struct {
 	{"damage is found", damage},
 	{"a backup is restored and opened", restore},
 	{"old backups go", retention},
+	{"a damaged page", damagedPage},
 }
 
 func TestContract(t *testing.T) {
