@@ -104,16 +104,24 @@ func awaitSlot(c *cli.Context, cl cluster, g fsm.GroupID, name string) error {
 }
 
 func (p *program) slotDrop(c *cli.Context) error {
+	return p.onNamedSlot(c, func(cl cluster, _ *fsm.State, id fsm.GroupID, s fsm.Slot) error {
+		drop := admin.Request{SlotDrop: &fsm.SlotDrop{Group: id, Name: s.Name}}
+		return carryOut(c, cl, drop, "slot %s of group %d is dropped once no client uses it", s.Name, id)
+	})
+}
+
+// onNamedSlot connects to the cluster, and calls f with the permanent slot that the command's argument names.
+func (p *program) onNamedSlot(c *cli.Context, f func(cluster, *fsm.State, fsm.GroupID, fsm.Slot) error) error {
 	args, err := arguments(c, "NAME")
 	if err != nil {
 		return err
 	}
 	return p.onCluster(c, func(cl cluster, st view.Status) error {
-		id, s, err := slotNamed(c, st.State, args[0])
+		id, slot, err := slotNamed(c, st.State, args[0])
 		if err != nil {
 			return err
 		}
-		return carryOut(c, cl, admin.Request{SlotDrop: &fsm.SlotDrop{Group: id, Name: s.Name}}, "slot %s of group %d is dropped once no client uses it", s.Name, id)
+		return f(cl, st.State, id, slot)
 	})
 }
 

@@ -9,7 +9,6 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/internal/admin"
-	"matriarch/internal/view"
 )
 
 func (p *program) slotResetCommand(group cli.Flag) *cli.Command {
@@ -31,15 +30,7 @@ func (p *program) slotResetCommand(group cli.Flag) *cli.Command {
 }
 
 func (p *program) slotReset(c *cli.Context) error {
-	args, err := arguments(c, "NAME")
-	if err != nil {
-		return err
-	}
-	return p.onCluster(c, func(cl cluster, st view.Status) error {
-		id, s, err := slotNamed(c, st.State, args[0])
-		if err != nil {
-			return err
-		}
+	return p.onNamedSlot(c, func(cl cluster, state *fsm.State, id fsm.GroupID, s fsm.Slot) error {
 		reset := admin.Request{SlotPut: &fsm.SlotPut{Group: id, Slot: s, Anew: true}}
 		switch {
 		case c.Bool("keep") && !s.IsUnsafe():
@@ -51,7 +42,7 @@ func (p *program) slotReset(c *cli.Context) error {
 		case !s.IsUnsafe():
 			return carryOut(c, cl, reset, "slot %s of group %d is made again where it is lost", s.Name, id)
 		}
-		if err := checkSlotIsIdle(c.Context, cl, st.State, id, s.Name); err != nil {
+		if err := checkSlotIsIdle(c.Context, cl, state, id, s.Name); err != nil {
 			return fmt.Errorf("slots reset: %w", err)
 		}
 		if err := submit(c, cl, reset); err != nil {

@@ -220,3 +220,71 @@ tests:
               next: "on d:8008: systemctl status matriarch"
               runbook: matriarch runbook node-down
               page: http://b:8008/ui/group/2
+  - name: problems that put data at risk begin and end
+    interval: 1m
+    input_series:
+      - { series: 'matriarch_raft_leader{scope="c",name="n2",instance="b:8008"}', values: '1x20' }
+      - { series: 'matriarch_trouble{scope="c",code="slot-unsafe",group="1"}', values: '1x10 0x10' }
+      - { series: 'matriarch_trouble{scope="c",code="repository-unusable",group="1"}', values: '1x10 0x10' }
+      - { series: 'matriarch_trouble{scope="c",code="checksum-errors",group="1",member="n1"}', values: '1x10 0x10' }
+      - { series: 'matriarch_trouble{scope="c",code="superseded"}', values: '1x10 0x10' }
+      - { series: 'matriarch_trouble{scope="c",code="sync-overridden",group="1",member="n1"}', values: '1x10 0x10' }
+    alert_rule_test:
+      - { eval_time: 30s, alertname: MatriarchRepositoryUnusable, exp_alerts: [] }
+      - { eval_time: 30s, alertname: MatriarchSuperseded, exp_alerts: [] }
+      - { eval_time: 30s, alertname: MatriarchSyncOverridden, exp_alerts: [] }
+      - eval_time: 30s
+        alertname: MatriarchSlotUnsafe
+        exp_alerts:
+          - exp_labels: { severity: page, code: slot-unsafe, grade: risk, scope: c, group: "1" }
+            exp_annotations:
+              summary: "A logical slot of group 1 of c is unsafe"
+              description: "Its consumer may have skipped changes after a failover. matriarch slots list names the slot."
+              next: "resynchronize the consumer: matriarch runbook unsafe-slot"
+              runbook: matriarch runbook unsafe-slot
+              page: http://b:8008/ui/group/1
+      - { eval_time: 12m, alertname: MatriarchSlotUnsafe, exp_alerts: [] }
+      - eval_time: 6m
+        alertname: MatriarchRepositoryUnusable
+        exp_alerts:
+          - exp_labels: { severity: page, code: repository-unusable, grade: risk, scope: c, group: "1" }
+            exp_annotations:
+              summary: "A backup repository of group 1 of c cannot be used"
+              description: "No backup in that repository can be restored. matriarch backup list shows why."
+              next: "repair the mount or the configuration, then: matriarch backup verify --group 1"
+              runbook: matriarch runbook archive-behind
+              page: http://b:8008/ui/group/1
+      - { eval_time: 12m, alertname: MatriarchRepositoryUnusable, exp_alerts: [] }
+      - eval_time: 30s
+        alertname: MatriarchChecksumErrors
+        exp_alerts:
+          - exp_labels: { severity: page, code: checksum-errors, grade: risk, scope: c, group: "1", member: n1 }
+            exp_annotations:
+              summary: "A backup of group 1 of c found pages with wrong checksums"
+              description: "The data of the node that made the backup is damaged. matriarch status names the files."
+              next: "switch over from n1, then: matriarch backup create --group 1 --full"
+              runbook: matriarch runbook no-backup
+              page: http://b:8008/ui/group/1
+      - { eval_time: 12m, alertname: MatriarchChecksumErrors, exp_alerts: [] }
+      - eval_time: 6m
+        alertname: MatriarchSuperseded
+        exp_alerts:
+          - exp_labels: { severity: page, code: superseded, grade: down, scope: c }
+            exp_annotations:
+              summary: "Nodes of c belong to a cluster that a recovery has replaced"
+              description: "They run no PostgreSQL until they have joined again."
+              next: "join the node to the new cluster with the command in: matriarch status"
+              runbook: matriarch runbook lost-majority
+              page: http://b:8008/ui/
+      - { eval_time: 12m, alertname: MatriarchSuperseded, exp_alerts: [] }
+      - eval_time: 6m
+        alertname: MatriarchSyncOverridden
+        exp_alerts:
+          - exp_labels: { severity: page, code: sync-overridden, grade: risk, scope: c, group: "1", member: n1 }
+            exp_annotations:
+              summary: "synchronous_standby_names was overridden in group 1 of c"
+              description: "Standbys may be missing acknowledged commits, so the group cannot fail over."
+              next: "if it lasts: matriarch explain n1"
+              runbook: matriarch runbook node-does-not-stream
+              page: http://b:8008/ui/group/1
+      - { eval_time: 12m, alertname: MatriarchSyncOverridden, exp_alerts: [] }
