@@ -64,17 +64,8 @@ func (e entry) archiveChecked(c ArchiveChecked) Result {
 }
 
 // Damaged reports whether the last verification found a backup damaged, or one that it builds on.
-func (g Group) Damaged(b Backup) (damaged bool) {
-	labels := g.Backups.Repository(b.Repo).Damaged
-	if len(labels) == 0 {
-		return false
-	}
-	for _, k := range BackupsIn(g.Backups.Kept, b.Repo) {
-		if damaged = damaged && !k.Full || slices.Contains(labels, k.Label); k.Label == b.Label {
-			return damaged
-		}
-	}
-	return false
+func (g Group) Damaged(b Backup) bool {
+	return dependsOnAny(g.Backups.Kept, b, g.Backups.Repository(b.Repo).Damaged)
 }
 
 // TimelineOf is the timeline from which recovery along the group's history reads the segment that ends at end.

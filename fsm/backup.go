@@ -55,7 +55,7 @@ func (s *State) RepositoryName(g GroupID) string {
 type Archived struct {
 	Timeline Timeline  `json:"timeline,omitempty"`
 	LSN      LSN       `json:"lsn,omitempty"` // first byte that it lacks
-	To       time.Time `json:"to,omitzero"`   // of its last transaction: the latest time that can be restored
+	To       time.Time `json:"to,omitzero"`   // To is the time of the last archived transaction.
 	Gap      LSN       `json:"gap,omitempty"` // log from before may be missing: a backup counts if it began later
 }
 
@@ -75,19 +75,22 @@ func (e entry) archived(n Node, r Report) {
 		next = g.Archived
 	}
 	next.Gap = max(r.Archived.Gap, g.Archived.Gap)
-	// To never decreases, so one commit with a timestamp in the future would promise times that are not archived.
-	if latest := e.at.Add(e.Cluster.Settings.MaximumClockSkew); next.To.After(latest) {
-		next.To = latest
-	}
-	if next.To.Before(g.Archived.To) { // The newest segments need not have a transaction.
-		next.To = g.Archived.To
-	}
+	next.To = e.advanceArchivedTime(g.Archived.To, next.To)
 	if next == g.Archived {
 		return
 	}
 	g.Archived = next
 	e.Groups = maps.Clone(e.Groups)
 	e.Groups[g.ID] = g
+}
+
+// advanceArchivedTime returns the next value of Archived.To. The value never decreases, because the newest segments
+// need not have a transaction. A time in the future is ignored, because it would promise times that are not archived.
+func (e entry) advanceArchivedTime(known, reported time.Time) time.Time {
+	if reported.Before(known) || reported.After(e.at.Add(e.Cluster.Settings.MaximumClockSkew)) {
+		return known
+	}
+	return reported
 }
 
 // GroupBackups are a group's base backups.

@@ -142,12 +142,17 @@ func TestArchived(t *testing.T) {
 	}
 }
 
-func TestArchivedTimeIsCapped(t *testing.T) {
-	future := Archived{Timeline: 2, LSN: 16, To: epochZero.AddDate(1, 0, 0)}
-	s, _ := play(t, NewState(), seq(opened, Tick{map[NodeID]Report{"a": {Archived: future}}})...)
-	if got, want := s.Groups[0].Archived.To, epochZero.Add(s.Cluster.Settings.MaximumClockSkew); !got.Equal(want) {
-		t.Errorf("the archive reaches to %s, want %s", got, want)
+func TestFutureArchivedTimeIsIgnored(t *testing.T) {
+	known := epochZero.Add(-time.Minute)
+	s, _ := play(t, NewState(), seq(opened, reportArchived(known), reportArchived(epochZero.AddDate(1, 0, 0)))...)
+	if got := s.Groups[0].Archived.To; !got.Equal(known) {
+		t.Errorf("the archive reaches to %s, want %s", got, known)
 	}
+}
+
+// reportArchived returns the report of node a that its archive reaches to a time.
+func reportArchived(to time.Time) Command {
+	return Tick{map[NodeID]Report{"a": {Archived: Archived{Timeline: 2, LSN: 16, To: to}}}}
 }
 
 func TestArchivedHas(t *testing.T) {

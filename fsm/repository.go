@@ -28,6 +28,8 @@ type Repository struct {
 	// Unrestorable means that a restore test failed, neither for want of room nor by an interruption, and that no test
 	// has passed since.
 	Unrestorable bool `json:"unrestorable,omitempty"`
+	// FailedBackups has the labels of the backups whose last restore test failed in that way.
+	FailedBackups []string `json:"failed_backups,omitempty"`
 	// NextTest is the earliest time at which the first restore test may be tried again.
 	NextTest time.Time `json:"next_test,omitzero"`
 }
@@ -79,6 +81,13 @@ type Inventory struct {
 	Expired      []string // Expired has the labels of the backups that retention removed just before the check.
 }
 
+// WithoutBackups returns the inventory without the backups that have the labels, and without their dependents.
+func (inv Inventory) WithoutBackups(labels []string) Inventory {
+	all := inv.Backups
+	inv.Backups = slices.DeleteFunc(slices.Clone(all), func(b Backup) bool { return dependsOnAny(all, b, labels) })
+	return inv
+}
+
 // WithInventory returns the group as it is after a check at the given time. A repository that could not be read keeps
 // the backups and the gaps that were known in it, because "cannot be read" does not mean "is empty".
 func (g Group) WithInventory(inv Inventory, now time.Time) Group {
@@ -101,11 +110,11 @@ func (g Group) WithInventory(inv Inventory, now time.Time) Group {
 			}
 			continue
 		}
-		continues := slices.ContainsFunc(oldBackups, func(b Backup) bool {
+		hasKnownBackup := slices.ContainsFunc(oldBackups, func(b Backup) bool {
 			return hasLabel(inv.Backups, b.Label) || slices.Contains(inv.Expired, b.Label)
 		})
 		stillEmpty := len(oldBackups) == 0 && old.Unavailable == ""
-		if repos[i].Since = now; !old.Since.IsZero() && (continues || stillEmpty) {
+		if repos[i].Since = now; !old.Since.IsZero() && (hasKnownBackup || stillEmpty) {
 			old.Unavailable, old.MissingHistory, old.Damaged = "", found.MissingHistory, found.Damaged
 			repos[i] = old
 		}

@@ -61,3 +61,19 @@ func TestProofEndsWithRepository(t *testing.T) {
 		}
 	}
 }
+
+func TestInventoryWithoutBackups(t *testing.T) {
+	inv := Inventory{Backups: []Backup{
+		{Label: "a", Repo: 1, Full: true},
+		{Label: "b", Repo: 2, Full: true},
+		{Label: "c", Repo: 1},
+		{Label: "d", Repo: 2},
+		{Label: "e", Repo: 1, Full: true},
+		{Label: "f", Repo: 1},
+	}}
+	for expired, want := range map[string]string{"a": "b d e f", "b": "a c e f", "c": "a b d e f"} {
+		if got := labels(inv.WithoutBackups([]string{expired}).Backups); got != want {
+			t.Errorf("without %s: %q, want %q", expired, got, want)
+		}
+	}
+}

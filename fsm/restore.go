@@ -54,6 +54,9 @@ type RestoreMove struct {
 	Done   bool    `json:"done,omitempty"` // the copy has taken the place of the data
 	Failed string  `json:"failed,omitempty"`
 	Fork   *Fork   `json:"fork,omitempty"` // of the finished copy
+
+	// ArchivedTo is the latest time that can be restored, if the restore failed at a gap or an invalid WAL record.
+	ArchivedTo time.Time `json:"archived_to,omitzero" since:"2"`
 }
 
 // Kind implements Command.
@@ -117,6 +120,10 @@ func (e entry) restoreMove(c RestoreMove) Result {
 	}
 	switch r := g.Restore; {
 	case c.Failed != "":
+		if r.Down { // No primary reports this time, and the operator needs it as the next target.
+			g.Archived.To = e.advanceArchivedTime(g.Archived.To, c.ArchivedTo)
+			e.Groups[c.Group] = g
+		}
 		text := c.Failed + ": " + e.AfterAbort(c.ID)
 		for _, id := range e.restoring(c.ID) {
 			e.restoreOver(id, c.Failed, text)
@@ -131,6 +138,9 @@ func (e entry) restoreMove(c RestoreMove) Result {
 		g.Sync.Unknown, g.Ended, g.Eligible = true, nil, nil
 		if r.Fork != nil { // what the archive has beyond it is of the history that was left
 			g.Archived = Archived{Timeline: r.Fork.Timeline, LSN: r.Fork.At, To: r.To, Gap: g.Archived.Gap}
+			if r.Fork.LastTime.Before(r.To) { // Without this state, only a WAL record proves that a time is covered.
+				g.Archived.To = r.Fork.LastTime
+			}
 		}
 		if e.Together() || len(e.Active()) == 1 { // else the other groups still have them
 			e.forgetPoints(*r)

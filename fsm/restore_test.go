@@ -184,3 +184,54 @@ func TestFirstUsablePoint(t *testing.T) {
 		}
 	}
 }
+
+func TestRestoreWhileArchivingFails(t *testing.T) {
+	archivedTo := epochZero.Add(-time.Minute)
+	failing := Tick{map[NodeID]Report{"a": {Archiving: "repo2 is missing"}}}
+	s, _ := play(t, NewState(), seq(alone, reportArchived(archivedTo), failing)...)
+	for _, tc := range []struct {
+		ask     RestoreBegin
+		allowed bool
+	}{
+		{RestoreBegin{To: archivedTo.Add(-time.Hour)}, true},
+		{RestoreBegin{To: archivedTo}, true},
+		{RestoreBegin{To: archivedTo.Add(time.Microsecond)}, false},
+		{RestoreBegin{Name: Latest}, false},
+	} {
+		if _, err := s.PlanRestore(tc.ask, epochZero); (err == nil) != tc.allowed {
+			t.Errorf("%+v: error %v, want allowed = %v", tc.ask, err, tc.allowed)
+		}
+	}
+}
+
+func TestRangeAfterRestoreEndsWithLastTransaction(t *testing.T) {
+	target := epochZero.Add(-time.Hour)
+	for _, tc := range []struct{ last, want time.Time }{
+		{target.Add(-time.Minute), target.Add(-time.Minute)},
+		{target.Add(time.Second), target}, // A restore to the end of the archive can replay later commits.
+		{time.Time{}, time.Time{}},
+	} {
+		fork := &Fork{Timeline: 3, Parent: 2, At: 500, LastTime: tc.last}
+		s, _ := play(t, NewState(),
+			seq(alone, RestoreBegin{To: target}, RestoreMove{Fork: fork}, Expire{0, ep(1)}, RestoreMove{Done: true})...)
+		if _, to := s.Groups[0].Recoverable(); !to.Equal(tc.want) {
+			t.Errorf("last transaction at %s: the range ends at %s, want %s", tc.last, to, tc.want)
+		}
+		if _, err := s.PlanRestore(RestoreBegin{To: target}, epochZero); err != nil {
+			t.Errorf("last transaction at %s: the same target is refused: %v", tc.last, err)
+		}
+	}
+}
+
+// Without a primary, only a restore can find out that the archive reaches further than the state says.
+func TestFailedRestoreAllowsTargetBeforeDamage(t *testing.T) {
+	beforeDamage := epochZero.Add(-time.Second)
+	s, _ := play(t, NewState(), seq(alone, reportArchived(epochZero.Add(-time.Minute)), Expire{0, ep(1)},
+		RestoreBegin{Name: Latest}, RestoreMove{Failed: "invalid record", ArchivedTo: beforeDamage})...)
+	if _, err := s.PlanRestore(RestoreBegin{To: beforeDamage}, epochZero); err != nil {
+		t.Error(err)
+	}
+	if _, err := s.PlanRestore(RestoreBegin{To: epochZero}, epochZero); err == nil {
+		t.Error("a later target is accepted")
+	}
+}

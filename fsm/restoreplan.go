@@ -57,8 +57,8 @@ func (s *State) target(c RestoreBegin, groups []GroupID, now time.Time) (Restore
 	if c.Name == Latest {
 		to = now.UTC()
 		for _, id := range groups {
-			if g := s.Groups[id]; !g.Opened() && g.Archived.To.Before(to) {
-				to = g.Archived.To.UTC()
+			if g := s.Groups[id]; !g.Opened() && g.archiveCoversUntil().Before(to) {
+				to = g.archiveCoversUntil().UTC()
 			}
 		}
 	}
@@ -104,9 +104,9 @@ func (s *State) mayRestore(g Group, r Restore, asked time.Time) error {
 		return errors.New(g.TakenBack(asked))
 	case g.TakenBack(r.To) != "" && !r.Latest:
 		return errors.New(g.TakenBack(r.To))
-	case r.Down && r.To.After(g.Archived.To):
+	case r.Down && r.To.After(g.archiveCoversUntil()):
 		return fmt.Errorf("group %d has no open primary, and its archive ends at %s: choose an earlier target, or --to latest", g.ID, g.Archived.To.UTC().Format(toSecond))
-	case !r.Down && archiving != "":
+	case !r.Down && archiving != "" && g.NeedsUnarchivedWAL(r):
 		return fmt.Errorf("the archive does not take the WAL of group %d, which the restore needs: %s", g.ID, archiving)
 	}
 	for _, n := range s.Members(g.ID) { // each sets its data aside once more
@@ -115,6 +115,20 @@ func (s *State) mayRestore(g Group, r Restore, asked time.Time) error {
 		}
 	}
 	return nil
+}
+
+// archiveCoversUntil returns the time up to which the archive has every commit of the group's history. After a restore
+// that is at least the restore's target, even if the last transaction is older.
+func (g Group) archiveCoversUntil() time.Time {
+	if n := len(g.Returns); n > 0 && g.Returns[n-1].To.After(g.Archived.To) {
+		return g.Returns[n-1].To
+	}
+	return g.Archived.To
+}
+
+// NeedsUnarchivedWAL reports whether the primary has to archive its current WAL before a restore can reach its target.
+func (g Group) NeedsUnarchivedWAL(r Restore) bool {
+	return r.Latest || r.To.After(g.archiveCoversUntil())
 }
 
 // firstBackup is when the oldest backup ended that a restore can start from. One before a gap in the archive counts, too.

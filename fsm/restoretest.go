@@ -18,6 +18,8 @@ type RestoreTest struct {
 	Repo  int   `json:"repo,omitempty" since:"2"`  // Repo is the Repository.ID of the repository under test.
 	Epoch Epoch `json:"epoch,omitzero" since:"2"`  // Epoch is the group's epoch when the test began.
 	First bool  `json:"first,omitempty" since:"2"` // See RestoreTestBegin.
+
+	Backup string `json:"backup,omitempty" since:"2"` // Backup is the label of the backup under test.
 }
 
 // RestoreTestBegin has a member of a group try a restore.
@@ -56,7 +58,7 @@ func (RestoreTestOver) since() int { return 2 }
 
 func (e entry) restoreTestBegin(c RestoreTestBegin) Result {
 	g, ok := e.Groups[c.Group]
-	repo, hasBackup := g.repositoryToTest(c.Repo)
+	backup, hasBackup := g.BackupToTest(c.Repo)
 	switch run := g.Backups.Testing; {
 	case !ok:
 		return refuse("group %d is not known", c.Group)
@@ -81,21 +83,26 @@ func (e entry) restoreTestBegin(c RestoreTestBegin) Result {
 		}
 	}
 	g.Backups.Testing = &RestoreTest{
-		ID: c.ID, Node: node, By: c.By, At: e.at, Repo: repo, Epoch: g.Epoch, First: c.First,
+		ID: c.ID, Node: node, By: c.By, At: e.at,
+		Repo: backup.Repo, Backup: backup.Label, Epoch: g.Epoch, First: c.First,
 	}
 	e.Groups[c.Group] = g
 	return done
 }
 
-// repositoryToTest resolves RestoreTestBegin.Repo. It reports false if that repository has no usable backup.
-func (g Group) repositoryToTest(asked int) (repo int, ok bool) {
-	for _, b := range g.Usable() {
-		older := !ok || g.Backups.Repository(b.Repo).Proved.Before(g.Backups.Repository(repo).Proved)
-		if b.Repo == asked || asked == 0 && older {
-			repo, ok = b.Repo, true
+// BackupToTest returns the newest backup of a repository that is usable, or whose only defect is a failed restore
+// test. repo is as in RestoreTestBegin. ok is false if there is no such backup.
+func (g Group) BackupToTest(repo int) (backup Backup, ok bool) {
+	for _, b := range g.Backups.Kept {
+		if defect := g.CheckBackup(b); defect != BackupUsable && defect != BackupTestFailed {
+			continue
+		}
+		provedEarlier := g.Backups.Repository(b.Repo).Proved.Before(g.Backups.Repository(backup.Repo).Proved)
+		if b.Repo == repo || repo == 0 && (!ok || b.Repo == backup.Repo || provedEarlier) {
+			backup, ok = b, true
 		}
 	}
-	return repo, ok
+	return backup, ok
 }
 
 // These are the delays before the first restore test of a repository is tried again.
@@ -123,12 +130,16 @@ func (e entry) restoreTestOver(c RestoreTestOver) Result {
 		}
 		switch {
 		case c.Failed == "":
-			r.Proved, r.Unrestorable = e.at, false
+			r.Proved, r.Unrestorable, r.FailedBackups = e.at, false, g.failedBackupsAfterPass(*run)
 		case interrupted:
 			r.NextTest = e.at.Add(retestAfterInterruption)
-		default:
+		case c.NoRoom:
 			r.NextTest = e.at.Add(retestAfterFailure)
-			r.Unrestorable = r.Unrestorable || !c.NoRoom
+		default:
+			r.NextTest, r.Unrestorable = e.at.Add(retestAfterFailure), true
+			if !slices.Contains(r.FailedBackups, run.Backup) {
+				r.FailedBackups = append(g.listedFailedBackups(r.ID), run.Backup)
+			}
 		}
 	}
 	text := fmt.Sprintf("restore test passed in %s", e.at.Sub(run.At).Round(time.Second))
@@ -147,6 +158,24 @@ func (e entry) restoreTestOver(c RestoreTestOver) Result {
 	e.Groups[c.Group] = g
 	e.note(c.Group, History{Kind: "backup", Node: run.Node, Epoch: g.Epoch, Text: text + askedBy(run.By)})
 	return done
+}
+
+// listedFailedBackups returns a copy of a repository's FailedBackups, without the backups that have expired.
+func (g Group) listedFailedBackups(repo int) []string {
+	labels := slices.Clone(g.Backups.Repository(repo).FailedBackups)
+	return slices.DeleteFunc(labels, func(label string) bool { return !hasLabel(g.Backups.Kept, label) })
+}
+
+// failedBackupsAfterPass returns the FailedBackups of a repository after a test has passed. The test has proved its
+// backup and those that the backup depends on, but no others.
+func (g Group) failedBackupsAfterPass(test RestoreTest) (labels []string) {
+	proved := backupChain(g.Backups.Kept, Backup{Repo: test.Repo, Label: test.Backup})
+	for _, label := range g.listedFailedBackups(test.Repo) {
+		if !hasLabel(proved, label) {
+			labels = append(labels, label)
+		}
+	}
+	return labels
 }
 
 // RestoreTestFailure returns why the last restore test failed, in any of the repositories, or an empty string.

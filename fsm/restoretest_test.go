@@ -1,6 +1,7 @@
 package fsm
 
 import (
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -54,6 +55,42 @@ func TestOnlyRealFailureMarksRepositoryUnrestorable(t *testing.T) {
 		s, _ = play(t, s, RestoreTestBegin{Repo: repo}, step.over)
 		if got := s.Groups[0].Backups.Repository(repo).Unrestorable; got != step.want {
 			t.Errorf("after test %d: unrestorable is %v, want %v", i, got, step.want)
+		}
+	}
+}
+
+func TestFailedRestoreTestMakesBackupUnusable(t *testing.T) {
+	s, _ := play(t, NewState(), alone...)
+	var kept []Backup
+	store := func(label string, full bool) []Command {
+		kept = append(kept, Backup{Label: label, Full: full, Timeline: 2, Ended: epochZero.Add(-time.Hour)})
+		return []Command{BackupBegin{}, BackupOver{Kept: slices.Clone(kept), Repositories: []Repository{{}}}}
+	}
+	test := func(over RestoreTestOver) []Command { return []Command{RestoreTestBegin{}, over} }
+	fail, pass := test(RestoreTestOver{Failed: "why"}), test(RestoreTestOver{})
+	for _, step := range []struct {
+		what         string
+		commands     []Command
+		usable, from string
+	}{
+		{"a first backup", store("a", true), "a", "a"},
+		{"no room", test(RestoreTestOver{Failed: "why", NoRoom: true}), "a", "a"},
+		{"an interruption", test(RestoreTestOver{Failed: "why", Interrupted: true}), "a", "a"},
+		{"the only backup fails", fail, "", "a"},
+		{"it passes", pass, "a", "a"},
+		{"a second backup", store("b", true), "a b", "b"},
+		{"the second backup fails", fail, "a", "a"},
+		{"a dependent backup", store("c", false), "a", "a"},
+		{"the dependent backup passes", pass, "a b c", "c"},
+		{"the dependent backup fails", fail, "a b", "b"},
+		{"another full backup passes", append(store("d", true), pass...), "a b d", "d"},
+	} {
+		s, _ = play(t, s, step.commands...)
+		g := s.Groups[0]
+		from, _ := g.BackupFor(g.Backups.Kept, epochZero)
+		if usable := labels(g.Usable()); usable != step.usable || from.Label != step.from {
+			t.Errorf("%s: %q are usable and a restore starts from %q, want %q and %q",
+				step.what, usable, from.Label, step.usable, step.from)
 		}
 	}
 }

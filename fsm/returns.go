@@ -11,6 +11,9 @@ type Fork struct {
 	Timeline Timeline `json:"timeline"`
 	Parent   Timeline `json:"parent"`
 	At       LSN      `json:"at"`
+
+	// LastTime is the time of the last transaction that the restore replayed. It is zero if there was none.
+	LastTime time.Time `json:"last_time,omitzero" since:"2"`
 }
 
 // Return is what a restore did to a group's history: it has nothing of the time between.

@@ -18,6 +18,7 @@ const (
 	BackupHistoryMissing  BackupDefect = "history_missing"
 	BackupDamaged         BackupDefect = "damaged"
 	BackupWALMissing      BackupDefect = "wal_missing"
+	BackupTestFailed      BackupDefect = "restore_test_failed"
 )
 
 // Describe returns a phrase for display. It is empty for BackupUsable.
@@ -30,6 +31,7 @@ func (d BackupDefect) Describe() string {
 		BackupHistoryMissing:  "the timeline history is missing from its repository",
 		BackupDamaged:         "its files are damaged",
 		BackupWALMissing:      "later WAL is missing or damaged",
+		BackupTestFailed:      "it failed a restore test",
 	}[d]
 }
 
@@ -41,10 +43,11 @@ func (d BackupDefect) IsPermanent() bool {
 // BackupFacts is what is known about one backup besides the tool's own listing. A cluster takes the facts from its
 // state (Group.CheckBackup). A program without that state reads them from the repository.
 type BackupFacts struct {
-	Abandoned      bool // The backup is not on the way to the timeline that recovery follows.
+	Abandoned      bool // The backup is not in the history of the target timeline.
 	Unreachable    bool // The backup's repository cannot be found or read.
 	HistoryMissing bool // That repository is missing the history file of the timeline that recovery follows.
 	Damaged        bool // Verification found the backup damaged, or a backup that it depends on.
+	TestFailed     bool // The backup, or a backup that it depends on, failed its last restore test.
 	ArchivedFrom   LSN  // WAL has been archived without interruption from this position on.
 	CompleteFrom   LSN  // The backup's repository has all archived WAL from this position on.
 }
@@ -66,6 +69,8 @@ func (f BackupFacts) Check(b Backup) BackupDefect {
 		return BackupDamaged
 	case b.Start < f.CompleteFrom:
 		return BackupWALMissing
+	case f.TestFailed:
+		return BackupTestFailed
 	}
 	return BackupUsable
 }
@@ -79,6 +84,7 @@ func (g Group) CheckBackup(b Backup) BackupDefect {
 		Unreachable:    repo.Unavailable != "",
 		HistoryMissing: repo.MissingHistory != 0,
 		Damaged:        g.Damaged(b),
+		TestFailed:     dependsOnAny(g.Backups.Kept, b, repo.FailedBackups),
 		ArchivedFrom:   g.Archived.Gap,
 	}
 	for _, h := range g.Backups.Holes {
@@ -107,6 +113,26 @@ func BackupsIn(all []Backup, repo int) []Backup {
 	return slices.DeleteFunc(slices.Clone(all), func(b Backup) bool { return b.Repo != repo })
 }
 
+// backupChain returns the backups among all that a restore of b reads: the preceding full backup of its repository,
+// and the backups from there up to b. The result is empty if b is not among all, which must be ordered oldest first.
+func backupChain(all []Backup, b Backup) (chain []Backup) {
+	for _, k := range BackupsIn(all, b.Repo) {
+		if k.Full {
+			chain = nil
+		}
+		if chain = append(chain, k); k.Label == b.Label {
+			return chain
+		}
+	}
+	return nil
+}
+
+// dependsOnAny reports whether b, or a backup among all that b depends on, has one of the labels.
+func dependsOnAny(all []Backup, b Backup, labels []string) bool {
+	return len(labels) > 0 &&
+		slices.ContainsFunc(backupChain(all, b), func(k Backup) bool { return slices.Contains(labels, k.Label) })
+}
+
 // BackupFor returns the backup from which a restore to a time starts: the newest usable backup that ended by then.
 // Without such a backup it falls back on a backup whose defect need not affect this restore.
 func (g Group) BackupFor(all []Backup, to time.Time) (from Backup, ok bool) {
@@ -125,6 +151,8 @@ func (g Group) rankForRestore(b Backup) int {
 	case BackupUsable:
 		return 3
 	case BackupWALMissing: // The target may lie before the gap.
+		return 2
+	case BackupTestFailed: // The cause may have been the test's host, or WAL after the target.
 		return 2
 	case BackupDamaged: // The files may have been repaired.
 		return 1

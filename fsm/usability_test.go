@@ -29,6 +29,7 @@ func TestCheckBackup(t *testing.T) {
 		BackupUnreachable:    func(g *Group) { g.Backups.Repositories[1].Unavailable = "not mounted" },
 		BackupHistoryMissing: func(g *Group) { g.Backups.Repositories[1].MissingHistory = 3 },
 		BackupDamaged:        func(g *Group) { g.Backups.Repositories[1].Damaged = []string{"newer"} },
+		BackupTestFailed:     func(g *Group) { g.Backups.Repositories[1].FailedBackups = []string{"newer"} },
 		BackupWALMissing:     func(g *Group) { g.Backups.Holes = []Hole{{Repo: 2, End: 48}} },
 	} {
 		g := groupWithBackups(t)

@@ -59,6 +59,9 @@ type Local struct {
 
 	Directory string      `json:"directory,omitempty"` // identifies the data directory that ran here, see detectHotCopy
 	Flushed   FlushRecord `json:"flushed,omitzero"`
+
+	// RestoredLastTime is the time of the last transaction in the copy that Past names.
+	RestoredLastTime time.Time `json:"restored_last_time,omitzero"`
 }
 
 // Broken reports whether the data directory can be neither started nor trusted.

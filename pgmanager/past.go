@@ -26,6 +26,9 @@ type Past struct {
 	Timeline   fsm.Timeline // the history that it goes along
 	Size       int64        // of the data in the backup, in bytes
 	Separate   bool         // the backup is another cluster's, whose tablespace directories this host may reach
+	// ArchivedSegments, unless nil, names the segments in the archive. The WAL must also reach the last of them that
+	// belongs to the history.
+	ArchivedSegments []string
 	// Settle, unless nil, works as superuser in every database of the promoted copy. No library is preloaded, and no trigger fires.
 	Settle func(context.Context, *pgx.Conn) error
 	// Unpack writes the backup: into dir, its log into wal unless that is empty, and each tablespace, by its OID, into the folder named.
@@ -67,9 +70,13 @@ func (m *Manager) MakePast(ctx context.Context, p Past) error {
 		return fmt.Errorf("make a restored copy: %w", err)
 	}
 	u := m.newUnpacked(l)
+	var plan recoveryPlan
 	if err = u.unpack(ctx, p); err == nil {
-		err = u.replay(func() (fsm.LSN, error) {
-			if err := m.recoverPast(ctx, u, p); err != nil {
+		err = u.replay(func() (_ fsm.LSN, err error) {
+			if plan, err = u.planRecovery(ctx, p, walForRestore); err != nil {
+				return 0, err
+			}
+			if err := m.recoverPast(ctx, l.dir, p, plan); err != nil {
 				return 0, err
 			}
 			_, _, fork, err := m.pastFork(ctx)
@@ -83,7 +90,7 @@ func (m *Manager) MakePast(ctx context.Context, p Past) error {
 		return errors.Join(fmt.Errorf("make a restored copy: %w", err), m.sweep(true))
 	}
 	return m.change(func(rec *Local) error {
-		rec.Past, rec.Scrap = p.ID, nil
+		rec.Past, rec.RestoredLastTime, rec.Scrap = p.ID, plan.LastTime, nil
 		return nil
 	})
 }
@@ -126,12 +133,7 @@ func (m *Manager) planPast(ctx context.Context, size int64) (layout, error) {
 const pastLook = 200 * time.Millisecond
 
 // recoverPast replays the log up to the target. PostgreSQL promotes the copy there, so that no later start goes beyond it, and is stopped.
-func (m *Manager) recoverPast(ctx context.Context, u *unpacked, p Past) error {
-	dir := u.layout.dir
-	plan, err := u.planRecovery(ctx, p, walForRestore)
-	if err != nil {
-		return err
-	}
+func (m *Manager) recoverPast(ctx context.Context, dir string, p Past, plan recoveryPlan) error {
 	undo, err := m.prepareRecovery(dir, "trust") // Only PostgreSQL's account can open the socket.
 	if err != nil {
 		return err
@@ -224,6 +226,11 @@ func (m *Manager) PastFork(ctx context.Context) (*fsm.Fork, error) {
 	if err != nil {
 		return nil, fmt.Errorf("read the history of the restored copy: %w", err)
 	}
+	l, err := m.Local()
+	if err != nil {
+		return nil, err
+	}
+	fork.LastTime = l.RestoredLastTime
 	return &fork, nil
 }
 

@@ -10,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"matriarch/pgmanager/pgconf"
 	"matriarch/test/harness/turn"
 )
 
@@ -61,12 +62,16 @@ func TestPastWithOldSettings(t *testing.T) {
 	p.promote()
 	p.sql("BEGIN; CREATE TABLE public.t (); PREPARE TRANSACTION 'x'")
 	p.sql("COMMIT PREPARED 'x'")
-	tl, _, err := p.EndLog(p.ctx())
+	tl, end, err := p.EndLog(p.ctx())
 	p.must(err)
+	const size = 16 << 20
+	incomplete := pgconf.SegmentName(tl, (end+size-1)/size*size, size) // An archive never has this segment.
 	p.must(p.MakePast(p.ctx(), Past{
 		ID: "r", Timeline: tl,
 		Unpack: func(_ context.Context, dir, _ string, _ map[string]string) error {
-			return errors.Join(copyTo(old, dir), copyTo(filepath.Join(p.cfg.DataDir, walDir), filepath.Join(dir, walDir)))
+			return errors.Join(copyTo(old, dir),
+				copyTo(filepath.Join(p.cfg.DataDir, walDir), filepath.Join(dir, walDir)),
+				os.RemoveAll(filepath.Join(dir, walDir, incomplete)))
 		},
 	}))
 	if fork, err := p.PastFork(p.ctx()); err != nil || fork.Parent != tl || p.exists(p.cfg.DataDir+pastDir+"/ran") {

@@ -2,6 +2,7 @@ package pgmanager
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -37,22 +38,33 @@ const (
 	walForClone   walSource = "clone"
 )
 
-// ShortError means that the archived WAL ends before the target of a recovery.
-type ShortError struct {
+// WALEndsEarlyError means that the archived WAL ends before the target of a recovery.
+type WALEndsEarlyError struct {
 	At   fsm.LSN   // the end of the last segment that could be read; 0 if there was none
 	Last time.Time // the latest time that can be restored from this backup; zero if there is none
+
+	// InvalidAfter is the end of the last valid record, if an invalid record follows it. Otherwise it is 0.
+	InvalidAfter fsm.LSN
+	// MissingSegment names the segment at At, if the archive is known to continue there.
+	MissingSegment string
 }
 
-func (e *ShortError) Error() string {
-	if e.Last.IsZero() {
-		return fmt.Sprintf("the archived WAL ends at %s, before the target", e.At)
+func (e *WALEndsEarlyError) Error() string {
+	text := fmt.Sprintf("the archived WAL ends at %s, before the target", e.At)
+	switch {
+	case e.InvalidAfter != 0:
+		text = fmt.Sprintf("the archived WAL has an invalid record after %s", e.InvalidAfter)
+	case e.MissingSegment != "":
+		text = fmt.Sprintf("WAL segment %s is missing from the archive", e.MissingSegment)
 	}
-	return fmt.Sprintf("the archived WAL ends at %s, before the target: its last transaction is from %s",
-		e.At, e.Last.Format(time.RFC3339Nano))
+	if e.Last.IsZero() {
+		return text
+	}
+	return text + ": repair the archive, or choose a target up to " + e.Last.Format(time.RFC3339Nano)
 }
 
-// planRecovery reads the WAL from the start of the unpacked backup to the target. It returns a *ShortError if the WAL
-// ends too early.
+// planRecovery reads the WAL from the start of the unpacked backup to the target. It returns a *WALEndsEarlyError if
+// the WAL ends too early.
 func (u *unpacked) planRecovery(ctx context.Context, p Past, source walSource) (plan recoveryPlan, err error) {
 	u.scanning.Store(true)
 	defer u.scanning.Store(false)
@@ -74,8 +86,8 @@ func (u *unpacked) planRecovery(ctx context.Context, p Past, source walSource) (
 	if err = errors.Join(err, r.err); err != nil {
 		return plan, fmt.Errorf("read the archived WAL: %w", err)
 	}
-	endsCleanly := r.missing || wal.endsAtFork(plan.ValidEnd)
-	if err := checkReachesTarget(p, plan.WALScan, r.fileEnd, endsCleanly); err != nil {
+	p.ArchiveEnd = max(p.ArchiveEnd, wal.history.ArchiveEnd(slices.Values(p.ArchivedSegments), wal.size))
+	if err := wal.checkReachesTarget(p, plan.WALScan, r.fileEnd, r.missing); err != nil {
 		return plan, err
 	}
 	if plan.settings, err = m.recoverySettings(dir, plan.WALScan); err == nil && p.BeforeReplay != nil {
@@ -85,26 +97,30 @@ func (u *unpacked) planRecovery(ctx context.Context, p Past, source walSource) (
 }
 
 // checkReachesTarget returns an error unless the scanned WAL leads to the target. readTo is the end of the last segment
-// that was read. endsCleanly is false if an invalid record ended the scan. PostgreSQL itself takes both a missing
-// segment and an invalid record for the end of the WAL.
-func checkReachesTarget(p Past, scan pgconf.WALScan, readTo fsm.LSN, endsCleanly bool) error {
-	complete := scan.ReachedTarget
-	if p.Point == "" && !complete && (p.To.IsZero() || p.ArchiveEnd != 0) {
-		if !endsCleanly && scan.ValidEnd < p.ArchiveEnd {
-			return fmt.Errorf("the archived WAL has an invalid record after %s, before its end at %s: "+
-				"run 'matriarch backup verify', or choose an earlier target", scan.ValidEnd, p.ArchiveEnd)
+// that was read, and nextIsMissing means that the scan ended for want of the next one. PostgreSQL itself takes both a
+// missing segment and an invalid record for the end of the WAL.
+func (w *archivedWAL) checkReachesTarget(p Past, scan pgconf.WALScan, readTo fsm.LSN, nextIsMissing bool) error {
+	if scan.ReachedTarget {
+		if !scan.Consistent {
+			return errors.New("the target lies before the end of the backup: choose a later target")
 		}
-		complete = readTo >= p.ArchiveEnd
+		return nil
 	}
+	early := &WALEndsEarlyError{At: readTo}
+	if scan.Consistent {
+		early.Last = scan.LastTime
+	}
+	// A time after the last record is covered only if the caller knows where the archive ends.
+	acceptsEnd := p.Point == "" && (p.To.IsZero() || p.ArchiveEnd != 0)
 	switch {
-	case scan.ReachedTarget && !scan.Consistent:
-		return errors.New("the target lies before the end of the backup: choose a later target")
-	case !scan.Consistent:
-		return &ShortError{At: readTo}
-	case !complete:
-		return &ShortError{At: readTo, Last: scan.LastTime}
+	case !nextIsMissing && !w.endsAtFork(scan.ValidEnd): // Only complete segments are archived.
+		early.InvalidAfter = cmp.Or(scan.ValidEnd, readTo-fsm.LSN(w.size))
+	case nextIsMissing && readTo != 0 && readTo < p.ArchiveEnd:
+		early.MissingSegment = w.history.SegmentAt(readTo, w.size)
+	case acceptsEnd && scan.Consistent && readTo >= p.ArchiveEnd:
+		return nil
 	}
-	return nil
+	return early
 }
 
 func (m *Manager) readBackupState(ctx context.Context, dir string) (b pgconf.BackupState, err error) {

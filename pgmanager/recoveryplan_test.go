@@ -19,7 +19,7 @@ import (
 	"matriarch/test/harness/turn"
 )
 
-// backedUp is a primary with a base backup. Its pg_wal serves as the archive.
+// backedUp is a primary with a base backup. The complete segments in its pg_wal serve as the archive.
 type backedUp struct {
 	*node
 	backup string
@@ -37,7 +37,9 @@ func newBackedUp(t *testing.T, prepare func(*node)) backedUp {
 	b := backedUp{p, p.cfg.DataDir + ".backup"}
 	p.must(p.freshSibling(b.backup))
 	wal := pgconf.QuoteWord(filepath.Join(p.cfg.DataDir, walDir))
-	p.cfg.LogClient = `fetch() { case $2 in 00000002*) cp ` + wal + `/"$2" "$3" 2>/dev/null;; *) false;; esac; }; fetch`
+	last := pgconf.QuoteWord(b.lastArchivedFile())
+	p.cfg.LogClient = `fetch() { case $2 in 00000002*) test ! "$2" \> "$(cat ` + last + `)" &&` +
+		` cp ` + wal + `/"$2" "$3" 2>/dev/null;; *) false;; esac; }; fetch`
 	_, err := p.run(p.ctx(), tool{
 		name: "pg_basebackup", env: []string{"PGPASSWORD=" + p.cfg.ReplicationPassword},
 		args: []string{
@@ -49,10 +51,27 @@ func newBackedUp(t *testing.T, prepare func(*node)) backedUp {
 	return b
 }
 
+// lastArchivedFile returns the path of the file that names the last segment of the archive.
+func (b backedUp) lastArchivedFile() string { return filepath.Join(b.dir, "last-archived") }
+
+// archiveWAL completes the current segment, adds it to the archive, and returns its name.
+func (b backedUp) archiveWAL() string {
+	b.t.Helper()
+	name := value[string](b.node, "SELECT pg_walfile_name(pg_switch_wal())")
+	b.must(os.WriteFile(b.lastArchivedFile(), []byte(name), 0o644)) //nolint:gosec // PostgreSQL has to read it.
+	return name
+}
+
 // restartWith restarts a primary with other settings. The server stays on its timeline.
 func (n *node) restartWith(settings ...string) {
 	n.t.Helper()
 	n.end(syscall.SIGINT)
+	n.startWith(settings...)
+}
+
+// startWith starts a stopped primary with other settings.
+func (n *node) startWith(settings ...string) {
+	n.t.Helper()
 	n.must(n.replace(filepath.Join(n.cfg.DataDir, autoConf),
 		[]byte(strings.Join(append(settings, "wal_keep_size = '4GB'\n"), "\n")), 0o600))
 	start, err := n.StartCommand(n.ctx())
@@ -68,6 +87,7 @@ func (b backedUp) now() time.Time { return value[time.Time](b.node, "SELECT cloc
 // restore makes a copy, and returns the result of a query in one of its databases.
 func (b backedUp) restore(p Past, database, query string) (result string, err error) {
 	b.t.Helper()
+	b.archiveWAL()
 	p.ID, p.Timeline = "test", 2
 	p.Unpack = func(ctx context.Context, dir, _ string, _ map[string]string) error {
 		return exec.CommandContext(ctx, "cp", "-aT", b.backup, dir).Run()
@@ -158,8 +178,11 @@ func TestRecoveryStopsAfterLastCommit(t *testing.T) {
 	last := b.LastTimestamp(fsm.LogFile{Timeline: 2, Start: start, End: start + size})
 	const shops = "SELECT count(*) FROM pg_database WHERE datname = 'shop'"
 	b.wantRestored(Past{To: last}, MaintenanceDB, shops, "0")
+	if fork, err := b.PastFork(b.ctx()); err != nil || !fork.LastTime.Equal(last) {
+		t.Errorf("fork %+v, error %v; want the time of the last commit, %s", fork, err, last)
+	}
 	_, err = b.restore(Past{To: last.Add(time.Microsecond)}, "", "")
-	if short, ok := errors.AsType[*ShortError](err); !ok || !short.Last.Equal(last) {
+	if short, ok := errors.AsType[*WALEndsEarlyError](err); !ok || !short.Last.Equal(last) {
 		t.Errorf("a target after the last commit, which is from %s: %v", last, err)
 	}
 }
@@ -230,6 +253,7 @@ func TestRestoreOpensEveryDatabase(t *testing.T) {
 	unpack := func(ctx context.Context, dir, _ string, _ map[string]string) error {
 		return exec.CommandContext(ctx, "cp", "-aT", b.backup, dir).Run()
 	}
+	b.archiveWAL()
 	err := b.MakePast(b.ctx(), Past{Timeline: 2, Unpack: unpack})
 	contains(t, err, "database shop")
 }
@@ -286,9 +310,7 @@ func TestInvalidRecordIsNotEndOfArchive(t *testing.T) {
 	const size = 16 << 20
 	damageAt := value[int64](b.node, "SELECT (pg_current_wal_insert_lsn() - '0/0')::bigint")
 	b.sql("INSERT INTO public.t VALUES (2)")
-	name := value[string](b.node, "SELECT pg_walfile_name(pg_switch_wal())")
-	b.cfg.LogClient = strings.Replace(b.cfg.LogClient, "00000002*", "*.history|"+name+"|"+
-		pgconf.SegmentName(2, fsm.LSN(damageAt-size), size), 1)
+	name := b.archiveWAL()
 	p := Past{ArchiveEnd: fsm.LSN(damageAt/size+1) * size}
 	b.wantRestored(p, "postgres", "SELECT count(*) FROM public.t", "2")
 
@@ -297,10 +319,54 @@ func TestInvalidRecordIsNotEndOfArchive(t *testing.T) {
 	b.must(err)
 	segment[damageAt%size] ^= 0xFF
 	b.must(b.replace(path, segment, 0o600))
-	got, err := b.restore(p, "postgres", "SELECT count(*) FROM public.t")
-	if err == nil || !strings.Contains(err.Error(), "invalid record") {
-		t.Errorf("restored %q rows with error %v, want an error about an invalid record", got, err)
+	var last time.Time
+	for what, p := range map[string]Past{
+		"latest":                    p,
+		"latest, with an older end": {ArchiveEnd: p.ArchiveEnd - size},
+		"a time, without an end":    {To: b.now()},
+		"a restore point":           {Point: "later"},
+	} {
+		got, err := b.restore(p, "postgres", "SELECT count(*) FROM public.t")
+		early, ok := errors.AsType[*WALEndsEarlyError](err)
+		if !ok || !strings.Contains(err.Error(), "invalid record") {
+			t.Fatalf("%s: restored %q rows with error %v, want an error about an invalid record", what, got, err)
+		}
+		last = early.Last
 	}
+	b.wantRestored(Past{To: last}, "postgres", "SELECT count(*) FROM public.t", "1")
+}
+
+// TestGapIsNotEndOfArchive loses a segment after the position that the caller knows to be archived.
+func TestGapIsNotEndOfArchive(t *testing.T) {
+	b := newBackedUp(t, nil)
+	p := Past{ArchiveEnd: 1}
+	for _, statement := range []string{
+		"CREATE TABLE public.t AS SELECT 1", "INSERT INTO public.t VALUES (2)", "INSERT INTO public.t VALUES (3)",
+	} {
+		b.sql(statement)
+		p.ArchivedSegments = append(p.ArchivedSegments, b.archiveWAL())
+	}
+	lost := p.ArchivedSegments[1]
+	b.must(os.Remove(filepath.Join(b.cfg.DataDir, walDir, lost)))
+	_, err := b.restore(p, "", "")
+	early, ok := errors.AsType[*WALEndsEarlyError](err)
+	if !ok || early.MissingSegment != lost {
+		t.Fatalf("error %v, want one that names %s", err, lost)
+	}
+	p.To = early.Last
+	b.wantRestored(p, "postgres", "SELECT count(*) FROM public.t", "1")
+}
+
+// TestRecoveryWithLargeSegments uses segments for which PostgreSQL's default min_wal_size is too low.
+func TestRecoveryWithLargeSegments(t *testing.T) {
+	b := newBackedUp(t, func(p *node) {
+		p.end(syscall.SIGINT)
+		_, err := p.run(p.ctx(), tool{name: "pg_resetwal", args: []string{"--wal-segsize=64", "-D", p.cfg.DataDir}})
+		p.must(err)
+		p.startWith("min_wal_size = '128MB'")
+	})
+	b.sql("CREATE TABLE public.t AS SELECT 1")
+	b.wantRestored(Past{}, MaintenanceDB, "SELECT current_setting('wal_segment_size') FROM public.t", "64MB")
 }
 
 func TestTrimmedSegmentEndsAtFork(t *testing.T) {

@@ -38,7 +38,7 @@ func (m *Manager) checkSourceReadable(ctx context.Context, up Upstream, src sour
 	default: // PostgreSQL 14 cannot send several tablespaces to standard output.
 		m.log.Warn("the source of the clone cannot be checked in advance: that needs PostgreSQL 15")
 	}
-	if err != nil && (ctx.Err() != nil || !output.lacksOnlyWAL()) {
+	if err != nil && (ctx.Err() != nil || !output.failedOnlyOnRecycledWAL()) {
 		return fmt.Errorf("the data directory was not deleted, because %s cannot be cloned: %w; "+
 			"if pages are damaged there, switch over to this node", up.address(), err)
 	}
@@ -58,6 +58,6 @@ func (o *checkOutput) addLine(line string) {
 	o.checksumErrors = o.checksumErrors || strings.Contains(line, "checksum verification fail")
 }
 
-// lacksOnlyWAL reports whether the source has read all data files without an error, and has meanwhile recycled the WAL
-// of the backup. That is no sign of damage, and a clone streams its WAL.
-func (o *checkOutput) lacksOnlyWAL() bool { return o.walRemoved && !o.checksumErrors }
+// failedOnlyOnRecycledWAL reports whether the source has read all data files without an error, and has meanwhile
+// recycled the WAL of the backup. That is no sign of damage, and a clone streams its WAL.
+func (o *checkOutput) failedOnlyOnRecycledWAL() bool { return o.walRemoved && !o.checksumErrors }

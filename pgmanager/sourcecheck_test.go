@@ -26,7 +26,7 @@ func TestRemovedWALIsNoDamage(t *testing.T) {
 		for _, line := range tc.lines {
 			output.addLine(line)
 		}
-		if got := output.lacksOnlyWAL(); got != tc.want {
+		if got := output.failedOnlyOnRecycledWAL(); got != tc.want {
 			t.Errorf("%q: got %v, want %v", tc.lines, got, tc.want)
 		}
 	}

@@ -91,7 +91,9 @@ func archiveOf(f view.Cluster, g view.Group) (lines []string) {
 	default:
 		lines = append(lines, fmt.Sprintf("the archive is %s behind, its newest WAL is %s old", sizeText(*a.Behind), ago(f.At, a.Until)))
 	}
-	if !a.From.IsZero() {
+	if !a.From.IsZero() && a.To.IsZero() {
+		lines = append(lines, "recoverable to the end of the archive only, with --to latest")
+	} else if !a.From.IsZero() {
 		lines = append(lines, fmt.Sprintf("recoverable from %s to %s", stamp(a.From), stamp(a.To)))
 	} else if a.Backups {
 		lines = append(lines, "not recoverable to the present; 'matriarch backup list' says why")

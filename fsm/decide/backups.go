@@ -56,7 +56,7 @@ func RestoreTestsDue(s *fsm.State, now time.Time, silent func(fsm.NodeID) bool) 
 		}
 		scheduled := set.Test != 0 &&
 			(last == nil || now.Sub(last.At) >= set.Test || last.Failed != "" && now.Sub(last.Ended) >= dayBetween)
-		if begin.First || scheduled && len(g.Usable()) > 0 {
+		if _, hasBackup := g.BackupToTest(0); begin.First || scheduled && hasBackup {
 			out = append(out, begin)
 		}
 	}
@@ -66,7 +66,7 @@ func RestoreTestsDue(s *fsm.State, now time.Time, silent func(fsm.NodeID) bool) 
 // unprovedRepository returns a repository whose first restore test is due.
 func unprovedRepository(g fsm.Group, now time.Time) (id int, ok bool) {
 	for _, r := range g.Backups.Repositories {
-		if r.Proved.IsZero() && !now.Before(r.NextTest) && len(g.UsableIn(r.ID)) > 0 {
+		if _, hasBackup := g.BackupToTest(r.ID); hasBackup && r.Proved.IsZero() && !now.Before(r.NextTest) {
 			return r.ID, true
 		}
 	}

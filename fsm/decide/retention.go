@@ -34,7 +34,7 @@ func PlanExpiry(g fsm.Group, repo, keep int) (plan Expiry) {
 		plan.OldestKept = all[oldestKept].Label
 	}
 	for i, b := range all {
-		if i < oldestKept && b.Full || i >= oldestKept && isSurplusFailure(g, all, i, keep) {
+		if i < oldestKept && b.Full || i >= oldestKept && isRedundantChecksumFailure(g, all, i, keep) {
 			plan.Labels = append(plan.Labels, b.Label)
 		}
 	}
@@ -51,10 +51,10 @@ func IsExpirySuspended(g fsm.Group, repo int) bool {
 	return g.Backups.Repository(repo).Unrestorable
 }
 
-// isSurplusFailure reports whether all[i] has checksum errors and is of no use even for a restore by hand: usable
-// backups precede and follow it, or at least `keep` newer full backups also have checksum errors. Without this rule a
-// bad page would add a full backup to the repository every day.
-func isSurplusFailure(g fsm.Group, all []fsm.Backup, i, keep int) bool {
+// isRedundantChecksumFailure reports whether all[i] has checksum errors and is of no use even for a restore by
+// hand: usable backups precede and follow it, or at least `keep` newer full backups also have checksum errors. Without
+// this rule a bad page would add a full backup to the repository every day.
+func isRedundantChecksumFailure(g fsm.Group, all []fsm.Backup, i, keep int) bool {
 	if g.CheckBackup(all[i]) != fsm.BackupChecksumErrors || i+1 < len(all) && !all[i+1].Full {
 		return false
 	}

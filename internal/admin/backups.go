@@ -102,9 +102,13 @@ func restoreTestEvery() Setting {
 	}
 }
 
-// takesBackups requires the admin role for a request that names a program to run, or that creates a repository.
-func takesBackups(_ *fsm.State, r BackupsRequest) (Takes, error) {
-	if r.Do == BackupsPrepare || r.By != (fsm.Backups{}) {
+// roleForBackupsRequest requires the admin role for a request that names a program to run, or that creates a
+// repository.
+func roleForBackupsRequest(_ *fsm.State, r BackupsRequest) (Takes, error) {
+	if r.Do == BackupsPrepare {
+		return Takes{Role: fsm.Admin, What: "creation of the backup repository", Node: true}, nil
+	}
+	if r.By != (fsm.Backups{}) {
 		return Takes{Role: fsm.Admin, Node: true}, nil
 	}
 	return Takes{Role: fsm.Operator, Node: true}, nil // Even a listing takes the repository's time.

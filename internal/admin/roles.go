@@ -28,7 +28,7 @@ var calls = map[string]func(*fsm.State, json.RawMessage) (Takes, error){
 	CallWouldSwitch: always(fsm.Viewer, ""),
 	CallPage:        always(fsm.Viewer, ""), // the session has the user's role
 	CallJudge:       always(fsm.Viewer, ""),
-	CallBackups:     byRequest(takesBackups),
+	CallBackups:     byRequest(roleForBackupsRequest),
 	CallRestart:     always(fsm.Operator, "restart"),
 	CallReinit:      always(fsm.Operator, "reinit"),
 	CallReload:      always(fsm.Operator, "reload"),

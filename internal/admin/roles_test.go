@@ -133,3 +133,11 @@ func TestViewersSeeNoSecrets(t *testing.T) {
 		t.Errorf("%v: %s", err, got)
 	}
 }
+
+func TestCreationOfRepositoryIsAudited(t *testing.T) {
+	request := body(t, admin.BackupsRequest{Do: admin.BackupsPrepare})
+	takes, err := admin.TakesCall(fsm.NewState(), admin.CallBackups, request)
+	if err != nil || takes.Role != fsm.Admin || takes.What == "" {
+		t.Errorf("%+v, %v; want the admin role and a line for the history", takes, err)
+	}
+}

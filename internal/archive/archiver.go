@@ -311,6 +311,9 @@ func (a *Archiver) took(ctx context.Context, f fsm.LogFile) {
 	if f.Kind == fsm.Segment {
 		last = a.cfg.Server.LastTimestamp(f)
 	}
+	if last.After(time.Now().Add(a.cfg.State().Cluster.Settings.MaximumClockSkew)) {
+		last = time.Time{} // Reports repeat the time, so the state would accept it once the clock has caught up.
+	}
 	u, err := a.cfg.Server.Unarchived()
 	size, serr := a.segment(ctx)
 	a.mu.Lock()

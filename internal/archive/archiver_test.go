@@ -30,7 +30,8 @@ func name(tl fsm.Timeline, segment int) string {
 	return pgconf.SegmentName(tl, fsm.LSN(segment*size), size)
 }
 
-var written = time.Date(2026, 3, 1, 2, 0, 0, 0, time.UTC)
+// written precedes the time at which the clock of synctest starts.
+var written = time.Date(1999, 3, 1, 2, 0, 0, 0, time.UTC)
 
 // server is a PostgreSQL with files that wait, and some that it has not marked.
 type server struct {
@@ -491,5 +492,23 @@ func TestPromotionWaitsForNoArchive(t *testing.T) {
 		r.waits(got)
 		r.change(func(g *fsm.Group) { g.Lease = fsm.Lease{} })
 		r.want(got, failed)
+	})
+}
+
+// serverWithFastClock writes commits with a timestamp in the future.
+type serverWithFastClock struct{ *server }
+
+func (serverWithFastClock) LastTimestamp(fsm.LogFile) time.Time { return time.Now().Add(time.Hour) }
+
+func TestFutureCommitTimeIsNotReported(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r := newRig(t, "a")
+		r.store.push = func(context.Context, string) error { return nil }
+		r.want(r.hand(t.Context(), name(2, 4)), 0)
+		r.cfg.Server = serverWithFastClock{&r.pg}
+		r.want(r.hand(t.Context(), name(2, 5)), 0)
+		if at, _ := r.Report(); at != (fsm.Archived{Timeline: 2, LSN: 6 * size, To: written}) {
+			t.Errorf("reported %+v, want the new position with the earlier time", at)
+		}
 	})
 }

@@ -22,9 +22,12 @@ func Problems(g fsm.Group) (problems []string) {
 		add("there is no backup: 'matriarch backup create' makes one")
 	}
 	for _, r := range g.Backups.Repositories {
-		switch {
+		switch _, canBeTested := g.BackupToTest(r.ID); {
 		case r.Problem() != "":
 			add("%s; see 'matriarch runbook archive-behind'", r.Problem())
+		case len(g.UsableIn(r.ID)) == 0 && canBeTested:
+			add("there is no usable backup in %s since a restore test failed: remove the cause and run "+
+				"'matriarch backup test', or run 'matriarch backup create --full'", r.Name())
 		case len(g.UsableIn(r.ID)) == 0:
 			add("there is no usable backup in %s: 'matriarch backup create --full' makes one", r.Name())
 		}

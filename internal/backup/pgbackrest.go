@@ -22,7 +22,10 @@ type pgBackRest struct {
 	repo int // repo is the selected repository, or 0.
 }
 
-func (p pgBackRest) Select(repo int) Tool {
+func (p pgBackRest) Select(repo int) Tool { return p.withRepo(repo) }
+
+// withRepo returns a copy of the tool that uses only one repository.
+func (p pgBackRest) withRepo(repo int) pgBackRest {
 	p.repo = repo
 	return p
 }
@@ -91,8 +94,8 @@ func (p pgBackRest) same(ctx context.Context, name, path string) (everywhere boo
 		return false, err
 	}
 	everywhere = len(i.readable()) == len(i.Repo)
-	for _, p.repo = range i.readable() {
-		stored, code, err := p.call(ctx, nil, "--ignore-missing", "repo-get", i.archive(p.repo)+"/"+name)
+	for _, repo := range i.readable() {
+		stored, code, err := p.withRepo(repo).call(ctx, nil, "--ignore-missing", "repo-get", i.archive(repo)+"/"+name)
 		switch {
 		case code == codeMissing:
 			everywhere = false

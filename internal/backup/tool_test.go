@@ -522,3 +522,17 @@ func TestListOfAScript(t *testing.T) {
 		}
 	}
 }
+
+func TestEndOfBackupIsRoundedUp(t *testing.T) {
+	want := time.Date(2026, 12, 21, 1, 58, 42, 0, time.UTC)
+	for _, ended := range []string{"01:58:41Z", "01:58:41.999999Z", "02:58:41.5+01:00"} {
+		tool, err := New("/backup.sh", Server{}, answer(`{"label":"a","full":true,"began":"2026-12-21T01:58:29Z",`+
+			`"ended":"2026-12-21T`+ended+`","start":"1/2000028","stop":"1/2000138","timeline":3}`))
+		if err != nil {
+			t.Fatal(err)
+		}
+		if all, err := tool.Select(0).List(t.Context()); err != nil || len(all) != 1 || !all[0].Ended.Equal(want) {
+			t.Errorf("ended at %s: %+v, %v; want the end %s", ended, all, err, want)
+		}
+	}
+}

@@ -65,8 +65,8 @@ func (p pgBackRest) Segments(ctx context.Context) (names []string, err error) {
 	if err != nil {
 		return nil, wrap(doing, err)
 	}
-	for _, p.repo = range i.readable() {
-		list, _, err := p.call(ctx, nil, "--recurse", "repo-ls", i.archive(p.repo))
+	for _, repo := range i.readable() {
+		list, _, err := p.withRepo(repo).call(ctx, nil, "--recurse", "repo-ls", i.archive(repo))
 		if err != nil {
 			return nil, wrap(doing, err)
 		}

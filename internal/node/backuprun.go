@@ -23,7 +23,7 @@ type backupJob struct {
 
 	made    []string      // made has the labels of the backups that the tool has stored.
 	expired []string      // expired has the labels of the backups that retention has removed.
-	found   fsm.Inventory // found is the result of the latest check.
+	found   fsm.Inventory // found is the result of the latest check that succeeded.
 	// checksumErrors means that pages on this node have wrong checksums.
 	checksumErrors bool
 }
@@ -186,8 +186,9 @@ func (j *backupJob) checkAndExpire(ctx context.Context) error {
 		j.expired = append(j.expired, plan.Labels...)
 	}
 	if len(j.expired) > 0 {
+		j.found = j.found.WithoutBackups(j.expired) // This result is recorded if the next check fails.
 		_, _, err = j.inspect(ctx)
-		j.expired = nil // The list is rebuilt with the dependent backups, which went along.
+		j.expired = nil // The list is rebuilt with the dependent backups, which the tool also removed.
 		for _, b := range withoutBackups(g.Backups.Kept, j.found.Backups) {
 			j.expired = append(j.expired, b.Label)
 		}
@@ -206,7 +207,6 @@ func (j *backupJob) mayExpire(ctx context.Context, repo int) (bool, error) {
 
 // inspect checks the repositories, and returns the group as it will be once the findings are recorded.
 func (j *backupJob) inspect(ctx context.Context) (*fsm.State, fsm.Group, error) {
-	j.found = fsm.Inventory{}
 	s, g, err := j.n.readArchiveState(ctx)
 	if err != nil {
 		return nil, g, err

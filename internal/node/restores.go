@@ -56,6 +56,9 @@ func (n *node) makeRestore(ctx context.Context, r *fsm.Restore) {
 	}
 	if err != nil {
 		over.Failed = err.Error()
+		if early, ok := errors.AsType[*pgmanager.WALEndsEarlyError](err); ok {
+			over.ArchivedTo = early.Last
+		}
 		n.log.Error("restore failed", "error", err)
 	}
 	res, err := n.finish(ctx, over)
@@ -87,7 +90,7 @@ func (n *node) makePast(ctx context.Context, r fsm.Restore) error {
 	if !n.goesOn(&r) {
 		return fmt.Errorf("group %d has another primary, or timeline, than when the restore began: restore again", n.group())
 	}
-	if !r.Down {
+	if !r.Down && n.consensus.State().Groups[n.group()].NeedsUnarchivedWAL(r) {
 		if err := n.archiveAll(ctx); err != nil {
 			return err
 		}
@@ -191,7 +194,8 @@ func (n *node) measured(what string) func(done, total int64) {
 	}
 }
 
-// copyPast makes a copy from the newest backup that ended before a time, along the group's own history.
+// copyPast makes a copy from the newest backup that ended before a time, along the group's own history. A restore test
+// ignores the time: the state names its backup.
 func (n *node) copyPast(ctx context.Context, p pgmanager.Past, before time.Time, doing string) error {
 	s := n.consensus.State()
 	g := s.Groups[n.group()]
@@ -202,16 +206,20 @@ func (n *node) copyPast(ctx context.Context, p pgmanager.Past, before time.Time,
 	if t == nil {
 		return errors.New("backups were switched off")
 	}
+	var from fsm.Backup
 	if test := g.Backups.Testing; test != nil && test.ID == p.ID {
 		t = t.Select(test.Repo)
+		from, err = findBackup(ctx, t, test.Backup)
+	} else {
+		from, err = chooseBackup(ctx, t, g, before)
 	}
-	all, err := t.List(ctx)
 	if err != nil {
 		return err
 	}
-	from, ok := g.BackupFor(all, before)
-	if !ok {
-		return fmt.Errorf("no backup ended before %s", before.UTC().Format(time.DateTime))
+	if g.Restore != nil && g.Restore.Down { // The lost primary may have archived more than it has reported.
+		if p.ArchivedSegments, err = t.Segments(ctx); err != nil {
+			return err
+		}
 	}
 	if p.Spaces, err = t.Tablespaces(ctx, from.Label); err != nil {
 		return err
@@ -227,7 +235,7 @@ func (n *node) copyPast(ctx context.Context, p pgmanager.Past, before time.Time,
 	if err := n.pg.MakePast(ctx, p); err != nil {
 		if name := n.archive.Missed(); name != "" && ctx.Err() == nil {
 			before := "a target before it"
-			if short, ok := errors.AsType[*pgmanager.ShortError](err); ok && !short.Last.IsZero() {
+			if short, ok := errors.AsType[*pgmanager.WALEndsEarlyError](err); ok && !short.Last.IsZero() {
 				before += " (the latest is " + short.Last.Format(time.RFC3339Nano) + ")"
 			}
 			return fmt.Errorf("WAL segment %s of group %d is missing from the archive: put it back, or choose %s or one after a later backup", name, g.ID, before)
@@ -235,6 +243,32 @@ func (n *node) copyPast(ctx context.Context, p pgmanager.Past, before time.Time,
 		return fmt.Errorf("group %d, backup %s: %w", g.ID, from.Label, err)
 	}
 	return nil
+}
+
+// chooseBackup returns the backup in the repository from which a restore to a time starts.
+func chooseBackup(ctx context.Context, t backup.Tool, g fsm.Group, to time.Time) (fsm.Backup, error) {
+	all, err := t.List(ctx)
+	if err != nil {
+		return fsm.Backup{}, err
+	}
+	from, ok := g.BackupFor(all, to)
+	if !ok {
+		return from, fmt.Errorf("no backup ended before %s", to.UTC().Format(time.DateTime))
+	}
+	return from, nil
+}
+
+// findBackup returns the backup in the repository that has the label.
+func findBackup(ctx context.Context, t backup.Tool, label string) (fsm.Backup, error) {
+	all, err := t.List(ctx)
+	if err != nil {
+		return fsm.Backup{}, err
+	}
+	i := slices.IndexFunc(all, func(b fsm.Backup) bool { return b.Label == label })
+	if i < 0 {
+		return fsm.Backup{}, fmt.Errorf("backup %s is not in the repository: run 'matriarch backup verify'", label)
+	}
+	return all[i], nil
 }
 
 var errUnwanted = errors.New("it was given up, or the group has another primary since")

@@ -50,14 +50,12 @@ const firstTestReserve = 1 << 30
 func (n *node) tryPast(ctx context.Context, t fsm.RestoreTest) error {
 	const doing = "restore test: "
 	g := n.consensus.State().Groups[n.group()]
-	if usable := g.UsableIn(t.Repo); t.First && len(usable) > 0 {
-		size := usable[len(usable)-1].Size
-		if err := n.pg.CheckRoomForCopy(ctx, size+size/2+firstTestReserve); err != nil {
+	if b, ok := g.BackupToTest(t.Repo); t.First && ok {
+		if err := n.pg.CheckRoomForCopy(ctx, b.Size+b.Size/2+firstTestReserve); err != nil {
 			return err
 		}
 	}
-	anyTime := time.Now().AddDate(1, 0, 0) // The newest backup is tested, even if it ended within this second.
-	if err := n.copyPast(ctx, pgmanager.Past{ID: t.ID, ArchiveEnd: g.Archived.LSN}, anyTime, doing); err != nil {
+	if err := n.copyPast(ctx, pgmanager.Past{ID: t.ID, ArchiveEnd: g.Archived.LSN}, time.Time{}, doing); err != nil {
 		return err
 	}
 	n.say(doing + "checking the copy")

@@ -196,10 +196,11 @@ func (c *Copier) make(ctx context.Context, g *group, to time.Time) (made Copy, e
 	return made, g.explainShortWAL(err, p, target)
 }
 
-// explainShortWAL replaces a *pgmanager.ShortError by an error that names the missing segment or the latest target.
+// explainShortWAL replaces a *pgmanager.WALEndsEarlyError by an error that names the missing segment or the latest
+// target.
 func (g *group) explainShortWAL(err error, p pgmanager.Past, target string) error {
-	short, ok := errors.AsType[*pgmanager.ShortError](err)
-	if !ok || short.At == 0 {
+	short, ok := errors.AsType[*pgmanager.WALEndsEarlyError](err)
+	if !ok || short.At == 0 || short.InvalidAfter != 0 {
 		return err
 	}
 	if gap := g.endsAt(uint64(short.At) / g.size); gap != nil || short.Last.IsZero() || p.ArchiveEnd != 0 {

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -100,7 +101,7 @@ func (g *group) listSegments(ctx context.Context) error {
 
 // segment names the nth segment of the history.
 func (g *group) segment(n uint64) string {
-	return pgconf.SegmentName(g.history.Begun(fsm.LSN((n + 1) * g.size))[0], fsm.LSN(n*g.size), g.size)
+	return g.history.SegmentAt(fsm.LSN(n*g.size), g.size)
 }
 
 // lastSegment names the end of the archive on the way to the chosen timeline.
@@ -115,14 +116,7 @@ func (g *group) lastSegment() (last string) {
 }
 
 // historyEnd returns the position after the last archived segment of the chosen history.
-func (g *group) historyEnd() (end fsm.LSN) {
-	for name := range g.segments {
-		if _, start, ok := pgconf.ParseSegmentName(name, g.size); ok && name == g.segment(uint64(start)/g.size) {
-			end = max(end, start+fsm.LSN(g.size))
-		}
-	}
-	return end
-}
+func (g *group) historyEnd() fsm.LSN { return g.history.ArchiveEnd(maps.Keys(g.segments), g.size) }
 
 // endsAt returns an error if the history has a gap at its nth segment or later.
 func (g *group) endsAt(n uint64) error {

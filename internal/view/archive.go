@@ -12,7 +12,7 @@ type Archive struct {
 	Until   time.Time `json:"until,omitzero"`   // when its newest WAL was written
 	Backups bool      `json:"backups"`          // Matriarch makes them, and so knows what is recoverable
 	From    time.Time `json:"recoverable_from,omitzero"`
-	To      time.Time `json:"recoverable_to,omitzero"`
+	To      time.Time `json:"recoverable_to,omitzero"` // To is zero while no time after From is archived.
 
 	Proofs []RestoreProof `json:"restore_proofs,omitempty"` // There is one for each repository.
 }
@@ -34,7 +34,7 @@ func newArchive(s *fsm.State, g fsm.Group) *Archive {
 		a.Behind = lag(primary.Replay, g.Archived.LSN)
 	}
 	if a.From, a.To = s.Recoverable(g); a.To.Before(a.From) {
-		a.To = a.From
+		a.To = time.Time{}
 	}
 	for _, r := range g.Backups.Repositories {
 		a.Proofs = append(a.Proofs, RestoreProof{r.ID, r.Proved})

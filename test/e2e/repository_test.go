@@ -7,6 +7,7 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"time"
 
 	"matriarch/internal/view"
 	"matriarch/test/harness/cluster"
@@ -178,10 +179,10 @@ func TestChecksumErrorsWithScript(t *testing.T) {
 	mustRun(t, p, "backup", "verify")
 }
 
-// TestSecondRepository adds a repository to a running cluster, and restores from it after the first one is lost.
-func TestSecondRepository(t *testing.T) {
-	turn.Long(t)
-	c, p, name := backedUpAlone(t)
+// addSecondRepository configures repo2 for a stanza, and waits until both repositories have passed a restore test.
+func addSecondRepository(c *cluster.Cluster, p *cluster.Node, name string) {
+	t := c.T
+	t.Helper()
 	waitProved(c, 1)
 	conf := fmt.Sprintf("[%s]\nrepo2-path=%s\nrepo2-retention-full=5\n", name, postgresFolder(c, "repo2"))
 	path := filepath.Join(os.Getenv("PGBACKREST_CONFIG_INCLUDE_PATH"), name+".conf")
@@ -190,6 +191,13 @@ func TestSecondRepository(t *testing.T) {
 	}
 	mustRun(t, p, "config", "set", "backup=pgbackrest", "backup_keep=1", "--yes")
 	waitProved(c, 2)
+}
+
+// TestSecondRepository adds a repository to a running cluster, and restores from it after the first one is lost.
+func TestSecondRepository(t *testing.T) {
+	turn.Long(t)
+	c, p, name := backedUpAlone(t)
+	addSecondRepository(c, p, name)
 	mustRun(t, p, "backup", "create", "--full")
 	if g := c.GroupState(0); len(g.Backups.Kept) != 2 || len(g.UsableIn(1)) != 1 || len(g.UsableIn(2)) != 1 {
 		t.Fatalf("want one backup in each repository: %+v", g.Backups.Kept)
@@ -206,4 +214,27 @@ func TestSecondRepository(t *testing.T) {
 	hideStanza(t, name)
 	_, restored := fromBackup(t, name, "latest")
 	wantNumber(t, restored, "SELECT sum(n) FROM kept", 3)
+}
+
+// TestRestoreWhileRepositoryIsMissing restores an archived time from the second repository while archiving fails.
+func TestRestoreWhileRepositoryIsMissing(t *testing.T) {
+	turn.Long(t)
+	c, p, name := backedUpAlone(t)
+	addSecondRepository(c, p, name)
+	p.Exec("app", "INSERT INTO kept VALUES (2)")
+	target := query[time.Time](t, p, "SELECT now()")
+	p.Exec("app", "INSERT INTO kept VALUES (4)")
+	archivedInState(c)
+
+	hideStanza(t, name)
+	p.Exec("app", "INSERT INTO kept VALUES (8)", "SELECT pg_switch_wal()")
+	c.WaitState("archiving fails", func(st view.Status) error {
+		if st.State.Nodes[p.ID()].Report.Archiving == "" {
+			return errors.New("the primary reports no error")
+		}
+		return nil
+	})
+	wantOutput(t, p.CLI("restore", "--to", "latest", "--yes"), false, "does not take the WAL")
+	mustRun(t, p, "restore", "--to", target.Format(time.RFC3339Nano), "--yes")
+	wantNumber(t, p, "SELECT sum(n) FROM kept", 3)
 }
