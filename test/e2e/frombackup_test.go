@@ -130,7 +130,7 @@ func TestFromBackupTargets(t *testing.T) {
 	holds(fsm.Latest, 7) // the tablespace comes by the WAL
 
 	n := cluster.New(t).Lay("x", 0)
-	refusedWith(t, n.BootstrapOnly("--from-backup", "nobody-0"), "knows nothing of nobody-0")
+	refusedWith(t, n.BootstrapOnly("--from-backup", "nobody-0"), "stanza nobody-0 was not found")
 	refusedWith(t, n.BootstrapOnly("--from-backup", name, "--to", "2020-01-01 00:00"), "no backup")
 	refusedWith(t, n.BootstrapOnly("--from-backup", name, "--to", "other"), "no restore point")
 	refusedWith(t, n.BootstrapOnly("--from-backup", name, "--to", time.Now().Format(time.RFC3339Nano), "--tablespace-map="+space+"="+space+"-copy"), "no commit after")
