@@ -80,6 +80,8 @@ func (e entry) grant(c GrantCmd) Result {
 	}
 	if c.Adopt != 0 {
 		gr.Timeline, gr.Parent = c.Adopt, c.Adopt
+		last, _ := g.Recorded().LastGrant()
+		gr.Continues = !g.Sync.Unknown && last.Holder == c.Holder && last.Timeline == c.Adopt && last.Epoch == c.From
 	}
 	g.Grants = append(roomForGrant(g.Grants), gr)
 	if c.Adopt != 0 && g.Sync.Unknown {

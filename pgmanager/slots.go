@@ -143,6 +143,26 @@ func (m *Manager) inDatabase(ctx context.Context, what, database string, f func(
 	return nil
 }
 
+// FindOldestWAL returns the position from which pg_wal has every segment up to the replay position of a standby.
+func (m *Manager) FindOldestWAL(o Observation) (fsm.LSN, error) {
+	entries, err := m.os.ReadDir(filepath.Join(m.cfg.DataDir, walDir))
+	if err != nil {
+		return 0, fmt.Errorf("list the WAL segments: %w", err)
+	}
+	exists := map[fsm.LSN]bool{}
+	for _, entry := range entries {
+		if _, start, ok := pgconf.ParseSegmentName(entry.Name(), o.segmentSize); ok {
+			exists[start] = true
+		}
+	}
+	size := fsm.LSN(o.segmentSize)
+	oldest := o.ReplayLSN - o.ReplayLSN%size
+	for oldest >= size && exists[oldest-size] {
+		oldest -= size
+	}
+	return oldest, nil
+}
+
 // SetReadySlots records which copies of logical slots a promotion may keep.
 func (m *Manager) SetReadySlots(r ReadySlots) error {
 	return m.change(func(l *Local) error {

@@ -134,6 +134,11 @@ const (
 // Relate compares a position with the history of the group's newest grant. lineage is the epoch that made the node's timeline,
 // by its own record. fork is where the primary's history left that timeline.
 func Relate(g fsm.Group, tl fsm.Timeline, lsn fsm.LSN, lineage fsm.Epoch) (Relation, fsm.LSN) {
+	for _, gr := range g.Grants {
+		if gr.Continues && gr.Timeline == tl && gr.From == lineage && lsn <= gr.Stood {
+			lineage = gr.Epoch
+		}
+	}
 	last, ok := g.LastGrant()
 	if !ok || last.Timeline == 0 || tl == 0 || !lineageTrue(g, tl, lineage) {
 		return Foreign, 0

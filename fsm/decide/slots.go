@@ -37,6 +37,7 @@ type SlotView struct {
 	There         []SlotSeen        // on the primary, of a standby
 	Databases     []string          // on the primary; nil: not known
 	Replayed      fsm.LSN           // of a standby
+	OldestWAL     fsm.LSN           // from here on a standby has all WAL
 	Feedback      bool              // the primary keeps catalog rows for this standby
 	Bounds        map[string]uint32 // where the primary's slot kept rows from when it was first seen to do that
 	Ready         []string          // copies known to be whole
@@ -126,6 +127,12 @@ var slotRules = []slotRule{
 		"S335", slotCase.copyIsAhead,
 		SlotDrop, "the copy is ahead of the primary's slot and would skip changes: another copy follows",
 	},
+	{
+		"S337", func(c slotCase) bool { return c.Here != nil && !c.Here.Active && c.isMissingWALOf(*c.Here) },
+		SlotDrop, "this standby does not have the WAL that the copy needs: another copy follows",
+	},
+	// A copy is useless until the consumer has moved on to WAL that this standby has.
+	{"S338", func(c slotCase) bool { return c.Here == nil && c.isMissingWALOf(*c.There) }, "", ""},
 	{"S340", func(c slotCase) bool { return c.Here == nil && !c.logical() }, SlotCreate, "the primary has it"},
 	{"S350", func(c slotCase) bool { return c.Here == nil }, SlotCopy, "the primary has it"},
 	{"S360", func(c slotCase) bool { return c.whole() }, SlotReady, "its catalog rows are kept"},
@@ -182,6 +189,12 @@ func (c slotCase) mustReplaceUnsafeSlot() bool { return c.Primary && c.Slot.Awai
 // Such a position stems from a timeline that the group has left.
 func (c slotCase) copyIsAhead() bool {
 	return c.Here != nil && c.logical() && !c.Here.Active && c.Here.Confirmed > max(c.There.Confirmed, c.Replayed)
+}
+
+// isMissingWALOf reports whether decoding from a logical slot would start before this standby's WAL, as after a clone.
+// PostgreSQL shows such a slot as reserved, and fails only when it reads the WAL.
+func (c slotCase) isMissingWALOf(s SlotSeen) bool {
+	return c.logical() && s.Restart != 0 && s.Restart < c.OldestWAL
 }
 
 func (c slotCase) hasDatabase() bool {
@@ -263,7 +276,8 @@ func LackingSlots(v SlotView) string {
 	if len(out) == 0 {
 		return ""
 	}
-	return "it has no complete copy of " + strings.Join(out, ", ") + " yet: a slot that is not copied does not survive a failover to it"
+	return "it has no complete copy of " + strings.Join(out, ", ") + " yet: a slot that is not copied does not " +
+		"survive a failover to it, and a copy may have to wait until the slot's consumer advances"
 }
 
 // SlotTroubles says in words what is wrong with a primary's slots. own is the beginning of the names of the members' slots.

@@ -75,3 +75,29 @@ func TestLastServedGrant(t *testing.T) {
 		}
 	}
 }
+
+func TestSlotIsNotCopiedWithoutItsWAL(t *testing.T) {
+	at := func(restart fsm.LSN) []SlotSeen {
+		s := slot(cdc, 50)
+		s.Restart = restart
+		return seenSlots(s)
+	}
+	for name, tc := range map[string]struct {
+		here, there []SlotSeen
+		want        SlotDo
+	}{
+		"the slot begins before the standby's WAL": {nil, at(15), ""},
+		"the consumer has advanced":                {nil, at(16), SlotCopy},
+		"a copy begins before the standby's WAL":   {at(15), at(40), SlotDrop},
+		"a copy has its WAL":                       {at(16), at(40), ""},
+	} {
+		view := SlotView{Wanted: wants(made(cdc)), Here: tc.here, There: tc.there, Replayed: 60, OldestWAL: 16}
+		var got SlotDo
+		for _, step := range PlanSlots(view) {
+			got = step.Do
+		}
+		if got != tc.want {
+			t.Errorf("%s: %q, want %q", name, got, tc.want)
+		}
+	}
+}

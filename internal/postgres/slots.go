@@ -76,7 +76,9 @@ func (p *Postgres) KeepSlots(ctx context.Context, r agent.Roster, primary fsm.No
 	case p.Applied().NoStream:
 		v = withoutCopies(v)
 	default:
-		v, err = p.compare(ctx, r, v, primary)
+		if v.OldestWAL, err = p.m.FindOldestWAL(o); err == nil {
+			v, err = p.compare(ctx, r, v, primary)
+		}
 	}
 	p.slots.mu.Lock()
 	p.slots.databases, p.slots.gone = v.Databases, v.LostOnPrimary

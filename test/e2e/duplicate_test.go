@@ -26,12 +26,8 @@ func TestCopyOfRunningNodeExits(t *testing.T) {
 		t.Fatal(err)
 	}
 	for i, advertise := range []string{twin.Peer(), original.Peer()} {
-		adapted := strings.NewReplacer(
-			"advertise: "+original.Peer(), "advertise: "+advertise, original.Dir, twin.Dir, original.IP, twin.IP,
-		).Replace(string(config))
-		if !strings.Contains(adapted, "advertise: "+advertise) {
-			t.Fatalf("the configuration does not advertise %s:\n%s", advertise, adapted)
-		}
+		adapted := strings.NewReplacer(original.Dir, twin.Dir, original.IP, twin.IP).Replace(string(config)) +
+			"advertise: " + advertise + "\n"
 		if err := os.WriteFile(twin.Config(), []byte(adapted), 0o600); err != nil {
 			t.Fatal(err)
 		}

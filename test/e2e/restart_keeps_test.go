@@ -1,9 +1,12 @@
 package e2e
 
 import (
+	"errors"
+	"path/filepath"
 	"strings"
 	"testing"
 
+	"matriarch/internal/view"
 	"matriarch/test/harness/cluster"
 	"matriarch/test/harness/turn"
 )
@@ -44,6 +47,26 @@ func TestSlotsAndUnloggedTables(t *testing.T) {
 		}
 	})
 
+	c.Run("a clone gets no copy of a slot that begins before its WAL", func(t *testing.T) {
+		standby := others(nodes, primary)[0]
+		for range 2 {
+			primary.Exec(cluster.Database, "INSERT INTO cdc VALUES (2)", "SELECT pg_switch_wal()")
+		}
+		mustRun(t, primary, "reinit", standby.Name, "--wait", "--yes")
+		c.WaitHealthy()
+		listSays(c, primary, "no complete copy of cdc")
+		if r := primary.CLI("switchover", "--candidate", standby.Name, "--yes"); r.Code == 0 {
+			t.Fatalf("a switchover to the clone: %+v", r)
+		}
+		c.Eventually("the consumer has reached the clone's WAL, and the slot is copied", func() error {
+			primary.Exec(cluster.Database, "CHECKPOINT", "SELECT pg_logical_slot_get_changes('cdc', null, null)")
+			_, err := cluster.Query[string](standby, "postgres",
+				"SELECT plugin::text FROM pg_replication_slots WHERE slot_name = 'cdc'")
+			return err
+		})
+		waitSlots(t, c, nodes)
+	})
+
 	followRunbook(c, "unsafe-slot", func(t *testing.T, o *operator) {
 		primary.PowerOff()
 		next := c.WaitPrimary(0, primary)
@@ -65,4 +88,33 @@ func TestSlotsAndUnloggedTables(t *testing.T) {
 		c.WaitHealthy()
 		mustRun(t, last, "status", "--check")
 	})
+}
+
+// TestRestartByHandKeepsStandbys runs pg_ctl restart on a primary. The agent is away until the lease has ended, so that
+// it finds a running server to adopt, as it does when pg_ctl is faster than its own start.
+func TestRestartByHandKeepsStandbys(t *testing.T) {
+	turn.Long(t)
+	c, nodes := three(t)
+	primary := c.WaitPrimary(0)
+	mustRun(t, primary, "config", "set", "--group", "0", "automatic_failover=false")
+	primary.Stop()
+	byHand(t, primary, "restart")
+	c.WaitState("the lease has ended", func(st view.Status) error {
+		if st.State.Groups[0].Held() {
+			return errors.New("it is held")
+		}
+		return nil
+	})
+	primary.Start()
+	c.WaitHealthy()
+	if last, _ := c.GroupState(0).LastGrant(); last.Parent != last.Timeline {
+		t.Fatalf("the restarted server was not adopted: %+v", last)
+	}
+	primary.Exec(cluster.Database, "CREATE TABLE after_restart AS SELECT 1 AS n")
+	for _, standby := range others(nodes, primary) {
+		becomes(c, standby, cluster.Database, "SELECT count(*) FROM after_restart", 1)
+		if aside, _ := filepath.Glob(standby.DataDir() + ".set-aside*"); len(aside) > 0 {
+			t.Errorf("%s was cloned again: %v", standby.Name, aside)
+		}
+	}
 }

@@ -304,11 +304,11 @@ func (c port) Adopt(ctx context.Context, _ fsm.Epoch) error {
 			return errors.New("nothing to adopt")
 		}
 		p.parent = s
-		if p.primary && !s.free {
-			if !s.promoted.Less(p.epoch) {
+		if epoch := p.s.writes; !epoch.IsZero() && !s.free {
+			if !s.promoted.Less(epoch) {
 				s.m.w.background.Go(func() { s.end(p, adoptionGrace) })
 			}
-			s.promoted = p.epoch
+			s.promoted = epoch
 		}
 		return nil
 	})

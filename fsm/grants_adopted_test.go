@@ -1,0 +1,30 @@
+package fsm
+
+import (
+	"slices"
+	"testing"
+)
+
+func TestOnlyTheLastPrimaryContinuesItsTimeline(t *testing.T) {
+	adopt := func(id NodeID, tl Timeline, from Epoch) GrantCmd {
+		c := grantTo(id, 1)
+		c.Adopt, c.From = tl, from
+		return c
+	}
+	for name, tc := range map[string]struct {
+		commands []Command
+		want     bool
+	}{
+		"the last primary":     {[]Command{adopt("a", 2, ep(1))}, true},
+		"another member":       {[]Command{adopt("b", 2, ep(1))}, false},
+		"another timeline":     {[]Command{adopt("a", 3, ep(1))}, false},
+		"another history":      {[]Command{adopt("a", 2, Epoch{})}, false},
+		"an unknown past":      {[]Command{Recovered{2}, adopt("a", 2, ep(1))}, false},
+		"an ordinary election": {[]Command{grantTo("a", 1)}, false},
+	} {
+		s, res := play(t, NewState(), slices.Concat(quorate, []Command{Expire{0, ep(1)}}, tc.commands)...)
+		if last, _ := s.Groups[0].LastGrant(); !res.OK || last.Continues != tc.want {
+			t.Errorf("%s: %+v, %+v", name, res, last)
+		}
+	}
+}
