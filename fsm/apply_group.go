@@ -81,7 +81,8 @@ func (e entry) grant(c GrantCmd) Result {
 	if c.Adopt != 0 {
 		gr.Timeline, gr.Parent = c.Adopt, c.Adopt
 		last, _ := g.Recorded().LastGrant()
-		gr.Continues = !g.Sync.Unknown && last.Holder == c.Holder && last.Timeline == c.Adopt && last.Epoch == c.From
+		isLastPrimary := last.Holder == c.Holder && last.Timeline == c.Adopt && last.Epoch == c.From
+		gr.Continues = isLastPrimary && !g.Sync.Unknown && e.Cluster.Gate >= 2
 	}
 	g.Grants = append(roomForGrant(g.Grants), gr)
 	if c.Adopt != 0 && g.Sync.Unknown {

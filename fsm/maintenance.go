@@ -129,7 +129,7 @@ func (e entry) endMaintenance(g Group, c MaintenanceSet) Result {
 	})
 	return e.begin(g, Operation{
 		ID: fmt.Sprintf("maintenance-%d", e.index), Kind: Failover, To: c.Primary, By: c.By, At: e.at,
-		Trust: true, Compared: !c.AcceptLoss,
+		Trust: true, Compared: !c.AcceptLoss && e.Cluster.Gate >= 2,
 	})
 }
 
