@@ -22,7 +22,9 @@ func TestOnlyTheLastPrimaryContinuesItsTimeline(t *testing.T) {
 		"an unknown past":      {[]Command{Recovered{2}, adopt("a", 2, ep(1))}, false},
 		"an ordinary election": {[]Command{grantTo("a", 1)}, false},
 	} {
-		s, res := play(t, NewState(), slices.Concat(quorate, []Command{Expire{0, ep(1)}}, tc.commands)...)
+		s, _ := play(t, NewState(), append(slices.Clip(quorate), Expire{0, ep(1)})...)
+		s.Cluster.Gate = 2
+		s, res := play(t, s, tc.commands...)
 		if last, _ := s.Groups[0].LastGrant(); !res.OK || last.Continues != tc.want {
 			t.Errorf("%s: %+v, %+v", name, res, last)
 		}
