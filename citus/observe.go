@@ -49,7 +49,8 @@ func observe(ctx context.Context, q Querier, before *known) (Actual, error) {
 	}
 	const local = `SELECT (SELECT groupid FROM pg_dist_local_group), coalesce((SELECT encode(sha256(convert_to(authinfo, 'UTF8')), 'hex')
 		FROM pg_dist_authinfo WHERE rolename = current_user AND nodeid = 0), ''),
-		(SELECT encode(sha256(convert_to(coalesce(string_agg(n::text, ' ' ORDER BY nodeid), ''), 'UTF8')), 'hex') FROM pg_dist_node n),
+		(SELECT encode(sha256(convert_to(coalesce(string_agg(n::text, ' ' ORDER BY nodeid), ''), 'UTF8')), 'hex')
+			FROM pg_dist_node n),
 		(SELECT last_value + is_called::int FROM pg_dist_groupid_seq)`
 	var digest string
 	if err := q.QueryRow(ctx, local).Scan(&a.LocalGroup, &a.authinfo, &digest, &a.NextGroup); err != nil {

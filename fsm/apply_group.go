@@ -75,14 +75,14 @@ func (e entry) grant(c GrantCmd) Result {
 	g.Sync.Pairs, g.Sync.Asked = addPair(g.Sync.Pairs, c.Pair), e.asked()
 	gr := Grant{Epoch: g.Epoch, Holder: c.Holder, From: c.From}
 	if e.Cluster.Gate >= 2 {
-		last, _ := g.LastGrant() // An accepted loss takes effect only with the next promotion.
+		last, _ := g.LastGrant() // A grant that ended without a promotion passes AcceptedLoss on to the next grant.
 		gr.Stood, gr.AcceptedLoss = c.LSN, g.Op != nil && g.Op.AcceptLoss || last.AcceptedLoss && last.Timeline == 0
 	}
 	if c.Adopt != 0 {
 		gr.Timeline, gr.Parent = c.Adopt, c.Adopt
 		last, _ := g.Recorded().LastGrant()
 		isLastPrimary := last.Holder == c.Holder && last.Timeline == c.Adopt && last.Epoch == c.From
-		gr.Continues = isLastPrimary && !g.Sync.Unknown && e.Cluster.Gate >= 2
+		gr.ContinuesTimeline = isLastPrimary && !g.Sync.Unknown && !gr.AcceptedLoss && e.Cluster.Gate >= 2
 	}
 	g.Grants = append(roomForGrant(g.Grants), gr)
 	if c.Adopt != 0 && g.Sync.Unknown {

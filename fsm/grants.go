@@ -14,9 +14,9 @@ type Grant struct {
 
 	// AcceptedLoss is set if an operator has used --accept-data-loss since the previous promotion.
 	AcceptedLoss bool `json:"accepted_loss,omitempty" since:"2"`
-	// Continues is set if the holder was adopted while it ran on the timeline that it had as the last primary, as after
-	// pg_ctl restart. The WAL of epoch From, up to Stood, is then also the WAL of this grant.
-	Continues bool `json:"continues,omitempty" since:"2"`
+	// ContinuesTimeline is set if the holder was adopted while it ran on the timeline that it had as the last primary,
+	// as after pg_ctl restart. The WAL of epoch From, up to Stood, is then also the WAL of this grant.
+	ContinuesTimeline bool `json:"continues,omitempty" since:"2"`
 }
 
 // LastGrant returns the newest grant.

@@ -11,6 +11,7 @@ func TestOnlyTheLastPrimaryContinuesItsTimeline(t *testing.T) {
 		c.Adopt, c.From = tl, from
 		return c
 	}
+	acceptLoss := OperationPut{Operation: Operation{ID: "op", Kind: Failover, To: "a", AcceptLoss: true}}
 	for name, tc := range map[string]struct {
 		commands []Command
 		want     bool
@@ -20,12 +21,13 @@ func TestOnlyTheLastPrimaryContinuesItsTimeline(t *testing.T) {
 		"another timeline":     {[]Command{adopt("a", 3, ep(1))}, false},
 		"another history":      {[]Command{adopt("a", 2, Epoch{})}, false},
 		"an unknown past":      {[]Command{Recovered{2}, adopt("a", 2, ep(1))}, false},
+		"an accepted loss":     {[]Command{acceptLoss, adopt("a", 2, ep(1))}, false},
 		"an ordinary election": {[]Command{grantTo("a", 1)}, false},
 	} {
 		s, _ := play(t, NewState(), append(slices.Clip(quorate), Expire{0, ep(1)})...)
 		s.Cluster.Gate = 2
 		s, res := play(t, s, tc.commands...)
-		if last, _ := s.Groups[0].LastGrant(); !res.OK || last.Continues != tc.want {
+		if last, _ := s.Groups[0].LastGrant(); !res.OK || last.ContinuesTimeline != tc.want {
 			t.Errorf("%s: %+v, %+v", name, res, last)
 		}
 	}

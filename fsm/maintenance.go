@@ -16,8 +16,8 @@ type Maintenance struct {
 	Until  time.Time `json:"until"`            // after that it counts as forgotten; nothing else happens then
 	Ending bool      `json:"ending,omitempty"` // the primary is to get its deadline back
 
-	// Promoted lists the members besides the holder of the lease that have reported being a primary.
-	Promoted []NodeID `json:"promoted,omitempty"`
+	// PromotedByHand lists the members besides the holder of the lease that have reported being a primary.
+	PromotedByHand []NodeID `json:"promoted_by_hand,omitempty"`
 }
 
 // notePromotionByHand remembers that a member was promoted during maintenance. Its later reports no longer show that.
@@ -26,8 +26,8 @@ func (e entry) notePromotionByHand(n Node, r Report) {
 	if g.Maintenance == nil || !r.Free || r.Role != "primary" || n.ID == g.Lease.Holder {
 		return
 	}
-	if m := *g.Maintenance; !slices.Contains(m.Promoted, n.ID) {
-		m.Promoted, g.Maintenance = append(slices.Clone(m.Promoted), n.ID), &m
+	if m := *g.Maintenance; !slices.Contains(m.PromotedByHand, n.ID) {
+		m.PromotedByHand, g.Maintenance = append(slices.Clone(m.PromotedByHand), n.ID), &m
 		e.Groups[g.ID] = g
 	}
 }
@@ -129,7 +129,7 @@ func (e entry) endMaintenance(g Group, c MaintenanceSet) Result {
 	})
 	return e.begin(g, Operation{
 		ID: fmt.Sprintf("maintenance-%d", e.index), Kind: Failover, To: c.Primary, By: c.By, At: e.at,
-		Trust: true, Compared: !c.AcceptLoss && e.Cluster.Gate >= 2,
+		Trust: true, WALCompared: !c.AcceptLoss && e.Cluster.Gate >= 2,
 	})
 }
 

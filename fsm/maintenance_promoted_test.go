@@ -12,7 +12,7 @@ func TestMaintenanceRemembersPromotionByHand(t *testing.T) {
 		Tick{Reports: map[NodeID]Report{"a": primary, "b": primary, "c": stopped}},
 		Tick{Reports: map[NodeID]Report{"b": primary}},
 		Tick{Reports: map[NodeID]Report{"b": stopped}})...)
-	if got := s.Groups[0].Maintenance.Promoted; !slices.Equal(got, []NodeID{"b"}) {
+	if got := s.Groups[0].Maintenance.PromotedByHand; !slices.Equal(got, []NodeID{"b"}) {
 		t.Errorf("promoted by hand: %v, want b", got)
 	}
 }

@@ -26,9 +26,9 @@ type Operation struct {
 	Done     bool   `json:"done,omitempty"`      // it reached its end
 	Outcome  string `json:"outcome,omitempty"`   // one sentence, once it is over
 
-	// Compared is set if Trust rests on a comparison of the members' WAL instead of an operator's word. The trust is
+	// WALCompared is set if Trust rests on a comparison of the members' WAL instead of an operator's word. The trust is
 	// void if To turns out to have lost WAL.
-	Compared bool `json:"compared,omitempty" since:"2"`
+	WALCompared bool `json:"compared,omitempty" since:"2"`
 
 	Anyway bool `json:"anyway,omitempty" since:"2"` // a person asks, who knows that the group's automatic_failover is off
 	Sick   bool `json:"sick,omitempty" since:"2"`   // Matriarch's own switchover: the primary is unhealthy, but still stops cleanly

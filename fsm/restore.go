@@ -138,7 +138,8 @@ func (e entry) restoreMove(c RestoreMove) Result {
 		g.Sync.Unknown, g.Ended, g.Eligible = true, nil, nil
 		if r.Fork != nil { // what the archive has beyond it is of the history that was left
 			g.Archived = Archived{Timeline: r.Fork.Timeline, LSN: r.Fork.At, To: r.To, Gap: g.Archived.Gap}
-			if r.Fork.LastTime.Before(r.To) { // Without this state, only a WAL record proves that a time is covered.
+			// bootstrap --from-backup reads only the archive, so the range ends at the last replayed transaction.
+			if r.Fork.LastTime.Before(r.To) {
 				g.Archived.To = r.Fork.LastTime
 			}
 		}

@@ -26,11 +26,13 @@ func (e entry) syncOverridden(c SyncOverridden) Result {
 	if g.Sync.Target().K == 0 {
 		return done
 	}
+	if !g.Sync.Overridden {
+		text := fmt.Sprintf("synchronous_standby_names on %s was changed outside Matriarch", e.Name(g.LastHolder))
+		e.note(c.Group, History{Kind: "sync", Node: g.LastHolder, Epoch: c.Epoch, Text: text})
+	}
 	e.distrustStandbys(&g)
 	g.Sync.Overridden = true
 	e.Groups[c.Group] = g
-	text := fmt.Sprintf("synchronous_standby_names on %s was changed outside Matriarch", e.Name(g.LastHolder))
-	e.note(c.Group, History{Kind: "sync", Node: g.LastHolder, Epoch: c.Epoch, Text: text})
 	return done
 }
 

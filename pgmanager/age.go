@@ -24,7 +24,7 @@ func (m *Manager) keepAge(o Observation, checkpoint fsm.LSN) error {
 		isOriginalRestored = now != "" && now != l.Copy && (l.Directory == "" || now == l.Directory)
 	}
 	switch {
-	case !l.Older && checkpoint == l.Checkpoint, l.Older && !isOriginalRestored && !l.isMadeWholeBy(o):
+	case !l.Older && checkpoint == l.Checkpoint, l.Older && !isOriginalRestored && !l.isProvedCompleteBy(o):
 		return nil
 	case !l.Older && checkpoint < l.Checkpoint:
 		m.log.Warn("the data directory is older than the one that ran here before", "checkpoint", checkpoint.String(), "before", l.Checkpoint.String())

@@ -59,9 +59,12 @@ type Local struct {
 
 	Directory string      `json:"directory,omitempty"` // identifies the data directory that ran here, see detectHotCopy
 	Flushed   FlushRecord `json:"flushed,omitzero"`
+	// ShortenedIn is the epoch of the timeline on which detectShortenedPrimary has set Older. Older then stays set on a
+	// primary until it has been elected again, or until an operator has ended a maintenance.
+	ShortenedIn fsm.Epoch `json:"shortened_in,omitzero"`
 
-	// RestoredLastTime is the time of the last transaction in the copy that Past names.
-	RestoredLastTime time.Time `json:"restored_last_time,omitzero"`
+	// RestoredLastCommitTime is the time of the last transaction in the restored copy.
+	RestoredLastCommitTime time.Time `json:"restored_last_time,omitzero"`
 }
 
 // Broken reports whether the data directory can be neither started nor trusted.
@@ -180,6 +183,9 @@ func (m *Manager) SetPledge(length time.Duration) error {
 // SetFree records the maintenance in which the server is left alone; 0: it is managed.
 func (m *Manager) SetFree(maintenance uint64) error {
 	return m.change(func(l *Local) error {
+		if l.Free != 0 && maintenance == 0 {
+			l.ShortenedIn = fsm.Epoch{}
+		}
 		l.Free = maintenance
 		return nil
 	})

@@ -90,7 +90,7 @@ func (m *Manager) MakePast(ctx context.Context, p Past) error {
 		return errors.Join(fmt.Errorf("make a restored copy: %w", err), m.sweep(true))
 	}
 	return m.change(func(rec *Local) error {
-		rec.Past, rec.RestoredLastTime, rec.Scrap = p.ID, plan.LastTime, nil
+		rec.Past, rec.RestoredLastCommitTime, rec.Scrap = p.ID, plan.LastTime, nil
 		return nil
 	})
 }
@@ -230,7 +230,7 @@ func (m *Manager) PastFork(ctx context.Context) (*fsm.Fork, error) {
 	if err != nil {
 		return nil, err
 	}
-	fork.LastTime = l.RestoredLastTime
+	fork.LastTime = l.RestoredLastCommitTime
 	return &fork, nil
 }
 

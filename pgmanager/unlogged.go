@@ -173,7 +173,7 @@ func (m *Manager) eachPreservedDatabase(f func(databaseDir) error) error {
 	return m.eachDatabase(f)
 }
 
-// eachDatabase is walkDatabases for the work on preserved files, of which only one may run at a time.
+// eachDatabase calls walkDatabases while holding unloggedMu.
 func (m *Manager) eachDatabase(f func(databaseDir) error) error {
 	m.unloggedMu.Lock()
 	defer m.unloggedMu.Unlock()

@@ -35,25 +35,29 @@ var bootID = sync.OnceValue(func() string {
 	return strings.TrimSpace(string(id))
 })
 
-// isMadeWholeBy reports whether an observation ends all doubt about the data directory. An elected primary has all WAL
-// of its group by definition. A primary during maintenance was not elected, and may have been started from any data.
-func (l Local) isMadeWholeBy(o Observation) bool {
-	return o.complete() && (o.InRecovery || l.Free == 0)
+// isProvedCompleteBy reports whether o proves that the data directory has all WAL of its group. An elected primary has
+// that by definition. A primary that was started by hand was not elected, and may have been started from any data.
+func (l Local) isProvedCompleteBy(o Observation) bool {
+	isShortened := !l.ShortenedIn.IsZero() && l.ShortenedIn == l.Lineage[o.Flushed.Timeline]
+	return o.complete() && (o.InRecovery || l.Free == 0 && !isShortened)
 }
 
-// detectShortenedPrimary marks the data directory as older if a primary during maintenance has less WAL than it once
-// flushed. The mark must be durable, because the server is about to write other records at the same positions.
+// detectShortenedPrimary marks the data directory as older if a primary has less WAL than it once flushed on the same
+// timeline. The mark must be durable, because the server is about to write other records at the same positions.
 func (m *Manager) detectShortenedPrimary(o Observation) error {
 	l, err := m.Local()
-	if err != nil || l.Free == 0 || l.Older || o.InRecovery {
+	if err != nil || o.InRecovery || o.Flushed.LSN == 0 {
 		return err
 	}
-	if o.Flushed.LSN == 0 || o.Flushed.Timeline != l.Flushed.Timeline || o.Flushed.LSN >= l.Flushed.LSN {
+	if o.Flushed.Timeline != l.Flushed.Timeline || o.Flushed.LSN >= l.Flushed.LSN {
 		return nil
 	}
 	m.log.Warn("the primary was started with less WAL than it had before",
 		"flushed", o.Flushed.LSN.String(), "before", l.Flushed.LSN.String())
-	return m.change(func(l *Local) error { l.Older = true; return nil })
+	return m.change(func(l *Local) error {
+		l.Older, l.ShortenedIn, l.Flushed.LSN = true, l.Lineage[o.Flushed.Timeline], o.Flushed.LSN
+		return nil
+	})
 }
 
 // recordFlushed advances the FlushRecord. It writes in the background, because a slow disk must not make a healthy
@@ -68,7 +72,7 @@ func (m *Manager) recordFlushed(o Observation) {
 		next.Boot = bootID()
 	}
 	isLater := o.Flushed.Timeline > old.Timeline || o.Flushed.Timeline == old.Timeline && o.Flushed.LSN > old.LSN
-	if isLater || l.isMadeWholeBy(o) {
+	if isLater || l.isProvedCompleteBy(o) {
 		next.Timeline, next.LSN = o.Flushed.Timeline, o.Flushed.LSN
 	}
 	select {

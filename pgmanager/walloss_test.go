@@ -143,35 +143,43 @@ func TestHotCopyIsOlder(t *testing.T) {
 	}
 }
 
-// TestPrimaryInMaintenanceKeepsEvidenceOfLoss checks that new WAL does not hide that a primary has lost earlier WAL.
-func TestPrimaryInMaintenanceKeepsEvidenceOfLoss(t *testing.T) {
+// TestShortenedPrimaryKeepsEvidenceOfLoss checks that new WAL does not hide that a primary has lost earlier WAL.
+func TestShortenedPrimaryKeepsEvidenceOfLoss(t *testing.T) {
 	p := primary(t)
-	p.must(p.SetFree(1))
+	timeline := p.answer().Flushed.Timeline
+	p.must(p.SetLineage(map[fsm.Timeline]fsm.Epoch{timeline: epoch(1)}))
 	isOlder := func() bool {
 		p.answer()
 		l, err := p.Local()
 		p.must(err)
 		return l.Older
 	}
-	if isOlder() {
-		t.Fatal("an intact primary is marked as older")
+	for _, tc := range []struct {
+		name        string
+		maintenance uint64
+		trust       func() error
+	}{
+		{"the end of a maintenance", 1, func() error { return p.SetFree(0) }},
+		{"an election", 0, func() error { return p.SetLineage(map[fsm.Timeline]fsm.Epoch{timeline: epoch(2)}) }},
+	} {
+		p.must(p.SetFree(tc.maintenance))
+		if isOlder() {
+			t.Fatalf("before %s: an intact primary is marked as older", tc.name)
+		}
+		once := p.answer().Flushed.LSN + 100_000
+		p.must(p.change(func(l *Local) error { l.Flushed = FlushRecord{Timeline: timeline, LSN: once}; return nil }))
+		if !isOlder() {
+			t.Fatalf("before %s: a primary behind its own record is not marked", tc.name)
+		}
+		p.sql("DROP TABLE IF EXISTS public.t; CREATE TABLE public.t AS SELECT generate_series(1, 10000)")
+		p.eventually("has recorded a later position", func(Observation) bool {
+			l, err := p.Local()
+			return err == nil && l.Flushed.LSN > once
+		})
+		if !isOlder() {
+			t.Errorf("before %s: new WAL has removed the mark", tc.name)
+		}
+		p.must(tc.trust())
+		p.eventually("is trusted after "+tc.name, func(Observation) bool { return !isOlder() })
 	}
-	lost := p.answer().Flushed
-	p.must(p.change(func(l *Local) error {
-		l.Flushed = FlushRecord{Timeline: lost.Timeline, LSN: lost.LSN + 100_000}
-		return nil
-	}))
-	if !isOlder() {
-		t.Fatal("a primary behind its own record is not marked")
-	}
-	p.sql("CREATE TABLE public.t AS SELECT generate_series(1, 10000)")
-	p.eventually("has recorded a later position", func(Observation) bool {
-		l, err := p.Local()
-		return err == nil && l.Flushed.LSN > lost.LSN+100_000
-	})
-	if !isOlder() {
-		t.Error("new WAL has removed the mark")
-	}
-	p.must(p.SetFree(0))
-	p.eventually("is trusted after the maintenance", func(Observation) bool { return !isOlder() })
 }

@@ -34,7 +34,7 @@ func (f GroupFacts) candidateGrace() time.Duration {
 func (f GroupFacts) chosen() *Recruit {
 	to := f.opCandidate()
 	if f.Group.Op != nil && f.Group.Op.Trust {
-		if f.isTrustVoid() {
+		if f.namedPrimaryHasLostWAL() {
 			return nil
 		}
 		return f.recruitOf(to)
@@ -65,11 +65,11 @@ func (f GroupFacts) chosen() *Recruit {
 	return nil
 }
 
-// isTrustVoid reports whether the member that was named at the end of a maintenance has since shown a loss of WAL.
-// Replay reads every record, so it can find damage that the comparison of the members' WAL did not.
-func (f GroupFacts) isTrustVoid() bool {
+// namedPrimaryHasLostWAL reports whether the member that was named at the end of a maintenance has since shown a loss
+// of WAL. Replay reads every record, so it can find damage that the comparison of the members' WAL did not.
+func (f GroupFacts) namedPrimaryHasLostWAL() bool {
 	r := f.recruitOf(f.opCandidate())
-	return r != nil && f.Group.Op.Compared && r.HasLostWAL(f.State, f.Group)
+	return r != nil && f.Group.Op.WALCompared && r.HasLostWAL(f.State, f.Group)
 }
 
 // failed is the node that had the last Grant and did not record a promotion under it, if there is one.

@@ -135,7 +135,7 @@ const (
 // by its own record. fork is where the primary's history left that timeline.
 func Relate(g fsm.Group, tl fsm.Timeline, lsn fsm.LSN, lineage fsm.Epoch) (Relation, fsm.LSN) {
 	for _, gr := range g.Grants {
-		if gr.Continues && gr.Timeline == tl && gr.From == lineage && lsn <= gr.Stood {
+		if gr.ContinuesTimeline && gr.Timeline == tl && gr.From == lineage && lsn <= gr.Stood {
 			lineage = gr.Epoch
 		}
 	}

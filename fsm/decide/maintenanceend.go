@@ -88,16 +88,21 @@ func (e maintenanceEnd) checkNextPrimary() error {
 // checkMember returns an error if a member has, or may have, commits that the next primary does not have.
 func (e maintenanceEnd) checkMember(n fsm.Node) error {
 	next, isHolder := e.state.Name(e.next), n.ID == e.group.Lease.Holder
+	wasPrimary := isHolder || slices.Contains(e.group.Maintenance.PromotedByHand, n.ID)
+	tookPart := n.Report.Free && !n.Report.At.Before(e.group.Maintenance.At) // Someone may have promoted such a member.
 	wal, answered := e.summaries[n.ID]
 	switch {
-	case !answered && (!e.keepsPrimary() || n.Report.Free): // Someone may have promoted a member in maintenance.
+	case !answered && (!e.keepsPrimary() || tookPart):
 		return fmt.Errorf("the WAL of %s is unknown, and may have commits that %s does not have. "+
 			"Start the agent of %[1]s; its PostgreSQL can stay stopped", n.Name, next)
-	case wal.SystemID != e.group.SystemID && (isHolder || slices.Contains(e.group.Maintenance.Promoted, n.ID)):
+	case wal.SystemID != e.group.SystemID && wasPrimary:
 		return fmt.Errorf("%s has been a primary, and no longer has the group's data directory, "+
 			"which may have had commits that %s does not have", n.Name, next)
 	case wal.SystemID != e.group.SystemID:
 		return nil
+	case wasPrimary && !isHolder && wal.IsStandby:
+		return fmt.Errorf("%s was promoted by hand and is a standby again, so it may have had commits that %s "+
+			"does not have", n.Name, next)
 	case wal.IsWritable:
 		return fmt.Errorf("%s still takes writes, so it may have commits that %s does not have. "+
 			"Stop its PostgreSQL first", n.Name, next)
@@ -105,7 +110,7 @@ func (e maintenanceEnd) checkMember(n fsm.Node) error {
 		return fmt.Errorf("%s does not answer or has no usable data directory, so %s may have commits that %[1]s "+
 			"does not have. Start the agent of %[1]s; its PostgreSQL can stay stopped", next, n.Name)
 	}
-	if loss := e.describeLoss(n.ID); loss != "" && (isHolder || !wal.IsStandby) {
+	if loss := e.describeLoss(n.ID); loss != "" && (wasPrimary || !wal.IsStandby) {
 		return fmt.Errorf("%s may have had commits that %s does not have: %s", n.Name, next, loss)
 	}
 	if !e.hasCommitsOf(wal) {

@@ -135,7 +135,7 @@ func groupFacts(v GroupView) GroupFacts {
 		f.Suffices, f.Lacking = f.asyncSufficient()
 	}
 	op := v.Group.Op
-	isTrusted := op != nil && op.Trust && slices.Contains(got, op.To) && !f.isTrustVoid()
+	isTrusted := op != nil && op.Trust && slices.Contains(got, op.To) && !f.namedPrimaryHasLostWAL()
 	if isTrusted || f.acceptsLoss() && v.Asking >= AliveWithin {
 		f.Suffices, f.Lacking = true, ""
 	}

@@ -37,7 +37,7 @@ type SlotView struct {
 	There         []SlotSeen        // on the primary, of a standby
 	Databases     []string          // on the primary; nil: not known
 	Replayed      fsm.LSN           // of a standby
-	OldestWAL     fsm.LSN           // from here on a standby has all WAL
+	OldestWAL     fsm.LSN           // start of a standby's contiguous WAL
 	Feedback      bool              // the primary keeps catalog rows for this standby
 	Bounds        map[string]uint32 // where the primary's slot kept rows from when it was first seen to do that
 	Ready         []string          // copies known to be whole

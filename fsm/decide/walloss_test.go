@@ -33,7 +33,7 @@ func TestMemberThatLostWALProvesNothing(t *testing.T) {
 	namedAtEnd := func(isCompared bool) func(*GroupView) {
 		return edit(func(g *fsm.Group) {
 			g.Sync.Unknown = true
-			g.Op = &fsm.Operation{ID: "o", Kind: fsm.Failover, To: "b", Trust: true, Compared: isCompared}
+			g.Op = &fsm.Operation{ID: "o", Kind: fsm.Failover, To: "b", Trust: true, WALCompared: isCompared}
 		})
 	}
 	for _, tc := range []struct {
@@ -175,16 +175,26 @@ func TestMemberThatFellSilentBlocksEndOfMaintenance(t *testing.T) {
 	if err == nil || !strings.Contains(err.Error(), "the WAL of n-b is unknown") {
 		t.Errorf("got %v", err)
 	}
+	g.Maintenance.At = b.Report.At.Add(time.Hour)
+	if err := CheckMaintenanceEnd(s, fsm.MaintenanceSet{}, nil); err != nil {
+		t.Errorf("a member that has been silent since an earlier maintenance: %v", err)
+	}
 }
 
 func TestPromotedMemberWithoutDataBlocksEndOfMaintenance(t *testing.T) {
 	s := world()
 	g := s.Groups[0]
-	g.Maintenance = &fsm.Maintenance{Promoted: []fsm.NodeID{"b"}}
+	g.Maintenance = &fsm.Maintenance{PromotedByHand: []fsm.NodeID{"b"}}
 	s.Groups[0] = g
 	primary := WALSummary{SystemID: g.SystemID, Timeline: 2, Lineage: ep(1), End: 200}
 	err := CheckMaintenanceEnd(s, fsm.MaintenanceSet{}, map[fsm.NodeID]WALSummary{"a": primary, "b": {}})
 	if err == nil || !strings.Contains(err.Error(), "n-b has been a primary") {
 		t.Errorf("got %v", err)
+	}
+	clone := primary
+	clone.IsStandby = true
+	err = CheckMaintenanceEnd(s, fsm.MaintenanceSet{}, map[fsm.NodeID]WALSummary{"a": primary, "b": clone})
+	if err == nil || !strings.Contains(err.Error(), "n-b was promoted by hand and is a standby again") {
+		t.Errorf("after a clone by hand: got %v", err)
 	}
 }

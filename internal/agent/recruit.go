@@ -145,7 +145,7 @@ func (a *Agent) promise(ctx context.Context, r Roster, e fsm.Epoch) (decide.Recr
 		return rec, err
 	}
 	if local.Unmanaged {
-		return a.strayRecruit(ctx, r, rec, local)
+		return a.strayRecruit(ctx, r, rec)
 	}
 	if err := a.cfg.Postgres.Promise(ctx, r, e); err != nil {
 		return rec, fmt.Errorf("promise epoch %s: %w", e, err)
@@ -180,7 +180,7 @@ func (a *Agent) recordLate(ctx context.Context, r Roster, tl fsm.Timeline, e fsm
 }
 
 // strayRecruit answers for a running server that waits to be adopted.
-func (a *Agent) strayRecruit(ctx context.Context, r Roster, rec decide.Recruit, local decide.Local) (decide.Recruit, error) {
+func (a *Agent) strayRecruit(ctx context.Context, r Roster, rec decide.Recruit) (decide.Recruit, error) {
 	obs := a.cfg.Postgres.Observe(ctx, r)
 	if !obs.PG.Reachable {
 		return rec, fmt.Errorf("the running server does not answer: %s", obs.PG.Why)
@@ -188,6 +188,11 @@ func (a *Agent) strayRecruit(ctx context.Context, r Roster, rec decide.Recruit, 
 	if obs.PG.InRecovery {
 		return rec, errors.New("the running server is a standby: stop it, matriarch starts it itself")
 	}
+	local, err := a.cfg.Postgres.Local() // The observation may have found that the server has lost WAL.
+	if err != nil {
+		return rec, err
+	}
+	rec.Older = local.Older
 	rec.Primary, rec.Timeline, rec.LSN, rec.Lineage = true, obs.PG.Timeline, obs.PG.LSN, local.LineageOf(obs.PG.Timeline)
 	return a.adoptedLate(r, rec)
 }

@@ -34,7 +34,7 @@ func (a *Agent) noticeSyncResets(v decide.View) {
 		return
 	}
 	a.seenSyncResets = a.obs.SyncResets
-	if g := v.State.Groups[v.State.Nodes[a.cfg.Self].Group]; v.Sentinel.Primary && !g.Sync.Overridden {
+	if v.Sentinel.Primary {
 		a.unrecordedOverride.Store(&v.Sentinel.Epoch)
 	}
 }

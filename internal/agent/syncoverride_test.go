@@ -4,7 +4,6 @@ import (
 	"context"
 	"testing"
 
-	"matriarch/fsm"
 	"matriarch/fsm/decide"
 )
 
@@ -37,7 +36,7 @@ func TestPendingOverrideIsRecordedBeforeRelease(t *testing.T) {
 }
 
 func TestOverrideThatWasUndoneUnseenIsRecorded(t *testing.T) {
-	view := decide.View{State: fsm.NewState()}
+	var view decide.View
 	view.Sentinel.Primary, view.Sentinel.Epoch = true, ep(7)
 	var a Agent
 	for i, step := range []struct {

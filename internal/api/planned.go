@@ -80,7 +80,9 @@ func (s *Server) handOver(ctx context.Context, kind string, r request) (answer, 
 	if c.Leader != "" { // a failover from a primary that is named is a switchover
 		kind = fsm.Switchover
 	}
-	warning := s.unloggedWarningLine(ctx) // The asked node may be the primary that is about to stop.
+	// The asked node may be the primary that is about to stop, or one that hangs and must not delay its failover.
+	warning := make(chan string, 1)
+	go func() { warning <- s.unloggedWarningLine(ctx) }()
 	op := operation(kind, r.by)
 	op.To, op.Force = to.ID, c.Force
 	if op.Due, err = due(c.ScheduledAt, kind, op.At); err != nil {
@@ -90,7 +92,7 @@ func (s *Server) handOver(ctx context.Context, kind string, r request) (answer, 
 		return answer{}, err
 	}
 	if !op.Due.IsZero() {
-		return answer{http.StatusAccepted, "Switchover scheduled" + warning}, nil
+		return answer{http.StatusAccepted, "Switchover scheduled" + <-warning}, nil
 	}
 	title := strings.ToUpper(kind[:1]) + kind[1:]
 	now, why, ok := s.follow(ctx, g, op.ID, handOverLimit)
@@ -102,10 +104,10 @@ func (s *Server) handOver(ctx context.Context, kind string, r request) (answer, 
 		return answer{}, fmt.Errorf("%s failed: %s", title, cmp.Or(why, "no other node became primary"))
 	case c.Candidate != "" && primary != c.Candidate:
 		text := fmt.Sprintf("%sed over to %q instead of %q", strings.TrimSuffix(title, "over"), primary, c.Candidate)
-		return answer{http.StatusOK, text + warning}, nil
+		return answer{http.StatusOK, text + <-warning}, nil
 	}
 	text := fmt.Sprintf("Successfully %sed over to %q", strings.TrimSuffix(kind, "over"), primary)
-	return answer{http.StatusOK, text + warning}, nil
+	return answer{http.StatusOK, text + <-warning}, nil
 }
 
 // unloggedWarningLine returns a further line for the answer to a change of primary, which names the unlogged tables of

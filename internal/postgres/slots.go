@@ -103,7 +103,8 @@ func slotCommands(group fsm.GroupID, steps []decide.SlotStep) (commands []fsm.Co
 		case decide.SlotMade:
 			commands = append(commands, fsm.SlotMade{Group: group, Name: s.Slot.Name})
 		case decide.SlotClearUnsafe:
-			commands = append(commands, fsm.SlotClearUnsafe{Group: group, Name: s.Slot.Name, Epoch: s.Slot.Unsafe.Epoch})
+			epoch := s.Slot.Unsafe.Epoch
+			commands = append(commands, fsm.SlotClearUnsafe{Group: group, Name: s.Slot.Name, Epoch: epoch})
 		}
 	}
 	return commands

@@ -171,7 +171,8 @@ func (m *machine) startAgent(first *fsm.Bootstrap) error {
 	}
 	p.cond = leader.New(leader.Config{Recruiter: recruiter{p}, Planner: planner{p}, Log: log})
 	p.node, err = consensus.Open(consensus.Config{
-		ID: m.id, Name: m.name, Advertise: m.host + ":7400", Dir: m.raftDir(), Seeds: seeds, Mux: mux, Dialer: dialer, RPC: rpc,
+		ID: m.id, Name: m.name, Advertise: m.host + ":7400", Dir: m.raftDir(), Seeds: seeds,
+		Mux: mux, Dialer: dialer, RPC: rpc,
 		Client: p.client, Clock: p.leaderClock, Log: log, OnChange: p.changed, OnWrite: p.disk.pass,
 		WatermarkFile: m.watermarkFile(),
 		Lead: func(ctx context.Context, l consensus.Leadership) {
