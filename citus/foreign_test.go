@@ -18,11 +18,15 @@ func TestForeignRowProblems(t *testing.T) {
 		row          Row
 		want, absent string
 	}{
-		"a member as a clone":            {clone(3, "w1b"), "citus_remove_clone_node('w1b', 5432)", "citus_remove_node"},
-		"a clone under a group's number": {clone(1, "w1b"), "registers standby, a member of group 1", "citus_remove_node"},
-		"a promoted member":              {row(9, 3, "w1b"), "standby may have the only copy", "citus_remove_node"},
-		"a clone elsewhere":              {clone(3, "x"), "citus_remove_clone_node('x', 5432)", "member"},
-		"a primary elsewhere":            {row(9, 3, "x"), "citus_drain_node('x', 5432), then remove", "member"},
+		"a member as a clone": {
+			clone(3, "w1b"), "citus_remove_clone_node('w1b', 5432)", "citus_remove_node",
+		},
+		"a clone under a group's number": {
+			clone(1, "w1b"), "registers standby, a member of group 1", "citus_remove_node",
+		},
+		"a promoted member":   {row(9, 3, "w1b"), "standby may have the only copy", "citus_remove_node"},
+		"a clone elsewhere":   {clone(3, "x"), "citus_remove_clone_node('x', 5432)", "member"},
+		"a primary elsewhere": {row(9, 3, "x"), "citus_drain_node('x', 5432), then remove", "member"},
 	} {
 		w, a := formation()
 		w.Standbys = map[Addr]Member{addr("w1b"): {Name: "standby", Group: 1}}

@@ -93,8 +93,8 @@ func readRecordedBlocks(ctx context.Context, coordinator Querier, g fsm.GroupID)
 	return blocks, nil
 }
 
-// readReachedBlocks returns the block from which each sequence of the worker has drawn its last value. The first value
-// of a block counts for the block before: the trigger sets sequences to that value, so no later registration draws it.
+// readReachedBlocks returns the block from which each sequence of the worker has drawn its last value. A sequence at
+// the first value of a block has not used that block: the trigger sets that value, and nextval returns the next one.
 func readReachedBlocks(ctx context.Context, worker Querier, g fsm.GroupID) (blocks sequenceBlocks, err error) {
 	const sql = `SELECT jsonb_object_agg(format('%I.%I', schemaname, sequencename),
 			least((last_value - min_value - 1) >> $2::int, $3::int))

@@ -96,7 +96,9 @@ func everyCommand() []Command {
 		RestoreTestBegin{Group: 0, ID: "t", By: "me"},
 		RestoreTestOver{Group: 0, ID: "t", Failed: "why"},
 		RestoreMove{Group: 0, ID: "r", Fork: &Fork{Timeline: 3, Parent: 2, At: 8}},
-		ArchiveChecked{Group: 0, Epoch: ep(3), Holes: []Hole{{First: "a", Last: "b", Segments: 2, End: 8}}, Foreign: []Timeline{4}},
+		ArchiveChecked{
+			Group: 0, Epoch: ep(3), Holes: []Hole{{First: "a", Last: "b", Segments: 2, End: 8}}, Foreign: []Timeline{4},
+		},
 		Revoke{Group: 0, Epoch: ep(1), Reason: "why", Rule: "C130", Silent: time.Second},
 		Timed{Group: 0, Epoch: ep(1), Timing: Timing{Steps: []Moment{{MS: 1, Kind: "opened", Rule: "R220", Text: "why"}}, AtLeast: true}},
 		SettingsPut{Settings: with(recorded(), func(s *Settings) {

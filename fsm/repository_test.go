@@ -51,9 +51,11 @@ func TestProofEndsWithRepository(t *testing.T) {
 		found  Inventory
 		proved bool
 	}{
-		"retention replaced the backup": {Inventory{Repositories: repo, Backups: replacement, Expired: []string{"a"}}, true},
-		"the mount is missing":          {Inventory{Repositories: []Repository{{ID: 1, Unavailable: "why"}}}, true},
-		"another repository is there":   {Inventory{Repositories: repo, Backups: replacement}, false},
+		"retention replaced the backup": {
+			Inventory{Repositories: repo, Backups: replacement, Expired: []string{"a"}}, true,
+		},
+		"the mount is missing":        {Inventory{Repositories: []Repository{{ID: 1, Unavailable: "why"}}}, true},
+		"another repository is there": {Inventory{Repositories: repo, Backups: replacement}, false},
 	} {
 		got := s.Groups[0].WithInventory(tc.found, epochZero).Backups
 		if got.Repository(1).Proved.IsZero() == tc.proved || len(got.Kept) != 1 {

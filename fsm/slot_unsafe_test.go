@@ -12,7 +12,8 @@ var cdcSlot = Slot{Name: "cdc", Type: Logical, Database: "app", Plugin: "pgoutpu
 func stateWithSlots(t *testing.T, version int) *State {
 	t.Helper()
 	s, _ := play(t, NewState(), append(slices.Clip(quorate),
-		SlotPut{Slot: cdcSlot}, SlotMade{0, "cdc"}, SlotPut{Slot: Slot{Name: "wal", Type: Physical}}, SlotMade{0, "wal"},
+		SlotPut{Slot: cdcSlot}, SlotMade{0, "cdc"}, SlotPut{Slot: Slot{Name: "wal", Type: Physical}},
+		SlotMade{0, "wal"},
 		Tick{map[NodeID]Report{"a": {PGVersion: version}, "b": {PGVersion: version}, "c": {PGVersion: version}}})...)
 	s.Cluster.Gate = 2
 	return s
@@ -103,7 +104,8 @@ func TestUnsafeSlotStaysReportedUntilCleared(t *testing.T) {
 			t.Errorf("%s: %+v", name, s.Groups[0].Slots[0])
 		}
 	}
-	if _, res := play(t, unsafe, SlotClearUnsafe{Name: "cdc", Epoch: ep(1)}); !strings.Contains(res.Reason, "unsafe again") {
+	_, res := play(t, unsafe, SlotClearUnsafe{Name: "cdc", Epoch: ep(1)})
+	if !strings.Contains(res.Reason, "unsafe again") {
 		t.Errorf("the report of a later failover was cleared: %+v", res)
 	}
 	if s, _ := play(t, unsafe, SlotClearUnsafe{Name: "cdc", Epoch: ep(2)}); s.Groups[0].Slots[0].IsUnsafe() {

@@ -39,7 +39,8 @@ func TestCheckBackup(t *testing.T) {
 		}
 		from, _ := g.BackupFor(g.Backups.Kept, epochZero)
 		if usable := labels(g.Usable()); usable != "older" || from.Label != "older" {
-			t.Errorf("%s: %q are usable and a restore starts from %q, want the other repository", want, usable, from.Label)
+			t.Errorf("%s: %q are usable and a restore starts from %q, want the other repository",
+				want, usable, from.Label)
 		}
 	}
 }

@@ -32,7 +32,9 @@ func TestOnlyNodesReachGossip(t *testing.T) {
 		} {
 			conn, err := dialTLS(t.Context(), n.Host("n2"), addrS, &tls.Config{
 				InsecureSkipVerify: true, NextProtos: []string{c.protocol},
-				GetClientCertificate: func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return &c.cert, nil },
+				GetClientCertificate: func(*tls.CertificateRequestInfo) (*tls.Certificate, error) {
+					return &c.cert, nil
+				},
 			}, 0)
 			if err == nil {
 				err = pingErr(conn)

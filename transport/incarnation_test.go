@@ -65,7 +65,8 @@ func TestUnauthenticatedClientCannotClaimIncarnation(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n, ca := NewFakeNet(), newCA(t, clusterA)
 		var claims incarnationClaims
-		listen(t, n.Host("n1"), addrS, ServerConfig{Identity: identity(t, ca, nodeS, 1), OnNewerIncarnation: claims.add})
+		config := ServerConfig{Identity: identity(t, ca, nodeS, 1), OnNewerIncarnation: claims.add}
+		listen(t, n.Host("n1"), addrS, config)
 		newer := []string{alpn(KindRPC, clusterA, 2), alpnIncarnation}
 		for name, cert := range forgedCertificates(t, ca) {
 			for _, offers := range [][]string{newer, append(newer, alpnUser(clusterA)), append(newer, alpnJoin)} {

@@ -34,8 +34,10 @@ func TestRemoveKeepsUnreadSlots(t *testing.T) {
 		silent  bool
 		refusal string
 	}{
-		"unread":        {cdcSlot, behind, false, "slot cdc of group 1 has unread changes"},
-		"all read":      {cdcSlot, agent.SlotSeen{Name: "cdc", Restart: 1000, Confirmed: 1600, Retained: 600}, false, ""},
+		"unread": {cdcSlot, behind, false, "slot cdc of group 1 has unread changes"},
+		"all read": {
+			cdcSlot, agent.SlotSeen{Name: "cdc", Restart: 1000, Confirmed: 1600, Retained: 600}, false, "",
+		},
 		"dropped":       {dropped, behind, false, ""},
 		"physical":      {physical, agent.SlotSeen{Name: "cdc", Restart: 1000, Retained: 1}, false, "has unread"},
 		"not reported":  {cdcSlot, agent.SlotSeen{Name: "other"}, false, "position is not known"},

@@ -232,7 +232,8 @@ var clusterExamples = []struct {
 	{"the candidate lacks the end, the former holder is back", "C330", election(work(fsm.Promote, Work{}), ended(210), recruits(rec("a", 211), rec("b", 200)), func(v *GroupView) { v.Asking = time.Minute }), "DropOperation{ID:o"},
 	{
 		"nobody asked, somebody has the end", "C400",
-		election(ended(199), recruits(rec("b", 200)), func(v *GroupView) { v.Asking = RestartGrace }), "GrantLease{To:b",
+		election(ended(199), recruits(rec("b", 200)), func(v *GroupView) { v.Asking = RestartGrace }),
+		"GrantLease{To:b",
 	},
 	{"the end is no proof for what came after it", "C310", election(edit(afterEnd), recruits(rec("b", 200))), "RecruitAll"},
 	{"the end, and who confirms what came after it", "C400", election(edit(afterEnd), asked, recruits(rec("a", 200), rec("b", 200))), "GrantLease{To:"},

@@ -10,7 +10,8 @@ func TestStandbyFollowsPrimaryThatWasAdoptedAgain(t *testing.T) {
 	promoted := fsm.Grant{Epoch: ep(1), Holder: "a", Timeline: 2, Parent: 1, Fork: 100}
 	adopted := func(n uint64, continues bool) fsm.Grant {
 		return fsm.Grant{
-			Epoch: ep(n), Holder: "a", Timeline: 2, Parent: 2, From: ep(n - 1), Stood: 300, ContinuesTimeline: continues,
+			Epoch: ep(n), Holder: "a", Timeline: 2, Parent: 2, From: ep(n - 1), Stood: 300,
+			ContinuesTimeline: continues,
 		}
 	}
 	for name, tc := range map[string]struct {

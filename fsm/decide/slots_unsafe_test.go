@@ -14,7 +14,9 @@ func TestPlanSlotsAfterFailover(t *testing.T) {
 		return SlotView{Primary: true, Wanted: wants(wanted), Here: here}
 	}
 	standby := func(at fsm.LSN) SlotView {
-		return SlotView{Wanted: wants(made(cdc)), Here: seenSlots(slot(cdc, at)), There: seenSlots(slot(cdc, 9)), Replayed: 20}
+		return SlotView{
+			Wanted: wants(made(cdc)), Here: seenSlots(slot(cdc, at)), There: seenSlots(slot(cdc, 9)), Replayed: 20,
+		}
 	}
 	withoutDatabase := primary(made(cdc))
 	withoutDatabase.Databases = []string{"postgres"}

@@ -33,8 +33,14 @@ func TestHoles(t *testing.T) {
 		"while archiving was off":   {lost: []int{2}, edit: func(g *fsm.Group) { g.Archived.Gap = 4 * size }},
 		"no backup counts":          {lost: []int{5}, edit: func(g *fsm.Group) { g.Archived.Gap = 5 * size }},
 		"a fork between segments":   {lost: []int{2, 3}, edit: func(g *fsm.Group) { g.Grants[1].Fork = 3 * size }, want: []fsm.Hole{hole(2, 3)}},
-		"damaged":                   {edit: func(g *fsm.Group) { markDamaged(g, all[4], others[0]) }, want: []fsm.Hole{{First: all[4], Last: all[4], Segments: 1, End: 5 * size, Damaged: true}}},
-		"known already":             {lost: []int{2}, edit: func(g *fsm.Group) { g.Backups.Holes = []fsm.Hole{hole(2, 2)} }, want: []fsm.Hole{hole(2, 2)}},
+		"damaged": {
+			edit: func(g *fsm.Group) { markDamaged(g, all[4], others[0]) },
+			want: []fsm.Hole{{First: all[4], Last: all[4], Segments: 1, End: 5 * size, Damaged: true}},
+		},
+		"known already": {
+			lost: []int{2}, edit: func(g *fsm.Group) { g.Backups.Holes = []fsm.Hole{hole(2, 2)} },
+			want: []fsm.Hole{hole(2, 2)},
+		},
 	} {
 		g := newRig(t, "a").state.Load().Groups[0]
 		if archived(2, 6)(&g); tc.edit != nil {

@@ -157,7 +157,8 @@ var wordings = []struct {
 	{"lease-late", "coord-1 renews its lease late: 2.0 of 5 s are left", 0, edited(func(st *view.Status) { st.Self.LeaseLeft = 2 * time.Second })},
 	{
 		"sync-overridden",
-		"group 1: synchronous_standby_names on work1-2 was changed outside Matriarch, so its standbys may be missing commits",
+		"group 1: synchronous_standby_names on work1-2 was changed outside Matriarch, " +
+			"so its standbys may be missing commits",
 		0, edited(group1(func(g *fsm.Group) { g.Sync.Overridden = true })),
 	},
 	{"sync-changing", "group 1: the synchronous set is changing from no standby to the first 1 of (work1-1)", 0, edited(group1(func(g *fsm.Group) { g.Mode, g.Sync.Pairs = fsm.On, append([]fsm.Pair{{}}, g.Sync.Pairs...) }))},
@@ -176,7 +177,10 @@ var wordings = []struct {
 		"repository-unusable", "group 1: repo2 cannot be read: why", 0,
 		withRepositories(fsm.Repository{}, fsm.Repository{ID: 2, Unavailable: "why"}),
 	},
-	{"no-backup", "group 1 has no usable backup in repo2", 0, withRepositories(fsm.Repository{}, fsm.Repository{ID: 2})},
+	{
+		"no-backup", "group 1 has no usable backup in repo2", 0,
+		withRepositories(fsm.Repository{}, fsm.Repository{ID: 2}),
+	},
 	{
 		"backup-damaged", "group 1: files of backup F are damaged", 0,
 		edited(backedUp(time.Hour), group1(func(g *fsm.Group) {

@@ -156,9 +156,7 @@ func TestChecksumErrors(t *testing.T) {
 	// The new primary passes the same check, and its clone replaces the damaged page.
 	c.WaitHealthy()
 	mustRun(t, p, "reinit", p.Name, "--one-copy", "--wait", "--yes")
-	if rows, err := cluster.Query[int](p, "postgres", "SELECT count(*) FROM big"); err != nil || rows != 20000 {
-		t.Errorf("the clone has %d rows: %v", rows, err)
-	}
+	becomes(c, p, "postgres", "SELECT count(*) FROM big", 20000) // A standby admits clients just after it streams.
 }
 
 // TestChecksumErrorsWithScript checks the report and retention of a tool that stores no backup of damaged data.
