@@ -87,6 +87,7 @@ type Manager struct {
 
 	flushedWrite chan struct{} // holds one token while recordFlushed writes; the token guards flushedAt
 	flushedAt    time.Time     // when recordFlushed last began to write
+	flushFile    flushFile
 
 	passwords    atomic.Pointer[passwords]
 	passwordless atomic.Bool // no link uses the superuser's, by what was applied last
@@ -195,6 +196,9 @@ func (m *Manager) Close() {
 	for _, write := range []chan struct{}{m.aging, m.flushedWrite} {
 		select {
 		case write <- struct{}{}:
+			if write == m.flushedWrite {
+				m.flushFile.close()
+			}
 			<-write
 		case <-time.After(observeTimeout): // a disk that hangs
 		}

@@ -1,6 +1,7 @@
 package pgmanager
 
 import (
+	"crypto/rand"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -59,6 +60,7 @@ type Local struct {
 
 	Directory string      `json:"directory,omitempty"` // identifies the data directory that ran here, see detectHotCopy
 	Flushed   FlushRecord `json:"flushed,omitzero"`
+	Revision  string      `json:"revision,omitempty"` // a random text that is new after every change, see flushUpdate
 	// ShortenedIn is the epoch of the timeline on which detectShortenedPrimary has set Older. Older then stays set on a
 	// primary until it has been elected again, or until an operator has ended a maintenance.
 	ShortenedIn fsm.Epoch `json:"shortened_in,omitzero"`
@@ -102,6 +104,7 @@ func (m *Manager) Local() (Local, error) {
 	if l.Lineage == nil {
 		l.Lineage = map[fsm.Timeline]fsm.Epoch{}
 	}
+	m.applyFlushUpdate(&l)
 	return l, nil
 }
 
@@ -134,6 +137,7 @@ func (m *Manager) change(f func(*Local) error) error {
 	if err := f(&l); err != nil {
 		return err
 	}
+	l.Revision = rand.Text()
 	b, err := json.MarshalIndent(l, "", "  ")
 	if err != nil {
 		return fmt.Errorf("encode the local record: %w", err)

@@ -115,6 +115,7 @@ func TestLocalRecord(t *testing.T) {
 	n.must(n.SetLineage(map[fsm.Timeline]fsm.Epoch{4: epoch(3)}))
 	l, err := n.Local()
 	n.must(err)
+	l.Revision = ""
 	if diff := cmp.Diff(Local{Promise: fsm.Epoch{Inc: 2, N: 1}, Lineage: map[fsm.Timeline]fsm.Epoch{4: epoch(3)}}, l); diff != "" {
 		t.Fatal(diff)
 	}

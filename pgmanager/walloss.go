@@ -87,13 +87,7 @@ func (m *Manager) recordFlushed(o Observation) {
 	m.flushedAt = time.Now()
 	go func() {
 		defer func() { <-m.flushedWrite }()
-		err := m.change(func(l *Local) error {
-			if l.Flushed == old { // Otherwise the data directory was replaced in the meantime.
-				l.Flushed = next
-			}
-			return nil
-		})
-		if err != nil {
+		if err := m.saveFlushUpdate(flushUpdate{l.Revision, next}); err != nil {
 			m.log.Warn("could not record the flush position of the WAL", "error", err)
 		}
 	}()
