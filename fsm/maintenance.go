@@ -99,7 +99,11 @@ func (e entry) maintenanceSet(c MaintenanceSet) Result {
 	case g.Op != nil:
 		return refuse("group %d: a %s asked for by %s is under way: wait for its end", c.Group, g.Op.Kind, g.Op.By)
 	}
-	g.Maintenance = &Maintenance{Number: e.index, By: c.By, At: e.at, Until: e.at.Add(c.For)}
+	next := Maintenance{Number: e.index, By: c.By, At: e.at, Until: e.at.Add(c.For)}
+	if ending := g.Maintenance; ending != nil { // The members have been left alone without a break.
+		next.At, next.PromotedByHand = ending.At, ending.PromotedByHand
+	}
+	g.Maintenance = &next
 	e.Groups[c.Group] = g
 	e.note(c.Group, History{Kind: "maintenance", Node: g.Lease.Holder, Epoch: g.Epoch, Text: "maintenance begins: Matriarch leaves PostgreSQL alone" + askedBy(c.By)})
 	return done

@@ -122,9 +122,11 @@ func (m *Manager) Reload(ctx context.Context) error {
 		_, stripErr = m.resetSystem(ctx, c)
 	}
 	if stripErr != nil {
-		if _, err := m.stripAutoConf(m.cfg.DataDir); err != nil {
+		removed, err := m.stripAutoConf(m.cfg.DataDir)
+		if err != nil {
 			return fmt.Errorf("reload: %w", err)
 		}
+		m.countSyncReset(removed)
 	}
 	before, loadErr := loadTime(ctx, c, connErr)
 	told := time.Now()

@@ -185,10 +185,15 @@ func (m *Manager) resetSystem(ctx context.Context, c *pgx.Conn) (removed []strin
 		return nil, fmt.Errorf("read the settings of ALTER SYSTEM: %w", err)
 	}
 	_, removed = pgconf.StripManaged(b)
+	m.countSyncReset(removed)
+	return removed, m.reset(ctx, c, removed, "they would override the managed ones")
+}
+
+// countSyncReset advances Observation.SyncResets if the removed settings include synchronous_standby_names.
+func (m *Manager) countSyncReset(removed []string) {
 	if slices.Contains(removed, "synchronous_standby_names") {
 		m.syncResets.Add(1)
 	}
-	return removed, m.reset(ctx, c, removed, "they would override the managed ones")
 }
 
 func (m *Manager) reset(ctx context.Context, c *pgx.Conn, names []string, why string) error {

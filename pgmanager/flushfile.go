@@ -12,8 +12,8 @@ import (
 )
 
 // flushFile holds the FlushRecord as it has advanced since local.json was written. The record changes every second,
-// and syncing it so often slows down a switchover. This file is therefore never synced. A power cut may take it back to
-// an earlier record, which is still a valid lower bound.
+// and syncing it so often slows down a switchover. Updates of this file are therefore not synced. A power cut may take
+// it back to an earlier record, which is still a valid lower bound.
 type flushFile struct {
 	load   sync.Once
 	latest atomic.Pointer[flushUpdate]

@@ -61,9 +61,9 @@ type Local struct {
 	Directory string      `json:"directory,omitempty"` // identifies the data directory that ran here, see detectHotCopy
 	Flushed   FlushRecord `json:"flushed,omitzero"`
 	Revision  string      `json:"revision,omitempty"` // a random text that is new after every change, see flushUpdate
-	// ShortenedIn is the epoch of the timeline on which detectShortenedPrimary has set Older. Older then stays set on a
-	// primary until it has been elected again, or until an operator has ended a maintenance.
-	ShortenedIn fsm.Epoch `json:"shortened_in,omitzero"`
+	// ShortenedEpoch is the epoch of the timeline on which detectShortenedPrimary has set Older. Older then stays set
+	// on a primary until it has been elected again, or until an operator has ended a maintenance.
+	ShortenedEpoch fsm.Epoch `json:"shortened_epoch,omitzero"`
 
 	// RestoredLastCommitTime is the time of the last transaction in the restored copy.
 	RestoredLastCommitTime time.Time `json:"restored_last_time,omitzero"`
@@ -188,7 +188,7 @@ func (m *Manager) SetPledge(length time.Duration) error {
 func (m *Manager) SetFree(maintenance uint64) error {
 	return m.change(func(l *Local) error {
 		if l.Free != 0 && maintenance == 0 {
-			l.ShortenedIn = fsm.Epoch{}
+			l.ShortenedEpoch = fsm.Epoch{}
 		}
 		l.Free = maintenance
 		return nil

@@ -38,7 +38,7 @@ var bootID = sync.OnceValue(func() string {
 // isProvedCompleteBy reports whether o proves that the data directory has all WAL of its group. An elected primary has
 // that by definition. A primary that was started by hand was not elected, and may have been started from any data.
 func (l Local) isProvedCompleteBy(o Observation) bool {
-	isShortened := !l.ShortenedIn.IsZero() && l.ShortenedIn == l.Lineage[o.Flushed.Timeline]
+	isShortened := !l.ShortenedEpoch.IsZero() && l.ShortenedEpoch == l.Lineage[o.Flushed.Timeline]
 	return o.complete() && (o.InRecovery || l.Free == 0 && !isShortened)
 }
 
@@ -55,7 +55,10 @@ func (m *Manager) detectShortenedPrimary(o Observation) error {
 	m.log.Warn("the primary was started with less WAL than it had before",
 		"flushed", o.Flushed.LSN.String(), "before", l.Flushed.LSN.String())
 	return m.change(func(l *Local) error {
-		l.Older, l.ShortenedIn, l.Flushed.LSN = true, l.Lineage[o.Flushed.Timeline], o.Flushed.LSN
+		l.Older, l.ShortenedEpoch, l.Flushed.LSN = true, l.Lineage[o.Flushed.Timeline], o.Flushed.LSN
+		if current := m.directoryIdentity(); current != l.Directory {
+			l.Copy = current // keepAge removes the mark if the original directory is put back.
+		}
 		return nil
 	})
 }

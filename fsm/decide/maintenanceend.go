@@ -46,6 +46,9 @@ func CheckMaintenanceEnd(s *fsm.State, c fsm.MaintenanceSet, summaries map[fsm.N
 		return err
 	}
 	for _, n := range s.Members(g.ID) {
+		if err == nil && slices.Contains(g.Maintenance.PromotedByHand, n.ID) && summaries[n.ID].IsStandby {
+			err = fmt.Errorf("%s was promoted by hand and is a standby again, so its commits may be gone", n.Name)
+		}
 		if n.ID != next && err == nil {
 			err = e.checkMember(n)
 		}
@@ -100,9 +103,6 @@ func (e maintenanceEnd) checkMember(n fsm.Node) error {
 			"which may have had commits that %s does not have", n.Name, next)
 	case wal.SystemID != e.group.SystemID:
 		return nil
-	case wasPrimary && !isHolder && wal.IsStandby:
-		return fmt.Errorf("%s was promoted by hand and is a standby again, so it may have had commits that %s "+
-			"does not have", n.Name, next)
 	case wal.IsWritable:
 		return fmt.Errorf("%s still takes writes, so it may have commits that %s does not have. "+
 			"Stop its PostgreSQL first", n.Name, next)

@@ -202,8 +202,11 @@ func TestPromotedMemberWithoutDataBlocksEndOfMaintenance(t *testing.T) {
 	}
 	clone := primary
 	clone.IsStandby = true
-	err = CheckMaintenanceEnd(s, fsm.MaintenanceSet{}, map[fsm.NodeID]WALSummary{"a": primary, "b": clone})
-	if err == nil || !strings.Contains(err.Error(), "n-b was promoted by hand and is a standby again") {
-		t.Errorf("after a clone by hand: got %v", err)
+	for _, next := range []fsm.NodeID{"a", "b"} {
+		summaries := map[fsm.NodeID]WALSummary{"a": primary, "b": clone}
+		err = CheckMaintenanceEnd(s, fsm.MaintenanceSet{Primary: next}, summaries)
+		if err == nil || !strings.Contains(err.Error(), "n-b was promoted by hand and is a standby again") {
+			t.Errorf("after a clone by hand, with %s as primary: got %v", next, err)
+		}
 	}
 }
