@@ -279,8 +279,9 @@ func TestAdoptConfigurationElsewhere(t *testing.T) {
 	if got := value[string](n, "SELECT current_setting('archive_command') || current_setting('fsync') || current_setting('recovery_target_time')"); got != "true %pon" {
 		t.Errorf("in force are %s", got)
 	}
-	if got := value[string](n, "SHOW config_file"); got != a.ConfigFile {
-		t.Errorf("runs with %s", got)
+	const readFiles = "SELECT array_agg(DISTINCT sourcefile) FROM pg_file_settings"
+	if got := value[[]string](n, readFiles); !slices.Contains(got, a.ConfigFile) {
+		t.Errorf("runs with %v, without %s", got, a.ConfigFile)
 	}
 }
 

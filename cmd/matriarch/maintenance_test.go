@@ -34,32 +34,42 @@ func TestObjection(t *testing.T) {
 		{"nothing happened", []atWorkServer{server("a", takesWrites, 9), server("b", "standby", 9)}, "a", false, ""},
 		{"stopped", []atWorkServer{server("a", "stopped", 0), server("b", "standby", 9)}, "a", false, ""},
 		{
-			"its agent is dead", []atWorkServer{server("a", unwatched, 0), server("b", "standby", 9)}, "a", false,
+			"its agent is dead",
+			[]atWorkServer{server("a", unwatched, 0), server("b", "standby", 9)},
+			"a", false,
 			"does not answer",
 		},
 		{
-			"its host is dead", []atWorkServer{server("a", noAnswer, 0), server("b", "standby", 9)}, "a", false,
+			"its host is dead",
+			[]atWorkServer{server("a", noAnswer, 0), server("b", "standby", 9)},
+			"a", false,
 			"does not answer",
 		},
 		{
 			"another one takes over from a dead host",
-			[]atWorkServer{server("a", noAnswer, 0), server("b", "standby", 9)}, "b", true, "",
+			[]atWorkServer{server("a", noAnswer, 0), server("b", "standby", 9)},
+			"b", true, "",
 		},
 		{
 			"another one, and nobody would stop the first",
-			[]atWorkServer{server("a", unwatched, 0), server("b", "standby", 9)}, "b", true, "beside b",
+			[]atWorkServer{server("a", unwatched, 0), server("b", "standby", 9)},
+			"b", true, "beside b",
 		},
 		{
 			"another one, and the first takes writes",
-			[]atWorkServer{server("a", takesWrites, 9), server("b", takesWrites, 9)}, "b", true, "a still takes writes",
+			[]atWorkServer{server("a", takesWrites, 9), server("b", takesWrites, 9)},
+			"b", true, "a still takes writes",
 		},
 		{
-			"another one was promoted", []atWorkServer{server("a", "stopped", 0), server("b", takesWrites, 9)}, "a",
+			"another one was promoted",
+			[]atWorkServer{server("a", "stopped", 0), server("b", takesWrites, 9)},
+			"a",
 			false, "b was made writable",
 		},
 		{
 			"another one was promoted, and is chosen",
-			[]atWorkServer{server("a", "stopped", 0), server("b", takesWrites, 9)}, "b", true, "",
+			[]atWorkServer{server("a", "stopped", 0), server("b", takesWrites, 9)},
+			"b", true, "",
 		},
 	} {
 		why := objection(tc.servers, fsm.Node{ID: fsm.NodeID(tc.to), Name: tc.to}, tc.named)

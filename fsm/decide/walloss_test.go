@@ -54,7 +54,9 @@ func TestMemberThatLostWALProvesNothing(t *testing.T) {
 		{"the operator accepts the loss", edits{recruits(damaged, c), accepts("b")}, "b", "accepts the loss"},
 		{"named at the end of a maintenance", edits{recruits(b, c), namedAtEnd(true)}, "b", ""},
 		{
-			"damage found after the end of a maintenance", edits{recruits(a, damaged, c), namedAtEnd(true)}, "",
+			"damage found after the end of a maintenance",
+			edits{recruits(a, damaged, c), namedAtEnd(true)},
+			"",
 			"damaged",
 		},
 		{"the same with the loss accepted", edits{recruits(a, damaged, c), namedAtEnd(false)}, "b", ""},
@@ -126,12 +128,14 @@ func TestCheckMaintenanceEnd(t *testing.T) {
 		{"a standby is silent", "b", summaries{"a": server(200, 200), "b": same}, "the WAL of n-c is unknown"},
 		{"the named node is silent", "b", summaries{"a": server(200, 200), "c": same}, "n-b does not answer"},
 		{
-			"the stopped primary has more", "b", summaries{"a": server(208, 300), "b": same, "c": same},
+			"the stopped primary has more", "b",
+			summaries{"a": server(208, 300), "b": same, "c": same},
 			"n-a has commits",
 		},
 		{"the stopped primary has no more", "b", summaries{"a": server(200, 300), "b": same, "c": same}, ""},
 		{
-			"the primary's WAL is damaged", "b", summaries{"a": server(200, 200, damaged), "b": same, "c": same},
+			"the primary's WAL is damaged", "b",
+			summaries{"a": server(200, 200, damaged), "b": same, "c": same},
 			"damaged",
 		},
 		{"the primary's data is gone", "b", summaries{"a": {}, "b": same, "c": same}, "no longer has"},
