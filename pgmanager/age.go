@@ -19,7 +19,7 @@ func (m *Manager) keepAge(o Observation, checkpoint fsm.LSN) error {
 		return err
 	}
 	isOriginalRestored := false
-	if l.Older && l.Copy != "" && checkpoint >= l.Checkpoint {
+	if l.Older && l.Copy != "" && checkpoint >= l.Checkpoint && !l.wasShortenedOn(o.Flushed.Timeline) {
 		now := m.directoryIdentity()
 		isOriginalRestored = now != "" && now != l.Copy && (l.Directory == "" || now == l.Directory)
 	}

@@ -38,8 +38,13 @@ var bootID = sync.OnceValue(func() string {
 // isProvedCompleteBy reports whether o proves that the data directory has all WAL of its group. An elected primary has
 // that by definition. A primary that was started by hand was not elected, and may have been started from any data.
 func (l Local) isProvedCompleteBy(o Observation) bool {
-	isShortened := !l.ShortenedEpoch.IsZero() && l.ShortenedEpoch == l.Lineage[o.Flushed.Timeline]
-	return o.complete() && (o.InRecovery || l.Free == 0 && !isShortened)
+	return o.complete() && (o.InRecovery || l.Free == 0 && !l.wasShortenedOn(o.Flushed.Timeline))
+}
+
+// wasShortenedOn reports whether a primary ran on the timeline with less WAL than it had flushed before. Two data
+// directories may then each hold commits that the other does not have, so neither is complete.
+func (l Local) wasShortenedOn(timeline fsm.Timeline) bool {
+	return !l.ShortenedEpoch.IsZero() && l.ShortenedEpoch == l.Lineage[timeline]
 }
 
 // detectShortenedPrimary marks the data directory as older if a primary has less WAL than it once flushed on the same
@@ -56,9 +61,6 @@ func (m *Manager) detectShortenedPrimary(o Observation) error {
 		"flushed", o.Flushed.LSN.String(), "before", l.Flushed.LSN.String())
 	return m.change(func(l *Local) error {
 		l.Older, l.ShortenedEpoch, l.Flushed.LSN = true, l.Lineage[o.Flushed.Timeline], o.Flushed.LSN
-		if current := m.directoryIdentity(); current != l.Directory {
-			l.Copy = current // keepAge removes the mark if the original directory is put back.
-		}
 		return nil
 	})
 }

@@ -179,6 +179,14 @@ func TestShortenedPrimaryKeepsEvidenceOfLoss(t *testing.T) {
 		if !isOlder() {
 			t.Errorf("before %s: new WAL has removed the mark", tc.name)
 		}
+		// The record now says that the shortened primary ran in a copy, and that the original has been put back.
+		p.must(p.change(func(l *Local) error { l.Copy, l.Directory = "a copy", p.directoryIdentity(); return nil }))
+		p.answer()
+		p.aging <- struct{}{} // keepAge writes in the background, and holds this semaphore meanwhile.
+		<-p.aging
+		if !isOlder() {
+			t.Errorf("before %s: the return of the original has hidden that the copy took writes", tc.name)
+		}
 		p.must(tc.trust())
 		p.eventually("is trusted after "+tc.name, func(Observation) bool { return !isOlder() })
 	}
