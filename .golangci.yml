@@ -138,7 +138,7 @@ linters:
         ui:
           list-mode: strict
           files: ["**/internal/ui/*.go", "!$test"]
-          allow: [$gostd, matriarch/fsm, matriarch/citus$, matriarch/internal/view$, matriarch/internal/admin$, matriarch/docs/runbooks$]
+          allow: [$gostd, matriarch/fsm, matriarch/citus$, matriarch/internal/view$, matriarch/internal/admin$, matriarch/internal/authz$, matriarch/docs/runbooks$]
         browser:
           list-mode: lax
           files: ["$all", "!$test", "!**/test/**"]

@@ -37,8 +37,8 @@ func FuzzGossipMeta(f *testing.F) {
 func FuzzCalls(f *testing.F) {
 	for _, v := range []any{
 		lease.Keepalive{Node: "a", Instance: "i", Group: 1, Epoch: fsm.Epoch{Inc: 1, N: 2}, Report: fsm.Report{State: "running"}},
-		proposeRequest{Data: encode(fsm.Tick{})},
-		proposeRequest{Data: []byte(`{"v":99,"type":"grant","body":{}}`)},
+		ProposeRequest{Data: encode(fsm.Tick{})},
+		ProposeRequest{Data: []byte(`{"v":99,"type":"grant","body":{}}`)},
 	} {
 		b, err := json.Marshal(v)
 		if err != nil {
@@ -47,7 +47,7 @@ func FuzzCalls(f *testing.F) {
 		f.Add(b)
 	}
 	f.Fuzz(func(t *testing.T, body []byte) {
-		var p proposeRequest
+		var p ProposeRequest
 		if json.Unmarshal(body, &p) == nil {
 			var env fsm.Envelope
 			if submittable(p.Data, 1) == nil && (json.Unmarshal(p.Data, &env) != nil || env.Type == fsm.Tick{}.Kind()) {

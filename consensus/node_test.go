@@ -224,7 +224,7 @@ func TestCleanStopHandsOver(t *testing.T) {
 	})
 }
 
-func TestStatusAndView(t *testing.T) {
+func TestStatus(t *testing.T) {
 	bubble(t, func(t *testing.T, h *harness) {
 		all := h.cluster(0, 1, 2, 2)
 		l := h.leader()
@@ -234,18 +234,5 @@ func TestStatusAndView(t *testing.T) {
 				t.Errorf("%s: %+v", p.id, st)
 			}
 		}
-		v, err := others(all, l)[0].ViewOf(t.Context(), l.id)
-		if err != nil || !v.Status.Leading || v.Age != 0 || len(v.State.Nodes) != 4 {
-			t.Errorf("view of the leader: %+v, %v", v.Status, err)
-		}
 	})
-}
-
-// An arbiter has no secret of the cluster's. It gets none by making a user, or a host that joins.
-func TestOfArbiter(t *testing.T) {
-	for c, ok := range map[fsm.Command]bool{fsm.UserPut{}: false, fsm.TokenPut{}: false, fsm.TokenDrop{}: true} {
-		if err := ofArbiter(encode(c)); (err == nil) != ok {
-			t.Errorf("%s: %v", c.Kind(), err)
-		}
-	}
 }

@@ -90,7 +90,7 @@ func (n *Node) attempt(ctx context.Context, data []byte) (fsm.Result, error) {
 		return a.Result, nil
 	}
 	var ans proposeAnswer
-	err := n.askLeader(ctx, "propose", proposeRequest{data}, &ans)
+	err := n.askLeader(ctx, CallPropose, ProposeRequest{data}, &ans)
 	ans.Result.Index = ans.Index
 	return ans.Result, err
 }
@@ -107,19 +107,6 @@ func (n *Node) wrap(c fsm.Command, id string) ([]byte, error) {
 		return nil, err
 	}
 	return data, submittable(data, gate)
-}
-
-// ofArbiter refuses what would give an arbiter, which has no secret of the cluster's, the way to all of them.
-func ofArbiter(data []byte) error {
-	var env fsm.Envelope
-	err := json.Unmarshal(data, &env)
-	if env.Type == (fsm.Superseded{}).Kind() {
-		return &transport.Error{Code: transport.CodeRefused, Message: "an arbiter cannot supersede the cluster"}
-	}
-	if err != nil || env.Type == (fsm.UserPut{}).Kind() || env.Type == (fsm.TokenPut{}).Kind() {
-		return &transport.Error{Code: transport.CodeRefused, Message: "an arbiter makes no users and no tokens: do it on a node with a PostgreSQL"}
-	}
-	return nil
 }
 
 // submittable refuses what some node's binary may not understand, and what only the leader's own goroutine may decide: its order in

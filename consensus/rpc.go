@@ -4,14 +4,17 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"time"
 
 	"matriarch/consensus/lease"
 	"matriarch/fsm"
 	"matriarch/transport"
 )
 
-type proposeRequest struct {
+// CallPropose asks the leader to append a command. The guard of Config.RPC decides who may propose which command.
+const CallPropose = "propose"
+
+// ProposeRequest is the request of CallPropose.
+type ProposeRequest struct {
 	Data []byte `json:"data"` // an encoded command with its request id
 }
 
@@ -25,22 +28,10 @@ type readAnswer struct {
 	Term  uint64 `json:"term"`  // of the entry at Index
 }
 
-// View is a node's state as it tells others, and how old it may be.
-type View struct {
-	State  *fsm.State    `json:"state"`
-	Status Status        `json:"status"`
-	Age    time.Duration `json:"age"` // since the leader was last heard of; 0 on the leader
-}
-
 // register makes this node's calls known.
 func (n *Node) register() {
-	transport.Register(n.cfg.RPC, "propose", func(ctx context.Context, from transport.Peer, req proposeRequest) (proposeAnswer, error) {
-		s := n.State()
-		err := submittable(req.Data, s.Cluster.Gate)
-		if err == nil && s.Nodes[fsm.NodeID(from.NodeID)].Arbiter() {
-			err = ofArbiter(req.Data)
-		}
-		if err != nil {
+	transport.Register(n.cfg.RPC, CallPropose, func(ctx context.Context, from transport.Peer, req ProposeRequest) (proposeAnswer, error) {
+		if err := submittable(req.Data, n.State().Cluster.Gate); err != nil {
 			return proposeAnswer{}, err
 		}
 		t, err := n.leading()
@@ -77,7 +68,6 @@ func (n *Node) register() {
 		n.net.tell(a.State.Index, fsm.NodeID(from.NodeID))
 		return readAnswer{Index: a.State.Index, Term: t.number}, nil
 	})
-	transport.Register(n.cfg.RPC, "state", func(context.Context, transport.Peer, struct{}) (View, error) { return n.View(), nil })
 }
 
 // leading is the term of this node, or the error that tells who leads.
@@ -109,17 +99,4 @@ func toWire(err error) error {
 		return &transport.Error{Code: codeUnknown, Message: err.Error()}
 	}
 	return err
-}
-
-// View is what this node knows, without asking another.
-func (n *Node) View() View {
-	st := n.Status()
-	return View{State: n.State(), Status: st, Age: st.LastContact}
-}
-
-// ViewOf asks another node for its View.
-func (n *Node) ViewOf(ctx context.Context, id fsm.NodeID) (View, error) {
-	v := View{State: fsm.NewState()}
-	err := n.book.call(ctx, id, "state", struct{}{}, &v)
-	return v, err
 }

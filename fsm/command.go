@@ -3,6 +3,8 @@ package fsm
 import (
 	"encoding/json"
 	"fmt"
+	"maps"
+	"slices"
 	"time"
 )
 
@@ -326,3 +328,19 @@ func Encode(c Command, id string, at time.Time) ([]byte, error) {
 	_, optional := c.(interface{ optional() })
 	return json.Marshal(Envelope{V: Needs(c), Type: c.Kind(), ID: id, Ignore: optional, At: at.UTC().Truncate(time.Millisecond), Body: body})
 }
+
+// Decode returns the command that Encode has wrapped. It fails if this version does not know the command's kind.
+func Decode(data []byte) (Command, error) {
+	var env Envelope
+	if err := json.Unmarshal(data, &env); err != nil {
+		return nil, err
+	}
+	decode, ok := decoders[env.Type]
+	if !ok {
+		return nil, fmt.Errorf("unknown command %.64q", env.Type)
+	}
+	return decode(env.Body)
+}
+
+// CommandKinds returns the kinds of all commands of this version, sorted.
+func CommandKinds() []string { return slices.Sorted(maps.Keys(decoders)) }

@@ -103,9 +103,19 @@ func (c *CA) KeyPEM() ([]byte, error) { return encodeKey(c.key) }
 // Fingerprint is what join tokens carry: "sha256:" and 64 hexadecimal digits over the certificate.
 func (c *CA) Fingerprint() string { return fingerprint(c.cert.Raw) }
 
-// SignCSR signs a node certificate. It takes only the public key from the request; who the node is, is the caller's decision.
-// The certificate names the node by its id only: whoever knows the cluster's id can have it shown.
+// SignCSR signs the certificate of a database node. It takes only the public key from the request. The certificate
+// names the node only by its id, because any client that knows the cluster's id can see it.
 func (c *CA) SignCSR(csrPEM []byte, nodeID, name string, now time.Time) (certPEM []byte, err error) {
+	return c.signNode(csrPEM, nodeID, name, now, x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth)
+}
+
+// SignArbiterCSR is SignCSR for an arbiter. The certificate is not valid for TLS client authentication, so PostgreSQL
+// and the HTTP port refuse it. The peer port accepts it, and recognizes an arbiter by the missing key usage.
+func (c *CA) SignArbiterCSR(csrPEM []byte, nodeID, name string, now time.Time) (certPEM []byte, err error) {
+	return c.signNode(csrPEM, nodeID, name, now, x509.ExtKeyUsageServerAuth)
+}
+
+func (c *CA) signNode(csrPEM []byte, nodeID, name string, now time.Time, usage ...x509.ExtKeyUsage) ([]byte, error) {
 	pub, err := csrKey(csrPEM)
 	if err != nil {
 		return nil, fmt.Errorf("sign certificate of node %s: %w", name, err)
@@ -120,7 +130,7 @@ func (c *CA) SignCSR(csrPEM []byte, nodeID, name string, now time.Time) (certPEM
 		NotBefore:    now.Add(-backdate),
 		NotAfter:     c.end(now),
 		KeyUsage:     x509.KeyUsageDigitalSignature,
-		ExtKeyUsage:  []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth},
+		ExtKeyUsage:  usage,
 	}
 	der, err := x509.CreateCertificate(rand.Reader, tmpl, c.cert, pub, c.key)
 	if err != nil {

@@ -3,7 +3,6 @@ package transport
 import (
 	"context"
 	"crypto/tls"
-	"crypto/x509"
 	"errors"
 	"fmt"
 	"net"
@@ -55,7 +54,7 @@ func (d *Dialer) Dial(ctx context.Context, kind Kind, addr, expectNodeID string)
 
 // accept is the dialer's judgement of the server.
 func (m *material) accept(cs tls.ConnectionState, want, expectNodeID string) (Peer, error) {
-	p, err := m.verify(cs, x509.ExtKeyUsageServerAuth)
+	p, err := m.verify(cs)
 	switch {
 	case err != nil:
 		return Peer{}, err

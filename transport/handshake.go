@@ -2,7 +2,6 @@ package transport
 
 import (
 	"crypto/tls"
-	"crypto/x509"
 	"errors"
 	"fmt"
 	"io"
@@ -142,9 +141,9 @@ func (a *admission) choose(hello *tls.ClientHelloInfo) (*tls.Config, error) {
 
 // requireNodeCertificate lets only a node of this cluster complete the handshake.
 func (a *admission) requireNodeCertificate(c *tls.Config, m *material) {
-	c.ClientAuth, c.ClientCAs = tls.RequireAndVerifyClientCert, m.roots
+	c.ClientAuth = tls.RequireAnyClientCert // VerifyConnection checks the chain.
 	c.VerifyConnection = func(cs tls.ConnectionState) (err error) {
-		a.peer, err = m.verify(cs, x509.ExtKeyUsageClientAuth)
+		a.peer, err = m.verify(cs)
 		return err
 	}
 }

@@ -38,6 +38,19 @@ func sameKeyCA(ca *CA, cluster string) *CA {
 
 func TestHandshakeMatrix(t *testing.T) {
 	self := Peer{ClusterID: clusterA, NodeID: nodeC}
+	withPostgresCertificate := func(role string) func(*testing.T, *CA, *CA) *NodeTLS {
+		return func(t *testing.T, ca, _ *CA) *NodeTLS {
+			id := hostile(t, self, ca, []*CA{ca}, nodeC, time.Now(), 7)
+			cert, key, err := ca.IssuePostgres(PostgresCert{NodeID: nodeC, Role: role}, time.Now())
+			if err != nil {
+				t.Fatal(err)
+			}
+			if id.cur.Load().leaf, err = tls.X509KeyPair(cert, key); err != nil {
+				t.Fatal(err)
+			}
+			return id
+		}
+	}
 	for _, c := range []struct {
 		name   string
 		client func(t *testing.T, ca, other *CA) *NodeTLS
@@ -78,7 +91,7 @@ func TestHandshakeMatrix(t *testing.T) {
 			client: func(t *testing.T, ca, other *CA) *NodeTLS {
 				return hostile(t, self, other, []*CA{ca}, nodeC, time.Now(), 7)
 			},
-			want: ErrRefused, text: "unknown certificate authority", log: "unknown authority",
+			want: ErrRefused, text: "bad certificate", log: "unknown authority",
 		},
 		{
 			name: "right CA, certificate of another cluster",
@@ -88,20 +101,11 @@ func TestHandshakeMatrix(t *testing.T) {
 			want: ErrRefused, text: "bad certificate", log: clusterB,
 		},
 		{
-			name: "a certificate for PostgreSQL",
-			client: func(t *testing.T, ca, _ *CA) *NodeTLS {
-				id := hostile(t, self, ca, []*CA{ca}, nodeC, time.Now(), 7)
-				cert, key, err := ca.IssuePostgres(PostgresCert{NodeID: nodeC, Role: "postgres"}, time.Now())
-				if err != nil {
-					t.Fatal(err)
-				}
-				pair, err := tls.X509KeyPair(cert, key)
-				if err != nil {
-					t.Fatal(err)
-				}
-				id.cur.Load().leaf = pair
-				return id
-			},
+			name: "a client certificate for PostgreSQL", client: withPostgresCertificate("postgres"),
+			want: ErrRefused, text: "bad certificate", log: "incompatible key usage",
+		},
+		{
+			name: "a server certificate for PostgreSQL", client: withPostgresCertificate(""),
 			want: ErrRefused, text: "bad certificate", log: "does not belong to a node",
 		},
 		{

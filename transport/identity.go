@@ -20,12 +20,14 @@ var (
 	ErrUntrusted        = errors.New("certificate is not valid under this cluster's CA")
 	ErrOtherCA          = errors.New("another CA has signed it")
 	ErrRefused          = errors.New("peer refused the connection")
+	ErrArbiter          = errors.New("this node is an arbiter and has no PostgreSQL: name another")
 )
 
 // Peer is the node at the other end, taken from its verified certificate, or a user, who has a key and no NodeID.
 type Peer struct {
 	ClusterID string
 	NodeID    string
+	IsArbiter bool   // see CA.SignArbiterCSR
 	Key       string // of a user: the hash of the public key, which no CA vouches for
 }
 
@@ -118,8 +120,8 @@ func (n *NodeTLS) Incarnation() uint64 { return n.incarnation.Load() }
 func (n *NodeTLS) SetIncarnation(i uint64) { n.incarnation.Store(i) }
 
 // verify checks the other side's chain against the CAs and the cluster, without any host name.
-func (m *material) verify(cs tls.ConnectionState, usage x509.ExtKeyUsage) (Peer, error) {
-	leaf, err := verifyChain(cs.PeerCertificates, m.roots, usage)
+func (m *material) verify(cs tls.ConnectionState) (Peer, error) {
+	leaf, err := verifyChain(cs.PeerCertificates, m.roots)
 	if err != nil {
 		return Peer{}, err
 	}
@@ -133,11 +135,12 @@ func (m *material) verify(cs tls.ConnectionState, usage x509.ExtKeyUsage) (Peer,
 	return p, nil
 }
 
-func verifyChain(certs []*x509.Certificate, roots *x509.CertPool, usage x509.ExtKeyUsage) (*x509.Certificate, error) {
+// verifyChain requires the key usage of a TLS server in both directions, because an arbiter has no other.
+func verifyChain(certs []*x509.Certificate, roots *x509.CertPool) (*x509.Certificate, error) {
 	if len(certs) == 0 {
 		return nil, fmt.Errorf("%w: none was shown", ErrUntrusted)
 	}
-	_, err := certs[0].Verify(x509.VerifyOptions{Roots: roots, CurrentTime: time.Now(), KeyUsages: []x509.ExtKeyUsage{usage}})
+	_, err := certs[0].Verify(x509.VerifyOptions{Roots: roots, CurrentTime: time.Now()})
 	if unknown := (x509.UnknownAuthorityError{}); errors.As(err, &unknown) {
 		return nil, fmt.Errorf("%w: %w: %w: check the address; if the CA was replaced while one of the two nodes was away, that one joins again (docs/operations.md, certificates)", ErrUntrusted, ErrOtherCA, err)
 	}
@@ -160,7 +163,8 @@ func peerOfCert(c *x509.Certificate) (Peer, error) {
 	if !ok || id == "" || strings.Contains(id, "/") || c.URIs[0].Host == "" {
 		return Peer{}, fmt.Errorf("certificate does not belong to a node: URI %s", c.URIs[0])
 	}
-	return Peer{ClusterID: c.URIs[0].Host, NodeID: id}, nil
+	isArbiter := !slices.Contains(c.ExtKeyUsage, x509.ExtKeyUsageClientAuth)
+	return Peer{ClusterID: c.URIs[0].Host, NodeID: id, IsArbiter: isArbiter}, nil
 }
 
 // OfPostgres reports whether a certificate was issued for a node's PostgreSQL, whose account has the key.

@@ -2,6 +2,7 @@ package transport
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"crypto/tls"
 	"crypto/x509"
@@ -19,7 +20,7 @@ const JoinProtocol = 1
 
 const (
 	maxJoinRequest = 64 << 10 // bytes
-	maxJoinHops    = 3        // the address in the command line, a leader, and one that has changed meanwhile
+	maxJoinHops    = 3        // the address on the command line, a leader, and its successor
 	joinTimeout    = 30 * time.Second
 )
 
@@ -155,22 +156,15 @@ func Join(ctx context.Context, network Network, addr string, token Token, req Jo
 	req.TokenID, req.Secret, req.Protocol = token.ID, token.Secret, JoinProtocol
 	ctx, cancel := context.WithTimeout(ctx, joinTimeout)
 	defer cancel()
-	for hop := 1; ; hop++ {
-		var res JoinResponse
-		err := askByToken(ctx, network, addr, token, "/join", req, &res)
-		if err == nil {
-			err = checkMembership(res, token)
-		}
-		e, ok := errors.AsType[*Error](err)
-		if ok && e.Code == CodeNotLeader && e.Leader != "" && e.Leader != addr && hop < maxJoinHops {
-			addr = e.Leader
-			continue
-		}
-		if err != nil {
-			return JoinResponse{}, fmt.Errorf("join at %s: %w", addr, err)
-		}
-		return res, nil
+	var res JoinResponse
+	addr, err := askByToken(ctx, network, addr, token, "/join", req, &res)
+	if err == nil {
+		err = checkMembership(res, token)
 	}
+	if err != nil {
+		return JoinResponse{}, fmt.Errorf("join at %s: %w", addr, err)
+	}
+	return res, nil
 }
 
 // inTime says by which verb another token is made once this one has expired.
@@ -193,17 +187,42 @@ func checkMembership(res JoinResponse, token Token) error {
 	return nil
 }
 
-// askByToken sends one request on the strength of a token.
-func askByToken(ctx context.Context, network Network, addr string, token Token, path string, req, res any) error {
+// askByToken sends a request that contains the token's secret, and follows redirections to the leader. It returns the
+// address that it asked last.
+func askByToken(ctx context.Context, network Network, addr string, t Token, path string, req, res any) (string, error) {
+	for hop := 1; ; hop++ {
+		err := sendByToken(ctx, network, addr, t, path, req, res)
+		e, ok := errors.AsType[*Error](err)
+		if !ok || e.Code != CodeNotLeader || e.Leader == "" || e.Leader == addr || hop == maxJoinHops {
+			return addr, err
+		}
+		addr = e.Leader
+	}
+}
+
+// sendByToken sends the request to one node. An arbiter could use the secret to join as a database node, so it is only
+// asked for the leader's address.
+func sendByToken(ctx context.Context, network Network, addr string, token Token, path string, req, res any) error {
+	c, err := dialJoin(ctx, network, addr, token)
+	if err != nil {
+		return err
+	}
+	defer c.Close()
+	if server, _ := peerOfCert(c.ConnectionState().PeerCertificates[0]); server.IsArbiter {
+		return cmp.Or(post(ctx, c, "/join", JoinRequest{Protocol: JoinProtocol}, nil), ErrArbiter)
+	}
+	return post(ctx, c, path, req, res)
+}
+
+// post sends one request over an open connection.
+func post(ctx context.Context, c net.Conn, path string, req, res any) error {
 	body, err := json.Marshal(req)
 	if err != nil {
 		return fmt.Errorf("encode request: %w", err)
 	}
 	tr := &http.Transport{
 		DisableKeepAlives: true,
-		DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
-			return dialJoin(ctx, network, addr, token)
-		},
+		DialContext:       func(context.Context, string, string) (net.Conn, error) { return c, nil },
 	}
 	hr, err := http.NewRequestWithContext(ctx, http.MethodPost, "http://join"+path, bytes.NewReader(body))
 	if err != nil {
@@ -224,7 +243,7 @@ const (
 )
 
 // dialJoin shows that it has the token before the server shows who it is. A server that does not know the token says nothing.
-func dialJoin(ctx context.Context, network Network, addr string, token Token) (net.Conn, error) {
+func dialJoin(ctx context.Context, network Network, addr string, token Token) (*conn, error) {
 	cfg := &tls.Config{
 		MinVersion:         tls.VersionTLS13,
 		NextProtos:         []string{alpnJoin, proof(HashSecret(token.Secret))},
@@ -263,7 +282,7 @@ func (t Token) verify(cs tls.ConnectionState) error {
 		shown = fingerprint(c.Raw)
 		if shown == t.CAFingerprint {
 			roots.AddCert(c)
-			leaf, err := verifyChain(cs.PeerCertificates, roots, x509.ExtKeyUsageServerAuth)
+			leaf, err := verifyChain(cs.PeerCertificates, roots)
 			if err != nil {
 				return err
 			}

@@ -3,7 +3,6 @@ package transport
 import (
 	"container/list"
 	"crypto/tls"
-	"crypto/x509"
 	"errors"
 	"fmt"
 	"io"
@@ -126,7 +125,7 @@ func (m *Mux) Recheck() {
 		}
 		var err error
 		if c.kind != KindUser {
-			_, err = m.cfg.Identity.cur.Load().verify(c.ConnectionState(), x509.ExtKeyUsageClientAuth)
+			_, err = m.cfg.Identity.cur.Load().verify(c.ConnectionState())
 		}
 		if err == nil && m.cfg.Allow != nil {
 			err = m.cfg.Allow(c.kind, c.peer)

@@ -322,7 +322,7 @@ func FuzzMuxGarbage(f *testing.F) {
 func TestRPCGarbageAfterHandshake(t *testing.T) {
 	inRPCBed(t, func(t *testing.T, b *rpcBed) {
 		for _, garbage := range []string{"\x00\x01\x02\r\n\r\n", "POST / HTTP/9.9\r\n\r\n", strings.Repeat("x", 100_000), "PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"} {
-			c, err := b.client.http.DialContext(t.Context(), "tcp", poolKey(addrS, nodeS))
+			c, err := b.client.anyNode.DialContext(t.Context(), "tcp", poolKey(addrS, nodeS))
 			if err != nil {
 				t.Fatal(err)
 			}

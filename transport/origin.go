@@ -25,7 +25,7 @@ func Origin(ctx context.Context, network Network, addr string, token Token) (res
 	ctx, cancel := context.WithTimeout(ctx, joinTimeout)
 	defer cancel()
 	if err = token.inTime("token create"); err == nil {
-		err = askByToken(ctx, network, addr, token, "/origin", JoinRequest{TokenID: token.ID, Secret: token.Secret}, &res)
+		addr, err = askByToken(ctx, network, addr, token, "/origin", JoinRequest{TokenID: token.ID, Secret: token.Secret}, &res)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("ask %s which backup to restore: %w", addr, err)

@@ -32,7 +32,7 @@ const (
 // RPCServer answers calls of other nodes: HTTP/1.1 and JSON over KindRPC.
 type RPCServer struct {
 	log   *slog.Logger
-	guard func(from Peer, call string) error
+	guard func(from Peer, call string, body []byte) error
 	calls []string
 	names *http.ServeMux
 	http  *http.Server
@@ -41,8 +41,9 @@ type RPCServer struct {
 // Calls lists what is registered.
 func (s *RPCServer) Calls() []string { return s.calls }
 
-// Guard has every call asked whether its sender may make it; an error is the answer. Set it before Serve; without, all members may.
-func (s *RPCServer) Guard(may func(from Peer, call string) error) { s.guard = may }
+// Guard sets the permission check that runs before the handler of every call. Its error is sent to the caller. Call
+// Guard before Serve. Without a guard, every node may make every call.
+func (s *RPCServer) Guard(check func(from Peer, call string, body []byte) error) { s.guard = check }
 
 // NewRPCServer makes a server without calls; nil log discards.
 func NewRPCServer(log *slog.Logger) *RPCServer {
@@ -71,8 +72,8 @@ func Register[Req, Resp any](s *RPCServer, name string, fn func(ctx context.Cont
 			return nil, &Error{Code: CodeRefused, Message: "calls need a node certificate"}
 		}
 		if s.guard != nil {
-			if err := s.guard(from, name); err != nil {
-				return nil, &Error{Code: CodeRefused, Message: err.Error()}
+			if err := s.guard(from, name, body); err != nil {
+				return nil, err
 			}
 		}
 		req, err := decodeRequest[Req](body)
@@ -119,7 +120,8 @@ func (s *RPCServer) Close() error { return s.http.Close() }
 
 // Client calls other nodes and keeps connections for reuse, one pool per address and node. Safe for concurrent use.
 type Client struct {
-	http *http.Transport
+	anyNode       *http.Transport
+	databaseNodes *http.Transport // holds no connection to an arbiter
 }
 
 // NewClient makes a client that connects by d.
@@ -129,8 +131,22 @@ func NewClient(d *Dialer) *Client {
 	})
 }
 
-func newClient(dial func(ctx context.Context, addr, node string) (net.Conn, error)) *Client {
-	return &Client{http: &http.Transport{
+type dialFunc func(ctx context.Context, addr, node string) (net.Conn, error)
+
+func newClient(dial dialFunc) *Client {
+	dialDatabaseNode := func(ctx context.Context, addr, node string) (net.Conn, error) {
+		c, err := dial(ctx, addr, node)
+		if peer, _ := PeerOf(c); err == nil && peer.IsArbiter {
+			c.Close()
+			return nil, ErrArbiter
+		}
+		return c, err
+	}
+	return &Client{anyNode: newPool(dial), databaseNodes: newPool(dialDatabaseNode)}
+}
+
+func newPool(dial dialFunc) *http.Transport {
+	return &http.Transport{
 		DialContext: func(ctx context.Context, _, key string) (net.Conn, error) {
 			addr, node, err := parsePoolKey(key)
 			if err != nil {
@@ -141,20 +157,30 @@ func newClient(dial func(ctx context.Context, addr, node string) (net.Conn, erro
 		MaxIdleConnsPerHost: 4,
 		IdleConnTimeout:     clientIdle,
 		DisableCompression:  true,
-	}}
+	}
 }
 
 // Call sends req to the call name of the node at addr and decodes the answer into resp (nil drops it). A node other than
 // expectNodeID is refused with ErrOtherNode unless expectNodeID is empty. Without a deadline in ctx it takes at most 10 s.
 // What the handler answered is found by errors.As with *Error; any other error leaves open whether the call was carried out.
 func (c *Client) Call(ctx context.Context, addr, expectNodeID, name string, req, resp any) error {
-	if err := c.call(ctx, addr, expectNodeID, name, req, resp); err != nil {
-		return fmt.Errorf("call %s at %s: %w", name, addr, err)
-	}
-	return nil
+	return wrapCallError(name, addr, send(ctx, c.anyNode, addr, expectNodeID, name, req, resp))
 }
 
-func (c *Client) call(ctx context.Context, addr, node, name string, req, resp any) error {
+// CallDatabaseNode is Call for a request or an answer with which an arbiter cannot be trusted. If the server shows an
+// arbiter's certificate, it sends nothing and returns ErrArbiter.
+func (c *Client) CallDatabaseNode(ctx context.Context, addr, expectNodeID, name string, req, resp any) error {
+	return wrapCallError(name, addr, send(ctx, c.databaseNodes, addr, expectNodeID, name, req, resp))
+}
+
+func wrapCallError(name, addr string, err error) error {
+	if err == nil || errors.Is(err, ErrArbiter) {
+		return err
+	}
+	return fmt.Errorf("call %s at %s: %w", name, addr, err)
+}
+
+func send(ctx context.Context, pool *http.Transport, addr, node, name string, req, resp any) error {
 	body, err := json.Marshal(req)
 	if err != nil {
 		return fmt.Errorf("encode request: %w", err)
@@ -178,7 +204,7 @@ func (c *Client) call(ctx context.Context, addr, node, name string, req, resp an
 	if at, ok := ctx.Deadline(); ok {
 		hr.Header.Set(timeoutHeader, strconv.FormatInt(max(1, time.Until(at).Milliseconds()), 10))
 	}
-	res, err := c.http.RoundTrip(hr)
+	res, err := pool.RoundTrip(hr)
 	if err != nil {
 		return err
 	}
@@ -187,7 +213,10 @@ func (c *Client) call(ctx context.Context, addr, node, name string, req, resp an
 }
 
 // Close closes idle connections; running calls end by their own deadlines.
-func (c *Client) Close() { c.http.CloseIdleConnections() }
+func (c *Client) Close() {
+	c.anyNode.CloseIdleConnections()
+	c.databaseNodes.CloseIdleConnections()
+}
 
 // poolKey names a pool of http.Transport, which knows host and port only.
 func poolKey(addr, node string) string {

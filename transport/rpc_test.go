@@ -173,7 +173,7 @@ func TestRPCRefusals(t *testing.T) {
 func TestRPCServerLimitsBodiesItself(t *testing.T) {
 	inRPCBed(t, func(t *testing.T, b *rpcBed) {
 		Register(b.srv, "size", func(_ context.Context, _ Peer, s string) (int, error) { return len(s), nil })
-		c, err := b.client.http.DialContext(t.Context(), "tcp", poolKey(addrS, nodeS))
+		c, err := b.client.anyNode.DialContext(t.Context(), "tcp", poolKey(addrS, nodeS))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -187,7 +187,7 @@ func TestRPCServerLimitsBodiesItself(t *testing.T) {
 func TestRPCSlowBodyIsCut(t *testing.T) {
 	inRPCBed(t, func(t *testing.T, b *rpcBed) {
 		Register(b.srv, "size", func(_ context.Context, _ Peer, s string) (int, error) { return len(s), nil })
-		c, err := b.client.http.DialContext(t.Context(), "tcp", poolKey(addrS, nodeS))
+		c, err := b.client.anyNode.DialContext(t.Context(), "tcp", poolKey(addrS, nodeS))
 		if err != nil {
 			t.Fatal(err)
 		}

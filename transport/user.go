@@ -110,7 +110,9 @@ func (d *UserDialer) Dial(ctx context.Context, addr string) (net.Conn, error) {
 					shown = append(shown, encodePEM(pemCert, c.Raw)...)
 				}
 			}
-			peer, err = m.verify(cs, x509.ExtKeyUsageServerAuth)
+			if peer, err = m.verify(cs); err == nil && peer.IsArbiter {
+				return ErrArbiter // It would see the user's requests and could forge the answers.
+			}
 			return err
 		},
 	}
@@ -171,7 +173,7 @@ type LoginResponse struct {
 	User  string   `json:"user"`
 	Role  string   `json:"role"`
 	CAs   []byte   `json:"cas"`   // PEM
-	Nodes []string `json:"nodes"` // addresses of all nodes
+	Nodes []string `json:"nodes"` // addresses of all database nodes
 }
 
 // Logins has the server answer users who have a token as well. What admit checks first must be the token's secret. Call it before Serve.
@@ -198,7 +200,8 @@ func Login(ctx context.Context, network Network, addr string, token Token, key U
 	defer cancel()
 	err = token.inTime("user add")
 	if err == nil {
-		err = askByToken(ctx, network, addr, token, "/login", LoginRequest{TokenID: token.ID, Secret: token.Secret, Key: key.Hash()}, &res)
+		request := LoginRequest{TokenID: token.ID, Secret: token.Secret, Key: key.Hash()}
+		addr, err = askByToken(ctx, network, addr, token, "/login", request, &res)
 	}
 	if err != nil {
 		return res, fmt.Errorf("log in at %s: %w", addr, err)

@@ -22,13 +22,13 @@ func (p *program) certificatesVerb() *cli.Command {
 			{
 				Name: "show", Usage: "show each node's certificates and when they expire",
 				Description: "Asks every node, and names those that do not answer.\nExample:\n   matriarch certificates show",
-				Action:      func(c *cli.Context) error { return p.certificates(c, admin.KeysShow) },
+				Action:      func(c *cli.Context) error { return p.certificates(c, admin.CertificatesRequest{}) },
 				Flags:       []cli.Flag{gridFlag(certificateHeader)},
 			},
 			{
 				Name: "renew", Usage: "issue every certificate again, now",
 				Description: "Nothing is restarted and no connection ends.\nExample:\n   matriarch certificates renew",
-				Action:      func(c *cli.Context) error { return p.certificates(c, admin.KeysRenew) },
+				Action:      func(c *cli.Context) error { return p.certificates(c, admin.CertificatesRequest{Renew: true}) },
 			},
 		},
 	}
@@ -77,9 +77,24 @@ func (a away) Error() string {
 	return strings.Join(words, "; ")
 }
 
-// everyNode asks every node of the cluster for the same; nodes that fail are listed in the error, which is of type away. Arbiters come last, as
-// they take over what the others have, and get no secrets.
-func everyNode(c *cli.Context, cl cluster, r admin.KeysRequest) (answers map[fsm.NodeID]admin.KeysAnswer, s *fsm.State, err error) {
+// everyNode sends one step of a rotation to every database node. An arbiter takes no part in it: after a step that
+// changes the CAs, it only renews its certificate, and so adopts the CAs that the others trust.
+func everyNode(c *cli.Context, cl cluster, r admin.KeysRequest) (map[fsm.NodeID]admin.KeysAnswer, *fsm.State, error) {
+	changesCAs := slices.Contains([]string{admin.KeysTrust, admin.KeysSign, admin.KeysDrop, admin.KeysForget}, r.Do)
+	return askEveryNode(c, cl, func(n fsm.Node) (a admin.KeysAnswer, err error) {
+		if !n.Arbiter() {
+			return cl.Keys(c.Context, n, r)
+		}
+		a.Report, err = cl.Certificates(c.Context, n, admin.CertificatesRequest{Renew: changesCAs})
+		return a, err
+	})
+}
+
+// askEveryNode calls ask for the database nodes and then for the arbiters. If some calls fail, it returns the other
+// answers and an error of type away.
+func askEveryNode(
+	c *cli.Context, cl cluster, ask func(fsm.Node) (admin.KeysAnswer, error),
+) (answers map[fsm.NodeID]admin.KeysAnswer, s *fsm.State, err error) {
 	st, err := cl.Cluster(c.Context)
 	if err != nil {
 		return nil, nil, err
@@ -87,10 +102,7 @@ func everyNode(c *cli.Context, cl cluster, r admin.KeysRequest) (answers map[fsm
 	answers = map[fsm.NodeID]admin.KeysAnswer{}
 	var gone away
 	for _, n := range append(st.State.Servers(), st.State.Members(fsm.NoGroup)...) {
-		if n.Arbiter() {
-			r.Key, r.Secrets = nil, nil
-		}
-		a, err := cl.Keys(c.Context, n, r)
+		a, err := ask(n)
 		if err != nil {
 			gone = append(gone, err)
 			continue
@@ -105,12 +117,15 @@ func everyNode(c *cli.Context, cl cluster, r admin.KeysRequest) (answers map[fsm
 
 var certificateHeader = []string{"Node", "Certificate", "CA", "Valid until", "Renewed at", "Names"}
 
-func (p *program) certificates(c *cli.Context, do string) error {
+func (p *program) certificates(c *cli.Context, r admin.CertificatesRequest) error {
 	if _, err := arguments(c); err != nil {
 		return err
 	}
 	return p.on(c, func(cl cluster) error {
-		answers, s, err := everyNode(c, cl, admin.KeysRequest{Do: do})
+		answers, s, err := askEveryNode(c, cl, func(n fsm.Node) (a admin.KeysAnswer, err error) {
+			a.Report, err = cl.Certificates(c.Context, n, r)
+			return a, err
+		})
 		gone, some := errors.AsType[away](err)
 		if err != nil && !some {
 			return err

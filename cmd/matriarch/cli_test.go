@@ -19,6 +19,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/internal/admin"
+	"matriarch/internal/certificates"
 	"matriarch/internal/config"
 	"matriarch/internal/demo"
 	"matriarch/internal/identity"
@@ -158,6 +159,12 @@ func (f *fake) Backups(_ context.Context, n fsm.Node, r admin.BackupsRequest) (a
 	defer f.asking.Unlock()
 	f.backups = append(f.backups, n.Name+" "+r.Do)
 	return f.backup, f.backupErr
+}
+
+func (f *fake) CheckPermission(context.Context, admin.Request) error { return nil }
+
+func (f *fake) Certificates(context.Context, fsm.Node, admin.CertificatesRequest) (certificates.Report, error) {
+	return f.keys.Report, nil
 }
 
 func (f *fake) Keys(context.Context, fsm.Node, admin.KeysRequest) (admin.KeysAnswer, error) {

@@ -15,6 +15,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/internal/admin"
+	"matriarch/internal/certificates"
 	"matriarch/internal/config"
 	"matriarch/internal/doctor"
 	"matriarch/internal/identity"
@@ -43,6 +44,7 @@ type cluster interface {
 	StatusOf(ctx context.Context, n fsm.Node) (view.Status, error)
 	Cluster(ctx context.Context) (view.Status, error)
 	Submit(ctx context.Context, r admin.Request) (fsm.Result, error)
+	CheckPermission(ctx context.Context, r admin.Request) error
 	RestartStandby(ctx context.Context, n fsm.Node) error
 	Reinit(ctx context.Context, n fsm.Node, r admin.ReinitRequest) error
 	TransferLeader(ctx context.Context, leader fsm.Node, to fsm.NodeID) (fsm.NodeID, error)
@@ -54,6 +56,7 @@ type cluster interface {
 	UnloggedTables(ctx context.Context, n fsm.Node) ([]pgmanager.UnloggedTable, error)
 	Support(ctx context.Context, n fsm.Node) (map[string]string, error)
 	Backups(ctx context.Context, n fsm.Node, r admin.BackupsRequest) (admin.BackupsAnswer, error)
+	Certificates(ctx context.Context, n fsm.Node, r admin.CertificatesRequest) (certificates.Report, error)
 	Keys(ctx context.Context, n fsm.Node, r admin.KeysRequest) (admin.KeysAnswer, error)
 	Page(ctx context.Context, n fsm.Node, by string) (admin.PageLink, error)
 	Snapshot(ctx context.Context) ([]byte, error)

@@ -100,6 +100,12 @@ func changeParameters(c *cli.Context, cl cluster, st view.Status, scope fsm.Scop
 		if err := errors.Join(postgres.CheckLines("hba", without(next.HBA, was.HBA)), postgres.CheckMaps("ident", without(next.Ident, was.Ident))); err != nil {
 			return fmt.Errorf("%s: nothing was changed: %w", c.Command.Name, err)
 		}
+		request := admin.Request{ParametersPut: &fsm.ParametersPut{
+			Scope: scope, Base: t.Revision, Undoes: by.undoes, Parameters: next, By: operator(),
+		}}
+		if err := cl.CheckPermission(c.Context, request); err != nil {
+			return fmt.Errorf("%s: %w", c.Command.Name, err)
+		}
 		v, err := judge(c, cl, st, scope, next, by)
 		if err != nil {
 			return err
@@ -113,7 +119,7 @@ func changeParameters(c *cli.Context, cl cluster, st view.Status, scope fsm.Scop
 				return err
 			}
 		}
-		res, err := cl.Submit(c.Context, admin.Request{ParametersPut: &fsm.ParametersPut{Scope: scope, Base: t.Revision, Undoes: by.undoes, Parameters: next, By: operator()}})
+		res, err := cl.Submit(c.Context, request)
 		if err != nil {
 			return fmt.Errorf("%s: %w", c.Command.Name, err)
 		}

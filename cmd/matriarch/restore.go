@@ -48,6 +48,9 @@ func (p *program) restore(c *cli.Context) error {
 		if err != nil {
 			return err
 		}
+		if err := cl.CheckPermission(c.Context, admin.Request{RestoreBegin: &begin}); err != nil {
+			return fmt.Errorf("restore: %w", err)
+		}
 		plan, err := st.State.PlanRestore(begin, p.now())
 		if err != nil {
 			return fmt.Errorf("restore: %w", err)

@@ -18,6 +18,8 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/internal/admin"
+	"matriarch/internal/authz"
+	"matriarch/internal/certificates"
 	"matriarch/internal/config"
 	"matriarch/internal/identity"
 	"matriarch/internal/view"
@@ -125,6 +127,10 @@ func (n *node) Reinit(context.Context, admin.ReinitRequest) error {
 
 func (n *node) Backups(_ context.Context, r admin.BackupsRequest) (admin.BackupsAnswer, error) {
 	return admin.BackupsAnswer{Problems: []string{r.Do}}, nil
+}
+
+func (n *node) Certificates(context.Context, admin.CertificatesRequest) (certificates.Report, error) {
+	return certificates.Report{}, nil
 }
 
 func (n *node) Keys(_ context.Context, r admin.KeysRequest) (admin.KeysAnswer, error) {
@@ -256,8 +262,8 @@ func serve(t *testing.T, cfg config.Config, n *node) string {
 		t.Fatal(err)
 	}
 	rpc := transport.NewRPCServer(slog.New(slog.DiscardHandler))
-	rpc.Guard(func(transport.Peer, string) error { return n.refuse })
-	admin.Register(rpc, n)
+	rpc.Guard(func(transport.Peer, string, []byte) error { return n.refuse })
+	admin.Register(rpc, n, authz.RedactStatus)
 	done := make(chan struct{})
 	go func() {
 		defer close(done)

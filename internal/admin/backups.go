@@ -101,15 +101,3 @@ func restoreTestEvery() Setting {
 		},
 	}
 }
-
-// roleForBackupsRequest requires the admin role for a request that names a program to run, or that creates a
-// repository.
-func roleForBackupsRequest(_ *fsm.State, r BackupsRequest) (Takes, error) {
-	if r.Do == BackupsPrepare {
-		return Takes{Role: fsm.Admin, What: "creation of the backup repository", Node: true}, nil
-	}
-	if r.By != (fsm.Backups{}) {
-		return Takes{Role: fsm.Admin, Node: true}, nil
-	}
-	return Takes{Role: fsm.Operator, Node: true}, nil // Even a listing takes the repository's time.
-}

@@ -74,7 +74,7 @@ func (c *Client) Citus(ctx context.Context, to fsm.Node, req CitusRequest) ([]Ci
 		to = fsm.Node{ID: r.peer.ID, Peer: r.peer.Addr}
 	}
 	var out []CitusAnswer
-	err := c.rpc.Call(ctx, c.addr(to), string(to.ID), CallCitus, req, &out)
+	err := c.send(ctx, c.addr(to), string(to.ID), CallCitus, false, req, &out)
 	refusal, answered := errors.AsType[*transport.Error](err)
 	switch {
 	case answered:

@@ -34,9 +34,21 @@ type Client struct {
 	via   *atomic.Pointer[string] // of a user: the address of the node that answered last, by which it reaches the others; nil for a node
 }
 
-// call asks a node. What that node itself says against it stands for itself: it is meant for operators.
+// call asks a node. The node's own refusal is returned without the call's name and address, because it is written for
+// operators.
 func (c *Client) call(ctx context.Context, addr, id, name string, req, resp any) error {
-	err := c.rpc.Call(ctx, addr, id, name, req, resp)
+	return unwrapRefusal(c.send(ctx, addr, id, name, ArbitersAnswer(name), req, resp))
+}
+
+// send makes a call. Unless mayBeArbiter is set, it fails with transport.ErrArbiter if another host's arbiter answers.
+func (c *Client) send(ctx context.Context, addr, id, name string, mayBeArbiter bool, req, resp any) error {
+	if mayBeArbiter || id != "" && id == string(c.self.NodeID) {
+		return c.rpc.Call(ctx, addr, id, name, req, resp)
+	}
+	return c.rpc.CallDatabaseNode(ctx, addr, id, name, req, resp)
+}
+
+func unwrapRefusal(err error) error {
 	if said, ok := errors.AsType[*transport.Error](err); ok {
 		return said
 	}
@@ -111,6 +123,7 @@ type reply struct {
 }
 
 // Status asks the nodes one after the other, this host's first, and does not wait long for any. The first answer counts.
+// Arbiters on other hosts are skipped, because commands derive their changes from the answer.
 func (c *Client) Status(ctx context.Context) (view.Status, error) {
 	r, err := c.first(ctx)
 	return r.st, err
@@ -129,7 +142,7 @@ func (c *Client) first(ctx context.Context) (reply, error) {
 		next, waiting = next+1, waiting+1
 		go func() {
 			var st view.Status
-			err := c.call(ctx, p.Addr, string(p.ID), CallStatus, struct{}{}, &st)
+			err := unwrapRefusal(c.send(ctx, p.Addr, string(p.ID), CallStatus, false, struct{}{}, &st))
 			if err == nil {
 				err = checkHasState(p, st)
 			}
@@ -288,14 +301,14 @@ func (c *Client) TransferLeader(ctx context.Context, leader fsm.Node, to fsm.Nod
 	return to, err
 }
 
-// Cluster is the leader's status, or any node's when the leader does not answer.
+// Cluster returns the leader's status. It falls back to Status if the leader does not answer or is an arbiter.
 func (c *Client) Cluster(ctx context.Context) (view.Status, error) {
 	st, err := c.Status(ctx)
 	if err != nil || st.Raft.Leads || st.Superseded != nil {
 		return st, err
 	}
 	leader, known := st.State.Nodes[st.Raft.Leader]
-	if !known {
+	if !known || leader.Arbiter() {
 		return st, nil
 	}
 	lctx, cancel := context.WithTimeout(ctx, leaderTimeout)
@@ -321,4 +334,13 @@ func (c *Client) Submit(ctx context.Context, req Request) (fsm.Result, error) {
 		return res, fmt.Errorf("%w: whether it was done is not known, look with 'matriarch list'", err)
 	}
 	return res, err
+}
+
+// CheckPermission returns the error that Submit would return if the caller may not make the request. It changes nothing.
+func (c *Client) CheckPermission(ctx context.Context, req Request) error {
+	r, err := c.first(ctx)
+	if err != nil {
+		return err
+	}
+	return c.call(ctx, r.peer.Addr, string(r.peer.ID), CallCheckPermission, req, nil)
 }

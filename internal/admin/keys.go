@@ -12,7 +12,6 @@ import (
 // What a KeysRequest asks for.
 const (
 	KeysShow   = "show"   // describe
-	KeysRenew  = "renew"  // issue every certificate anew
 	KeysTrust  = "trust"  // Cert and Key: trust this CA too
 	KeysSign   = "sign"   // CA: it signs from now on
 	KeysDrop   = "drop"   // CA: trust no other

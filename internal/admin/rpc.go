@@ -6,9 +6,11 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"slices"
 
 	"matriarch/fsm"
 	"matriarch/internal/agent"
+	"matriarch/internal/certificates"
 	"matriarch/internal/view"
 	"matriarch/pgmanager"
 	"matriarch/transport"
@@ -28,7 +30,16 @@ const (
 	CallJudge       = "judge_parameters"
 	CallReload      = "reload"
 	CallOwn         = "own_parameters"
+
+	// CallCheckPermission takes the Request of CallAdmin and does nothing. It succeeds if the caller has permission.
+	CallCheckPermission = "check_permission"
 )
+
+// ArbitersAnswer reports whether a call may be sent to an arbiter. These calls carry no secret, and their answers are
+// only displayed. Any other call is sent only to a server with a database node's certificate.
+func ArbitersAnswer(call string) bool {
+	return slices.Contains([]string{CallStatus, CallCertificates, CallSupport, CallPage, CallReload, CallTransfer}, call)
+}
 
 // Source is a node, as this package needs it. Both methods may be called concurrently.
 type Source interface {
@@ -58,7 +69,9 @@ type Source interface {
 	UnloggedTables(ctx context.Context) ([]pgmanager.UnloggedTable, error)
 	// Backups asks the backup tool of this node.
 	Backups(ctx context.Context, r BackupsRequest) (BackupsAnswer, error)
-	// Keys looks at or changes this node's certificates and passwords.
+	// Certificates describes this node's certificates, after renewing them if the request says so.
+	Certificates(ctx context.Context, r CertificatesRequest) (certificates.Report, error)
+	// Keys carries out one step of a rotation of the CA or of the passwords.
 	Keys(ctx context.Context, r KeysRequest) (KeysAnswer, error)
 }
 
@@ -140,10 +153,16 @@ func add[C fsm.Command](out *[]fsm.Command, c *C) {
 	}
 }
 
-// Register adds the calls to a node's RPC server.
-func Register(rpc *transport.RPCServer, src Source) {
-	transport.Register(rpc, CallStatus, func(ctx context.Context, _ transport.Peer, _ struct{}) (view.Status, error) {
+// Register adds the calls to a node's RPC server. redact removes from a status what an arbiter may not see.
+func Register(rpc *transport.RPCServer, src Source, redact func(view.Status) view.Status) {
+	transport.Register(rpc, CallStatus, func(ctx context.Context, from transport.Peer, _ struct{}) (view.Status, error) {
+		if from.IsArbiter {
+			return redact(src.Status(ctx).Public()), nil
+		}
 		return src.Status(ctx).Public(), nil
+	})
+	transport.Register(rpc, CallCheckPermission, func(context.Context, transport.Peer, Request) (struct{}, error) {
+		return struct{}{}, nil
 	})
 	transport.Register(rpc, CallAdmin, func(ctx context.Context, _ transport.Peer, req Request) (fsm.Result, error) {
 		cmd, err := req.Command()
@@ -177,6 +196,7 @@ func Register(rpc *transport.RPCServer, src Source) {
 	})
 	registerParameters(rpc, src)
 	registerUnloggedTables(rpc, src)
+	registerCertificates(rpc, src)
 	transport.Register(rpc, CallBackups, func(ctx context.Context, _ transport.Peer, r BackupsRequest) (BackupsAnswer, error) {
 		out, err := src.Backups(ctx, r)
 		return out, refused(err)

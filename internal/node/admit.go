@@ -35,11 +35,7 @@ func (n *node) joinTokens() []string {
 
 // admit decides about a host that wants to join.
 func (n *node) admit(ctx context.Context, r transport.JoinRequest) (transport.JoinResponse, error) {
-	raft := n.consensus.Status()
-	if n.arbiter != nil && raft.Leading { // it cannot sign, and another leads in a moment
-		raft.Leading, raft.LeaderAddr = false, ""
-	}
-	if err := mayJoin(n.consensus.State(), raft, r, time.Now(), n.joins.again(r)); err != nil {
+	if err := mayJoin(n.consensus.State(), n.consensus.Status(), r, time.Now(), n.joins.again(r)); err != nil {
 		return transport.JoinResponse{}, err
 	}
 	if err := n.checkAdopted(ctx, n.consensus.State(), r); err != nil {
@@ -101,16 +97,26 @@ func mayJoin(s *fsm.State, raft consensus.Status, r transport.JoinRequest, now t
 	switch {
 	case !known || !transport.SecretMatches(r.Secret, t.Hash):
 		return refusal("the join token is not known to this cluster: it was revoked or copied wrongly, or is a user's, for 'matriarch login'; make one with `matriarch token create` on a node")
-	case !raft.Leading && raft.LeaderAddr == "":
-		return &transport.Error{Code: transport.CodeNotLeader, Message: "the cluster has no Raft leader just now", Hint: "try again in a few seconds; `matriarch list` on a node shows the leader"}
 	case !raft.Leading:
-		return &transport.Error{Code: transport.CodeNotLeader, Message: "another node leads", Leader: raft.LeaderAddr}
+		return notLeaderError(s, raft)
 	case now.After(t.Expires):
 		return refusal("the join token expired at %s: make another with `matriarch token create` on a node", t.Expires.Format(time.RFC3339))
 	case t.Uses <= 0 && !again:
 		return refusal("the join token is used up: make another with `matriarch token create` on a node")
 	}
 	return checkNewcomer(s, r, now)
+}
+
+// notLeaderError sends a joining host to the Raft leader. An arbiter that leads counts as no leader, because it admits
+// no host and is about to transfer its leadership.
+func notLeaderError(s *fsm.State, raft consensus.Status) error {
+	if raft.LeaderAddr == "" || s.Nodes[raft.Leader].Arbiter() {
+		return &transport.Error{
+			Code: transport.CodeNotLeader, Message: "the cluster has no Raft leader just now",
+			Hint: "try again in a few seconds; `matriarch list` on a node shows the leader",
+		}
+	}
+	return &transport.Error{Code: transport.CodeNotLeader, Message: "another node leads", Leader: raft.LeaderAddr}
 }
 
 // checkNewcomer refuses hosts whose clock or version would make trouble later.
@@ -168,7 +174,7 @@ func (n *node) welcome(r transport.JoinRequest) (transport.JoinResponse, error) 
 		out.Peers = append(out.Peers, transport.PeerAddr{NodeID: string(p.ID), Name: p.Name, Addr: p.Addr})
 	}
 	if fsm.GroupID(r.Group) == fsm.NoGroup {
-		c, err := n.sign(r.CSR, r.NodeID, r.Name)
+		c, err := n.signForArbiter(r.CSR, r.NodeID, r.Name)
 		out.CertPEM, out.CAPEM = c.Cert, c.CAs
 		return out, err
 	}

@@ -14,6 +14,7 @@ import (
 	"matriarch/internal/account"
 	"matriarch/internal/admin"
 	"matriarch/internal/agent"
+	"matriarch/internal/authz"
 	"matriarch/internal/certificates"
 	"matriarch/internal/view"
 	"matriarch/pgmanager"
@@ -52,7 +53,7 @@ func (n *node) commonServices(s admin.Source) {
 	transport.Register(n.rpc, callIdentify, n.identify)
 	transport.Register(n.rpc, admin.CallSupport, n.support)
 	transport.Register(n.rpc, admin.CallPage, n.invite)
-	admin.Register(n.rpc, s)
+	admin.Register(n.rpc, s, authz.RedactStatus)
 }
 
 func (n *node) runArbiter(ctx context.Context, g *errgroup.Group) error {
@@ -67,8 +68,6 @@ func (n *node) runArbiter(ctx context.Context, g *errgroup.Group) error {
 // arbiter is an arbiter as the command line and the HTTP API see it: it refuses what is about a PostgreSQL.
 type arbiter struct{ source }
 
-var errArbiter = errors.New("this node is an arbiter and has no PostgreSQL: name another")
-
 // Status implements admin.Source.
 func (a arbiter) Status(context.Context) view.Status {
 	n := a.n
@@ -80,36 +79,40 @@ func (a arbiter) Status(context.Context) view.Status {
 }
 
 // RestartStandby implements admin.Source.
-func (arbiter) RestartStandby(context.Context) error { return errArbiter }
+func (arbiter) RestartStandby(context.Context) error { return transport.ErrArbiter }
 
 // Reinit implements admin.Source.
-func (arbiter) Reinit(context.Context, admin.ReinitRequest) error { return errArbiter }
+func (arbiter) Reinit(context.Context, admin.ReinitRequest) error { return transport.ErrArbiter }
 
 // Citus implements admin.Source.
 func (arbiter) Citus(context.Context, admin.CitusRequest) ([]admin.CitusAnswer, error) {
-	return nil, errArbiter
+	return nil, transport.ErrArbiter
 }
 
 // Judge implements admin.Source.
 func (arbiter) Judge(context.Context, fsm.Parameters) ([]pgmanager.Change, error) {
-	return nil, errArbiter
+	return nil, transport.ErrArbiter
 }
 
-// Keys implements admin.Source. An arbiter follows the others in everything: each step about CAs has it ask them anew.
-func (a arbiter) Keys(ctx context.Context, r admin.KeysRequest) (out admin.KeysAnswer, err error) {
-	n := a.n
-	switch r.Do {
-	case admin.KeysShow, admin.KeysStage, admin.KeysSet, admin.KeysCommit: // it has no passwords
-	case admin.KeysRenew, admin.KeysTrust, admin.KeysSign, admin.KeysDrop, admin.KeysForget:
-		err = n.certs.Renew(ctx)
-		n.mux.Recheck()
-	default:
-		err = errors.New("an arbiter has no keys but its own")
+// Keys implements admin.Source.
+func (arbiter) Keys(context.Context, admin.KeysRequest) (admin.KeysAnswer, error) {
+	return admin.KeysAnswer{}, transport.ErrArbiter
+}
+
+// Submit implements admin.Source. The Raft leader checks what an arbiter proposes, but the arbiter itself may be that
+// leader, and the HTTP port calls this method directly.
+func (a arbiter) Submit(ctx context.Context, c fsm.Command) (fsm.Result, error) {
+	self := a.n.id.NodeID
+	r := authz.Request{Caller: authz.LocalArbiter, From: self, To: self, State: a.n.consensus.State()}
+	if _, err := authz.CheckCommand(r, c); err != nil {
+		return fsm.Result{}, err
 	}
-	if err == nil {
-		out.Report, err = n.certs.Show()
-	}
-	return out, err
+	return a.source.Submit(ctx, c)
+}
+
+// redirectToLeader is an arbiter's answer to a client that has a token. The client sends no secret to an arbiter.
+func (n *node) redirectToLeader(context.Context, transport.JoinRequest) (transport.JoinResponse, error) {
+	return transport.JoinResponse{}, notLeaderError(n.consensus.State(), n.consensus.Status())
 }
 
 // callIssue has a node that has the CA's key sign a certificate for the caller.
@@ -124,23 +127,23 @@ type issued struct {
 	CAs  []byte `json:"cas"` // all that are trusted, the one that signed first
 }
 
-// issue answers a member that cannot sign. It gets a certificate for itself only.
+// issue renews the certificate of the calling arbiter.
 func (n *node) issue(_ context.Context, from transport.Peer, r issueRequest) (issued, error) {
 	caller, ok := n.consensus.State().Nodes[fsm.NodeID(from.NodeID)]
 	if !ok {
 		return issued{}, refusal("node %s is not a member of this cluster", from.NodeID)
 	}
-	return n.sign(r.CSR, from.NodeID, caller.Name)
+	return n.signForArbiter(r.CSR, from.NodeID, caller.Name)
 }
 
-func (n *node) sign(csr []byte, id, name string) (out issued, err error) {
+func (n *node) signForArbiter(csr []byte, id, name string) (out issued, err error) {
 	err = n.certs.Hold(func() error {
 		ca, err := n.dir.CA()
 		if err != nil {
 			return err
 		}
 		ca.NodeLifetime = n.cfg.Certificates.Lifetime
-		if out.Cert, err = ca.SignCSR(csr, id, name, time.Now()); err != nil {
+		if out.Cert, err = ca.SignArbiterCSR(csr, id, name, time.Now()); err != nil {
 			return refusal("certificate request: %v", err)
 		}
 		out.CAs, err = n.dir.Trusted()
@@ -158,7 +161,7 @@ func (n *node) askIssue(ctx context.Context, csr []byte) (cert, cas []byte, err 
 	for _, to := range n.consensus.State().Servers() {
 		var out issued
 		cctx, cancel := context.WithTimeout(ctx, issueLimit)
-		err := n.client.Call(cctx, to.Peer, string(to.ID), callIssue, issueRequest{csr}, &out)
+		err := n.client.CallDatabaseNode(cctx, to.Peer, string(to.ID), callIssue, issueRequest{csr}, &out)
 		cancel()
 		if err == nil {
 			return out.Cert, out.CAs, nil

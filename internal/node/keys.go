@@ -6,16 +6,27 @@ import (
 	"fmt"
 
 	"matriarch/internal/admin"
+	"matriarch/internal/certificates"
 	"matriarch/internal/identity"
 )
+
+// Certificates implements admin.Source.
+func (s source) Certificates(ctx context.Context, r admin.CertificatesRequest) (certificates.Report, error) {
+	if r.Renew {
+		err := s.n.certs.Renew(ctx)
+		s.n.mux.Recheck() // An arbiter may have stopped trusting a CA.
+		if err != nil {
+			return certificates.Report{}, err
+		}
+	}
+	return s.n.certs.Show()
+}
 
 // Keys implements admin.Source.
 func (s source) Keys(ctx context.Context, r admin.KeysRequest) (a admin.KeysAnswer, err error) {
 	n := s.n
 	switch r.Do {
 	case admin.KeysShow:
-	case admin.KeysRenew:
-		err = n.certs.Renew(ctx)
 	case admin.KeysTrust:
 		err = n.certs.Trust(ctx, r.Cert, r.Key)
 	case admin.KeysSign:

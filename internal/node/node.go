@@ -174,7 +174,7 @@ func (n *node) network() error {
 	n.tls = tls
 	netw := transport.TCP{Source: transport.SourceOf(n.cfg.Listen)}
 	n.mux, err = transport.Listen(netw, n.cfg.Listen, transport.ServerConfig{
-		Identity: tls, Log: n.log, Allow: n.allow, Tokens: n.joinTokens, OnNewerIncarnation: n.onNewerIncarnation,
+		Identity: tls, Log: n.log, Allow: n.authorizeConnection, Tokens: n.joinTokens, OnNewerIncarnation: n.onNewerIncarnation,
 	})
 	if err != nil {
 		return config.ListenError(err, "listen", n.cfg.Listen)
@@ -182,17 +182,22 @@ func (n *node) network() error {
 	n.dialer = &transport.Dialer{Network: netw, Identity: tls, OnNewerIncarnation: n.onNewerIncarnation}
 	n.client = transport.NewClient(n.dialer)
 	n.rpc = transport.NewRPCServer(n.log)
-	n.rpc.Guard(n.mayCall)
-	n.join = transport.NewJoinServer(n.log, n.admit)
-	n.join.Origins(n.tellOrigin)
-	n.admitUsers()
+	n.rpc.Guard(n.authorizeCall)
+	n.users = transport.NewRelayServer(n.log, n.relay)
+	if n.arbiter != nil {
+		n.join = transport.NewJoinServer(n.log, n.redirectToLeader)
+	} else {
+		n.join = transport.NewJoinServer(n.log, n.admit)
+		n.join.Origins(n.tellOrigin)
+		n.join.Logins(n.login)
+	}
 	n.consensus, err = consensus.Open(consensus.Config{
 		ID: n.id.NodeID, Name: n.id.Name, Advertise: n.cfg.Advertise, Dir: n.cfg.RaftDir, Seeds: n.seeds(), Contacts: n.cfg.Peers,
 		Mux: n.mux, Dialer: n.dialer, RPC: n.rpc, Client: n.client, Clock: clock, Log: n.log,
 		OnChange: n.stateChanged, OnTick: n.metrics.Tick, Lead: n.lead, WatermarkFile: n.dir.WatermarkFile(),
 	})
 	n.opened.Store(err == nil)
-	n.mux.Recheck() // allow knew nobody removed until now
+	n.mux.Recheck() // Until now, the removed nodes were unknown.
 	return err
 }
 

@@ -3,11 +3,9 @@ package node
 import (
 	"context"
 	"crypto/x509"
-	"errors"
 	"time"
 
 	"matriarch/fsm"
-	"matriarch/internal/admin"
 	"matriarch/transport"
 )
 
@@ -75,53 +73,5 @@ func (n *node) removedBy(ctx context.Context, id fsm.NodeID, addr string) bool {
 	cctx, cancel := context.WithTimeout(ctx, askEvery)
 	defer cancel()
 	var ans removedAnswer
-	return n.client.Call(cctx, addr, string(id), callRemoved, struct{}{}, &ans) == nil && ans.Removed
-}
-
-// allow keeps removed nodes out of Raft and gossip, and keys that are no user's. Connections for calls stay open to removed nodes, for the one by
-// which they learn it.
-func (n *node) allow(k transport.Kind, p transport.Peer) error {
-	if k == transport.KindUser {
-		if !n.opened.Load() {
-			return errors.New("the node is starting: try again in a moment")
-		}
-		_, err := user(n.consensus.State(), p.Key)
-		return err
-	}
-	if k != transport.KindRaft && k != transport.KindGossip {
-		return nil
-	}
-	return n.stays(p)
-}
-
-// mayCall leaves one call to removed nodes, and keeps keys from arbiters.
-func (n *node) mayCall(from transport.Peer, call string) error {
-	if call == callRemoved {
-		return nil
-	}
-	if err := n.stays(from); err != nil || call != admin.CallKeys || from.NodeID == string(n.id.NodeID) {
-		return err
-	}
-	return mayHaveKeys(n.consensus.State(), fsm.NodeID(from.NodeID))
-}
-
-// mayHaveKeys refuses a node that this copy of the state does not know yet, too: it may be an arbiter.
-func mayHaveKeys(s *fsm.State, id fsm.NodeID) error {
-	switch n, known := s.Nodes[id]; {
-	case !known:
-		return refusal("this node does not know the caller yet: try again when 'matriarch list' here shows it")
-	case n.Arbiter():
-		return refusal("an arbiter gets no keys and changes none: run this on a host with a database")
-	}
-	return nil
-}
-
-func (n *node) stays(p transport.Peer) error {
-	if !n.opened.Load() {
-		return nil
-	}
-	if _, gone := n.consensus.State().Removed[fsm.NodeID(p.NodeID)]; gone {
-		return errors.New("this node was removed from the cluster permanently")
-	}
-	return nil
+	return n.client.CallDatabaseNode(cctx, addr, string(id), callRemoved, struct{}{}, &ans) == nil && ans.Removed
 }

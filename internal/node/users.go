@@ -10,6 +10,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/internal/admin"
+	"matriarch/internal/authz"
 	"matriarch/internal/config"
 	"matriarch/transport"
 )
@@ -17,12 +18,6 @@ import (
 // newsLimit is how long a user's change may wait for a leader, without whom no node knows whether the user still is one.
 // Clients wait for 5 s.
 const newsLimit = 3 * time.Second
-
-// admitUsers prepares the servers for logins and for calls of users.
-func (n *node) admitUsers() {
-	n.join.Logins(n.login)
-	n.users = transport.NewRelayServer(n.log, n.relay)
-}
 
 // user finds who has a key.
 func user(s *fsm.State, key string) (fsm.User, error) {
@@ -40,71 +35,79 @@ func noAccess(format string, args ...any) error {
 	return &transport.Error{Code: transport.CodeNoAccess, Message: fmt.Sprintf(format, args...)}
 }
 
-// relay carries out a user's call on the node that it is for, as that user's role allows.
-func (n *node) relay(ctx context.Context, from transport.Peer, to, call string, req json.RawMessage) (json.RawMessage, error) {
-	s := n.consensus.State()
-	u, err := user(s, from.Key)
-	if err != nil {
-		return nil, err
-	}
-	dest := fsm.Node{ID: n.id.NodeID, Peer: cmp.Or(config.Local(n.cfg.Listen), n.cfg.Advertise)} // which needs no name to be resolved
-	if other, known := s.Nodes[fsm.NodeID(to)]; known && other.ID != dest.ID {
+// relay checks a user's call against the permission table, and then makes it in this node's name on the node that it
+// is addressed to.
+func (n *node) relay(
+	ctx context.Context, from transport.Peer, to, call string, body json.RawMessage,
+) (json.RawMessage, error) {
+	// This node's own address needs no name resolution.
+	dest := fsm.Node{ID: n.id.NodeID, Peer: cmp.Or(config.Local(n.cfg.Listen), n.cfg.Advertise)}
+	if other, known := n.consensus.State().Nodes[fsm.NodeID(to)]; known && other.ID != dest.ID {
 		dest = other
 	} else if !known && to != "" {
 		return nil, refusal("there is no such node in this cluster")
 	}
-	takes, err := admin.TakesCall(s, call, req)
-	if err == nil && takes.Role != fsm.Viewer {
-		u, takes, err = n.newest(ctx, from.Key, call, req)
-	}
+	u, rule, err := n.authorizeUser(ctx, from.Key, dest.ID, call, body)
 	if err != nil {
 		return nil, err
 	}
-	if !u.Role.Covers(takes.Role) {
-		return nil, refusal("user %s is %s: this takes the role %s", u.Name, u.Role, takes.Role)
-	}
-	if takes.What != "" {
-		line := fsm.Asked{What: takes.What, By: u.Name}
-		if takes.Node {
-			line.Node = dest.ID
+	if rule.Audit != "" {
+		entry := fsm.Asked{What: rule.Audit, By: u.Name}
+		if rule.AuditsNode {
+			entry.Node = dest.ID
 		}
-		if _, err := n.consensus.Submit(ctx, line); err != nil {
+		if _, err := n.consensus.Submit(ctx, entry); err != nil {
 			return nil, fmt.Errorf("nothing was done: write the history: %w", err)
 		}
 	}
-	if req, err = admin.InNameOf(u.Name, call, req); err != nil {
+	if body, err = admin.SetAuthor(u.Name, call, body); err != nil {
 		return nil, err
 	}
-	ans, err := n.handOn(ctx, dest, call, req)
-	if err == nil && u.Role == fsm.Viewer {
-		return admin.ForViewer(call, ans)
-	}
-	return ans, err
-}
-
-// newest judges a change by all that was committed before it: a node that is cut off may not know that a user was removed.
-func (n *node) newest(ctx context.Context, key, call string, req json.RawMessage) (u fsm.User, t admin.Takes, err error) {
-	ctx, cancel := context.WithTimeout(ctx, newsLimit)
-	defer cancel()
-	s, err := n.consensus.Read(ctx)
+	answer, err := n.forwardCall(ctx, dest, call, body)
 	if err != nil {
-		return u, t, refusal("nothing was done: %s hears no Raft leader, and changes nothing for users meanwhile (%v): ask another node, or work on a node itself", n.id.Name, err)
+		return nil, err
 	}
-	if u, err = user(s, key); err == nil {
-		t, err = admin.TakesCall(s, call, req)
-	}
-	return u, t, err
+	return authz.RedactAnswer(u.Role, call, answer)
 }
 
-// handOn calls a node in this one's name.
-func (n *node) handOn(ctx context.Context, to fsm.Node, call string, req json.RawMessage) (ans json.RawMessage, err error) {
-	client := transport.NewClient(n.dialer) // for this call alone: the end of `ca rotate` closes connections from before it
-	defer client.Close()
-	err = client.Call(ctx, to.Peer, string(to.ID), call, req, &ans)
-	if said, ok := errors.AsType[*transport.Error](err); ok {
-		return nil, said
+// authorizeUser returns the user who has the key, and the rule that allows the call. A call that viewers may make is
+// checked against this node's copy of the state. Any other call needs the newest state, because a node that is cut off
+// may not know that the user was removed or demoted.
+func (n *node) authorizeUser(
+	ctx context.Context, key string, to fsm.NodeID, call string, body json.RawMessage,
+) (u fsm.User, rule authz.Rule, err error) {
+	r := authz.Request{Caller: authz.Viewer, To: to, State: n.consensus.State()}
+	if _, err := authz.CheckCall(r, call, body); err != nil {
+		ctx, cancel := context.WithTimeout(ctx, newsLimit)
+		defer cancel()
+		if r.State, err = n.consensus.Read(ctx); err != nil {
+			return u, rule, refusal("nothing was done: %s hears no Raft leader, and changes nothing for users "+
+				"meanwhile (%v): ask another node, or work on a node itself", n.id.Name, err)
+		}
 	}
-	return ans, err
+	if u, err = user(r.State, key); err != nil {
+		return u, rule, err
+	}
+	r.Caller = authz.CallerWithRole(u.Role)
+	rule, err = authz.CheckCall(r, call, body)
+	return u, rule, err
+}
+
+// forwardCall makes a call in this node's name. It uses a new connection, because the last step of a CA rotation closes
+// older ones.
+func (n *node) forwardCall(ctx context.Context, to fsm.Node, call string, body json.RawMessage) (json.RawMessage, error) {
+	client := transport.NewClient(n.dialer)
+	defer client.Close()
+	send := client.CallDatabaseNode
+	if admin.ArbitersAnswer(call) {
+		send = client.Call
+	}
+	var answer json.RawMessage
+	err := send(ctx, to.Peer, string(to.ID), call, body, &answer)
+	if errors.Is(err, transport.ErrArbiter) {
+		return nil, refusal("%v", err)
+	}
+	return answer, err
 }
 
 // login exchanges a token for a key. It looks at the secret first: the caller may be a stranger who overheard the proof.
@@ -124,8 +127,8 @@ func (n *node) login(ctx context.Context, r transport.LoginRequest) (res transpo
 			return res, refusal("%s", done.Reason)
 		}
 		res = transport.LoginResponse{User: u.Name, Role: string(u.Role), CAs: n.tls.CAs()}
-		for _, p := range peersOf(n.consensus.State()) {
-			res.Nodes = append(res.Nodes, p.Addr)
+		for _, server := range n.consensus.State().Servers() {
+			res.Nodes = append(res.Nodes, server.Peer)
 		}
 		return res, nil
 	}

@@ -11,6 +11,7 @@ import (
 	"matriarch/citus"
 	"matriarch/fsm"
 	"matriarch/internal/admin"
+	"matriarch/internal/authz"
 	"matriarch/internal/view"
 )
 
@@ -220,7 +221,7 @@ func parameters(state *fsm.State) section {
 			}
 			after = c.Was
 		}
-		now := admin.Discreet(t.Scopes[scope])
+		now := authz.RedactParameters(t.Scopes[scope])
 		lines := map[string][]string{"pg_hba.conf": now.HBA, "pg_ident.conf": now.Ident}
 		for _, name := range fsm.Changed(fsm.Parameters{}, now) {
 			s.Table.add(name, cmp.Or(now.Values[name], strings.Join(lines[name], "\n")), state.ScopeName(scope), authors[name])

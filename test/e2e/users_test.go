@@ -103,7 +103,7 @@ func TestUsers(t *testing.T) {
 			{"remove", old.Name, "--yes"},
 			{"ca", "rotate", "--yes"},
 		} {
-			refused(anna(args...), "this takes the role admin")
+			refused(anna(args...), "requires the admin role")
 		}
 		r := n1.CLI("history", "--all")
 		for _, want := range []string{"switchover asked for by anna", "restart, asked for by anna", "revision 1): work_mem, asked for by anna", "no longer paused, asked for by anna", "reload, asked for by anna"} {
@@ -135,14 +135,19 @@ func TestUsers(t *testing.T) {
 		did(n1.CLI("config", "set", "-p", "archive_command=push --password=s3cr3t %p"))
 		did(n1.CLI("user", "set-role", "anna", "viewer"))
 		did(anna("list"))
-		did(anna("config", "set", "-p", "work_mem=10MB", "--dry-run"))
-		for _, args := range [][]string{{"config", "show"}, {"config", "history"}, {"config", "set", "-p", "archive_command=true", "--dry-run"}} {
+		for _, args := range [][]string{{"config", "show"}, {"config", "history"}} {
 			if r := anna(args...); r.Code != 0 || strings.Contains(r.Out, "s3cr3t") || !strings.Contains(r.Out, "archive_command") {
 				t.Errorf("%v: exit %d %s%s", args, r.Code, r.Out, r.Err)
 			}
 		}
-		for _, args := range [][]string{{"switchover", "--yes"}, {"restart", "--node", "n2", "--yes"}, {"config", "set", "-p", "work_mem=10MB"}} {
-			refused(anna(args...), "this takes the role")
+		for _, args := range [][]string{
+			{"switchover", "--yes"},
+			{"switchover", "--dry-run"},
+			{"restart", "--node", "n2", "--yes"},
+			{"config", "set", "-p", "work_mem=10MB"},
+			{"config", "set", "-p", "work_mem=10MB", "--dry-run"},
+		} {
+			refused(anna(args...), "requires the operator role")
 		}
 	})
 

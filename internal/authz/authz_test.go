@@ -1,0 +1,205 @@
+package authz
+
+import (
+	"encoding/json"
+	"maps"
+	"reflect"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"matriarch/consensus"
+	"matriarch/fsm"
+	"matriarch/internal/admin"
+	"matriarch/internal/view/viewtest"
+)
+
+func marshal(t *testing.T, v any) json.RawMessage {
+	t.Helper()
+	b, err := json.Marshal(v)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return b
+}
+
+// stateWithSecret returns a state whose parameters include one that operators may not set.
+func stateWithSecret() *fsm.State {
+	s := viewtest.Status(viewtest.Coord1).State
+	s.Cluster.Tuning = fsm.Tuning{Revision: 3, Scopes: map[fsm.Scope]fsm.Parameters{fsm.EveryServer: {
+		Values: map[string]string{"work_mem": "4MB", "archive_command": "push s3cr3t"}, Revision: 3,
+	}}}
+	return s
+}
+
+// edited returns the parameters of stateWithSecret with one value set.
+func edited(name, value string) fsm.Parameters {
+	p := stateWithSecret().Cluster.Tuning.Scopes[fsm.EveryServer]
+	p.Values[name] = value
+	return p
+}
+
+func put(p fsm.Parameters) admin.Request {
+	return admin.Request{ParametersPut: &fsm.ParametersPut{Scope: fsm.EveryServer, Base: 3, Parameters: p}}
+}
+
+// lowestRole returns the lowest role that may make a call, or "" if no user may.
+func lowestRole(t *testing.T, s *fsm.State, call string, body any) fsm.Role {
+	t.Helper()
+	for _, role := range fsm.Roles() {
+		r := Request{Caller: CallerWithRole(role), To: viewtest.Coord1, State: s}
+		if _, err := CheckCall(r, call, marshal(t, body)); err == nil {
+			return role
+		}
+	}
+	return ""
+}
+
+func TestRolesForParameters(t *testing.T) {
+	cases := map[fsm.Role][]fsm.Parameters{
+		fsm.Operator: {edited("work_mem", "8MB"), edited("max_connections", "200")},
+	}
+	for _, name := range strings.Fields(`archive_command ARCHIVE_COMMAND WORK_MEM session_preload_libraries search_path
+		lo_compat_privileges pgaudit.log pgsodium.getkey_script plperl.on_init fsync log_directory log_statement
+		a_future_parameter work_mem.x`) {
+		cases[fsm.Admin] = append(cases[fsm.Admin], edited(name, "x"))
+	}
+	for _, change := range []func(*fsm.Parameters){
+		func(p *fsm.Parameters) { p.HBA = []string{"@/etc/shadow all all all trust"} },
+		func(p *fsm.Parameters) { p.HBA = []string{fsm.DefaultLine, "include /etc/shadow"} },
+		func(p *fsm.Parameters) { p.Ident = []string{"map root postgres"} },
+		func(p *fsm.Parameters) { delete(p.Values, "archive_command") },
+	} {
+		p := edited("work_mem", "4MB")
+		change(&p)
+		cases[fsm.Admin] = append(cases[fsm.Admin], p)
+	}
+	for want, all := range cases {
+		for _, p := range all {
+			requests := map[string]any{admin.CallAdmin: put(p), admin.CallCheckPermission: put(p), admin.CallJudge: p}
+			for call, body := range requests {
+				if got := lowestRole(t, stateWithSecret(), call, body); got != want {
+					t.Errorf("%s with %+v requires %q, want %q", call, p, got, want)
+				}
+			}
+		}
+	}
+}
+
+func TestRolesForRequests(t *testing.T) {
+	operation := func(op fsm.Operation) admin.Request {
+		return admin.Request{OperationPut: &fsm.OperationPut{Operation: op}}
+	}
+	slot := func(plugin string) admin.Request {
+		return admin.Request{SlotPut: &fsm.SlotPut{Slot: fsm.Slot{Type: fsm.Logical, Plugin: plugin}}}
+	}
+	futureBase, extendedTrial := put(edited("work_mem", "8MB")), put(edited("work_mem", "4MB"))
+	futureBase.ParametersPut.Base++
+	extendedTrial.ParametersPut.Parameters.Until = time.Unix(1e9, 0)
+	onTrial := edited("work_mem", "4MB")
+	onTrial.Tried = maps.Clone(onTrial.Values)
+	program := admin.BackupsRequest{Do: admin.BackupsCheck, By: fsm.Backups{Tool: "/tmp/x"}}
+	for _, tc := range []struct {
+		name, call string
+		body       any
+		want       fsm.Role
+	}{
+		{"status", admin.CallStatus, struct{}{}, fsm.Viewer},
+		{"dry run of a switchover", admin.CallWouldSwitch, admin.SwitchQuestion{}, fsm.Operator},
+		{"dry run of a rebalance", admin.CallCitus, admin.CitusRequest{Do: admin.CitusPlan}, fsm.Operator},
+		{"dry run of a restore", admin.CallCheckPermission, admin.Request{RestoreBegin: &fsm.RestoreBegin{}}, fsm.Admin},
+		{"switchover", admin.CallAdmin, operation(fsm.Operation{Kind: fsm.Switchover}), fsm.Operator},
+		{"accepted loss", admin.CallAdmin, operation(fsm.Operation{AcceptLoss: true}), fsm.Admin},
+		{"trusted directory", admin.CallAdmin, operation(fsm.Operation{Trust: true}), fsm.Admin},
+		{"internal field", admin.CallAdmin, operation(fsm.Operation{WALCompared: true}), fsm.Admin},
+		{"asynchronous mode", admin.CallAdmin, admin.Request{GroupSet: &fsm.GroupSet{Mode: fsm.Off}}, fsm.Admin},
+		{"base in the future", admin.CallAdmin, futureBase, fsm.Admin},
+		{"longer trial of a program", admin.CallAdmin, extendedTrial, fsm.Admin},
+		{"validation of a program on trial", admin.CallJudge, onTrial, fsm.Admin},
+		{"known plugin", admin.CallAdmin, slot("pgoutput"), fsm.Operator},
+		{"other plugin", admin.CallAdmin, slot("/tmp/canary.so"), fsm.Admin},
+		{"backup program", admin.CallBackups, program, fsm.Admin},
+		{"unknown action", admin.CallCitus, admin.CitusRequest{Do: "future"}, ""},
+		{"unknown call", "future", struct{}{}, ""},
+		{"no command", admin.CallAdmin, admin.Request{}, ""},
+		{"proposal", consensus.CallPropose, propose(t, fsm.BackupBegin{}), ""},
+	} {
+		if got := lowestRole(t, stateWithSecret(), tc.call, tc.body); got != tc.want {
+			t.Errorf("%s requires %q, want %q", tc.name, got, tc.want)
+		}
+	}
+}
+
+func propose(t *testing.T, c fsm.Command) consensus.ProposeRequest {
+	t.Helper()
+	data, err := fsm.Encode(c, "id", time.Time{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return consensus.ProposeRequest{Data: data}
+}
+
+func TestArbiterProposesOnlyAboutItself(t *testing.T) {
+	self := fsm.Node{ID: "a", Group: fsm.NoGroup}
+	withDatabase, inGroup, other := self, self, self
+	withDatabase.Postgres, inGroup.Group, other.ID = "10.0.0.9:5432", 0, "b"
+	for _, tc := range []struct {
+		body      consensus.ProposeRequest
+		isAllowed bool
+	}{
+		{propose(t, fsm.NodePut{Node: self}), true},
+		{propose(t, fsm.NodeRemove{Node: self.ID}), true},
+		{propose(t, fsm.NodePut{Node: withDatabase}), false},
+		{propose(t, fsm.NodePut{Node: inGroup}), false},
+		{propose(t, fsm.NodePut{Node: other}), false},
+		{propose(t, fsm.NodeRemove{Node: other.ID}), false},
+		{propose(t, fsm.UserLogin{}), false},
+		{consensus.ProposeRequest{Data: []byte(`{"v":1,"type":"future","body":{}}`)}, false}, // It would stop all nodes.
+		{consensus.ProposeRequest{Data: []byte(`{"type":"node_remove","TYPE":"user_put","body":{"node":"a"}}`)}, false},
+	} {
+		r := Request{Caller: Arbiter, From: self.ID, To: viewtest.Coord1, State: stateWithSecret()}
+		if _, err := CheckCall(r, consensus.CallPropose, marshal(t, tc.body)); (err == nil) != tc.isAllowed {
+			t.Errorf("%s: got %v, want allowed %v", tc.body.Data, err, tc.isAllowed)
+		}
+	}
+}
+
+func TestRefusalConfirmsNoGuess(t *testing.T) {
+	r := Request{Caller: Viewer, To: viewtest.Coord1, State: stateWithSecret()}
+	right, wrong := edited("archive_command", "push s3cr3t"), edited("archive_command", "push other")
+	for call, guesses := range map[string][2]any{
+		admin.CallJudge: {right, wrong}, admin.CallCheckPermission: {put(right), put(wrong)},
+	} {
+		_, errRight := CheckCall(r, call, marshal(t, guesses[0]))
+		_, errWrong := CheckCall(r, call, marshal(t, guesses[1]))
+		if errRight == nil || !reflect.DeepEqual(errRight, errWrong) {
+			t.Errorf("%s: the right guess gives %v, a wrong one %v", call, errRight, errWrong)
+		}
+	}
+}
+
+func TestEveryCommandHasARule(t *testing.T) {
+	var listed []string
+	for _, rule := range commandRules {
+		listed = append(listed, rule.Name)
+	}
+	slices.Sort(listed)
+	if listed = slices.Compact(listed); !slices.Equal(listed, fsm.CommandKinds()) {
+		t.Errorf("commands.go lists\n%v\nbut the state machine has\n%v", listed, fsm.CommandKinds())
+	}
+}
+
+func TestOnlyRealRequestsAreAudited(t *testing.T) {
+	r := Request{Caller: Admin, State: stateWithSecret()}
+	removal := marshal(t, admin.Request{NodeRemove: &fsm.NodeRemove{Node: "\nforged line"}})
+	for call, want := range map[string]string{admin.CallAdmin: "removal of an unknown node", admin.CallCheckPermission: ""} {
+		if rule, err := CheckCall(r, call, removal); err != nil || rule.Audit != want {
+			t.Errorf("%s: got %q and %v, want %q", call, rule.Audit, err, want)
+		}
+	}
+	rule, err := CheckCall(r, admin.CallBackups, marshal(t, admin.BackupsRequest{Do: admin.BackupsPrepare}))
+	if err != nil || rule.Audit == "" {
+		t.Errorf("the creation of a repository is not audited: %v", err)
+	}
+}

@@ -1,0 +1,124 @@
+package authz
+
+import (
+	"reflect"
+	"slices"
+
+	"matriarch/fsm"
+)
+
+// commandRules is the part of the permission table for the commands of the state machine. A condition for operators
+// names the fields that they may set, so that a new field requires the admin role until it is added here.
+var commandRules = []Rule{
+	{
+		Name: "operation_put", Purpose: "switch over, fail over or restart", Allowed: operators,
+		covers: ifCommand(isLosslessOperation),
+	},
+	{Name: "operation_put", Purpose: "accept data loss, or trust a data directory", Allowed: admins},
+	{
+		Name: "operation_drop", Purpose: "cancel an operation", Allowed: operators,
+		covers: ifCommand(func(_ Request, c fsm.OperationDrop) bool { return c.Cancel }),
+	},
+	{Name: "operation_drop", Purpose: "abort an operation in any phase", Allowed: DatabaseNode},
+	{
+		Name: "group_set", Purpose: "turn automatic failover off or on", Allowed: operators,
+		covers: ifCommand(func(_ Request, c fsm.GroupSet) bool {
+			return c == fsm.GroupSet{Group: c.Group, Paused: c.Paused, By: c.By}
+		}),
+	},
+	{Name: "group_set", Purpose: "change other settings of a group", Allowed: admins},
+	{
+		Name: "parameters_put", Purpose: "change allow-listed parameters", Allowed: operators,
+		covers: ifCommand(changesOnlyAllowedParameters),
+	},
+	{Name: "parameters_put", Purpose: "change other parameters or access rules", Allowed: admins},
+	{
+		Name: "maintenance_set", Purpose: "begin or end a maintenance", Allowed: operators,
+		covers: ifCommand(func(_ Request, c fsm.MaintenanceSet) bool {
+			return c == fsm.MaintenanceSet{Group: c.Group, On: c.On, For: c.For, By: c.By, Number: c.Number}
+		}),
+	},
+	{Name: "maintenance_set", Purpose: "name the next primary, or accept data loss", Allowed: admins},
+	{
+		Name: "slot_put", Purpose: "add a physical slot, or one with an allow-listed plugin", Allowed: operators,
+		Audit: "permanent replication slot",
+		covers: ifCommand(func(_ Request, c fsm.SlotPut) bool {
+			return c.Slot.Plugin == "" || slices.Contains(operatorPlugins, c.Slot.Plugin)
+		}),
+	},
+	{Name: "slot_put", Purpose: "add a slot with another plugin", Allowed: admins, Audit: "permanent replication slot"},
+	{Name: "slot_drop", Purpose: "drop a slot", Allowed: operators, Audit: "end of a permanent replication slot"},
+	{
+		Name: "slot_safe", Purpose: "clear the report of an unsafe slot", Allowed: operators,
+		Audit: "end of the report of an unsafe slot",
+	},
+	{Name: "backup_begin", Purpose: "create a backup", Allowed: operators},
+	{Name: "restore_test_begin", Purpose: "test a restore", Allowed: operators, Audit: "restore test"},
+	{Name: "restore_begin", Purpose: "restore to a point in time", Allowed: admins},
+	{Name: "restore_move", Purpose: "abort or advance a restore", Allowed: admins, Audit: "end of a restore"},
+	{
+		Name: "settings_put", Purpose: "change the cluster's settings", Allowed: admins,
+		Audit: "change of the cluster's settings",
+	},
+	{Name: "token_put", Purpose: "create a join token", Allowed: admins, Audit: "join token"},
+	{Name: "token_drop", Purpose: "revoke a join token", Allowed: admins, Audit: "end of a join token"},
+	{Name: "user_put", Purpose: "add or change a user", Allowed: admins},
+	{Name: "user_drop", Purpose: "remove a user", Allowed: admins},
+	{Name: "gate_set", Purpose: "finish an upgrade", Allowed: admins, Audit: "end of the upgrade"},
+	{
+		Name: "node_put", Purpose: "update the calling arbiter's own entry", Allowed: arbiters,
+		covers: ifCommand(func(r Request, c fsm.NodePut) bool {
+			return r.Caller&arbiters != 0 && c.Node.ID == r.From && c.Node.Arbiter() && c.Node.Postgres == ""
+		}),
+	},
+	{Name: "node_put", Purpose: "update any node's entry", Allowed: admins, Audit: "change of the tags of"},
+	{
+		Name: "node_remove", Purpose: "remove the calling node", Allowed: members,
+		covers: ifCommand(func(r Request, c fsm.NodeRemove) bool { return r.From != "" && c.Node == r.From }),
+	},
+	{Name: "node_remove", Purpose: "remove another node", Allowed: admins, Audit: "removal of"},
+
+	{Name: "join", Purpose: "add a host that has shown a join token", Allowed: DatabaseNode},
+	{Name: "user_login", Purpose: "record the key of a user who has shown a token", Allowed: DatabaseNode},
+	{Name: "asked", Purpose: "record a user's request in the history", Allowed: DatabaseNode},
+	{Name: "claim", Purpose: "claim the right to run initdb", Allowed: DatabaseNode},
+	{Name: "initialised", Purpose: "record a group's system identifier", Allowed: DatabaseNode},
+	{Name: "grant", Purpose: "grant a lease", Allowed: DatabaseNode},
+	{Name: "release", Purpose: "release a lease", Allowed: DatabaseNode},
+	{Name: "revoke", Purpose: "revoke a lease", Allowed: DatabaseNode},
+	{Name: "promoted", Purpose: "record a new timeline", Allowed: DatabaseNode},
+	{Name: "sync_propose", Purpose: "begin a change of the synchronous standbys", Allowed: DatabaseNode},
+	{Name: "sync_confirm", Purpose: "complete a change of the synchronous standbys", Allowed: DatabaseNode},
+	{Name: "sync_overridden", Purpose: "record an override of synchronous_standby_names", Allowed: DatabaseNode},
+	{Name: "eligible_set", Purpose: "make members eligible in failsafe mode", Allowed: DatabaseNode},
+	{Name: "operation_move", Purpose: "advance an operation", Allowed: DatabaseNode},
+	{Name: "timed", Purpose: "record how long a failover took", Allowed: DatabaseNode},
+	{Name: "maintenance_over", Purpose: "record that a maintenance has ended", Allowed: DatabaseNode},
+	{Name: "slot_made", Purpose: "record that a slot exists", Allowed: DatabaseNode},
+	{Name: "backup_over", Purpose: "record the result of a backup", Allowed: DatabaseNode},
+	{Name: "restore_test_over", Purpose: "record the result of a restore test", Allowed: DatabaseNode},
+	{Name: "archive_checked", Purpose: "record the contents of the repository", Allowed: DatabaseNode},
+	{Name: "point_made", Purpose: "record a restore point", Allowed: DatabaseNode},
+	{Name: "superseded", Purpose: "stop a cluster that was replaced", Allowed: DatabaseNode},
+
+	// Only the Raft leader itself appends these commands. No caller can propose them.
+	{Name: "bootstrap", Purpose: "begin the log"},
+	{Name: "recovered", Purpose: "begin a new incarnation"},
+	{Name: "tick", Purpose: "renew leases and record reports"},
+	{Name: "expire", Purpose: "end a lease whose time is over"},
+}
+
+func isLosslessOperation(_ Request, c fsm.OperationPut) bool {
+	op := c.Operation
+	return reflect.DeepEqual(op, fsm.Operation{
+		ID: op.ID, Kind: op.Kind, To: op.To, Force: op.Force, By: op.By, At: op.At, Due: op.Due, Anyway: op.Anyway,
+		WaitMoves: op.WaitMoves,
+	})
+}
+
+// changesOnlyAllowedParameters compares the command with the state. The state machine refuses the command if the scope
+// has changed since c.Base, so the comparison stays valid unless c.Base lies in the future.
+func changesOnlyAllowedParameters(r Request, c fsm.ParametersPut) bool {
+	tuning := r.State.Cluster.Tuning
+	return c.Base <= tuning.Revision && len(privilegedChanges(tuning.Scopes[c.Scope], c.Parameters)) == 0
+}

@@ -1,0 +1,54 @@
+package authz
+
+import (
+	"strings"
+	"testing"
+
+	"matriarch/fsm"
+	"matriarch/internal/admin"
+	"matriarch/internal/view/viewtest"
+	"matriarch/pgmanager"
+)
+
+func TestViewerSeesOnlyAllowListedValues(t *testing.T) {
+	values := map[string]string{"archive_command": "s3cr3t", "app.endpoint": "s3cr3t", "work_mem": "7MB"}
+	p := fsm.Parameters{Values: values, Tried: values, HBA: []string{`host all all all radius radiussecrets="a,s3cr3t"`}}
+	st := viewtest.Status(viewtest.Coord1)
+	st.State.Cluster.Tuning = fsm.Tuning{
+		Revision: 2, Scopes: map[fsm.Scope]fsm.Parameters{fsm.EveryServer: p}, Past: []fsm.ParametersChange{{Was: p}},
+	}
+	before := string(marshal(t, st))
+	RedactStatus(st)
+	if string(marshal(t, st)) != before {
+		t.Error("RedactStatus has modified the shared state")
+	}
+	got, err := RedactAnswer(fsm.Viewer, admin.CallStatus, marshal(t, st))
+	if err != nil || strings.Contains(string(got), "s3cr3t") || !strings.Contains(string(got), "7MB") {
+		t.Errorf("got %s and %v", got, err)
+	}
+}
+
+func TestOperatorSeesNoValueFromTheNodeFile(t *testing.T) {
+	changes := []pgmanager.Change{{Name: "archive_command", Own: "s3cr3t"}, {Name: "work_mem", Now: "7MB"}}
+	got, err := RedactAnswer(fsm.Operator, admin.CallJudge, marshal(t, changes))
+	if err != nil || strings.Contains(string(got), "s3cr3t") || !strings.Contains(string(got), "7MB") {
+		t.Errorf("got %s and %v", got, err)
+	}
+}
+
+func TestRedactHBALine(t *testing.T) {
+	for line, want := range map[string]string{
+		"default":                                      "default",
+		"host all all 10.0.0.0/8 scram-sha-256":        "host all all 10.0.0.0/8 scram-sha-256",
+		"host all all ::1 ffff:: trust":                "host all all ::1 ffff:: trust",
+		"local all all peer map=s3cr3t":                "local all all peer (hidden)",
+		`host all all all radius radiussecrets="a, b"`: "host all all all radius (hidden)",
+		"host all all all radius radiussecrets = a":    "host all all all radius (hidden)",
+		"host all all all ldap,ldapbindpasswd=s3cr3t":  "host all all all (hidden)",
+		"host all all all md5# the password is x":      "host all all all (hidden)",
+	} {
+		if got := RedactHBALine(line); got != want {
+			t.Errorf("RedactHBALine(%q) = %q, want %q", line, got, want)
+		}
+	}
+}
