@@ -29,5 +29,6 @@
         name: matriarch
         tasks_from: settings
       when:
-        - inventory_hostname == ansible_play_hosts[0]
+        - inventory_hostname == (ansible_play_hosts | map('extract', hostvars) | selectattr('matriarch_server')
+          | map(attribute='inventory_hostname') | first | default(''))
         - matriarch_member or not ansible_check_mode

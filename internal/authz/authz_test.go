@@ -75,6 +75,9 @@ func TestRolesForParameters(t *testing.T) {
 		change(&p)
 		cases[fsm.Admin] = append(cases[fsm.Admin], p)
 	}
+	withDefaultLine := edited("work_mem", "8MB")
+	withDefaultLine.HBA = []string{fsm.DefaultLine} // This is the same as no line.
+	cases[fsm.Operator] = append(cases[fsm.Operator], withDefaultLine)
 	for want, all := range cases {
 		for _, p := range all {
 			requests := map[string]any{admin.CallAdmin: put(p), admin.CallCheckPermission: put(p), admin.CallJudge: p}

@@ -66,17 +66,19 @@ var commandRules = []Rule{
 	{Name: "user_drop", Purpose: "remove a user", Allowed: admins},
 	{Name: "gate_set", Purpose: "finish an upgrade", Allowed: admins, Audit: "end of the upgrade"},
 	{
-		Name: "node_put", Purpose: "update the calling arbiter's own entry", Allowed: arbiters,
+		Name: "node_put", Purpose: "update an arbiter's entry (an arbiter: only its own)", Allowed: admins | arbiters,
+		Audit: "change of the tags of",
 		covers: ifCommand(func(r Request, c fsm.NodePut) bool {
-			return r.Caller&arbiters != 0 && c.Node.ID == r.From && c.Node.Arbiter() && c.Node.Postgres == ""
+			return c.Node.ID == r.From && c.Node.Arbiter() && c.Node.Postgres == ""
 		}),
 	},
-	{Name: "node_put", Purpose: "update any node's entry", Allowed: admins, Audit: "change of the tags of"},
+	{Name: "node_put", Purpose: "update any other entry", Allowed: admins, Audit: "change of the tags of"},
 	{
-		Name: "node_remove", Purpose: "remove the calling node", Allowed: members,
-		covers: ifCommand(func(r Request, c fsm.NodeRemove) bool { return r.From != "" && c.Node == r.From }),
+		Name: "node_remove", Purpose: "remove a node (an arbiter: only itself)", Allowed: admins | arbiters,
+		Audit:  "removal of",
+		covers: ifCommand(func(r Request, c fsm.NodeRemove) bool { return c.Node == r.From }),
 	},
-	{Name: "node_remove", Purpose: "remove another node", Allowed: admins, Audit: "removal of"},
+	{Name: "node_remove", Purpose: "remove any other node", Allowed: admins, Audit: "removal of"},
 
 	{Name: "join", Purpose: "add a host that has shown a join token", Allowed: DatabaseNode},
 	{Name: "user_login", Purpose: "record the key of a user who has shown a token", Allowed: DatabaseNode},

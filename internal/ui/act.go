@@ -2,6 +2,7 @@ package ui
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"net/http"
@@ -12,6 +13,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/internal/admin"
+	"matriarch/internal/authz"
 )
 
 // actLimit ends an action, and its dry run, before the port ends the answer.
@@ -33,6 +35,7 @@ type plan struct {
 	g       fsm.Group
 	leader  fsm.Node
 	by      string
+	caller  authz.Caller
 	subject string                      // the operation or the jobs that it ends, which Command does not name
 	options url.Values                  // the dry run adds what it chose
 	cmd     fsm.Command                 // goes into the log
@@ -96,8 +99,14 @@ func (p *screen) plan(ctx context.Context, options url.Values, reason string) (*
 		return a, errors.New("the group was removed")
 	}
 	a.state, a.leader = state, state.Nodes[p.s.cfg.Source.Status(ctx).Raft.Leader]
+	a.caller = authz.CallerWithRole(p.Who.role(state, p.s.now()))
 	if err := actions[p.r.PathValue("action")](a, ctx); err != nil {
 		return a, err
+	}
+	if _, isAuditEntry := a.cmd.(fsm.Asked); !isAuditEntry {
+		if _, err := authz.CheckCommand(authz.Request{Caller: a.caller, State: state}, a.cmd); err != nil {
+			return a, err
+		}
 	}
 	cmd, err := fsm.Fit(a.cmd, state.Cluster.Gate)
 	if err != nil {
@@ -111,6 +120,18 @@ func (p *screen) plan(ctx context.Context, options url.Values, reason string) (*
 		return a, errors.New(res.Reason)
 	}
 	return a, nil
+}
+
+// call makes a call in the node's name, if the permission table allows it to the visitor.
+func (a *plan) call(ctx context.Context, to fsm.Node, name string, request, answer any) error {
+	body, err := json.Marshal(request)
+	if err != nil {
+		return err
+	}
+	if _, err := authz.CheckCall(authz.Request{Caller: a.caller, To: to.ID, State: a.state}, name, body); err != nil {
+		return err
+	}
+	return a.s.cfg.Call(ctx, to, name, request, answer)
 }
 
 func (s *Server) dryRun(w http.ResponseWriter, r *http.Request) {

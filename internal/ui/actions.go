@@ -70,7 +70,7 @@ func (a *plan) switchover(ctx context.Context) error {
 		a.Command += " --at " + op.Due.Format(time.RFC3339)
 		a.effect("It begins at %s, after the same checks.", stamp(due))
 	}
-	if err := a.s.cfg.Call(ctx, a.leader, admin.CallWouldSwitch, admin.SwitchQuestion{Group: a.g.ID, To: to.ID}, &op.To); err != nil {
+	if err := a.call(ctx, a.leader, admin.CallWouldSwitch, admin.SwitchQuestion{Group: a.g.ID, To: to.ID}, &op.To); err != nil {
 		return err
 	}
 	from, to := a.state.Nodes[a.g.Lease.Holder], a.state.Nodes[op.To]
@@ -195,7 +195,7 @@ func (a *plan) restart(ctx context.Context) error {
 	}
 	a.cmd = fsm.Asked{Node: n.ID, What: "restart of " + n.Name, By: a.by}
 	a.then = func(ctx context.Context) error {
-		return a.s.cfg.Call(ctx, n, admin.CallRestart, struct{}{}, &struct{}{})
+		return a.call(ctx, n, admin.CallRestart, struct{}{}, &struct{}{})
 	}
 	st, err := a.s.statusOf(ctx, n)
 	switch {
@@ -210,7 +210,7 @@ func (a *plan) restart(ctx context.Context) error {
 func (a *plan) stopRebalance(ctx context.Context) error {
 	a.Title, a.Button, a.Command = "Stop the rebalance?", "Stop the rebalance", "matriarch citus rebalance --stop"
 	ask := func(ctx context.Context, do admin.CitusDo) (out []admin.CitusAnswer, err error) {
-		err = a.s.cfg.Call(ctx, a.leader, admin.CallCitus, admin.CitusRequest{Do: do}, &out)
+		err = a.call(ctx, a.leader, admin.CallCitus, admin.CitusRequest{Do: do}, &out)
 		for _, x := range out {
 			if x.Error != "" {
 				err = errors.Join(err, fmt.Errorf("database %s: %s", x.Database, x.Error))

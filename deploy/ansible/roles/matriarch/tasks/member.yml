@@ -4,10 +4,13 @@
 - name: Find which host is a member
   ansible.builtin.set_fact:
     matriarch_members: "{{ ansible_play_hosts | select('in', matriarch_known) | list }}"
-    matriarch_first: "{{ (ansible_play_hosts | select('in', matriarch_known) | list
+    matriarch_first: "{{ (matriarch_known | select('in', matriarch_servers) | list
       + (ansible_play_hosts | select('in', matriarch_coordinators) | list) + ['']) | first }}"
   vars:
     matriarch_known: "{{ ansible_play_hosts | map('extract', hostvars) | selectattr('matriarch_member') | map(attribute='inventory_hostname') | list }}"
+    # An arbiter may not create a join token.
+    matriarch_servers: "{{ ansible_play_hosts | map('extract', hostvars) | selectattr('matriarch_server')
+      | map(attribute='inventory_hostname') | list }}"
     matriarch_coordinators: "{{ ansible_play_hosts | map('extract', hostvars) | selectattr('matriarch_server') | selectattr('matriarch_group', 'defined')
       | rejectattr('matriarch_group') | map(attribute='inventory_hostname') | list }}"
 

@@ -2,7 +2,7 @@
 - name: Choose a member that does it
   ansible.builtin.set_fact:
     matriarch_actor: "{{ ansible_play_hosts | reject('eq', matriarch_node) | map('extract', hostvars) | selectattr('matriarch_member')
-      | map(attribute='inventory_hostname') | first }}"
+      | selectattr('matriarch_server') | map(attribute='inventory_hostname') | first }}"
 
 - name: Read the cluster
   ansible.builtin.command:

@@ -1,0 +1,265 @@
+package node
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"log/slog"
+	"reflect"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"matriarch/consensus"
+	"matriarch/fsm"
+	"matriarch/internal/admin"
+	"matriarch/internal/authz"
+	"matriarch/transport"
+)
+
+// examples holds a request for each rule that shares its name with other rules, by the rule's purpose. The other rules
+// are tested with an empty object. SELF stands for the id of the caller.
+var examples = map[string]string{
+	"validate a change of allow-listed parameters":          `{"values":{"work_mem":"8MB"}}`,
+	"validate other parameters or access rules":             `{"hba":["include /etc/shadow"]}`,
+	"list, check or verify backups; create a restore point": `{"do":"list"}`,
+	"create a repository":                                   `{"do":"prepare"}`,
+	"run another backup program, or use other settings":     `{"do":"check","by":{"tool":"/tmp/x"}}`,
+	"read the status of Citus":                              `{"do":"status"}`,
+	"read the progress of a rebalance":                      `{"do":"progress"}`,
+	"dry run of a rebalance":                                `{"do":"plan"}`,
+	"start a rebalance":                                     `{"do":"rebalance"}`,
+	"stop a rebalance":                                      `{"do":"stop"}`,
+	"drain a worker group":                                  `{"do":"drain"}`,
+	"let a worker group take shards again":                  `{"do":"undrain"}`,
+	"remove a worker group":                                 `{"do":"remove_group"}`,
+	"describe the node's certificates":                      `{}`,
+	"renew the node's certificates":                         `{"renew":true}`,
+
+	"switch over, fail over or restart":                       `{"operation":{"kind":"failover"}}`,
+	"accept data loss, or trust a data directory":             `{"operation":{"kind":"failover","accept_loss":true}}`,
+	"cancel an operation":                                     `{"cancel":true}`,
+	"abort an operation in any phase":                         `{}`,
+	"turn automatic failover off or on":                       `{"paused":true}`,
+	"change other settings of a group":                        `{"mode":"off"}`,
+	"change allow-listed parameters":                          `{"parameters":{"values":{"work_mem":"8MB"}}}`,
+	"change other parameters or access rules":                 `{"parameters":{"values":{"archive_command":"x"}}}`,
+	"begin or end a maintenance":                              `{"on":true}`,
+	"name the next primary, or accept data loss":              `{"primary":"db"}`,
+	"add a physical slot, or one with an allow-listed plugin": `{"slot":{"plugin":"pgoutput"}}`,
+	"add a slot with another plugin":                          `{"slot":{"plugin":"other"}}`,
+	"update an arbiter's entry (an arbiter: only its own)":    `{"node":{"id":"SELF","group":-1}}`,
+	"update any other entry":                                  `{"node":{"id":"server"}}`,
+	"remove a node (an arbiter: only itself)":                 `{"node":"SELF"}`,
+	"remove any other node":                                   `{"node":"server"}`,
+}
+
+// TestPermissionTable makes every registered call, and sends every command, as every kind of caller. It uses real
+// certificates, keys and connections, and checks that a handler runs exactly if the table allows the request.
+func TestPermissionTable(t *testing.T) {
+	bed := newPermissionBed(t)
+	var listed []string
+	for _, rule := range authz.CallRules() {
+		listed = append(listed, rule.Name)
+	}
+	slices.Sort(listed)
+	if listed = slices.Compact(listed); !slices.Equal(listed, bed.calls) {
+		t.Fatalf("internal/authz/calls.go lists\n%v\nbut the node registers\n%v", listed, bed.calls)
+	}
+
+	commandCalls := []string{admin.CallAdmin, admin.CallCheckPermission, consensus.CallPropose}
+	allowedCallers := map[string]authz.Caller{}
+	for _, rule := range authz.CallRules() {
+		if slices.Contains(commandCalls, rule.Name) {
+			allowedCallers[rule.Name] = rule.Allowed
+			continue
+		}
+		for _, c := range bed.callers {
+			bed.expect(c, rule, rule.Name, exampleFor(t, authz.CallRules(), rule, c), rule.Allowed)
+		}
+	}
+	for _, rule := range authz.CommandRules() {
+		for _, c := range bed.callers {
+			data := fmt.Appendf(nil, `{"type":%q,"body":%s}`, rule.Name, exampleFor(t, authz.CommandRules(), rule, c))
+			command, err := fsm.Decode(data)
+			if err != nil {
+				t.Fatal(err)
+			}
+			requests := map[string]any{consensus.CallPropose: consensus.ProposeRequest{Data: data}}
+			if request, ok := wrapInAdminRequest(command); ok {
+				requests[admin.CallAdmin], requests[admin.CallCheckPermission] = request, request
+			} else if rule.Allowed&authz.Admin != 0 {
+				t.Errorf("%s is allowed for users, but admin.Request cannot carry it", rule.Name)
+			}
+			for call, request := range requests {
+				bed.expect(c, rule, call, request, rule.Allowed&allowedCallers[call])
+			}
+		}
+	}
+}
+
+func exampleFor(t *testing.T, table []authz.Rule, rule authz.Rule, c testCaller) json.RawMessage {
+	t.Helper()
+	if body, ok := examples[rule.Purpose]; ok {
+		return json.RawMessage(strings.ReplaceAll(body, "SELF", c.name))
+	}
+	if slices.ContainsFunc(table, func(r authz.Rule) bool { return r.Name == rule.Name && r.Purpose != rule.Purpose }) {
+		t.Fatalf("add an example for the rule %q", rule.Purpose)
+	}
+	return json.RawMessage("{}")
+}
+
+func wrapInAdminRequest(c fsm.Command) (r admin.Request, ok bool) {
+	for _, field := range reflect.ValueOf(&r).Elem().Fields() {
+		if field.Type().Elem() == reflect.TypeOf(c) {
+			field.Set(reflect.New(reflect.TypeOf(c)))
+			field.Elem().Set(reflect.ValueOf(c))
+			return r, true
+		}
+	}
+	return r, false
+}
+
+type testCaller struct {
+	name   string
+	kind   authz.Caller
+	client *transport.Client
+	addr   string // of the server that it calls
+}
+
+// permissionBed is a database node and an arbiter with the real permission checks, whose handlers only count calls.
+type permissionBed struct {
+	t       *testing.T
+	ca      *transport.CA
+	calls   []string // the sorted names of the calls that a real node registers
+	callers []testCaller
+	handled atomic.Int64
+}
+
+func (b *permissionBed) expect(c testCaller, rule authz.Rule, call string, body any, allowed authz.Caller) {
+	b.t.Helper()
+	before := b.handled.Load()
+	err := c.client.Call(b.t.Context(), c.addr, "", call, body, nil)
+	refusal, _ := errors.AsType[*transport.Error](err)
+	isRefused := refusal != nil && refusal.Code == transport.CodeRefused
+	want, isHandled := allowed&c.kind != 0, b.handled.Load() > before
+	if isHandled != want || isRefused == want {
+		b.t.Errorf("%s, %s (%s): the handler ran: %v, want %v; error: %v", c.name, call, rule.Purpose, isHandled, want, err)
+	}
+}
+
+func newPermissionBed(t *testing.T) *permissionBed {
+	b := &permissionBed{t: t}
+	var err error
+	b.ca, err = transport.NewCA("cluster", time.Now())
+	b.must(err)
+
+	server := b.listen("server", b.ca.SignCSR)
+	server.rpc, server.client = transport.NewRPCServer(nil), transport.NewClient(server.dialer)
+	server.services()
+	b.startConsensus(server)
+	b.calls = slices.Sorted(slices.Values(server.rpc.Calls()))
+	arbiter := b.listen("arbiter", b.ca.SignArbiterCSR)
+	arbiter.consensus = server.consensus
+	b.serveCountingHandlers(server)
+	b.serveCountingHandlers(arbiter)
+	relay := transport.NewRelayServer(nil, server.relay)
+	t.Cleanup(func() { relay.Close() })
+	go relay.Serve(server.mux.Listener(transport.KindUser))
+
+	b.callers = []testCaller{
+		{"db", authz.DatabaseNode, transport.NewClient(b.newDialer("db", b.ca.SignCSR)), server.cfg.Listen},
+		{"gone", authz.RemovedNode, transport.NewClient(b.newDialer("gone", b.ca.SignCSR)), server.cfg.Listen},
+		{"arbiter", authz.Arbiter, transport.NewClient(arbiter.dialer), server.cfg.Listen},
+		{"arbiter", authz.LocalArbiter, transport.NewClient(arbiter.dialer), arbiter.cfg.Listen},
+	}
+	b.submit(server, fsm.Join{Node: fsm.Node{ID: "gone", Name: "gone", Protocol: fsm.Protocol}, Token: "token"})
+	b.submit(server, fsm.NodeRemove{Node: "gone"})
+	for _, role := range fsm.Roles() {
+		key, _, err := transport.NewUserKey()
+		b.must(err)
+		name := string(role)
+		b.submit(server, fsm.UserPut{User: fsm.User{Name: name, Role: role, Token: &fsm.Token{ID: name}}})
+		b.submit(server, fsm.UserLogin{Token: name, Key: key.Hash()})
+		dialer := &transport.UserDialer{Network: transport.TCP{}, ClusterID: "cluster", Key: key, CAs: b.ca.CertPEM()}
+		caller := testCaller{name, authz.CallerWithRole(role), transport.NewUserClient(dialer), server.cfg.Listen}
+		b.callers = append(b.callers, caller)
+	}
+	return b
+}
+
+func (b *permissionBed) must(err error) {
+	b.t.Helper()
+	if err != nil {
+		b.t.Fatal(err)
+	}
+}
+
+func (b *permissionBed) submit(n *node, c fsm.Command) {
+	b.t.Helper()
+	if res, err := n.consensus.Submit(b.t.Context(), c); err != nil || !res.OK {
+		b.t.Fatalf("%s: %+v, %v", c.Kind(), res, err)
+	}
+}
+
+type signFunc func(csr []byte, id, name string, now time.Time) ([]byte, error)
+
+func (b *permissionBed) newDialer(id string, sign signFunc) *transport.Dialer {
+	key, csr, err := transport.NewKeyAndCSR()
+	b.must(err)
+	cert, err := sign(csr, id, id, time.Now())
+	b.must(err)
+	identity, err := transport.NewNodeTLS(cert, key, b.ca.CertPEM(), 1)
+	b.must(err)
+	return &transport.Dialer{Network: transport.TCP{}, Identity: identity}
+}
+
+func (b *permissionBed) listen(id string, sign signFunc) *node {
+	n := &node{log: slog.New(slog.DiscardHandler), dialer: b.newDialer(id, sign)}
+	var err error
+	n.mux, err = transport.Listen(transport.TCP{}, "127.0.0.1:0", transport.ServerConfig{
+		Identity: n.dialer.Identity, Allow: n.authorizeConnection,
+	})
+	b.must(err)
+	b.t.Cleanup(func() { n.mux.Close() })
+	n.id.NodeID, n.cfg.Listen = fsm.NodeID(id), n.mux.Addr().String()
+	return n
+}
+
+func (b *permissionBed) startConsensus(n *node) {
+	var err error
+	n.consensus, err = consensus.Open(consensus.Config{
+		ID: n.id.NodeID, Advertise: n.cfg.Listen, Dir: b.t.TempDir(), Mux: n.mux, Dialer: n.dialer, RPC: n.rpc,
+		Client: n.client, Clock: clock, Log: n.log,
+	})
+	b.must(err)
+	b.must(n.consensus.Bootstrap(fsm.Bootstrap{
+		ClusterID: "cluster", Incarnation: 1, Settings: fsm.DefaultSettings(), Token: &fsm.Token{ID: "token", Uses: 1},
+		Node: fsm.Node{ID: n.id.NodeID, Name: "server", Peer: n.cfg.Listen, Protocol: fsm.Protocol},
+	}))
+	n.opened.Store(true)
+	stopped := make(chan error)
+	go func() { stopped <- n.consensus.Run(b.t.Context()) }()
+	b.t.Cleanup(func() {
+		<-stopped
+		n.consensus.Close()
+	})
+	_, err = n.consensus.Read(b.t.Context())
+	b.must(err)
+}
+
+func (b *permissionBed) serveCountingHandlers(n *node) {
+	rpc := transport.NewRPCServer(nil)
+	rpc.Guard(n.authorizeCall)
+	for _, call := range b.calls {
+		transport.Register(rpc, call, func(context.Context, transport.Peer, json.RawMessage) (any, error) {
+			b.handled.Add(1)
+			return nil, nil
+		})
+	}
+	b.t.Cleanup(func() { rpc.Close() })
+	go rpc.Serve(n.mux.Listener(transport.KindRPC))
+}
