@@ -22,6 +22,7 @@ func TestNoWayToAHigherRole(t *testing.T) {
 	t.Parallel()
 	c := cluster.New(t)
 	n1 := c.Bootstrap("n1")
+	c.WaitHealthy()
 	arbiter := c.JoinArbiter("third")
 	c.WaitHealthy()
 	dir := postgresFolder(c, "canaries")
