@@ -98,6 +98,7 @@ linters:
             - matriarch/fsm$
             - matriarch/pgmanager/pgconf$
             - matriarch/internal/account$
+            - matriarch/internal/limit$
         fence:
           list-mode: strict
           files: ["**/pgmanager/fence/**/*.go", "**/pgmanager/fence/*.go", "!$test"]
@@ -122,7 +123,7 @@ linters:
         transport:
           list-mode: strict
           files: ["**/transport/**/*.go", "**/transport/*.go", "!$test"]
-          allow: [$gostd, matriarch/transport]
+          allow: [$gostd, matriarch/transport, matriarch/internal/limit$]
         config:
           list-mode: strict
           files: ["**/internal/config/*.go", "!$test"]
@@ -134,11 +135,11 @@ linters:
         obs:
           list-mode: strict
           files: ["**/internal/obs/*.go", "!$test"]
-          allow: [$gostd, github.com/prometheus/client_golang, golang.org/x/term, matriarch/fsm, matriarch/internal/view$, matriarch/internal/proxy$]
+          allow: [$gostd, github.com/prometheus/client_golang, matriarch/internal/tty$, matriarch/fsm, matriarch/internal/view$, matriarch/internal/proxy$]
         ui:
           list-mode: strict
           files: ["**/internal/ui/*.go", "!$test"]
-          allow: [$gostd, matriarch/fsm, matriarch/citus$, matriarch/internal/view$, matriarch/internal/admin$, matriarch/internal/authz$, matriarch/docs/runbooks$]
+          allow: [$gostd, matriarch/fsm, matriarch/citus$, matriarch/internal/view$, matriarch/internal/admin$, matriarch/internal/authz$, matriarch/internal/limit$, matriarch/docs/runbooks$]
         browser:
           list-mode: lax
           files: ["$all", "!$test", "!**/test/**"]

@@ -1,17 +1,19 @@
 package transport
 
 import (
-	"container/list"
 	"crypto/tls"
 	"errors"
 	"fmt"
 	"io"
 	"log/slog"
 	"maps"
+	"math"
 	"net"
 	"slices"
 	"sync"
 	"time"
+
+	"matriarch/internal/limit"
 )
 
 const (
@@ -19,6 +21,11 @@ const (
 	defaultMaxHandshakes    = 2048 // all nodes come to a new Raft leader at once
 	// maxJoins bounds the connections of hosts that have no certificate yet.
 	maxJoins = 64
+	// maxHandshakeBytes bounds what a client may send before it is admitted. Nodes and users send about 2.5 kB.
+	maxHandshakeBytes = 8 << 10
+	// One address may have handshakesPerSource handshakes, and handshakesPerNode more for each node of the cluster,
+	// because all nodes may share an address or an IPv6 network.
+	handshakesPerSource, handshakesPerNode = 128, 2
 )
 
 // ServerConfig says how a Mux admits connections. Identity is required.
@@ -37,8 +44,11 @@ type ServerConfig struct {
 	OnNewerIncarnation func(peer Peer, incarnation uint64)
 	// HandshakeTimeout bounds a handshake, and how long an accepted connection waits for its listener; 0 means 5 s.
 	HandshakeTimeout time.Duration
-	// MaxHandshakes bounds concurrent handshakes; one more ends the oldest. 0 means 2048.
+	// MaxHandshakes bounds concurrent handshakes; one more ends the oldest of the busiest address. 0 means 2048.
 	MaxHandshakes int
+	// ClusterSize returns the number of nodes, which raises the limit on handshakes from one address. It must not
+	// block, and may be nil.
+	ClusterSize func() int
 }
 
 // Mux is a node's one port. It hands each admitted connection to the listener of its kind.
@@ -50,11 +60,12 @@ type Mux struct {
 	done  chan struct{}
 	wg    sync.WaitGroup
 
-	mu      sync.Mutex
-	pending *list.List // of net.Conn in handshake, oldest first
-	live    map[*conn]struct{}
-	joins   int
-	closed  bool
+	pending limit.Conns // These connections are in their handshake.
+	joins   limit.Conns
+
+	mu     sync.Mutex
+	live   map[*conn]struct{}
+	closed bool
 }
 
 // Listen opens the port and begins to accept. Close the Mux to end it.
@@ -75,7 +86,7 @@ func Listen(network Network, addr string, cfg ServerConfig) (*Mux, error) {
 	if err != nil {
 		return nil, fmt.Errorf("open peer port %s: %w", addr, err)
 	}
-	m := &Mux{cfg: cfg, ln: ln, kinds: map[Kind]*kindListener{}, done: make(chan struct{}), pending: list.New(), live: map[*conn]struct{}{}}
+	m := &Mux{cfg: cfg, ln: ln, kinds: map[Kind]*kindListener{}, done: make(chan struct{}), live: map[*conn]struct{}{}}
 	for _, k := range Kinds() {
 		m.kinds[k] = &kindListener{mux: m, conns: make(chan net.Conn), done: make(chan struct{})}
 	}
@@ -99,9 +110,7 @@ func (m *Mux) Close() error {
 	m.closed = true
 	close(m.done)
 	err := m.ln.Close()
-	for e := m.pending.Front(); e != nil; e = e.Next() {
-		e.Value.(net.Conn).Close()
-	}
+	m.pending.CloseAll()
 	for c := range m.live {
 		c.raw.Close() // no TLS farewell: it could wait for a dead peer
 	}
@@ -161,23 +170,22 @@ func (m *Mux) accept() {
 	}
 }
 
-// begin starts a handshake of its own. A client that floods the port pushes out the oldest handshake, and honest ones are short.
+// begin starts a handshake in a goroutine of its own.
 func (m *Mux) begin(raw net.Conn) {
+	perSource := handshakesPerSource
+	if m.cfg.ClusterSize != nil {
+		perSource += handshakesPerNode * m.cfg.ClusterSize()
+	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if m.closed {
 		raw.Close()
 		return
 	}
-	if m.pending.Len() >= m.cfg.MaxHandshakes {
-		m.pending.Remove(m.pending.Front()).(net.Conn).Close()
-	}
-	e := m.pending.PushBack(raw)
+	m.pending.Add(limit.Source(raw.RemoteAddr().String()), raw, perSource, m.cfg.MaxHandshakes)
 	m.wg.Go(func() {
 		c, kind, err := m.handshake(raw)
-		m.mu.Lock()
-		m.pending.Remove(e) // no-op when pushed out
-		m.mu.Unlock()
+		m.pending.Remove(raw)
 		if err != nil {
 			if c != nil {
 				c.Close()
@@ -195,7 +203,9 @@ func (m *Mux) handshake(raw net.Conn) (*conn, Kind, error) {
 		return nil, "", err
 	}
 	a := &admission{id: m.cfg.Identity, tokens: m.cfg.Tokens}
-	t := tls.Server(raw, a.tlsConfig())
+	budgeted := &limit.BudgetConn{Conn: raw}
+	budgeted.SetBudget(maxHandshakeBytes)
+	t := tls.Server(budgeted, a.tlsConfig())
 	if err := t.Handshake(); err != nil {
 		if a.why != nil {
 			err = a.why
@@ -215,6 +225,7 @@ func (m *Mux) handshake(raw net.Conn) (*conn, Kind, error) {
 	if err := writeWelcome(t); err != nil {
 		return c, a.kind, err
 	}
+	budgeted.SetBudget(math.MaxInt64)
 	return c, a.kind, raw.SetDeadline(time.Time{})
 }
 
@@ -239,19 +250,15 @@ func (m *Mux) admit(c *conn, k Kind) error {
 	switch {
 	case m.closed:
 		return errClosing
-	case k == KindJoin && m.joins >= maxJoins:
+	case k == KindJoin && !m.joins.TryAdd(limit.Source(c.RemoteAddr().String()), c.raw, maxJoins):
 		return errTooManyJoins
-	case k == KindJoin:
-		m.joins++
 	}
 	m.live[c] = struct{}{}
 	c.onClose = func() {
 		m.mu.Lock()
 		defer m.mu.Unlock()
 		delete(m.live, c)
-		if k == KindJoin {
-			m.joins--
-		}
+		m.joins.Remove(c.raw)
 	}
 	return nil
 }
@@ -282,7 +289,7 @@ func (m *Mux) report(from net.Addr, k Kind, err error) {
 	case errors.Is(err, io.EOF), errors.Is(err, net.ErrClosed):
 		m.cfg.Log.Debug("handshake abandoned", "remote", from.String(), "error", err)
 	default:
-		m.complain(host+reason(err), "handshake refused", err, "remote", host, "kind", k)
+		m.complain(limit.Source(from.String())+reason(err), "handshake refused", err, "remote", host, "kind", k)
 	}
 }
 
@@ -305,7 +312,7 @@ func (m *Mux) complain(key, msg string, err error, args ...any) {
 	m.cfg.Log.Warn(msg, args...) //nolint:sloglint // the callers' messages are constants
 }
 
-// quiet lets each key speak once a minute.
+// quiet allows one log line a minute for each key, and for at most 1024 keys.
 type quiet struct {
 	mu   sync.Mutex
 	last map[string]time.Time
@@ -319,8 +326,14 @@ func (q *quiet) allow(key string) bool {
 	if t, ok := q.last[key]; ok && now.Sub(t) < every {
 		return false
 	}
-	if q.last == nil || len(q.last) >= most {
+	if q.last == nil {
 		q.last = map[string]time.Time{}
+	}
+	if len(q.last) >= most {
+		maps.DeleteFunc(q.last, func(_ string, t time.Time) bool { return now.Sub(t) >= every })
+	}
+	if len(q.last) >= most {
+		return false
 	}
 	q.last[key] = now
 	return true

@@ -5,13 +5,11 @@ import (
 	"crypto/subtle"
 	"crypto/x509"
 	"fmt"
-	"math"
 	"net"
 	"net/http"
 	"net/netip"
 	"strconv"
 	"strings"
-	"sync"
 	"time"
 )
 
@@ -113,12 +111,6 @@ func (g *gate) allowed(from netip.Addr) bool {
 
 // authorised answers a request without the right credential itself.
 func (g *gate) authorised(w http.ResponseWriter, r *http.Request) bool {
-	from := clientOf(r)
-	if !g.guesses.has(from, g.now()) {
-		w.Header().Set("Retry-After", "60")
-		writeError(w, http.StatusTooManyRequests, "too_many", "too many wrong credentials from this address", "wait a minute")
-		return false
-	}
 	var c Credentials
 	if g.access.Credentials != nil {
 		var err error
@@ -132,11 +124,19 @@ func (g *gate) authorised(w http.ResponseWriter, r *http.Request) bool {
 			"set one (api in docs/configuration.md), then ask by https://; replace a secret that has been sent in clear")
 		return false
 	}
-	if g.access.certified(r) || c.admits(r) {
+	if g.access.certified(r) {
 		return true
 	}
 	if r.Header.Get("Authorization") != "" {
-		g.guesses.take(from, g.now())
+		switch allowed, correct := g.guesses.attempt(clientOf(r), g.now(), func() bool { return c.admits(r) }); {
+		case correct:
+			return true
+		case !allowed:
+			w.Header().Set("Retry-After", "60")
+			writeError(w, http.StatusTooManyRequests, "too_many", "too many wrong credentials from this address",
+				"wait a minute")
+			return false
+		}
 	}
 	w.Header().Set("WWW-Authenticate", `Basic realm="matriarch"`)
 	writeError(w, http.StatusUnauthorized, "unauthorized", "this needs a client certificate, a bearer token or a user name with password",
@@ -151,62 +151,6 @@ func clientOf(r *http.Request) netip.Addr {
 	}
 	a, _ := netip.ParseAddr(host) // none is in no list
 	return a.Unmap().WithZone("")
-}
-
-// limiter is a bucket for each address: it fills at a rate and holds so many.
-type limiter struct {
-	perSecond, most float64
-
-	mu      sync.Mutex
-	buckets map[netip.Addr]bucket
-}
-
-type bucket struct {
-	left float64
-	at   time.Time
-}
-
-// mostAddresses bounds the memory that strangers can take; one address more forgets them all.
-const mostAddresses = 4096
-
-func newLimiter(perSecond, most float64) *limiter {
-	return &limiter{perSecond: perSecond, most: most, buckets: map[netip.Addr]bucket{}}
-}
-
-// take uses one up, if there is one.
-func (l *limiter) take(a netip.Addr, now time.Time) bool { return l.use(a, now, 1) }
-
-// has reports whether there is one.
-func (l *limiter) has(a netip.Addr, now time.Time) bool { return l.use(a, now, 0) }
-
-func (l *limiter) use(a netip.Addr, now time.Time, n float64) bool {
-	a = network(a)
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	b, known := l.buckets[a]
-	if !known {
-		if len(l.buckets) >= mostAddresses {
-			l.buckets = map[netip.Addr]bucket{}
-		}
-		b = bucket{left: l.most, at: now}
-	}
-	b.left = math.Min(l.most, b.left+now.Sub(b.at).Seconds()*l.perSecond)
-	b.at = now
-	ok := b.left >= 1
-	if ok {
-		b.left -= n
-	}
-	l.buckets[a] = b
-	return ok
-}
-
-// network is what stands for an address in counts: who has one IPv6 address has all of its network.
-func network(a netip.Addr) netip.Addr {
-	if a.Is6() {
-		p, _ := a.Prefix(64)
-		return p.Addr()
-	}
-	return a
 }
 
 // ParseAllow reads addresses and networks.

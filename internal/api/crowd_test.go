@@ -54,7 +54,7 @@ func TestCrowd(t *testing.T) {
 	}
 	_ = tcp.Close()
 	serving.Wait()
-	if len(l.open) != 0 {
-		t.Errorf("%d connections are counted that have ended", len(l.open))
+	if l.open.Len() != 0 {
+		t.Errorf("%d connections are counted that have ended", l.open.Len())
 	}
 }

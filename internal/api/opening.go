@@ -8,7 +8,13 @@ import (
 	"net/http"
 	"path"
 	"time"
+
+	"matriarch/internal/limit"
 )
+
+// maxRequestBytes bounds what a client may send before it gets an answer: a header, a body, and a TLS handshake with a
+// chain of certificates.
+const maxRequestBytes = maxHeader + maxBody + 16<<10
 
 // openings accepts connections that are looked at before net/http sees them.
 type openings struct {
@@ -21,7 +27,8 @@ func (l openings) Accept() (net.Conn, error) {
 	if err != nil {
 		return nil, err
 	}
-	plain := &peeked{Conn: c}
+	plain := &peeked{BudgetConn: &limit.BudgetConn{Conn: c}}
+	plain.SetBudget(maxRequestBytes)
 	if l.tls == nil {
 		return &opening{Conn: plain, plain: plain}, nil
 	}
@@ -30,13 +37,13 @@ func (l openings) Accept() (net.Conn, error) {
 
 // peeked is a connection whose first byte was looked at, and is still to be read.
 type peeked struct {
-	net.Conn
+	*limit.BudgetConn
 	first []byte
 }
 
 func (c *peeked) Read(p []byte) (int, error) {
 	if len(c.first) == 0 {
-		return c.Conn.Read(p)
+		return c.BudgetConn.Read(p)
 	}
 	n := copy(p, c.first)
 	c.first = c.first[n:]
@@ -94,7 +101,10 @@ func (c *opening) judge() error {
 	return err
 }
 
-func (c *opening) Write(p []byte) (int, error) { return c.stream().Write(p) }
+func (c *opening) Write(p []byte) (int, error) {
+	c.plain.SetBudget(maxRequestBytes)
+	return c.stream().Write(p)
+}
 
 func (c *opening) stream() net.Conn {
 	if c.secure {

@@ -22,14 +22,12 @@ func (s *Server) Certified(r *http.Request) (string, bool) {
 
 // Guess tries a credential under the port's limit on wrong ones. It answers 200, 403 or 429.
 func (s *Server) Guess(r *http.Request, right func() bool) int {
-	from := clientOf(r)
-	switch {
-	case !s.gate.guesses.has(from, s.gate.now()):
+	switch allowed, correct := s.gate.guesses.attempt(clientOf(r), s.gate.now(), right); {
+	case !allowed:
 		return http.StatusTooManyRequests
-	case right():
+	case correct:
 		return http.StatusOK
 	}
-	s.gate.guesses.take(from, s.gate.now())
 	return http.StatusForbidden
 }
 

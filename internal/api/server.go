@@ -13,6 +13,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/internal/admin"
+	"matriarch/internal/limit"
 	"matriarch/internal/obs"
 	"matriarch/pgmanager"
 )
@@ -41,6 +42,8 @@ type Server struct {
 	gate *gate
 	http *http.Server
 	page http.Handler // nil: none
+
+	renders limit.Semaphores
 }
 
 // New makes a server; Serve starts it.
@@ -75,14 +78,14 @@ func (s *Server) Handler() http.Handler {
 		mux.HandleFunc(path, s.reading(s.check(check)))
 	}
 	for path, v := range resources() {
-		mux.HandleFunc(path, s.reading(s.show(v)))
+		mux.HandleFunc(path, s.reading(s.queued(s.show(v))))
 	}
 	if s.page != nil {
 		mux.Handle("/ui", s.page)
 		mux.Handle("/ui/", s.page)
 	}
 	if s.cfg.Metrics != nil {
-		mux.HandleFunc("/metrics", s.reading(s.metrics))
+		mux.HandleFunc("/metrics", s.reading(s.queued(s.metrics)))
 	}
 	for pattern, do := range s.writes() {
 		mux.HandleFunc(pattern, s.writing(do))

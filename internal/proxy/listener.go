@@ -11,11 +11,17 @@ import (
 	"os"
 	"sync"
 	"time"
+
+	"matriarch/internal/limit"
 )
 
 const (
-	// politely is how many connections beyond MaxConns are told why they are refused, and may be cancel requests; more are closed unheard.
+	// politely is how many connections beyond MaxConns or MaxPerClient may send a cancel request or learn why they are
+	// refused. Further connections are closed at once.
 	politely = 64
+
+	// maxCancelsPerServer bounds the connections that forward cancel requests. Each request goes to every server.
+	maxCancelsPerServer = 32
 
 	keepIdle, keepInterval, keepCount = 30 * time.Second, 10 * time.Second, 3
 
@@ -33,6 +39,7 @@ type listener struct {
 	log         *slog.Logger
 	roster      *roster
 	clients     *clients
+	cancels     limit.Semaphores // The key is the server's address.
 	count       counters
 }
 
@@ -134,8 +141,12 @@ func (v *visit) run(crowded bool) error {
 			v.from = from
 		}
 	}
-	mine := v.l.clients.enter(v.from.Addr())
+	excess := v.l.clients.enter(v.from.Addr())
 	defer v.l.clients.leave(v.from.Addr())
+	if excess > politely { // Otherwise the silent connections of one client could fill the listener.
+		v.l.count.refuse(RefusedClientLimit)
+		return v.client.Close()
+	}
 	if err := v.next(); err != nil {
 		return v.unheard(err)
 	}
@@ -144,7 +155,7 @@ func (v *visit) run(crowded bool) error {
 		return v.cancel()
 	case crowded:
 		return v.refuse(RefusedLimit, stateTooMany, fmt.Sprintf("too many connections: the proxy takes %d here", v.l.MaxConns), "Raise the listener's limit of connections, or use a connection pool.")
-	case !mine:
+	case excess > 0:
 		return v.refuse(RefusedClientLimit, stateTooMany, fmt.Sprintf("too many connections from %s: the proxy takes %d from one address", v.from.Addr(), v.l.MaxPerClient), "Raise the listener's limit for one client, or use a connection pool.")
 	}
 	s, server, err := v.attach()
@@ -226,7 +237,12 @@ func (v *visit) cancel() error {
 	var wg sync.WaitGroup
 	for _, t := range v.l.roster.list() {
 		wg.Go(func() {
-			server, err := v.l.connect(ctx, t.Addr)
+			var server *net.TCPConn
+			release, err := v.l.cancels.Acquire(ctx, t.Addr, maxCancelsPerServer)
+			if err == nil {
+				defer release()
+				server, err = v.l.connect(ctx, t.Addr)
+			}
 			if err != nil {
 				v.l.log.Debug("cancel request not delivered", "node", t.Name, "error", err)
 				return
@@ -251,12 +267,16 @@ type clients struct {
 
 func newClients(limit int) *clients { return &clients{max: limit, n: map[netip.Addr]int{}} }
 
-// enter counts one in and reports whether the address is within its limit; leave counts it out in any case.
-func (c *clients) enter(a netip.Addr) bool {
+// enter counts a connection, and returns by how many connections the address exceeds its limit. The caller must call
+// leave in any case.
+func (c *clients) enter(a netip.Addr) (excess int) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.n[a]++
-	return c.max == 0 || c.n[a] <= c.max
+	if c.max == 0 {
+		return 0
+	}
+	return max(0, c.n[a]-c.max)
 }
 
 func (c *clients) leave(a netip.Addr) {

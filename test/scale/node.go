@@ -100,7 +100,9 @@ func (h *host) add(i int, first *fsm.Bootstrap) (*node, error) {
 	}
 	n := &node{h: h, id: m.ID, server: h.worlds[m.Group].add(m.ID), wire: &wire{bytes: &h.bytes, open: map[net.Conn]bool{}}}
 	log := slog.New(slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: slog.LevelError}))
-	mux, err := transport.Listen(n.wire, m.Peer, transport.ServerConfig{Identity: identity})
+	mux, err := transport.Listen(n.wire, m.Peer, transport.ServerConfig{
+		Identity: identity, ClusterSize: func() int { return h.Nodes }, // All nodes dial from one address.
+	})
 	if err != nil {
 		return nil, err
 	}

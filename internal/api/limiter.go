@@ -1,0 +1,78 @@
+package api
+
+import (
+	"maps"
+	"net/netip"
+	"sync"
+	"time"
+
+	"matriarch/internal/limit"
+)
+
+// mostAddresses is the number of buckets in a limiter.
+const mostAddresses = 4096
+
+// limiter keeps a token bucket for each IPv4 address and each IPv6 /64 network. It drops only buckets that are full
+// again. While it has no room, all further addresses share one bucket.
+type limiter struct {
+	perSecond, burst float64
+
+	mu       sync.Mutex
+	buckets  map[netip.Addr]*bucket
+	overflow bucket
+}
+
+// bucket is full if used is 0.
+type bucket struct {
+	used float64
+	at   time.Time
+}
+
+func newLimiter(perSecond, burst float64) *limiter {
+	return &limiter{perSecond: perSecond, burst: burst, buckets: map[netip.Addr]*bucket{}}
+}
+
+// take uses up a token of the address, and reports whether there was one.
+func (l *limiter) take(addr netip.Addr, now time.Time) bool {
+	allowed, _ := l.attempt(addr, now, func() bool { return false })
+	return allowed
+}
+
+// attempt calls try if the address has a token, and uses the token up unless try succeeds. It holds the lock meanwhile,
+// so that parallel attempts cannot rely on the same token.
+func (l *limiter) attempt(addr netip.Addr, now time.Time, try func() bool) (allowed, succeeded bool) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	b := l.bucketOf(limit.Network(addr), now)
+	if l.refill(b, now); b.used+1 > l.burst {
+		return false, false
+	}
+	if try() {
+		return true, true
+	}
+	b.used++
+	return true, false
+}
+
+func (l *limiter) bucketOf(network netip.Addr, now time.Time) *bucket {
+	if b := l.buckets[network]; b != nil {
+		return b
+	}
+	if len(l.buckets) >= mostAddresses {
+		maps.DeleteFunc(l.buckets, func(_ netip.Addr, b *bucket) bool {
+			l.refill(b, now)
+			return b.used == 0
+		})
+	}
+	if len(l.buckets) >= mostAddresses {
+		return &l.overflow
+	}
+	l.buckets[network] = &bucket{}
+	return l.buckets[network]
+}
+
+func (l *limiter) refill(b *bucket, now time.Time) {
+	if now.After(b.at) {
+		b.used, b.at = max(0, b.used-now.Sub(b.at).Seconds()*l.perSecond), now
+	}
+}

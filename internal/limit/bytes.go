@@ -1,0 +1,77 @@
+package limit
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"os/exec"
+	"sync/atomic"
+)
+
+// ErrReadBudget is the error of a read from a BudgetConn whose budget is used up.
+var ErrReadBudget = errors.New("client has sent too many bytes")
+
+// BudgetConn is a connection from which only a set number of bytes can be read. It belongs below crypto/tls, which
+// buffers a handshake message of up to 256 kB before it checks anything.
+type BudgetConn struct {
+	net.Conn
+
+	remaining atomic.Int64
+}
+
+// SetBudget sets how many more bytes can be read. The budget of a new BudgetConn is 0.
+func (c *BudgetConn) SetBudget(bytes int64) { c.remaining.Store(bytes) }
+
+// Read implements net.Conn.
+func (c *BudgetConn) Read(p []byte) (int, error) {
+	remaining := c.remaining.Load()
+	if remaining <= 0 {
+		return 0, ErrReadBudget
+	}
+	n, err := c.Conn.Read(p[:min(int64(len(p)), remaining)])
+	c.remaining.Add(int64(-n))
+	return n, err
+}
+
+// Output passes at most MaxMB megabytes of a program's output to To.
+type Output struct {
+	To    io.Writer
+	Name  string // Name is the stream's name in the error, such as "standard error".
+	MaxMB int64
+	Stop  func() // Stop ends the program.
+
+	written int64
+}
+
+// Write implements io.Writer.
+func (o *Output) Write(p []byte) (int, error) {
+	o.written += int64(len(p))
+	if err := o.Err(); err != nil {
+		o.Stop()
+		return 0, err
+	}
+	return o.To.Write(p)
+}
+
+// Err returns an error if the program has written too much.
+func (o *Output) Err() error {
+	if o.written <= o.MaxMB<<20 {
+		return nil
+	}
+	return fmt.Errorf("program was stopped because it wrote more than %d MB to %s", o.MaxMB, o.Name)
+}
+
+// CommandOutput is like cmd.Output, but kills a program that writes more than maxMB megabytes, and discards standard
+// error.
+func CommandOutput(cmd *exec.Cmd, maxMB int64) ([]byte, error) {
+	var out bytes.Buffer
+	stdout := &Output{To: &out, Name: "standard output", MaxMB: maxMB, Stop: func() { _ = cmd.Process.Kill() }}
+	cmd.Stdout = stdout
+	err := cmd.Run()
+	if stdout.Err() != nil {
+		return nil, stdout.Err()
+	}
+	return out.Bytes(), err
+}

@@ -1,0 +1,94 @@
+package limit
+
+import (
+	"context"
+	"sync"
+)
+
+// Semaphores is one semaphore per key. A key takes memory only while it is in use. The zero value is ready for use.
+type Semaphores struct {
+	mu    sync.Mutex
+	byKey map[string]*semaphore
+}
+
+type semaphore struct {
+	held  chan struct{}
+	users int // Holders and waiters are counted.
+}
+
+// Acquire waits until fewer than size callers hold the key's semaphore, or until ctx ends. Callers proceed in the order
+// of their arrival. Unless there is an error, the caller must call release once.
+func (s *Semaphores) Acquire(ctx context.Context, key string, size int) (release func(), err error) {
+	s.mu.Lock()
+	if s.byKey == nil {
+		s.byKey = map[string]*semaphore{}
+	}
+	sem := s.byKey[key]
+	if sem == nil {
+		sem = &semaphore{held: make(chan struct{}, size)}
+		s.byKey[key] = sem
+	}
+	sem.users++
+	s.mu.Unlock()
+
+	leave := func() {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		if sem.users--; sem.users == 0 {
+			delete(s.byKey, key)
+		}
+	}
+	select {
+	case sem.held <- struct{}{}:
+		return func() {
+			<-sem.held
+			leave()
+		}, nil
+	case <-ctx.Done():
+		leave()
+		return nil, ctx.Err()
+	}
+}
+
+// Coalescer runs one query per key at a time, and shares its result among all callers that were waiting when the query
+// began. Unlike with singleflight, no caller gets a result that is older than its call. The zero value is ready for
+// use.
+type Coalescer[V any] struct {
+	running Semaphores
+
+	mu   sync.Mutex
+	next map[string]*batch[V] // The query of these batches has not begun.
+}
+
+type batch[V any] struct {
+	done  bool
+	value V
+}
+
+// Do returns the result of a query for the key that began after Do was called. Other callers may depend on the query,
+// so its context does not end with ctx: the query must have a timeout of its own. The error is that of ctx.
+func (c *Coalescer[V]) Do(ctx context.Context, key string, query func(context.Context) V) (value V, err error) {
+	c.mu.Lock()
+	if c.next == nil {
+		c.next = map[string]*batch[V]{}
+	}
+	if c.next[key] == nil {
+		c.next[key] = &batch[V]{}
+	}
+	b := c.next[key]
+	c.mu.Unlock()
+
+	release, err := c.running.Acquire(ctx, key, 1)
+	if err != nil {
+		return value, err
+	}
+	defer release()
+	if !b.done {
+		c.mu.Lock()
+		delete(c.next, key)
+		c.mu.Unlock()
+		b.value = query(context.WithoutCancel(ctx))
+		b.done = true
+	}
+	return b.value, nil
+}

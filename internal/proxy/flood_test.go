@@ -1,0 +1,68 @@
+package proxy
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"net"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+)
+
+func TestSilentClientCannotExceedItsLimit(t *testing.T) {
+	src, a := newSource(), newBackend(t, "a")
+	src.set(Coordinator, a.target(1))
+	const perClient, maxConns = 2, 2 * politely
+	p := start(t, src, Listener{
+		Kind: Coordinator, MaxConns: maxConns, MaxPerClient: perClient, ProxyProtocol: true, StartupTimeout: time.Hour,
+	})
+	for range maxConns {
+		dial(t, p, 0).send(header(0x21, 0x11, tcp4("198.51.100.1")))
+	}
+	eventually(t, "the surplus connections are closed", func() bool {
+		count := &p.listeners[0].count
+		return count.accepted.Load() == maxConns && count.open.Load() == perClient+politely
+	})
+	if got := dial(t, p, 0).send(header(0x21, 0x11, tcp4("198.51.100.2"))).session(); got != "a" {
+		t.Errorf("another address got %s", got)
+	}
+}
+
+func TestCancelRequestsAreBoundedPerServer(t *testing.T) {
+	src := newSource()
+	src.set(Worker, Target{Node: "a", Addr: "a:5432"}, Target{Node: "b", Addr: "b:5432"})
+	var dialing atomic.Int32
+	synctest.Test(t, func(t *testing.T) {
+		release := make(chan struct{})
+		hang := func(context.Context, string, string) (net.Conn, error) {
+			dialing.Add(1)
+			<-release
+			return nil, errors.New("no route")
+		}
+		p, err := New(Config{
+			Listeners: []Listener{{Kind: Worker, Addr: "127.0.0.1:0"}},
+			Source:    src, Log: slog.New(slog.DiscardHandler), Dial: hang,
+		})
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer p.close()
+		p.refresh()
+		var wg sync.WaitGroup
+		for range 100 {
+			wg.Go(func() { _ = (&visit{l: p.listeners[0], ctx: t.Context()}).cancel() })
+		}
+		synctest.Wait()
+		if dialing.Load() != 2*32 {
+			t.Errorf("%d connections to two servers, want 32 to each", dialing.Load())
+		}
+		close(release)
+		wg.Wait()
+		if dialing.Load() != 2*100 {
+			t.Errorf("%d requests were forwarded, want 100 to each server", dialing.Load())
+		}
+	})
+}
