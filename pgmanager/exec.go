@@ -1,7 +1,6 @@
 package pgmanager
 
 import (
-	"bufio"
 	"bytes"
 	"cmp"
 	"context"
@@ -15,11 +14,22 @@ import (
 	"syscall"
 	"time"
 
+	"matriarch/internal/limit"
 	"matriarch/pgmanager/pgconf"
 )
 
 // toolGrace is how long a cancelled tool may take to clean up after SIGINT.
 const toolGrace = 10 * time.Second
+
+// outputLimits are the megabytes that a program may write before it is stopped. Standard output is kept in memory. Of
+// standard error, only the last lines are kept.
+type outputLimits struct{ stdoutMB, stderrMB int64 }
+
+var (
+	toolOutput = outputLimits{stdoutMB: 16, stderrMB: 256}
+	// programOutput has room for pgBackRest's list of 3 million WAL segments, and for its log of 20 million files.
+	programOutput = outputLimits{stdoutMB: 256, stderrMB: 4096}
+)
 
 // tool is one run of one of PostgreSQL's programs.
 type tool struct {
@@ -29,6 +39,7 @@ type tool struct {
 	in     string         // stdin
 	end    syscall.Signal // ends a cancelled run; 0: SIGINT, upon which it cleans up
 	onLine func(string)   // every line of stderr
+	output outputLimits   // The zero value means toolOutput.
 }
 
 // run runs one of PostgreSQL's programs and returns its stdout.
@@ -47,6 +58,8 @@ func (m *Manager) run(ctx context.Context, t tool) ([]byte, error) {
 // execute runs a program as PostgreSQL's account. It dies with us, so that it never works on a data directory that a restarted agent already
 // uses. One that was cancelled has the grace to clean up.
 func (m *Manager) execute(ctx context.Context, path string, t tool, grace time.Duration, stderr io.Writer) ([]byte, error) {
+	ctx, stop := context.WithCancel(ctx)
+	defer stop()
 	cmd := exec.CommandContext(ctx, path, t.args...)
 	cmd.Dir = "/"
 	cmd.Env = append(m.environment(), t.env...)
@@ -59,8 +72,11 @@ func (m *Manager) execute(ctx context.Context, path string, t tool, grace time.D
 	}
 	cmd.WaitDelay = grace
 	cmd.SysProcAttr = &syscall.SysProcAttr{Credential: m.os.Credential(), Pdeathsig: syscall.SIGKILL, Setpgid: true}
-	var out bytes.Buffer
-	cmd.Stdout, cmd.Stderr = &out, stderr
+	var out chunks
+	limits := cmp.Or(t.output, toolOutput)
+	boundedOut := &limit.Output{To: &out, Name: "standard output", MaxMB: limits.stdoutMB, Stop: stop}
+	boundedErr := &limit.Output{To: stderr, Name: "standard error", MaxMB: limits.stderrMB, Stop: stop}
+	cmd.Stdout, cmd.Stderr = boundedOut, boundedErr
 	if t.in != "" {
 		cmd.Stdin = strings.NewReader(t.in)
 	}
@@ -71,7 +87,24 @@ func (m *Manager) execute(ctx context.Context, path string, t tool, grace time.D
 		late.Stop()
 		kill()
 	}
-	return out.Bytes(), err
+	if err := cmp.Or(boundedOut.Err(), boundedErr.Err()); err != nil {
+		kill() // The closed pipe may have ended the program, but not its children.
+		return nil, err
+	}
+	return bytes.Join(out, nil), err
+}
+
+// chunks collects output. Unlike a bytes.Buffer, it does not double its memory as it grows.
+type chunks [][]byte
+
+func (c *chunks) Write(p []byte) (int, error) {
+	const chunkSize = 64 << 10
+	if last := len(*c) - 1; last >= 0 && len((*c)[last])+len(p) <= chunkSize {
+		(*c)[last] = append((*c)[last], p...)
+	} else {
+		*c = append(*c, bytes.Clone(p))
+	}
+	return len(p), nil
 }
 
 // environment is ours without what would change the behaviour of PostgreSQL or tell systemd about the wrong process.
@@ -92,6 +125,9 @@ func (m *Manager) environment() []string {
 // tailLines is how much of a failed tool's stderr the error shows.
 const tailLines = 12
 
+// maxLineBytes is how much of a line a tailWriter keeps. The rest of the line is discarded.
+const maxLineBytes = 4 << 10
+
 // tailWriter keeps the last lines and hands each one on. Progress lines end in a carriage return.
 type tailWriter struct {
 	onLine func(string)
@@ -102,13 +138,15 @@ type tailWriter struct {
 var _ io.Writer = (*tailWriter)(nil)
 
 func (w *tailWriter) Write(p []byte) (int, error) {
-	w.part = append(w.part, p...)
-	for {
-		n, line, _ := scanAny(w.part)
-		if n == 0 {
+	for rest := p; ; {
+		end := bytes.IndexAny(rest, "\r\n")
+		if end < 0 {
+			w.extendLine(rest)
 			return len(p), nil
 		}
-		w.part = w.part[n:]
+		w.extendLine(rest[:end])
+		line := string(w.part)
+		w.part, rest = w.part[:0], rest[end+1:]
 		if w.onLine != nil {
 			w.onLine(line)
 		}
@@ -119,15 +157,8 @@ func (w *tailWriter) Write(p []byte) (int, error) {
 	}
 }
 
-func scanAny(b []byte) (n int, line string, ok bool) {
-	i := bytes.IndexAny(b, "\r\n")
-	if i < 0 {
-		if len(b) > bufio.MaxScanTokenSize {
-			return len(b), string(b), true
-		}
-		return 0, "", false
-	}
-	return i + 1, string(b[:i]), true
+func (w *tailWriter) extendLine(p []byte) {
+	w.part = append(w.part, p[:min(len(p), maxLineBytes-len(w.part))]...)
 }
 
 // String joins what is kept.

@@ -14,8 +14,8 @@ import (
 	"matriarch/pgmanager/pgconf"
 )
 
-// limit is a setting with which a server may refuse to start.
-type limit struct {
+// serverLimit is a setting with which a server may refuse to start.
+type serverLimit struct {
 	name string
 	std  int                          // PostgreSQL's own default, where no file says anything
 	need func(pgconf.ControlData) int // what the log was written with
@@ -23,7 +23,7 @@ type limit struct {
 
 // limits: a standby needs most of them at least as high as the primary that wrote its log, which the control file tells; with lower ones
 // recovery stops.
-var limits = []limit{
+var limits = []serverLimit{
 	{"max_connections", 100, func(c pgconf.ControlData) int { return c.MaxConnections }},
 	{"max_worker_processes", 8, func(c pgconf.ControlData) int { return c.MaxWorkerProcesses }},
 	{"max_wal_senders", 10, func(c pgconf.ControlData) int { return c.MaxWALSenders }},
@@ -100,7 +100,7 @@ func (m *Manager) asks(ctx context.Context, c *pgx.Conn, pending []string) ([]st
 // waiting drops from the settings that wait for a restart the limits which it would leave as they are: a standby has its primary's, and some have
 // a least value. lowers: it would lower limits of this primary, and raise none.
 func (m *Manager) waiting(ctx context.Context, c *pgx.Conn, standby bool, pending []string) (names []string, lowers bool, err error) {
-	if !slices.ContainsFunc(limits, func(l limit) bool { return slices.Contains(pending, l.name) }) {
+	if !slices.ContainsFunc(limits, func(l serverLimit) bool { return slices.Contains(pending, l.name) }) {
 		return pending, false, nil
 	}
 	var log pgconf.ControlData // a primary writes its own

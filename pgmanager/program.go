@@ -46,6 +46,7 @@ func (m *Manager) RunProgram(ctx context.Context, argv, env []string, onLine fun
 		}
 	}}
 	t := tool{args: argv[1:], env: append([]string{"PATH=" + m.tools.Dir + ":" + os.Getenv("PATH")}, env...), end: syscall.SIGTERM}
+	t.output = programOutput
 	type result struct {
 		out []byte
 		err error

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"matriarch/internal/account"
+	"matriarch/internal/limit"
 	"matriarch/pgmanager/pgconf"
 )
 
@@ -134,7 +135,7 @@ func inspect(as account.Account, dir string) (Tools, error) {
 	defer cancel()
 	cmd := exec.CommandContext(ctx, filepath.Join(dir, "postgres"), "--version")
 	cmd.Dir, cmd.Env, cmd.SysProcAttr = "/", as.Environment(), &syscall.SysProcAttr{Credential: as.Credential()}
-	out, err := cmd.Output()
+	out, err := limit.CommandOutput(cmd, 1)
 	if err != nil {
 		return Tools{}, fmt.Errorf("ask %s for its version: %w", filepath.Join(dir, "postgres"), err)
 	}

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"matriarch/internal/account"
+	"matriarch/internal/limit"
 )
 
 // Machine is how the host is looked at, as far as tests put another in its place.
@@ -51,7 +52,7 @@ func (Local) Output(ctx context.Context, as, program string, args ...string) (st
 		cmd.Env = append(a.Environment(), "LC_ALL=C")
 		cmd.SysProcAttr = &syscall.SysProcAttr{Credential: a.Credential()}
 	}
-	out, err := cmd.Output()
+	out, err := limit.CommandOutput(cmd, 16)
 	return strings.TrimSpace(string(out)), err
 }
 
