@@ -267,6 +267,7 @@ func (t *term) expire(ctx context.Context, wg *sync.WaitGroup) time.Duration {
 
 // keepalive enters the next tick and waits for its answer.
 func (t *term) keepalive(ctx context.Context, k lease.Keepalive) (lease.KeepaliveAnswer, error) {
+	k.Report = k.Report.Sanitized() // A report that differs from the state's copy is replicated again and again.
 	b := beat{Keepalive: k, received: t.n.cfg.Clock(), reply: make(chan outcome, 1)}
 	t.mu.Lock()
 	t.heard[k.Node] = Heard{At: time.Now(), Instance: k.Instance, Epoch: k.Epoch, Report: k.Report}

@@ -44,6 +44,9 @@ func Apply(s *State, index uint64, data []byte) (*State, Result) {
 	if err := json.Unmarshal(data, &env); err != nil {
 		return s.at(index), refuse("entry %d is not a command: %v", index, err)
 	}
+	if len(env.ID) > maxRequestID {
+		return s.at(index), refuse("entry %d has a request id of more than %d bytes", index, maxRequestID)
+	}
 	if env.ID != "" {
 		for _, r := range slices.Backward(s.Requests) {
 			if r.ID == env.ID {
@@ -68,8 +71,12 @@ func Apply(s *State, index uint64, data []byte) (*State, Result) {
 		return s.at(index), done
 	}
 	next := entry{s.clone(cmd), index, env.At}
-	res := next.apply(cmd)
-	if !res.OK { // handlers may have touched the copy before they refused
+	cmd, res := admitText(cmd)
+	if res.OK {
+		res = next.apply(cmd)
+	}
+	res.Reason = messageRule.sanitize(res.Reason) // A refusal may quote the command, and is remembered.
+	if !res.OK {                                  // handlers may have touched the copy before they refused
 		next.State = s.at(index)
 	}
 	next.Index = index
@@ -212,7 +219,7 @@ func (e entry) applyGroup(cmd Command) Result {
 
 // note appends to a group's history.
 func (e entry) note(g GroupID, h History) {
-	h.Index, h.At = e.index, e.at
+	h.Index, h.At, h.Text = e.index, e.at, messageRule.sanitize(h.Text)
 	past := e.History[g]
 	if len(past) >= maxHistory {
 		past = past[len(past)-maxHistory+1:]
@@ -246,6 +253,9 @@ func (e entry) nodePut(c NodePut) Result {
 func (e entry) putNode(n Node) Result {
 	if _, gone := e.Removed[n.ID]; gone {
 		return refuse("node %s was removed from this cluster permanently: put its state directory and its configuration file aside, and join again as a new node", n.Name)
+	}
+	if res := n.checkSize(); !res.OK {
+		return res
 	}
 	if max(n.Protocol, 1) < e.Cluster.Gate {
 		return refuse("node %s runs matriarch %s, which knows version %d of the commands; this cluster works with version %d: install what the other nodes run", n.Name, n.Version, n.Protocol, e.Cluster.Gate)

@@ -202,7 +202,8 @@ func (s *State) scopeMissing(scope Scope) string {
 	case scope == EveryServer || scope == AllWorkers:
 		return ""
 	case kind == "group":
-		if n, err := strconv.Atoi(name); err == nil && s.Groups[GroupID(n)].ID == GroupID(n) && len(s.Members(GroupID(n))) > 0 {
+		n, _ := strconv.Atoi(name)
+		if g := GroupID(n); scope == OfGroup(g) && s.Groups[g].ID == g && len(s.Members(g)) > 0 {
 			return ""
 		}
 		return fmt.Sprintf("group %s is not known", name)

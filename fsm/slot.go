@@ -67,6 +67,12 @@ func (SlotMade) since() int { return 2 }
 
 var slotName = regexp.MustCompile(`^[a-z0-9_]{1,63}$`)
 
+// pluginName admits no path. PostgreSQL loads an output plugin as a library, from wherever its name points.
+var pluginName = regexp.MustCompile(`^[A-Za-z0-9_][A-Za-z0-9_-]{0,62}$`)
+
+// maxDatabaseName is PostgreSQL's NAMEDATALEN - 1, in bytes.
+const maxDatabaseName = 63
+
 // reservedSlots are the beginnings of names that others manage.
 var reservedSlots = map[string]string{
 	"m_": "the members' own", "citus_": "Citus'", "pg_conflict_detection": "PostgreSQL's own",
@@ -89,6 +95,11 @@ func (s Slot) Check() error {
 		return fmt.Errorf("slot %s: a physical slot has neither database nor plugin", s.Name)
 	case s.Type == Logical && (s.Database == "" || s.Plugin == ""):
 		return fmt.Errorf("slot %s: a logical slot needs a database and a plugin, for instance pgoutput", s.Name)
+	case s.Type == Logical && !pluginName.MatchString(s.Plugin):
+		return fmt.Errorf("slot %s: plugin %q is not a plain name: use up to 63 letters, digits, underscores and "+
+			"hyphens, without a directory or a suffix", s.Name, s.Plugin)
+	case len(s.Database) > maxDatabaseName:
+		return fmt.Errorf("slot %s: database name %q has more than %d bytes", s.Name, s.Database, maxDatabaseName)
 	}
 	return nil
 }

@@ -146,7 +146,7 @@ func (p *program) app() *cli.App {
 		OnUsageError:   wrongUsage,
 		ExitErrHandler: func(*cli.Context, error) {},
 		HideVersion:    true, HideHelpCommand: true,
-		Reader: p.in, Writer: p.out, ErrWriter: p.err,
+		Reader: p.in, Writer: tty.Escaping(p.out), ErrWriter: tty.Escaping(p.err),
 	}
 	slices.SortFunc(app.Commands, func(a, b *cli.Command) int { return strings.Compare(a.Name, b.Name) })
 	for _, c := range app.Commands {

@@ -50,7 +50,7 @@ func emit(c *cli.Context, v any, human func(w io.Writer)) error {
 	case "yaml":
 		return writeYAML(w, v)
 	}
-	b := bufio.NewWriter(w)
+	b := bufio.NewWriter(stdout(c).Writer)
 	s := stdout(c).To(b)
 	s.Columns = columns(c)
 	human(s)

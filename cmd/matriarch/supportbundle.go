@@ -76,7 +76,7 @@ func (p *program) supportBundle(c *cli.Context, at place, file string) (err erro
 		return errors.Join(fmt.Errorf("support-bundle: %w", err), os.Remove(file))
 	}
 	for _, m := range missing {
-		fmt.Fprintf(p.err, "matriarch: not collected: %s\n", m)
+		fmt.Fprintf(c.App.ErrWriter, "matriarch: not collected: %s\n", m)
 	}
 	return emit(c, map[string]any{"file": file, "missing": missing}, func(w io.Writer) {
 		fmt.Fprintf(w, "wrote %s (%d files)\n", file, len(files))

@@ -4,10 +4,9 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
-	"os"
 	"strings"
 
-	"golang.org/x/term"
+	"matriarch/internal/tty"
 )
 
 // LogOptions are the settings of the log as the configuration file spells them.
@@ -29,8 +28,8 @@ func NewLogger(w io.Writer, o LogOptions) (*slog.Logger, *slog.LevelVar, error) 
 	}
 	options := &slog.HandlerOptions{Level: level, ReplaceAttr: lowerLevel}
 	switch {
-	case o.Format == "json" || (o.Format == "auto" && !isTerminal(w)):
-		return slog.New(slog.NewJSONHandler(w, options)), level, nil
+	case o.Format == "json" || (o.Format == "auto" && tty.Of(w).Width == 0):
+		return slog.New(slog.NewJSONHandler(tty.Escaping(w), options)), level, nil
 	case o.Format == "text" || o.Format == "auto":
 		return slog.New(slog.NewTextHandler(w, options)), level, nil
 	default:
@@ -44,9 +43,4 @@ func lowerLevel(groups []string, a slog.Attr) slog.Attr {
 		return slog.String(a.Key, strings.ToLower(a.Value.String()))
 	}
 	return a
-}
-
-func isTerminal(w io.Writer) bool {
-	f, ok := w.(*os.File)
-	return ok && term.IsTerminal(int(f.Fd()))
 }

@@ -58,7 +58,7 @@ func (l *Live) Show(tasks ...Task) {
 		return
 	}
 	if l.drawn != "" {
-		fmt.Fprintf(s, "\r\x1b[%dA\x1b[J", len(rows(l.drawn, s.Width)))
+		fmt.Fprintf(s.Writer, "\r\x1b[%dA\x1b[J", len(rows(l.drawn, s.Width)))
 	}
 	fmt.Fprint(s, next)
 	l.drawn = next

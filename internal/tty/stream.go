@@ -28,6 +28,9 @@ func Of(w io.Writer) Stream {
 	if s, ok := w.(Stream); ok {
 		return s
 	}
+	if escaping, ok := w.(escapingWriter); ok {
+		return Of(escaping.to)
+	}
 	f, ok := w.(*os.File)
 	if !ok || !term.IsTerminal(int(f.Fd())) {
 		return Stream{Writer: w}
@@ -73,7 +76,7 @@ func (s Stream) println(style Style, line string) {
 	if s.Color && style != Plain {
 		line = "\x1b[" + string(style) + "m" + line + "\x1b[0m"
 	}
-	fmt.Fprintln(s, line)
+	fmt.Fprintln(s.Writer, line)
 }
 
 // Item prints text behind a label, wrapped so that it stays to the right of it. Empty text prints nothing.
@@ -111,5 +114,5 @@ func (s Stream) Answer(answer, details func(Stream)) {
 	if s.Height > 0 && strings.Count(b.String(), "\n") >= s.Height {
 		b.WriteString("\n" + first)
 	}
-	fmt.Fprint(s, b.String())
+	fmt.Fprint(s.Writer, b.String())
 }

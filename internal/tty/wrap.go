@@ -3,7 +3,6 @@ package tty
 import (
 	"regexp"
 	"strings"
-	"unicode"
 
 	"github.com/jedib0t/go-pretty/v6/text"
 )
@@ -15,7 +14,7 @@ func spaces(n int) string { return strings.Repeat(" ", max(n, 0)) }
 // printable replaces control characters: some text comes from logs and names that any client of PostgreSQL can write.
 func printable(s string) string {
 	return strings.Map(func(r rune) rune {
-		if r != '\n' && unicode.IsControl(r) {
+		if r != '\n' && isControl(r) {
 			return ' '
 		}
 		return r

@@ -165,7 +165,7 @@ func (c *Cluster) unhealthy(st view.Status, g fsm.Group) (bad []string) {
 			add("%s is %s in epoch %s: %s", m.Name, self.Report.State, self.Report.Epoch, self.Reason)
 		case self.Job != "" || !self.Report.Open:
 			add("%s lets nobody in yet: %s", m.Name, self.Job)
-		case !m.Report.SameButLSN(self.Report):
+		case !m.Report.SameButLSN(self.Report.Sanitized()):
 			add("the leader has an old report of %s", m.Name)
 		case !g.Sync.Target().Has(m.ID) && !m.Tags.NoSync:
 			add("%s confirms nothing yet", m.Name)

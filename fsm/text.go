@@ -1,0 +1,170 @@
+package fsm
+
+import (
+	"cmp"
+	"encoding/json"
+	"reflect"
+	"slices"
+	"strings"
+)
+
+// Every string of every command passes through this file before the command is applied. So no text can add a line or an
+// escape sequence to the history, or make the state grow without bound.
+
+// These limits are in bytes.
+const (
+	maxName      = 1 << 10  // The limit applies to each string of a command that is checked.
+	maxMessage   = 4 << 10  // The limit applies to each string of a command that is sanitized.
+	maxWarnings  = 16 << 10 // The limit applies to Report.Doubts.
+	maxNode      = 64 << 10 // The limit applies to a Node in JSON.
+	maxRequestID = 128
+)
+
+// admitText refuses or sanitizes the text of a freshly decoded command, which it may change in place.
+//
+// A command that names or configures something is refused, because a changed name would mean something else. Any other
+// command is sanitized: a lease must be released, and a backup must end, whatever error message comes with it.
+func admitText(c Command) (Command, Result) {
+	v := reflect.New(reflect.TypeOf(c)).Elem()
+	v.Set(reflect.ValueOf(c))
+	switch c.(type) {
+	case Bootstrap, Join, NodePut, TokenPut, UserPut, UserLogin, SettingsPut, ParametersPut, GroupSet, OperationPut,
+		MaintenanceSet, SlotPut, BackupBegin, RestoreBegin, RestoreTestBegin, PointMade:
+		res := done
+		walkStrings(v, "", nameRule, func(field, text string, rule textRule) string {
+			if res.OK {
+				res = rule.check(strings.ToLower(field), text)
+			}
+			return text
+		})
+		return c, res
+	}
+	sanitizeStrings(v)
+	return v.Interface().(Command), done
+}
+
+// Sanitized returns the report as the state would store it.
+func (r Report) Sanitized() Report {
+	sanitizeStrings(reflect.ValueOf(&r).Elem())
+	return r
+}
+
+func sanitizeStrings(v reflect.Value) {
+	walkStrings(v, "", messageRule, func(_, text string, rule textRule) string { return rule.sanitize(text) })
+}
+
+// textRule says what a string may contain.
+type textRule struct {
+	maxBytes int
+	controls string // These control characters are allowed.
+}
+
+var (
+	nameRule      = textRule{maxBytes: maxName}
+	messageRule   = textRule{maxBytes: maxMessage}
+	warningsRule  = textRule{maxBytes: maxWarnings, controls: "\n"}
+	parameterRule = textRule{maxBytes: maxParameters, controls: "\t"}
+)
+
+// forbids reports whether r can end a line, control a terminal or reorder text. The ranges are written out, because all
+// nodes must agree on them whatever version of Unicode their binaries know.
+func (rule textRule) forbids(r rune) bool {
+	control := r < 0x20 || 0x7f <= r && r <= 0x9f || 0x2028 <= r && r <= 0x202e || 0x2066 <= r && r <= 0x2069
+	return control && !strings.ContainsRune(rule.controls, r)
+}
+
+func (rule textRule) check(field, text string) Result {
+	switch {
+	case len(text) > rule.maxBytes:
+		return refuse("%s %.40q... is too long: it has %d bytes, and the limit is %d kB",
+			field, text, len(text), rule.maxBytes>>10)
+	case strings.ContainsFunc(text, rule.forbids):
+		return refuse("%s %.200q has a control character: use one line of printable text", field, text)
+	}
+	return done
+}
+
+// sanitize replaces forbidden characters. It cuts the middle out of a long text, because a message begins with its
+// subject and ends with its hint.
+func (rule textRule) sanitize(text string) string {
+	if rule.forbids('\n') {
+		text = strings.ReplaceAll(strings.Trim(text, "\n"), "\n", "; ")
+	}
+	text = strings.Map(func(r rune) rune {
+		if rule.forbids(r) {
+			return ' '
+		}
+		return r
+	}, text)
+	if len(text) <= rule.maxBytes {
+		return text
+	}
+	const gap = " ... "
+	half := (rule.maxBytes - len(gap)) / 2
+	return strings.ToValidUTF8(text[:half]+gap+text[len(text)-half:], "")
+}
+
+// stringVisitor returns the replacement of a string. field is the name of the innermost struct field around the string.
+type stringVisitor func(field, text string, rule textRule) string
+
+// walkStrings replaces each string in v, which must be settable, including the keys of maps.
+func walkStrings(v reflect.Value, field string, rule textRule, visit stringVisitor) {
+	switch v.Kind() {
+	case reflect.String:
+		v.SetString(visit(field, v.String(), rule))
+	case reflect.Pointer:
+		if !v.IsNil() {
+			walkStrings(v.Elem(), field, rule, visit)
+		}
+	case reflect.Slice, reflect.Array:
+		for i := range v.Len() {
+			walkStrings(v.Index(i), field, rule, visit)
+		}
+	case reflect.Map:
+		walkMap(v, field, rule, visit)
+	case reflect.Struct:
+		for i := range v.NumField() {
+			switch f := v.Type().Field(i); {
+			case !f.IsExported():
+			case f.Type == reflect.TypeFor[Parameters]():
+				walkStrings(v.Field(i), f.Name, parameterRule, visit)
+			case f.Name == "Doubts":
+				walkStrings(v.Field(i), f.Name, warningsRule, visit)
+			default:
+				walkStrings(v.Field(i), f.Name, rule, visit)
+			}
+		}
+	}
+}
+
+// walkMap visits the entries in the order of their keys, because all nodes must get the same result.
+func walkMap(v reflect.Value, field string, rule textRule, visit stringVisitor) {
+	if v.Len() == 0 {
+		return
+	}
+	keys := v.MapKeys()
+	slices.SortFunc(keys, func(a, b reflect.Value) int {
+		if a.CanInt() {
+			return cmp.Compare(a.Int(), b.Int())
+		}
+		return cmp.Compare(a.String(), b.String())
+	})
+	replaced := reflect.MakeMapWithSize(v.Type(), len(keys))
+	key, value := reflect.New(v.Type().Key()).Elem(), reflect.New(v.Type().Elem()).Elem()
+	for _, original := range keys {
+		key.Set(original)
+		value.Set(v.MapIndex(original))
+		walkStrings(key, field, rule, visit)
+		walkStrings(value, field, rule, visit)
+		replaced.SetMapIndex(key, value)
+	}
+	v.Set(replaced)
+}
+
+// checkSize bounds the number of a node's tags and settings.
+func (n Node) checkSize() Result {
+	if data, err := json.Marshal(n); err != nil || len(data) > maxNode {
+		return refuse("node %s has too many tags or parameters: its record may have %d kB", n.Name, maxNode>>10)
+	}
+	return done
+}

@@ -1,0 +1,183 @@
+package fsm
+
+import (
+	"encoding/json"
+	"fmt"
+	"reflect"
+	"strings"
+	"testing"
+	"unicode"
+)
+
+// visitStrings calls visit for each string in a decoded JSON document, including the keys of objects.
+func visitStrings(doc any, visit func(string)) {
+	switch doc := doc.(type) {
+	case string:
+		visit(doc)
+	case []any:
+		for _, element := range doc {
+			visitStrings(element, visit)
+		}
+	case map[string]any:
+		for key, value := range doc {
+			visit(key)
+			visitStrings(value, visit)
+		}
+	}
+}
+
+// variants returns a copy of the command for each of its strings, in which that string ends with the suffix.
+func variants(t *testing.T, c Command, suffix string) (out []Command) {
+	for target := 0; ; target++ {
+		body, err := json.Marshal(c)
+		must(t, err)
+		clone := reflect.New(reflect.TypeOf(c))
+		must(t, json.Unmarshal(body, clone.Interface()))
+		remaining := target
+		appendToString(clone.Elem(), suffix, &remaining)
+		if remaining >= 0 {
+			return out
+		}
+		out = append(out, clone.Elem().Interface().(Command))
+	}
+}
+
+func appendToString(v reflect.Value, suffix string, remaining *int) {
+	switch v.Kind() {
+	case reflect.String:
+		if *remaining--; *remaining == -1 {
+			v.SetString(v.String() + suffix)
+		}
+	case reflect.Pointer:
+		if !v.IsNil() {
+			appendToString(v.Elem(), suffix, remaining)
+		}
+	case reflect.Slice:
+		for i := range v.Len() {
+			appendToString(v.Index(i), suffix, remaining)
+		}
+	case reflect.Struct:
+		for i := range v.NumField() {
+			if v.Type().Field(i).IsExported() {
+				appendToString(v.Field(i), suffix, remaining)
+			}
+		}
+	case reflect.Map:
+		for _, key := range v.MapKeys() {
+			newKey, value := reflect.New(key.Type()).Elem(), reflect.New(v.Type().Elem()).Elem()
+			newKey.Set(key)
+			value.Set(v.MapIndex(key))
+			appendToString(newKey, suffix, remaining)
+			appendToString(value, suffix, remaining)
+			v.SetMapIndex(key, reflect.Value{})
+			v.SetMapIndex(newKey, value)
+		}
+	}
+}
+
+// TestNoCommandStoresHostileText puts hostile text into each string of each command, in states that accept the command.
+func TestNoCommandStoresHostileText(t *testing.T) {
+	open, _ := play(t, NewState(), quorate...)
+	open, _ = play(t, open, SettingsPut{Settings: with(recorded(), func(s *Settings) { s.Backups.Tool = PgBackRest })})
+	backingUp, _ := play(t, open, BackupBegin{ID: "k"})
+	hostile := map[string]string{
+		"a line":   "\nforged",
+		"controls": "\x1b[2J\r\x00\x7f\u009b\u2028\u202e",
+		"70 kB":    strings.Repeat("ü", 35_000),
+	}
+	replayed := NewState()
+	for _, c := range everyCommand() {
+		for name, suffix := range hostile {
+			for _, variant := range variants(t, c, suffix) {
+				data, err := Encode(variant, "id", epochZero)
+				must(t, err)
+				for _, s := range []*State{replayed, open, backingUp} {
+					if next, _ := Apply(s, s.Index+1, data); hasHostileText(t, next) {
+						t.Errorf("%s in %.150s", name, data)
+					}
+				}
+			}
+		}
+		data, err := Encode(c, "", epochZero)
+		must(t, err)
+		replayed, _ = Apply(replayed, replayed.Index+1, data)
+	}
+}
+
+func hasHostileText(t *testing.T, s *State) (found bool) {
+	for id, n := range s.Nodes { // Doubts is a list of lines.
+		if strings.Contains(n.Report.Doubts, "\n") {
+			n.Report.Doubts = strings.ReplaceAll(n.Report.Doubts, "\n", "")
+			s.Nodes[id] = n
+		}
+	}
+	var doc any
+	data, err := json.Marshal(s)
+	must(t, err)
+	must(t, json.Unmarshal(data, &doc))
+	visitStrings(doc, func(text string) {
+		unprintable := strings.ContainsFunc(text, func(r rune) bool { return !unicode.IsPrint(r) })
+		found = found || unprintable || len(text) > 16<<10
+	})
+	return found
+}
+
+func TestHostileNamesAreRefused(t *testing.T) {
+	s, _ := play(t, NewState(), quorate...)
+	slot := func(database, plugin string) Command {
+		return SlotPut{Slot: Slot{Name: "x", Type: Logical, Database: database, Plugin: plugin}}
+	}
+	manyTags := node("b", 0)
+	manyTags.Tags.User = map[string]string{}
+	for i := range 10_000 {
+		manyTags.Tags.User[fmt.Sprint("tag", i)] = "v"
+	}
+	workMem := Parameters{Values: map[string]string{"work_mem": "1MB"}}
+	for _, c := range []struct {
+		command Command
+		reason  string
+	}{
+		{slot("app\nforged", "pgoutput"), "control character"},
+		{slot(strings.Repeat("d", 64), "pgoutput"), "63 bytes"},
+		{slot("app", "/tmp/canary.so"), "plugin"},
+		{slot("app", "../canary"), "plugin"},
+		{slot("app", "$libdir/canary"), "plugin"},
+		{slot("app", "canary.so"), "plugin"},
+		{OperationPut{Operation: Operation{ID: "o\x1b[2J", Kind: Switchover}}, "control character"},
+		{OperationPut{Operation: Operation{ID: strings.Repeat("o", 2000), Kind: Switchover}}, "2000 bytes"},
+		{NodePut{manyTags}, "64 kB"},
+		{ParametersPut{Scope: "group/00", Parameters: workMem}, "not known"},
+		{ParametersPut{Scope: "group/+0", Parameters: workMem}, "not known"},
+	} {
+		if _, res := play(t, s, c.command); res.OK || !strings.Contains(res.Reason, c.reason) {
+			t.Errorf("%.100v: %+v, want a refusal with %q", fmt.Sprint(c.command), res, c.reason)
+		}
+	}
+
+	data, err := Encode(TokenDrop{"t"}, strings.Repeat("i", 100_000), epochZero)
+	must(t, err)
+	if next, res := Apply(s, s.Index+1, data); res.OK || len(next.Requests) != len(s.Requests) {
+		t.Error("a request id of 100 kB was stored")
+	}
+}
+
+func TestOrdinaryTextIsKept(t *testing.T) {
+	s, _ := play(t, NewState(), quorate...)
+	config := Parameters{
+		Values: map[string]string{"search_path": strings.Repeat("s,", 5000) + "s"},
+		HBA:    []string{"host\tall\tall\t10.0.0.0/8\tscram-sha-256"},
+	}
+	s, res := play(t, s,
+		SlotPut{Slot: Slot{Name: "x", Type: Logical, Database: "Größe 数据", Plugin: "wal2json"}},
+		ParametersPut{Scope: OfGroup(0), Parameters: config},
+		Tick{map[NodeID]Report{"b": {Doubts: "one\ntwo"}}},
+		Release{Epoch: ep(1), Reason: "first\nsecond " + strings.Repeat("x", 100_000) + " remedy"},
+	)
+	if !res.OK || !s.Cluster.Tuning.Scopes[OfGroup(0)].Equal(config) || s.Nodes["b"].Report.Doubts != "one\ntwo" {
+		t.Errorf("%+v, warnings %q", res, s.Nodes["b"].Report.Doubts)
+	}
+	text := s.History[0][len(s.History[0])-1].Text
+	if !strings.Contains(text, "first; second") || !strings.HasSuffix(text, " remedy") || len(text) > 4096 {
+		t.Errorf("the history has %d bytes: %.100q", len(text), text)
+	}
+}
