@@ -96,28 +96,11 @@ func inEach(ws []citus.Wanted, do func(citus.Wanted, *admin.CitusAnswer) error) 
 }
 
 func (n *node) citusLook(ctx context.Context, ws []citus.Wanted, r admin.CitusRequest) ([]admin.CitusAnswer, error) {
-	switch r.Do {
-	case admin.CitusStatus:
-		var out []admin.CitusAnswer
-		state := n.consensus.State()
-		for _, d := range n.citus.Status(ctx, ws) {
-			if port := state.Cluster.Settings.CitusPoolPort; port != 0 {
-				if err := n.tryPools(ctx, state, port, []string{d.Database}); err != nil {
-					d.Problems = append(d.Problems, "Citus does not get through the connection pool of "+strings.ReplaceAll(err.Error(), "\n", ", nor of "))
-				}
-			}
-			out = append(out, admin.CitusAnswer{Database: d.Database, Status: &d})
-		}
-		return out, nil
-	case admin.CitusPlan:
-		return inEach(ws, func(w citus.Wanted, a *admin.CitusAnswer) (err error) {
-			a.Moves, err = n.citus.Plan(ctx, w, r.Options)
-			return err
-		}), nil
+	if r.Do != admin.CitusPlan {
+		return n.readCitus(ctx, ws, r.Do)
 	}
-	return inEach(ws, func(w citus.Wanted, a *admin.CitusAnswer) error {
-		g, err := n.citus.Progress(ctx, w)
-		a.Progress = &g
+	return inEach(ws, func(w citus.Wanted, a *admin.CitusAnswer) (err error) {
+		a.Moves, err = n.citus.Plan(ctx, w, r.Options)
 		return err
 	}), nil
 }

@@ -20,6 +20,7 @@ import (
 	"matriarch/consensus"
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
+	"matriarch/internal/admin"
 	"matriarch/internal/agent"
 	"matriarch/internal/api"
 	"matriarch/internal/archive"
@@ -27,6 +28,7 @@ import (
 	"matriarch/internal/config"
 	"matriarch/internal/identity"
 	"matriarch/internal/leader"
+	"matriarch/internal/limit"
 	"matriarch/internal/obs"
 	"matriarch/internal/postgres"
 	"matriarch/internal/progress"
@@ -74,6 +76,8 @@ type node struct {
 
 	certs *certificates.Keeper
 	joins joins
+
+	citusReads limit.Coalescer[admin.CitusAnswer]
 
 	changed  chan struct{}                        // the nodes of the state moved: peers.json is written anew
 	moved    chan struct{}                        // the state has news, for leaveDeposed
@@ -175,6 +179,7 @@ func (n *node) network() error {
 	netw := transport.TCP{Source: transport.SourceOf(n.cfg.Listen)}
 	n.mux, err = transport.Listen(netw, n.cfg.Listen, transport.ServerConfig{
 		Identity: tls, Log: n.log, Allow: n.authorizeConnection, Tokens: n.joinTokens, OnNewerIncarnation: n.onNewerIncarnation,
+		ClusterSize: n.clusterSize,
 	})
 	if err != nil {
 		return config.ListenError(err, "listen", n.cfg.Listen)
@@ -183,7 +188,7 @@ func (n *node) network() error {
 	n.client = transport.NewClient(n.dialer)
 	n.rpc = transport.NewRPCServer(n.log)
 	n.rpc.Guard(n.authorizeCall)
-	n.users = transport.NewRelayServer(n.log, n.relay)
+	n.users = n.newUserServer()
 	if n.arbiter != nil {
 		n.join = transport.NewJoinServer(n.log, n.redirectToLeader)
 	} else {

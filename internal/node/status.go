@@ -86,6 +86,9 @@ func (s source) Submit(ctx context.Context, c fsm.Command) (fsm.Result, error) {
 	if err := s.n.poolsReady(ctx, c); err != nil {
 		return fsm.Result{}, err
 	}
+	if err := s.n.checkSlotPlugin(ctx, c); err != nil {
+		return fsm.Result{}, err
+	}
 	if err := s.n.checkCommandKeepsShards(ctx, c); err != nil {
 		return fsm.Result{}, err
 	}

@@ -342,3 +342,12 @@ func slotParameters(c decide.Conf, major int) map[string]string {
 	}
 	return out
 }
+
+// HasLibrary reports whether a node's server has a shared library, such as an output plugin.
+func (p *Postgres) HasLibrary(ctx context.Context, n fsm.Node, name string) (bool, error) {
+	server, err := p.source(n, fsm.Epoch{})
+	if err != nil {
+		return false, err
+	}
+	return p.m.HasLibrary(ctx, server, name)
+}

@@ -136,10 +136,11 @@ func (s *Server) collect(p *screen, citus bool) {
 	wg.Wait()
 }
 
-// askCitus reads from PostgreSQL. An arbiter cannot, and asks the leader.
+// askCitus has the Raft leader read from PostgreSQL, so that the pages of all nodes share its connections. Without a
+// leader that can, this node reads.
 func (s *Server) askCitus(ctx context.Context, own view.Status, do admin.CitusDo) answer[[]admin.CitusAnswer] {
 	return s.citus.get(ctx, s.now(), string(do), func(ctx context.Context) (out []admin.CitusAnswer, err error) {
-		if leader, ok := own.State.Nodes[own.Raft.Leader]; ok && own.State.Nodes[own.Node].Arbiter() {
+		if leader, ok := own.State.Nodes[own.Raft.Leader]; ok && leader.ID != own.Node && !leader.Arbiter() {
 			err = s.cfg.Call(ctx, leader, admin.CallCitus, admin.CitusRequest{Do: do}, &out)
 			return out, err
 		}

@@ -3,7 +3,9 @@ package ui
 import (
 	"context"
 	"errors"
+	"log/slog"
 	"net/http/httptest"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -40,8 +42,31 @@ func TestNinthPageIsRefused(t *testing.T) {
 		for range mostRendering {
 			s.turns <- struct{}{}
 		}
-		if s.say(w, &screen{}, 200, "", ""); w.Code != 503 {
+		if s.say(w, &screen{r: httptest.NewRequest("GET", "/ui", nil)}, 200, "", ""); w.Code != 503 {
 			t.Errorf("status %d", w.Code)
+		}
+	})
+}
+
+func TestOneViewerCannotTakeAllTurns(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s, finish := New(Config{Log: slog.New(slog.DiscardHandler)}), make(chan struct{})
+		defer close(finish)
+		var rendering atomic.Int32
+		render := func(name string) {
+			p := &screen{r: httptest.NewRequest("GET", "/ui", nil), Who: &visitor{Name: name}}
+			s.render(httptest.NewRecorder(), p, 200, "message", func(*screen) {
+				rendering.Add(1)
+				<-finish
+			})
+		}
+		for range 100 {
+			go render("viewer")
+		}
+		synctest.Wait()
+		go render("operator")
+		if synctest.Wait(); rendering.Load() != 2+1 {
+			t.Errorf("%d pages are being rendered, want 2 of the viewer and 1 of the operator", rendering.Load())
 		}
 	})
 }

@@ -14,6 +14,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/internal/admin"
+	"matriarch/internal/limit"
 	"matriarch/internal/view"
 )
 
@@ -46,6 +47,9 @@ const (
 	policy        = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; form-action 'self'; base-uri 'none'; frame-ancestors 'none'"
 )
 
+// turnsPerClient is how many of the mostRendering turns one client can hold or wait for.
+const turnsPerClient = 2
+
 //go:embed templates static
 var files embed.FS
 
@@ -60,6 +64,7 @@ type Server struct {
 	handler http.Handler
 	now     func() time.Time
 	turns   chan struct{}
+	clients limit.Semaphores // See acquireTurn.
 
 	invited  atomic.Pointer[time.Time] // when the last code was made
 	codes    vault[visitor]
@@ -140,18 +145,42 @@ func (s *Server) show(name string, fill func(*screen)) http.HandlerFunc {
 	}
 }
 
-// render fills a screen and sends it. A slow reader holds no turn.
-func (s *Server) render(w http.ResponseWriter, p *screen, status int, name string, fill ...func(*screen)) {
+// acquireTurn waits for one of the turns to render a page. A visitor, or an address without a login, competes for only
+// turnsPerClient of them at once, so that one client cannot keep the others waiting.
+func (s *Server) acquireTurn(p *screen) (release func(), ok bool) {
+	ctx, cancel := context.WithTimeout(p.r.Context(), turnLimit)
+	defer cancel()
+	key := "address " + limit.Source(p.r.RemoteAddr)
+	if p.Who != nil {
+		key = "visitor " + p.Who.Name
+	}
+	releaseClient, err := s.clients.Acquire(ctx, key, turnsPerClient)
+	if err != nil {
+		return nil, false
+	}
 	select {
 	case s.turns <- struct{}{}:
-	case <-time.After(turnLimit):
+		return func() {
+			<-s.turns
+			releaseClient()
+		}, true
+	case <-ctx.Done():
+		releaseClient()
+		return nil, false
+	}
+}
+
+// render fills a screen and sends it. A slow reader holds no turn.
+func (s *Server) render(w http.ResponseWriter, p *screen, status int, name string, fill ...func(*screen)) {
+	release, ok := s.acquireTurn(p)
+	if !ok {
 		w.Header().Set("Retry-After", "2")
 		http.Error(w, "This node is rendering too many pages. Try again, or open another node.", http.StatusServiceUnavailable)
 		return
 	}
 	var b bytes.Buffer
 	err := func() error {
-		defer func() { <-s.turns }()
+		defer release()
 		for _, f := range fill {
 			f(p)
 		}

@@ -1,0 +1,62 @@
+package node
+
+import (
+	"context"
+	"strings"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"matriarch/citus"
+	"matriarch/internal/admin"
+)
+
+// citusReadTimeout bounds one reading of the status or the progress in one database.
+const citusReadTimeout = 15 * time.Second
+
+// readCitus answers admin.CitusStatus or admin.CitusProgress. Viewers may ask for both, and both open superuser
+// connections. So concurrent callers share one reading of each kind per database.
+func (n *node) readCitus(ctx context.Context, ws []citus.Wanted, do admin.CitusDo) ([]admin.CitusAnswer, error) {
+	var g errgroup.Group
+	read := n.readCitusStatus
+	if do == admin.CitusProgress {
+		read = n.readCitusProgress
+	}
+	answers := make([]admin.CitusAnswer, len(ws))
+	for i, w := range ws {
+		g.Go(func() (err error) {
+			key := string(do) + " " + w.Database
+			answers[i], err = n.citusReads.Do(ctx, key, func(ctx context.Context) admin.CitusAnswer {
+				ctx, cancel := context.WithTimeout(ctx, citusReadTimeout)
+				defer cancel()
+				return read(ctx, w)
+			})
+			return err
+		})
+	}
+	if err := g.Wait(); err != nil {
+		return nil, err
+	}
+	return answers, nil
+}
+
+func (n *node) readCitusStatus(ctx context.Context, w citus.Wanted) admin.CitusAnswer {
+	status := n.citus.Status(ctx, []citus.Wanted{w})[0]
+	state := n.consensus.State()
+	if port := state.Cluster.Settings.CitusPoolPort; port != 0 {
+		if err := n.tryPools(ctx, state, port, []string{w.Database}); err != nil {
+			failures := strings.ReplaceAll(err.Error(), "\n", ", nor of ")
+			status.Problems = append(status.Problems, "Citus does not get through the connection pool of "+failures)
+		}
+	}
+	return admin.CitusAnswer{Database: w.Database, Status: &status}
+}
+
+func (n *node) readCitusProgress(ctx context.Context, w citus.Wanted) admin.CitusAnswer {
+	progress, err := n.citus.Progress(ctx, w)
+	answer := admin.CitusAnswer{Database: w.Database, Progress: &progress}
+	if err != nil {
+		answer.Error = superseded(err).Error()
+	}
+	return answer
+}

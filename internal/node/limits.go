@@ -1,0 +1,70 @@
+package node
+
+import (
+	"context"
+	"encoding/json"
+
+	"matriarch/fsm"
+	"matriarch/internal/admin"
+	"matriarch/internal/limit"
+	"matriarch/transport"
+)
+
+var (
+	viewerQuota = transport.Quota{Conns: 32, RequestBytes: 16 << 10}
+	// operatorQuota also applies to admins. Some of their commands call all nodes of a large cluster at once.
+	operatorQuota = transport.Quota{Conns: 2048, RequestBytes: transport.MaxRequest}
+)
+
+// callsPerViewer is how many calls of one viewer a node carries out at once. Further calls wait.
+const callsPerViewer = 2
+
+// clusterSize returns the number of nodes, or 0 while the node starts.
+func (n *node) clusterSize() int {
+	if !n.opened.Load() {
+		return 0
+	}
+	return len(n.consensus.State().Nodes)
+}
+
+// atMostViewer reports whether this node's copy of the state gives a key no role above viewer.
+func (n *node) atMostViewer(key string) bool {
+	u, _ := n.consensus.State().UserOf(key)
+	return !u.Role.Covers(fsm.Operator)
+}
+
+// newUserServer returns the server for users' calls, with the limits of their roles.
+func (n *node) newUserServer() *transport.RPCServer {
+	var calls limit.Semaphores
+	server := transport.NewRelayServer(n.log, func(
+		ctx context.Context, from transport.Peer, to, call string, body json.RawMessage,
+	) (json.RawMessage, error) {
+		if n.atMostViewer(from.Key) {
+			release, err := calls.Acquire(ctx, from.Key, callsPerViewer)
+			if err != nil {
+				return nil, refusal("the call has timed out behind other calls of the same user")
+			}
+			defer release()
+			if call == admin.CallCitus {
+				to = string(n.citusReader())
+			}
+		}
+		return n.relay(ctx, from, to, call, body)
+	})
+	server.LimitUsers(func(from transport.Peer) transport.Quota {
+		if n.atMostViewer(from.Key) {
+			return viewerQuota
+		}
+		return operatorQuota
+	})
+	return server
+}
+
+// citusReader returns the node that reads Citus' status for viewers: the Raft leader if it can, and else this node. A
+// viewer who could choose the node could have every node hold connections to the same primary.
+func (n *node) citusReader() fsm.NodeID {
+	if leader, ok := n.consensus.State().Nodes[n.consensus.Status().Leader]; ok && !leader.Arbiter() {
+		return leader.ID
+	}
+	return n.id.NodeID
+}
