@@ -78,7 +78,9 @@ func everyCommand() []Command {
 		MaintenanceSet{Group: 0, Primary: "a", By: "me"},
 		MaintenanceOver{Group: 0, Number: 47, Instance: "i"},
 		GroupSet{Group: 0, Stay: new(true)},
-		UserPut{User{Name: "ann", Role: Operator, Token: &Token{ID: "u", Hash: "h", Expires: epochZero}, Expires: epochZero}, "me"},
+		UserPut{By: "me", User: User{
+			Name: "ann", Role: Operator, Token: &Token{ID: "u", Hash: "h", Expires: epochZero}, Expires: epochZero,
+		}},
 		UserLogin{"u", "key"},
 		UserDrop{"bob", "me"},
 		Asked{"a", "restart", "ann"},

@@ -108,8 +108,9 @@ func (ParametersPut) since() int { return 2 }
 
 func (e entry) parametersPut(c ParametersPut) Result {
 	t := &e.Cluster.Tuning
-	was := t.Scopes[c.Scope]
-	if why := e.scopeMissing(c.Scope); why != "" {
+	// The parameters of a group outlive its last node and apply to a later group of that number, so they stay editable.
+	was, exists := t.Scopes[c.Scope]
+	if why := e.scopeMissing(c.Scope); why != "" && !exists {
 		return refuse("%s", why)
 	}
 	if why := e.noTrial(c); why != "" {

@@ -39,6 +39,9 @@ type User struct {
 type UserPut struct {
 	User User   `json:"user"`
 	By   string `json:"by"`
+
+	// RevokeToken discards the user's pending token, unless User has a new one.
+	RevokeToken bool `json:"revoke_token,omitempty" since:"2"`
 }
 
 // UserLogin gives a user a key in exchange for its token. The proposer has checked the token's secret.
@@ -102,7 +105,7 @@ func (e entry) userPut(c UserPut) Result {
 		return refuse("user %s is not known", u.Name)
 	}
 	u.Key = old.Key
-	if u.Token == nil {
+	if u.Token == nil && !c.RevokeToken {
 		u.Token = old.Token
 	}
 	e.setUser(u)

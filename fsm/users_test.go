@@ -9,7 +9,7 @@ import (
 
 func TestUsers(t *testing.T) {
 	invited := func(name string, r Role, token string) UserPut {
-		return UserPut{User{Name: name, Role: r, Token: &Token{ID: token, Hash: "h"}}, "me"}
+		return UserPut{User: User{Name: name, Role: r, Token: &Token{ID: token, Hash: "h"}}, By: "me"}
 	}
 	s, _ := play(t, NewState(), append(slices.Clip(opened), invited("ann", Operator, "t1"), UserLogin{"t1", "key-a"}, invited("bob", Viewer, "t2"))...)
 	for name, tt := range map[string]struct {
@@ -20,10 +20,10 @@ func TestUsers(t *testing.T) {
 		"a key belongs to one":    {UserLogin{"t2", "key-a"}, "that of user ann"},
 		"a node's account":        {invited("root@h1", Admin, "t3"), "a name has"},
 		"no role":                 {invited("eve", "", "t3"), "use viewer, operator or admin"},
-		"another role of nobody":  {UserPut{User{Name: "eve", Role: Admin}, "me"}, "not known"},
+		"another role of nobody":  {UserPut{User: User{Name: "eve", Role: Admin}, By: "me"}, "not known"},
 		"removed, but never made": {UserDrop{"eve", "me"}, "not known"},
 		"itself":                  {UserDrop{"ann", "ann"}, "cannot remove themselves"},
-		"another role":            {UserPut{User{Name: "ann", Role: Admin}, "me"}, ""},
+		"another role":            {UserPut{User: User{Name: "ann", Role: Admin}, By: "me"}, ""},
 		"logs in anew":            {invited("ann", Operator, "t3"), ""},
 	} {
 		next, res := play(t, s, tt.c)

@@ -3,6 +3,7 @@ package main
 import (
 	"errors"
 	"fmt"
+	"io"
 	"maps"
 	"os"
 	"os/signal"
@@ -14,8 +15,25 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/internal/admin"
+	"matriarch/internal/certificates"
+	"matriarch/internal/tty"
 	"matriarch/transport"
 )
+
+// caRotation is one run of 'matriarch ca rotate'. Decision 94 gives the reasons for its steps.
+type caRotation struct {
+	p  *program
+	c  *cli.Context
+	cl cluster // replaced after each step
+
+	callerKey string // the hash of the calling user's key; empty on a node
+}
+
+// caKeyPair is a CA with its private key, both in PEM.
+type caKeyPair struct {
+	fingerprint string
+	cert, key   []byte
+}
 
 func (p *program) caRotate(c *cli.Context) error {
 	if _, err := arguments(c); err != nil {
@@ -24,183 +42,346 @@ func (p *program) caRotate(c *cli.Context) error {
 	if c.Bool("force") && c.Bool("abandon") {
 		return usagef(c, "--abandon needs all nodes: not with --force")
 	}
-	cl, err := p.connect(c)
-	if err != nil {
+	if c.Bool("dry-run") && c.Bool("abandon") {
+		return usagef(c, "--abandon has no dry run")
+	}
+	r := &caRotation{p: p, c: c}
+	if err := r.connect(); err != nil {
 		return err
 	}
-	defer func() { cl.Close() }()
-	answers, s, err := p.present(c, cl)
+	defer func() { r.cl.Close() }()
+	s, err := readNewestState(c, r.cl)
 	if err != nil {
-		return err
+		return fmt.Errorf("ca rotate: %w", err)
+	}
+	if c.Bool("dry-run") {
+		items := listAccess(s)
+		return emit(c, items, func(w io.Writer) { printAccess(w, items) })
+	}
+	answers, missing := askDatabaseNodes(c, r.cl, s, admin.KeysRequest{Do: admin.KeysShow})
+	for _, n := range s.Members(fsm.NoGroup) {
+		if _, err := r.cl.Certificates(c.Context, n, admin.CertificatesRequest{}); err != nil {
+			missing = append(missing, arbiterError(n, err))
+		}
+	}
+	if missing != nil && !c.Bool("force") {
+		return fmt.Errorf("ca rotate refused: every node has to take part: %w: bring it back or remove it, "+
+			"or use --force, after which it has to join again", missing)
 	}
 	if c.Bool("abandon") {
-		return p.caAbandon(c, cl, s, answers)
+		return r.abandon(s, answers)
 	}
-	question := fmt.Sprintf("The CA of cluster %s is replaced on %d nodes; join tokens made so far are revoked.", s.Cluster.ID, len(answers))
-	if begun := underWay(answers); begun != "" {
-		question += fmt.Sprintf("\nA replacement by the CA %s was begun and goes on. If none of you began it, stop here: 'matriarch ca rotate --abandon' first.", begun)
+	if missing != nil {
+		r.notify("These nodes keep the old CA and are locked out: %v. After a theft the attacker can still control "+
+			"them: remove them instead of joining them again.", missing)
 	}
-	if err := p.confirm(c, "yes", question); err != nil {
-		return err
-	}
-	// Ctrl-C ends with what to do next.
-	ctx, stop := signal.NotifyContext(c.Context, os.Interrupt, syscall.SIGTERM)
-	defer stop()
-	c.Context = ctx
-	ca, cert, key, err := nextCA(c, cl, s, answers)
+	return r.run(s, answers)
+}
+
+// connect opens new connections to the cluster, with this host's present certificate and CAs.
+func (r *caRotation) connect() error {
+	at, err := r.p.place(r.c)
 	if err != nil {
 		return err
 	}
-	for _, step := range []struct {
-		text string
-		r    admin.KeysRequest
-	}{
-		{"trusts the new CA too", admin.KeysRequest{Do: admin.KeysTrust, Cert: cert, Key: key}},
-		{"shows certificates of the new CA", admin.KeysRequest{Do: admin.KeysSign, CA: ca}},
-		{"trusts the new CA only", admin.KeysRequest{Do: admin.KeysDrop, CA: ca}},
-	} {
-		if err := rotateStep(c, cl, step.text, step.r); err != nil {
-			return err
+	if at.user != nil {
+		key, err := transport.LoadUserKey([]byte(at.user.Key))
+		if err != nil {
+			return fmt.Errorf("context %s: %w: log in again", at.user.Name, err)
 		}
-		// This host's certificates changed with the node's: connections made from now on need the new ones.
-		cl.Close()
-		if cl, err = p.connect(c); err != nil {
-			return err
-		}
+		r.callerKey = key.Hash()
 	}
-	return finished(c, cl, ca)
+	cl, err := r.p.openAt(at)
+	if err != nil {
+		return err
+	}
+	if r.cl != nil {
+		r.cl.Close()
+	}
+	r.cl = cl
+	return nil
 }
 
-// underWay is the CA that nodes trust beside the one that signs; empty when no rotation was begun.
-func underWay(answers map[fsm.NodeID]admin.KeysAnswer) string {
-	for _, a := range answers {
-		if a.Report.Next != "" {
-			return a.Report.Next
+// notify writes a message to standard error, also with --yes.
+func (r *caRotation) notify(format string, args ...any) { tty.Of(r.p.err).Linef(format, args...) }
+
+// run lets the operator review the state s, revokes credentials, and replaces the CA by one that it generates.
+func (r *caRotation) run(s *fsm.State, answers map[fsm.NodeID]admin.KeysAnswer) error {
+	unfinished, holder, err := findUnfinishedRotation(s, answers)
+	if err != nil {
+		return err
+	}
+	if err := r.review(s, unfinished); err != nil {
+		return err
+	}
+	// Ctrl-C ends the command with a message that says how to continue.
+	ctx, stop := signal.NotifyContext(r.c.Context, os.Interrupt, syscall.SIGTERM)
+	defer stop()
+	r.c.Context = ctx
+	expected := r.listAccessAfterRevocation(s)
+	if err := r.revokeCredentials(s); err != nil {
+		return fmt.Errorf("ca rotate stopped before the first step: %w: run it again", err)
+	}
+	if s, err = readNewestState(r.c, r.cl); err == nil {
+		err = checkAccessUnchanged(s, expected)
+	}
+	if err != nil {
+		return fmt.Errorf("ca rotate stopped before the first step: %w", err)
+	}
+	if unfinished != "" {
+		if err := r.finishEarlierRotation(s, answers, unfinished, holder); err != nil {
+			return err
 		}
 	}
-	return ""
+	ca, err := generateCA(s.Cluster.ID)
+	if err != nil {
+		return fmt.Errorf("ca rotate: %w", err)
+	}
+	if err := r.rotateTo(ca, "the new CA"); err != nil {
+		return err
+	}
+	if s, err = readNewestState(r.c, r.cl); err == nil {
+		// A holder of the old CA's key was able to add users and tokens until the last step.
+		err = errors.Join(r.revokeCredentials(s), checkAccessUnchanged(s, expected), r.checkRotated(s, ca.fingerprint))
+	}
+	if err != nil {
+		return fmt.Errorf("ca rotate: the CA is %s, but the final check failed: %w", ca.fingerprint, err)
+	}
+	return done(r.c, "the CA is %s", ca.fingerprint)
 }
 
-// rotateStep has every node take one step. One that does not answer stops the rotation, but for --force; one that refuses always does: it
-// is there, and would be shut out by the next.
-func rotateStep(c *cli.Context, cl cluster, text string, r admin.KeysRequest) error {
-	answers, _, err := everyNode(c, cl, r)
-	for _, a := range answers {
-		fmt.Fprintf(c.App.ErrWriter, "%s %s\n", a.Report.Node, text)
+// review shows what grants access and what the command is going to do, and asks for confirmation.
+func (r *caRotation) review(s *fsm.State, unfinished string) error {
+	printAccess(r.p.err, listAccess(s))
+	if unfinished != "" {
+		r.notify("An unfinished rotation to the CA %s was found. It is finished first, and that CA is then replaced "+
+			"too. If no operator began it, an attacker did: see docs/security.md#when-a-secret-leaks.", unfinished)
 	}
-	missing, some := errors.AsType[away](err)
-	if err == nil || some && c.Bool("force") && !missing.refused() {
+	question := fmt.Sprintf("The CA of cluster %s is replaced on %d nodes, and all tokens are revoked.",
+		s.Cluster.ID, len(s.Nodes))
+	if users := len(slices.DeleteFunc(slices.Collect(maps.Values(s.Users)), r.keepsUser)); users > 0 {
+		question += fmt.Sprintf(" Users are removed (%d); in a routine rotation, --keep-users keeps them.", users)
+	}
+	return r.p.confirm(r.c, "yes", question+" The other items stay: stop here if you do not recognize one.")
+}
+
+// keepsUser reports whether a user outlives the rotation. The caller is identified by the key, because an attacker may
+// have given the caller's name to another user.
+func (r *caRotation) keepsUser(u fsm.User) bool {
+	return r.c.Bool("keep-users") || r.callerKey != "" && u.Key == r.callerKey
+}
+
+// listAccessAfterRevocation returns what listAccess is expected to return after revokeCredentials.
+func (r *caRotation) listAccessAfterRevocation(s *fsm.State) []accessItem {
+	return slices.DeleteFunc(listAccess(s), func(item accessItem) bool {
+		return item.Kind == accessJoinToken || item.Kind == accessLoginToken ||
+			item.Kind == accessUser && !r.keepsUser(s.Users[item.Name])
+	})
+}
+
+// revokeCredentials revokes the join tokens and login tokens in s, and removes the users that are not kept. It ignores
+// refusals, which a concurrent removal causes: checkAccessUnchanged finds what is left.
+func (r *caRotation) revokeCredentials(s *fsm.State) error {
+	var requests []admin.Request
+	for _, id := range slices.Sorted(maps.Keys(s.Tokens)) {
+		requests = append(requests, admin.Request{TokenDrop: &fsm.TokenDrop{ID: id}})
+	}
+	for _, name := range slices.Sorted(maps.Keys(s.Users)) {
+		switch u := s.Users[name]; {
+		case !r.keepsUser(u):
+			requests = append(requests, admin.Request{UserDrop: &fsm.UserDrop{Name: name, By: operator()}})
+			fmt.Fprintf(r.p.err, "removing user %s; if you recognize the user and the role, run afterwards:\n    %s\n",
+				escapeUnprintable(name), userAddCommand(u, r.p.now()))
+		case u.Token != nil: // A login with this token would replace the user's key.
+			u.Token = nil
+			put := fsm.UserPut{User: u, RevokeToken: true, By: operator()}
+			requests = append(requests, admin.Request{UserPut: &put})
+		}
+	}
+	for _, request := range requests {
+		err := submit(r.c, r.cl, request)
+		if _, refused := errors.AsType[*refusalError](err); err != nil && !refused {
+			return fmt.Errorf("revoke users and tokens: %w", err)
+		}
+	}
+	return nil
+}
+
+// checkAccessUnchanged returns an error that lists how the items in s differ from those that the operator reviewed.
+func checkAccessUnchanged(s *fsm.State, reviewed []accessItem) error {
+	now := listAccess(s)
+	changes := describeMissing("- ", reviewed, now) + describeMissing("+ ", now, reviewed)
+	if changes == "" {
 		return nil
 	}
-	return fmt.Errorf("ca rotate stopped before the next step, nothing is broken: %w: run it again when all nodes answer, or with --force, after which the missing nodes must join again", err)
+	return fmt.Errorf("items that grant access or run code changed after they were listed:%s\nIf no operator changed "+
+		"them, an attacker still has access, also to a new CA's key: see docs/security.md#when-a-secret-leaks. "+
+		"Then run the command again", changes)
 }
 
-// refused reports whether one of the nodes is there, and says no.
-func (a away) refused() bool {
-	for _, err := range a {
-		if _, said := errors.AsType[*transport.Error](err); said {
-			return true
+// findUnfinishedRotation returns the fingerprint of the CA that an unfinished rotation leads to, and a database node
+// that has the CA's key. The fingerprint is empty if there is no such rotation.
+func findUnfinishedRotation(s *fsm.State, answers map[fsm.NodeID]admin.KeysAnswer) (string, fsm.Node, error) {
+	staged, signing := map[string]fsm.Node{}, map[string]bool{}
+	for _, n := range s.Servers() {
+		a, answered := answers[n.ID]
+		switch {
+		case !answered:
+			continue
+		case a.Report.Old != "":
+			return a.Report.Signing, n, nil
+		case a.Report.Next != "":
+			staged[a.Report.Next] = n
 		}
+		signing[a.Report.Signing] = true
 	}
-	return false
+	if len(staged) > 1 {
+		return "", fsm.Node{}, fmt.Errorf("ca rotate refused: %d different rotations are unfinished: make sure that "+
+			"no operator is running one, then run 'matriarch ca rotate --abandon'", len(staged))
+	}
+	for fingerprint, n := range staged {
+		return fingerprint, n, nil
+	}
+	if len(signing) > 1 {
+		return "", fsm.Node{}, errors.New("ca rotate refused: nodes disagree about the CA and no rotation is under " +
+			"way: see 'matriarch certificates show'; nodes that were down have to join again")
+	}
+	return "", fsm.Node{}, nil
 }
 
-// finished looks once more: a node may have joined in between.
-func finished(c *cli.Context, cl cluster, ca string) error {
-	answers, s, err := everyNode(c, cl, admin.KeysRequest{Do: admin.KeysShow})
-	if _, some := errors.AsType[away](err); err != nil && (!some || !c.Bool("force")) {
-		return fmt.Errorf("ca rotate: the CA is %s, but not all nodes could be asked at the end: %w: run it again", ca, err)
-	}
-	for _, id := range s.NodeIDs() {
-		if a, ok := answers[id]; ok && (a.Report.Signing != ca || a.Report.Next != "" || a.Report.Old != "" || !a.Report.Signed()) {
-			return fmt.Errorf("ca rotate: %s missed some steps: run it again", s.Name(id))
+// finishEarlierRotation completes the rotation to the CA with the given fingerprint, whose key the node holder has.
+func (r *caRotation) finishEarlierRotation(
+	s *fsm.State, answers map[fsm.NodeID]admin.KeysAnswer, fingerprint string, holder fsm.Node,
+) error {
+	// A node that has staged yet another CA would refuse every step, and --abandon is no longer possible.
+	for id, a := range answers {
+		if next := a.Report.Next; next != "" && next != fingerprint {
+			forget := admin.KeysRequest{Do: admin.KeysForget, CA: next}
+			if _, err := r.cl.Keys(r.c.Context, s.Nodes[id], forget); err != nil {
+				return fmt.Errorf("ca rotate: discard the CA %s: %w", next, err)
+			}
 		}
 	}
-	// Hosts compare the CA with their token, but nobody makes an attacker do so.
-	for _, id := range slices.Sorted(maps.Keys(s.Tokens)) {
-		if err := submit(c, cl, admin.Request{TokenDrop: &fsm.TokenDrop{ID: id}}); err != nil && !revoked(c, cl, id) {
-			return fmt.Errorf("ca rotate: the CA is %s, but a join token from before is left: %w: revoke it with 'matriarch token revoke %s'", ca, err, id)
-		}
-	}
-	return done(c, "the CA is %s", ca)
-}
-
-// revoked reports whether somebody else has revoked a token.
-func revoked(c *cli.Context, cl cluster, id string) bool {
-	st, err := cl.Cluster(c.Context)
+	a, err := r.cl.Keys(r.c.Context, holder, admin.KeysRequest{Do: admin.KeysHand, CA: fingerprint})
 	if err != nil {
-		return false
+		return fmt.Errorf("ca rotate: fetch the CA of the unfinished rotation: %w", err)
 	}
-	_, left := st.State.Tokens[id]
-	return !left
+	return r.rotateTo(caKeyPair{fingerprint, a.Cert, a.Key}, "the unfinished rotation's CA")
 }
 
-// caAbandon takes the first step of a rotation back.
-func (p *program) caAbandon(c *cli.Context, cl cluster, s *fsm.State, answers map[fsm.NodeID]admin.KeysAnswer) error {
-	staged, signing := map[string]bool{}, map[string]bool{}
-	for _, id := range s.NodeIDs() {
-		r := answers[id].Report
-		signing[r.Signing] = true
-		if r.Old != "" || len(signing) > 1 {
-			return fmt.Errorf("ca rotate --abandon refused: %s shows certificates of the new CA, or did: only forward is possible, with 'matriarch ca rotate'", s.Name(id))
+func generateCA(clusterID string) (caKeyPair, error) {
+	ca, err := transport.NewCA(clusterID, time.Now())
+	if err != nil {
+		return caKeyPair{}, err
+	}
+	key, err := ca.KeyPEM()
+	return caKeyPair{ca.Fingerprint(), ca.CertPEM(), key}, err
+}
+
+// rotateTo takes all nodes through the three steps. Progress messages call the CA by label.
+func (r *caRotation) rotateTo(ca caKeyPair, label string) error {
+	for _, step := range []struct {
+		result  string
+		request admin.KeysRequest
+	}{
+		{"trusts " + label + " too", admin.KeysRequest{Do: admin.KeysTrust, Cert: ca.cert, Key: ca.key}},
+		{"shows certificates of " + label, admin.KeysRequest{Do: admin.KeysSign, CA: ca.fingerprint}},
+		{"trusts " + label + " only", admin.KeysRequest{Do: admin.KeysDrop, CA: ca.fingerprint}},
+	} {
+		if err := r.takeStep(step.request, step.result); err != nil {
+			return fmt.Errorf("ca rotate stopped before the next step, nothing is broken: %w: run it again when all "+
+				"nodes answer, or with --force, after which the missing nodes must join again", err)
 		}
-		if r.Next != "" {
-			staged[r.Next] = true
+		if err := r.connect(); err != nil { // This host's certificates have changed with its node's.
+			return err
+		}
+	}
+	return nil
+}
+
+// takeStep sends one step to every database node. A node that does not answer stops the rotation unless --force is
+// given. A node that refuses always stops it, because the next step would lock out a running node. Each arbiter then
+// renews its certificate, and so adopts the CAs of the others. Only checkRotated evaluates an arbiter's answer.
+func (r *caRotation) takeStep(request admin.KeysRequest, result string) error {
+	s, err := readNewestState(r.c, r.cl) // A node may have joined since the last step.
+	if err != nil {
+		return err
+	}
+	answers, failed := askDatabaseNodes(r.c, r.cl, s, request)
+	for _, n := range s.Servers() {
+		if _, ok := answers[n.ID]; ok {
+			r.notify("%s %s", escapeUnprintable(n.Name), result)
+		}
+	}
+	if failed != nil && (!r.c.Bool("force") || failed.refused()) {
+		return failed
+	}
+	for _, n := range s.Members(fsm.NoGroup) {
+		if _, err := r.cl.Certificates(r.c.Context, n, admin.CertificatesRequest{Renew: true}); err != nil {
+			r.notify("%v", arbiterError(n, err))
+		}
+	}
+	return nil
+}
+
+// checkRotated returns an error unless every node uses the given CA and no other. With --force it skips the nodes that
+// do not answer.
+func (r *caRotation) checkRotated(s *fsm.State, fingerprint string) error {
+	isRotated := func(report certificates.Report) bool {
+		return report.Signing == fingerprint && report.Next == "" && report.Old == "" && report.Signed()
+	}
+	var errs []error
+	answers, failed := askDatabaseNodes(r.c, r.cl, s, admin.KeysRequest{Do: admin.KeysShow})
+	if failed != nil && !r.c.Bool("force") {
+		errs = append(errs, fmt.Errorf("not all nodes answered: %w: run it again", failed))
+	}
+	for _, n := range s.Servers() {
+		if a, ok := answers[n.ID]; ok && !isRotated(a.Report) {
+			errs = append(errs, fmt.Errorf("%s missed some steps: run it again", n.Name))
+		}
+	}
+	for _, n := range s.Members(fsm.NoGroup) {
+		// Only a renewal proves that an arbiter has dropped the old CA: its report names just the CA that signs.
+		report, err := r.cl.Certificates(r.c.Context, n, admin.CertificatesRequest{Renew: true})
+		if err == nil && !isRotated(report) || err != nil && !r.c.Bool("force") {
+			errs = append(errs, fmt.Errorf("arbiter %s has not adopted the new CA: remove it with '%s', "+
+				"or join it again if you trust it", escapeUnprintable(n.Name), commandOn(n.Name, "remove")))
+		}
+	}
+	return errors.Join(errs...)
+}
+
+// arbiterError quotes the error of a call to an arbiter, because the arbiter may have chosen the text.
+func arbiterError(n fsm.Node, err error) error {
+	return fmt.Errorf("the call to arbiter %s failed: %q", escapeUnprintable(n.Name), err.Error())
+}
+
+// abandon takes back the first step of an unfinished rotation.
+func (r *caRotation) abandon(s *fsm.State, answers map[fsm.NodeID]admin.KeysAnswer) error {
+	staged, signing := map[string]bool{}, map[string]bool{}
+	for _, n := range s.Servers() {
+		report := answers[n.ID].Report
+		signing[report.Signing] = true
+		if report.Old != "" || len(signing) > 1 {
+			return fmt.Errorf("ca rotate --abandon refused: %s shows certificates of the new CA, or did: "+
+				"only forward is possible, with 'matriarch ca rotate'", n.Name)
+		}
+		if report.Next != "" {
+			staged[report.Next] = true
 		}
 	}
 	if len(staged) == 0 {
-		return done(c, "no CA rotation is under way")
+		return done(r.c, "no CA rotation is under way")
 	}
-	if err := p.confirm(c, "yes", "The unfinished CA rotation is abandoned. Make sure that no other operator is running it."); err != nil {
+	const question = "The unfinished CA rotation is abandoned. Make sure that no other operator is running it."
+	if err := r.p.confirm(r.c, "yes", question); err != nil {
 		return err
 	}
 	for ca := range staged {
-		if _, _, err := everyNode(c, cl, admin.KeysRequest{Do: admin.KeysForget, CA: ca}); err != nil {
+		forget := admin.KeysRequest{Do: admin.KeysForget, CA: ca}
+		if err := r.takeStep(forget, "does not trust the CA "+short(ca)); err != nil {
 			return fmt.Errorf("ca rotate --abandon stopped, nothing is broken: %w: run it again", err)
 		}
 	}
-	return done(c, "the CA rotation is abandoned")
-}
-
-// present is what all nodes show; with --force those that answer will do.
-func (p *program) present(c *cli.Context, cl cluster) (map[fsm.NodeID]admin.KeysAnswer, *fsm.State, error) {
-	answers, s, err := everyNode(c, cl, admin.KeysRequest{Do: admin.KeysShow})
-	if _, some := errors.AsType[away](err); err != nil && (!some || !c.Bool("force")) {
-		return nil, nil, fmt.Errorf("ca rotate refused: every node has to take part: %w: bring it back or remove it, or use --force, after which it has to join again", err)
-	}
-	return answers, s, nil
-}
-
-// nextCA is the CA to go to: the one of a rotation under way, or a new one.
-func nextCA(c *cli.Context, cl cluster, s *fsm.State, answers map[fsm.NodeID]admin.KeysAnswer) (fingerprint string, cert, key []byte, err error) {
-	signing := map[string]bool{}
-	var has fsm.NodeID // a node that has come furthest
-	for _, id := range s.NodeIDs() {
-		a, ok := answers[id]
-		if !ok {
-			continue
-		}
-		signing[a.Report.Signing] = true
-		switch {
-		case a.Report.Old != "":
-			has, fingerprint = id, a.Report.Signing
-		case a.Report.Next != "" && has == "":
-			has, fingerprint = id, a.Report.Next
-		}
-	}
-	if has != "" {
-		h, err := cl.Keys(c.Context, s.Nodes[has], admin.KeysRequest{Do: admin.KeysHand, CA: fingerprint})
-		return fingerprint, h.Cert, h.Key, err
-	}
-	if len(signing) > 1 {
-		return "", nil, nil, errors.New("ca rotate refused: nodes disagree about the CA and no rotation is under way: see 'matriarch certificates show'; nodes that were down have to join again")
-	}
-	ca, err := transport.NewCA(cl.Self().ClusterID, time.Now())
-	if err != nil {
-		return "", nil, nil, fmt.Errorf("ca rotate: %w", err)
-	}
-	if key, err = ca.KeyPEM(); err != nil {
-		return "", nil, nil, fmt.Errorf("ca rotate: %w", err)
-	}
-	return ca.Fingerprint(), ca.CertPEM(), key, nil
+	return done(r.c, "the CA rotation is abandoned")
 }

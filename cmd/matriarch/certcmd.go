@@ -1,6 +1,7 @@
 package main
 
 import (
+	"bytes"
 	"errors"
 	"fmt"
 	"io"
@@ -11,7 +12,9 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/internal/admin"
-	"matriarch/internal/identity"
+	"matriarch/internal/certificates"
+	"matriarch/internal/view"
+	"matriarch/transport"
 )
 
 func (p *program) certificatesVerb() *cli.Command {
@@ -37,12 +40,18 @@ func (p *program) certificatesVerb() *cli.Command {
 func (p *program) caVerb() *cli.Command {
 	return &cli.Command{
 		Name: "ca", Usage: "replace the cluster's CA", Category: "Change",
-		Description: "Every node has the CA's key: after one was stolen, remove that node and rotate.\nExample:\n   matriarch ca rotate",
+		Description: "Every database node has the CA's key. After a theft, follow " +
+			"docs/security.md#when-a-secret-leaks.\nExample:\n   matriarch ca rotate --keep-users",
 		Subcommands: []*cli.Command{{
-			Name: "rotate", Usage: "replace the CA while everything runs",
-			Description: "In three steps, each finished on all nodes before the next: trust the new CA too, have it sign everything, trust no other. Run it again when it was\n" +
-				"interrupted, on any node: it goes on from where it was. Join tokens made before are invalid afterwards.\nExample:\n   matriarch ca rotate",
+			Name: "rotate", Usage: "replace the CA while everything runs, and revoke users and tokens",
+			Description: "Lists everything that grants access or runs code, revokes all tokens, and removes all " +
+				"users except the caller.\nThen all nodes trust a new CA too, use its certificates, and stop " +
+				"trusting the old CA.\nAfter an interruption, run it again on any database node: it finishes " +
+				"that rotation, and then makes another.\n" +
+				"Example:\n   matriarch ca rotate --dry-run\n   matriarch ca rotate --keep-users",
 			Flags: []cli.Flag{
+				&cli.BoolFlag{Name: "dry-run", Usage: "only list what grants access or runs code"},
+				&cli.BoolFlag{Name: "keep-users", Usage: "remove no user, for a routine rotation"},
 				&cli.BoolFlag{Name: "force", Usage: "continue although a node is down; that node must join again"},
 				&cli.BoolFlag{Name: "abandon", Usage: "abandon an unfinished rotation, if no node uses certificates of the new CA yet; no other operator may be running it"},
 				yesFlag(),
@@ -58,7 +67,9 @@ func (p *program) passwordVerb() *cli.Command {
 		Description: "Those of the superuser and of the replication user.\nExample:\n   matriarch password rotate",
 		Subcommands: []*cli.Command{{
 			Name: "rotate", Usage: "generate and apply new passwords without downtime",
-			Description: "Needs all nodes, and postgresql_tls both or on: links that log in with the password would fail in between. Run it again when it was interrupted.\n" +
+			Description: "Needs all database nodes, and postgresql_tls both or on: links that log in with the " +
+				"password would fail in between.\nAfter an interruption, run it again: it finishes that rotation, " +
+				"and then makes another.\n" +
 				"Example:\n   matriarch password rotate",
 			Flags:  []cli.Flag{yesFlag()},
 			Action: p.passwordRotate,
@@ -77,42 +88,37 @@ func (a away) Error() string {
 	return strings.Join(words, "; ")
 }
 
-// everyNode sends one step of a rotation to every database node. An arbiter takes no part in it: after a step that
-// changes the CAs, it only renews its certificate, and so adopts the CAs that the others trust.
-func everyNode(c *cli.Context, cl cluster, r admin.KeysRequest) (map[fsm.NodeID]admin.KeysAnswer, *fsm.State, error) {
-	changesCAs := slices.Contains([]string{admin.KeysTrust, admin.KeysSign, admin.KeysDrop, admin.KeysForget}, r.Do)
-	return askEveryNode(c, cl, func(n fsm.Node) (a admin.KeysAnswer, err error) {
-		if !n.Arbiter() {
-			return cl.Keys(c.Context, n, r)
-		}
-		a.Report, err = cl.Certificates(c.Context, n, admin.CertificatesRequest{Renew: changesCAs})
-		return a, err
+// refused reports whether one of the nodes answered with a refusal.
+func (a away) refused() bool {
+	return slices.ContainsFunc(a, func(err error) bool {
+		_, isRefusal := errors.AsType[*transport.Error](err)
+		return isRefusal
 	})
 }
 
-// askEveryNode calls ask for the database nodes and then for the arbiters. If some calls fail, it returns the other
-// answers and an error of type away.
-func askEveryNode(
-	c *cli.Context, cl cluster, ask func(fsm.Node) (admin.KeysAnswer, error),
-) (answers map[fsm.NodeID]admin.KeysAnswer, s *fsm.State, err error) {
-	st, err := cl.Cluster(c.Context)
+// readNewestState returns the replicated state with every committed entry, from a database node's own copy. It requires
+// the admin role and a Raft leader. The leader's status is no substitute, because an arbiter may be the leader.
+func readNewestState(c *cli.Context, cl cluster) (*fsm.State, error) {
+	snapshot, err := cl.Snapshot(c.Context)
 	if err != nil {
-		return nil, nil, err
+		return nil, err
 	}
+	return fsm.ReadSnapshot(bytes.NewReader(snapshot))
+}
+
+// askDatabaseNodes sends a request to every node of s except the arbiters. The second result is nil if all answered.
+func askDatabaseNodes(
+	c *cli.Context, cl cluster, s *fsm.State, r admin.KeysRequest,
+) (answers map[fsm.NodeID]admin.KeysAnswer, failed away) {
 	answers = map[fsm.NodeID]admin.KeysAnswer{}
-	var gone away
-	for _, n := range append(st.State.Servers(), st.State.Members(fsm.NoGroup)...) {
-		a, err := ask(n)
-		if err != nil {
-			gone = append(gone, err)
-			continue
+	for _, n := range s.Servers() {
+		if a, err := cl.Keys(c.Context, n, r); err != nil {
+			failed = append(failed, err)
+		} else {
+			answers[n.ID] = a
 		}
-		answers[n.ID] = a
 	}
-	if gone != nil {
-		return answers, st.State, gone
-	}
-	return answers, st.State, nil
+	return answers, failed
 }
 
 var certificateHeader = []string{"Node", "Certificate", "CA", "Valid until", "Renewed at", "Names"}
@@ -121,24 +127,25 @@ func (p *program) certificates(c *cli.Context, r admin.CertificatesRequest) erro
 	if _, err := arguments(c); err != nil {
 		return err
 	}
-	return p.on(c, func(cl cluster) error {
-		answers, s, err := askEveryNode(c, cl, func(n fsm.Node) (a admin.KeysAnswer, err error) {
-			a.Report, err = cl.Certificates(c.Context, n, r)
-			return a, err
-		})
-		gone, some := errors.AsType[away](err)
-		if err != nil && !some {
-			return err
+	return p.onCluster(c, func(cl cluster, st view.Status) error {
+		s, reports := st.State, map[fsm.NodeID]certificates.Report{}
+		var gone away
+		for _, n := range append(s.Servers(), s.Members(fsm.NoGroup)...) {
+			if report, err := cl.Certificates(c.Context, n, r); err != nil {
+				gone = append(gone, err)
+			} else {
+				reports[n.ID] = report
+			}
 		}
-		out := make([]any, 0, len(answers))
+		out := make([]any, 0, len(reports))
 		var rows [][]string
 		for _, id := range s.NodeIDs() {
-			a, ok := answers[id]
+			report, ok := reports[id]
 			if !ok {
 				continue
 			}
-			out = append(out, a.Report)
-			for _, x := range a.Report.Certs {
+			out = append(out, report)
+			for _, x := range report.Certs {
 				rows = append(rows, []string{s.Name(id), x.Use, short(x.Issuer), stamp(x.NotAfter), stamp(x.Due), strings.Join(x.Hosts, " ")})
 			}
 		}
@@ -147,18 +154,18 @@ func (p *program) certificates(c *cli.Context, r admin.CertificatesRequest) erro
 		}); err != nil {
 			return err
 		}
-		if some {
+		if gone != nil {
 			return fmt.Errorf("%s: not all nodes answered: %w", c.Command.Name, gone)
 		}
-		return refusedFiles(c, s, answers)
+		return refusedFiles(c, s, reports)
 	})
 }
 
 // refusedFiles tells of files that the operator brought and that are not in use.
-func refusedFiles(c *cli.Context, s *fsm.State, answers map[fsm.NodeID]admin.KeysAnswer) error {
+func refusedFiles(c *cli.Context, s *fsm.State, reports map[fsm.NodeID]certificates.Report) error {
 	var errs []error
 	for _, id := range s.NodeIDs() {
-		if why := answers[id].Report.Refused; why != "" {
+		if why := reports[id].Refused; why != "" {
 			errs = append(errs, fmt.Errorf("%s: %s: %s", c.Command.Name, s.Name(id), why))
 		}
 	}
@@ -170,61 +177,5 @@ func short(fingerprint string) string {
 	if fingerprint == "" {
 		return "unknown"
 	}
-	return strings.TrimPrefix(fingerprint, "sha256:")[:12]
-}
-
-func (p *program) passwordRotate(c *cli.Context) error {
-	if _, err := arguments(c); err != nil {
-		return err
-	}
-	return p.on(c, func(cl cluster) error {
-		answers, s, err := everyNode(c, cl, admin.KeysRequest{Do: admin.KeysShow})
-		if err != nil {
-			return fmt.Errorf("password rotate refused: every node has to take part: %w", err)
-		}
-		if s.Cluster.Settings.PostgresTLS.Or() == fsm.LinksOff {
-			return errors.New("password rotate refused: with postgresql_tls off, links log in with the password and would fail in between: first 'matriarch config set postgresql_tls=both'")
-		}
-		if err := p.confirm(c, "yes", "The passwords of the superuser and of the replication user are replaced in every group."); err != nil {
-			return err
-		}
-		secrets := map[string]string{identity.Superuser: newPassword(), identity.Replication: newPassword()}
-		for id, a := range answers {
-			if a.Staged { // a rotation was interrupted: some server may know its passwords already
-				h, err := cl.Keys(c.Context, s.Nodes[id], admin.KeysRequest{Do: admin.KeysHand})
-				if err != nil {
-					return fmt.Errorf("password rotate: %w", err)
-				}
-				secrets = h.Secrets
-				break
-			}
-		}
-		if _, _, err := everyNode(c, cl, admin.KeysRequest{Do: admin.KeysStage, Secrets: secrets}); err != nil {
-			return fmt.Errorf("password rotate stopped, the old passwords are in force: %w: run it again", err)
-		}
-		if err := setOnPrimaries(c, cl); err != nil {
-			return err
-		}
-		if _, _, err := everyNode(c, cl, admin.KeysRequest{Do: admin.KeysCommit}); err != nil {
-			return fmt.Errorf("password rotate stopped, nodes know the old and the new passwords: %w: run it again", err)
-		}
-		return done(c, "new passwords are in force")
-	})
-}
-
-func setOnPrimaries(c *cli.Context, cl cluster) error {
-	st, err := cl.Cluster(c.Context)
-	if err != nil {
-		return err
-	}
-	for _, id := range slices.Sorted(slices.Values(st.State.GroupIDs())) {
-		n, ok := st.State.Primary(id)
-		if !ok {
-			return fmt.Errorf("password rotate stopped, nodes know the old and the new passwords: group %d has no primary: run it again when it has", id)
-		}
-		if _, err := cl.Keys(c.Context, n, admin.KeysRequest{Do: admin.KeysSet}); err != nil {
-			return fmt.Errorf("password rotate stopped, nodes know the old and the new passwords: %w: run it again", err)
-		}
-	}
-	return nil
+	return fmt.Sprintf("%.12s", strings.TrimPrefix(fingerprint, "sha256:"))
 }

@@ -477,7 +477,7 @@ func TestEveryVerbHasAnExample(t *testing.T) {
 // A verb that is mistyped, or another tool's, never leads to one that cannot be undone. Whatever asks before it acts is such a verb, or is
 // named here.
 func TestNothingLastingIsSuggested(t *testing.T) {
-	undone := []string{"restart", "switchover", "try", "set", "edit", "apply"}
+	undone := []string{"restart", "switchover", "try", "set", "edit", "apply", "rollback"}
 	var check func(path []string, among []*cli.Command)
 	check = func(path []string, among []*cli.Command) {
 		for _, c := range among {

@@ -54,7 +54,7 @@ func (p *program) parameterVerbs() []*cli.Command {
 		{
 			Name: "rollback", Usage: "roll back to PostgreSQL's parameters of a former revision", ArgsUsage: "[REVISION]", Action: p.configRollback,
 			Description: "Without a revision it takes the last change back, and once more the one before it. The old parameters become a new revision.\nExample:\n   matriarch config rollback 12",
-			Flags:       []cli.Flag{dryRunFlag(), withoutFlag()},
+			Flags:       []cli.Flag{dryRunFlag(), withoutFlag(), yesFlag()},
 		},
 	}
 }
@@ -362,6 +362,9 @@ func (p *program) configRollback(c *cli.Context) error {
 		if len(then) == 0 {
 			return done(c, "nothing to change: revision %d has what is set now", to)
 		}
+		if err := p.confirmRestoredAccess(c, st.State, then); err != nil {
+			return err
+		}
 		for _, scope := range slices.Sorted(maps.Keys(then)) {
 			if err := changeParameters(c, cl, st, scope, how{undoes: to + 1}, func(fsm.Parameters) (fsm.Parameters, error) { return then[scope], nil }); err != nil {
 				return err
@@ -372,4 +375,22 @@ func (p *program) configRollback(c *cli.Context) error {
 		}
 		return nil
 	})
+}
+
+// confirmRestoredAccess shows the access rules and the admin-only parameters that a rollback to scopes brings back, and
+// asks for confirmation. The history may contain values that an attacker has planted and an operator has removed.
+func (p *program) confirmRestoredAccess(c *cli.Context, s *fsm.State, scopes map[fsm.Scope]fsm.Parameters) error {
+	var restored string
+	for _, scope := range slices.Sorted(maps.Keys(scopes)) {
+		current := listParameters(s, scope, s.Cluster.Tuning.Scopes[scope])
+		restored += describeMissing("", listParameters(s, scope, scopes[scope]), current)
+	}
+	if restored == "" {
+		return nil
+	}
+	fmt.Fprintf(p.err, "The rollback restores items that can grant access or run code:%s\n", restored)
+	if c.Bool("dry-run") {
+		return nil
+	}
+	return p.confirm(c, "yes", "Stop here if you do not recognize one of them.")
 }

@@ -221,7 +221,7 @@ const joinAgain = "'matriarch token create --uses 1' on another node, here the j
 // renewals say what is to be done about a certificate that ends.
 var renewals = map[CertUse]string{
 	CertNode:     "start the agent, which renews it; if it is running, run 'matriarch certificates renew', and see its log for why the renewal failed",
-	CertCA:       "matriarch ca rotate",
+	CertCA:       "matriarch ca rotate --keep-users",
 	CertPostgres: "start the agent, which renews it; if it is running, run 'matriarch certificates renew', and see its log for why the renewal failed",
 	CertBrought:  "replace the files that the configuration names; they are read within ten seconds, and 'matriarch certificates show' says what is wrong with them",
 }

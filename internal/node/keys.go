@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"regexp"
 
 	"matriarch/internal/admin"
 	"matriarch/internal/certificates"
@@ -36,6 +37,7 @@ func (s source) Keys(ctx context.Context, r admin.KeysRequest) (a admin.KeysAnsw
 		n.mux.Recheck()
 	case admin.KeysForget:
 		err = n.certs.Forget(ctx, r.CA)
+		n.mux.Recheck()
 	case admin.KeysHand:
 		if r.CA == "" {
 			a.Secrets = map[string]string{}
@@ -64,11 +66,15 @@ func (s source) Keys(ctx context.Context, r admin.KeysRequest) (a admin.KeysAnsw
 	return a, err
 }
 
+// validPassword matches the passwords that can be stored and read back. Any other staged password would make every
+// later rotation fail.
+var validPassword = regexp.MustCompile(`^[!-~]{1,256}$`)
+
 // stagePasswords is the first step of a change: from now on this node may be met by either.
 func (n *node) stagePasswords(secrets map[string]string) error {
 	super, repl := secrets[identity.Superuser], secrets[identity.Replication]
-	if super == "" || repl == "" || len(secrets) != 2 {
-		return errors.New("both passwords are needed, and no other secret")
+	if !validPassword.MatchString(super) || !validPassword.MatchString(repl) || len(secrets) != 2 {
+		return errors.New("exactly two passwords are needed, each of 1 to 256 printable ASCII characters without spaces")
 	}
 	if err := n.dir.StageSecrets(secrets); err != nil {
 		return err

@@ -19,6 +19,7 @@ func (n *node) openPage(s admin.Source) {
 	a := n.cfg.API
 	n.page = ui.New(ui.Config{
 		Source: s, Door: n.api, Log: n.log, Now: time.Now, Writes: a.Writes == "on", ReadsClosed: a.Reads == "closed", HTTPS: a.HTTPS(), Passwords: a.Username != "",
+		TrustedCAs: func() []byte { return n.tls.CAs() },
 		Call: func(ctx context.Context, to fsm.Node, call string, req, resp any) error {
 			err := n.client.Call(ctx, to.Peer, string(to.ID), call, req, resp)
 			if said, ok := errors.AsType[*transport.Error](err); ok {
@@ -41,7 +42,7 @@ func (n *node) whileInvited() *tls.Config {
 }
 
 // invite answers 'matriarch ui'.
-func (n *node) invite(ctx context.Context, _ transport.Peer, r admin.PageRequest) (link admin.PageLink, err error) {
+func (n *node) invite(ctx context.Context, from transport.Peer, r admin.PageRequest) (link admin.PageLink, err error) {
 	if n.page == nil {
 		return link, refusal("api.ui is off on this node: name another node, or set it to on")
 	}
@@ -49,8 +50,9 @@ func (n *node) invite(ctx context.Context, _ transport.Peer, r admin.PageRequest
 	if err != nil {
 		return link, refusal("a login needs HTTPS, and this node has no certificate for it: name another node, or set api.cert_file (%v)", err)
 	}
+	code := n.page.Invite(ctx, ui.Requester{Node: fsm.NodeID(from.NodeID), IsArbiter: from.IsArbiter}, r)
 	return admin.PageLink{
-		URL: "https://" + n.cfg.API.Advertise + "/ui/login", Code: n.page.Invite(ctx, r), Writes: n.cfg.API.Writes == "on",
+		URL: "https://" + n.cfg.API.Advertise + "/ui/login", Code: code, Writes: n.cfg.API.Writes == "on",
 		Fingerprint: fmt.Sprintf("%x", sha256.Sum256(cfg.Certificates[0].Certificate[0])),
 	}, nil
 }

@@ -13,6 +13,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/admin"
 	"matriarch/internal/api"
+	"matriarch/internal/ui"
 	"matriarch/internal/ui/uitest"
 )
 
@@ -108,7 +109,9 @@ func TestRefusalsChangeNothing(t *testing.T) {
 func TestLoginWithoutLeader(t *testing.T) {
 	v := stranger(t, "cut-off", api.Access{ReadsClosed: true})
 	code := func() url.Values {
-		return url.Values{"code": {v.Page.Invite(t.Context(), admin.PageRequest{By: "viewer", User: true})}, "next": {"//evil.example"}}
+		form := v.loginForm(ui.Requester{Node: "coord-1"}, admin.PageRequest{By: "viewer", User: true})
+		form.Set("next", "//evil.example")
+		return form
 	}
 	first, late := code(), code()
 	w := v.post("/ui/login", first)

@@ -26,6 +26,8 @@ type Config struct {
 	Door Door
 	Log  *slog.Logger
 	Now  func() time.Time
+	// TrustedCAs returns the certificates of the CAs that the node's peer port trusts now.
+	TrustedCAs func() []byte
 
 	Writes      bool // api.writes
 	ReadsClosed bool // api.reads

@@ -87,25 +87,57 @@ type visitor struct {
 	Name      string
 	Certified bool // by a client certificate, from which there is no logging out
 
-	user bool   // of the state, which has the role
-	key  string // of that user, at the login
-	seal [sha256.Size]byte
+	user      bool   // of the state, which has the role
+	key       string // of that user, at the login
+	requester Requester
+	seal      [sha256.Size]byte // Server.seal when the code was made, or the password was checked
 }
 
-// role is what the visitor may do by this state; empty: nothing any more. No action of the page takes more than an operator.
+// Requester is the node that asked for a login code, according to its certificate.
+type Requester struct {
+	Node      fsm.NodeID
+	IsArbiter bool
+}
+
+// role returns what the visitor may do according to s, or "" if the session has ended. No action of the page requires
+// more than an operator. The name and the user of a session rest on the claim of the node that asked for it, so the
+// session ends when that node is removed and has no more rights than that node.
 func (v visitor) role(s *fsm.State, now time.Time) fsm.Role {
-	if !v.user {
-		return fsm.Operator
+	if s != nil && v.requester.Node != "" {
+		if _, removed := s.Removed[v.requester.Node]; removed {
+			return ""
+		}
 	}
-	if u, ok := s.UserOf(v.key); ok && (u.Expires.IsZero() || now.Before(u.Expires)) {
-		return u.Role
+	role := fsm.Operator
+	if v.user {
+		u, ok := s.UserOf(v.key)
+		if !ok || !u.Expires.IsZero() && !now.Before(u.Expires) {
+			return ""
+		}
+		role = u.Role
 	}
-	return ""
+	if v.requester.IsArbiter {
+		return fsm.Viewer
+	}
+	return role
 }
 
-// Invite makes a code that logs in once, within a minute.
-func (s *Server) Invite(ctx context.Context, r admin.PageRequest) string {
-	v := visitor{Name: r.By, user: r.User}
+// seal returns a digest that changes with the port's credentials and with the trusted CAs. Codes and sessions end when
+// it changes. The CAs are included because the holder of a CA's key can ask for a code in the name of any node.
+func (s *Server) seal() [sha256.Size]byte {
+	credentials := s.cfg.Door.Seal()
+	return sha256.Sum256(append(credentials[:], s.cfg.TrustedCAs()...))
+}
+
+// isValid reports whether the visitor's code or session still grants a role.
+func (s *Server) isValid(v visitor, state *fsm.State) bool {
+	return v.seal == s.seal() && v.role(state, s.now()) != ""
+}
+
+// Invite makes a code that logs in once, within a minute. The code and its session end when the node from is removed,
+// and when the trusted CAs change (decision 94).
+func (s *Server) Invite(ctx context.Context, from Requester, r admin.PageRequest) string {
+	v := visitor{Name: r.By, user: r.User, requester: from, seal: s.seal()}
 	if r.User {
 		v.key = s.cfg.Source.Status(ctx).State.Users[r.By].Key
 	}
@@ -122,7 +154,7 @@ func (s *Server) Expects() bool {
 // visitor is who sent a request; nil: a stranger.
 func (s *Server) visitor(r *http.Request, state *fsm.State) *visitor {
 	if c, err := r.Cookie(cookieName); err == nil && r.TLS != nil {
-		if v, ok := s.sessions.get(s.now(), c.Value, false); ok && v.seal == s.cfg.Door.Seal() && v.role(state, s.now()) != "" {
+		if v, ok := s.sessions.get(s.now(), c.Value, false); ok && s.isValid(v, state) {
 			return &v
 		}
 	}
@@ -162,13 +194,17 @@ func (s *Server) login(w http.ResponseWriter, r *http.Request) {
 		s.loginForm(w, r, http.StatusForbidden, "A login needs HTTPS. Replace a password that was sent in clear.")
 		return
 	}
-	v := visitor{Name: r.PostFormValue("user")}
+	v := visitor{Name: r.PostFormValue("user"), seal: s.seal()}
 	status := s.cfg.Door.Guess(r, func() (ok bool) {
 		if v.Name != "" {
 			return s.cfg.Door.Password(v.Name, r.PostFormValue("password"))
 		}
 		v, ok = s.codes.get(s.now(), strings.ToUpper(strings.TrimSpace(r.PostFormValue("code"))), true)
-		return ok
+		if !ok || !s.isValid(v, s.cfg.Source.Status(r.Context()).State) {
+			v = visitor{}
+			return false
+		}
+		return true
 	})
 	if status == http.StatusForbidden { // without the name, which may be a mistyped password
 		s.cfg.Log.Warn("login to the web page failed", "client", client(r))
@@ -182,7 +218,6 @@ func (s *Server) login(w http.ResponseWriter, r *http.Request) {
 		s.loginForm(w, r, status, "The code is used, older than 60 s, or for another node. Get a new one.")
 	default:
 		s.endSession(r) // a logout could no longer reach it
-		v.seal = s.cfg.Door.Seal()
 		s.cfg.Log.Info("login to the web page", "name", v.Name, "client", client(r))
 		setCookie(w, s.sessions.put(s.now(), v.Name, v), int(s.sessions.life.Seconds()))
 		http.Redirect(w, r, next(r), http.StatusSeeOther)

@@ -18,6 +18,7 @@ import (
 	"matriarch/docs/runbooks"
 	"matriarch/internal/admin"
 	"matriarch/internal/api"
+	"matriarch/internal/ui"
 	"matriarch/internal/ui/uitest"
 )
 
@@ -46,8 +47,13 @@ func root(t *testing.T, state string) *visit {
 }
 
 func (v *visit) as(who admin.PageRequest) *visit {
-	v.want(v.post("/ui/login", url.Values{"code": {v.Page.Invite(v.t.Context(), who)}}), 303, "")
+	v.want(v.post("/ui/login", v.loginForm(ui.Requester{Node: "coord-1"}, who)), 303, "")
 	return v
+}
+
+// loginForm returns a form with a new code that the node from has asked for.
+func (v *visit) loginForm(from ui.Requester, who admin.PageRequest) url.Values {
+	return url.Values{"code": {v.Page.Invite(v.t.Context(), from, who)}}
 }
 
 func (v *visit) ask(method, path string, form url.Values) *httptest.ResponseRecorder {

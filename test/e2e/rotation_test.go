@@ -100,6 +100,15 @@ func only(t *testing.T, ca string, nodes ...*cluster.Node) {
 	}
 }
 
+// wantReplaced fails unless the nodes trust the same single CA, which is not the CA of the unfinished rotation r.
+func (r rotation) wantReplaced(t *testing.T, nodes ...*cluster.Node) {
+	t.Helper()
+	ca := trusted(t, nodes[0])[0]
+	if only(t, ca, nodes...); ca == r.ca {
+		t.Errorf("the command ended with the CA %s, which it did not generate", ca)
+	}
+}
+
 // TestRotationInterrupted stops the replacement of the CA in each of its steps, with some nodes having taken it and others not, and then
 // ends an agent, a host or the command itself. The cluster stays whole, and the command, run again, goes on or goes back.
 func TestRotationInterrupted(t *testing.T) {
@@ -157,7 +166,7 @@ func TestRotationInterrupted(t *testing.T) {
 			x.hit()
 			unharmed(t)
 			ok(t, others(nodes, x.first)[0].CLI("ca", "rotate", "--yes"))
-			only(t, r.ca, nodes...)
+			r.wantReplaced(t, nodes...)
 			unharmed(t)
 		})
 	}
@@ -177,7 +186,7 @@ func TestRotationInterrupted(t *testing.T) {
 			standby.Start()
 			unharmed(t)
 			ok(t, standby.CLI("ca", "rotate", "--yes"))
-			only(t, r.ca, nodes...)
+			r.wantReplaced(t, nodes...)
 		})
 	}
 
@@ -191,7 +200,10 @@ func TestRotationInterrupted(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		line, err := bufio.NewReader(says).ReadString('\n')
+		var line string
+		for lines := bufio.NewReader(says); err == nil && !strings.Contains(line, "trusts"); {
+			line, err = lines.ReadString('\n')
+		}
 		_ = cmd.Process.Kill()
 		_ = cmd.Wait()
 		if err != nil || !strings.Contains(line, "trusts the new CA too") {
@@ -231,7 +243,7 @@ func TestRotationInterrupted(t *testing.T) {
 		}
 		unharmed(t)
 		ok(t, n4.CLI("ca", "rotate", "--yes"))
-		only(t, r.ca, c.Nodes...)
+		r.wantReplaced(t, c.Nodes...)
 		unharmed(t)
 	})
 

@@ -102,6 +102,7 @@ func TestUsers(t *testing.T) {
 			{"snapshot", "save", filepath.Join(home, "x")},
 			{"remove", old.Name, "--yes"},
 			{"ca", "rotate", "--yes"},
+			{"ca", "rotate", "--dry-run"},
 		} {
 			refused(anna(args...), "requires the admin role")
 		}
@@ -156,7 +157,7 @@ func TestUsers(t *testing.T) {
 		did(away(invite("carl", "--role", "viewer")...))
 		ben := cluster.Laptop(t, t.TempDir())
 		did(ben(append([]string{"--context", "prod"}, invite("ben", "--role", "admin")...)...))
-		did(ben("ca", "rotate", "--yes"))
+		did(ben("ca", "rotate", "--keep-users", "--yes"))
 		c.WaitHealthy()
 		did(ben("--context", "prod", "list"))
 		file := filepath.Join(t.TempDir(), "saved")

@@ -13,6 +13,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/admin"
 	"matriarch/internal/api"
+	"matriarch/internal/ui"
 	"matriarch/internal/ui/uitest"
 	"matriarch/test/harness/browser"
 	"matriarch/test/harness/turn"
@@ -36,7 +37,7 @@ func open(t *testing.T, state string) *site {
 	}))
 	t.Cleanup(s.server.Close)
 	s.Tab = browser.Open(t, s.server.Listener.Addr().String())
-	s.LogIn(s.Page.Invite(t.Context(), admin.PageRequest{By: "root@h1"}))
+	s.LogIn(s.Page.Invite(t.Context(), ui.Requester{Node: "coord-1"}, admin.PageRequest{By: "root@h1"}))
 	return s
 }
 

@@ -39,6 +39,7 @@ type Cluster struct {
 	NoVote   bool          // coord-1 has none
 	Writable fsm.NodeID    // a standby that was promoted by hand
 	Password string
+	CAs      string         // stands for the certificates of the trusted CAs
 	Calls    map[string]int // by call and node
 
 	t  testing.TB
@@ -58,7 +59,8 @@ func New(t testing.TB, state string, access api.Access) *Cluster {
 	port := api.New(api.Config{Source: c, Log: log, Access: access})
 	c.Page = ui.New(ui.Config{
 		Source: c, Call: c.call, Door: port, Log: log, Writes: access.Writes, ReadsClosed: access.ReadsClosed, HTTPS: true, Passwords: true,
-		Now: func() (now time.Time) { c.With(func() { now = c.Now }); return now },
+		TrustedCAs: func() (cas []byte) { c.With(func() { cas = []byte(c.CAs) }); return cas },
+		Now:        func() (now time.Time) { c.With(func() { now = c.Now }); return now },
 	})
 	port.Mount(c.Page)
 	c.Handler = port.Handler()

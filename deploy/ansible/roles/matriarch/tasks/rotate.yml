@@ -14,7 +14,7 @@
 
     - name: Replace the CA in the running cluster
       ansible.builtin.command:
-        argv: [matriarch, --config, "{{ matriarch_config_file }}", ca, rotate, --yes]
+        argv: [matriarch, --config, "{{ matriarch_config_file }}", ca, rotate, --keep-users, --yes]
       changed_when: true
       when: matriarch_rotate_ca | default(false) | bool
 

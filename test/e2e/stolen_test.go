@@ -1,0 +1,354 @@
+package e2e
+
+import (
+	"crypto/tls"
+	"encoding/json"
+	"fmt"
+	"net/http"
+	"net/http/cookiejar"
+	"net/url"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+
+	"matriarch/fsm"
+	"matriarch/internal/admin"
+	"matriarch/internal/identity"
+	"matriarch/test/harness/cluster"
+	"matriarch/transport"
+)
+
+// intruder has the state directory of one node, and uses it against the node target.
+type intruder struct {
+	c              *cluster.Cluster
+	stolen, target *cluster.Node
+
+	// ways are the means of access that the intruder has planted. Each returns nil while it works.
+	ways map[string]func() error
+	// loginToken and joinToken are unused. They are tried only at the end, because a use consumes them.
+	loginToken, joinToken string
+	caKeys, passwords     []string // that the intruder knows
+}
+
+// TestStolenNode plants every kind of access with a stolen node's keys, and then follows the procedure in
+// docs/security.md#a-stolen-node-arbiter-or-admin-key. In place of the firewall, the intruder rests meanwhile.
+func TestStolenNode(t *testing.T) {
+	c, nodes := three(t)
+	primary := c.WaitPrimary(0)
+	x := &intruder{c: c, stolen: others(nodes, primary)[0], target: primary, ways: map[string]func() error{}}
+	remaining := others(nodes, x.stolen)
+
+	c.Run("the intruder plants", func(t *testing.T) {
+		x.plantInPostgres()
+		x.plantInState()
+		x.plantSecrets(nodes)
+		x.plantWebSessions(others(remaining, primary)[0])
+		for name, try := range x.ways {
+			c.Eventually(name+" works", try)
+		}
+		x.stolen.PowerOff()
+	})
+
+	c.Run("remove", func(t *testing.T) {
+		ok(t, primary.CLI("remove", x.stolen.Name, "--yes"))
+		c.Eventually("the removal ends the node's web session", func() error {
+			if x.ways["a web session"]() == nil {
+				return errNotYet
+			}
+			return nil
+		})
+	})
+
+	c.Run("review and clean", func(t *testing.T) {
+		r := primary.CLI("-o", "json", "ca", "rotate", "--dry-run")
+		var items []struct {
+			Kind, Value string
+			Removal     string `json:"remove_with"`
+		}
+		if err := json.Unmarshal([]byte(r.Out), &items); err != nil {
+			t.Fatalf("%v: %s", err, r.Err)
+		}
+		const define = `bin=$1 config=$2; matriarch() { "$bin" --config "$config" "$@"; }; `
+		for _, item := range items {
+			if !strings.Contains(item.Value, "planted") {
+				continue
+			}
+			cmd := exec.CommandContext(t.Context(), "sh", "-c", define+item.Removal, "sh", c.Bin, primary.Config())
+			if out, err := cmd.CombinedOutput(); err != nil {
+				t.Fatalf("%s: %v: %s", item.Removal, err, out)
+			}
+		}
+		if r := primary.CLI("config", "rollback"); r.Code == 0 || !strings.Contains(r.Err, "planted") {
+			t.Errorf("a rollback does not ask: exit %d %s%s", r.Code, r.Out, r.Err)
+		}
+		c.WaitHealthy()
+		ok(t, primary.CLI("restart", "--all", "--yes"))
+		c.WaitHealthy()
+	})
+
+	c.Run("rotate", func(t *testing.T) {
+		for _, secret := range []string{"ca", "password"} {
+			r := primary.CLI(secret, "rotate", "--yes")
+			if ok(t, r); !strings.Contains(r.Err, "An unfinished") {
+				t.Errorf("%s rotate does not report the unfinished rotation:\n%s", secret, r.Err)
+			}
+			t.Log(r.Err, r.Out)
+		}
+		c.WaitHealthy()
+	})
+
+	c.Run("the intruder is locked out", func(t *testing.T) {
+		x.ways["a pending user token"] = func() error { _, err := x.logIn(x.loginToken); return err }
+		x.ways["a join token"] = func() error {
+			token, err := x.retarget(x.joinToken).Encode()
+			if err != nil {
+				t.Fatal(err)
+			}
+			if r := c.Lay("n4", 0).JoinOnly(token, x.target.Peer()); r.Code != 0 {
+				return fmt.Errorf("%s", r.Err)
+			}
+			return nil
+		}
+		for name, try := range x.ways {
+			err := try()
+			if t.Logf("%s: %v", name, err); err == nil {
+				t.Errorf("%s still works", name)
+			}
+		}
+		for _, n := range remaining {
+			if all := trusted(t, n); len(all) != 1 || slices.Contains(x.caKeys, x.readCAKey(n)) {
+				t.Errorf("%s trusts %v, and the intruder has a key of that", n.Name, all)
+			}
+			for name, password := range x.readPasswords(n) {
+				if slices.Contains(x.passwords, password) {
+					t.Errorf("the intruder knows the secret %s of %s", name, n.Name)
+				}
+			}
+		}
+	})
+}
+
+func (x *intruder) must(err error) {
+	x.c.T.Helper()
+	if err != nil {
+		x.c.T.Fatal(err)
+	}
+}
+
+// run runs a command with the stolen node's keys, and returns the token that it printed, if any.
+func (x *intruder) run(args ...string) string {
+	x.c.T.Helper()
+	r := x.stolen.CLI(append([]string{"-o", "json"}, args...)...)
+	ok(x.c.T, r)
+	var made struct{ Token string }
+	x.must(json.Unmarshal([]byte(r.Out), &made))
+	return made.Token
+}
+
+func (x *intruder) readCAKey(n *cluster.Node) string {
+	key, err := os.ReadFile(identity.Dir(n.Dir).CAKeyFile())
+	x.must(err)
+	return string(key)
+}
+
+func (x *intruder) readPasswords(n *cluster.Node) map[string]string {
+	passwords, err := identity.Dir(n.Dir).Secrets()
+	x.must(err)
+	return passwords
+}
+
+// publicCAs returns the CA certificates that the target trusts. An intruder does not verify the server, so its client
+// must not fail merely because the CA has changed.
+func (x *intruder) publicCAs() []byte {
+	cas, err := identity.Dir(x.target.Dir).Trusted()
+	x.must(err)
+	return cas
+}
+
+// retarget returns a token that accepts the target's present CA.
+func (x *intruder) retarget(text string) transport.Token {
+	token, err := transport.ParseToken(text)
+	x.must(err)
+	token.CAFingerprint, err = transport.Fingerprint(x.publicCAs())
+	x.must(err)
+	return token
+}
+
+// logIn exchanges a user's token for a key, and returns a function that uses the key.
+func (x *intruder) logIn(text string) (func() error, error) {
+	key, _, err := transport.NewUserKey()
+	x.must(err)
+	token := x.retarget(text)
+	_, err = transport.Login(x.c.T.Context(), transport.TCP{}, x.target.Peer(), token, key)
+	return func() error {
+		d := &transport.UserDialer{Network: transport.TCP{}, ClusterID: token.ClusterID, Key: key, CAs: x.publicCAs()}
+		client := admin.NewUserClient(d, []string{x.target.Peer()})
+		defer client.Close()
+		_, err := client.Status(x.c.T.Context())
+		return err
+	}, err
+}
+
+// forge signs a certificate for the node as with the CA that the stolen node has now. It returns a function that makes
+// clients with that certificate.
+func (x *intruder) forge(as *cluster.Node) func() *admin.Client {
+	ca, err := identity.Dir(x.stolen.Dir).CA()
+	x.must(err)
+	self, err := identity.Dir(as.Dir).Load()
+	x.must(err)
+	key, csr, err := transport.NewKeyAndCSR()
+	x.must(err)
+	cert, err := ca.SignCSR(csr, string(self.NodeID), self.Name, time.Now())
+	x.must(err)
+	return func() *admin.Client {
+		id, err := transport.NewNodeTLS(cert, key, append(ca.CertPEM(), x.publicCAs()...), self.Incarnation)
+		x.must(err)
+		rpc := transport.NewClient(&transport.Dialer{Network: transport.TCP{}, Identity: id})
+		client := admin.NewClient(self, []identity.Peer{{ID: x.target.ID(), Addr: x.target.Peer()}}, rpc)
+		x.c.T.Cleanup(client.Close)
+		return client
+	}
+}
+
+func address(n *cluster.Node) fsm.Node { return fsm.Node{ID: n.ID(), Name: n.Name, Peer: n.Peer()} }
+
+// plantInPostgres leaves an open superuser session and a detached process on the target.
+func (x *intruder) plantInPostgres() {
+	conn, err := x.stolen.ConnectVia(x.c.T.Context(), x.target.PG(), cluster.Database)
+	x.must(err)
+	x.ways["an open superuser session"] = func() error { return conn.Ping(x.c.T.Context()) }
+	_, err = conn.Exec(x.c.T.Context(), `CREATE TEMP TABLE started (pid int);
+		COPY started FROM PROGRAM 'setsid sleep 600 </dev/null >/dev/null 2>&1 & echo $!'`)
+	x.must(err)
+	var pid int
+	x.must(conn.QueryRow(x.c.T.Context(), "TABLE started").Scan(&pid))
+	x.ways["the running program "+strconv.Itoa(pid)] = func() error { return syscall.Kill(pid, 0) }
+}
+
+// plantInState adds users, tokens, a parameter, an access rule and a backup program to the replicated state.
+func (x *intruder) plantInState() {
+	_, err := x.logIn(cluster.TokenOf(x.c.T, x.target.CLI("-o", "json", "user", "add", "anna", "--role", "admin").Out))
+	x.must(err)
+	x.ways["a new admin's key"], err = x.logIn(x.run("user", "add", "eve", "--role", "admin"))
+	x.must(err)
+	x.ways["a replaced key"], err = x.logIn(x.run("user", "add", "anna", "--role", "admin"))
+	x.must(err)
+	x.loginToken, x.joinToken = x.run("user", "add", "later", "--role", "admin"), x.run("token", "create")
+
+	x.run("config", "set", "-p", "archive_cleanup_command=true 'planted'")
+	x.ways["a parameter"] = func() error { return x.findPlanted("SHOW archive_cleanup_command") }
+
+	x.target.Exec(cluster.Database, "CREATE ROLE planted LOGIN")
+	x.run("config", "set", "--add-hba", "host all planted all trust")
+	x.ways["an access rule"] = func() error {
+		conn, err := pgx.Connect(x.c.T.Context(), "postgres://planted@"+x.target.PG()+"/"+cluster.Database)
+		if err == nil {
+			err = conn.Close(x.c.T.Context())
+		}
+		return err
+	}
+
+	program := filepath.Join(x.c.Dir, "planted.sh")
+	x.must(os.WriteFile(program, []byte("#!/bin/sh\nexit 1\n"), 0o755))
+	now := x.c.State().Cluster
+	settings := now.Settings
+	settings.Backups.Tool = program
+	put := admin.Request{SettingsPut: new(now.ReplaceSettings(settings, "root@n1"))}
+	_, err = x.forge(x.stolen)().Submit(x.c.T.Context(), put)
+	x.must(err)
+	x.ways["a backup program"] = func() error {
+		st, err := x.target.Status()
+		if x.must(err); st.State.Cluster.Settings.Backups.Tool != program {
+			return fmt.Errorf("the setting is %q", st.State.Cluster.Settings.Backups.Tool)
+		}
+		return nil
+	}
+}
+
+// findPlanted returns nil if the target's answer to a query contains the word "planted".
+func (x *intruder) findPlanted(query string) error {
+	value, err := cluster.Query[string](x.target, cluster.Database, query)
+	if x.must(err); !strings.Contains(value, "planted") {
+		return fmt.Errorf("the value is %q", value)
+	}
+	return nil
+}
+
+// plantSecrets stages passwords, and advances a rotation to the intruder's CA until it cannot be abandoned.
+func (x *intruder) plantSecrets(nodes []*cluster.Node) {
+	own := newRotation(x.c.T, x.stolen)
+	x.caKeys = []string{x.readCAKey(x.stolen), string(own.key)}
+	original := x.forge(x.target)
+	staged := map[string]string{identity.Superuser: "planted-superuser", identity.Replication: "planted-replication"}
+	for _, request := range []admin.KeysRequest{
+		{Do: admin.KeysStage, Secrets: staged},
+		{Do: admin.KeysTrust, Cert: own.cert, Key: own.key},
+		{Do: admin.KeysSign, CA: own.ca},
+	} {
+		for _, n := range nodes {
+			_, err := original().Keys(x.c.T.Context(), address(n), request)
+			x.must(err)
+		}
+	}
+	// A blank password, once staged, would make every later rotation fail and keep the agent from starting.
+	blank := map[string]string{identity.Superuser: " ", identity.Replication: " "}
+	_, _ = original().Keys(x.c.T.Context(), address(x.target), admin.KeysRequest{Do: admin.KeysStage, Secrets: blank})
+	for _, password := range x.readPasswords(x.stolen) {
+		x.passwords = append(x.passwords, password)
+	}
+	x.ways["a known password"] = x.tryPasswords
+	clients := map[string]func() *admin.Client{"the stolen CA": original, "its own CA": x.forge(x.target)}
+	for name, client := range clients {
+		x.ways["a certificate of "+name] = func() error {
+			_, err := client().StatusOf(x.c.T.Context(), address(x.target))
+			return err
+		}
+	}
+}
+
+// tryPasswords returns nil if a password that the intruder knows is that of the manager role. It borrows the target's
+// client certificate, so that only the password decides.
+func (x *intruder) tryPasswords() (err error) {
+	pair := filepath.Join(x.target.Dir, "pg", "tls", "superuser")
+	for _, password := range x.passwords {
+		var conn *pgx.Conn
+		dsn := fmt.Sprintf("postgres://matriarch_manager:%s@%s/postgres?sslmode=require&sslcert=%s.crt&sslkey=%[3]s.key",
+			password, x.target.PG(), pair)
+		if conn, err = pgx.Connect(x.c.T.Context(), dsn); err == nil {
+			return conn.Close(x.c.T.Context())
+		}
+	}
+	return err
+}
+
+// plantWebSessions logs in to the target's page as the stolen node, and as the node other.
+func (x *intruder) plantWebSessions(other *cluster.Node) {
+	for name, as := range map[string]*cluster.Node{"a web session": x.stolen, "a forged web session": other} {
+		link, err := x.forge(as)().Page(x.c.T.Context(), address(x.target), "root@n1")
+		x.must(err)
+		jar, err := cookiejar.New(nil)
+		x.must(err)
+		web := &http.Client{Jar: jar, Transport: &http.Transport{
+			TLSClientConfig: &tls.Config{InsecureSkipVerify: true}, DisableKeepAlives: true,
+		}}
+		res, err := web.PostForm(link.URL, url.Values{"code": {link.Code}})
+		x.must(err)
+		res.Body.Close()
+		x.ways[name] = func() error {
+			res, err := web.Get("https://" + x.target.API() + "/ui/history")
+			x.must(err)
+			if res.Body.Close(); res.StatusCode != http.StatusOK {
+				return fmt.Errorf("status %d", res.StatusCode)
+			}
+			return nil
+		}
+	}
+}
