@@ -8,6 +8,7 @@ import (
 	"path/filepath"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 
 	"matriarch/internal/admin"
@@ -78,38 +79,49 @@ func TestViewerIsBounded(t *testing.T) {
 	})
 
 	c.Run("citus status shares its connections", func(t *testing.T) {
-		flood, stop := context.WithCancel(t.Context())
-		var wg sync.WaitGroup
-		defer wg.Wait()
-		defer stop()
-		for i := range 40 {
-			via := c.Nodes[i%2]
-			addr, id := via.Peer(), string(via.ID())
-			request := admin.CitusRequest{Do: []admin.CitusDo{admin.CitusStatus, admin.CitusProgress}[i/2%2]}
-			wg.Go(func() {
-				for flood.Err() == nil {
-					_ = viewer.Call(flood, addr, id, admin.CallCitus, request, nil)
-				}
-			})
-		}
 		conn, err := primary.Connect(t.Context(), cluster.Database)
 		if err != nil {
 			t.Fatal(err)
 		}
 		defer conn.Close(context.Background())
+		exec := func(sql string) {
+			if _, err := conn.Exec(t.Context(), sql); err != nil {
+				t.Fatal(err)
+			}
+		}
+		exec("BEGIN; LOCK pg_dist_node") // Each reading keeps its connection until its lock times out.
+
+		var statusAnswers atomic.Int32
+		flood, stop := context.WithCancel(t.Context())
+		var wg sync.WaitGroup
+		defer wg.Wait()
+		defer stop()
+		for i := range 60 {
+			via := c.Nodes[i%2]
+			addr, id := via.Peer(), string(via.ID())
+			request := admin.CitusRequest{Do: []admin.CitusDo{admin.CitusStatus, admin.CitusProgress}[i/2%2]}
+			wg.Go(func() {
+				for flood.Err() == nil {
+					err := viewer.Call(flood, addr, id, admin.CallCitus, request, nil)
+					if err == nil && request.Do == admin.CitusStatus {
+						statusAnswers.Add(1)
+					}
+				}
+			})
+		}
 		peak := 0
-		for samples := 0; samples < 200; {
+		for peak == 0 || statusAnswers.Load() < 2 {
+			exec("SELECT pg_stat_clear_snapshot(), pg_sleep(0.01)")
 			const query = "SELECT count(*) FROM pg_stat_activity WHERE application_name = 'matriarch conductor term=0'"
 			var readers int
 			if err := conn.QueryRow(t.Context(), query).Scan(&readers); err != nil {
 				t.Fatal(err)
 			}
-			if peak = max(peak, readers); readers > 0 {
-				samples++
-			}
+			peak = max(peak, readers)
 		}
+		exec("ROLLBACK")
 		// Two connections are in use. The backends of closed connections may take a while to exit.
-		if t.Logf("at most %d connections", peak); peak > 8 {
+		if t.Logf("at most %d connections", peak); peak > 6 {
 			t.Errorf("a viewer has held %d connections at once", peak)
 		}
 		if r := operatorCLI("citus", "status"); r.Code != 0 {
