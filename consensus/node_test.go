@@ -47,7 +47,7 @@ func TestSubmitRefusals(t *testing.T) {
 			}
 		}
 		var e *transport.Error
-		err := all[1].book.call(t.Context(), "a", "propose", proposeRequest{encode(fsm.Expire{})}, nil)
+		err := all[1].book.call(t.Context(), "a", "propose", ProposeRequest{encode(fsm.Expire{})}, nil)
 		if !errors.As(err, &e) || e.Code != transport.CodeRefused {
 			t.Errorf("an Expire from another node: %v", err)
 		}
