@@ -59,12 +59,16 @@ func TestStolenNode(t *testing.T) {
 
 	c.Run("remove", func(t *testing.T) {
 		ok(t, primary.CLI("remove", x.stolen.Name, "--yes"))
-		c.Eventually("the removal ends the node's web session", func() error {
-			if x.ways["a web session"]() == nil {
+		c.Eventually(primary.Name+" has applied the removal", func() error {
+			st, err := primary.Status()
+			if err == nil && len(st.State.Removed) == 0 {
 				return errNotYet
 			}
-			return nil
+			return err
 		})
+		if x.ways["a web session"]() == nil {
+			t.Error("the removed node's web session still works")
+		}
 	})
 
 	c.Run("review and clean", func(t *testing.T) {
@@ -300,7 +304,11 @@ func (x *intruder) plantSecrets(nodes []*cluster.Node) {
 	}
 	// A blank password, once staged, would make every later rotation fail and keep the agent from starting.
 	blank := map[string]string{identity.Superuser: " ", identity.Replication: " "}
-	_, _ = original().Keys(x.c.T.Context(), address(x.target), admin.KeysRequest{Do: admin.KeysStage, Secrets: blank})
+	stage := admin.KeysRequest{Do: admin.KeysStage, Secrets: blank}
+	_, err := original().Keys(x.c.T.Context(), address(x.target), stage)
+	if err == nil || !strings.Contains(err.Error(), "without spaces") {
+		x.c.T.Errorf("a blank password is not refused: %v", err)
+	}
 	for _, password := range x.readPasswords(x.stolen) {
 		x.passwords = append(x.passwords, password)
 	}
