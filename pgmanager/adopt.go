@@ -22,7 +22,7 @@ type Adoption struct {
 	ConfigFile string            // its postgresql.conf
 	HBAFile    string            // its pg_hba.conf
 	IdentFile  string            // its pg_ident.conf
-	SocketDir  string            // the first of its socket folders; empty when that is not there
+	SocketDir  string            // the first of its socket directories; empty if the server cannot use it
 	Port       int               // that it listens on or is configured for
 	HBA        []string          // its lines for clients, without comments; never empty
 	Parameters map[string]string // what its owner has set, for all nodes; and what Matriarch would set otherwise
@@ -53,8 +53,8 @@ func (m *Manager) ownTLS(s map[string]string) (t OwnTLS, notes []string) {
 		if file == "" {
 			continue
 		}
-		if _, err := m.os.ReadFile(file, mostConf); err != nil {
-			return OwnTLS{}, []string{fmt.Sprintf("its certificate is not taken over, matriarch makes another: %s cannot read it: %v", m.os.Name, err)}
+		if err := m.checkAdoptedFile(file); err != nil {
+			return OwnTLS{}, []string{"its certificate is not taken over, matriarch makes another: " + err.Error()}
 		}
 	}
 	return t, nil
@@ -157,10 +157,8 @@ func (m *Manager) askStopped(ctx context.Context, a *Adoption) (map[string]strin
 	a.HBAFile = s["hba_file"]
 	a.Port, _ = strconv.Atoi(s["port"])
 	first, _, _ := strings.Cut(s["unix_socket_directories"], ",")
-	first = filepath.Clean(strings.Trim(strings.TrimSpace(first), `"`))
-	if st, err := m.os.Stat(first); err == nil && st.IsDir() && filepath.IsAbs(first) {
-		a.SocketDir = first
-	}
+	// Without a usable directory the node gets Matriarch's default.
+	a.SocketDir, _ = m.adoptSocketDir(strings.Trim(strings.TrimSpace(first), `"`))
 	return s, nil
 }
 

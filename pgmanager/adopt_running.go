@@ -84,7 +84,11 @@ func (m *Manager) findSocket(a *Adoption) error {
 	if !filepath.IsAbs(p.SocketDir) {
 		return errors.New("the running server has no Unix socket: set unix_socket_directories and restart it, or stop it and adopt it stopped")
 	}
-	a.SocketDir, a.Port = filepath.Clean(p.SocketDir), p.Port
+	a.Port = p.Port
+	if a.SocketDir, err = m.adoptSocketDir(p.SocketDir); err != nil {
+		return fmt.Errorf("postmaster.pid names an unusable socket directory: %w: stop the server and adopt it stopped",
+			err)
+	}
 	return nil
 }
 

@@ -24,8 +24,8 @@ import (
 func users(t *testing.T, conf ...string) *node {
 	t.Helper()
 	n := newNode(t, func(c *Config) { c.Parameters = nil })
-	n.must(n.makeDir(n.cfg.DataDir, 0o700))
-	n.must(n.makeDir(n.cfg.SocketDir, 0o755))
+	n.must(n.makeConfiguredDir(n.cfg.DataDir, 0o700))
+	n.must(n.makeConfiguredDir(n.cfg.SocketDir, 0o755))
 	_, err := n.run(n.ctx(), tool{name: "initdb", args: []string{"-D", n.cfg.DataDir, "-U", n.os.Name, "--auth=peer", "-N"}})
 	n.must(err)
 	conf = append([]string{
@@ -240,7 +240,7 @@ func TestAdoptConfigurationElsewhere(t *testing.T) {
 	turn.Take(t, 2, adoptions...)
 	n := users(t)
 	etc := filepath.Join(n.dir, "etc")
-	n.must(n.makeDir(etc, 0o755))
+	n.must(n.makeConfiguredDir(etc, 0o755))
 	for _, f := range []string{"postgresql.conf", "pg_hba.conf", "pg_ident.conf"} {
 		n.must(os.Rename(filepath.Join(n.cfg.DataDir, f), filepath.Join(etc, f)))
 	}
@@ -248,7 +248,7 @@ func TestAdoptConfigurationElsewhere(t *testing.T) {
 	old, err := os.ReadFile(conf)
 	n.must(err)
 	n.must(os.WriteFile(conf, append(old, "hba_file = '"+etc+"/pg_hba.conf'\nident_file = '"+etc+"/pg_ident.conf'\ninclude_dir 'conf.d'\n"...), 0o600))
-	n.must(n.makeDir(filepath.Join(etc, "conf.d"), 0o755))
+	n.must(n.makeConfiguredDir(filepath.Join(etc, "conf.d"), 0o755))
 	more := "archive_mode = on\narchive_command = 'true %p'\nfsync = off\nrecovery_target_time = '2020-01-01 00:00:00+00'\npassword_encryption = md5\n" +
 		"external_pid_file = '" + etc + "/pid'\nlog_destination = csvlog\nlog_directory = 'mylog'\n"
 	n.must(os.WriteFile(filepath.Join(etc, "conf.d", "ours.conf"), []byte(more), 0o644)) //nolint:gosec // PostgreSQL's account reads it

@@ -149,7 +149,7 @@ func (m *Manager) SegmentSize(ctx context.Context) (uint64, error) {
 
 // ListenForLog opens the socket by which PostgreSQL hands its log in. Its account alone reaches it.
 func (m *Manager) ListenForLog(path string) (l net.Listener, err error) {
-	if err := m.makeDir(filepath.Dir(path), 0o755); err != nil { // after a boot it is not there yet
+	if err := m.makeConfiguredDir(m.cfg.SocketDir, 0o755); err != nil { // after a boot it is not there yet
 		return nil, fmt.Errorf("listen for WAL requests: %w", err)
 	}
 	err = m.os.Do(func() error {

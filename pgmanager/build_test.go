@@ -23,7 +23,7 @@ import (
 func TestInitDB(t *testing.T) {
 	n := newNode(t)
 	rest := n.cfg.DataDir + ".initdb"
-	n.must(errors.Join(n.makeDir(rest, 0o700), n.makeDir(filepath.Join(rest, "base"), 0o700)))
+	n.must(errors.Join(n.makeConfiguredDir(rest, 0o700), n.makeConfiguredDir(filepath.Join(rest, "base"), 0o700)))
 	ctx, cancel := context.WithTimeout(t.Context(), 150*time.Millisecond)
 	defer cancel()
 	if _, err := n.InitDB(ctx); !errors.Is(err, context.DeadlineExceeded) {

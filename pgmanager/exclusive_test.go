@@ -36,7 +36,7 @@ func TestBackupLabelStays(t *testing.T) {
 	} {
 		n := newNode(t)
 		label := filepath.Join(n.cfg.DataDir, "backup_label")
-		n.must(n.makeDir(n.cfg.DataDir, 0o700))
+		n.must(n.makeConfiguredDir(n.cfg.DataDir, 0o700))
 		n.must(n.os.Do(func() error { return os.WriteFile(label, []byte("BACKUP METHOD: "+tc.method+"\n"), 0o600) }))
 		n.must(n.replace(filepath.Join(n.cfg.DataDir, "PG_VERSION"), nil, 0o600))
 		started := time.Now()

@@ -71,7 +71,8 @@ func (m *Manager) execute(ctx context.Context, path string, t tool, grace time.D
 		return syscall.Kill(-cmd.Process.Pid, cmp.Or(t.end, syscall.SIGINT))
 	}
 	cmd.WaitDelay = grace
-	cmd.SysProcAttr = &syscall.SysProcAttr{Credential: m.os.Credential(), Pdeathsig: syscall.SIGKILL, Setpgid: true}
+	cmd.SysProcAttr = m.os.ProcessAttributes()
+	cmd.SysProcAttr.Pdeathsig = syscall.SIGKILL
 	var out chunks
 	limits := cmp.Or(t.output, toolOutput)
 	boundedOut := &limit.Output{To: &out, Name: "standard output", MaxMB: limits.stdoutMB, Stop: stop}

@@ -63,9 +63,15 @@ func write(path string, content []byte, mode fs.FileMode, owner func(*os.File) e
 	return syncDir(filepath.Dir(path))
 }
 
-// makeDir creates a folder of PostgreSQL's account, and its parents.
+// makeDir creates a directory and its parents with the rights of PostgreSQL's account.
 func (m *Manager) makeDir(path string, mode fs.FileMode) error {
-	return m.makeDirBy(func(f func() error) error { return m.os.At(filepath.Dir(path), f) }, path, mode)
+	return m.makeDirBy(m.os.Do, path, mode)
+}
+
+// makeConfiguredDir creates a directory that the node's file names, and gives it to PostgreSQL's account. It may use
+// root's rights, so the path must not depend on a parameter or on a file of that account.
+func (m *Manager) makeConfiguredDir(path string, mode fs.FileMode) error {
+	return m.makeDirBy(func(create func() error) error { return m.os.WithCreateRights(path, create) }, path, mode)
 }
 
 // makeDirBy is makeDir with the rights that by gives.

@@ -32,7 +32,8 @@ func (m *Manager) RunHook(ctx context.Context, name string, argv, env []string) 
 	cmd.Env = append(m.os.Environment(), env...)
 	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) }
 	cmd.WaitDelay = hookGrace
-	cmd.SysProcAttr = &syscall.SysProcAttr{Credential: m.os.Credential(), Pdeathsig: syscall.SIGKILL, Setsid: true}
+	cmd.SysProcAttr = m.os.ProcessAttributes()
+	cmd.SysProcAttr.Pdeathsig = syscall.SIGKILL
 	lines := 0
 	out := &tailWriter{onLine: func(line string) {
 		if line = strings.TrimSpace(line); line == "" {

@@ -259,7 +259,7 @@ func TestLinksAreLeftAlone(t *testing.T) {
 	secret, link := filepath.Join(dir, "secret"), filepath.Join(dir, "log")
 	key := filepath.Join(secret, "key")
 	s.must(errors.Join(os.Chmod(dir, 0o755), os.MkdirAll(key, 0o700), os.Symlink(key, link), os.Chmod(secret, 0))) //nolint:gosec // all may enter
-	if err := s.makeDir(link, 0o755); err == nil {
+	if err := s.makeConfiguredDir(link, 0o755); err == nil {
 		t.Error("made")
 	}
 	s.must(os.Chmod(secret, 0o700)) //nolint:gosec // to look into it

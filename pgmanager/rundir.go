@@ -79,7 +79,8 @@ func removeOurs(path string) error {
 // makeRunDirs creates what the managed files and the socket live in.
 func (m *Manager) makeRunDirs() error {
 	return errors.Join(
-		m.makeOurs(m.cfg.RunDir), m.makeOurs(m.cfg.passDir()), m.makeOurs(m.cfg.tlsDir()), m.makeDir(m.cfg.SocketDir, 0o755), m.makeDir(filepath.Dir(m.cfg.LogFile), 0o755),
+		m.makeOurs(m.cfg.RunDir), m.makeOurs(m.cfg.passDir()), m.makeOurs(m.cfg.tlsDir()),
+		m.makeConfiguredDir(m.cfg.SocketDir, 0o755), m.makeConfiguredDir(filepath.Dir(m.cfg.LogFile), 0o755),
 	)
 }
 

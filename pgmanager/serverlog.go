@@ -3,9 +3,7 @@ package pgmanager
 import (
 	"encoding/csv"
 	"encoding/json"
-	"errors"
 	"fmt"
-	"os"
 	"path/filepath"
 	"strings"
 	"time"
@@ -26,15 +24,13 @@ func (m *Manager) withoutCollector() []string {
 		return nil
 	}
 	dir := s["log_directory"]
+	// Root creates only the default directory, because a parameter chooses any other.
+	if err := m.makeConfiguredDir(pgconf.DefaultLogDirectory(filepath.Dir(m.cfg.LogFile)), 0o750); err != nil {
+		m.log.Warn("could not create the default directory of the logging collector", "error", err)
+	}
 	err := m.makeDir(dir, 0o750)
 	if err == nil {
-		err = m.os.Do(func() error {
-			f, err := os.CreateTemp(dir, ".matriarch-")
-			if err != nil {
-				return err
-			}
-			return errors.Join(f.Close(), os.Remove(f.Name()))
-		})
+		err = m.checkWritable(dir)
 	}
 	if err == nil {
 		return nil
@@ -79,7 +75,7 @@ func (m *Manager) logDisk() string {
 }
 
 // ServerLog is the file that a server logs to, and its format: stderr, csvlog or jsonlog. What it prints before its logging collector runs, or without
-// one, is in logFile.
+// one, is in logFile. PostgreSQL's account chooses the path, so it must be opened with the rights of that account.
 func ServerLog(as account.Account, dataDir, logFile string) (path, format string) {
 	b, err := as.ReadFile(filepath.Join(dataDir, "current_logfiles"), mostSmall) // PostgreSQL removes it at a start without a collector
 	if err != nil {
@@ -87,6 +83,9 @@ func ServerLog(as account.Account, dataDir, logFile string) (path, format string
 	}
 	line, _, _ := strings.Cut(string(b), "\n")
 	format, path, _ = strings.Cut(line, " ")
+	if format != "stderr" && format != "csvlog" && format != "jsonlog" {
+		return logFile, "stderr"
+	}
 	if !filepath.IsAbs(path) {
 		path = filepath.Join(dataDir, path)
 	}

@@ -49,6 +49,9 @@ func (m *Manager) StartCommand(ctx context.Context) (Start, error) {
 		argv = append(argv, "-c", l.name+"="+strconv.Itoa(next[l.name]))
 	}
 	argv = append(argv, m.withoutCollector()...)
+	if err := m.recordLocation(); err != nil {
+		return Start{}, fmt.Errorf("prepare the start: %w", err)
+	}
 	m.unanswered.Store(true)
 	return Start{
 		Argv: argv, Env: m.environment(), Dir: m.cfg.DataDir,

@@ -10,7 +10,6 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
-	"syscall"
 	"time"
 
 	"matriarch/internal/account"
@@ -67,7 +66,7 @@ func (t Tools) libraryDir() string {
 func Find(binDir string) (Tools, error) {
 	as, err := AccountFor("", binDir)
 	if err != nil { // not there yet: a program that says its version needs no rights
-		as = account.Account{Name: "nobody", UID: 65534, GID: 65534}
+		as = account.Nobody()
 	}
 	return findFor(as, binDir, 0)
 }
@@ -134,7 +133,7 @@ func inspect(as account.Account, dir string) (Tools, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second) //nolint:forbidigo // bounds a program that only prints its version
 	defer cancel()
 	cmd := exec.CommandContext(ctx, filepath.Join(dir, "postgres"), "--version")
-	cmd.Dir, cmd.Env, cmd.SysProcAttr = "/", as.Environment(), &syscall.SysProcAttr{Credential: as.Credential()}
+	cmd.Dir, cmd.Env, cmd.SysProcAttr = "/", as.Environment(), as.ProcessAttributes()
 	out, err := limit.CommandOutput(cmd, 1)
 	if err != nil {
 		return Tools{}, fmt.Errorf("ask %s for its version: %w", filepath.Join(dir, "postgres"), err)

@@ -15,6 +15,7 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"matriarch/fsm"
+	"matriarch/internal/account"
 	"matriarch/internal/identity"
 	"matriarch/internal/postgres"
 	"matriarch/internal/view"
@@ -157,16 +158,27 @@ func psql(c *cli.Context, at place, ci pgconf.Conninfo, more []string) error {
 		ci["user"] = pg.Superuser
 		env = append(env, "PGPASSWORD="+pg.SuperuserPassword) // for servers that go by passwords still
 	}
-	program := "psql"
-	if own := filepath.Join(cfg.PostgreSQL.BinDir, "psql"); cfg.PostgreSQL.BinDir != "" {
-		if _, err := os.Stat(own); err == nil {
-			program = own
-		}
-	}
-	path, err := exec.LookPath(program)
+	path, err := findPsql(cfg.PostgreSQL.BinDir)
 	if err != nil {
-		return fmt.Errorf("psql: %w: install PostgreSQL's client programs", err)
+		return err
 	}
 	// In our place, so that signals and exit codes are psql's.
 	return syscall.Exec(path, append([]string{"psql", "-d", ci.String()}, more...), env) //nolint:gosec // the person's own words
+}
+
+// findPsql prefers the psql in binDir to the one in PATH. Root does not run a psql in binDir that another account, such
+// as PostgreSQL's, can replace.
+func findPsql(binDir string) (string, error) {
+	own, hint := filepath.Join(binDir, "psql"), "install PostgreSQL's client programs"
+	if _, err := os.Stat(own); err == nil && binDir != "" {
+		if account.Guarded(own) == nil {
+			return own, nil
+		}
+		hint = "root does not run " + own + ", which another account can replace: " + hint
+	}
+	path, err := exec.LookPath("psql")
+	if err != nil {
+		return "", fmt.Errorf("psql: %w: %s", err, hint)
+	}
+	return path, nil
 }

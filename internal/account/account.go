@@ -29,6 +29,9 @@ type Account struct {
 	Groups []uint32 // supplementary
 }
 
+// Nobody returns the account that owns no files.
+func Nobody() Account { return Account{Name: "nobody", UID: nobody, GID: nobody} }
+
 // Named finds an account by its name.
 func Named(name string) (Account, error) { return found(user.Lookup(name)) }
 
@@ -65,6 +68,12 @@ func (a Account) Credential() *syscall.Credential {
 		return nil
 	}
 	return &syscall.Credential{Uid: a.UID, Gid: a.GID, Groups: a.Groups}
+}
+
+// ProcessAttributes makes a child process run as the account, in a session of its own. A child that shared the
+// controlling terminal of root's shell could read from it, and type commands into it (TIOCSTI).
+func (a Account) ProcessAttributes() *syscall.SysProcAttr {
+	return &syscall.SysProcAttr{Credential: a.Credential(), Setsid: true}
 }
 
 // Environment is all that a process of the account gets to see of this one's: the rest may hold what is root's.

@@ -125,7 +125,7 @@ func TestReadFile(t *testing.T) {
 			if !errors.Is(err, tc.want) || (tc.want == nil && string(b) != "theirs") {
 				t.Errorf("%q, %v", b, err)
 			}
-			if by, err := Read(place, 1<<10); !errors.Is(err, tc.want) && !strings.Contains(fmt.Sprint(err), "unknown userid") {
+			if by, err := ReadConfigured(place, 1<<10); !errors.Is(err, tc.want) && !strings.Contains(fmt.Sprint(err), "unknown userid") {
 				t.Errorf("by who decides: %q, %v", by, err)
 			}
 		})
@@ -212,7 +212,10 @@ func TestConfine(t *testing.T) {
 // lookAround prints what a confined process can do and should not, or cannot and should.
 func lookAround(dir string) {
 	in := func(name ...string) string { return filepath.Join(append([]string{dir}, name...)...) }
-	walled, err := Confine(Places{Own: []string{in("own")}, Entries: []string{in("entries")}, Read: []string{in("read"), in("missing")}})
+	walled, err := Confine(Places{
+		Own: []string{in("own")}, Entries: []string{in("entries")}, Read: []string{in("read"), in("missing")},
+		Create: []string{in("outside", "listed")},
+	})
 	if errors.Is(err, syscall.ENOTSUP) {
 		fmt.Println("SKIP: this test was built with cgo, which cannot change all threads")
 		return
@@ -250,6 +253,12 @@ func lookAround(dir string) {
 	check("root's work reads the account's", false, Own(read(in("theirs", "file"))))
 	check("root's work makes a folder among entries", true, Own(func() error { return os.Mkdir(in("entries", "new"), 0o700) }))
 	check("root's work reads what was named", true, Own(read(in("read", "file"))))
+	create := func(dir string) error {
+		return stranger.WithCreateRights(dir, func() error { return os.Mkdir(dir, 0o700) })
+	}
+	check("root creates a listed directory", true, create(in("outside", "listed")))
+	check("root creates a directory beside a listed one", false, create(in("outside", "unlisted")))
+	check("root creates an unlisted directory among its own", false, create(in("own", "unlisted")))
 	if walled {
 		check("root's work reads outside", false, Own(read(in("outside", "file"))))
 		check("root's work writes outside", false, Own(write(in("outside", "new"))))

@@ -6,6 +6,7 @@ import (
 	"os"
 	"path/filepath"
 	"runtime"
+	"slices"
 	"sync/atomic"
 	"syscall"
 	"unsafe"
@@ -18,6 +19,7 @@ type Places struct {
 	Own     []string // the process's own folders
 	Entries []string // folders in which it makes, renames and removes folders for PostgreSQL's account, and no more
 	Read    []string // folders with files that the operator named
+	Create  []string // the exact directories that WithCreateRights may create; they need not exist
 }
 
 // nobody owns nothing: it can read what everybody can.
@@ -26,7 +28,10 @@ const nobody = 65534
 // confined is set once: the identity that all threads have since, and the rules for those that get root's back.
 var confined atomic.Pointer[wall]
 
-type wall struct{ rules int } // a descriptor; -1: this kernel has no Landlock
+type wall struct {
+	rules     int      // a descriptor; -1: this kernel has no Landlock
+	creatable []string // see Places.Create
+}
 
 // keptRights are the capabilities that stay: to act as PostgreSQL's account and to give it files, to signal and to look at its processes, to
 // open low ports, and what the sentinel protects itself with, which this process may have to start again.
@@ -59,7 +64,7 @@ func Confine(p Places) (walled bool, err error) {
 	}
 	runtime.KeepAlive(&head)
 	runtime.KeepAlive(&data)
-	confined.Store(&wall{rules})
+	confined.Store(&wall{rules, p.Create})
 	return rules >= 0, nil
 }
 
@@ -89,6 +94,26 @@ func Own(f func() error) error {
 	if w == nil {
 		return f()
 	}
+	return w.run(f)
+}
+
+// WithCreateRights runs create, which creates the directory dir and its parents for the account. It has root's rights
+// if root alone decides on the parent of dir, and otherwise those of the account. dir must come from the node's file.
+// A confined process gets root's rights only for the directories in Places.Create. That list replaces Landlock here,
+// because a Landlock rule for the parent of /run/postgresql would open all of /run.
+func (a Account) WithCreateRights(dir string, create func() error) error {
+	w := confined.Load()
+	switch {
+	case Guarded(filepath.Dir(dir)) != nil, w != nil && !slices.Contains(w.creatable, dir):
+		return a.Do(create)
+	case w == nil:
+		return create()
+	}
+	return (&wall{rules: -1}).run(create)
+}
+
+// run calls f on a new thread that has root's file identity within the wall's rules.
+func (w *wall) run(f func() error) error {
 	done := make(chan error, 1)
 	go func() {
 		err := errors.New("the work on files was cut off")

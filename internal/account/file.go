@@ -112,7 +112,7 @@ func (a Account) ReadDir(path string) (entries []fs.DirEntry, err error) {
 }
 
 // At runs f, which makes, renames or removes entries of the folder dir, with the rights of this process where only root decides what dir
-// is and has in it, and else with those of the account.
+// is and has in it, and else with those of the account. dir must come from the node's file.
 func (a Account) At(dir string, f func() error) error {
 	if decides, err := Decides(dir); err == nil && decides == 0 {
 		return Own(f)
@@ -138,10 +138,11 @@ func Passage(path string) error {
 	return os.Chmod(path, 0o755)
 }
 
-// Read reads a regular file that somebody named, with the rights of the account that could change what the path leads to: it gets nothing to
-// see by this process that it could not read itself.
-func Read(path string, limit int64) ([]byte, error) {
-	as, err := Deciding(path)
+// ReadConfigured reads a regular file of at most limit bytes that the node's file names. It has the rights of the
+// account that can change where the path leads, which may be root. So the path must never come from PostgreSQL's
+// files, a parameter or a request: Account.ReadFile is for those.
+func ReadConfigured(path string, limit int64) ([]byte, error) {
+	as, err := controllingAccount(path)
 	if err != nil {
 		return nil, err
 	}
@@ -153,8 +154,8 @@ func Read(path string, limit int64) ([]byte, error) {
 	return as.ReadFile(path, limit)
 }
 
-// Deciding is the account that Decides tells. Where there are several it refuses.
-func Deciding(path string) (Account, error) {
+// controllingAccount returns the account that Decides finds, or an error if several accounts can change the path.
+func controllingAccount(path string) (Account, error) {
 	if os.Geteuid() != 0 {
 		return Account{}, nil
 	}

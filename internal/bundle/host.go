@@ -61,13 +61,7 @@ func Host(ctx context.Context, q doctor.Request, examine func(context.Context, d
 	h.add("matriarch.yml", string(text), err)
 	h.add("version.txt", version.Number+"\n", nil)
 
-	h.add("logs/postgresql.log", "", addTail(h, "logs/postgresql.log", cfg.PostgreSQL.LogFile))
-	if as, err := pgmanager.AccountFor(cfg.PostgreSQL.User, cfg.PostgreSQL.DataDir); err == nil {
-		if path, format := pgmanager.ServerLog(as, cfg.PostgreSQL.DataDir, cfg.PostgreSQL.LogFile); path != cfg.PostgreSQL.LogFile {
-			h.add("logs/collector."+format, "", addTail(h, "logs/collector."+format, path))
-		}
-	}
-	h.add("logs/sentinel.log", "", addTail(h, "logs/sentinel.log", filepath.Join(cfg.StateDir, "sentinel.log")))
+	h.addLogs(cfg)
 	journal, err := m.Output(ctx, "", "journalctl", "--unit", "matriarch", "--lines", "3000", "--no-pager", "--output", "short-iso-precise", "--quiet")
 	h.add("logs/journal.txt", lastBytes(journal), err)
 	for _, f := range []string{"/proc/meminfo", "/proc/pressure/cpu", "/proc/pressure/io", "/proc/pressure/memory", "/proc/mounts", "/proc/loadavg", "/proc/version"} {
@@ -92,14 +86,23 @@ func Host(ctx context.Context, q doctor.Request, examine func(context.Context, d
 	return h.files
 }
 
-func addTail(h *hostFiles, name, path string) error {
-	as, err := account.Deciding(path)
+// addLogs adds the ends of the log files. PostgreSQL's account chooses where its log files lie, so they are read with
+// the rights of that account.
+func (h *hostFiles) addLogs(cfg config.Config) {
+	text, err := account.Account{}.Tail(filepath.Join(cfg.StateDir, "sentinel.log"), 0, tailOf)
+	h.add("logs/sentinel.log", string(text), err)
+	pg := cfg.PostgreSQL
+	server, err := pgmanager.AccountFor(pg.User, pg.DataDir)
 	if err != nil {
-		return err
+		h.add("logs/postgresql.log", "", err)
+		return
 	}
-	b, err := as.Tail(path, 0, tailOf)
-	h.add(name, string(b), nil)
-	return err
+	text, err = server.Tail(pg.LogFile, 0, tailOf)
+	h.add("logs/postgresql.log", string(text), err)
+	if path, format := pgmanager.ServerLog(server, pg.DataDir, pg.LogFile); path != pg.LogFile {
+		text, err = server.Tail(path, 0, tailOf)
+		h.add("logs/collector."+format, string(text), err)
+	}
 }
 
 func lastBytes(s string) string { return s[max(0, len(s)-tailOf):] }

@@ -48,7 +48,7 @@ func (k *Keeper) broughtCAs(now time.Time) ([]byte, error) {
 	if k.cfg.Own.CAFile == "" {
 		return nil, nil
 	}
-	cas, err := account.Read(k.cfg.Own.CAFile, mostPEM)
+	cas, err := account.ReadConfigured(k.cfg.Own.CAFile, mostPEM)
 	if err != nil {
 		return nil, err
 	}
@@ -57,10 +57,10 @@ func (k *Keeper) broughtCAs(now time.Time) ([]byte, error) {
 }
 
 func (k *Keeper) broughtPair(cas []byte, now time.Time) (cert, key []byte, err error) {
-	if cert, err = account.Read(k.cfg.Own.CertFile, mostPEM); err != nil {
+	if cert, err = account.ReadConfigured(k.cfg.Own.CertFile, mostPEM); err != nil {
 		return nil, nil, err
 	}
-	if key, err = account.Read(k.cfg.Own.KeyFile, mostPEM); err != nil {
+	if key, err = account.ReadConfigured(k.cfg.Own.KeyFile, mostPEM); err != nil {
 		return nil, nil, err
 	}
 	if err := transport.CheckPair(cert, key); err != nil { // or half of it was replaced so far

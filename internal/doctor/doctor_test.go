@@ -221,6 +221,8 @@ func (f fake) ReadFile(path string) ([]byte, error) {
 	return nil, os.ErrNotExist
 }
 
+func (f fake) ReadFileAs(_, path string) ([]byte, error) { return f.ReadFile(path) }
+
 func (f fake) Output(_ context.Context, _, program string, args ...string) (string, error) {
 	if s, ok := f.outputs[filepath.Base(program)+" "+strings.Join(args, " ")]; ok {
 		return s, nil

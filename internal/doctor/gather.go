@@ -57,12 +57,16 @@ func Gather(ctx context.Context, m Machine, q Request) Facts {
 		f.User, f.UserErr = serverUser(q.Config)
 		programs(ctx, m, q, &f)
 	}
-	f.Disks = disks(q.Config)
+	server, err := account.Named(f.User)
+	if err != nil { // The checks report a missing account.
+		server = account.Nobody()
+	}
+	f.Disks = disks(q.Config, server)
 	f.Ports = listens(m, q.Config)
 	memory(m, &f)
 	f.Watchdog = watchdogOf(m, q.Config.Sentinel.WatchdogDevice)
 	_ = account.Own(func() error { // what cannot be looked at says so
-		f.Rights, f.Certs = files(q.Config, f.Member, f.User)
+		f.Rights, f.Certs = files(q.Config, f.Member, server)
 		return nil
 	})
 	f.Units = unitStates(ctx, m)
@@ -75,6 +79,14 @@ func serverUser(cfg config.Config) (name, problem string) {
 	name = cfg.PostgreSQL.User
 	if name == "" && os.Getuid() == 0 {
 		name = "postgres"
+		// The agent runs PostgreSQL as the account that controls the data directory; see pgmanager.AccountFor.
+		if uid, err := account.Decides(cfg.PostgreSQL.DataDir); err == nil && uid != 0 && uid != account.Others {
+			owner, err := account.Numbered(uid)
+			if err != nil {
+				return name, err.Error()
+			}
+			name = owner.Name
+		}
 	}
 	var err error
 	if name == "" {
@@ -106,7 +118,7 @@ func programs(ctx context.Context, m Machine, q Request, f *Facts) {
 			f.PostgreSQL.Versions[name] = err.Error()
 		}
 	}
-	if b, err := m.ReadFile(filepath.Join(q.Config.PostgreSQL.DataDir, "PG_VERSION")); err == nil {
+	if b, err := m.ReadFileAs(f.User, filepath.Join(q.Config.PostgreSQL.DataDir, "PG_VERSION")); err == nil {
 		f.PostgreSQL.Data = strings.TrimSpace(string(b))
 		f.PostgreSQL.Preload, _ = m.Output(ctx, f.User, filepath.Join(dir, "postgres"), "-D", q.Config.PostgreSQL.DataDir, "-C", "shared_preload_libraries")
 	}
@@ -137,14 +149,14 @@ func citusFiles(ctx context.Context, m Machine, user, bin, version string) Citus
 	var c Citus
 	for _, d := range libs {
 		if p := filepath.Join(d, "citus.so"); c.Library == "" {
-			if _, err := m.ReadFile(p); err == nil {
+			if _, err := m.ReadFileAs(user, p); err == nil {
 				c.Library = p
 			}
 		}
 	}
 	for _, d := range shares {
 		p := filepath.Join(d, "extension", "citus.control")
-		b, err := m.ReadFile(p)
+		b, err := m.ReadFileAs(user, p)
 		if err != nil || c.Control != "" {
 			continue
 		}
@@ -254,15 +266,15 @@ func unitStates(ctx context.Context, m Machine) map[string]string {
 }
 
 // files are those whose owner and mode matter, and the certificates.
-func files(cfg config.Config, member bool, serverUser string) ([]Right, []Cert) {
+func files(cfg config.Config, member bool, server account.Account) ([]Right, []Cert) {
 	if !member {
 		return nil, nil
 	}
 	dir := identity.Dir(cfg.StateDir)
 	var out []Right
-	look := func(path string, limit uint32, want int) {
+	look := func(stat func(string) (os.FileInfo, error), path string, limit uint32, want int) {
 		r := Right{Path: path, Limit: limit, Want: want}
-		st, err := os.Stat(path)
+		st, err := stat(path)
 		if err != nil {
 			r.Err = err.Error()
 		} else {
@@ -273,14 +285,14 @@ func files(cfg config.Config, member bool, serverUser string) ([]Right, []Cert) 
 		}
 		out = append(out, r)
 	}
-	look(cfg.SecretsDir(), 0o700, -1)
-	look(dir.KeyFile(), 0o600, -1)
+	look(os.Stat, cfg.SecretsDir(), 0o700, -1)
+	look(os.Stat, dir.KeyFile(), 0o600, -1)
 	secrets, _ := filepath.Glob(filepath.Join(cfg.SecretsDir(), "*"))
 	for _, s := range secrets {
-		look(s, 0o600, -1)
+		look(os.Stat, s, 0o600, -1)
 	}
-	if _, err := os.Stat(cfg.PostgreSQL.DataDir); err == nil {
-		look(cfg.PostgreSQL.DataDir, 0o750, uidOf(serverUser))
+	if _, err := server.Stat(cfg.PostgreSQL.DataDir); err == nil {
+		look(server.Stat, cfg.PostgreSQL.DataDir, 0o750, uidOf(server.Name))
 	}
 	return out, certificatesOf(cfg)
 }

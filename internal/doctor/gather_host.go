@@ -26,8 +26,9 @@ const (
 	watchFor  = 500 * time.Millisecond
 )
 
-// disks looks at every directory, once per disk where the fsync is concerned.
-func disks(cfg config.Config) []Disk {
+// disks looks at every directory, once per disk where the fsync is concerned. It uses root's rights only on paths
+// that root alone controls, and otherwise those of the server's account.
+func disks(cfg config.Config, server account.Account) []Disk {
 	timed := map[uint64]Disk{}
 	var out []Disk
 	all := []Disk{{Key: "state_dir", Path: cfg.StateDir}, {Key: "raft_dir", Path: cfg.RaftDir}, {Key: "postgresql.data_dir", Path: cfg.PostgreSQL.DataDir}}
@@ -37,13 +38,14 @@ func disks(cfg config.Config) []Disk {
 	for _, d := range all {
 		var st unix.Stat_t
 		var sf unix.Statfs_t
-		as, err := account.Deciding(d.Path)
-		if err == nil {
-			err = as.Do(func() error {
-				d.Path = nearest(d.Path)
-				return errors.Join(unix.Stat(d.Path, &st), unix.Statfs(d.Path, &sf))
-			})
+		as := server
+		if account.Guarded(d.Path) == nil {
+			as = account.Account{}
 		}
+		err := as.Do(func() error {
+			d.Path = nearest(d.Path)
+			return errors.Join(unix.Stat(d.Path, &st), unix.Statfs(d.Path, &sf))
+		})
 		if err != nil {
 			d.Err = err.Error()
 			out = append(out, d)
@@ -246,7 +248,7 @@ func compare(a, b stamp) (jump time.Duration, ppm float64) {
 
 func certificate(use CertUse, file string) Cert {
 	c := Cert{File: file, Use: use}
-	data, err := account.Read(file, mostFile)
+	data, err := account.ReadConfigured(file, mostFile)
 	if err != nil {
 		c.Err = err.Error()
 		return c

@@ -6,7 +6,6 @@ import (
 	"os"
 	"os/exec"
 	"strings"
-	"syscall"
 	"time"
 
 	"matriarch/internal/account"
@@ -15,8 +14,10 @@ import (
 
 // Machine is how the host is looked at, as far as tests put another in its place.
 type Machine interface {
-	// ReadFile reads a file of /proc, /sys or the configuration.
+	// ReadFile reads a file of /proc or /sys.
 	ReadFile(path string) ([]byte, error)
+	// ReadFileAs reads a file with the rights of a user.
+	ReadFileAs(user, path string) ([]byte, error)
 	// Output runs a program, as that user if one is given and we may, and returns its standard output.
 	Output(ctx context.Context, as, program string, args ...string) (string, error)
 	// Lookup finds the addresses of a name.
@@ -34,8 +35,17 @@ const commandLimit = 5 * time.Second
 
 const mostFile = 64 << 20 // bytes
 
-// ReadFile reads a file of at most 64 MB with the rights of whoever decides on it.
-func (Local) ReadFile(path string) ([]byte, error) { return account.Read(path, mostFile) }
+// ReadFile reads a file of the kernel.
+func (Local) ReadFile(path string) ([]byte, error) { return os.ReadFile(path) }
+
+// ReadFileAs reads a regular file of at most 64 MB.
+func (Local) ReadFileAs(user, path string) ([]byte, error) {
+	as, err := account.Named(user)
+	if err != nil {
+		return nil, err
+	}
+	return as.ReadFile(path, mostFile)
+}
 
 // Output waits five seconds at most.
 func (Local) Output(ctx context.Context, as, program string, args ...string) (string, error) {
@@ -50,7 +60,7 @@ func (Local) Output(ctx context.Context, as, program string, args ...string) (st
 			return "", err
 		}
 		cmd.Env = append(a.Environment(), "LC_ALL=C")
-		cmd.SysProcAttr = &syscall.SysProcAttr{Credential: a.Credential()}
+		cmd.SysProcAttr = a.ProcessAttributes()
 	}
 	out, err := limit.CommandOutput(cmd, 16)
 	return strings.TrimSpace(string(out)), err

@@ -104,7 +104,7 @@ func apiCredentials(a config.API) (c api.Credentials, err error) {
 const mostSecret = 4 << 20
 
 func secretOf(path string) (string, error) {
-	b, err := account.Read(path, mostSecret)
+	b, err := account.ReadConfigured(path, mostSecret)
 	if err != nil {
 		return "", err
 	}

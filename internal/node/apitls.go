@@ -68,8 +68,8 @@ func (f *apiFiles) current() (*tls.Config, error) {
 
 // load reads the files; expired says why what they hold should not be used.
 func (f *apiFiles) load() (cfg *tls.Config, expired, err error) {
-	cert, err1 := account.Read(f.pair.Cert, mostSecret)
-	key, err2 := account.Read(f.pair.Key, mostSecret)
+	cert, err1 := account.ReadConfigured(f.pair.Cert, mostSecret)
+	key, err2 := account.ReadConfigured(f.pair.Key, mostSecret)
 	pair, err := tls.X509KeyPair(cert, key)
 	if err = cmp.Or(err1, err2, err); err != nil {
 		return nil, nil, fmt.Errorf("load the certificate of the HTTP port: %w", err)
@@ -81,7 +81,7 @@ func (f *apiFiles) load() (cfg *tls.Config, expired, err error) {
 	if f.ca == "" {
 		return cfg, expired, nil
 	}
-	b, err := account.Read(f.ca, mostSecret)
+	b, err := account.ReadConfigured(f.ca, mostSecret)
 	if err != nil {
 		return nil, nil, fmt.Errorf("load api.client_ca_file: %w", err)
 	}

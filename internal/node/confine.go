@@ -10,6 +10,7 @@ import (
 
 	"matriarch/internal/account"
 	"matriarch/internal/config"
+	"matriarch/pgmanager/pgconf"
 )
 
 // confine gives up what the running node does not need of root's rights. Where that is not possible it goes on all the same: this is the
@@ -18,23 +19,7 @@ func confine(cfg config.Config, file string, log *slog.Logger) error {
 	if err := os.MkdirAll(cfg.RaftDir, 0o700); err != nil { // rules are for folders that are there
 		return fmt.Errorf("make raft_dir: %w", err)
 	}
-	p := account.Places{
-		Own:     []string{cfg.StateDir, cfg.RaftDir, filepath.Dir(cfg.Sentinel.Socket)},
-		Entries: []string{above(cfg.PostgreSQL.DataDir), above(behind(cfg.PostgreSQL.DataDir)), above(cfg.PostgreSQL.SocketDir), above(filepath.Dir(cfg.PostgreSQL.LogFile))},
-	}
-	a, c := cfg.API, cfg.Certificates
-	for _, file := range []string{
-		file, a.CertFile, a.KeyFile, a.ClientCAFile, a.TokenFile, a.PasswordFile, c.CertFile, c.KeyFile, c.CAFile,
-	} {
-		if file == "" {
-			continue
-		}
-		p.Read = append(p.Read, filepath.Dir(file))
-		if real, err := filepath.EvalSymlinks(file); err == nil {
-			p.Read = append(p.Read, filepath.Dir(real))
-		}
-	}
-	walled, err := account.Confine(p)
+	walled, err := account.Confine(rootPlaces(cfg, file))
 	switch {
 	case err != nil: // a build with cgo, as for the race detector, or a container that allows little
 		log.Warn("root's rights on files are kept", "error", err)
@@ -44,12 +29,57 @@ func confine(cfg config.Config, file string, log *slog.Logger) error {
 	return nil
 }
 
-// behind is where the data directory lies when it is a link that only root could have made. Where others could have, root has no business.
-func behind(dataDir string) string {
-	if real, sure, err := account.Behind(dataDir); err == nil && sure {
+// rootPlaces returns the places in which the running agent may use root's rights on files. A path that another account
+// can change gets no rule: root does not work there, and a symbolic link would move the rule to any directory.
+func rootPlaces(cfg config.Config, configFile string) account.Places {
+	if abs, err := filepath.Abs(configFile); err == nil {
+		configFile = abs
+	}
+	pg, logBase := cfg.PostgreSQL, filepath.Dir(cfg.PostgreSQL.LogFile)
+	p := account.Places{
+		Own:    []string{cfg.StateDir, cfg.RaftDir},
+		Create: []string{pg.SocketDir, logBase, pgconf.DefaultLogDirectory(logBase)},
+	}
+	for _, dataDir := range []string{pg.DataDir, behind(pg.DataDir)} {
+		if account.Guarded(filepath.Dir(dataDir)) == nil {
+			p.Entries = append(p.Entries, above(dataDir))
+		}
+	}
+	a, c := cfg.API, cfg.Certificates
+	for _, file := range []string{
+		configFile, a.CertFile, a.KeyFile, a.ClientCAFile, a.TokenFile, a.PasswordFile, c.CertFile, c.KeyFile, c.CAFile,
+	} {
+		if file == "" {
+			continue
+		}
+		if account.Guarded(file) == nil {
+			p.Read = append(p.Read, filepath.Dir(file), filepath.Dir(behind(file)))
+		} else if account.Guarded(filepath.Dir(file)) == nil { // A file of root's may replace the present one.
+			p.Read = append(p.Read, filepath.Dir(file))
+		}
+	}
+	return p
+}
+
+// checkConfigFile refuses a configuration file that an account other than root can replace. The file names every path
+// that root works on.
+func checkConfigFile(file string) error {
+	path, err := filepath.Abs(file)
+	if err == nil {
+		err = account.Guarded(path)
+	}
+	if err != nil {
+		return fmt.Errorf("configuration file: %w", err)
+	}
+	return nil
+}
+
+// behind resolves the symbolic links of a path if root alone controls them, and otherwise returns the path.
+func behind(path string) string {
+	if real, sure, err := account.Behind(path); err == nil && sure {
 		return real
 	}
-	return dataDir
+	return path
 }
 
 // above is the folder that something is made in, or the first above it that is there.

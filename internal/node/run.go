@@ -38,10 +38,13 @@ func Run(ctx context.Context, cfg config.Config, file string, log *slog.Logger) 
 	if err := slacken(); err != nil {
 		log.Debug("could not set the timer slack", "error", err)
 	}
+	if err := errors.Join(checkConfigFile(file), identity.CheckFolders(cfg)); err != nil {
+		return err
+	}
 	started := postgres.AsStarted(ctx, cfg)
 	waits := outlast(started, cfg)
 	cfg = started
-	if err := errors.Join(identity.CheckFolders(cfg), confine(cfg, file, log)); err != nil {
+	if err := confine(cfg, file, log); err != nil {
 		return err
 	}
 	n, err := wire(ctx, cfg, file, waits, log)

@@ -42,13 +42,15 @@ func ConfigWith(cfg config.Config, super, repl string) (pgmanager.Config, error)
 		return pgmanager.Config{}, fmt.Errorf("postgresql.listen: %w", err)
 	}
 	return pgmanager.Config{
-		BinDir: p.BinDir, DataDir: p.DataDir, RunDir: filepath.Join(cfg.StateDir, "pg"), SocketDir: p.SocketDir, Host: host, Port: num,
+		BinDir: p.BinDir, DataDir: p.DataDir, RunDir: runDir(cfg), SocketDir: p.SocketDir, Host: host, Port: num,
 		ListenAddresses: listenAddresses(listen), User: p.User, Superuser: p.Superuser, ReplicationUser: p.ReplicationUser, SuperuserPassword: super,
 		ReplicationPassword: repl, Name: cfg.Node.Name, Parameters: p.Parameters, HBA: p.HBA, Citus: cfg.Citus.Enabled, LogFile: p.LogFile,
 		SetAsideLimit: p.SetAsideLimit, TLS: !ownSSL(p.Parameters), ForeignCA: cfg.Certificates.CAFile != "",
 		WALDir: p.WALDir, TablespaceMap: p.TablespaceMap,
 	}, nil
 }
+
+func runDir(cfg config.Config) string { return filepath.Join(cfg.StateDir, "pg") }
 
 // listenAddresses is what PostgreSQL's setting says of an address to listen on.
 func listenAddresses(host string) string {

@@ -2,13 +2,12 @@ package postgres
 
 import (
 	"context"
-	"fmt"
 	"net"
-	"os"
-	"strings"
+	"strconv"
 	"time"
 
 	"matriarch/internal/config"
+	"matriarch/pgmanager"
 	"matriarch/pgmanager/fence"
 )
 
@@ -21,37 +20,26 @@ func AsStarted(ctx context.Context, cfg config.Config) config.Config {
 	if err != nil || st.Postmaster == 0 || st.Weak { // of an adopted one the files tell
 		return cfg
 	}
-	line, err := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", st.Postmaster))
+	location, err := pgmanager.ReadLocation(runDir(cfg))
 	if err != nil {
 		return cfg
 	}
-	return startedWith(cfg, strings.Split(string(line), "\x00"))
+	return withLocation(cfg, location)
 }
 
-func startedWith(cfg config.Config, args []string) config.Config {
-	given := map[string]string{}
-	for i, a := range args[:len(args)-1] {
-		switch next := args[i+1]; a {
-		case "-D":
-			cfg.PostgreSQL.DataDir = next
-		case "-c":
-			name, value, _ := strings.Cut(next, "=")
-			given[name] = value
-		}
-	}
-	if dir := given["unix_socket_directories"]; dir != "" {
-		cfg.PostgreSQL.SocketDir = dir
-	}
+// withLocation returns the configuration with the directories and the address of a running server.
+func withLocation(cfg config.Config, at pgmanager.Location) config.Config {
+	cfg.PostgreSQL.DataDir, cfg.PostgreSQL.SocketDir = at.DataDir, at.SocketDir
 	host, port, err := net.SplitHostPort(cfg.PostgreSQL.Listen)
-	if err != nil || given["port"] == "" {
+	if err != nil {
 		return cfg
 	}
-	if on := given["listen_addresses"]; on != listenAddresses(host) {
-		host = on
+	if at.ListenAddresses != listenAddresses(host) {
+		host = at.ListenAddresses
 	}
 	if to, advertised, err := net.SplitHostPort(cfg.PostgreSQL.Advertise); err == nil && advertised == port {
-		cfg.PostgreSQL.Advertise = net.JoinHostPort(to, given["port"])
+		cfg.PostgreSQL.Advertise = net.JoinHostPort(to, strconv.Itoa(at.Port))
 	}
-	cfg.PostgreSQL.Listen = net.JoinHostPort(host, given["port"])
+	cfg.PostgreSQL.Listen = net.JoinHostPort(host, strconv.Itoa(at.Port))
 	return cfg
 }

@@ -21,7 +21,7 @@ type Settings struct {
 	ListenAddresses string            // as listen_addresses; empty means Host and loopback are up to the caller
 	SocketDir       string            // folder of the Unix socket
 	DataDir         string            // data directory; empty: not known
-	LogBase         string            // folder that a relative log_directory is in; empty: the data directory, as PostgreSQL has it
+	LogBase         string            // see DefaultLogDirectory; if empty, log_directory stays as it is
 	HBAFile         string            // absolute path of the generated pg_hba file
 	IdentFile       string            // and of the generated pg_ident file
 	Mapped          bool              // the server knows IdentFile, or is yet to start: the file names it, too, for a person who starts it by hand
@@ -231,11 +231,18 @@ func (s Settings) logDirectory(dir string) string {
 	if rel, err := filepath.Rel(s.DataDir, dir); err == nil && filepath.IsLocal(rel) {
 		dir = filepath.Base(dir)
 	}
-	if !filepath.IsAbs(dir) {
-		dir = filepath.Join(s.LogBase, cmp.Or(dir, "log"))
+	switch {
+	case filepath.IsAbs(dir):
+		return dir
+	case filepath.Clean(dir) == "log": // PostgreSQL's default
+		return DefaultLogDirectory(s.LogBase)
 	}
-	return dir
+	return filepath.Join(DefaultLogDirectory(s.LogBase), dir)
 }
+
+// DefaultLogDirectory returns the default log_directory, given Settings.LogBase. Any other relative log_directory lies
+// within it, where PostgreSQL's account can create directories itself.
+func DefaultLogDirectory(logBase string) string { return filepath.Join(logBase, "log") }
 
 // Managed returns every setting of the managed file by name: defaults, the user's parameters over them, Matriarch's own
 // over both.

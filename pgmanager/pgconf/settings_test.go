@@ -111,7 +111,9 @@ func TestArchiveSettings(t *testing.T) {
 // TestLogDirectory: the log is never in the data directory, which a clone copies.
 func TestLogDirectory(t *testing.T) {
 	for dir, want := range map[string]string{
-		"": "/state/log", "pg_log": "/state/pg_log", "/var/log/postgresql": "/var/log/postgresql", "/data/main/mine": "/state/mine", "/data/main": "/state/main", "/data/main2": "/data/main2",
+		"": "/state/log", "log": "/state/log", "pg_log": "/state/log/pg_log", "/data/main/log": "/state/log",
+		"/data/main/own": "/state/log/own", "/data/main": "/state/log/main",
+		"/var/log/postgresql": "/var/log/postgresql", "/data/main2": "/data/main2",
 	} {
 		s := Settings{DataDir: "/data/main", LogBase: "/state", Parameters: map[string]string{"log_directory": dir}}
 		if got := s.Managed()["log_directory"]; got != want {
