@@ -8,7 +8,6 @@ import (
 	"maps"
 	"path/filepath"
 	"slices"
-	"strings"
 
 	"matriarch/pgmanager/pgconf"
 )
@@ -21,9 +20,13 @@ var ofHost = []string{
 
 // ownStopped are the settings that the files of a stopped server give, as its next start would take them.
 func (m *Manager) ownStopped(ctx context.Context, file string, known map[string]string) (map[string]string, error) {
+	r := settingsReader{as: m.os, budget: mostConf}
+	r.read(file, 0)
+	r.read(filepath.Join(m.cfg.DataDir, autoConf), 0)
 	names := map[string]bool{}
-	m.namesIn(file, names, 0)
-	m.namesIn(filepath.Join(m.cfg.DataDir, autoConf), names, 0)
+	for _, s := range r.settings {
+		names[s.Name] = true
+	}
 	own := map[string]string{}
 	for name := range names {
 		if v, ok := known[name]; ok {
@@ -34,36 +37,6 @@ func (m *Manager) ownStopped(ctx context.Context, file string, known map[string]
 	more, err := m.settingsOf(ctx, file, slices.Sorted(maps.Keys(names)))
 	maps.Copy(own, more)
 	return own, err
-}
-
-// mostIncludes is how deep PostgreSQL follows them.
-const mostIncludes = 10
-
-// namesIn adds the names of the settings in a configuration file and in those that it includes.
-func (m *Manager) namesIn(file string, names map[string]bool, depth int) {
-	b, err := m.os.ReadFile(file, mostConf)
-	if err != nil || depth > mostIncludes {
-		return
-	}
-	for _, s := range pgconf.ParseFile(b) {
-		path := s.Value
-		if !filepath.IsAbs(path) {
-			path = filepath.Join(filepath.Dir(file), path)
-		}
-		switch s.Name {
-		case "include", "include_if_exists":
-			m.namesIn(path, names, depth+1)
-		case "include_dir":
-			entries, _ := m.os.ReadDir(path) // PostgreSQL has said by now what it thinks of a missing one
-			for _, e := range entries {
-				if strings.HasSuffix(e.Name(), ".conf") {
-					m.namesIn(filepath.Join(path, e.Name()), names, depth+1)
-				}
-			}
-		default:
-			names[s.Name] = true
-		}
-	}
 }
 
 // changes says, a line each, which settings of the owner's will not be in force after the next start, and what is.

@@ -16,6 +16,7 @@ import (
 	"matriarch/internal/identity"
 	"matriarch/internal/version"
 	"matriarch/internal/view/viewtest"
+	"matriarch/pgmanager"
 	"matriarch/test/harness"
 )
 
@@ -32,6 +33,7 @@ func supportHost(t *testing.T) (file string, cfg config.Config) {
 	cfg.PostgreSQL.Parameters = map[string]string{"archive_command": "AWS_SECRET_ACCESS_KEY=hunter22-aws push %p", "work_mem": "4MB"}
 	cfg.API.Listen, cfg.API.Advertise = "127.0.0.1:1", "" // nobody listens there
 	dir := identity.Dir(cfg.StateDir)
+	giveLogToServer(t, cfg)
 	log := "LOG:  statement: ALTER ROLE app PASSWORD 'hunter22-in-sql'\nFATAL: host=h password=hunter22-conninfo user=r\nLOG: checkpoint complete, superuser has hunter22-superuser\n"
 	if err := errors.Join(
 		cfg.Save(file), dir.SaveSecrets(map[string]string{identity.Superuser: "hunter22-superuser", identity.Replication: "hunter22-replication"}),
@@ -41,6 +43,21 @@ func supportHost(t *testing.T) (file string, cfg config.Config) {
 		t.Fatal(err)
 	}
 	return file, cfg
+}
+
+// giveLogToServer creates the server's log where PostgreSQL's account, as which root reads it, can reach it.
+func giveLogToServer(t *testing.T, cfg config.Config) {
+	t.Helper()
+	server, err := pgmanager.AccountFor("", cfg.PostgreSQL.DataDir)
+	if err != nil {
+		t.Skip(err)
+	}
+	base := filepath.Dir(cfg.StateDir)
+	err = errors.Join(os.Chmod(filepath.Dir(base), 0o755), os.Chmod(base, 0o755), os.Chmod(cfg.StateDir, 0o755),
+		os.WriteFile(cfg.PostgreSQL.LogFile, nil, 0o600), os.Chown(cfg.PostgreSQL.LogFile, int(server.UID), -1))
+	if err != nil {
+		t.Fatal(err)
+	}
 }
 
 func bundleOf(t *testing.T, f *fake, args ...string) (outcome, map[string]string, string) {

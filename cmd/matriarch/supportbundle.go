@@ -2,12 +2,14 @@ package main
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
 	"maps"
+	"net/url"
 	"os"
 	"slices"
 	"strings"
@@ -16,8 +18,9 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"matriarch/fsm"
+	"matriarch/internal/authz"
 	"matriarch/internal/bundle"
-	"matriarch/internal/identity"
+	"matriarch/internal/redact"
 	"matriarch/internal/view"
 )
 
@@ -25,7 +28,8 @@ func (p *program) supportVerb() *cli.Command {
 	return &cli.Command{
 		Name: "support-bundle", Usage: "gather state, logs and settings, without secrets, in one archive", ArgsUsage: "[FILE]", Category: "Look",
 		Description: "Gathers what remote support needs: the state, list, explain and history, and of every node that answers its status, doctor's answer, logs, metrics,\n" +
-			"PostgreSQL's settings and pg_controldata. Passwords, keys and tokens are taken out; names, addresses and SQL in PostgreSQL's log are not: look before you send it.\n" +
+			"PostgreSQL's settings and pg_controldata. Secrets and the string constants of logged SQL are removed;\n" +
+			"names, addresses and error messages remain: look before you send it.\n" +
 			"Example:\n   matriarch support-bundle /tmp/support.tar.gz\n   matriarch support-bundle --local",
 		Flags: []cli.Flag{&cli.BoolFlag{Name: "local", Usage: "only this host; ask no other"}},
 		Action: func(c *cli.Context) error {
@@ -54,9 +58,9 @@ func (p *program) supportVerb() *cli.Command {
 }
 
 func (p *program) supportBundle(c *cli.Context, at place, file string) (err error) {
-	redact := bundle.NewRedactor(nil)
+	var secrets []string
 	if at.user == nil {
-		if redact, err = bundle.RedactorOf(identity.Dir(at.node.StateDir)); err != nil {
+		if secrets, err = bundle.HostSecrets(at.node); err != nil {
 			return err
 		}
 	}
@@ -64,13 +68,13 @@ func (p *program) supportBundle(c *cli.Context, at place, file string) (err erro
 	if err != nil {
 		return fmt.Errorf("support-bundle: %w", err)
 	}
-	w := bundle.NewWriter(out, "matriarch-support", redact, p.now())
-	files, missing := p.bundleFiles(c, at)
+	files, state, missing := p.bundleFiles(c, at)
+	w := bundle.NewWriter(out, "matriarch-support", redact.New(append(secrets, bundle.StateSecrets(state)...)), p.now())
 	if len(missing) > 0 {
 		files["missing.txt"] = strings.Join(missing, "\n") + "\n"
 	}
 	for _, name := range slices.Sorted(maps.Keys(files)) {
-		err = errors.Join(err, w.Add(name, []byte(files[name])))
+		err = errors.Join(err, w.Add(name, files[name]))
 	}
 	if err = errors.Join(err, w.Close(), out.Sync(), out.Close()); err != nil {
 		return errors.Join(fmt.Errorf("support-bundle: %w", err), os.Remove(file))
@@ -83,8 +87,8 @@ func (p *program) supportBundle(c *cli.Context, at place, file string) (err erro
 	})
 }
 
-// bundleFiles are all texts by name, and what could not be had.
-func (p *program) bundleFiles(c *cli.Context, at place) (files map[string]string, missing []string) {
+// bundleFiles returns all texts by name, the cluster's state unless no node answered, and what could not be collected.
+func (p *program) bundleFiles(c *cli.Context, at place) (files map[string]string, state *fsm.State, missing []string) {
 	files = map[string]string{}
 	if at.user == nil {
 		for name, text := range bundle.Host(c.Context, p.doctorRequest(c, !c.Bool("local")), p.gather) {
@@ -93,15 +97,17 @@ func (p *program) bundleFiles(c *cli.Context, at place) (files map[string]string
 	}
 	cl, err := p.openAt(at)
 	if err != nil {
-		return files, []string{err.Error()}
+		return files, nil, []string{err.Error()}
 	}
 	defer cl.Close()
 	st, err := cl.Cluster(c.Context)
 	if err != nil {
-		return files, []string{err.Error()}
+		return files, nil, []string{err.Error()}
 	}
-	p.formationFiles(st, files)
-	nodes := slices.SortedFunc(maps.Values(st.State.Nodes), func(a, b fsm.Node) int { return strings.Compare(a.Name, b.Name) })
+	p.formationFiles(authz.RedactStatus(st.Public()), files)
+	// Each node is asked once, even if a forged state lists it many times.
+	nodes := slices.SortedFunc(maps.Values(st.State.Nodes), func(a, b fsm.Node) int { return cmp.Compare(a.ID, b.ID) })
+	nodes = slices.CompactFunc(nodes, func(a, b fsm.Node) bool { return a.ID == b.ID })
 	if c.Bool("local") {
 		nodes = slices.DeleteFunc(nodes, func(n fsm.Node) bool { return n.ID != cl.Self().NodeID })
 	}
@@ -113,7 +119,7 @@ func (p *program) bundleFiles(c *cli.Context, at place) (files map[string]string
 			mu.Lock()
 			defer mu.Unlock()
 			for name, text := range got {
-				files["nodes/"+n.Name+"/"+name] = text
+				files["nodes/"+url.PathEscape(strings.TrimLeft(n.Name, "."))+"/"+name] = text
 			}
 			for _, err := range errs {
 				missing = append(missing, err.Error())
@@ -122,14 +128,14 @@ func (p *program) bundleFiles(c *cli.Context, at place) (files map[string]string
 	}
 	wg.Wait()
 	slices.Sort(missing)
-	return files, missing
+	return files, st.State, missing
 }
 
 // formationFiles is the cluster as the leader, or the node that answers, knows it.
 func (p *program) formationFiles(st view.Status, files map[string]string) {
 	f := view.NewCluster(st)
 	files["formation/formation.json"] = indented(f)
-	files["formation/state.json"] = indented(st.Public().State)
+	files["formation/state.json"] = indented(st.State)
 	files["formation/history.json"] = indented(st.State.History)
 	var list bytes.Buffer
 	renderList(&list, f)
@@ -146,6 +152,9 @@ func askNode(ctx context.Context, cl cluster, n fsm.Node) (files map[string]stri
 	files = map[string]string{}
 	if n.ID != cl.Self().NodeID {
 		got, err := cl.Support(ctx, n)
+		if invalid := bundle.CheckNodeFiles(got); invalid != nil {
+			got, err = nil, fmt.Errorf("the files of %s are left out: %w", n.Name, invalid)
+		}
 		if err != nil {
 			errs = append(errs, err)
 		}
@@ -155,7 +164,7 @@ func askNode(ctx context.Context, cl cluster, n fsm.Node) (files map[string]stri
 	if err != nil {
 		return files, append(errs, err)
 	}
-	st = st.Public()
+	st = authz.RedactStatus(st.Public())
 	if e, err := nodeExplanation(n, st); err == nil {
 		var b bytes.Buffer
 		renderExplanation(&b, e)

@@ -86,6 +86,7 @@ expire() { # LABEL
   # After a restore the oldest backup need not have the lowest LSN.
   starts=$(list | sed 's/.*"start":"\([^"]*\)".*/\1/' | paste -sd ,)
   [ -n "$starts" ] || return 0
+  [[ $starts =~ ^[0-9A-F/,]+$ ]] || fault "a backup.json in $backups has an invalid start" # it becomes part of SQL
   oldest=$(psql -h "$MATRIARCH_SOCKET_DIR" -p "$MATRIARCH_PORT" -U "$MATRIARCH_USER" -w -d postgres -XAt \
     -c "SELECT pg_walfile_name(min(lsn)) FROM unnest('{$starts}'::pg_lsn[]) lsn")
   pg_archivecleanup -x .gz "$wal" "$oldest"

@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"io"
 	"net"
 
 	"matriarch/internal/backup"
@@ -19,7 +20,7 @@ func ServePast(ctx context.Context, l net.Listener, get func(ctx context.Context
 			return
 		}
 		var r request
-		if json.NewDecoder(c).Decode(&r) == nil && r.Do == past {
+		if json.NewDecoder(io.LimitReader(c, maxRequest)).Decode(&r) == nil && r.Do == past {
 			var out answer
 			if err := get(ctx, r.Name, r.Path); errors.Is(err, backup.ErrMissing) {
 				out = answer{Code: failed}

@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"matriarch/internal/backup"
+	"matriarch/internal/redact"
 	"matriarch/pgmanager/pgconf"
 )
 
@@ -58,7 +59,9 @@ func (c Commands) shell(ctx context.Context, what, command string) error {
 		}
 	})
 	if err != nil {
-		return fmt.Errorf("%s: %w%s", what, err, said)
+		// Every user can read this error in the status, and a program may repeat a password from its command line.
+		secrets := append(redact.Fragments(c.Archive), redact.Fragments(c.Restore)...)
+		return fmt.Errorf("%s: %w%s", what, err, redact.New(secrets).Clean(said))
 	}
 	return nil
 }

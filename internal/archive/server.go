@@ -91,13 +91,16 @@ func (a *Archiver) serve(ctx context.Context, l net.Listener) error {
 	}
 }
 
+// maxRequest is the size limit of a request, in bytes.
+const maxRequest = 64 << 10
+
 const pause = 100 * time.Millisecond
 
 func (a *Archiver) answer(ctx context.Context, c net.Conn) {
 	defer c.Close()
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	in := bufio.NewReader(io.LimitReader(c, 64<<10))
+	in := bufio.NewReader(io.LimitReader(c, maxRequest))
 	var r request
 	if err := json.NewDecoder(in).Decode(&r); err != nil {
 		return

@@ -82,8 +82,7 @@ func (i info) repositories() (all []Repository) {
 	for _, r := range i.Repo {
 		found := Repository{ID: r.Key}
 		if i.archive(r.Key) == "" || r.Status.Code != statusOK && r.Status.Code != statusNoBackup {
-			oneLine := strings.Join(strings.Fields(r.Status.Message), " ")
-			found.Err = fmt.Errorf("stanza %s was not found: %s", i.Name, oneLine)
+			found.Err = fmt.Errorf("stanza %s was not found: %s", i.Name, shortenMessage(r.Status.Message))
 		}
 		all = append(all, found)
 	}

@@ -4,8 +4,6 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
-	"path/filepath"
-	"strconv"
 	"strings"
 )
 
@@ -45,9 +43,6 @@ func (s script) Tablespaces(ctx context.Context, label string) (map[string]strin
 	spaces := map[string]string{}
 	for _, line := range lines(out) {
 		oid, dir, _ := strings.Cut(line, "=")
-		if _, err := strconv.ParseUint(oid, 10, 32); err != nil || !filepath.IsAbs(dir) {
-			return nil, fmt.Errorf("%s: %s prints %.300q: want OID=DIRECTORY", doing, s.path, line)
-		}
 		spaces[oid] = dir
 	}
 	return spaces, nil

@@ -127,6 +127,9 @@ func (s single) Push(ctx context.Context, name, path string) error {
 // have committed between the time that they report and the real end, and recovery cannot stop before the real end.
 func (s single) List(ctx context.Context) ([]Backup, error) {
 	backups, err := s.Tool.List(ctx)
+	if err := checkBackups(backups); err != nil {
+		return nil, wrap("list the backups", err)
+	}
 	for i, b := range backups {
 		backups[i].Ended = b.Ended.Truncate(time.Second).Add(time.Second)
 	}

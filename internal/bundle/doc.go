@@ -1,10 +1,9 @@
-// Package bundle packs what a person needs who helps from afar into one archive, without secrets.
+// Package bundle collects what remote support needs in one archive. An operator can fetch a bundle, so it must hold
+// nothing that gives a higher role or access to the database.
 //
-// Host gathers the texts of one host; cmd and internal/node add their own; everything goes through one Writer, or a Redactor, which takes
-// secrets out of every byte by the same rules.
+// Structured data shows only the parameter values that a viewer may see (package authz). Entries of PostgreSQL's log
+// end where they begin to quote a value. Finally, every file passes through a redact.Redactor that knows HostSecrets
+// and StateSecrets.
 //
-// Invariants: a secret that the Redactor was given never appears, nor does what looks like one (passwords in SQL, in connection strings and
-// URLs, keys, tokens, password hashes); text that has no secret is unchanged.
-//
-// It must never change anything, nor ask another host.
+// The package never changes anything, and never calls another host.
 package bundle

@@ -6,11 +6,9 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"io/fs"
 	"log/slog"
 	"maps"
 	"net/http"
-	"os"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -20,6 +18,7 @@ import (
 	"go.yaml.in/yaml/v3"
 
 	"matriarch/internal/account"
+	"matriarch/internal/authz"
 	"matriarch/internal/config"
 	"matriarch/internal/doctor"
 	"matriarch/internal/identity"
@@ -34,7 +33,7 @@ const (
 )
 
 // hostFiles are the texts about this host that a support bundle holds; what could not be had is told in errors.txt. Secrets may still be in
-// them: see RedactorOf.
+// them: see HostSecrets.
 type hostFiles struct {
 	files map[string]string
 	errs  []string
@@ -57,13 +56,15 @@ func Host(ctx context.Context, q doctor.Request, examine func(context.Context, d
 	facts := examine(ctx, q)
 	doctor.Print(&found, doctor.Examine(facts))
 	h.add("doctor.txt", found.String(), nil)
-	text, err := yaml.Marshal(cfg)
+	text, err := yaml.Marshal(redactConfig(cfg))
 	h.add("matriarch.yml", string(text), err)
 	h.add("version.txt", version.Number+"\n", nil)
 
 	h.addLogs(cfg)
-	journal, err := m.Output(ctx, "", "journalctl", "--unit", "matriarch", "--lines", "3000", "--no-pager", "--output", "short-iso-precise", "--quiet")
-	h.add("logs/journal.txt", lastBytes(journal), err)
+	// The transports leave out what PostgreSQL, which runs in the same unit, sends to syslog.
+	journal, err := m.Output(ctx, "", "journalctl", "--unit", "matriarch", "--lines", "3000", "--no-pager",
+		"--output", "short-iso-precise", "--quiet", "_TRANSPORT=stdout", "_TRANSPORT=journal")
+	h.add("logs/journal.txt", lastLines(journal), err)
 	for _, f := range []string{"/proc/meminfo", "/proc/pressure/cpu", "/proc/pressure/io", "/proc/pressure/memory", "/proc/mounts", "/proc/loadavg", "/proc/version"} {
 		b, err := m.ReadFile(f)
 		h.add("host"+f, string(b), err)
@@ -90,22 +91,30 @@ func Host(ctx context.Context, q doctor.Request, examine func(context.Context, d
 // the rights of that account.
 func (h *hostFiles) addLogs(cfg config.Config) {
 	text, err := account.Account{}.Tail(filepath.Join(cfg.StateDir, "sentinel.log"), 0, tailOf)
-	h.add("logs/sentinel.log", string(text), err)
+	h.add("logs/sentinel.log", lastLines(string(text)), err)
 	pg := cfg.PostgreSQL
 	server, err := pgmanager.AccountFor(pg.User, pg.DataDir)
 	if err != nil {
 		h.add("logs/postgresql.log", "", err)
 		return
 	}
-	text, err = server.Tail(pg.LogFile, 0, tailOf)
-	h.add("logs/postgresql.log", string(text), err)
+	addServerLog := func(name, path, format string) {
+		text, err := server.Tail(path, 0, tailOf)
+		h.add(name, redactServerLog(string(text), format, len(text) == tailOf), err)
+	}
+	addServerLog("logs/postgresql.log", pg.LogFile, "stderr")
 	if path, format := pgmanager.ServerLog(server, pg.DataDir, pg.LogFile); path != pg.LogFile {
-		text, err = server.Tail(path, 0, tailOf)
-		h.add("logs/collector."+format, string(text), err)
+		addServerLog("logs/collector."+format, path, format)
 	}
 }
 
-func lastBytes(s string) string { return s[max(0, len(s)-tailOf):] }
+// lastLines returns the complete lines within the last tailOf bytes. A partial line could begin within a secret.
+func lastLines(text string) string {
+	if len(text) >= tailOf {
+		_, text, _ = strings.Cut(text[len(text)-tailOf:], "\n")
+	}
+	return text
+}
 
 // fetchMetrics asks this node's own port, as Prometheus does.
 func fetchMetrics(ctx context.Context, listen string) (string, error) {
@@ -127,11 +136,13 @@ func fetchMetrics(ctx context.Context, listen string) (string, error) {
 	return string(b), err
 }
 
-// tables are what the server is asked. Settings that hold connection strings or commands for secrets are named without their value.
+// tables are the queries whose results a bundle holds. The options of pg_hba.conf lines may hold secrets, and so may
+// the errors, which quote them.
 var tables = map[string]string{
-	"settings": `SELECT name, CASE WHEN name ~* '(conninfo|passphrase|password$|secret)' AND setting <> '' THEN '` + Removed + `' ELSE setting END AS setting,
-		unit, source, sourcefile, pending_restart FROM pg_settings WHERE source <> 'default' OR pending_restart ORDER BY name`,
-	"hba":         `SELECT line_number, type, database, user_name, address, netmask, auth_method, error FROM pg_hba_file_rules ORDER BY 1`,
+	"settings": `SELECT name, setting, unit, source, sourcefile, pending_restart FROM pg_settings
+		WHERE source <> 'default' OR pending_restart ORDER BY name`,
+	"hba": `SELECT line_number, type, database, user_name, address, netmask, auth_method, error IS NOT NULL AS invalid
+		FROM pg_hba_file_rules ORDER BY 1`,
 	"replication": `SELECT pid, application_name, client_addr, state, sync_state, sent_lsn, write_lsn, flush_lsn, replay_lsn, reply_time FROM pg_stat_replication`,
 	"slots":       `SELECT slot_name, slot_type, active, restart_lsn, wal_status, safe_wal_size FROM pg_replication_slots`,
 	"activity": `SELECT backend_type, state, wait_event_type, wait_event, count(*), max(now() - xact_start) AS oldest FROM pg_stat_activity
@@ -169,6 +180,8 @@ func serverTables(ctx context.Context, cfg config.Config) (map[string]string, er
 	return out, errors.Join(errs...)
 }
 
+// tsv returns the result of a query as tab-separated text of about tailOf bytes at most. A column named setting is the
+// value of the parameter in the first column, and is shown only if a viewer may see it.
 func tsv(ctx context.Context, conn *pgx.Conn, query string) (string, error) {
 	rows, err := conn.Query(ctx, query, pgx.QueryExecModeSimpleProtocol)
 	if err != nil {
@@ -176,35 +189,20 @@ func tsv(ctx context.Context, conn *pgx.Conn, query string) (string, error) {
 	}
 	defer rows.Close()
 	var b strings.Builder
-	for _, f := range rows.FieldDescriptions() {
-		b.WriteString(f.Name + "\t")
+	columns, oneLine := rows.FieldDescriptions(), strings.NewReplacer("\t", " ", "\n", " ")
+	for _, column := range columns {
+		b.WriteString(column.Name + "\t")
 	}
 	b.WriteString("\n")
-	for rows.Next() {
-		for _, v := range rows.RawValues() {
-			b.WriteString(strings.NewReplacer("\t", " ", "\n", " ").Replace(string(v)) + "\t")
+	for b.Len() < tailOf && rows.Next() {
+		values := rows.RawValues()
+		for i, value := range values {
+			if columns[i].Name == "setting" && len(value) > 0 && !authz.IsParameterVisible(string(values[0])) {
+				value = []byte(authz.Hidden)
+			}
+			b.WriteString(oneLine.Replace(string(value[:min(len(value), tailOf)])) + "\t")
 		}
 		b.WriteString("\n")
 	}
 	return b.String(), rows.Err()
-}
-
-// RedactorOf knows every secret of this host by heart.
-func RedactorOf(dir identity.Dir) (*Redactor, error) {
-	var secrets []string
-	err := account.Own(func() error {
-		files, err := filepath.Glob(filepath.Join(config.Config{StateDir: string(dir)}.SecretsDir(), "*"))
-		for _, f := range append(files, dir.KeyFile(), dir.CAKeyFile()) {
-			b, rerr := os.ReadFile(f)
-			if rerr != nil && !errors.Is(rerr, fs.ErrNotExist) {
-				return rerr
-			}
-			secrets = append(secrets, string(b))
-		}
-		return err
-	})
-	if err != nil {
-		return nil, fmt.Errorf("read the secrets that must not get out: %w: run as the user that runs the node", err)
-	}
-	return NewRedactor(secrets), nil
 }

@@ -31,7 +31,7 @@ func (g *group) histories(ctx context.Context, backups []fsm.Backup) (all []pgco
 	for _, b := range backups {
 		first = max(first, b.Timeline)
 	}
-	for tl, last := first, first; tl <= last+lookAhead; tl++ {
+	for tl, last := first, first; tl >= first && tl-min(tl, last) <= lookAhead; tl++ {
 		h, err := g.historyOf(ctx, tl)
 		if err != nil {
 			return nil, err

@@ -57,28 +57,6 @@ func TestAttackerPaths(t *testing.T) {
 		k.untouched(t)
 	})
 
-	// A process can overwrite its own command line. The test does that for the postmaster, from outside.
-	t.Run("command line of the postmaster", func(t *testing.T) {
-		st, err := a.SentinelStatus()
-		if err != nil {
-			t.Fatal(err)
-		}
-		forged := filepath.Join(run, "xx")
-		overwriteArgument(t, st.Postmaster, "directories="+cfg.PostgreSQL.SocketDir, "directories="+forged)
-		a.Stop()
-		a.up(t)
-		a.settles(t)
-		mustNotExist(t, forged)
-	})
-
-	t.Run("a removed socket directory is created again", func(t *testing.T) {
-		k.must(os.RemoveAll(run))
-		c.Eventually("the socket directory exists", func() error {
-			_, err := os.Stat(cfg.PostgreSQL.SocketDir)
-			return err
-		})
-	})
-
 	t.Run("configuration file", func(t *testing.T) {
 		file := filepath.Join(a.own, "matriarch.yml")
 		k.must(cfg.Save(file))
@@ -96,6 +74,28 @@ func TestAttackerPaths(t *testing.T) {
 		defer func() { k.must(cfg.Save(a.Config())) }()
 		a.CLI("psql", "--", "-c", "SELECT 1")
 		mustNotExist(t, ran)
+	})
+
+	t.Run("a removed socket directory is created again", func(t *testing.T) {
+		k.must(os.RemoveAll(run))
+		c.Eventually("the socket directory exists", func() error {
+			_, err := os.Stat(cfg.PostgreSQL.SocketDir)
+			return err
+		})
+	})
+
+	// A process can overwrite its own command line. The test does that for the postmaster, from outside.
+	t.Run("command line of the postmaster", func(t *testing.T) {
+		st, err := a.SentinelStatus()
+		if err != nil {
+			t.Fatal(err)
+		}
+		forged := filepath.Join(run, "xx")
+		overwriteArgument(t, st.Postmaster, "directories="+cfg.PostgreSQL.SocketDir, "directories="+forged)
+		a.Stop()
+		a.up(t)
+		a.settles(t)
+		mustNotExist(t, forged)
 	})
 }
 

@@ -1,9 +1,12 @@
-package bundle
+// Package redact removes secrets from free text, such as logs and error messages. It finds known secrets by their
+// literal value, and others by their form: private keys, tokens, password hashes, and passwords in SQL, URLs and
+// connection strings. Structured data needs an allow-list instead; see package authz.
+package redact
 
 import (
-	"bytes"
 	"regexp"
 	"slices"
+	"strings"
 )
 
 // Removed stands where a secret was.
@@ -37,36 +40,58 @@ func rules() []rule {
 		// The same at the beginning of a line, without quotes: the rest of the line.
 		mk(`(?im)^(\s*[\w.-]*`+telling+`[\w.-]*\s*[:=]\s*)[^\s"'\[][^\n]*`, "${1}"+Removed),
 		// Elsewhere without quotes: up to the next blank. Connection strings and environments.
-		mk(`(?i)([\w.-]*`+telling+`[\w.-]*=)[^\s"'&\[][^\s"'&,;]*`, "${1}"+Removed),
+		mk(`(?i)([\w.-]*(?:`+telling+`[\w.-]*|_key|token)=)[^\s"'&\[][^\s"'&,;]*`, "${1}"+Removed),
 	}
 }
 
-// Redactor takes secrets out of text.
+// Redactor removes secrets from text.
 type Redactor struct {
-	known [][]byte
-	rules []rule
+	substrings *strings.Replacer
+	words      map[string]bool // the secrets that are removed only as whole words
+	rules      []rule
 }
 
-// NewRedactor knows these secrets by heart, and others by their looks.
-func NewRedactor(secrets []string) *Redactor {
-	r := &Redactor{rules: rules()}
+var (
+	// plainWord matches a secret that is likely to occur within other words and numbers.
+	plainWord = regexp.MustCompile(`^([a-z]+|\d+)$`)
+	anyWord   = regexp.MustCompile(`[a-z]+|\d+`)
+)
+
+// New returns a Redactor that also removes the given secrets, if they have at least six bytes.
+func New(secrets []string) *Redactor {
+	r := &Redactor{words: map[string]bool{}, rules: rules()}
+	var substrings, pairs []string
 	for _, s := range secrets {
-		if s := bytes.TrimSpace([]byte(s)); len(s) >= leastSecret {
-			r.known = append(r.known, s)
+		switch s = strings.TrimSpace(s); {
+		case len(s) < leastSecret:
+		case plainWord.MatchString(s):
+			r.words[s] = true
+		default:
+			substrings = append(substrings, s)
 		}
 	}
-	// The longest first: one may be part of another.
-	slices.SortFunc(r.known, func(a, b []byte) int { return len(b) - len(a) })
+	// The longest secret comes first, because it may begin with another secret.
+	slices.SortFunc(substrings, func(a, b string) int { return len(b) - len(a) })
+	for _, s := range substrings {
+		pairs = append(pairs, s, Removed)
+	}
+	r.substrings = strings.NewReplacer(pairs...)
 	return r
 }
 
 // Clean returns text without secrets.
-func (r *Redactor) Clean(text []byte) []byte {
-	for _, s := range r.known {
-		text = bytes.ReplaceAll(text, s, []byte(Removed))
+func (r *Redactor) Clean(text string) string {
+	text = r.substrings.Replace(text)
+	if len(r.words) > 0 {
+		text = anyWord.ReplaceAllStringFunc(text, func(word string) string {
+			if r.words[word] {
+				return Removed
+			}
+			return word
+		})
 	}
 	for _, x := range r.rules {
-		text = x.find.ReplaceAll(text, []byte(x.with))
+		text = x.find.ReplaceAllString(text, x.with)
 	}
 	return text
 }

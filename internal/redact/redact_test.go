@@ -1,0 +1,92 @@
+package redact
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+
+	"pgregory.net/rapid"
+
+	"matriarch/test/harness/turn"
+)
+
+// places are where secrets are found in what a bundle holds; %s is the secret.
+var places = []string{
+	"password=%s",
+	"primary_conninfo = 'host=10.0.0.1 user=r password=%s sslmode=prefer'",
+	"ssl_passphrase_command: echo %s and more",
+	"ssl_passphrase_command = 'echo %s'",
+	`{"superuser_password":"%s","x":1}`,
+	`{"replication_password": "%s"}`,
+	`2026-01-01 LOG:  statement: ALTER ROLE app PASSWORD '%s';`,
+	`{"msg":"create role app password '%s'"}`,
+	"archive_command: AWS_SECRET_ACCESS_KEY=%s wal-g push",
+	"url: https://user:%s@example.org/x",
+	"postgres://user:%s@10.0.0.1:5432/db",
+	"Authorization: Bearer %s",
+	"curl -H 'Authorization: Bearer %s'",
+	"mt1.c.%s",
+	"-----BEGIN EC PRIVATE KEY-----\n%s\n-----END EC PRIVATE KEY-----",
+	"-----BEGIN PRIVATE KEY-----\n%s\ncut off",
+	"SCRAM-SHA-256$4096:%s==$x:y",
+	"API_KEY=%s",
+	"AZURE_STORAGE_KEY=%s",
+	"VAULT_TOKEN=%s",
+	`log: "password=\"%s\""`,
+}
+
+func TestSecretsByTheirLooks(t *testing.T) {
+	r := New(nil)
+	turn.Property(t, func(t *rapid.T) {
+		secret := rapid.StringMatching(`[A-Za-z0-9_+/.-]{8,40}`).Draw(t, "secret")
+		place := rapid.SampledFrom(places).Draw(t, "place")
+		text := "before\n" + fmt.Sprintf(place, secret) + "\nafter: 1\n"
+		got := r.Clean(text)
+		// An end of it must not stay either.
+		if strings.Contains(got, secret) || strings.Contains(got, secret[len(secret)/2:]) || !strings.Contains(got, Removed) {
+			t.Fatalf("%q became %q", text, got)
+		}
+		if !strings.HasPrefix(got, "before\n") {
+			t.Fatalf("%q became %q", text, got)
+		}
+	})
+}
+
+func TestSecretsByHeart(t *testing.T) {
+	r := New([]string{"hunter22\n", "hunter22-and-more", "abc", ""})
+	if got := r.Clean("x hunter22-and-more y hunter22 z abc"); got != "x [removed] y [removed] z abc" {
+		t.Error(got)
+	}
+}
+
+func TestTheRestStays(t *testing.T) {
+	for _, text := range []string{
+		"postgresql:\n  superuser: postgres\n  parameters:\n    work_mem: 4MB\n",
+		`{"rule":"R110","reason":"lease lost 0.2 s ago","keys":["a"]}`,
+		"matriarch_events_total{kind=\"promoted\",name=\"n1\"} 4\n",
+		"2026-01-01 FATAL:  password authentication failed for user \"app\"\n",
+		"host all all 0.0.0.0/0 scram-sha-256\n",
+		"-----BEGIN CERTIFICATE-----\nMIIB\n-----END CERTIFICATE-----\n",
+		"https://10.0.0.1:8008/patroni",
+	} {
+		if got := New(nil).Clean(text); got != text {
+			t.Errorf("%q became %q", text, got)
+		}
+	}
+}
+
+func TestFragmentsFindAValueInEveryForm(t *testing.T) {
+	for _, tc := range []struct{ value, text, want string }{
+		{"curl -u a:pw -T %p x/%f", "was: curl -u a:pw -T pg_wal/01 x/01", "was: [removed] pg_wal/01 x/01"},
+		{`sshpass -p "hunter two" scp`, `{"m":"-p \"hunter two\" scp"}`, `{"m":"-p \"[removed]\" scp"}`},
+		{"push -p 'pw' %p", "push -p 'pw' 01 failed", "[removed] 01 failed"},
+		{"X=Hunter22 push >/dev/null", `sh: Hunter22: not found`, "sh: [removed]: not found"},
+		{"hunter", "a hunter, and hunters", "a [removed], and hunters"},
+		{"100000", `{"ttl":10000000000}`, `{"ttl":10000000000}`},
+		{"cp %p /mnt/Archive2/%f", "cp: cannot create /mnt/Archive2/01", "cp: cannot create /mnt/Archive2/01"},
+	} {
+		if got := New(Fragments(tc.value)).Clean(tc.text); got != tc.want {
+			t.Errorf("with the value %q, %q became %q", tc.value, tc.text, got)
+		}
+	}
+}
