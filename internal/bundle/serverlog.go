@@ -29,7 +29,7 @@ func redactServerLog(text, format string, isTail bool) string {
 		}
 		end := len(entry)
 		if at := quotedInput.FindStringIndex(entry); at != nil {
-			end = at[1]
+			end = len(strings.TrimSuffix(entry[:at[1]], "'")) // An open quote would extend to later entries.
 		}
 		for _, at := range quotedParameter.FindAllStringSubmatchIndex(entry, -1) {
 			if !authz.IsParameterVisible(entry[at[2]:at[3]]) {

@@ -17,9 +17,11 @@ func TestBundleHasNoSecrets(t *testing.T) {
 	t.Parallel()
 	c := cluster.New(t)
 	n := c.Lay("n1", 0)
-	if r := n.BootstrapOnly(); r.Code != 0 {
+	r := n.BootstrapOnly()
+	if r.Code != 0 {
 		t.Fatalf("bootstrap: exit %d\n%s%s", r.Code, r.Out, r.Err)
 	}
+	c.Token = cluster.TokenOf(t, r.Out)
 	cfg, err := config.Load(n.Config())
 	if err != nil {
 		t.Fatal(err)
@@ -31,7 +33,7 @@ func TestBundleHasNoSecrets(t *testing.T) {
 		`host all radius_user 127.0.0.0/8 radius radiusservers=127.0.0.1 radiussecrets="Canary2radius"`, "default",
 	}
 	cfg.PostgreSQL.Parameters = map[string]string{
-		"archive_command": "test ! -e " + broken + ` || { echo "cannot log in with Canary3file" >&2; false %p; }`,
+		"archive_command": "test ! -e " + broken + " || ls %p Canary3file",
 		"work_mem":        "5MB",
 	}
 	const token = "Canary4token-of-the-rest-api"
@@ -51,15 +53,16 @@ func TestBundleHasNoSecrets(t *testing.T) {
 	if err := os.WriteFile(broken, nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	n.CLI("psql", "postgres", "--", "-c", "ALTER SYSTEM SET recovery_end_command = 'true Canary7auto'",
+	mustRun(t, n, "psql", "postgres", "--", "-c", "ALTER SYSTEM SET recovery_end_command = 'true Canary7auto'",
 		"-c", "CREATE TABLE t ()", "-c", "SELECT pg_reload_conf(), pg_switch_wal()",
 		"-c", "SELECT no_function($x$Canary8sql$x$)",
 		"-c", "DO $$ BEGIN RAISE LOG 'a client sent %', '"+token+"'; END $$")
 	c.Eventually("archiving fails", func() error {
-		if !strings.Contains(other.CLI("list", "-o", "json").Out, "cannot log in with") {
-			return errNotYet
+		st, err := other.Status()
+		if err == nil && !strings.Contains(st.State.Nodes[n.ID()].Report.Archiving, "cannot access") {
+			err = errNotYet
 		}
-		return nil
+		return err
 	})
 
 	for _, from := range []*cluster.Node{n, other} {
