@@ -14,7 +14,6 @@ import (
 	"matriarch/internal/config"
 	"matriarch/internal/identity"
 	"matriarch/internal/postgres"
-	"matriarch/internal/tty"
 	"matriarch/pgmanager"
 )
 
@@ -68,8 +67,7 @@ func earlyManager(c *cli.Context, cfg pgmanager.Config) (*pgmanager.Manager, err
 
 func printNotes(c *cli.Context, notes ...string) {
 	for _, n := range notes {
-		// A note can quote names from the database. The stream removes their control characters.
-		tty.Stream{Writer: c.App.ErrWriter}.Linef("note: %s", n)
+		fmt.Fprintln(c.App.ErrWriter, "note:", n)
 	}
 }
 

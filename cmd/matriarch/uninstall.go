@@ -14,7 +14,6 @@ import (
 	"matriarch/internal/config"
 	"matriarch/internal/identity"
 	"matriarch/internal/postgres"
-	"matriarch/internal/tty"
 	"matriarch/pgmanager"
 )
 
@@ -67,10 +66,9 @@ func (p *program) uninstall(c *cli.Context) error {
 		return err
 	}
 	return output(c, plain, func() {
-		w := tty.Stream{Writer: c.App.Writer} // An adopted server chose the name of its configuration file.
-		w.Linef("PostgreSQL in %s no longer needs matriarch. It is stopped", cfg.PostgreSQL.DataDir)
-		w.Linef("settings  %s\naccess    %s", plain.ConfigFile, plain.HBAFile)
-		w.Linef("start it  runuser -u %s -- %s", plain.User, quoted(plain.Start))
+		w := c.App.Writer
+		fmt.Fprintf(w, "PostgreSQL in %s no longer needs matriarch. It is stopped\nsettings  %s\naccess    %s\n", cfg.PostgreSQL.DataDir, plain.ConfigFile, plain.HBAFile)
+		fmt.Fprintf(w, "start it  runuser -u %s -- %s\n", plain.User, quoted(plain.Start))
 		if plain.Standby {
 			fmt.Fprintln(w, "it was a standby when it stopped, and starts as one: 'pg_ctl promote' makes it take writes. Do that on one host of a group only")
 		}
