@@ -106,8 +106,8 @@ chaos: deps build ## break five nodes at random, in network namespaces, as root:
 # Everything that reads what a stranger, another node or a foreign file wrote: folder and target.
 FUZZ := transport:FuzzMuxGarbage transport:FuzzRPCBody transport:FuzzJoin transport:FuzzParseToken consensus:FuzzGossipMeta consensus:FuzzCalls fsm:FuzzApply \
 	internal/config:FuzzParse internal/api:FuzzRESTBodies internal/proxy:FuzzReadHeader internal/proxy:FuzzReadPacket internal/proxy:FuzzReadAnswer \
-	pgmanager/pgconf:FuzzParseControlData pgmanager/pgconf:FuzzParseHistory pgmanager/pgconf:FuzzParseFormats pgmanager/pgconf:FuzzParseFile pgmanager/pgconf:FuzzParseConninfo \
-	pgmanager/pgconf:FuzzHostileWAL
+	pgmanager/pgconf:FuzzParseControlData pgmanager/pgconf:FuzzParseHistory pgmanager/pgconf:FuzzParseFormats \
+	pgmanager/pgconf:FuzzParseFile pgmanager/pgconf:FuzzParseConninfo pgmanager/pgconf:FuzzHostileWAL
 
 # Go reports an error, without an input, when the time is over while it shortens an input that is merely interesting.
 fuzz: ## fuzz every parser of what others write: make fuzz FUZZTIME=20s (each)

@@ -71,7 +71,8 @@ list() {
   ready
   wal-g backup-list --detail --json | jq -r '.[]? | [.backup_name, .start_time, .finish_time, .start_lsn, .finish_lsn, .uncompressed_size, .compressed_size] | @tsv' | sort |
     while IFS=$'\t' read -r name began ended start stop size stored; do
-      [[ $name =~ ^base_[0-9A-F]{24}[A-Za-z0-9_]*$ ]] || fault "invalid backup name: $name" # bash evaluates a part of it
+      # The name comes from the repository, and bash evaluates a part of it as arithmetic.
+      [[ $name =~ ^base_[0-9A-F]{24}[A-Za-z0-9_]*$ ]] || fault "invalid backup name: $name"
       case $name in *_D_*) full=false ;; *) full=true ;; esac
       # WAL-G counts only the changes of an incremental backup. The data takes at most as much as the whole chain.
       $full || size=$((size + ${sizes[${name##*_D_}]:-0}))

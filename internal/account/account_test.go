@@ -125,7 +125,8 @@ func TestReadFile(t *testing.T) {
 			if !errors.Is(err, tc.want) || (tc.want == nil && string(b) != "theirs") {
 				t.Errorf("%q, %v", b, err)
 			}
-			if by, err := ReadConfigured(place, 1<<10); !errors.Is(err, tc.want) && !strings.Contains(fmt.Sprint(err), "unknown userid") {
+			by, err := ReadConfigured(place, 1<<10)
+			if !errors.Is(err, tc.want) && !strings.Contains(fmt.Sprint(err), "unknown userid") {
 				t.Errorf("by who decides: %q, %v", by, err)
 			}
 		})

@@ -34,7 +34,8 @@ func TestHostileLabelsAreRefused(t *testing.T) {
 		for kind, output := range map[string]string{
 			"/backup.sh": fmt.Sprintf(scriptListing, label, ""), fsm.PgBackRest: fmt.Sprintf(pgBackRestListing, label),
 		} {
-			if got, err := toolThatPrints(t, kind, output).List(t.Context()); (err == nil) != valid || (len(got) == 1) != valid {
+			got, err := toolThatPrints(t, kind, output).List(t.Context())
+			if (err == nil) != valid || (len(got) == 1) != valid {
 				t.Errorf("%s lists %q: %d backups, %v", kind, label, len(got), err)
 			}
 		}

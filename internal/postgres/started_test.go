@@ -25,7 +25,10 @@ func TestStartedWith(t *testing.T) {
 		"another port":             {runs, pg("/data", "0.0.0.0:5433", "10.0.0.1:5433", "/run/pg"), pg("/data", "0.0.0.0:5432", "10.0.0.1:5432", "/run/pg")},
 		"another port, translated": {runs, pg("/data", "0.0.0.0:5433", "10.0.0.1:7000", "/run/pg"), pg("/data", "0.0.0.0:5432", "10.0.0.1:7000", "/run/pg")},
 		"another directory":        {runs, pg("/old", ":5432", "[fd00::1]:5432", "/tmp"), pg("/data", ":5432", "[fd00::1]:5432", "/run/pg")},
-		"one address":              {onOne, pg("/data", "0.0.0.0:5433", "db1:5433", "/run/pg"), pg("/data", "[fd00::1]:5432", "db1:5432", "/run/pg")},
+		"one address": {
+			onOne, pg("/data", "0.0.0.0:5433", "db1:5433", "/run/pg"),
+			pg("/data", "[fd00::1]:5432", "db1:5432", "/run/pg"),
+		},
 	} {
 		got := withLocation(config.Config{PostgreSQL: tc.file}, tc.at)
 		if diff := cmp.Diff(tc.want, got.PostgreSQL); diff != "" {

@@ -43,7 +43,7 @@ func TestSecretsByTheirLooks(t *testing.T) {
 		text := "before\n" + fmt.Sprintf(place, secret) + "\nafter: 1\n"
 		got := r.Clean(text)
 		// An end of it must not stay either.
-		if strings.Contains(got, secret) || strings.Contains(got, secret[len(secret)/2:]) || !strings.Contains(got, Removed) {
+		if strings.Contains(got, secret[len(secret)/2:]) || !strings.Contains(got, Removed) {
 			t.Fatalf("%q became %q", text, got)
 		}
 		if !strings.HasPrefix(got, "before\n") {
