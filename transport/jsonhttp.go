@@ -107,6 +107,8 @@ type endpoint struct {
 	limit int64 // bytes of a request
 	call  func(ctx context.Context, c net.Conn, body []byte) (any, error)
 	hide  bool // internal errors stay in the log: the client has not authenticated
+
+	quiet *quiet // If set, a failure is logged once a minute, because a viewer can repeat the call.
 }
 
 func (e *endpoint) ServeHTTP(w http.ResponseWriter, r *http.Request) {
@@ -127,7 +129,9 @@ func (e *endpoint) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	if err != nil {
 		we := wireError(err)
 		if we.Code == CodeInternal {
-			e.log.Warn("request failed", "request", e.name, "error", err)
+			if e.quiet == nil || e.quiet.allow(e.name) {
+				e.log.Warn("request failed", "request", e.name, "error", err)
+			}
 			if e.hide {
 				we = &Error{Code: CodeInternal, Message: "internal error", Hint: "see the log of the node that was asked"}
 			}

@@ -23,10 +23,12 @@ func TestUserQuota(t *testing.T) {
 			defer running.Add(-1)
 			if call == "hang" {
 				<-ctx.Done()
+				return nil, ctx.Err()
 			}
 			return json.RawMessage("{}"), nil
 		}
-		s := NewRelayServer(nil, relay)
+		var log logs
+		s := NewRelayServer(log.logger(), relay)
 		s.LimitUsers(func(Peer) Quota { return Quota{Conns: 4, RequestBytes: 100} })
 		go s.Serve(m.Listener(KindUser))
 		defer s.Close()
@@ -48,6 +50,9 @@ func TestUserQuota(t *testing.T) {
 		}
 		if running.Load() != 4+1 {
 			t.Errorf("%d calls run, want 4 of one user and 1 of the other", running.Load())
+		}
+		if lines := strings.Count(log.String(), "request failed"); lines != 1 {
+			t.Errorf("16 abandoned calls were logged in %d lines, want 1", lines)
 		}
 
 		// A client keeps an idle connection for each node that it has called.

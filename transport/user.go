@@ -146,7 +146,7 @@ type Relay func(ctx context.Context, from Peer, node, call string, req json.RawM
 
 // NewRelayServer makes a server for users' calls, to serve on Mux.Listener(KindUser).
 func NewRelayServer(log *slog.Logger, relay Relay) *RPCServer {
-	s := NewRPCServer(log)
+	s, failures := NewRPCServer(log), &quiet{}
 	s.names.HandleFunc("POST /rpc/{call}", func(w http.ResponseWriter, r *http.Request) {
 		call, node := r.PathValue("call"), r.Header.Get(nodeHeader)
 		e := &endpoint{name: call, log: s.log, limit: MaxRequest, call: func(ctx context.Context, c net.Conn, body []byte) (any, error) {
@@ -156,6 +156,7 @@ func NewRelayServer(log *slog.Logger, relay Relay) *RPCServer {
 			}
 			return relay(ctx, from, node, call, body)
 		}}
+		e.quiet = failures
 		e.within(w, r)
 	})
 	return s

@@ -12,6 +12,7 @@ import (
 	"slices"
 	"strings"
 	"time"
+	"unicode"
 
 	"github.com/google/uuid"
 )
@@ -179,6 +180,9 @@ func (ps *problems) node(n Node) {
 	ps.userTags(n.Tags)
 }
 
+// maxTagValue is the longest value that the replicated state accepts, in bytes.
+const maxTagValue = 1 << 10
+
 // userTags refuses what looks like a mistyped tag of ours: it would silently do nothing.
 func (ps *problems) userTags(t Tags) {
 	known := []string{"nofailover", "nosync", "noloadbalance", "clonefrom", "replicatefrom", "nostream", "failover_priority", "sync_priority"}
@@ -188,6 +192,9 @@ func (ps *problems) userTags(t Tags) {
 			ps.add(path, "a tag's name must be 1 to 63 letters, digits, dots, slashes, hyphens and underscores")
 		} else if near := closest(name, known); near != "" {
 			ps.add(path, "did you mean %s? A tag of your own must not look like one of Matriarch's", near)
+		}
+		if value := t.User[name]; len(value) > maxTagValue || strings.ContainsFunc(value, unicode.IsControl) {
+			ps.add(path, "a tag's value must be one line of at most %d bytes, without control characters", maxTagValue)
 		}
 	}
 }
