@@ -336,7 +336,8 @@ func (c *Client) Submit(ctx context.Context, req Request) (fsm.Result, error) {
 	return res, err
 }
 
-// CheckPermission returns the error that Submit would return if the caller may not make the request. It changes nothing.
+// CheckPermission returns the error that Submit would return if the caller may not make the request. It changes
+// nothing.
 func (c *Client) CheckPermission(ctx context.Context, req Request) error {
 	r, err := c.first(ctx)
 	if err != nil {

@@ -35,7 +35,8 @@ const (
 	viewers   = Viewer | operators | arbiters
 )
 
-// CallerWithRole returns the kind of a user who has the role. An unknown role gives the empty set, which may do nothing.
+// CallerWithRole returns the kind of a user who has the role. An unknown role gives the empty set, which may do
+// nothing.
 func CallerWithRole(r fsm.Role) Caller {
 	return map[fsm.Role]Caller{fsm.Viewer: Viewer, fsm.Operator: Operator, fsm.Admin: Admin}[r]
 }
@@ -127,8 +128,8 @@ func check(table []Rule, r Request, name string, content any) (Rule, error) {
 			allowedByAny |= rule.Allowed
 		}
 	}
-	// Some rules compare the request with values that a viewer cannot see. A caller to whom no rule of this name applies
-	// is refused without that comparison, so that the error cannot confirm a guess.
+	// Some rules compare the request with values that a viewer cannot see. A caller to whom no rule of this name
+	// applies is refused without that comparison, so that the error cannot confirm a guess.
 	if allowedByAny&r.Caller == 0 {
 		return Rule{}, deny(r.Caller, allowedByAny, fmt.Sprintf("%.64q", name))
 	}
