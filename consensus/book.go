@@ -151,8 +151,15 @@ func (b *book) dial(ctx context.Context, kind transport.Kind, id fsm.NodeID) (c 
 
 // call asks a node. Errors are classified as fromWire does.
 func (b *book) call(ctx context.Context, id fsm.NodeID, name string, req, resp any) error {
+	return b.callWith(ctx, b.client.Call, id, name, req, resp)
+}
+
+// sendFunc is transport.Client.Call or transport.Client.CallDatabaseNode.
+type sendFunc func(ctx context.Context, addr, id, name string, req, resp any) error
+
+func (b *book) callWith(ctx context.Context, send sendFunc, id fsm.NodeID, name string, req, resp any) error {
 	err := b.try(ctx, id, func(ctx context.Context, addr string) error {
-		return fromWire(b.client.Call(ctx, addr, string(id), name, req, resp))
+		return fromWire(send(ctx, addr, string(id), name, req, resp))
 	})
 	if errors.Is(err, errNoAddress) {
 		return fmt.Errorf("%w: %w", errNotLeading, err)

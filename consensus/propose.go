@@ -188,19 +188,20 @@ func (n *Node) Wait(ctx context.Context, index uint64) (*fsm.State, error) {
 }
 
 // askLeader calls the leader, or a node that may know it when this one does not: a node that was removed while it was away hears
-// of no leader any more.
+// of no leader any more. An arbiter is asked only if Raft names it as the leader, because a false answer could extend a
+// lease.
 func (n *Node) askLeader(ctx context.Context, name string, req, resp any) error {
-	id := n.leader()
+	id, send := n.leader(), n.cfg.Client.Call
 	if id == "" || id == n.cfg.ID {
 		peers := n.book.peers()
 		if len(peers) == 0 || id != "" {
 			return errNotLeading // we won the election but have not passed the Barrier, or are alone
 		}
-		id = peers[mrand.N(len(peers))]
+		id, send = peers[mrand.N(len(peers))], n.cfg.Client.CallDatabaseNode
 	}
-	err := n.book.call(ctx, id, name, req, resp)
+	err := n.book.callWith(ctx, send, id, name, req, resp)
 	if e, ok := errors.AsType[*transport.Error](err); ok && e.Code == transport.CodeNotLeader && e.Leader != "" && e.Leader != n.cfg.Advertise {
-		return fromWire(n.cfg.Client.Call(ctx, e.Leader, "", name, req, resp))
+		return fromWire(n.cfg.Client.CallDatabaseNode(ctx, e.Leader, "", name, req, resp))
 	}
 	return err
 }
@@ -223,7 +224,8 @@ func fromWire(err error) error {
 	e, answered := errors.AsType[*transport.Error](err)
 	op, network := errors.AsType[*net.OpError](err)
 	switch {
-	case network && op.Op == "dial", answered && e.Code == transport.CodeNotLeader:
+	case network && op.Op == "dial",
+		answered && e.Code == transport.CodeNotLeader, errors.Is(err, transport.ErrArbiter):
 		return fmt.Errorf("%w: %w", errNotLeading, err)
 	case answered && e.Code != codeUnknown && e.Code != transport.CodeTimeout:
 		return err

@@ -30,7 +30,7 @@ type readAnswer struct {
 
 // register makes this node's calls known.
 func (n *Node) register() {
-	transport.Register(n.cfg.RPC, CallPropose, func(ctx context.Context, from transport.Peer, req ProposeRequest) (proposeAnswer, error) {
+	propose := func(ctx context.Context, from transport.Peer, req ProposeRequest) (proposeAnswer, error) {
 		if err := submittable(req.Data, n.State().Cluster.Gate); err != nil {
 			return proposeAnswer{}, err
 		}
@@ -44,7 +44,8 @@ func (n *Node) register() {
 		}
 		n.net.tell(a.State.Index, fsm.NodeID(from.NodeID))
 		return proposeAnswer{a.Result, a.State.Index}, nil
-	})
+	}
+	transport.Register(n.cfg.RPC, CallPropose, propose)
 	transport.Register(n.cfg.RPC, "keepalive", func(ctx context.Context, from transport.Peer, k lease.Keepalive) (lease.KeepaliveAnswer, error) {
 		if string(k.Node) != from.NodeID {
 			return lease.KeepaliveAnswer{}, &transport.Error{Code: transport.CodeRefused, Message: fmt.Sprintf("node %s sent a keepalive of node %s", from.NodeID, k.Node)}

@@ -20,7 +20,7 @@ var (
 	ErrUntrusted        = errors.New("certificate is not valid under this cluster's CA")
 	ErrOtherCA          = errors.New("another CA has signed it")
 	ErrRefused          = errors.New("peer refused the connection")
-	ErrArbiter          = errors.New("this node is an arbiter and has no PostgreSQL: name another")
+	ErrArbiter          = errors.New("this node is an arbiter and has no PostgreSQL: use a database node")
 )
 
 // Peer is the node at the other end, taken from its verified certificate, or a user, who has a key and no NodeID.

@@ -191,7 +191,7 @@ func checkMembership(res JoinResponse, token Token) error {
 // address that it asked last.
 func askByToken(ctx context.Context, network Network, addr string, t Token, path string, req, res any) (string, error) {
 	for hop := 1; ; hop++ {
-		err := sendByToken(ctx, network, addr, t, path, req, res)
+		err := sendToOneNode(ctx, network, addr, t, path, req, res)
 		e, ok := errors.AsType[*Error](err)
 		if !ok || e.Code != CodeNotLeader || e.Leader == "" || e.Leader == addr || hop == maxJoinHops {
 			return addr, err
@@ -200,9 +200,9 @@ func askByToken(ctx context.Context, network Network, addr string, t Token, path
 	}
 }
 
-// sendByToken sends the request to one node. An arbiter could use the secret to join as a database node, so it is only
-// asked for the leader's address.
-func sendByToken(ctx context.Context, network Network, addr string, token Token, path string, req, res any) error {
+// sendToOneNode sends the request to one node. An arbiter could use the secret to join as a database node, so it is
+// only asked for the leader's address.
+func sendToOneNode(ctx context.Context, network Network, addr string, token Token, path string, req, res any) error {
 	c, err := dialJoin(ctx, network, addr, token)
 	if err != nil {
 		return err

@@ -25,7 +25,8 @@ func Origin(ctx context.Context, network Network, addr string, token Token) (res
 	ctx, cancel := context.WithTimeout(ctx, joinTimeout)
 	defer cancel()
 	if err = token.inTime("token create"); err == nil {
-		addr, err = askByToken(ctx, network, addr, token, "/origin", JoinRequest{TokenID: token.ID, Secret: token.Secret}, &res)
+		request := JoinRequest{TokenID: token.ID, Secret: token.Secret}
+		addr, err = askByToken(ctx, network, addr, token, "/origin", request, &res)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("ask %s which backup to restore: %w", addr, err)

@@ -22,8 +22,8 @@ func (p *program) userVerb() *cli.Command {
 	return &cli.Command{
 		Name: "user", Usage: "manage remote access for users and programs", Category: "Change",
 		Description: "Each has a key of its own, which gives no access to PostgreSQL or to the connections between nodes.\n" +
-			"   viewer    sees everything but secrets, and may try what --dry-run tries\n" +
-			"   operator  switches over, fails over, restarts, clones again, begins a maintenance, and sets parameters, except those that run programs, name files or affect durability\n" +
+			"   viewer    reads the status, and the values of allow-listed parameters\n" +
+			"   operator  also switches over, fails over, restarts, clones, and sets allow-listed parameters\n" +
 			"   admin     everything that root on a node may\n" +
 			"Example:\n   matriarch user add anna --role operator",
 		Subcommands: []*cli.Command{

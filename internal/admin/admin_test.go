@@ -195,6 +195,7 @@ func TestFailoverInsists(t *testing.T) {
 		"a switchover whose candidate died":    {fsm.Switchover, fsm.Promote, true, "new"},
 		"a failover to a node that never came": {fsm.Failover, "", true, "new"},
 		"a switchover that is checked yet":     {fsm.Switchover, fsm.Check, false, "old"},
+		"a failover that is itself refused":    {fsm.Switchover, fsm.Promote, true, "old"},
 		"a primary that is stopping":           {fsm.Restart, fsm.Demote, false, "old"},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -214,7 +215,11 @@ func TestFailoverInsists(t *testing.T) {
 				t.Fatal(err)
 			}
 			defer cl.Close()
-			res, err := cl.Submit(t.Context(), admin.Request{OperationPut: &fsm.OperationPut{Group: 0, Operation: fsm.Operation{ID: "new", Kind: fsm.Failover, To: viewtest.Coord2, By: "bob"}}})
+			failover := fsm.Operation{ID: "new", Kind: fsm.Failover, To: viewtest.Coord2, By: "bob"}
+			if tc.free && tc.want == "old" {
+				failover.To = "unknown"
+			}
+			res, err := cl.Submit(t.Context(), admin.Request{OperationPut: &fsm.OperationPut{Operation: failover}})
 			if err != nil || res.OK != (tc.want == "new") {
 				t.Fatalf("%+v, %v", res, err)
 			}

@@ -37,7 +37,7 @@ type Client struct {
 // call asks a node. The node's own refusal is returned without the call's name and address, because it is written for
 // operators.
 func (c *Client) call(ctx context.Context, addr, id, name string, req, resp any) error {
-	return unwrapRefusal(c.send(ctx, addr, id, name, ArbitersAnswer(name), req, resp))
+	return unwrapRefusal(c.send(ctx, addr, id, name, MaySendToArbiter(name), req, resp))
 }
 
 // send makes a call. Unless mayBeArbiter is set, it fails with transport.ErrArbiter if another host's arbiter answers.

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"time"
 
 	"matriarch/fsm"
 	"matriarch/internal/agent"
@@ -35,10 +36,11 @@ const (
 	CallCheckPermission = "check_permission"
 )
 
-// ArbitersAnswer reports whether a call may be sent to an arbiter. These calls carry no secret, and their answers are
+// MaySendToArbiter reports whether a call may be sent to an arbiter. These calls carry no secret, and their answers are
 // only displayed. Any other call is sent only to a server with a database node's certificate.
-func ArbitersAnswer(call string) bool {
-	return slices.Contains([]string{CallStatus, CallCertificates, CallSupport, CallPage, CallReload, CallTransfer}, call)
+func MaySendToArbiter(call string) bool {
+	calls := []string{CallStatus, CallCertificates, CallSupport, CallPage, CallReload, CallTransfer}
+	return slices.Contains(calls, call)
 }
 
 // Source is a node, as this package needs it. Both methods may be called concurrently.
@@ -155,12 +157,13 @@ func add[C fsm.Command](out *[]fsm.Command, c *C) {
 
 // Register adds the calls to a node's RPC server. redact removes from a status what an arbiter may not see.
 func Register(rpc *transport.RPCServer, src Source, redact func(view.Status) view.Status) {
-	transport.Register(rpc, CallStatus, func(ctx context.Context, from transport.Peer, _ struct{}) (view.Status, error) {
+	status := func(ctx context.Context, from transport.Peer, _ struct{}) (view.Status, error) {
 		if from.IsArbiter {
 			return redact(src.Status(ctx).Public()), nil
 		}
 		return src.Status(ctx).Public(), nil
-	})
+	}
+	transport.Register(rpc, CallStatus, status)
 	transport.Register(rpc, CallCheckPermission, func(context.Context, transport.Peer, Request) (struct{}, error) {
 		return struct{}{}, nil
 	})
@@ -264,10 +267,29 @@ func insist(ctx context.Context, src Source, put fsm.OperationPut, refusal fsm.R
 		return refusal, nil
 	}
 	why := fmt.Sprintf("a failover that %s asked for takes its place", put.Operation.By)
-	if res, err := src.Submit(ctx, fsm.OperationDrop{Group: g.ID, ID: g.Op.ID, Reason: why}); err != nil || !res.OK {
+	drop := fsm.OperationDrop{Group: g.ID, ID: g.Op.ID, Reason: why}
+	// An operator may not abort an operation, except to replace it with a failover that will be accepted.
+	if res, err := tryCommands(s, drop, put); err != nil || !res.OK {
+		return res, err
+	}
+	if res, err := src.Submit(ctx, drop); err != nil || !res.OK {
 		return res, err
 	}
 	return src.Submit(ctx, put)
+}
+
+// tryCommands applies commands to a copy of the state. It returns the first refusal, or else the last result.
+func tryCommands(s *fsm.State, commands ...fsm.Command) (res fsm.Result, err error) {
+	for _, c := range commands {
+		data, err := fsm.Encode(c, "", time.Now())
+		if err != nil {
+			return res, err
+		}
+		if s, res = fsm.Apply(s, s.Index+1, data); !res.OK {
+			break
+		}
+	}
+	return res, nil
 }
 
 // refused carries an error's words to the other side.

@@ -26,13 +26,14 @@ const (
 	RemovedNode
 )
 
-// The sets of callers that the table uses.
+// The sets of callers that the table uses. A database node has the rights of an admin, and an arbiter those of a
+// viewer.
 const (
-	arbiters  = Arbiter | LocalArbiter
-	members   = DatabaseNode | arbiters
-	admins    = Admin | DatabaseNode
-	operators = Operator | admins
-	viewers   = Viewer | operators | arbiters
+	arbiters      = Arbiter | LocalArbiter
+	members       = DatabaseNode | arbiters
+	adminLevel    = Admin | DatabaseNode
+	operatorLevel = Operator | adminLevel
+	viewerLevel   = Viewer | arbiters | operatorLevel
 )
 
 // CallerWithRole returns the kind of a user who has the role. An unknown role gives the empty set, which may do
@@ -58,8 +59,8 @@ type Rule struct {
 	// Audit is the text with which a user's request is recorded in the history. It is empty if the request changes
 	// nothing, or if the state machine records it.
 	Audit string
-	// AuditsNode is true if the history entry names the node that was called.
-	AuditsNode bool
+	// AuditNamesNode is true if the history entry names the node that was called.
+	AuditNamesNode bool
 
 	// covers receives the JSON body of a call, or an fsm.Command. A nil function covers every request.
 	covers func(r Request, content any) bool

@@ -102,6 +102,7 @@ func TestRolesForRequests(t *testing.T) {
 	extendedTrial.ParametersPut.Parameters.Until = time.Unix(1e9, 0)
 	onTrial := edited("work_mem", "4MB")
 	onTrial.Tried = maps.Clone(onTrial.Values)
+	restore := admin.Request{RestoreBegin: &fsm.RestoreBegin{}}
 	program := admin.BackupsRequest{Do: admin.BackupsCheck, By: fsm.Backups{Tool: "/tmp/x"}}
 	for _, tc := range []struct {
 		name, call string
@@ -111,7 +112,7 @@ func TestRolesForRequests(t *testing.T) {
 		{"status", admin.CallStatus, struct{}{}, fsm.Viewer},
 		{"dry run of a switchover", admin.CallWouldSwitch, admin.SwitchQuestion{}, fsm.Operator},
 		{"dry run of a rebalance", admin.CallCitus, admin.CitusRequest{Do: admin.CitusPlan}, fsm.Operator},
-		{"dry run of a restore", admin.CallCheckPermission, admin.Request{RestoreBegin: &fsm.RestoreBegin{}}, fsm.Admin},
+		{"dry run of a restore", admin.CallCheckPermission, restore, fsm.Admin},
 		{"switchover", admin.CallAdmin, operation(fsm.Operation{Kind: fsm.Switchover}), fsm.Operator},
 		{"accepted loss", admin.CallAdmin, operation(fsm.Operation{AcceptLoss: true}), fsm.Admin},
 		{"trusted directory", admin.CallAdmin, operation(fsm.Operation{Trust: true}), fsm.Admin},
@@ -134,6 +135,21 @@ func TestRolesForRequests(t *testing.T) {
 	}
 }
 
+func TestOperatorCannotClaimToUndoAdminChange(t *testing.T) {
+	s := stateWithSecret()
+	s.Cluster.Tuning.Past = []fsm.ParametersChange{
+		{Revision: 2, Scope: fsm.EveryServer, Was: edited("archive_command", "old")},
+		{Revision: 3, Scope: fsm.EveryServer, Was: edited("work_mem", "8MB")},
+	}
+	for undoes, want := range map[uint64]fsm.Role{1: fsm.Admin, 2: fsm.Admin, 3: fsm.Operator} {
+		request := put(edited("work_mem", "8MB"))
+		request.ParametersPut.Undoes = undoes
+		if got := lowestRole(t, s, admin.CallAdmin, request); got != want {
+			t.Errorf("undoing revision %d requires %q, want %q", undoes, got, want)
+		}
+	}
+}
+
 func propose(t *testing.T, c fsm.Command) consensus.ProposeRequest {
 	t.Helper()
 	data, err := fsm.Encode(c, "id", time.Time{})
@@ -145,7 +161,8 @@ func propose(t *testing.T, c fsm.Command) consensus.ProposeRequest {
 
 func TestArbiterProposesOnlyAboutItself(t *testing.T) {
 	self := fsm.Node{ID: "a", Group: fsm.NoGroup}
-	withDatabase, inGroup, other := self, self, self
+	withDatabase, inGroup, other, renamed := self, self, self, self
+	renamed.Name = string(viewtest.Coord2)
 	withDatabase.Postgres, inGroup.Group, other.ID = "10.0.0.9:5432", 0, "b"
 	for _, tc := range []struct {
 		body      consensus.ProposeRequest
@@ -156,9 +173,11 @@ func TestArbiterProposesOnlyAboutItself(t *testing.T) {
 		{propose(t, fsm.NodePut{Node: withDatabase}), false},
 		{propose(t, fsm.NodePut{Node: inGroup}), false},
 		{propose(t, fsm.NodePut{Node: other}), false},
+		{propose(t, fsm.NodePut{Node: renamed}), false},
 		{propose(t, fsm.NodeRemove{Node: other.ID}), false},
 		{propose(t, fsm.UserLogin{}), false},
-		{consensus.ProposeRequest{Data: []byte(`{"v":1,"type":"future","body":{}}`)}, false}, // It would stop all nodes.
+		// An unknown command in the Raft log would stop every node.
+		{consensus.ProposeRequest{Data: []byte(`{"v":1,"type":"future","body":{}}`)}, false},
 		{consensus.ProposeRequest{Data: []byte(`{"type":"node_remove","TYPE":"user_put","body":{"node":"a"}}`)}, false},
 	} {
 		r := Request{Caller: Arbiter, From: self.ID, To: viewtest.Coord1, State: stateWithSecret()}
@@ -196,7 +215,8 @@ func TestEveryCommandHasARule(t *testing.T) {
 func TestOnlyRealRequestsAreAudited(t *testing.T) {
 	r := Request{Caller: Admin, State: stateWithSecret()}
 	removal := marshal(t, admin.Request{NodeRemove: &fsm.NodeRemove{Node: "\nforged line"}})
-	for call, want := range map[string]string{admin.CallAdmin: "removal of an unknown node", admin.CallCheckPermission: ""} {
+	wantAudits := map[string]string{admin.CallAdmin: "removal of an unknown node", admin.CallCheckPermission: ""}
+	for call, want := range wantAudits {
 		if rule, err := CheckCall(r, call, removal); err != nil || rule.Audit != want {
 			t.Errorf("%s: got %q and %v, want %q", call, rule.Audit, err, want)
 		}

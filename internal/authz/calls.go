@@ -11,64 +11,71 @@ import (
 // callRules is the part of the permission table for the calls of the peer port.
 var callRules = []Rule{
 	// These calls carry a command, which commandRules must allow as well.
-	{Name: admin.CallAdmin, Purpose: "have a command carried out", Allowed: operators | arbiters},
-	{Name: admin.CallCheckPermission, Purpose: "ask whether a command is allowed", Allowed: operators | arbiters},
+	{Name: admin.CallAdmin, Purpose: "have a command carried out", Allowed: operatorLevel | arbiters},
+	{Name: admin.CallCheckPermission, Purpose: "ask whether a command is allowed", Allowed: operatorLevel | arbiters},
 	{Name: consensus.CallPropose, Purpose: "propose a command to the Raft leader", Allowed: members},
 
-	{Name: admin.CallStatus, Purpose: "read the state and the node's status", Allowed: viewers},
-	{Name: admin.CallPage, Purpose: "log in to the web page", Allowed: viewers &^ Arbiter},
-	{Name: admin.CallWouldSwitch, Purpose: "dry run of a switchover", Allowed: operators},
-	{Name: admin.CallUnloggedTables, Purpose: "list the unlogged tables", Allowed: operators},
-	{Name: admin.CallSupport, Purpose: "collect logs for a support bundle", Allowed: operators | LocalArbiter},
-	{Name: admin.CallRestart, Purpose: "restart a standby", Allowed: operators, Audit: "restart", AuditsNode: true},
-	{Name: admin.CallReinit, Purpose: "clone a standby again", Allowed: operators, Audit: "reinit", AuditsNode: true},
+	{Name: admin.CallStatus, Purpose: "read the state and the node's status", Allowed: viewerLevel},
+	{Name: admin.CallPage, Purpose: "log in to the web page", Allowed: viewerLevel &^ Arbiter},
+	{Name: admin.CallWouldSwitch, Purpose: "dry run of a switchover", Allowed: operatorLevel},
+	{Name: admin.CallUnloggedTables, Purpose: "list the unlogged tables", Allowed: operatorLevel},
+	{Name: admin.CallSupport, Purpose: "collect logs for a support bundle", Allowed: operatorLevel | LocalArbiter},
 	{
-		Name: admin.CallReload, Purpose: "reload the node's file", Allowed: operators | LocalArbiter,
-		Audit: "reload", AuditsNode: true,
+		Name: admin.CallRestart, Purpose: "restart a standby", Allowed: operatorLevel,
+		Audit: "restart", AuditNamesNode: true,
 	},
 	{
-		Name: admin.CallTransfer, Purpose: "transfer Raft's leadership", Allowed: operators | LocalArbiter,
-		Audit: "transfer of Raft's leadership", AuditsNode: true,
+		Name: admin.CallReinit, Purpose: "clone a standby again", Allowed: operatorLevel,
+		Audit: "reinit", AuditNamesNode: true,
 	},
 	{
-		Name: admin.CallJudge, Purpose: "validate a change of allow-listed parameters", Allowed: operators,
+		Name: admin.CallReload, Purpose: "reload the node's file", Allowed: operatorLevel | LocalArbiter,
+		Audit: "reload", AuditNamesNode: true,
+	},
+	{
+		Name: admin.CallTransfer, Purpose: "transfer Raft's leadership", Allowed: operatorLevel | LocalArbiter,
+		Audit: "transfer of Raft's leadership", AuditNamesNode: true,
+	},
+	{
+		Name: admin.CallJudge, Purpose: "validate a change of allow-listed parameters", Allowed: operatorLevel,
 		covers: ifBody(validatesOnlyAllowedParameters),
 	},
-	{Name: admin.CallJudge, Purpose: "validate other parameters or access rules", Allowed: admins},
-	{Name: admin.CallOwn, Purpose: "read the parameters in the node's file", Allowed: admins},
+	{Name: admin.CallJudge, Purpose: "validate other parameters or access rules", Allowed: adminLevel},
+	{Name: admin.CallOwn, Purpose: "read the parameters in the node's file", Allowed: adminLevel},
 	{
-		Name: admin.CallBackups, Purpose: "list, check or verify backups; create a restore point", Allowed: operators,
-		covers: ifBody(usesConfiguredRepository),
+		Name: admin.CallBackups, Purpose: "list, check or verify backups; create a restore point",
+		Allowed: operatorLevel,
+		covers:  ifBody(usesConfiguredRepository),
 	},
 	{
-		Name: admin.CallBackups, Purpose: "create a repository", Allowed: admins,
-		Audit: "creation of the backup repository", AuditsNode: true,
+		Name: admin.CallBackups, Purpose: "create a repository", Allowed: adminLevel,
+		Audit: "creation of the backup repository", AuditNamesNode: true,
 		covers: ifBody(func(_ Request, b admin.BackupsRequest) bool { return b.Do == admin.BackupsPrepare }),
 	},
-	{Name: admin.CallBackups, Purpose: "run another backup program, or use other settings", Allowed: admins},
-	citusRule(admin.CitusStatus, "read the status of Citus", viewers, ""),
-	citusRule(admin.CitusProgress, "read the progress of a rebalance", viewers, ""),
-	citusRule(admin.CitusPlan, "dry run of a rebalance", operators, ""),
-	citusRule(admin.CitusRebalance, "start a rebalance", operators, "citus rebalance"),
-	citusRule(admin.CitusStop, "stop a rebalance", operators, "citus stop"),
-	citusRule(admin.CitusDrain, "drain a worker group", operators, "citus drain"),
-	citusRule(admin.CitusUndrain, "let a worker group take shards again", operators, "citus undrain"),
-	citusRule(admin.CitusRemove, "remove a worker group", admins, "removal of a worker group"),
+	{Name: admin.CallBackups, Purpose: "run another backup program, or use other settings", Allowed: adminLevel},
+	citusRule(admin.CitusStatus, "read the status of Citus", viewerLevel, ""),
+	citusRule(admin.CitusProgress, "read the progress of a rebalance", viewerLevel, ""),
+	citusRule(admin.CitusPlan, "dry run of a rebalance", operatorLevel, ""),
+	citusRule(admin.CitusRebalance, "start a rebalance", operatorLevel, "citus rebalance"),
+	citusRule(admin.CitusStop, "stop a rebalance", operatorLevel, "citus stop"),
+	citusRule(admin.CitusDrain, "drain a worker group", operatorLevel, "citus drain"),
+	citusRule(admin.CitusUndrain, "let a worker group take shards again", operatorLevel, "citus undrain"),
+	citusRule(admin.CitusRemove, "remove a worker group", adminLevel, "removal of a worker group"),
 	{
-		Name: admin.CallCertificates, Purpose: "describe the node's certificates", Allowed: viewers,
+		Name: admin.CallCertificates, Purpose: "describe the node's certificates", Allowed: viewerLevel,
 		covers: ifBody(func(_ Request, c admin.CertificatesRequest) bool { return c == admin.CertificatesRequest{} }),
 	},
 	{
-		Name: admin.CallCertificates, Purpose: "renew the node's certificates", Allowed: admins | LocalArbiter,
+		Name: admin.CallCertificates, Purpose: "renew the node's certificates", Allowed: adminLevel | LocalArbiter,
 		Audit: "renewal of certificates",
 	},
 	{
-		Name: admin.CallKeys, Purpose: "read or replace the CA's key and the passwords", Allowed: admins,
+		Name: admin.CallKeys, Purpose: "read or replace the CA's key and the passwords", Allowed: adminLevel,
 		Audit: "work on certificates or passwords",
 	},
 	{
-		Name: admin.CallSnapshot, Purpose: "save the whole state", Allowed: admins,
-		Audit: "snapshot of the control plane", AuditsNode: true,
+		Name: admin.CallSnapshot, Purpose: "save the whole state", Allowed: adminLevel,
+		Audit: "snapshot of the control plane", AuditNamesNode: true,
 	},
 
 	{Name: "keepalive", Purpose: "report on the caller itself, and renew its lease", Allowed: members},
@@ -100,7 +107,6 @@ func usesConfiguredRepository(_ Request, b admin.BackupsRequest) bool {
 // validatesOnlyAllowedParameters compares the parameters to validate with those that the state has for the node.
 func validatesOnlyAllowedParameters(r Request, next fsm.Parameters) bool {
 	current := r.State.ParametersOf(r.To, r.State.RevisionOf(r.To))
-	current.Until = next.Until // A validation ignores the end of a trial.
 	trialChanges := privilegedChanges(fsm.Parameters{Values: current.Tried}, fsm.Parameters{Values: next.Tried})
 	return len(privilegedChanges(current, next)) == 0 && len(trialChanges) == 0
 }

@@ -30,7 +30,7 @@ func TestManual(t *testing.T) {
 	}
 	want := renderTable("Calls", callRules) + renderTable("Commands", commandRules) + "\n### Allow-lists\n" +
 		renderList("An operator may set these parameters, and a viewer sees their values:", operatorParameters) +
-		renderList("A viewer also sees the values of these parameters:", readOnlyParameters) +
+		renderList("A viewer also sees the values of these parameters:", viewerParameters) +
 		renderList("An operator may create logical slots with these plugins:", operatorPlugins) + "\n"
 	if *update {
 		if err := os.WriteFile(path, []byte(before+begin+want+end+after), 0o644); err != nil {

@@ -9,6 +9,9 @@ import (
 
 // operatorParameters are the parameters that an operator may set. They affect performance and the use of resources.
 // None names a file, a library or a program, changes who may access what, or can lose a commit.
+//
+// Two are left out on purpose. statement_timeout can cancel the wait of COMMIT PREPARED for a synchronous standby.
+// log_min_duration_statement can put every statement, with its data, into the logs of a support bundle.
 var operatorParameters = strings.Fields(`
 	autovacuum autovacuum_analyze_scale_factor autovacuum_analyze_threshold autovacuum_freeze_max_age
 	autovacuum_max_workers autovacuum_multixact_freeze_max_age autovacuum_naptime autovacuum_vacuum_cost_delay
@@ -26,20 +29,20 @@ var operatorParameters = strings.Fields(`
 	from_collapse_limit geqo geqo_threshold hash_mem_multiplier hot_standby_feedback
 	idle_in_transaction_session_timeout idle_session_timeout
 	jit jit_above_cost jit_inline_above_cost jit_optimize_above_cost join_collapse_limit lock_timeout
-	log_autovacuum_min_duration log_checkpoints log_lock_waits log_min_duration_statement log_temp_files
+	log_autovacuum_min_duration log_checkpoints log_lock_waits log_temp_files
 	logical_decoding_work_mem maintenance_io_concurrency maintenance_work_mem
 	max_connections max_locks_per_transaction max_parallel_maintenance_workers max_parallel_workers
 	max_parallel_workers_per_gather max_pred_locks_per_transaction max_standby_archive_delay
 	max_standby_streaming_delay max_wal_size max_worker_processes min_parallel_index_scan_size
 	min_parallel_table_scan_size min_wal_size parallel_setup_cost parallel_tuple_cost plan_cache_mode
-	random_page_cost seq_page_cost shared_buffers statement_timeout
+	random_page_cost seq_page_cost shared_buffers
 	tcp_keepalives_count tcp_keepalives_idle tcp_keepalives_interval temp_buffers temp_file_limit
-	track_functions track_io_timing track_wal_io_timing transaction_timeout
+	track_functions track_io_timing track_wal_io_timing
 	vacuum_cost_delay vacuum_cost_limit vacuum_freeze_min_age vacuum_freeze_table_age
 	wal_buffers wal_compression wal_writer_delay wal_writer_flush_after work_mem`)
 
-// readOnlyParameters are the further parameters whose values a viewer may see. None of them can hold a secret.
-var readOnlyParameters = strings.Fields(`
+// viewerParameters are the further parameters whose values a viewer may see. None of them can hold a secret.
+var viewerParameters = strings.Fields(`
 	archive_mode archive_timeout citus.shard_count citus.shard_replication_factor datestyle
 	default_transaction_isolation default_transaction_read_only fsync full_page_writes hot_standby huge_pages
 	listen_addresses log_connections log_destination log_disconnections log_line_prefix log_min_messages log_statement
@@ -47,7 +50,7 @@ var readOnlyParameters = strings.Fields(`
 	max_slot_wal_keep_size max_wal_senders password_encryption port recovery_min_apply_delay search_path
 	shared_preload_libraries ssl ssl_min_protocol_version superuser_reserved_connections synchronous_commit
 	synchronous_standby_names timezone track_commit_timestamp wal_keep_size wal_level wal_log_hints
-	wal_receiver_timeout wal_sender_timeout`)
+	wal_receiver_timeout wal_sender_timeout log_min_duration_statement statement_timeout transaction_timeout`)
 
 // operatorPlugins are the output plugins that an operator may name for a logical slot. PostgreSQL loads the plugin as
 // a library.
@@ -59,7 +62,7 @@ func MayOperatorSet(name string) bool { return slices.Contains(operatorParameter
 // IsParameterVisible reports whether a viewer may see the value of a parameter. The case of the name does not matter.
 func IsParameterVisible(name string) bool {
 	name = strings.ToLower(name)
-	return MayOperatorSet(name) || slices.Contains(readOnlyParameters, name)
+	return MayOperatorSet(name) || slices.Contains(viewerParameters, name)
 }
 
 // privilegedChanges returns the names of the differences between two versions of a scope that require the admin role.

@@ -30,7 +30,8 @@ func RedactAnswer(role fsm.Role, call string, answer json.RawMessage) (json.RawM
 		if err := json.Unmarshal(answer, &changes); err != nil {
 			return nil, err
 		}
-		return json.Marshal(slices.DeleteFunc(changes, func(c pgmanager.Change) bool { return !MayOperatorSet(c.Name) }))
+		isPrivileged := func(c pgmanager.Change) bool { return !MayOperatorSet(c.Name) }
+		return json.Marshal(slices.DeleteFunc(changes, isPrivileged))
 	}
 	return answer, nil
 }
@@ -82,7 +83,8 @@ func RedactHBALine(line string) string {
 	const firstMethodField = 3 // The method of a "local" line follows its type, database and user.
 	fields := strings.Fields(line)
 	for i, field := range fields {
-		if strings.ContainsAny(field, "=#") || i > firstMethodField && slices.Contains(authenticationMethods, fields[i-1]) {
+		followsMethod := i > firstMethodField && slices.Contains(authenticationMethods, fields[i-1])
+		if followsMethod || strings.ContainsAny(field, "=#") {
 			return strings.Join(append(fields[:i], "("+Hidden+")"), " ")
 		}
 	}

@@ -12,7 +12,8 @@ import (
 
 func TestViewerSeesOnlyAllowListedValues(t *testing.T) {
 	values := map[string]string{"archive_command": "s3cr3t", "app.endpoint": "s3cr3t", "work_mem": "7MB"}
-	p := fsm.Parameters{Values: values, Tried: values, HBA: []string{`host all all all radius radiussecrets="a,s3cr3t"`}}
+	lines := []string{`host all all all radius radiussecrets="a,s3cr3t"`}
+	p := fsm.Parameters{Values: values, Tried: values, HBA: lines}
 	st := viewtest.Status(viewtest.Coord1)
 	st.State.Cluster.Tuning = fsm.Tuning{
 		Revision: 2, Scopes: map[fsm.Scope]fsm.Parameters{fsm.EveryServer: p}, Past: []fsm.ParametersChange{{Was: p}},

@@ -16,14 +16,15 @@ func (n *node) authorizeCall(from transport.Peer, call string, body []byte) erro
 	return err
 }
 
-// classifyCaller tells an arbiter by its certificate, because this node's copy of the state may not have it yet.
+// classifyCaller returns the kind of a calling node. Its certificate identifies an arbiter even if this node's copy of
+// the state does not have it yet.
 func (n *node) classifyCaller(p transport.Peer) authz.Caller {
 	state, id := n.consensus.State(), fsm.NodeID(p.NodeID)
 	_, isRemoved := state.Removed[id]
 	switch {
 	case isRemoved:
 		return authz.RemovedNode
-	case !p.IsArbiter:
+	case !p.IsArbiter && !state.Nodes[id].Arbiter():
 		return authz.DatabaseNode
 	case id == n.id.NodeID:
 		return authz.LocalArbiter

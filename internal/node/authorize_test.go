@@ -147,7 +147,7 @@ func (b *permissionBed) expect(c testCaller, rule authz.Rule, call string, body 
 	isRefused := refusal != nil && refusal.Code == transport.CodeRefused
 	want, isHandled := allowed&c.kind != 0, b.handled.Load() > before
 	if isHandled != want || isRefused == want {
-		b.t.Errorf("%s, %s (%s): the handler ran: %v, want %v; error: %v", c.name, call, rule.Purpose, isHandled, want, err)
+		b.t.Errorf("%s, %s (%s): handled %v, want %v; error: %v", c.name, call, rule.Purpose, isHandled, want, err)
 	}
 }
 

@@ -178,8 +178,8 @@ func (n *node) network() error {
 	n.tls = tls
 	netw := transport.TCP{Source: transport.SourceOf(n.cfg.Listen)}
 	n.mux, err = transport.Listen(netw, n.cfg.Listen, transport.ServerConfig{
-		Identity: tls, Log: n.log, Allow: n.authorizeConnection, Tokens: n.joinTokens, OnNewerIncarnation: n.onNewerIncarnation,
-		ClusterSize: n.clusterSize,
+		Identity: tls, Log: n.log, Allow: n.authorizeConnection, Tokens: n.joinTokens,
+		OnNewerIncarnation: n.onNewerIncarnation, ClusterSize: n.clusterSize,
 	})
 	if err != nil {
 		return config.ListenError(err, "listen", n.cfg.Listen)

@@ -53,7 +53,7 @@ func (n *node) relay(
 	}
 	if rule.Audit != "" {
 		entry := fsm.Asked{What: rule.Audit, By: u.Name}
-		if rule.AuditsNode {
+		if rule.AuditNamesNode {
 			entry.Node = dest.ID
 		}
 		if _, err := n.consensus.Submit(ctx, entry); err != nil {
@@ -95,11 +95,13 @@ func (n *node) authorizeUser(
 
 // forwardCall makes a call in this node's name. It uses a new connection, because the last step of a CA rotation closes
 // older ones.
-func (n *node) forwardCall(ctx context.Context, to fsm.Node, call string, body json.RawMessage) (json.RawMessage, error) {
+func (n *node) forwardCall(
+	ctx context.Context, to fsm.Node, call string, body json.RawMessage,
+) (json.RawMessage, error) {
 	client := transport.NewClient(n.dialer)
 	defer client.Close()
 	send := client.CallDatabaseNode
-	if admin.ArbitersAnswer(call) {
+	if admin.MaySendToArbiter(call) {
 		send = client.Call
 	}
 	var answer json.RawMessage

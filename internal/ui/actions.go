@@ -70,7 +70,8 @@ func (a *plan) switchover(ctx context.Context) error {
 		a.Command += " --at " + op.Due.Format(time.RFC3339)
 		a.effect("It begins at %s, after the same checks.", stamp(due))
 	}
-	if err := a.call(ctx, a.leader, admin.CallWouldSwitch, admin.SwitchQuestion{Group: a.g.ID, To: to.ID}, &op.To); err != nil {
+	question := admin.SwitchQuestion{Group: a.g.ID, To: to.ID}
+	if err := a.call(ctx, a.leader, admin.CallWouldSwitch, question, &op.To); err != nil {
 		return err
 	}
 	from, to := a.state.Nodes[a.g.Lease.Holder], a.state.Nodes[op.To]

@@ -43,7 +43,7 @@ func TestArbiter(t *testing.T) {
 				t.Errorf("%s: exit %d %s%s", verb, r.Code, r.Out, r.Err)
 			}
 		}
-		if _, err := handOut(t, third, n1); err == nil || !strings.Contains(err.Error(), "an arbiter may not make this request") {
+		if _, err := handOut(t, third, n1); err == nil || !strings.Contains(err.Error(), "an arbiter may not") {
 			t.Errorf("it was given the passwords: %v", err)
 		}
 		apiSays(c, third, "/cluster", `"role":"arbiter"`)
@@ -78,7 +78,7 @@ func TestArbiter(t *testing.T) {
 	}
 
 	c.Run("another CA", func(t *testing.T) {
-		if r := third.CLI("ca", "rotate", "--yes"); r.Code == 0 || !strings.Contains(r.Err, "an arbiter may not make this request") {
+		if r := third.CLI("ca", "rotate", "--yes"); r.Code == 0 || !strings.Contains(r.Err, "an arbiter may not") {
 			t.Errorf("from the arbiter: exit %d %s%s", r.Code, r.Out, r.Err)
 		}
 		before := trusted(t, third)

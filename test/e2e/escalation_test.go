@@ -125,13 +125,14 @@ func attackWithArbiterKey(t *testing.T, c *cluster.Cluster, arbiter, target *clu
 		return consensus.ProposeRequest{Data: data}
 	}
 	token := fsm.Token{ID: "t1", Hash: transport.HashSecret("x"), Uses: 1, Expires: time.Now().Add(time.Hour)}
+	eve := fsm.User{Name: "eve", Role: fsm.Admin, Token: &token}
 	moved := c.State().Nodes[target.ID()]
 	moved.API = "192.0.2.1:8008"
 	for i, attack := range []struct {
 		call    string
 		request any
 	}{
-		{admin.CallAdmin, admin.Request{UserPut: &fsm.UserPut{User: fsm.User{Name: "eve", Role: fsm.Admin, Token: &token}}}},
+		{admin.CallAdmin, admin.Request{UserPut: &fsm.UserPut{User: eve}}},
 		{consensus.CallPropose, propose(fsm.UserLogin{Token: token.ID, Key: "sha256:00"})},
 		{admin.CallAdmin, admin.Request{TokenPut: &fsm.TokenPut{Token: token}}},
 		{consensus.CallPropose, propose(fsm.NodePut{Node: moved})},

@@ -1,0 +1,41 @@
+package consensus
+
+import (
+	"context"
+	"errors"
+	"testing"
+	"time"
+
+	"matriarch/consensus/lease"
+	"matriarch/fsm"
+	"matriarch/transport"
+)
+
+// TestArbiterCannotRenewLeaseUnlessItLeads has a node that knows no leader ask its only peer, an arbiter that lies.
+func TestArbiterCannotRenewLeaseUnlessItLeads(t *testing.T) {
+	bubble(t, func(t *testing.T, h *harness) {
+		const addr = "arbiter:7400"
+		key, csr, errKey := transport.NewKeyAndCSR()
+		cert, errCert := h.ca.SignArbiterCSR(csr, "arbiter", "arbiter", time.Now())
+		identity, errIdentity := transport.NewNodeTLS(cert, key, h.ca.CertPEM(), h.inc)
+		mux, errListen := transport.Listen(h.network(addr), addr, transport.ServerConfig{Identity: identity})
+		if err := errors.Join(errKey, errCert, errIdentity, errListen); err != nil {
+			t.Fatal(err)
+		}
+		defer mux.Close()
+		rpc := transport.NewRPCServer(nil)
+		defer rpc.Close()
+		lie := func(context.Context, transport.Peer, lease.Keepalive) (lease.KeepaliveAnswer, error) {
+			return lease.KeepaliveAnswer{Held: true}, nil
+		}
+		transport.Register(rpc, "keepalive", lie)
+		go rpc.Serve(mux.Listener(transport.KindRPC))
+
+		p := h.open("a", "a:7400")
+		p.book.learn(&fsm.State{Nodes: map[fsm.NodeID]fsm.Node{"arbiter": {Peer: addr}}})
+		p.run()
+		if answer, err := p.Keepalive(t.Context(), lease.Keepalive{Node: "a"}); !errors.Is(err, transport.ErrArbiter) {
+			t.Errorf("got %+v and %v", answer, err)
+		}
+	})
+}
