@@ -5,7 +5,6 @@ import (
 	"encoding/json"
 	"fmt"
 	"maps"
-	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -47,6 +46,9 @@ type Parameters struct {
 // DefaultLine stands for the lines that would hold without the scope: a wider one's, or Matriarch's own.
 const DefaultLine = "default"
 
+// IsDefaultLine reports whether a line is DefaultLine, in any case and with any blanks around it.
+func IsDefaultLine(line string) bool { return strings.EqualFold(strings.TrimSpace(line), DefaultLine) }
+
 // within puts a wider scope's lines where DefaultLine stands.
 func within(wider, lines []string) []string {
 	if len(lines) == 0 {
@@ -54,7 +56,7 @@ func within(wider, lines []string) []string {
 	}
 	var out []string
 	for _, l := range lines {
-		if strings.EqualFold(l, DefaultLine) && len(wider) > 0 {
+		if IsDefaultLine(l) && len(wider) > 0 {
 			out = append(out, wider...)
 		} else {
 			out = append(out, l)
@@ -84,8 +86,6 @@ type ParametersChange struct {
 	Was      Parameters `json:"was"`
 	Undoes   uint64     `json:"undoes,omitempty"` // the first revision that it took back; 0: it is none that does
 }
-
-var parameterName = regexp.MustCompile(`^[a-z_][a-z0-9_$]*(\.[a-z_][a-z0-9_$]*)*$`)
 
 const (
 	maxRevisions  = 30
@@ -124,15 +124,8 @@ func (e entry) parametersPut(c ParametersPut) Result {
 		return refuseConflict("%s made a concurrent change: revision %d changed the same parameters, and yours began "+
 			"with revision %d; see 'matriarch config history', then edit again", who, was.Revision, c.Base)
 	}
-	for name, v := range c.Parameters.Values {
-		if !parameterName.MatchString(name) || strings.ContainsAny(v, "\n\r\x00") {
-			return refuse("%q: a parameter has a name in lower case and a value of one line", name)
-		}
-	}
-	for _, l := range slices.Concat(c.Parameters.HBA, c.Parameters.Ident) {
-		if f := strings.Fields(l); len(f) == 0 || strings.ContainsAny(l, "\n\r\x00") || strings.HasPrefix(f[0], "include") {
-			return refuse("%q: one line is needed, and no include, which names files of one host", l)
-		}
+	if err := c.Parameters.Validate(); err != nil {
+		return refuse("%s", err)
 	}
 	if b, err := json.Marshal(c.Parameters); err != nil || len(b) > maxParameters {
 		return refuse("the parameters of one scope may have %d kB", maxParameters>>10)

@@ -143,7 +143,11 @@ type Node struct {
 	Joined   uint64  `json:"joined"`   // index of the entry that added it
 	Report   Report  `json:"report"`
 
-	Settings map[string]string `json:"settings,omitempty" since:"2"` // the operator's for its PostgreSQL: by name a digest of the value
+	// Settings has a keyed digest of each parameter in the node's file. SettingsKey identifies the key: only digests
+	// with the same key can be compared.
+	Settings    map[string]string `json:"settings,omitempty" since:"2"`
+	SettingsKey string            `json:"settings_key,omitempty" since:"2"`
+	Proxy       Proxy             `json:"proxy,omitzero" since:"2"`
 }
 
 // Arbiter reports whether the node is a mere vote: it has no PostgreSQL, and none of the cluster's secrets.
@@ -213,6 +217,11 @@ type Report struct {
 
 	Archived  Archived `json:"archived,omitzero" since:"2"`   // of a primary: what the archive has
 	Archiving string   `json:"archiving,omitempty" since:"2"` // why the archive does not take its log, with the remedy
+
+	// Lockout describes the access rules that do not load, and the clients that are rejected because of them. Exposure
+	// describes a rule that admits the clients of a proxy without a credential. Both are for display.
+	Lockout  string `json:"lockout,omitempty" since:"2"`
+	Exposure string `json:"exposure,omitempty" since:"2"`
 
 	// Flushed is how far the node's WAL is durable. Apply keeps the highest position that the node has ever reported.
 	Flushed WALPosition `json:"flushed,omitzero" since:"2"`

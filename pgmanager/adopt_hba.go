@@ -8,9 +8,8 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
-	"regexp"
-	"strings"
 
+	"matriarch/fsm"
 	"matriarch/internal/account"
 	"matriarch/pgmanager/pgconf"
 )
@@ -178,37 +177,15 @@ func clientLines(as account.Account, path string) ([]string, error) {
 	return lines, nil
 }
 
-var (
-	hbaInclude = regexp.MustCompile(`^(include|include_if_exists|include_dir)\s+"?([^"/][^"]*?)"?$`)
-	hbaAtFile  = regexp.MustCompile(`(^|[\s,])@([^\s,"/][^\s,"]*)`)
-)
-
-func hbaLines(text, dir string) []string {
-	text = strings.ReplaceAll(strings.ReplaceAll(text, "\r\n", "\n"), "\\\n", "")
-	var out []string
-	for l := range strings.SplitSeq(text, "\n") {
-		l = strings.TrimSpace(withoutComment(l))
-		if l == "" {
-			continue
+// hbaLines returns the lines of a pg_hba.conf in dir, in a form that means the same among a node's own lines.
+func hbaLines(content, dir string) []string {
+	var lines []string
+	for _, l := range splitAuthFile(content) {
+		line := pgconf.RebaseAuthLine(l.text, dir)
+		if fsm.IsDefaultLine(line) { // The line is invalid, and must not turn into the default rules.
+			line = pgconf.QuoteIdent(line)
 		}
-		if f := hbaInclude.FindStringSubmatch(l); f != nil {
-			l = f[1] + ` "` + filepath.Join(dir, f[2]) + `"`
-		}
-		out = append(out, hbaAtFile.ReplaceAllString(l, "${1}@"+strings.ReplaceAll(dir, "$", "$$")+"/${2}"))
+		lines = append(lines, line)
 	}
-	return out
-}
-
-// withoutComment cuts a line at the first # outside of double quotes.
-func withoutComment(l string) string {
-	quoted := false
-	for i, r := range l {
-		switch {
-		case r == '"':
-			quoted = !quoted
-		case r == '#' && !quoted:
-			return l[:i]
-		}
-	}
-	return l
+	return lines
 }

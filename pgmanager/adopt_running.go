@@ -17,7 +17,7 @@ import (
 
 const askSQL = `SELECT json_build_object('in_recovery', pg_is_in_recovery(),
 	'timeline', CASE WHEN pg_is_in_recovery() THEN '0' ELSE substr(pg_walfile_name(pg_current_wal_insert_lsn()), 1, 8) END,
-	'bad_lines', (SELECT array_agg(line_number ORDER BY line_number) FROM pg_hba_file_rules WHERE error IS NOT NULL),
+	'bad_lines', (SELECT array_agg(line_number ORDER BY line_number) FROM pg_hba_file_rules WHERE type IS NULL),
 	'settings', (SELECT json_object_agg(name, setting) FROM pg_settings WHERE name = ANY (%s::text[])),
 	'own', (SELECT json_object_agg(lower(name), current_setting(name)) FROM pg_settings WHERE source IN ('configuration file', 'command line')));
 `

@@ -16,15 +16,19 @@ import (
 
 func TestHBALines(t *testing.T) {
 	text := "# a comment\n\nlocal all all peer\t# why\n  host \"my#db\" all 10.0.0.0/8 \\\n  md5\r\nhostssl all @admins,bob ::1/128 cert map=x\n" +
-		"host @/abs/list all all trust\ninclude extra.conf\ninclude_dir \"more d\"\ninclude /etc/hba\n#\n"
+		"host @/abs/list all all trust\ninclude extra.conf\ninclude_dir \"more d\"\ninclude /etc/hba\n#\n" +
+		"\"include_if_exists\" bans\nhost all @\"bad roles\" all reject\ndefault\n"
 	want := []string{
 		"local all all peer",
-		`host "my#db" all 10.0.0.0/8   md5`,
+		`host "my#db" all 10.0.0.0/8 md5`,
 		"hostssl all @/etc/pg/admins,bob ::1/128 cert map=x",
 		"host @/abs/list all all trust",
 		`include "/etc/pg/extra.conf"`,
 		`include_dir "/etc/pg/more d"`,
 		"include /etc/hba",
+		`"include_if_exists" "/etc/pg/bans"`,
+		`host all @"/etc/pg/bad roles" all reject`,
+		`"default"`,
 	}
 	if diff := cmp.Diff(want, hbaLines(text, "/etc/pg")); diff != "" {
 		t.Error(diff)

@@ -26,7 +26,7 @@ type Conf struct {
 	Links      uint64            // see pgconf.Settings
 	Parameters map[string]string // the cluster's settings, over the node's own
 	SlotSync   bool              // standbys may ask for slots, from PostgreSQL 17
-	Given      Given             // what operators have set
+	Given      Given             // the cluster's parameters; older ones than the last are ignored
 	Archive    string            // the cluster's backup tool, which takes the log; empty: it has none
 	Fetch      bool              // a standby gets log from there that its upstream has no more
 	NoStream   bool              // it gets all WAL from there
@@ -39,26 +39,24 @@ func (m *Manager) Apply(w Conf) (changed bool, err error) {
 	if err != nil {
 		return false, fmt.Errorf("apply settings: %w", err)
 	}
-	if err := errors.Join(m.makeRunDirs(), m.writeMainConf(), m.take(w.Given)); err != nil {
+	if err := errors.Join(m.makeRunDirs(), m.writeMainConf(), m.storeClusterParameters(w.Given)); err != nil {
 		return false, fmt.Errorf("apply settings: %w", err)
 	}
 	s := m.settings(w)
 	s.ReadOnly = s.ReadOnly && a.HBAFile == "" // clients write to an adopted server all the time
 	hba := m.hba(w)
-	hba.Lines = m.acceptedHBA()
 	// A mistake in the user's lines keeps a server from starting: the next try goes without. The default ones have none.
 	hba.Apart = w.Phase == pgconf.Closed && m.unanswered.Load() && len(m.clientLines()) > 0
 	if w.SlotSync {
 		hba.SlotDatabase = MaintenanceDB
 	}
-	c1, err1 := m.keepIfChanged(m.cfg.hbaFile(), pgconf.RenderHBA(hba), readable)
+	c1, err1 := m.writeAccessRules(&hba)
 	c2, err2 := m.keepIfChanged(m.cfg.managedFile(), pgconf.RenderManaged(s), readable)
 	c3, err3 := m.keepAdopted(w)
-	c4, err4 := m.keepIdent()
-	changed = c1 || c2 || c3 || c4
+	changed = c1 || c2 || c3
 	m.opened.Store(w.Phase == pgconf.Open)
 	m.passwordless.Store(m.cfg.certificates(w.Security) && !w.Security.PasswordLinks())
-	if err := errors.Join(err1, err2, err3, err4); err != nil {
+	if err := errors.Join(err1, err2, err3); err != nil {
 		return changed, fmt.Errorf("apply settings: %w", err)
 	}
 	return changed, nil
@@ -68,7 +66,7 @@ func (m *Manager) Apply(w Conf) (changed bool, err error) {
 func (m *Manager) hba(w Conf) pgconf.HBA {
 	h := pgconf.HBA{
 		Phase: w.Phase, Superuser: m.cfg.Superuser, ReplicationUser: m.cfg.ReplicationUser, Mapped: m.mapped(), Nodes: w.Nodes, Standbys: w.Standbys, Links: m.cfg.Citus,
-		ClosedByDefault: w.Given.ClosedByDefault, NoTLS: m.cfg.noTLS(),
+		ClosedByDefault: m.clusterParameters().ClosedByDefault, NoTLS: m.cfg.noTLS(),
 	}
 	if w.Standbys == nil {
 		h.Standbys = w.Nodes
@@ -169,7 +167,7 @@ func (m *Manager) awaitReload(ctx context.Context, c *pgx.Conn, pid int, before 
 			return fmt.Errorf("reload: %w: %w", ErrUnverified, err)
 		}
 		if now.After(before) {
-			return errors.Join(m.checkEffective(ctx, c), m.checkHBA(ctx, c, pid))
+			return errors.Join(m.checkEffective(ctx, c), m.checkAccessRules(ctx, c, pid))
 		}
 		if time.Since(begun) > reloadDoubt {
 			begun = time.Now()
@@ -199,7 +197,7 @@ func (m *Manager) checkEffective(ctx context.Context, c *pgx.Conn) error {
 			return fmt.Errorf("reload: %w: %w", ErrUnverified, err)
 		}
 		if value != want[name] {
-			errs = append(errs, fmt.Errorf("reload: %s is still %q, set by %s %s: remove it there", name, pgconf.Redact(value), source, file))
+			errs = append(errs, fmt.Errorf("reload: %s is overridden by %s %s: remove it there", name, source, file))
 		}
 	}
 	if err := rows.Err(); err != nil {

@@ -9,7 +9,6 @@ import (
 	"path/filepath"
 	"regexp"
 	"slices"
-	"strconv"
 	"strings"
 
 	"github.com/jackc/pgx/v5"
@@ -113,32 +112,7 @@ func (m *Manager) beginning(ctx context.Context, settings map[string]string) (wh
 	return strings.TrimSpace(said[1]), nil
 }
 
-var (
-	ended  = regexp.MustCompile(`FATAL: +([^;]+)`)
-	ofLine = regexp.MustCompile(`^CONTEXT: +line (\d+) of configuration file`)
-)
-
-// judgeLines has PostgreSQL read lines of pg_hba.conf, and returns those that it refuses with its words.
-func (m *Manager) judgeLines(ctx context.Context, lines []string) (refused []Change, err error) {
-	if len(lines) == 0 {
-		return nil, nil
-	}
-	said := ""
-	err = m.tryStart(ctx, nil, lines, func(text string) {
-		if f := ofLine.FindStringSubmatch(text); f != nil {
-			n, _ := strconv.Atoi(f[1])
-			if n > 0 && n <= len(lines) && !strings.Contains(said, "SSL is disabled") { // which is so here only
-				refused = append(refused, Change{Name: "pg_hba.conf", Then: lines[n-1], Refused: said})
-			}
-		} else if _, words, ok := strings.Cut(text, "LOG:"); ok {
-			said = strings.TrimSpace(words)
-		}
-	})
-	if len(refused) == 0 && ctx.Err() == nil && !goesOn.MatchString(fmt.Sprint(err)) {
-		return nil, fmt.Errorf("validate the lines of pg_hba.conf: %w", err)
-	}
-	return refused, ctx.Err()
-}
+var ended = regexp.MustCompile(`FATAL: +([^;]+)`)
 
 // tryStart starts PostgreSQL with a configuration of its own in a folder that is a data directory without data. It always ends with an error.
 func (m *Manager) tryStart(ctx context.Context, settings map[string]string, hba []string, onLine func(string)) (err error) {
@@ -189,7 +163,7 @@ func (m *Manager) tryStart(ctx context.Context, settings map[string]string, hba 
 	} {
 		args = append(args, "-c", s)
 	}
-	_, err = m.run(ctx, tool{name: "postgres", args: args, onLine: onLine})
+	_, err = m.run(ctx, tool{name: "postgres", args: args, onLine: onLine, quotesValues: true})
 	return err
 }
 

@@ -49,6 +49,9 @@ type Config struct {
 
 	WALDir        string            // where new data directories get their pg_wal; empty: where the old one has it
 	TablespaceMap map[string]string // location of a tablespace -> where new data directories get it
+
+	// IsValueVisible reports whether an Observation may quote a parameter's value. If it is nil, none is quoted.
+	IsValueVisible func(parameter string) bool
 }
 
 // Upstream is the server that a standby follows or is built from.
@@ -96,7 +99,10 @@ type Manager struct {
 	logLook  sync.Mutex             // held while the collector's disk is looked at
 
 	refusedMu sync.Mutex        // guards the next
-	refused   map[string]string // parameters and lines of pg_hba.conf that PostgreSQL refuses, and why
+	refused   map[string]string // parameters that PostgreSQL refuses, and why
+
+	access      accessRules
+	validations validationQueue
 
 	sweeping sync.Mutex // held while what an interrupted clone left is removed
 	copying  sync.Mutex // held while another data directory is made: by a clone, or of the past
@@ -109,7 +115,6 @@ type Manager struct {
 	seen       atomic.Int64          // the process that was last found to run on the data directory; 0: none
 	opened     atomic.Bool           // to clients, by what was applied last
 	given      atomic.Pointer[Given] // what operators have set
-	judging    sync.Mutex            // held while a trial's file is there
 	control    atomic.Pointer[control]
 	checked    atomic.Pointer[string]    // the configuration files that a start was last found to work with, see CheckFiles
 	reloaded   atomic.Bool               // the server has read its files since the last look at settings that wait for a restart
@@ -150,6 +155,8 @@ func New(cfg Config, log *slog.Logger) (*Manager, error) {
 		cfg: cfg, log: log, looking: make(chan struct{}, 1), aging: make(chan struct{}, 1),
 		flushedWrite: make(chan struct{}, 1), spare: make(chan spare, 1), unloggedListing: make(chan struct{}, 1),
 	}
+	m.validations.running = make(chan struct{}, 1)
+	m.access.refused, m.access.patterns = map[string]bool{}, map[string]bool{}
 	var err error
 	if m.os, err = AccountFor(cfg.User, cfg.DataDir); err != nil {
 		return nil, err

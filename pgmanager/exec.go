@@ -40,6 +40,8 @@ type tool struct {
 	end    syscall.Signal // ends a cancelled run; 0: SIGINT, upon which it cleans up
 	onLine func(string)   // every line of stderr
 	output outputLimits   // The zero value means toolOutput.
+
+	quotesValues bool // the error may quote values of parameters, because it is only shown to the user who gave them
 }
 
 // run runs one of PostgreSQL's programs and returns its stdout.
@@ -50,6 +52,11 @@ func (m *Manager) run(ctx context.Context, t tool) ([]byte, error) {
 	case ctx.Err() != nil:
 		return nil, fmt.Errorf("%s: %w", t.name, context.Cause(ctx))
 	case err != nil:
+		if !t.quotesValues {
+			for i, line := range tail.lines {
+				tail.lines[i] = omitParameterValue(line)
+			}
+		}
 		return nil, fmt.Errorf("%s: %w: %s", t.name, err, tail)
 	}
 	return out, nil

@@ -28,21 +28,21 @@ type begun struct {
 	Revision uint64            `json:"revision,omitempty"` // of the operators' parameters that were among it; 0: none was
 }
 
-// String tells of what is not in force, and what to do about it; empty: all is.
-func (b *begun) String() string {
+// describe tells of what is not in force, and what to do about it; empty: all is.
+func (b *begun) describe(cfg Config) string {
 	if b == nil || len(b.Without) == 0 {
 		return ""
 	}
 	var names []string
 	for _, name := range slices.Sorted(maps.Keys(b.Without)) {
-		names = append(names, name+" = "+pgconf.QuoteSetting(b.Without[name]))
+		names = append(names, name+" = "+cfg.reportableValue(name, pgconf.QuoteSetting(b.Without[name])))
 	}
 	revision, why := "", ""
 	if b.Revision > 0 {
 		revision = fmt.Sprintf(" of revision %d", b.Revision)
 	}
 	if b.Why != "" {
-		why = " (" + b.Why + ")"
+		why = " (" + omitQuoted(b.Why) + ")"
 	}
 	return fmt.Sprintf("PostgreSQL did not start with %s%s%s, and runs with its previous settings: set another value; after a repair of the host 'matriarch restart --node' tries this one again", strings.Join(names, ", "), revision, why)
 }

@@ -2,27 +2,102 @@ package pgmanager
 
 import (
 	"bytes"
+	"context"
 	"errors"
+	"fmt"
 	"io/fs"
 	"path/filepath"
+	"strings"
 
+	"github.com/jackc/pgx/v5"
+
+	"matriarch/fsm"
 	"matriarch/pgmanager/pgconf"
 )
 
-const identSetting = "ident_file"
+const (
+	identSetting = "ident_file"
+	includeSince = 16 // the first version of PostgreSQL with include directives in pg_ident.conf
+)
 
-// keepIdent writes the pg_ident file: ours first, then a copy of the user's.
-func (m *Manager) keepIdent() (changed bool, err error) {
+// loadableMaps returns the lines of the user's pg_ident.conf and the cluster's, and a sentence about each line that it
+// leaves out. With an invalid line PostgreSQL would keep its former maps, including mappings that were removed since. A
+// mapping only ever admits clients, so leaving one out is safe. The caller holds access.mu.
+func (m *Manager) loadableMaps() (lines, problems []string) {
 	path := m.usersIdent()
-	b, err := m.os.ReadFile(path, mostConf)
+	content, err := m.os.ReadFile(path, mostConf)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		m.log.Warn("the identity maps of clients are not in force", "path", path, "error", err)
+		problems = append(problems, fmt.Sprintf(
+			"clients that need a map of pg_ident.conf are rejected, because the file cannot be read (%v)",
+			readFailure(err)))
 	}
-	lines := hbaLines(string(b), filepath.Dir(path))
-	if g := m.given.Load(); g != nil {
-		lines = append(lines, g.Ident...)
+	m.access.unchecked = nil
+	reader := authReader{as: m.os}
+	add := func(text, dir, place string) {
+		mappings, err := expandMap(&reader, text, dir)
+		if err == nil && fsm.ParseAuthLine(text).IsInclude() && m.tools.Version.Major() < includeSince {
+			err = errors.ErrUnsupported
+		}
+		if err == nil {
+			err = m.checkPatterns(mappings)
+		}
+		if err != nil { // The reason may quote the line, which is part of a file.
+			problems = append(problems,
+				"clients that need the mapping in "+place+" are rejected, because it does not load")
+			return
+		}
+		lines = append(lines, pgconf.RebaseAuthLine(text, dir))
 	}
-	return m.keepIfChanged(m.cfg.identFile(), pgconf.RenderIdent(m.cfg.Superuser, []string{"root", m.os.Name}, lines), readable)
+	for _, l := range splitAuthFile(string(content)) {
+		add(l.text, filepath.Dir(path), fmt.Sprintf("line %d of pg_ident.conf", l.number))
+	}
+	for i, text := range m.clusterParameters().Ident {
+		add(text, m.cfg.RunDir, fmt.Sprintf("line %d of the cluster's ident lines", i+1))
+	}
+	return lines, problems
+}
+
+// expandMap returns the mappings that a line of pg_ident.conf stands for, or an error if one has the wrong form.
+func expandMap(reader *authReader, text, dir string) ([]fsm.AuthLine, error) {
+	mappings, err := reader.expandLine(text, dir)
+	for _, l := range mappings {
+		if len(l) < 3 || len(l[0]) > 1 || len(l[1]) > 1 || len(l[2]) > 1 {
+			return nil, errors.New("a line has three columns with one name each: map, system user, database user")
+		}
+	}
+	return mappings, err
+}
+
+// checkPatterns returns an error if PostgreSQL is known to refuse one of the mappings. It adds the regular expressions
+// that PostgreSQL has not been asked about to access.unchecked.
+func (m *Manager) checkPatterns(mappings []fsm.AuthLine) error {
+	for _, l := range mappings {
+		for _, name := range []string{l.Word(1), l.Word(2)} {
+			pattern, isPattern := strings.CutPrefix(name, "/")
+			switch compiles, known := m.access.patterns[pattern]; {
+			case !isPattern:
+			case !known:
+				m.access.unchecked = append(m.access.unchecked, pattern)
+			case !compiles:
+				return errors.New("invalid regular expression")
+			}
+		}
+	}
+	return nil
+}
+
+// compilePatterns reports for each regular expression whether PostgreSQL can compile it.
+func compilePatterns(ctx context.Context, c *pgx.Conn, patterns []string) (map[string]bool, error) {
+	const invalidExpression, invalidEncoding = "2201B", "22021"
+	compiles := map[string]bool{}
+	for _, pattern := range patterns {
+		_, err := c.Exec(ctx, "SELECT '' ~ $1", pattern)
+		if code := sqlState(err); err != nil && code != invalidExpression && code != invalidEncoding {
+			return nil, err
+		}
+		compiles[pattern] = sqlState(err) != invalidExpression
+	}
+	return compiles, nil
 }
 
 // usersIdent is where PostgreSQL would look for the file without us.

@@ -17,6 +17,7 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"matriarch/fsm"
 	"matriarch/pgmanager/pgconf"
 )
 
@@ -29,6 +30,22 @@ type Given struct {
 	Revision   uint64            `json:"revision,omitempty"`   // that this came with
 
 	ClosedByDefault bool `json:"closed_by_default,omitempty"` // see pgconf.HBA
+
+	// These fields identify the replicated state that the values come from.
+	Node        fsm.NodeID `json:"node,omitempty"`
+	Incarnation uint64     `json:"incarnation,omitempty"`
+	Index       uint64     `json:"index,omitempty"`
+}
+
+// olderThan reports whether g comes from an older state than o, or from no state at all.
+func (g Given) olderThan(o Given) bool {
+	switch {
+	case g.Node != "" && g.Node != o.Node:
+		return false
+	case g.Incarnation != o.Incarnation:
+		return g.Incarnation < o.Incarnation
+	}
+	return g.Index < o.Index || g.Revision < o.Revision
 }
 
 func (g Given) equal(o Given) bool {
@@ -57,9 +74,23 @@ type Change struct {
 
 func (c Config) givenFile() string { return filepath.Join(c.RunDir, "given.json") }
 
-// take makes next the operators' word from now on, also for an agent that starts anew. What PostgreSQL refused of the one before is tried again.
-func (m *Manager) take(next Given) error {
-	if old := m.given.Load(); old != nil && old.equal(next) {
+// clusterParameters returns the parameters that storeClusterParameters has saved last.
+func (m *Manager) clusterParameters() Given {
+	if g := m.given.Load(); g != nil {
+		return *g
+	}
+	return Given{}
+}
+
+// storeClusterParameters saves the parameters to disk, so that a restarted agent applies the same values. After a
+// change, the parameters that PostgreSQL has refused are tried again. Older parameters are ignored, because their
+// access rules may be wider: a restarted agent begins with a Raft snapshot, and a rewind passes no parameters.
+func (m *Manager) storeClusterParameters(next Given) error {
+	old := m.given.Load()
+	if old != nil && next.olderThan(*old) {
+		return nil
+	}
+	if old != nil && old.equal(next) && old.Node == next.Node && old.Incarnation == next.Incarnation {
 		m.given.Store(&next)
 		return nil
 	}
@@ -90,19 +121,27 @@ func (m *Manager) readGiven() error {
 	return nil
 }
 
-// Judge tells what other parameters would change on this server. PostgreSQL itself judges the values; nothing is changed.
+// Judge reports what other parameters would change on this server, and changes nothing. It returns an error for input
+// that fsm.Parameters.Validate refuses; PostgreSQL itself validates the rest. Calls run one at a time, and fail if too
+// many are waiting.
 func (m *Manager) Judge(ctx context.Context, next Given) ([]Change, error) {
-	var now Given
-	if g := m.given.Load(); g != nil {
-		now = *g
+	input := fsm.Parameters{Values: next.Parameters, Tried: next.Tried, HBA: next.HBA, Ident: next.Ident}
+	if err := input.Validate(); err != nil {
+		return nil, err
 	}
+	release, err := m.validations.acquire(ctx)
+	if err != nil {
+		return nil, err
+	}
+	defer release()
+	now := m.clusterParameters()
 	names := maps.Clone(next.Parameters)
 	if names == nil {
 		names = map[string]string{}
 	}
 	maps.Copy(names, now.Parameters)
 	out := []Change{}
-	err := m.withConn(ctx, "validate the parameters", func(c *pgx.Conn) error {
+	err = m.withConn(ctx, "validate the parameters", func(c *pgx.Conn) error {
 		for _, name := range slices.Sorted(maps.Keys(names)) {
 			was, had := now.Parameters[name]
 			is, has := next.Parameters[name]
@@ -120,10 +159,11 @@ func (m *Manager) Judge(ctx context.Context, next Given) ([]Change, error) {
 	if err != nil {
 		return nil, err
 	}
-	lines, err := m.judgeLines(ctx, slices.DeleteFunc(slices.Clone(next.HBA), func(l string) bool {
-		return strings.EqualFold(strings.TrimSpace(l), pgconf.DefaultLine) || slices.Contains(now.HBA, l)
-	}))
-	return append(out, lines...), err
+	rules, err := m.validateRules(ctx, addedLines(now.HBA, next.HBA))
+	if len(m.cfg.HBA) > 0 && len(rules) == 0 && !slices.Equal(now.HBA, next.HBA) {
+		rules = []Change{{Name: "pg_hba.conf", Then: "other lines", When: AtOnce, Own: "postgresql.hba"}}
+	}
+	return slices.Concat(out, rules, m.validateMaps(addedLines(now.Ident, next.Ident))), err
 }
 
 func (m *Manager) judge(ctx context.Context, c *pgx.Conn, name string, next Given) (Change, error) {
@@ -161,7 +201,7 @@ func (m *Manager) judge(ctx context.Context, c *pgx.Conn, name string, next Give
 	if !set {
 		return ch, nil
 	}
-	if ch.Refused = m.forbidden(name, next.Parameters); ch.Refused != "" {
+	if ch.Refused = cmp.Or(m.forbidden(name, next.Parameters), m.checkInputFile(name, value)); ch.Refused != "" {
 		return ch, nil
 	}
 	if name == "shared_buffers" {
@@ -188,17 +228,13 @@ func (m *Manager) judge(ctx context.Context, c *pgx.Conn, name string, next Give
 	return ch, err
 }
 
-// remedy says where a parameter or a line of pg_hba.conf can be corrected.
+// remedy says where a parameter can be corrected.
 func (m *Manager) remedy(what string) string {
-	g := m.given.Load()
-	if g == nil {
-		g = &Given{}
-	}
-	_, set := g.Parameters[strings.ToLower(what)]
+	_, set := m.clusterParameters().Parameters[strings.ToLower(what)]
 	for own := range m.cfg.Parameters {
 		set = set && !strings.EqualFold(strings.TrimSpace(own), what)
 	}
-	if set || len(m.cfg.HBA) == 0 && slices.ContainsFunc(g.HBA, func(l string) bool { return strings.TrimSpace(l) == what }) {
+	if set {
 		return "'matriarch config show' shows for which servers it is set, and 'matriarch config edit' corrects it"
 	}
 	return "correct it in this node's configuration, and reload the agent"
@@ -281,14 +317,13 @@ var saidOf = regexp.MustCompile(`(?:LOG|FATAL|ERROR): +([^;]+)`)
 
 // trial has PostgreSQL read a file with one line, as a start would.
 func (m *Manager) trial(ctx context.Context, name, value string) (refused string, err error) {
-	m.judging.Lock()
-	defer m.judging.Unlock()
 	file := filepath.Join(m.cfg.RunDir, "trial.conf")
 	if err := m.keep(file, fmt.Appendf(nil, "%s = %s\n", name, pgconf.QuoteSetting(value)), readable); err != nil {
 		return "", err
 	}
 	defer func() { _ = removeOurs(file) }()
-	_, err = m.run(ctx, tool{name: "postgres", args: []string{"-D", m.cfg.DataDir, "-c", "config_file=" + file, "-c", "lc_messages=C", "-C", "port"}})
+	args := []string{"-D", m.cfg.DataDir, "-c", "config_file=" + file, "-c", "lc_messages=C", "-C", "port"}
+	_, err = m.run(ctx, tool{name: "postgres", args: args, quotesValues: true})
 	if err == nil || ctx.Err() != nil {
 		return "", err
 	}

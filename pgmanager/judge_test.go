@@ -187,9 +187,8 @@ func TestLinesAreJudged(t *testing.T) {
 		"host all all 10.0.0.0 md5", "host all all 10.0.0.0/8 ldap", "local all all cert", `host "all all all md5`, "host all all 10.0.0.0/8 rejekt", "host all all all reject foo=bar", "host all all 10.0.0.0/99 reject",
 	}
 	p.apply(Conf{Phase: pgconf.Members, Nodes: everyone, Given: Given{HBA: []string{"host all all 10.1.0.0 md5"}}}) // one that is there already is nobody's change
-	told := p.eventually("tells of it", func(o Observation) bool { p.polls = 0; return len(o.Doubts) > 0 }).Doubts
-	if !slices.ContainsFunc(told, func(d string) bool { return strings.Contains(d, "'matriarch config edit' corrects it") }) {
-		t.Errorf("the remedy is elsewhere: %q", told)
+	if report := p.answer().Lockout; !strings.Contains(report, "host all all 10.1.0.0 md5") {
+		t.Errorf("the line is reported as %q", report)
 	}
 	changes, err := p.Judge(p.ctx(), Given{HBA: slices.Concat([]string{pgconf.DefaultLine, "host all all 10.1.0.0 md5"}, good, bad)})
 	p.must(err)

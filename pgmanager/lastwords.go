@@ -13,7 +13,7 @@ const tailSize = 16 << 10 // bytes of the log that are looked through
 func (m *Manager) LastWords(refused bool) string {
 	words, fatal := m.endedWith()
 	if words == "" && refused {
-		return fatal + m.newWithThisStart()
+		return omitQuoted(fatal) + m.newWithThisStart()
 	}
 	return words
 }

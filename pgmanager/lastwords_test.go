@@ -23,8 +23,19 @@ func TestLastWords(t *testing.T) {
 		{"panic", begin + "x [1] PANIC:  could not fdatasync file \"000\": Input/output error\n", "could not fdatasync file \"000\": Input/output error", false},
 		{"words of a client", begin + "x [1] ERROR:  relation \" was terminated by signal \" does not exist\n", "", false},
 		{"a long log", begin + strings.Repeat("x [1] LOG:  checkpoint complete\n", 2000) + killed, "server process (PID 77) was terminated by signal 9: Killed (perhaps by the OOM killer: see 'dmesg' or 'journalctl -k')", false},
-		{"a library is missing", begin + "x [1] LOG:  database system is shut down\n" + missing, `could not access file "pg_cron": No such file or directory`, true},
+		{
+			"a library is missing", begin + "x [1] LOG:  database system is shut down\n" + missing,
+			`could not access file "...": No such file or directory`, true,
+		},
 		{"and a session was early", begin + "x [1] FATAL:  requested timeline 5 is not a child\nx [2] FATAL:  the database system is starting up\n", "requested timeline 5 is not a child", true},
+		{
+			"a path twice", begin + `x FATAL:  could not load library "/a": /a: bad`,
+			`could not load library "...": ...: bad`, true,
+		},
+		{
+			"a value", begin + `x FATAL:  bad value for parameter "a": "b"c"d"`,
+			`bad value for parameter "a": "..."`, true,
+		},
 		{"of a run before", missing + begin, "", true},
 		{"it did not give up itself", begin + missing, "", false},
 	} {

@@ -125,7 +125,7 @@ func (m *Manager) waiting(ctx context.Context, c *pgx.Conn, standby bool, pendin
 	return names, lowers && !raises && !standby, nil
 }
 
-// values writes settings that wait for a restart with their values now and then.
+// values writes settings that wait for a restart with their values now and then, if viewers may see these.
 func (m *Manager) values(ctx context.Context, c *pgx.Conn, names []string) (string, error) {
 	if len(names) == 0 {
 		return "", nil
@@ -139,7 +139,7 @@ func (m *Manager) values(ctx context.Context, c *pgx.Conn, names []string) (stri
 	var name, now, then string
 	_, err = pgx.ForEachRow(rows, []any{&name, &now, &then}, func() error {
 		switch {
-		case name == identSetting: // the next start names ours
+		case name == identSetting, m.cfg.reportableValue(strings.ToLower(name), now) != now:
 			out = append(out, name)
 			return nil
 		case then == "":

@@ -111,79 +111,6 @@ func (m *Manager) refuse(found []mistake, out func([]byte) []byte) (changed bool
 	return m.keepIfChanged(m.cfg.managedFile(), out(b), readable)
 }
 
-// checkHBA leaves out lines of the generated pg_hba.conf that PostgreSQL refuses: it would go by the old file, and not let in whom it should by now.
-// Our own lines are none of these.
-func (m *Manager) checkHBA(ctx context.Context, c *pgx.Conn, pid int) error {
-	rows, err := c.Query(ctx, "SELECT line_number, error FROM pg_hba_file_rules WHERE error IS NOT NULL AND current_setting('hba_file') = $1", m.cfg.hbaFile())
-	if err != nil {
-		return fmt.Errorf("reload: %w: %w", ErrUnverified, err)
-	}
-	found := map[int]string{}
-	var n int
-	var text string
-	if _, err := pgx.ForEachRow(rows, []any{&n, &text}, func() error { found[n] = text; return nil }); err != nil {
-		return fmt.Errorf("reload: %w: %w", ErrUnverified, err)
-	}
-	if len(found) == 0 {
-		return nil
-	}
-	b, err := readOurs(m.cfg.hbaFile())
-	if err != nil {
-		return fmt.Errorf("reload: %w", err)
-	}
-	lines := strings.Split(string(b), "\n")
-	m.refusedMu.Lock()
-	for n, text := range found {
-		if n < 1 || n > len(lines) {
-			continue
-		}
-		if m.refused == nil {
-			m.refused = map[string]string{}
-		}
-		m.refused[strings.TrimSpace(lines[n-1])] = text
-		m.log.Error("a line of postgresql.hba that PostgreSQL refuses is left out: correct it", "line", withoutOptions(lines[n-1]), "error", text)
-		lines[n-1] = ""
-	}
-	m.refusedMu.Unlock()
-	if err := m.keep(m.cfg.hbaFile(), []byte(strings.Join(lines, "\n")), readable); err != nil {
-		return fmt.Errorf("reload: %w", err)
-	}
-	if err := m.hangUp(pid); err != nil {
-		return fmt.Errorf("reload: %w", err)
-	}
-	return nil
-}
-
-// withoutOptions is what may be shown of a line of pg_hba.conf: options hold passwords.
-func withoutOptions(line string) string {
-	f := strings.Fields(line)
-	return strings.Join(f[:min(len(f), 4)], " ")
-}
-
-// clientLines are the user's lines of pg_hba.conf: the node's own, or else those given for the cluster.
-func (m *Manager) clientLines() []string {
-	if g := m.given.Load(); len(m.cfg.HBA) == 0 && g != nil {
-		return g.HBA
-	}
-	return m.cfg.HBA
-}
-
-// acceptedHBA are the user's lines, without what PostgreSQL has refused.
-func (m *Manager) acceptedHBA() (lines []string) {
-	all := m.clientLines()
-	m.refusedMu.Lock()
-	defer m.refusedMu.Unlock()
-	for _, l := range all {
-		if _, refused := m.refused[strings.TrimSpace(l)]; !refused {
-			lines = append(lines, l)
-		}
-	}
-	if len(lines) == 0 && len(all) > 0 { // none would mean the default, which is wider
-		return []string{nobody}
-	}
-	return lines
-}
-
 // settings are those of the managed file, without what PostgreSQL has refused.
 func (m *Manager) settings(w Conf) pgconf.Settings {
 	if g := m.given.Load(); g != nil {
@@ -290,7 +217,7 @@ func (m *Manager) doubts(ctx context.Context, c *pgx.Conn) []string {
 	}
 	m.refusedMu.Lock()
 	for _, name := range slices.Sorted(maps.Keys(m.refused)) {
-		add("PostgreSQL refuses %q (%s), which is left out: %s", withoutOptions(name), m.refused[name], m.remedy(name))
+		add("PostgreSQL refuses %q (%s), which is left out: %s", name, m.refused[name], m.remedy(name))
 	}
 	m.refusedMu.Unlock()
 	if why := m.unlogged.Load(); why != nil && *why != "" {
@@ -328,7 +255,9 @@ func (m *Manager) overridden(ctx context.Context, c *pgx.Conn) ([]string, error)
 	var line int
 	_, err = pgx.ForEachRow(rows, []any{&file, &line, &name, &value}, func() error {
 		if !pgconf.SameValue(value, safe[name]) {
-			out = append(out, fmt.Sprintf("%s line %d: %s = %s is not in force: %s", file, line, name, pgconf.QuoteSetting(value), why[name]))
+			shown := m.cfg.reportableValue(name, pgconf.QuoteSetting(value))
+			out = append(out, fmt.Sprintf("%s line %d: %s = %s is not in force: %s",
+				file, line, name, shown, why[name]))
 		}
 		return nil
 	})
@@ -350,8 +279,9 @@ func (m *Manager) shutOut(ctx context.Context, c *pgx.Conn) (out []string, err e
 	var value, place string
 	_, err = pgx.ForEachRow(rows, []any{&value, &place}, func() error {
 		if lacks := m.tools.Lacks(value); len(lacks) > 0 {
+			shown := m.cfg.reportableValue("session_preload_libraries", strings.Join(lacks, ", "))
 			out = append(out, fmt.Sprintf("clients cannot log in: session_preload_libraries names %s, which this host does not have, by %s: correct it there; "+
-				"PGOPTIONS='-c session_preload_libraries=' lets a superuser in", strings.Join(lacks, ", "), place))
+				"PGOPTIONS='-c session_preload_libraries=' lets a superuser in", shown, place))
 		}
 		return nil
 	})
@@ -394,7 +324,8 @@ func (m *Manager) otherCollations(ctx context.Context, c *pgx.Conn) ([]string, e
 	var names, made, here string
 	_, err = pgx.ForEachRow(rows, []any{&names, &made, &here}, func() error {
 		out = append(out, fmt.Sprintf("indexes on text may be wrong on this host: the collation in %s is of version %s, and this host has %s. "+
-			"Instanyway system libraries on all hosts; where they are the same, REINDEX DATABASE and then ALTER DATABASE ... REFRESH COLLATION VERSION on the primary", names, made, here))
+			"Install the same system libraries on all hosts; where they are the same, REINDEX DATABASE and "+
+			"then ALTER DATABASE ... REFRESH COLLATION VERSION on the primary", names, made, here))
 		return nil
 	})
 	return out, err

@@ -12,7 +12,7 @@ import (
 
 // nextStart says why the server would not start again with the files as they are now. PostgreSQL judges libraries and memory only then.
 func (m *Manager) nextStart(ctx context.Context, c *pgx.Conn) string {
-	if why := tooMuch(ctx, c); why != "" {
+	if why := m.tooMuch(ctx, c); why != "" {
 		return why
 	}
 	var libraries string
@@ -25,7 +25,9 @@ func (m *Manager) nextStart(ctx context.Context, c *pgx.Conn) string {
 	if len(lacks) == 0 {
 		return ""
 	}
-	return fmt.Sprintf("PostgreSQL would not start again: shared_preload_libraries names %s, which this host does not have: install it, or correct the setting", strings.Join(lacks, ", "))
+	return fmt.Sprintf("PostgreSQL would not start again: shared_preload_libraries names %s, which this "+
+		"host does not have: install it, or correct the setting",
+		m.cfg.reportableValue("shared_preload_libraries", strings.Join(lacks, ", ")))
 }
 
 // memory is what this host has, swap included, in bytes.
@@ -38,7 +40,7 @@ func memory() uint64 {
 }
 
 // tooMuch: Linux gives no more than there is, unless it is told to.
-func tooMuch(ctx context.Context, c *pgx.Conn) string {
+func (m *Manager) tooMuch(ctx context.Context, c *pgx.Conn) string {
 	var buffers, place string
 	var bytes uint64
 	err := c.QueryRow(ctx, `SELECT setting, CASE WHEN setting ~ '^[0-9]+$' THEN setting::int8 * current_setting('block_size')::int8 ELSE pg_size_bytes(setting) END, sourcefile || ' line ' || sourceline
@@ -46,5 +48,7 @@ func tooMuch(ctx context.Context, c *pgx.Conn) string {
 	if err != nil || bytes <= memory() {
 		return ""
 	}
-	return fmt.Sprintf("PostgreSQL would not start again: shared_buffers = %s, by %s, is more memory than this host has: correct it there, or by ALTER SYSTEM", buffers, place)
+	return fmt.Sprintf("PostgreSQL would not start again: shared_buffers = %s, by %s, is more memory than "+
+		"this host has: correct it there, or by ALTER SYSTEM",
+		m.cfg.reportableValue("shared_buffers", buffers), place)
 }

@@ -68,6 +68,8 @@ func newNode(t *testing.T, edit ...func(*Config)) *node {
 		Host: host, Port: port, Superuser: "boss", ReplicationUser: "repl", SuperuserPassword: `s3:cr\et`,
 		ReplicationPassword: "r:pl", Name: fmt.Sprintf("node %d", n), LogFile: filepath.Join(dir, "log", "postgres.log"),
 		Parameters: map[string]string{"shared_buffers": "16MB", "max_connections": "40"},
+
+		IsValueVisible: func(string) bool { return true },
 	}
 	for _, f := range edit {
 		f(&cfg)

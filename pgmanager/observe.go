@@ -67,6 +67,11 @@ type Observation struct {
 	Without         string   // settings that a start failed with, so that it runs with the former ones, in words; empty: none
 	Unconfirmed     []string // subscriptions of a primary that tell their publisher of rows which no standby has yet; as old
 
+	// Lockout describes the access rules that do not load, and the clients that are rejected because of them. Rules are
+	// the rules of pg_hba.conf if one of them trusts an address, and nil otherwise.
+	Lockout string
+	Rules   []pgconf.Rule
+
 	newest      fsm.Timeline // standby: the last one that the server has heard of
 	segmentSize uint64       // bytes
 }
@@ -257,8 +262,11 @@ func (m *Manager) look(ctx context.Context) (Observation, error) {
 			return o, err
 		}
 	}
-	o.Waits, o.Stale, o.Without = m.waits, m.reloaded.Load(), m.begun.Load().String()
+	o.Waits, o.Stale, o.Without = m.waits, m.reloaded.Load(), m.begun.Load().describe(m.cfg)
 	o.PendingRestart, o.LowersLimits, o.Doubts, o.NoStart, o.Unconfirmed = m.pending, m.lowers, m.doubt, m.noStart, m.loose
+	if report := m.access.report.Load(); report != nil {
+		o.Lockout, o.Rules = report.lockout, report.rules
+	}
 	o.Version, o.SyncResets = pgconf.Version(r.serverVersion), m.syncResets.Load()
 	o.ReceiveLSN, o.ReplayLSN, o.CurrentLSN = fsm.LSN(r.receive), fsm.LSN(r.replay), fsm.LSN(r.current)
 	err = errors.Join(decode(r.receiver, &o.Receiver), decode(r.senders, &o.Senders), decode(r.slots, &o.Slots))

@@ -187,21 +187,18 @@ func TestAutoConfCannotBeatUs(t *testing.T) {
 func TestBadHBALine(t *testing.T) {
 	p := primary(t)
 	p.sql("CREATE ROLE app LOGIN PASSWORD 'app'")
-	for _, bad := range []string{"host all all 10.0.0.0/33 scram-sha-256", "host all all 10.0.0.0/8 scram", "hots all all all scram-sha-256", "local all all peer map"} {
-		p.cfg.HBA = []string{bad, "host all app 127.0.0.0/8 scram-sha-256"}
+	for _, bad := range []string{"host all all 10.0.0.0/33 md5", "hots all all all md5", "local all all peer map"} {
+		p.cfg.HBA = []string{"host all app 127.0.0.0/8 scram-sha-256", bad}
 		p.apply(Conf{Phase: pgconf.Closed})
 		p.apply(Conf{Phase: pgconf.Open, Nodes: everyone})
 		p.eventually("lets the client in", func(Observation) bool { return p.login("app", "app", "postgres") == "" })
-		p.eventually("tells of it", func(o Observation) bool {
-			p.polls = 0
-			return strings.Contains(strings.Join(o.Doubts, "\n"), withoutOptions(bad))
-		})
+		if report := p.answer().Lockout; !strings.Contains(report, strings.TrimSuffix(bad, " map")) {
+			t.Errorf("%s is reported as %q", bad, report)
+		}
 	}
 	p.cfg.HBA = []string{"host all all all open"}
 	p.apply(Conf{Phase: pgconf.Open, Nodes: everyone})
-	if s := p.login("app", "app", "postgres"); s != "28000" {
-		t.Errorf("without a line of its own left PostgreSQL lets clients in: %q", s)
-	}
+	p.eventually("rejects the client", func(Observation) bool { return p.login("app", "app", "postgres") == "28000" })
 }
 
 // TestRemovedSetting: PostgreSQL says of a setting that was taken out of its files, and waits for a restart, neither name nor file.

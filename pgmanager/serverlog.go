@@ -35,7 +35,9 @@ func (m *Manager) withoutCollector() []string {
 	if err == nil {
 		return nil
 	}
-	why = fmt.Sprintf("PostgreSQL was started without its logging collector and logs to %s, as %s cannot write to log_directory: %v: fix that, and restart it", m.cfg.LogFile, m.os.Name, err)
+	why = fmt.Sprintf("PostgreSQL was started without its logging collector and logs to %s, as %s cannot "+
+		"write to log_directory: %v: fix that, and restart it",
+		m.cfg.LogFile, m.os.Name, readFailure(err))
 	m.log.Error("logging collector disabled: it could not write", "error", err)
 	return []string{"-c", "logging_collector=off"}
 }
@@ -53,7 +55,7 @@ func (m *Manager) logDisk() string {
 		return ""
 	}
 	dir, found := s["log_directory"], make(chan string, 1)
-	hangs := "the disk of PostgreSQL's log, " + dir + ", does not answer: sessions that log something wait for it"
+	hangs := "the disk of PostgreSQL's log (log_directory) does not answer: sessions that log something wait for it"
 	if !m.logLook.TryLock() { // the last look has not ended
 		return hangs
 	}
@@ -62,7 +64,7 @@ func (m *Manager) logDisk() string {
 		var fs unix.Statfs_t
 		err := m.os.Do(func() error { return unix.Statfs(dir, &fs) })
 		if err == nil && int64(fs.Bavail)*fs.Frsize < logDiskLow {
-			found <- "the disk of PostgreSQL's log, " + dir + ", is full: lines get lost"
+			found <- "the disk of PostgreSQL's log (log_directory) is full: lines get lost"
 		}
 		close(found)
 	}()
@@ -90,12 +92,6 @@ func ServerLog(as account.Account, dataDir, logFile string) (path, format string
 		path = filepath.Join(dataDir, path)
 	}
 	return path, format
-}
-
-// LogPath is the file to look at when the server has ended.
-func (m *Manager) LogPath() string {
-	path, _ := ServerLog(m.os, m.cfg.DataDir, m.cfg.LogFile)
-	return path
 }
 
 // asText turns the lines of another format into what stderr would get, as far as lastWords looks at it.

@@ -37,13 +37,13 @@ func (m *Manager) keepSender(ctx context.Context) error {
 	})
 }
 
-// Tend looks after the manager's hold on a running server: its settings, the identity maps, a session to fall back on, and on a primary the roles,
-// whatever a person did to them. trouble is what only a person can repair, with the remedy.
+// Tend looks after the manager's hold on a running server: its settings, a session to fall back on, and on a
+// primary the roles, whatever a user did to them. trouble describes what only an operator can repair, with the remedy.
 func (m *Manager) Tend(ctx context.Context, primary bool) (trouble string, err error) {
-	changed, err := m.keepIdent()
-	err = errors.Join(err, m.includeLast(), m.withConn(ctx, "check the settings", func(c *pgx.Conn) error {
+	changed := false
+	err = errors.Join(m.includeLast(), m.withConn(ctx, "check the settings", func(c *pgx.Conn) error {
 		removed, err := m.resetSystem(ctx, c)
-		changed = changed || len(removed) > 0
+		changed = len(removed) > 0
 		return err
 	}))
 	if pid, ok := m.RunningPostmaster(); ok && changed {

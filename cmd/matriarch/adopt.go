@@ -108,6 +108,9 @@ func examineExisting(c *cli.Context, cfg *config.Config, worker bool) (x existin
 		err := m.Adopt(c.Context, a)
 		if err == nil {
 			printNotes(c, append(a.Notes, postgres.Weak(a.HBA)...)...)
+			if exposure := postgres.DescribeOwnExposure(c.Context, *cfg); exposure != "" {
+				printNotes(c, exposure)
+			}
 		}
 		return err
 	}

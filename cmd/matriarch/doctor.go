@@ -76,6 +76,9 @@ func (p *program) doctorRequest(c *cli.Context, others bool) doctor.Request {
 	}
 	if others && q.Configured && q.ConfigErr == "" {
 		p.askCluster(c.Context, &q)
+		if exposure := postgres.DescribeOwnExposure(c.Context, q.Config); exposure != "" && q.AgentPID == 0 {
+			q.AccessProblems = append(q.AccessProblems, exposure)
+		}
 	}
 	return q
 }
@@ -90,7 +93,7 @@ func (p *program) askCluster(ctx context.Context, q *doctor.Request) {
 	self := cl.Self()
 	if own, err := cl.StatusOf(ctx, fsm.Node{ID: self.NodeID, Name: self.Name, Peer: q.Config.Advertise}); err == nil && own.Self != nil {
 		q.AgentPID = own.Self.Processes.Agent
-		q.Doubts = doubtsOf(self.Name, own)
+		q.Doubts, q.AccessProblems = doubtsOf(self.Name, own), accessProblems(self.Name, own)
 	}
 	if st, err := cl.Status(ctx); err == nil {
 		for _, id := range st.State.NodeIDs() {
@@ -116,6 +119,7 @@ func (p *program) askCluster(ctx context.Context, q *doctor.Request) {
 			continue
 		}
 		q.Doubts = append(q.Doubts, doubtsOf(n.Name, other)...)
+		q.AccessProblems = append(q.AccessProblems, accessProblems(n.Name, other)...)
 		took := p.now().Sub(asked)
 		q.PeerClocks = append(q.PeerClocks, doctor.PeerClock{Name: n.Name, Offset: other.At.Sub(asked.Add(took / 2)), Within: took/2 + time.Millisecond})
 	}
@@ -130,6 +134,19 @@ func doubtsOf(name string, st view.Status) (out []string) {
 		out = append(out, name+": "+d)
 	}
 	return out
+}
+
+// accessProblems returns what a node reports about its access rules.
+func accessProblems(name string, st view.Status) (problems []string) {
+	if st.Self == nil {
+		return nil
+	}
+	for _, text := range []string{st.Self.Report.Exposure, st.Self.Report.Lockout} {
+		if text != "" {
+			problems = append(problems, name+": "+text)
+		}
+	}
+	return problems
 }
 
 // othersOf are the other nodes, by the state or, where this node has none yet, as they were last known.

@@ -97,7 +97,10 @@ func changeParameters(c *cli.Context, cl cluster, st view.Status, scope fsm.Scop
 			return done(c, "nothing to change for %s", st.State.ScopeName(scope))
 		}
 		was := t.Scopes[scope]
-		if err := errors.Join(postgres.CheckLines("hba", without(next.HBA, was.HBA)), postgres.CheckMaps("ident", without(next.Ident, was.Ident))); err != nil {
+		if err := cmp.Or(next.Validate(), errors.Join(
+			postgres.CheckLines("hba", without(next.HBA, was.HBA)),
+			postgres.CheckMaps("ident", without(next.Ident, was.Ident)),
+		)); err != nil {
 			return fmt.Errorf("%s: nothing was changed: %w", c.Command.Name, err)
 		}
 		request := admin.Request{ParametersPut: &fsm.ParametersPut{
@@ -110,13 +113,21 @@ func changeParameters(c *cli.Context, cl cluster, st view.Status, scope fsm.Scop
 		if err != nil {
 			return err
 		}
-		v.Weak = postgres.Weak(without(next.HBA, was.HBA))
+		exposure := newExposure(st.State, scope, next)
+		if v.Weak = postgres.Weak(without(next.HBA, was.HBA)); exposure != "" {
+			v.Weak = append(v.Weak, exposure)
+		}
 		if c.Bool("dry-run") {
 			return emit(c, v, func(w io.Writer) { renderJudged(w, v); fmt.Fprintln(w, "nothing was changed") })
 		}
 		if by.confirm != nil && standard(was.HBA) && !standard(next.HBA) {
 			if err := by.confirm(fmt.Sprintf("The current lines of pg_hba.conf for %s are replaced. Clients that match no new line are locked out; a line 'default' among them keeps the others.", v.Scope)); err != nil {
 				return err
+			}
+		}
+		if by.confirm != nil && exposure != "" {
+			if err := by.confirm("After this change, " + exposure + "."); err != nil {
+				return fmt.Errorf("%w: after this change, %s", err, exposure)
 			}
 		}
 		res, err := cl.Submit(c.Context, request)
@@ -133,6 +144,18 @@ func changeParameters(c *cli.Context, cl cluster, st view.Status, scope fsm.Scop
 			return fmt.Errorf("%s refused: %s", c.Command.Name, res.Reason)
 		}
 	}
+}
+
+// newExposure returns a sentence if a change lets a line of pg_hba.conf admit the clients of a proxy without a
+// credential, and "" otherwise.
+func newExposure(s *fsm.State, scope fsm.Scope, next fsm.Parameters) string {
+	changed := s.With(scope, next)
+	for _, n := range reached(s, scope) {
+		if text := postgres.DescribeExposure(changed, n); text != "" && text != postgres.DescribeExposure(s, n) {
+			return text
+		}
+	}
+	return ""
 }
 
 // judged is what the servers say of a change.

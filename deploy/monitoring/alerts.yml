@@ -395,6 +395,24 @@ groups:
           next: "if it lasts: matriarch explain {{ $labels.member }}"
           runbook: matriarch runbook node-does-not-stream
           page: *group_page
+      - alert: MatriarchProxyExposesTrust
+        expr: max by (scope, group, member) (matriarch_trouble{code="proxy-exposes-trust"}) == 1
+        labels: { severity: page, code: proxy-exposes-trust, grade: risk }
+        annotations:
+          summary: "A proxy exposes a trust line of {{ $labels.member }} in {{ $labels.scope }}"
+          description: "Every client of the proxy can log in without a password."
+          next: "remove or narrow the line: matriarch runbook access-rules"
+          runbook: matriarch runbook access-rules
+          page: *group_page
+      - alert: MatriarchAccessRuleInvalid
+        expr: max by (scope, group, member) (matriarch_trouble{code="access-rule-invalid"}) == 1
+        labels: { severity: page, code: access-rule-invalid, grade: risk }
+        annotations:
+          summary: "An access rule of {{ $labels.member }} in {{ $labels.scope }} does not load"
+          description: "The clients that the line may match are rejected."
+          next: "correct the line or its file: matriarch runbook access-rules"
+          runbook: matriarch runbook access-rules
+          page: *group_page
       - alert: MatriarchSyncChanging
         expr: max by (scope, group, member) (matriarch_trouble{code="sync-changing"}) == 1
         for: 5m

@@ -228,6 +228,8 @@ tests:
       - { series: 'matriarch_trouble{scope="c",code="repository-unusable",group="1"}', values: '1x10 0x10' }
       - { series: 'matriarch_trouble{scope="c",code="checksum-errors",group="1",member="n1"}', values: '1x10 0x10' }
       - { series: 'matriarch_trouble{scope="c",code="superseded"}', values: '1x10 0x10' }
+      - { series: 'matriarch_trouble{scope="c",code="proxy-exposes-trust",group="1",member="n1"}', values: '1x10 0x10' }
+      - { series: 'matriarch_trouble{scope="c",code="access-rule-invalid",group="1",member="n1"}', values: '1x10 0x10' }
       - { series: 'matriarch_trouble{scope="c",code="sync-overridden",group="1",member="n1"}', values: '1x10 0x10' }
     alert_rule_test:
       - { eval_time: 30s, alertname: MatriarchRepositoryUnusable, exp_alerts: [] }
@@ -288,3 +290,25 @@ tests:
               runbook: matriarch runbook node-does-not-stream
               page: http://b:8008/ui/group/1
       - { eval_time: 12m, alertname: MatriarchSyncOverridden, exp_alerts: [] }
+      - eval_time: 30s
+        alertname: MatriarchProxyExposesTrust
+        exp_alerts:
+          - exp_labels: { severity: page, code: proxy-exposes-trust, grade: risk, scope: c, group: "1", member: n1 }
+            exp_annotations:
+              summary: "A proxy exposes a trust line of n1 in c"
+              description: "Every client of the proxy can log in without a password."
+              next: "remove or narrow the line: matriarch runbook access-rules"
+              runbook: matriarch runbook access-rules
+              page: http://b:8008/ui/group/1
+      - { eval_time: 12m, alertname: MatriarchProxyExposesTrust, exp_alerts: [] }
+      - eval_time: 30s
+        alertname: MatriarchAccessRuleInvalid
+        exp_alerts:
+          - exp_labels: { severity: page, code: access-rule-invalid, grade: risk, scope: c, group: "1", member: n1 }
+            exp_annotations:
+              summary: "An access rule of n1 in c does not load"
+              description: "The clients that the line may match are rejected."
+              next: "correct the line or its file: matriarch runbook access-rules"
+              runbook: matriarch runbook access-rules
+              page: http://b:8008/ui/group/1
+      - { eval_time: 12m, alertname: MatriarchAccessRuleInvalid, exp_alerts: [] }

@@ -213,7 +213,8 @@ func (a *Agent) roster(s *fsm.State) Roster {
 		Self: a.cfg.Self, Group: s.Groups[n.Group], Members: s.Members(n.Group), Addresses: s.Addresses(), Databases: set.Databases, Citus: set.Citus,
 		Security: set.PostgresTLS.Or(), Set: s.ParametersOf(a.cfg.Self, a.revision.aim.Load()), ClosedByDefault: set.ClosedByDefault, Backups: set.Backups,
 	}
-	r.Absent = a.absent(s, r.Members)
+	r.Absent, r.Proxies = a.absent(s, r.Members), s.ProxiesTo(n.Group)
+	r.Incarnation, r.Index = s.Cluster.Incarnation, s.Index
 	return r
 }
 
@@ -264,6 +265,7 @@ func (a *Agent) report(v decide.View, p decide.Plan) fsm.Report {
 	r.Slots, r.Login, r.Doubts, r.LowersLimits, r.Delay = a.obs.SlotTrouble, a.obs.Login, a.obs.Doubts, a.obs.Lowers, a.obs.Delay
 	r.NoStart, r.Without, r.Fails = a.obs.NoStart, a.obs.Without, a.starts > 2 // the second goes by what worked before
 	r.Parameters, r.Waits = v.Conf.Revision, a.obs.Waits
+	r.Lockout, r.Exposure = a.obs.Lockout, a.obs.Exposure
 	r.Archived, r.Archiving = a.obs.Archived, a.obs.Archiving
 	if r.Flushed = a.obs.Flushed; r.Flushed.LSN != 0 {
 		r.Flushed.Epoch = v.Local.LineageOf(r.Flushed.Timeline)

@@ -35,7 +35,10 @@ type Roster struct {
 	Set       fsm.Parameters   // what operators have set for this node's server
 	Backups   fsm.Backups
 
-	ClosedByDefault bool // see fsm.Settings
+	ClosedByDefault bool       // see fsm.Settings
+	Proxies         []fsm.Node // the nodes whose proxy leads to this group
+
+	Incarnation, Index uint64 // of the state that this comes from
 }
 
 // Replay is how far a standby shows what its primary committed.
@@ -71,6 +74,8 @@ type Observation struct {
 	AsideFull bool     // no more may be kept
 	Aside     []string // where that is
 	Login     string   // what is wrong with the way into it, with the remedy
+
+	Lockout, Exposure string // see fsm.Report
 
 	Flushed fsm.WALPosition // how far the WAL is durable, without the epoch; zero if unknown
 

@@ -83,6 +83,8 @@ func reasonsOf(r fsm.Report) reasons {
 		if name, values, ok := strings.Cut(text, " "); ok {
 			old, next, _ := strings.Cut(values, " -> ")
 			out[name] = waits{old, next}
+		} else if name != "" { // The report omits values that viewers must not see.
+			out[name] = waits{}
 		}
 	}
 	return out

@@ -37,6 +37,9 @@ func postgresql(f Facts, r *report) {
 	if major, _, _ := strings.Cut(server, "."); p.Data != "" && p.Data != major {
 		r.fail("name the directory of version "+p.Data+" in postgresql.bin_dir", "the data directory is of PostgreSQL %s, the programs are of %s", p.Data, server)
 	}
+	for _, problem := range p.AccessProblems {
+		r.warn("correct the line: matriarch runbook access-rules", "%s", problem)
+	}
 	for _, d := range p.Doubts {
 		r.warn("correct the setting where it was made: matriarch runbook settings", "%s", d)
 	}

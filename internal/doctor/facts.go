@@ -47,6 +47,8 @@ type PostgreSQL struct {
 	Data     string            // major version of the data directory; empty: none yet
 	Preload  string            // shared_preload_libraries in effect for the data directory
 	Doubts   []string          // see Request
+
+	AccessProblems []string // see Request
 }
 
 // Citus is the extension's files for that server.

@@ -31,6 +31,8 @@ type Request struct {
 	Strangers  []string    // nodes that show certificates of another CA
 	Doubts     []string    // what the nodes' PostgreSQL find wrong with their settings and hosts, each with the node's name
 
+	AccessProblems []string // access rules that do not load, or that a proxy exposes
+
 	ZoneWarnings []ZoneWarning
 	// Find looks for PostgreSQL's programs; it is pgmanager.Find, which this package does not import.
 	Find func(binDir string) (dir string, err error)
@@ -49,6 +51,7 @@ func Gather(ctx context.Context, m Machine, q Request) Facts {
 		ZoneWarnings: q.ZoneWarnings,
 	}
 	f.Clock.Peers, f.Strangers, f.PostgreSQL.Doubts = q.PeerClocks, q.Strangers, q.Doubts
+	f.PostgreSQL.AccessProblems = q.AccessProblems
 	f.SentinelUp = account.Own(func() error { return m.Dial(ctx, "unix", q.Config.Sentinel.Socket) }) == nil
 	var wg sync.WaitGroup
 	started := stamps()

@@ -27,7 +27,12 @@ func TestAccess(t *testing.T) {
 	if diff := cmp.Diff(first.PostgreSQL.HBA, joins.PostgreSQL.HBA); diff != "" {
 		t.Error(diff)
 	}
-	a, b := Member(first, "a").Settings, Member(joins, "b").Settings
+	a, key := DigestSettings(first.PostgreSQL, "secret")
+	b, _ := DigestSettings(joins.PostgreSQL, "secret")
+	guess, otherKey := DigestSettings(first.PostgreSQL, "")
+	if guess["archive_mode"] == a["archive_mode"] || key == otherKey || Member(first, "a").Settings != nil {
+		t.Errorf("a digest can be computed without the secret: %v", guess)
+	}
 	if a["archive_mode"] != b["archive_mode"] || a["shared_buffers"] == b["shared_buffers"] || a[HBASetting] != b[HBASetting] || a["archive_mode"] == "on" {
 		t.Errorf("what is told of the settings: %v and %v", a, b)
 	}

@@ -1,6 +1,7 @@
 package identity
 
 import (
+	"crypto/hmac"
 	"crypto/sha256"
 	"encoding/hex"
 	"strconv"
@@ -11,7 +12,7 @@ import (
 	"matriarch/internal/version"
 )
 
-// Member is a node as its configuration describes it to the cluster.
+// Member is a node as its configuration describes it to the cluster. The running node adds Settings and Proxy.
 func Member(cfg config.Config, id fsm.NodeID) fsm.Node {
 	t := cfg.Node.Tags
 	if cfg.Node.Arbiter {
@@ -22,7 +23,7 @@ func Member(cfg config.Config, id fsm.NodeID) fsm.Node {
 	}
 	return fsm.Node{
 		ID: id, Name: cfg.Node.Name, Group: fsm.GroupID(cfg.Node.Group), Peer: cfg.Advertise, Postgres: cfg.PostgreSQL.Advertise,
-		API: cfg.API.Advertise, Zone: cfg.Node.Zone, Version: version.Number, Protocol: fsm.Protocol, Settings: settingsOf(cfg.PostgreSQL),
+		API: cfg.API.Advertise, Zone: cfg.Node.Zone, Version: version.Number, Protocol: fsm.Protocol,
 		Tags: fsm.Tags{
 			NoFailover: t.NoFailover || t.FailoverPriority == 0, NoSync: t.NoSync || t.NoStream, NoLoadBalance: t.NoLoadBalance,
 			CloneFrom: t.CloneFrom, FailoverPriority: t.FailoverPriority, SyncPriority: t.SyncPriority, User: t.User,
@@ -34,18 +35,21 @@ func Member(cfg config.Config, id fsm.NodeID) fsm.Node {
 // HBASetting stands among a node's settings for its lines of pg_hba.conf.
 const HBASetting = "postgresql.hba"
 
-// settingsOf tells the settings of nodes apart without showing them: they may hold passwords.
-func settingsOf(p config.PostgreSQL) map[string]string {
-	out := map[string]string{}
-	add := func(name, v string) {
-		sum := sha256.Sum256([]byte(name + "=" + v))
-		out[name] = hex.EncodeToString(sum[:4])
+// DigestSettings returns the values of fsm.Node.Settings and SettingsKey. secret is a secret that all database nodes
+// share: without one, a viewer or an arbiter could test guesses of a password against a digest.
+func DigestSettings(p config.PostgreSQL, secret string) (digests map[string]string, keyID string) {
+	digest := func(text string) string {
+		mac := hmac.New(sha256.New, []byte(secret))
+		mac.Write([]byte("matriarch settings\x00" + text))
+		return hex.EncodeToString(mac.Sum(nil)[:4])
 	}
+	out := map[string]string{}
+	add := func(name, v string) { out[name] = digest(name + "=" + v) }
 	for name, v := range p.Parameters {
 		add(strings.ToLower(name), v)
 	}
 	add(HBASetting, strings.Join(p.HBA, "\n")) // always: a node without any entry has told nothing
-	return out
+	return out, digest("")
 }
 
 // TagsToWire writes tags for a join, whose protocol knows texts only.

@@ -102,6 +102,7 @@ func (n *node) commitPasswords() error {
 		return err
 	}
 	n.pg.UsePasswords(super, repl)
+	n.nodesMoved() // The password is the key of the digests in Node.Settings.
 	return nil
 }
 

@@ -24,6 +24,7 @@ import (
 	"matriarch/internal/agent"
 	"matriarch/internal/api"
 	"matriarch/internal/archive"
+	"matriarch/internal/authz"
 	"matriarch/internal/certificates"
 	"matriarch/internal/config"
 	"matriarch/internal/identity"
@@ -124,6 +125,7 @@ func wire(ctx context.Context, cfg config.Config, file string, waits []error, lo
 		log.Warn("the configuration is older than the file", "reason", w)
 		pgcfg.Doubts = append(pgcfg.Doubts, w.Error())
 	}
+	pgcfg.IsValueVisible = authz.IsParameterVisible
 	if pgcfg.LogClient, err = postgres.LogClient(pgcfg); err != nil {
 		return n, err
 	}

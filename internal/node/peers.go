@@ -9,6 +9,7 @@ import (
 	"matriarch/consensus"
 	"matriarch/fsm"
 	"matriarch/internal/identity"
+	"matriarch/internal/postgres"
 )
 
 // stateChanged runs after every applied entry and must not block.
@@ -91,6 +92,21 @@ func (n *node) announceStart(ctx context.Context) error {
 	return nil
 }
 
+// describeSelf returns what the replicated state should record about this node.
+func (n *node) describeSelf(ctx context.Context) fsm.Node {
+	self := identity.Member(n.cfg, n.id.NodeID)
+	if self.Arbiter() {
+		return self
+	}
+	self.Proxy = postgres.DescribeProxy(ctx, n.cfg)
+	if secret, err := n.dir.Secret(identity.Superuser); err != nil {
+		n.log.Warn("this node's settings cannot be compared with those of other nodes", "error", err)
+	} else {
+		self.Settings, self.SettingsKey = identity.DigestSettings(n.cfg.PostgreSQL, secret)
+	}
+	return self
+}
+
 // announceSelf proposes what the configuration says of this node, if the state says otherwise. It answers false if no
 // answer came in time.
 func (n *node) announceSelf(ctx context.Context, s *fsm.State) bool {
@@ -98,7 +114,7 @@ func (n *node) announceSelf(ctx context.Context, s *fsm.State) bool {
 	if !ok {
 		return true
 	}
-	want := fsm.Known(identity.Member(n.cfg, n.id.NodeID), s.Cluster.Gate)
+	want := fsm.Known(n.describeSelf(ctx), s.Cluster.Gate)
 	want.Joined, want.Report = have.Joined, have.Report
 	want.Tags.NoSync = want.Tags.NoSync || n.leaving.Load()
 	if sameNode(have, want) {

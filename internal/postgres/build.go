@@ -65,11 +65,14 @@ func (p *Postgres) catchUp(ctx context.Context, from fsm.Node, up pgmanager.Upst
 		return err
 	}
 	up.AppName, up.PassFile = "matriarch_rewound", pass
-	if _, err := p.m.Apply(pgmanager.Conf{Phase: pgconf.Closed, Upstream: &up, Security: up.Security}); err != nil {
-		return err
+	start := func() error {
+		if _, err := p.m.Apply(pgmanager.Conf{Phase: pgconf.Closed, Upstream: &up, Security: up.Security}); err != nil {
+			return err
+		}
+		p.remember(decide.Conf{Phase: decide.Closed, Upstream: from.ID, Epoch: up.Epoch})
+		return p.sentinel.Start(ctx)
 	}
-	p.remember(decide.Conf{Phase: decide.Closed, Upstream: from.ID, Epoch: up.Epoch})
-	if err := p.sentinel.Start(ctx); err != nil {
+	if err := start(); err != nil {
 		return err
 	}
 	defer func() {
@@ -80,8 +83,14 @@ func (p *Postgres) catchUp(ctx context.Context, from fsm.Node, up pgmanager.Upst
 		defer cancel()
 		err = errors.Join(err, p.sentinel.Stop(sctx, true))
 	}()
-	return p.answering(ctx, up)
+	// As with any start, the second attempt goes without the settings and access rules that may have stopped the first.
+	if err = p.answering(ctx, up); errors.Is(err, errServerEnded) && start() == nil {
+		err = p.answering(ctx, up)
+	}
+	return err
 }
+
+var errServerEnded = errors.New("PostgreSQL ended: see its log")
 
 // answering waits until the server lets its manager in, which takes the log of its source.
 func (p *Postgres) answering(ctx context.Context, from pgmanager.Upstream) error {
@@ -98,7 +107,7 @@ func (p *Postgres) answering(ctx context.Context, from pgmanager.Upstream) error
 			return err
 		}
 		if st.Postmaster == 0 {
-			return errors.New("PostgreSQL ended: see its log " + p.m.LogPath())
+			return errServerEnded
 		}
 		select {
 		case <-ctx.Done():

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 
+	"matriarch/fsm"
 	"matriarch/internal/config"
 	"matriarch/pgmanager/pgconf"
 )
@@ -48,7 +49,7 @@ func Weak(lines []string) []string {
 	for _, line := range lines {
 		text, _, _ := strings.Cut(line, "#")
 		f := strings.Fields(text)
-		if at := methodAt(f); at < len(f) && slices.Contains(hbaTypes, f[0]) {
+		if at := methodAt(f); at < len(f) && slices.Contains(pgconf.HBATypes, f[0]) {
 			if found := weaknesses(f, f[at], strings.Contains(text, "clientcert=")); len(found) > 0 {
 				out = append(out, fmt.Sprintf("pg_hba.conf: %q %s", strings.Join(f[:at+1], " "), strings.Join(found, ", ")))
 			}
@@ -88,13 +89,8 @@ func methodAt(f []string) int {
 	return 4
 }
 
-var (
-	hbaTypes   = []string{"local", "host", "hostssl", "hostnossl", "hostgssenc", "hostnogssenc"}
-	hbaMethods = []string{"trust", "reject", "scram-sha-256", "md5", "password", "gss", "sspi", "ident", "peer", "ldap", "radius", "cert", "pam", "bsd", "oauth"}
-)
-
-// CheckHBA finds lines of postgresql.hba that PostgreSQL would refuse. A running server goes on without these, so that fewer clients get in than
-// were meant to. Lines with quotes, lists with spaces and includes are left to PostgreSQL.
+// CheckHBA finds lines of postgresql.hba that PostgreSQL would refuse. A running server rejects the clients of these.
+// Lines with quotes, lists with spaces and includes are left to PostgreSQL.
 func CheckHBA(cfg config.Config) error { return CheckLines("postgresql.hba", cfg.PostgreSQL.HBA) }
 
 // CheckLines does so with lines that stand somewhere else.
@@ -102,7 +98,7 @@ func CheckLines(where string, lines []string) error {
 	var errs []error
 	for i, line := range lines {
 		if why := hbaMistake(line); why != "" {
-			errs = append(errs, fmt.Errorf("%s[%d]: %q: %s", where, i, line, why))
+			errs = append(errs, fmt.Errorf("%s[%d]: %q: %s", where, i, fsm.ParseAuthLine(line).WithoutOptions(), why))
 		}
 	}
 	return errors.Join(errs...)
@@ -128,6 +124,9 @@ func CheckMaps(where string, lines []string) error {
 }
 
 func hbaMistake(line string) string {
+	if err := fsm.CheckOneAuthLine(line); err != nil {
+		return err.Error()
+	}
 	line, _, _ = strings.Cut(line, "#")
 	f := strings.Fields(line)
 	if len(f) == 0 || strings.ContainsAny(line, `"@`) || strings.Contains(line, ", ") || strings.HasPrefix(f[0], "include") || strings.EqualFold(strings.TrimSpace(line), pgconf.DefaultLine) {
@@ -135,8 +134,8 @@ func hbaMistake(line string) string {
 	}
 	method := methodAt(f)
 	switch {
-	case !slices.Contains(hbaTypes, f[0]):
-		return fmt.Sprintf("a line begins with %s or %s", strings.Join(hbaTypes[:len(hbaTypes)-1], ", "), hbaTypes[len(hbaTypes)-1])
+	case !slices.Contains(pgconf.HBATypes, f[0]):
+		return "a line begins with one of " + strings.Join(pgconf.HBATypes, ", ")
 	case len(f) <= method:
 		return "it lacks a column: type, database, user, for hosts an address, method"
 	}
@@ -145,8 +144,8 @@ func hbaMistake(line string) string {
 			return fmt.Sprintf("%s is not a network", f[3])
 		}
 	}
-	if !slices.Contains(hbaMethods, f[method]) {
-		return fmt.Sprintf("%s is not a method of authentication", f[method])
+	if name, _, _ := strings.Cut(f[method], "="); !slices.Contains(fsm.AuthMethods, f[method]) {
+		return name + " is not a method of authentication"
 	}
 	return ""
 }

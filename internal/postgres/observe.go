@@ -25,6 +25,7 @@ func (p *Postgres) Observe(ctx context.Context, r agent.Roster) agent.Observatio
 		Conf: p.effective(r, o), Receive: o.ReceiveLSN, Version: int(o.Version), Pending: o.PendingRestart, Waits: o.Waits, Stale: o.Stale,
 		Lowers: o.LowersLimits, Doubts: strings.Join(o.Doubts, "\n"), NoStart: o.NoStart, Without: o.Without,
 		SetAside: len(aside), Aside: aside, AsideFull: len(aside) > 0 && p.m.AsideFull(), Login: p.login(o),
+		Lockout: o.Lockout, Exposure: pgconf.DescribeExposure(o.Rules, r.Self, r.Proxies),
 	}
 	if !o.Reachable {
 		return out

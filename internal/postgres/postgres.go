@@ -178,6 +178,7 @@ func (p *Postgres) wanted(r agent.Roster, c decide.Conf) (pgmanager.Conf, error)
 		Nodes: hosts(members), Standbys: hosts(members), Given: GivenBy(r.Set),
 	}
 	w.Given.ClosedByDefault, w.Archive, w.Fetch = r.ClosedByDefault, r.Backups.Tool, c.Fetch
+	w.Given.Node, w.Given.Incarnation, w.Given.Index = r.Self, r.Incarnation, r.Index
 	if p.cfg.Citus {
 		w.Nodes = hosts(strings.Fields(r.Addresses))
 	}

@@ -32,7 +32,7 @@ func (p *Postgres) Promoted(ctx context.Context) (tl, parent fsm.Timeline, fork 
 			return p.m.PromotionPoint(o)
 		}
 		if !o.Running {
-			return 0, 0, 0, errors.New("PostgreSQL ended during the promotion: see its log " + p.m.LogPath())
+			return 0, 0, 0, errors.New("PostgreSQL ended during the promotion: see its log")
 		}
 		select {
 		case <-ctx.Done():

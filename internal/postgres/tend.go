@@ -2,6 +2,7 @@ package postgres
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"time"
 
@@ -42,12 +43,15 @@ func (p *Postgres) Tend(ctx context.Context) error {
 
 func (p *Postgres) tend(ctx context.Context) (trouble string, err error) {
 	server, now := p.sentinel.Status(), p.Applied()
-	if server.Postmaster == 0 || now.Phase == "" {
+	if server.Postmaster == 0 {
 		return "", nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, tendLimit)
 	defer cancel()
-	return p.m.Tend(ctx, server.Role == fence.RolePrimary && now.Phase == decide.Open)
+	if now.Phase != "" {
+		trouble, err = p.m.Tend(ctx, server.Role == fence.RolePrimary && now.Phase == decide.Open)
+	}
+	return trouble, errors.Join(err, p.m.MaintainAccessRules(ctx))
 }
 
 // login says what is wrong with the way into PostgreSQL; empty: nothing.

@@ -41,6 +41,14 @@ var Kinds = []Kind{
 	{"node-silent", Risk, "node-down", "takes {node} back when it returns", "on {node}: systemctl status matriarch"},
 	{"node-unhealthy", Risk, "unhealthy-host", "prefers other members in a failover", "repair the host: matriarch status {node}"},
 	{"not-streaming", Risk, "node-does-not-stream", "starts, rewinds or clones {node} as needed", "matriarch explain {node}"},
+	{
+		"proxy-exposes-trust", Risk, "access-rules", "keeps the line in force and the proxy open",
+		"remove or narrow the line: matriarch runbook access-rules",
+	},
+	{
+		"access-rule-invalid", Risk, "access-rules", "rejects those clients until the line loads again",
+		"correct the line or its file: matriarch runbook access-rules",
+	},
 	{"citus-metadata", Risk, "citus-metadata", "keeps trying to repair pg_dist_node", "matriarch citus status"},
 	{
 		"repository-unusable", Risk, "archive-behind", "checks the repository every minute, and creates no new one",

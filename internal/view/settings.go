@@ -26,7 +26,7 @@ func (f *finder) settings(g fsm.Group) {
 		f.add("too-few-standbys", g.ID, "", "group %d: synchronous_node_count is %d, but %s can confirm commits", g.ID, g.SyncCount, counted(have, "standby", "standbys"))
 	}
 	for _, n := range s.Members(g.ID) {
-		if len(n.Settings) == 0 || len(primary.Settings) == 0 {
+		if len(n.Settings) == 0 || len(primary.Settings) == 0 || n.SettingsKey != primary.SettingsKey {
 			continue
 		}
 		if names := differing(primary.Settings, n.Settings); len(names) > 0 {

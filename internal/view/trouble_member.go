@@ -139,6 +139,12 @@ func (f *finder) warnings(m Member, r fsm.Report) {
 	if m.Role == RoleArbiter && len(f.cluster.Members) == 2 {
 		f.of(m, "arbiter-idle", "the arbiter %s has no vote while only one host has a database", m.Name)
 	}
+	if r.Exposure != "" {
+		f.of(m, "proxy-exposes-trust", "%s: %s", m.Name, r.Exposure)
+	}
+	if r.Lockout != "" {
+		f.of(m, "access-rule-invalid", "%s: %s", m.Name, r.Lockout)
+	}
 	if r.Waits != "" {
 		f.of(m, "restart-pending", "%s needs a restart of PostgreSQL: %s", m.Name, r.Waits)
 	}

@@ -213,6 +213,8 @@ var wordings = []struct {
 	{"login", "work1-2: why", 0, edited(primary(func(r *fsm.Report) { r.Login = "why" }))},
 	{"prepared-transaction", citus.Prepared{Seconds: 200}.String(), 201 * time.Second, edited(func(st *view.Status) { st.Metadata.Prepared = []citus.Prepared{{Seconds: 200}} })},
 	{"database-unlisted", "database old is no longer in the setting databases", 0, edited(func(st *view.Status) { st.Metadata.Left = []string{"old"} })},
+	{"proxy-exposes-trust", "work1-1: why", 0, edited(standby(func(r *fsm.Report) { r.Exposure = "why" }))},
+	{"access-rule-invalid", "work1-1: why", 0, edited(standby(func(r *fsm.Report) { r.Lockout = "why" }))},
 	{"bad-setting", "work1-1: why", 0, edited(standby(func(r *fsm.Report) { r.NoStart = "why" }))},
 	{"settings-differ", "a failover from work1-2 to work1-1 would change these settings: jit", 0, edited(func(st *view.Status) {
 		for id := range st.State.Nodes {

@@ -3,9 +3,10 @@ package pgconf
 import (
 	"fmt"
 	"net/netip"
-	"regexp"
 	"slices"
 	"strings"
+
+	"matriarch/fsm"
 )
 
 // Phase says who may connect.
@@ -72,7 +73,7 @@ func (h HBA) defaultLines() []string {
 		}
 		return out
 	}
-	return slices.Concat(refuse(h.Superuser)[1:], refuse(h.ReplicationUser), []string{
+	return slices.Concat(refuse("all", h.Superuser)[1:], refuse("all", h.ReplicationUser), []string{
 		"local all all scram-sha-256",
 		"host all all 0.0.0.0/0 scram-sha-256",
 		"host all all ::/0 scram-sha-256",
@@ -84,41 +85,30 @@ func (h HBA) linked() bool { return h.Phase >= Open && h.Links && h.Security.Cer
 
 // refuse keeps a role of ours out. The members' lines have let in whoever needs it, and a password must not open the whole data, or every database
 // by a logical slot, to everybody who reaches the port.
-func refuse(role string) []string {
+func refuse(databases, role string) []string {
 	role = QuoteIdent(role)
-	return []string{"local all " + role + " reject", "host all " + role + " all reject"}
-}
-
-// naming are the lines that name a role, each for this role alone.
-func naming(lines []string, role string) (out []string) {
-	for _, l := range lines {
-		f := field.FindAllString(listed.ReplaceAllString(l, ","), -1)
-		if len(f) > 3 && slices.ContainsFunc(strings.Split(f[2], ","), func(r string) bool { return r == role || r == QuoteIdent(role) }) {
-			f[2] = QuoteIdent(role)
-			out = append(out, strings.Join(f, " "))
-		}
-	}
-	return out
+	return []string{"local " + databases + " " + role + " reject", "host " + databases + " " + role + " all reject"}
 }
 
 // reserved decides about our roles from elsewhere: lines that name them count, those for all do not.
 func (h HBA) reserved() []string {
-	out := naming(h.Lines, h.Superuser)
+	out := rulesForRole(h.Lines, h.Superuser)
 	if len(out) > 0 && h.Phase >= Open && h.Security.Certificates() { // a member may still come from anywhere
 		out = append(out, "hostssl all "+QuoteIdent(h.Superuser)+" all cert")
 	}
-	return slices.Concat(out, refuse(h.Superuser)[1:], naming(h.Lines, h.ReplicationUser), refuse(h.ReplicationUser))
+	return slices.Concat(out, refuse(everyDatabase, h.Superuser)[1:],
+		rulesForRole(h.Lines, h.ReplicationUser), refuse(everyDatabase, h.ReplicationUser))
 }
 
 // DefaultLine is what stands for the default lines among the user's.
-const DefaultLine = "default"
+const DefaultLine = fsm.DefaultLine
 
 func withDefault(lines, std []string) (out []string) {
 	if len(lines) == 0 {
 		return std
 	}
 	for _, l := range lines {
-		if strings.EqualFold(strings.TrimSpace(l), DefaultLine) {
+		if fsm.IsDefaultLine(l) {
 			out = append(out, std...)
 		} else {
 			out = append(out, l)
@@ -131,7 +121,7 @@ func withDefault(lines, std []string) (out []string) {
 func (h HBA) clientLines() (theirs, lines []string) {
 	lines = withDefault(h.Lines, h.defaultLines())
 	if h.ClosedByDefault {
-		return naming(h.Lines, h.Superuser), append(h.reserved(), lines...)
+		return rulesForRole(h.Lines, h.Superuser), append(h.reserved(), lines...)
 	}
 	return h.Lines, lines
 }
@@ -191,10 +181,8 @@ func RenderHBA(h HBA) []byte {
 			line("hostssl", "all", "+"+LinkRole, hbaAddress(n), "trust", "clientcert=verify-ca")
 		}
 	}
-	for _, l := range lines {
-		if h.Phase >= Open || !replicates(l) {
-			line(strings.NewReplacer("\n", " ", "\r", " ").Replace(l))
-		}
+	for _, l := range append(h.closedReplication(), lines...) {
+		line(strings.NewReplacer("\n", " ", "\r", " ").Replace(l))
 	}
 	if h.Phase >= Open && certificates && len(theirs) > 0 && !h.ClosedByDefault { // where none of theirs is about it, a member may still come from anywhere
 		line("hostssl", "all", QuoteIdent(h.Superuser), "all", "cert")
@@ -202,16 +190,14 @@ func RenderHBA(h HBA) []byte {
 	return []byte(b.String())
 }
 
-// replicates reports whether a line lets somebody copy the log: of a timeline that is not recorded yet, another may get the number.
-func replicates(line string) bool {
-	f := strings.Fields(listed.ReplaceAllString(line, ","))
-	return len(f) > 1 && slices.Contains(strings.Split(f[1], ","), "replication")
+// closedReplication returns the lines that keep the user's lines from admitting replication clients before the server
+// is open. Until then its timeline may be given up, and the number used again.
+func (h HBA) closedReplication() []string {
+	if h.Phase >= Open || len(h.Lines) == 0 {
+		return nil
+	}
+	return []string{"local replication all reject", "host replication all all reject"}
 }
-
-var (
-	listed = regexp.MustCompile(`\s*,\s*`)
-	field  = regexp.MustCompile(`(?:"[^"]*"|[^\s"])+`)
-)
 
 func hbaAddress(s string) string {
 	if a, err := netip.ParseAddr(strings.Trim(s, "[]")); err == nil {

@@ -6,7 +6,7 @@ import "strings"
 const identMap = "matriarch"
 
 // RenderIdent renders the pg_ident file. The accounts are those that have the data anyway: root, and the one that PostgreSQL runs as. The
-// user's own lines follow. One that is too short is left out: PostgreSQL would then read none of the file.
+// user's own lines follow.
 func RenderIdent(superuser string, accounts, lines []string) []byte {
 	var b strings.Builder
 	b.WriteString("# Written by Matriarch; changes are overwritten. Your own pg_ident.conf is copied below.\n")
@@ -14,9 +14,7 @@ func RenderIdent(superuser string, accounts, lines []string) []byte {
 		b.WriteString(identMap + " " + QuoteIdent(a) + " " + QuoteIdent(superuser) + "\n")
 	}
 	for _, l := range lines {
-		if f := strings.Fields(l); len(f) > 2 || strings.HasPrefix(l, "include") {
-			b.WriteString(l + "\n")
-		}
+		b.WriteString(l + "\n")
 	}
 	return []byte(b.String())
 }

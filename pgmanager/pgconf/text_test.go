@@ -118,6 +118,7 @@ func TestConninfo(t *testing.T) {
 func TestRenderHBA(t *testing.T) {
 	const local = "local all \"boss\" scram-sha-256\nlocal all \"matriarch_manager\" scram-sha-256\n"
 	const closed = local + "host all \"matriarch_manager\" all reject\n"
+	const noReplication = "local replication all reject\nhost replication all all reject\n"
 	addresses := []string{"10.0.0.1/32", "fd00::1/128", "10.1.0.0/16", `"db1.example"`}
 	each := func(format string, args ...any) (out string) {
 		for _, a := range addresses {
@@ -146,8 +147,12 @@ func TestRenderHBA(t *testing.T) {
 		{"closed", Closed, nil, Passwords, true, closed + defaults},
 		{"clients by the user's lines, but who replicates", Closed, []string{
 			"host all all all trust", "host replication dump all trust", "local app, replication dump trust", `host "replication" all all trust`, "host app replication all trust",
-		}, Required, true, closed + "host all all all trust\nhost \"replication\" all all trust\nhost app replication all trust\n"},
-		{"members by password", Members, []string{"host all all all trust", "host replication dump all trust"}, Passwords, true, passwords + "host all all all trust\n"},
+		}, Required, true, closed + noReplication + "host all all all trust\nhost replication dump all trust\n" +
+			"local app, replication dump trust\nhost \"replication\" all all trust\nhost app replication all trust\n"},
+		{
+			"members by password", Members, []string{"host all all all trust", "host replication dump all trust"},
+			Passwords, true, passwords + noReplication + "host all all all trust\nhost replication dump all trust\n",
+		},
 		{"members by certificate", Members, nil, Required, true, required + defaults},
 		{"members while the formation moves", Members, nil, Both, false, both + defaults},
 		{"open to who replicates", Open, []string{"host replication dump all trust"}, Passwords, false, passwords + "host replication dump all trust\n"},
@@ -176,8 +181,8 @@ func TestClosedByDefault(t *testing.T) {
 			"hostssl all \"matriarch_manager\" all scram-sha-256 clientcert=verify-ca\nhost all \"matriarch_manager\" all reject\nhostssl replication \"repl\" all cert\n"
 		everywhere = socket + "hostssl all \"boss\" all cert\n"
 		nodes      = socket + "hostssl all \"boss\" 10.0.0.1/32 cert\n"
-		noBoss     = "host all \"boss\" all reject\n"
-		noRepl     = "local all \"repl\" reject\nhost all \"repl\" all reject\n"
+		noBoss     = "host all,replication \"boss\" all reject\n"
+		noRepl     = "local all,replication \"repl\" reject\nhost all,replication \"repl\" all reject\n"
 	)
 	for _, tc := range []struct {
 		name         string
@@ -191,9 +196,11 @@ func TestClosedByDefault(t *testing.T) {
 		{"a server without TLS", nil, true, false, everywhere + noBoss + noRepl + "local all all scram-sha-256\nhost all all all scram-sha-256\n"},
 		{"lines for all", []string{"host all all 10.0.0.0/8 scram-sha-256", "default"}, false, false, everywhere + noBoss + noRepl +
 			"host all all 10.0.0.0/8 scram-sha-256\nlocal all all scram-sha-256\nhostssl all all all scram-sha-256\n"},
-		{"a line that names the superuser", []string{`host "a b" all all md5`, `hostssl "a b", c app , boss 10.0.0.9/32 scram-sha-256`}, false, false, nodes +
+		{"a line that names the superuser", []string{
+			`host "a b" all all md5`, `hostssl "a b", c app, boss 10.0.0.9/32 scram-sha-256`,
+		}, false, false, nodes +
 			"hostssl \"a b\",c \"boss\" 10.0.0.9/32 scram-sha-256\nhostssl all \"boss\" all cert\n" + noBoss + noRepl +
-			"host \"a b\" all all md5\nhostssl \"a b\", c app , boss 10.0.0.9/32 scram-sha-256\n"},
+			"host \"a b\" all all md5\nhostssl \"a b\", c app, boss 10.0.0.9/32 scram-sha-256\n"},
 		{"a line that names the replication user", []string{`host replication "repl" 10.0.0.9/32 scram-sha-256`}, false, false, everywhere + noBoss +
 			"host replication \"repl\" 10.0.0.9/32 scram-sha-256\n" + noRepl + "host replication \"repl\" 10.0.0.9/32 scram-sha-256\n"},
 	} {
@@ -210,7 +217,7 @@ func TestClosedByDefault(t *testing.T) {
 }
 
 func TestRenderIdent(t *testing.T) {
-	got := string(RenderIdent("boss", []string{"root", "pg"}, []string{`mine "an app" app`, "mine", "mine app", `include "/etc/more"`}))
+	got := string(RenderIdent("boss", []string{"root", "pg"}, []string{`mine "an app" app`, `include "/etc/more"`}))
 	_, got, _ = strings.Cut(got, "\n")
 	want := "matriarch \"root\" \"boss\"\nmatriarch \"pg\" \"boss\"\nmine \"an app\" app\ninclude \"/etc/more\"\n"
 	if diff := cmp.Diff(want, got); diff != "" {

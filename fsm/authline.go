@@ -1,0 +1,154 @@
+package fsm
+
+import (
+	"errors"
+	"net/netip"
+	"slices"
+	"strings"
+)
+
+// AuthToken is one word of a line of pg_hba.conf or pg_ident.conf.
+type AuthToken struct {
+	Raw    string // as it is written
+	Text   string // without quotes
+	Quoted bool   // the token begins with a quote, so it is neither a keyword nor a file reference
+}
+
+// File returns the path of a token of the form @path, and "" for any other token.
+func (t AuthToken) File() string {
+	if path, ok := strings.CutPrefix(t.Text, "@"); ok && !t.Quoted {
+		return path
+	}
+	return ""
+}
+
+// IsKeyword reports whether the token is the given word, without quotes.
+func (t AuthToken) IsKeyword(word string) bool { return !t.Quoted && t.Text == word }
+
+// AuthField is one column of a line: one or more tokens that are separated by commas.
+type AuthField []AuthToken
+
+// String returns the column as PostgreSQL can read it.
+func (f AuthField) String() string {
+	raw := make([]string, len(f))
+	for i, t := range f {
+		raw[i] = t.Raw
+	}
+	return strings.Join(raw, ",")
+}
+
+// AuthLine is a line of pg_hba.conf or pg_ident.conf, split into columns.
+type AuthLine []AuthField
+
+// authBlanks are the characters that separate columns.
+const authBlanks = " \t\r"
+
+// ParseAuthLine splits one line by the rules of PostgreSQL's manual ("The pg_hba.conf File"), and drops its comment.
+// The result is empty for a blank line. An unterminated quote extends to the end of the line, as in PostgreSQL.
+func ParseAuthLine(text string) AuthLine {
+	var line AuthLine
+	for continued := false; ; {
+		text = strings.TrimLeft(text, authBlanks+",")
+		if text == "" || text[0] == '#' {
+			return line
+		}
+		token := scanAuthToken(text)
+		if continued {
+			line[len(line)-1] = append(line[len(line)-1], token)
+		} else {
+			line = append(line, AuthField{token})
+		}
+		text = text[len(token.Raw):]
+		continued = strings.HasPrefix(text, ",")
+	}
+}
+
+// scanAuthToken returns the token at the start of text.
+func scanAuthToken(text string) AuthToken {
+	var word []byte
+	end, inQuotes := 0, false
+	for ; end < len(text) && (inQuotes || !strings.ContainsRune(authBlanks+",#", rune(text[end]))); end++ {
+		switch {
+		case text[end] != '"':
+			word = append(word, text[end])
+		case inQuotes && strings.HasPrefix(text[end+1:], `"`):
+			word = append(word, '"')
+			end++
+		default:
+			inQuotes = !inQuotes
+		}
+	}
+	return AuthToken{Raw: text[:end], Text: string(word), Quoted: text[0] == '"'}
+}
+
+// String returns the line as PostgreSQL can read it.
+func (l AuthLine) String() string {
+	columns := make([]string, len(l))
+	for i, f := range l {
+		columns[i] = f.String()
+	}
+	return strings.Join(columns, " ")
+}
+
+// Word returns the text of a column's first token, and "" if the line has no such column.
+func (l AuthLine) Word(column int) string {
+	if column >= len(l) {
+		return ""
+	}
+	return l[column][0].Text
+}
+
+// IsInclude reports whether the line is one of the include directives of PostgreSQL 16 and later.
+func (l AuthLine) IsInclude() bool {
+	return len(l) == 2 && slices.Contains([]string{"include", "include_if_exists", "include_dir"}, l.Word(0))
+}
+
+// ReadsFiles reports whether PostgreSQL opens other files for the line.
+func (l AuthLine) ReadsFiles() bool {
+	return l.IsInclude() || slices.ContainsFunc(slices.Concat(l...), func(t AuthToken) bool { return t.File() != "" })
+}
+
+// MethodColumn returns the index of the column in which a line of pg_hba.conf must have its authentication method.
+func (l AuthLine) MethodColumn() int {
+	if l.Word(0) == "local" {
+		return 3
+	}
+	if _, err := netip.ParseAddr(l.Word(4)); err == nil { // The column is a netmask.
+		return 5
+	}
+	return 4
+}
+
+// AuthMethods are the authentication methods of pg_hba.conf.
+var AuthMethods = []string{
+	"trust", "reject", "scram-sha-256", "md5", "password", "gss", "sspi", "ident", "peer", "ldap", "radius", "cert",
+	"pam", "bsd", "oauth",
+}
+
+// WithoutOptions returns the type, database, user, address and method of a line of pg_hba.conf. It omits the options,
+// which may contain passwords, also if columns are missing before them.
+func (l AuthLine) WithoutOptions() string {
+	l = l[:min(len(l), l.MethodColumn()+1)]
+	for i, f := range l {
+		if strings.Contains(f.String(), "=") {
+			return l[:i].String()
+		}
+		if i >= 3 && slices.Contains(AuthMethods, l.Word(i)) {
+			return l[:i+1].String()
+		}
+	}
+	return l.String()
+}
+
+// CheckOneAuthLine returns an error unless PostgreSQL reads text as exactly one line, which leaves the next line alone.
+// The error does not quote text.
+func CheckOneAuthLine(text string) error {
+	switch {
+	case strings.TrimSpace(text) == "" || strings.ContainsAny(text, "\n\r\x00"):
+		return errors.New("one line is needed")
+	case strings.HasSuffix(strings.TrimRight(text, authBlanks), `\`),
+		strings.HasSuffix(ParseAuthLine(text).String(), `\`):
+		return errors.New("a line must not end in a backslash, which would join it to the next line")
+	}
+	return nil
+}

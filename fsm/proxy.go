@@ -1,0 +1,22 @@
+package fsm
+
+// Proxy describes a node's proxy for clients. The zero value means that the node has none.
+type Proxy struct {
+	Sources     []string `json:"sources,omitempty"`     // networks in CIDR notation from which servers see it connect
+	Coordinator bool     `json:"coordinator,omitempty"` // it leads to servers of group 0
+	Workers     bool     `json:"workers,omitempty"`     // it leads to servers of the other groups
+}
+
+// LeadsTo reports whether clients of the proxy reach servers of a group.
+func (p Proxy) LeadsTo(g GroupID) bool { return g == 0 && p.Coordinator || g > 0 && p.Workers }
+
+// ProxiesTo returns the nodes whose proxy leads to servers of a group, ordered by id.
+func (s *State) ProxiesTo(g GroupID) []Node {
+	var nodes []Node
+	for _, id := range s.NodeIDs() {
+		if n := s.Nodes[id]; n.Proxy.LeadsTo(g) {
+			nodes = append(nodes, n)
+		}
+	}
+	return nodes
+}

@@ -1,0 +1,37 @@
+package postgres
+
+import (
+	"testing"
+
+	"matriarch/internal/config"
+)
+
+func TestDescribeOwnExposure(t *testing.T) {
+	toWorkers := func(p *config.Proxy) { p.Worker.Listen = ":1" }
+	toStandbys := func(p *config.Proxy) { p.Standby.Listen = ":1" }
+	for name, c := range map[string]struct {
+		address, line string
+		edit          func(*config.Proxy)
+		exposed       bool
+	}{
+		"no proxy":        {"10.0.0.1", "host all all all trust", func(*config.Proxy) {}, false},
+		"a worker's port": {"10.0.0.1", "host all all all trust", toWorkers, false},
+		"standbys":        {"10.0.0.1", "host all all all ident", toStandbys, true},
+		"its network":     {"10.0.0.1", "host all all 10.0.0.0/8 trust", nil, true},
+		"loopback only":   {"10.0.0.1", "host all all 127.0.0.1/32 trust", nil, false},
+		"Debian's name":   {"127.0.1.1", "host all all 127.0.0.1/32 trust", nil, true},
+		"a name":          {"localhost", "host all all 127.0.0.1/32 trust", nil, true},
+	} {
+		cfg := config.Default()
+		cfg.Advertise, cfg.PostgreSQL.Advertise = c.address+":7400", c.address+":5432"
+		cfg.PostgreSQL.HBA = []string{c.line}
+		if c.edit == nil {
+			cfg.Proxy.Coordinator.Listen = ":1"
+		} else {
+			c.edit(&cfg.Proxy)
+		}
+		if got := DescribeOwnExposure(t.Context(), cfg); (got != "") != c.exposed {
+			t.Errorf("%s: %q", name, got)
+		}
+	}
+}

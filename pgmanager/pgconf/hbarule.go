@@ -1,0 +1,146 @@
+package pgconf
+
+import (
+	"math/bits"
+	"net/netip"
+	"slices"
+	"strings"
+
+	"matriarch/fsm"
+)
+
+// HBATypes are the connection types of pg_hba.conf.
+var HBATypes = []string{"local", "host", "hostssl", "hostnossl", "hostgssenc", "hostnogssenc"}
+
+// The columns of pg_hba.conf before the method.
+const (
+	typeColumn = iota
+	databaseColumn
+	userColumn
+	addressColumn
+	netmaskColumn
+)
+
+// everyDatabase matches every connection. The keyword all does not match physical replication.
+const everyDatabase = "all,replication"
+
+// RejectInstead returns the rules that take the place of a line that PostgreSQL cannot load. The rules always load, and
+// reject at least every client that the line could have matched, so that no later line admits such a client. clients
+// describes the rejected clients as a noun phrase.
+func RejectInstead(text string) (rules []string, clients string) {
+	line := fsm.ParseAuthLine(text)
+	address, ok := rejectedAddress(line)
+	if !ok {
+		return []string{"local " + everyDatabase + " all reject", "host " + everyDatabase + " all all reject"},
+			"all clients"
+	}
+	databases, users := line[databaseColumn].String(), line[userColumn].String()
+	if slices.ContainsFunc(line[databaseColumn], isIndirect) {
+		databases = everyDatabase
+	}
+	if slices.ContainsFunc(line[userColumn], isIndirect) {
+		users = "all"
+	}
+	selector := strings.TrimSpace(strings.Join([]string{line.Word(typeColumn), databases, users, address}, " "))
+	return []string{selector + " reject"}, `clients that match "` + selector + `"`
+}
+
+// rejectedAddress returns an address column that covers the line's, and is empty for a local line. It returns false if
+// columns may be missing, so that the type, database and user columns cannot be relied on either.
+func rejectedAddress(line fsm.AuthLine) (address string, ok bool) {
+	method := line.MethodColumn()
+	if len(line) <= method || len(line[typeColumn]) > 1 || !slices.Contains(HBATypes, line.Word(typeColumn)) ||
+		strings.ContainsAny(line[:addressColumn].String(), "=\n\r\x00") {
+		return "", false
+	}
+	knownMethod := slices.Contains(fsm.AuthMethods, line.Word(method))
+	if line.Word(typeColumn) == "local" {
+		return "", knownMethod
+	}
+	if network, ok := ruleNetwork(line); ok {
+		return network.String(), true
+	}
+	return "all", knownMethod && !strings.Contains(line[addressColumn].String(), "/")
+}
+
+// ruleNetwork returns the network of a host line, if the line gives one in CIDR notation or with a contiguous netmask.
+func ruleNetwork(line fsm.AuthLine) (netip.Prefix, bool) {
+	if len(line) <= addressColumn || len(line[addressColumn]) > 1 {
+		return netip.Prefix{}, false
+	}
+	if network, err := netip.ParsePrefix(line.Word(addressColumn)); err == nil {
+		return network, true
+	}
+	address, err := netip.ParseAddr(line.Word(addressColumn))
+	mask, maskErr := netip.ParseAddr(line.Word(netmaskColumn))
+	if err != nil || maskErr != nil || address.BitLen() != mask.BitLen() {
+		return netip.Prefix{}, false
+	}
+	ones := 0
+	for _, b := range mask.AsSlice() {
+		ones += bits.OnesCount8(b)
+	}
+	return netip.PrefixFrom(address, ones), netip.PrefixFrom(mask, ones).Masked().Addr() == mask
+}
+
+// isIndirect reports whether a token stands for names that only a file or a regular expression determines.
+func isIndirect(t fsm.AuthToken) bool { return t.File() != "" || strings.HasPrefix(t.Text, "/") }
+
+// namesRole reports whether the user column of a line lists the role by name.
+func namesRole(line fsm.AuthLine, role string) bool {
+	return len(line) > addressColumn &&
+		slices.ContainsFunc(line[userColumn], func(t fsm.AuthToken) bool { return t.Text == role })
+}
+
+// mayReject reports whether a line rejects a set of roles that can contain any role.
+func mayReject(line fsm.AuthLine) bool {
+	if line.Word(line.MethodColumn()) != "reject" {
+		return false
+	}
+	return slices.ContainsFunc(line[userColumn], func(t fsm.AuthToken) bool {
+		return t.IsKeyword("all") || strings.HasPrefix(t.Text, "+") || isIndirect(t)
+	})
+}
+
+// rulesForRole returns the lines that name a role, each rewritten for this role alone. The result precedes all other
+// lines in the file, so it also repeats the earlier lines that may reject the role. It ends before an include
+// directive, whose lines may do the same.
+func rulesForRole(lines []string, role string) []string {
+	var rules []string
+	named := 0
+	for _, text := range lines {
+		line := fsm.ParseAuthLine(text)
+		if line.IsInclude() {
+			break
+		}
+		if namesRole(line, role) {
+			named = len(rules) + 1
+		} else if !mayReject(line) {
+			continue
+		}
+		line[userColumn] = fsm.AuthField{{Raw: QuoteIdent(role)}}
+		rules = append(rules, line.String())
+	}
+	return rules[:named]
+}
+
+// RebaseAuthLine makes the relative paths in a line of pg_hba.conf or pg_ident.conf absolute, so that the line means
+// the same in a file outside dir. The result has no comment.
+func RebaseAuthLine(text, dir string) string {
+	line := fsm.ParseAuthLine(text)
+	isRelative := func(path string) bool { return path != "" && path[0] != '/' }
+	for _, field := range line {
+		for i, t := range field {
+			if path := dir + "/" + t.File(); isRelative(t.File()) {
+				if strings.ContainsAny(path, " \t\r,#\"") {
+					path = QuoteIdent(path)
+				}
+				field[i].Raw = "@" + path
+			}
+		}
+	}
+	if line.IsInclude() && line[1][0].File() == "" && isRelative(line.Word(1)) {
+		line[1][0].Raw = QuoteIdent(dir + "/" + line.Word(1))
+	}
+	return line.String()
+}
