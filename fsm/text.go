@@ -74,12 +74,16 @@ func (rule textRule) forbids(r rune) bool {
 }
 
 func (rule textRule) check(field, text string) Result {
+	quoted := text
+	if rule == parameterRule { // Viewers can read the refusal, and a value or a line may contain a password.
+		quoted = "(hidden)"
+	}
 	switch {
 	case len(text) > rule.maxBytes:
 		return refuse("%s %.40q... is too long: it has %d bytes, and the limit is %d kB",
-			field, text, len(text), rule.maxBytes>>10)
+			field, quoted, len(text), rule.maxBytes>>10)
 	case strings.ContainsFunc(text, rule.forbids):
-		return refuse("%s %.200q has a control character: use one line of printable text", field, text)
+		return refuse("%s %.200q has a control character: use one line of printable text", field, quoted)
 	}
 	return done
 }
