@@ -1,7 +1,11 @@
 package backup
 
 import (
+	"errors"
 	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
@@ -72,5 +76,30 @@ func TestHostileTablespacesAreRefused(t *testing.T) {
 		if got, err := tool.Tablespaces(t.Context(), "a"); (err == nil) != valid {
 			t.Errorf("%s: %q, %v", tablespace, got, err)
 		}
+	}
+}
+
+// folder.sh puts the start positions in the repository's backup.json files into a superuser's query.
+func TestFolderScriptRunsNoSQLFromRepository(t *testing.T) {
+	dir := t.TempDir()
+	backups, ran := filepath.Join(dir, "group", "backups"), filepath.Join(dir, "ran")
+	err := os.MkdirAll(filepath.Join(dir, "group", "wal"), 0o700)
+	for _, label := range []string{"1", "2"} {
+		const listing = `{"label":"2","start":"0/1","stop":"0/2","x":{"start":"}'); DROP TABLE t; --"}}` + "\n"
+		err = errors.Join(err, os.MkdirAll(filepath.Join(backups, label), 0o700),
+			os.WriteFile(filepath.Join(backups, label, "backup.json"), []byte(listing), 0o600))
+	}
+	err = errors.Join(err, os.WriteFile(filepath.Join(dir, "psql"), []byte("#!/bin/sh\ntouch "+ran+"\n"), 0o700))
+	if err != nil {
+		t.Fatal(err)
+	}
+	cmd := exec.CommandContext(t.Context(), "bash", "../../deploy/backup/folder.sh", "expire", "1")
+	cmd.Env = []string{
+		"PATH=" + dir + ":/usr/bin:/bin", "BACKUP_FOLDER=" + dir, "MATRIARCH_NAME=group",
+		"MATRIARCH_SOCKET_DIR=/", "MATRIARCH_PORT=1", "MATRIARCH_USER=a",
+	}
+	out, _ := cmd.CombinedOutput()
+	if _, err := os.Stat(ran); err == nil || !strings.Contains(string(out), "invalid start") {
+		t.Errorf("psql was called, or the error is missing: %s", out)
 	}
 }
