@@ -8,6 +8,7 @@ import (
 	"fmt"
 	mrand "math/rand/v2"
 	"net"
+	"slices"
 	"time"
 
 	"matriarch/consensus/lease"
@@ -193,7 +194,8 @@ func (n *Node) Wait(ctx context.Context, index uint64) (*fsm.State, error) {
 func (n *Node) askLeader(ctx context.Context, name string, req, resp any) error {
 	id, send := n.leader(), n.cfg.Client.Call
 	if id == "" || id == n.cfg.ID {
-		peers := n.book.peers()
+		nodes := n.State().Nodes
+		peers := slices.DeleteFunc(n.book.peers(), func(id fsm.NodeID) bool { return nodes[id].Arbiter() })
 		if len(peers) == 0 || id != "" {
 			return errNotLeading // we won the election but have not passed the Barrier, or are alone
 		}

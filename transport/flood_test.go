@@ -132,3 +132,17 @@ func TestManyAddressesCannotFloodTheLog(t *testing.T) {
 		}
 	})
 }
+
+func TestNeighbourCannotDisplaceKnownNode(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const node, neighbour = "[2001:db8::1]:0", "[2001:db8::2]:0"
+		b := newMuxBed(t, ServerConfig{})
+		go echo(b.mux.Listener(KindRaft))
+		b.dialer.Network = b.net.Host(node)
+		b.works(t, KindRaft)
+		slowHandshake := b.dialSilent(t, node, 1)
+		if open := countOpen(b.dialSilent(t, neighbour, 300)); open != 128 || countOpen(slowHandshake) != 1 {
+			t.Errorf("the neighbour holds %d handshakes, and the node %d", open, countOpen(slowHandshake))
+		}
+	})
+}

@@ -108,7 +108,8 @@ type endpoint struct {
 	call  func(ctx context.Context, c net.Conn, body []byte) (any, error)
 	hide  bool // internal errors stay in the log: the client has not authenticated
 
-	quiet *quiet // If set, a failure is logged once a minute, because a viewer can repeat the call.
+	// mayLogFailure limits how often a failure is logged. If it is nil, every failure is logged.
+	mayLogFailure func(context.Context) bool
 }
 
 func (e *endpoint) ServeHTTP(w http.ResponseWriter, r *http.Request) {
@@ -129,7 +130,7 @@ func (e *endpoint) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	if err != nil {
 		we := wireError(err)
 		if we.Code == CodeInternal {
-			if e.quiet == nil || e.quiet.allow(e.name) {
+			if e.mayLogFailure == nil || e.mayLogFailure(r.Context()) {
 				e.log.Warn("request failed", "request", e.name, "error", err)
 			}
 			if e.hide {

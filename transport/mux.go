@@ -21,6 +21,8 @@ const (
 	defaultMaxHandshakes    = 2048 // all nodes come to a new Raft leader at once
 	// maxJoins bounds the connections of hosts that have no certificate yet.
 	maxJoins = 64
+	// maxNodeHosts bounds Mux.nodeHosts.
+	maxNodeHosts = 4096
 	// maxHandshakeBytes bounds what a client may send before it is admitted. Nodes and users send about 2.5 kB.
 	maxHandshakeBytes = 8 << 10
 	// One address may have handshakesPerSource handshakes, and handshakesPerNode more for each node of the cluster,
@@ -66,6 +68,9 @@ type Mux struct {
 	mu     sync.Mutex
 	live   map[*conn]struct{}
 	closed bool
+	// nodeHosts are the addresses from which a node has connected. Their handshakes are counted apart from those of
+	// other clients in the same IPv6 network.
+	nodeHosts map[string]bool
 }
 
 // Listen opens the port and begins to accept. Close the Mux to end it.
@@ -182,7 +187,11 @@ func (m *Mux) begin(raw net.Conn) {
 		raw.Close()
 		return
 	}
-	m.pending.Add(limit.Source(raw.RemoteAddr().String()), raw, perSource, m.cfg.MaxHandshakes)
+	source := limit.Source(raw.RemoteAddr().String())
+	if host := remoteHost(raw); m.nodeHosts[host] {
+		source = "node " + host
+	}
+	m.pending.Add(source, raw, perSource, m.cfg.MaxHandshakes)
 	m.wg.Go(func() {
 		c, kind, err := m.handshake(raw)
 		m.pending.Remove(raw)
@@ -196,6 +205,11 @@ func (m *Mux) begin(raw net.Conn) {
 		}
 		m.deliver(c, kind)
 	})
+}
+
+func remoteHost(c net.Conn) string {
+	host, _, _ := net.SplitHostPort(c.RemoteAddr().String())
+	return host
 }
 
 func (m *Mux) handshake(raw net.Conn) (*conn, Kind, error) {
@@ -252,6 +266,12 @@ func (m *Mux) admit(c *conn, k Kind) error {
 		return errClosing
 	case k == KindJoin && !m.joins.TryAdd(limit.Source(c.RemoteAddr().String()), c.raw, maxJoins):
 		return errTooManyJoins
+	}
+	if c.peer.NodeID != "" {
+		if m.nodeHosts == nil || len(m.nodeHosts) >= maxNodeHosts {
+			m.nodeHosts = map[string]bool{}
+		}
+		m.nodeHosts[remoteHost(c)] = true
 	}
 	m.live[c] = struct{}{}
 	c.onClose = func() {

@@ -156,7 +156,11 @@ func NewRelayServer(log *slog.Logger, relay Relay) *RPCServer {
 			}
 			return relay(ctx, from, node, call, body)
 		}}
-		e.quiet = failures
+		e.mayLogFailure = func(ctx context.Context) bool { // A viewer can repeat a failing call without end.
+			c, _ := ctx.Value(connKey{}).(net.Conn)
+			from, _ := PeerOf(c)
+			return failures.allow(from.Key + " " + call)
+		}
 		e.within(w, r)
 	})
 	return s

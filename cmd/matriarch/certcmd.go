@@ -31,7 +31,9 @@ func (p *program) certificatesVerb() *cli.Command {
 			{
 				Name: "renew", Usage: "issue every certificate again, now",
 				Description: "Nothing is restarted and no connection ends.\nExample:\n   matriarch certificates renew",
-				Action:      func(c *cli.Context) error { return p.certificates(c, admin.CertificatesRequest{Renew: true}) },
+				Action: func(c *cli.Context) error {
+					return p.certificates(c, admin.CertificatesRequest{Renew: true})
+				},
 			},
 		},
 	}

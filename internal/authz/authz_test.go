@@ -60,7 +60,7 @@ func TestRolesForParameters(t *testing.T) {
 	cases := map[fsm.Role][]fsm.Parameters{
 		fsm.Operator: {edited("work_mem", "8MB"), edited("max_connections", "200")},
 	}
-	for _, name := range strings.Fields(`archive_command ARCHIVE_COMMAND WORK_MEM session_preload_libraries search_path
+	for name := range strings.FieldsSeq(`archive_command ARCHIVE_COMMAND WORK_MEM session_preload_libraries search_path
 		lo_compat_privileges pgaudit.log pgsodium.getkey_script plperl.on_init fsync log_directory log_statement
 		a_future_parameter work_mem.x`) {
 		cases[fsm.Admin] = append(cases[fsm.Admin], edited(name, "x"))

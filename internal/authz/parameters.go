@@ -10,7 +10,7 @@ import (
 // operatorParameters are the parameters that an operator may set. They affect performance and the use of resources.
 // None names a file, a library or a program, changes who may access what, or can lose a commit.
 //
-// Two are left out on purpose. statement_timeout can cancel the wait of COMMIT PREPARED for a synchronous standby.
+// Some are left out on purpose. statement_timeout can cancel the wait of COMMIT PREPARED for a synchronous standby.
 // log_min_duration_statement can put every statement, with its data, into the logs of a support bundle.
 var operatorParameters = strings.Fields(`
 	autovacuum autovacuum_analyze_scale_factor autovacuum_analyze_threshold autovacuum_freeze_max_age
@@ -41,7 +41,7 @@ var operatorParameters = strings.Fields(`
 	vacuum_cost_delay vacuum_cost_limit vacuum_freeze_min_age vacuum_freeze_table_age
 	wal_buffers wal_compression wal_writer_delay wal_writer_flush_after work_mem`)
 
-// viewerParameters are the further parameters whose values a viewer may see. None of them can hold a secret.
+// viewerParameters are the parameters whose values a viewer may see besides operatorParameters. None can hold a secret.
 var viewerParameters = strings.Fields(`
 	archive_mode archive_timeout citus.shard_count citus.shard_replication_factor datestyle
 	default_transaction_isolation default_transaction_read_only fsync full_page_writes hot_standby huge_pages

@@ -74,7 +74,7 @@ var validPassword = regexp.MustCompile(`^[!-~]{1,256}$`)
 func (n *node) stagePasswords(secrets map[string]string) error {
 	super, repl := secrets[identity.Superuser], secrets[identity.Replication]
 	if !validPassword.MatchString(super) || !validPassword.MatchString(repl) || len(secrets) != 2 {
-		return errors.New("exactly two passwords are needed, each of 1 to 256 printable ASCII characters without spaces")
+		return errors.New("exactly two passwords are needed, each of 1 to 256 visible ASCII characters")
 	}
 	if err := n.dir.StageSecrets(secrets); err != nil {
 		return err

@@ -27,8 +27,8 @@ func (n *node) clusterSize() int {
 	return len(n.consensus.State().Nodes)
 }
 
-// atMostViewer reports whether this node's copy of the state gives a key no role above viewer.
-func (n *node) atMostViewer(key string) bool {
+// isViewerOrUnknown reports whether this node's copy of the state gives a key no role above viewer.
+func (n *node) isViewerOrUnknown(key string) bool {
 	u, _ := n.consensus.State().UserOf(key)
 	return !u.Role.Covers(fsm.Operator)
 }
@@ -39,7 +39,7 @@ func (n *node) newUserServer() *transport.RPCServer {
 	server := transport.NewRelayServer(n.log, func(
 		ctx context.Context, from transport.Peer, to, call string, body json.RawMessage,
 	) (json.RawMessage, error) {
-		if n.atMostViewer(from.Key) {
+		if n.isViewerOrUnknown(from.Key) {
 			release, err := calls.Acquire(ctx, from.Key, callsPerViewer)
 			if err != nil {
 				return nil, refusal("the call has timed out behind other calls of the same user")
@@ -52,7 +52,7 @@ func (n *node) newUserServer() *transport.RPCServer {
 		return n.relay(ctx, from, to, call, body)
 	})
 	server.LimitUsers(func(from transport.Peer) transport.Quota {
-		if n.atMostViewer(from.Key) {
+		if n.isViewerOrUnknown(from.Key) {
 			return viewerQuota
 		}
 		return operatorQuota

@@ -72,12 +72,13 @@ func (n *node) relay(
 
 // authorizeUser returns the user who has the key, and the rule that allows the call. A call that viewers may make is
 // checked against this node's copy of the state. Any other call needs the newest state, because a node that is cut off
-// may not know that the user was removed or demoted. A viewer is refused without that read, which is a Raft entry.
+// may not know that the user was removed or demoted. Reading the newest state costs a Raft entry, so a viewer's
+// forbidden call is refused without it.
 func (n *node) authorizeUser(
 	ctx context.Context, key string, to fsm.NodeID, call string, body json.RawMessage,
 ) (u fsm.User, rule authz.Rule, err error) {
 	r := authz.Request{Caller: authz.Viewer, To: to, State: n.consensus.State()}
-	if _, err := authz.CheckCall(r, call, body); err != nil && !n.atMostViewer(key) {
+	if _, err := authz.CheckCall(r, call, body); err != nil && !n.isViewerOrUnknown(key) {
 		ctx, cancel := context.WithTimeout(ctx, newsLimit)
 		defer cancel()
 		if r.State, err = n.consensus.Read(ctx); err != nil {
