@@ -25,7 +25,7 @@ type Config struct {
 	BinDir              string            // folder of PostgreSQL's programs; empty searches the distribution's places
 	DataDir             string            // PGDATA
 	ConfigFile          string            // postgresql.conf; empty means inside DataDir
-	RunDir              string            // everything of ours that must outlive PGDATA; where only root can change it, see account.Guarded
+	RunDir              string            // holds files that must outlive PGDATA; only root may be able to change it
 	SocketDir           string            // folder of the Unix socket
 	Host                string            // address under which other nodes reach this PostgreSQL
 	Port                int               // TCP port

@@ -15,6 +15,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/admin"
 	"matriarch/internal/config"
+	"matriarch/internal/node"
 	"matriarch/internal/postgres"
 	"matriarch/internal/tty"
 	"matriarch/internal/view"
@@ -74,11 +75,11 @@ func (p *program) configValidate(c *cli.Context) error {
 	if err != nil {
 		return err
 	}
-	file := c.String("config")
-	if len(args) > 0 {
-		file = args[0]
+	file, load := c.String("config"), node.LoadConfig
+	if len(args) > 0 { // A draft may lie anywhere, because validation runs nothing that the file names.
+		file, load = args[0], config.Load
 	}
-	cfg, err := config.Load(file)
+	cfg, err := load(file)
 	if err != nil {
 		return err
 	}

@@ -57,7 +57,7 @@ func (p *program) doctorRequest(c *cli.Context, others bool) doctor.Request {
 	q := doctor.Request{ConfigFile: c.String("config"), Config: config.Default().Complete(), Find: postgres.Programs}
 	if free, err := config.Free(q.ConfigFile); err != nil || !free {
 		q.Configured = true
-		cfg, err := config.Load(q.ConfigFile)
+		cfg, err := loadConfig(c)
 		if err != nil {
 			q.ConfigErr = err.Error()
 		} else {

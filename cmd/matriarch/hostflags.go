@@ -16,6 +16,7 @@ import (
 
 	"matriarch/internal/config"
 	"matriarch/internal/identity"
+	"matriarch/internal/node"
 	"matriarch/pgmanager"
 )
 
@@ -49,6 +50,9 @@ const systemSockets = "/run/postgresql"
 // hostConfig turns the flags into a configuration, which Save validates.
 func hostConfig(c *cli.Context) (config.Config, error) {
 	cfg := config.Default()
+	if err := node.CheckNewConfigFile(c.String("config")); err != nil {
+		return cfg, err
+	}
 	cfg.Listen, cfg.Advertise, cfg.API.Listen, cfg.PostgreSQL.Listen = c.String("listen"), c.String("advertise"), c.String("api"), c.String("pg-listen")
 	cfg.StateDir, cfg.PostgreSQL.BinDir, cfg.PostgreSQL.DataDir, cfg.PostgreSQL.User = c.String("state-dir"), c.String("pg-bin"), c.String("data-dir"), c.String("pg-user")
 	cfg.Proxy.Coordinator.Listen, cfg.Proxy.Worker.Listen, cfg.Proxy.Standby.Listen = c.String("proxy-coordinator"), c.String("proxy-worker"), c.String("proxy-standby")

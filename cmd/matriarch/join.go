@@ -84,7 +84,7 @@ func join(c *cli.Context) error {
 	if err != nil {
 		return err
 	}
-	if old, err := config.Load(c.String("config")); err == nil && !c.IsSet("state-dir") {
+	if old, err := loadConfig(c); err == nil && !c.IsSet("state-dir") {
 		cfg.StateDir = old.StateDir // a repeated join need not name it again
 	}
 	dir := identity.Dir(cfg.StateDir)
@@ -240,7 +240,7 @@ func joinedBefore(dir identity.Dir, token transport.Token, cfg *config.Config, c
 	if id.ClusterID != token.ClusterID {
 		return "", fmt.Errorf("this host is node %s of cluster %s; the token is for cluster %s: nothing was changed", id.Name, id.ClusterID, token.ClusterID)
 	}
-	if old, err := config.Load(c.String("config")); err == nil { // what was configured by hand since stays
+	if old, err := loadConfig(c); err == nil { // what was configured by hand since stays
 		if c.IsSet("name") && c.String("name") != old.Node.Name || c.IsSet("group") && c.Int("group") != old.Node.Group || c.Bool("arbiter") && !old.Node.Arbiter || c.IsSet("group") && old.Node.Arbiter {
 			return "", fmt.Errorf("this host is node %s already and cannot become %s: nothing was changed; take it out with `matriarch remove %s` first, then join with an empty state directory",
 				called(old.Node), strings.TrimSuffix(called(cfg.Node), ","), old.Node.Name)

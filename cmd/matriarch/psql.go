@@ -166,19 +166,21 @@ func psql(c *cli.Context, at place, ci pgconf.Conninfo, more []string) error {
 	return syscall.Exec(path, append([]string{"psql", "-d", ci.String()}, more...), env) //nolint:gosec // the person's own words
 }
 
-// findPsql prefers the psql in binDir to the one in PATH. Root does not run a psql in binDir that another account, such
-// as PostgreSQL's, can replace.
+// findPsql prefers the psql in binDir to the one in PATH. Root runs no psql that another account, such as PostgreSQL's,
+// can replace.
 func findPsql(binDir string) (string, error) {
-	own, hint := filepath.Join(binDir, "psql"), "install PostgreSQL's client programs"
-	if _, err := os.Stat(own); err == nil && binDir != "" {
-		if account.Guarded(own) == nil {
-			return own, nil
+	var refusal error
+	for _, name := range []string{filepath.Join(binDir, "psql"), "psql"} {
+		path, err := exec.LookPath(name)
+		if err != nil {
+			continue
 		}
-		hint = "root does not run " + own + ", which another account can replace: " + hint
+		if refusal = account.CheckOnlyRootCanChange(path); refusal == nil {
+			return path, nil
+		}
 	}
-	path, err := exec.LookPath("psql")
-	if err != nil {
-		return "", fmt.Errorf("psql: %w: %s", err, hint)
+	if refusal != nil {
+		return "", fmt.Errorf("psql: %w", refusal)
 	}
-	return path, nil
+	return "", fmt.Errorf("psql: %w: install PostgreSQL's client programs", exec.ErrNotFound)
 }

@@ -9,7 +9,6 @@ import (
 
 	"matriarch/consensus"
 	"matriarch/fsm"
-	"matriarch/internal/config"
 	"matriarch/internal/identity"
 	"matriarch/internal/view"
 )
@@ -32,7 +31,7 @@ func recoverVerb() *cli.Command {
 }
 
 func recoverNode(c *cli.Context) error {
-	cfg, err := config.Load(c.String("config"))
+	cfg, err := loadConfig(c)
 	if err != nil {
 		return err
 	}

@@ -3,7 +3,6 @@ package main
 import (
 	"github.com/urfave/cli/v2"
 
-	"matriarch/internal/config"
 	"matriarch/internal/node"
 	"matriarch/internal/obs"
 )
@@ -15,7 +14,7 @@ func runVerb() *cli.Command {
 		Description: "Runs until it is stopped. SIGTERM ends matriarch and leaves PostgreSQL running under its sentinel: start matriarch again within the time of a lease (ttl) " +
 			"and clients notice nothing. SIGHUP does both, and so reads the configuration again, if that is valid. SIGINT ends the whole node cleanly: a primary is handed over first (stop.handover_timeout), then PostgreSQL is stopped.\nExample: matriarch run --config /etc/matriarch/matriarch.yml",
 		Action: func(c *cli.Context) error {
-			cfg, err := config.Load(c.String("config"))
+			cfg, err := loadConfig(c)
 			if err != nil {
 				return err
 			}

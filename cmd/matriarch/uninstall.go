@@ -35,7 +35,7 @@ func (p *program) uninstallVerb() *cli.Command {
 }
 
 func (p *program) uninstall(c *cli.Context) error {
-	cfg, err := config.Load(c.String("config"))
+	cfg, err := loadConfig(c)
 	if err != nil {
 		return err
 	}

@@ -163,8 +163,29 @@ func TestDecides(t *testing.T) {
 		if got, err := Decides(path); got != want || err != nil {
 			t.Errorf("%s: uid %d, want %d: %v", path, got, want, err)
 		}
-		if err := Guarded(path); (err == nil) != (want == 0) {
+		if err := CheckOnlyRootCanChange(path); (err == nil) != (want == 0) {
 			t.Errorf("%s: %v", path, err)
+		}
+		creatable := want == 0 || path == filepath.Join(sticky, "x")
+		if err := CheckOnlyRootCanChangeOnceCreated(path); (err == nil) != creatable {
+			t.Errorf("%s, once created: %v", path, err)
+		}
+	}
+}
+
+func TestWriteBitsOfFileCount(t *testing.T) {
+	dir, _ := house(t)
+	file := filepath.Join(dir, "secret")
+	for _, tc := range []struct {
+		mode    os.FileMode
+		gid     int
+		refused bool
+	}{{0o640, 4711, false}, {0o660, 0, false}, {0o660, 4711, true}, {0o602, 0, true}} {
+		if err := errors.Join(os.Chown(file, 0, tc.gid), os.Chmod(file, tc.mode)); err != nil {
+			t.Fatal(err)
+		}
+		if err := CheckOnlyRootCanChange(file); (err != nil) != tc.refused {
+			t.Errorf("mode %o, group %d: %v", tc.mode, tc.gid, err)
 		}
 	}
 }

@@ -28,8 +28,11 @@ const nobody = 65534
 // confined is set once: the identity that all threads have since, and the rules for those that get root's back.
 var confined atomic.Pointer[wall]
 
+// noRuleset means that Landlock does not restrict a thread, either by choice or because the kernel has no Landlock.
+const noRuleset = -1
+
 type wall struct {
-	rules     int      // a descriptor; -1: this kernel has no Landlock
+	rules     int      // the descriptor of a Landlock ruleset, or noRuleset
 	creatable []string // see Places.Create
 }
 
@@ -65,7 +68,7 @@ func Confine(p Places) (walled bool, err error) {
 	runtime.KeepAlive(&head)
 	runtime.KeepAlive(&data)
 	confined.Store(&wall{rules, p.Create})
-	return rules >= 0, nil
+	return rules != noRuleset, nil
 }
 
 func capabilities(kept []uint) (unix.CapUserHeader, [2]unix.CapUserData) {
@@ -104,12 +107,13 @@ func Own(f func() error) error {
 func (a Account) WithCreateRights(dir string, create func() error) error {
 	w := confined.Load()
 	switch {
-	case Guarded(filepath.Dir(dir)) != nil, w != nil && !slices.Contains(w.creatable, dir):
+	case CheckOnlyRootCanChange(filepath.Dir(dir)) != nil, w != nil && !slices.Contains(w.creatable, dir):
 		return a.Do(create)
 	case w == nil:
 		return create()
 	}
-	return (&wall{rules: -1}).run(create)
+	unrestricted := wall{rules: noRuleset}
+	return unrestricted.run(create)
 }
 
 // run calls f on a new thread that has root's file identity within the wall's rules.
@@ -130,7 +134,7 @@ func (w *wall) enter() error {
 	if err := identify(0, 0, nil); err != nil {
 		return fmt.Errorf("take the rights of root: %w", err)
 	}
-	if w.rules < 0 {
+	if w.rules == noRuleset {
 		return nil
 	}
 	if err := unix.Prctl(unix.PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0); err != nil {
@@ -150,11 +154,11 @@ const (
 	first = 1<<13 - 1 // all that the first version knows
 )
 
-// rules makes the set; -1 where the kernel has none.
+// rules makes the set; noRuleset where the kernel has none.
 func (p Places) rules() (int, error) {
 	version, _, errno := syscall.Syscall(unix.SYS_LANDLOCK_CREATE_RULESET, 0, 0, unix.LANDLOCK_CREATE_RULESET_VERSION)
 	if errno != 0 {
-		return -1, nil //nolint:nilerr // the answer of a kernel without it
+		return noRuleset, nil //nolint:nilerr // the answer of a kernel without it
 	}
 	all := uint64(first)
 	if version >= 2 {

@@ -164,7 +164,7 @@ func controllingAccount(path string) (Account, error) {
 		return Account{}, err
 	}
 	if uid == Others {
-		return Account{}, Guarded(path)
+		return Account{}, CheckOnlyRootCanChange(path)
 	}
 	return Numbered(uid)
 }
@@ -172,18 +172,32 @@ func controllingAccount(path string) (Account, error) {
 // Others is what Decides answers where several accounts may change what a path leads to.
 const Others = ^uint32(0)
 
-// Guarded refuses a path that others than root could change: what lies there decides what root does, and holds the cluster's keys. To a process
-// without the rights of root it is all the same.
-func Guarded(path string) error {
-	uid, err := Decides(path)
-	if err != nil || uid == 0 || os.Geteuid() != 0 {
+// CheckOnlyRootCanChange returns an error if an account other than root can change where an absolute path leads, or can
+// write to the file or directory there. It refuses nothing if this process does not run as root.
+func CheckOnlyRootCanChange(path string) error {
+	w, err := follow(path)
+	if err != nil || os.Geteuid() != 0 || w.uid == 0 && !w.writableFile {
 		return err
 	}
 	who := "other accounts"
-	if uid != Others {
-		who = fmt.Sprintf("uid %d", uid)
+	if w.uid != Others && !w.writableFile {
+		who = fmt.Sprintf("uid %d", w.uid)
 	}
-	return fmt.Errorf("%s can be changed by %s, who could become root by it: choose a directory whose whole path belongs to root and is not writable by others", path, who)
+	return fmt.Errorf("%s can be changed by %s, who could become root by it: "+
+		"choose a path that belongs to root all the way and is not writable by others", path, who)
+}
+
+// CheckOnlyRootCanChangeOnceCreated is CheckOnlyRootCanChange for a path that root is about to create. It also accepts
+// an unused name in a sticky directory such as /tmp, so the path must be checked again before its content is trusted.
+func CheckOnlyRootCanChangeOnceCreated(path string) error {
+	if w, err := follow(path); err == nil && w.uid == Others {
+		next, _ := cut(w.rest)
+		_, missing := os.Lstat(filepath.Join(w.at, next))
+		if dir, err := os.Stat(w.at); err == nil && dir.Mode()&fs.ModeSticky != 0 && os.IsNotExist(missing) {
+			return nil
+		}
+	}
+	return CheckOnlyRootCanChange(path)
 }
 
 // maxLinks is where the kernel gives up, too.
@@ -215,6 +229,8 @@ type way struct {
 	at   string // without links
 	link bool   // at is a link of another account's, and was not followed
 	rest string // of the path, from at on
+
+	writableFile bool // at is a regular file of root's that other accounts can write to
 }
 
 func follow(path string) (w way, err error) {
@@ -256,7 +272,7 @@ func walk(path string) (way, error) {
 			}
 			continue
 		case kind != unix.S_IFDIR:
-			return way{at: at, rest: rest}, nil
+			return way{at: at, rest: rest, writableFile: kind == unix.S_IFREG && writable(at, &st)}, nil
 		case writable(at, &st) && (st.Mode&unix.S_ISVTX == 0 || !rootHas(at, rest)):
 			return way{uid: Others, at: at, rest: rest}, nil
 		}
@@ -268,16 +284,16 @@ func walk(path string) (way, error) {
 	}
 }
 
-// writable reports whether others than root, or than the group of root, may make entries in a folder. Where it has an access list, the group's
-// right to write stands for everybody's who is named there.
-func writable(dir string, st *unix.Stat_t) bool {
+// writable reports whether accounts other than root and its group may write to a file or directory. With an access
+// control list, the group's write bit stands for every account that the list names.
+func writable(path string, st *unix.Stat_t) bool {
 	switch {
 	case st.Mode&0o002 != 0:
 		return true
 	case st.Mode&0o020 == 0:
 		return false
 	}
-	list, err := unix.Lgetxattr(dir, "system.posix_acl_access", nil)
+	list, err := unix.Lgetxattr(path, "system.posix_acl_access", nil)
 	return st.Gid != 0 || (err == nil && list > 0)
 }
 

@@ -39,7 +39,7 @@ func disks(cfg config.Config, server account.Account) []Disk {
 		var st unix.Stat_t
 		var sf unix.Statfs_t
 		as := server
-		if account.Guarded(d.Path) == nil {
+		if account.CheckOnlyRootCanChange(d.Path) == nil {
 			as = account.Account{}
 		}
 		err := as.Do(func() error {

@@ -13,7 +13,7 @@ import (
 func CheckFolders(cfg config.Config) error {
 	var errs []error
 	for key, dir := range map[string]string{"state_dir": cfg.StateDir, "raft_dir": cfg.RaftDir, "sentinel.socket": filepath.Dir(cfg.Sentinel.Socket)} {
-		if err := account.Guarded(dir); err != nil {
+		if err := account.CheckOnlyRootCanChange(dir); err != nil {
 			errs = append(errs, fmt.Errorf("%s: %w", key, err))
 		}
 	}

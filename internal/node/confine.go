@@ -41,7 +41,7 @@ func rootPlaces(cfg config.Config, configFile string) account.Places {
 		Create: []string{pg.SocketDir, logBase, pgconf.DefaultLogDirectory(logBase)},
 	}
 	for _, dataDir := range []string{pg.DataDir, behind(pg.DataDir)} {
-		if account.Guarded(filepath.Dir(dataDir)) == nil {
+		if account.CheckOnlyRootCanChange(filepath.Dir(dataDir)) == nil {
 			p.Entries = append(p.Entries, above(dataDir))
 		}
 	}
@@ -52,26 +52,14 @@ func rootPlaces(cfg config.Config, configFile string) account.Places {
 		if file == "" {
 			continue
 		}
-		if account.Guarded(file) == nil {
+		if uid, err := account.Decides(file); err == nil && uid == 0 {
 			p.Read = append(p.Read, filepath.Dir(file), filepath.Dir(behind(file)))
-		} else if account.Guarded(filepath.Dir(file)) == nil { // A file of root's may replace the present one.
+		} else if account.CheckOnlyRootCanChange(filepath.Dir(file)) == nil {
+			// A file of root's may replace the present one.
 			p.Read = append(p.Read, filepath.Dir(file))
 		}
 	}
 	return p
-}
-
-// checkConfigFile refuses a configuration file that an account other than root can replace. The file names every path
-// that root works on.
-func checkConfigFile(file string) error {
-	path, err := filepath.Abs(file)
-	if err == nil {
-		err = account.Guarded(path)
-	}
-	if err != nil {
-		return fmt.Errorf("configuration file: %w", err)
-	}
-	return nil
 }
 
 // behind resolves the symbolic links of a path if root alone controls them, and otherwise returns the path.

@@ -5,6 +5,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"testing"
 
 	"matriarch/internal/config"
@@ -32,5 +33,19 @@ func TestRootPlacesAreNarrow(t *testing.T) {
 	rules := slices.Compact(slices.Concat(p.Own, p.Entries, p.Read))
 	if want := []string{cfg.StateDir, cfg.RaftDir, etc}; !slices.Equal(rules, want) {
 		t.Errorf("Landlock allows %v, want %v", rules, want)
+	}
+}
+
+// The agent would exit after the reload, and could not start again.
+func TestReloadRefusesFileThatOthersCanChange(t *testing.T) {
+	if os.Geteuid() != 0 {
+		t.Skip("only root has rights to protect")
+	}
+	file := filepath.Join(t.TempDir(), "matriarch.yml")
+	if err := errors.Join(os.WriteFile(file, nil, 0o600), os.Chown(file, 4711, 0)); err != nil {
+		t.Fatal(err)
+	}
+	if err := reloadable(config.Default(), file); err == nil || !strings.Contains(err.Error(), "changed by uid 4711") {
+		t.Errorf("the reload answers %v", err)
 	}
 }

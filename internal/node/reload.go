@@ -7,6 +7,7 @@ import (
 
 	"matriarch/internal/account"
 	"matriarch/internal/config"
+	"matriarch/internal/identity"
 	"matriarch/internal/postgres"
 )
 
@@ -29,13 +30,14 @@ var lasting = []struct {
 func reloadable(now config.Config, file string) error {
 	var next config.Config
 	err := account.Own(func() (err error) {
-		next, err = config.Load(file)
+		next, err = LoadConfig(file)
 		return err
 	})
 	if err != nil {
 		return err
 	}
-	return errors.Join(append(outlast(now.Complete(), next.Complete()), postgres.CheckHBA(next))...)
+	errs := outlast(now.Complete(), next.Complete())
+	return errors.Join(append(errs, postgres.CheckHBA(next), identity.CheckFolders(next))...)
 }
 
 // outlast tells what PostgreSQL goes on with, whatever the file says by now.

@@ -38,7 +38,7 @@ func Run(ctx context.Context, cfg config.Config, file string, log *slog.Logger) 
 	if err := slacken(); err != nil {
 		log.Debug("could not set the timer slack", "error", err)
 	}
-	if err := errors.Join(checkConfigFile(file), identity.CheckFolders(cfg)); err != nil {
+	if err := identity.CheckFolders(cfg); err != nil {
 		return err
 	}
 	started := postgres.AsStarted(ctx, cfg)

@@ -1,0 +1,50 @@
+package node
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+
+	"matriarch/internal/account"
+	"matriarch/internal/config"
+)
+
+// LoadConfig is config.Load for every caller that acts on the configuration. As root it refuses a file that another
+// account can change, because the file names the programs that root runs and the paths that root works on. The error
+// for a missing file wraps fs.ErrNotExist.
+func LoadConfig(file string) (config.Config, error) {
+	refusal := checkConfigFile(file, account.CheckOnlyRootCanChange)
+	if refusal == nil {
+		return config.Load(file)
+	}
+	if _, err := os.Stat(file); errors.Is(err, fs.ErrNotExist) {
+		return config.Config{}, fmt.Errorf("read configuration: %w", err)
+	}
+	return config.Config{}, refusal
+}
+
+// CheckNewConfigFile returns an error if LoadConfig would refuse the file after this process has written it.
+func CheckNewConfigFile(file string) error {
+	return checkConfigFile(file, account.CheckOnlyRootCanChangeOnceCreated)
+}
+
+func checkConfigFile(file string, check func(path string) error) error {
+	if os.Geteuid() != 0 {
+		return nil
+	}
+	var err error
+	if !filepath.IsAbs(file) {
+		var dir string
+		dir, err = os.Getwd()
+		file = dir + "/" + file // filepath.Abs would remove "link/..", which the kernel follows.
+	}
+	if err == nil {
+		err = check(file)
+	}
+	if err != nil {
+		return fmt.Errorf("configuration file: %w", err)
+	}
+	return nil
+}
