@@ -4,7 +4,6 @@ import (
 	"encoding/json"
 	"maps"
 	"slices"
-	"strings"
 
 	"matriarch/fsm"
 	"matriarch/internal/admin"
@@ -74,19 +73,11 @@ func redactValues(values map[string]string) map[string]string {
 	return values
 }
 
-// authenticationMethods are those of pg_hba.conf.
-var authenticationMethods = strings.Fields(
-	"trust reject scram-sha-256 md5 password gss sspi ident peer ldap radius cert pam bsd oauth")
-
 // RedactHBALine cuts a line of pg_hba.conf off after the authentication method. Options and comments may hold secrets.
-func RedactHBALine(line string) string {
-	const firstMethodField = 3 // The method of a "local" line follows its type, database and user.
-	fields := strings.Fields(line)
-	for i, field := range fields {
-		followsMethod := i > firstMethodField && slices.Contains(authenticationMethods, fields[i-1])
-		if followsMethod || strings.ContainsAny(field, "=#") {
-			return strings.Join(append(fields[:i], "("+Hidden+")"), " ")
-		}
+func RedactHBALine(text string) string {
+	line := fsm.ParseAuthLine(text)
+	if visible := line.WithoutOptions(); visible != line.String() {
+		return visible + " (" + Hidden + ")"
 	}
-	return line
+	return line.String()
 }

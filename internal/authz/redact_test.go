@@ -46,7 +46,7 @@ func TestRedactHBALine(t *testing.T) {
 		`host all all all radius radiussecrets="a, b"`: "host all all all radius (hidden)",
 		"host all all all radius radiussecrets = a":    "host all all all radius (hidden)",
 		"host all all all ldap,ldapbindpasswd=s3cr3t":  "host all all all (hidden)",
-		"host all all all md5# the password is x":      "host all all all (hidden)",
+		"host all all all md5# the password is x":      "host all all all md5",
 	} {
 		if got := RedactHBALine(line); got != want {
 			t.Errorf("RedactHBALine(%q) = %q, want %q", line, got, want)
