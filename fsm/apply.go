@@ -71,11 +71,11 @@ func Apply(s *State, index uint64, data []byte) (*State, Result) {
 		return s.at(index), done
 	}
 	next := entry{s.clone(cmd), index, env.At}
-	cmd, res := admitText(cmd)
+	cmd, res := checkOrSanitizeText(cmd)
 	if res.OK {
 		res = next.apply(cmd)
 	}
-	res.Reason = messageRule.sanitize(res.Reason) // A refusal may quote the command, and is remembered.
+	res.Reason = messageRule.sanitize(res.Reason) // A refusal may quote the command.
 	if !res.OK {                                  // handlers may have touched the copy before they refused
 		next.State = s.at(index)
 	}
@@ -95,7 +95,9 @@ func (s *State) at(index uint64) *State {
 	return &c
 }
 
+// remember stores the answer for a proposer that repeats its request. That proposer gets a shortened reason.
 func (s *State) remember(id string, res Result) {
+	res.Reason = rememberedRule.sanitize(res.Reason)
 	keep := s.Requests
 	if len(keep) >= maxRequests {
 		keep = keep[len(keep)-maxRequests+1:]
@@ -117,8 +119,7 @@ func (e entry) apply(cmd Command) Result {
 	case NodeRemove:
 		return e.nodeRemove(c)
 	case TokenPut:
-		e.Tokens[c.Token.ID] = c.Token
-		return done
+		return e.tokenPut(c)
 	case TokenDrop:
 		return e.tokenDrop(c)
 	case SettingsPut:
@@ -233,7 +234,9 @@ func (e entry) bootstrap(c Bootstrap) Result {
 	}
 	e.Cluster = Cluster{ID: c.ClusterID, Incarnation: c.Incarnation, Gate: c.since(), Settings: c.Settings, Origin: c.Origin}
 	if c.Token != nil {
-		e.Tokens[c.Token.ID] = *c.Token
+		if res := e.tokenPut(TokenPut{*c.Token}); !res.OK {
+			return res
+		}
 	}
 	return e.putNode(c.Node)
 }

@@ -1,5 +1,25 @@
 package fsm
 
+import "regexp"
+
+// These limits keep the state small enough for one answer of a node, on which 'matriarch ca rotate' depends.
+const (
+	maxTokens = 1000
+	maxUsers  = 1000
+)
+
+// plainIdentifier matches the id of a token, and the hash of a secret or a key.
+var plainIdentifier = regexp.MustCompile(`^[A-Za-z0-9_.:-]{0,128}$`)
+
+const plainIdentifierHint = "use up to 128 letters, digits, dots, colons, hyphens and underscores"
+
+func (t Token) checkIdentifiers() Result {
+	if !plainIdentifier.MatchString(t.ID) || !plainIdentifier.MatchString(t.Hash) {
+		return refuse("token %.40q has an invalid id or hash: %s", t.ID, plainIdentifierHint)
+	}
+	return done
+}
+
 func (e entry) join(c Join) Result {
 	t, ok := e.Tokens[c.Token]
 	_, known := e.Nodes[c.Node.ID]
@@ -19,6 +39,18 @@ func (e entry) join(c Join) Result {
 		t.Uses--
 		e.Tokens[c.Token] = t
 	}
+	return done
+}
+
+func (e entry) tokenPut(c TokenPut) Result {
+	if res := c.Token.checkIdentifiers(); !res.OK {
+		return res
+	}
+	if _, known := e.Tokens[c.Token.ID]; !known && len(e.Tokens) >= maxTokens {
+		return refuse("the cluster has %d join tokens already, including expired ones: "+
+			"revoke some with 'matriarch token revoke'", len(e.Tokens))
+	}
+	e.Tokens[c.Token.ID] = c.Token
 	return done
 }
 

@@ -3,6 +3,7 @@ package fsm
 import (
 	"cmp"
 	"encoding/json"
+	"iter"
 	"reflect"
 	"slices"
 	"strings"
@@ -11,23 +12,32 @@ import (
 // Every string of every command passes through this file before the command is applied. So no text can add a line or an
 // escape sequence to the history, or make the state grow without bound.
 
-// These limits are in bytes.
+// These limits are in bytes. Sanitized text is measured as JSON encodes it, which takes up to six bytes for one.
 const (
-	maxName      = 1 << 10  // The limit applies to each string of a command that is checked.
-	maxMessage   = 4 << 10  // The limit applies to each string of a command that is sanitized.
-	maxWarnings  = 16 << 10 // The limit applies to Report.Doubts.
-	maxNode      = 64 << 10 // The limit applies to a Node in JSON.
-	maxRequestID = 128
+	maxName             = 1 << 10  // The limit applies to each string of a command that is checked.
+	maxMessage          = 4 << 10  // The limit applies to each string of a command that is sanitized.
+	maxWarnings         = 16 << 10 // The limit applies to Report.Doubts.
+	maxNode             = 64 << 10 // The limit applies to a Node in JSON.
+	maxRequestID        = 128
+	maxRememberedReason = 512 // The limit applies to a refusal in State.Requests.
 )
 
-// admitText refuses or sanitizes the text of a freshly decoded command, which it may change in place.
+// checkOrSanitizeText refuses or sanitizes the text of a freshly decoded command, which it may change in place.
 //
 // A command that names or configures something is refused, because a changed name would mean something else. Any other
 // command is sanitized: a lease must be released, and a backup must end, whatever error message comes with it.
-func admitText(c Command) (Command, Result) {
+//
+// The key of an item to be removed stays as it is. A forged snapshot can contain any key, and its item must be
+// removable. Such a key reaches the state only in a refusal or in the history, and both are sanitized.
+func checkOrSanitizeText(c Command) (Command, Result) {
 	v := reflect.New(reflect.TypeOf(c)).Elem()
 	v.Set(reflect.ValueOf(c))
-	switch c.(type) {
+	switch c := c.(type) {
+	case TokenDrop, UserDrop, NodeRemove, SlotDrop:
+		return c, done
+	case OperationDrop:
+		c.Reason = messageRule.sanitize(c.Reason)
+		return c, done
 	case Bootstrap, Join, NodePut, TokenPut, UserPut, UserLogin, SettingsPut, ParametersPut, GroupSet, OperationPut,
 		MaintenanceSet, SlotPut, BackupBegin, RestoreBegin, RestoreTestBegin, PointMade:
 		res := done
@@ -60,10 +70,11 @@ type textRule struct {
 }
 
 var (
-	nameRule      = textRule{maxBytes: maxName}
-	messageRule   = textRule{maxBytes: maxMessage}
-	warningsRule  = textRule{maxBytes: maxWarnings, controls: "\n"}
-	parameterRule = textRule{maxBytes: maxParameters, controls: "\t"}
+	nameRule       = textRule{maxBytes: maxName}
+	messageRule    = textRule{maxBytes: maxMessage}
+	rememberedRule = textRule{maxBytes: maxRememberedReason}
+	warningsRule   = textRule{maxBytes: maxWarnings, controls: "\n"}
+	parameterRule  = textRule{maxBytes: maxParameters, controls: "\t"}
 )
 
 // forbids reports whether r can end a line, control a terminal or reorder text. The ranges are written out, because all
@@ -100,12 +111,32 @@ func (rule textRule) sanitize(text string) string {
 		}
 		return r
 	}, text)
-	if len(text) <= rule.maxBytes {
+	if countFitting(slices.All([]byte(text)), rule.maxBytes) == len(text) {
 		return text
 	}
 	const gap = " ... "
 	half := (rule.maxBytes - len(gap)) / 2
-	return strings.ToValidUTF8(text[:half]+gap+text[len(text)-half:], "")
+	head, tail := countFitting(slices.All([]byte(text)), half), countFitting(slices.Backward([]byte(text)), half)
+	return strings.ToValidUTF8(text[:head]+gap+text[len(text)-tail:], "")
+}
+
+// countFitting returns how many of the first bytes of a text take at most limit bytes in JSON.
+func countFitting(text iter.Seq2[int, byte], limit int) (count int) {
+	for _, c := range text {
+		switch c {
+		case '<', '>', '&':
+			limit -= len(`\u003c`)
+		case '"', '\\', '\n', '\t':
+			limit -= len(`\n`)
+		default:
+			limit--
+		}
+		if limit < 0 {
+			break
+		}
+		count++
+	}
+	return count
 }
 
 // stringVisitor returns the replacement of a string. field is the name of the innermost struct field around the string.

@@ -103,6 +103,12 @@ func (e entry) userPut(c UserPut) Result {
 		return refuse("role %q: use viewer, operator or admin", u.Role)
 	case !known && u.Token == nil:
 		return refuse("user %s is not known", u.Name)
+	case !known && len(e.Users) >= maxUsers:
+		return refuse("the cluster has %d users already: remove some with 'matriarch user remove'", len(e.Users))
+	case u.Token != nil:
+		if res := u.Token.checkIdentifiers(); !res.OK {
+			return res
+		}
 	}
 	u.Key = old.Key
 	if u.Token == nil && !c.RevokeToken {
@@ -117,6 +123,9 @@ func (e entry) userPut(c UserPut) Result {
 }
 
 func (e entry) userLogin(c UserLogin) Result {
+	if !plainIdentifier.MatchString(c.Key) {
+		return refuse("the key's hash %.40q is invalid: %s", c.Key, plainIdentifierHint)
+	}
 	if u, taken := e.UserOf(c.Key); taken {
 		return refuse("the key is that of user %s: log in with a new one", u.Name)
 	}

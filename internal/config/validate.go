@@ -193,10 +193,16 @@ func (ps *problems) userTags(t Tags) {
 		} else if near := closest(name, known); near != "" {
 			ps.add(path, "did you mean %s? A tag of your own must not look like one of Matriarch's", near)
 		}
-		if value := t.User[name]; len(value) > maxTagValue || strings.ContainsFunc(value, unicode.IsControl) {
+		if value := t.User[name]; len(value) > maxTagValue || strings.ContainsFunc(value, isForbiddenInText) {
 			ps.add(path, "a tag's value must be one line of at most %d bytes, without control characters", maxTagValue)
 		}
 	}
+}
+
+// isForbiddenInText reports whether the replicated state refuses r, which can end a line, control a terminal or reorder
+// text. The ranges are those of fsm/text.go.
+func isForbiddenInText(r rune) bool {
+	return unicode.IsControl(r) || 0x2028 <= r && r <= 0x202e || 0x2066 <= r && r <= 0x2069
 }
 
 func (ps *problems) addresses(c Config) {
