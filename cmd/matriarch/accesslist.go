@@ -37,7 +37,7 @@ type accessItem struct {
 	Kind  accessKind `json:"kind"`
 	Name  string     `json:"name"`
 	Value string     `json:"value"`
-	// Removal is a shell command that removes the item, with all arguments quoted.
+	// Removal is a shell command that removes the item, with all arguments quoted, or else a shell comment.
 	Removal string `json:"remove_with"`
 }
 
@@ -53,6 +53,10 @@ func listAccess(s *fsm.State) []accessItem {
 		items = append(items, listParameters(s, scope, s.Cluster.Tuning.Scopes[scope])...)
 	}
 	items = append(items, listSettings(s.Cluster.Settings)...)
+	if source := s.Cluster.Origin.Source; source != nil {
+		const advice = "# This cannot be removed. If you do not recognize it, never use 'matriarch join --from-backup'."
+		items = append(items, accessItem{accessSetting, "backup program of the original cluster", source.Tool, advice})
+	}
 	for _, id := range s.GroupIDs() {
 		items = append(items, listGroupItems(s.Groups[id])...)
 	}
@@ -195,8 +199,8 @@ func printAccess(w io.Writer, items []accessItem) {
 	}
 }
 
-// describeMissing returns one line, after the prefix, for each of items that others does not contain.
-func describeMissing(prefix string, items, others []accessItem) string {
+// formatItemsNotIn returns one line, after the prefix, for each of items that others does not contain.
+func formatItemsNotIn(prefix string, items, others []accessItem) string {
 	var b strings.Builder
 	for _, item := range items {
 		if !slices.Contains(others, item) {
@@ -226,11 +230,11 @@ func commandOn(operand string, args ...string) string {
 
 // commandLine returns a matriarch command that is safe to paste into a shell, whatever the arguments contain.
 func commandLine(args ...string) string {
-	line := "matriarch"
+	words := []string{"matriarch"}
 	for _, arg := range args {
-		line += " " + quoteForShell(arg)
+		words = append(words, quoteForShell(arg))
 	}
-	return line
+	return strings.Join(words, " ")
 }
 
 var plainShellWord = regexp.MustCompile(`^[A-Za-z0-9_./:-][A-Za-z0-9_./:=-]*$`)

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"bytes"
 	"errors"
 	"fmt"
 	"io"
@@ -33,6 +34,23 @@ type caRotation struct {
 type caKeyPair struct {
 	fingerprint string
 	cert, key   []byte
+	variants    map[fsm.NodeID]caKeyPair // the nodes that have another certificate for the same key
+}
+
+// forNode returns the CA with the certificate that the node has, or is to get.
+func (ca caKeyPair) forNode(id fsm.NodeID) caKeyPair {
+	if variant, ok := ca.variants[id]; ok {
+		return variant
+	}
+	return ca
+}
+
+// buildRequest returns the request for one step of the rotation to the CA.
+func (ca caKeyPair) buildRequest(step string) admin.KeysRequest {
+	if step == admin.KeysTrust {
+		return admin.KeysRequest{Do: step, Cert: ca.cert, Key: ca.key}
+	}
+	return admin.KeysRequest{Do: step, CA: ca.fingerprint}
 }
 
 func (p *program) caRotate(c *cli.Context) error {
@@ -210,7 +228,7 @@ func (r *caRotation) revokeCredentials(s *fsm.State) error {
 // checkAccessUnchanged returns an error that lists how the items in s differ from those that the operator reviewed.
 func checkAccessUnchanged(s *fsm.State, reviewed []accessItem) error {
 	now := listAccess(s)
-	changes := describeMissing("- ", reviewed, now) + describeMissing("+ ", now, reviewed)
+	changes := formatItemsNotIn("- ", reviewed, now) + formatItemsNotIn("+ ", now, reviewed)
 	if changes == "" {
 		return nil
 	}
@@ -220,9 +238,10 @@ func checkAccessUnchanged(s *fsm.State, reviewed []accessItem) error {
 }
 
 // findUnfinishedRotation returns the fingerprint of the CA that an unfinished rotation leads to, and a database node
-// that has the CA's key. The fingerprint is empty if there is no such rotation.
+// that has the CA's key. The fingerprint is empty if there is no such rotation. Nodes may sign with
+// different CAs: they have answered the same caller, so they can all be given a new CA.
 func findUnfinishedRotation(s *fsm.State, answers map[fsm.NodeID]admin.KeysAnswer) (string, fsm.Node, error) {
-	staged, signing := map[string]fsm.Node{}, map[string]bool{}
+	staged := map[string]fsm.Node{}
 	for _, n := range s.Servers() {
 		a, answered := answers[n.ID]
 		switch {
@@ -233,7 +252,6 @@ func findUnfinishedRotation(s *fsm.State, answers map[fsm.NodeID]admin.KeysAnswe
 		case a.Report.Next != "":
 			staged[a.Report.Next] = n
 		}
-		signing[a.Report.Signing] = true
 	}
 	if len(staged) > 1 {
 		return "", fsm.Node{}, fmt.Errorf("ca rotate refused: %d different rotations are unfinished: make sure that "+
@@ -242,10 +260,6 @@ func findUnfinishedRotation(s *fsm.State, answers map[fsm.NodeID]admin.KeysAnswe
 	for fingerprint, n := range staged {
 		return fingerprint, n, nil
 	}
-	if len(signing) > 1 {
-		return "", fsm.Node{}, errors.New("ca rotate refused: nodes disagree about the CA and no rotation is under " +
-			"way: see 'matriarch certificates show'; nodes that were down have to join again")
-	}
 	return "", fsm.Node{}, nil
 }
 
@@ -253,20 +267,42 @@ func findUnfinishedRotation(s *fsm.State, answers map[fsm.NodeID]admin.KeysAnswe
 func (r *caRotation) finishEarlierRotation(
 	s *fsm.State, answers map[fsm.NodeID]admin.KeysAnswer, fingerprint string, holder fsm.Node,
 ) error {
-	// A node that has staged yet another CA would refuse every step, and --abandon is no longer possible.
+	ca, err := r.fetchCA(holder, fingerprint)
+	if err != nil {
+		return err
+	}
+	// An attacker can give each node another certificate for the same key. Each node then continues with its own.
+	ca.variants = map[fsm.NodeID]caKeyPair{}
 	for id, a := range answers {
-		if next := a.Report.Next; next != "" && next != fingerprint {
+		for _, held := range []string{a.Report.Signing, a.Report.Next} {
+			if held == "" || held == fingerprint {
+				continue
+			}
+			other, err := r.fetchCA(s.Nodes[id], held)
+			if err != nil {
+				return err
+			}
+			if bytes.Equal(other.key, ca.key) {
+				ca.variants[id] = other
+			}
+		}
+		// A node that has staged yet another CA would refuse every step, and --abandon is no longer possible.
+		if next := a.Report.Next; next != "" && next != ca.forNode(id).fingerprint {
 			forget := admin.KeysRequest{Do: admin.KeysForget, CA: next}
 			if _, err := r.cl.Keys(r.c.Context, s.Nodes[id], forget); err != nil {
 				return fmt.Errorf("ca rotate: discard the CA %s: %w", next, err)
 			}
 		}
 	}
+	return r.rotateTo(ca, "the unfinished rotation's CA")
+}
+
+func (r *caRotation) fetchCA(holder fsm.Node, fingerprint string) (caKeyPair, error) {
 	a, err := r.cl.Keys(r.c.Context, holder, admin.KeysRequest{Do: admin.KeysHand, CA: fingerprint})
 	if err != nil {
-		return fmt.Errorf("ca rotate: fetch the CA of the unfinished rotation: %w", err)
+		return caKeyPair{}, fmt.Errorf("ca rotate: fetch the CA %s of the unfinished rotation: %w", fingerprint, err)
 	}
-	return r.rotateTo(caKeyPair{fingerprint, a.Cert, a.Key}, "the unfinished rotation's CA")
+	return caKeyPair{fingerprint: fingerprint, cert: a.Cert, key: a.Key}, nil
 }
 
 func generateCA(clusterID string) (caKeyPair, error) {
@@ -275,20 +311,17 @@ func generateCA(clusterID string) (caKeyPair, error) {
 		return caKeyPair{}, err
 	}
 	key, err := ca.KeyPEM()
-	return caKeyPair{ca.Fingerprint(), ca.CertPEM(), key}, err
+	return caKeyPair{fingerprint: ca.Fingerprint(), cert: ca.CertPEM(), key: key}, err
 }
 
 // rotateTo takes all nodes through the three steps. Progress messages call the CA by label.
 func (r *caRotation) rotateTo(ca caKeyPair, label string) error {
-	for _, step := range []struct {
-		result  string
-		request admin.KeysRequest
-	}{
-		{"trusts " + label + " too", admin.KeysRequest{Do: admin.KeysTrust, Cert: ca.cert, Key: ca.key}},
-		{"shows certificates of " + label, admin.KeysRequest{Do: admin.KeysSign, CA: ca.fingerprint}},
-		{"trusts " + label + " only", admin.KeysRequest{Do: admin.KeysDrop, CA: ca.fingerprint}},
+	for _, step := range []struct{ result, do string }{
+		{"trusts " + label + " too", admin.KeysTrust},
+		{"shows certificates of " + label, admin.KeysSign},
+		{"trusts " + label + " only", admin.KeysDrop},
 	} {
-		if err := r.takeStep(step.request, step.result); err != nil {
+		if err := r.takeStep(ca, step.do, step.result); err != nil {
 			return fmt.Errorf("ca rotate stopped before the next step, nothing is broken: %w: run it again when all "+
 				"nodes answer, or with --force, after which the missing nodes must join again", err)
 		}
@@ -302,14 +335,16 @@ func (r *caRotation) rotateTo(ca caKeyPair, label string) error {
 // takeStep sends one step to every database node. A node that does not answer stops the rotation unless --force is
 // given. A node that refuses always stops it, because the next step would lock out a running node. Each arbiter then
 // renews its certificate, and so adopts the CAs of the others. Only checkRotated evaluates an arbiter's answer.
-func (r *caRotation) takeStep(request admin.KeysRequest, result string) error {
+func (r *caRotation) takeStep(ca caKeyPair, step, result string) error {
 	s, err := readNewestState(r.c, r.cl) // A node may have joined since the last step.
 	if err != nil {
 		return err
 	}
-	answers, failed := askDatabaseNodes(r.c, r.cl, s, request)
+	var failed away
 	for _, n := range s.Servers() {
-		if _, ok := answers[n.ID]; ok {
+		if _, err := r.cl.Keys(r.c.Context, n, ca.forNode(n.ID).buildRequest(step)); err != nil {
+			failed = append(failed, err)
+		} else {
 			r.notify("%s %s", escapeUnprintable(n.Name), result)
 		}
 	}
@@ -358,16 +393,16 @@ func arbiterError(n fsm.Node, err error) error {
 
 // abandon takes back the first step of an unfinished rotation.
 func (r *caRotation) abandon(s *fsm.State, answers map[fsm.NodeID]admin.KeysAnswer) error {
-	staged, signing := map[string]bool{}, map[string]bool{}
+	staged := map[string]bool{}
+	for _, a := range answers {
+		if a.Report.Next != "" {
+			staged[a.Report.Next] = true
+		}
+	}
 	for _, n := range s.Servers() {
-		report := answers[n.ID].Report
-		signing[report.Signing] = true
-		if report.Old != "" || len(signing) > 1 {
+		if report := answers[n.ID].Report; report.Old != "" || staged[report.Signing] {
 			return fmt.Errorf("ca rotate --abandon refused: %s shows certificates of the new CA, or did: "+
 				"only forward is possible, with 'matriarch ca rotate'", n.Name)
-		}
-		if report.Next != "" {
-			staged[report.Next] = true
 		}
 	}
 	if len(staged) == 0 {
@@ -378,8 +413,8 @@ func (r *caRotation) abandon(s *fsm.State, answers map[fsm.NodeID]admin.KeysAnsw
 		return err
 	}
 	for ca := range staged {
-		forget := admin.KeysRequest{Do: admin.KeysForget, CA: ca}
-		if err := r.takeStep(forget, "does not trust the CA "+short(ca)); err != nil {
+		err := r.takeStep(caKeyPair{fingerprint: ca}, admin.KeysForget, "does not trust the CA "+short(ca))
+		if err != nil {
 			return fmt.Errorf("ca rotate --abandon stopped, nothing is broken: %w: run it again", err)
 		}
 	}

@@ -380,15 +380,15 @@ func (p *program) configRollback(c *cli.Context) error {
 // confirmRestoredAccess shows the access rules and the admin-only parameters that a rollback to scopes brings back, and
 // asks for confirmation. The history may contain values that an attacker has planted and an operator has removed.
 func (p *program) confirmRestoredAccess(c *cli.Context, s *fsm.State, scopes map[fsm.Scope]fsm.Parameters) error {
-	var restored string
+	var restored strings.Builder
 	for _, scope := range slices.Sorted(maps.Keys(scopes)) {
 		current := listParameters(s, scope, s.Cluster.Tuning.Scopes[scope])
-		restored += describeMissing("", listParameters(s, scope, scopes[scope]), current)
+		restored.WriteString(formatItemsNotIn("", listParameters(s, scope, scopes[scope]), current))
 	}
-	if restored == "" {
+	if restored.Len() == 0 {
 		return nil
 	}
-	fmt.Fprintf(p.err, "The rollback restores items that can grant access or run code:%s\n", restored)
+	fmt.Fprintf(p.err, "The rollback restores items that can grant access or run code:%s\n", &restored)
 	if c.Bool("dry-run") {
 		return nil
 	}

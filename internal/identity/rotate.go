@@ -38,11 +38,14 @@ func fingerprintOf(path string) (string, error) {
 }
 
 // StageCA has a CA trusted beside the one that signs. Repeated it does nothing, also when that CA signs by now.
+// StageCA stores only the first certificate in cert. It refuses a CA that has the signing key, because finishAdvance
+// would take that CA for one that signs already.
 func (d Dir) StageCA(cert, key []byte) error {
-	want, err := transport.Fingerprint(cert)
+	ca, err := transport.LoadCA(cert, key)
 	if err != nil {
 		return err
 	}
+	want := ca.Fingerprint()
 	signing, err := d.CAFingerprint()
 	if err != nil {
 		return err
@@ -61,10 +64,17 @@ func (d Dir) StageCA(cert, key []byte) error {
 	} else if old != "" {
 		return fmt.Errorf("the last rotation of the CA is not finished here, %s is still trusted: finish it with 'matriarch ca rotate'", old)
 	}
+	signingKey, err := readFile(d.CAKeyFile())
+	if err != nil {
+		return fmt.Errorf("stage CA: %w", err)
+	}
+	if _, err := transport.LoadCA(cert, signingKey); err == nil {
+		return fmt.Errorf("the CA %s has the key of the present CA: a rotation needs a new key", want)
+	}
 	if err := writeFile(d.NextCAKeyFile(), key); err != nil { // the certificate counts, so it comes last
 		return fmt.Errorf("stage CA: %w", err)
 	}
-	if err := writeFile(d.NextCAFile(), cert); err != nil {
+	if err := writeFile(d.NextCAFile(), ca.CertPEM()); err != nil {
 		return fmt.Errorf("stage CA: %w", err)
 	}
 	return nil

@@ -90,7 +90,7 @@ type visitor struct {
 	user      bool   // of the state, which has the role
 	key       string // of that user, at the login
 	requester Requester
-	seal      [sha256.Size]byte // Server.seal when the code was made, or the password was checked
+	seal      [sha256.Size]byte // Server.computeSeal when the code was made, or the password was checked
 }
 
 // Requester is the node that asked for a login code, according to its certificate.
@@ -122,22 +122,22 @@ func (v visitor) role(s *fsm.State, now time.Time) fsm.Role {
 	return role
 }
 
-// seal returns a digest that changes with the port's credentials and with the trusted CAs. Codes and sessions end when
-// it changes. The CAs are included because the holder of a CA's key can ask for a code in the name of any node.
-func (s *Server) seal() [sha256.Size]byte {
+// computeSeal returns a digest that changes with the port's credentials and with the trusted CAs. Codes and sessions
+// end when it changes. The CAs are included because the holder of a CA's key can ask for a code in any node's name.
+func (s *Server) computeSeal() [sha256.Size]byte {
 	credentials := s.cfg.Door.Seal()
 	return sha256.Sum256(append(credentials[:], s.cfg.TrustedCAs()...))
 }
 
 // isValid reports whether the visitor's code or session still grants a role.
 func (s *Server) isValid(v visitor, state *fsm.State) bool {
-	return v.seal == s.seal() && v.role(state, s.now()) != ""
+	return v.seal == s.computeSeal() && v.role(state, s.now()) != ""
 }
 
 // Invite makes a code that logs in once, within a minute. The code and its session end when the node from is removed,
 // and when the trusted CAs change (decision 94).
 func (s *Server) Invite(ctx context.Context, from Requester, r admin.PageRequest) string {
-	v := visitor{Name: r.By, user: r.User, requester: from, seal: s.seal()}
+	v := visitor{Name: r.By, user: r.User, requester: from, seal: s.computeSeal()}
 	if r.User {
 		v.key = s.cfg.Source.Status(ctx).State.Users[r.By].Key
 	}
@@ -194,7 +194,7 @@ func (s *Server) login(w http.ResponseWriter, r *http.Request) {
 		s.loginForm(w, r, http.StatusForbidden, "A login needs HTTPS. Replace a password that was sent in clear.")
 		return
 	}
-	v := visitor{Name: r.PostFormValue("user"), seal: s.seal()}
+	v := visitor{Name: r.PostFormValue("user"), seal: s.computeSeal()}
 	status := s.cfg.Door.Guess(r, func() (ok bool) {
 		if v.Name != "" {
 			return s.cfg.Door.Password(v.Name, r.PostFormValue("password"))
