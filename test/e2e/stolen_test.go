@@ -50,7 +50,7 @@ func TestStolenNode(t *testing.T) {
 		x.plantInPostgres()
 		x.plantInState()
 		x.plantSecrets(nodes)
-		x.plantWebSessions(others(remaining, primary)[0])
+		x.plantWebSession("a web session", x.stolen)
 		for name, try := range x.ways {
 			c.Eventually(name+" works", try)
 		}
@@ -94,8 +94,25 @@ func TestStolenNode(t *testing.T) {
 			t.Errorf("a rollback does not ask: exit %d %s%s", r.Code, r.Out, r.Err)
 		}
 		c.WaitHealthy()
-		ok(t, primary.CLI("restart", "--all", "--yes"))
+	})
+
+	c.Run("stop all servers at once", func(t *testing.T) {
+		// The standby stops first, so that the primary does not switch over.
+		for _, n := range append(others(remaining, primary), primary) {
+			n.Interrupt()
+		}
+		for _, n := range remaining {
+			if left := n.Processes(); len(left) > 0 {
+				t.Fatalf("%s still runs %v", n.Name, left)
+			}
+		}
+		for _, n := range remaining {
+			n.Start()
+		}
 		c.WaitHealthy()
+		// The stop has ended all web sessions. This one shows that the rotation ends them too.
+		x.plantWebSession("a forged web session", others(remaining, primary)[0])
+		c.Eventually("the forged web session works", x.ways["a forged web session"])
 	})
 
 	c.Run("rotate", func(t *testing.T) {
@@ -337,26 +354,24 @@ func (x *intruder) tryPasswords() (err error) {
 	return err
 }
 
-// plantWebSessions logs in to the target's page as the stolen node, and as the node other.
-func (x *intruder) plantWebSessions(other *cluster.Node) {
-	for name, as := range map[string]*cluster.Node{"a web session": x.stolen, "a forged web session": other} {
-		link, err := x.forge(as)().Page(x.c.T.Context(), address(x.target), "root@n1")
+// plantWebSession logs in to the target's page with a forged certificate of the node as.
+func (x *intruder) plantWebSession(name string, as *cluster.Node) {
+	link, err := x.forge(as)().Page(x.c.T.Context(), address(x.target), "root@n1")
+	x.must(err)
+	jar, err := cookiejar.New(nil)
+	x.must(err)
+	web := &http.Client{Jar: jar, Transport: &http.Transport{
+		TLSClientConfig: &tls.Config{InsecureSkipVerify: true}, DisableKeepAlives: true,
+	}}
+	res, err := web.PostForm(link.URL, url.Values{"code": {link.Code}})
+	x.must(err)
+	res.Body.Close()
+	x.ways[name] = func() error {
+		res, err := web.Get("https://" + x.target.API() + "/ui/history")
 		x.must(err)
-		jar, err := cookiejar.New(nil)
-		x.must(err)
-		web := &http.Client{Jar: jar, Transport: &http.Transport{
-			TLSClientConfig: &tls.Config{InsecureSkipVerify: true}, DisableKeepAlives: true,
-		}}
-		res, err := web.PostForm(link.URL, url.Values{"code": {link.Code}})
-		x.must(err)
-		res.Body.Close()
-		x.ways[name] = func() error {
-			res, err := web.Get("https://" + x.target.API() + "/ui/history")
-			x.must(err)
-			if res.Body.Close(); res.StatusCode != http.StatusOK {
-				return fmt.Errorf("status %d", res.StatusCode)
-			}
-			return nil
+		if res.Body.Close(); res.StatusCode != http.StatusOK {
+			return fmt.Errorf("status %d", res.StatusCode)
 		}
+		return nil
 	}
 }
