@@ -323,7 +323,7 @@ func (x *intruder) plantSecrets(nodes []*cluster.Node) {
 	blank := map[string]string{identity.Superuser: " ", identity.Replication: " "}
 	stage := admin.KeysRequest{Do: admin.KeysStage, Secrets: blank}
 	_, err := original().Keys(x.c.T.Context(), address(x.target), stage)
-	if err == nil || !strings.Contains(err.Error(), "without spaces") {
+	if err == nil || !strings.Contains(err.Error(), "visible ASCII characters") {
 		x.c.T.Errorf("a blank password is not refused: %v", err)
 	}
 	for _, password := range x.readPasswords(x.stolen) {
