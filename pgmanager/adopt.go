@@ -97,7 +97,7 @@ func (m *Manager) adoptCheck(ctx context.Context) (Adoption, error) {
 	}
 	a.Parameters, a.IdentFile = m.ownParameters(s, a.own), s["ident_file"]
 	tls, without := m.ownTLS(s)
-	a.TLS, a.Notes = tls, slices.Concat(m.notes(a, s), m.changes(a), m.weakCopies(c), without)
+	a.TLS, a.Notes = tls, slices.Concat(a.Notes, m.notes(a, s), m.changes(a), m.weakCopies(c), without)
 	return a, nil
 }
 
@@ -157,8 +157,12 @@ func (m *Manager) askStopped(ctx context.Context, a *Adoption) (map[string]strin
 	a.HBAFile = s["hba_file"]
 	a.Port, _ = strconv.Atoi(s["port"])
 	first, _, _ := strings.Cut(s["unix_socket_directories"], ",")
-	// Without a usable directory the node gets Matriarch's default.
-	a.SocketDir, _ = m.adoptSocketDir(strings.Trim(strings.TrimSpace(first), `"`))
+	if first = strings.Trim(strings.TrimSpace(first), `"`); first != "" {
+		if a.SocketDir, err = m.adoptSocketDir(first); err != nil {
+			a.Notes = append(a.Notes, fmt.Sprintf("socket directory %s is not kept: %v; "+
+				"to choose another than the default, set postgresql.socket_dir", first, err))
+		}
+	}
 	return s, nil
 }
 

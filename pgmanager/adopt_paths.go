@@ -20,12 +20,15 @@ func (m *Manager) adoptSocketDir(dir string) (string, error) {
 		return "", fmt.Errorf("%q is not an absolute path", dir)
 	}
 	dir = filepath.Clean(dir)
-	resolved, err := placeOf(m.os, dir)
+	_, sure, err := account.Behind(dir)
+	if err == nil && !sure {
+		err = m.os.Do(func() (err error) {
+			dir, err = filepath.EvalSymlinks(dir)
+			return err
+		})
+	}
 	if err != nil {
 		return "", err
-	}
-	if !resolved.sure {
-		dir = resolved.dir
 	}
 	if err := m.checkWritable(dir); err != nil {
 		return "", err

@@ -45,12 +45,16 @@ func TestAdoptionKeepsOnlyWritableSocketDirectory(t *testing.T) {
 	rootLink := filepath.Join(n.dir, "root-link")
 	n.must(errors.Join(os.Mkdir(dropIn, 0o755), os.Symlink(n.cfg.SocketDir, rootLink)))
 	n.must(n.os.Do(func() error { return os.Symlink(n.cfg.SocketDir, link) }))
+	dangling := filepath.Join(n.cfg.DataDir, "dangling")
+	n.must(n.os.Do(func() error { return os.Symlink("missing/../link", dangling) }))
 	n.edit("postgresql.conf", func(old string) string { return old + "unix_socket_directories = '" + dropIn + "'\n" })
-	if a, err := n.AdoptCheck(n.ctx()); err != nil || a.SocketDir != "" {
-		t.Errorf("a stopped server's socket directory is %q: %v", a.SocketDir, err)
+	stopped, err := n.AdoptCheck(n.ctx())
+	notes := strings.Join(stopped.Notes, "\n")
+	if err != nil || stopped.SocketDir != "" || !strings.Contains(notes, "permission denied") {
+		t.Errorf("a stopped server's socket directory is %q: %v, %q", stopped.SocketDir, err, stopped.Notes)
 	}
 	for dir, want := range map[string]string{
-		dropIn: "", dropIn + "," + n.cfg.SocketDir: "", "/proc/1/root" + n.cfg.SocketDir: "",
+		dropIn: "", dropIn + "," + n.cfg.SocketDir: "", "/proc/1/root" + n.cfg.SocketDir: "", dangling: "",
 		link: n.cfg.SocketDir, rootLink: rootLink, n.cfg.SocketDir: n.cfg.SocketDir,
 	} {
 		pidFile := "4242\n" + n.cfg.DataDir + "\n1\n5432\n" + dir + "\n*\n1 1\nready\n"
