@@ -34,8 +34,13 @@ func TestSupportBundleRefusesHostileFiles(t *testing.T) {
 		many[fmt.Sprint(i)] = "forged"
 	}
 	for _, sent := range []map[string]string{
-		{"../../formation/list.txt": "forged"}, {"../coord-3/doctor.txt": "forged"}, {"../../.bashrc": "forged"},
-		{"a\x1b[2J": "forged"}, {"a\x00b": "forged"}, {strings.Repeat("a/", 5000) + "b": "forged"}, many,
+		{"../../formation/list.txt": "forged"},
+		{"../coord-3/doctor.txt": "forged"},
+		{"../../.bashrc": "forged"},
+		{"a\x1b[2J": "forged"},
+		{"a\x00b": "forged"},
+		{strings.Repeat("a/", 5000) + "b": "forged"},
+		many,
 	} {
 		configFile, _ := supportHost(t)
 		file := filepath.Join(t.TempDir(), "s.tar.gz")

@@ -20,7 +20,6 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/authz"
 	"matriarch/internal/bundle"
-	"matriarch/internal/redact"
 	"matriarch/internal/view"
 )
 
@@ -58,7 +57,7 @@ func (p *program) supportVerb() *cli.Command {
 }
 
 func (p *program) supportBundle(c *cli.Context, at place, file string) (err error) {
-	var secrets []string
+	var secrets bundle.Secrets
 	if at.user == nil {
 		if secrets, err = bundle.HostSecrets(at.node); err != nil {
 			return err
@@ -69,7 +68,7 @@ func (p *program) supportBundle(c *cli.Context, at place, file string) (err erro
 		return fmt.Errorf("support-bundle: %w", err)
 	}
 	files, state, missing := p.bundleFiles(c, at)
-	w := bundle.NewWriter(out, "matriarch-support", redact.New(append(secrets, bundle.StateSecrets(state)...)), p.now())
+	w := bundle.NewWriter(out, "matriarch-support", bundle.NewRedactor(secrets, state), p.now())
 	if len(missing) > 0 {
 		files["missing.txt"] = strings.Join(missing, "\n") + "\n"
 	}

@@ -8,14 +8,12 @@ import (
 	"io"
 	"testing"
 	"time"
-
-	"matriarch/internal/redact"
 )
 
 func TestArchive(t *testing.T) {
 	var b bytes.Buffer
 	now := time.Unix(1700000000, 0)
-	w := NewWriter(&b, "support", redact.New([]string{"hunter22"}), now)
+	w := NewWriter(&b, "support", NewRedactor(Secrets{credentials: []string{"hunter22"}}, nil), now)
 	if err := errors.Join(w.Add("a/b.txt", "x hunter22"), w.Add("../../etc/passwd", "y"), w.Close()); err != nil {
 		t.Fatal(err)
 	}

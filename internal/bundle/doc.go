@@ -2,8 +2,7 @@
 // nothing that gives a higher role or access to the database.
 //
 // Structured data shows only the parameter values that a viewer may see (package authz). Entries of PostgreSQL's log
-// end where they begin to quote a value. Finally, every file passes through a redact.Redactor that knows HostSecrets
-// and StateSecrets.
+// end where they begin to quote a value. Finally, every file passes through a Redactor.
 //
 // The package never changes anything, and never calls another host.
 package bundle

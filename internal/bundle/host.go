@@ -61,7 +61,8 @@ func Host(ctx context.Context, q doctor.Request, examine func(context.Context, d
 	h.add("version.txt", version.Number+"\n", nil)
 
 	h.addLogs(cfg)
-	// The transports leave out what PostgreSQL, which runs in the same unit, sends to syslog.
+	// PostgreSQL runs in the same unit, and its messages to syslog may quote secrets. The two _TRANSPORT filters
+	// select only the agent's output and systemd's own messages.
 	journal, err := m.Output(ctx, "", "journalctl", "--unit", "matriarch", "--lines", "3000", "--no-pager",
 		"--output", "short-iso-precise", "--quiet", "_TRANSPORT=stdout", "_TRANSPORT=journal")
 	h.add("logs/journal.txt", lastLines(journal), err)
@@ -139,7 +140,7 @@ func fetchMetrics(ctx context.Context, listen string) (string, error) {
 // tables are the queries whose results a bundle holds. The options of pg_hba.conf lines may hold secrets, and so may
 // the errors, which quote them.
 var tables = map[string]string{
-	"settings": `SELECT name, setting, unit, source, sourcefile, pending_restart FROM pg_settings
+	"settings": `SELECT name, setting, vartype, unit, source, sourcefile, pending_restart FROM pg_settings
 		WHERE source <> 'default' OR pending_restart ORDER BY name`,
 	"hba": `SELECT line_number, type, database, user_name, address, netmask, auth_method, error IS NOT NULL AS invalid
 		FROM pg_hba_file_rules ORDER BY 1`,
@@ -180,8 +181,18 @@ func serverTables(ctx context.Context, cfg config.Config) (map[string]string, er
 	return out, errors.Join(errs...)
 }
 
+// shownStrings are the string parameters that a bundle shows in addition to the parameters that a viewer may see.
+var shownStrings = []string{
+	"cluster_name", "config_file", "data_directory", "hba_file", "log_directory", "primary_slot_name",
+}
+
+// isSettingShown reports whether settings.tsv has the value of a parameter. vartype is the column of pg_settings.
+func isSettingShown(name, vartype string) bool {
+	return vartype != "string" || slices.Contains(shownStrings, name) || authz.IsParameterVisible(name)
+}
+
 // tsv returns the result of a query as tab-separated text of about tailOf bytes at most. A column named setting is the
-// value of the parameter in the first column, and is shown only if a viewer may see it.
+// value of the parameter that the first column names, with the parameter's type in the next column.
 func tsv(ctx context.Context, conn *pgx.Conn, query string) (string, error) {
 	rows, err := conn.Query(ctx, query, pgx.QueryExecModeSimpleProtocol)
 	if err != nil {
@@ -197,7 +208,8 @@ func tsv(ctx context.Context, conn *pgx.Conn, query string) (string, error) {
 	for b.Len() < tailOf && rows.Next() {
 		values := rows.RawValues()
 		for i, value := range values {
-			if columns[i].Name == "setting" && len(value) > 0 && !authz.IsParameterVisible(string(values[0])) {
+			isSetting := columns[i].Name == "setting" && len(value) > 0
+			if isSetting && !isSettingShown(string(values[0]), string(values[i+1])) {
 				value = []byte(authz.Hidden)
 			}
 			b.WriteString(oneLine.Replace(string(value[:min(len(value), tailOf)])) + "\t")

@@ -22,19 +22,34 @@ import (
 // maxSecretFile is the largest key or credential that is read, in bytes.
 const maxSecretFile = 4 << 20
 
-// HostSecrets returns the strings that must not leave a node, for redact.New: its keys, passwords and API credentials,
-// and the hidden values in its own file and in PostgreSQL's files. It fails if it cannot read the keys and passwords.
-func HostSecrets(cfg config.Config) ([]string, error) {
-	secrets, err := readKeysAndPasswords(cfg)
+// Secrets are the strings that must not leave a node. The zero value is for a host that is no node.
+type Secrets struct {
+	credentials []string // keys, passwords and API credentials
+	fragments   []string // parts of hidden values, which may well be harmless
+	names       []string // names that the node itself uses, and that are therefore no secrets
+}
+
+// HostSecrets returns a node's keys, passwords and API credentials, and the hidden values in its own file and in
+// PostgreSQL's files. It fails if it cannot read the keys and passwords.
+func HostSecrets(cfg config.Config) (Secrets, error) {
+	credentials, err := readKeysAndPasswords(cfg)
 	if err != nil {
-		return nil, fmt.Errorf("read the secrets that must not get out: %w: run as the user that runs the node", err)
+		const hint = "run as the user that runs the node"
+		return Secrets{}, fmt.Errorf("read the secrets that must not get out: %w: %s", err, hint)
 	}
 	for _, file := range []string{cfg.API.TokenFile, cfg.API.PasswordFile} {
 		if file != "" {
-			content, _ := account.ReadConfigured(file, maxSecretFile) // The agent cannot log what it cannot read.
-			secrets = append(secrets, string(content))
+			// The agent reads the file in the same way, so the content of an unreadable file is not in its log.
+			content, _ := account.ReadConfigured(file, maxSecretFile)
+			credentials = append(credentials, string(content))
 		}
 	}
+	names := []string{cfg.Node.Name, cfg.PostgreSQL.Superuser, cfg.PostgreSQL.ReplicationUser}
+	return Secrets{credentials: credentials, fragments: hostFragments(cfg), names: names}, nil
+}
+
+// hostFragments returns the fragments of the arguments of hooks, and of the hidden values in a node's files.
+func hostFragments(cfg config.Config) (secrets []string) {
 	for _, command := range hookCommands(&cfg.Hooks) {
 		for _, argument := range (*command)[min(1, len(*command)):] {
 			secrets = append(secrets, redact.Fragments(argument)...)
@@ -50,7 +65,7 @@ func HostSecrets(cfg config.Config) ([]string, error) {
 			secrets = append(secrets, valueSecrets(s.Name, s.Value)...)
 		}
 	}
-	return secrets, nil
+	return secrets
 }
 
 func readKeysAndPasswords(cfg config.Config) (secrets []string, err error) {
@@ -69,11 +84,8 @@ func readKeysAndPasswords(cfg config.Config) (secrets []string, err error) {
 	return secrets, err
 }
 
-// StateSecrets returns the hidden values of the cluster's present and past parameters, for redact.New. s may be nil.
-func StateSecrets(s *fsm.State) (secrets []string) {
-	if s == nil {
-		return nil
-	}
+// stateFragments returns the fragments of the hidden values of the cluster's present and past parameters.
+func stateFragments(s *fsm.State) (secrets []string) {
 	for _, p := range s.Cluster.Tuning.Scopes {
 		secrets = append(secrets, parameterSecrets(p)...)
 	}
@@ -94,7 +106,9 @@ func parameterSecrets(p fsm.Parameters) (secrets []string) {
 	for _, line := range p.HBA {
 		for _, option := range hbaOptionValue.FindAllStringSubmatch(line, -1) {
 			secrets = append(secrets, redact.Fragments(option[1])...)
-			secrets = append(secrets, strings.Split(strings.ReplaceAll(option[1], `"`, ""), ",")...)
+			for item := range strings.SplitSeq(strings.ReplaceAll(option[1], `"`, ""), ",") {
+				secrets = append(secrets, redact.Fragments(item)...)
+			}
 		}
 	}
 	return secrets

@@ -9,9 +9,11 @@ import (
 )
 
 var (
-	// quotedInput matches the start of an SQL string constant, and the messages in which PostgreSQL goes on to quote a
-	// command or a line of a file. Its other messages use only double quotes, in every language.
-	quotedInput = regexp.MustCompile(`'|\$[\pL\d_]*\$|command was: |command ["\\]| line \d+: `)
+	// quotedInput matches the start of a dollar-quoted string, and the messages in which PostgreSQL goes on to quote a
+	// command or a line of a file.
+	quotedInput = regexp.MustCompile(`\$[\pL\d_]*\$|command was: |échoué était|command ["\\]| line \d+: `)
+	// apostrophe matches an English possessive or contraction, and a French elision.
+	apostrophe = regexp.MustCompile(`(?i)\pL's |n't |\b(?:[cdjlmnst]|\pL*qu)'[aeiouyhàâéèêîô]`)
 	// quotedParameter matches the messages in which the value of a parameter follows its name.
 	quotedParameter = regexp.MustCompile(`parameter ["\\]+([^"\\]+)["\\]+(?: changed to |: )`)
 	// csvEntryStart matches the timestamp with which an entry of csvlog begins.
@@ -29,7 +31,11 @@ func redactServerLog(text, format string, isTail bool) string {
 		}
 		end := len(entry)
 		if at := quotedInput.FindStringIndex(entry); at != nil {
-			end = len(strings.TrimSuffix(entry[:at[1]], "'")) // An open quote would extend to later entries.
+			end = at[1]
+		}
+		// SQL needs no space before a constant, as in N'abc'. So one quote that is no apostrophe makes all suspect.
+		if strings.Contains(apostrophe.ReplaceAllString(entry, ""), "'") {
+			end = min(end, strings.IndexByte(entry, '\''))
 		}
 		for _, at := range quotedParameter.FindAllStringSubmatchIndex(entry, -1) {
 			if !authz.IsParameterVisible(entry[at[2]:at[3]]) {

@@ -8,8 +8,6 @@ import (
 	"io"
 	"path"
 	"time"
-
-	"matriarch/internal/redact"
 )
 
 // Writer writes the archive, a tar.gz with all files below one folder.
@@ -17,19 +15,19 @@ type Writer struct {
 	gz     *gzip.Writer
 	tar    *tar.Writer
 	folder string
-	redact *redact.Redactor
+	redact Redactor
 	now    time.Time
 }
 
 // NewWriter begins an archive on w.
-func NewWriter(w io.Writer, folder string, redactor *redact.Redactor, now time.Time) *Writer {
+func NewWriter(w io.Writer, folder string, redactor Redactor, now time.Time) *Writer {
 	gz := gzip.NewWriter(w)
 	return &Writer{gz: gz, tar: tar.NewWriter(gz), folder: folder, redact: redactor, now: now}
 }
 
 // Add adds a file, without the secrets in it. The name is cleaned: it never leaves the folder.
 func (w *Writer) Add(name, content string) error {
-	content = w.redact.Clean(content)
+	content = w.redact.Clean(name, content)
 	h := &tar.Header{Name: path.Join(w.folder, path.Clean("/"+name)), Mode: 0o600, Size: int64(len(content)), ModTime: w.now, Format: tar.FormatPAX}
 	if err := w.tar.WriteHeader(h); err != nil {
 		return fmt.Errorf("add %s to the archive: %w", name, err)

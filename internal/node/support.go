@@ -8,7 +8,6 @@ import (
 	"matriarch/internal/bundle"
 	"matriarch/internal/doctor"
 	"matriarch/internal/postgres"
-	"matriarch/internal/redact"
 	"matriarch/transport"
 )
 
@@ -20,9 +19,9 @@ func (n *node) support(ctx context.Context, _ transport.Peer, _ struct{}) (admin
 	}
 	q := doctor.Request{Config: n.cfg, Configured: true, AgentPID: os.Getpid(), Find: postgres.Programs}
 	files := bundle.Host(ctx, q, doctor.Here)
-	redactor := redact.New(append(secrets, bundle.StateSecrets(n.consensus.State())...))
+	redactor := bundle.NewRedactor(secrets, n.consensus.State())
 	for name, text := range files {
-		files[name] = redactor.Clean(text)
+		files[name] = redactor.Clean(name, text)
 	}
 	return admin.SupportFiles{Files: files}, nil
 }

@@ -17,6 +17,20 @@ const leastSecret = 6
 
 const telling = `(?:passwd|password|passphrase|secret|credential|access_?key|api_?key|private_?key|authorization)`
 
+const (
+	keyBegin = `-----BEGIN [A-Z ]*PRIVATE KEY-----`
+	keyEnd   = `-----END [A-Z ]*PRIVATE KEY-----`
+)
+
+var (
+	// keyRegion matches the text that may hold the lines of a private key, each perhaps behind the prefix of a log.
+	keyRegion = regexp.MustCompile(`(?s)` + keyBegin + `.*?(?:` + keyEnd + `|$)`)
+	// keyBlock matches a private key up to its last line of base64, so that a forged first line erases no other text.
+	keyBlock = regexp.MustCompile(keyBegin + `(?m:\r?\n[ \t]*[\w+/=.-]+\r?$|\\n[\w+/=]+)*(?:(?:\s|\\n)*` + keyEnd + `)?`)
+	// keyLine matches a line of base64 that is longer than any word or name of a WAL segment.
+	keyLine = regexp.MustCompile(`[A-Za-z0-9+/]{40,}=*`)
+)
+
 // rule replaces what looks like a secret; what stands before it stays.
 type rule struct {
 	find *regexp.Regexp
@@ -26,14 +40,13 @@ type rule struct {
 func rules() []rule {
 	mk := func(find, with string) rule { return rule{regexp.MustCompile(find), with} }
 	return []rule{
-		mk(`(?s)-----BEGIN [A-Z ]*PRIVATE KEY-----.*?(?:-----END [A-Z ]*PRIVATE KEY-----|$)`, Removed),
 		mk(`\bmt1\.[A-Za-z0-9_=.+/-]+`, Removed),
 		mk(`SCRAM-SHA-256\$[^\s'"]+`, Removed),
 		mk(`\bmd5[0-9a-f]{32}\b`, Removed),
 		mk(`(?i)\b(bearer|basic)\s+[A-Za-z0-9_=.+/~-]{6,}`, "${1} "+Removed),
 		mk(`(://[^\s:/@]*):[^\s@]+@`, "${1}:"+Removed+"@"),
 		// SQL in a log: ALTER ROLE x PASSWORD 'y'.
-		mk(`(?i)\b(password)(\s+)(?:E?'(?:[^'\\]|\\.|'')*'?|\$\$.*?\$\$)`, "${1}${2}'"+Removed+"'"),
+		mk(`(?i)\b(password)(\s+)(?:E?'(?:[^'\\\n]|\n\t|\\.|'')*'?|\$\$.*?\$\$)`, "${1}${2}'"+Removed+"'"),
 		// A key that tells, and a value in quotes: JSON, YAML, postgresql.conf, key='value'.
 		mk(`(?i)([\w.-]*`+telling+`[\w.-]*\\?["']?\s*[:=]\s*)\\?"(?:[^"\\\n]|\\.)*\\?"`, `${1}"`+Removed+`"`),
 		mk(`(?i)([\w.-]*`+telling+`[\w.-]*\\?["']?\s*[:=]\s*)'(?:[^'\\\n]|\\.|'')*'`, "${1}'"+Removed+"'"),
@@ -90,6 +103,9 @@ func (r *Redactor) Clean(text string) string {
 			return word
 		})
 	}
+	text = keyRegion.ReplaceAllStringFunc(text, func(region string) string {
+		return keyLine.ReplaceAllString(keyBlock.ReplaceAllString(region, Removed), Removed)
+	})
 	for _, x := range r.rules {
 		text = x.find.ReplaceAllString(text, x.with)
 	}

@@ -81,12 +81,39 @@ func TestFragmentsFindAValueInEveryForm(t *testing.T) {
 		{`sshpass -p "hunter two" scp`, `{"m":"-p \"hunter two\" scp"}`, `{"m":"-p \"[removed]\" scp"}`},
 		{"push -p 'pw' %p", "push -p 'pw' 01 failed", "[removed] 01 failed"},
 		{"X=Hunter22 push >/dev/null", `sh: Hunter22: not found`, "sh: [removed]: not found"},
+		{"sshpass -p correcthorse scp %p h:", "bad: correcthorse", "bad: [removed]"},
+		{"push --pin=48151623 --jobs 4000 %p", "48151623, 4000", "[removed], 4000"},
+		{"curl -u bob:correcthorse -T %p", "bad: correcthorse", "bad: [removed]"},
+		{"VAULT=correcthorse upload %p", "upload: correcthorse", "upload: [removed]"},
+		{"mysql -pS3cret99 %p", "bad: S3cret99", "bad: [removed]"},
+		{"mysql -pcorrecthorse %p", "bad: correcthorse", "bad: [removed]"},
+		{"tool --stanza=main archive-push %p", "archive-push failed", "archive-push failed"},
+		{"notify --role primary -U postgres", "postgres is the primary", "postgres is the primary"},
+		{"primary", "the primary", "the primary"},
 		{"hunter", "a hunter, and hunters", "a [removed], and hunters"},
 		{"100000", `{"ttl":10000000000}`, `{"ttl":10000000000}`},
 		{"cp %p /mnt/Archive2/%f", "cp: cannot create /mnt/Archive2/01", "cp: cannot create /mnt/Archive2/01"},
 	} {
 		if got := New(Fragments(tc.value)).Clean(tc.text); got != tc.want {
 			t.Errorf("with the value %q, %q became %q", tc.value, tc.text, got)
+		}
+	}
+}
+
+// A client chooses its user name, and PostgreSQL logs it.
+func TestForgedSecretErasesNoOtherLines(t *testing.T) {
+	const begin, end = "-----BEGIN PRIVATE KEY-----", "-----END PRIVATE KEY-----"
+	const kept = "\n2026-01-01 10:00:00 LOG:  checkpoint complete\n"
+	for _, text := range []string{`user "` + begin + `"` + kept, begin + kept + end, "password '" + kept} {
+		if got := New(nil).Clean(text); !strings.Contains(got, kept) {
+			t.Errorf("%q became %q", text, got)
+		}
+	}
+	line := strings.Repeat("MIIEvQ+/", 8)
+	for _, separator := range []string{"\n", "\r\n", `\n`, " ", "\n10:00:00 hook: "} {
+		key := strings.Join([]string{begin, line, line, end}, separator)
+		if got := New(nil).Clean(key); strings.Contains(got, "MII") {
+			t.Errorf("a key remains in %q", got)
 		}
 	}
 }

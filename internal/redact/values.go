@@ -2,6 +2,7 @@ package redact
 
 import (
 	"regexp"
+	"slices"
 	"strings"
 )
 
@@ -16,11 +17,21 @@ var (
 	ordinaryWord = regexp.MustCompile(`^([a-z_./-]*|[\d.]*)$`)
 	// absolutePath matches a path, which the reader of an error message needs.
 	absolutePath = regexp.MustCompile(`^/[\w.-]+/[\w./-]*$`)
+	// optionValue matches the value in "-p value", "--name value", "--name=value" and "VARIABLE=value".
+	optionValue = regexp.MustCompile(`(?:^|\s)(?:(?:-\w|--?[\w-]+)(?:=|\s+)|[A-Z][A-Z\d_]*=)([^\s-]\S*)`)
+	// attachedValue matches the value in "-pvalue".
+	attachedValue = regexp.MustCompile(`(?:^|\s)-[A-Za-z](\S+)`)
 )
+
+// commonWords occur in every cluster's logs, and are no secrets even as the value of an option.
+var commonWords = []string{
+	"postgres", "postgresql", "matriarch", "primary", "standby", "replica", "coordinator", "worker", "localhost",
+}
 
 // Fragments returns the literal strings by which a secret value can show in text, for New. The value is that of a
 // parameter, or an argument of a command. Text may have it with its placeholders expanded and its quotes escaped, and
-// a program may repeat a single argument.
+// a program may repeat a single argument. A lower-case word or a number within a command counts only as the value of an
+// option or of an environment variable.
 func Fragments(value string) []string {
 	fragments := []string{value}
 	for _, segment := range placeholder.Split(value, -1) {
@@ -29,11 +40,23 @@ func Fragments(value string) []string {
 				fragments = append(fragments, piece)
 			}
 		}
-		for _, word := range separator.Split(escapable.ReplaceAllString(segment, " "), -1) {
+		unquoted := escapable.ReplaceAllString(segment, " ")
+		for _, word := range separator.Split(unquoted, -1) {
 			if !ordinaryWord.MatchString(word) && !absolutePath.MatchString(word) {
 				fragments = append(fragments, word)
 			}
 		}
+		fragments = append(fragments, findOptionValues(unquoted)...)
 	}
-	return fragments
+	return slices.DeleteFunc(fragments, func(s string) bool { return slices.Contains(commonWords, s) })
+}
+
+// findOptionValues returns the words within the values of a command's options, except absolute paths.
+func findOptionValues(command string) (words []string) {
+	for _, pattern := range []*regexp.Regexp{optionValue, attachedValue} {
+		for _, match := range pattern.FindAllStringSubmatch(command, -1) {
+			words = append(words, separator.Split(match[1], -1)...)
+		}
+	}
+	return slices.DeleteFunc(words, absolutePath.MatchString)
 }
