@@ -2,7 +2,7 @@ package fsm
 
 import (
 	"errors"
-	"net/netip"
+	"regexp"
 	"slices"
 	"strings"
 )
@@ -108,12 +108,16 @@ func (l AuthLine) ReadsFiles() bool {
 	return l.IsInclude() || slices.ContainsFunc(slices.Concat(l...), func(t AuthToken) bool { return t.File() != "" })
 }
 
+// netmask matches the start of every numeric address that getaddrinfo(3) accepts, such as 255.255.255.000 or
+// 0xff000000. It matches no authentication method.
+var netmask = regexp.MustCompile(`^([0-9]|[[:xdigit:]]*:)`)
+
 // MethodColumn returns the index of the column in which a line of pg_hba.conf must have its authentication method.
 func (l AuthLine) MethodColumn() int {
 	if l.Word(0) == "local" {
 		return 3
 	}
-	if _, err := netip.ParseAddr(l.Word(4)); err == nil { // The column is a netmask.
+	if netmask.MatchString(l.Word(4)) && !strings.Contains(l.Word(3), "/") {
 		return 5
 	}
 	return 4

@@ -81,3 +81,11 @@ func TestDefaultLineWithBlanks(t *testing.T) {
 		t.Errorf("lines: %q", got)
 	}
 }
+
+func TestControlCharacterRefusalNamesTheParameter(t *testing.T) {
+	s, _ := play(t, NewState(), boot)
+	_, res := play(t, s, ParametersPut{Scope: EveryServer, Parameters: values("archive_command", "SECRET\x1b")})
+	if res.OK || !strings.Contains(res.Reason, "archive_command") || strings.Contains(res.Reason, "SECRET") {
+		t.Errorf("%+v", res)
+	}
+}

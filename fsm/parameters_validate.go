@@ -54,3 +54,21 @@ func validateAuthLine(text string) error {
 	}
 	return nil
 }
+
+// AddsTo reports whether p has a value or a line that old does not have. Such a change needs the validation of every
+// server that is up; a change that only removes does not.
+func (p Parameters) AddsTo(old Parameters) bool {
+	for name, value := range p.Values {
+		if was, had := old.Values[name]; !had || was != value {
+			return true
+		}
+	}
+	return len(addedLines(old.HBA, p.HBA)) > 0 || len(addedLines(old.Ident, p.Ident)) > 0
+}
+
+// addedLines returns the lines of next that are not in old. It skips DefaultLine, which is not a rule itself.
+func addedLines(old, next []string) []string {
+	return slices.DeleteFunc(slices.Clone(next), func(l string) bool {
+		return IsDefaultLine(l) || slices.Contains(old, l)
+	})
+}

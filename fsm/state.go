@@ -201,7 +201,7 @@ type Report struct {
 	Fails        bool   `json:"fails,omitempty" since:"2"`         // its PostgreSQL was started more than twice and has not answered: it does not start
 	Without      string `json:"without,omitempty" since:"2"`       // settings that its PostgreSQL did not start with, so that it runs with the former ones, in words
 	LowersLimits bool   `json:"lowers_limits,omitempty" since:"2"` // a restart of this primary lowers limits, which its standbys can only do after it
-	Waits        string `json:"waits,omitempty" since:"2"`         // settings that wait for a restart, with the values now and then
+	Waits        string `json:"waits,omitempty" since:"2"`         // current and pending values before a restart
 	Parameters   uint64 `json:"parameters,omitempty" since:"2"`    // the revision of the operators' parameters that its PostgreSQL has read
 	Free         bool   `json:"free,omitempty" since:"2"`          // its PostgreSQL is left alone, for maintenance
 	Expiring     string `json:"expiring,omitempty" since:"2"`      // the names of its certificates that expire within 14 days

@@ -3,6 +3,7 @@ package fsm
 import (
 	"cmp"
 	"encoding/json"
+	"fmt"
 	"iter"
 	"reflect"
 	"slices"
@@ -85,18 +86,18 @@ func (rule textRule) forbids(r rune) bool {
 }
 
 func (rule textRule) check(field, text string) Result {
-	quoted := text
+	if len(text) <= rule.maxBytes && !strings.ContainsFunc(text, rule.forbids) {
+		return done
+	}
+	short, long := fmt.Sprintf("%s %.40q...", field, text), fmt.Sprintf("%s %.200q", field, text)
 	if rule == parameterRule { // Viewers can read the refusal, and a value or a line may contain a password.
-		quoted = "(hidden)"
+		short = "the text for " + field
+		long = short
 	}
-	switch {
-	case len(text) > rule.maxBytes:
-		return refuse("%s %.40q... is too long: it has %d bytes, and the limit is %d kB",
-			field, quoted, len(text), rule.maxBytes>>10)
-	case strings.ContainsFunc(text, rule.forbids):
-		return refuse("%s %.200q has a control character: use one line of printable text", field, quoted)
+	if len(text) > rule.maxBytes {
+		return refuse("%s is too long: it has %d bytes, and the limit is %d kB", short, len(text), rule.maxBytes>>10)
 	}
-	return done
+	return refuse("%s has a control character: use one line of printable text", long)
 }
 
 // sanitize replaces forbidden characters. It cuts the middle out of a long text, because a message begins with its
@@ -189,6 +190,9 @@ func walkMap(v reflect.Value, field string, rule textRule, visit stringVisitor) 
 	for _, original := range keys {
 		key.Set(original)
 		value.Set(v.MapIndex(original))
+		if rule == parameterRule {
+			field = "parameter " + leadingWord.FindString(original.String())
+		}
 		walkStrings(key, field, rule, visit)
 		walkStrings(value, field, rule, visit)
 		replaced.SetMapIndex(key, value)

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"maps"
 	"path/filepath"
+	"reflect"
 	"slices"
 	"strings"
 	"sync"
@@ -23,16 +24,18 @@ import (
 
 // accessRules is the state of the generated pg_hba.conf and pg_ident.conf.
 type accessRules struct {
-	mu          sync.Mutex          // guards the fields up to the blank line; never held during a query
-	wanted      *pgconf.HBA         // the last Apply's rules, without the user's lines; nil before the first Apply
-	refused     map[string]bool     // the user's lines of pg_hba.conf that PostgreSQL has refused
-	patterns    map[string]bool     // whether PostgreSQL compiles each regular expression of pg_ident.conf
-	unchecked   []string            // regular expressions that are not in patterns yet
-	files       map[string][]string // for each of the user's lines in the file, the files that the line reads
-	written     []string            // the lines of the generated pg_hba.conf
-	adoptedNote string              // reports the invalid lines in the pg_hba.conf of an adopted server
+	mu           sync.Mutex          // guards the fields up to the blank line; never held during a query
+	template     *pgconf.HBA         // the last Apply's rules, without the user's lines; nil before the first Apply
+	refused      map[string]bool     // the user's lines of pg_hba.conf that PostgreSQL has refused
+	patterns     map[string]bool     // whether PostgreSQL compiles each regular expression of pg_ident.conf
+	newPatterns  []string            // regular expressions that are not in patterns yet
+	files        map[string][]string // for each of the user's lines in the file, the files that the line reads
+	written      []string            // the lines of the generated pg_hba.conf
+	adoptedError string              // reports the invalid lines in the pg_hba.conf of an adopted server
+	loadedRules  []pgconf.Rule       // the reported rules at the last check that found no invalid line
 
-	report atomic.Pointer[accessReport]
+	report          atomic.Pointer[accessReport]
+	failedLastCheck atomic.Bool // the last periodic check left a failing line in place
 }
 
 // accessReport is the part of an Observation that describes the access rules.
@@ -44,31 +47,48 @@ type accessReport struct {
 // maxReportedLines bounds the report, which is part of the replicated state.
 const maxReportedLines = 5
 
-var errRefusedLine = errors.New("PostgreSQL refuses it, and its log has the reason")
+var (
+	errRefusedLine = errors.New("PostgreSQL refuses it")
+	errRuleFailing = errors.New("a line of pg_hba.conf has stopped loading")
+)
 
-// clientLines returns the user's lines of pg_hba.conf: those of the node's file, or else the cluster's.
-func (m *Manager) clientLines() []string {
+// failurePolicy says what happens to a line that has stopped loading.
+type failurePolicy int
+
+const (
+	replaceFailing failurePolicy = iota // A reject rule takes the line's place.
+	keepFailing                         // Nothing changes, and the error is errRuleFailing.
+)
+
+// configuredRules returns the user's lines of pg_hba.conf: those of the node's file, or else the cluster's.
+func (m *Manager) configuredRules() []string {
 	if len(m.cfg.HBA) == 0 {
 		return m.clusterParameters().HBA
 	}
 	return m.cfg.HBA
 }
 
-// writeAccessRules writes pg_hba.conf and pg_ident.conf, and reports whether one changed. It reads the files that the
-// user's lines name each time. A nil wanted keeps the rules of the last Apply.
-func (m *Manager) writeAccessRules(wanted *pgconf.HBA) (changed bool, err error) {
+// writeAccessRules writes pg_hba.conf and pg_ident.conf, and reports whether the server must reload. It reads the
+// files that the user's lines name each time. A nil template keeps the rules of the last Apply.
+func (m *Manager) writeAccessRules(template *pgconf.HBA, policy failurePolicy) (changed bool, err error) {
 	a := &m.access
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if wanted != nil {
-		a.wanted = wanted
+	if template != nil {
+		a.template = template
 	}
-	if a.wanted == nil {
+	if a.template == nil {
 		return false, nil
 	}
-	hba := *a.wanted
-	var problems []string
-	hba.Lines, problems = m.replaceInvalidRules()
+	hba := *a.template
+	adopted, adoptedErr := readAdopted(m.cfg)
+	lines, files, problems := m.replaceInvalidRules()
+	for line := range a.files {
+		if _, loads := files[line]; !loads && policy == keepFailing && adopted.HBAFile == "" {
+			return false, errRuleFailing
+		}
+	}
+	hba.Lines, a.files = lines, files
 	// A line that PostgreSQL has not been asked about may be why the last start failed.
 	hba.Apart = hba.Apart && m.unanswered.Load()
 	content := pgconf.RenderHBA(hba)
@@ -79,30 +99,40 @@ func (m *Manager) writeAccessRules(wanted *pgconf.HBA) (changed bool, err error)
 	ident := pgconf.RenderIdent(m.cfg.Superuser, []string{"root", m.os.Name}, identMaps)
 	identChanged, identErr := m.keepIfChanged(m.cfg.identFile(), ident, readable)
 
-	adopted, adoptedErr := readAdopted(m.cfg)
 	if adopted.HBAFile != "" { // The server does not read the generated files before its next start.
 		problems, mapProblems = nil, nil
 	}
 	problems = append(problems, mapProblems...)
-	if a.adoptedNote != "" {
-		problems = append(problems, a.adoptedNote)
+	if a.adoptedError != "" {
+		problems = append(problems, a.adoptedError)
 	}
 	if extra := len(problems) - maxReportedLines; extra > 0 {
 		problems = append(problems[:maxReportedLines], fmt.Sprintf("%d more lines do not load", extra))
 	}
-	report := &accessReport{lockout: strings.Join(problems, "; "), rules: m.rulesInForce(adopted.HBAFile)}
-	if old := a.report.Swap(report); report.lockout != "" && (old == nil || old.lockout != report.lockout) {
-		m.log.Error("access rules do not load", "reason", report.lockout)
-	}
-	return hbaChanged || identChanged, errors.Join(hbaErr, identErr, adoptedErr)
+	rulesChanged := m.publishAccessReport(strings.Join(problems, "; "), m.readRulesOnDisk(adopted.HBAFile))
+	return hbaChanged || identChanged || rulesChanged, errors.Join(hbaErr, identErr, adoptedErr)
 }
 
-// replaceInvalidRules returns the user's lines with reject rules in place of those that do not load, and a sentence
-// about each replaced line.
-func (m *Manager) replaceInvalidRules() (lines, problems []string) {
-	a, all := &m.access, m.clientLines()
+// publishAccessReport stores the report, and returns whether its rules have changed. The report is then true only after
+// a reload, because the change may come from a file that Matriarch does not write. The caller holds access.mu.
+func (m *Manager) publishAccessReport(lockout string, rules []pgconf.Rule) (rulesChanged bool) {
+	a := &m.access
+	if a.adoptedError != "" && a.loadedRules != nil { // PostgreSQL keeps its former rules.
+		rules = a.loadedRules
+	}
+	old := a.report.Swap(&accessReport{lockout: lockout, rules: rules})
+	if lockout != "" && (old == nil || old.lockout != lockout) {
+		m.log.Error("access rules do not load", "reason", lockout)
+	}
+	return old != nil && !reflect.DeepEqual(old.rules, rules)
+}
+
+// replaceInvalidRules returns the user's lines with reject rules in place of those that do not load, the files
+// that each remaining line reads, and a sentence about each replaced line.
+func (m *Manager) replaceInvalidRules() (lines []string, files map[string][]string, problems []string) {
+	a, all := &m.access, m.configuredRules()
 	maps.DeleteFunc(a.refused, func(line string, _ bool) bool { return !slices.Contains(all, line) })
-	a.files = map[string][]string{}
+	files = map[string][]string{}
 	reader := authReader{as: m.os}
 	for _, line := range all {
 		reader.read = nil
@@ -111,7 +141,7 @@ func (m *Manager) replaceInvalidRules() (lines, problems []string) {
 			err = errRefusedLine
 		}
 		if err == nil {
-			lines, a.files[line] = append(lines, line), reader.read
+			lines, files[line] = append(lines, line), reader.read
 			continue
 		}
 		rules, clients := pgconf.RejectInstead(line)
@@ -120,15 +150,15 @@ func (m *Manager) replaceInvalidRules() (lines, problems []string) {
 			"%s are rejected unless an earlier line admits them, because the line %q of pg_hba.conf does not load (%v)",
 			clients, fsm.ParseAuthLine(line).WithoutOptions(), err))
 	}
-	return lines, problems
+	return lines, files, problems
 }
 
-// rulesInForce returns the rules of the server's pg_hba.conf, with the contents of the files that they name. It returns
-// nil if no rule trusts an address. adoptedHBA is empty unless the server still reads its own file.
-func (m *Manager) rulesInForce(adoptedHBA string) []pgconf.Rule {
+// readRulesOnDisk returns the rules of the server's pg_hba.conf, with the contents of the files that they name. It
+// returns nil if no rule trusts an address. adoptedHBA is empty unless the server still reads its own file.
+func (m *Manager) readRulesOnDisk(adoptedHBA string) []pgconf.Rule {
 	lines, dir := m.access.written, m.cfg.RunDir
 	if adoptedHBA != "" {
-		if own, err := clientLines(m.os, adoptedHBA); err == nil {
+		if own, err := readClientRules(m.os, adoptedHBA); err == nil {
 			lines, dir = own, filepath.Dir(adoptedHBA)
 		}
 	}
@@ -153,17 +183,17 @@ type refusedRule struct {
 	Message string
 }
 
-// refusedRulesSQL goes by the type, because PostgreSQL refuses some lines without a message, and loads a hostssl line
-// despite its message. Only PostgreSQL 16 and later have the column file_name.
+// refusedRulesSQL selects the rows whose column type is null. The column error is unreliable: PostgreSQL refuses some
+// lines without a message, and loads a hostssl line despite its message. The column file_name is new in PostgreSQL 16.
 const refusedRulesSQL = `SELECT coalesce(nullif(to_jsonb(r) ->> 'file_name', current_setting('hba_file')), ''),
 	line_number, coalesce(error, '') FROM pg_hba_file_rules r WHERE type IS NULL`
 
 // checkAccessRules asks the running server which lines it cannot load, replaces these, and signals the server if that
 // changes a file.
-func (m *Manager) checkAccessRules(ctx context.Context, c *pgx.Conn, pid int) error {
+func (m *Manager) checkAccessRules(ctx context.Context, c *pgx.Conn, pid int, policy failurePolicy) error {
 	a := &m.access
 	a.mu.Lock()
-	written, unchecked := a.written, a.unchecked
+	written, newPatterns := a.written, a.newPatterns
 	a.mu.Unlock()
 	var hbaFile string
 	if err := c.QueryRow(ctx, "SELECT current_setting('hba_file')").Scan(&hbaFile); err != nil {
@@ -171,25 +201,28 @@ func (m *Manager) checkAccessRules(ctx context.Context, c *pgx.Conn, pid int) er
 	}
 	rows, _ := c.Query(ctx, refusedRulesSQL) // CollectRows returns the error.
 	refused, err := pgx.CollectRows(rows, pgx.RowToStructByPos[refusedRule])
-	patterns, patternErr := compilePatterns(ctx, c, unchecked)
+	patterns, patternErr := compilePatterns(ctx, c, newPatterns)
 	if err := errors.Join(err, patternErr); err != nil {
 		return fmt.Errorf("check the access rules: %w: %w", ErrUnverified, err)
 	}
+	if policy == keepFailing && len(refused) > 0 && hbaFile == m.cfg.hbaFile() {
+		return errRuleFailing
+	}
 	a.mu.Lock()
-	hadNote, rewritten := a.adoptedNote != "", !slices.Equal(written, a.written)
+	hadAdoptedError, rewritten := a.adoptedError != "", !slices.Equal(written, a.written)
 	maps.Copy(a.patterns, patterns)
 	if !rewritten {
 		m.recordRefusedRules(hbaFile, refused)
 	}
 	a.mu.Unlock()
 	if rewritten { // The line numbers may be those of either file.
-		return m.checkAccessRules(ctx, c, pid)
+		return m.checkAccessRules(ctx, c, pid, policy)
 	}
-	if len(refused) == 0 && len(patterns) == 0 && !hadNote {
+	if len(refused) == 0 && len(patterns) == 0 && !hadAdoptedError {
 		return nil
 	}
-	changed, err := m.writeAccessRules(nil)
-	if repaired := hadNote && len(refused) == 0; changed || repaired {
+	changed, err := m.writeAccessRules(nil, policy)
+	if repaired := hadAdoptedError && len(refused) == 0; changed || repaired {
 		err = errors.Join(err, m.hangUp(pid))
 	}
 	return err
@@ -198,14 +231,17 @@ func (m *Manager) checkAccessRules(ctx context.Context, c *pgx.Conn, pid int) er
 // recordRefusedRules finds the user's lines that the refused rows come from.
 func (m *Manager) recordRefusedRules(hbaFile string, refused []refusedRule) {
 	a := &m.access
-	a.adoptedNote = ""
+	if report := a.report.Load(); report != nil && len(refused) == 0 && a.adoptedError == "" {
+		a.loadedRules = report.rules
+	}
+	a.adoptedError = ""
 	if hbaFile != m.cfg.hbaFile() {
 		if len(refused) > 0 {
 			file := resolvePath(filepath.Dir(hbaFile), refused[0].File)
 			if refused[0].File == "" {
 				file = hbaFile
 			}
-			a.adoptedNote = fmt.Sprintf("PostgreSQL keeps its former rules, and clients and members that only a newer "+
+			a.adoptedError = fmt.Sprintf("PostgreSQL keeps its former rules, and clients and members that only a newer "+
 				"line admits are rejected, because line %d of %s does not load", refused[0].Line, file)
 		}
 		return
@@ -217,27 +253,42 @@ func (m *Manager) recordRefusedRules(hbaFile string, refused []refusedRule) {
 				continue
 			}
 			a.refused[line] = true
-			if len(files) == 0 { // Otherwise the message may quote a file.
-				m.log.Error("PostgreSQL refuses a line of pg_hba.conf",
-					"line", fsm.ParseAuthLine(line).WithoutOptions(), "error", row.Message)
+			// PostgreSQL's message may quote a file or an option.
+			if rule := fsm.ParseAuthLine(line); len(files) == 0 && rule.WithoutOptions() == rule.String() {
+				m.log.Error("PostgreSQL refuses a line of pg_hba.conf", "line", rule.String(), "error", row.Message)
 			}
 		}
 	}
 }
 
-// MaintainAccessRules puts lines that load again back into force, and replaces lines that have stopped loading.
+// MaintainAccessRules puts lines that load again back into force, and replaces lines that have stopped loading. It
+// replaces a line only if the previous call has failed too: a lookup may fail once, or a file may be half written, and
+// PostgreSQL keeps the rules that it has loaded.
 func (m *Manager) MaintainAccessRules(ctx context.Context) error {
 	pid, running := m.RunningPostmaster()
 	if !running {
 		return nil
 	}
 	retryErr := m.retryRefusedRules(ctx)
-	changed, err := m.writeAccessRules(nil)
+	policy := keepFailing
+	if m.access.failedLastCheck.Swap(false) {
+		policy = replaceFailing
+	}
+	changed, err := m.writeAccessRules(nil, policy)
+	if errors.Is(err, errRuleFailing) { // PostgreSQL must not open the line's files: one may be a FIFO.
+		m.access.failedLastCheck.Store(true)
+		return retryErr
+	}
 	if changed {
 		err = errors.Join(err, m.hangUp(pid))
 	}
 	return errors.Join(retryErr, err, m.withConn(ctx, "check the access rules", func(c *pgx.Conn) error {
-		return m.checkAccessRules(ctx, c, pid)
+		err := m.checkAccessRules(ctx, c, pid, policy)
+		if errors.Is(err, errRuleFailing) {
+			m.access.failedLastCheck.Store(true)
+			return nil
+		}
+		return err
 	}))
 }
 
@@ -249,7 +300,7 @@ func (m *Manager) retryRefusedRules(ctx context.Context) error {
 	lines := slices.Sorted(maps.Keys(a.refused))
 	a.mu.Unlock()
 	for _, line := range lines {
-		refused, err := m.validateRules(ctx, []string{line})
+		refused, err := m.validateRules(ctx, nil, []string{line})
 		if err != nil {
 			return err
 		}

@@ -1,8 +1,10 @@
 package pgmanager
 
 import (
+	"log/slog"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"syscall"
 	"testing"
@@ -105,6 +107,7 @@ func TestInvalidRuleHeals(t *testing.T) {
 	p.awaitAdmitted("app")
 
 	p.writeFile("options", "rejekt\n") // Only PostgreSQL can find this error.
+	p.maintain()
 	p.maintain()
 	p.awaitAdmitted("")
 	p.maintain()
@@ -235,4 +238,86 @@ func TestReportsQuoteNoValues(t *testing.T) {
 	}
 	p.start()
 	check("did not start with")
+}
+
+// The periodic check replaces a working line only if the line fails twice in a row.
+func TestOneFailedCheckKeepsTheRule(t *testing.T) {
+	p := primary(t)
+	line := "host all @" + p.writeFile("banned", "bob\n") + " all @" + p.writeFile("method", "reject\n")
+	p.apply(Conf{Phase: pgconf.Open, Nodes: everyone, Given: Given{HBA: []string{line, admitAll}}})
+	for _, step := range []struct {
+		file, text string
+		replaced   bool
+	}{
+		{"banned", "", false}, {"banned", "bob\n", false},
+		{"method", "rejekt\n", false}, {"method", "reject\n", false},
+		{"banned", "", false}, {"banned", "", true}, {"banned", "", true}, {"banned", "bob\n", false},
+	} {
+		p.writeFile(step.file, step.text)
+		p.maintain()
+		if report := p.answer().Lockout; (report != "") != step.replaced {
+			t.Fatalf("%+v: %q", step, report)
+		}
+	}
+}
+
+// An exposure is reported until the server has loaded rules without it.
+func TestExposureEndsWithReload(t *testing.T) {
+	n := users(t)
+	const local = "local all all peer\n"
+	n.edit("pg_hba.conf", func(string) string { return local + "host all all 127.0.0.0/8 trust\n" })
+	n.serve()
+	n.asOwner("CREATE ROLE app LOGIN; CREATE ROLE bob LOGIN")
+	n.cfg.HBA = n.adopt().HBA
+	n.apply(Conf{Phase: pgconf.Open, Nodes: everyone})
+	n.maintain()
+	n.edit("pg_hba.conf", func(s string) string { return strings.Replace(s, "/8 trust", "/8 rejekt", 1) })
+	n.maintain()
+	n.awaitAdmitted("app bob")
+	if n.answer().Rules == nil {
+		t.Error("the trust line is still loaded, and not reported")
+	}
+	n.edit("pg_hba.conf", func(s string) string { return strings.Replace(s, "rejekt", "trust", 1) })
+	n.maintain()
+	n.edit("pg_hba.conf", func(s string) string { return strings.Replace(s, "/8 trust", "/8 reject", 1) })
+	n.maintain()
+	if rules := n.answer().Rules; rules != nil {
+		t.Errorf("still reported: %v", rules)
+	}
+	n.awaitAdmitted("")
+}
+
+// Neither the report nor the agent's log quotes a part of an option.
+func TestInvalidOptionsAreNotQuoted(t *testing.T) {
+	n := newNode(t)
+	var log strings.Builder
+	n.log = slog.New(slog.NewTextHandler(&log, nil))
+	const twoWords = "host all bob all ldap ldapbindpasswd=two SECRET"
+	_, err := n.Apply(Conf{Phase: pgconf.Open, Given: Given{HBA: []string{
+		twoWords, "host all bob all radius radiussecrets=a,@SECRET", "host all bob all ldap ldapbindpasswd=a @SECRET",
+		"host bob ldap ldapbindpasswd=a,@SECRET",
+	}}})
+	n.must(err)
+	n.recordRefusedRules(n.cfg.hbaFile(), []refusedRule{{
+		Line: slices.Index(n.access.written, twoWords) + 1, Message: "option not in name=value format: SECRET",
+	}})
+	if all := log.String() + n.access.report.Load().lockout; strings.Contains(all, "SECRET") ||
+		!n.access.refused[twoWords] {
+		t.Error(all)
+	}
+}
+
+// Validation counts the files of the lines that stay towards the limit, as writing the rules does.
+func TestValidationCountsAllFiles(t *testing.T) {
+	p := primary(t)
+	large := p.writeFile("large", "bob\n#"+strings.Repeat("x", maxAuthBytes*2/3))
+	old, added := "host all @"+large+" all ldap ldapserver=x ldapprefix=SECRET", "local all @"+large+" reject"
+	p.apply(Conf{Phase: pgconf.Open, Nodes: everyone, Given: Given{HBA: []string{old}}})
+	for _, lines := range [][]string{{old, added}, {added, old}} {
+		changes, err := p.Judge(p.ctx(), Given{HBA: lines})
+		p.must(err)
+		if len(changes) != 1 || changes[0].Refused == "" || strings.Contains(changes[0].Then, "SECRET") {
+			t.Errorf("%q: %+v", lines, changes)
+		}
+	}
 }

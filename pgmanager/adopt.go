@@ -92,7 +92,7 @@ func (m *Manager) adoptCheck(ctx context.Context) (Adoption, error) {
 	if err != nil {
 		return a, err
 	}
-	if a.HBA, err = clientLines(m.os, a.HBAFile); err != nil {
+	if a.HBA, err = readClientRules(m.os, a.HBAFile); err != nil {
 		return a, err
 	}
 	a.Parameters, a.IdentFile = m.ownParameters(s, a.own), s["ident_file"]

@@ -164,8 +164,8 @@ func (m *Manager) edit(path string, change func([]byte) []byte) (changed bool, e
 // nobody stands for a pg_hba.conf without lines: no lines at all would mean our default, which is wider.
 const nobody = "local all all reject"
 
-// clientLines reads the user's lines: one string a line, without comments, with the files they name spelled from the root.
-func clientLines(as account.Account, path string) ([]string, error) {
+// readClientRules returns the user's lines of a pg_hba.conf, without comments and with absolute paths.
+func readClientRules(as account.Account, path string) ([]string, error) {
 	b, err := as.ReadFile(path, mostConf)
 	if err != nil {
 		return nil, fmt.Errorf("read its client access rules: %w", err)

@@ -40,7 +40,7 @@ func TestClientLinesOfAnEmptyFile(t *testing.T) {
 	if err := os.WriteFile(path, withBlock([]byte("# nobody\n"), []byte("local all x trust\n")), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	got, err := clientLines(account.Account{}, path)
+	got, err := readClientRules(account.Account{}, path)
 	if diff := cmp.Diff([]string{nobody}, got); err != nil || diff != "" {
 		t.Errorf("nobody was let in before: %s%v", diff, err)
 	}

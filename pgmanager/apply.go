@@ -26,7 +26,7 @@ type Conf struct {
 	Links      uint64            // see pgconf.Settings
 	Parameters map[string]string // the cluster's settings, over the node's own
 	SlotSync   bool              // standbys may ask for slots, from PostgreSQL 17
-	Given      Given             // the cluster's parameters; older ones than the last are ignored
+	Given      Given             // the cluster's parameters; ignored if a newer state has been applied
 	Archive    string            // the cluster's backup tool, which takes the log; empty: it has none
 	Fetch      bool              // a standby gets log from there that its upstream has no more
 	NoStream   bool              // it gets all WAL from there
@@ -46,11 +46,11 @@ func (m *Manager) Apply(w Conf) (changed bool, err error) {
 	s.ReadOnly = s.ReadOnly && a.HBAFile == "" // clients write to an adopted server all the time
 	hba := m.hba(w)
 	// A mistake in the user's lines keeps a server from starting: the next try goes without. The default ones have none.
-	hba.Apart = w.Phase == pgconf.Closed && m.unanswered.Load() && len(m.clientLines()) > 0
+	hba.Apart = w.Phase == pgconf.Closed && m.unanswered.Load() && len(m.configuredRules()) > 0
 	if w.SlotSync {
 		hba.SlotDatabase = MaintenanceDB
 	}
-	c1, err1 := m.writeAccessRules(&hba)
+	c1, err1 := m.writeAccessRules(&hba, replaceFailing)
 	c2, err2 := m.keepIfChanged(m.cfg.managedFile(), pgconf.RenderManaged(s), readable)
 	c3, err3 := m.keepAdopted(w)
 	changed = c1 || c2 || c3
@@ -167,7 +167,7 @@ func (m *Manager) awaitReload(ctx context.Context, c *pgx.Conn, pid int, before 
 			return fmt.Errorf("reload: %w: %w", ErrUnverified, err)
 		}
 		if now.After(before) {
-			return errors.Join(m.checkEffective(ctx, c), m.checkAccessRules(ctx, c, pid))
+			return errors.Join(m.checkEffective(ctx, c), m.checkAccessRules(ctx, c, pid, replaceFailing))
 		}
 		if time.Since(begun) > reloadDoubt {
 			begun = time.Now()

@@ -56,7 +56,7 @@ func splitAuthFile(content string) []numberedLine {
 }
 
 // expandLine returns the lines that PostgreSQL makes of text in a file in dir: each @file is replaced by the file's
-// tokens, and an include directive by the file's lines. The error quotes no contents of a file.
+// tokens, and an include directive by the file's lines. The error quotes no option and no file's contents.
 func (r *authReader) expandLine(text, dir string) ([]fsm.AuthLine, error) {
 	if err := fsm.CheckOneAuthLine(text); err != nil {
 		return nil, err
@@ -76,6 +76,9 @@ func (r *authReader) expand(line fsm.AuthLine, dir string, depth int) ([]fsm.Aut
 				continue
 			}
 			lines, err := r.readFile(resolvePath(dir, token.File()), depth)
+			if err != nil && i >= len(fsm.ParseAuthLine(line.WithoutOptions())) { // The path may be part of a password.
+				return nil, errors.New("an option has a word that begins with @, and that file cannot be used")
+			}
 			if err != nil {
 				return nil, err
 			}

@@ -31,7 +31,7 @@ func (m *Manager) loadableMaps() (lines, problems []string) {
 			"clients that need a map of pg_ident.conf are rejected, because the file cannot be read (%v)",
 			readFailure(err)))
 	}
-	m.access.unchecked = nil
+	m.access.newPatterns = nil
 	reader := authReader{as: m.os}
 	add := func(text, dir, place string) {
 		mappings, err := expandMap(&reader, text, dir)
@@ -69,7 +69,7 @@ func expandMap(reader *authReader, text, dir string) ([]fsm.AuthLine, error) {
 }
 
 // checkPatterns returns an error if PostgreSQL is known to refuse one of the mappings. It adds the regular expressions
-// that PostgreSQL has not been asked about to access.unchecked.
+// that PostgreSQL has not been asked about to access.newPatterns.
 func (m *Manager) checkPatterns(mappings []fsm.AuthLine) error {
 	for _, l := range mappings {
 		for _, name := range []string{l.Word(1), l.Word(2)} {
@@ -77,7 +77,7 @@ func (m *Manager) checkPatterns(mappings []fsm.AuthLine) error {
 			switch compiles, known := m.access.patterns[pattern]; {
 			case !isPattern:
 			case !known:
-				m.access.unchecked = append(m.access.unchecked, pattern)
+				m.access.newPatterns = append(m.access.newPatterns, pattern)
 			case !compiles:
 				return errors.New("invalid regular expression")
 			}

@@ -159,11 +159,12 @@ func (m *Manager) Judge(ctx context.Context, next Given) ([]Change, error) {
 	if err != nil {
 		return nil, err
 	}
-	rules, err := m.validateRules(ctx, addedLines(now.HBA, next.HBA))
+	rules, err := m.validateRules(ctx, now.HBA, next.HBA)
 	if len(m.cfg.HBA) > 0 && len(rules) == 0 && !slices.Equal(now.HBA, next.HBA) {
 		rules = []Change{{Name: "pg_hba.conf", Then: "other lines", When: AtOnce, Own: "postgresql.hba"}}
 	}
-	return slices.Concat(out, rules, m.validateMaps(addedLines(now.Ident, next.Ident))), err
+	_, mappings := m.checkNamedFiles("pg_ident.conf", now.Ident, next.Ident, expandMap)
+	return slices.Concat(out, rules, mappings), err
 }
 
 func (m *Manager) judge(ctx context.Context, c *pgx.Conn, name string, next Given) (Change, error) {

@@ -125,7 +125,7 @@ func (m *Manager) waiting(ctx context.Context, c *pgx.Conn, standby bool, pendin
 	return names, lowers && !raises && !standby, nil
 }
 
-// values writes settings that wait for a restart with their values now and then, if viewers may see these.
+// values lists the settings that wait for a restart, with their current and pending values if viewers may see these.
 func (m *Manager) values(ctx context.Context, c *pgx.Conn, names []string) (string, error) {
 	if len(names) == 0 {
 		return "", nil

@@ -59,7 +59,7 @@ type Observation struct {
 	Version         pgconf.Version
 	PostmasterStart time.Time
 	PendingRestart  []string // settings that wait for a restart, at most some seconds old
-	Waits           string   // the same with the values now and then
+	Waits           string   // the same settings, with their current and pending values
 	Stale           bool     // both are older than the last reload
 	LowersLimits    bool     // of a primary: the restart would lower limits of its standbys, too, and raise none
 	Doubts          []string // what a person should look at in its settings, as old

@@ -106,7 +106,8 @@ func (m *Manager) plainArchive() (out []pgconf.Setting) {
 func (m *Manager) plainRules() []byte {
 	given := m.given.Load()
 	rules := pgconf.RenderHBA(pgconf.HBA{
-		Phase: pgconf.Open, Superuser: m.cfg.Superuser, ReplicationUser: m.cfg.ReplicationUser, Lines: m.clientLines(),
+		Phase: pgconf.Open, Superuser: m.cfg.Superuser, ReplicationUser: m.cfg.ReplicationUser,
+		Lines:           m.configuredRules(),
 		ClosedByDefault: given != nil && given.ClosedByDefault, NoTLS: m.cfg.noTLS(),
 	})
 	_, rules, _ = bytes.Cut(rules, []byte("\n")) // who wrote them does not matter any more

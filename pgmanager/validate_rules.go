@@ -39,31 +39,45 @@ func (q *validationQueue) acquire(ctx context.Context) (release func(), err erro
 	}
 }
 
-// addedLines returns the lines of next that are not in now, except the line default.
-func addedLines(now, next []string) []string {
-	return slices.DeleteFunc(slices.Clone(next), func(l string) bool {
-		return fsm.IsDefaultLine(l) || slices.Contains(now, l)
-	})
-}
-
 // refusedLine returns the refusal of a line of pg_hba.conf or pg_ident.conf.
 func refusedLine(file, line, reason string) Change {
 	return Change{Name: file, Then: line, Refused: reason}
 }
 
-// validateRules returns the lines of pg_hba.conf that do not load. PostgreSQL reads a line only after the files that
-// the line names have been checked. No reason quotes the contents of a file.
-func (m *Manager) validateRules(ctx context.Context, lines []string) ([]Change, error) {
-	var refused []Change
-	var readable []string
-	reader := authReader{as: m.os}
-	for _, line := range lines {
-		if _, err := reader.expandLine(line, m.cfg.RunDir); err != nil {
-			refused = append(refused, refusedLine("pg_hba.conf", line, err.Error()))
-		} else {
-			readable = append(readable, line)
+// lineExpander is authReader.expandLine or expandMap.
+type lineExpander func(reader *authReader, text, dir string) ([]fsm.AuthLine, error)
+
+// checkNamedFiles expands all lines of next under one size limit, as writing the file does. It returns the added lines
+// that pass, and the refusals of the lines that fail unless they fail in old too.
+func (m *Manager) checkNamedFiles(
+	file string, old, next []string, expand lineExpander,
+) (passed []string, refused []Change) {
+	failed := map[string]bool{}
+	reader := &authReader{as: m.os}
+	for _, line := range old {
+		_, err := expand(reader, line, m.cfg.RunDir)
+		failed[line] = err != nil
+	}
+	reader = &authReader{as: m.os}
+	for _, line := range next {
+		_, err := expand(reader, line, m.cfg.RunDir)
+		switch failedBefore, existed := failed[line]; {
+		case fsm.IsDefaultLine(line), failedBefore, existed && err == nil:
+		case err == nil:
+			passed = append(passed, line)
+		case existed: // The caller may have no right to see this line's options.
+			refused = append(refused, refusedLine(file, fsm.ParseAuthLine(line).WithoutOptions(), err.Error()))
+		default:
+			refused = append(refused, refusedLine(file, line, err.Error()))
 		}
 	}
+	return passed, refused
+}
+
+// validateRules returns the lines of pg_hba.conf that do not load after a change from old to next. PostgreSQL reads a
+// line only after the files that the line names have been checked. No reason quotes the contents of a file.
+func (m *Manager) validateRules(ctx context.Context, old, next []string) ([]Change, error) {
+	readable, refused := m.checkNamedFiles("pg_hba.conf", old, next, (*authReader).expandLine)
 	more, err := m.findRefusedRules(ctx, readable)
 	return append(refused, more...), err
 }
@@ -119,17 +133,6 @@ func (m *Manager) tryRules(ctx context.Context, lines []string) (reason string, 
 		err = errors.New("the trial start of PostgreSQL failed") // The output may quote a file.
 	}
 	return "", fmt.Errorf("validate the lines of pg_hba.conf: %w", err)
-}
-
-// validateMaps returns the lines of pg_ident.conf that have the wrong form, or name a file that cannot be used.
-func (m *Manager) validateMaps(lines []string) (refused []Change) {
-	reader := authReader{as: m.os}
-	for _, line := range lines {
-		if _, err := expandMap(&reader, line, m.cfg.RunDir); err != nil {
-			refused = append(refused, refusedLine("pg_ident.conf", line, err.Error()))
-		}
-	}
-	return refused
 }
 
 // namesInputFile matches the parameters whose value is a file that PostgreSQL reads to its end.

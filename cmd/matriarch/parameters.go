@@ -151,7 +151,8 @@ func changeParameters(c *cli.Context, cl cluster, st view.Status, scope fsm.Scop
 func newExposure(s *fsm.State, scope fsm.Scope, next fsm.Parameters) string {
 	changed := s.With(scope, next)
 	for _, n := range reached(s, scope) {
-		if text := postgres.DescribeExposure(changed, n); text != "" && text != postgres.DescribeExposure(s, n) {
+		text := postgres.DescribeClusterExposure(changed, n)
+		if text != "" && text != postgres.DescribeClusterExposure(s, n) {
 			return text
 		}
 	}
@@ -229,7 +230,7 @@ func judge(c *cli.Context, cl cluster, st view.Status, scope fsm.Scope, next fsm
 	for i, n := range nodes {
 		if errs[i] != nil {
 			v.Silent = append(v.Silent, n.Name)
-			if _, away := st.Silence(n.ID); !away && by.undoes == 0 && adds(old, next) {
+			if _, away := st.Silence(n.ID); !away && by.undoes == 0 && next.AddsTo(old) {
 				silent = append(silent, errs[i].Error())
 			}
 		}

@@ -13,16 +13,6 @@ import (
 // standard reports whether the default lines of pg_hba.conf are among these: those that hold without any.
 func standard(hba []string) bool { return len(hba) == 0 || slices.Contains(hba, fsm.DefaultLine) }
 
-// adds reports whether something is set that was not. What only goes needs no judge.
-func adds(old, next fsm.Parameters) bool {
-	for name, v := range next.Values {
-		if was, had := old.Values[name]; !had || was != v {
-			return true
-		}
-	}
-	return len(without(next.HBA, old.HBA)) > 0 || len(without(next.Ident, old.Ident)) > 0
-}
-
 // without are the lines that the others lack.
 func without(lines, others []string) []string {
 	return slices.DeleteFunc(slices.Clone(lines), func(l string) bool { return l == fsm.DefaultLine || slices.Contains(others, l) })

@@ -38,7 +38,7 @@ type Roster struct {
 	ClosedByDefault bool       // see fsm.Settings
 	Proxies         []fsm.Node // the nodes whose proxy leads to this group
 
-	Incarnation, Index uint64 // of the state that this comes from
+	Incarnation, Index uint64 // identify the replicated state that supplied these fields
 }
 
 // Replay is how far a standby shows what its primary committed.
@@ -64,7 +64,7 @@ type Observation struct {
 	Replay    Replay
 	Version   int
 	Pending   []string // settings that wait for a restart
-	Waits     string   // the same with the values now and then
+	Waits     string   // the same settings, with their current and pending values
 	Stale     bool     // both are older than the last reload
 	Lowers    bool     // see fsm.Report.LowersLimits
 	Doubts    string

@@ -88,9 +88,6 @@ func judge(_ context.Context, n fsm.Node, p fsm.Parameters) (out []pgmanager.Cha
 	if n.Arbiter() {
 		return nil, &transport.Error{Message: "it has no PostgreSQL"}
 	}
-	if n.ID == viewtest.Coord3 { // away
-		return nil, context.DeadlineExceeded
-	}
 	if v, ok := p.Values["no_such"]; ok && n.ID == viewtest.Coord2 {
 		out = append(out, pgmanager.Change{Name: "no_such", Then: v, Refused: "PostgreSQL 15 has no such parameter"})
 	}

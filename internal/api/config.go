@@ -197,7 +197,7 @@ func (s *Server) wouldDo(ctx context.Context, st *fsm.State, todo []fsm.Command)
 		if !res.OK {
 			return bad("%s", res.Reason)
 		}
-		if err := s.judged(ctx, st, next); err != nil {
+		if err := s.validateOnServers(ctx, st, next); err != nil {
 			return err
 		}
 		st = next
@@ -205,8 +205,10 @@ func (s *Server) wouldDo(ctx context.Context, st *fsm.State, todo []fsm.Command)
 	return nil
 }
 
-// judged asks every server whose parameters would change. One that does not answer has no say: it leaves out what it cannot take.
-func (s *Server) judged(ctx context.Context, now, then *fsm.State) error {
+// validateOnServers asks every server whose parameters would change. If a node is up and does not answer, new values
+// and lines are refused. A node that is down is skipped, and later leaves out what it cannot apply.
+func (s *Server) validateOnServers(ctx context.Context, now, then *fsm.State) error {
+	status := s.cfg.Source.Status(ctx)
 	ctx, cancel := context.WithTimeout(ctx, judgeLimit)
 	defer cancel()
 	var all errgroup.Group
@@ -216,9 +218,14 @@ func (s *Server) judged(ctx context.Context, now, then *fsm.State) error {
 			continue
 		}
 		all.Go(func() error {
-			changes, err := s.cfg.Judge(ctx, n, then.ParametersOf(id, revision))
+			old, next := now.ParametersOf(id, now.RevisionOf(id)), then.ParametersOf(id, revision)
+			changes, err := s.cfg.Judge(ctx, n, next)
 			if said, ok := errors.AsType[*transport.Error](err); ok {
 				return bad("%s: %w", n.Name, said)
+			}
+			if _, down := status.Silence(id); err != nil && !down && next.AddsTo(old) {
+				return refuse(http.StatusServiceUnavailable,
+					"nothing was changed, because %s could not validate the parameters: %w", n.Name, err)
 			}
 			for _, c := range changes {
 				if c.Refused != "" {

@@ -9,6 +9,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/internal/view/viewtest"
+	"matriarch/pgmanager"
 )
 
 // racingWriter commits another user's change of the settings just before the first command that it is given.
@@ -39,6 +40,33 @@ func TestConfigKeepsConcurrentChange(t *testing.T) {
 		changed := settings.TTL == 30*time.Second
 		if got.Code != want || settings.DegradeAfter != 9*time.Second || changed != (want == http.StatusOK) {
 			t.Errorf("%s: status %d %s, settings %+v", method, got.Code, got.Body, settings)
+		}
+	}
+}
+
+// A node that is up must validate a new value. A node that is down has no say, and removing a value needs no answer.
+func TestConfigNeedsValidationByLiveNodes(t *testing.T) {
+	s, w := strangers(Access{Writes: true})
+	s.cfg.Judge = func(_ context.Context, n fsm.Node, _ fsm.Parameters) ([]pgmanager.Change, error) {
+		if n.ID == viewtest.Coord3 {
+			return nil, context.DeadlineExceeded
+		}
+		return nil, nil
+	}
+	for _, c := range []struct {
+		value   string
+		silence time.Duration
+		status  int
+	}{
+		{`"8MB"`, 0, http.StatusServiceUnavailable},
+		{`"9MB"`, time.Minute, http.StatusOK},
+		{"null", 0, http.StatusOK},
+	} {
+		w.st.Heard[viewtest.Coord3], w.commands = c.silence, nil
+		body := `{"postgresql":{"parameters":{"work_mem":` + c.value + `}}}`
+		got := ask(t, s, "10.0.0.1", "PATCH", "/config", body, "Authorization", basicAdmin)
+		if got.Code != c.status || (len(w.commands) > 0) != (c.status == http.StatusOK) {
+			t.Errorf("%+v: status %d %s, commands %v", c, got.Code, got.Body, w.commands)
 		}
 	}
 }

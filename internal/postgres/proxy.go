@@ -2,6 +2,7 @@ package postgres
 
 import (
 	"context"
+	"errors"
 	"net"
 	"net/netip"
 	"slices"
@@ -15,16 +16,19 @@ import (
 // resolveTimeout bounds the lookup of a node's own names.
 const resolveTimeout = 2 * time.Second
 
+// maxInterfaceAddresses bounds a proxy's sources, which are part of the replicated state.
+const maxInterfaceAddresses = 256
+
 // DescribeProxy returns where a node's proxy leads and where servers see it connect from: the addresses that the node
 // advertises. A name that does not resolve stands for every address.
 func DescribeProxy(ctx context.Context, cfg config.Config) fsm.Proxy {
 	cfg = cfg.Complete()
 	standby, groups := cfg.Proxy.Standby.Listen != "", cfg.Proxy.Standby.Groups
 	p := fsm.Proxy{
-		Coordinator: cfg.Proxy.Coordinator.Listen != "" || standby && groups != "workers",
-		Workers:     cfg.Proxy.Worker.Listen != "" || standby && groups != "coordinator",
+		LeadsToCoordinator: cfg.Proxy.Coordinator.Listen != "" || standby && groups != "workers",
+		LeadsToWorkers:     cfg.Proxy.Worker.Listen != "" || standby && groups != "coordinator",
 	}
-	if !p.Coordinator && !p.Workers {
+	if !p.LeadsToCoordinator && !p.LeadsToWorkers {
 		return p
 	}
 	ctx, cancel := context.WithTimeout(ctx, resolveTimeout)
@@ -32,6 +36,9 @@ func DescribeProxy(ctx context.Context, cfg config.Config) fsm.Proxy {
 	for _, advertised := range []string{cfg.Advertise, cfg.PostgreSQL.Advertise} {
 		host, _, _ := net.SplitHostPort(advertised)
 		addresses, err := net.DefaultResolver.LookupNetIP(ctx, "ip", host)
+		if err == nil {
+			addresses, err = addInterfaceAddresses(host, addresses, net.InterfaceAddrs)
+		}
 		if err != nil {
 			p.Sources = append(p.Sources, "0.0.0.0/0", "::/0")
 		}
@@ -49,6 +56,26 @@ func DescribeProxy(ctx context.Context, cfg config.Config) fsm.Proxy {
 	return p
 }
 
+// addInterfaceAddresses adds this host's other addresses to those of its name, if the name resolves to a loopback
+// address. Debian maps a host's own name to 127.0.1.1, while other hosts resolve the name to a real address.
+func addInterfaceAddresses(
+	host string, resolved []netip.Addr, listInterfaces func() ([]net.Addr, error),
+) ([]netip.Addr, error) {
+	if net.ParseIP(host) != nil || host == "localhost" || !slices.ContainsFunc(resolved, netip.Addr.IsLoopback) {
+		return resolved, nil
+	}
+	interfaces, err := listInterfaces()
+	if len(interfaces) > maxInterfaceAddresses {
+		return nil, errors.New("the host has too many addresses to record")
+	}
+	for _, a := range interfaces {
+		if network, err := netip.ParsePrefix(a.String()); err == nil && network.Addr().IsGlobalUnicast() {
+			resolved = append(resolved, network.Addr())
+		}
+	}
+	return resolved, err
+}
+
 // DescribeOwnExposure returns a sentence if a line of postgresql.hba admits the clients of the same node's proxy
 // without a credential, and "" otherwise. Only a running node knows the cluster's lines and the other nodes' proxies.
 func DescribeOwnExposure(ctx context.Context, cfg config.Config) string {
@@ -59,9 +86,9 @@ func DescribeOwnExposure(ctx context.Context, cfg config.Config) string {
 	return pgconf.DescribeExposure(pgconf.ParseRules(cfg.PostgreSQL.HBA), self.ID, []fsm.Node{self})
 }
 
-// DescribeExposure returns a sentence if the cluster's lines of pg_hba.conf for a node admit the clients of a proxy
-// without a credential, and "" otherwise.
-func DescribeExposure(s *fsm.State, n fsm.Node) string {
+// DescribeClusterExposure returns a sentence if the cluster's lines of pg_hba.conf for a node admit the clients of a
+// proxy without a credential, and "" otherwise.
+func DescribeClusterExposure(s *fsm.State, n fsm.Node) string {
 	rules := pgconf.ParseRules(s.ParametersOf(n.ID, s.RevisionOf(n.ID)).HBA)
 	if !slices.ContainsFunc(rules, pgconf.Rule.TrustsAddress) {
 		return ""

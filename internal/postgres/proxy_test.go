@@ -1,6 +1,9 @@
 package postgres
 
 import (
+	"fmt"
+	"net"
+	"net/netip"
 	"testing"
 
 	"matriarch/internal/config"
@@ -32,6 +35,27 @@ func TestDescribeOwnExposure(t *testing.T) {
 		}
 		if got := DescribeOwnExposure(t.Context(), cfg); (got != "") != c.exposed {
 			t.Errorf("%s: %q", name, got)
+		}
+	}
+}
+
+func TestAddInterfaceAddresses(t *testing.T) {
+	list := func() ([]net.Addr, error) {
+		return []net.Addr{
+			&net.IPNet{IP: net.ParseIP("10.0.0.5"), Mask: net.CIDRMask(24, 32)},
+			&net.IPNet{IP: net.ParseIP("fe80::1"), Mask: net.CIDRMask(64, 128)},
+		}, nil
+	}
+	for _, c := range []struct{ host, resolved, want string }{
+		{"db1", "127.0.1.1", "[127.0.1.1 10.0.0.5]"},
+		{"db1", "::1", "[::1 10.0.0.5]"},
+		{"db1", "10.1.0.5", "[10.1.0.5]"},
+		{"localhost", "127.0.0.1", "[127.0.0.1]"},
+		{"127.0.1.1", "127.0.1.1", "[127.0.1.1]"},
+	} {
+		got, err := addInterfaceAddresses(c.host, []netip.Addr{netip.MustParseAddr(c.resolved)}, list)
+		if err != nil || fmt.Sprint(got) != c.want {
+			t.Errorf("%+v: %v, %v", c, got, err)
 		}
 	}
 }

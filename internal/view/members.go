@@ -43,7 +43,7 @@ type Member struct {
 	Version    string         `json:"version,omitempty"`
 	Fence      string         `json:"fence,omitempty"`
 	Pending    bool           `json:"pending_restart,omitempty"`
-	Waits      string         `json:"pending_settings,omitempty"` // that wait for a restart, with the values now and then
+	Waits      string         `json:"pending_settings,omitempty"` // current and pending values before a restart
 	SetAside   int            `json:"set_aside,omitempty"`
 	Delay      string         `json:"delay,omitempty"`    // recovery_min_apply_delay of a standby
 	Upstream   string         `json:"upstream,omitempty"` // the standby that it streams from; empty: the primary

@@ -92,13 +92,17 @@ func refuse(databases, role string) []string {
 
 // reserved decides about our roles from elsewhere: lines that name them count, those for all do not.
 func (h HBA) reserved() []string {
-	out := rulesForRole(h.Lines, h.Superuser)
-	if len(out) > 0 && h.Phase >= Open && h.Security.Certificates() { // a member may still come from anywhere
+	out := rulesForRole(h.Lines, h.Superuser, h.admitsMembersFromAnywhere())
+	if len(out) > 0 && h.admitsMembersFromAnywhere() {
 		out = append(out, "hostssl all "+QuoteIdent(h.Superuser)+" all cert")
 	}
 	return slices.Concat(out, refuse(everyDatabase, h.Superuser)[1:],
-		rulesForRole(h.Lines, h.ReplicationUser), refuse(everyDatabase, h.ReplicationUser))
+		rulesForRole(h.Lines, h.ReplicationUser, false), refuse(everyDatabase, h.ReplicationUser))
 }
+
+// admitsMembersFromAnywhere reports whether the superuser's certificate counts from an address that no node advertises,
+// even if the user has lines for the superuser.
+func (h HBA) admitsMembersFromAnywhere() bool { return h.Phase >= Open && h.Security.Certificates() }
 
 // DefaultLine is what stands for the default lines among the user's.
 const DefaultLine = fsm.DefaultLine
@@ -117,13 +121,20 @@ func withDefault(lines, std []string) (out []string) {
 	return out
 }
 
-// clientLines are those for clients, and theirs among the user's that may let the superuser in from elsewhere by a password.
-func (h HBA) clientLines() (theirs, lines []string) {
-	lines = withDefault(h.Lines, h.defaultLines())
+// renderClientRules returns the lines that follow the members' lines. mayMatchSuperuser reports whether one of the
+// user's lines may apply to the superuser.
+func (h HBA) renderClientRules() (lines []string, mayMatchSuperuser bool) {
+	userLines := withDefault(h.Lines, h.defaultLines())
 	if h.ClosedByDefault {
-		return rulesForRole(h.Lines, h.Superuser), append(h.reserved(), lines...)
+		return append(h.reserved(), userLines...), len(rulesForRole(h.Lines, h.Superuser, false)) > 0
 	}
-	return h.Lines, lines
+	for _, text := range userLines {
+		if line := fsm.ParseAuthLine(text); h.admitsMembersFromAnywhere() && rejectsEveryRole(line) {
+			lines = append(lines, certificateException(line, h.Superuser)...)
+		}
+		lines = append(lines, text)
+	}
+	return lines, len(h.Lines) > 0
 }
 
 // RenderHBA renders the pg_hba file. The first matching line counts, hence the manager's come first and the user's
@@ -134,7 +145,7 @@ func RenderHBA(h HBA) []byte {
 	line := func(f ...string) { b.WriteString(strings.Join(f, " ") + "\n") }
 	b.WriteString("# Written by Matriarch; changes are overwritten. Phase: " + h.Phase.String() + ".\n")
 	manager, certificates := QuoteIdent(ManagerRole), h.Security.Certificates()
-	theirs, lines := h.clientLines()
+	lines, mayMatchSuperuser := h.renderClientRules()
 	if h.Mapped {
 		line("local", "all", QuoteIdent(h.Superuser), "peer", "map="+identMap)
 		if h.Phase >= Open { // a copy of a timeline that is not recorded yet could not be told from another's
@@ -171,7 +182,7 @@ func RenderHBA(h HBA) []byte {
 		if h.SlotDatabase != "" {
 			member(QuoteIdent(h.SlotDatabase), QuoteIdent(h.ReplicationUser), true, h.Standbys)
 		}
-		member("all", QuoteIdent(h.Superuser), len(theirs) == 0, h.Nodes)
+		member("all", QuoteIdent(h.Superuser), !mayMatchSuperuser, h.Nodes)
 	}
 	if h.Apart {
 		return []byte(b.String())
@@ -184,7 +195,7 @@ func RenderHBA(h HBA) []byte {
 	for _, l := range append(h.closedReplication(), lines...) {
 		line(strings.NewReplacer("\n", " ", "\r", " ").Replace(l))
 	}
-	if h.Phase >= Open && certificates && len(theirs) > 0 && !h.ClosedByDefault { // where none of theirs is about it, a member may still come from anywhere
+	if h.admitsMembersFromAnywhere() && mayMatchSuperuser && !h.ClosedByDefault {
 		line("hostssl", "all", QuoteIdent(h.Superuser), "all", "cert")
 	}
 	return []byte(b.String())

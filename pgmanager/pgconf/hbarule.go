@@ -58,9 +58,20 @@ func rejectedAddress(line fsm.AuthLine) (address string, ok bool) {
 		return "", knownMethod
 	}
 	if network, ok := ruleNetwork(line); ok {
+		if mayListAddresses(line[method:]) {
+			return "all", true
+		}
 		return network.String(), true
 	}
 	return "all", knownMethod && !strings.Contains(line[addressColumn].String(), "/")
+}
+
+// mayListAddresses reports whether the columns after a line's address may be meant as further addresses. They are not
+// if they consist of a method, which may be misspelled, and options.
+func mayListAddresses(columns fsm.AuthLine) bool {
+	return strings.ContainsAny(columns[0].String(), "./:,@") ||
+		slices.Contains([]string{"all", "samehost", "samenet", "localhost"}, columns.Word(0)) ||
+		slices.ContainsFunc(columns[1:], func(f fsm.AuthField) bool { return !strings.Contains(f.String(), "=") })
 }
 
 // ruleNetwork returns the network of a host line, if the line gives one in CIDR notation or with a contiguous netmask.
@@ -102,10 +113,31 @@ func mayReject(line fsm.AuthLine) bool {
 	})
 }
 
+// rejectsEveryRole reports whether a line is a reject rule with the keyword all in its user column.
+func rejectsEveryRole(line fsm.AuthLine) bool {
+	return mayReject(line) &&
+		slices.ContainsFunc(line[userColumn], func(t fsm.AuthToken) bool { return t.IsKeyword("all") })
+}
+
+// certificateException returns a rule to put before a reject rule that applies to role. It admits the role with its
+// certificate, and matches no connection that the reject rule does not match. The result is empty if the reject rule
+// matches no SQL session over TLS.
+func certificateException(reject fsm.AuthLine, role string) []string {
+	databases := slices.DeleteFunc(slices.Clone(reject[databaseColumn]), func(t fsm.AuthToken) bool {
+		return t.IsKeyword("replication")
+	})
+	if len(databases) == 0 || !slices.Contains([]string{"host", "hostssl", "hostnogssenc"}, reject.Word(typeColumn)) {
+		return nil
+	}
+	address := reject[addressColumn:reject.MethodColumn()]
+	return []string{"hostssl " + databases.String() + " " + QuoteIdent(role) + " " + address.String() + " cert"}
+}
+
 // rulesForRole returns the lines that name a role, each rewritten for this role alone. The result precedes all other
 // lines in the file, so it also repeats the earlier lines that may reject the role. It ends before an include
-// directive, whose lines may do the same.
-func rulesForRole(lines []string, role string) []string {
+// directive, whose lines may do the same. With exemptCertificate, a repeated line does not reject the role's
+// certificate.
+func rulesForRole(lines []string, role string, exemptCertificate bool) []string {
 	var rules []string
 	named := 0
 	for _, text := range lines {
@@ -113,10 +145,13 @@ func rulesForRole(lines []string, role string) []string {
 		if line.IsInclude() {
 			break
 		}
-		if namesRole(line, role) {
+		switch {
+		case namesRole(line, role):
 			named = len(rules) + 1
-		} else if !mayReject(line) {
+		case !mayReject(line):
 			continue
+		case exemptCertificate:
+			rules = append(rules, certificateException(line, role)...)
 		}
 		line[userColumn] = fsm.AuthField{{Raw: QuoteIdent(role)}}
 		rules = append(rules, line.String())

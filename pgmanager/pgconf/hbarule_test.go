@@ -15,6 +15,10 @@ func TestRejectInstead(t *testing.T) {
 		"host app bob 10.0.0.0 255.0.255.0 cert":           "host app bob all reject",
 		"host @/dbs a,@/users db.example.org reject":       "host all,replication all all reject",
 		`local "/^(a" bob cert`:                            "local all,replication bob reject",
+		"host all bob 10.0.0.0/8 192.168.0.0/16 reject":    "host all bob all reject",
+		"host all bob 10.0.0.0/8 samenet":                  "host all bob all reject",
+		"host all bob 10.0.0.0/8 db1 reject":               "host all bob all reject",
+		"host all bob 10.0.0.0/8 reject fd00::/8":          "host all bob all reject",
 		"host app 10.0.0.0/8 reject":                       everything,
 		"host app 10.0.0.0/8 ldap ldapserver=x":            everything,
 		"host app bob 10.0.0.0/33 reject":                  everything,
@@ -54,12 +58,44 @@ func TestRenderKeepsRejects(t *testing.T) {
 	}
 }
 
+// A member that connects from an address that it does not advertise shows its certificate before a broad line rejects
+// it. The exception takes no client away from a later line.
+func TestBroadRejectSparesMembers(t *testing.T) {
+	const named, member = "host all boss 10.0.0.0/8 md5", `hostssl all "boss" all cert`
+	replaced, _ := RejectInstead("hots all bob all reject")
+	for _, c := range []struct {
+		closedByDefault bool
+		lines           []string
+		first, then     string
+	}{
+		{true, []string{"host all @/banned all reject", named}, member, `host all "boss" all reject`},
+		{true, append(replaced, named), member, `host all,replication "boss" all reject`},
+		{false, append(replaced, named), member, "host all,replication all all reject"},
+		{true, []string{"host app all ::/0 reject", named}, `hostssl app "boss" ::/0 cert`, `"boss" ::/0 reject`},
+		{true, []string{"host app all ::/0 reject", named}, "md5", member},
+		{true, []string{"hostnossl all all all reject", named}, "md5", member},
+		{true, []string{"host all boss all reject"}, `host all "boss" all reject`, member},
+		{false, []string{"host all @/banned all reject", named}, "md5", member},
+	} {
+		file := string(RenderHBA(HBA{
+			Phase: Open, Superuser: "boss", ReplicationUser: "repl", Security: Required, Lines: c.lines,
+			ClosedByDefault: c.closedByDefault,
+		}))
+		if at := strings.Index(file, c.first); at < 0 || at > strings.Index(file, c.then) {
+			t.Errorf("%q does not precede %q:\n%s", c.first, c.then, file)
+		}
+	}
+}
+
 func TestDescribeExposure(t *testing.T) {
 	proxies := []fsm.Node{{ID: "p", Name: "p", Proxy: fsm.Proxy{Sources: []string{"10.0.0.5/32", "fd00::5/128"}}}}
 	for lines, exposed := range map[string]bool{
 		"host all all 10.0.0.0/8 trust":                                  true,
 		"hostssl app bob 10.0.0.5 255.255.255.255 ident map=x":           true,
 		`"host" all all ::/0 "trust"`:                                    true,
+		"host all all 10.0.0.0 255.255.255.000 trust":                    true,
+		"host all all 10.0 0xff000000 trust":                             true,
+		"host all all 0 0 ident":                                         true,
 		"host all all all trust":                                         true,
 		"host all all samenet trust":                                     true,
 		"host all all .example.org trust":                                true,
