@@ -110,7 +110,7 @@ linters:
         backup:
           list-mode: strict
           files: ["**/internal/backup/*.go", "!$test"]
-          allow: [$gostd, matriarch/fsm$, matriarch/pgmanager/pgconf$]
+          allow: [$gostd, matriarch/fsm$, matriarch/pgmanager/pgconf$, matriarch/internal/redact$]
         citus:
           list-mode: strict
           files: ["**/citus/*.go", "!$test"]

@@ -132,7 +132,7 @@ func check(table []Rule, r Request, name string, content any) (Rule, error) {
 	// Some rules compare the request with values that a viewer cannot see. A caller to whom no rule of this name
 	// applies is refused without that comparison, so that the error cannot confirm a guess.
 	if allowedByAny&r.Caller == 0 {
-		return Rule{}, deny(r.Caller, allowedByAny, fmt.Sprintf("%.64q", name))
+		return Rule{}, deny(r.Caller, allowedByAny, fmt.Sprintf("request %.64q", name))
 	}
 	for _, rule := range table {
 		switch {

@@ -201,6 +201,14 @@ func TestRefusalConfirmsNoGuess(t *testing.T) {
 	}
 }
 
+func TestRefusalNamesTheRoleOfTheCommand(t *testing.T) {
+	removal := marshal(t, admin.Request{NodeRemove: &fsm.NodeRemove{Node: viewtest.Coord2}})
+	_, err := CheckCall(Request{Caller: Viewer, State: stateWithSecret()}, admin.CallAdmin, removal)
+	if err == nil || !strings.Contains(err.Error(), "requires the admin role") {
+		t.Errorf("got %v", err)
+	}
+}
+
 func TestEveryCommandHasARule(t *testing.T) {
 	var listed []string
 	for _, rule := range commandRules {

@@ -11,8 +11,8 @@ import (
 // callRules is the part of the permission table for the calls of the peer port.
 var callRules = []Rule{
 	// These calls carry a command, which commandRules must allow as well.
-	{Name: admin.CallAdmin, Purpose: "have a command carried out", Allowed: operatorLevel | arbiters},
-	{Name: admin.CallCheckPermission, Purpose: "ask whether a command is allowed", Allowed: operatorLevel | arbiters},
+	{Name: admin.CallAdmin, Purpose: "have a command carried out, if the next table allows it", Allowed: viewerLevel},
+	{Name: admin.CallCheckPermission, Purpose: "ask whether a command is allowed", Allowed: viewerLevel},
 	{Name: consensus.CallPropose, Purpose: "propose a command to the Raft leader", Allowed: members},
 
 	{Name: admin.CallStatus, Purpose: "read the state and the node's status", Allowed: viewerLevel},

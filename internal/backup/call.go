@@ -8,6 +8,9 @@ import (
 	"path/filepath"
 	"regexp"
 	"strings"
+	"sync"
+
+	"matriarch/internal/redact"
 )
 
 // lastLines is how much of what a failed program said its error shows.
@@ -15,6 +18,8 @@ const lastLines = 12
 
 // chatter is what a program says although all is well.
 var chatter = regexp.MustCompile(`^(INFO|DETAIL): `)
+
+var redactor = sync.OnceValue(func() *redact.Redactor { return redact.New(nil) })
 
 // call runs a program once. code is its exit code, 0 if it has none; the error ends with its last lines.
 func call(ctx context.Context, run Runner, argv, env []string, progress func(line string)) (out []byte, code int, err error) {
@@ -32,7 +37,8 @@ func call(ctx context.Context, run Runner, argv, env []string, progress func(lin
 		}
 	})
 	if exit := (*exec.ExitError)(nil); errors.As(err, &exit) {
-		return out, exit.ExitCode(), fmt.Errorf("%w: %s", err, strings.Join(said, "; "))
+		// Viewers can read the error in the status and the history.
+		return out, exit.ExitCode(), fmt.Errorf("%w: %s", err, redactor().Clean(strings.Join(said, "; ")))
 	}
 	return out, 0, err
 }
