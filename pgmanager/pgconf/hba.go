@@ -92,16 +92,16 @@ func refuse(databases, role string) []string {
 
 // reserved decides about our roles from elsewhere: lines that name them count, those for all do not.
 func (h HBA) reserved() []string {
-	out := rulesForRole(h.Lines, h.Superuser, h.admitsMembersFromAnywhere())
+	out := rulesForRole(h.Lines, h.Superuser)
 	if len(out) > 0 && h.admitsMembersFromAnywhere() {
 		out = append(out, "hostssl all "+QuoteIdent(h.Superuser)+" all cert")
 	}
 	return slices.Concat(out, refuse(everyDatabase, h.Superuser)[1:],
-		rulesForRole(h.Lines, h.ReplicationUser, false), refuse(everyDatabase, h.ReplicationUser))
+		rulesForRole(h.Lines, h.ReplicationUser), refuse(everyDatabase, h.ReplicationUser))
 }
 
 // admitsMembersFromAnywhere reports whether the superuser's certificate counts from an address that no node advertises,
-// even if the user has lines for the superuser.
+// unless one of the user's lines matches first.
 func (h HBA) admitsMembersFromAnywhere() bool { return h.Phase >= Open && h.Security.Certificates() }
 
 // DefaultLine is what stands for the default lines among the user's.
@@ -126,15 +126,9 @@ func withDefault(lines, std []string) (out []string) {
 func (h HBA) renderClientRules() (lines []string, mayMatchSuperuser bool) {
 	userLines := withDefault(h.Lines, h.defaultLines())
 	if h.ClosedByDefault {
-		return append(h.reserved(), userLines...), len(rulesForRole(h.Lines, h.Superuser, false)) > 0
+		return append(h.reserved(), userLines...), len(rulesForRole(h.Lines, h.Superuser)) > 0
 	}
-	for _, text := range userLines {
-		if line := fsm.ParseAuthLine(text); h.admitsMembersFromAnywhere() && rejectsEveryRole(line) {
-			lines = append(lines, certificateException(line, h.Superuser)...)
-		}
-		lines = append(lines, text)
-	}
-	return lines, len(h.Lines) > 0
+	return userLines, len(h.Lines) > 0
 }
 
 // RenderHBA renders the pg_hba file. The first matching line counts, hence the manager's come first and the user's

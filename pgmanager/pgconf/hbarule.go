@@ -113,31 +113,10 @@ func mayReject(line fsm.AuthLine) bool {
 	})
 }
 
-// rejectsEveryRole reports whether a line is a reject rule with the keyword all in its user column.
-func rejectsEveryRole(line fsm.AuthLine) bool {
-	return mayReject(line) &&
-		slices.ContainsFunc(line[userColumn], func(t fsm.AuthToken) bool { return t.IsKeyword("all") })
-}
-
-// certificateException returns a rule to put before a reject rule that applies to role. It admits the role with its
-// certificate, and matches no connection that the reject rule does not match. The result is empty if the reject rule
-// matches no SQL session over TLS.
-func certificateException(reject fsm.AuthLine, role string) []string {
-	databases := slices.DeleteFunc(slices.Clone(reject[databaseColumn]), func(t fsm.AuthToken) bool {
-		return t.IsKeyword("replication")
-	})
-	if len(databases) == 0 || !slices.Contains([]string{"host", "hostssl", "hostnogssenc"}, reject.Word(typeColumn)) {
-		return nil
-	}
-	address := reject[addressColumn:reject.MethodColumn()]
-	return []string{"hostssl " + databases.String() + " " + QuoteIdent(role) + " " + address.String() + " cert"}
-}
-
 // rulesForRole returns the lines that name a role, each rewritten for this role alone. The result precedes all other
 // lines in the file, so it also repeats the earlier lines that may reject the role. It ends before an include
-// directive, whose lines may do the same. With exemptCertificate, a repeated line does not reject the role's
-// certificate.
-func rulesForRole(lines []string, role string, exemptCertificate bool) []string {
+// directive, whose lines may do the same.
+func rulesForRole(lines []string, role string) []string {
 	var rules []string
 	named := 0
 	for _, text := range lines {
@@ -150,8 +129,6 @@ func rulesForRole(lines []string, role string, exemptCertificate bool) []string 
 			named = len(rules) + 1
 		case !mayReject(line):
 			continue
-		case exemptCertificate:
-			rules = append(rules, certificateException(line, role)...)
 		}
 		line[userColumn] = fsm.AuthField{{Raw: QuoteIdent(role)}}
 		rules = append(rules, line.String())

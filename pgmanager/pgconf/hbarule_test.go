@@ -58,31 +58,19 @@ func TestRenderKeepsRejects(t *testing.T) {
 	}
 }
 
-// A member that connects from an address that it does not advertise shows its certificate before a broad line rejects
-// it. The exception takes no client away from a later line.
-func TestBroadRejectSparesMembers(t *testing.T) {
-	const named, member = "host all boss 10.0.0.0/8 md5", `hostssl all "boss" all cert`
-	replaced, _ := RejectInstead("hots all bob all reject")
-	for _, c := range []struct {
-		closedByDefault bool
-		lines           []string
-		first, then     string
-	}{
-		{true, []string{"host all @/banned all reject", named}, member, `host all "boss" all reject`},
-		{true, append(replaced, named), member, `host all,replication "boss" all reject`},
-		{false, append(replaced, named), member, "host all,replication all all reject"},
-		{true, []string{"host app all ::/0 reject", named}, `hostssl app "boss" ::/0 cert`, `"boss" ::/0 reject`},
-		{true, []string{"host app all ::/0 reject", named}, "md5", member},
-		{true, []string{"hostnossl all all all reject", named}, "md5", member},
-		{true, []string{"host all boss all reject"}, `host all "boss" all reject`, member},
-		{false, []string{"host all @/banned all reject", named}, "md5", member},
-	} {
-		file := string(RenderHBA(HBA{
-			Phase: Open, Superuser: "boss", ReplicationUser: "repl", Security: Required, Lines: c.lines,
-			ClosedByDefault: c.closedByDefault,
-		}))
-		if at := strings.Index(file, c.first); at < 0 || at > strings.Index(file, c.then) {
-			t.Errorf("%q does not precede %q:\n%s", c.first, c.then, file)
+// TestNoCertificateRulePrecedesAReject checks that no line of the user's, valid or not, lifts a ban of the superuser.
+func TestNoCertificateRulePrecedesAReject(t *testing.T) {
+	replaced, _ := RejectInstead("host all @/missing all scram-sha-256")
+	for _, first := range [][]string{nil, {"host all all 10.9.0.0/16 reject"}, replaced} {
+		for _, closedByDefault := range []bool{false, true} {
+			file := string(RenderHBA(HBA{
+				Phase: Open, Superuser: "boss", ReplicationUser: "repl", Security: Required,
+				Lines: append(first, `host all "boss" all reject`), ClosedByDefault: closedByDefault,
+			}))
+			beforeBan, _, _ := strings.Cut(file, `host all "boss" all reject`)
+			if strings.Contains(beforeBan, `hostssl all "boss"`) {
+				t.Errorf("a rule admits the superuser before its ban:\n%s", file)
+			}
 		}
 	}
 }
