@@ -241,8 +241,8 @@ func (m *Manager) recordRefusedRules(hbaFile string, refused []refusedRule) {
 			if refused[0].File == "" {
 				file = hbaFile
 			}
-			a.adoptedError = fmt.Sprintf("PostgreSQL keeps its former rules, and clients and members that only a newer "+
-				"line admits are rejected, because line %d of %s does not load", refused[0].Line, file)
+			a.adoptedError = fmt.Sprintf("PostgreSQL keeps its former rules, and clients and members that only a "+
+				"newer line admits are rejected, because line %d of %s does not load", refused[0].Line, file)
 		}
 		return
 	}
@@ -255,7 +255,7 @@ func (m *Manager) recordRefusedRules(hbaFile string, refused []refusedRule) {
 			a.refused[line] = true
 			// PostgreSQL's message may quote a file or an option.
 			if rule := fsm.ParseAuthLine(line); len(files) == 0 && rule.WithoutOptions() == rule.String() {
-				m.log.Error("PostgreSQL refuses a line of pg_hba.conf", "line", rule.String(), "error", row.Message)
+				m.log.Error("a line of pg_hba.conf does not load", "line", rule.String(), "error", row.Message)
 			}
 		}
 	}

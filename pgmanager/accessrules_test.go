@@ -249,9 +249,14 @@ func TestOneFailedCheckKeepsTheRule(t *testing.T) {
 		file, text string
 		replaced   bool
 	}{
-		{"banned", "", false}, {"banned", "bob\n", false},
-		{"method", "rejekt\n", false}, {"method", "reject\n", false},
-		{"banned", "", false}, {"banned", "", true}, {"banned", "", true}, {"banned", "bob\n", false},
+		{"banned", "", false},
+		{"banned", "bob\n", false},
+		{"method", "rejekt\n", false},
+		{"method", "reject\n", false},
+		{"banned", "", false},
+		{"banned", "", true},
+		{"banned", "", true},
+		{"banned", "bob\n", false},
 	} {
 		p.writeFile(step.file, step.text)
 		p.maintain()

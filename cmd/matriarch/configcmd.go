@@ -15,7 +15,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/admin"
 	"matriarch/internal/config"
-	"matriarch/internal/node"
+	"matriarch/internal/identity"
 	"matriarch/internal/postgres"
 	"matriarch/internal/tty"
 	"matriarch/internal/view"
@@ -75,7 +75,7 @@ func (p *program) configValidate(c *cli.Context) error {
 	if err != nil {
 		return err
 	}
-	file, load := c.String("config"), node.LoadConfig
+	file, load := c.String("config"), identity.LoadConfig
 	if len(args) > 0 { // A draft may lie anywhere, because validation runs nothing that the file names.
 		file, load = args[0], config.Load
 	}

@@ -16,7 +16,6 @@ import (
 
 	"matriarch/internal/config"
 	"matriarch/internal/identity"
-	"matriarch/internal/node"
 	"matriarch/pgmanager"
 )
 
@@ -50,7 +49,7 @@ const systemSockets = "/run/postgresql"
 // hostConfig turns the flags into a configuration, which Save validates.
 func hostConfig(c *cli.Context) (config.Config, error) {
 	cfg := config.Default()
-	if err := node.CheckNewConfigFile(c.String("config")); err != nil {
+	if err := identity.CheckNewConfigFile(c.String("config")); err != nil {
 		return cfg, err
 	}
 	cfg.Listen, cfg.Advertise, cfg.API.Listen, cfg.PostgreSQL.Listen = c.String("listen"), c.String("advertise"), c.String("api"), c.String("pg-listen")

@@ -19,7 +19,6 @@ import (
 	"matriarch/internal/config"
 	"matriarch/internal/doctor"
 	"matriarch/internal/identity"
-	"matriarch/internal/node"
 	"matriarch/internal/tty"
 	"matriarch/internal/view"
 	"matriarch/pgmanager"
@@ -301,7 +300,9 @@ func arguments(c *cli.Context, names ...string) ([]string, error) {
 }
 
 // loadConfig reads the node's configuration as --config names it.
-func loadConfig(c *cli.Context) (config.Config, error) { return node.LoadConfig(c.String("config")) }
+func loadConfig(c *cli.Context) (config.Config, error) {
+	return identity.LoadConfig(c.String("config"))
+}
 
 // on opens the cluster, and closes it after do.
 func (p *program) on(c *cli.Context, do func(cluster) error) error {

@@ -244,7 +244,10 @@ func (k *keyedCluster) wantFreshPasswords() {
 
 func TestLyingArbiterChoosesNoSecret(t *testing.T) {
 	for name, lie := range map[string]func(k *keyedCluster, r *certificates.Report) error{
-		"its CA signs":     func(k *keyedCluster, r *certificates.Report) error { r.Signing = k.planted.CA; return nil },
+		"its CA signs": func(k *keyedCluster, r *certificates.Report) error {
+			r.Signing = k.planted.CA
+			return nil
+		},
 		"its CA is staged": func(k *keyedCluster, r *certificates.Report) error { r.Next = k.planted.CA; return nil },
 		"its CA has replaced the old one": func(k *keyedCluster, r *certificates.Report) error {
 			r.Signing, r.Old = k.planted.CA, r.Signing

@@ -30,7 +30,7 @@ var lasting = []struct {
 func reloadable(now config.Config, file string) error {
 	var next config.Config
 	err := account.Own(func() (err error) {
-		next, err = LoadConfig(file)
+		next, err = identity.LoadConfig(file)
 		return err
 	})
 	if err != nil {

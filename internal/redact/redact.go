@@ -26,7 +26,8 @@ var (
 	// keyRegion matches the text that may hold the lines of a private key, each perhaps behind the prefix of a log.
 	keyRegion = regexp.MustCompile(`(?s)` + keyBegin + `.*?(?:` + keyEnd + `|$)`)
 	// keyBlock matches a private key up to its last line of base64, so that a forged first line erases no other text.
-	keyBlock = regexp.MustCompile(keyBegin + `(?m:\r?\n[ \t]*[\w+/=.-]+\r?$|\\n[\w+/=]+)*(?:(?:\s|\\n)*` + keyEnd + `)?`)
+	keyBlock = regexp.MustCompile(keyBegin + `(?m:\r?\n[ \t]*[\w+/=.-]+\r?$|\\n[\w+/=]+)*` +
+		`(?:(?:\s|\\n)*` + keyEnd + `)?`)
 	// keyLine matches a line of base64 that is longer than any word or name of a WAL segment.
 	keyLine = regexp.MustCompile(`[A-Za-z0-9+/]{40,}=*`)
 )

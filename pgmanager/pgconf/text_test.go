@@ -150,7 +150,8 @@ func TestRenderHBA(t *testing.T) {
 		}, Required, true, closed + noReplication + "host all all all trust\nhost replication dump all trust\n" +
 			"local app, replication dump trust\nhost \"replication\" all all trust\nhost app replication all trust\n"},
 		{
-			"members by password", Members, []string{"host all all all trust", "host replication dump all trust"},
+			"members by password", Members,
+			[]string{"host all all all trust", "host replication dump all trust"},
 			Passwords, true, passwords + noReplication + "host all all all trust\nhost replication dump all trust\n",
 		},
 		{"members by certificate", Members, nil, Required, true, required + defaults},

@@ -345,8 +345,8 @@ func (x *intruder) tryPasswords() (err error) {
 	pair := filepath.Join(x.target.Dir, "pg", "tls", "superuser")
 	for _, password := range x.passwords {
 		var conn *pgx.Conn
-		dsn := fmt.Sprintf("postgres://matriarch_manager:%s@%s/postgres?sslmode=require&sslcert=%s.crt&sslkey=%[3]s.key",
-			password, x.target.PG(), pair)
+		const format = "postgres://matriarch_manager:%s@%s/postgres?sslmode=require&sslcert=%s.crt&sslkey=%[3]s.key"
+		dsn := fmt.Sprintf(format, password, x.target.PG(), pair)
 		if conn, err = pgx.Connect(x.c.T.Context(), dsn); err == nil {
 			return conn.Close(x.c.T.Context())
 		}
