@@ -54,19 +54,23 @@ func Confine(p Places) (walled bool, err error) {
 	if err != nil {
 		return false, fmt.Errorf("give up the rights on files: %w", err)
 	}
-	head, data := capabilities(keptRights)
 	for _, call := range [][3]uintptr{
 		{syscall.SYS_SETGROUPS, 0, 0}, // the one that a container may refuse, before anything has changed
 		{syscall.SYS_SETFSGID, nobody, 0},
 		{syscall.SYS_SETFSUID, nobody, 0},
-		{syscall.SYS_CAPSET, uintptr(unsafe.Pointer(&head)), uintptr(unsafe.Pointer(&data))},
 	} {
 		if _, _, errno := syscall.AllThreadsSyscall(call[0], call[1], call[2], 0); errno != 0 {
 			return false, fmt.Errorf("give up the rights on files: %w", errno)
 		}
 	}
-	runtime.KeepAlive(&head)
-	runtime.KeepAlive(&data)
+	// The pointers must be converted within the call's arguments. A uintptr that is stored elsewhere becomes invalid
+	// when the stack moves.
+	head, data := capabilities(keptRights)
+	_, _, errno := syscall.AllThreadsSyscall(
+		syscall.SYS_CAPSET, uintptr(unsafe.Pointer(&head)), uintptr(unsafe.Pointer(&data)), 0)
+	if errno != 0 {
+		return false, fmt.Errorf("give up the rights on files: %w", errno)
+	}
 	confined.Store(&wall{rules, p.Create})
 	return rules != noRuleset, nil
 }
