@@ -395,9 +395,11 @@ func TestSentinelKilled(t *testing.T) {
 		left, err := Processes(r.as, r.data)
 		return err == nil && len(left) == 0
 	})
-	if p, err := readProc(st.Postmaster); err == nil && p.state != 'Z' && p.postgres() {
-		t.Errorf("postmaster %+v", p)
-	}
+	// An exiting process leaves its working directory, by which Processes finds it, before it becomes a zombie.
+	r.await("the postmaster has exited", func() bool {
+		p, err := readProc(st.Postmaster)
+		return err != nil || p.state == 'Z' || !p.postgres()
+	})
 	if b, _ := os.ReadFile(filepath.Join(r.base, "pg.log")); !strings.Contains(string(b), "immediate shutdown") {
 		t.Errorf("no SIGQUIT seen in PostgreSQL's log: %s", b)
 	}
