@@ -51,7 +51,7 @@ func standbys(s *fsm.State, g fsm.Group, primary fsm.Node) ([]Secondary, error) 
 		if c := n.Tags.User[clusterTag]; c != "" {
 			x.NodeCluster = c
 		}
-		if n.Report.State == "streaming" && n.Report.Epoch == g.Epoch {
+		if n.Report.StreamsIn(g.Epoch) {
 			x.Standing = standing(primary.Report, n.Report, s.Cluster.Settings.CitusSecondaryLag)
 			if x.Standing == Away {
 				lagging = append(lagging, len(out))

@@ -23,7 +23,7 @@ type Maintenance struct {
 // notePromotionByHand remembers that a member was promoted during maintenance. Its later reports no longer show that.
 func (e entry) notePromotionByHand(n Node, r Report) {
 	g := e.Groups[n.Group]
-	if g.Maintenance == nil || !r.Free || r.Role != "primary" || n.ID == g.Lease.Holder {
+	if g.Maintenance == nil || !r.Free || r.Role != RolePrimary || n.ID == g.Lease.Holder {
 		return
 	}
 	if m := *g.Maintenance; !slices.Contains(m.PromotedByHand, n.ID) {

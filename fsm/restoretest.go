@@ -77,7 +77,7 @@ func (e entry) restoreTestBegin(c RestoreTestBegin) Result {
 	}
 	node := g.Lease.Holder
 	for _, n := range slices.Backward(e.Members(c.Group)) {
-		if n.ID != g.Lease.Holder && n.Report.State == "streaming" {
+		if n.ID != g.Lease.Holder && n.Report.State == StateStreaming {
 			node = n.ID
 			break
 		}

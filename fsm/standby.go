@@ -2,17 +2,6 @@ package fsm
 
 import "slices"
 
-// States of a standby that is healthy without a walreceiver.
-const (
-	InArchiveRecovery = "in archive recovery" // it is tagged nostream
-	Replaying         = "replaying"           // it is delayed: PostgreSQL starts a walreceiver only when it has replayed the WAL that it has
-)
-
-// Follows reports whether a standby follows its primary in the way that it is configured to.
-func (r Report) Follows() bool {
-	return r.State == "streaming" || r.State == InArchiveRecovery || r.State == Replaying
-}
-
 // Has reports whether commits may wait for a member: it is in one of the pairs in force.
 func (s Sync) Has(n NodeID) bool {
 	return slices.ContainsFunc(s.Pairs, func(p Pair) bool { return p.Has(n) })

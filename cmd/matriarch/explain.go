@@ -98,12 +98,12 @@ func nodeAnswer(n fsm.Node, own view.Status) string {
 		return n.Name + " is an arbiter: it only votes."
 	case open:
 		return fmt.Sprintf("%s is the primary of group %d.", n.Name, n.Group)
-	case r.Role == "primary":
+	case r.Role == fsm.RolePrimary:
 		return fmt.Sprintf("%s takes no writes: %s.", n.Name, why)
-	case r.State == "streaming":
+	case r.State == fsm.StateStreaming:
 		return fmt.Sprintf("%s is a streaming standby of group %d.", n.Name, n.Group)
 	}
-	return fmt.Sprintf("%s of group %d does not stream: %s.", n.Name, n.Group, cmp.Or(agent.Progress(r).String(), r.State))
+	return fmt.Sprintf("%s of group %d does not stream: %s.", n.Name, n.Group, cmp.Or(agent.Progress(r).String(), string(r.State)))
 }
 
 func explainGroup(c *cli.Context, st view.Status) error {

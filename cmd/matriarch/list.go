@@ -123,7 +123,7 @@ func operationText(op view.OperationView, now time.Time) string {
 }
 
 func stateText(m view.Member) string {
-	text := m.State
+	text := string(m.State)
 	if m.Upstream != "" {
 		text += " from " + m.Upstream
 	}

@@ -173,7 +173,7 @@ type atWorkServer struct {
 	Timeline fsm.Timeline `json:"timeline,omitempty"`
 	LSN      fsm.LSN      `json:"lsn,omitempty"`
 	node     fsm.Node
-	job      string // a copy of its data that is being made
+	job      fsm.NodeState // a copy of its data that is being made
 }
 
 const (
@@ -193,7 +193,7 @@ func atWork(ctx context.Context, cl cluster, s *fsm.State, g fsm.Group) []atWork
 		}
 		if err == nil && st.Self != nil {
 			pg := st.Self.Postgres
-			if st.Self.Job == "creating replica" || st.Self.Job == "rewinding" {
+			if st.Self.Job.IsRebuilding() {
 				w.job = st.Self.Job
 			}
 			w.State, w.Timeline, w.LSN = "stopped", st.Self.Report.Timeline, st.Self.Report.Replay

@@ -103,7 +103,7 @@ func reinitQuestion(s *fsm.State, n fsm.Node, source string, oneCopy bool) strin
 		return fmt.Sprintf("PostgreSQL of %s is stopped, cloned again from %s, and its data directory set aside.", n.Name, source)
 	}
 	text := fmt.Sprintf("PostgreSQL of %s is stopped, its data directory DELETED, and then cloned again from %s.", n.Name, source)
-	if !slices.ContainsFunc(s.Members(n.Group), func(o fsm.Node) bool { return o.ID != n.ID && o.Report.State == "streaming" }) {
+	if !slices.ContainsFunc(s.Members(n.Group), func(o fsm.Node) bool { return o.ID != n.ID && o.Report.State == fsm.StateStreaming }) {
 		text += " No other standby streams: until the clone is complete, no node can take over from the primary."
 	}
 	return text
@@ -126,7 +126,7 @@ func (p *program) followClone(ctx context.Context, cl cluster, n fsm.Node, befor
 			why = self.Failed
 		}
 		task := tty.Task{Name: n.Name, Figures: agent.Progress(self.Report)}
-		task.What = cmp.Or(task.What, self.Report.State)
+		task.What = cmp.Or(task.What, string(self.Report.State))
 		if self.Failed != "" && self.Job == "" {
 			task = step(n.Name, self.Failed)
 		}

@@ -202,7 +202,7 @@ func replaceable(s *fsm.State, primaries []fsm.Node) error {
 	for _, p := range primaries {
 		others := slices.DeleteFunc(s.Members(p.Group), func(n fsm.Node) bool { return n.ID == p.ID })
 		i := slices.IndexFunc(others, func(n fsm.Node) bool { return n.Report.Fails })
-		if i < 0 || slices.ContainsFunc(others, func(n fsm.Node) bool { return n.Report.State == "streaming" }) {
+		if i < 0 || slices.ContainsFunc(others, func(n fsm.Node) bool { return n.Report.State == fsm.StateStreaming }) {
 			continue
 		}
 		return fmt.Errorf("restart: no other server of group %d streams from %s, and %s does not start (%s): nothing was restarted; correct its settings first, or use --force",
@@ -326,7 +326,7 @@ func awaitLimits(c *cli.Context, cl cluster, n fsm.Node) (held string, err error
 			held = "its replay is paused"
 		case r.Delay != "":
 			held = "it replays " + r.Delay + " late"
-		case r.State == fsm.InArchiveRecovery:
+		case r.State == fsm.StateArchiveRecovery:
 			held = "it gets WAL from the archive only"
 		}
 		return held != "", nil

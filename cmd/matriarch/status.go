@@ -189,7 +189,7 @@ func renderNode(w tty.Stream, v nodeView, f view.Cluster, s *fsm.State) {
 	pairs(w,
 		"rule", fmt.Sprintf("%s %s: %s", self.Rule, self.Name, self.Reason),
 		"since", stamp(self.Since),
-		"action", self.Job, "failed", self.Failed, "set aside", strings.Join(self.SetAside, "\n"),
+		"action", string(self.Job), "failed", self.Failed, "set aside", strings.Join(self.SetAside, "\n"),
 		"lease", leaseText(self),
 		"failsafe", failsafeText(self.Failsafe, s),
 		"sentinel", fmt.Sprintf("%s, pid %d, instance %s", self.Sentinel, self.Processes.Sentinel, self.Instance),

@@ -8,7 +8,7 @@ func Deposed(s *fsm.State, self fsm.NodeID) (out []fsm.Node) {
 		return nil
 	}
 	for _, n := range s.Nodes {
-		if n.Report.Role != "primary" || n.Group == s.Nodes[self].Group {
+		if n.Report.Role != fsm.RolePrimary || n.Group == s.Nodes[self].Group {
 			continue
 		}
 		if g := s.Groups[n.Group]; g.Held() && g.Lease.Holder != n.ID && !g.Op.Pausing() {

@@ -10,7 +10,7 @@ func TestDeposed(t *testing.T) {
 	for _, c := range []struct {
 		name         string
 		self, holder fsm.NodeID
-		role         string
+		role         fsm.ServerRole
 		op           *fsm.Operation
 		want         int
 	}{

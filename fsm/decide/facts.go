@@ -202,7 +202,7 @@ func (f Facts) whyClone() string {
 // cloneSource prefers a streaming standby tagged for it, to spare the primary.
 func (f Facts) cloneSource() fsm.NodeID {
 	for _, n := range f.State.Members(f.Group.ID) {
-		if n.Tags.CloneFrom && n.ID != f.Self && n.ID != f.Group.Lease.Holder && n.Report.State == "streaming" && n.Report.Epoch == f.Epoch {
+		if n.Tags.CloneFrom && n.ID != f.Self && n.ID != f.Group.Lease.Holder && n.Report.StreamsIn(f.Epoch) {
 			return n.ID
 		}
 	}
@@ -308,7 +308,7 @@ func Revision(s *fsm.State, self fsm.NodeID, now uint64, waited time.Duration) u
 	}
 	wait := false
 	for _, m := range s.Members(g.ID) {
-		if m.ID == self || m.Report.State != "streaming" {
+		if m.ID == self || m.Report.State != fsm.StateStreaming {
 			continue
 		}
 		if m.Report.Parameters >= s.RevisionOf(m.ID) {

@@ -1,6 +1,7 @@
 package decide
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"strings"
@@ -38,8 +39,8 @@ func Unfit(s *fsm.State, g fsm.Group, n fsm.Node, heard map[fsm.NodeID]time.Dura
 		return "it gets WAL from the archive only: remove its tag nostream first"
 	case n.Report.Cascades || n.Report.Via != "":
 		return "it streams from another standby: remove its tag replicatefrom first"
-	case n.Report.State != "streaming" || n.Report.Epoch != g.Epoch:
-		return fmt.Sprintf("it does not stream from %s (last reported: %s)", s.Name(g.Lease.Holder), orElse(n.Report.State, "nothing"))
+	case !n.Report.StreamsIn(g.Epoch):
+		return fmt.Sprintf("it does not stream from %s (last reported: %s)", s.Name(g.Lease.Holder), cmp.Or(n.Report.State, "nothing"))
 	case g.Mode != fsm.Off && !g.Sync.Target().Has(n.ID):
 		return "it is not in the synchronous set, so it may lack commits"
 	case g.Waits() && confirmersOf(s, g, n.ID, heard) < g.Confirmers():
@@ -50,7 +51,7 @@ func Unfit(s *fsm.State, g fsm.Group, n fsm.Node, heard map[fsm.NodeID]time.Dura
 
 // Uncopied says which permanent slots would be lost if a standby became primary now; empty: none.
 func Uncopied(n fsm.Node) string {
-	if n.Report.Role != "standby" {
+	if n.Report.Role != fsm.RoleStandby {
 		return ""
 	}
 	return n.Report.Slots
@@ -63,7 +64,7 @@ func confirmersOf(s *fsm.State, g fsm.Group, candidate fsm.NodeID, heard map[fsm
 			continue
 		}
 		ago, known := heard[n.ID]
-		if n.ID == g.Lease.Holder || known && ago < AliveWithin && n.Report.State == "streaming" && n.Report.Epoch == g.Epoch {
+		if n.ID == g.Lease.Holder || known && ago < AliveWithin && n.Report.StreamsIn(g.Epoch) {
 			count++
 		}
 	}

@@ -12,7 +12,7 @@ func TestRevision(t *testing.T) {
 	const old, next = 3, 4
 	for _, c := range []struct {
 		name    string
-		state   string
+		state   fsm.NodeState
 		read    uint64
 		waited  time.Duration
 		self    fsm.NodeID

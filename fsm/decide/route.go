@@ -14,10 +14,10 @@ import (
 
 // Route is what a standby reports about the way in which it gets WAL.
 type Route struct {
-	State    string // of a healthy standby that does not stream; otherwise empty
-	Why      string // why an archive-only or delayed standby does not follow
-	Cascades bool   // see fsm.Report
-	Fallback string // see fsm.Report
+	State    fsm.NodeState // of a healthy standby that does not stream; otherwise empty
+	Why      string        // why an archive-only or delayed standby does not follow
+	Cascades bool          // see fsm.Report
+	Fallback string        // see fsm.Report
 }
 
 // RouteOf describes the route of a standby.
@@ -32,12 +32,12 @@ func RouteOf(v View) Route {
 	case f.PG.Streaming:
 	case f.Conf.NoStream && f.Conf.Epoch == f.Epoch:
 		if r.Why = f.archiveTrouble(); r.Why == "" {
-			r.State = fsm.InArchiveRecovery
+			r.State = fsm.StateArchiveRecovery
 		}
 	case f.replaysLate() && f.Relation == Foreign:
 		r.Why = fmt.Sprintf("it is on an abandoned timeline, and clones when its delay has run out; 'matriarch reinit %s' clones it now", f.Node.Name)
 	case f.replaysLate():
-		r.State = fsm.Replaying
+		r.State = fsm.StateReplaying
 	}
 	return r
 }
@@ -109,7 +109,7 @@ func (f Facts) inCycle() bool {
 }
 
 func (f Facts) streams(n fsm.Node) bool {
-	return n.Report.State == "streaming" && n.Report.Epoch == f.Epoch && !slices.Contains(f.Silent, n.ID)
+	return n.Report.StreamsIn(f.Epoch) && !slices.Contains(f.Silent, n.ID)
 }
 
 // otherConfirmers counts the other members of the synchronous set that stream and may stay in it.

@@ -105,16 +105,17 @@ func TestRelay(t *testing.T) {
 func TestStateWithoutStream(t *testing.T) {
 	stalled := func(v *View) { v.Standstill = time.Hour }
 	for _, tc := range []struct {
-		name       string
-		view       View
-		state, why string
+		name  string
+		view  View
+		state fsm.NodeState
+		why   string
 	}{
 		{"an ordinary standby", standby(detached), "", ""},
-		{"archive only", standby(archiveOnly), fsm.InArchiveRecovery, ""},
+		{"archive only", standby(archiveOnly), fsm.StateArchiveRecovery, ""},
 		{"no archive", standby(archiveOnly, func(v *View) { v.PG.Archive = false }), "", "no WAL archive"},
 		{"a hole", standby(archiveOnly, stalled), "", "does not deliver"},
-		{"a delay is no hole", standby(archiveOnly, stalled, func(v *View) { v.PG.Waits = "a delay" }), fsm.InArchiveRecovery, ""},
-		{"delayed", standby(delayedAt(150, 180)), fsm.Replaying, ""},
+		{"a delay is no hole", standby(archiveOnly, stalled, func(v *View) { v.PG.Waits = "a delay" }), fsm.StateArchiveRecovery, ""},
+		{"delayed", standby(delayedAt(150, 180)), fsm.StateReplaying, ""},
 		{"delayed, and nothing left", standby(delayedAt(180, 180), detached), "", ""},
 		{"delayed, after a restore", standby(delayedAt(150, 180), group(func(g *fsm.Group) { g.Grants[2].Timeline, g.Grants[2].Parent = 4, 3 })), "", "an abandoned timeline"},
 	} {

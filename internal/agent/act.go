@@ -133,13 +133,13 @@ func (a *Agent) executor(v decide.View, action decide.Action) (name string, f fo
 	case decide.Release:
 		return "giving the lease back", quick, quickTimeout, func(ctx context.Context) error { return a.release(ctx, r, x.Epoch, v.Sentinel.Exit) }
 	case decide.InitDB:
-		return "initdb", quick, initTimeout, func(ctx context.Context) error { return a.initDB(ctx, r) }
+		return string(fsm.StateInitializing), quick, initTimeout, func(ctx context.Context) error { return a.initDB(ctx, r) }
 	case decide.Announce:
 		return "announcing", quick, quickTimeout, func(ctx context.Context) error { return a.announce(ctx, r) }
 	case decide.Clone:
 		return cloning, quick, longTimeout, func(ctx context.Context) error { return a.clone(ctx, v, x) }
 	case decide.Rewind:
-		return "rewinding", quick, longTimeout, func(ctx context.Context) error { return a.rewind(ctx, v, x) }
+		return string(fsm.StateRewinding), quick, longTimeout, func(ctx context.Context) error { return a.rewind(ctx, v, x) }
 	case decide.TrimWAL:
 		return "setting WAL aside", quick, initTimeout, func(ctx context.Context) error { return a.trimWAL(ctx, r, x) }
 	case decide.PutRestored:

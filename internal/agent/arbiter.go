@@ -22,7 +22,7 @@ type Arbiter struct {
 }
 
 // ArbiterReport is what an arbiter says of itself.
-var ArbiterReport = fsm.Report{State: "running"}
+var ArbiterReport = fsm.Report{State: fsm.StateRunning}
 
 // Removed tells it that the node was taken out for good, which the leader may not be able to say.
 func (a *Arbiter) Removed() { a.removed.Store(true) }

@@ -74,8 +74,8 @@ func (a *Agent) tellCourse(v decide.View, rep fsm.Report) {
 	}
 	op := v.State.Groups[self.Group].Op
 	planned := op.Pausing() && op.Kind == fsm.Restart && op.From == v.Self && op.Forward()
-	g := glance{postmaster: v.Sentinel.Postmaster, role: rep.Role, restart: planned || a.restarting, revision: revisionSeen(v)}
-	if v.Job != "" || rep.State == "promoting" || planned && rep.Role != "primary" { // a primary starts as a standby
+	g := glance{postmaster: v.Sentinel.Postmaster, role: string(rep.Role), restart: planned || a.restarting, revision: revisionSeen(v)}
+	if v.Job != "" || rep.State == fsm.StatePromoting || planned && rep.Role != fsm.RolePrimary { // a primary starts as a standby
 		g.role = ""
 	}
 	if g.role != "" {

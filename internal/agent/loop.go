@@ -283,22 +283,22 @@ func (a *Agent) report(v decide.View, p decide.Plan) fsm.Report {
 	r.Why = a.describeFailure(v)
 	switch {
 	case v.Job != "" && v.Sentinel.Postmaster == 0:
-		r.State = v.Job
+		r.State = fsm.NodeState(v.Job)
 	case v.Sentinel.Postmaster == 0 && !v.Local.Unmanaged:
-		r.State = "stopped"
+		r.State = fsm.StateStopped
 	case !v.PG.Reachable:
-		r.State = "starting"
+		r.State = fsm.StateStarting
 	case v.Sentinel.Primary:
-		r.State, r.Role, r.Epoch = "running", "primary", v.Sentinel.Epoch
+		r.State, r.Role, r.Epoch = fsm.StateRunning, fsm.RolePrimary, v.Sentinel.Epoch
 	case v.Sentinel.Free && !v.PG.InRecovery: // a person promoted it
-		r.State, r.Role = "running", "primary"
+		r.State, r.Role = fsm.StateRunning, fsm.RolePrimary
 	case v.PG.Streaming:
-		r.State, r.Role, r.Epoch = "streaming", "standby", v.Conf.Epoch
+		r.State, r.Role, r.Epoch = fsm.StateStreaming, fsm.RoleStandby, v.Conf.Epoch
 	default:
-		r.State, r.Role = "running", "standby"
+		r.State, r.Role = fsm.StateRunning, fsm.RoleStandby
 	}
 	if g.Held() && g.Lease.Holder == v.Self && !g.Opened() && v.Sentinel.Primary {
-		r.State = "promoting"
+		r.State = fsm.StatePromoting
 	}
 	return a.withProgress(reportRoute(r, v), v.State.Nodes[g.Lease.Holder].Report.Replay)
 }

@@ -38,7 +38,7 @@ func (p *gauge) measure(now time.Time, r fsm.Report, primary, at, end fsm.LSN) f
 	switch behind := end - at; {
 	case recovering:
 		p.from = min(cmp.Or(p.from, at), at) // PostgreSQL reads the checkpoint, then goes back to its redo point
-	case r.Role != "standby" || r.Delay != "" || at < p.from || behind < nearlyThere:
+	case r.Role != fsm.RoleStandby || r.Delay != "" || at < p.from || behind < nearlyThere:
 		p.from = 0
 	case p.from == 0 && behind >= farBehind:
 		p.from = at
@@ -59,8 +59,8 @@ func Progress(r fsm.Report) progress.Figures {
 		f.What, f.Done, f.Total = "replaying WAL", r.Replayed, r.ToReplay
 	case r.ToCopy <= 0:
 		return progress.Figures{}
-	case r.State == "rewinding":
-		f.What = r.State
+	case r.State == fsm.StateRewinding:
+		f.What = string(r.State)
 	}
 	return f
 }

@@ -40,12 +40,12 @@ func (a *Agent) Recruit(ctx context.Context, e fsm.Epoch) (decide.Recruit, error
 
 // starting is the job that starts PostgreSQL, cloning the one that makes a replica.
 const (
-	starting = "starting"
-	cloning  = "creating replica"
+	starting = string(fsm.StateStarting)
+	cloning  = string(fsm.StateCloning)
 )
 
 // longJobs make a node useless for an election until they end.
-var longJobs = []string{"initdb", cloning, "rewinding"}
+var longJobs = []string{string(fsm.StateInitializing), cloning, string(fsm.StateRewinding)}
 
 // cloneSpares reports whether the job is a clone that has not touched the data directory yet. An election is worth more: the data may be the only copy
 // left.

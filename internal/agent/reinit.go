@@ -125,7 +125,7 @@ func CloneSource(s *fsm.State, self, from fsm.NodeID) (fsm.Node, error) {
 		return src, errors.New("the source is not a member of its group")
 	case from == self:
 		return src, errors.New("a node cannot be cloned from itself")
-	case from != g.Lease.Holder && (src.Report.State != "streaming" || src.Report.Epoch != g.Epoch):
+	case from != g.Lease.Holder && !src.Report.StreamsIn(g.Epoch):
 		return src, fmt.Errorf("%s does not stream from the primary: take another source", src.Name)
 	}
 	return src, nil

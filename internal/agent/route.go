@@ -73,7 +73,7 @@ func (a *Agent) withRoute(v decide.View) decide.View {
 
 // reportRoute adds to a standby's report how it gets WAL.
 func reportRoute(r fsm.Report, v decide.View) fsm.Report {
-	if r.Role != "standby" {
+	if r.Role != fsm.RoleStandby {
 		return r
 	}
 	route := decide.RouteOf(v)

@@ -109,8 +109,8 @@ func replicationState(self *view.Self) string {
 	switch {
 	case self.Postgres.Streaming:
 		return "streaming"
-	case self.Report.State == fsm.InArchiveRecovery:
-		return fsm.InArchiveRecovery
+	case self.Report.State == fsm.StateArchiveRecovery:
+		return "in archive recovery"
 	}
 	return ""
 }

@@ -82,7 +82,7 @@ func memberView(st view.Status, m view.Member) member {
 	host, port, _ := net.SplitHostPort(m.Host)
 	g, r := st.State.Groups[m.Group], st.State.Nodes[m.ID].Report
 	v := member{
-		Name: m.Name, Role: "replica", State: m.State, Host: host, Timeline: m.Timeline, PendingRestart: m.Pending, PendingReason: reasonsOf(r),
+		Name: m.Name, Role: "replica", State: string(m.State), Host: host, Timeline: m.Timeline, PendingRestart: m.Pending, PendingReason: reasonsOf(r),
 		ScheduledRestart: plannedRestart(g, m.ID), Tags: m.Tags, Group: m.Group, Fence: m.Fence,
 		APIURL: "https://" + m.API + "/patroni", // told with a credential only, and these count over HTTPS only
 	}

@@ -146,7 +146,7 @@ func nodeStatus(st view.Status) node {
 		fillSelf(&out, st)
 	}
 	if n.Arbiter() {
-		out.State, out.Role, out.Group, out.Tags = st.Self.Report.State, "arbiter", n.Group, view.TagMap(n.Tags)
+		out.State, out.Role, out.Group, out.Tags = string(st.Self.Report.State), "arbiter", n.Group, view.TagMap(n.Tags)
 	}
 	return out
 }
@@ -266,9 +266,9 @@ func stateOf(st view.Status) obs.PostgresState {
 		return obs.StateStarting
 	}
 	switch st.Self.Job {
-	case "clone", "creating replica":
+	case fsm.StateCloning:
 		return obs.StateCreatingReplica
-	case "initdb":
+	case fsm.StateInitializing:
 		return obs.StateInitDB
 	}
 	return obs.StateStopped

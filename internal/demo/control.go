@@ -53,7 +53,7 @@ func (d *Demo) Status(ctx context.Context) ([]NodeStatus, error) {
 	roles := map[string][2]string{}
 	if _, f, err := d.formation(ctx); err == nil {
 		for _, m := range f.Members {
-			roles[m.Name] = [2]string{m.Role, m.State}
+			roles[m.Name] = [2]string{m.Role, string(m.State)}
 		}
 	}
 	out := make([]NodeStatus, 0, 7)

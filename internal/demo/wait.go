@@ -9,6 +9,7 @@ import (
 	"strings"
 	"time"
 
+	"matriarch/fsm"
 	"matriarch/internal/admin"
 	"matriarch/internal/tty"
 	"matriarch/internal/view"
@@ -149,7 +150,7 @@ func summary(f view.Cluster, nodes int, healthy bool) string {
 		switch {
 		case m.Silent:
 			silent++
-		case m.Role == view.RoleQuorumStandby && m.State == "streaming":
+		case m.Role == view.RoleQuorumStandby && m.State == fsm.StateStreaming:
 			streaming++
 		}
 	}

@@ -171,7 +171,7 @@ func (r *roles) cast(s *fsm.State, stale bool, now time.Time) (map[proxy.Kind][]
 				open[p] = since
 			}
 			wait := openGrace - now.Sub(open[p])
-			shut := wait > 0 && (!n.Report.Open || n.Report.Role != "primary" || n.Report.Epoch != g.Epoch)
+			shut := wait > 0 && (!n.Report.Open || n.Report.Role != fsm.RolePrimary || n.Report.Epoch != g.Epoch)
 			if shut {
 				next = min(next, wait)
 			}
@@ -196,11 +196,11 @@ func (r *roles) readers(s *fsm.State, g fsm.Group) []proxy.Target {
 	var out []proxy.Target
 	primary := s.Nodes[g.Lease.Holder].Report
 	for _, n := range s.Members(g.ID) {
-		if n.Report.State == "" || n.Report.State == "stopped" {
+		if n.Report.State == "" || n.Report.State == fsm.StateStopped {
 			continue
 		}
 		r.lagging[n.ID] = lagging(primary, n.Report, r.standby.MaxLagBytes, r.lagging[n.ID])
-		fit := n.ID != g.Lease.Holder && n.Report.State == "streaming" && n.Report.Epoch == g.Epoch && n.Report.Open && !n.Tags.NoLoadBalance && n.Report.Delay == "" && !r.lagging[n.ID]
+		fit := n.ID != g.Lease.Holder && n.Report.StreamsIn(g.Epoch) && n.Report.Open && !n.Tags.NoLoadBalance && n.Report.Delay == "" && !r.lagging[n.ID]
 		out = append(out, proxy.Target{Node: n.ID, Name: n.Name, Addr: n.Postgres, Draining: !fit})
 	}
 	return out

@@ -28,7 +28,7 @@ func relaySlots(r agent.Roster) (want []string) {
 func idleSlots(r agent.Roster, o pgmanager.Observation) map[string]fsm.LSN {
 	out := map[string]fsm.LSN{}
 	for _, n := range r.Members {
-		if n.Tags.ReplicateFrom == "" || n.Report.State != "streaming" || n.Report.Epoch != r.Group.Epoch {
+		if n.Tags.ReplicateFrom == "" || !n.Report.StreamsIn(r.Group.Epoch) {
 			continue
 		}
 		name, to := pgconf.SlotName(n.ID), n.Report.Receive

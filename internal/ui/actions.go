@@ -154,7 +154,7 @@ func (a *plan) beginMaintenance(ctx context.Context) error {
 		switch {
 		case self == nil && n.ID == primary.ID:
 			return fmt.Errorf("the agent of %s, the primary, does not answer: start it first", n.Name)
-		case self != nil && (self.Job == "creating replica" || self.Job == "rewinding"):
+		case self != nil && self.Job.IsRebuilding():
 			return fmt.Errorf("%s is %s: wait until that ends", n.Name, self.Job)
 		}
 		return nil

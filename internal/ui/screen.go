@@ -163,7 +163,7 @@ type seat struct {
 }
 
 func (p *screen) seat(m view.Member) seat {
-	s := seat{Name: m.Name, Role: strings.ToLower(m.Role), State: m.State, Primary: m.Role == view.RolePrimary}
+	s := seat{Name: m.Name, Role: strings.ToLower(m.Role), State: string(m.State), Primary: m.Role == view.RolePrimary}
 	if lag := lagOf(m); lag >= 0 {
 		s.Lag = size(lag)
 	}

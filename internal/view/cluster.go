@@ -182,7 +182,7 @@ func waiting(st Status, g fsm.Group) bool {
 	target, n := g.Sync.Target(), 0
 	for _, id := range target.S {
 		_, silent := st.Silence(id)
-		if r := st.State.Nodes[id].Report; r.State == "streaming" && r.Epoch == g.Epoch && !silent {
+		if r := st.State.Nodes[id].Report; r.StreamsIn(g.Epoch) && !silent {
 			n++
 		}
 	}

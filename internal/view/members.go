@@ -2,7 +2,6 @@ package view
 
 import (
 	"cmp"
-	"fmt"
 	"slices"
 	"strings"
 	"time"
@@ -32,7 +31,7 @@ type Member struct {
 	Peer       string         `json:"peer"`
 	API        string         `json:"api"`
 	Role       string         `json:"role"`
-	State      string         `json:"state"`
+	State      fsm.NodeState  `json:"state"`
 	Timeline   fsm.Timeline   `json:"tl"`
 	ReceiveLSN string         `json:"receive_lsn,omitempty"`
 	ReceiveLag *int64         `json:"receive_lag,omitempty"` // bytes behind the primary; nil: unknown, or the primary itself
@@ -106,7 +105,7 @@ func member(st Status, n fsm.Node) Member {
 		m.Silent = true
 		m.State = "silent"
 		if ago > 0 {
-			m.State = fmt.Sprintf("silent for %s", ago.Round(time.Second))
+			m.State = fsm.NodeState("silent for " + ago.Round(time.Second).String())
 		}
 	}
 	if blind && n.ID != st.Node {
@@ -115,7 +114,7 @@ func member(st Status, n fsm.Node) Member {
 	if !m.Silent {
 		m.Progress = agent.Progress(r)
 	}
-	if m.State == "streaming" {
+	if m.State == fsm.StateStreaming {
 		m.Upstream, m.Fallback = nameOf(st.State, r.Via), r.Fallback
 	}
 	if r.Receive != 0 && m.Role != RolePrimary { // a former standby still remembers
@@ -163,7 +162,7 @@ func (st Status) Silence(n fsm.NodeID) (time.Duration, bool) {
 // Unfenced reports whether a former primary may still take writes: its node is silent, and by its last report no sentinel would have stopped it.
 func (st Status) Unfenced(n fsm.Node) bool {
 	_, silent := st.Silence(n.ID)
-	return silent && n.Report.Role == "primary" && n.Report.Fence != "" && st.State.Groups[n.Group].Lease.Holder != n.ID
+	return silent && n.Report.Role == fsm.RolePrimary && n.Report.Fence != "" && st.State.Groups[n.Group].Lease.Holder != n.ID
 }
 
 func roleOf(g fsm.Group, n fsm.Node) string {

@@ -69,7 +69,7 @@ type Self struct {
 	Reason     string           `json:"reason"`
 	Since      time.Time        `json:"since"`          // when this rule began to hold
 	Past       []agent.Decision `json:"past,omitempty"` // newest last
-	Job        string           `json:"job,omitempty"`  // action under way
+	Job        fsm.NodeState    `json:"job,omitempty"`  // action under way
 	Failed     string           `json:"failed,omitempty"`
 	Instance   string           `json:"instance"`      // of the sentinel
 	LeaseLeft  time.Duration    `json:"lease_left_ns"` // 0: none
@@ -132,7 +132,7 @@ func NewSelf(snap *agent.Snapshot, now time.Time, p Processes) *Self {
 	v := snap.View
 	s := &Self{
 		Age: max(now.Sub(snap.At), 0), Rule: snap.Plan.Rule, Name: snap.Plan.Name, Reason: snap.Plan.Reason, Since: snap.At, Past: snap.Past,
-		Job: v.Job, Failed: v.Failed, Instance: v.Instance, Epoch: v.Sentinel.Epoch, Writable: v.Sentinel.Primary, Processes: p,
+		Job: fsm.NodeState(v.Job), Failed: v.Failed, Instance: v.Instance, Epoch: v.Sentinel.Epoch, Writable: v.Sentinel.Primary, Processes: p,
 		Postmaster: v.Sentinel.Postmaster, Sentinel: "ok", Report: snap.Report, SetAside: snap.Aside,
 		Slots: snap.Slots,
 	}

@@ -133,7 +133,7 @@ func (f *finder) degradedNext(g fsm.GroupID) string {
 			down = "on " + m.Name + ": systemctl status matriarch"
 		case m.rebuilding():
 			rebuilding = m.waitAdvice()
-		case m.State == "streaming":
+		case m.State == fsm.StateStreaming:
 			lagging = fmt.Sprintf("%s is connected, but lags or hangs; if it lasts, check its walreceiver process, disk and network: matriarch status %[1]s", m.Name)
 		default:
 			stuck = "if it lasts: matriarch explain " + m.Name

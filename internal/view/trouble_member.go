@@ -60,7 +60,7 @@ func (f *finder) silent(m Member, n fsm.Node, g fsm.Group) {
 }
 
 func (f *finder) primary(m Member, n fsm.Node, g fsm.Group) {
-	if m.State == "stopped" && g.Maintenance != nil {
+	if m.State == fsm.StateStopped && g.Maintenance != nil {
 		f.of(m, "primary-stopped", "PostgreSQL is stopped on %s, the primary of group %d", m.Name, m.Group)
 	}
 	if self := f.st.Self; m.ID == f.st.Node && self != nil && g.Maintenance == nil && !g.Lease.Revoked && !f.st.failsafeActive() {
@@ -78,12 +78,12 @@ func (f *finder) primary(m Member, n fsm.Node, g fsm.Group) {
 
 func (f *finder) standby(m Member, n fsm.Node, g fsm.Group) {
 	switch {
-	case n.Report.Role == "primary" && g.Maintenance != nil:
+	case n.Report.Role == fsm.RolePrimary && g.Maintenance != nil:
 		f.of(m, "two-primaries", "%s was made writable by hand, beside the primary of group %d", m.Name, m.Group)
-	case m.State == fsm.InArchiveRecovery || m.State == fsm.Replaying: // as its tags or its delay ask
-	case m.State == "running" && m.Why == "" && f.noSource(g): // the trouble is the primary's
-	case m.State != "streaming":
-		if m.State == "running" {
+	case m.State == fsm.StateArchiveRecovery || m.State == fsm.StateReplaying: // as its tags or its delay ask
+	case m.State == fsm.StateRunning && m.Why == "" && f.noSource(g): // the trouble is the primary's
+	case m.State != fsm.StateStreaming:
+		if m.State == fsm.StateRunning {
 			m.State = "PostgreSQL is up but receives no WAL"
 		}
 		t := f.of(m, "not-streaming", "%s does not stream: %s%s", m.Name, m.State, because(m.Why))
@@ -103,7 +103,7 @@ func (f *finder) standby(m Member, n fsm.Node, g fsm.Group) {
 	if m.Fallback != "" {
 		f.of(m, "upstream-unused", "%s streams from the primary, not from %s: %s", m.Name, n.Tags.ReplicateFrom, m.Fallback)
 	}
-	if m.State == "streaming" && m.ReceiveLag != nil && *m.ReceiveLag > lagLimit {
+	if m.State == fsm.StateStreaming && m.ReceiveLag != nil && *m.ReceiveLag > lagLimit {
 		f.of(m, "standby-lags", "%s is %d MB behind its primary", m.Name, *m.ReceiveLag>>20)
 	}
 }
@@ -178,7 +178,7 @@ func (f *finder) warnings(m Member, r fsm.Report) {
 
 // rebuilding reports whether a standby is being cloned or rewound, and no earlier attempt has failed.
 func (m Member) rebuilding() bool {
-	return (m.State == "creating replica" || m.State == "rewinding") && m.Why == ""
+	return m.State.IsRebuilding() && m.Why == ""
 }
 
 func (m Member) waitAdvice() string {

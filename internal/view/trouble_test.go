@@ -297,7 +297,7 @@ func TestEveryCodeHasAGradeARunbookAndAWording(t *testing.T) {
 func TestWhatIsNoTrouble(t *testing.T) {
 	for name, st := range map[string]view.Status{
 		"healthy":                 viewtest.Healthy(),
-		"an archive-only standby": edited(report(viewtest.Coord3, func(r *fsm.Report) { r.State = fsm.InArchiveRecovery })),
+		"an archive-only standby": edited(report(viewtest.Coord3, func(r *fsm.Report) { r.State = fsm.StateArchiveRecovery })),
 		"a cascading standby": edited(func(st *view.Status) {
 			viewtest.ChangeNode(st, viewtest.Coord3, func(n *fsm.Node) { n.Tags.NoSync, n.Report.Cascades = false, true })
 		}),

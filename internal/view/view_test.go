@@ -21,7 +21,7 @@ import (
 func TestMembersInOrder(t *testing.T) {
 	var got []string
 	for _, m := range view.Members(viewtest.Status(viewtest.Coord1)) {
-		got = append(got, m.Name+" "+m.Role+" "+m.State)
+		got = append(got, m.Name+" "+m.Role+" "+string(m.State))
 	}
 	want := []string{
 		"coord-1 Primary running", "coord-2 Quorum Standby streaming", "coord-3 Standby streaming", "work1-2 Primary running", "work1-1 Quorum Standby streaming",
@@ -54,7 +54,7 @@ func TestWithoutLeader(t *testing.T) {
 	self.Report.State = "running"
 	st.Self = &self
 	for _, m := range view.Members(st) {
-		want := "unknown"
+		want := fsm.NodeState("unknown")
 		if m.ID == viewtest.Coord2 {
 			want = "running"
 		}

@@ -65,7 +65,7 @@ func TestKindsOfStandbys(t *testing.T) {
 	retag(t, cold, func(tags *config.Tags) { tags.NoStream = true })
 	retag(t, late, func(tags *config.Tags) { tags.NoFailover = true })
 	mustRun(t, p, "config", "set", "--node", late.Name, "-p", "recovery_min_apply_delay=1h")
-	for _, text := range []string{"streaming from n2", fsm.InArchiveRecovery, "delayed by 1h"} {
+	for _, text := range []string{"streaming from n2", string(fsm.StateArchiveRecovery), "delayed by 1h"} {
 		shows(text)
 	}
 	settled(relay, relay)

@@ -56,10 +56,10 @@ func (c *Cluster) Elect(to fsm.NodeID) {
 	e, tl := fsm.Epoch{Inc: 1, N: g.Epoch.N + 1}, fsm.Timeline(g.Epoch.N+2)
 	pair, reports := fsm.Pair{K: 1}, map[fsm.NodeID]fsm.Report{}
 	for _, n := range c.State.Members(g.ID) {
-		r := fsm.Report{State: "running", Role: "primary", Rule: "R250", Epoch: e, Timeline: tl, Replay: 64 << 20, Open: true, Archived: fsm.Archived{Timeline: tl, LSN: 64 << 20, To: c.Now}}
+		r := fsm.Report{State: fsm.StateRunning, Role: fsm.RolePrimary, Rule: "R250", Epoch: e, Timeline: tl, Replay: 64 << 20, Open: true, Archived: fsm.Archived{Timeline: tl, LSN: 64 << 20, To: c.Now}}
 		if n.ID != to {
 			at := r.Replay - fsm.LSN(len(pair.S))*1200<<10
-			r, pair.S = fsm.Report{State: "streaming", Role: "standby", Rule: "R340", Epoch: e, Timeline: tl, Receive: at, Replay: at}, append(pair.S, n.ID)
+			r, pair.S = fsm.Report{State: fsm.StateStreaming, Role: fsm.RoleStandby, Rule: "R340", Epoch: e, Timeline: tl, Receive: at, Replay: at}, append(pair.S, n.ID)
 		}
 		reports[n.ID] = r
 	}

@@ -117,7 +117,7 @@ func (c *Cluster) status(id fsm.NodeID) view.Status {
 		Node: id, Name: string(id), At: c.Now, State: s,
 		Raft: view.Raft{Leader: "coord-2", Leads: id == "coord-2", LastContact: c.Unheard, Suffrage: map[fsm.NodeID]string{"coord-2": "voter", "work1-3": "voter"}},
 		Self: &view.Self{
-			Rule: r.Rule, Reason: r.State, Report: r, LeaseLeft: 19200 * time.Millisecond, Epoch: g.Epoch, Writable: g.Lease.Holder == id,
+			Rule: r.Rule, Reason: string(r.State), Report: r, LeaseLeft: 19200 * time.Millisecond, Epoch: g.Epoch, Writable: g.Lease.Holder == id,
 			Postgres: view.Postgres{Reachable: true, InRecovery: g.Lease.Holder != id && c.Writable != id},
 		},
 	}

@@ -84,7 +84,7 @@ func Paused() view.Status {
 // PausedNoPrimary has then lost the primary of that group.
 func PausedNoPrimary() view.Status {
 	st := Paused()
-	ChangeNode(&st, Work1, func(n *fsm.Node) { n.Report.State = "running" })
+	ChangeNode(&st, Work1, func(n *fsm.Node) { n.Report.State = fsm.StateRunning })
 	return withoutPrimary(st, leader.Decision{
 		At: Now, Rule: "C230", Name: "automatic_failover off, and the last primary is away", Reason: "group 1 has no primary, and automatic_failover is off",
 	})

@@ -35,21 +35,21 @@ func State() *fsm.State {
 		id    fsm.NodeID
 		group fsm.GroupID
 		tags  fsm.Tags
-		role  string
+		role  fsm.ServerRole
 		lsn   fsm.LSN
 	}{
-		{Coord1, 0, fsm.Tags{}, "primary", 0x3000060},
-		{Coord2, 0, fsm.Tags{FailoverPriority: 5}, "standby", 0x3000060},
-		{Coord3, 0, fsm.Tags{NoSync: true, NoLoadBalance: true, User: map[string]string{"disk": "hdd"}}, "standby", 0x2000060},
-		{Work1, 1, fsm.Tags{}, "standby", 0x5000000},
-		{Work2, 1, fsm.Tags{}, "primary", 0x5000000},
+		{Coord1, 0, fsm.Tags{}, fsm.RolePrimary, 0x3000060},
+		{Coord2, 0, fsm.Tags{FailoverPriority: 5}, fsm.RoleStandby, 0x3000060},
+		{Coord3, 0, fsm.Tags{NoSync: true, NoLoadBalance: true, User: map[string]string{"disk": "hdd"}}, fsm.RoleStandby, 0x2000060},
+		{Work1, 1, fsm.Tags{}, fsm.RoleStandby, 0x5000000},
+		{Work2, 1, fsm.Tags{}, fsm.RolePrimary, 0x5000000},
 	} {
 		host := "10.0.0." + string(rune('1'+i))
 		r := fsm.Report{
-			At: Now, State: "streaming", Role: n.role, Timeline: 2, Receive: n.lsn, Replay: n.lsn, Epoch: Epoch, PGVersion: 150020, Rule: "R400",
+			At: Now, State: fsm.StateStreaming, Role: n.role, Timeline: 2, Receive: n.lsn, Replay: n.lsn, Epoch: Epoch, PGVersion: 150020, Rule: "R400",
 		}
-		if n.role == "primary" {
-			r.State, r.Receive = "running", 0
+		if n.role == fsm.RolePrimary {
+			r.State, r.Receive = fsm.StateRunning, 0
 		}
 		s.Nodes[n.id] = fsm.Node{
 			ID: n.id, Name: string(n.id[3:]), Group: n.group, Peer: host + ":7400", Postgres: host + ":5432", API: host + ":8008", Tags: n.tags,
@@ -115,7 +115,7 @@ func self(n fsm.Node) *view.Self {
 		Processes: view.Processes{Agent: 100, Sentinel: 200, PostmasterStarted: Now.Add(-2 * time.Hour)},
 		Postgres:  view.Postgres{Reachable: true, InRecovery: true, Streaming: true, Phase: "open"},
 	}
-	if n.Report.Role == "primary" {
+	if n.Report.Role == fsm.RolePrimary {
 		s.Rule, s.Name, s.Reason = "R300", "primary", "writable under epoch 1.2, 4.2s of the lease left"
 		s.Epoch, s.Writable, s.LeaseLeft = Epoch, true, 4200*time.Millisecond
 		s.Postgres = view.Postgres{Reachable: true, Phase: "open", Senders: []view.Sender{{Node: "id-coord-2", Streaming: true}}}
