@@ -10,10 +10,10 @@ type Hole struct {
 	First    string `json:"first"` // file names
 	Last     string `json:"last"`
 	Segments int    `json:"segments"`
-	End      LSN    `json:"end"`                         // the first byte after it
-	Damaged  bool   `json:"damaged,omitempty" since:"2"` // at least one of them
+	End      LSN    `json:"end"`               // the first byte after it
+	Damaged  bool   `json:"damaged,omitempty"` // at least one of them
 
-	Repo int `json:"repo,omitempty" since:"2"` // Repo is the Repository.ID of the repository with the gap.
+	Repo int `json:"repo,omitempty"` // Repo is the Repository.ID of the repository with the gap.
 }
 
 func (h Hole) String() string {
@@ -36,8 +36,8 @@ type ArchiveChecked struct {
 	Foreign []Timeline `json:"foreign,omitempty"`
 
 	// Repositories is empty if the check only looked for foreign timelines. Holes and Kept are then ignored.
-	Repositories []Repository `json:"repositories,omitempty" since:"2"`
-	Kept         []Backup     `json:"kept,omitempty" since:"2"`
+	Repositories []Repository `json:"repositories,omitempty"`
+	Kept         []Backup     `json:"kept,omitempty"`
 }
 
 // Kind implements Command.

@@ -18,7 +18,7 @@ type Backups struct {
 	Test time.Duration `json:"test,omitempty"` // a restore is tried as often; 0: only when people ask
 
 	// SkipFirstTest turns off the restore test that follows the first backup in each repository.
-	SkipFirstTest bool `json:"skip_first_test,omitempty" since:"2"`
+	SkipFirstTest bool `json:"skip_first_test,omitempty"`
 
 	Points time.Duration `json:"points,omitempty"` // between restore points of a Citus cluster; 0: a minute; negative: only when people ask
 }
@@ -105,7 +105,7 @@ type GroupBackups struct {
 	Holes   []Hole     `json:"holes,omitempty"`   // in the archive since the oldest backup, oldest first
 	Foreign []Timeline `json:"foreign,omitempty"` // that other servers have begun in the archive, in order
 
-	Repositories []Repository `json:"repositories,omitempty" since:"2"` // The repositories are ordered by ID.
+	Repositories []Repository `json:"repositories,omitempty"` // The repositories are ordered by ID.
 }
 
 // BackupRun is a backup under way. One node makes it, the primary, and it ends with the lease.
@@ -126,9 +126,9 @@ type BackupResult struct {
 	Failed string    `json:"failed,omitempty"` // why; empty: it is there
 
 	// Stored means that the run added a backup to a repository, even if the run failed.
-	Stored bool `json:"stored,omitempty" since:"2"`
+	Stored bool `json:"stored,omitempty"`
 	// ChecksumErrors means that the run failed because pages on the node have wrong checksums.
-	ChecksumErrors bool `json:"checksum_errors,omitempty" since:"2"`
+	ChecksumErrors bool `json:"checksum_errors,omitempty"`
 }
 
 // BackupInterrupted is the reason of a backup that ended with its primary's lease. Nothing needs repair, and the cluster repeats it.
@@ -155,7 +155,7 @@ type Backup struct {
 	Stored   int64     `json:"stored,omitempty"` // what it takes in the repository, in bytes
 	Failed   string    `json:"failed,omitempty"` // what is wrong with it, by the tool
 
-	Repo int `json:"repo,omitempty" since:"2"` // Repo is the Repository.ID of the repository that stores the backup.
+	Repo int `json:"repo,omitempty"` // Repo is the Repository.ID of the repository that stores the backup.
 }
 
 // Recoverable is the time from which on, and up to which, a group can be restored; both are zero where it cannot.
@@ -203,12 +203,12 @@ type BackupOver struct {
 	Kept   []Backup `json:"kept"` // what the repository has by now; nil: not known
 
 	// The next four fields are those of Inventory. They are ignored if Kept is nil.
-	Repositories []Repository `json:"repositories,omitempty" since:"2"`
-	Holes        []Hole       `json:"holes,omitempty" since:"2"`
-	Made         []string     `json:"made,omitempty" since:"2"`
-	Expired      []string     `json:"expired,omitempty" since:"2"`
+	Repositories []Repository `json:"repositories,omitempty"`
+	Holes        []Hole       `json:"holes,omitempty"`
+	Made         []string     `json:"made,omitempty"`
+	Expired      []string     `json:"expired,omitempty"`
 
-	ChecksumErrors bool `json:"checksum_errors,omitempty" since:"2"` // See BackupResult.
+	ChecksumErrors bool `json:"checksum_errors,omitempty"` // See BackupResult.
 }
 
 // Kind implements Command.

@@ -34,7 +34,7 @@ type Bootstrap struct {
 	Settings    Settings `json:"settings"`
 	Node        Node     `json:"node"`
 	Token       *Token   `json:"token,omitempty"`
-	Origin      Origin   `json:"origin,omitzero" since:"2"`
+	Origin      Origin   `json:"origin,omitzero"`
 }
 
 // Join adds a node on the strength of a token, or renews what a known node says of itself.
@@ -68,9 +68,9 @@ type SettingsPut struct {
 	Settings Settings `json:"settings"`
 	// Base is the Cluster.SettingsRevision from which Settings were derived. If the revision has changed since, the
 	// command is refused with Result.Conflict. A nil Base skips that check; operators' requests must have one.
-	Base *uint64  `json:"base,omitempty" since:"2"`
-	By   string   `json:"by,omitempty" since:"2"`
-	Keys []string `json:"keys,omitempty" since:"2"` // those that change, as people write them
+	Base *uint64  `json:"base,omitempty"`
+	By   string   `json:"by,omitempty"`
+	Keys []string `json:"keys,omitempty"` // those that change, as people write them
 }
 
 // Claim lets one node create a group's first data directory.
@@ -102,8 +102,8 @@ type GrantCmd struct {
 	Pair     Pair          `json:"pair"`
 	LSN      LSN           `json:"lsn"` // position the winner answered
 	Reason   string        `json:"reason"`
-	Adopt    Timeline      `json:"adopt,omitempty"`         // a server that is already writable, on this timeline
-	From     Epoch         `json:"from,omitzero" since:"2"` // the epoch that made the timeline it stands on, by its own record
+	Adopt    Timeline      `json:"adopt,omitempty"` // a server that is already writable, on this timeline
+	From     Epoch         `json:"from,omitzero"`   // the epoch that made the timeline it stands on, by its own record
 }
 
 // Release gives a lease back: no process of that PostgreSQL is left.
@@ -126,11 +126,11 @@ type Revoke struct {
 	Group  GroupID `json:"group"`
 	Epoch  Epoch   `json:"epoch"`
 	Reason string  `json:"reason"`
-	Early  bool    `json:"early,omitempty"`          // the next Grant does not wait for the end of the lease
-	Sick   bool    `json:"sick,omitempty" since:"2"` // the holder is taken off for sickness
+	Early  bool    `json:"early,omitempty"` // the next Grant does not wait for the end of the lease
+	Sick   bool    `json:"sick,omitempty"`  // the holder is taken off for sickness
 
-	Rule   string        `json:"rule,omitempty" since:"2"`   // that decided it, for people
-	Silent time.Duration `json:"silent,omitempty" since:"2"` // since the holder's last keepalive, for people
+	Rule   string        `json:"rule,omitempty"`   // that decided it, for people
+	Silent time.Duration `json:"silent,omitempty"` // since the holder's last keepalive, for people
 }
 
 // Promoted records the timeline a promotion made, before a standby may follow it.
@@ -141,7 +141,7 @@ type Promoted struct {
 	Parent   Timeline `json:"parent"`
 	Fork     LSN      `json:"fork"`
 	// Armed: every commit waits for the new synchronous set already.
-	Armed bool `json:"armed,omitempty" since:"2"`
+	Armed bool `json:"armed,omitempty"`
 }
 
 // SyncPropose begins the change to another synchronous set.
@@ -158,7 +158,7 @@ type SyncConfirm struct {
 	Epoch Epoch   `json:"epoch"`
 	Pair  Pair    `json:"pair"`
 	// Asked is Sync.Asked of what is confirmed: the same pair may have been asked for again meanwhile. 0: not known.
-	Asked uint64 `json:"asked,omitempty" since:"2"`
+	Asked uint64 `json:"asked,omitempty"`
 }
 
 // GroupSet changes a group's policy.
@@ -167,14 +167,14 @@ type GroupSet struct {
 	Mode      Mode    `json:"mode,omitempty"`
 	Paused    *bool   `json:"paused,omitempty"`
 	Early     *bool   `json:"early_failover,omitempty"`
-	Sick      *bool   `json:"failover_on_sick,omitempty" since:"2"`
+	Sick      *bool   `json:"failover_on_sick,omitempty"`
 	Strict    *bool   `json:"strict,omitempty"`
 	SyncCount *int    `json:"synchronous_node_count,omitempty"`
 	SyncLag   *int64  `json:"maximum_lag_on_syncnode,omitempty"`
-	Failsafe  *bool   `json:"failsafe,omitempty" since:"2"`
+	Failsafe  *bool   `json:"failsafe,omitempty"`
 	Retired   *bool   `json:"retired,omitempty"` // only of a worker group whose shards are elsewhere: who proposes it has looked
-	Stay      *bool   `json:"stay_on_crash,omitempty" since:"2"`
-	By        string  `json:"by,omitempty" since:"2"` // who asked for it, for the history
+	Stay      *bool   `json:"stay_on_crash,omitempty"`
+	By        string  `json:"by,omitempty"` // who asked for it, for the history
 }
 
 // EligibleSet adds members to those that may be granted the group's lease. Its holder proposes it, once it knows them: from then

@@ -6,17 +6,17 @@ import "slices"
 type Grant struct {
 	Epoch    Epoch    `json:"epoch"`
 	Holder   NodeID   `json:"holder"`
-	Timeline Timeline `json:"timeline"`                  // 0 until the promotion is recorded
-	Parent   Timeline `json:"parent"`                    // the timeline it left
-	Fork     LSN      `json:"fork"`                      // where it left it
-	From     Epoch    `json:"from,omitzero" since:"2"`   // the epoch that made the timeline it stood on when it was elected; zero: the newest of that number
-	Stood    LSN      `json:"stood,omitempty" since:"2"` // where its log ended when it was elected; 0: not known
+	Timeline Timeline `json:"timeline"`        // 0 until the promotion is recorded
+	Parent   Timeline `json:"parent"`          // the timeline it left
+	Fork     LSN      `json:"fork"`            // where it left it
+	From     Epoch    `json:"from,omitzero"`   // the epoch that made the timeline it stood on when it was elected; zero: the newest of that number
+	Stood    LSN      `json:"stood,omitempty"` // where its log ended when it was elected; 0: not known
 
 	// AcceptedLoss is set if an operator has used --accept-data-loss since the previous promotion.
-	AcceptedLoss bool `json:"accepted_loss,omitempty" since:"2"`
+	AcceptedLoss bool `json:"accepted_loss,omitempty"`
 	// ContinuesTimeline is set if the holder was adopted while it ran on the timeline that it had as the last primary,
 	// as after pg_ctl restart. The WAL of epoch From, up to Stood, is then also the WAL of this grant.
-	ContinuesTimeline bool `json:"continues,omitempty" since:"2"`
+	ContinuesTimeline bool `json:"continues,omitempty"`
 }
 
 // LastGrant returns the newest grant.

@@ -16,9 +16,9 @@ type History struct {
 	LSN      LSN       `json:"lsn,omitempty"`
 	Text     string    `json:"text"`
 
-	Rule   string        `json:"rule,omitempty" since:"2"`   // of revoked: as in Revoke
-	Silent time.Duration `json:"silent,omitempty" since:"2"` // of revoked: as in Revoke
-	Timing *Timing       `json:"timing,omitempty" since:"2"` // of opened
+	Rule   string        `json:"rule,omitempty"`   // of revoked: as in Revoke
+	Silent time.Duration `json:"silent,omitempty"` // of revoked: as in Revoke
+	Timing *Timing       `json:"timing,omitempty"` // of opened
 }
 
 // Timing is how long each step of a change of primary took, by the monotonic clock of one node. No decision rests on it.

@@ -28,10 +28,10 @@ type Operation struct {
 
 	// WALCompared is set if Trust rests on a comparison of the members' WAL instead of an operator's word. The trust is
 	// void if To turns out to have lost WAL.
-	WALCompared bool `json:"compared,omitempty" since:"2"`
+	WALCompared bool `json:"compared,omitempty"`
 
-	Anyway bool `json:"anyway,omitempty" since:"2"` // a person asks, who knows that the group's automatic_failover is off
-	Sick   bool `json:"sick,omitempty" since:"2"`   // Matriarch's own switchover: the primary is unhealthy, but still stops cleanly
+	Anyway bool `json:"anyway,omitempty"` // a person asks, who knows that the group's automatic_failover is off
+	Sick   bool `json:"sick,omitempty"`   // Matriarch's own switchover: the primary is unhealthy, but still stops cleanly
 
 	WaitMoves time.Duration `json:"wait_moves,omitempty"` // how long the check waits for shards on the move; 0: they are a refusal
 }
@@ -85,7 +85,7 @@ type End struct {
 	Pairs    []Pair   `json:"pairs"` // in force then, for recruits that lack the record
 	// Seen: clients may have read all of it, what was never acknowledged included, so that no election may lose it, whatever the pairs say. If it is
 	// newer than Epoch, it is the first that they read it under. Zero: they have not.
-	Seen Epoch `json:"seen,omitzero" since:"2"`
+	Seen Epoch `json:"seen,omitzero"`
 }
 
 // In reports whether a log that ends at lsn on a timeline made by an epoch has all that the holder had when it stopped.

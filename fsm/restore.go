@@ -56,7 +56,7 @@ type RestoreMove struct {
 	Fork   *Fork   `json:"fork,omitempty"` // of the finished copy
 
 	// ArchivedTo is the latest time that can be restored, if the restore failed at a gap or an invalid WAL record.
-	ArchivedTo time.Time `json:"archived_to,omitzero" since:"2"`
+	ArchivedTo time.Time `json:"archived_to,omitzero"`
 }
 
 // Kind implements Command.

@@ -15,11 +15,11 @@ type RestoreTest struct {
 	Ended  time.Time `json:"ended,omitzero"` // zero: under way
 	Failed string    `json:"failed,omitempty"`
 
-	Repo  int   `json:"repo,omitempty" since:"2"`  // Repo is the Repository.ID of the repository under test.
-	Epoch Epoch `json:"epoch,omitzero" since:"2"`  // Epoch is the group's epoch when the test began.
-	First bool  `json:"first,omitempty" since:"2"` // See RestoreTestBegin.
+	Repo  int   `json:"repo,omitempty"`  // Repo is the Repository.ID of the repository under test.
+	Epoch Epoch `json:"epoch,omitzero"`  // Epoch is the group's epoch when the test began.
+	First bool  `json:"first,omitempty"` // See RestoreTestBegin.
 
-	Backup string `json:"backup,omitempty" since:"2"` // Backup is the label of the backup under test.
+	Backup string `json:"backup,omitempty"` // Backup is the label of the backup under test.
 }
 
 // RestoreTestBegin has a member of a group try a restore.
@@ -29,9 +29,9 @@ type RestoreTestBegin struct {
 	By    string  `json:"by"`
 
 	// Repo is the Repository.ID to test. With 0, the repository that was proved longest ago is tested.
-	Repo int `json:"repo,omitempty" since:"2"`
+	Repo int `json:"repo,omitempty"`
 	// First marks the automatic test after the first backup in a repository. It gives way to any other work.
-	First bool `json:"first,omitempty" since:"2"`
+	First bool `json:"first,omitempty"`
 }
 
 // RestoreTestOver says how it ended.
@@ -42,8 +42,8 @@ type RestoreTestOver struct {
 
 	// Interrupted means that the test's node stopped. NoRoom means that its disk is too small for the copy.
 	// In both cases a first test has no result, and is tried again later.
-	Interrupted bool `json:"interrupted,omitempty" since:"2"`
-	NoRoom      bool `json:"no_room,omitempty" since:"2"`
+	Interrupted bool `json:"interrupted,omitempty"`
+	NoRoom      bool `json:"no_room,omitempty"`
 }
 
 // Kind implements Command.

@@ -13,7 +13,7 @@ type Fork struct {
 	At       LSN      `json:"at"`
 
 	// LastTime is the time of the last transaction that the restore replayed. It is zero if there was none.
-	LastTime time.Time `json:"last_time,omitzero" since:"2"`
+	LastTime time.Time `json:"last_time,omitzero"`
 }
 
 // Return is what a restore did to a group's history: it has nothing of the time between.

@@ -18,7 +18,7 @@ type Slot struct {
 	Dropped  bool     `json:"dropped,omitempty"`  // not wanted any more: dropped wherever it is found unused
 
 	// Unsafe is set while the consumer of a logical slot may have skipped changes after a failover.
-	Unsafe *SlotFork `json:"unsafe,omitempty" since:"2"`
+	Unsafe *SlotFork `json:"unsafe,omitempty"`
 }
 
 // SlotType is PostgreSQL's slot_type.

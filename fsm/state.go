@@ -18,12 +18,12 @@ type State struct {
 	History  map[GroupID][]History `json:"history"`
 	Requests []Request             `json:"requests"` // the last maxRequests answered request ids, oldest first
 
-	Users map[string]User `json:"users,omitempty" since:"2"` // by name: who may ask the nodes without being one
+	Users map[string]User `json:"users,omitempty"` // by name: who may ask the nodes without being one
 
-	Authors map[string]Author `json:"authors,omitempty" since:"2"` // by the key of a setting, or its GroupKey
+	Authors map[string]Author `json:"authors,omitempty"` // by the key of a setting, or its GroupKey
 
-	Points      []Points `json:"points,omitempty" since:"2"`       // scheduled restore points of a Citus cluster, oldest first
-	NamedPoints []Point  `json:"named_points,omitempty" since:"2"` // people's restore points, oldest first
+	Points      []Points `json:"points,omitempty"`       // scheduled restore points of a Citus cluster, oldest first
+	NamedPoints []Point  `json:"named_points,omitempty"` // people's restore points, oldest first
 
 	moved  uint64 // see Moved
 	roster *roster
@@ -35,13 +35,13 @@ type Cluster struct {
 	Incarnation uint64   `json:"incarnation"` // raised by recover; part of every epoch and of the TLS handshake
 	Gate        int      `json:"gate"`        // command version that every node is known to understand
 	Settings    Settings `json:"settings"`
-	Tuning      Tuning   `json:"tuning,omitzero" since:"2"` // what operators set for PostgreSQL
-	Origin      Origin   `json:"origin,omitzero" since:"2"`
+	Tuning      Tuning   `json:"tuning,omitzero"` // what operators set for PostgreSQL
+	Origin      Origin   `json:"origin,omitzero"`
 
-	Superseded Superseded `json:"superseded,omitzero" since:"2"` // zero unless a newer incarnation exists
+	Superseded Superseded `json:"superseded,omitzero"` // zero unless a newer incarnation exists
 
 	// SettingsRevision counts the changes of Settings. See SettingsPut.Base.
-	SettingsRevision uint64 `json:"settings_revision,omitempty" since:"2"`
+	SettingsRevision uint64 `json:"settings_revision,omitempty"`
 }
 
 // ReplaceSettings returns the command that replaces the settings, provided that they are still those of c.
@@ -63,17 +63,17 @@ type Settings struct {
 	MaximumClockSkew time.Duration `json:"maximum_clock_skew"` // a joining node's wall clock may differ by this much
 
 	FailoverZone  string `json:"failover_zone_preference,omitempty"` // same or other: which zone a new primary comes from where all else is equal
-	CheckTimeline bool   `json:"check_timeline,omitempty" since:"2"` // only members on the newest timeline may become primary
+	CheckTimeline bool   `json:"check_timeline,omitempty"`           // only members on the newest timeline may become primary
 
 	// SyncZone is "other" if standbys in the primary's zone are synchronous only when too few others are.
-	SyncZone string `json:"synchronous_zone_preference,omitempty" since:"2"`
+	SyncZone string `json:"synchronous_zone_preference,omitempty"`
 
-	MemberSlotsTTL time.Duration `json:"member_slots_ttl,omitempty" since:"2"` // see SlotsTTL
-	RewindFailure  string        `json:"rewind_failure,omitempty" since:"2"`   // stop: a failed rewind waits for an operator; else a clone follows
+	MemberSlotsTTL time.Duration `json:"member_slots_ttl,omitempty"` // see SlotsTTL
+	RewindFailure  string        `json:"rewind_failure,omitempty"`   // stop: a failed rewind waits for an operator; else a clone follows
 
-	ReplicaSources string `json:"replica_sources,omitempty" since:"2"`  // backup or member; empty: the cheaper one
-	ReplicaMaxRate int64  `json:"replica_max_rate,omitempty" since:"2"` // of a clone from a member, in bytes a second; 0: no limit
-	ReplicaOneCopy bool   `json:"replica_one_copy,omitempty" since:"2"` // a standby without room for its clone may delete its data first
+	ReplicaSources string `json:"replica_sources,omitempty"`  // backup or member; empty: the cheaper one
+	ReplicaMaxRate int64  `json:"replica_max_rate,omitempty"` // of a clone from a member, in bytes a second; 0: no limit
+	ReplicaOneCopy bool   `json:"replica_one_copy,omitempty"` // a standby without room for its clone may delete its data first
 
 	CitusSecondaries  bool          `json:"citus_secondaries,omitempty"`   // register standbys in pg_dist_node as secondaries
 	CitusSecondaryLag int64         `json:"citus_secondary_lag,omitempty"` // bytes a registered standby may have left to replay
@@ -81,13 +81,13 @@ type Settings struct {
 	PauseLockTimeout  time.Duration `json:"pause_lock_timeout,omitempty"`  // how long a switchover tries to get clients to wait
 	CitusPoolPort     int           `json:"citus_pool_port,omitempty"`     // the port of a connection pool beside every PostgreSQL, for Citus' connections between nodes; 0: none
 
-	SickAfter    time.Duration `json:"sick_after,omitempty" since:"2"`    // PostgreSQL counts as sick, or well again, when it has looked so for this long; 0: DefaultSickAfter
-	SickCooldown time.Duration `json:"sick_cooldown,omitempty" since:"2"` // a group is handed over for sickness once in this time, never to a node that was sick in it; 0: DefaultSickCooldown
+	SickAfter    time.Duration `json:"sick_after,omitempty"`    // PostgreSQL counts as sick, or well again, when it has looked so for this long; 0: DefaultSickAfter
+	SickCooldown time.Duration `json:"sick_cooldown,omitempty"` // a group is handed over for sickness once in this time, never to a node that was sick in it; 0: DefaultSickCooldown
 
-	PostgresTLS     LinkSecurity `json:"postgresql_tls,omitempty" since:"2"`    // how the nodes' PostgreSQL prove themselves to each other
-	ClosedByDefault bool         `json:"closed_by_default,omitempty" since:"2"` // clients need TLS, and the superuser a line of its own, unless lines of pg_hba.conf say otherwise
+	PostgresTLS     LinkSecurity `json:"postgresql_tls,omitempty"`    // how the nodes' PostgreSQL prove themselves to each other
+	ClosedByDefault bool         `json:"closed_by_default,omitempty"` // clients need TLS, and the superuser a line of its own, unless lines of pg_hba.conf say otherwise
 
-	Backups Backups `json:"backups,omitzero" since:"2"`
+	Backups Backups `json:"backups,omitzero"`
 }
 
 // The defaults.
@@ -145,9 +145,9 @@ type Node struct {
 
 	// Settings has a keyed digest of each parameter in the node's file. SettingsKey identifies the key: only digests
 	// with the same key can be compared.
-	Settings    map[string]string `json:"settings,omitempty" since:"2"`
-	SettingsKey string            `json:"settings_key,omitempty" since:"2"`
-	Proxy       Proxy             `json:"proxy,omitzero" since:"2"`
+	Settings    map[string]string `json:"settings,omitempty"`
+	SettingsKey string            `json:"settings_key,omitempty"`
+	Proxy       Proxy             `json:"proxy,omitzero"`
 }
 
 // Arbiter reports whether the node is a mere vote: it has no PostgreSQL, and none of the cluster's secrets.
@@ -164,8 +164,8 @@ type Tags struct {
 	SyncPriority     int               `json:"sync_priority,omitempty"` // in mode on: the greatest confirm commits
 	User             map[string]string `json:"user,omitempty"`
 
-	ReplicateFrom string `json:"replicatefrom,omitempty" since:"2"` // name of the member that it streams from
-	NoStream      bool   `json:"nostream,omitempty" since:"2"`      // it gets WAL from the archive only
+	ReplicateFrom string `json:"replicatefrom,omitempty"` // name of the member that it streams from
+	NoStream      bool   `json:"nostream,omitempty"`      // it gets WAL from the archive only
 }
 
 // Mode says how a group replicates.
@@ -187,17 +187,17 @@ type Group struct {
 	Mode       Mode       `json:"mode"`
 	Paused     bool       `json:"paused,omitempty"`                  // no automatic change of primary
 	NoEarly    bool       `json:"no_early,omitempty"`                // a failover always waits for the end of the lease
-	NoSick     bool       `json:"no_sick,omitempty" since:"2"`       // an unhealthy primary stays: no failover for sickness
-	Stay       bool       `json:"stay_on_crash,omitempty" since:"2"` // on_crash is stay: a crashed primary that lives gets a moment to be primary again
-	SickMoved  time.Time  `json:"sick_moved,omitzero" since:"2"`     // when it was last taken from a primary that was sick, by the leader's clock
-	Moved      time.Time  `json:"moved,omitzero" since:"2"`          // when it last changed its primary without being asked, by the leader's clock
-	MovedEarly bool       `json:"moved_early,omitempty" since:"2"`   // and did not wait for the end of the lease
+	NoSick     bool       `json:"no_sick,omitempty"`                 // an unhealthy primary stays: no failover for sickness
+	Stay       bool       `json:"stay_on_crash,omitempty"`           // on_crash is stay: a crashed primary that lives gets a moment to be primary again
+	SickMoved  time.Time  `json:"sick_moved,omitzero"`               // when it was last taken from a primary that was sick, by the leader's clock
+	Moved      time.Time  `json:"moved,omitzero"`                    // when it last changed its primary without being asked, by the leader's clock
+	MovedEarly bool       `json:"moved_early,omitempty"`             // and did not wait for the end of the lease
 	Strict     bool       `json:"strict,omitempty"`                  // commits wait rather than being confirmed by fewer than Confirmers
 	SyncCount  int        `json:"synchronous_node_count,omitempty"`  // 0: 1
 	SyncLag    int64      `json:"maximum_lag_on_syncnode,omitempty"` // a synchronous standby that lacks more bytes leaves the set; 0: any may
 	Retired    bool       `json:"retired,omitempty"`                 // not wanted in the Citus metadata any more: its nodes may go, down to the last
-	Failsafe   bool       `json:"failsafe,omitempty" since:"2"`      // without a majority the primary stays up as long as every member pledges
-	Eligible   []NodeID   `json:"eligible,omitempty" since:"2"`      // members that may be granted the lease, since a primary relied on their pledges; nil: every member
+	Failsafe   bool       `json:"failsafe,omitempty"`                // without a majority the primary stays up as long as every member pledges
+	Eligible   []NodeID   `json:"eligible,omitempty"`                // members that may be granted the lease, since a primary relied on their pledges; nil: every member
 	ClaimedBy  NodeID     `json:"claimed_by"`                        // the node that may create the group's first data directory
 	SystemID   string     `json:"system_id"`                         // PostgreSQL's system identifier; empty until initialised
 	Lease      Lease      `json:"lease"`
@@ -211,13 +211,13 @@ type Group struct {
 	LastOp     *Operation `json:"last_op,omitempty"` // how the one before ended
 	Slots      []Slot     `json:"slots,omitempty"`   // permanent ones, beside the members' own
 
-	Maintenance *Maintenance `json:"maintenance,omitempty" since:"2"` // nil: Matriarch manages the servers
-	Archived    Archived     `json:"archived,omitzero" since:"2"`     // what the archive has of its log
-	Backups     GroupBackups `json:"backups,omitzero" since:"2"`
+	Maintenance *Maintenance `json:"maintenance,omitempty"` // nil: Matriarch manages the servers
+	Archived    Archived     `json:"archived,omitzero"`     // what the archive has of its log
+	Backups     GroupBackups `json:"backups,omitzero"`
 
-	Restore     *Restore       `json:"restore,omitempty" since:"2"` // nil: none is under way
-	LastRestore *RestoreResult `json:"last_restore,omitempty" since:"2"`
-	Returns     []Return       `json:"returns,omitempty" since:"2"` // what restores did to its history, oldest first
+	Restore     *Restore       `json:"restore,omitempty"` // nil: none is under way
+	LastRestore *RestoreResult `json:"last_restore,omitempty"`
+	Returns     []Return       `json:"returns,omitempty"` // what restores did to its history, oldest first
 }
 
 // Confirmers is how many standbys shall confirm a commit, where that many are there.
@@ -283,9 +283,9 @@ type Sync struct {
 	Confirmed Epoch  `json:"confirmed"`         // newest epoch under which clients may enter
 	Unknown   bool   `json:"unknown,omitempty"` // after recover: the pairs prove nothing
 	// Asked is the index of the entry that asked for the last pair.
-	Asked uint64 `json:"asked,omitempty" since:"2"`
+	Asked uint64 `json:"asked,omitempty"`
 	// Overridden is true from a SyncOverridden command until the next barrier has passed.
-	Overridden bool `json:"overridden,omitempty" since:"2"`
+	Overridden bool `json:"overridden,omitempty"`
 }
 
 // Target is the pair PostgreSQL is, or is being, set to.

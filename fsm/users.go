@@ -41,7 +41,7 @@ type UserPut struct {
 	By   string `json:"by"`
 
 	// RevokeToken discards the user's pending token, unless User has a new one.
-	RevokeToken bool `json:"revoke_token,omitempty" since:"2"`
+	RevokeToken bool `json:"revoke_token,omitempty"`
 }
 
 // UserLogin gives a user a key in exchange for its token. The proposer has checked the token's secret.
