@@ -2,11 +2,18 @@ package fsm
 
 import (
 	"encoding/json"
+	"errors"
 	"fmt"
 	"maps"
 	"slices"
 	"time"
 )
+
+func init() {
+	register(refuseBadText, Bootstrap{}, NodePut{}, SettingsPut{})
+	register(sanitizeText, Recovered{}, Tick{})
+	register(keepText, NodeRemove{})
+}
 
 // Result is the answer to one entry. Reason is a sentence for the operator when OK is false.
 type Result struct {
@@ -30,8 +37,9 @@ func refuseConflict(format string, args ...any) Result {
 
 var done = Result{OK: true}
 
-// entry is what a handler sees: a private copy of the state, and where and when the command stands.
-type entry struct {
+// transition is the state while one Raft log entry is applied. State is a shallow copy of the published state with its
+// own History and, except for a Tick, its own Groups. Any other map or slice must be cloned before it is changed.
+type transition struct {
 	*State
 	index uint64
 	at    time.Time
@@ -54,45 +62,65 @@ func Apply(s *State, index uint64, data []byte) (*State, Result) {
 			}
 		}
 	}
-	dec, known := decoders[env.Type]
-	switch {
-	case known && env.V <= Protocol:
-	case env.Ignore:
+	cmd, err := env.Command()
+	switch unknown := errors.Is(err, errUnknownCommand); {
+	case unknown && env.Ignore:
 		return s.at(index), done
-	default: // a newer version of a known command may mean something else
-		return s, Result{Fatal: true, Reason: fmt.Sprintf("entry %d is a %q command (version %d), which this version of matriarch does not know: install a newer one", index, env.Type, env.V)}
-	}
-	cmd, err := dec(env.Body)
-	if err != nil {
+	case unknown:
+		return s, Result{Fatal: true, Reason: fmt.Sprintf("entry %d is a %q command (version %d), "+
+			"which this version of matriarch does not know: install a newer one", index, env.Type, env.V)}
+	case err != nil:
 		return s.at(index), refuse("entry %d: decode %s: %v", index, env.Type, err)
 	}
-	t, tick := cmd.(Tick)
-	if tick && len(t.Reports) == 0 {
-		return s.at(index), done
-	}
-	next := entry{s.clone(cmd), index, env.At}
-	cmd, res := checkOrSanitizeText(cmd)
-	if res.OK {
-		res = next.apply(cmd)
-	}
-	res.Reason = messageRule.sanitize(res.Reason) // A refusal may quote the command.
-	if !res.OK {                                  // handlers may have touched the copy before they refused
-		next.State = s.at(index)
-	}
-	next.Index = index
-	if res.OK && !tick {
-		next.moved = index
-	}
+	next, res := s.execute(cmd, index, env.At)
 	if env.ID != "" {
 		next.remember(env.ID, res)
 	}
-	return next.State, res
+	return next, res
+}
+
+// execute applies a decoded command to a copy of the state.
+func (s *State) execute(cmd Command, index uint64, at time.Time) (*State, Result) {
+	tick, isTick := cmd.(Tick)
+	if isTick && len(tick.Reports) == 0 {
+		return s.at(index), done
+	}
+	e := transition{s.at(index), index, at}
+	e.History = maps.Clone(s.History)
+	if !isTick { // Most entries are ticks, and few ticks change a group or wake the readers of the state.
+		e.Groups, e.moved = maps.Clone(s.Groups), index
+	}
+	cmd, res := checkOrSanitizeText(cmd)
+	if res.OK {
+		res = cmd.apply(e)
+	}
+	res.Reason = messageRule.sanitize(res.Reason) // A refusal may quote the command.
+	if !res.OK {
+		return s.at(index), res
+	}
+	return e.State, res
 }
 
 func (s *State) at(index uint64) *State {
 	c := *s
 	c.Index = index
 	return &c
+}
+
+// cloneWith returns a copy of m, which may be nil, in which the key has the value.
+func cloneWith[K comparable, V any](m map[K]V, key K, value V) map[K]V {
+	if m = maps.Clone(m); m == nil {
+		m = map[K]V{}
+	}
+	m[key] = value
+	return m
+}
+
+// cloneWithout returns a copy of m without the key.
+func cloneWithout[K comparable, V any](m map[K]V, key K) map[K]V {
+	m = maps.Clone(m)
+	delete(m, key)
+	return m
 }
 
 // remember stores the answer for a proposer that repeats its request. That proposer gets a shortened reason.
@@ -105,121 +133,8 @@ func (s *State) remember(id string, res Result) {
 	s.Requests = append(slices.Clone(keep), Request{ID: id, Result: res})
 }
 
-func (e entry) apply(cmd Command) Result {
-	if res := e.checkNotSuperseded(cmd); !res.OK {
-		return res
-	}
-	switch c := cmd.(type) {
-	case Bootstrap:
-		return e.bootstrap(c)
-	case Join:
-		return e.join(c)
-	case NodePut:
-		return e.nodePut(c)
-	case NodeRemove:
-		return e.nodeRemove(c)
-	case TokenPut:
-		return e.tokenPut(c)
-	case TokenDrop:
-		return e.tokenDrop(c)
-	case SettingsPut:
-		return e.settingsPut(c)
-	case ParametersPut:
-		return e.parametersPut(c)
-	case MaintenanceSet:
-		return e.maintenanceSet(c)
-	case MaintenanceOver:
-		return e.maintenanceOver(c)
-	case GateSet:
-		return e.gateSet(c)
-	case Recovered:
-		return e.recovered(c)
-	case Superseded:
-		return e.superseded(c)
-	case Timed:
-		return e.timed(c)
-	case Tick:
-		return e.tick(c)
-	}
-	return e.applyUser(cmd)
-}
-
-func (e entry) applyUser(cmd Command) Result {
-	switch c := cmd.(type) {
-	case UserPut:
-		return e.userPut(c)
-	case UserLogin:
-		return e.userLogin(c)
-	case UserDrop:
-		return e.userDrop(c)
-	case Asked:
-		return e.userAsked(c)
-	}
-	return e.applyGroup(cmd)
-}
-
-func (e entry) applyGroup(cmd Command) Result {
-	switch c := cmd.(type) {
-	case Claim:
-		return e.claim(c)
-	case Initialised:
-		return e.initialised(c)
-	case GrantCmd:
-		return e.grant(c)
-	case Release:
-		return e.release(c)
-	case Expire:
-		return e.end(c.Group, c.Epoch, "expired", "its lease expired without a keepalive", nil)
-	case Revoke:
-		return e.revoke(c)
-	case Promoted:
-		return e.promoted(c)
-	case SyncPropose:
-		return e.syncPropose(c)
-	case SyncConfirm:
-		return e.syncConfirm(c)
-	case SyncOverridden:
-		return e.syncOverridden(c)
-	case GroupSet:
-		return e.groupSet(c)
-	case EligibleSet:
-		return e.eligibleSet(c)
-	case OperationPut:
-		return e.operationPut(c)
-	case OperationDrop:
-		return e.operationDrop(c)
-	case OperationMove:
-		return e.operationMove(c)
-	case SlotPut:
-		return e.slotPut(c)
-	case SlotDrop:
-		return e.slotDrop(c)
-	case SlotClearUnsafe:
-		return e.slotSafe(c)
-	case SlotMade:
-		return e.slotMade(c)
-	case BackupBegin:
-		return e.backupBegin(c)
-	case BackupOver:
-		return e.backupOver(c)
-	case ArchiveChecked:
-		return e.archiveChecked(c)
-	case RestoreTestBegin:
-		return e.restoreTestBegin(c)
-	case RestoreTestOver:
-		return e.restoreTestOver(c)
-	case PointMade:
-		return e.pointMade(c)
-	case RestoreBegin:
-		return e.restoreBegin(c)
-	case RestoreMove:
-		return e.restoreMove(c)
-	}
-	return refuse("command %q has no handler", cmd.Kind())
-}
-
 // note appends to a group's history.
-func (e entry) note(g GroupID, h History) {
+func (e transition) note(g GroupID, h History) {
 	h.Index, h.At, h.Text = e.index, e.at, messageRule.sanitize(h.Text)
 	past := e.History[g]
 	if len(past) >= maxHistory {
@@ -228,20 +143,20 @@ func (e entry) note(g GroupID, h History) {
 	e.History[g] = append(slices.Clone(past), h)
 }
 
-func (e entry) bootstrap(c Bootstrap) Result {
+func (c Bootstrap) apply(e transition) Result {
 	if e.Cluster.ID != "" {
 		return refuse("cluster %s is bootstrapped already", e.Cluster.ID)
 	}
-	e.Cluster = Cluster{ID: c.ClusterID, Incarnation: c.Incarnation, Gate: c.since(), Settings: c.Settings, Origin: c.Origin}
+	e.Cluster = Cluster{ID: c.ClusterID, Incarnation: c.Incarnation, Gate: c.Node.Protocol, Settings: c.Settings, Origin: c.Origin}
 	if c.Token != nil {
-		if res := e.tokenPut(TokenPut{*c.Token}); !res.OK {
+		if res := (TokenPut{*c.Token}).apply(e); !res.OK {
 			return res
 		}
 	}
 	return e.putNode(c.Node)
 }
 
-func (e entry) nodePut(c NodePut) Result {
+func (c NodePut) apply(e transition) Result {
 	old, ok := e.Nodes[c.Node.ID]
 	if !ok {
 		return refuse("node %s is not a member of this cluster: join it first", c.Node.ID)
@@ -253,20 +168,17 @@ func (e entry) nodePut(c NodePut) Result {
 }
 
 // putNode is the one place where a node enters the state: names and addresses are unique, groups come into being.
-func (e entry) putNode(n Node) Result {
+func (e transition) putNode(n Node) Result {
 	if _, gone := e.Removed[n.ID]; gone {
 		return refuse("node %s was removed from this cluster permanently: put its state directory and its configuration file aside, and join again as a new node", n.Name)
 	}
 	if res := n.checkSize(); !res.OK {
 		return res
 	}
-	if max(n.Protocol, 1) < e.Cluster.Gate {
+	if n.Protocol < e.Cluster.Gate {
 		return refuse("node %s runs matriarch %s, which knows version %d of the commands; this cluster works with version %d: install what the other nodes run", n.Name, n.Version, n.Protocol, e.Cluster.Gate)
 	}
-	switch {
-	case n.Arbiter() && e.Cluster.Gate < arbiters:
-		return Result{Reason: (&Newer{"arbiter", arbiters, e.Cluster.Gate}).Error()}
-	case n.Group < 0 && !n.Arbiter():
+	if n.Group < 0 && !n.Arbiter() {
 		return refuse("group %d: groups are numbered from 0 (the coordinator)", n.Group)
 	}
 	for _, id := range e.NodeIDs() {
@@ -287,14 +199,14 @@ func (e entry) putNode(n Node) Result {
 	} else {
 		n.Joined = e.index
 	}
-	e.Nodes[n.ID], e.roster = n, &roster{}
+	e.Nodes, e.roster = cloneWith(e.Nodes, n.ID, n), &roster{}
 	if _, ok := e.Groups[n.Group]; !ok && !n.Arbiter() {
 		e.Groups[n.Group] = Group{ID: n.Group, Mode: e.Cluster.Settings.DefaultMode}
 	}
 	return done
 }
 
-func (e entry) nodeRemove(c NodeRemove) Result {
+func (c NodeRemove) apply(e transition) Result {
 	n, ok := e.Nodes[c.Node]
 	if !ok {
 		return refuse("node %s is not a member of this cluster", c.Node)
@@ -315,13 +227,12 @@ func (e entry) nodeRemove(c NodeRemove) Result {
 	case g.LastHolder == c.Node && !g.Held() && g.SystemID != "":
 		return refuse("node %s was the last primary of group %d and no member has taken over: its data may be the only copy", n.Name, n.Group)
 	}
-	delete(e.Nodes, c.Node)
-	e.roster = &roster{}
+	e.Nodes, e.roster = cloneWithout(e.Nodes, c.Node), &roster{}
 	if own := []Scope{OfNode(c.Node), OnTrial(c.Node)}; slices.ContainsFunc(own, func(x Scope) bool { _, ok := e.Cluster.Tuning.Scopes[x]; return ok }) {
 		e.Cluster.Tuning.Scopes = maps.Clone(e.Cluster.Tuning.Scopes)
 		maps.DeleteFunc(e.Cluster.Tuning.Scopes, func(x Scope, _ Parameters) bool { return slices.Contains(own, x) })
 	}
-	e.Removed[c.Node] = n.Name
+	e.Removed = cloneWith(e.Removed, c.Node, n.Name)
 	if n.Arbiter() {
 		return done
 	}
@@ -338,7 +249,7 @@ func (e entry) nodeRemove(c NodeRemove) Result {
 	return done
 }
 
-func (e entry) settingsPut(c SettingsPut) Result {
+func (c SettingsPut) apply(e transition) Result {
 	if c.Base != nil && *c.Base != e.Cluster.SettingsRevision {
 		return refuseConflict("the settings were changed concurrently (revision %d, not %d); repeat the change",
 			e.Cluster.SettingsRevision, *c.Base)
@@ -370,7 +281,7 @@ func (e entry) settingsPut(c SettingsPut) Result {
 // MinTTL is the shortest lease: a healthy primary must outlive one election of a Raft leader.
 const MinTTL = 4 * time.Second
 
-func (e entry) recovered(c Recovered) Result {
+func (c Recovered) apply(e transition) Result {
 	if c.Incarnation <= e.Cluster.Incarnation {
 		return refuse("incarnation %d is not newer than %d", c.Incarnation, e.Cluster.Incarnation)
 	}
@@ -384,7 +295,8 @@ func (e entry) recovered(c Recovered) Result {
 	return done
 }
 
-func (e entry) tick(c Tick) Result {
+func (c Tick) apply(e transition) Result {
+	e.Nodes = maps.Clone(e.Nodes)
 	for _, id := range slices.Sorted(maps.Keys(c.Reports)) { // the history must not depend on the order of a map
 		r := c.Reports[id]
 		if n, ok := e.Nodes[id]; ok {
@@ -407,7 +319,7 @@ func (e entry) tick(c Tick) Result {
 }
 
 // noteHealth tells the history when a node's PostgreSQL falls sick, and when it is well again.
-func (e entry) noteHealth(n Node, r Report) {
+func (e transition) noteHealth(n Node, r Report) {
 	switch was := n.Report.Sick; {
 	case r.Sick == was:
 	case r.Sick != "":

@@ -5,7 +5,11 @@ import (
 	"slices"
 )
 
-func (e entry) claim(c Claim) Result {
+func init() {
+	register(sanitizeText, Claim{}, Initialised{}, GrantCmd{}, Release{}, Expire{}, Revoke{}, Promoted{}, SyncPropose{}, SyncConfirm{})
+}
+
+func (c Claim) apply(e transition) Result {
 	g, ok := e.Groups[c.Group]
 	n, member := e.Nodes[c.Node]
 	switch {
@@ -19,7 +23,7 @@ func (e entry) claim(c Claim) Result {
 	return done
 }
 
-func (e entry) initialised(c Initialised) Result {
+func (c Initialised) apply(e transition) Result {
 	g, ok := e.Groups[c.Group]
 	switch {
 	case !ok:
@@ -41,7 +45,10 @@ func (e entry) initialised(c Initialised) Result {
 	return done
 }
 
-func (e entry) grant(c GrantCmd) Result {
+func (c GrantCmd) apply(e transition) Result {
+	if res := e.checkNotSuperseded(); !res.OK {
+		return res
+	}
 	g := e.Groups[c.Group]
 	n, ok := e.Nodes[c.Holder]
 	switch {
@@ -62,7 +69,7 @@ func (e entry) grant(c GrantCmd) Result {
 	if res := e.checkPair(g, c.Pair, c.Holder, g.Confirmers()); !res.OK {
 		return res
 	}
-	if e.Cluster.Gate >= 2 && g.Op == nil && g.LastHolder != "" && (c.Holder != g.LastHolder || g.Lease.Early) {
+	if g.Op == nil && g.LastHolder != "" && (c.Holder != g.LastHolder || g.Lease.Early) {
 		g.Moved, g.MovedEarly = e.at, g.Lease.Early
 	}
 	g.Epoch = e.nextEpoch(g)
@@ -72,17 +79,15 @@ func (e entry) grant(c GrantCmd) Result {
 	if g.Ended != nil && g.Ended.Epoch == c.Prev {
 		g.Sync.Pairs = nil // they are kept with the end
 	}
-	g.Sync.Pairs, g.Sync.Asked = addPair(g.Sync.Pairs, c.Pair), e.asked()
-	gr := Grant{Epoch: g.Epoch, Holder: c.Holder, From: c.From}
-	if e.Cluster.Gate >= 2 {
-		last, _ := g.LastGrant() // A grant that ended without a promotion passes AcceptedLoss on to the next grant.
-		gr.Stood, gr.AcceptedLoss = c.LSN, g.Op != nil && g.Op.AcceptLoss || last.AcceptedLoss && last.Timeline == 0
-	}
+	g.Sync.Pairs, g.Sync.Asked = addPair(g.Sync.Pairs, c.Pair), e.index
+	gr := Grant{Epoch: g.Epoch, Holder: c.Holder, From: c.From, Stood: c.LSN}
+	previous, _ := g.LastGrant() // A grant that ended without a promotion passes AcceptedLoss on to the next grant.
+	gr.AcceptedLoss = g.Op != nil && g.Op.AcceptLoss || previous.AcceptedLoss && previous.Timeline == 0
 	if c.Adopt != 0 {
 		gr.Timeline, gr.Parent = c.Adopt, c.Adopt
 		last, _ := g.Recorded().LastGrant()
 		isLastPrimary := last.Holder == c.Holder && last.Timeline == c.Adopt && last.Epoch == c.From
-		gr.ContinuesTimeline = isLastPrimary && !g.Sync.Unknown && !gr.AcceptedLoss && e.Cluster.Gate >= 2
+		gr.ContinuesTimeline = isLastPrimary && !g.Sync.Unknown && !gr.AcceptedLoss
 	}
 	g.Grants = append(roomForGrant(g.Grants), gr)
 	if c.Adopt != 0 && g.Sync.Unknown {
@@ -102,12 +107,12 @@ func (e entry) grant(c GrantCmd) Result {
 	return Result{OK: true, Epoch: g.Epoch}
 }
 
-func (e entry) nextEpoch(g Group) Epoch {
+func (e transition) nextEpoch(g Group) Epoch {
 	return Epoch{Inc: max(e.Cluster.Incarnation, g.Epoch.Inc), N: g.Epoch.N + 1}
 }
 
 // checkPair judges a normalised pair: a node counted twice would be two votes. least is how many a strict group asks for.
-func (e entry) checkPair(g Group, p Pair, holder NodeID, least int) Result {
+func (e transition) checkPair(g Group, p Pair, holder NodeID, least int) Result {
 	waits := g.Waits() && p.K >= least
 	if p.K < 0 || (p.K > len(p.S) && !waits) || (p.K == 0 && len(p.S) > 0) {
 		return refuse("group %d: %d of %d synchronous standbys is not a set that can confirm", g.ID, p.K, len(p.S))
@@ -127,21 +132,13 @@ func (e entry) checkPair(g Group, p Pair, holder NodeID, least int) Result {
 	return done
 }
 
-// asked is the index under which a pair is remembered; older binaries know of none.
-func (e entry) asked() uint64 {
-	if e.Cluster.Gate < 2 {
-		return 0
-	}
-	return e.index
-}
-
 func addPair(pairs []Pair, p Pair) []Pair {
 	out := slices.DeleteFunc(slices.Clone(pairs), p.Equal)
 	return append(out, p)
 }
 
-// release gives a lease back. A holder that stopped cleanly says where.
-func (e entry) release(c Release) Result {
+// apply gives a lease back. A holder that stopped cleanly says where.
+func (c Release) apply(e transition) Result {
 	g := e.Groups[c.Group]
 	last, _ := g.LastGrant()
 	var end *End
@@ -154,8 +151,12 @@ func (e entry) release(c Release) Result {
 	return e.end(c.Group, c.Epoch, "released", c.Reason, end)
 }
 
+func (c Expire) apply(e transition) Result {
+	return e.end(c.Group, c.Epoch, "expired", "its lease expired without a keepalive", nil)
+}
+
 // end frees a lease: released by its holder or expired by the leader.
-func (e entry) end(id GroupID, epoch Epoch, kind, why string, end *End) Result {
+func (e transition) end(id GroupID, epoch Epoch, kind, why string, end *End) Result {
 	g := e.Groups[id]
 	if !g.Held() || g.Lease.Epoch != epoch {
 		return refuse("group %d: epoch %s does not hold the lease", id, epoch)
@@ -180,7 +181,7 @@ func (e entry) end(id GroupID, epoch Epoch, kind, why string, end *End) Result {
 	return done
 }
 
-func (e entry) revoke(c Revoke) Result {
+func (c Revoke) apply(e transition) Result {
 	g := e.Groups[c.Group]
 	if !g.Held() || g.Lease.Epoch != c.Epoch {
 		return refuse("group %d: epoch %s does not hold the lease", c.Group, c.Epoch)
@@ -209,7 +210,7 @@ func (e entry) revoke(c Revoke) Result {
 	return done
 }
 
-func (e entry) promoted(c Promoted) Result {
+func (c Promoted) apply(e transition) Result {
 	g := e.Groups[c.Group]
 	last, ok := g.LastGrant()
 	switch {
@@ -243,7 +244,7 @@ func (e entry) promoted(c Promoted) Result {
 }
 
 // open lets clients in under the newest epoch.
-func (e entry) open(g *Group, why string) {
+func (e transition) open(g *Group, why string) {
 	g.Sync.Confirmed = g.Epoch
 	if !g.Failsafe { // it was promoted, so that every pledge to a former primary is over
 		g.Eligible = nil
@@ -257,7 +258,7 @@ func (e entry) open(g *Group, why string) {
 }
 
 // holderMayChange is the guard of every change of a synchronous set: only the holder, and not once it is revoked.
-func (e entry) holderMayChange(g Group, epoch Epoch) Result {
+func (e transition) holderMayChange(g Group, epoch Epoch) Result {
 	switch {
 	case !g.Held() || g.Lease.Epoch != epoch:
 		return refuse("group %d: epoch %s does not hold the lease", g.ID, epoch)
@@ -267,7 +268,7 @@ func (e entry) holderMayChange(g Group, epoch Epoch) Result {
 	return done
 }
 
-func (e entry) syncPropose(c SyncPropose) Result {
+func (c SyncPropose) apply(e transition) Result {
 	g := e.Groups[c.Group]
 	if res := e.holderMayChange(g, c.Epoch); !res.OK {
 		return res
@@ -288,21 +289,21 @@ func (e entry) syncPropose(c SyncPropose) Result {
 	if p := g.Through(c.Pair, e.mayConfirm(g)); !p.Equal(c.Pair) {
 		return refuse("group %d: the way to %d of %d leads through %d of %d, which covers what may be acknowledged meanwhile", c.Group, c.Pair.K, len(c.Pair.S), p.K, len(p.S))
 	}
-	g.Sync.Pairs, g.Sync.Asked = addPair(g.Sync.Pairs, c.Pair), e.asked()
+	g.Sync.Pairs, g.Sync.Asked = addPair(g.Sync.Pairs, c.Pair), e.index
 	e.Groups[c.Group] = g
 	e.note(c.Group, History{Kind: "sync", Node: g.Lease.Holder, Epoch: c.Epoch, Text: c.Reason})
 	return done
 }
 
 // mayConfirm says which members can be in a pair.
-func (e entry) mayConfirm(g Group) func(NodeID) bool {
+func (e transition) mayConfirm(g Group) func(NodeID) bool {
 	return func(id NodeID) bool {
 		n, ok := e.Nodes[id]
 		return ok && n.Group == g.ID && id != g.Lease.Holder
 	}
 }
 
-func (e entry) syncConfirm(c SyncConfirm) Result {
+func (c SyncConfirm) apply(e transition) Result {
 	g := e.Groups[c.Group]
 	if res := e.holderMayChange(g, c.Epoch); !res.OK {
 		return res

@@ -2,6 +2,11 @@ package fsm
 
 import "regexp"
 
+func init() {
+	register(refuseBadText, Join{}, TokenPut{})
+	register(keepText, TokenDrop{})
+}
+
 // These limits keep the state small enough for one answer of a node, on which 'matriarch ca rotate' depends.
 const (
 	maxTokens = 1000
@@ -20,7 +25,10 @@ func (t Token) checkIdentifiers() Result {
 	return done
 }
 
-func (e entry) join(c Join) Result {
+func (c Join) apply(e transition) Result {
+	if res := e.checkNotSuperseded(); !res.OK {
+		return res
+	}
 	t, ok := e.Tokens[c.Token]
 	_, known := e.Nodes[c.Node.ID]
 	switch {
@@ -37,12 +45,12 @@ func (e entry) join(c Join) Result {
 	}
 	if !known { // a repeated join costs nothing
 		t.Uses--
-		e.Tokens[c.Token] = t
+		e.Tokens = cloneWith(e.Tokens, c.Token, t)
 	}
 	return done
 }
 
-func (e entry) tokenPut(c TokenPut) Result {
+func (c TokenPut) apply(e transition) Result {
 	if res := c.Token.checkIdentifiers(); !res.OK {
 		return res
 	}
@@ -50,14 +58,14 @@ func (e entry) tokenPut(c TokenPut) Result {
 		return refuse("the cluster has %d join tokens already, including expired ones: "+
 			"revoke some with 'matriarch token revoke'", len(e.Tokens))
 	}
-	e.Tokens[c.Token.ID] = c.Token
+	e.Tokens = cloneWith(e.Tokens, c.Token.ID, c.Token)
 	return done
 }
 
-func (e entry) tokenDrop(c TokenDrop) Result {
+func (c TokenDrop) apply(e transition) Result {
 	if _, ok := e.Tokens[c.ID]; !ok {
 		return refuse("join token %s is not known", c.ID)
 	}
-	delete(e.Tokens, c.ID)
+	e.Tokens = cloneWithout(e.Tokens, c.ID)
 	return done
 }

@@ -6,7 +6,12 @@ import (
 	"strings"
 )
 
-func (e entry) groupSet(c GroupSet) Result {
+func init() {
+	register(refuseBadText, GroupSet{})
+	register(sanitizeText, EligibleSet{})
+}
+
+func (c GroupSet) apply(e transition) Result {
 	g, ok := e.Groups[c.Group]
 	if !ok {
 		return refuse("group %d is not known", c.Group)
@@ -58,11 +63,7 @@ func (e entry) groupSet(c GroupSet) Result {
 	return done
 }
 
-// notePaused needs a name: from before there was one, logs note nothing, and must replay to the same state.
-func (e entry) notePaused(g Group, by string) {
-	if by == "" {
-		return
-	}
+func (e transition) notePaused(g Group, by string) {
 	text := "paused: no automatic change of primary"
 	if !g.Paused {
 		text = "no longer paused"
@@ -81,7 +82,7 @@ func askedBy(who string) string {
 const MaxSyncCount = 64
 
 // replication changes how a group replicates. The holder's synchronous set follows, one joint change after the other.
-func (e entry) replication(g *Group, c GroupSet) {
+func (e transition) replication(g *Group, c GroupSet) {
 	before := *g
 	*g = c.Replicating(before)
 	if before.Mode == g.Mode && before.Strict == g.Strict && before.Confirmers() == g.Confirmers() && before.SyncLag == g.SyncLag {
@@ -122,9 +123,9 @@ func (g Group) Replication() string {
 	return text
 }
 
-// eligibleSet takes members in. The set only grows while its holder lives, so that an old copy of it never has a node too many; and
+// apply takes members in. The set only grows while its holder lives, so that an old copy of it never has a node too many; and
 // only a holder that has been promoted changes it, since no pledge is in force any more by then.
-func (e entry) eligibleSet(c EligibleSet) Result {
+func (c EligibleSet) apply(e transition) Result {
 	g := e.Groups[c.Group]
 	if res := e.holderMayChange(g, c.Epoch); !res.OK {
 		return res
@@ -149,7 +150,7 @@ func (e entry) eligibleSet(c EligibleSet) Result {
 	return done
 }
 
-func (e entry) names(ids []NodeID) string {
+func (e transition) names(ids []NodeID) string {
 	var out []string
 	for _, id := range ids {
 		out = append(out, e.Name(id))

@@ -15,7 +15,7 @@ import (
 var epochZero = time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC)
 
 func node(id string, g GroupID) Node {
-	return Node{ID: NodeID(id), Name: "n-" + id, Group: g, Peer: id + ":7400", Postgres: id + ":5432"}
+	return Node{ID: NodeID(id), Name: "n-" + id, Group: g, Peer: id + ":7400", Postgres: id + ":5432", Protocol: Protocol}
 }
 
 // play applies commands one after the other and fails when one that is not last is refused.
@@ -75,15 +75,6 @@ func grantTo(id NodeID, prev uint64, s ...NodeID) GrantCmd {
 
 func seq(base []Command, more ...Command) []Command { return append(slices.Clip(base), more...) }
 
-// knowing says of nodes that their binaries know every version of today.
-func knowing(ids ...NodeID) []Command {
-	var out []Command
-	for _, id := range ids {
-		out = append(out, NodePut{with(node(string(id), map[NodeID]GroupID{"w": 1}[id]), func(n *Node) { n.Protocol = Protocol })})
-	}
-	return out
-}
-
 func with[T any](v T, f func(*T)) T { f(&v); return v }
 
 //go:fix inline
@@ -113,14 +104,10 @@ func TestApplyRefusals(t *testing.T) {
 		{"join at a taken address", []Command{boot}, Join{with(node("x", 0), func(n *Node) { n.Peer = "a:7400" }), "t"}, "is taken by node n-a"},
 		{"join at a taken PostgreSQL address", []Command{boot}, Join{with(node("x", 0), func(n *Node) { n.Postgres = "a:5432" }), "t"}, "is taken by node n-a"},
 		{"join a negative group", []Command{boot}, Join{node("x", -2), "t"}, "numbered from 0"},
-		{"join an arbiter to older binaries", []Command{boot}, Join{node("x", NoGroup), "t"}, "upgrade every node"},
 		{"join another group", members, Join{node("b", 1), "t"}, "belongs to group 0"},
 		{"join after removal", append(members[:3:3], NodeRemove{"c"}), Join{node("c", 0), "t"}, "removed from this cluster permanently"},
 		{"put of a stranger", members, NodePut{node("x", 0)}, "not a member"},
 		{"put into another group", members, NodePut{node("b", 1)}, "cannot move to group 1"},
-		{"a gate that a node does not know", seq(members, knowing("a", "b", "w")...), GateSet{2}, "upgrade matriarch on n-c"},
-		{"join with an older binary", seq(seq(members[:2], knowing("a", "b")...), GateSet{2}), Join{node("c", 0), "t"}, "install what the other nodes run"},
-		{"back to an older binary", seq(seq(members, knowing("a", "b", "c", "w")...), GateSet{2}), NodePut{node("b", 0)}, "install what the other nodes run"},
 		{"remove a stranger", members, NodeRemove{"x"}, "not a member"},
 		{"remove the holder", granted, NodeRemove{"a"}, "holds the lease"},
 		{"remove the only node of a group", opened1, NodeRemove{"w"}, "citus remove-group 1"},
@@ -237,7 +224,7 @@ func TestApplyEffects(t *testing.T) {
 		{
 			"a put keeps report and seniority", seq(members, Tick{map[NodeID]Report{"b": {State: "running"}}}, NodePut{with(node("b", 0), func(n *Node) { n.Zone = "z" })}),
 			func(s *State) any { return []any{s.Nodes["b"].Zone, s.Nodes["b"].Joined, s.Nodes["b"].Report.State} },
-			[]any{"z", uint64(2), "running"},
+			[]any{"z", uint64(2), NodeState("running")},
 		},
 		{"a report gets the leader's time", seq(members, Tick{map[NodeID]Report{"b": {}, "x": {}}}), func(s *State) any { return []any{s.Nodes["b"].Report.At, len(s.Nodes)} }, []any{epochZero, 4}},
 		{"a removed node is remembered", seq(members, NodeRemove{"c"}), func(s *State) any { return []any{s.Removed, s.NodeIDs()} }, []any{map[NodeID]string{"c": "n-c"}, []NodeID{"a", "b", "w"}}},
@@ -245,7 +232,6 @@ func TestApplyEffects(t *testing.T) {
 		{"a group goes with its last node", seq(members, NodeRemove{"w"}), func(s *State) any { return s.GroupIDs() }, []GroupID{0}},
 		{"tokens", seq(members, TokenPut{Token{ID: "u"}}, TokenDrop{"t"}), func(s *State) any { return s.Tokens }, map[string]Token{"u": {ID: "u"}}},
 		{"a gate begins with the first node's version", members, func(s *State) any { return s.Cluster.Gate }, 1},
-		{"the gate rises when all know it", seq(seq(members, knowing("a", "b", "c", "w")...), GateSet{2}, GateSet{1}), func(s *State) any { return s.Cluster.Gate }, 2},
 		{
 			"initialised", initial, func(s *State) any { return []any{g0(s).SystemID, g0(s).LastHolder, g0(s).Sync.Pairs, g0(s).Grants} },
 			[]any{"sys", NodeID("a"), []Pair{{}}, []Grant{{Holder: "a", Timeline: 1}}},
@@ -299,7 +285,7 @@ func TestApplyEffects(t *testing.T) {
 		{"the epoch after recovery is above all before", seq(freed, Recovered{2}, grantTo("b", 1)), func(s *State) any { return []any{g0(s).Epoch, g0(s).Sync.Unknown} }, []any{Epoch{2, 2}, true}},
 		{
 			"the first confirmation makes sync known", seq(freed, Recovered{2}, grantTo("b", 1), Promoted{0, Epoch{2, 2}, 3, 2, 1, false}, SyncConfirm{Group: 0, Epoch: Epoch{2, 2}, Pair: Pair{}}), func(s *State) any { return g0(s).Sync },
-			Sync{Pairs: []Pair{{}}, Confirmed: Epoch{2, 2}},
+			Sync{Pairs: []Pair{{}}, Confirmed: Epoch{2, 2}, Asked: 16},
 		},
 		{"replication is noted", seq(members, GroupSet{Group: 0, Mode: On, Strict: new(true), SyncCount: new(2), SyncLag: new(int64(9))}), func(s *State) any { return s.History[0][len(s.History[0])-1].Text }, "replication is on, synchronous_node_count 2, strict, maximum_lag_on_syncnode 9; it was quorum, synchronous_node_count 1"},
 		{"and only when it changes", seq(members, GroupSet{Group: 0, Mode: Quorum, SyncCount: new(1)}), func(s *State) any { return len(s.History[0]) }, 0},
@@ -307,7 +293,6 @@ func TestApplyEffects(t *testing.T) {
 			return []string{s.History[0][0].Text, s.History[0][len(s.History[0])-1].Text}
 		}, []string{"paused: no automatic change of primary, asked for by ann@pg1", "no longer paused, asked for by eve@pg3"}},
 		{"twice is once", seq(members, GroupSet{Group: 0, Paused: new(true), By: "ann@pg1"}, GroupSet{Group: 0, Paused: new(true), By: "bob@pg2"}), func(s *State) any { return len(s.History[0]) }, 1},
-		{"logs from before have no name", seq(members, GroupSet{Group: 0, Paused: new(true)}), func(s *State) any { return len(s.History[0]) }, 0},
 		{"who changed replication", seq(members, GroupSet{Group: 0, Mode: Off, By: "ann@pg1"}), func(s *State) any { return s.History[0][0].Text }, "replication is off; it was quorum, synchronous_node_count 1, asked for by ann@pg1"},
 		{"policy", seq(members, GroupSet{Group: 0, Mode: Off, Paused: new(true)}, GroupSet{Group: 0, Paused: new(false)}), func(s *State) any { return []any{g0(s).Mode, g0(s).Paused} }, []any{Off, false}},
 		{"the last node of a retired group", seq(opened1, GroupSet{Group: 1, Retired: new(true)}, NodeRemove{"w"}), func(s *State) any { return []any{s.Removed["w"], s.GroupIDs()} }, []any{"n-w", []GroupID{0}}},
@@ -450,22 +435,17 @@ func TestSickness(t *testing.T) {
 	}
 }
 
-// modern is a group of a cluster that works with version 2 of the commands.
-func modern(t *testing.T) *State {
+// openGroup returns a cluster whose only group has three members and an open primary.
+func openGroup(t *testing.T) *State {
 	t.Helper()
-	young := boot
-	young.Node.Protocol = 2
-	join := func(id NodeID) Command {
-		return Join{with(node(string(id), 0), func(n *Node) { n.Protocol = 2 }), "t"}
-	}
-	s, _ := play(t, NewState(), young, join("b"), join("c"), Claim{0, "a"}, Initialised{0, "a", "sys", 1}, grantTo("a", 0), Promoted{0, ep(1), 2, 1, 100, false}, SyncConfirm{Group: 0, Epoch: ep(1)})
+	s, _ := play(t, NewState(), slices.Concat(members[:3], opened[len(members):])...)
 	return s
 }
 
 // TestLateConfirmation: a confirmation that comes after its pair was left and asked for again proves nothing of the second time.
 func TestLateConfirmation(t *testing.T) {
 	propose := func(s ...NodeID) Command { return SyncPropose{Group: 0, Epoch: ep(1), Pair: NewPair(1, s...)} }
-	s, _ := play(t, modern(t), propose("b"))
+	s, _ := play(t, openGroup(t), propose("b"))
 	late := SyncConfirm{Group: 0, Epoch: ep(1), Pair: NewPair(1, "b"), Asked: s.Groups[0].Sync.Asked}
 	s, _ = play(t, s, propose("b", "c"), propose("b"))
 	if _, res := play(t, s, late); res.OK || !strings.Contains(res.Reason, "proposed again") {
@@ -489,7 +469,7 @@ func TestUnaskedChange(t *testing.T) {
 		"an operator's wish":   {[]Command{opTo("b", false), Expire{0, ep(1)}, grantTo("b", 1)}, false, false},
 		"early, and to itself": {[]Command{Revoke{Group: 0, Epoch: ep(1), Early: true}, grantTo("a", 1)}, true, true},
 	} {
-		s, res := play(t, modern(t), c.cmds...)
+		s, res := play(t, openGroup(t), c.cmds...)
 		if g := s.Groups[0]; !res.OK || !g.Moved.Equal(epochZero) == c.moved || g.MovedEarly != c.early {
 			t.Errorf("%s: %+v, moved %s, early %t", name, res, g.Moved, g.MovedEarly)
 		}

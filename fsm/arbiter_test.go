@@ -9,7 +9,7 @@ import (
 
 // TestArbiter: an arbiter comes and goes, and no group knows of it.
 func TestArbiter(t *testing.T) {
-	before := modern(t)
+	before := openGroup(t)
 	z := Node{ID: "z", Name: "third", Group: NoGroup, Peer: "z:7400", Protocol: Protocol}
 	s, res := play(t, before, TokenPut{Token{ID: "u", Uses: 1}}, Join{z, "u"})
 	if !res.OK || !s.Nodes["z"].Arbiter() {
@@ -39,17 +39,5 @@ func TestArbiter(t *testing.T) {
 	}
 	if d := cmp.Diff(before.Groups, s.Groups); d != "" {
 		t.Errorf("its removal changed a group:\n%s", d)
-	}
-}
-
-// TestArbiterIsGated: no entry about an arbiter gets into the log of a cluster that older binaries may be part of.
-func TestArbiterIsGated(t *testing.T) {
-	for _, c := range []Command{Join{Node: node("z", NoGroup)}, NodePut{node("z", NoGroup)}} {
-		if got, err := Fit(c, 1); err == nil {
-			t.Errorf("let through as %+v", got)
-		}
-		if _, err := Fit(c, 2); err != nil {
-			t.Error(err)
-		}
 	}
 }

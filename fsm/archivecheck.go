@@ -5,6 +5,8 @@ import (
 	"slices"
 )
 
+func init() { register(sanitizeText, ArchiveChecked{}) }
+
 // Hole is a run of WAL segments that were archived and are not in the repository any more, or are damaged there.
 type Hole struct {
 	First    string `json:"first"` // file names
@@ -43,9 +45,7 @@ type ArchiveChecked struct {
 // Kind implements Command.
 func (ArchiveChecked) Kind() string { return "archive_checked" }
 
-func (ArchiveChecked) since() int { return 2 }
-
-func (e entry) archiveChecked(c ArchiveChecked) Result {
+func (c ArchiveChecked) apply(e transition) Result {
 	g, ok := e.Groups[c.Group]
 	if !ok || g.Epoch != c.Epoch { // a timeline that looked foreign may be the new primary's
 		return refuse("group %d: the primary changed while the archive was checked: try again", c.Group)

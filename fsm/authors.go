@@ -15,8 +15,8 @@ type Author struct {
 // GroupKey is the key of a group's setting in State.Authors.
 func GroupKey(g GroupID, key string) string { return fmt.Sprintf("%d/%s", g, key) }
 
-// sign notes who set some settings. Commands without a name note nothing, so that old logs replay to the same state.
-func (e entry) sign(by string, keys ...string) {
+// sign records the author of settings. A change that Matriarch makes by itself has no author.
+func (e transition) sign(by string, keys ...string) {
 	if by == "" || len(keys) == 0 {
 		return
 	}

@@ -2,11 +2,15 @@ package fsm
 
 import (
 	"cmp"
-	"maps"
 	"strconv"
 	"strings"
 	"time"
 )
+
+func init() {
+	register(refuseBadText, BackupBegin{})
+	register(sanitizeText, BackupOver{})
+}
 
 // Backups says who keeps the cluster's log and its backups, and how.
 type Backups struct {
@@ -65,7 +69,7 @@ func (a Archived) Has(tl Timeline, end LSN) bool {
 }
 
 // archived takes over what the holder of the lease says of the archive. What others say may be of a history that was left. An agent that was restarted knows nothing yet.
-func (e entry) archived(n Node, r Report) {
+func (e transition) archived(n Node, r Report) {
 	g := e.Groups[n.Group]
 	if g.Lease.Holder != n.ID {
 		return
@@ -80,13 +84,12 @@ func (e entry) archived(n Node, r Report) {
 		return
 	}
 	g.Archived = next
-	e.Groups = maps.Clone(e.Groups)
-	e.Groups[g.ID] = g
+	e.Groups = cloneWith(e.Groups, g.ID, g)
 }
 
 // advanceArchivedTime returns the next value of Archived.To. The value never decreases, because the newest segments
 // need not have a transaction. A time in the future is ignored, because it would promise times that are not archived.
-func (e entry) advanceArchivedTime(known, reported time.Time) time.Time {
+func (e transition) advanceArchivedTime(known, reported time.Time) time.Time {
 	if reported.Before(known) || reported.After(e.at.Add(e.Cluster.Settings.MaximumClockSkew)) {
 		return known
 	}
@@ -179,7 +182,7 @@ func (s *State) Recoverable(g Group) (from, to time.Time) {
 }
 
 // otherKeeper forgets what the former one had. A backup that it makes still is nobody's.
-func (e entry) otherKeeper() {
+func (e transition) otherKeeper() {
 	e.Points, e.NamedPoints = nil, nil
 	for id, g := range e.Groups {
 		g.Backups = GroupBackups{}
@@ -214,14 +217,10 @@ type BackupOver struct {
 // Kind implements Command.
 func (BackupBegin) Kind() string { return "backup_begin" }
 
-func (BackupBegin) since() int { return 2 }
-
 // Kind implements Command.
 func (BackupOver) Kind() string { return "backup_over" }
 
-func (BackupOver) since() int { return 2 }
-
-func (e entry) backupBegin(c BackupBegin) Result {
+func (c BackupBegin) apply(e transition) Result {
 	g, ok := e.Groups[c.Group]
 	switch run := g.Backups.Run; {
 	case !ok:
@@ -241,7 +240,7 @@ func (e entry) backupBegin(c BackupBegin) Result {
 	return done
 }
 
-func (e entry) backupOver(c BackupOver) Result {
+func (c BackupOver) apply(e transition) Result {
 	g := e.Groups[c.Group]
 	run := g.Backups.Run
 	if run == nil || run.ID != c.ID {

@@ -2,14 +2,16 @@ package fsm
 
 import (
 	"encoding/json"
+	"errors"
 	"fmt"
 	"maps"
+	"reflect"
 	"slices"
 	"time"
 )
 
 // Protocol is the highest command version this binary understands.
-const Protocol = 2
+const Protocol = 1
 
 // Envelope carries one command through the log. Old logs replay for ever: fields are only added.
 type Envelope struct {
@@ -25,6 +27,8 @@ type Envelope struct {
 type Command interface {
 	// Kind names the command in the log.
 	Kind() string
+	// apply validates the command and changes the state. The changes are discarded unless the result is OK.
+	apply(e transition) Result
 }
 
 // Bootstrap is the first entry of a cluster.
@@ -278,8 +282,6 @@ func (GroupSet) Kind() string { return "group_set" }
 // Kind implements Command.
 func (EligibleSet) Kind() string { return "eligible_set" }
 
-func (EligibleSet) since() int { return 2 }
-
 // Kind implements Command.
 func (OperationPut) Kind() string { return "operation_put" }
 
@@ -295,52 +297,80 @@ func (GateSet) Kind() string { return "gate_set" }
 // Kind implements Command.
 func (Recovered) Kind() string { return "recovered" }
 
-// decoders know every command of this version.
-var decoders = map[string]func(json.RawMessage) (Command, error){
-	"bootstrap": decode[Bootstrap], "join": decode[Join], "node_put": decode[NodePut], "node_remove": decode[NodeRemove],
-	"token_put": decode[TokenPut], "token_drop": decode[TokenDrop], "settings_put": decode[SettingsPut],
-	"claim": decode[Claim], "initialised": decode[Initialised], "tick": decode[Tick], "grant": decode[GrantCmd],
-	"release": decode[Release], "expire": decode[Expire], "revoke": decode[Revoke], "promoted": decode[Promoted],
-	"sync_propose": decode[SyncPropose], "sync_confirm": decode[SyncConfirm], "group_set": decode[GroupSet],
-	"operation_put": decode[OperationPut], "operation_drop": decode[OperationDrop], "operation_move": decode[OperationMove], "gate_set": decode[GateSet],
-	"recovered": decode[Recovered], "eligible_set": decode[EligibleSet], "timed": decode[Timed],
-	"slot_put": decode[SlotPut], "slot_drop": decode[SlotDrop], "slot_made": decode[SlotMade],
-	"slot_safe": decode[SlotClearUnsafe], "sync_overridden": decode[SyncOverridden], "superseded": decode[Superseded],
-	"parameters_put": decode[ParametersPut], "maintenance_set": decode[MaintenanceSet], "maintenance_over": decode[MaintenanceOver],
-	"backup_begin": decode[BackupBegin], "backup_over": decode[BackupOver],
-	"restore_test_begin": decode[RestoreTestBegin], "restore_test_over": decode[RestoreTestOver], "archive_checked": decode[ArchiveChecked],
-	"point_made": decode[PointMade], "restore_begin": decode[RestoreBegin], "restore_move": decode[RestoreMove],
-	"user_put": decode[UserPut], "user_login": decode[UserLogin], "user_drop": decode[UserDrop], "asked": decode[Asked],
+// textPolicy says what happens to a command with a string that is too long or has a control character.
+type textPolicy int
+
+const (
+	// sanitizeText is for a command that reports an event. A lease must be released, and a backup must end, whatever
+	// error message comes with it.
+	sanitizeText textPolicy = iota
+	// refuseBadText is for a command that names or configures something. A changed name would mean something else.
+	refuseBadText
+	// keepText is for a command that removes an item. A forged snapshot can contain any key, and its item must be
+	// removable. Such a key reaches the state only in a refusal or in the history, and both are sanitized.
+	keepText
+)
+
+type registration struct {
+	commandType reflect.Type
+	text        textPolicy
 }
 
-func decode[C Command](b json.RawMessage) (Command, error) {
-	var c C
-	err := json.Unmarshal(b, &c)
-	return c, err
+// registry has every command of this protocol version, by kind.
+var registry = map[string]registration{}
+
+// register makes commands known to Apply. Each file registers the commands that it declares.
+func register(text textPolicy, commands ...Command) {
+	for _, c := range commands {
+		registry[c.Kind()] = registration{reflect.TypeOf(c), text}
+	}
 }
 
-// Encode wraps a command for the log. id makes it safe to propose again; at is the proposer's clock.
-func Encode(c Command, id string, at time.Time) ([]byte, error) {
+// CommandKinds returns the kinds of all commands of this version, sorted.
+func CommandKinds() []string { return slices.Sorted(maps.Keys(registry)) }
+
+// Wrap puts a command into an envelope without a request id and a time.
+func Wrap(c Command) (Envelope, error) {
 	body, err := json.Marshal(c)
 	if err != nil {
-		return nil, fmt.Errorf("encode %s: %w", c.Kind(), err)
+		return Envelope{}, fmt.Errorf("encode %s: %w", c.Kind(), err)
 	}
-	_, optional := c.(interface{ optional() })
-	return json.Marshal(Envelope{V: Needs(c), Type: c.Kind(), ID: id, Ignore: optional, At: at.UTC().Truncate(time.Millisecond), Body: body})
+	_, ignore := c.(ignorable)
+	return Envelope{V: Needs(c), Type: c.Kind(), Ignore: ignore, Body: body}, nil
 }
 
-// Decode returns the command that Encode has wrapped. It fails if this version does not know the command's kind.
+var errUnknownCommand = errors.New("unknown command")
+
+// Command decodes the command in the envelope. A newer version of a known command counts as unknown, because it may
+// mean something else.
+func (env Envelope) Command() (Command, error) {
+	r, known := registry[env.Type]
+	if !known || env.V > Protocol {
+		return nil, fmt.Errorf("%w %.64q (version %d)", errUnknownCommand, env.Type, env.V)
+	}
+	c := reflect.New(r.commandType)
+	if err := json.Unmarshal(env.Body, c.Interface()); err != nil {
+		return nil, err
+	}
+	return c.Elem().Interface().(Command), nil
+}
+
+// Encode returns the Raft log entry for a command. The request id makes it safe to propose the entry again, and at is
+// the proposer's time.
+func Encode(c Command, id string, at time.Time) ([]byte, error) {
+	env, err := Wrap(c)
+	if err != nil {
+		return nil, err
+	}
+	env.ID, env.At = id, at.UTC().Truncate(time.Millisecond)
+	return json.Marshal(env)
+}
+
+// Decode returns the command in a Raft log entry.
 func Decode(data []byte) (Command, error) {
 	var env Envelope
 	if err := json.Unmarshal(data, &env); err != nil {
 		return nil, err
 	}
-	decode, ok := decoders[env.Type]
-	if !ok {
-		return nil, fmt.Errorf("unknown command %.64q", env.Type)
-	}
-	return decode(env.Body)
+	return env.Command()
 }
-
-// CommandKinds returns the kinds of all commands of this version, sorted.
-func CommandKinds() []string { return slices.Sorted(maps.Keys(decoders)) }

@@ -2,46 +2,39 @@ package fsm
 
 import (
 	"fmt"
-	"maps"
 	"reflect"
 	"slices"
 	"strconv"
 	"strings"
 )
 
-// What came after version 1 says so: a field by the tag `since:"2"`, a command by a method since. The zero value of such a field
-// means what the versions before it did, so that a state without it and a state that never heard of it are the same.
+func init() { register(sanitizeText, GateSet{}) }
+
+// This file lets binaries of two releases apply one Raft log during a rolling upgrade (decisions 31 and 96).
 //
-// Nothing newer than the gate gets into the log. The gate is raised by an operator once every node's binary knows the version; until
-// then each node may go back to the binary it had.
+// A release that adds a command or a field raises Protocol and marks the addition: a field with a tag such as
+// `since:"2"`, a command with the method of the interface versioned. The zero value of a new field must mean what
+// earlier versions did, and must be omitted from JSON.
+//
+// Nothing newer than Cluster.Gate enters the log. An operator raises the gate once every node's binary knows the new
+// version. Until then each node may return to its previous binary.
 
-// newcomer is a command that not every version knows.
-type newcomer interface{ since() int }
+// versioned is a command that was added after protocol version 1, or whose version depends on its content.
+type versioned interface{ since() int }
 
-// since makes an older binary stop at the entry itself, with its sentence about a newer version.
-func (c GateSet) since() int { return max(c.Gate, 1) }
+// ignorable is a command that a binary skips if it does not know it. No decision may depend on such a command.
+type ignorable interface{ ignorable() }
 
-// since is what the first node knows: its cluster begins with that, and is no place for older binaries.
-func (c Bootstrap) since() int { return max(c.Node.Protocol, 1) }
+// since makes an older binary stop at the entry that raises the gate.
+func (c GateSet) since() int { return c.Gate }
 
-// arbiters is the first version that knows nodes without a group.
-const arbiters = 2
-
-func (n Node) since() int {
-	if n.Arbiter() {
-		return arbiters
-	}
-	return 1
-}
-
-func (c Join) since() int { return c.Node.since() }
-
-func (c NodePut) since() int { return c.Node.since() }
+// since makes a cluster begin with the protocol version of its first node.
+func (c Bootstrap) since() int { return c.Node.Protocol }
 
 // Needs returns the command version that a reader must know to understand the command wholly: 1 or more.
 func Needs(c Command) int {
 	need := 1
-	if n, ok := c.(newcomer); ok {
+	if n, ok := c.(versioned); ok {
 		need = n.since()
 	}
 	return max(need, needs(reflect.ValueOf(c)))
@@ -59,33 +52,20 @@ func (n *Newer) Error() string {
 		"upgrade every node, then run `matriarch upgrade finish`", n.Needs, n.Kind, n.Gate)
 }
 
-// Fit returns the command as a cluster with this gate may have it in its log. What only informs, the reports, what nodes say of
-// themselves and who asked for a policy, loses what is newer; anything else that is newer is refused with *Newer. A gate of 0 is that of a cluster yet to be.
+// Fit returns the command in a form that may enter the log of a cluster with the given gate. A node's description of
+// itself loses its newer fields. Any other command that is newer than the gate is refused with *Newer. The gate is 0
+// before the cluster is bootstrapped.
 func Fit(c Command, gate int) (Command, error) {
 	if gate == 0 || Needs(c) <= gate {
 		return c, nil
 	}
-	switch informs := c.(type) {
-	case Tick:
-		informs.Reports = maps.Clone(informs.Reports)
-		for n, r := range informs.Reports {
-			informs.Reports[n] = Known(r, gate)
-		}
-		c = informs
+	switch newer := c.(type) {
 	case Join:
-		informs.Node = Known(informs.Node, gate)
-		c = informs
+		c = Known(newer, gate)
 	case NodePut:
-		informs.Node = Known(informs.Node, gate)
-		c = informs
-	case GroupSet:
-		informs.By = ""
-		c = informs
-	case SettingsPut:
-		informs.By, informs.Keys, informs.Base = "", nil, nil
-		c = informs
+		c = Known(newer, gate)
 	case GateSet:
-		return c, nil // the state decides
+		return c, nil // GateSet.apply checks the versions of the nodes.
 	}
 	if need := Needs(c); need > gate {
 		return nil, &Newer{c.Kind(), need, gate}
@@ -147,8 +127,8 @@ func sinceTag(f reflect.StructField) int {
 	return n
 }
 
-// gateSet raises the gate, never beyond what the binary of some node knows.
-func (e entry) gateSet(c GateSet) Result {
+// apply raises the gate, never beyond what the binary of some node knows.
+func (c GateSet) apply(e transition) Result {
 	if old := e.Outdated(c.Gate); len(old) > 0 {
 		return refuse("version %d of the commands is not known to every node: upgrade matriarch on %s first", c.Gate, strings.Join(old, ", "))
 	}
@@ -160,7 +140,7 @@ func (e entry) gateSet(c GateSet) Result {
 func (s *State) Outdated(gate int) []string {
 	var out []string
 	for _, n := range s.Nodes {
-		if max(n.Protocol, 1) < gate {
+		if n.Protocol < gate {
 			out = append(out, fmt.Sprintf("%s (%s)", n.Name, n.Version))
 		}
 	}

@@ -24,24 +24,32 @@ type sample struct {
 	P    *inner
 }
 
-func (sample) Kind() string { return "sample" }
+func (sample) Kind() string            { return "sample" }
+func (sample) apply(transition) Result { return done }
+
+// futureCommand and futureHint are commands of the next protocol version. This binary has not registered them.
+type (
+	futureCommand struct{ sample }
+	futureHint    struct{ futureCommand }
+)
+
+func (futureCommand) since() int { return Protocol + 1 }
+func (futureHint) ignorable()    {}
 
 func TestNeeds(t *testing.T) {
 	for name, tt := range map[string]struct {
 		c    Command
 		want int
 	}{
-		"plain":            {sample{A: 1, In: inner{Old: 1}}, 1},
-		"pointer":          {sample{B: new(false)}, 2},
-		"in a struct":      {sample{B: new(true), In: inner{New: "x"}}, 3},
-		"in a map":         {sample{Many: map[string]inner{"a": {}, "b": {New: "x"}}}, 3},
-		"in a slice":       {sample{C: []byte{1}, List: []inner{{}, {Old: 1}}}, 2},
-		"behind":           {sample{P: &inner{New: "x"}}, 3},
-		"gate":             {GateSet{7}, 7},
-		"bootstrap":        {Bootstrap{Node: Node{Protocol: 2}}, 2},
-		"old bootstrap":    {Bootstrap{}, 1},
-		"today's defaults": {SettingsPut{Settings: DefaultSettings()}, 2},
-		"links as before":  {links(""), 1},
+		"plain":       {sample{A: 1, In: inner{Old: 1}}, 1},
+		"pointer":     {sample{B: new(false)}, 2},
+		"in a struct": {sample{B: new(true), In: inner{New: "x"}}, 3},
+		"in a map":    {sample{Many: map[string]inner{"a": {}, "b": {New: "x"}}}, 3},
+		"in a slice":  {sample{C: []byte{1}, List: []inner{{}, {Old: 1}}}, 2},
+		"behind":      {sample{P: &inner{New: "x"}}, 3},
+		"gate":        {GateSet{7}, 7},
+		"bootstrap":   {Bootstrap{Node: Node{Protocol: 2}}, 2},
+		"command":     {futureCommand{}, Protocol + 1},
 	} {
 		if got := Needs(tt.c); got != tt.want {
 			t.Errorf("%s: needs %d, want %d", name, got, tt.want)
@@ -67,17 +75,6 @@ func TestFit(t *testing.T) {
 	}
 	if c, err := Fit(sample{B: new(true)}, 2); err != nil || Needs(c) != 2 {
 		t.Errorf("%v, %v", c, err)
-	}
-	if c, err := Fit(GroupSet{Paused: new(true), By: "ann"}, 1); err != nil || c.(GroupSet).By != "" || c.(GroupSet).Paused == nil {
-		t.Errorf("a pause, which the first version knew: %+v, %v", c, err)
-	}
-	for _, gate := range []int{0, 2} {
-		if c, err := Fit(GroupSet{Paused: new(true), By: "ann"}, gate); err != nil || c.(GroupSet).By != "ann" {
-			t.Errorf("gate %d: who asked for it is lost: %+v, %v", gate, c, err)
-		}
-	}
-	if _, err := Fit(GroupSet{Failsafe: new(true), By: "ann"}, 1); err == nil {
-		t.Error("failsafe was let through")
 	}
 	for _, c := range everyCommand() {
 		for gate := 1; gate <= Protocol; gate++ {
@@ -129,5 +126,56 @@ func TestSnapshotNeedsTheGate(t *testing.T) {
 	}
 	if _, err := ReadSnapshot(&b); err == nil || !strings.Contains(err.Error(), "install a newer one") {
 		t.Errorf("error %v", err)
+	}
+}
+
+// TestRollingUpgrade upgrades the nodes of a cluster one by one to the next protocol version. Apply plays the part of
+// the old binary.
+func TestRollingUpgrade(t *testing.T) {
+	const next = Protocol + 1
+	upgraded := func(id string) Node { return with(node(id, 0), func(n *Node) { n.Protocol = next }) }
+	applyAsNewBinary := func(s *State, c Command) (*State, Result) { return s.execute(c, s.Index+1, epochZero) }
+	additions := []Command{futureCommand{}, sample{B: new(true)}}
+
+	s, _ := play(t, NewState(), boot, Join{node("b", 0), "t"}, NodePut{upgraded("a")})
+	for _, c := range additions {
+		if _, err := Fit(c, s.Cluster.Gate); err == nil || !strings.Contains(err.Error(), "upgrade finish") {
+			t.Errorf("%+v before the gate was raised: error %v", c, err)
+		}
+	}
+	if _, res := applyAsNewBinary(s, GateSet{next}); res.OK || !strings.Contains(res.Reason, "upgrade matriarch on n-b") {
+		t.Errorf("the gate was raised beyond the version of a node: %+v", res)
+	}
+
+	// A node may return to the old binary until the gate is raised.
+	s, res := play(t, s, NodePut{upgraded("b")}, NodePut{node("b", 0)}, NodePut{upgraded("b")})
+	if !res.OK {
+		t.Fatal(res.Reason)
+	}
+	if _, err := Fit(GateSet{next}, s.Cluster.Gate); err != nil {
+		t.Fatal(err)
+	}
+	for _, c := range append(additions, GateSet{next}) {
+		if after, res := play(t, s, c); !res.Fatal || after != s {
+			t.Errorf("the old binary did not stop at %+v: %+v", c, res)
+		}
+	}
+	if after, res := play(t, s, futureHint{}); !res.OK || after.Index != s.Index+1 {
+		t.Errorf("the old binary did not skip an ignorable command: %+v", res)
+	}
+
+	s, _ = applyAsNewBinary(s, GateSet{next})
+	if s, _ = applyAsNewBinary(s, GateSet{Protocol}); s.Cluster.Gate != next {
+		t.Fatalf("the gate is %d, want %d", s.Cluster.Gate, next)
+	}
+	for _, c := range additions {
+		if got, err := Fit(c, s.Cluster.Gate); err != nil || !reflect.DeepEqual(got, c) {
+			t.Errorf("%+v after the gate was raised: %+v, %v", c, got, err)
+		}
+	}
+	for _, c := range []Command{Join{node("c", 0), "t"}, NodePut{node("b", 0)}} {
+		if _, res := play(t, s, c); res.OK || !strings.Contains(res.Reason, "install what the other nodes run") {
+			t.Errorf("%s of an old binary: %+v", c.Kind(), res)
+		}
 	}
 }

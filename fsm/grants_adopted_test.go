@@ -25,7 +25,6 @@ func TestOnlyTheLastPrimaryContinuesItsTimeline(t *testing.T) {
 		"an ordinary election": {[]Command{grantTo("a", 1)}, false},
 	} {
 		s, _ := play(t, NewState(), append(slices.Clip(quorate), Expire{0, ep(1)})...)
-		s.Cluster.Gate = 2
 		s, res := play(t, s, tc.commands...)
 		if last, _ := s.Groups[0].LastGrant(); !res.OK || last.ContinuesTimeline != tc.want {
 			t.Errorf("%s: %+v, %+v", name, res, last)

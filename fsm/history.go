@@ -5,6 +5,8 @@ import (
 	"time"
 )
 
+func init() { register(sanitizeText, Timed{}) }
+
 // History is one line of a group's past.
 type History struct {
 	Index    uint64    `json:"index"`
@@ -45,13 +47,8 @@ type Timed struct {
 // Kind implements Command.
 func (Timed) Kind() string { return "timed" }
 
-func (Timed) since() int { return 2 }
-
-// optional lets an older binary skip it: it follows every failover, also during an upgrade, and no decision reads it.
-func (Timed) optional() {}
-
-// timed keeps the first timing: a later leader knows less.
-func (e entry) timed(c Timed) Result {
+// apply keeps the first timing: a later leader knows less.
+func (c Timed) apply(e transition) Result {
 	past := slices.Clone(e.History[c.Group])
 	for i, h := range past {
 		if h.Kind == "opened" && h.Epoch == c.Epoch && h.Timing == nil && len(c.Timing.Steps) > 0 {

@@ -5,6 +5,8 @@ import (
 	"regexp"
 )
 
+func init() { register(sanitizeText, Superseded{}) }
+
 // maxIncarnationStep limits how many recoveries a cluster can have missed. It keeps the number far from an overflow.
 const maxIncarnationStep = 1000
 
@@ -25,8 +27,6 @@ type Superseded struct {
 // Kind implements Command.
 func (Superseded) Kind() string { return "superseded" }
 
-func (Superseded) since() int { return 2 }
-
 // Validate returns an error unless c can replace the given incarnation. Node and Address become part of a command that
 // an operator runs as root, so they must be a node name and a host:port.
 func (c Superseded) Validate(current uint64) error {
@@ -43,7 +43,7 @@ func (c Superseded) Validate(current uint64) error {
 	return nil
 }
 
-func (e entry) superseded(c Superseded) Result {
+func (c Superseded) apply(e transition) Result {
 	if err := c.Validate(e.Cluster.Incarnation); err != nil {
 		return refuse("%v", err)
 	}
@@ -72,13 +72,10 @@ func withLeaseRevoked(g Group) Group {
 }
 
 // checkNotSuperseded refuses a command that would keep a replaced cluster in service.
-func (e entry) checkNotSuperseded(cmd Command) Result {
-	switch by := e.Cluster.Superseded; cmd.(type) {
-	case GrantCmd, Join:
-		if by.Incarnation != 0 {
-			return refuse("this cluster was replaced by incarnation %d, in which %s is at %s",
-				by.Incarnation, by.Node, by.Address)
-		}
+func (s *State) checkNotSuperseded() Result {
+	if by := s.Cluster.Superseded; by.Incarnation != 0 {
+		return refuse("this cluster was replaced by incarnation %d, in which %s is at %s",
+			by.Incarnation, by.Node, by.Address)
 	}
 	return done
 }

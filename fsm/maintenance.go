@@ -7,6 +7,11 @@ import (
 	"time"
 )
 
+func init() {
+	register(refuseBadText, MaintenanceSet{})
+	register(sanitizeText, MaintenanceOver{})
+}
+
 // Maintenance is the time in which people work on the PostgreSQL servers of a group and Matriarch leaves them alone. While it lasts the log takes nothing
 // that ends the primary's lease, so no other member can be granted one, and the primary needs no deadline.
 type Maintenance struct {
@@ -21,14 +26,14 @@ type Maintenance struct {
 }
 
 // notePromotionByHand remembers that a member was promoted during maintenance. Its later reports no longer show that.
-func (e entry) notePromotionByHand(n Node, r Report) {
+func (e transition) notePromotionByHand(n Node, r Report) {
 	g := e.Groups[n.Group]
 	if g.Maintenance == nil || !r.Free || r.Role != RolePrimary || n.ID == g.Lease.Holder {
 		return
 	}
 	if m := *g.Maintenance; !slices.Contains(m.PromotedByHand, n.ID) {
 		m.PromotedByHand, g.Maintenance = append(slices.Clone(m.PromotedByHand), n.ID), &m
-		e.Groups[g.ID] = g
+		e.Groups = cloneWith(e.Groups, g.ID, g)
 	}
 }
 
@@ -62,12 +67,8 @@ type MaintenanceOver struct {
 // Kind implements Command.
 func (MaintenanceSet) Kind() string { return "maintenance_set" }
 
-func (MaintenanceSet) since() int { return 2 }
-
 // Kind implements Command.
 func (MaintenanceOver) Kind() string { return "maintenance_over" }
-
-func (MaintenanceOver) since() int { return 2 }
 
 // maintained refuses what must not happen to a lease during maintenance.
 func (g Group) maintained() Result {
@@ -77,7 +78,7 @@ func (g Group) maintained() Result {
 	return done
 }
 
-func (e entry) maintenanceSet(c MaintenanceSet) Result {
+func (c MaintenanceSet) apply(e transition) Result {
 	g, ok := e.Groups[c.Group]
 	m := g.Maintenance
 	switch {
@@ -109,7 +110,7 @@ func (e entry) maintenanceSet(c MaintenanceSet) Result {
 	return done
 }
 
-func (e entry) endMaintenance(g Group, c MaintenanceSet) Result {
+func (e transition) endMaintenance(g Group, c MaintenanceSet) Result {
 	if c.AcceptLoss {
 		text := "the maintenance ends with the loss of data accepted" + askedBy(c.By)
 		e.note(g.ID, History{Kind: "maintenance", Node: c.NextPrimary(g), Epoch: g.Epoch, Text: text})
@@ -133,11 +134,11 @@ func (e entry) endMaintenance(g Group, c MaintenanceSet) Result {
 	})
 	return e.begin(g, Operation{
 		ID: fmt.Sprintf("maintenance-%d", e.index), Kind: Failover, To: c.Primary, By: c.By, At: e.at,
-		Trust: true, WALCompared: !c.AcceptLoss && e.Cluster.Gate >= 2,
+		Trust: true, WALCompared: !c.AcceptLoss,
 	})
 }
 
-func (e entry) maintenanceOver(c MaintenanceOver) Result {
+func (c MaintenanceOver) apply(e transition) Result {
 	g := e.Groups[c.Group]
 	if m := g.Maintenance; m == nil || m.Number != c.Number || !m.Ending {
 		return refuse("group %d: maintenance %d is not ending", c.Group, c.Number)

@@ -6,6 +6,12 @@ import (
 	"time"
 )
 
+func init() {
+	register(refuseBadText, OperationPut{})
+	register(sanitizeText, OperationMove{})
+	register(keepText, OperationDrop{})
+}
+
 // Operation is work on a group that an operator asked for.
 type Operation struct {
 	ID         string    `json:"id"`
@@ -111,7 +117,7 @@ func (g Group) pairs() []Pair {
 }
 
 // over ends the group's operation.
-func (e entry) over(g *Group, ok bool, outcome string) {
+func (e transition) over(g *Group, ok bool, outcome string) {
 	op := *g.Op
 	op.Done, op.Outcome = ok, outcome
 	g.Op, g.LastOp = nil, &op
@@ -122,7 +128,7 @@ func (e entry) over(g *Group, ok bool, outcome string) {
 	e.note(g.ID, History{Kind: "operation", Node: op.To, Epoch: g.Epoch, Text: text})
 }
 
-func (e entry) operationPut(c OperationPut) Result {
+func (c OperationPut) apply(e transition) Result {
 	g, ok := e.Groups[c.Group]
 	op := c.Operation
 	switch {
@@ -141,7 +147,7 @@ func (e entry) operationPut(c OperationPut) Result {
 }
 
 // plan keeps an operation until its time has come.
-func (e entry) plan(g Group, op Operation) Result {
+func (e transition) plan(g Group, op Operation) Result {
 	if g.Planned != nil {
 		return refuse("group %d: a %s is planned for %s already: cancel it first", g.ID, g.Planned.Kind, g.Planned.Due.Format(time.RFC3339))
 	}
@@ -156,7 +162,7 @@ func (e entry) plan(g Group, op Operation) Result {
 }
 
 // fits checks what does not change with time.
-func (e entry) fits(g Group, op Operation) Result {
+func (e transition) fits(g Group, op Operation) Result {
 	n, member := e.Nodes[op.To]
 	switch {
 	case op.To != "" && (!member || n.Group != g.ID):
@@ -169,7 +175,7 @@ func (e entry) fits(g Group, op Operation) Result {
 	return done
 }
 
-func (e entry) begin(g Group, op Operation) Result {
+func (e transition) begin(g Group, op Operation) Result {
 	if res := g.maintained(); !res.OK {
 		return res
 	}
@@ -211,7 +217,7 @@ func (e entry) begin(g Group, op Operation) Result {
 }
 
 // mayPause: a group that works as it should, and no other pause in the cluster.
-func (e entry) mayPause(g Group, op Operation) Result {
+func (e transition) mayPause(g Group, op Operation) Result {
 	switch {
 	case g.Paused && !op.Anyway:
 		return refuse("group %d: automatic_failover is off (matriarch config set --group %d automatic_failover=true)", g.ID, g.ID)
@@ -228,7 +234,7 @@ func (e entry) mayPause(g Group, op Operation) Result {
 	return done
 }
 
-func (e entry) operationMove(c OperationMove) Result {
+func (c OperationMove) apply(e transition) Result {
 	g := e.Groups[c.Group]
 	if c.From == "" {
 		return e.due(g, c)
@@ -263,7 +269,7 @@ func (e entry) operationMove(c OperationMove) Result {
 }
 
 // due begins what was planned. What cannot begin is dropped: its time is over.
-func (e entry) due(g Group, c OperationMove) Result {
+func (e transition) due(g Group, c OperationMove) Result {
 	if g.Planned == nil || g.Planned.ID != c.ID {
 		return refuse("group %d has no such operation planned", c.Group)
 	}
@@ -280,7 +286,8 @@ func (e entry) due(g Group, c OperationMove) Result {
 	return done
 }
 
-func (e entry) operationDrop(c OperationDrop) Result {
+func (c OperationDrop) apply(e transition) Result {
+	c.Reason = messageRule.sanitize(c.Reason)
 	g := e.Groups[c.Group]
 	switch {
 	case g.Planned != nil && g.Planned.ID == c.ID:

@@ -176,7 +176,7 @@ func TestClientsEnterWithEverything(t *testing.T) {
 	stands := func(lsn LSN, armed bool) *State {
 		g := grantTo("b", 1, "a", "c")
 		g.LSN, g.From = lsn, ep(1)
-		s, res := play(t, NewState(), append(seq(seq(quorate, knowing("a", "b", "c", "w")...), GateSet{2}), ask(Switchover, ""), move(Check, Pause), move(Pause, Demote), releasedAt(1, 2), g, Promoted{0, ep(2), 3, 2, 600, armed})...)
+		s, res := play(t, NewState(), append(seq(quorate), ask(Switchover, ""), move(Check, Pause), move(Pause, Demote), releasedAt(1, 2), g, Promoted{0, ep(2), 3, 2, 600, armed})...)
 		if !res.OK {
 			t.Fatal(res)
 		}

@@ -52,7 +52,7 @@ func (o Origin) MayArchive(b Backups) error {
 }
 
 // arrived ends the wait for a group.
-func (e entry) arrived(g GroupID) {
+func (e transition) arrived(g GroupID) {
 	var left []GroupID
 	for _, id := range e.Cluster.Origin.Awaited {
 		if id != g {
@@ -63,7 +63,7 @@ func (e entry) arrived(g GroupID) {
 }
 
 // mayEnter keeps an awaited group to one node until that node has announced its data: a second one could be chosen to run initdb.
-func (e entry) mayEnter(n Node) Result {
+func (e transition) mayEnter(n Node) Result {
 	if !e.Cluster.Origin.Awaits(n.Group) {
 		return done
 	}

@@ -11,6 +11,8 @@ import (
 	"time"
 )
 
+func init() { register(refuseBadText, ParametersPut{}) }
+
 // Scope names the servers that a Parameters holds for: every server, those of all workers, a group's or a node's. The narrower wins, and what a standby
 // has on trial.
 type Scope string
@@ -104,9 +106,7 @@ type ParametersPut struct {
 // Kind implements Command.
 func (ParametersPut) Kind() string { return "parameters_put" }
 
-func (ParametersPut) since() int { return 2 }
-
-func (e entry) parametersPut(c ParametersPut) Result {
+func (c ParametersPut) apply(e transition) Result {
 	t := &e.Cluster.Tuning
 	// The parameters of a group outlive its last node and apply to a later group of that number, so they stay editable.
 	was, exists := t.Scopes[c.Scope]

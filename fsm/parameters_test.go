@@ -17,7 +17,7 @@ func values(kv ...string) Parameters {
 
 // TestParameters: the narrower scope wins, and every revision can be read again.
 func TestParameters(t *testing.T) {
-	worker := Node{ID: "w", Name: "worker", Group: 1, Peer: "w:7400", Postgres: "w:5432"}
+	worker := Node{ID: "w", Name: "worker", Group: 1, Peer: "w:7400", Postgres: "w:5432", Protocol: Protocol}
 	s, _ := play(t, NewState(), boot, Join{worker, "t"})
 	put := func(scope Scope, p Parameters) {
 		t.Helper()

@@ -7,6 +7,8 @@ import (
 	"time"
 )
 
+func init() { register(refuseBadText, PointMade{}) }
+
 // Point is a restore point that all groups have.
 type Point struct {
 	Name string    `json:"name,omitempty"` // a person's; empty: the schedule made it
@@ -129,7 +131,7 @@ func upTo(runs []Points, to time.Time) (out []Points) {
 }
 
 // forgetPoints drops the points of a history that a restore has left.
-func (e entry) forgetPoints(r Restore) {
+func (e transition) forgetPoints(r Restore) {
 	e.Points = upTo(e.Points, r.To)
 	e.NamedPoints = slices.DeleteFunc(slices.Clone(e.NamedPoints), func(p Point) bool { return p.At.After(r.Since) && p.InWAL() != r.Point })
 }
@@ -145,12 +147,10 @@ type PointMade struct {
 // Kind implements Command.
 func (PointMade) Kind() string { return "point_made" }
 
-func (PointMade) since() int { return 2 }
-
 // maxPoints is how many runs of scheduled points are remembered, and how many named points.
 const maxPoints = 1000
 
-func (e entry) pointMade(c PointMade) Result {
+func (c PointMade) apply(e transition) Result {
 	for _, id := range e.Active() {
 		if g := e.Groups[id]; c.Epochs[id] != g.Epoch || !g.Held() || g.Lease.Revoked {
 			return refuse("group %d has lost its primary, or begun another timeline, meanwhile", id)

@@ -34,7 +34,7 @@ func drawCommand(t *rapid.T, s *State) Command {
 	}
 	home := map[NodeID]GroupID{"w": 1, "z": NoGroup}[n]
 	tl := Timeline(rapid.IntRange(0, 9).Draw(t, "tl"))
-	host := with(node(string(n), home), func(n *Node) { n.Protocol = Protocol })
+	host := node(string(n), home)
 	switch rapid.IntRange(0, 35).Draw(t, "kind") {
 	case 0:
 		return Join{host, "t"}
@@ -109,9 +109,7 @@ func drawCommand(t *rapid.T, s *State) Command {
 // nothing, and that no published state is written to.
 func TestRandomCommandsKeepTheInvariant(t *testing.T) {
 	turn.Property(t, func(t *rapid.T) {
-		first := boot
-		first.Node.Protocol = Protocol
-		start, _ := Encode(first, "", epochZero)
+		start, _ := Encode(boot, "", epochZero)
 		log := [][]byte{start}
 		s, _ := Apply(NewState(), 1, start)
 		seen := map[GroupID]map[Epoch]NodeID{}

@@ -144,7 +144,7 @@ func newestBackups(all []Backup) (newest []Backup) {
 }
 
 // recordInventory returns the group with the result of a check, and writes new findings to the group's history.
-func (e entry) recordInventory(g Group, inv Inventory) Group {
+func (e transition) recordInventory(g Group, inv Inventory) Group {
 	note := func(text string) {
 		e.note(g.ID, History{Kind: "backup", Node: g.Lease.Holder, Epoch: g.Epoch, Text: text})
 	}

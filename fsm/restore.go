@@ -6,6 +6,11 @@ import (
 	"time"
 )
 
+func init() {
+	register(refuseBadText, RestoreBegin{})
+	register(sanitizeText, RestoreMove{})
+}
+
 // Restore takes a group back to an earlier time. Until Final nothing has changed: clients go on with the data that they have, and a restored copy is made beside it.
 type Restore struct {
 	ID    string    `json:"id"`
@@ -62,14 +67,10 @@ type RestoreMove struct {
 // Kind implements Command.
 func (RestoreBegin) Kind() string { return "restore_begin" }
 
-func (RestoreBegin) since() int { return 2 }
-
 // Kind implements Command.
 func (RestoreMove) Kind() string { return "restore_move" }
 
-func (RestoreMove) since() int { return 2 }
-
-func (e entry) restoreBegin(c RestoreBegin) Result {
+func (c RestoreBegin) apply(e transition) Result {
 	plan, err := e.PlanRestore(c, e.at)
 	if err != nil {
 		return refuse("%v", err)
@@ -113,7 +114,7 @@ func (s *State) Restorable(g GroupID) bool {
 	return true
 }
 
-func (e entry) restoreMove(c RestoreMove) Result {
+func (c RestoreMove) apply(e transition) Result {
 	g := e.Groups[c.Group]
 	if g.Restore == nil || g.Restore.ID != c.ID {
 		return refuse("group %d: restore %s is not under way", c.Group, c.ID)
@@ -164,7 +165,7 @@ func (s *State) AfterAbort(id string) string {
 	return "the restore is given up, and the data stays as it is"
 }
 
-func (e entry) restoreOver(id GroupID, failed, text string) {
+func (e transition) restoreOver(id GroupID, failed, text string) {
 	g := e.Groups[id]
 	r := *g.Restore
 	g.Restore, g.LastRestore = nil, &RestoreResult{Restore: r, Ended: e.at, Failed: failed}
@@ -176,7 +177,7 @@ func (e entry) restoreOver(id GroupID, failed, text string) {
 }
 
 // restoreReady notes that a copy is complete. With the last one there is only forward, for all groups in one entry.
-func (e entry) restoreReady(g Group, f *Fork) Result {
+func (e transition) restoreReady(g Group, f *Fork) Result {
 	if g.Restore.Final {
 		return done
 	}

@@ -6,6 +6,11 @@ import (
 	"time"
 )
 
+func init() {
+	register(refuseBadText, RestoreTestBegin{})
+	register(sanitizeText, RestoreTestOver{})
+}
+
 // RestoreTest restores a group's newest backup with all the log since into a folder of its own, looks whether it is whole, and removes it.
 type RestoreTest struct {
 	ID     string    `json:"id"`
@@ -49,14 +54,10 @@ type RestoreTestOver struct {
 // Kind implements Command.
 func (RestoreTestBegin) Kind() string { return "restore_test_begin" }
 
-func (RestoreTestBegin) since() int { return 2 }
-
 // Kind implements Command.
 func (RestoreTestOver) Kind() string { return "restore_test_over" }
 
-func (RestoreTestOver) since() int { return 2 }
-
-func (e entry) restoreTestBegin(c RestoreTestBegin) Result {
+func (c RestoreTestBegin) apply(e transition) Result {
 	g, ok := e.Groups[c.Group]
 	backup, hasBackup := g.BackupToTest(c.Repo)
 	switch run := g.Backups.Testing; {
@@ -111,7 +112,7 @@ const (
 	retestAfterFailure      = 24 * time.Hour
 )
 
-func (e entry) restoreTestOver(c RestoreTestOver) Result {
+func (c RestoreTestOver) apply(e transition) Result {
 	g := e.Groups[c.Group]
 	run := g.Backups.Testing
 	if run == nil || run.ID != c.ID {

@@ -8,6 +8,12 @@ import (
 	"time"
 )
 
+func init() {
+	register(refuseBadText, SlotPut{})
+	register(sanitizeText, SlotMade{})
+	register(keepText, SlotDrop{})
+}
+
 // Slot is a replication slot that a group's primary always has, whichever node that is.
 type Slot struct {
 	Name     string   `json:"name"`
@@ -60,10 +66,6 @@ func (SlotDrop) Kind() string { return "slot_drop" }
 
 // Kind implements Command.
 func (SlotMade) Kind() string { return "slot_made" }
-
-func (SlotPut) since() int  { return 2 }
-func (SlotDrop) since() int { return 2 }
-func (SlotMade) since() int { return 2 }
 
 var slotName = regexp.MustCompile(`^[a-z0-9_]{1,63}$`)
 
@@ -122,7 +124,7 @@ func (g Group) HasLogicalSlots() bool {
 	return slices.ContainsFunc(g.Slots, func(s Slot) bool { return s.Type == Logical && !s.Dropped })
 }
 
-func (e entry) slotPut(c SlotPut) Result {
+func (c SlotPut) apply(e transition) Result {
 	g, ok := e.Groups[c.Group]
 	if !ok {
 		return refuse("group %d is not known", c.Group)
@@ -172,7 +174,7 @@ func forgetDropped(slots []Slot) []Slot {
 	return slots
 }
 
-func (e entry) slotDrop(c SlotDrop) Result {
+func (c SlotDrop) apply(e transition) Result {
 	return e.slotChange(c.Group, c.Name, func(s *Slot) bool {
 		s.Dropped = true
 		e.note(c.Group, History{Kind: "slot", Epoch: e.Groups[c.Group].Epoch, Text: "slot " + s.String() + " is no longer permanent"})
@@ -180,7 +182,7 @@ func (e entry) slotDrop(c SlotDrop) Result {
 	})
 }
 
-func (e entry) slotMade(c SlotMade) Result {
+func (c SlotMade) apply(e transition) Result {
 	return e.slotChange(c.Group, c.Name, func(s *Slot) bool {
 		before := s.Made
 		s.Made = true
@@ -188,7 +190,7 @@ func (e entry) slotMade(c SlotMade) Result {
 	})
 }
 
-func (e entry) slotChange(id GroupID, name string, change func(*Slot) bool) Result {
+func (e transition) slotChange(id GroupID, name string, change func(*Slot) bool) Result {
 	g, ok := e.Groups[id]
 	if !ok {
 		return refuse("group %d is not known", id)

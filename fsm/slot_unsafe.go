@@ -5,6 +5,8 @@ import (
 	"slices"
 )
 
+func init() { register(sanitizeText, SlotClearUnsafe{}) }
+
 // FailoverSlotsVersion is the first server_version_num whose primaries hold logical walsenders back until the
 // synchronous standbys have the WAL (synchronized_standby_slots), and whose standbys synchronize logical slots.
 const FailoverSlotsVersion = 170000
@@ -32,15 +34,13 @@ type SlotClearUnsafe struct {
 // Kind implements Command.
 func (SlotClearUnsafe) Kind() string { return "slot_safe" }
 
-func (SlotClearUnsafe) since() int { return 2 }
-
 // IsUnsafe reports whether the consumer of a permanent slot may have skipped changes.
 func (s Slot) IsUnsafe() bool { return s.Unsafe != nil && !s.Dropped }
 
 // AwaitsReplacement reports whether an operator has reset an unsafe slot that the primary has not dropped yet.
 func (s Slot) AwaitsReplacement() bool { return s.IsUnsafe() && !s.Made }
 
-func (e entry) slotSafe(c SlotClearUnsafe) Result {
+func (c SlotClearUnsafe) apply(e transition) Result {
 	for _, s := range e.Groups[c.Group].Slots {
 		if s.Name == c.Name && s.IsUnsafe() && s.Unsafe.Epoch != c.Epoch {
 			return refuse("slot %s became unsafe again in epoch %s: see 'matriarch slots list'", c.Name, s.Unsafe.Epoch)
@@ -59,7 +59,7 @@ func (e entry) slotSafe(c SlotClearUnsafe) Result {
 
 // markUnsafeSlots marks the group's logical slots if the promotion that was just recorded in the newest grant may
 // have discarded WAL that a consumer has seen.
-func (e entry) markUnsafeSlots(g *Group) {
+func (e transition) markUnsafeSlots(g *Group) {
 	if !g.HasLogicalSlots() || e.keepsDecodedWAL(*g) {
 		return
 	}
@@ -81,7 +81,7 @@ func (e entry) markUnsafeSlots(g *Group) {
 
 // keepsDecodedWAL reports whether the timeline of the newest grant is known to contain all WAL that the previous
 // primary can have sent to a logical consumer.
-func (e entry) keepsDecodedWAL(g Group) bool {
+func (e transition) keepsDecodedWAL(g Group) bool {
 	promotion, _ := g.LastGrant()
 	earlier := g
 	earlier.Grants = g.Grants[:len(g.Grants)-1]

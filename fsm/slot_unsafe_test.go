@@ -15,7 +15,6 @@ func stateWithSlots(t *testing.T, version int) *State {
 		SlotPut{Slot: cdcSlot}, SlotMade{0, "cdc"}, SlotPut{Slot: Slot{Name: "wal", Type: Physical}},
 		SlotMade{0, "wal"},
 		Tick{map[NodeID]Report{"a": {PGVersion: version}, "b": {PGVersion: version}, "c": {PGVersion: version}}})...)
-	s.Cluster.Gate = 2
 	return s
 }
 

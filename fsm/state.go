@@ -328,22 +328,6 @@ func NewState() *State {
 	}
 }
 
-// clone copies what a command may change. Values are replaced whole, so the maps' contents can be shared.
-func (s *State) clone(cmd Command) *State {
-	c := *s
-	c.History = maps.Clone(s.History)
-	switch cmd.(type) {
-	case Tick:
-		c.Nodes = maps.Clone(s.Nodes)
-	case Bootstrap, Join, NodePut, NodeRemove, TokenPut, TokenDrop:
-		c.Nodes, c.Removed, c.Tokens = maps.Clone(s.Nodes), maps.Clone(s.Removed), maps.Clone(s.Tokens)
-		c.Groups = maps.Clone(s.Groups)
-	default:
-		c.Groups = maps.Clone(s.Groups)
-	}
-	return &c
-}
-
 // Promoted returns the node whose promotion under the present lease is recorded: members may follow it, clients may not enter
 // before Primary says so.
 func (s *State) Promoted(g GroupID) (Node, bool) {

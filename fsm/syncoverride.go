@@ -5,6 +5,8 @@ import (
 	"slices"
 )
 
+func init() { register(sanitizeText, SyncOverridden{}) }
+
 // SyncOverridden records that the primary's effective synchronous_standby_names matched no pair in force, so that
 // commits may have been acknowledged without the recorded standbys. See decision 79.
 type SyncOverridden struct {
@@ -15,10 +17,8 @@ type SyncOverridden struct {
 // Kind implements Command.
 func (SyncOverridden) Kind() string { return "sync_overridden" }
 
-func (SyncOverridden) since() int { return 2 }
-
-// syncOverridden also accepts a lease that is revoked or has ended, because the command only makes elections stricter.
-func (e entry) syncOverridden(c SyncOverridden) Result {
+// apply also accepts a lease that is revoked or has ended, because the command only makes elections stricter.
+func (c SyncOverridden) apply(e transition) Result {
 	g, ok := e.Groups[c.Group]
 	if !ok || c.Epoch.IsZero() || g.Epoch != c.Epoch {
 		return refuse("group %d: epoch %s is not the newest grant", c.Group, c.Epoch)
@@ -38,10 +38,10 @@ func (e entry) syncOverridden(c SyncOverridden) Result {
 
 // distrustStandbys puts the empty pair in force, which only the primary satisfies. Until a barrier that begins after
 // this entry has passed, no standby counts as having every commit.
-func (e entry) distrustStandbys(g *Group) {
+func (e transition) distrustStandbys(g *Group) {
 	if g.Sync.Target().Equal(Pair{}) {
 		return
 	}
 	g.Sync.Pairs = slices.Insert(slices.DeleteFunc(slices.Clone(g.Sync.Pairs), Pair{}.Equal), 0, Pair{})
-	g.Sync.Asked = e.asked()
+	g.Sync.Asked = e.index
 }

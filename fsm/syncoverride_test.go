@@ -8,7 +8,6 @@ import (
 func TestOverrideVoidsPairsUntilNewBarrier(t *testing.T) {
 	pair := NewPair(1, "b")
 	s, _ := play(t, NewState(), opened...)
-	s.Cluster.Gate = Protocol
 	s, _ = play(t, s, SyncPropose{Group: 0, Epoch: ep(1), Pair: pair}, SyncConfirm{Group: 0, Epoch: ep(1), Pair: pair})
 	earlier := s.Groups[0].Sync.Asked
 	if _, res := play(t, s, SyncOverridden{Group: 0, Epoch: ep(2)}); res.OK {

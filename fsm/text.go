@@ -23,24 +23,14 @@ const (
 	maxRememberedReason = 512 // The limit applies to a refusal in State.Requests.
 )
 
-// checkOrSanitizeText refuses or sanitizes the text of a freshly decoded command, which it may change in place.
-//
-// A command that names or configures something is refused, because a changed name would mean something else. Any other
-// command is sanitized: a lease must be released, and a backup must end, whatever error message comes with it.
-//
-// The key of an item to be removed stays as it is. A forged snapshot can contain any key, and its item must be
-// removable. Such a key reaches the state only in a refusal or in the history, and both are sanitized.
+// checkOrSanitizeText applies the textPolicy of a freshly decoded command, which it may change in place.
 func checkOrSanitizeText(c Command) (Command, Result) {
 	v := reflect.New(reflect.TypeOf(c)).Elem()
 	v.Set(reflect.ValueOf(c))
-	switch c := c.(type) {
-	case TokenDrop, UserDrop, NodeRemove, SlotDrop:
+	switch registry[c.Kind()].text {
+	case keepText:
 		return c, done
-	case OperationDrop:
-		c.Reason = messageRule.sanitize(c.Reason)
-		return c, done
-	case Bootstrap, Join, NodePut, TokenPut, UserPut, UserLogin, SettingsPut, ParametersPut, GroupSet, OperationPut,
-		MaintenanceSet, SlotPut, BackupBegin, RestoreBegin, RestoreTestBegin, PointMade:
+	case refuseBadText:
 		res := done
 		walkStrings(v, "", nameRule, func(field, text string, rule textRule) string {
 			if res.OK {

@@ -2,11 +2,16 @@ package fsm
 
 import (
 	"fmt"
-	"maps"
 	"regexp"
 	"slices"
 	"time"
 )
+
+func init() {
+	register(refuseBadText, UserPut{}, UserLogin{})
+	register(sanitizeText, Asked{})
+	register(keepText, UserDrop{})
+}
 
 // Role is what a user may do. Each role may do what those before it may.
 type Role string
@@ -75,11 +80,6 @@ func (UserDrop) Kind() string { return "user_drop" }
 // Kind implements Command.
 func (Asked) Kind() string { return "asked" }
 
-func (UserPut) since() int   { return 2 }
-func (UserLogin) since() int { return 2 }
-func (UserDrop) since() int  { return 2 }
-func (Asked) since() int     { return 2 }
-
 // UserOf finds who has a key.
 func (s *State) UserOf(key string) (User, bool) {
 	for _, u := range s.Users {
@@ -93,7 +93,7 @@ func (s *State) UserOf(key string) (User, bool) {
 // Without an @, which stands in the names of accounts on nodes.
 var userName = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9_.-]{0,62}$`)
 
-func (e entry) userPut(c UserPut) Result {
+func (c UserPut) apply(e transition) Result {
 	u := c.User
 	old, known := e.Users[u.Name]
 	switch {
@@ -114,7 +114,7 @@ func (e entry) userPut(c UserPut) Result {
 	if u.Token == nil && !c.RevokeToken {
 		u.Token = old.Token
 	}
-	e.setUser(u)
+	e.Users = cloneWith(e.Users, u.Name, u)
 	text := fmt.Sprintf("user %s is %s", u.Name, u.Role)
 	if !u.Expires.IsZero() {
 		text += " until " + u.Expires.Format(time.RFC3339)
@@ -122,7 +122,7 @@ func (e entry) userPut(c UserPut) Result {
 	return e.noteUser(text + askedBy(c.By))
 }
 
-func (e entry) userLogin(c UserLogin) Result {
+func (c UserLogin) apply(e transition) Result {
 	if !plainIdentifier.MatchString(c.Key) {
 		return refuse("the key's hash %.40q is invalid: %s", c.Key, plainIdentifierHint)
 	}
@@ -132,35 +132,26 @@ func (e entry) userLogin(c UserLogin) Result {
 	for _, u := range e.Users {
 		if u.Token != nil && u.Token.ID == c.Token {
 			u.Key, u.Token = c.Key, nil
-			e.setUser(u)
+			e.Users = cloneWith(e.Users, u.Name, u)
 			return e.noteUser(fmt.Sprintf("user %s logged in with a new key", u.Name))
 		}
 	}
 	return refuse("token %s was used or revoked: ask an admin to create another with 'matriarch user add'", c.Token)
 }
 
-func (e entry) userDrop(c UserDrop) Result {
+func (c UserDrop) apply(e transition) Result {
 	switch _, ok := e.Users[c.Name]; {
 	case !ok:
 		return refuse("user %s is not known", c.Name)
 	case c.By == c.Name: // the answer would not arrive
 		return refuse("users cannot remove themselves: ask another admin, or root on a node")
 	}
-	e.Users = maps.Clone(e.Users)
-	delete(e.Users, c.Name)
+	e.Users = cloneWithout(e.Users, c.Name)
 	return e.noteUser(fmt.Sprintf("user %s removed%s", c.Name, askedBy(c.By)))
 }
 
-func (e entry) setUser(u User) {
-	e.Users = maps.Clone(e.Users)
-	if e.Users == nil {
-		e.Users = map[string]User{}
-	}
-	e.Users[u.Name] = u
-}
-
 // noteUser tells the history of the first group, as users belong to none.
-func (e entry) noteUser(text string) Result {
+func (e transition) noteUser(text string) Result {
 	if all := e.GroupIDs(); len(all) > 0 {
 		e.note(all[0], History{Kind: "user", Epoch: e.Groups[all[0]].Epoch, Text: text})
 	}
@@ -168,7 +159,7 @@ func (e entry) noteUser(text string) Result {
 }
 
 // asked leaves out what the history's last line says already: work on all nodes is one request to a person.
-func (e entry) userAsked(c Asked) Result {
+func (c Asked) apply(e transition) Result {
 	all := e.GroupIDs()
 	if len(all) == 0 {
 		return done

@@ -119,7 +119,7 @@ func (m *Manager) usersIdent() string {
 	return path
 }
 
-// mapped reports whether the server goes by our pg_ident file. One that was started by somebody else, or by an older version, does not
+// mapped reports whether the server goes by our pg_ident file. One that was started by somebody else does not
 // before its next start.
 func (m *Manager) mapped() bool {
 	if _, running := m.RunningPostmaster(); !running {

@@ -142,7 +142,7 @@ func becomeMember(c *cli.Context, cfg *config.Config, addr string, token transpo
 	ctx, cancel := context.WithTimeout(c.Context, joinLimit)
 	defer cancel()
 	if res, err = transport.Join(ctx, transport.TCP{Source: transport.SourceOf(cfg.Listen)}, addr, token, req); err != nil {
-		return res, refusedArbiter(err)
+		return res, err
 	}
 	own := maps.Clone(cfg.PostgreSQL.Parameters)
 	if err := settle(identity.Dir(cfg.StateDir), cfg, d, res); err != nil {
@@ -169,14 +169,6 @@ func broughtAlong(c *cli.Context, cfg *config.Config, addr string, token transpo
 		return copyWorker(c, *cfg, addr, token)
 	}
 	return examineExisting(c, cfg, true)
-}
-
-// refusedArbiter explains the answer of a leader that is older than arbiters: it takes theirs for the number of a group.
-func refusedArbiter(err error) error {
-	if !strings.Contains(err.Error(), fmt.Sprintf("group %d:", fsm.NoGroup)) {
-		return err
-	}
-	return fmt.Errorf("%w; the leader's matriarch does not know arbiters: upgrade every node, then run 'matriarch upgrade finish'", err)
 }
 
 func called(n config.Node) string {

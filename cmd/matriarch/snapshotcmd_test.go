@@ -175,16 +175,16 @@ func TestUpgradeFinish(t *testing.T) {
 		t.Errorf("exit %d %s%s", got.code, got.out, got.err)
 	}
 	for _, id := range f.st.State.NodeIDs() {
-		f.node(id, func(n *fsm.Node) { n.Protocol = fsm.Protocol })
+		f.node(id, func(n *fsm.Node) { n.Protocol = fsm.Protocol + 1 })
 	}
 	golden(t, "upgrade-status", invoke(t, f, "", "upgrade", "status").out)
 	if got := invoke(t, f, "", "list"); !strings.Contains(got.out, "the upgrade is not finished") {
 		t.Errorf("list says nothing of it: %s", got.out)
 	}
-	if got := invoke(t, f, "", "upgrade", "finish"); got.code != 0 || len(f.got) != 1 || f.got[0].GateSet.Gate != fsm.Protocol {
+	if got := invoke(t, f, "", "upgrade", "finish"); got.code != 0 || len(f.got) != 1 || f.got[0].GateSet.Gate != fsm.Protocol+1 {
 		t.Errorf("exit %d %s%s, asked %+v", got.code, got.out, got.err, f.got)
 	}
-	f.node(viewtest.Work1, func(n *fsm.Node) { n.Protocol = 0 })
+	f.node(viewtest.Work1, func(n *fsm.Node) { n.Protocol = fsm.Protocol })
 	if got := invoke(t, f, "", "upgrade", "finish"); !strings.Contains(got.out, "nothing to finish") {
 		t.Errorf("with an older node: %s", got.out)
 	}

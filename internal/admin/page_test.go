@@ -32,8 +32,4 @@ func TestEverySettingHasItsAuthor(t *testing.T) {
 	if put = keyed(s, put); !slices.Equal(put.Keys, []string{"ttl"}) {
 		t.Errorf("keys %v", put.Keys)
 	}
-	put.Settings = fsm.Known(put.Settings, 1)
-	if _, err := fsm.Fit(put, 1); err != nil {
-		t.Errorf("during an upgrade: %v", err)
-	}
 }

@@ -105,7 +105,7 @@ func (a *Agent) record(ctx context.Context, r Roster, e fsm.Epoch, x *decide.Pro
 		return fmt.Errorf("record the new timeline: %w", err)
 	}
 	done := fsm.Promoted{Group: r.Group.ID, Epoch: e, Timeline: tl, Parent: parent, Fork: fork, Armed: x != nil && x.Armed}
-	if err := a.submit(ctx, fsm.Known(done, max(a.cfg.Control.State().Cluster.Gate, 1))); err != nil || x == nil {
+	if err := a.submit(ctx, done); err != nil || x == nil {
 		return err
 	}
 	return a.letIn(ctx, r, x.Conf)
@@ -155,7 +155,7 @@ func (a *Agent) confirm(ctx context.Context, r Roster, x decide.Confirm) error {
 		}
 	}
 	done := fsm.SyncConfirm{Group: r.Group.ID, Epoch: x.Epoch, Pair: x.Pair, Asked: r.Group.Sync.Asked}
-	if err := a.submit(ctx, fsm.Known(done, max(a.cfg.Control.State().Cluster.Gate, 1))); err != nil || r.Group.Opened() {
+	if err := a.submit(ctx, done); err != nil || r.Group.Opened() {
 		return err
 	}
 	return a.letIn(ctx, r, x.Conf)

@@ -99,7 +99,7 @@ func TestAbsentMembersLoseTheirSlots(t *testing.T) {
 		if got := b.agent.Missed(); len(got) != 0 {
 			t.Fatalf("the leader misses %v, who are back", got)
 		}
-		b.set(func() { b.present = nil }) // an older leader
+		b.set(func() { b.present = nil }) // a leader that lists no members
 		time.Sleep(2 * ttl)
 		if got := absent(); len(got) != 0 {
 			t.Fatalf("%v are absent, of whom the leader says nothing", got)

@@ -40,14 +40,12 @@ func (a *Agent) noticeSyncResets(v decide.View) {
 }
 
 // recordOverride proposes the pending override of the given epoch, if there is one. The override stays pending only if
-// another attempt can succeed: a refusal means that a newer grant exists, and version 1 does not have the command.
+// another attempt can succeed: a refusal means that a newer grant exists.
 func (a *Agent) recordOverride(ctx context.Context, group fsm.GroupID, e fsm.Epoch) error {
 	if !a.hasUnrecordedOverride(e) {
 		return nil
 	}
-	if a.cfg.Control.State().Cluster.Gate == 1 {
-		a.cfg.Log.Warn("an override of synchronous_standby_names cannot be recorded before 'matriarch upgrade finish'")
-	} else if _, err := a.propose(ctx, fsm.SyncOverridden{Group: group, Epoch: e}); err != nil {
+	if _, err := a.propose(ctx, fsm.SyncOverridden{Group: group, Epoch: e}); err != nil {
 		return fmt.Errorf("record the override of synchronous_standby_names: %w", err)
 	}
 	a.unrecordedOverride.Store(nil)

@@ -10,17 +10,14 @@ import (
 func TestPendingOverrideIsRecordedBeforeRelease(t *testing.T) {
 	for _, tc := range []struct {
 		name              string
-		gate              int
 		submitErr         error
 		records, releases int
 	}{
-		{"a leader answers", 2, nil, 1, 1},
-		{"no leader answers", 2, errSilent, 1, 0},
-		{"version 1 does not have the command", 1, nil, 0, 1},
+		{"a leader answers", nil, 1, 1},
+		{"no leader answers", errSilent, 1, 0},
 	} {
 		inBed(t, "a", func(b *bed) {
 			primaryBed(b)
-			b.state.Cluster.Gate = tc.gate
 			b.hooks["submit-sync_overridden"] = func(context.Context) error { return tc.submitErr }
 		}, func(b *bed) {
 			epoch := ep(7) // The running loop holds another epoch, and leaves this override alone.

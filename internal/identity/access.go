@@ -14,7 +14,7 @@ type access struct {
 	HBA             []string `json:"hba,omitempty"`
 	Citus           bool     `json:"citus"` // the same on all nodes
 
-	Parameters map[string]string `json:"parameters,omitempty"` // older nodes do not send them
+	Parameters map[string]string `json:"parameters,omitempty"`
 }
 
 // AccessOf encodes the access to PostgreSQL for a host that joins.

@@ -8,7 +8,7 @@ import (
 	"matriarch/internal/config"
 )
 
-// A host that joins gets what the others are set to, but for what was set there by hand; an older node sends no parameters.
+// A host that joins gets what the others are set to, but for what was set there by hand.
 func TestAccess(t *testing.T) {
 	first := config.Default()
 	first.PostgreSQL.HBA, first.PostgreSQL.Parameters = []string{"local all all peer"}, map[string]string{"archive_mode": "on", "shared_buffers": "8GB"}
@@ -36,8 +36,8 @@ func TestAccess(t *testing.T) {
 	if a["archive_mode"] != b["archive_mode"] || a["shared_buffers"] == b["shared_buffers"] || a[HBASetting] != b[HBASetting] || a["archive_mode"] == "on" {
 		t.Errorf("what is told of the settings: %v and %v", a, b)
 	}
-	old := config.Default()
-	if err := TakeAccess(&old, []byte(`{"superuser":"s","replication_user":"r","citus":true}`)); err != nil || old.PostgreSQL.Parameters != nil {
-		t.Errorf("%v %v", old.PostgreSQL.Parameters, err)
+	plain := config.Default()
+	if err := TakeAccess(&plain, []byte(`{"superuser":"s","replication_user":"r","citus":true}`)); err != nil || plain.PostgreSQL.Parameters != nil {
+		t.Errorf("%v %v", plain.PostgreSQL.Parameters, err)
 	}
 }

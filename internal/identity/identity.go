@@ -162,7 +162,6 @@ func (d Dir) SaveMaterial(m Material) error {
 
 // SavePair replaces the node's certificate and key. A power cut in between leaves a pair that does not fit: see TLS.
 func (d Dir) SavePair(cert, key []byte) error {
-	// One file with both would need no order; two names are what older versions read.
 	if err := writeFile(d.pendingFile(), append(bytes.Clone(cert), key...)); err != nil {
 		return fmt.Errorf("save certificate: %w", err)
 	}

@@ -74,7 +74,7 @@ func TagsFromWire(m map[string]string) fsm.Tags {
 	t := fsm.Tags{NoFailover: m["nofailover"] == "true", NoSync: m["nosync"] == "true", NoLoadBalance: m["noloadbalance"] == "true", CloneFrom: m["clonefrom"] == "true"}
 	t.ReplicateFrom, t.NoStream = m["replicatefrom"], m["nostream"] == "true"
 	t.FailoverPriority, _ = strconv.Atoi(m["failover_priority"])
-	t.SyncPriority, _ = strconv.Atoi(m["sync_priority"]) // older nodes do not send it
+	t.SyncPriority, _ = strconv.Atoi(m["sync_priority"])
 	for k, v := range m {
 		if len(k) > 5 && k[:5] == "user." {
 			if t.User == nil {

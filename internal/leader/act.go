@@ -20,7 +20,7 @@ func (t *term) act(ctx context.Context, s *fsm.State, g fsm.Group, p decide.Clus
 	case decide.RevokeLease:
 		silent, _ := t.lead.Heard(g.Lease.Holder)
 		cmd := fsm.Revoke{Group: g.ID, Epoch: a.Epoch, Reason: a.Reason, Early: a.Early, Sick: a.Sick, Rule: p.Rule, Silent: silent}
-		t.commit(ctx, fsm.Known(cmd, max(s.Cluster.Gate, 1)))
+		t.commit(ctx, cmd)
 	case decide.DropOperation:
 		t.commit(ctx, fsm.OperationDrop{Group: g.ID, ID: a.ID, Reason: a.Reason})
 	case decide.BeginOperation:
@@ -38,7 +38,7 @@ func (t *term) act(ctx context.Context, s *fsm.State, g fsm.Group, p decide.Clus
 		if a.To.Primary {
 			cmd.Adopt = a.To.Timeline
 		}
-		t.commit(ctx, fsm.Known(cmd, max(s.Cluster.Gate, 1)))
+		t.commit(ctx, cmd)
 	}
 }
 

@@ -244,5 +244,5 @@ func (w *stopwatch) take(s *fsm.State, g fsm.GroupID) (fsm.Timed, bool) {
 		c.Timing.Steps = append(c.Timing.Steps, fsm.Moment{MS: ms, Kind: m.kind, Rule: m.rule, Text: m.text})
 	}
 	known := slices.ContainsFunc(s.History[g], func(h fsm.History) bool { return h.Epoch == c.Epoch && h.Timing != nil })
-	return c, !known && fsm.Needs(c) <= s.Cluster.Gate
+	return c, !known
 }

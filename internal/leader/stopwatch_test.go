@@ -106,12 +106,11 @@ func TestStopwatch(t *testing.T) {
 			w.apply(1000, revoke)
 		}, "at least, 0 leader, 1000 revoked C130", 1300},
 		"the log is replayed": {func(w *watched) { w.applied = nil; w.apply(1, revoke) }, "", 0},
-		"older binaries":      {func(w *watched) { w.s.Cluster.Gate = 1; w.apply(1, release) }, "", 0},
 	} {
 		t.Run(name, func(t *testing.T) {
 			w := &watched{t: t, s: fsm.NewState(), now: time.Now()}
-			w.apply(1, fsm.Bootstrap{ClusterID: "c", Incarnation: 1, Settings: fsm.DefaultSettings(), Node: fsm.Node{ID: "a", Name: "a", Protocol: 2}, Token: &fsm.Token{ID: "t", Uses: 1}},
-				fsm.Join{Node: fsm.Node{ID: "b", Name: "b", Peer: "b", Protocol: 2}, Token: "t"}, fsm.Claim{Node: "a"}, fsm.Initialised{Node: "a", SystemID: "1", Timeline: 1})
+			w.apply(1, fsm.Bootstrap{ClusterID: "c", Incarnation: 1, Settings: fsm.DefaultSettings(), Node: fsm.Node{ID: "a", Name: "a", Protocol: fsm.Protocol}, Token: &fsm.Token{ID: "t", Uses: 1}},
+				fsm.Join{Node: fsm.Node{ID: "b", Name: "b", Peer: "b", Protocol: fsm.Protocol}, Token: "t"}, fsm.Claim{Node: "a"}, fsm.Initialised{Node: "a", SystemID: "1", Timeline: 1})
 			w.elect("a", 1)
 			w.ticks(10)
 			x.lose(w)

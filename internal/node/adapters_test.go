@@ -11,6 +11,6 @@ func TestProvenTermsRise(t *testing.T) {
 		}
 	}
 	if got := provenTerm(1, 9); got != 9 {
-		t.Errorf("the first incarnation's term 9 is %d: want it to be Raft's, which older versions write", got)
+		t.Errorf("the first incarnation's term 9 is %d: want it to be Raft's", got)
 	}
 }

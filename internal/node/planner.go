@@ -124,8 +124,7 @@ func (p planner) follows(ctx context.Context, n fsm.Node, to fsm.LSN) (err error
 	} else {
 		err = p.n.client.Call(ctx, n.Peer, string(n.ID), callReach, position{LSN: to}, &why)
 	}
-	switch e, answered := errors.AsType[*transport.Error](err); {
-	case answered && e.Code == transport.CodeNotFound: // an older version
+	switch {
 	case err != nil:
 		return fmt.Errorf("%s does not answer: %w", n.Name, err)
 	case why != "":

@@ -104,17 +104,13 @@ func (s *Sentinel) dial(ctx context.Context) error {
 	return nil
 }
 
-// tellWatchdog hands the setting over. A sentinel of an older version knows none, which shows as a failure.
+// tellWatchdog hands the setting over.
 func (s *Sentinel) tellWatchdog(ctx context.Context, c *fence.Client) (fence.Status, error) {
 	w := s.cfg.Watchdog
 	if w.Mode == "" {
 		return c.Greeting(), nil
 	}
-	st, err := c.Watchdog(ctx, w)
-	if errors.Is(err, fence.ErrUnsupported) {
-		return c.Greeting(), nil
-	}
-	return st, err
+	return c.Watchdog(ctx, w)
 }
 
 func (s *Sentinel) listen(c *fence.Client) {
@@ -257,7 +253,7 @@ func watchdogText(w *fence.WatchdogStatus, mode fence.WatchdogMode) (text, unfit
 		return "", ""
 	}
 	if w == nil {
-		w = &fence.WatchdogStatus{State: fence.WatchdogFailed, Problem: "the sentinel is of an older version: restart it with PostgreSQL"}
+		w = &fence.WatchdogStatus{State: fence.WatchdogFailed, Problem: "the sentinel has not reported its watchdog"}
 	}
 	text = fmt.Sprintf("%s, %s", mode, w.State)
 	if w.Problem != "" {
@@ -337,9 +333,6 @@ func (s *Sentinel) Adopt(ctx context.Context, e fsm.Epoch) error {
 // LetGo implements agent.Sentinel.
 func (s *Sentinel) LetGo(ctx context.Context) error {
 	_, err := s.conn().LetGo(ctx)
-	if errors.Is(err, fence.ErrUnsupported) {
-		return fmt.Errorf("%w: restart PostgreSQL with 'matriarch restart' first, which brings the new one", err)
-	}
 	return err
 }
 

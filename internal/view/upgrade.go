@@ -21,9 +21,9 @@ func NewUpgrade(s *fsm.State) Upgrade {
 	u := Upgrade{Gate: s.Cluster.Gate}
 	for _, id := range s.NodeIDs() {
 		n := s.Nodes[id]
-		u.Nodes = append(u.Nodes, UpgradeNode{Name: n.Name, Version: n.Version, Protocol: max(n.Protocol, 1)})
-		if p := max(n.Protocol, 1); u.Known == 0 || p < u.Known {
-			u.Known = p
+		u.Nodes = append(u.Nodes, UpgradeNode{Name: n.Name, Version: n.Version, Protocol: n.Protocol})
+		if len(u.Nodes) == 1 || n.Protocol < u.Known {
+			u.Known = n.Protocol
 		}
 	}
 	return u

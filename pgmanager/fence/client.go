@@ -134,7 +134,7 @@ func (c *Client) Adopt(ctx context.Context, r AdoptRequest) (Status, error) {
 	return c.status(ctx, Request{Op: OpAdopt, Adopt: &r})
 }
 
-// Watchdog sets the watchdog for the promotions to come. A sentinel of an older version answers ErrUnsupported.
+// Watchdog sets the watchdog for the promotions to come.
 func (c *Client) Watchdog(ctx context.Context, r WatchdogRequest) (Status, error) {
 	return c.status(ctx, Request{Op: OpWatchdog, Watchdog: &r})
 }
@@ -145,7 +145,7 @@ func (c *Client) Renounce(ctx context.Context, e Epoch) error {
 	return err
 }
 
-// LetGo leaves the server alone, whatever it does, until Hold. A sentinel of an older version answers ErrUnsupported.
+// LetGo leaves the server alone, whatever it does, until Hold.
 func (c *Client) LetGo(ctx context.Context) (Status, error) {
 	return c.status(ctx, Request{Op: OpLetGo})
 }

@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"matriarch/fsm"
 	"matriarch/test/harness/cluster"
 	"matriarch/test/harness/turn"
 	"matriarch/transport"
@@ -153,7 +154,7 @@ func TestRefusals(t *testing.T) {
 					t.Fatal(err)
 				}
 				req := transport.JoinRequest{
-					NodeID: "6b1e42a0-6f57-4d1c-9d6c-5b8f5f3f1a01", Name: "stranger", CSR: csr, Version: "v1.0.0-test", Now: time.Now(),
+					NodeID: "6b1e42a0-6f57-4d1c-9d6c-5b8f5f3f1a01", Name: "stranger", CSR: csr, Version: "v1.0.0-test", Commands: fsm.Protocol, Now: time.Now(),
 					Addresses: transport.Addresses{Peer: "127.0.0.1:1", PG: "127.0.0.1:2", API: "127.0.0.1:3"},
 				}
 				bad.change(&req)
