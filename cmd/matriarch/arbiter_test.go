@@ -6,7 +6,6 @@ import (
 	"testing"
 
 	"matriarch/fsm"
-	"matriarch/internal/admin"
 )
 
 // arbitrated is a fake cluster with an arbiter.
@@ -40,7 +39,7 @@ func TestArbiterHasNoPostgreSQL(t *testing.T) {
 func TestArbiterIsRemoved(t *testing.T) {
 	f := arbitrated()
 	got := invoke(t, f, "", "remove", "third", "--yes")
-	if got.code != 0 || !slices.ContainsFunc(f.got, func(r admin.Request) bool { return r.NodeRemove != nil && r.NodeRemove.Node == "third" }) || len(f.got) != 1 {
+	if got.code != 0 || !slices.ContainsFunc(f.got, func(r fsm.Command) bool { return is[fsm.NodeRemove](r) && r.(fsm.NodeRemove).Node == "third" }) || len(f.got) != 1 {
 		t.Errorf("%+v, asked %v", got, f.got)
 	}
 }

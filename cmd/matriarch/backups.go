@@ -72,9 +72,9 @@ func (p *program) onGroups(c *cli.Context, do func(cluster, view.Status, []fsm.G
 
 func (p *program) backupCreate(c *cli.Context) error {
 	return p.onGroups(c, func(cl cluster, st view.Status, groups []fsm.Group) error {
-		begin := func(g fsm.GroupID, id string) admin.Request {
+		begin := func(g fsm.GroupID, id string) fsm.Command {
 			full := c.Bool("full") || decide.NeedsFull(st.State.Cluster.Settings.Backups, st.State.Groups[g], p.now())
-			return admin.Request{BackupBegin: &fsm.BackupBegin{Group: g, ID: id, Full: full, By: operator()}}
+			return fsm.BackupBegin{Group: g, ID: id, Full: full, By: operator()}
 		}
 		return eachGroup(c, cl, groups, "backup", begin, func(b fsm.GroupBackups) (now, last job) {
 			if r := b.Run; r != nil {
@@ -108,8 +108,8 @@ func testRepositories(c *cli.Context, cl cluster, groups []fsm.Group, index int)
 			what, repos[g.ID] = "restore test from "+all[index].Name(), all[index].ID
 		}
 	}
-	begin := func(g fsm.GroupID, id string) admin.Request {
-		return admin.Request{RestoreTestBegin: &fsm.RestoreTestBegin{Group: g, ID: id, By: operator(), Repo: repos[g]}}
+	begin := func(g fsm.GroupID, id string) fsm.Command {
+		return fsm.RestoreTestBegin{Group: g, ID: id, By: operator(), Repo: repos[g]}
 	}
 	return eachGroup(c, cl, groups, what, begin, func(b fsm.GroupBackups) (now, last job) {
 		if r := b.Testing; r != nil {
@@ -134,7 +134,7 @@ type job struct {
 type jobs func(fsm.GroupBackups) (now, last job)
 
 // eachGroup begins something in all groups, and waits for its end in each.
-func eachGroup(c *cli.Context, cl cluster, groups []fsm.Group, what string, begin func(fsm.GroupID, string) admin.Request, of jobs) error {
+func eachGroup(c *cli.Context, cl cluster, groups []fsm.Group, what string, begin func(fsm.GroupID, string) fsm.Command, of jobs) error {
 	defer follows(c)()
 	ids := map[fsm.GroupID]string{}
 	for _, g := range groups {

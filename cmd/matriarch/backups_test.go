@@ -10,7 +10,6 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"matriarch/fsm"
-	"matriarch/internal/admin"
 	"matriarch/internal/view/viewtest"
 )
 
@@ -81,8 +80,8 @@ func TestBackupCreate(t *testing.T) {
 			f := backedUp()
 			f.group(0, func(g *fsm.Group) { g.Backups.Kept = g.Backups.Kept[:2] }) // The newest backup is usable.
 			var asked []string
-			f.submit = func(r admin.Request) (fsm.Result, error) {
-				b := r.BackupBegin
+			f.submit = func(r fsm.Command) (fsm.Result, error) {
+				b := r.(fsm.BackupBegin)
 				text := string(rune('0' + b.Group))
 				if b.Full {
 					text += " full"
@@ -136,7 +135,7 @@ func TestBackupVerify(t *testing.T) {
 // TestBackupToolIsTriedFirst: a tool that one server cannot work with is refused before it is in force.
 func TestBackupToolIsTriedFirst(t *testing.T) {
 	f := newFake()
-	if got := invoke(t, f, "", "config", "set", "backup=pgbackrest"); got.code != 0 || len(f.got) != 1 || f.got[0].SettingsPut.Settings.Backups.Tool != fsm.PgBackRest {
+	if got := invoke(t, f, "", "config", "set", "backup=pgbackrest"); got.code != 0 || len(f.got) != 1 || f.got[0].(fsm.SettingsPut).Settings.Backups.Tool != fsm.PgBackRest {
 		t.Errorf("%+v, submitted %+v", got, f.got)
 	}
 	slices.Sort(f.backups)

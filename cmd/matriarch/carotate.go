@@ -200,20 +200,20 @@ func (r *caRotation) listAccessAfterRevocation(s *fsm.State) []accessItem {
 // revokeCredentials revokes the join tokens and login tokens in s, and removes the users that are not kept. It ignores
 // refusals, which a concurrent removal causes: checkAccessUnchanged finds what is left.
 func (r *caRotation) revokeCredentials(s *fsm.State) error {
-	var requests []admin.Request
+	var requests []fsm.Command
 	for _, id := range slices.Sorted(maps.Keys(s.Tokens)) {
-		requests = append(requests, admin.Request{TokenDrop: &fsm.TokenDrop{ID: id}})
+		requests = append(requests, fsm.TokenDrop{ID: id})
 	}
 	for _, name := range slices.Sorted(maps.Keys(s.Users)) {
 		switch u := s.Users[name]; {
 		case !r.keepsUser(u):
-			requests = append(requests, admin.Request{UserDrop: &fsm.UserDrop{Name: name, By: operator()}})
+			requests = append(requests, fsm.UserDrop{Name: name, By: operator()})
 			fmt.Fprintf(r.p.err, "removing user %s; if you recognize the user and the role, run afterwards:\n    %s\n",
 				escapeUnprintable(name), userAddCommand(u, r.p.now()))
 		case u.Token != nil: // A login with this token would replace the user's key.
 			u.Token = nil
 			put := fsm.UserPut{User: u, RevokeToken: true, By: operator()}
-			requests = append(requests, admin.Request{UserPut: &put})
+			requests = append(requests, put)
 		}
 	}
 	for _, request := range requests {

@@ -11,7 +11,6 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"matriarch/fsm"
-	"matriarch/internal/admin"
 	"matriarch/internal/view"
 	"matriarch/internal/view/viewtest"
 	"matriarch/transport"
@@ -31,7 +30,7 @@ func TestTokenCreate(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	put := f.got[0].TokenPut.Token
+	put := f.got[0].(fsm.TokenPut).Token
 	if !transport.SecretMatches(token.Secret, put.Hash) || put.ID != token.ID || put.Uses != 3 || !put.Expires.Equal(viewtest.Now.Add(2*time.Hour)) {
 		t.Errorf("token %+v was put as %+v", token, put)
 	}
@@ -45,10 +44,10 @@ func TestTokenCreate(t *testing.T) {
 
 func TestConfigSet(t *testing.T) {
 	f := newFake()
-	f.submit = func(r admin.Request) (fsm.Result, error) { // the primaries make them
+	f.submit = func(r fsm.Command) (fsm.Result, error) { // the primaries make them
 		for id, st := range f.nodes {
 			self := *st.Self
-			self.Databases, st.Self = r.SettingsPut.Settings.Databases, &self
+			self.Databases, st.Self = r.(fsm.SettingsPut).Settings.Databases, &self
 			f.nodes[id] = st
 		}
 		return fsm.Result{OK: true}, nil
@@ -58,7 +57,7 @@ func TestConfigSet(t *testing.T) {
 	}
 	want := fsm.DefaultSettings()
 	want.TTL, want.Databases = 8*time.Second, []string{"app", "web"}
-	if diff := cmp.Diff(want, f.got[0].SettingsPut.Settings); diff != "" {
+	if diff := cmp.Diff(want, f.got[0].(fsm.SettingsPut).Settings); diff != "" {
 		t.Error(diff)
 	}
 }
@@ -69,8 +68,8 @@ func TestRemoveAsksAndDrains(t *testing.T) {
 		t.Fatalf("a mistyped name: %+v, %d requests", got, len(f.got))
 	}
 	// The primary lets go of coord-2 once it is tagged.
-	f.submit = func(r admin.Request) (fsm.Result, error) {
-		if r.NodePut != nil && r.NodePut.Node.Tags.NoSync {
+	f.submit = func(r fsm.Command) (fsm.Result, error) {
+		if is[fsm.NodePut](r) && r.(fsm.NodePut).Node.Tags.NoSync {
 			f.group(0, func(g *fsm.Group) { g.Sync.Pairs = []fsm.Pair{{}} })
 		}
 		return fsm.Result{OK: true}, nil
@@ -79,7 +78,7 @@ func TestRemoveAsksAndDrains(t *testing.T) {
 	if got.code != 0 || !strings.Contains(got.out, "coord-2 is removed") {
 		t.Fatal(got)
 	}
-	if len(f.got) != 2 || f.got[0].NodePut == nil || f.got[1].NodeRemove == nil || f.got[1].NodeRemove.Node != viewtest.Coord2 {
+	if len(f.got) != 2 || !is[fsm.NodePut](f.got[0]) || !is[fsm.NodeRemove](f.got[1]) || f.got[1].(fsm.NodeRemove).Node != viewtest.Coord2 {
 		t.Errorf("%+v", f.got)
 	}
 }
@@ -103,8 +102,8 @@ func TestRemoveFromAStrictGroup(t *testing.T) {
 
 func TestRemoveRefusedPutsTheTagBack(t *testing.T) {
 	f := newFake()
-	f.submit = func(r admin.Request) (fsm.Result, error) {
-		if r.NodeRemove != nil {
+	f.submit = func(r fsm.Command) (fsm.Result, error) {
+		if is[fsm.NodeRemove](r) {
 			return fsm.Result{Reason: "not today"}, nil
 		}
 		f.group(0, func(g *fsm.Group) { g.Sync.Pairs = []fsm.Pair{{}} })
@@ -114,7 +113,7 @@ func TestRemoveRefusedPutsTheTagBack(t *testing.T) {
 	if got.code != 1 || !strings.Contains(got.err, "leave refused: not today") {
 		t.Fatal(got)
 	}
-	if len(f.got) != 3 || f.got[2].NodePut == nil || f.got[2].NodePut.Node.Tags.NoSync {
+	if len(f.got) != 3 || !is[fsm.NodePut](f.got[2]) || f.got[2].(fsm.NodePut).Node.Tags.NoSync {
 		t.Errorf("%+v", f.got)
 	}
 }
@@ -122,7 +121,7 @@ func TestRemoveRefusedPutsTheTagBack(t *testing.T) {
 // TestRemoveOfADeadNode needs no draining: the group has let it go already.
 func TestRemoveOfADeadNode(t *testing.T) {
 	f := newFake()
-	if got := invoke(t, f, "", "remove", "coord-3", "--yes"); got.code != 0 || len(f.got) != 1 || f.got[0].NodeRemove == nil {
+	if got := invoke(t, f, "", "remove", "coord-3", "--yes"); got.code != 0 || len(f.got) != 1 || !is[fsm.NodeRemove](f.got[0]) {
 		t.Errorf("%+v, %+v", got, f.got)
 	}
 }
@@ -131,8 +130,8 @@ func TestRemoveOfADeadNode(t *testing.T) {
 func failing(after func(st *view.Status, op fsm.Operation, asked int)) *fake {
 	f := newFake()
 	var op *fsm.Operation
-	f.submit = func(r admin.Request) (fsm.Result, error) {
-		op = &r.OperationPut.Operation
+	f.submit = func(r fsm.Command) (fsm.Result, error) {
+		op = new(r.(fsm.OperationPut).Operation)
 		f.count = 0
 		return fsm.Result{OK: true}, nil
 	}
@@ -171,7 +170,7 @@ func TestFailover(t *testing.T) {
 	if v["primary"] != "work1-1" || v["from"] != "work1-2" || v["epoch"] != "1.3" || v["timeline"] != 3.0 {
 		t.Errorf("%v", v)
 	}
-	op := f.got[0].OperationPut.Operation
+	op := f.got[0].(fsm.OperationPut).Operation
 	if op.To != viewtest.Work1 || op.Kind != "failover" || op.ID == "" || !strings.Contains(op.By, "@") {
 		t.Errorf("without a candidate the best standby is named: %+v", op)
 	}
@@ -229,7 +228,7 @@ func TestFailoverChoosesAsASwitchoverDoes(t *testing.T) {
 		t.Errorf("%+v, %d requests", got, len(f.got))
 	}
 	f.st.Heard[viewtest.Coord1] = time.Minute // nobody streams from a dead primary: whoever has everything will do
-	if got = invoke(t, f, "", "failover", "--group", "0", "--yes", "--wait", "50ms"); len(f.got) != 1 || f.got[0].OperationPut.Operation.To != "" {
+	if got = invoke(t, f, "", "failover", "--group", "0", "--yes", "--wait", "50ms"); len(f.got) != 1 || f.got[0].(fsm.OperationPut).Operation.To != "" {
 		t.Errorf("with a silent primary: %+v, %+v", got, f.got)
 	}
 }
@@ -239,8 +238,8 @@ func TestConfigSetGroup(t *testing.T) {
 	if got := invoke(t, f, "", "config", "set", "--group", "1", "mode=on", "strict=true", "synchronous_node_count=2", "maximum_lag_on_syncnode=16MB", "early_failover=false"); got.code != 0 {
 		t.Fatal(got)
 	}
-	want := &fsm.GroupSet{Group: 1, Mode: fsm.On, Strict: new(true), SyncCount: new(2), SyncLag: new(int64(16 << 20)), Early: new(false), By: operator()}
-	if diff := cmp.Diff(want, f.got[0].GroupSet); diff != "" {
+	want := fsm.GroupSet{Group: 1, Mode: fsm.On, Strict: new(true), SyncCount: new(2), SyncLag: new(int64(16 << 20)), Early: new(false), By: operator()}
+	if diff := cmp.Diff(want, f.got[0].(fsm.GroupSet)); diff != "" {
 		t.Error(diff)
 	}
 	for _, bad := range []string{"mode=sync", "strict=yes", "synchronous_node_count=0", "synchronous_node_count=x", "maximum_lag_on_syncnode=1XB", "ttl=5s", "mode"} {

@@ -236,7 +236,7 @@ func TestAddGroup(t *testing.T) {
 	if got.code != 0 || looks != 2 || !strings.Contains(got.out, "group 1 is registered again") {
 		t.Errorf("%+v after %d looks", got, looks)
 	}
-	if diff := cmp.Diff(&fsm.GroupSet{Group: 1, Retired: new(bool), By: operator()}, f.got[0].GroupSet); diff != "" {
+	if diff := cmp.Diff(fsm.GroupSet{Group: 1, Retired: new(bool), By: operator()}, f.got[0].(fsm.GroupSet)); diff != "" {
 		t.Error(diff)
 	}
 	if got := invoke(t, f, "", "citus", "add-group", "9"); got.code != 1 || !strings.Contains(got.err, "matriarch join --group 9") {
@@ -254,14 +254,14 @@ func TestRemoveTheLastNode(t *testing.T) {
 	}
 	f.group(1, func(g *fsm.Group) { g.Retired = true })
 	got := invoke(t, f, "work1-2\n", "remove", "work1-2")
-	if got.code != 0 || len(f.got) != 1 || f.got[0].NodeRemove == nil || !strings.Contains(got.err, "last node of group 1") {
+	if got.code != 0 || len(f.got) != 1 || !is[fsm.NodeRemove](f.got[0]) || !strings.Contains(got.err, "last node of group 1") {
 		t.Errorf("%+v, %+v", got, f.got)
 	}
 }
 
 func TestSwitchoverWaitsForMoves(t *testing.T) {
 	f := switching(func(op *fsm.Operation) { op.Done = true })
-	if got := invoke(t, f, "", "switchover", "--group", "1", "--yes", "--wait-moves", "10m"); got.code != 0 || f.got[0].OperationPut.Operation.WaitMoves.String() != "10m0s" {
+	if got := invoke(t, f, "", "switchover", "--group", "1", "--yes", "--wait-moves", "10m"); got.code != 0 || f.got[0].(fsm.OperationPut).Operation.WaitMoves.String() != "10m0s" {
 		t.Errorf("%+v", got)
 	}
 }

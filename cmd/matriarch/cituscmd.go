@@ -211,7 +211,7 @@ func (p *program) citusAddGroup(c *cli.Context, cl cluster, id fsm.GroupID) erro
 	}
 	printWarnings(c, view.MissingSlotWarnings(st.State, id)...)
 	back := false
-	if err := submit(c, cl, admin.Request{GroupSet: &fsm.GroupSet{Group: id, Retired: &back, By: operator()}}); err != nil {
+	if err := submit(c, cl, fsm.GroupSet{Group: id, Retired: &back, By: operator()}); err != nil {
 		return err
 	}
 	ctx, cancel := context.WithTimeout(c.Context, c.Duration("wait"))

@@ -38,8 +38,8 @@ type fake struct {
 
 	st     view.Status
 	nodes  map[fsm.NodeID]view.Status // who answers StatusOf
-	got    []admin.Request
-	submit func(admin.Request) (fsm.Result, error)
+	got    []fsm.Command
+	submit func(fsm.Command) (fsm.Result, error)
 	asked  func(n int) view.Status // the n-th Formation, when the state moves
 	count  int
 	err    error
@@ -100,7 +100,13 @@ func (f *fake) StatusOf(_ context.Context, n fsm.Node) (view.Status, error) {
 	return view.Status{}, errors.New("ask " + n.Name + ": connection refused; is matriarch running there?")
 }
 
-func (f *fake) Submit(_ context.Context, r admin.Request) (fsm.Result, error) {
+// is reports whether a command has the type C.
+func is[C fsm.Command](c fsm.Command) bool {
+	_, ok := c.(C)
+	return ok
+}
+
+func (f *fake) Submit(_ context.Context, r fsm.Command) (fsm.Result, error) {
 	f.got = append(f.got, r)
 	if f.submit != nil {
 		return f.submit(r)
@@ -161,7 +167,7 @@ func (f *fake) Backups(_ context.Context, n fsm.Node, r admin.BackupsRequest) (a
 	return f.backup, f.backupErr
 }
 
-func (f *fake) CheckPermission(context.Context, admin.Request) error { return nil }
+func (f *fake) CheckPermission(context.Context, fsm.Command) error { return nil }
 
 func (f *fake) Certificates(context.Context, fsm.Node, admin.CertificatesRequest) (certificates.Report, error) {
 	return f.keys.Report, nil
@@ -403,7 +409,7 @@ func TestUsageErrors(t *testing.T) {
 func TestRefusals(t *testing.T) {
 	refusing := func() *fake {
 		f := newFake()
-		f.submit = func(admin.Request) (fsm.Result, error) { return fsm.Result{Reason: "not today"}, nil }
+		f.submit = func(fsm.Command) (fsm.Result, error) { return fsm.Result{Reason: "not today"}, nil }
 		return f
 	}
 	broken := newFake()

@@ -202,7 +202,7 @@ func (p *program) applySettings(c *cli.Context, cl cluster, state *fsm.State) (*
 		if err := p.prepareRepositories(c, cl, state, s.Backups); err != nil {
 			return nil, s, err
 		}
-		err := submit(c, cl, admin.Request{SettingsPut: new(state.Cluster.ReplaceSettings(s, operator()))})
+		err := submit(c, cl, state.Cluster.ReplaceSettings(s, operator()))
 		refusal, refused := errors.AsType[*refusalError](err)
 		if !refused || !refusal.Conflict || retries == admin.MaxConflictRetries {
 			return state, s, err
@@ -247,6 +247,6 @@ func (p *program) groupSet(c *cli.Context) error {
 		}
 	}
 	return p.on(c, func(cl cluster) error {
-		return carryOut(c, cl, admin.Request{GroupSet: &set}, "set %s for group %d", strings.Join(c.Args().Slice(), " "), set.Group)
+		return carryOut(c, cl, set, "set %s for group %d", strings.Join(c.Args().Slice(), " "), set.Group)
 	})
 }

@@ -71,7 +71,7 @@ func (p *program) failover(c *cli.Context, cl cluster) error {
 	op := fsm.Operation{ID: uuid.NewString(), Kind: "failover", To: to, Trust: c.Bool("trust"), AcceptLoss: c.Bool("accept-data-loss"), By: operator(), At: p.now().UTC().Truncate(time.Millisecond)}
 	defer follows(c)()
 	began := time.Now()
-	if err := submit(c, cl, admin.Request{OperationPut: &fsm.OperationPut{Group: id, Operation: op}}); err != nil {
+	if err := submit(c, cl, fsm.OperationPut{Group: id, Operation: op}); err != nil {
 		return err
 	}
 	s, err := follow(c.Context, cl, g, op.ID, c.Duration("wait"))

@@ -110,7 +110,7 @@ func (p *program) takeOut(c *cli.Context, cl cluster, name string) error {
 	}
 	undrain, err := p.drain(c, cl, n)
 	if err == nil {
-		err = submit(c, cl, admin.Request{NodeRemove: &fsm.NodeRemove{Node: n.ID}})
+		err = submit(c, cl, fsm.NodeRemove{Node: n.ID})
 	}
 	if err != nil {
 		return errors.Join(err, undrain())
@@ -150,7 +150,7 @@ func (p *program) takeOutArbiter(c *cli.Context, cl cluster, s *fsm.State, n fsm
 	if err := p.confirm(c, n.Name, question); err != nil {
 		return err
 	}
-	if err := submit(c, cl, admin.Request{NodeRemove: &fsm.NodeRemove{Node: n.ID}}); err != nil {
+	if err := submit(c, cl, fsm.NodeRemove{Node: n.ID}); err != nil {
 		return err
 	}
 	return done(c, "%s is removed", n.Name)
@@ -177,10 +177,10 @@ func (p *program) drain(c *cli.Context, cl cluster, n fsm.Node) (undrain func() 
 	if !n.Tags.NoSync {
 		tagged := n
 		tagged.Tags.NoSync = true
-		if err := submit(c, cl, admin.Request{NodePut: &fsm.NodePut{Node: tagged}}); err != nil {
+		if err := submit(c, cl, fsm.NodePut{Node: tagged}); err != nil {
 			return undrain, err
 		}
-		undrain = func() error { return submit(c, cl, admin.Request{NodePut: &fsm.NodePut{Node: n}}) }
+		undrain = func() error { return submit(c, cl, fsm.NodePut{Node: n}) }
 	}
 	defer follows(c)() // the tag is put back also then
 	ctx, cancel := context.WithTimeout(c.Context, drainWait)

@@ -43,8 +43,8 @@ type cluster interface {
 	Status(ctx context.Context) (view.Status, error)
 	StatusOf(ctx context.Context, n fsm.Node) (view.Status, error)
 	Cluster(ctx context.Context) (view.Status, error)
-	Submit(ctx context.Context, r admin.Request) (fsm.Result, error)
-	CheckPermission(ctx context.Context, r admin.Request) error
+	Submit(ctx context.Context, r fsm.Command) (fsm.Result, error)
+	CheckPermission(ctx context.Context, r fsm.Command) error
 	RestartStandby(ctx context.Context, n fsm.Node) error
 	Reinit(ctx context.Context, n fsm.Node, r admin.ReinitRequest) error
 	TransferLeader(ctx context.Context, leader fsm.Node, to fsm.NodeID) (fsm.NodeID, error)

@@ -87,7 +87,7 @@ func (p *program) beginMaintenance(c *cli.Context, cl cluster) error {
 	if err := p.confirm(c, "yes", question); err != nil {
 		return err
 	}
-	if err := submit(c, cl, admin.Request{MaintenanceSet: &fsm.MaintenanceSet{Group: g.ID, On: true, For: c.Duration("for"), By: operator()}}); err != nil {
+	if err := submit(c, cl, fsm.MaintenanceSet{Group: g.ID, On: true, For: c.Duration("for"), By: operator()}); err != nil {
 		return err
 	}
 	err = await(c, func(ctx context.Context) (bool, error) {
@@ -139,7 +139,7 @@ func (p *program) endMaintenance(c *cli.Context, cl cluster) error {
 	if to.ID != g.Lease.Holder {
 		end.Primary = to.ID
 	}
-	if err := submit(c, cl, admin.Request{MaintenanceSet: &end}); err != nil {
+	if err := submit(c, cl, end); err != nil {
 		return err
 	}
 	why := "its state is not known"

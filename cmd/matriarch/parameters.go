@@ -103,9 +103,9 @@ func changeParameters(c *cli.Context, cl cluster, st view.Status, scope fsm.Scop
 		)); err != nil {
 			return fmt.Errorf("%s: nothing was changed: %w", c.Command.Name, err)
 		}
-		request := admin.Request{ParametersPut: &fsm.ParametersPut{
+		request := fsm.ParametersPut{
 			Scope: scope, Base: t.Revision, Undoes: by.undoes, Parameters: next, By: operator(),
-		}}
+		}
 		if err := cl.CheckPermission(c.Context, request); err != nil {
 			return fmt.Errorf("%s: %w", c.Command.Name, err)
 		}

@@ -13,7 +13,6 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"matriarch/fsm"
-	"matriarch/internal/admin"
 	"matriarch/internal/view/viewtest"
 	"matriarch/pgmanager"
 )
@@ -44,7 +43,7 @@ func tuned(t *testing.T, set ...fsm.ParametersPut) *fake {
 			t.Fatal(res.Reason)
 		}
 	}
-	f.submit = func(r admin.Request) (fsm.Result, error) { return put(*r.ParametersPut), nil }
+	f.submit = func(r fsm.Command) (fsm.Result, error) { return put(r.(fsm.ParametersPut)), nil }
 	f.judge = func(n fsm.Node, p fsm.Parameters) ([]pgmanager.Change, error) {
 		var out []pgmanager.Change
 		for name, v := range p.Values {
@@ -187,10 +186,10 @@ func TestDefaultLinesGo(t *testing.T) {
 func TestParametersTwoPeople(t *testing.T) {
 	f := tuned(t)
 	submit, quick := f.submit, true
-	f.submit = func(r admin.Request) (fsm.Result, error) {
+	f.submit = func(r fsm.Command) (fsm.Result, error) {
 		if quick {
 			quick = false
-			if res, err := submit(admin.Request{ParametersPut: &fsm.ParametersPut{Scope: fsm.EveryServer, Base: 9, Parameters: fsm.Parameters{Values: map[string]string{"geqo": "off"}}, By: "anna"}}); err != nil || !res.OK {
+			if res, err := submit(fsm.ParametersPut{Scope: fsm.EveryServer, Base: 9, Parameters: fsm.Parameters{Values: map[string]string{"geqo": "off"}}, By: "anna"}); err != nil || !res.OK {
 				t.Error(res, err)
 			}
 		}

@@ -9,7 +9,6 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"matriarch/fsm"
-	"matriarch/internal/admin"
 	"matriarch/internal/view"
 )
 
@@ -90,7 +89,7 @@ func endTrial(c *cli.Context, cl cluster, scope fsm.Scope) error {
 	if err != nil {
 		return err
 	}
-	res, err := cl.Submit(c.Context, admin.Request{ParametersPut: &fsm.ParametersPut{Scope: scope, Base: st.State.Cluster.Tuning.Revision, By: operator()}})
+	res, err := cl.Submit(c.Context, fsm.ParametersPut{Scope: scope, Base: st.State.Cluster.Tuning.Revision, By: operator()})
 	if err == nil && !res.OK {
 		err = errors.New(res.Reason)
 	}

@@ -13,7 +13,6 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"matriarch/fsm"
-	"matriarch/internal/admin"
 	"matriarch/internal/view"
 	"matriarch/internal/view/viewtest"
 )
@@ -21,11 +20,11 @@ import (
 // switching is a fake whose group 1 goes through a switchover once it is asked for.
 func switching(end func(op *fsm.Operation)) *fake {
 	f := newFake()
-	f.submit = func(r admin.Request) (fsm.Result, error) {
-		if r.OperationPut != nil && r.OperationPut.Operation.Due.IsZero() {
-			op := r.OperationPut.Operation
+	f.submit = func(r fsm.Command) (fsm.Result, error) {
+		if is[fsm.OperationPut](r) && r.(fsm.OperationPut).Operation.Due.IsZero() {
+			op := r.(fsm.OperationPut).Operation
 			end(&op)
-			f.group(r.OperationPut.Group, func(g *fsm.Group) { g.LastOp = &op })
+			f.group(r.(fsm.OperationPut).Group, func(g *fsm.Group) { g.LastOp = &op })
 		}
 		return fsm.Result{OK: true}, nil
 	}
@@ -42,7 +41,7 @@ func TestSwitchover(t *testing.T) {
 		t.Fatal(got)
 	}
 	golden(t, "switchover", got.out)
-	put := f.got[0].OperationPut
+	put := f.got[0].(fsm.OperationPut)
 	want := fsm.Operation{ID: put.Operation.ID, Kind: fsm.Switchover, To: viewtest.Work1, By: operator(), At: viewtest.Now}
 	if diff := cmp.Diff(want, put.Operation); diff != "" || put.Group != 1 {
 		t.Error(diff)
@@ -57,7 +56,7 @@ func TestNoMajority(t *testing.T) {
 	for _, verb := range []string{"switchover", "failover"} {
 		synctest.Test(t, func(t *testing.T) {
 			f := newFake()
-			f.submit = func(admin.Request) (fsm.Result, error) {
+			f.submit = func(fsm.Command) (fsm.Result, error) {
 				time.Sleep(2 * quiet)
 				return fsm.Result{}, errors.New("no leader")
 			}
@@ -72,7 +71,7 @@ func TestNoMajority(t *testing.T) {
 // TestInterrupted: Ctrl-C ends the waiting, and says that the switchover does not end with it.
 func TestInterrupted(t *testing.T) {
 	f := newFake()
-	f.submit = func(admin.Request) (fsm.Result, error) {
+	f.submit = func(fsm.Command) (fsm.Result, error) {
 		return fsm.Result{OK: true}, syscall.Kill(os.Getpid(), syscall.SIGINT)
 	}
 	got := invoke(t, f, "", "switchover", "--group", "1", "--yes")
@@ -123,7 +122,7 @@ func TestSwitchoverPlanned(t *testing.T) {
 	if got := invoke(t, f, "", "switchover", "--group", "1", "--at", "12:30", "--yes"); got.code != 0 || !strings.Contains(got.out, "planned for 2026-03-02 12:30:00 CET") {
 		t.Fatal(got)
 	}
-	op := f.got[0].OperationPut.Operation
+	op := f.got[0].(fsm.OperationPut).Operation
 	if want := viewtest.Now.Add(23*time.Hour + 30*time.Minute); !op.Due.Equal(want) {
 		t.Errorf("due %s, want %s", op.Due, want)
 	}
@@ -133,8 +132,8 @@ func TestSwitchoverPlanned(t *testing.T) {
 		t.Errorf("list does not show it:\n%s", list.out)
 	}
 	got := invoke(t, f, "", "switchover", "--group", "1", "--cancel")
-	drop := f.got[1].OperationDrop
-	if got.code != 0 || drop == nil || drop.ID != op.ID || !drop.Cancel {
+	drop := f.got[1].(fsm.OperationDrop)
+	if got.code != 0 || drop.ID != op.ID || !drop.Cancel {
 		t.Errorf("%+v %+v", got, drop)
 	}
 }
@@ -179,7 +178,7 @@ func TestRestartOrder(t *testing.T) {
 			got := invoke(t, f, "", append([]string{"restart", "--yes"}, tc.args...)...)
 			var groups []fsm.GroupID
 			for _, r := range f.got {
-				groups = append(groups, r.OperationPut.Group)
+				groups = append(groups, r.(fsm.OperationPut).Group)
 			}
 			if got.code != 0 || !slices.Equal(f.restarted, tc.standbys) || !slices.Equal(groups, tc.groups) {
 				t.Errorf("%+v: standbys %v, groups %v", got, f.restarted, groups)

@@ -48,7 +48,7 @@ func (p *program) restore(c *cli.Context) error {
 		if err != nil {
 			return err
 		}
-		if err := cl.CheckPermission(c.Context, admin.Request{RestoreBegin: &begin}); err != nil {
+		if err := cl.CheckPermission(c.Context, begin); err != nil {
 			return fmt.Errorf("restore: %w", err)
 		}
 		plan, err := st.State.PlanRestore(begin, p.now())
@@ -66,7 +66,7 @@ func (p *program) restore(c *cli.Context) error {
 			return err
 		}
 		defer follows(c)()
-		if err := submit(c, cl, admin.Request{RestoreBegin: &begin}); err != nil {
+		if err := submit(c, cl, begin); err != nil {
 			return err
 		}
 		to, err := awaitRestore(c, cl, plan)
@@ -109,7 +109,7 @@ func restoring(c *cli.Context, st view.Status, now time.Time) (r fsm.RestoreBegi
 func abortRestore(c *cli.Context, cl cluster, s *fsm.State) error {
 	for _, id := range s.GroupIDs() {
 		if r := s.Groups[id].Restore; r != nil && (!c.IsSet("group") || int(id) == c.Int("group")) {
-			return carryOut(c, cl, admin.Request{RestoreMove: &fsm.RestoreMove{Group: id, ID: r.ID, Failed: "given up by " + operator()}}, "%s", s.AfterAbort(r.ID))
+			return carryOut(c, cl, fsm.RestoreMove{Group: id, ID: r.ID, Failed: "given up by " + operator()}, "%s", s.AfterAbort(r.ID))
 		}
 	}
 	return errors.New("restore: none is under way")

@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"matriarch/fsm"
-	"matriarch/internal/admin"
 	"matriarch/internal/progress"
 	"matriarch/internal/view/viewtest"
 )
@@ -58,8 +57,8 @@ func TestRestoreTimes(t *testing.T) {
 // TestRestoreGoesOn: Ctrl-C ends the waiting, and says that the restore does not end with it.
 func TestRestoreGoesOn(t *testing.T) {
 	f := recoverable()
-	f.submit = func(r admin.Request) (fsm.Result, error) {
-		f.group(1, func(g *fsm.Group) { g.Restore = &fsm.Restore{ID: r.RestoreBegin.ID} })
+	f.submit = func(r fsm.Command) (fsm.Result, error) {
+		f.group(1, func(g *fsm.Group) { g.Restore = &fsm.Restore{ID: r.(fsm.RestoreBegin).ID} })
 		return fsm.Result{OK: true}, syscall.Kill(os.Getpid(), syscall.SIGINT)
 	}
 	got := invoke(t, f, "", "restore", "--group", "1", "--to", viewtest.Now.Add(-time.Hour).Format(time.RFC3339), "--yes")
@@ -73,8 +72,8 @@ func TestRestoreShowsProgress(t *testing.T) {
 	maker := f.nodes[viewtest.Work2]
 	maker.Progress = progress.Figures{What: "replaying WAL", Done: 1 << 30, Total: 4 << 30, Rate: 50 << 20, Left: time.Minute}
 	f.nodes[viewtest.Work2] = maker
-	f.submit = func(r admin.Request) (fsm.Result, error) {
-		f.group(1, func(g *fsm.Group) { g.Restore = &fsm.Restore{ID: r.RestoreBegin.ID, Node: viewtest.Work2} })
+	f.submit = func(r fsm.Command) (fsm.Result, error) {
+		f.group(1, func(g *fsm.Group) { g.Restore = &fsm.Restore{ID: r.(fsm.RestoreBegin).ID, Node: viewtest.Work2} })
 		return fsm.Result{OK: true}, syscall.Kill(os.Getpid(), syscall.SIGINT)
 	}
 	got := invoke(t, f, "", "restore", "--group", "1", "--to", "latest", "--yes")

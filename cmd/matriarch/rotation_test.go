@@ -55,11 +55,7 @@ func newKeyedCluster(t *testing.T) *keyedCluster {
 		k.must(dir.SaveSecrets(map[string]string{identity.Superuser: "first", identity.Replication: "first"}))
 	}
 	k.arbiterReport = func() (certificates.Report, error) { return k.report(viewtest.Coord1), nil }
-	k.submit = func(r admin.Request) (fsm.Result, error) {
-		cmd, err := r.Command()
-		k.must(err)
-		return k.tryApply(cmd), nil
-	}
+	k.submit = func(r fsm.Command) (fsm.Result, error) { return k.tryApply(r), nil }
 	return k
 }
 

@@ -66,7 +66,7 @@ func (p *program) slotAdd(c *cli.Context) error {
 	}
 	g := fsm.GroupID(c.Int("group"))
 	return p.on(c, func(cl cluster) error {
-		if err := submit(c, cl, admin.Request{SlotPut: &fsm.SlotPut{Group: g, Slot: s}}); err != nil {
+		if err := submit(c, cl, fsm.SlotPut{Group: g, Slot: s}); err != nil {
 			return err
 		}
 		if err := awaitSlot(c, cl, g, s.Name); err != nil {
@@ -105,7 +105,7 @@ func awaitSlot(c *cli.Context, cl cluster, g fsm.GroupID, name string) error {
 
 func (p *program) slotDrop(c *cli.Context) error {
 	return p.onNamedSlot(c, func(cl cluster, _ *fsm.State, id fsm.GroupID, s fsm.Slot) error {
-		drop := admin.Request{SlotDrop: &fsm.SlotDrop{Group: id, Name: s.Name}}
+		drop := fsm.SlotDrop{Group: id, Name: s.Name}
 		return carryOut(c, cl, drop, "slot %s of group %d is dropped once no client uses it", s.Name, id)
 	})
 }

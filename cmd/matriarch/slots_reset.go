@@ -31,13 +31,13 @@ func (p *program) slotResetCommand(group cli.Flag) *cli.Command {
 
 func (p *program) slotReset(c *cli.Context) error {
 	return p.onNamedSlot(c, func(cl cluster, state *fsm.State, id fsm.GroupID, s fsm.Slot) error {
-		reset := admin.Request{SlotPut: &fsm.SlotPut{Group: id, Slot: s, Anew: true}}
+		reset := fsm.SlotPut{Group: id, Slot: s, Anew: true}
 		switch {
 		case c.Bool("keep") && !s.IsUnsafe():
 			return fmt.Errorf("slots reset: slot %s of group %d is not reported as unsafe: nothing was changed",
 				s.Name, id)
 		case c.Bool("keep"):
-			keep := admin.Request{SlotClearUnsafe: &fsm.SlotClearUnsafe{Group: id, Name: s.Name, Epoch: s.Unsafe.Epoch}}
+			keep := fsm.SlotClearUnsafe{Group: id, Name: s.Name, Epoch: s.Unsafe.Epoch}
 			return carryOut(c, cl, keep, "slot %s of group %d is kept, and is no longer reported as unsafe", s.Name, id)
 		case !s.IsUnsafe():
 			return carryOut(c, cl, reset, "slot %s of group %d is made again where it is lost", s.Name, id)

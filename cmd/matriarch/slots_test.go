@@ -7,7 +7,6 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"matriarch/fsm"
-	"matriarch/internal/admin"
 	"matriarch/internal/agent"
 	"matriarch/internal/view/viewtest"
 )
@@ -16,17 +15,17 @@ func TestSlotsChange(t *testing.T) {
 	logical := fsm.Slot{Name: "cdc", Type: fsm.Logical, Database: "app", Plugin: "pgoutput"}
 	for _, tc := range []struct {
 		args string
-		want *admin.Request // nil: refused
+		want fsm.Command // nil: refused
 		says string
 	}{
-		{"add archive --group 1", &admin.Request{SlotPut: &fsm.SlotPut{Group: 1, Slot: fsm.Slot{Name: "archive", Type: fsm.Physical}}}, "slot archive (physical) is permanent in group 1"},
-		{"add cdc --type logical --database app --plugin pgoutput", &admin.Request{SlotPut: &fsm.SlotPut{Slot: logical}}, "slot cdc (logical, database app, plugin pgoutput) is permanent in group 0"},
+		{"add archive --group 1", fsm.SlotPut{Group: 1, Slot: fsm.Slot{Name: "archive", Type: fsm.Physical}}, "slot archive (physical) is permanent in group 1"},
+		{"add cdc --type logical --database app --plugin pgoutput", fsm.SlotPut{Slot: logical}, "slot cdc (logical, database app, plugin pgoutput) is permanent in group 0"},
 		{"add cdc --type logical", nil, "needs a database and a plugin"},
 		{"add m_x", nil, "the members' own"},
 		{"add", nil, "NAME"},
-		{"drop archive --group 1", &admin.Request{SlotDrop: &fsm.SlotDrop{Group: 1, Name: "archive"}}, "dropped once no client uses it"},
-		{"reset cdc", &admin.Request{SlotPut: &fsm.SlotPut{Slot: fsm.Slot{Name: "cdc", Type: fsm.Logical, Database: "app", Plugin: "pgoutput", Made: true}, Anew: true}}, "made again"},
-		{"drop archive", &admin.Request{SlotDrop: &fsm.SlotDrop{Group: 1, Name: "archive"}}, "slot archive of group 1 is dropped"},
+		{"drop archive --group 1", fsm.SlotDrop{Group: 1, Name: "archive"}, "dropped once no client uses it"},
+		{"reset cdc", fsm.SlotPut{Slot: fsm.Slot{Name: "cdc", Type: fsm.Logical, Database: "app", Plugin: "pgoutput", Made: true}, Anew: true}, "made again"},
+		{"drop archive", fsm.SlotDrop{Group: 1, Name: "archive"}, "slot archive of group 1 is dropped"},
 		{"drop archive --group 0", nil, "not a permanent slot here"},
 		{"reset other", nil, "not a permanent slot here"},
 	} {
@@ -38,9 +37,9 @@ func TestSlotsChange(t *testing.T) {
 			if !strings.Contains(got.out+got.err, tc.says) || (got.code == 0) != (tc.want != nil) {
 				t.Errorf("%+v, want %q", got, tc.says)
 			}
-			var want []admin.Request
+			var want []fsm.Command
 			if tc.want != nil {
-				want = append(want, *tc.want)
+				want = append(want, tc.want)
 			}
 			if diff := cmp.Diff(want, f.got); diff != "" {
 				t.Error(diff)

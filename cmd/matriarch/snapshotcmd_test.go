@@ -181,7 +181,7 @@ func TestUpgradeFinish(t *testing.T) {
 	if got := invoke(t, f, "", "list"); !strings.Contains(got.out, "the upgrade is not finished") {
 		t.Errorf("list says nothing of it: %s", got.out)
 	}
-	if got := invoke(t, f, "", "upgrade", "finish"); got.code != 0 || len(f.got) != 1 || f.got[0].GateSet.Gate != fsm.Protocol+1 {
+	if got := invoke(t, f, "", "upgrade", "finish"); got.code != 0 || len(f.got) != 1 || f.got[0].(fsm.GateSet).Gate != fsm.Protocol+1 {
 		t.Errorf("exit %d %s%s, asked %+v", got.code, got.out, got.err, f.got)
 	}
 	f.node(viewtest.Work1, func(n *fsm.Node) { n.Protocol = fsm.Protocol })

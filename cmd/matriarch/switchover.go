@@ -211,7 +211,7 @@ func cancelOperation(c *cli.Context, cl cluster, g fsm.Group) error {
 	if !op.Pausing() {
 		return fmt.Errorf("%s: group %d has nothing planned", c.Command.Name, g.ID)
 	}
-	return carryOut(c, cl, admin.Request{OperationDrop: &fsm.OperationDrop{Group: g.ID, ID: op.ID, Reason: "cancelled by " + operator(), Cancel: true}}, "the %s of group %d is cancelled", op.Kind, g.ID)
+	return carryOut(c, cl, fsm.OperationDrop{Group: g.ID, ID: op.ID, Reason: "cancelled by " + operator(), Cancel: true}, "the %s of group %d is cancelled", op.Kind, g.ID)
 }
 
 func drySwitch(c *cli.Context, cl cluster, st view.Status, g fsm.Group, to fsm.NodeID) error {
@@ -263,7 +263,7 @@ func follows(c *cli.Context) (stop func()) {
 // operate asks for an operation and follows it to its end.
 func (p *program) operate(c *cli.Context, cl cluster, g fsm.Group, op fsm.Operation) error {
 	defer follows(c)()
-	if err := submit(c, cl, admin.Request{OperationPut: &fsm.OperationPut{Group: g.ID, Operation: op}}); err != nil {
+	if err := submit(c, cl, fsm.OperationPut{Group: g.ID, Operation: op}); err != nil {
 		return err
 	}
 	if !op.Due.IsZero() {

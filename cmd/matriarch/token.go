@@ -12,7 +12,6 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"matriarch/fsm"
-	"matriarch/internal/admin"
 	"matriarch/internal/tty"
 	"matriarch/transport"
 )
@@ -123,7 +122,7 @@ func (p *program) tokenCreate(c *cli.Context) error {
 		return err
 	}
 	put := fsm.TokenPut{Token: fsm.Token{ID: t.ID, Hash: transport.HashSecret(t.Secret), Expires: now.Add(ttl), Uses: uses, Made: now}}
-	if err := submit(c, cl, admin.Request{TokenPut: &put}); err != nil {
+	if err := submit(c, cl, put); err != nil {
 		return err
 	}
 	made := tokenMade{ID: t.ID, Token: text, Join: withToken("join", addr, text), Expires: now.Add(ttl), Uses: uses}
@@ -139,7 +138,7 @@ func (p *program) tokenRevoke(c *cli.Context) error {
 		return err
 	}
 	return p.on(c, func(cl cluster) error {
-		return carryOut(c, cl, admin.Request{TokenDrop: &fsm.TokenDrop{ID: args[0]}}, "token %s is revoked", args[0])
+		return carryOut(c, cl, fsm.TokenDrop{ID: args[0]}, "token %s is revoked", args[0])
 	})
 }
 
@@ -147,7 +146,7 @@ func (p *program) tokenRevoke(c *cli.Context) error {
 const quiet = 2 * time.Second
 
 // submit turns a refusal into an error.
-func submit(c *cli.Context, cl cluster, r admin.Request) error {
+func submit(c *cli.Context, cl cluster, r fsm.Command) error {
 	var res fsm.Result
 	answer := make(chan error, 1)
 	go func() {
@@ -181,7 +180,7 @@ type refusalError struct {
 func (e *refusalError) Error() string { return fmt.Sprintf("%s refused: %s", e.command, e.Reason) }
 
 // carryOut submits a request and says what was done.
-func carryOut(c *cli.Context, cl cluster, r admin.Request, format string, args ...any) error {
+func carryOut(c *cli.Context, cl cluster, r fsm.Command, format string, args ...any) error {
 	if err := submit(c, cl, r); err != nil {
 		return err
 	}

@@ -10,7 +10,6 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"matriarch/fsm"
-	"matriarch/internal/admin"
 	"matriarch/internal/view"
 )
 
@@ -67,7 +66,7 @@ func (p *program) upgradeFinish(c *cli.Context) error {
 	if !u.Open() {
 		return done(c, "nothing to finish: the cluster works with command version %d, the newest that all nodes know", u.Gate)
 	}
-	return carryOut(c, cl, admin.Request{GateSet: &fsm.GateSet{Gate: u.Known}}, "the cluster works with command version %d from now on; binaries that do not know it cannot take part", u.Known)
+	return carryOut(c, cl, fsm.GateSet{Gate: u.Known}, "the cluster works with command version %d from now on; binaries that do not know it cannot take part", u.Known)
 }
 
 func (p *program) upgrade(c *cli.Context) (view.Upgrade, cluster, error) {

@@ -52,7 +52,7 @@ func (p *program) userVerb() *cli.Command {
 						if err := p.confirm(c, "yes", fmt.Sprintf("User %s loses the access at once.", args[0])); err != nil {
 							return err
 						}
-						return carryOut(c, cl, admin.Request{UserDrop: &fsm.UserDrop{Name: args[0], By: operator()}}, "user %s has no access any more", args[0])
+						return carryOut(c, cl, fsm.UserDrop{Name: args[0], By: operator()}, "user %s has no access any more", args[0])
 					})
 				},
 			},
@@ -107,7 +107,7 @@ func (p *program) userAdd(c *cli.Context) error {
 			return err
 		}
 		u.Token = &fsm.Token{ID: t.ID, Hash: transport.HashSecret(t.Secret), Expires: now.Add(loginLimit), Uses: 1, Made: now}
-		if err := submit(c, cl, admin.Request{UserPut: &fsm.UserPut{User: u, By: operator()}}); err != nil {
+		if err := submit(c, cl, fsm.UserPut{User: u, By: operator()}); err != nil {
 			return err
 		}
 		made := userMade{User: u.Name, Role: u.Role, Token: text, Login: withToken("login", addr, text), Expires: u.Token.Expires}
@@ -205,6 +205,6 @@ func (p *program) userSetRole(c *cli.Context) error {
 			return fmt.Errorf("set-role: there is no user %q: 'matriarch user list' shows them", args[0])
 		}
 		u.Role, u.Token = fsm.Role(args[1]), nil
-		return carryOut(c, cl, admin.Request{UserPut: &fsm.UserPut{User: u, By: operator()}}, "user %s is %s", u.Name, u.Role)
+		return carryOut(c, cl, fsm.UserPut{User: u, By: operator()}, "user %s is %s", u.Name, u.Role)
 	})
 }

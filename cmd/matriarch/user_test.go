@@ -24,7 +24,7 @@ func TestUserAdd(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	put := f.got[0].UserPut.User
+	put := f.got[0].(fsm.UserPut).User
 	if !transport.SecretMatches(token.Secret, put.Token.Hash) || put.Token.ID != token.ID || put.Role != fsm.Operator || !put.Expires.Equal(viewtest.Now.Add(90*24*time.Hour)) || !put.Token.Expires.Equal(viewtest.Now.Add(time.Hour)) {
 		t.Errorf("%+v with token %+v", put, put.Token)
 	}
@@ -60,8 +60,8 @@ func TestUserAddAgain(t *testing.T) {
 		got := invoke(t, f, "", append([]string{"user", "add", "anna", "--role", "operator"}, tc.args...)...)
 		if got.code != tc.code || (len(f.got) == 1) != (tc.code == 0) {
 			t.Errorf("%s: %+v", tc.name, got)
-		} else if tc.code == 0 && !f.got[0].UserPut.User.Expires.Equal(tc.want) {
-			t.Errorf("%s: until %s, want %s", tc.name, f.got[0].UserPut.User.Expires, tc.want)
+		} else if tc.code == 0 && !f.got[0].(fsm.UserPut).User.Expires.Equal(tc.want) {
+			t.Errorf("%s: until %s, want %s", tc.name, f.got[0].(fsm.UserPut).User.Expires, tc.want)
 		}
 	}
 }

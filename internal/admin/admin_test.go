@@ -93,17 +93,20 @@ func TestBytes(t *testing.T) {
 	})
 }
 
-func TestRequestIsOneCommand(t *testing.T) {
-	for name, r := range map[string]admin.Request{
-		"none": {}, "two": {TokenDrop: &fsm.TokenDrop{ID: "a"}, NodeRemove: &fsm.NodeRemove{Node: "b"}},
+func TestDecodeCommand(t *testing.T) {
+	want := fsm.Command(fsm.GroupSet{Group: 1})
+	env, _ := fsm.Wrap(want)
+	if cmd, err := admin.DecodeCommand(env); err != nil || !cmp.Equal(want, cmd) {
+		t.Errorf("got %+v and %v", cmd, err)
+	}
+	for name, bad := range map[string]fsm.Envelope{
+		"none":    {},
+		"unknown": {Type: "future", Body: env.Body},
+		"newer":   {V: fsm.Protocol + 1, Type: env.Type, Body: env.Body},
 	} {
-		if cmd, err := r.Command(); err == nil {
+		if cmd, err := admin.DecodeCommand(bad); err == nil {
 			t.Errorf("%s: %v", name, cmd)
 		}
-	}
-	cmd, err := admin.Request{GroupSet: &fsm.GroupSet{Group: 1}}.Command()
-	if diff := cmp.Diff(fsm.Command(fsm.GroupSet{Group: 1}), cmd); err != nil || diff != "" {
-		t.Error(err, diff)
 	}
 }
 
@@ -219,7 +222,7 @@ func TestFailoverInsists(t *testing.T) {
 			if tc.free && tc.want == "old" {
 				failover.To = "unknown"
 			}
-			res, err := cl.Submit(t.Context(), admin.Request{OperationPut: &fsm.OperationPut{Operation: failover}})
+			res, err := cl.Submit(t.Context(), fsm.OperationPut{Operation: failover})
 			if err != nil || res.OK != (tc.want == "new") {
 				t.Fatalf("%+v, %v", res, err)
 			}
@@ -338,21 +341,21 @@ func TestClient(t *testing.T) {
 
 func testSubmit(t *testing.T, c *admin.Client, n *node) {
 	t.Helper()
-	res, err := c.Submit(t.Context(), admin.Request{NodeRemove: &fsm.NodeRemove{Node: "x"}})
+	res, err := c.Submit(t.Context(), fsm.NodeRemove{Node: "x"})
 	if err != nil || !res.OK {
 		t.Errorf("%+v, %v", res, err)
 	}
 	if diff := cmp.Diff(fsm.Command(fsm.NodeRemove{Node: "x"}), <-n.got); diff != "" {
 		t.Error(diff)
 	}
-	_, err = c.Submit(t.Context(), admin.Request{TokenDrop: &fsm.TokenDrop{ID: "x"}})
+	_, err = c.Submit(t.Context(), fsm.TokenDrop{ID: "x"})
 	<-n.got
 	if e, ok := errors.AsType[*transport.Error](err); !ok || e.Code != "no_leader" {
 		t.Errorf("error became %v", err)
 	}
 	// Only the tags of a node can be changed this way.
 	put := fsm.NodePut{Node: fsm.Node{ID: viewtest.Coord2, Name: "evil", Tags: fsm.Tags{NoSync: true}}}
-	if _, err := c.Submit(t.Context(), admin.Request{NodePut: &put}); err != nil {
+	if _, err := c.Submit(t.Context(), put); err != nil {
 		t.Fatal(err)
 	}
 	got := (<-n.got).(fsm.NodePut).Node
@@ -370,7 +373,7 @@ func testSubmit(t *testing.T, c *admin.Client, n *node) {
 		{fsm.GroupSet{Group: 1, Mode: fsm.Off, Strict: new(true), SyncCount: new(2)}, true},
 		{fsm.GroupSet{Group: 1, Paused: new(true)}, true},
 	} {
-		_, err := c.Submit(t.Context(), admin.Request{GroupSet: &p.set})
+		_, err := c.Submit(t.Context(), p.set)
 		if (err == nil) != p.ok || err != nil && !strings.Contains(err.Error(), "has 1 standbys that can confirm a commit, and each commit would wait for 2") {
 			t.Errorf("%+v: %v", p.set, err)
 		}

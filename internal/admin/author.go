@@ -3,7 +3,9 @@ package admin
 import (
 	"encoding/json"
 	"reflect"
+	"time"
 
+	"matriarch/fsm"
 	"matriarch/transport"
 )
 
@@ -15,15 +17,18 @@ func SetAuthor(user, call string, body json.RawMessage) (json.RawMessage, error)
 	if call != CallAdmin {
 		return body, nil
 	}
-	var r Request
-	if err := json.Unmarshal(body, &r); err != nil {
+	cmd, err := fsm.Decode(body)
+	if err != nil {
 		return nil, &transport.Error{Code: transport.CodeBadRequest, Message: "decode request: " + err.Error()}
 	}
-	setByFields(reflect.ValueOf(&r), user)
-	if r.OperationDrop != nil {
-		r.OperationDrop.Reason = "cancelled by " + user
+	if drop, ok := cmd.(fsm.OperationDrop); ok {
+		drop.Reason = "cancelled by " + user
+		cmd = drop
 	}
-	return json.Marshal(r)
+	settable := reflect.New(reflect.TypeOf(cmd)).Elem()
+	settable.Set(reflect.ValueOf(cmd))
+	setByFields(settable, user)
+	return fsm.Encode(settable.Interface().(fsm.Command), "", time.Time{})
 }
 
 // setByFields sets every string field named By in v and in the structs that v contains or points to.

@@ -1,24 +1,24 @@
 package admin
 
 import (
-	"encoding/json"
 	"strings"
 	"testing"
+	"time"
 
 	"matriarch/fsm"
 )
 
 func TestSetAuthorReplacesForgedNames(t *testing.T) {
 	const forged = "root@db1"
-	for _, r := range []Request{
-		{OperationPut: &fsm.OperationPut{Operation: fsm.Operation{By: forged}}},
-		{OperationDrop: &fsm.OperationDrop{Reason: "cancelled by " + forged}},
-		{GroupSet: &fsm.GroupSet{By: forged}},
-		{ParametersPut: &fsm.ParametersPut{By: forged}},
-		{UserPut: &fsm.UserPut{By: forged}},
-		{UserDrop: &fsm.UserDrop{By: forged}},
+	for _, r := range []fsm.Command{
+		fsm.OperationPut{Operation: fsm.Operation{By: forged}},
+		fsm.OperationDrop{Reason: "cancelled by " + forged},
+		fsm.GroupSet{By: forged},
+		fsm.ParametersPut{By: forged},
+		fsm.UserPut{By: forged},
+		fsm.UserDrop{By: forged},
 	} {
-		body, err := json.Marshal(r)
+		body, err := fsm.Encode(r, "", time.Time{})
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -321,7 +321,11 @@ func (c *Client) Cluster(ctx context.Context) (view.Status, error) {
 
 // Submit has a node that answers carry the request to the leader. A refusal is a Result, not an error. After an error the outcome is
 // open: it is never tried again elsewhere.
-func (c *Client) Submit(ctx context.Context, req Request) (fsm.Result, error) {
+func (c *Client) Submit(ctx context.Context, cmd fsm.Command) (fsm.Result, error) {
+	req, err := fsm.Wrap(cmd)
+	if err != nil {
+		return fsm.Result{}, err
+	}
 	r, err := c.first(ctx)
 	if err != nil {
 		return fsm.Result{}, err
@@ -338,7 +342,11 @@ func (c *Client) Submit(ctx context.Context, req Request) (fsm.Result, error) {
 
 // CheckPermission returns the error that Submit would return if the caller may not make the request. It changes
 // nothing.
-func (c *Client) CheckPermission(ctx context.Context, req Request) error {
+func (c *Client) CheckPermission(ctx context.Context, cmd fsm.Command) error {
+	req, err := fsm.Wrap(cmd)
+	if err != nil {
+		return err
+	}
 	r, err := c.first(ctx)
 	if err != nil {
 		return err

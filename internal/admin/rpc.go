@@ -32,7 +32,7 @@ const (
 	CallReload      = "reload"
 	CallOwn         = "own_parameters"
 
-	// CallCheckPermission takes the Request of CallAdmin and does nothing. It succeeds if the caller has permission.
+	// CallCheckPermission takes the fsm.Envelope of CallAdmin and does nothing. It succeeds if the caller has permission.
 	CallCheckPermission = "check_permission"
 )
 
@@ -92,67 +92,16 @@ type TransferRequest struct {
 	To fsm.NodeID `json:"to,omitempty"` // empty: the best one
 }
 
-// Request carries one command that an operator may give: exactly one field is set.
-type Request struct {
-	TokenPut        *fsm.TokenPut        `json:"token_put,omitempty"`
-	TokenDrop       *fsm.TokenDrop       `json:"token_drop,omitempty"`
-	NodePut         *fsm.NodePut         `json:"node_put,omitempty"` // tags only: a node is drained before it leaves
-	NodeRemove      *fsm.NodeRemove      `json:"node_remove,omitempty"`
-	OperationPut    *fsm.OperationPut    `json:"operation_put,omitempty"`
-	OperationDrop   *fsm.OperationDrop   `json:"operation_drop,omitempty"`
-	GroupSet        *fsm.GroupSet        `json:"group_set,omitempty"`
-	SettingsPut     *fsm.SettingsPut     `json:"settings_put,omitempty"`
-	SlotPut         *fsm.SlotPut         `json:"slot_put,omitempty"`
-	SlotDrop        *fsm.SlotDrop        `json:"slot_drop,omitempty"`
-	SlotClearUnsafe *fsm.SlotClearUnsafe `json:"slot_safe,omitempty"`
-	GateSet         *fsm.GateSet         `json:"gate_set,omitempty"`
-	ParametersPut   *fsm.ParametersPut   `json:"parameters_put,omitempty"`
-
-	MaintenanceSet   *fsm.MaintenanceSet   `json:"maintenance_set,omitempty"`
-	UserPut          *fsm.UserPut          `json:"user_put,omitempty"`
-	UserDrop         *fsm.UserDrop         `json:"user_drop,omitempty"`
-	BackupBegin      *fsm.BackupBegin      `json:"backup_begin,omitempty"`
-	RestoreBegin     *fsm.RestoreBegin     `json:"restore_begin,omitempty"`
-	RestoreTestBegin *fsm.RestoreTestBegin `json:"restore_test_begin,omitempty"`
-	RestoreMove      *fsm.RestoreMove      `json:"restore_move,omitempty"` // to give one up
-}
-
-// Command is the one command of the request.
-func (r Request) Command() (fsm.Command, error) {
-	var out []fsm.Command
-	add(&out, r.TokenPut)
-	add(&out, r.TokenDrop)
-	add(&out, r.NodePut)
-	add(&out, r.NodeRemove)
-	add(&out, r.OperationPut)
-	add(&out, r.OperationDrop)
-	add(&out, r.GroupSet)
-	add(&out, r.SettingsPut)
-	add(&out, r.SlotPut)
-	add(&out, r.SlotDrop)
-	add(&out, r.SlotClearUnsafe)
-	add(&out, r.GateSet)
-	add(&out, r.ParametersPut)
-	add(&out, r.MaintenanceSet)
-	add(&out, r.UserPut)
-	add(&out, r.UserDrop)
-	add(&out, r.BackupBegin)
-	add(&out, r.RestoreBegin)
-	add(&out, r.RestoreTestBegin)
-	add(&out, r.RestoreMove)
-	if len(out) != 1 {
+// DecodeCommand returns the command that a client has sent. Only the type, version and body of the envelope count.
+func DecodeCommand(env fsm.Envelope) (fsm.Command, error) {
+	cmd, err := env.Command()
+	if err != nil {
 		return nil, &transport.Error{
-			Code: transport.CodeBadRequest, Message: fmt.Sprintf("request holds %d commands that this version knows, not one", len(out)),
+			Code: transport.CodeBadRequest, Message: "decode request: " + err.Error(),
 			Hint: "use the same version of matriarch on the command line and on the nodes",
 		}
 	}
-	return out[0], nil
-}
-
-func add[C fsm.Command](out *[]fsm.Command, c *C) {
-	if c != nil {
-		*out = append(*out, *c)
-	}
+	return cmd, nil
 }
 
 // Register adds the calls to a node's RPC server. redact removes from a status what an arbiter may not see.
@@ -164,11 +113,11 @@ func Register(rpc *transport.RPCServer, src Source, redact func(view.Status) vie
 		return src.Status(ctx).Public(), nil
 	}
 	transport.Register(rpc, CallStatus, status)
-	transport.Register(rpc, CallCheckPermission, func(context.Context, transport.Peer, Request) (struct{}, error) {
+	transport.Register(rpc, CallCheckPermission, func(context.Context, transport.Peer, fsm.Envelope) (struct{}, error) {
 		return struct{}{}, nil
 	})
-	transport.Register(rpc, CallAdmin, func(ctx context.Context, _ transport.Peer, req Request) (fsm.Result, error) {
-		cmd, err := req.Command()
+	transport.Register(rpc, CallAdmin, func(ctx context.Context, _ transport.Peer, req fsm.Envelope) (fsm.Result, error) {
+		cmd, err := DecodeCommand(req)
 		if err != nil {
 			return fsm.Result{}, err
 		}

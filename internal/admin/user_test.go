@@ -66,7 +66,7 @@ func TestUserNeedsOneNode(t *testing.T) {
 	if err := c.RestartStandby(t.Context(), st.State.Nodes[viewtest.Work1]); err != nil {
 		t.Error(err)
 	}
-	if res, err := c.Submit(t.Context(), admin.Request{TokenDrop: &fsm.TokenDrop{}}); err != nil || !res.OK {
+	if res, err := c.Submit(t.Context(), fsm.TokenDrop{}); err != nil || !res.OK {
 		t.Error(res, err)
 	}
 	mu.Lock()

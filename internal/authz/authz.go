@@ -106,9 +106,9 @@ func CheckCommand(r Request, c fsm.Command) (Rule, error) {
 func decodeCommand(call string, body json.RawMessage) (c fsm.Command, err error) {
 	switch call {
 	case admin.CallAdmin, admin.CallCheckPermission:
-		var request admin.Request
-		if err = json.Unmarshal(body, &request); err == nil {
-			return request.Command()
+		var env fsm.Envelope
+		if err = json.Unmarshal(body, &env); err == nil {
+			return decodeUserCommand(env)
 		}
 	case consensus.CallPropose:
 		var request consensus.ProposeRequest
@@ -191,9 +191,4 @@ func ifBody[T any](covers func(Request, T) bool) func(Request, any) bool {
 		var body T
 		return json.Unmarshal(content.(json.RawMessage), &body) == nil && covers(r, body)
 	}
-}
-
-// ifCommand makes the condition of a command's rule.
-func ifCommand[C fsm.Command](covers func(Request, C) bool) func(Request, any) bool {
-	return func(r Request, content any) bool { return covers(r, content.(C)) }
 }

@@ -17,6 +17,9 @@ import (
 
 func marshal(t *testing.T, v any) json.RawMessage {
 	t.Helper()
+	if c, ok := v.(fsm.Command); ok {
+		return propose(t, c).Data
+	}
 	b, err := json.Marshal(v)
 	if err != nil {
 		t.Fatal(err)
@@ -40,8 +43,8 @@ func edited(name, value string) fsm.Parameters {
 	return p
 }
 
-func put(p fsm.Parameters) admin.Request {
-	return admin.Request{ParametersPut: &fsm.ParametersPut{Scope: fsm.EveryServer, Base: 3, Parameters: p}}
+func put(p fsm.Parameters) fsm.ParametersPut {
+	return fsm.ParametersPut{Scope: fsm.EveryServer, Base: 3, Parameters: p}
 }
 
 // lowestRole returns the lowest role that may make a call, or "" if no user may.
@@ -91,18 +94,18 @@ func TestRolesForParameters(t *testing.T) {
 }
 
 func TestRolesForRequests(t *testing.T) {
-	operation := func(op fsm.Operation) admin.Request {
-		return admin.Request{OperationPut: &fsm.OperationPut{Operation: op}}
+	operation := func(op fsm.Operation) fsm.Command {
+		return fsm.OperationPut{Operation: op}
 	}
-	slot := func(plugin string) admin.Request {
-		return admin.Request{SlotPut: &fsm.SlotPut{Slot: fsm.Slot{Type: fsm.Logical, Plugin: plugin}}}
+	slot := func(plugin string) fsm.Command {
+		return fsm.SlotPut{Slot: fsm.Slot{Type: fsm.Logical, Plugin: plugin}}
 	}
 	futureBase, extendedTrial := put(edited("work_mem", "8MB")), put(edited("work_mem", "4MB"))
-	futureBase.ParametersPut.Base++
-	extendedTrial.ParametersPut.Parameters.Until = time.Unix(1e9, 0)
+	futureBase.Base++
+	extendedTrial.Parameters.Until = time.Unix(1e9, 0)
 	onTrial := edited("work_mem", "4MB")
 	onTrial.Tried = maps.Clone(onTrial.Values)
-	restore := admin.Request{RestoreBegin: &fsm.RestoreBegin{}}
+	restore := fsm.RestoreBegin{}
 	program := admin.BackupsRequest{Do: admin.BackupsCheck, By: fsm.Backups{Tool: "/tmp/x"}}
 	for _, tc := range []struct {
 		name, call string
@@ -117,7 +120,7 @@ func TestRolesForRequests(t *testing.T) {
 		{"accepted loss", admin.CallAdmin, operation(fsm.Operation{AcceptLoss: true}), fsm.Admin},
 		{"trusted directory", admin.CallAdmin, operation(fsm.Operation{Trust: true}), fsm.Admin},
 		{"internal field", admin.CallAdmin, operation(fsm.Operation{WALCompared: true}), fsm.Admin},
-		{"asynchronous mode", admin.CallAdmin, admin.Request{GroupSet: &fsm.GroupSet{Mode: fsm.Off}}, fsm.Admin},
+		{"asynchronous mode", admin.CallAdmin, fsm.GroupSet{Mode: fsm.Off}, fsm.Admin},
 		{"base in the future", admin.CallAdmin, futureBase, fsm.Admin},
 		{"longer trial of a program", admin.CallAdmin, extendedTrial, fsm.Admin},
 		{"validation of a program on trial", admin.CallJudge, onTrial, fsm.Admin},
@@ -126,7 +129,7 @@ func TestRolesForRequests(t *testing.T) {
 		{"backup program", admin.CallBackups, program, fsm.Admin},
 		{"unknown action", admin.CallCitus, admin.CitusRequest{Do: "future"}, ""},
 		{"unknown call", "future", struct{}{}, ""},
-		{"no command", admin.CallAdmin, admin.Request{}, ""},
+		{"no command", admin.CallAdmin, fsm.Envelope{}, ""},
 		{"proposal", consensus.CallPropose, propose(t, fsm.BackupBegin{}), ""},
 	} {
 		if got := lowestRole(t, stateWithSecret(), tc.call, tc.body); got != tc.want {
@@ -143,7 +146,7 @@ func TestOperatorCannotClaimToUndoAdminChange(t *testing.T) {
 	}
 	for undoes, want := range map[uint64]fsm.Role{1: fsm.Admin, 2: fsm.Admin, 3: fsm.Operator} {
 		request := put(edited("work_mem", "8MB"))
-		request.ParametersPut.Undoes = undoes
+		request.Undoes = undoes
 		if got := lowestRole(t, s, admin.CallAdmin, request); got != want {
 			t.Errorf("undoing revision %d requires %q, want %q", undoes, got, want)
 		}
@@ -202,7 +205,7 @@ func TestRefusalConfirmsNoGuess(t *testing.T) {
 }
 
 func TestRefusalNamesTheRoleOfTheCommand(t *testing.T) {
-	removal := marshal(t, admin.Request{NodeRemove: &fsm.NodeRemove{Node: viewtest.Coord2}})
+	removal := marshal(t, fsm.NodeRemove{Node: viewtest.Coord2})
 	_, err := CheckCall(Request{Caller: Viewer, State: stateWithSecret()}, admin.CallAdmin, removal)
 	if err == nil || !strings.Contains(err.Error(), "requires the admin role") {
 		t.Errorf("got %v", err)
@@ -220,9 +223,25 @@ func TestEveryCommandHasARule(t *testing.T) {
 	}
 }
 
+func TestAdminCallCarriesOnlyUserCommands(t *testing.T) {
+	want := strings.Fields(`backup_begin gate_set group_set maintenance_set node_put node_remove operation_drop
+		operation_put parameters_put restore_begin restore_move restore_test_begin settings_put slot_drop slot_put
+		slot_safe token_drop token_put user_drop user_put`)
+	var got []string
+	for _, kind := range fsm.CommandKinds() {
+		body := marshal(t, fsm.Envelope{Type: kind, Body: []byte("{}")})
+		if _, err := CheckCall(Request{Caller: DatabaseNode, State: stateWithSecret()}, admin.CallAdmin, body); err == nil {
+			got = append(got, kind)
+		}
+	}
+	if !slices.Equal(got, want) {
+		t.Errorf("the call accepts\n%v\nwant\n%v", got, want)
+	}
+}
+
 func TestOnlyRealRequestsAreAudited(t *testing.T) {
 	r := Request{Caller: Admin, State: stateWithSecret()}
-	removal := marshal(t, admin.Request{NodeRemove: &fsm.NodeRemove{Node: "\nforged line"}})
+	removal := marshal(t, fsm.NodeRemove{Node: "\nforged line"})
 	wantAudits := map[string]string{admin.CallAdmin: "removal of an unknown node", admin.CallCheckPermission: ""}
 	for call, want := range wantAudits {
 		if rule, err := CheckCall(r, call, removal); err != nil || rule.Audit != want {

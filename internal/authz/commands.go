@@ -1,118 +1,117 @@
 package authz
 
 import (
+	"fmt"
 	"reflect"
 	"slices"
 
 	"matriarch/fsm"
+	"matriarch/internal/admin"
 )
 
 // commandRules is the part of the permission table for the commands of the state machine. A condition for operators
 // names the fields that they may set, so that a new field requires the admin role until it is added here.
 var commandRules = []Rule{
-	{
-		Name: "operation_put", Purpose: "switch over, fail over or restart", Allowed: operatorLevel,
-		covers: ifCommand(setsOnlyOperatorFields),
-	},
-	{Name: "operation_put", Purpose: "accept data loss, or trust a data directory", Allowed: adminLevel},
-	{
-		Name: "operation_drop", Purpose: "cancel an operation", Allowed: operatorLevel,
-		covers: ifCommand(func(_ Request, c fsm.OperationDrop) bool { return c.Cancel }),
-	},
-	{Name: "operation_drop", Purpose: "abort an operation in any phase", Allowed: DatabaseNode},
-	{
-		Name: "group_set", Purpose: "turn automatic failover off or on", Allowed: operatorLevel,
-		covers: ifCommand(func(_ Request, c fsm.GroupSet) bool {
-			return c == fsm.GroupSet{Group: c.Group, Paused: c.Paused, By: c.By}
-		}),
-	},
-	{Name: "group_set", Purpose: "change other settings of a group", Allowed: adminLevel},
-	{
-		Name: "parameters_put", Purpose: "change allow-listed parameters", Allowed: operatorLevel,
-		covers: ifCommand(changesOnlyAllowedParameters),
-	},
-	{Name: "parameters_put", Purpose: "change other parameters or access rules", Allowed: adminLevel},
-	{
-		Name: "maintenance_set", Purpose: "begin or end a maintenance", Allowed: operatorLevel,
-		covers: ifCommand(func(_ Request, c fsm.MaintenanceSet) bool {
-			return c == fsm.MaintenanceSet{Group: c.Group, On: c.On, For: c.For, By: c.By, Number: c.Number}
-		}),
-	},
-	{Name: "maintenance_set", Purpose: "name the next primary, or accept data loss", Allowed: adminLevel},
-	{
-		Name: "slot_put", Purpose: "add a physical slot, or one with an allow-listed plugin", Allowed: operatorLevel,
-		Audit: "permanent replication slot",
-		covers: ifCommand(func(_ Request, c fsm.SlotPut) bool {
+	allowIf(operatorLevel, "switch over, fail over or restart", setsOnlyOperatorFields),
+	allow[fsm.OperationPut](adminLevel, "accept data loss, or trust a data directory"),
+	allowIf(operatorLevel, "cancel an operation", func(_ Request, c fsm.OperationDrop) bool { return c.Cancel }),
+	allow[fsm.OperationDrop](DatabaseNode, "abort an operation in any phase"),
+	allowIf(operatorLevel, "turn automatic failover off or on", func(_ Request, c fsm.GroupSet) bool {
+		return c == fsm.GroupSet{Group: c.Group, Paused: c.Paused, By: c.By}
+	}),
+	allow[fsm.GroupSet](adminLevel, "change other settings of a group"),
+	allowIf(operatorLevel, "change allow-listed parameters", changesOnlyAllowedParameters),
+	allow[fsm.ParametersPut](adminLevel, "change other parameters or access rules"),
+	allowIf(operatorLevel, "begin or end a maintenance", func(_ Request, c fsm.MaintenanceSet) bool {
+		return c == fsm.MaintenanceSet{Group: c.Group, On: c.On, For: c.For, By: c.By, Number: c.Number}
+	}),
+	allow[fsm.MaintenanceSet](adminLevel, "name the next primary, or accept data loss"),
+	allowIf(operatorLevel, "add a physical slot, or one with an allow-listed plugin",
+		func(_ Request, c fsm.SlotPut) bool {
 			return c.Slot.Plugin == "" || slices.Contains(operatorPlugins, c.Slot.Plugin)
-		}),
-	},
-	{
-		Name: "slot_put", Purpose: "add a slot with another plugin", Allowed: adminLevel,
-		Audit: "permanent replication slot",
-	},
-	{Name: "slot_drop", Purpose: "drop a slot", Allowed: operatorLevel, Audit: "end of a permanent replication slot"},
-	{
-		Name: "slot_safe", Purpose: "clear the report of an unsafe slot", Allowed: operatorLevel,
-		Audit: "end of the report of an unsafe slot",
-	},
-	{Name: "backup_begin", Purpose: "create a backup", Allowed: operatorLevel},
-	{Name: "restore_test_begin", Purpose: "test a restore", Allowed: operatorLevel, Audit: "restore test"},
-	{Name: "restore_begin", Purpose: "restore to a point in time", Allowed: adminLevel},
-	{Name: "restore_move", Purpose: "abort or advance a restore", Allowed: adminLevel, Audit: "end of a restore"},
-	{
-		Name: "settings_put", Purpose: "change the cluster's settings", Allowed: adminLevel,
-		Audit: "change of the cluster's settings",
-	},
-	{Name: "token_put", Purpose: "create a join token", Allowed: adminLevel, Audit: "join token"},
-	{Name: "token_drop", Purpose: "revoke a join token", Allowed: adminLevel, Audit: "end of a join token"},
-	{Name: "user_put", Purpose: "add or change a user", Allowed: adminLevel},
-	{Name: "user_drop", Purpose: "remove a user", Allowed: adminLevel},
-	{Name: "gate_set", Purpose: "finish an upgrade", Allowed: adminLevel, Audit: "end of the upgrade"},
-	{
-		Name: "node_put", Purpose: "update an arbiter's entry (an arbiter: only its own)",
-		Allowed: adminLevel | arbiters,
-		Audit:   "change of the tags of",
-		covers: ifCommand(func(r Request, c fsm.NodePut) bool {
+		}).auditedAs("permanent replication slot"),
+	allow[fsm.SlotPut](adminLevel, "add a slot with another plugin").auditedAs("permanent replication slot"),
+	allow[fsm.SlotDrop](operatorLevel, "drop a slot").auditedAs("end of a permanent replication slot"),
+	allow[fsm.SlotClearUnsafe](operatorLevel, "clear the report of an unsafe slot").
+		auditedAs("end of the report of an unsafe slot"),
+	allow[fsm.BackupBegin](operatorLevel, "create a backup"),
+	allow[fsm.RestoreTestBegin](operatorLevel, "test a restore").auditedAs("restore test"),
+	allow[fsm.RestoreBegin](adminLevel, "restore to a point in time"),
+	allow[fsm.RestoreMove](adminLevel, "abort or advance a restore").auditedAs("end of a restore"),
+	allow[fsm.SettingsPut](adminLevel, "change the cluster's settings").auditedAs("change of the cluster's settings"),
+	allow[fsm.TokenPut](adminLevel, "create a join token").auditedAs("join token"),
+	allow[fsm.TokenDrop](adminLevel, "revoke a join token").auditedAs("end of a join token"),
+	allow[fsm.UserPut](adminLevel, "add or change a user"),
+	allow[fsm.UserDrop](adminLevel, "remove a user"),
+	allow[fsm.GateSet](adminLevel, "finish an upgrade").auditedAs("end of the upgrade"),
+	allowIf(adminLevel|arbiters, "update an arbiter's entry (an arbiter: only its own)",
+		func(r Request, c fsm.NodePut) bool {
 			_, isNameAnID := r.State.Nodes[fsm.NodeID(c.Node.Name)] // Commands would mistake the name for that node.
 			return c.Node.ID == r.From && !isNameAnID && c.Node.Arbiter() && c.Node.Postgres == ""
-		}),
-	},
-	{Name: "node_put", Purpose: "update any other entry", Allowed: adminLevel, Audit: "change of the tags of"},
-	{
-		Name: "node_remove", Purpose: "remove a node (an arbiter: only itself)", Allowed: adminLevel | arbiters,
-		Audit:  "removal of",
-		covers: ifCommand(func(r Request, c fsm.NodeRemove) bool { return c.Node == r.From }),
-	},
-	{Name: "node_remove", Purpose: "remove any other node", Allowed: adminLevel, Audit: "removal of"},
+		}).auditedAs("change of the tags of"),
+	allow[fsm.NodePut](adminLevel, "update any other entry").auditedAs("change of the tags of"),
+	allowIf(adminLevel|arbiters, "remove a node (an arbiter: only itself)",
+		func(r Request, c fsm.NodeRemove) bool { return c.Node == r.From }).
+		auditedAs("removal of"),
+	allow[fsm.NodeRemove](adminLevel, "remove any other node").auditedAs("removal of"),
 
-	{Name: "join", Purpose: "add a host that has shown a join token", Allowed: DatabaseNode},
-	{Name: "user_login", Purpose: "record the key of a user who has shown a token", Allowed: DatabaseNode},
-	{Name: "asked", Purpose: "record a user's request in the history", Allowed: DatabaseNode},
-	{Name: "claim", Purpose: "claim the right to run initdb", Allowed: DatabaseNode},
-	{Name: "initialised", Purpose: "record a group's system identifier", Allowed: DatabaseNode},
-	{Name: "grant", Purpose: "grant a lease", Allowed: DatabaseNode},
-	{Name: "release", Purpose: "release a lease", Allowed: DatabaseNode},
-	{Name: "revoke", Purpose: "revoke a lease", Allowed: DatabaseNode},
-	{Name: "promoted", Purpose: "record a new timeline", Allowed: DatabaseNode},
-	{Name: "sync_propose", Purpose: "begin a change of the synchronous standbys", Allowed: DatabaseNode},
-	{Name: "sync_confirm", Purpose: "complete a change of the synchronous standbys", Allowed: DatabaseNode},
-	{Name: "sync_overridden", Purpose: "record an override of synchronous_standby_names", Allowed: DatabaseNode},
-	{Name: "eligible_set", Purpose: "make members eligible in failsafe mode", Allowed: DatabaseNode},
-	{Name: "operation_move", Purpose: "advance an operation", Allowed: DatabaseNode},
-	{Name: "timed", Purpose: "record how long a failover took", Allowed: DatabaseNode},
-	{Name: "maintenance_over", Purpose: "record that a maintenance has ended", Allowed: DatabaseNode},
-	{Name: "slot_made", Purpose: "record that a slot exists", Allowed: DatabaseNode},
-	{Name: "backup_over", Purpose: "record the result of a backup", Allowed: DatabaseNode},
-	{Name: "restore_test_over", Purpose: "record the result of a restore test", Allowed: DatabaseNode},
-	{Name: "archive_checked", Purpose: "record the contents of the repository", Allowed: DatabaseNode},
-	{Name: "point_made", Purpose: "record a restore point", Allowed: DatabaseNode},
-	{Name: "superseded", Purpose: "stop this cluster after a recovery elsewhere", Allowed: DatabaseNode},
+	allow[fsm.Join](DatabaseNode, "add a host that has shown a join token"),
+	allow[fsm.UserLogin](DatabaseNode, "record the key of a user who has shown a token"),
+	allow[fsm.Asked](DatabaseNode, "record a user's request in the history"),
+	allow[fsm.Claim](DatabaseNode, "claim the right to run initdb"),
+	allow[fsm.Initialised](DatabaseNode, "record a group's system identifier"),
+	allow[fsm.GrantCmd](DatabaseNode, "grant a lease"),
+	allow[fsm.Release](DatabaseNode, "release a lease"),
+	allow[fsm.Revoke](DatabaseNode, "revoke a lease"),
+	allow[fsm.Promoted](DatabaseNode, "record a new timeline"),
+	allow[fsm.SyncPropose](DatabaseNode, "begin a change of the synchronous standbys"),
+	allow[fsm.SyncConfirm](DatabaseNode, "complete a change of the synchronous standbys"),
+	allow[fsm.SyncOverridden](DatabaseNode, "record an override of synchronous_standby_names"),
+	allow[fsm.EligibleSet](DatabaseNode, "make members eligible in failsafe mode"),
+	allow[fsm.OperationMove](DatabaseNode, "advance an operation"),
+	allow[fsm.Timed](DatabaseNode, "record how long a failover took"),
+	allow[fsm.MaintenanceOver](DatabaseNode, "record that a maintenance has ended"),
+	allow[fsm.SlotMade](DatabaseNode, "record that a slot exists"),
+	allow[fsm.BackupOver](DatabaseNode, "record the result of a backup"),
+	allow[fsm.RestoreTestOver](DatabaseNode, "record the result of a restore test"),
+	allow[fsm.ArchiveChecked](DatabaseNode, "record the contents of the repository"),
+	allow[fsm.PointMade](DatabaseNode, "record a restore point"),
+	allow[fsm.Superseded](DatabaseNode, "stop this cluster after a recovery elsewhere"),
 
 	// Only the Raft leader itself appends these commands. No caller can propose them.
-	{Name: "bootstrap", Purpose: "begin the Raft log"},
-	{Name: "recovered", Purpose: "begin a new incarnation"},
-	{Name: "tick", Purpose: "renew leases and record reports"},
-	{Name: "expire", Purpose: "end a lease whose time is over"},
+	allow[fsm.Bootstrap](0, "begin the Raft log"),
+	allow[fsm.Recovered](0, "begin a new incarnation"),
+	allow[fsm.Tick](0, "renew leases and record reports"),
+	allow[fsm.Expire](0, "end a lease whose time is over"),
+}
+
+// allow returns a rule that covers every command of type C.
+func allow[C fsm.Command](allowed Caller, purpose string) Rule {
+	var c C
+	return Rule{Name: c.Kind(), Purpose: purpose, Allowed: allowed}
+}
+
+// allowIf returns a rule that covers the commands of type C that meet a condition.
+func allowIf[C fsm.Command](allowed Caller, purpose string, covers func(Request, C) bool) Rule {
+	rule := allow[C](allowed, purpose)
+	rule.covers = func(r Request, content any) bool { return covers(r, content.(C)) }
+	return rule
+}
+
+func (r Rule) auditedAs(text string) Rule {
+	r.Audit = text
+	return r
+}
+
+// decodeUserCommand returns the command of an administrative call. Such a call may carry only the kinds of commands that
+// some user may send, even if the caller is a node.
+func decodeUserCommand(env fsm.Envelope) (fsm.Command, error) {
+	isForUsers := func(rule Rule) bool { return rule.Name == env.Type && rule.Allowed&Admin != 0 }
+	c, err := admin.DecodeCommand(env)
+	if err == nil && !slices.ContainsFunc(commandRules, isForUsers) {
+		return nil, deny(0, 0, fmt.Sprintf("%q as an administrative command", env.Type))
+	}
+	return c, err
 }
 
 func setsOnlyOperatorFields(_ Request, c fsm.OperationPut) bool {

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"reflect"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -84,18 +83,16 @@ func TestPermissionTable(t *testing.T) {
 	for _, rule := range authz.CommandRules() {
 		for _, c := range bed.callers {
 			data := fmt.Appendf(nil, `{"type":%q,"body":%s}`, rule.Name, exampleFor(t, authz.CommandRules(), rule, c))
-			command, err := fsm.Decode(data)
-			if err != nil {
-				t.Fatal(err)
+			request := consensus.ProposeRequest{Data: data}
+			bed.expect(c, rule, consensus.CallPropose, request, rule.Allowed&allowedCallers[consensus.CallPropose])
+			allowed := rule.Allowed
+			if !slices.ContainsFunc(authz.CommandRules(), func(r authz.Rule) bool {
+				return r.Name == rule.Name && r.Allowed&authz.Admin != 0
+			}) {
+				allowed = 0
 			}
-			requests := map[string]any{consensus.CallPropose: consensus.ProposeRequest{Data: data}}
-			if request, ok := wrapInAdminRequest(command); ok {
-				requests[admin.CallAdmin], requests[admin.CallCheckPermission] = request, request
-			} else if rule.Allowed&authz.Admin != 0 {
-				t.Errorf("%s is allowed for users, but admin.Request cannot carry it", rule.Name)
-			}
-			for call, request := range requests {
-				bed.expect(c, rule, call, request, rule.Allowed&allowedCallers[call])
+			for _, call := range []string{admin.CallAdmin, admin.CallCheckPermission} {
+				bed.expect(c, rule, call, json.RawMessage(data), allowed&allowedCallers[call])
 			}
 		}
 	}
@@ -110,17 +107,6 @@ func exampleFor(t *testing.T, table []authz.Rule, rule authz.Rule, c testCaller)
 		t.Fatalf("add an example for the rule %q", rule.Purpose)
 	}
 	return json.RawMessage("{}")
-}
-
-func wrapInAdminRequest(c fsm.Command) (r admin.Request, ok bool) {
-	for _, field := range reflect.ValueOf(&r).Elem().Fields() {
-		if field.Type().Elem() == reflect.TypeOf(c) {
-			field.Set(reflect.New(reflect.TypeOf(c)))
-			field.Elem().Set(reflect.ValueOf(c))
-			return r, true
-		}
-	}
-	return r, false
 }
 
 type testCaller struct {

@@ -2,6 +2,7 @@ package e2e
 
 import (
 	"crypto/tls"
+	"encoding/json"
 	"net"
 	"os"
 	"path/filepath"
@@ -132,9 +133,9 @@ func attackWithArbiterKey(t *testing.T, c *cluster.Cluster, arbiter, target *clu
 		call    string
 		request any
 	}{
-		{admin.CallAdmin, admin.Request{UserPut: &fsm.UserPut{User: eve}}},
+		{admin.CallAdmin, json.RawMessage(propose(fsm.UserPut{User: eve}).Data)},
 		{consensus.CallPropose, propose(fsm.UserLogin{Token: token.ID, Key: "sha256:00"})},
-		{admin.CallAdmin, admin.Request{TokenPut: &fsm.TokenPut{Token: token}}},
+		{admin.CallAdmin, json.RawMessage(propose(fsm.TokenPut{Token: token}).Data)},
 		{consensus.CallPropose, propose(fsm.NodePut{Node: moved})},
 		{admin.CallPage, admin.PageRequest{By: "root@n1"}},
 		{admin.CallOwn, struct{}{}},
