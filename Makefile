@@ -104,7 +104,7 @@ chaos: deps build ## break five nodes at random, in network namespaces, as root:
 	@bin/chaos -minutes $(MINUTES) -seed $(SEED) -scenario '$(SCENARIO)' -out chaos-out
 
 # Everything that reads what a stranger, another node or a foreign file wrote: folder and target.
-FUZZ := transport:FuzzMuxGarbage transport:FuzzRPCBody transport:FuzzJoin transport:FuzzParseToken consensus:FuzzGossipMeta consensus:FuzzCalls fsm:FuzzApply \
+FUZZ := transport:FuzzMuxGarbage transport:FuzzRPCBody transport:FuzzJoin transport/pki:FuzzParseToken consensus:FuzzGossipMeta consensus:FuzzCalls fsm:FuzzApply \
 	internal/config:FuzzParse internal/api:FuzzRESTBodies internal/proxy:FuzzReadHeader internal/proxy:FuzzReadPacket internal/proxy:FuzzReadAnswer \
 	pgmanager/pgconf:FuzzParseControlData pgmanager/pgconf:FuzzParseHistory pgmanager/pgconf:FuzzParseFormats \
 	pgmanager/pgconf:FuzzParseFile pgmanager/pgconf:FuzzParseConninfo pgmanager/pgconf:FuzzHostileWAL

@@ -9,13 +9,14 @@ import (
 	"matriarch/consensus/lease"
 	"matriarch/fsm"
 	"matriarch/transport"
+	"matriarch/transport/pki"
 )
 
 // TestArbiterCannotRenewLeaseUnlessItLeads has a node that knows no leader ask its only peer, an arbiter that lies.
 func TestArbiterCannotRenewLeaseUnlessItLeads(t *testing.T) {
 	bubble(t, func(t *testing.T, h *harness) {
 		const addr = "arbiter:7400"
-		key, csr, errKey := transport.NewKeyAndCSR()
+		key, csr, errKey := pki.NewKeyAndCSR()
 		cert, errCert := h.ca.SignArbiterCSR(csr, "arbiter", "arbiter", time.Now())
 		identity, errIdentity := transport.NewNodeTLS(cert, key, h.ca.CertPEM(), h.inc)
 		mux, errListen := transport.Listen(h.network(addr), addr, transport.ServerConfig{Identity: identity})

@@ -19,6 +19,8 @@ import (
 	"matriarch/consensus/lease"
 	"matriarch/fsm"
 	"matriarch/transport"
+	"matriarch/transport/pki"
+	"matriarch/transport/transporttest"
 )
 
 const clusterID = "0c0c0c0c-0000-4000-8000-000000000001"
@@ -26,8 +28,8 @@ const clusterID = "0c0c0c0c-0000-4000-8000-000000000001"
 // harness runs nodes over one network, which is a FakeNet in bubbles.
 type harness struct {
 	t       *testing.T
-	fake    *transport.FakeNet // nil: real TCP
-	ca      *transport.CA
+	fake    *transporttest.FakeNet // nil: real TCP
+	ca      *pki.CA
 	inc     uint64
 	started time.Time
 	timing  Timing
@@ -57,14 +59,14 @@ func bubble(t *testing.T, f func(t *testing.T, h *harness)) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
 		h := newHarness(t)
-		h.fake = transport.NewFakeNet()
+		h.fake = transporttest.NewFakeNet()
 		defer h.close()
 		f(t, h)
 	})
 }
 
 func newHarness(t *testing.T) *harness {
-	ca, err := transport.NewCA(clusterID, time.Now())
+	ca, err := pki.NewCA(clusterID, time.Now())
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -77,7 +79,7 @@ func newHarness(t *testing.T) *harness {
 
 func (h *harness) identity(id fsm.NodeID) *transport.NodeTLS {
 	h.t.Helper()
-	key, csr, err := transport.NewKeyAndCSR()
+	key, csr, err := pki.NewKeyAndCSR()
 	if err != nil {
 		h.t.Fatal(err)
 	}

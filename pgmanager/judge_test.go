@@ -16,7 +16,7 @@ import (
 
 	"matriarch/pgmanager/pgconf"
 	"matriarch/test/harness/turn"
-	"matriarch/transport"
+	"matriarch/transport/pki"
 )
 
 // TestGivenParameters: PostgreSQL judges what operators set before it is set, the node's own configuration stands above it, and a mistake that gets
@@ -105,7 +105,7 @@ func TestGivenParameters(t *testing.T) {
 // same starts with what it had, and lets go of that with its next restart.
 func TestStartJudgesReloads(t *testing.T) {
 	p := primary(t)
-	cert, key := issue(t, newCA(t, testCluster), transport.PostgresCert{NodeID: string(p.id), Hosts: []string{p.cfg.Host}}, time.Now())
+	cert, key := issue(t, newCA(t, testCluster), pki.PostgresCert{NodeID: string(p.id), Hosts: []string{p.cfg.Host}}, time.Now())
 	p.must(p.os.Do(func() error {
 		return errors.Join(os.WriteFile(filepath.Join(p.cfg.DataDir, "server.crt"), cert, 0o600), os.WriteFile(filepath.Join(p.cfg.DataDir, "server.key"), key, 0o600))
 	}))

@@ -20,14 +20,14 @@ import (
 	"matriarch/fsm"
 	"matriarch/pgmanager/pgconf"
 	"matriarch/test/harness/turn"
-	"matriarch/transport"
+	"matriarch/transport/pki"
 )
 
 const testCluster = "0aaaaaaa-0000-4000-8000-000000000001"
 
-func newCA(t *testing.T, cluster string) *transport.CA {
+func newCA(t *testing.T, cluster string) *pki.CA {
 	t.Helper()
-	ca, err := transport.NewCA(cluster, time.Now())
+	ca, err := pki.NewCA(cluster, time.Now())
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -35,7 +35,7 @@ func newCA(t *testing.T, cluster string) *transport.CA {
 }
 
 // issue makes a certificate as of a moment.
-func issue(t *testing.T, ca *transport.CA, p transport.PostgresCert, now time.Time) (cert, key []byte) {
+func issue(t *testing.T, ca *pki.CA, p pki.PostgresCert, now time.Time) (cert, key []byte) {
 	t.Helper()
 	cert, key, err := ca.IssuePostgres(p, now)
 	if err != nil {
@@ -45,13 +45,13 @@ func issue(t *testing.T, ca *transport.CA, p transport.PostgresCert, now time.Ti
 }
 
 // install gives a node all certificates of a CA.
-func (n *node) install(ca *transport.CA, revoked ...string) {
+func (n *node) install(ca *pki.CA, revoked ...string) {
 	n.t.Helper()
 	id := string(n.id)
 	f := TLSFiles{CA: ca.CertPEM()}
-	f.ServerCert, f.ServerKey = issue(n.t, ca, transport.PostgresCert{NodeID: id, Hosts: []string{n.cfg.Host}}, time.Now())
-	f.SuperuserCert, f.SuperuserKey = issue(n.t, ca, transport.PostgresCert{NodeID: id, Role: n.cfg.Superuser}, time.Now())
-	f.ReplicationCert, f.ReplicationKey = issue(n.t, ca, transport.PostgresCert{NodeID: id, Role: n.cfg.ReplicationUser}, time.Now())
+	f.ServerCert, f.ServerKey = issue(n.t, ca, pki.PostgresCert{NodeID: id, Hosts: []string{n.cfg.Host}}, time.Now())
+	f.SuperuserCert, f.SuperuserKey = issue(n.t, ca, pki.PostgresCert{NodeID: id, Role: n.cfg.Superuser}, time.Now())
+	f.ReplicationCert, f.ReplicationKey = issue(n.t, ca, pki.PostgresCert{NodeID: id, Role: n.cfg.ReplicationUser}, time.Now())
 	var err error
 	f.CRL, err = ca.RevokePostgres(revoked, time.Now())
 	n.must(err)
@@ -66,7 +66,7 @@ func members(how pgconf.Security) Conf {
 }
 
 // secured makes a primary and its standby that know certificates only.
-func secured(t *testing.T, ca *transport.CA) (p, s *node) {
+func secured(t *testing.T, ca *pki.CA) (p, s *node) {
 	t.Helper()
 	withTLS := func(c *Config) { c.TLS = true }
 	p = newNode(t, withTLS)
@@ -215,10 +215,10 @@ func TestPostgresRefusesStrangers(t *testing.T) {
 	p.install(ca, gone)
 	p.must(p.Reload(p.ctx()))
 	foreign, other := newCA(t, testCluster), newCA(t, "0aaaaaaa-0000-4000-8000-000000000002")
-	super := transport.PostgresCert{NodeID: string(s.id), Role: p.cfg.Superuser}
-	node := transport.PostgresCert{NodeID: gone, Role: p.cfg.Superuser}
+	super := pki.PostgresCert{NodeID: string(s.id), Role: p.cfg.Superuser}
+	node := pki.PostgresCert{NodeID: gone, Role: p.cfg.Superuser}
 	type pair struct{ cert, key []byte }
-	of := func(ca *transport.CA, c transport.PostgresCert, now time.Time) pair {
+	of := func(ca *pki.CA, c pki.PostgresCert, now time.Time) pair {
 		cert, key := issue(t, ca, c, now)
 		return pair{cert, key}
 	}
@@ -238,8 +238,8 @@ func TestPostgresRefusesStrangers(t *testing.T) {
 		{"expired", p.cfg.Superuser, of(ca, super, time.Now().Add(-long)), true, false},
 		{"not valid yet", p.cfg.Superuser, of(ca, super, time.Now().Add(long)), true, false},
 		{"a removed node", p.cfg.Superuser, of(ca, node, time.Now()), true, false},
-		{"the replication certificate", p.cfg.Superuser, of(ca, transport.PostgresCert{NodeID: string(s.id), Role: p.cfg.ReplicationUser}, time.Now()), true, false},
-		{"a server's certificate", p.cfg.Superuser, of(ca, transport.PostgresCert{NodeID: string(s.id)}, time.Now()), true, false},
+		{"the replication certificate", p.cfg.Superuser, of(ca, pki.PostgresCert{NodeID: string(s.id), Role: p.cfg.ReplicationUser}, time.Now()), true, false},
+		{"a server's certificate", p.cfg.Superuser, of(ca, pki.PostgresCert{NodeID: string(s.id)}, time.Now()), true, false},
 		{"another role", "app", of(ca, super, time.Now()), true, false},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
@@ -306,7 +306,7 @@ func TestClosedByDefault(t *testing.T) {
 }
 
 // outlasts: bytes that are no packet end their connection only, and those who say nothing keep nobody out.
-func outlasts(t *testing.T, p, s *node, ca *transport.CA) {
+func outlasts(t *testing.T, p, s *node, ca *pki.CA) {
 	addr := net.JoinHostPort(p.cfg.Host, strconv.Itoa(p.cfg.Port))
 	dial := func(says string) net.Conn {
 		c, err := net.Dial("tcp", addr)
@@ -332,7 +332,7 @@ func outlasts(t *testing.T, p, s *node, ca *transport.CA) {
 		dial("")
 		dial("\x00\x00\x00\x40\x00\x03") // half a packet
 	}
-	cert, key := issue(t, ca, transport.PostgresCert{NodeID: string(s.id), Role: p.cfg.Superuser}, time.Now())
+	cert, key := issue(t, ca, pki.PostgresCert{NodeID: string(s.id), Role: p.cfg.Superuser}, time.Now())
 	if err := p.knock(p.cfg.Superuser, cert, key, ca, true); err != nil {
 		t.Errorf("a member among strangers: %v", err)
 	}
@@ -342,7 +342,7 @@ func outlasts(t *testing.T, p, s *node, ca *transport.CA) {
 }
 
 // knock tries a session with a certificate, and always with the right password.
-func (n *node) knock(user string, cert, key []byte, trust *transport.CA, useTLS bool) error {
+func (n *node) knock(user string, cert, key []byte, trust *pki.CA, useTLS bool) error {
 	n.t.Helper()
 	cfg, err := pgx.ParseConfig("sslmode=disable dbname=postgres")
 	n.must(err)

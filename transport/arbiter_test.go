@@ -6,11 +6,13 @@ import (
 	"errors"
 	"testing"
 	"time"
+
+	"matriarch/transport/pki"
 )
 
-func arbiterIdentity(t *testing.T, ca *CA) *NodeTLS {
+func arbiterIdentity(t *testing.T, ca *pki.CA) *NodeTLS {
 	t.Helper()
-	key, csr, err := NewKeyAndCSR()
+	key, csr, err := pki.NewKeyAndCSR()
 	if err != nil {
 		t.Fatal(err)
 	}

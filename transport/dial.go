@@ -46,14 +46,14 @@ func (d *Dialer) Dial(ctx context.Context, kind Kind, addr, expectNodeID string)
 		other.notifyIfNewer(d.OnNewerIncarnation, peer)
 	}
 	if err != nil {
-		return nil, fmt.Errorf("dial %s at %s: %w", kind, addr, m.explain(err))
+		return nil, fmt.Errorf("dial %s at %s: %w", kind, addr, m.explainHandshakeError(err))
 	}
-	c.peer, c.known = peer, true
+	c.peer, c.authenticated = peer, true
 	return c, nil
 }
 
 // accept is the dialer's judgement of the server.
-func (m *material) accept(cs tls.ConnectionState, want, expectNodeID string) (Peer, error) {
+func (m *credentials) accept(cs tls.ConnectionState, want, expectNodeID string) (Peer, error) {
 	p, err := m.verify(cs)
 	switch {
 	case err != nil:

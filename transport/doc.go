@@ -1,18 +1,14 @@
-// Package transport moves bytes between nodes: one TCP port per node, TLS 1.3 under the cluster's own CA, and on it Raft, RPC,
-// gossip, join and the calls of users, told apart by ALPN. It also owns certificates, join tokens and an in-memory network for tests (FakeNet).
+// Package transport connects nodes. Each node has one TCP port, which uses TLS 1.3 under the cluster's own CA. ALPN
+// selects the protocol of a connection: Raft, RPC, gossip, join, or a user's calls.
 //
-// Callers: internal/node wires a Mux, a Dialer and an RPC client; consensus takes the raft and gossip listeners; the agent registers RPCs;
-// bootstrap and join use the CA, the Token and Join. Simulations replace TCP by FakeNet and keep everything else.
+// Invariants:
+//   - A connection between nodes carries a client certificate, signed by the cluster's CA, that names the cluster and
+//     the node. A user's connection carries a self-signed key and can only make users' calls.
+//   - Both sides of a handshake check the cluster id and the incarnation before any data is exchanged.
+//   - A successful Dial means that each side has accepted the other's certificate.
+//   - Unauthenticated clients share a bounded number of handshakes and join connections, and cannot delay others.
+//   - The server shows its certificate only to a client that names the cluster or proves that it has a join token.
+//   - A joining host sends its secret only to a server whose CA has the fingerprint in the token.
 //
-// Invariants
-//   - Every connection but join carries a client certificate of the cluster's CA that names the cluster and the node. A user's carries a key
-//     that no CA vouches for, and opens the calls of users only.
-//   - Cluster id and incarnation are part of the handshake in both directions; a peer of another one never gets a byte through.
-//   - A successful Dial means that the server has accepted our certificate, not only that we accepted the server's.
-//   - Clients that have not authenticated share a bounded number of handshakes and join connections, and cannot delay others.
-//   - A client sees a certificate only after it has named the cluster or proven that it has a join token: all others are refused alike.
-//   - A join client sends its secret only to a server whose CA has the fingerprint of its token.
-//
-// It must never decide who may do what (it tells the Peer; the handler decides), never log secrets, and never give Raft state,
-// PostgreSQL or Citus a meaning.
+// The package authenticates peers and leaves authorization to its callers. It never logs a secret.
 package transport

@@ -10,6 +10,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"matriarch/transport/pki"
 )
 
 // countOpen returns how many of the connections the server has not closed.
@@ -94,10 +96,10 @@ func TestFloodDisplacesOnlyItsOwnHandshakes(t *testing.T) {
 
 func TestOneAddressCannotBlockJoins(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		token := NewToken(clusterA, "", time.Time{}, "")
+		token := pki.NewToken(clusterA, "", time.Time{}, "")
 		b := newMuxBed(t, ServerConfig{Tokens: knowing(token)})
 		go echo(b.mux.Listener(KindJoin))
-		cfg := &tls.Config{InsecureSkipVerify: true, NextProtos: []string{alpnJoin, proof(HashSecret(token.Secret))}}
+		cfg := &tls.Config{InsecureSkipVerify: true, NextProtos: []string{alpnJoin, tokenProof(pki.HashSecret(token.Secret))}}
 		var conns []net.Conn
 		for i := range maxJoins + 1 {
 			c, err := dialTLS(t.Context(), b.net.Host(fmt.Sprint("host", i/maxJoins)), addrS, cfg, 0)
@@ -115,7 +117,7 @@ func TestOneAddressCannotBlockJoins(t *testing.T) {
 
 func TestManyAddressesCannotFloodTheLog(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		var q quiet
+		var q logLimiter
 		countLines := func() (lines int) {
 			for i := range 5000 {
 				if q.allow(fmt.Sprint(i)) {

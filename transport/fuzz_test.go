@@ -10,6 +10,8 @@ import (
 	"net/http/httptest"
 	"testing"
 	"time"
+
+	"matriarch/transport/pki"
 )
 
 // FuzzRPCBody: whatever a member sends, the answer is one of ours and no handler panics.
@@ -47,7 +49,7 @@ func FuzzRPCBody(f *testing.F) {
 // FuzzJoin: a stranger's request for a certificate never panics the signer, and what is signed belongs to the key that it came with.
 func FuzzJoin(f *testing.F) {
 	ca := newCA(f, clusterA)
-	_, csr, err := NewKeyAndCSR()
+	_, csr, err := pki.NewKeyAndCSR()
 	if err != nil {
 		f.Fatal(err)
 	}
@@ -58,7 +60,7 @@ func FuzzJoin(f *testing.F) {
 		if err != nil {
 			return
 		}
-		if block, _ := pem.Decode(cert); block == nil || checkID("id", id) != nil || checkID("name", name) != nil {
+		if block, _ := pem.Decode(cert); block == nil || pki.CheckID("id", id) != nil || pki.CheckID("name", name) != nil {
 			t.Fatalf("signed %q %q", id, name)
 		}
 	})

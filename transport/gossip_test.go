@@ -5,14 +5,17 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"matriarch/transport/pki"
+	"matriarch/transport/transporttest"
 )
 
 // TestOnlyNodesReachGossip shows that no byte from an unauthenticated client is passed to memberlist, which does not
 // limit the size of every message (decision 15).
 func TestOnlyNodesReachGossip(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		n, ca := NewFakeNet(), newCA(t, clusterA)
-		token := NewToken(clusterA, ca.Fingerprint(), time.Time{}, "")
+		n, ca := transporttest.NewFakeNet(), newCA(t, clusterA)
+		token := pki.NewToken(clusterA, ca.Fingerprint(), time.Time{}, "")
 		m := listen(t, n.Host("n1"), addrS, ServerConfig{Identity: identity(t, ca, nodeS, 1), Tokens: knowing(token)})
 		go echo(m.Listener(KindGossip))
 		gossip := alpn(KindGossip, clusterA, 1)

@@ -1,11 +1,16 @@
 package transport
 
 import (
+	"crypto/hmac"
+	"crypto/sha256"
+	"crypto/subtle"
 	"crypto/tls"
+	"encoding/hex"
 	"errors"
 	"fmt"
 	"io"
 	"net"
+	"slices"
 	"strconv"
 	"strings"
 	"syscall"
@@ -28,12 +33,12 @@ func Kinds() []Kind { return []Kind{KindRaft, KindRPC, KindGossip, KindJoin, Kin
 
 const (
 	alpnJoin = "matriarch/join/1"
-	// A dialer offers this beside the protocol it wants, so that a server of its cluster can refuse it with the reason. It is never
-	// spoken: both sides show their certificates, the server names its incarnation, and the connection ends.
+	// A dialer offers alpnIncarnation in addition to the protocol that it wants. A server of another incarnation
+	// selects it, both sides authenticate, the server sends its incarnation, and the connection ends.
 	alpnIncarnation = "matriarch/refused/incarnation"
-	// alpnNone is offered by no client. A server that knows only this refuses every client alike.
+	// No client offers alpnNone. A server that supports only this protocol refuses all clients in the same way.
 	alpnNone = "matriarch/refused"
-	// alpnToken begins a newcomer's proof that it has a join token, offered beside alpnJoin and never spoken.
+	// alpnToken is the prefix of a joining host's proof that it has a token. The server never selects it.
 	alpnToken = "matriarch/token/"
 )
 
@@ -42,8 +47,8 @@ func alpn(k Kind, clusterID string, incarnation uint64) string {
 	return "matriarch/" + string(k) + "/" + clusterID + "/" + strconv.FormatUint(incarnation, 10)
 }
 
-// After the handshake the server says whether it takes the connection: one byte, and after refusal a length byte and a text.
-// Without it a TLS 1.3 client learns only at its first read that its certificate was refused.
+// After the handshake the server sends welcome, or refusal followed by a length byte and a message. Without this, a TLS
+// 1.3 client would learn only at its first read that its certificate was refused.
 const (
 	welcome = 'M'
 	refusal = 'R'
@@ -82,30 +87,30 @@ func readWelcome(r io.Reader) error {
 	return fmt.Errorf("%w: unexpected answer: is a matriarch node listening there?", ErrRefused)
 }
 
-// admission is the server's judgement of one handshake.
+// admission holds the server's decisions during one handshake.
 type admission struct {
-	id     *NodeTLS
-	tokens func() []string // see ServerConfig
-	kind   Kind
-	peer   Peer
-	why    error // set when the handshake is refused although TLS would allow it
+	id      *NodeTLS
+	tokens  func() []string // see ServerConfig
+	kind    Kind
+	peer    Peer
+	refusal error // set when the handshake is refused although TLS would allow it
 }
 
 func (a *admission) tlsConfig() *tls.Config {
 	return &tls.Config{MinVersion: tls.VersionTLS13, GetConfigForClient: a.choose}
 }
 
-// choose picks protocol and certificate rules by what the client offers. Only who names this cluster or has a join token is shown a
-// certificate.
+// choose selects the protocol and the certificate rules from the client's ALPN offers. Only a client that names this
+// cluster or has a join token sees a certificate.
 func (a *admission) choose(hello *tls.ClientHelloInfo) (*tls.Config, error) {
 	m, inc := a.id.cur.Load(), a.id.Incarnation()
 	c := &tls.Config{MinVersion: tls.VersionTLS13, SessionTicketsDisabled: true, Certificates: []tls.Certificate{m.leaf}}
 	for _, offer := range hello.SupportedProtos {
 		if offer == alpnJoin {
 			a.kind = KindJoin
-			if a.tokens == nil || !proven(hello.SupportedProtos, a.tokens()) {
-				a.why = errNoToken
-				return stranger(), nil
+			if a.tokens == nil || !hasValidTokenProof(hello.SupportedProtos, a.tokens()) {
+				a.refusal = errNoToken
+				return refusingConfig(), nil
 			}
 			c.Certificates = []tls.Certificate{m.chain}
 			c.NextProtos = []string{alpnJoin}
@@ -114,9 +119,9 @@ func (a *admission) choose(hello *tls.ClientHelloInfo) (*tls.Config, error) {
 		if offer == alpnUser(m.self.ClusterID) {
 			a.kind = KindUser
 			c.Certificates, c.NextProtos = []tls.Certificate{m.full}, []string{offer}
-			c.ClientAuth = tls.RequireAnyClientCert // whose key it is, ServerConfig.Allow knows
+			c.ClientAuth = tls.RequireAnyClientCert // ServerConfig.Allow identifies the key's user.
 			c.VerifyConnection = func(cs tls.ConnectionState) error {
-				a.peer = Peer{ClusterID: m.self.ClusterID, Key: keyOf(cs.PeerCertificates[0])}
+				a.peer = Peer{ClusterID: m.self.ClusterID, Key: keyHash(cs.PeerCertificates[0])}
 				return nil
 			}
 			return c, nil
@@ -130,9 +135,9 @@ func (a *admission) choose(hello *tls.ClientHelloInfo) (*tls.Config, error) {
 			}
 		}
 	}
-	a.why = judge(hello.SupportedProtos, m.self.ClusterID, inc)
-	if !errors.Is(a.why, ErrOtherIncarnation) {
-		return stranger(), nil
+	a.refusal = refusalReason(hello.SupportedProtos, m.self.ClusterID, inc)
+	if !errors.Is(a.refusal, ErrOtherIncarnation) {
+		return refusingConfig(), nil
 	}
 	c.NextProtos = []string{alpnIncarnation}
 	a.requireNodeCertificate(c, m)
@@ -140,7 +145,7 @@ func (a *admission) choose(hello *tls.ClientHelloInfo) (*tls.Config, error) {
 }
 
 // requireNodeCertificate lets only a node of this cluster complete the handshake.
-func (a *admission) requireNodeCertificate(c *tls.Config, m *material) {
+func (a *admission) requireNodeCertificate(c *tls.Config, m *credentials) {
 	c.ClientAuth = tls.RequireAnyClientCert // VerifyConnection checks the chain.
 	c.VerifyConnection = func(cs tls.ConnectionState) (err error) {
 		a.peer, err = m.verify(cs)
@@ -148,13 +153,13 @@ func (a *admission) requireNodeCertificate(c *tls.Config, m *material) {
 	}
 }
 
-// stranger ends a handshake before anything is told. It has no certificate that could be shown.
-func stranger() *tls.Config {
+// refusingConfig returns a configuration that fails the handshake without revealing a certificate.
+func refusingConfig() *tls.Config {
 	return &tls.Config{MinVersion: tls.VersionTLS13, SessionTicketsDisabled: true, NextProtos: []string{alpnNone}}
 }
 
-// judge says why none of the offers fits.
-func judge(offers []string, clusterID string, incarnation uint64) error {
+// refusalReason explains why none of the client's ALPN offers is acceptable.
+func refusalReason(offers []string, clusterID string, incarnation uint64) error {
 	for _, offer := range offers {
 		part := strings.Split(offer, "/")
 		if len(part) != 4 || part[0] != "matriarch" {
@@ -175,16 +180,17 @@ var (
 	errNoToken      = errors.New("a host wants to join without a token that is known here")
 )
 
-// unwelcome reports whether the server ended the handshake because it knows nothing that was offered.
-func unwelcome(err error) bool {
+// isProtocolRefusal reports whether the server ended the handshake because it supports none of the ALPN offers. Package
+// crypto/tls exposes a remote alert only as text.
+func isProtocolRefusal(err error) bool {
 	op, ok := errors.AsType[*net.OpError](err)
 	return ok && op.Op == "remote error" && strings.Contains(op.Err.Error(), "no application protocol")
 }
 
 const needsPeerPort = "the address needs the peer port, 7400 unless 'listen' of that node names another"
 
-// explain turns what a dialer's handshake met into an error that names the likely cause.
-func (m *material) explain(err error) error {
+// explainHandshakeError adds the likely cause to the error of a dialer's handshake.
+func (m *credentials) explainHandshakeError(err error) error {
 	if _, ok := errors.AsType[tls.RecordHeaderError](err); ok {
 		return fmt.Errorf("%w: no TLS is spoken there (%w): %s", ErrRefused, err, needsPeerPort)
 	}
@@ -197,8 +203,30 @@ func (m *material) explain(err error) error {
 		}
 		return err
 	}
-	if unwelcome(err) {
+	if isProtocolRefusal(err) {
 		return fmt.Errorf("%w, or is not a matriarch node: check the address (ours is %s)", ErrForeignCluster, m.self.ClusterID)
 	}
 	return fmt.Errorf("%w: %w: is this node's certificate expired, or from another cluster? its log says more", ErrRefused, op.Err)
+}
+
+// tokenProof returns the ALPN offer by which a joining host proves that it knows a token's secret. An eavesdropper can
+// replay the proof to see the server's certificate, but cannot join without the secret.
+func tokenProof(hash string) string {
+	m := hmac.New(sha256.New, []byte(hash))
+	m.Write([]byte(alpnJoin))
+	return alpnToken + hex.EncodeToString(m.Sum(nil))
+}
+
+// hasValidTokenProof reports whether the first proof among the offers matches one of the hashes. Its running time does
+// not depend on the result.
+func hasValidTokenProof(offers, hashes []string) bool {
+	i := slices.IndexFunc(offers, func(o string) bool { return strings.HasPrefix(o, alpnToken) })
+	if i < 0 {
+		return false
+	}
+	found := 0
+	for _, h := range hashes {
+		found |= subtle.ConstantTimeCompare([]byte(offers[i]), []byte(tokenProof(h)))
+	}
+	return found == 1
 }

@@ -2,28 +2,33 @@ package transport
 
 import (
 	"context"
+	"crypto/rand"
 	"crypto/tls"
 	"crypto/x509"
 	"errors"
 	"net"
+	"net/url"
 	"strings"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"matriarch/transport/pki"
+	"matriarch/transport/transporttest"
 )
 
 // hostile builds an identity without the checks of NewNodeTLS: whatever an attacker or a broken node may have.
-func hostile(t *testing.T, self Peer, signer *CA, trusts []*CA, node string, born time.Time, inc uint64) *NodeTLS {
+func hostile(t *testing.T, self Peer, signer *pki.CA, trusts []*pki.CA, node string, born time.Time, inc uint64) *NodeTLS {
 	t.Helper()
 	cert, key, _, _ := certOf(t, signer, node, born, inc)
 	pair, err := tls.X509KeyPair(cert, key)
 	if err != nil {
 		t.Fatal(err)
 	}
-	m := &material{self: self, leaf: pair, chain: pair, roots: x509.NewCertPool()}
+	m := &credentials{self: self, leaf: pair, chain: pair, roots: x509.NewCertPool()}
 	for _, ca := range trusts {
-		m.roots.AddCert(ca.cert)
+		m.roots.AddCert(certificateOf(ca))
 	}
 	n := &NodeTLS{}
 	n.cur.Store(m)
@@ -32,16 +37,28 @@ func hostile(t *testing.T, self Peer, signer *CA, trusts []*CA, node string, bor
 }
 
 // sameKeyCA is a CA certificate for another cluster under the key of ca, as if one CA served two clusters.
-func sameKeyCA(ca *CA, cluster string) *CA {
-	return &CA{clusterID: cluster, cert: ca.cert, key: ca.key}
+func sameKeyCA(ca *pki.CA, cluster string) *pki.CA {
+	cert := *certificateOf(ca)
+	cert.URIs = []*url.URL{{Scheme: "matriarch", Host: cluster, Path: "/ca"}}
+	keyPEM, err := ca.KeyPEM()
+	if err != nil {
+		panic(err)
+	}
+	key, _ := pki.ParseKey(keyPEM)
+	der, _ := x509.CreateCertificate(rand.Reader, &cert, &cert, key.Public(), key)
+	forged, err := pki.LoadCA(pki.EncodeCertificate(&x509.Certificate{Raw: der}), keyPEM)
+	if err != nil {
+		panic(err)
+	}
+	return forged
 }
 
 func TestHandshakeMatrix(t *testing.T) {
 	self := Peer{ClusterID: clusterA, NodeID: nodeC}
-	withPostgresCertificate := func(role string) func(*testing.T, *CA, *CA) *NodeTLS {
-		return func(t *testing.T, ca, _ *CA) *NodeTLS {
-			id := hostile(t, self, ca, []*CA{ca}, nodeC, time.Now(), 7)
-			cert, key, err := ca.IssuePostgres(PostgresCert{NodeID: nodeC, Role: role}, time.Now())
+	withPostgresCertificate := func(role string) func(*testing.T, *pki.CA, *pki.CA) *NodeTLS {
+		return func(t *testing.T, ca, _ *pki.CA) *NodeTLS {
+			id := hostile(t, self, ca, []*pki.CA{ca}, nodeC, time.Now(), 7)
+			cert, key, err := ca.IssuePostgres(pki.PostgresCert{NodeID: nodeC, Role: role}, time.Now())
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -53,50 +70,50 @@ func TestHandshakeMatrix(t *testing.T) {
 	}
 	for _, c := range []struct {
 		name   string
-		client func(t *testing.T, ca, other *CA) *NodeTLS
+		client func(t *testing.T, ca, other *pki.CA) *NodeTLS
 		expect string
 		want   error
 		text   string // part of the dialer's error
 		log    string // part of the server's line; empty: none
 	}{
-		{name: "member", client: func(t *testing.T, ca, _ *CA) *NodeTLS { return identity(t, ca, nodeC, 7) }, expect: nodeS},
-		{name: "member, any node", client: func(t *testing.T, ca, _ *CA) *NodeTLS { return identity(t, ca, nodeC, 7) }},
+		{name: "member", client: func(t *testing.T, ca, _ *pki.CA) *NodeTLS { return identity(t, ca, nodeC, 7) }, expect: nodeS},
+		{name: "member, any node", client: func(t *testing.T, ca, _ *pki.CA) *NodeTLS { return identity(t, ca, nodeC, 7) }},
 		{
 			name:   "another node expected",
-			client: func(t *testing.T, ca, _ *CA) *NodeTLS { return identity(t, ca, nodeC, 7) },
+			client: func(t *testing.T, ca, _ *pki.CA) *NodeTLS { return identity(t, ca, nodeC, 7) },
 			expect: "33333333", want: ErrOtherNode, text: nodeS, log: "bad certificate",
 		},
 		{
 			name:   "foreign cluster",
-			client: func(t *testing.T, _, _ *CA) *NodeTLS { return identity(t, newCA(t, clusterB), nodeC, 7) },
+			client: func(t *testing.T, _, _ *pki.CA) *NodeTLS { return identity(t, newCA(t, clusterB), nodeC, 7) },
 			want:   ErrForeignCluster, text: "ours is " + clusterB, log: clusterB,
 		},
 		{
 			name:   "older incarnation",
-			client: func(t *testing.T, ca, _ *CA) *NodeTLS { return identity(t, ca, nodeC, 6) },
+			client: func(t *testing.T, ca, _ *pki.CA) *NodeTLS { return identity(t, ca, nodeC, 6) },
 			want:   ErrOtherIncarnation, text: "ours is 6", log: "ours is 7",
 		},
 		{
 			name:   "newer incarnation",
-			client: func(t *testing.T, ca, _ *CA) *NodeTLS { return identity(t, ca, nodeC, 70) },
+			client: func(t *testing.T, ca, _ *pki.CA) *NodeTLS { return identity(t, ca, nodeC, 70) },
 			want:   ErrOtherIncarnation, text: "ours is 70", log: "ours is 7",
 		},
 		{
 			name:   "right cluster id, foreign CA",
-			client: func(t *testing.T, _, other *CA) *NodeTLS { return identity(t, other, nodeC, 7) },
+			client: func(t *testing.T, _, other *pki.CA) *NodeTLS { return identity(t, other, nodeC, 7) },
 			want:   ErrUntrusted, text: "unknown authority", log: "bad certificate",
 		},
 		{
 			name: "foreign CA that trusts ours",
-			client: func(t *testing.T, ca, other *CA) *NodeTLS {
-				return hostile(t, self, other, []*CA{ca}, nodeC, time.Now(), 7)
+			client: func(t *testing.T, ca, other *pki.CA) *NodeTLS {
+				return hostile(t, self, other, []*pki.CA{ca}, nodeC, time.Now(), 7)
 			},
 			want: ErrRefused, text: "bad certificate", log: "unknown authority",
 		},
 		{
 			name: "right CA, certificate of another cluster",
-			client: func(t *testing.T, ca, _ *CA) *NodeTLS {
-				return hostile(t, self, sameKeyCA(ca, clusterB), []*CA{ca}, nodeC, time.Now(), 7)
+			client: func(t *testing.T, ca, _ *pki.CA) *NodeTLS {
+				return hostile(t, self, sameKeyCA(ca, clusterB), []*pki.CA{ca}, nodeC, time.Now(), 7)
 			},
 			want: ErrRefused, text: "bad certificate", log: clusterB,
 		},
@@ -110,22 +127,22 @@ func TestHandshakeMatrix(t *testing.T) {
 		},
 		{
 			name: "expired certificate",
-			client: func(t *testing.T, ca, _ *CA) *NodeTLS {
-				return hostile(t, self, ca, []*CA{ca}, nodeC, time.Now().Add(-NodeLifetime-time.Minute), 7)
+			client: func(t *testing.T, ca, _ *pki.CA) *NodeTLS {
+				return hostile(t, self, ca, []*pki.CA{ca}, nodeC, time.Now().Add(-pki.NodeLifetime-time.Minute), 7)
 			},
 			want: ErrRefused, text: "expired", log: "expired",
 		},
 		{
 			name: "certificate of the future",
-			client: func(t *testing.T, ca, _ *CA) *NodeTLS {
-				return hostile(t, self, ca, []*CA{ca}, nodeC, time.Now().Add(2*backdate), 7)
+			client: func(t *testing.T, ca, _ *pki.CA) *NodeTLS {
+				return hostile(t, self, ca, []*pki.CA{ca}, nodeC, time.Now().Add(2*pki.Backdate), 7)
 			},
 			want: ErrRefused, text: "certificate", log: "not yet valid",
 		},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				n, ca, other := NewFakeNet(), newCA(t, clusterA), newCA(t, clusterA)
+				n, ca, other := transporttest.NewFakeNet(), newCA(t, clusterA), newCA(t, clusterA)
 				var out logs
 				m := listen(t, n.Host("n1"), addrS, ServerConfig{Identity: identity(t, ca, nodeS, 7), Log: out.logger()})
 				go echo(m.Listener(KindRaft))
@@ -184,7 +201,7 @@ func TestHandshakeRawClients(t *testing.T) {
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				n, ca := NewFakeNet(), newCA(t, clusterA)
+				n, ca := transporttest.NewFakeNet(), newCA(t, clusterA)
 				var out logs
 				m := listen(t, n.Host("n1"), addrS, ServerConfig{Identity: identity(t, ca, nodeS, 1), Log: out.logger()})
 				for _, k := range Kinds() {
@@ -218,8 +235,8 @@ func TestHandshakeRawClients(t *testing.T) {
 // TestDialRefusesAnExpiredServer: the dialer looks at the time by itself, as it looks at no host name.
 func TestDialRefusesAnExpiredServer(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		n, ca := NewFakeNet(), newCA(t, clusterA)
-		old := hostile(t, Peer{ClusterID: clusterA, NodeID: nodeS}, ca, []*CA{ca}, nodeS, time.Now().Add(-NodeLifetime-time.Minute), 1)
+		n, ca := transporttest.NewFakeNet(), newCA(t, clusterA)
+		old := hostile(t, Peer{ClusterID: clusterA, NodeID: nodeS}, ca, []*pki.CA{ca}, nodeS, time.Now().Add(-pki.NodeLifetime-time.Minute), 1)
 		m := listen(t, n.Host("n1"), addrS, ServerConfig{Identity: old})
 		go echo(m.Listener(KindRaft))
 		d := &Dialer{Network: n.Host("n2"), Identity: identity(t, ca, nodeC, 1)}
@@ -232,7 +249,7 @@ func TestDialRefusesAnExpiredServer(t *testing.T) {
 // A server that only sends TLS alerts (an older version, another program) still gives an error that names the likely cause.
 func TestDialExplainsAlerts(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		n, ca := NewFakeNet(), newCA(t, clusterA)
+		n, ca := transporttest.NewFakeNet(), newCA(t, clusterA)
 		id := identity(t, ca, nodeC, 9)
 		for addr, serve := range map[string]func(net.Conn){
 			"n1:1": func(c net.Conn) {
@@ -277,7 +294,7 @@ func TestDialExplainsAlerts(t *testing.T) {
 
 func TestDialHonoursContextAndTimeout(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		n, ca := NewFakeNet(), newCA(t, clusterA)
+		n, ca := transporttest.NewFakeNet(), newCA(t, clusterA)
 		l, err := n.Host("n1").Listen(addrS) // connects, then says nothing
 		if err != nil {
 			t.Fatal(err)
@@ -309,7 +326,7 @@ func TestDialHonoursContextAndTimeout(t *testing.T) {
 // A connection outlives the context that it was dialled with.
 func TestDialContextEndsAfterwards(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		n, ca := NewFakeNet(), newCA(t, clusterA)
+		n, ca := transporttest.NewFakeNet(), newCA(t, clusterA)
 		m := listen(t, n.Host("n1"), addrS, ServerConfig{Identity: identity(t, ca, nodeS, 1)})
 		go echo(m.Listener(KindGossip))
 		ctx, cancel := context.WithCancel(t.Context())
@@ -326,7 +343,7 @@ func TestDialContextEndsAfterwards(t *testing.T) {
 
 func TestAllowRefusesAndTellsWhy(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		n, ca := NewFakeNet(), newCA(t, clusterA)
+		n, ca := transporttest.NewFakeNet(), newCA(t, clusterA)
 		allow := func(k Kind, p Peer) error {
 			if p.NodeID == nodeC && k == KindRaft {
 				return errors.New("node was removed from the cluster")
@@ -351,7 +368,7 @@ func TestAllowRefusesAndTellsWhy(t *testing.T) {
 
 func TestIncarnationChangesAtRunTime(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		n, ca := NewFakeNet(), newCA(t, clusterA)
+		n, ca := transporttest.NewFakeNet(), newCA(t, clusterA)
 		server, client := identity(t, ca, nodeS, 1), identity(t, ca, nodeC, 1)
 		m := listen(t, n.Host("n1"), addrS, ServerConfig{Identity: server})
 		go echo(m.Listener(KindRaft))
@@ -379,7 +396,7 @@ func TestIncarnationChangesAtRunTime(t *testing.T) {
 
 func TestSwapWhileServing(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		n, old, fresh := NewFakeNet(), newCA(t, clusterA), newCA(t, clusterA)
+		n, old, fresh := transporttest.NewFakeNet(), newCA(t, clusterA), newCA(t, clusterA)
 		server, client := identity(t, old, nodeS, 1), identity(t, old, nodeC, 1)
 		m := listen(t, n.Host("n1"), addrS, ServerConfig{Identity: server})
 		go echo(m.Listener(KindRaft))
@@ -389,7 +406,7 @@ func TestSwapWhileServing(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer first.Close()
-		swap := func(id *NodeTLS, node string, signer *CA, bundle []byte) {
+		swap := func(id *NodeTLS, node string, signer *pki.CA, bundle []byte) {
 			t.Helper()
 			cert, key, _, _ := certOf(t, signer, node, time.Now(), 1)
 			if err := id.Swap(cert, key, bundle); err != nil {
@@ -416,7 +433,7 @@ func TestSwapWhileServing(t *testing.T) {
 // TestRecheck: a connection ends when its node may not have it any more, or its CA is dropped, and no other does.
 func TestRecheck(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		n, old, fresh := NewFakeNet(), newCA(t, clusterA), newCA(t, clusterA)
+		n, old, fresh := transporttest.NewFakeNet(), newCA(t, clusterA), newCA(t, clusterA)
 		server := identity(t, old, nodeS, 1)
 		var removed atomic.Bool
 		allow := func(k Kind, _ Peer) error {

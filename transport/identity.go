@@ -5,11 +5,12 @@ import (
 	"crypto/x509"
 	"errors"
 	"fmt"
-	"net/url"
 	"slices"
 	"strings"
 	"sync/atomic"
 	"time"
+
+	"matriarch/transport/pki"
 )
 
 // Why a handshake fails. Dial errors wrap them; each message names the remedy.
@@ -42,12 +43,12 @@ func (p Peer) String() string {
 // NodeTLS is a node's identity and the CAs that it trusts. Everything in it can be swapped while connections are made; those already open
 // keep what they were made with. Safe for concurrent use.
 type NodeTLS struct {
-	cur         atomic.Pointer[material]
+	cur         atomic.Pointer[credentials]
 	incarnation atomic.Uint64
 }
 
-// material is one immutable set of certificates.
-type material struct {
+// credentials is one immutable set of certificates.
+type credentials struct {
 	self  Peer
 	leaf  tls.Certificate
 	chain tls.Certificate // leaf and its CA: a joining host has no CA yet
@@ -74,7 +75,7 @@ func (n *NodeTLS) Swap(certPEM, keyPEM, caPEM []byte) error {
 	if err != nil {
 		return fmt.Errorf("load node certificate: %w", err)
 	}
-	cas, err := parseCerts(caPEM)
+	cas, err := pki.ParseCertificates(caPEM)
 	if err != nil {
 		return fmt.Errorf("load CA certificate: %w", err)
 	}
@@ -86,12 +87,12 @@ func (n *NodeTLS) Swap(certPEM, keyPEM, caPEM []byte) error {
 		return fmt.Errorf("load node certificate: it names node %s of cluster %s, this is node %s of cluster %s",
 			self.NodeID, self.ClusterID, old.self.NodeID, old.self.ClusterID)
 	}
-	m := &material{self: self, leaf: pair, full: pair, roots: x509.NewCertPool()}
+	m := &credentials{self: self, leaf: pair, full: pair, roots: x509.NewCertPool()}
 	m.full.Certificate = [][]byte{pair.Leaf.Raw}
 	for _, ca := range cas {
 		m.roots.AddCert(ca)
 		m.full.Certificate = append(m.full.Certificate, ca.Raw)
-		m.cas = append(m.cas, encodePEM(pemCert, ca.Raw)...)
+		m.cas = append(m.cas, pki.EncodeCertificate(ca)...)
 		if pair.Leaf.CheckSignatureFrom(ca) == nil {
 			m.chain = pair
 			m.chain.Certificate = [][]byte{pair.Leaf.Raw, ca.Raw}
@@ -120,7 +121,7 @@ func (n *NodeTLS) Incarnation() uint64 { return n.incarnation.Load() }
 func (n *NodeTLS) SetIncarnation(i uint64) { n.incarnation.Store(i) }
 
 // verify checks the other side's chain against the CAs and the cluster, without any host name.
-func (m *material) verify(cs tls.ConnectionState) (Peer, error) {
+func (m *credentials) verify(cs tls.ConnectionState) (Peer, error) {
 	leaf, err := verifyChain(cs.PeerCertificates, m.roots)
 	if err != nil {
 		return Peer{}, err
@@ -150,10 +151,6 @@ func verifyChain(certs []*x509.Certificate, roots *x509.CertPool) (*x509.Certifi
 	return certs[0], nil
 }
 
-func nodeURI(clusterID, nodeID string) *url.URL {
-	return &url.URL{Scheme: "matriarch", Host: clusterID, Path: "/node/" + nodeID}
-}
-
 // peerOfCert reads the one URI that makes a certificate a node's.
 func peerOfCert(c *x509.Certificate) (Peer, error) {
 	if c.IsCA || len(c.URIs) != 1 || c.URIs[0].Scheme != "matriarch" {
@@ -165,24 +162,4 @@ func peerOfCert(c *x509.Certificate) (Peer, error) {
 	}
 	isArbiter := !slices.Contains(c.ExtKeyUsage, x509.ExtKeyUsageClientAuth)
 	return Peer{ClusterID: c.URIs[0].Host, NodeID: id, IsArbiter: isArbiter}, nil
-}
-
-// OfPostgres reports whether a certificate was issued for a node's PostgreSQL, whose account has the key.
-func OfPostgres(c *x509.Certificate) bool {
-	return slices.ContainsFunc(c.URIs, func(u *url.URL) bool { return u.Scheme == "matriarch" && strings.HasPrefix(u.Path, "/postgres/") })
-}
-
-// NodeOf tells which node a certificate of a cluster was issued to, be it the node's own or one for its PostgreSQL; empty: none.
-func NodeOf(c *x509.Certificate) (nodeID string) {
-	for _, u := range c.URIs {
-		if u.Scheme != "matriarch" {
-			continue
-		}
-		for _, kind := range []string{"/node/", "/postgres/"} {
-			if id, ok := strings.CutPrefix(u.Path, kind); ok {
-				return id
-			}
-		}
-	}
-	return ""
 }

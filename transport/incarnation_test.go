@@ -8,6 +8,9 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"matriarch/transport/pki"
+	"matriarch/transport/transporttest"
 )
 
 // incarnationClaims collects the calls of OnNewerIncarnation.
@@ -26,7 +29,7 @@ func TestOlderSideLearnsOfNewerIncarnation(t *testing.T) {
 		{client: 10, server: 9, wantByServer: incarnationClaims{nodeC + " 10"}},
 	} {
 		synctest.Test(t, func(t *testing.T) {
-			n, ca := NewFakeNet(), newCA(t, clusterA)
+			n, ca := transporttest.NewFakeNet(), newCA(t, clusterA)
 			var byClient, byServer incarnationClaims
 			cfg := ServerConfig{Identity: identity(t, ca, nodeS, tc.server), OnNewerIncarnation: byServer.add}
 			listen(t, n.Host("n1"), addrS, cfg)
@@ -44,11 +47,11 @@ func TestOlderSideLearnsOfNewerIncarnation(t *testing.T) {
 }
 
 // forgedCertificates are certificates that do not prove a node of the CA's cluster.
-func forgedCertificates(t *testing.T, ca *CA) map[string]tls.Certificate {
-	leaf := func(ca *CA) tls.Certificate { return identity(t, ca, nodeC, 1).cur.Load().leaf }
+func forgedCertificates(t *testing.T, ca *pki.CA) map[string]tls.Certificate {
+	leaf := func(ca *pki.CA) tls.Certificate { return identity(t, ca, nodeC, 1).cur.Load().leaf }
 	copied := leaf(ca)
 	copied.PrivateKey = leaf(ca).PrivateKey
-	cert, key, err := ca.IssuePostgres(PostgresCert{NodeID: nodeC, Role: "postgres"}, time.Now())
+	cert, key, err := ca.IssuePostgres(pki.PostgresCert{NodeID: nodeC, Role: "postgres"}, time.Now())
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -63,7 +66,7 @@ func forgedCertificates(t *testing.T, ca *CA) map[string]tls.Certificate {
 
 func TestUnauthenticatedClientCannotClaimIncarnation(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		n, ca := NewFakeNet(), newCA(t, clusterA)
+		n, ca := transporttest.NewFakeNet(), newCA(t, clusterA)
 		var claims incarnationClaims
 		config := ServerConfig{Identity: identity(t, ca, nodeS, 1), OnNewerIncarnation: claims.add}
 		listen(t, n.Host("n1"), addrS, config)
@@ -87,7 +90,7 @@ func TestUnauthenticatedClientCannotClaimIncarnation(t *testing.T) {
 
 func TestUnauthenticatedServerCannotClaimIncarnation(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		n, ca := NewFakeNet(), newCA(t, clusterA)
+		n, ca := transporttest.NewFakeNet(), newCA(t, clusterA)
 		ln, err := n.Host("n1").Listen(addrS)
 		if err != nil {
 			t.Fatal(err)

@@ -13,6 +13,8 @@ import (
 	"net"
 	"net/http"
 	"time"
+
+	"matriarch/transport/pki"
 )
 
 // JoinProtocol is the version of JoinRequest and JoinResponse that this program speaks.
@@ -34,7 +36,7 @@ type Addresses struct {
 	API  string `json:"api"`
 }
 
-// JoinRequest is what a host tells to become a node. Join fills TokenID, Secret and Protocol.
+// JoinRequest asks the cluster to admit a host as a node. Join fills in TokenID, Secret and Protocol.
 type JoinRequest struct {
 	TokenID   string            `json:"token_id"`
 	Secret    string            `json:"secret"`
@@ -98,18 +100,19 @@ func (r JoinResponse) String() string {
 
 // JoinServer answers hosts that have a token but no certificate yet.
 type JoinServer struct {
-	log   *slog.Logger
-	names *http.ServeMux
-	http  *http.Server
+	log    *slog.Logger
+	routes *http.ServeMux
+	http   *http.Server
 }
 
-// NewJoinServer makes a server that asks admit. Whatever admit checks first must be the token's secret: the handshake's proof may have been
-// overheard. A node that is not the leader answers &Error{Code: CodeNotLeader, Leader: address}, which the joining host follows.
+// NewJoinServer returns a server that passes join requests to admit. admit must check the token's secret first, because
+// the handshake's proof can be replayed. On a follower, admit returns an *Error with CodeNotLeader and the leader's
+// address, which the joining host follows.
 func NewJoinServer(log *slog.Logger, admit func(context.Context, JoinRequest) (JoinResponse, error)) *JoinServer {
 	if log == nil {
 		log = slog.New(slog.DiscardHandler)
 	}
-	e := &endpoint{name: "join", log: log, limit: maxJoinRequest, hide: true}
+	e := &endpoint{name: "join", log: log, limit: maxJoinRequest, hideInternalErrors: true}
 	e.call = func(ctx context.Context, c net.Conn, body []byte) (any, error) {
 		ctx, cancel := context.WithTimeout(ctx, joinTimeout)
 		defer cancel()
@@ -149,8 +152,8 @@ func (s *JoinServer) Close() error { return s.http.Close() }
 // Join asks the node at addr for membership and follows it to the leader. The secret is sent only to a server whose CA has
 // the token's fingerprint. Errors: ErrTokenExpired, ErrFingerprint, ErrRefused, *Error (the cluster's refusal), or the network's.
 // Repeating it with the same NodeID is safe as far as the server's admit is idempotent.
-func Join(ctx context.Context, network Network, addr string, token Token, req JoinRequest) (JoinResponse, error) {
-	if err := token.inTime("token create"); err != nil {
+func Join(ctx context.Context, network Network, addr string, token pki.Token, req JoinRequest) (JoinResponse, error) {
+	if err := checkNotExpired(token, "token create"); err != nil {
 		return JoinResponse{}, fmt.Errorf("join: %w", err)
 	}
 	req.TokenID, req.Secret, req.Protocol = token.ID, token.Secret, JoinProtocol
@@ -167,17 +170,17 @@ func Join(ctx context.Context, network Network, addr string, token Token, req Jo
 	return res, nil
 }
 
-// inTime says by which verb another token is made once this one has expired.
-func (t Token) inTime(verb string) error {
+// checkNotExpired returns an error if the token has expired. command is the command that creates a new token.
+func checkNotExpired(t pki.Token, verb string) error {
 	if !t.Expired(time.Now()) {
 		return nil
 	}
 	return fmt.Errorf("%w at %s (this host's clock says %s): make a new one with 'matriarch %s', or set the clock",
-		ErrTokenExpired, time.Unix(t.Expires, 0).UTC().Format(time.RFC3339), time.Now().UTC().Format(time.RFC3339), verb)
+		pki.ErrTokenExpired, time.Unix(t.Expires, 0).UTC().Format(time.RFC3339), time.Now().UTC().Format(time.RFC3339), verb)
 }
 
-func checkMembership(res JoinResponse, token Token) error {
-	fp, err := Fingerprint(res.CAPEM)
+func checkMembership(res JoinResponse, token pki.Token) error {
+	fp, err := pki.Fingerprint(res.CAPEM)
 	switch {
 	case err != nil:
 		return fmt.Errorf("read answer: %w", err)
@@ -189,7 +192,7 @@ func checkMembership(res JoinResponse, token Token) error {
 
 // askByToken sends a request that contains the token's secret, and follows redirections to the leader. It returns the
 // address that it asked last.
-func askByToken(ctx context.Context, network Network, addr string, t Token, path string, req, res any) (string, error) {
+func askByToken(ctx context.Context, network Network, addr string, t pki.Token, path string, req, res any) (string, error) {
 	for hop := 1; ; hop++ {
 		err := sendToOneNode(ctx, network, addr, t, path, req, res)
 		e, ok := errors.AsType[*Error](err)
@@ -202,7 +205,7 @@ func askByToken(ctx context.Context, network Network, addr string, t Token, path
 
 // sendToOneNode sends the request to one node. An arbiter could use the secret to join as a database node, so it is
 // only asked for the leader's address.
-func sendToOneNode(ctx context.Context, network Network, addr string, token Token, path string, req, res any) error {
+func sendToOneNode(ctx context.Context, network Network, addr string, token pki.Token, path string, req, res any) error {
 	c, err := dialJoin(ctx, network, addr, token)
 	if err != nil {
 		return err
@@ -236,31 +239,31 @@ func post(ctx context.Context, c net.Conn, path string, req, res any) error {
 	return readReply(r, MaxRequest, res)
 }
 
-// A node may hear of a new token a moment after the one that made it.
+// A new token takes a moment to replicate to all nodes, so a refused join is retried.
 const (
-	tokenSpreads = 3 * time.Second
-	tokenRetry   = 250 * time.Millisecond
+	tokenPropagationTimeout = 3 * time.Second
+	tokenRetry              = 250 * time.Millisecond
 )
 
-// dialJoin shows that it has the token before the server shows who it is. A server that does not know the token says nothing.
-func dialJoin(ctx context.Context, network Network, addr string, token Token) (*conn, error) {
+// dialJoin connects with a proof of the token. A server that does not know the token fails the handshake.
+func dialJoin(ctx context.Context, network Network, addr string, token pki.Token) (*conn, error) {
 	cfg := &tls.Config{
 		MinVersion:         tls.VersionTLS13,
-		NextProtos:         []string{alpnJoin, proof(HashSecret(token.Secret))},
+		NextProtos:         []string{alpnJoin, tokenProof(pki.HashSecret(token.Secret))},
 		InsecureSkipVerify: true, // VerifyConnection pins the CA by the token's fingerprint
-		VerifyConnection:   token.verify,
+		VerifyConnection:   func(cs tls.ConnectionState) error { return verifyJoinServer(token, cs) },
 	}
-	for until := time.Now().Add(tokenSpreads); ; {
+	for until := time.Now().Add(tokenPropagationTimeout); ; {
 		c, err := dialTLS(ctx, network, addr, cfg, 0)
 		switch {
 		case err == nil:
 			return c, nil
-		case !unwelcome(err):
+		case !isProtocolRefusal(err):
 			if op, ok := errors.AsType[*net.OpError](err); ok && op.Op == "remote error" { // this host has shown no certificate that could be at fault
 				return nil, fmt.Errorf("%w: %w: is that the port of the HTTP API? %s", ErrRefused, op.Err, needsPeerPort)
 			}
-			m := &material{self: Peer{ClusterID: token.ClusterID}}
-			return nil, m.explain(err)
+			m := &credentials{self: Peer{ClusterID: token.ClusterID}}
+			return nil, m.explainHandshakeError(err)
 		case !time.Now().Before(until):
 			return nil, fmt.Errorf("%w: the token is not known there: it was used, revoked or copied wrongly, or this is not a node of its cluster (%s): check the address (the peer port, usually 7400), or make another token on a node (for a host 'matriarch token create', for a person 'matriarch user add')", ErrRefused, token.ClusterID)
 		}
@@ -271,15 +274,15 @@ func dialJoin(ctx context.Context, network Network, addr string, token Token) (*
 	}
 }
 
-// verify accepts a node certificate of the token's cluster under the CA that the token names.
-func (t Token) verify(cs tls.ConnectionState) error {
+// verifyJoinServer accepts only a node certificate of the token's cluster, signed by the CA that the token names.
+func verifyJoinServer(t pki.Token, cs tls.ConnectionState) error {
 	roots := x509.NewCertPool()
 	shown := "no CA"
 	for _, c := range cs.PeerCertificates {
 		if !c.IsCA {
 			continue
 		}
-		shown = fingerprint(c.Raw)
+		shown = pki.FingerprintDER(c.Raw)
 		if shown == t.CAFingerprint {
 			roots.AddCert(c)
 			leaf, err := verifyChain(cs.PeerCertificates, roots)
@@ -293,4 +296,32 @@ func (t Token) verify(cs tls.ConnectionState) error {
 		}
 	}
 	return fmt.Errorf("%w: the token names CA %s, the server shows %s: wrong address, a token of another cluster or from before 'matriarch ca rotate', which has to be finished", ErrFingerprint, t.CAFingerprint, shown)
+}
+
+// HandleOrigins lets a host ask, before it joins, from which backup the cluster was created. The handler must check the
+// token's secret first.
+func (s *JoinServer) HandleOrigins(tell func(JoinRequest) (any, error)) {
+	e := &endpoint{name: "origin", log: s.log, limit: maxJoinRequest, hideInternalErrors: true}
+	e.call = func(_ context.Context, _ net.Conn, body []byte) (any, error) {
+		req, err := decodeRequest[JoinRequest](body)
+		if err != nil {
+			return nil, err
+		}
+		return tell(req)
+	}
+	s.routes.Handle("POST /origin", e)
+}
+
+// Origin asks the node at addr from which backup the cluster was created. It does not use up the token.
+func Origin(ctx context.Context, network Network, addr string, token pki.Token) (res json.RawMessage, err error) {
+	ctx, cancel := context.WithTimeout(ctx, joinTimeout)
+	defer cancel()
+	if err = checkNotExpired(token, "token create"); err == nil {
+		request := JoinRequest{TokenID: token.ID, Secret: token.Secret}
+		addr, err = askByToken(ctx, network, addr, token, "/origin", request, &res)
+	}
+	if err != nil {
+		return nil, fmt.Errorf("ask %s which backup to restore: %w", addr, err)
+	}
+	return res, nil
 }

@@ -16,12 +16,15 @@ import (
 	"time"
 
 	"github.com/google/go-cmp/cmp"
+
+	"matriarch/transport/pki"
+	"matriarch/transport/transporttest"
 )
 
 type joinBed struct {
-	net   *FakeNet
-	ca    *CA
-	token Token
+	net   *transporttest.FakeNet
+	ca    *pki.CA
+	token pki.Token
 	logs  logs
 
 	mu    sync.Mutex
@@ -33,8 +36,8 @@ type admitFunc func(context.Context, JoinRequest) (JoinResponse, error)
 // inJoinBed runs body with one join server for each address, in a bubble.
 func inJoinBed(t *testing.T, admit map[string]admitFunc, body func(t *testing.T, b *joinBed)) {
 	synctest.Test(t, func(t *testing.T) {
-		b := &joinBed{net: NewFakeNet(), ca: newCA(t, clusterA)}
-		b.token = b.knows(NewToken(clusterA, b.ca.Fingerprint(), time.Now().Add(time.Hour), ""))
+		b := &joinBed{net: transporttest.NewFakeNet(), ca: newCA(t, clusterA)}
+		b.token = b.knows(pki.NewToken(clusterA, b.ca.Fingerprint(), time.Now().Add(time.Hour), ""))
 		for addr, fn := range admit {
 			m, err := Listen(b.net.Host(addr), addr, ServerConfig{
 				Identity: identity(t, b.ca, "node-"+hostOf(addr), 1), Log: b.logs.logger(),
@@ -54,10 +57,10 @@ func inJoinBed(t *testing.T, admit map[string]admitFunc, body func(t *testing.T,
 }
 
 // knows makes a token known to the servers.
-func (b *joinBed) knows(t Token) Token {
+func (b *joinBed) knows(t pki.Token) pki.Token {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	b.known = append(b.known, HashSecret(t.Secret))
+	b.known = append(b.known, pki.HashSecret(t.Secret))
 	return t
 }
 
@@ -67,13 +70,13 @@ func (b *joinBed) hashes() []string {
 	return slices.Clone(b.known)
 }
 
-func (b *joinBed) join(t *testing.T, addr string, token Token, req JoinRequest) (JoinResponse, error) {
+func (b *joinBed) join(t *testing.T, addr string, token pki.Token, req JoinRequest) (JoinResponse, error) {
 	return Join(t.Context(), b.net.Host("new"), addr, token, req)
 }
 
 func TestJoinGivesAWorkingIdentity(t *testing.T) {
 	var got JoinRequest
-	var ca *CA
+	var ca *pki.CA
 	admit := func(_ context.Context, r JoinRequest) (JoinResponse, error) {
 		got = r
 		cert, err := ca.SignCSR(r.CSR, r.NodeID, r.Name, time.Now())
@@ -84,7 +87,7 @@ func TestJoinGivesAWorkingIdentity(t *testing.T) {
 	}
 	inJoinBed(t, map[string]admitFunc{"n1:7400": admit}, func(t *testing.T, b *joinBed) {
 		ca = b.ca
-		key, csr, err := NewKeyAndCSR()
+		key, csr, err := pki.NewKeyAndCSR()
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -127,16 +130,16 @@ func TestJoinPinsTheCA(t *testing.T) {
 	}
 	inJoinBed(t, map[string]admitFunc{"n1:7400": admit}, func(t *testing.T, b *joinBed) {
 		other := newCA(t, clusterA)
-		_, err := b.join(t, "n1:7400", b.knows(NewToken(clusterA, other.Fingerprint(), time.Time{}, "")), JoinRequest{})
+		_, err := b.join(t, "n1:7400", b.knows(pki.NewToken(clusterA, other.Fingerprint(), time.Time{}, "")), JoinRequest{})
 		if !errors.Is(err, ErrFingerprint) || !strings.Contains(err.Error(), b.ca.Fingerprint()) || !strings.Contains(err.Error(), other.Fingerprint()) {
 			t.Fatalf("want a mismatch with both fingerprints, got %v", err)
 		}
-		_, err = b.join(t, "n1:7400", b.knows(NewToken(clusterB, b.ca.Fingerprint(), time.Time{}, "")), JoinRequest{})
+		_, err = b.join(t, "n1:7400", b.knows(pki.NewToken(clusterB, b.ca.Fingerprint(), time.Time{}, "")), JoinRequest{})
 		if !errors.Is(err, ErrForeignCluster) {
 			t.Fatalf("token of another cluster: %v", err)
 		}
-		_, err = b.join(t, "n1:7400", NewToken(clusterA, b.ca.Fingerprint(), time.Now().Add(-time.Second), ""), JoinRequest{})
-		if !errors.Is(err, ErrTokenExpired) {
+		_, err = b.join(t, "n1:7400", pki.NewToken(clusterA, b.ca.Fingerprint(), time.Now().Add(-time.Second), ""), JoinRequest{})
+		if !errors.Is(err, pki.ErrTokenExpired) {
 			t.Fatalf("expired token: %v", err)
 		}
 		if called {
@@ -167,20 +170,20 @@ func TestJoinChecksTheAnswer(t *testing.T) {
 // A server that shows the right CA certificate beside a leaf which that CA has not signed must not get the secret.
 func TestJoinRefusesABorrowedCA(t *testing.T) {
 	ca, evil := newCA(t, clusterA), newCA(t, clusterA)
-	tok := NewToken(clusterA, ca.Fingerprint(), time.Time{}, "")
+	tok := pki.NewToken(clusterA, ca.Fingerprint(), time.Time{}, "")
 	leaf := identity(t, evil, nodeS, 1).cur.Load().leaf.Leaf
-	cs := connState(leaf, ca.cert)
-	if err := tok.verify(cs); !errors.Is(err, ErrUntrusted) {
+	cs := connState(leaf, certificateOf(ca))
+	if err := verifyJoinServer(tok, cs); !errors.Is(err, ErrUntrusted) {
 		t.Fatalf("got %v", err)
 	}
-	if err := tok.verify(connState(ca.cert)); !errors.Is(err, ErrUntrusted) && !errors.Is(err, ErrForeignCluster) {
+	if err := verifyJoinServer(tok, connState(certificateOf(ca))); !errors.Is(err, ErrUntrusted) && !errors.Is(err, ErrForeignCluster) {
 		t.Fatalf("the CA itself as a node: %v", err)
 	}
-	if err := tok.verify(connState()); !errors.Is(err, ErrFingerprint) {
+	if err := verifyJoinServer(tok, connState()); !errors.Is(err, ErrFingerprint) {
 		t.Fatalf("no certificate: %v", err)
 	}
 	good := identity(t, ca, nodeS, 1).cur.Load().leaf.Leaf
-	if err := tok.verify(connState(good, ca.cert)); err != nil {
+	if err := verifyJoinServer(tok, connState(good, certificateOf(ca))); err != nil {
 		t.Fatalf("the honest server: %v", err)
 	}
 }
@@ -191,7 +194,7 @@ func TestJoinFollowsTheLeader(t *testing.T) {
 			return JoinResponse{}, &Error{Code: CodeNotLeader, Message: "not the leader", Leader: to}
 		}
 	}
-	var ca *CA
+	var ca *pki.CA
 	ok := func(context.Context, JoinRequest) (JoinResponse, error) {
 		return JoinResponse{ClusterID: clusterA, CAPEM: ca.CertPEM()}, nil
 	}
@@ -244,8 +247,8 @@ func TestJoinRefusalsReachTheHost(t *testing.T) {
 // A joining host has no certificate, so it must not reach any call.
 func TestJoinConnectionReachesNoRPC(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		n, ca := NewFakeNet(), newCA(t, clusterA)
-		tok := NewToken(clusterA, ca.Fingerprint(), time.Time{}, "")
+		n, ca := transporttest.NewFakeNet(), newCA(t, clusterA)
+		tok := pki.NewToken(clusterA, ca.Fingerprint(), time.Time{}, "")
 		m := listen(t, n.Host("n1"), "n1:7400", ServerConfig{Identity: identity(t, ca, nodeS, 1), Tokens: knowing(tok)})
 		s := NewRPCServer(nil)
 		Register(s, "x", func(context.Context, Peer, struct{}) (struct{}, error) {
@@ -269,8 +272,8 @@ func TestJoinConnectionReachesNoRPC(t *testing.T) {
 
 func TestJoinConnectionsAreBounded(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		n, ca := NewFakeNet(), newCA(t, clusterA)
-		tok := NewToken(clusterA, ca.Fingerprint(), time.Time{}, "")
+		n, ca := transporttest.NewFakeNet(), newCA(t, clusterA)
+		tok := pki.NewToken(clusterA, ca.Fingerprint(), time.Time{}, "")
 		m := listen(t, n.Host("n1"), "n1:7400", ServerConfig{Identity: identity(t, ca, nodeS, 1), Tokens: knowing(tok)})
 		l := m.Listener(KindJoin)
 		go echo(l)
@@ -339,13 +342,13 @@ func TestJoinStrangersAreCut(t *testing.T) {
 func TestJoinTokenOfExpiredServerCert(t *testing.T) {
 	now := time.Now()
 	ca := newCA(t, clusterA)
-	cert, key, caPEM, _ := certOf(t, ca, nodeS, now.Add(-2*NodeLifetime), 1)
+	cert, key, caPEM, _ := certOf(t, ca, nodeS, now.Add(-2*pki.NodeLifetime), 1)
 	id, err := NewNodeTLS(cert, key, caPEM, 1)
 	if err != nil {
 		t.Fatal(err)
 	}
 	m := id.cur.Load()
-	err = NewToken(clusterA, ca.Fingerprint(), time.Time{}, "").verify(connState(m.leaf.Leaf, ca.cert))
+	err = verifyJoinServer(pki.NewToken(clusterA, ca.Fingerprint(), time.Time{}, ""), connState(m.leaf.Leaf, certificateOf(ca)))
 	var invalid x509.CertificateInvalidError
 	if !errors.Is(err, ErrUntrusted) || !errors.As(err, &invalid) || invalid.Reason != x509.Expired {
 		t.Fatalf("got %v", err)
@@ -365,7 +368,7 @@ func TestJoinAtThePortOfTheAPI(t *testing.T) {
 			c.Close()
 		}
 	}()
-	_, err = dialJoin(t.Context(), TCP{}, l.Addr().String(), Token{ClusterID: clusterA})
+	_, err = dialJoin(t.Context(), TCP{}, l.Addr().String(), pki.Token{ClusterID: clusterA})
 	if !errors.Is(err, ErrRefused) || !strings.Contains(err.Error(), "peer port") {
 		t.Error(err)
 	}

@@ -102,11 +102,11 @@ func serve(s *http.Server, l net.Listener) error {
 
 // endpoint answers a JSON request by a JSON answer.
 type endpoint struct {
-	name  string
-	log   *slog.Logger
-	limit int64 // bytes of a request
-	call  func(ctx context.Context, c net.Conn, body []byte) (any, error)
-	hide  bool // internal errors stay in the log: the client has not authenticated
+	name               string
+	log                *slog.Logger
+	limit              int64 // bytes of a request
+	call               func(ctx context.Context, c net.Conn, body []byte) (any, error)
+	hideInternalErrors bool // internal errors stay in the log: the client has not authenticated
 
 	// mayLogFailure limits how often a failure is logged. If it is nil, every failure is logged.
 	mayLogFailure func(context.Context) bool
@@ -121,7 +121,7 @@ func (e *endpoint) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	switch {
 	case err == nil:
 		out, err = e.run(r.Context(), body)
-	case asTooLarge(err):
+	case isTooLarge(err):
 		err = &Error{Code: CodeTooLarge, Message: fmt.Sprintf("request of more than %d bytes", e.limit)}
 	default:
 		err = &Error{Code: CodeBadRequest, Message: "read request: " + err.Error()}
@@ -133,7 +133,7 @@ func (e *endpoint) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 			if e.mayLogFailure == nil || e.mayLogFailure(r.Context()) {
 				e.log.Warn("request failed", "request", e.name, "error", err)
 			}
-			if e.hide {
+			if e.hideInternalErrors {
 				we = &Error{Code: CodeInternal, Message: "internal error", Hint: "see the log of the node that was asked"}
 			}
 		}
@@ -162,7 +162,7 @@ func (e *endpoint) run(ctx context.Context, body []byte) (out any, err error) {
 	return e.call(ctx, c, body)
 }
 
-func asTooLarge(err error) bool {
+func isTooLarge(err error) bool {
 	_, ok := errors.AsType[*http.MaxBytesError](err)
 	return ok
 }

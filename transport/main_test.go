@@ -11,6 +11,9 @@ import (
 	"sync"
 	"testing"
 	"time"
+
+	"matriarch/transport/pki"
+	"matriarch/transport/transporttest"
 )
 
 const (
@@ -18,9 +21,9 @@ const (
 	clusterB = "0bbbbbbb-0000-4000-8000-000000000002"
 )
 
-func newCA(t testing.TB, cluster string) *CA {
+func newCA(t testing.TB, cluster string) *pki.CA {
 	t.Helper()
-	ca, err := NewCA(cluster, time.Now())
+	ca, err := pki.NewCA(cluster, time.Now())
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -28,7 +31,7 @@ func newCA(t testing.TB, cluster string) *CA {
 }
 
 // identity makes a node under ca, trusting ca.
-func identity(t testing.TB, ca *CA, node string, inc uint64) *NodeTLS {
+func identity(t testing.TB, ca *pki.CA, node string, inc uint64) *NodeTLS {
 	t.Helper()
 	id, err := NewNodeTLS(certOf(t, ca, node, time.Now(), inc))
 	if err != nil {
@@ -37,9 +40,9 @@ func identity(t testing.TB, ca *CA, node string, inc uint64) *NodeTLS {
 	return id
 }
 
-func certOf(t testing.TB, ca *CA, node string, now time.Time, inc uint64) (cert, key, caPEM []byte, i uint64) {
+func certOf(t testing.TB, ca *pki.CA, node string, now time.Time, inc uint64) (cert, key, caPEM []byte, i uint64) {
 	t.Helper()
-	key, csr, err := NewKeyAndCSR()
+	key, csr, err := pki.NewKeyAndCSR()
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -118,10 +121,54 @@ func listen(t testing.TB, n Network, addr string, cfg ServerConfig) *Mux {
 }
 
 // knowing is a ServerConfig.Tokens that knows one token.
-func knowing(t Token) func() []string {
-	return func() []string { return []string{HashSecret(t.Secret)} }
+func knowing(t pki.Token) func() []string {
+	return func() []string { return []string{pki.HashSecret(t.Secret)} }
 }
 
 func connState(certs ...*x509.Certificate) tls.ConnectionState {
 	return tls.ConnectionState{PeerCertificates: certs}
+}
+
+// pair connects n1 to n2 and returns both ends.
+func pair(t *testing.T, n *transporttest.FakeNet) (client, server net.Conn) {
+	t.Helper()
+	l, err := n.Host("n2:1").Listen("n2:1")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer l.Close()
+	client, err = n.Host("n1").Dial(t.Context(), "n2:1")
+	if err != nil {
+		t.Fatal(err)
+	}
+	server, err = l.Accept()
+	if err != nil {
+		t.Fatal(err)
+	}
+	return client, server
+}
+
+func mustWrite(t *testing.T, c net.Conn, s string) {
+	t.Helper()
+	if _, err := c.Write([]byte(s)); err != nil {
+		t.Fatal(err)
+	}
+}
+
+func wantRead(t *testing.T, c net.Conn, want string) {
+	t.Helper()
+	b := make([]byte, len(want))
+	if _, err := io.ReadFull(c, b); err != nil || string(b) != want {
+		t.Fatalf("read %q, %v; want %q", b, err, want)
+	}
+}
+
+func certificateOf(ca *pki.CA) *x509.Certificate {
+	certs, _ := pki.ParseCertificates(ca.CertPEM())
+	return certs[0]
+}
+
+func hostOf(addr string) string {
+	host, _, _ := net.SplitHostPort(addr)
+	return host
 }

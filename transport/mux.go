@@ -55,12 +55,12 @@ type ServerConfig struct {
 
 // Mux is a node's one port. It hands each admitted connection to the listener of its kind.
 type Mux struct {
-	cfg   ServerConfig
-	ln    net.Listener
-	kinds map[Kind]*kindListener
-	quiet quiet
-	done  chan struct{}
-	wg    sync.WaitGroup
+	cfg        ServerConfig
+	ln         net.Listener
+	kinds      map[Kind]*kindListener
+	logLimiter logLimiter
+	done       chan struct{}
+	wg         sync.WaitGroup
 
 	pending limit.Conns // These connections are in their handshake.
 	joins   limit.Conns
@@ -134,7 +134,7 @@ func (m *Mux) Recheck() {
 	live := slices.Collect(maps.Keys(m.live))
 	m.mu.Unlock()
 	for _, c := range live {
-		if !c.known {
+		if !c.authenticated {
 			continue
 		}
 		var err error
@@ -145,7 +145,7 @@ func (m *Mux) Recheck() {
 			err = m.cfg.Allow(c.kind, c.peer)
 		}
 		if err != nil {
-			m.complain("recheck "+c.peer.String(), "open connection ended", err, "kind", c.kind, "peer", c.peer.String())
+			m.warn("recheck "+c.peer.String(), "open connection ended", err, "kind", c.kind, "peer", c.peer.String())
 			c.raw.Close()
 		}
 	}
@@ -159,14 +159,14 @@ func (m *Mux) accept() {
 		switch {
 		case err == nil:
 			wait = 0
-			m.begin(raw)
+			m.startHandshake(raw)
 			continue
 		case errors.Is(err, net.ErrClosed):
 			return
 		}
 		// Out of file descriptors, or the like: it passes.
 		wait = min(max(2*wait, 5*time.Millisecond), longest)
-		m.complain("accept", "accept failed", err)
+		m.warn("accept", "accept failed", err)
 		select {
 		case <-time.After(wait):
 		case <-m.done:
@@ -175,8 +175,8 @@ func (m *Mux) accept() {
 	}
 }
 
-// begin starts a handshake in a goroutine of its own.
-func (m *Mux) begin(raw net.Conn) {
+// startHandshake starts a handshake in a goroutine of its own.
+func (m *Mux) startHandshake(raw net.Conn) {
 	perSource := handshakesPerSource
 	if m.cfg.ClusterSize != nil {
 		perSource += handshakesPerNode * m.cfg.ClusterSize()
@@ -200,7 +200,7 @@ func (m *Mux) begin(raw net.Conn) {
 				c.Close()
 			}
 			raw.Close()
-			m.report(raw.RemoteAddr(), kind, err)
+			m.logHandshakeFailure(raw.RemoteAddr(), kind, err)
 			return
 		}
 		m.deliver(c, kind)
@@ -221,17 +221,17 @@ func (m *Mux) handshake(raw net.Conn) (*conn, Kind, error) {
 	budgeted.SetBudget(maxHandshakeBytes)
 	t := tls.Server(budgeted, a.tlsConfig())
 	if err := t.Handshake(); err != nil {
-		if a.why != nil {
-			err = a.why
+		if a.refusal != nil {
+			err = a.refusal
 		}
 		return nil, a.kind, err
 	}
-	if other, ok := errors.AsType[*incarnationError](a.why); ok {
+	if other, ok := errors.AsType[*incarnationError](a.refusal); ok {
 		other.notifyIfNewer(m.cfg.OnNewerIncarnation, a.peer)
 		answerIncarnation(t, other.local)
 		return nil, a.kind, other
 	}
-	c := &conn{Conn: t, raw: raw, peer: a.peer, kind: a.kind, known: a.kind != KindJoin}
+	c := &conn{Conn: t, raw: raw, peer: a.peer, kind: a.kind, authenticated: a.kind != KindJoin}
 	if err := m.admit(c, a.kind); err != nil {
 		writeRefusal(t, err.Error())
 		return c, a.kind, fmt.Errorf("%s: %w", a.peer, err)
@@ -292,15 +292,15 @@ func (m *Mux) deliver(c *conn, k Kind) {
 	case l.conns <- c:
 		return
 	case <-t.C:
-		m.complain(string(k), "connection dropped: no listener accepts this kind", nil, "kind", k)
+		m.warn(string(k), "connection dropped: no listener accepts this kind", nil, "kind", k)
 	case <-l.done:
 	case <-m.done:
 	}
 	c.Close()
 }
 
-// report logs why a handshake failed, at a bounded rate.
-func (m *Mux) report(from net.Addr, k Kind, err error) {
+// logHandshakeFailure logs why a handshake failed, at a bounded rate.
+func (m *Mux) logHandshakeFailure(from net.Addr, k Kind, err error) {
 	host, _, err2 := net.SplitHostPort(from.String())
 	if err2 != nil {
 		host = from.String()
@@ -309,7 +309,7 @@ func (m *Mux) report(from net.Addr, k Kind, err error) {
 	case errors.Is(err, io.EOF), errors.Is(err, net.ErrClosed):
 		m.cfg.Log.Debug("handshake abandoned", "remote", from.String(), "error", err)
 	default:
-		m.complain(limit.Source(from.String())+reason(err), "handshake refused", err, "remote", host, "kind", k)
+		m.warn(limit.Source(from.String())+reason(err), "handshake refused", err, "remote", host, "kind", k)
 	}
 }
 
@@ -322,8 +322,8 @@ func reason(err error) string {
 	return ""
 }
 
-func (m *Mux) complain(key, msg string, err error, args ...any) {
-	if !m.quiet.allow(key) {
+func (m *Mux) warn(key, msg string, err error, args ...any) {
+	if !m.logLimiter.allow(key) {
 		return
 	}
 	if err != nil {
@@ -332,13 +332,13 @@ func (m *Mux) complain(key, msg string, err error, args ...any) {
 	m.cfg.Log.Warn(msg, args...) //nolint:sloglint // the callers' messages are constants
 }
 
-// quiet allows one log line a minute for each key, and for at most 1024 keys.
-type quiet struct {
+// logLimiter allows one log line a minute for each key, and for at most 1024 keys.
+type logLimiter struct {
 	mu   sync.Mutex
 	last map[string]time.Time
 }
 
-func (q *quiet) allow(key string) bool {
+func (q *logLimiter) allow(key string) bool {
 	const every, most = time.Minute, 1024
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -387,12 +387,12 @@ func (l *kindListener) Addr() net.Addr { return l.mux.Addr() }
 // conn is an authenticated connection, of either side.
 type conn struct {
 	*tls.Conn
-	raw     net.Conn
-	peer    Peer
-	kind    Kind
-	known   bool // false for join, where the client has no certificate
-	once    sync.Once
-	onClose func()
+	raw           net.Conn
+	peer          Peer
+	kind          Kind
+	authenticated bool // false for join, where the client has no certificate
+	once          sync.Once
+	onClose       func()
 }
 
 func (c *conn) Close() error {
@@ -408,7 +408,7 @@ func (c *conn) Close() error {
 // PeerOf tells who is at the other end of a connection from a Mux or a Dialer; false for a joining host.
 func PeerOf(nc net.Conn) (Peer, bool) {
 	if c, ok := nc.(*conn); ok {
-		return c.peer, c.known
+		return c.peer, c.authenticated
 	}
 	return Peer{}, false
 }

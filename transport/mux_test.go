@@ -10,17 +10,19 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"matriarch/transport/transporttest"
 )
 
 type muxBed struct {
-	net    *FakeNet
+	net    *transporttest.FakeNet
 	mux    *Mux
 	dialer *Dialer
 	logs   logs
 }
 
 func newMuxBed(t testing.TB, cfg ServerConfig) *muxBed {
-	b := &muxBed{net: NewFakeNet()}
+	b := &muxBed{net: transporttest.NewFakeNet()}
 	ca := newCA(t, clusterA)
 	cfg.Identity, cfg.Log = identity(t, ca, nodeS, 1), b.logs.logger()
 	b.mux = listen(t, b.net.Host("n1"), addrS, cfg)
@@ -276,7 +278,7 @@ func (f failingNet) Listen(addr string) (net.Listener, error) {
 
 func TestMuxOutlivesAcceptErrors(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		n, ca := NewFakeNet(), newCA(t, clusterA)
+		n, ca := transporttest.NewFakeNet(), newCA(t, clusterA)
 		m := listen(t, failingNet{n.Host("n1")}, addrS, ServerConfig{Identity: identity(t, ca, nodeS, 1)})
 		go echo(m.Listener(KindRaft))
 		b := &muxBed{net: n, mux: m, dialer: &Dialer{Network: n.Host("n2"), Identity: identity(t, ca, nodeC, 1)}}

@@ -8,7 +8,7 @@ import (
 	"time"
 )
 
-// Network is where connections come from: TCP in production, a FakeNet host in simulations.
+// Network opens connections. It is TCP in production, and a transporttest.Host in simulations.
 type Network interface {
 	// Listen opens a port; addr is host:port.
 	Listen(addr string) (net.Listener, error)

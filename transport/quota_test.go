@@ -9,11 +9,13 @@ import (
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
+
+	"matriarch/transport/transporttest"
 )
 
 func TestUserQuota(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		network, ca := NewFakeNet(), newCA(t, clusterA)
+		network, ca := transporttest.NewFakeNet(), newCA(t, clusterA)
 		m := listen(t, network.Host("n1"), addrS, ServerConfig{
 			Identity: identity(t, ca, nodeS, 1), Allow: func(Kind, Peer) error { return nil },
 		})

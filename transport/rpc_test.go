@@ -12,6 +12,8 @@ import (
 	"time"
 
 	"github.com/google/go-cmp/cmp"
+
+	"matriarch/transport/transporttest"
 )
 
 // counting counts the connections that a network opens.
@@ -26,7 +28,7 @@ func (c *counting) Dial(ctx context.Context, addr string) (net.Conn, error) {
 }
 
 type rpcBed struct {
-	net    *FakeNet
+	net    *transporttest.FakeNet
 	dialer *counting
 	srv    *RPCServer
 	client *Client
@@ -42,7 +44,7 @@ const (
 // inRPCBed runs body with a server on n1 and a client on n2, in a bubble.
 func inRPCBed(t *testing.T, body func(t *testing.T, b *rpcBed)) {
 	synctest.Test(t, func(t *testing.T) {
-		b := &rpcBed{net: NewFakeNet()}
+		b := &rpcBed{net: transporttest.NewFakeNet()}
 		ca := newCA(t, clusterA)
 		m, err := Listen(b.net.Host("n1"), addrS, ServerConfig{Identity: identity(t, ca, nodeS, 1), Log: b.logs.logger()})
 		if err != nil {

@@ -18,13 +18,15 @@ import (
 	"net/http"
 	"sync/atomic"
 	"time"
+
+	"matriarch/transport/pki"
 )
 
 // alpnUser is what people and machines speak that are no nodes. It names no incarnation: they have none.
 func alpnUser(clusterID string) string { return "matriarch/user/" + clusterID + "/1" }
 
-// keyOf is how the cluster knows a user's key: a hash of the public one.
-func keyOf(c *x509.Certificate) string {
+// keyHash is how the cluster knows a user's key: a hash of the public one.
+func keyHash(c *x509.Certificate) string {
 	sum := sha256.Sum256(c.RawSubjectPublicKeyInfo)
 	return "sha256:" + hex.EncodeToString(sum[:])
 }
@@ -34,7 +36,7 @@ type UserKey struct{ cert tls.Certificate }
 
 // NewUserKey draws a key, and returns it in PEM as well.
 func NewUserKey() (UserKey, []byte, error) {
-	keyPEM, _, err := NewKeyAndCSR()
+	keyPEM, _, err := pki.NewKeyAndCSR()
 	if err != nil {
 		return UserKey{}, nil, err
 	}
@@ -44,7 +46,7 @@ func NewUserKey() (UserKey, []byte, error) {
 
 // LoadUserKey reads a key in PEM.
 func LoadUserKey(keyPEM []byte) (UserKey, error) {
-	key, err := parseKey(keyPEM)
+	key, err := pki.ParseKey(keyPEM)
 	if err != nil {
 		return UserKey{}, fmt.Errorf("load the user's key: %w", err)
 	}
@@ -58,7 +60,7 @@ func LoadUserKey(keyPEM []byte) (UserKey, error) {
 func selfSigned(key *ecdsa.PrivateKey) (*x509.Certificate, []byte, error) {
 	now := time.Now()
 	tmpl := &x509.Certificate{
-		SerialNumber: big.NewInt(1), NotBefore: now.Add(-backdate), NotAfter: now.Add(24 * time.Hour),
+		SerialNumber: big.NewInt(1), NotBefore: now.Add(-pki.Backdate), NotAfter: now.Add(24 * time.Hour),
 		KeyUsage: x509.KeyUsageDigitalSignature, ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth},
 	}
 	der, err := x509.CreateCertificate(rand.Reader, tmpl, tmpl, key.Public(), key)
@@ -70,7 +72,7 @@ func selfSigned(key *ecdsa.PrivateKey) (*x509.Certificate, []byte, error) {
 }
 
 // Hash is how the cluster knows the key.
-func (k UserKey) Hash() string { return keyOf(k.cert.Leaf) }
+func (k UserKey) Hash() string { return keyHash(k.cert.Leaf) }
 
 // UserDialer connects a user to nodes.
 type UserDialer struct {
@@ -78,22 +80,22 @@ type UserDialer struct {
 	ClusterID string
 	Key       UserKey
 	CAs       []byte             // PEM: what the cluster trusted at the last connection of an earlier run
-	Learn     func(caPEM []byte) // is told when the cluster trusts other CAs; nil: nobody is. It may be called by several goroutines.
+	OnNewCAs  func(caPEM []byte) // is told when the cluster trusts other CAs; nil: nobody is. It may be called by several goroutines.
 
-	learnt atomic.Pointer[[]byte] // in this run
+	latestCAs atomic.Pointer[[]byte] // in this run
 }
 
 // Dial connects to the node at addr. When it returns, the node has accepted the key.
 func (d *UserDialer) Dial(ctx context.Context, addr string) (net.Conn, error) {
 	trusted := d.CAs
-	if l := d.learnt.Load(); l != nil {
+	if l := d.latestCAs.Load(); l != nil {
 		trusted = *l
 	}
-	cas, err := parseCerts(trusted)
+	cas, err := pki.ParseCertificates(trusted)
 	if err != nil {
 		return nil, fmt.Errorf("dial %s: load CA certificate: %w", addr, err)
 	}
-	m := &material{self: Peer{ClusterID: d.ClusterID}, roots: x509.NewCertPool()}
+	m := &credentials{self: Peer{ClusterID: d.ClusterID}, roots: x509.NewCertPool()}
 	for _, ca := range cas {
 		m.roots.AddCert(ca)
 	}
@@ -107,7 +109,7 @@ func (d *UserDialer) Dial(ctx context.Context, addr string) (net.Conn, error) {
 		VerifyConnection: func(cs tls.ConnectionState) (err error) {
 			for _, c := range cs.PeerCertificates {
 				if c.IsCA {
-					shown = append(shown, encodePEM(pemCert, c.Raw)...)
+					shown = append(shown, pki.EncodeCertificate(c)...)
 				}
 			}
 			if peer, err = m.verify(cs); err == nil && peer.IsArbiter {
@@ -121,15 +123,15 @@ func (d *UserDialer) Dial(ctx context.Context, addr string) (net.Conn, error) {
 	case errors.Is(err, ErrOtherCA):
 		return nil, fmt.Errorf("dial %s: %w: the CA of cluster %s was replaced while this machine was away, or this is another cluster: check the address, then have a token made by 'matriarch user add' and log in with it", addr, ErrOtherCA, d.ClusterID)
 	case err != nil:
-		return nil, fmt.Errorf("dial %s: %w", addr, m.explain(err))
+		return nil, fmt.Errorf("dial %s: %w", addr, m.explainHandshakeError(err))
 	}
 	if !bytes.Equal(shown, trusted) {
-		d.learnt.Store(&shown)
-		if d.Learn != nil {
-			d.Learn(shown)
+		d.latestCAs.Store(&shown)
+		if d.OnNewCAs != nil {
+			d.OnNewCAs(shown)
 		}
 	}
-	c.peer, c.known = peer, true
+	c.peer, c.authenticated = peer, true
 	return c, nil
 }
 
@@ -146,7 +148,7 @@ type Relay func(ctx context.Context, from Peer, node, call string, req json.RawM
 
 // NewRelayServer makes a server for users' calls, to serve on Mux.Listener(KindUser).
 func NewRelayServer(log *slog.Logger, relay Relay) *RPCServer {
-	s, failures := NewRPCServer(log), &quiet{}
+	s, failures := NewRPCServer(log), &logLimiter{}
 	s.names.HandleFunc("POST /rpc/{call}", func(w http.ResponseWriter, r *http.Request) {
 		call, node := r.PathValue("call"), r.Header.Get(nodeHeader)
 		e := &endpoint{name: call, log: s.log, limit: MaxRequest, call: func(ctx context.Context, c net.Conn, body []byte) (any, error) {
@@ -181,9 +183,9 @@ type LoginResponse struct {
 	Nodes []string `json:"nodes"` // addresses of all database nodes
 }
 
-// Logins has the server answer users who have a token as well. What admit checks first must be the token's secret. Call it before Serve.
-func (s *JoinServer) Logins(admit func(context.Context, LoginRequest) (LoginResponse, error)) {
-	e := &endpoint{name: "login", log: s.log, limit: maxJoinRequest, hide: true}
+// HandleLogins has the server answer users who have a token as well. What admit checks first must be the token's secret. Call it before Serve.
+func (s *JoinServer) HandleLogins(admit func(context.Context, LoginRequest) (LoginResponse, error)) {
+	e := &endpoint{name: "login", log: s.log, limit: maxJoinRequest, hideInternalErrors: true}
 	e.call = func(ctx context.Context, _ net.Conn, body []byte) (any, error) {
 		ctx, cancel := context.WithTimeout(ctx, joinTimeout)
 		defer cancel()
@@ -191,19 +193,19 @@ func (s *JoinServer) Logins(admit func(context.Context, LoginRequest) (LoginResp
 		if err != nil {
 			return nil, err
 		}
-		if _, err := parseFingerprint(req.Key); err != nil {
+		if _, err := pki.ParseFingerprint(req.Key); err != nil {
 			return nil, &Error{Code: CodeBadRequest, Message: "key: " + err.Error()}
 		}
 		return admit(ctx, req)
 	}
-	s.names.Handle("POST /login", e)
+	s.routes.Handle("POST /login", e)
 }
 
 // Login has the node at addr exchange a token for a key. Errors are those of Join.
-func Login(ctx context.Context, network Network, addr string, token Token, key UserKey) (res LoginResponse, err error) {
+func Login(ctx context.Context, network Network, addr string, token pki.Token, key UserKey) (res LoginResponse, err error) {
 	ctx, cancel := context.WithTimeout(ctx, joinTimeout)
 	defer cancel()
-	err = token.inTime("user add")
+	err = checkNotExpired(token, "user add")
 	if err == nil {
 		request := LoginRequest{TokenID: token.ID, Secret: token.Secret, Key: key.Hash()}
 		addr, err = askByToken(ctx, network, addr, token, "/login", request, &res)

@@ -12,6 +12,9 @@ import (
 	"time"
 
 	"github.com/google/go-cmp/cmp"
+
+	"matriarch/transport/pki"
+	"matriarch/transport/transporttest"
 )
 
 func userKey(t *testing.T) UserKey {
@@ -36,8 +39,8 @@ func only(k UserKey) func(Kind, Peer) error {
 // TestUserReachesNothingElse: a user's key opens the calls of users, and neither Raft, gossip, the calls of nodes nor a join.
 func TestUserReachesNothingElse(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		n, ca, anna := NewFakeNet(), newCA(t, clusterA), userKey(t)
-		good := NewToken(clusterA, ca.Fingerprint(), time.Time{}, "")
+		n, ca, anna := transporttest.NewFakeNet(), newCA(t, clusterA), userKey(t)
+		good := pki.NewToken(clusterA, ca.Fingerprint(), time.Time{}, "")
 		m := listen(t, n.Host("n1"), addrS, ServerConfig{Identity: identity(t, ca, nodeS, 1), Allow: only(anna), Tokens: knowing(good)})
 		for _, k := range Kinds() {
 			go echo(m.Listener(k))
@@ -73,7 +76,7 @@ func TestUserReachesNothingElse(t *testing.T) {
 // TestUserLearnsTheCA: who connects while two CAs are trusted knows both, and goes on with the new one. Who did not is told what to do.
 func TestUserLearnsTheCA(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		n, anna := NewFakeNet(), userKey(t)
+		n, anna := transporttest.NewFakeNet(), userKey(t)
 		was, next := newCA(t, clusterA), newCA(t, clusterA)
 		cert, key, _, _ := certOf(t, was, nodeS, time.Now(), 1)
 		newCert, newKey, _, _ := certOf(t, next, nodeS, time.Now(), 1)
@@ -85,7 +88,7 @@ func TestUserLearnsTheCA(t *testing.T) {
 		go echo(m.Listener(KindUser))
 		known := was.CertPEM()
 		dial := func(cas []byte) error {
-			d := &UserDialer{Network: n.Host("laptop"), ClusterID: clusterA, Key: anna, CAs: cas, Learn: func(b []byte) { known = b }}
+			d := &UserDialer{Network: n.Host("laptop"), ClusterID: clusterA, Key: anna, CAs: cas, OnNewCAs: func(b []byte) { known = b }}
 			c, err := d.Dial(t.Context(), addrS)
 			if err != nil {
 				return err
@@ -115,12 +118,12 @@ func TestUserLearnsTheCA(t *testing.T) {
 // TestLoginAndRelay: a token makes a key a user's, and its calls arrive as they are, with the node that they are for.
 func TestLoginAndRelay(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		n, ca, anna := NewFakeNet(), newCA(t, clusterA), userKey(t)
-		token := NewToken(clusterA, ca.Fingerprint(), time.Now().Add(time.Hour), "")
+		n, ca, anna := transporttest.NewFakeNet(), newCA(t, clusterA), userKey(t)
+		token := pki.NewToken(clusterA, ca.Fingerprint(), time.Now().Add(time.Hour), "")
 		id := identity(t, ca, nodeS, 1)
 		m := listen(t, n.Host("n1"), addrS, ServerConfig{Identity: id, Allow: only(anna), Tokens: knowing(token)})
 		js := NewJoinServer(nil, nil)
-		js.Logins(func(_ context.Context, r LoginRequest) (LoginResponse, error) {
+		js.HandleLogins(func(_ context.Context, r LoginRequest) (LoginResponse, error) {
 			if r.Key != anna.Hash() || r.Secret != token.Secret {
 				return LoginResponse{}, errors.New("not as it was sent")
 			}
@@ -156,7 +159,7 @@ func TestLoginAndRelay(t *testing.T) {
 		}
 		late := token
 		late.Expires = 1
-		if _, err := Login(t.Context(), n.Host("laptop"), addrS, late, anna); !errors.Is(err, ErrTokenExpired) || !strings.Contains(err.Error(), "user add") {
+		if _, err := Login(t.Context(), n.Host("laptop"), addrS, late, anna); !errors.Is(err, pki.ErrTokenExpired) || !strings.Contains(err.Error(), "user add") {
 			t.Error(err)
 		}
 	})
@@ -165,7 +168,7 @@ func TestLoginAndRelay(t *testing.T) {
 // TestRemovedUserIsCutOff: what a user has under way ends with the access.
 func TestRemovedUserIsCutOff(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		n, ca, anna := NewFakeNet(), newCA(t, clusterA), userKey(t)
+		n, ca, anna := transporttest.NewFakeNet(), newCA(t, clusterA), userKey(t)
 		var removed atomic.Bool
 		m := listen(t, n.Host("n1"), addrS, ServerConfig{Identity: identity(t, ca, nodeS, 1), Allow: func(Kind, Peer) error {
 			if removed.Load() {

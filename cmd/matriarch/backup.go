@@ -16,7 +16,7 @@ import (
 	"matriarch/internal/admin"
 	"matriarch/internal/identity"
 	"matriarch/internal/version"
-	"matriarch/transport"
+	"matriarch/transport/pki"
 )
 
 const backupFormat = 1
@@ -130,11 +130,11 @@ func readBackup(path string) (backup, *fsm.State, error) {
 
 // material makes a certificate for a node of the snapshot, by the snapshot's own CA.
 func (b backup) material(n fsm.Node, now time.Time) (identity.Material, error) {
-	ca, err := transport.LoadCA([]byte(b.CA), []byte(b.CAKey))
+	ca, err := pki.LoadCA([]byte(b.CA), []byte(b.CAKey))
 	if err != nil {
 		return identity.Material{}, fmt.Errorf("read the snapshot's CA: %w", err)
 	}
-	key, csr, err := transport.NewKeyAndCSR()
+	key, csr, err := pki.NewKeyAndCSR()
 	if err != nil {
 		return identity.Material{}, fmt.Errorf("make the node's key: %w", err)
 	}

@@ -19,7 +19,7 @@ import (
 	"matriarch/internal/config"
 	"matriarch/internal/identity"
 	"matriarch/pgmanager"
-	"matriarch/transport"
+	"matriarch/transport/pki"
 )
 
 func bootstrapVerb() *cli.Command {
@@ -158,11 +158,11 @@ func newMembership(cfg *config.Config, c *cli.Context) (membership, error) {
 		id:      identity.Identity{ClusterID: cluster, Incarnation: 1, NodeID: fsm.NodeID(nodeID), Name: cfg.Node.Name},
 		secrets: map[string]string{identity.Superuser: newPassword(), identity.Replication: newPassword()},
 	}
-	ca, err := transport.NewCA(cluster, now)
+	ca, err := pki.NewCA(cluster, now)
 	if err != nil {
 		return m, fmt.Errorf("make the CA: %w", err)
 	}
-	key, csr, err := transport.NewKeyAndCSR()
+	key, csr, err := pki.NewKeyAndCSR()
 	if err != nil {
 		return m, fmt.Errorf("make the node's key: %w", err)
 	}
@@ -176,7 +176,7 @@ func newMembership(cfg *config.Config, c *cli.Context) (membership, error) {
 	}
 	m.material = identity.Material{Cert: cert, Key: key, CA: ca.CertPEM(), CAKey: caKey}
 	expires := now.Add(c.Duration("token-ttl"))
-	t := transport.NewToken(cluster, ca.Fingerprint(), expires, full.Advertise)
+	t := pki.NewToken(cluster, ca.Fingerprint(), expires, full.Advertise)
 	if m.token, err = t.Encode(); err != nil {
 		return m, fmt.Errorf("make the join token: %w", err)
 	}
@@ -190,7 +190,7 @@ func newMembership(cfg *config.Config, c *cli.Context) (membership, error) {
 	}
 	m.first = fsm.Bootstrap{
 		ClusterID: cluster, Incarnation: 1, Settings: set, Node: identity.Member(full, fsm.NodeID(nodeID)),
-		Token: &fsm.Token{ID: t.ID, Hash: transport.HashSecret(t.Secret), Expires: expires.UTC().Truncate(time.Second), Uses: c.Int("token-uses"), Made: now.UTC().Truncate(time.Second)},
+		Token: &fsm.Token{ID: t.ID, Hash: pki.HashSecret(t.Secret), Expires: expires.UTC().Truncate(time.Second), Uses: c.Int("token-uses"), Made: now.UTC().Truncate(time.Second)},
 	}
 	return m, nil
 }

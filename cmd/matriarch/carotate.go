@@ -19,6 +19,7 @@ import (
 	"matriarch/internal/certificates"
 	"matriarch/internal/tty"
 	"matriarch/transport"
+	"matriarch/transport/pki"
 )
 
 // caRotation is one run of 'matriarch ca rotate'. Decision 94 gives the reasons for its steps.
@@ -306,7 +307,7 @@ func (r *caRotation) fetchCA(holder fsm.Node, fingerprint string) (caKeyPair, er
 }
 
 func generateCA(clusterID string) (caKeyPair, error) {
-	ca, err := transport.NewCA(clusterID, time.Now())
+	ca, err := pki.NewCA(clusterID, time.Now())
 	if err != nil {
 		return caKeyPair{}, err
 	}

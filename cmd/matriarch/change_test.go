@@ -13,7 +13,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/view"
 	"matriarch/internal/view/viewtest"
-	"matriarch/transport"
+	"matriarch/transport/pki"
 )
 
 func TestTokenCreate(t *testing.T) {
@@ -26,12 +26,12 @@ func TestTokenCreate(t *testing.T) {
 	if err := json.Unmarshal([]byte(got.out), &made); err != nil {
 		t.Fatal(err)
 	}
-	token, err := transport.ParseToken(made.Token)
+	token, err := pki.ParseToken(made.Token)
 	if err != nil {
 		t.Fatal(err)
 	}
 	put := f.got[0].(fsm.TokenPut).Token
-	if !transport.SecretMatches(token.Secret, put.Hash) || put.ID != token.ID || put.Uses != 3 || !put.Expires.Equal(viewtest.Now.Add(2*time.Hour)) {
+	if !pki.SecretMatches(token.Secret, put.Hash) || put.ID != token.ID || put.Uses != 3 || !put.Expires.Equal(viewtest.Now.Add(2*time.Hour)) {
 		t.Errorf("token %+v was put as %+v", token, put)
 	}
 	if strings.Contains(put.Hash, token.Secret) {

@@ -27,7 +27,7 @@ import (
 	"matriarch/internal/view"
 	"matriarch/internal/view/viewtest"
 	"matriarch/pgmanager"
-	"matriarch/transport"
+	"matriarch/transport/pki"
 )
 
 var update = flag.Bool("update", false, "rewrite the golden files")
@@ -246,7 +246,7 @@ func host(t *testing.T) string {
 	cfg.Node.ID, cfg.Node.Name = "0ccccccc-0000-4000-8000-000000000001", "coord-2"
 	cfg.Listen, cfg.API.Listen, cfg.PostgreSQL.Listen = "10.0.0.2:7400", "10.0.0.2:8008", "10.0.0.2:5432"
 	cfg.StateDir = filepath.Join(dir, "state")
-	ca, err := transport.NewCA("0aaaaaaa-0000-4000-8000-000000000001", time.Now())
+	ca, err := pki.NewCA("0aaaaaaa-0000-4000-8000-000000000001", time.Now())
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -20,6 +20,7 @@ import (
 	"matriarch/internal/config"
 	"matriarch/internal/identity"
 	"matriarch/transport"
+	"matriarch/transport/pki"
 )
 
 // access is a context: a cluster, and this account's key to it. It is a file of mode 0600.
@@ -133,7 +134,7 @@ func openContext(a *access) (cluster, error) {
 	if err != nil {
 		return nil, fmt.Errorf("context %s: %w: log in again", a.Name, err)
 	}
-	d := &transport.UserDialer{Network: transport.TCP{}, ClusterID: a.ClusterID, Key: key, CAs: []byte(a.CAs), Learn: a.learn}
+	d := &transport.UserDialer{Network: transport.TCP{}, ClusterID: a.ClusterID, Key: key, CAs: []byte(a.CAs), OnNewCAs: a.learn}
 	return admin.NewUserClient(d, a.Nodes), nil
 }
 
@@ -198,7 +199,7 @@ func (p *program) loginVerb() *cli.Command {
 	}
 }
 
-func login(c *cli.Context, addr string, token transport.Token) error {
+func login(c *cli.Context, addr string, token pki.Token) error {
 	a := &access{Name: cmp.Or(c.String("context"), "default"), ClusterID: token.ClusterID}
 	if !contextName.MatchString(a.Name) {
 		return usagef(c, "context %q: a name has 1 to 63 letters, digits, dots, dashes and underscores", a.Name)

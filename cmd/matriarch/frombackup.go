@@ -22,6 +22,7 @@ import (
 	"matriarch/pgmanager"
 	"matriarch/pgmanager/pgconf"
 	"matriarch/transport"
+	"matriarch/transport/pki"
 )
 
 func fromBackupFlags() []cli.Flag {
@@ -96,7 +97,7 @@ func copyCoordinator(c *cli.Context, cfg *config.Config) (x existing, err error)
 }
 
 // copyWorker makes the data of a worker group's first node, up to the restore point of the cluster that it joins.
-func copyWorker(c *cli.Context, cfg config.Config, addr string, token transport.Token) (x existing, err error) {
+func copyWorker(c *cli.Context, cfg config.Config, addr string, token pki.Token) (x existing, err error) {
 	b, err := transport.Origin(c.Context, transport.TCP{Source: transport.SourceOf(cfg.Listen)}, addr, token)
 	if err == nil {
 		err = json.Unmarshal(b, &x.origin)

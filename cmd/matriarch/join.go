@@ -25,6 +25,7 @@ import (
 	"matriarch/internal/version"
 	"matriarch/pgmanager"
 	"matriarch/transport"
+	"matriarch/transport/pki"
 )
 
 func joinVerb() *cli.Command {
@@ -124,7 +125,7 @@ func join(c *cli.Context) error {
 }
 
 // becomeMember asks the cluster, and hands existing data over only when the cluster has accepted it.
-func becomeMember(c *cli.Context, cfg *config.Config, addr string, token transport.Token, d draft, pgMajor int) (res transport.JoinResponse, err error) {
+func becomeMember(c *cli.Context, cfg *config.Config, addr string, token pki.Token, d draft, pgMajor int) (res transport.JoinResponse, err error) {
 	data, err := broughtAlong(c, cfg, addr, token)
 	if err != nil {
 		return res, err
@@ -158,7 +159,7 @@ func becomeMember(c *cli.Context, cfg *config.Config, addr string, token transpo
 }
 
 // broughtAlong is the data of a group's first node. A join that has written its configuration has handed it over.
-func broughtAlong(c *cli.Context, cfg *config.Config, addr string, token transport.Token) (existing, error) {
+func broughtAlong(c *cli.Context, cfg *config.Config, addr string, token pki.Token) (existing, error) {
 	if !c.Bool("adopt") && !c.Bool("from-backup") {
 		return existing{}, nil
 	}
@@ -186,37 +187,37 @@ func noteLibraries(c *cli.Context, tools pgmanager.Tools, cfg config.Config) {
 }
 
 // joinToken is the token, from wherever it was put.
-func joinToken(c *cli.Context) (transport.Token, error) {
+func joinToken(c *cli.Context) (pki.Token, error) {
 	text, file := c.String("token"), c.String("token-file")
 	switch {
 	case file == "" && text == "":
-		return transport.Token{}, usagef(c, "--token is missing")
+		return pki.Token{}, usagef(c, "--token is missing")
 	case file == "":
-		return transport.ParseToken(text)
+		return pki.ParseToken(text)
 	case c.IsSet("token") && text != "":
-		return transport.Token{}, usagef(c, "--token and --token-file exclude each other: use one")
+		return pki.Token{}, usagef(c, "--token and --token-file exclude each other: use one")
 	}
 	in := c.App.Reader
 	if file != "-" {
 		f, err := os.Open(file)
 		if err != nil {
-			return transport.Token{}, fmt.Errorf("read the join token: %w", err)
+			return pki.Token{}, fmt.Errorf("read the join token: %w", err)
 		}
 		defer f.Close()
 		in = f
 	}
 	b, err := io.ReadAll(io.LimitReader(in, maxToken))
 	if err != nil {
-		return transport.Token{}, fmt.Errorf("read the join token: %w", err)
+		return pki.Token{}, fmt.Errorf("read the join token: %w", err)
 	}
-	return transport.ParseToken(strings.TrimSpace(string(b)))
+	return pki.ParseToken(strings.TrimSpace(string(b)))
 }
 
 // maxToken is more than any token has, in bytes.
 const maxToken = 16 << 10
 
 // joinedBefore lets a join be repeated: the same node renews its certificate. Another cluster's state is never overwritten.
-func joinedBefore(dir identity.Dir, token transport.Token, cfg *config.Config, c *cli.Context) (nodeID string, err error) {
+func joinedBefore(dir identity.Dir, token pki.Token, cfg *config.Config, c *cli.Context) (nodeID string, err error) {
 	if !dir.Exists() {
 		if free, err := config.Free(c.String("config")); err != nil {
 			return "", err
@@ -274,7 +275,7 @@ func openDraft(dir identity.Dir) (d draft, err error) {
 		return d, fmt.Errorf("read the unfinished join: %w", err)
 	}
 	d.NodeID = uuid.NewString()
-	if d.Key, d.CSR, err = transport.NewKeyAndCSR(); err != nil {
+	if d.Key, d.CSR, err = pki.NewKeyAndCSR(); err != nil {
 		return d, fmt.Errorf("make the node's key: %w", err)
 	}
 	if b, err = json.Marshal(d); err != nil {

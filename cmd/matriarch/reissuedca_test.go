@@ -12,7 +12,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/admin"
 	"matriarch/internal/view/viewtest"
-	"matriarch/transport"
+	"matriarch/transport/pki"
 )
 
 // reissue returns another certificate with the key and the subject of ca. Nodes that use the two trust each other.
@@ -24,7 +24,7 @@ func (k *keyedCluster) reissue(ca admin.KeysRequest) admin.KeysRequest {
 	der, err := x509.CreateCertificate(rand.Reader, &template, &template, template.PublicKey, pair.PrivateKey)
 	k.must(err)
 	ca.Cert = pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der})
-	ca.CA, err = transport.Fingerprint(ca.Cert)
+	ca.CA, err = pki.Fingerprint(ca.Cert)
 	k.must(err)
 	return ca
 }

@@ -20,6 +20,7 @@ import (
 	"matriarch/internal/view"
 	"matriarch/internal/view/viewtest"
 	"matriarch/transport"
+	"matriarch/transport/pki"
 )
 
 const arbiterID fsm.NodeID = "third"
@@ -67,7 +68,7 @@ func (k *keyedCluster) must(err error) {
 }
 
 func (k *keyedCluster) newCA() admin.KeysRequest {
-	ca, err := transport.NewCA(k.st.State.Cluster.ID, time.Now())
+	ca, err := pki.NewCA(k.st.State.Cluster.ID, time.Now())
 	k.must(err)
 	key, err := ca.KeyPEM()
 	k.must(err)
@@ -289,7 +290,7 @@ func TestLeadingArbiterCannotPoseAsDatabaseNode(t *testing.T) {
 func TestCertificatesShowSurvivesMalformedReport(t *testing.T) {
 	k := newKeyedCluster(t)
 	k.arbiterReport = func() (certificates.Report, error) {
-		held := certificates.Held{Use: "node", Certificate: transport.Certificate{Issuer: "x"}}
+		held := certificates.Held{Use: "node", Certificate: pki.Certificate{Issuer: "x"}}
 		return certificates.Report{Certs: []certificates.Held{held}}, nil
 	}
 	k.run(0, "certificates", "show")

@@ -14,14 +14,14 @@ import (
 	"matriarch/internal/config"
 	"matriarch/internal/identity"
 	"matriarch/internal/view/viewtest"
-	"matriarch/transport"
+	"matriarch/transport/pki"
 )
 
 // saved writes a snapshot of the fake's cluster, made by a host that has everything.
 func saved(t *testing.T, rename ...fsm.NodeID) string {
 	t.Helper()
 	dir := identity.Dir(filepath.Join(t.TempDir(), "state"))
-	ca, err := transport.NewCA(newFake().st.State.Cluster.ID, time.Now())
+	ca, err := pki.NewCA(newFake().st.State.Cluster.ID, time.Now())
 	if err != nil {
 		t.Fatal(err)
 	}

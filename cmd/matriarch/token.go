@@ -13,7 +13,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/internal/tty"
-	"matriarch/transport"
+	"matriarch/transport/pki"
 )
 
 func (p *program) tokenVerb() *cli.Command {
@@ -121,7 +121,7 @@ func (p *program) tokenCreate(c *cli.Context) error {
 	if err != nil {
 		return err
 	}
-	put := fsm.TokenPut{Token: fsm.Token{ID: t.ID, Hash: transport.HashSecret(t.Secret), Expires: now.Add(ttl), Uses: uses, Made: now}}
+	put := fsm.TokenPut{Token: fsm.Token{ID: t.ID, Hash: pki.HashSecret(t.Secret), Expires: now.Add(ttl), Uses: uses, Made: now}}
 	if err := submit(c, cl, put); err != nil {
 		return err
 	}

@@ -14,7 +14,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/admin"
 	"matriarch/internal/view"
-	"matriarch/transport"
+	"matriarch/transport/pki"
 )
 
 func (p *program) userVerb() *cli.Command {
@@ -106,7 +106,7 @@ func (p *program) userAdd(c *cli.Context) error {
 		if err != nil {
 			return err
 		}
-		u.Token = &fsm.Token{ID: t.ID, Hash: transport.HashSecret(t.Secret), Expires: now.Add(loginLimit), Uses: 1, Made: now}
+		u.Token = &fsm.Token{ID: t.ID, Hash: pki.HashSecret(t.Secret), Expires: now.Add(loginLimit), Uses: 1, Made: now}
 		if err := submit(c, cl, fsm.UserPut{User: u, By: operator()}); err != nil {
 			return err
 		}
@@ -132,7 +132,7 @@ func days(text string) (time.Duration, error) {
 }
 
 // newToken makes a token that leads to the node that answers.
-func newToken(c *cli.Context, cl cluster, expires time.Time) (t transport.Token, addr string, err error) {
+func newToken(c *cli.Context, cl cluster, expires time.Time) (t pki.Token, addr string, err error) {
 	st, err := cl.Status(c.Context)
 	if err != nil {
 		return t, "", err
@@ -145,7 +145,7 @@ func newToken(c *cli.Context, cl cluster, expires time.Time) (t transport.Token,
 	if k.Report.Next != "" || k.Report.Old != "" {
 		fmt.Fprintln(c.App.ErrWriter, "The cluster's CA is being replaced ('matriarch ca rotate'): the end of that revokes this token.")
 	}
-	return transport.NewToken(st.State.Cluster.ID, k.Report.Signing, expires, n.Peer), n.Peer, nil
+	return pki.NewToken(st.State.Cluster.ID, k.Report.Signing, expires, n.Peer), n.Peer, nil
 }
 
 type userView struct {

@@ -11,6 +11,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/view/viewtest"
 	"matriarch/transport"
+	"matriarch/transport/pki"
 )
 
 func TestUserAdd(t *testing.T) {
@@ -20,12 +21,12 @@ func TestUserAdd(t *testing.T) {
 	if err := json.Unmarshal([]byte(got.out), &made); err != nil {
 		t.Fatal(err, got)
 	}
-	token, err := transport.ParseToken(made.Token)
+	token, err := pki.ParseToken(made.Token)
 	if err != nil {
 		t.Fatal(err)
 	}
 	put := f.got[0].(fsm.UserPut).User
-	if !transport.SecretMatches(token.Secret, put.Token.Hash) || put.Token.ID != token.ID || put.Role != fsm.Operator || !put.Expires.Equal(viewtest.Now.Add(90*24*time.Hour)) || !put.Token.Expires.Equal(viewtest.Now.Add(time.Hour)) {
+	if !pki.SecretMatches(token.Secret, put.Token.Hash) || put.Token.ID != token.ID || put.Role != fsm.Operator || !put.Expires.Equal(viewtest.Now.Add(90*24*time.Hour)) || !put.Token.Expires.Equal(viewtest.Now.Add(time.Hour)) {
 		t.Errorf("%+v with token %+v", put, put.Token)
 	}
 	if made.Login != "matriarch login 10.0.0.1:7400 --token "+made.Token {

@@ -27,6 +27,7 @@ import (
 	"matriarch/pgmanager"
 	"matriarch/test/harness/turn"
 	"matriarch/transport"
+	"matriarch/transport/pki"
 )
 
 func TestSettingsRoundTrip(t *testing.T) {
@@ -185,7 +186,7 @@ func (n *node) Submit(_ context.Context, c fsm.Command) (fsm.Result, error) {
 
 // A failover that a person asks for takes the place of planned work that has taken the group its primary. While there is one, it does not.
 func TestFailoverInsists(t *testing.T) {
-	ca, err := transport.NewCA(clusterID, time.Now())
+	ca, err := pki.NewCA(clusterID, time.Now())
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -236,9 +237,9 @@ func TestFailoverInsists(t *testing.T) {
 const clusterID = "0aaaaaaa-0000-4000-8000-000000000001"
 
 // host makes a state directory for a node of the cluster.
-func host(t *testing.T, ca *transport.CA, id fsm.NodeID) config.Config {
+func host(t *testing.T, ca *pki.CA, id fsm.NodeID) config.Config {
 	t.Helper()
-	key, csr, err := transport.NewKeyAndCSR()
+	key, csr, err := pki.NewKeyAndCSR()
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -286,7 +287,7 @@ func serve(t *testing.T, cfg config.Config, n *node) string {
 }
 
 func TestClient(t *testing.T) {
-	ca, err := transport.NewCA(clusterID, time.Now())
+	ca, err := pki.NewCA(clusterID, time.Now())
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -385,7 +386,7 @@ func testSubmit(t *testing.T, c *admin.Client, n *node) {
 
 // TestOwnNodeWithoutNames: while no name can be resolved, a host's own node answers all the same.
 func TestOwnNodeWithoutNames(t *testing.T) {
-	ca, err := transport.NewCA(clusterID, time.Now())
+	ca, err := pki.NewCA(clusterID, time.Now())
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -409,7 +410,7 @@ func TestOwnNodeWithoutNames(t *testing.T) {
 }
 
 func TestClientSaysWhoDidNotAnswer(t *testing.T) {
-	ca, err := transport.NewCA(clusterID, time.Now())
+	ca, err := pki.NewCA(clusterID, time.Now())
 	if err != nil {
 		t.Fatal(err)
 	}

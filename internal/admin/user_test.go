@@ -14,11 +14,12 @@ import (
 	"matriarch/internal/identity"
 	"matriarch/internal/view/viewtest"
 	"matriarch/transport"
+	"matriarch/transport/pki"
 )
 
 // TestUserNeedsOneNode: whatever node a user's call is for, it goes to the one that answers. The addresses of the others lead nowhere.
 func TestUserNeedsOneNode(t *testing.T) {
-	ca, err := transport.NewCA(clusterID, time.Now())
+	ca, err := pki.NewCA(clusterID, time.Now())
 	if err != nil {
 		t.Fatal(err)
 	}

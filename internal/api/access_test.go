@@ -23,6 +23,7 @@ import (
 	"matriarch/internal/view/viewtest"
 	"matriarch/pgmanager"
 	"matriarch/transport"
+	"matriarch/transport/pki"
 )
 
 const goodToken = "a-token-of-twenty-characters"
@@ -237,13 +238,13 @@ func TestRates(t *testing.T) {
 // TestClientCertificates goes through a real port: no certificate, the right CA, a foreign one, an expired one.
 func TestClientCertificates(t *testing.T) {
 	ca, foreign := newCA(t), newCA(t)
-	other, err := transport.NewCA("0aaaaaaa-0000-4000-8000-000000000002", time.Now())
+	other, err := pki.NewCA("0aaaaaaa-0000-4000-8000-000000000002", time.Now())
 	if err != nil {
 		t.Fatal(err)
 	}
 	node := "n"
-	pair := func(ca *transport.CA, role string, now time.Time) tls.Certificate {
-		cert, key, err := ca.IssuePostgres(transport.PostgresCert{NodeID: node, Role: role, Hosts: []string{"127.0.0.1"}}, now)
+	pair := func(ca *pki.CA, role string, now time.Time) tls.Certificate {
+		cert, key, err := ca.IssuePostgres(pki.PostgresCert{NodeID: node, Role: role, Hosts: []string{"127.0.0.1"}}, now)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -255,7 +256,7 @@ func TestClientCertificates(t *testing.T) {
 	}
 	pool := x509.NewCertPool()
 	pool.AppendCertsFromPEM(ca.CertPEM())
-	s, _ := strangers(Access{Writes: true, ReadsClosed: true, Revoked: func(c *x509.Certificate) bool { return transport.NodeOf(c) == "gone" }})
+	s, _ := strangers(Access{Writes: true, ReadsClosed: true, Revoked: func(c *x509.Certificate) bool { return pki.NodeIDOf(c) == "gone" }})
 	s.cfg.TLS = &tls.Config{Certificates: []tls.Certificate{pair(ca, "", time.Now())}, ClientCAs: pool, ClientAuth: tls.VerifyClientCertIfGiven, MinVersion: tls.VersionTLS12}
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -300,9 +301,9 @@ func TestClientCertificates(t *testing.T) {
 	}
 }
 
-func newCA(t *testing.T) *transport.CA {
+func newCA(t *testing.T) *pki.CA {
 	t.Helper()
-	ca, err := transport.NewCA("0aaaaaaa-0000-4000-8000-000000000001", time.Now())
+	ca, err := pki.NewCA("0aaaaaaa-0000-4000-8000-000000000001", time.Now())
 	if err != nil {
 		t.Fatal(err)
 	}

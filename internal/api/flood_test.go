@@ -17,7 +17,7 @@ import (
 
 	"matriarch/internal/view"
 	"matriarch/internal/view/viewtest"
-	"matriarch/transport"
+	"matriarch/transport/pki"
 )
 
 func stopClock(s *Server) { s.gate.now = func() time.Time { return viewtest.Now } }
@@ -93,7 +93,7 @@ func TestFullLimiterForgetsNoAddress(t *testing.T) {
 }
 
 func TestHTTPSHandshakeBytesAreBounded(t *testing.T) {
-	certPEM, keyPEM, err := newCA(t).IssuePostgres(transport.PostgresCert{NodeID: "n", Role: "x"}, time.Now())
+	certPEM, keyPEM, err := newCA(t).IssuePostgres(pki.PostgresCert{NodeID: "n", Role: "x"}, time.Now())
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -14,12 +14,12 @@ import (
 	"time"
 
 	"matriarch/fsm"
-	"matriarch/transport"
+	"matriarch/transport/pki"
 )
 
 func certificate(t *testing.T) tls.Certificate {
 	t.Helper()
-	cert, key, err := newCA(t).IssuePostgres(transport.PostgresCert{NodeID: "n", Hosts: []string{"127.0.0.1"}}, time.Now())
+	cert, key, err := newCA(t).IssuePostgres(pki.PostgresCert{NodeID: "n", Hosts: []string{"127.0.0.1"}}, time.Now())
 	if err != nil {
 		t.Fatal(err)
 	}

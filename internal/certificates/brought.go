@@ -8,7 +8,7 @@ import (
 
 	"matriarch/internal/account"
 	"matriarch/pgmanager"
-	"matriarch/transport"
+	"matriarch/transport/pki"
 )
 
 // mostPEM bounds files that the operator brings, in bytes.
@@ -21,7 +21,7 @@ type files struct{ cert, key, cas []byte }
 // brought is what of the operator's is to be used, beside these CAs of the cluster. What is wrong with his files is refused, and then
 // it is what was in use before. They are judged together: a server never shows what its own node would not trust.
 func (k *Keeper) brought(installed pgmanager.TLSFiles, cluster []byte, now time.Time) (use files, refused error) {
-	before := files{installed.ServerCert, installed.ServerKey, transport.Foreign(installed.CA)}
+	before := files{installed.ServerCert, installed.ServerKey, pki.ExternalCAs(installed.CA)}
 	cas, caErr := k.broughtCAs(now)
 	if caErr != nil {
 		cas, caErr = before.cas, fmt.Errorf("certificates.ca_file: %w; the previous one stays in use", caErr)
@@ -35,10 +35,10 @@ func (k *Keeper) brought(installed pgmanager.TLSFiles, cluster []byte, now time.
 		return files{cert, key, cas}, caErr
 	}
 	refused = errors.Join(caErr, fmt.Errorf("certificates.cert_file and key_file: %w; the previous ones stay in use", err))
-	if c, err := transport.Describe(before.cert, cluster); err != nil || c.Issuer != "" {
+	if c, err := pki.Describe(before.cert, cluster); err != nil || c.Issuer != "" {
 		return files{cas: cas}, refused
 	}
-	if transport.CheckServer(before.cert, trusted(cas), k.cfg.Host, now) != nil {
+	if pki.VerifyServerCertificate(before.cert, trusted(cas), k.cfg.Host, now) != nil {
 		cas = before.cas
 	}
 	return files{before.cert, before.key, cas}, refused
@@ -52,8 +52,8 @@ func (k *Keeper) broughtCAs(now time.Time) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	cas = transport.CertificatesIn(cas)
-	return cas, transport.CheckCAs(cas, now)
+	cas = pki.ExtractCertificates(cas)
+	return cas, pki.CheckCAs(cas, now)
 }
 
 func (k *Keeper) broughtPair(cas []byte, now time.Time) (cert, key []byte, err error) {
@@ -63,9 +63,9 @@ func (k *Keeper) broughtPair(cas []byte, now time.Time) (cert, key []byte, err e
 	if key, err = account.ReadConfigured(k.cfg.Own.KeyFile, mostPEM); err != nil {
 		return nil, nil, err
 	}
-	if err := transport.CheckPair(cert, key); err != nil { // or half of it was replaced so far
+	if err := pki.CheckKeyPair(cert, key); err != nil { // or half of it was replaced so far
 		return nil, nil, err
 	}
-	cert = transport.CertificatesIn(cert)
-	return cert, key, transport.CheckServer(cert, cas, k.cfg.Host, now)
+	cert = pki.ExtractCertificates(cert)
+	return cert, key, pki.VerifyServerCertificate(cert, cas, k.cfg.Host, now)
 }

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"matriarch/internal/identity"
-	"matriarch/transport"
+	"matriarch/transport/pki"
 )
 
 // Issue has another node sign a certificate for this one. It answers with all CAs that are trusted now, the one that signed first.
@@ -19,14 +19,14 @@ func (k *Keeper) issued(ctx context.Context, now time.Time, anew bool) error {
 	if err != nil {
 		return err
 	}
-	have, err := transport.Describe(m.Cert, m.CA)
+	have, err := pki.Describe(m.Cert, m.CA)
 	switch {
 	case err != nil:
 		return fmt.Errorf("read this node's certificate: %w", err)
-	case !anew && now.Before(have.Due()) && transport.CheckPair(m.Cert, m.Key) == nil:
+	case !anew && now.Before(have.RenewAt()) && pki.CheckKeyPair(m.Cert, m.Key) == nil:
 		return k.swap(m)
 	}
-	key, csr, err := transport.NewKeyAndCSR()
+	key, csr, err := pki.NewKeyAndCSR()
 	if err != nil {
 		return err
 	}
@@ -37,7 +37,7 @@ func (k *Keeper) issued(ctx context.Context, now time.Time, anew bool) error {
 	case err != nil:
 		return fmt.Errorf("have another node renew this node's certificate: %w", err)
 	}
-	if c, err := transport.Describe(cert, cas); err != nil || c.Issuer == "" || transport.CheckPair(cert, key) != nil {
+	if c, err := pki.Describe(cert, cas); err != nil || c.Issuer == "" || pki.CheckKeyPair(cert, key) != nil {
 		return errors.Join(errors.New("have another node renew this node's certificate: it answered with one that does not fit"), err)
 	}
 	if err := k.cfg.Dir.SaveMaterial(identity.Material{CA: cas}); err != nil { // first, as the others must be trusted whatever this node shows

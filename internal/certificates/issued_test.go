@@ -10,7 +10,7 @@ import (
 	"testing"
 	"time"
 
-	"matriarch/transport"
+	"matriarch/transport/pki"
 )
 
 // TestIssuedByAnother: a node without the CA's key has others renew its certificate, takes over what they trust, and never gets a key that is not its own.
@@ -37,13 +37,13 @@ func TestIssuedByAnother(t *testing.T) {
 	if err := k.Ensure(t.Context()); err != nil || asked != 0 {
 		t.Fatalf("a fresh certificate: asked %d times, %v", asked, err)
 	}
-	next, err := transport.NewCA(cluster, time.Now())
+	next, err := pki.NewCA(cluster, time.Now())
 	if err != nil {
 		t.Fatal(err)
 	}
 	for _, step := range []struct {
 		what    string
-		signs   *transport.CA
+		signs   *pki.CA
 		trusted []byte
 	}{
 		{"trusts the next CA too", b.ca, bytes.Join([][]byte{b.ca.CertPEM(), next.CertPEM()}, nil)},
@@ -56,7 +56,7 @@ func TestIssuedByAnother(t *testing.T) {
 		}
 		m, err := dir.Material()
 		r, err2 := k.Show()
-		if err := errors.Join(err, err2); err != nil || !bytes.Equal(m.CA, step.trusted) || r.Signing != step.signs.Fingerprint() || !r.Signed() || transport.CheckPair(m.Cert, m.Key) != nil {
+		if err := errors.Join(err, err2); err != nil || !bytes.Equal(m.CA, step.trusted) || r.Signing != step.signs.Fingerprint() || !r.Signed() || pki.CheckKeyPair(m.Cert, m.Key) != nil {
 			t.Errorf("%s: %+v %v", step.what, r, err)
 		}
 	}
@@ -71,7 +71,7 @@ func TestIssuedByAnother(t *testing.T) {
 		t.Errorf("expired: %v", err)
 	}
 	m, err := dir.Material()
-	if err != nil || transport.CheckPair(m.Cert, m.Key) != nil {
+	if err != nil || pki.CheckKeyPair(m.Cert, m.Key) != nil {
 		t.Errorf("what was in use is gone: %v", err)
 	}
 }

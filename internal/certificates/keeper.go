@@ -14,6 +14,7 @@ import (
 	"matriarch/internal/identity"
 	"matriarch/pgmanager"
 	"matriarch/transport"
+	"matriarch/transport/pki"
 )
 
 // Postgres is where PostgreSQL's certificates go.
@@ -182,7 +183,7 @@ func (k *Keeper) ensure(ctx context.Context, now time.Time, anew bool) error {
 }
 
 // node renews the certificate of the peer port.
-func (k *Keeper) node(ca *transport.CA, now time.Time, anew bool) error {
+func (k *Keeper) node(ca *pki.CA, now time.Time, anew bool) error {
 	m, err := k.cfg.Dir.Material()
 	if err != nil {
 		return err
@@ -190,7 +191,7 @@ func (k *Keeper) node(ca *transport.CA, now time.Time, anew bool) error {
 	if !anew && fresh(m.Cert, m.Key, ca, nil, now) {
 		return k.swap(m)
 	}
-	key, csr, err := transport.NewKeyAndCSR()
+	key, csr, err := pki.NewKeyAndCSR()
 	if err != nil {
 		return err
 	}
@@ -214,9 +215,9 @@ func (k *Keeper) swap(m identity.Material) error {
 
 // fresh reports whether a certificate is of this CA, names these hosts (nil: any), is not due and has its key: a power cut can leave a
 // new key beside an old certificate.
-func fresh(certPEM, keyPEM []byte, ca *transport.CA, hosts []string, now time.Time) bool {
-	c, err := transport.Describe(certPEM, ca.CertPEM())
-	if err != nil || c.Issuer == "" || !now.Before(c.Due()) || transport.CheckPair(certPEM, keyPEM) != nil {
+func fresh(certPEM, keyPEM []byte, ca *pki.CA, hosts []string, now time.Time) bool {
+	c, err := pki.Describe(certPEM, ca.CertPEM())
+	if err != nil || c.Issuer == "" || !now.Before(c.RenewAt()) || pki.CheckKeyPair(certPEM, keyPEM) != nil {
 		return false
 	}
 	// A life that was made shorter holds for what was issued under the longer one.
@@ -232,7 +233,7 @@ func fresh(certPEM, keyPEM []byte, ca *transport.CA, hosts []string, now time.Ti
 }
 
 // postgres puts PostgreSQL's certificates in place and reports whether one changed.
-func (k *Keeper) postgres(ca *transport.CA, now time.Time, anew bool) (bool, error) {
+func (k *Keeper) postgres(ca *pki.CA, now time.Time, anew bool) (bool, error) {
 	f, err := k.cfg.Postgres.TLS()
 	if err != nil {
 		return false, err
@@ -247,11 +248,11 @@ func (k *Keeper) postgres(ca *transport.CA, now time.Time, anew bool) (bool, err
 	id := string(k.cfg.Self.NodeID)
 	for _, x := range []struct {
 		cert, key *[]byte
-		want      transport.PostgresCert
+		want      pki.PostgresCert
 	}{
-		{&f.SuperuserCert, &f.SuperuserKey, transport.PostgresCert{NodeID: id, Role: k.cfg.Super}},
-		{&f.ReplicationCert, &f.ReplicationKey, transport.PostgresCert{NodeID: id, Role: k.cfg.Repl}},
-		{&f.ServerCert, &f.ServerKey, transport.PostgresCert{NodeID: id, Hosts: k.cfg.Hosts}},
+		{&f.SuperuserCert, &f.SuperuserKey, pki.PostgresCert{NodeID: id, Role: k.cfg.Super}},
+		{&f.ReplicationCert, &f.ReplicationKey, pki.PostgresCert{NodeID: id, Role: k.cfg.Repl}},
+		{&f.ServerCert, &f.ServerKey, pki.PostgresCert{NodeID: id, Hosts: k.cfg.Hosts}},
 	} {
 		switch {
 		case x.want.Role == "" && theirs.cert != nil:
@@ -276,7 +277,7 @@ func (k *Keeper) revocations(have []byte, now time.Time) ([]byte, error) {
 		return nil, err
 	}
 	gone, known := k.cfg.Removed()
-	if !known && len(have) > 0 || transport.RevokedAre(have, gone, cas...) {
+	if !known && len(have) > 0 || pki.RevokesExactly(have, gone, cas...) {
 		return have, nil
 	}
 	var lists [][]byte

@@ -22,7 +22,7 @@ import (
 
 	"matriarch/internal/identity"
 	"matriarch/pgmanager"
-	"matriarch/transport"
+	"matriarch/transport/pki"
 )
 
 const (
@@ -79,7 +79,7 @@ func flat(f pgmanager.TLSFiles) []byte {
 type bench struct {
 	*Keeper
 	t      *testing.T
-	ca     *transport.CA
+	ca     *pki.CA
 	server *server
 	log    *bytes.Buffer
 }
@@ -88,11 +88,11 @@ func newBench(t *testing.T, life time.Duration, own Own) *bench {
 	t.Helper()
 	b := &bench{t: t, server: &server{}, log: &bytes.Buffer{}}
 	var err error
-	if b.ca, err = transport.NewCA(cluster, time.Now()); err != nil {
+	if b.ca, err = pki.NewCA(cluster, time.Now()); err != nil {
 		t.Fatal(err)
 	}
 	caKey, err1 := b.ca.KeyPEM()
-	key, csr, err2 := transport.NewKeyAndCSR()
+	key, csr, err2 := pki.NewKeyAndCSR()
 	cert, err3 := b.ca.SignCSR(csr, self, "n1", time.Now())
 	dir := identity.Dir(t.TempDir())
 	id := identity.Identity{ClusterID: cluster, Incarnation: 1, NodeID: self, Name: "n1"}
@@ -214,7 +214,7 @@ func TestLongAway(t *testing.T) {
 func TestHalfWritten(t *testing.T) {
 	b := newBench(t, time.Hour, Own{})
 	b.ensure()
-	key, _, err := transport.NewKeyAndCSR()
+	key, _, err := pki.NewKeyAndCSR()
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -229,7 +229,7 @@ func TestHalfWritten(t *testing.T) {
 	}
 	f := b.server.read
 	for use, pair := range map[string][2][]byte{"node": {m.Cert, m.Key}, "server": {f.ServerCert, f.ServerKey}, "superuser": {f.SuperuserCert, f.SuperuserKey}, "replication": {f.ReplicationCert, f.ReplicationKey}} {
-		if err := transport.CheckPair(pair[0], pair[1]); err != nil {
+		if err := pki.CheckKeyPair(pair[0], pair[1]); err != nil {
 			t.Errorf("%s: %v", use, err)
 		}
 	}
@@ -371,7 +371,7 @@ func TestBrought(t *testing.T) {
 			} else if !bytes.Equal(f.ServerCert, r.serves) {
 				t.Errorf("another certificate is in use")
 			}
-			if err := transport.CheckPair(f.ServerCert, f.ServerKey); err != nil {
+			if err := pki.CheckKeyPair(f.ServerCert, f.ServerKey); err != nil {
 				t.Error(err)
 			}
 			if want := append(b.ca.CertPEM(), r.cas...); !bytes.Equal(f.CA, want) {
@@ -404,7 +404,7 @@ func TestBroughtIsLeft(t *testing.T) {
 	b.cfg.Own = Own{}
 	b.ensure()
 	b.ours(b.server.read.ServerCert, host)
-	if err := transport.CheckPair(b.server.read.ServerCert, b.server.read.ServerKey); err != nil {
+	if err := pki.CheckKeyPair(b.server.read.ServerCert, b.server.read.ServerKey); err != nil {
 		t.Error(err)
 	}
 	if !bytes.Equal(b.server.read.CA, b.ca.CertPEM()) {

@@ -5,7 +5,7 @@ import (
 	"fmt"
 	"time"
 
-	"matriarch/transport"
+	"matriarch/transport/pki"
 )
 
 // Report is what a node's certificates are like, for people and for who rotates the CA.
@@ -23,7 +23,7 @@ type Report struct {
 type Held struct {
 	Use string    `json:"use"` // node, server, superuser, replication
 	Due time.Time `json:"renewed_at"`
-	transport.Certificate
+	pki.Certificate
 }
 
 // Signed reports whether every certificate is of the CA that signs now.
@@ -52,7 +52,7 @@ func (k *Keeper) show() (Report, error) {
 	if err != nil {
 		return out, err
 	}
-	ca, err := transport.Describe(bundle, nil)
+	ca, err := pki.Describe(bundle, nil)
 	if err != nil {
 		return out, err
 	}
@@ -82,11 +82,11 @@ func (k *Keeper) show() (Report, error) {
 		}{{useServer, f.ServerCert}, {useSuperuser, f.SuperuserCert}, {useReplication, f.ReplicationCert}}...)
 	}
 	for _, h := range held {
-		c, err := transport.Describe(h.pem, bundle)
+		c, err := pki.Describe(h.pem, bundle)
 		if err != nil {
 			return out, fmt.Errorf("certificate of %s: %w", h.use, err)
 		}
-		out.Certs = append(out.Certs, Held{Use: h.use, Due: c.Due(), Certificate: c})
+		out.Certs = append(out.Certs, Held{Use: h.use, Due: c.RenewAt(), Certificate: c})
 	}
 	return out, nil
 }
@@ -94,7 +94,7 @@ func (k *Keeper) show() (Report, error) {
 // Trust is the first step of a rotation: this node also accepts who shows a certificate of the next CA, and has its key. Another CA
 // than the one of a rotation under way is refused.
 func (k *Keeper) Trust(ctx context.Context, certPEM, keyPEM []byte) error {
-	ca, err := transport.LoadCA(certPEM, keyPEM)
+	ca, err := pki.LoadCA(certPEM, keyPEM)
 	if err != nil {
 		return err
 	}

@@ -11,7 +11,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"matriarch/internal/admin"
-	"matriarch/test/harness"
+	"matriarch/internal/demo/process"
 )
 
 // NodeStatus is one node for scripts: where everything is, and what runs.
@@ -159,7 +159,7 @@ func (d *Demo) stop(ctx context.Context, n Node, wait time.Duration) error {
 		}
 		return fmt.Errorf("stop %s: its agent does not run, so its PostgreSQL cannot be stopped cleanly: start it first, or kill the node", n.Name)
 	}
-	if err := harness.Signal(ids.Agent, syscall.SIGINT); err != nil {
+	if err := process.Signal(ids.Agent, syscall.SIGINT); err != nil {
 		return err
 	}
 	ctx, cancel := context.WithTimeout(ctx, wait)
@@ -195,7 +195,7 @@ func (d *Demo) Kill(name, only string) error {
 	if pid == 0 {
 		return fmt.Errorf("kill %s: its %s does not run", name, only)
 	}
-	return harness.Signal(pid, syscall.SIGKILL)
+	return process.Signal(pid, syscall.SIGKILL)
 }
 
 // Down ends all nodes. Without keep it kills them and removes the directory; with keep it stops them cleanly first.

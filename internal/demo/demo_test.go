@@ -13,9 +13,9 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
+	"matriarch/internal/demo/process"
 	"matriarch/internal/view"
 	"matriarch/internal/view/viewtest"
-	"matriarch/test/harness"
 )
 
 func quiet(dir string) *Demo {
@@ -38,8 +38,8 @@ func TestNodes(t *testing.T) {
 }
 
 // sample is one node with everything running, and much that is not its own.
-func sample(n Node) []harness.Process {
-	return []harness.Process{
+func sample(n Node) []process.Process {
+	return []process.Process{
 		{PID: 1, Args: []string{"init"}, Cwd: "/"},
 		{PID: 100, Parent: 1, Args: []string{"/bin/matriarch", "run", "--config", n.configFile()}, Cwd: "/"},
 		{PID: 101, Parent: 1, Args: []string{"/bin/matriarch", "run", "--config", n.configFile() + ".other"}, Cwd: "/"},
@@ -60,7 +60,7 @@ func TestPidsAndEverything(t *testing.T) {
 	if diff := cmp.Diff(Pids{Agent: 100, Sentinel: 200, Postmaster: 300}, n.pids(all)); diff != "" {
 		t.Error(diff)
 	}
-	pids := func(ps []harness.Process) (out []int) {
+	pids := func(ps []process.Process) (out []int) {
 		for _, p := range ps {
 			out = append(out, p.PID)
 		}
@@ -73,7 +73,7 @@ func TestPidsAndEverything(t *testing.T) {
 		t.Error("another node claims these processes")
 	}
 	// Orphans of a dead sentinel still count.
-	orphans := []harness.Process{{PID: 301, Parent: 1, Cwd: n.dataDir()}, {PID: 302, Parent: 1, Cwd: n.dataDir()}}
+	orphans := []process.Process{{PID: 301, Parent: 1, Cwd: n.dataDir()}, {PID: 302, Parent: 1, Cwd: n.dataDir()}}
 	if diff := cmp.Diff([]int{301, 302}, pids(n.everything(orphans))); diff != "" {
 		t.Error(diff)
 	}

@@ -7,7 +7,7 @@ import (
 	"slices"
 	"time"
 
-	"matriarch/test/harness"
+	"matriarch/internal/demo/workload"
 )
 
 // Figures are the medians of several runs.
@@ -27,14 +27,14 @@ type Figures struct {
 
 // Run is one of them.
 type Run struct {
-	Up               time.Duration `json:"up_ns"`
-	WorkerPostmaster time.Duration `json:"gap_worker_postmaster_ns"`
-	WorkerNode       time.Duration `json:"gap_worker_node_ns"`
-	CoordinatorNode  time.Duration `json:"gap_coordinator_node_ns"`
-	RSSKB            int64         `json:"rss_kb"`
-	CPU              float64       `json:"idle_cpu_percent"`
-	CPUAll           float64       `json:"idle_cpu_all_percent"`
-	Tally            harness.Tally `json:"tally"`
+	Up               time.Duration  `json:"up_ns"`
+	WorkerPostmaster time.Duration  `json:"gap_worker_postmaster_ns"`
+	WorkerNode       time.Duration  `json:"gap_worker_node_ns"`
+	CoordinatorNode  time.Duration  `json:"gap_coordinator_node_ns"`
+	RSSKB            int64          `json:"rss_kb"`
+	CPU              float64        `json:"idle_cpu_percent"`
+	CPUAll           float64        `json:"idle_cpu_all_percent"`
+	Tally            workload.Tally `json:"tally"`
 }
 
 // idleFor is how long the idle cluster is watched.
@@ -116,7 +116,7 @@ func (d *Demo) measureOnce(ctx context.Context) (r Run, err error) {
 
 // measureIdle watches memory and CPU of a cluster that has nothing to do.
 func (d *Demo) measureIdle(ctx context.Context, r *Run) error {
-	if !harness.Sleep(ctx, 3*time.Second) { // the start has its own cost
+	if !workload.Sleep(ctx, 3*time.Second) { // the start has its own cost
 		return ctx.Err()
 	}
 	mine, all, _, err := d.usage()
@@ -124,7 +124,7 @@ func (d *Demo) measureIdle(ctx context.Context, r *Run) error {
 		return err
 	}
 	from := time.Now()
-	if !harness.Sleep(ctx, idleFor) {
+	if !workload.Sleep(ctx, idleFor) {
 		return ctx.Err()
 	}
 	mine2, all2, rss, err := d.usage()

@@ -4,7 +4,7 @@ import (
 	"path/filepath"
 	"slices"
 
-	"matriarch/test/harness"
+	"matriarch/internal/demo/process"
 )
 
 // Pids are a node's processes; 0 means that there is none.
@@ -15,9 +15,9 @@ type Pids struct {
 }
 
 // pids finds a node's processes by their command lines and, of PostgreSQL, the working directory.
-func (n Node) pids(all []harness.Process) Pids {
+func (n Node) pids(all []process.Process) Pids {
 	var out Pids
-	var postgres []harness.Process
+	var postgres []process.Process
 	for _, p := range all {
 		switch {
 		case len(p.Args) > 3 && p.Args[1] == "run" && slices.Contains(p.Args, n.configFile()):
@@ -29,7 +29,7 @@ func (n Node) pids(all []harness.Process) Pids {
 		}
 	}
 	for _, p := range postgres { // the one whose parent is none of them
-		if !slices.ContainsFunc(postgres, func(o harness.Process) bool { return o.PID == p.Parent }) {
+		if !slices.ContainsFunc(postgres, func(o process.Process) bool { return o.PID == p.Parent }) {
 			out.Postmaster = p.PID
 		}
 	}
@@ -37,7 +37,7 @@ func (n Node) pids(all []harness.Process) Pids {
 }
 
 // everything lists all processes of a node: agent and sentinel, all that descend from them, and all that work in the data directory.
-func (n Node) everything(all []harness.Process) []harness.Process {
+func (n Node) everything(all []process.Process) []process.Process {
 	ids := n.pids(all)
 	in := map[int]bool{}
 	for _, p := range all {
@@ -53,18 +53,18 @@ func (n Node) everything(all []harness.Process) []harness.Process {
 			}
 		}
 	}
-	return slices.DeleteFunc(slices.Clone(all), func(p harness.Process) bool { return !in[p.PID] })
+	return slices.DeleteFunc(slices.Clone(all), func(p process.Process) bool { return !in[p.PID] })
 }
 
 // killAll kills what a node has until nothing is left.
 func (n Node) killAll() error {
-	return harness.KillAll(func() ([]harness.Process, error) {
+	return process.KillAll(func() ([]process.Process, error) {
 		all, err := processes()
 		return n.everything(all), err
 	})
 }
 
 // processes are all of this machine.
-func processes() ([]harness.Process, error) {
-	return harness.Processes(func(harness.Process) bool { return true })
+func processes() ([]process.Process, error) {
+	return process.List(func(process.Process) bool { return true })
 }

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"matriarch/internal/admin"
-	"matriarch/test/harness"
+	"matriarch/internal/demo/workload"
 )
 
 // ErrLost says that acknowledged writes are missing.
@@ -99,14 +99,14 @@ func (d *Demo) outages(ctx context.Context) error {
 	if t.Unknown > 0 {
 		d.say("(%d further inserts ended without an answer; %d of them are there. Either outcome is correct.)", t.Unknown, t.UnknownPresent)
 	}
-	if t.Lost > 0 || t.Strange > 0 {
-		return fmt.Errorf("%w: %d of %d are missing, %d rows are there that no client wrote", ErrLost, t.Lost, t.Acknowledged, t.Strange)
+	if t.Lost > 0 || t.Unexpected > 0 {
+		return fmt.Errorf("%w: %d of %d are missing, %d rows are there that no client wrote", ErrLost, t.Lost, t.Acknowledged, t.Unexpected)
 	}
 	return nil
 }
 
 // beginWriting makes the table and starts the writer.
-func (d *Demo) beginWriting(ctx context.Context) (*harness.Writer, error) {
+func (d *Demo) beginWriting(ctx context.Context) (*workload.Writer, error) {
 	dsn, err := d.dsn()
 	if err != nil {
 		return nil, err
@@ -130,19 +130,19 @@ func (d *Demo) beginWriting(ctx context.Context) (*harness.Writer, error) {
 }
 
 // outage lets something happen and waits until writes have been calm again and the cluster can stand the next blow.
-func (d *Demo) outage(ctx context.Context, w *harness.Writer, strike func() error) (time.Duration, error) {
+func (d *Demo) outage(ctx context.Context, w *workload.Writer, strike func() error) (time.Duration, error) {
 	from := time.Now()
 	if err := strike(); err != nil {
 		return 0, err
 	}
 	// Acknowledgements under way when the blow fell may still arrive.
-	if !harness.Sleep(ctx, 100*time.Millisecond) {
+	if !workload.Sleep(ctx, 100*time.Millisecond) {
 		return 0, ctx.Err()
 	}
 	if err := waitWriting(ctx, w, int(calm/writeEvery)); err != nil {
 		return 0, err
 	}
-	gap := w.Longest(from).Took
+	gap := w.LongestGap(from).Took
 	return gap, d.waitRecovered(ctx)
 }
 

@@ -12,7 +12,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"matriarch/test/harness"
+	"matriarch/internal/demo/workload"
 )
 
 const (
@@ -57,9 +57,9 @@ func (d *Demo) Superuser() (url.Values, error) {
 
 // startWriter inserts rows through the coordinator's primary. It goes to the next slot only after an acknowledgement, so that an outage of one
 // worker group is not hidden by inserts into another.
-func startWriter(ctx context.Context, dsn string) *harness.Writer {
+func startWriter(ctx context.Context, dsn string) *workload.Writer {
 	slot := 0
-	return harness.Write(ctx, &harness.Numbers{}, harness.Writing{DSN: dsn, Every: writeEvery, Limit: writeTimeout, Insert: func(ctx context.Context, c *pgx.Conn, n int64) error {
+	return workload.StartWriter(ctx, &workload.Ledger{}, workload.Options{DSN: dsn, Interval: writeEvery, Timeout: writeTimeout, Insert: func(ctx context.Context, c *pgx.Conn, n int64) error {
 		_, err := c.Exec(ctx, insertSQL, slot%slots, n)
 		if err == nil {
 			slot++
@@ -69,7 +69,7 @@ func startWriter(ctx context.Context, dsn string) *harness.Writer {
 }
 
 // waitWriting waits until so many inserts were acknowledged after now.
-func waitWriting(ctx context.Context, w *harness.Writer, count int) error {
+func waitWriting(ctx context.Context, w *workload.Writer, count int) error {
 	ctx, cancel := context.WithTimeout(ctx, outageWait)
 	defer cancel()
 	if err := w.WaitAck(ctx, count); err != nil {
@@ -84,23 +84,23 @@ func connect(ctx context.Context, dsn string) (conn *pgx.Conn, err error) {
 }
 
 // count reads all rows back through the coordinator.
-func (d *Demo) count(ctx context.Context, w *harness.Writer) (harness.Tally, error) {
+func (d *Demo) count(ctx context.Context, w *workload.Writer) (workload.Tally, error) {
 	dsn, err := d.dsn()
 	if err != nil {
-		return harness.Tally{}, err
+		return workload.Tally{}, err
 	}
 	conn, err := connect(ctx, dsn)
 	if err != nil {
-		return harness.Tally{}, fmt.Errorf("count rows: %w", err)
+		return workload.Tally{}, fmt.Errorf("count rows: %w", err)
 	}
 	defer func() { _ = conn.Close(ctx) }()
 	rows, err := conn.Query(ctx, selectSQL)
 	if err != nil {
-		return harness.Tally{}, fmt.Errorf("count rows: %w", err)
+		return workload.Tally{}, fmt.Errorf("count rows: %w", err)
 	}
 	present, err := pgx.CollectRows(rows, pgx.RowTo[int64])
 	if err != nil {
-		return harness.Tally{}, fmt.Errorf("count rows: %w", err)
+		return workload.Tally{}, fmt.Errorf("count rows: %w", err)
 	}
 	return w.Tally(present), nil
 }

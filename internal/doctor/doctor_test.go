@@ -15,7 +15,7 @@ import (
 
 	"matriarch/internal/config"
 	"matriarch/internal/identity"
-	"matriarch/transport"
+	"matriarch/transport/pki"
 )
 
 var now = time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC)
@@ -256,7 +256,7 @@ func TestGather(t *testing.T) {
 	cfg.StateDir = t.TempDir()
 	cfg.Listen, cfg.Advertise, cfg.Peers = "10.0.0.1:7400", "n1.example:7400", []string{"n2.example:7400"}
 	cfg = cfg.Complete()
-	ca, err := transport.NewCA("0aaaaaaa-0000-4000-8000-000000000001", time.Now())
+	ca, err := pki.NewCA("0aaaaaaa-0000-4000-8000-000000000001", time.Now())
 	if err != nil {
 		t.Fatal(err)
 	}

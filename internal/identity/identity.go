@@ -12,6 +12,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/account"
 	"matriarch/transport"
+	"matriarch/transport/pki"
 )
 
 // ErrNone says that this state directory belongs to no cluster yet.
@@ -239,7 +240,7 @@ func (d Dir) Trusted() ([]byte, error) {
 }
 
 // CA loads the cluster's CA with its key.
-func (d Dir) CA() (*transport.CA, error) {
+func (d Dir) CA() (*pki.CA, error) {
 	if err := d.finishAdvance(); err != nil {
 		return nil, err
 	}
@@ -247,12 +248,12 @@ func (d Dir) CA() (*transport.CA, error) {
 }
 
 // CAs loads every trusted CA with its key, the one that signs first.
-func (d Dir) CAs() ([]*transport.CA, error) {
+func (d Dir) CAs() ([]*pki.CA, error) {
 	ca, err := d.CA()
 	if err != nil {
 		return nil, err
 	}
-	out := []*transport.CA{ca}
+	out := []*pki.CA{ca}
 	old, err := d.OldCA()
 	if err != nil {
 		return nil, err
@@ -272,7 +273,7 @@ func (d Dir) CAs() ([]*transport.CA, error) {
 	return out, nil
 }
 
-func loadCA(certFile, keyFile string) (*transport.CA, error) {
+func loadCA(certFile, keyFile string) (*pki.CA, error) {
 	cert, err := readFile(certFile)
 	if err != nil {
 		return nil, fmt.Errorf("load CA: %w", err)
@@ -281,7 +282,7 @@ func loadCA(certFile, keyFile string) (*transport.CA, error) {
 	if err != nil {
 		return nil, fmt.Errorf("load CA: %w", err)
 	}
-	return transport.LoadCA(cert, key)
+	return pki.LoadCA(cert, key)
 }
 
 // CAFingerprint is the fingerprint that join tokens carry.
@@ -290,7 +291,7 @@ func (d Dir) CAFingerprint() (string, error) {
 	if err != nil {
 		return "", fmt.Errorf("read CA certificate: %w", err)
 	}
-	return transport.Fingerprint(cert)
+	return pki.Fingerprint(cert)
 }
 
 // SaveSecrets writes the generated secrets, one file each.

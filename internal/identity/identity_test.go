@@ -12,6 +12,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"matriarch/transport"
+	"matriarch/transport/pki"
 )
 
 const cluster, node = "0aaaaaaa-0000-4000-8000-000000000001", "0ccccccc-0000-4000-8000-000000000001"
@@ -19,11 +20,11 @@ const cluster, node = "0aaaaaaa-0000-4000-8000-000000000001", "0ccccccc-0000-400
 func filled(t *testing.T) (Dir, Identity) {
 	t.Helper()
 	d := Dir(filepath.Join(t.TempDir(), "state"))
-	ca, err := transport.NewCA(cluster, time.Now())
+	ca, err := pki.NewCA(cluster, time.Now())
 	if err != nil {
 		t.Fatal(err)
 	}
-	key, csr, err := transport.NewKeyAndCSR()
+	key, csr, err := pki.NewKeyAndCSR()
 	if err != nil {
 		t.Fatal(err)
 	}

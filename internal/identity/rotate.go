@@ -7,7 +7,7 @@ import (
 	"os"
 
 	"matriarch/internal/account"
-	"matriarch/transport"
+	"matriarch/transport/pki"
 )
 
 // NextCA is the fingerprint of the CA that will take over; "" when there is none.
@@ -34,14 +34,14 @@ func fingerprintOf(path string) (string, error) {
 	if err != nil {
 		return "", fmt.Errorf("read CA certificate: %w", err)
 	}
-	return transport.Fingerprint(b)
+	return pki.Fingerprint(b)
 }
 
 // StageCA has a CA trusted beside the one that signs. Repeated it does nothing, also when that CA signs by now.
 // StageCA stores only the first certificate in cert. It refuses a CA that has the signing key, because finishAdvance
 // would take that CA for one that signs already.
 func (d Dir) StageCA(cert, key []byte) error {
-	ca, err := transport.LoadCA(cert, key)
+	ca, err := pki.LoadCA(cert, key)
 	if err != nil {
 		return err
 	}
@@ -68,7 +68,7 @@ func (d Dir) StageCA(cert, key []byte) error {
 	if err != nil {
 		return fmt.Errorf("stage CA: %w", err)
 	}
-	if _, err := transport.LoadCA(cert, signingKey); err == nil {
+	if _, err := pki.LoadCA(cert, signingKey); err == nil {
 		return fmt.Errorf("the CA %s has the key of the present CA: a rotation needs a new key", want)
 	}
 	if err := writeFile(d.NextCAKeyFile(), key); err != nil { // the certificate counts, so it comes last

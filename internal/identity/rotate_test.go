@@ -10,14 +10,14 @@ import (
 	"testing"
 	"time"
 
-	"matriarch/transport"
+	"matriarch/transport/pki"
 )
 
 // rotating is a directory that trusts a next CA.
 func rotating(t *testing.T) (d Dir, was, next string) {
 	t.Helper()
 	d, _ = filled(t)
-	ca, err := transport.NewCA(cluster, time.Now())
+	ca, err := pki.NewCA(cluster, time.Now())
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -40,7 +40,7 @@ func (d Dir) trusts(t *testing.T) (all []string) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if all, err = transport.Fingerprints(bundle); err != nil {
+	if all, err = pki.Fingerprints(bundle); err != nil {
 		t.Fatal(err)
 	}
 	slices.Sort(all)
@@ -201,7 +201,7 @@ func TestCutOffWhileRemoving(t *testing.T) {
 
 func authority(t *testing.T) (cert, key []byte) {
 	t.Helper()
-	ca, err := transport.NewCA(cluster, time.Now())
+	ca, err := pki.NewCA(cluster, time.Now())
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -14,6 +14,7 @@ import (
 	"matriarch/internal/version"
 	"matriarch/internal/view"
 	"matriarch/transport"
+	"matriarch/transport/pki"
 )
 
 // joinTokens are the hashes that a newcomer's proof is compared with. Expired and used-up tokens are among them: who has one is told so.
@@ -95,7 +96,7 @@ func refusal(format string, args ...any) error {
 func mayJoin(s *fsm.State, raft consensus.Status, r transport.JoinRequest, now time.Time, again bool) error {
 	t, known := s.Tokens[r.TokenID]
 	switch {
-	case !known || !transport.SecretMatches(r.Secret, t.Hash):
+	case !known || !pki.SecretMatches(r.Secret, t.Hash):
 		return refusal("the join token is not known to this cluster: it was revoked or copied wrongly, or is a user's, for 'matriarch login'; make one with `matriarch token create` on a node")
 	case !raft.Leading:
 		return notLeaderError(s, raft)
@@ -181,7 +182,7 @@ func (n *node) welcome(r transport.JoinRequest) (transport.JoinResponse, error) 
 	if g := fsm.GroupID(r.Group); g != 0 && len(s.Members(g)) == 1 {
 		out.Warnings = view.MissingSlotWarnings(s, g)
 	}
-	var ca *transport.CA
+	var ca *pki.CA
 	var rot identity.Rotation
 	err := n.certs.Hold(func() (err error) {
 		if ca, err = n.dir.CA(); err == nil {

@@ -10,12 +10,13 @@ import (
 	"matriarch/citus"
 	"matriarch/fsm"
 	"matriarch/transport"
+	"matriarch/transport/pki"
 )
 
 // tellOrigin answers a host that is about to restore a group.
 func (n *node) tellOrigin(r transport.JoinRequest) (any, error) {
 	s := n.consensus.State()
-	if t, known := s.Tokens[r.TokenID]; !known || !transport.SecretMatches(r.Secret, t.Hash) || time.Now().After(t.Expires) {
+	if t, known := s.Tokens[r.TokenID]; !known || !pki.SecretMatches(r.Secret, t.Hash) || time.Now().After(t.Expires) {
 		return nil, refusal("the join token is not known to this cluster, or has expired: make one with `matriarch token create` on a node")
 	}
 	return s.Cluster.Origin, nil

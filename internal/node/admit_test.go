@@ -11,6 +11,7 @@ import (
 	"matriarch/internal/identity"
 	"matriarch/internal/version"
 	"matriarch/transport"
+	"matriarch/transport/pki"
 )
 
 func TestWhoMayJoin(t *testing.T) {
@@ -19,9 +20,9 @@ func TestWhoMayJoin(t *testing.T) {
 	version.Number = "1.4.0"
 	s := fsm.NewState()
 	s.Cluster.Settings = fsm.DefaultSettings()
-	s.Tokens["good"] = fsm.Token{ID: "good", Hash: transport.HashSecret("s"), Expires: now.Add(time.Hour), Uses: 1}
-	s.Tokens["used"] = fsm.Token{ID: "used", Hash: transport.HashSecret("s"), Expires: now.Add(time.Hour)}
-	s.Tokens["old"] = fsm.Token{ID: "old", Hash: transport.HashSecret("s"), Expires: now.Add(-time.Second), Uses: 1}
+	s.Tokens["good"] = fsm.Token{ID: "good", Hash: pki.HashSecret("s"), Expires: now.Add(time.Hour), Uses: 1}
+	s.Tokens["used"] = fsm.Token{ID: "used", Hash: pki.HashSecret("s"), Expires: now.Add(time.Hour)}
+	s.Tokens["old"] = fsm.Token{ID: "old", Hash: pki.HashSecret("s"), Expires: now.Add(-time.Second), Uses: 1}
 	s.Groups[1] = fsm.Group{ID: 1, SystemID: "111"}
 	s.Nodes["member"] = fsm.Node{ID: "member", Name: "work1-1", Group: 1, Report: fsm.Report{PGVersion: 150020}}
 	good := transport.JoinRequest{TokenID: "good", Secret: "s", NodeID: "new", Group: 1, Version: "1.0.2", PGVersion: 15, Now: now}
@@ -65,7 +66,7 @@ func TestWhoMayJoin(t *testing.T) {
 func TestTheLeaderIsToldToTokensOnly(t *testing.T) {
 	now := time.Now()
 	s := fsm.NewState()
-	s.Tokens["good"] = fsm.Token{ID: "good", Hash: transport.HashSecret("s"), Expires: now.Add(time.Hour), Uses: 1}
+	s.Tokens["good"] = fsm.Token{ID: "good", Hash: pki.HashSecret("s"), Expires: now.Add(time.Hour), Uses: 1}
 	for leader, want := range map[string]string{"": "no Raft leader", "10.0.0.1:7400": "another node leads"} {
 		raft := consensus.Status{LeaderAddr: leader}
 		err := mayJoin(s, raft, transport.JoinRequest{TokenID: "good", Secret: "s"}, now, false)

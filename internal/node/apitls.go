@@ -14,7 +14,7 @@ import (
 	"matriarch/internal/account"
 	"matriarch/internal/config"
 	"matriarch/pgmanager/pgconf"
-	"matriarch/transport"
+	"matriarch/transport/pki"
 )
 
 // apiTLS reads its files again when they change; own is this node's server certificate.
@@ -74,7 +74,7 @@ func (f *apiFiles) load() (cfg *tls.Config, expired, err error) {
 	if err = cmp.Or(err1, err2, err); err != nil {
 		return nil, nil, fmt.Errorf("load the certificate of the HTTP port: %w", err)
 	}
-	if err := transport.CheckTime(pair.Leaf, time.Now()); err != nil {
+	if err := pki.CheckValidity(pair.Leaf, time.Now()); err != nil {
 		expired = fmt.Errorf("load the certificate of the HTTP port from %s: %w", f.pair.Cert, err)
 	}
 	cfg = &tls.Config{MinVersion: tls.VersionTLS12, NextProtos: []string{"http/1.1"}, Certificates: []tls.Certificate{pair}}

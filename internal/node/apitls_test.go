@@ -13,18 +13,18 @@ import (
 
 	"matriarch/internal/config"
 	"matriarch/pgmanager/pgconf"
-	"matriarch/transport"
+	"matriarch/transport/pki"
 )
 
 // TestAPIFiles replaces the files behind the HTTPS port: it shows the newest that is good, and says once what is wrong with the others.
 func TestAPIFiles(t *testing.T) {
-	ca, err := transport.NewCA("0aaaaaaa-0000-4000-8000-000000000001", time.Now())
+	ca, err := pki.NewCA("0aaaaaaa-0000-4000-8000-000000000001", time.Now())
 	if err != nil {
 		t.Fatal(err)
 	}
 	issue := func(at time.Time) (cert, key []byte) {
 		t.Helper()
-		cert, key, err := ca.IssuePostgres(transport.PostgresCert{NodeID: "n", Hosts: []string{"10.0.0.1"}}, at)
+		cert, key, err := ca.IssuePostgres(pki.PostgresCert{NodeID: "n", Hosts: []string{"10.0.0.1"}}, at)
 		if err != nil {
 			t.Fatal(err)
 		}

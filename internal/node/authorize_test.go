@@ -17,6 +17,7 @@ import (
 	"matriarch/internal/admin"
 	"matriarch/internal/authz"
 	"matriarch/transport"
+	"matriarch/transport/pki"
 )
 
 // examples holds a request for each rule that shares its name with other rules, by the rule's purpose. The other rules
@@ -119,7 +120,7 @@ type testCaller struct {
 // permissionBed is a database node and an arbiter with the real permission checks, whose handlers only count calls.
 type permissionBed struct {
 	t       *testing.T
-	ca      *transport.CA
+	ca      *pki.CA
 	calls   []string // the sorted names of the calls that a real node registers
 	callers []testCaller
 	handled atomic.Int64
@@ -140,7 +141,7 @@ func (b *permissionBed) expect(c testCaller, rule authz.Rule, call string, body 
 func newPermissionBed(t *testing.T) *permissionBed {
 	b := &permissionBed{t: t}
 	var err error
-	b.ca, err = transport.NewCA("cluster", time.Now())
+	b.ca, err = pki.NewCA("cluster", time.Now())
 	b.must(err)
 
 	server := b.listen("server", b.ca.SignCSR)
@@ -194,7 +195,7 @@ func (b *permissionBed) submit(n *node, c fsm.Command) {
 type signFunc func(csr []byte, id, name string, now time.Time) ([]byte, error)
 
 func (b *permissionBed) newDialer(id string, sign signFunc) *transport.Dialer {
-	key, csr, err := transport.NewKeyAndCSR()
+	key, csr, err := pki.NewKeyAndCSR()
 	b.must(err)
 	cert, err := sign(csr, id, id, time.Now())
 	b.must(err)

@@ -195,8 +195,8 @@ func (n *node) network() error {
 		n.join = transport.NewJoinServer(n.log, n.redirectToLeader)
 	} else {
 		n.join = transport.NewJoinServer(n.log, n.admit)
-		n.join.Origins(n.tellOrigin)
-		n.join.Logins(n.login)
+		n.join.HandleOrigins(n.tellOrigin)
+		n.join.HandleLogins(n.login)
 	}
 	n.consensus, err = consensus.Open(consensus.Config{
 		ID: n.id.NodeID, Name: n.id.Name, Advertise: n.cfg.Advertise, Dir: n.cfg.RaftDir, Seeds: n.seeds(), Contacts: n.cfg.Peers,

@@ -7,6 +7,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/transport"
+	"matriarch/transport/pki"
 )
 
 // callRemoved asks a node whether the caller was taken out.
@@ -30,10 +31,10 @@ const (
 // revoked reports whether a certificate belongs to a node that was taken out for good, or to PostgreSQL, whose account is no operator. Where
 // api.client_ca_file is the cluster's own CA, nothing else would keep it from being a credential.
 func (n *node) revoked(c *x509.Certificate) bool {
-	if transport.OfPostgres(c) {
+	if pki.IsPostgresCertificate(c) {
 		return true
 	}
-	_, gone := n.consensus.State().Removed[fsm.NodeID(transport.NodeOf(c))]
+	_, gone := n.consensus.State().Removed[fsm.NodeID(pki.NodeIDOf(c))]
 	return gone
 }
 

@@ -13,6 +13,7 @@ import (
 	"matriarch/internal/authz"
 	"matriarch/internal/config"
 	"matriarch/transport"
+	"matriarch/transport/pki"
 )
 
 // newsLimit is how long a user's change may wait for a leader, without whom no node knows whether the user still is one.
@@ -116,7 +117,7 @@ func (n *node) forwardCall(
 // login exchanges a token for a key. It looks at the secret first: the caller may be a stranger who overheard the proof.
 func (n *node) login(ctx context.Context, r transport.LoginRequest) (res transport.LoginResponse, err error) {
 	for _, u := range n.consensus.State().Users {
-		if u.Token == nil || u.Token.ID != r.TokenID || !transport.SecretMatches(r.Secret, u.Token.Hash) {
+		if u.Token == nil || u.Token.ID != r.TokenID || !pki.SecretMatches(r.Secret, u.Token.Hash) {
 			continue
 		}
 		if time.Now().After(u.Token.Expires) {

@@ -17,8 +17,9 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"matriarch/internal/demo"
+	"matriarch/internal/demo/process"
+	"matriarch/internal/demo/workload"
 	"matriarch/internal/view"
-	"matriarch/test/harness"
 )
 
 // handName comes after Matriarch's in the alphabet, as every system that is compared with it.
@@ -100,10 +101,10 @@ func (b *byHand) prepare(ctx context.Context, group int) error {
 		return err
 	}
 	for _, n := range all {
-		if err := harness.Signal(n.Pids.Agent, syscall.SIGSTOP); err != nil {
+		if err := process.Signal(n.Pids.Agent, syscall.SIGSTOP); err != nil {
 			return err
 		}
-		if err := harness.Signal(n.Pids.Sentinel, syscall.SIGSTOP); err != nil {
+		if err := process.Signal(n.Pids.Sentinel, syscall.SIGSTOP); err != nil {
 			return err
 		}
 	}
@@ -115,7 +116,7 @@ func (b *byHand) prepare(ctx context.Context, group int) error {
 	if err := os.WriteFile(file, syncNames.ReplaceAll(text, []byte("# $0")), 0o644); err != nil {
 		return err
 	}
-	return errors.Join(harness.Signal(b.to.Pids.Postmaster, syscall.SIGHUP), until(ctx, "new settings", wholeWait, func(ctx context.Context) error {
+	return errors.Join(process.Signal(b.to.Pids.Postmaster, syscall.SIGHUP), until(ctx, "new settings", wholeWait, func(ctx context.Context) error {
 		var names string
 		if err := b.next.QueryRow(ctx, "SHOW synchronous_standby_names").Scan(&names); err != nil || names != "" {
 			return fmt.Errorf("they are %q: %w", names, err)
@@ -156,7 +157,7 @@ func (b *byHand) switchover(ctx context.Context, _ int) (s switched, err error) 
 		s.Steps = append(s.Steps, step{phase, ms(time.Since(began))})
 		began = time.Now()
 	}
-	if err := harness.Signal(b.from.Pids.Postmaster, syscall.SIGINT); err != nil {
+	if err := process.Signal(b.from.Pids.Postmaster, syscall.SIGINT); err != nil {
 		return s, err
 	}
 	if err := soon(ctx, "the end of "+b.from.Name, func() (bool, error) {
@@ -169,7 +170,7 @@ func (b *byHand) switchover(ctx context.Context, _ int) (s switched, err error) 
 	if err := os.WriteFile(filepath.Join(b.to.DataDir, "promote"), nil, 0o644); err != nil {
 		return s, err
 	}
-	if err := harness.Signal(b.to.Pids.Postmaster, syscall.SIGUSR1); err != nil {
+	if err := process.Signal(b.to.Pids.Postmaster, syscall.SIGUSR1); err != nil {
 		return s, err
 	}
 	if err := soon(ctx, "the promotion of "+b.to.Name, func() (bool, error) {
@@ -237,7 +238,7 @@ func soon(ctx context.Context, what string, ok func() (bool, error)) error {
 			return err
 		case time.Now().After(end):
 			return fmt.Errorf("%s takes too long", what)
-		case !harness.Sleep(ctx, time.Millisecond):
+		case !workload.Sleep(ctx, time.Millisecond):
 			return ctx.Err()
 		}
 	}

@@ -14,7 +14,7 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 
-	"matriarch/test/harness"
+	"matriarch/internal/demo/workload"
 )
 
 const (
@@ -34,7 +34,7 @@ type sample struct {
 // outage of one group is not hidden by operations on another. Every attempt has row numbers of its own.
 type client struct {
 	kind
-	harness.Session
+	workload.Session
 	slots []int
 	first int64 // of its row numbers
 
@@ -70,12 +70,12 @@ func (c *client) run(ctx context.Context) {
 		began := time.Now()
 		for !c.attempt(ctx, slot, next) {
 			next += int64(c.rows)
-			if !harness.Sleep(ctx, retryWait) {
+			if !workload.Sleep(ctx, retryWait) {
 				return
 			}
 		}
 		next += int64(c.rows)
-		if !harness.Sleep(ctx, max(0, c.every-time.Since(began))) {
+		if !workload.Sleep(ctx, max(0, c.every-time.Since(began))) {
 			return
 		}
 	}

@@ -15,8 +15,8 @@ import (
 	"time"
 
 	"matriarch/internal/demo"
+	"matriarch/internal/demo/process"
 	"matriarch/internal/view"
-	"matriarch/test/harness"
 )
 
 // matriarch is a cluster of the built program.
@@ -131,7 +131,7 @@ func (m *matriarch) freeze(ctx context.Context, node string, hold time.Duration)
 	}
 	for _, n := range all {
 		if n.Name == node && n.Pids.Agent != 0 {
-			return freezeAll(ctx, hold, func(p harness.Process) bool { return p.PID == n.Pids.Agent })
+			return freezeAll(ctx, hold, func(p process.Process) bool { return p.PID == n.Pids.Agent })
 		}
 	}
 	return fmt.Errorf("node %s has no agent", node)

@@ -9,7 +9,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"matriarch/test/harness"
+	"matriarch/internal/demo/workload"
 )
 
 // clientResult is what one client of one run noticed. Durations are in milliseconds.
@@ -123,7 +123,7 @@ func countLost(ctx context.Context, dsn string, first int64, clients []*client, 
 		if lost+torn == 0 {
 			return late, nil
 		}
-		if !harness.Sleep(ctx, time.Second) {
+		if !workload.Sleep(ctx, time.Second) {
 			return 0, ctx.Err()
 		}
 	}

@@ -21,6 +21,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"matriarch/internal/demo/process"
 	"matriarch/test/harness"
 )
 
@@ -186,7 +187,7 @@ func (p *patroni) prepare() error {
 }
 
 func (p *patroni) down(context.Context) error {
-	err := killAll(func(pr harness.Process) bool {
+	err := killAll(func(pr process.Process) bool {
 		return strings.HasPrefix(pr.Cwd, p.dir) || slices.ContainsFunc(pr.Args, func(a string) bool { return strings.HasPrefix(a, p.dir) })
 	})
 	return errors.Join(err, os.RemoveAll(p.dir))
@@ -288,24 +289,24 @@ func (p *patroni) node(name string) patroniNode {
 
 func (p *patroni) kill(_ context.Context, name, only string) error {
 	n := p.node(name)
-	agent := func(pr harness.Process) bool { return slices.Contains(pr.Args, n.config()) }
-	server := func(pr harness.Process) bool { return pr.Cwd == n.data() }
+	agent := func(pr process.Process) bool { return slices.Contains(pr.Args, n.config()) }
+	server := func(pr process.Process) bool { return pr.Cwd == n.data() }
 	switch only {
 	case "agent":
 		return killAll(agent)
 	case "postmaster":
-		all, err := harness.Processes(server)
+		all, err := process.List(server)
 		if err != nil || len(all) == 0 {
 			return errors.Join(err, errors.New("no postmaster runs"))
 		}
-		return harness.Signal(harness.Postmaster(all), syscall.SIGKILL)
+		return process.Signal(harness.Postmaster(all), syscall.SIGKILL)
 	}
-	return killAll(func(pr harness.Process) bool { return agent(pr) || server(pr) })
+	return killAll(func(pr process.Process) bool { return agent(pr) || server(pr) })
 }
 
 func (p *patroni) freeze(ctx context.Context, name string, hold time.Duration) error {
 	n := p.node(name)
-	return freezeAll(ctx, hold, func(pr harness.Process) bool { return slices.Contains(pr.Args, n.config()) })
+	return freezeAll(ctx, hold, func(pr process.Process) bool { return slices.Contains(pr.Args, n.config()) })
 }
 
 // etcd is on none of the nodes that are hit.

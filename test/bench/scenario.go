@@ -8,7 +8,7 @@ import (
 	"strings"
 	"time"
 
-	"matriarch/test/harness"
+	"matriarch/internal/demo/workload"
 )
 
 const (
@@ -173,7 +173,7 @@ func (st *stage) ready(ctx context.Context, sc scenario) error {
 	if err := st.whole(ctx); err != nil {
 		return err
 	}
-	if hit, ok := st.lastHit[sc.group]; ok && !harness.Sleep(ctx, spacing-time.Since(hit)) {
+	if hit, ok := st.lastHit[sc.group]; ok && !workload.Sleep(ctx, spacing-time.Since(hit)) {
 		return ctx.Err()
 	}
 	if sc.leads {
@@ -220,7 +220,7 @@ func (st *stage) clients(sc scenario, first int64) ([]*client, error) {
 		if err != nil {
 			return nil, err
 		}
-		out = append(out, &client{kind: k, Session: harness.Session{DSN: dsn, Limit: opTimeout}, slots: st.slots, first: first + int64(i)*perClient})
+		out = append(out, &client{kind: k, Session: workload.Session{DSN: dsn, Timeout: opTimeout}, slots: st.slots, first: first + int64(i)*perClient})
 	}
 	return out, nil
 }
@@ -237,7 +237,7 @@ func steady(ctx context.Context, clients []*client, least time.Duration) error {
 		if rough < 0 && time.Since(began) >= least {
 			return nil
 		}
-		if !harness.Sleep(ctx, 20*time.Millisecond) {
+		if !workload.Sleep(ctx, 20*time.Millisecond) {
 			if rough < 0 {
 				return ctx.Err()
 			}
@@ -261,7 +261,7 @@ func (st *stage) strike(ctx context.Context, sc scenario, r *run) (err error) {
 		if err := st.kill(ctx, r.Victim, sc.kill); err != nil {
 			return err
 		}
-		if !harness.Sleep(ctx, respawn) {
+		if !workload.Sleep(ctx, respawn) {
 			return ctx.Err()
 		}
 		return st.start(ctx, r.Victim)
@@ -279,7 +279,7 @@ func (st *stage) strike(ctx context.Context, sc scenario, r *run) (err error) {
 func (st *stage) watch(ctx context.Context, from time.Time) <-chan time.Duration {
 	out := make(chan time.Duration, 1)
 	go func() {
-		harness.Sleep(ctx, time.Second)
+		workload.Sleep(ctx, time.Second)
 		if err := st.whole(ctx); err != nil {
 			out <- 0
 			return

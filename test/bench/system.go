@@ -9,7 +9,8 @@ import (
 	"syscall"
 	"time"
 
-	"matriarch/test/harness"
+	"matriarch/internal/demo/process"
+	"matriarch/internal/demo/workload"
 )
 
 // database is the one that Citus works in.
@@ -85,19 +86,19 @@ func until(ctx context.Context, what string, limit time.Duration, ok func(contex
 		if ctx.Err() == nil {
 			last = err
 		}
-		if !harness.Sleep(ctx, 300*time.Millisecond) {
+		if !workload.Sleep(ctx, 300*time.Millisecond) {
 			return fmt.Errorf("%s: not within %s: %w", what, limit, last)
 		}
 	}
 }
 
-func killAll(match func(harness.Process) bool) error {
-	return harness.KillAll(func() ([]harness.Process, error) { return harness.Processes(match) })
+func killAll(match func(process.Process) bool) error {
+	return process.KillAll(func() ([]process.Process, error) { return process.List(match) })
 }
 
 // freezeAll stops processes and lets them go on later.
-func freezeAll(ctx context.Context, hold time.Duration, match func(harness.Process) bool) error {
-	all, err := harness.Processes(match)
+func freezeAll(ctx context.Context, hold time.Duration, match func(process.Process) bool) error {
+	all, err := process.List(match)
 	if err != nil {
 		return err
 	}
@@ -105,11 +106,11 @@ func freezeAll(ctx context.Context, hold time.Duration, match func(harness.Proce
 		return errors.New("no such process runs")
 	}
 	for _, p := range all {
-		if err := harness.Signal(p.PID, syscall.SIGSTOP); err != nil {
+		if err := process.Signal(p.PID, syscall.SIGSTOP); err != nil {
 			return err
 		}
-		defer func() { _ = harness.Signal(p.PID, syscall.SIGCONT) }()
+		defer func() { _ = process.Signal(p.PID, syscall.SIGCONT) }()
 	}
-	harness.Sleep(ctx, hold)
+	workload.Sleep(ctx, hold)
 	return ctx.Err()
 }

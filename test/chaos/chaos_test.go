@@ -10,7 +10,7 @@ import (
 	"github.com/anishathalye/porcupine"
 	"github.com/google/go-cmp/cmp"
 
-	"matriarch/test/harness"
+	"matriarch/internal/demo/workload"
 	"matriarch/test/harness/cluster"
 	"matriarch/test/harness/turn"
 )
@@ -159,7 +159,7 @@ func TestJudge(t *testing.T) {
 		"no writes, as long as it stalled": {h1, 6 * time.Second, time.Second, 0, false},
 	} {
 		began := time.Unix(1000, 0)
-		l := &load{numbers: harness.NumbersOf(harness.Ack{At: began}, harness.Ack{At: began.Add(tt.gap)})}
+		l := &load{numbers: workload.LedgerOf(workload.Ack{At: began}, workload.Ack{At: began.Add(tt.gap)})}
 		l.sampler.acks = []ack{{node: h1}, {node: tt.last}}
 		v := verdict{began: began, loads: []*load{l}, stall: tt.stall}
 		if open := s.judge(&v) != nil; len(v.violations) != tt.bad || open != tt.open {
@@ -171,12 +171,12 @@ func TestJudge(t *testing.T) {
 func TestFigures(t *testing.T) {
 	zero := time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC)
 	ms := func(n int) time.Time { return zero.Add(time.Duration(n) * time.Millisecond) }
-	l := &load{group: 1, numbers: harness.NumbersOf(harness.Ack{At: ms(150)}, harness.Ack{At: ms(3150)}, harness.Ack{At: ms(5000)})}
+	l := &load{group: 1, numbers: workload.LedgerOf(workload.Ack{At: ms(150)}, workload.Ack{At: ms(3150)}, workload.Ack{At: ms(5000)})}
 	for _, n := range []int{0, 100, 200, 1900, 2000, 2100, 9000} { // one node after the other answers
 		l.sampler.acks = append(l.sampler.acks, ack{at: ms(n)})
 	}
 	slices.Reverse(l.sampler.acks)
-	v := verdict{began: ms(150), loads: []*load{{group: 0, numbers: &harness.Numbers{}}, l}, struck: []struck{{fault{kind: "cut node", lasts: time.Second, group: 1}, ms(300), h4}}}
+	v := verdict{began: ms(150), loads: []*load{{group: 0, numbers: &workload.Ledger{}}, l}, struck: []struck{{fault{kind: "cut node", lasts: time.Second, group: 1}, ms(300), h4}}}
 	want := "cut node for 1s, 1 times: no node acknowledged writes for 1700 ms (1700 to 1700), 0 is less than 200ms; a client that waits 3s for an answer had none for 3000 ms (3000 to 3000)\n"
 	if diff := cmp.Diff(want, v.figures()); diff != "" {
 		t.Error(diff)

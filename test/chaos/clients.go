@@ -11,7 +11,7 @@ import (
 	"github.com/anishathalye/porcupine"
 	"github.com/jackc/pgx/v5"
 
-	"matriarch/test/harness"
+	"matriarch/internal/demo/workload"
 )
 
 const (
@@ -29,8 +29,8 @@ var tables = []string{
 }
 
 // add has a client write numbers to a table until ctx ends.
-func add(ctx context.Context, numbers *harness.Numbers, dsn, table string) {
-	w := harness.Write(ctx, numbers, harness.Writing{DSN: dsn, Every: setEvery, Limit: opTimeout, Insert: func(ctx context.Context, c *pgx.Conn, n int64) error {
+func add(ctx context.Context, numbers *workload.Ledger, dsn, table string) {
+	w := workload.StartWriter(ctx, numbers, workload.Options{DSN: dsn, Interval: setEvery, Timeout: opTimeout, Insert: func(ctx context.Context, c *pgx.Conn, n int64) error {
 		_, err := c.Exec(ctx, "INSERT INTO "+table+" VALUES ($1)", n)
 		return err
 	}})
@@ -70,10 +70,10 @@ type registers struct {
 }
 
 func (r *registers) work(ctx context.Context, dsn string, client int, plain bool, began time.Time, rnd *rand.Rand) {
-	s := harness.Session{DSN: dsn, Limit: opTimeout}
+	s := workload.Session{DSN: dsn, Timeout: opTimeout}
 	defer s.Close()
 	var unique, seen int64
-	for harness.Sleep(ctx, regEvery) {
+	for workload.Sleep(ctx, regEvery) {
 		unique++
 		op := regOp{key: int64(time.Since(began) / keyLife), kind: []string{"read", "write", "cas"}[rnd.IntN(3)], old: seen, v: unique*100 + int64(client) + 1}
 		call := time.Since(began)
@@ -138,13 +138,13 @@ const (
 )
 
 func (s *sampler) sample(ctx context.Context, dsn string, node int, began time.Time, leaseAlone bool) {
-	c := harness.Session{DSN: dsn, Limit: opTimeout}
+	c := workload.Session{DSN: dsn, Timeout: opTimeout}
 	defer c.Close()
 	statements := []string{fmt.Sprintf(sampleSQL, "on", node)}
 	if leaseAlone {
 		statements = []string{fmt.Sprintf(sampleSQL, "local", node), lookSQL}
 	}
-	for i := 0; harness.Sleep(ctx, sampleEvery); i++ {
+	for i := 0; workload.Sleep(ctx, sampleEvery); i++ {
 		var walfile string
 		a := ack{node: node}
 		_, err := c.Do(ctx, func(ctx context.Context, conn *pgx.Conn) error {

@@ -8,7 +8,7 @@ import (
 	"sync"
 	"time"
 
-	"matriarch/test/harness"
+	"matriarch/internal/demo/workload"
 )
 
 // nemesis carries faults out and repairs them.
@@ -41,7 +41,7 @@ func (n *nemesis) run(ctx context.Context, faults []fault) error {
 	defer stop()
 	go n.tidy(tctx)
 	for _, f := range faults {
-		if !harness.Sleep(ctx, f.after) {
+		if !workload.Sleep(ctx, f.after) {
 			break
 		}
 		n.wg.Go(func() {
@@ -71,7 +71,7 @@ func (n *nemesis) play(ctx context.Context, f fault) error {
 	n.mu.Lock()
 	n.struck = append(n.struck, struck{f, began, target})
 	n.mu.Unlock()
-	harness.Sleep(ctx, f.lasts)
+	workload.Sleep(ctx, f.lasts)
 	if mend != nil {
 		err = mend()
 	}

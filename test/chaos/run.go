@@ -12,7 +12,7 @@ import (
 	"github.com/anishathalye/porcupine"
 	"github.com/jackc/pgx/v5"
 
-	"matriarch/test/harness"
+	"matriarch/internal/demo/workload"
 )
 
 const (
@@ -26,7 +26,7 @@ const (
 type load struct {
 	group     int
 	through   bool
-	numbers   *harness.Numbers
+	numbers   *workload.Ledger
 	registers registers
 	sampler   sampler
 }
@@ -63,7 +63,7 @@ func (l *load) table() string {
 func (v *verdict) slowest() time.Duration {
 	var out time.Duration
 	for _, l := range v.loads {
-		out = max(out, l.numbers.Longest(v.began).Took)
+		out = max(out, l.numbers.LongestGap(v.began).Took)
 	}
 	return out
 }
@@ -72,7 +72,7 @@ func (v *verdict) summary(o options, faults int) string {
 	var b strings.Builder
 	fmt.Fprintf(&b, "%s: %s, early failover %t, %d faults, converged after %s", o.what(), o.total, o.early, faults, v.converged.Round(100*time.Millisecond))
 	for _, l := range v.loads {
-		gap := l.numbers.Longest(v.began)
+		gap := l.numbers.LongestGap(v.began)
 		fmt.Fprintf(&b, "; %s: %d numbers acknowledged of %d, longest gap %s from %s", l, len(l.numbers.Acks()), l.numbers.Tried(), gap.Took.Round(10*time.Millisecond), gap.From.UTC().Format("15:04:05"))
 		if !l.through {
 			fmt.Fprintf(&b, ", %d operations on registers, %d of %d samples acknowledged", len(l.registers.ops), len(l.sampler.acks), l.sampler.tries)
@@ -93,13 +93,13 @@ func (f *lab) run(ctx context.Context, o options, net *network, faults []fault) 
 		if err := f.prepare(ctx, g, o.early); err != nil {
 			return v, err
 		}
-		v.loads = append(v.loads, &load{group: g, numbers: &harness.Numbers{}})
+		v.loads = append(v.loads, &load{group: g, numbers: &workload.Ledger{}})
 	}
 	if f.citus {
 		if err := f.exec(ctx, 0, "CREATE TABLE chaos_distributed (n bigint PRIMARY KEY)", "SELECT create_distributed_table('chaos_distributed', 'n', shard_count => 8)"); err != nil {
 			return v, err
 		}
-		v.loads = append(v.loads, &load{through: true, numbers: &harness.Numbers{}})
+		v.loads = append(v.loads, &load{through: true, numbers: &workload.Ledger{}})
 	}
 	lctx, stopLoad := context.WithCancel(ctx)
 	defer stopLoad()
@@ -196,8 +196,8 @@ func (f *lab) check(ctx context.Context, l *load, v *verdict) {
 			if err != nil {
 				return err
 			}
-			if t := l.numbers.Tally(present); t.Lost+t.Strange > 0 {
-				return fmt.Errorf("%d acknowledged numbers are missing (%v), %d were never added (%v)", t.Lost, t.Missing[:min(t.Lost, 20)], t.Strange, t.Others[:min(t.Strange, 20)])
+			if t := l.numbers.Tally(present); t.Lost+t.Unexpected > 0 {
+				return fmt.Errorf("%d acknowledged numbers are missing (%v), %d were never added (%v)", t.Lost, t.LostNumbers[:min(t.Lost, 20)], t.Unexpected, t.UnexpectedNumbers[:min(t.Unexpected, 20)])
 			}
 			return nil
 		})

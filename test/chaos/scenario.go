@@ -10,7 +10,7 @@ import (
 	"syscall"
 	"time"
 
-	"matriarch/test/harness"
+	"matriarch/internal/demo/workload"
 )
 
 // scenario is an incident that others had, as faults in a fixed order. When it begins h1 is the primary of group 0 and h4 that of group 1.
@@ -120,18 +120,18 @@ func (s scenario) lasts() (out time.Duration) {
 }
 
 // outages are the times in which no node of the group acknowledged a sample, which is tried on each node by itself, ten times a second.
-func (s *sampler) outages() (out []harness.Gap) {
+func (s *sampler) outages() (out []workload.Gap) {
 	acks := slices.SortedFunc(slices.Values(s.acks), func(a, b ack) int { return a.at.Compare(b.at) })
 	for i := 1; i < len(acks); i++ {
 		if took := acks[i].at.Sub(acks[i-1].at); took > 2*sampleEvery {
-			out = append(out, harness.Gap{From: acks[i-1].at, Took: took})
+			out = append(out, workload.Gap{From: acks[i-1].at, Took: took})
 		}
 	}
 	return out
 }
 
 // worstOf is the longest of the times that overlap with a fault.
-func worstOf(gaps []harness.Gap, s struck) (worst time.Duration) {
+func worstOf(gaps []workload.Gap, s struck) (worst time.Duration) {
 	for _, g := range gaps {
 		if g.From.Add(g.Took).After(s.at) && g.From.Before(s.at.Add(s.lasts)) {
 			worst = max(worst, g.Took)
@@ -185,7 +185,7 @@ func (n *nemesis) staged() map[string]strike {
 			if err := signalAll(part(all, "agent", 0), syscall.SIGINT); err != nil {
 				return nil, err
 			}
-			harness.Sleep(ctx, 30*time.Millisecond)
+			workload.Sleep(ctx, 30*time.Millisecond)
 			err = errors.Join(signalAll(part(all, "agent", 0), syscall.SIGKILL), signalAll(part(all, "sentinel", 0), syscall.SIGKILL))
 			return func() error { n.letGo(t); return nil }, err
 		},

@@ -10,7 +10,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"matriarch/test/harness"
+	"matriarch/internal/demo/workload"
 )
 
 // strike carries a fault out and returns what repairs it; nothing when it repairs itself.
@@ -123,9 +123,9 @@ func (n *nemesis) fullDisk(f fault, t int) (func() error, error) {
 	}
 	ctx, stop := context.WithCancel(context.Background())
 	n.wg.Go(func() {
-		s := harness.Session{DSN: n.f.dsn("read-write", members(groupOf[t])...), Limit: opTimeout}
+		s := workload.Session{DSN: n.f.dsn("read-write", members(groupOf[t])...), Timeout: opTimeout}
 		defer s.Close()
-		for harness.Sleep(ctx, spendEvery) {
+		for workload.Sleep(ctx, spendEvery) {
 			_, _ = s.Do(ctx, func(ctx context.Context, c *pgx.Conn) error {
 				_, err := c.Exec(ctx, "INSERT INTO chaos_probe (node) VALUES (-1); SELECT pg_switch_wal()", pgx.QueryExecModeSimpleProtocol)
 				return err

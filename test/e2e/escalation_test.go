@@ -16,6 +16,7 @@ import (
 	"matriarch/internal/identity"
 	"matriarch/test/harness/cluster"
 	"matriarch/transport"
+	"matriarch/transport/pki"
 )
 
 // TestNoWayToAHigherRole attacks a node as a viewer, as an operator and with an arbiter's certificate.
@@ -125,7 +126,7 @@ func attackWithArbiterKey(t *testing.T, c *cluster.Cluster, arbiter, target *clu
 		}
 		return consensus.ProposeRequest{Data: data}
 	}
-	token := fsm.Token{ID: "t1", Hash: transport.HashSecret("x"), Uses: 1, Expires: time.Now().Add(time.Hour)}
+	token := fsm.Token{ID: "t1", Hash: pki.HashSecret("x"), Uses: 1, Expires: time.Now().Add(time.Hour)}
 	eve := fsm.User{Name: "eve", Role: fsm.Admin, Token: &token}
 	moved := c.State().Nodes[target.ID()]
 	moved.API = "192.0.2.1:8008"

@@ -16,9 +16,9 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"matriarch/internal/demo/workload"
 	"matriarch/pgmanager"
 	"matriarch/pgmanager/pgtest"
-	"matriarch/test/harness"
 	"matriarch/test/harness/cluster"
 )
 
@@ -169,7 +169,7 @@ func (l *legacy) refused(words ...string) {
 
 // till is the shop's application: it takes an order every 10 ms, and knows no password but its own old one.
 type till struct {
-	*harness.Writer
+	*workload.Writer
 	c   *cluster.Cluster
 	dsn string
 }
@@ -180,8 +180,8 @@ func openTill(c *cluster.Cluster, nodes ...*cluster.Node) *till {
 		hosts = append(hosts, n.PG())
 	}
 	s := &till{c: c, dsn: fmt.Sprintf("postgres://%s@%s/shop?target_session_attrs=read-write&connect_timeout=2", url.UserPassword("shop", shopPassword), strings.Join(hosts, ","))}
-	s.Writer = harness.Write(context.WithoutCancel(c.T.Context()), &harness.Numbers{}, harness.Writing{
-		DSN: s.dsn, Every: 10 * time.Millisecond, Limit: 3 * time.Second, Insert: func(ctx context.Context, conn *pgx.Conn, n int64) error {
+	s.Writer = workload.StartWriter(context.WithoutCancel(c.T.Context()), &workload.Ledger{}, workload.Options{
+		DSN: s.dsn, Interval: 10 * time.Millisecond, Timeout: 3 * time.Second, Insert: func(ctx context.Context, conn *pgx.Conn, n int64) error {
 			_, err := conn.Exec(ctx, "INSERT INTO orders VALUES ($1)", n)
 			return err
 		},
@@ -229,8 +229,8 @@ func (s *till) check() {
 		t.Fatal(err)
 	}
 	tally := s.Tally(present)
-	if tally.Lost > 0 || !slices.Equal(tally.Others, []int64{0}) {
-		t.Errorf("%d of %d orders lost; there from before: %v, want 0 only", tally.Lost, tally.Acknowledged, tally.Others)
+	if tally.Lost > 0 || !slices.Equal(tally.UnexpectedNumbers, []int64{0}) {
+		t.Errorf("%d of %d orders lost; there from before: %v, want 0 only", tally.Lost, tally.Acknowledged, tally.UnexpectedNumbers)
 	}
 	t.Logf("acknowledged %d, lost %d", tally.Acknowledged, tally.Lost)
 }

@@ -17,7 +17,7 @@ import (
 	"matriarch/pgmanager"
 	"matriarch/pgmanager/pgtest"
 	"matriarch/test/harness/cluster"
-	"matriarch/transport"
+	"matriarch/transport/pki"
 )
 
 const linkPassword = "of a role"
@@ -159,11 +159,11 @@ func elsewhere() net.IP {
 // foreign is a certificate for the superuser that another cluster's CA has signed.
 func foreign(t *testing.T) *tls.Certificate {
 	t.Helper()
-	ca, err := transport.NewCA("0aaaaaaa-0000-4000-8000-000000000001", time.Now())
+	ca, err := pki.NewCA("0aaaaaaa-0000-4000-8000-000000000001", time.Now())
 	if err != nil {
 		t.Fatal(err)
 	}
-	cert, key, err := ca.IssuePostgres(transport.PostgresCert{NodeID: "n", Role: "postgres"}, time.Now())
+	cert, key, err := ca.IssuePostgres(pki.PostgresCert{NodeID: "n", Role: "postgres"}, time.Now())
 	if err != nil {
 		t.Fatal(err)
 	}

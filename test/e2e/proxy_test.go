@@ -42,7 +42,7 @@ func TestProxy(t *testing.T) {
 		r, at := switchOver(c, entry, "--candidate", to.Name, "--yes")
 		t.Logf("the command says\n%s", r.Out)
 		w.WaitAck()
-		tell(t, "the gap of a switchover", w.Longest(at).Took)
+		tell(t, "the gap of a switchover", w.LongestGap(at).Took)
 		expectErrors(t, w, at, "session: 57P01", "session: ended") // a commit that waits for a standby ends with a warning, and no error
 		c.WaitHealthy()
 	})
@@ -51,7 +51,7 @@ func TestProxy(t *testing.T) {
 		old := c.WaitPrimary(0)
 		_, at := losesPostmaster(c, old)
 		w.WaitAck()
-		tell(t, "the gap of a killed postmaster", w.Longest(at).Took)
+		tell(t, "the gap of a killed postmaster", w.LongestGap(at).Took)
 		expectErrors(t, w, at, "session: ended", "session: 57P01")
 		c.WaitHealthy()
 	})
@@ -61,7 +61,7 @@ func TestProxy(t *testing.T) {
 		at := old.PowerOff()
 		c.WaitPrimary(0, old)
 		w.WaitAck()
-		tell(t, "the gap of a killed node", w.Longest(at).Took)
+		tell(t, "the gap of a killed node", w.LongestGap(at).Took)
 		expectErrors(t, w, at, "session: ended", "session: 57P01", "connect: 57P03") // a backend may outlive its postmaster by a sentence
 		old.Start()
 		c.WaitHealthy()
@@ -82,7 +82,7 @@ func TestProxy(t *testing.T) {
 		at := old.FreezeAll()
 		waitNext(c, before)
 		w.WaitAck()
-		tell(t, "the gap of a frozen node", w.Longest(at).Took)
+		tell(t, "the gap of a frozen node", w.LongestGap(at).Took)
 		expectErrors(t, w, at, "session: ended", "session: timeout", "connect: 57P03")
 		c.Eventually("the idle session to the deposed server ends", func() error {
 			select {

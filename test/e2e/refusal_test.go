@@ -11,6 +11,7 @@ import (
 	"matriarch/test/harness/cluster"
 	"matriarch/test/harness/turn"
 	"matriarch/transport"
+	"matriarch/transport/pki"
 )
 
 // refused checks an answer that must be one clear line, and that nothing came of it.
@@ -60,9 +61,9 @@ func TestRefusals(t *testing.T) {
 	foreignToken := cluster.TokenOf(t, r.Out)
 	host := c.Lay("host", 0)
 
-	change := func(token string, f func(*transport.Token)) string {
+	change := func(token string, f func(*pki.Token)) string {
 		t.Helper()
-		x, err := transport.ParseToken(token)
+		x, err := pki.ParseToken(token)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -76,24 +77,24 @@ func TestRefusals(t *testing.T) {
 
 	c.Run("tokens", func(t *testing.T) {
 		c.Eventually("the first token has expired", func() error {
-			if x, err := transport.ParseToken(c.Token); err != nil || x.Expired(time.Now()) {
+			if x, err := pki.ParseToken(c.Token); err != nil || x.Expired(time.Now()) {
 				return err
 			}
 			return errNotYet
 		})
 		revoked := n1.NewToken()
-		x, _ := transport.ParseToken(revoked)
+		x, _ := pki.ParseToken(revoked)
 		if r := n1.CLI("token", "revoke", x.ID); r.Code != 0 {
 			t.Fatal(r.Err)
 		}
 		for _, bad := range []struct{ what, token, says string }{
 			{"cut short", good[:len(good)-4], "damaged"},
 			{"of another cluster", foreignToken, ""},
-			{"with another secret", change(good, func(x *transport.Token) { x.Secret = strings.Repeat("A", 43) }), "not known"},
-			{"with another id", change(good, func(x *transport.Token) { x.ID = "00000000" }), "not known"},
-			{"with another fingerprint", change(good, func(x *transport.Token) { x.CAFingerprint = "sha256:" + strings.Repeat("0", 64) }), "fingerprint"},
+			{"with another secret", change(good, func(x *pki.Token) { x.Secret = strings.Repeat("A", 43) }), "not known"},
+			{"with another id", change(good, func(x *pki.Token) { x.ID = "00000000" }), "not known"},
+			{"with another fingerprint", change(good, func(x *pki.Token) { x.CAFingerprint = "sha256:" + strings.Repeat("0", 64) }), "fingerprint"},
 			{"expired", c.Token, "expired"},
-			{"expired, with its date changed", change(c.Token, func(x *transport.Token) { x.Expires = time.Now().Add(time.Hour).Unix() }), "expired"},
+			{"expired, with its date changed", change(c.Token, func(x *pki.Token) { x.Expires = time.Now().Add(time.Hour).Unix() }), "expired"},
 			{"revoked", revoked, "not known"},
 		} {
 			t.Run(bad.what, func(t *testing.T) {
@@ -145,11 +146,11 @@ func TestRefusals(t *testing.T) {
 			{"another PostgreSQL", "PostgreSQL", func(r *transport.JoinRequest) { r.PGVersion = 11 }},
 		} {
 			t.Run(bad.what, func(t *testing.T) {
-				token, err := transport.ParseToken(good)
+				token, err := pki.ParseToken(good)
 				if err != nil {
 					t.Fatal(err)
 				}
-				_, csr, err := transport.NewKeyAndCSR()
+				_, csr, err := pki.NewKeyAndCSR()
 				if err != nil {
 					t.Fatal(err)
 				}

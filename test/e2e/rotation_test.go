@@ -18,6 +18,7 @@ import (
 	"matriarch/test/harness/cluster"
 	"matriarch/test/harness/turn"
 	"matriarch/transport"
+	"matriarch/transport/pki"
 )
 
 // rotation is a replacement of the CA that stops anywhere: it asks the nodes one by one, as 'matriarch ca rotate' does.
@@ -33,7 +34,7 @@ func newRotation(t *testing.T, n *cluster.Node) rotation {
 	if err != nil {
 		t.Fatal(err)
 	}
-	ca, err := transport.NewCA(id.ClusterID, time.Now())
+	ca, err := pki.NewCA(id.ClusterID, time.Now())
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -82,7 +83,7 @@ func trusted(t *testing.T, n *cluster.Node) []string {
 	if err != nil {
 		t.Fatal(err)
 	}
-	all, err := transport.Fingerprints(bundle)
+	all, err := pki.Fingerprints(bundle)
 	if err != nil {
 		t.Fatal(err)
 	}

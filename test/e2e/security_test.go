@@ -17,6 +17,7 @@ import (
 	"matriarch/test/harness/cluster"
 	"matriarch/test/harness/turn"
 	"matriarch/transport"
+	"matriarch/transport/pki"
 )
 
 // TestSecurity changes every secret of a cluster under a writer, and then lets strangers knock.
@@ -72,7 +73,7 @@ func TestSecurity(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			if all, err := transport.Fingerprints(bundle); err != nil || len(all) != 1 || all[0] == old {
+			if all, err := pki.Fingerprints(bundle); err != nil || len(all) != 1 || all[0] == old {
 				t.Errorf("%s trusts %v, the old one was %s: %v", n.Name, all, old, err)
 			}
 		}
@@ -179,7 +180,7 @@ func TestSecurity(t *testing.T) {
 			if crl, err = os.ReadFile(filepath.Join(p.Dir, "pg", "tls", "ca.crl")); err != nil {
 				return err
 			}
-			if !transport.RevokedAre(crl, []string{string(kept.Self().NodeID)}, cas...) {
+			if !pki.RevokesExactly(crl, []string{string(kept.Self().NodeID)}, cas...) {
 				return fmt.Errorf("the list of revoked certificates does not name it")
 			}
 			if err := throughProxy(t, p, files); err == nil || !strings.Contains(err.Error(), "revoked") {

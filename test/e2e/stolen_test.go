@@ -24,6 +24,7 @@ import (
 	"matriarch/internal/identity"
 	"matriarch/test/harness/cluster"
 	"matriarch/transport"
+	"matriarch/transport/pki"
 )
 
 // intruder has the state directory of one node, and uses it against the node target.
@@ -195,10 +196,10 @@ func (x *intruder) publicCAs() []byte {
 }
 
 // retarget returns a token that accepts the target's present CA.
-func (x *intruder) retarget(text string) transport.Token {
-	token, err := transport.ParseToken(text)
+func (x *intruder) retarget(text string) pki.Token {
+	token, err := pki.ParseToken(text)
 	x.must(err)
-	token.CAFingerprint, err = transport.Fingerprint(x.publicCAs())
+	token.CAFingerprint, err = pki.Fingerprint(x.publicCAs())
 	x.must(err)
 	return token
 }
@@ -225,7 +226,7 @@ func (x *intruder) forge(as *cluster.Node) func() *admin.Client {
 	x.must(err)
 	self, err := identity.Dir(as.Dir).Load()
 	x.must(err)
-	key, csr, err := transport.NewKeyAndCSR()
+	key, csr, err := pki.NewKeyAndCSR()
 	x.must(err)
 	cert, err := ca.SignCSR(csr, string(self.NodeID), self.Name, time.Now())
 	x.must(err)

@@ -4,22 +4,24 @@ import (
 	"os/exec"
 	"testing"
 	"time"
+
+	"matriarch/internal/demo/process"
 )
 
 func TestBelow(t *testing.T) {
 	match := Below("/d/n1")
 	for _, tc := range []struct {
-		p    Process
+		p    process.Process
 		want bool
 	}{
-		{Process{Cwd: "/d/n1"}, true},
-		{Process{Cwd: "/d/n1/pgdata"}, true},
-		{Process{Cwd: "/d/n10"}, false},
-		{Process{Args: []string{"matriarch", "run", "--config", "/d/n1.yml"}}, true},
-		{Process{Args: []string{"postgres", "--config=/d/n1/x"}}, true},
-		{Process{Args: []string{"postgres", "/d/n10/x", "/d/n1"}}, true},
-		{Process{Args: []string{"postgres", "/d/n10/x"}}, false},
-		{Process{Cwd: "/"}, false},
+		{process.Process{Cwd: "/d/n1"}, true},
+		{process.Process{Cwd: "/d/n1/pgdata"}, true},
+		{process.Process{Cwd: "/d/n10"}, false},
+		{process.Process{Args: []string{"matriarch", "run", "--config", "/d/n1.yml"}}, true},
+		{process.Process{Args: []string{"postgres", "--config=/d/n1/x"}}, true},
+		{process.Process{Args: []string{"postgres", "/d/n10/x", "/d/n1"}}, true},
+		{process.Process{Args: []string{"postgres", "/d/n10/x"}}, false},
+		{process.Process{Cwd: "/"}, false},
 	} {
 		if got := match(tc.p); got != tc.want {
 			t.Errorf("%+v: %v", tc.p, got)
@@ -42,7 +44,7 @@ func TestKillAll(t *testing.T) {
 		return ended
 	}
 	inside, outside := start(dir), start("/")
-	if err := KillAll(func() ([]Process, error) { return Processes(Below(dir)) }); err != nil {
+	if err := process.KillAll(func() ([]process.Process, error) { return process.List(Below(dir)) }); err != nil {
 		t.Fatal(err)
 	}
 	select {

@@ -8,7 +8,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"matriarch/test/harness"
+	"matriarch/internal/demo/workload"
 )
 
 const (
@@ -19,7 +19,7 @@ const (
 
 // writer inserts numbers into a table of one group, as a client with a list of hosts does.
 type writer struct {
-	*harness.Writer
+	*workload.Writer
 	group  int
 	dsn    string
 	window time.Time // when the present measurement began
@@ -47,8 +47,8 @@ X`, sql))
 	}
 	dsn := fmt.Sprintf("host=%s port=%s user=rollout password=%s dbname=app target_session_attrs=read-write connect_timeout=1 default_query_exec_mode=exec",
 		strings.Join(hosts, ","), strings.Join(ports, ","), password)
-	return &writer{group: group, dsn: dsn, window: time.Now(), Writer: harness.Write(ctx, &harness.Numbers{}, harness.Writing{
-		DSN: dsn, Every: writeEvery, Limit: writeLimit, Insert: func(ctx context.Context, c *pgx.Conn, n int64) error {
+	return &writer{group: group, dsn: dsn, window: time.Now(), Writer: workload.StartWriter(ctx, &workload.Ledger{}, workload.Options{
+		DSN: dsn, Interval: writeEvery, Timeout: writeLimit, Insert: func(ctx context.Context, c *pgx.Conn, n int64) error {
 			_, err := c.Exec(ctx, "INSERT INTO rollout (n) VALUES ($1)", n)
 			return err
 		},
@@ -64,7 +64,7 @@ func (w *writer) seen() (gap time.Duration, failed int, first string) {
 	if len(failures) > 0 {
 		first = failures[0].Err.Error()
 	}
-	return w.Longest(w.window).Took, len(failures), first
+	return w.LongestGap(w.window).Took, len(failures), first
 }
 
 // writesAgain waits for an acknowledgement from now on.

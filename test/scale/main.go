@@ -14,7 +14,7 @@ import (
 	"text/tabwriter"
 	"time"
 
-	"matriarch/transport"
+	"matriarch/transport/pki"
 )
 
 const (
@@ -107,7 +107,7 @@ func measure(n int, window time.Duration, profile string) (f figures, err error)
 		return f, err
 	}
 	defer func() { _ = os.RemoveAll(memory) }()
-	ca, err := transport.NewCA(clusterID, time.Now())
+	ca, err := pki.NewCA(clusterID, time.Now())
 	if err != nil {
 		return f, err
 	}

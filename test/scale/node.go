@@ -20,6 +20,7 @@ import (
 	"matriarch/internal/agent"
 	"matriarch/internal/leader"
 	"matriarch/transport"
+	"matriarch/transport/pki"
 )
 
 // node is one member: its Raft peer, its agent and, while it leads, the leader's duties.
@@ -51,7 +52,7 @@ func (p plan) member(i int) fsm.Node {
 
 // start begins the process's nodes; the very first makes the cluster.
 func (h *host) start() error {
-	ca, err := transport.LoadCA(h.Cert, h.Key)
+	ca, err := pki.LoadCA(h.Cert, h.Key)
 	if err != nil {
 		return err
 	}
@@ -83,7 +84,7 @@ func (h *host) start() error {
 
 func (h *host) add(i int, first *fsm.Bootstrap) (*node, error) {
 	m := h.member(i)
-	key, csr, err := transport.NewKeyAndCSR()
+	key, csr, err := pki.NewKeyAndCSR()
 	if err != nil {
 		return nil, err
 	}

@@ -20,7 +20,7 @@ import (
 	"time"
 
 	"matriarch/fsm"
-	"matriarch/transport"
+	"matriarch/transport/pki"
 )
 
 // process is a child that runs some of the nodes. It is asked by lines of JSON.
@@ -101,7 +101,7 @@ func (c *process) ask(do string, arg, into any) error {
 // host runs the nodes of one process.
 type host struct {
 	order
-	ca     *transport.CA
+	ca     *pki.CA
 	ctx    context.Context //nolint:containedctx // of the process
 	worlds map[fsm.GroupID]*world
 	bytes  atomic.Int64

@@ -18,6 +18,7 @@ import (
 	"matriarch/internal/agent"
 	"matriarch/internal/leader"
 	"matriarch/transport"
+	"matriarch/transport/pki"
 )
 
 // machine is one host: two addresses, one for the agent's process and one for PostgreSQL, so that either can stop alone.
@@ -69,7 +70,7 @@ func (w *World) addMachine(group fsm.GroupID) (*machine, error) {
 	m.tags.ReplicateFrom = w.replicateFrom(m.name)
 	m.server = &server{w: w, m: m, lineage: map[fsm.Timeline]fsm.Epoch{}, credentials: map[fsm.Epoch]bool{}}
 	w.machines = append(w.machines, m)
-	key, csr, err := transport.NewKeyAndCSR()
+	key, csr, err := pki.NewKeyAndCSR()
 	if err != nil {
 		return nil, err
 	}

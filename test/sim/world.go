@@ -12,15 +12,16 @@ import (
 
 	"matriarch/consensus/lease"
 	"matriarch/fsm"
-	"matriarch/transport"
+	"matriarch/transport/pki"
+	"matriarch/transport/transporttest"
 )
 
 // World is one cluster with its clients. Its mutex guards every model in it; nothing blocks while holding it except by conditions.
 type World struct {
 	seed  uint64
 	dir   string
-	net   *transport.FakeNet
-	ca    *transport.CA
+	net   *transporttest.FakeNet
+	ca    *pki.CA
 	began time.Time
 	ctx   context.Context // of everything in the bubble
 
@@ -77,13 +78,13 @@ type groupTruth struct {
 
 func newWorld(ctx context.Context, seed uint64, dir string) (*World, error) {
 	w := &World{
-		seed: seed, dir: dir, ctx: ctx, net: transport.NewFakeNet(), began: time.Now(), rng: rand.New(rand.NewPCG(seed, 2)),
+		seed: seed, dir: dir, ctx: ctx, net: transporttest.NewFakeNet(), began: time.Now(), rng: rand.New(rand.NewPCG(seed, 2)),
 		groups: map[fsm.GroupID]*groupTruth{}, frames: map[uint64]any{}, states: map[uint64]string{},
 	}
 	w.overshoot, w.refork = lease.Margin*8/10, 0.25
 	w.net.Seed(seed)
 	w.net.SetDefaultDelay(500*time.Microsecond, time.Millisecond)
-	ca, err := transport.NewCA(clusterID, time.Now())
+	ca, err := pki.NewCA(clusterID, time.Now())
 	w.ca = ca
 	return w, err
 }

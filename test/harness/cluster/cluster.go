@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"matriarch/fsm"
+	"matriarch/internal/demo/process"
 	"matriarch/pgmanager/pgtest"
 	"matriarch/test/harness"
 )
@@ -317,5 +318,5 @@ func tail(b []byte, lines int) string {
 }
 
 func killBelow(dir string) error {
-	return harness.KillAll(func() ([]harness.Process, error) { return harness.Processes(harness.Below(dir)) })
+	return process.KillAll(func() ([]process.Process, error) { return process.List(harness.Below(dir)) })
 }

@@ -14,6 +14,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/internal/admin"
+	"matriarch/internal/demo/process"
 	"matriarch/internal/identity"
 	"matriarch/internal/view"
 	"matriarch/pgmanager/fence"
@@ -182,7 +183,7 @@ func (n *Node) Signal(p Part, sig syscall.Signal) {
 	if pid == 0 {
 		n.c.T.Fatalf("%s to the %s of %s: it does not run", sig, p, n.Name)
 	}
-	if err := harness.Signal(pid, sig); err != nil {
+	if err := process.Signal(pid, sig); err != nil {
 		n.c.T.Fatal(err)
 	}
 }
@@ -193,7 +194,7 @@ func (n *Node) Kill9(p Part) time.Time {
 	pid, at := n.PID(p), time.Now()
 	n.Signal(p, syscall.SIGKILL)
 	n.c.Eventually(fmt.Sprintf("the %s of %s is gone", p, n.Name), func() error {
-		left, err := harness.Processes(func(x harness.Process) bool { return x.PID == pid })
+		left, err := process.List(func(x process.Process) bool { return x.PID == pid })
 		if len(left) > 0 {
 			err = fmt.Errorf("%s is there", left[0])
 		}
@@ -220,7 +221,7 @@ func PowerOff(t interface {
 }, nodes ...*Node,
 ) {
 	t.Helper()
-	err := harness.KillAll(func() (all []harness.Process, err error) {
+	err := process.KillAll(func() (all []process.Process, err error) {
 		for _, n := range nodes {
 			all = append(all, n.processes()...)
 		}
@@ -237,14 +238,14 @@ func PowerOff(t interface {
 }
 
 // processes are all of the node's, PostgreSQL's included.
-func (n *Node) processes() []harness.Process { return below(n.Dir) }
+func (n *Node) processes() []process.Process { return below(n.Dir) }
 
-func (n *Node) inDataDir() []harness.Process {
-	return slices.DeleteFunc(n.processes(), func(p harness.Process) bool { return p.Cwd != n.DataDir() })
+func (n *Node) inDataDir() []process.Process {
+	return slices.DeleteFunc(n.processes(), func(p process.Process) bool { return p.Cwd != n.DataDir() })
 }
 
-func below(dir string) []harness.Process {
-	all, _ := harness.Processes(harness.Below(dir)) // /proc is always there
+func below(dir string) []process.Process {
+	all, _ := process.List(harness.Below(dir)) // /proc is always there
 	return all
 }
 
@@ -275,7 +276,7 @@ func (n *Node) freeze(kind string) {
 	for _, p := range n.inDataDir() {
 		if strings.Contains(p.String(), kind) {
 			found++
-			if err := harness.Signal(p.PID, syscall.SIGSTOP); err != nil {
+			if err := process.Signal(p.PID, syscall.SIGSTOP); err != nil {
 				n.c.T.Fatal(err)
 			}
 		}
@@ -300,7 +301,7 @@ func (n *Node) FreezeAll() time.Time {
 	at := time.Now()
 	for range 2 { // some may have been on their way
 		for _, p := range n.processes() {
-			_ = harness.Signal(p.PID, syscall.SIGSTOP)
+			_ = process.Signal(p.PID, syscall.SIGSTOP)
 		}
 	}
 	return at

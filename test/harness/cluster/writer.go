@@ -16,8 +16,8 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"matriarch/internal/config"
+	"matriarch/internal/demo/workload"
 	"matriarch/internal/identity"
-	"matriarch/test/harness"
 )
 
 // Database is the one that every group has.
@@ -114,7 +114,7 @@ func (n *Node) SwitchWAL() {
 
 // Writer is an ordinary client that inserts numbers through whichever node takes them.
 type Writer struct {
-	*harness.Writer
+	*workload.Writer
 	c     *Cluster
 	group int
 }
@@ -148,8 +148,8 @@ func (c *Cluster) write(group int, dsn string, limit time.Duration) *Writer {
 		fmt.Sprintf("DO $$ BEGIN IF NOT EXISTS (SELECT FROM pg_roles WHERE rolname = '%[1]s') THEN CREATE ROLE %[1]s LOGIN PASSWORD '%[2]s'; END IF; END $$", clientName, clientPassword),
 		"CREATE TABLE IF NOT EXISTS numbers (n bigint PRIMARY KEY)", "CREATE TABLE IF NOT EXISTS local_numbers (n bigint PRIMARY KEY)",
 		"GRANT ALL ON numbers, local_numbers TO "+clientName)
-	w := &Writer{c: c, group: group, Writer: harness.Write(context.WithoutCancel(c.T.Context()), &harness.Numbers{}, harness.Writing{
-		DSN: dsn, Every: writeEvery, Limit: limit, Again: loginAgain, Insert: func(ctx context.Context, conn *pgx.Conn, n int64) error {
+	w := &Writer{c: c, group: group, Writer: workload.StartWriter(context.WithoutCancel(c.T.Context()), &workload.Ledger{}, workload.Options{
+		DSN: dsn, Interval: writeEvery, Timeout: limit, ReconnectDelay: loginAgain, Insert: func(ctx context.Context, conn *pgx.Conn, n int64) error {
 			_, err := conn.Exec(ctx, "INSERT INTO numbers VALUES ($1)", n)
 			return err
 		},
@@ -168,14 +168,14 @@ func (c *Cluster) write(group int, dsn string, limit time.Duration) *Writer {
 }
 
 // WriteTo starts a writer that is the superuser on this node, and inserts into a table that the test has made.
-func (n *Node) WriteTo(table string) *harness.Writer {
+func (n *Node) WriteTo(table string) *workload.Writer {
 	n.c.T.Helper()
 	dsn, err := n.dsn(n.PG(), Database)
 	if err != nil {
 		n.c.T.Fatal(err)
 	}
-	w := harness.Write(context.WithoutCancel(n.c.T.Context()), &harness.Numbers{}, harness.Writing{
-		DSN: dsn, Every: writeEvery, Limit: viaTimeout, Again: loginAgain, Insert: func(ctx context.Context, conn *pgx.Conn, i int64) error {
+	w := workload.StartWriter(context.WithoutCancel(n.c.T.Context()), &workload.Ledger{}, workload.Options{
+		DSN: dsn, Interval: writeEvery, Timeout: viaTimeout, ReconnectDelay: loginAgain, Insert: func(ctx context.Context, conn *pgx.Conn, i int64) error {
 			_, err := conn.Exec(ctx, "INSERT INTO "+table+" VALUES ($1)", i)
 			return err
 		},
@@ -207,7 +207,7 @@ func (w *Writer) WaitAck() {
 
 // Gap is the longest time without an acknowledged write since a moment, and where it ended.
 func (w *Writer) Gap(since time.Time) (longest time.Duration, to string) {
-	g := w.Longest(since)
+	g := w.LongestGap(since)
 	return g.Took, g.Host
 }
 
@@ -251,10 +251,10 @@ func (w *Writer) judge(n *Node, present map[int64]bool) {
 	w.c.T.Helper()
 	t := w.Tally(slices.Collect(maps.Keys(present)))
 	if t.Lost > 0 {
-		w.c.T.Errorf("%s lacks %d of %d acknowledged writes: %v", n.Name, t.Lost, t.Acknowledged, t.Missing[:min(t.Lost, 20)])
+		w.c.T.Errorf("%s lacks %d of %d acknowledged writes: %v", n.Name, t.Lost, t.Acknowledged, t.LostNumbers[:min(t.Lost, 20)])
 	}
-	if t.Strange > 0 {
-		w.c.T.Errorf("%s has what nobody wrote: %v", n.Name, t.Others[:min(t.Strange, 20)])
+	if t.Unexpected > 0 {
+		w.c.T.Errorf("%s has what nobody wrote: %v", n.Name, t.UnexpectedNumbers[:min(t.Unexpected, 20)])
 	}
 	w.c.T.Logf("acknowledged %d, lost %d, present though never acknowledged %d", t.Acknowledged, t.Lost, t.UnknownPresent)
 }

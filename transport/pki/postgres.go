@@ -1,4 +1,4 @@
-package transport
+package pki
 
 import (
 	"bytes"
@@ -15,19 +15,20 @@ import (
 	"net"
 	"net/url"
 	"slices"
+	"strings"
 	"time"
 )
 
-// PostgresCert describes a certificate for PostgreSQL: a server's, or with Role a client's. It opens no peer port.
+// PostgresCert describes a server or client certificate for PostgreSQL. The peer port does not accept either.
 type PostgresCert struct {
 	NodeID string
 	Role   string   // database role that the client logs in as; empty: a server
 	Hosts  []string // names and IPs by which clients reach the server
 }
 
-// IssuePostgres makes a key and a certificate, valid from an hour before now for CA.NodeLifetime.
+// IssuePostgres creates a key and a certificate that is valid for CA.NodeLifetime.
 func (c *CA) IssuePostgres(p PostgresCert, now time.Time) (certPEM, keyPEM []byte, err error) {
-	if err := checkID("node id", p.NodeID); err != nil {
+	if err := CheckID("node id", p.NodeID); err != nil {
 		return nil, nil, fmt.Errorf("issue a certificate for PostgreSQL: %w", err)
 	}
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
@@ -38,8 +39,8 @@ func (c *CA) IssuePostgres(p PostgresCert, now time.Time) (certPEM, keyPEM []byt
 		SerialNumber: nodeSerial(p.NodeID),
 		Subject:      pkix.Name{CommonName: p.Role},
 		URIs:         []*url.URL{{Scheme: "matriarch", Host: c.clusterID, Path: "/postgres/" + p.NodeID}},
-		NotBefore:    now.Add(-backdate),
-		NotAfter:     c.end(now),
+		NotBefore:    now.Add(-Backdate),
+		NotAfter:     c.notAfter(now),
 		KeyUsage:     x509.KeyUsageDigitalSignature,
 		ExtKeyUsage:  []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth},
 	}
@@ -50,7 +51,7 @@ func (c *CA) IssuePostgres(p PostgresCert, now time.Time) (certPEM, keyPEM []byt
 			if ip := net.ParseIP(h); ip != nil {
 				tmpl.IPAddresses = append(tmpl.IPAddresses, ip)
 			}
-			tmpl.DNSNames = append(tmpl.DNSNames, h) // the IPs too: libpq 14 looks for them here only
+			tmpl.DNSNames = append(tmpl.DNSNames, h) // libpq 14 looks for IP addresses only among the DNS names.
 		}
 	}
 	der, err := x509.CreateCertificate(rand.Reader, tmpl, c.cert, key.Public(), c.key)
@@ -61,16 +62,16 @@ func (c *CA) IssuePostgres(p PostgresCert, now time.Time) (certPEM, keyPEM []byt
 	return encodePEM(pemCert, der), keyPEM, err
 }
 
-// nodeSerial names the node. All its certificates share it, so that whoever has the CA's key can revoke them without a register of what
-// was ever issued.
+// nodeSerial derives a serial number from the node id. All certificates of a node share it, so that the CA can revoke
+// them without keeping a record of what it has issued.
 func nodeSerial(nodeID string) *big.Int {
 	sum := sha256.Sum256([]byte("matriarch node " + nodeID))
 	sum[0] = sum[0]&0x7f | 0x40 // positive, and of one length
 	return new(big.Int).SetBytes(sum[:16])
 }
 
-// end is when a certificate signed now ends.
-func (c *CA) end(now time.Time) time.Time {
+// notAfter returns the expiry of a certificate that is signed now. No certificate outlives the CA.
+func (c *CA) notAfter(now time.Time) time.Time {
 	life := c.NodeLifetime
 	if life == 0 {
 		life = NodeLifetime
@@ -82,10 +83,10 @@ func (c *CA) end(now time.Time) time.Time {
 	return end
 }
 
-// RevokePostgres signs the list of nodes whose certificates for PostgreSQL count no more. It is valid as long as the CA: it is made
-// anew with every removal, and an old one must not lock everybody out.
+// RevokePostgres signs a revocation list for the PostgreSQL certificates of the given nodes. The list is valid as long
+// as the CA, because an expired list would reject all clients.
 func (c *CA) RevokePostgres(nodeIDs []string, now time.Time) ([]byte, error) {
-	list := &x509.RevocationList{Number: big.NewInt(now.UnixMilli()), ThisUpdate: now.Add(-backdate), NextUpdate: c.cert.NotAfter}
+	list := &x509.RevocationList{Number: big.NewInt(now.UnixMilli()), ThisUpdate: now.Add(-Backdate), NextUpdate: c.cert.NotAfter}
 	for _, id := range nodeIDs {
 		list.RevokedCertificateEntries = append(list.RevokedCertificateEntries, x509.RevocationListEntry{SerialNumber: nodeSerial(id), RevocationTime: now})
 	}
@@ -98,8 +99,9 @@ func (c *CA) RevokePostgres(nodeIDs []string, now time.Time) ([]byte, error) {
 
 const pemCRL = "X509 CRL"
 
-// RevokedAre reports whether the lists in crlPEM are those of the given CAs, one each, and revoke these nodes and nobody else.
-func RevokedAre(crlPEM []byte, nodeIDs []string, cas ...*CA) bool {
+// RevokesExactly reports whether crlPEM has one revocation list from each CA, in order, and whether each list revokes
+// exactly the given nodes.
+func RevokesExactly(crlPEM []byte, nodeIDs []string, cas ...*CA) bool {
 	want := make([]string, 0, len(nodeIDs))
 	for _, id := range nodeIDs {
 		want = append(want, nodeSerial(id).String())
@@ -127,31 +129,31 @@ func RevokedAre(crlPEM []byte, nodeIDs []string, cas ...*CA) bool {
 	return len(bytes.TrimSpace(crlPEM)) == 0
 }
 
-// Certificate is what people and renewals need to know of one.
+// Certificate summarizes a certificate for display and for scheduling its renewal.
 type Certificate struct {
 	Subject     string    `json:"subject"`
 	Fingerprint string    `json:"fingerprint"`
-	Issuer      string    `json:"issuer"` // fingerprint of the CA among those given; empty: none of them
+	Issuer      string    `json:"issuer"` // fingerprint of the signing CA; empty if the CA is unknown
 	NotBefore   time.Time `json:"not_before"`
 	NotAfter    time.Time `json:"not_after"`
 	Hosts       []string  `json:"hosts,omitempty"`
 }
 
-// Due is when a certificate of ours is renewed: after two thirds of its life.
-func (c Certificate) Due() time.Time {
-	made := c.NotBefore.Add(backdate)
+// RenewAt returns the time at which two thirds of the certificate's lifetime have passed.
+func (c Certificate) RenewAt() time.Time {
+	made := c.NotBefore.Add(Backdate)
 	return made.Add(c.NotAfter.Sub(made) * 2 / 3)
 }
 
-// Describe reads the first certificate in certPEM and finds who of the CAs in caPEM signed it.
+// Describe summarizes the first certificate in certPEM, and looks for its issuer among the CAs in caPEM.
 func Describe(certPEM, caPEM []byte) (Certificate, error) {
-	certs, err := parseCerts(certPEM)
+	certs, err := ParseCertificates(certPEM)
 	if err != nil {
 		return Certificate{}, err
 	}
 	c := certs[0]
 	out := Certificate{
-		Subject: c.Subject.CommonName, Fingerprint: fingerprint(c.Raw), NotBefore: c.NotBefore, NotAfter: c.NotAfter, Hosts: slices.Clone(c.DNSNames),
+		Subject: c.Subject.CommonName, Fingerprint: FingerprintDER(c.Raw), NotBefore: c.NotBefore, NotAfter: c.NotAfter, Hosts: slices.Clone(c.DNSNames),
 	}
 	for _, ip := range c.IPAddresses {
 		out.Hosts = append(out.Hosts, ip.String())
@@ -161,35 +163,57 @@ func Describe(certPEM, caPEM []byte) (Certificate, error) {
 	if len(caPEM) == 0 {
 		return out, nil
 	}
-	cas, err := parseCerts(caPEM)
+	cas, err := ParseCertificates(caPEM)
 	if err != nil {
 		return Certificate{}, err
 	}
 	for _, ca := range cas {
 		if c.CheckSignatureFrom(ca) == nil {
-			out.Issuer = fingerprint(ca.Raw)
+			out.Issuer = FingerprintDER(ca.Raw)
 		}
 	}
 	return out, nil
 }
 
-// CheckPair reports why a certificate and a key, of any kind that TLS knows, do not make a pair.
-func CheckPair(certPEM, keyPEM []byte) error {
+// CheckKeyPair returns an error unless the key belongs to the certificate.
+func CheckKeyPair(certPEM, keyPEM []byte) error {
 	if _, err := tls.X509KeyPair(certPEM, keyPEM); err != nil {
 		return fmt.Errorf("key and certificate do not match: %w", err)
 	}
 	return nil
 }
 
-// Fingerprints are those of all certificates of a bundle, in its order.
+// Fingerprints returns the fingerprints of a PEM bundle's certificates, in order.
 func Fingerprints(bundle []byte) ([]string, error) {
-	certs, err := parseCerts(bundle)
+	certs, err := ParseCertificates(bundle)
 	if err != nil {
 		return nil, fmt.Errorf("fingerprint: %w", err)
 	}
 	out := make([]string, 0, len(certs))
 	for _, c := range certs {
-		out = append(out, fingerprint(c.Raw))
+		out = append(out, FingerprintDER(c.Raw))
 	}
 	return out, nil
+}
+
+// IsPostgresCertificate reports whether a certificate was issued for a node's PostgreSQL. PostgreSQL's account can read
+// the key of such a certificate.
+func IsPostgresCertificate(c *x509.Certificate) bool {
+	return slices.ContainsFunc(c.URIs, func(u *url.URL) bool { return u.Scheme == "matriarch" && strings.HasPrefix(u.Path, "/postgres/") })
+}
+
+// NodeIDOf returns the node to which, or to whose PostgreSQL, a certificate was issued. It returns "" for any other
+// certificate.
+func NodeIDOf(c *x509.Certificate) (nodeID string) {
+	for _, u := range c.URIs {
+		if u.Scheme != "matriarch" {
+			continue
+		}
+		for _, kind := range []string{"/node/", "/postgres/"} {
+			if id, ok := strings.CutPrefix(u.Path, kind); ok {
+				return id
+			}
+		}
+	}
+	return ""
 }

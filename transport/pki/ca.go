@@ -1,4 +1,4 @@
-package transport
+package pki
 
 import (
 	"bytes"
@@ -22,15 +22,16 @@ const (
 	CALifetime = 10 * 365 * 24 * time.Hour
 	// NodeLifetime is how long a node certificate is valid unless CA.NodeLifetime says otherwise.
 	NodeLifetime = 365 * 24 * time.Hour
-	// backdate lets a host whose clock is a little behind use a certificate at once.
-	backdate = time.Hour
+	// Backdate is how long before its creation a certificate becomes valid, so that a host whose clock is slightly
+	// behind can use it at once.
+	Backdate = time.Hour
 
 	pemCert = "CERTIFICATE"
 	pemKey  = "PRIVATE KEY"
 	pemCSR  = "CERTIFICATE REQUEST"
 )
 
-// CA signs the node certificates of one cluster. It is immutable but for NodeLifetime, which is set before use.
+// CA signs the certificates of one cluster. It is immutable except for NodeLifetime, which must be set before use.
 type CA struct {
 	// NodeLifetime is the validity of certificates signed from now on; 0 means the constant NodeLifetime.
 	NodeLifetime time.Duration
@@ -40,9 +41,9 @@ type CA struct {
 	key       *ecdsa.PrivateKey
 }
 
-// NewCA makes the CA of a new cluster, valid from an hour before now.
+// NewCA creates the CA of a new cluster.
 func NewCA(clusterID string, now time.Time) (*CA, error) {
-	if err := checkID("cluster id", clusterID); err != nil {
+	if err := CheckID("cluster id", clusterID); err != nil {
 		return nil, fmt.Errorf("make CA: %w", err)
 	}
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
@@ -53,7 +54,7 @@ func NewCA(clusterID string, now time.Time) (*CA, error) {
 		SerialNumber:          newSerial(),
 		Subject:               pkix.Name{CommonName: "Matriarch CA " + clusterID},
 		URIs:                  []*url.URL{{Scheme: "matriarch", Host: clusterID, Path: "/ca"}},
-		NotBefore:             now.Add(-backdate),
+		NotBefore:             now.Add(-Backdate),
 		NotAfter:              now.Add(CALifetime),
 		IsCA:                  true,
 		BasicConstraintsValid: true,
@@ -71,9 +72,10 @@ func NewCA(clusterID string, now time.Time) (*CA, error) {
 	return &CA{clusterID: clusterID, cert: cert, key: key}, nil
 }
 
-// LoadCA reads what CertPEM and KeyPEM wrote. It fails when they do not belong together or are no CA of this program.
+// LoadCA parses the output of CertPEM and KeyPEM. It fails if the key does not match the certificate, or if the
+// certificate is not that of a cluster's CA.
 func LoadCA(certPEM, keyPEM []byte) (*CA, error) {
-	certs, err := parseCerts(certPEM)
+	certs, err := ParseCertificates(certPEM)
 	if err != nil {
 		return nil, fmt.Errorf("load CA certificate: %w", err)
 	}
@@ -81,7 +83,7 @@ func LoadCA(certPEM, keyPEM []byte) (*CA, error) {
 	if !cert.IsCA || len(cert.URIs) != 1 || cert.URIs[0].Scheme != "matriarch" || cert.URIs[0].Path != "/ca" {
 		return nil, errors.New("load CA certificate: this certificate is not a cluster's CA: check the file")
 	}
-	key, err := parseKey(keyPEM)
+	key, err := ParseKey(keyPEM)
 	if err != nil {
 		return nil, fmt.Errorf("load CA key: %w", err)
 	}
@@ -91,17 +93,17 @@ func LoadCA(certPEM, keyPEM []byte) (*CA, error) {
 	return &CA{clusterID: cert.URIs[0].Host, cert: cert, key: key}, nil
 }
 
-// ClusterID is the cluster this CA signs for.
+// ClusterID returns the id of the cluster for which the CA signs.
 func (c *CA) ClusterID() string { return c.clusterID }
 
-// CertPEM is the CA's public certificate.
+// CertPEM returns the CA's certificate.
 func (c *CA) CertPEM() []byte { return encodePEM(pemCert, c.cert.Raw) }
 
-// KeyPEM is the CA's private key: a secret, for files of mode 0600 and for members only.
+// KeyPEM returns the CA's private key. Only database nodes may receive it, and they store it with mode 0600.
 func (c *CA) KeyPEM() ([]byte, error) { return encodeKey(c.key) }
 
-// Fingerprint is what join tokens carry: "sha256:" and 64 hexadecimal digits over the certificate.
-func (c *CA) Fingerprint() string { return fingerprint(c.cert.Raw) }
+// Fingerprint returns "sha256:" followed by the certificate's hash in 64 hexadecimal digits. Join tokens contain it.
+func (c *CA) Fingerprint() string { return FingerprintDER(c.cert.Raw) }
 
 // SignCSR signs the certificate of a database node. It takes only the public key from the request. The certificate
 // names the node only by its id, because any client that knows the cluster's id can see it.
@@ -120,15 +122,15 @@ func (c *CA) signNode(csrPEM []byte, nodeID, name string, now time.Time, usage .
 	if err != nil {
 		return nil, fmt.Errorf("sign certificate of node %s: %w", name, err)
 	}
-	if err := errors.Join(checkID("node id", nodeID), checkID("node name", name)); err != nil {
+	if err := errors.Join(CheckID("node id", nodeID), CheckID("node name", name)); err != nil {
 		return nil, fmt.Errorf("sign certificate: %w", err)
 	}
 	tmpl := &x509.Certificate{
 		SerialNumber: nodeSerial(nodeID),
 		Subject:      pkix.Name{CommonName: nodeID},
-		URIs:         []*url.URL{nodeURI(c.clusterID, nodeID)},
-		NotBefore:    now.Add(-backdate),
-		NotAfter:     c.end(now),
+		URIs:         []*url.URL{NodeURI(c.clusterID, nodeID)},
+		NotBefore:    now.Add(-Backdate),
+		NotAfter:     c.notAfter(now),
 		KeyUsage:     x509.KeyUsageDigitalSignature,
 		ExtKeyUsage:  usage,
 	}
@@ -139,7 +141,7 @@ func (c *CA) signNode(csrPEM []byte, nodeID, name string, now time.Time, usage .
 	return encodePEM(pemCert, der), nil
 }
 
-// NewKeyAndCSR makes a node's private key and the request that a CA signs. The key never leaves the node.
+// NewKeyAndCSR creates a node's private key and a certificate signing request. The key never leaves the node.
 func NewKeyAndCSR() (keyPEM, csrPEM []byte, err error) {
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
@@ -153,19 +155,23 @@ func NewKeyAndCSR() (keyPEM, csrPEM []byte, err error) {
 	return keyPEM, encodePEM(pemCSR, der), err
 }
 
-// Fingerprint is the fingerprint of the first certificate in certPEM, as CA.Fingerprint writes it.
+// Fingerprint returns the fingerprint of the first certificate in certPEM, in the format of CA.Fingerprint.
 func Fingerprint(certPEM []byte) (string, error) {
-	certs, err := parseCerts(certPEM)
+	certs, err := ParseCertificates(certPEM)
 	if err != nil {
 		return "", fmt.Errorf("fingerprint: %w", err)
 	}
-	return fingerprint(certs[0].Raw), nil
+	return FingerprintDER(certs[0].Raw), nil
 }
 
-func fingerprint(der []byte) string {
+// FingerprintDER returns the fingerprint of a DER-encoded certificate, in the format of CA.Fingerprint.
+func FingerprintDER(der []byte) string {
 	sum := sha256.Sum256(der)
 	return "sha256:" + hex.EncodeToString(sum[:])
 }
+
+// EncodeCertificate returns the PEM form of a certificate.
+func EncodeCertificate(c *x509.Certificate) []byte { return encodePEM(pemCert, c.Raw) }
 
 // csrKey returns the public key of a request whose signature proves that the sender holds the private one.
 func csrKey(csrPEM []byte) (*ecdsa.PublicKey, error) {
@@ -187,8 +193,8 @@ func csrKey(csrPEM []byte) (*ecdsa.PublicKey, error) {
 	return pub, nil
 }
 
-// checkID keeps names safe inside certificates, URIs and ALPN strings.
-func checkID(what, s string) error {
+// CheckID returns an error unless s can be embedded safely in certificates, URIs and ALPN strings.
+func CheckID(what, s string) error {
 	if s == "" || len(s) > 64 {
 		return fmt.Errorf("%s %q: want 1 to 64 characters", what, s)
 	}
@@ -221,7 +227,8 @@ func encodeKey(key *ecdsa.PrivateKey) ([]byte, error) {
 	return encodePEM(pemKey, der), nil
 }
 
-func parseKey(keyPEM []byte) (*ecdsa.PrivateKey, error) {
+// ParseKey parses an ECDSA private key in PKCS #8 PEM.
+func ParseKey(keyPEM []byte) (*ecdsa.PrivateKey, error) {
 	block, _ := pem.Decode(keyPEM)
 	if block == nil || block.Type != pemKey {
 		return nil, errors.New("no private key in the PEM text")
@@ -237,8 +244,8 @@ func parseKey(keyPEM []byte) (*ecdsa.PrivateKey, error) {
 	return key, nil
 }
 
-// parseCerts returns the certificates of a bundle, at least one.
-func parseCerts(certPEM []byte) ([]*x509.Certificate, error) {
+// ParseCertificates returns the certificates of a PEM bundle. It fails if there is none, or if there is other data.
+func ParseCertificates(certPEM []byte) ([]*x509.Certificate, error) {
 	var certs []*x509.Certificate
 	for rest := certPEM; ; {
 		var block *pem.Block
@@ -257,4 +264,9 @@ func parseCerts(certPEM []byte) ([]*x509.Certificate, error) {
 		}
 		certs = append(certs, c)
 	}
+}
+
+// NodeURI returns the URI by which a certificate names its node.
+func NodeURI(clusterID, nodeID string) *url.URL {
+	return &url.URL{Scheme: "matriarch", Host: clusterID, Path: "/node/" + nodeID}
 }

@@ -1,4 +1,4 @@
-package transport
+package pki
 
 import (
 	"bytes"
@@ -11,18 +11,18 @@ import (
 	"time"
 )
 
-// CheckServer reports why clients that trust these CAs, as libpq does with verify-full, would not take a server's certificate under
-// this name or address. The certificate comes first in certPEM, then those between it and a CA.
-func CheckServer(certPEM, caPEM []byte, host string, now time.Time) error {
-	chain, err := parseCerts(certPEM)
+// VerifyServerCertificate checks a server's certificate as libpq does with sslmode=verify-full. certPEM contains the
+// server's certificate, followed by any intermediate certificates.
+func VerifyServerCertificate(certPEM, caPEM []byte, host string, now time.Time) error {
+	chain, err := ParseCertificates(certPEM)
 	if err != nil {
 		return err
 	}
 	leaf := chain[0]
-	if err := CheckTime(leaf, now); err != nil {
+	if err := CheckValidity(leaf, now); err != nil {
 		return err
 	}
-	cas, err := parseCerts(caPEM)
+	cas, err := ParseCertificates(caPEM)
 	if err != nil {
 		return err
 	}
@@ -37,20 +37,21 @@ func CheckServer(certPEM, caPEM []byte, host string, now time.Time) error {
 	if err != nil {
 		return fmt.Errorf("no CA that the nodes trust has signed it (%w): name its CA in certificates.ca_file, on all nodes", err)
 	}
-	if !names(leaf, host) {
+	if !matchesHost(leaf, host) {
 		return fmt.Errorf("it does not name %s, where the other nodes reach this server", host)
 	}
 	return nil
 }
 
-// names follows libpq, which knows IPs among the DNS names too, and the common name where there is nothing else.
-func names(c *x509.Certificate, host string) bool {
+// matchesHost compares names as libpq does: it accepts an IP address among the DNS names, and uses the common name if
+// the certificate has no other name.
+func matchesHost(c *x509.Certificate, host string) bool {
 	return c.VerifyHostname(host) == nil || slices.Contains(c.DNSNames, host) ||
 		len(c.DNSNames)+len(c.IPAddresses) == 0 && c.Subject.CommonName == host
 }
 
-// CheckTime reports why a certificate is not valid now.
-func CheckTime(c *x509.Certificate, now time.Time) error {
+// CheckValidity returns an error if now is outside the certificate's validity period.
+func CheckValidity(c *x509.Certificate, now time.Time) error {
 	switch {
 	case now.After(c.NotAfter):
 		return fmt.Errorf("it expired at %s", c.NotAfter.Format(time.RFC3339))
@@ -60,8 +61,8 @@ func CheckTime(c *x509.Certificate, now time.Time) error {
 	return nil
 }
 
-// CertificatesIn leaves nothing but the certificates of a file, which may hold comments and a key as well.
-func CertificatesIn(file []byte) []byte {
+// ExtractCertificates returns the certificates of a PEM file, without comments and keys.
+func ExtractCertificates(file []byte) []byte {
 	var out bytes.Buffer
 	for block, rest := pem.Decode(file); block != nil; block, rest = pem.Decode(rest) {
 		if block.Type == pemCert {
@@ -71,9 +72,9 @@ func CertificatesIn(file []byte) []byte {
 	return out.Bytes()
 }
 
-// CheckCAs reports why a bundle is none of CAs that can be trusted now.
+// CheckCAs returns an error unless the bundle contains only CA certificates, at least one of which is valid now.
 func CheckCAs(caPEM []byte, now time.Time) error {
-	cas, err := parseCerts(caPEM)
+	cas, err := ParseCertificates(caPEM)
 	if err != nil {
 		return err
 	}
@@ -82,24 +83,24 @@ func CheckCAs(caPEM []byte, now time.Time) error {
 		if !c.IsCA {
 			return fmt.Errorf("the certificate of %q is not a CA certificate", c.Subject.CommonName)
 		}
-		errs = append(errs, CheckTime(c, now))
+		errs = append(errs, CheckValidity(c, now))
 	}
-	if !slices.Contains(errs, nil) { // one that has run out beside its successor does no harm
+	if !slices.Contains(errs, nil) { // An expired CA next to its successor is harmless.
 		return errors.Join(errs...)
 	}
 	return nil
 }
 
-// Foreign are the CAs of a bundle that are no cluster's: the operator brought them.
-func Foreign(bundle []byte) []byte {
-	cas, err := parseCerts(bundle)
+// ExternalCAs returns the CAs of a bundle that an operator supplied, omitting those that a cluster created.
+func ExternalCAs(bundle []byte) []byte {
+	cas, err := ParseCertificates(bundle)
 	if err != nil {
 		return nil
 	}
 	var out bytes.Buffer
 	for _, c := range cas {
 		if !slices.ContainsFunc(c.URIs, func(u *url.URL) bool { return u.Scheme == "matriarch" }) {
-			out.Write(encodePEM(pemCert, c.Raw))
+			out.Write(EncodeCertificate(c))
 		}
 	}
 	return out.Bytes()

@@ -1,4 +1,4 @@
-package transport
+package transporttest
 
 import (
 	"context"
@@ -23,7 +23,7 @@ type FakeNet struct {
 	mu        sync.Mutex
 	change    *sync.Cond // topology, listeners and backlogs
 	rng       *rand.Rand
-	hosts     map[string]*fakeHost
+	hosts     map[string]*Host
 	listeners map[string]*fakeListener
 	conns     map[*fakeConn]struct{}
 	cut       map[link]bool
@@ -46,7 +46,7 @@ const (
 // NewFakeNet makes an empty network without delays and faults.
 func NewFakeNet() *FakeNet {
 	n := &FakeNet{
-		hosts: map[string]*fakeHost{}, listeners: map[string]*fakeListener{}, conns: map[*fakeConn]struct{}{},
+		hosts: map[string]*Host{}, listeners: map[string]*fakeListener{}, conns: map[*fakeConn]struct{}{},
 		cut: map[link]bool{}, delay: map[link]time.Duration{}, isolated: map[string]bool{}, frozen: map[string]bool{},
 		rng: rand.New(rand.NewPCG(1, 1)), nextPort: 40000,
 	}
@@ -60,13 +60,13 @@ func (n *FakeNet) Seed(seed uint64) {
 }
 
 // Host returns the network as seen by one host, which exists from then on. After Kill the handle is dead and Host gives a new one.
-func (n *FakeNet) Host(addr string) Network {
+func (n *FakeNet) Host(addr string) *Host {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	name := hostOf(addr)
 	h := n.hosts[name]
 	if h == nil || h.dead {
-		h = &fakeHost{net: n, name: name}
+		h = &Host{net: n, name: name}
 		n.hosts[name] = h
 	}
 	return h
@@ -186,15 +186,15 @@ func (n *FakeNet) port() int {
 	return n.nextPort
 }
 
-// fakeHost is the Network of one host until it is killed.
-type fakeHost struct {
+// Host is the Network of one host until it is killed.
+type Host struct {
 	net  *FakeNet
 	name string
 	dead bool
 }
 
 // Listen implements Network.
-func (h *fakeHost) Listen(addr string) (net.Listener, error) {
+func (h *Host) Listen(addr string) (net.Listener, error) {
 	n := h.net
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -224,7 +224,7 @@ func (h *fakeHost) Listen(addr string) (net.Listener, error) {
 }
 
 // Dial implements Network.
-func (h *fakeHost) Dial(ctx context.Context, addr string) (net.Conn, error) {
+func (h *Host) Dial(ctx context.Context, addr string) (net.Conn, error) {
 	ctx, cancel := context.WithTimeout(ctx, fakeDialTimeout)
 	defer cancel()
 	c, err := h.dial(ctx, addr)
@@ -234,7 +234,7 @@ func (h *fakeHost) Dial(ctx context.Context, addr string) (net.Conn, error) {
 	return c, nil
 }
 
-func (h *fakeHost) dial(ctx context.Context, addr string) (net.Conn, error) {
+func (h *Host) dial(ctx context.Context, addr string) (net.Conn, error) {
 	n, to := h.net, hostOf(addr)
 	n.mu.Lock()
 	rtt := n.latency(h.name, to) + n.latency(to, h.name)
@@ -288,7 +288,7 @@ func (n *FakeNet) connect(from string, l *fakeListener) *fakeConn {
 }
 
 type fakeListener struct {
-	host    *fakeHost
+	host    *Host
 	addr    fakeAddr
 	wake    *sync.Cond
 	backlog []*fakeConn

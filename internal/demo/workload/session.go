@@ -1,4 +1,4 @@
-package harness
+package workload
 
 import (
 	"context"
@@ -11,16 +11,16 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 )
 
-// Session is a client's connection: it is opened when it is needed, and dropped after an error that ends it.
+// Session is a connection that is opened on demand, and closed after an error that makes it unusable.
 type Session struct {
-	DSN   string
-	Limit time.Duration // of one operation, the way to a server included
-	conn  *pgx.Conn
+	DSN     string
+	Timeout time.Duration // for one operation, including the connection attempt
+	conn    *pgx.Conn
 }
 
-// Do runs one operation, which the end of ctx does not cut short. sent is false when no server was reached.
+// Do runs one operation, which is not cancelled when ctx ends. sent is false if no server was reached.
 func (s *Session) Do(ctx context.Context, op func(context.Context, *pgx.Conn) error) (sent bool, err error) {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), s.Limit)
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), s.Timeout)
 	defer cancel()
 	if s.conn == nil {
 		if s.conn, err = connect(ctx, s.DSN); err != nil {
@@ -28,19 +28,19 @@ func (s *Session) Do(ctx context.Context, op func(context.Context, *pgx.Conn) er
 			return false, err
 		}
 	}
-	if err = op(ctx, s.conn); err != nil && !s.goesOn(err) {
+	if err = op(ctx, s.conn); err != nil && !s.survives(err) {
 		s.Close()
 	}
 	return true, err
 }
 
-// goesOn reports whether the session can be used after an error. One on a server that has become a standby cannot.
-func (s *Session) goesOn(err error) bool {
+// survives reports whether the session is still usable after err. A session on a read-only server is not.
+func (s *Session) survives(err error) bool {
 	pg, ok := errors.AsType[*pgconn.PgError](err)
 	return ok && pg.Severity == "ERROR" && pg.Code != "25006" && !s.conn.IsClosed() && s.conn.PgConn().TxStatus() == 'I'
 }
 
-// Close says goodbye to the server, if it still listens.
+// Close closes the connection, if one is open.
 func (s *Session) Close() {
 	if s.conn == nil {
 		return
@@ -56,7 +56,8 @@ func (s *Session) Closed() bool { return s.conn == nil || s.conn.IsClosed() }
 
 var errNoCancel = errors.New("no cancel request")
 
-// connect makes a connection that never sends a cancel request: a cancelled wait for a standby shows others a commit that may yet be lost.
+// connect opens a connection that never sends a cancel request. Cancelling the wait for a synchronous standby would
+// make a commit visible that may still be lost.
 func connect(ctx context.Context, dsn string) (*pgx.Conn, error) {
 	cfg, err := pgx.ParseConfig(dsn)
 	if err != nil {

@@ -1,4 +1,4 @@
-package harness
+package workload
 
 import (
 	"testing"
@@ -47,7 +47,7 @@ func TestLongestGap(t *testing.T) {
 // TestTally: what is lost and what is strange comes out exactly, whatever is there.
 func TestTally(t *testing.T) {
 	turn.Property(t, func(t *rapid.T) {
-		var w Numbers
+		var w Ledger
 		var present []int64
 		var want Tally
 		for n := range int64(rapid.IntRange(0, 50).Draw(t, "attempts")) {
@@ -62,7 +62,7 @@ func TestTally(t *testing.T) {
 				if there {
 					want.Present++
 				} else {
-					want.Missing, want.Lost = append(want.Missing, n), want.Lost+1
+					want.LostNumbers, want.Lost = append(want.LostNumbers, n), want.Lost+1
 				}
 			case kind == 1:
 				w.unknown = append(w.unknown, n)
@@ -71,7 +71,7 @@ func TestTally(t *testing.T) {
 					want.UnknownPresent++
 				}
 			case there:
-				want.Others, want.Strange = append(want.Others, n), want.Strange+1
+				want.UnexpectedNumbers, want.Unexpected = append(want.UnexpectedNumbers, n), want.Unexpected+1
 			}
 		}
 		if diff := cmp.Diff(want, w.Tally(present)); diff != "" {

@@ -1,7 +1,6 @@
-package transport
+package pki
 
 import (
-	"crypto/hmac"
 	"crypto/rand"
 	"crypto/sha256"
 	"crypto/subtle"
@@ -11,15 +10,14 @@ import (
 	"errors"
 	"fmt"
 	"hash/crc32"
-	"slices"
 	"strings"
 	"time"
 )
 
-// ErrTokenDamaged says that a token was not copied whole.
+// ErrTokenDamaged means that a token was truncated or mistyped.
 var ErrTokenDamaged = errors.New("token damaged: copy it whole")
 
-// ErrTokenExpired says that a token's time is over by this host's clock.
+// ErrTokenExpired means that a token has expired according to this host's clock.
 var ErrTokenExpired = errors.New("token expired")
 
 const (
@@ -30,12 +28,12 @@ const (
 
 var (
 	tokenEncoding = base64.RawURLEncoding
-	// A CRC finds every burst up to 32 bits, hence every wrong character and every swap of neighbours, for certain.
+	// A CRC-32 detects every burst error of up to 32 bits, and so every wrong character and every swapped pair.
 	tokenTable = crc32.MakeTable(crc32.Castagnoli)
 )
 
-// Token lets a host join. Whether it may still be used (expiry, number of uses) is decided by the cluster's state under its ID; the
-// expiry in it only allows an early message.
+// Token allows a host to join the cluster. The replicated state decides whether a token is still usable; Expires only
+// allows the client to fail early.
 type Token struct {
 	ClusterID     string
 	CAFingerprint string // as CA.Fingerprint
@@ -45,7 +43,7 @@ type Token struct {
 	Server        string // optional: an address to join at
 }
 
-// NewToken draws an ID and a secret.
+// NewToken creates a token with a random id and secret. A zero expires means that it never expires.
 func NewToken(clusterID, caFingerprint string, expires time.Time, server string) Token {
 	var id [4]byte
 	var secret [secretLen]byte
@@ -58,7 +56,7 @@ func NewToken(clusterID, caFingerprint string, expires time.Time, server string)
 	return t
 }
 
-// HashSecret is what the replicated state keeps. The secret has 256 random bits, so a plain hash is enough.
+// HashSecret returns the hash that the replicated state stores. The secret has 256 random bits, so it needs no salt.
 func HashSecret(secret string) string {
 	sum := sha256.Sum256([]byte(secret))
 	return hex.EncodeToString(sum[:])
@@ -69,42 +67,21 @@ func SecretMatches(secret, hash string) bool {
 	return subtle.ConstantTimeCompare([]byte(HashSecret(secret)), []byte(hash)) == 1
 }
 
-// proof tells a server that a newcomer knows a token's secret, and nobody else anything. It is the same each time: who overhears it can
-// have a certificate shown, as who overhears the cluster's id can, but cannot join, which takes the secret.
-func proof(hash string) string {
-	m := hmac.New(sha256.New, []byte(hash))
-	m.Write([]byte(alpnJoin))
-	return alpnToken + hex.EncodeToString(m.Sum(nil))
-}
-
-// proven reports whether the first proof among the offers fits one of the hashes. How long it takes does not tell which, nor whether.
-func proven(offers, hashes []string) bool {
-	i := slices.IndexFunc(offers, func(o string) bool { return strings.HasPrefix(o, alpnToken) })
-	if i < 0 {
-		return false
-	}
-	found := 0
-	for _, h := range hashes {
-		found |= subtle.ConstantTimeCompare([]byte(offers[i]), []byte(proof(h)))
-	}
-	return found == 1
-}
-
 // String names the token without its secret.
 func (t Token) String() string { return fmt.Sprintf("token %s of cluster %s", t.ID, t.ClusterID) }
 
 // GoString hides the secret from %#v as well.
 func (t Token) GoString() string { return t.String() }
 
-// Expired reports whether the token's time is over at now.
+// Expired reports whether the token has expired at the given time.
 func (t Token) Expired(now time.Time) bool { return t.Expires != 0 && now.Unix() >= t.Expires }
 
-// Encode writes the form that people copy: "mt1." and URL-safe characters, the secret included.
+// Encode returns the text that operators copy: "mt1." followed by URL-safe characters. It includes the secret.
 func (t Token) Encode() (string, error) {
-	if err := errors.Join(checkID("cluster id", t.ClusterID), checkID("token id", t.ID)); err != nil {
+	if err := errors.Join(CheckID("cluster id", t.ClusterID), CheckID("token id", t.ID)); err != nil {
 		return "", fmt.Errorf("encode token: %w", err)
 	}
-	fp, err := parseFingerprint(t.CAFingerprint)
+	fp, err := ParseFingerprint(t.CAFingerprint)
 	if err != nil {
 		return "", fmt.Errorf("encode token: %w", err)
 	}
@@ -121,12 +98,12 @@ func (t Token) Encode() (string, error) {
 		b = append(b, byte(len(s)))
 		b = append(b, s...)
 	}
-	// Little-endian, so that a burst across the border is found for certain too.
+	// The checksum is little-endian, so that a burst error spanning data and checksum is detected too.
 	b = binary.LittleEndian.AppendUint32(b, crc32.Checksum(b, tokenTable))
 	return tokenPrefix + tokenEncoding.EncodeToString(b), nil
 }
 
-// ParseToken reads what Encode wrote. A token that is not whole gives ErrTokenDamaged.
+// ParseToken parses the output of Encode. It returns an error that wraps ErrTokenDamaged for any other input.
 func ParseToken(s string) (Token, error) {
 	s = strings.TrimSpace(s)
 	body, ok := strings.CutPrefix(s, tokenPrefix)
@@ -144,7 +121,7 @@ func ParseToken(s string) (Token, error) {
 	if !ok {
 		return Token{}, fmt.Errorf("read token: %w", ErrTokenDamaged)
 	}
-	// Written again it must be the same, checksum and all: one token has one spelling.
+	// Encoding the token again verifies the checksum, and ensures that a token has only one spelling.
 	if again, err := t.Encode(); err != nil || again != s {
 		return Token{}, fmt.Errorf("read token: checksum: %w", ErrTokenDamaged)
 	}
@@ -173,7 +150,8 @@ func decodeToken(b []byte) (t Token, ok bool) {
 	return t, len(b) == 0
 }
 
-func parseFingerprint(s string) ([]byte, error) {
+// ParseFingerprint returns the hash in a fingerprint that has the format of CA.Fingerprint.
+func ParseFingerprint(s string) ([]byte, error) {
 	h, ok := strings.CutPrefix(s, "sha256:")
 	b, err := hex.DecodeString(h)
 	if !ok || err != nil || len(b) != sha256.Size || h != hex.EncodeToString(b) {

@@ -1,4 +1,4 @@
-package transport
+package pki
 
 import (
 	"errors"
@@ -13,7 +13,7 @@ import (
 )
 
 func drawToken(t *rapid.T) Token {
-	fp := fingerprint(rapid.SliceOfN(rapid.Byte(), 0, 8).Draw(t, "der"))
+	fp := FingerprintDER(rapid.SliceOfN(rapid.Byte(), 0, 8).Draw(t, "der"))
 	id := rapid.StringMatching(`[A-Za-z0-9._-]{1,64}`)
 	tok := NewToken(id.Draw(t, "cluster"), fp, time.Unix(rapid.Int64Range(1, 1<<40).Draw(t, "expires"), 0),
 		rapid.StringN(0, 60, 255).Draw(t, "server"))
@@ -112,7 +112,7 @@ func TestTokenEveryTypoIsTold(t *testing.T) {
 }
 
 func TestTokenEncodeRefuses(t *testing.T) {
-	good := NewToken(clusterA, fingerprint(nil), time.Time{}, "")
+	good := NewToken(clusterA, FingerprintDER(nil), time.Time{}, "")
 	encode(t, good)
 	for name, spoil := range map[string]func(*Token){
 		"no cluster":          func(t *Token) { t.ClusterID = "" },
@@ -134,7 +134,7 @@ func TestTokenEncodeRefuses(t *testing.T) {
 
 func TestTokenSecretAndExpiry(t *testing.T) {
 	now := time.Unix(1_800_000_000, 0)
-	a, b := NewToken(clusterA, fingerprint(nil), now, ""), NewToken(clusterA, fingerprint(nil), time.Time{}, "")
+	a, b := NewToken(clusterA, FingerprintDER(nil), now, ""), NewToken(clusterA, FingerprintDER(nil), time.Time{}, "")
 	if a.ID == b.ID || a.Secret == b.Secret {
 		t.Fatal("two tokens share id or secret")
 	}
@@ -157,7 +157,7 @@ func TestTokenSecretAndExpiry(t *testing.T) {
 }
 
 func FuzzParseToken(f *testing.F) {
-	good, err := NewToken(clusterA, fingerprint(nil), time.Unix(1_800_000_000, 0), "pg1:7400").Encode()
+	good, err := NewToken(clusterA, FingerprintDER(nil), time.Unix(1_800_000_000, 0), "pg1:7400").Encode()
 	if err != nil {
 		f.Fatal(err)
 	}

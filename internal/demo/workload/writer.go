@@ -1,4 +1,4 @@
-package harness
+package workload
 
 import (
 	"context"
@@ -10,45 +10,45 @@ import (
 	"github.com/jackc/pgx/v5"
 )
 
-// Writing is how a client writes numbers.
-type Writing struct {
-	DSN    string
-	Every  time.Duration // between two numbers
-	Limit  time.Duration // of one attempt
-	Again  time.Duration // before the next attempt to log in, which costs every server a process; 0: Every
-	Insert func(ctx context.Context, c *pgx.Conn, n int64) error
+// Options configures a Writer.
+type Options struct {
+	DSN            string
+	Interval       time.Duration // between two numbers
+	Timeout        time.Duration // of one attempt
+	ReconnectDelay time.Duration // after a failed connection attempt; 0 means Interval
+	Insert         func(ctx context.Context, c *pgx.Conn, n int64) error
 }
 
-// Writer is a client that writes numbers, one after the other, and writes on after errors.
+// Writer is a client that writes consecutive numbers, and continues after errors.
 type Writer struct {
-	*Numbers
+	*Ledger
 	end  context.CancelFunc
 	done chan struct{}
 }
 
-// Write starts a client. Several may share their Numbers.
-func Write(ctx context.Context, numbers *Numbers, how Writing) *Writer {
+// StartWriter starts a Writer. Several writers may share one ledger.
+func StartWriter(ctx context.Context, numbers *Ledger, how Options) *Writer {
 	ctx, cancel := context.WithCancel(ctx)
 	w := &Writer{numbers, cancel, make(chan struct{})}
-	numbers.enter()
+	numbers.addWriter()
 	go func() {
 		defer close(w.done)
-		defer numbers.leave()
+		defer numbers.removeWriter()
 		w.run(ctx, how)
 	}()
 	return w
 }
 
-// Stop ends the client after the attempt under way.
+// Stop stops the writer after its current attempt.
 func (w *Writer) Stop() {
 	w.end()
 	<-w.done
 }
 
-func (w *Writer) run(ctx context.Context, how Writing) {
-	s := Session{DSN: how.DSN, Limit: how.Limit}
+func (w *Writer) run(ctx context.Context, how Options) {
+	s := Session{DSN: how.DSN, Timeout: how.Timeout}
 	defer s.Close()
-	t := time.NewTicker(how.Every)
+	t := time.NewTicker(how.Interval)
 	defer t.Stop()
 	for {
 		select {
@@ -61,10 +61,10 @@ func (w *Writer) run(ctx context.Context, how Writing) {
 			host, _, _ = net.SplitHostPort(c.PgConn().Conn().RemoteAddr().String())
 			return how.Insert(ctx, c, n)
 		})
-		w.note(n, host, sent, err)
-		wait := how.Every
+		w.record(n, host, sent, err)
+		wait := how.Interval
 		if !sent {
-			wait = max(how.Again, how.Every)
+			wait = max(how.ReconnectDelay, how.Interval)
 		}
 		t.Reset(wait)
 	}
@@ -75,7 +75,7 @@ func (w *Writer) WaitAck(ctx context.Context, count int) error {
 	after := w.Tried()
 	t := time.NewTicker(5 * time.Millisecond)
 	defer t.Stop()
-	for w.since(after) < count {
+	for w.countAcksAfter(after) < count {
 		select {
 		case <-ctx.Done():
 			return errors.Join(fmt.Errorf("no write was acknowledged: %w", ctx.Err()), w.LastError())

@@ -10,13 +10,16 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"matriarch/transport/pki"
+	"matriarch/transport/transporttest"
 )
 
 // TestStrangersLearnNothing: whoever has neither a token nor the cluster's id gets the same few bytes, whatever is asked.
 func TestStrangersLearnNothing(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		n, ca := NewFakeNet(), newCA(t, clusterA)
-		good, other := NewToken(clusterA, ca.Fingerprint(), time.Time{}, ""), NewToken(clusterA, ca.Fingerprint(), time.Time{}, "")
+		n, ca := transporttest.NewFakeNet(), newCA(t, clusterA)
+		good, other := pki.NewToken(clusterA, ca.Fingerprint(), time.Time{}, ""), pki.NewToken(clusterA, ca.Fingerprint(), time.Time{}, "")
 		m := listen(t, n.Host("n1"), addrS, ServerConfig{Identity: identity(t, ca, nodeS, 1), Tokens: knowing(good)})
 		for _, k := range Kinds() {
 			go echo(m.Listener(k))
@@ -41,11 +44,11 @@ func TestStrangersLearnNothing(t *testing.T) {
 			t.Fatalf("without a token: %d certificates, %x", shown, alert)
 		}
 		for name, protos := range map[string][]string{
-			"unknown token":          {alpnJoin, proof(HashSecret(other.Secret))},
+			"unknown token":          {alpnJoin, tokenProof(pki.HashSecret(other.Secret))},
 			"the token's id":         {alpnJoin, alpnToken + good.ID},
-			"its hash, not a proof":  {alpnJoin, alpnToken + HashSecret(good.Secret)},
-			"the second of two":      {alpnJoin, proof(""), proof(HashSecret(good.Secret))},
-			"a proof without a join": {proof(HashSecret(good.Secret))},
+			"its hash, not a proof":  {alpnJoin, alpnToken + pki.HashSecret(good.Secret)},
+			"the second of two":      {alpnJoin, tokenProof(""), tokenProof(pki.HashSecret(good.Secret))},
+			"a proof without a join": {tokenProof(pki.HashSecret(good.Secret))},
 			"raft, another cluster":  {alpn(KindRaft, clusterB, 1), alpnIncarnation},
 			"rpc, no cluster":        {alpn(KindRPC, "", 1)},
 			"gossip, no incarnation": {"matriarch/gossip"},
@@ -61,7 +64,7 @@ func TestStrangersLearnNothing(t *testing.T) {
 				t.Errorf("%q: %d certificates, %x", protos, shown, got)
 			}
 		}
-		if _, shown := ask(alpnJoin, proof(HashSecret(good.Secret))); shown != 2 {
+		if _, shown := ask(alpnJoin, tokenProof(pki.HashSecret(good.Secret))); shown != 2 {
 			t.Errorf("with the token: %d certificates", shown)
 		}
 	})
@@ -85,7 +88,7 @@ func TestJoinWaitsForItsToken(t *testing.T) {
 		return JoinResponse{}, &Error{Code: CodeRefused, Message: "asked"}
 	}
 	inJoinBed(t, map[string]admitFunc{"n1:7400": admit}, func(t *testing.T, b *joinBed) {
-		fresh := NewToken(clusterA, b.ca.Fingerprint(), time.Time{}, "")
+		fresh := pki.NewToken(clusterA, b.ca.Fingerprint(), time.Time{}, "")
 		if _, err := b.join(t, "n1:7400", fresh, JoinRequest{}); !errors.Is(err, ErrRefused) || !strings.Contains(err.Error(), "token create") {
 			t.Errorf("an unknown token: %v", err)
 		}

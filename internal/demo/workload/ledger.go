@@ -1,4 +1,4 @@
-package harness
+package workload
 
 import (
 	"slices"
@@ -20,47 +20,47 @@ type Failure struct {
 	Err  error
 }
 
-// Numbers is what became of the numbers that clients wrote.
-type Numbers struct {
+// Ledger records the outcome of every attempt to write a number. It is safe for concurrent use.
+type Ledger struct {
 	mu       sync.Mutex
 	tried    int64
 	acks     []Ack
 	unknown  []int64 // sent, and not acknowledged
 	failures []Failure
-	writers  int       // at work
-	ended    time.Time // when the last of them did
+	writers  int       // running writers
+	ended    time.Time // when the last writer stopped
 }
 
-// NumbersOf are those of clients that have ended.
-func NumbersOf(acks ...Ack) *Numbers {
-	n := &Numbers{acks: acks}
+// LedgerOf returns the ledger of writers that stopped after the given acknowledgements.
+func LedgerOf(acks ...Ack) *Ledger {
+	n := &Ledger{acks: acks}
 	if len(acks) > 0 {
 		n.ended = acks[len(acks)-1].At
 	}
 	return n
 }
 
-func (n *Numbers) enter() {
+func (n *Ledger) addWriter() {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.writers++
 }
 
-func (n *Numbers) leave() {
+func (n *Ledger) removeWriter() {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.writers, n.ended = n.writers-1, time.Now()
 }
 
-// next draws the number of another attempt.
-func (n *Numbers) next() int64 {
+// next returns the number for a new attempt.
+func (n *Ledger) next() int64 {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.tried++
 	return n.tried
 }
 
-func (n *Numbers) note(number int64, host string, sent bool, err error) {
+func (n *Ledger) record(number int64, host string, sent bool, err error) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if err == nil {
@@ -73,15 +73,15 @@ func (n *Numbers) note(number int64, host string, sent bool, err error) {
 	}
 }
 
-// Acks are the acknowledged numbers so far, in the order of their acknowledgements.
-func (n *Numbers) Acks() []Ack {
+// Acks returns the acknowledgements so far, oldest first.
+func (n *Ledger) Acks() []Ack {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	return slices.Clone(n.acks)
 }
 
-// since counts the acknowledged numbers above one.
-func (n *Numbers) since(number int64) (count int) {
+// countAcksAfter counts the acknowledged numbers that are greater than number.
+func (n *Ledger) countAcksAfter(number int64) (count int) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	for _, a := range slices.Backward(n.acks) {
@@ -93,23 +93,23 @@ func (n *Numbers) since(number int64) (count int) {
 	return count
 }
 
-// Tried is how many attempts have begun.
-func (n *Numbers) Tried() int64 {
+// Tried returns the number of attempts that have started.
+func (n *Ledger) Tried() int64 {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	return n.tried
 }
 
-// Failures are the attempts since a moment that were not acknowledged.
-func (n *Numbers) Failures(since time.Time) []Failure {
+// Failures returns the unacknowledged attempts since the given time.
+func (n *Ledger) Failures(since time.Time) []Failure {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	i, _ := slices.BinarySearchFunc(n.failures, since, func(f Failure, t time.Time) int { return f.At.Compare(t) })
 	return slices.Clone(n.failures[i:])
 }
 
-// LastError is the newest, nil when no attempt has failed.
-func (n *Numbers) LastError() error {
+// LastError returns the error of the latest failed attempt, or nil.
+func (n *Ledger) LastError() error {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if len(n.failures) == 0 {
@@ -118,16 +118,16 @@ func (n *Numbers) LastError() error {
 	return n.failures[len(n.failures)-1].Err
 }
 
-// Gap is a time without an acknowledgement.
+// Gap is a period without an acknowledgement.
 type Gap struct {
 	From time.Time
 	Took time.Duration
-	Host string // that acknowledged after it; empty: none yet
+	Host string // the server whose acknowledgement ended the gap; empty if the gap continues
 }
 
-// Gaps are all times longer than least between two acknowledgements that end after since. One that lasts counts until now, or until the last
-// client ended.
-func (n *Numbers) Gaps(since time.Time, least time.Duration) []Gap {
+// Gaps returns the gaps that are longer than least and end after since. A gap that continues is measured until now, or
+// until the last writer stopped.
+func (n *Ledger) Gaps(since time.Time, least time.Duration) []Gap {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	now := time.Now()
@@ -152,8 +152,8 @@ func gaps(acks []Ack, since, now time.Time, least time.Duration) (out []Gap) {
 	return out
 }
 
-// Longest is the longest gap since a moment.
-func (n *Numbers) Longest(since time.Time) (longest Gap) {
+// LongestGap returns the longest gap since the given time.
+func (n *Ledger) LongestGap(since time.Time) (longest Gap) {
 	for _, g := range n.Gaps(since, 0) {
 		if g.Took > longest.Took {
 			longest = g
@@ -162,21 +162,21 @@ func (n *Numbers) Longest(since time.Time) (longest Gap) {
 	return longest
 }
 
-// Tally compares what was acknowledged with what is there.
+// Tally compares the acknowledged numbers with the numbers in the table.
 type Tally struct {
 	Acknowledged   int `json:"acknowledged"`
 	Present        int `json:"present"` // of those acknowledged
 	Lost           int `json:"lost"`
-	Unknown        int `json:"unknown"` // attempts without an answer: present or not, both is right
+	Unknown        int `json:"unknown"` // attempts without an answer, which may or may not be present
 	UnknownPresent int `json:"unknown_present"`
-	Strange        int `json:"strange"` // present, though never sent
+	Unexpected     int `json:"strange"` // present, though never sent
 
-	Missing []int64 `json:"-"` // the lost ones
-	Others  []int64 `json:"-"` // the strange ones
+	LostNumbers       []int64 `json:"-"`
+	UnexpectedNumbers []int64 `json:"-"`
 }
 
-// Tally is for the end, when no client writes any more.
-func (n *Numbers) Tally(present []int64) Tally {
+// Tally compares the ledger with the numbers that are present. Call it after all writers have stopped.
+func (n *Ledger) Tally(present []int64) Tally {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	there := map[int64]bool{}
@@ -188,7 +188,7 @@ func (n *Numbers) Tally(present []int64) Tally {
 		if there[a.N] {
 			t.Present++
 		} else {
-			t.Missing = append(t.Missing, a.N)
+			t.LostNumbers = append(t.LostNumbers, a.N)
 		}
 		delete(there, a.N)
 	}
@@ -199,10 +199,10 @@ func (n *Numbers) Tally(present []int64) Tally {
 		delete(there, x)
 	}
 	for x := range there {
-		t.Others = append(t.Others, x)
+		t.UnexpectedNumbers = append(t.UnexpectedNumbers, x)
 	}
-	slices.Sort(t.Missing)
-	slices.Sort(t.Others)
-	t.Lost, t.Strange = len(t.Missing), len(t.Others)
+	slices.Sort(t.LostNumbers)
+	slices.Sort(t.UnexpectedNumbers)
+	t.Lost, t.Unexpected = len(t.LostNumbers), len(t.UnexpectedNumbers)
 	return t
 }

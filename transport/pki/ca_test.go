@@ -1,4 +1,4 @@
-package transport
+package pki
 
 import (
 	"crypto/ecdsa"
@@ -30,7 +30,7 @@ func TestCASignsWhatTheCallerSays(t *testing.T) {
 	}
 	greedy := &x509.CertificateRequest{
 		Subject: pkix.Name{CommonName: "root"}, DNSNames: []string{"other"}, IPAddresses: []net.IP{net.IPv4(9, 9, 9, 9)},
-		URIs:            []*url.URL{nodeURI(clusterA, "victim")},
+		URIs:            []*url.URL{NodeURI(clusterA, "victim")},
 		ExtraExtensions: []pkix.Extension{{Id: []int{2, 5, 29, 19}, Critical: true, Value: []byte{0x30, 3, 1, 1, 0xff}}},
 	}
 	der, err := x509.CreateCertificateRequest(rand.Reader, greedy, key)
@@ -41,7 +41,7 @@ func TestCASignsWhatTheCallerSays(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	certs, err := parseCerts(certPEM)
+	certs, err := ParseCertificates(certPEM)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -59,16 +59,13 @@ func TestCASignsWhatTheCallerSays(t *testing.T) {
 		nodeC, "matriarch://" + clusterA + "/node/" + nodeC,
 		0,
 		false,
-		now.Add(-backdate), now.Add(NodeLifetime), true,
+		now.Add(-Backdate), now.Add(NodeLifetime), true,
 	}
 	if d := cmp.Diff(want, got); d != "" {
 		t.Fatal(d)
 	}
 	if err := c.CheckSignatureFrom(ca.cert); err != nil {
 		t.Fatal(err)
-	}
-	if p, err := peerOfCert(c); err != nil || p != (Peer{ClusterID: clusterA, NodeID: nodeC}) {
-		t.Fatalf("%v, %v", p, err)
 	}
 }
 
@@ -83,8 +80,8 @@ func TestCALifetimes(t *testing.T) {
 	}
 	end := func(life time.Duration, at time.Time) time.Time {
 		ca.NodeLifetime = life
-		cert, _, _, _ := certOf(t, ca, nodeS, at, 1)
-		certs, err := parseCerts(cert)
+		cert, _ := signNode(t, ca, nodeS, at)
+		certs, err := ParseCertificates(cert)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -107,7 +104,7 @@ func TestCALoad(t *testing.T) {
 		}
 		return k
 	}
-	nodeCert, nodeKey, _, _ := certOf(t, ca, nodeS, time.Now(), 1)
+	nodeCert, nodeKey := signNode(t, ca, nodeS, time.Now())
 	again, err := LoadCA(ca.CertPEM(), key(ca))
 	if err != nil {
 		t.Fatal(err)
@@ -118,7 +115,9 @@ func TestCALoad(t *testing.T) {
 	if fp, err := Fingerprint(ca.CertPEM()); err != nil || fp != ca.Fingerprint() || !strings.HasPrefix(fp, "sha256:") || len(fp) != 71 {
 		t.Fatalf("%q, %v", fp, err)
 	}
-	identity(t, again, nodeC, 1) // it signs
+	if cert, _ := signNode(t, again, nodeC, time.Now()); leafOf(t, cert).CheckSignatureFrom(ca.cert) != nil {
+		t.Error("the loaded CA's signature is not valid under the original")
+	}
 	for _, c := range []struct {
 		name      string
 		cert, key []byte
@@ -183,45 +182,6 @@ func TestCARefusesRequests(t *testing.T) {
 	}
 }
 
-func TestNodeTLSRefusesWhatDoesNotFit(t *testing.T) {
-	ca, other, foreign := newCA(t, clusterA), newCA(t, clusterA), newCA(t, clusterB)
-	cert, key, caPEM, _ := certOf(t, ca, nodeS, time.Now(), 1)
-	_, otherKey, _, _ := certOf(t, ca, nodeS, time.Now(), 1)
-	caKey, err := ca.KeyPEM()
-	if err != nil {
-		t.Fatal(err)
-	}
-	for _, c := range []struct {
-		name          string
-		cert, key, ca []byte
-		text          string
-	}{
-		{"wrong key", cert, otherKey, caPEM, "load node certificate"},
-		{"wrong CA", cert, key, other.CertPEM(), "not signed by the given CA"},
-		{"no CA", cert, key, nil, "load CA certificate"},
-		{"CA as node", ca.CertPEM(), caKey, caPEM, "does not belong to a node"},
-	} {
-		t.Run(c.name, func(t *testing.T) {
-			if _, err := NewNodeTLS(c.cert, c.key, c.ca, 1); err == nil || !strings.Contains(err.Error(), c.text) {
-				t.Fatalf("got %v, want %q", err, c.text)
-			}
-		})
-	}
-	id := identity(t, ca, nodeS, 4)
-	if id.Incarnation() != 4 || id.Self() != (Peer{ClusterID: clusterA, NodeID: nodeS}) || time.Until(id.Expires()) < NodeLifetime-time.Hour {
-		t.Fatalf("%d %v %v", id.Incarnation(), id.Self(), id.Expires())
-	}
-	for _, signer := range []*CA{ca, foreign} { // another node, another cluster
-		c, k, p, _ := certOf(t, signer, nodeC, time.Now(), 1)
-		if err := id.Swap(c, k, p); err == nil || !strings.Contains(err.Error(), "it names node") {
-			t.Fatalf("got %v", err)
-		}
-	}
-	if id.Self().NodeID != nodeS {
-		t.Fatal("a refused swap had effect")
-	}
-}
-
 // forge flips one bit of a request's signature.
 func forge(t *testing.T, csr []byte) []byte {
 	t.Helper()
@@ -233,13 +193,14 @@ func forge(t *testing.T, csr []byte) []byte {
 	return pem.EncodeToMemory(b)
 }
 
-func TestNodeOf(t *testing.T) {
+func TestNodeIDOf(t *testing.T) {
 	ca := newCA(t, clusterA)
+	nodeCert, _ := signNode(t, ca, nodeC, time.Now())
 	postgres, _, err := ca.IssuePostgres(PostgresCert{NodeID: nodeC, Role: "r"}, time.Now())
 	if err != nil {
 		t.Fatal(err)
 	}
-	all, err := parseCerts(postgres)
+	all, err := ParseCertificates(postgres)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -247,8 +208,8 @@ func TestNodeOf(t *testing.T) {
 		cert       *x509.Certificate
 		node       string
 		ofPostgres bool
-	}{"PostgreSQL's": {all[0], nodeC, true}, "the node's": {identity(t, ca, nodeC, 1).cur.Load().leaf.Leaf, nodeC, false}, "the CA's": {ca.cert, "", false}} {
-		if got, of := NodeOf(c.cert), OfPostgres(c.cert); got != c.node || of != c.ofPostgres {
+	}{"PostgreSQL's": {all[0], nodeC, true}, "the node's": {leafOf(t, nodeCert), nodeC, false}, "the CA's": {ca.cert, "", false}} {
+		if got, of := NodeIDOf(c.cert), IsPostgresCertificate(c.cert); got != c.node || of != c.ofPostgres {
 			t.Errorf("%s: %q %v", name, got, of)
 		}
 	}
