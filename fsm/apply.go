@@ -133,16 +133,6 @@ func (s *State) remember(id string, res Result) {
 	s.Requests = append(slices.Clone(keep), Request{ID: id, Result: res})
 }
 
-// note appends to a group's history.
-func (e transition) note(g GroupID, h History) {
-	h.Index, h.At, h.Text = e.index, e.at, messageRule.sanitize(h.Text)
-	past := e.History[g]
-	if len(past) >= maxHistory {
-		past = past[len(past)-maxHistory+1:]
-	}
-	e.History[g] = append(slices.Clone(past), h)
-}
-
 func (c Bootstrap) apply(e transition) Result {
 	if e.Cluster.ID != "" {
 		return refuse("cluster %s is bootstrapped already", e.Cluster.ID)
@@ -290,7 +280,7 @@ func (c Recovered) apply(e transition) Result {
 		g := withLeaseRevoked(e.Groups[id])
 		g.Sync.Unknown, g.Ended = true, nil
 		e.Groups[id] = g
-		e.note(id, History{Kind: "recovered", Epoch: g.Epoch, Text: fmt.Sprintf("control plane rebuilt, incarnation %d: the former synchronous set is unknown", c.Incarnation)})
+		e.record(g, Event{Kind: EventRecovered, Number: c.Incarnation})
 	}
 	return done
 }
@@ -323,8 +313,8 @@ func (e transition) noteHealth(n Node, r Report) {
 	switch was := n.Report.Sick; {
 	case r.Sick == was:
 	case r.Sick != "":
-		e.note(n.Group, History{Kind: "sick", Node: n.ID, Epoch: e.Groups[n.Group].Epoch, Text: fmt.Sprintf("%s is unhealthy: %s", n.Name, r.SickText)})
+		e.record(e.Groups[n.Group], Event{Kind: EventUnhealthy, Node: n.ID, Detail: r.SickText})
 	default:
-		e.note(n.Group, History{Kind: "well", Node: n.ID, Epoch: e.Groups[n.Group].Epoch, Text: fmt.Sprintf("%s is healthy again; the fault was: %s", n.Name, n.Report.SickText)})
+		e.record(e.Groups[n.Group], Event{Kind: EventHealthy, Node: n.ID, Detail: n.Report.SickText})
 	}
 }

@@ -1,7 +1,6 @@
 package fsm
 
 import (
-	"fmt"
 	"slices"
 )
 
@@ -41,7 +40,7 @@ func (c Initialised) apply(e transition) Result {
 	// The zero epoch made the timeline the group begins with.
 	g.Grants = []Grant{{Holder: c.Node, Timeline: c.Timeline}}
 	e.Groups[c.Group] = g
-	e.note(c.Group, History{Kind: "initialised", Node: c.Node, Timeline: c.Timeline, Text: fmt.Sprintf("group initialised by %s", e.Name(c.Node))})
+	e.record(g, Event{Kind: EventInitialised, Node: c.Node, Timeline: c.Timeline})
 	return done
 }
 
@@ -98,12 +97,12 @@ func (c GrantCmd) apply(e transition) Result {
 		op := *g.Op
 		op.Epoch, g.Op = g.Epoch, &op
 	case g.Op.Pausing():
-		e.over(&g, false, fmt.Sprintf("%s became primary instead", e.Name(c.Holder)))
+		e.endOperation(&g, Ending{Outcome: Failed, Cause: CauseOtherPrimary, Primary: e.Name(c.Holder)})
 	default:
 		g.Op = nil
 	}
 	e.Groups[c.Group] = g
-	e.note(c.Group, History{Kind: "granted", Node: c.Holder, Epoch: g.Epoch, LSN: c.LSN, Text: fmt.Sprintf("%s may become primary: %s", e.Name(c.Holder), c.Reason)})
+	e.record(g, Event{Kind: EventGranted, Node: c.Holder, LSN: c.LSN, Detail: c.Reason})
 	return Result{OK: true, Epoch: g.Epoch}
 }
 
@@ -148,15 +147,15 @@ func (c Release) apply(e transition) Result {
 			end.Pairs, end.Seen = append(slices.Clone(g.Ended.Pairs), end.Pairs...), g.Ended.Seen
 		}
 	}
-	return e.end(c.Group, c.Epoch, "released", c.Reason, end)
+	return e.end(c.Group, c.Epoch, EventReleased, c.Reason, end)
 }
 
 func (c Expire) apply(e transition) Result {
-	return e.end(c.Group, c.Epoch, "expired", "its lease expired without a keepalive", nil)
+	return e.end(c.Group, c.Epoch, EventExpired, "", nil)
 }
 
 // end frees a lease: released by its holder or expired by the leader.
-func (e transition) end(id GroupID, epoch Epoch, kind, why string, end *End) Result {
+func (e transition) end(id GroupID, epoch Epoch, kind EventKind, why string, end *End) Result {
 	g := e.Groups[id]
 	if !g.Held() || g.Lease.Epoch != epoch {
 		return refuse("group %d: epoch %s does not hold the lease", id, epoch)
@@ -169,13 +168,17 @@ func (e transition) end(id GroupID, epoch Epoch, kind, why string, end *End) Res
 	if end != nil {
 		g.Ended = end
 	}
-	e.note(id, History{Kind: kind, Node: holder, Epoch: epoch, Text: fmt.Sprintf("%s is no longer primary: %s", e.Name(holder), why)})
+	e.record(g, Event{Kind: kind, Node: holder, Detail: why})
 	switch {
 	case end != nil && g.Op.Demoting(epoch):
 		op := *g.Op
 		op.Phase, g.Op = Promote, &op
 	case g.Op.Pausing():
-		e.over(&g, false, fmt.Sprintf("%s lost the lease in phase %s: %s", e.Name(holder), g.Op.Phase, why))
+		cause := CauseLeaseReleased
+		if kind == EventExpired {
+			cause = CauseLeaseExpired
+		}
+		e.endOperation(&g, Ending{Failed, cause, e.Name(holder), g.Op.Phase, why})
 	}
 	e.Groups[id] = g
 	return done
@@ -202,10 +205,12 @@ func (c Revoke) apply(e transition) Result {
 			g.SickMoved = e.at
 		}
 		if g.Op.Pausing() {
-			e.over(&g, false, "the lease was revoked: "+c.Reason)
+			e.endOperation(&g, Ending{Outcome: Failed, Cause: CauseLeaseRevoked, Detail: c.Reason})
 		}
 		e.Groups[c.Group] = g
-		e.note(c.Group, History{Kind: "revoked", Node: g.Lease.Holder, Epoch: c.Epoch, Text: c.Reason, Rule: c.Rule, Silent: c.Silent})
+		e.record(g, Event{
+			Kind: EventRevoked, Node: g.Lease.Holder, Cause: c.Cause, Duration: c.Silent, Rule: c.Rule, Detail: c.Reason,
+		})
 	}
 	return done
 }
@@ -226,10 +231,7 @@ func (c Promoted) apply(e transition) Result {
 	g.Grants = slices.Clone(g.Grants)
 	last.Timeline, last.Parent, last.Fork = c.Timeline, c.Parent, c.Fork
 	g.Grants[len(g.Grants)-1] = last
-	e.note(c.Group, History{
-		Kind: "promoted", Node: last.Holder, Epoch: c.Epoch, Timeline: c.Timeline, LSN: c.Fork,
-		Text: fmt.Sprintf("%s left timeline %d at %s for timeline %d", e.Name(last.Holder), c.Parent, c.Fork, c.Timeline),
-	})
+	e.record(g, Event{Kind: EventPromoted, Node: last.Holder, Timeline: c.Timeline, Parent: c.Parent, LSN: c.Fork})
 	e.markUnsafeSlots(&g)
 	if c.Armed && e.holderMayChange(g, c.Epoch).OK && g.Ended.is(c.Parent, last.From, last.Stood) {
 		end := *g.Ended
@@ -237,14 +239,14 @@ func (c Promoted) apply(e transition) Result {
 			end.Seen = c.Epoch
 		}
 		g.Ended = &end
-		e.open(&g, "it has all WAL of the last primary")
+		e.open(&g, CauseHasAllWAL)
 	}
 	e.Groups[c.Group] = g
 	return done
 }
 
 // open lets clients in under the newest epoch.
-func (e transition) open(g *Group, why string) {
+func (e transition) open(g *Group, cause Cause) {
 	g.Sync.Confirmed = g.Epoch
 	if !g.Failsafe { // it was promoted, so that every pledge to a former primary is over
 		g.Eligible = nil
@@ -254,7 +256,7 @@ func (e transition) open(g *Group, why string) {
 		op.Phase, g.Op = Resume, &op
 	}
 	last, _ := g.LastGrant()
-	e.note(g.ID, History{Kind: "opened", Node: g.Lease.Holder, Epoch: g.Epoch, Timeline: last.Timeline, Text: fmt.Sprintf("%s is primary: %s, accepting connections", e.Name(g.Lease.Holder), why)})
+	e.record(*g, Event{Kind: EventOpened, Node: g.Lease.Holder, Timeline: last.Timeline, Cause: cause})
 }
 
 // holderMayChange is the guard of every change of a synchronous set: only the holder, and not once it is revoked.
@@ -291,7 +293,7 @@ func (c SyncPropose) apply(e transition) Result {
 	}
 	g.Sync.Pairs, g.Sync.Asked = addPair(g.Sync.Pairs, c.Pair), e.index
 	e.Groups[c.Group] = g
-	e.note(c.Group, History{Kind: "sync", Node: g.Lease.Holder, Epoch: c.Epoch, Text: c.Reason})
+	e.record(g, Event{Kind: EventSyncProposed, Node: g.Lease.Holder, Detail: c.Reason})
 	return done
 }
 
@@ -323,7 +325,7 @@ func (c SyncConfirm) apply(e transition) Result {
 	g.Sync = Sync{Pairs: []Pair{g.Sync.Target()}, Confirmed: c.Epoch, Asked: g.Sync.Asked}
 	g.Ended = nil
 	if !opened {
-		e.open(&g, "first synchronous commit done")
+		e.open(&g, CauseFirstCommit)
 	}
 	e.Groups[c.Group] = g
 	return done

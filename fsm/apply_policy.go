@@ -32,18 +32,14 @@ func (c GroupSet) apply(e transition) Result {
 	e.sign(c.By, c.keys()...)
 	if c.Paused != nil && g.Paused != *c.Paused {
 		g.Paused = *c.Paused
-		e.notePaused(g, c.By)
+		e.recordSwitch(g, g.Paused, EventFailoverOff, EventFailoverOn, c.By)
 	}
 	if c.Early != nil {
 		g.NoEarly = !*c.Early
 	}
 	if c.Failsafe != nil && g.Failsafe != *c.Failsafe {
 		g.Failsafe = *c.Failsafe
-		text := "failsafe is off: without a majority the primary stops at the end of its lease"
-		if g.Failsafe {
-			text = "failsafe is on: without a majority the primary stays up as long as every member pledges not to take over"
-		}
-		e.note(c.Group, History{Kind: "failsafe", Epoch: g.Epoch, Text: text + askedBy(c.By)})
+		e.recordSwitch(g, g.Failsafe, EventFailsafeOn, EventFailsafeOff, c.By)
 	}
 	if c.Sick != nil {
 		g.NoSick = !*c.Sick
@@ -53,29 +49,10 @@ func (c GroupSet) apply(e transition) Result {
 	}
 	if c.Retired != nil && g.Retired != *c.Retired {
 		g.Retired = *c.Retired
-		text := "group returns to the Citus metadata"
-		if g.Retired {
-			text = "group retired: it leaves the Citus metadata"
-		}
-		e.note(c.Group, History{Kind: "retired", Epoch: g.Epoch, Text: text + askedBy(c.By)})
+		e.recordSwitch(g, g.Retired, EventRetired, EventReinstated, c.By)
 	}
 	e.Groups[c.Group] = g
 	return done
-}
-
-func (e transition) notePaused(g Group, by string) {
-	text := "paused: no automatic change of primary"
-	if !g.Paused {
-		text = "no longer paused"
-	}
-	e.note(g.ID, History{Kind: "paused", Epoch: g.Epoch, Text: text + askedBy(by)})
-}
-
-func askedBy(who string) string {
-	if who == "" {
-		return ""
-	}
-	return ", asked for by " + who
 }
 
 // MaxSyncCount bounds synchronous_node_count.
@@ -83,12 +60,11 @@ const MaxSyncCount = 64
 
 // replication changes how a group replicates. The holder's synchronous set follows, one joint change after the other.
 func (e transition) replication(g *Group, c GroupSet) {
-	before := *g
-	*g = c.Replicating(before)
-	if before.Mode == g.Mode && before.Strict == g.Strict && before.Confirmers() == g.Confirmers() && before.SyncLag == g.SyncLag {
-		return
+	before := g.Replication()
+	*g = c.Replicating(*g)
+	if after := g.Replication(); after != before {
+		e.record(*g, Event{Kind: EventReplication, Before: before, After: after, By: c.By})
 	}
-	e.note(g.ID, History{Kind: "replication", Epoch: g.Epoch, Text: "replication is " + g.Replication() + "; it was " + before.Replication() + askedBy(c.By)})
 }
 
 // Replicating is the group as it replicates after the command.
@@ -108,17 +84,30 @@ func (c GroupSet) Replicating(g Group) Group {
 	return g
 }
 
-// Replication says in words how a group replicates.
-func (g Group) Replication() string {
-	if g.Mode == Off {
+// Replication holds the settings that say how a group replicates.
+type Replication struct {
+	Mode      Mode  `json:"mode"`
+	SyncCount int   `json:"sync_count"`
+	Strict    bool  `json:"strict,omitempty"`
+	SyncLag   int64 `json:"sync_lag,omitempty"`
+}
+
+// Replication returns the group's replication settings.
+func (g Group) Replication() Replication {
+	return Replication{g.Mode, g.Confirmers(), g.Strict, g.SyncLag}
+}
+
+// String lists the settings by the names that operators use.
+func (r Replication) String() string {
+	if r.Mode == Off {
 		return "off"
 	}
-	text := fmt.Sprintf("%s, synchronous_node_count %d", g.Mode, g.Confirmers())
-	if g.Strict {
+	text := fmt.Sprintf("%s, synchronous_node_count %d", r.Mode, r.SyncCount)
+	if r.Strict {
 		text += ", strict"
 	}
-	if g.SyncLag > 0 {
-		text += fmt.Sprintf(", maximum_lag_on_syncnode %d", g.SyncLag)
+	if r.SyncLag > 0 {
+		text += fmt.Sprintf(", maximum_lag_on_syncnode %d", r.SyncLag)
 	}
 	return text
 }

@@ -287,19 +287,19 @@ func TestApplyEffects(t *testing.T) {
 			"the first confirmation makes sync known", seq(freed, Recovered{2}, grantTo("b", 1), Promoted{0, Epoch{2, 2}, 3, 2, 1, false}, SyncConfirm{Group: 0, Epoch: Epoch{2, 2}, Pair: Pair{}}), func(s *State) any { return g0(s).Sync },
 			Sync{Pairs: []Pair{{}}, Confirmed: Epoch{2, 2}, Asked: 16},
 		},
-		{"replication is noted", seq(members, GroupSet{Group: 0, Mode: On, Strict: new(true), SyncCount: new(2), SyncLag: new(int64(9))}), func(s *State) any { return s.History[0][len(s.History[0])-1].Text }, "replication is on, synchronous_node_count 2, strict, maximum_lag_on_syncnode 9; it was quorum, synchronous_node_count 1"},
+		{"replication is noted", seq(members, GroupSet{Group: 0, Mode: On, Strict: new(true), SyncCount: new(2), SyncLag: new(int64(9))}), func(s *State) any { return s.History[0][len(s.History[0])-1].Event }, Event{Kind: EventReplication, Before: Replication{Quorum, 1, false, 0}, After: Replication{On, 2, true, 9}}},
 		{"and only when it changes", seq(members, GroupSet{Group: 0, Mode: Quorum, SyncCount: new(1)}), func(s *State) any { return len(s.History[0]) }, 0},
 		{"who paused it is noted", seq(members, GroupSet{Group: 0, Paused: new(true), By: "ann@pg1"}, GroupSet{Group: 0, Paused: new(true), By: "bob@pg2"}, GroupSet{Group: 0, Paused: new(false), By: "eve@pg3"}), func(s *State) any {
-			return []string{s.History[0][0].Text, s.History[0][len(s.History[0])-1].Text}
-		}, []string{"paused: no automatic change of primary, asked for by ann@pg1", "no longer paused, asked for by eve@pg3"}},
+			return []Event{s.History[0][0].Event, s.History[0][len(s.History[0])-1].Event}
+		}, []Event{{Kind: EventFailoverOff, By: "ann@pg1"}, {Kind: EventFailoverOn, By: "eve@pg3"}}},
 		{"twice is once", seq(members, GroupSet{Group: 0, Paused: new(true), By: "ann@pg1"}, GroupSet{Group: 0, Paused: new(true), By: "bob@pg2"}), func(s *State) any { return len(s.History[0]) }, 1},
-		{"who changed replication", seq(members, GroupSet{Group: 0, Mode: Off, By: "ann@pg1"}), func(s *State) any { return s.History[0][0].Text }, "replication is off; it was quorum, synchronous_node_count 1, asked for by ann@pg1"},
+		{"who changed replication", seq(members, GroupSet{Group: 0, Mode: Off, By: "ann@pg1"}), func(s *State) any { return s.History[0][0].Event }, Event{Kind: EventReplication, Before: Replication{Quorum, 1, false, 0}, After: Replication{Off, 1, false, 0}, By: "ann@pg1"}},
 		{"policy", seq(members, GroupSet{Group: 0, Mode: Off, Paused: new(true)}, GroupSet{Group: 0, Paused: new(false)}), func(s *State) any { return []any{g0(s).Mode, g0(s).Paused} }, []any{Off, false}},
 		{"the last node of a retired group", seq(opened1, GroupSet{Group: 1, Retired: new(true)}, NodeRemove{"w"}), func(s *State) any { return []any{s.Removed["w"], s.GroupIDs()} }, []any{"n-w", []GroupID{0}}},
 		{
 			"retired and taken back", seq(opened1, GroupSet{Group: 1, Retired: new(true)}, GroupSet{Group: 1, Retired: new(true)}, GroupSet{Group: 1, Retired: new(false)}),
 			func(s *State) any { return []any{s.Groups[1].Retired, len(s.History[1]), s.History[1][4].Kind} },
-			[]any{false, 6, "retired"},
+			[]any{false, 6, EventRetired},
 		},
 		{"an operation", seq(opened, opTo("b", false)), func(s *State) any { return g0(s).Op.To }, NodeID("b")},
 		{"an operation ends with the Grant", seq(freed, opTo("b", false), grantTo("b", 1)), func(s *State) any { return g0(s).Op }, (*Operation)(nil)},
@@ -411,8 +411,8 @@ func TestSickness(t *testing.T) {
 	}
 	kinds := func() (out []string) {
 		for _, h := range s.History[0] {
-			if h.Kind == "sick" || h.Kind == "well" {
-				out = append(out, h.Kind)
+			if h.Kind == EventUnhealthy || h.Kind == EventHealthy {
+				out = append(out, string(h.Kind))
 			}
 		}
 		return out
@@ -420,7 +420,7 @@ func TestSickness(t *testing.T) {
 	for _, tick := range []Tick{at("", ""), at("disk_full", "full"), at("disk_full", "full"), at("", ""), at("", "")} {
 		s, _ = play(t, s, tick)
 	}
-	if got := strings.Join(kinds(), " "); got != "sick well" {
+	if got := strings.Join(kinds(), " "); got != "unhealthy healthy" {
 		t.Errorf("history %q", got)
 	}
 	if r := s.Nodes["b"].Report; !r.SickAt.Equal(epochZero) || r.Sick != "" {

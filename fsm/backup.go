@@ -125,8 +125,8 @@ type BackupRun struct {
 type BackupResult struct {
 	BackupRun
 
-	Ended  time.Time `json:"ended"`
-	Failed string    `json:"failed,omitempty"` // why; empty: it is there
+	Ended time.Time `json:"ended"`
+	Ending
 
 	// Stored means that the run added a backup to a repository, even if the run failed.
 	Stored bool `json:"stored,omitempty"`
@@ -134,11 +134,8 @@ type BackupResult struct {
 	ChecksumErrors bool `json:"checksum_errors,omitempty"`
 }
 
-// BackupInterrupted is the reason of a backup that ended with its primary's lease. Nothing needs repair, and the cluster repeats it.
-const BackupInterrupted = "a change or restart of the primary interrupted it; Matriarch repeats it after a minute"
-
-// Interrupted reports whether there was a backup, and it ended for that reason.
-func (r *BackupResult) Interrupted() bool { return r != nil && r.Failed == BackupInterrupted }
+// Interrupted reports whether there was a backup, and it ended with its primary's lease.
+func (r *BackupResult) Interrupted() bool { return r != nil && r.Outcome == Interrupted }
 
 // FoundDamageOn reports whether there was a backup, and it found pages with wrong checksums on the node.
 func (r *BackupResult) FoundDamageOn(id NodeID) bool {
@@ -212,6 +209,7 @@ type BackupOver struct {
 	Expired      []string     `json:"expired,omitempty"`
 
 	ChecksumErrors bool `json:"checksum_errors,omitempty"` // See BackupResult.
+	Interrupted    bool `json:"interrupted,omitempty"`     // The primary that made the backup has lost its lease.
 }
 
 // Kind implements Command.
@@ -246,22 +244,20 @@ func (c BackupOver) apply(e transition) Result {
 	if run == nil || run.ID != c.ID {
 		return refuse("group %d: backup %s is not under way", c.Group, c.ID)
 	}
+	end := EndingOf(c.Failed)
 	primaryLeft := g.Lease.Epoch != run.Epoch || g.Lease.Revoked || g.Op.Forward()
-	if c.Failed != "" && !c.ChecksumErrors && primaryLeft { // The tool knows only that its server went away.
-		c.Failed = BackupInterrupted
+	// After a change of primary, the tool knows only that its server went away.
+	if c.Interrupted || c.Failed != "" && !c.ChecksumErrors && primaryLeft {
+		end = Ending{Outcome: Interrupted}
 	}
-	if c.Kept != nil && (c.Failed == "" || len(c.Made) > 0 || g.Backups.HasInventory()) {
+	if c.Kept != nil && (end.Succeeded() || len(c.Made) > 0 || g.Backups.HasInventory()) {
 		g = e.recordInventory(g, Inventory{c.Repositories, c.Kept, c.Holes, c.Made, c.Expired})
 	}
 	g.Backups.Run, g.Backups.Last = nil, &BackupResult{
-		BackupRun: *run, Ended: e.at, Failed: c.Failed, Stored: len(c.Made) > 0, ChecksumErrors: c.ChecksumErrors,
+		BackupRun: *run, Ended: e.at, Ending: end, Stored: len(c.Made) > 0, ChecksumErrors: c.ChecksumErrors,
 	}
 	e.Groups[c.Group] = g
-	text := "backup done"
-	if c.Failed != "" {
-		text = "backup failed: " + c.Failed
-	}
-	e.note(c.Group, History{Kind: "backup", Node: run.Node, Epoch: g.Epoch, Text: text + askedBy(run.By)})
+	e.record(g, Event{Kind: EventBackupEnded, Node: run.Node, By: run.By, Ending: end})
 	return done
 }
 

@@ -106,7 +106,7 @@ func TestMostBackupsAreListed(t *testing.T) {
 		t.Errorf("%d are kept", len(g.Backups.Kept))
 	}
 	h := s.History[0][len(s.History[0])-1]
-	if g.Backups.Run != nil || g.Backups.Last == nil || h.Kind != "backup" || !strings.Contains(h.Text, "backup done") {
+	if g.Backups.Run != nil || g.Backups.Last == nil || h.Kind != EventBackupEnded || !h.Ending.Succeeded() {
 		t.Errorf("%+v, history %+v", g.Backups.Last, h)
 	}
 }

@@ -46,7 +46,7 @@ func everyCommand() []Command {
 		OperationDrop{Group: 0, ID: "o", Reason: "why"},
 		OperationPut{Group: 0, Operation: Operation{
 			ID: "s", Kind: "switchover", From: "a", To: "b", Force: true, Epoch: ep(1), By: "me", At: epochZero, Due: epochZero,
-			Steps: []Step{{"check", 1}}, PausedMS: 1, Done: true, Outcome: "done",
+			Steps: []Step{{"check", 1}}, PausedMS: 1, Ending: Ending{Outcome: Succeeded, Detail: "done"},
 		}},
 		OperationMove{Group: 0, ID: "s", To: "check"},
 		OperationMove{Group: 0, ID: "s", From: "check", To: "pause", Node: "b", Steps: []Step{{"check", 2}}, PausedMS: 1, Text: "why"},
@@ -103,7 +103,7 @@ func everyCommand() []Command {
 			Group: 0, Epoch: ep(3), Holes: []Hole{{First: "a", Last: "b", Segments: 2, End: 8}}, Foreign: []Timeline{4},
 		},
 		Revoke{Group: 0, Epoch: ep(1), Reason: "why", Rule: "C130", Silent: time.Second},
-		Timed{Group: 0, Epoch: ep(1), Timing: Timing{Steps: []Moment{{MS: 1, Kind: "opened", Rule: "R220", Text: "why"}}, AtLeast: true}},
+		Timed{Group: 0, Epoch: ep(1), Timing: Timing{Steps: []TimedEvent{{1, Event{Kind: EventOpened, Rule: "R220", Detail: "why"}}}, AtLeast: true}},
 		SettingsPut{Settings: with(recorded(), func(s *Settings) {
 			s.Backups = Backups{Tool: PgBackRest, Name: "x-%g", At: "02:30", Full: time.Hour, Keep: 4}
 		}), By: "me", Keys: []string{"backup_keep"}},

@@ -29,7 +29,7 @@ func TestRememberedRefusalsAreShort(t *testing.T) {
 	}
 
 	s, _ = play(t, s, Asked{What: strings.Repeat("<", 4000)})
-	if size := encodedSize(t, s.History[0][len(s.History[0])-1].Text); size > 4100 {
+	if size := encodedSize(t, s.History[0][len(s.History[0])-1].Detail); size > 4100 {
 		t.Errorf("a line of the history has %d bytes", size)
 	}
 }

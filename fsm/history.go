@@ -1,43 +1,179 @@
 package fsm
 
 import (
+	"reflect"
 	"slices"
 	"time"
 )
 
 func init() { register(sanitizeText, Timed{}) }
 
-// History is one line of a group's past.
-type History struct {
-	Index    uint64    `json:"index"`
-	At       time.Time `json:"at"`
-	Kind     string    `json:"kind"`
-	Node     NodeID    `json:"node,omitempty"`
-	Epoch    Epoch     `json:"epoch"`
-	Timeline Timeline  `json:"timeline,omitempty"`
-	LSN      LSN       `json:"lsn,omitempty"`
-	Text     string    `json:"text"`
+// EventKind says what happened. Package view has the sentence for each kind, which shows the fields that the kind uses.
+type EventKind string
 
-	Rule   string        `json:"rule,omitempty"`   // of revoked: as in Revoke
-	Silent time.Duration `json:"silent,omitempty"` // of revoked: as in Revoke
-	Timing *Timing       `json:"timing,omitempty"` // of opened
+// These events concern a group's lease and its primary.
+const (
+	EventInitialised EventKind = "initialised"
+	EventGranted     EventKind = "granted"
+	EventPromoted    EventKind = "promoted"
+	EventOpened      EventKind = "opened"
+	EventRevoked     EventKind = "revoked"
+	EventReleased    EventKind = "released"
+	EventExpired     EventKind = "expired"
+	EventUnhealthy   EventKind = "unhealthy"
+	EventHealthy     EventKind = "healthy"
+	EventRecovered   EventKind = "recovered"
+	EventSuperseded  EventKind = "superseded"
+)
+
+// These events concern replication and settings.
+const (
+	EventSyncProposed   EventKind = "sync_proposed"
+	EventSyncOverridden EventKind = "sync_overridden"
+	EventReplication    EventKind = "replication"
+	EventParameters     EventKind = "parameters"
+	EventFailsafeOn     EventKind = "failsafe_on"
+	EventFailsafeOff    EventKind = "failsafe_off"
+	EventFailoverOn     EventKind = "automatic_failover_on"
+	EventFailoverOff    EventKind = "automatic_failover_off"
+	EventRetired        EventKind = "retired"
+	EventReinstated     EventKind = "reinstated"
+	EventSlotAdded      EventKind = "slot_added"
+	EventSlotReset      EventKind = "slot_reset"
+	EventSlotDropped    EventKind = "slot_dropped"
+	EventSlotUnsafe     EventKind = "slot_unsafe"
+	EventSlotSafe       EventKind = "slot_safe"
+)
+
+// These events concern operators and the work that they request.
+const (
+	EventOperationPlanned        EventKind = "operation_planned"
+	EventOperationUnplanned      EventKind = "operation_unplanned" // A scheduled operation was dropped.
+	EventOperationRefused        EventKind = "operation_refused"   // A scheduled operation could not begin.
+	EventOperationBegun          EventKind = "operation_begun"
+	EventOperationEnded          EventKind = "operation_ended"
+	EventMaintenanceBegun        EventKind = "maintenance_begun"
+	EventMaintenanceLossAccepted EventKind = "maintenance_loss_accepted"
+	EventMaintenanceEnding       EventKind = "maintenance_ending"
+	EventMaintenanceFailover     EventKind = "maintenance_failover" // The maintenance ended with another primary.
+	EventMaintenanceEnded        EventKind = "maintenance_ended"
+	EventUserSet                 EventKind = "user_set"
+	EventUserLoggedIn            EventKind = "user_logged_in"
+	EventUserRemoved             EventKind = "user_removed"
+	EventRequest                 EventKind = "request" // A user had a node do something that the state does not show.
+)
+
+// These events concern backups and restores.
+const (
+	EventBackupEnded          EventKind = "backup_ended"
+	EventBackupGone           EventKind = "backup_gone"
+	EventBackupDamaged        EventKind = "backup_damaged"
+	EventArchiveGap           EventKind = "archive_gap"
+	EventRepositoryUnreadable EventKind = "repository_unreadable"
+	EventTimelineFileMissing  EventKind = "timeline_file_missing"
+	EventRepositoryUsable     EventKind = "repository_usable"
+	EventRestoreTestEnded     EventKind = "restore_test_ended"
+	EventRestoreTestPostponed EventKind = "restore_test_postponed"
+	EventRestoreBegun         EventKind = "restore_begun"
+	EventRestoreFinal         EventKind = "restore_final" // The primary stops next, and the restored copy replaces its data.
+	EventRestoreEnded         EventKind = "restore_ended"
+)
+
+// These events occur only as steps of a Timing.
+const (
+	EventLastKeepalive     EventKind = "last_keepalive"
+	EventLastProbe         EventKind = "last_probe"
+	EventLastLeaderContact EventKind = "last_leader_contact"
+	EventLeaderElected     EventKind = "leader_elected"
+	EventFenced            EventKind = "fenced"
+	EventClientsPaused     EventKind = "clients_paused"
+	EventClientsResumed    EventKind = "clients_resumed"
+	EventRecruiting        EventKind = "recruiting"
+	EventElectionWaiting   EventKind = "election_waiting"
+	EventStandbysAttached  EventKind = "standbys_attached"
+)
+
+// EndsLease reports whether the event takes the lease from its holder.
+func (k EventKind) EndsLease() bool {
+	return k == EventRevoked || k == EventReleased || k == EventExpired
 }
 
-// Timing is how long each step of a change of primary took, by the monotonic clock of one node. No decision rests on it.
+// ChangesPrimary reports whether the event is a step of a change of primary.
+func (k EventKind) ChangesPrimary() bool {
+	return k.EndsLease() || k == EventGranted || k == EventPromoted || k == EventOpened
+}
+
+// Event is something that happened in a group. Each kind uses only a few of the fields.
+type Event struct {
+	Kind      EventKind     `json:"kind"`
+	Node      NodeID        `json:"node,omitempty"`
+	By        string        `json:"by,omitempty"` // By is the user who asked for it.
+	Operation OperationKind `json:"operation,omitempty"`
+	Cause     Cause         `json:"cause,omitempty"`
+	Ending    Ending        `json:"ending,omitzero"`
+
+	Timeline Timeline `json:"timeline,omitempty"`
+	Parent   Timeline `json:"parent,omitempty"`
+	LSN      LSN      `json:"lsn,omitempty"`
+
+	Subject  string        `json:"subject,omitempty"`  // Subject names a user, a backup, a node or parameters.
+	Number   uint64        `json:"number,omitempty"`   // Number is an incarnation or a revision.
+	Time     time.Time     `json:"time,omitzero"`      // Time is a scheduled time, a restore target or an expiry.
+	Duration time.Duration `json:"duration,omitempty"` // Duration is a restore test's length or a holder's silence.
+	Repo     int           `json:"repo,omitempty"`     // Repo is a Repository.ID.
+	Role     Role          `json:"role,omitempty"`
+	Slot     *Slot         `json:"slot,omitempty"`
+	Gap      *Hole         `json:"gap,omitempty"`
+	Before   Replication   `json:"before,omitzero"`
+	After    Replication   `json:"after,omitzero"`
+
+	// Rule is the id of the rule that decided, and Detail is the explanation of a rule or a tool. Both are only
+	// displayed, never inspected.
+	Rule   string `json:"rule,omitempty"`
+	Detail string `json:"detail,omitempty"`
+}
+
+// HistoryEntry is an event in a group's history.
+type HistoryEntry struct {
+	Index uint64    `json:"index"`
+	At    time.Time `json:"at"`
+	Epoch Epoch     `json:"epoch"`
+	Event
+
+	Timing *Timing `json:"timing,omitempty"` // Only an EventOpened has a timing.
+}
+
+// record appends an event to a group's history, and sanitizes its strings. The event must not point into the state.
+func (e transition) record(g Group, event Event) {
+	sanitizeStrings(reflect.ValueOf(&event).Elem())
+	past := e.History[g.ID]
+	past = slices.Clone(past[max(0, len(past)-maxHistory+1):])
+	e.History[g.ID] = append(past, HistoryEntry{Index: e.index, At: e.at, Epoch: g.Epoch, Event: event})
+}
+
+// recordSwitch records that a boolean setting has changed to value.
+func (e transition) recordSwitch(g Group, value bool, ifTrue, ifFalse EventKind, by string) {
+	event := Event{Kind: ifFalse, By: by}
+	if value {
+		event.Kind = ifTrue
+	}
+	e.record(g, event)
+}
+
+// Timing says how long each step of a change of primary took, by the monotonic clock of one node. No decision
+// depends on it.
 type Timing struct {
-	Steps   []Moment `json:"steps"`              // writes stop at the first and resume at the last
-	AtLeast bool     `json:"at_least,omitempty"` // writes may have stopped before the first step
+	Steps   []TimedEvent `json:"steps"`              // Writes stop at the first step and resume at the last.
+	AtLeast bool         `json:"at_least,omitempty"` // Writes may have stopped before the first step.
 }
 
-// Moment is one step of a Timing.
-type Moment struct {
-	MS   int64  `json:"ms"` // since the first step
-	Kind string `json:"kind"`
-	Rule string `json:"rule,omitempty"`
-	Text string `json:"text"`
+// TimedEvent is one step of a Timing.
+type TimedEvent struct {
+	MS int64 `json:"ms"` // MS counts from the first step.
+	Event
 }
 
-// Timed attaches a timing to the line of history that says that an epoch opened.
+// Timed attaches a timing to the EventOpened of an epoch.
 type Timed struct {
 	Group  GroupID `json:"group"`
 	Epoch  Epoch   `json:"epoch"`
@@ -51,7 +187,7 @@ func (Timed) Kind() string { return "timed" }
 func (c Timed) apply(e transition) Result {
 	past := slices.Clone(e.History[c.Group])
 	for i, h := range past {
-		if h.Kind == "opened" && h.Epoch == c.Epoch && h.Timing == nil && len(c.Timing.Steps) > 0 {
+		if h.Kind == EventOpened && h.Epoch == c.Epoch && h.Timing == nil && len(c.Timing.Steps) > 0 {
 			past[i].Timing = &c.Timing
 			e.History[c.Group] = past
 		}

@@ -58,8 +58,7 @@ func (c Superseded) apply(e transition) Result {
 	for _, id := range e.GroupIDs() {
 		g := withLeaseRevoked(e.Groups[id])
 		e.Groups[id] = g
-		text := fmt.Sprintf("incarnation %d has replaced this cluster: no primary is elected here", c.Incarnation)
-		e.note(id, History{Kind: "superseded", Epoch: g.Epoch, Text: text})
+		e.record(g, Event{Kind: EventSuperseded, Number: c.Incarnation})
 	}
 	return done
 }

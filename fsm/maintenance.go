@@ -106,20 +106,19 @@ func (c MaintenanceSet) apply(e transition) Result {
 	}
 	g.Maintenance = &next
 	e.Groups[c.Group] = g
-	e.note(c.Group, History{Kind: "maintenance", Node: g.Lease.Holder, Epoch: g.Epoch, Text: "maintenance begins: Matriarch leaves PostgreSQL alone" + askedBy(c.By)})
+	e.record(g, Event{Kind: EventMaintenanceBegun, Node: g.Lease.Holder, By: c.By})
 	return done
 }
 
 func (e transition) endMaintenance(g Group, c MaintenanceSet) Result {
 	if c.AcceptLoss {
-		text := "the maintenance ends with the loss of data accepted" + askedBy(c.By)
-		e.note(g.ID, History{Kind: "maintenance", Node: c.NextPrimary(g), Epoch: g.Epoch, Text: text})
+		e.record(g, Event{Kind: EventMaintenanceLossAccepted, Node: c.NextPrimary(g), By: c.By})
 	}
 	if c.NextPrimary(g) == g.Lease.Holder {
 		m := *g.Maintenance
 		m.Ending, g.Maintenance = true, &m
 		e.Groups[g.ID] = g
-		e.note(g.ID, History{Kind: "maintenance", Node: g.Lease.Holder, Epoch: g.Epoch, Text: "maintenance is ending" + askedBy(c.By)})
+		e.record(g, Event{Kind: EventMaintenanceEnding, Node: g.Lease.Holder, By: c.By})
 		return done
 	}
 	if n, ok := e.Nodes[c.Primary]; !ok || n.Group != g.ID {
@@ -128,10 +127,7 @@ func (e transition) endMaintenance(g Group, c MaintenanceSet) Result {
 	was := g.Lease.Holder
 	g.Maintenance, g.Lease, g.Eligible, g.Sync.Unknown = nil, Lease{}, nil, true
 	e.Groups[g.ID] = g
-	e.note(g.ID, History{
-		Kind: "maintenance", Node: was, Epoch: g.Epoch,
-		Text: fmt.Sprintf("maintenance over: %s is no longer primary, and the group keeps the data of %s%s", e.Name(was), e.Name(c.Primary), askedBy(c.By)),
-	})
+	e.record(g, Event{Kind: EventMaintenanceFailover, Node: was, Subject: e.Name(c.Primary), By: c.By})
 	return e.begin(g, Operation{
 		ID: fmt.Sprintf("maintenance-%d", e.index), Kind: Failover, To: c.Primary, By: c.By, At: e.at,
 		Trust: true, WALCompared: !c.AcceptLoss,
@@ -150,6 +146,6 @@ func (c MaintenanceOver) apply(e transition) Result {
 		g.Lease.Instance = c.Instance
 	}
 	e.Groups[c.Group] = g
-	e.note(c.Group, History{Kind: "maintenance", Node: g.LastHolder, Epoch: g.Epoch, Text: "maintenance over: Matriarch manages PostgreSQL again"})
+	e.record(g, Event{Kind: EventMaintenanceEnded, Node: g.LastHolder})
 	return done
 }

@@ -1,7 +1,6 @@
 package fsm
 
 import (
-	"fmt"
 	"slices"
 	"time"
 )
@@ -14,23 +13,22 @@ func init() {
 
 // Operation is work on a group that an operator asked for.
 type Operation struct {
-	ID         string    `json:"id"`
-	Kind       string    `json:"kind"`           // failover, switchover or restart
-	From       NodeID    `json:"from,omitempty"` // the holder when it began
-	To         NodeID    `json:"to"`             // empty: the best standby
-	Trust      bool      `json:"trust,omitempty"`
-	AcceptLoss bool      `json:"accept_loss,omitempty"` // To wins whatever others may have
-	Force      bool      `json:"force,omitempty"`       // transactions in the way of the pause are ended
-	Phase      string    `json:"phase"`
-	Epoch      Epoch     `json:"epoch,omitzero"` // under which it works; it ends with it
-	By         string    `json:"by"`
-	At         time.Time `json:"at"`
-	Due        time.Time `json:"due,omitzero"` // not before
+	ID         string        `json:"id"`
+	Kind       OperationKind `json:"kind"`
+	From       NodeID        `json:"from,omitempty"` // the holder when it began
+	To         NodeID        `json:"to"`             // empty: the best standby
+	Trust      bool          `json:"trust,omitempty"`
+	AcceptLoss bool          `json:"accept_loss,omitempty"` // To wins whatever others may have
+	Force      bool          `json:"force,omitempty"`       // transactions in the way of the pause are ended
+	Phase      string        `json:"phase"`
+	Epoch      Epoch         `json:"epoch,omitzero"` // under which it works; it ends with it
+	By         string        `json:"by"`
+	At         time.Time     `json:"at"`
+	Due        time.Time     `json:"due,omitzero"` // not before
 
 	Steps    []Step `json:"steps,omitempty"`     // phases that are over
 	PausedMS int64  `json:"paused_ms,omitempty"` // how long writes waited
-	Done     bool   `json:"done,omitempty"`      // it reached its end
-	Outcome  string `json:"outcome,omitempty"`   // one sentence, once it is over
+	Ending          // The ending is zero until the operation is over.
 
 	// WALCompared is set if Trust rests on a comparison of the members' WAL instead of an operator's word. The trust is
 	// void if To turns out to have lost WAL.
@@ -48,11 +46,14 @@ type Step struct {
 	Took  int64  `json:"ms"`
 }
 
-// The kinds of operations.
+// OperationKind says what an operation does.
+type OperationKind string
+
+// These are the kinds of operations.
 const (
-	Failover   = "failover"
-	Switchover = "switchover"
-	Restart    = "restart" // of a primary, which stays one
+	Failover   OperationKind = "failover"
+	Switchover OperationKind = "switchover"
+	Restart    OperationKind = "restart" // The primary restarts and stays primary.
 )
 
 // The phases of a switchover or a restart. Check and pause roll back; from demote on there is only forward.
@@ -116,16 +117,17 @@ func (g Group) pairs() []Pair {
 	return append(slices.Clone(g.Ended.Pairs), g.Sync.Pairs...)
 }
 
-// over ends the group's operation.
-func (e transition) over(g *Group, ok bool, outcome string) {
+// endOperation ends the group's operation.
+func (e transition) endOperation(g *Group, end Ending) {
 	op := *g.Op
-	op.Done, op.Outcome = ok, outcome
-	g.Op, g.LastOp = nil, &op
-	text := outcome
-	if !ok {
-		text = "given up: " + outcome
-	}
-	e.note(g.ID, History{Kind: "operation", Node: op.To, Epoch: g.Epoch, Text: text})
+	g.Op = nil
+	e.recordOperationEnd(g, op, EventOperationEnded, end)
+}
+
+// recordOperationEnd stores an operation as the group's last one, and adds its ending to the history.
+func (e transition) recordOperationEnd(g *Group, op Operation, kind EventKind, end Ending) {
+	op.Ending, g.LastOp = end, &op
+	e.record(*g, Event{Kind: kind, Operation: op.Kind, Node: op.To, By: op.By, Ending: end})
 }
 
 func (c OperationPut) apply(e transition) Result {
@@ -134,7 +136,7 @@ func (c OperationPut) apply(e transition) Result {
 	switch {
 	case !ok:
 		return refuse("group %d is not known", c.Group)
-	case !slices.Contains([]string{Failover, Switchover, Restart}, op.Kind):
+	case !slices.Contains([]OperationKind{Failover, Switchover, Restart}, op.Kind):
 		return refuse("operation %q: use failover, switchover or restart", op.Kind)
 	case g.Op != nil && g.Op.ID == op.ID || g.Planned != nil && g.Planned.ID == op.ID:
 		return done
@@ -154,10 +156,10 @@ func (e transition) plan(g Group, op Operation) Result {
 	if res := e.fits(g, op); !res.OK {
 		return res
 	}
-	op.Phase, op.Steps, op.Outcome, op.Done = "", nil, "", false
+	op.Phase, op.Steps, op.Ending = "", nil, Ending{}
 	g.Planned = &op
 	e.Groups[g.ID] = g
-	e.note(g.ID, History{Kind: "operation", Node: op.To, Epoch: g.Epoch, Text: fmt.Sprintf("%s planned for %s by %s", op.Kind, op.Due.Format(time.RFC3339), op.By)})
+	e.record(g, Event{Kind: EventOperationPlanned, Operation: op.Kind, Node: op.To, By: op.By, Time: op.Due})
 	return done
 }
 
@@ -201,18 +203,14 @@ func (e transition) begin(g Group, op Operation) Result {
 			op.To = op.From
 		}
 	}
-	op.Steps, op.Outcome, op.Done = nil, "", false
+	op.Steps, op.Ending = nil, Ending{}
 	g.Op = &op
 	e.Groups[g.ID] = g
-	to := ""
-	if op.To != "" && op.Kind != Restart {
-		to = " to " + e.Name(op.To)
-	}
-	text := fmt.Sprintf("%s%s asked for by %s", op.Kind, to, op.By)
+	event := Event{Kind: EventOperationBegun, Operation: op.Kind, Node: op.To, By: op.By}
 	if op.AcceptLoss {
-		text += ", who accepts the loss of data"
+		event.Cause = CauseLossAccepted
 	}
-	e.note(g.ID, History{Kind: "operation", Node: op.To, Epoch: g.Epoch, Text: text})
+	e.record(g, event)
 	return done
 }
 
@@ -262,7 +260,7 @@ func (c OperationMove) apply(e transition) Result {
 		g.SickMoved = e.at
 	}
 	if c.To == "" {
-		e.over(&g, true, c.Text)
+		e.endOperation(&g, Ending{Outcome: Succeeded, Detail: c.Text})
 	}
 	e.Groups[g.ID] = g
 	return done
@@ -278,29 +276,28 @@ func (e transition) due(g Group, c OperationMove) Result {
 	e.Groups[g.ID] = g
 	if res := e.begin(g, op); !res.OK {
 		g = e.Groups[g.ID]
-		op.Outcome = res.Reason
-		g.LastOp = &op
+		e.recordOperationEnd(&g, op, EventOperationRefused, EndingOf(messageRule.sanitize(res.Reason)))
 		e.Groups[g.ID] = g
-		e.note(g.ID, History{Kind: "operation", Node: op.To, Epoch: g.Epoch, Text: fmt.Sprintf("given up: the planned %s could not begin: %s", op.Kind, res.Reason)})
 	}
 	return done
 }
 
 func (c OperationDrop) apply(e transition) Result {
 	c.Reason = messageRule.sanitize(c.Reason)
-	g := e.Groups[c.Group]
+	g, end := e.Groups[c.Group], Ending{Outcome: Failed, Detail: c.Reason}
+	if c.Cancel {
+		end.Outcome = Cancelled
+	}
 	switch {
 	case g.Planned != nil && g.Planned.ID == c.ID:
-		op := *g.Planned
-		op.Outcome = c.Reason
-		g.Planned, g.LastOp = nil, &op
-		e.note(c.Group, History{Kind: "operation", Epoch: g.Epoch, Text: fmt.Sprintf("planned %s cancelled: %s", op.Kind, c.Reason)})
+		e.recordOperationEnd(&g, *g.Planned, EventOperationUnplanned, end)
+		g.Planned = nil
 	case g.Op == nil || g.Op.ID != c.ID:
 		return refuse("group %d has no such operation", c.Group)
 	case c.Cancel && g.Op.Forward():
 		return refuse("group %d: the %s is in phase %s, and can no longer be cancelled", c.Group, g.Op.Kind, g.Op.Phase)
 	default:
-		e.over(&g, false, c.Reason)
+		e.endOperation(&g, end)
 	}
 	e.Groups[c.Group] = g
 	return done

@@ -7,7 +7,7 @@ import (
 	"time"
 )
 
-func ask(kind string, to NodeID) OperationPut {
+func ask(kind OperationKind, to NodeID) OperationPut {
 	return OperationPut{Group: 0, Operation: Operation{ID: "op", Kind: kind, To: to, By: "me"}}
 }
 
@@ -53,7 +53,7 @@ func TestSwitchoverThroughItsPhases(t *testing.T) {
 	end.Text, end.PausedMS = "switched over", 142
 	s, _ = play(t, s, end)
 	g := s.Groups[0]
-	if g.Op != nil || g.LastOp == nil || !g.LastOp.Done || g.LastOp.To != "b" || g.LastOp.From != "a" || g.LastOp.PausedMS != 142 || g.LastOp.Outcome != "switched over" {
+	if g.Op != nil || g.LastOp == nil || !g.LastOp.Succeeded() || g.LastOp.To != "b" || g.LastOp.From != "a" || g.LastOp.PausedMS != 142 || g.LastOp.Detail != "switched over" {
 		t.Errorf("op %+v, last %+v", g.Op, g.LastOp)
 	}
 	if g.Ended != nil {
@@ -65,21 +65,21 @@ func TestSwitchoverThroughItsPhases(t *testing.T) {
 func TestOperationEndsWithItsLease(t *testing.T) {
 	demoting := append(slices.Clip(quorate), ask(Switchover, "b"), move(Check, Pause), move(Pause, Demote))
 	for _, tc := range []struct {
-		name    string
-		setup   []Command
-		cmd     Command
-		outcome string // of the operation; empty: it goes on
+		name   string
+		setup  []Command
+		cmd    Command
+		ending Ending // The zero value means that the operation goes on.
 	}{
-		{"expired in check", append(slices.Clip(quorate), ask(Switchover, "b")), Expire{0, ep(1)}, "in phase check"},
-		{"revoked in check", append(slices.Clip(quorate), ask(Switchover, "b")), Revoke{Group: 0, Epoch: ep(1), Reason: "why"}, "was revoked: why"},
-		{"expired in demote", demoting, Expire{0, ep(1)}, "in phase demote"},
-		{"released without an end", demoting, Release{Group: 0, Epoch: ep(1)}, "in phase demote"},
-		{"released with an end on another timeline", demoting, releasedAt(1, 9), "in phase demote"},
-		{"released in good order", demoting, releasedAt(1, 2), ""},
-		{"granted to another", append(slices.Clip(demoting), releasedAt(1, 2)), grantTo("c", 1, "a"), "n-c became primary instead"},
-		{"granted back", append(slices.Clip(demoting), releasedAt(1, 2)), grantTo("a", 1, "b"), "n-a became primary instead"},
-		{"granted as planned", append(slices.Clip(demoting), releasedAt(1, 2)), grantTo("b", 1, "a"), ""},
-		{"expired before the first commit", append(slices.Clip(demoting), releasedAt(1, 2), grantTo("b", 1, "a")), Expire{0, ep(2)}, "in phase promote"},
+		{"expired in check", append(slices.Clip(quorate), ask(Switchover, "b")), Expire{0, ep(1)}, Ending{Failed, CauseLeaseExpired, "n-a", "check", ""}},
+		{"revoked in check", append(slices.Clip(quorate), ask(Switchover, "b")), Revoke{Group: 0, Epoch: ep(1), Reason: "why"}, Ending{Outcome: Failed, Cause: CauseLeaseRevoked, Detail: "why"}},
+		{"expired in demote", demoting, Expire{0, ep(1)}, Ending{Failed, CauseLeaseExpired, "n-a", "demote", ""}},
+		{"released without an end", demoting, Release{Group: 0, Epoch: ep(1)}, Ending{Failed, CauseLeaseReleased, "n-a", Demote, ""}},
+		{"released with an end on another timeline", demoting, releasedAt(1, 9), Ending{Failed, CauseLeaseReleased, "n-a", Demote, releasedAt(1, 9).Reason}},
+		{"released in good order", demoting, releasedAt(1, 2), Ending{}},
+		{"granted to another", append(slices.Clip(demoting), releasedAt(1, 2)), grantTo("c", 1, "a"), Ending{Outcome: Failed, Cause: CauseOtherPrimary, Primary: "n-c"}},
+		{"granted back", append(slices.Clip(demoting), releasedAt(1, 2)), grantTo("a", 1, "b"), Ending{Outcome: Failed, Cause: CauseOtherPrimary, Primary: "n-a"}},
+		{"granted as planned", append(slices.Clip(demoting), releasedAt(1, 2)), grantTo("b", 1, "a"), Ending{}},
+		{"expired before the first commit", append(slices.Clip(demoting), releasedAt(1, 2), grantTo("b", 1, "a")), Expire{0, ep(2)}, Ending{Failed, CauseLeaseExpired, "n-b", Promote, ""}},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			s, res := play(t, NewState(), append(slices.Clip(tc.setup), tc.cmd)...)
@@ -88,10 +88,10 @@ func TestOperationEndsWithItsLease(t *testing.T) {
 			}
 			g := s.Groups[0]
 			switch {
-			case tc.outcome == "" && g.Op == nil:
+			case tc.ending.Outcome == "" && g.Op == nil:
 				t.Errorf("over: %+v", g.LastOp)
-			case tc.outcome != "" && (g.Op != nil || g.LastOp == nil || g.LastOp.Done || !strings.Contains(g.LastOp.Outcome, tc.outcome)):
-				t.Errorf("op %+v, last %+v, want %q", g.Op, g.LastOp, tc.outcome)
+			case tc.ending.Outcome != "" && (g.Op != nil || g.LastOp == nil || g.LastOp.Ending != tc.ending):
+				t.Errorf("op %+v, last %+v, want %+v", g.Op, g.LastOp, tc.ending)
 			}
 		})
 	}
@@ -161,11 +161,11 @@ func TestPlannedOperation(t *testing.T) {
 		t.Errorf("op %+v, planned %+v", g.Op, g.Planned)
 	}
 	dropped, _ := play(t, s, OperationDrop{Group: 0, ID: "op", Reason: "thought better of it", Cancel: true})
-	if g := dropped.Groups[0]; g.Planned != nil || g.LastOp == nil || g.LastOp.Done {
+	if g := dropped.Groups[0]; g.Planned != nil || g.LastOp == nil || g.LastOp.Succeeded() {
 		t.Errorf("planned %+v, last %+v", g.Planned, g.LastOp)
 	}
 	late, res := play(t, s, Expire{0, ep(1)}, OperationMove{Group: 0, ID: "op", To: Check})
-	if g := late.Groups[0]; !res.OK || g.Op != nil || g.Planned != nil || !strings.Contains(g.LastOp.Outcome, "no open primary") {
+	if g := late.Groups[0]; !res.OK || g.Op != nil || g.Planned != nil || !strings.Contains(g.LastOp.Detail, "no open primary") {
 		t.Errorf("%+v: op %+v, planned %+v, last %+v", res, g.Op, g.Planned, g.LastOp)
 	}
 }

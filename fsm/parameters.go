@@ -144,8 +144,8 @@ func (c ParametersPut) apply(e transition) Result {
 	t.Past = append(slices.Clone(past), ParametersChange{Revision: t.Revision, At: e.at, By: c.By, Scope: c.Scope, Was: was, Undoes: c.Undoes})
 	for _, id := range e.GroupIDs() {
 		if e.reaches(c.Scope, id) {
-			text := fmt.Sprintf("PostgreSQL's parameters changed (revision %d): %s", t.Revision, strings.Join(Changed(was, c.Parameters), ", "))
-			e.note(id, History{Kind: "parameters", Epoch: e.Groups[id].Epoch, Text: text + askedBy(c.By)})
+			names := strings.Join(Changed(was, c.Parameters), ", ")
+			e.record(e.Groups[id], Event{Kind: EventParameters, Number: t.Revision, Subject: names, By: c.By})
 		}
 	}
 	return done

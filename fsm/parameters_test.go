@@ -49,7 +49,7 @@ func TestParameters(t *testing.T) {
 	if _, ok := s.Cluster.Tuning.At(5); ok {
 		t.Error("a revision that is yet to come is known")
 	}
-	if h := s.History[1]; len(h) == 0 || !strings.Contains(h[len(h)-1].Text, "work_mem, asked for by anna") {
+	if h := s.History[1]; len(h) == 0 || h[len(h)-1].Subject != "work_mem" || h[len(h)-1].By != "anna" {
 		t.Errorf("history %+v", h)
 	}
 	if s, _ = play(t, s, NodeRemove{"w"}); len(s.Cluster.Tuning.Scopes[OfNode("w")].Values) != 0 {

@@ -73,7 +73,7 @@ func drawCommand(t *rapid.T, s *State) Command {
 	case 18:
 		return OperationPut{Group: gid, Operation: Operation{ID: "o", Kind: "failover", To: n, Trust: p.K == 0}}
 	case 19, 20:
-		op := Operation{ID: "o", Kind: rapid.SampledFrom([]string{Switchover, Restart}).Draw(t, "op"), To: n}
+		op := Operation{ID: "o", Kind: rapid.SampledFrom([]OperationKind{Switchover, Restart}).Draw(t, "op"), To: n}
 		if tl == 9 {
 			op.Due = epochZero
 		}

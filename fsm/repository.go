@@ -42,6 +42,9 @@ func (r Repository) Name() string {
 	return fmt.Sprint("repo", r.ID)
 }
 
+// IsUsable reports whether backups in the repository can be restored at all.
+func (r Repository) IsUsable() bool { return r.Unavailable == "" && r.MissingHistory == 0 }
+
 // Problem returns a sentence for display if no backup in the repository can be restored, and else an empty string.
 func (r Repository) Problem() string {
 	switch {
@@ -145,29 +148,33 @@ func newestBackups(all []Backup) (newest []Backup) {
 
 // recordInventory returns the group with the result of a check, and writes new findings to the group's history.
 func (e transition) recordInventory(g Group, inv Inventory) Group {
-	note := func(text string) {
-		e.note(g.ID, History{Kind: "backup", Node: g.Lease.Holder, Epoch: g.Epoch, Text: text})
+	record := func(event Event) {
+		event.Node = g.Lease.Holder
+		e.record(g, event)
 	}
 	next := g.WithInventory(inv, e.at)
 	for _, r := range next.Backups.Repositories {
-		switch was := g.Backups.Repository(r.ID).Problem(); {
-		case r.Problem() != "" && was == "":
-			note(r.Problem())
-		case r.Problem() == "" && was != "":
-			note(r.Name() + " can be used again")
+		switch {
+		case r.IsUsable() == g.Backups.Repository(r.ID).IsUsable():
+		case r.IsUsable():
+			record(Event{Kind: EventRepositoryUsable, Repo: r.ID})
+		case r.Unavailable != "":
+			record(Event{Kind: EventRepositoryUnreadable, Repo: r.ID, Detail: r.Unavailable})
+		default:
+			record(Event{Kind: EventTimelineFileMissing, Repo: r.ID, Timeline: r.MissingHistory})
 		}
 	}
 	for _, h := range next.Backups.Holes {
 		if !slices.Contains(g.Backups.Holes, h) {
-			note(next.Backups.DescribeHole(h))
+			record(Event{Kind: EventArchiveGap, Repo: h.Repo, Gap: &h})
 		}
 	}
 	for _, b := range g.Backups.Kept {
 		switch {
 		case !hasLabel(next.Backups.Kept, b.Label) && !slices.Contains(inv.Expired, b.Label):
-			note("backup " + b.Label + " is gone from the repository")
+			record(Event{Kind: EventBackupGone, Subject: b.Label})
 		case next.Damaged(b) && !g.Damaged(b):
-			note("backup " + b.Label + " is damaged")
+			record(Event{Kind: EventBackupDamaged, Subject: b.Label})
 		}
 	}
 	next.Backups.Kept = newestBackups(next.Backups.Kept)

@@ -1,7 +1,6 @@
 package fsm
 
 import (
-	"fmt"
 	"slices"
 	"time"
 )
@@ -36,8 +35,8 @@ func (r Restore) OperationID() string { return "restore-" + r.ID }
 type RestoreResult struct {
 	Restore
 
-	Ended  time.Time `json:"ended"`
-	Failed string    `json:"failed,omitempty"` // why; empty: it is done
+	Ended time.Time `json:"ended"`
+	Ending
 }
 
 // RestoreBegin has the primary of a group, or of each, make a restored copy.
@@ -79,13 +78,10 @@ func (c RestoreBegin) apply(e transition) Result {
 		g := e.Groups[part.Group]
 		g.Restore, g.Backups.Testing = &part.Restore, nil // a test would be in the way
 		e.Groups[g.ID] = g
-		e.note(g.ID, History{Kind: "restore", Node: part.Node, Epoch: g.Epoch, Text: fmt.Sprintf("a copy of the data as of %s is being made%s", part.To.Format(toSecond), askedBy(c.By))})
+		e.record(g, Event{Kind: EventRestoreBegun, Node: part.Node, Time: part.To, By: c.By})
 	}
 	return done
 }
-
-// RestoreFinal is the line of history after which the primary stops for a restore. Snapshots have this text, so it must stay.
-const RestoreFinal = "the restored copy is complete and replaces the data directory"
 
 const toSecond = "2006-01-02 15:04:05 UTC"
 
@@ -125,15 +121,15 @@ func (c RestoreMove) apply(e transition) Result {
 			g.Archived.To = e.advanceArchivedTime(g.Archived.To, c.ArchivedTo)
 			e.Groups[c.Group] = g
 		}
-		text := c.Failed + ": " + e.AfterAbort(c.ID)
+		left := e.AfterAbort(c.ID)
 		for _, id := range e.restoring(c.ID) {
-			e.restoreOver(id, c.Failed, text)
+			e.restoreOver(id, EndingOf(c.Failed), left)
 		}
 		return done
 	case c.Done && !e.Restorable(c.Group):
 		return refuse("group %d: its primary, or that of another group, has not stopped yet", c.Group)
 	case c.Done:
-		e.restoreOver(c.Group, "", fmt.Sprintf("restored to %s", r.To.UTC().Format(toSecond)))
+		e.restoreOver(c.Group, Ending{Outcome: Succeeded}, "")
 		// Nobody else has this history: the data there counts because people have decided so.
 		g = e.Groups[c.Group]
 		g.Sync.Unknown, g.Ended, g.Eligible = true, nil, nil
@@ -153,27 +149,27 @@ func (c RestoreMove) apply(e transition) Result {
 }
 
 // AfterAbort says what is left when a restore is given up now. That is allowed to the end: the node with a copy may be lost for ever.
-func (s *State) AfterAbort(id string) string {
+func (s *State) AfterAbort(id string) Cause {
 	for _, g := range s.Groups {
-		if g.LastRestore != nil && g.LastRestore.ID == id && g.LastRestore.Failed == "" {
-			return "the restore is given up, but some groups have gone back already and do not fit the others: restore all of them again, to the same target"
+		if g.LastRestore != nil && g.LastRestore.ID == id && g.LastRestore.Succeeded() {
+			return CausePartlyRestored
 		}
 	}
 	if slices.ContainsFunc(s.restoring(id), s.Restorable) {
-		return "the restore is given up, but a node may have swapped its data directory already: 'matriarch status NODE' shows what it has set aside"
+		return CauseMaybeSwapped
 	}
-	return "the restore is given up, and the data stays as it is"
+	return CauseDataUnchanged
 }
 
-func (e transition) restoreOver(id GroupID, failed, text string) {
+func (e transition) restoreOver(id GroupID, end Ending, left Cause) {
 	g := e.Groups[id]
 	r := *g.Restore
-	g.Restore, g.LastRestore = nil, &RestoreResult{Restore: r, Ended: e.at, Failed: failed}
-	if failed == "" {
+	g.Restore, g.LastRestore = nil, &RestoreResult{Restore: r, Ended: e.at, Ending: end}
+	if end.Succeeded() {
 		g.Returns = append(slices.Clone(g.Returns[max(0, len(g.Returns)-maxReturns+1):]), Return{From: e.at, To: r.To, Epoch: r.Epoch, Fork: r.Fork})
 	}
 	e.Groups[id] = g
-	e.note(id, History{Kind: "restore", Node: r.Node, Epoch: g.Epoch, Text: text})
+	e.record(g, Event{Kind: EventRestoreEnded, Node: r.Node, By: r.By, Time: r.To, Ending: end, Cause: left})
 }
 
 // restoreReady notes that a copy is complete. With the last one there is only forward, for all groups in one entry.
@@ -203,7 +199,7 @@ func (e transition) restoreReady(g Group, f *Fork) Result {
 		final.Final, x.Restore = true, &final
 		x.Lease.Revoked = x.Held() // its holder stops, and gives it back
 		e.Groups[id] = x
-		e.note(id, History{Kind: "restore", Node: final.Node, Epoch: x.Epoch, Text: RestoreFinal})
+		e.record(x, Event{Kind: EventRestoreFinal, Node: final.Node, By: final.By})
 	}
 	return done
 }

@@ -81,11 +81,11 @@ func TestRestore(t *testing.T) {
 		t.Error("the copies of all groups are complete, and their primaries go on")
 	}
 	s, _ = play(t, s, stop, stop1)
-	if text := s.AfterAbort("r"); !strings.Contains(text, "may have swapped") {
+	if text := s.AfterAbort("r"); text != CauseMaybeSwapped {
 		t.Errorf("nodes swap their directories now, and an abort says: %s", text)
 	}
 	s, _ = play(t, s, done)
-	if g := s.Groups[0]; g.Restore != nil || g.LastRestore.Failed != "" || g.Op == nil || !g.Op.Trust || g.Op.To != "a" || !g.Sync.Unknown {
+	if g := s.Groups[0]; g.Restore != nil || !g.LastRestore.Succeeded() || g.Op == nil || !g.Op.Trust || g.Op.To != "a" || !g.Sync.Unknown {
 		t.Errorf("restored, and the group does not wait for the node that has the data: %+v", g)
 	}
 }

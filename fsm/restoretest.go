@@ -1,7 +1,6 @@
 package fsm
 
 import (
-	"fmt"
 	"slices"
 	"time"
 )
@@ -13,12 +12,12 @@ func init() {
 
 // RestoreTest restores a group's newest backup with all the log since into a folder of its own, looks whether it is whole, and removes it.
 type RestoreTest struct {
-	ID     string    `json:"id"`
-	Node   NodeID    `json:"node"` // on whose disks; a standby if one streams
-	By     string    `json:"by"`
-	At     time.Time `json:"at"`
-	Ended  time.Time `json:"ended,omitzero"` // zero: under way
-	Failed string    `json:"failed,omitempty"`
+	ID    string    `json:"id"`
+	Node  NodeID    `json:"node"` // on whose disks; a standby if one streams
+	By    string    `json:"by"`
+	At    time.Time `json:"at"`
+	Ended time.Time `json:"ended,omitzero"` // zero: under way
+	Ending
 
 	Repo  int   `json:"repo,omitempty"`  // Repo is the Repository.ID of the repository under test.
 	Epoch Epoch `json:"epoch,omitzero"`  // Epoch is the group's epoch when the test began.
@@ -143,21 +142,17 @@ func (c RestoreTestOver) apply(e transition) Result {
 			}
 		}
 	}
-	text := fmt.Sprintf("restore test passed in %s", e.at.Sub(run.At).Round(time.Second))
-	if postponed {
-		text = "restore test postponed: " + c.Failed
-	} else {
-		tested := *run
-		tested.Ended, tested.Failed = e.at, c.Failed
-		if g.Backups.Tested = &tested; c.Failed != "" {
-			text = "restore test failed: " + c.Failed
-		}
+	event := Event{
+		Kind: EventRestoreTestPostponed, Node: run.Node, By: run.By, Repo: run.Repo,
+		Ending: EndingOf(c.Failed), Duration: e.at.Sub(run.At),
 	}
-	if len(g.Backups.Repositories) > 1 {
-		text = g.Backups.Repository(run.Repo).Name() + ": " + text
+	if !postponed {
+		tested := *run
+		tested.Ended, tested.Ending = e.at, event.Ending
+		g.Backups.Tested, event.Kind = &tested, EventRestoreTestEnded
 	}
 	e.Groups[c.Group] = g
-	e.note(c.Group, History{Kind: "backup", Node: run.Node, Epoch: g.Epoch, Text: text + askedBy(run.By)})
+	e.record(g, event)
 	return done
 }
 
@@ -187,7 +182,7 @@ func (b GroupBackups) RestoreTestFailure() string {
 		}
 	}
 	if b.Tested != nil {
-		return b.Tested.Failed
+		return b.Tested.Detail
 	}
 	return ""
 }

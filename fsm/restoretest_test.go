@@ -34,7 +34,7 @@ func TestRestoreTest(t *testing.T) {
 		})
 	}
 	s, _ := play(t, NewState(), seq(have, begin, over, BackupBegin{Group: 0, ID: "l"}, BackupOver{Group: 0, ID: "l"})...)
-	if b := s.Groups[0].Backups; b.Testing != nil || b.Tested == nil || b.Tested.Failed != "why" || b.Tested.Node != "a" || b.Tested.Ended.Before(epochZero.Add(-time.Hour)) {
+	if b := s.Groups[0].Backups; b.Testing != nil || b.Tested == nil || b.Tested.Ending != EndingOf("why") || b.Tested.Node != "a" || b.Tested.Ended.Before(epochZero.Add(-time.Hour)) {
 		t.Errorf("after the end, and another backup: %+v", b)
 	}
 }

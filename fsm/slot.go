@@ -155,11 +155,11 @@ func (c SlotPut) apply(e transition) Result {
 	}
 	g.Slots = slots
 	e.Groups[c.Group] = g
-	text := "slot " + c.Slot.String() + " is permanent"
+	event := Event{Kind: EventSlotAdded, Slot: &c.Slot}
 	if c.Anew {
-		text = "slot " + c.Slot.String() + " may be created again"
+		event.Kind = EventSlotReset
 	}
-	e.note(c.Group, History{Kind: "slot", Epoch: g.Epoch, Text: text})
+	e.record(g, event)
 	return done
 }
 
@@ -177,7 +177,7 @@ func forgetDropped(slots []Slot) []Slot {
 func (c SlotDrop) apply(e transition) Result {
 	return e.slotChange(c.Group, c.Name, func(s *Slot) bool {
 		s.Dropped = true
-		e.note(c.Group, History{Kind: "slot", Epoch: e.Groups[c.Group].Epoch, Text: "slot " + s.String() + " is no longer permanent"})
+		e.record(e.Groups[c.Group], Event{Kind: EventSlotDropped, Slot: new(*s)})
 		return true
 	})
 }

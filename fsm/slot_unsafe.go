@@ -1,9 +1,6 @@
 package fsm
 
-import (
-	"fmt"
-	"slices"
-)
+import "slices"
 
 func init() { register(sanitizeText, SlotClearUnsafe{}) }
 
@@ -51,8 +48,7 @@ func (c SlotClearUnsafe) apply(e transition) Result {
 			return false
 		}
 		s.Unsafe = nil
-		text := fmt.Sprintf("slot %s is no longer reported as unsafe", s.Name)
-		e.note(c.Group, History{Kind: "slot", Epoch: e.Groups[c.Group].Epoch, Text: text})
+		e.record(e.Groups[c.Group], Event{Kind: EventSlotSafe, Subject: s.Name})
 		return true
 	})
 }
@@ -74,8 +70,7 @@ func (e transition) markUnsafeSlots(g *Group) {
 			fork.LSN = min(fork.LSN, s.Unsafe.LSN)
 		}
 		g.Slots[i].Unsafe = &fork
-		text := fmt.Sprintf("slot %s is unsafe: its consumer may be ahead of the new primary", s.Name)
-		e.note(g.ID, History{Kind: "slot", Epoch: promotion.Epoch, LSN: promotion.Fork, Text: text})
+		e.record(*g, Event{Kind: EventSlotUnsafe, Subject: s.Name, LSN: promotion.Fork})
 	}
 }
 

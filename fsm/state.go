@@ -9,14 +9,14 @@ import (
 
 // State is the replicated truth after the entry Index. It is immutable.
 type State struct {
-	Index    uint64                `json:"index"`
-	Cluster  Cluster               `json:"cluster"`
-	Nodes    map[NodeID]Node       `json:"nodes"`
-	Removed  map[NodeID]string     `json:"removed"` // nodes taken out for good, with the name they had
-	Groups   map[GroupID]Group     `json:"groups"`
-	Tokens   map[string]Token      `json:"tokens"`
-	History  map[GroupID][]History `json:"history"`
-	Requests []Request             `json:"requests"` // the last maxRequests answered request ids, oldest first
+	Index    uint64                     `json:"index"`
+	Cluster  Cluster                    `json:"cluster"`
+	Nodes    map[NodeID]Node            `json:"nodes"`
+	Removed  map[NodeID]string          `json:"removed"` // nodes taken out for good, with the name they had
+	Groups   map[GroupID]Group          `json:"groups"`
+	Tokens   map[string]Token           `json:"tokens"`
+	History  map[GroupID][]HistoryEntry `json:"history"`
+	Requests []Request                  `json:"requests"` // the last maxRequests answered request ids, oldest first
 
 	Users map[string]User `json:"users,omitempty"` // by name: who may ask the nodes without being one
 
@@ -324,7 +324,7 @@ const (
 func NewState() *State {
 	return &State{
 		Nodes: map[NodeID]Node{}, Removed: map[NodeID]string{}, Groups: map[GroupID]Group{}, Tokens: map[string]Token{},
-		History: map[GroupID][]History{},
+		History: map[GroupID][]HistoryEntry{},
 	}
 }
 

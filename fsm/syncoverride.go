@@ -1,9 +1,6 @@
 package fsm
 
-import (
-	"fmt"
-	"slices"
-)
+import "slices"
 
 func init() { register(sanitizeText, SyncOverridden{}) }
 
@@ -27,8 +24,7 @@ func (c SyncOverridden) apply(e transition) Result {
 		return done
 	}
 	if !g.Sync.Overridden {
-		text := fmt.Sprintf("synchronous_standby_names on %s was changed outside Matriarch", e.Name(g.LastHolder))
-		e.note(c.Group, History{Kind: "sync", Node: g.LastHolder, Epoch: c.Epoch, Text: text})
+		e.record(g, Event{Kind: EventSyncOverridden, Node: g.LastHolder})
 	}
 	e.distrustStandbys(&g)
 	g.Sync.Overridden = true

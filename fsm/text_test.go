@@ -176,7 +176,7 @@ func TestOrdinaryTextIsKept(t *testing.T) {
 	if !res.OK || !s.Cluster.Tuning.Scopes[OfGroup(0)].Equal(config) || s.Nodes["b"].Report.Doubts != "one\ntwo" {
 		t.Errorf("%+v, warnings %q", res, s.Nodes["b"].Report.Doubts)
 	}
-	text := s.History[0][len(s.History[0])-1].Text
+	text := s.History[0][len(s.History[0])-1].Detail
 	if !strings.Contains(text, "first; second") || !strings.HasSuffix(text, " remedy") || len(text) > 4096 {
 		t.Errorf("the history has %d bytes: %.100q", len(text), text)
 	}

@@ -1,7 +1,6 @@
 package fsm
 
 import (
-	"fmt"
 	"regexp"
 	"slices"
 	"time"
@@ -115,11 +114,7 @@ func (c UserPut) apply(e transition) Result {
 		u.Token = old.Token
 	}
 	e.Users = cloneWith(e.Users, u.Name, u)
-	text := fmt.Sprintf("user %s is %s", u.Name, u.Role)
-	if !u.Expires.IsZero() {
-		text += " until " + u.Expires.Format(time.RFC3339)
-	}
-	return e.noteUser(text + askedBy(c.By))
+	return e.recordForCluster(Event{Kind: EventUserSet, Subject: u.Name, Role: u.Role, Time: u.Expires, By: c.By})
 }
 
 func (c UserLogin) apply(e transition) Result {
@@ -133,7 +128,7 @@ func (c UserLogin) apply(e transition) Result {
 		if u.Token != nil && u.Token.ID == c.Token {
 			u.Key, u.Token = c.Key, nil
 			e.Users = cloneWith(e.Users, u.Name, u)
-			return e.noteUser(fmt.Sprintf("user %s logged in with a new key", u.Name))
+			return e.recordForCluster(Event{Kind: EventUserLoggedIn, Subject: u.Name})
 		}
 	}
 	return refuse("token %s was used or revoked: ask an admin to create another with 'matriarch user add'", c.Token)
@@ -147,13 +142,13 @@ func (c UserDrop) apply(e transition) Result {
 		return refuse("users cannot remove themselves: ask another admin, or root on a node")
 	}
 	e.Users = cloneWithout(e.Users, c.Name)
-	return e.noteUser(fmt.Sprintf("user %s removed%s", c.Name, askedBy(c.By)))
+	return e.recordForCluster(Event{Kind: EventUserRemoved, Subject: c.Name, By: c.By})
 }
 
-// noteUser tells the history of the first group, as users belong to none.
-func (e transition) noteUser(text string) Result {
+// recordForCluster adds an event that belongs to no group to the history of the first group.
+func (e transition) recordForCluster(event Event) Result {
 	if all := e.GroupIDs(); len(all) > 0 {
-		e.note(all[0], History{Kind: "user", Epoch: e.Groups[all[0]].Epoch, Text: text})
+		e.record(e.Groups[all[0]], event)
 	}
 	return done
 }
@@ -168,12 +163,12 @@ func (c Asked) apply(e transition) Result {
 	if n, ok := e.Nodes[c.Node]; ok && !n.Arbiter() {
 		id = n.Group
 	}
-	text := c.What + askedBy(c.By)
+	event := Event{Kind: EventRequest, Node: c.Node, Detail: c.What, By: c.By}
 	if past := e.History[id]; len(past) > 0 {
-		if last := past[len(past)-1]; last.Kind == c.Kind() && last.Node == c.Node && last.Text == text && e.at.Sub(last.At) < time.Minute {
+		if last := past[len(past)-1]; last.Event == event && e.at.Sub(last.At) < time.Minute {
 			return done
 		}
 	}
-	e.note(id, History{Kind: c.Kind(), Node: c.Node, Epoch: e.Groups[id].Epoch, Text: text})
+	e.record(e.Groups[id], event)
 	return done
 }

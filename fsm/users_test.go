@@ -53,7 +53,7 @@ func TestAskedOnce(t *testing.T) {
 	before := len(s.History[0])
 	s, _ = play(t, s, Asked{What: "a renewal of certificates", By: "ann"}, Asked{What: "a renewal of certificates", By: "ann"}, Asked{Node: "b", What: "restart", By: "ann"})
 	got := s.History[0][before:]
-	if len(got) != 2 || got[0].Text != "a renewal of certificates, asked for by ann" || got[1].Node != "b" {
+	if len(got) != 2 || got[0].Event != (Event{Kind: EventRequest, Detail: "a renewal of certificates", By: "ann"}) || got[1].Node != "b" {
 		t.Errorf("%+v", got)
 	}
 	next, _ := Apply(s, s.Index+1, mustEncode(t, Asked{Node: "b", What: "restart", By: "ann"}, epochZero.Add(time.Hour)))

@@ -179,7 +179,7 @@ func listGroupItems(g fsm.Group) (items []accessItem) {
 		}
 	}
 	if op := g.Planned; op != nil {
-		add(accessOperation, op.Kind, "scheduled for "+stamp(op.Due), "switchover", "--cancel")
+		add(accessOperation, string(op.Kind), "scheduled for "+stamp(op.Due), "switchover", "--cancel")
 	}
 	if r := g.Restore; r != nil {
 		add(accessOperation, "restore", "to "+stamp(r.To), "restore", "--abort")

@@ -81,7 +81,7 @@ func (p *program) backupCreate(c *cli.Context) error {
 				now = job{id: r.ID, node: r.Node}
 			}
 			if r := b.Last; r != nil {
-				last = job{r.ID, r.Node, r.Ended.Sub(r.At), r.Failed}
+				last = job{r.ID, r.Node, r.Ended.Sub(r.At), view.EndingText(r.Ending)}
 			}
 			return now, last
 		})
@@ -116,7 +116,7 @@ func testRepositories(c *cli.Context, cl cluster, groups []fsm.Group, index int)
 			now = job{id: r.ID, node: r.Node}
 		}
 		if r := b.Tested; r != nil {
-			last = job{r.ID, r.Node, r.Ended.Sub(r.At), r.Failed}
+			last = job{r.ID, r.Node, r.Ended.Sub(r.At), view.EndingText(r.Ending)}
 		}
 		return now, last
 	})
@@ -295,11 +295,11 @@ func (b backupsOf) render(w io.Writer) {
 	if b.Run != nil {
 		tty.Of(w).Linef("A backup is under way since %s, asked for by %s.", stamp(b.Run.At), b.Run.By)
 	}
-	if b.Last != nil && b.Last.Failed != "" {
-		tty.Of(w).Linef("The last one failed at %s: %s", stamp(b.Last.Ended), b.Last.Failed)
+	if b.Last != nil && !b.Last.Succeeded() {
+		tty.Of(w).Linef("The last one failed at %s: %s", stamp(b.Last.Ended), view.EndingText(b.Last.Ending))
 	}
-	if t := b.Tested; t != nil && t.Failed != "" {
-		tty.Of(w).Linef("The last restore test failed at %s: %s", stamp(t.Ended), t.Failed)
+	if t := b.Tested; t != nil && !t.Succeeded() {
+		tty.Of(w).Linef("The last restore test failed at %s: %s", stamp(t.Ended), t.Detail)
 	} else if t != nil {
 		tty.Of(w).Linef("The last restore test, at %s, passed in %s.", stamp(t.Ended), t.Ended.Sub(t.At).Round(time.Second))
 	}

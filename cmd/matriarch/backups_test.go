@@ -27,7 +27,7 @@ func backedUp() *fake {
 		}
 	})
 	f.group(1, func(g *fsm.Group) {
-		g.Backups.Last = &fsm.BackupResult{Ended: viewtest.Now.Add(-time.Hour), Failed: "no space left on device"}
+		g.Backups.Last = &fsm.BackupResult{Ended: viewtest.Now.Add(-time.Hour), Ending: fsm.EndingOf("no space left on device")}
 		g.Backups.Run = &fsm.BackupRun{ID: "k", Node: viewtest.Work2, By: "matriarch", At: viewtest.Now.Add(-time.Minute)}
 	})
 	return f
@@ -94,7 +94,7 @@ func TestBackupCreate(t *testing.T) {
 					g.Backups.Run, g.Backups.Last = nil, nil
 					if !tc.gone {
 						run := fsm.BackupRun{ID: b.ID, Node: g.Lease.Holder, At: viewtest.Now}
-						g.Backups.Last = &fsm.BackupResult{BackupRun: run, Ended: viewtest.Now.Add(2 * time.Minute), Failed: tc.failed}
+						g.Backups.Last = &fsm.BackupResult{BackupRun: run, Ended: viewtest.Now.Add(2 * time.Minute), Ending: fsm.EndingOf(tc.failed)}
 					}
 				})
 				return fsm.Result{OK: true}, nil

@@ -180,8 +180,9 @@ func TestFailover(t *testing.T) {
 }
 
 func TestFailoverGivenUp(t *testing.T) {
-	f := failing(func(st *view.Status, _ fsm.Operation, _ int) {
-		st.State.History[1] = append(st.State.History[1], fsm.History{Kind: "operation", Text: "failover to work1-1 asked for"}, fsm.History{Kind: "operation", Text: "given up: work1-1 lacks commits"})
+	f := failing(func(st *view.Status, op fsm.Operation, _ int) {
+		op.Ending = fsm.EndingOf("work1-1 lacks commits")
+		viewtest.ChangeGroup(st, 1, func(g *fsm.Group) { g.Op, g.LastOp = nil, &op })
 	})
 	got := invoke(t, f, "", "failover", "--group", "1", "--candidate", "work1-1", "--yes")
 	if got.code != 1 || !strings.Contains(got.err, "failover was given up: work1-1 lacks commits") {

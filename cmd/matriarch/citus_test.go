@@ -260,7 +260,7 @@ func TestRemoveTheLastNode(t *testing.T) {
 }
 
 func TestSwitchoverWaitsForMoves(t *testing.T) {
-	f := switching(func(op *fsm.Operation) { op.Done = true })
+	f := switching(func(op *fsm.Operation) { op.Outcome = fsm.Succeeded })
 	if got := invoke(t, f, "", "switchover", "--group", "1", "--yes", "--wait-moves", "10m"); got.code != 0 || f.got[0].(fsm.OperationPut).Operation.WaitMoves.String() != "10m0s" {
 		t.Errorf("%+v", got)
 	}

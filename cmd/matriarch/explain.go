@@ -49,19 +49,19 @@ func (p *program) explainVerb() *cli.Command {
 
 // explanation is why something is as it is.
 type explanation struct {
-	Subject   string           `json:"subject"`
-	Answer    string           `json:"answer"`
-	IfLost    string           `json:"if_lost,omitempty"` // what would follow if the group's primary failed now
-	Rule      string           `json:"rule"`
-	Name      string           `json:"name"`
-	Reason    string           `json:"reason"`
-	Without   string           `json:"without,omitempty"` // settings that its PostgreSQL did not start with
-	Since     time.Time        `json:"since,omitzero"`
-	Decisions []agent.Decision `json:"decisions,omitempty"` // oldest first
-	History   []fsm.History    `json:"history,omitempty"`   // of a group, oldest first
-	Lease     *fsm.Lease       `json:"lease,omitempty"`
-	Sync      *fsm.Sync        `json:"sync,omitempty"`
-	Findings  []view.Trouble   `json:"findings,omitempty"` // of a group
+	Subject   string              `json:"subject"`
+	Answer    string              `json:"answer"`
+	IfLost    string              `json:"if_lost,omitempty"` // what would follow if the group's primary failed now
+	Rule      string              `json:"rule"`
+	Name      string              `json:"name"`
+	Reason    string              `json:"reason"`
+	Without   string              `json:"without,omitempty"` // settings that its PostgreSQL did not start with
+	Since     time.Time           `json:"since,omitzero"`
+	Decisions []agent.Decision    `json:"decisions,omitempty"` // oldest first
+	History   []view.HistoryEntry `json:"history,omitempty"`   // of a group, oldest first
+	Lease     *fsm.Lease          `json:"lease,omitempty"`
+	Sync      *fsm.Sync           `json:"sync,omitempty"`
+	Findings  []view.Trouble      `json:"findings,omitempty"` // of a group
 }
 
 func explainNode(c *cli.Context, cl cluster, st view.Status, name string) error {
@@ -117,7 +117,7 @@ func explainGroup(c *cli.Context, st view.Status) error {
 
 // groupExplanation is what the leader does about a group.
 func groupExplanation(st view.Status, f view.Cluster, v view.Group) explanation {
-	g, past := st.State.Groups[v.ID], st.State.History[v.ID]
+	g, past := st.State.Groups[v.ID], view.History(st.State, v.ID)
 	plan, ok := st.Plans[g.ID]
 	if !ok {
 		plan = leader.Decision{Rule: "-", Name: "unknown", Reason: "no Raft leader answered, and only the leader decides about groups"}
@@ -183,6 +183,6 @@ func renderReasons(w tty.Stream, e explanation) {
 		return
 	}
 	for _, l := range earlier {
-		w.Item(tty.Plain, stamp(l.At)+"  ", view.EventName(l.Kind)+": "+localTimes(l.Text))
+		w.Item(tty.Plain, stamp(l.At)+"  ", l.Kind+": "+localTimes(l.Text))
 	}
 }

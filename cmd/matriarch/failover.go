@@ -206,8 +206,8 @@ func follow(ctx context.Context, cl cluster, before fsm.Group, op string, wait t
 			return false, fmt.Errorf("failover: group %d is gone", before.ID)
 		case before.Epoch.Less(g.Epoch):
 			return g.Opened(), nil
-		case g.Op == nil || g.Op.ID != op:
-			return droppedOp(s, before.ID)
+		case g.LastOp != nil && g.LastOp.ID == op:
+			return false, fmt.Errorf("failover was given up: %s", view.EndingText(g.LastOp.Ending))
 		}
 		return false, nil
 	})
@@ -219,20 +219,6 @@ func follow(ctx context.Context, cl cluster, before fsm.Group, op string, wait t
 		return nil, fmt.Errorf("failover: not finished, and still asked for: %s: watch it with 'matriarch list --watch'", reason)
 	}
 	return s, err
-}
-
-// droppedOp tells a given-up operation from one that this node has not heard of yet.
-func droppedOp(s *fsm.State, g fsm.GroupID) (bool, error) {
-	for _, h := range slices.Backward(s.History[g]) {
-		if h.Kind != "operation" {
-			continue
-		}
-		if why, ok := strings.CutPrefix(h.Text, "given up: "); ok {
-			return false, fmt.Errorf("failover was given up: %s", why)
-		}
-		return false, nil
-	}
-	return false, nil
 }
 
 func reportFailover(c *cli.Context, before fsm.Group, s *fsm.State, took time.Duration) error {

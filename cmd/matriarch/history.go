@@ -89,8 +89,8 @@ type historyLine struct {
 	index    uint64
 }
 
-func lineOf(h fsm.History) historyLine {
-	l := historyLine{At: h.At, Kind: h.Kind, Timeline: h.Timeline, Text: h.Text, index: h.Index}
+func lineOf(h view.HistoryEntry) historyLine {
+	l := historyLine{At: h.At, Kind: h.Label, Timeline: h.Timeline, Text: h.Text, index: h.Index}
 	if !h.Epoch.IsZero() {
 		l.Epoch = h.Epoch.String()
 	}
@@ -103,7 +103,7 @@ func lineOf(h fsm.History) historyLine {
 func historyOf(s *fsm.State, groups []view.Group) []historyLine {
 	out := []historyLine{}
 	for _, g := range groups {
-		for _, h := range s.History[g.ID] {
+		for _, h := range view.History(s, g.ID) {
 			l := lineOf(h)
 			l.Group = g.ID
 			if h.Node != "" {
@@ -119,7 +119,7 @@ func historyOf(s *fsm.State, groups []view.Group) []historyLine {
 var eventColumns = tty.Columns[historyLine]{
 	{Header: "Time", Cell: func(l historyLine) string { return stamp(l.At) }},
 	{Header: "Group", Right: true, Cell: func(l historyLine) string { return fmt.Sprint(l.Group) }},
-	{Header: "Event", Cell: func(l historyLine) string { return view.EventName(l.Kind) }},
+	{Header: "Event", Cell: func(l historyLine) string { return l.Kind }},
 	{Header: "Node", From: 200, Cell: func(l historyLine) string { return l.Node }},
 	{Header: "Epoch", From: 120, Cell: func(l historyLine) string { return l.Epoch }},
 	{Header: "TL", From: 120, Right: true, Cell: func(l historyLine) string { return timelineText(l.Timeline) }},
@@ -130,7 +130,7 @@ var eventColumns = tty.Columns[historyLine]{
 var changeColumns = tty.Columns[view.Change]{
 	{Header: "Time", Cell: func(c view.Change) string { return stamp(c.At) }},
 	{Header: "Group", Right: true, Cell: func(c view.Change) string { return fmt.Sprint(c.Group) }},
-	{Header: "Kind", Cell: func(c view.Change) string { return c.Kind }},
+	{Header: "Kind", Cell: func(c view.Change) string { return string(c.Kind) }},
 	{Header: "Primary", Cell: func(c view.Change) string { return strings.TrimPrefix(c.From+" -> "+cmp.Or(c.To, "?"), " -> ") }},
 	{Header: "No writes", Right: true, Cell: gapText},
 	{Header: "By", From: 120, Cell: func(c view.Change) string { return c.By }},

@@ -33,7 +33,7 @@ func switching(end func(op *fsm.Operation)) *fake {
 
 func TestSwitchover(t *testing.T) {
 	f := switching(func(op *fsm.Operation) {
-		op.Done, op.Outcome, op.PausedMS = true, "switched over group 1: work1-2 -> work1-1, writes paused 142 ms", 142
+		op.Outcome, op.Detail, op.PausedMS = fsm.Succeeded, "switched over group 1: work1-2 -> work1-1, writes paused 142 ms", 142
 		op.Steps = []fsm.Step{{Phase: "check", Took: 41}, {Phase: "pause", Took: 6}, {Phase: "demote", Took: 61}, {Phase: "promote", Took: 60}, {Phase: "resume", Took: 15}}
 	})
 	got := invoke(t, f, "yes\n", "switchover", "--group", "1", "--candidate", "work1-1")
@@ -100,7 +100,7 @@ func TestSwitchoverIsNotAskedForTwice(t *testing.T) {
 		{"an extra word", []string{"--group", "1", "now"}, "", 2, "now", false},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
-			f := switching(func(op *fsm.Operation) { op.Done = true })
+			f := switching(func(op *fsm.Operation) { op.Outcome = fsm.Succeeded })
 			got := invoke(t, f, tc.in, append([]string{"switchover"}, tc.args...)...)
 			if got.code != tc.code || !strings.Contains(got.err, tc.want) || (len(f.got) > 0) != tc.put {
 				t.Errorf("%+v, %d requests", got, len(f.got))
@@ -110,7 +110,7 @@ func TestSwitchoverIsNotAskedForTwice(t *testing.T) {
 }
 
 func TestSwitchoverGivenUp(t *testing.T) {
-	f := switching(func(op *fsm.Operation) { op.Outcome = "work1-1: its agent is silent" })
+	f := switching(func(op *fsm.Operation) { op.Ending = fsm.EndingOf("work1-1: its agent is silent") })
 	got := invoke(t, f, "", "switchover", "--group", "1", "--yes")
 	if got.code != 1 || !strings.Contains(got.err, "given up: work1-1: its agent is silent") {
 		t.Errorf("%+v", got)
@@ -169,7 +169,7 @@ func TestRestartOrder(t *testing.T) {
 		{"what is older", []string{"--all", "--older-than", "15.18"}, []string{"coord-2"}, nil},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
-			f := switching(func(op *fsm.Operation) { op.Done, op.Outcome = true, "restarted" })
+			f := switching(func(op *fsm.Operation) { op.Outcome, op.Detail = fsm.Succeeded, "restarted" })
 			f.node(viewtest.Coord3, func(n *fsm.Node) { n.Report.Pending = true })
 			for _, id := range f.st.State.NodeIDs() {
 				f.node(id, func(n *fsm.Node) { n.Report.PGVersion = 150018 })
@@ -189,7 +189,7 @@ func TestRestartOrder(t *testing.T) {
 	for _, args := range [][]string{{"--group", "0"}, {"--group", "0", "--pending"}} {
 		var f *fake
 		f = switching(func(op *fsm.Operation) {
-			op.Done, op.Outcome = true, "restarted"
+			op.Outcome, op.Detail = fsm.Succeeded, "restarted"
 			if len(f.restarted) > 0 {
 				t.Errorf("%v: before the primary %v restarted", args, f.restarted)
 			}
@@ -213,7 +213,7 @@ func TestRestartOrder(t *testing.T) {
 // A standby that streams may not have replayed the lower limits yet, and would start with the former ones.
 func TestStandbysRestartWithTheLowerLimits(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		f := switching(func(op *fsm.Operation) { op.Done, op.Outcome = true, "restarted" })
+		f := switching(func(op *fsm.Operation) { op.Outcome, op.Detail = fsm.Succeeded, "restarted" })
 		f.node(viewtest.Coord1, func(n *fsm.Node) { n.Report.Pending, n.Report.LowersLimits = true, true })
 		f.group(0, func(g *fsm.Group) { g.Grants = []fsm.Grant{{Epoch: g.Epoch, Timeline: 9, Fork: 5000}} })
 		f.node(viewtest.Coord2, func(n *fsm.Node) { n.Report.Replay, n.Report.Delay = 100, "1h" })
@@ -233,7 +233,7 @@ func TestStandbysRestartWithTheLowerLimits(t *testing.T) {
 // TestNoRestartWithoutStart: nothing stops when one of the servers would not start again.
 func TestNoRestartWithoutStart(t *testing.T) {
 	for _, id := range []fsm.NodeID{viewtest.Work1, viewtest.Work2} {
-		f := switching(func(op *fsm.Operation) { op.Done = true })
+		f := switching(func(op *fsm.Operation) { op.Outcome = fsm.Succeeded })
 		self := *f.nodes[viewtest.Work1].Self
 		self.Report.NoStart = "a library is missing: install it"
 		f.nodes[id] = view.Status{Self: &self}
@@ -245,7 +245,7 @@ func TestNoRestartWithoutStart(t *testing.T) {
 
 // TestRestartOfWhatDoesNotStart: the next standby runs on, and the message says why.
 func TestRestartOfWhatDoesNotStart(t *testing.T) {
-	f := switching(func(op *fsm.Operation) { op.Done = true })
+	f := switching(func(op *fsm.Operation) { op.Outcome = fsm.Succeeded })
 	f.began = func(n fsm.Node) {
 		f.node(n.ID, func(n *fsm.Node) {
 			n.Report.State, n.Report.Fails, n.Report.Why = "stopped", true, "could not map memory"
@@ -259,7 +259,7 @@ func TestRestartOfWhatDoesNotStart(t *testing.T) {
 
 // TestRestartEndsWithFormerValues: what one server did not start with no other is restarted for, unless a person names it, or insists.
 func TestRestartEndsWithFormerValues(t *testing.T) {
-	f := switching(func(op *fsm.Operation) { op.Done = true })
+	f := switching(func(op *fsm.Operation) { op.Outcome = fsm.Succeeded })
 	f.began = func(n fsm.Node) {
 		f.node(n.ID, func(n *fsm.Node) { n.Report.Without = "PostgreSQL did not start with huge_pages" })
 	}
@@ -277,7 +277,7 @@ func TestRestartEndsWithFormerValues(t *testing.T) {
 
 // TestTheLastServerThatRuns is not stopped where another does not start.
 func TestTheLastServerThatRuns(t *testing.T) {
-	f := switching(func(op *fsm.Operation) { op.Done = true })
+	f := switching(func(op *fsm.Operation) { op.Outcome = fsm.Succeeded })
 	f.node(viewtest.Work1, func(n *fsm.Node) { n.Report.State, n.Report.Fails, n.Report.Why = "stopped", true, "no such group" })
 	if got := invoke(t, f, "", "restart", "--yes", "--node", "work1-2"); got.code != 1 || !strings.Contains(got.err, "work1-1 does not start (no such group)") || len(f.got) > 0 {
 		t.Errorf("%+v", got)
@@ -298,7 +298,7 @@ func TestRestartAllOrNothing(t *testing.T) {
 		{"a group without a primary", func(g *fsm.Group) { g.Lease = fsm.Lease{} }, []string{"--group", "1"}, "explain --group 1"},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
-			f := switching(func(op *fsm.Operation) { op.Done = true })
+			f := switching(func(op *fsm.Operation) { op.Outcome = fsm.Succeeded })
 			g := f.st.State.Groups[1]
 			tc.edit(&g)
 			f.st.State.Groups[1] = g

@@ -109,7 +109,7 @@ func restoring(c *cli.Context, st view.Status, now time.Time) (r fsm.RestoreBegi
 func abortRestore(c *cli.Context, cl cluster, s *fsm.State) error {
 	for _, id := range s.GroupIDs() {
 		if r := s.Groups[id].Restore; r != nil && (!c.IsSet("group") || int(id) == c.Int("group")) {
-			return carryOut(c, cl, fsm.RestoreMove{Group: id, ID: r.ID, Failed: "given up by " + operator()}, "%s", s.AfterAbort(r.ID))
+			return carryOut(c, cl, fsm.RestoreMove{Group: id, ID: r.ID, Failed: "given up by " + operator()}, "%s", view.EndingText(fsm.Ending{Cause: s.AfterAbort(r.ID)}))
 		}
 	}
 	return errors.New("restore: none is under way")
@@ -183,8 +183,8 @@ func awaitRestore(c *cli.Context, cl cluster, plan []fsm.RestorePart) (to time.T
 		for _, part := range plan {
 			g, text := st.State.Groups[part.Group], ""
 			switch last := g.LastRestore; {
-			case last != nil && last.ID == part.ID && last.Failed != "":
-				return false, errors.New(last.Failed)
+			case last != nil && last.ID == part.ID && !last.Succeeded():
+				return false, errors.New(last.Detail)
 			case last != nil && last.ID == part.ID && g.Opened():
 				open, to = open+1, last.To
 			case last != nil && last.ID == part.ID:

@@ -135,7 +135,7 @@ func (p *program) formationFiles(st view.Status, files map[string]string) {
 	f := view.NewCluster(st)
 	files["formation/formation.json"] = indented(f)
 	files["formation/state.json"] = indented(st.State)
-	files["formation/history.json"] = indented(st.State.History)
+	files["formation/history.json"] = indented(historyOf(st.State, view.NewCluster(st).Groups))
 	var list bytes.Buffer
 	renderList(&list, f)
 	files["formation/list.txt"] = list.String()

@@ -116,7 +116,7 @@ func handOverText(st view.Status, g fsm.Group, to fsm.NodeID) string {
 }
 
 // pauseText says what clients notice of a switchover or of a primary's restart. The group's last one is the best guess.
-func pauseText(s *fsm.State, g fsm.Group, kind string, force bool) string {
+func pauseText(s *fsm.State, g fsm.Group, kind fsm.OperationKind, force bool) string {
 	text := "Clients usually wait less than 1 s"
 	if kind == fsm.Restart {
 		text = "Clients wait while a primary restarts, usually about 1 s"
@@ -127,7 +127,7 @@ func pauseText(s *fsm.State, g fsm.Group, kind string, force bool) string {
 			ms = c.GapMS
 		}
 	}
-	if last := g.LastOp; last != nil && last.Kind == kind && last.Done {
+	if last := g.LastOp; last != nil && last.Kind == kind && last.Succeeded() {
 		ms = max(ms, last.PausedMS)
 	}
 	if ms > 0 {
@@ -277,16 +277,16 @@ func (p *program) operate(c *cli.Context, cl cluster, g fsm.Group, op fsm.Operat
 	switch {
 	case err != nil:
 		return fmt.Errorf("%s: %w", c.Command.Name, err)
-	case !last.Done && last.Forward():
-		return fmt.Errorf("%s of group %d was given up: %s. The primary had been told to stop, so clients may have had errors: see 'matriarch status'", op.Kind, g.ID, last.Outcome)
-	case !last.Done:
-		return fmt.Errorf("%s of group %d was given up: %s", op.Kind, g.ID, last.Outcome)
+	case !last.Succeeded() && last.Forward():
+		return fmt.Errorf("%s of group %d was given up: %s. The primary had been told to stop, so clients may have had errors: see 'matriarch status'", op.Kind, g.ID, view.EndingText(last.Ending))
+	case !last.Succeeded():
+		return fmt.Errorf("%s of group %d was given up: %s", op.Kind, g.ID, view.EndingText(last.Ending))
 	}
-	return emit(c, last, func(w io.Writer) { fmt.Fprintln(w, last.Outcome) })
+	return emit(c, last, func(w io.Writer) { fmt.Fprintln(w, view.EndingText(last.Ending)) })
 }
 
 // followOperation prints each phase that is over, with its time, until the operation is.
-func followOperation(ctx context.Context, cl cluster, id fsm.GroupID, kind, op string, w io.Writer, wait time.Duration) (fsm.Operation, error) {
+func followOperation(ctx context.Context, cl cluster, id fsm.GroupID, kind fsm.OperationKind, op string, w io.Writer, wait time.Duration) (fsm.Operation, error) {
 	ctx, cancel := context.WithTimeout(ctx, wait)
 	defer cancel()
 	var last fsm.Operation

@@ -73,11 +73,18 @@ func eventful() *fake {
 		n.Report.Copied, n.Report.ToCopy, n.Report.Rate, n.Report.Left = 37<<30, 100<<30, 215<<20, 5*time.Minute
 	})
 	f.st.State.History[1] = append(f.st.State.History[1],
-		fsm.History{
-			Index: 12, At: at, Kind: "opened", Node: viewtest.Work2, Epoch: viewtest.Epoch, Timeline: 2, Text: "work1-2 is open",
-			Timing: &fsm.Timing{Steps: []fsm.Moment{{Kind: "silent"}, {Kind: "granted", MS: 1065}, {Kind: "opened", MS: 1840}}},
+		fsm.HistoryEntry{
+			Index: 12, At: at, Epoch: viewtest.Epoch,
+			Event: fsm.Event{Kind: fsm.EventOpened, Node: viewtest.Work2, Timeline: 2, Cause: fsm.CauseFirstCommit},
+			Timing: &fsm.Timing{Steps: []fsm.TimedEvent{
+				{Event: fsm.Event{Kind: fsm.EventLastKeepalive}},
+				{Event: fsm.Event{Kind: fsm.EventGranted}, MS: 1065},
+				{Event: fsm.Event{Kind: fsm.EventOpened}, MS: 1840},
+			}},
 		},
-		fsm.History{Index: 13, At: at, Kind: "operation", Text: "switchover planned for 2026-03-02T02:00:00Z by anna"})
+		fsm.HistoryEntry{Index: 13, At: at, Event: fsm.Event{
+			Kind: fsm.EventOperationPlanned, Operation: fsm.Switchover, By: "anna", Time: time.Date(2026, 3, 2, 2, 0, 0, 0, time.UTC),
+		}})
 	f.citus = func(fsm.NodeID, admin.CitusRequest) ([]admin.CitusAnswer, error) {
 		row := citus.NodeRow{NodeID: 2, Group: 1, Role: "primary", Addr: "10.0.0.4:5432", Active: true}
 		return []admin.CitusAnswer{{Status: &citus.DatabaseStatus{
@@ -216,7 +223,9 @@ func TestPrompts(t *testing.T) {
 		"failover -g 1", "failover -g 0 --candidate coord-3 --accept-data-loss",
 	} {
 		f := newFake()
-		f.group(1, func(g *fsm.Group) { g.LastOp = &fsm.Operation{Kind: fsm.Switchover, Done: true, PausedMS: 150} })
+		f.group(1, func(g *fsm.Group) {
+			g.LastOp = &fsm.Operation{Kind: fsm.Switchover, Ending: fsm.EndingOf(""), PausedMS: 150}
+		})
 		fmt.Fprintf(&all, "$ matriarch %s\n%s\n", args, onTerminal(t, f, 80, strings.Fields(args)...))
 		if len(f.got)+len(f.restarted) > 0 {
 			t.Errorf("%s went on without an answer", args)

@@ -24,7 +24,7 @@ func BackupsDue(s *fsm.State, now time.Time) (out []fsm.Command) {
 		g := s.Groups[id]
 		switch run := g.Backups.Run; {
 		case run != nil && (g.Lease.Holder != run.Node || g.Lease.Epoch != run.Epoch):
-			out = append(out, fsm.BackupOver{Group: id, ID: run.ID, Failed: fsm.BackupInterrupted})
+			out = append(out, fsm.BackupOver{Group: id, ID: run.ID, Interrupted: true})
 		case run != nil && b.Tool == "":
 			out = append(out, fsm.BackupOver{Group: id, ID: run.ID, Failed: "the setting backup is off"})
 		case run != nil || b.Tool == "" || !g.Opened() || g.Op != nil || g.Maintenance != nil || g.Restore != nil:
@@ -55,7 +55,7 @@ func RestoreTestsDue(s *fsm.State, now time.Time, silent func(fsm.NodeID) bool) 
 			begin.Repo, begin.First = unprovedRepository(g, now)
 		}
 		scheduled := set.Test != 0 &&
-			(last == nil || now.Sub(last.At) >= set.Test || last.Failed != "" && now.Sub(last.Ended) >= dayBetween)
+			(last == nil || now.Sub(last.At) >= set.Test || !last.Succeeded() && now.Sub(last.Ended) >= dayBetween)
 		if _, hasBackup := g.BackupToTest(0); begin.First || scheduled && hasBackup {
 			out = append(out, begin)
 		}
@@ -76,7 +76,7 @@ func unprovedRepository(g fsm.Group, now time.Time) (id int, ok bool) {
 // hasNewEmptyRepository reports whether a repository without backups has appeared since a time.
 func hasNewEmptyRepository(g fsm.Group, since time.Time) bool {
 	return slices.ContainsFunc(g.Backups.Repositories, func(r fsm.Repository) bool {
-		return r.Problem() == "" && r.Since.After(since) && len(fsm.BackupsIn(g.Backups.Kept, r.ID)) == 0
+		return r.IsUsable() && r.Since.After(since) && len(fsm.BackupsIn(g.Backups.Kept, r.ID)) == 0
 	})
 }
 
@@ -89,7 +89,7 @@ func due(b fsm.Backups, g fsm.Group, now time.Time) bool {
 	if last != nil && hasNewEmptyRepository(g, last.Ended) {
 		return true
 	}
-	if last != nil && last.Failed != "" && now.Sub(last.Ended) < backupAgain {
+	if last != nil && !last.Succeeded() && now.Sub(last.Ended) < backupAgain {
 		return false
 	}
 	var began time.Time
@@ -98,7 +98,7 @@ func due(b fsm.Backups, g fsm.Group, now time.Time) bool {
 	}
 	// A run that stored a backup or found bad pages is not repeated before the next time of day. Frequent repeats would
 	// fill the repository, or expire the older backups in a repository that works.
-	if last != nil && (last.Failed == "" || last.Stored || last.ChecksumErrors) && last.At.After(began) {
+	if last != nil && (last.Succeeded() || last.Stored || last.ChecksumErrors) && last.At.After(began) {
 		began = last.At
 	}
 	if began.IsZero() {

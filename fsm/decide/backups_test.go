@@ -26,8 +26,12 @@ func copies(all ...string) (out []fsm.Backup) {
 }
 
 // over is how the newest one went.
+var interrupted = &fsm.BackupResult{
+	BackupRun: fsm.BackupRun{At: at("4 01:30")}, Ended: at("4 01:40"), Ending: fsm.Ending{Outcome: fsm.Interrupted},
+}
+
 func over(began, end, failed string) *fsm.BackupResult {
-	return &fsm.BackupResult{BackupRun: fsm.BackupRun{At: at(began)}, Ended: at(end), Failed: failed}
+	return &fsm.BackupResult{BackupRun: fsm.BackupRun{At: at(began)}, Ended: at(end), Ending: fsm.EndingOf(failed)}
 }
 
 func TestBackupsDue(t *testing.T) {
@@ -57,8 +61,8 @@ func TestBackupsDue(t *testing.T) {
 		{name: "not a day earlier", at: "01:30", now: "9 01:30", have: fsm.GroupBackups{Kept: copies("3 01:30 full", "8 01:30")}, want: "changes"},
 		{name: "the last one failed just now", at: "01:30", now: "4 01:50", have: fsm.GroupBackups{Kept: copies("3 01:30 full"), Last: over("4 01:30", "4 01:40", "why")}},
 		{name: "a while ago", at: "01:30", now: "4 01:55", have: fsm.GroupBackups{Kept: copies("3 01:30 full"), Last: over("4 01:30", "4 01:40", "why")}, want: "changes"},
-		{name: "interrupted just now", now: "4 01:40", have: fsm.GroupBackups{Last: over("4 01:30", "4 01:40", fsm.BackupInterrupted)}},
-		{name: "interrupted a minute ago", at: fsm.Never, now: "4 01:41", have: fsm.GroupBackups{Kept: copies("3 01:30 full"), Last: over("4 01:30", "4 01:40", fsm.BackupInterrupted)}, want: "changes"},
+		{name: "interrupted just now", now: "4 01:40", have: fsm.GroupBackups{Last: interrupted}},
+		{name: "interrupted a minute ago", at: fsm.Never, now: "4 01:41", have: fsm.GroupBackups{Kept: copies("3 01:30 full"), Last: interrupted}, want: "changes"},
 		{name: "the first failed", now: "4 01:55", have: fsm.GroupBackups{Last: over("4 01:30", "4 01:40", "why")}, want: "full"},
 		{name: "done, but the tool does not tell what there is", at: "01:30", now: "4 02:30", have: fsm.GroupBackups{Kept: copies("3 01:30 full"), Last: over("4 01:30", "4 01:40", "")}},
 		{name: "what there is cannot be used", at: "01:30", now: "4 02:30", have: fsm.GroupBackups{Kept: copies("3 01:30 full")}, edit: func(g *fsm.Group) { g.Archived.Gap = 1 }, want: "full"},
@@ -66,8 +70,8 @@ func TestBackupsDue(t *testing.T) {
 		{name: "planned work", now: "3 12:00", edit: func(g *fsm.Group) { g.Op = &fsm.Operation{} }},
 		{name: "maintenance", now: "3 12:00", edit: func(g *fsm.Group) { g.Maintenance = &fsm.Maintenance{} }},
 		{name: "one is under way", now: "3 12:00", have: fsm.GroupBackups{Run: running}},
-		{name: "its primary is none any more", now: "3 12:00", have: fsm.GroupBackups{Run: running}, edit: openB, want: fsm.BackupInterrupted},
-		{name: "its primary was restarted", now: "3 12:00", have: fsm.GroupBackups{Run: &fsm.BackupRun{ID: "k", Node: "a"}}, want: fsm.BackupInterrupted},
+		{name: "its primary is none any more", now: "3 12:00", have: fsm.GroupBackups{Run: running}, edit: openB, want: "interrupted"},
+		{name: "its primary was restarted", now: "3 12:00", have: fsm.GroupBackups{Run: &fsm.BackupRun{ID: "k", Node: "a"}}, want: "interrupted"},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			s := world(func(g *fsm.Group) {
@@ -83,7 +87,7 @@ func TestBackupsDue(t *testing.T) {
 				case fsm.BackupBegin:
 					got += map[bool]string{true: "full", false: "changes"}[c.Full]
 				case fsm.BackupOver:
-					got += c.Failed
+					got += map[bool]string{true: "interrupted", false: c.Failed}[c.Interrupted]
 				}
 			}
 			if tc.want == "" && got != "" || !strings.HasPrefix(got, tc.want) {
@@ -100,7 +104,7 @@ func TestBackupsDue(t *testing.T) {
 func TestRestoreTestsDue(t *testing.T) {
 	const week = 7 * 24 * time.Hour
 	tested := func(began, failed string) fsm.GroupBackups {
-		return fsm.GroupBackups{Kept: copies("3 01:30 full"), Tested: &fsm.RestoreTest{At: at(began), Ended: at(began), Failed: failed}}
+		return fsm.GroupBackups{Kept: copies("3 01:30 full"), Tested: &fsm.RestoreTest{At: at(began), Ended: at(began), Ending: fsm.EndingOf(failed)}}
 	}
 	running := fsm.GroupBackups{Kept: copies("3 01:30 full"), Testing: &fsm.RestoreTest{ID: "k", Node: "b"}}
 	for _, tc := range []struct {

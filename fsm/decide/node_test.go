@@ -547,7 +547,9 @@ func TestRulesAreDocumented(t *testing.T) {
 
 // TestLinks: after every change of primary there is another number, and during a switchover's pause there is none.
 func TestLinks(t *testing.T) {
-	op := func(kind, phase string) *fsm.Operation { return &fsm.Operation{Kind: kind, Phase: phase} }
+	op := func(kind fsm.OperationKind, phase string) *fsm.Operation {
+		return &fsm.Operation{Kind: kind, Phase: phase}
+	}
 	links := func(confirmed uint64, op *fsm.Operation) uint64 {
 		s := world(func(g *fsm.Group) { g.Sync.Confirmed, g.Op = ep(confirmed), op })
 		s.Groups[1] = fsm.Group{Sync: fsm.Sync{Confirmed: ep(12)}}

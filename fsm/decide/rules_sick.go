@@ -101,8 +101,8 @@ func (f GroupFacts) stayText() string {
 		return why
 	case f.pausing():
 		return "a switchover of another group is under way"
-	case f.Group.LastOp != nil && f.Group.LastOp.Sick && !f.Group.LastOp.Done:
-		return "the switchover was refused: " + f.Group.LastOp.Outcome
+	case f.Group.LastOp != nil && f.Group.LastOp.Sick && !f.Group.LastOp.Succeeded():
+		return "the switchover was refused: " + orElse(f.Group.LastOp.Detail, string(f.Group.LastOp.Cause))
 	}
 	return "a switchover was tried already"
 }

@@ -191,9 +191,10 @@ func TestFailoverInsists(t *testing.T) {
 		t.Fatal(err)
 	}
 	for name, tc := range map[string]struct {
-		kind, phase string
-		free        bool
-		want        string // the operation afterwards
+		kind  fsm.OperationKind
+		phase string
+		free  bool
+		want  string // the operation afterwards
 	}{
 		"a restart whose host died":            {fsm.Restart, fsm.Promote, true, "new"},
 		"a switchover whose candidate died":    {fsm.Switchover, fsm.Promote, true, "new"},

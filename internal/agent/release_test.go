@@ -12,7 +12,7 @@ import (
 // An immediate shutdown empties the unlogged tables, so a restart avoids it while the checkpoint is being written.
 func TestSlowShutdownBecomesImmediate(t *testing.T) {
 	for _, tc := range []struct {
-		kind          string
+		kind          fsm.OperationKind
 		checkpointing bool
 		wantSecond    string
 	}{

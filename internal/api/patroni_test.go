@@ -26,7 +26,7 @@ func on(id fsm.NodeID, change func(*view.Status)) func(*writer) {
 	}
 }
 
-func planned(kind string) func(*writer) {
+func planned(kind fsm.OperationKind) func(*writer) {
 	return func(w *writer) {
 		group(&w.st, 0, func(g *fsm.Group) {
 			g.Planned = &fsm.Operation{ID: "p", Kind: kind, To: viewtest.Coord2, Due: viewtest.Now}
@@ -238,7 +238,7 @@ func TestConfigOfPatroni(t *testing.T) {
 
 // TestPlannedWorkIsShown: check_patroni and its like look for these keys.
 func TestPlannedWorkIsShown(t *testing.T) {
-	with := func(kind string) view.Status {
+	with := func(kind fsm.OperationKind) view.Status {
 		w := &writer{st: viewtest.Status(viewtest.Coord1)}
 		planned(kind)(w)
 		w.st.Self.Postgres.Replay.Paused = true

@@ -49,7 +49,7 @@ type change struct {
 }
 
 // handOver gives the group another primary.
-func (s *Server) handOver(ctx context.Context, kind string, r request) (answer, error) {
+func (s *Server) handOver(ctx context.Context, kind fsm.OperationKind, r request) (answer, error) {
 	var c change
 	if err := r.needed(&c); err != nil {
 		return answer{}, err
@@ -85,7 +85,7 @@ func (s *Server) handOver(ctx context.Context, kind string, r request) (answer, 
 	go func() { warning <- s.unloggedWarningLine(ctx) }()
 	op := operation(kind, r.by)
 	op.To, op.Force = to.ID, c.Force
-	if op.Due, err = due(c.ScheduledAt, kind, op.At); err != nil {
+	if op.Due, err = due(c.ScheduledAt, string(kind), op.At); err != nil {
 		return answer{}, err
 	}
 	if _, err := s.submit(ctx, fsm.OperationPut{Group: g.ID, Operation: op}, http.StatusPreconditionFailed); err != nil {
@@ -94,7 +94,7 @@ func (s *Server) handOver(ctx context.Context, kind string, r request) (answer, 
 	if !op.Due.IsZero() {
 		return answer{http.StatusAccepted, "Switchover scheduled" + <-warning}, nil
 	}
-	title := strings.ToUpper(kind[:1]) + kind[1:]
+	title := strings.ToUpper(string(kind[:1])) + string(kind[1:])
 	now, why, ok := s.follow(ctx, g, op.ID, handOverLimit)
 	primary := st.State.Name(now.Lease.Holder)
 	switch {
@@ -106,7 +106,7 @@ func (s *Server) handOver(ctx context.Context, kind string, r request) (answer, 
 		text := fmt.Sprintf("%sed over to %q instead of %q", strings.TrimSuffix(title, "over"), primary, c.Candidate)
 		return answer{http.StatusOK, text + <-warning}, nil
 	}
-	text := fmt.Sprintf("Successfully %sed over to %q", strings.TrimSuffix(kind, "over"), primary)
+	text := fmt.Sprintf("Successfully %sed over to %q", strings.TrimSuffix(string(kind), "over"), primary)
 	return answer{http.StatusOK, text + <-warning}, nil
 }
 
@@ -125,7 +125,7 @@ func (s *Server) unloggedWarningLine(ctx context.Context) string {
 	return "\nWarning: A change of primary empties these unlogged tables: " + admin.JoinUnloggedTables(tables) + "."
 }
 
-func operation(kind, by string) fsm.Operation {
+func operation(kind fsm.OperationKind, by string) fsm.Operation {
 	return fsm.Operation{ID: uuid.NewString(), Kind: kind, By: by, At: time.Now().UTC().Truncate(time.Millisecond)}
 }
 
@@ -137,8 +137,8 @@ func (s *Server) follow(ctx context.Context, before fsm.Group, op string, limit 
 		now = s.cfg.Source.Status(ctx).State.Groups[before.ID]
 		return over(before, now, op), nil
 	})
-	if last := now.LastOp; last != nil && last.ID == op && !last.Done {
-		why = last.Outcome
+	if last := now.LastOp; last != nil && last.ID == op && !last.Succeeded() {
+		why = view.EndingText(last.Ending)
 	}
 	return now, why, err == nil
 }
@@ -177,7 +177,7 @@ func due(text, what string, now time.Time) (time.Time, error) {
 }
 
 // unplan drops what is planned for the group, if it is of that kind.
-func (s *Server) unplan(kind, done, none string) func(context.Context, request) (answer, error) {
+func (s *Server) unplan(kind fsm.OperationKind, done, none string) func(context.Context, request) (answer, error) {
 	return func(ctx context.Context, r request) (answer, error) {
 		_, _, g, err := s.mine(ctx)
 		if err == nil && (g.Planned == nil || g.Planned.Kind != kind) {

@@ -317,7 +317,7 @@ func historyView(st view.Status) any {
 		}
 		at := ""
 		for _, h := range st.State.History[n.Group] {
-			if h.Kind == "promoted" && h.Epoch == gr.Epoch {
+			if h.Kind == fsm.EventPromoted && h.Epoch == gr.Epoch {
 				at = h.At.UTC().Format(time.RFC3339Nano)
 			}
 		}

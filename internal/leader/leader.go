@@ -311,7 +311,7 @@ func (t *term) view(s *fsm.State, g fsm.Group, e *election) decide.GroupView {
 		return v
 	}
 	for _, h := range s.History[g.ID] {
-		if g.Stay && (h.Kind == "released" || h.Kind == "expired") && h.Node == g.LastHolder && time.Since(h.At) < decide.ReturnWindow {
+		if g.Stay && (h.Kind == fsm.EventReleased || h.Kind == fsm.EventExpired) && h.Node == g.LastHolder && time.Since(h.At) < decide.ReturnWindow {
 			v.Ends++
 		}
 	}

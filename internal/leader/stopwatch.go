@@ -39,15 +39,15 @@ type lap struct {
 }
 
 type mark struct {
-	at               time.Time
-	kind, rule, text string
+	at    time.Time
+	event fsm.Event
 }
 
-func (l *lap) add(m mark) {
+func (l *lap) add(at time.Time, event fsm.Event) {
 	if len(l.marks) >= maxMarks {
 		l.marks = slices.Delete(l.marks, maxMarks/2, maxMarks/2+1)
 	}
-	l.marks = append(l.marks, m)
+	l.marks = append(l.marks, mark{at, event})
 }
 
 // serves reports whether a group acknowledges commits, as far as the state knows.
@@ -94,75 +94,54 @@ func (w *stopwatch) entry(now time.Time, prev, next *fsm.State) {
 func (w *stopwatch) steps(now time.Time, l *lap, prev, next *fsm.State, id fsm.GroupID) {
 	was, g := prev.Groups[id], next.Groups[id]
 	if g.Op.Forward() && !was.Op.Forward() {
-		l.add(mark{now, "paused", "C170", "clients wait, and " + next.Name(g.Op.From) + " shuts down"})
+		l.add(now, fsm.Event{Kind: fsm.EventClientsPaused, Node: g.Op.From})
 	}
 	for _, h := range next.History[id] {
-		rule, step := StepRule(h)
-		if h.Index <= prev.Index || !step {
+		if h.Index <= prev.Index || !h.Kind.ChangesPrimary() {
 			continue
 		}
-		if h.Kind == "opened" && !g.Attached() {
-			rule = "R210" // it had all WAL of the last primary, and opened with its promotion
-		}
 		if len(l.marks) == 0 && !l.atLeast {
-			w.begin(now, l, was, h, next.Name(h.Node))
+			w.begin(now, l, was, h.Event)
 		}
-		l.add(mark{now, h.Kind, rule, h.Text})
+		l.add(now, h.Event)
 	}
 	switch {
-	case was.Opened() && was.Op.Forward() && g.Op == nil && g.LastOp != nil && g.LastOp.Done:
-		l.add(mark{now, "resumed", "C198", "waiting clients continue"})
+	case was.Opened() && was.Op.Forward() && g.Op == nil && g.LastOp != nil && g.LastOp.Succeeded():
+		l.add(now, fsm.Event{Kind: fsm.EventClientsResumed})
 	case was.Opened() && !was.Attached() && g.Attached():
-		l.add(mark{now, "attached", "R220", "the synchronous set confirms commits"})
+		l.add(now, fsm.Event{Kind: fsm.EventStandbysAttached})
 	}
 	if serves(g) {
 		l.opened = g.Epoch
 	}
 }
 
-// StepRule reports whether a line of history is a step of a change of primary, and which rule decided it. A lease expires by no rule.
-func StepRule(h fsm.History) (string, bool) {
-	switch h.Kind {
-	case "revoked", "expired":
-		return h.Rule, true
-	case "released":
-		return "R115", true
-	case "granted":
-		return "C400", true
-	case "promoted":
-		return "R210", true
-	case "opened":
-		return "R220", true
-	}
-	return "", false
-}
-
 // begin finds when writes stopped, given the line that ended the lease.
-func (w *stopwatch) begin(now time.Time, l *lap, was fsm.Group, h fsm.History, name string) {
+func (w *stopwatch) begin(now time.Time, l *lap, was fsm.Group, h fsm.Event) {
 	s, leads := w.signs[was.ID], !w.led.IsZero()
-	silent := h.Kind == "expired" || h.Rule == "C130"
-	elected := mark{w.led, "leader", "", "a new Raft leader takes over"}
+	silent := h.Kind == fsm.EventExpired || h.Rule == "C130"
+	add := func(at time.Time, kind fsm.EventKind) { l.add(at, fsm.Event{Kind: kind, Node: h.Node}) }
 	newLeader := leads && (s.keepalive.IsZero() || now.Sub(w.led) < lostContact)
 	switch {
-	case h.Kind == "expired" && s.probe.After(s.keepalive.Add(lostContact)): // PostgreSQL outlived its agent
-		l.add(mark{s.probe, "silent", "C135", "a standby reaches " + name + " for the last time"})
+	case h.Kind == fsm.EventExpired && s.probe.After(s.keepalive.Add(lostContact)): // PostgreSQL outlived its agent
+		add(s.probe, fsm.EventLastProbe)
 	case silent && !s.keepalive.IsZero():
-		l.add(mark{s.keepalive, "silent", "", "last keepalive of " + name})
-	case silent && !leads && h.Kind == "expired":
-		l.add(mark{now.Add(-was.Lease.TTL), "silent", "", "last keepalive of " + name})
+		add(s.keepalive, fsm.EventLastKeepalive)
+	case silent && !leads && h.Kind == fsm.EventExpired:
+		add(now.Add(-was.Lease.TTL), fsm.EventLastKeepalive)
 	case silent && !leads:
-		l.add(mark{now.Add(-h.Silent), "silent", "", "last keepalive of " + name})
+		add(now.Add(-h.Duration), fsm.EventLastKeepalive)
 	case newLeader && w.quiet.IsZero():
 		l.atLeast = true
-		l.add(elected)
+		add(w.led, fsm.EventLeaderElected)
 	case silent:
-		l.add(mark{w.quiet, "silent", "", "last contact with the previous Raft leader; no keepalive of " + name + " since"})
-		l.add(elected)
-	case newLeader && h.Kind == "released" && !was.Failsafe && w.led.Sub(w.quiet) > was.Lease.TTL-fenceAhead:
-		l.add(mark{w.quiet.Add(was.Lease.TTL - fenceAhead), "fenced", "R110", name + " stops: no Raft leader renews its lease"})
-		l.add(elected)
+		add(w.quiet, fsm.EventLastLeaderContact)
+		add(w.led, fsm.EventLeaderElected)
+	case newLeader && h.Kind == fsm.EventReleased && !was.Failsafe && w.led.Sub(w.quiet) > was.Lease.TTL-fenceAhead:
+		add(w.quiet.Add(was.Lease.TTL-fenceAhead), fsm.EventFenced)
+		add(w.led, fsm.EventLeaderElected)
 	default: // an unhealthy primary refuses writes before it is reported, and a release waits for a leader
-		l.atLeast = h.Rule == "C136" || newLeader && h.Kind == "released"
+		l.atLeast = h.Rule == "C136" || newLeader && h.Kind == fsm.EventReleased
 	}
 	first := now
 	if len(l.marks) > 0 {
@@ -193,7 +172,7 @@ func (w *stopwatch) lead(now time.Time) {
 	}
 	for _, l := range w.laps {
 		if l.opened.IsZero() {
-			l.add(mark{now, "leader", "", "a new Raft leader takes over"})
+			l.add(now, fsm.Event{Kind: fsm.EventLeaderElected})
 		}
 	}
 }
@@ -222,9 +201,9 @@ func (w *stopwatch) decided(g fsm.GroupID, d Decision) {
 	switch {
 	case l == nil || !l.opened.IsZero() || d.Rule < "C230" || d.Rule >= "C400":
 	case d.Rule == "C300":
-		l.add(mark{d.At, "recruiting", d.Rule, d.Reason})
+		l.add(d.At, fsm.Event{Kind: fsm.EventRecruiting, Rule: d.Rule, Detail: d.Reason})
 	default:
-		l.add(mark{d.At, "waiting", d.Rule, d.Name})
+		l.add(d.At, fsm.Event{Kind: fsm.EventElectionWaiting, Rule: d.Rule, Detail: d.Name})
 	}
 }
 
@@ -241,8 +220,8 @@ func (w *stopwatch) take(s *fsm.State, g fsm.GroupID) (fsm.Timed, bool) {
 	var ms int64
 	for _, m := range l.marks {
 		ms = max(ms, m.at.Sub(l.marks[0].at).Milliseconds())
-		c.Timing.Steps = append(c.Timing.Steps, fsm.Moment{MS: ms, Kind: m.kind, Rule: m.rule, Text: m.text})
+		c.Timing.Steps = append(c.Timing.Steps, fsm.TimedEvent{MS: ms, Event: m.event})
 	}
-	known := slices.ContainsFunc(s.History[g], func(h fsm.History) bool { return h.Epoch == c.Epoch && h.Timing != nil })
+	known := slices.ContainsFunc(s.History[g], func(h fsm.HistoryEntry) bool { return h.Epoch == c.Epoch && h.Timing != nil })
 	return c, !known
 }

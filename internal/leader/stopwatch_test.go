@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"matriarch/fsm"
+	"matriarch/fsm/decide"
 )
 
 // watched is a node that applies the log of a group of a and b. The clocks of the proposers are 20 s apart.
@@ -63,29 +64,29 @@ func TestStopwatch(t *testing.T) {
 			w.leadLong()
 			w.apply(1000, revoke)
 			w.decided(0, Decision{At: w.now, Rule: "C310"})
-		}, "0 silent, 1000 revoked C130, 1000 waiting C310", 1300},
+		}, "0 last_keepalive, 1000 revoked C130, 1000 election_waiting C310", 1300},
 		"with the Raft leader": {func(w *watched) {
 			w.apply(900, fsm.Tick{}) // its last entry, which the winner commits
 			w.lead(w.now)
 			w.apply(1000, revoke)
-		}, "0 silent, 900 leader, 1900 revoked C130", 2200},
+		}, "0 last_leader_contact, 900 leader_elected, 1900 revoked C130", 2200},
 		"Raft leader lost in the middle": {func(w *watched) {
 			w.apply(500, revoke)
 			w.wait(800)
 			w.lead(w.now)
-		}, "0 silent, 1000 revoked C130, 1800 leader", 2100},
+		}, "0 last_keepalive, 1000 revoked C130, 1800 leader_elected", 2100},
 		"only the agent lost": {func(w *watched) {
 			w.leadLong()
 			w.alive(0, signs{w.now, w.now.Add(18500 * time.Millisecond)})
 			w.ticks(40)
 			w.apply(0, fsm.Expire{Epoch: epoch(1)})
-		}, "0 silent C135, 1500 expired", 1800},
+		}, "0 last_probe C135, 1500 expired", 1800},
 		"PostgreSQL crashed": {func(w *watched) { w.leadLong(); w.apply(200, release) }, "0 released R115", 300},
 		"no majority for a minute": {func(w *watched) {
 			w.apply(60_000, fsm.Tick{})
 			w.lead(w.now)
 			w.apply(100, release)
-		}, "at least, 0 fenced R110, 41500 leader, 41600 released R115", 41900},
+		}, "at least, 0 fenced R110, 41500 leader_elected, 41600 released R115", 41900},
 		"stopped by hand during maintenance": {func(w *watched) {
 			w.leadLong()
 			during, g := fsm.NewState(), w.s.Groups[0]
@@ -98,13 +99,13 @@ func TestStopwatch(t *testing.T) {
 			w.wait(18_000)
 			w.ticks(41)
 			w.apply(0, fsm.Expire{Epoch: epoch(1)})
-		}, "at least, 0 silent, 20000 expired", 20300},
+		}, "at least, 0 last_keepalive, 20000 expired", 20300},
 		"all nodes restarted": {func(w *watched) {
 			w.applied = nil
 			w.apply(1, fsm.Tick{}, fsm.Tick{})
 			w.lead(w.now)
 			w.apply(1000, revoke)
-		}, "at least, 0 leader, 1000 revoked C130", 1300},
+		}, "at least, 0 leader_elected, 1000 revoked C130", 1300},
 		"the log is replayed": {func(w *watched) { w.applied = nil; w.apply(1, revoke) }, "", 0},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -121,14 +122,14 @@ func TestStopwatch(t *testing.T) {
 			} else if !ok {
 				return
 			}
-			w.apply(1, c, fsm.Timed{Epoch: c.Epoch, Timing: fsm.Timing{Steps: []fsm.Moment{{Kind: "of a later leader"}}}})
+			w.apply(1, c, fsm.Timed{Epoch: c.Epoch, Timing: fsm.Timing{Steps: []fsm.TimedEvent{{Event: fsm.Event{Kind: "of a later leader"}}}}})
 			kept := w.s.History[0][len(w.s.History[0])-1].Timing
 			var got []string
 			if kept.AtLeast {
 				got = append(got, "at least")
 			}
 			for _, m := range kept.Steps {
-				got = append(got, strings.TrimSpace(fmt.Sprint(m.MS, " ", m.Kind, " ", m.Rule)))
+				got = append(got, strings.TrimSpace(fmt.Sprint(m.MS, " ", m.Kind, " ", decide.RuleBehind(m.Event))))
 			}
 			if want := fmt.Sprintf("%s, %d granted C400, %d promoted R210, %d opened R220", x.want, x.gap-200, x.gap-100, x.gap); strings.Join(got, ", ") != want {
 				t.Errorf("got  %s\nwant %s", strings.Join(got, ", "), want)

@@ -12,6 +12,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
 	"matriarch/internal/obs"
+	"matriarch/internal/view"
 	"matriarch/pgmanager/fence"
 	"matriarch/transport"
 )
@@ -127,9 +128,13 @@ func (n *node) nodeDecided(p decide.Plan) {
 func (n *node) groupDecided(_ fsm.GroupID, p decide.ClusterPlan) { n.metrics.Decision(p.Rule) }
 
 // historyEvents maps the kinds of a group's history to typed events.
-var historyEvents = map[string]obs.Kind{
-	"granted": obs.Granted, "promoted": obs.Promoted, "released": obs.Released, "expired": obs.Expired, "sync": obs.SyncChanged,
-	"opened": obs.FailoverDone, "operation": obs.OperatorAsked,
+var historyEvents = map[fsm.EventKind]obs.Kind{
+	fsm.EventGranted: obs.Granted, fsm.EventPromoted: obs.Promoted, fsm.EventOpened: obs.FailoverDone,
+	fsm.EventReleased: obs.Released, fsm.EventExpired: obs.Expired,
+	fsm.EventSyncProposed: obs.SyncChanged, fsm.EventSyncOverridden: obs.SyncChanged,
+	fsm.EventOperationPlanned: obs.OperatorAsked, fsm.EventOperationUnplanned: obs.OperatorAsked,
+	fsm.EventOperationRefused: obs.OperatorAsked, fsm.EventOperationBegun: obs.OperatorAsked,
+	fsm.EventOperationEnded: obs.OperatorAsked,
 }
 
 // newsAge is how old an entry may be to count as an event.
@@ -146,7 +151,7 @@ func (n *node) observeEvents(prev, next *fsm.State) {
 			if !ok {
 				continue
 			}
-			n.events.Emit(context.Background(), obs.Event{Time: time.Now(), Kind: kind, Node: next.Name(h.Node), Group: id, Epoch: h.Epoch, Message: h.Text})
+			n.events.Emit(context.Background(), obs.Event{Time: time.Now(), Kind: kind, Node: next.Name(h.Node), Group: id, Epoch: h.Epoch, Message: view.EventText(next, id, h.Event)})
 			if kind == obs.FailoverDone {
 				n.metrics.Failover(id)
 			}

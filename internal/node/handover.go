@@ -10,6 +10,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/internal/admin"
+	"matriarch/internal/view"
 )
 
 const (
@@ -114,8 +115,8 @@ func (n *node) followOwn(ctx context.Context, op string) error {
 		switch g := n.consensus.State().Groups[n.group()]; {
 		case g.LastOp == nil || g.LastOp.ID != op:
 			return false, led()
-		case !g.LastOp.Done:
-			return false, fmt.Errorf("switchover given up: %s", g.LastOp.Outcome)
+		case !g.LastOp.Succeeded():
+			return false, fmt.Errorf("switchover given up: %s", view.EndingText(g.LastOp.Ending))
 		}
 		return true, nil
 	})

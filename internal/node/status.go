@@ -177,7 +177,7 @@ func (s source) Reinit(ctx context.Context, r admin.ReinitRequest) error {
 	}
 	if last := s.n.consensus.State().Groups[src.Group].Backups.Last; r.OneCopy && last.FoundDamageOn(src.ID) {
 		return fmt.Errorf("--one-copy would delete data that may be the only intact copy: "+
-			"the last backup, of the source %s, failed: %s", src.Name, last.Failed)
+			"the last backup, of the source %s, failed: %s", src.Name, last.Detail)
 	}
 	if err := s.n.postgres.CheckCloneSpace(ctx, src, r.Options()); err != nil {
 		return err

@@ -226,6 +226,6 @@ func collectBackups(gauge func(*prometheus.Desc, float64, ...string), st view.St
 	gauge(groupForeign, float64(len(g.Backups.Foreign)), id)
 	gauge(groupArchived, seconds(g.Archived.To), id)
 	gauge(groupBackup, age, id)
-	gauge(groupFailed, number(g.Backups.Last != nil && g.Backups.Last.Failed != "" && !g.Backups.Last.Interrupted()), id)
+	gauge(groupFailed, number(g.Backups.Last != nil && g.Backups.Last.Outcome == fsm.Failed), id)
 	gauge(groupTested, number(g.Backups.RestoreTestFailure() != ""), id)
 }

@@ -96,7 +96,7 @@ func (a *plan) cancel(context.Context) error {
 	if !op.Pausing() {
 		return errors.New("no switchover or restart is planned or under way")
 	}
-	a.about("Cancel the "+op.Kind+" of group %d?", "Cancel the "+op.Kind, "matriarch "+op.Kind+" --group %d --cancel")
+	a.about("Cancel the "+string(op.Kind)+" of group %d?", "Cancel the "+string(op.Kind), "matriarch "+string(op.Kind)+" --group %d --cancel")
 	a.effect("The %s that %s requested is dropped. The primary stays.", op.Kind, op.By)
 	a.subject = op.ID
 	a.cmd = fsm.OperationDrop{Group: a.g.ID, ID: op.ID, Reason: "cancelled by " + a.by, Cancel: true}

@@ -98,7 +98,7 @@ func work(g fsm.Group) string {
 	case g.Planned != nil:
 		return fmt.Sprintf("%s planned a %s for %s.", g.Planned.By, g.Planned.Kind, stamp(g.Planned.Due))
 	case g.LastOp != nil:
-		return fmt.Sprintf("The %s requested at %s %s: %s.", g.LastOp.Kind, stamp(g.LastOp.At), either(g.LastOp.Done, "is done", "was given up"), g.LastOp.Outcome)
+		return fmt.Sprintf("The %s requested at %s %s: %s.", g.LastOp.Kind, stamp(g.LastOp.At), either(g.LastOp.Succeeded(), "is done", "was given up"), view.EndingText(g.LastOp.Ending))
 	}
 	return ""
 }
@@ -190,7 +190,7 @@ func (p *screen) history() {
 		Lines         table
 	}{
 		[]link{filter("All groups", "", show)},
-		[]link{filter("All events", group, ""), filter("Changes of primary", group, "changes"), filter("Unplanned", group, view.Unplanned)},
+		[]link{filter("All events", group, ""), filter("Changes of primary", group, "changes"), filter("Unplanned", group, string(view.Unplanned))},
 		table{Head: []string{"Time", "Group", "Event", "What happened"}},
 	}
 	type line struct {
@@ -204,15 +204,15 @@ func (p *screen) history() {
 		if b.Groups = append(b.Groups, filter("Group "+name, name, show)); group != "" && group != name {
 			continue
 		}
-		for _, h := range s.History[id] {
+		for _, h := range view.History(s, id) {
 			if show == "" {
-				lines = append(lines, line{h.Index, h.At, name, view.EventName(h.Kind), h.Text})
+				lines = append(lines, line{h.Index, h.At, name, h.Label, h.Text})
 			}
 		}
 		for _, c := range view.ChangesOf(s, id) {
-			if show == "changes" || show == c.Kind {
+			if show == "changes" || show == string(c.Kind) {
 				text := cmp.Or(c.From, "no primary") + " → " + cmp.Or(c.To, "no primary yet") + either(c.Timed, ", no writes for "+c.Gap(), "") + either(c.By == "", "", ", requested by "+c.By)
-				lines = append(lines, line{c.Index, c.At, name, c.Kind, text})
+				lines = append(lines, line{c.Index, c.At, name, string(c.Kind), text})
 			}
 		}
 	}

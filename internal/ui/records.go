@@ -130,8 +130,8 @@ func (p *screen) backupsOf(g fsm.Group) section {
 	if why := p.st.State.Nodes[g.Lease.Holder].Report.Archiving; why != "" {
 		s.Faults = append(s.Faults, "WAL archiving fails: "+why)
 	}
-	if b.Last != nil && b.Last.Failed != "" {
-		s.Faults = append(s.Faults, "the last backup failed: "+b.Last.Failed)
+	if b.Last != nil && !b.Last.Succeeded() {
+		s.Faults = append(s.Faults, "the last backup failed: "+view.EndingText(b.Last.Ending))
 	}
 	for _, r := range b.Repositories {
 		if r.Problem() != "" {

@@ -199,10 +199,10 @@ func (p *screen) card(g view.Group) card {
 		c.Marks = append(c.Marks, "= under maintenance")
 	}
 	if op := g.Operation; op != nil {
-		c.Marks = append(c.Marks, op.Kind+" under way")
+		c.Marks = append(c.Marks, string(op.Kind)+" under way")
 	}
 	if op := g.Planned; op != nil {
-		c.Marks = append(c.Marks, op.Kind+" planned for "+stamp(op.Due))
+		c.Marks = append(c.Marks, string(op.Kind)+" planned for "+stamp(op.Due))
 	}
 	for _, m := range p.cluster.Members {
 		if m.Group == g.ID {

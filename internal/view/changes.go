@@ -3,45 +3,47 @@ package view
 import (
 	"cmp"
 	"fmt"
-	"regexp"
 	"slices"
 	"time"
 
 	"matriarch/fsm"
-	"matriarch/internal/leader"
+	"matriarch/fsm/decide"
 )
 
-// The kinds of a Change besides fsm.Switchover, fsm.Failover and fsm.Restart, which somebody asked for.
+// These are the kinds of a Change besides the operations that an operator can request.
 const (
-	Unplanned = "unplanned"
-	Restored  = "restore"
-	First     = "start" // the group's first primary
+	Unplanned fsm.OperationKind = "unplanned"
+	Restored  fsm.OperationKind = "restore"
+	First     fsm.OperationKind = "start" // The group got its first primary.
 )
 
 // Change is one change of a group's primary.
 type Change struct {
-	Group    fsm.GroupID  `json:"group"`
-	At       time.Time    `json:"at"` // of its first line in the history, by the proposer's clock
-	Kind     string       `json:"kind"`
-	By       string       `json:"by,omitempty"`    // who asked for it or, if it is unplanned, for what ended it
-	Then     string       `json:"then,omitempty"`  // failover or restore, if one ended an unplanned change
-	Cause    string       `json:"cause,omitempty"` // of an unplanned one
-	From     string       `json:"from,omitempty"`
-	To       string       `json:"to,omitempty"` // empty: no member is elected yet
-	Epoch    string       `json:"epoch,omitempty"`
-	Timeline fsm.Timeline `json:"timeline,omitempty"`
-	Done     bool         `json:"done"`               // the new primary has opened
-	Timed    bool         `json:"timed"`              // GapMS and the times of the steps were measured
-	AtLeast  bool         `json:"at_least,omitempty"` // writes may have stopped before the first step
-	GapMS    int64        `json:"gap_ms"`             // without writes: the sum of the steps
-	Steps    []Step       `json:"steps"`
-	Index    uint64       `json:"index"` // of its first log entry
+	Group    fsm.GroupID       `json:"group"`
+	At       time.Time         `json:"at"` // of its first line in the history, by the proposer's clock
+	Kind     fsm.OperationKind `json:"kind"`
+	By       string            `json:"by,omitempty"`    // who asked for it or, if it is unplanned, for what ended it
+	Then     fsm.OperationKind `json:"then,omitempty"`  // failover or restore, if one ended an unplanned change
+	Cause    string            `json:"cause,omitempty"` // of an unplanned one
+	From     string            `json:"from,omitempty"`
+	To       string            `json:"to,omitempty"` // empty: no member is elected yet
+	Epoch    string            `json:"epoch,omitempty"`
+	Timeline fsm.Timeline      `json:"timeline,omitempty"`
+	Done     bool              `json:"done"`               // the new primary has opened
+	Timed    bool              `json:"timed"`              // GapMS and the times of the steps were measured
+	AtLeast  bool              `json:"at_least,omitempty"` // writes may have stopped before the first step
+	GapMS    int64             `json:"gap_ms"`             // without writes: the sum of the steps
+	Steps    []Step            `json:"steps"`
+	Index    uint64            `json:"index"` // of its first log entry
 }
 
 // Step is one step of a Change.
 type Step struct {
-	fsm.Moment
-	TookMS int64 `json:"took_ms"` // until the next step
+	MS     int64  `json:"ms"`   // MS counts from the first step.
+	Kind   string `json:"kind"` // Kind is the label of the event.
+	Rule   string `json:"rule,omitempty"`
+	Text   string `json:"text"`
+	TookMS int64  `json:"took_ms"` // until the next step
 }
 
 // Gap says for how long the group took no writes: "1840 ms"; empty if that was not measured.
@@ -63,11 +65,11 @@ func (c Change) Gap() string {
 func (c Change) Origin() string {
 	switch {
 	case c.By == "":
-		return c.Kind
+		return string(c.Kind)
 	case c.Kind == Unplanned:
-		return "unplanned, then " + c.Then + " by " + c.By
+		return fmt.Sprintf("unplanned, then %s by %s", c.Then, c.By)
 	}
-	return c.Kind + " by " + c.By
+	return string(c.Kind) + " by " + c.By
 }
 
 // Changes lists the changes of primary that the history still has, of all groups, oldest first.
@@ -80,102 +82,63 @@ func Changes(s *fsm.State) []Change {
 	return out
 }
 
-// EventName is the kind of a line of history for readers. JSON keeps the kind itself.
-func EventName(kind string) string {
-	switch kind {
-	case "sick":
-		return "unhealthy"
-	case "well":
-		return "healthy"
-	}
-	return kind
-}
-
-// Package fsm must keep these texts: snapshots and nodes of other versions have them.
-var (
-	operationBegun   = regexp.MustCompile(`^(failover|switchover|restart)(?: to \S+)? asked for by (.*)$`)
-	operationGivenUp = regexp.MustCompile(`^given up: `)
-	operationDone    = map[string]*regexp.Regexp{fsm.Switchover: regexp.MustCompile(`^switched over group `), fsm.Restart: regexp.MustCompile(`^restarted \S+, primary of group `)}
-)
-
-// ChangesOf lists those of one group.
+// ChangesOf lists the changes of primary of one group, oldest first.
 func ChangesOf(s *fsm.State, g fsm.GroupID) (out []Change) {
-	kind, by := Unplanned, ""
+	kind, by := Unplanned, "" // They describe the next change.
 	for _, h := range s.History[g] {
-		kind, by = requested(h, kind, by)
-		if len(out) > 0 {
-			out[len(out)-1].giveUp(h)
+		switch {
+		case h.Kind == fsm.EventRestoreFinal:
+			kind, by = Restored, h.By
+		case h.Kind == fsm.EventOperationBegun:
+			if by = h.By; kind != Restored { // A restore ends with a failover, which promotes the copy.
+				kind = h.Operation
+			}
+		case h.Kind == fsm.EventOperationEnded && h.Ending.Succeeded():
+			if len(out) == 1 && out[0].Kind == Unplanned { // The history has dropped the beginning of the operation.
+				out[0].Kind, out[0].Cause = h.Operation, ""
+			}
+		case h.Kind == fsm.EventOperationEnded || h.Kind == fsm.EventOperationRefused:
+			kind, by = Unplanned, ""
+			if len(out) > 0 {
+				out[len(out)-1].markAborted(EventText(s, g, h.Event))
+			}
 		}
-		if len(out) == 1 {
-			out[0].planned(h)
-		}
-		rule, step := leader.StepRule(h)
-		if !step {
+		if !h.Kind.ChangesPrimary() {
 			continue
 		}
 		if len(out) == 0 || out[len(out)-1].Done {
 			out = append(out, newChange(s, g, h, kind, by))
 		}
 		c := &out[len(out)-1]
-		c.Steps = append(c.Steps, Step{Moment: fsm.Moment{Kind: h.Kind, Rule: rule, Text: h.Text}})
-		switch h.Kind {
-		case "granted", "promoted", "opened":
-			c.To, c.Epoch, c.Timeline, c.Done = s.Name(h.Node), h.Epoch.String(), h.Timeline, h.Kind == "opened"
-		default:
-			c.To = ""
+		c.Steps = append(c.Steps, newStep(s, g, h.Event))
+		if c.To = ""; !h.Kind.EndsLease() {
+			c.To, c.Epoch, c.Timeline, c.Done = s.Name(h.Node), h.Epoch.String(), h.Timeline, h.Kind == fsm.EventOpened
 		}
 		if c.Done {
-			switch {
-			case c.Kind == Unplanned && (kind == fsm.Failover || kind == Restored):
+			if c.Kind == Unplanned && (kind == fsm.Failover || kind == Restored) {
 				c.Then, c.By = kind, by
-			case c.Kind == Restored: // the history names the person after the primary has stopped
-				c.By = by
 			}
-			c.time(h.Timing)
+			c.applyTiming(s, h.Timing)
 			kind, by = Unplanned, ""
 		}
 	}
 	return out
 }
 
-// giveUp makes a switchover or a restart unplanned if this line says that it failed halfway.
-func (c *Change) giveUp(h fsm.History) {
-	if !c.Done && (c.Kind == fsm.Switchover || c.Kind == fsm.Restart) && h.Kind == "operation" && operationGivenUp.MatchString(h.Text) {
-		c.Cause = "the " + c.Origin() + " was " + h.Text
+// markAborted turns a switchover or a restart that failed halfway into an unplanned change.
+func (c *Change) markAborted(text string) {
+	if !c.Done && (c.Kind == fsm.Switchover || c.Kind == fsm.Restart) {
+		c.Cause = "the " + c.Origin() + " was " + text
 		c.Kind, c.By = Unplanned, ""
 	}
 }
 
-// planned knows a switchover or a restart by its last line: the history may have dropped the first.
-func (c *Change) planned(h fsm.History) {
-	for kind, done := range operationDone {
-		if c.Kind == Unplanned && h.Kind == "operation" && done.MatchString(h.Text) {
-			c.Kind, c.Cause = kind, ""
-		}
-	}
-}
-
-// requested is the kind of the next change and who asked for it, after one more line of history.
-func requested(h fsm.History, kind, by string) (string, string) {
-	switch m := operationBegun.FindStringSubmatch(h.Text); {
-	case h.Kind == "restore" && h.Text == fsm.RestoreFinal:
-		return Restored, ""
-	case h.Kind == "operation" && m != nil && kind == Restored: // a failover promotes the copy
-		return Restored, m[2]
-	case h.Kind == "operation" && m != nil:
-		return m[1], m[2]
-	case h.Kind == "operation" && operationGivenUp.MatchString(h.Text):
-		return Unplanned, ""
-	}
-	return kind, by
-}
-
-func newChange(s *fsm.State, g fsm.GroupID, h fsm.History, kind, by string) Change {
+func newChange(s *fsm.State, g fsm.GroupID, h fsm.HistoryEntry, kind fsm.OperationKind, by string) Change {
 	c := Change{Group: g, At: h.At, Kind: kind, By: by, Index: h.Index}
 	switch {
-	case h.Kind == "revoked" || h.Kind == "expired" || h.Kind == "released":
+	case h.Kind.EndsLease():
 		if c.From = s.Name(h.Node); kind == Unplanned {
-			c.Cause = h.Text
+			c.Cause = EventText(s, g, h.Event)
 		}
 	case h.Epoch.N <= 1:
 		c.Kind = First
@@ -189,15 +152,19 @@ func newChange(s *fsm.State, g fsm.GroupID, h fsm.History, kind, by string) Chan
 	return c
 }
 
-// time puts the measured steps in the place of the history's, whose times are those of several clocks.
-func (c *Change) time(t *fsm.Timing) {
+func newStep(s *fsm.State, g fsm.GroupID, e fsm.Event) Step {
+	return Step{Kind: eventWording[e.Kind].label, Rule: decide.RuleBehind(e), Text: EventText(s, g, e)}
+}
+
+// applyTiming replaces the steps from the history, whose times come from several clocks, by the measured steps.
+func (c *Change) applyTiming(s *fsm.State, t *fsm.Timing) {
 	if t == nil {
 		return
 	}
 	c.Timed, c.AtLeast, c.Steps = true, t.AtLeast, nil
 	for i, m := range t.Steps {
-		step := Step{Moment: m}
-		if i+1 < len(t.Steps) {
+		step := newStep(s, c.Group, m.Event)
+		if step.MS = m.MS; i+1 < len(t.Steps) {
 			step.TookMS = t.Steps[i+1].MS - m.MS
 		}
 		c.Steps, c.GapMS = append(c.Steps, step), c.GapMS+step.TookMS

@@ -36,19 +36,24 @@ func TestSwitchoverThatFailsHalfway(t *testing.T) {
 		fsm.OperationMove{ID: "a", From: fsm.Check, To: fsm.Demote}, fsm.Release{Epoch: c.State.Groups[0].Epoch, Reason: "it crashed"})
 	c.Elect("coord-1")
 	all := view.ChangesOf(c.State, 0)
-	if got := all[len(all)-1]; got.Origin() != view.Unplanned || got.Cause != "the switchover by anna was given up: coord-1 lost the lease in phase demote: it crashed" {
+	if got := all[len(all)-1]; got.Origin() != "unplanned" || got.Cause != "the switchover by anna was given up: coord-1 lost the lease in phase demote: it crashed" {
 		t.Errorf("%+v", got)
 	}
 }
 
 func TestOldestSwitchoverStaysPlanned(t *testing.T) {
 	s := uitest.New(t, "healthy", api.Access{}).State
-	for text, want := range map[string]string{
-		"switched over group 0: coord-1 -> coord-2": fsm.Switchover, "restarted coord-1, primary of group 0": fsm.Restart, "restart asked for by anna": view.Unplanned,
+	for last, want := range map[fsm.Event]fsm.OperationKind{
+		{Kind: fsm.EventOperationEnded, Operation: fsm.Switchover, Ending: fsm.EndingOf("")}: fsm.Switchover,
+		{Kind: fsm.EventOperationEnded, Operation: fsm.Restart, Ending: fsm.EndingOf("")}:    fsm.Restart,
+		{Kind: fsm.EventOperationBegun, Operation: fsm.Restart, By: "anna"}:                  view.Unplanned,
 	} {
-		s.History[0] = []fsm.History{{Kind: "released", Text: "fast shutdown"}, {Kind: "granted"}, {Kind: "opened"}, {Kind: "operation", Text: text}}
+		s.History[0] = nil
+		for _, e := range []fsm.Event{{Kind: fsm.EventReleased}, {Kind: fsm.EventGranted}, {Kind: fsm.EventOpened}, last} {
+			s.History[0] = append(s.History[0], fsm.HistoryEntry{Event: e})
+		}
 		if got := view.ChangesOf(s, 0)[0]; got.Kind != want || (got.Cause != "") != (want == view.Unplanned) {
-			t.Errorf("before %q: %+v", text, got)
+			t.Errorf("before %+v: %+v", last, got)
 		}
 	}
 }

@@ -40,10 +40,10 @@ func TestReadOnly(t *testing.T) {
 
 func TestLast(t *testing.T) {
 	asked := viewtest.PausedNoPrimary()
-	viewtest.Happened(&asked, 1, 4*time.Second, "operation", "", "failover asked for by anna")
-	viewtest.Happened(&asked, 1, 3*time.Second, "opened", viewtest.Work1, "opened")
+	viewtest.Happened(&asked, 1, 4*time.Second, fsm.Event{Kind: fsm.EventOperationBegun, Operation: fsm.Failover, By: "anna"})
+	viewtest.Happened(&asked, 1, 3*time.Second, fsm.Event{Kind: fsm.EventOpened, Node: viewtest.Work1})
 	alone := edited(from(viewtest.Degraded), changedPrimary(1, true))
-	viewtest.Happened(&alone, 1, 30*time.Second, "sync", viewtest.Work2, "work1-1 leaves")
+	viewtest.Happened(&alone, 1, 30*time.Second, fsm.Event{Kind: fsm.EventSyncProposed, Node: viewtest.Work2, Detail: "work1-1 leaves"})
 	for want, st := range map[string]view.Status{
 		"3 s ago, group 1: work1-1 took over from work1-2 (unplanned, then failover by anna)": asked,
 		"30 s ago, group 1: work1-1 leaves":                                                   alone,
@@ -73,7 +73,7 @@ func TestTroublesAgree(t *testing.T) {
 func TestAdviceFitsTheCause(t *testing.T) {
 	alone := group1(func(g *fsm.Group) { g.Sync.Pairs = []fsm.Pair{{}} })
 	interrupted := group1(func(g *fsm.Group) {
-		g.Backups = fsm.GroupBackups{Last: &fsm.BackupResult{Failed: fsm.BackupInterrupted}}
+		g.Backups = fsm.GroupBackups{Last: &fsm.BackupResult{Ending: fsm.Ending{Outcome: fsm.Interrupted}}}
 	})
 	for _, c := range []struct {
 		st             view.Status
@@ -109,12 +109,12 @@ func TestUnheardPrimaryHasNoAge(t *testing.T) {
 func TestRestoreIsNoFailure(t *testing.T) {
 	for want, st := range map[string]view.Status{"restore by anna": viewtest.Healthy(), "unplanned, then restore by anna": viewtest.NoPrimary()} {
 		up := st.State.Groups[1].Held()
-		viewtest.Happened(&st, 1, 4*time.Second, "restore", viewtest.Work2, fsm.RestoreFinal)
+		viewtest.Happened(&st, 1, 4*time.Second, fsm.Event{Kind: fsm.EventRestoreFinal, Node: viewtest.Work2, By: "anna"})
 		if up {
-			viewtest.Happened(&st, 1, 3*time.Second, "released", viewtest.Work2, "immediate shutdown")
+			viewtest.Happened(&st, 1, 3*time.Second, fsm.Event{Kind: fsm.EventReleased, Node: viewtest.Work2, Detail: "immediate shutdown"})
 		}
-		viewtest.Happened(&st, 1, 2*time.Second, "operation", "", "failover to work1-2 asked for by anna")
-		viewtest.Happened(&st, 1, time.Second, "opened", viewtest.Work2, "opened")
+		viewtest.Happened(&st, 1, 2*time.Second, fsm.Event{Kind: fsm.EventOperationBegun, Operation: fsm.Failover, By: "anna"})
+		viewtest.Happened(&st, 1, time.Second, fsm.Event{Kind: fsm.EventOpened, Node: viewtest.Work2})
 		all := view.ChangesOf(st.State, 1)
 		if c := all[len(all)-1]; c.Origin() != want || (c.Cause == "") != up {
 			t.Errorf("%+v, want %s", c, want)

@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"matriarch/fsm"
-	"matriarch/internal/leader"
 )
 
 // Summary answers what a person who was paged asks first. It tells times as ages, so it is the same in every zone.
@@ -169,9 +168,8 @@ func unattended(st Status, c Cluster) string {
 	if m := st.State.Groups[ids[0]].Maintenance; m != nil {
 		return fmt.Sprintf("Group %d is under maintenance: %s, %s ago", ids[0], m.By, Span(st.At.Sub(m.At)))
 	}
-	h := st.newest(ids[0], "paused", "")
-	if _, by, ok := strings.Cut(h.Text, " by "); ok {
-		text += fmt.Sprintf(": %s, %s ago", by, Span(st.At.Sub(h.At)))
+	if h := st.newest(ids[0], fsm.EventFailoverOff, ""); h.By != "" {
+		text += fmt.Sprintf(": %s, %s ago", h.By, Span(st.At.Sub(h.At)))
 	}
 	return text
 }
@@ -190,13 +188,15 @@ func groupList(ids []fsm.GroupID) string {
 // lastChange is the newest event of any group. It leaves out backups, and changes of the synchronous set that merely follow an event,
 // unless they left the group degraded.
 func lastChange(st Status, groups []Group) string {
-	var last fsm.History
+	var last fsm.HistoryEntry
 	var group fsm.GroupID
 	for _, g := range groups {
-		var event fsm.History
+		var event fsm.HistoryEntry
 		for _, h := range st.State.History[g.ID] {
-			follows := !g.Degraded && h.Kind == "sync" && event.Kind != "sync" && h.At.Sub(event.At) < time.Minute
-			if h.Kind != "backup" && !follows {
+			label := eventWording[h.Kind].label
+			follows := !g.Degraded && label == syncLabel && eventWording[event.Kind].label != syncLabel &&
+				h.At.Sub(event.At) < time.Minute
+			if label != backupLabel && !follows {
 				event = h
 			}
 		}
@@ -204,18 +204,19 @@ func lastChange(st Status, groups []Group) string {
 			last, group = event, g.ID
 		}
 	}
-	if last.Text == "" {
+	if last.Kind == "" {
 		return ""
 	}
-	if _, step := leader.StepRule(last); step { // a change of primary says more than its last step
+	text := EventText(st.State, group, last.Event)
+	if last.Kind.ChangesPrimary() { // a change of primary says more than its last step
 		if changes := ChangesOf(st.State, group); len(changes) > 0 {
 			c := changes[len(changes)-1]
-			if last.Text = changeText(c); !c.Done {
+			if text = changeText(c); !c.Done {
 				last.At = c.At
 			}
 		}
 	}
-	return fmt.Sprintf("%s ago, group %d: %s", Span(st.At.Sub(last.At)), group, last.Text)
+	return fmt.Sprintf("%s ago, group %d: %s", Span(st.At.Sub(last.At)), group, text)
 }
 
 func changeText(c Change) string {

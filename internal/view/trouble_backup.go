@@ -49,13 +49,13 @@ func (f *finder) backups(g fsm.Group) {
 		missing.Does, missing.Next = "is making a backup now", "follow it: matriarch backup list --group {group}"
 	}
 	switch b := g.Backups.Last; {
-	case b == nil || b.Failed == "":
+	case b == nil || b.Succeeded():
 	case b.ChecksumErrors:
 		node := f.st.State.Name(b.Node)
-		t := f.add("checksum-errors", g.ID, node, "group %d: the last backup failed: %s", g.ID, b.Failed)
+		t := f.add("checksum-errors", g.ID, node, "group %d: the last backup failed: %s", g.ID, b.Detail)
 		t.Since = b.Ended
 	case !b.Interrupted():
-		t := f.add("backup-failed", g.ID, "", "group %d: the last backup failed: %s", g.ID, b.Failed)
+		t := f.add("backup-failed", g.ID, "", "group %d: the last backup failed: %s", g.ID, b.Detail)
 		if t.Since = b.Ended; b.Stored {
 			t.Does = "makes the next backup as backup_at says"
 		}

@@ -49,16 +49,16 @@ func (f *finder) writes(g Group, raw fsm.Group) bool {
 
 // lostPrimary is when the group's last open primary went. Promotions that failed since then do not restart the count.
 func (f *finder) lostPrimary(g fsm.Group) time.Time {
-	var end fsm.History
+	var end fsm.HistoryEntry
 	for _, h := range slices.Backward(f.st.State.History[g.ID]) {
 		switch h.Kind {
-		case "revoked", "expired", "released":
+		case fsm.EventRevoked, fsm.EventExpired, fsm.EventReleased:
 			end = h
-		case "opened":
+		case fsm.EventOpened:
 			switch ago, silent := f.st.Silence(end.Node); {
 			case silent && ago > 0 && f.before(ago).Before(end.At):
 				return f.before(ago)
-			case silent && ago == 0 && end.Kind == "expired": // this leader never heard it, but a lease expires only after a silence of ttl
+			case silent && ago == 0 && end.Kind == fsm.EventExpired: // this leader never heard it, but a lease expires only after a silence of ttl
 				return end.At.Add(-f.st.State.Cluster.Settings.TTL)
 			}
 			return end.At
@@ -106,7 +106,7 @@ func working(g fsm.Group) string {
 func (f *finder) durability(g Group, raw fsm.Group) {
 	switch k := raw.Sync.Target().K; {
 	case raw.Sync.Unknown:
-		f.add("sync-unknown", g.ID, "", "group %d: the synchronous set is unknown after 'matriarch recover'", g.ID).Since = f.st.newest(g.ID, "recovered", "").At
+		f.add("sync-unknown", g.ID, "", "group %d: the synchronous set is unknown after 'matriarch recover'", g.ID).Since = f.st.newest(g.ID, fsm.EventRecovered, "").At
 	case raw.Sync.Overridden:
 		f.add("sync-overridden", g.ID, g.Primary, "group %d: synchronous_standby_names on %s was changed outside "+
 			"Matriarch, so its standbys may be missing commits", g.ID, g.Primary)
@@ -144,7 +144,7 @@ func (f *finder) degradedNext(g fsm.GroupID) string {
 
 // aloneSince is when the present primary lost its last synchronous standby.
 func (f *finder) aloneSince(g fsm.Group) time.Time {
-	if h := f.st.newest(g.ID, "sync", ""); h.Epoch == g.Epoch {
+	if h := f.st.newest(g.ID, fsm.EventSyncProposed, ""); h.Epoch == g.Epoch {
 		return h.At
 	}
 	return time.Time{}
@@ -153,7 +153,7 @@ func (f *finder) aloneSince(g fsm.Group) time.Time {
 // policy notes what people have set or begun in a group.
 func (f *finder) policy(g Group, raw fsm.Group) {
 	if g.Paused {
-		f.add("paused", g.ID, "", "group %d: automatic_failover is off", g.ID).Since = f.st.newest(g.ID, "paused", "").At
+		f.add("paused", g.ID, "", "group %d: automatic_failover is off", g.ID).Since = f.st.newest(g.ID, fsm.EventFailoverOff, "").At
 	}
 	if r := g.Restore; r != nil {
 		t := f.add("restoring", g.ID, "", "group %d: %s is restoring it to %s", g.ID, r.By, Time(r.To, time.UTC))
@@ -172,7 +172,7 @@ func (f *finder) policy(g Group, raw fsm.Group) {
 		f.slowFailover(raw, why)
 	}
 	if g.Retired {
-		f.add("retired", g.ID, "", "group %d is retired: Citus no longer uses it", g.ID).Since = f.st.newest(g.ID, "retired", "").At
+		f.add("retired", g.ID, "", "group %d is retired: Citus no longer uses it", g.ID).Since = f.st.newest(g.ID, fsm.EventRetired, "").At
 	}
 }
 
@@ -222,13 +222,13 @@ func (f *finder) failovers(g Group) {
 }
 
 // newest is the last entry of a kind in a group's history, about one node or, without one, about any. It is zero if there is none.
-func (st Status) newest(g fsm.GroupID, kind string, node fsm.NodeID) fsm.History {
+func (st Status) newest(g fsm.GroupID, kind fsm.EventKind, node fsm.NodeID) fsm.HistoryEntry {
 	for _, h := range slices.Backward(st.State.History[g]) {
 		if h.Kind == kind && (node == "" || h.Node == node) {
 			return h
 		}
 	}
-	return fsm.History{}
+	return fsm.HistoryEntry{}
 }
 
 func counted(n int, one, many string) string {

@@ -120,7 +120,7 @@ func (f *finder) unhealthy(m Member, n fsm.Node) {
 		code = "primary-unhealthy"
 	}
 	t := f.of(m, code, "%s is unhealthy: %s", m.Name, m.Sick)
-	t.Since = f.st.newest(m.Group, "sick", n.ID).At
+	t.Since = f.st.newest(m.Group, fsm.EventUnhealthy, n.ID).At
 	if m.Role != RolePrimary {
 		return
 	}

@@ -53,10 +53,10 @@ func changedPrimary(times int, asked bool) edit {
 		for i := range times {
 			age := time.Duration(times-i) * time.Minute
 			if asked {
-				viewtest.Happened(st, 1, age, "operation", "", "switchover asked for by anna")
+				viewtest.Happened(st, 1, age, fsm.Event{Kind: fsm.EventOperationBegun, Operation: fsm.Switchover, By: "anna"})
 			}
-			viewtest.Happened(st, 1, age, "released", viewtest.Work1, "released")
-			viewtest.Happened(st, 1, age, "opened", viewtest.Work2, "opened")
+			viewtest.Happened(st, 1, age, fsm.Event{Kind: fsm.EventReleased, Node: viewtest.Work1, Detail: "released"})
+			viewtest.Happened(st, 1, age, fsm.Event{Kind: fsm.EventOpened, Node: viewtest.Work2})
 		}
 	}
 }
@@ -107,8 +107,8 @@ var wordings = []struct {
 	{"no-primary", "group 1 has no primary", 0, edited(group1(func(g *fsm.Group) { g.Lease.Revoked = true }))},
 	{"no-primary", "group 1 has no primary", 7 * time.Second, edited(from(viewtest.NoPrimary), func(st *view.Status) { // a promotion has failed since
 		st.Heard[viewtest.Work2] = time.Second
-		viewtest.Happened(st, 1, 2*time.Second, "granted", viewtest.Work2, "")
-		viewtest.Happened(st, 1, time.Second, "released", viewtest.Work2, "")
+		viewtest.Happened(st, 1, 2*time.Second, fsm.Event{Kind: fsm.EventGranted, Node: viewtest.Work2})
+		viewtest.Happened(st, 1, time.Second, fsm.Event{Kind: fsm.EventReleased, Node: viewtest.Work2})
 	})},
 	{"primary-silent", "work1-2 is silent, and it is the primary of group 1", 4 * time.Second, edited(silent(viewtest.Work2))},
 	{"primary-stopped", "PostgreSQL is stopped on work1-2, the primary of group 1", 0, edited(from(viewtest.Maintenance), primary(func(r *fsm.Report) { r.State = "stopped" }))},
@@ -120,8 +120,8 @@ var wordings = []struct {
 	{"primary-opening", "group 1: commits on work1-2 wait for its first standby", 0, edited(group1(func(g *fsm.Group) { g.Ended = &fsm.End{} }))},
 	{"primary-unhealthy", "work1-2 is unhealthy: it hangs; it stays primary: why", time.Minute, edited(primary(func(r *fsm.Report) { r.SickText = "it hangs" }), func(st *view.Status) {
 		st.Plans[1] = leader.Decision{Rule: "C138", Reason: "work1-2: it hangs; it stays primary: why"}
-		viewtest.Happened(st, 1, time.Minute, "sick", viewtest.Work2, "")
-		viewtest.Happened(st, 1, time.Second, "sick", viewtest.Work1, "")
+		viewtest.Happened(st, 1, time.Minute, fsm.Event{Kind: fsm.EventUnhealthy, Node: viewtest.Work2})
+		viewtest.Happened(st, 1, time.Second, fsm.Event{Kind: fsm.EventUnhealthy, Node: viewtest.Work1})
 	})},
 	{"read-only", "work1-2: " + alterSystem, 0, edited(primary(func(r *fsm.Report) { r.Doubts = alterSystem }))},
 	{"old-picture", "the Raft leader coord-1 did not answer, and coord-2 may not know of every trouble", 0, viewtest.Status(viewtest.Coord2)},
@@ -172,7 +172,9 @@ var wordings = []struct {
 	{"primary-changed", "group 1 has recovered from the loss of its primary", time.Minute, edited(changedPrimary(4, false))},
 	{"no-backup", "group 0: the newest backup is 40 h old", 4 * time.Hour, edited(backedUp(40 * time.Hour))},
 	{"no-backup", "group 1 has no backup that can be restored", 0, edited(backedUp(time.Hour), group1(func(g *fsm.Group) { g.Archived.Gap = 1 }))},
-	{"backup-failed", "group 1: the last backup failed: why", time.Minute, edited(backedUp(time.Hour), group1(func(g *fsm.Group) { g.Backups.Last = &fsm.BackupResult{Failed: "why", Ended: ago(time.Minute)} }))},
+	{"backup-failed", "group 1: the last backup failed: why", time.Minute, edited(backedUp(time.Hour), group1(func(g *fsm.Group) {
+		g.Backups.Last = &fsm.BackupResult{Ending: fsm.EndingOf("why"), Ended: ago(time.Minute)}
+	}))},
 	{
 		"repository-unusable", "group 1: repo2 cannot be read: why", 0,
 		withRepositories(fsm.Repository{}, fsm.Repository{ID: 2, Unavailable: "why"}),
@@ -191,11 +193,13 @@ var wordings = []struct {
 	{
 		"checksum-errors", "group 1: the last backup failed: why", time.Minute,
 		edited(backedUp(time.Hour), group1(func(g *fsm.Group) {
-			g.Backups.Last = &fsm.BackupResult{Failed: "why", ChecksumErrors: true, Ended: ago(time.Minute)}
+			g.Backups.Last = &fsm.BackupResult{Ending: fsm.EndingOf("why"), ChecksumErrors: true, Ended: ago(time.Minute)}
 			g.Backups.Last.Node = viewtest.Work2
 		})),
 	},
-	{"restore-test-failed", "group 1: the last restore test failed: why", time.Minute, edited(backedUp(time.Hour), group1(func(g *fsm.Group) { g.Backups.Tested = &fsm.RestoreTest{Failed: "why", Ended: ago(time.Minute)} }))},
+	{"restore-test-failed", "group 1: the last restore test failed: why", time.Minute, edited(backedUp(time.Hour), group1(func(g *fsm.Group) {
+		g.Backups.Tested = &fsm.RestoreTest{Ending: fsm.EndingOf("why"), Ended: ago(time.Minute)}
+	}))},
 	{"no-restore-point", "no restore point for 4 min, so newer commits cannot be restored: timeout", 4 * time.Minute, edited(backedUp(time.Hour), pointFails, lastPoint(4*time.Minute))},
 	{"no-restore-point", "no restore point for 60 min, so the cluster cannot be restored: timeout", time.Hour, edited(backedUp(time.Hour), pointFails)},
 	{"certificate-expires", "work1-1 has certificates that expire within 14 days: node", 0, edited(standby(func(r *fsm.Report) { r.Expiring = "node" }))},
@@ -364,7 +368,7 @@ func TestFiveAnswers(t *testing.T) {
 		t.Errorf("%+v", got)
 	}
 	st := edited(changedPrimary(1, true))
-	viewtest.Happened(&st, 1, 55*time.Second, "sync", viewtest.Work2, "work1-1 is back")
+	viewtest.Happened(&st, 1, 55*time.Second, fsm.Event{Kind: fsm.EventSyncProposed, Node: viewtest.Work2, Detail: "work1-1 is back"})
 	if got := view.NewCluster(st).Summary.Last; got != "60 s ago, group 1: work1-2 took over from work1-1 (switchover by anna)" {
 		t.Error(got)
 	}

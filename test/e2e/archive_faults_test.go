@@ -306,7 +306,7 @@ func TestFrozenArchive(t *testing.T) {
 	p.Interrupt()
 	c.WaitPrimary(0, p)
 	tell(t, "the stop of a primary with a frozen archive", time.Since(at))
-	if h := c.State().History[0]; !slices.ContainsFunc(h, func(h fsm.History) bool { return h.Epoch == epoch && h.Kind == "released" }) {
+	if h := c.State().History[0]; !slices.ContainsFunc(h, func(h fsm.HistoryEntry) bool { return h.Epoch == epoch && h.Kind == "released" }) {
 		t.Errorf("%s did not give its lease back: %+v", p.Name, h)
 	}
 	p.Start()

@@ -49,8 +49,8 @@ func waitBackups(c *cluster.Cluster, n int) {
 	c.T.Helper()
 	c.WaitState(fmt.Sprintf("%d backups", n), func(st view.Status) error {
 		b := st.State.Groups[0].Backups
-		if b.Last != nil && b.Last.Failed != "" {
-			c.T.Fatalf("a backup failed: %s", b.Last.Failed)
+		if b.Last != nil && !b.Last.Succeeded() {
+			c.T.Fatalf("a backup failed: %s", b.Last.Detail)
 		}
 		if len(b.Kept) < n {
 			return fmt.Errorf("%d are there, the last one %+v, under way %+v", len(b.Kept), b.Last, b.Run)

@@ -43,7 +43,7 @@ func TestEarlyFailover(t *testing.T) {
 		tell(t, "failing over from "+old.Name, gap) // that it was early, the history tells
 		revoked := false
 		for _, h := range c.State().History[0] {
-			revoked = revoked || h.Kind == "revoked" && strings.Contains(h.Text, "silent for") && strings.Contains(h.Text, "its port")
+			revoked = revoked || h.Kind == "revoked" && strings.Contains(h.Detail, "silent for") && strings.Contains(h.Detail, "its port")
 		}
 		if !revoked {
 			t.Errorf("no revocation with evidence in the history: %+v", c.State().History[0])
@@ -92,7 +92,7 @@ func TestEarlyFailover(t *testing.T) {
 		c.WaitHealthy()
 		for _, h := range c.State().History[0] {
 			if h.Kind == "revoked" && h.Epoch == c.GroupState(0).Epoch {
-				t.Error(fmt.Sprint("revoked: ", h.Text))
+				t.Error(fmt.Sprint("revoked: ", h.Detail))
 			}
 		}
 	})

@@ -94,7 +94,7 @@ func TestHooks(t *testing.T) {
 	}
 	refused := false
 	for _, h := range c.State().History[0] {
-		refused = refused || h.Kind == "released" && strings.Contains(h.Text, "pre_promote")
+		refused = refused || h.Kind == "released" && strings.Contains(h.Detail, "pre_promote")
 	}
 	if !refused {
 		t.Errorf("the history does not tell who refused: %+v", c.State().History[0])

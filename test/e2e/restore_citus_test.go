@@ -149,7 +149,7 @@ func TestRestoreInterrupted(t *testing.T) {
 
 func allOfOneAge(c *cluster.Cluster, final bool) {
 	c.T.Helper()
-	want, failed := "past", c.GroupState(0).LastRestore.Failed
+	want, failed := "past", c.GroupState(0).LastRestore.Detail
 	if failed != "" && !final {
 		want = "present"
 	}

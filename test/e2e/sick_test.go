@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"matriarch/fsm"
+	"matriarch/internal/view"
 	"matriarch/test/harness/cluster"
 	"matriarch/test/harness/turn"
 )
@@ -49,7 +50,7 @@ func waitSick(c *cluster.Cluster, n *cluster.Node, reason string) {
 // taken tells how often the group was taken from an unhealthy primary, by its history.
 func taken(c *cluster.Cluster) (n int) {
 	for _, h := range c.State().History[0] {
-		if h.Kind == "revoked" && strings.Contains(h.Text, "is unhealthy: ") || h.Kind == "operation" && strings.Contains(h.Text, "asked for by matriarch, as the primary is unhealthy") {
+		if h.Kind == "revoked" && strings.Contains(h.Detail, "is unhealthy: ") || h.Kind == fsm.EventOperationBegun && h.By == "matriarch, as the primary is unhealthy" {
 			n++
 		}
 	}
@@ -87,7 +88,7 @@ func TestSickPostmaster(t *testing.T) {
 			gap, _ := w.Gap(at)
 			tell(t, "the gap after the kernel ended one session", gap)
 			// The lease does not wait for a log that is read slowly.
-			told = strings.Contains(fmt.Sprint(c.State().History[0]), "was terminated by signal 9") || told
+			told = strings.Contains(fmt.Sprint(view.History(c.State(), 0)), "was terminated by signal 9") || told
 			c.WaitHealthy()
 		}
 		if !moved || !told {
@@ -102,7 +103,7 @@ func TestSickPostmaster(t *testing.T) {
 		w.WaitAck()
 		gap, _ := w.Gap(at)
 		tell(t, "the gap of the writer, whose session went on at first,", gap)
-		history := fmt.Sprint(c.State().History[0])
+		history := fmt.Sprint(view.History(c.State(), 0))
 		if !strings.Contains(history, old.Name+" is unhealthy: its postmaster is stopped (SIGSTOP") {
 			t.Errorf("the history does not say why: %s", history)
 		}
@@ -284,11 +285,11 @@ func TestSickDisk(t *testing.T) {
 			if now := c.GroupState(0); (now.Epoch != epoch || now.Lease.Holder != next.ID()) && !stoodStill(c.State(), epoch) {
 				t.Errorf("epoch %s of %s became %s of %s", epoch, next.Name, now.Epoch, c.State().Name(now.Lease.Holder))
 			}
-			lastOf(t, c, "well")
+			lastOf(t, c, fsm.EventHealthy)
 		}})
 	}
 	chapter("nearly full", "disk_full", "the disk of "+d.at+" is full", func() { d.fill(24) }, func() {
-		if op := c.GroupState(0).LastOp; op == nil || !op.Sick || !op.Done {
+		if op := c.GroupState(0).LastOp; op == nil || !op.Sick || !op.Succeeded() {
 			t.Errorf("no clean switchover: %+v", op)
 		}
 		d.ease()
@@ -314,9 +315,9 @@ func TestSickDisk(t *testing.T) {
 }
 
 // lastOf finds the newest line of a kind in the history.
-func lastOf(t *testing.T, c *cluster.Cluster, kind string) fsm.History {
+func lastOf(t *testing.T, c *cluster.Cluster, kind fsm.EventKind) fsm.HistoryEntry {
 	t.Helper()
-	var last fsm.History
+	var last fsm.HistoryEntry
 	for _, h := range c.State().History[0] {
 		if h.Kind == kind {
 			last = h

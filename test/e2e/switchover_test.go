@@ -38,7 +38,7 @@ func TestSwitchover(t *testing.T) {
 		for _, s := range op.Steps {
 			phases = append(phases, s.Phase)
 		}
-		if !op.Done || op.To != to.ID() {
+		if !op.Succeeded() || op.To != to.ID() {
 			t.Errorf("%+v", op)
 		}
 		// A leader that takes over on the way has not seen when the steps before began.

@@ -43,7 +43,9 @@ func (s *scene) hungHolder() string {
 	if next == nil || next == old {
 		return "nobody takes over while the disk hangs: writes wait"
 	}
-	if !slices.ContainsFunc(w.known().History[0], func(h fsm.History) bool { return h.Kind == "revoked" && strings.Contains(h.Text, "is unhealthy: ") }) {
+	if !slices.ContainsFunc(w.known().History[0], func(h fsm.HistoryEntry) bool {
+		return h.Kind == "revoked" && strings.Contains(h.Detail, "is unhealthy: ")
+	}) {
 		return fmt.Sprintf("the lease went to %s, but not for sickness", next.name)
 	}
 	if !s.soon(5*time.Second, func() bool { return old.server.proc != nil && old.server.proc.dead }) {

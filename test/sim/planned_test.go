@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"matriarch/fsm"
+	"matriarch/internal/view"
 	"matriarch/test/harness/turn"
 )
 
@@ -131,7 +132,7 @@ func manySeeds(few int) int {
 	return few
 }
 
-func (s *scene) operation(kind string, named bool) fsm.Operation {
+func (s *scene) operation(kind fsm.OperationKind, named bool) fsm.Operation {
 	op := fsm.Operation{Kind: kind, By: "test", At: time.Now()}
 	if kind == fsm.Switchover && named {
 		op.To = s.to.id
@@ -141,7 +142,7 @@ func (s *scene) operation(kind string, named bool) fsm.Operation {
 
 // TestSwitchoverWithoutFaults: no client sees an error, and all are where they should be afterwards.
 func TestSwitchoverWithoutFaults(t *testing.T) {
-	for _, kind := range []string{fsm.Switchover, fsm.Restart} {
+	for _, kind := range []fsm.OperationKind{fsm.Switchover, fsm.Restart} {
 		for _, sizes := range [][]int{{3}, {2, 1}, {3, 2}} {
 			for seed := range manySeeds(2) {
 				t.Run(fmt.Sprintf("%s/%v/%d", kind, sizes, seed), func(t *testing.T) {
@@ -152,7 +153,7 @@ func TestSwitchoverWithoutFaults(t *testing.T) {
 	}
 }
 
-func calm(s *scene, kind string, named bool) string {
+func calm(s *scene, kind fsm.OperationKind, named bool) string {
 	before, copies := fails(s.clients), s.w.copies()
 	if err := s.submit(s.any(), 0, s.operation(kind, named)); err != nil {
 		return "refused: " + err.Error()
@@ -161,8 +162,8 @@ func calm(s *scene, kind string, named bool) string {
 	switch {
 	case op == nil:
 		return "the operation does not end"
-	case !op.Done:
-		return "given up: " + op.Outcome
+	case !op.Succeeded():
+		return "given up: " + view.EndingText(op.Ending)
 	case kind == fsm.Switchover && (op.From != s.old.id || named && op.To != s.to.id || op.To == s.old.id):
 		return fmt.Sprintf("from %s to %s", op.From, op.To)
 	case op.PausedMS == 0 || op.PausedMS > 1500:
@@ -233,12 +234,12 @@ var strikes = []struct {
 // work and one group, others in each run; with MATRIARCH_SIM_PHASE_SEEDS all are played, so often.
 func TestSwitchoverPhases(t *testing.T) {
 	type play struct {
-		kind  string
+		kind  fsm.OperationKind
 		sizes []int
 		seed  uint64
 	}
 	var plays []play
-	for _, kind := range []string{fsm.Switchover, fsm.Restart} {
+	for _, kind := range []fsm.OperationKind{fsm.Switchover, fsm.Restart} {
 		for _, sizes := range [][]int{{3}, {2, 1}} {
 			for seed := range uint64(max(manySeeds(0), 2)) {
 				plays = append(plays, play{kind, sizes, seed})
@@ -290,6 +291,6 @@ func (s *scene) struck(op fsm.Operation, phase string, wait time.Duration, strik
 	if done == nil || done.Outcome == "" {
 		return fmt.Sprintf("the operation is not over: %+v", done)
 	}
-	w.note("outcome, done %t: %s", done.Done, done.Outcome)
+	w.note("outcome %s: %s", done.Outcome, view.EndingText(done.Ending))
 	return ""
 }

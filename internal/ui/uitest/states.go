@@ -105,12 +105,12 @@ func (c *Cluster) build() {
 	}
 	c.Now = c.Now.Add(14 * time.Minute)
 	c.Elect("work1-2")
-	c.Apply(fsm.Timed{Group: 1, Epoch: c.State.Groups[1].Epoch, Timing: fsm.Timing{Steps: []fsm.Moment{
-		{Kind: "silent", Text: "last keepalive of work1-1"},
-		{MS: 1020, Kind: "revoked", Rule: "C130", Text: "work1-1 has been silent for 1s"},
-		{MS: 1065, Kind: "granted", Rule: "C400", Text: "work1-2 has every commit"},
-		{MS: 1610, Kind: "promoted", Rule: "R210", Text: "work1-2 is on timeline 3"},
-		{MS: 1840, Kind: "opened", Rule: "R220", Text: "the first commit is confirmed"},
+	c.Apply(fsm.Timed{Group: 1, Epoch: c.State.Groups[1].Epoch, Timing: fsm.Timing{Steps: []fsm.TimedEvent{
+		{Event: fsm.Event{Kind: fsm.EventLastKeepalive, Node: "work1-1"}},
+		{MS: 1020, Event: fsm.Event{Kind: fsm.EventRevoked, Rule: "C130", Detail: "work1-1 has been silent for 1s"}},
+		{MS: 1065, Event: fsm.Event{Kind: fsm.EventGranted, Node: "work1-2", Detail: "it has every commit"}},
+		{MS: 1610, Event: fsm.Event{Kind: fsm.EventPromoted, Node: "work1-2", Parent: 2, Timeline: 3, LSN: 64 << 20}},
+		{MS: 1840, Event: fsm.Event{Kind: fsm.EventOpened, Node: "work1-2", Cause: fsm.CauseFirstCommit}},
 	}}})
 	c.Now = c.Now.Add(2 * time.Hour)
 }

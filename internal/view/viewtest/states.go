@@ -32,15 +32,16 @@ func ChangeNode(st *view.Status, id fsm.NodeID, change func(*fsm.Node)) {
 }
 
 // Happened appends an entry to the history of a group.
-func Happened(st *view.Status, g fsm.GroupID, ago time.Duration, kind string, node fsm.NodeID, text string) {
+func Happened(st *view.Status, g fsm.GroupID, ago time.Duration, e fsm.Event) {
 	st.State.Index++
-	st.State.History[g] = append(st.State.History[g], fsm.History{Index: st.State.Index, At: Now.Add(-ago), Kind: kind, Node: node, Epoch: st.State.Groups[g].Epoch, Text: text})
+	entry := fsm.HistoryEntry{Index: st.State.Index, At: Now.Add(-ago), Epoch: st.State.Groups[g].Epoch, Event: e}
+	st.State.History[g] = append(st.State.History[g], entry)
 }
 
 func opened(id fsm.NodeID) view.Status {
 	st := Status(id)
-	Happened(&st, 0, time.Hour, "opened", Coord1, "coord-1 is primary: its first commit is confirmed, accepting connections")
-	Happened(&st, 1, time.Hour, "opened", Work2, "work1-2 is primary: its first commit is confirmed, accepting connections")
+	Happened(&st, 0, time.Hour, fsm.Event{Kind: fsm.EventOpened, Node: Coord1, Cause: fsm.CauseFirstCommit})
+	Happened(&st, 1, time.Hour, fsm.Event{Kind: fsm.EventOpened, Node: Work2, Cause: fsm.CauseFirstCommit})
 	return st
 }
 
@@ -52,7 +53,7 @@ func Degraded() view.Status {
 	st := Healthy()
 	st.Heard[Work1] = 12 * time.Second
 	ChangeGroup(&st, 1, func(g *fsm.Group) { g.Sync.Pairs = []fsm.Pair{{}} })
-	Happened(&st, 1, 10*time.Second, "sync", Work2, "work1-1 leaves the synchronous set")
+	Happened(&st, 1, 10*time.Second, fsm.Event{Kind: fsm.EventSyncProposed, Node: Work2, Detail: "work1-1 leaves the synchronous set"})
 	return st
 }
 
@@ -69,7 +70,7 @@ func NoPrimary() view.Status {
 func withoutPrimary(st view.Status, plan leader.Decision) view.Status {
 	st.Heard[Work2], st.Plans[1] = 12*time.Second, plan
 	ChangeGroup(&st, 1, func(g *fsm.Group) { g.Lease = fsm.Lease{} })
-	Happened(&st, 1, 7*time.Second, "expired", Work2, "work1-2 is no longer primary: its lease expired")
+	Happened(&st, 1, 7*time.Second, fsm.Event{Kind: fsm.EventExpired, Node: Work2})
 	return st
 }
 
@@ -77,7 +78,7 @@ func withoutPrimary(st view.Status, plan leader.Decision) view.Status {
 func Paused() view.Status {
 	st := Healthy()
 	ChangeGroup(&st, 1, func(g *fsm.Group) { g.Paused = true })
-	Happened(&st, 1, 20*time.Minute, "paused", "", "paused: no automatic change of primary, asked for by anna")
+	Happened(&st, 1, 20*time.Minute, fsm.Event{Kind: fsm.EventFailoverOff, By: "anna"})
 	return st
 }
 
@@ -96,7 +97,7 @@ func Maintenance() view.Status {
 	ChangeGroup(&st, 1, func(g *fsm.Group) {
 		g.Maintenance = &fsm.Maintenance{By: "anna", At: Now.Add(-20 * time.Minute), Until: Now.Add(time.Hour)}
 	})
-	Happened(&st, 1, 20*time.Minute, "maintenance", Work2, "maintenance begins: Matriarch leaves PostgreSQL alone, asked for by anna")
+	Happened(&st, 1, 20*time.Minute, fsm.Event{Kind: fsm.EventMaintenanceBegun, Node: Work2, By: "anna"})
 	st.Plans[1] = leader.Decision{At: Now, Rule: "C050", Name: "under maintenance", Reason: "group 1 is under maintenance"}
 	return st
 }

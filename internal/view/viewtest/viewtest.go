@@ -58,10 +58,13 @@ func State() *fsm.State {
 	}
 	s.Groups[0] = group(0, Coord1, Coord2)
 	s.Groups[1] = group(1, Work2, Work1)
-	for g, holder := range map[fsm.GroupID]string{0: "coord-1", 1: "work1-2"} {
-		s.History[g] = []fsm.History{
-			{Index: 10, At: Now.Add(-time.Hour), Kind: "granted", Node: s.Groups[g].Lease.Holder, Epoch: Epoch, LSN: 0x2000000, Text: holder + " may become primary: best of 2 recruited"},
-			{Index: 11, At: Now.Add(-time.Hour), Kind: "promoted", Node: s.Groups[g].Lease.Holder, Epoch: Epoch, Timeline: 2, LSN: 0x2000000, Text: holder + " left timeline 1 at 0/2000000 for timeline 2"},
+	for g := range s.Groups {
+		holder := s.Groups[g].Lease.Holder
+		granted := fsm.Event{Kind: fsm.EventGranted, Node: holder, LSN: 0x2000000, Detail: "best of 2 recruited"}
+		promoted := fsm.Event{Kind: fsm.EventPromoted, Node: holder, Timeline: 2, Parent: 1, LSN: 0x2000000}
+		s.History[g] = []fsm.HistoryEntry{
+			{Index: 10, At: Now.Add(-time.Hour), Epoch: Epoch, Event: granted},
+			{Index: 11, At: Now.Add(-time.Hour), Epoch: Epoch, Event: promoted},
 		}
 	}
 	s.Tokens["a1b2c3d4"] = fsm.Token{ID: "a1b2c3d4", Hash: "hash-of-a-secret", Expires: Now.Add(24 * time.Hour), Uses: 3, Made: Now}

@@ -1,0 +1,167 @@
+package view
+
+import (
+	"fmt"
+	"strings"
+	"time"
+
+	"matriarch/fsm"
+)
+
+// The summary of a cluster skips most events with these labels.
+const (
+	syncLabel   = "sync"
+	backupLabel = "backup"
+)
+
+// eventWording has the label under which an event is listed, and the template of its sentence. EventText defines the
+// placeholders.
+var eventWording = map[fsm.EventKind]struct{ label, text string }{
+	fsm.EventInitialised: {"initialised", "group initialised by {node}"},
+	fsm.EventGranted:     {"granted", "{node} may become primary: {detail}"},
+	fsm.EventPromoted:    {"promoted", "{node} left timeline {parent} at {lsn} for timeline {timeline}"},
+	fsm.EventOpened:      {"opened", "{node} is primary: {cause}, accepting connections"},
+	fsm.EventRevoked:     {"revoked", "{detail}"},
+	fsm.EventReleased:    {"released", "{node} is no longer primary: {detail}"},
+	fsm.EventExpired:     {"expired", "{node} is no longer primary: its lease expired without a keepalive"},
+	fsm.EventUnhealthy:   {"unhealthy", "{node} is unhealthy: {detail}"},
+	fsm.EventHealthy:     {"healthy", "{node} is healthy again; the fault was: {detail}"},
+	fsm.EventRecovered: {"recovered",
+		"control plane rebuilt, incarnation {number}: the former synchronous set is unknown"},
+	fsm.EventSuperseded: {"superseded", "incarnation {number} has replaced this cluster: no primary is elected here"},
+
+	fsm.EventSyncProposed:   {syncLabel, "{detail}"},
+	fsm.EventSyncOverridden: {syncLabel, "synchronous_standby_names on {node} was changed outside Matriarch"},
+	fsm.EventReplication:    {"replication", "replication is {after}; it was {before}{, by}"},
+	fsm.EventParameters:     {"parameters", "PostgreSQL's parameters changed (revision {number}): {subject}{, by}"},
+	fsm.EventFailsafeOn: {"failsafe",
+		"failsafe is on: without a majority the primary stays up as long as every member pledges not to take over{, by}"},
+	fsm.EventFailsafeOff: {"failsafe",
+		"failsafe is off: without a majority the primary stops at the end of its lease{, by}"},
+	fsm.EventFailoverOn:  {"paused", "no longer paused{, by}"},
+	fsm.EventFailoverOff: {"paused", "paused: no automatic change of primary{, by}"},
+	fsm.EventRetired:     {"retired", "group retired: it leaves the Citus metadata{, by}"},
+	fsm.EventReinstated:  {"retired", "group returns to the Citus metadata{, by}"},
+	fsm.EventSlotAdded:   {"slot", "slot {slot} is permanent"},
+	fsm.EventSlotReset:   {"slot", "slot {slot} may be created again"},
+	fsm.EventSlotDropped: {"slot", "slot {slot} is no longer permanent"},
+	fsm.EventSlotUnsafe:  {"slot", "slot {subject} is unsafe: its consumer may be ahead of the new primary"},
+	fsm.EventSlotSafe:    {"slot", "slot {subject} is no longer reported as unsafe"},
+
+	fsm.EventOperationPlanned:        {"operation", "{operation} planned for {rfc3339} by {by}"},
+	fsm.EventOperationUnplanned:      {"operation", "planned {operation} cancelled: {ending}"},
+	fsm.EventOperationRefused:        {"operation", "given up: the planned {operation} could not begin: {ending}"},
+	fsm.EventOperationBegun:          {"operation", "{operation}{ to node} asked for by {by}{cause}"},
+	fsm.EventOperationEnded:          {"operation", "{ending}"},
+	fsm.EventMaintenanceBegun:        {"maintenance", "maintenance begins: Matriarch leaves PostgreSQL alone{, by}"},
+	fsm.EventMaintenanceLossAccepted: {"maintenance", "the maintenance ends with the loss of data accepted{, by}"},
+	fsm.EventMaintenanceEnding:       {"maintenance", "maintenance is ending{, by}"},
+	fsm.EventMaintenanceFailover: {"maintenance",
+		"maintenance over: {node} is no longer primary, and the group keeps the data of {subject}{, by}"},
+	fsm.EventMaintenanceEnded: {"maintenance", "maintenance over: Matriarch manages PostgreSQL again"},
+	fsm.EventUserSet:          {"user", "user {subject} is {role}{ until}{, by}"},
+	fsm.EventUserLoggedIn:     {"user", "user {subject} logged in with a new key"},
+	fsm.EventUserRemoved:      {"user", "user {subject} removed{, by}"},
+	fsm.EventRequest:          {"asked", "{detail}{, by}"},
+
+	fsm.EventBackupEnded:          {backupLabel, "backup done{, by}"},
+	fsm.EventBackupGone:           {backupLabel, "backup {subject} is gone from the repository"},
+	fsm.EventBackupDamaged:        {backupLabel, "backup {subject} is damaged"},
+	fsm.EventArchiveGap:           {backupLabel, "{repo: }{gap}"},
+	fsm.EventRepositoryUnreadable: {backupLabel, "{repo} cannot be read: {detail}"},
+	fsm.EventTimelineFileMissing:  {backupLabel, "the history file of timeline {timeline} is missing or damaged in {repo}"},
+	fsm.EventRepositoryUsable:     {backupLabel, "{repo} can be used again"},
+	fsm.EventRestoreTestEnded:     {backupLabel, "{repo: }restore test passed in {duration}{, by}"},
+	fsm.EventRestoreTestPostponed: {backupLabel, "{repo: }restore test postponed: {ending}{, by}"},
+	fsm.EventRestoreBegun:         {"restore", "a copy of the data as of {time} is being made{, by}"},
+	fsm.EventRestoreFinal:         {"restore", "the restored copy is complete and replaces the data directory"},
+	fsm.EventRestoreEnded:         {"restore", "restored to {time}"},
+
+	fsm.EventLastKeepalive:     {"silent", "last keepalive of {node}"},
+	fsm.EventLastProbe:         {"silent", "a standby reaches {node} for the last time"},
+	fsm.EventLastLeaderContact: {"silent", "last contact with the previous Raft leader; no keepalive of {node} since"},
+	fsm.EventLeaderElected:     {"leader", "a new Raft leader takes over"},
+	fsm.EventFenced:            {"fenced", "{node} stops: no Raft leader renews its lease"},
+	fsm.EventClientsPaused:     {"paused", "clients wait, and {node} shuts down"},
+	fsm.EventClientsResumed:    {"resumed", "waiting clients continue"},
+	fsm.EventRecruiting:        {"recruiting", "{detail}"},
+	fsm.EventElectionWaiting:   {"waiting", "{detail}"},
+	fsm.EventStandbysAttached:  {"attached", "the synchronous set confirms commits"},
+}
+
+// failureWording replaces the template of eventWording for work that did not succeed.
+var failureWording = map[fsm.EventKind]string{
+	fsm.EventOperationEnded:   "given up: {ending}",
+	fsm.EventBackupEnded:      "backup failed: {ending}{, by}",
+	fsm.EventRestoreTestEnded: "{repo: }restore test failed: {ending}{, by}",
+	fsm.EventRestoreEnded:     "{ending}: {cause}",
+}
+
+var causeWording = map[fsm.Cause]string{
+	fsm.CauseOtherPrimary:  "{primary} became primary instead",
+	fsm.CauseLeaseReleased: "{primary} lost the lease in phase {phase}: {detail}",
+	fsm.CauseLeaseExpired:  "{primary} lost the lease in phase {phase}: its lease expired without a keepalive",
+	fsm.CauseLeaseRevoked:  "the lease was revoked: {detail}",
+	fsm.CauseHasAllWAL:     "it has all WAL of the last primary",
+	fsm.CauseFirstCommit:   "first synchronous commit done",
+	fsm.CauseLossAccepted:  ", who accepts the loss of data",
+	fsm.CauseDataUnchanged: "the restore is given up, and the data stays as it is",
+	fsm.CauseMaybeSwapped: "the restore is given up, but a node may have swapped its data directory already: " +
+		"'matriarch status NODE' shows what it has set aside",
+	fsm.CausePartlyRestored: "the restore is given up, but some groups have gone back already and do not fit the others: " +
+		"restore all of them again, to the same target",
+}
+
+// EndingText explains how an operation, a backup, a restore or a restore test ended.
+func EndingText(e fsm.Ending) string {
+	switch {
+	case e.Outcome == fsm.Interrupted:
+		return "a change or restart of the primary interrupted it; Matriarch repeats it after a minute"
+	case e.Cause == "":
+		return e.Detail
+	}
+	return strings.NewReplacer("{primary}", e.Primary, "{phase}", e.InPhase, "{detail}", e.Detail).
+		Replace(causeWording[e.Cause])
+}
+
+// EventText returns the sentence for an event of a group.
+func EventText(s *fsm.State, g fsm.GroupID, e fsm.Event) string {
+	template := eventWording[e.Kind].text
+	if failure, ok := failureWording[e.Kind]; ok && !e.Ending.Succeeded() {
+		template = failure
+	}
+	when := func(condition bool, text string) string {
+		if condition {
+			return text
+		}
+		return ""
+	}
+	node, repo, stamp := s.Name(e.Node), fsm.Repository{ID: e.Repo}.Name(), e.Time.Format(time.RFC3339)
+	// A Replacer does not search the values that it inserts, so a value may contain braces.
+	return strings.NewReplacer(
+		"{node}", node, "{ to node}", when(e.Node != "" && e.Operation != fsm.Restart, " to "+node),
+		"{by}", e.By, "{, by}", when(e.By != "", ", asked for by "+e.By),
+		"{repo}", repo, "{repo: }", when(len(s.Groups[g].Backups.Repositories) > 1, repo+": "),
+		"{rfc3339}", stamp, "{ until}", when(!e.Time.IsZero(), " until "+stamp),
+		"{time}", e.Time.UTC().Format(time.DateTime+" UTC"), "{duration}", e.Duration.Round(time.Second).String(),
+		"{operation}", string(e.Operation), "{cause}", causeWording[e.Cause], "{ending}", EndingText(e.Ending),
+		"{subject}", e.Subject, "{detail}", e.Detail, "{role}", string(e.Role), "{number}", fmt.Sprint(e.Number),
+		"{timeline}", fmt.Sprint(e.Timeline), "{parent}", fmt.Sprint(e.Parent), "{lsn}", e.LSN.String(),
+		"{before}", e.Before.String(), "{after}", e.After.String(), "{slot}", fmt.Sprint(e.Slot), "{gap}", fmt.Sprint(e.Gap),
+	).Replace(template)
+}
+
+// HistoryEntry is an entry of a group's history with its wording.
+type HistoryEntry struct {
+	fsm.HistoryEntry
+	Label string `json:"label"` // Label is one word that related kinds of events share.
+	Text  string `json:"text"`
+}
+
+// History returns the history of a group, oldest first.
+func History(s *fsm.State, g fsm.GroupID) (out []HistoryEntry) {
+	for _, h := range s.History[g] {
+		out = append(out, HistoryEntry{h, eventWording[h.Kind].label, EventText(s, g, h.Event)})
+	}
+	return out
+}

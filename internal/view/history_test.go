@@ -1,0 +1,80 @@
+package view_test
+
+import (
+	"os"
+	"regexp"
+	"strings"
+	"testing"
+	"time"
+
+	"matriarch/fsm"
+	"matriarch/internal/view"
+	"matriarch/internal/view/viewtest"
+)
+
+func TestEveryEventKindHasWording(t *testing.T) {
+	source, err := os.ReadFile("../../fsm/history.go")
+	if err != nil {
+		t.Fatal(err)
+	}
+	s := fsm.NewState()
+	for _, m := range regexp.MustCompile(`EventKind = "(\w+)"`).FindAllSubmatch(source, -1) {
+		for _, failure := range []string{"", "why"} {
+			e := fsm.Event{Kind: fsm.EventKind(m[1]), Detail: "detail", Ending: fsm.EndingOf(failure)}
+			e.Ending.Detail = "why"
+			s.History[0] = append(s.History[0], fsm.HistoryEntry{Event: e})
+		}
+	}
+	entries := view.History(s, 0)
+	if len(entries) == 0 {
+		t.Fatal("found no kinds of events")
+	}
+	for _, h := range entries {
+		if h.Label == "" || h.Text == "" || strings.Contains(h.Text, "{") {
+			t.Errorf("%s has the label %q and the text %q", h.Kind, h.Label, h.Text)
+		}
+	}
+}
+
+func TestEventText(t *testing.T) {
+	s, node, at := viewtest.Healthy().State, viewtest.Work1, time.Date(2026, 3, 2, 2, 0, 0, 0, time.UTC)
+	quorum := fsm.Replication{Mode: fsm.Quorum, SyncCount: 1}
+	ended := func(cause fsm.Cause) fsm.Event {
+		end := fsm.Ending{Outcome: fsm.Failed, Cause: cause, Primary: "db1", InPhase: fsm.Check, Detail: "why"}
+		return fsm.Event{Kind: fsm.EventOperationEnded, Ending: end}
+	}
+	for want, e := range map[string]fsm.Event{
+		"replication is on, synchronous_node_count 2, strict, maximum_lag_on_syncnode 9; " +
+			"it was quorum, synchronous_node_count 1": {
+			Kind: fsm.EventReplication, Before: quorum,
+			After: fsm.Replication{Mode: fsm.On, SyncCount: 2, Strict: true, SyncLag: 9},
+		},
+		"replication is off; it was quorum, synchronous_node_count 1, asked for by ann": {
+			Kind: fsm.EventReplication, Before: quorum, After: fsm.Replication{Mode: fsm.Off}, By: "ann",
+		},
+		"paused: no automatic change of primary, asked for by ann": {Kind: fsm.EventFailoverOff, By: "ann"},
+		"no longer paused, asked for by eve":                       {Kind: fsm.EventFailoverOn, By: "eve"},
+		"a {node} in a value, asked for by ann":                    {Kind: fsm.EventRequest, Detail: "a {node} in a value", By: "ann"},
+		"failover to work1-1 asked for by ann, who accepts the loss of data": {
+			Kind: fsm.EventOperationBegun, Operation: fsm.Failover, Node: node, By: "ann", Cause: fsm.CauseLossAccepted,
+		},
+		"restart asked for by ann":                         {Kind: fsm.EventOperationBegun, Operation: fsm.Restart, Node: node, By: "ann"},
+		"given up: db1 became primary instead":             ended(fsm.CauseOtherPrimary),
+		"given up: db1 lost the lease in phase check: why": ended(fsm.CauseLeaseReleased),
+		"given up: the lease was revoked: why":             ended(fsm.CauseLeaseRevoked),
+		"user ben is viewer until 2026-03-02T02:00:00Z": {
+			Kind: fsm.EventUserSet, Subject: "ben", Role: fsm.Viewer, Time: at,
+		},
+		"slot x (physical) is permanent":      {Kind: fsm.EventSlotAdded, Slot: &fsm.Slot{Name: "x", Type: fsm.Physical}},
+		"backup done, asked for by ann":       {Kind: fsm.EventBackupEnded, By: "ann", Ending: fsm.EndingOf("")},
+		"backup failed: why":                  {Kind: fsm.EventBackupEnded, Ending: fsm.EndingOf("why")},
+		"restored to 2026-03-02 02:00:00 UTC": {Kind: fsm.EventRestoreEnded, Time: at, Ending: fsm.EndingOf("")},
+		"why: the restore is given up, and the data stays as it is": {
+			Kind: fsm.EventRestoreEnded, Ending: fsm.EndingOf("why"), Cause: fsm.CauseDataUnchanged,
+		},
+	} {
+		if got := view.EventText(s, 1, e); got != want {
+			t.Errorf("got %q, want %q", got, want)
+		}
+	}
+}
