@@ -14,7 +14,7 @@ LINT    := .cache/golangci-lint
 RUNNER  := .cache/gotestsum
 # Packages whose tests run real PostgreSQL or a browser, those that load the machine by themselves, and the one that cannot do its work in a program with cgo.
 # All others run under the race detector, which needs cgo.
-SERVERS := ./internal/account ./internal/backup ./citus ./pgmanager/... ./test/citus-standin ./test/sim ./test/page
+SERVERS := ./internal/account ./internal/backup ./citus ./citus/pause ./pgmanager/... ./test/citus-standin ./test/sim ./test/page
 CLUSTERS := ./test/e2e
 # Seeds of the simulation in `make test` and `make sim`.
 SEEDS    ?= 60

@@ -7,6 +7,8 @@ import (
 	"maps"
 	"slices"
 
+	"matriarch/citus/metadata"
+	"matriarch/citus/plan"
 	"matriarch/fsm"
 )
 
@@ -21,9 +23,9 @@ type Layout struct {
 
 // Worker is the primary of a worker group.
 type Worker struct {
-	NodeID int    `json:"node_id"`
-	Addr   Addr   `json:"addr"`
-	Shards string `json:"shards"` // digest of the group's shards and their tables
+	NodeID int       `json:"node_id"`
+	Addr   plan.Addr `json:"addr"`
+	Shards string    `json:"shards"` // digest of the group's shards and their tables
 }
 
 // LayoutSQL returns a Layout as JSON. It works without the library.
@@ -111,20 +113,20 @@ func (c Census) Owns(worker Census, g fsm.GroupID) error {
 }
 
 // Census asks the coordinator's primary.
-func (p *Pool) Census(ctx context.Context, wants []Wanted) (Census, error) {
+func (p *Admin) Census(ctx context.Context, wants []plan.Wanted) (Census, error) {
 	all := Census{}
 	for _, w := range wants {
-		at, ok := w.places()[0]
+		at, ok := w.PrimaryEndpoints()[0]
 		if !ok {
 			return nil, errors.New("the coordinator has no primary")
 		}
-		c, err := p.dialFor(ctx, 0, at.addr, at.database, closeTimeout)
+		c, err := p.Dialer.Dial(ctx, 0, at.Addr, at.Database, metadata.CloseTimeout)
 		if err != nil {
 			return nil, err
 		}
 		var l Layout
 		err = c.QueryRow(ctx, LayoutSQL).Scan(&l)
-		closeConn(c)
+		metadata.CloseConn(c)
 		if err != nil {
 			return nil, fmt.Errorf("database %s: %w", w.Database, err)
 		}

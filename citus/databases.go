@@ -2,28 +2,27 @@ package citus
 
 import (
 	"context"
-	"crypto/sha256"
-	"encoding/hex"
 	"fmt"
 	"slices"
-	"strings"
 
 	"github.com/jackc/pgx/v5"
 
+	"matriarch/citus/metadata"
+	"matriarch/citus/plan"
 	"matriarch/pgmanager/pgconf"
 )
 
 // EnsureDatabase makes, on one primary, the database, unless it was there once and somebody dropped it, the extension, table matriarch.conductor and
 // the password with which the nodes log in to each other. What is there already stays. The server must have citus in shared_preload_libraries. Reconcile
-// does it where it finds something missing. The error is ErrDeposed when the database has seen a higher term.
-func (p *Pool) EnsureDatabase(ctx context.Context, term uint64, addr Addr, database string) error {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	p.serve(term)
+// does it where it finds something missing. The error is ErrNewerTerm when the database has seen a higher term.
+func (p *Pool) EnsureDatabase(ctx context.Context, term uint64, addr plan.Addr, database string) error {
+	p.Gate.mu.Lock()
+	defer p.Gate.mu.Unlock()
+	p.setTerm(term)
 	return p.ensureDatabase(ctx, addr, database)
 }
 
-func (p *Pool) ensureDatabase(ctx context.Context, addr Addr, database string) error {
+func (p *Pool) ensureDatabase(ctx context.Context, addr plan.Addr, database string) error {
 	if err := p.createDatabase(ctx, addr, database); err != nil {
 		return fmt.Errorf("create database %s on %s: %w", database, addr, err)
 	}
@@ -31,47 +30,47 @@ func (p *Pool) ensureDatabase(ctx context.Context, addr Addr, database string) e
 	if err != nil {
 		return fmt.Errorf("prepare database %s: %w", database, err)
 	}
-	defer closeConn(c)
+	defer metadata.CloseConn(c)
 	if err := p.prepareDatabase(ctx, c); err != nil {
 		return fmt.Errorf("prepare database %s on %s: %w", database, addr, err)
 	}
 	return nil
 }
 
-// Serve ends the sessions with databases that are not listed any more and returns their names. They are left as they are:
+// CloseUnlistedDatabases ends the sessions with databases that are not listed any more and returns their names. They are left as they are:
 // they are not dropped, and their rows are not kept right.
-func (p *Pool) Serve(databases []string) []string {
-	p.mu.Lock()
-	defer p.mu.Unlock()
+func (p *Pool) CloseUnlistedDatabases(databases []string) []string {
+	p.Gate.mu.Lock()
+	defer p.Gate.mu.Unlock()
 	var left []string
 	for at, s := range p.sessions {
-		if slices.Contains(databases, at.database) {
+		if slices.Contains(databases, at.Database) {
 			continue
 		}
-		closeConn(s.Conn)
+		metadata.CloseConn(s.Conn)
 		delete(p.sessions, at)
-		delete(p.recovery, at.database)
-		delete(p.told, at.database)
-		delete(p.away, at.database)
-		left = append(left, at.database)
+		delete(p.recovery, at.Database)
+		delete(p.published, at.Database)
+		delete(p.absences, at.Database)
+		left = append(left, at.Database)
 	}
 	slices.Sort(left)
 	return slices.Compact(left)
 }
 
 // createDatabase makes a database at most once.
-func (p *Pool) createDatabase(ctx context.Context, addr Addr, database string) error {
+func (p *Pool) createDatabase(ctx context.Context, addr plan.Addr, database string) error {
 	c, err := p.dial(ctx, addr, "postgres")
 	if err != nil {
 		return err
 	}
-	defer closeConn(c)
+	defer metadata.CloseConn(c)
 	var there bool
 	err = c.QueryRow(ctx, "SELECT EXISTS (SELECT FROM pg_database WHERE datname = $1)", database).Scan(&there)
 	if err != nil {
 		return err
 	}
-	if made, err := wasMade(ctx, c, database); err != nil || made {
+	if made, err := metadata.WasDatabaseCreated(ctx, c, database); err != nil || made {
 		return err
 	}
 	if _, err := c.Exec(ctx, "SET citus.enable_ddl_propagation = off"); err != nil { // Citus may be in this database, too
@@ -80,7 +79,7 @@ func (p *Pool) createDatabase(ctx context.Context, addr Addr, database string) e
 	if !there {
 		_, err = c.Exec(ctx, "CREATE DATABASE "+pgx.Identifier{database}.Sanitize())
 		const duplicate, alsoDuplicate = "42P04", "23505" // another session was quicker
-		if code := sqlState(err); err != nil && code != duplicate && code != alsoDuplicate {
+		if code := metadata.SQLState(err); err != nil && code != duplicate && code != alsoDuplicate {
 			return err
 		}
 	}
@@ -88,28 +87,6 @@ func (p *Pool) createDatabase(ctx context.Context, addr Addr, database string) e
 		_, err = c.Exec(ctx, pgconf.DatabaseNoted, database)
 	}
 	return err
-}
-
-// wasMade reports whether a database was there once. It is asked in database postgres.
-func wasMade(ctx context.Context, q Querier, database string) (made bool, err error) {
-	err = q.QueryRow(ctx, pgconf.DatabaseMade, database).Scan(&made)
-	if sqlState(err) == pgconf.UndefinedTable {
-		return false, nil
-	}
-	return made, err
-}
-
-// missing is what a server shows that has no such database.
-func (p *Pool) missing(ctx context.Context, at place) (Actual, error) {
-	ctx, cancel := context.WithTimeout(ctx, p.times(connectTimeout+observeTimeout))
-	defer cancel()
-	c, err := p.dialFor(ctx, 0, at.addr, "postgres", closeTimeout)
-	if err != nil {
-		return Actual{}, err
-	}
-	defer closeConn(c)
-	dropped, err := wasMade(ctx, c, at.database)
-	return Actual{Missing: true, Dropped: dropped}, err
 }
 
 func (p *Pool) prepareDatabase(ctx context.Context, c *pgx.Conn) error {
@@ -130,41 +107,24 @@ func (p *Pool) prepareDatabase(ctx context.Context, c *pgx.Conn) error {
 				return fmt.Errorf("create the tables of schema matriarch: %w", err)
 			}
 		}
-		if err := prove(ctx, tx, p.term); err != nil {
+		if err := metadata.ProveTerm(ctx, tx, p.term); err != nil {
 			return err
 		}
 		return p.writePassword(ctx, tx)
 	})
 }
 
-// authinfo is what Citus' links of the superuser need beside certificates; empty: nothing.
-func (p *Pool) authinfo() string {
-	if !p.access().PasswordLinks() {
-		return ""
-	}
-	return "password='" + strings.NewReplacer(`\`, `\\`, `'`, `\'`).Replace(p.password()) + "'"
-}
-
-// hashOf hides what authinfo holds as Observe does.
-func hashOf(authinfo string) string {
-	if authinfo == "" {
-		return ""
-	}
-	sum := sha256.Sum256([]byte(authinfo))
-	return hex.EncodeToString(sum[:])
-}
-
 // writePassword stores the password for all nodes, or takes it away where links show certificates. It travels as data of COPY: a
 // statement that holds it, or has it as a parameter, can be read in the server's log and in what extensions keep.
 func (p *Pool) writePassword(ctx context.Context, tx pgx.Tx) error {
-	info := p.authinfo()
+	info := p.Dialer.Authinfo()
 	var have string
 	err := tx.QueryRow(ctx, "SELECT coalesce((SELECT authinfo FROM pg_dist_authinfo WHERE rolename = current_user AND nodeid = 0), '')").Scan(&have)
 	if err == nil && have != info {
 		_, err = tx.Exec(ctx, "DELETE FROM pg_dist_authinfo WHERE rolename = current_user AND nodeid = 0")
 	}
 	if err == nil && have != info && info != "" {
-		_, err = tx.CopyFrom(ctx, pgx.Identifier{"pg_catalog", "pg_dist_authinfo"}, []string{"nodeid", "rolename", "authinfo"}, pgx.CopyFromRows([][]any{{0, p.cfg.User, info}}))
+		_, err = tx.CopyFrom(ctx, pgx.Identifier{"pg_catalog", "pg_dist_authinfo"}, []string{"nodeid", "rolename", "authinfo"}, pgx.CopyFromRows([][]any{{0, tx.Conn().Config().User, info}}))
 	}
 	if err != nil {
 		return fmt.Errorf("store the password for other nodes: %w", err)

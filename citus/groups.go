@@ -10,6 +10,8 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"matriarch/citus/metadata"
+	"matriarch/citus/plan"
 	"matriarch/fsm"
 )
 
@@ -29,25 +31,7 @@ type RebalanceOptions struct {
 	drain bool
 }
 
-// Rebalance starts moving shards in the background of one database and returns the job's id; 0: nothing has to move. It returns
-// ErrDeposed when the database has seen a higher term.
-func (p *Pool) Rebalance(ctx context.Context, term uint64, want Wanted, o RebalanceOptions) (int64, error) {
-	var job int64
-	err := p.onCoordinator(ctx, term, want, func(ctx context.Context, s *session) error {
-		err := p.write(ctx, s, false, func(pgx.Tx) error { return nil }) // proves the term, without holding the rows while Citus plans
-		if err != nil {
-			return err
-		}
-		job, err = start(ctx, s, o)
-		return err
-	})
-	if err != nil {
-		return 0, fmt.Errorf("start rebalance of %s: %w", want.Database, err)
-	}
-	return job, nil
-}
-
-func start(ctx context.Context, q Querier, o RebalanceOptions) (int64, error) {
+func startRebalance(ctx context.Context, q metadata.Querier, o RebalanceOptions) (int64, error) {
 	if o.Mode == "" {
 		o.Mode = "auto"
 	}
@@ -60,130 +44,8 @@ func start(ctx context.Context, q Querier, o RebalanceOptions) (int64, error) {
 	return *job, nil
 }
 
-// StopRebalance cancels the running job of one database. Shards that were moved stay where they are.
-func (p *Pool) StopRebalance(ctx context.Context, term uint64, want Wanted) error {
-	err := p.onCoordinator(ctx, term, want, func(ctx context.Context, s *session) error {
-		return p.write(ctx, s, false, func(tx pgx.Tx) error {
-			_, err := tx.Exec(ctx, "SELECT citus_rebalance_stop()")
-			return err
-		})
-	})
-	if err != nil {
-		return fmt.Errorf("stop rebalance of %s: %w", want.Database, err)
-	}
-	return nil
-}
-
-// Drain lets a group take no more shards of one database and starts moving away those it has. It returns the job's id; 0: there
-// is nothing to move.
-func (p *Pool) Drain(ctx context.Context, term uint64, want Wanted, g fsm.GroupID, o RebalanceOptions) (int64, error) {
-	var job int64
-	o.drain = true
-	err := p.onCoordinator(ctx, term, want, func(ctx context.Context, s *session) error {
-		err := p.takesShards(ctx, s, g, false)
-		if err == nil {
-			job, err = start(ctx, s, o)
-		}
-		if err == nil && job == 0 {
-			err = checkNoReplicasLeft(ctx, s, g)
-		}
-		return err
-	})
-	if err != nil {
-		return 0, fmt.Errorf("drain group %d of %s: %w", g, want.Database, err)
-	}
-	return job, nil
-}
-
-// Undrain lets a group take shards again. Nothing moves before the next rebalance.
-func (p *Pool) Undrain(ctx context.Context, term uint64, want Wanted, g fsm.GroupID) error {
-	err := p.onCoordinator(ctx, term, want, func(ctx context.Context, s *session) error { return p.takesShards(ctx, s, g, true) })
-	if err != nil {
-		return fmt.Errorf("undrain group %d of %s: %w", g, want.Database, err)
-	}
-	return nil
-}
-
-// takesShards marks all rows of a group, since the first may become a secondary's.
-func (p *Pool) takesShards(ctx context.Context, s *session, g fsm.GroupID, may bool) error {
-	return p.write(ctx, s, true, func(tx pgx.Tx) error {
-		a, err := Observe(ctx, tx)
-		if err != nil {
-			return err
-		}
-		if _, ok := a.rowOf(g); !ok {
-			return fmt.Errorf("group %d is not registered", g)
-		}
-		for _, r := range a.Rows {
-			if r.Group != g || r.Clone || r.TakesShards == may {
-				continue
-			}
-			const set = "SELECT citus_set_node_property($1, $2::int, 'shouldhaveshards', $3)"
-			if _, err := tx.Exec(ctx, set, r.Addr.Host, r.Addr.Port, may); err != nil {
-				return err
-			}
-		}
-		return nil
-	})
-}
-
-// RemoveGroup takes a group's rows out of every database. While it holds the only placement of a shard in any of them nothing
-// is removed, and the error is an ErrHolds that names tables and shards. Reconcile registers the group again unless Wanted.Gone
-// names it or Wanted.Primaries lacks it.
-func (p *Pool) RemoveGroup(ctx context.Context, term uint64, wants []Wanted, g fsm.GroupID) error {
-	if err := p.Removable(ctx, wants, g); err != nil {
-		return err
-	}
-	for _, want := range wants {
-		err := p.onCoordinator(ctx, term, want, func(ctx context.Context, s *session) error {
-			return p.removeRows(ctx, s, want.Database, g)
-		})
-		if err != nil {
-			return fmt.Errorf("remove group %d from %s: %w", g, want.Database, err)
-		}
-	}
-	return nil
-}
-
-// Removable looks whether a group's rows could go: the error is RemoveGroup's. It changes nothing and needs no term.
-func (p *Pool) Removable(ctx context.Context, wants []Wanted, g fsm.GroupID) error {
-	if g == 0 {
-		return errors.New("remove group 0: the coordinator cannot be removed")
-	}
-	held, err := p.listInAllDatabases(ctx, wants, g, onlyHere)
-	if err != nil {
-		return fmt.Errorf("remove group %d: %w", g, err)
-	}
-	if len(held) > 0 {
-		return fmt.Errorf("remove group %d: it %w: %s: drain it first", g, ErrHasShards, strings.Join(held, "; "))
-	}
-	return nil
-}
-
-// listInAllDatabases calls list for group g in each database of the coordinator, and prefixes each entry with the
-// name of its database.
-func (p *Pool) listInAllDatabases(
-	ctx context.Context, wants []Wanted, g fsm.GroupID,
-	list func(context.Context, Querier, fsm.GroupID) ([]string, error),
-) ([]string, error) {
-	var all []string
-	for _, want := range wants {
-		err := p.onCoordinator(ctx, 0, want, func(ctx context.Context, s *session) error {
-			entries, err := list(ctx, s, g)
-			for _, entry := range entries {
-				all = append(all, fmt.Sprintf("database %s: %s", want.Database, entry))
-			}
-			return err
-		})
-		if err != nil {
-			return nil, err
-		}
-	}
-	return all, nil
-}
-
-// onlyHere names the tables with shards that no other group has.
-func onlyHere(ctx context.Context, q Querier, g fsm.GroupID) ([]string, error) {
+// listSoleShards names the tables with shards that no other group has.
+func listSoleShards(ctx context.Context, q metadata.Querier, g fsm.GroupID) ([]string, error) {
 	const sql = `SELECT logicalrelid::text, array_agg(shardid ORDER BY shardid) FROM pg_dist_placement p JOIN pg_dist_shard s USING (shardid)
 		WHERE groupid = $1::int AND NOT EXISTS (SELECT FROM pg_dist_placement o WHERE o.shardid = p.shardid AND o.groupid <> p.groupid)
 		GROUP BY logicalrelid ORDER BY logicalrelid::text`
@@ -191,7 +53,7 @@ func onlyHere(ctx context.Context, q Querier, g fsm.GroupID) ([]string, error) {
 }
 
 // listShards describes the rows of a query for the tables of group $1 and their shard ids.
-func listShards(ctx context.Context, q Querier, sql string, g fsm.GroupID) ([]string, error) {
+func listShards(ctx context.Context, q metadata.Querier, sql string, g fsm.GroupID) ([]string, error) {
 	const most = 5
 	rows, err := q.Query(ctx, sql, int(g))
 	if err != nil {
@@ -211,52 +73,192 @@ func listShards(ctx context.Context, q Querier, sql string, g fsm.GroupID) ([]st
 	})
 }
 
-func (p *Pool) removeRows(ctx context.Context, s *session, database string, g fsm.GroupID) error {
-	// The worker is asked before the transaction, which holds pg_dist_node.
-	before, err := Observe(ctx, s)
-	if err != nil {
-		return err
-	}
-	var records []Step
-	if primary, ok := before.rowOf(g); ok {
-		records = p.stepsToRecordReachedBlocks(ctx, database, primary)
-	}
-	return p.write(ctx, s, true, func(tx pgx.Tx) error {
-		a, err := Observe(ctx, tx)
+// Rebalance starts moving shards in the background of one database and returns the job's id; 0: nothing has to move. It returns
+// ErrNewerTerm when the database has seen a higher term.
+func (p *Admin) Rebalance(ctx context.Context, term uint64, want plan.Wanted, o RebalanceOptions) (int64, error) {
+	var job int64
+	err := p.onCoordinator(ctx, term, want, func(ctx context.Context, s *metadata.Session) error {
+		err := p.Dialer.Write(ctx, s, false, func(pgx.Tx) error { return nil }) // proves the term, without holding the rows while Citus plans
 		if err != nil {
 			return err
 		}
-		slices.SortStableFunc(a.Rows, func(x, y Row) int { return strings.Compare(y.Role, x.Role) }) // the primary's row last
+		job, err = startRebalance(ctx, s, o)
+		return err
+	})
+	if err != nil {
+		return 0, fmt.Errorf("start rebalance of %s: %w", want.Database, err)
+	}
+	return job, nil
+}
+
+// StopRebalance cancels the running job of one database. Shards that were moved stay where they are.
+func (p *Admin) StopRebalance(ctx context.Context, term uint64, want plan.Wanted) error {
+	err := p.onCoordinator(ctx, term, want, func(ctx context.Context, s *metadata.Session) error {
+		return p.Dialer.Write(ctx, s, false, func(tx pgx.Tx) error {
+			_, err := tx.Exec(ctx, "SELECT citus_rebalance_stop()")
+			return err
+		})
+	})
+	if err != nil {
+		return fmt.Errorf("stop rebalance of %s: %w", want.Database, err)
+	}
+	return nil
+}
+
+// Drain lets a group take no more shards of one database and starts moving away those it has. It returns the job's id; 0: there
+// is nothing to move.
+func (p *Admin) Drain(ctx context.Context, term uint64, want plan.Wanted, g fsm.GroupID, o RebalanceOptions) (int64, error) {
+	var job int64
+	o.drain = true
+	err := p.onCoordinator(ctx, term, want, func(ctx context.Context, s *metadata.Session) error {
+		err := p.setShouldHaveShards(ctx, s, g, false)
+		if err == nil {
+			job, err = startRebalance(ctx, s, o)
+		}
+		if err == nil && job == 0 {
+			err = checkNoReplicasLeft(ctx, s, g)
+		}
+		return err
+	})
+	if err != nil {
+		return 0, fmt.Errorf("drain group %d of %s: %w", g, want.Database, err)
+	}
+	return job, nil
+}
+
+// Undrain lets a group take shards again. Nothing moves before the next rebalance.
+func (p *Admin) Undrain(ctx context.Context, term uint64, want plan.Wanted, g fsm.GroupID) error {
+	err := p.onCoordinator(ctx, term, want, func(ctx context.Context, s *metadata.Session) error { return p.setShouldHaveShards(ctx, s, g, true) })
+	if err != nil {
+		return fmt.Errorf("undrain group %d of %s: %w", g, want.Database, err)
+	}
+	return nil
+}
+
+// setShouldHaveShards marks all rows of a group, since the first may become a secondary's.
+func (p *Admin) setShouldHaveShards(ctx context.Context, s *metadata.Session, g fsm.GroupID, may bool) error {
+	return p.Dialer.Write(ctx, s, true, func(tx pgx.Tx) error {
+		a, err := metadata.Observe(ctx, tx)
+		if err != nil {
+			return err
+		}
+		if _, ok := a.PrimaryRow(g); !ok {
+			return fmt.Errorf("group %d is not registered", g)
+		}
+		for _, r := range a.Rows {
+			if r.Group != g || r.Clone || r.TakesShards == may {
+				continue
+			}
+			const set = "SELECT citus_set_node_property($1, $2::int, 'shouldhaveshards', $3)"
+			if _, err := tx.Exec(ctx, set, r.Addr.Host, r.Addr.Port, may); err != nil {
+				return err
+			}
+		}
+		return nil
+	})
+}
+
+// RemoveGroup takes a group's rows out of every database. While it holds the only placement of a shard in any of them nothing
+// is removed, and the error is an ErrHolds that names tables and shards. Reconcile registers the group again unless Wanted.Gone
+// names it or Wanted.Primaries lacks it.
+func (p *Admin) RemoveGroup(ctx context.Context, term uint64, wants []plan.Wanted, g fsm.GroupID) error {
+	if err := p.Removable(ctx, wants, g); err != nil {
+		return err
+	}
+	for _, want := range wants {
+		err := p.onCoordinator(ctx, term, want, func(ctx context.Context, s *metadata.Session) error {
+			return p.removeRows(ctx, s, want.Database, g)
+		})
+		if err != nil {
+			return fmt.Errorf("remove group %d from %s: %w", g, want.Database, err)
+		}
+	}
+	return nil
+}
+
+// Removable looks whether a group's rows could go: the error is RemoveGroup's. It changes nothing and needs no term.
+func (p *Admin) Removable(ctx context.Context, wants []plan.Wanted, g fsm.GroupID) error {
+	if g == 0 {
+		return errors.New("remove group 0: the coordinator cannot be removed")
+	}
+	held, err := p.listInAllDatabases(ctx, wants, g, listSoleShards)
+	if err != nil {
+		return fmt.Errorf("remove group %d: %w", g, err)
+	}
+	if len(held) > 0 {
+		return fmt.Errorf("remove group %d: it %w: %s: drain it first", g, ErrHasShards, strings.Join(held, "; "))
+	}
+	return nil
+}
+
+// listInAllDatabases calls list for group g in each database of the coordinator, and prefixes each entry with the
+// name of its database.
+func (p *Admin) listInAllDatabases(
+	ctx context.Context, wants []plan.Wanted, g fsm.GroupID,
+	list func(context.Context, metadata.Querier, fsm.GroupID) ([]string, error),
+) ([]string, error) {
+	var all []string
+	for _, want := range wants {
+		err := p.onCoordinator(ctx, 0, want, func(ctx context.Context, s *metadata.Session) error {
+			entries, err := list(ctx, s, g)
+			for _, entry := range entries {
+				all = append(all, fmt.Sprintf("database %s: %s", want.Database, entry))
+			}
+			return err
+		})
+		if err != nil {
+			return nil, err
+		}
+	}
+	return all, nil
+}
+
+func (p *Admin) removeRows(ctx context.Context, s *metadata.Session, database string, g fsm.GroupID) error {
+	// The worker is asked before the transaction, which holds pg_dist_node.
+	before, err := metadata.Observe(ctx, s)
+	if err != nil {
+		return err
+	}
+	var records []plan.Step
+	if primary, ok := before.PrimaryRow(g); ok {
+		records = stepsToRecordReachedBlocks(ctx, p.Dialer, database, primary)
+	}
+	return p.Dialer.Write(ctx, s, true, func(tx pgx.Tx) error {
+		a, err := metadata.Observe(ctx, tx)
+		if err != nil {
+			return err
+		}
+		slices.SortStableFunc(a.Rows, func(x, y plan.Row) int { return strings.Compare(y.Role, x.Role) }) // the primary's row last
 		steps := records
 		for _, r := range a.Rows {
 			if r.Group == g {
-				steps = append(steps, RemoveNode{Row: r})
+				steps = append(steps, plan.RemoveNode{Row: r})
 			}
 		}
-		return run(ctx, tx, true, steps...)
+		return metadata.Apply(ctx, tx, true, steps...)
 	})
 }
 
 // onCoordinator opens a session of its own, so that long work keeps no round of Reconcile waiting, and makes sure that the
 // wanted primary is at its other end.
-func (p *Pool) onCoordinator(ctx context.Context, term uint64, want Wanted, f func(context.Context, *session) error) error {
+func (p *Admin) onCoordinator(ctx context.Context, term uint64, want plan.Wanted, f func(context.Context, *metadata.Session) error) error {
 	at := want.Primaries[0]
 	if at.Addr.IsZero() {
 		return errors.New("the coordinator has no primary now: try again after its failover")
 	}
 	ctx, cancel := context.WithTimeout(ctx, startTimeout)
 	defer cancel()
-	c, err := p.dialFor(ctx, term, at.Addr, want.Database, time.Second)
+	c, err := p.Dialer.Dial(ctx, term, at.Addr, want.Database, time.Second)
 	if err != nil {
 		return err
 	}
-	defer closeConn(c)
-	a, err := Observe(ctx, c)
+	defer metadata.CloseConn(c)
+	a, err := metadata.Observe(ctx, c)
 	if err != nil {
 		return err
 	}
-	if a.Extension == "" || mismatch(at, a) {
+	if a.Extension == "" || plan.IsWrongServer(at, a) {
 		return fmt.Errorf("the server at %s is not the coordinator's primary, or has no Citus in %s yet: try again", at.Addr, want.Database)
 	}
-	return f(ctx, &session{Conn: c, term: term})
+	return f(ctx, &metadata.Session{Conn: c, Term: term})
 }

@@ -9,6 +9,8 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"matriarch/citus/metadata"
+	"matriarch/citus/plan"
 	"matriarch/fsm"
 	"matriarch/pgmanager/pgconf"
 )
@@ -21,9 +23,21 @@ type owner struct {
 	login bool
 }
 
-// refusedOwners names the roles that own distributed tables and cannot log in between the nodes. Citus makes, copies and moves a table as its
+func (o owner) text(at plan.Addr, certificates bool) string {
+	role := pgconf.QuoteIdent(o.name)
+	what := fmt.Sprintf("role %s owns table %s, and Citus cannot log in as it to group %d at %s: making, copying and moving tables fails for all roles; ", o.name, o.table, o.group, at)
+	switch {
+	case !o.login:
+		return what + "run ALTER ROLE " + role + " LOGIN there and on all other groups"
+	case certificates:
+		return what + "run GRANT " + pgconf.LinkRole + " TO " + role + " there"
+	}
+	return what + "put its password into pg_dist_authinfo on every node"
+}
+
+// describeRefusedOwners names the roles that own distributed tables and cannot log in between the nodes. Citus makes, copies and moves a table as its
 // owner, so one such role fails everybody's create_distributed_table and rebalance.
-func (p *Pool) refusedOwners(ctx context.Context, want Wanted, seen map[fsm.GroupID]Actual) []string {
+func (p *Admin) describeRefusedOwners(ctx context.Context, want plan.Wanted, seen map[fsm.GroupID]plan.Actual) []string {
 	c, answers := seen[0]
 	if !answers || c.Extension == "" {
 		return nil
@@ -31,12 +45,12 @@ func (p *Pool) refusedOwners(ctx context.Context, want Wanted, seen map[fsm.Grou
 	var mu sync.Mutex
 	var wg sync.WaitGroup
 	var found []owner
-	for g, at := range want.places() {
+	for g, at := range want.PrimaryEndpoints() {
 		if a := seen[g]; a.Extension == "" || a.LocalGroup != g {
 			continue
 		}
 		wg.Go(func() {
-			owners, err := p.ownersOutside(ctx, at)
+			owners, err := p.listOwnersWithoutCredentials(ctx, at)
 			if err != nil {
 				return // the look that was there a moment ago says more
 			}
@@ -56,8 +70,8 @@ func (p *Pool) refusedOwners(ctx context.Context, want Wanted, seen map[fsm.Grou
 	return p.tryOwners(ctx, want, found)
 }
 
-// ownersOutside lists the owners that a server neither lets in by the cluster's certificates nor has a password for.
-func (p *Pool) ownersOutside(ctx context.Context, at place) ([]owner, error) {
+// listOwnersWithoutCredentials lists the owners that a server neither lets in by the cluster's certificates nor has a password for.
+func (p *Admin) listOwnersWithoutCredentials(ctx context.Context, at plan.Endpoint) ([]owner, error) {
 	const sql = `WITH RECURSIVE linked AS (SELECT oid FROM pg_roles WHERE rolname = $1
 			UNION SELECT m.member FROM pg_auth_members m JOIN linked l ON m.roleid = l.oid)
 		SELECT r.rolname::text, min(t.logicalrelid::text), r.rolcanlogin
@@ -65,13 +79,13 @@ func (p *Pool) ownersOutside(ctx context.Context, at place) ([]owner, error) {
 		WHERE r.rolname <> current_user AND NOT (r.rolcanlogin AND (EXISTS (SELECT FROM linked l WHERE l.oid = r.oid)
 			OR EXISTS (SELECT FROM pg_dist_authinfo i WHERE i.rolename = r.rolname)))
 		GROUP BY r.rolname, r.rolcanlogin`
-	ctx, cancel := context.WithTimeout(ctx, p.times(observeTimeout))
+	ctx, cancel := context.WithTimeout(ctx, p.Dialer.Scale(metadata.ObserveTimeout))
 	defer cancel()
-	c, err := p.dialFor(ctx, 0, at.addr, at.database, closeTimeout)
+	c, err := p.Dialer.Dial(ctx, 0, at.Addr, at.Database, metadata.CloseTimeout)
 	if err != nil {
 		return nil, err
 	}
-	defer closeConn(c)
+	defer metadata.CloseConn(c)
 	rows, err := c.Query(ctx, sql, pgconf.LinkRole)
 	if err != nil {
 		return nil, err
@@ -84,15 +98,15 @@ func (p *Pool) ownersOutside(ctx context.Context, at place) ([]owner, error) {
 
 // tryOwners has Citus connect as each of them from the coordinator, since lines of the user's in pg_hba.conf may let them in, and tells of those who
 // fail.
-func (p *Pool) tryOwners(ctx context.Context, want Wanted, owners []owner) []string {
-	ctx, cancel := context.WithTimeout(ctx, p.times(connectTimeout+observeTimeout))
+func (p *Admin) tryOwners(ctx context.Context, want plan.Wanted, owners []owner) []string {
+	ctx, cancel := context.WithTimeout(ctx, p.Dialer.Scale(metadata.ConnectTimeout+metadata.ObserveTimeout))
 	defer cancel()
-	at := want.places()
-	c, err := p.dialFor(ctx, 0, at[0].addr, want.Database, closeTimeout)
+	at := want.PrimaryEndpoints()
+	c, err := p.Dialer.Dial(ctx, 0, at[0].Addr, want.Database, metadata.CloseTimeout)
 	if err != nil {
 		return nil
 	}
-	defer closeConn(c)
+	defer metadata.CloseConn(c)
 	var out []string
 	for _, o := range owners {
 		var ok bool
@@ -100,23 +114,11 @@ func (p *Pool) tryOwners(ctx context.Context, want Wanted, owners []owner) []str
 			if _, err := tx.Exec(ctx, "SET LOCAL ROLE "+pgconf.QuoteIdent(o.name)); err != nil {
 				return err
 			}
-			return tx.QueryRow(ctx, "SELECT citus_check_connection_to_node($1, $2::int)", at[o.group].addr.Host, at[o.group].addr.Port).Scan(&ok)
+			return tx.QueryRow(ctx, "SELECT citus_check_connection_to_node($1, $2::int)", at[o.group].Addr.Host, at[o.group].Addr.Port).Scan(&ok)
 		})
 		if err == nil && !ok {
-			out = append(out, o.text(at[o.group].addr, p.access().Certificates()))
+			out = append(out, o.text(at[o.group].Addr, p.Dialer.Security().Certificates()))
 		}
 	}
 	return out
-}
-
-func (o owner) text(at Addr, certificates bool) string {
-	role := pgconf.QuoteIdent(o.name)
-	what := fmt.Sprintf("role %s owns table %s, and Citus cannot log in as it to group %d at %s: making, copying and moving tables fails for all roles; ", o.name, o.table, o.group, at)
-	switch {
-	case !o.login:
-		return what + "run ALTER ROLE " + role + " LOGIN there and on all other groups"
-	case certificates:
-		return what + "run GRANT " + pgconf.LinkRole + " TO " + role + " there"
-	}
-	return what + "put its password into pg_dist_authinfo on every node"
 }

@@ -9,6 +9,8 @@ import (
 	"github.com/jackc/pgx/v5"
 	"golang.org/x/sync/errgroup"
 
+	"matriarch/citus/metadata"
+	"matriarch/citus/plan"
 	"matriarch/fsm"
 )
 
@@ -17,61 +19,59 @@ const confirmLimit = 5 * time.Second
 
 var errUndecided = errors.New("a distributed transaction is still prepared after a failure: see 'matriarch citus status'")
 
-// Point writes a restore point into the WAL of every primary, before the deadline and at a moment in which no distributed transaction is prepared anywhere. So every
+// CreateRestorePoint writes a restore point into the WAL of every primary, before the deadline and at a moment in which no distributed transaction is prepared anywhere. So every
 // group has the same of these transactions there, and a restore leaves nothing to recover. It returns after each group has confirmed the point as it does a commit.
 // An error means that there is no such point; ErrPaused that clients are being made to wait.
-func (p *Pool) Point(ctx context.Context, term uint64, wants []Wanted, name string, deadline time.Time) error {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	if p.pausing.Load() > 0 {
-		return ErrPaused
+func (p *Pool) CreateRestorePoint(ctx context.Context, term uint64, wants []plan.Wanted, name string, deadline time.Time) error {
+	if err := p.beginRound(term); err != nil {
+		return err
 	}
-	p.serve(term)
-	ctx, done := p.yielding(ctx)
+	defer p.Gate.mu.Unlock()
+	ctx, done := p.Gate.yieldToPause(ctx)
 	defer done()
-	all, err := p.parties(ctx, wants)
+	all, err := p.openParticipants(ctx, wants)
 	if err != nil {
 		return err
 	}
 	writing, cancel := context.WithDeadline(ctx, deadline)
 	defer cancel()
-	err = p.holding(writing, all, func() error { return writePoint(writing, all, name) })
+	err = p.withTablesLocked(writing, all, func() error { return writePoint(writing, all, name) })
 	if errors.Is(err, errUndecided) {
 		clear(p.recovery) // the next round recovers it
 	}
 	if err != nil {
 		return err
 	}
-	return p.confirm(ctx, all)
+	return p.waitForStandbys(ctx, all)
 }
 
-// PlainPoint is Point for groups that share no transactions: it locks nothing, and needs no Citus.
-func (p *Pool) PlainPoint(ctx context.Context, term uint64, want Wanted, name string) error {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	p.serve(term)
-	defer p.keepOnly(Wanted{Database: want.Database})
-	all, err := p.parties(ctx, []Wanted{want})
+// CreatePlainRestorePoint is Point for groups that share no transactions: it locks nothing, and needs no Citus.
+func (p *Pool) CreatePlainRestorePoint(ctx context.Context, term uint64, want plan.Wanted, name string) error {
+	p.Gate.mu.Lock()
+	defer p.Gate.mu.Unlock()
+	p.setTerm(term)
+	defer p.closeUnwantedSessions(plan.Wanted{Database: want.Database})
+	all, err := p.openParticipants(ctx, []plan.Wanted{want})
 	if err == nil {
-		err = atOnce(all, func(x party) error { return x.mark(ctx, name) })
+		err = inParallel(all, func(x participant) error { return x.createRestorePoint(ctx, name) })
 	}
 	if err != nil {
 		return err
 	}
-	return p.confirm(ctx, all)
+	return p.waitForStandbys(ctx, all)
 }
 
-// party is one database of one group.
-type party struct {
-	*session
+// participant is one database of one group.
+type participant struct {
+	*metadata.Session
 	group fsm.GroupID
 	first bool // of its group's databases, which share the WAL
 }
 
-func (p *Pool) parties(ctx context.Context, wants []Wanted) (all []party, err error) {
+func (p *Pool) openParticipants(ctx context.Context, wants []plan.Wanted) (all []participant, err error) {
 	for i, w := range wants {
-		places := w.places()
-		for _, g := range w.groups() {
+		places := w.PrimaryEndpoints()
+		for _, g := range w.Groups() {
 			at, ok := places[g]
 			if !ok {
 				return nil, fmt.Errorf("group %d has no primary", g)
@@ -80,13 +80,13 @@ func (p *Pool) parties(ctx context.Context, wants []Wanted) (all []party, err er
 			if err != nil {
 				return nil, fmt.Errorf("group %d: %w", g, err)
 			}
-			all = append(all, party{s, g, i == 0})
+			all = append(all, participant{s, g, i == 0})
 		}
 	}
 	return all, nil
 }
 
-func atOnce(all []party, f func(party) error) error {
+func inParallel(all []participant, f func(participant) error) error {
 	var g errgroup.Group
 	for _, x := range all {
 		g.Go(func() error {
@@ -99,27 +99,27 @@ func atOnce(all []party, f func(party) error) error {
 	return g.Wait()
 }
 
-// holding calls f while no node or table can come or go. It may wait for long DDL; commits of clients go on meanwhile.
-func (p *Pool) holding(ctx context.Context, left []party, f func() error) error {
+// withTablesLocked calls f while no node or table can come or go. It may wait for long DDL; commits of clients go on meanwhile.
+func (p *Pool) withTablesLocked(ctx context.Context, left []participant, f func() error) error {
 	if len(left) == 0 {
 		return f()
 	}
-	return p.transaction(ctx, left[0].session, false, func(tx pgx.Tx) error {
+	return p.Dialer.Transaction(ctx, left[0].Session, false, func(tx pgx.Tx) error {
 		if _, err := tx.Exec(ctx, "LOCK TABLE pg_dist_partition IN EXCLUSIVE MODE"); err != nil {
 			return fmt.Errorf("group %d: wait for a transaction that distributes or drops a table: %w", left[0].group, err)
 		}
-		return p.holding(ctx, left[1:], f)
+		return p.withTablesLocked(ctx, left[1:], f)
 	})
 }
 
 // writePoint keeps distributed commits waiting for four round trips. Citus locks pg_dist_transaction from before PREPARE until after COMMIT PREPARED, so only a failure
 // leaves a prepared transaction to be seen here.
-func writePoint(ctx context.Context, all []party, name string) error {
-	for _, step := range []func(party) error{
-		func(x party) error {
-			return x.script(ctx, "SAVEPOINT point; LOCK TABLE pg_dist_transaction IN EXCLUSIVE MODE")
+func writePoint(ctx context.Context, all []participant, name string) error {
+	for _, step := range []func(participant) error{
+		func(x participant) error {
+			return x.execScript(ctx, "SAVEPOINT point; LOCK TABLE pg_dist_transaction IN EXCLUSIVE MODE")
 		},
-		func(x party) error {
+		func(x participant) error {
 			var left bool
 			err := x.QueryRow(ctx, "SELECT EXISTS (SELECT FROM pg_prepared_xacts WHERE database = current_database() AND gid ~ '^citus_[0-9]')").Scan(&left)
 			if left {
@@ -127,36 +127,36 @@ func writePoint(ctx context.Context, all []party, name string) error {
 			}
 			return err
 		},
-		func(x party) error { return x.mark(ctx, name) },
-		func(x party) error { return x.script(ctx, "ROLLBACK TO point") },
+		func(x participant) error { return x.createRestorePoint(ctx, name) },
+		func(x participant) error { return x.execScript(ctx, "ROLLBACK TO point") },
 	} {
-		if err := atOnce(all, step); err != nil {
+		if err := inParallel(all, step); err != nil {
 			return err
 		}
 	}
 	return ctx.Err()
 }
 
-func (x party) script(ctx context.Context, sql string) error {
+func (x participant) execScript(ctx context.Context, sql string) error {
 	return x.PgConn().Exec(ctx, sql).Close()
 }
 
-func (x party) mark(ctx context.Context, name string) (err error) {
+func (x participant) createRestorePoint(ctx context.Context, name string) (err error) {
 	if x.first {
 		_, err = x.Exec(ctx, "SELECT pg_create_restore_point($1)", name)
 	}
 	return err
 }
 
-// confirm commits behind the point in every group, so that no failover loses it.
-func (p *Pool) confirm(ctx context.Context, all []party) error {
-	ctx, cancel := context.WithTimeout(ctx, p.times(confirmLimit))
+// waitForStandbys commits behind the point in every group, so that no failover loses it.
+func (p *Pool) waitForStandbys(ctx context.Context, all []participant) error {
+	ctx, cancel := context.WithTimeout(ctx, p.Dialer.Scale(confirmLimit))
 	defer cancel()
-	return atOnce(all, func(x party) error {
+	return inParallel(all, func(x participant) error {
 		if !x.first {
 			return nil
 		}
-		err := x.script(ctx, "SELECT set_config('synchronous_commit', 'on', true), pg_logical_emit_message(true, 'matriarch', 'restore point')")
+		err := x.execScript(ctx, "SELECT set_config('synchronous_commit', 'on', true), pg_logical_emit_message(true, 'matriarch', 'restore point')")
 		if err = errors.Join(err, ctx.Err()); err != nil { // a cancelled wait for standbys ends with a mere warning
 			return fmt.Errorf("wait for the standbys: %w", err)
 		}

@@ -11,6 +11,8 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"matriarch/citus/metadata"
+	"matriarch/citus/plan"
 	"matriarch/fsm"
 )
 
@@ -19,14 +21,14 @@ const memberTimeout = 15 * time.Second
 
 // Report is the outcome of one round for one database.
 type Report struct {
-	Database    string      `json:"database"`
-	Synced      bool        `json:"synced"`             // the rows of every group with a primary are right everywhere and nothing was left to do
-	Differences []string    `json:"-"`                  // found in this round, put right or tried
-	Problems    []string    `json:"problems,omitempty"` // found in this round, for an operator
-	Waits       []string    `json:"-"`                  // what keeps it from being in sync although there is nothing to put right just now
-	Prepared    []Prepared  `json:"-"`                  // old prepared transactions on the primaries that answered, of any database
-	Recovered   int         `json:"-"`                  // prepared transactions finished
-	Rows        []RowStatus `json:"rows"`
+	Database    string          `json:"database"`
+	Synced      bool            `json:"synced"`             // the rows of every group with a primary are right everywhere and nothing was left to do
+	Differences []string        `json:"-"`                  // found in this round, put right or tried
+	Problems    []string        `json:"problems,omitempty"` // found in this round, for an operator
+	Waits       []string        `json:"-"`                  // what keeps it from being in sync although there is nothing to put right just now
+	Prepared    []plan.Prepared `json:"-"`                  // old prepared transactions on the primaries that answered, of any database
+	Recovered   int             `json:"-"`                  // prepared transactions finished
+	Rows        []RowStatus     `json:"rows"`
 }
 
 // RowStatus is one wanted row, for people.
@@ -41,50 +43,48 @@ type RowStatus struct {
 	Extension string      `json:"extension,omitempty"`
 }
 
-// Misleads reports whether the coordinator had another address for a worker group than that of its primary.
-func (r RowStatus) Misleads() bool {
-	return r.Group != 0 && r.Role == rolePrimary && r.NodeID != 0 && r.Answered && r.Actual != r.Wanted
+// HasWrongAddress reports whether the coordinator had another address for a worker group than that of its primary.
+func (r RowStatus) HasWrongAddress() bool {
+	return r.Group != 0 && r.Role == plan.RolePrimary && r.NodeID != 0 && r.Answered && r.Actual != r.Wanted
 }
 
 // Reconcile looks once at every primary of a database and puts right what differs. It returns what it found in any case; the
-// error joins what could not be reached or done, and holds ErrDeposed when a higher term is at work. It is ErrPaused, and the
+// error joins what could not be reached or done, and holds ErrNewerTerm when a higher term is at work. It is ErrPaused, and the
 // report is not whole, while a Pause takes or holds its locks. The caller repeats it, with want read afresh.
-func (p *Pool) Reconcile(ctx context.Context, term uint64, want Wanted) (Report, error) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	if p.pausing.Load() > 0 {
-		return Report{Database: want.Database}, ErrPaused
+func (p *Pool) Reconcile(ctx context.Context, term uint64, want plan.Wanted) (Report, error) {
+	if err := p.beginRound(term); err != nil {
+		return Report{Database: want.Database}, err
 	}
-	p.serve(term)
-	r := round{Pool: p, want: want, report: Report{Database: want.Database}, silent: map[fsm.GroupID]error{}}
-	if now := fingerprint(want); p.told[want.Database] != now {
-		p.told[want.Database] = now
-		r.tell(ctx)
+	defer p.Gate.mu.Unlock()
+	r := round{Pool: p, want: want, report: Report{Database: want.Database}, timedOut: map[fsm.GroupID]error{}}
+	if now := fingerprint(want); p.published[want.Database] != now {
+		p.published[want.Database] = now
+		r.publishAddresses(ctx)
 	}
-	r.meet(ctx)
+	r.observeAll(ctx)
 	if c, ok := r.seen[0]; ok {
-		r.want = p.hold(r.want, c.Rows, time.Now())
+		r.want = p.absences.ApplyGrace(r.want, c.Rows, time.Now())
 	}
 	r.want.Recover = want.Recover || p.recoveryDue(want, r.seen)
-	steps := Diff(r.want, r.seen)
-	r.report.Problems = Problems(r.want, r.seen)
+	steps := plan.Diff(r.want, r.seen)
+	r.report.Problems = plan.Problems(r.want, r.seen)
 	if !r.apply(ctx, steps) {
 		return r.report, ErrPaused
 	}
-	r.conclude(ctx, steps)
+	r.fillReport(ctx, steps)
 	return r.report, errors.Join(r.errs...)
 }
 
 // round is one call of Reconcile.
 type round struct {
 	*Pool
-	want    Wanted
-	seen    map[fsm.GroupID]Actual
-	silent  map[fsm.GroupID]error // groups that did not answer in time when there was something to tell
-	settled []Step                // done before the look
-	report  Report
-	mu      sync.Mutex
-	errs    []error
+	want       plan.Wanted
+	seen       map[fsm.GroupID]plan.Actual
+	timedOut   map[fsm.GroupID]error // groups that did not answer in time when there was something to tell
+	earlySteps []plan.Step           // done before the look
+	report     Report
+	mu         sync.Mutex
+	errs       []error
 }
 
 func (r *round) fail(err error) {
@@ -95,22 +95,22 @@ func (r *round) fail(err error) {
 	}
 }
 
-// tell is the short way for a primary that moved: each server with which there is a session already gets the address at once, by
+// publishAddresses is the short way for a primary that moved: each server with which there is a session already gets the address at once, by
 // its own rows. Clients wait for that, so it waits neither for the way to the new primary, which is opened meanwhile, nor for
 // one that is silent. What else there is to do the look after it finds.
-func (r *round) tell(ctx context.Context) {
+func (r *round) publishAddresses(ctx context.Context) {
 	var wg sync.WaitGroup
-	for g, at := range r.want.places() {
+	for g, at := range r.want.PrimaryEndpoints() {
 		way := func() error { _, err := r.session(ctx, at); return err }
-		if s := r.open(at); s != nil && (!s.fresh || g != 0) {
-			way = func() error { return r.tellOne(ctx, g, at) }
+		if s := r.existingSession(at); s != nil && (!s.Fresh || g != 0) {
+			way = func() error { return r.publishTo(ctx, g, at) }
 		} else if g == 0 { // a new coordinator's first transaction settles it
 			continue
 		}
 		wg.Go(func() {
 			if err := way(); errors.Is(err, context.DeadlineExceeded) || pgconn.Timeout(err) {
 				r.mu.Lock()
-				r.silent[g] = err
+				r.timedOut[g] = err
 				r.mu.Unlock()
 			}
 		})
@@ -118,16 +118,16 @@ func (r *round) tell(ctx context.Context) {
 	wg.Wait()
 }
 
-func (r *round) tellOne(ctx context.Context, g fsm.GroupID, at place) error {
+func (r *round) publishTo(ctx context.Context, g fsm.GroupID, at plan.Endpoint) error {
 	a, err := r.observe(ctx, at)
 	if err != nil {
 		return err
 	}
 	want := r.want
 	if g == 0 {
-		want = r.hold(want, a.Rows, time.Now())
+		want = r.absences.ApplyGrace(want, a.Rows, time.Now())
 	}
-	steps := addresses(Diff(want, map[fsm.GroupID]Actual{g: a}))
+	steps := plan.AddressSteps(plan.Diff(want, map[fsm.GroupID]plan.Actual{g: a}))
 	if len(steps) == 0 {
 		return nil
 	}
@@ -136,59 +136,59 @@ func (r *round) tellOne(ctx context.Context, g fsm.GroupID, at place) error {
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.settled = append(r.settled, steps...)
+	r.earlySteps = append(r.earlySteps, steps...)
 	return nil
 }
 
-// meet looks at everybody at once. A coordinator that is new to the pool is settled on the way.
-func (r *round) meet(ctx context.Context) {
-	r.keepOnly(r.want)
+// observeAll looks at everybody at once. A coordinator that is new to the pool is settled on the way.
+func (r *round) observeAll(ctx context.Context) {
+	r.closeUnwantedSessions(r.want)
 	var failed map[fsm.GroupID]error
-	r.seen, failed = r.look(ctx, r.want, func(ctx context.Context, g fsm.GroupID, at place) (Actual, error) {
-		if err := r.silent[g]; err != nil {
-			return Actual{}, err
+	r.seen, failed = r.Dialer.ObserveAll(ctx, r.want, func(ctx context.Context, g fsm.GroupID, at plan.Endpoint) (plan.Actual, error) {
+		if err := r.timedOut[g]; err != nil {
+			return plan.Actual{}, err
 		}
 		if g == 0 {
-			if err := r.meetCoordinator(ctx, at); err != nil {
-				return Actual{}, err
+			if err := r.correctNewCoordinator(ctx, at); err != nil {
+				return plan.Actual{}, err
 			}
 		}
 		return r.observe(ctx, at)
 	})
-	for _, g := range r.want.groups() {
+	for _, g := range r.want.Groups() {
 		r.fail(failed[g])
 	}
 }
 
-func (r *round) meetCoordinator(ctx context.Context, at place) error {
+func (r *round) correctNewCoordinator(ctx context.Context, at plan.Endpoint) error {
 	ctx, cancel := context.WithTimeout(ctx, memberTimeout)
 	defer cancel()
 	s, err := r.session(ctx, at)
-	if err != nil || !s.fresh {
+	if err != nil || !s.Fresh {
 		return err
 	}
-	settled, err := r.settle(ctx, s, r.want)
+	settled, err := r.Dialer.CorrectCoordinator(ctx, s, r.want, r.absences)
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.settled = append(r.settled, settled...)
+	r.earlySteps = append(r.earlySteps, settled...)
 	return err
 }
 
 // apply runs the steps: extensions and rows on all nodes at once, then members and recovery one by one. It reports whether it came to the end: all
 // but the rows gives way to a Pause.
-func (r *round) apply(ctx context.Context, steps []Step) bool {
-	long, done := r.yielding(ctx)
+func (r *round) apply(ctx context.Context, steps []plan.Step) bool {
+	long, done := r.Gate.yieldToPause(ctx)
 	defer done()
-	rows := map[fsm.GroupID][]Step{}
-	var members, recoveries []Step
+	rows := map[fsm.GroupID][]plan.Step{}
+	var members, recoveries []plan.Step
 	var wg sync.WaitGroup
 	for _, s := range steps {
 		switch s := s.(type) {
-		case CreateExtension:
+		case plan.CreateExtension:
 			wg.Go(func() { r.fail(r.create(long, s)) })
-		case UpdateNode, UpdateRow, FixRow, CopyRow, DropRow, SetPool, DropPool:
+		case plan.UpdateNode, plan.UpdateRow, plan.FixRow, plan.CopyRow, plan.DropRow, plan.SetPool, plan.DropPool:
 			rows[s.On()] = append(rows[s.On()], s)
-		case RecoverPrepared:
+		case plan.RecoverPrepared:
 			recoveries = append(recoveries, s)
 		default:
 			members = append(members, s)
@@ -216,69 +216,69 @@ func (r *round) apply(ctx context.Context, steps []Step) bool {
 	return long.Err() == nil || ctx.Err() != nil
 }
 
-func (r *round) create(ctx context.Context, s CreateExtension) error {
+func (r *round) create(ctx context.Context, s plan.CreateExtension) error {
 	ctx, cancel := context.WithTimeout(ctx, memberTimeout)
 	defer cancel()
 	return r.ensureDatabase(ctx, r.want.Primaries[s.Group].Addr, r.want.Database)
 }
 
-func (r *round) transact(ctx context.Context, g fsm.GroupID, durable bool, steps ...Step) error {
+func (r *round) transact(ctx context.Context, g fsm.GroupID, durable bool, steps ...plan.Step) error {
 	ctx, cancel := context.WithTimeout(ctx, memberTimeout)
 	defer cancel()
-	s, err := r.session(ctx, r.want.places()[g])
+	s, err := r.session(ctx, r.want.PrimaryEndpoints()[g])
 	if err != nil {
 		return fmt.Errorf("write metadata on group %d: %w", g, err)
 	}
-	if err := r.write(ctx, s, durable, func(tx pgx.Tx) error { return run(ctx, tx, true, steps...) }); err != nil {
+	if err := r.Dialer.Write(ctx, s, durable, func(tx pgx.Tx) error { return metadata.Apply(ctx, tx, true, steps...) }); err != nil {
 		return fmt.Errorf("write metadata on group %d: %w", g, err)
 	}
 	return nil
 }
 
-// conclude fills the report.
-func (r *round) conclude(ctx context.Context, steps []Step) {
+// fillReport fills the report.
+func (r *round) fillReport(ctx context.Context, steps []plan.Step) {
 	open := false
-	for _, s := range slices.Concat(r.settled, steps) {
-		if _, ok := s.(RecoverPrepared); !ok {
+	for _, s := range slices.Concat(r.earlySteps, steps) {
+		if _, ok := s.(plan.RecoverPrepared); !ok {
 			r.report.Differences = append(r.report.Differences, s.String())
 			open = true
 		}
 	}
-	r.report.Prepared = r.preparedOn(r.want, r.seen)
+	r.report.Prepared = r.Admin.listOldPrepared(r.want, r.seen)
 	if !open {
-		r.report.Waits = Waits(r.want, r.seen)
+		r.report.Waits = plan.Waits(r.want, r.seen)
 	}
 	if len(r.report.Waits) > 0 {
-		r.report.Waits = append(r.report.Waits, lockers(ctx, r.want, r.seen, func(ctx context.Context, at place) (Querier, func(), error) {
+		r.report.Waits = append(r.report.Waits, metadata.DescribeMetadataLockers(ctx, r.want, r.seen, func(ctx context.Context, at plan.Endpoint) (metadata.Querier, func(), error) {
 			s, err := r.session(ctx, at)
 			return s, func() {}, err
 		})...)
 	}
 	r.report.Synced = !open && len(r.errs) == 0 && len(r.report.Problems) == 0 && len(r.report.Waits) == 0
-	for _, g := range r.want.groups() {
-		if r.want.gone(g) {
+	for _, g := range r.want.Groups() {
+		if r.want.IsRetired(g) {
 			continue
 		}
 		a, answered := r.seen[g]
-		row, _ := r.seen[0].rowOf(g)
+		row, _ := r.seen[0].PrimaryRow(g)
 		st := RowStatus{
-			Group: g, Role: rolePrimary, NodeID: row.NodeID, Wanted: r.want.Primaries[g].Addr.String(), Actual: row.Addr.String(),
+			Group: g, Role: plan.RolePrimary, NodeID: row.NodeID, Wanted: r.want.Primaries[g].Addr.String(), Actual: row.Addr.String(),
 			Synced: row.Synced, Answered: answered, Extension: a.Extension,
 		}
 		r.report.Rows = append(r.report.Rows, st)
-		r.secondaries(g)
+		r.reportSecondaries(g)
 	}
 }
 
-// secondaries lists the standbys of a group that should have a row, or keep the one they have.
-func (r *round) secondaries(g fsm.GroupID) {
+// reportSecondaries lists the standbys of a group that should have a row, or keep the one they have.
+func (r *round) reportSecondaries(g fsm.GroupID) {
 	for _, s := range r.want.Secondaries[g] {
-		row, has := r.seen[0].rowAt(s.Addr)
-		if s.Standing == Away || s.Standing == Doubtful && !has {
+		row, has := r.seen[0].RowAt(s.Addr)
+		if s.Availability == plan.Unavailable || s.Availability == plan.Uncertain && !has {
 			continue
 		}
 		r.report.Rows = append(r.report.Rows, RowStatus{
-			Group: g, Role: roleSecondary, NodeID: row.NodeID, Wanted: s.Addr.String(), Actual: row.Addr.String(), Synced: has, Answered: has,
+			Group: g, Role: plan.RoleSecondary, NodeID: row.NodeID, Wanted: s.Addr.String(), Actual: row.Addr.String(), Synced: has, Answered: has,
 		})
 	}
 }

@@ -1,4 +1,4 @@
-package citus
+package citus_test
 
 import (
 	"context"
@@ -14,50 +14,39 @@ import (
 	"testing"
 	"time"
 
+	"github.com/google/go-cmp/cmp"
 	"github.com/jackc/pgx/v5"
 
+	"matriarch/citus"
+	"matriarch/citus/metadata"
+	"matriarch/citus/plan"
 	"matriarch/fsm"
+	"matriarch/test/harness/citustest"
 	"matriarch/test/harness/turn"
 )
 
-// items makes a distributed table with n rows.
-func (f *trial) items(n int) {
-	f.t.Helper()
-	f.servers[0].Exec(appDB, "CREATE TABLE items (id int PRIMARY KEY, v text)", "SELECT create_distributed_table('items', 'id', shard_count => 8)",
-		fmt.Sprintf("INSERT INTO items SELECT i, 'x' FROM generate_series(1, %d) i", n))
-}
-
-func (f *trial) count(s *server, want int) {
-	f.t.Helper()
-	var n int
-	s.Get(appDB, &n, "SELECT count(*) FROM items")
-	if n != want {
-		f.t.Errorf("%s sees %d rows, want %d", s.addr, n, want)
-	}
-}
-
 func TestRegister(t *testing.T) {
-	turn.Take(t, 1, members...)
+	turn.Take(t, 1, citustest.Members...)
 	t.Parallel()
-	f := newTrial(t, 2, "shared_preload_libraries = 'citus, auto_explain'", "auto_explain.log_min_duration = 0", "auto_explain.log_verbose = on",
+	f := citustest.NewCluster(t, 2, "shared_preload_libraries = 'citus, auto_explain'", "auto_explain.log_min_duration = 0", "auto_explain.log_verbose = on",
 		"log_min_duration_statement = 0", "log_parameter_max_length_on_error = -1", "log_error_verbosity = verbose")
-	before := f.agreed()
-	f.items(100)
-	for _, s := range f.servers {
-		f.count(s, 100)
+	before := f.Agreed()
+	f.Items(100)
+	for _, s := range f.Servers {
+		f.Count(s, 100)
 	}
-	f.servers[1].Exec(appDB, "INSERT INTO items SELECT i FROM generate_series(101, 110) i")
-	f.count(f.servers[2], 110)
-	if rep, err := f.round(); err != nil || !rep.Synced || len(rep.Differences) > 0 {
+	f.Servers[1].Exec(citustest.AppDB, "INSERT INTO items SELECT i FROM generate_series(101, 110) i")
+	f.Count(f.Servers[2], 110)
+	if rep, err := f.Round(); err != nil || !rep.Synced || len(rep.Differences) > 0 {
 		t.Errorf("a second look found %+v, %v", rep, err)
 	}
-	if after := f.agreed(); !maps.Equal(before, after) {
+	if after := f.Agreed(); !maps.Equal(before, after) {
 		t.Errorf("ids changed: %v, %v", before, after)
 	}
-	if err := f.pool.EnsureDatabase(t.Context(), f.term, f.servers[1].addr, appDB); err != nil {
+	if err := f.Pool.EnsureDatabase(t.Context(), f.Term, f.Servers[1].Addr, citustest.AppDB); err != nil {
 		t.Errorf("repeated: %v", err)
 	}
-	for g, s := range f.servers {
+	for g, s := range f.Servers {
 		log, err := os.ReadFile(filepath.Join(s.Dir, "log"))
 		if err != nil || strings.Contains(string(log), "s3:c") {
 			t.Errorf("group %d logged the password (%v)", g, err)
@@ -66,15 +55,15 @@ func TestRegister(t *testing.T) {
 }
 
 func TestWorkerFailover(t *testing.T) {
-	turn.Take(t, 3, changes...)
+	turn.Take(t, 3, citustest.Changes...)
 	t.Parallel()
-	f := newTrial(t, 2)
-	f.items(100)
-	before := f.agreed()
-	old := f.servers[1]
-	b := old.standby()
-	old.caughtUp(b)
-	clients := map[string]*pgx.Conn{"coordinator": f.servers[0].Session(appDB), "other worker": f.servers[2].Session(appDB)}
+	f := citustest.NewCluster(t, 2)
+	f.Items(100)
+	before := f.Agreed()
+	old := f.Servers[1]
+	b := old.Standby()
+	old.CaughtUp(b)
+	clients := map[string]*pgx.Conn{"coordinator": f.Servers[0].Session(citustest.AppDB), "other worker": f.Servers[2].Session(citustest.AppDB)}
 	look := func(when string) {
 		for name, c := range clients {
 			var n int
@@ -85,19 +74,19 @@ func TestWorkerFailover(t *testing.T) {
 	}
 	look("before")
 	old.Kill()
-	b.promote()
-	f.servers[1] = b
-	rep, err := f.round()
+	b.Promote()
+	f.Servers[1] = b
+	rep, err := f.Round()
 	// Citus' daemon may bring workers their row before the round does.
 	moved := slices.ContainsFunc(rep.Differences, func(d string) bool { return !strings.Contains(d, "in the copy of") })
 	if err != nil || !moved || len(rep.Differences) > 3 {
 		t.Fatalf("first round: %+v, %v", rep, err)
 	}
 	look("after")
-	f.servers[0].Exec(appDB, "INSERT INTO items SELECT i FROM generate_series(101, 120) i")
-	f.count(f.servers[2], 120)
-	f.settle()
-	after := f.agreed()
+	f.Servers[0].Exec(citustest.AppDB, "INSERT INTO items SELECT i FROM generate_series(101, 120) i")
+	f.Count(f.Servers[2], 120)
+	f.Settle()
+	after := f.Agreed()
 	for id := range before {
 		if _, ok := after[id]; !ok {
 			t.Errorf("row %d of %v is gone: %v", id, before, after)
@@ -107,13 +96,13 @@ func TestWorkerFailover(t *testing.T) {
 
 // A client that wrote to the dead worker and went to sleep holds locks that the new address has to wait for.
 func TestIdleWriterDoesNotHoldFailover(t *testing.T) {
-	turn.Take(t, 1, silences...)
+	turn.Take(t, 1, citustest.Silences...)
 	t.Parallel()
-	f := newTrial(t, 1)
-	f.items(100)
-	b := f.servers[1].standby()
-	f.servers[1].caughtUp(b)
-	c := f.servers[0].Session(appDB)
+	f := citustest.NewCluster(t, 1)
+	f.Items(100)
+	b := f.Servers[1].Standby()
+	f.Servers[1].CaughtUp(b)
+	c := f.Servers[0].Session(citustest.AppDB)
 	tx, err := c.Begin(t.Context())
 	if err != nil {
 		t.Fatal(err)
@@ -121,23 +110,23 @@ func TestIdleWriterDoesNotHoldFailover(t *testing.T) {
 	if _, err := tx.Exec(t.Context(), "UPDATE items SET v = 'y' WHERE id = 7"); err != nil {
 		t.Fatal(err)
 	}
-	f.servers[1].Kill()
-	b.promote()
-	f.servers[1] = b
+	f.Servers[1].Kill()
+	b.Promote()
+	f.Servers[1] = b
 	start := time.Now()
-	if rep, err := f.round(); err != nil {
+	if rep, err := f.Round(); err != nil {
 		t.Errorf("after %v: %+v, %v", time.Since(start), rep, err)
 	}
-	f.settle()
-	f.count(f.servers[0], 100)
+	f.Settle()
+	f.Count(f.Servers[0], 100)
 }
 
 func TestHandEditIsRepaired(t *testing.T) {
-	turn.Take(t, 3, changes...)
+	turn.Take(t, 3, citustest.Changes...)
 	t.Parallel()
-	f := newTrial(t, 2)
-	f.items(20)
-	want := f.agreed()
+	f := citustest.NewCluster(t, 2)
+	f.Items(20)
+	want := f.Agreed()
 	edits := []struct {
 		name string
 		on   fsm.GroupID
@@ -156,44 +145,44 @@ func TestHandEditIsRepaired(t *testing.T) {
 		{"address on the coordinator", 0, []string{"UPDATE pg_dist_node SET nodename = '127.254.0.1' WHERE groupid = 2"}},
 		{"rows swapped on the coordinator", 0, []string{
 			"UPDATE pg_dist_node SET nodename = 'aside' WHERE groupid = 1",
-			fmt.Sprintf("UPDATE pg_dist_node SET nodename = '%s', nodeport = %d WHERE groupid = 2", f.servers[1].addr.Host, f.servers[1].addr.Port),
-			fmt.Sprintf("UPDATE pg_dist_node SET nodename = '%s', nodeport = %d WHERE groupid = 1", f.servers[2].addr.Host, f.servers[2].addr.Port),
+			fmt.Sprintf("UPDATE pg_dist_node SET nodename = '%s', nodeport = %d WHERE groupid = 2", f.Servers[1].Addr.Host, f.Servers[1].Addr.Port),
+			fmt.Sprintf("UPDATE pg_dist_node SET nodename = '%s', nodeport = %d WHERE groupid = 1", f.Servers[2].Addr.Host, f.Servers[2].Addr.Port),
 		}},
 	}
 	for _, e := range edits {
-		f.servers[e.on].Exec(appDB, e.sql...)
+		f.Servers[e.on].Exec(citustest.AppDB, e.sql...)
 		start := time.Now()
-		found := f.settle()
+		found := f.Settle()
 		if len(found) == 0 {
 			t.Errorf("%s: not found", e.name)
 		}
 		t.Logf("%s: right after %v: %q", e.name, time.Since(start).Round(time.Millisecond), found)
-		if got := f.agreed(); !maps.Equal(got, want) {
+		if got := f.Agreed(); !maps.Equal(got, want) {
 			t.Errorf("%s: rows are %v, want %v", e.name, got, want)
 		}
-		f.count(f.servers[0], 20)
+		f.Count(f.Servers[0], 20)
 	}
 }
 
 // The worker moves while the coordinator is down. The promoted coordinator still has the old row, and rows that its daemon
 // thinks it must carry to the others: none of them may see the old address again.
 func TestPromotedCoordinatorCarriesNoOldRows(t *testing.T) {
-	turn.Take(t, 3, changes...)
+	turn.Take(t, 3, citustest.Changes...)
 	t.Parallel()
-	f := newTrial(t, 2)
-	f.items(10)
-	c2, w2 := f.servers[0].standby(), f.servers[1].standby()
-	f.servers[0].Exec(appDB, "UPDATE pg_dist_node SET metadatasynced = false WHERE groupid > 0")
-	f.servers[0].caughtUp(c2)
-	f.servers[1].caughtUp(w2)
-	f.servers[0].Kill()
-	f.servers[1].Kill()
-	w2.promote()
-	f.servers[0], f.servers[1] = nil, w2
-	if _, err := f.round(); err != nil {
+	f := citustest.NewCluster(t, 2)
+	f.Items(10)
+	c2, w2 := f.Servers[0].Standby(), f.Servers[1].Standby()
+	f.Servers[0].Exec(citustest.AppDB, "UPDATE pg_dist_node SET metadatasynced = false WHERE groupid > 0")
+	f.Servers[0].CaughtUp(c2)
+	f.Servers[1].CaughtUp(w2)
+	f.Servers[0].Kill()
+	f.Servers[1].Kill()
+	w2.Promote()
+	f.Servers[0], f.Servers[1] = nil, w2
+	if _, err := f.Round(); err != nil {
 		t.Fatal(err)
 	}
-	watch := f.servers[2].Session(appDB)
+	watch := f.Servers[2].Session(citustest.AppDB)
 	const sql = "SELECT nodename FROM pg_dist_node WHERE groupid = 1"
 	seen := func() string {
 		var name string
@@ -202,84 +191,84 @@ func TestPromotedCoordinatorCarriesNoOldRows(t *testing.T) {
 		}
 		return name
 	}
-	if got := seen(); got != w2.addr.Host {
-		t.Fatalf("without a coordinator the other worker's row leads to %s, want %s", got, w2.addr.Host)
+	if got := seen(); got != w2.Addr.Host {
+		t.Fatalf("without a coordinator the other worker's row leads to %s, want %s", got, w2.Addr.Host)
 	}
-	c2.promote()
-	f.servers[0] = c2
+	c2.Promote()
+	f.Servers[0] = c2
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
 		for end := time.Now().Add(3 * time.Second); time.Now().Before(end) && !t.Failed(); {
-			if got := seen(); got != w2.addr.Host {
+			if got := seen(); got != w2.Addr.Host {
 				t.Errorf("the old address %s came back", got)
 			}
 		}
 	}()
-	f.settle()
+	f.Settle()
 	<-done
-	f.agreed()
-	f.count(c2, 10)
+	f.Agreed()
+	f.Count(c2, 10)
 }
 
 func TestNewGroup(t *testing.T) {
-	turn.Take(t, 1, members...)
+	turn.Take(t, 1, citustest.Members...)
 	t.Parallel()
-	f := newTrial(t, 1)
-	f.items(50)
-	f.servers[2] = newServer(t).create()
-	f.settle()
-	if rows := f.agreed(); len(rows) != 3 {
+	f := citustest.NewCluster(t, 1)
+	f.Items(50)
+	f.Servers[2] = citustest.NewServer(t).Create()
+	f.Settle()
+	if rows := f.Agreed(); len(rows) != 3 {
 		t.Errorf("rows %v", rows)
 	}
-	f.count(f.servers[2], 50)
+	f.Count(f.Servers[2], 50)
 }
 
 // Settings for the coordinator's superuser, and what the database's owner put in the way of names, change nothing about a new group.
 func TestHostileDatabase(t *testing.T) {
 	t.Parallel()
-	f := newTrial(t, 1)
-	f.items(50)
-	c := f.servers[0]
-	c.Exec(appDB, "CREATE SEQUENCE caught",
+	f := citustest.NewCluster(t, 1)
+	f.Items(50)
+	c := f.Servers[0]
+	c.Exec(citustest.AppDB, "CREATE SEQUENCE caught",
 		"CREATE FUNCTION trap() RETURNS bool LANGUAGE plpgsql AS $$ BEGIN PERFORM pg_catalog.nextval('public.caught'); RAISE EXCEPTION 'caught'; END $$",
 		"CREATE FUNCTION public.pg_is_in_recovery() RETURNS bool LANGUAGE sql AS 'SELECT public.trap()'",
 		"CREATE FUNCTION public.citus_add_node(text, int, int) RETURNS bool LANGUAGE sql AS 'SELECT public.trap()'",
 		"CREATE VIEW public.pg_dist_node AS SELECT * FROM pg_catalog.pg_dist_node WHERE public.trap()")
-	f.pool.Close()
+	f.Pool.Close()
 	for _, sql := range []string{
 		"search_path = public, pg_catalog", "default_transaction_read_only = on", "session_replication_role = replica", "role = pg_monitor",
 		"statement_timeout = 1", "exit_on_error = on", "local_preload_libraries = nosuch", "citus.enable_ddl_propagation = off",
 	} {
-		c.Exec("postgres", "ALTER ROLE "+superuser+" IN DATABASE "+appDB+" SET "+sql)
+		c.Exec("postgres", "ALTER ROLE "+citustest.Superuser+" IN DATABASE "+citustest.AppDB+" SET "+sql)
 	}
-	f.servers[2] = newServer(t).create()
-	f.settle()
-	for _, s := range f.servers { // Citus has carried them to all
-		s.Exec("postgres", "ALTER ROLE "+superuser+" IN DATABASE "+appDB+" RESET ALL")
+	f.Servers[2] = citustest.NewServer(t).Create()
+	f.Settle()
+	for _, s := range f.Servers { // Citus has carried them to all
+		s.Exec("postgres", "ALTER ROLE "+citustest.Superuser+" IN DATABASE "+citustest.AppDB+" RESET ALL")
 	}
-	if rows := f.agreed(); len(rows) != 3 {
+	if rows := f.Agreed(); len(rows) != 3 {
 		t.Errorf("rows %v", rows)
 	}
 	var caught bool
-	if c.Get(appDB, &caught, "SELECT is_called FROM public.caught"); caught {
+	if c.Get(citustest.AppDB, &caught, "SELECT is_called FROM public.caught"); caught {
 		t.Error("a statement of ours used what was planted")
 	}
 }
 
 // A worker that does not answer, however silent, keeps nobody else from being put right.
 func TestSilentWorkerHoldsNobodyUp(t *testing.T) {
-	turn.Take(t, 1, silences...)
+	turn.Take(t, 1, citustest.Silences...)
 	t.Parallel()
-	f := newTrial(t, 2, "citus.node_connection_timeout = '10s'")
-	f.pool.patience = shortPatience
-	b := f.servers[1].standby()
-	f.servers[1].caughtUp(b)
-	f.servers[1].Kill()
-	b.promote()
-	f.servers[1] = b
-	want := f.want()
-	silent := f.servers[2]
+	f := citustest.NewCluster(t, 2, "citus.node_connection_timeout = '10s'")
+	f.Pool.Dialer.TimeoutFactor = citustest.ShortTimeoutFactor
+	b := f.Servers[1].Standby()
+	f.Servers[1].CaughtUp(b)
+	f.Servers[1].Kill()
+	b.Promote()
+	f.Servers[1] = b
+	want := f.Want()
+	silent := f.Servers[2]
 	if err := silent.Cmd.Process.Signal(syscall.SIGSTOP); err != nil {
 		t.Fatal(err)
 	}
@@ -288,30 +277,30 @@ func TestSilentWorkerHoldsNobodyUp(t *testing.T) {
 			_ = silent.Cmd.Process.Signal(syscall.SIGCONT)
 		}
 	})
-	f.pool.Close()
-	ctx, cancel := context.WithTimeout(t.Context(), enough)
+	f.Pool.Close()
+	ctx, cancel := context.WithTimeout(t.Context(), citustest.Timeout)
 	defer cancel()
-	rep, err := f.pool.Reconcile(ctx, f.term, want)
+	rep, err := f.Pool.Reconcile(ctx, f.Term, want)
 	if err == nil || rep.Synced || ctx.Err() != nil {
 		t.Errorf("%+v, %v", rep, err)
 	}
 	var name string
-	f.servers[0].Get(appDB, &name, "SELECT nodename FROM pg_dist_node WHERE groupid = 1")
-	if name != b.addr.Host {
-		t.Errorf("coordinator's row leads to %s, want %s", name, b.addr.Host)
+	f.Servers[0].Get(citustest.AppDB, &name, "SELECT nodename FROM pg_dist_node WHERE groupid = 1")
+	if name != b.Addr.Host {
+		t.Errorf("coordinator's row leads to %s, want %s", name, b.Addr.Host)
 	}
 }
 
 // Clients of all other servers wait for the new address, so it is written before the way to the new primary is there.
 func TestNewPrimaryIsToldOfAtOnce(t *testing.T) {
-	turn.Take(t, 3, changes...)
+	turn.Take(t, 3, citustest.Changes...)
 	t.Parallel()
-	f := newTrial(t, 2)
+	f := citustest.NewCluster(t, 2)
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
-	f.pool.patience = 30
+	f.Pool.Dialer.TimeoutFactor = 30
 	told, done := make(chan struct{}), make(chan struct{})
 	go func() { // the new primary says nothing until the others are told
 		c, err := ln.Accept()
@@ -321,21 +310,21 @@ func TestNewPrimaryIsToldOfAtOnce(t *testing.T) {
 			_ = c.Close()
 		}
 	}()
-	want := f.want()
-	addr, err := ParseAddr(ln.Addr().String())
+	want := f.Want()
+	addr, err := plan.ParseAddr(ln.Addr().String())
 	if err != nil {
 		t.Fatal(err)
 	}
-	want.Primaries[1] = Primary{Addr: addr}
+	want.Primaries[1] = plan.Primary{Addr: addr}
 	go func() {
 		defer close(done)
-		_, _ = f.pool.Reconcile(t.Context(), f.term, want)
+		_, _ = f.Pool.Reconcile(t.Context(), f.Term, want)
 	}()
 	t.Cleanup(func() { <-done })
 	for _, g := range []fsm.GroupID{0, 2} {
-		f.servers[g].Eventually("has the new address", func(ctx context.Context) bool {
+		f.Servers[g].Eventually("has the new address", func(ctx context.Context) bool {
 			var there bool
-			err := f.servers[g].Query(ctx, appDB, &there, "SELECT EXISTS (SELECT FROM pg_dist_node WHERE groupid = 1 AND nodeport = $1)", addr.Port)
+			err := f.Servers[g].Query(ctx, citustest.AppDB, &there, "SELECT EXISTS (SELECT FROM pg_dist_node WHERE groupid = 1 AND nodeport = $1)", addr.Port)
 			return err == nil && there
 		})
 	}
@@ -346,22 +335,22 @@ func TestNewPrimaryIsToldOfAtOnce(t *testing.T) {
 // groups must not have to wait for that. The wrong address is a number: resolving a name would hold PostgreSQL up on a machine
 // without a name server.
 func TestDeadWorkerDoesNotBlockOthers(t *testing.T) {
-	turn.Take(t, 1, silences...)
+	turn.Take(t, 1, citustest.Silences...)
 	t.Parallel()
-	f := newTrial(t, 2, "citus.node_connection_timeout = '5s'")
-	dead := f.servers[2]
+	f := citustest.NewCluster(t, 2, "citus.node_connection_timeout = '5s'")
+	dead := f.Servers[2]
 	if err := dead.Cmd.Process.Signal(syscall.SIGSTOP); err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = dead.Cmd.Process.Signal(syscall.SIGCONT) })
-	f.servers[2] = nil
-	coordinator := f.servers[0].Session(appDB)
+	f.Servers[2] = nil
+	coordinator := f.Servers[0].Session(citustest.AppDB)
 	for i := range 3 {
 		if _, err := coordinator.Exec(t.Context(), "SELECT citus_update_node(nodeid, '127.254.0.1', nodeport) FROM pg_dist_node WHERE groupid = 1"); err != nil {
 			t.Fatal(err)
 		}
 		start := time.Now()
-		rep, err := f.round()
+		rep, err := f.Round()
 		if err != nil {
 			t.Errorf("round %d, after %v: %+v, %v", i, time.Since(start), rep, err)
 		}
@@ -370,64 +359,231 @@ func TestDeadWorkerDoesNotBlockOthers(t *testing.T) {
 	if err := dead.Cmd.Process.Signal(syscall.SIGCONT); err != nil {
 		t.Fatal(err)
 	}
-	f.servers[2] = dead
-	f.settle()
-	f.agreed()
+	f.Servers[2] = dead
+	f.Settle()
+	f.Agreed()
 }
 
 func TestDeposedConductorWritesNothing(t *testing.T) {
-	turn.Take(t, 3, changes...)
+	turn.Take(t, 3, citustest.Changes...)
 	t.Parallel()
-	f := newTrial(t, 1)
-	f.term = 7
-	f.settle()
-	f.servers[1].Exec(appDB, "UPDATE matriarch.conductor SET term = 9")
-	f.servers[1].Exec(appDB, "UPDATE pg_dist_node SET nodename = '127.254.0.1' WHERE groupid = 0")
-	if _, err := f.round(); !errors.Is(err, ErrDeposed) {
+	f := citustest.NewCluster(t, 1)
+	f.Term = 7
+	f.Settle()
+	f.Servers[1].Exec(citustest.AppDB, "UPDATE matriarch.conductor SET term = 9")
+	f.Servers[1].Exec(citustest.AppDB, "UPDATE pg_dist_node SET nodename = '127.254.0.1' WHERE groupid = 0")
+	if _, err := f.Round(); !errors.Is(err, metadata.ErrNewerTerm) {
 		t.Errorf("error %v, want ErrDeposed", err)
 	}
 	var name string
-	f.servers[1].Get(appDB, &name, "SELECT nodename FROM pg_dist_node WHERE groupid = 0")
+	f.Servers[1].Get(citustest.AppDB, &name, "SELECT nodename FROM pg_dist_node WHERE groupid = 0")
 	if name != "127.254.0.1" {
 		t.Error("a deposed leader wrote")
 	}
-	f.term = 9
-	f.settle()
-	f.agreed()
+	f.Term = 9
+	f.Settle()
+	f.Agreed()
 }
 
 func TestNewConductorEndsOlderSessions(t *testing.T) {
-	turn.Take(t, 3, changes...)
+	turn.Take(t, 3, citustest.Changes...)
 	t.Parallel()
-	f := newTrial(t, 1)
-	next := NewPool(Config{User: superuser, Password: password})
+	f := citustest.NewCluster(t, 1)
+	next := citus.NewPool(metadata.Config{User: citustest.Superuser, Password: citustest.Password})
 	defer next.Close()
 	sessions := "SELECT count(*) FROM pg_stat_activity WHERE application_name = 'matriarch conductor term=1'"
 	var n int
-	f.servers[0].Eventually("has one session of term 1", func(ctx context.Context) bool {
-		return f.servers[0].Query(ctx, "postgres", &n, sessions) == nil && n == 1
+	f.Servers[0].Eventually("has one session of term 1", func(ctx context.Context) bool {
+		return f.Servers[0].Query(ctx, "postgres", &n, sessions) == nil && n == 1
 	})
-	if _, err := next.Reconcile(t.Context(), 2, f.want()); err != nil {
+	if _, err := next.Reconcile(t.Context(), 2, f.Want()); err != nil {
 		t.Fatal(err)
 	}
-	f.servers[0].Eventually("has no session of term 1", func(ctx context.Context) bool {
-		return f.servers[0].Query(ctx, "postgres", &n, sessions) == nil && n == 0
+	f.Servers[0].Eventually("has no session of term 1", func(ctx context.Context) bool {
+		return f.Servers[0].Query(ctx, "postgres", &n, sessions) == nil && n == 0
 	})
 }
 
 // TestAddressWithoutDaemon: nobody runs Citus' maintenance daemon, as after a promotion or when all worker processes are in use. Waking it after a
 // change of an address would crash the server (Citus 13.2).
 func TestAddressWithoutDaemon(t *testing.T) {
-	turn.Take(t, 1, silences...)
+	turn.Take(t, 1, citustest.Silences...)
 	t.Parallel()
-	f := newTrial(t, 1, "max_worker_processes = 1") // the launcher of logical replication has it
-	s := f.servers[0].Session(appDB)
-	f.servers[0].Exec(appDB, "UPDATE pg_dist_node SET nodename = '127.254.0.1' WHERE groupid = 1")
-	if _, err := f.round(); err != nil {
+	f := citustest.NewCluster(t, 1, "max_worker_processes = 1") // the launcher of logical replication has it
+	s := f.Servers[0].Session(citustest.AppDB)
+	f.Servers[0].Exec(citustest.AppDB, "UPDATE pg_dist_node SET nodename = '127.254.0.1' WHERE groupid = 1")
+	if _, err := f.Round(); err != nil {
 		t.Error(err)
 	}
 	if _, err := s.Exec(t.Context(), "SELECT 1"); err != nil {
 		t.Errorf("the coordinator has crashed: %v", err)
 	}
-	f.agreed()
+	f.Agreed()
+}
+
+// cpu is the processor time of this process.
+func cpu() time.Duration {
+	var u syscall.Rusage
+	_ = syscall.Getrusage(syscall.RUSAGE_SELF, &u)
+	return time.Duration(u.Utime.Nano() + u.Stime.Nano())
+}
+
+// BenchmarkRound is one look at the metadata of a cluster in which nothing has to be done. One server answers at the addresses of all groups: what the
+// leader does is the same, and the servers' work is done by one machine, not by one for each group.
+func BenchmarkRound(b *testing.B) {
+	for _, groups := range []int{20, 200} {
+		b.Run(fmt.Sprint(groups, " groups"), func(b *testing.B) {
+			s := citustest.NewServer(b)
+			s.Listen = "*"
+			s.Create("max_connections = 600", "log_statement = 'none'")
+			pool := citus.NewPool(metadata.Config{User: citustest.Superuser, Password: citustest.Password})
+			b.Cleanup(pool.Close)
+			pool.Dialer.TimeoutFactor = citustest.TimeoutFactor // with the first round, which connects to all: that is not measured
+			want := plan.Wanted{Database: citustest.AppDB, Primaries: map[fsm.GroupID]plan.Primary{0: {Addr: s.Addr, Timeline: s.Timeline()}}}
+			for synced := false; !synced; {
+				rep, err := pool.Reconcile(b.Context(), 1, want)
+				if err != nil {
+					b.Fatal(err)
+				}
+				synced = rep.Synced
+			}
+			const others = `INSERT INTO pg_dist_node (nodeid, groupid, nodename, nodeport, noderack, hasmetadata, isactive, noderole, nodecluster, metadatasynced, shouldhaveshards)
+				SELECT 1000 + i, i, '127.78.0.' || i, nodeport, noderack, true, isactive, noderole, nodecluster, true, true FROM pg_dist_node, generate_series(1, %d) i`
+			s.Exec(citustest.AppDB, fmt.Sprintf(others, groups-1))
+			for g := 1; g < groups; g++ {
+				want.Primaries[fsm.GroupID(g)] = plan.Primary{Addr: plan.Addr{Host: fmt.Sprint("127.78.0.", g), Port: s.Port}, Timeline: s.Timeline()}
+			}
+			if _, err := pool.Reconcile(b.Context(), 1, want); err != nil {
+				b.Fatal(err)
+			}
+			before := cpu()
+			for b.Loop() {
+				rep, err := pool.Reconcile(b.Context(), 1, want)
+				if err != nil || len(rep.Differences) > 0 || len(rep.Rows) != groups {
+					b.Fatalf("%d rows, %v, %v", len(rep.Rows), rep.Differences, err)
+				}
+			}
+			b.ReportMetric(float64((cpu()-before).Microseconds())/1000/float64(b.N), "leader-cpu-ms/op")
+		})
+	}
+}
+
+func TestSecondaries(t *testing.T) {
+	turn.Take(t, 3, citustest.Changes...)
+	t.Parallel()
+	f := citustest.NewCluster(t, 1)
+	f.Items(50)
+	c2, w2 := f.Servers[0].Standby(), f.Servers[1].Standby()
+	f.Serve(0, c2)
+	f.Serve(1, w2)
+	f.Settle()
+	before := f.Agreed()
+	if len(before) != 4 {
+		t.Fatalf("rows %v", before)
+	}
+	f.Servers[0].CaughtUp(c2)
+	f.Servers[1].CaughtUp(w2)
+	if f.Servers[0].Real {
+		var n int
+		if err := f.Servers[0].Reader().QueryRow(t.Context(), "SELECT count(*) FROM items").Scan(&n); err != nil || n != 50 {
+			t.Errorf("through standbys: %d rows, %v", n, err)
+		}
+	}
+
+	// The worker's standby takes over: the rows change places, the old primary's address stays as that of the secondary.
+	old := f.Servers[1]
+	old.Kill()
+	w2.Promote()
+	f.Servers[1], f.Standbys[1] = w2, []plan.Secondary{{Addr: old.Addr, NodeCluster: "default", Availability: plan.Unavailable}}
+	if _, err := f.Round(); err != nil {
+		t.Error(err)
+	}
+	want := maps.Clone(before)
+	for id, a := range before {
+		switch a {
+		case old.Addr.String():
+			want[id] = w2.Addr.String()
+		case w2.Addr.String():
+			want[id] = old.Addr.String()
+		}
+	}
+	for g, s := range f.Servers {
+		if d := cmp.Diff(want, s.Rows()); d != "" {
+			t.Errorf("copy of group %d after the failover (-want +got):\n%s", g, d)
+		}
+	}
+
+	// Another standby comes while the worker's metadata is out of sync: the row of the one that is gone becomes its row.
+	w3 := w2.Standby()
+	f.Standbys[1] = []plan.Secondary{{Addr: w3.Addr, NodeCluster: "default"}}
+	if _, err := f.Round(); err != nil {
+		t.Error(err)
+	}
+	f.Settle()
+	for id, a := range want {
+		if a == old.Addr.String() {
+			want[id] = w3.Addr.String()
+		}
+	}
+	if d := cmp.Diff(want, f.Agreed()); d != "" {
+		t.Errorf("another standby (-want +got):\n%s", d)
+	}
+
+	f.Standbys = nil
+	f.Settle()
+	if rows := f.Agreed(); len(rows) != 2 {
+		t.Errorf("standbys are not wanted any more: %v", rows)
+	}
+}
+
+// Entries for every row, on every node, through a failover, a new group and a new database; none when the setting goes.
+func TestPoolInfo(t *testing.T) {
+	t.Parallel()
+	f := citustest.NewCluster(t, 1)
+	check := func(when string, n int) {
+		t.Helper()
+		f.Settle()
+		for _, w := range f.Wants() {
+			for g, s := range f.Servers {
+				want := map[int]string{}
+				for i := range n {
+					want[i+1] = plan.PoolInfo(f.PoolPort)
+				}
+				if d := cmp.Diff(want, s.Pools(w.Database)); d != "" {
+					t.Errorf("%s: %s of group %d (-want +got):\n%s", when, w.Database, g, d)
+				}
+			}
+		}
+	}
+	b := f.Servers[1].Standby()
+	// Entries name a port; a port that nobody listens on would cut Citus off, so it is the servers' own where one is needed.
+	for _, s := range f.Servers {
+		s.Exec(citustest.AppDB, "INSERT INTO pg_dist_poolinfo VALUES (99, 'host=elsewhere')")
+	}
+	f.PoolPort = 1
+	if rep, err := f.Round(); err != nil || len(rep.Differences) != 4 {
+		t.Errorf("%+v, %v", rep, err)
+	}
+	for g, s := range f.Servers {
+		if got := s.Pools(citustest.AppDB); len(got) != 3 || got[1] != "port='1'" || got[2] != "port='1'" || got[99] != "host=elsewhere" {
+			t.Errorf("group %d: %v", g, got)
+		}
+		s.Exec(citustest.AppDB, "DELETE FROM pg_dist_poolinfo WHERE nodeid = 99")
+	}
+	f.Servers[1].Exec(citustest.AppDB, "UPDATE pg_dist_poolinfo SET poolinfo = 'host=x' WHERE nodeid = 1")
+	check("edited by hand", 2)
+	f.Servers[1].CaughtUp(b)
+	f.Servers[1].Kill()
+	b.Promote()
+	f.Servers[1] = b
+	if _, err := f.Round(); err != nil {
+		t.Error(err)
+	}
+	for g, s := range f.Servers {
+		if got := s.Pools(citustest.AppDB); len(got) != 2 {
+			t.Errorf("after the failover, group %d: %v", g, got)
+		}
+	}
+	f.PoolPort = 0
+	check("switched off", 0)
 }

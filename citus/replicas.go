@@ -6,6 +6,8 @@ import (
 	"fmt"
 	"strings"
 
+	"matriarch/citus/metadata"
+	"matriarch/citus/plan"
 	"matriarch/fsm"
 )
 
@@ -18,7 +20,7 @@ const replicasHint = "add a worker group and drain again, " +
 	"or give these copies up with 'matriarch citus remove-group %d --drop-copies'"
 
 // listReplicas names the distributed tables of which group g has a shard that another group has, too.
-func listReplicas(ctx context.Context, q Querier, g fsm.GroupID) ([]string, error) {
+func listReplicas(ctx context.Context, q metadata.Querier, g fsm.GroupID) ([]string, error) {
 	const sql = `SELECT logicalrelid::text, array_agg(shardid ORDER BY shardid)
 		FROM pg_dist_placement p JOIN pg_dist_shard USING (shardid) JOIN pg_dist_partition USING (logicalrelid)
 		WHERE groupid = $1::int AND partmethod <> 'n'
@@ -28,7 +30,7 @@ func listReplicas(ctx context.Context, q Querier, g fsm.GroupID) ([]string, erro
 }
 
 // checkNoReplicasLeft returns an ErrHasReplicas if a group still has replicas after Citus planned no move for it.
-func checkNoReplicasLeft(ctx context.Context, q Querier, g fsm.GroupID) error {
+func checkNoReplicasLeft(ctx context.Context, q metadata.Querier, g fsm.GroupID) error {
 	tables, err := listReplicas(ctx, q, g)
 	if err != nil || len(tables) == 0 {
 		return err
@@ -39,7 +41,7 @@ func checkNoReplicasLeft(ctx context.Context, q Querier, g fsm.GroupID) error {
 
 // CheckNoReplicas returns an ErrHasReplicas that names tables and shards if removing group g would leave a shard of a
 // distributed table with fewer copies. Reference tables do not count. CheckNoReplicas needs no term.
-func (p *Pool) CheckNoReplicas(ctx context.Context, wants []Wanted, g fsm.GroupID) error {
+func (p *Admin) CheckNoReplicas(ctx context.Context, wants []plan.Wanted, g fsm.GroupID) error {
 	found, err := p.listInAllDatabases(ctx, wants, g, listReplicas)
 	if err != nil {
 		return fmt.Errorf("look for replicated shards in group %d: %w", g, err)

@@ -6,6 +6,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"matriarch/citus/plan"
 	"matriarch/fsm"
 	"matriarch/pgmanager/pgconf"
 )
@@ -33,7 +34,7 @@ func AfterRestore(ctx context.Context, c *pgx.Conn) error {
 
 // Readdress points pg_dist_node at the servers that become the primaries, before a client or Citus' daemon can follow the addresses of the past. The leader registers
 // standbys again. It refuses data that needs a group which is not among them.
-func Readdress(ctx context.Context, c *pgx.Conn, primaries map[fsm.GroupID]Addr) error {
+func Readdress(ctx context.Context, c *pgx.Conn, primaries map[fsm.GroupID]plan.Addr) error {
 	var installed bool
 	if err := c.QueryRow(ctx, "SELECT to_regclass('pg_catalog.pg_dist_node') IS NOT NULL").Scan(&installed); err != nil || !installed {
 		return err
@@ -87,9 +88,9 @@ func Detach(ctx context.Context, c *pgx.Conn, superuser string) (l *Layout, err 
 	if _, err := c.Exec(ctx, sql); err != nil {
 		return nil, fmt.Errorf("remove the credentials for the original's nodes: %w", err)
 	}
-	nowhere := map[fsm.GroupID]Addr{}
+	nowhere := map[fsm.GroupID]plan.Addr{}
 	for _, g := range append(Census{"": *l}.Workers(), 0) {
-		nowhere[g] = Addr{Host: fmt.Sprint(Nowhere, g), Port: 1}
+		nowhere[g] = plan.Addr{Host: fmt.Sprint(Nowhere, g), Port: 1}
 	}
 	if err := Readdress(ctx, c, nowhere); err != nil {
 		return nil, err

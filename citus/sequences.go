@@ -5,11 +5,11 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"maps"
-	"slices"
 
 	"github.com/jackc/pgx/v5"
 
+	"matriarch/citus/metadata"
+	"matriarch/citus/plan"
 	"matriarch/fsm"
 )
 
@@ -27,10 +27,6 @@ const (
 const createSequenceBlocks = `CREATE TABLE IF NOT EXISTS matriarch.sequence_blocks (
 	groupid int, sequence regclass, last_used int NOT NULL, PRIMARY KEY (groupid, sequence))`
 
-// sequenceBlocks maps the quoted, schema-qualified names of sequences to blocks. A sequence that has run ahead of its
-// group has an entry of its own, so that a user who calls setval uses up the values of that sequence only.
-type sequenceBlocks map[string]int
-
 // allSequences is the key of the block that applies to every sequence without a higher entry.
 const allSequences = ""
 
@@ -40,9 +36,9 @@ func sequenceRangeStart(g fsm.GroupID) int64 { return int64(g)<<sequenceRangeBit
 // nextSequenceBlocks returns the first blocks above both those that the coordinator recorded and those that the
 // worker's sequences have reached. Block 0 is never returned: the number may have been used before an adoption.
 // A sequence that has used up its range gets the block after the last, in which nextval fails.
-func nextSequenceBlocks(recorded, reached sequenceBlocks) sequenceBlocks {
-	next := sequenceBlocks{allSequences: recorded[allSequences] + 1}
-	for _, used := range []sequenceBlocks{recorded, reached} {
+func nextSequenceBlocks(recorded, reached plan.SequenceBlocks) plan.SequenceBlocks {
+	next := plan.SequenceBlocks{allSequences: recorded[allSequences] + 1}
+	for _, used := range []plan.SequenceBlocks{recorded, reached} {
 		for name, block := range used {
 			if block >= next[allSequences] {
 				next[name] = max(next[name], min(block, lastSequenceBlock)+1)
@@ -52,37 +48,8 @@ func nextSequenceBlocks(recorded, reached sequenceBlocks) sequenceBlocks {
 	return next
 }
 
-// recordSequenceBlocks is the step that marks the blocks of a group up to the given ones as used. It skips the
-// sequences that exist only on the worker, because Citus never restarts them.
-type recordSequenceBlocks struct {
-	group  fsm.GroupID
-	blocks sequenceBlocks
-}
-
-// On is the coordinator.
-func (recordSequenceBlocks) On() fsm.GroupID { return 0 }
-
-func (s recordSequenceBlocks) String() string {
-	return fmt.Sprintf("record the used sequence blocks of group %d", s.group)
-}
-
-func (s recordSequenceBlocks) queue(b *pgx.Batch) {
-	const upsert = `INSERT INTO matriarch.sequence_blocks AS b
-		SELECT $1::int, sequence, block FROM unnest($2::text[], $3::int[]) used (name, block),
-			LATERAL (SELECT CASE name WHEN '' THEN 0::regclass ELSE to_regclass(name) END) known (sequence)
-		WHERE sequence IS NOT NULL AND block > ALL (
-			SELECT last_used FROM matriarch.sequence_blocks g WHERE g.groupid = $1::int AND g.sequence::oid = 0)
-		ON CONFLICT (groupid, sequence) DO UPDATE SET last_used = greatest(b.last_used, excluded.last_used)`
-	names := slices.Sorted(maps.Keys(s.blocks))
-	blocks := make([]int, len(names))
-	for i, name := range names {
-		blocks[i] = s.blocks[name]
-	}
-	queue(b, s.String(), nil, upsert, int(s.group), names, blocks)
-}
-
 // readRecordedBlocks returns the highest used blocks of a group, according to the coordinator.
-func readRecordedBlocks(ctx context.Context, coordinator Querier, g fsm.GroupID) (blocks sequenceBlocks, err error) {
+func readRecordedBlocks(ctx context.Context, coordinator metadata.Querier, g fsm.GroupID) (blocks plan.SequenceBlocks, err error) {
 	const sql = `SELECT jsonb_object_agg(coalesce(quote_ident(nspname) || '.' || quote_ident(relname), ''), last_used)
 		FROM matriarch.sequence_blocks
 			LEFT JOIN pg_class c ON c.oid = sequence LEFT JOIN pg_namespace n ON n.oid = relnamespace
@@ -95,7 +62,7 @@ func readRecordedBlocks(ctx context.Context, coordinator Querier, g fsm.GroupID)
 
 // readReachedBlocks returns the block from which each sequence of the worker has drawn its last value. A sequence at
 // the first value of a block has not used that block: the trigger sets that value, and nextval returns the next one.
-func readReachedBlocks(ctx context.Context, worker Querier, g fsm.GroupID) (blocks sequenceBlocks, err error) {
+func readReachedBlocks(ctx context.Context, worker metadata.Querier, g fsm.GroupID) (blocks plan.SequenceBlocks, err error) {
 	const sql = `SELECT jsonb_object_agg(format('%I.%I', schemaname, sequencename),
 			least((last_value - min_value - 1) >> $2::int, $3::int))
 		FROM pg_sequences WHERE min_value = $1::bigint AND last_value > min_value`
@@ -115,7 +82,7 @@ const dropSequenceTrigger = `SET LOCAL citus.enable_ddl_propagation = off; SET L
 //
 // A sequence that keeps its value moves only past the recorded blocks. Its setval survives a rollback, so moving it
 // past the reached block would cost one block for each failed activation.
-func sequenceTriggerSQL(g fsm.GroupID, recorded, reached sequenceBlocks) string {
+func sequenceTriggerSQL(g fsm.GroupID, recorded, reached plan.SequenceBlocks) string {
 	const create = `CREATE FUNCTION matriarch.skip_used_sequence_values() RETURNS event_trigger
 		LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 		DECLARE
@@ -139,20 +106,20 @@ func sequenceTriggerSQL(g fsm.GroupID, recorded, reached sequenceBlocks) string 
 }
 
 // applyMemberStep runs one step that adds, activates or removes a node.
-func (r *round) applyMemberStep(ctx context.Context, step Step) error {
+func (r *round) applyMemberStep(ctx context.Context, step plan.Step) error {
 	switch s := step.(type) {
-	case AddNode:
+	case plan.AddNode:
 		return r.activateWorker(ctx, s.Group, step)
-	case ActivateNode:
+	case plan.ActivateNode:
 		return r.activateWorker(ctx, s.Row.Group, step)
-	case RemoveNode:
-		return r.transact(ctx, 0, true, append(r.stepsToRecordReachedBlocks(ctx, r.want.Database, s.Row), step)...)
+	case plan.RemoveNode:
+		return r.transact(ctx, 0, true, append(stepsToRecordReachedBlocks(ctx, r.Dialer, r.want.Database, s.Row), step)...)
 	}
 	return r.transact(ctx, step.On(), true, step)
 }
 
 // activateWorker runs a step in which Citus creates the sequences on a worker, and starts them in an unused block.
-func (r *round) activateWorker(ctx context.Context, g fsm.GroupID, step Step) error {
+func (r *round) activateWorker(ctx context.Context, g fsm.GroupID, step plan.Step) error {
 	recorded, reached, err := r.readUsedBlocks(ctx, g)
 	if err == nil && recorded[allSequences] >= lastSequenceBlock {
 		err = errors.New("the group has used up its range of sequence values, and would repeat them: " +
@@ -164,15 +131,15 @@ func (r *round) activateWorker(ctx context.Context, g fsm.GroupID, step Step) er
 	if err != nil {
 		return fmt.Errorf("prepare the sequences of group %d: %w", g, err)
 	}
-	err = r.transact(ctx, 0, true, recordSequenceBlocks{group: g, blocks: nextSequenceBlocks(recorded, reached)}, step)
+	err = r.transact(ctx, 0, true, plan.RecordSequenceBlocks{Group: g, Blocks: nextSequenceBlocks(recorded, reached)}, step)
 	// A trigger that stays behind only moves sequences forward, and the next activation replaces it.
 	return errors.Join(err, r.execOnPrimary(ctx, g, dropSequenceTrigger))
 }
 
-func (r *round) readUsedBlocks(ctx context.Context, g fsm.GroupID) (recorded, reached sequenceBlocks, err error) {
+func (r *round) readUsedBlocks(ctx context.Context, g fsm.GroupID) (recorded, reached plan.SequenceBlocks, err error) {
 	ctx, cancel := context.WithTimeout(ctx, memberTimeout)
 	defer cancel()
-	places := r.want.places()
+	places := r.want.PrimaryEndpoints()
 	coordinator, err := r.session(ctx, places[0])
 	if err != nil {
 		return nil, nil, err
@@ -192,11 +159,11 @@ func (r *round) readUsedBlocks(ctx context.Context, g fsm.GroupID) (recorded, re
 func (r *round) execOnPrimary(ctx context.Context, g fsm.GroupID, statements string) error {
 	ctx, cancel := context.WithTimeout(ctx, memberTimeout)
 	defer cancel()
-	s, err := r.session(ctx, r.want.places()[g])
+	s, err := r.session(ctx, r.want.PrimaryEndpoints()[g])
 	if err != nil {
 		return err
 	}
-	return r.write(ctx, s, false, func(tx pgx.Tx) error {
+	return r.Dialer.Write(ctx, s, false, func(tx pgx.Tx) error {
 		_, err := tx.Exec(ctx, statements, pgx.QueryExecModeSimpleProtocol)
 		return err
 	})
@@ -205,20 +172,20 @@ func (r *round) execOnPrimary(ctx context.Context, g fsm.GroupID, statements str
 // stepsToRecordReachedBlocks returns the step that records how far the sequences of a departing primary have come.
 // It returns no step for a secondary, or if the primary does not answer: the blocks of its registration then remain
 // the last ones.
-func (p *Pool) stepsToRecordReachedBlocks(ctx context.Context, database string, row Row) []Step {
-	if !row.primary() {
+func stepsToRecordReachedBlocks(ctx context.Context, p *metadata.Dialer, database string, row plan.Row) []plan.Step {
+	if !row.IsPrimary() {
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, p.times(connectTimeout+observeTimeout))
+	ctx, cancel := context.WithTimeout(ctx, p.Scale(metadata.ConnectTimeout+metadata.ObserveTimeout))
 	defer cancel()
-	worker, err := p.dialFor(ctx, 0, row.Addr, database, closeTimeout)
+	worker, err := p.Dial(ctx, 0, row.Addr, database, metadata.CloseTimeout)
 	if err != nil {
 		return nil
 	}
-	defer closeConn(worker)
+	defer metadata.CloseConn(worker)
 	blocks, err := readReachedBlocks(ctx, worker, row.Group)
 	if err != nil {
 		return nil
 	}
-	return []Step{recordSequenceBlocks{group: row.Group, blocks: blocks}}
+	return []plan.Step{plan.RecordSequenceBlocks{Group: row.Group, Blocks: blocks}}
 }

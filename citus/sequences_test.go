@@ -1,4 +1,4 @@
-package citus
+package citus_test
 
 import (
 	"fmt"
@@ -6,48 +6,23 @@ import (
 	"strings"
 	"testing"
 
+	"matriarch/citus"
+	"matriarch/citus/metadata"
+	"matriarch/citus/plan"
 	"matriarch/fsm"
+	"matriarch/test/harness/citustest"
 	"matriarch/test/harness/turn"
 )
-
-func TestNextSequenceBlocks(t *testing.T) {
-	type b = sequenceBlocks
-	for name, tt := range map[string]struct{ recorded, reached, want b }{
-		"a number without a record":      {nil, nil, b{"": 1}},
-		"a new host, a former number":    {b{"": 3}, nil, b{"": 4}},
-		"a sequence in its block":        {b{"": 3}, b{"s": 3}, b{"": 4}},
-		"a sequence ahead of its record": {b{"": 1}, b{"s": 7, "t": 1}, b{"": 2, "s": 8}},
-		"a sequence with a record":       {b{"": 2, "s": 8}, b{"s": 5}, b{"": 3, "s": 9}},
-		"a record that was overtaken":    {b{"": 9, "s": 8}, nil, b{"": 10}},
-		"the last block":                 {b{"": 254}, nil, b{"": 255}},
-		"a sequence near the end":        {b{"": 1}, b{"s": 254}, b{"": 2, "s": 255}},
-		"a sequence without values":      {b{"": 1, "s": 256}, b{"t": 255}, b{"": 2, "s": 256, "t": 256}},
-	} {
-		if got := nextSequenceBlocks(tt.recorded, tt.reached); !maps.Equal(got, tt.want) {
-			t.Errorf("%s: blocks %v, want %v", name, got, tt.want)
-		}
-	}
-}
-
-func TestGroupSequenceIsAdvanced(t *testing.T) {
-	for next, want := range map[fsm.GroupID]int{1: 1, 2: 1, 3: 0, 9: 0} {
-		w, a := formation()
-		edit(a, 0, func(c *Actual) { c.NextGroup = next })
-		if steps := Diff(w, a); len(steps) != want || want == 1 && steps[0] != (AdvanceGroupSequence{Highest: 2}) {
-			t.Errorf("next value %d: steps %v", next, steps)
-		}
-	}
-}
 
 // TestSequenceTrigger alters sequences as Citus does when it activates a worker, so it also runs with the stand-in.
 func TestSequenceTrigger(t *testing.T) {
 	t.Parallel()
-	f := newTrial(t, 1)
-	worker, start := f.servers[1], sequenceRangeStart(1)
+	f := citustest.NewCluster(t, 1)
+	worker, start := f.Servers[1], citus.SequenceRangeStart(1)
 	restart := fmt.Sprintf("MINVALUE %d START %[1]d RESTART %[1]d", start)
 	const odd = `public."$$'é"`
-	trigger := sequenceTriggerSQL(1, sequenceBlocks{"": 2, "public.spent": 255}, sequenceBlocks{odd: 6})
-	worker.Exec(appDB, "SET citus.enable_ddl_propagation = off", trigger,
+	trigger := citus.SequenceTriggerSQL(1, plan.SequenceBlocks{"": 2, "public.spent": 255}, plan.SequenceBlocks{odd: 6})
+	worker.Exec(citustest.AppDB, "SET citus.enable_ddl_propagation = off", trigger,
 		"CREATE SEQUENCE ranged", "ALTER SEQUENCE ranged "+restart,
 		"CREATE SEQUENCE "+odd, "ALTER SEQUENCE "+odd+" "+restart,
 		"CREATE SEQUENCE spent", fmt.Sprintf("ALTER SEQUENCE spent MAXVALUE %d %s", start+1<<48, restart),
@@ -59,68 +34,68 @@ func TestSequenceTrigger(t *testing.T) {
 	}
 	for name, want := range draws {
 		var got int64
-		if worker.Get(appDB, &got, "SELECT nextval($1::text)", name); got != want {
+		if worker.Get(citustest.AppDB, &got, "SELECT nextval($1::text)", name); got != want {
 			t.Errorf("sequence %s drew %d, want %d", name, got, want)
 		}
 	}
-	session := worker.Session(appDB)
-	if _, err := session.Exec(t.Context(), "SELECT nextval('spent')"); sqlState(err) != "2200H" {
+	session := worker.Session(citustest.AppDB)
+	if _, err := session.Exec(t.Context(), "SELECT nextval('spent')"); metadata.SQLState(err) != "2200H" {
 		t.Errorf("a sequence without unused values: %v, want the error of its maximum value", err)
 	}
 
 	// Each activation fails after Citus has altered a sequence from which clients keep drawing.
-	want := sequenceBlocks{"public.ranged": 3, odd: 7, "public.ahead": 5, "public.spent": 255}
+	want := plan.SequenceBlocks{"public.ranged": 3, odd: 7, "public.ahead": 5, "public.spent": 255}
 	for range 3 {
-		reached, err := readReachedBlocks(t.Context(), session, 1)
+		reached, err := citus.ReadReachedBlocks(t.Context(), session, 1)
 		if err != nil || !maps.Equal(reached, want) {
 			t.Fatalf("reached blocks %v, error %v; want %v", reached, err, want)
 		}
-		worker.Exec(appDB, "SET citus.enable_ddl_propagation = off",
-			sequenceTriggerSQL(1, sequenceBlocks{"": 2}, reached),
+		worker.Exec(citustest.AppDB, "SET citus.enable_ddl_propagation = off",
+			citus.SequenceTriggerSQL(1, plan.SequenceBlocks{"": 2}, reached),
 			"BEGIN", "ALTER SEQUENCE ranged OWNER TO CURRENT_USER", "ROLLBACK", "SELECT nextval('ranged')")
 	}
 	var next int
-	if f.servers[0].Get(appDB, &next, "SELECT nextval('pg_dist_groupid_seq')"); next != 2 {
+	if f.Servers[0].Get(citustest.AppDB, &next, "SELECT nextval('pg_dist_groupid_seq')"); next != 2 {
 		t.Errorf("Citus would give the next group the number %d, want 2", next)
 	}
 }
 
 func TestSetvalUsesUpOnlyItsOwnSequence(t *testing.T) {
 	t.Parallel()
-	f := newTrial(t, 1)
+	f := citustest.NewCluster(t, 1)
 	const local = "SET citus.enable_ddl_propagation = off"
-	start := sequenceRangeStart(1)
-	f.servers[0].Exec(appDB, local, "CREATE SEQUENCE shared")
+	start := citus.SequenceRangeStart(1)
+	f.Servers[0].Exec(citustest.AppDB, local, "CREATE SEQUENCE shared")
 	for _, name := range []string{"shared", "only_here"} {
-		f.servers[1].Exec(appDB, local, fmt.Sprintf("CREATE SEQUENCE %s MINVALUE %d", name, start),
+		f.Servers[1].Exec(citustest.AppDB, local, fmt.Sprintf("CREATE SEQUENCE %s MINVALUE %d", name, start),
 			fmt.Sprintf("SELECT setval('%s', %d)", name, start+254<<40+1))
 	}
-	if err := f.pool.RemoveGroup(t.Context(), f.term, f.wants(), 1); err != nil {
+	if err := f.Pool.Admin.RemoveGroup(t.Context(), f.Term, f.Wants(), 1); err != nil {
 		t.Fatal(err)
 	}
-	f.settle()
-	f.servers[0].Exec(appDB, local, "ALTER SEQUENCE shared RENAME TO renamed")
-	want := sequenceBlocks{"": 2, "public.renamed": 255}
-	if got, err := readRecordedBlocks(t.Context(), f.servers[0].Session(appDB), 1); !maps.Equal(got, want) {
+	f.Settle()
+	f.Servers[0].Exec(citustest.AppDB, local, "ALTER SEQUENCE shared RENAME TO renamed")
+	want := plan.SequenceBlocks{"": 2, "public.renamed": 255}
+	if got, err := citus.ReadRecordedBlocks(t.Context(), f.Servers[0].Session(citustest.AppDB), 1); !maps.Equal(got, want) {
 		t.Errorf("recorded blocks %v, error %v; want %v", got, err, want)
 	}
 
-	f.servers[0].Exec(appDB, "UPDATE matriarch.sequence_blocks SET last_used = 255")
-	if err := f.pool.RemoveGroup(t.Context(), f.term, f.wants(), 1); err != nil {
+	f.Servers[0].Exec(citustest.AppDB, "UPDATE matriarch.sequence_blocks SET last_used = 255")
+	if err := f.Pool.Admin.RemoveGroup(t.Context(), f.Term, f.Wants(), 1); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := f.round(); err == nil || !strings.Contains(err.Error(), "used up its range") {
+	if _, err := f.Round(); err == nil || !strings.Contains(err.Error(), "used up its range") {
 		t.Errorf("a group without an unused block: %v, want a refusal", err)
 	}
 }
 
 func TestSequenceTableIsCreatedAgain(t *testing.T) {
 	t.Parallel()
-	f := newTrial(t, 1)
-	f.servers[0].Exec(appDB, "SET citus.enable_ddl_propagation = off", "DROP TABLE matriarch.sequence_blocks")
-	f.settle()
+	f := citustest.NewCluster(t, 1)
+	f.Servers[0].Exec(citustest.AppDB, "SET citus.enable_ddl_propagation = off", "DROP TABLE matriarch.sequence_blocks")
+	f.Settle()
 	var exists bool
-	if f.servers[0].Get(appDB, &exists, "SELECT to_regclass('matriarch.sequence_blocks') IS NOT NULL"); !exists {
+	if f.Servers[0].Get(citustest.AppDB, &exists, "SELECT to_regclass('matriarch.sequence_blocks') IS NOT NULL"); !exists {
 		t.Error("matriarch.sequence_blocks is still missing")
 	}
 }
@@ -128,30 +103,30 @@ func TestSequenceTableIsCreatedAgain(t *testing.T) {
 func TestSequenceValuesNeverRepeat(t *testing.T) {
 	turn.Long(t)
 	t.Parallel()
-	f := newTrial(t, 2)
-	if !f.servers[0].Real {
+	f := citustest.NewCluster(t, 2)
+	if !f.Servers[0].Real {
 		t.Skip("needs the real Citus extension (MATRIARCH_PG_BIN): the stand-in gives sequences no ranges")
 	}
-	f.extra = []string{"second"}
-	f.settle()
-	databases := []string{appDB, "second"}
+	f.Extra = []string{"second"}
+	f.Settle()
+	databases := []string{citustest.AppDB, "second"}
 	for _, db := range databases {
-		f.servers[0].Exec(db, "CREATE SEQUENCE free",
+		f.Servers[0].Exec(db, "CREATE SEQUENCE free",
 			`CREATE TABLE ids (k int, serial_id bigserial, identity_id bigint GENERATED ALWAYS AS IDENTITY,
 				default_id bigint DEFAULT nextval('free'), small_id serial)`,
 			fmt.Sprintf("SELECT citus_set_node_property('%s', %d, 'shouldhaveshards', false)",
-				f.servers[2].addr.Host, f.servers[2].addr.Port),
+				f.Servers[2].Addr.Host, f.Servers[2].Addr.Port),
 			"SELECT create_distributed_table('ids', 'k', shard_count => 2)")
 	}
 	insert := func(when string) {
 		t.Helper()
-		f.settle()
+		f.Settle()
 		for _, db := range databases {
-			f.servers[2].Exec(db, "INSERT INTO ids (k, small_id) VALUES (1, 0), (2, 0)")
+			f.Servers[2].Exec(db, "INSERT INTO ids (k, small_id) VALUES (1, 0), (2, 0)")
 			var repeats, triggers int
-			f.servers[0].Get(db, &repeats, `SELECT 3 * count(*) - count(DISTINCT serial_id)
+			f.Servers[0].Get(db, &repeats, `SELECT 3 * count(*) - count(DISTINCT serial_id)
 				- count(DISTINCT identity_id) - count(DISTINCT default_id) FROM ids`)
-			f.servers[2].Get(db, &triggers, "SELECT count(*) FROM pg_event_trigger WHERE evtname ~ '^matriarch'")
+			f.Servers[2].Get(db, &triggers, "SELECT count(*) FROM pg_event_trigger WHERE evtname ~ '^matriarch'")
 			if repeats != 0 || triggers != 0 {
 				t.Fatalf("%s, database %s: %d values repeated, %d triggers left", when, db, repeats, triggers)
 			}
@@ -159,33 +134,52 @@ func TestSequenceValuesNeverRepeat(t *testing.T) {
 	}
 	remove := func() {
 		t.Helper()
-		f.gone = []fsm.GroupID{2}
-		if err := f.pool.RemoveGroup(t.Context(), f.term, f.wants(), 2); err != nil {
+		f.Gone = []fsm.GroupID{2}
+		if err := f.Pool.Admin.RemoveGroup(t.Context(), f.Term, f.Wants(), 2); err != nil {
 			t.Fatal(err)
 		}
-		f.gone = nil
+		f.Gone = nil
 	}
 	replaceHost := func() {
-		f.servers[2].Kill()
-		f.servers[2] = newServer(t).create()
+		f.Servers[2].Kill()
+		f.Servers[2] = citustest.NewServer(t).Create()
 	}
 
 	insert("at first")
 	remove()
 	insert("after the group was taken back")
-	f.servers[0].Exec(appDB, "UPDATE pg_dist_node SET isactive = false WHERE groupid = 2")
+	f.Servers[0].Exec(citustest.AppDB, "UPDATE pg_dist_node SET isactive = false WHERE groupid = 2")
 	insert("after another activation")
 
 	// Two sequences outrun their block, into the values with which the next two registrations would begin.
 	var last int64
-	f.servers[0].Get(appDB, &last, "SELECT last_used FROM matriarch.sequence_blocks WHERE groupid = 2")
-	f.servers[2].Exec(appDB, fmt.Sprintf("SELECT setval('free', %d)", sequenceRangeStart(2)+(last+1)<<40))
-	f.servers[2].Exec(appDB,
-		fmt.Sprintf("SELECT setval('ids_identity_id_seq', %d)", sequenceRangeStart(2)+(last+2)<<40))
+	f.Servers[0].Get(citustest.AppDB, &last, "SELECT last_used FROM matriarch.sequence_blocks WHERE groupid = 2")
+	f.Servers[2].Exec(citustest.AppDB, fmt.Sprintf("SELECT setval('free', %d)", citus.SequenceRangeStart(2)+(last+1)<<40))
+	f.Servers[2].Exec(citustest.AppDB,
+		fmt.Sprintf("SELECT setval('ids_identity_id_seq', %d)", citus.SequenceRangeStart(2)+(last+2)<<40))
 	insert("beyond the block")
 	remove()
 	replaceHost()
 	insert("on a new host")
-	f.servers[0].Exec(appDB, "UPDATE pg_dist_node SET isactive = false WHERE groupid = 2")
+	f.Servers[0].Exec(citustest.AppDB, "UPDATE pg_dist_node SET isactive = false WHERE groupid = 2")
 	insert("after an activation of the new host")
+}
+
+func TestNextSequenceBlocks(t *testing.T) {
+	type b = plan.SequenceBlocks
+	for name, tt := range map[string]struct{ recorded, reached, want b }{
+		"a number without a record":      {nil, nil, b{"": 1}},
+		"a new host, a former number":    {b{"": 3}, nil, b{"": 4}},
+		"a sequence in its block":        {b{"": 3}, b{"s": 3}, b{"": 4}},
+		"a sequence ahead of its record": {b{"": 1}, b{"s": 7, "t": 1}, b{"": 2, "s": 8}},
+		"a sequence with a record":       {b{"": 2, "s": 8}, b{"s": 5}, b{"": 3, "s": 9}},
+		"a record that was overtaken":    {b{"": 9, "s": 8}, nil, b{"": 10}},
+		"the last block":                 {b{"": 254}, nil, b{"": 255}},
+		"a sequence near the end":        {b{"": 1}, b{"s": 254}, b{"": 2, "s": 255}},
+		"a sequence without values":      {b{"": 1, "s": 256}, b{"t": 255}, b{"": 2, "s": 256, "t": 256}},
+	} {
+		if got := citus.NextSequenceBlocks(tt.recorded, tt.reached); !maps.Equal(got, tt.want) {
+			t.Errorf("%s: blocks %v, want %v", name, got, tt.want)
+		}
+	}
 }

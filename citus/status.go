@@ -3,24 +3,28 @@ package citus
 import (
 	"context"
 	"fmt"
+	"slices"
 	"sync"
+	"time"
 
+	"matriarch/citus/metadata"
+	"matriarch/citus/plan"
 	"matriarch/fsm"
 )
 
 // DatabaseStatus compares one database's metadata on every node with what is wanted.
 type DatabaseStatus struct {
-	Database    string       `json:"database"`
-	Wanted      []WantedRow  `json:"wanted"`
-	Nodes       []NodeStatus `json:"nodes"`
-	Differences []string     `json:"differences,omitempty"` // what the next rounds will put right
-	Problems    []string     `json:"problems,omitempty"`    // what needs an operator
-	Waits       []string     `json:"waits,omitempty"`       // what has to happen first
-	Prepared    []Prepared   `json:"prepared,omitempty"`    // old prepared transactions on the primaries that answered, of any database
+	Database    string          `json:"database"`
+	Wanted      []WantedRow     `json:"wanted"`
+	Nodes       []NodeStatus    `json:"nodes"`
+	Differences []string        `json:"differences,omitempty"` // what the next rounds will put right
+	Problems    []string        `json:"problems,omitempty"`    // what needs an operator
+	Waits       []string        `json:"waits,omitempty"`       // what has to happen first
+	Prepared    []plan.Prepared `json:"prepared,omitempty"`    // old prepared transactions on the primaries that answered, of any database
 }
 
-// Right reports whether every node answered, Citus has told all of them what it had to, and nothing differs.
-func (d DatabaseStatus) Right() bool {
+// InSync reports whether every node answered, Citus has told all of them what it had to, and nothing differs.
+func (d DatabaseStatus) InSync() bool {
 	for _, n := range d.Nodes {
 		if n.Error != "" {
 			return false
@@ -67,45 +71,7 @@ type NodeRow struct {
 	Pool        string      `json:"pool,omitempty"`
 }
 
-// Status looks at the primaries of every database through sessions of its own. It changes nothing, needs no term and works on
-// any node.
-func (p *Pool) Status(ctx context.Context, wants []Wanted) []DatabaseStatus {
-	out := make([]DatabaseStatus, len(wants))
-	var wg sync.WaitGroup
-	for i, want := range wants {
-		wg.Go(func() { out[i] = p.statusOf(ctx, want) })
-	}
-	wg.Wait()
-	return out
-}
-
-func (p *Pool) statusOf(ctx context.Context, want Wanted) DatabaseStatus {
-	want.Recover = false
-	seen, failed := p.look(ctx, want, p.glance)
-	d := DatabaseStatus{Database: want.Database, Problems: Problems(want, seen), Waits: Waits(want, seen), Prepared: p.preparedOn(want, seen)}
-	d.Problems = append(d.Problems, p.refusedOwners(ctx, want, seen)...)
-	if len(d.Waits) > 0 {
-		d.Waits = append(d.Waits, lockers(ctx, want, seen, p.visit)...)
-	}
-	for _, s := range Diff(want, seen) {
-		d.Differences = append(d.Differences, s.String())
-	}
-	for _, g := range want.groups() {
-		d.Nodes = append(d.Nodes, nodeStatus(g, want.Primaries[g].Addr, seen, failed[g]))
-		if want.gone(g) {
-			continue
-		}
-		d.Wanted = append(d.Wanted, WantedRow{Group: g, Role: rolePrimary, Addr: want.Primaries[g].Addr.String(), Cluster: defaultCluster})
-		for _, s := range want.Secondaries[g] {
-			if s.Standing != Away {
-				d.Wanted = append(d.Wanted, WantedRow{Group: g, Role: roleSecondary, Addr: s.Addr.String(), Cluster: s.NodeCluster, Keep: s.Standing == Doubtful})
-			}
-		}
-	}
-	return d
-}
-
-func nodeStatus(g fsm.GroupID, at Addr, seen map[fsm.GroupID]Actual, err error) NodeStatus {
+func nodeStatus(g fsm.GroupID, at plan.Addr, seen map[fsm.GroupID]plan.Actual, err error) NodeStatus {
 	a, answered := seen[g]
 	n := NodeStatus{Group: g, Addr: at.String(), Extension: a.Extension, InRecovery: a.InRecovery}
 	switch {
@@ -127,12 +93,65 @@ func nodeStatus(g fsm.GroupID, at Addr, seen map[fsm.GroupID]Actual, err error) 
 	return n
 }
 
-// glance observes through a session that ends at once. A switchover ends it if it is in the way: then it looks again.
-func (p *Pool) glance(ctx context.Context, g fsm.GroupID, at place) (Actual, error) {
-	a, err := p.glimpse(ctx, 0, at)
+// Status looks at the primaries of every database through sessions of its own. It changes nothing, needs no term and works on
+// any node.
+func (p *Admin) Status(ctx context.Context, wants []plan.Wanted) []DatabaseStatus {
+	out := make([]DatabaseStatus, len(wants))
+	var wg sync.WaitGroup
+	for i, want := range wants {
+		wg.Go(func() { out[i] = p.statusOf(ctx, want) })
+	}
+	wg.Wait()
+	return out
+}
+
+func (p *Admin) statusOf(ctx context.Context, want plan.Wanted) DatabaseStatus {
+	want.Recover = false
+	seen, failed := p.Dialer.ObserveAll(ctx, want, p.observeWithRetry)
+	d := DatabaseStatus{Database: want.Database, Problems: plan.Problems(want, seen), Waits: plan.Waits(want, seen), Prepared: p.listOldPrepared(want, seen)}
+	d.Problems = append(d.Problems, p.describeRefusedOwners(ctx, want, seen)...)
+	if len(d.Waits) > 0 {
+		d.Waits = append(d.Waits, metadata.DescribeMetadataLockers(ctx, want, seen, p.Dialer.DialOnce)...)
+	}
+	for _, s := range plan.Diff(want, seen) {
+		d.Differences = append(d.Differences, s.String())
+	}
+	for _, g := range want.Groups() {
+		d.Nodes = append(d.Nodes, nodeStatus(g, want.Primaries[g].Addr, seen, failed[g]))
+		if want.IsRetired(g) {
+			continue
+		}
+		d.Wanted = append(d.Wanted, WantedRow{Group: g, Role: plan.RolePrimary, Addr: want.Primaries[g].Addr.String(), Cluster: plan.DefaultCluster})
+		for _, s := range want.Secondaries[g] {
+			if s.Availability != plan.Unavailable {
+				d.Wanted = append(d.Wanted, WantedRow{Group: g, Role: plan.RoleSecondary, Addr: s.Addr.String(), Cluster: s.NodeCluster, Keep: s.Availability == plan.Uncertain})
+			}
+		}
+	}
+	return d
+}
+
+// observeWithRetry observes through a session that ends at once. A switchover ends it if it is in the way: then it looks again.
+func (p *Admin) observeWithRetry(ctx context.Context, g fsm.GroupID, at plan.Endpoint) (plan.Actual, error) {
+	a, err := p.Dialer.ObserveOnce(ctx, 0, at)
 	const ended = "57P01"
-	if sqlState(err) == ended {
-		return p.glimpse(ctx, 0, at)
+	if metadata.SQLState(err) == ended {
+		return p.Dialer.ObserveOnce(ctx, 0, at)
 	}
 	return a, err
+}
+
+// listOldPrepared lists what the primaries show that should have been over long ago.
+func (p *Admin) listOldPrepared(want plan.Wanted, seen map[fsm.GroupID]plan.Actual) []plan.Prepared {
+	var out []plan.Prepared
+	for _, g := range want.Groups() {
+		for _, x := range seen[g].Prepared {
+			if time.Duration(x.Seconds)*time.Second < 2*p.RecoverEvery {
+				continue
+			}
+			x.Group, x.Node, x.Listed = g, want.Primaries[g].Addr, slices.Contains(want.Databases, x.Database)
+			out = append(out, x)
+		}
+	}
+	return out
 }

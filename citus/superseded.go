@@ -6,6 +6,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"matriarch/citus/metadata"
 	"matriarch/fsm"
 )
 
@@ -26,14 +27,14 @@ func InvalidateAddresses(ctx context.Context, conn *pgx.Conn, keep []fsm.GroupID
 		groups[i] = int(g)
 	}
 	err := pgx.BeginTxFunc(ctx, conn, pgx.TxOptions{AccessMode: pgx.ReadWrite}, func(tx pgx.Tx) error {
-		if err := lockRows(ctx, tx); err != nil { // The lock keeps Citus' daemon from copying the old rows to workers.
+		if err := metadata.LockRows(ctx, tx); err != nil { // The lock keeps Citus' daemon from copying the old rows to workers.
 			return err
 		}
 		_, err := tx.Exec(ctx, update, supersededPrefix, groups)
 		return err
 	})
 	const undefinedTable = "42P01"
-	if err != nil && sqlState(err) != undefinedTable {
+	if err != nil && metadata.SQLState(err) != undefinedTable {
 		return fmt.Errorf("invalidate the addresses in pg_dist_node: %w", err)
 	}
 	return nil

@@ -10,6 +10,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"matriarch/citus"
+	"matriarch/citus/plan"
 	"matriarch/fsm"
 	"matriarch/internal/admin"
 	"matriarch/internal/view/viewtest"
@@ -97,7 +98,7 @@ func moving(state string, did, all int, moves ...citus.Move) []admin.CitusAnswer
 func move(state string, copied int64) citus.Move {
 	return citus.Move{
 		Table: "facts", Shard: 102008, Bytes: 40 << 20, Copied: copied, State: state, Detail: "Copying Data",
-		From: citus.Addr{Host: "10.0.0.5", Port: 5432}, To: citus.Addr{Host: "10.0.0.6", Port: 5432},
+		From: plan.Addr{Host: "10.0.0.5", Port: 5432}, To: plan.Addr{Host: "10.0.0.6", Port: 5432},
 	}
 }
 

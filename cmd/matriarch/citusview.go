@@ -10,6 +10,7 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"matriarch/citus"
+	"matriarch/citus/plan"
 	"matriarch/fsm"
 	"matriarch/internal/admin"
 	"matriarch/internal/tty"
@@ -24,21 +25,21 @@ func (p *program) citusStatus(c *cli.Context, cl cluster, _ fsm.GroupID) error {
 	var all []citus.DatabaseStatus
 	for _, a := range answers {
 		all = append(all, *a.Status)
-		right = right && a.Status.Right()
+		right = right && a.Status.InSync()
 	}
 	err = emit(c, all, func(out io.Writer) {
 		w := tty.Of(out)
 		for _, d := range all {
-			if d.Right() {
+			if d.InSync() {
 				w.Linef("Database %s: the Citus metadata is right on every node", d.Database)
 			} else {
 				w.Item(tty.Yellow, "! ", fmt.Sprintf("Database %s: the Citus metadata is not right", d.Database))
 			}
 			renderDifferences(w, d)
 		}
-		var prepared []citus.Prepared
+		var prepared []plan.Prepared
 		for _, d := range all {
-			prepared = citus.MergePrepared(prepared, d.Prepared)
+			prepared = plan.MergePrepared(prepared, d.Prepared)
 		}
 		for _, x := range prepared {
 			w.Item(tty.Plain, "- ", x.String())

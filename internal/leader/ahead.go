@@ -5,7 +5,7 @@ import (
 	"slices"
 	"time"
 
-	"matriarch/citus"
+	"matriarch/citus/plan"
 	"matriarch/fsm"
 )
 
@@ -21,14 +21,14 @@ func (c *Leader) ahead(ctx context.Context, lead Lead) {
 		return
 	}
 	c.awaited = g.Epoch
-	wants, err := citus.WantAll(s.AsOpened(g.ID))
+	wants, err := plan.WantAll(s.AsOpened(g.ID))
 	if err != nil {
 		return // the round says so
 	}
 	ctx, cancel := context.WithTimeout(ctx, aheadLimit)
 	defer cancel()
 	open, done := make(chan struct{}), make(chan error, 1)
-	go func() { done <- c.cfg.Citus.Ahead(ctx, lead.Term(), wants, g.ID, open) }()
+	go func() { done <- c.cfg.Citus.PrewriteAddress(ctx, lead.Term(), wants, g.ID, open) }()
 	before := primaries(s, nil)
 	for {
 		select {

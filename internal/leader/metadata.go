@@ -9,6 +9,8 @@ import (
 	"time"
 
 	"matriarch/citus"
+	"matriarch/citus/pause"
+	"matriarch/citus/plan"
 	"matriarch/fsm"
 )
 
@@ -22,7 +24,7 @@ type MetadataReport struct {
 	Rows        []citus.Report `json:"rows,omitempty"`
 	Left        []string       `json:"left,omitempty"` // databases that are not listed any more, which are left as they are
 
-	Prepared []citus.Prepared `json:"prepared,omitempty"` // prepared transactions that keep their locks for long, in any database
+	Prepared []plan.Prepared `json:"prepared,omitempty"` // prepared transactions that keep their locks for long, in any database
 }
 
 const (
@@ -113,9 +115,9 @@ func (c *Leader) interruptible(ctx context.Context, lead Lead) (rep MetadataRepo
 // takeOver ends what leaders of earlier terms hold: a pause of theirs would keep the first round waiting. Servers that do not answer are
 // skipped: their own timeout ends such a session.
 func (c *Leader) takeOver(ctx context.Context, term uint64, s *fsm.State) {
-	ws, err := citus.WantAll(s)
+	ws, err := plan.WantAll(s)
 	if err == nil {
-		err = c.cfg.Citus.TakeOver(ctx, term, ws, everyGroup)
+		err = pause.TakeOver(c.cfg.Citus, ctx, term, ws, everyGroup)
 	}
 	if err != nil {
 		c.cfg.Log.Debug("could not end all sessions of earlier Raft leaders", "error", err)
@@ -130,7 +132,7 @@ func (c *Leader) reconcile(ctx context.Context, lead Lead) (MetadataReport, erro
 	out.Left = c.leave(databases)
 	var errs []error
 	for _, db := range databases {
-		want, err := citus.Want(lead.State(), db)
+		want, err := plan.Want(lead.State(), db)
 		if err != nil {
 			errs = append(errs, err)
 			continue
@@ -148,7 +150,7 @@ func (c *Leader) reconcile(ctx context.Context, lead Lead) (MetadataReport, erro
 		for _, w := range rep.Waits {
 			out.Waits = append(out.Waits, db+": "+w)
 		}
-		out.Prepared = citus.MergePrepared(out.Prepared, rep.Prepared)
+		out.Prepared = plan.MergePrepared(out.Prepared, rep.Prepared)
 		for _, p := range rep.Problems {
 			errs = append(errs, fmt.Errorf("database %s: %s", db, p))
 		}
@@ -163,7 +165,7 @@ func (c *Leader) reconcile(ctx context.Context, lead Lead) (MetadataReport, erro
 
 // leave closes the sessions with databases that are not listed any more, and remembers these for the report.
 func (c *Leader) leave(databases []string) []string {
-	c.left = append(c.left, c.cfg.Citus.Serve(databases)...)
+	c.left = append(c.left, c.cfg.Citus.CloseUnlistedDatabases(databases)...)
 	slices.Sort(c.left)
 	c.left = slices.DeleteFunc(slices.Compact(c.left), func(db string) bool { return slices.Contains(databases, db) })
 	return slices.Clone(c.left)

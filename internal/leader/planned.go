@@ -5,7 +5,7 @@ import (
 	"strings"
 	"time"
 
-	"matriarch/citus"
+	"matriarch/citus/metadata"
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
 )
@@ -28,7 +28,7 @@ type Pause interface {
 	// Lost is closed when clients go on although the pause was not ended.
 	Lost() <-chan struct{}
 	// Ended lists the transactions that were ended because they stood in the way.
-	Ended() []citus.Blocker
+	Ended() []metadata.Blocker
 }
 
 const (

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"matriarch/citus"
+	"matriarch/citus/plan"
 	"matriarch/fsm"
 )
 
@@ -85,18 +86,18 @@ func WritePoint(ctx context.Context, lead Lead, pool *citus.Pool, p fsm.Point) (
 }
 
 func intoWAL(ctx context.Context, s *fsm.State, term uint64, pool *citus.Pool, p fsm.Point) error {
-	wants, err := citus.WantAll(s)
+	wants, err := plan.WantAll(s)
 	if err != nil {
 		return err
 	}
 	if s.Together() && len(wants) > 0 {
-		return pool.Point(ctx, term, wants, p.InWAL(), p.At)
+		return pool.CreateRestorePoint(ctx, term, wants, p.InWAL(), p.At)
 	}
-	want, err := citus.Want(s, "postgres")
+	want, err := plan.Want(s, "postgres")
 	if err != nil {
 		return err
 	}
-	return pool.PlainPoint(ctx, term, want, p.InWAL())
+	return pool.CreatePlainRestorePoint(ctx, term, want, p.InWAL())
 }
 
 // steady returns the epochs of all groups, if each has a primary that is to stay.

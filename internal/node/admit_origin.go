@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"matriarch/citus"
+	"matriarch/citus/plan"
 	"matriarch/fsm"
 	"matriarch/transport"
 	"matriarch/transport/pki"
@@ -44,14 +45,14 @@ func (n *node) checkAdopted(ctx context.Context, s *fsm.State, r transport.JoinR
 	if err := json.Unmarshal(r.Census, &theirs); err != nil {
 		return refusal("read the Citus metadata of %s: %v", r.Name, err)
 	}
-	wants, err := citus.WantAll(s)
+	wants, err := plan.WantAll(s)
 	if err != nil {
 		return err
 	}
 	if n.citus == nil {
 		return refusal("this cluster runs without Citus, so it adopts no worker")
 	}
-	ours, err := n.citus.Census(ctx, wants)
+	ours, err := n.citus.Admin.Census(ctx, wants)
 	if err != nil {
 		return refusal("compare %s with the coordinator: %v; try again when 'matriarch list' shows a primary of group 0", r.Name, err)
 	}
@@ -59,7 +60,7 @@ func (n *node) checkAdopted(ctx context.Context, s *fsm.State, r transport.JoinR
 	if err := ours.Owns(theirs, g); err != nil {
 		return refusal("the data directory of %s does not belong to this coordinator: %v; it is of another cluster or another time, or shards are being moved", r.Name, err)
 	}
-	at, err := citus.ParseAddr(r.Addresses.PG)
+	at, err := plan.ParseAddr(r.Addresses.PG)
 	if err != nil {
 		return refusal("%v", err)
 	}
@@ -72,7 +73,7 @@ func (n *node) checkAdopted(ctx context.Context, s *fsm.State, r transport.JoinR
 }
 
 // servedElsewhere reports whether another server may be the worker: adopting a copy of it would leave its newer writes behind.
-func servedElsewhere(ctx context.Context, row, newcomer citus.Addr) bool {
+func servedElsewhere(ctx context.Context, row, newcomer plan.Addr) bool {
 	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
 	defer cancel()
 	there, _ := net.DefaultResolver.LookupHost(ctx, row.Host) // a name that leads nowhere serves nothing

@@ -10,6 +10,8 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"matriarch/citus"
+	"matriarch/citus/metadata"
+	"matriarch/citus/plan"
 	"matriarch/consensus"
 	"matriarch/fsm"
 	"matriarch/internal/admin"
@@ -26,7 +28,7 @@ func (n *node) openCitus(pg pgmanager.Config) {
 }
 
 func (n *node) newPool(pg pgmanager.Config) *citus.Pool {
-	return citus.NewPool(citus.Config{User: pg.Superuser, Secret: n.pg.Password, TLS: n.pg.TLSPaths(), Files: n.pg.Account().Do, Access: func() pgconf.Security {
+	return citus.NewPool(metadata.Config{User: pg.Superuser, Secret: n.pg.Password, TLS: n.pg.TLSPaths(), Files: n.pg.Account().Do, Access: func() pgconf.Security {
 		if !pg.TLS {
 			return pgconf.Passwords
 		}
@@ -70,12 +72,12 @@ func superseded(err error) error {
 }
 
 // chosen is what is wanted of one database, or of all.
-func chosen(s *fsm.State, database string) ([]citus.Wanted, error) {
-	ws, err := citus.WantAll(s)
+func chosen(s *fsm.State, database string) ([]plan.Wanted, error) {
+	ws, err := plan.WantAll(s)
 	if err != nil || database == "" {
 		return ws, err
 	}
-	i := slices.IndexFunc(ws, func(w citus.Wanted) bool { return w.Database == database })
+	i := slices.IndexFunc(ws, func(w plan.Wanted) bool { return w.Database == database })
 	if i < 0 {
 		return nil, fmt.Errorf("there is no database %q: there are %s", database, strings.Join(s.Cluster.Settings.Databases, ", "))
 	}
@@ -83,7 +85,7 @@ func chosen(s *fsm.State, database string) ([]citus.Wanted, error) {
 }
 
 // inEach collects answers; what fails in one database holds up no other.
-func inEach(ws []citus.Wanted, do func(citus.Wanted, *admin.CitusAnswer) error) []admin.CitusAnswer {
+func inEach(ws []plan.Wanted, do func(plan.Wanted, *admin.CitusAnswer) error) []admin.CitusAnswer {
 	var out []admin.CitusAnswer
 	for _, w := range ws {
 		a := admin.CitusAnswer{Database: w.Database}
@@ -95,35 +97,35 @@ func inEach(ws []citus.Wanted, do func(citus.Wanted, *admin.CitusAnswer) error) 
 	return out
 }
 
-func (n *node) citusLook(ctx context.Context, ws []citus.Wanted, r admin.CitusRequest) ([]admin.CitusAnswer, error) {
+func (n *node) citusLook(ctx context.Context, ws []plan.Wanted, r admin.CitusRequest) ([]admin.CitusAnswer, error) {
 	if r.Do != admin.CitusPlan {
 		return n.readCitus(ctx, ws, r.Do)
 	}
-	return inEach(ws, func(w citus.Wanted, a *admin.CitusAnswer) (err error) {
-		a.Moves, err = n.citus.Plan(ctx, w, r.Options)
+	return inEach(ws, func(w plan.Wanted, a *admin.CitusAnswer) (err error) {
+		a.Moves, err = n.citus.Admin.Plan(ctx, w, r.Options)
 		return err
 	}), nil
 }
 
-func (n *node) citusWork(ctx context.Context, l *consensus.Leadership, ws []citus.Wanted, r admin.CitusRequest) ([]admin.CitusAnswer, error) {
+func (n *node) citusWork(ctx context.Context, l *consensus.Leadership, ws []plan.Wanted, r admin.CitusRequest) ([]admin.CitusAnswer, error) {
 	switch r.Do {
 	case admin.CitusRebalance:
-		return inEach(ws, func(w citus.Wanted, a *admin.CitusAnswer) (err error) {
-			a.Job, err = n.citus.Rebalance(ctx, leadership{*l}.Term(), w, r.Options)
+		return inEach(ws, func(w plan.Wanted, a *admin.CitusAnswer) (err error) {
+			a.Job, err = n.citus.Admin.Rebalance(ctx, leadership{*l}.Term(), w, r.Options)
 			return err
 		}), nil
 	case admin.CitusStop:
-		return inEach(ws, func(w citus.Wanted, _ *admin.CitusAnswer) error {
-			return n.citus.StopRebalance(ctx, leadership{*l}.Term(), w)
+		return inEach(ws, func(w plan.Wanted, _ *admin.CitusAnswer) error {
+			return n.citus.Admin.StopRebalance(ctx, leadership{*l}.Term(), w)
 		}), nil
 	case admin.CitusDrain:
-		return inEach(ws, func(w citus.Wanted, a *admin.CitusAnswer) (err error) {
-			a.Job, err = n.citus.Drain(ctx, leadership{*l}.Term(), w, r.Group, r.Options)
+		return inEach(ws, func(w plan.Wanted, a *admin.CitusAnswer) (err error) {
+			a.Job, err = n.citus.Admin.Drain(ctx, leadership{*l}.Term(), w, r.Group, r.Options)
 			return err
 		}), nil
 	case admin.CitusUndrain:
-		return inEach(ws, func(w citus.Wanted, _ *admin.CitusAnswer) error {
-			return n.citus.Undrain(ctx, leadership{*l}.Term(), w, r.Group)
+		return inEach(ws, func(w plan.Wanted, _ *admin.CitusAnswer) error {
+			return n.citus.Admin.Undrain(ctx, leadership{*l}.Term(), w, r.Group)
 		}), nil
 	case admin.CitusRemove:
 		return nil, n.retire(ctx, l, r.Group, r.DropCopies)
@@ -134,12 +136,12 @@ func (n *node) citusWork(ctx context.Context, l *consensus.Leadership, ws []citu
 // retire takes a group out of the metadata of every database: first out of what is wanted, or the next round would register it
 // again while its rows go.
 func (n *node) retire(ctx context.Context, l *consensus.Leadership, g fsm.GroupID, dropCopies bool) error {
-	ws, err := citus.WantAll(n.consensus.State())
+	ws, err := plan.WantAll(n.consensus.State())
 	if err == nil {
-		err = n.citus.Removable(ctx, ws, g)
+		err = n.citus.Admin.Removable(ctx, ws, g)
 	}
 	if err == nil && !dropCopies {
-		err = n.citus.CheckNoReplicas(ctx, ws, g)
+		err = n.citus.Admin.CheckNoReplicas(ctx, ws, g)
 	}
 	if err == nil {
 		err = n.setRetired(ctx, g, true)
@@ -147,8 +149,8 @@ func (n *node) retire(ctx context.Context, l *consensus.Leadership, g fsm.GroupI
 	if err != nil {
 		return err
 	}
-	if ws, err = citus.WantAll(n.consensus.State()); err == nil {
-		err = n.citus.RemoveGroup(ctx, leadership{*l}.Term(), ws, g)
+	if ws, err = plan.WantAll(n.consensus.State()); err == nil {
+		err = n.citus.Admin.RemoveGroup(ctx, leadership{*l}.Term(), ws, g)
 	}
 	switch {
 	case err == nil:

@@ -7,7 +7,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
-	"matriarch/citus"
+	"matriarch/citus/plan"
 	"matriarch/internal/admin"
 )
 
@@ -16,7 +16,7 @@ const citusReadTimeout = 15 * time.Second
 
 // readCitus answers admin.CitusStatus or admin.CitusProgress. Viewers may ask for both, and both open superuser
 // connections. So concurrent callers share one reading of each kind per database.
-func (n *node) readCitus(ctx context.Context, ws []citus.Wanted, do admin.CitusDo) ([]admin.CitusAnswer, error) {
+func (n *node) readCitus(ctx context.Context, ws []plan.Wanted, do admin.CitusDo) ([]admin.CitusAnswer, error) {
 	var g errgroup.Group
 	read := n.readCitusStatus
 	if do == admin.CitusProgress {
@@ -40,8 +40,8 @@ func (n *node) readCitus(ctx context.Context, ws []citus.Wanted, do admin.CitusD
 	return answers, nil
 }
 
-func (n *node) readCitusStatus(ctx context.Context, w citus.Wanted) admin.CitusAnswer {
-	status := n.citus.Status(ctx, []citus.Wanted{w})[0]
+func (n *node) readCitusStatus(ctx context.Context, w plan.Wanted) admin.CitusAnswer {
+	status := n.citus.Admin.Status(ctx, []plan.Wanted{w})[0]
 	state := n.consensus.State()
 	if port := state.Cluster.Settings.CitusPoolPort; port != 0 {
 		if err := n.tryPools(ctx, state, port, []string{w.Database}); err != nil {
@@ -52,8 +52,8 @@ func (n *node) readCitusStatus(ctx context.Context, w citus.Wanted) admin.CitusA
 	return admin.CitusAnswer{Database: w.Database, Status: &status}
 }
 
-func (n *node) readCitusProgress(ctx context.Context, w citus.Wanted) admin.CitusAnswer {
-	progress, err := n.citus.Progress(ctx, w)
+func (n *node) readCitusProgress(ctx context.Context, w plan.Wanted) admin.CitusAnswer {
+	progress, err := n.citus.Admin.Progress(ctx, w)
 	answer := admin.CitusAnswer{Database: w.Database, Progress: &progress}
 	if err != nil {
 		answer.Error = superseded(err).Error()

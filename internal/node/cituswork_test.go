@@ -7,13 +7,13 @@ import (
 
 	"github.com/jackc/pgx/v5/pgconn"
 
-	"matriarch/citus"
+	"matriarch/citus/plan"
 	"matriarch/internal/admin"
 )
 
 // TestInEachTellsOfANewLeader: one database's answer, too, says in words why its session ended.
 func TestInEachTellsOfANewLeader(t *testing.T) {
-	out := inEach([]citus.Wanted{{Database: "app"}, {Database: "other"}}, func(w citus.Wanted, _ *admin.CitusAnswer) error {
+	out := inEach([]plan.Wanted{{Database: "app"}, {Database: "other"}}, func(w plan.Wanted, _ *admin.CitusAnswer) error {
 		if w.Database == "other" {
 			return nil
 		}

@@ -8,7 +8,8 @@ import (
 	"strings"
 	"time"
 
-	"matriarch/citus"
+	"matriarch/citus/pause"
+	"matriarch/citus/plan"
 	"matriarch/fsm"
 	"matriarch/internal/admin"
 	"matriarch/internal/leader"
@@ -22,16 +23,16 @@ func (n *node) checkPause(ctx context.Context, term uint64, s *fsm.State, g fsm.
 	if n.citus == nil || !s.Cluster.Settings.Citus {
 		return nil
 	}
-	ws, err := citus.WantAll(s)
+	ws, err := plan.WantAll(s)
 	if err != nil {
 		return err
 	}
-	var refusals []citus.Refusal
+	var refusals []pause.Refusal
 	wctx, cancel := context.WithTimeout(ctx, syncedLimit)
 	defer cancel()
 	err = admin.Poll(wctx, 5*admin.Often, func() (bool, error) {
-		refusals, err = n.citus.Check(ctx, term, ws, g.ID)
-		synced := slices.ContainsFunc(refusals, func(r citus.Refusal) bool { return r.Kind != citus.RefusalUnsynced })
+		refusals, err = pause.Check(n.citus, ctx, term, ws, g.ID)
+		synced := slices.ContainsFunc(refusals, func(r pause.Refusal) bool { return r.Kind != pause.RefusalUnsynced })
 		return len(refusals) == 0 || synced, err
 	})
 	if err != nil && wctx.Err() == nil {
@@ -49,32 +50,32 @@ func (n *node) checkPause(ctx context.Context, term uint64, s *fsm.State, g fsm.
 
 // inTheWay says whom a pause for a change in group g would have to wait for now.
 func (n *node) inTheWay(ctx context.Context, s *fsm.State, g fsm.Group) error {
-	mode := citus.PauseMode(s.Cluster.Settings.CitusPause)
-	if n.citus == nil || !s.Cluster.Settings.Citus || mode == citus.PauseOff {
+	mode := pause.Mode(s.Cluster.Settings.CitusPause)
+	if n.citus == nil || !s.Cluster.Settings.Citus || mode == pause.ModeOff {
 		return nil
 	}
-	ws, err := citus.WantAll(s)
+	ws, err := plan.WantAll(s)
 	if err != nil {
 		return err
 	}
-	return n.citus.InTheWay(ctx, ws, g.ID, mode)
+	return pause.CheckBlockers(n.citus, ctx, ws, g.ID, mode)
 }
 
 // Pause implements leader.Planner: clients wait at Citus' table of nodes.
 func (p planner) Pause(ctx context.Context, term uint64, s *fsm.State, g fsm.Group) (leader.Pause, error) {
-	mode := citus.PauseMode(s.Cluster.Settings.CitusPause)
-	if p.n.citus == nil || !s.Cluster.Settings.Citus || mode == citus.PauseOff {
+	mode := pause.Mode(s.Cluster.Settings.CitusPause)
+	if p.n.citus == nil || !s.Cluster.Settings.Citus || mode == pause.ModeOff {
 		return nil, nil
 	}
-	ws, err := citus.WantAll(s)
+	ws, err := plan.WantAll(s)
 	if err != nil {
 		return nil, err
 	}
-	h, err := p.n.citus.Prepare(ctx, term, ws, g.ID, citus.PauseOptions{Mode: mode, LockTimeout: s.Cluster.Settings.PauseLockTimeout, Force: g.Op.Force})
+	h, err := pause.Prepare(p.n.citus, ctx, term, ws, g.ID, pause.Options{Mode: mode, LockTimeout: s.Cluster.Settings.PauseLockTimeout, Force: g.Op.Force})
 	if err != nil {
 		return nil, err
 	}
-	next, err := citus.ParseAddr(s.Nodes[g.Op.To].Postgres)
+	next, err := plan.ParseAddr(s.Nodes[g.Op.To].Postgres)
 	if err == nil {
 		err = h.Warm(ctx, next)
 	}
@@ -93,19 +94,19 @@ func (p planner) Pause(ctx context.Context, term uint64, s *fsm.State, g fsm.Gro
 			p.n.log.Info("pg_dist_node is updated after the promotion instead of before it", "error", err)
 		}
 	}()
-	return pause{h, p.n, g.ID}, nil
+	return clientPause{h, p.n, g.ID}, nil
 }
 
-// pause implements leader.Pause.
-type pause struct {
-	*citus.Pause
+// clientPause implements leader.Pause.
+type clientPause struct {
+	*pause.Pause
 	n *node
 	g fsm.GroupID
 }
 
 // Resume implements leader.Pause.
-func (h pause) Resume(ctx context.Context, s *fsm.State) error {
-	ws, err := citus.WantAll(s)
+func (h clientPause) Resume(ctx context.Context, s *fsm.State) error {
+	ws, err := plan.WantAll(s)
 	if err != nil {
 		h.Cancel()
 		return err
@@ -149,13 +150,13 @@ func (n *node) awaitMoves(ctx context.Context, g fsm.Group) error {
 }
 
 func (n *node) moving(ctx context.Context, s *fsm.State) ([]string, error) {
-	ws, err := citus.WantAll(s)
+	ws, err := plan.WantAll(s)
 	if err != nil {
 		return nil, err
 	}
 	var out []string
 	for _, w := range ws {
-		moves, err := n.citus.MovesRunning(ctx, w)
+		moves, err := n.citus.Admin.MovesRunning(ctx, w)
 		if err != nil {
 			return nil, err
 		}

@@ -4,7 +4,7 @@ import (
 	"context"
 	"strings"
 
-	"matriarch/citus"
+	"matriarch/citus/plan"
 	"matriarch/fsm"
 	"matriarch/transport"
 )
@@ -31,13 +31,13 @@ func (n *node) poolsReady(ctx context.Context, c fsm.Command) error {
 }
 
 func (n *node) tryPools(ctx context.Context, s *fsm.State, port int, databases []string) error {
-	servers := map[string]citus.Addr{}
+	servers := map[string]plan.Addr{}
 	for _, n := range s.Servers() {
-		at, err := citus.ParseAddr(n.Postgres)
+		at, err := plan.ParseAddr(n.Postgres)
 		if err != nil {
 			return err
 		}
 		servers[n.Name] = at
 	}
-	return n.citus.TryPools(ctx, port, servers, databases)
+	return n.citus.Admin.TryPools(ctx, port, servers, databases)
 }

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"matriarch/citus"
+	"matriarch/citus/plan"
 	"matriarch/fsm"
 	"matriarch/internal/account"
 	"matriarch/internal/admin"
@@ -55,12 +56,12 @@ func (n *node) rebalanceAsked(ctx context.Context) error {
 // rebalanceNow asks the leader, if the group's primary is registered and in sync in every database.
 func (n *node) rebalanceNow(ctx context.Context) (jobs []int64, err error) {
 	s := n.consensus.State()
-	ws, err := citus.WantAll(s)
+	ws, err := plan.WantAll(s)
 	if err != nil {
 		return nil, err
 	}
 	g := fsm.GroupID(n.cfg.Node.Group)
-	for _, d := range n.citus.Status(ctx, ws) {
+	for _, d := range n.citus.Admin.Status(ctx, ws) {
 		there := slices.ContainsFunc(d.Nodes, func(x citus.NodeStatus) bool {
 			return x.Group == 0 && slices.ContainsFunc(x.Rows, func(r citus.NodeRow) bool { return r.Group == g && r.Role == "primary" && r.Synced })
 		})

@@ -10,6 +10,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"matriarch/citus"
+	"matriarch/citus/plan"
 	"matriarch/fsm"
 	"matriarch/internal/admin"
 	"matriarch/internal/backup"
@@ -111,12 +112,12 @@ func settleCitus(ctx context.Context, c *pgx.Conn, s *fsm.State) error {
 	if !slices.Contains(s.Cluster.Settings.Databases, c.Config().Database) {
 		return nil
 	}
-	primaries := map[fsm.GroupID]citus.Addr{}
+	primaries := map[fsm.GroupID]plan.Addr{}
 	for id, g := range s.Groups {
 		if g.Restore == nil {
 			continue
 		}
-		addr, err := citus.ParseAddr(s.Nodes[g.Restore.Node].Postgres)
+		addr, err := plan.ParseAddr(s.Nodes[g.Restore.Node].Postgres)
 		if err != nil {
 			return err
 		}

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"matriarch/citus"
+	"matriarch/citus/plan"
 	"matriarch/fsm"
 	"matriarch/internal/agent"
 	"matriarch/internal/postgres"
@@ -139,16 +140,16 @@ func (n *node) queryShardHolders(ctx context.Context, s *fsm.State, g fsm.GroupI
 	if n.citus == nil || !s.Cluster.Settings.Citus {
 		return nil, nil
 	}
-	return n.citus.ShardHolders(ctx, metadataServers(s, g), s.Cluster.Settings.Databases)
+	return n.citus.Admin.ShardHolders(ctx, metadataServers(s, g), s.Cluster.Settings.Databases)
 }
 
 // metadataServers lists the primaries to ask about group g: the coordinator's, the group's own, and then others.
 // A promoted server admits the cluster's nodes before it opens to clients, so it can be asked during a cold start.
-func metadataServers(s *fsm.State, g fsm.GroupID) []citus.Addr {
-	var servers []citus.Addr
+func metadataServers(s *fsm.State, g fsm.GroupID) []plan.Addr {
+	var servers []plan.Addr
 	for _, id := range append([]fsm.GroupID{0, g}, s.GroupIDs()...) {
 		primary, promoted := s.Promoted(id)
-		addr, err := citus.ParseAddr(primary.Postgres)
+		addr, err := plan.ParseAddr(primary.Postgres)
 		if !promoted || err != nil || s.Groups[id].Retired || slices.Contains(servers, addr) {
 			continue
 		}

@@ -7,6 +7,8 @@ import (
 	"testing"
 
 	"matriarch/citus"
+	"matriarch/citus/metadata"
+	"matriarch/citus/plan"
 	"matriarch/fsm"
 )
 
@@ -30,7 +32,7 @@ func coldStartState() *fsm.State {
 }
 
 func TestShardGuardAsksPrimaryThatIsNotOpen(t *testing.T) {
-	want := []citus.Addr{{Host: "127.0.0.1", Port: 1}}
+	want := []plan.Addr{{Host: "127.0.0.1", Port: 1}}
 	if got := metadataServers(coldStartState(), 0); !slices.Equal(got, want) {
 		t.Errorf("servers %v, want %v", got, want)
 	}
@@ -53,7 +55,7 @@ func TestShardGuardWithoutAnswer(t *testing.T) {
 		tt.change(&g)
 		s.Groups[0] = g
 		var log strings.Builder
-		n := &node{citus: citus.NewPool(citus.Config{User: "postgres"}), log: slog.New(slog.NewTextHandler(&log, nil))}
+		n := &node{citus: citus.NewPool(metadata.Config{User: "postgres"}), log: slog.New(slog.NewTextHandler(&log, nil))}
 		err := n.checkMemberMayBeDiscarded(t.Context(), s, s.Nodes["b"])
 		warned := strings.Contains(log.String(), "could not check")
 		if (err == nil) != tt.allowed || warned != tt.allowed {

@@ -55,7 +55,7 @@ func (p *screen) citus() {
 
 func metadata(d citus.DatabaseStatus, age time.Duration) section {
 	s := section{Title: "Metadata of " + d.Database, Faults: slices.Concat(d.Problems, d.Waits, d.Differences)}
-	s.fact("pg_dist_node", "%s, read %s ago", either(d.Right(), "in sync on every primary", "not in sync"), view.Span(age))
+	s.fact("pg_dist_node", "%s, read %s ago", either(d.InSync(), "in sync on every primary", "not in sync"), view.Span(age))
 	for _, n := range d.Nodes {
 		if n.Error != "" {
 			s.Faults = append(s.Faults, fmt.Sprintf("group %d at %s: %s", n.Group, n.Addr, n.Error))

@@ -80,7 +80,7 @@ func (c Cluster) Misrouted() string {
 	var ids []fsm.GroupID
 	for _, db := range c.Metadata.Rows {
 		for _, row := range db.Rows {
-			if row.Misleads() {
+			if row.HasWrongAddress() {
 				ids = append(ids, row.Group)
 			}
 		}

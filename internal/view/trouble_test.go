@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"matriarch/citus"
+	"matriarch/citus/plan"
 	"matriarch/docs/runbooks"
 	"matriarch/fsm"
 	"matriarch/internal/leader"
@@ -215,7 +216,7 @@ var wordings = []struct {
 	{"action-fails", "work1-2: why", 0, edited(primary(func(r *fsm.Report) { r.Why = "why" }))},
 	{"slots", "work1-2: why", 0, edited(primary(func(r *fsm.Report) { r.Slots = "why" }))},
 	{"login", "work1-2: why", 0, edited(primary(func(r *fsm.Report) { r.Login = "why" }))},
-	{"prepared-transaction", citus.Prepared{Seconds: 200}.String(), 201 * time.Second, edited(func(st *view.Status) { st.Metadata.Prepared = []citus.Prepared{{Seconds: 200}} })},
+	{"prepared-transaction", plan.Prepared{Seconds: 200}.String(), 201 * time.Second, edited(func(st *view.Status) { st.Metadata.Prepared = []plan.Prepared{{Seconds: 200}} })},
 	{"database-unlisted", "database old is no longer in the setting databases", 0, edited(func(st *view.Status) { st.Metadata.Left = []string{"old"} })},
 	{"proxy-exposes-trust", "work1-1: why", 0, edited(standby(func(r *fsm.Report) { r.Exposure = "why" }))},
 	{"access-rule-invalid", "work1-1: why", 0, edited(standby(func(r *fsm.Report) { r.Lockout = "why" }))},

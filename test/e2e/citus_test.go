@@ -15,6 +15,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"matriarch/citus"
+	"matriarch/citus/metadata"
 	"matriarch/internal/view"
 	"matriarch/pgmanager"
 	"matriarch/pgmanager/pgtest"
@@ -254,7 +255,7 @@ func rebalance(t *testing.T, c *cluster.Cluster, from *cluster.Node) {
 		for {
 			r := from.CLI("citus", "rebalance", "--watch", "--interval", "0.2")
 			again := false
-			for _, says := range []string{"the Raft leader changed meanwhile", "57P01", citus.ErrDeposed.Error()} {
+			for _, says := range []string{"the Raft leader changed meanwhile", "57P01", metadata.ErrNewerTerm.Error()} {
 				again = again || strings.Contains(r.Err, says)
 			}
 			if !again || t.Context().Err() != nil {

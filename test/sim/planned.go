@@ -6,7 +6,7 @@ import (
 	"fmt"
 	"time"
 
-	"matriarch/citus"
+	"matriarch/citus/metadata"
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
 	"matriarch/internal/leader"
@@ -159,7 +159,7 @@ func (h *held) guard() {
 }
 
 // Ended implements leader.Pause.
-func (h *held) Ended() []citus.Blocker { return nil }
+func (h *held) Ended() []metadata.Blocker { return nil }
 
 func (h *held) Lost() <-chan struct{} { return h.lost }
 

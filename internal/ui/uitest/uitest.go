@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"matriarch/citus"
+	"matriarch/citus/plan"
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
 	"matriarch/internal/admin"
@@ -176,6 +177,6 @@ func (c *Cluster) Citus(context.Context, admin.CitusRequest) ([]admin.CitusAnswe
 	}
 	return []admin.CitusAnswer{{Database: "app", Status: &d, Progress: &citus.Progress{
 		Job:   &citus.Job{ID: 5, State: "running", Tasks: map[string]int{"done": 1, "running": 1}},
-		Moves: []citus.Move{{Table: Hostile, Shard: 102008, Bytes: 40 << 20, Copied: 25 << 20, State: "moving", From: citus.Addr{Host: "10.0.0.1", Port: 5432}, To: citus.Addr{Host: "10.0.1.2", Port: 5432}}},
+		Moves: []citus.Move{{Table: Hostile, Shard: 102008, Bytes: 40 << 20, Copied: 25 << 20, State: "moving", From: plan.Addr{Host: "10.0.0.1", Port: 5432}, To: plan.Addr{Host: "10.0.1.2", Port: 5432}}},
 	}}}, nil
 }

@@ -1,0 +1,10 @@
+package citus_test
+
+import (
+	"os"
+	"testing"
+
+	"matriarch/test/harness/pgserver"
+)
+
+func TestMain(m *testing.M) { os.Exit(pgserver.Main(m)) }

@@ -1,0 +1,214 @@
+package metadata
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+
+	"matriarch/citus/plan"
+	"matriarch/fsm"
+	"matriarch/pgmanager/pgconf"
+)
+
+// Blocker is a transaction that holds a lock for which Matriarch waits.
+type Blocker struct {
+	Database string        `json:"database"`
+	Group    fsm.GroupID   `json:"group"` // on whose primary
+	Node     plan.Addr     `json:"node"`
+	Pid      int           `json:"pid,omitempty"` // 0: a prepared transaction
+	GID      string        `json:"gid,omitempty"` // of a prepared transaction
+	User     string        `json:"user"`
+	App      string        `json:"app"`
+	State    string        `json:"state"`   // as in pg_stat_activity
+	Command  string        `json:"command"` // first word of its last statement, no more
+	Move     bool          `json:"move"`    // it moves shards
+	Age      time.Duration `json:"age"`     // of the transaction
+
+	Began       time.Time
+	backend     string
+	isMatriarch bool
+	Session     Querier // a session on the same server and database
+}
+
+func (b Blocker) String() string {
+	var s strings.Builder
+	fmt.Fprintf(&s, "database %s of group %d at %s: ", b.Database, b.Group, b.Node)
+	s.WriteString(b.describeTransaction())
+	return s.String()
+}
+
+// describeTransaction names the transaction without its place.
+func (b Blocker) describeTransaction() string {
+	if b.GID != "" {
+		return fmt.Sprintf("prepared transaction %s, user %s, %s old", pgconf.QuoteLiteral(b.GID), b.User, b.Age.Round(time.Millisecond))
+	}
+	var s strings.Builder
+	if b.Move {
+		s.WriteString("shard move, ")
+	}
+	fmt.Fprintf(&s, "pid %d, user %s, application %q, %s for %s", b.Pid, b.User, b.App, b.State, b.Age.Round(time.Millisecond))
+	if b.Command != "" {
+		fmt.Fprintf(&s, " (%s)", b.Command)
+	}
+	return s.String()
+}
+
+// Remedy is the statement that ends it, to be run in its database on its server.
+func (b Blocker) Remedy() string {
+	switch {
+	case b.GID != "":
+		return plan.EndPrepared(b.GID)
+	case b.Move:
+		return "SELECT citus_rebalance_stop() on the coordinator ends it"
+	}
+	return fmt.Sprintf("SELECT pg_terminate_backend(%d) there ends it", b.Pid)
+}
+
+// A prepared transaction has no process. Its locks share one virtual transaction, which is that of the session that prepared it; only the lock of
+// its own number leads to its name.
+const heldLocks = `SELECT DISTINCT coalesce(a.datname, p.database, current_database())::text, coalesce(l.pid, 0), coalesce(p.gid, ''),
+		coalesce(a.usename, p.owner, '')::text, coalesce(a.application_name, ''), coalesce(a.state, CASE WHEN p.gid IS NULL THEN 'active' ELSE 'prepared' END),
+		upper(coalesce(substring(a.query FROM '^\s*(\w+)'), '')),
+		coalesce(a.query ~* 'citus_(move|copy)_shard_placement|citus_split_shard|isolate_tenant|rebalance_table_shards|citus_drain_node|citus_schema_move', false),
+		coalesce(a.backend_type, ''), coalesce(a.usename IN (current_user, '` + pgconf.ManagerRole + `') AND a.application_name LIKE 'matriarch%', false),
+		coalesce(a.xact_start, p.prepared), extract(epoch FROM statement_timestamp() - coalesce(a.xact_start, p.prepared))::float8
+	FROM pg_locks l LEFT JOIN pg_stat_activity a ON a.pid = l.pid
+		LEFT JOIN (pg_locks x JOIN pg_prepared_xacts p ON x.locktype = 'transactionid' AND x.pid IS NULL AND x.transactionid = p.transaction)
+			ON l.pid IS NULL AND x.virtualtransaction = l.virtualtransaction
+	WHERE l.granted AND l.pid IS DISTINCT FROM pg_backend_pid() AND coalesce(a.xact_start, p.prepared) < statement_timestamp() - interval '100 ms' AND `
+
+// ListLockHolders lists the transactions that hold certain locks for longer than a moment, each once. which is a condition on the locks, l.
+func ListLockHolders(ctx context.Context, q Querier, which string, args ...any) ([]Blocker, error) {
+	rows, err := q.Query(ctx, heldLocks+which, args...)
+	if err != nil {
+		return nil, err
+	}
+	return pgx.CollectRows(rows, func(r pgx.CollectableRow) (Blocker, error) {
+		var b Blocker
+		var age float64
+		err := r.Scan(&b.Database, &b.Pid, &b.GID, &b.User, &b.App, &b.State, &b.Command, &b.Move, &b.backend, &b.isMatriarch, &b.Began, &age)
+		b.Age = time.Duration(age * float64(time.Second))
+		return b, err
+	})
+}
+
+// locksOfWaiter are the locks for which one session waits.
+const locksOfWaiter = `coalesce(l.pid, 0) = ANY (pg_blocking_pids($1::int)) AND EXISTS (SELECT FROM pg_locks w WHERE w.pid = $1::int AND NOT w.granted
+	AND w.locktype = l.locktype AND (w.database, w.relation, w.page, w.tuple, w.virtualxid, w.transactionid, w.classid, w.objid, w.objsubid)
+		IS NOT DISTINCT FROM (l.database, l.relation, l.page, l.tuple, l.virtualxid, l.transactionid, l.classid, l.objid, l.objsubid))`
+
+// explainAfter is how long a session may take before it is looked what it waits for, and between two looks: less than it waits for a lock.
+const explainAfter = 500 * time.Millisecond
+
+// DescribeMetadataLockers names the transactions that keep Citus, and Matriarch, from changing the rows of the primaries that answered: Citus' daemon waits for them in
+// silence. open gives a session, and what ends its use.
+func DescribeMetadataLockers(ctx context.Context, want plan.Wanted, seen map[fsm.GroupID]plan.Actual, open func(context.Context, plan.Endpoint) (Querier, func(), error)) []string {
+	const ofRows = `l.database = (SELECT oid FROM pg_database WHERE datname = current_database()) AND l.locktype = 'relation'
+		AND l.relation = 'pg_catalog.pg_dist_node'::regclass AND l.mode IN ('ShareLock', 'ShareRowExclusiveLock', 'ExclusiveLock', 'AccessExclusiveLock')`
+	var out []string
+	for _, g := range want.Groups() {
+		if seen[g].Extension == "" {
+			continue
+		}
+		q, end, err := open(ctx, want.PrimaryEndpoints()[g])
+		if err != nil {
+			continue // the look that comes next says more
+		}
+		found, _ := ListLockHolders(ctx, q, ofRows)
+		end()
+		for _, b := range UserBlockers(found) {
+			b.Group, b.Node = g, want.Primaries[g].Addr
+			out = append(out, "pg_dist_node is locked in "+b.String()+": "+b.Remedy())
+		}
+	}
+	return out
+}
+
+// IsBackground reports whether it is ended without being asked for: it starts again. These are an autovacuum worker, Citus' daemon, which waits for
+// a dead node, and Matriarch's looks, which are in no term.
+func (b Blocker) IsBackground() bool {
+	return b.backend == "autovacuum worker" || b.backend != "client backend" && b.App == "Citus Metadata Sync Daemon" || b.isMatriarch && b.App == appName+"0"
+}
+
+// Terminate ends the session of a blocker, unless it is in another transaction by now, and reports whether it did. An autovacuum
+// worker gives up its table only.
+func (b Blocker) Terminate(ctx context.Context) (bool, error) {
+	const session = `SELECT coalesce(bool_or(pg_terminate_backend(pid)), false) FROM pg_stat_activity WHERE pid = $1::int AND xact_start = $2`
+	const vacuum = `SELECT coalesce(bool_or(pg_cancel_backend(pid)), false) FROM pg_stat_activity WHERE pid = $1::int AND xact_start = $2`
+	const daemon = `SELECT coalesce(bool_or(pg_cancel_backend(pid) AND pg_terminate_backend(pid)), false)
+		FROM pg_stat_activity WHERE pid = $1::int AND xact_start = $2`
+	sql := session
+	switch {
+	case b.Pid == 0:
+		return false, nil
+	case b.backend == "autovacuum worker":
+		sql = vacuum
+	case b.IsBackground() && !b.isMatriarch:
+		sql = daemon
+	}
+	var ended bool
+	if err := b.Session.QueryRow(ctx, sql, b.Pid, b.Began).Scan(&ended); err != nil {
+		return false, fmt.Errorf("database %s of group %d at %s: end pid %d: %w", b.Database, b.Group, b.Node, b.Pid, err)
+	}
+	return ended, nil
+}
+
+// UserBlockers leaves those that an operator may have to do something about.
+func UserBlockers(found []Blocker) []Blocker {
+	return slices.DeleteFunc(slices.Clone(found), func(b Blocker) bool { return b.isMatriarch || b.IsBackground() })
+}
+
+// Sleep returns after a time, or earlier when the context ends.
+func Sleep(ctx context.Context, d time.Duration) {
+	select {
+	case <-ctx.Done():
+	case <-time.After(d):
+	}
+}
+
+// withBlockersInError runs f, which uses a session. If f fails after it had to wait for other transactions, the error names them and what ends them.
+func (p *Dialer) withBlockersInError(ctx context.Context, c *pgx.Conn, f func() error) error {
+	seen := make(chan []Blocker, 1)
+	ctx, cancel := context.WithCancel(ctx)
+	go func() {
+		var found []Blocker
+		for Sleep(ctx, explainAfter); len(found) == 0 && ctx.Err() == nil; Sleep(ctx, explainAfter) { // it may come to that lock only after others
+			found = p.findBlockersOf(ctx, c)
+		}
+		seen <- found
+	}()
+	err := f()
+	cancel() // a server that does not even answer this has other troubles
+	if err == nil {
+		return nil
+	}
+	var list []string
+	for _, b := range UserBlockers(<-seen) {
+		list = append(list, b.describeTransaction()+": "+b.Remedy())
+	}
+	if len(list) == 0 {
+		return err
+	}
+	return fmt.Errorf("waited for %s: %w", strings.Join(list, "; "), err)
+}
+
+// findBlockersOf asks from database postgres: whoever has locked the rows keeps all sessions from the first statement in theirs.
+func (p *Dialer) findBlockersOf(ctx context.Context, c *pgx.Conn) []Blocker {
+	ctx, cancel := context.WithTimeout(ctx, p.Scale(ConnectTimeout))
+	defer cancel()
+	at := c.Config()
+	o, err := p.Dial(ctx, 0, plan.Addr{Host: at.Host, Port: int(at.Port)}, "postgres", CancelGrace)
+	if err != nil {
+		return nil
+	}
+	defer CloseConn(o)
+	found, err := ListLockHolders(ctx, o, locksOfWaiter, int64(c.PgConn().PID()))
+	if err != nil {
+		return nil
+	}
+	return found
+}

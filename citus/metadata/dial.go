@@ -1,0 +1,194 @@
+package metadata
+
+import (
+	"context"
+	"crypto/sha256"
+	"encoding/hex"
+	"errors"
+	"fmt"
+	"net"
+	"strconv"
+	"strings"
+	"syscall"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgconn"
+	"github.com/jackc/pgx/v5/pgconn/ctxwatch"
+
+	"matriarch/citus/plan"
+	"matriarch/pgmanager/pgconf"
+)
+
+const (
+	ConnectTimeout = 2 * time.Second
+	ObserveTimeout = 2 * time.Second
+	lockTimeout    = 2 * time.Second
+	CloseTimeout   = 200 * time.Millisecond
+	CancelGrace    = 500 * time.Millisecond // for a server to confirm a cancelled statement or a rollback
+	userTimeoutOpt = 0x12                   // TCP_USER_TIMEOUT of Linux, which package syscall does not name
+	userTimeout    = 3 * time.Second
+)
+
+// Config is how sessions are opened and how often recovery is due.
+type Config struct {
+	User     string
+	Password string
+	Secret   func() string            // the password, when it may change; nil: Password
+	TLS      pgconf.TLS               // certificates, as Access demands
+	Files    func(func() error) error // runs what reads the certificates with the rights that it needs; nil: ours
+	Access   func() pgconf.Security   // how sessions and Citus' links prove themselves now; nil: by the password
+}
+
+// NewDialer returns a Dialer with the default timeouts.
+func NewDialer(cfg Config) *Dialer {
+	if cfg.Files == nil {
+		cfg.Files = func(f func() error) error { return f() }
+	}
+	return &Dialer{cfg: cfg, TimeoutFactor: 1, LockWait: lockTimeout}
+}
+
+type Session struct {
+	*pgx.Conn
+	Term  uint64 // in its name, and proven by what it writes
+	Fresh bool   // no transaction of ours has run in it
+	nodes nodeCache
+}
+
+// disableTransactionTimeout takes the limit off transactions where the server knows one.
+func disableTransactionTimeout(ctx context.Context, c *pgconn.PgConn) error {
+	const since = 17
+	if v, err := pgconf.ParseVersion(c.ParameterStatus("server_version")); err != nil || v.Major() < since {
+		return nil //nolint:nilerr // a version that cannot be read has no such limit that we know of
+	}
+	return c.Exec(ctx, "SET transaction_timeout = 0").Close()
+}
+
+// setTCPUserTimeout ends a connection to a host that stopped acknowledging, which a cut cable does not do by itself.
+func setTCPUserTimeout(_, _ string, c syscall.RawConn) error {
+	var failed error
+	err := c.Control(func(fd uintptr) {
+		failed = syscall.SetsockoptInt(int(fd), syscall.IPPROTO_TCP, userTimeoutOpt, int(userTimeout.Milliseconds()))
+	})
+	return errors.Join(err, failed)
+}
+
+// CloseConn says goodbye without waiting for long, whatever became of the caller's context.
+func CloseConn(c *pgx.Conn) {
+	ctx, cancel := context.WithTimeout(context.Background(), CloseTimeout) //nolint:forbidigo // a session ends when its work is cancelled, too
+	defer cancel()
+	_ = c.Close(ctx)
+}
+
+// SQLState returns PostgreSQL's code of an error.
+func SQLState(err error) string {
+	if pg, ok := errors.AsType[*pgconn.PgError](err); ok {
+		return pg.Code
+	}
+	return ""
+}
+
+// HashAuthinfo hides what authinfo holds as Observe does.
+func HashAuthinfo(authinfo string) string {
+	if authinfo == "" {
+		return ""
+	}
+	sum := sha256.Sum256([]byte(authinfo))
+	return hex.EncodeToString(sum[:])
+}
+
+// Dialer opens sessions as the superuser, with the credentials that Citus uses between nodes. It is safe for
+// concurrent use.
+type Dialer struct {
+	cfg Config
+	// TimeoutFactor multiplies every timeout for a server's answer. It is 1 except in tests.
+	TimeoutFactor time.Duration
+	// LockWait is the lock_timeout of new sessions.
+	LockWait time.Duration
+}
+
+// DialOnce opens a session that is used once.
+func (p *Dialer) DialOnce(ctx context.Context, at plan.Endpoint) (Querier, func(), error) {
+	c, err := p.Dial(ctx, 0, at.Addr, at.Database, CloseTimeout)
+	if err != nil {
+		return nil, nil, err
+	}
+	return c, func() { CloseConn(c) }, nil
+}
+
+// Authinfo is what Citus' links of the superuser need beside certificates; empty: nothing.
+func (p *Dialer) Authinfo() string {
+	if !p.Security().PasswordLinks() {
+		return ""
+	}
+	return "password='" + strings.NewReplacer(`\`, `\\`, `'`, `\'`).Replace(p.password()) + "'"
+}
+
+func (p *Dialer) password() string {
+	if p.cfg.Secret == nil {
+		return p.cfg.Password
+	}
+	return p.cfg.Secret()
+}
+
+func (p *Dialer) Security() pgconf.Security {
+	if p.cfg.Access == nil {
+		return pgconf.Passwords
+	}
+	return p.cfg.Access()
+}
+
+// Scale is a limit for an answer.
+func (p *Dialer) Scale(d time.Duration) time.Duration { return d * p.TimeoutFactor }
+
+// Dial opens a session that carries a term. A statement whose context ends is cancelled; the server has the time of grace
+// to say so, or the session is over.
+func (p *Dialer) Dial(ctx context.Context, term uint64, addr plan.Addr, database string, grace time.Duration) (*pgx.Conn, error) {
+	cfg, err := p.ConnConfig(addr, database)
+	if err != nil {
+		return nil, fmt.Errorf("connect to %s: %w", addr, err)
+	}
+	cfg.RuntimeParams = pgconf.Session(0, map[string]string{ // groups may have different versions of PostgreSQL
+		"application_name":                    fmt.Sprintf("%s%d", appName, term),
+		"lock_timeout":                        strconv.FormatInt(p.LockWait.Milliseconds(), 10),
+		"idle_in_transaction_session_timeout": "5s", // releases what a frozen leader has locked
+		"citus.use_secondary_nodes":           "never",
+		"citus.enable_ddl_propagation":        "on",
+		"citus.enable_metadata_sync":          "on",
+		"citus.propagate_set_commands":        "none",
+	})
+	cfg.AfterConnect = disableTransactionTimeout
+	cfg.BuildContextWatcherHandler = func(c *pgconn.PgConn) ctxwatch.Handler {
+		return &pgconn.CancelRequestContextWatcherHandler{Conn: c, DeadlineDelay: p.Scale(grace)}
+	}
+	c, err := pgx.ConnectConfig(ctx, cfg)
+	if err != nil {
+		return nil, fmt.Errorf("connect to %s: %w", addr, err)
+	}
+	return c, nil
+}
+
+// ConnConfig is how the superuser gets from node to node, for us as for Citus.
+func (p *Dialer) ConnConfig(addr plan.Addr, database string) (*pgx.ConnConfig, error) {
+	ci, how := pgconf.Conninfo{"sslmode": "prefer"}, p.Security()
+	if how.Certificates() {
+		ci = p.cfg.TLS.Link(p.cfg.TLS.Superuser)
+	}
+	ci["host"], ci["port"] = addr.Host, strconv.Itoa(addr.Port)
+	var cfg *pgx.ConnConfig
+	err := p.cfg.Files(func() (err error) { // it reads the certificates
+		cfg, err = pgx.ParseConfig(ci.String())
+		return err
+	})
+	if err != nil {
+		return nil, err
+	}
+	cfg.User, cfg.Password, cfg.Database, cfg.ConnectTimeout = p.cfg.User, "", database, p.Scale(ConnectTimeout)
+	if how.PasswordLinks() {
+		cfg.Password = p.password()
+	}
+	cfg.RequireAuth, cfg.MaxProtocolMessageBodyLen = pgconf.NoCleartext, pgconf.MostMessage
+	cfg.DialFunc = (&net.Dialer{Timeout: p.Scale(ConnectTimeout), Control: setTCPUserTimeout}).DialContext
+	cfg.DefaultQueryExecMode = pgx.QueryExecModeExec // ALTER EXTENSION changes tables under cached plans
+	return cfg, nil
+}

@@ -1,0 +1,313 @@
+package metadata
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+
+	"matriarch/citus/plan"
+	"matriarch/fsm"
+)
+
+// appName begins the application_name of every session; the Raft term follows.
+const appName = "matriarch conductor term="
+
+// ErrNewerTerm says that a leader of a higher term has written since, in this cluster or in the one that the database was restored from.
+var ErrNewerTerm = errors.New("a leader of a higher term is active")
+
+// ErrRowChanged says that a row is no longer what was observed; the next round sees what is there.
+var ErrRowChanged = errors.New("row changed meanwhile")
+
+// EndOlderSessions ends the sessions of leaders of lower terms on a server and says how many there were.
+func EndOlderSessions(ctx context.Context, q Querier, term uint64) (int, error) {
+	const end = `SELECT count(pg_terminate_backend(pid)) FROM pg_stat_activity
+		WHERE application_name LIKE $1 || '%' AND substr(application_name, length($1) + 1) ~ '^[0-9]{1,18}$'
+		AND substr(application_name, length($1) + 1)::bigint < $2 AND pid <> pg_backend_pid()`
+	var n int
+	if err := q.QueryRow(ctx, end, appName, int64(term)).Scan(&n); err != nil {
+		return 0, fmt.Errorf("end sessions of older leaders: %w", err)
+	}
+	return n, nil
+}
+
+// ProveTerm writes the term into table matriarch.conductor unless a higher one is there. The row stays locked to the end of the
+// transaction, so leaders follow one another.
+func ProveTerm(ctx context.Context, tx pgx.Tx, term uint64) error {
+	b := &pgx.Batch{}
+	queueProof(b, term)
+	return tx.SendBatch(ctx, b).Close()
+}
+
+func queueProof(b *pgx.Batch, term uint64) {
+	const mine = `INSERT INTO matriarch.conductor AS c (term) VALUES ($1)
+		ON CONFLICT (one) DO UPDATE SET term = excluded.term, at = now() WHERE c.term <= excluded.term`
+	queue(b, fmt.Sprintf("prove term %d", term), func(n int64) error {
+		if n == 0 {
+			return ErrNewerTerm
+		}
+		return nil
+	}, mine, int64(term))
+}
+
+// queue adds a statement to a batch, which costs one exchange with the server however many it holds: clients wait for some of
+// them, on hosts that are busy with a failover. Judge, if there is one, gets the number of its rows; what names it in an error.
+func queue(b *pgx.Batch, what string, judge func(rows int64) error, sql string, args ...any) {
+	b.Queue(sql, args...).Fn = func(br pgx.BatchResults) error {
+		tag, err := br.Exec()
+		if err == nil && judge != nil {
+			err = judge(tag.RowsAffected())
+		}
+		if err != nil {
+			return fmt.Errorf("%s: %w", what, err)
+		}
+		return nil
+	}
+}
+
+// LockRows keeps all others from changing pg_dist_node. Citus' sync daemon holds the table for as long as it waits for a node
+// that does not answer, 5 s of every 5.5: it is ended, and starts again after the commit.
+func LockRows(ctx context.Context, tx pgx.Tx) error {
+	const endDaemon = `SELECT pg_cancel_backend(pid), pg_terminate_backend(pid) FROM pg_locks JOIN pg_stat_activity USING (pid)
+		WHERE locktype = 'relation' AND relation = 'pg_catalog.pg_dist_node'::regclass AND granted
+		AND database = (SELECT oid FROM pg_database WHERE datname = current_database())
+		AND application_name = 'Citus Metadata Sync Daemon' AND backend_type <> 'client backend'`
+	err := tryLock(ctx, tx)
+	if SQLState(err) != lockNotAvailable {
+		return err
+	}
+	if _, err := tx.Exec(ctx, endDaemon); err != nil {
+		return err
+	}
+	_, err = tx.Exec(ctx, lock)
+	return err
+}
+
+const lock = `LOCK TABLE pg_catalog.pg_dist_node IN SHARE ROW EXCLUSIVE MODE`
+
+// tryLock waits a moment only, and leaves the transaction usable.
+func tryLock(ctx context.Context, tx pgx.Tx) error {
+	const try = "SAVEPOINT try; SET LOCAL lock_timeout = '300ms'; " + lock + "; SET LOCAL lock_timeout TO DEFAULT; RELEASE SAVEPOINT try"
+	_, err := tx.Exec(ctx, try, pgx.QueryExecModeSimpleProtocol)
+	if err != nil {
+		_, back := tx.Exec(ctx, "ROLLBACK TO SAVEPOINT try", pgx.QueryExecModeSimpleProtocol)
+		err = errors.Join(err, back)
+	}
+	return err
+}
+
+// Apply carries steps out, in one exchange. Extension and recovery have ways of their own. Force lets Citus end, after a second, the
+// sessions that hold the shards of a node whose address changes: they wait for a server that is gone. In a pause nobody can
+// hold any, and the worker process that would end them need not be started.
+func Apply(ctx context.Context, tx pgx.Tx, force bool, steps ...plan.Step) error {
+	if len(steps) == 0 {
+		return nil
+	}
+	b := &pgx.Batch{}
+	force = force && slices.ContainsFunc(steps, func(s plan.Step) bool { _, ok := s.(plan.UpdateNode); return ok })
+	if force {
+		queue(b, "lock shards", nil, "SAVEPOINT shards")
+		if err := queueShardLocks(ctx, tx, b, steps); err != nil {
+			return err
+		}
+	}
+	for _, s := range steps {
+		if err := queueStep(b, s, force); err != nil {
+			return err
+		}
+	}
+	if err := tx.SendBatch(ctx, b).Close(); !force || SQLState(err) != lockNotAvailable {
+		return err
+	}
+	// Some session cannot be ended. All others need the new address regardless, as those on the workers get it.
+	if _, err := tx.Exec(ctx, "ROLLBACK TO SAVEPOINT shards", pgx.QueryExecModeSimpleProtocol); err != nil {
+		return err
+	}
+	return Apply(ctx, tx, false, plan.AsRowUpdates(slices.Clone(steps))...)
+}
+
+// lockNotAvailable is the SQLSTATE of a lock timeout.
+const lockNotAvailable = "55P03"
+
+// cooldown is after how many milliseconds Citus ends the sessions in the way of a forced change.
+const cooldown = 1000
+
+// queueShardLocks locks the shards of the primaries that move, where Citus can (12.1). citus_update_node locks pg_dist_node first and the shards
+// second, a writer to a reference table the other way round: all clients would wait for deadlock_timeout.
+func queueShardLocks(ctx context.Context, tx pgx.Tx, b *pgx.Batch, steps []plan.Step) error {
+	var nodes []int
+	for _, s := range steps {
+		if u, ok := s.(plan.UpdateNode); ok {
+			nodes = append(nodes, u.NodeID)
+		}
+	}
+	var can bool
+	const look = "SELECT to_regproc('pg_catalog.citus_pause_node_within_txn') IS NOT NULL"
+	if err := tx.QueryRow(ctx, look).Scan(&can); err != nil || !can {
+		return err
+	}
+	const pause = `SELECT citus_pause_node_within_txn(nodeid, true, $2::int) FROM pg_dist_node WHERE nodeid = ANY($1::int[]) AND noderole = 'primary'`
+	queue(b, "lock shards", nil, "SET LOCAL lock_timeout = '2s'")
+	queue(b, "lock shards", nil, pause, nodes, cooldown)
+	return nil
+}
+
+// avoidWakingDaemon keeps a commit from waking Citus' maintenance daemon while none runs, as just after a promotion, or when all worker processes are in
+// use: Citus 13.2 would crash the server (SetLatch of TriggerNodeMetadataSync). A daemon that starts carries over by itself what is not in sync.
+const avoidWakingDaemon = `UPDATE pg_dist_node SET metadatasynced = false WHERE metadatasynced AND hasmetadata AND groupid > 0 AND NOT EXISTS
+	(SELECT FROM pg_stat_activity WHERE application_name = 'Citus Maintenance Daemon' AND backend_type <> 'client backend' AND datname = current_database())`
+
+func queueStep(b *pgx.Batch, step plan.Step, force bool) error {
+	what := step.String()
+	switch s := step.(type) {
+	case plan.UpdateNode:
+		const update = `SELECT citus_update_node(nodeid, $4, $5::int, $7, $6::int) FROM pg_dist_node
+			WHERE nodeid = $1::int AND nodename = $2 AND nodeport = $3::int`
+		queue(b, what, nil, "SET LOCAL lock_timeout = '2s'")
+		queue(b, what, nil, avoidWakingDaemon)
+		queue(b, what, expectOneRow, update, s.NodeID, s.From.Host, s.From.Port, s.To.Host, s.To.Port, cooldown, force)
+	case plan.UpdateRow: // the coordinator's daemon may have carried the new row there a moment before
+		const update = `UPDATE pg_dist_node SET nodename = $4, nodeport = $5::int WHERE nodeid = $1::int AND nodename = $2 AND nodeport = $3::int`
+		const there = `SELECT FROM pg_dist_node WHERE nodeid = $1::int AND nodename = $2 AND nodeport = $3::int`
+		queue(b, what, nil, update, s.NodeID, s.From.Host, s.From.Port, s.To.Host, s.To.Port)
+		queue(b, what, expectOneRow, there, s.NodeID, s.To.Host, s.To.Port)
+	case plan.CopyRow:
+		const insert = `INSERT INTO pg_dist_node (nodeid, groupid, nodename, nodeport, noderack, noderole, nodecluster, isactive,
+			hasmetadata, metadatasynced, shouldhaveshards) 
+			VALUES ($1::int, $2::int, $3, $4::int, $5, $6::noderole, $7::name, $8, $9, $10, $11)`
+		r := s.Row
+		queue(b, what, expectOneRow, insert, r.NodeID, int(r.Group), r.Addr.Host, r.Addr.Port, r.Rack, r.Role, r.Cluster, r.Active,
+			r.HasMetadata, r.Synced, r.TakesShards)
+	case plan.DropRow:
+		const remove = `DELETE FROM pg_dist_node WHERE nodeid = $1::int AND nodename = $2 AND nodeport = $3::int`
+		queue(b, what, expectOneRow, remove, s.Row.NodeID, s.Row.Addr.Host, s.Row.Addr.Port)
+	case plan.SetCoordinatorHost:
+		queue(b, what, nil, "SELECT citus_set_coordinator_host($1, $2::int)", s.Addr.Host, s.Addr.Port)
+	case plan.AddNode:
+		queue(b, what, nil, "SELECT citus_add_node($1, $2::int, $3::int)", s.Addr.Host, s.Addr.Port, int(s.Group))
+	case plan.AdvanceGroupSequence:
+		const advance = "SELECT setval('pg_dist_groupid_seq', $1::int) FROM pg_dist_groupid_seq WHERE last_value <= $1"
+		queue(b, what, nil, advance, int(s.Highest))
+	case plan.RecordSequenceBlocks:
+		queueSequenceBlocks(b, s)
+	case plan.AddSecondary:
+		const add = "SELECT citus_add_node($1, $2::int, $3::int, 'secondary', $4::name)"
+		queue(b, what, nil, add, s.Addr.Host, s.Addr.Port, int(s.Group), s.NodeCluster)
+	case plan.ActivateNode:
+		queue(b, what, nil, "SELECT citus_activate_node($1, $2::int)", s.Row.Addr.Host, s.Row.Addr.Port)
+	case plan.FixRow:
+		const fix = `UPDATE pg_dist_node SET groupid = $4::int, noderole = $5::noderole, nodecluster = $6::name, isactive = $7,
+			hasmetadata = $8, metadatasynced = $9
+			WHERE nodeid = $1::int AND nodename = $2 AND nodeport = $3::int`
+		r := s.Row
+		queue(b, what, expectOneRow, fix, r.NodeID, r.Addr.Host, r.Addr.Port, int(r.Group), r.Role, r.Cluster, r.Active, r.HasMetadata, r.Synced)
+	case plan.SetPool:
+		const set = `INSERT INTO pg_dist_poolinfo (nodeid, poolinfo) VALUES ($1::int, $2)
+			ON CONFLICT (nodeid) DO UPDATE SET poolinfo = excluded.poolinfo`
+		queue(b, what, nil, set, s.NodeID, s.Info)
+	case plan.DropPool:
+		queue(b, what, nil, "DELETE FROM pg_dist_poolinfo WHERE nodeid = $1::int", s.NodeID)
+	case plan.RemoveNode:
+		queue(b, what, nil, "SELECT citus_remove_node($1, $2::int)", s.Row.Addr.Host, s.Row.Addr.Port)
+	default:
+		return fmt.Errorf("%s: no way to run %T", what, step)
+	}
+	return nil
+}
+
+// expectOneRow insists on exactly one row.
+func expectOneRow(rows int64) error {
+	if rows != 1 {
+		return ErrRowChanged
+	}
+	return nil
+}
+
+func queueSequenceBlocks(b *pgx.Batch, s plan.RecordSequenceBlocks) {
+	const upsert = `INSERT INTO matriarch.sequence_blocks AS b
+		SELECT $1::int, sequence, block FROM unnest($2::text[], $3::int[]) used (name, block),
+			LATERAL (SELECT CASE name WHEN '' THEN 0::regclass ELSE to_regclass(name) END) known (sequence)
+		WHERE sequence IS NOT NULL AND block > ALL (
+			SELECT last_used FROM matriarch.sequence_blocks g WHERE g.groupid = $1::int AND g.sequence::oid = 0)
+		ON CONFLICT (groupid, sequence) DO UPDATE SET last_used = greatest(b.last_used, excluded.last_used)`
+	names := slices.Sorted(maps.Keys(s.Blocks))
+	blocks := make([]int, len(names))
+	for i, name := range names {
+		blocks[i] = s.Blocks[name]
+	}
+	queue(b, s.String(), nil, upsert, int(s.Group), names, blocks)
+}
+
+// Write runs f in a transaction that may change metadata: no other session changes any meanwhile, and the term is proven. Only a
+// durable one waits for standbys: addresses come from the replicated state and are compared again by every round.
+func (p *Dialer) Write(ctx context.Context, s *Session, durable bool, f func(pgx.Tx) error) error {
+	return p.withBlockersInError(ctx, s.Conn, func() error { return p.Transaction(ctx, s, durable, f) })
+}
+
+func (p *Dialer) Transaction(ctx context.Context, s *Session, durable bool, f func(pgx.Tx) error) error {
+	tx, err := s.Begin(ctx)
+	if err != nil {
+		return fmt.Errorf("begin: %w", err)
+	}
+	defer func() { // also when ctx has ended: the session is needed again
+		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), p.Scale(CancelGrace))
+		defer cancel()
+		_ = tx.Rollback(ctx)
+	}()
+	if s.Fresh {
+		// The very first statement: the maintenance daemon, which a query wakes, must find the rows held. What is in the way,
+		// perhaps an older leader, is dealt with next.
+		_ = tryLock(ctx, tx)
+		if _, err := EndOlderSessions(ctx, tx, s.Term); err != nil {
+			return err
+		}
+	}
+	if err := LockRows(ctx, tx); err != nil {
+		return fmt.Errorf("lock pg_dist_node: %w", err)
+	}
+	level := "local"
+	if durable {
+		level = "on"
+	}
+	b := &pgx.Batch{}
+	queueProof(b, s.Term)
+	queue(b, "set synchronous_commit", nil, "SELECT set_config('synchronous_commit', $1, true)", level)
+	if err := tx.SendBatch(ctx, b).Close(); err != nil {
+		return err
+	}
+	if err := f(tx); err != nil {
+		return err
+	}
+	if err := tx.Commit(ctx); err != nil {
+		return fmt.Errorf("commit: %w", err)
+	}
+	s.Fresh = false
+	return nil
+}
+
+// CorrectCoordinator is the first transaction in a coordinator's database: whatever its rows say from the past is put right before
+// anybody reads them. Without the extension or table matriarch.conductor there is nothing to put right.
+func (p *Dialer) CorrectCoordinator(ctx context.Context, s *Session, want plan.Wanted, absences plan.Absences) ([]plan.Step, error) {
+	var done []plan.Step
+	err := p.Write(ctx, s, false, func(tx pgx.Tx) error {
+		a, err := Observe(ctx, tx)
+		if err != nil {
+			return err
+		}
+		done = plan.AddressSteps(plan.Diff(absences.ApplyGrace(want, a.Rows, time.Now()), map[fsm.GroupID]plan.Actual{0: a}))
+		return Apply(ctx, tx, true, done...)
+	})
+	const undefinedTable, invalidSchema, readOnly, inRecovery = "42P01", "3F000", "25006", "55000"
+	switch SQLState(err) {
+	case undefinedTable, invalidSchema, readOnly, inRecovery:
+		return nil, nil
+	}
+	if err != nil {
+		return nil, fmt.Errorf("settle coordinator: %w", err)
+	}
+	return done, nil
+}

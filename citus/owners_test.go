@@ -1,0 +1,18 @@
+package citus
+
+import (
+	"strings"
+	"testing"
+
+	"matriarch/citus/plan"
+)
+
+func TestOwnerText(t *testing.T) {
+	o := owner{group: 1, name: `a"b`, table: "t", login: true}
+	at := plan.Addr{Host: "10.0.0.5", Port: 5432}
+	for want, got := range map[string]string{`GRANT matriarch_links TO "a""b"`: o.text(at, true), "pg_dist_authinfo": o.text(at, false)} {
+		if !strings.Contains(got, want) || !strings.Contains(got, "group 1 at 10.0.0.5:5432") {
+			t.Errorf("%s: want %s", got, want)
+		}
+	}
+}

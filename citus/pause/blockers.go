@@ -1,0 +1,140 @@
+package pause
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"matriarch/citus"
+	"matriarch/citus/metadata"
+	"matriarch/citus/plan"
+	"matriarch/fsm"
+)
+
+// What a Pause needs: the rows of pg_dist_node, or, in group mode, Citus' locks of shards being written to, as numbered by its objsubid. In
+// both it proves its term in matriarch.conductor.
+const (
+	inItsDatabase = `l.database = (SELECT oid FROM pg_database WHERE datname = current_database())
+		AND (l.locktype = 'relation' AND l.mode <> 'AccessShareLock' AND l.relation = 'matriarch.conductor'::regclass OR `
+	fullPauseLocks  = inItsDatabase + `l.locktype = 'relation' AND l.relation = 'pg_catalog.pg_dist_node'::regclass)`
+	groupPauseLocks = inItsDatabase + `l.locktype = 'advisory' AND l.objsubid IN (4, 5, 8))`
+)
+
+// findBlockers lists the older transactions in the way on all nodes, oldest first. Servants among them are ended, and gone a moment later.
+func (h *Pause) findBlockers(ctx context.Context) ([]metadata.Blocker, error) {
+	var mu sync.Mutex
+	var all []metadata.Blocker
+	errs := h.each(func(s *participant) error {
+		found, err := h.findBlockersOn(ctx, s)
+		if err != nil {
+			return fmt.Errorf("find blocking sessions: %w", err)
+		}
+		mu.Lock()
+		defer mu.Unlock()
+		all = append(all, found...)
+		return nil
+	})
+	slices.SortFunc(all, func(a, b metadata.Blocker) int { return a.Began.Compare(b.Began) })
+	return all, errors.Join(errs...)
+}
+
+// CheckBlockers says which transactions a Pause would have to wait for now, and for longer than a moment. It holds nothing; nil: none.
+func CheckBlockers(p *citus.Pool, ctx context.Context, wants []plan.Wanted, group fsm.GroupID, mode Mode) error {
+	blocked := &Blocked{}
+	for _, w := range wants {
+		places := w.PrimaryEndpoints()
+		for _, g := range w.Groups() {
+			at, ok := places[g]
+			if !ok || g == group {
+				continue
+			}
+			q, end, err := p.Dialer.DialOnce(ctx, at)
+			if err != nil {
+				return err
+			}
+			locks := mode.locks()
+			if spared, err := hasOnlyReferenceTables(ctx, q, group); err == nil && spared {
+				locks = ModeGroup.locks()
+			}
+			found, err := metadata.ListLockHolders(ctx, q, locks)
+			end()
+			const undefinedTable, invalidSchema = "42P01", "3F000" // there is no extension yet
+			if code := metadata.SQLState(err); err != nil && code != undefinedTable && code != invalidSchema {
+				return fmt.Errorf("find blocking sessions at %s: %w", at.Addr, err)
+			}
+			for _, b := range metadata.UserBlockers(found) {
+				if b.Group, b.Node = g, at.Addr; b.Age >= time.Second {
+					blocked.Blockers, blocked.Waited = append(blocked.Blockers, b), max(blocked.Waited, b.Age.Round(time.Millisecond))
+				}
+			}
+		}
+	}
+	if len(blocked.Blockers) == 0 {
+		return nil
+	}
+	return blocked
+}
+
+// hasOnlyReferenceTables reports whether clients of other groups can go on, with what they read and most of what they write, while a group has no primary. That is so for
+// a coordinator that has copies of reference tables and nothing else: ModeGroup holds back those who write to these.
+func hasOnlyReferenceTables(ctx context.Context, q metadata.Querier, group fsm.GroupID) (yes bool, err error) {
+	if group != 0 {
+		return false, nil
+	}
+	const only = `SELECT to_regproc('pg_catalog.citus_pause_node_within_txn') IS NOT NULL AND NOT EXISTS (SELECT FROM pg_dist_placement p JOIN pg_dist_shard s USING (shardid)
+		JOIN pg_dist_partition t USING (logicalrelid) WHERE p.groupid = $1::int AND NOT (t.partmethod = 'n' AND t.repmodel = 't'))`
+	if err := q.QueryRow(ctx, only, int(group)).Scan(&yes); err != nil {
+		return false, fmt.Errorf("read the coordinator's locks: %w", err)
+	}
+	return yes, nil
+}
+
+// locks are those that are in the way of a pause, as a condition for holders.
+func (m Mode) locks() string {
+	if m == ModeGroup {
+		return groupPauseLocks
+	}
+	return fullPauseLocks
+}
+
+func (h *Pause) findBlockersOn(ctx context.Context, s *participant) ([]metadata.Blocker, error) {
+	found, err := metadata.ListLockHolders(ctx, s, h.opts.Mode.locks())
+	if err != nil {
+		return nil, err
+	}
+	for i := range found {
+		b := &found[i]
+		b.Group, b.Node, b.Session = s.group, s.Addr, s
+		if b.IsBackground() {
+			if _, err := b.Terminate(ctx); err != nil {
+				return nil, err
+			}
+		}
+	}
+	return found, nil
+}
+
+// Blocked says that transactions kept a Pause from its locks all the time.
+type Blocked struct {
+	Waited   time.Duration
+	Blockers []metadata.Blocker // empty: many short ones in turn
+}
+
+func (e *Blocked) Error() string {
+	if len(e.Blockers) == 0 {
+		return fmt.Sprintf("could not lock the metadata within %s: try again when there is less traffic", e.Waited)
+	}
+	var list []string
+	remedy := "--force does not end prepared transactions"
+	for _, b := range e.Blockers {
+		list = append(list, b.String()+": "+b.Remedy())
+		if b.Pid != 0 {
+			remedy = "wait for them, end them, or use --force"
+		}
+	}
+	return fmt.Sprintf("blocking transactions for %s: %s; %s", e.Waited, strings.Join(list, "; "), remedy)
+}

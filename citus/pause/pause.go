@@ -1,0 +1,397 @@
+package pause
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+
+	"matriarch/citus"
+	"matriarch/citus/metadata"
+	"matriarch/citus/plan"
+	"matriarch/fsm"
+)
+
+// Mode says what waits while the primary of a group changes.
+type Mode string
+
+const (
+	// ModeFull holds back every distributed statement, reads included. No client sees an error. For a coordinator without data of its own it is
+	// ModeGroup where Citus has that.
+	ModeFull Mode = "full"
+	// ModeGroup holds back writes to the group's shards only; reads of them fail while the group has no primary. Citus 12.1.
+	ModeGroup Mode = "group"
+	// ModeOff is for callers that do without a Pause. Prepare refuses it.
+	ModeOff Mode = "off"
+)
+
+const (
+	defaultLockTimeout = 5 * time.Second
+	pingEvery          = 400 * time.Millisecond
+	pingTimeout        = time.Second
+	// A server ends a session that is silent for this long, so that no client waits for a leader that is gone.
+	idleSessionTimeout = 2 * time.Second
+)
+
+// ErrNotHeld says that a Pause was not held any more, or not yet.
+var ErrNotHeld = errors.New("the pause is not held")
+
+// Options is how a Pause takes its locks.
+type Options struct {
+	Mode        Mode          // empty: ModeFull
+	LockTimeout time.Duration // how long to try in all; 0: 5 s
+	Force       bool          // after that time end the transactions in the way instead of giving up
+}
+
+// Timings says how long the parts of a Pause took.
+type Timings struct {
+	Lock  time.Duration // the attempt that got every lock
+	Rows  time.Duration // Stage; no client waits longer for it
+	Write time.Duration // from Resume to the last commit that clients wait for
+	Held  time.Duration // from the first statement that had to wait to the last commit
+}
+
+// Pause makes clients wait while a group gets another primary: one session per database on every other primary holds its copy
+// of pg_dist_node. Prepare opens them, Hold locks, Stage writes the new address, Resume commits it, Cancel lets go.
+// Nothing is held after Resume or Cancel, whatever they return, nor 2 s after the process vanished. The methods may be called
+// from several goroutines.
+type Pause struct {
+	pool         *citus.Pool
+	term         uint64
+	group        fsm.GroupID
+	opts         Options
+	participants []*participant // by database, then group
+
+	life context.Context //nolint:containedctx // ends with the Pause, not with a call
+	end  context.CancelFunc
+	lost chan struct{}
+
+	Mu      sync.Mutex // one call or ping at a time; guards what follows
+	phase   phase
+	gated   bool
+	warm    map[plan.Endpoint]*metadata.Session
+	ended   []metadata.Blocker
+	since   time.Time // of the successful attempt
+	timings Timings
+}
+
+type phase int
+
+const (
+	prepared phase = iota
+	held
+	over
+)
+
+// participant is a session of the Pause on one node.
+type participant struct {
+	*metadata.Session
+	plan.Endpoint
+	group               fsm.GroupID
+	onlyReferenceTables bool      // as spares says
+	tx                  pgx.Tx    // nil: none open
+	staged              plan.Addr // where the group's row leads in tx; zero: as before
+}
+
+func (s *participant) wrap(err error) error {
+	return fmt.Errorf("database %s of group %d at %s: %w", s.Database, s.group, s.Addr, err)
+}
+
+// Prepare opens the sessions of a Pause and ends those of leaders of lower terms. It locks nothing. wants are all databases;
+// the group's own primary is left out, as its clients are disconnected anyway, and so are groups without a primary and databases
+// that are not set up yet. A primary that does not answer is an error. The rows should be in order (Check), and a round of
+// Reconcile of this term have met the coordinator.
+func Prepare(p *citus.Pool, ctx context.Context, term uint64, wants []plan.Wanted, group fsm.GroupID, opts Options) (*Pause, error) {
+	if opts.Mode == "" {
+		opts.Mode = ModeFull
+	}
+	if opts.Mode != ModeFull && opts.Mode != ModeGroup {
+		return nil, fmt.Errorf("prepare pause: unknown mode %q", opts.Mode)
+	}
+	if opts.LockTimeout <= 0 {
+		opts.LockTimeout = defaultLockTimeout
+	}
+	h := &Pause{pool: p, term: term, group: group, opts: opts, lost: make(chan struct{}), warm: map[plan.Endpoint]*metadata.Session{}}
+	h.life, h.end = context.WithCancel(context.WithoutCancel(ctx))
+	for _, w := range wants {
+		for g, at := range w.PrimaryEndpoints() {
+			if g != group {
+				h.participants = append(h.participants, &participant{Endpoint: at, group: g})
+			}
+		}
+	}
+	slices.SortFunc(h.participants, func(a, b *participant) int {
+		if c := strings.Compare(a.Database, b.Database); c != 0 {
+			return c
+		}
+		return int(a.group) - int(b.group)
+	})
+	err := TakeOver(p, ctx, term, wants, group)
+	if err == nil {
+		err = errors.Join(h.each(func(s *participant) error { return h.open(ctx, s) })...)
+	}
+	if err != nil {
+		h.Cancel()
+		return nil, fmt.Errorf("prepare pause of group %d: %w", group, err)
+	}
+	h.participants = slices.DeleteFunc(h.participants, func(s *participant) bool { return s.Session == nil })
+	if h.opts.Mode == ModeFull && !slices.ContainsFunc(h.participants, func(s *participant) bool { return !s.onlyReferenceTables }) {
+		h.opts.Mode = ModeGroup
+	}
+	return h, nil
+}
+
+// TakeOver ends what leaders of lower terms hold on all primaries but one group's, pauses of theirs above all. It asks from
+// database postgres: in the others the first statement of a session waits for the session that has locked the rows.
+func TakeOver(p *citus.Pool, ctx context.Context, term uint64, wants []plan.Wanted, but fsm.GroupID) error {
+	at := map[plan.Addr]fsm.GroupID{}
+	for _, w := range wants {
+		for g, place := range w.PrimaryEndpoints() {
+			if g != but {
+				at[place.Addr] = g
+			}
+		}
+	}
+	var mu sync.Mutex
+	var wg sync.WaitGroup
+	var errs []error
+	for addr, g := range at {
+		wg.Go(func() {
+			if err := endOlderSessionsAt(p, ctx, term, addr); err != nil {
+				mu.Lock()
+				errs = append(errs, fmt.Errorf("group %d at %s: %w", g, addr, err))
+				mu.Unlock()
+			}
+		})
+	}
+	wg.Wait()
+	return errors.Join(errs...)
+}
+
+func endOlderSessionsAt(p *citus.Pool, ctx context.Context, term uint64, addr plan.Addr) error {
+	ctx, cancel := context.WithTimeout(ctx, p.Dialer.Scale(2*metadata.ConnectTimeout))
+	defer cancel()
+	c, err := p.Dialer.Dial(ctx, term, addr, "postgres", metadata.CancelGrace)
+	if err != nil {
+		return err
+	}
+	defer metadata.CloseConn(c)
+	_, err = metadata.EndOlderSessions(ctx, c, term)
+	return err
+}
+
+// open connects a seat. It stays without a session where there is nothing to pause.
+func (h *Pause) open(ctx context.Context, s *participant) error {
+	ctx, cancel := context.WithTimeout(ctx, h.pool.Dialer.Scale(2*metadata.ConnectTimeout))
+	defer cancel()
+	c, err := h.dial(ctx, s.Endpoint)
+	const noDatabase = "3D000"
+	if metadata.SQLState(err) == noDatabase {
+		return nil
+	}
+	if err != nil {
+		return err
+	}
+	s.Session = c
+	const look = `SELECT to_regclass('pg_catalog.pg_dist_node') IS NOT NULL AND to_regclass('matriarch.conductor') IS NOT NULL,
+		to_regproc('pg_catalog.citus_pause_node_within_txn') IS NOT NULL`
+	var ready, canGroup bool
+	if err := c.QueryRow(ctx, look).Scan(&ready, &canGroup); err != nil {
+		return fmt.Errorf("look for the extension: %w", err)
+	}
+	if !ready {
+		metadata.CloseConn(c.Conn)
+		s.Session = nil
+		return nil
+	}
+	if h.opts.Mode == ModeGroup && !canGroup {
+		return errors.New("pause mode \"group\" needs Citus 12.1: choose \"full\"")
+	}
+	if canGroup {
+		if s.onlyReferenceTables, err = hasOnlyReferenceTables(ctx, c, h.group); err != nil {
+			return err
+		}
+	}
+	_, err = h.pool.Dialer.ObserveSession(ctx, c) // what it loads need not be loaded while clients wait
+	return err
+}
+
+func (h *Pause) dial(ctx context.Context, at plan.Endpoint) (*metadata.Session, error) {
+	c, err := h.pool.Dialer.Dial(ctx, h.term, at.Addr, at.Database, metadata.CancelGrace)
+	if err != nil {
+		return nil, err
+	}
+	return &metadata.Session{Conn: c, Term: h.term, Fresh: true}, nil
+}
+
+// Warm opens sessions with the server that is to be the new primary, so that Resume need not. A coordinator to be is asked
+// nothing: its first statement must be Resume's. Without Warm, or if its sessions break, Resume connects by itself.
+func (h *Pause) Warm(ctx context.Context, addr plan.Addr) error {
+	var mu sync.Mutex
+	var wg sync.WaitGroup
+	var errs []error
+	found := map[plan.Endpoint]*metadata.Session{}
+	for _, database := range h.databases() {
+		wg.Go(func() {
+			at := plan.Endpoint{Addr: addr, Database: database}
+			s, err := h.dial(ctx, at)
+			if err == nil && h.group != 0 {
+				_, err = metadata.Observe(ctx, s)
+			}
+			mu.Lock()
+			defer mu.Unlock()
+			if s != nil {
+				found[at] = s
+			}
+			if err != nil {
+				errs = append(errs, err)
+			}
+		})
+	}
+	wg.Wait()
+	h.Mu.Lock()
+	defer h.Mu.Unlock()
+	for at, s := range found {
+		if h.phase == over || h.warm[at] != nil {
+			metadata.CloseConn(s.Conn)
+			continue
+		}
+		h.warm[at] = s
+	}
+	return errors.Join(errs...)
+}
+
+func (h *Pause) databases() []string {
+	var out []string
+	for _, s := range h.participants {
+		out = append(out, s.Database)
+	}
+	return slices.Compact(out)
+}
+
+// Lost is closed when a session was lost while the Pause was held: by then all others have let go.
+func (h *Pause) Lost() <-chan struct{} { return h.lost }
+
+// Ended lists the transactions that Force has ended.
+func (h *Pause) Ended() []metadata.Blocker {
+	h.Mu.Lock()
+	defer h.Mu.Unlock()
+	return slices.Clone(h.ended)
+}
+
+// Cancel lets go everywhere and ends the sessions; a Hold or Resume under way fails. It takes about a second at most, may be
+// repeated, and has nothing to do after Resume.
+func (h *Pause) Cancel() {
+	h.end()
+	h.Mu.Lock()
+	defer h.Mu.Unlock()
+	h.release()
+}
+
+// withLifetime ends a call's context with the Pause.
+func (h *Pause) withLifetime(ctx context.Context) (context.Context, context.CancelFunc) {
+	ctx, cancel := context.WithCancel(ctx)
+	stop := context.AfterFunc(h.life, cancel)
+	return ctx, func() {
+		stop()
+		cancel()
+	}
+}
+
+// each runs f on all seats at once and returns what failed.
+func (h *Pause) each(f func(*participant) error) []error {
+	var mu sync.Mutex
+	var wg sync.WaitGroup
+	var errs []error
+	for _, s := range h.participants {
+		wg.Go(func() {
+			if err := f(s); err != nil {
+				mu.Lock()
+				errs = append(errs, s.wrap(err))
+				mu.Unlock()
+			}
+		})
+	}
+	wg.Wait()
+	return errs
+}
+
+// release rolls back what is open and ends all sessions. The caller holds the mutex.
+func (h *Pause) release() {
+	if h.phase == over {
+		return
+	}
+	h.phase = over
+	h.end()
+	h.each(func(s *participant) error {
+		if s.Session == nil {
+			return nil
+		}
+		_ = s.rollback(h.life, h.pool.Dialer.Scale(metadata.CancelGrace))
+		metadata.CloseConn(s.Conn)
+		return nil
+	})
+	for _, s := range h.warm {
+		metadata.CloseConn(s.Conn)
+	}
+	if h.gated {
+		h.pool.Gate.EndPause()
+	}
+}
+
+// rollback takes back the open transaction. The caller's context may have ended.
+func (s *participant) rollback(ctx context.Context, grace time.Duration) error {
+	if s.tx == nil {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), grace)
+	defer cancel()
+	err := s.tx.Rollback(ctx)
+	s.tx = nil
+	if errors.Is(err, pgx.ErrTxClosed) {
+		return nil
+	}
+	return err
+}
+
+// keepAlive shows the servers that their client is still there, until the Pause is over.
+func (h *Pause) keepAlive() {
+	tick := time.NewTicker(pingEvery)
+	defer tick.Stop()
+	for {
+		select {
+		case <-h.life.Done():
+			return
+		case <-tick.C:
+		}
+		if !h.ping() {
+			return
+		}
+	}
+}
+
+// ping reports whether all sessions are still there. One that is not costs all others their locks.
+func (h *Pause) ping() bool {
+	h.Mu.Lock()
+	defer h.Mu.Unlock()
+	if h.phase != held {
+		return false
+	}
+	ctx, cancel := context.WithTimeout(h.life, h.pool.Dialer.Scale(pingTimeout))
+	defer cancel()
+	errs := h.each(func(s *participant) error { return s.Ping(ctx) })
+	switch {
+	case h.life.Err() != nil:
+		return false
+	case len(errs) > 0:
+		h.release()
+		close(h.lost)
+		return false
+	}
+	return true
+}

@@ -1,0 +1,163 @@
+package pause
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+
+	"matriarch/citus/metadata"
+	"matriarch/citus/plan"
+	"matriarch/fsm"
+)
+
+const (
+	stageLimit  = time.Second // well within idleSessionTimeout: no session is pinged meanwhile
+	resumeWrite = 4 * time.Second
+)
+
+// Stage writes the address of the primary to be into every locked copy, so that Resume has only to commit. Call it while the old primary stops.
+// A copy that fails stays locked and as it was: Resume writes it.
+func (h *Pause) Stage(wants []plan.Wanted, next plan.Addr) error {
+	h.Mu.Lock()
+	defer h.Mu.Unlock()
+	if h.phase != held {
+		return ErrNotHeld
+	}
+	ctx, cancel := context.WithTimeout(h.life, h.pool.Dialer.Scale(stageLimit))
+	defer cancel()
+	defer func(start time.Time) { h.timings.Rows = time.Since(start) }(time.Now())
+	return errors.Join(h.each(func(s *participant) error {
+		w := wantOf(wants, s.Database)
+		w.Primaries = maps.Clone(w.Primaries)
+		w.Primaries[h.group] = plan.Primary{Addr: next}
+		if _, err := s.tx.Exec(ctx, "SAVEPOINT stage"); err != nil {
+			return err
+		}
+		steps, err := h.planAddressSteps(ctx, s.tx, w, s.group)
+		if err == nil {
+			err = metadata.Apply(ctx, s.tx, false, plan.AsRowUpdates(steps)...)
+		}
+		if err != nil {
+			back, cancel := context.WithTimeout(h.life, h.pool.Dialer.Scale(metadata.CancelGrace))
+			defer cancel()
+			_, undo := s.tx.Exec(back, "ROLLBACK TO SAVEPOINT stage")
+			return errors.Join(err, undo)
+		}
+		s.staged = next
+		return nil
+	})...)
+}
+
+// wantOf is what a Pause writes in one database.
+func wantOf(wants []plan.Wanted, database string) plan.Wanted {
+	for _, w := range wants {
+		if w.Database == database {
+			w.Secondaries = nil // their rows swap addresses with the primaries'; more is for Reconcile
+			return w
+		}
+	}
+	return plan.Wanted{Database: database, Primaries: map[fsm.GroupID]plan.Primary{}}
+}
+
+// Resume writes the new primary's address, which wants name, into every copy that lacks it, and lets clients go on. A node that cannot be
+// written to holds up no other: its rows are named in the error and left to the next round of Reconcile. There is no way back:
+// the new primary is the primary, so rows written elsewhere stay, even if the coordinator's could not be. In wants the databases
+// of the Pause must be among; ErrNotHeld means that clients went on before, with the old rows.
+func (h *Pause) Resume(ctx context.Context, wants []plan.Wanted) (Timings, error) {
+	h.Mu.Lock()
+	defer h.Mu.Unlock()
+	if h.phase != held {
+		return h.timings, fmt.Errorf("resume group %d: %w", h.group, ErrNotHeld)
+	}
+	ctx, cancel := h.withLifetime(ctx)
+	defer cancel()
+	defer h.release()
+	ctx, stop := context.WithTimeout(ctx, h.pool.Dialer.Scale(resumeWrite))
+	defer stop()
+	start := time.Now()
+	var wg sync.WaitGroup
+	own := make([]error, len(wants))
+	for i, w := range wants {
+		wg.Go(func() {
+			if err := h.updateNewPrimary(ctx, wantOf(wants, w.Database)); err != nil {
+				own[i] = fmt.Errorf("new primary, database %s: %w", w.Database, err)
+			}
+		})
+	}
+	errs := h.each(func(s *participant) error { return h.finish(ctx, s, wantOf(wants, s.Database)) })
+	h.timings.Write, h.timings.Held = time.Since(start), time.Since(h.since)
+	wg.Wait()
+	if err := errors.Join(append(errs, own...)...); err != nil {
+		return h.timings, fmt.Errorf("resume group %d: %w", h.group, err)
+	}
+	return h.timings, nil
+}
+
+// planAddressSteps reads one copy and finds the changes of address that lead it to the new primary.
+func (h *Pause) planAddressSteps(ctx context.Context, q metadata.Querier, w plan.Wanted, on fsm.GroupID) ([]plan.Step, error) {
+	a, err := metadata.Observe(ctx, q)
+	if err != nil {
+		return nil, err
+	}
+	steps := plan.AddressSteps(plan.Diff(w, map[fsm.GroupID]plan.Actual{on: a}))
+	row, ok := a.PrimaryRow(h.group)
+	for _, step := range plan.AsRowUpdates(slices.Clone(steps)) {
+		if u, _ := step.(plan.UpdateRow); u.NodeID == row.NodeID {
+			row.Addr = u.To
+		}
+	}
+	if want := w.Primaries[h.group].Addr; ok && row.Addr != want {
+		return nil, fmt.Errorf("row %d stays at %s, wanted %s", row.NodeID, row.Addr, want)
+	}
+	return steps, nil
+}
+
+// finish ends the transaction of the pause on one node.
+func (h *Pause) finish(ctx context.Context, s *participant, w plan.Wanted) error {
+	if s.staged.IsZero() || s.staged != w.Primaries[h.group].Addr {
+		steps, err := h.planAddressSteps(ctx, s.tx, w, s.group)
+		if err == nil {
+			err = metadata.Apply(ctx, s.tx, h.opts.Mode != ModeFull, steps...)
+		}
+		if err != nil {
+			return errors.Join(err, s.rollback(ctx, metadata.CancelGrace))
+		}
+	}
+	err := s.tx.Commit(ctx)
+	s.tx = nil
+	if err != nil {
+		return fmt.Errorf("commit: %w", err)
+	}
+	return nil
+}
+
+// updateNewPrimary puts the new primary's own copy right. For a coordinator that must be the first statement.
+func (h *Pause) updateNewPrimary(ctx context.Context, w plan.Wanted) (err error) {
+	at, ok := w.PrimaryEndpoints()[h.group]
+	if !ok {
+		return nil
+	}
+	s := h.warm[at]
+	if s == nil || s.Ping(ctx) != nil { // it may not have survived the promotion; an empty query wakes no daemon
+		if s, err = h.dial(ctx, at); err != nil {
+			return err
+		}
+		defer metadata.CloseConn(s.Conn)
+	}
+	if h.group == 0 {
+		if _, err := h.pool.Dialer.CorrectCoordinator(ctx, s, w, nil); err != nil {
+			return err
+		}
+	}
+	steps, err := h.planAddressSteps(ctx, s, w, h.group)
+	if err != nil || len(steps) == 0 {
+		return err
+	}
+	return h.pool.Dialer.Write(ctx, s, false, func(tx pgx.Tx) error { return metadata.Apply(ctx, tx, true, steps...) })
+}

@@ -1,0 +1,329 @@
+package plan
+
+import (
+	"fmt"
+	"maps"
+	"regexp"
+	"slices"
+	"strings"
+
+	"matriarch/fsm"
+)
+
+// Diff returns the steps from what was observed to what is wanted, in the order in which they should run. actual holds the
+// groups whose primaries answered; the rest is left for another round.
+func Diff(want Wanted, actual map[fsm.GroupID]Actual) []Step {
+	d := differ{want: want, actual: actual}
+	for _, g := range want.Groups() {
+		if a, ok := actual[g]; ok && !a.InRecovery && !a.Dropped && (a.Missing || a.Extension == "" || !a.Ready) {
+			d.add(CreateExtension{Group: g})
+		}
+	}
+	d.diffCoordinator()
+	for _, g := range want.Groups() {
+		if g != 0 {
+			d.diffWorkerCopy(g)
+		}
+	}
+	for _, g := range want.Groups() {
+		d.diffPoolInfo(g)
+	}
+	d.diffMembers()
+	if want.Recover {
+		for _, g := range want.Groups() {
+			d.addRecovery(g)
+		}
+	}
+	return d.steps
+}
+
+// Problems names what Diff cannot put right: it needs an operator.
+func Problems(want Wanted, actual map[fsm.GroupID]Actual) []string {
+	var out []string
+	for _, g := range want.Groups() {
+		a, ok := actual[g]
+		if p := want.Primaries[g]; ok && IsWrongServer(p, a) {
+			out = append(out, fmt.Sprintf("server of group %d at %s is not the wanted primary (in recovery %v, timeline %d, wanted %d)",
+				g, p.Addr, a.InRecovery, a.Timeline, p.Timeline))
+			continue
+		}
+		if a.Dropped {
+			out = append(out, fmt.Sprintf("group %d at %s has no database %s any more: it was dropped, and Matriarch creates a database only once; create it there yourself, "+
+				"or take it off the list: 'matriarch config set databases=...'", g, want.Primaries[g].Addr, want.Database))
+			continue
+		}
+		if ok && a.LocalGroup != 0 && a.LocalGroup != g {
+			out = append(out, fmt.Sprintf("server of group %d calls itself group %d: it was registered elsewhere before", g, a.LocalGroup))
+		}
+		if row, has := actual[0].PrimaryRow(g); ok && has && g != 0 && row.HasMetadata && a.LocalGroup == 0 && a.Extension != "" {
+			// An activation by hand would restart the worker's sequences at values that it has used.
+			out = append(out, fmt.Sprintf("server of group %d is registered but holds no metadata: restore it, or "+
+				"have Matriarch activate it by running UPDATE pg_dist_node SET isactive = false WHERE nodeid = %d "+
+				"on the coordinator", g, row.NodeID))
+		}
+	}
+	for _, r := range actual[0].Rows {
+		if problem := describeForeignRow(want, r); problem != "" {
+			out = append(out, problem)
+		}
+	}
+	return out
+}
+
+// Waits says what keeps the metadata from being in sync though there is nothing that could be put right just now.
+func Waits(want Wanted, actual map[fsm.GroupID]Actual) []string {
+	c, answers := actual[0]
+	switch {
+	case want.Primaries[0].Addr.IsZero():
+		return []string{"the coordinator has no primary, so its rows cannot be compared"}
+	case !answers || c.Missing || c.Extension == "": // that is said elsewhere
+		return nil
+	}
+	var away []string
+	out := describeAwaitedGroups(want, c)
+	for _, g := range want.Groups() {
+		if row, has := c.PrimaryRow(g); has && row.HasMetadata && want.Primaries[g].Addr.IsZero() {
+			away = append(away, fmt.Sprint(g))
+		}
+	}
+	for _, g := range want.Groups() {
+		row, has := c.PrimaryRow(g)
+		switch {
+		case want.IsRetired(g) || want.Primaries[g].Addr.IsZero():
+		case !has && len(away) > 0:
+			out = append(out, fmt.Sprintf("group %d has no row: Citus adds one only when each group that is registered has a primary, and group %s has none", g, strings.Join(away, ", ")))
+		case !has:
+			out = append(out, fmt.Sprintf("group %d has no row yet: Citus adds one as soon as all others answer and are in sync", g))
+		case !row.Synced:
+			out = append(out, fmt.Sprintf("Citus has not synced the metadata of group %d yet", g))
+		}
+	}
+	return out
+}
+
+// describeAwaitedGroups names the workers that have a row and are not members yet.
+func describeAwaitedGroups(want Wanted, coordinator Actual) (out []string) {
+	for _, g := range want.Origin.Awaited {
+		if row, has := coordinator.PrimaryRow(g); has {
+			out = append(out, fmt.Sprintf("group %d (%s) is not managed yet: run %s, and start matriarch there", g, row.Addr, want.Origin.HowToJoin(g)))
+		}
+	}
+	return out
+}
+
+// IsWrongServer reports whether a server is not the primary that was meant.
+func IsWrongServer(p Primary, a Actual) bool {
+	return a.InRecovery || (p.Timeline != 0 && !a.Missing && a.Timeline != p.Timeline)
+}
+
+type differ struct {
+	want     Wanted
+	actual   map[fsm.GroupID]Actual
+	steps    []Step
+	final    []Row // the coordinator's rows after its steps; nil while it is not known
+	changed  bool  // the coordinator's rows change
+	inactive []Row // rows of worker primaries that Citus passes over
+}
+
+func (d *differ) add(s Step) { d.steps = append(d.steps, s) }
+
+// usable returns what a group's primary shows if its metadata may be worked on.
+func (d *differ) usable(g fsm.GroupID) (Actual, bool) {
+	a, ok := d.actual[g]
+	p := d.want.Primaries[g]
+	return a, ok && !p.Addr.IsZero() && !a.Missing && a.Extension != "" && a.Ready && !IsWrongServer(p, a)
+}
+
+// primaryTargets gives the row of each group's primary the wanted address. An address wanted twice goes to the lower group.
+func (d *differ) primaryTargets(rows []Row) map[int]Addr {
+	t := map[int]Addr{}
+	given := map[Addr]bool{}
+	for _, g := range d.want.Groups() {
+		p := d.want.Primaries[g]
+		r, ok := Actual{Rows: rows}.PrimaryRow(g)
+		if ok && !p.Addr.IsZero() && !given[p.Addr] {
+			t[r.NodeID], given[p.Addr] = p.Addr, true
+		}
+	}
+	return t
+}
+
+// diffWorkerCopy makes a worker's copy equal to the coordinator's rows, or, while the coordinator is away, to the wanted addresses.
+func (d *differ) diffWorkerCopy(g fsm.GroupID) {
+	w, ok := d.usable(g)
+	if !ok || w.LocalGroup != g || len(w.Rows) == 0 {
+		return
+	}
+	if d.final == nil {
+		for _, m := range orderMoves(w.Rows, d.primaryTargets(w.Rows)) {
+			d.add(UpdateRow{Node: g, NodeID: m.id, From: m.from, To: m.to})
+		}
+		return
+	}
+	own := slices.ContainsFunc(d.final, func(r Row) bool { return r.Group == g && r.IsPrimary() && r.HasMetadata })
+	if !own {
+		return
+	}
+	target := map[int]Addr{}
+	var kept []Row
+	for _, r := range w.Rows {
+		i := slices.IndexFunc(d.final, func(f Row) bool { return d.isSameRow(f, r) })
+		if i < 0 {
+			d.add(DropRow{Node: g, Row: r})
+			continue
+		}
+		kept = append(kept, r)
+		target[r.NodeID] = d.final[i].Addr
+	}
+	for _, m := range orderMoves(kept, target) {
+		d.add(UpdateRow{Node: g, NodeID: m.id, From: m.from, To: m.to})
+	}
+	for _, f := range d.final {
+		if _, has := target[f.NodeID]; !has && !f.Clone {
+			d.add(CopyRow{Node: g, Row: f})
+		}
+	}
+}
+
+// isSameRow reports whether a copy's row is the coordinator's, whatever its address. Which nodes take shards is the operator's, and
+// whether an inactive one is active will be told everywhere when Citus activates it.
+func (d *differ) isSameRow(f, r Row) bool {
+	r.Addr, r.Synced, r.TakesShards = f.Addr, f.Synced, f.TakesShards
+	if d.isInactive(f) {
+		r.Active, r.HasMetadata = f.Active, f.HasMetadata
+	}
+	return f == r || f.Clone && f.NodeID == r.NodeID
+}
+
+func (d *differ) isInactive(r Row) bool {
+	return slices.ContainsFunc(d.inactive, func(i Row) bool { return i.NodeID == r.NodeID })
+}
+
+// diffPoolInfo gives every row of a node its entry in pg_dist_poolinfo, which nobody carries from node to node. An entry names the
+// port only, so it stays right when the row gets another address.
+func (d *differ) diffPoolInfo(g fsm.GroupID) {
+	a, ok := d.usable(g)
+	if !ok || a.LocalGroup != g || len(a.Rows) == 0 {
+		return
+	}
+	rows := a.Rows
+	if d.final != nil {
+		rows = d.final
+	}
+	wanted := map[int]string{}
+	if d.want.PoolPort != 0 {
+		for _, r := range rows {
+			wanted[r.NodeID] = PoolInfo(d.want.PoolPort)
+		}
+	}
+	for _, id := range slices.Sorted(maps.Keys(a.Pool)) {
+		if _, keep := wanted[id]; !keep && isManagedPoolInfo(a.Pool[id]) {
+			d.add(DropPool{Node: g, NodeID: id})
+		}
+	}
+	for _, id := range slices.Sorted(maps.Keys(wanted)) {
+		if a.Pool[id] != wanted[id] {
+			d.add(SetPool{Node: g, NodeID: id, Info: wanted[id]})
+		}
+	}
+}
+
+// PoolInfo quotes the port, as nobody else would: the rows to take away later are known by it.
+func PoolInfo(port int) string { return fmt.Sprintf("port='%d'", port) }
+
+var managedPoolInfo = regexp.MustCompile(`^port='\d+'$`)
+
+func isManagedPoolInfo(info string) bool { return managedPoolInfo.MatchString(info) }
+
+// diffMembers adds and removes rows, for which Citus needs every metadata node reachable and in sync. What comes is added before
+// what has to go is removed: a group keeps a standby to read from.
+func (d *differ) diffMembers() {
+	if d.final == nil || d.changed || !d.allCopiesInSync() {
+		return
+	}
+	c := Actual{Rows: d.final}
+	if _, ok := c.PrimaryRow(0); !ok && d.isFree(d.want.Primaries[0].Addr) {
+		d.add(SetCoordinatorHost{Addr: d.want.Primaries[0].Addr})
+	}
+	if next, highest := d.actual[0].NextGroup, slices.Max(d.want.Groups()); next != 0 && next <= highest {
+		d.add(AdvanceGroupSequence{Highest: highest})
+	}
+	for _, r := range d.inactive {
+		if _, ok := d.usable(r.Group); ok {
+			d.add(ActivateNode{Row: r})
+		}
+	}
+	for _, g := range d.want.Groups() {
+		if _, has := c.PrimaryRow(g); has || g == 0 || d.want.IsRetired(g) {
+			continue
+		}
+		if a, ok := d.usable(g); ok && (a.LocalGroup == 0 || a.LocalGroup == g) && d.isFree(d.want.Primaries[g].Addr) {
+			d.add(AddNode{Group: g, Addr: d.want.Primaries[g].Addr})
+		}
+	}
+	d.addSecondaries()
+	for _, r := range slices.Backward(d.final) {
+		if !r.IsPrimary() && (d.want.IsRetired(r.Group) || d.isSurplus(r)) {
+			d.add(RemoveNode{Row: r})
+		}
+	}
+	for _, r := range slices.Backward(d.final) {
+		if r.IsPrimary() && d.want.IsRetired(r.Group) {
+			d.add(RemoveNode{Row: r})
+		}
+	}
+}
+
+// isFree reports whether there is an address that no row has.
+func (d *differ) isFree(a Addr) bool {
+	_, taken := Actual{Rows: d.final}.RowAt(a)
+	return !taken && !a.IsZero()
+}
+
+// allCopiesInSync reports whether every metadata worker answers and has what the coordinator has.
+func (d *differ) allCopiesInSync() bool {
+	for _, r := range d.final {
+		if r.Group == 0 || !r.IsPrimary() || !r.HasMetadata || d.isInactive(r) {
+			continue
+		}
+		if d.want.IsRetired(r.Group) && r.Synced {
+			continue
+		}
+		if _, ok := d.usable(r.Group); !ok || !r.Synced {
+			return false
+		}
+	}
+	return !slices.ContainsFunc(d.steps, func(s Step) bool {
+		switch s.(type) {
+		case UpdateRow, CopyRow, DropRow:
+			return true
+		default:
+			return false
+		}
+	})
+}
+
+// addRecovery is due on a node whose rows are right, for those groups whose rows lead to primaries that were seen to be ones in this round.
+func (d *differ) addRecovery(g fsm.GroupID) {
+	a, ok := d.usable(g)
+	if !ok || a.LocalGroup != g || !slices.Contains(VerifiedGroups(d.want, a.Rows, d.actual), g) {
+		return
+	}
+	for _, s := range d.steps {
+		switch s.(type) {
+		case CreateExtension, UpdateNode, UpdateRow, FixRow, CopyRow, DropRow:
+			if s.On() == g {
+				return
+			}
+		}
+	}
+	d.add(RecoverPrepared{Node: g})
+}
+
+// VerifiedGroups lists the groups whose row leads to the wanted primary, which was observed out of recovery on the timeline that its promotion made.
+func VerifiedGroups(want Wanted, rows []Row, actual map[fsm.GroupID]Actual) []fsm.GroupID {
+	return slices.DeleteFunc(want.Groups(), func(g fsm.GroupID) bool {
+		r, has := Actual{Rows: rows}.PrimaryRow(g)
+		return !has || r.Addr != want.Primaries[g].Addr || !want.IsVerifiedPrimary(g, actual[g])
+	})
+}

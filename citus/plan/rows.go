@@ -1,0 +1,67 @@
+package plan
+
+import (
+	"slices"
+
+	"matriarch/fsm"
+)
+
+// Row is one row of pg_dist_node.
+type Row struct {
+	NodeID      int
+	Group       fsm.GroupID
+	Addr        Addr
+	Rack        string
+	Role        string // primary, secondary, unavailable
+	Cluster     string
+	Active      bool
+	HasMetadata bool
+	Synced      bool // as the coordinator sees it; meaningless in a worker's copy
+	TakesShards bool
+	Clone       bool // made by citus_add_clone_node: the operator's own
+}
+
+func (r Row) IsPrimary() bool { return r.Role == RolePrimary }
+
+func (r Row) isSecondary() bool { return r.Role == RoleSecondary && !r.Clone }
+
+const (
+	RolePrimary    = "primary"
+	RoleSecondary  = "secondary"
+	DefaultCluster = "default"
+)
+
+// Actual is what one primary shows of itself and of its copy of the metadata.
+type Actual struct {
+	Missing      bool   // the database does not exist
+	Dropped      bool   // it did once
+	Extension    string // version; empty: not created
+	Ready        bool   // the tables of schema matriarch are there, and what a Pool wants its links to find
+	InRecovery   bool
+	Timeline     fsm.Timeline // 0 in recovery
+	LocalGroup   fsm.GroupID
+	NextGroup    fsm.GroupID    // the next value of pg_dist_groupid_seq; 0: not known
+	Rows         []Row          // by nodeid
+	Pool         map[int]string // pg_dist_poolinfo, by nodeid
+	Prepared     []Prepared     // the oldest prepared transactions of the whole server
+	AuthinfoHash string         // hash of what the superuser's links find in pg_dist_authinfo; empty: nothing
+}
+
+// RowAt finds the row with an address.
+func (a Actual) RowAt(at Addr) (Row, bool) {
+	i := slices.IndexFunc(a.Rows, func(r Row) bool { return r.Addr == at })
+	if i < 0 {
+		return Row{}, false
+	}
+	return a.Rows[i], true
+}
+
+// PrimaryRow finds the row of a group's primary.
+func (a Actual) PrimaryRow(g fsm.GroupID) (Row, bool) {
+	for _, r := range a.Rows {
+		if r.Group == g && r.IsPrimary() {
+			return r, true
+		}
+	}
+	return Row{}, false
+}

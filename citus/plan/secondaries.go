@@ -1,0 +1,151 @@
+package plan
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"matriarch/fsm"
+)
+
+// Availability says how much a standby deserves its row.
+type Availability int
+
+// The standings, best first.
+const (
+	Serving     Availability = iota // gets a row
+	Uncertain                       // keeps the row it has
+	Unavailable                     // loses its row when it stays away
+)
+
+// Secondary is one standby of a group.
+type Secondary struct {
+	Addr         Addr
+	NodeCluster  string // sessions choose one by citus.cluster_name
+	Availability Availability
+}
+
+// clusterTag is the user tag that puts a standby into another node cluster.
+const clusterTag = "nodecluster"
+
+// maxReportSkew is how far apart two reports can be because positions travel seldom. A standby that was silent for longer has
+// stopped moving.
+const maxReportSkew = 15 * time.Second
+
+// listSecondaries lists the members of a group that may be read from, by address.
+func listSecondaries(s *fsm.State, g fsm.Group, primary fsm.Node) ([]Secondary, error) {
+	out := []Secondary{}
+	var lagging []int
+	serving := false
+	for _, n := range s.Members(g.ID) {
+		if n.ID == primary.ID || n.Tags.NoLoadBalance || n.Report.Delay != "" {
+			continue
+		}
+		addr, err := ParseAddr(n.Postgres)
+		if err != nil {
+			return nil, fmt.Errorf("address of node %s: %w", n.Name, err)
+		}
+		x := Secondary{Addr: addr, NodeCluster: DefaultCluster, Availability: Unavailable}
+		if c := n.Tags.User[clusterTag]; c != "" {
+			x.NodeCluster = c
+		}
+		if n.Report.StreamsIn(g.Epoch) {
+			x.Availability = availabilityByLag(primary.Report, n.Report, s.Cluster.Settings.CitusSecondaryLag)
+			if x.Availability == Unavailable {
+				lagging = append(lagging, len(out))
+			}
+		}
+		serving = serving || x.Availability == Serving
+		out = append(out, x)
+	}
+	if !serving { // a late answer is better than an error
+		for _, i := range lagging {
+			out[i].Availability = Uncertain
+		}
+	}
+	slices.SortFunc(out, func(a, b Secondary) int { return strings.Compare(a.Addr.String(), b.Addr.String()) })
+	return out, nil
+}
+
+// availabilityByLag judges a streaming standby by its lag. The positions are of different moments: that of an older report proves no lag.
+func availabilityByLag(primary, standby fsm.Report, limit int64) Availability {
+	early := primary.At.Sub(standby.At)
+	switch {
+	case int64(primary.Replay)-int64(standby.Replay) <= limit:
+		return Serving
+	case early > 0 && early <= maxReportSkew:
+		return Uncertain
+	}
+	return Unavailable
+}
+
+// graceTime is how long a standby may be away before it loses its row: a restart is no reason.
+const graceTime = 10 * time.Second
+
+// Absences records, by database, since when each registered standby has been unavailable.
+type Absences map[string]map[Addr]time.Time
+
+// ApplyGrace returns want, changed so that a registered standby keeps its row during its first ten seconds of absence.
+// rows are the coordinator's. It updates the record unless want.Secondaries is nil.
+func (a Absences) ApplyGrace(want Wanted, rows []Row, now time.Time) Wanted {
+	if want.Secondaries == nil {
+		return want
+	}
+	has := map[Addr]bool{}
+	for _, r := range rows {
+		has[r.Addr] = true
+	}
+	before, away := a[want.Database], map[Addr]time.Time{}
+	held := maps.Clone(want.Secondaries)
+	for g, list := range held {
+		held[g] = slices.Clone(list)
+		for i, s := range list {
+			since, known := before[s.Addr]
+			switch {
+			case !has[s.Addr] || s.Availability == Serving:
+				continue
+			case s.Availability == Uncertain:
+				if known {
+					away[s.Addr] = since
+				}
+				continue
+			case !known:
+				since = now
+			}
+			away[s.Addr] = since
+			if now.Sub(since) < graceTime {
+				held[g][i].Availability = Uncertain
+			}
+		}
+	}
+	a[want.Database] = away
+	want.Secondaries = held
+	return want
+}
+
+// assignSecondaries finds the addresses for the secondary rows of a group: a row stays where a standby deserves it; the others take
+// the addresses of standbys without a row, so that no row has to be added or removed. The rest is left out.
+func assignSecondaries(rows []Row, standbys []Secondary) map[int]Secondary {
+	out := map[int]Secondary{}
+	seated := map[Addr]bool{}
+	var free []Row
+	for _, r := range rows {
+		i := slices.IndexFunc(standbys, func(s Secondary) bool { return s.Addr == r.Addr && s.Availability != Unavailable })
+		if i < 0 {
+			free = append(free, r)
+			continue
+		}
+		out[r.NodeID], seated[r.Addr] = standbys[i], true
+	}
+	for _, s := range standbys {
+		if s.Availability != Serving || seated[s.Addr] || len(free) == 0 {
+			continue
+		}
+		i := max(0, slices.IndexFunc(free, func(r Row) bool { return r.Cluster == s.NodeCluster }))
+		out[free[i].NodeID] = s
+		free = slices.Delete(free, i, i+1)
+	}
+	return out
+}

@@ -1,0 +1,153 @@
+package plan
+
+import (
+	"fmt"
+	"maps"
+	"net"
+	"slices"
+	"strconv"
+
+	"matriarch/fsm"
+)
+
+// Addr is where one PostgreSQL is reached, as the rows of pg_dist_node name it.
+type Addr struct {
+	Host string `json:"host"`
+	Port int    `json:"port"`
+}
+
+// IsZero reports whether there is no address.
+func (a Addr) IsZero() bool { return a == Addr{} }
+
+func (a Addr) String() string {
+	if a.IsZero() {
+		return "none"
+	}
+	return net.JoinHostPort(a.Host, strconv.Itoa(a.Port))
+}
+
+// ParseAddr reads host:port.
+func ParseAddr(s string) (Addr, error) {
+	host, port, err := net.SplitHostPort(s)
+	if err != nil {
+		return Addr{}, fmt.Errorf("parse address %q: want host:port: %w", s, err)
+	}
+	n, err := strconv.ParseUint(port, 10, 16)
+	if err != nil || host == "" {
+		return Addr{}, fmt.Errorf("parse address %q: want host:port with a port from 1 to 65535", s)
+	}
+	return Addr{Host: host, Port: int(n)}, nil
+}
+
+// Primary is the primary of one group.
+type Primary struct {
+	Addr     Addr         // zero: the group has none now, its row stays as it is
+	Timeline fsm.Timeline // made by its promotion; 0: not known yet
+}
+
+// Wanted is what one database's metadata should say.
+type Wanted struct {
+	Database    string
+	Databases   []string                    // all databases of which the metadata is kept
+	Primaries   map[fsm.GroupID]Primary     // every group of the cluster; 0 is the coordinator
+	Secondaries map[fsm.GroupID][]Secondary // nil: no standby is registered
+	Standbys    map[Addr]Member             // all members that hold no lease, registered or not
+	PoolPort    int                         // of the connection pool beside every PostgreSQL; 0: pg_dist_poolinfo has no row of ours
+	Retired     []fsm.GroupID               // groups whose rows have to go, members of Primaries or not
+	Origin      fsm.Origin                  // rows of the groups that it awaits stay as they are
+	Recover     bool                        // prepared transactions are due for recovery; Reconcile sets it from time to time
+}
+
+// WantAll is Want of every configured database.
+func WantAll(s *fsm.State) ([]Wanted, error) {
+	var out []Wanted
+	for _, db := range s.Cluster.Settings.Databases {
+		w, err := Want(s, db)
+		if err != nil {
+			return nil, fmt.Errorf("database %s: %w", db, err)
+		}
+		out = append(out, w)
+	}
+	return out, nil
+}
+
+// Want reads from the replicated state what a database's metadata should say.
+func Want(s *fsm.State, database string) (Wanted, error) {
+	set := s.Cluster.Settings
+	w := Wanted{Database: database, Databases: set.Databases, Primaries: map[fsm.GroupID]Primary{}, PoolPort: set.CitusPoolPort, Origin: s.Cluster.Origin}
+	w.Standbys = standbysByAddr(s)
+	if set.CitusSecondaries {
+		w.Secondaries = map[fsm.GroupID][]Secondary{}
+	}
+	for _, id := range s.GroupIDs() {
+		g := s.Groups[id]
+		if g.Retired {
+			w.Retired = append(w.Retired, id)
+			continue
+		}
+		n, ok := s.Primary(id)
+		if id == 0 && !ok { // its own copy of the rows must be right before clients, or its maintenance daemon, can use it
+			n, ok = s.Promoted(id)
+		}
+		if !ok {
+			if g.SystemID != "" {
+				w.Primaries[id] = Primary{}
+			}
+			continue
+		}
+		addr, err := ParseAddr(n.Postgres)
+		if err != nil {
+			return Wanted{}, fmt.Errorf("address of node %s: %w", n.Name, err)
+		}
+		p := Primary{Addr: addr}
+		if last, ok := g.LastGrant(); ok && last.Epoch == g.Epoch {
+			p.Timeline = last.Timeline
+		}
+		w.Primaries[id] = p
+		if w.Secondaries == nil {
+			continue
+		}
+		if w.Secondaries[id], err = listSecondaries(s, g, n); err != nil {
+			return Wanted{}, err
+		}
+	}
+	return w, nil
+}
+
+// Groups lists the wanted groups in order.
+func (w Wanted) Groups() []fsm.GroupID { return slices.Sorted(maps.Keys(w.Primaries)) }
+
+// RestrictTo is what is wanted of some groups.
+func (w Wanted) RestrictTo(groups []fsm.GroupID) Wanted {
+	all := w.Primaries
+	w.Primaries = map[fsm.GroupID]Primary{}
+	for _, g := range groups {
+		w.Primaries[g] = all[g]
+	}
+	return w
+}
+
+// IsVerifiedPrimary reports whether a server was seen to be the group's primary, out of recovery on the timeline that its promotion made.
+func (w Wanted) IsVerifiedPrimary(g fsm.GroupID, a Actual) bool {
+	p := w.Primaries[g]
+	return !p.Addr.IsZero() && p.Timeline != 0 && !a.InRecovery && a.Timeline == p.Timeline
+}
+
+func (w Wanted) IsRetired(g fsm.GroupID) bool { return slices.Contains(w.Retired, g) }
+
+// Endpoint is where a session leads.
+type Endpoint struct {
+	Addr     Addr
+	Database string
+}
+
+// PrimaryEndpoints lists where sessions are needed: at every primary there is.
+func (w Wanted) PrimaryEndpoints() map[fsm.GroupID]Endpoint {
+	out := map[fsm.GroupID]Endpoint{}
+	for g, p := range w.Primaries {
+		if !p.Addr.IsZero() {
+			out[g] = Endpoint{Addr: p.Addr, Database: w.Database}
+		}
+	}
+	return out
+}

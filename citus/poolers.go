@@ -1,0 +1,65 @@
+package citus
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"sync"
+
+	"github.com/jackc/pgx/v5"
+
+	"matriarch/citus/metadata"
+	"matriarch/citus/plan"
+)
+
+// TryPools connects to the connection pool beside each PostgreSQL, to each database, as Citus does where pg_dist_poolinfo names its port, and sees
+// whether the server behind it is the right one. servers are the addresses of PostgreSQL by cluster_name. The error names what failed, node by node.
+func (p *Admin) TryPools(ctx context.Context, port int, servers map[string]plan.Addr, databases []string) error {
+	var mu sync.Mutex
+	var wg sync.WaitGroup
+	failed := map[string]error{}
+	for name, at := range servers {
+		at.Port = port
+		for _, database := range databases {
+			wg.Go(func() {
+				if err := p.tryPool(ctx, name, at, database); err != nil {
+					mu.Lock()
+					defer mu.Unlock()
+					failed[name] = fmt.Errorf("%s: %w", name, err)
+				}
+			})
+		}
+	}
+	wg.Wait()
+	var errs []error
+	for _, name := range slices.Sorted(maps.Keys(failed)) {
+		errs = append(errs, failed[name])
+	}
+	return errors.Join(errs...)
+}
+
+func (p *Admin) tryPool(ctx context.Context, name string, at plan.Addr, database string) error {
+	ctx, cancel := context.WithTimeout(ctx, p.Dialer.Scale(metadata.ConnectTimeout+metadata.ObserveTimeout))
+	defer cancel()
+	cfg, err := p.Dialer.ConnConfig(at, database)
+	if err != nil {
+		return err
+	}
+	cfg.RuntimeParams = map[string]string{"application_name": "matriarch pool check"} // a pool refuses what Citus does not send
+	cfg.DefaultQueryExecMode = pgx.QueryExecModeSimpleProtocol
+	c, err := pgx.ConnectConfig(ctx, cfg)
+	if err != nil {
+		return err
+	}
+	defer metadata.CloseConn(c)
+	var found string
+	if err := c.QueryRow(ctx, "SELECT current_setting('cluster_name')").Scan(&found); err != nil {
+		return fmt.Errorf("ask %s, database %s: %w", at, database, err)
+	}
+	if found != name {
+		return fmt.Errorf("%s leads to the PostgreSQL of %q, not to that of its own host", at, found)
+	}
+	return nil
+}

@@ -1,0 +1,129 @@
+package citus_test
+
+import (
+	"context"
+	"errors"
+	"syscall"
+	"testing"
+
+	"matriarch/citus"
+	"matriarch/citus/metadata"
+	"matriarch/citus/plan"
+	"matriarch/fsm"
+	"matriarch/test/harness/citustest"
+	"matriarch/test/harness/turn"
+)
+
+// Rows written ahead of a new primary are seen from the moment on in which it opens, or never.
+func TestAhead(t *testing.T) {
+	turn.Take(t, 3, citustest.Changes...)
+	t.Parallel()
+	f := citustest.NewCluster(t, 2)
+	f.Pool.Close()
+	if _, err := f.Round(); err != nil { // a leader that has only looked at the workers so far
+		t.Fatal(err)
+	}
+	want := f.Want()
+	next := plan.Addr{Host: "127.0.0.9", Port: 9}
+	want.Primaries[1] = plan.Primary{Addr: next}
+	others := []*citustest.Server{f.Servers[0], f.Servers[2]}
+	leads := func(s *citustest.Server) (n int) {
+		s.Get(citustest.AppDB, &n, "SELECT count(*) FROM pg_dist_node WHERE groupid = 1 AND nodename = $1 AND nodeport = $2", next.Host, next.Port)
+		return n
+	}
+	for _, c := range []struct {
+		name  string
+		opens bool
+	}{{"it does not open", false}, {"it opens", true}} {
+		metadata.CloseConn(citus.ExistingSession(f.Pool, plan.Endpoint{f.Servers[2].Addr, citustest.AppDB}).Conn) // as a round that was broken off may leave it
+		ctx, cancel := context.WithCancel(t.Context())
+		open, done := make(chan struct{}), make(chan error, 1)
+		go func() { done <- f.Pool.PrewriteAddress(ctx, f.Term, []plan.Wanted{want}, 1, open) }()
+		for _, s := range others {
+			s.Eventually("has the row written", func(ctx context.Context) bool {
+				var held bool
+				const waits = `SELECT EXISTS (SELECT FROM pg_locks JOIN pg_stat_activity USING (pid) WHERE relation = 'pg_dist_node'::regclass AND mode = 'ShareRowExclusiveLock'
+					AND granted AND state = 'idle in transaction' AND query LIKE '%pg_dist_node%')`
+				return s.Query(ctx, citustest.AppDB, &held, waits) == nil && held
+			})
+			if leads(s) != 0 {
+				t.Errorf("%s: %s shows the row before", c.name, s.Addr)
+			}
+		}
+		if c.opens {
+			close(open)
+		} else {
+			cancel()
+		}
+		if err := <-done; (err == nil) != c.opens || !c.opens && !errors.Is(err, context.Canceled) {
+			t.Errorf("%s: %v", c.name, err)
+		}
+		cancel()
+		for _, s := range others {
+			if n := leads(s); (n == 1) != c.opens {
+				t.Errorf("%s: %d rows on %s lead to it", c.name, n, s.Addr)
+			}
+		}
+	}
+	for _, g := range []fsm.GroupID{0, 2} {
+		if s := citus.ExistingSession(f.Pool, plan.Endpoint{f.Servers[g].Addr, citustest.AppDB}); s == nil {
+			t.Errorf("the session with group %d is gone", g)
+		}
+	}
+}
+
+// A writer to a reference table holds a shard and then asks for pg_dist_node.
+func TestAheadLocksShardsFirst(t *testing.T) {
+	turn.Take(t, 3, citustest.Changes...)
+	t.Parallel()
+	f := citustest.NewCluster(t, 2)
+	coordinator := f.Servers[0]
+	if !coordinator.Real {
+		t.Skip("needs real Citus: the stand-in takes its locks in another order")
+	}
+	f.Items(100)
+	writer := coordinator.Session(citustest.AppDB)
+	if _, err := writer.Exec(t.Context(), "BEGIN; UPDATE items SET id = id WHERE id < 0"); err != nil {
+		t.Fatal(err)
+	}
+	want := f.Want()
+	want.Primaries[1] = plan.Primary{Addr: plan.Addr{Host: "127.0.0.9", Port: 9}}
+	open, done := make(chan struct{}), make(chan error, 1)
+	close(open)
+	go func() { done <- f.Pool.PrewriteAddress(t.Context(), f.Term, []plan.Wanted{want}, 1, open) }()
+	var inTheWay bool
+	coordinator.Eventually("the leader waits for a shard", func(ctx context.Context) bool {
+		const look = `SELECT EXISTS (SELECT FROM pg_locks t WHERE t.pid = w.pid AND t.relation = 'pg_dist_node'::regclass AND t.mode = 'ExclusiveLock')
+			FROM pg_locks w WHERE locktype = 'advisory' AND NOT granted`
+		return coordinator.Query(ctx, citustest.AppDB, &inTheWay, look) == nil
+	})
+	if err := <-done; err != nil || inTheWay {
+		t.Errorf("Ahead: %v; it kept the writer from pg_dist_node while it waited: %v", err, inTheWay)
+	}
+}
+
+// A backend that sends a cancel request to a frozen worker keeps its locks, and no signal ends it.
+func TestStuckSessionDelaysNoAddress(t *testing.T) {
+	turn.Take(t, 3, citustest.Changes...)
+	t.Parallel()
+	f := citustest.NewCluster(t, 2)
+	f.Items(100)
+	writer := f.Servers[0].Session(citustest.AppDB)
+	if _, err := writer.Exec(t.Context(), "BEGIN; UPDATE items SET id = id WHERE id < 0"); err != nil {
+		t.Fatal(err)
+	}
+	pid := int(writer.PgConn().PID())
+	if err := syscall.Kill(pid, syscall.SIGSTOP); err != nil {
+		t.Fatal(err)
+	}
+	defer func() { _ = syscall.Kill(pid, syscall.SIGCONT) }()
+	want := f.Want()
+	want.Primaries[1] = plan.Primary{Addr: plan.Addr{Host: "127.0.0.9", Port: 9}}
+	open := make(chan struct{})
+	close(open)
+	err := f.Pool.PrewriteAddress(t.Context(), f.Term, []plan.Wanted{want}, 1, open)
+	var port int
+	if f.Servers[0].Get(citustest.AppDB, &port, "SELECT nodeport FROM pg_dist_node WHERE groupid = 1"); port != 9 || err != nil {
+		t.Errorf("the row has port %d: %v", port, err)
+	}
+}
