@@ -13,6 +13,7 @@ import (
 	raftboltdb "github.com/hashicorp/raft-boltdb/v2"
 
 	"matriarch/fsm"
+	"matriarch/rpc"
 )
 
 // LogLoss says why a node's Raft log may be missing entries that the node once acknowledged. Such a node neither votes
@@ -119,12 +120,12 @@ func (n *Node) refillLog(ctx context.Context) error {
 // meanwhile, so only a current leader with a majority of intact voters can succeed.
 func (n *Node) fetchRequiredEntry(ctx context.Context) (entryID, error) {
 	var ans readAnswer
-	err := n.insist(ctx, func(ctx context.Context) error {
+	err := n.insist(ctx, func(ctx context.Context) (err error) {
 		id, known := n.logCheck.sender.Load().(fsm.NodeID)
-		if known && n.book.call(ctx, id, "read", struct{}{}, &ans) == nil {
+		if known && n.book.call(ctx, id, readCall.Name, rpc.None{}, &ans) == nil {
 			return nil
 		}
-		if err := n.askLeader(ctx, "read", struct{}{}, &ans); err != nil {
+		if ans, err = askLeader(ctx, n, readCall, rpc.None{}); err != nil {
 			return fmt.Errorf("%w: %w", errNotLeading, err) // A refusal is retried too: the node has no other way in.
 		}
 		return nil

@@ -13,6 +13,7 @@ import (
 
 	"matriarch/consensus/lease"
 	"matriarch/fsm"
+	"matriarch/rpc"
 	"matriarch/transport"
 )
 
@@ -90,8 +91,7 @@ func (n *Node) attempt(ctx context.Context, data []byte) (fsm.Result, error) {
 		a.Index = a.State.Index
 		return a.Result, nil
 	}
-	var ans proposeAnswer
-	err := n.askLeader(ctx, CallPropose, ProposeRequest{data}, &ans)
+	ans, err := askLeader(ctx, n, Propose, ProposeRequest{data})
 	ans.Result.Index = ans.Index
 	return ans.Result, err
 }
@@ -145,9 +145,7 @@ func (n *Node) Keepalive(ctx context.Context, k lease.Keepalive) (lease.Keepaliv
 		case <-ctx.Done():
 		}
 	}()
-	var ans lease.KeepaliveAnswer
-	err := n.askLeader(ctx, "keepalive", k, &ans)
-	return ans, err
+	return askLeader(ctx, n, keepaliveCall, k)
 }
 
 // Read waits until this node's state includes everything that was committed when Read was called, and returns it.
@@ -159,11 +157,10 @@ func (n *Node) Read(ctx context.Context) (*fsm.State, error) {
 			s = a.State
 			return err
 		}
-		var ans readAnswer
-		if err := n.askLeader(ctx, "read", struct{}{}, &ans); err != nil {
+		ans, err := askLeader(ctx, n, readCall, rpc.None{})
+		if err != nil {
 			return err
 		}
-		var err error
 		s, err = n.Wait(ctx, ans.Index)
 		return err
 	})
@@ -191,21 +188,21 @@ func (n *Node) Wait(ctx context.Context, index uint64) (*fsm.State, error) {
 // askLeader calls the leader, or a node that may know it when this one does not: a node that was removed while it was away hears
 // of no leader any more. An arbiter is asked only if Raft names it as the leader, because a false answer could extend a
 // lease.
-func (n *Node) askLeader(ctx context.Context, name string, req, resp any) error {
+func askLeader[Req, Resp any](ctx context.Context, n *Node, call *rpc.Call[Req, Resp], req Req) (resp Resp, err error) {
 	id, send := n.leader(), n.cfg.Client.Call
 	if id == "" || id == n.cfg.ID {
 		nodes := n.State().Nodes
 		peers := slices.DeleteFunc(n.book.peers(), func(id fsm.NodeID) bool { return nodes[id].Arbiter() })
 		if len(peers) == 0 || id != "" {
-			return errNotLeading // we won the election but have not passed the Barrier, or are alone
+			return resp, errNotLeading // we won the election but have not passed the Barrier, or are alone
 		}
 		id, send = peers[mrand.N(len(peers))], n.cfg.Client.CallDatabaseNode
 	}
-	err := n.book.callWith(ctx, send, id, name, req, resp)
+	err = n.book.callWith(ctx, send, id, call.Name, req, &resp)
 	if e, ok := errors.AsType[*transport.Error](err); ok && e.Code == transport.CodeNotLeader && e.Leader != "" && e.Leader != n.cfg.Advertise {
-		return fromWire(n.cfg.Client.CallDatabaseNode(ctx, e.Leader, "", name, req, resp))
+		err = fromWire(n.cfg.Client.CallDatabaseNode(ctx, e.Leader, "", call.Name, req, &resp))
 	}
-	return err
+	return resp, err
 }
 
 // leader is the node that Raft takes for the leader; empty when it knows none.

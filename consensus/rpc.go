@@ -3,17 +3,30 @@ package consensus
 import (
 	"context"
 	"errors"
-	"fmt"
 
 	"matriarch/consensus/lease"
 	"matriarch/fsm"
+	"matriarch/rpc"
 	"matriarch/transport"
 )
 
-// CallPropose asks the leader to append a command. The guard of Config.RPC decides who may propose which command.
-const CallPropose = "propose"
+// Propose asks the leader to append a command. The guard of Config.RPC decides who may propose which command.
+var Propose = rpc.Declare(rpc.Call[ProposeRequest, proposeAnswer]{
+	Name: "propose", Purpose: "propose a command to the Raft leader", Allowed: rpc.Members,
+	Command: func(r ProposeRequest) (fsm.Command, error) { return fsm.Decode(r.Data) },
+})
 
-// ProposeRequest is the request of CallPropose.
+// The leader answers these calls. askLeader decides whether an arbiter may be asked.
+var (
+	keepaliveCall = rpc.Declare(rpc.Call[lease.Keepalive, lease.KeepaliveAnswer]{
+		Name: "keepalive", Purpose: "report on the caller itself, and renew its lease", Allowed: rpc.Members,
+	})
+	readCall = rpc.Declare(rpc.Call[rpc.None, readAnswer]{
+		Name: "read", Purpose: "learn the leader's commit index", Allowed: rpc.Members,
+	})
+)
+
+// ProposeRequest is the request of Propose.
 type ProposeRequest struct {
 	Data []byte `json:"data"` // an encoded command with its request id
 }
@@ -30,7 +43,8 @@ type readAnswer struct {
 
 // register makes this node's calls known.
 func (n *Node) register() {
-	propose := func(ctx context.Context, from transport.Peer, req ProposeRequest) (proposeAnswer, error) {
+	router := rpc.NewRouter(n.cfg.ID, n.cfg.RPC, n.cfg.Client)
+	Propose.HandleFrom(router, func(ctx context.Context, from transport.Peer, req ProposeRequest) (proposeAnswer, error) {
 		if err := submittable(req.Data, n.State().Cluster.Gate); err != nil {
 			return proposeAnswer{}, err
 		}
@@ -44,11 +58,10 @@ func (n *Node) register() {
 		}
 		n.net.tell(a.State.Index, fsm.NodeID(from.NodeID))
 		return proposeAnswer{a.Result, a.State.Index}, nil
-	}
-	transport.Register(n.cfg.RPC, CallPropose, propose)
-	transport.Register(n.cfg.RPC, "keepalive", func(ctx context.Context, from transport.Peer, k lease.Keepalive) (lease.KeepaliveAnswer, error) {
+	})
+	keepaliveCall.HandleFrom(router, func(ctx context.Context, from transport.Peer, k lease.Keepalive) (lease.KeepaliveAnswer, error) {
 		if string(k.Node) != from.NodeID {
-			return lease.KeepaliveAnswer{}, &transport.Error{Code: transport.CodeRefused, Message: fmt.Sprintf("node %s sent a keepalive of node %s", from.NodeID, k.Node)}
+			return lease.KeepaliveAnswer{}, rpc.Refusef("node %s sent a keepalive of node %s", from.NodeID, k.Node)
 		}
 		t, err := n.leading()
 		if err != nil {
@@ -57,7 +70,7 @@ func (n *Node) register() {
 		ans, err := t.keepalive(ctx, k)
 		return ans, toWire(err)
 	})
-	transport.Register(n.cfg.RPC, "read", func(ctx context.Context, from transport.Peer, _ struct{}) (readAnswer, error) {
+	readCall.HandleFrom(router, func(ctx context.Context, from transport.Peer, _ struct{}) (readAnswer, error) {
 		t, err := n.leading()
 		if err != nil {
 			return readAnswer{}, err

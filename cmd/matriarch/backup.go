@@ -72,11 +72,11 @@ func vaultOf(c *cli.Context, cl cluster, at place) (v vault, err error) {
 		return v, err
 	}
 	n, _ := st.Me()
-	passwords, err := cl.Keys(c.Context, n, admin.KeysRequest{Do: admin.KeysHand})
+	passwords, err := admin.Keys.Send(c.Context, cl, n, admin.KeysRequest{Do: admin.KeysHand})
 	if err != nil {
 		return v, err
 	}
-	ca, err := cl.Keys(c.Context, n, admin.KeysRequest{Do: admin.KeysHand, CA: passwords.Report.Signing})
+	ca, err := admin.Keys.Send(c.Context, cl, n, admin.KeysRequest{Do: admin.KeysHand, CA: passwords.Report.Signing})
 	return vault{ca.Cert, ca.Key, passwords.Secrets}, err
 }
 

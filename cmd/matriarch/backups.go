@@ -20,6 +20,7 @@ import (
 	"matriarch/internal/progress"
 	"matriarch/internal/tty"
 	"matriarch/internal/view"
+	"matriarch/rpc"
 )
 
 func (p *program) backupVerb() *cli.Command {
@@ -341,15 +342,15 @@ func (p *program) backupVerify(c *cli.Context) error {
 			if !ok {
 				return fmt.Errorf("backup verify: group %d has no primary to verify its backups", g.ID)
 			}
-			a, err := cl.Backups(c.Context, n, admin.BackupsRequest{Do: admin.BackupsVerify})
+			problems, err := admin.VerifyBackups.Send(c.Context, cl, n, rpc.None{})
 			if err != nil {
 				return fmt.Errorf("backup verify: group %d: %w", g.ID, err)
 			}
-			for _, x := range a.Problems {
+			for _, x := range problems {
 				wrong = true
 				fmt.Fprintf(c.App.Writer, "group %d: %s\n", g.ID, x)
 			}
-			if len(a.Problems) == 0 {
+			if len(problems) == 0 {
 				if err := done(c, "group %d: all backups and the WAL between them are intact", g.ID); err != nil {
 					return err
 				}

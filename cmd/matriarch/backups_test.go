@@ -118,7 +118,7 @@ func TestBackupVerify(t *testing.T) {
 	if d := cmp.Diff([]string{"coord-1 verify", "work1-2 verify"}, f.backups); d != "" {
 		t.Errorf("asked: %s", d)
 	}
-	f.backup.Problems = []string{"20260228-020000F lacks a file"}
+	f.backupProblems = []string{"20260228-020000F lacks a file"}
 	if got := invoke(t, f, "", "backup", "verify", "-g", "0"); got.code != 1 || got.out != "group 0: 20260228-020000F lacks a file\n" || got.err != "" {
 		t.Errorf("%+v", got)
 	}

@@ -79,7 +79,7 @@ func (p *program) caRotate(c *cli.Context) error {
 	}
 	answers, missing := askDatabaseNodes(c, r.cl, s, admin.KeysRequest{Do: admin.KeysShow})
 	for _, n := range s.Members(fsm.NoGroup) {
-		if _, err := r.cl.Certificates(c.Context, n, admin.CertificatesRequest{}); err != nil {
+		if _, err := admin.Certificates.Send(c.Context, r.cl, n, admin.CertificatesRequest{}); err != nil {
 			missing = append(missing, arbiterError(n, err))
 		}
 	}
@@ -290,7 +290,7 @@ func (r *caRotation) finishEarlierRotation(
 		// A node that has staged yet another CA would refuse every step, and --abandon is no longer possible.
 		if next := a.Report.Next; next != "" && next != ca.forNode(id).fingerprint {
 			forget := admin.KeysRequest{Do: admin.KeysForget, CA: next}
-			if _, err := r.cl.Keys(r.c.Context, s.Nodes[id], forget); err != nil {
+			if _, err := admin.Keys.Send(r.c.Context, r.cl, s.Nodes[id], forget); err != nil {
 				return fmt.Errorf("ca rotate: discard the CA %s: %w", next, err)
 			}
 		}
@@ -299,7 +299,7 @@ func (r *caRotation) finishEarlierRotation(
 }
 
 func (r *caRotation) fetchCA(holder fsm.Node, fingerprint string) (caKeyPair, error) {
-	a, err := r.cl.Keys(r.c.Context, holder, admin.KeysRequest{Do: admin.KeysHand, CA: fingerprint})
+	a, err := admin.Keys.Send(r.c.Context, r.cl, holder, admin.KeysRequest{Do: admin.KeysHand, CA: fingerprint})
 	if err != nil {
 		return caKeyPair{}, fmt.Errorf("ca rotate: fetch the CA %s of the unfinished rotation: %w", fingerprint, err)
 	}
@@ -343,7 +343,7 @@ func (r *caRotation) takeStep(ca caKeyPair, step, result string) error {
 	}
 	var failed away
 	for _, n := range s.Servers() {
-		if _, err := r.cl.Keys(r.c.Context, n, ca.forNode(n.ID).buildRequest(step)); err != nil {
+		if _, err := admin.Keys.Send(r.c.Context, r.cl, n, ca.forNode(n.ID).buildRequest(step)); err != nil {
 			failed = append(failed, err)
 		} else {
 			r.notify("%s %s", escapeUnprintable(n.Name), result)
@@ -353,7 +353,7 @@ func (r *caRotation) takeStep(ca caKeyPair, step, result string) error {
 		return failed
 	}
 	for _, n := range s.Members(fsm.NoGroup) {
-		if _, err := r.cl.Certificates(r.c.Context, n, admin.CertificatesRequest{Renew: true}); err != nil {
+		if _, err := admin.Certificates.Send(r.c.Context, r.cl, n, admin.CertificatesRequest{Renew: true}); err != nil {
 			r.notify("%v", arbiterError(n, err))
 		}
 	}
@@ -378,7 +378,7 @@ func (r *caRotation) checkRotated(s *fsm.State, fingerprint string) error {
 	}
 	for _, n := range s.Members(fsm.NoGroup) {
 		// Only a renewal proves that an arbiter has dropped the old CA: its report names just the CA that signs.
-		report, err := r.cl.Certificates(r.c.Context, n, admin.CertificatesRequest{Renew: true})
+		report, err := admin.Certificates.Send(r.c.Context, r.cl, n, admin.CertificatesRequest{Renew: true})
 		if err == nil && !isRotated(report) || err != nil && !r.c.Bool("force") {
 			errs = append(errs, fmt.Errorf("arbiter %s has not adopted the new CA: remove it with '%s', "+
 				"or join it again if you trust it", escapeUnprintable(n.Name), commandOn(n.Name, "remove")))

@@ -14,6 +14,7 @@ import (
 	"matriarch/internal/admin"
 	"matriarch/internal/certificates"
 	"matriarch/internal/view"
+	"matriarch/rpc"
 	"matriarch/transport"
 )
 
@@ -101,7 +102,7 @@ func (a away) refused() bool {
 // readNewestState returns the replicated state with every committed entry, from a database node's own copy. It requires
 // the admin role and a Raft leader. The leader's status is no substitute, because an arbiter may be the leader.
 func readNewestState(c *cli.Context, cl cluster) (*fsm.State, error) {
-	snapshot, err := cl.Snapshot(c.Context)
+	snapshot, err := admin.Snapshot.Send(c.Context, cl, rpc.Nearest, rpc.None{})
 	if err != nil {
 		return nil, err
 	}
@@ -114,7 +115,7 @@ func askDatabaseNodes(
 ) (answers map[fsm.NodeID]admin.KeysAnswer, failed away) {
 	answers = map[fsm.NodeID]admin.KeysAnswer{}
 	for _, n := range s.Servers() {
-		if a, err := cl.Keys(c.Context, n, r); err != nil {
+		if a, err := admin.Keys.Send(c.Context, cl, n, r); err != nil {
 			failed = append(failed, err)
 		} else {
 			answers[n.ID] = a
@@ -133,7 +134,7 @@ func (p *program) certificates(c *cli.Context, r admin.CertificatesRequest) erro
 		s, reports := st.State, map[fsm.NodeID]certificates.Report{}
 		var gone away
 		for _, n := range append(s.Servers(), s.Members(fsm.NoGroup)...) {
-			if report, err := cl.Certificates(c.Context, n, r); err != nil {
+			if report, err := admin.Certificates.Send(c.Context, cl, n, r); err != nil {
 				gone = append(gone, err)
 			} else {
 				reports[n.ID] = report

@@ -14,6 +14,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/admin"
 	"matriarch/internal/view/viewtest"
+	"matriarch/rpc"
 	"matriarch/transport"
 )
 
@@ -75,8 +76,8 @@ func TestCitusStatus(t *testing.T) {
 		"citus-status-wrong": {wrong(), "citus status --check", 1},
 	} {
 		f := newFake()
-		f.citus = func(to fsm.NodeID, r admin.CitusRequest) ([]admin.CitusAnswer, error) {
-			if to != "" || r.Do != admin.CitusStatus {
+		f.citus = func(to fsm.NodeID, call string, r admin.CitusRequest) ([]admin.CitusAnswer, error) {
+			if to != rpc.Nearest.ID || call != admin.CitusStatus.Name {
 				t.Errorf("%s asked for %+v", to, r)
 			}
 			return statusAnswers(c.d), nil
@@ -106,11 +107,11 @@ func move(state string, copied int64) citus.Move {
 func TestRebalanceWatched(t *testing.T) {
 	f := newFake()
 	looks, asked := 0, 0
-	f.citus = func(to fsm.NodeID, r admin.CitusRequest) ([]admin.CitusAnswer, error) {
-		switch r.Do {
-		case admin.CitusPlan:
+	f.citus = func(to fsm.NodeID, call string, r admin.CitusRequest) ([]admin.CitusAnswer, error) {
+		switch call {
+		case admin.CitusPlan.Name:
 			return []admin.CitusAnswer{{Database: "app", Moves: []citus.Move{move("planned", 0)}}}, nil
-		case admin.CitusRebalance:
+		case admin.CitusRebalance.Name:
 			if asked++; asked == 1 {
 				return nil, &transport.Error{Code: transport.CodeNotLeader, Message: "this node is not the Raft leader"}
 			}
@@ -149,28 +150,28 @@ func TestRebalance(t *testing.T) {
 		progress []admin.CitusAnswer
 		job      int64
 		code     int
-		did      []admin.CitusDo
+		did      []string
 		says     string
 	}{
 		"plan":           {"--plan", nil, 0, 0, nil, "102008"},
-		"started":        {"", nil, 5, 0, []admin.CitusDo{admin.CitusRebalance}, "app: job 5 has begun"},
-		"nothing to do":  {"", nil, 0, 0, []admin.CitusDo{admin.CitusRebalance}, "nothing has to move"},
-		"stop":           {"--stop", nil, 0, 0, []admin.CitusDo{admin.CitusStop}, "cancelled"},
+		"started":        {"", nil, 5, 0, []string{admin.CitusRebalance.Name}, "app: job 5 has begun"},
+		"nothing to do":  {"", nil, 0, 0, []string{admin.CitusRebalance.Name}, "nothing has to move"},
+		"stop":           {"--stop", nil, 0, 0, []string{admin.CitusStop.Name}, "cancelled"},
 		"joined":         {"--watch --interval 0.05", moving("running", 1, 2), 0, 1, nil, "job 5 is failed: task 3, tried again 30 times: no such host"},
-		"in json":        {"-o json", nil, 5, 0, []admin.CitusDo{admin.CitusRebalance}, `"job": 5`},
+		"in json":        {"-o json", nil, 5, 0, []string{admin.CitusRebalance.Name}, `"job": 5`},
 		"watched, json":  {"--watch --interval 0.05 -o json", moving("running", 1, 2), 0, 1, nil, `"state": "failed"`},
 		"other database": {"--database web", nil, 5, 1, nil, "there is no database"},
 	} {
 		f := newFake()
 		looks := 0
-		f.citus = func(_ fsm.NodeID, r admin.CitusRequest) ([]admin.CitusAnswer, error) {
+		f.citus = func(_ fsm.NodeID, call string, r admin.CitusRequest) ([]admin.CitusAnswer, error) {
 			if r.Database == "web" {
 				return nil, errors.New(`there is no database "web": there are app`)
 			}
-			switch r.Do {
-			case admin.CitusPlan:
+			switch call {
+			case admin.CitusPlan.Name:
 				return []admin.CitusAnswer{{Database: "app", Moves: []citus.Move{move("planned", 0)}}}, nil
-			case admin.CitusProgress:
+			case admin.CitusProgress.Name:
 				if looks++; looks == 1 {
 					return c.progress, nil
 				}
@@ -192,18 +193,18 @@ func TestDrainAndRemove(t *testing.T) {
 		typed string
 		err   error
 		code  int
-		did   []admin.CitusDo
+		did   []string
 		says  string
 	}{
-		"drain":             {"drain 1", "", nil, 0, []admin.CitusDo{admin.CitusDrain}, "app: job 5 has begun"},
-		"undrain":           {"drain 1 --undo", "", nil, 0, []admin.CitusDo{admin.CitusUndrain}, "takes shards again"},
-		"drain refused":     {"drain 9", "", errors.New("there is no group 9"), 1, []admin.CitusDo{admin.CitusDrain}, "drain: there is no group 9"},
-		"remove":            {"remove-group 1", "yes\n", nil, 0, []admin.CitusDo{admin.CitusRemove}, "'matriarch remove NODE'"},
+		"drain":             {"drain 1", "", nil, 0, []string{admin.CitusDrain.Name}, "app: job 5 has begun"},
+		"undrain":           {"drain 1 --undo", "", nil, 0, []string{admin.CitusUndrain.Name}, "takes shards again"},
+		"drain refused":     {"drain 9", "", errors.New("there is no group 9"), 1, []string{admin.CitusDrain.Name}, "drain: there is no group 9"},
+		"remove":            {"remove-group 1", "yes\n", nil, 0, []string{admin.CitusRemove.Name}, "'matriarch remove NODE'"},
 		"remove, mistyped":  {"remove-group 1", "y\n", nil, 1, nil, "nothing was changed"},
-		"remove with shard": {"remove-group 1 --yes", "", holds, 1, []admin.CitusDo{admin.CitusRemove}, "table facts shard 102008"},
+		"remove with shard": {"remove-group 1 --yes", "", holds, 1, []string{admin.CitusRemove.Name}, "table facts shard 102008"},
 	} {
 		f := newFake()
-		f.citus = func(_ fsm.NodeID, r admin.CitusRequest) ([]admin.CitusAnswer, error) {
+		f.citus = func(_ fsm.NodeID, call string, r admin.CitusRequest) ([]admin.CitusAnswer, error) {
 			if want := fsm.GroupID(1); c.err == nil && r.Group != want {
 				t.Errorf("%s: group %d", name, r.Group)
 			}
@@ -219,7 +220,7 @@ func TestDrainAndRemove(t *testing.T) {
 func TestAddGroup(t *testing.T) {
 	f := newFake()
 	looks := 0
-	f.citus = func(fsm.NodeID, admin.CitusRequest) ([]admin.CitusAnswer, error) {
+	f.citus = func(fsm.NodeID, string, admin.CitusRequest) ([]admin.CitusAnswer, error) {
 		d := databaseStatus()
 		if looks++; looks == 1 {
 			d.Nodes[0].Rows = d.Nodes[0].Rows[:1]

@@ -14,6 +14,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/admin"
 	"matriarch/internal/view"
+	"matriarch/rpc"
 	"matriarch/transport"
 )
 
@@ -111,19 +112,19 @@ func (p *program) onCitus(groups int, do func(*cli.Context, cluster, fsm.GroupID
 	}
 }
 
-func citusAsk(c *cli.Context, do admin.CitusDo, g fsm.GroupID) admin.CitusRequest {
+func citusAsk(c *cli.Context, g fsm.GroupID) admin.CitusRequest {
 	mode := c.String("mode")
 	if mode == "auto" {
 		mode = ""
 	}
-	return admin.CitusRequest{Do: do, Database: c.String("database"), Group: g, Options: citus.RebalanceOptions{Strategy: c.String("strategy"), Mode: mode}}
+	return admin.CitusRequest{Database: c.String("database"), Group: g, Options: citus.RebalanceOptions{Strategy: c.String("strategy"), Mode: mode}}
 }
 
 // leaderWait is how long a command waits for a Raft leader: an election takes a second or two.
 const leaderWait = 10 * time.Second
 
-func leadCitus(c *cli.Context, cl cluster, req admin.CitusRequest) ([]admin.CitusAnswer, error) {
-	return atLeader(c, cl, func(leader fsm.Node) ([]admin.CitusAnswer, error) { return cl.Citus(c.Context, leader, req) })
+func leadCitus(c *cli.Context, cl cluster, call *admin.CitusCall, req admin.CitusRequest) ([]admin.CitusAnswer, error) {
+	return atLeader(c, cl, func(leader fsm.Node) ([]admin.CitusAnswer, error) { return call.Send(c.Context, cl, leader, req) })
 }
 
 // atLeader has the leader do something. Another leader is asked only by a refusal of one that leads no more: nothing was done.
@@ -181,7 +182,7 @@ func (p *program) citusRemoveGroup(c *cli.Context, cl cluster, g fsm.GroupID) er
 		return err
 	}
 	warnOfUnreadSlots(c, cl, st.State, g)
-	req := citusAsk(c, admin.CitusRemove, g)
+	req := citusAsk(c, g)
 	req.DropCopies = c.Bool("drop-copies")
 	question := fmt.Sprintf("Group %d leaves the Citus metadata of every database. "+
 		"Its data directories stay as they are.", g)
@@ -191,7 +192,7 @@ func (p *program) citusRemoveGroup(c *cli.Context, cl cluster, g fsm.GroupID) er
 	if err := p.confirm(c, "yes", question); err != nil {
 		return err
 	}
-	if _, err := leadCitus(c, cl, req); err != nil {
+	if _, err := leadCitus(c, cl, admin.CitusRemove, req); err != nil {
 		return err
 	}
 	return done(c, "group %d is out of the metadata; take its nodes out with 'matriarch remove NODE', or the group back with 'matriarch citus add-group %d'", g, g)
@@ -217,7 +218,7 @@ func (p *program) citusAddGroup(c *cli.Context, cl cluster, id fsm.GroupID) erro
 	ctx, cancel := context.WithTimeout(c.Context, c.Duration("wait"))
 	defer cancel()
 	err = admin.Poll(ctx, admin.Often, func() (bool, error) {
-		answers, err := cl.Citus(ctx, fsm.Node{}, admin.CitusRequest{Do: admin.CitusStatus})
+		answers, err := admin.CitusStatus.Send(ctx, cl, rpc.Nearest, admin.CitusRequest{})
 		return err == nil && registered(answers, id), nil
 	})
 	if err != nil {

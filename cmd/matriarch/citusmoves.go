@@ -17,6 +17,7 @@ import (
 	"matriarch/internal/admin"
 	"matriarch/internal/progress"
 	"matriarch/internal/tty"
+	"matriarch/rpc"
 )
 
 func (p *program) citusRebalance(c *cli.Context, cl cluster, _ fsm.GroupID) error {
@@ -24,7 +25,7 @@ func (p *program) citusRebalance(c *cli.Context, cl cluster, _ fsm.GroupID) erro
 	case c.Bool("plan") && c.Bool("stop"):
 		return usagef(c, "--plan and --stop: give one of them")
 	case c.Bool("stop"):
-		answers, err := leadCitus(c, cl, citusAsk(c, admin.CitusStop, 0))
+		answers, err := leadCitus(c, cl, admin.CitusStop, citusAsk(c, 0))
 		if err == nil {
 			err = failures(c, answers)
 		}
@@ -37,7 +38,7 @@ func (p *program) citusRebalance(c *cli.Context, cl cluster, _ fsm.GroupID) erro
 			return p.watchMoves(c, cl, jobs)
 		}
 	}
-	plan, err := cl.Citus(c.Context, fsm.Node{}, citusAsk(c, admin.CitusPlan, 0))
+	plan, err := admin.CitusPlan.Send(c.Context, cl, rpc.Nearest, citusAsk(c, 0))
 	if err != nil {
 		return fmt.Errorf("rebalance: %w", err)
 	}
@@ -55,7 +56,7 @@ func (p *program) citusRebalance(c *cli.Context, cl cluster, _ fsm.GroupID) erro
 	if c.String("output") == "table" {
 		renderPlan(p.out, plan)
 	}
-	answers, err := leadCitus(c, cl, citusAsk(c, admin.CitusRebalance, 0))
+	answers, err := leadCitus(c, cl, admin.CitusRebalance, citusAsk(c, 0))
 	if err != nil {
 		return err
 	}
@@ -64,7 +65,7 @@ func (p *program) citusRebalance(c *cli.Context, cl cluster, _ fsm.GroupID) erro
 
 func (p *program) citusDrain(c *cli.Context, cl cluster, g fsm.GroupID) error {
 	if c.Bool("undo") {
-		answers, err := leadCitus(c, cl, citusAsk(c, admin.CitusUndrain, g))
+		answers, err := leadCitus(c, cl, admin.CitusUndrain, citusAsk(c, g))
 		if err == nil {
 			err = failures(c, answers)
 		}
@@ -79,7 +80,7 @@ func (p *program) citusDrain(c *cli.Context, cl cluster, g fsm.GroupID) error {
 	}
 	warnOfUnreadSlots(c, cl, st.State, g)
 	warnOfMissingSlots(c, st.State, g)
-	answers, err := leadCitus(c, cl, citusAsk(c, admin.CitusDrain, g))
+	answers, err := leadCitus(c, cl, admin.CitusDrain, citusAsk(c, g))
 	if err != nil {
 		return err
 	}
@@ -124,7 +125,7 @@ func (p *program) started(c *cli.Context, cl cluster, answers []admin.CitusAnswe
 // activeJobs are those under way, by database.
 func activeJobs(c *cli.Context, cl cluster) map[string]int64 {
 	jobs := map[string]int64{}
-	answers, err := cl.Citus(c.Context, fsm.Node{}, citusAsk(c, admin.CitusProgress, 0))
+	answers, err := admin.CitusProgress.Send(c.Context, cl, rpc.Nearest, citusAsk(c, 0))
 	if err != nil {
 		return nil // who asks next says why
 	}
@@ -147,7 +148,7 @@ func (p *program) watchMoves(c *cli.Context, cl cluster, jobs map[string]int64) 
 	t := time.NewTicker(time.Duration(c.Float64("interval") * float64(time.Second)))
 	defer t.Stop()
 	for {
-		answers, err := cl.Citus(ctx, fsm.Node{}, citusAsk(c, admin.CitusProgress, 0))
+		answers, err := admin.CitusProgress.Send(ctx, cl, rpc.Nearest, citusAsk(c, 0))
 		answers = followed(answers, jobs)
 		if err == nil {
 			err = failures(c, answers)

@@ -14,10 +14,11 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/admin"
 	"matriarch/internal/tty"
+	"matriarch/rpc"
 )
 
 func (p *program) citusStatus(c *cli.Context, cl cluster, _ fsm.GroupID) error {
-	answers, err := cl.Citus(c.Context, fsm.Node{}, citusAsk(c, admin.CitusStatus, 0))
+	answers, err := admin.CitusStatus.Send(c.Context, cl, rpc.Nearest, citusAsk(c, 0))
 	if err != nil {
 		return fmt.Errorf("citus status: %w", err)
 	}

@@ -19,7 +19,6 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/internal/admin"
-	"matriarch/internal/certificates"
 	"matriarch/internal/config"
 	"matriarch/internal/demo"
 	"matriarch/internal/identity"
@@ -27,6 +26,8 @@ import (
 	"matriarch/internal/view"
 	"matriarch/internal/view/viewtest"
 	"matriarch/pgmanager"
+	"matriarch/rpc"
+	"matriarch/rpc/rpctest"
 	"matriarch/transport/pki"
 )
 
@@ -54,13 +55,13 @@ type fake struct {
 
 	own   map[fsm.NodeID]fsm.Parameters // by the nodes' files
 	judge func(fsm.Node, fsm.Parameters) ([]pgmanager.Change, error)
-	citus func(to fsm.NodeID, r admin.CitusRequest) ([]admin.CitusAnswer, error)
-	did   []admin.CitusDo // of the leader
+	citus func(to fsm.NodeID, call string, r admin.CitusRequest) ([]admin.CitusAnswer, error)
+	did   []string // of the leader
 
-	asking    sync.Mutex // guards backups
-	backups   []string   // nodes whose tool was asked, and for what
-	backup    admin.BackupsAnswer
-	backupErr error
+	asking         sync.Mutex // guards backups
+	backups        []string   // nodes whose tool was asked, and for what
+	backupProblems []string
+	backupErr      error
 }
 
 // elsewhereFake is the same cluster for a user.
@@ -114,108 +115,98 @@ func (f *fake) Submit(_ context.Context, r fsm.Command) (fsm.Result, error) {
 	return fsm.Result{OK: true}, nil
 }
 
-func (f *fake) RestartStandby(_ context.Context, n fsm.Node) error {
-	st := f.nodes[n.ID]
-	self := *st.Self
-	self.Postmaster++
-	st.Self = &self
-	f.nodes[n.ID] = st
-	f.restarted = append(f.restarted, n.Name)
-	if f.began != nil {
-		f.began(n)
+func (f *fake) Send(_ context.Context, n fsm.Node, m *rpc.Method, req, resp any) error {
+	switch m.Name {
+	case admin.CheckPermission.Name:
+		return nil
+	case admin.RestartStandby.Name:
+		st := f.nodes[n.ID]
+		self := *st.Self
+		self.Postmaster++
+		st.Self = &self
+		f.nodes[n.ID] = st
+		f.restarted = append(f.restarted, n.Name)
+		if f.began != nil {
+			f.began(n)
+		}
+		return nil
+	case admin.Reinit.Name:
+		r := req.(admin.ReinitRequest)
+		from := r.From
+		if r.FromBackup {
+			from = "a backup"
+		}
+		if r.OneCopy {
+			from += ", one copy"
+		}
+		f.restarted = append(f.restarted, n.Name+" from "+string(from))
+		if f.reinit != nil {
+			f.reinit()
+		}
+		return nil
+	case admin.TransferLeader.Name:
+		to := req.(fsm.NodeID)
+		if to == "" {
+			to = viewtest.Coord3
+		}
+		f.restarted = append(f.restarted, n.Name+" to "+string(to))
+		return rpctest.Answer(resp, to, f.unfit)
+	case admin.Snapshot.Name:
+		var b bytes.Buffer
+		err := fsm.WriteSnapshot(&b, f.st.State)
+		return rpctest.Answer(resp, b.Bytes(), errors.Join(err, f.err))
+	case admin.WouldSwitch.Name:
+		return rpctest.Answer(resp, req.(admin.SwitchQuestion).To, f.unfit)
+	case admin.CheckRepository.Name, admin.CreateRepository.Name, admin.VerifyBackups.Name, admin.CreateRestorePoint.Name:
+		f.asking.Lock()
+		defer f.asking.Unlock()
+		f.backups = append(f.backups, n.Name+" "+strings.TrimPrefix(m.Name, "backup_"))
+		if m.Name == admin.VerifyBackups.Name {
+			return rpctest.Answer(resp, f.backupProblems, f.backupErr)
+		}
+		return f.backupErr
+	case admin.Certificates.Name:
+		return rpctest.Answer(resp, f.keys.Report, nil)
+	case admin.Keys.Name:
+		return rpctest.Answer(resp, f.keys, nil)
+	case admin.CitusRebalance.Name, admin.CitusStop.Name, admin.CitusDrain.Name, admin.CitusUndrain.Name,
+		admin.CitusRemove.Name:
+		f.did = append(f.did, m.Name)
+		fallthrough
+	case admin.CitusStatus.Name, admin.CitusProgress.Name, admin.CitusPlan.Name:
+		answers, err := f.citus(n.ID, m.Name, req.(admin.CitusRequest))
+		return rpctest.Answer(resp, answers, err)
+	case admin.Reload.Name:
+		st := f.nodes[n.ID]
+		st.Began = st.Began.Add(time.Second)
+		f.nodes[n.ID] = st
+		f.restarted = append(f.restarted, n.Name)
+		return f.unfit
+	case admin.ValidateParameters.Name:
+		if f.judge == nil {
+			return nil
+		}
+		changes, err := f.judge(n, req.(fsm.Parameters))
+		return rpctest.Answer(resp, changes, err)
+	case admin.LocalParameters.Name:
+		if own, ok := f.own[n.ID]; ok {
+			return rpctest.Answer(resp, own, nil)
+		}
+		return errors.New("ask " + n.Name + ": no answer")
+	case admin.UnloggedTables.Name:
+		if tables, ok := f.unlogged[n.ID]; ok || f.unlogged == nil {
+			return rpctest.Answer(resp, tables, nil)
+		}
+		return errors.New("no answer")
+	case admin.Page.Name:
+		return rpctest.Answer(resp, admin.PageLink{URL: "https://" + n.API + "/ui/login", Code: "CODE"}, nil)
+	case admin.Support.Name:
+		if text, ok := f.support[n.Name]; ok {
+			return rpctest.Answer(resp, map[string]string{"logs/journal.txt": text}, nil)
+		}
+		return errors.New("ask " + n.Name + " for its files: connection refused")
 	}
-	return nil
-}
-
-func (f *fake) Reinit(_ context.Context, n fsm.Node, r admin.ReinitRequest) error {
-	from := r.From
-	if r.FromBackup {
-		from = "a backup"
-	}
-	if r.OneCopy {
-		from += ", one copy"
-	}
-	f.restarted = append(f.restarted, n.Name+" from "+string(from))
-	if f.reinit != nil {
-		f.reinit()
-	}
-	return nil
-}
-
-func (f *fake) TransferLeader(_ context.Context, leader fsm.Node, to fsm.NodeID) (fsm.NodeID, error) {
-	if to == "" {
-		to = viewtest.Coord3
-	}
-	f.restarted = append(f.restarted, leader.Name+" to "+string(to))
-	return to, f.unfit
-}
-
-func (f *fake) Snapshot(context.Context) ([]byte, error) {
-	var b bytes.Buffer
-	err := fsm.WriteSnapshot(&b, f.st.State)
-	return b.Bytes(), errors.Join(err, f.err)
-}
-
-func (f *fake) WouldSwitch(_ context.Context, _ fsm.Node, q admin.SwitchQuestion) (fsm.NodeID, error) {
-	return q.To, f.unfit
-}
-
-func (f *fake) Backups(_ context.Context, n fsm.Node, r admin.BackupsRequest) (admin.BackupsAnswer, error) {
-	f.asking.Lock()
-	defer f.asking.Unlock()
-	f.backups = append(f.backups, n.Name+" "+r.Do)
-	return f.backup, f.backupErr
-}
-
-func (f *fake) CheckPermission(context.Context, fsm.Command) error { return nil }
-
-func (f *fake) Certificates(context.Context, fsm.Node, admin.CertificatesRequest) (certificates.Report, error) {
-	return f.keys.Report, nil
-}
-
-func (f *fake) Keys(context.Context, fsm.Node, admin.KeysRequest) (admin.KeysAnswer, error) {
-	return f.keys, nil
-}
-
-func (f *fake) Citus(_ context.Context, to fsm.Node, r admin.CitusRequest) ([]admin.CitusAnswer, error) {
-	if r.Do.Writes() {
-		f.did = append(f.did, r.Do)
-	}
-	return f.citus(to.ID, r)
-}
-
-func (f *fake) Reload(_ context.Context, n fsm.Node) error {
-	st := f.nodes[n.ID]
-	st.Began = st.Began.Add(time.Second)
-	f.nodes[n.ID] = st
-	f.restarted = append(f.restarted, n.Name)
-	return f.unfit
-}
-
-func (f *fake) Judge(_ context.Context, n fsm.Node, p fsm.Parameters) ([]pgmanager.Change, error) {
-	if f.judge == nil {
-		return nil, nil
-	}
-	return f.judge(n, p)
-}
-
-func (f *fake) OwnParameters(_ context.Context, n fsm.Node) (fsm.Parameters, error) {
-	own, ok := f.own[n.ID]
-	if !ok {
-		return own, errors.New("ask " + n.Name + ": no answer")
-	}
-	return own, nil
-}
-
-func (f *fake) Page(_ context.Context, n fsm.Node, _ string) (admin.PageLink, error) {
-	return admin.PageLink{URL: "https://" + n.API + "/ui/login", Code: "CODE"}, nil
-}
-
-func (f *fake) Support(_ context.Context, n fsm.Node) (map[string]string, error) {
-	if text, ok := f.support[n.Name]; ok {
-		return map[string]string{"logs/journal.txt": text}, nil
-	}
-	return nil, errors.New("ask " + n.Name + " for its files: connection refused")
+	panic("unexpected call " + m.Name)
 }
 
 // group changes a group of the fake's state.

@@ -17,7 +17,7 @@ func fakeWithSlot(slot fsm.Slot, reported ...agent.SlotSeen) *fake {
 	f := newFake()
 	f.group(1, func(g *fsm.Group) { g.Slots = []fsm.Slot{slot} })
 	f.nodes[f.st.State.Groups[1].Lease.Holder].Self.Slots = reported
-	f.citus = func(fsm.NodeID, admin.CitusRequest) ([]admin.CitusAnswer, error) {
+	f.citus = func(fsm.NodeID, string, admin.CitusRequest) ([]admin.CitusAnswer, error) {
 		return []admin.CitusAnswer{{Database: "app"}}, nil
 	}
 	return f
@@ -80,7 +80,7 @@ func TestCitusCommandsNameMissingSlots(t *testing.T) {
 			if args == "add-group 7" {
 				status := databaseStatus()
 				status.Nodes[0].Rows[1].Group = 7
-				f.citus = func(fsm.NodeID, admin.CitusRequest) ([]admin.CitusAnswer, error) {
+				f.citus = func(fsm.NodeID, string, admin.CitusRequest) ([]admin.CitusAnswer, error) {
 					return statusAnswers(status), nil
 				}
 			}
@@ -95,7 +95,7 @@ func TestCitusCommandsNameMissingSlots(t *testing.T) {
 func TestRemoveGroupDropsCopiesOnlyIfAsked(t *testing.T) {
 	for args, want := range map[string]bool{"--yes": false, "--yes --drop-copies": true} {
 		f := newFake()
-		f.citus = func(_ fsm.NodeID, r admin.CitusRequest) ([]admin.CitusAnswer, error) {
+		f.citus = func(_ fsm.NodeID, _ string, r admin.CitusRequest) ([]admin.CitusAnswer, error) {
 			if r.DropCopies != want {
 				t.Errorf("%s: request %+v", args, r)
 			}

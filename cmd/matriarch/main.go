@@ -15,13 +15,12 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/internal/admin"
-	"matriarch/internal/certificates"
 	"matriarch/internal/config"
 	"matriarch/internal/doctor"
 	"matriarch/internal/identity"
 	"matriarch/internal/tty"
 	"matriarch/internal/view"
-	"matriarch/pgmanager"
+	"matriarch/rpc"
 	"matriarch/transport"
 )
 
@@ -44,22 +43,7 @@ type cluster interface {
 	StatusOf(ctx context.Context, n fsm.Node) (view.Status, error)
 	Cluster(ctx context.Context) (view.Status, error)
 	Submit(ctx context.Context, r fsm.Command) (fsm.Result, error)
-	CheckPermission(ctx context.Context, r fsm.Command) error
-	RestartStandby(ctx context.Context, n fsm.Node) error
-	Reinit(ctx context.Context, n fsm.Node, r admin.ReinitRequest) error
-	TransferLeader(ctx context.Context, leader fsm.Node, to fsm.NodeID) (fsm.NodeID, error)
-	WouldSwitch(ctx context.Context, leader fsm.Node, q admin.SwitchQuestion) (fsm.NodeID, error)
-	Citus(ctx context.Context, to fsm.Node, req admin.CitusRequest) ([]admin.CitusAnswer, error)
-	Reload(ctx context.Context, n fsm.Node) error
-	Judge(ctx context.Context, n fsm.Node, p fsm.Parameters) ([]pgmanager.Change, error)
-	OwnParameters(ctx context.Context, n fsm.Node) (fsm.Parameters, error)
-	UnloggedTables(ctx context.Context, n fsm.Node) ([]pgmanager.UnloggedTable, error)
-	Support(ctx context.Context, n fsm.Node) (map[string]string, error)
-	Backups(ctx context.Context, n fsm.Node, r admin.BackupsRequest) (admin.BackupsAnswer, error)
-	Certificates(ctx context.Context, n fsm.Node, r admin.CertificatesRequest) (certificates.Report, error)
-	Keys(ctx context.Context, n fsm.Node, r admin.KeysRequest) (admin.KeysAnswer, error)
-	Page(ctx context.Context, n fsm.Node, by string) (admin.PageLink, error)
-	Snapshot(ctx context.Context) ([]byte, error)
+	rpc.Sender
 	Close()
 }
 

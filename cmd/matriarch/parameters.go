@@ -106,7 +106,7 @@ func changeParameters(c *cli.Context, cl cluster, st view.Status, scope fsm.Scop
 		request := fsm.ParametersPut{
 			Scope: scope, Base: t.Revision, Undoes: by.undoes, Parameters: next, By: operator(),
 		}
-		if err := cl.CheckPermission(c.Context, request); err != nil {
+		if err := admin.CheckMaySubmit(c.Context, cl, request); err != nil {
 			return fmt.Errorf("%s: %w", c.Command.Name, err)
 		}
 		v, err := judge(c, cl, st, scope, next, by)
@@ -221,7 +221,7 @@ func judge(c *cli.Context, cl cluster, st view.Status, scope fsm.Scope, next fsm
 		all.Go(func() {
 			p := then.ParametersOf(n.ID, then.RevisionOf(n.ID))
 			hidden := unhide(&p, old, next)
-			answers[i], errs[i] = cl.Judge(c.Context, n, p)
+			answers[i], errs[i] = admin.ValidateParameters.Send(c.Context, cl, n, p)
 			answers[i] = slices.DeleteFunc(answers[i], func(ch pgmanager.Change) bool { return ch.Refused == "" && hidden[ch.Name] })
 		})
 	}

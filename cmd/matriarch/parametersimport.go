@@ -12,7 +12,9 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"matriarch/fsm"
+	"matriarch/internal/admin"
 	"matriarch/internal/view"
+	"matriarch/rpc"
 )
 
 func (p *program) importVerb() *cli.Command {
@@ -62,7 +64,7 @@ func ownParameters(ctx context.Context, cl cluster, s *fsm.State) (map[fsm.NodeI
 		if s.Nodes[id].Arbiter() {
 			continue
 		}
-		own, err := cl.OwnParameters(ctx, s.Nodes[id])
+		own, err := admin.LocalParameters.Send(ctx, cl, s.Nodes[id], rpc.None{})
 		if err != nil {
 			errs = append(errs, err)
 			continue

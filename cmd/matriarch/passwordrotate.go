@@ -45,7 +45,7 @@ func (p *program) passwordRotate(c *cli.Context) error {
 			return err
 		}
 		if staged >= 0 { // Some roles may have the staged passwords already, so all nodes must keep knowing them.
-			a, err := cl.Keys(c.Context, nodes[staged], admin.KeysRequest{Do: admin.KeysHand})
+			a, err := admin.Keys.Send(c.Context, cl, nodes[staged], admin.KeysRequest{Do: admin.KeysHand})
 			if err == nil {
 				err = installPasswords(c, cl, a.Secrets)
 			}
@@ -103,7 +103,7 @@ func setPasswordsOnPrimaries(c *cli.Context, cl cluster, s *fsm.State) error {
 		if !ok {
 			return fmt.Errorf("group %d has no primary", id)
 		}
-		if _, err := cl.Keys(c.Context, n, admin.KeysRequest{Do: admin.KeysSet}); err != nil {
+		if _, err := admin.Keys.Send(c.Context, cl, n, admin.KeysRequest{Do: admin.KeysSet}); err != nil {
 			return err
 		}
 	}

@@ -79,7 +79,7 @@ func (p *program) reinit(c *cli.Context, cl cluster, name string) error {
 	if err != nil {
 		return fmt.Errorf("reinit: %w", err)
 	}
-	if err := cl.Reinit(c.Context, n, req); err != nil {
+	if _, err := admin.Reinit.Send(c.Context, cl, n, req); err != nil {
 		return err
 	}
 	if !c.Bool("wait") {

@@ -14,6 +14,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/admin"
 	"matriarch/internal/view"
+	"matriarch/rpc"
 )
 
 // reloadWait is how long an agent may take to begin anew.
@@ -63,7 +64,7 @@ func reload(ctx context.Context, cl cluster, n fsm.Node) error {
 	if err != nil {
 		return fmt.Errorf("reload: %w", err)
 	}
-	if err := cl.Reload(ctx, n); err != nil {
+	if _, err := admin.Reload.Send(ctx, cl, n, rpc.None{}); err != nil {
 		return err
 	}
 	ctx, cancel := context.WithTimeout(ctx, reloadWait)

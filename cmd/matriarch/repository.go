@@ -10,6 +10,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/internal/admin"
+	"matriarch/rpc"
 )
 
 // prepareRepositories is the part of config set that creates repositories, before the settings are in force. It acts
@@ -31,7 +32,7 @@ func (p *program) prepareRepositories(c *cli.Context, cl cluster, s *fsm.State, 
 	}
 	now := s.Cluster.Settings.Backups
 	if next.Tool == now.Tool && next.Name == now.Name {
-		missing := askBackupTools(c, cl, primaries, admin.BackupsCheck, next)
+		missing := askBackupTools(c, cl, primaries, admin.CheckRepository, next)
 		if missing != nil {
 			question := fmt.Sprintf("%v. A new, empty repository will be created there. "+
 				"If a mount is missing, stop here and mount it.", missing)
@@ -40,9 +41,9 @@ func (p *program) prepareRepositories(c *cli.Context, cl cluster, s *fsm.State, 
 			}
 		}
 	}
-	err := askBackupTools(c, cl, primaries, admin.BackupsPrepare, next)
+	err := askBackupTools(c, cl, primaries, admin.CreateRepository, next)
 	if err == nil {
-		err = askBackupTools(c, cl, s.Servers(), admin.BackupsCheck, next)
+		err = askBackupTools(c, cl, s.Servers(), admin.CheckRepository, next)
 	}
 	if err != nil {
 		return fmt.Errorf("config set: nothing was changed: %w", err)
@@ -51,11 +52,11 @@ func (p *program) prepareRepositories(c *cli.Context, cl cluster, s *fsm.State, 
 }
 
 // askBackupTools sends a request to the backup tools of several nodes at once, and returns the first error.
-func askBackupTools(c *cli.Context, cl cluster, nodes []fsm.Node, do string, settings fsm.Backups) error {
+func askBackupTools(c *cli.Context, cl cluster, nodes []fsm.Node, call *rpc.Call[fsm.Backups, rpc.None], settings fsm.Backups) error {
 	g, ctx := errgroup.WithContext(c.Context)
 	for _, n := range nodes {
 		g.Go(func() error {
-			_, err := cl.Backups(ctx, n, admin.BackupsRequest{Do: do, By: settings})
+			_, err := call.Send(ctx, cl, n, settings)
 			return err
 		})
 	}

@@ -19,6 +19,7 @@ import (
 	"matriarch/internal/admin"
 	"matriarch/internal/view"
 	"matriarch/pgmanager/pgconf"
+	"matriarch/rpc"
 )
 
 func (p *program) restartVerb() *cli.Command {
@@ -343,7 +344,7 @@ func (p *program) restartStandby(c *cli.Context, cl cluster, n fsm.Node) error {
 	if err != nil {
 		return fmt.Errorf("restart: %w", err)
 	}
-	if err := cl.RestartStandby(ctx, n); err != nil {
+	if _, err := admin.RestartStandby.Send(ctx, cl, n, rpc.None{}); err != nil {
 		return err
 	}
 	why := "it does not answer"

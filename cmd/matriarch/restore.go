@@ -48,7 +48,7 @@ func (p *program) restore(c *cli.Context) error {
 		if err != nil {
 			return err
 		}
-		if err := cl.CheckPermission(c.Context, begin); err != nil {
+		if err := admin.CheckMaySubmit(c.Context, cl, begin); err != nil {
 			return fmt.Errorf("restore: %w", err)
 		}
 		plan, err := st.State.PlanRestore(begin, p.now())
@@ -218,13 +218,13 @@ func (p *program) backupPoint(c *cli.Context) error {
 		if err := st.State.MayNamePoint(args[0]); err != nil {
 			return fmt.Errorf("backup point: %w", err)
 		}
-		a, err := atLeader(c, cl, func(leader fsm.Node) (admin.BackupsAnswer, error) {
-			return cl.Backups(c.Context, leader, admin.BackupsRequest{Do: admin.BackupsPoint, Name: args[0]})
+		point, err := atLeader(c, cl, func(leader fsm.Node) (fsm.Point, error) {
+			return admin.CreateRestorePoint.Send(c.Context, cl, leader, args[0])
 		})
 		if err != nil {
 			return fmt.Errorf("backup %w; no restore point was recorded", err)
 		}
-		return done(c, "restore point %s written at %s", a.Point.Name, view.Time(a.Point.At, p.now().Location()))
+		return done(c, "restore point %s written at %s", point.Name, view.Time(point.At, p.now().Location()))
 	})
 }
 

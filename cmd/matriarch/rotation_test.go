@@ -19,6 +19,8 @@ import (
 	"matriarch/internal/identity"
 	"matriarch/internal/view"
 	"matriarch/internal/view/viewtest"
+	"matriarch/rpc"
+	"matriarch/rpc/rpctest"
 	"matriarch/transport"
 	"matriarch/transport/pki"
 )
@@ -117,13 +119,18 @@ func (k *keyedCluster) Cluster(ctx context.Context) (view.Status, error) {
 	return st, err
 }
 
-func (k *keyedCluster) Certificates(
-	_ context.Context, n fsm.Node, _ admin.CertificatesRequest,
-) (certificates.Report, error) {
-	if n.ID == arbiterID {
-		return k.arbiterReport()
+func (k *keyedCluster) Send(ctx context.Context, n fsm.Node, m *rpc.Method, req, resp any) error {
+	switch {
+	case m.Name == admin.Keys.Name:
+		answer, err := k.Keys(ctx, n, req.(admin.KeysRequest))
+		return rpctest.Answer(resp, answer, err)
+	case m.Name != admin.Certificates.Name:
+		return k.fake.Send(ctx, n, m, req, resp)
+	case n.ID == arbiterID:
+		report, err := k.arbiterReport()
+		return rpctest.Answer(resp, report, err)
 	}
-	return k.report(n.ID), nil
+	return rpctest.Answer(resp, k.report(n.ID), nil)
 }
 
 func (k *keyedCluster) Keys(_ context.Context, n fsm.Node, r admin.KeysRequest) (a admin.KeysAnswer, err error) {

@@ -12,8 +12,10 @@ import (
 
 	"matriarch/consensus"
 	"matriarch/fsm"
+	"matriarch/internal/admin"
 	"matriarch/internal/config"
 	"matriarch/internal/identity"
+	"matriarch/rpc"
 )
 
 func (p *program) snapshotVerb() *cli.Command {
@@ -117,7 +119,7 @@ func (p *program) snapshotSave(c *cli.Context) error {
 		return err
 	}
 	defer cl.Close()
-	state, err := cl.Snapshot(c.Context)
+	state, err := admin.Snapshot.Send(c.Context, cl, rpc.Nearest, rpc.None{})
 	if err != nil {
 		return err
 	}

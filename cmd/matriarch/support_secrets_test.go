@@ -10,8 +10,11 @@ import (
 	"time"
 
 	"matriarch/fsm"
+	"matriarch/internal/admin"
 	"matriarch/internal/config"
 	"matriarch/internal/doctor"
+	"matriarch/rpc"
+	"matriarch/rpc/rpctest"
 	"matriarch/test/harness"
 )
 
@@ -21,11 +24,11 @@ type hostileNode struct {
 	files map[string]string
 }
 
-func (h hostileNode) Support(ctx context.Context, n fsm.Node) (map[string]string, error) {
-	if n.Name == "coord-1" {
-		return h.files, nil
+func (h hostileNode) Send(ctx context.Context, n fsm.Node, m *rpc.Method, req, resp any) error {
+	if m.Name == admin.Support.Name && n.Name == "coord-1" {
+		return rpctest.Answer(resp, h.files, nil)
 	}
-	return h.fake.Support(ctx, n)
+	return h.fake.Send(ctx, n, m, req, resp)
 }
 
 func TestSupportBundleRefusesHostileFiles(t *testing.T) {

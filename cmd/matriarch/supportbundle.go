@@ -18,9 +18,11 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"matriarch/fsm"
+	"matriarch/internal/admin"
 	"matriarch/internal/authz"
 	"matriarch/internal/bundle"
 	"matriarch/internal/view"
+	"matriarch/rpc"
 )
 
 func (p *program) supportVerb() *cli.Command {
@@ -150,7 +152,7 @@ func (p *program) formationFiles(st view.Status, files map[string]string) {
 func askNode(ctx context.Context, cl cluster, n fsm.Node) (files map[string]string, errs []error) {
 	files = map[string]string{}
 	if n.ID != cl.Self().NodeID {
-		got, err := cl.Support(ctx, n)
+		got, err := admin.Support.Send(ctx, cl, n, rpc.None{})
 		if invalid := bundle.CheckNodeFiles(got); invalid != nil {
 			got, err = nil, fmt.Errorf("the files of %s are left out: %w", n.Name, invalid)
 		}

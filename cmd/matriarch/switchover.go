@@ -237,7 +237,7 @@ func askWouldSwitch(
 	retryCtx, cancel := context.WithTimeout(ctx, leaderChangeTimeout)
 	defer cancel()
 	_ = admin.Poll(retryCtx, admin.Often, func() (bool, error) { // After a timeout, err is the last answer.
-		to, err = cl.WouldSwitch(ctx, leader, q)
+		to, err = admin.WouldSwitch.Send(ctx, cl, leader, q)
 		if answer, ok := errors.AsType[*transport.Error](err); !ok || answer.Code != transport.CodeNotLeader {
 			return true, nil
 		}

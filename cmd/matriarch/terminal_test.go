@@ -85,7 +85,7 @@ func eventful() *fake {
 		fsm.HistoryEntry{Index: 13, At: at, Event: fsm.Event{
 			Kind: fsm.EventOperationPlanned, Operation: fsm.Switchover, By: "anna", Time: time.Date(2026, 3, 2, 2, 0, 0, 0, time.UTC),
 		}})
-	f.citus = func(fsm.NodeID, admin.CitusRequest) ([]admin.CitusAnswer, error) {
+	f.citus = func(fsm.NodeID, string, admin.CitusRequest) ([]admin.CitusAnswer, error) {
 		row := citus.NodeRow{NodeID: 2, Group: 1, Role: "primary", Addr: "10.0.0.4:5432", Active: true}
 		return []admin.CitusAnswer{{Status: &citus.DatabaseStatus{
 			Database: "app", Wanted: []citus.WantedRow{{Group: 1, Role: "primary", Addr: "10.0.0.5:5432"}},

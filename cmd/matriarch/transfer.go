@@ -6,6 +6,7 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"matriarch/fsm"
+	"matriarch/internal/admin"
 )
 
 func (p *program) transferVerb() *cli.Command {
@@ -46,7 +47,7 @@ func transferLeader(c *cli.Context, cl cluster, name string) error {
 			return done(c, "%s leads already", to.Name)
 		}
 	}
-	now, err := cl.TransferLeader(c.Context, leader, to.ID)
+	now, err := admin.TransferLeader.Send(c.Context, cl, leader, to.ID)
 	if err != nil {
 		return fmt.Errorf("%s: %w", c.Command.Name, err)
 	}

@@ -6,6 +6,8 @@ import (
 	"io"
 
 	"github.com/urfave/cli/v2"
+
+	"matriarch/internal/admin"
 )
 
 func (p *program) uiVerb() *cli.Command {
@@ -32,7 +34,7 @@ func printLink(c *cli.Context, cl cluster) error {
 	if err != nil {
 		return err
 	}
-	link, err := cl.Page(c.Context, n, operator())
+	link, err := admin.Page.Send(c.Context, cl, n, admin.PageRequest{By: operator()})
 	if err != nil {
 		return err
 	}

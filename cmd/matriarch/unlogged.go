@@ -24,7 +24,7 @@ func (p *program) warnOfUnloggedTables(c *cli.Context, cl cluster, st view.Statu
 			members = append(members, n)
 		}
 	}
-	if warning := admin.UnloggedWarning(c.Context, id, members, cl.UnloggedTables); warning != "" {
+	if warning := admin.UnloggedWarning(c.Context, id, members, cl); warning != "" {
 		tty.Of(p.err).Linef("Warning: %s", warning)
 	}
 }

@@ -1,8 +1,6 @@
 package main
 
 import (
-	"context"
-	"errors"
 	"strings"
 	"testing"
 
@@ -10,16 +8,6 @@ import (
 	"matriarch/internal/view/viewtest"
 	"matriarch/pgmanager"
 )
-
-func (f *fake) UnloggedTables(_ context.Context, n fsm.Node) ([]pgmanager.UnloggedTable, error) {
-	if f.unlogged == nil {
-		return nil, nil
-	}
-	if tables, ok := f.unlogged[n.ID]; ok {
-		return tables, nil
-	}
-	return nil, errors.New("no answer")
-}
 
 func TestCommandsNameUnloggedTables(t *testing.T) {
 	type answers = map[fsm.NodeID][]pgmanager.UnloggedTable

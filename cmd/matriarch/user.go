@@ -138,7 +138,7 @@ func newToken(c *cli.Context, cl cluster, expires time.Time) (t pki.Token, addr 
 		return t, "", err
 	}
 	n, _ := st.Me()
-	k, err := cl.Keys(c.Context, n, admin.KeysRequest{Do: admin.KeysShow})
+	k, err := admin.Keys.Send(c.Context, cl, n, admin.KeysRequest{Do: admin.KeysShow})
 	if err != nil {
 		return t, "", fmt.Errorf("%s: learn the cluster's CA: %w", c.Command.Name, err)
 	}

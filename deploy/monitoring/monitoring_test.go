@@ -36,7 +36,7 @@ func mustAlerts(t *testing.T) []Alert {
 }
 
 type source struct {
-	admin.Source
+	admin.Node
 	st view.Status
 }
 

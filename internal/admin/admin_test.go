@@ -4,7 +4,6 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
-	"fmt"
 	"log/slog"
 	"net"
 	"path/filepath"
@@ -18,13 +17,11 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/internal/admin"
-	"matriarch/internal/authz"
-	"matriarch/internal/certificates"
 	"matriarch/internal/config"
 	"matriarch/internal/identity"
 	"matriarch/internal/view"
 	"matriarch/internal/view/viewtest"
-	"matriarch/pgmanager"
+	"matriarch/rpc"
 	"matriarch/test/harness/turn"
 	"matriarch/transport"
 	"matriarch/transport/pki"
@@ -97,7 +94,7 @@ func TestBytes(t *testing.T) {
 func TestDecodeCommand(t *testing.T) {
 	want := fsm.Command(fsm.GroupSet{Group: 1})
 	env, _ := fsm.Wrap(want)
-	if cmd, err := admin.DecodeCommand(env); err != nil || !cmp.Equal(want, cmd) {
+	if cmd, err := admin.Submit.Command(env); err != nil || !cmp.Equal(want, cmd) {
 		t.Errorf("got %+v and %v", cmd, err)
 	}
 	for name, bad := range map[string]fsm.Envelope{
@@ -105,7 +102,7 @@ func TestDecodeCommand(t *testing.T) {
 		"unknown": {Type: "future", Body: env.Body},
 		"newer":   {V: fsm.Protocol + 1, Type: env.Type, Body: env.Body},
 	} {
-		if cmd, err := admin.DecodeCommand(bad); err == nil {
+		if cmd, err := admin.Submit.Command(bad); err == nil {
 			t.Errorf("%s: %v", name, cmd)
 		}
 	}
@@ -113,6 +110,8 @@ func TestDecodeCommand(t *testing.T) {
 
 // node serves the two calls like a real one.
 type node struct {
+	rpc.Sender
+
 	st     view.Status
 	got    chan fsm.Command
 	refuse error // every call
@@ -121,51 +120,7 @@ type node struct {
 
 func (n *node) Status(context.Context) view.Status { return n.st }
 
-func (n *node) RestartStandby(context.Context) error {
-	return errors.New("it is the primary: restart it with its group")
-}
-
-func (n *node) Reinit(context.Context, admin.ReinitRequest) error {
-	return errors.New("it is a primary: switch over first")
-}
-
-func (n *node) Backups(_ context.Context, r admin.BackupsRequest) (admin.BackupsAnswer, error) {
-	return admin.BackupsAnswer{Problems: []string{r.Do}}, nil
-}
-
-func (n *node) Certificates(context.Context, admin.CertificatesRequest) (certificates.Report, error) {
-	return certificates.Report{}, nil
-}
-
-func (n *node) Keys(_ context.Context, r admin.KeysRequest) (admin.KeysAnswer, error) {
-	return admin.KeysAnswer{Staged: r.Do == admin.KeysShow}, nil
-}
-
-func (n *node) Citus(_ context.Context, r admin.CitusRequest) ([]admin.CitusAnswer, error) {
-	if r.Do.Writes() {
-		return nil, errors.New("group 1 holds the only copy of shards")
-	}
-	return []admin.CitusAnswer{{Database: r.Database, Error: n.st.Name}}, nil
-}
-
-func (n *node) TransferLeader(context.Context, fsm.NodeID) (fsm.NodeID, error) {
-	return "", errors.New("no other voter answers")
-}
-
-func (n *node) Reload() error { return nil }
-
-func (n *node) UnloggedTables(context.Context) ([]pgmanager.UnloggedTable, error) { return nil, nil }
-
-func (n *node) OwnParameters() fsm.Parameters { return fsm.Parameters{} }
-
-func (n *node) Judge(context.Context, fsm.Parameters) ([]pgmanager.Change, error) { return nil, nil }
-
 func (n *node) Snapshot(context.Context) (*fsm.State, error) { return n.st.State, nil }
-
-func (n *node) WouldSwitch(_ context.Context, q admin.SwitchQuestion) (fsm.NodeID, error) {
-	g, to := q.Group, q.To
-	return to, fmt.Errorf("group %d is paused", g)
-}
 
 func (n *node) Submit(_ context.Context, c fsm.Command) (fsm.Result, error) {
 	if n.real {
@@ -271,16 +226,26 @@ func serve(t *testing.T, cfg config.Config, n *node) string {
 	if err != nil {
 		t.Fatal(err)
 	}
-	rpc := transport.NewRPCServer(slog.New(slog.DiscardHandler))
-	rpc.Guard(func(transport.Peer, string, []byte) error { return n.refuse })
-	admin.Register(rpc, n, authz.RedactStatus)
+	server := transport.NewRPCServer(slog.New(slog.DiscardHandler))
+	server.Guard(func(transport.Peer, string, []byte) error { return n.refuse })
+	router := rpc.NewRouter(n.st.Node, server, nil)
+	admin.Serve(router, n)
+	admin.CitusProgress.Handle(router, func(_ context.Context, r admin.CitusRequest) ([]admin.CitusAnswer, error) {
+		return []admin.CitusAnswer{{Database: r.Database, Error: n.st.Name}}, nil
+	})
+	admin.CitusRemove.Handle(router, func(context.Context, admin.CitusRequest) ([]admin.CitusAnswer, error) {
+		return nil, errors.New("group 1 holds the only copy of shards")
+	})
+	admin.TransferLeader.Handle(router, func(context.Context, fsm.NodeID) (fsm.NodeID, error) {
+		return "", errors.New("no other voter answers")
+	})
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
-		_ = rpc.Serve(mux.Listener(transport.KindRPC))
+		_ = server.Serve(mux.Listener(transport.KindRPC))
 	}()
 	t.Cleanup(func() {
-		rpc.Close()
+		server.Close()
 		mux.Close()
 		<-done
 	})
@@ -328,15 +293,15 @@ func TestClient(t *testing.T) {
 		t.Errorf("formation comes from %s, %v", st.Name, err)
 	}
 	testSubmit(t, c, other)
-	ans, err := c.Citus(t.Context(), fsm.Node{}, admin.CitusRequest{Do: admin.CitusProgress, Database: "app"})
+	ans, err := admin.CitusProgress.Send(t.Context(), c, rpc.Nearest, admin.CitusRequest{Database: "app"})
 	if err != nil || len(ans) != 1 || ans[0].Database != "app" || ans[0].Error != "work1-1" {
 		t.Errorf("a look at the metadata: %+v, %v", ans, err)
 	}
-	_, err = c.Citus(t.Context(), n, admin.CitusRequest{Do: admin.CitusRemove, Group: 1})
+	_, err = admin.CitusRemove.Send(t.Context(), c, n, admin.CitusRequest{Group: 1})
 	if err == nil || err.Error() != "group 1 holds the only copy of shards" {
 		t.Errorf("a refusal became %v", err)
 	}
-	if _, err := c.TransferLeader(t.Context(), n, ""); err == nil || !strings.HasSuffix(err.Error(), "no other voter answers") {
+	if _, err := admin.TransferLeader.Send(t.Context(), c, n, ""); err == nil || !strings.HasSuffix(err.Error(), "no other voter answers") {
 		t.Errorf("a refused transfer became %v", err)
 	}
 }

@@ -11,10 +11,10 @@ import (
 
 // SetAuthor rewrites the body of a call so that it names the authenticated user, whatever author the client has sent.
 func SetAuthor(user, call string, body json.RawMessage) (json.RawMessage, error) {
-	if call == CallPage {
+	if call == Page.Name {
 		return json.Marshal(PageRequest{By: user, User: true})
 	}
-	if call != CallAdmin {
+	if call != Submit.Name {
 		return body, nil
 	}
 	cmd, err := fsm.Decode(body)

@@ -22,7 +22,7 @@ func TestSetAuthorReplacesForgedNames(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		got, err := SetAuthor("anna", CallAdmin, body)
+		got, err := SetAuthor("anna", Submit.Name, body)
 		if err != nil || strings.Contains(string(got), forged) || !strings.Contains(string(got), "anna") {
 			t.Errorf("got %s and %v", got, err)
 		}

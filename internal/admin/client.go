@@ -3,7 +3,6 @@ package admin
 import (
 	"cmp"
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"maps"
@@ -15,14 +14,12 @@ import (
 	"matriarch/internal/config"
 	"matriarch/internal/identity"
 	"matriarch/internal/view"
-	"matriarch/pgmanager"
+	"matriarch/rpc"
 	"matriarch/transport"
 )
 
 const (
-	callTimeout   = 5 * time.Second
 	leaderTimeout = 2 * time.Second
-	submitTimeout = 20 * time.Second
 	hedge         = 300 * time.Millisecond // a node that has not answered by then gets company
 )
 
@@ -34,23 +31,38 @@ type Client struct {
 	via   *atomic.Pointer[string] // of a user: the address of the node that answered last, by which it reaches the others; nil for a node
 }
 
-// call asks a node. The node's own refusal is returned without the call's name and address, because it is written for
-// operators.
-func (c *Client) call(ctx context.Context, addr, id, name string, req, resp any) error {
-	return unwrapRefusal(c.send(ctx, addr, id, name, MaySendToArbiter(name), req, resp))
+// Send implements rpc.Sender. Its errors are written for the command line.
+func (c *Client) Send(ctx context.Context, to fsm.Node, m *rpc.Method, req, resp any) error {
+	if to.ID == rpc.Nearest.ID {
+		r, err := c.first(ctx)
+		if err != nil {
+			return err
+		}
+		to = fsm.Node{ID: r.peer.ID, Name: r.st.Name, Peer: r.peer.Addr}
+	}
+	err := c.send(ctx, c.addr(to), to.ID, m.Name, m.ToArbiter, req, resp)
+	_, isAnswer := errors.AsType[*transport.Error](err)
+	switch {
+	case err != nil && m.ErrorFormat != "":
+		return fmt.Errorf(m.ErrorFormat, to.Name, err)
+	case err != nil && !isAnswer && m.NoAnswerHint != "":
+		return fmt.Errorf("%w: whether it was done is not known, look with %s", err, m.NoAnswerHint)
+	}
+	return err
 }
 
 // send makes a call. Unless mayBeArbiter is set, it fails with transport.ErrArbiter if another host's arbiter answers.
-func (c *Client) send(ctx context.Context, addr, id, name string, mayBeArbiter bool, req, resp any) error {
-	if mayBeArbiter || id != "" && id == string(c.self.NodeID) {
-		return c.rpc.Call(ctx, addr, id, name, req, resp)
+// A node's refusal is returned without the call's name and address, because it is written for operators.
+func (c *Client) send(
+	ctx context.Context, addr string, id fsm.NodeID, name string, mayBeArbiter bool, req, resp any,
+) error {
+	call := c.rpc.CallDatabaseNode
+	if mayBeArbiter || id != "" && id == c.self.NodeID {
+		call = c.rpc.Call
 	}
-	return c.rpc.CallDatabaseNode(ctx, addr, id, name, req, resp)
-}
-
-func unwrapRefusal(err error) error {
-	if said, ok := errors.AsType[*transport.Error](err); ok {
-		return said
+	err := call(ctx, addr, string(id), name, req, resp)
+	if refusal, ok := errors.AsType[*transport.Error](err); ok {
+		return refusal
 	}
 	return err
 }
@@ -85,8 +97,8 @@ func Open(cfg config.Config) (*Client, error) {
 }
 
 // NewClient makes a client that asks the peers in this order.
-func NewClient(self identity.Identity, peers []identity.Peer, rpc *transport.Client) *Client {
-	return &Client{self: self, peers: peers, rpc: rpc}
+func NewClient(self identity.Identity, peers []identity.Peer, client *transport.Client) *Client {
+	return &Client{self: self, peers: peers, rpc: client}
 }
 
 // NewUserClient makes a client for a user. The addresses are tried in this order; the node that answers hands on what is for others.
@@ -130,7 +142,7 @@ func (c *Client) Status(ctx context.Context) (view.Status, error) {
 }
 
 func (c *Client) first(ctx context.Context) (reply, error) {
-	ctx, cancel := context.WithTimeout(ctx, callTimeout)
+	ctx, cancel := context.WithTimeout(ctx, Status.Timeout)
 	defer cancel()
 	replies := make(chan reply, len(c.peers))
 	next, waiting := 0, 0
@@ -142,7 +154,7 @@ func (c *Client) first(ctx context.Context) (reply, error) {
 		next, waiting = next+1, waiting+1
 		go func() {
 			var st view.Status
-			err := unwrapRefusal(c.send(ctx, p.Addr, string(p.ID), CallStatus, false, struct{}{}, &st))
+			err := c.send(ctx, p.Addr, p.ID, Status.Name, false, rpc.None{}, &st)
 			if err == nil {
 				err = checkHasState(p, st)
 			}
@@ -211,94 +223,9 @@ func (c *Client) silent(errs []error) error {
 	return fmt.Errorf("no node of the cluster answered: tried %s; %s (%w)", strings.Join(tried, ", "), hint, errs[0])
 }
 
-// StatusOf asks one node.
+// StatusOf returns the status of one node.
 func (c *Client) StatusOf(ctx context.Context, n fsm.Node) (view.Status, error) {
-	ctx, cancel := context.WithTimeout(ctx, callTimeout)
-	defer cancel()
-	var st view.Status
-	if err := c.call(ctx, c.addr(n), string(n.ID), CallStatus, struct{}{}, &st); err != nil {
-		return view.Status{}, fmt.Errorf("ask %s: %w; is matriarch running there?", n.Name, err)
-	}
-	return st, nil
-}
-
-// RestartStandby has a node restart its PostgreSQL, which must be a standby. It returns when it is on its way.
-func (c *Client) RestartStandby(ctx context.Context, n fsm.Node) error {
-	ctx, cancel := context.WithTimeout(ctx, callTimeout)
-	defer cancel()
-	if err := c.call(ctx, c.addr(n), string(n.ID), CallRestart, struct{}{}, &struct{}{}); err != nil {
-		return fmt.Errorf("restart %s: %w", n.Name, err)
-	}
-	return nil
-}
-
-// Reinit has a node clone its PostgreSQL, which must be a standby, anew. It returns when that is on its way.
-func (c *Client) Reinit(ctx context.Context, n fsm.Node, r ReinitRequest) error {
-	ctx, cancel := context.WithTimeout(ctx, submitTimeout)
-	defer cancel()
-	if err := c.call(ctx, c.addr(n), string(n.ID), CallReinit, r, &struct{}{}); err != nil {
-		return fmt.Errorf("reinit %s: %w", n.Name, err)
-	}
-	return nil
-}
-
-// Snapshot reads the newest replicated state, as fsm.ReadSnapshot takes it.
-func (c *Client) Snapshot(ctx context.Context) ([]byte, error) {
-	r, err := c.first(ctx)
-	if err != nil {
-		return nil, err
-	}
-	ctx, cancel := context.WithTimeout(ctx, submitTimeout)
-	defer cancel()
-	var state json.RawMessage
-	if err := c.call(ctx, r.peer.Addr, string(r.peer.ID), CallSnapshot, struct{}{}, &state); err != nil {
-		return nil, fmt.Errorf("read the state from %s: %w", r.st.Name, err)
-	}
-	return state, nil
-}
-
-// Reload has a node read its configuration file again. It returns when that is on its way.
-func (c *Client) Reload(ctx context.Context, n fsm.Node) error {
-	ctx, cancel := context.WithTimeout(ctx, callTimeout)
-	defer cancel()
-	if err := c.call(ctx, c.addr(n), string(n.ID), CallReload, struct{}{}, &struct{}{}); err != nil {
-		return fmt.Errorf("reload %s: %w", n.Name, err)
-	}
-	return nil
-}
-
-// Judge asks a node what other parameters would change on its PostgreSQL.
-func (c *Client) Judge(ctx context.Context, n fsm.Node, p fsm.Parameters) (out []pgmanager.Change, err error) {
-	ctx, cancel := context.WithTimeout(ctx, submitTimeout)
-	defer cancel()
-	if err := c.call(ctx, c.addr(n), string(n.ID), CallJudge, p, &out); err != nil {
-		return nil, fmt.Errorf("ask %s: %w", n.Name, err)
-	}
-	return out, nil
-}
-
-// OwnParameters are those of PostgreSQL that a node's own file sets.
-func (c *Client) OwnParameters(ctx context.Context, n fsm.Node) (own fsm.Parameters, err error) {
-	ctx, cancel := context.WithTimeout(ctx, callTimeout)
-	defer cancel()
-	if err := c.call(ctx, c.addr(n), string(n.ID), CallOwn, struct{}{}, &own); err != nil {
-		return own, fmt.Errorf("ask %s: %w", n.Name, err)
-	}
-	return own, nil
-}
-
-// WouldSwitch asks the leader which node a switchover would make primary.
-func (c *Client) WouldSwitch(ctx context.Context, leader fsm.Node, q SwitchQuestion) (to fsm.NodeID, err error) {
-	err = c.call(ctx, c.addr(leader), string(leader.ID), CallWouldSwitch, q, &to)
-	return to, err
-}
-
-// TransferLeader has the leader hand Raft's leadership to a node, or, when that is empty, to the best voter. It answers the new leader.
-func (c *Client) TransferLeader(ctx context.Context, leader fsm.Node, to fsm.NodeID) (fsm.NodeID, error) {
-	ctx, cancel := context.WithTimeout(ctx, callTimeout)
-	defer cancel()
-	err := c.call(ctx, c.addr(leader), string(leader.ID), CallTransfer, TransferRequest{to}, &to)
-	return to, err
+	return Status.Send(ctx, c, n, rpc.None{})
 }
 
 // Cluster returns the leader's status. It falls back to Status if the leader does not answer or is an arbiter.
@@ -322,34 +249,18 @@ func (c *Client) Cluster(ctx context.Context) (view.Status, error) {
 // Submit has a node that answers carry the request to the leader. A refusal is a Result, not an error. After an error the outcome is
 // open: it is never tried again elsewhere.
 func (c *Client) Submit(ctx context.Context, cmd fsm.Command) (fsm.Result, error) {
-	req, err := fsm.Wrap(cmd)
+	env, err := fsm.Wrap(cmd)
 	if err != nil {
 		return fsm.Result{}, err
 	}
-	r, err := c.first(ctx)
-	if err != nil {
-		return fsm.Result{}, err
-	}
-	ctx, cancel := context.WithTimeout(ctx, submitTimeout)
-	defer cancel()
-	var res fsm.Result
-	err = c.call(ctx, r.peer.Addr, string(r.peer.ID), CallAdmin, req, &res)
-	if _, answered := errors.AsType[*transport.Error](err); err != nil && !answered {
-		return res, fmt.Errorf("%w: whether it was done is not known, look with 'matriarch list'", err)
-	}
-	return res, err
+	return Submit.Send(ctx, c, rpc.Nearest, env)
 }
 
-// CheckPermission returns the error that Submit would return if the caller may not make the request. It changes
-// nothing.
-func (c *Client) CheckPermission(ctx context.Context, cmd fsm.Command) error {
-	req, err := fsm.Wrap(cmd)
-	if err != nil {
-		return err
+// CheckMaySubmit returns the error that Submit would return if the caller may not send the command. It changes nothing.
+func CheckMaySubmit(ctx context.Context, s rpc.Sender, cmd fsm.Command) error {
+	env, err := fsm.Wrap(cmd)
+	if err == nil {
+		_, err = CheckPermission.Send(ctx, s, rpc.Nearest, env)
 	}
-	r, err := c.first(ctx)
-	if err != nil {
-		return err
-	}
-	return c.call(ctx, r.peer.Addr, string(r.peer.ID), CallCheckPermission, req, nil)
+	return err
 }

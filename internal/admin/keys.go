@@ -1,13 +1,6 @@
 package admin
 
-import (
-	"context"
-	"fmt"
-	"time"
-
-	"matriarch/fsm"
-	"matriarch/internal/certificates"
-)
+import "matriarch/internal/certificates"
 
 // What a KeysRequest asks for.
 const (
@@ -46,16 +39,3 @@ type KeysAnswer struct {
 
 // String leaves out the secrets.
 func (a KeysAnswer) String() string { return "keys of " + a.Report.Node }
-
-const keysTimeout = 20 * time.Second
-
-// Keys asks one node.
-func (c *Client) Keys(ctx context.Context, n fsm.Node, r KeysRequest) (KeysAnswer, error) {
-	ctx, cancel := context.WithTimeout(ctx, keysTimeout)
-	defer cancel()
-	var a KeysAnswer
-	if err := c.call(ctx, c.addr(n), string(n.ID), CallKeys, r, &a); err != nil {
-		return a, fmt.Errorf("%s: %w", n.Name, err)
-	}
-	return a, nil
-}

@@ -13,6 +13,7 @@ import (
 	"matriarch/internal/admin"
 	"matriarch/internal/identity"
 	"matriarch/internal/view/viewtest"
+	"matriarch/rpc"
 	"matriarch/transport"
 	"matriarch/transport/pki"
 )
@@ -39,7 +40,7 @@ func TestUserNeedsOneNode(t *testing.T) {
 		defer mu.Unlock()
 		got = append(got, call+" "+node)
 		switch {
-		case call != admin.CallStatus:
+		case call != admin.Status.Name:
 			return json.Marshal(fsm.Result{OK: true})
 		case node == "":
 			return json.Marshal(viewtest.Status(viewtest.Coord2))
@@ -64,7 +65,7 @@ func TestUserNeedsOneNode(t *testing.T) {
 	if err != nil || st.Name != "coord-1" {
 		t.Fatalf("the leader's status comes from %q: %v", st.Name, err)
 	}
-	if err := c.RestartStandby(t.Context(), st.State.Nodes[viewtest.Work1]); err != nil {
+	if _, err := admin.RestartStandby.Send(t.Context(), c, st.State.Nodes[viewtest.Work1], rpc.None{}); err != nil {
 		t.Error(err)
 	}
 	if res, err := c.Submit(t.Context(), fsm.TokenDrop{}); err != nil || !res.OK {

@@ -22,6 +22,7 @@ import (
 	"matriarch/internal/view"
 	"matriarch/internal/view/viewtest"
 	"matriarch/pgmanager"
+	"matriarch/rpc"
 	"matriarch/transport"
 	"matriarch/transport/pki"
 )
@@ -30,7 +31,6 @@ const goodToken = "a-token-of-twenty-characters"
 
 // writer is a node of a cluster that does at once what it is asked for.
 type writer struct {
-	admin.Source
 	st       view.Status
 	commands []fsm.Command
 	acts     int // restarts and clones of a standby, reloads
@@ -39,10 +39,7 @@ type writer struct {
 	fails    string     // why operations are given up
 	hangs    bool       // they never end
 	unlogged []admin.UnloggedTable
-}
-
-func (w *writer) UnloggedTables(context.Context) ([]admin.UnloggedTable, error) {
-	return w.unlogged, nil
+	validate func(context.Context, fsm.Node, fsm.Parameters) ([]pgmanager.Change, error)
 }
 
 func (w *writer) Status(context.Context) view.Status { return w.st }
@@ -95,22 +92,27 @@ func judge(_ context.Context, n fsm.Node, p fsm.Parameters) (out []pgmanager.Cha
 	return out, nil
 }
 
-func (w *writer) RestartStandby(context.Context) error {
-	w.acts++
-	again := *w.st.Self
-	again.Postmaster++
-	w.st.Self = &again
-	return nil
-}
-
-func (w *writer) Reinit(context.Context, admin.ReinitRequest) error {
-	w.acts++
-	return nil
-}
-
-func (w *writer) Reload() error {
-	w.acts++
-	return nil
+func (w *writer) Send(ctx context.Context, to fsm.Node, m *rpc.Method, req, resp any) (err error) {
+	switch m.Name {
+	case admin.UnloggedTables.Name:
+		*resp.(*[]admin.UnloggedTable) = w.unlogged
+	case admin.ValidateParameters.Name:
+		validate := judge
+		if w.validate != nil {
+			validate = w.validate
+		}
+		*resp.(*[]pgmanager.Change), err = validate(ctx, to, req.(fsm.Parameters))
+	case admin.RestartStandby.Name:
+		again := *w.st.Self
+		again.Postmaster++
+		w.st.Self = &again
+		w.acts++
+	case admin.Reinit.Name, admin.Reload.Name:
+		w.acts++
+	default:
+		panic("unexpected call " + m.Name)
+	}
+	return err
 }
 
 func credentials() (Credentials, error)     { return Credentials{goodToken, "admin", "s3cret"}, nil }
@@ -118,7 +120,7 @@ func strangers(a Access) (*Server, *writer) { return guarded(a, credentials) }
 func guarded(a Access, c func() (Credentials, error)) (*Server, *writer) {
 	w := &writer{st: viewtest.Status(viewtest.Coord1)}
 	a.Credentials, a.Names = c, called
-	return New(Config{Source: w, Log: slog.New(slog.DiscardHandler), Access: a, Judge: judge}), w
+	return New(Config{Source: w, Log: slog.New(slog.DiscardHandler), Access: a}), w
 }
 
 // ask makes a request over HTTPS from an address, with headers in pairs.

@@ -25,7 +25,7 @@ import (
 )
 
 type source struct {
-	admin.Source
+	admin.Node
 	st view.Status
 }
 

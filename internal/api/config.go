@@ -219,7 +219,7 @@ func (s *Server) validateOnServers(ctx context.Context, now, then *fsm.State) er
 		}
 		all.Go(func() error {
 			old, next := now.ParametersOf(id, now.RevisionOf(id)), then.ParametersOf(id, revision)
-			changes, err := s.cfg.Judge(ctx, n, next)
+			changes, err := admin.ValidateParameters.Send(ctx, s.cfg.Source, n, next)
 			if said, ok := errors.AsType[*transport.Error](err); ok {
 				return bad("%s: %w", n.Name, said)
 			}

@@ -34,7 +34,7 @@ func TestConfigKeepsConcurrentChange(t *testing.T) {
 	for method, want := range map[string]int{"PATCH": http.StatusOK, "PUT": http.StatusConflict} {
 		w := &racingWriter{writer: &writer{st: viewtest.Status(viewtest.Coord1)}}
 		access := Access{Writes: true, Credentials: credentials, Names: called}
-		s := New(Config{Source: w, Log: slog.New(slog.DiscardHandler), Access: access, Judge: judge})
+		s := New(Config{Source: w, Log: slog.New(slog.DiscardHandler), Access: access})
 		got := ask(t, s, "10.0.0.1", method, "/config", `{"ttl":30}`, "Authorization", basicAdmin)
 		settings := w.st.State.Cluster.Settings
 		changed := settings.TTL == 30*time.Second
@@ -47,7 +47,7 @@ func TestConfigKeepsConcurrentChange(t *testing.T) {
 // A node that is up must validate a new value. A node that is down has no say, and removing a value needs no answer.
 func TestConfigNeedsValidationByLiveNodes(t *testing.T) {
 	s, w := strangers(Access{Writes: true})
-	s.cfg.Judge = func(_ context.Context, n fsm.Node, _ fsm.Parameters) ([]pgmanager.Change, error) {
+	w.validate = func(_ context.Context, n fsm.Node, _ fsm.Parameters) ([]pgmanager.Change, error) {
 		if n.ID == viewtest.Coord3 {
 			return nil, context.DeadlineExceeded
 		}

@@ -17,6 +17,7 @@ import (
 	"matriarch/internal/admin"
 	"matriarch/internal/view"
 	"matriarch/pgmanager/pgconf"
+	"matriarch/rpc"
 )
 
 const (
@@ -115,7 +116,7 @@ func (s *Server) handOver(ctx context.Context, kind fsm.OperationKind, r request
 func (s *Server) unloggedWarningLine(ctx context.Context) string {
 	ctx, cancel := context.WithTimeout(ctx, unloggedLimit)
 	defer cancel()
-	tables, err := s.cfg.Source.UnloggedTables(ctx)
+	tables, err := admin.UnloggedTables.Send(ctx, s.cfg.Source, rpc.Nearest, rpc.None{})
 	if err != nil {
 		return "\nWarning: A change of primary empties unlogged tables. They could not be listed."
 	}
@@ -231,7 +232,7 @@ var restarted = answer{http.StatusOK, "restarted successfully"}
 func (s *Server) restartStandby(ctx context.Context, before *view.Self, limit time.Duration) (answer, error) {
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
-	if err := s.cfg.Source.RestartStandby(ctx); err != nil {
+	if _, err := admin.RestartStandby.Send(ctx, s.cfg.Source, rpc.Nearest, rpc.None{}); err != nil {
 		return answer{}, fmt.Errorf("restart failed: %w", err)
 	}
 	var why string
@@ -312,11 +313,12 @@ func restartOf(r request, g fsm.Group, primary bool, self *view.Self) (q restart
 }
 
 // reload has the node read its configuration file again.
-func (s *Server) reload(_ context.Context, r request) (answer, error) {
+func (s *Server) reload(ctx context.Context, r request) (answer, error) {
 	if err := r.decode(&struct{}{}); err != nil {
 		return answer{}, err
 	}
-	return answer{http.StatusAccepted, "reload scheduled"}, s.cfg.Source.Reload()
+	_, err := admin.Reload.Send(ctx, s.cfg.Source, rpc.Nearest, rpc.None{})
+	return answer{http.StatusAccepted, "reload scheduled"}, err
 }
 
 // reinitialize clones the asked node's PostgreSQL anew. It takes as long as the data is large, so that Patroni's clients ask /patroni how it goes.
@@ -336,7 +338,7 @@ func (s *Server) reinitialize(ctx context.Context, r request) (answer, error) {
 	case g.Lease.Holder == n.ID:
 		err = refuse(http.StatusServiceUnavailable, "I am the leader, can not reinitialize")
 	default:
-		err = s.cfg.Source.Reinit(ctx, admin.ReinitRequest{})
+		_, err = admin.Reinit.Send(ctx, s.cfg.Source, rpc.Nearest, admin.ReinitRequest{})
 	}
 	return answer{http.StatusOK, "reinitialize started"}, err
 }

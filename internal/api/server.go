@@ -1,7 +1,6 @@
 package api
 
 import (
-	"context"
 	"crypto/tls"
 	"encoding/json"
 	"errors"
@@ -11,22 +10,18 @@ import (
 	"net/http"
 	"time"
 
-	"matriarch/fsm"
 	"matriarch/internal/admin"
 	"matriarch/internal/limit"
 	"matriarch/internal/obs"
-	"matriarch/pgmanager"
 )
 
 // Config is what a server is made of. Metrics may be nil: then /metrics is not found.
 type Config struct {
-	Source  admin.Source // the node
+	Source  admin.Node
 	Metrics *obs.Metrics
 	Log     *slog.Logger
 	Access  Access
 	TLS     *tls.Config // for HTTPS on the same port; nil: plain HTTP only, and no credential counts
-	// Judge asks a node what other parameters would change on its PostgreSQL. What it says against them is a *transport.Error.
-	Judge func(ctx context.Context, n fsm.Node, p fsm.Parameters) ([]pgmanager.Change, error)
 }
 
 const (

@@ -1,4 +1,4 @@
-package authz
+package authz_test
 
 import (
 	"encoding/json"
@@ -12,7 +12,9 @@ import (
 	"matriarch/consensus"
 	"matriarch/fsm"
 	"matriarch/internal/admin"
+	"matriarch/internal/authz"
 	"matriarch/internal/view/viewtest"
+	"matriarch/rpc"
 )
 
 func marshal(t *testing.T, v any) json.RawMessage {
@@ -51,8 +53,8 @@ func put(p fsm.Parameters) fsm.ParametersPut {
 func lowestRole(t *testing.T, s *fsm.State, call string, body any) fsm.Role {
 	t.Helper()
 	for _, role := range fsm.Roles() {
-		r := Request{Caller: CallerWithRole(role), To: viewtest.Coord1, State: s}
-		if _, err := CheckCall(r, call, marshal(t, body)); err == nil {
+		r := rpc.Request{Caller: rpc.CallerWithRole(role), To: viewtest.Coord1, State: s}
+		if _, err := authz.CheckCall(r, call, marshal(t, body)); err == nil {
 			return role
 		}
 	}
@@ -83,7 +85,7 @@ func TestRolesForParameters(t *testing.T) {
 	cases[fsm.Operator] = append(cases[fsm.Operator], withDefaultLine)
 	for want, all := range cases {
 		for _, p := range all {
-			requests := map[string]any{admin.CallAdmin: put(p), admin.CallCheckPermission: put(p), admin.CallJudge: p}
+			requests := map[string]any{admin.Submit.Name: put(p), admin.CheckPermission.Name: put(p), admin.ValidateParameters.Name: p}
 			for call, body := range requests {
 				if got := lowestRole(t, stateWithSecret(), call, body); got != want {
 					t.Errorf("%s with %+v requires %q, want %q", call, p, got, want)
@@ -106,31 +108,31 @@ func TestRolesForRequests(t *testing.T) {
 	onTrial := edited("work_mem", "4MB")
 	onTrial.Tried = maps.Clone(onTrial.Values)
 	restore := fsm.RestoreBegin{}
-	program := admin.BackupsRequest{Do: admin.BackupsCheck, By: fsm.Backups{Tool: "/tmp/x"}}
+	program := fsm.Backups{Tool: "/tmp/x"}
 	for _, tc := range []struct {
 		name, call string
 		body       any
 		want       fsm.Role
 	}{
-		{"status", admin.CallStatus, struct{}{}, fsm.Viewer},
-		{"dry run of a switchover", admin.CallWouldSwitch, admin.SwitchQuestion{}, fsm.Operator},
-		{"dry run of a rebalance", admin.CallCitus, admin.CitusRequest{Do: admin.CitusPlan}, fsm.Operator},
-		{"dry run of a restore", admin.CallCheckPermission, restore, fsm.Admin},
-		{"switchover", admin.CallAdmin, operation(fsm.Operation{Kind: fsm.Switchover}), fsm.Operator},
-		{"accepted loss", admin.CallAdmin, operation(fsm.Operation{AcceptLoss: true}), fsm.Admin},
-		{"trusted directory", admin.CallAdmin, operation(fsm.Operation{Trust: true}), fsm.Admin},
-		{"internal field", admin.CallAdmin, operation(fsm.Operation{WALCompared: true}), fsm.Admin},
-		{"asynchronous mode", admin.CallAdmin, fsm.GroupSet{Mode: fsm.Off}, fsm.Admin},
-		{"base in the future", admin.CallAdmin, futureBase, fsm.Admin},
-		{"longer trial of a program", admin.CallAdmin, extendedTrial, fsm.Admin},
-		{"validation of a program on trial", admin.CallJudge, onTrial, fsm.Admin},
-		{"known plugin", admin.CallAdmin, slot("pgoutput"), fsm.Operator},
-		{"other plugin", admin.CallAdmin, slot("/tmp/canary.so"), fsm.Admin},
-		{"backup program", admin.CallBackups, program, fsm.Admin},
-		{"unknown action", admin.CallCitus, admin.CitusRequest{Do: "future"}, ""},
+		{"status", admin.Status.Name, struct{}{}, fsm.Viewer},
+		{"dry run of a switchover", admin.WouldSwitch.Name, admin.SwitchQuestion{}, fsm.Operator},
+		{"dry run of a rebalance", admin.CitusPlan.Name, admin.CitusRequest{}, fsm.Operator},
+		{"dry run of a restore", admin.CheckPermission.Name, restore, fsm.Admin},
+		{"switchover", admin.Submit.Name, operation(fsm.Operation{Kind: fsm.Switchover}), fsm.Operator},
+		{"accepted loss", admin.Submit.Name, operation(fsm.Operation{AcceptLoss: true}), fsm.Admin},
+		{"trusted directory", admin.Submit.Name, operation(fsm.Operation{Trust: true}), fsm.Admin},
+		{"internal field", admin.Submit.Name, operation(fsm.Operation{WALCompared: true}), fsm.Admin},
+		{"asynchronous mode", admin.Submit.Name, fsm.GroupSet{Mode: fsm.Off}, fsm.Admin},
+		{"base in the future", admin.Submit.Name, futureBase, fsm.Admin},
+		{"longer trial of a program", admin.Submit.Name, extendedTrial, fsm.Admin},
+		{"validation of a program on trial", admin.ValidateParameters.Name, onTrial, fsm.Admin},
+		{"known plugin", admin.Submit.Name, slot("pgoutput"), fsm.Operator},
+		{"other plugin", admin.Submit.Name, slot("/tmp/canary.so"), fsm.Admin},
+		{"backup program", admin.CheckRepository.Name, program, fsm.Admin},
+		{"unknown action", "citus_future", admin.CitusRequest{}, ""},
 		{"unknown call", "future", struct{}{}, ""},
-		{"no command", admin.CallAdmin, fsm.Envelope{}, ""},
-		{"proposal", consensus.CallPropose, propose(t, fsm.BackupBegin{}), ""},
+		{"no command", admin.Submit.Name, fsm.Envelope{}, ""},
+		{"proposal", consensus.Propose.Name, propose(t, fsm.BackupBegin{}), ""},
 	} {
 		if got := lowestRole(t, stateWithSecret(), tc.call, tc.body); got != tc.want {
 			t.Errorf("%s requires %q, want %q", tc.name, got, tc.want)
@@ -147,7 +149,7 @@ func TestOperatorCannotClaimToUndoAdminChange(t *testing.T) {
 	for undoes, want := range map[uint64]fsm.Role{1: fsm.Admin, 2: fsm.Admin, 3: fsm.Operator} {
 		request := put(edited("work_mem", "8MB"))
 		request.Undoes = undoes
-		if got := lowestRole(t, s, admin.CallAdmin, request); got != want {
+		if got := lowestRole(t, s, admin.Submit.Name, request); got != want {
 			t.Errorf("undoing revision %d requires %q, want %q", undoes, got, want)
 		}
 	}
@@ -183,21 +185,21 @@ func TestArbiterProposesOnlyAboutItself(t *testing.T) {
 		{consensus.ProposeRequest{Data: []byte(`{"v":1,"type":"future","body":{}}`)}, false},
 		{consensus.ProposeRequest{Data: []byte(`{"type":"node_remove","TYPE":"user_put","body":{"node":"a"}}`)}, false},
 	} {
-		r := Request{Caller: Arbiter, From: self.ID, To: viewtest.Coord1, State: stateWithSecret()}
-		if _, err := CheckCall(r, consensus.CallPropose, marshal(t, tc.body)); (err == nil) != tc.isAllowed {
+		r := rpc.Request{Caller: rpc.Arbiter, From: self.ID, To: viewtest.Coord1, State: stateWithSecret()}
+		if _, err := authz.CheckCall(r, consensus.Propose.Name, marshal(t, tc.body)); (err == nil) != tc.isAllowed {
 			t.Errorf("%s: got %v, want allowed %v", tc.body.Data, err, tc.isAllowed)
 		}
 	}
 }
 
 func TestRefusalConfirmsNoGuess(t *testing.T) {
-	r := Request{Caller: Viewer, To: viewtest.Coord1, State: stateWithSecret()}
+	r := rpc.Request{Caller: rpc.Viewer, To: viewtest.Coord1, State: stateWithSecret()}
 	right, wrong := edited("archive_command", "push s3cr3t"), edited("archive_command", "push other")
 	for call, guesses := range map[string][2]any{
-		admin.CallJudge: {right, wrong}, admin.CallCheckPermission: {put(right), put(wrong)},
+		admin.ValidateParameters.Name: {right, wrong}, admin.CheckPermission.Name: {put(right), put(wrong)},
 	} {
-		_, errRight := CheckCall(r, call, marshal(t, guesses[0]))
-		_, errWrong := CheckCall(r, call, marshal(t, guesses[1]))
+		_, errRight := authz.CheckCall(r, call, marshal(t, guesses[0]))
+		_, errWrong := authz.CheckCall(r, call, marshal(t, guesses[1]))
 		if errRight == nil || !reflect.DeepEqual(errRight, errWrong) {
 			t.Errorf("%s: the right guess gives %v, a wrong one %v", call, errRight, errWrong)
 		}
@@ -206,7 +208,7 @@ func TestRefusalConfirmsNoGuess(t *testing.T) {
 
 func TestRefusalNamesTheRoleOfTheCommand(t *testing.T) {
 	removal := marshal(t, fsm.NodeRemove{Node: viewtest.Coord2})
-	_, err := CheckCall(Request{Caller: Viewer, State: stateWithSecret()}, admin.CallAdmin, removal)
+	_, err := authz.CheckCall(rpc.Request{Caller: rpc.Viewer, State: stateWithSecret()}, admin.Submit.Name, removal)
 	if err == nil || !strings.Contains(err.Error(), "requires the admin role") {
 		t.Errorf("got %v", err)
 	}
@@ -214,7 +216,7 @@ func TestRefusalNamesTheRoleOfTheCommand(t *testing.T) {
 
 func TestEveryCommandHasARule(t *testing.T) {
 	var listed []string
-	for _, rule := range commandRules {
+	for _, rule := range authz.CommandRules() {
 		listed = append(listed, rule.Name)
 	}
 	slices.Sort(listed)
@@ -230,7 +232,7 @@ func TestAdminCallCarriesOnlyUserCommands(t *testing.T) {
 	var got []string
 	for _, kind := range fsm.CommandKinds() {
 		body := marshal(t, fsm.Envelope{Type: kind, Body: []byte("{}")})
-		if _, err := CheckCall(Request{Caller: DatabaseNode, State: stateWithSecret()}, admin.CallAdmin, body); err == nil {
+		if _, err := authz.CheckCall(rpc.Request{Caller: rpc.DatabaseNode, State: stateWithSecret()}, admin.Submit.Name, body); err == nil {
 			got = append(got, kind)
 		}
 	}
@@ -240,15 +242,15 @@ func TestAdminCallCarriesOnlyUserCommands(t *testing.T) {
 }
 
 func TestOnlyRealRequestsAreAudited(t *testing.T) {
-	r := Request{Caller: Admin, State: stateWithSecret()}
+	r := rpc.Request{Caller: rpc.Admin, State: stateWithSecret()}
 	removal := marshal(t, fsm.NodeRemove{Node: "\nforged line"})
-	wantAudits := map[string]string{admin.CallAdmin: "removal of an unknown node", admin.CallCheckPermission: ""}
+	wantAudits := map[string]string{admin.Submit.Name: "removal of an unknown node", admin.CheckPermission.Name: ""}
 	for call, want := range wantAudits {
-		if rule, err := CheckCall(r, call, removal); err != nil || rule.Audit != want {
+		if rule, err := authz.CheckCall(r, call, removal); err != nil || rule.Audit != want {
 			t.Errorf("%s: got %q and %v, want %q", call, rule.Audit, err, want)
 		}
 	}
-	rule, err := CheckCall(r, admin.CallBackups, marshal(t, admin.BackupsRequest{Do: admin.BackupsPrepare}))
+	rule, err := authz.CheckCall(r, admin.CreateRepository.Name, marshal(t, fsm.Backups{}))
 	if err != nil || rule.Audit == "" {
 		t.Errorf("the creation of a repository is not audited: %v", err)
 	}

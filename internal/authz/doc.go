@@ -1,8 +1,8 @@
 // Package authz decides who may make each call and propose each command, and what each caller may see.
 //
-// The permission table has two parts: calls.go lists the calls of the peer port, and commands.go lists the commands of
-// the state machine. A request that no rule covers is refused. The tables in docs/security.md are generated from both
-// files and from the allow-lists in parameters.go.
+// The permission table has two parts: each rpc.Call holds its own rules, and commands.go lists the rules for the
+// commands of the state machine. A request that no rule covers is refused. The tables in docs/security.md are generated
+// from these rules and from the allow-lists in parameters.go.
 //
 // The package does no I/O. A node calls CheckCall before the handler of a call runs.
 package authz

@@ -1,4 +1,4 @@
-package authz
+package authz_test
 
 import (
 	"flag"
@@ -8,6 +8,10 @@ import (
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
+
+	"matriarch/internal/authz"
+	_ "matriarch/internal/peer" // declares calls
+	"matriarch/rpc"
 )
 
 var update = flag.Bool("update", false, "rewrite the generated part of docs/security.md")
@@ -28,10 +32,10 @@ func TestManual(t *testing.T) {
 	if !found {
 		t.Fatalf("%s has no generated part", path)
 	}
-	want := renderTable("Calls", callRules) + renderTable("Commands", commandRules) + "\n### Allow-lists\n" +
-		renderList("An operator may set these parameters, and a viewer sees their values:", operatorParameters) +
-		renderList("A viewer also sees the values of these parameters:", viewerParameters) +
-		renderList("An operator may create logical slots with these plugins:", operatorPlugins) + "\n"
+	want := renderTable("Calls", callRules()) + renderTable("Commands", authz.CommandRules()) + "\n### Allow-lists\n" +
+		renderList("An operator may set these parameters, and a viewer sees their values:", authz.OperatorParameters) +
+		renderList("A viewer also sees the values of these parameters:", authz.ViewerParameters) +
+		renderList("An operator may create logical slots with these plugins:", authz.OperatorPlugins) + "\n"
 	if *update {
 		if err := os.WriteFile(path, []byte(before+begin+want+end+after), 0o644); err != nil {
 			t.Fatal(err)
@@ -41,17 +45,17 @@ func TestManual(t *testing.T) {
 	}
 }
 
-func renderTable(title string, rules []Rule) string {
+func renderTable(title string, rules []rpc.Rule) string {
 	var b strings.Builder
 	fmt.Fprintf(&b, "\n### %s\n\n| name | request | viewer | operator | admin | database node | arbiter |\n", title)
 	b.WriteString("|---|---|---|---|---|---|---|\n")
 	for _, rule := range rules {
 		fmt.Fprintf(&b, "| `%s` | %s |", rule.Name, rule.Purpose)
-		for _, caller := range []Caller{Viewer, Operator, Admin, DatabaseNode, Arbiter} {
+		for _, caller := range []rpc.Caller{rpc.Viewer, rpc.Operator, rpc.Admin, rpc.DatabaseNode, rpc.Arbiter} {
 			switch {
 			case rule.Allowed&caller != 0:
 				b.WriteString(" yes |")
-			case caller == Arbiter && rule.Allowed&LocalArbiter != 0:
+			case caller == rpc.Arbiter && rule.Allowed&rpc.LocalArbiter != 0:
 				b.WriteString(" on itself |")
 			default:
 				b.WriteString(" |")
@@ -73,4 +77,18 @@ func renderList(introduction string, names []string) string {
 		}
 	}
 	return strings.Join(lines, "\n") + "\n"
+}
+
+// callRules returns the rules of all calls: first those that carry a command, then those for users, then the others.
+func callRules() (rules []rpc.Rule) {
+	for _, carriesCommand := range []bool{true, false} {
+		for _, isForUsers := range []bool{true, false} {
+			for _, m := range rpc.Methods() {
+				if (m.Command != nil) == carriesCommand && m.IsForUsers() == isForUsers {
+					rules = append(rules, m.Rules...)
+				}
+			}
+		}
+	}
+	return rules
 }

@@ -5,6 +5,7 @@ import (
 	"strings"
 
 	"matriarch/fsm"
+	"matriarch/rpc"
 )
 
 // operatorParameters are the parameters that an operator may set. They affect performance and the use of resources.
@@ -84,4 +85,11 @@ func normalizeHBA(lines []string) []string {
 		return nil
 	}
 	return lines
+}
+
+// DiffersOnlyInAllowedParameters reports whether an operator could change the called node's parameters to next.
+func DiffersOnlyInAllowedParameters(r rpc.Request, next fsm.Parameters) bool {
+	current := r.State.ParametersOf(r.To, r.State.RevisionOf(r.To))
+	trialChanges := privilegedChanges(fsm.Parameters{Values: current.Tried}, fsm.Parameters{Values: next.Tried})
+	return len(privilegedChanges(current, next)) == 0 && len(trialChanges) == 0
 }

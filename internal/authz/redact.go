@@ -6,31 +6,17 @@ import (
 	"slices"
 
 	"matriarch/fsm"
-	"matriarch/internal/admin"
 	"matriarch/internal/view"
-	"matriarch/pgmanager"
+	"matriarch/rpc"
 )
 
 // Hidden replaces a value that the reader may not see.
 const Hidden = "hidden"
 
-// RedactAnswer removes from the answer to a call what a user with the given role may not see.
-func RedactAnswer(role fsm.Role, call string, answer json.RawMessage) (json.RawMessage, error) {
-	switch {
-	case call == admin.CallStatus && !role.Covers(fsm.Operator):
-		var st view.Status
-		if err := json.Unmarshal(answer, &st); err != nil {
-			return nil, err
-		}
-		return json.Marshal(RedactStatus(st))
-	case call == admin.CallJudge && !role.Covers(fsm.Admin):
-		// A node that has not yet applied an admin's change reports that change too, with values from its own file.
-		var changes []pgmanager.Change
-		if err := json.Unmarshal(answer, &changes); err != nil {
-			return nil, err
-		}
-		isPrivileged := func(c pgmanager.Change) bool { return !MayOperatorSet(c.Name) }
-		return json.Marshal(slices.DeleteFunc(changes, isPrivileged))
+// RedactAnswer removes from the answer to a declared call what the caller may not see.
+func RedactAnswer(caller rpc.Caller, call string, answer json.RawMessage) (json.RawMessage, error) {
+	if m := rpc.Lookup(call); m.Redact != nil && m.Unredacted&caller == 0 {
+		return m.Redact(answer)
 	}
 	return answer, nil
 }

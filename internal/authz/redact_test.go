@@ -1,4 +1,4 @@
-package authz
+package authz_test
 
 import (
 	"strings"
@@ -6,8 +6,10 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/internal/admin"
+	"matriarch/internal/authz"
 	"matriarch/internal/view/viewtest"
 	"matriarch/pgmanager"
+	"matriarch/rpc"
 )
 
 func TestViewerSeesOnlyAllowListedValues(t *testing.T) {
@@ -19,11 +21,11 @@ func TestViewerSeesOnlyAllowListedValues(t *testing.T) {
 		Revision: 2, Scopes: map[fsm.Scope]fsm.Parameters{fsm.EveryServer: p}, Past: []fsm.ParametersChange{{Was: p}},
 	}
 	before := string(marshal(t, st))
-	RedactStatus(st)
+	authz.RedactStatus(st)
 	if string(marshal(t, st)) != before {
 		t.Error("RedactStatus has modified the shared state")
 	}
-	got, err := RedactAnswer(fsm.Viewer, admin.CallStatus, marshal(t, st))
+	got, err := authz.RedactAnswer(rpc.Viewer, admin.Status.Name, marshal(t, st))
 	if err != nil || strings.Contains(string(got), "s3cr3t") || !strings.Contains(string(got), "7MB") {
 		t.Errorf("got %s and %v", got, err)
 	}
@@ -31,7 +33,7 @@ func TestViewerSeesOnlyAllowListedValues(t *testing.T) {
 
 func TestOperatorSeesNoValueFromTheNodeFile(t *testing.T) {
 	changes := []pgmanager.Change{{Name: "archive_command", Own: "s3cr3t"}, {Name: "work_mem", Now: "7MB"}}
-	got, err := RedactAnswer(fsm.Operator, admin.CallJudge, marshal(t, changes))
+	got, err := authz.RedactAnswer(rpc.Operator, admin.ValidateParameters.Name, marshal(t, changes))
 	if err != nil || strings.Contains(string(got), "s3cr3t") || !strings.Contains(string(got), "7MB") {
 		t.Errorf("got %s and %v", got, err)
 	}
@@ -48,7 +50,7 @@ func TestRedactHBALine(t *testing.T) {
 		"host all all all ldap,ldapbindpasswd=s3cr3t":  "host all all all (hidden)",
 		"host all all all md5# the password is x":      "host all all all md5",
 	} {
-		if got := RedactHBALine(line); got != want {
+		if got := authz.RedactHBALine(line); got != want {
 			t.Errorf("RedactHBALine(%q) = %q, want %q", line, got, want)
 		}
 	}

@@ -12,8 +12,10 @@ import (
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
 	"matriarch/internal/obs"
+	"matriarch/internal/peer"
 	"matriarch/internal/view"
 	"matriarch/pgmanager/fence"
+	"matriarch/rpc"
 	"matriarch/transport"
 )
 
@@ -28,14 +30,12 @@ func clock() lease.Stamp {
 	return lease.Stamp{Raw: s.Raw, Boot: s.Boot}
 }
 
-const callPledge = "word"
-
 // peers are the other members as the agent sees them.
 type peers struct{ n *node }
 
 // Pledge implements agent.Peers.
 func (p peers) Pledge(ctx context.Context, to fsm.Node, r decide.PledgeRequest) error {
-	err := p.n.client.Call(ctx, to.Peer, string(to.ID), callPledge, r, &struct{}{})
+	_, err := peer.Pledge.Send(ctx, p.n.router, to, r)
 	if e, ok := errors.AsType[*transport.Error](err); ok {
 		return e // what the member said; the call around it says nothing more
 	}
@@ -79,38 +79,15 @@ func (l leadership) Submit(ctx context.Context, c fsm.Command) (fsm.Result, erro
 	return l.Propose(ctx, c)
 }
 
-type recruitRequest struct {
-	Epoch fsm.Epoch `json:"epoch"`
-}
-
-type recruitAnswer struct {
-	Recruit decide.Recruit `json:"recruit"`
-}
-
-// recruiter asks nodes by RPC, and this one directly.
-type recruiter struct{ n *node }
+// recruiter implements leader.Recruiter.
+type recruiter struct{ rpc.Sender }
 
 func (r recruiter) Recruit(ctx context.Context, to fsm.Node, e fsm.Epoch) (decide.Recruit, error) {
-	if to.ID == r.n.id.NodeID {
-		return r.n.agent.Recruit(ctx, e)
-	}
-	var ans recruitAnswer
-	err := r.n.client.Call(ctx, to.Peer, string(to.ID), "recruit", recruitRequest{e}, &ans)
-	return ans.Recruit, err
+	return peer.Recruit.Send(ctx, r, to, e)
 }
 
-const callProbe = "probe"
-
-type probeRequest struct {
-	Primary fsm.NodeID `json:"primary"`
-}
-
-func (r recruiter) Probe(ctx context.Context, to, primary fsm.Node) (p decide.Probe, err error) {
-	if to.ID == r.n.id.NodeID {
-		return r.n.probe(ctx, probeRequest{primary.ID})
-	}
-	err = r.n.client.Call(ctx, to.Peer, string(to.ID), callProbe, probeRequest{primary.ID}, &p)
-	return p, err
+func (r recruiter) Probe(ctx context.Context, to, primary fsm.Node) (decide.Probe, error) {
+	return peer.Probe.Send(ctx, r, to, primary.ID)
 }
 
 func sameNode(a, b fsm.Node) bool {

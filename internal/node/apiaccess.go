@@ -16,7 +16,7 @@ import (
 )
 
 // openAPI opens the HTTP port; it is served later.
-func (n *node) openAPI(s admin.Source) (err error) {
+func (n *node) openAPI(s admin.Node) (err error) {
 	n.apiPort, err = net.Listen("tcp", n.cfg.API.Listen) //nolint:noctx // an address to listen on needs no waiting for
 	if err != nil {
 		return config.ListenError(err, "api.listen", n.cfg.API.Listen)
@@ -26,7 +26,7 @@ func (n *node) openAPI(s admin.Source) (err error) {
 		return err
 	}
 	access.Revoked = n.revoked
-	cfg := api.Config{Source: s, Metrics: n.metrics, Log: n.log, Access: access, Judge: n.judge}
+	cfg := api.Config{Source: s, Metrics: n.metrics, Log: n.log, Access: access}
 	var own pgconf.KeyPair
 	if n.pg != nil {
 		own = n.pg.TLSPaths().Server

@@ -16,8 +16,9 @@ import (
 	"matriarch/internal/agent"
 	"matriarch/internal/authz"
 	"matriarch/internal/certificates"
+	"matriarch/internal/peer"
 	"matriarch/internal/view"
-	"matriarch/pgmanager"
+	"matriarch/rpc"
 	"matriarch/transport"
 )
 
@@ -44,16 +45,23 @@ func (n *node) wireArbiter() error {
 		n.metrics.Certificate(use, func() time.Time { return n.certs.Expires(use) })
 	}
 	n.commonServices(arbiter{source{n}})
+	n.router.RefuseUnhandled()
 	return nil
 }
 
 // commonServices are those that arbiters have, too.
-func (n *node) commonServices(s admin.Source) {
-	transport.Register(n.rpc, callRemoved, n.tellRemoved)
-	transport.Register(n.rpc, callIdentify, n.identify)
-	transport.Register(n.rpc, admin.CallSupport, n.support)
-	transport.Register(n.rpc, admin.CallPage, n.invite)
-	admin.Register(n.rpc, s, authz.RedactStatus)
+func (n *node) commonServices(s admin.Node) {
+	r := n.router
+	peer.WasRemoved.HandleFrom(r, n.tellRemoved)
+	peer.Identify.HandleFrom(r, n.identify)
+	admin.Support.Handle(r, rpc.NoRequest(n.support))
+	admin.Page.HandleFrom(r, n.invite)
+	admin.Reload.Handle(r, rpc.NoAnswer(n.reload))
+	admin.Certificates.Handle(r, source{n}.Certificates)
+	admin.TransferLeader.Handle(r, func(_ context.Context, to fsm.NodeID) (fsm.NodeID, error) {
+		return n.consensus.TransferLeader(to)
+	})
+	admin.Serve(r, s)
 }
 
 func (n *node) runArbiter(ctx context.Context, g *errgroup.Group) error {
@@ -68,7 +76,7 @@ func (n *node) runArbiter(ctx context.Context, g *errgroup.Group) error {
 // arbiter is an arbiter as the command line and the HTTP API see it: it refuses what is about a PostgreSQL.
 type arbiter struct{ source }
 
-// Status implements admin.Source.
+// Status implements admin.Node.
 func (a arbiter) Status(context.Context) view.Status {
 	n := a.n
 	st := n.baseStatus()
@@ -78,32 +86,11 @@ func (a arbiter) Status(context.Context) view.Status {
 	return st
 }
 
-// RestartStandby implements admin.Source.
-func (arbiter) RestartStandby(context.Context) error { return transport.ErrArbiter }
-
-// Reinit implements admin.Source.
-func (arbiter) Reinit(context.Context, admin.ReinitRequest) error { return transport.ErrArbiter }
-
-// Citus implements admin.Source.
-func (arbiter) Citus(context.Context, admin.CitusRequest) ([]admin.CitusAnswer, error) {
-	return nil, transport.ErrArbiter
-}
-
-// Judge implements admin.Source.
-func (arbiter) Judge(context.Context, fsm.Parameters) ([]pgmanager.Change, error) {
-	return nil, transport.ErrArbiter
-}
-
-// Keys implements admin.Source.
-func (arbiter) Keys(context.Context, admin.KeysRequest) (admin.KeysAnswer, error) {
-	return admin.KeysAnswer{}, transport.ErrArbiter
-}
-
-// Submit implements admin.Source. The Raft leader checks what an arbiter proposes, but the arbiter itself may be that
+// Submit implements admin.Node. The Raft leader checks what an arbiter proposes, but the arbiter itself may be that
 // leader, and the HTTP port calls this method directly.
 func (a arbiter) Submit(ctx context.Context, c fsm.Command) (fsm.Result, error) {
 	self := a.n.id.NodeID
-	r := authz.Request{Caller: authz.LocalArbiter, From: self, To: self, State: a.n.consensus.State()}
+	r := rpc.Request{Caller: rpc.LocalArbiter, From: self, To: self, State: a.n.consensus.State()}
 	if _, err := authz.CheckCommand(r, c); err != nil {
 		return fsm.Result{}, err
 	}
@@ -115,28 +102,16 @@ func (n *node) redirectToLeader(context.Context, transport.JoinRequest) (transpo
 	return transport.JoinResponse{}, notLeaderError(n.consensus.State(), n.consensus.Status())
 }
 
-// callIssue has a node that has the CA's key sign a certificate for the caller.
-const callIssue = "issue_certificate"
-
-type issueRequest struct {
-	CSR []byte `json:"csr"` // PEM
-}
-
-type issued struct {
-	Cert []byte `json:"cert"`
-	CAs  []byte `json:"cas"` // all that are trusted, the one that signed first
-}
-
 // issue renews the certificate of the calling arbiter.
-func (n *node) issue(_ context.Context, from transport.Peer, r issueRequest) (issued, error) {
+func (n *node) issue(_ context.Context, from transport.Peer, csr []byte) (peer.IssuedCertificate, error) {
 	caller, ok := n.consensus.State().Nodes[fsm.NodeID(from.NodeID)]
 	if !ok {
-		return issued{}, refusal("node %s is not a member of this cluster", from.NodeID)
+		return peer.IssuedCertificate{}, refusal("node %s is not a member of this cluster", from.NodeID)
 	}
-	return n.signForArbiter(r.CSR, from.NodeID, caller.Name)
+	return n.signForArbiter(csr, from.NodeID, caller.Name)
 }
 
-func (n *node) signForArbiter(csr []byte, id, name string) (out issued, err error) {
+func (n *node) signForArbiter(csr []byte, id, name string) (out peer.IssuedCertificate, err error) {
 	err = n.certs.Hold(func() error {
 		ca, err := n.dir.CA()
 		if err != nil {
@@ -152,17 +127,11 @@ func (n *node) signForArbiter(csr []byte, id, name string) (out issued, err erro
 	return out, err
 }
 
-// issueLimit is how long one node may take to answer.
-const issueLimit = 5 * time.Second
-
 // askIssue implements certificates.Issue: it asks one node after the other.
 func (n *node) askIssue(ctx context.Context, csr []byte) (cert, cas []byte, err error) {
 	errs := []error{errors.New("no node with the CA's key answers")}
 	for _, to := range n.consensus.State().Servers() {
-		var out issued
-		cctx, cancel := context.WithTimeout(ctx, issueLimit)
-		err := n.client.CallDatabaseNode(cctx, to.Peer, string(to.ID), callIssue, issueRequest{csr}, &out)
-		cancel()
+		out, err := peer.IssueCertificate.Send(ctx, n.router, to, csr)
 		if err == nil {
 			return out.Cert, out.CAs, nil
 		}

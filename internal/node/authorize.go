@@ -5,12 +5,13 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/internal/authz"
+	"matriarch/rpc"
 	"matriarch/transport"
 )
 
 // authorizeCall checks a node's call against the permission table. The RPC server calls it before every handler.
 func (n *node) authorizeCall(from transport.Peer, call string, body []byte) error {
-	r := authz.Request{Caller: n.classifyCaller(from), From: fsm.NodeID(from.NodeID), To: n.id.NodeID}
+	r := rpc.Request{Caller: n.classifyCaller(from), From: fsm.NodeID(from.NodeID), To: n.id.NodeID}
 	r.State = n.consensus.State()
 	_, err := authz.CheckCall(r, call, body)
 	return err
@@ -18,18 +19,18 @@ func (n *node) authorizeCall(from transport.Peer, call string, body []byte) erro
 
 // classifyCaller returns the kind of a calling node. Its certificate identifies an arbiter even if this node's copy of
 // the state does not have it yet.
-func (n *node) classifyCaller(p transport.Peer) authz.Caller {
+func (n *node) classifyCaller(p transport.Peer) rpc.Caller {
 	state, id := n.consensus.State(), fsm.NodeID(p.NodeID)
 	_, isRemoved := state.Removed[id]
 	switch {
 	case isRemoved:
-		return authz.RemovedNode
+		return rpc.RemovedNode
 	case !p.IsArbiter && !state.Nodes[id].Arbiter():
-		return authz.DatabaseNode
+		return rpc.DatabaseNode
 	case id == n.id.NodeID:
-		return authz.LocalArbiter
+		return rpc.LocalArbiter
 	}
-	return authz.Arbiter
+	return rpc.Arbiter
 }
 
 // authorizeConnection refuses unknown user keys, and keeps removed nodes out of Raft and gossip. A removed node may
@@ -43,7 +44,7 @@ func (n *node) authorizeConnection(k transport.Kind, p transport.Peer) error {
 	case k == transport.KindUser:
 		_, err := user(n.consensus.State(), p.Key)
 		return err
-	case k != transport.KindRPC && n.opened.Load() && n.classifyCaller(p) == authz.RemovedNode:
+	case k != transport.KindRPC && n.opened.Load() && n.classifyCaller(p) == rpc.RemovedNode:
 		return errors.New("this node was removed from the cluster permanently")
 	}
 	return nil

@@ -16,6 +16,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/admin"
 	"matriarch/internal/authz"
+	"matriarch/rpc"
 	"matriarch/transport"
 	"matriarch/transport/pki"
 )
@@ -23,21 +24,12 @@ import (
 // examples holds a request for each rule that shares its name with other rules, by the rule's purpose. The other rules
 // are tested with an empty object. SELF stands for the id of the caller.
 var examples = map[string]string{
-	"validate a change of allow-listed parameters":          `{"values":{"work_mem":"8MB"}}`,
-	"validate other parameters or access rules":             `{"hba":["include /etc/shadow"]}`,
-	"list, check or verify backups; create a restore point": `{"do":"list"}`,
-	"create a repository":                                   `{"do":"prepare"}`,
-	"run another backup program, or use other settings":     `{"do":"check","by":{"tool":"/tmp/x"}}`,
-	"read the status of Citus":                              `{"do":"status"}`,
-	"read the progress of a rebalance":                      `{"do":"progress"}`,
-	"dry run of a rebalance":                                `{"do":"plan"}`,
-	"start a rebalance":                                     `{"do":"rebalance"}`,
-	"stop a rebalance":                                      `{"do":"stop"}`,
-	"drain a worker group":                                  `{"do":"drain"}`,
-	"let a worker group take shards again":                  `{"do":"undrain"}`,
-	"remove a worker group":                                 `{"do":"remove_group"}`,
-	"describe the node's certificates":                      `{}`,
-	"renew the node's certificates":                         `{"renew":true}`,
+	"validate a change of allow-listed parameters":      `{"values":{"work_mem":"8MB"}}`,
+	"validate other parameters or access rules":         `{"hba":["include /etc/shadow"]}`,
+	"check the configured repository":                   `{}`,
+	"run another backup program, or use other settings": `{"tool":"/tmp/x"}`,
+	"describe the node's certificates":                  `{}`,
+	"renew the node's certificates":                     `{"renew":true}`,
 
 	"switch over, fail over or restart":                       `{"operation":{"kind":"failover"}}`,
 	"accept data loss, or trust a data directory":             `{"operation":{"kind":"failover","accept_loss":true}}`,
@@ -62,49 +54,53 @@ var examples = map[string]string{
 func TestPermissionTable(t *testing.T) {
 	bed := newPermissionBed(t)
 	var listed []string
-	for _, rule := range authz.CallRules() {
-		listed = append(listed, rule.Name)
+	var callRules []rpc.Rule
+	for _, m := range rpc.Methods() {
+		listed, callRules = append(listed, m.Name), append(callRules, m.Rules...)
+		if slices.ContainsFunc(m.Rules, func(r rpc.Rule) bool { return r.Purpose == "" || r.Allowed == 0 }) {
+			t.Errorf("call %s needs a purpose and allowed callers", m.Name)
+		}
 	}
 	slices.Sort(listed)
-	if listed = slices.Compact(listed); !slices.Equal(listed, bed.calls) {
-		t.Fatalf("internal/authz/calls.go lists\n%v\nbut the node registers\n%v", listed, bed.calls)
+	if !slices.Equal(listed, bed.calls) {
+		t.Fatalf("the declared calls are\n%v\nbut the node registers\n%v", listed, bed.calls)
 	}
 
-	commandCalls := []string{admin.CallAdmin, admin.CallCheckPermission, consensus.CallPropose}
-	allowedCallers := map[string]authz.Caller{}
-	for _, rule := range authz.CallRules() {
+	commandCalls := []string{admin.Submit.Name, admin.CheckPermission.Name, consensus.Propose.Name}
+	allowedCallers := map[string]rpc.Caller{}
+	for _, rule := range callRules {
 		if slices.Contains(commandCalls, rule.Name) {
 			allowedCallers[rule.Name] = rule.Allowed
 			continue
 		}
 		for _, c := range bed.callers {
-			bed.expect(c, rule, rule.Name, exampleFor(t, authz.CallRules(), rule, c), rule.Allowed)
+			bed.expect(c, rule, rule.Name, exampleFor(t, callRules, rule, c), rule.Allowed)
 		}
 	}
 	for _, rule := range authz.CommandRules() {
 		for _, c := range bed.callers {
 			data := fmt.Appendf(nil, `{"type":%q,"body":%s}`, rule.Name, exampleFor(t, authz.CommandRules(), rule, c))
 			request := consensus.ProposeRequest{Data: data}
-			bed.expect(c, rule, consensus.CallPropose, request, rule.Allowed&allowedCallers[consensus.CallPropose])
+			bed.expect(c, rule, consensus.Propose.Name, request, rule.Allowed&allowedCallers[consensus.Propose.Name])
 			allowed := rule.Allowed
-			if !slices.ContainsFunc(authz.CommandRules(), func(r authz.Rule) bool {
-				return r.Name == rule.Name && r.Allowed&authz.Admin != 0
+			if !slices.ContainsFunc(authz.CommandRules(), func(r rpc.Rule) bool {
+				return r.Name == rule.Name && r.Allowed&rpc.Admin != 0
 			}) {
 				allowed = 0
 			}
-			for _, call := range []string{admin.CallAdmin, admin.CallCheckPermission} {
+			for _, call := range []string{admin.Submit.Name, admin.CheckPermission.Name} {
 				bed.expect(c, rule, call, json.RawMessage(data), allowed&allowedCallers[call])
 			}
 		}
 	}
 }
 
-func exampleFor(t *testing.T, table []authz.Rule, rule authz.Rule, c testCaller) json.RawMessage {
+func exampleFor(t *testing.T, table []rpc.Rule, rule rpc.Rule, c testCaller) json.RawMessage {
 	t.Helper()
 	if body, ok := examples[rule.Purpose]; ok {
 		return json.RawMessage(strings.ReplaceAll(body, "SELF", c.name))
 	}
-	if slices.ContainsFunc(table, func(r authz.Rule) bool { return r.Name == rule.Name && r.Purpose != rule.Purpose }) {
+	if slices.ContainsFunc(table, func(r rpc.Rule) bool { return r.Name == rule.Name && r.Purpose != rule.Purpose }) {
 		t.Fatalf("add an example for the rule %q", rule.Purpose)
 	}
 	return json.RawMessage("{}")
@@ -112,7 +108,7 @@ func exampleFor(t *testing.T, table []authz.Rule, rule authz.Rule, c testCaller)
 
 type testCaller struct {
 	name   string
-	kind   authz.Caller
+	kind   rpc.Caller
 	client *transport.Client
 	addr   string // of the server that it calls
 }
@@ -126,7 +122,7 @@ type permissionBed struct {
 	handled atomic.Int64
 }
 
-func (b *permissionBed) expect(c testCaller, rule authz.Rule, call string, body any, allowed authz.Caller) {
+func (b *permissionBed) expect(c testCaller, rule rpc.Rule, call string, body any, allowed rpc.Caller) {
 	b.t.Helper()
 	before := b.handled.Load()
 	err := c.client.Call(b.t.Context(), c.addr, "", call, body, nil)
@@ -146,6 +142,7 @@ func newPermissionBed(t *testing.T) *permissionBed {
 
 	server := b.listen("server", b.ca.SignCSR)
 	server.rpc, server.client = transport.NewRPCServer(nil), transport.NewClient(server.dialer)
+	server.router = rpc.NewRouter(server.id.NodeID, server.rpc, server.client)
 	server.services()
 	b.startConsensus(server)
 	b.calls = slices.Sorted(slices.Values(server.rpc.Calls()))
@@ -158,10 +155,10 @@ func newPermissionBed(t *testing.T) *permissionBed {
 	go relay.Serve(server.mux.Listener(transport.KindUser))
 
 	b.callers = []testCaller{
-		{"db", authz.DatabaseNode, transport.NewClient(b.newDialer("db", b.ca.SignCSR)), server.cfg.Listen},
-		{"gone", authz.RemovedNode, transport.NewClient(b.newDialer("gone", b.ca.SignCSR)), server.cfg.Listen},
-		{"arbiter", authz.Arbiter, transport.NewClient(arbiter.dialer), server.cfg.Listen},
-		{"arbiter", authz.LocalArbiter, transport.NewClient(arbiter.dialer), arbiter.cfg.Listen},
+		{"db", rpc.DatabaseNode, transport.NewClient(b.newDialer("db", b.ca.SignCSR)), server.cfg.Listen},
+		{"gone", rpc.RemovedNode, transport.NewClient(b.newDialer("gone", b.ca.SignCSR)), server.cfg.Listen},
+		{"arbiter", rpc.Arbiter, transport.NewClient(arbiter.dialer), server.cfg.Listen},
+		{"arbiter", rpc.LocalArbiter, transport.NewClient(arbiter.dialer), arbiter.cfg.Listen},
 	}
 	b.submit(server, fsm.Join{Node: fsm.Node{ID: "gone", Name: "gone", Protocol: fsm.Protocol}, Token: "token"})
 	b.submit(server, fsm.NodeRemove{Node: "gone"})
@@ -172,7 +169,7 @@ func newPermissionBed(t *testing.T) *permissionBed {
 		b.submit(server, fsm.UserPut{User: fsm.User{Name: name, Role: role, Token: &fsm.Token{ID: name}}})
 		b.submit(server, fsm.UserLogin{Token: name, Key: key.Hash()})
 		dialer := &transport.UserDialer{Network: transport.TCP{}, ClusterID: "cluster", Key: key, CAs: b.ca.CertPEM()}
-		caller := testCaller{name, authz.CallerWithRole(role), transport.NewUserClient(dialer), server.cfg.Listen}
+		caller := testCaller{name, rpc.CallerWithRole(role), transport.NewUserClient(dialer), server.cfg.Listen}
 		b.callers = append(b.callers, caller)
 	}
 	return b
@@ -239,14 +236,14 @@ func (b *permissionBed) startConsensus(n *node) {
 }
 
 func (b *permissionBed) serveCountingHandlers(n *node) {
-	rpc := transport.NewRPCServer(nil)
-	rpc.Guard(n.authorizeCall)
+	server := transport.NewRPCServer(nil)
+	server.Guard(n.authorizeCall)
 	for _, call := range b.calls {
-		transport.Register(rpc, call, func(context.Context, transport.Peer, json.RawMessage) (any, error) {
+		transport.Register(server, call, func(context.Context, transport.Peer, json.RawMessage) (any, error) {
 			b.handled.Add(1)
 			return nil, nil
 		})
 	}
-	b.t.Cleanup(func() { rpc.Close() })
-	go rpc.Serve(n.mux.Listener(transport.KindRPC))
+	b.t.Cleanup(func() { server.Close() })
+	go server.Serve(n.mux.Listener(transport.KindRPC))
 }

@@ -3,54 +3,63 @@ package node
 import (
 	"context"
 	"errors"
-	"fmt"
 	"time"
 
 	"matriarch/fsm"
 	"matriarch/internal/admin"
 	"matriarch/internal/backup"
+	"matriarch/rpc"
 )
 
-// Backups implements admin.Source.
-func (s source) Backups(ctx context.Context, r admin.BackupsRequest) (a admin.BackupsAnswer, err error) {
-	n := s.n
-	if n.keeper == nil {
-		return a, errors.New("this node has no PostgreSQL")
-	}
+func (n *node) handleBackupCalls(r *rpc.Router) {
+	admin.CheckRepository.Handle(r, rpc.NoAnswer(func(ctx context.Context, settings fsm.Backups) error {
+		_, tool, err := n.openTool(settings)
+		if err == nil {
+			_, err = requireRepositories(ctx, tool)
+		}
+		return err
+	}))
+	admin.CreateRepository.Handle(r, rpc.NoAnswer(n.prepareRepositories))
+	admin.VerifyBackups.Handle(r, func(ctx context.Context, _ rpc.None) ([]string, error) {
+		_, tool, err := n.openTool(fsm.Backups{})
+		if err != nil {
+			return nil, err
+		}
+		return n.verifyBackups(ctx, tool)
+	})
+	admin.CreateRestorePoint.Handle(r, func(ctx context.Context, name string) (fsm.Point, error) {
+		if _, _, err := n.openTool(fsm.Backups{}); err != nil {
+			return fsm.Point{}, err
+		}
+		return n.namePoint(ctx, name)
+	})
+}
+
+// openTool returns the backup tool for the given settings, and a copy of the state that has these settings. The zero
+// value stands for the current settings.
+func (n *node) openTool(settings fsm.Backups) (*fsm.State, backup.Tool, error) {
 	state := *n.consensus.State()
-	if r.By != (fsm.Backups{}) {
-		state.Cluster.Settings.Backups = r.By
+	if settings != (fsm.Backups{}) {
+		state.Cluster.Settings.Backups = settings
 	}
-	if err := state.Cluster.Origin.MayArchive(r.By); err != nil { // not even the check may touch it
-		return a, err
+	// Not even a check may touch the repository from which this cluster was copied.
+	if err := state.Cluster.Origin.MayArchive(settings); err != nil {
+		return nil, nil, err
 	}
-	t, err := n.keeper.Tool(&state)
-	switch {
-	case err != nil:
-		return a, err
-	case t == nil:
-		return a, errors.New("backups are off: choose a tool (matriarch config set backup=pgbackrest)")
+	tool, err := n.keeper.Tool(&state)
+	if err == nil && tool == nil {
+		err = errors.New("backups are off: choose a tool (matriarch config set backup=pgbackrest)")
 	}
-	switch r.Do {
-	case admin.BackupsCheck:
-		_, err = requireRepositories(ctx, t)
-	case admin.BackupsPrepare:
-		err = n.prepareRepositories(ctx, &state, t)
-	case admin.BackupsPoint:
-		a.Point, err = n.namePoint(ctx, r.Name)
-	case admin.BackupsList:
-		a.Kept, err = t.List(ctx)
-	case admin.BackupsVerify:
-		a.Problems, err = n.verifyBackups(ctx, t)
-	default:
-		err = fmt.Errorf("this version does not know how to %q backups: upgrade it", r.Do)
-	}
-	return a, err
+	return &state, tool, err
 }
 
 // prepareRepositories creates the group in the repositories that do not have it. If the settings are in force already,
 // it records the new repositories at once, so that their first backup begins.
-func (n *node) prepareRepositories(ctx context.Context, s *fsm.State, t backup.Tool) error {
+func (n *node) prepareRepositories(ctx context.Context, settings fsm.Backups) error {
+	s, t, err := n.openTool(settings)
+	if err != nil {
+		return err
+	}
 	if !n.primaryHere(s) {
 		return errors.New("prepare the repository: this node is not the primary any more: try again")
 	}

@@ -12,11 +12,11 @@ import (
 	"matriarch/citus"
 	"matriarch/citus/metadata"
 	"matriarch/citus/plan"
-	"matriarch/consensus"
 	"matriarch/fsm"
 	"matriarch/internal/admin"
 	"matriarch/pgmanager"
 	"matriarch/pgmanager/pgconf"
+	"matriarch/rpc"
 	"matriarch/transport"
 )
 
@@ -36,29 +36,77 @@ func (n *node) newPool(pg pgmanager.Config) *citus.Pool {
 	}})
 }
 
-// Citus implements admin.Source.
-func (s source) Citus(ctx context.Context, r admin.CitusRequest) ([]admin.CitusAnswer, error) {
-	n := s.n
-	state := n.consensus.State()
-	if n.citus == nil || !state.Cluster.Settings.Citus {
-		return nil, errors.New("this cluster has no Citus: see citus and citus.enabled in 'matriarch config show'")
+func (n *node) handleCitusCalls(router *rpc.Router) {
+	type request = admin.CitusRequest
+	handle := func(call *admin.CitusCall, f func(context.Context, []plan.Wanted, request) ([]admin.CitusAnswer, error)) {
+		call.Handle(router, func(ctx context.Context, r request) ([]admin.CitusAnswer, error) {
+			state := n.consensus.State()
+			if n.citus == nil || !state.Cluster.Settings.Citus {
+				return nil, errors.New("this cluster has no Citus: see citus and citus.enabled in 'matriarch config show'")
+			}
+			ws, err := chosen(state, r.Database)
+			if err != nil {
+				return nil, err
+			}
+			return f(ctx, ws, r)
+		})
 	}
-	ws, err := chosen(state, r.Database)
-	if err != nil {
-		return nil, err
+	// change registers a call that the Raft leader carries out in each database. f returns the job that it started.
+	change := func(call *admin.CitusCall, f func(context.Context, uint64, plan.Wanted, request) (int64, error)) {
+		handle(call, func(ctx context.Context, ws []plan.Wanted, r request) ([]admin.CitusAnswer, error) {
+			l, err := n.checkMayChange(r.Group)
+			if err != nil {
+				return nil, err
+			}
+			return inEach(ws, func(w plan.Wanted, a *admin.CitusAnswer) (err error) {
+				a.Job, err = f(ctx, l.Term(), w, r)
+				return err
+			}), nil
+		})
 	}
-	if !r.Do.Writes() {
-		return n.citusLook(ctx, ws, r)
-	}
+	handle(admin.CitusStatus, func(ctx context.Context, ws []plan.Wanted, _ request) ([]admin.CitusAnswer, error) {
+		return n.readCitus(ctx, ws, "status", n.readCitusStatus)
+	})
+	handle(admin.CitusProgress, func(ctx context.Context, ws []plan.Wanted, _ request) ([]admin.CitusAnswer, error) {
+		return n.readCitus(ctx, ws, "progress", n.readCitusProgress)
+	})
+	handle(admin.CitusPlan, func(ctx context.Context, ws []plan.Wanted, r request) ([]admin.CitusAnswer, error) {
+		return inEach(ws, func(w plan.Wanted, a *admin.CitusAnswer) (err error) {
+			a.Moves, err = n.citus.Admin.Plan(ctx, w, r.Options)
+			return err
+		}), nil
+	})
+	handle(admin.CitusRemove, func(ctx context.Context, _ []plan.Wanted, r request) ([]admin.CitusAnswer, error) {
+		l, err := n.checkMayChange(r.Group)
+		if err != nil {
+			return nil, err
+		}
+		return nil, superseded(n.retire(ctx, l, r.Group, r.DropCopies))
+	})
+	change(admin.CitusRebalance, func(ctx context.Context, term uint64, w plan.Wanted, r request) (int64, error) {
+		return n.citus.Admin.Rebalance(ctx, term, w, r.Options)
+	})
+	change(admin.CitusStop, func(ctx context.Context, term uint64, w plan.Wanted, _ request) (int64, error) {
+		return 0, n.citus.Admin.StopRebalance(ctx, term, w)
+	})
+	change(admin.CitusDrain, func(ctx context.Context, term uint64, w plan.Wanted, r request) (int64, error) {
+		return n.citus.Admin.Drain(ctx, term, w, r.Group, r.Options)
+	})
+	change(admin.CitusUndrain, func(ctx context.Context, term uint64, w plan.Wanted, r request) (int64, error) {
+		return 0, n.citus.Admin.Undrain(ctx, term, w, r.Group)
+	})
+}
+
+// checkMayChange returns this node's leadership, or an error if it does not lead or the group does not exist.
+func (n *node) checkMayChange(g fsm.GroupID) (leadership, error) {
 	l := n.leading.Load()
 	if l == nil {
-		return nil, &transport.Error{Code: transport.CodeNotLeader, Message: "this node is not the Raft leader"}
+		return leadership{}, &transport.Error{Code: transport.CodeNotLeader, Message: "this node is not the Raft leader"}
 	}
-	if _, ok := state.Groups[r.Group]; !ok {
-		return nil, fmt.Errorf("there is no group %d", r.Group)
+	if _, ok := n.consensus.State().Groups[g]; !ok {
+		return leadership{}, fmt.Errorf("there is no group %d", g)
 	}
-	out, err := n.citusWork(ctx, l, ws, r)
-	return out, superseded(err)
+	return leadership{*l}, nil
 }
 
 const adminShutdown = "57P01"
@@ -97,45 +145,9 @@ func inEach(ws []plan.Wanted, do func(plan.Wanted, *admin.CitusAnswer) error) []
 	return out
 }
 
-func (n *node) citusLook(ctx context.Context, ws []plan.Wanted, r admin.CitusRequest) ([]admin.CitusAnswer, error) {
-	if r.Do != admin.CitusPlan {
-		return n.readCitus(ctx, ws, r.Do)
-	}
-	return inEach(ws, func(w plan.Wanted, a *admin.CitusAnswer) (err error) {
-		a.Moves, err = n.citus.Admin.Plan(ctx, w, r.Options)
-		return err
-	}), nil
-}
-
-func (n *node) citusWork(ctx context.Context, l *consensus.Leadership, ws []plan.Wanted, r admin.CitusRequest) ([]admin.CitusAnswer, error) {
-	switch r.Do {
-	case admin.CitusRebalance:
-		return inEach(ws, func(w plan.Wanted, a *admin.CitusAnswer) (err error) {
-			a.Job, err = n.citus.Admin.Rebalance(ctx, leadership{*l}.Term(), w, r.Options)
-			return err
-		}), nil
-	case admin.CitusStop:
-		return inEach(ws, func(w plan.Wanted, _ *admin.CitusAnswer) error {
-			return n.citus.Admin.StopRebalance(ctx, leadership{*l}.Term(), w)
-		}), nil
-	case admin.CitusDrain:
-		return inEach(ws, func(w plan.Wanted, a *admin.CitusAnswer) (err error) {
-			a.Job, err = n.citus.Admin.Drain(ctx, leadership{*l}.Term(), w, r.Group, r.Options)
-			return err
-		}), nil
-	case admin.CitusUndrain:
-		return inEach(ws, func(w plan.Wanted, _ *admin.CitusAnswer) error {
-			return n.citus.Admin.Undrain(ctx, leadership{*l}.Term(), w, r.Group)
-		}), nil
-	case admin.CitusRemove:
-		return nil, n.retire(ctx, l, r.Group, r.DropCopies)
-	}
-	return nil, &transport.Error{Code: transport.CodeBadRequest, Message: fmt.Sprintf("%q is not known here", r.Do), Hint: "use the same version of matriarch everywhere"}
-}
-
 // retire takes a group out of the metadata of every database: first out of what is wanted, or the next round would register it
 // again while its rows go.
-func (n *node) retire(ctx context.Context, l *consensus.Leadership, g fsm.GroupID, dropCopies bool) error {
+func (n *node) retire(ctx context.Context, l leadership, g fsm.GroupID, dropCopies bool) error {
 	ws, err := plan.WantAll(n.consensus.State())
 	if err == nil {
 		err = n.citus.Admin.Removable(ctx, ws, g)
@@ -150,7 +162,7 @@ func (n *node) retire(ctx context.Context, l *consensus.Leadership, g fsm.GroupI
 		return err
 	}
 	if ws, err = plan.WantAll(n.consensus.State()); err == nil {
-		err = n.citus.Admin.RemoveGroup(ctx, leadership{*l}.Term(), ws, g)
+		err = n.citus.Admin.RemoveGroup(ctx, l.Term(), ws, g)
 	}
 	switch {
 	case err == nil:

@@ -16,16 +16,14 @@ const citusReadTimeout = 15 * time.Second
 
 // readCitus answers admin.CitusStatus or admin.CitusProgress. Viewers may ask for both, and both open superuser
 // connections. So concurrent callers share one reading of each kind per database.
-func (n *node) readCitus(ctx context.Context, ws []plan.Wanted, do admin.CitusDo) ([]admin.CitusAnswer, error) {
+func (n *node) readCitus(
+	ctx context.Context, ws []plan.Wanted, kind string, read func(context.Context, plan.Wanted) admin.CitusAnswer,
+) ([]admin.CitusAnswer, error) {
 	var g errgroup.Group
-	read := n.readCitusStatus
-	if do == admin.CitusProgress {
-		read = n.readCitusProgress
-	}
 	answers := make([]admin.CitusAnswer, len(ws))
 	for i, w := range ws {
 		g.Go(func() (err error) {
-			key := string(do) + " " + w.Database
+			key := kind + " " + w.Database
 			answers[i], err = n.citusReads.Do(ctx, key, func(ctx context.Context) admin.CitusAnswer {
 				ctx, cancel := context.WithTimeout(ctx, citusReadTimeout)
 				defer cancel()

@@ -8,34 +8,23 @@ import (
 	"time"
 
 	"matriarch/fsm"
+	"matriarch/internal/peer"
+	"matriarch/rpc"
 	"matriarch/transport"
 )
 
 // errDuplicate ends a node whose identity is in use at another address.
 var errDuplicate = errors.New("this host is a copy of a running node")
 
-// callIdentify asks a node for an identifyAnswer.
-const callIdentify = "identify"
-
 // processID distinguishes this process from other processes that have the same node certificate.
 var processID = rand.Text()
 
-type identifyAnswer struct {
-	Process string `json:"process"`
-	// CallerAddress is the peer address of the caller in the state of the node that answers. It may be empty.
-	CallerAddress string `json:"caller_address"`
+func (n *node) identify(_ context.Context, from transport.Peer, _ struct{}) (peer.Identity, error) {
+	return peer.Identity{Process: processID, CallerAddress: n.consensus.State().Nodes[fsm.NodeID(from.NodeID)].Peer}, nil
 }
 
-func (n *node) identify(_ context.Context, from transport.Peer, _ struct{}) (identifyAnswer, error) {
-	return identifyAnswer{processID, n.consensus.State().Nodes[fsm.NodeID(from.NodeID)].Peer}, nil
-}
-
-func askIdentity(ctx context.Context, client *transport.Client, id fsm.NodeID, addr string) (identifyAnswer, error) {
-	ctx, cancel := context.WithTimeout(ctx, askEvery)
-	defer cancel()
-	var answer identifyAnswer
-	err := client.Call(ctx, addr, string(id), callIdentify, struct{}{}, &answer)
-	return answer, err
+func askIdentity(ctx context.Context, client *transport.Client, id fsm.NodeID, addr string) (peer.Identity, error) {
+	return peer.Identify.Send(ctx, rpc.Client{Client: client}, fsm.Node{ID: id, Peer: addr}, rpc.None{})
 }
 
 // checkNotDuplicate returns errDuplicate if another process answers as this node at addr, which is the address that the

@@ -11,7 +11,7 @@ import (
 	"matriarch/internal/identity"
 )
 
-// Certificates implements admin.Source.
+// Certificates implements admin.Node.
 func (s source) Certificates(ctx context.Context, r admin.CertificatesRequest) (certificates.Report, error) {
 	if r.Renew {
 		err := s.n.certs.Renew(ctx)
@@ -23,7 +23,7 @@ func (s source) Certificates(ctx context.Context, r admin.CertificatesRequest) (
 	return s.n.certs.Show()
 }
 
-// Keys implements admin.Source.
+// Keys implements admin.Node.
 func (s source) Keys(ctx context.Context, r admin.KeysRequest) (a admin.KeysAnswer, err error) {
 	n := s.n
 	switch r.Do {

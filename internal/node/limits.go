@@ -45,7 +45,7 @@ func (n *node) newUserServer() *transport.RPCServer {
 				return nil, refusal("the call has timed out behind other calls of the same user")
 			}
 			defer release()
-			if call == admin.CallCitus {
+			if call == admin.CitusStatus.Name || call == admin.CitusProgress.Name {
 				to = string(n.citusReader())
 			}
 		}

@@ -4,22 +4,12 @@ import (
 	"context"
 	"fmt"
 	"sync"
-	"time"
 
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
-	"matriarch/transport"
+	"matriarch/internal/peer"
+	"matriarch/rpc"
 )
-
-// callSummarizeWAL asks a member for its decide.WALSummary.
-const callSummarizeWAL = "summarize_wal"
-
-// summaryTimeout is how long a member may take to summarize its WAL.
-const summaryTimeout = 3 * time.Second
-
-func (n *node) summarizeWAL(ctx context.Context, _ transport.Peer, _ struct{}) (decide.WALSummary, error) {
-	return n.postgres.SummarizeWAL(ctx)
-}
 
 // endMaintenance asks the members for their WAL, and proposes the end of a maintenance unless that might discard
 // commits. Every such request without AcceptLoss comes through here, whichever client sent it.
@@ -35,10 +25,7 @@ func (n *node) endMaintenance(ctx context.Context, end fsm.MaintenanceSet) (fsm.
 	var mu sync.Mutex
 	summaries := map[fsm.NodeID]decide.WALSummary{}
 	ask := func(member fsm.Node) {
-		ctx, cancel := context.WithTimeout(ctx, summaryTimeout)
-		defer cancel()
-		var summary decide.WALSummary
-		err := n.client.Call(ctx, member.Peer, string(member.ID), callSummarizeWAL, struct{}{}, &summary)
+		summary, err := peer.SummarizeWAL.Send(ctx, n.router, member, rpc.None{})
 		if err != nil {
 			n.log.Warn("could not get a summary of a member's WAL", "member", member.Name, "error", err)
 			return

@@ -1,8 +1,10 @@
 package node
 
 import (
+	"bytes"
 	"context"
 	"crypto/tls"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -19,7 +21,6 @@ import (
 	"matriarch/citus"
 	"matriarch/consensus"
 	"matriarch/fsm"
-	"matriarch/fsm/decide"
 	"matriarch/internal/admin"
 	"matriarch/internal/agent"
 	"matriarch/internal/api"
@@ -31,6 +32,7 @@ import (
 	"matriarch/internal/leader"
 	"matriarch/internal/limit"
 	"matriarch/internal/obs"
+	"matriarch/internal/peer"
 	"matriarch/internal/postgres"
 	"matriarch/internal/progress"
 	"matriarch/internal/proxy"
@@ -38,6 +40,7 @@ import (
 	"matriarch/internal/version"
 	"matriarch/pgmanager"
 	"matriarch/pgmanager/fence"
+	"matriarch/rpc"
 	"matriarch/transport"
 )
 
@@ -52,6 +55,7 @@ type node struct {
 	tls       *transport.NodeTLS
 	mux       *transport.Mux
 	rpc       *transport.RPCServer
+	router    *rpc.Router
 	dialer    *transport.Dialer
 	client    *transport.Client
 	join      *transport.JoinServer
@@ -148,7 +152,7 @@ func wire(ctx context.Context, cfg config.Config, file string, waits []error, lo
 		return n, err
 	}
 	n.openCitus(pgcfg)
-	n.leader = leader.New(leader.Config{Recruiter: recruiter{n}, Citus: n.citus, Planner: planner{n}, WaitOpen: n.waitOpen, Log: log, Decided: n.groupDecided})
+	n.leader = leader.New(leader.Config{Recruiter: recruiter{n.router}, Citus: n.citus, Planner: planner{n}, WaitOpen: n.waitOpen, Log: log, Decided: n.groupDecided})
 	n.services()
 	return n, nil
 }
@@ -190,6 +194,7 @@ func (n *node) network() error {
 	n.client = transport.NewClient(n.dialer)
 	n.rpc = transport.NewRPCServer(n.log)
 	n.rpc.Guard(n.authorizeCall)
+	n.router = rpc.NewRouter(n.id.NodeID, n.rpc, n.client)
 	n.users = n.newUserServer()
 	if n.arbiter != nil {
 		n.join = transport.NewJoinServer(n.log, n.redirectToLeader)
@@ -269,22 +274,39 @@ func (n *node) openSentinel(ctx context.Context, pgcfg pgmanager.Config) (err er
 
 // services registers what other nodes and the command line may call.
 func (n *node) services() {
-	transport.Register(n.rpc, "recruit", func(ctx context.Context, _ transport.Peer, r recruitRequest) (recruitAnswer, error) {
-		rec, err := n.agent.Recruit(ctx, r.Epoch)
-		return recruitAnswer{rec}, err
+	r, s := n.router, source{n}
+	peer.Recruit.Handle(r, n.agent.Recruit)
+	peer.Checkpoint.Handle(r, rpc.NoRequest(n.writeOut))
+	peer.WaitReplay.Handle(r, n.reach)
+	peer.WaitOpen.Handle(r, rpc.NoAnswer(n.agent.WaitOpen))
+	peer.Probe.Handle(r, n.probe)
+	peer.SummarizeWAL.Handle(r, rpc.NoRequest(n.postgres.SummarizeWAL))
+	peer.Pledge.HandleFrom(r, n.givePledge)
+	peer.IssueCertificate.HandleFrom(r, n.issue)
+
+	admin.RestartStandby.Handle(r, func(ctx context.Context, _ rpc.None) (rpc.None, error) {
+		return rpc.None{}, n.agent.Restart(ctx)
 	})
-	transport.Register(n.rpc, callWriteOut, func(ctx context.Context, _ transport.Peer, _ struct{}) (position, error) { return n.writeOut(ctx) })
-	transport.Register(n.rpc, callReach, func(ctx context.Context, _ transport.Peer, to position) (string, error) { return n.reach(ctx, to.LSN) })
-	transport.Register(n.rpc, callWaitOpen, func(ctx context.Context, _ transport.Peer, r recruitRequest) (struct{}, error) {
-		return struct{}{}, n.agent.WaitOpen(ctx, r.Epoch)
+	admin.Reinit.Handle(r, rpc.NoAnswer(s.Reinit))
+	admin.WouldSwitch.Handle(r, n.wouldSwitch)
+	admin.UnloggedTables.Handle(r, rpc.NoRequest(s.UnloggedTables))
+	admin.ValidateParameters.Handle(r, s.Judge)
+	admin.LocalParameters.Handle(r, func(context.Context, rpc.None) (fsm.Parameters, error) {
+		return postgres.OwnParameters(n.cfg.PostgreSQL), nil
 	})
-	transport.Register(n.rpc, callProbe, func(ctx context.Context, _ transport.Peer, r probeRequest) (decide.Probe, error) {
-		return n.probe(ctx, r)
+	admin.Keys.Handle(r, s.Keys)
+	admin.Snapshot.Handle(r, func(ctx context.Context, _ rpc.None) (json.RawMessage, error) {
+		state, err := n.consensus.Read(ctx)
+		if err != nil {
+			return nil, err
+		}
+		var b bytes.Buffer
+		err = fsm.WriteSnapshot(&b, state)
+		return b.Bytes(), err
 	})
-	transport.Register(n.rpc, callSummarizeWAL, n.summarizeWAL)
-	transport.Register(n.rpc, callPledge, n.givePledge)
-	transport.Register(n.rpc, callIssue, n.issue)
-	n.commonServices(source{n})
+	n.handleBackupCalls(r)
+	n.handleCitusCalls(r)
+	n.commonServices(s)
 }
 
 // run serves until ctx ends, something breaks, or the node is removed.

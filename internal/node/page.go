@@ -15,18 +15,11 @@ import (
 )
 
 // openPage puts the web page on the HTTP port.
-func (n *node) openPage(s admin.Source) {
+func (n *node) openPage(s admin.Node) {
 	a := n.cfg.API
 	n.page = ui.New(ui.Config{
 		Source: s, Door: n.api, Log: n.log, Now: time.Now, Writes: a.Writes == "on", ReadsClosed: a.Reads == "closed", HTTPS: a.HTTPS(), Passwords: a.Username != "",
 		TrustedCAs: func() []byte { return n.tls.CAs() },
-		Call: func(ctx context.Context, to fsm.Node, call string, req, resp any) error {
-			err := n.client.Call(ctx, to.Peer, string(to.ID), call, req, resp)
-			if said, ok := errors.AsType[*transport.Error](err); ok {
-				return said
-			}
-			return err
-		},
 	})
 	n.api.Mount(n.page)
 }

@@ -11,7 +11,9 @@ import (
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
 	"matriarch/internal/admin"
+	"matriarch/internal/peer"
 	"matriarch/pgmanager"
+	"matriarch/rpc"
 	"matriarch/transport"
 )
 
@@ -88,7 +90,7 @@ func (p planner) fit(ctx context.Context, s *fsm.State, g fsm.Group, asked fsm.N
 // writeOut has the holder and the candidate write their dirty pages, so that neither stopping nor promoting has much left to write,
 // and compares their positions.
 func (p planner) writeOut(ctx context.Context, s *fsm.State, holder, to fsm.NodeID) error {
-	var from, cand position
+	var from, cand peer.Position
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	go p.whileHeard(ctx, cancel, s, holder, to)
@@ -117,14 +119,8 @@ func (p planner) writeOut(ctx context.Context, s *fsm.State, holder, to fsm.Node
 }
 
 // follows refuses a candidate that does not get to a position of its primary. A walreceiver that hangs still looks as if it streams.
-func (p planner) follows(ctx context.Context, n fsm.Node, to fsm.LSN) (err error) {
-	var why string
-	if n.ID == p.n.id.NodeID {
-		why, err = p.n.reach(ctx, to)
-	} else {
-		err = p.n.client.Call(ctx, n.Peer, string(n.ID), callReach, position{LSN: to}, &why)
-	}
-	switch {
+func (p planner) follows(ctx context.Context, n fsm.Node, to fsm.LSN) error {
+	switch why, err := peer.WaitReplay.Send(ctx, p.n.router, n, to); {
 	case err != nil:
 		return fmt.Errorf("%s does not answer: %w", n.Name, err)
 	case why != "":
@@ -156,25 +152,13 @@ func (p planner) whileHeard(ctx context.Context, cancel context.CancelCauseFunc,
 	})
 }
 
-func (p planner) prepare(ctx context.Context, n fsm.Node) (at position, err error) {
-	if n.ID == p.n.id.NodeID {
-		at, err = p.n.writeOut(ctx)
-	} else {
-		err = p.n.client.Call(ctx, n.Peer, string(n.ID), callWriteOut, struct{}{}, &at)
-	}
+func (p planner) prepare(ctx context.Context, n fsm.Node) (peer.Position, error) {
+	at, err := peer.Checkpoint.Send(ctx, p.n.router, n, rpc.None{})
 	if err != nil {
 		return at, fmt.Errorf("have %s write its dirty pages out: %w; if it is just restarting, try again in a few seconds", n.Name, err)
 	}
 	return at, nil
 }
-
-const (
-	callWriteOut = "write_out"
-	callReach    = "reach"
-	callWaitOpen = "wait_open"
-	// openLimit bounds how long clients that wait wait for the new primary to let them in.
-	openLimit = 2 * time.Second
-)
 
 // waitOpen waits until the group's primary lets clients in: its state says so a moment earlier.
 func (n *node) waitOpen(ctx context.Context, s *fsm.State, g fsm.GroupID) error {
@@ -182,42 +166,29 @@ func (n *node) waitOpen(ctx context.Context, s *fsm.State, g fsm.GroupID) error 
 	if !ok {
 		return fmt.Errorf("group %d has no open primary", g)
 	}
-	ctx, cancel := context.WithTimeout(ctx, openLimit)
-	defer cancel()
-	e := s.Groups[g].Epoch
-	if p.ID == n.id.NodeID {
-		return n.agent.WaitOpen(ctx, e)
-	}
-	return n.client.Call(ctx, p.Peer, string(p.ID), callWaitOpen, recruitRequest{e}, &struct{}{})
-}
-
-// position is where a node's PostgreSQL stands after a checkpoint.
-type position struct {
-	LSN       fsm.LSN `json:"lsn"`
-	Standby   bool    `json:"standby"`
-	Streaming bool    `json:"streaming"`
-	Replay    string  `json:"replay,omitempty"` // why it has not replayed what it had received; empty: it has
+	_, err := peer.WaitOpen.Send(ctx, n.router, p, s.Groups[g].Epoch)
+	return err
 }
 
 // writeOut runs a checkpoint, on a standby a restart point.
-func (n *node) writeOut(ctx context.Context) (at position, err error) {
+func (n *node) writeOut(ctx context.Context) (at peer.Position, err error) {
 	if err := n.pg.FreshSegment(ctx); err != nil {
-		return position{}, err
+		return peer.Position{}, err
 	}
 	n.pg.CheckFiles(ctx) // a former primary starts again while clients wait
 	if err := n.pg.Checkpoint(ctx); err != nil {
-		return position{}, err
+		return peer.Position{}, err
 	}
 	o := n.pg.Observe(ctx)
 	switch {
 	case !o.Reachable:
-		return position{}, errors.New("PostgreSQL does not answer: " + o.Reason)
+		return peer.Position{}, errors.New("PostgreSQL does not answer: " + o.Reason)
 	case o.InRecovery:
-		at = position{LSN: o.ReceiveLSN, Standby: true, Streaming: o.Receiver != nil}
+		at = peer.Position{LSN: o.ReceiveLSN, Standby: true, Streaming: o.Receiver != nil}
 		at.Replay, err = n.awaitReplay(ctx, o.ReceiveLSN)
 		return at, err
 	}
-	return position{LSN: o.CurrentLSN}, nil
+	return peer.Position{LSN: o.CurrentLSN}, nil
 }
 
 // receiveLimit is how long a candidate may take to receive decide.MaxPlannedLag.

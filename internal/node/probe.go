@@ -11,6 +11,7 @@ import (
 	"syscall"
 	"time"
 
+	"matriarch/fsm"
 	"matriarch/fsm/decide"
 	"matriarch/pgmanager/pgconf"
 	"matriarch/transport"
@@ -27,8 +28,8 @@ const (
 
 // probe looks whether the primary that this node follows lives: its port is opened and asked something that only a living
 // postmaster can answer, and the walreceiver knows when it last heard of it.
-func (n *node) probe(ctx context.Context, r probeRequest) (decide.Probe, error) {
-	p, known := n.consensus.State().Nodes[r.Primary]
+func (n *node) probe(ctx context.Context, primary fsm.NodeID) (decide.Probe, error) {
+	p, known := n.consensus.State().Nodes[primary]
 	if !known {
 		return decide.Probe{}, errors.New("probe the primary: it is not a node of this cluster")
 	}

@@ -69,17 +69,11 @@ func (n *node) rebalanceNow(ctx context.Context) (jobs []int64, err error) {
 			return nil, fmt.Errorf("group %d is not registered in database %s yet", g, d.Database)
 		}
 	}
-	req := admin.CitusRequest{Do: admin.CitusRebalance}
-	var out []admin.CitusAnswer
-	if n.leading.Load() != nil {
-		out, err = source{n}.Citus(ctx, req)
-	} else {
-		leader, ok := s.Nodes[n.consensus.Status().Leader]
-		if !ok {
-			return nil, errors.New("there is no Raft leader just now")
-		}
-		err = n.client.Call(ctx, leader.Peer, string(leader.ID), admin.CallCitus, req, &out)
+	leader, ok := s.Nodes[n.consensus.Status().Leader]
+	if !ok {
+		return nil, errors.New("there is no Raft leader just now")
 	}
+	out, err := admin.CitusRebalance.Send(ctx, n.router, leader, admin.CitusRequest{})
 	for _, a := range out {
 		jobs = append(jobs, a.Job)
 		if a.Error != "" {

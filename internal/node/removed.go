@@ -6,21 +6,16 @@ import (
 	"time"
 
 	"matriarch/fsm"
+	"matriarch/internal/peer"
+	"matriarch/rpc"
 	"matriarch/transport"
 	"matriarch/transport/pki"
 )
 
-// callRemoved asks a node whether the caller was taken out.
-const callRemoved = "removed"
-
-type removedAnswer struct {
-	Removed bool `json:"removed"`
-}
-
 // tellRemoved answers a node whether it was taken out for good. Once true that stays true, so that any copy of the state will do.
-func (n *node) tellRemoved(_ context.Context, from transport.Peer, _ struct{}) (removedAnswer, error) {
+func (n *node) tellRemoved(_ context.Context, from transport.Peer, _ struct{}) (bool, error) {
 	_, gone := n.consensus.State().Removed[fsm.NodeID(from.NodeID)]
-	return removedAnswer{gone}, nil
+	return gone, nil
 }
 
 const (
@@ -71,8 +66,6 @@ func (n *node) wasRemoved() {
 }
 
 func (n *node) removedBy(ctx context.Context, id fsm.NodeID, addr string) bool {
-	cctx, cancel := context.WithTimeout(ctx, askEvery)
-	defer cancel()
-	var ans removedAnswer
-	return n.client.CallDatabaseNode(cctx, addr, string(id), callRemoved, struct{}{}, &ans) == nil && ans.Removed
+	isRemoved, err := peer.WasRemoved.Send(ctx, n.router, fsm.Node{ID: id, Peer: addr}, rpc.None{})
+	return err == nil && isRemoved
 }

@@ -15,6 +15,7 @@ import (
 	"matriarch/internal/version"
 	"matriarch/internal/view"
 	"matriarch/pgmanager"
+	"matriarch/rpc"
 )
 
 // began is when this program did: a reload begins it anew.
@@ -23,7 +24,7 @@ var began = time.Now()
 // source is this node as the command line and the HTTP API see it.
 type source struct{ n *node }
 
-// Status implements admin.Source. It does no I/O.
+// Status implements admin.Node. It does no I/O.
 func (s source) Status(context.Context) view.Status {
 	n := s.n
 	st := n.baseStatus()
@@ -81,7 +82,7 @@ func raftState(leading bool, leader fsm.NodeID) string {
 	return "follower"
 }
 
-// Submit implements admin.Source.
+// Submit implements admin.Node.
 func (s source) Submit(ctx context.Context, c fsm.Command) (fsm.Result, error) {
 	if err := s.n.poolsReady(ctx, c); err != nil {
 		return fsm.Result{}, err
@@ -117,29 +118,22 @@ func (n *node) heard(s *fsm.State) map[fsm.NodeID]time.Duration {
 	return out
 }
 
-// RestartStandby implements admin.Source.
-func (s source) RestartStandby(ctx context.Context) error { return s.n.agent.Restart(ctx) }
-
-// Snapshot implements admin.Source.
-func (s source) Snapshot(ctx context.Context) (*fsm.State, error) { return s.n.consensus.Read(ctx) }
-
-// WouldSwitch implements admin.Source.
-func (s source) WouldSwitch(ctx context.Context, q admin.SwitchQuestion) (fsm.NodeID, error) {
-	return s.n.wouldSwitch(ctx, q)
+// Send implements admin.Node.
+func (s source) Send(ctx context.Context, to fsm.Node, m *rpc.Method, req, resp any) error {
+	return s.n.router.Send(ctx, to, m, req, resp)
 }
 
-// Reload implements admin.Source.
-func (s source) Reload() error {
-	if err := reloadable(s.n.cfg, s.n.file); err != nil {
+// Snapshot implements admin.Node.
+func (s source) Snapshot(ctx context.Context) (*fsm.State, error) { return s.n.consensus.Read(ctx) }
+
+func (n *node) reload(context.Context, rpc.None) error {
+	if err := reloadable(n.cfg, n.file); err != nil {
 		return fmt.Errorf("nothing was changed: %w", err)
 	}
 	return syscall.Kill(os.Getpid(), syscall.SIGHUP)
 }
 
-// OwnParameters implements admin.Source.
-func (s source) OwnParameters() fsm.Parameters { return postgres.OwnParameters(s.n.cfg.PostgreSQL) }
-
-// UnloggedTables implements admin.Source.
+// UnloggedTables implements admin.Node.
 func (s source) UnloggedTables(ctx context.Context) ([]pgmanager.UnloggedTable, error) {
 	if s.n.pg == nil || !s.n.pg.HasData() {
 		return nil, errors.New("this node has no data directory")
@@ -147,7 +141,7 @@ func (s source) UnloggedTables(ctx context.Context) ([]pgmanager.UnloggedTable, 
 	return s.n.pg.UnloggedTables(ctx)
 }
 
-// Judge implements admin.Source.
+// Judge implements admin.Node.
 func (s source) Judge(ctx context.Context, p fsm.Parameters) ([]pgmanager.Change, error) {
 	if err := postgres.CheckMaps("ident", p.Ident); err != nil {
 		return nil, err
@@ -155,18 +149,7 @@ func (s source) Judge(ctx context.Context, p fsm.Parameters) ([]pgmanager.Change
 	return s.n.pg.Judge(ctx, postgres.GivenBy(p))
 }
 
-// judge asks any node the same.
-func (n *node) judge(ctx context.Context, of fsm.Node, p fsm.Parameters) (out []pgmanager.Change, err error) {
-	err = n.client.Call(ctx, of.Peer, string(of.ID), admin.CallJudge, p, &out)
-	return out, err
-}
-
-// TransferLeader implements admin.Source.
-func (s source) TransferLeader(_ context.Context, to fsm.NodeID) (fsm.NodeID, error) {
-	return s.n.consensus.TransferLeader(to)
-}
-
-// Reinit implements admin.Source. What takes time to look at is looked at before the node's loop is asked.
+// Reinit implements admin.Node. What takes time to look at is looked at before the node's loop is asked.
 func (s source) Reinit(ctx context.Context, r admin.ReinitRequest) error {
 	src, err := agent.CloneSource(s.n.consensus.State(), s.n.id.NodeID, r.From)
 	if err != nil {

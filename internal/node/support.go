@@ -4,18 +4,16 @@ import (
 	"context"
 	"os"
 
-	"matriarch/internal/admin"
 	"matriarch/internal/bundle"
 	"matriarch/internal/doctor"
 	"matriarch/internal/postgres"
-	"matriarch/transport"
 )
 
 // support answers another host's support-bundle. Secrets are taken out before anything leaves this host.
-func (n *node) support(ctx context.Context, _ transport.Peer, _ struct{}) (admin.SupportFiles, error) {
+func (n *node) support(ctx context.Context) (map[string]string, error) {
 	secrets, err := bundle.HostSecrets(n.cfg)
 	if err != nil {
-		return admin.SupportFiles{}, err
+		return nil, err
 	}
 	q := doctor.Request{Config: n.cfg, Configured: true, AgentPID: os.Getpid(), Find: postgres.Programs}
 	files := bundle.Host(ctx, q, doctor.Here)
@@ -23,5 +21,5 @@ func (n *node) support(ctx context.Context, _ transport.Peer, _ struct{}) (admin
 	for name, text := range files {
 		files[name] = redactor.Clean(name, text)
 	}
-	return admin.SupportFiles{Files: files}, nil
+	return files, nil
 }

@@ -12,6 +12,7 @@ import (
 	"matriarch/internal/admin"
 	"matriarch/internal/authz"
 	"matriarch/internal/config"
+	"matriarch/rpc"
 	"matriarch/transport"
 	"matriarch/transport/pki"
 )
@@ -68,7 +69,7 @@ func (n *node) relay(
 	if err != nil {
 		return nil, err
 	}
-	return authz.RedactAnswer(u.Role, call, answer)
+	return authz.RedactAnswer(rpc.CallerWithRole(u.Role), call, answer)
 }
 
 // authorizeUser returns the user who has the key, and the rule that allows the call. A call that viewers may make is
@@ -77,8 +78,8 @@ func (n *node) relay(
 // forbidden call is refused without it.
 func (n *node) authorizeUser(
 	ctx context.Context, key string, to fsm.NodeID, call string, body json.RawMessage,
-) (u fsm.User, rule authz.Rule, err error) {
-	r := authz.Request{Caller: authz.Viewer, To: to, State: n.consensus.State()}
+) (u fsm.User, rule rpc.Rule, err error) {
+	r := rpc.Request{Caller: rpc.Viewer, To: to, State: n.consensus.State()}
 	if _, err := authz.CheckCall(r, call, body); err != nil && !n.isViewerOrUnknown(key) {
 		ctx, cancel := context.WithTimeout(ctx, newsLimit)
 		defer cancel()
@@ -90,7 +91,7 @@ func (n *node) authorizeUser(
 	if u, err = user(r.State, key); err != nil {
 		return u, rule, err
 	}
-	r.Caller = authz.CallerWithRole(u.Role)
+	r.Caller = rpc.CallerWithRole(u.Role)
 	rule, err = authz.CheckCall(r, call, body)
 	return u, rule, err
 }
@@ -102,12 +103,8 @@ func (n *node) forwardCall(
 ) (json.RawMessage, error) {
 	client := transport.NewClient(n.dialer)
 	defer client.Close()
-	send := client.CallDatabaseNode
-	if admin.MaySendToArbiter(call) {
-		send = client.Call
-	}
 	var answer json.RawMessage
-	err := send(ctx, to.Peer, string(to.ID), call, body, &answer)
+	err := rpc.Client{Client: client}.Send(ctx, to, rpc.Lookup(call), body, &answer)
 	if errors.Is(err, transport.ErrArbiter) {
 		return nil, refusal("%v", err)
 	}

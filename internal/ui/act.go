@@ -14,6 +14,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/admin"
 	"matriarch/internal/authz"
+	"matriarch/rpc"
 )
 
 // actLimit ends an action, and its dry run, before the port ends the answer.
@@ -35,7 +36,7 @@ type plan struct {
 	g       fsm.Group
 	leader  fsm.Node
 	by      string
-	caller  authz.Caller
+	caller  rpc.Caller
 	subject string                      // the operation or the jobs that it ends, which Command does not name
 	options url.Values                  // the dry run adds what it chose
 	cmd     fsm.Command                 // goes into the log
@@ -99,12 +100,12 @@ func (p *screen) plan(ctx context.Context, options url.Values, reason string) (*
 		return a, errors.New("the group was removed")
 	}
 	a.state, a.leader = state, state.Nodes[p.s.cfg.Source.Status(ctx).Raft.Leader]
-	a.caller = authz.CallerWithRole(p.Who.role(state, p.s.now()))
+	a.caller = rpc.CallerWithRole(p.Who.role(state, p.s.now()))
 	if err := actions[p.r.PathValue("action")](a, ctx); err != nil {
 		return a, err
 	}
 	if _, isAuditEntry := a.cmd.(fsm.Asked); !isAuditEntry {
-		if _, err := authz.CheckCommand(authz.Request{Caller: a.caller, State: state}, a.cmd); err != nil {
+		if _, err := authz.CheckCommand(rpc.Request{Caller: a.caller, State: state}, a.cmd); err != nil {
 			return a, err
 		}
 	}
@@ -122,16 +123,16 @@ func (p *screen) plan(ctx context.Context, options url.Values, reason string) (*
 	return a, nil
 }
 
-// call makes a call in the node's name, if the permission table allows it to the visitor.
-func (a *plan) call(ctx context.Context, to fsm.Node, name string, request, answer any) error {
+// Send implements rpc.Sender. It makes a call in the node's name, if the permission table allows it to the visitor.
+func (a *plan) Send(ctx context.Context, to fsm.Node, m *rpc.Method, request, answer any) error {
 	body, err := json.Marshal(request)
 	if err != nil {
 		return err
 	}
-	if _, err := authz.CheckCall(authz.Request{Caller: a.caller, To: to.ID, State: a.state}, name, body); err != nil {
+	if _, err := authz.CheckCall(rpc.Request{Caller: a.caller, To: to.ID, State: a.state}, m.Name, body); err != nil {
 		return err
 	}
-	return a.s.cfg.Call(ctx, to, name, request, answer)
+	return a.s.cfg.Source.Send(ctx, to, m, request, answer)
 }
 
 func (s *Server) dryRun(w http.ResponseWriter, r *http.Request) {

@@ -39,8 +39,8 @@ func TestActions(t *testing.T) {
 	}{
 		{"pause", "config set --group 1 automatic_failover=false", "", "new disks", func(g fsm.Group) bool { return g.Paused }},
 		{"resume", "config set --group 1 automatic_failover=true", "", "done", func(g fsm.Group) bool { return !g.Paused }},
-		{"restart?node=work1-3", "restart --node work1-3", "work1-3", "", func(fsm.Group) bool { return v.Calls[admin.CallRestart+" work1-3"] == 1 }},
-		{"rebalance-stop", "citus rebalance --stop", "", "", func(fsm.Group) bool { return v.Calls["stop"] == 1 }},
+		{"restart?node=work1-3", "restart --node work1-3", "work1-3", "", func(fsm.Group) bool { return v.Calls[admin.RestartStandby.Name+" work1-3"] == 1 }},
+		{"rebalance-stop", "citus rebalance --stop", "", "", func(fsm.Group) bool { return v.Calls[admin.CitusStop.Name] == 1 }},
 		{"switchover?node=work1-3&at=2030-03-02T03:00", "switchover --group 1 --at 2030-03-02T02:00:00Z --candidate work1-3", "work1-2", "", func(g fsm.Group) bool { return g.Planned.To == "work1-3" }},
 		{"cancel", "switchover --group 1 --cancel", "", "", func(g fsm.Group) bool { return g.Planned == nil }},
 		{"switchover?force=true", "switchover --group 1 --candidate work1-1", "work1-2", "", func(g fsm.Group) bool { return g.Op.To == "work1-1" && !g.Op.Force }},

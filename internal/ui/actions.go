@@ -11,6 +11,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/admin"
 	"matriarch/internal/view"
+	"matriarch/rpc"
 )
 
 // actions are all that a click may do. Each fills a plan and changes nothing. None gives up a commit, ends a transaction by force, or takes
@@ -71,7 +72,7 @@ func (a *plan) switchover(ctx context.Context) error {
 		a.effect("It begins at %s, after the same checks.", stamp(due))
 	}
 	question := admin.SwitchQuestion{Group: a.g.ID, To: to.ID}
-	if err := a.call(ctx, a.leader, admin.CallWouldSwitch, question, &op.To); err != nil {
+	if op.To, err = admin.WouldSwitch.Send(ctx, a, a.leader, question); err != nil {
 		return err
 	}
 	from, to := a.state.Nodes[a.g.Lease.Holder], a.state.Nodes[op.To]
@@ -196,7 +197,8 @@ func (a *plan) restart(ctx context.Context) error {
 	}
 	a.cmd = fsm.Asked{Node: n.ID, What: "restart of " + n.Name, By: a.by}
 	a.then = func(ctx context.Context) error {
-		return a.call(ctx, n, admin.CallRestart, struct{}{}, &struct{}{})
+		_, err := admin.RestartStandby.Send(ctx, a, n, rpc.None{})
+		return err
 	}
 	st, err := a.s.statusOf(ctx, n)
 	switch {
@@ -210,8 +212,8 @@ func (a *plan) restart(ctx context.Context) error {
 
 func (a *plan) stopRebalance(ctx context.Context) error {
 	a.Title, a.Button, a.Command = "Stop the rebalance?", "Stop the rebalance", "matriarch citus rebalance --stop"
-	ask := func(ctx context.Context, do admin.CitusDo) (out []admin.CitusAnswer, err error) {
-		err = a.call(ctx, a.leader, admin.CallCitus, admin.CitusRequest{Do: do}, &out)
+	ask := func(ctx context.Context, call *admin.CitusCall) ([]admin.CitusAnswer, error) {
+		out, err := call.Send(ctx, a, a.leader, admin.CitusRequest{})
 		for _, x := range out {
 			if x.Error != "" {
 				err = errors.Join(err, fmt.Errorf("database %s: %s", x.Database, x.Error))

@@ -11,6 +11,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/admin"
 	"matriarch/internal/view"
+	"matriarch/rpc"
 )
 
 // patience is how long a page waits for other nodes. After 3 s without a page the script says that this node does not answer.
@@ -98,7 +99,7 @@ func (c *collector[V]) forget() {
 }
 
 func (s *Server) statusOf(ctx context.Context, n fsm.Node) (st view.Status, err error) {
-	if err = s.cfg.Call(ctx, n, admin.CallStatus, struct{}{}, &st); err == nil && st.State == nil {
+	if st, err = admin.Status.Send(ctx, s.cfg.Source, n, rpc.None{}); err == nil && st.State == nil {
 		err = errors.New("it has no copy of the cluster's state")
 	}
 	return st, err
@@ -138,13 +139,13 @@ func (s *Server) collect(p *screen, citus bool) {
 
 // askCitus has the Raft leader read from PostgreSQL, so that the pages of all nodes share its connections. Without a
 // leader that can, this node reads.
-func (s *Server) askCitus(ctx context.Context, own view.Status, do admin.CitusDo) answer[[]admin.CitusAnswer] {
-	return s.citus.get(ctx, s.now(), string(do), func(ctx context.Context) (out []admin.CitusAnswer, err error) {
-		if leader, ok := own.State.Nodes[own.Raft.Leader]; ok && leader.ID != own.Node && !leader.Arbiter() {
-			err = s.cfg.Call(ctx, leader, admin.CallCitus, admin.CitusRequest{Do: do}, &out)
-			return out, err
+func (s *Server) askCitus(ctx context.Context, own view.Status, call *admin.CitusCall) answer[[]admin.CitusAnswer] {
+	return s.citus.get(ctx, s.now(), call.Name, func(ctx context.Context) ([]admin.CitusAnswer, error) {
+		reader, ok := own.State.Nodes[own.Raft.Leader]
+		if !ok || reader.Arbiter() {
+			reader = rpc.Nearest
 		}
-		return s.cfg.Source.Citus(ctx, admin.CitusRequest{Do: do})
+		return call.Send(ctx, s.cfg.Source, reader, admin.CitusRequest{})
 	})
 }
 

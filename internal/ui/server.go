@@ -12,7 +12,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"matriarch/fsm"
 	"matriarch/internal/admin"
 	"matriarch/internal/limit"
 	"matriarch/internal/view"
@@ -20,12 +19,10 @@ import (
 
 // Config is what a Server is made of.
 type Config struct {
-	Source admin.Source // this node
-	// Call makes one of admin's calls on any node.
-	Call func(ctx context.Context, to fsm.Node, call string, req, resp any) error
-	Door Door
-	Log  *slog.Logger
-	Now  func() time.Time
+	Source admin.Node
+	Door   Door
+	Log    *slog.Logger
+	Now    func() time.Time
 	// TrustedCAs returns the certificates of the CAs that the node's peer port trusts now.
 	TrustedCAs func() []byte
 

@@ -61,7 +61,7 @@ func TestViewerIsBounded(t *testing.T) {
 		const calls = 500
 		before := c.State().Index
 		for range calls {
-			if viewer.Call(t.Context(), primary.Peer(), "", admin.CallReload, struct{}{}, nil) == nil {
+			if viewer.Call(t.Context(), primary.Peer(), "", admin.Reload.Name, struct{}{}, nil) == nil {
 				t.Fatal("a viewer has reloaded a node")
 			}
 		}
@@ -72,7 +72,7 @@ func TestViewerIsBounded(t *testing.T) {
 
 	c.Run("a large request is refused", func(t *testing.T) {
 		padded := map[string]string{"padding": strings.Repeat("x", 20<<10)}
-		err := viewer.Call(t.Context(), primary.Peer(), "", admin.CallStatus, padded, nil)
+		err := viewer.Call(t.Context(), primary.Peer(), "", admin.Status.Name, padded, nil)
 		if e, ok := errors.AsType[*transport.Error](err); !ok || e.Code != transport.CodeTooLarge {
 			t.Errorf("a request of 20 kB: %v", err)
 		}
@@ -99,11 +99,11 @@ func TestViewerIsBounded(t *testing.T) {
 		for i := range 60 {
 			via := c.Nodes[i%2]
 			addr, id := via.Peer(), string(via.ID())
-			request := admin.CitusRequest{Do: []admin.CitusDo{admin.CitusStatus, admin.CitusProgress}[i/2%2]}
+			call := []string{admin.CitusStatus.Name, admin.CitusProgress.Name}[i/2%2]
 			wg.Go(func() {
 				for flood.Err() == nil {
-					err := viewer.Call(flood, addr, id, admin.CallCitus, request, nil)
-					if err == nil && request.Do == admin.CitusStatus {
+					err := viewer.Call(flood, addr, id, call, admin.CitusRequest{}, nil)
+					if err == nil && call == admin.CitusStatus.Name {
 						statusAnswers.Add(1)
 					}
 				}

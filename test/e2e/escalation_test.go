@@ -134,13 +134,13 @@ func attackWithArbiterKey(t *testing.T, c *cluster.Cluster, arbiter, target *clu
 		call    string
 		request any
 	}{
-		{admin.CallAdmin, json.RawMessage(propose(fsm.UserPut{User: eve}).Data)},
-		{consensus.CallPropose, propose(fsm.UserLogin{Token: token.ID, Key: "sha256:00"})},
-		{admin.CallAdmin, json.RawMessage(propose(fsm.TokenPut{Token: token}).Data)},
-		{consensus.CallPropose, propose(fsm.NodePut{Node: moved})},
-		{admin.CallPage, admin.PageRequest{By: "root@n1"}},
-		{admin.CallOwn, struct{}{}},
-		{admin.CallSnapshot, struct{}{}},
+		{admin.Submit.Name, json.RawMessage(propose(fsm.UserPut{User: eve}).Data)},
+		{consensus.Propose.Name, propose(fsm.UserLogin{Token: token.ID, Key: "sha256:00"})},
+		{admin.Submit.Name, json.RawMessage(propose(fsm.TokenPut{Token: token}).Data)},
+		{consensus.Propose.Name, propose(fsm.NodePut{Node: moved})},
+		{admin.Page.Name, admin.PageRequest{By: "root@n1"}},
+		{admin.LocalParameters.Name, struct{}{}},
+		{admin.Snapshot.Name, struct{}{}},
 	} {
 		err := client.Call(t.Context(), target.Peer(), "", attack.call, attack.request, nil)
 		if err == nil || !strings.Contains(err.Error(), "permission denied") {

@@ -73,7 +73,7 @@ func (r rotation) ask(do string, n *cluster.Node) (admin.KeysAnswer, error) {
 	if do == admin.KeysTrust {
 		req.Cert, req.Key = r.cert, r.key
 	}
-	return cl.Keys(ctx, fsm.Node{ID: self.NodeID, Name: self.Name, Peer: n.Peer()}, req)
+	return admin.Keys.Send(ctx, cl, fsm.Node{ID: self.NodeID, Name: self.Name, Peer: n.Peer()}, req)
 }
 
 // trusted are the CAs that a node trusts by what is on its disk.

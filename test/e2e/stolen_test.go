@@ -316,14 +316,14 @@ func (x *intruder) plantSecrets(nodes []*cluster.Node) {
 		{Do: admin.KeysSign, CA: own.ca},
 	} {
 		for _, n := range nodes {
-			_, err := original().Keys(x.c.T.Context(), address(n), request)
+			_, err := admin.Keys.Send(x.c.T.Context(), original(), address(n), request)
 			x.must(err)
 		}
 	}
 	// A blank password, once staged, would make every later rotation fail and keep the agent from starting.
 	blank := map[string]string{identity.Superuser: " ", identity.Replication: " "}
 	stage := admin.KeysRequest{Do: admin.KeysStage, Secrets: blank}
-	_, err := original().Keys(x.c.T.Context(), address(x.target), stage)
+	_, err := admin.Keys.Send(x.c.T.Context(), original(), address(x.target), stage)
 	if err == nil || !strings.Contains(err.Error(), "visible ASCII characters") {
 		x.c.T.Errorf("a blank password is not refused: %v", err)
 	}
@@ -357,7 +357,7 @@ func (x *intruder) tryPasswords() (err error) {
 
 // plantWebSession logs in to the target's page with a forged certificate of the node as.
 func (x *intruder) plantWebSession(name string, as *cluster.Node) {
-	link, err := x.forge(as)().Page(x.c.T.Context(), address(x.target), "root@n1")
+	link, err := admin.Page.Send(x.c.T.Context(), x.forge(as)(), address(x.target), admin.PageRequest{By: "root@n1"})
 	x.must(err)
 	jar, err := cookiejar.New(nil)
 	x.must(err)

@@ -19,6 +19,7 @@ import (
 	"matriarch/fsm/decide"
 	"matriarch/internal/agent"
 	"matriarch/internal/leader"
+	"matriarch/internal/peer"
 	"matriarch/transport"
 	"matriarch/transport/pki"
 )
@@ -143,7 +144,7 @@ func (h *host) add(i int, first *fsm.Bootstrap) (*node, error) {
 	transport.Register(rpc, "recruit", func(ctx context.Context, _ transport.Peer, e fsm.Epoch) (decide.Recruit, error) {
 		return n.agent.Recruit(ctx, e)
 	})
-	transport.Register(rpc, "word", func(ctx context.Context, _ transport.Peer, r decide.PledgeRequest) (struct{}, error) {
+	transport.Register(rpc, peer.Pledge.Name, func(ctx context.Context, _ transport.Peer, r decide.PledgeRequest) (struct{}, error) {
 		return struct{}{}, n.agent.Pledge(ctx, r)
 	})
 	transport.Register(rpc, "probe", func(_ context.Context, _ transport.Peer, primary fsm.NodeID) (decide.Probe, error) {
@@ -248,7 +249,7 @@ func whole(s *fsm.State, id fsm.GroupID) bool {
 type peers struct{ client *transport.Client }
 
 func (p peers) Pledge(ctx context.Context, to fsm.Node, r decide.PledgeRequest) error {
-	return p.client.Call(ctx, to.Peer, string(to.ID), "word", r, &struct{}{})
+	return p.client.Call(ctx, to.Peer, string(to.ID), peer.Pledge.Name, r, &struct{}{})
 }
 
 type leadership struct{ consensus.Leadership }

@@ -17,6 +17,7 @@ import (
 	"matriarch/fsm/decide"
 	"matriarch/internal/agent"
 	"matriarch/internal/leader"
+	"matriarch/internal/peer"
 	"matriarch/transport"
 	"matriarch/transport/pki"
 )
@@ -212,7 +213,7 @@ func (m *machine) startAgent(first *fsm.Bootstrap) error {
 		p.gate.pass()
 		return p.agent.Recruit(ctx, req.Epoch)
 	})
-	transport.Register(rpc, "word", func(ctx context.Context, _ transport.Peer, r decide.PledgeRequest) (struct{}, error) {
+	transport.Register(rpc, peer.Pledge.Name, func(ctx context.Context, _ transport.Peer, r decide.PledgeRequest) (struct{}, error) {
 		p.gate.pass()
 		return struct{}{}, p.agent.Pledge(ctx, r)
 	})
@@ -324,7 +325,7 @@ func (c control) HeardLeader() time.Duration { c.p.gate.pass(); return c.p.node.
 func (c control) Pledge(ctx context.Context, to fsm.Node, r decide.PledgeRequest) error {
 	c.p.gate.pass()
 	defer c.p.gate.pass()
-	return c.p.client.Call(ctx, to.Peer, string(to.ID), "word", r, &struct{}{})
+	return c.p.client.Call(ctx, to.Peer, string(to.ID), peer.Pledge.Name, r, &struct{}{})
 }
 
 type leadership struct {

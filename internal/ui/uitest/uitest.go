@@ -24,12 +24,11 @@ import (
 	"matriarch/internal/leader"
 	"matriarch/internal/ui"
 	"matriarch/internal/view"
+	"matriarch/rpc"
 )
 
 // Cluster has two groups of three. coord-1 serves the page, and coord-2 is the Raft leader. Change its fields inside With while it is served.
 type Cluster struct {
-	admin.Source // the page calls nothing else
-
 	Page    *ui.Server
 	Handler http.Handler
 
@@ -59,7 +58,7 @@ func New(t testing.TB, state string, access api.Access) *Cluster {
 	log := slog.New(slog.NewTextHandler(t.Output(), &slog.HandlerOptions{Level: slog.LevelError}))
 	port := api.New(api.Config{Source: c, Log: log, Access: access})
 	c.Page = ui.New(ui.Config{
-		Source: c, Call: c.call, Door: port, Log: log, Writes: access.Writes, ReadsClosed: access.ReadsClosed, HTTPS: true, Passwords: true,
+		Source: c, Door: port, Log: log, Writes: access.Writes, ReadsClosed: access.ReadsClosed, HTTPS: true, Passwords: true,
 		TrustedCAs: func() (cas []byte) { c.With(func() { cas = []byte(c.CAs) }); return cas },
 		Now:        func() (now time.Time) { c.With(func() { now = c.Now }); return now },
 	})
@@ -90,13 +89,13 @@ func (c *Cluster) apply(cmd fsm.Command) (res fsm.Result, err error) {
 	return res, err
 }
 
-// Submit implements admin.Source.
+// Submit implements admin.Node.
 func (c *Cluster) Submit(_ context.Context, cmd fsm.Command) (res fsm.Result, err error) {
 	c.With(func() { res, err = c.apply(cmd) })
 	return res, err
 }
 
-// Snapshot implements admin.Source.
+// Snapshot implements admin.Node.
 func (c *Cluster) Snapshot(ctx context.Context) (*fsm.State, error) {
 	if st := c.Status(ctx); st.Raft.Leader != "" {
 		return st.State, nil
@@ -104,7 +103,7 @@ func (c *Cluster) Snapshot(ctx context.Context) (*fsm.State, error) {
 	return nil, errors.New("no leader")
 }
 
-// Status implements admin.Source.
+// Status implements admin.Node.
 func (c *Cluster) Status(context.Context) (st view.Status) {
 	c.With(func() { st = c.status("coord-1") })
 	return st
@@ -147,11 +146,12 @@ func (c *Cluster) status(id fsm.NodeID) view.Status {
 	return st
 }
 
-func (c *Cluster) call(ctx context.Context, to fsm.Node, call string, req, resp any) (err error) {
+// Send implements admin.Node.
+func (c *Cluster) Send(_ context.Context, to fsm.Node, m *rpc.Method, req, resp any) (err error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.Calls[call+" "+to.Name]++
-	if c.Unheard > 0 || slices.Contains(c.Silent, to.ID) {
+	c.Calls[m.Name+" "+to.Name]++
+	if to.ID != rpc.Nearest.ID && (c.Unheard > 0 || slices.Contains(c.Silent, to.ID)) {
 		return errors.New("connection refused")
 	}
 	switch out := resp.(type) {
@@ -161,14 +161,14 @@ func (c *Cluster) call(ctx context.Context, to fsm.Node, call string, req, resp 
 		q := req.(admin.SwitchQuestion)
 		*out, err = decide.FitToSwitch(c.State, c.State.Groups[q.Group], q.To, c.status(to.ID).Heard)
 	case *[]admin.CitusAnswer:
-		c.Calls[string(req.(admin.CitusRequest).Do)]++
-		*out, err = c.Citus(ctx, admin.CitusRequest{})
+		c.Calls[m.Name]++
+		*out = citusAnswers()
 	}
 	return err
 }
 
-// Citus implements admin.Source: a rebalance is half done.
-func (c *Cluster) Citus(context.Context, admin.CitusRequest) ([]admin.CitusAnswer, error) {
+// citusAnswers describes a rebalance that is half done.
+func citusAnswers() []admin.CitusAnswer {
 	rows := []citus.NodeRow{{Role: "primary", Addr: "10.0.0.1:5432"}, {Group: 1, Role: "primary", Addr: "10.0.1.2:5432", TakesShards: true}}
 	d := citus.DatabaseStatus{Database: "app"}
 	for _, r := range rows {
@@ -178,5 +178,5 @@ func (c *Cluster) Citus(context.Context, admin.CitusRequest) ([]admin.CitusAnswe
 	return []admin.CitusAnswer{{Database: "app", Status: &d, Progress: &citus.Progress{
 		Job:   &citus.Job{ID: 5, State: "running", Tasks: map[string]int{"done": 1, "running": 1}},
 		Moves: []citus.Move{{Table: Hostile, Shard: 102008, Bytes: 40 << 20, Copied: 25 << 20, State: "moving", From: plan.Addr{Host: "10.0.0.1", Port: 5432}, To: plan.Addr{Host: "10.0.1.2", Port: 5432}}},
-	}}}, nil
+	}}}
 }

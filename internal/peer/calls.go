@@ -1,0 +1,87 @@
+// Package peer declares the calls that nodes make on each other, except those of the control plane, which package
+// consensus declares. No user may make these calls.
+package peer
+
+import (
+	"time"
+
+	"matriarch/fsm"
+	"matriarch/fsm/decide"
+	"matriarch/rpc"
+)
+
+// Identify asks a node which process it is.
+var Identify = rpc.Declare(rpc.Call[rpc.None, Identity]{
+	Name: "identify", Timeout: 2 * time.Second, ToArbiter: true,
+	Purpose: "detect a copy of the caller's host", Allowed: rpc.Members,
+})
+
+// Identity is the answer to Identify.
+type Identity struct {
+	// Process distinguishes processes that have the same node certificate.
+	Process string `json:"process"`
+	// CallerAddress is the peer address of the caller in the state of the node that answers. It may be empty.
+	CallerAddress string `json:"caller_address"`
+}
+
+// IssueCertificate has a node that holds the CA's key sign an arbiter's certificate request, which is in PEM.
+var IssueCertificate = rpc.Declare(rpc.Call[[]byte, IssuedCertificate]{
+	Name: "issue_certificate", Timeout: 5 * time.Second,
+	Purpose: "renew the caller's own certificate", Allowed: rpc.Arbiters,
+})
+
+// IssuedCertificate is the answer to IssueCertificate.
+type IssuedCertificate struct {
+	Cert []byte `json:"cert"`
+	CAs  []byte `json:"cas"` // all trusted CAs, beginning with the signer
+}
+
+// WasRemoved asks whether the caller was removed from the cluster.
+var WasRemoved = rpc.Declare(rpc.Call[rpc.None, bool]{
+	Name: "removed", Timeout: 2 * time.Second,
+	Purpose: "ask whether the caller was removed", Allowed: rpc.Members | rpc.RemovedNode,
+})
+
+// Recruit has a member stop streaming and report its WAL position for the election in an epoch.
+var Recruit = rpc.Declare(rpc.Call[fsm.Epoch, decide.Recruit]{
+	Name: "recruit", Purpose: "stop streaming for an election", Allowed: rpc.DatabaseNode,
+})
+
+// Probe asks a member whether it can reach the given primary.
+var Probe = rpc.Declare(rpc.Call[fsm.NodeID, decide.Probe]{
+	Name: "probe", Purpose: "ask whether the primary can be reached", Allowed: rpc.DatabaseNode,
+})
+
+// Pledge asks a member to support the calling primary while there is no Raft leader.
+var Pledge = rpc.Declare(rpc.Call[decide.PledgeRequest, rpc.None]{
+	Name: "pledge", Purpose: "pledge support to a primary in failsafe mode", Allowed: rpc.DatabaseNode,
+})
+
+// Checkpoint has a member run a checkpoint, or a restartpoint on a standby.
+var Checkpoint = rpc.Declare(rpc.Call[rpc.None, Position]{
+	Name: "checkpoint", Purpose: "run a checkpoint before a switchover", Allowed: rpc.DatabaseNode,
+})
+
+// Position is the answer to Checkpoint.
+type Position struct {
+	LSN       fsm.LSN `json:"lsn"`
+	Standby   bool    `json:"standby"`
+	Streaming bool    `json:"streaming"`
+	Replay    string  `json:"replay,omitempty"` // why a standby has not replayed all WAL that it has received
+}
+
+// WaitReplay waits until a standby has replayed the WAL up to a position. The answer is empty, or says why it has not.
+var WaitReplay = rpc.Declare(rpc.Call[fsm.LSN, string]{
+	Name: "wait_replay", Purpose: "wait until a WAL position is replayed", Allowed: rpc.DatabaseNode,
+})
+
+// WaitOpen waits until the primary of an epoch accepts clients. Paused clients wait meanwhile, so the timeout is short.
+var WaitOpen = rpc.Declare(rpc.Call[fsm.Epoch, rpc.None]{
+	Name: "wait_open", Timeout: 2 * time.Second,
+	Purpose: "wait until a new primary takes writes", Allowed: rpc.DatabaseNode,
+})
+
+// SummarizeWAL asks a member which WAL it has.
+var SummarizeWAL = rpc.Declare(rpc.Call[rpc.None, decide.WALSummary]{
+	Name: "summarize_wal", Timeout: 3 * time.Second, Purpose: "describe the node's WAL", Allowed: rpc.DatabaseNode,
+})

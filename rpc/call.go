@@ -1,0 +1,143 @@
+// Package rpc declares the calls of the peer port. A call is one typed value that holds its name, its timeout and its
+// permission rules. Callers and handlers both use that value, so the compiler checks that they agree.
+//
+// Package consensus declares the calls of the control plane, internal/peer the other calls between nodes, and
+// internal/admin the calls of operators. Package internal/authz enforces the rules, and refuses a call that was not
+// declared here.
+package rpc
+
+import (
+	"context"
+	"encoding/json"
+	"slices"
+	"time"
+
+	"matriarch/fsm"
+)
+
+// None is the request or the answer of a call that has none.
+type None = struct{}
+
+// Call describes a call with a request of type Req and an answer of type Resp. Create it with Declare.
+type Call[Req, Resp any] struct {
+	Name string
+	// Timeout bounds the call. If it is zero, the deadline of the caller's context applies, or else 10 seconds.
+	Timeout time.Duration
+	// ToArbiter allows sending the call to an arbiter. Set it only if the request carries no secret and a false answer
+	// does no harm. Any other call is sent only to a server that has the certificate of a database node.
+	ToArbiter bool
+
+	// Purpose, Allowed, Audit and AuditNamesNode form the Rule for every request that no exception covers.
+	Purpose        string
+	Allowed        Caller
+	Audit          string
+	AuditNamesNode bool
+	// Exceptions are rules for particular requests. The first exception that covers a request applies.
+	Exceptions []Exception[Req]
+
+	// Command returns the state machine command in a request. The caller needs the permission for that command too.
+	Command func(Req) (fsm.Command, error)
+	// IsDryRun is true if the command is only checked, so that the history must not record it.
+	IsDryRun bool
+	// Redact removes from the answer what only the callers in Unredacted may see.
+	Redact     func(Resp) Resp
+	Unredacted Caller
+
+	// ErrorFormat wraps an error for the command line. It receives the node's name and the error.
+	ErrorFormat string
+	// NoAnswerHint tells an operator how to find out whether a call that got no answer was carried out.
+	NoAnswerHint string
+
+	method *Method
+}
+
+// Exception allows some requests of a call to other callers than the call's general rule does.
+type Exception[Req any] struct {
+	Purpose string
+	Allowed Caller
+	If      func(Request, Req) bool
+}
+
+// Method is a Call without its types, for code that treats all calls alike. Its functions take and return JSON.
+type Method struct {
+	Name                      string
+	ToArbiter, IsDryRun       bool
+	ErrorFormat, NoAnswerHint string
+	Rules                     []Rule // in the order in which they apply
+	Unredacted                Caller
+
+	Command func(request json.RawMessage) (fsm.Command, error)    // nil if the call carries no command
+	Redact  func(answer json.RawMessage) (json.RawMessage, error) // nil if every caller may see the whole answer
+}
+
+// methods is written only while packages are initialized.
+var methods []*Method
+
+// Declare adds a call to the permission table. Use it only to initialize a package-level variable.
+func Declare[Req, Resp any](c Call[Req, Resp]) *Call[Req, Resp] {
+	if Lookup(c.Name) != nil {
+		panic("rpc: call " + c.Name + " is declared twice")
+	}
+	m := &Method{
+		Name: c.Name, ToArbiter: c.ToArbiter, IsDryRun: c.IsDryRun, Unredacted: c.Unredacted,
+		ErrorFormat: c.ErrorFormat, NoAnswerHint: c.NoAnswerHint,
+	}
+	for _, e := range c.Exceptions {
+		covers := func(r Request, content any) bool {
+			var req Req
+			return json.Unmarshal(content.(json.RawMessage), &req) == nil && e.If(r, req)
+		}
+		m.Rules = append(m.Rules, Rule{Name: c.Name, Purpose: e.Purpose, Allowed: e.Allowed, Covers: covers})
+	}
+	m.Rules = append(m.Rules, Rule{
+		Name: c.Name, Purpose: c.Purpose, Allowed: c.Allowed, Audit: c.Audit, AuditNamesNode: c.AuditNamesNode,
+	})
+	if c.Command != nil {
+		m.Command = func(body json.RawMessage) (fsm.Command, error) {
+			var req Req
+			if err := json.Unmarshal(body, &req); err != nil {
+				return nil, err
+			}
+			return c.Command(req)
+		}
+	}
+	if c.Redact != nil {
+		m.Redact = func(body json.RawMessage) (json.RawMessage, error) {
+			var resp Resp
+			if err := json.Unmarshal(body, &resp); err != nil {
+				return nil, err
+			}
+			return json.Marshal(c.Redact(resp))
+		}
+	}
+	c.method, methods = m, append(methods, m)
+	return &c
+}
+
+// Methods returns all declared calls.
+func Methods() []*Method { return slices.Clone(methods) }
+
+// Lookup returns the declared call with the given name, or nil.
+func Lookup(name string) *Method {
+	if i := slices.IndexFunc(methods, func(m *Method) bool { return m.Name == name }); i >= 0 {
+		return methods[i]
+	}
+	return nil
+}
+
+// IsForUsers reports whether a user with some role may make the call. The errors of such a call are written for
+// operators.
+func (m *Method) IsForUsers() bool {
+	return slices.ContainsFunc(m.Rules, func(r Rule) bool { return r.Allowed&Admin != 0 })
+}
+
+// Send makes the call on a node, and returns the answer.
+func (c *Call[Req, Resp]) Send(ctx context.Context, s Sender, to fsm.Node, req Req) (resp Resp, err error) {
+	if c.Timeout > 0 {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(ctx, c.Timeout)
+		defer cancel()
+	}
+	err = s.Send(ctx, to, c.method, req, &resp)
+	return resp, err
+}

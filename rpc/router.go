@@ -1,0 +1,112 @@
+package rpc
+
+import (
+	"context"
+	"errors"
+	"fmt"
+
+	"matriarch/fsm"
+	"matriarch/transport"
+)
+
+// Sender delivers calls. Call.Send is the typed way to use it: req has the call's request type, and resp points to a
+// value of its answer type.
+type Sender interface {
+	Send(ctx context.Context, to fsm.Node, m *Method, req, resp any) error
+}
+
+// Nearest is a destination that leaves the choice to the Sender. A node answers the call itself, and the command line
+// asks the first node that is reachable.
+var Nearest = fsm.Node{ID: "(nearest)"}
+
+// Client is a Sender that dials the peer address of the destination.
+type Client struct{ *transport.Client }
+
+// Send implements Sender. It returns transport.ErrArbiter if an arbiter answers that must not receive the call.
+func (c Client) Send(ctx context.Context, to fsm.Node, m *Method, req, resp any) error {
+	send := c.CallDatabaseNode
+	if m.ToArbiter {
+		send = c.Call
+	}
+	err := send(ctx, to.Peer, string(to.ID), m.Name, req, resp)
+	if answer, ok := errors.AsType[*transport.Error](err); ok && m.IsForUsers() {
+		return answer // An operator needs neither the call's name nor the address.
+	}
+	return err
+}
+
+// Router holds the handlers of one node, and is that node's Sender. Register all handlers before the server runs.
+type Router struct {
+	self   fsm.NodeID
+	server *transport.RPCServer
+	client Client
+	local  map[string]func(ctx context.Context, req, resp any) error
+}
+
+// NewRouter returns a Router that registers its handlers with server and reaches other nodes through client.
+func NewRouter(self fsm.NodeID, server *transport.RPCServer, client *transport.Client) *Router {
+	return &Router{self, server, Client{client}, map[string]func(context.Context, any, any) error{}}
+}
+
+// Send implements Sender. A call to the node itself runs the handler directly, without the network and without a
+// permission check.
+func (r *Router) Send(ctx context.Context, to fsm.Node, m *Method, req, resp any) error {
+	if to.ID != r.self && to.ID != Nearest.ID {
+		return r.client.Send(ctx, to, m, req, resp)
+	}
+	if handle, ok := r.local[m.Name]; ok {
+		return handle(ctx, req, resp)
+	}
+	return transport.ErrArbiter // Only an arbiter has calls without a handler.
+}
+
+// RefuseUnhandled has an arbiter answer all calls that have no handler yet, so that a caller learns why the call is
+// impossible.
+func (r *Router) RefuseUnhandled() {
+	for _, m := range methods {
+		if r.local[m.Name] == nil && m.IsForUsers() {
+			transport.Register(r.server, m.Name, func(context.Context, transport.Peer, any) (None, error) {
+				return None{}, Refusef("%v", transport.ErrArbiter)
+			})
+		}
+	}
+}
+
+// Handle registers the handler of the call. The handler must be safe for concurrent use.
+func (c *Call[Req, Resp]) Handle(r *Router, handle func(context.Context, Req) (Resp, error)) {
+	c.HandleFrom(r, func(ctx context.Context, _ transport.Peer, req Req) (Resp, error) { return handle(ctx, req) })
+}
+
+// HandleFrom is Handle for a handler that needs to know the calling node.
+func (c *Call[Req, Resp]) HandleFrom(r *Router, handle func(context.Context, transport.Peer, Req) (Resp, error)) {
+	// The failure of an operator's call is a refusal, unless a command may have reached the Raft log or time ran out.
+	failuresAreRefusals := c.method.IsForUsers() && c.Command == nil
+	serve := func(ctx context.Context, from transport.Peer, req Req) (Resp, error) {
+		resp, err := handle(ctx, from, req)
+		_, hasCode := errors.AsType[*transport.Error](err)
+		if err != nil && !hasCode && failuresAreRefusals && ctx.Err() == nil {
+			err = Refusef("%v", err)
+		}
+		return resp, err
+	}
+	transport.Register(r.server, c.Name, serve)
+	r.local[c.Name] = func(ctx context.Context, req, resp any) (err error) {
+		*resp.(*Resp), err = serve(ctx, transport.Peer{NodeID: string(r.self)}, req.(Req))
+		return err
+	}
+}
+
+// NoRequest adapts a function without an argument to Handle.
+func NoRequest[Resp any](f func(context.Context) (Resp, error)) func(context.Context, None) (Resp, error) {
+	return func(ctx context.Context, _ None) (Resp, error) { return f(ctx) }
+}
+
+// NoAnswer adapts a function without a result to Handle.
+func NoAnswer[Req any](f func(context.Context, Req) error) func(context.Context, Req) (None, error) {
+	return func(ctx context.Context, req Req) (None, error) { return None{}, f(ctx, req) }
+}
+
+// Refusef returns an error that tells the caller that its request was refused.
+func Refusef(format string, args ...any) error {
+	return &transport.Error{Code: transport.CodeRefused, Message: fmt.Sprintf(format, args...)}
+}
