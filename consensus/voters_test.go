@@ -35,7 +35,7 @@ func TestNodesWithoutAVote(t *testing.T) {
 		if v, s := silence(voter), silence(spare); v > 200*time.Millisecond || s < 800*time.Millisecond || s > 1200*time.Millisecond {
 			t.Errorf("silence of up to %s towards a voter, %s towards another", v, s)
 		}
-		res := h.submit(l, fsm.GroupSet{Group: 5, Mode: fsm.On})
+		res := h.submit(l, fsm.GroupSet{Group: 5, Values: fsm.SettingValues{"mode": "on"}})
 		h.eventually(100*time.Millisecond, "it hears of a change at once", func() bool { return spare.State().Index >= res.Index })
 		h.kill(l)
 		next := h.leader()
@@ -166,7 +166,7 @@ func TestArbiterHandsOn(t *testing.T) {
 			}
 			rest := others(all, l, arbiter)[0]
 			h.kill(rest)
-			res := h.submit(l, fsm.GroupSet{Group: 0, Mode: fsm.On})
+			res := h.submit(l, fsm.GroupSet{Group: 0, Values: fsm.SettingValues{"mode": "on"}})
 			h.eventually(time.Second, "the arbiter has the entry", func() bool { return arbiter.State().Index >= res.Index })
 			before := led()
 			h.kill(l)

@@ -10,7 +10,7 @@ import (
 )
 
 func init() {
-	register(refuseBadText, Bootstrap{}, NodePut{}, SettingsPut{})
+	register(refuseBadText, Bootstrap{}, NodePut{})
 	register(sanitizeText, Recovered{}, Tick{})
 	register(keepText, NodeRemove{})
 }
@@ -191,7 +191,7 @@ func (e transition) putNode(n Node) Result {
 	}
 	e.Nodes, e.roster = cloneWith(e.Nodes, n.ID, n), &roster{}
 	if _, ok := e.Groups[n.Group]; !ok && !n.Arbiter() {
-		e.Groups[n.Group] = Group{ID: n.Group, Mode: e.Cluster.Settings.DefaultMode}
+		e.Groups[n.Group] = e.Cluster.Settings.NewGroup(n.Group)
 	}
 	return done
 }
@@ -238,38 +238,6 @@ func (c NodeRemove) apply(e transition) Result {
 	}
 	return done
 }
-
-func (c SettingsPut) apply(e transition) Result {
-	if c.Base != nil && *c.Base != e.Cluster.SettingsRevision {
-		return refuseConflict("the settings were changed concurrently (revision %d, not %d); repeat the change",
-			e.Cluster.SettingsRevision, *c.Base)
-	}
-	if c.Settings.TTL < MinTTL {
-		return refuse("ttl %s: at least %s, or one change of the Raft leader stops every primary", c.Settings.TTL, MinTTL)
-	}
-	from, to := e.Cluster.Settings.PostgresTLS.Or(), c.Settings.PostgresTLS.Or()
-	switch {
-	case !to.Known():
-		return refuse("postgresql_tls %q: off, both or on", to)
-	case from != to && from != LinksBoth && to != LinksBoth:
-		return refuse("postgresql_tls goes from %s to %s by way of both: otherwise the nodes that change first could not connect to the others; set it to both, wait until 'matriarch list' shows all standbys streaming, then to %s", from, to, to)
-	}
-	if err := e.Cluster.Origin.MayArchive(c.Settings.Backups); err != nil {
-		return refuse("%v", err)
-	}
-	if was, will := e.Cluster.Settings.Backups, c.Settings.Backups; was.Tool != will.Tool || was.Name != will.Name {
-		e.otherKeeper()
-	}
-	e.Cluster.Settings = c.Settings
-	if c.Base != nil {
-		e.Cluster.SettingsRevision++
-	}
-	e.sign(c.By, c.Keys...)
-	return done
-}
-
-// MinTTL is the shortest lease: a healthy primary must outlive one election of a Raft leader.
-const MinTTL = 4 * time.Second
 
 func (c Recovered) apply(e transition) Result {
 	if c.Incarnation <= e.Cluster.Incarnation {

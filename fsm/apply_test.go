@@ -57,7 +57,7 @@ var (
 
 // trusted has failsafe on; in untaken c was not taken in before the lease ended.
 var (
-	trusted = append(slices.Clip(opened), GroupSet{Group: 0, Failsafe: new(true)})
+	trusted = append(slices.Clip(opened), GroupSet{Group: 0, Values: SettingValues{"failsafe": "true"}})
 	untaken = append(slices.Clip(trusted), EligibleSet{0, ep(1), []NodeID{"a", "b"}}, Expire{0, ep(1)})
 )
 
@@ -133,10 +133,10 @@ func TestApplyRefusals(t *testing.T) {
 		{"grant of a held lease", granted, grantTo("b", 1), "n-a holds epoch 1.1"},
 		{"grant to a newcomer nobody would ask for its word", untaken, grantTo("c", 1), "joined without the last primary's knowledge"},
 		{"grant to a newcomer after another's Grant", append(slices.Clip(untaken), grantTo("b", 1), Release{Group: 0, Epoch: ep(2)}), grantTo("c", 2), "only n-a, n-b may take over"},
-		{"grant to a newcomer after failsafe was switched off", append(slices.Clip(untaken), GroupSet{Group: 0, Failsafe: new(false)}), grantTo("c", 1), "may stay up by failsafe"},
+		{"grant to a newcomer after failsafe was switched off", append(slices.Clip(untaken), GroupSet{Group: 0, Values: SettingValues{"failsafe": "false"}}), grantTo("c", 1), "may stay up by failsafe"},
 		{"grant to a newcomer after a recovery", append(slices.Clip(untaken), Recovered{2}), grantTo("c", 1), "may stay up by failsafe"},
 		{"take in without failsafe", opened, EligibleSet{0, ep(1), []NodeID{"a"}}, "failsafe is off"},
-		{"take in before the first commit", append(slices.Clip(granted), GroupSet{Group: 0, Failsafe: new(true)}), EligibleSet{0, ep(1), []NodeID{"a"}}, "first synchronous commit"},
+		{"take in before the first commit", append(slices.Clip(granted), GroupSet{Group: 0, Values: SettingValues{"failsafe": "true"}}), EligibleSet{0, ep(1), []NodeID{"a"}}, "first synchronous commit"},
 		{"take in under an old epoch", untaken, EligibleSet{0, ep(1), []NodeID{"a", "c"}}, "does not hold the lease"},
 		{"take in without the primary", trusted, EligibleSet{0, ep(1), []NodeID{"b"}}, "primary itself"},
 		{"take in a stranger", trusted, EligibleSet{0, ep(1), []NodeID{"a", "w"}}, "n-w is not a member"},
@@ -150,7 +150,7 @@ func TestApplyRefusals(t *testing.T) {
 		{"grant with too many to confirm", initial, GrantCmd{Group: 0, Holder: "a", Instance: "i", TTL: time.Second, Pair: Pair{2, []NodeID{"b"}}}, "not a set that can confirm"},
 		{"grant counting one twice", initial, GrantCmd{Group: 0, Holder: "a", Instance: "i", TTL: time.Second, Pair: Pair{2, []NodeID{"b", "b"}}}, "not a set that can confirm"},
 		{"grant with a negative count", initial, GrantCmd{Group: 0, Holder: "a", Instance: "i", TTL: time.Second, Pair: Pair{-1, nil}}, "not a set that can confirm"},
-		{"synchronous grant of an asynchronous group", append(slices.Clip(initial), GroupSet{Group: 0, Mode: Off}), grantTo("a", 0, "b"), "asynchronously"},
+		{"synchronous grant of an asynchronous group", append(slices.Clip(initial), GroupSet{Group: 0, Values: SettingValues{"mode": "off"}}), grantTo("a", 0, "b"), "asynchronously"},
 		{"release of a free lease", freed, Release{Group: 0, Epoch: ep(1)}, "does not hold the lease"},
 		{"release of another epoch", granted, Release{Group: 0, Epoch: ep(2)}, "does not hold the lease"},
 		{"release in an unknown group", granted, Release{Group: 9, Epoch: ep(1)}, "does not hold the lease"},
@@ -169,15 +169,15 @@ func TestApplyRefusals(t *testing.T) {
 		{"confirm before the promotion is recorded", granted, SyncConfirm{Group: 0, Epoch: ep(1), Pair: Pair{}}, "has not recorded its promotion"},
 		{"confirm under a revoked lease", append(slices.Clip(opened), Revoke{Group: 0, Epoch: ep(1)}), SyncConfirm{Group: 0, Epoch: ep(1), Pair: Pair{}}, "is revoked"},
 		{"confirm by another epoch", opened, SyncConfirm{Group: 0, Epoch: ep(2), Pair: Pair{}}, "does not hold the lease"},
-		{"policy of an unknown group", members, GroupSet{Group: 9, Mode: Off}, "not known"},
-		{"unknown mode", members, GroupSet{Group: 0, Mode: "some"}, "use quorum, on or off"},
-		{"no standby to confirm", members, GroupSet{Group: 0, SyncCount: new(0)}, "1 to 64"},
-		{"more than anybody has", members, GroupSet{Group: 0, SyncCount: new(65)}, "1 to 64"},
-		{"negative lag", members, GroupSet{Group: 0, SyncLag: new(int64(-1))}, "bytes, or 0"},
+		{"policy of an unknown group", members, GroupSet{Group: 9, Values: SettingValues{"mode": "off"}}, "not known"},
+		{"unknown mode", members, GroupSet{Group: 0, Values: SettingValues{"mode": "some"}}, "must be quorum, on or off"},
+		{"no standby to confirm", members, GroupSet{Group: 0, Values: SettingValues{"synchronous_node_count": "0"}}, "1 to 64"},
+		{"more than anybody has", members, GroupSet{Group: 0, Values: SettingValues{"synchronous_node_count": "65"}}, "1 to 64"},
+		{"negative lag", members, GroupSet{Group: 0, Values: SettingValues{"maximum_lag_on_syncnode": "-1"}}, "is not a size"},
 		{"more than there are", opened, SyncPropose{Group: 0, Epoch: ep(1), Pair: NewPair(2, "b")}, "not a set that can confirm"},
-		{"strict and fewer", append(slices.Clip(opened), GroupSet{Group: 0, Strict: new(true), SyncCount: new(2)}), SyncPropose{Group: 0, Epoch: ep(1), Pair: NewPair(1, "b")}, "is strict: 2 standbys confirm"},
-		{"strict and a holder with fewer", append(slices.Clip(freed), GroupSet{Group: 0, Strict: new(true), SyncCount: new(2)}), GrantCmd{Group: 0, Prev: ep(1), Holder: "b", Instance: "i", TTL: time.Second, Pair: NewPair(1, "a")}, "is strict"},
-		{"confirm what nobody can", append(slices.Clip(opened), GroupSet{Group: 0, Strict: new(true), SyncCount: new(2)}, SyncPropose{Group: 0, Epoch: ep(1), Pair: NewPair(2, "b")}), SyncConfirm{Group: 0, Epoch: ep(1), Pair: NewPair(2, "b")}, "nothing can be confirmed by 2 of 1"},
+		{"strict and fewer", append(slices.Clip(opened), GroupSet{Group: 0, Values: SettingValues{"strict": "true", "synchronous_node_count": "2"}}), SyncPropose{Group: 0, Epoch: ep(1), Pair: NewPair(1, "b")}, "is strict: 2 standbys confirm"},
+		{"strict and a holder with fewer", append(slices.Clip(freed), GroupSet{Group: 0, Values: SettingValues{"strict": "true", "synchronous_node_count": "2"}}), GrantCmd{Group: 0, Prev: ep(1), Holder: "b", Instance: "i", TTL: time.Second, Pair: NewPair(1, "a")}, "is strict"},
+		{"confirm what nobody can", append(slices.Clip(opened), GroupSet{Group: 0, Values: SettingValues{"strict": "true", "synchronous_node_count": "2"}}, SyncPropose{Group: 0, Epoch: ep(1), Pair: NewPair(2, "b")}), SyncConfirm{Group: 0, Epoch: ep(1), Pair: NewPair(2, "b")}, "nothing can be confirmed by 2 of 1"},
 		{"loss without a name", opened, OperationPut{Group: 0, Operation: Operation{ID: "op", Kind: Failover, AcceptLoss: true}}, "a node that is named"},
 		{"loss in a switchover", opened, OperationPut{Group: 0, Operation: Operation{ID: "op", Kind: Switchover, To: "b", AcceptLoss: true}}, "a node that is named"},
 		{"operation on an unknown group", members, OperationPut{Group: 9}, "not known"},
@@ -270,7 +270,7 @@ func TestApplyEffects(t *testing.T) {
 		{"members are taken in, none leaves", seq(trusted, EligibleSet{0, ep(1), []NodeID{"b", "a"}}, EligibleSet{0, ep(1), []NodeID{"c", "a"}}), func(s *State) any { return g0(s).Eligible }, []NodeID{"a", "b", "c"}},
 		{"but by removal", seq(trusted, EligibleSet{0, ep(1), []NodeID{"a", "b", "c"}}, NodeRemove{"b"}), func(s *State) any { return g0(s).Eligible }, []NodeID{"a", "c"}},
 		{
-			"a promotion without failsafe ends the list", seq(untaken, GroupSet{Group: 0, Failsafe: new(false)}, grantTo("b", 1), Promoted{0, ep(2), 3, 2, 200, false}, SyncConfirm{Group: 0, Epoch: ep(2), Pair: Pair{}}),
+			"a promotion without failsafe ends the list", seq(untaken, GroupSet{Group: 0, Values: SettingValues{"failsafe": "false"}}, grantTo("b", 1), Promoted{0, ep(2), 3, 2, 200, false}, SyncConfirm{Group: 0, Epoch: ep(2), Pair: Pair{}}),
 			func(s *State) any { return g0(s).Eligible == nil }, true,
 		},
 		{
@@ -287,14 +287,14 @@ func TestApplyEffects(t *testing.T) {
 			"the first confirmation makes sync known", seq(freed, Recovered{2}, grantTo("b", 1), Promoted{0, Epoch{2, 2}, 3, 2, 1, false}, SyncConfirm{Group: 0, Epoch: Epoch{2, 2}, Pair: Pair{}}), func(s *State) any { return g0(s).Sync },
 			Sync{Pairs: []Pair{{}}, Confirmed: Epoch{2, 2}, Asked: 16},
 		},
-		{"replication is noted", seq(members, GroupSet{Group: 0, Mode: On, Strict: new(true), SyncCount: new(2), SyncLag: new(int64(9))}), func(s *State) any { return s.History[0][len(s.History[0])-1].Event }, Event{Kind: EventReplication, Before: Replication{Quorum, 1, false, 0}, After: Replication{On, 2, true, 9}}},
-		{"and only when it changes", seq(members, GroupSet{Group: 0, Mode: Quorum, SyncCount: new(1)}), func(s *State) any { return len(s.History[0]) }, 0},
-		{"who paused it is noted", seq(members, GroupSet{Group: 0, Paused: new(true), By: "ann@pg1"}, GroupSet{Group: 0, Paused: new(true), By: "bob@pg2"}, GroupSet{Group: 0, Paused: new(false), By: "eve@pg3"}), func(s *State) any {
+		{"replication is noted", seq(members, GroupSet{Group: 0, Values: SettingValues{"mode": "on", "strict": "true", "synchronous_node_count": "2", "maximum_lag_on_syncnode": "9"}}), func(s *State) any { return s.History[0][len(s.History[0])-1].Event }, Event{Kind: EventReplication, Before: Replication{Quorum, 1, false, 0}, After: Replication{On, 2, true, 9}}},
+		{"and only when it changes", seq(members, GroupSet{Group: 0, Values: SettingValues{"mode": "quorum", "synchronous_node_count": "1"}}), func(s *State) any { return len(s.History[0]) }, 0},
+		{"who paused it is noted", seq(members, GroupSet{Group: 0, Values: SettingValues{"automatic_failover": "false"}, By: "ann@pg1"}, GroupSet{Group: 0, Values: SettingValues{"automatic_failover": "false"}, By: "bob@pg2"}, GroupSet{Group: 0, Values: SettingValues{"automatic_failover": "true"}, By: "eve@pg3"}), func(s *State) any {
 			return []Event{s.History[0][0].Event, s.History[0][len(s.History[0])-1].Event}
 		}, []Event{{Kind: EventFailoverOff, By: "ann@pg1"}, {Kind: EventFailoverOn, By: "eve@pg3"}}},
-		{"twice is once", seq(members, GroupSet{Group: 0, Paused: new(true), By: "ann@pg1"}, GroupSet{Group: 0, Paused: new(true), By: "bob@pg2"}), func(s *State) any { return len(s.History[0]) }, 1},
-		{"who changed replication", seq(members, GroupSet{Group: 0, Mode: Off, By: "ann@pg1"}), func(s *State) any { return s.History[0][0].Event }, Event{Kind: EventReplication, Before: Replication{Quorum, 1, false, 0}, After: Replication{Off, 1, false, 0}, By: "ann@pg1"}},
-		{"policy", seq(members, GroupSet{Group: 0, Mode: Off, Paused: new(true)}, GroupSet{Group: 0, Paused: new(false)}), func(s *State) any { return []any{g0(s).Mode, g0(s).Paused} }, []any{Off, false}},
+		{"twice is once", seq(members, GroupSet{Group: 0, Values: SettingValues{"automatic_failover": "false"}, By: "ann@pg1"}, GroupSet{Group: 0, Values: SettingValues{"automatic_failover": "false"}, By: "bob@pg2"}), func(s *State) any { return len(s.History[0]) }, 1},
+		{"who changed replication", seq(members, GroupSet{Group: 0, Values: SettingValues{"mode": "off"}, By: "ann@pg1"}), func(s *State) any { return s.History[0][0].Event }, Event{Kind: EventReplication, Before: Replication{Quorum, 1, false, 0}, After: Replication{Off, 1, false, 0}, By: "ann@pg1"}},
+		{"policy", seq(members, GroupSet{Group: 0, Values: SettingValues{"mode": "off", "automatic_failover": "false"}}, GroupSet{Group: 0, Values: SettingValues{"automatic_failover": "true"}}), func(s *State) any { return []any{g0(s).Mode, g0(s).Paused} }, []any{Off, false}},
 		{"the last node of a retired group", seq(opened1, GroupSet{Group: 1, Retired: new(true)}, NodeRemove{"w"}), func(s *State) any { return []any{s.Removed["w"], s.GroupIDs()} }, []any{"n-w", []GroupID{0}}},
 		{
 			"retired and taken back", seq(opened1, GroupSet{Group: 1, Retired: new(true)}, GroupSet{Group: 1, Retired: new(true)}, GroupSet{Group: 1, Retired: new(false)}),
@@ -429,7 +429,7 @@ func TestSickness(t *testing.T) {
 	if !s.Groups[0].SickMoved.IsZero() {
 		t.Error("the group was never taken from anybody")
 	}
-	s, res := play(t, s, GroupSet{Group: 0, Sick: new(false)})
+	s, res := play(t, s, GroupSet{Group: 0, Values: SettingValues{"failover_on_unhealthy": "false"}})
 	if !res.OK || !s.Groups[0].NoSick {
 		t.Errorf("%+v", res)
 	}

@@ -1,7 +1,6 @@
 package fsm
 
 import (
-	"cmp"
 	"strconv"
 	"strings"
 	"time"
@@ -11,39 +10,6 @@ func init() {
 	register(refuseBadText, BackupBegin{})
 	register(sanitizeText, BackupOver{})
 }
-
-// Backups says who keeps the cluster's log and its backups, and how.
-type Backups struct {
-	Tool string        `json:"tool,omitempty"` // pgbackrest, or the path of a program of the operator's; empty: nobody
-	Name string        `json:"name,omitempty"` // of a group in the repository, with %g for its number; empty: see RepositoryName
-	At   string        `json:"at,omitempty"`   // when a backup is made every day, as 15:04 in UTC, or Never; empty: at one
-	Full time.Duration `json:"full,omitempty"` // a full backup is made once the newest is as old; 0: a week
-	Keep int           `json:"keep,omitempty"` // full backups kept; 0: two
-	Test time.Duration `json:"test,omitempty"` // a restore is tried as often; 0: only when people ask
-
-	// SkipFirstTest turns off the restore test that follows the first backup in each repository.
-	SkipFirstTest bool `json:"skip_first_test,omitempty"`
-
-	Points time.Duration `json:"points,omitempty"` // between restore points of a Citus cluster; 0: a minute; negative: only when people ask
-}
-
-// PgBackRest is the tool that Matriarch knows by itself.
-const PgBackRest = "pgbackrest"
-
-// Never is the time of day of backups that only people and their programs ask for.
-const Never = "off"
-
-// Daily is At, or its default.
-func (b Backups) Daily() string { return cmp.Or(b.At, "01:00") }
-
-// FullEvery is Full, or its default.
-func (b Backups) FullEvery() time.Duration { return cmp.Or(b.Full, 7*24*time.Hour) }
-
-// PointEvery is Points, or its default; 0: off.
-func (b Backups) PointEvery() time.Duration { return max(0, cmp.Or(b.Points, time.Minute)) }
-
-// Kept is Keep, or its default.
-func (b Backups) Kept() int { return cmp.Or(b.Keep, 2) }
 
 // RepositoryName is that of a group in the repository. Another cluster, a copy of this one for instance, has another.
 func (s *State) RepositoryName(g GroupID) string {

@@ -67,16 +67,6 @@ type TokenDrop struct {
 	ID string `json:"id"`
 }
 
-// SettingsPut replaces the cluster's settings.
-type SettingsPut struct {
-	Settings Settings `json:"settings"`
-	// Base is the Cluster.SettingsRevision from which Settings were derived. If the revision has changed since, the
-	// command is refused with Result.Conflict. A nil Base skips that check; operators' requests must have one.
-	Base *uint64  `json:"base,omitempty"`
-	By   string   `json:"by,omitempty"`
-	Keys []string `json:"keys,omitempty"` // those that change, as people write them
-}
-
 // Claim lets one node create a group's first data directory.
 type Claim struct {
 	Group GroupID `json:"group"`
@@ -166,22 +156,6 @@ type SyncConfirm struct {
 	Asked uint64 `json:"asked,omitempty"`
 }
 
-// GroupSet changes a group's policy.
-type GroupSet struct {
-	Group     GroupID `json:"group"`
-	Mode      Mode    `json:"mode,omitempty"`
-	Paused    *bool   `json:"paused,omitempty"`
-	Early     *bool   `json:"early_failover,omitempty"`
-	Sick      *bool   `json:"failover_on_sick,omitempty"`
-	Strict    *bool   `json:"strict,omitempty"`
-	SyncCount *int    `json:"synchronous_node_count,omitempty"`
-	SyncLag   *int64  `json:"maximum_lag_on_syncnode,omitempty"`
-	Failsafe  *bool   `json:"failsafe,omitempty"`
-	Retired   *bool   `json:"retired,omitempty"` // only of a worker group whose shards are elsewhere: who proposes it has looked
-	Stay      *bool   `json:"stay_on_crash,omitempty"`
-	By        string  `json:"by,omitempty"` // who asked for it, for the history
-}
-
 // EligibleSet adds members to those that may be granted the group's lease. Its holder proposes it, once it knows them: from then
 // on it asks them, too, before it stays up without a majority.
 type EligibleSet struct {
@@ -245,9 +219,6 @@ func (TokenPut) Kind() string { return "token_put" }
 func (TokenDrop) Kind() string { return "token_drop" }
 
 // Kind implements Command.
-func (SettingsPut) Kind() string { return "settings_put" }
-
-// Kind implements Command.
 func (Claim) Kind() string { return "claim" }
 
 // Kind implements Command.
@@ -276,9 +247,6 @@ func (SyncPropose) Kind() string { return "sync_propose" }
 
 // Kind implements Command.
 func (SyncConfirm) Kind() string { return "sync_confirm" }
-
-// Kind implements Command.
-func (GroupSet) Kind() string { return "group_set" }
 
 // Kind implements Command.
 func (EligibleSet) Kind() string { return "eligible_set" }

@@ -41,7 +41,7 @@ func everyCommand() []Command {
 		SyncConfirm{Group: 0, Epoch: ep(1), Pair: Pair{}},
 		SyncPropose{Group: 0, Epoch: ep(1), Pair: NewPair(1, "b"), Reason: "why"},
 		SyncConfirm{Group: 0, Epoch: ep(1), Pair: NewPair(1, "b")},
-		GroupSet{Group: 0, Mode: Quorum, Paused: new(false), Early: new(true)},
+		GroupSet{Group: 0, Values: SettingValues{"mode": "quorum", "automatic_failover": "true", "early_failover": "true"}},
 		OperationPut{Group: 0, Operation: Operation{ID: "o", Kind: "failover", To: "b", Phase: "p", By: "me", At: epochZero}},
 		OperationDrop{Group: 0, ID: "o", Reason: "why"},
 		OperationPut{Group: 0, Operation: Operation{
@@ -60,9 +60,9 @@ func everyCommand() []Command {
 		NodeRemove{"b"},
 		GroupSet{Group: 0, Retired: new(true)},
 		OperationPut{Group: 0, Operation: Operation{ID: "m", Kind: "switchover", To: "b", By: "me", At: epochZero, WaitMoves: time.Minute}},
-		GroupSet{Group: 0, Mode: On, Strict: new(true), SyncCount: new(2), SyncLag: new(int64(9))},
+		GroupSet{Group: 0, Values: SettingValues{"mode": "on", "strict": "true", "synchronous_node_count": "2", "maximum_lag_on_syncnode": "9"}},
 		OperationPut{Group: 0, Operation: Operation{ID: "l", Kind: "failover", To: "b", AcceptLoss: true, By: "me", At: epochZero}},
-		GroupSet{Group: 0, Failsafe: new(true)},
+		GroupSet{Group: 0, Values: SettingValues{"failsafe": "true"}},
 		EligibleSet{Group: 0, Epoch: ep(1), Nodes: []NodeID{"a"}},
 		SlotPut{Group: 0, Slot: Slot{Name: "cdc", Type: Logical, Database: "app", Plugin: "pgoutput"}},
 		SlotMade{0, "cdc"},
@@ -70,7 +70,7 @@ func everyCommand() []Command {
 		SlotPut{Group: 0, Slot: Slot{Name: "archive", Type: Physical}},
 		SlotDrop{0, "archive"},
 		Tick{map[NodeID]Report{"a": {State: "running", Role: "primary", Epoch: ep(1), Sick: "wal_hangs", SickText: "why"}}},
-		GroupSet{Group: 0, Sick: new(false)},
+		GroupSet{Group: 0, Values: SettingValues{"failover_on_unhealthy": "false"}},
 		OperationPut{Group: 0, Operation: Operation{ID: "h", Kind: "switchover", To: "b", Sick: true, By: "matriarch", At: epochZero}},
 		Revoke{Group: 0, Epoch: ep(1), Reason: "why", Sick: true},
 		GrantCmd{Group: 0, Prev: ep(1), Holder: "a", Instance: "i", TTL: 5 * time.Second, Pair: NewPair(0), LSN: 110, Reason: "why", From: ep(1)},
@@ -78,7 +78,7 @@ func everyCommand() []Command {
 		MaintenanceSet{Group: 0, On: true, For: time.Hour, By: "me"},
 		MaintenanceSet{Group: 0, Primary: "a", By: "me"},
 		MaintenanceOver{Group: 0, Number: 47, Instance: "i"},
-		GroupSet{Group: 0, Stay: new(true)},
+		GroupSet{Group: 0, Values: SettingValues{"on_crash": "stay"}},
 		UserPut{By: "me", User: User{
 			Name: "ann", Role: Operator, Token: &Token{ID: "u", Hash: "h", Expires: epochZero}, Expires: epochZero,
 		}},
@@ -106,7 +106,7 @@ func everyCommand() []Command {
 		Timed{Group: 0, Epoch: ep(1), Timing: Timing{Steps: []TimedEvent{{1, Event{Kind: EventOpened, Rule: "R220", Detail: "why"}}}, AtLeast: true}},
 		SettingsPut{Settings: with(recorded(), func(s *Settings) {
 			s.Backups = Backups{Tool: PgBackRest, Name: "x-%g", At: "02:30", Full: time.Hour, Keep: 4}
-		}), By: "me", Keys: []string{"backup_keep"}},
+		}), By: "me"},
 		SyncOverridden{Group: 0, Epoch: ep(1)},
 		SlotClearUnsafe{Group: 0, Name: "cdc", Epoch: ep(1)},
 		Superseded{Incarnation: 1, Node: "name-a", Address: "a:7400"},

@@ -14,14 +14,13 @@ func TestLinksGoStepByStep(t *testing.T) {
 		from, to LinkSecurity
 		ok       bool
 	}{
-		{"", LinksOn, false},
 		{LinksOff, LinksOn, false},
 		{LinksOn, LinksOff, false},
-		{LinksOn, "", false},
-		{"", LinksBoth, true},
+		{LinksOff, LinksBoth, true},
 		{LinksBoth, LinksOn, true},
 		{LinksOn, LinksBoth, true},
-		{LinksBoth, "", true},
+		{LinksBoth, LinksOff, true},
+		{LinksBoth, "", false},
 		{LinksOn, LinksOn, true},
 		{LinksBoth, "sometimes", false},
 	} {

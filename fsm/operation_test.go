@@ -114,7 +114,7 @@ func TestOperationRefusals(t *testing.T) {
 		{"to the primary", quorate, ask(Switchover, "a"), "primary of group 0 already"},
 		{"to a stranger", quorate, ask(Switchover, "w"), "not a member"},
 		{"to one tagged nofailover", append(slices.Clip(quorate), NodePut{shy}), ask(Switchover, "b"), "nofailover"},
-		{"while paused", append(slices.Clip(quorate), GroupSet{Group: 0, Paused: new(true)}), ask(Switchover, "b"), "automatic_failover is off"},
+		{"while paused", append(slices.Clip(quorate), GroupSet{Group: 0, Values: SettingValues{"automatic_failover": "false"}}), ask(Switchover, "b"), "automatic_failover is off"},
 		{"without a primary", freed, ask(Switchover, "b"), "no open primary"},
 		{"while a failover is under way", append(slices.Clip(quorate), Revoke{Group: 0, Epoch: ep(1)}), ask(Restart, ""), "revoked"},
 		{"while another is under way", running, other, "under way"},

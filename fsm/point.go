@@ -165,7 +165,7 @@ func (c PointMade) apply(e transition) Result {
 		e.NamedPoints = all[max(0, len(all)-maxPoints):]
 		return done
 	}
-	all, every := slices.Clone(e.Points), e.Cluster.Settings.Backups.PointEvery()
+	all, every := slices.Clone(e.Points), e.Cluster.Settings.Backups.Points
 	switch last := len(all) - 1; {
 	case every == 0:
 		return refuse("restore_point_every is off")

@@ -69,7 +69,7 @@ func drawCommand(t *rapid.T, s *State) Command {
 	case 15, 16:
 		return SyncConfirm{Group: gid, Epoch: e, Pair: p}
 	case 17:
-		return GroupSet{Group: gid, Mode: rapid.SampledFrom([]Mode{Quorum, On, Off, ""}).Draw(t, "mode")}
+		return GroupSet{Group: gid, Values: SettingValues{"mode": rapid.SampledFrom([]string{"quorum", "on", "off", ""}).Draw(t, "mode")}}
 	case 18:
 		return OperationPut{Group: gid, Operation: Operation{ID: "o", Kind: "failover", To: n, Trust: p.K == 0}}
 	case 19, 20:
@@ -84,7 +84,7 @@ func drawCommand(t *rapid.T, s *State) Command {
 	case 23:
 		return OperationDrop{Group: gid, ID: "o", Cancel: rapid.Bool().Draw(t, "cancel")}
 	case 24:
-		return GroupSet{Group: gid, Failsafe: new(tl%3 > 0)}
+		return GroupSet{Group: gid, Values: SettingValues{"failsafe": fmt.Sprint(tl%3 > 0)}}
 	case 25, 26:
 		return EligibleSet{Group: gid, Epoch: e, Nodes: p.S}
 	case 27:

@@ -1,8 +1,15 @@
 package fsm
 
 import (
+	"maps"
+	"reflect"
 	"testing"
 	"time"
+
+	"github.com/google/go-cmp/cmp"
+	"pgregory.net/rapid"
+
+	"matriarch/test/harness/turn"
 )
 
 func TestOutdatedSettingsAreRefused(t *testing.T) {
@@ -12,5 +19,139 @@ func TestOutdatedSettingsAreRefused(t *testing.T) {
 	s, res := play(t, s, first, second)
 	if res.OK || !res.Conflict || s.Cluster.Settings.TTL != time.Minute || s.Cluster.Settings.CheckTimeline {
 		t.Errorf("result %+v, settings %+v", res, s.Cluster.Settings)
+	}
+}
+
+func TestDefaultsAreValid(t *testing.T) {
+	settings := DefaultSettings()
+	for _, s := range append(ClusterSettings(&settings), GroupSettings(new(settings.NewGroup(0)))...) {
+		if got := s.Get(); got != s.Default || s.set(s.Default) != nil {
+			t.Errorf("%s is %q, want the valid default %q", s.Key, got, s.Default)
+		}
+	}
+}
+
+// TestEveryFieldHasARow changes each field of Settings, and expects exactly one row of the table to show the change.
+func TestEveryFieldHasARow(t *testing.T) {
+	var s Settings
+	var check func(v reflect.Value)
+	check = func(v reflect.Value) {
+		for field, value := range v.Fields() {
+			before := ClusterSettings(&s).Values()
+			switch value.Kind() {
+			case reflect.Struct:
+				check(value)
+				continue
+			case reflect.Bool:
+				value.SetBool(true)
+			case reflect.String:
+				value.SetString("x")
+			case reflect.Slice:
+				value.Set(reflect.ValueOf([]string{"x"}))
+			default:
+				value.SetInt(1)
+			}
+			changed := ClusterSettings(&s).Values()
+			maps.DeleteFunc(changed, func(key, value string) bool { return before[key] == value })
+			if len(changed) != 1 {
+				t.Errorf("the field %s changes the settings %v, want exactly one", field.Name, changed)
+			}
+			value.SetZero()
+		}
+	}
+	check(reflect.ValueOf(&s).Elem())
+}
+
+func TestEverySettingHasItsAuthor(t *testing.T) {
+	s, _ := play(t, NewState(), members...)
+	for _, x := range GroupSettings(new(s.Groups[1])) {
+		set := GroupSet{Group: 1, By: "anna"}
+		must(t, set.Assign(x.Key+"="+x.Get()))
+		next, _ := play(t, s, set)
+		if len(next.Authors) != 1 || next.Authors[GroupKey(1, x.Key)].By != "anna" || !cmp.Equal(next.Groups, s.Groups) {
+			t.Errorf("%s: authors %v, group %+v", x.Key, next.Authors, next.Groups[1])
+		}
+	}
+	put := SettingsPut{Settings: s.Cluster.Settings, By: "anna"}
+	put.Settings.TTL++
+	if s, _ = play(t, s, put); len(s.Authors) != 1 || s.Authors["ttl"].By != "anna" {
+		t.Errorf("authors %v", s.Authors)
+	}
+}
+
+func TestNewGroupSettingNeedsItsVersion(t *testing.T) {
+	table := append(GroupSettings(&Group{}), Setting{Key: "future", settingValue: boolValue(new(false)).addedIn(2)})
+	if old, added := table.needs(SettingValues{"mode": "on"}), table.needs(SettingValues{"future": "false"}); old > 1 || added != 2 {
+		t.Errorf("an old key needs version %d, a new key version %d", old, added)
+	}
+}
+
+func TestSettingsRefuse(t *testing.T) {
+	for _, bad := range []string{
+		"ttl", "ttl=3s", "ttl=5", "ttl=", "tll=5s", "maximum_lag=-1", "maximum_lag=1.5MB", "maximum_lag=99999999999TB", "leader_avoid=perhaps", "databases=,", "databases=a,a",
+		"databases=postgres", "databases=a;b", "default_mode=sync", "degrade_after=1ms",
+		"backup=barman", "backup=backup.sh", "backup=", "backup_name=shop", "backup_name=%g-%g", "backup_name=%x-%g", "backup_name=a/%g", "backup_at=25:00", "backup_at=1", "backup_at=",
+		"backup_full_every=1m", "backup_keep=0", "backup_keep=many", "restore_test_every=1s", "restore_test_every=weekly", "restore_point_every=0s", "restore_point_every=1500ms",
+	} {
+		s := DefaultSettings()
+		if err := ClusterSettings(&s).Assign(bad); err == nil {
+			t.Errorf("%s accepted", bad)
+		}
+		if diff := cmp.Diff(DefaultSettings(), s); diff != "" {
+			t.Errorf("%s changed something: %s", bad, diff)
+		}
+	}
+}
+
+func TestBackupSettings(t *testing.T) {
+	var s Settings
+	for _, set := range []string{"backup=/opt/takeoff", "backup_name=shop-%g", "backup_at=23:30", "backup_full_every=72h", "backup_keep=5", "restore_test_every=168h"} {
+		if err := ClusterSettings(&s).Assign(set); err != nil {
+			t.Error(err)
+		}
+	}
+	want := Backups{Tool: "/opt/takeoff", Name: "shop-%g", At: "23:30", Full: 72 * time.Hour, Keep: 5, Test: 7 * 24 * time.Hour}
+	if diff := cmp.Diff(want, s.Backups); diff != "" {
+		t.Error(diff)
+	}
+	for _, off := range []string{"backup=off", "backup_name=", "backup_at=off", "restore_test_every=off"} {
+		if err := ClusterSettings(&s).Assign(off); err != nil {
+			t.Error(err)
+		}
+	}
+	if s.Backups.Tool != "" || s.Backups.Name != "" || s.Backups.At != Never || s.Backups.Test != 0 ||
+		!s.Backups.SkipFirstTest {
+		t.Errorf("off: %+v", s.Backups)
+	}
+}
+
+func TestBytes(t *testing.T) {
+	turn.Property(t, func(t *rapid.T) {
+		n := rapid.Int64Range(0, 1<<50).Draw(t, "n")
+		if got, err := ParseBytes(FormatBytes(n)); err != nil || got != n {
+			t.Fatalf("%d became %q became %d (%v)", n, FormatBytes(n), got, err)
+		}
+	})
+}
+
+func TestReplicaSettings(t *testing.T) {
+	var s Settings
+	for _, tc := range []struct {
+		set     string
+		ok      bool
+		sources string
+		rate    int64
+	}{
+		{"replica_sources=backup", true, "backup", 0},
+		{"replica_sources=basebackup", false, "backup", 0},
+		{"replica_sources=auto", true, "auto", 0},
+		{"replica_max_rate=50MB", true, "auto", 50 << 20},
+		{"replica_max_rate=100", false, "auto", 50 << 20}, // pg_basebackup would refuse these
+		{"replica_max_rate=2GB", false, "auto", 50 << 20},
+		{"replica_max_rate=off", true, "auto", 0},
+	} {
+		if err := ClusterSettings(&s).Assign(tc.set); (err == nil) != tc.ok || s.ReplicaSources != tc.sources || s.ReplicaMaxRate != tc.rate {
+			t.Errorf("%s: %q, %d: %v", tc.set, s.ReplicaSources, s.ReplicaMaxRate, err)
+		}
 	}
 }

@@ -5,7 +5,6 @@ import (
 	"regexp"
 	"slices"
 	"strings"
-	"time"
 )
 
 func init() {
@@ -205,16 +204,4 @@ func (e transition) slotChange(id GroupID, name string, change func(*Slot) bool)
 		e.Groups[id] = g
 	}
 	return done
-}
-
-// DefaultSlotsTTL is member_slots_ttl where it is not set.
-const DefaultSlotsTTL = 30 * time.Minute
-
-// SlotsTTL is how long a member may not be heard of before it loses its replication slot; 0: for ever. A negative setting stands for that, as
-// zero is what settings of older versions have.
-func (s Settings) SlotsTTL() time.Duration {
-	if s.MemberSlotsTTL == 0 {
-		return DefaultSlotsTTL
-	}
-	return max(s.MemberSlotsTTL, 0)
 }

@@ -71,7 +71,7 @@ func TestPromotionMarksUnsafeSlots(t *testing.T) {
 			[]Command{crash, acceptLoss("b"), toB, Expire{0, ep(2)}, grantTo("b", 2, "c"), promotedAt(3, 2, 400)},
 			400,
 		},
-		{"17: asynchronous", pg17, []Command{GroupSet{Mode: Off}, crash, grantTo("b", 1), promotedAt(2, 2, 400)}, 400},
+		{"17: asynchronous", pg17, []Command{GroupSet{Values: SettingValues{"mode": "off"}}, crash, grantTo("b", 1), promotedAt(2, 2, 400)}, 400},
 		{
 			"17: trusted directory", pg17,
 			[]Command{MaintenanceSet{On: true}, MaintenanceSet{Primary: "b"}, toB, promotedAt(2, 2, 400)},

@@ -1,7 +1,6 @@
 package fsm
 
 import (
-	"cmp"
 	"maps"
 	"slices"
 	"time"
@@ -42,90 +41,6 @@ type Cluster struct {
 
 	// SettingsRevision counts the changes of Settings. See SettingsPut.Base.
 	SettingsRevision uint64 `json:"settings_revision,omitempty"`
-}
-
-// ReplaceSettings returns the command that replaces the settings, provided that they are still those of c.
-func (c Cluster) ReplaceSettings(settings Settings, by string) SettingsPut {
-	return SettingsPut{Settings: settings, Base: &c.SettingsRevision, By: by}
-}
-
-// Settings hold for the whole cluster and may be changed live.
-type Settings struct {
-	TTL              time.Duration `json:"ttl"`                // length of a lease; fixed per epoch at its Grant
-	DeadVoterAfter   time.Duration `json:"dead_voter_after"`   // an unreachable voter is replaced after this
-	DegradeAfter     time.Duration `json:"degrade_after"`      // a synchronous standby missing this long leaves the set
-	MaximumLag       int64         `json:"maximum_lag"`        // bytes a candidate of an asynchronous group may miss
-	RestartWait      time.Duration `json:"restart_wait"`       // how long a crashed primary of an asynchronous group may take to come back before another is elected
-	LeaderAvoid      bool          `json:"leader_avoid"`       // keep Raft leadership off hosts that hold leases
-	Citus            bool          `json:"citus"`              // create the extension and keep pg_dist_node
-	Databases        []string      `json:"databases"`          // databases created in every group
-	DefaultMode      Mode          `json:"default_mode"`       // replication mode of new groups
-	MaximumClockSkew time.Duration `json:"maximum_clock_skew"` // a joining node's wall clock may differ by this much
-
-	FailoverZone  string `json:"failover_zone_preference,omitempty"` // same or other: which zone a new primary comes from where all else is equal
-	CheckTimeline bool   `json:"check_timeline,omitempty"`           // only members on the newest timeline may become primary
-
-	// SyncZone is "other" if standbys in the primary's zone are synchronous only when too few others are.
-	SyncZone string `json:"synchronous_zone_preference,omitempty"`
-
-	MemberSlotsTTL time.Duration `json:"member_slots_ttl,omitempty"` // see SlotsTTL
-	RewindFailure  string        `json:"rewind_failure,omitempty"`   // stop: a failed rewind waits for an operator; else a clone follows
-
-	ReplicaSources string `json:"replica_sources,omitempty"`  // backup or member; empty: the cheaper one
-	ReplicaMaxRate int64  `json:"replica_max_rate,omitempty"` // of a clone from a member, in bytes a second; 0: no limit
-	ReplicaOneCopy bool   `json:"replica_one_copy,omitempty"` // a standby without room for its clone may delete its data first
-
-	CitusSecondaries  bool          `json:"citus_secondaries,omitempty"`   // register standbys in pg_dist_node as secondaries
-	CitusSecondaryLag int64         `json:"citus_secondary_lag,omitempty"` // bytes a registered standby may have left to replay
-	CitusPause        string        `json:"citus_pause,omitempty"`         // full, group or off: what waits during a switchover
-	PauseLockTimeout  time.Duration `json:"pause_lock_timeout,omitempty"`  // how long a switchover tries to get clients to wait
-	CitusPoolPort     int           `json:"citus_pool_port,omitempty"`     // the port of a connection pool beside every PostgreSQL, for Citus' connections between nodes; 0: none
-
-	SickAfter    time.Duration `json:"sick_after,omitempty"`    // PostgreSQL counts as sick, or well again, when it has looked so for this long; 0: DefaultSickAfter
-	SickCooldown time.Duration `json:"sick_cooldown,omitempty"` // a group is handed over for sickness once in this time, never to a node that was sick in it; 0: DefaultSickCooldown
-
-	PostgresTLS     LinkSecurity `json:"postgresql_tls,omitempty"`    // how the nodes' PostgreSQL prove themselves to each other
-	ClosedByDefault bool         `json:"closed_by_default,omitempty"` // clients need TLS, and the superuser a line of its own, unless lines of pg_hba.conf say otherwise
-
-	Backups Backups `json:"backups,omitzero"`
-}
-
-// The defaults.
-const (
-	DefaultSickAfter    = 5 * time.Second
-	DefaultSickCooldown = 10 * time.Minute
-)
-
-// Patience is SickAfter, or its default.
-func (s Settings) Patience() time.Duration { return cmp.Or(s.SickAfter, DefaultSickAfter) }
-
-// Cooldown is SickCooldown, or its default.
-func (s Settings) Cooldown() time.Duration { return cmp.Or(s.SickCooldown, DefaultSickCooldown) }
-
-// LinkSecurity is how the nodes' PostgreSQL prove themselves to each other. The empty string is LinksOff.
-type LinkSecurity string
-
-// The steps from passwords to certificates. Only neighbours understand each other while some nodes are a step ahead.
-const (
-	LinksOff  LinkSecurity = "off"  // passwords
-	LinksBoth LinkSecurity = "both" // links use certificates, servers accept passwords as well
-	LinksOn   LinkSecurity = "on"   // certificates only
-)
-
-// Or is the step itself, LinksOff for none.
-func (l LinkSecurity) Or() LinkSecurity { return cmp.Or(l, LinksOff) }
-
-// Known reports whether l is one of the steps.
-func (l LinkSecurity) Known() bool { return l == "" || l == LinksOff || l == LinksBoth || l == LinksOn }
-
-// DefaultSettings are those of a new cluster.
-func DefaultSettings() Settings {
-	return Settings{
-		TTL: 20 * time.Second, DeadVoterAfter: time.Minute, DegradeAfter: 2 * time.Second, MaximumLag: 1 << 20,
-		RestartWait: 30 * time.Second, LeaderAvoid: true, Citus: true, Databases: []string{"app"}, DefaultMode: Quorum,
-		MaximumClockSkew: 30 * time.Second,
-		CitusSecondaries: true, CitusSecondaryLag: 16 << 20, CitusPause: "full", PauseLockTimeout: 5 * time.Second, PostgresTLS: LinksOn, ClosedByDefault: true,
-	}
 }
 
 // Node is one host.
@@ -178,9 +93,6 @@ const (
 	Off    Mode = "off"    // asynchronous
 )
 
-// Known reports whether m is one of the modes.
-func (m Mode) Known() bool { return m == Quorum || m == On || m == Off }
-
 // Group is one replication set.
 type Group struct {
 	ID         GroupID    `json:"id"`
@@ -193,7 +105,7 @@ type Group struct {
 	Moved      time.Time  `json:"moved,omitzero"`                    // when it last changed its primary without being asked, by the leader's clock
 	MovedEarly bool       `json:"moved_early,omitempty"`             // and did not wait for the end of the lease
 	Strict     bool       `json:"strict,omitempty"`                  // commits wait rather than being confirmed by fewer than Confirmers
-	SyncCount  int        `json:"synchronous_node_count,omitempty"`  // 0: 1
+	SyncCount  int        `json:"synchronous_node_count,omitempty"`  // how many standbys must confirm a commit
 	SyncLag    int64      `json:"maximum_lag_on_syncnode,omitempty"` // a synchronous standby that lacks more bytes leaves the set; 0: any may
 	Retired    bool       `json:"retired,omitempty"`                 // not wanted in the Citus metadata any more: its nodes may go, down to the last
 	Failsafe   bool       `json:"failsafe,omitempty"`                // without a majority the primary stays up as long as every member pledges

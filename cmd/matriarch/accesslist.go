@@ -148,7 +148,7 @@ func listSettings(set fsm.Settings) (items []accessItem) {
 	if set.Backups.Tool != "" {
 		add("backup", set.Backups.Tool, "off")
 	}
-	switch links := set.PostgresTLS.Or(); links {
+	switch links := set.PostgresTLS; links {
 	case fsm.LinksOn:
 	case fsm.LinksBoth:
 		add("postgresql_tls", string(links), string(fsm.LinksOn))

@@ -15,7 +15,6 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"matriarch/fsm"
-	"matriarch/internal/admin"
 	"matriarch/internal/config"
 	"matriarch/internal/identity"
 	"matriarch/pgmanager"
@@ -48,7 +47,7 @@ type bootstrapResult struct {
 
 // setDatabases takes the names that 'config set databases=' takes.
 func setDatabases(c *cli.Context, set *fsm.Settings) error {
-	if err := admin.SetSetting(set, "databases="+strings.Join(c.StringSlice("database"), ",")); err != nil {
+	if err := fsm.ClusterSettings(set).Set("databases", strings.Join(c.StringSlice("database"), ",")); err != nil {
 		return usagef(c, "--database: %v", err)
 	}
 	return nil
@@ -186,7 +185,7 @@ func newMembership(cfg *config.Config, c *cli.Context) (membership, error) {
 	}
 	set.TTL, set.Citus = c.Duration("ttl"), !c.Bool("no-citus")
 	if c.Bool("adopt") { // who uses the server now goes on as before
-		set.PostgresTLS, set.ClosedByDefault = "", false
+		set.PostgresTLS, set.ClosedByDefault = fsm.LinksOff, false
 	}
 	m.first = fsm.Bootstrap{
 		ClusterID: cluster, Incarnation: 1, Settings: set, Node: identity.Member(full, fsm.NodeID(nodeID)),

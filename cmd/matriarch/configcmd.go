@@ -40,16 +40,9 @@ func (p *program) configVerb() *cli.Command {
 			},
 			{
 				Name: "set", Usage: "change settings of the cluster, or PostgreSQL's parameters", ArgsUsage: "[KEY=VALUE ...]",
-				Description: "With -p, PostgreSQL's parameters. Every server validates them before anything changes:\n   matriarch config set -p work_mem=64MB -p jit=null --workers\n" + settingsHelp() + "With --group, the policy of one group:\n" +
-					"   mode                 quorum: a commit waits for any of the standbys; on: for the first by tag sync_priority; off: for none, and a failover may lose it\n" +
-					"   strict               true: commits wait while too few standbys are connected\n" +
-					"   synchronous_node_count  how many standbys confirm a commit\n" +
-					"   maximum_lag_on_syncnode bytes that a synchronous standby may lack before it leaves the set; 0: any\n" +
-					"   automatic_failover   false: the primary stays where it is, also when it fails; all else is managed (see also: matriarch maintenance)\n" +
-					"   on_crash             stay: a primary whose PostgreSQL crashed gets 10 s to be primary again; failover: the best standby takes over at once\n" +
-					"   early_failover       false: a failover always waits for the end of the lease\n" +
-					"   failsafe             true: without a Raft majority the primary stays up as long as every member of the group answers it\n" +
-					"   failover_on_sick     false: a primary that is unhealthy (full, hung or read-only disk, hung server) stays primary while it lives\n" +
+				Description: "With -p, PostgreSQL's parameters. Every server validates them before anything changes:\n   matriarch config set -p work_mem=64MB -p jit=null --workers\n" +
+					"The keys:\n" + settingsHelp(fsm.ClusterSettings(&fsm.Settings{})) +
+					"With --group, the policy of one group:\n" + settingsHelp(fsm.GroupSettings(&fsm.Group{})) +
 					"Example:\n   matriarch config set ttl=6s degrade_after=3s\n   matriarch config set --group 2 mode=off\n   matriarch config set --group 1 mode=on strict=true synchronous_node_count=2",
 				Flags: append(scopeFlags(),
 					parameterFlag(),
@@ -61,10 +54,9 @@ func (p *program) configVerb() *cli.Command {
 	}
 }
 
-func settingsHelp() string {
+func settingsHelp(table fsm.SettingTable) string {
 	var b strings.Builder
-	b.WriteString("The keys:\n")
-	for _, s := range admin.ClusterSettings() {
+	for _, s := range table {
 		fmt.Fprintf(&b, "   %-24s  %s\n", s.Key, s.Help)
 	}
 	return b.String()
@@ -119,7 +111,7 @@ func (p *program) configShow(c *cli.Context) error {
 	if err != nil {
 		return err
 	}
-	v := configView{Cluster: map[string]string{}, PostgreSQL: st.State.Cluster.Tuning.Scopes}
+	v := configView{Cluster: fsm.ClusterSettings(&st.State.Cluster.Settings).Values(), PostgreSQL: st.State.Cluster.Tuning.Scopes}
 	var text []byte
 	if at.user == nil {
 		if text, err = yaml.Marshal(at.node); err == nil {
@@ -128,9 +120,6 @@ func (p *program) configShow(c *cli.Context) error {
 		if err != nil {
 			return fmt.Errorf("show configuration: %w", err)
 		}
-	}
-	for _, s := range admin.ClusterSettings() {
-		v.Cluster[s.Key] = s.Get(st.State.Cluster.Settings)
 	}
 	return emit(c, v, func(w io.Writer) {
 		renderSettings(w, st.State.Cluster.Settings)
@@ -146,8 +135,8 @@ var settingHeader = []string{"Setting", "Value", "Default", "Meaning"}
 
 func renderSettings(w io.Writer, s fsm.Settings) {
 	var rows [][]string
-	for _, x := range admin.ClusterSettings() {
-		rows = append(rows, []string{x.Key, x.Get(s), x.Get(fsm.DefaultSettings()), x.Help})
+	for _, x := range fsm.ClusterSettings(&s) {
+		rows = append(rows, []string{x.Key, x.Get(), x.Default, x.Help})
 	}
 	grid(w, "", settingHeader, rows, -1)
 }
@@ -167,8 +156,8 @@ func (p *program) configSet(c *cli.Context) error {
 	}
 	probe := fsm.DefaultSettings()
 	for _, a := range c.Args().Slice() {
-		err := admin.SetSetting(&probe, a)
-		if err != nil && admin.SetPolicy(&fsm.GroupSet{}, a) == nil {
+		err := fsm.ClusterSettings(&probe).Assign(a)
+		if err != nil && new(fsm.GroupSet).Assign(a) == nil {
 			return usagef(c, "%s is for one group: name it with --group", a)
 		}
 		if err != nil {
@@ -195,7 +184,7 @@ func (p *program) applySettings(c *cli.Context, cl cluster, state *fsm.State) (*
 	for retries := 0; ; retries++ {
 		s := state.Cluster.Settings
 		for _, a := range c.Args().Slice() {
-			if err := admin.SetSetting(&s, a); err != nil {
+			if err := fsm.ClusterSettings(&s).Assign(a); err != nil {
 				return nil, s, usagef(c, "%v", err)
 			}
 		}
@@ -242,7 +231,7 @@ func awaitDatabases(c *cli.Context, cl cluster, s *fsm.State, want []string) err
 func (p *program) groupSet(c *cli.Context) error {
 	set := fsm.GroupSet{Group: fsm.GroupID(c.Int("group")), By: operator()}
 	for _, a := range c.Args().Slice() {
-		if err := admin.SetPolicy(&set, a); err != nil {
+		if err := set.Assign(a); err != nil {
 			return usagef(c, "%v", err)
 		}
 	}

@@ -13,7 +13,6 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/internal/account"
-	"matriarch/internal/admin"
 	"matriarch/internal/config"
 	"matriarch/internal/postgres"
 	"matriarch/internal/progress"
@@ -49,7 +48,7 @@ func readCopyOrder(c *cli.Context) (o copyOrder, err error) {
 	if stem, ok := strings.CutSuffix(o.from.Name, "0"); ok && !strings.Contains(stem, "%g") {
 		o.from.Name = stem + "%g"
 	}
-	if o.from.Name == "" || admin.SetSetting(new(fsm.Settings), "backup_name="+o.from.Name) != nil {
+	if o.from.Name == "" || fsm.ClusterSettings(new(fsm.Settings)).Set("backup_name", o.from.Name) != nil {
 		return o, usagef(c, "--from-backup %q: give the name of group 0, as matriarch-67bcb861-0, or a name with %%g for the group; 'pgbackrest info' lists the names", c.String("from-backup"))
 	}
 	for _, pair := range c.StringSlice("timeline") {

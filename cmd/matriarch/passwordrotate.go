@@ -29,7 +29,7 @@ func (p *program) passwordRotate(c *cli.Context) error {
 		if missing != nil {
 			return fmt.Errorf("password rotate refused: every database node has to take part: %w", missing)
 		}
-		if s.Cluster.Settings.PostgresTLS.Or() == fsm.LinksOff {
+		if s.Cluster.Settings.PostgresTLS == fsm.LinksOff {
 			return errors.New("password rotate refused: with postgresql_tls off, links log in with the password and " +
 				"would fail in between: first 'matriarch config set postgresql_tls=both'")
 		}

@@ -446,7 +446,7 @@ func TestCARotationDryRun(t *testing.T) {
 		fsm.OnTrial(viewtest.Coord3): {Values: library, Until: viewtest.Now},
 	}
 	set := &k.st.State.Cluster.Settings
-	set.Backups.Tool, set.PostgresTLS, set.ClosedByDefault, set.CitusPoolPort = "/tmp/evil", "", false, 6666
+	set.Backups.Tool, set.PostgresTLS, set.ClosedByDefault, set.CitusPoolPort = "/tmp/evil", fsm.LinksOff, false, 6666
 	k.node(arbiterID, func(n *fsm.Node) { n.Name = "-x;id" })
 	k.group(1, func(g *fsm.Group) {
 		g.Slots = []fsm.Slot{{Name: "feed", Type: fsm.Logical, Database: "app", Plugin: "evil"}}

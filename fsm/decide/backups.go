@@ -104,7 +104,7 @@ func due(b fsm.Backups, g fsm.Group, now time.Time) bool {
 	if began.IsZero() {
 		return true
 	}
-	at, err := time.Parse("15:04", b.Daily())
+	at, err := time.Parse("15:04", b.At)
 	if err != nil {
 		return false
 	}
@@ -128,7 +128,7 @@ func NeedsFull(b fsm.Backups, g fsm.Group, now time.Time) bool {
 
 func needsFullIn(b fsm.Backups, g fsm.Group, repo int, now time.Time) bool {
 	return !CanExtend(g, repo) || !slices.ContainsFunc(g.UsableIn(repo), func(k fsm.Backup) bool {
-		return k.Full && now.Sub(k.Began) < b.FullEvery()-(24*time.Hour-dayBetween)
+		return k.Full && now.Sub(k.Began) < b.Full-(24*time.Hour-dayBetween)
 	})
 }
 

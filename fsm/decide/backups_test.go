@@ -80,7 +80,10 @@ func TestBackupsDue(t *testing.T) {
 					tc.edit(g)
 				}
 			})
-			s.Cluster.Settings.Backups = fsm.Backups{Tool: fsm.PgBackRest, At: tc.at}
+			set := &s.Cluster.Settings.Backups
+			if set.Tool = fsm.PgBackRest; tc.at != "" {
+				set.At = tc.at
+			}
 			got := ""
 			for _, c := range BackupsDue(s, at(tc.now)) {
 				switch c := c.(type) {
@@ -136,7 +139,7 @@ func TestRestoreTestsDue(t *testing.T) {
 					tc.edit(g)
 				}
 			})
-			s.Cluster.Settings.Backups = fsm.Backups{Tool: fsm.PgBackRest, Test: tc.every}
+			s.Cluster.Settings.Backups.Tool, s.Cluster.Settings.Backups.Test = fsm.PgBackRest, tc.every
 			got := ""
 			for _, c := range RestoreTestsDue(s, at(tc.now), func(n fsm.NodeID) bool { return n == tc.silent }) {
 				switch c := c.(type) {

@@ -1,6 +1,7 @@
 package decide
 
 import (
+	"fmt"
 	"slices"
 	"testing"
 	"time"
@@ -184,13 +185,13 @@ func (l *lab) policy() {
 	c := fsm.GroupSet{}
 	switch rapid.IntRange(0, 3).Draw(l.t, "what") {
 	case 0:
-		c.Mode = rapid.SampledFrom([]fsm.Mode{fsm.Quorum, fsm.On, fsm.Off}).Draw(l.t, "mode")
+		c.Values = fsm.SettingValues{"mode": fmt.Sprint(rapid.SampledFrom([]fsm.Mode{fsm.Quorum, fsm.On, fsm.Off}).Draw(l.t, "mode"))}
 	case 1:
-		c.Strict = new(l.bool("strict"))
+		c.Values = fsm.SettingValues{"strict": fmt.Sprint(l.bool("strict"))}
 	case 2:
-		c.SyncCount = new(rapid.IntRange(1, len(l.ids)).Draw(l.t, "k"))
+		c.Values = fsm.SettingValues{"synchronous_node_count": fmt.Sprint(rapid.IntRange(1, len(l.ids)).Draw(l.t, "k"))}
 	case 3:
-		c.SyncLag = new(rapid.Int64Range(0, 200).Draw(l.t, "lag"))
+		c.Values = fsm.SettingValues{"maximum_lag_on_syncnode": fmt.Sprint(rapid.Int64Range(0, 200).Draw(l.t, "lag"))}
 	}
 	l.apply(c)
 }

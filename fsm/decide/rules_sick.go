@@ -58,10 +58,10 @@ func (f GroupFacts) sickText() string {
 
 // stays says why the group keeps a holder that is unhealthy, or "".
 func (f GroupFacts) stays() string {
-	g, cool := f.Group, f.State.Cluster.Settings.Cooldown()
+	g, cool := f.Group, f.State.Cluster.Settings.UnhealthyCooldown
 	switch {
 	case g.NoSick:
-		return "failover_on_sick is off"
+		return "failover_on_unhealthy is off"
 	case g.Paused:
 		return "automatic_failover is off"
 	case g.Mode == fsm.Off:
@@ -123,7 +123,7 @@ func (f GroupFacts) ending() bool { return f.Group.Held() && f.sickness().Reason
 // ailed: it was sick within the cool-down. In place of a primary that ends it is better than none.
 func (f GroupFacts) ailed(id fsm.NodeID) bool {
 	ago, known := f.Unhealthy[id]
-	return known && ago < f.State.Cluster.Settings.Cooldown() && !f.ending()
+	return known && ago < f.State.Cluster.Settings.UnhealthyCooldown && !f.ending()
 }
 
 func (f GroupFacts) unwellText() string {
@@ -145,7 +145,7 @@ func (f GroupFacts) unwellText() string {
 
 // tried: a switchover was begun for this sickness already.
 func (f GroupFacts) tried() bool {
-	return f.TriedSick > 0 && f.TriedSick < f.State.Cluster.Settings.Cooldown()
+	return f.TriedSick > 0 && f.TriedSick < f.State.Cluster.Settings.UnhealthyCooldown
 }
 
 // pausing: some group's clients wait already.

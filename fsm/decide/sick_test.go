@@ -214,7 +214,7 @@ func TestSickNeverFlaps(t *testing.T) {
 	turn.Property(t, func(t *rapid.T) {
 		w := &ward{lab: newLab(t), now: time.Unix(1e9, 0)}
 		sick := map[fsm.NodeID]string{}
-		cool := w.s.Cluster.Settings.Cooldown()
+		cool := w.s.Cluster.Settings.UnhealthyCooldown
 		for range 60 {
 			w.now = w.now.Add(time.Duration(rapid.IntRange(1, 240).Draw(t, "seconds")) * time.Second)
 			id := rapid.SampledFrom(w.ids).Draw(t, "node")

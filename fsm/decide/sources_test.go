@@ -59,7 +59,7 @@ func TestFindingsCount(t *testing.T) {
 		s := fsm.NewState()
 		s.Groups[0] = fsm.Group{Grants: []fsm.Grant{{Timeline: 1}}, Backups: found}
 		_, b := Source(SourceView{State: s})
-		if full := NeedsFull(fsm.Backups{}, s.Groups[0], b.Began); b.Label != want || full != (want != "changes") {
+		if full := NeedsFull(fsm.DefaultSettings().Backups, s.Groups[0], b.Began); b.Label != want || full != (want != "changes") {
 			t.Errorf("%+v: clones from %q; the next backup is full: %t", found, b.Label, full)
 		}
 	}

@@ -13,7 +13,6 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 	"github.com/google/go-cmp/cmp/cmpopts"
-	"pgregory.net/rapid"
 
 	"matriarch/fsm"
 	"matriarch/internal/admin"
@@ -22,74 +21,9 @@ import (
 	"matriarch/internal/view"
 	"matriarch/internal/view/viewtest"
 	"matriarch/rpc"
-	"matriarch/test/harness/turn"
 	"matriarch/transport"
 	"matriarch/transport/pki"
 )
-
-func TestSettingsRoundTrip(t *testing.T) {
-	want := fsm.DefaultSettings()
-	var got fsm.Settings
-	for _, x := range admin.ClusterSettings() {
-		if err := admin.SetSetting(&got, x.Key+"="+x.Get(want)); err != nil {
-			t.Error(err)
-		}
-	}
-	// Shown, and so read back, where nobody has set another.
-	want.SickAfter, want.SickCooldown = want.Patience(), want.Cooldown()
-	want.Backups = fsm.Backups{At: want.Backups.Daily(), Full: want.Backups.FullEvery(), Keep: want.Backups.Kept(), Points: want.Backups.PointEvery()}
-	if diff := cmp.Diff(want, got); diff != "" {
-		t.Error("a setting is missing:", diff)
-	}
-}
-
-func TestSettingsRefuse(t *testing.T) {
-	for _, bad := range []string{
-		"ttl", "ttl=3s", "ttl=5", "ttl=", "tll=5s", "maximum_lag=-1", "maximum_lag=1.5MB", "maximum_lag=99999999999TB", "leader_avoid=perhaps", "databases=,", "databases=a,a",
-		"databases=postgres", "databases=a;b", "default_mode=sync", "degrade_after=1ms",
-		"backup=barman", "backup=backup.sh", "backup=", "backup_name=shop", "backup_name=%g-%g", "backup_name=%x-%g", "backup_name=a/%g", "backup_at=25:00", "backup_at=1", "backup_at=",
-		"backup_full_every=1m", "backup_keep=0", "backup_keep=many", "restore_test_every=1s", "restore_test_every=weekly", "restore_point_every=0s", "restore_point_every=1500ms",
-	} {
-		s := fsm.DefaultSettings()
-		if err := admin.SetSetting(&s, bad); err == nil {
-			t.Errorf("%s accepted", bad)
-		}
-		if diff := cmp.Diff(fsm.DefaultSettings(), s); diff != "" {
-			t.Errorf("%s changed something: %s", bad, diff)
-		}
-	}
-}
-
-func TestBackupSettings(t *testing.T) {
-	var s fsm.Settings
-	for _, set := range []string{"backup=/opt/takeoff", "backup_name=shop-%g", "backup_at=23:30", "backup_full_every=72h", "backup_keep=5", "restore_test_every=168h"} {
-		if err := admin.SetSetting(&s, set); err != nil {
-			t.Error(err)
-		}
-	}
-	want := fsm.Backups{Tool: "/opt/takeoff", Name: "shop-%g", At: "23:30", Full: 72 * time.Hour, Keep: 5, Test: 7 * 24 * time.Hour}
-	if diff := cmp.Diff(want, s.Backups); diff != "" {
-		t.Error(diff)
-	}
-	for _, off := range []string{"backup=off", "backup_name=", "backup_at=off", "restore_test_every=off"} {
-		if err := admin.SetSetting(&s, off); err != nil {
-			t.Error(err)
-		}
-	}
-	if s.Backups.Tool != "" || s.Backups.Name != "" || s.Backups.Daily() != fsm.Never || s.Backups.Test != 0 ||
-		!s.Backups.SkipFirstTest {
-		t.Errorf("off: %+v", s.Backups)
-	}
-}
-
-func TestBytes(t *testing.T) {
-	turn.Property(t, func(t *rapid.T) {
-		n := rapid.Int64Range(0, 1<<50).Draw(t, "n")
-		if got, err := admin.ParseBytes(admin.FormatBytes(n)); err != nil || got != n {
-			t.Fatalf("%d became %q became %d (%v)", n, admin.FormatBytes(n), got, err)
-		}
-	})
-}
 
 func TestDecodeCommand(t *testing.T) {
 	want := fsm.Command(fsm.GroupSet{Group: 1})
@@ -334,11 +268,11 @@ func testSubmit(t *testing.T, c *admin.Client, n *node) {
 		set fsm.GroupSet
 		ok  bool
 	}{
-		{fsm.GroupSet{Group: 1, Strict: new(true)}, true},
-		{fsm.GroupSet{Group: 1, SyncCount: new(2)}, true},
-		{fsm.GroupSet{Group: 1, Strict: new(true), SyncCount: new(2)}, false},
-		{fsm.GroupSet{Group: 1, Mode: fsm.Off, Strict: new(true), SyncCount: new(2)}, true},
-		{fsm.GroupSet{Group: 1, Paused: new(true)}, true},
+		{fsm.GroupSet{Group: 1, Values: fsm.SettingValues{"strict": "true"}}, true},
+		{fsm.GroupSet{Group: 1, Values: fsm.SettingValues{"synchronous_node_count": "2"}}, true},
+		{fsm.GroupSet{Group: 1, Values: fsm.SettingValues{"strict": "true", "synchronous_node_count": "2"}}, false},
+		{fsm.GroupSet{Group: 1, Values: fsm.SettingValues{"mode": "off", "strict": "true", "synchronous_node_count": "2"}}, true},
+		{fsm.GroupSet{Group: 1, Values: fsm.SettingValues{"automatic_failover": "false"}}, true},
 	} {
 		_, err := c.Submit(t.Context(), p.set)
 		if (err == nil) != p.ok || err != nil && !strings.Contains(err.Error(), "has 1 standbys that can confirm a commit, and each commit would wait for 2") {

@@ -61,7 +61,6 @@ func Carry(ctx context.Context, src Node, cmd fsm.Command) (res fsm.Result, err 
 		if c.Base == nil {
 			err = &transport.Error{Code: transport.CodeRefused, Message: "the settings name no base revision"}
 		}
-		cmd = keyed(src.Status(ctx).State, c)
 	case fsm.GroupSet:
 		err = confirmable(src.Status(ctx).State, c)
 	case fsm.RestoreMove:
@@ -119,11 +118,11 @@ func tryCommands(s *fsm.State, commands ...fsm.Command) (res fsm.Result, err err
 // confirmable refuses a policy under which no commit is ever acknowledged: the group has fewer members than have to confirm it. Those that
 // are merely away do not matter.
 func confirmable(s *fsm.State, c fsm.GroupSet) error {
-	if s == nil || c.Mode == "" && c.Strict == nil && c.SyncCount == nil {
+	if s == nil || c.Values["mode"]+c.Values["strict"]+c.Values["synchronous_node_count"] == "" {
 		return nil
 	}
 	g, known := s.Groups[c.Group]
-	if g = c.Replicating(g); !known || !g.Waits() {
+	if isValid := c.SetValues(&g) == nil; !known || !isValid || !g.Waits() {
 		return nil
 	}
 	standbys := 0

@@ -227,7 +227,7 @@ func newProtocol(rng *rand.Rand) *protocol {
 	}
 	m.apply(fsm.Claim{Node: "a"})
 	m.apply(fsm.Initialised{Node: "a", SystemID: "s", Timeline: 1})
-	m.apply(fsm.GroupSet{Mode: fsm.Off, Failsafe: new(true)})
+	m.apply(fsm.GroupSet{Values: fsm.SettingValues{"mode": "off", "failsafe": "true"}})
 	m.elect(0)
 	return m
 }
@@ -558,7 +558,7 @@ func (m *protocol) harm() {
 	case dice < 60 && m.lessor != nil && len(m.state().Nodes) < protoNodes:
 		m.apply(fsm.Join{Node: m.nodeOf(protoNodes - 1), Token: "t"})
 	case dice < 62 && m.lessor != nil:
-		m.apply(fsm.GroupSet{Failsafe: new(m.chance(0.7))})
+		m.apply(fsm.GroupSet{Values: fsm.SettingValues{"failsafe": fmt.Sprint(m.chance(0.7))}})
 	case dice < 66 && !n.bound.IsZero():
 		e := n.bound
 		n.bound = fsm.Epoch{} // PostgreSQL ends

@@ -79,7 +79,10 @@ func (a *Agent) examine(ctx context.Context) {
 }
 
 func (e *examiner) patience() time.Duration {
-	return e.a.cfg.Control.State().Cluster.Settings.Patience()
+	if d := e.a.cfg.Control.State().Cluster.Settings.UnhealthyAfter; d != 0 {
+		return d
+	}
+	return fsm.DefaultSettings().UnhealthyAfter // The state is empty until the Raft log has been read.
 }
 
 func (e *examiner) pace() time.Duration {

@@ -211,7 +211,7 @@ func (a *Agent) roster(s *fsm.State) Roster {
 	set := s.Cluster.Settings
 	r := Roster{
 		Self: a.cfg.Self, Group: s.Groups[n.Group], Members: s.Members(n.Group), Addresses: s.Addresses(), Databases: set.Databases, Citus: set.Citus,
-		Security: set.PostgresTLS.Or(), Set: s.ParametersOf(a.cfg.Self, a.revision.aim.Load()), ClosedByDefault: set.ClosedByDefault, Backups: set.Backups,
+		Security: set.PostgresTLS, Set: s.ParametersOf(a.cfg.Self, a.revision.aim.Load()), ClosedByDefault: set.ClosedByDefault, Backups: set.Backups,
 	}
 	r.Absent, r.Proxies = a.absent(s, r.Members), s.ProxiesTo(n.Group)
 	r.Incarnation, r.Index = s.Cluster.Incarnation, s.Index

@@ -6,7 +6,6 @@ import (
 	"strings"
 
 	"matriarch/fsm"
-	"matriarch/internal/admin"
 	"matriarch/internal/view"
 )
 
@@ -120,7 +119,7 @@ func replicationState(self *view.Self) string {
 func lagAllowed(st view.Status, limit string, most int64, at fsm.LSN) (bool, error) {
 	if limit != "" {
 		var err error
-		if most, err = admin.ParseBytes(limit); err != nil {
+		if most, err = fsm.ParseBytes(limit); err != nil {
 			return false, fmt.Errorf("lag: %w", err)
 		}
 	}

@@ -96,9 +96,9 @@ func configView(st view.Status) any {
 // others are the cluster's settings for which Patroni has no key.
 func others(set fsm.Settings) map[string]any {
 	out := map[string]any{}
-	for _, x := range admin.ClusterSettings() {
+	for _, x := range fsm.ClusterSettings(&set) {
 		if !slices.ContainsFunc(keys, func(k key) bool { return !k.group && k.ours == x.Key }) {
-			out[x.Key] = x.Get(set)
+			out[x.Key] = x.Get()
 		}
 	}
 	return out
@@ -268,7 +268,7 @@ func changes(s *fsm.State, n fsm.Node, doc map[string]any, by string) (todo []fs
 	if !reflect.DeepEqual(set, s.Cluster.Settings) {
 		todo = append(todo, s.Cluster.ReplaceSettings(set, by))
 	}
-	if policy != (fsm.GroupSet{Group: g.ID, By: by}) { // first, as it may be refused for want of standbys
+	if policy.Values != nil { // first, as it may be refused for want of standbys
 		todo = append([]fsm.Command{policy}, todo...)
 	}
 	return todo, nil
@@ -277,7 +277,7 @@ func changes(s *fsm.State, n fsm.Node, doc map[string]any, by string) (todo []fs
 // change sets one of Patroni's keys, unless it has that value.
 func (k key) change(set *fsm.Settings, policy *fsm.GroupSet, now fsm.Settings, g fsm.Group, v any) error {
 	if v == nil {
-		v = k.get(fsm.DefaultSettings(), fsm.Group{Mode: now.DefaultMode})
+		v = k.get(fsm.DefaultSettings(), now.NewGroup(g.ID))
 	}
 	text, err := scalar(k.name, v)
 	if err != nil {
@@ -290,9 +290,9 @@ func (k key) change(set *fsm.Settings, policy *fsm.GroupSet, now fsm.Settings, g
 		text = k.text(text)
 	}
 	if k.group {
-		err = admin.SetPolicy(policy, k.ours+"="+text)
+		err = policy.Assign(k.ours + "=" + text)
 	} else {
-		err = admin.SetSetting(set, k.ours+"="+text)
+		err = fsm.ClusterSettings(set).Set(k.ours, text)
 	}
 	if err != nil {
 		return bad("%s: %w", k.name, err)
@@ -318,7 +318,7 @@ func ours(set *fsm.Settings, v any) error {
 		if text == others(*set)[name] {
 			continue
 		}
-		if err := admin.SetSetting(set, name+"="+text); err != nil {
+		if err := fsm.ClusterSettings(set).Set(name, text); err != nil {
 			return bad("matriarch: %w", err)
 		}
 	}

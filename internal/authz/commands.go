@@ -1,6 +1,7 @@
 package authz
 
 import (
+	"maps"
 	"reflect"
 	"slices"
 
@@ -16,7 +17,9 @@ var commandRules = []rpc.Rule{
 	allowIf(rpc.OperatorLevel, "cancel an operation", func(_ rpc.Request, c fsm.OperationDrop) bool { return c.Cancel }),
 	allow[fsm.OperationDrop](rpc.DatabaseNode, "abort an operation in any phase"),
 	allowIf(rpc.OperatorLevel, "turn automatic failover off or on", func(_ rpc.Request, c fsm.GroupSet) bool {
-		return c == fsm.GroupSet{Group: c.Group, Paused: c.Paused, By: c.By}
+		c.Values = maps.Clone(c.Values)
+		delete(c.Values, fsm.AutomaticFailover)
+		return len(c.Values) == 0 && reflect.DeepEqual(c, fsm.GroupSet{Group: c.Group, Values: c.Values, By: c.By})
 	}),
 	allow[fsm.GroupSet](rpc.AdminLevel, "change other settings of a group"),
 	allowIf(rpc.OperatorLevel, "change allow-listed parameters", changesOnlyAllowedParameters),

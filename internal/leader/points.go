@@ -29,7 +29,7 @@ func (c *Leader) keepPoints(ctx context.Context, lead Lead) {
 		case <-tick.C:
 		}
 		s, now := lead.State(), time.Now()
-		every := s.Cluster.Settings.Backups.PointEvery()
+		every := s.Cluster.Settings.Backups.Points
 		if every == 0 || s.Cluster.Settings.Backups.Tool == "" {
 			c.noPoint.Store(nil)
 			continue

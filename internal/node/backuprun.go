@@ -173,7 +173,7 @@ func (j *backupJob) checkAndExpire(ctx context.Context) error {
 				fmt.Errorf("backup %s cannot be used: %s; run 'matriarch backup verify'", label, defect.Describe()))
 			continue
 		}
-		plan := decide.PlanExpiry(g, b.Repo, s.Cluster.Settings.Backups.Kept())
+		plan := decide.PlanExpiry(g, b.Repo, s.Cluster.Settings.Backups.Keep)
 		if len(plan.Labels) == 0 {
 			continue
 		}

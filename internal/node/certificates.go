@@ -70,5 +70,5 @@ func (n *node) removed() (uuids []string, known bool) {
 
 // linkSecurity is how links to other servers prove themselves now.
 func (n *node) linkSecurity() fsm.LinkSecurity {
-	return n.consensus.State().Cluster.Settings.PostgresTLS.Or()
+	return n.consensus.State().Cluster.Settings.PostgresTLS
 }

@@ -107,14 +107,14 @@ func (a *plan) cancel(context.Context) error {
 func (a *plan) pause(context.Context) error {
 	a.about("Pause automatic failover in group %d?", "Pause failover", "matriarch config set --group %d automatic_failover=false")
 	a.effect("Clients notice nothing now. If the primary fails, the group takes no writes until it is back or a person acts.")
-	a.Reason, a.cmd = true, fsm.GroupSet{Group: a.g.ID, Paused: new(true), By: a.by}
+	a.Reason, a.cmd = true, fsm.GroupSet{Group: a.g.ID, Values: fsm.SettingValues{fsm.AutomaticFailover: "false"}, By: a.by}
 	return either(a.g.Paused, errors.New("automatic failover is off already"), nil)
 }
 
 func (a *plan) resume(context.Context) error {
 	a.about("Resume automatic failover in group %d?", "Resume failover", "matriarch config set --group %d automatic_failover=true")
 	a.effect("%s", either(a.g.Held(), "If the primary fails, a standby takes over.", "The group has no primary: an election begins at once."))
-	a.Reason, a.cmd = true, fsm.GroupSet{Group: a.g.ID, Paused: new(false), By: a.by}
+	a.Reason, a.cmd = true, fsm.GroupSet{Group: a.g.ID, Values: fsm.SettingValues{fsm.AutomaticFailover: "true"}, By: a.by}
 	return either(a.g.Paused, nil, errors.New("automatic failover is on already"))
 }
 

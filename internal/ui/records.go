@@ -114,7 +114,7 @@ func (p *screen) backups() {
 	}
 	all := section{Title: "Schedule", Hint: "To make a backup: 'matriarch backup create --group G'. To restore: 'matriarch restore --help'."}
 	all.fact("Tool", "%s", set.Tool)
-	all.fact("Backups", "%s; a full one every %s; %d full ones are kept", either(set.Daily() == fsm.Never, "on request only", "daily at "+set.Daily()+" UTC"), view.Span(set.FullEvery()), set.Kept())
+	all.fact("Backups", "%s; a full one every %s; %d full ones are kept", either(set.At == fsm.Never, "on request only", "daily at "+set.At+" UTC"), view.Span(set.Full), set.Keep)
 	if point, ok := state.PointBefore(p.st.At); ok {
 		all.fact("Last restore point", "%s", p.ago(point.At))
 	}
@@ -188,17 +188,17 @@ func (p *screen) settings() {
 	}
 	head := []string{"Setting", "Value", "Default", "Changed by", "Meaning"}
 	all := section{Title: "Cluster", Table: table{Head: head}, Hint: "To change one: 'matriarch config set KEY=VALUE'."}
-	for _, x := range admin.ClusterSettings() {
-		all.Table.add(x.Key, x.Get(state.Cluster.Settings), x.Get(fsm.DefaultSettings()), author(x.Key), x.Help)
+	for _, x := range fsm.ClusterSettings(&state.Cluster.Settings) {
+		all.Table.add(x.Key, x.Get(), x.Default, author(x.Key), x.Help)
 	}
 	slices.SortStableFunc(all.Table.Rows, func(a, b []string) int { return either(a[1] == a[2], 1, 0) - either(b[1] == b[2], 1, 0) })
 	out := []section{parameters(state), all}
-	usual := admin.Policy(fsm.Group{Mode: state.Cluster.Settings.DefaultMode})
+	usual := fsm.GroupSettings(new(state.Cluster.Settings.NewGroup(0))).Values()
 	for _, id := range state.GroupIDs() {
-		own := admin.Policy(state.Groups[id])
-		s := section{Title: fmt.Sprintf("Group %d", id), Table: table{Head: head[:4]}, Folded: slices.Equal(own, usual), Hint: fmt.Sprintf("To change one: 'matriarch config set --group %d KEY=VALUE'.", id)}
-		for i, x := range own {
-			s.Table.add(x[0], x[1], usual[i][1], author(fsm.GroupKey(id, x[0])))
+		own := fsm.GroupSettings(new(state.Groups[id]))
+		s := section{Title: fmt.Sprintf("Group %d", id), Table: table{Head: head[:4]}, Folded: maps.Equal(own.Values(), usual), Hint: fmt.Sprintf("To change one: 'matriarch config set --group %d KEY=VALUE'.", id)}
+		for _, x := range own {
+			s.Table.add(x.Key, x.Get(), usual[x.Key], author(fsm.GroupKey(id, x.Key)))
 		}
 		out = append(out, s)
 	}

@@ -22,7 +22,7 @@ func (f *finder) settings(g fsm.Group) {
 	if !ok {
 		return
 	}
-	if have := syncable(s, g); g.Mode != fsm.Off && g.SyncCount > have {
+	if have := syncable(s, g); g.Mode != fsm.Off && g.SyncCount > max(have, 1) {
 		f.add("too-few-standbys", g.ID, "", "group %d: synchronous_node_count is %d, but %s can confirm commits", g.ID, g.SyncCount, counted(have, "standby", "standbys"))
 	}
 	for _, n := range s.Members(g.ID) {

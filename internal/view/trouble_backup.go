@@ -91,7 +91,7 @@ func repositoryWithoutBackup(g fsm.Group) (fsm.Repository, bool) {
 // group had a backup, since a point is of no use before.
 func (f *finder) restorePoints() {
 	s := f.st.State
-	every := s.Cluster.Settings.Backups.PointEvery()
+	every := s.Cluster.Settings.Backups.Points
 	if f.st.NoPoint == "" || every == 0 || !s.Together() {
 		return
 	}

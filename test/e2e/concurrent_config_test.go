@@ -6,7 +6,7 @@ import (
 	"sync"
 	"testing"
 
-	"matriarch/internal/admin"
+	"matriarch/fsm"
 	"matriarch/test/harness/cluster"
 )
 
@@ -38,8 +38,8 @@ func TestConcurrentConfigChanges(t *testing.T) {
 	all.Wait()
 	state := c.State()
 	var got []string
-	for _, s := range admin.ClusterSettings() {
-		got = append(got, s.Key+"="+s.Get(state.Cluster.Settings))
+	for _, s := range fsm.ClusterSettings(&state.Cluster.Settings) {
+		got = append(got, s.Key+"="+s.Get())
 	}
 	for _, want := range settings {
 		if !slices.Contains(got, want) {

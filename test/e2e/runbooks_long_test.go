@@ -142,11 +142,11 @@ func TestRunbooksOfHosts(t *testing.T) {
 		c.WaitHealthy()
 	})
 	followRunbook(c, "unhealthy-host", func(t *testing.T, o *operator) {
-		mustRun(t, at, "config", "set", "--group", "0", "failover_on_sick=false", "early_failover=false")
+		mustRun(t, at, "config", "set", "--group", "0", "failover_on_unhealthy=false", "early_failover=false")
 		p := c.WaitPrimary(0)
 		p.Freeze(cluster.Postmaster)
 		o.sees("primary-unhealthy")
-		listSays(c, at, "failover_on_sick")
+		listSays(c, at, "failover_on_unhealthy")
 		o.with("NODE", p.Name).next(at, "SIGCONT")
 		o.next(at)
 		c.WaitPrimary(0, p)

@@ -142,10 +142,10 @@ func TestSickPostmaster(t *testing.T) {
 	})
 
 	c.Run("switched off", func(t *testing.T) {
-		sickSettings(t, c, "--group", "0", "failover_on_sick=false")
-		sickSettings(t, c, "sick_cooldown=10s", "sick_after=2s")
+		sickSettings(t, c, "--group", "0", "failover_on_unhealthy=false")
+		sickSettings(t, c, "unhealthy_cooldown=10s", "unhealthy_after=2s")
 		second.Freeze(cluster.Postmaster)
-		listSays(c, old, "it stays primary: failover_on_sick is off")
+		listSays(c, old, "it stays primary: failover_on_unhealthy is off")
 		second.Thaw(cluster.Postmaster)
 		waitSick(c, second, "")
 		if taken(c) != 1 {
@@ -234,7 +234,7 @@ func primaryOn(c *cluster.Cluster, n *cluster.Node) {
 	c.T.Helper()
 	c.WaitState("the group has cooled down", func(st status) error {
 		for _, x := range st.State.Nodes {
-			if at := x.Report.SickAt; time.Since(at) < st.State.Cluster.Settings.Cooldown() {
+			if at := x.Report.SickAt; time.Since(at) < st.State.Cluster.Settings.UnhealthyCooldown {
 				return fmt.Errorf("%s was sick %s ago", x.Name, time.Since(at))
 			}
 		}
@@ -261,7 +261,7 @@ func TestSickDisk(t *testing.T) {
 	c, nodes := three(t)
 	d := ownWAL(t, c, nodes[1])
 	sick, other := nodes[1], nodes[0]
-	sickSettings(t, c, "sick_after=3s", "sick_cooldown=1s")
+	sickSettings(t, c, "unhealthy_after=3s", "unhealthy_cooldown=1s")
 	w := c.Write(0)
 
 	// chapter makes the node primary, breaks its disk, and expects a handover.

@@ -37,7 +37,7 @@ func TestFailsafe(t *testing.T) {
 func (s *scene) trust() string {
 	ctx, cancel := context.WithTimeout(s.ctx, 30*time.Second)
 	defer cancel()
-	res, err := s.old.agent.node.Submit(ctx, fsm.GroupSet{Group: 0, Failsafe: new(true)})
+	res, err := s.old.agent.node.Submit(ctx, fsm.GroupSet{Group: 0, Values: fsm.SettingValues{"failsafe": "true"}})
 	if err != nil || !res.OK {
 		return fmt.Sprintf("failsafe: %s %v", res.Reason, err)
 	}

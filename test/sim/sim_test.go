@@ -168,7 +168,7 @@ func (w *World) form(ctx context.Context, groups []int) error {
 	settings := fsm.DefaultSettings()
 	settings.Citus, settings.TTL = false, cmp.Or(w.ttl, ttl)
 	if w.sickly {
-		settings.SickCooldown = 15 * time.Second
+		settings.UnhealthyCooldown = 15 * time.Second
 	}
 	if w.zoned {
 		settings.SyncZone = decide.ZoneOther
@@ -193,13 +193,13 @@ func (w *World) form(ctx context.Context, groups []int) error {
 	}
 	for g := range groups {
 		w.mu.Lock()
-		c := fsm.GroupSet{Group: fsm.GroupID(g), Mode: fsm.Quorum, Early: &w.early, Strict: new(false), SyncCount: new(max(w.confirm, 1)), SyncLag: new(int64(0))}
+		c := w.usualSettings(fsm.GroupID(g), max(w.confirm, 1))
 		if !w.plain {
 			c = w.vary(c.Group)
 		}
 		w.mu.Unlock()
 		if w.seed%4 == 1 { // seeds of early failover and of the lease alone are among the others
-			c.Failsafe = new(true)
+			c.Values["failsafe"] = "true"
 		}
 		if err := w.set(ctx, first, c); err != nil {
 			return err

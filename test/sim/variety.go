@@ -10,30 +10,37 @@ import (
 	"matriarch/fsm"
 )
 
+// usualSettings returns the settings of a quorum group in which syncCount standbys confirm a commit.
+func (w *World) usualSettings(id fsm.GroupID, syncCount int) fsm.GroupSet {
+	return fsm.GroupSet{Group: id, Values: fsm.SettingValues{
+		"mode": "quorum", "early_failover": fmt.Sprint(w.early), "strict": "false",
+		"synchronous_node_count": fmt.Sprint(syncCount), "maximum_lag_on_syncnode": "0",
+	}}
+}
+
 // vary draws how a group replicates. Half of the groups are as a cluster makes them: quorum, one standby confirms. The mutex is held.
 func (w *World) vary(id fsm.GroupID) fsm.GroupSet {
-	early := w.early
-	c := fsm.GroupSet{Group: id, Mode: fsm.Quorum, Early: &early, Strict: new(false), SyncCount: new(1), SyncLag: new(int64(0))}
+	c := w.usualSettings(id, 1)
 	if w.rng.IntN(2) == 0 {
 		return c
 	}
 	switch w.rng.IntN(8) {
 	case 0:
-		c.Mode = fsm.Off
+		c.Values["mode"] = "off"
 	case 1, 2, 3:
-		c.Mode = fsm.On
+		c.Values["mode"] = "on"
 	}
-	c.Stay = new(w.rng.IntN(3) == 0)
+	c.Values["on_crash"] = []string{"stay", "failover", "failover"}[w.rng.IntN(3)]
 	able := 0 // standbys that may confirm, whoever is primary
 	for _, m := range w.machines {
 		if m.group == id && !m.tags.NoSync {
 			able++
 		}
 	}
-	*c.SyncCount = 1 + w.rng.IntN(max(able-1, 1))
-	*c.Strict = w.rng.IntN(3) == 0 && able > 1 // where nobody can confirm it would wait for ever
+	c.Values["synchronous_node_count"] = fmt.Sprint(1 + w.rng.IntN(max(able-1, 1)))
+	c.Values["strict"] = fmt.Sprint(w.rng.IntN(3) == 0 && able > 1) // where nobody can confirm it would wait for ever
 	if w.rng.IntN(3) == 0 {
-		*c.SyncLag = int64(lsnStep * (10 + w.rng.IntN(60)))
+		c.Values["maximum_lag_on_syncnode"] = fmt.Sprint(lsnStep * (10 + w.rng.IntN(60)))
 	}
 	return c
 }
@@ -71,7 +78,7 @@ func (w *World) set(ctx context.Context, via *machine, c fsm.GroupSet) error {
 	if err != nil {
 		return fmt.Errorf("set group %d: %w", c.Group, err)
 	}
-	w.note("group %d: mode %s, strict %t, %d confirm, lag %d", c.Group, c.Mode, *c.Strict, *c.SyncCount, *c.SyncLag)
+	w.note("group %d: %v", c.Group, c.Values)
 	return nil
 }
 

@@ -25,10 +25,10 @@ var States = map[string]func(*Cluster){
 	},
 	"no-primary": losePrimary,
 	"paused": func(c *Cluster) {
-		c.Apply(fsm.GroupSet{Group: 1, Paused: new(true), By: "anna"})
+		c.Apply(fsm.GroupSet{Group: 1, Values: fsm.SettingValues{fsm.AutomaticFailover: "false"}, By: "anna"})
 	},
 	"paused-no-primary": func(c *Cluster) {
-		c.Apply(fsm.GroupSet{Group: 1, Paused: new(true), By: Hostile})
+		c.Apply(fsm.GroupSet{Group: 1, Values: fsm.SettingValues{fsm.AutomaticFailover: "false"}, By: Hostile})
 		losePrimary(c)
 	},
 	"no-leader": func(c *Cluster) { c.Unheard = 2 * time.Second },
@@ -94,7 +94,7 @@ func (c *Cluster) build() {
 	}
 	set.DegradeAfter = 3 * time.Second
 	c.Apply(
-		fsm.SettingsPut{Settings: set, By: "anna", Keys: []string{"degrade_after"}},
+		fsm.SettingsPut{Settings: set, By: "anna"},
 		fsm.ParametersPut{Scope: fsm.EveryServer, By: Hostile, Parameters: fsm.Parameters{
 			Values: map[string]string{"work_mem": "64MB", "ssl_passphrase_command": "echo " + Secret}, HBA: []string{"hostssl all all all ldap ldapbindpasswd=" + Secret},
 		}},

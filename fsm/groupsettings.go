@@ -1,7 +1,9 @@
 package fsm
 
 import (
+	"cmp"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 )
@@ -11,41 +13,68 @@ func init() {
 	register(sanitizeText, EligibleSet{})
 }
 
+// GroupSet changes some of a group's settings, or retires the group.
+type GroupSet struct {
+	Group  GroupID       `json:"group"`
+	Values SettingValues `json:"values,omitempty"` // The keys are those of GroupSettings.
+	// Retired takes a worker group out of the Citus metadata, or returns it. The proposer must have checked that the
+	// group has no shards.
+	Retired *bool  `json:"retired,omitempty"`
+	By      string `json:"by,omitempty"`
+}
+
+// Kind implements Command.
+func (GroupSet) Kind() string { return "group_set" }
+
+func (c GroupSet) since() int { return GroupSettings(&Group{}).needs(c.Values) }
+
+// Assign validates an assignment of the form KEY=VALUE and adds it to the command. It also accepts the key "paused",
+// which is Patroni's word for the opposite of automatic_failover.
+func (c *GroupSet) Assign(assignment string) error {
+	if value, ok := strings.CutPrefix(assignment, "paused="); ok {
+		assignment = AutomaticFailover + "=" + cmp.Or(map[string]string{"true": "false", "false": "true"}[value], value)
+	}
+	if err := GroupSettings(&Group{}).Assign(assignment); err != nil {
+		return err
+	}
+	key, value, _ := strings.Cut(assignment, "=")
+	c.Values = cloneWith(c.Values, strings.TrimSpace(key), strings.TrimSpace(value))
+	return nil
+}
+
+// SetValues stores the command's values in g. After an error it may have stored some of them.
+func (c GroupSet) SetValues(g *Group) error {
+	for _, key := range slices.Sorted(maps.Keys(c.Values)) {
+		if err := GroupSettings(g).Set(key, c.Values[key]); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
 func (c GroupSet) apply(e transition) Result {
 	g, ok := e.Groups[c.Group]
 	if !ok {
 		return refuse("group %d is not known", c.Group)
 	}
-	if c.Mode != "" && !c.Mode.Known() {
-		return refuse("mode %q: use quorum, on or off", c.Mode)
-	}
-	if c.SyncCount != nil && (*c.SyncCount < 1 || *c.SyncCount > MaxSyncCount) {
-		return refuse("synchronous_node_count %d: 1 to %d", *c.SyncCount, MaxSyncCount)
-	}
-	if c.SyncLag != nil && *c.SyncLag < 0 {
-		return refuse("maximum_lag_on_syncnode %d: bytes, or 0 for no limit", *c.SyncLag)
+	before := g
+	if err := c.SetValues(&g); err != nil {
+		return refuse("%v", err)
 	}
 	if c.Retired != nil && *c.Retired && c.Group == 0 {
 		return refuse("group 0 is the coordinator: it cannot be retired")
 	}
-	e.replication(&g, c)
-	e.sign(c.By, c.keys()...)
-	if c.Paused != nil && g.Paused != *c.Paused {
-		g.Paused = *c.Paused
+	for key := range c.Values {
+		e.recordAuthor(GroupKey(c.Group, key), c.By)
+	}
+	if g.Replication() != before.Replication() { // The primary then adapts its synchronous set.
+		e.record(g, Event{Kind: EventReplication, Before: before.Replication(), After: g.Replication(), By: c.By})
+	}
+	if g.Paused != before.Paused {
 		e.recordSwitch(g, g.Paused, EventFailoverOff, EventFailoverOn, c.By)
 	}
-	if c.Early != nil {
-		g.NoEarly = !*c.Early
-	}
-	if c.Failsafe != nil && g.Failsafe != *c.Failsafe {
-		g.Failsafe = *c.Failsafe
+	if g.Failsafe != before.Failsafe {
 		e.recordSwitch(g, g.Failsafe, EventFailsafeOn, EventFailsafeOff, c.By)
-	}
-	if c.Sick != nil {
-		g.NoSick = !*c.Sick
-	}
-	if c.Stay != nil {
-		g.Stay = *c.Stay
 	}
 	if c.Retired != nil && g.Retired != *c.Retired {
 		g.Retired = *c.Retired
@@ -53,35 +82,6 @@ func (c GroupSet) apply(e transition) Result {
 	}
 	e.Groups[c.Group] = g
 	return done
-}
-
-// MaxSyncCount bounds synchronous_node_count.
-const MaxSyncCount = 64
-
-// replication changes how a group replicates. The holder's synchronous set follows, one joint change after the other.
-func (e transition) replication(g *Group, c GroupSet) {
-	before := g.Replication()
-	*g = c.Replicating(*g)
-	if after := g.Replication(); after != before {
-		e.record(*g, Event{Kind: EventReplication, Before: before, After: after, By: c.By})
-	}
-}
-
-// Replicating is the group as it replicates after the command.
-func (c GroupSet) Replicating(g Group) Group {
-	if c.Mode != "" {
-		g.Mode = c.Mode
-	}
-	if c.Strict != nil {
-		g.Strict = *c.Strict
-	}
-	if c.SyncCount != nil {
-		g.SyncCount = *c.SyncCount
-	}
-	if c.SyncLag != nil {
-		g.SyncLag = *c.SyncLag
-	}
-	return g
 }
 
 // Replication holds the settings that say how a group replicates.

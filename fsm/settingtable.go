@@ -1,0 +1,298 @@
+package fsm
+
+import (
+	"fmt"
+	"path"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+)
+
+// Setting is one row of a SettingTable.
+type Setting struct {
+	Key     string
+	Default string // Default is written as Get returns it.
+	settingValue
+	Help string
+}
+
+// SettingTable lists settings in the order in which they are shown. Each row reads and writes a field of the struct
+// that was passed to ClusterSettings or GroupSettings.
+type SettingTable []Setting
+
+// SettingValues maps the keys of settings to their values, as an operator writes them.
+type SettingValues map[string]string
+
+// Values returns the current value of every setting.
+func (t SettingTable) Values() SettingValues {
+	values := SettingValues{}
+	for _, s := range t {
+		values[s.Key] = s.Get()
+	}
+	return values
+}
+
+// Set parses and validates a value, and stores it in the setting's field. After an error the field is unchanged.
+func (t SettingTable) Set(key, value string) error {
+	var keys []string
+	for _, s := range t {
+		if keys = append(keys, s.Key); s.Key != key {
+			continue
+		}
+		if err := s.set(value); err != nil {
+			return fmt.Errorf("%s: %w", key, err)
+		}
+		return nil
+	}
+	return fmt.Errorf("unknown setting %q: there are %s", key, strings.Join(keys, ", "))
+}
+
+// Assign calls Set for an assignment of the form KEY=VALUE.
+func (t SettingTable) Assign(assignment string) error {
+	key, value, ok := strings.Cut(assignment, "=")
+	if !ok {
+		return fmt.Errorf("%q: write KEY=VALUE, for instance %s=%s", assignment, t[0].Key, t[0].Default)
+	}
+	return t.Set(strings.TrimSpace(key), strings.TrimSpace(value))
+}
+
+func (t SettingTable) setDefaults() {
+	for _, s := range t {
+		_ = s.set(s.Default) // TestDefaultsAreValid rules out an error.
+	}
+}
+
+// needs returns the protocol version that knows all the keys in values.
+func (t SettingTable) needs(values SettingValues) (version int) {
+	for _, s := range t {
+		if _, isSet := values[s.Key]; isSet {
+			version = max(version, s.since)
+		}
+	}
+	return version
+}
+
+// settingValue converts between a field and its text.
+type settingValue struct {
+	Get   func() string
+	set   func(string) error
+	since int
+}
+
+// addedIn marks a group setting that a release after the first has added. The field of a cluster setting needs only the
+// tag that gate.go describes.
+func (v settingValue) addedIn(protocol int) settingValue {
+	v.since = protocol
+	return v
+}
+
+// newValue binds a field to its parser. The field is formatted with fmt.Sprint.
+func newValue[T any](field *T, parse func(string) (T, error)) settingValue {
+	return settingValue{
+		Get: func() string { return fmt.Sprint(*field) },
+		set: func(text string) error {
+			v, err := parse(text)
+			if err == nil {
+				*field = v
+			}
+			return err
+		},
+	}
+}
+
+// mustBe returns an error that describes the valid values, unless isValid is true.
+func mustBe(isValid bool, text, description string) error {
+	if isValid {
+		return nil
+	}
+	return fmt.Errorf("%q must be %s", text, description)
+}
+
+func textValue[T ~string](field *T, isValid func(T) bool, description string) settingValue {
+	return newValue(field, func(text string) (T, error) { return T(text), mustBe(isValid(T(text)), text, description) })
+}
+
+func choiceValue[T ~string](field *T, choices ...T) settingValue {
+	list := choices[0]
+	for _, c := range choices[1 : len(choices)-1] {
+		list += ", " + c
+	}
+	list += " or " + choices[len(choices)-1]
+	return textValue(field, func(v T) bool { return slices.Contains(choices, v) }, string(list))
+}
+
+func boolValue(field *bool) settingValue {
+	return newValue(field, func(text string) (bool, error) {
+		b, err := strconv.ParseBool(text)
+		return b, mustBe(err == nil, text, "true or false")
+	})
+}
+
+// switchValue is for a boolean field whose two states are written with other words.
+func switchValue(field *bool, whenTrue, whenFalse string) settingValue {
+	v := newValue(field, func(text string) (bool, error) {
+		return text == whenTrue, mustBe(text == whenTrue || text == whenFalse, text, whenFalse+" or "+whenTrue)
+	})
+	v.Get = func() string { return map[bool]string{true: whenTrue, false: whenFalse}[*field] }
+	return v
+}
+
+func intValue(field *int, lowest, highest int) settingValue {
+	return newValue(field, func(text string) (int, error) {
+		n, err := strconv.Atoi(text)
+		isValid := err == nil && lowest <= n && n <= highest
+		return n, mustBe(isValid, text, fmt.Sprintf("a number from %d to %d", lowest, highest))
+	})
+}
+
+func durationValue(field *time.Duration, shortest, longest time.Duration) settingValue {
+	return newValue(field, func(text string) (time.Duration, error) {
+		d, err := time.ParseDuration(text)
+		switch {
+		case err != nil:
+			err = fmt.Errorf("%q is not a duration: write 5s, 500ms or 1m", text)
+		case d < shortest || d > longest:
+			err = fmt.Errorf("%s must be %s to %s", d, shortest, longest)
+		}
+		return d, err
+	})
+}
+
+func wholeSecondsValue(field *time.Duration, longest time.Duration) settingValue {
+	return newValue(field, func(text string) (time.Duration, error) {
+		d, _ := time.ParseDuration(text)
+		isValid := time.Second <= d && d <= longest && d%time.Second == 0
+		return d, mustBe(isValid, text, "whole seconds from 1s to "+longest.String())
+	})
+}
+
+func sizeValue(field *int64) settingValue {
+	v := newValue(field, ParseBytes)
+	v.Get = func() string { return FormatBytes(*field) }
+	return v
+}
+
+// rateValue accepts the range of pg_basebackup --max-rate.
+func rateValue(field *int64) settingValue {
+	v := newValue(field, func(text string) (int64, error) {
+		n, _ := ParseBytes(text)
+		return n, mustBe(32<<10 <= n && n <= 1<<30, text, "32kB to 1GB")
+	})
+	v.Get = sizeValue(field).Get
+	return v
+}
+
+const off = "off"
+
+// orOff extends a value by the word "off", which stands for the field's zero value.
+func orOff[T comparable](field *T, v settingValue) settingValue {
+	var zero T
+	return settingValue{
+		Get: func() string {
+			if *field == zero {
+				return off
+			}
+			return v.Get()
+		},
+		set: func(text string) error {
+			if text == off {
+				*field = zero
+			} else if err := v.set(text); err != nil {
+				return fmt.Errorf("%w, or off", err)
+			}
+			return nil
+		},
+	}
+}
+
+// restoreTestValue is "once", "off" or an interval. An interval includes the test after the first backup.
+func restoreTestValue(b *Backups) settingValue {
+	const once = "once"
+	return settingValue{
+		Get: func() string {
+			if b.Test != 0 {
+				return b.Test.String()
+			}
+			return switchValue(&b.SkipFirstTest, off, once).Get()
+		},
+		set: func(text string) error {
+			d, _ := time.ParseDuration(text)
+			if text != off && text != once && (d < time.Hour || d > 366*day) {
+				return mustBe(false, text, "once, off, or a duration from 1h to 8784h")
+			}
+			b.Test, b.SkipFirstTest = d, text == off
+			return nil
+		},
+	}
+}
+
+var (
+	repositoryName = regexp.MustCompile(`^([A-Za-z0-9_.-]*%g[A-Za-z0-9_.-]*)?$`)
+	databaseName   = regexp.MustCompile(`^[a-z_][a-z0-9_]{0,62}$`)
+)
+
+func isBackupTool(text string) bool { return text == PgBackRest || path.IsAbs(text) }
+
+func isBackupTime(text string) bool {
+	_, err := time.Parse("15:04", text)
+	return err == nil || text == Never
+}
+
+func databasesValue(field *[]string) settingValue {
+	v := newValue(field, parseDatabases)
+	v.Get = func() string { return strings.Join(*field, ",") }
+	return v
+}
+
+func parseDatabases(v string) ([]string, error) {
+	if v == "" {
+		return nil, nil
+	}
+	var out []string
+	for name := range strings.SplitSeq(v, ",") {
+		name = strings.TrimSpace(name)
+		switch {
+		case !databaseName.MatchString(name):
+			return nil, fmt.Errorf("%q must be 1 to 63 of a-z, 0-9 and underscore, not beginning with a digit", name)
+		case name == "postgres" || name == "template0" || name == "template1":
+			return nil, fmt.Errorf("%s is PostgreSQL's own: choose another", name)
+		case slices.Contains(out, name):
+			return nil, fmt.Errorf("%s is listed twice", name)
+		}
+		out = append(out, name)
+	}
+	return out, nil
+}
+
+var byteUnits = []struct {
+	name string
+	size int64
+}{{"TB", 1 << 40}, {"GB", 1 << 30}, {"MB", 1 << 20}, {"kB", 1 << 10}, {"B", 1}, {"", 1}}
+
+// ParseBytes reads a size with PostgreSQL's units: 16MB, 100kB, or plain bytes.
+func ParseBytes(v string) (int64, error) {
+	for _, u := range byteUnits {
+		digits, ok := strings.CutSuffix(v, u.name)
+		if !ok {
+			continue
+		}
+		n, err := strconv.ParseInt(strings.TrimSpace(digits), 10, 64)
+		if err != nil || n < 0 || n > (1<<62)/u.size {
+			break
+		}
+		return n * u.size, nil
+	}
+	return 0, fmt.Errorf("%q is not a size: write bytes, or 100kB, 16MB, 1GB", v)
+}
+
+// FormatBytes writes a size so that ParseBytes reads the same.
+func FormatBytes(n int64) string {
+	for _, u := range byteUnits {
+		if u.size > 1 && n >= u.size && n%u.size == 0 {
+			return strconv.FormatInt(n/u.size, 10) + u.name
+		}
+	}
+	return strconv.FormatInt(n, 10)
+}
