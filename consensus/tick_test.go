@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"log/slog"
+	"reflect"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -354,24 +355,24 @@ func TestReports(t *testing.T) {
 			return got
 		}
 		first := fsm.Report{State: "running", Receive: 10}
-		if got := send(first); got != first {
+		if got := send(first); !reflect.DeepEqual(got, first) {
 			t.Errorf("first report: %+v", got)
 		}
-		if got := send(fsm.Report{State: "running", Receive: 20}); got != first {
+		if got := send(fsm.Report{State: "running", Receive: 20}); !reflect.DeepEqual(got, first) {
 			t.Errorf("positions too soon: %+v", got)
 		}
 		changed := fsm.Report{State: "stopped", Receive: 21}
-		if got := send(changed); got != changed {
+		if got := send(changed); !reflect.DeepEqual(got, changed) {
 			t.Errorf("change of state: %+v", got)
 		}
 		time.Sleep(5100 * time.Millisecond)
 		moved := fsm.Report{State: "stopped", Receive: 30}
-		if got := send(moved); got != moved {
+		if got := send(moved); !reflect.DeepEqual(got, moved) {
 			t.Errorf("positions after 5 s: %+v", got)
 		}
 		l := Leadership{t: p.term.Load()}
 		live, ok := l.Live(p.id)
-		if !ok || live.Report != moved {
+		if !ok || !reflect.DeepEqual(live.Report, moved) {
 			t.Errorf("live report: %+v", live)
 		}
 		time.Sleep(time.Second)

@@ -260,7 +260,7 @@ func (c Tick) apply(e transition) Result {
 		if n, ok := e.Nodes[id]; ok {
 			r.At, r.SickAt = e.at, n.Report.SickAt
 			r.Flushed = e.Groups[n.Group].highestFlushed(n.Report.Flushed, r.Flushed)
-			if r.Sick != "" || n.Report.Sick != "" {
+			if r.IsUnhealthy() || n.Report.IsUnhealthy() {
 				r.SickAt = e.at
 			}
 			if !r.SameButLSN(n.Report) {
@@ -278,11 +278,11 @@ func (c Tick) apply(e transition) Result {
 
 // noteHealth tells the history when a node's PostgreSQL falls sick, and when it is well again.
 func (e transition) noteHealth(n Node, r Report) {
-	switch was := n.Report.Sick; {
-	case r.Sick == was:
-	case r.Sick != "":
-		e.record(e.Groups[n.Group], Event{Kind: EventUnhealthy, Node: n.ID, Detail: r.SickText})
+	switch was := n.Report.Fault(); {
+	case r.Fault().Code == was.Code:
+	case r.IsUnhealthy():
+		e.record(e.Groups[n.Group], Event{Kind: EventUnhealthy, Node: n.ID, Fault: r.Fault()})
 	default:
-		e.record(e.Groups[n.Group], Event{Kind: EventHealthy, Node: n.ID, Detail: n.Report.SickText})
+		e.record(e.Groups[n.Group], Event{Kind: EventHealthy, Node: n.ID, Fault: was})
 	}
 }

@@ -406,8 +406,8 @@ func TestSickness(t *testing.T) {
 	for _, c := range freed {
 		s, _ = play(t, s, c)
 	}
-	at := func(sick, text string) Tick {
-		return Tick{Reports: map[NodeID]Report{"b": {State: "streaming", Sick: sick, SickText: text}}}
+	at := func(conditions ...Condition) Tick {
+		return Tick{Reports: map[NodeID]Report{"b": {State: "streaming", Conditions: conditions}}}
 	}
 	kinds := func() (out []string) {
 		for _, h := range s.History[0] {
@@ -417,13 +417,13 @@ func TestSickness(t *testing.T) {
 		}
 		return out
 	}
-	for _, tick := range []Tick{at("", ""), at("disk_full", "full"), at("disk_full", "full"), at("", ""), at("", "")} {
+	for _, tick := range []Tick{at(), at(FaultDiskFull.With("/d")), at(FaultDiskFull.With("/d")), at(), at()} {
 		s, _ = play(t, s, tick)
 	}
 	if got := strings.Join(kinds(), " "); got != "unhealthy healthy" {
 		t.Errorf("history %q", got)
 	}
-	if r := s.Nodes["b"].Report; !r.SickAt.Equal(epochZero) || r.Sick != "" {
+	if r := s.Nodes["b"].Report; !r.SickAt.Equal(epochZero) || r.IsUnhealthy() {
 		t.Errorf("report %+v", r)
 	}
 	if !s.Groups[0].SickMoved.IsZero() {

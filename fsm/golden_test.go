@@ -23,7 +23,7 @@ func everyCommand() []Command {
 		Tags: Tags{NoFailover: true, NoSync: true, NoLoadBalance: true, CloneFrom: true, NeverVoter: true, FailoverPriority: 5, User: map[string]string{"k": "v"}},
 	}
 	report := Report{
-		State: "streaming", Role: "standby", Timeline: 2, Receive: 16, Replay: 15, Epoch: ep(1), PGVersion: 150004, Rule: "R340", Fence: "weak",
+		State: "streaming", Role: "standby", Timeline: 2, Receive: 16, Replay: 15, Epoch: ep(1), PGVersion: 150004, Rule: "R340", Conditions: Conditions{WeakFence.With()},
 		Pending: true, SetAside: 1,
 	}
 	return []Command{
@@ -69,7 +69,7 @@ func everyCommand() []Command {
 		SlotPut{Group: 0, Slot: Slot{Name: "cdc", Type: Logical, Database: "app", Plugin: "pgoutput"}, Anew: true},
 		SlotPut{Group: 0, Slot: Slot{Name: "archive", Type: Physical}},
 		SlotDrop{0, "archive"},
-		Tick{map[NodeID]Report{"a": {State: "running", Role: "primary", Epoch: ep(1), Sick: "wal_hangs", SickText: "why"}}},
+		Tick{map[NodeID]Report{"a": {State: "running", Role: "primary", Epoch: ep(1), Conditions: Conditions{FaultDiskFull.With("/data", 32)}}}},
 		GroupSet{Group: 0, Values: SettingValues{"failover_on_unhealthy": "false"}},
 		OperationPut{Group: 0, Operation: Operation{ID: "h", Kind: "switchover", To: "b", Sick: true, By: "matriarch", At: epochZero}},
 		Revoke{Group: 0, Epoch: ep(1), Reason: "why", Sick: true},
@@ -92,7 +92,7 @@ func everyCommand() []Command {
 		BackupOver{Group: 0, ID: "k", Failed: "why", Kept: []Backup{{
 			Label: "f", Full: true, Began: epochZero, Ended: epochZero, Start: 1, Stop: 2, Timeline: 2, Size: 3, Stored: 4, Failed: "torn",
 		}}},
-		Tick{map[NodeID]Report{"a": {State: "running", Role: "primary", Archived: Archived{Timeline: 2, LSN: 16, To: epochZero, Gap: 8}, Archiving: "why"}}},
+		Tick{map[NodeID]Report{"a": {State: "running", Role: "primary", Archived: Archived{Timeline: 2, LSN: 16, To: epochZero, Gap: 8}, Conditions: Conditions{ArchiveFailing.With("why")}}}},
 		PointMade{At: epochZero, Epochs: map[GroupID]Epoch{0: ep(3)}},
 		RestoreBegin{Group: 0, All: true, ID: "r", To: epochZero, By: "me"},
 		RestoreMove{Group: 0, ID: "r", Done: true, Failed: "why"},

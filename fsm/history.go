@@ -122,6 +122,7 @@ type Event struct {
 	Duration time.Duration `json:"duration,omitempty"` // Duration is a restore test's length or a holder's silence.
 	Repo     int           `json:"repo,omitempty"`     // Repo is a Repository.ID.
 	Role     Role          `json:"role,omitempty"`
+	Fault    Condition     `json:"fault,omitzero"`
 	Slot     *Slot         `json:"slot,omitempty"`
 	Gap      *Hole         `json:"gap,omitempty"`
 	Before   Replication   `json:"before,omitzero"`

@@ -1,6 +1,10 @@
 package fsm
 
-import "time"
+import (
+	"reflect"
+	"slices"
+	"time"
+)
 
 // NodeState says what a node's PostgreSQL is doing. While no server runs, a node reports the name of the action that
 // its agent is carrying out, so values without a constant occur. Those are only displayed.
@@ -36,73 +40,77 @@ const (
 	RoleStandby ServerRole = "standby"
 )
 
-// Report is what a node last said of its PostgreSQL. Elections use it only for hints, and to exclude a member whose WAL
-// no longer reaches Flushed.
+// Report is what a node last reported about its PostgreSQL. Elections use it only to rank safe candidates, and to exclude
+// a member whose WAL no longer reaches Flushed.
 type Report struct {
-	At        time.Time  `json:"at,omitzero"` // by the leader's clock, for people
+	At        time.Time  `json:"at,omitzero"` // by the leader's clock, for display
 	State     NodeState  `json:"state"`
 	Role      ServerRole `json:"role"`
 	Timeline  Timeline   `json:"timeline"`
 	Receive   LSN        `json:"receive"`
 	Replay    LSN        `json:"replay"`
-	Epoch     Epoch      `json:"epoch"` // the epoch it holds or follows
+	Epoch     Epoch      `json:"epoch"` // the epoch that the node holds or follows
 	PGVersion int        `json:"pg_version,omitempty"`
 	Rule      string     `json:"rule"`
-	Fence     string     `json:"fence,omitempty"` // "weak" while a server runs that the sentinel did not start
-	Pending   bool       `json:"pending_restart,omitempty"`
-	SetAside  int        `json:"set_aside,omitempty"` // data directories kept aside
-	Open      bool       `json:"open,omitempty"`      // pg_hba.conf in force lets clients in
-	Unfit     string     `json:"unfit,omitempty"`     // why it must not become primary just now
-	Watchdog  string     `json:"watchdog,omitempty"`  // mode and state, unless it is off
-	Copied    int64      `json:"copied,omitempty"`    // bytes of the clone or rewind under way
-	ToCopy    int64      `json:"to_copy,omitempty"`   // its size in bytes
-	Sick      string     `json:"sick,omitempty"`      // the short name of what ails PostgreSQL or its disks; empty: well
-	SickText  string     `json:"sick_text,omitempty"` // the same in words, with the remedy; without numbers that change
-	SickAt    time.Time  `json:"sick_at,omitzero"`    // when it was last sick, by the leader's clock; Apply keeps it
-	Delay     string     `json:"delay,omitempty"`     // of a standby: recovery_min_apply_delay; empty: none
-	Slots     string     `json:"slots,omitempty"`     // what is wrong with its replication slots, in words
-	Login     string     `json:"login,omitempty"`     // what is wrong with the ways into it, in words
+	Open      bool       `json:"open,omitempty"` // The pg_hba.conf in force admits clients.
+	Free      bool       `json:"free,omitempty"` // The agent leaves PostgreSQL alone, for maintenance.
 
-	Why          string `json:"why,omitempty"`           // what keeps it from streaming: why its PostgreSQL last ended, by its log, or what failed; of a primary what fails there again and again
-	Doubts       string `json:"doubts,omitempty"`        // what a person should look at in its PostgreSQL's settings, a line each
-	NoStart      string `json:"no_start,omitempty"`      // why its PostgreSQL would not start again, with the remedy
-	Fails        bool   `json:"fails,omitempty"`         // its PostgreSQL was started more than twice and has not answered: it does not start
-	Without      string `json:"without,omitempty"`       // settings that its PostgreSQL did not start with, so that it runs with the former ones, in words
-	LowersLimits bool   `json:"lowers_limits,omitempty"` // a restart of this primary lowers limits, which its standbys can only do after it
-	Waits        string `json:"waits,omitempty"`         // current and pending values before a restart
-	Parameters   uint64 `json:"parameters,omitempty"`    // the revision of the operators' parameters that its PostgreSQL has read
-	Free         bool   `json:"free,omitempty"`          // its PostgreSQL is left alone, for maintenance
-	Expiring     string `json:"expiring,omitempty"`      // the names of its certificates that expire within 14 days
-	AsideFull    bool   `json:"aside_full,omitempty"`    // it keeps as many data directories aside as it may
+	Conditions Conditions `json:"conditions,omitempty"`
+	SickAt     time.Time  `json:"sick_at,omitzero"` // when the node last had a fault, by the leader's clock; set by Apply
 
-	Replayed int64         `json:"replayed,omitempty"`  // bytes of WAL that a standby has replayed since it fell far behind
-	ToReplay int64         `json:"to_replay,omitempty"` // bytes from there to the end of WAL
+	Parameters   uint64 `json:"parameters,omitempty"` // the revision of the cluster's parameters that PostgreSQL has read
+	Pending      bool   `json:"pending_restart,omitempty"`
+	LowersLimits bool   `json:"lowers_limits,omitempty"` // A restart lowers limits, so this primary restarts first.
+	SetAside     int    `json:"set_aside,omitempty"`     // the number of data directories that are kept aside
+
+	Delay    string `json:"delay,omitempty"`    // recovery_min_apply_delay of a standby; empty: none
+	Via      NodeID `json:"via,omitempty"`      // the standby that this one streams from; empty: the primary
+	Cascades bool   `json:"cascades,omitempty"` // It streams from a standby, or will once it is not synchronous.
+
+	Copied   int64         `json:"copied,omitempty"`    // bytes of the clone or rewind under way
+	ToCopy   int64         `json:"to_copy,omitempty"`   // the size of that clone or rewind
+	Replayed int64         `json:"replayed,omitempty"`  // bytes of WAL replayed since the standby fell far behind
+	ToReplay int64         `json:"to_replay,omitempty"` // bytes from that position to the end of WAL
 	Rate     int64         `json:"rate,omitempty"`      // of the clone, rewind or replay, in bytes per second
-	Left     time.Duration `json:"left,omitempty"`      // until its end; 0: unknown
-	Via      NodeID        `json:"via,omitempty"`       // the standby that it streams from; empty: the primary
-	Cascades bool          `json:"cascades,omitempty"`  // it streams from a standby, or will once it has left the synchronous set
-	Fallback string        `json:"fallback,omitempty"`  // why it does not use the standby that replicatefrom names
+	Left     time.Duration `json:"left,omitempty"`      // the estimated time until its end; 0: unknown
 
-	Archived  Archived `json:"archived,omitzero"`   // of a primary: what the archive has
-	Archiving string   `json:"archiving,omitempty"` // why the archive does not take its log, with the remedy
-
-	// Lockout describes the access rules that do not load, and the clients that are rejected because of them. Exposure
-	// describes a rule that admits the clients of a proxy without a credential. Both are for display.
-	Lockout  string `json:"lockout,omitempty"`
-	Exposure string `json:"exposure,omitempty"`
-
+	// Archived is how far a primary has archived its WAL.
+	Archived Archived `json:"archived,omitzero"`
 	// Flushed is how far the node's WAL is durable. Apply keeps the highest position that the node has ever reported.
 	Flushed WALPosition `json:"flushed,omitzero"`
 }
 
 // SameButLSN reports whether only positions, progress and times differ.
 func (r Report) SameButLSN(o Report) bool {
+	if !slices.Equal(r.Conditions, o.Conditions) {
+		return false
+	}
 	r.At, r.Receive, r.Replay, r.Copied, r.ToCopy, r.SickAt = o.At, o.Receive, o.Replay, o.Copied, o.ToCopy, o.SickAt
 	r.Archived.Timeline, r.Archived.LSN, r.Archived.To = o.Archived.Timeline, o.Archived.LSN, o.Archived.To
 	r.Replayed, r.ToReplay, r.Rate, r.Left = o.Replayed, o.ToReplay, o.Rate, o.Left
-	r.Flushed = o.Flushed
-	return r == o
+	r.Flushed, r.Conditions = o.Flushed, o.Conditions // An empty list equals nil.
+	return reflect.DeepEqual(r, o)
 }
+
+// Fault returns the condition that makes the node unhealthy, or the zero Condition.
+func (r Report) Fault() Condition { return r.Conditions.Find(Faults...) }
+
+// IsUnhealthy reports whether the node has a fault.
+func (r Report) IsUnhealthy() bool { return r.Conditions.Has(Faults...) }
+
+// IsReadOnly reports whether default_transaction_read_only is on for some of the server's sessions.
+func (r Report) IsReadOnly() bool {
+	return r.IsReadOnlyLocally() || r.Conditions.Has(ReadOnlyByDatabase, ReadOnlyByRole)
+}
+
+// IsReadOnlyLocally reports whether the server's own files make sessions read-only. Settings of databases and roles do
+// not count, because they are the same on every member.
+func (r Report) IsReadOnlyLocally() bool {
+	return r.Conditions.Has(ReadOnlyByFile, ReadOnlyByAlterSystem, ReadOnlyByParameter)
+}
+
+// ArchiveError returns the error that keeps a primary from archiving WAL. It is empty if archiving works.
+func (r Report) ArchiveError() string { return r.Conditions.Find(ArchiveFailing).Args[0] }
 
 // Follows reports whether a standby follows its primary in the way that it is configured to.
 func (r Report) Follows() bool {

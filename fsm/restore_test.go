@@ -39,7 +39,7 @@ func TestRestore(t *testing.T) {
 		{"the future", alone, with(begin, func(c *RestoreBegin) { c.To = epochZero.Add(time.Hour) }), "is in the future"},
 		{"twice", seq(alone, begin), begin, "--abort"},
 		{"no primary", seq(alone, stop), begin, "no open primary"},
-		{"no room for one more aside", seq(alone, Tick{map[NodeID]Report{"a": {AsideFull: true}}}), begin, "delete those you do not need"},
+		{"no room for one more aside", seq(alone, Tick{map[NodeID]Report{"a": {Conditions: Conditions{AsideLimitReached.With()}}}}), begin, "delete those you do not need"},
 		{"under maintenance", seq(alone, MaintenanceSet{Group: 0, On: true, For: time.Hour}), begin, "under maintenance"},
 		{"ready", seq(alone, begin), ready, ""},
 		{"another one is ready", seq(alone, begin), RestoreMove{Group: 0, ID: "q"}, "not under way"},
@@ -52,7 +52,7 @@ func TestRestore(t *testing.T) {
 		{"the same time once more", seq(alone, begin, ready, stop, done, GrantCmd{Group: 0, Prev: ep(1), Holder: "a", Instance: "i", TTL: 5 * time.Second, Pair: NewPair(0)}, Promoted{0, ep(2), 4, 3, 90, false}, SyncConfirm{Group: 0, Epoch: ep(2), Pair: Pair{}}), begin, ""},
 
 		{"a time that was taken back, after another one was given up", seq(alone, early, ready, stop, done, GrantCmd{Group: 0, Prev: ep(1), Holder: "a", Instance: "i", TTL: 5 * time.Second, Pair: NewPair(0)}, Promoted{0, ep(2), 4, 3, 90, false}, SyncConfirm{Group: 0, Epoch: ep(2), Pair: Pair{}}, early, RestoreMove{Group: 0, ID: "r", Failed: "why"}), with(begin, func(c *RestoreBegin) { c.To = epochZero.Add(-time.Hour) }), "has taken"},
-		{"the archive does not answer", seq(alone, Tick{map[NodeID]Report{"a": {Archiving: "no disk"}}}), begin, "no disk"},
+		{"the archive does not answer", seq(alone, Tick{map[NodeID]Report{"a": {Conditions: Conditions{ArchiveFailing.With("no disk")}}}}), begin, "no disk"},
 		{"a switchover meanwhile", seq(alone, begin), ask(Switchover, ""), "--abort"},
 
 		{"one of several groups", together, begin, "restore all of them"},
@@ -187,7 +187,7 @@ func TestFirstUsablePoint(t *testing.T) {
 
 func TestRestoreWhileArchivingFails(t *testing.T) {
 	archivedTo := epochZero.Add(-time.Minute)
-	failing := Tick{map[NodeID]Report{"a": {Archiving: "repo2 is missing"}}}
+	failing := Tick{map[NodeID]Report{"a": {Conditions: Conditions{ArchiveFailing.With("repo2 is missing")}}}}
 	s, _ := play(t, NewState(), seq(alone, reportArchived(archivedTo), failing)...)
 	for _, tc := range []struct {
 		ask     RestoreBegin

@@ -93,7 +93,7 @@ func (s *State) restorer(g Group, silent []NodeID) (best NodeID) {
 
 // mayRestore returns what keeps a group from a restore just now. asked is the time that the person gave, if any.
 func (s *State) mayRestore(g Group, r Restore, asked time.Time) error {
-	switch archiving := s.Nodes[r.Node].Report.Archiving; {
+	switch archiving := s.Nodes[r.Node].Report.ArchiveError(); {
 	case g.Restore != nil:
 		return fmt.Errorf("group %d: a restore that %s asked for is under way: 'matriarch restore --abort' cancels it", g.ID, g.Restore.By)
 	case g.Maintenance != nil:
@@ -110,7 +110,7 @@ func (s *State) mayRestore(g Group, r Restore, asked time.Time) error {
 		return fmt.Errorf("the archive does not take the WAL of group %d, which the restore needs: %s", g.ID, archiving)
 	}
 	for _, n := range s.Members(g.ID) { // each sets its data aside once more
-		if n.Report.AsideFull {
+		if n.Report.Conditions.Has(AsideLimitReached) {
 			return fmt.Errorf("%s keeps as many data directories aside as it may: 'matriarch status %s' shows where; delete those you do not need, then restore again", n.Name, n.Name)
 		}
 	}

@@ -17,11 +17,14 @@ import (
 const (
 	maxName             = 1 << 10  // The limit applies to each string of a command that is checked.
 	maxMessage          = 4 << 10  // The limit applies to each string of a command that is sanitized.
-	maxWarnings         = 16 << 10 // The limit applies to Report.Doubts.
+	maxConditionBytes   = 48 << 10 // The limit applies to all conditions of a report in JSON.
 	maxNode             = 64 << 10 // The limit applies to a Node in JSON.
 	maxRequestID        = 128
 	maxRememberedReason = 512 // The limit applies to a refusal in State.Requests.
 )
+
+// maxConditions is the number of conditions that a report may have.
+const maxConditions = 256
 
 // checkOrSanitizeText applies the textPolicy of a freshly decoded command, which it may change in place.
 func checkOrSanitizeText(c Command) (Command, Result) {
@@ -46,6 +49,7 @@ func checkOrSanitizeText(c Command) (Command, Result) {
 
 // Sanitized returns the report as the state would store it.
 func (r Report) Sanitized() Report {
+	r.Conditions = slices.Clone(r.Conditions) // The caller keeps the original.
 	sanitizeStrings(reflect.ValueOf(&r).Elem())
 	return r
 }
@@ -64,7 +68,6 @@ var (
 	nameRule       = textRule{maxBytes: maxName}
 	messageRule    = textRule{maxBytes: maxMessage}
 	rememberedRule = textRule{maxBytes: maxRememberedReason}
-	warningsRule   = textRule{maxBytes: maxWarnings, controls: "\n"}
 	parameterRule  = textRule{maxBytes: maxParameters, controls: "\t"}
 )
 
@@ -93,9 +96,7 @@ func (rule textRule) check(field, text string) Result {
 // sanitize replaces forbidden characters. It cuts the middle out of a long text, because a message begins with its
 // subject and ends with its hint.
 func (rule textRule) sanitize(text string) string {
-	if rule.forbids('\n') {
-		text = strings.ReplaceAll(strings.Trim(text, "\n"), "\n", "; ")
-	}
+	text = strings.ReplaceAll(strings.Trim(text, "\n"), "\n", "; ")
 	text = strings.Map(func(r rune) rune {
 		if rule.forbids(r) {
 			return ' '
@@ -154,8 +155,9 @@ func walkStrings(v reflect.Value, field string, rule textRule, visit stringVisit
 			case !f.IsExported():
 			case f.Type == reflect.TypeFor[Parameters]():
 				walkStrings(v.Field(i), f.Name, parameterRule, visit)
-			case f.Name == "Doubts":
-				walkStrings(v.Field(i), f.Name, warningsRule, visit)
+			case f.Type == reflect.TypeFor[Conditions]():
+				walkStrings(v.Field(i), f.Name, rule, visit)
+				v.Field(i).Set(reflect.ValueOf(v.Field(i).Interface().(Conditions).truncate()))
 			default:
 				walkStrings(v.Field(i), f.Name, rule, visit)
 			}

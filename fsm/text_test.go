@@ -4,6 +4,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"reflect"
+	"slices"
 	"strings"
 	"testing"
 	"unicode"
@@ -52,7 +53,7 @@ func appendToString(v reflect.Value, suffix string, remaining *int) {
 		if !v.IsNil() {
 			appendToString(v.Elem(), suffix, remaining)
 		}
-	case reflect.Slice:
+	case reflect.Slice, reflect.Array:
 		for i := range v.Len() {
 			appendToString(v.Index(i), suffix, remaining)
 		}
@@ -105,12 +106,6 @@ func TestNoCommandStoresHostileText(t *testing.T) {
 }
 
 func hasHostileText(t *testing.T, s *State) (found bool) {
-	for id, n := range s.Nodes { // Doubts is a list of lines.
-		if strings.Contains(n.Report.Doubts, "\n") {
-			n.Report.Doubts = strings.ReplaceAll(n.Report.Doubts, "\n", "")
-			s.Nodes[id] = n
-		}
-	}
 	var doc any
 	data, err := json.Marshal(s)
 	must(t, err)
@@ -167,14 +162,15 @@ func TestOrdinaryTextIsKept(t *testing.T) {
 		Values: map[string]string{"search_path": strings.Repeat("s,", 5000) + "s"},
 		HBA:    []string{"host\tall\tall\t10.0.0.0/8\tscram-sha-256"},
 	}
+	warnings := Conditions{ConfigOutdated.With("one"), ConfigOutdated.With("two")}
 	s, res := play(t, s,
 		SlotPut{Slot: Slot{Name: "x", Type: Logical, Database: "Größe 数据", Plugin: "wal2json"}},
 		ParametersPut{Scope: OfGroup(0), Parameters: config},
-		Tick{map[NodeID]Report{"b": {Doubts: "one\ntwo"}}},
+		Tick{map[NodeID]Report{"b": {Conditions: warnings}}},
 		Release{Epoch: ep(1), Reason: "first\nsecond " + strings.Repeat("x", 100_000) + " remedy"},
 	)
-	if !res.OK || !s.Cluster.Tuning.Scopes[OfGroup(0)].Equal(config) || s.Nodes["b"].Report.Doubts != "one\ntwo" {
-		t.Errorf("%+v, warnings %q", res, s.Nodes["b"].Report.Doubts)
+	if !res.OK || !s.Cluster.Tuning.Scopes[OfGroup(0)].Equal(config) || !slices.Equal(s.Nodes["b"].Report.Conditions, warnings) {
+		t.Errorf("%+v, warnings %q", res, s.Nodes["b"].Report.Conditions)
 	}
 	text := s.History[0][len(s.History[0])-1].Detail
 	if !strings.Contains(text, "first; second") || !strings.HasSuffix(text, " remedy") || len(text) > 4096 {

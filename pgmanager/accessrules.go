@@ -31,7 +31,7 @@ type accessRules struct {
 	newPatterns  []string            // regular expressions that are not in patterns yet
 	files        map[string][]string // for each of the user's lines in the file, the files that the line reads
 	written      []string            // the lines of the generated pg_hba.conf
-	adoptedError string              // reports the invalid lines in the pg_hba.conf of an adopted server
+	adoptedError fsm.Condition       // reports the invalid lines in the pg_hba.conf of an adopted server
 	loadedRules  []pgconf.Rule       // the reported rules at the last check that found no invalid line
 
 	report          atomic.Pointer[accessReport]
@@ -40,7 +40,7 @@ type accessRules struct {
 
 // accessReport is the part of an Observation that describes the access rules.
 type accessReport struct {
-	lockout string
+	invalid fsm.Conditions // the lines that do not load
 	rules   []pgconf.Rule
 }
 
@@ -102,34 +102,32 @@ func (m *Manager) writeAccessRules(template *pgconf.HBA, policy failurePolicy) (
 	if adopted.HBAFile != "" { // The server does not read the generated files before its next start.
 		problems, mapProblems = nil, nil
 	}
-	problems = append(problems, mapProblems...)
-	if a.adoptedError != "" {
-		problems = append(problems, a.adoptedError)
-	}
+	problems.Add(mapProblems...)
+	problems.Add(a.adoptedError)
 	if extra := len(problems) - maxReportedLines; extra > 0 {
-		problems = append(problems[:maxReportedLines], fmt.Sprintf("%d more lines do not load", extra))
+		problems = append(problems[:maxReportedLines], fsm.MoreAccessRulesFail.With(extra))
 	}
-	rulesChanged := m.publishAccessReport(strings.Join(problems, "; "), m.readRulesOnDisk(adopted.HBAFile))
+	rulesChanged := m.publishAccessReport(problems, m.readRulesOnDisk(adopted.HBAFile))
 	return hbaChanged || identChanged || rulesChanged, errors.Join(hbaErr, identErr, adoptedErr)
 }
 
 // publishAccessReport stores the report, and returns whether its rules have changed. The report is then true only after
 // a reload, because the change may come from a file that Matriarch does not write. The caller holds access.mu.
-func (m *Manager) publishAccessReport(lockout string, rules []pgconf.Rule) (rulesChanged bool) {
+func (m *Manager) publishAccessReport(invalid fsm.Conditions, rules []pgconf.Rule) (rulesChanged bool) {
 	a := &m.access
-	if a.adoptedError != "" && a.loadedRules != nil { // PostgreSQL keeps its former rules.
+	if a.adoptedError.Code != "" && a.loadedRules != nil { // PostgreSQL keeps its former rules.
 		rules = a.loadedRules
 	}
-	old := a.report.Swap(&accessReport{lockout: lockout, rules: rules})
-	if lockout != "" && (old == nil || old.lockout != lockout) {
-		m.log.Error("access rules do not load", "reason", lockout)
+	old := a.report.Swap(&accessReport{invalid: invalid, rules: rules})
+	if len(invalid) > 0 && (old == nil || !slices.Equal(old.invalid, invalid)) {
+		m.log.Error("access rules do not load", "reason", fmt.Sprint(invalid))
 	}
 	return old != nil && !reflect.DeepEqual(old.rules, rules)
 }
 
 // replaceInvalidRules returns the user's lines with reject rules in place of those that do not load, the files
-// that each remaining line reads, and a sentence about each replaced line.
-func (m *Manager) replaceInvalidRules() (lines []string, files map[string][]string, problems []string) {
+// that each remaining line reads, and a condition for each replaced line.
+func (m *Manager) replaceInvalidRules() (lines []string, files map[string][]string, problems fsm.Conditions) {
 	a, all := &m.access, m.configuredRules()
 	maps.DeleteFunc(a.refused, func(line string, _ bool) bool { return !slices.Contains(all, line) })
 	files = map[string][]string{}
@@ -144,11 +142,9 @@ func (m *Manager) replaceInvalidRules() (lines []string, files map[string][]stri
 			lines, files[line] = append(lines, line), reader.read
 			continue
 		}
-		rules, clients := pgconf.RejectInstead(line)
+		rules, selector := pgconf.RejectInstead(line)
 		lines = append(lines, rules...)
-		problems = append(problems, fmt.Sprintf(
-			"%s are rejected unless an earlier line admits them, because the line %q of pg_hba.conf does not load (%v)",
-			clients, fsm.ParseAuthLine(line).WithoutOptions(), err))
+		problems.Add(fsm.HBALineInvalid.With(selector, fsm.ParseAuthLine(line).WithoutOptions(), err))
 	}
 	return lines, files, problems
 }
@@ -209,7 +205,7 @@ func (m *Manager) checkAccessRules(ctx context.Context, c *pgx.Conn, pid int, po
 		return errRuleFailing
 	}
 	a.mu.Lock()
-	hadAdoptedError, rewritten := a.adoptedError != "", !slices.Equal(written, a.written)
+	hadAdoptedError, rewritten := a.adoptedError.Code != "", !slices.Equal(written, a.written)
 	maps.Copy(a.patterns, patterns)
 	if !rewritten {
 		m.recordRefusedRules(hbaFile, refused)
@@ -231,18 +227,17 @@ func (m *Manager) checkAccessRules(ctx context.Context, c *pgx.Conn, pid int, po
 // recordRefusedRules finds the user's lines that the refused rows come from.
 func (m *Manager) recordRefusedRules(hbaFile string, refused []refusedRule) {
 	a := &m.access
-	if report := a.report.Load(); report != nil && len(refused) == 0 && a.adoptedError == "" {
+	if report := a.report.Load(); report != nil && len(refused) == 0 && a.adoptedError.Code == "" {
 		a.loadedRules = report.rules
 	}
-	a.adoptedError = ""
+	a.adoptedError = fsm.Condition{}
 	if hbaFile != m.cfg.hbaFile() {
 		if len(refused) > 0 {
 			file := resolvePath(filepath.Dir(hbaFile), refused[0].File)
 			if refused[0].File == "" {
 				file = hbaFile
 			}
-			a.adoptedError = fmt.Sprintf("PostgreSQL keeps its former rules, and clients and members that only a "+
-				"newer line admits are rejected, because line %d of %s does not load", refused[0].Line, file)
+			a.adoptedError = fsm.AdoptedHBAInvalid.With(file, refused[0].Line)
 		}
 		return
 	}

@@ -1,6 +1,7 @@
 package pgmanager
 
 import (
+	"fmt"
 	"log/slog"
 	"os"
 	"path/filepath"
@@ -10,6 +11,7 @@ import (
 	"testing"
 
 	"matriarch/fsm"
+	"matriarch/internal/view"
 	"matriarch/pgmanager/pgconf"
 )
 
@@ -77,7 +79,7 @@ func TestInvalidRuleFailsClosed(t *testing.T) {
 		p.awaitAdmitted("app bob")
 		p.apply(Conf{Phase: pgconf.Open, Nodes: everyone, Given: Given{HBA: []string{line, admitAll}}})
 		p.awaitAdmitted(admitted)
-		if report := p.answer().Lockout; !strings.Contains(report, "rejected") || strings.Contains(report, "SECRET") {
+		if report := strings.Join(view.AccessProblems(p.answer().Conditions), ""); !strings.Contains(report, "rejected") || strings.Contains(report, "SECRET") {
 			t.Errorf("%s is reported as %q", line, report)
 		}
 		if state := p.login("boss", p.cfg.SuperuserPassword, "postgres"); state != "" {
@@ -111,13 +113,13 @@ func TestInvalidRuleHeals(t *testing.T) {
 	p.maintain()
 	p.awaitAdmitted("")
 	p.maintain()
-	if p.answer().Lockout == "" {
+	if strings.Join(view.AccessProblems(p.answer().Conditions), "") == "" {
 		t.Error("the line is not reported")
 	}
 	p.writeFile("options", "reject\n")
 	p.maintain()
 	p.awaitAdmitted("app")
-	if report := p.answer().Lockout; report != "" {
+	if report := strings.Join(view.AccessProblems(p.answer().Conditions), ""); report != "" {
 		t.Errorf("still reported: %s", report)
 	}
 }
@@ -135,12 +137,12 @@ func TestAdoptedRules(t *testing.T) {
 	conf := Conf{Phase: pgconf.Open, Nodes: everyone}
 	n.apply(conf)
 	proxies := []fsm.Node{{Proxy: fsm.Proxy{Sources: everyone}}}
-	if pgconf.DescribeExposure(n.answer().Rules, "", proxies) == "" {
+	if pgconf.FindExposure(n.answer().Rules, "", proxies).Code == "" {
 		t.Error("the trust line is not reported")
 	}
 	n.must(os.Remove(banned))
 	n.maintain()
-	if report := n.answer().Lockout; !strings.Contains(report, "keeps its former rules") {
+	if report := strings.Join(view.AccessProblems(n.answer().Conditions), ""); !strings.Contains(report, "keeps its former rules") {
 		t.Errorf("the invalid line is reported as %q", report)
 	}
 	n.awaitAdmitted("app")
@@ -150,9 +152,9 @@ func TestAdoptedRules(t *testing.T) {
 	n.start()
 	n.awaitAdmitted("")
 	n.maintain()
-	if o := n.answer(); !strings.Contains(o.Lockout, `"host all all all" are rejected`) ||
-		strings.Contains(o.Lockout, "former") || pgconf.DescribeExposure(o.Rules, "", proxies) != "" {
-		t.Errorf("after the restart: %q, %v", o.Lockout, o.Rules)
+	if o := n.answer(); !strings.Contains(strings.Join(view.AccessProblems(o.Conditions), ""), `"host all all all" are rejected`) ||
+		strings.Contains(strings.Join(view.AccessProblems(o.Conditions), ""), "former") || pgconf.FindExposure(o.Rules, "", proxies).Code != "" {
+		t.Errorf("after the restart: %q, %v", strings.Join(view.AccessProblems(o.Conditions), ""), o.Rules)
 	}
 }
 
@@ -167,7 +169,7 @@ func TestInvalidMapKeepsNoOldMapping(t *testing.T) {
 		if strings.Contains(string(inForce), line) || !strings.Contains(string(inForce), "\nm a b\n") {
 			t.Errorf("PostgreSQL would keep its old maps:\n%s", inForce)
 		}
-		if report := p.answer().Lockout; !strings.Contains(report, "line 2 of") || strings.Contains(report, "SECRET") {
+		if report := strings.Join(view.AccessProblems(p.answer().Conditions), ""); !strings.Contains(report, "line 2 of") || strings.Contains(report, "SECRET") {
 			t.Errorf("%s is reported as %q", line, report)
 		}
 	}
@@ -221,7 +223,7 @@ func TestReportsQuoteNoValues(t *testing.T) {
 		var all string
 		p.eventually("reports "+name, func(o Observation) bool {
 			p.polls = 0
-			all = strings.Join(append(o.Doubts, o.Waits, o.NoStart, o.Without, p.LastWords(true)), "\n")
+			all = strings.Join(append(view.SettingWarnings(o.Conditions), fmt.Sprint(o.Conditions), p.LastWords(true)), "\n")
 			return strings.Contains(all, name)
 		})
 		if strings.Contains(all, "SECRET") {
@@ -260,7 +262,7 @@ func TestOneFailedCheckKeepsTheRule(t *testing.T) {
 	} {
 		p.writeFile(step.file, step.text)
 		p.maintain()
-		if report := p.answer().Lockout; (report != "") != step.replaced {
+		if report := strings.Join(view.AccessProblems(p.answer().Conditions), ""); (report != "") != step.replaced {
 			t.Fatalf("%+v: %q", step, report)
 		}
 	}
@@ -306,7 +308,7 @@ func TestInvalidOptionsAreNotQuoted(t *testing.T) {
 	n.recordRefusedRules(n.cfg.hbaFile(), []refusedRule{{
 		Line: slices.Index(n.access.written, twoWords) + 1, Message: "option not in name=value format: SECRET",
 	}})
-	if all := log.String() + n.access.report.Load().lockout; strings.Contains(all, "SECRET") ||
+	if all := log.String() + fmt.Sprint(n.access.report.Load().invalid); strings.Contains(all, "SECRET") ||
 		!n.access.refused[twoWords] {
 		t.Error(all)
 	}

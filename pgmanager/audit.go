@@ -2,7 +2,6 @@ package pgmanager
 
 import (
 	"context"
-	"strings"
 	"time"
 )
 
@@ -53,12 +52,11 @@ func (m *Manager) audit(ctx context.Context, standby bool) error {
 	}
 	names := m.pending
 	m.waited.Store(&names)
-	if m.waits, err = m.values(ctx, m.conn, names); err != nil {
-		m.waits = strings.Join(names, ", ")
-	}
+	m.waits = m.pendingValues(ctx, m.conn, names)
 	if err := m.forgive(ctx, m.conn); err != nil {
 		return err
 	}
-	m.doubt, m.noStart, m.loose = m.doubts(ctx, m.conn), m.nextStart(ctx, m.conn), unconfirmed
+	m.warnings, m.loose = m.checkSettings(ctx, m.conn), unconfirmed
+	m.warnings.Add(m.checkNextStart(ctx, m.conn))
 	return nil
 }

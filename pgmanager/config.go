@@ -39,13 +39,13 @@ type Config struct {
 	Parameters          map[string]string // the user's settings
 	HBA                 []string          // the user's pg_hba lines; empty admits clients with a password
 	Citus               bool
-	TLS                 bool     // InstallTLS gives the certificates; without, ssl is the user's
-	ForeignCA           bool     // another CA than the cluster's is trusted too, which has no revocation list here
-	LogFile             string   // PostgreSQL's stderr
-	SetAsideLimit       int      // data directories kept aside; 0 means no limit
-	SystemID            string   // expected system identifier; empty means not known yet
-	Doubts              []string // about the node's own configuration: told with those about the server's, see Observation
-	LogClient           string   // for the shell: the program by which PostgreSQL hands its log to the agent; empty: the operator's commands are PostgreSQL's own
+	TLS                 bool           // InstallTLS gives the certificates; without, ssl is the user's
+	ForeignCA           bool           // another CA than the cluster's is trusted too, which has no revocation list here
+	LogFile             string         // PostgreSQL's stderr
+	SetAsideLimit       int            // data directories kept aside; 0 means no limit
+	SystemID            string         // expected system identifier; empty means not known yet
+	Conditions          fsm.Conditions // of the node's own configuration; Observe reports them with those of the server
+	LogClient           string         // for the shell: the program by which PostgreSQL hands its log to the agent; empty: the operator's commands are PostgreSQL's own
 
 	WALDir        string            // where new data directories get their pg_wal; empty: where the old one has it
 	TablespaceMap map[string]string // location of a tablespace -> where new data directories get it
@@ -95,8 +95,8 @@ type Manager struct {
 	passwords    atomic.Pointer[passwords]
 	passwordless atomic.Bool // no link uses the superuser's, by what was applied last
 
-	unlogged atomic.Pointer[string] // why the server runs without its logging collector; empty: it need not
-	logLook  sync.Mutex             // held while the collector's disk is looked at
+	noCollector atomic.Pointer[fsm.Condition] // why the server runs without its logging collector, if it does
+	logLook     sync.Mutex                    // held while the collector's disk is looked at
 
 	refusedMu sync.Mutex        // guards the next
 	refused   map[string]string // parameters that PostgreSQL refuses, and why
@@ -127,15 +127,14 @@ type Manager struct {
 	spare  chan spare               // one at most
 	waited atomic.Pointer[[]string] // what last waited for a restart, for those who do not look
 
-	looking chan struct{} // holds one token while somebody uses the fields below
-	conn    *pgx.Conn     // Observe's own
-	pending []string      // last seen settings that wait for a restart
-	waits   string        // see Observation
-	lowers  bool          // see Observation
-	doubt   []string      // what was last found wrong with the settings
-	noStart string        // see Observation
-	loose   []string      // and subscriptions, see Observation.Unconfirmed
-	polls   int
+	looking  chan struct{}  // holds one token while somebody uses the fields below
+	conn     *pgx.Conn      // Observe's own
+	pending  []string       // last seen settings that wait for a restart
+	waits    fsm.Conditions // the same settings, with their values
+	lowers   bool           // see Observation
+	warnings fsm.Conditions // what was last found wrong with the settings
+	loose    []string       // and subscriptions, see Observation.Unconfirmed
+	polls    int
 
 	followed bool      // the server had an upstream at the last look
 	detached time.Time // when this session saw it lose the upstream

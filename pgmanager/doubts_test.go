@@ -7,6 +7,8 @@ import (
 	"testing"
 	"time"
 
+	"matriarch/fsm"
+	"matriarch/internal/view"
 	"matriarch/pgmanager/pgconf"
 	"matriarch/test/harness/turn"
 )
@@ -25,13 +27,13 @@ func TestDoubts(t *testing.T) {
 	for deadline := time.Now().Add(enough); ; <-time.After(100 * time.Millisecond) {
 		o := p.answer()
 		loose := slices.Contains(o.Unconfirmed, "loose in database postgres")
-		order := p.tools.Version.Major() < 15 || slices.ContainsFunc(o.Doubts, func(d string) bool { return strings.Contains(d, "sorted") && strings.Contains(d, "of another host") })
-		shut := slices.Contains(o.Doubts, "clients find no server that takes writes: default_transaction_read_only is on by ALTER DATABASE template1")
+		order := p.tools.Version.Major() < 15 || slices.ContainsFunc(view.SettingWarnings(o.Conditions), func(d string) bool { return strings.Contains(d, "sorted") && strings.Contains(d, "of another host") })
+		shut := slices.Contains(view.SettingWarnings(o.Conditions), "clients find no server that takes writes: default_transaction_read_only is on by ALTER DATABASE template1")
 		if loose && order && shut {
 			break
 		}
 		if time.Now().After(deadline) {
-			t.Fatalf("subscriptions %q, doubts %q", o.Unconfirmed, o.Doubts)
+			t.Fatalf("subscriptions %q, doubts %q", o.Unconfirmed, view.SettingWarnings(o.Conditions))
 		}
 	}
 	if got := value[string](p, "SHOW wal_sender_timeout"); got != "1min" {
@@ -47,7 +49,7 @@ func TestNextStart(t *testing.T) {
 		t.Helper()
 		p.eventually("tells of "+lib, func(o Observation) bool {
 			p.polls = 0
-			return strings.Contains(o.NoStart, lib) && (o.NoStart == "") == (lib == "")
+			return strings.Contains(view.Describe(o.Conditions.Find(fsm.StartBlockers...)), lib) && (view.Describe(o.Conditions.Find(fsm.StartBlockers...)) == "") == (lib == "")
 		})
 	}
 	says("")
@@ -73,7 +75,7 @@ func TestNextStart(t *testing.T) {
 	p.must(p.Reload(p.ctx()))
 	p.eventually("tells who is shut out", func(o Observation) bool {
 		p.polls = 0
-		all := strings.Join(o.Doubts, "\n")
+		all := strings.Join(view.SettingWarnings(o.Conditions), "\n")
 		return strings.Contains(all, "names auto_explane, which this host does not have, by "+p.cfg.DataDir) && strings.Contains(all, "names nolib, which this host does not have, by ALTER ROLE ALL:")
 	})
 }

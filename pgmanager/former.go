@@ -5,7 +5,6 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
-	"fmt"
 	"io/fs"
 	"maps"
 	"path/filepath"
@@ -14,6 +13,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"matriarch/fsm"
 	"matriarch/pgmanager/pgconf"
 )
 
@@ -28,23 +28,16 @@ type begun struct {
 	Revision uint64            `json:"revision,omitempty"` // of the operators' parameters that were among it; 0: none was
 }
 
-// describe tells of what is not in force, and what to do about it; empty: all is.
-func (b *begun) describe(cfg Config) string {
+// revertedSettings returns a condition that names the settings which the server did not start with, if there are any.
+func (b *begun) revertedSettings(cfg Config) fsm.Condition {
 	if b == nil || len(b.Without) == 0 {
-		return ""
+		return fsm.Condition{}
 	}
 	var names []string
 	for _, name := range slices.Sorted(maps.Keys(b.Without)) {
 		names = append(names, name+" = "+cfg.reportableValue(name, pgconf.QuoteSetting(b.Without[name])))
 	}
-	revision, why := "", ""
-	if b.Revision > 0 {
-		revision = fmt.Sprintf(" of revision %d", b.Revision)
-	}
-	if b.Why != "" {
-		why = " (" + omitQuoted(b.Why) + ")"
-	}
-	return fmt.Sprintf("PostgreSQL did not start with %s%s%s, and runs with its previous settings: set another value; after a repair of the host 'matriarch restart --node' tries this one again", strings.Join(names, ", "), revision, why)
+	return fsm.SettingsReverted.With(strings.Join(names, ", "), b.Revision, omitQuoted(b.Why))
 }
 
 // retry is a start with former values.

@@ -8,6 +8,8 @@ import (
 	"syscall"
 	"testing"
 
+	"matriarch/fsm"
+	"matriarch/internal/view"
 	"matriarch/pgmanager/pgconf"
 )
 
@@ -38,20 +40,23 @@ func TestFormerValues(t *testing.T) {
 		t.Errorf("it started with %q", got)
 	}
 	want := fmt.Sprintf("PostgreSQL did not start with max_files_per_process = '900', shared_preload_libraries = '%s' of revision 5 (could not load library", broken)
-	if o := p.answer(); !strings.HasPrefix(o.Without, want) {
-		t.Errorf("told: %s", o.Without)
+	if o := p.answer(); !strings.HasPrefix(view.Describe(o.Conditions.Find(fsm.SettingsReverted)), want) {
+		t.Errorf("told: %s", view.Describe(o.Conditions.Find(fsm.SettingsReverted)))
 	}
 	anew()
-	if o := p.answer(); !strings.HasPrefix(o.Without, want) {
-		t.Errorf("told by another agent: %s", o.Without)
+	if o := p.answer(); !strings.HasPrefix(view.Describe(o.Conditions.Find(fsm.SettingsReverted)), want) {
+		t.Errorf("told by another agent: %s", view.Describe(o.Conditions.Find(fsm.SettingsReverted)))
 	}
 
 	set("")
-	p.eventually("forgets the value", func(o Observation) bool { p.polls = 0; return o.Without == "" })
+	p.eventually("forgets the value", func(o Observation) bool {
+		p.polls = 0
+		return view.Describe(o.Conditions.Find(fsm.SettingsReverted)) == ""
+	})
 	p.end(syscall.SIGINT)
 	p.start()
-	if got, o := value[string](p, "SHOW max_files_per_process"), p.answer(); got != "900" || o.Without != "" {
-		t.Errorf("max_files_per_process %s, %s", got, o.Without)
+	if got, o := value[string](p, "SHOW max_files_per_process"), p.answer(); got != "900" || view.Describe(o.Conditions.Find(fsm.SettingsReverted)) != "" {
+		t.Errorf("max_files_per_process %s, %s", got, view.Describe(o.Conditions.Find(fsm.SettingsReverted)))
 	}
 }
 

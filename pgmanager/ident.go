@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"context"
 	"errors"
-	"fmt"
 	"io/fs"
 	"path/filepath"
 	"strings"
@@ -20,20 +19,18 @@ const (
 	includeSince = 16 // the first version of PostgreSQL with include directives in pg_ident.conf
 )
 
-// loadableMaps returns the lines of the user's pg_ident.conf and the cluster's, and a sentence about each line that it
+// loadableMaps returns the lines of the user's pg_ident.conf and the cluster's, and a condition for each line that it
 // leaves out. With an invalid line PostgreSQL would keep its former maps, including mappings that were removed since. A
 // mapping only ever admits clients, so leaving one out is safe. The caller holds access.mu.
-func (m *Manager) loadableMaps() (lines, problems []string) {
+func (m *Manager) loadableMaps() (lines []string, problems fsm.Conditions) {
 	path := m.usersIdent()
 	content, err := m.os.ReadFile(path, mostConf)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		problems = append(problems, fmt.Sprintf(
-			"clients that need a map of pg_ident.conf are rejected, because the file cannot be read (%v)",
-			readFailure(err)))
+		problems.Add(fsm.IdentFileUnreadable.With(readFailure(err)))
 	}
 	m.access.newPatterns = nil
 	reader := authReader{as: m.os}
-	add := func(text, dir, place string) {
+	add := func(text, dir string, invalid fsm.Condition) {
 		mappings, err := expandMap(&reader, text, dir)
 		if err == nil && fsm.ParseAuthLine(text).IsInclude() && m.tools.Version.Major() < includeSince {
 			err = errors.ErrUnsupported
@@ -42,17 +39,16 @@ func (m *Manager) loadableMaps() (lines, problems []string) {
 			err = m.checkPatterns(mappings)
 		}
 		if err != nil { // The reason may quote the line, which is part of a file.
-			problems = append(problems,
-				"clients that need the mapping in "+place+" are rejected, because it does not load")
+			problems.Add(invalid)
 			return
 		}
 		lines = append(lines, pgconf.RebaseAuthLine(text, dir))
 	}
 	for _, l := range splitAuthFile(string(content)) {
-		add(l.text, filepath.Dir(path), fmt.Sprintf("line %d of pg_ident.conf", l.number))
+		add(l.text, filepath.Dir(path), fsm.IdentLineInvalid.With(false, l.number))
 	}
 	for i, text := range m.clusterParameters().Ident {
-		add(text, m.cfg.RunDir, fmt.Sprintf("line %d of the cluster's ident lines", i+1))
+		add(text, m.cfg.RunDir, fsm.IdentLineInvalid.With(true, i+1))
 	}
 	return lines, problems
 }

@@ -229,16 +229,13 @@ func (m *Manager) judge(ctx context.Context, c *pgx.Conn, name string, next Give
 	return ch, err
 }
 
-// remedy says where a parameter can be corrected.
-func (m *Manager) remedy(what string) string {
-	_, set := m.clusterParameters().Parameters[strings.ToLower(what)]
+// isClusterParameter reports whether a parameter comes from the cluster's settings, and not from this node's file.
+func (m *Manager) isClusterParameter(name string) bool {
+	_, isSet := m.clusterParameters().Parameters[strings.ToLower(name)]
 	for own := range m.cfg.Parameters {
-		set = set && !strings.EqualFold(strings.TrimSpace(own), what)
+		isSet = isSet && !strings.EqualFold(strings.TrimSpace(own), name)
 	}
-	if set {
-		return "'matriarch config show' shows for which servers it is set, and 'matriarch config edit' corrects it"
-	}
-	return "correct it in this node's configuration, and reload the agent"
+	return isSet
 }
 
 // forbidden is why a person may not set a parameter, or not to this value.

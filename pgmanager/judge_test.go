@@ -14,6 +14,8 @@ import (
 	"github.com/google/go-cmp/cmp"
 	"github.com/google/go-cmp/cmp/cmpopts"
 
+	"matriarch/fsm"
+	"matriarch/internal/view"
 	"matriarch/pgmanager/pgconf"
 	"matriarch/test/harness/turn"
 	"matriarch/transport/pki"
@@ -162,13 +164,13 @@ func TestStartJudgesReloads(t *testing.T) {
 	if got := value[string](p, inForce); got != "on HIGH:MEDIUM:+3DES:!aNULL TLSv1.3" {
 		t.Errorf("it started with %s", got)
 	}
-	if o := p.answer(); !strings.HasPrefix(o.Without, "PostgreSQL did not start with ssl_ciphers = 'foo' of revision 7 (could not set the cipher list") {
-		t.Errorf("told: %s", o.Without)
+	if o := p.answer(); !strings.HasPrefix(view.Describe(o.Conditions.Find(fsm.SettingsReverted)), "PostgreSQL did not start with ssl_ciphers = 'foo' of revision 7 (could not set the cipher list") {
+		t.Errorf("told: %s", view.Describe(o.Conditions.Find(fsm.SettingsReverted)))
 	}
 	reload(with(map[string]string{"ssl_ciphers": "HIGH"}))
 	p.eventually("forgets the value, and waits for a restart", func(o Observation) bool {
 		p.polls = 0
-		return o.Without == "" && slices.Equal(o.PendingRestart, []string{"ssl_ciphers"})
+		return view.Describe(o.Conditions.Find(fsm.SettingsReverted)) == "" && slices.Equal(o.PendingRestart, []string{"ssl_ciphers"})
 	})
 	p.end(syscall.SIGINT)
 	p.start()
@@ -187,7 +189,7 @@ func TestLinesAreJudged(t *testing.T) {
 		"host all all 10.0.0.0 md5", "host all all 10.0.0.0/8 ldap", "local all all cert", `host "all all all md5`, "host all all 10.0.0.0/8 rejekt", "host all all all reject foo=bar", "host all all 10.0.0.0/99 reject",
 	}
 	p.apply(Conf{Phase: pgconf.Members, Nodes: everyone, Given: Given{HBA: []string{"host all all 10.1.0.0 md5"}}}) // one that is there already is nobody's change
-	if report := p.answer().Lockout; !strings.Contains(report, "host all all 10.1.0.0 md5") {
+	if report := strings.Join(view.AccessProblems(p.answer().Conditions), ""); !strings.Contains(report, "host all all 10.1.0.0 md5") {
 		t.Errorf("the line is reported as %q", report)
 	}
 	changes, err := p.Judge(p.ctx(), Given{HBA: slices.Concat([]string{pgconf.DefaultLine, "host all all 10.1.0.0 md5"}, good, bad)})

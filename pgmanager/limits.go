@@ -11,6 +11,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"matriarch/fsm"
 	"matriarch/pgmanager/pgconf"
 )
 
@@ -125,30 +126,31 @@ func (m *Manager) waiting(ctx context.Context, c *pgx.Conn, standby bool, pendin
 	return names, lowers && !raises && !standby, nil
 }
 
-// values lists the settings that wait for a restart, with their current and pending values if viewers may see these.
-func (m *Manager) values(ctx context.Context, c *pgx.Conn, names []string) (string, error) {
+// pendingValues returns a condition for each setting that waits for a restart. It has the current and the pending value
+// if viewers may see these, and if PostgreSQL answers.
+func (m *Manager) pendingValues(ctx context.Context, c *pgx.Conn, names []string) (found fsm.Conditions) {
 	if len(names) == 0 {
-		return "", nil
+		return nil
 	}
-	rows, err := c.Query(ctx, `SELECT name, current_setting(name), coalesce((SELECT setting FROM pg_file_settings f WHERE lower(f.name) = lower(s.name) ORDER BY seqno DESC LIMIT 1), '')
-		FROM pg_settings s WHERE name = ANY($1) ORDER BY name`, names)
-	if err != nil {
-		return "", err
-	}
-	var out []string
-	var name, now, then string
-	_, err = pgx.ForEachRow(rows, []any{&name, &now, &then}, func() error {
-		switch {
-		case name == identSetting, m.cfg.reportableValue(strings.ToLower(name), now) != now:
-			out = append(out, name)
-			return nil
-		case then == "":
-			then = "its default"
+	rows, _ := c.Query(ctx, `SELECT name, current_setting(name), coalesce((SELECT setting FROM pg_file_settings f
+			WHERE lower(f.name) = lower(s.name) ORDER BY seqno DESC LIMIT 1), '')
+		FROM pg_settings s WHERE name = ANY($1) ORDER BY name`, names) // ForEachRow returns the error.
+	var name, current, pending string
+	_, err := pgx.ForEachRow(rows, []any{&name, &current, &pending}, func() error {
+		if name == identSetting || m.cfg.reportableValue(strings.ToLower(name), current) != current {
+			found.Add(fsm.RestartPending.With(name))
+		} else {
+			found.Add(fsm.RestartPending.With(name, current, pending, true))
 		}
-		out = append(out, fmt.Sprintf("%s %s -> %s", name, now, then))
 		return nil
 	})
-	return strings.Join(out, "; "), err
+	if err != nil {
+		found = nil
+		for _, name := range names {
+			found.Add(fsm.RestartPending.With(name))
+		}
+	}
+	return found
 }
 
 // LowerLimits makes lower limits count for a primary that has ended cleanly and is about to be one again. It starts as a standby, which has to

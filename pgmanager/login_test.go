@@ -5,7 +5,6 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"strings"
 	"sync"
 	"syscall"
 	"testing"
@@ -13,6 +12,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"matriarch/fsm"
 	"matriarch/internal/account"
 	"matriarch/pgmanager/pgconf"
 	"matriarch/test/harness/turn"
@@ -85,7 +85,7 @@ func TestNobodyLocksTheManagerOut(t *testing.T) {
 			if _, err := p.FirstCommit(p.ctx(), epoch(1)); err != nil {
 				t.Error(err)
 			}
-			if trouble, err := p.Tend(p.ctx(), true); trouble != "" || err != nil {
+			if trouble, err := p.Tend(p.ctx(), true); trouble.Code != "" || err != nil {
 				t.Errorf("%s: %v", trouble, err)
 			}
 			if err := p.usual(); err != nil {
@@ -108,7 +108,7 @@ func TestNobodyLocksTheManagerOut(t *testing.T) {
 		}
 		trouble, err := p.Tend(p.ctx(), true)
 		p.must(err)
-		if !strings.Contains(trouble, socket) {
+		if trouble != fsm.SocketRemoved.With(socket) {
 			t.Errorf("told %q", trouble)
 		}
 	})

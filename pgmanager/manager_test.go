@@ -18,6 +18,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/internal/account"
+	"matriarch/internal/view"
 	"matriarch/pgmanager/pgconf"
 	"matriarch/test/harness/turn"
 )
@@ -269,7 +270,7 @@ func TestObserveOfAServerThatDoesNotAnswer(t *testing.T) {
 		"another": func() error { return os.WriteFile(file, []byte("1\n"), 0o600) },
 	} {
 		n.must(change())
-		if o := n.Observe(t.Context()); !o.Reachable || o.PID != pid || !strings.Contains(strings.Join(o.Doubts, "\n"), "postmaster.pid") {
+		if o := n.Observe(t.Context()); !o.Reachable || o.PID != pid || !strings.Contains(strings.Join(view.SettingWarnings(o.Conditions), "\n"), "postmaster.pid") {
 			t.Errorf("postmaster.pid %s: %+v", what, o)
 		}
 	}

@@ -199,73 +199,71 @@ func (m *Manager) lineOf(name string) (mistake, bool) {
 
 const autoConf = "postgresql.auto.conf"
 
-// doubts says what a person should look at in the settings of the running server, a sentence each. Only numbers of lines and versions are in
-// them, so that they stay the same while nothing changes.
-func (m *Manager) doubts(ctx context.Context, c *pgx.Conn) []string {
-	out := slices.Clone(m.cfg.Doubts)
-	add := func(format string, args ...any) { out = append(out, fmt.Sprintf(format, args...)) }
+// checkSettings returns the conditions of the running server's settings that an operator should correct.
+func (m *Manager) checkSettings(ctx context.Context, c *pgx.Conn) fsm.Conditions {
+	out := slices.Clone(m.cfg.Conditions)
 	found, err := mistakes(ctx, c)
 	if err != nil {
 		return nil
 	}
 	for _, x := range found {
-		if x.file == m.cfg.managedFile() { // nobody can correct it there
-			add("PostgreSQL refuses the parameter %s (%s): %s", x.name, x.text, m.remedy(x.name))
-			continue
+		if x.file == m.cfg.managedFile() { // An operator cannot correct it in that file.
+			out.Add(fsm.ParameterRefused.With(m.isClusterParameter(x.name), x.name, x.text))
+		} else {
+			out.Add(fsm.LineRefused.With(x.file, x.line, x.name, x.text))
 		}
-		add("PostgreSQL refuses %s: correct it", x)
 	}
 	m.refusedMu.Lock()
 	for _, name := range slices.Sorted(maps.Keys(m.refused)) {
-		add("PostgreSQL refuses %q (%s), which is left out: %s", name, m.refused[name], m.remedy(name))
+		out.Add(fsm.ParameterOmitted.With(m.isClusterParameter(name), name, m.refused[name]))
 	}
 	m.refusedMu.Unlock()
-	if why := m.unlogged.Load(); why != nil && *why != "" {
-		add("%s", *why)
-	} else if why := m.logDisk(); why != "" {
-		add("%s", why)
+	if disabled := m.noCollector.Load(); disabled != nil {
+		out.Add(*disabled)
+	} else {
+		out.Add(m.checkLogDisk())
 	}
 	for _, file := range []string{m.cfg.ConfigFile, filepath.Join(m.cfg.DataDir, autoConf)} {
 		if b, err := m.os.ReadFile(file, mostConf); err == nil {
 			for _, n := range pgconf.Disabled(b) {
-				add("%s line %d was turned into a comment, as PostgreSQL refuses it: correct it or remove it", file, n)
+				out.Add(fsm.LineDisabled.With(file, n))
 			}
 		}
 	}
-	for _, look := range []func(context.Context, *pgx.Conn) ([]string, error){m.shutOut, m.readOnlyFor, m.overridden, m.otherCollations} {
-		more, err := look(ctx, c)
+	for _, check := range []func(context.Context, *pgx.Conn) (fsm.Conditions, error){
+		m.checkSessionLibraries, m.checkReadOnly, m.checkOverridden, m.checkCollations,
+	} {
+		more, err := check(ctx, c)
 		if err != nil {
 			return out
 		}
-		out = append(out, more...)
+		out.Add(more...)
 	}
 	return out
 }
 
-// overridden names dangerous settings of other files that the managed one beats.
-func (m *Manager) overridden(ctx context.Context, c *pgx.Conn) ([]string, error) {
+// checkOverridden finds dangerous settings in other files, which the managed file overrides.
+func (m *Manager) checkOverridden(ctx context.Context, c *pgx.Conn) (out fsm.Conditions, err error) {
 	safe, why := pgconf.Overridden(m.tools.Version.Major())
-	rows, err := c.Query(ctx, `SELECT sourcefile, sourceline, lower(name), coalesce(setting, '') FROM pg_file_settings
+	rows, err := c.Query(ctx, `SELECT sourcefile || ' line ' || sourceline, lower(name), coalesce(setting, '') FROM pg_file_settings
 		WHERE lower(name) = ANY($1) AND sourcefile <> $2 ORDER BY seqno`, slices.Collect(maps.Keys(safe)), m.cfg.managedFile())
 	if err != nil {
 		return nil, err
 	}
-	var out []string
-	var file, name, value string
-	var line int
-	_, err = pgx.ForEachRow(rows, []any{&file, &line, &name, &value}, func() error {
+	var place, name, value string
+	_, err = pgx.ForEachRow(rows, []any{&place, &name, &value}, func() error {
 		if !pgconf.SameValue(value, safe[name]) {
 			shown := m.cfg.reportableValue(name, pgconf.QuoteSetting(value))
-			out = append(out, fmt.Sprintf("%s line %d: %s = %s is not in force: %s",
-				file, line, name, shown, why[name]))
+			out.Add(fsm.SettingOverridden.With(place, name, shown, why[name]))
 		}
 		return nil
 	})
 	return out, err
 }
 
-// shutOut names libraries without which clients cannot log in. PostgreSQL looks for them at each login, and the agent's goes without.
-func (m *Manager) shutOut(ctx context.Context, c *pgx.Conn) (out []string, err error) {
+// checkSessionLibraries finds missing libraries that keep clients from logging in. PostgreSQL loads them at each login,
+// except at the agent's.
+func (m *Manager) checkSessionLibraries(ctx context.Context, c *pgx.Conn) (out fsm.Conditions, err error) {
 	rows, err := c.Query(ctx, `SELECT value, place FROM (
 		(SELECT setting AS value, sourcefile || ' line ' || sourceline AS place FROM pg_file_settings
 			WHERE lower(name) = 'session_preload_libraries' ORDER BY seqno DESC LIMIT 1)
@@ -280,37 +278,48 @@ func (m *Manager) shutOut(ctx context.Context, c *pgx.Conn) (out []string, err e
 	_, err = pgx.ForEachRow(rows, []any{&value, &place}, func() error {
 		if lacks := m.tools.Lacks(value); len(lacks) > 0 {
 			shown := m.cfg.reportableValue("session_preload_libraries", strings.Join(lacks, ", "))
-			out = append(out, fmt.Sprintf("clients cannot log in: session_preload_libraries names %s, which this host does not have, by %s: correct it there; "+
-				"PGOPTIONS='-c session_preload_libraries=' lets a superuser in", shown, place))
+			out.Add(fsm.SessionLibraryMissing.With(shown, place))
 		}
 		return nil
 	})
 	return out, err
 }
 
-// readOnlyFor names settings by which clients take every server for one that takes no writes, and find no primary.
-func (m *Manager) readOnlyFor(ctx context.Context, c *pgx.Conn) ([]string, error) {
-	rows, err := c.Query(ctx, `SELECT coalesce('ALTER DATABASE ' || datname, 'ALTER ROLE ALL') FROM pg_db_role_setting s LEFT JOIN pg_database d ON d.oid = s.setdatabase
-			WHERE setrole = 0 AND EXISTS (SELECT FROM unnest(setconfig) x WHERE CASE WHEN x LIKE 'default_transaction_read_only=%' THEN split_part(x, '=', 2)::bool END)
-		UNION ALL SELECT sourcefile || ' line ' || sourceline FROM pg_file_settings
-			WHERE CASE WHEN lower(name) = 'default_transaction_read_only' AND applied AND sourcefile <> $1 THEN setting::bool END ORDER BY 1`, m.cfg.managedFile())
-	if err != nil {
-		return nil, err
-	}
-	from, err := pgx.CollectRows(rows, pgx.RowTo[string])
-	for i := range from {
-		from[i] = fsm.ReadOnlyDoubt + " by " + from[i]
-	}
+// checkReadOnly finds where default_transaction_read_only is on. Clients that look for a writable server then find none.
+func (m *Manager) checkReadOnly(ctx context.Context, c *pgx.Conn) (out fsm.Conditions, err error) {
+	rows, _ := c.Query(ctx, `SELECT coalesce(datname::text, ''), '', 0
+			FROM pg_db_role_setting s LEFT JOIN pg_database d ON d.oid = s.setdatabase
+			WHERE setrole = 0 AND EXISTS (SELECT FROM unnest(setconfig) x
+				WHERE CASE WHEN x LIKE 'default_transaction_read_only=%' THEN split_part(x, '=', 2)::bool END)
+		UNION ALL SELECT '', sourcefile, sourceline FROM pg_file_settings
+			WHERE CASE WHEN lower(name) = 'default_transaction_read_only' AND applied AND sourcefile <> $1
+				THEN setting::bool END
+		ORDER BY 1, 2, 3`, m.cfg.managedFile()) // ForEachRow returns the error.
+	var database, file string
+	var line int
+	_, err = pgx.ForEachRow(rows, []any{&database, &file, &line}, func() error {
+		switch {
+		case database != "":
+			out.Add(fsm.ReadOnlyByDatabase.With(database))
+		case file == "":
+			out.Add(fsm.ReadOnlyByRole.With())
+		case filepath.Base(file) == autoConf:
+			out.Add(fsm.ReadOnlyByAlterSystem.With(file, line))
+		default:
+			out.Add(fsm.ReadOnlyByFile.With(file, line))
+		}
+		return nil
+	})
 	const name = "default_transaction_read_only"
 	if pgconf.SameValue(m.settings(Conf{}).Parameters[name], "on") {
-		from = append(from, fsm.ReadOnlyDoubt+": "+m.remedy(name))
+		out.Add(fsm.ReadOnlyByParameter.With(m.isClusterParameter(name)))
 	}
-	return from, err
+	return out, err
 }
 
-// otherCollations names databases whose text was put in order by another version of the C library, or of ICU, than this host has. PostgreSQL
-// keeps the version of a database from 15 on.
-func (m *Manager) otherCollations(ctx context.Context, c *pgx.Conn) ([]string, error) {
+// checkCollations finds databases whose text was sorted by another version of the C library or of ICU than this host
+// has. PostgreSQL records a database's version from 15 on.
+func (m *Manager) checkCollations(ctx context.Context, c *pgx.Conn) (out fsm.Conditions, err error) {
 	if m.tools.Version.Major() < 15 {
 		return nil, nil
 	}
@@ -320,12 +329,9 @@ func (m *Manager) otherCollations(ctx context.Context, c *pgx.Conn) ([]string, e
 	if err != nil {
 		return nil, err
 	}
-	var out []string
 	var names, made, here string
 	_, err = pgx.ForEachRow(rows, []any{&names, &made, &here}, func() error {
-		out = append(out, fmt.Sprintf("indexes on text may be wrong on this host: the collation in %s is of version %s, and this host has %s. "+
-			"Install the same system libraries on all hosts; where they are the same, REINDEX DATABASE and "+
-			"then ALTER DATABASE ... REFRESH COLLATION VERSION on the primary", names, made, here))
+		out.Add(fsm.CollationMismatch.With(names, made, here))
 		return nil
 	})
 	return out, err

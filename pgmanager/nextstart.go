@@ -2,32 +2,32 @@ package pgmanager
 
 import (
 	"context"
-	"fmt"
 	"math"
 	"strings"
 
 	"github.com/jackc/pgx/v5"
 	"golang.org/x/sys/unix"
+
+	"matriarch/fsm"
 )
 
-// nextStart says why the server would not start again with the files as they are now. PostgreSQL judges libraries and memory only then.
-func (m *Manager) nextStart(ctx context.Context, c *pgx.Conn) string {
-	if why := m.tooMuch(ctx, c); why != "" {
-		return why
+// checkNextStart returns the condition that would keep the server from starting with its present files, or the zero
+// Condition. PostgreSQL validates libraries and memory only at a start.
+func (m *Manager) checkNextStart(ctx context.Context, c *pgx.Conn) fsm.Condition {
+	if found := m.checkSharedBuffers(ctx, c); found.Code != "" {
+		return found
 	}
 	var libraries string
 	err := c.QueryRow(ctx, `SELECT coalesce(setting, '') FROM pg_file_settings
 		WHERE lower(name) = 'shared_preload_libraries' AND current_setting('dynamic_library_path') = '$libdir' ORDER BY seqno DESC LIMIT 1`).Scan(&libraries)
 	if err != nil { // none is set, or they are elsewhere
-		return ""
+		return fsm.Condition{}
 	}
 	lacks := m.tools.Lacks(libraries)
 	if len(lacks) == 0 {
-		return ""
+		return fsm.Condition{}
 	}
-	return fmt.Sprintf("PostgreSQL would not start again: shared_preload_libraries names %s, which this "+
-		"host does not have: install it, or correct the setting",
-		m.cfg.reportableValue("shared_preload_libraries", strings.Join(lacks, ", ")))
+	return fsm.PreloadLibraryMissing.With(m.cfg.reportableValue("shared_preload_libraries", strings.Join(lacks, ", ")))
 }
 
 // memory is what this host has, swap included, in bytes.
@@ -39,16 +39,14 @@ func memory() uint64 {
 	return (uint64(host.Totalram) + uint64(host.Totalswap)) * uint64(host.Unit)
 }
 
-// tooMuch: Linux gives no more than there is, unless it is told to.
-func (m *Manager) tooMuch(ctx context.Context, c *pgx.Conn) string {
+// checkSharedBuffers returns a condition if shared_buffers exceeds the host's memory, which Linux refuses by default.
+func (m *Manager) checkSharedBuffers(ctx context.Context, c *pgx.Conn) fsm.Condition {
 	var buffers, place string
 	var bytes uint64
 	err := c.QueryRow(ctx, `SELECT setting, CASE WHEN setting ~ '^[0-9]+$' THEN setting::int8 * current_setting('block_size')::int8 ELSE pg_size_bytes(setting) END, sourcefile || ' line ' || sourceline
 		FROM pg_file_settings WHERE lower(name) = 'shared_buffers' ORDER BY seqno DESC LIMIT 1`).Scan(&buffers, &bytes, &place)
 	if err != nil || bytes <= memory() {
-		return ""
+		return fsm.Condition{}
 	}
-	return fmt.Sprintf("PostgreSQL would not start again: shared_buffers = %s, by %s, is more memory than "+
-		"this host has: correct it there, or by ALTER SYSTEM",
-		m.cfg.reportableValue("shared_buffers", buffers), place)
+	return fsm.SharedBuffersTooLarge.With(m.cfg.reportableValue("shared_buffers", buffers), place)
 }

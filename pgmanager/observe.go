@@ -59,18 +59,12 @@ type Observation struct {
 	Version         pgconf.Version
 	PostmasterStart time.Time
 	PendingRestart  []string // settings that wait for a restart, at most some seconds old
-	Waits           string   // the same settings, with their current and pending values
-	Stale           bool     // both are older than the last reload
+	Stale           bool     // PendingRestart and the conditions of settings are older than the last reload
 	LowersLimits    bool     // of a primary: the restart would lower limits of its standbys, too, and raise none
-	Doubts          []string // what a person should look at in its settings, as old
-	NoStart         string   // why its next start would fail, in words; empty: nothing known
-	Without         string   // settings that a start failed with, so that it runs with the former ones, in words; empty: none
 	Unconfirmed     []string // subscriptions of a primary that tell their publisher of rows which no standby has yet; as old
 
-	// Lockout describes the access rules that do not load, and the clients that are rejected because of them. Rules are
-	// the rules of pg_hba.conf if one of them trusts an address, and nil otherwise.
-	Lockout string
-	Rules   []pgconf.Rule
+	Conditions fsm.Conditions // of the settings, the access rules and the server's log
+	Rules      []pgconf.Rule  // the rules of pg_hba.conf if one of them trusts an address, and nil otherwise
 
 	newest      fsm.Timeline // standby: the last one that the server has heard of
 	segmentSize uint64       // bytes
@@ -182,7 +176,7 @@ func (m *Manager) Observe(ctx context.Context) Observation {
 	case s := <-seen:
 		s.Running, s.PID, s.Reachable = o.Running, o.PID, true
 		if p.DataDir == "" {
-			s.Doubts = append(slices.Clone(s.Doubts), "its postmaster.pid was removed or changed: PostgreSQL stops itself within a minute")
+			s.Conditions.Add(fsm.PIDFileChanged.With())
 		}
 		return s
 	case err := <-failed:
@@ -262,10 +256,12 @@ func (m *Manager) look(ctx context.Context) (Observation, error) {
 			return o, err
 		}
 	}
-	o.Waits, o.Stale, o.Without = m.waits, m.reloaded.Load(), m.begun.Load().describe(m.cfg)
-	o.PendingRestart, o.LowersLimits, o.Doubts, o.NoStart, o.Unconfirmed = m.pending, m.lowers, m.doubt, m.noStart, m.loose
+	o.PendingRestart, o.Stale, o.LowersLimits, o.Unconfirmed = m.pending, m.reloaded.Load(), m.lowers, m.loose
+	o.Conditions = slices.Concat(m.warnings, m.waits)
+	o.Conditions.Add(m.begun.Load().revertedSettings(m.cfg))
 	if report := m.access.report.Load(); report != nil {
-		o.Lockout, o.Rules = report.lockout, report.rules
+		o.Conditions.Add(report.invalid...)
+		o.Rules = report.rules
 	}
 	o.Version, o.SyncResets = pgconf.Version(r.serverVersion), m.syncResets.Load()
 	o.ReceiveLSN, o.ReplayLSN, o.CurrentLSN = fsm.LSN(r.receive), fsm.LSN(r.replay), fsm.LSN(r.current)

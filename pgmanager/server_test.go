@@ -14,6 +14,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"matriarch/fsm"
+	"matriarch/internal/view"
 	"matriarch/pgmanager/pgconf"
 	"matriarch/test/harness/turn"
 )
@@ -173,7 +174,7 @@ func TestAutoConfCannotBeatUs(t *testing.T) {
 		t.Helper()
 		p.eventually("tells of "+strings.Join(words, " "), func(o Observation) bool {
 			p.polls = 0
-			all := strings.Join(o.Doubts, "\n")
+			all := strings.Join(view.SettingWarnings(o.Conditions), "\n")
 			return !slices.ContainsFunc(words, func(w string) bool { return !strings.Contains(all, w) })
 		})
 	}
@@ -192,7 +193,7 @@ func TestBadHBALine(t *testing.T) {
 		p.apply(Conf{Phase: pgconf.Closed})
 		p.apply(Conf{Phase: pgconf.Open, Nodes: everyone})
 		p.eventually("lets the client in", func(Observation) bool { return p.login("app", "app", "postgres") == "" })
-		if report := p.answer().Lockout; !strings.Contains(report, strings.TrimSuffix(bad, " map")) {
+		if report := strings.Join(view.AccessProblems(p.answer().Conditions), ""); !strings.Contains(report, strings.TrimSuffix(bad, " map")) {
 			t.Errorf("%s is reported as %q", bad, report)
 		}
 	}
@@ -209,7 +210,7 @@ func TestRemovedSetting(t *testing.T) {
 		p.apply(Conf{Phase: pgconf.Members, Nodes: everyone, SyncNames: pgconf.SyncNames(1, []string{"a"})})
 		p.eventually("tells what waits for a restart", func(o Observation) bool {
 			p.polls = 0
-			return slices.Equal(o.PendingRestart, want) && len(o.Doubts) == 0
+			return slices.Equal(o.PendingRestart, want) && len(view.SettingWarnings(o.Conditions)) == 0
 		})
 	}
 	delete(p.cfg.Parameters, "autovacuum_freeze_max_age")

@@ -10,6 +10,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"matriarch/fsm"
 	"matriarch/internal/account"
 	"matriarch/pgmanager/pgconf"
 )
@@ -17,8 +18,8 @@ import (
 // withoutCollector makes the folder of the logging collector. Where that cannot write, it keeps PostgreSQL from starting: the returned arguments
 // leave it out.
 func (m *Manager) withoutCollector() []string {
-	why := ""
-	defer func() { m.unlogged.Store(&why) }()
+	var disabled *fsm.Condition
+	defer func() { m.noCollector.Store(disabled) }()
 	s := m.settings(Conf{}).Managed()
 	if !pgconf.SameValue(s["logging_collector"], "on") {
 		return nil
@@ -35,9 +36,7 @@ func (m *Manager) withoutCollector() []string {
 	if err == nil {
 		return nil
 	}
-	why = fmt.Sprintf("PostgreSQL was started without its logging collector and logs to %s, as %s cannot "+
-		"write to log_directory: %v: fix that, and restart it",
-		m.cfg.LogFile, m.os.Name, readFailure(err))
+	disabled = new(fsm.LogCollectorDisabled.With(m.cfg.LogFile, m.os.Name, readFailure(err)))
 	m.log.Error("logging collector disabled: it could not write", "error", err)
 	return []string{"-c", "logging_collector=off"}
 }
@@ -47,32 +46,31 @@ const (
 	logDiskWait = 100 * time.Millisecond
 )
 
-// logDisk says what is wrong with the disk of the logging collector. PostgreSQL goes on when that is full, and loses lines; when it hangs, every session
-// waits that has something to log.
-func (m *Manager) logDisk() string {
+// checkLogDisk returns a condition if the disk of the logging collector is full or hangs. A full disk loses lines, and a
+// disk that hangs blocks every session that logs something.
+func (m *Manager) checkLogDisk() fsm.Condition {
 	s := m.lastApplied()
 	if !pgconf.SameValue(s["logging_collector"], "on") {
-		return ""
+		return fsm.Condition{}
 	}
-	dir, found := s["log_directory"], make(chan string, 1)
-	hangs := "the disk of PostgreSQL's log (log_directory) does not answer: sessions that log something wait for it"
+	dir, found := s["log_directory"], make(chan fsm.Condition, 1)
 	if !m.logLook.TryLock() { // the last look has not ended
-		return hangs
+		return fsm.LogDiskHangs.With()
 	}
 	go func() {
 		defer m.logLook.Unlock()
 		var fs unix.Statfs_t
 		err := m.os.Do(func() error { return unix.Statfs(dir, &fs) })
 		if err == nil && int64(fs.Bavail)*fs.Frsize < logDiskLow {
-			found <- "the disk of PostgreSQL's log (log_directory) is full: lines get lost"
+			found <- fsm.LogDiskFull.With()
 		}
 		close(found)
 	}()
 	select {
-	case text := <-found:
-		return text
+	case condition := <-found:
+		return condition
 	case <-time.After(logDiskWait):
-		return hangs
+		return fsm.LogDiskHangs.With()
 	}
 }
 

@@ -7,6 +7,7 @@ import (
 	"syscall"
 	"testing"
 
+	"matriarch/internal/view"
 	"matriarch/pgmanager/pgconf"
 )
 
@@ -40,7 +41,7 @@ func TestServerLog(t *testing.T) {
 	p.must(os.WriteFile(logs, nil, 0o600))
 	p.start()
 	p.eventually("tells where it logs", func(o Observation) bool {
-		return strings.Contains(strings.Join(o.Doubts, ""), "without its logging collector")
+		return strings.Contains(strings.Join(view.SettingWarnings(o.Conditions), ""), "without its logging collector")
 	})
 	if got := value[string](p, "SHOW logging_collector"); got != "off" {
 		t.Errorf("the collector is %s", got)

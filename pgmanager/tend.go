@@ -9,6 +9,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"matriarch/fsm"
 	"matriarch/pgmanager/pgconf"
 )
 
@@ -38,8 +39,8 @@ func (m *Manager) keepSender(ctx context.Context) error {
 }
 
 // Tend looks after the manager's hold on a running server: its settings, a session to fall back on, and on a
-// primary the roles, whatever a user did to them. trouble describes what only an operator can repair, with the remedy.
-func (m *Manager) Tend(ctx context.Context, primary bool) (trouble string, err error) {
+// primary the roles, whatever a user did to them. The condition is one that only an operator can repair.
+func (m *Manager) Tend(ctx context.Context, primary bool) (found fsm.Condition, err error) {
 	changed := false
 	err = errors.Join(m.includeLast(), m.withConn(ctx, "check the settings", func(c *pgx.Conn) error {
 		removed, err := m.resetSystem(ctx, c)
@@ -57,7 +58,7 @@ func (m *Manager) Tend(ctx context.Context, primary bool) (trouble string, err e
 	}
 	socket := filepath.Join(m.cfg.SocketDir, fmt.Sprintf(".s.PGSQL.%d", m.cfg.Port))
 	if _, serr := m.os.Stat(socket); errors.Is(serr, fs.ErrNotExist) {
-		trouble = fmt.Sprintf("its Unix socket %s was removed: programs on this host cannot log in through it until PostgreSQL is restarted", socket)
+		found = fsm.SocketRemoved.With(socket)
 	}
-	return trouble, err
+	return found, err
 }

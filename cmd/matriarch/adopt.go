@@ -14,6 +14,7 @@ import (
 	"matriarch/internal/config"
 	"matriarch/internal/identity"
 	"matriarch/internal/postgres"
+	"matriarch/internal/view"
 	"matriarch/pgmanager"
 )
 
@@ -108,7 +109,7 @@ func examineExisting(c *cli.Context, cfg *config.Config, worker bool) (x existin
 		err := m.Adopt(c.Context, a)
 		if err == nil {
 			printNotes(c, append(a.Notes, postgres.Weak(a.HBA)...)...)
-			if exposure := postgres.DescribeOwnExposure(c.Context, *cfg); exposure != "" {
+			if exposure := view.Describe(postgres.FindOwnExposure(c.Context, *cfg)); exposure != "" {
 				printNotes(c, exposure)
 			}
 		}

@@ -230,7 +230,7 @@ func (p *program) backupList(c *cli.Context) error {
 		for _, g := range groups {
 			b := backupsOf{
 				Group: g.ID, Run: g.Backups.Run, Last: g.Backups.Last, Tested: g.Backups.Tested, Returns: g.Returns,
-				Archiving: st.State.Nodes[g.Lease.Holder].Report.Archiving, Repositories: g.Backups.Repositories,
+				Archiving: st.State.Nodes[g.Lease.Holder].Report.ArchiveError(), Repositories: g.Backups.Repositories,
 				Points: st.State.Points, Named: st.State.NamedPoints, Holes: g.Backups.Holes, group: g,
 			}
 			for _, k := range g.Backups.Kept {

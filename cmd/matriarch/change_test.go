@@ -219,13 +219,13 @@ func TestFailoverElectsTheSameAgain(t *testing.T) {
 func TestFailoverChoosesAsASwitchoverDoes(t *testing.T) {
 	f := newFake()
 	f.group(0, func(g *fsm.Group) { g.Sync.Pairs = []fsm.Pair{fsm.NewPair(1, viewtest.Coord2, viewtest.Coord3)} })
-	f.node(viewtest.Coord2, func(n *fsm.Node) { n.Report.Sick, n.Report.SickText = "disk_full", "its disk is full" })
+	f.node(viewtest.Coord2, func(n *fsm.Node) { n.Report.Conditions.Add(fsm.FaultDiskFull.With("/data", 32)) })
 	if to, err := bestStandby(t.Context(), f, 0); err != nil || to != viewtest.Coord3 {
 		t.Errorf("%s, %v", to, err)
 	}
 	f.node(viewtest.Coord3, func(n *fsm.Node) { n.Report.State = "starting" })
 	got := invoke(t, f, "", "failover", "--group", "0", "--yes")
-	if got.code != 1 || len(f.got) != 0 || !strings.Contains(got.err, "coord-2: it is unhealthy: its disk is full; coord-3: it does not stream") {
+	if got.code != 1 || len(f.got) != 0 || !strings.Contains(got.err, "coord-2: it is unhealthy: disk_full; coord-3: it does not stream") {
 		t.Errorf("%+v, %d requests", got, len(f.got))
 	}
 	f.st.Heard[viewtest.Coord1] = time.Minute // nobody streams from a dead primary: whoever has everything will do

@@ -301,7 +301,7 @@ func troubled() *fake {
 		g.Paused = true
 		g.Sync.Pairs = []fsm.Pair{{}}
 	})
-	f.node(viewtest.Work2, func(n *fsm.Node) { n.Report.Fence, n.Report.Pending = "weak", true })
+	f.node(viewtest.Work2, func(n *fsm.Node) { n.Report.Conditions, n.Report.Pending = fsm.Conditions{{Code: fsm.WeakFence}}, true })
 	f.node(viewtest.Work1, func(n *fsm.Node) { n.Report = fsm.Report{State: "creating replica"} })
 	f.st.Heard[viewtest.Coord3] = 12 * time.Second
 	f.st.Metadata.Synced, f.st.Metadata.Error = false, "group 1: connection refused"

@@ -81,7 +81,7 @@ func (p *program) configValidate(c *cli.Context) error {
 	for _, n := range append(postgres.Notes(cfg), postgres.Weak(cfg.PostgreSQL.HBA)...) {
 		fmt.Fprintln(c.App.ErrWriter, "note:", n)
 	}
-	if exposure := postgres.DescribeOwnExposure(c.Context, cfg); exposure != "" {
+	if exposure := view.Describe(postgres.FindOwnExposure(c.Context, cfg)); exposure != "" {
 		printNotes(c, exposure)
 	}
 	return done(c, "%s is valid", file)

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"io"
 	"net"
-	"strings"
 	"time"
 
 	"github.com/urfave/cli/v2"
@@ -76,7 +75,7 @@ func (p *program) doctorRequest(c *cli.Context, others bool) doctor.Request {
 	}
 	if others && q.Configured && q.ConfigErr == "" {
 		p.askCluster(c.Context, &q)
-		if exposure := postgres.DescribeOwnExposure(c.Context, q.Config); exposure != "" && q.AgentPID == 0 {
+		if exposure := view.Describe(postgres.FindOwnExposure(c.Context, q.Config)); exposure != "" && q.AgentPID == 0 {
 			q.AccessProblems = append(q.AccessProblems, exposure)
 		}
 	}
@@ -127,10 +126,10 @@ func (p *program) askCluster(ctx context.Context, q *doctor.Request) {
 
 // doubtsOf are those of a node's PostgreSQL.
 func doubtsOf(name string, st view.Status) (out []string) {
-	if st.Self == nil || st.Self.Report.Doubts == "" {
+	if st.Self == nil {
 		return nil
 	}
-	for d := range strings.SplitSeq(st.Self.Report.Doubts, "\n") {
+	for _, d := range view.SettingWarnings(st.Self.Report.Conditions) {
 		out = append(out, name+": "+d)
 	}
 	return out
@@ -141,10 +140,8 @@ func accessProblems(name string, st view.Status) (problems []string) {
 	if st.Self == nil {
 		return nil
 	}
-	for _, text := range []string{st.Self.Report.Exposure, st.Self.Report.Lockout} {
-		if text != "" {
-			problems = append(problems, name+": "+text)
-		}
+	for _, text := range view.AccessProblems(st.Self.Report.Conditions) {
+		problems = append(problems, name+": "+text)
 	}
 	return problems
 }

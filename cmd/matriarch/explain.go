@@ -86,7 +86,7 @@ func nodeExplanation(n fsm.Node, own view.Status) (explanation, error) {
 	if self == nil {
 		return explanation{}, fmt.Errorf("explain %s: it has decided nothing yet", n.Name)
 	}
-	return explanation{Subject: n.Name, Answer: nodeAnswer(n, own), Rule: self.Rule, Name: self.Name, Reason: self.Reason, Without: self.Report.Without, Since: self.Since, Decisions: self.Past}, nil
+	return explanation{Subject: n.Name, Answer: nodeAnswer(n, own), Rule: self.Rule, Name: self.Name, Reason: self.Reason, Without: view.Describe(self.Report.Conditions.Find(fsm.SettingsReverted)), Since: self.Since, Decisions: self.Past}, nil
 }
 
 const shownHistory = 15

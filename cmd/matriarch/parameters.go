@@ -151,8 +151,8 @@ func changeParameters(c *cli.Context, cl cluster, st view.Status, scope fsm.Scop
 func newExposure(s *fsm.State, scope fsm.Scope, next fsm.Parameters) string {
 	changed := s.With(scope, next)
 	for _, n := range reached(s, scope) {
-		text := postgres.DescribeClusterExposure(changed, n)
-		if text != "" && text != postgres.DescribeClusterExposure(s, n) {
+		text := view.Describe(postgres.FindClusterExposure(changed, n))
+		if text != "" && text != view.Describe(postgres.FindClusterExposure(s, n)) {
 			return text
 		}
 	}

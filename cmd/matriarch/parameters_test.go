@@ -332,7 +332,7 @@ func TestTryParameters(t *testing.T) {
 		t.Errorf("%+v", got)
 	}
 	f.began = func(n fsm.Node) {
-		f.node(n.ID, func(n *fsm.Node) { n.Report.Without = "PostgreSQL did not start with max_connections" })
+		f.node(n.ID, func(n *fsm.Node) { n.Report.Conditions.Add(fsm.SettingsReverted.With("max_connections")) })
 	}
 	if got := invoke(t, f, "", append(args, "--yes")...); got.code == 0 || !strings.Contains(got.err, "the trial has ended") || f.st.State.Tries(viewtest.Coord2) {
 		t.Errorf("%+v", got)

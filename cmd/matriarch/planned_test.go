@@ -235,7 +235,7 @@ func TestNoRestartWithoutStart(t *testing.T) {
 	for _, id := range []fsm.NodeID{viewtest.Work1, viewtest.Work2} {
 		f := switching(func(op *fsm.Operation) { op.Outcome = fsm.Succeeded })
 		self := *f.nodes[viewtest.Work1].Self
-		self.Report.NoStart = "a library is missing: install it"
+		self.Report.Conditions.Add(fsm.PreloadLibraryMissing.With("pg_cron"))
 		f.nodes[id] = view.Status{Self: &self}
 		if got := invoke(t, f, "", "restart", "--yes", "--group", "1"); got.code != 1 || !strings.Contains(got.err, "install it") || len(f.restarted)+len(f.got) > 0 {
 			t.Errorf("%+v, restarted %v", got, f.restarted)
@@ -248,7 +248,7 @@ func TestRestartOfWhatDoesNotStart(t *testing.T) {
 	f := switching(func(op *fsm.Operation) { op.Outcome = fsm.Succeeded })
 	f.began = func(n fsm.Node) {
 		f.node(n.ID, func(n *fsm.Node) {
-			n.Report.State, n.Report.Fails, n.Report.Why = "stopped", true, "could not map memory"
+			n.Report.State, n.Report.Conditions = "stopped", fsm.Conditions{fsm.StartFails.With(), fsm.ActionFailed.With("could not map memory")}
 		})
 	}
 	got := invoke(t, f, "", "restart", "--yes", "--all")
@@ -261,7 +261,7 @@ func TestRestartOfWhatDoesNotStart(t *testing.T) {
 func TestRestartEndsWithFormerValues(t *testing.T) {
 	f := switching(func(op *fsm.Operation) { op.Outcome = fsm.Succeeded })
 	f.began = func(n fsm.Node) {
-		f.node(n.ID, func(n *fsm.Node) { n.Report.Without = "PostgreSQL did not start with huge_pages" })
+		f.node(n.ID, func(n *fsm.Node) { n.Report.Conditions.Add(fsm.SettingsReverted.With("huge_pages")) })
 	}
 	if got := invoke(t, f, "", "restart", "--yes", "--group", "0"); got.code != 1 || !strings.Contains(got.err, "runs again, but PostgreSQL did not start with huge_pages") || len(f.restarted) != 1 || len(f.got) > 0 {
 		t.Errorf("%+v, restarted %v", got, f.restarted)
@@ -278,7 +278,9 @@ func TestRestartEndsWithFormerValues(t *testing.T) {
 // TestTheLastServerThatRuns is not stopped where another does not start.
 func TestTheLastServerThatRuns(t *testing.T) {
 	f := switching(func(op *fsm.Operation) { op.Outcome = fsm.Succeeded })
-	f.node(viewtest.Work1, func(n *fsm.Node) { n.Report.State, n.Report.Fails, n.Report.Why = "stopped", true, "no such group" })
+	f.node(viewtest.Work1, func(n *fsm.Node) {
+		n.Report.State, n.Report.Conditions = "stopped", fsm.Conditions{fsm.StartFails.With(), fsm.ActionFailed.With("no such group")}
+	})
 	if got := invoke(t, f, "", "restart", "--yes", "--node", "work1-2"); got.code != 1 || !strings.Contains(got.err, "work1-1 does not start (no such group)") || len(f.got) > 0 {
 		t.Errorf("%+v", got)
 	}

@@ -136,7 +136,7 @@ func sessionKind(c *cli.Context, s *fsm.State, id fsm.GroupID) string {
 		return "any"
 	case c.Bool("standby"):
 		return "prefer-standby"
-	case c.Command.Name == "psql" && g.Opened() && strings.Contains(s.Nodes[g.Lease.Holder].Report.Doubts, fsm.ReadOnlyDoubt):
+	case c.Command.Name == "psql" && g.Opened() && s.Nodes[g.Lease.Holder].Report.IsReadOnly():
 		return "primary"
 	}
 	return "read-write"

@@ -19,7 +19,7 @@ func TestDSN(t *testing.T) {
 		t.Errorf("%+v", got)
 	}
 	former := f.st.State.Nodes[viewtest.Work1]
-	former.Report.Role, former.Report.Fence, f.st.Heard[former.ID] = "primary", "weak", time.Minute
+	former.Report.Role, former.Report.Conditions, f.st.Heard[former.ID] = "primary", fsm.Conditions{{Code: fsm.WeakFence}}, time.Minute
 	f.st.State.Nodes[former.ID] = former
 	if got := invoke(t, f, "", "dsn", "--group", "1"); !strings.Contains(got.out, "host='10.0.0.5' ") {
 		t.Errorf("a former primary that may still take writes: %+v", got)

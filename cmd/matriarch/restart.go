@@ -171,8 +171,8 @@ func (p *program) agreeToRestart(c *cli.Context, s *fsm.State, due time.Time, no
 			clients = pauseText(s, g, fsm.Restart, c.Bool("force"))
 		}
 		names = append(names, n.Name)
-		if n.Report.NoStart != "" {
-			return nil, fmt.Errorf("restart: %s: %s; nothing was restarted", n.Name, n.Report.NoStart)
+		if n.Report.Conditions.Has(fsm.StartBlockers...) {
+			return nil, fmt.Errorf("restart: %s: %s; nothing was restarted", n.Name, view.Describe(n.Report.Conditions.Find(fsm.StartBlockers...)))
 		}
 	}
 	return names, p.confirm(c, "yes", fmt.Sprintf("PostgreSQL restarts on %s%s.\n%s", strings.Join(names, ", then "), when, clients))
@@ -202,7 +202,7 @@ func restartable(s *fsm.State, standbys []fsm.Node, one bool) error {
 func replaceable(s *fsm.State, primaries []fsm.Node) error {
 	for _, p := range primaries {
 		others := slices.DeleteFunc(s.Members(p.Group), func(n fsm.Node) bool { return n.ID == p.ID })
-		i := slices.IndexFunc(others, func(n fsm.Node) bool { return n.Report.Fails })
+		i := slices.IndexFunc(others, func(n fsm.Node) bool { return n.Report.Conditions.Has(fsm.StartFails) })
 		if i < 0 || slices.ContainsFunc(others, func(n fsm.Node) bool { return n.Report.State == fsm.StateStreaming }) {
 			continue
 		}
@@ -216,8 +216,8 @@ func replaceable(s *fsm.State, primaries []fsm.Node) error {
 func untried(s *fsm.State, nodes []fsm.Node) error {
 	for _, n := range nodes {
 		for _, m := range s.Members(n.Group) {
-			if m.Report.Without != "" {
-				return fmt.Errorf("restart: %s: %s; nothing was restarted, --force does it anyway", m.Name, m.Report.Without)
+			if m.Report.Conditions.Has(fsm.SettingsReverted) {
+				return fmt.Errorf("restart: %s: %s; nothing was restarted, --force does it anyway", m.Name, view.Describe(m.Report.Conditions.Find(fsm.SettingsReverted)))
 			}
 		}
 	}
@@ -226,14 +226,14 @@ func untried(s *fsm.State, nodes []fsm.Node) error {
 
 // cameBack is an error for a server that runs again, but not with all that it was restarted for.
 func cameBack(n fsm.Node, st view.Status) error {
-	if st.Self == nil || st.Self.Report.Without == "" {
+	if st.Self == nil || !st.Self.Report.Conditions.Has(fsm.SettingsReverted) {
 		return nil
 	}
-	return fmt.Errorf("restart %s: it runs again, but %s", n.Name, st.Self.Report.Without)
+	return fmt.Errorf("restart %s: it runs again, but %s", n.Name, view.Describe(st.Self.Report.Conditions.Find(fsm.SettingsReverted)))
 }
 
 // failure is why a server does not start.
-func failure(r fsm.Report) string { return cmp.Or(r.Why, "its log has the reason") }
+func failure(r fsm.Report) string { return cmp.Or(view.DescribeFailure(r), "its log has the reason") }
 
 // toRestart lists the nodes asked for, in the order in which they restart: the standbys of a primary whose limits are lowered come after it, as
 // they must have what its log was written with.

@@ -1,13 +1,13 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"io"
 	"slices"
 	"strconv"
-	"strings"
 	"time"
 
 	"github.com/urfave/cli/v2"
@@ -87,12 +87,7 @@ func awaitSlot(c *cli.Context, cl cluster, g fsm.GroupID, name string) error {
 			return false, nil //nolint:nilerr // the next one may answer
 		}
 		if p, ok := st.State.Primary(g); ok {
-			why = "see 'matriarch slots list'"
-			for text := range strings.SplitSeq(p.Report.Slots, "; ") {
-				if strings.HasPrefix(text, "slot "+name+":") {
-					why = text
-				}
-			}
+			why = cmp.Or(view.DescribeSlot(p.Report, name), "see 'matriarch slots list'")
 		}
 		created := func(s fsm.Slot) bool { return s.Name == name && s.Made && !s.IsUnsafe() }
 		return slices.ContainsFunc(st.State.Groups[g].Slots, created), nil

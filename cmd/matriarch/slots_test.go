@@ -51,9 +51,11 @@ func TestSlotsChange(t *testing.T) {
 // TestSlotIsWaitedFor: a program that wants to use it finds it, or its operator hears why not.
 func TestSlotIsWaitedFor(t *testing.T) {
 	f := newFake()
-	f.node(viewtest.Coord1, func(n *fsm.Node) { n.Report.Slots = "slot cdc: transactions are open" })
+	f.node(viewtest.Coord1, func(n *fsm.Node) {
+		n.Report.Conditions = fsm.Conditions{fsm.SlotLost.With("cdc2"), fsm.SlotCreationWaits.With("cdc")}
+	})
 	got := invoke(t, f, "", "slots", "add", "cdc", "--wait", "1ms")
-	if got.code != 1 || !strings.Contains(got.err, "permanent in group 0, but not there yet: slot cdc: transactions are open") {
+	if got.code != 1 || !strings.Contains(got.err, "permanent in group 0, but not there yet: slot cdc: it is created once all transactions") {
 		t.Errorf("%+v", got)
 	}
 }
@@ -64,7 +66,7 @@ func TestSlotsList(t *testing.T) {
 	st := f.nodes[viewtest.Coord1]
 	st.Self.Slots = []agent.SlotSeen{{Name: "m_a", Type: fsm.Physical, Active: true, WALStatus: "reserved", Retained: 2048}, {Name: "theirs", Type: fsm.Physical, WALStatus: "lost"}}
 	f.node(viewtest.Coord1, func(n *fsm.Node) {
-		n.Report.Slots = "slot theirs, which Matriarch does not manage, has lost the WAL that it needs"
+		n.Report.Conditions.Add(fsm.UnmanagedSlotLost.With("theirs"))
 	})
 	delete(f.nodes, viewtest.Coord3)
 	got := invoke(t, f, "", "slots", "list")

@@ -10,18 +10,18 @@ import (
 
 // Recruit is a node's answer to recruitment: it follows no primary any more, and this is where its log ends, replayed or not.
 type Recruit struct {
-	Node     fsm.NodeID    `json:"node"`
-	Instance string        `json:"instance"`
-	Promise  fsm.Epoch     `json:"promise"`
-	Timeline fsm.Timeline  `json:"timeline"`
-	Lineage  fsm.Epoch     `json:"lineage"` // the epoch that made this timeline, as the node's own record has it
-	LSN      fsm.LSN       `json:"lsn"`
-	Waits    string        `json:"waits,omitempty"`   // what blocks its replay; it streams only after the replay
-	Primary  bool          `json:"primary,omitempty"` // an adopted server that is writable already
-	Unfit    string        `json:"unfit,omitempty"`   // why it must not become primary now; its promise still counts
-	Sick     string        `json:"sick,omitempty"`    // why it is unhealthy: healthy members come first
-	Older    bool          `json:"older,omitempty"`   // see Local.Older
-	Extent   fsm.WALExtent `json:"extent,omitzero"`
+	Node     fsm.NodeID        `json:"node"`
+	Instance string            `json:"instance"`
+	Promise  fsm.Epoch         `json:"promise"`
+	Timeline fsm.Timeline      `json:"timeline"`
+	Lineage  fsm.Epoch         `json:"lineage"` // the epoch that made this timeline, as the node's own record has it
+	LSN      fsm.LSN           `json:"lsn"`
+	Waits    string            `json:"waits,omitempty"`   // what blocks its replay; it streams only after the replay
+	Primary  bool              `json:"primary,omitempty"` // an adopted server that is writable already
+	Unfit    string            `json:"unfit,omitempty"`   // why it must not become primary now; its promise still counts
+	Sick     fsm.ConditionCode `json:"sick,omitempty"`    // its fault: healthy members come first
+	Older    bool              `json:"older,omitempty"`   // see Local.Older
+	Extent   fsm.WALExtent     `json:"extent,omitzero"`
 
 	StoppedAsPrimary bool `json:"stopped_as_primary,omitempty"` // see Local.StoppedAsPrimary
 }
@@ -69,8 +69,8 @@ func (f GroupFacts) refusalText() string {
 	var parts []string
 	for _, n := range f.Members {
 		why := f.Refusals[n.ID]
-		if n.Report.Fails && why != "" {
-			why = orElse(n.Report.Why, why)
+		if n.Report.Conditions.Has(fsm.StartFails) && why != "" {
+			why = orElse(n.Report.Conditions.Find(fsm.ServerExited, fsm.ActionFailed).Args[0], why)
 		}
 		for _, r := range f.Recruits {
 			switch {

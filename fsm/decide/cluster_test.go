@@ -43,7 +43,7 @@ func tag(id fsm.NodeID, f func(*fsm.Tags)) func(*GroupView) {
 func fails(id fsm.NodeID) func(*GroupView) {
 	return func(v *GroupView) {
 		n := v.State.Nodes[id]
-		n.Report.Fails = true
+		n.Report.Conditions.Add(fsm.StartFails.With())
 		v.State.Nodes[id] = n
 	}
 }
@@ -154,27 +154,27 @@ var clusterExamples = []struct {
 	{"it was the Raft leader, and its silence caused the election", "C130", election(held, probes(true, true), func(v *GroupView) { delete(v.Heard, "a"); v.Leading, v.Unheard = 0, time.Second }), "RevokeLease"},
 	{"it was the Raft leader, and a standby reaches it", "C135", election(held, probes(true, false), func(v *GroupView) { delete(v.Heard, "a"); v.Leading, v.Unheard = 0, time.Second }), "ProbeHolder"},
 	{"gone before this leader came", "C130", election(held, probes(true, true), func(v *GroupView) { delete(v.Heard, "a"); v.Leading = 2 * time.Second }), "RevokeLease"},
-	{"sick", "C136", election(held, sick("a", SickLogHangs)), "RevokeLease{Epoch:1.1 Reason:n-a is unhealthy: so it is Early:true Sick:true}"},
-	{"sick, early failover is off", "C136", election(held, sick("a", SickLogHangs), edit(func(g *fsm.Group) { g.NoEarly = true })), "RevokeLease{Epoch:1.1 Reason:n-a is unhealthy: so it is Early:false Sick:true}"},
-	{"sick, and silent", "C220", election(held, sick("a", SickLogHangs), silent(time.Hour), func(v *GroupView) { v.Probing = true }), ""},
-	{"sick, and a failover asked for", "C200", election(held, sick("a", SickLogHangs), op("b", false)), "RevokeLease{Epoch:1.1"},
-	{"sick, but planned work begins", "C150", election(held, sick("a", SickLogHangs), func(v *GroupView) { v.Due, v.Group.Planned = true, &fsm.Operation{ID: "p", Kind: fsm.Switchover} }), "MoveOperation"},
-	{"sick, but switched off", "C138", election(held, sick("a", SickLogHangs), edit(func(g *fsm.Group) { g.NoSick = true })), ""},
-	{"sick, but paused", "C138", election(held, sick("a", SickLogHangs), edit(func(g *fsm.Group) { g.Paused = true })), ""},
-	{"sick, but asynchronous", "C138", election(held, sick("a", SickLogHangs), edit(func(g *fsm.Group) { g.Mode = fsm.Off })), ""},
-	{"sick, but after a recovery", "C138", election(held, sick("a", SickLogHangs), edit(func(g *fsm.Group) { g.Sync.Unknown = true })), ""},
-	{"sick, as another was", "C138", election(held, sick("a", SickLogHangs), func(v *GroupView) { v.SinceSick = 9 * time.Minute }), ""},
-	{"sick, as another was long ago", "C136", election(held, sick("a", SickLogHangs), func(v *GroupView) { v.SinceSick = 11 * time.Minute }), "RevokeLease"},
-	{"sick, a standby is sick, too", "C138", election(held, sick("a", SickLogHangs), sick("b", SickDiskFull)), ""},
-	{"sick, a standby was so lately and may alone have commits", "C138", election(held, sick("a", SickLogHangs), func(v *GroupView) { v.Unhealthy["b"] = time.Minute }), ""},
-	{"sick, a standby was so lately and confirms nothing", "C136", election(held, sick("a", SickLogHangs), edit(func(g *fsm.Group) { g.Sync.Pairs = []fsm.Pair{fsm.NewPair(1, "c")} }), func(v *GroupView) { v.Unhealthy["b"] = time.Minute }), "RevokeLease"},
-	{"sick, a standby is no candidate, but proves", "C136", election(held, sick("a", SickLogHangs), tag("b", noFailover)), "RevokeLease"},
-	{"sick, all standbys are no candidates", "C138", election(held, sick("a", SickLogHangs), tag("b", noFailover), tag("c", noFailover)), ""},
-	{"sick, a standby does not stream", "C138", election(held, sick("a", SickLogHangs), func(v *GroupView) { n := v.State.Nodes["b"]; n.Report.State = "starting"; v.State.Nodes["b"] = n }), ""},
-	{"sick, but writes", "C137", election(held, sick("a", SickDiskFull)), "BeginOperation{Operation:{ID:sick-0-1.1 Kind:switchover From: To:b"},
-	{"sick, but writes, the first choice was sick lately", "C137", election(held, sick("a", SickDiskFull), edit(func(g *fsm.Group) { g.Sync.Pairs = []fsm.Pair{fsm.NewPair(2, "b", "c")} }), func(v *GroupView) { v.Unhealthy["b"] = time.Minute }), "BeginOperation{Operation:{ID:sick-0-1.1 Kind:switchover From: To:c"},
-	{"sick, but writes, tried already", "C138", election(held, sick("a", SickDiskFull), func(v *GroupView) { v.TriedSick = time.Minute }), ""},
-	{"sick, but writes, another group pauses", "C138", election(held, sick("a", SickDiskFull), func(v *GroupView) {
+	{"sick", "C136", election(held, sick("a", fsm.FaultWALHangs)), "RevokeLease{Epoch:1.1 Reason:n-a is unhealthy: wal_hangs Early:true Sick:true}"},
+	{"sick, early failover is off", "C136", election(held, sick("a", fsm.FaultWALHangs), edit(func(g *fsm.Group) { g.NoEarly = true })), "RevokeLease{Epoch:1.1 Reason:n-a is unhealthy: wal_hangs Early:false Sick:true}"},
+	{"sick, and silent", "C220", election(held, sick("a", fsm.FaultWALHangs), silent(time.Hour), func(v *GroupView) { v.Probing = true }), ""},
+	{"sick, and a failover asked for", "C200", election(held, sick("a", fsm.FaultWALHangs), op("b", false)), "RevokeLease{Epoch:1.1"},
+	{"sick, but planned work begins", "C150", election(held, sick("a", fsm.FaultWALHangs), func(v *GroupView) { v.Due, v.Group.Planned = true, &fsm.Operation{ID: "p", Kind: fsm.Switchover} }), "MoveOperation"},
+	{"sick, but switched off", "C138", election(held, sick("a", fsm.FaultWALHangs), edit(func(g *fsm.Group) { g.NoSick = true })), ""},
+	{"sick, but paused", "C138", election(held, sick("a", fsm.FaultWALHangs), edit(func(g *fsm.Group) { g.Paused = true })), ""},
+	{"sick, but asynchronous", "C138", election(held, sick("a", fsm.FaultWALHangs), edit(func(g *fsm.Group) { g.Mode = fsm.Off })), ""},
+	{"sick, but after a recovery", "C138", election(held, sick("a", fsm.FaultWALHangs), edit(func(g *fsm.Group) { g.Sync.Unknown = true })), ""},
+	{"sick, as another was", "C138", election(held, sick("a", fsm.FaultWALHangs), func(v *GroupView) { v.SinceSick = 9 * time.Minute }), ""},
+	{"sick, as another was long ago", "C136", election(held, sick("a", fsm.FaultWALHangs), func(v *GroupView) { v.SinceSick = 11 * time.Minute }), "RevokeLease"},
+	{"sick, a standby is sick, too", "C138", election(held, sick("a", fsm.FaultWALHangs), sick("b", fsm.FaultDiskFull)), ""},
+	{"sick, a standby was so lately and may alone have commits", "C138", election(held, sick("a", fsm.FaultWALHangs), func(v *GroupView) { v.Unhealthy["b"] = time.Minute }), ""},
+	{"sick, a standby was so lately and confirms nothing", "C136", election(held, sick("a", fsm.FaultWALHangs), edit(func(g *fsm.Group) { g.Sync.Pairs = []fsm.Pair{fsm.NewPair(1, "c")} }), func(v *GroupView) { v.Unhealthy["b"] = time.Minute }), "RevokeLease"},
+	{"sick, a standby is no candidate, but proves", "C136", election(held, sick("a", fsm.FaultWALHangs), tag("b", noFailover)), "RevokeLease"},
+	{"sick, all standbys are no candidates", "C138", election(held, sick("a", fsm.FaultWALHangs), tag("b", noFailover), tag("c", noFailover)), ""},
+	{"sick, a standby does not stream", "C138", election(held, sick("a", fsm.FaultWALHangs), func(v *GroupView) { n := v.State.Nodes["b"]; n.Report.State = "starting"; v.State.Nodes["b"] = n }), ""},
+	{"sick, but writes", "C137", election(held, sick("a", fsm.FaultDiskFull)), "BeginOperation{Operation:{ID:sick-0-1.1 Kind:switchover From: To:b"},
+	{"sick, but writes, the first choice was sick lately", "C137", election(held, sick("a", fsm.FaultDiskFull), edit(func(g *fsm.Group) { g.Sync.Pairs = []fsm.Pair{fsm.NewPair(2, "b", "c")} }), func(v *GroupView) { v.Unhealthy["b"] = time.Minute }), "BeginOperation{Operation:{ID:sick-0-1.1 Kind:switchover From: To:c"},
+	{"sick, but writes, tried already", "C138", election(held, sick("a", fsm.FaultDiskFull), func(v *GroupView) { v.TriedSick = time.Minute }), ""},
+	{"sick, but writes, another group pauses", "C138", election(held, sick("a", fsm.FaultDiskFull), func(v *GroupView) {
 		v.State.Groups[1] = fsm.Group{ID: 1, Op: &fsm.Operation{Kind: fsm.Switchover}}
 	}), ""},
 	{"the first is read-only", "C400", election(takesNoWrites("b"), recruits(rec("a", 200), rec("b", 300), rec("c", 300))), "GrantLease{To:c"},
@@ -187,8 +187,8 @@ var clusterExamples = []struct {
 	{"only a sick one has everything", "C400", election(recruits(ill("b", 300), rec("c", 200)), silent(time.Hour)), "GrantLease{To:b"},
 	{"only a sick one has everything yet", "C322", election(recruits(ill("b", 300), rec("c", 200)), func(v *GroupView) { v.Enough = time.Second }), "RecruitAll"},
 	{"all are sick", "C400", election(recruits(ill("a", 300), ill("b", 300), ill("c", 300))), "GrantLease{To:b"},
-	{"just changed, its holder lives and is sick", "C400", election(changed(5*time.Second), sick("a", SickReadOnly), recruits(rec("b", 200), rec("c", 200))), "GrantLease{To:b"},
-	{"just changed, its holder lives and is sick as the others", "C325", election(changed(5*time.Second), sick("a", SickReadOnly), recruits(ill("b", 200), ill("c", 200)), func(v *GroupView) { v.Enough = time.Minute }), "RecruitAll"},
+	{"just changed, its holder lives and is sick", "C400", election(changed(5*time.Second), sick("a", fsm.FaultReadOnly), recruits(rec("b", 200), rec("c", 200))), "GrantLease{To:b"},
+	{"just changed, its holder lives and is sick as the others", "C325", election(changed(5*time.Second), sick("a", fsm.FaultReadOnly), recruits(ill("b", 200), ill("c", 200)), func(v *GroupView) { v.Enough = time.Minute }), "RecruitAll"},
 	{"just changed, its holder has come back sick", "C400", election(changed(5*time.Second), recruits(ill("a", 300), rec("b", 200), rec("c", 200))), "GrantLease{To:b"},
 	{"revoked early", "C300", election(held, edit(early), nobody), "RecruitAll"},
 	{"revoked early, not enough", "C310", election(held, edit(early), asked, recruits(rec("b", 200))), "RecruitAll"},
@@ -202,9 +202,9 @@ var clusterExamples = []struct {
 	{"a restart took the only copy away", "C305", election(work(fsm.Promote, Work{}), alone, silent(time.Hour), asked, recruits(rec("b", 200)), func(v *GroupView) { v.Asking = 16 * time.Second }), "DropOperation{ID:o"},
 	{"a restart takes long where the only copy is", "C310", election(work(fsm.Promote, Work{}), alone, asked, recruits(rec("b", 200)), func(v *GroupView) { v.Asking = 16 * time.Second }), "RecruitAll"},
 	{"a switchover of a group that has no majority", "C305", election(work(fsm.Promote, Work{}), asked, recruits(), func(v *GroupView) { v.Asking, v.Heard["b"] = time.Minute, time.Minute }), "DropOperation{ID:o"},
-	{"told to shut down, as another was sick", "C136", election(held, sick("a", SickEnding), func(v *GroupView) { v.SinceSick = time.Minute }), "RevokeLease{Epoch:1.1 Reason:n-a is unhealthy: so it is Early:true Sick:false}"},
-	{"told to shut down, the others were sick lately", "C136", election(held, sick("a", SickEnding), func(v *GroupView) { v.Unhealthy["b"], v.Unhealthy["c"] = time.Minute, time.Minute }), "RevokeLease"},
-	{"told to shut down, the others are sick", "C138", election(held, sick("a", SickEnding), sick("b", SickIO), sick("c", SickIO)), ""},
+	{"told to shut down, as another was sick", "C136", election(held, sick("a", fsm.FaultShuttingDown), func(v *GroupView) { v.SinceSick = time.Minute }), "RevokeLease{Epoch:1.1 Reason:n-a is unhealthy: shutting_down Early:true Sick:false}"},
+	{"told to shut down, the others were sick lately", "C136", election(held, sick("a", fsm.FaultShuttingDown), func(v *GroupView) { v.Unhealthy["b"], v.Unhealthy["c"] = time.Minute, time.Minute }), "RevokeLease"},
+	{"told to shut down, the others are sick", "C138", election(held, sick("a", fsm.FaultShuttingDown), sick("b", fsm.FaultIOError), sick("c", fsm.FaultIOError)), ""},
 	{"planned, its time has come", "C150", election(held, func(v *GroupView) { v.Due, v.Group.Planned = true, &fsm.Operation{ID: "p", Kind: fsm.Switchover} }), "MoveOperation{ID:p From: To:check"},
 	{"planned, its time is long past", "C145", election(held, func(v *GroupView) {
 		v.Due, v.Late, v.Group.Planned = true, time.Hour, &fsm.Operation{ID: "p", Kind: fsm.Switchover}
@@ -272,7 +272,7 @@ var clusterExamples = []struct {
 	{"crashed, and does not come back", "C400", election(stay, recruits(rec("b", 200), rec("c", 200)), func(v *GroupView) { v.Asking = ReturnWait }), "GrantLease{To:b"},
 	{"crashed again and again", "C400", election(stay, recruits(rec("b", 200), rec("c", 200)), func(v *GroupView) { v.Ends = 3 }), "GrantLease{To:b"},
 	{"crashed with its host", "C400", election(stay, recruits(rec("b", 200), rec("c", 200)), silent(time.Minute)), "GrantLease{To:b"},
-	{"crashed, as its disk is sick", "C400", election(stay, sick("a", SickDiskFull), recruits(rec("b", 200), rec("c", 200))), "GrantLease{To:b"},
+	{"crashed, as its disk is sick", "C400", election(stay, sick("a", fsm.FaultDiskFull), recruits(rec("b", 200), rec("c", 200))), "GrantLease{To:b"},
 	{"just changed, its holder lives", "C325", election(changed(5*time.Second), recruits(rec("b", 200), rec("c", 200))), "RecruitAll"},
 	{"just changed, its holder does not start", "C400", election(changed(5*time.Second), recruits(rec("b", 200), rec("c", 200)), fails("a")), "GrantLease{To:b"},
 	{"just changed, its holder has come back behind the best", "C400", election(changed(5*time.Second), recruits(rec("a", 200), rec("b", 300), rec("c", 300))), "GrantLease{To:a"},

@@ -22,7 +22,7 @@ func (f GroupFacts) lacksCandidate() bool {
 
 // candidateGrace is how long the election waits for the candidate asked for.
 func (f GroupFacts) candidateGrace() time.Duration {
-	if to := f.Group.Op.To; f.Group.Op.Kind == fsm.Restart && f.lives(to) && !f.State.Nodes[to].Report.Fails {
+	if to := f.Group.Op.To; f.Group.Op.Kind == fsm.Restart && f.lives(to) && !f.State.Nodes[to].Report.Conditions.Has(fsm.StartFails) {
 		return RestartGrace
 	}
 	return AliveWithin
@@ -169,14 +169,14 @@ func (f GroupFacts) syncable(winner fsm.NodeID) (out []fsm.NodeID) {
 // come back.
 func (f GroupFacts) spent() bool {
 	last := f.Group.LastHolder
-	return f.Group.Op == nil && failed(f.Group) == "" && f.movedLately() && f.lives(last) && !f.State.Nodes[last].Report.Fails
+	return f.Group.Op == nil && failed(f.Group) == "" && f.movedLately() && f.lives(last) && !f.State.Nodes[last].Report.Conditions.Has(fsm.StartFails)
 }
 
 // returns reports whether a primary that crashed gets the time to be primary again.
 func (f GroupFacts) returns() bool {
 	last := f.Group.LastHolder
 	return f.Group.Stay && f.Group.Op == nil && failed(f.Group) == "" && f.Asking < ReturnWait && f.Ends <= returnsMost &&
-		f.lives(last) && !f.lastIsSick() && !f.State.Nodes[last].Report.Fails
+		f.lives(last) && !f.lastIsSick() && !f.State.Nodes[last].Report.Conditions.Has(fsm.StartFails)
 }
 
 // lastPrimaryIsRestarting reports whether the last primary was shut down cleanly, no operator has asked for another
@@ -191,7 +191,7 @@ func (f GroupFacts) lastPrimaryIsRestarting() bool {
 		return true
 	}
 	released := g.Ended != nil && g.Ended.Epoch == g.Epoch
-	return released && f.Asking < RestartGrace && f.lives(last) && !f.State.Nodes[last].Report.Fails
+	return released && f.Asking < RestartGrace && f.lives(last) && !f.State.Nodes[last].Report.Conditions.Has(fsm.StartFails)
 }
 
 // stayed: the group is paused, so that it keeps the primary that it had, or none.

@@ -25,10 +25,10 @@ func Unfit(s *fsm.State, g fsm.Group, n fsm.Node, heard map[fsm.NodeID]time.Dura
 		return "it is tagged nofailover"
 	case !g.MayHold(n.ID):
 		return "the primary has not made it eligible for failover yet"
-	case n.Report.Unfit != "":
-		return n.Report.Unfit
-	case n.Report.Sick != "":
-		return "it is unhealthy: " + n.Report.SickText
+	case n.Report.Conditions.Has(fsm.CannotPromote):
+		return cmp.Or(n.Report.Conditions.Find(fsm.CannotPromote).Args[0], "it cannot be promoted")
+	case n.Report.IsUnhealthy():
+		return "it is unhealthy: " + string(n.Report.Fault().Code)
 	case !known:
 		return "its agent is silent"
 	case ago >= AliveWithin:
@@ -49,13 +49,8 @@ func Unfit(s *fsm.State, g fsm.Group, n fsm.Node, heard map[fsm.NodeID]time.Dura
 	return ""
 }
 
-// Uncopied says which permanent slots would be lost if a standby became primary now; empty: none.
-func Uncopied(n fsm.Node) string {
-	if n.Report.Role != fsm.RoleStandby {
-		return ""
-	}
-	return n.Report.Slots
-}
+// MissesSlotCopies reports whether permanent slots would be lost if a standby became primary now.
+func MissesSlotCopies(n fsm.Node) bool { return n.Report.Conditions.Has(fsm.SlotCopiesMissing) }
 
 // confirmersOf counts the members that could confirm a candidate's commits at once: those that stream now, and the present primary.
 func confirmersOf(s *fsm.State, g fsm.Group, candidate fsm.NodeID, heard map[fsm.NodeID]time.Duration) (count int) {
@@ -80,7 +75,7 @@ func Fit(s *fsm.State, g fsm.Group, to fsm.NodeID, heard map[fsm.NodeID]time.Dur
 func FitToSwitch(s *fsm.State, g fsm.Group, to fsm.NodeID, heard map[fsm.NodeID]time.Duration) (fsm.NodeID, error) {
 	return choose(s, g, to, func(n fsm.Node) string {
 		why := Unfit(s, g, n, heard)
-		if why == "" && n.Report.ReadOnlyItself() {
+		if why == "" && n.Report.IsReadOnlyLocally() {
 			return "it would take no writes, as default_transaction_read_only is on there: 'matriarch status' shows the fix"
 		}
 		return why

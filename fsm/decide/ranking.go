@@ -36,7 +36,7 @@ func Candidates(s *fsm.State, g fsm.Group, recruits []Recruit) []Recruit {
 			compareEpoch(b.Lineage, a.Lineage),
 			cmp.Compare(b.LSN, a.LSN),
 			compareBool(a.Node != failed(g), b.Node != failed(g)),
-			compareBool(!na.Report.ReadOnlyItself(), !nb.Report.ReadOnlyItself()),
+			compareBool(!na.Report.IsReadOnlyLocally(), !nb.Report.IsReadOnlyLocally()),
 			compareBool(na.Report.Delay == "", nb.Report.Delay == ""),
 			compareWishes(s, g, na, nb),
 			compareBool(target.Has(a.Node), target.Has(b.Node)),
@@ -66,9 +66,9 @@ func (f GroupFacts) preferred() []Recruit {
 			return 6
 		case f.weak(r):
 			return 5
-		case f.State.Nodes[r.Node].Report.ReadOnlyItself():
+		case f.State.Nodes[r.Node].Report.IsReadOnlyLocally():
 			return 4
-		case r.Waits != "" || f.State.Nodes[r.Node].Report.Delay != "" || Uncopied(f.State.Nodes[r.Node]) != "":
+		case r.Waits != "" || f.State.Nodes[r.Node].Report.Delay != "" || MissesSlotCopies(f.State.Nodes[r.Node]):
 			return 3
 		case f.State.Tries(r.Node):
 			return 2
@@ -91,8 +91,8 @@ func (f GroupFacts) preferred() []Recruit {
 func bestFit(s *fsm.State, g fsm.Group, fit []fsm.Node) fsm.Node {
 	return slices.MinFunc(fit, func(a, b fsm.Node) int {
 		return cmp.Or(
-			compareBool(!a.Report.ReadOnlyItself(), !b.Report.ReadOnlyItself()),
-			compareBool(Uncopied(a) == "", Uncopied(b) == ""), compareBool(!s.Tries(a.ID), !s.Tries(b.ID)), compareWishes(s, g, a, b),
+			compareBool(!a.Report.IsReadOnlyLocally(), !b.Report.IsReadOnlyLocally()),
+			compareBool(!MissesSlotCopies(a), !MissesSlotCopies(b)), compareBool(!s.Tries(a.ID), !s.Tries(b.ID)), compareWishes(s, g, a, b),
 			cmp.Compare(b.Report.Receive, a.Report.Receive), cmp.Compare(a.Name, b.Name),
 		)
 	})

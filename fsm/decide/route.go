@@ -2,7 +2,6 @@ package decide
 
 import (
 	"cmp"
-	"fmt"
 	"slices"
 	"time"
 
@@ -15,9 +14,9 @@ import (
 // Route is what a standby reports about the way in which it gets WAL.
 type Route struct {
 	State    fsm.NodeState // of a healthy standby that does not stream; otherwise empty
-	Why      string        // why an archive-only or delayed standby does not follow
+	Failure  fsm.Condition // why an archive-only or delayed standby does not follow
 	Cascades bool          // see fsm.Report
-	Fallback string        // see fsm.Report
+	Fallback fsm.Condition // why the standby does not use the relay that its tag names
 }
 
 // RouteOf describes the route of a standby.
@@ -31,11 +30,11 @@ func RouteOf(v View) Route {
 	switch {
 	case f.PG.Streaming:
 	case f.Conf.NoStream && f.Conf.Epoch == f.Epoch:
-		if r.Why = f.archiveTrouble(); r.Why == "" {
+		if r.Failure = f.archiveFailure(); r.Failure.Code == "" {
 			r.State = fsm.StateArchiveRecovery
 		}
 	case f.replaysLate() && f.Relation == Foreign:
-		r.Why = fmt.Sprintf("it is on an abandoned timeline, and clones when its delay has run out; 'matriarch reinit %s' clones it now", f.Node.Name)
+		r.Failure = fsm.TimelineAbandoned.With(f.Node.Name)
 	case f.replaysLate():
 		r.State = fsm.StateReplaying
 	}
@@ -44,35 +43,35 @@ func RouteOf(v View) Route {
 
 // relay is the standby that the tag replicatefrom names, if this node can stream from it. Otherwise fallback says why it cannot; both are empty
 // without the tag, and when it names the primary.
-func (f Facts) relay() (id fsm.NodeID, fallback string) {
+func (f Facts) relay() (id fsm.NodeID, fallback fsm.Condition) {
 	name := f.Node.Tags.ReplicateFrom
 	if name == "" {
-		return "", ""
+		return "", fsm.Condition{}
 	}
 	n, known := f.memberNamed(name)
 	switch {
 	case !known:
-		return "", fmt.Sprintf("group %d has no member of that name", f.Group.ID)
+		return "", fsm.RelayUnknown.With(f.Group.ID)
 	case n.ID == f.Group.Lease.Holder:
-		return "", ""
+		return "", fsm.Condition{}
 	case f.inCycle():
-		return "", "the replicatefrom tags form a cycle"
+		return "", fsm.RelayCycle.With()
 	case slices.Contains(f.Silent, n.ID):
-		return "", name + " is silent"
+		return "", fsm.RelaySilent.With(name)
 	case !f.streams(n) || !n.Report.Open:
-		return "", name + " does not stream"
+		return "", fsm.RelayNotStreaming.With(name)
 	case f.RelayFailed:
-		return "", name + " sent no WAL at the last attempt, which is repeated later"
+		return "", fsm.RelayFailed.With(name)
 	case f.Local.Older:
-		return "", "its data directory is an older copy, which has to catch up with the primary first"
+		return "", fsm.DirectForOlderCopy.With()
 	case f.Group.Op != nil && f.Group.Op.To == f.Self && f.Group.Op.Phase != fsm.Check: // the check of a switchover refuses it
-		return "", "it is about to become the primary"
+		return "", fsm.DirectForPromotion.With()
 	case f.Group.Waits() && f.otherConfirmers() < f.Group.Confirmers():
-		return "", "the group is strict and needs it to confirm commits"
+		return "", fsm.DirectForStrictGroup.With()
 	case f.Group.HasLogicalSlots() && n.Report.PGVersion >= FailoverSlots:
-		return "", "PostgreSQL synchronizes logical slots from a primary only"
+		return "", fsm.DirectForSlotSync.With()
 	}
-	return n.ID, ""
+	return n.ID, fsm.Condition{}
 }
 
 // via is the relay to stream from now. A standby stays with the primary until no commit waits for it any more.
@@ -138,15 +137,15 @@ func (f Facts) skipsTimeline() bool {
 // stalledAfter is how long replay may stand still while the archive has more.
 const stalledAfter = time.Minute
 
-// archiveTrouble says why an archive-only standby gets no WAL, or "".
-func (f Facts) archiveTrouble() string {
+// archiveFailure returns the condition that keeps WAL from an archive-only standby, or the zero Condition.
+func (f Facts) archiveFailure() fsm.Condition {
 	switch {
 	case !f.PG.Archive:
-		return "it is tagged nostream, and there is no WAL archive to read: set 'backup' or a restore_command, or remove the tag"
+		return fsm.NoArchiveToRead.With()
 	case f.PG.Waits == "" && f.Standstill >= stalledAfter:
-		return fmt.Sprintf("the archive does not deliver the WAL after %s: check this host's access to the repository; if the segment is lost, run 'matriarch reinit %s'", f.PG.LSN, f.Node.Name)
+		return fsm.ArchiveMissesWAL.With(f.PG.LSN, f.Node.Name)
 	}
-	return ""
+	return fsm.Condition{}
 }
 
 // replaysLate reports whether a delayed standby has no walreceiver because it still has WAL to replay.

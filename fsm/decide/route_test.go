@@ -1,7 +1,6 @@
 package decide
 
 import (
-	"strings"
 	"testing"
 	"time"
 
@@ -75,28 +74,28 @@ func TestRelay(t *testing.T) {
 		view     View
 		via      fsm.NodeID
 		cascades bool
-		fallback string
+		fallback fsm.Condition
 	}{
-		{"as tagged", standby(cascading), "c", true, ""},
-		{"the tag is removed", standby(cascading, replicates("b", "")), "", false, ""},
-		{"it names the primary", standby(cascading, replicates("b", "n-a")), "", false, ""},
-		{"commits still wait for it", standby(cascading, confirming(1, "b", "c")), "", true, ""},
-		{"unknown", standby(cascading, replicates("b", "n-x")), "", false, "no member of that name"},
-		{"of another group", standby(cascading, withNode("c", func(n *fsm.Node) { n.Group = 1 })), "", false, "no member of that name"},
-		{"a cycle", standby(cascading, replicates("c", "n-b")), "", false, "cycle"},
-		{"a cycle through the primary", standby(cascading, replicates("c", "n-a"), replicates("a", "n-b")), "c", true, ""},
-		{"silent", standby(cascading, func(v *View) { v.Silent = []fsm.NodeID{"c"} }), "", false, "n-c is silent"},
-		{"stopped", standby(cascading, withNode("c", func(n *fsm.Node) { n.Report.State = "stopped" })), "", false, "does not stream"},
-		{"in another epoch", standby(cascading, withNode("c", func(n *fsm.Node) { n.Report.Epoch = ep(0) })), "", false, "does not stream"},
-		{"out of reach", standby(cascading, func(v *View) { v.RelayFailed = true }), "", false, "sent no WAL"},
-		{"an older copy", standby(cascading, func(v *View) { v.Local.Older = true }), "", false, "older copy"},
-		{"candidate", standby(cascading, group(func(g *fsm.Group) { g.Op = &fsm.Operation{To: "b"} })), "", false, "become the primary"},
-		{"named in a switchover", standby(cascading, group(func(g *fsm.Group) { g.Op = &fsm.Operation{Kind: fsm.Switchover, To: "b", Phase: fsm.Check} })), "c", true, ""},
-		{"strict", standby(cascading, strict), "c", true, ""},
-		{"strict, and needed", standby(cascading, strict, confirming(2, "c")), "", false, "strict"},
+		{"as tagged", standby(cascading), "c", true, fsm.Condition{}},
+		{"the tag is removed", standby(cascading, replicates("b", "")), "", false, fsm.Condition{}},
+		{"it names the primary", standby(cascading, replicates("b", "n-a")), "", false, fsm.Condition{}},
+		{"commits still wait for it", standby(cascading, confirming(1, "b", "c")), "", true, fsm.Condition{}},
+		{"unknown", standby(cascading, replicates("b", "n-x")), "", false, fsm.RelayUnknown.With(0)},
+		{"of another group", standby(cascading, withNode("c", func(n *fsm.Node) { n.Group = 1 })), "", false, fsm.RelayUnknown.With(0)},
+		{"a cycle", standby(cascading, replicates("c", "n-b")), "", false, fsm.RelayCycle.With()},
+		{"a cycle through the primary", standby(cascading, replicates("c", "n-a"), replicates("a", "n-b")), "c", true, fsm.Condition{}},
+		{"silent", standby(cascading, func(v *View) { v.Silent = []fsm.NodeID{"c"} }), "", false, fsm.RelaySilent.With("n-c")},
+		{"stopped", standby(cascading, withNode("c", func(n *fsm.Node) { n.Report.State = "stopped" })), "", false, fsm.RelayNotStreaming.With("n-c")},
+		{"in another epoch", standby(cascading, withNode("c", func(n *fsm.Node) { n.Report.Epoch = ep(0) })), "", false, fsm.RelayNotStreaming.With("n-c")},
+		{"out of reach", standby(cascading, func(v *View) { v.RelayFailed = true }), "", false, fsm.RelayFailed.With("n-c")},
+		{"an older copy", standby(cascading, func(v *View) { v.Local.Older = true }), "", false, fsm.DirectForOlderCopy.With()},
+		{"candidate", standby(cascading, group(func(g *fsm.Group) { g.Op = &fsm.Operation{To: "b"} })), "", false, fsm.DirectForPromotion.With()},
+		{"named in a switchover", standby(cascading, group(func(g *fsm.Group) { g.Op = &fsm.Operation{Kind: fsm.Switchover, To: "b", Phase: fsm.Check} })), "c", true, fsm.Condition{}},
+		{"strict", standby(cascading, strict), "c", true, fsm.Condition{}},
+		{"strict, and needed", standby(cascading, strict, confirming(2, "c")), "", false, fsm.DirectForStrictGroup.With()},
 	} {
 		r, via := RouteOf(tc.view), facts(tc.view).wantStandbyConf().Via
-		if via != tc.via || r.Cascades != tc.cascades || !strings.Contains(r.Fallback, tc.fallback) || tc.fallback == "" && r.Fallback != "" {
+		if via != tc.via || r.Cascades != tc.cascades || r.Fallback != tc.fallback {
 			t.Errorf("%s: via %q, %+v", tc.name, via, r)
 		}
 	}
@@ -108,18 +107,18 @@ func TestStateWithoutStream(t *testing.T) {
 		name  string
 		view  View
 		state fsm.NodeState
-		why   string
+		why   fsm.ConditionCode
 	}{
 		{"an ordinary standby", standby(detached), "", ""},
 		{"archive only", standby(archiveOnly), fsm.StateArchiveRecovery, ""},
-		{"no archive", standby(archiveOnly, func(v *View) { v.PG.Archive = false }), "", "no WAL archive"},
-		{"a hole", standby(archiveOnly, stalled), "", "does not deliver"},
+		{"no archive", standby(archiveOnly, func(v *View) { v.PG.Archive = false }), "", fsm.NoArchiveToRead},
+		{"a hole", standby(archiveOnly, stalled), "", fsm.ArchiveMissesWAL},
 		{"a delay is no hole", standby(archiveOnly, stalled, func(v *View) { v.PG.Waits = "a delay" }), fsm.StateArchiveRecovery, ""},
 		{"delayed", standby(delayedAt(150, 180)), fsm.StateReplaying, ""},
 		{"delayed, and nothing left", standby(delayedAt(180, 180), detached), "", ""},
-		{"delayed, after a restore", standby(delayedAt(150, 180), group(func(g *fsm.Group) { g.Grants[2].Timeline, g.Grants[2].Parent = 4, 3 })), "", "an abandoned timeline"},
+		{"delayed, after a restore", standby(delayedAt(150, 180), group(func(g *fsm.Group) { g.Grants[2].Timeline, g.Grants[2].Parent = 4, 3 })), "", fsm.TimelineAbandoned},
 	} {
-		if r := RouteOf(tc.view); r.State != tc.state || !strings.Contains(r.Why, tc.why) {
+		if r := RouteOf(tc.view); r.State != tc.state || r.Failure.Code != tc.why {
 			t.Errorf("%s: %+v", tc.name, r)
 		}
 	}

@@ -13,7 +13,7 @@ import (
 var sickRules = []ClusterRule{
 	{
 		"C136", "holder unhealthy, a healthy standby takes over", "it no longer takes writes: its lease is revoked, it is stopped at once, and the standbys decide",
-		func(f GroupFacts) bool { return f.ails() && !StillWrites(f.sickness().Reason) && f.stays() == "" },
+		func(f GroupFacts) bool { return f.ails() && !StillWrites(f.holderFault()) && f.stays() == "" },
 		func(f GroupFacts) (ClusterAction, string) {
 			why := f.sickText()
 			return RevokeLease{Epoch: f.Group.Epoch, Reason: why, Early: f.mayEarly() == "", Sick: !f.ending()}, why
@@ -22,7 +22,7 @@ var sickRules = []ClusterRule{
 	{
 		"C137", "holder unhealthy, but can shut down cleanly", "it still takes writes: a switchover is tried once, as a refusal would repeat",
 		func(f GroupFacts) bool {
-			return f.ails() && StillWrites(f.sickness().Reason) && f.stays() == "" && f.Group.Opened() && !f.tried() && !f.pausing()
+			return f.ails() && StillWrites(f.holderFault()) && f.stays() == "" && f.Group.Opened() && !f.tried() && !f.pausing()
 		},
 		func(f GroupFacts) (ClusterAction, string) {
 			to := bestFit(f.State, f.Group, f.wellStandbys()).ID
@@ -35,25 +35,24 @@ var sickRules = []ClusterRule{
 		"C138", "holder unhealthy, and stays", "",
 		func(f GroupFacts) bool { return f.ails() },
 		func(f GroupFacts) (ClusterAction, string) {
-			return nil, fmt.Sprintf("%s; it stays primary: %s", f.sickText(), f.stayText())
+			return nil, "it stays primary: " + f.stayText()
 		},
 	},
 }
 
-// sickness is what the holder reports.
-func (f GroupFacts) sickness() Sickness {
-	r := f.State.Nodes[f.Group.Lease.Holder].Report
-	return Sickness{r.Sick, r.SickText}
+// holderFault returns the fault that the holder reports. It is empty if the holder is healthy.
+func (f GroupFacts) holderFault() fsm.ConditionCode {
+	return f.State.Nodes[f.Group.Lease.Holder].Report.Fault().Code
 }
 
 // ails: the holder, which lives, says that it is unhealthy, and nothing else is under way.
 func (f GroupFacts) ails() bool {
 	ago, heard := f.Heard[f.Group.Lease.Holder]
-	return f.Group.Held() && !f.Group.Lease.Revoked && f.Group.Op == nil && (!f.Due || f.Group.Planned == nil) && heard && ago < AliveWithin && f.sickness().Reason != ""
+	return f.Group.Held() && !f.Group.Lease.Revoked && f.Group.Op == nil && (!f.Due || f.Group.Planned == nil) && heard && ago < AliveWithin && f.holderFault() != ""
 }
 
 func (f GroupFacts) sickText() string {
-	return fmt.Sprintf("%s is unhealthy: %s", f.State.Name(f.Group.Lease.Holder), f.sickness().Text)
+	return fmt.Sprintf("%s is unhealthy: %s", f.State.Name(f.Group.Lease.Holder), f.holderFault())
 }
 
 // stays says why the group keeps a holder that is unhealthy, or "".
@@ -118,7 +117,7 @@ func (f GroupFacts) wellStandbys() (out []fsm.Node) {
 }
 
 // ending: the holder was told to shut down. It does not recover, and nothing is wrong with its host.
-func (f GroupFacts) ending() bool { return f.Group.Held() && f.sickness().Reason == SickEnding }
+func (f GroupFacts) ending() bool { return f.Group.Held() && f.holderFault() == fsm.FaultShuttingDown }
 
 // ailed: it was sick within the cool-down. In place of a primary that ends it is better than none.
 func (f GroupFacts) ailed(id fsm.NodeID) bool {
@@ -159,7 +158,7 @@ func (f GroupFacts) pausing() bool {
 }
 
 // lastIsSick: there is no point in waiting for the last holder to come back.
-func (f GroupFacts) lastIsSick() bool { return f.State.Nodes[f.Group.LastHolder].Report.Sick != "" }
+func (f GroupFacts) lastIsSick() bool { return f.State.Nodes[f.Group.LastHolder].Report.IsUnhealthy() }
 
 // weak: a recruit that is elected only where no better one is sure to have everything.
 func (f GroupFacts) weak(r Recruit) bool { return r.Sick != "" || f.ailed(r.Node) }

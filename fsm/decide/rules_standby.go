@@ -123,7 +123,10 @@ var standbyRules = []NodeRule{
 		"R345", "archive-only standby", "by the tag nostream",
 		func(f Facts) bool { return f.Upstream && f.Conf.NoStream },
 		func(f Facts) (Action, string) {
-			return nil, orElse(f.archiveTrouble(), fmt.Sprintf("replaying WAL from the archive, epoch %s, timeline %d, at %s", f.Epoch, f.PG.Timeline, f.PG.LSN))
+			if failure := f.archiveFailure(); failure.Code != "" {
+				return nil, "no WAL arrives from the archive: " + string(failure.Code)
+			}
+			return nil, fmt.Sprintf("replaying WAL from the archive, epoch %s, timeline %d, at %s", f.Epoch, f.PG.Timeline, f.PG.LSN)
 		},
 	},
 	{

@@ -14,7 +14,7 @@ import (
 )
 
 // sick lets a node report a sickness; the standbys stream.
-func sick(id fsm.NodeID, reason string) func(*GroupView) {
+func sick(id fsm.NodeID, fault fsm.ConditionCode) func(*GroupView) {
 	return func(v *GroupView) {
 		for _, s := range []fsm.NodeID{"a", "b", "c"} {
 			n := v.State.Nodes[s]
@@ -22,7 +22,7 @@ func sick(id fsm.NodeID, reason string) func(*GroupView) {
 				n.Report.State, n.Report.Epoch = "streaming", v.Group.Epoch
 			}
 			if s == id {
-				n.Report.Sick, n.Report.SickText = reason, "so it is"
+				n.Report.Conditions.Add(fault.With())
 			}
 			v.State.Nodes[s] = n
 		}
@@ -32,7 +32,7 @@ func sick(id fsm.NodeID, reason string) func(*GroupView) {
 // ill is a recruit that says of itself that it is unhealthy.
 func ill(id fsm.NodeID, lsn fsm.LSN) Recruit {
 	r := rec(id, lsn)
-	r.Sick = "its disk is full"
+	r.Sick = fsm.FaultDiskFull
 	return r
 }
 
@@ -59,55 +59,54 @@ func TestDiagnose(t *testing.T) {
 	trial := func(x fsm.Trial) func(*Signs) { return func(s *Signs) { s.Trial = x } }
 	disks := func(d ...fsm.Disk) func(*Signs) { return func(s *Signs) { s.Disks = d } }
 	for _, tc := range []struct {
-		name string
-		s    Signs
-		was  string
-		want string
+		name      string
+		s         Signs
+		was, want fsm.ConditionCode
 	}{
 		{"well", up(), "", ""},
 		{"well on a standby", up(standby), "", ""},
 		{"not running", up(down), "", ""},
 		{"not running, and what it said last", up(down, hangs, trial(failedWith("53100", "", ""))), "", ""},
-		{"no answer from the disk", up(func(s *Signs) { s.Silent = true }, hangs), "", SickDiskHangs},
-		{"killed, and still there", up(func(s *Signs) { s.Remains = true }, hangs), SickLogHangs, SickDiskHangs},
-		{"stopped", up(hangs, func(s *Signs) { s.Stopped = true }), "", SickStopped},
+		{"no answer from the disk", up(func(s *Signs) { s.Silent = true }, hangs), "", fsm.FaultDiskHangs},
+		{"killed, and still there", up(func(s *Signs) { s.Remains = true }, hangs), fsm.FaultWALHangs, fsm.FaultDiskHangs},
+		{"stopped", up(hangs, func(s *Signs) { s.Stopped = true }), "", fsm.FaultStopped},
 		{"stopped, but sessions come", up(func(s *Signs) { s.Stopped = true }), "", ""},
-		{"no new session", up(hangs), "", SickNoSessions},
-		{"no new session, the backlog is full", up(trial(failedWith("", "EAGAIN", "resource temporarily unavailable"))), "", SickNoSessions},
-		{"no new session on a standby", up(standby, hangs), "", SickNoSessions},
-		{"no answer on a standby", up(standby, hangs, connected), "", SickNoSessions},
-		{"no write", up(hangs, connected), "", SickLogHangs},
-		{"no space, as PostgreSQL says", up(trial(failedWith("53100", "", "could not extend file"))), "", SickNoSpace},
-		{"no space, in a panic's words", up(trial(failedWith("XX000", "", "could not write to file: No space left on device"))), "", SickNoSpace},
-		{"read-only, by the mount", up(disks(fsm.Disk{Path: "/d", Free: plenty, Inodes: 9, ReadOnly: true})), "", SickReadOnly},
-		{"read-only, after an error", up(down, disks(fsm.Disk{Path: "/d", Free: plenty, Inodes: 9, Errno: "EROFS"})), "", SickReadOnly},
-		{"read-only, as PostgreSQL says", up(trial(failedWith("42501", "", "could not open file: Read-only file system"))), "", SickReadOnly},
+		{"no new session", up(hangs), "", fsm.FaultSessionsHang},
+		{"no new session, the backlog is full", up(trial(failedWith("", "EAGAIN", "resource temporarily unavailable"))), "", fsm.FaultSessionsHang},
+		{"no new session on a standby", up(standby, hangs), "", fsm.FaultSessionsHang},
+		{"no answer on a standby", up(standby, hangs, connected), "", fsm.FaultSessionsHang},
+		{"no write", up(hangs, connected), "", fsm.FaultWALHangs},
+		{"no space, as PostgreSQL says", up(trial(failedWith("53100", "", "could not extend file"))), "", fsm.FaultNoSpace},
+		{"no space, in a panic's words", up(trial(failedWith("XX000", "", "could not write to file: No space left on device"))), "", fsm.FaultNoSpace},
+		{"read-only, by the mount", up(disks(fsm.Disk{Path: "/d", Free: plenty, Inodes: 9, ReadOnly: true})), "", fsm.FaultReadOnly},
+		{"read-only, after an error", up(down, disks(fsm.Disk{Path: "/d", Free: plenty, Inodes: 9, Errno: "EROFS"})), "", fsm.FaultReadOnly},
+		{"read-only, as PostgreSQL says", up(trial(failedWith("42501", "", "could not open file: Read-only file system"))), "", fsm.FaultReadOnly},
 		{"not allowed, which is no disk's fault", up(trial(failedWith("42501", "", "permission denied"))), "", ""},
-		{"errors of the disk", up(disks(fsm.Disk{Path: "/d", Errno: "EIO"})), "", SickIO},
-		{"errors of the disk, as PostgreSQL says", up(trial(failedWith("58030", "", "could not read block"))), "", SickIO},
-		{"out of memory", up(trial(failedWith("53200", "", "out of memory"))), "", SickOutOfMemory},
-		{"out of processes", up(trial(failedWith("", "", "could not fork new process for connection"))), "", SickOutOfMemory},
-		{"refuses", up(trial(failedWith("57P03", "", "the database system is shutting down"))), "", SickEnding},
-		{"nobody listens", up(trial(failedWith("", "ECONNREFUSED", ""))), "", SickRefuses},
+		{"errors of the disk", up(disks(fsm.Disk{Path: "/d", Errno: "EIO"})), "", fsm.FaultIOError},
+		{"errors of the disk, as PostgreSQL says", up(trial(failedWith("58030", "", "could not read block"))), "", fsm.FaultIOError},
+		{"out of memory", up(trial(failedWith("53200", "", "out of memory"))), "", fsm.FaultOutOfMemory},
+		{"out of processes", up(trial(failedWith("", "", "could not fork new process for connection"))), "", fsm.FaultOutOfMemory},
+		{"refuses", up(trial(failedWith("57P03", "", "the database system is shutting down"))), "", fsm.FaultShuttingDown},
+		{"nobody listens", up(trial(failedWith("", "ECONNREFUSED", ""))), "", fsm.FaultRefuses},
 		{"the socket is gone", up(trial(failedWith("", "ENOENT", ""))), "", ""},
 		{"a standby that starts", up(standby, trial(failedWith("57P03", "", "the database system is starting up"))), "", ""},
 		{"all connections in use", up(trial(failedWith("53300", "", "sorry, too many clients already"))), "", ""},
 		{"a wrong password", up(trial(failedWith("28P01", "", "password authentication failed"))), "", ""},
-		{"little room", up(disks(disk(DiskLow-1, -1))), "", SickDiskFull},
+		{"little room", up(disks(disk(DiskLow-1, -1))), "", fsm.FaultDiskFull},
 		{"just enough room", up(disks(disk(DiskLow, -1))), "", ""},
-		{"just enough room, and there was not", up(disks(disk(DiskLow, -1))), SickDiskFull, SickDiskFull},
-		{"room again", up(disks(disk(2*DiskLow, -1))), SickDiskFull, ""},
-		{"no files left", up(disks(disk(plenty, 0))), "", SickDiskFull},
-		{"little room for the log", up(disks(disk(plenty, -1), disk(1, -1))), "", SickDiskFull},
-		{"little room, not running", up(down, disks(disk(1, -1))), "", SickDiskFull},
-		{"little room, and it shows", up(disks(disk(1, -1)), trial(failedWith("53100", "", ""))), "", SickNoSpace},
+		{"just enough room, and there was not", up(disks(disk(DiskLow, -1))), fsm.FaultDiskFull, fsm.FaultDiskFull},
+		{"room again", up(disks(disk(2*DiskLow, -1))), fsm.FaultDiskFull, ""},
+		{"no files left", up(disks(disk(plenty, 0))), "", fsm.FaultDiskFull},
+		{"little room for the log", up(disks(disk(plenty, -1), disk(1, -1))), "", fsm.FaultDiskFull},
+		{"little room, not running", up(down, disks(disk(1, -1))), "", fsm.FaultDiskFull},
+		{"little room, and it shows", up(disks(disk(1, -1)), trial(failedWith("53100", "", ""))), "", fsm.FaultNoSpace},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			got := Diagnose(tc.s, tc.was)
-			if got.Reason != tc.want || (got.Text == "") != (tc.want == "") || strings.Contains(got.Text, "%!") {
-				t.Errorf("%q (%s), want %q", got.Reason, got.Text, tc.want)
+			if got.Code != tc.want {
+				t.Errorf("%q, want %q", got, tc.want)
 			}
-			if tc.want != "" && !slices.Contains(SickReasons, tc.want) {
+			if tc.want != "" && !slices.Contains(fsm.Faults, tc.want) {
 				t.Errorf("%s is not among the reasons", tc.want)
 			}
 		})
@@ -120,24 +119,24 @@ func TestDiagnose(t *testing.T) {
 // TestCourse: neither one bad moment nor one good one changes what is told.
 func TestCourse(t *testing.T) {
 	const patience = 5 * time.Second
-	full, well := Sickness{SickDiskFull, "full"}, Sickness{}
+	full, well := fsm.FaultDiskFull.With(), fsm.Condition{}
 	at := func(s float64) time.Time { return time.Unix(1000, int64(s*1e9)) }
 	type look struct {
 		at, began float64
-		found     Sickness
-		told      string
+		found     fsm.Condition
+		told      fsm.ConditionCode
 	}
 	for name, looks := range map[string][]look{
 		"a bad moment":         {{0, 0, full, ""}, {4, 4, full, ""}, {4.5, 4.5, well, ""}, {5.5, 5.5, full, ""}, {10, 10, full, ""}},
-		"sick":                 {{0, 0, full, ""}, {4.9, 4.9, full, ""}, {5, 5, full, SickDiskFull}},
-		"one slow look":        {{9, 0, full, ""}, {9.1, 9.1, full, SickDiskFull}},
-		"a slow cure":          {{0, 0, full, ""}, {5, 5, full, SickDiskFull}, {60, 0, well, SickDiskFull}, {61, 61, well, SickDiskFull}, {65, 65, well, ""}},
-		"a cure takes as long": {{0, 0, full, ""}, {5, 5, full, SickDiskFull}, {6, 6, well, SickDiskFull}, {8, 8, full, SickDiskFull}, {9, 9, well, SickDiskFull}, {13, 13, well, SickDiskFull}, {14, 14, well, ""}},
+		"sick":                 {{0, 0, full, ""}, {4.9, 4.9, full, ""}, {5, 5, full, fsm.FaultDiskFull}},
+		"one slow look":        {{9, 0, full, ""}, {9.1, 9.1, full, fsm.FaultDiskFull}},
+		"a slow cure":          {{0, 0, full, ""}, {5, 5, full, fsm.FaultDiskFull}, {60, 0, well, fsm.FaultDiskFull}, {61, 61, well, fsm.FaultDiskFull}, {65, 65, well, ""}},
+		"a cure takes as long": {{0, 0, full, ""}, {5, 5, full, fsm.FaultDiskFull}, {6, 6, well, fsm.FaultDiskFull}, {8, 8, full, fsm.FaultDiskFull}, {9, 9, well, fsm.FaultDiskFull}, {13, 13, well, fsm.FaultDiskFull}, {14, 14, well, ""}},
 	} {
 		var c Course
 		for i, l := range looks {
-			if c = c.Look(l.found, at(l.began), at(l.at), patience); c.Now.Reason != l.told {
-				t.Errorf("%s: look %d tells %q, want %q", name, i, c.Now.Reason, l.told)
+			if c = c.Look(l.found, at(l.began), at(l.at), patience); c.Now.Code != l.told {
+				t.Errorf("%s: look %d tells %q, want %q", name, i, c.Now.Code, l.told)
 			}
 		}
 	}
@@ -193,10 +192,11 @@ func (w *ward) at(c fsm.Command) {
 }
 
 // report has every node say how it is.
-func (w *ward) report(sick map[fsm.NodeID]string) {
+func (w *ward) report(sick map[fsm.NodeID]fsm.ConditionCode) {
 	tick := fsm.Tick{Reports: map[fsm.NodeID]fsm.Report{}}
 	for _, id := range w.ids {
-		r := fsm.Report{State: "streaming", Epoch: w.group().Epoch, Sick: sick[id]}
+		r := fsm.Report{State: "streaming", Epoch: w.group().Epoch}
+		r.Conditions.Add(sick[id].With())
 		if w.streams[id] || id == w.holder() {
 			tick.Reports[id] = r
 			continue
@@ -213,14 +213,14 @@ func TestSickNeverFlaps(t *testing.T) {
 	handovers := 0
 	turn.Property(t, func(t *rapid.T) {
 		w := &ward{lab: newLab(t), now: time.Unix(1e9, 0)}
-		sick := map[fsm.NodeID]string{}
+		sick := map[fsm.NodeID]fsm.ConditionCode{}
 		cool := w.s.Cluster.Settings.UnhealthyCooldown
 		for range 60 {
 			w.now = w.now.Add(time.Duration(rapid.IntRange(1, 240).Draw(t, "seconds")) * time.Second)
 			id := rapid.SampledFrom(w.ids).Draw(t, "node")
 			switch rapid.IntRange(0, 3).Draw(t, "what") {
 			case 0:
-				sick[id] = rapid.SampledFrom([]string{SickLogHangs, SickDiskFull}).Draw(t, "reason")
+				sick[id] = rapid.SampledFrom([]fsm.ConditionCode{fsm.FaultWALHangs, fsm.FaultDiskFull}).Draw(t, "reason")
 			case 1:
 				delete(sick, id)
 			case 2:
@@ -296,7 +296,7 @@ func (w *ward) ailedIn(id fsm.NodeID, d time.Duration) bool {
 }
 
 // taken judges a handover that is about to begin.
-func (w *ward) taken(t *rapid.T, cool time.Duration, sick map[fsm.NodeID]string, p ClusterPlan) {
+func (w *ward) taken(t *rapid.T, cool time.Duration, sick map[fsm.NodeID]fsm.ConditionCode, p ClusterPlan) {
 	g := w.group()
 	if n := len(w.moves); n > 0 && w.now.Sub(w.moves[n-1]) < cool {
 		t.Fatalf("%s again after %s", p.Rule, w.now.Sub(w.moves[n-1]))
@@ -310,7 +310,7 @@ func (w *ward) taken(t *rapid.T, cool time.Duration, sick map[fsm.NodeID]string,
 }
 
 // elect holds the election after a revocation: everybody answers, in any order of positions among the standbys.
-func (w *ward) elect(t *rapid.T, cool time.Duration, sick map[fsm.NodeID]string) {
+func (w *ward) elect(t *rapid.T, cool time.Duration, sick map[fsm.NodeID]fsm.ConditionCode) {
 	var rs []Recruit
 	for _, id := range w.ids {
 		if !w.streams[id] {
@@ -341,13 +341,13 @@ func (w *ward) grantTo(to fsm.NodeID) {
 func takesNoWrites(id fsm.NodeID) func(*GroupView) {
 	return func(v *GroupView) {
 		n := v.State.Nodes[id]
-		n.Report.Doubts = fsm.ReadOnlyDoubt + ": reset it"
+		n.Report.Conditions.Add(fsm.ReadOnlyByParameter.With())
 		v.State.Nodes[id] = n
 	}
 }
 
 func TestHandOverPrefersWritable(t *testing.T) {
-	fit := []fsm.Node{{Name: "a", Report: fsm.Report{Receive: 2, Doubts: fsm.ReadOnlyDoubt}}, {Name: "b"}}
+	fit := []fsm.Node{{Name: "a", Report: fsm.Report{Receive: 2, Conditions: fsm.Conditions{{Code: fsm.ReadOnlyByFile}}}}, {Name: "b"}}
 	if got := bestFit(fsm.NewState(), fsm.Group{}, fit); got.Name != "b" {
 		t.Errorf("it chose %s", got.Name)
 	}

@@ -1,7 +1,6 @@
 package decide
 
 import (
-	"fmt"
 	"slices"
 	"strings"
 
@@ -65,7 +64,7 @@ type SlotStep struct {
 	Rule   string
 	Slot   fsm.Slot
 	To     fsm.LSN
-	Reason string
+	Reason string // see slotRule.Why
 }
 
 // FailoverSlots is the first version whose standbys copy logical slots by themselves.
@@ -84,14 +83,14 @@ type slotRule struct {
 	ID   string
 	When func(c slotCase) bool
 	Do   SlotDo
-	Why  string
+	Why  string // for the log; with SlotTell, the code of the condition to report
 }
 
 // slotRules is ordered: what must go, the primary, the standby.
 var slotRules = []slotRule{
 	{"S100", func(c slotCase) bool { return c.Slot.Dropped && c.Here != nil && !c.Here.Active && !c.Here.Synced }, SlotDrop, "it is no longer permanent"},
 	{"S110", func(c slotCase) bool { return c.Slot.Dropped }, "", ""},
-	{"S120", func(c slotCase) bool { return c.Here != nil && !c.Here.is(c.Slot) }, SlotTell, "another slot has this name here: drop it, or give this one another name"},
+	{"S120", func(c slotCase) bool { return c.Here != nil && !c.Here.is(c.Slot) }, SlotTell, string(fsm.SlotNameTaken)},
 
 	{
 		"S180", func(c slotCase) bool { return c.mustReplaceUnsafeSlot() && c.Here == nil },
@@ -99,24 +98,23 @@ var slotRules = []slotRule{
 	},
 	{
 		"S185", func(c slotCase) bool { return c.mustReplaceUnsafeSlot() && c.Here.Active },
-		SlotTell, "it cannot be reset while it is in use: stop its consumer",
+		SlotTell, string(fsm.SlotResetBlocked),
 	},
 	{"S190", slotCase.mustReplaceUnsafeSlot, SlotDrop, "it is unsafe, and an operator has reset it"},
 	{
 		"S210", func(c slotCase) bool { return c.Primary && c.Here == nil && c.logical() && !c.hasDatabase() },
-		SlotTell, "its database does not exist: create the database, or run 'matriarch slots drop NAME'",
+		SlotTell, string(fsm.SlotDatabaseMissing),
 	},
 	{
 		"S200", func(c slotCase) bool { return c.Primary && c.Here == nil && c.logical() && c.Slot.Made },
-		SlotTell, "it did not get here before the failover or restore, or was dropped with SQL: its consumer may " +
-			"have missed changes; run 'matriarch slots reset NAME', then copy the consumer's data again",
+		SlotTell, string(fsm.SlotMissing),
 	},
 	{"S220", func(c slotCase) bool { return c.Primary && c.Here == nil }, SlotCreate, "a permanent slot is missing"},
-	{"S230", func(c slotCase) bool { return c.Primary && c.Here.Lost() && c.logical() && c.Slot.Made }, SlotTell, "the WAL that it needs is gone (max_slot_wal_keep_size): its consumer lacks changes; have the consumer begin again, then 'matriarch slots reset NAME'"},
+	{"S230", func(c slotCase) bool { return c.Primary && c.Here.Lost() && c.logical() && c.Slot.Made }, SlotTell, string(fsm.SlotLost)},
 	{"S240", func(c slotCase) bool { return c.Primary && c.Here.Lost() && !c.Here.Active }, SlotDrop, "the WAL that it needs is gone: it is made again"},
-	{"S245", func(c slotCase) bool { return c.Primary && c.Here.begun() }, SlotTell, "it is created once all transactions that are open now have ended: see pg_stat_activity and pg_prepared_xacts"},
+	{"S245", func(c slotCase) bool { return c.Primary && c.Here.begun() }, SlotTell, string(fsm.SlotCreationWaits)},
 	{"S250", func(c slotCase) bool { return c.Primary && !c.Slot.Made }, SlotMade, "it is there"},
-	{"S260", func(c slotCase) bool { return c.Primary && c.synced() && !c.Here.Failover }, SlotTell, "it was not made as a failover slot and will not survive a failover: drop it, so that it is made as one"},
+	{"S260", func(c slotCase) bool { return c.Primary && c.synced() && !c.Here.Failover }, SlotTell, string(fsm.SlotWithoutFailover)},
 	{"S290", func(c slotCase) bool { return c.Primary }, "", ""},
 
 	{"S300", func(c slotCase) bool { return c.There == nil || c.There.Lost() || !c.There.is(c.Slot) }, "", ""},
@@ -149,7 +147,7 @@ func PlanSlots(v SlotView) []SlotStep {
 				continue
 			}
 			if r.Do != "" {
-				out = append(out, SlotStep{Do: r.Do, Rule: r.ID, Slot: w, To: c.target(), Reason: strings.ReplaceAll(r.Why, "NAME", w.Name)})
+				out = append(out, SlotStep{Do: r.Do, Rule: r.ID, Slot: w, To: c.target(), Reason: r.Why})
 			}
 			break
 		}
@@ -263,8 +261,9 @@ func GoneSlots(v SlotView) (names []string) {
 	return names
 }
 
-// LackingSlots names what a standby's promotion would cost: the group's logical slots of which it has no whole copy yet.
-func LackingSlots(v SlotView) string {
+// CheckSlotCopies returns a condition that names the group's logical slots of which a standby has no complete copy
+// yet. Its promotion would lose these slots.
+func CheckSlotCopies(v SlotView) fsm.Condition {
 	var out []string
 	for _, w := range v.Wanted {
 		s := slotNamed(v.Here, w.Name)
@@ -274,34 +273,32 @@ func LackingSlots(v SlotView) string {
 		}
 	}
 	if len(out) == 0 {
-		return ""
+		return fsm.Condition{}
 	}
-	return "it has no complete copy of " + strings.Join(out, ", ") + " yet: a slot that is not copied does not " +
-		"survive a failover to it, and a copy may have to wait until the slot's consumer advances"
+	return fsm.SlotCopiesMissing.With(strings.Join(out, ", "))
 }
 
-// SlotTroubles says in words what is wrong with a primary's slots. own is the beginning of the names of the members' slots.
-func SlotTroubles(v SlotView, own string) string {
-	var out []string
+// CheckPrimarySlots returns the conditions of a primary's slots. The names of the members' slots have the given prefix.
+func CheckPrimarySlots(v SlotView, memberPrefix string) (found fsm.Conditions) {
 	for _, s := range PlanSlots(v) {
 		if s.Do == SlotTell {
-			out = append(out, fmt.Sprintf("slot %s: %s", s.Slot.Name, s.Reason))
+			found.Add(fsm.ConditionCode(s.Reason).With(s.Slot.Name))
 		}
 	}
 	for _, s := range v.Here {
 		switch {
 		case s.Temporary || citusSlot(s.Name):
 		case s.WALStatus == "unreserved":
-			out = append(out, fmt.Sprintf("slot %s: the WAL that it needs is about to be removed (max_slot_wal_keep_size)", s.Name))
-		case strings.HasPrefix(s.Name, own):
+			found.Add(fsm.SlotUnreserved.With(s.Name))
+		case strings.HasPrefix(s.Name, memberPrefix):
 		case slices.ContainsFunc(v.Wanted, func(w fsm.Slot) bool { return w.Name == s.Name }):
 		case s.Lost():
-			out = append(out, fmt.Sprintf("slot %s, which Matriarch does not manage, has lost the WAL that it needs", s.Name))
+			found.Add(fsm.UnmanagedSlotLost.With(s.Name))
 		case !s.Active && !s.Synced:
-			out = append(out, fmt.Sprintf("slot %s, which Matriarch does not manage, is not in use and keeps WAL", s.Name))
+			found.Add(fsm.UnmanagedSlotIdle.With(s.Name))
 		}
 	}
-	return strings.Join(out, "; ")
+	return found
 }
 
 // citusSlot: Citus makes slots while it moves shards, and drops them.

@@ -122,15 +122,12 @@ func TestSlotTroubles(t *testing.T) {
 		slot(fsm.Slot{Name: "citus_shard_move_slot_1", Type: fsm.Logical}, 1), slot(fsm.Slot{Name: "used", Type: fsm.Physical}, 1, active),
 		slot(fsm.Slot{Name: "left", Type: fsm.Physical}, 1), slot(fsm.Slot{Name: "gone", Type: fsm.Physical}, 1, lost),
 	)}
-	want := "slot cdc: it did not get here before the failover"
-	got := SlotTroubles(v, "m_")
-	for _, w := range []string{want, "slot archive: the WAL that it needs is about to be removed", "slot left, which Matriarch does not manage", "slot gone, which Matriarch does not manage, has lost"} {
-		if !strings.Contains(got, w) {
-			t.Errorf("%q lacks %q", got, w)
-		}
+	want := fsm.Conditions{
+		fsm.SlotMissing.With("cdc"), fsm.SlotUnreserved.With("archive"), fsm.UnmanagedSlotIdle.With("left"),
+		fsm.UnmanagedSlotLost.With("gone"),
 	}
-	if strings.Contains(got, "citus") || strings.Contains(got, "m_a") || strings.Contains(got, "used") {
-		t.Error(got)
+	if got := CheckPrimarySlots(v, "m_"); !slices.Equal(got, want) {
+		t.Errorf("got %q, want %q", got, want)
 	}
 }
 
@@ -210,7 +207,7 @@ func TestLackingSlots(t *testing.T) {
 		{"its own from before", SlotView{Version: pg17, Wanted: wants(made(cdc)), Here: seenSlots(slot(cdc, 5, failover))}, "cdc"},
 		{"not made, not wanted, physical", SlotView{Version: pg15, Wanted: wants(cdc, made(dropped(cdc)), made(archive))}, ""},
 	} {
-		if got := LackingSlots(tc.view); (got == "") != (tc.want == "") || !strings.Contains(got, tc.want) {
+		if got := CheckSlotCopies(tc.view); (got.Code == "") != (tc.want == "") || got.Args[0] != tc.want {
 			t.Errorf("%s: %q, want %q", tc.name, got, tc.want)
 		}
 	}

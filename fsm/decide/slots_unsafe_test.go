@@ -45,11 +45,11 @@ func TestPlanSlotsAfterFailover(t *testing.T) {
 
 func TestStandbyExpectsNoCopyOfALostSlot(t *testing.T) {
 	v := SlotView{Version: 150004, Wanted: wants(made(cdc))}
-	if v.LostOnPrimary = GoneSlots(v); LackingSlots(v) != "" {
-		t.Error(LackingSlots(v))
+	if v.LostOnPrimary = GoneSlots(v); CheckSlotCopies(v).Code != "" {
+		t.Error(CheckSlotCopies(v))
 	}
 	v.There = seenSlots(slot(cdc, 5))
-	if v.LostOnPrimary = GoneSlots(v); LackingSlots(v) == "" {
+	if v.LostOnPrimary = GoneSlots(v); CheckSlotCopies(v).Code == "" {
 		t.Error("the missing copy is not reported")
 	}
 }

@@ -45,7 +45,7 @@ var SourceRules = []SourceRule{
 	{
 		"B30", "the archive takes no WAL", "a clone from a member takes over the WAL that is not archived",
 		func(v SourceView, _ fsm.Backup) bool {
-			return v.State.Nodes[v.State.Groups[v.Group].Lease.Holder].Report.Archiving != ""
+			return v.State.Nodes[v.State.Groups[v.Group].Lease.Holder].Report.ArchiveError() != ""
 		}, SourceMember,
 	},
 	{

@@ -32,7 +32,9 @@ func TestSource(t *testing.T) {
 	} {
 		s := world(openB, archived(3, 400), func(g *fsm.Group) { g.Backups.Kept, g.Archived.Gap = tc.kept, tc.gap })
 		primary := s.Nodes["b"]
-		primary.Report.Archiving = tc.trouble
+		if tc.trouble != "" {
+			primary.Report.Conditions.Add(fsm.ArchiveFailing.With(tc.trouble))
+		}
 		s.Nodes["b"], s.Cluster.Settings.ReplicaSources = primary, tc.setting
 		r, b := Source(SourceView{State: s, Group: primary.Group, Asked: tc.asked, Failed: tc.failed})
 		if r.Then == SourceMember {

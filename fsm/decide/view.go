@@ -54,7 +54,7 @@ type Sentinel struct {
 	Adopted    bool          // it did not start this postmaster
 	Exit       string        // how the last postmaster ended
 	Words      string        // what its log last said of why, for people; empty: nothing
-	Watchdog   string        // mode and state; empty: off
+	Watchdog   fsm.Condition // zero if the watchdog is off
 	Unfit      string        // why it would refuse a promotion
 	Free       bool          // it leaves the server alone, whatever it does: people work on it
 }

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"time"
 
+	"matriarch/fsm"
 	"matriarch/internal/view"
 )
 
@@ -34,9 +35,9 @@ func Restarted(before, now *view.Self) (ok bool, why string, err error) {
 	switch {
 	case now == nil || before != nil && now.Postmaster == before.Postmaster:
 		return false, "it has not stopped", nil
-	case now.Report.Fails:
+	case now.Report.Conditions.Has(fsm.StartFails):
 		return false, "", fmt.Errorf("it does not start any more: %s; correct its settings, and have its agent read them (systemctl reload matriarch)",
-			cmp.Or(now.Report.Why, "its log has the reason"))
+			cmp.Or(view.DescribeFailure(now.Report), "its log has the reason"))
 	}
 	return now.Report.Follows(), "it does not stream yet: " + now.Reason, nil
 }

@@ -31,8 +31,8 @@ type Config struct {
 	Decided func(decide.Plan)
 	// Alive is told of every round of the loop, at least one a second or two while it is healthy. It never blocks. nil: not wanted.
 	Alive func()
-	// Expiring names the certificates that expire soon, for the report. It never blocks. nil: none.
-	Expiring func() string
+	// Expiring returns a condition if certificates expire soon. It never blocks, and it may be nil.
+	Expiring func() fsm.Condition
 	// Superseded reports whether a newer incarnation has replaced this node's cluster. It never blocks. It may be nil.
 	Superseded func() bool
 	// Recovery is how far a replay is while PostgreSQL accepts no connections, and where the local WAL ends; 0: unknown. It may be nil.
@@ -57,8 +57,8 @@ type Agent struct {
 	unfit    unfitBox
 	pledge   *pledgeBox
 	failsafe failsafeBox
-	stopping atomic.Int32                    // stops of PostgreSQL under way: what it refuses meanwhile is no sickness
-	health   atomic.Pointer[decide.Sickness] // nil: well
+	stopping atomic.Int32                  // stops of PostgreSQL under way: what it refuses meanwhile is no sickness
+	health   atomic.Pointer[fsm.Condition] // the fault that is reported
 	jobs     chan jobDone
 	equipped atomic.Pointer[equipment]
 	removed  atomic.Bool // by the leader's word

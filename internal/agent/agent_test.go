@@ -121,11 +121,11 @@ func TestStartsInVainBecomeRare(t *testing.T) {
 		}
 	}, func(b *bed) {
 		time.Sleep(10 * time.Second)
-		if n := b.count("start"); n < 4 || n > 8 || !b.agent.Snapshot().Report.Fails {
+		if n := b.count("start"); n < 4 || n > 8 || !b.agent.Snapshot().Report.Conditions.Has(fsm.StartFails) {
 			b.t.Errorf("%d starts in 10 s, told %+v", n, b.agent.Snapshot().Report)
 		}
 		time.Sleep(time.Minute)
-		if n := b.count("start"); n != 10 || b.agent.Snapshot().Report.Fails {
+		if n := b.count("start"); n != 10 || b.agent.Snapshot().Report.Conditions.Has(fsm.StartFails) {
 			b.t.Errorf("%d starts, told %+v", n, b.agent.Snapshot().Report)
 		}
 	})
@@ -596,7 +596,7 @@ func TestRefusedPromotionGivesTheLeaseBack(t *testing.T) {
 					b.t.Errorf("promoted: %t", got)
 				}
 				time.Sleep(time.Second)
-				if why := b.agent.Snapshot().Report.Unfit; tc.unfit == "" && why != "" || !strings.Contains(why, tc.unfit) {
+				if why := b.agent.Snapshot().Report.Conditions.Find(fsm.CannotPromote).Args[0]; tc.unfit == "" && why != "" || !strings.Contains(why, tc.unfit) {
 					b.t.Errorf("unfit: %q", why)
 				}
 			})

@@ -183,40 +183,41 @@ func (e *examiner) judge(began time.Time) {
 		s.Silent, began = true, e.asked
 	}
 	before := e.course.Now
-	e.course = e.course.Look(decide.Diagnose(s, before.Reason), began, now, patience)
+	e.course = e.course.Look(decide.Diagnose(s, before.Code), began, now, patience)
 	e.tell(before, e.course.Now)
 	if why := decide.CannotTell(e.last); why != e.warned {
-		if e.warned = why; why != "" && e.course.Now.Reason == "" && !e.course.Turning() {
+		if e.warned = why; why != "" && e.course.Now.Code == "" && !e.course.Turning() {
 			e.a.cfg.Log.Warn("could not check PostgreSQL's health", "reason", why)
 		}
 	}
 }
 
-func (e *examiner) tell(before, now decide.Sickness) {
+func (e *examiner) tell(before, now fsm.Condition) {
 	if before == now {
 		return
 	}
 	e.a.health.Store(&now)
-	if now.Reason != "" {
-		e.a.cfg.Log.Error("the server is unhealthy", "reason", now.Reason, "text", now.Text)
+	if now.Code != "" {
+		e.a.cfg.Log.Error("the server is unhealthy", "reason", now.String())
 	} else {
-		e.a.cfg.Log.Info("the server is healthy again", "was", before.Text)
+		e.a.cfg.Log.Info("the server is healthy again", "was", before.String())
 	}
 	nudge(e.a.wake)
 	nudge(e.a.news)
 }
 
-// sickness is what is told now.
-func (a *Agent) sickness() decide.Sickness {
+// fault returns the condition that makes this node unhealthy, or the zero Condition.
+func (a *Agent) fault() fsm.Condition {
 	if h := a.health.Load(); h != nil {
 		return *h
 	}
-	return decide.Sickness{}
+	return fsm.Condition{}
 }
 
-// withHealth adds it to a report.
-func (a *Agent) withHealth(r fsm.Report) fsm.Report {
-	s := a.sickness()
-	r.Sick, r.SickText = s.Reason, s.Text
+// withFault returns a copy of a report with the node's present fault, in place of any earlier one.
+func (a *Agent) withFault(r fsm.Report) fsm.Report {
+	stale := r.Fault()
+	r.Conditions = slices.DeleteFunc(slices.Clone(r.Conditions), func(c fsm.Condition) bool { return c == stale })
+	r.Conditions.Add(a.fault())
 	return r
 }

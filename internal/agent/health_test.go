@@ -7,21 +7,20 @@ import (
 	"time"
 
 	"matriarch/fsm"
-	"matriarch/fsm/decide"
 )
 
 // told is what the last keepalive said, and the time of the first that said so in a row.
-func (b *bed) told() string {
+func (b *bed) told() fsm.ConditionCode {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if len(b.beats) == 0 {
 		return ""
 	}
-	return b.beats[len(b.beats)-1].Report.Sick
+	return b.beats[len(b.beats)-1].Report.Fault().Code
 }
 
 // until waits for what keepalives say and returns how long that took.
-func (b *bed) until(reason string) time.Duration {
+func (b *bed) until(reason fsm.ConditionCode) time.Duration {
 	b.t.Helper()
 	began := time.Now()
 	for b.told() != reason {
@@ -65,12 +64,12 @@ func TestSicknessIsTold(t *testing.T) {
 		self     fsm.NodeID
 		prepare  func(*bed)
 		connects bool
-		reason   string
+		reason   fsm.ConditionCode
 		pace     time.Duration
 	}{
-		"no session":              {"a", primaryBed, false, decide.SickNoSessions, tryEvery},
-		"no write":                {"a", primaryBed, true, decide.SickLogHangs, tryEvery},
-		"no session on a standby": {"b", standbyBed, false, decide.SickNoSessions, tryStandby},
+		"no session":              {"a", primaryBed, false, fsm.FaultSessionsHang, tryEvery},
+		"no write":                {"a", primaryBed, true, fsm.FaultWALHangs, tryEvery},
+		"no session on a standby": {"b", standbyBed, false, fsm.FaultSessionsHang, tryStandby},
 	} {
 		t.Run(name, func(t *testing.T) {
 			inBed(t, tc.self, tc.prepare, func(b *bed) {
@@ -83,7 +82,7 @@ func TestSicknessIsTold(t *testing.T) {
 				if b.told() != tc.reason || most.Load() != 2 {
 					t.Errorf("after a minute: %q, with up to %d sessions", b.told(), most.Load())
 				}
-				if s := b.agent.sickness(); s.Text == "" || b.agent.Snapshot().Report.SickText != s.Text {
+				if s := b.agent.fault(); s.Code == "" || b.agent.Snapshot().Report.Fault() != s {
 					t.Errorf("it tells %+v, its report is %+v", s, b.agent.Snapshot().Report)
 				}
 				close(let)
@@ -162,8 +161,8 @@ func TestSicknessIsToldByALoopThatHangs(t *testing.T) {
 		b.set(func() { b.block = block })
 		time.Sleep(time.Second)
 		b.set(func() { b.disks = []fsm.Disk{{Path: "/d", Errno: "EIO", Inodes: -1}} })
-		b.until(decide.SickIO)
-		if b.agent.Snapshot().Report.Sick != "" {
+		b.until(fsm.FaultIOError)
+		if b.agent.Snapshot().Report.IsUnhealthy() {
 			t.Error("the loop goes on: nothing was tested")
 		}
 		close(block)

@@ -87,7 +87,7 @@ func (a *Agent) beat(ctx context.Context) (next time.Duration, answered bool) {
 	instance := a.cfg.Sentinel.Instance()
 	b := lease.Keepalive{Node: a.cfg.Self, Instance: instance, Group: n.Group, Report: n.Report}
 	if snap := a.view.Load(); snap != nil {
-		b.Report = a.withHealth(snap.Report) // the loop may hang with the disk
+		b.Report = a.withFault(snap.Report) // the loop may hang with the disk
 	}
 	l := s.Groups[n.Group].Lease
 	if l.Holder == a.cfg.Self && l.Instance == instance && a.sentinelAnswers() {

@@ -115,7 +115,9 @@ func (a *Agent) observe(ctx context.Context) decide.View {
 			a.cleanStart.Store(nil)
 		}
 	} else {
-		a.obs = Observation{SetAside: a.obs.SetAside, AsideFull: a.obs.AsideFull, Aside: a.obs.Aside}
+		asideLimit := a.obs.Conditions.Find(fsm.AsideLimitReached)
+		a.obs = Observation{SetAside: a.obs.SetAside, Aside: a.obs.Aside}
+		a.obs.Conditions.Add(asideLimit)
 	}
 	if e := a.equipped.Load(); e != nil && slices.Equal(e.databases, s.Cluster.Settings.Databases) {
 		v.Equipped = e.epoch
@@ -253,20 +255,11 @@ func (a *Agent) report(v decide.View, p decide.Plan) fsm.Report {
 	g := v.State.Groups[v.State.Nodes[v.Self].Group]
 	r := fsm.Report{
 		Timeline: v.PG.Timeline, Receive: a.obs.Receive, Replay: v.PG.LSN, PGVersion: a.obs.Version, Rule: p.Rule,
-		Pending: len(a.obs.Pending) > 0, SetAside: a.obs.SetAside, AsideFull: a.obs.AsideFull,
+		Pending: len(a.obs.Pending) > 0, SetAside: a.obs.SetAside, LowersLimits: a.obs.Lowers, Delay: a.obs.Delay,
+		Parameters: v.Conf.Revision, Archived: a.obs.Archived, Free: v.Sentinel.Free, Conditions: a.conditions(v),
 	}
 	promoting := v.Sentinel.Primary && v.PG.InRecovery // the last look still shows the standby, which was open
 	r.Open = v.PG.Reachable && v.Conf.Phase == decide.Open && !promoting
-	r.Watchdog, r.Unfit = v.Sentinel.Watchdog, a.unfitNow()
-	r = a.withHealth(r)
-	if a.cfg.Expiring != nil {
-		r.Expiring = a.cfg.Expiring()
-	}
-	r.Slots, r.Login, r.Doubts, r.LowersLimits, r.Delay = a.obs.SlotTrouble, a.obs.Login, a.obs.Doubts, a.obs.Lowers, a.obs.Delay
-	r.NoStart, r.Without, r.Fails = a.obs.NoStart, a.obs.Without, a.starts > 2 // the second goes by what worked before
-	r.Parameters, r.Waits = v.Conf.Revision, a.obs.Waits
-	r.Lockout, r.Exposure = a.obs.Lockout, a.obs.Exposure
-	r.Archived, r.Archiving = a.obs.Archived, a.obs.Archiving
 	if r.Flushed = a.obs.Flushed; r.Flushed.LSN != 0 {
 		r.Flushed.Epoch = v.Local.LineageOf(r.Flushed.Timeline)
 	}
@@ -274,13 +267,6 @@ func (a *Agent) report(v decide.View, p decide.Plan) fsm.Report {
 		r.Parameters--
 	}
 	r.Copied, r.ToCopy = a.cfg.Postgres.Progress()
-	if v.Sentinel.Adopted {
-		r.Fence = "weak"
-	}
-	if v.Sentinel.Free {
-		r.Fence, r.Free = "none", true
-	}
-	r.Why = a.describeFailure(v)
 	switch {
 	case v.Job != "" && v.Sentinel.Postmaster == 0:
 		r.State = fsm.NodeState(v.Job)
@@ -300,24 +286,43 @@ func (a *Agent) report(v decide.View, p decide.Plan) fsm.Report {
 	if g.Held() && g.Lease.Holder == v.Self && !g.Opened() && v.Sentinel.Primary {
 		r.State = fsm.StatePromoting
 	}
-	return a.withProgress(reportRoute(r, v), v.State.Nodes[g.Lease.Holder].Report.Replay)
+	r = a.withFault(reportRoute(r, v, a.failure(v)))
+	return a.withProgress(r, v.State.Nodes[g.Lease.Holder].Report.Replay)
 }
 
-// describeFailure returns the value of fsm.Report.Why: the reason that a standby does not stream, or the action that
-// keeps failing on a primary. It is empty if nothing fails.
-func (a *Agent) describeFailure(v decide.View) string {
+// conditions returns the conditions of the last observation, and those that the agent finds itself.
+func (a *Agent) conditions(v decide.View) fsm.Conditions {
+	found := slices.Clone(a.obs.Conditions)
+	found.Add(v.Sentinel.Watchdog)
+	if why := a.unfitNow(); why != "" {
+		found.Add(fsm.CannotPromote.With(why))
+	}
+	if a.cfg.Expiring != nil {
+		found.Add(a.cfg.Expiring())
+	}
+	if a.starts > 2 { // The second start uses the settings that last worked.
+		found.Add(fsm.StartFails.With())
+	}
+	if v.Sentinel.Adopted && !v.Sentinel.Free {
+		found.Add(fsm.WeakFence.With())
+	}
+	return found
+}
+
+// failure returns the condition that keeps a standby from streaming, or the action that keeps failing on a primary. It
+// returns the zero Condition if nothing fails.
+func (a *Agent) failure(v decide.View) fsm.Condition {
+	isFailing := !v.PG.Streaming
 	switch {
 	case v.Sentinel.Primary:
-		if !a.backoff.IsZero() && time.Since(a.backoff) < maxBackoff {
-			return v.Failed
-		}
+		isFailing = !a.backoff.IsZero() && time.Since(a.backoff) < maxBackoff
 	case !v.PG.Reachable && v.Sentinel.Words != "":
-		return "PostgreSQL last ended with: " + v.Sentinel.Words
+		return fsm.ServerExited.With(v.Sentinel.Words)
 	case !v.PG.Reachable && v.Sentinel.Postmaster != 0 && !a.started.IsZero() && time.Since(a.started) > longStart:
-		return "it has been starting for more than a minute: " +
-			"'matriarch reinit' clones it, if its log says that it waits for WAL"
-	case !v.PG.Streaming:
-		return v.Failed
+		return fsm.StartSlow.With()
 	}
-	return ""
+	if isFailing && v.Failed != "" {
+		return fsm.ActionFailed.With(v.Failed)
+	}
+	return fsm.Condition{}
 }

@@ -57,35 +57,27 @@ type WALEnd struct {
 
 // Observation is what PostgreSQL says of itself.
 type Observation struct {
-	PG        decide.Postgres // Senders without Missing
-	Conf      decide.Conf     // effective values
-	Receive   fsm.LSN
-	Delay     string // recovery_min_apply_delay of a standby; empty: none
-	Replay    Replay
-	Version   int
-	Pending   []string // settings that wait for a restart
-	Waits     string   // the same settings, with their current and pending values
-	Stale     bool     // both are older than the last reload
-	Lowers    bool     // see fsm.Report.LowersLimits
-	Doubts    string
-	NoStart   string // see fsm.Report.NoStart
-	Without   string // see fsm.Report.Without
-	SetAside  int
-	AsideFull bool     // no more may be kept
-	Aside     []string // where that is
-	Login     string   // what is wrong with the way into it, with the remedy
+	PG       decide.Postgres // Senders without Missing
+	Conf     decide.Conf     // effective values
+	Receive  fsm.LSN
+	Delay    string // recovery_min_apply_delay of a standby; empty: none
+	Replay   Replay
+	Version  int
+	Pending  []string // settings that wait for a restart
+	Stale    bool     // Pending is older than the last reload
+	Lowers   bool     // see fsm.Report.LowersLimits
+	SetAside int
+	Aside    []string // where that is
 
-	Lockout, Exposure string // see fsm.Report
+	Conditions fsm.Conditions
 
 	Flushed fsm.WALPosition // how far the WAL is durable, without the epoch; zero if unknown
 
 	SyncResets uint64 // how often an ALTER SYSTEM SET synchronous_standby_names was undone; 0 if unknown
 
-	Archived  fsm.Archived // of a primary: what the archive has
-	Archiving string       // see fsm.Report.Archiving
+	Archived fsm.Archived // of a primary: what the archive has
 
-	Slots       []decide.SlotSeen
-	SlotTrouble string // what is wrong with them
+	Slots []decide.SlotSeen
 }
 
 // Postgres works on the node's one PostgreSQL. Every method may block; all end with ctx.

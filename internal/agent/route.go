@@ -1,6 +1,7 @@
 package agent
 
 import (
+	"cmp"
 	"context"
 	"maps"
 	"slices"
@@ -71,20 +72,19 @@ func (a *Agent) withRoute(v decide.View) decide.View {
 	return v
 }
 
-// reportRoute adds to a standby's report how it gets WAL.
-func reportRoute(r fsm.Report, v decide.View) fsm.Report {
+// reportRoute adds to a standby's report how it gets WAL. The agent's own failure is reported in place of the route's.
+func reportRoute(r fsm.Report, v decide.View, failure fsm.Condition) fsm.Report {
 	if r.Role != fsm.RoleStandby {
+		r.Conditions.Add(failure)
 		return r
 	}
 	route := decide.RouteOf(v)
-	r.Via, r.Cascades, r.Fallback = v.Conf.Via, route.Cascades, route.Fallback
+	r.Via, r.Cascades, failure = v.Conf.Via, route.Cascades, cmp.Or(failure, route.Failure)
+	r.Conditions.Add(failure, route.Fallback)
 	if v.Conf.NoStream {
 		r.Receive = r.Replay // PostgreSQL still shows the end of its last stream
 	}
-	if r.Why == "" {
-		r.Why = route.Why
-	}
-	if route.State != "" && r.Why == "" {
+	if route.State != "" && failure.Code == "" {
 		r.State, r.Epoch = route.State, v.Conf.Epoch
 	}
 	return r

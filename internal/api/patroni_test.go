@@ -106,7 +106,7 @@ func TestPatronisRequests(t *testing.T) {
 		{"POST /restart", `{"when":"now"}`, standby, 400, "Unknown filter for the scheduled restart: when"},
 		{"POST /restart", `{"timeout":7}`, hangs, 503, "postgres is still starting"},
 		{"POST /restart", ``, func(w *writer) { w.fails = "a session is in the way" }, 503, "restart failed: a session is in the way"},
-		{"POST /restart", ``, on(viewtest.Coord2, func(st *view.Status) { st.Self.Report.NoStart = "no such library" }), 503, "restart failed: nothing was stopped: no such library"},
+		{"POST /restart", ``, on(viewtest.Coord2, func(st *view.Status) { st.Self.Report.Conditions.Add(fsm.PreloadLibraryMissing.With("x")) }), 503, "restart failed: nothing was stopped: PostgreSQL would not start again: shared_preload_libraries names x, which this host does not have: install it, or correct the setting"},
 		{"POST /restart", `{"schedule":"2030-01-01T03:00:00Z"}`, nil, 202, "Restart scheduled"},
 		{"POST /restart", `{"schedule":"2030-01-01T03:00:00Z"}`, planned(fsm.Restart), 409, "Another restart is already scheduled"},
 		{"POST /restart", `{"schedule":"2030-01-01T03:00:00Z"}`, paused, 500, "Can't schedule restart in the paused state"},
@@ -243,7 +243,9 @@ func TestPlannedWorkIsShown(t *testing.T) {
 		planned(kind)(w)
 		w.st.Self.Postgres.Replay.Paused = true
 		n := w.st.State.Nodes[viewtest.Coord1]
-		n.Report.Pending, n.Report.Waits = true, "max_connections 100 -> 200; shared_preload_libraries a, b -> its default"
+		n.Report.Pending = true
+		n.Report.Conditions.Add(fsm.RestartPending.With("max_connections", 100, 200, true),
+			fsm.RestartPending.With("shared_preload_libraries", "a, b", "", true))
 		w.st.State.Nodes[n.ID], w.st.Self.Report = n, n.Report
 		return w.st
 	}

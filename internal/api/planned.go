@@ -306,8 +306,8 @@ func restartOf(r request, g fsm.Group, primary bool, self *view.Self) (q restart
 		return q, refuse(http.StatusServiceUnavailable, "restart conditions are not satisfied")
 	case !q.due.IsZero() && !primary:
 		return q, bad("a restart can be scheduled for the primary only, whose clients wait: restart a standby now")
-	case report.NoStart != "":
-		return q, fmt.Errorf("restart failed: nothing was stopped: %s", report.NoStart)
+	case report.Conditions.Has(fsm.StartBlockers...):
+		return q, fmt.Errorf("restart failed: nothing was stopped: %s", view.Describe(report.Conditions.Find(fsm.StartBlockers...)))
 	}
 	return q, nil
 }

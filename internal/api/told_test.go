@@ -80,7 +80,7 @@ func TestSecurityPageListsWhatIsTold(t *testing.T) {
 // everything is a node with something in every field that holds a text.
 func everything() view.Status {
 	return with(viewtest.Coord1, func(st *view.Status) {
-		st.Self.Report.Sick, st.Self.Report.SickText, st.Self.Report.Fence = "disk", "secret text", "weak"
+		st.Self.Report.Conditions.Add(fsm.FaultDiskFull.With("/secret"), fsm.WeakFence.With())
 		st.Self.Reason = "secret reason"
 		st.Self.Failsafe = &agent.Failsafe{On: true, Active: true, Since: viewtest.Now, Without: map[fsm.NodeID]string{viewtest.Coord2: "secret word"}}
 	})

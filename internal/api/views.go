@@ -1,15 +1,14 @@
 package api
 
 import (
+	"cmp"
 	"slices"
-	"strings"
 	"time"
 
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
 	"matriarch/internal/obs"
 	"matriarch/internal/view"
-	"matriarch/pgmanager/fence"
 )
 
 // patroniVersion is the Patroni whose interface is followed; as a number in the metrics.
@@ -79,11 +78,12 @@ type waits struct {
 
 func reasonsOf(r fsm.Report) reasons {
 	out := reasons{}
-	for text := range strings.SplitSeq(r.Waits, "; ") {
-		if name, values, ok := strings.Cut(text, " "); ok {
-			old, next, _ := strings.Cut(values, " -> ")
-			out[name] = waits{old, next}
-		} else if name != "" { // The report omits values that viewers must not see.
+	for _, c := range r.Conditions {
+		switch name, current, pending, isVisible := c.Args[0], c.Args[1], c.Args[2], c.Args[3] != ""; {
+		case c.Code != fsm.RestartPending:
+		case isVisible:
+			out[name] = waits{current, cmp.Or(pending, "its default")}
+		default: // The report omits values that viewers must not see.
 			out[name] = waits{}
 		}
 	}
@@ -157,11 +157,11 @@ func unattended(g fsm.Group) bool { return g.Paused || g.Maintenance != nil }
 func fillSelf(out *node, st view.Status) {
 	self := st.Self
 	r := self.Report
-	out.State, out.LeaseRemaining, out.Fence = stateOf(st).String(), self.LeaseLeft.Milliseconds(), r.Fence
+	out.State, out.LeaseRemaining, out.Fence = stateOf(st).String(), self.LeaseLeft.Milliseconds(), view.FenceOf(r)
 	out.Failsafe = failsafeActive(st)
-	out.Sick, out.SickText = r.Sick, r.SickText
+	out.Sick, out.SickText = string(r.Fault().Code), view.Describe(r.Fault())
 	out.Rule, out.Reason, out.PendingRestart, out.PendingReason = self.Rule+" "+self.Name, self.Reason, r.Pending, reasonsOf(r)
-	out.WatchdogFailed = strings.Contains(r.Watchdog, string(fence.WatchdogFailed))
+	out.WatchdogFailed = r.Conditions.Has(fsm.WatchdogFailed)
 	if t := self.Processes.PostmasterStarted; !t.IsZero() && self.Postmaster != 0 {
 		out.PostmasterStarted = t.UTC().Format(postgresTime)
 	}

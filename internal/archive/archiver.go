@@ -344,8 +344,11 @@ func (a *Archiver) took(ctx context.Context, f fsm.LogFile) {
 // hangs is how long the store may take for one file before people are told.
 const hangs = time.Minute
 
-// Report is what this primary says of the archive. trouble is in words, without numbers that change; empty: none.
-func (a *Archiver) Report() (at fsm.Archived, trouble string) {
+var errToolHangs = errors.New(
+	"the backup tool has been working on one file for more than a minute: does the repository answer?")
+
+// Report returns how far this primary has archived its WAL, and a condition if archiving fails.
+func (a *Archiver) Report() (at fsm.Archived, failing fsm.Condition) {
 	off := false
 	if s := a.cfg.State(); s.Cluster.Settings.Backups.Tool == "" { // to set a tool up may touch the disk
 		keeper, _, err := a.cfg.Store(s)
@@ -358,13 +361,13 @@ func (a *Archiver) Report() (at fsm.Archived, trouble string) {
 	}
 	switch {
 	case a.deaf != "":
-		trouble = a.deaf
+		failing = fsm.ArchiveFailing.With(a.deaf)
 	case a.failure != "":
-		trouble = a.failure
+		failing = fsm.ArchiveFailing.With(a.failure)
 	case !a.since.IsZero() && time.Since(a.since) > hangs:
-		trouble = "the backup tool has been working on one file for more than a minute: does the repository answer?"
+		failing = fsm.ArchiveFailing.With(errToolHangs)
 	}
-	return a.at, trouble
+	return a.at, failing
 }
 
 // Behind is what waits on this node.

@@ -8,6 +8,8 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"matriarch/fsm"
 )
 
 // postmaster stands for a server in the working directory, and returns how it stops.
@@ -159,7 +161,7 @@ func TestSocketIsRemoved(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	done := make(chan error, 1)
 	go func() { done <- r.Run(ctx) }()
-	for trouble := ""; trouble == ""; { // its folder is not there, which ends no agent
+	for trouble := (fsm.Condition{}); trouble.Code == ""; { // its folder is not there, which ends no agent
 		_, trouble = r.Report()
 	}
 	if err := os.Mkdir(dir, 0o700); err != nil {
@@ -171,7 +173,7 @@ func TestSocketIsRemoved(t *testing.T) {
 		}
 	}
 	answered()
-	if _, trouble := r.Report(); trouble != "" {
+	if _, trouble := r.Report(); trouble.Code != "" {
 		t.Errorf("it is there, and yet: %s", trouble)
 	}
 	if err := os.Remove(r.cfg.Socket); err != nil {

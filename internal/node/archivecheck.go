@@ -91,9 +91,9 @@ func (n *node) checkArchive(ctx context.Context, list bool, damaged map[int][]st
 		if c.Foreign, foreignErr = n.keeper.foreign(ctx, s, g); foreignErr != nil {
 			c.Foreign = g.Backups.Foreign
 		}
-		_, archiveErr := n.archive.Report()
+		_, failing := n.archive.Report()
 		hasProblem := func(r fsm.Repository) bool { return r.Problem() != "" }
-		suspect := foreignErr != nil || archiveErr != "" || slices.ContainsFunc(g.Backups.Repositories, hasProblem)
+		suspect := foreignErr != nil || failing.Code != "" || slices.ContainsFunc(g.Backups.Repositories, hasProblem)
 		if g.Backups.HasInventory() && (list || suspect) {
 			inv, err = n.keeper.inspect(ctx, s, g, nil)
 		}

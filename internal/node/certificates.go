@@ -37,14 +37,17 @@ func (n *node) certificates(ctx context.Context, pg pgmanager.Config) error {
 const expiresSoon = 14 * 24 * time.Hour
 
 // expiring names the node's certificates that expire soon.
-func (n *node) expiring() string {
+func (n *node) expiring() fsm.Condition {
 	var soon []string
 	for _, use := range certificates.Uses(true) {
 		if end := n.certs.Expires(use); !end.IsZero() && time.Until(end) < expiresSoon {
 			soon = append(soon, use)
 		}
 	}
-	return strings.Join(soon, ", ")
+	if len(soon) == 0 {
+		return fsm.Condition{}
+	}
+	return fsm.CertificatesExpire.With(strings.Join(soon, ", "))
 }
 
 // serverNames are the names and addresses under which PostgreSQL is reached.

@@ -127,7 +127,7 @@ func wire(ctx context.Context, cfg config.Config, file string, waits []error, lo
 	}
 	for _, w := range waits {
 		log.Warn("the configuration is older than the file", "reason", w)
-		pgcfg.Doubts = append(pgcfg.Doubts, w.Error())
+		pgcfg.Conditions.Add(fsm.ConfigOutdated.With(w))
 	}
 	pgcfg.IsValueVisible = authz.IsParameterVisible
 	if pgcfg.LogClient, err = postgres.LogClient(pgcfg); err != nil {

@@ -12,6 +12,7 @@ import (
 	"matriarch/fsm/decide"
 	"matriarch/internal/admin"
 	"matriarch/internal/peer"
+	"matriarch/internal/view"
 	"matriarch/pgmanager"
 	"matriarch/rpc"
 	"matriarch/transport"
@@ -50,7 +51,8 @@ func (p planner) Check(ctx context.Context, term uint64, s *fsm.State, g fsm.Gro
 
 // slotsStay refuses a candidate that would cost consumers their slots.
 func slotsStay(to fsm.Node) error {
-	if why := decide.Uncopied(to); why != "" {
+	if decide.MissesSlotCopies(to) {
+		why := view.Describe(to.Report.Conditions.Find(fsm.SlotCopiesMissing))
 		return fmt.Errorf("%s: %s; it is copied once its consumer has moved on; --force goes without", to.Name, why)
 	}
 	return nil

@@ -157,7 +157,7 @@ func (n *node) archiveAll(ctx context.Context) error {
 	}
 	err = admin.Poll(ctx, admin.Often, func() (bool, error) {
 		now := n.consensus.State()
-		if why := now.Nodes[n.id.NodeID].Report.Archiving; why != "" {
+		if why := now.Nodes[n.id.NodeID].Report.ArchiveError(); why != "" {
 			n.say(waits + ": " + why)
 		}
 		return now.Groups[n.group()].Archived.Has(tl, end), nil

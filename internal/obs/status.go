@@ -9,7 +9,6 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"matriarch/fsm"
-	"matriarch/fsm/decide"
 	"matriarch/internal/proxy"
 	"matriarch/internal/view"
 )
@@ -40,9 +39,9 @@ func (m *Metrics) Show(st view.Status) {
 		m.logAge.Set(max(0, st.At.Sub(st.Log.Since).Seconds()))
 	}
 	m.setAside.Set(float64(len(self.SetAside)))
-	m.weakFence.Set(number(self.Report.Fence == "weak"))
-	for _, reason := range decide.SickReasons {
-		m.sick.WithLabelValues(reason).Set(number(reason == self.Report.Sick))
+	m.weakFence.Set(number(self.Report.Conditions.Has(fsm.WeakFence)))
+	for _, reason := range fsm.Faults {
+		m.sick.WithLabelValues(string(reason)).Set(number(self.Report.Conditions.Has(reason)))
 	}
 }
 

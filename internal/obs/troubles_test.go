@@ -11,7 +11,7 @@ import (
 func TestTroubleSeries(t *testing.T) {
 	m := NewMetrics("c", "n1", "1")
 	st := viewtest.Degraded()
-	viewtest.ChangeNode(&st, viewtest.Coord2, func(n *fsm.Node) { n.Report.Doubts = "two with\nthe same labels" })
+	viewtest.ChangeNode(&st, viewtest.Coord2, func(n *fsm.Node) { n.Report.Conditions.Add(fsm.LogDiskFull.With(), fsm.PIDFileChanged.With()) })
 	m.Show(st)
 	for series, want := range map[string]string{
 		`{code="degraded",grade="risk",group="1",member=""`:                         "1",

@@ -84,7 +84,7 @@ func (p *Postgres) cloneBackup(ctx context.Context, up pgmanager.Upstream, b fsm
 		if g.Lease.Epoch != up.Epoch {
 			return fsm.Archived{}, errors.New("the group has another primary by now")
 		}
-		if why := p.sources.State().Nodes[g.Lease.Holder].Report.Archiving; why != "" {
+		if why := p.sources.State().Nodes[g.Lease.Holder].Report.ArchiveError(); why != "" {
 			return fsm.Archived{}, errors.New(why)
 		}
 		return g.Archived, nil

@@ -22,10 +22,12 @@ func (p *Postgres) Observe(ctx context.Context, r agent.Roster) agent.Observatio
 	aside := p.m.AsidePaths()
 	out := agent.Observation{
 		PG:   decide.Postgres{Reachable: o.Reachable, Why: o.Reason, Refuses: o.Refused, InRecovery: o.InRecovery, Timeline: o.Timeline, LSN: o.CurrentLSN},
-		Conf: p.effective(r, o), Receive: o.ReceiveLSN, Version: int(o.Version), Pending: o.PendingRestart, Waits: o.Waits, Stale: o.Stale,
-		Lowers: o.LowersLimits, Doubts: strings.Join(o.Doubts, "\n"), NoStart: o.NoStart, Without: o.Without,
-		SetAside: len(aside), Aside: aside, AsideFull: len(aside) > 0 && p.m.AsideFull(), Login: p.login(o),
-		Lockout: o.Lockout, Exposure: pgconf.DescribeExposure(o.Rules, r.Self, r.Proxies),
+		Conf: p.effective(r, o), Receive: o.ReceiveLSN, Version: int(o.Version), Pending: o.PendingRestart, Stale: o.Stale,
+		Lowers: o.LowersLimits, SetAside: len(aside), Aside: aside, Conditions: o.Conditions,
+	}
+	out.Conditions.Add(p.checkLogin(o), pgconf.FindExposure(o.Rules, r.Self, r.Proxies))
+	if len(aside) > 0 && p.m.AsideFull() {
+		out.Conditions.Add(fsm.AsideLimitReached.With())
 	}
 	if !o.Reachable {
 		return out
@@ -41,42 +43,43 @@ func (p *Postgres) Observe(ctx context.Context, r agent.Roster) agent.Observatio
 		out.PG.Delayed = o.ReplayDelay != ""
 		out.PG.EndTimeline, out.PG.End = p.delayedEnd(r, out.Conf, o)
 		out.PG.CopySlots = p.restartForSlots(r)
-		out.SlotTrouble = p.lackingSlots(r, o)
+		out.Conditions.Add(p.checkSlotCopies(r, o))
 		out.PG.Starved = o.ReplayPaused && p.starved(ctx)
 		out.PG.WALRemoved, out.PG.Refusal = p.unsent(ctx, r, out.Conf, o)
 		out.PG.Archive, out.PG.Lacks = p.archive.Gives(), p.archive.Lacks(o.Position)
 		return out
 	}
-	out.Archived, out.Archiving = p.archive.Report()
+	archived, failing := p.archive.Report()
+	out.Archived = archived
 	out.PG.Senders = senders(r, o)
 	out.PG.SyncOverridden = !matchesPairInForce(o.SyncNames, r.Group)
 	out.PG.SlotsWrong = slotsWrong(wantedSlots(r), o)
-	problems := []string{decide.SlotTroubles(p.reportedSlotView(r, o), pgconf.SlotPrefix), unconfirmed(r, o)}
-	out.SlotTrouble = strings.Join(slices.DeleteFunc(problems, func(s string) bool { return s == "" }), "; ")
+	out.Conditions.Add(decide.CheckPrimarySlots(p.reportedSlotView(r, o), pgconf.SlotPrefix)...)
+	out.Conditions.Add(checkSubscriptions(r, o), failing)
 	return out
 }
 
-// lackingSlots says which permanent slots a promotion of this standby would cost.
-func (p *Postgres) lackingSlots(r agent.Roster, o pgmanager.Observation) string {
+// checkSlotCopies returns a condition if the promotion of this standby would lose permanent slots.
+func (p *Postgres) checkSlotCopies(r agent.Roster, o pgmanager.Observation) fsm.Condition {
 	if len(r.Group.Slots) == 0 {
-		return ""
+		return fsm.Condition{}
 	}
 	l, err := p.m.Local()
 	if err != nil {
-		return "" // it is told elsewhere
+		return fsm.Condition{} // it is told elsewhere
 	}
 	v := p.reportedSlotView(r, o)
 	v.Ready = l.ReadySlots.Under(r.Group.Epoch)
-	return decide.LackingSlots(v)
+	return decide.CheckSlotCopies(v)
 }
 
-// unconfirmed warns of subscriptions whose apply workers do not wait for standbys, PostgreSQL's default: the publisher forgets rows that a failover
-// here may lose.
-func unconfirmed(r agent.Roster, o pgmanager.Observation) string {
+// checkSubscriptions returns a condition if apply workers do not wait for standbys, which is PostgreSQL's default. The
+// publisher then discards rows that a failover may lose.
+func checkSubscriptions(r agent.Roster, o pgmanager.Observation) fsm.Condition {
 	if r.Group.Mode == fsm.Off || len(o.Unconfirmed) == 0 {
-		return ""
+		return fsm.Condition{}
 	}
-	return fmt.Sprintf("a failover may lose rows of subscription %s, as they do not wait for a standby: ALTER SUBSCRIPTION ... SET (synchronous_commit = on)", strings.Join(o.Unconfirmed, ", "))
+	return fsm.SubscriptionsAsync.With(strings.Join(o.Unconfirmed, ", "))
 }
 
 // starved reports whether replay stopped because a limit is lower than where the log was written. Else an operator paused it.

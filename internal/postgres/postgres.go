@@ -35,7 +35,7 @@ type Postgres struct {
 	gap     gap
 	end     atomic.Pointer[walEnd]
 	slots   slotBox
-	trouble atomic.Pointer[string] // with the way into the server, as Tend found it
+	access  atomic.Pointer[fsm.Condition] // what Tend last found wrong with access to the server
 	archive Archive
 	clones
 }
@@ -43,7 +43,7 @@ type Postgres struct {
 // Archive is what the agent's archiver knows.
 type Archive interface {
 	// Report is what the archive has of a primary's log, and what keeps it from having more, in words.
-	Report() (at fsm.Archived, trouble string)
+	Report() (at fsm.Archived, failing fsm.Condition)
 	// Gives reports whether standbys can ask it for log.
 	Gives() bool
 	// Lacks reports whether a standby did so in vain.

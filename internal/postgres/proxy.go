@@ -76,22 +76,22 @@ func addInterfaceAddresses(
 	return resolved, err
 }
 
-// DescribeOwnExposure returns a sentence if a line of postgresql.hba admits the clients of the same node's proxy
-// without a credential, and "" otherwise. Only a running node knows the cluster's lines and the other nodes' proxies.
-func DescribeOwnExposure(ctx context.Context, cfg config.Config) string {
+// FindOwnExposure returns a condition if a line of postgresql.hba admits the clients of the same node's proxy
+// without a credential. Only a running node knows the cluster's lines and the other nodes' proxies.
+func FindOwnExposure(ctx context.Context, cfg config.Config) fsm.Condition {
 	self := fsm.Node{Name: cfg.Node.Name, Proxy: DescribeProxy(ctx, cfg)}
 	if !self.Proxy.LeadsTo(fsm.GroupID(cfg.Node.Group)) {
-		return ""
+		return fsm.Condition{}
 	}
-	return pgconf.DescribeExposure(pgconf.ParseRules(cfg.PostgreSQL.HBA), self.ID, []fsm.Node{self})
+	return pgconf.FindExposure(pgconf.ParseRules(cfg.PostgreSQL.HBA), self.ID, []fsm.Node{self})
 }
 
-// DescribeClusterExposure returns a sentence if the cluster's lines of pg_hba.conf for a node admit the clients of a
-// proxy without a credential, and "" otherwise.
-func DescribeClusterExposure(s *fsm.State, n fsm.Node) string {
+// FindClusterExposure returns a condition if the cluster's lines of pg_hba.conf for a node admit the clients of a
+// proxy without a credential.
+func FindClusterExposure(s *fsm.State, n fsm.Node) fsm.Condition {
 	rules := pgconf.ParseRules(s.ParametersOf(n.ID, s.RevisionOf(n.ID)).HBA)
 	if !slices.ContainsFunc(rules, pgconf.Rule.TrustsAddress) {
-		return ""
+		return fsm.Condition{}
 	}
-	return pgconf.DescribeExposure(rules, n.ID, s.ProxiesTo(n.Group))
+	return pgconf.FindExposure(rules, n.ID, s.ProxiesTo(n.Group))
 }

@@ -9,7 +9,7 @@ import (
 	"matriarch/internal/config"
 )
 
-func TestDescribeOwnExposure(t *testing.T) {
+func TestFindOwnExposure(t *testing.T) {
 	toWorkers := func(p *config.Proxy) { p.Worker.Listen = ":1" }
 	toStandbys := func(p *config.Proxy) { p.Standby.Listen = ":1" }
 	for name, c := range map[string]struct {
@@ -33,7 +33,7 @@ func TestDescribeOwnExposure(t *testing.T) {
 		} else {
 			c.edit(&cfg.Proxy)
 		}
-		if got := DescribeOwnExposure(t.Context(), cfg); (got != "") != c.exposed {
+		if got := FindOwnExposure(t.Context(), cfg); (got.Code != "") != c.exposed {
 			t.Errorf("%s: %q", name, got)
 		}
 	}

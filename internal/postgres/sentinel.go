@@ -243,26 +243,25 @@ func translate(st fence.Status, mode fence.WatchdogMode) decide.Sentinel {
 	if x := st.LastExit; x != nil {
 		d.Exit = x.Reason
 	}
-	d.Watchdog, d.Unfit = watchdogText(st.Watchdog, mode)
+	d.Watchdog, d.Unfit = checkWatchdog(st.Watchdog, mode)
 	return d
 }
 
-// watchdogText shows the watchdog, and says why a required one forbids a promotion.
-func watchdogText(w *fence.WatchdogStatus, mode fence.WatchdogMode) (text, unfit string) {
+// checkWatchdog returns the watchdog's condition, and says why a required one forbids a promotion.
+func checkWatchdog(w *fence.WatchdogStatus, mode fence.WatchdogMode) (found fsm.Condition, unfit string) {
 	if mode == "" || mode == fence.WatchdogOff {
-		return "", ""
+		return found, ""
 	}
 	if w == nil {
 		w = &fence.WatchdogStatus{State: fence.WatchdogFailed, Problem: "the sentinel has not reported its watchdog"}
 	}
-	text = fmt.Sprintf("%s, %s", mode, w.State)
-	if w.Problem != "" {
-		text += ": " + w.Problem
+	if w.State != fence.WatchdogFailed {
+		return fsm.WatchdogEnabled.With(mode, w.State, w.Problem), ""
 	}
-	if mode == fence.WatchdogRequired && w.State == fence.WatchdogFailed {
+	if mode == fence.WatchdogRequired {
 		unfit = "watchdog is required, and failed: " + w.Problem
 	}
-	return text, unfit
+	return fsm.WatchdogFailed.With(mode, w.State, w.Problem), unfit
 }
 
 // Start implements agent.Sentinel.

@@ -3,9 +3,9 @@ package postgres
 import (
 	"context"
 	"errors"
-	"fmt"
 	"time"
 
+	"matriarch/fsm"
 	"matriarch/fsm/decide"
 	"matriarch/pgmanager"
 	"matriarch/pgmanager/fence"
@@ -28,9 +28,9 @@ func (p *Postgres) Tend(ctx context.Context) error {
 			return ctx.Err()
 		case <-t.C:
 		}
-		trouble, err := p.tend(ctx)
-		p.trouble.Store(&trouble)
-		reason := trouble
+		found, err := p.tend(ctx)
+		p.access.Store(&found)
+		reason := found.String()
 		if err != nil { // a restart is one: whether it lasts is seen by the next login
 			reason = err.Error()
 		}
@@ -41,27 +41,26 @@ func (p *Postgres) Tend(ctx context.Context) error {
 	}
 }
 
-func (p *Postgres) tend(ctx context.Context) (trouble string, err error) {
+func (p *Postgres) tend(ctx context.Context) (found fsm.Condition, err error) {
 	server, now := p.sentinel.Status(), p.Applied()
 	if server.Postmaster == 0 {
-		return "", nil
+		return found, nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, tendLimit)
 	defer cancel()
 	if now.Phase != "" {
-		trouble, err = p.m.Tend(ctx, server.Role == fence.RolePrimary && now.Phase == decide.Open)
+		found, err = p.m.Tend(ctx, server.Role == fence.RolePrimary && now.Phase == decide.Open)
 	}
-	return trouble, errors.Join(err, p.m.MaintainAccessRules(ctx))
+	return found, errors.Join(err, p.m.MaintainAccessRules(ctx))
 }
 
-// login says what is wrong with the way into PostgreSQL; empty: nothing.
-func (p *Postgres) login(o pgmanager.Observation) string {
+// checkLogin returns the condition that hinders logins to PostgreSQL, or the zero Condition.
+func (p *Postgres) checkLogin(o pgmanager.Observation) fsm.Condition {
 	if o.Refused {
-		return fmt.Sprintf("PostgreSQL refuses Matriarch's logins (%s): as another superuser run ALTER ROLE %s SUPERUSER LOGIN on the primary. If no superuser can log in, stop PostgreSQL on the primary (pg_ctl stop): Matriarch repairs the roles. If the group has no primary, start the host of the last one",
-			o.Reason, p.cfg.Superuser)
+		return fsm.LoginRefused.With(o.Reason, p.cfg.Superuser)
 	}
-	if t := p.trouble.Load(); t != nil && o.Running {
-		return *t
+	if found := p.access.Load(); found != nil && o.Running {
+		return *found
 	}
-	return ""
+	return fsm.Condition{}
 }

@@ -204,8 +204,8 @@ func (a *plan) restart(ctx context.Context) error {
 	switch {
 	case err != nil || st.Self == nil || !st.Self.Postgres.Reachable:
 		return fmt.Errorf("%s or its PostgreSQL does not answer", n.Name)
-	case st.Self.Report.NoStart != "":
-		return fmt.Errorf("%s: %s", n.Name, st.Self.Report.NoStart)
+	case st.Self.Report.Conditions.Has(fsm.StartBlockers...):
+		return fmt.Errorf("%s: %s", n.Name, view.Describe(st.Self.Report.Conditions.Find(fsm.StartBlockers...)))
 	}
 	return nil
 }

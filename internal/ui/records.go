@@ -127,7 +127,7 @@ func (p *screen) backups() {
 
 func (p *screen) backupsOf(g fsm.Group) section {
 	s, b := section{Title: fmt.Sprintf("Group %d", g.ID)}, g.Backups
-	if why := p.st.State.Nodes[g.Lease.Holder].Report.Archiving; why != "" {
+	if why := p.st.State.Nodes[g.Lease.Holder].Report.ArchiveError(); why != "" {
 		s.Faults = append(s.Faults, "WAL archiving fails: "+why)
 	}
 	if b.Last != nil && !b.Last.Succeeded() {

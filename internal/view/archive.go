@@ -27,7 +27,7 @@ type RestoreProof struct {
 func newArchive(s *fsm.State, g fsm.Group) *Archive {
 	a := Archive{Until: g.Archived.To, Backups: s.Cluster.Settings.Backups.Tool != ""}
 	primary := s.Nodes[g.Lease.Holder].Report
-	if !a.Backups && primary.Archived.Timeline == 0 && primary.Archiving == "" {
+	if !a.Backups && primary.Archived.Timeline == 0 && !primary.Conditions.Has(fsm.ArchiveFailing) {
 		return nil
 	}
 	if primary.Replay != 0 {

@@ -24,8 +24,8 @@ var eventWording = map[fsm.EventKind]struct{ label, text string }{
 	fsm.EventRevoked:     {"revoked", "{detail}"},
 	fsm.EventReleased:    {"released", "{node} is no longer primary: {detail}"},
 	fsm.EventExpired:     {"expired", "{node} is no longer primary: its lease expired without a keepalive"},
-	fsm.EventUnhealthy:   {"unhealthy", "{node} is unhealthy: {detail}"},
-	fsm.EventHealthy:     {"healthy", "{node} is healthy again; the fault was: {detail}"},
+	fsm.EventUnhealthy:   {"unhealthy", "{node} is unhealthy: {fault}"},
+	fsm.EventHealthy:     {"healthy", "{node} is healthy again; the fault was: {fault}"},
 	fsm.EventRecovered: {"recovered",
 		"control plane rebuilt, incarnation {number}: the former synchronous set is unknown"},
 	fsm.EventSuperseded: {"superseded", "incarnation {number} has replaced this cluster: no primary is elected here"},
@@ -148,6 +148,7 @@ func EventText(s *fsm.State, g fsm.GroupID, e fsm.Event) string {
 		"{subject}", e.Subject, "{detail}", e.Detail, "{role}", string(e.Role), "{number}", fmt.Sprint(e.Number),
 		"{timeline}", fmt.Sprint(e.Timeline), "{parent}", fmt.Sprint(e.Parent), "{lsn}", e.LSN.String(),
 		"{before}", e.Before.String(), "{after}", e.After.String(), "{slot}", fmt.Sprint(e.Slot), "{gap}", fmt.Sprint(e.Gap),
+		"{fault}", Describe(e.Fault),
 	).Replace(template)
 }
 

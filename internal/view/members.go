@@ -3,7 +3,6 @@ package view
 import (
 	"cmp"
 	"slices"
-	"strings"
 	"time"
 
 	"matriarch/fsm"
@@ -87,16 +86,12 @@ func member(st Status, n fsm.Node) Member {
 	r, blind := st.reportOf(n), st.blind()
 	m := Member{
 		Group: n.Group, Name: n.Name, ID: n.ID, Host: n.Postgres, Peer: n.Peer, API: n.API, Role: roleOf(g, n), State: r.State, Timeline: r.Timeline,
-		Tags: TagMap(n.Tags), Zone: n.Zone, Version: n.Version, Fence: r.Fence, Pending: r.Pending, Waits: r.Waits, SetAside: r.SetAside, Delay: r.Delay, Slots: r.Slots,
-		Login: r.Login, Copied: r.Copied, ToCopy: r.ToCopy, Unfit: r.Unfit, Sick: r.SickText, Why: r.Why, Watchdog: r.Watchdog, Suffrage: st.Raft.Suffrage[n.ID],
-	}
-	if r.Doubts != "" {
-		m.Doubts = strings.Split(r.Doubts, "\n")
-	}
-	for _, text := range []string{r.NoStart, r.Without} {
-		if text != "" {
-			m.Doubts = append(m.Doubts, text)
-		}
+		Tags: TagMap(n.Tags), Zone: n.Zone, Version: n.Version, Suffrage: st.Raft.Suffrage[n.ID], Fence: FenceOf(r),
+		Pending: r.Pending, SetAside: r.SetAside, Delay: r.Delay, Copied: r.Copied, ToCopy: r.ToCopy,
+		Waits: describeProblem(r.Conditions, "restart-pending"), Slots: describeProblem(r.Conditions, "slots"), Login: describeProblem(r.Conditions, "login"),
+		Unfit: describeProblem(r.Conditions, "cannot-promote"), Sick: Describe(r.Fault()), Why: DescribeFailure(r),
+		Watchdog: Describe(r.Conditions.Find(fsm.WatchdogEnabled, fsm.WatchdogFailed)),
+		Doubts:   SettingWarnings(r.Conditions),
 	}
 	if r.State == "" {
 		m.State = "not heard of yet"
@@ -115,7 +110,7 @@ func member(st Status, n fsm.Node) Member {
 		m.Progress = agent.Progress(r)
 	}
 	if m.State == fsm.StateStreaming {
-		m.Upstream, m.Fallback = nameOf(st.State, r.Via), r.Fallback
+		m.Upstream, m.Fallback = nameOf(st.State, r.Via), describeProblem(r.Conditions, "upstream-unused")
 	}
 	if r.Receive != 0 && m.Role != RolePrimary { // a former standby still remembers
 		m.ReceiveLSN = r.Receive.String()
@@ -162,7 +157,7 @@ func (st Status) Silence(n fsm.NodeID) (time.Duration, bool) {
 // Unfenced reports whether a former primary may still take writes: its node is silent, and by its last report no sentinel would have stopped it.
 func (st Status) Unfenced(n fsm.Node) bool {
 	_, silent := st.Silence(n.ID)
-	return silent && n.Report.Role == fsm.RolePrimary && n.Report.Fence != "" && st.State.Groups[n.Group].Lease.Holder != n.ID
+	return silent && n.Report.Role == fsm.RolePrimary && FenceOf(n.Report) != "" && st.State.Groups[n.Group].Lease.Holder != n.ID
 }
 
 func roleOf(g fsm.Group, n fsm.Node) string {

@@ -11,21 +11,22 @@ import (
 	"matriarch/internal/view/viewtest"
 )
 
-const alterSystem = fsm.ReadOnlyDoubt + " by /data/postgresql.auto.conf line 3"
+var alterSystem = fsm.ReadOnlyByAlterSystem.With("/data/postgresql.auto.conf", 3)
 
 func TestReadOnly(t *testing.T) {
 	for _, c := range []struct {
-		source, code, fix string
-		refused           bool
+		source    fsm.Condition
+		code, fix string
+		refused   bool
 	}{
-		{" by /data/postgresql.auto.conf line 3", "read-only", "psql --node work1-2 -- -c 'ALTER SYSTEM RESET", true},
-		{" by /etc/my.conf line 3", "read-only", "remove /etc/my.conf line 3", true},
-		{": correct it", "read-only", "correct it", true},
-		{" by ALTER ROLE ALL", "read-only", "READ WRITE; ALTER ROLE ALL RESET", false},
-		{" by ALTER DATABASE app", "read-only", `DATABASE "app" RESET`, false},
-		{` by ALTER DATABASE o'l"d`, "bad-setting", `"o'\''l""d"`, false},
+		{alterSystem, "read-only", "psql --node work1-2 -- -c 'ALTER SYSTEM RESET", true},
+		{fsm.ReadOnlyByFile.With("/etc/my.conf", 3), "read-only", "remove /etc/my.conf line 3", true},
+		{fsm.ReadOnlyByParameter.With(false), "read-only", "correct it", true},
+		{fsm.ReadOnlyByRole.With(), "read-only", "READ WRITE; ALTER ROLE ALL RESET", false},
+		{fsm.ReadOnlyByDatabase.With("app"), "read-only", `DATABASE "app" RESET`, false},
+		{fsm.ReadOnlyByDatabase.With(`o'l"d`), "bad-setting", `"o'\''l""d"`, false},
 	} {
-		set := func(r *fsm.Report) { r.Doubts = fsm.ReadOnlyDoubt + c.source }
+		set := func(r *fsm.Report) { r.Conditions.Add(c.source) }
 		if got := troubleOf(edited(primary(set)), c.code); !strings.Contains(got.Next, c.fix) {
 			t.Errorf("%s: %+v", c.source, got)
 		}
@@ -83,7 +84,9 @@ func TestAdviceFitsTheCause(t *testing.T) {
 		{edited(silent(viewtest.Work2)), "X", "elects a new primary", "check the host of work1-2"},
 		{viewtest.Degraded(), "!", "", "on work1-1: systemctl status matriarch"},
 		{edited(alone, standby(func(r *fsm.Report) { r.State = "creating replica" })), "!", "", "wait until work1-1"},
-		{edited(alone, standby(func(r *fsm.Report) { r.State, r.Why = "creating replica", "disk full" })), "!", "", "matriarch explain work1-1"},
+		{edited(alone, standby(func(r *fsm.Report) {
+			r.State, r.Conditions = "creating replica", fsm.Conditions{fsm.ActionFailed.With("disk full")}
+		})), "!", "", "matriarch explain work1-1"},
 		{edited(backedUp(time.Hour), interrupted), "!", "repeats the interrupted backup", "wait"},
 		{viewtest.NoLeader(), "X", "", "each voter that is down"},
 	} {

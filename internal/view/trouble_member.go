@@ -7,7 +7,6 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
-	"matriarch/pgmanager/fence"
 )
 
 // The limits of the alerts MatriarchLag and MatriarchLeaseShort.
@@ -68,7 +67,7 @@ func (f *finder) primary(m Member, n fsm.Node, g fsm.Group) {
 			f.of(m, "lease-late", "%s renews its lease late: %.1f of %s are left", m.Name, left, Span(g.Lease.TTL))
 		}
 	}
-	if why := n.Report.Archiving; why != "" {
+	if why := describeProblem(n.Report.Conditions, "archive-failing"); why != "" {
 		f.of(m, "archive-failing", "%s cannot archive WAL: %s", m.Name, why)
 	}
 	if m.Why != "" {
@@ -126,8 +125,7 @@ func (f *finder) unhealthy(m Member, n fsm.Node) {
 	}
 	switch plan := f.st.Plans[m.Group]; plan.Rule {
 	case "C138": // only the leader's rule knows why
-		_, why, _ := strings.Cut(plan.Reason, m.Sick)
-		t.Text += why
+		t.Text += "; " + plan.Reason
 		t.Does, t.Next = "leaves {node} primary (C138)", "repair the host, or: matriarch failover --group {group}"
 	case "C050":
 		t.Does = "does not fail over during maintenance"
@@ -139,35 +137,7 @@ func (f *finder) warnings(m Member, r fsm.Report) {
 	if m.Role == RoleArbiter && len(f.cluster.Members) == 2 {
 		f.of(m, "arbiter-idle", "the arbiter %s has no vote while only one host has a database", m.Name)
 	}
-	if r.Exposure != "" {
-		f.of(m, "proxy-exposes-trust", "%s: %s", m.Name, r.Exposure)
-	}
-	if r.Lockout != "" {
-		f.of(m, "access-rule-invalid", "%s: %s", m.Name, r.Lockout)
-	}
-	if r.Waits != "" {
-		f.of(m, "restart-pending", "%s needs a restart of PostgreSQL: %s", m.Name, r.Waits)
-	}
-	if r.Fence == "weak" {
-		f.of(m, "weak-fence", "%s has a weak fence: Matriarch did not start its PostgreSQL", m.Name)
-	}
-	if r.Unfit != "" {
-		f.of(m, "cannot-promote", "%s cannot become primary: %s", m.Name, r.Unfit)
-	} else if strings.Contains(r.Watchdog, string(fence.WatchdogFailed)) {
-		f.of(m, "watchdog-failed", "%s cannot use its watchdog: %s", m.Name, r.Watchdog)
-	}
-	if r.Expiring != "" {
-		f.of(m, "certificate-expires", "%s has certificates that expire within 14 days: %s", m.Name, r.Expiring)
-	}
-	if r.Slots != "" {
-		f.of(m, "slots", "%s: %s", m.Name, r.Slots)
-	}
-	if r.Login != "" {
-		f.of(m, "login", "%s: %s", m.Name, r.Login)
-	}
-	for _, text := range m.Doubts {
-		f.doubt(m, text)
-	}
+	f.checkConditions(m, r)
 	if p := f.st.State.Cluster.Tuning.Scopes[fsm.OnTrial(m.ID)]; !p.Until.IsZero() {
 		f.of(m, "trial", "%s tries %s for another %s", m.Name, strings.Join(slices.Sorted(maps.Keys(p.Values)), ", "), Span(p.Until.Sub(f.st.At)))
 	}

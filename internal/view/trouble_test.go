@@ -119,15 +119,15 @@ var wordings = []struct {
 	}))},
 	{"primary-opening", "group 1: clients wait while work1-2 becomes primary", 0, edited(group1(func(g *fsm.Group) { g.Sync.Confirmed = fsm.Epoch{} }))},
 	{"primary-opening", "group 1: commits on work1-2 wait for its first standby", 0, edited(group1(func(g *fsm.Group) { g.Ended = &fsm.End{} }))},
-	{"primary-unhealthy", "work1-2 is unhealthy: it hangs; it stays primary: why", time.Minute, edited(primary(func(r *fsm.Report) { r.SickText = "it hangs" }), func(st *view.Status) {
-		st.Plans[1] = leader.Decision{Rule: "C138", Reason: "work1-2: it hangs; it stays primary: why"}
+	{"primary-unhealthy", "work1-2 is unhealthy: it refuses sessions: its own log has the reason; it stays primary: why", time.Minute, edited(primary(func(r *fsm.Report) { r.Conditions.Add(fsm.FaultRefuses.With()) }), func(st *view.Status) {
+		st.Plans[1] = leader.Decision{Rule: "C138", Reason: "it stays primary: why"}
 		viewtest.Happened(st, 1, time.Minute, fsm.Event{Kind: fsm.EventUnhealthy, Node: viewtest.Work2})
 		viewtest.Happened(st, 1, time.Second, fsm.Event{Kind: fsm.EventUnhealthy, Node: viewtest.Work1})
 	})},
-	{"read-only", "work1-2: " + alterSystem, 0, edited(primary(func(r *fsm.Report) { r.Doubts = alterSystem }))},
+	{"read-only", "work1-2: clients find no server that takes writes: default_transaction_read_only is on by /data/postgresql.auto.conf line 3", 0, edited(primary(func(r *fsm.Report) { r.Conditions.Add(alterSystem) }))},
 	{"old-picture", "the Raft leader coord-1 did not answer, and coord-2 may not know of every trouble", 0, viewtest.Status(viewtest.Coord2)},
 	{"arbiter-leads", "the arbiter coord-1 is the Raft leader and cannot elect primaries", 0, edited(arbiterLeads)},
-	{"unfenced", "work1-1 is silent, and the former primary may still run there and take writes that will be lost", 4 * time.Second, edited(silent(viewtest.Work1), standby(func(r *fsm.Report) { r.Role, r.Fence = "primary", "weak" }))},
+	{"unfenced", "work1-1 is silent, and the former primary may still run there and take writes that will be lost", 4 * time.Second, edited(silent(viewtest.Work1), standby(func(r *fsm.Report) { r.Role, r.Conditions = "primary", fsm.Conditions{{Code: fsm.WeakFence}} }))},
 	{"sync-unknown", "group 1: the synchronous set is unknown after 'matriarch recover'", 0, edited(group1(func(g *fsm.Group) { g.Sync.Unknown = true }))},
 	{"degraded", "group 1: commits stand on work1-2 alone", 10 * time.Second, viewtest.Degraded()},
 	{"degraded", "group 0: commits wait for 1 standby instead of 2", 0, edited(func(st *view.Status) {
@@ -136,14 +136,16 @@ var wordings = []struct {
 	})},
 	{"node-silent", "work1-1 is silent", 12 * time.Second, viewtest.Degraded()},
 	{"node-silent", "work1-1 is silent", 0, edited(func(st *view.Status) { delete(st.Heard, viewtest.Work1) })},
-	{"node-unhealthy", "work1-1 is unhealthy: it hangs", 0, edited(standby(func(r *fsm.Report) { r.SickText = "it hangs" }))},
-	{"not-streaming", "work1-1 does not stream: stopped: no pg_cron", 0, edited(standby(func(r *fsm.Report) { r.State, r.Why = "stopped", "no pg_cron" }))},
+	{"node-unhealthy", "work1-1 is unhealthy: it refuses sessions: its own log has the reason", 0, edited(standby(func(r *fsm.Report) { r.Conditions.Add(fsm.FaultRefuses.With()) }))},
+	{"not-streaming", "work1-1 does not stream: stopped: no pg_cron", 0, edited(standby(func(r *fsm.Report) {
+		r.State, r.Conditions = "stopped", fsm.Conditions{fsm.ActionFailed.With("no pg_cron")}
+	}))},
 	{"citus-metadata", "Citus metadata has not been checked yet", 0, edited(func(st *view.Status) { st.Metadata = nil })},
 	{"citus-metadata", "Citus metadata is not in sync", 0, edited(func(st *view.Status) { st.Metadata.Synced = false })},
 	{"citus-metadata", "Citus metadata is not in sync: a; b", 0, edited(func(st *view.Status) {
 		st.Metadata = &leader.MetadataReport{Differences: []string{"a"}, Waits: []string{"b"}}
 	})},
-	{"archive-failing", "work1-2 cannot archive WAL: no space", 0, edited(primary(func(r *fsm.Report) { r.Archiving = "no space" }))},
+	{"archive-failing", "work1-2 cannot archive WAL: no space", 0, edited(primary(func(r *fsm.Report) { r.Conditions.Add(fsm.ArchiveFailing.With("no space")) }))},
 	{"archive-gap", "group 1: WAL segment 07 is missing from the archive: no restore gets past that", 0, edited(backedUp(time.Hour), group1(gap))},
 	{"old-archive-gap", "group 1: WAL segment 07 is missing from the archive: a newer backup covers the present", 0, edited(backedUp(time.Hour), group1(gap), group1(func(g *fsm.Group) { g.Backups.Kept[0].Start = 8 }))},
 	{"foreign-timeline", "group 1: another server has begun timeline 9 in the archive", 0, edited(group1(func(g *fsm.Group) { g.Backups.Foreign = []fsm.Timeline{9} }))},
@@ -203,32 +205,34 @@ var wordings = []struct {
 	}))},
 	{"no-restore-point", "no restore point for 4 min, so newer commits cannot be restored: timeout", 4 * time.Minute, edited(backedUp(time.Hour), pointFails, lastPoint(4*time.Minute))},
 	{"no-restore-point", "no restore point for 60 min, so the cluster cannot be restored: timeout", time.Hour, edited(backedUp(time.Hour), pointFails)},
-	{"certificate-expires", "work1-1 has certificates that expire within 14 days: node", 0, edited(standby(func(r *fsm.Report) { r.Expiring = "node" }))},
+	{"certificate-expires", "work1-1 has certificates that expire within 14 days: node", 0, edited(standby(func(r *fsm.Report) { r.Conditions.Add(fsm.CertificatesExpire.With("node")) }))},
 	{"standby-lags", "work1-1 is 300 MB behind its primary", 0, edited(primary(func(r *fsm.Report) { r.Replay += 300 << 20 }))},
 	{"slow-failover", "group 1: a failover would wait for work1-1 to return", 0, edited(silent(viewtest.Work1))},
 	{"slow-failover", "group 1: a failover would wait for the lease (5 s): early_failover is off", 0, edited(group1(func(g *fsm.Group) { g.NoEarly = true }))},
 	{"slow-failover", "group 1 cannot fail over while it has no synchronous standby", 0, viewtest.Degraded()},
-	{"upstream-unused", "work1-1 streams from the primary, not from relay: why", 0, edited(func(st *view.Status) {
-		viewtest.ChangeNode(st, viewtest.Work1, func(n *fsm.Node) { n.Tags.ReplicateFrom, n.Report.Fallback = "relay", "why" })
+	{"upstream-unused", "work1-1 streams from the primary, not from relay: relay is silent", 0, edited(func(st *view.Status) {
+		viewtest.ChangeNode(st, viewtest.Work1, func(n *fsm.Node) {
+			n.Tags.ReplicateFrom, n.Report.Conditions = "relay", fsm.Conditions{fsm.RelaySilent.With("relay")}
+		})
 	})},
-	{"cannot-promote", "work1-1 cannot become primary: why", 0, edited(standby(func(r *fsm.Report) { r.Unfit = "why" }))},
-	{"watchdog-failed", "work1-1 cannot use its watchdog: automatic, failed", 0, edited(standby(func(r *fsm.Report) { r.Watchdog = "automatic, failed" }))},
-	{"action-fails", "work1-2: why", 0, edited(primary(func(r *fsm.Report) { r.Why = "why" }))},
-	{"slots", "work1-2: why", 0, edited(primary(func(r *fsm.Report) { r.Slots = "why" }))},
-	{"login", "work1-2: why", 0, edited(primary(func(r *fsm.Report) { r.Login = "why" }))},
+	{"cannot-promote", "work1-1 cannot become primary: why", 0, edited(standby(func(r *fsm.Report) { r.Conditions.Add(fsm.CannotPromote.With("why")) }))},
+	{"watchdog-failed", "work1-1 cannot use its watchdog: automatic, failed", 0, edited(standby(func(r *fsm.Report) { r.Conditions.Add(fsm.WatchdogFailed.With("automatic", "failed")) }))},
+	{"action-fails", "work1-2: why", 0, edited(primary(func(r *fsm.Report) { r.Conditions.Add(fsm.ActionFailed.With("why")) }))},
+	{"slots", "work1-2: slot x, which Matriarch does not manage, is not in use and keeps WAL", 0, edited(primary(func(r *fsm.Report) { r.Conditions.Add(fsm.UnmanagedSlotIdle.With("x")) }))},
+	{"login", "work1-2: its Unix socket /s was removed: programs on this host cannot log in through it until PostgreSQL is restarted", 0, edited(primary(func(r *fsm.Report) { r.Conditions.Add(fsm.SocketRemoved.With("/s")) }))},
 	{"prepared-transaction", plan.Prepared{Seconds: 200}.String(), 201 * time.Second, edited(func(st *view.Status) { st.Metadata.Prepared = []plan.Prepared{{Seconds: 200}} })},
 	{"database-unlisted", "database old is no longer in the setting databases", 0, edited(func(st *view.Status) { st.Metadata.Left = []string{"old"} })},
-	{"proxy-exposes-trust", "work1-1: why", 0, edited(standby(func(r *fsm.Report) { r.Exposure = "why" }))},
-	{"access-rule-invalid", "work1-1: why", 0, edited(standby(func(r *fsm.Report) { r.Lockout = "why" }))},
-	{"bad-setting", "work1-1: why", 0, edited(standby(func(r *fsm.Report) { r.NoStart = "why" }))},
+	{"proxy-exposes-trust", "work1-1: the line \"x\" of pg_hba.conf lets every client of the proxy on p log in without a password", 0, edited(standby(func(r *fsm.Report) { r.Conditions.Add(fsm.ProxyExposesTrust.With("x", "p")) }))},
+	{"access-rule-invalid", "work1-1: 2 more lines do not load", 0, edited(standby(func(r *fsm.Report) { r.Conditions.Add(fsm.MoreAccessRulesFail.With(2)) }))},
+	{"bad-setting", "work1-1: why", 0, edited(standby(func(r *fsm.Report) { r.Conditions.Add(fsm.ConfigOutdated.With("why")) }))},
 	{"settings-differ", "a failover from work1-2 to work1-1 would change these settings: jit", 0, edited(func(st *view.Status) {
 		for id := range st.State.Nodes {
 			viewtest.ChangeNode(st, id, func(n *fsm.Node) { n.Settings = map[string]string{"jit": strings.Repeat(n.Name, int(n.Group))} })
 		}
 	})},
 	{"too-few-standbys", "group 1 has no standby, so it cannot fail over", 0, edited(func(st *view.Status) { delete(st.State.Nodes, viewtest.Work1) })},
-	{"restart-pending", "work1-1 needs a restart of PostgreSQL: port 1 -> 2", 0, edited(standby(func(r *fsm.Report) { r.Waits = "port 1 -> 2" }))},
-	{"weak-fence", "work1-2 has a weak fence: Matriarch did not start its PostgreSQL", 0, edited(primary(func(r *fsm.Report) { r.Fence = "weak" }))},
+	{"restart-pending", "work1-1 needs a restart of PostgreSQL: port 1 -> 2", 0, edited(standby(func(r *fsm.Report) { r.Conditions.Add(fsm.RestartPending.With("port", 1, 2, true)) }))},
+	{"weak-fence", "work1-2 has a weak fence: Matriarch did not start its PostgreSQL", 0, edited(primary(func(r *fsm.Report) { r.Conditions.Add(fsm.WeakFence.With()) }))},
 	{"set-aside", "work1-1 has set aside 2 copies of its former data", 0, edited(standby(func(r *fsm.Report) { r.SetAside = 2 }))},
 	{"trial", "work1-1 tries jit for another 5 min", 0, edited(func(st *view.Status) {
 		st.State.Cluster.Tuning.Scopes = map[fsm.Scope]fsm.Parameters{fsm.OnTrial(viewtest.Work1): {Values: map[string]string{"jit": "on"}, Until: ago(-5 * time.Minute)}}

@@ -82,7 +82,8 @@ func TestNotesAreNoTroubles(t *testing.T) {
 	st := viewtest.Status(viewtest.Coord1)
 	g, n := st.State.Groups[1], st.State.Nodes[viewtest.Coord2]
 	g.Retired, st.Metadata.Left = true, []string{"old"}
-	g.Paused, n.Report.Fence, n.Report.SetAside, n.Report.Login = true, "weak", 2, "its Unix socket was removed"
+	g.Paused, n.Report.SetAside = true, 2
+	n.Report.Conditions.Add(fsm.WeakFence.With(), fsm.SocketRemoved.With("/s"))
 	st.State.Groups[1], st.State.Nodes[n.ID] = g, n
 	f := view.NewCluster(st)
 	if !f.Healthy || len(f.Notes) != 6 {
@@ -93,14 +94,14 @@ func TestNotesAreNoTroubles(t *testing.T) {
 // Settings that a failover would change are named, by groups; those of a host's size are its own business, and silence proves nothing.
 func TestSettingsDiffer(t *testing.T) {
 	st := viewtest.Status(viewtest.Coord1)
-	set := func(id fsm.NodeID, doubts string, kv map[string]string) {
+	set := func(id fsm.NodeID, conditions fsm.Conditions, kv map[string]string) {
 		n := st.State.Nodes[id]
-		n.Settings, n.Report.Doubts = kv, doubts
+		n.Settings, n.Report.Conditions = kv, conditions
 		st.State.Nodes[id] = n
 	}
-	set(viewtest.Coord1, "", map[string]string{"archive_mode": "a", "archive_command": "b", "shared_buffers": "c", "postgresql.hba": "d"})
-	set(viewtest.Coord2, "one thing\nand another", map[string]string{"archive_command": "x", "shared_buffers": "y", "postgresql.hba": "d", "wal_compression": "e"})
-	set(viewtest.Work1, "", map[string]string{"postgresql.hba": "z"})
+	set(viewtest.Coord1, nil, map[string]string{"archive_mode": "a", "archive_command": "b", "shared_buffers": "c", "postgresql.hba": "d"})
+	set(viewtest.Coord2, fsm.Conditions{fsm.ConfigOutdated.With("one thing"), fsm.ConfigOutdated.With("and another")}, map[string]string{"archive_command": "x", "shared_buffers": "y", "postgresql.hba": "d", "wal_compression": "e"})
+	set(viewtest.Work1, nil, map[string]string{"postgresql.hba": "z"})
 	g := st.State.Groups[0]
 	g.SyncCount = 3
 	st.State.Groups[0] = g

@@ -57,7 +57,7 @@ func whyNot(st Status, g fsm.Group, rule string) string {
 		return "the group cannot fail over early: " + notEarly(st, g)
 	case rule == "C130":
 		return holder.Name + " is silent, but the standbys have not found its PostgreSQL gone"
-	case rule == "C136" && g.Held() && holder.Report.Sick == "":
+	case rule == "C136" && g.Held() && !holder.Report.IsUnhealthy():
 		return holder.Name + " reported no fault of PostgreSQL or its disks"
 	case rule == "C200" && g.Op == nil:
 		return "no failover was requested"

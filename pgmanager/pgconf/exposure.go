@@ -1,7 +1,6 @@
 package pgconf
 
 import (
-	"fmt"
 	"net/netip"
 	"slices"
 	"strings"
@@ -36,11 +35,11 @@ func (r Rule) TrustsAddress() bool {
 	})
 }
 
-// DescribeExposure returns a sentence about the first rule that admits the clients of a proxy without a credential, and
-// "" if there is none. PostgreSQL sees such clients at the proxy's address. rules are in the order of the file, server
-// is the node whose PostgreSQL uses them, and proxies are the nodes with a proxy. A rule with a host name, or with
-// samenet, is assumed to match every proxy.
-func DescribeExposure(rules []Rule, server fsm.NodeID, proxies []fsm.Node) string {
+// FindExposure returns a condition for the first rule that admits the clients of a proxy without a credential, or the
+// zero Condition. PostgreSQL sees such clients at the proxy's address. rules are in the order of the file, server is the
+// node whose PostgreSQL uses them, and proxies are the nodes with a proxy. A rule with a host name, or with samenet, is
+// assumed to match every proxy.
+func FindExposure(rules []Rule, server fsm.NodeID, proxies []fsm.Node) fsm.Condition {
 	for i, rule := range rules {
 		if !rule.TrustsAddress() {
 			continue
@@ -50,13 +49,12 @@ func DescribeExposure(rules []Rule, server fsm.NodeID, proxies []fsm.Node) strin
 				matched, ok := matchedSources(rule.Line, source, proxy.ID == server)
 				matchesFirst := func(earlier Rule) bool { return shadows(earlier.Line, rule.Line, matched) }
 				if ok && !slices.ContainsFunc(rules[:i], matchesFirst) {
-					return fmt.Sprintf("the line %q of pg_hba.conf lets every client of the proxy on %s log in "+
-						"without a password", rule.Label, proxy.Name)
+					return fsm.ProxyExposesTrust.With(rule.Label, proxy.Name)
 				}
 			}
 		}
 	}
-	return ""
+	return fsm.Condition{}
 }
 
 // matchedSources returns the part of a proxy's source network that the address column of a line can match.

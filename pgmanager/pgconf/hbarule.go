@@ -25,14 +25,13 @@ const (
 const everyDatabase = "all,replication"
 
 // RejectInstead returns the rules that take the place of a line that PostgreSQL cannot load. The rules always load, and
-// reject at least every client that the line could have matched, so that no later line admits such a client. clients
-// describes the rejected clients as a noun phrase.
-func RejectInstead(text string) (rules []string, clients string) {
+// reject at least every client that the line could have matched, so that no later line admits such a client. selector
+// has the columns that match the rejected clients. It is empty if all clients are rejected.
+func RejectInstead(text string) (rules []string, selector string) {
 	line := fsm.ParseAuthLine(text)
 	address, ok := rejectedAddress(line)
 	if !ok {
-		return []string{"local " + everyDatabase + " all reject", "host " + everyDatabase + " all all reject"},
-			"all clients"
+		return []string{"local " + everyDatabase + " all reject", "host " + everyDatabase + " all all reject"}, ""
 	}
 	databases, users := line[databaseColumn].String(), line[userColumn].String()
 	if slices.ContainsFunc(line[databaseColumn], isIndirect) {
@@ -41,8 +40,8 @@ func RejectInstead(text string) (rules []string, clients string) {
 	if slices.ContainsFunc(line[userColumn], isIndirect) {
 		users = "all"
 	}
-	selector := strings.TrimSpace(strings.Join([]string{line.Word(typeColumn), databases, users, address}, " "))
-	return []string{selector + " reject"}, `clients that match "` + selector + `"`
+	selector = strings.TrimSpace(strings.Join([]string{line.Word(typeColumn), databases, users, address}, " "))
+	return []string{selector + " reject"}, selector
 }
 
 // rejectedAddress returns an address column that covers the line's, and is empty for a local line. It returns false if

@@ -75,7 +75,7 @@ func TestNoCertificateRulePrecedesAReject(t *testing.T) {
 	}
 }
 
-func TestDescribeExposure(t *testing.T) {
+func TestFindExposure(t *testing.T) {
 	proxies := []fsm.Node{{ID: "p", Name: "p", Proxy: fsm.Proxy{Sources: []string{"10.0.0.5/32", "fd00::5/128"}}}}
 	for lines, exposed := range map[string]bool{
 		"host all all 10.0.0.0/8 trust":                                  true,
@@ -100,11 +100,11 @@ func TestDescribeExposure(t *testing.T) {
 		"local all all trust; default; host all; # host all all all a b": false,
 		"hostssl all +matriarch_links all trust clientcert=verify-ca":    false,
 	} {
-		if got := DescribeExposure(ParseRules(strings.Split(lines, "; ")), "s", proxies); (got != "") != exposed {
+		if got := FindExposure(ParseRules(strings.Split(lines, "; ")), "s", proxies); (got.Code != "") != exposed {
 			t.Errorf("%s: %q", lines, got)
 		}
 	}
-	if DescribeExposure(ParseRules([]string{"host all all samehost trust"}), "p", proxies) == "" {
+	if FindExposure(ParseRules([]string{"host all all samehost trust"}), "p", proxies).Code == "" {
 		t.Error("samehost does not match the server's own proxy")
 	}
 }

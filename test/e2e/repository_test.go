@@ -227,7 +227,7 @@ func TestRestoreWhileRepositoryIsMissing(t *testing.T) {
 	hideStanza(t, name)
 	p.Exec("app", "INSERT INTO kept VALUES (8)", "SELECT pg_switch_wal()")
 	c.WaitState("archiving fails", func(st view.Status) error {
-		if st.State.Nodes[p.ID()].Report.Archiving == "" {
+		if st.State.Nodes[p.ID()].Report.ArchiveError() == "" {
 			return errors.New("the primary reports no error")
 		}
 		return nil

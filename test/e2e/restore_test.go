@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"matriarch/fsm"
 	"matriarch/internal/view"
 	"matriarch/test/harness/cluster"
 	"matriarch/test/harness/turn"
@@ -172,7 +173,7 @@ func dropSetAside(c *cluster.Cluster) {
 			for _, dir := range aside {
 				err = errors.Join(err, os.RemoveAll(dir))
 			}
-			if st.State.Nodes[n.ID()].Report.AsideFull {
+			if st.State.Nodes[n.ID()].Report.Conditions.Has(fsm.AsideLimitReached) {
 				err = errors.Join(err, errors.New(n.Name+" has not noticed"))
 			}
 		}

@@ -35,7 +35,9 @@ func listSays(c *cluster.Cluster, on *cluster.Node, words string) {
 	})
 }
 
-func isSick(n *cluster.Node, st status) string { return st.State.Nodes[n.ID()].Report.Sick }
+func isSick(n *cluster.Node, st status) string {
+	return string(st.State.Nodes[n.ID()].Report.Fault().Code)
+}
 
 func waitSick(c *cluster.Cluster, n *cluster.Node, reason string) {
 	c.T.Helper()

@@ -52,8 +52,8 @@ func TestSpentEpoch(t *testing.T) {
 		t.Errorf("the history does not tell why %s was given back: %+v", spent, c.State().History[0])
 	}
 	for _, m := range c.State().Nodes {
-		if m.Report.Unfit != "" {
-			t.Errorf("%s may not become primary: %s", m.Name, m.Report.Unfit)
+		if m.Report.Conditions.Has(fsm.CannotPromote) {
+			t.Errorf("%s may not become primary: %s", m.Name, m.Report.Conditions)
 		}
 	}
 	if p == old {

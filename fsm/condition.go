@@ -1,0 +1,205 @@
+package fsm
+
+import (
+	"encoding/json"
+	"fmt"
+	"reflect"
+	"slices"
+	"strings"
+)
+
+// Condition is a fact that a node reports about itself, usually something that an operator should correct. The code
+// that finds the fact creates the condition, and it reaches the Report unchanged. Package view has its sentence.
+//
+// Decisions depend on the code alone. The arguments are for display, and viewers may read them, so they must not
+// contain secrets. They must not change while the fact lasts, because every change is replicated.
+type Condition struct {
+	Code ConditionCode `json:"code"`
+	Args [4]string     `json:"args,omitzero"`
+}
+
+// ConditionCode identifies the kind of a Condition. The comment of each code lists its arguments.
+type ConditionCode string
+
+// Conditions of PostgreSQL's settings. The argument "from cluster" is set if the parameter comes from the cluster's
+// settings, and empty if it comes from the node's file.
+const (
+	ConfigOutdated        ConditionCode = "config_outdated"          // error
+	ParameterRefused      ConditionCode = "parameter_refused"        // from cluster, parameter, message
+	ParameterOmitted      ConditionCode = "parameter_omitted"        // from cluster, parameter, message
+	LineRefused           ConditionCode = "line_refused"             // file, line, parameter, message
+	LineDisabled          ConditionCode = "line_disabled"            // file, line
+	SettingOverridden     ConditionCode = "setting_overridden"       // location, parameter, value, reason
+	SessionLibraryMissing ConditionCode = "session_library_missing"  // libraries, location
+	PreloadLibraryMissing ConditionCode = "preload_library_missing"  // libraries
+	SharedBuffersTooLarge ConditionCode = "shared_buffers_too_large" // value, location
+	SettingsReverted      ConditionCode = "settings_reverted"        // settings, revision, message
+	CollationMismatch     ConditionCode = "collation_mismatch"       // databases, their version, the host's version
+	LogCollectorDisabled  ConditionCode = "log_collector_disabled"   // log file, account, error
+	LogDiskFull           ConditionCode = "log_disk_full"
+	LogDiskHangs          ConditionCode = "log_disk_hangs"
+	PIDFileChanged        ConditionCode = "pid_file_changed"
+	RestartPending        ConditionCode = "restart_pending" // parameter, value, pending value, values are visible
+)
+
+// Conditions that name where default_transaction_read_only is switched on.
+const (
+	ReadOnlyByDatabase    ConditionCode = "read_only_by_database" // database
+	ReadOnlyByRole        ConditionCode = "read_only_by_role"
+	ReadOnlyByFile        ConditionCode = "read_only_by_file"         // file, line
+	ReadOnlyByAlterSystem ConditionCode = "read_only_by_alter_system" // file, line
+	ReadOnlyByParameter   ConditionCode = "read_only_by_parameter"    // from cluster
+)
+
+// Conditions of access to PostgreSQL.
+const (
+	HBALineInvalid      ConditionCode = "hba_line_invalid"       // rejected clients (empty: all), line, error
+	AdoptedHBAInvalid   ConditionCode = "adopted_hba_invalid"    // file, line
+	IdentFileUnreadable ConditionCode = "ident_file_unreadable"  // error
+	IdentLineInvalid    ConditionCode = "ident_line_invalid"     // from cluster, line
+	MoreAccessRulesFail ConditionCode = "more_access_rules_fail" // number of lines
+	ProxyExposesTrust   ConditionCode = "proxy_exposes_trust"    // line, node of the proxy
+	LoginRefused        ConditionCode = "login_refused"          // message, superuser
+	SocketRemoved       ConditionCode = "socket_removed"         // path
+	CertificatesExpire  ConditionCode = "certificates_expire"    // certificates
+)
+
+// Conditions of replication slots and subscriptions.
+const (
+	SlotNameTaken       ConditionCode = "slot_name_taken"       // slot
+	SlotResetBlocked    ConditionCode = "slot_reset_blocked"    // slot
+	SlotDatabaseMissing ConditionCode = "slot_database_missing" // slot
+	SlotMissing         ConditionCode = "slot_missing"          // slot
+	SlotLost            ConditionCode = "slot_lost"             // slot
+	SlotCreationWaits   ConditionCode = "slot_creation_waits"   // slot
+	SlotWithoutFailover ConditionCode = "slot_without_failover" // slot
+	SlotUnreserved      ConditionCode = "slot_unreserved"       // slot
+	UnmanagedSlotLost   ConditionCode = "unmanaged_slot_lost"   // slot
+	UnmanagedSlotIdle   ConditionCode = "unmanaged_slot_idle"   // slot
+	SlotCopiesMissing   ConditionCode = "slot_copies_missing"   // slots
+	SubscriptionsAsync  ConditionCode = "subscriptions_async"   // subscriptions
+)
+
+// Conditions that keep a standby from following, or that recur on a primary. A report has at most one of them.
+const (
+	ActionFailed      ConditionCode = "action_failed" // error
+	ServerExited      ConditionCode = "server_exited" // message
+	StartSlow         ConditionCode = "start_slow"
+	TimelineAbandoned ConditionCode = "timeline_abandoned" // node
+	NoArchiveToRead   ConditionCode = "no_archive_to_read"
+	ArchiveMissesWAL  ConditionCode = "archive_misses_wal" // LSN, node
+)
+
+// Conditions that keep a standby from using the relay that its tag replicatefrom names.
+const (
+	RelayUnknown         ConditionCode = "relay_unknown" // group
+	RelayCycle           ConditionCode = "relay_cycle"
+	RelaySilent          ConditionCode = "relay_silent"        // relay
+	RelayNotStreaming    ConditionCode = "relay_not_streaming" // relay
+	RelayFailed          ConditionCode = "relay_failed"        // relay
+	DirectForOlderCopy   ConditionCode = "direct_for_older_copy"
+	DirectForPromotion   ConditionCode = "direct_for_promotion"
+	DirectForStrictGroup ConditionCode = "direct_for_strict_group"
+	DirectForSlotSync    ConditionCode = "direct_for_slot_sync"
+)
+
+// Conditions of the agent, the sentinel and the archiver.
+const (
+	CannotPromote     ConditionCode = "cannot_promote" // error
+	StartFails        ConditionCode = "start_fails"    // PostgreSQL was started more than twice and has not answered.
+	WeakFence         ConditionCode = "weak_fence"
+	WatchdogEnabled   ConditionCode = "watchdog_enabled" // mode, state, error
+	WatchdogFailed    ConditionCode = "watchdog_failed"  // mode, state, error
+	ArchiveFailing    ConditionCode = "archive_failing"  // error
+	AsideLimitReached ConditionCode = "aside_limit_reached"
+)
+
+// Faults are the conditions that make a node unhealthy. A report has at most one of them. Metrics and the REST API
+// show these codes.
+const (
+	FaultDiskHangs    ConditionCode = "disk_hangs" // only processes that do not exit show it
+	FaultReadOnly     ConditionCode = "read_only"  // path, if known
+	FaultStopped      ConditionCode = "stopped"
+	FaultSessionsHang ConditionCode = "hangs"
+	FaultWALHangs     ConditionCode = "wal_hangs"
+	FaultNoSpace      ConditionCode = "no_space"
+	FaultIOError      ConditionCode = "io_error" // path, if known
+	FaultOutOfMemory  ConditionCode = "out_of_memory"
+	FaultRefuses      ConditionCode = "refuses"
+	FaultShuttingDown ConditionCode = "shutting_down"
+	FaultDiskFull     ConditionCode = "disk_full" // path, required megabytes
+)
+
+// These lists name the conditions that have a consequence in common.
+var (
+	// Faults make a node unhealthy.
+	Faults = []ConditionCode{
+		FaultDiskHangs, FaultReadOnly, FaultStopped, FaultSessionsHang, FaultWALHangs, FaultNoSpace, FaultIOError,
+		FaultOutOfMemory, FaultRefuses, FaultShuttingDown, FaultDiskFull,
+	}
+	// StartBlockers would make the next start of PostgreSQL fail.
+	StartBlockers = []ConditionCode{PreloadLibraryMissing, SharedBuffersTooLarge}
+)
+
+// With returns a condition with the given arguments. A zero value, such as false or nil, becomes an empty argument.
+func (code ConditionCode) With(args ...any) Condition {
+	c := Condition{Code: code}
+	for i, arg := range args {
+		if arg != nil && !reflect.ValueOf(arg).IsZero() {
+			c.Args[i] = fmt.Sprint(arg)
+		}
+	}
+	return c
+}
+
+// String returns the code and the arguments, for logs.
+func (c Condition) String() string {
+	return strings.TrimSpace(string(c.Code) + " " + strings.Join(c.Args[:], " "))
+}
+
+// Conditions is a list of conditions. Its order must be the same for the same facts.
+type Conditions []Condition
+
+// Add appends conditions to the list. It skips the zero Condition, which stands for none.
+func (cs *Conditions) Add(more ...Condition) {
+	for _, c := range more {
+		if c.Code != "" {
+			*cs = append(*cs, c)
+		}
+	}
+}
+
+// Find returns the first condition that has one of the codes, or the zero Condition.
+func (cs Conditions) Find(codes ...ConditionCode) Condition {
+	for _, c := range cs {
+		if slices.Contains(codes, c.Code) {
+			return c
+		}
+	}
+	return Condition{}
+}
+
+// Has reports whether a condition has one of the codes.
+func (cs Conditions) Has(codes ...ConditionCode) bool { return cs.Find(codes...).Code != "" }
+
+// truncate cuts the list to maxConditions and maxConditionBytes. It keeps the first condition of each code in preference
+// to repetitions, so that hundreds of warnings cannot displace a condition that an election depends on.
+func (cs Conditions) truncate() Conditions {
+	var firsts, repeats Conditions
+	seen := map[ConditionCode]bool{}
+	for _, c := range cs {
+		if seen[c.Code] {
+			repeats = append(repeats, c)
+		} else {
+			firsts, seen[c.Code] = append(firsts, c), true
+		}
+	}
+	ranked, size := append(firsts, repeats...), 0
+	for i, c := range ranked {
+		data, _ := json.Marshal(c) // Strings always encode.
+		if size += len(data); size > maxConditionBytes || i == maxConditions {
+			return ranked[:i:i]
+		}
+	}
+	return cs
+}
