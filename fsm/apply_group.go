@@ -209,7 +209,7 @@ func (c Revoke) apply(e transition) Result {
 		}
 		e.Groups[c.Group] = g
 		e.record(g, Event{
-			Kind: EventRevoked, Node: g.Lease.Holder, Cause: c.Cause, Duration: c.Silent, Rule: c.Rule, Detail: c.Reason,
+			Kind: EventRevoked, Node: g.Lease.Holder, Class: c.Class, Duration: c.Silent, Rule: c.Rule, Detail: c.Reason,
 		})
 	}
 	return done

@@ -123,7 +123,7 @@ type Revoke struct {
 	Early  bool    `json:"early,omitempty"` // the next Grant does not wait for the end of the lease
 	Sick   bool    `json:"sick,omitempty"`  // the holder is taken off for sickness
 
-	Cause  Cause         `json:"cause,omitempty"`
+	Class  RuleClass     `json:"class,omitempty"`
 	Rule   string        `json:"rule,omitempty"`   // that decided it, for people
 	Silent time.Duration `json:"silent,omitempty"` // since the holder's last keepalive, for people
 }

@@ -103,6 +103,9 @@ func (k EventKind) ChangesPrimary() bool {
 	return k.EndsLease() || k == EventGranted || k == EventPromoted || k == EventOpened
 }
 
+// RuleClass says what kind of situation a rule of package decide handles. That package lists the classes.
+type RuleClass string
+
 // Event is something that happened in a group. Each kind uses only a few of the fields.
 type Event struct {
 	Kind      EventKind     `json:"kind"`
@@ -110,6 +113,7 @@ type Event struct {
 	By        string        `json:"by,omitempty"` // By is the user who asked for it.
 	Operation OperationKind `json:"operation,omitempty"`
 	Cause     Cause         `json:"cause,omitempty"`
+	Class     RuleClass     `json:"class,omitempty"`
 	Ending    Ending        `json:"ending,omitzero"`
 
 	Timeline Timeline `json:"timeline,omitempty"`

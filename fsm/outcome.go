@@ -24,8 +24,6 @@ const (
 
 // These causes qualify an event.
 const (
-	CauseSilent       Cause = "silent"        // The lease was revoked because its holder is unreachable.
-	CauseUnhealthy    Cause = "unhealthy"     // The lease was revoked because its holder is unhealthy.
 	CauseHasAllWAL    Cause = "has_all_wal"   // The primary opened at its promotion.
 	CauseFirstCommit  Cause = "first_commit"  // The primary opened after its first synchronous commit.
 	CauseLossAccepted Cause = "loss_accepted" // The operator who began the operation accepts the loss of data.

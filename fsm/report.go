@@ -52,6 +52,7 @@ type Report struct {
 	Epoch     Epoch      `json:"epoch"` // the epoch that the node holds or follows
 	PGVersion int        `json:"pg_version,omitempty"`
 	Rule      string     `json:"rule"`
+	RuleClass RuleClass  `json:"rule_class,omitempty"`
 	Open      bool       `json:"open,omitempty"` // The pg_hba.conf in force admits clients.
 	Free      bool       `json:"free,omitempty"` // The agent leaves PostgreSQL alone, for maintenance.
 

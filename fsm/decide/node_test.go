@@ -258,10 +258,10 @@ var nodeExamples = []nodeExample{
 	{"new node", "R144", standby(func(v *View) { v.Sentinel, v.Local = Sentinel{Connected: true}, Local{} }), Clone{"a", ep(1)}},
 	{"broken clone", "R144", standby(func(v *View) { v.Sentinel, v.Local.Unfinished = Sentinel{Connected: true}, "unfinished clone" }), Clone{"a", ep(1)}},
 	{"broken rewind", "R144", standby(func(v *View) {
-		v.Sentinel, v.Local.Unfinished = Sentinel{Connected: true}, "unfinished rewind (no such file)"
+		v.Sentinel, v.Local.Unfinished, v.Local.RewindFailed = Sentinel{Connected: true}, "unfinished rewind (no such file)", true
 	}), Clone{"a", ep(1)}},
 	{"broken rewind, not to be replaced", "R136", standby(rewindStop, func(v *View) {
-		v.Sentinel, v.Local.Unfinished = Sentinel{Connected: true}, "unfinished rewind (no such file)"
+		v.Sentinel, v.Local.Unfinished, v.Local.RewindFailed = Sentinel{Connected: true}, "unfinished rewind (no such file)", true
 	}), nil},
 	{"restored data, and the server runs", "R138", standby(group(restored)), StopPG{}},
 	{"restored data", "R138", standby(group(restored), func(v *View) { v.Sentinel = Sentinel{Connected: true} }), PutRestored{"r"}},

@@ -34,14 +34,6 @@ type GroupView struct {
 	Unhealthy map[fsm.NodeID]time.Duration // since a member was last unhealthy; members that never were are missing
 }
 
-// ClusterPlan is the outcome for one group.
-type ClusterPlan struct {
-	Rule   string
-	Name   string
-	Reason string
-	Action ClusterAction // nil: nothing to do
-}
-
 // ClusterAction is one step of the leader; the set is closed.
 type ClusterAction interface{ clusterAction() }
 
@@ -192,46 +184,28 @@ func (f GroupFacts) asyncSufficient() (bool, string) {
 // Enough reports whether the recruits of a view suffice for an election.
 func Enough(v GroupView) bool { return groupFacts(v).Suffices }
 
-// ClusterRule is one row of the table.
-type ClusterRule struct {
-	ID   string
-	Name string
-	Why  string
-	When func(GroupFacts) bool
-	Then func(GroupFacts) (ClusterAction, string)
-}
-
 // Cluster decides what the leader does about one group: the first rule that holds.
-func Cluster(v GroupView) ClusterPlan {
-	f := groupFacts(v)
-	for _, r := range ClusterRules {
-		if r.When(f) {
-			a, reason := r.Then(f)
-			return ClusterPlan{Rule: r.ID, Name: r.Name, Reason: reason, Action: a}
-		}
-	}
-	return ClusterPlan{Rule: "C999", Name: "nothing holds", Reason: "no rule matched"}
-}
+func Cluster(v GroupView) ClusterPlan { return evaluate(ClusterRules, groupFacts(v)) }
 
 // ClusterRules is ordered: the beginning of a group, a holder that is gone, planned work, the lease, elections.
 var ClusterRules = slices.Concat(beginRules, earlyRules, sickRules, plannedRules, electionRules)
 
 var beginRules = []ClusterRule{
-	{
+	rule(
 		"C040", "cluster superseded", "only the incarnation that 'matriarch recover' made may have primaries",
 		func(f GroupFacts) bool { return f.State.Cluster.Superseded.Incarnation != 0 },
 		func(f GroupFacts) (ClusterAction, string) {
 			newer := f.State.Cluster.Superseded.Incarnation
 			return nil, fmt.Sprintf("incarnation %d has replaced this cluster: no primary is elected here", newer)
 		},
-	},
-	{
+	),
+	rule(
 		"C050", "under maintenance", "operators work on the servers; the lease stays with its holder",
 		func(f GroupFacts) bool { return f.Group.Maintenance != nil },
 		func(f GroupFacts) (ClusterAction, string) { return nil, maintenanceText(f.Group) },
-	},
+	).withClass(ClassMaintenance),
 	restoredGroup,
-	{
+	rule(
 		"C100", "let a node initialise the group", "one node, and only one, creates the first data directory",
 		func(f GroupFacts) bool {
 			return f.Group.SystemID == "" && f.beginner() != "" && f.beginner() != f.Group.ClaimedBy
@@ -239,18 +213,18 @@ var beginRules = []ClusterRule{
 		func(f GroupFacts) (ClusterAction, string) {
 			return ClaimGroup{f.beginner()}, fmt.Sprintf("%s may create the data directory of group %d", f.State.Name(f.beginner()), f.Group.ID)
 		},
-	},
-	{
+	),
+	rule(
 		"C110", "waiting for the first data directory", "",
 		func(f GroupFacts) bool { return f.Group.SystemID == "" },
 		func(f GroupFacts) (ClusterAction, string) {
 			return nil, fmt.Sprintf("group %d is being initialised by %s", f.Group.ID, orElse(f.State.Name(f.Group.ClaimedBy), "no member yet"))
 		},
-	},
+	),
 }
 
 var electionRules = []ClusterRule{
-	{
+	rule(
 		"C200", "revoke for a requested failover", "renewals end; the holder stops and gives the lease back, or it expires",
 		func(f GroupFacts) bool {
 			return f.Group.Held() && f.Group.Op != nil && !f.Group.Op.Pausing() && !f.Group.Lease.Revoked
@@ -259,15 +233,15 @@ var electionRules = []ClusterRule{
 			why := fmt.Sprintf("%s to %s asked for by %s", f.Group.Op.Kind, orElse(f.State.Name(f.Group.Op.To), "the best standby"), f.Group.Op.By)
 			return RevokeLease{Epoch: f.Group.Lease.Epoch, Reason: why}, why
 		},
-	},
-	{
+	).withClass(ClassFailoverRequested),
+	rule(
 		"C210", "revoked, not free yet", "",
 		func(f GroupFacts) bool { return f.Group.Held() && f.Group.Lease.Revoked && !f.Group.Lease.Early },
 		func(f GroupFacts) (ClusterAction, string) {
 			return nil, fmt.Sprintf("epoch %s of %s is revoked: waiting until it is given back or expires", f.Group.Epoch, f.State.Name(f.Group.Lease.Holder))
 		},
-	},
-	{
+	).withClass(ClassAwaitingLeaseEnd),
+	rule(
 		"C220", "held", "",
 		func(f GroupFacts) bool { return f.Group.Held() && !f.Group.Lease.Early },
 		func(f GroupFacts) (ClusterAction, string) {
@@ -276,37 +250,37 @@ var electionRules = []ClusterRule{
 			}
 			return nil, fmt.Sprintf("%s holds epoch %s, last heard %s ago", f.State.Name(f.Group.Lease.Holder), f.Group.Epoch, round(f.Heard[f.Group.Lease.Holder]))
 		},
-	},
-	{
+	).withClass(ClassHeld),
+	rule(
 		"C230", "automatic_failover off, and the last primary is away", "no automatic change of primary",
 		func(f GroupFacts) bool { return f.stayed() && !f.lives(f.Group.LastHolder) },
 		func(f GroupFacts) (ClusterAction, string) {
 			return nil, fmt.Sprintf("group %d has no primary, and automatic_failover is off: bring %s back, switch it on (matriarch config set --group %d automatic_failover=true), or fail over by hand", f.Group.ID, f.State.Name(f.Group.LastHolder), f.Group.ID)
 		},
-	},
-	{
+	).withClass(ClassFailoverOff),
+	rule(
 		"C300", "recruit", "members promise to follow no older epoch, and report their WAL positions",
 		func(f GroupFacts) bool { return f.Asking == 0 },
 		func(f GroupFacts) (ClusterAction, string) {
 			return RecruitAll{}, fmt.Sprintf("the lease of group %d is free since epoch %s: recruiting %d members", f.Group.ID, f.Group.Epoch, len(f.Members))
 		},
-	},
-	{
+	).withClass(ClassRecruiting),
+	rule(
 		"C305", "planned work that became an outage", "it would keep every other group from planned work, for as long as this one waits",
 		func(f GroupFacts) bool { return f.Group.Op.Pausing() && !f.Suffices && f.Asking > f.outageLimit() },
 		func(f GroupFacts) (ClusterAction, string) {
 			why := fmt.Sprintf("%s: no primary for %s: %s%s; the group waits on without it", f.opText(), round(f.Asking), f.Lacking, f.refusalText())
 			return DropOperation{f.Group.Op.ID, why}, why
 		},
-	},
-	{
+	).withClass(ClassElectionDelayed),
+	rule(
 		"C310", "too few members to be sure of every acknowledged commit", "an election among these members could lose a commit",
 		func(f GroupFacts) bool { return !f.Suffices },
 		func(f GroupFacts) (ClusterAction, string) {
 			return RecruitAll{}, fmt.Sprintf("%d of %d members recruited after %s: %s%s", len(f.Recruits), len(f.Members), round(f.Asking), f.Lacking, f.refusalText()) + f.wayOut()
 		},
-	},
-	{
+	).withClass(ClassNoQuorum),
+	rule(
 		"C320", "short grace for further answers", "",
 		func(f GroupFacts) bool {
 			return len(f.Pending) > 0 && f.Enough < RecruitGrace && (!f.Group.Op.Pausing() || f.chosen() == nil)
@@ -314,8 +288,8 @@ var electionRules = []ClusterRule{
 		func(f GroupFacts) (ClusterAction, string) {
 			return nil, fmt.Sprintf("%d recruited suffice; waiting %s for %d more", len(f.Recruits), RecruitGrace, len(f.Pending))
 		},
-	},
-	{
+	).withClass(ClassElectionDelayed),
+	rule(
 		"C322", "waiting for a healthy member", "a member that is or recently was unhealthy is elected only if no other can be",
 		func(f GroupFacts) bool {
 			c := f.chosen()
@@ -324,8 +298,8 @@ var electionRules = []ClusterRule{
 		func(f GroupFacts) (ClusterAction, string) {
 			return RecruitAll{}, fmt.Sprintf("%s could be elected, but is or was unhealthy: waiting up to %s for %d more", f.State.Name(f.chosen().Node), WellGrace, len(f.Pending))
 		},
-	},
-	{
+	).withClass(ClassElectionDelayed),
+	rule(
 		"C325", "the holder comes back, as the group has just changed", "at most one unplanned change in 30 s while the holder lives: this prevents flapping",
 		func(f GroupFacts) bool {
 			return f.spent() && !f.recruited(f.Group.LastHolder) && (!f.lastIsSick() || f.chosen() == nil || f.weak(*f.chosen()))
@@ -333,23 +307,23 @@ var electionRules = []ClusterRule{
 		func(f GroupFacts) (ClusterAction, string) {
 			return RecruitAll{}, fmt.Sprintf("%s took over %s ago and is up: waiting up to %s for it to come back%s", f.State.Name(f.Group.LastHolder), round(f.Moved), round(ChangeBudget-f.Moved), f.refusalText())
 		},
-	},
-	{
+	).withClass(ClassElectionDelayed),
+	rule(
 		"C326", "the primary crashed, and comes back", "by on_crash: the same host stays primary, unless it crashes again and again",
 		func(f GroupFacts) bool { return f.returns() && !f.recruited(f.Group.LastHolder) },
 		func(f GroupFacts) (ClusterAction, string) {
 			return RecruitAll{}, fmt.Sprintf("on_crash is stay: waiting up to %s for %s%s", ReturnWait, f.State.Name(f.Group.LastHolder), f.refusalText())
 		},
-	},
+	).withClass(ClassElectionDelayed),
 	cleanRestartRule,
-	{
+	rule(
 		"C328", "waiting for the requested candidate", "a server that restarts on request gets time to start",
 		func(f GroupFacts) bool { return f.lacksCandidate() && f.Asking <= f.candidateGrace() },
 		func(f GroupFacts) (ClusterAction, string) {
 			return RecruitAll{}, fmt.Sprintf("waiting up to %s for %s%s", f.candidateGrace(), f.State.Name(f.opCandidate()), f.refusalText())
 		},
-	},
-	{
+	).withClass(ClassElectionDelayed),
+	rule(
 		"C330", "the requested candidate cannot be elected", "",
 		func(f GroupFacts) bool { return f.lacksCandidate() },
 		func(f GroupFacts) (ClusterAction, string) {
@@ -359,22 +333,22 @@ var electionRules = []ClusterRule{
 			}
 			return DropOperation{f.Group.Op.ID, why}, why
 		},
-	},
-	{
+	).withClass(ClassElectionDelayed),
+	rule(
 		"C335", "automatic_failover off: the last primary comes back, and no other", "no automatic change of primary",
 		func(f GroupFacts) bool { return f.stayed() && f.chosen() == nil },
 		func(f GroupFacts) (ClusterAction, string) {
 			return RecruitAll{}, fmt.Sprintf("group %d: automatic_failover is off: waiting until %s is back with every acknowledged commit; switch it on, or fail over by hand, and another takes over%s", f.Group.ID, f.State.Name(f.Group.LastHolder), f.refusalText())
 		},
-	},
-	{
+	).withClass(ClassElectionDelayed),
+	rule(
 		"C340", "no candidate", "",
 		func(f GroupFacts) bool { return f.chosen() == nil },
 		func(f GroupFacts) (ClusterAction, string) {
 			return RecruitAll{}, fmt.Sprintf("%d members recruited, none may become primary (nofailover, a timeline that is not the recorded one, or behind a node that may not)%s", len(f.Recruits), f.refusalText()) + f.wayOut()
 		},
-	},
-	{
+	).withClass(ClassNoCandidate),
+	rule(
 		"C400", "grant", "the recruits suffice and the best of them wins",
 		func(GroupFacts) bool { return true },
 		func(f GroupFacts) (ClusterAction, string) {
@@ -385,7 +359,7 @@ var electionRules = []ClusterRule{
 			}
 			return GrantLease{w, p}, fmt.Sprintf("%s stands at %s on timeline %d, %s of %d recruited; %d of %d will confirm", f.State.Name(w.Node), w.LSN, w.Timeline, f.merit(w), len(f.Recruits), p.K, len(p.S))
 		},
-	},
+	),
 }
 
 // beginner is the node that should create the group: the one with the right, unless it is silent; then the oldest alive.

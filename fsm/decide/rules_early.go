@@ -28,21 +28,21 @@ const (
 // earlyRules end the lease of a holder that is gone before its time. The standbys that were recruited confirm nothing for it any
 // more, so that it can acknowledge no synchronous commit, whatever it still does until its sentinel stops it.
 var earlyRules = []ClusterRule{
-	{
+	rule(
 		"C130", "holder gone, by its silence and by what its standbys see", "evidence of both kinds; then the lease is not renewed, and the standbys decide",
 		func(f GroupFacts) bool { return f.mayEarly() == "" && f.missing() >= f.patience() && f.foundDead() },
 		func(f GroupFacts) (ClusterAction, string) {
 			why := fmt.Sprintf("%s has been silent for %s, and %s", f.State.Name(f.Group.Lease.Holder), round(f.missing()), f.probeText())
 			return RevokeLease{Epoch: f.Group.Epoch, Reason: why, Early: true}, why
 		},
-	},
-	{
+	).withClass(ClassHolderDead),
+	rule(
 		"C135", "probe the lease holder", "its standbys probe its port and report when they last heard from it",
 		func(f GroupFacts) bool { return f.mayEarly() == "" && f.missing() >= ProbeAfter && !f.Probing },
 		func(f GroupFacts) (ClusterAction, string) {
 			return ProbeHolder{f.witnesses()}, fmt.Sprintf("%s has been silent for %s%s", f.State.Name(f.Group.Lease.Holder), round(f.missing()), f.andProbes())
 		},
-	},
+	).withClass(ClassProbing),
 }
 
 // missing is how long this leader knows the holder to be silent.

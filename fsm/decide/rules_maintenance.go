@@ -29,33 +29,33 @@ func whileAlone(rules []NodeRule) []NodeRule {
 
 // maintenanceRules stop, start and promote nothing.
 var maintenanceRules = whileAlone([]NodeRule{
-	{
+	rule(
 		"R010", "action under way, during maintenance", "one action at a time",
 		func(f Facts) bool { return f.Job != "" },
 		func(f Facts) (Action, string) { return nil, f.Job + " is under way" },
-	},
-	{
+	),
+	rule(
 		"R015", "sentinel lost during maintenance", "a PostgreSQL that the sentinel started has ended with it; one started by hand still runs",
 		func(f Facts) bool { return !f.Sentinel.Connected },
 		func(Facts) (Action, string) {
 			return ReplaceSentinel{}, "the sentinel is gone: starting another, and leaving PostgreSQL alone"
 		},
-	},
-	{
+	),
+	rule(
 		"R020", "maintenance, the state is older", "after a restart without a majority the Raft log does not say yet that it has begun",
 		func(f Facts) bool { return f.Group.Maintenance == nil },
 		func(Facts) (Action, string) {
 			return nil, "PostgreSQL is left alone: when this node last had contact with its group, the group was under maintenance"
 		},
-	},
-	{
+	),
+	rule(
 		"R025", "watch a server started by hand", "it is not stopped; health checks and proxies know it again",
 		func(f Facts) bool { return f.Local.Unmanaged && f.Sentinel.Free },
 		func(f Facts) (Action, string) {
 			return Watch{f.heldEpoch()}, "PostgreSQL was started by hand: watching it"
 		},
-	},
-	{
+	),
+	rule(
 		"R028", "the maintenance ends with another database", "the group's history does not cover this data, and standbys would be cloned from it",
 		func(f Facts) bool {
 			return f.Group.Maintenance.Ending && f.HoldsAny && f.Local.SystemID != "" && f.Local.SystemID != f.Group.SystemID
@@ -64,34 +64,34 @@ var maintenanceRules = whileAlone([]NodeRule{
 			return nil, fmt.Sprintf("the data directory here is of another database cluster (system identifier %s, that of group %d is %s), as after pg_upgrade or initdb: put the former one back, and the maintenance ends; "+
 				"or make a new cluster of this one with 'matriarch bootstrap --adopt'", f.Local.SystemID, f.Group.ID, f.Group.SystemID)
 		},
-	},
-	{
+	),
+	rule(
 		"R030", "the maintenance ends", "the primary gets a deadline first: only then may its lease end",
 		func(f Facts) bool { return f.Group.Maintenance.Ending && f.HoldsAny },
 		func(f Facts) (Action, string) {
 			return TakeBack{f.Group.Maintenance.Number}, "the maintenance ends: PostgreSQL gets its deadline back"
 		},
-	},
-	{
+	),
+	rule(
 		"R035", "leave PostgreSQL alone", "no deadline, no watchdog: the Raft log keeps the lease",
 		func(f Facts) bool { return !f.Sentinel.Free },
 		func(f Facts) (Action, string) { return LetGo{f.Group.Maintenance.Number}, maintenanceText(f.Group) },
-	},
-	{
+	),
+	rule(
 		"R040", "slots of the members, during maintenance", "a standby that was restarted goes on where it was",
 		func(f Facts) bool { return f.writes() && f.PG.SlotsWrong },
 		func(Facts) (Action, string) { return Slots{}, "the members' replication slots need work" },
-	},
-	{
+	),
+	rule(
 		"R045", "commits wait for standbys that are there", "operators may stop standbys, even without a majority; a later election does not rely on any standby to have every commit",
 		func(f Facts) bool { return f.PG.Reachable && !f.Conf.Equal(f.maintainedConf()) },
 		func(f Facts) (Action, string) { return Configure{f.maintainedConf()}, f.confText(f.maintainedConf()) },
-	},
-	{
+	),
+	rule(
 		"R050", "under maintenance", "",
 		func(Facts) bool { return true },
 		func(f Facts) (Action, string) { return nil, maintenanceText(f.Group) },
-	},
+	),
 })
 
 func maintenanceText(g fsm.Group) string {

@@ -3,30 +3,11 @@ package decide
 import (
 	"fmt"
 	"slices"
-	"strings"
 	"time"
 )
 
-// NodeRule is one row of the table. Ids have gaps and are never used again for something else.
-type NodeRule struct {
-	ID   string
-	Name string
-	Why  string
-	When func(Facts) bool
-	Then func(Facts) (Action, string)
-}
-
 // Node decides what a node does about its PostgreSQL: the first rule that holds.
-func Node(v View) Plan {
-	f := facts(v)
-	for _, r := range NodeRules {
-		if r.When(f) {
-			a, reason := r.Then(f)
-			return Plan{Rule: r.ID, Name: r.Name, Reason: reason, Action: a}
-		}
-	}
-	return Plan{Rule: "R999", Name: "nothing holds", Reason: "no rule matched"}
-}
+func Node(v View) Plan { return evaluate(NodeRules, facts(v)) }
 
 // SentinelSilence is how long a sentinel may leave a heartbeat unanswered before the agent stops renewing the lease.
 const SentinelSilence = 500 * time.Millisecond
@@ -35,35 +16,35 @@ const SentinelSilence = 500 * time.Millisecond
 var NodeRules = slices.Concat(maintenanceRules, startingRules, promotionRules, primaryRules, standbyRules)
 
 var startingRules = []NodeRule{
-	{
+	rule(
 		"R100", "sentinel silent while primary, lease over", "a frozen sentinel cannot fence: the agent must",
 		func(f Facts) bool { return f.Running && f.sentinelSilent() && f.LeaseLeft <= 0 && f.couldBePrimary() },
 		func(f Facts) (Action, string) {
 			return KillAll{}, fmt.Sprintf("the sentinel has not answered for %s and the lease is over: killing every process of PostgreSQL", round(f.Sentinel.Silent))
 		},
-	},
-	{
+	),
+	rule(
 		"R105", "sentinel lost", "PostgreSQL got SIGQUIT when its parent died; what is left is killed before another sentinel starts",
 		func(f Facts) bool { return !f.Sentinel.Connected },
 		func(Facts) (Action, string) {
 			return KillAll{}, "the sentinel is gone: killing what is left of PostgreSQL and starting another sentinel"
 		},
-	},
-	{
+	),
+	rule(
 		"R110", "primary without a lease", "a primary must not write once another node could be elected",
 		func(f Facts) bool { return f.Primary && f.LeaseLeft <= 0 },
 		func(f Facts) (Action, string) {
 			return Fence{Late: true}, fmt.Sprintf("PostgreSQL is writable under epoch %s, whose lease is over", f.Sentinel.Epoch)
 		},
-	},
-	{
+	),
+	rule(
 		"R112", "primary under another epoch", "one promotion belongs to one epoch; a revoked one is never renewed",
 		func(f Facts) bool { return f.Primary && !f.Stale && (!f.Mine || f.Sentinel.Epoch != f.Epoch) },
 		func(f Facts) (Action, string) {
 			return Fence{}, fmt.Sprintf("PostgreSQL is writable under epoch %s, but the lease of group %d is %s", f.Sentinel.Epoch, f.Group.ID, f.leaseText())
 		},
-	},
-	{
+	),
+	rule(
 		"R113", "primary, the state is older", "after a restart of the agent the Raft log is read first; the sentinel keeps the deadline",
 		func(f Facts) bool { return f.Primary && (f.Stale || !f.Fresh) && !f.Removed && !f.Superseded },
 		func(f Facts) (Action, string) {
@@ -72,13 +53,13 @@ var startingRules = []NodeRule{
 			}
 			return nil, fmt.Sprintf("PostgreSQL is writable under epoch %s; waiting until the state, which has epoch %s, has caught up", f.Sentinel.Epoch, f.Group.Epoch)
 		},
-	},
-	{
+	),
+	rule(
 		"R114", "maintenance over", "a server that an operator made writable, without being the group's primary, stops",
 		func(f Facts) bool { return (f.Sentinel.Free || f.Local.Free != 0) && f.Job == "" },
 		func(Facts) (Action, string) { return Guard{}, "the maintenance is over: PostgreSQL is managed again" },
-	},
-	{
+	),
+	rule(
 		"R115", "holder without PostgreSQL", "a lease is given back at once when the last process is known to be gone; a lease from before a boot must expire, because this host may be a copy",
 		func(f Facts) bool {
 			return f.Ours && !f.Removed && !f.Running && !f.Local.Unmanaged && f.Sentinel.Connected && !f.sentinelSilent()
@@ -86,8 +67,8 @@ var startingRules = []NodeRule{
 		func(f Facts) (Action, string) {
 			return Release{f.Epoch}, "no process of PostgreSQL is left: " + orElse(f.Sentinel.Exit, "it is not running")
 		},
-	},
-	{
+	),
+	rule(
 		"R116", "node superseded",
 		"the cluster that 'matriarch recover' replaced must not serve its successor's clients",
 		func(f Facts) bool { return f.Superseded && (f.Primary || f.Job == "") },
@@ -103,8 +84,8 @@ var startingRules = []NodeRule{
 			}
 			return nil, cause + "PostgreSQL stays stopped until this node has joined again"
 		},
-	},
-	{
+	),
+	rule(
 		"R117", "stop for a switchover or restart", "clients wait meanwhile; the standbys get everything up to the last record",
 		func(f Facts) bool {
 			return f.Primary && f.Mine && f.Group.Op.Demoting(f.Epoch) && f.Job == ""
@@ -112,27 +93,27 @@ var startingRules = []NodeRule{
 		func(f Facts) (Action, string) {
 			return StepDown{f.Epoch}, fmt.Sprintf("a %s was asked for by %s: stopping cleanly", f.Group.Op.Kind, f.Group.Op.By)
 		},
-	},
-	{
+	),
+	rule(
 		"R118", "holder must release the lease", "a revoked lease, or one of an earlier sentinel, cannot be renewed",
 		func(f Facts) bool { return f.Ours && !f.Mine && !f.Stale && f.Running && f.Job == "" },
 		func(f Facts) (Action, string) {
 			return Fence{}, fmt.Sprintf("epoch %s is %s: stopping so that it can be given back", f.Epoch, f.leaseText())
 		},
-	},
-	{
+	),
+	rule(
 		"R119", "the grant is used up", "one epoch, one timeline: PostgreSQL that stopped under a lease needs another Grant to be promoted again",
 		func(f Facts) bool { return f.Mine && !f.Primary && !f.Stale && f.Running && f.spent() && f.Job == "" },
 		func(f Facts) (Action, string) {
 			return Fence{}, fmt.Sprintf("epoch %s has made its timeline already: stopping so that the lease can be given back", f.Epoch)
 		},
-	},
-	{
+	),
+	rule(
 		"R120", "action under way", "one action at a time",
 		func(f Facts) bool { return f.Job != "" },
 		func(f Facts) (Action, string) { return nil, f.Job + " is under way" },
-	},
-	{
+	).withInterval(100 * time.Millisecond),
+	rule(
 		"R122", "node removed", "a node taken out permanently stops its PostgreSQL and itself",
 		func(f Facts) bool { return f.Removed },
 		func(f Facts) (Action, string) {
@@ -141,27 +122,27 @@ var startingRules = []NodeRule{
 			}
 			return Exit{}, "this node was removed from the cluster permanently"
 		},
-	},
-	{
+	),
+	rule(
 		"R124", "not a member yet", "the Raft log has not reached this node",
 		func(f Facts) bool { return !f.Member },
 		func(Facts) (Action, string) { return nil, "waiting for the cluster's state" },
-	},
-	{
+	),
+	rule(
 		"R126", "backing off", "a failed action is not repeated at once",
 		func(f Facts) bool { return f.Backoff > 0 && !f.Primary }, // a primary has other duties meanwhile
 		func(f Facts) (Action, string) {
 			return nil, fmt.Sprintf("trying again in %s after: %s", round(f.Backoff), f.Failed)
 		},
-	},
-	{
+	),
+	rule(
 		"R128", "frozen unmanaged server", "a kill freezes the postmaster first; an agent that dies in between leaves it so",
 		func(f Facts) bool { return f.Local.Unmanaged && f.Local.Frozen && f.HasLast },
 		func(Facts) (Action, string) {
 			return KillAll{}, "an unmanaged PostgreSQL is stopped by a signal and cannot answer: killing it"
 		},
-	},
-	{
+	),
+	rule(
 		"R130", "foreign data directory", "another system identifier is another database",
 		func(f Facts) bool {
 			return f.Group.SystemID != "" && f.Local.SystemID != "" && f.Local.SystemID != f.Group.SystemID
@@ -173,25 +154,25 @@ var startingRules = []NodeRule{
 			}
 			return a, fmt.Sprintf("the data directory belongs to another database cluster: its system identifier is %s, that of group %d is %s; move it away, and this node clones", f.Local.SystemID, f.Group.ID, f.Group.SystemID)
 		},
-	},
-	{
+	).withClass(ClassNeedsOperator),
+	rule(
 		"R136", "failed rewind, waiting for an operator", "by the setting rewind_failure",
 		func(f Facts) bool {
-			return f.Settings.RewindFailure == RewindStop && !f.Running && strings.HasPrefix(f.Local.Unfinished, UnfinishedRewind)
+			return f.Settings.RewindFailure == RewindStop && !f.Running && f.Local.RewindFailed
 		},
 		func(f Facts) (Action, string) {
 			return nil, fmt.Sprintf("%s: the setting rewind_failure says stop; its data stays as it is until 'matriarch reinit %s' clones it again", f.Local.Unfinished, f.Node.Name)
 		},
-	},
+	).withClass(ClassNeedsOperator),
 	restoredData,
-	{
+	rule(
 		"R140", "create the group's first data directory", "the leader let this node, and only this one, initialise the group",
 		func(f Facts) bool { return !f.Local.HasData && f.Group.SystemID == "" && f.Group.ClaimedBy == f.Self },
 		func(f Facts) (Action, string) {
 			return InitDB{}, fmt.Sprintf("group %d has no data yet and this node may create it", f.Group.ID)
 		},
-	},
-	{
+	),
+	rule(
 		"R142", "announce the data directory", "the system identifier decides who belongs to the group",
 		func(f Facts) bool {
 			return f.Local.HasData && f.Local.Unfinished == "" && f.Group.SystemID == "" && f.Group.ClaimedBy == f.Self
@@ -199,8 +180,8 @@ var startingRules = []NodeRule{
 		func(f Facts) (Action, string) {
 			return Announce{}, fmt.Sprintf("recording system identifier %s for group %d", f.Local.SystemID, f.Group.ID)
 		},
-	},
-	{
+	),
+	rule(
 		"R143", "writable server outside the lease", "a server that something else started would take writes beside the group's primary",
 		func(f Facts) bool {
 			writable := f.Local.Writable || f.PG.Reachable && !f.PG.InRecovery // one that refuses the agent may still serve clients
@@ -209,8 +190,8 @@ var startingRules = []NodeRule{
 		func(f Facts) (Action, string) {
 			return KillAll{}, fmt.Sprintf("a writable PostgreSQL that matriarch did not start runs here, while the lease of group %d is %s: killing it; disable whatever starts it", f.Group.ID, f.leaseText())
 		},
-	},
-	{
+	),
+	rule(
 		"R144", "clone", "a node without usable data copies the primary's",
 		func(f Facts) bool {
 			return f.Clonable && (f.needsClone() || f.Local.Reclone) && (!f.Running || f.Local.Unfinished != "")
@@ -219,36 +200,36 @@ var startingRules = []NodeRule{
 			from := f.cloneSource()
 			return Clone{from, f.Epoch}, fmt.Sprintf("%s: cloning from %s", f.whyClone(), f.State.Name(from))
 		},
-	},
-	{
+	),
+	rule(
 		"R145", "watch a standby started by hand", "it needs no lease",
 		func(f Facts) bool { return f.Local.Unmanaged && f.PG.Reachable && f.PG.InRecovery },
 		func(Facts) (Action, string) {
 			return Watch{}, "a standby runs here that matriarch did not start: watching it"
 		},
-	},
-	{
+	),
+	rule(
 		"R146", "waiting for a primary to clone", "",
 		func(f Facts) bool { return f.needsClone() && !f.Running },
 		func(f Facts) (Action, string) {
 			return nil, fmt.Sprintf("no usable data here (%s); waiting for a primary of group %d to clone from", orElse(f.Local.Unfinished, "no data directory"), f.Group.ID)
 		},
-	},
-	{
+	),
+	rule(
 		"R147", "adopt a running server", "it is watched from outside until its next restart",
 		func(f Facts) bool { return f.Local.Unmanaged && f.Mine && f.LeaseLeft > 0 },
 		func(f Facts) (Action, string) {
 			return Adopt{f.Epoch}, fmt.Sprintf("taking over the running server under epoch %s", f.Epoch)
 		},
-	},
-	{
+	),
+	rule(
 		"R148", "waiting to adopt", "",
 		func(f Facts) bool { return f.Local.Unmanaged },
 		func(f Facts) (Action, string) {
 			return nil, "a PostgreSQL that matriarch did not start runs here; waiting for a lease to take it over: group lease is " + f.leaseText()
 		},
-	},
-	{
+	).withInterval(100 * time.Millisecond),
+	rule(
 		"R149", "Matriarch cannot log in", "only a primary can repair the roles; the last primary does so while stopped, if no standby has more WAL",
 		func(f Facts) bool {
 			return f.PG.Refuses && !f.Group.Held() && f.wroteLast() && !f.Local.Older && !f.Stale
@@ -256,23 +237,23 @@ var startingRules = []NodeRule{
 		func(f Facts) (Action, string) {
 			return RepairRoles{f.Last.Epoch}, "PostgreSQL refuses every login of Matriarch's, and no primary is there to repair that: starting again with the roles repaired"
 		},
-	},
-	{
+	),
+	rule(
 		"R150", "start PostgreSQL", "always as a standby; it becomes writable by promotion only",
 		func(f Facts) bool { return !f.Running },
 		func(f Facts) (Action, string) {
 			return StartPG{}, "PostgreSQL is not running" + f.lastWords() + ": starting it as a standby"
 		},
-	},
-	{
+	).withInterval(50 * time.Millisecond),
+	rule(
 		"R151", "follow without a login", "the primary's WAL brings the repaired roles; where the primary may lack some of what is here, a rewind does",
 		func(f Facts) bool { return f.PG.Refuses && f.Upstream },
 		func(f Facts) (Action, string) {
 			a, how := f.unseen()
 			return a, fmt.Sprintf("PostgreSQL refuses Matriarch's logins (%s), which the primary has repaired there: %s %s", f.PG.Why, how, f.State.Name(f.Group.Lease.Holder))
 		},
-	},
-	{
+	),
+	rule(
 		"R152", "PostgreSQL does not answer yet", "a former primary that stopped cleanly gets its upstream meanwhile: commits may wait for it",
 		func(f Facts) bool { return !f.PG.Reachable },
 		func(f Facts) (Action, string) {
@@ -281,41 +262,41 @@ var startingRules = []NodeRule{
 			}
 			return nil, "PostgreSQL does not answer: " + f.PG.Why
 		},
-	},
-	{
+	).withInterval(10 * time.Millisecond),
+	rule(
 		"R155", "limits too low for the WAL", "max_connections and others must be at least the primary's, or replay stops; the next start raises them",
 		func(f Facts) bool { return f.PG.InRecovery && f.PG.Starved },
 		func(f Facts) (Action, string) {
 			return StopPG{}, fmt.Sprintf("replay stopped at %s, as the WAL was written with higher limits than those here: starting again with those limits", f.PG.LSN)
 		},
-	},
+	),
 }
 
 var primaryRules = []NodeRule{
-	{
+	rule(
 		"R210", "record the new timeline", "no standby follows a timeline before it is recorded",
 		func(f Facts) bool { return f.Primary && f.Last.Timeline == 0 },
 		func(f Facts) (Action, string) {
 			return Record{f.Epoch}, fmt.Sprintf("recording the timeline of epoch %s", f.Epoch)
 		},
-	},
-	{
+	),
+	rule(
 		"R212", "restore synchronous_standby_names",
 		"elections must not rely on a synchronous set that was not in force",
 		func(f Facts) bool { return f.Primary && f.PG.SyncOverridden && !f.lacked() },
 		func(f Facts) (Action, string) {
 			return RestoreSync{f.Epoch, f.wantPrimaryConf()}, "synchronous_standby_names differs from the recorded set"
 		},
-	},
-	{
+	),
+	rule(
 		"R215", "change the synchronous set", "a missing standby leaves, a streaming one enters, one at a time",
 		func(f Facts) bool { _, _, ok := f.syncChange(); return f.Primary && ok },
 		func(f Facts) (Action, string) {
 			p, why, _ := f.syncChange()
 			return ProposeSync{f.Epoch, p, why}, why
 		},
-	},
-	{
+	),
+	rule(
 		"R218", "slots for synchronous standbys", "without its slot a new member streams nothing, and a strict group would wait for ever",
 		func(f Facts) bool {
 			t := f.Group.Sync.Target()
@@ -324,43 +305,43 @@ var primaryRules = []NodeRule{
 		func(f Facts) (Action, string) {
 			return Slots{}, "too few standbys stream to confirm commits, and the members' replication slots need work"
 		},
-	},
-	{
+	),
+	rule(
 		"R220", "confirm the synchronous set", "a change ends only after its barrier; after a failure clients connect after the first synchronous commit",
 		func(f Facts) bool { return f.Primary && (f.Group.Sync.Joint() || !f.Group.Attached()) },
 		func(f Facts) (Action, string) {
 			t := f.Group.Sync.Target()
 			return Confirm{f.Epoch, t, f.wantPrimaryConf(), f.unarmed()}, fmt.Sprintf("waiting until %d of %s have all WAL", t.K, f.names(t.S))
 		},
-	},
-	{
+	),
+	rule(
 		"R230", "configure the primary", "",
 		func(f Facts) bool { return f.Primary && !f.Conf.Equal(f.wantPrimaryConf()) },
 		func(f Facts) (Action, string) { return Configure{f.wantPrimaryConf()}, f.confText(f.wantPrimaryConf()) },
-	},
-	{
+	),
+	rule(
 		"R235", "make members eligible for failover", "with failsafe, only members that the primary would ask for a pledge can be elected",
 		func(f Facts) bool { return f.Primary && f.Leased && f.newcomer() },
 		func(f Facts) (Action, string) {
 			return MakeEligible{f.Epoch, f.members()}, "failsafe: recording every member that this node knows as eligible for failover"
 		},
-	},
-	{
+	),
+	rule(
 		"R240", "slots of the members", "a member always streams through its own slot",
 		func(f Facts) bool { return f.Primary && f.PG.SlotsWrong },
 		func(Facts) (Action, string) { return Slots{}, "the members' replication slots need work" },
-	},
-	{
+	),
+	rule(
 		"R245", "roles and databases", "every group has the same roles and databases",
 		func(f Facts) bool { return f.Primary && f.Equipped != f.Epoch },
 		func(f Facts) (Action, string) { return Equip{f.Epoch}, "checking roles and databases" },
-	},
-	{
+	),
+	rule(
 		"R250", "primary", "",
 		func(f Facts) bool { return f.Primary },
 		func(f Facts) (Action, string) {
 			t := f.Group.Sync.Target()
 			return nil, fmt.Sprintf("primary of group %d, epoch %s, timeline %d, lease valid for %s, %d of %s confirm commits", f.Group.ID, f.Epoch, f.PG.Timeline, round(f.LeaseLeft), t.K, f.names(t.S))
 		},
-	},
+	),
 }

@@ -39,15 +39,15 @@ const (
 
 // plannedRules lead a switchover or a restart through its phases. Check and pause roll back; then there is only forward.
 var plannedRules = []ClusterRule{
-	{
+	rule(
 		"C145", "too late for planned work", "operators no longer expect it",
 		func(f GroupFacts) bool { return f.Due && f.Group.Planned != nil && f.Late > MaxLate },
 		func(f GroupFacts) (ClusterAction, string) {
 			why := fmt.Sprintf("its time was %s ago, and no leader was there to begin it", f.Late.Round(time.Second))
 			return DropOperation{f.Group.Planned.ID, why}, why
 		},
-	},
-	{
+	),
+	rule(
 		"C150", "begin planned work", "one group after the other: only one at a time may make clients wait",
 		func(f GroupFacts) bool {
 			return f.Due && f.Group.Planned != nil && f.Group.Op == nil && f.itsTurn()
@@ -56,16 +56,16 @@ var plannedRules = []ClusterRule{
 			p := f.Group.Planned
 			return MoveOperation{ID: p.ID, To: fsm.Check}, fmt.Sprintf("the time of the %s planned by %s has come", p.Kind, p.By)
 		},
-	},
-	{
+	),
+	rule(
 		"C160", "planned work refused", "nothing has changed yet: clients go on with the primary they have",
 		func(f GroupFacts) bool { return f.rollsBack() && (f.Work.Refused != "" || f.Work.For > f.checkLimit()) },
 		func(f GroupFacts) (ClusterAction, string) {
 			why := orElse(f.Work.Refused, fmt.Sprintf("phase %s took longer than %s", f.Group.Op.Phase, f.checkLimit()))
 			return DropOperation{f.Group.Op.ID, why}, why
 		},
-	},
-	{
+	),
+	rule(
 		"C162", "the candidate left the synchronous set", "it may lack commits by now, and the primary has not stopped yet",
 		func(f GroupFacts) bool {
 			op := f.Group.Op
@@ -75,8 +75,8 @@ var plannedRules = []ClusterRule{
 			why := fmt.Sprintf("%s has left the synchronous set since the check", f.State.Name(f.Group.Op.To))
 			return DropOperation{f.Group.Op.ID, why}, why
 		},
-	},
-	{
+	),
+	rule(
 		"C165", "check or pause", "choose and check the candidate, and make clients wait instead of fail",
 		func(f GroupFacts) bool { return f.rollsBack() && !f.Work.Ready },
 		func(f GroupFacts) (ClusterAction, string) {
@@ -86,8 +86,8 @@ var plannedRules = []ClusterRule{
 			}
 			return StartWork{f.Group.Op.Phase}, why
 		},
-	},
-	{
+	),
+	rule(
 		"C170", "next phase", "",
 		func(f GroupFacts) bool { return f.rollsBack() },
 		func(f GroupFacts) (ClusterAction, string) {
@@ -95,8 +95,8 @@ var plannedRules = []ClusterRule{
 			next := map[string]string{fsm.Check: fsm.Pause, fsm.Pause: fsm.Demote}[op.Phase]
 			return MoveOperation{ID: op.ID, From: op.Phase, To: next, Node: f.Work.Fit}, fmt.Sprintf("%s: %s done after %s", f.opText(), op.Phase, round(f.Work.For))
 		},
-	},
-	{
+	),
+	rule(
 		"C180", "the holder does not stop", "it is too late to roll back: the group fails over",
 		func(f GroupFacts) bool {
 			return f.Group.Held() && f.Group.Op.Demoting(f.Group.Epoch) && f.Work.For > f.demoteLimit()
@@ -105,8 +105,8 @@ var plannedRules = []ClusterRule{
 			why := fmt.Sprintf("%s was asked to stop for a %s and has not for %s", f.State.Name(f.Group.Lease.Holder), f.Group.Op.Kind, round(f.Work.For))
 			return RevokeLease{Epoch: f.Group.Epoch, Reason: why}, why
 		},
-	},
-	{
+	),
+	rule(
 		"C190", "change of primary under way", "",
 		func(f GroupFacts) bool {
 			return f.Group.Held() && f.Group.Op.Pausing() && f.Group.Op.Phase != fsm.Resume
@@ -114,8 +114,8 @@ var plannedRules = []ClusterRule{
 		func(f GroupFacts) (ClusterAction, string) {
 			return nil, fmt.Sprintf("%s: phase %s for %s", f.opText(), f.Group.Op.Phase, round(f.Work.For))
 		},
-	},
-	{
+	),
+	rule(
 		"C195", "resume clients", "update pg_dist_node first, then resume waiting clients",
 		func(f GroupFacts) bool {
 			return f.Group.Op.Pausing() && f.Group.Op.Phase == fsm.Resume && !f.Work.Ready && f.Work.Refused == ""
@@ -127,15 +127,15 @@ var plannedRules = []ClusterRule{
 			}
 			return StartWork{fsm.Resume}, why
 		},
-	},
-	{
+	),
+	rule(
 		"C198", "planned work done", "",
 		func(f GroupFacts) bool { return f.Group.Op.Pausing() && f.Group.Op.Phase == fsm.Resume },
 		func(f GroupFacts) (ClusterAction, string) {
 			text := f.outcome()
 			return MoveOperation{ID: f.Group.Op.ID, From: fsm.Resume, Text: text}, text
 		},
-	},
+	),
 }
 
 // itsTurn reports whether no other group is at work, nor has planned anything for an earlier time, or the same with a lower number.

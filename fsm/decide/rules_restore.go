@@ -8,7 +8,7 @@ import (
 
 // restoredData and restoredGroup bring a restored copy into force.
 var (
-	restoredData = NodeRule{
+	restoredData = rule(
 		"R138", "restored data takes its place", "an operator requested the restore; the former data is set aside",
 		func(f Facts) bool {
 			r := f.Group.Restore
@@ -23,15 +23,15 @@ var (
 			}
 			return PutRestored{f.Group.Restore.ID}, "the restored copy takes the place of the data, which is set aside"
 		},
-	}
+	)
 
-	restoredGroup = ClusterRule{
+	restoredGroup = rule(
 		"C060", "restored data takes its place", "an operator requested the restore",
 		func(f GroupFacts) bool { return f.Group.Restore != nil && f.Group.Restore.Final && !f.Group.Held() },
 		func(f GroupFacts) (ClusterAction, string) {
 			return nil, fmt.Sprintf("waiting until %s has put the restored copy in the place of its data; 'matriarch restore --abort' goes on with the former data", f.State.Name(f.Group.Restore.Node))
 		},
-	}
+	)
 )
 
 // RestoresLost gives up restores that a failover has overtaken. The node with the copy may be gone, and cannot say so itself.

@@ -11,15 +11,15 @@ import (
 // sickRules take a group from a primary that is unhealthy, where a standby is well, lives and has every acknowledged commit. Once only in a
 // while: whatever ails one host may ail the next.
 var sickRules = []ClusterRule{
-	{
+	rule(
 		"C136", "holder unhealthy, a healthy standby takes over", "it no longer takes writes: its lease is revoked, it is stopped at once, and the standbys decide",
 		func(f GroupFacts) bool { return f.ails() && !StillWrites(f.holderFault()) && f.stays() == "" },
 		func(f GroupFacts) (ClusterAction, string) {
 			why := f.sickText()
 			return RevokeLease{Epoch: f.Group.Epoch, Reason: why, Early: f.mayEarly() == "", Sick: !f.ending()}, why
 		},
-	},
-	{
+	).withClass(ClassHolderUnhealthy),
+	rule(
 		"C137", "holder unhealthy, but can shut down cleanly", "it still takes writes: a switchover is tried once, as a refusal would repeat",
 		func(f GroupFacts) bool {
 			return f.ails() && StillWrites(f.holderFault()) && f.stays() == "" && f.Group.Opened() && !f.tried() && !f.pausing()
@@ -30,14 +30,14 @@ var sickRules = []ClusterRule{
 				ID: fmt.Sprintf("sick-%d-%s", f.Group.ID, f.Group.Epoch), Kind: fsm.Switchover, To: to, By: "matriarch, as the primary is unhealthy", Sick: true,
 			}}, f.sickText() + "; switching over to " + f.State.Name(to)
 		},
-	},
-	{
+	),
+	rule(
 		"C138", "holder unhealthy, and stays", "",
 		func(f GroupFacts) bool { return f.ails() },
 		func(f GroupFacts) (ClusterAction, string) {
 			return nil, "it stays primary: " + f.stayText()
 		},
-	},
+	).withClass(ClassUnhealthyStays),
 }
 
 // holderFault returns the fault that the holder reports. It is empty if the holder is healthy.

@@ -1,24 +1,27 @@
 package decide
 
-import "fmt"
+import (
+	"fmt"
+	"time"
+)
 
 // standbyRules bring a standby to its primary, and say what is in the way.
 var standbyRules = []NodeRule{
-	{
+	rule(
 		"R290", "a delayed standby has WAL that the primary lacks", "once that is replayed only a rewind helps, which brings the data up to the present",
 		func(f Facts) bool { return f.Clonable && f.Conf.Upstream == "" && f.excess() != 0 },
 		func(f Facts) (Action, string) {
 			return TrimWAL{f.Epoch, f.PG.EndTimeline, f.excess()}, fmt.Sprintf("timeline %d ends at %s here, but %s left it at %s: restarting to set the rest aside before it is replayed", f.PG.EndTimeline, f.PG.End, f.State.Name(f.Group.Lease.Holder), f.excess())
 		},
-	},
-	{
+	),
+	rule(
 		"R295", "a relay was promoted by hand", "its cascading standbys have followed it onto a timeline that is not the group's",
 		Facts.misled,
 		func(f Facts) (Action, string) {
 			return Configure{f.Conf.Detached()}, fmt.Sprintf("timeline %d is not of the primary's history: leaving %s", f.PG.Timeline, f.source())
 		},
-	},
-	{
+	),
+	rule(
 		"R297", "follows a primary that lacks some of its WAL", "a server that was killed while it started can have WAL behind its shutdown record; PostgreSQL would try to follow for ever",
 		func(f Facts) bool {
 			return f.Upstream && f.Conf.Upstream != "" && !f.PG.Streaming && f.Relation == Diverged
@@ -26,15 +29,15 @@ var standbyRules = []NodeRule{
 		func(f Facts) (Action, string) {
 			return Configure{f.Conf.Detached()}, fmt.Sprintf("timeline %d stands at %s here, but the primary left it at %s: leaving %s, to be rewound", f.PG.Timeline, f.PG.LSN, f.Fork, f.source())
 		},
-	},
-	{
+	),
+	rule(
 		"R300", "detach from a former primary", "its position is compared with the new one's once nothing more arrives, and that server may come back on another timeline",
 		func(f Facts) bool { return f.outlived() },
 		func(f Facts) (Action, string) {
 			return Configure{f.Conf.Detached()}, fmt.Sprintf("epoch %s ended: leaving %s", f.Conf.Epoch, f.State.Name(f.Conf.Upstream))
 		},
-	},
-	{
+	),
+	rule(
 		"R301", "a delayed standby replays what it has", "PostgreSQL streams only after that; settings, a shorter delay among them, do not wait so long",
 		func(f Facts) bool { return f.Upstream && f.Conf.Upstream == "" && f.replaysLate() },
 		func(f Facts) (Action, string) {
@@ -43,8 +46,8 @@ var standbyRules = []NodeRule{
 			}
 			return nil, fmt.Sprintf("replaying with recovery_min_apply_delay, at %s of %s; it follows the primary after that", f.PG.LSN, f.PG.End)
 		},
-	},
-	{
+	),
+	rule(
 		"R302", "waiting for the end of replay", "",
 		func(f Facts) bool { return f.Upstream && f.Conf.Upstream == "" && !f.PG.Settled },
 		func(f Facts) (Action, string) {
@@ -53,30 +56,30 @@ var standbyRules = []NodeRule{
 			}
 			return nil, fmt.Sprintf("replaying, at %s", f.PG.LSN)
 		},
-	},
-	{
+	).withInterval(50 * time.Millisecond),
+	rule(
 		"R310", "foreign timeline", "equal timeline numbers can hide different histories: only a clone is safe",
 		func(f Facts) bool { return f.Clonable && f.Conf.Upstream == "" && f.Relation == Foreign },
 		func(f Facts) (Action, string) {
 			from := f.cloneSource()
 			return Clone{from, f.Epoch}, fmt.Sprintf("timeline %d here was made by epoch %s, another history than the primary's: cloning from %s, the old directory is set aside", f.PG.Timeline, f.Local.LineageOf(f.PG.Timeline), f.State.Name(from))
 		},
-	},
-	{
+	),
+	rule(
 		"R312", "diverged", "WAL that only this node has is set aside, then rewound",
 		func(f Facts) bool { return f.Clonable && f.Conf.Upstream == "" && f.Relation == Diverged },
 		func(f Facts) (Action, string) {
 			return Rewind{f.Group.Lease.Holder, f.Epoch, f.Fork}, fmt.Sprintf("timeline %d stands at %s here, but %s left it at %s and is on timeline %d: rewinding, the later WAL is set aside first", f.PG.Timeline, f.PG.LSN, f.State.Name(f.Group.Lease.Holder), f.Fork, f.Last.Timeline)
 		},
-	},
-	{
+	),
+	rule(
 		"R314", "diverged, primary not open yet", "",
 		func(f Facts) bool { return f.Upstream && f.Conf.Upstream == "" && f.Relation != Follows },
 		func(f Facts) (Action, string) {
 			return nil, fmt.Sprintf("%s from %s; waiting until it is open", f.Relation, f.State.Name(f.Group.Lease.Holder))
 		},
-	},
-	{
+	).withInterval(100 * time.Millisecond),
+	rule(
 		"R320", "the primary no longer has the WAL needed", "this node's WAL is a prefix of the primary's, so a clone loses nothing; the archive is asked first",
 		func(f Facts) bool {
 			return f.Clonable && f.PG.WALRemoved && !f.PG.Streaming && !f.fetches() && f.via() == "" && !f.Group.ArchiveOnly(f.Node)
@@ -85,41 +88,41 @@ var standbyRules = []NodeRule{
 			from := f.cloneSource()
 			return Clone{from, f.Epoch}, fmt.Sprintf("%s has removed the WAL this node needs: cloning from %s", f.State.Name(f.Group.Lease.Holder), f.State.Name(from))
 		},
-	},
-	{
+	),
+	rule(
 		"R330", "follow", "",
 		func(f Facts) bool { return f.Upstream && !f.Conf.Equal(f.wantStandbyConf()) },
 		func(f Facts) (Action, string) {
 			return Configure{f.wantStandbyConf()}, fmt.Sprintf("following %s, epoch %s: %s", f.State.Name(f.Group.Lease.Holder), f.Epoch, f.confText(f.wantStandbyConf()))
 		},
-	},
-	{
+	),
+	rule(
 		"R335", "slots on a standby", "members that cascade from it need one; those of a former primary would keep WAL for ever",
 		func(f Facts) bool { return f.Upstream && f.PG.SlotsWrong && (f.PG.Streaming || f.Conf.Fetch) },
 		func(Facts) (Action, string) {
 			return Slots{}, "keeping slots only for the members that cascade from this node"
 		},
-	},
-	{
+	),
+	rule(
 		"R337", "copy logical slots", "before PostgreSQL 17 a server reads slots at its start only",
 		func(f Facts) bool { return f.Upstream && f.PG.Streaming && f.PG.CopySlots },
 		func(f Facts) (Action, string) {
 			return StopPG{}, fmt.Sprintf("restarting to take over logical slots of %s", f.State.Name(f.Group.Lease.Holder))
 		},
-	},
-	{
+	),
+	rule(
 		"R338", "the end of a trial", "some settings change by a restart only",
 		func(f Facts) bool { return f.Upstream && (f.PG.Streaming || f.Conf.NoStream) && f.Tried },
 		func(Facts) (Action, string) { return StopPG{}, "restarting without the settings whose trial has ended" },
-	},
-	{
+	),
+	rule(
 		"R340", "standby", "",
 		func(f Facts) bool { return f.Upstream && f.PG.Streaming },
 		func(f Facts) (Action, string) {
 			return nil, fmt.Sprintf("streaming from %s, epoch %s, timeline %d, at %s", f.source(), f.Epoch, f.PG.Timeline, f.PG.LSN)
 		},
-	},
-	{
+	),
+	rule(
 		"R345", "archive-only standby", "by the tag nostream",
 		func(f Facts) bool { return f.Upstream && f.Conf.NoStream },
 		func(f Facts) (Action, string) {
@@ -128,8 +131,8 @@ var standbyRules = []NodeRule{
 			}
 			return nil, fmt.Sprintf("replaying WAL from the archive, epoch %s, timeline %d, at %s", f.Epoch, f.PG.Timeline, f.PG.LSN)
 		},
-	},
-	{
+	),
+	rule(
 		"R350", "standby that does not stream", "",
 		func(f Facts) bool { return f.Upstream },
 		func(f Facts) (Action, string) {
@@ -142,8 +145,8 @@ var standbyRules = []NodeRule{
 			}
 			return nil, text
 		},
-	},
-	{
+	).withInterval(100 * time.Millisecond),
+	rule(
 		"R900", "no primary", "",
 		func(Facts) bool { return true },
 		func(f Facts) (Action, string) {
@@ -153,5 +156,5 @@ var standbyRules = []NodeRule{
 			}
 			return nil, text
 		},
-	},
+	),
 }

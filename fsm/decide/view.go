@@ -98,18 +98,19 @@ type Sender struct {
 
 // Local is the node's own durable record, kept outside the data directory.
 type Local struct {
-	HasData    bool
-	Promise    fsm.Epoch                  // nothing below it is followed any more
-	Lineage    map[fsm.Timeline]fsm.Epoch // see LineageOf
-	Unfinished string                     // a clone or rewind that did not end, and left nothing to start
-	Reclone    bool                       // a clone was interrupted before it touched the data directory, which can be started
-	SystemID   string
-	Pledge     time.Duration // the longest pledge not to become primary that may still be in force, from its start on; 0: none
-	Unmanaged  bool          // a postmaster runs here that no sentinel of ours started or watches
-	Frozen     bool          // that postmaster is stopped by a signal
-	Writable   bool          // that postmaster runs without standby.signal
-	Free       uint64        // the entry that began the maintenance in which the server here is left alone; 0: it is managed
-	Older      bool          // the data directory is an older copy than this node had: it may lack commits that the node confirmed
+	HasData      bool
+	Promise      fsm.Epoch                  // nothing below it is followed any more
+	Lineage      map[fsm.Timeline]fsm.Epoch // see LineageOf
+	Unfinished   string                     // a clone or rewind that did not end, and left nothing to start
+	RewindFailed bool                       // Unfinished describes a rewind.
+	Reclone      bool                       // a clone was interrupted before it touched the data directory, which can be started
+	SystemID     string
+	Pledge       time.Duration // the longest pledge not to become primary that may still be in force, from its start on; 0: none
+	Unmanaged    bool          // a postmaster runs here that no sentinel of ours started or watches
+	Frozen       bool          // that postmaster is stopped by a signal
+	Writable     bool          // that postmaster runs without standby.signal
+	Free         uint64        // the entry that began the maintenance in which the server here is left alone; 0: it is managed
+	Older        bool          // the data directory is an older copy than this node had: it may lack commits that the node confirmed
 
 	// StoppedAsPrimary is set if the server has followed no other server since its clean shutdown as a primary.
 	StoppedAsPrimary bool
@@ -170,14 +171,6 @@ func (c Conf) Detached() Conf {
 	c.Upstream, c.Epoch, c.Sync, c.Order, c.Fetch = "", fsm.Epoch{}, fsm.Pair{}, nil, false
 	c.Via, c.NoStream, c.Histories = "", false, false
 	return c
-}
-
-// Plan is the outcome of a decision.
-type Plan struct {
-	Rule   string // id of the rule that won
-	Name   string
-	Reason string // one sentence, with the numbers
-	Action Action // nil: nothing to do
 }
 
 // Action is one step for the agent; the set is closed.

@@ -1,6 +1,7 @@
 package agent
 
 import (
+	"cmp"
 	"context"
 	"slices"
 	"sync/atomic"
@@ -9,13 +10,6 @@ import (
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
 )
-
-// pace is how soon a rule is looked at again when nothing happens in between; others wait slowPace.
-var pace = map[string]time.Duration{
-	"R152": 10 * time.Millisecond, "R205": 20 * time.Millisecond, "R302": 50 * time.Millisecond, "R187": 20 * time.Millisecond, "R190": 20 * time.Millisecond, "R350": 100 * time.Millisecond,
-	"R120": 100 * time.Millisecond, "R150": 50 * time.Millisecond, "R148": 100 * time.Millisecond, "R314": 100 * time.Millisecond,
-	"R195": 100 * time.Millisecond,
-}
 
 const (
 	slowPace = time.Second
@@ -46,9 +40,7 @@ func (a *Agent) loop(ctx context.Context) error {
 		if view.Sentinel.Primary {
 			wait = primaryPace
 		}
-		if p, ok := pace[plan.Rule]; ok {
-			wait = p
-		}
+		wait = cmp.Or(plan.Interval, wait)
 		if view.Backoff > 0 {
 			wait = min(wait, view.Backoff)
 		}
@@ -254,7 +246,7 @@ func (a *Agent) remember(v decide.View, p decide.Plan) {
 func (a *Agent) report(v decide.View, p decide.Plan) fsm.Report {
 	g := v.State.Groups[v.State.Nodes[v.Self].Group]
 	r := fsm.Report{
-		Timeline: v.PG.Timeline, Receive: a.obs.Receive, Replay: v.PG.LSN, PGVersion: a.obs.Version, Rule: p.Rule,
+		Timeline: v.PG.Timeline, Receive: a.obs.Receive, Replay: v.PG.LSN, PGVersion: a.obs.Version, Rule: p.Rule, RuleClass: p.Class,
 		Pending: len(a.obs.Pending) > 0, SetAside: a.obs.SetAside, LowersLimits: a.obs.Lowers, Delay: a.obs.Delay,
 		Parameters: v.Conf.Revision, Archived: a.obs.Archived, Free: v.Sentinel.Free, Conditions: a.conditions(v),
 	}

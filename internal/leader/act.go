@@ -19,7 +19,7 @@ func (t *term) act(ctx context.Context, s *fsm.State, g fsm.Group, p decide.Clus
 		t.commit(ctx, fsm.Claim{Group: g.ID, Node: a.Node})
 	case decide.RevokeLease:
 		silent, _ := t.lead.Heard(g.Lease.Holder)
-		cmd := fsm.Revoke{Group: g.ID, Epoch: a.Epoch, Reason: a.Reason, Early: a.Early, Sick: a.Sick, Rule: p.Rule, Silent: silent}
+		cmd := fsm.Revoke{Group: g.ID, Epoch: a.Epoch, Reason: a.Reason, Early: a.Early, Sick: a.Sick, Rule: p.Rule, Class: p.Class, Silent: silent}
 		t.commit(ctx, cmd)
 	case decide.DropOperation:
 		t.commit(ctx, fsm.OperationDrop{Group: g.ID, ID: a.ID, Reason: a.Reason})

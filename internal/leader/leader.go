@@ -57,10 +57,11 @@ type Leader struct {
 
 // Decision is the newest decision about a group.
 type Decision struct {
-	At     time.Time `json:"at"`
-	Rule   string    `json:"rule"`
-	Name   string    `json:"name"`
-	Reason string    `json:"reason"`
+	At     time.Time     `json:"at"`
+	Rule   string        `json:"rule"`
+	Name   string        `json:"name"`
+	Reason string        `json:"reason"`
+	Class  fsm.RuleClass `json:"class,omitempty"`
 
 	Past []Decision `json:"past,omitempty"` // when each rule of this term began to hold, newest last
 }
@@ -224,7 +225,7 @@ func (t *term) look(ctx context.Context) (busy bool) {
 			room--
 		}
 		t.watch.alive(id, t.signs(g))
-		d := Decision{At: time.Now(), Rule: p.Rule, Name: p.Name, Reason: p.Reason}
+		d := Decision{At: time.Now(), Rule: p.Rule, Name: p.Name, Reason: p.Reason, Class: p.Class}
 		if t.last[id] != p.Rule {
 			t.last[id], t.past[id] = p.Rule, remember(t.past[id], d)
 			t.watch.decided(id, d)
@@ -239,7 +240,7 @@ func (t *term) look(ctx context.Context) (busy bool) {
 		if timed, ok := t.watch.take(s, id); ok {
 			t.wg.Go(func() { t.commit(ctx, timed) }) // no election waits for it
 		}
-		busy = busy || t.elections[id] != nil || t.works[id] != nil || p.Rule == "C130" || p.Rule == "C135"
+		busy = busy || t.elections[id] != nil || t.works[id] != nil || p.Class == decide.ClassHolderDead || p.Class == decide.ClassProbing
 	}
 	t.plans.Store(&plans)
 	for _, end := range decide.TrialsOver(s, time.Now()) {
@@ -254,7 +255,7 @@ func (t *term) look(ctx context.Context) (busy bool) {
 
 // quiet reports whether a group can wait for its next look: it had nothing to do a moment ago, and its primary is open and heard.
 func (t *term) quiet(g fsm.Group, last Decision) bool {
-	if last.Rule != "C220" || time.Since(last.At) >= quietLook || !g.Attached() || g.Lease.Revoked || g.Op != nil {
+	if last.Class != decide.ClassHeld || time.Since(last.At) >= quietLook || !g.Attached() || g.Lease.Revoked || g.Op != nil {
 		return false
 	}
 	ago, heard := t.lead.Heard(g.Lease.Holder)
@@ -264,10 +265,10 @@ func (t *term) quiet(g fsm.Group, last Decision) bool {
 // maxPast is how many decisions about a group are remembered.
 const maxPast = 50
 
-// remember adds a decision to a new list. Probes of a silent primary alternate with C220 four times a second: that is noted once a minute.
+// remember adds a decision to a new list. Probes of a silent primary alternate with ClassHeld four times a second: that is noted once a minute.
 func remember(past []Decision, d Decision) []Decision {
 	n := len(past)
-	if n >= 2 && past[n-2].Rule == "C135" && past[n-1].Rule == "C220" && (d.Rule == "C220" || d.Rule == "C135" && d.At.Sub(past[n-2].At) < time.Minute) {
+	if n >= 2 && past[n-2].Class == decide.ClassProbing && past[n-1].Class == decide.ClassHeld && (d.Class == decide.ClassHeld || d.Class == decide.ClassProbing && d.At.Sub(past[n-2].At) < time.Minute) {
 		return past
 	}
 	return append(slices.Clone(past[max(0, n-maxPast+1):]), d)

@@ -35,7 +35,7 @@ func TestQuietGroups(t *testing.T) {
 			{"work begins", planned, 0, 0, false},
 		} {
 			leader := &term{lead: silentFor{ago: c.silent}}
-			if got := leader.quiet(c.group, Decision{Rule: "C220", At: time.Now().Add(-c.looked)}); got != c.want {
+			if got := leader.quiet(c.group, Decision{Rule: "C220", Class: decide.ClassHeld, At: time.Now().Add(-c.looked)}); got != c.want {
 				t.Errorf("%s: quiet is %v", c.name, got)
 			}
 		}

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"matriarch/fsm"
+	"matriarch/fsm/decide"
 )
 
 const (
@@ -119,7 +120,7 @@ func (w *stopwatch) steps(now time.Time, l *lap, prev, next *fsm.State, id fsm.G
 // begin finds when writes stopped, given the line that ended the lease.
 func (w *stopwatch) begin(now time.Time, l *lap, was fsm.Group, h fsm.Event) {
 	s, leads := w.signs[was.ID], !w.led.IsZero()
-	silent := h.Kind == fsm.EventExpired || h.Rule == "C130"
+	silent := h.Kind == fsm.EventExpired || h.Class == decide.ClassHolderDead
 	add := func(at time.Time, kind fsm.EventKind) { l.add(at, fsm.Event{Kind: kind, Node: h.Node}) }
 	newLeader := leads && (s.keepalive.IsZero() || now.Sub(w.led) < lostContact)
 	switch {
@@ -141,7 +142,7 @@ func (w *stopwatch) begin(now time.Time, l *lap, was fsm.Group, h fsm.Event) {
 		add(w.quiet.Add(was.Lease.TTL-fenceAhead), fsm.EventFenced)
 		add(w.led, fsm.EventLeaderElected)
 	default: // an unhealthy primary refuses writes before it is reported, and a release waits for a leader
-		l.atLeast = h.Rule == "C136" || newLeader && h.Kind == fsm.EventReleased
+		l.atLeast = h.Class == decide.ClassHolderUnhealthy || newLeader && h.Kind == fsm.EventReleased
 	}
 	first := now
 	if len(l.marks) > 0 {
@@ -198,11 +199,13 @@ func (w *stopwatch) decided(g fsm.GroupID, d Decision) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	l := w.laps[g]
-	switch {
-	case l == nil || !l.opened.IsZero() || d.Rule < "C230" || d.Rule >= "C400":
-	case d.Rule == "C300":
+	if l == nil || !l.opened.IsZero() {
+		return
+	}
+	switch d.Class {
+	case decide.ClassRecruiting:
 		l.add(d.At, fsm.Event{Kind: fsm.EventRecruiting, Rule: d.Rule, Detail: d.Reason})
-	default:
+	case decide.ClassFailoverOff, decide.ClassNoQuorum, decide.ClassNoCandidate, decide.ClassElectionDelayed:
 		l.add(d.At, fsm.Event{Kind: fsm.EventElectionWaiting, Rule: d.Rule, Detail: d.Name})
 	}
 }

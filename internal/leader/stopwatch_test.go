@@ -54,7 +54,7 @@ func (w *watched) leadLong() {
 }
 
 func TestStopwatch(t *testing.T) {
-	revoke, release := fsm.Revoke{Epoch: epoch(1), Early: true, Rule: "C130", Silent: time.Second}, fsm.Release{Epoch: epoch(1)}
+	revoke, release := fsm.Revoke{Epoch: epoch(1), Early: true, Rule: "C130", Class: decide.ClassHolderDead, Silent: time.Second}, fsm.Release{Epoch: epoch(1)}
 	for name, x := range map[string]struct {
 		lose func(*watched)
 		want string // before the election, which takes 300 ms
@@ -63,7 +63,7 @@ func TestStopwatch(t *testing.T) {
 		"host lost": {func(w *watched) {
 			w.leadLong()
 			w.apply(1000, revoke)
-			w.decided(0, Decision{At: w.now, Rule: "C310"})
+			w.decided(0, Decision{At: w.now, Rule: "C310", Class: decide.ClassNoQuorum})
 		}, "0 last_keepalive, 1000 revoked C130, 1000 election_waiting C310", 1300},
 		"with the Raft leader": {func(w *watched) {
 			w.apply(900, fsm.Tick{}) // its last entry, which the winner commits
@@ -140,10 +140,10 @@ func TestStopwatch(t *testing.T) {
 
 func TestProbesDoNotFloodTheDecisions(t *testing.T) {
 	var past []Decision
-	for rule := range strings.FieldsSeq(strings.Repeat("C220 C135 ", 80) + "C130") {
-		past = remember(past, Decision{Rule: rule})
+	for class := range strings.FieldsSeq(strings.Repeat("held probing ", 80) + "holder_dead") {
+		past = remember(past, Decision{Class: fsm.RuleClass(class)})
 	}
-	if len(past) != 4 || past[3].Rule != "C130" {
+	if len(past) != 4 || past[3].Class != decide.ClassHolderDead {
 		t.Errorf("%+v", past)
 	}
 }

@@ -188,7 +188,7 @@ func collectCluster(gauge func(*prometheus.Desc, float64, ...string), st view.St
 			until = float64(g.Maintenance.Until.Unix())
 		}
 		gauge(groupWork, until, id)
-		gauge(groupEarly, number(g.Early == "yes"), id)
+		gauge(groupEarly, number(g.Early != "" && g.NotEarly == ""), id)
 		collectBackups(gauge, st, g.ID, id)
 	}
 	for _, m := range f.Members {

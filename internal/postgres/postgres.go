@@ -66,7 +66,7 @@ func (p *Postgres) Local() (decide.Local, error) {
 	if l.Unfinished != nil && l.Unfinished.Whole {
 		d.Reclone = true
 	} else if l.Unfinished != nil {
-		d.Unfinished = "unfinished " + l.Unfinished.Kind
+		d.Unfinished, d.RewindFailed = "unfinished "+l.Unfinished.Kind, l.Unfinished.Kind == "rewind"
 		if l.Unfinished.Why != "" {
 			d.Unfinished += " (" + l.Unfinished.Why + ")"
 		}

@@ -48,13 +48,15 @@ type Group struct {
 	Restore     *fsm.Restore     `json:"restore,omitempty"`        // nil: none is under way
 	Maintenance *fsm.Maintenance `json:"maintenance,omitempty"`    // nil: Matriarch manages the servers
 	Early       string           `json:"early_failover,omitempty"` // yes, or why a failover now would have to wait for the end of the lease; when the leader answered
-	Failsafe    string           `json:"failsafe,omitempty"`       // on, or why it would not help yet; empty: off
-	Retired     bool             `json:"retired,omitempty"`        // left the Citus metadata
-	Degraded    bool             `json:"degraded,omitempty"`       // commits wait for fewer than they should although there are standbys to wait for
-	Operation   *OperationView   `json:"operation,omitempty"`
-	Planned     *OperationView   `json:"planned,omitempty"` // waits for its time
-	Rule        string           `json:"rule,omitempty"`    // the leader's, when the leader answered
-	Reason      string           `json:"reason,omitempty"`
+	// NotEarly says why a failover would now have to wait for the end of the lease. It is empty if that is not so, or not known.
+	NotEarly  string         `json:"-"`
+	Failsafe  string         `json:"failsafe,omitempty"` // on, or why it would not help yet; empty: off
+	Retired   bool           `json:"retired,omitempty"`  // left the Citus metadata
+	Degraded  bool           `json:"degraded,omitempty"` // commits wait for fewer than they should although there are standbys to wait for
+	Operation *OperationView `json:"operation,omitempty"`
+	Planned   *OperationView `json:"planned,omitempty"` // waits for its time
+	Rule      string         `json:"rule,omitempty"`    // the leader's, when the leader answered
+	Reason    string         `json:"reason,omitempty"`
 }
 
 // OperationView is work on a group that an operator asked for.
@@ -141,19 +143,15 @@ func newGroup(st Status, g fsm.Group) Group {
 	v.Archive = newArchive(s, g)
 	v.Operation, v.Planned = operationView(s, g.Op), operationView(s, g.Planned)
 	if st.Raft.Leads && g.Held() {
-		v.Early = orYes(decide.Early(decide.GroupView{State: s, Group: g, Heard: st.Heard}))
+		v.Early, v.NotEarly = "yes", decide.Early(decide.GroupView{State: s, Group: g, Heard: st.Heard})
+		if v.NotEarly != "" {
+			v.Early = "no: " + v.NotEarly
+		}
 	}
 	if p, ok := st.Plans[g.ID]; ok {
 		v.Rule, v.Reason = p.Rule+" "+p.Name, p.Reason
 	}
 	return v
-}
-
-func orYes(why string) string {
-	if why == "" {
-		return "yes"
-	}
-	return "no: " + why
 }
 
 // syncable counts the members that could acknowledge commits of the holder.

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"matriarch/fsm"
+	"matriarch/fsm/decide"
 )
 
 func (f *finder) group(g Group) {
@@ -81,15 +82,15 @@ func (f *finder) election(t *Trouble, g fsm.Group) {
 	case g.Paused && g.Op == nil:
 		t.Does = fmt.Sprintf("waits for %s and promotes no other member", s.Name(g.LastHolder))
 		t.Next = fmt.Sprintf("start %s, or: matriarch failover --group {group}", s.Name(g.LastHolder))
-	case plan.Rule == "C310" && len(missing) > 0:
-		t.Does = fmt.Sprintf("waits for %s, which may have newer commits (C310)", strings.Join(missing, " or "))
+	case plan.Class == decide.ClassNoQuorum && len(missing) > 0:
+		t.Does = fmt.Sprintf("waits for %s, which may have newer commits (%s)", strings.Join(missing, " or "), plan.Rule)
 		t.Next = "start " + strings.Join(missing, " and ")
-	case plan.Rule == "C310":
-		t.Does = "waits until it is sure that a member has every commit (C310)"
-	case plan.Rule == "C340":
-		t.Does, t.Next = "finds no member that it may promote (C340)", "matriarch explain --group {group}"
-	case plan.Rule == "C210":
-		t.Does = fmt.Sprintf("waits up to %s for the lease of %s to end (C210)", Span(g.Lease.TTL), s.Name(g.Lease.Holder))
+	case plan.Class == decide.ClassNoQuorum:
+		t.Does = "waits until it is sure that a member has every commit (" + plan.Rule + ")"
+	case plan.Class == decide.ClassNoCandidate:
+		t.Does, t.Next = "finds no member that it may promote ("+plan.Rule+")", "matriarch explain --group {group}"
+	case plan.Class == decide.ClassAwaitingLeaseEnd:
+		t.Does = fmt.Sprintf("waits up to %s for the lease of %s to end (%s)", Span(g.Lease.TTL), s.Name(g.Lease.Holder), plan.Rule)
 	case g.Op != nil:
 		t.Does = working(g)
 	}
@@ -168,8 +169,8 @@ func (f *finder) policy(g Group, raw fsm.Group) {
 	default:
 		f.add("maintenance", g.ID, "", "group %d is under maintenance by %s, planned for another %s", g.ID, m.By, Span(m.Until.Sub(f.st.At))).Since = m.At
 	}
-	if why, no := strings.CutPrefix(g.Early, "no: "); no && !g.Paused && g.Maintenance == nil && g.Mode != fsm.Off && !raw.Lease.Revoked {
-		f.slowFailover(raw, why)
+	if g.NotEarly != "" && !g.Paused && g.Maintenance == nil && g.Mode != fsm.Off && !raw.Lease.Revoked {
+		f.slowFailover(raw, g.NotEarly)
 	}
 	if g.Retired {
 		f.add("retired", g.ID, "", "group %d is retired: Citus no longer uses it", g.ID).Since = f.st.newest(g.ID, fsm.EventRetired, "").At

@@ -89,7 +89,7 @@ func (f *finder) standby(m Member, n fsm.Node, g fsm.Group) {
 		switch {
 		case g.Maintenance != nil:
 			t.Does = "starts no server during maintenance"
-		case n.Report.Rule == "R130" || n.Report.Rule == "R136":
+		case n.Report.RuleClass == decide.ClassNeedsOperator:
 			t.Does = "leaves its data directory alone until you decide"
 		case m.rebuilding():
 			t.Next = m.waitAdvice()
@@ -123,11 +123,11 @@ func (f *finder) unhealthy(m Member, n fsm.Node) {
 	if m.Role != RolePrimary {
 		return
 	}
-	switch plan := f.st.Plans[m.Group]; plan.Rule {
-	case "C138": // only the leader's rule knows why
+	switch plan := f.st.Plans[m.Group]; plan.Class {
+	case decide.ClassUnhealthyStays: // only the leader's rule knows why
 		t.Text += "; " + plan.Reason
-		t.Does, t.Next = "leaves {node} primary (C138)", "repair the host, or: matriarch failover --group {group}"
-	case "C050":
+		t.Does, t.Next = "leaves {node} primary ("+plan.Rule+")", "repair the host, or: matriarch failover --group {group}"
+	case decide.ClassMaintenance:
 		t.Does = "does not fail over during maintenance"
 	}
 }

@@ -27,7 +27,7 @@ func Why(st Status, id fsm.GroupID) (out []Checked) {
 		c := Checked{Rule: r.ID, Name: r.Name, Answer: "not reached"}
 		switch {
 		case i < holds:
-			c.Answer, c.Text = "no", whyNot(st, st.State.Groups[id], r.ID)
+			c.Answer, c.Text = "no", whyNot(st, st.State.Groups[id], r.Class)
 		case i == holds:
 			c.Answer, c.Text = "yes", d.Reason
 		}
@@ -45,27 +45,27 @@ func notEarly(st Status, g fsm.Group) string {
 	return decide.Early(v)
 }
 
-func whyNot(st Status, g fsm.Group, rule string) string {
+func whyNot(st Status, g fsm.Group, class fsm.RuleClass) string {
 	holder := st.State.Nodes[g.Lease.Holder]
 	ago, heard := st.Heard[holder.ID]
 	switch {
-	case rule == "C050":
+	case class == decide.ClassMaintenance:
 		return "the group is not under maintenance"
-	case rule == "C130" && heard && ago < decide.EarlyAfter:
+	case class == decide.ClassHolderDead && heard && ago < decide.EarlyAfter:
 		return holder.Name + " sends its keepalives"
-	case rule == "C130" && notEarly(st, g) != "":
+	case class == decide.ClassHolderDead && notEarly(st, g) != "":
 		return "the group cannot fail over early: " + notEarly(st, g)
-	case rule == "C130":
+	case class == decide.ClassHolderDead:
 		return holder.Name + " is silent, but the standbys have not found its PostgreSQL gone"
-	case rule == "C136" && g.Held() && !holder.Report.IsUnhealthy():
+	case class == decide.ClassHolderUnhealthy && g.Held() && !holder.Report.IsUnhealthy():
 		return holder.Name + " reported no fault of PostgreSQL or its disks"
-	case rule == "C200" && g.Op == nil:
+	case class == decide.ClassFailoverRequested && g.Op == nil:
 		return "no failover was requested"
-	case rule == "C220":
+	case class == decide.ClassHeld:
 		return "the lease of " + st.State.Name(g.LastHolder) + " has ended"
-	case rule == "C230" && !g.Paused:
+	case class == decide.ClassFailoverOff && !g.Paused:
 		return "automatic failover is on"
-	case rule == "C310":
+	case class == decide.ClassNoQuorum:
 		return "enough members have answered"
 	}
 	return ""

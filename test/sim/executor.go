@@ -123,7 +123,7 @@ func (h executor) Local() (decide.Local, error) {
 	h.s.w.mu.Lock()
 	defer h.leave()
 	s := h.s
-	l := decide.Local{HasData: s.dir != nil, Promise: s.promise, Lineage: s.bound(maps.Clone(s.lineage)), Unfinished: s.unfinished, Reclone: s.reclone, Pledge: s.word, Free: s.free, Older: s.older && !s.w.lacks(ruleAge)}
+	l := decide.Local{HasData: s.dir != nil, Promise: s.promise, Lineage: s.bound(maps.Clone(s.lineage)), Unfinished: s.unfinished, RewindFailed: s.unfinished == "unfinished rewind", Reclone: s.reclone, Pledge: s.word, Free: s.free, Older: s.older && !s.w.lacks(ruleAge)}
 	if s.dir != nil {
 		l.SystemID = s.dir.systemID
 	}

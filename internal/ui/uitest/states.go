@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"matriarch/fsm"
+	"matriarch/fsm/decide"
 )
 
 // Secret stands wherever the cluster keeps one, and Hostile wherever people choose a name.
@@ -51,7 +52,7 @@ func (c *Cluster) confirm(g fsm.GroupID, p fsm.Pair) {
 func (c *Cluster) Elect(to fsm.NodeID) {
 	g := c.State.Groups[c.State.Nodes[to].Group]
 	if g.Held() {
-		c.Apply(fsm.Revoke{Group: g.ID, Epoch: g.Epoch, Early: true, Rule: "C130", Reason: "the primary is silent"})
+		c.Apply(fsm.Revoke{Group: g.ID, Epoch: g.Epoch, Early: true, Rule: "C130", Class: decide.ClassHolderDead, Reason: "the primary is silent"})
 	}
 	e, tl := fsm.Epoch{Inc: 1, N: g.Epoch.N + 1}, fsm.Timeline(g.Epoch.N+2)
 	pair, reports := fsm.Pair{K: 1}, map[fsm.NodeID]fsm.Report{}
@@ -107,7 +108,7 @@ func (c *Cluster) build() {
 	c.Elect("work1-2")
 	c.Apply(fsm.Timed{Group: 1, Epoch: c.State.Groups[1].Epoch, Timing: fsm.Timing{Steps: []fsm.TimedEvent{
 		{Event: fsm.Event{Kind: fsm.EventLastKeepalive, Node: "work1-1"}},
-		{MS: 1020, Event: fsm.Event{Kind: fsm.EventRevoked, Rule: "C130", Detail: "work1-1 has been silent for 1s"}},
+		{MS: 1020, Event: fsm.Event{Kind: fsm.EventRevoked, Rule: "C130", Class: decide.ClassHolderDead, Detail: "work1-1 has been silent for 1s"}},
 		{MS: 1065, Event: fsm.Event{Kind: fsm.EventGranted, Node: "work1-2", Detail: "it has every commit"}},
 		{MS: 1610, Event: fsm.Event{Kind: fsm.EventPromoted, Node: "work1-2", Parent: 2, Timeline: 3, LSN: 64 << 20}},
 		{MS: 1840, Event: fsm.Event{Kind: fsm.EventOpened, Node: "work1-2", Cause: fsm.CauseFirstCommit}},

@@ -139,7 +139,7 @@ func (c *Cluster) status(id fsm.NodeID) view.Status {
 	}
 	for id, g := range s.Groups {
 		p := decide.Cluster(decide.GroupView{State: s, Group: g, Heard: st.Heard, Asking: 12 * time.Second})
-		d := leader.Decision{At: c.Now, Rule: p.Rule, Name: p.Name, Reason: p.Reason}
+		d := leader.Decision{At: c.Now, Rule: p.Rule, Name: p.Name, Reason: p.Reason, Class: p.Class}
 		d.Past = []leader.Decision{d}
 		st.Plans[id] = d
 	}

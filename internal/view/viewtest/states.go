@@ -4,6 +4,7 @@ import (
 	"time"
 
 	"matriarch/fsm"
+	"matriarch/fsm/decide"
 	"matriarch/internal/agent"
 	"matriarch/internal/leader"
 	"matriarch/internal/view"
@@ -62,7 +63,7 @@ func NoPrimary() view.Status {
 	st := Healthy()
 	st.Heard[Work1] = 12 * time.Second
 	return withoutPrimary(st, leader.Decision{
-		At: Now, Rule: "C310", Name: "too few members to be sure of every acknowledged commit",
+		At: Now, Rule: "C310", Class: decide.ClassNoQuorum, Name: "too few members to be sure of every acknowledged commit",
 		Reason: "0 of 2 members recruited after 7s: any 1 of 1 standbys could have acknowledged a commit; work1-1 did not answer",
 	})
 }
@@ -87,7 +88,7 @@ func PausedNoPrimary() view.Status {
 	st := Paused()
 	ChangeNode(&st, Work1, func(n *fsm.Node) { n.Report.State = fsm.StateRunning })
 	return withoutPrimary(st, leader.Decision{
-		At: Now, Rule: "C230", Name: "automatic_failover off, and the last primary is away", Reason: "group 1 has no primary, and automatic_failover is off",
+		At: Now, Rule: "C230", Class: decide.ClassFailoverOff, Name: "automatic_failover off, and the last primary is away", Reason: "group 1 has no primary, and automatic_failover is off",
 	})
 }
 
@@ -98,7 +99,7 @@ func Maintenance() view.Status {
 		g.Maintenance = &fsm.Maintenance{By: "anna", At: Now.Add(-20 * time.Minute), Until: Now.Add(time.Hour)}
 	})
 	Happened(&st, 1, 20*time.Minute, fsm.Event{Kind: fsm.EventMaintenanceBegun, Node: Work2, By: "anna"})
-	st.Plans[1] = leader.Decision{At: Now, Rule: "C050", Name: "under maintenance", Reason: "group 1 is under maintenance"}
+	st.Plans[1] = leader.Decision{At: Now, Rule: "C050", Class: decide.ClassMaintenance, Name: "under maintenance", Reason: "group 1 is under maintenance"}
 	return st
 }
 

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"matriarch/fsm"
+	"matriarch/fsm/decide"
 	"matriarch/internal/agent"
 	"matriarch/internal/leader"
 	"matriarch/internal/view"
@@ -102,8 +103,8 @@ func Status(id fsm.NodeID) view.Status {
 			st.Heard[x] = 200 * time.Millisecond
 		}
 		st.Plans = map[fsm.GroupID]leader.Decision{
-			0: {At: Now, Rule: "C220", Name: "held", Reason: "coord-1 holds epoch 1.2, last heard 0.2s ago"},
-			1: {At: Now, Rule: "C220", Name: "held", Reason: "work1-2 holds epoch 1.2, last heard 0.2s ago"},
+			0: {At: Now, Rule: "C220", Class: decide.ClassHeld, Name: "held", Reason: "coord-1 holds epoch 1.2, last heard 0.2s ago"},
+			1: {At: Now, Rule: "C220", Class: decide.ClassHeld, Name: "held", Reason: "work1-2 holds epoch 1.2, last heard 0.2s ago"},
 		}
 		st.Metadata = &leader.MetadataReport{At: Now.Add(-time.Second), Synced: true}
 	}
