@@ -1,0 +1,17 @@
+package access
+
+import (
+	"testing"
+
+	"matriarch/internal/certificates"
+	"matriarch/transport/pki"
+)
+
+func TestCertificatesShowSurvivesMalformedReport(t *testing.T) {
+	k := newKeyedCluster(t)
+	k.arbiterReport = func() (certificates.Report, error) {
+		held := certificates.Held{Use: "node", Certificate: pki.Certificate{Issuer: "x"}}
+		return certificates.Report{Certs: []certificates.Held{held}}, nil
+	}
+	k.run(0, "certificates", "show")
+}

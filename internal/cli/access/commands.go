@@ -1,0 +1,24 @@
+// Package access has the commands that manage join tokens, users, contexts, certificates and passwords.
+package access
+
+import (
+	"github.com/urfave/cli/v2"
+
+	"matriarch/internal/cli/cmdutil"
+)
+
+// Irreversible names the commands and subcommands of this family whose effect no other command undoes.
+var Irreversible = []string{"remove", "revoke", "rotate"}
+
+// Commands returns the commands of this family.
+func Commands(f *cmdutil.Factory) []*cli.Command {
+	return []*cli.Command{
+		caVerb(f),
+		certificatesVerb(f),
+		contextVerb(f),
+		loginVerb(f),
+		passwordVerb(f),
+		tokenVerb(f),
+		userVerb(f),
+	}
+}

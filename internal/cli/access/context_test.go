@@ -1,0 +1,79 @@
+package access
+
+import (
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"matriarch/internal/cli/clitest"
+	"matriarch/internal/cli/cmdutil"
+	"matriarch/transport"
+)
+
+// TestContexts: a verb goes to the node's own cluster unless a context is named, and the file of a context is for its owner alone.
+func TestContexts(t *testing.T) {
+	home := t.TempDir()
+	t.Setenv("HOME", home)
+	t.Setenv("XDG_CONFIG_HOME", "")
+	_, key, err := transport.NewUserKey()
+	if err != nil {
+		t.Fatal(err)
+	}
+	a := cmdutil.UserContext{Name: "prod", ClusterID: "c", User: "anna", Nodes: []string{"10.0.0.1:7400"}, Key: string(key)}
+	f, err := a.CreateFile()
+	if err == nil {
+		err = a.Commit(f)
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, tt := range []struct {
+		args []string
+		code int
+		want string
+	}{
+		{[]string{"context", "use", "prod"}, 0, "context prod is in use"},
+		{[]string{"context", "use", "test"}, 1, `there is no context "test"`},
+		{[]string{"context", "use", "../prod"}, 1, "there is no context"},
+		{[]string{"context", "list"}, 0, "anna"},
+		{[]string{"list"}, 0, "coord-1"}, // the node's own
+		{[]string{"--context", "prod", "list"}, 0, "asked as anna"},
+		{[]string{"--context", "prod", "remove", "coord-2"}, 1, "Context prod: "},
+		{[]string{"--context", "test", "list"}, 1, "there is no context"},
+		{[]string{"--context", "prod", "leave"}, 2, "is about the host that it runs on"},
+		{[]string{"--context", "prod", "explain"}, 2, "say which node"},
+	} {
+		if got := clitest.Invoke(t, clitest.NewFake(), "no\n", tt.args...); got.Code != tt.code || !strings.Contains(got.Out+got.Err, tt.want) {
+			t.Errorf("%q: %+v", tt.args, got)
+		}
+	}
+	if text, err := useFirst("test"); err != nil || cmdutil.CurrentContext() != "prod" || !strings.Contains(text, "prod stays in use") {
+		t.Errorf("a second cluster: %q %v, in use %q", text, err, cmdutil.CurrentContext())
+	}
+	file := filepath.Join(home, ".config", "matriarch", "prod.json")
+	if err := os.Chmod(file, 0o640); err != nil {
+		t.Fatal(err)
+	}
+	if got := clitest.Invoke(t, clitest.NewFake(), "", "--context", "prod", "list"); got.Code != 1 || !strings.Contains(got.Err, "chmod 600") {
+		t.Errorf("%+v", got)
+	}
+	if err := os.Chmod(file, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	if err := os.WriteFile(file, []byte("{"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	if got := clitest.Invoke(t, clitest.NewFake(), "", "--context", "prod", "list"); got.Code != 1 || !strings.Contains(got.Err, "log in again") {
+		t.Errorf("%+v", got)
+	}
+	if got := clitest.Invoke(t, clitest.NewFake(), "", "context", "remove", "../prod"); got.Code != 1 || !strings.Contains(got.Err, "there is no context") {
+		t.Errorf("%+v", got)
+	}
+	if got := clitest.Invoke(t, clitest.NewFake(), "", "context", "remove", "prod"); got.Code != 0 || cmdutil.CurrentContext() != "" {
+		t.Errorf("%+v, in use %q", got, cmdutil.CurrentContext())
+	}
+	if _, err := useFirst("test"); err != nil || cmdutil.CurrentContext() != "test" {
+		t.Errorf("the first cluster: %v, in use %q", err, cmdutil.CurrentContext())
+	}
+}

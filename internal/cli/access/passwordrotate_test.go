@@ -1,0 +1,24 @@
+package access
+
+import (
+	"testing"
+
+	"matriarch/fsm"
+	"matriarch/internal/admin"
+	"matriarch/internal/cli/clitest"
+	"matriarch/internal/view/viewtest"
+)
+
+func TestStagedPasswordsAreReplaced(t *testing.T) {
+	k := newKeyedCluster(t)
+	k.must(k.dirs[viewtest.Coord3].StageSecrets(plantedPasswords))
+	clitest.WantPhrases(t, k.run(0, "password", "rotate", "--yes").Err, "An unfinished password rotation was found on coord-3")
+	k.wantFreshPasswords()
+
+	k.onKeys = func(n fsm.Node, r admin.KeysRequest) {
+		if r.Do == admin.KeysCommit {
+			k.must(k.dirs[n.ID].StageSecrets(plantedPasswords))
+		}
+	}
+	clitest.WantPhrases(t, k.run(1, "password", "rotate", "--yes").Err, "has passwords of a concurrent rotation")
+}

@@ -1,0 +1,79 @@
+package access
+
+import (
+	"encoding/json"
+	"testing"
+	"time"
+
+	"matriarch/fsm"
+	"matriarch/internal/cli/clitest"
+	"matriarch/internal/view/viewtest"
+	"matriarch/transport/pki"
+)
+
+func TestUserAdd(t *testing.T) {
+	f := clitest.NewFake()
+	got := clitest.Invoke(t, f, "", "user", "add", "anna", "--role", "operator", "--for", "90d", "--output", "json")
+	var made userMade
+	if err := json.Unmarshal([]byte(got.Out), &made); err != nil {
+		t.Fatal(err, got)
+	}
+	token, err := pki.ParseToken(made.Token)
+	if err != nil {
+		t.Fatal(err)
+	}
+	put := f.Submitted[0].(fsm.UserPut).User
+	if !pki.SecretMatches(token.Secret, put.Token.Hash) || put.Token.ID != token.ID || put.Role != fsm.Operator || !put.Expires.Equal(viewtest.Now.Add(90*24*time.Hour)) || !put.Token.Expires.Equal(viewtest.Now.Add(time.Hour)) {
+		t.Errorf("%+v with token %+v", put, put.Token)
+	}
+	if made.Login != "matriarch login 10.0.0.1:7400 --token "+made.Token {
+		t.Errorf("login line %q", made.Login)
+	}
+	for _, bad := range [][]string{{"anna"}, {"anna", "--role", "root"}, {"anna", "--role", "admin", "--for", "3"}, {"anna", "--role", "admin", "--for", "d"}, {"anna", "--role", "admin", "--for", "-1d"}} {
+		f := clitest.NewFake()
+		if got := clitest.Invoke(t, f, "", append([]string{"user", "add"}, bad...)...); got.Code != 2 || len(f.Submitted) != 0 {
+			t.Errorf("%q: %+v", bad, got)
+		}
+	}
+}
+
+// TestUserAddAgain: a new key, as after the loss of a laptop, does not change how long the access lasts.
+func TestUserAddAgain(t *testing.T) {
+	soon, past := viewtest.Now.Add(time.Hour), viewtest.Now.Add(-time.Hour)
+	for _, tc := range []struct {
+		name  string
+		until time.Time
+		args  []string
+		want  time.Time
+		code  int
+	}{
+		{"as before", soon, nil, soon, 0},
+		{"longer", soon, []string{"--for", "2h"}, viewtest.Now.Add(2 * time.Hour), 0},
+		{"for ever", soon, []string{"--for", "never"}, time.Time{}, 0},
+		{"as before: for ever", time.Time{}, nil, time.Time{}, 0},
+		{"it has ended", past, nil, time.Time{}, 2},
+	} {
+		f := clitest.NewFake()
+		f.Leader.State.Users = map[string]fsm.User{"anna": {Name: "anna", Role: fsm.Operator, Expires: tc.until}}
+		got := clitest.Invoke(t, f, "", append([]string{"user", "add", "anna", "--role", "operator"}, tc.args...)...)
+		if got.Code != tc.code || (len(f.Submitted) == 1) != (tc.code == 0) {
+			t.Errorf("%s: %+v", tc.name, got)
+		} else if tc.code == 0 && !f.Submitted[0].(fsm.UserPut).User.Expires.Equal(tc.want) {
+			t.Errorf("%s: until %s, want %s", tc.name, f.Submitted[0].(fsm.UserPut).User.Expires, tc.want)
+		}
+	}
+}
+
+func TestUserRemove(t *testing.T) {
+	for _, tc := range []struct {
+		typed string
+		args  []string
+		done  bool
+	}{{"no\n", nil, false}, {"yes\n", nil, true}, {"", []string{"--yes"}, true}} {
+		f := clitest.NewFake()
+		got := clitest.Invoke(t, f, tc.typed, append([]string{"user", "remove", "anna"}, tc.args...)...)
+		if (got.Code == 0) != tc.done || (len(f.Submitted) == 1) != tc.done {
+			t.Errorf("typed %q, %v: %+v", tc.typed, tc.args, got)
+		}
+	}
+}

@@ -1,0 +1,232 @@
+package cli
+
+import (
+	"context"
+	"io"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/urfave/cli/v2"
+
+	"matriarch/internal/cli/access"
+	"matriarch/internal/cli/backup"
+	"matriarch/internal/cli/citus"
+	"matriarch/internal/cli/cmdutil"
+	"matriarch/internal/cli/config"
+	"matriarch/internal/cli/host"
+	"matriarch/internal/cli/inspect"
+	"matriarch/internal/cli/operate"
+	"matriarch/internal/tty"
+)
+
+const defaultConfigFile = "/etc/matriarch/matriarch.yml"
+
+const globalHelp = `
+GLOBAL OPTIONS:
+   --config FILE             the node's configuration (default: "` + defaultConfigFile + `") [$MATRIARCH_CONFIG]
+   --context NAME            work as a user on a cluster that 'matriarch login' saved
+   --output table|json|yaml  how to print the result (default: "table")
+   --color WHEN              colour troubles: auto, always or never (default: "auto")
+`
+
+var (
+	outputFormats = []string{"table", "json", "yaml"}
+	colorModes    = []string{"auto", "always", "never"}
+)
+
+// irreversible names the commands whose effect no other command undoes. They are never suggested for a typing error.
+var irreversible = slices.Concat(
+	access.Irreversible, backup.Irreversible, citus.Irreversible, host.Irreversible, operate.Irreversible,
+	[]string{"down"},
+)
+
+// replacements holds a hint for commands of other tools, such as patronictl, that have another name here.
+var replacements = map[string]string{
+	"pause": "'matriarch maintenance begin' leaves PostgreSQL alone, " +
+		"'matriarch config set --group N automatic_failover=false' only keeps the primary where it is",
+	"resume": "'matriarch maintenance end', or 'matriarch config set --group N automatic_failover=true'",
+	"query":  "'matriarch psql' opens psql on a group's primary",
+
+	"maintenance start": "'matriarch maintenance begin'",
+	"maintenance on":    "'matriarch maintenance begin'",
+	"maintenance stop":  "'matriarch maintenance end'",
+	"maintenance off":   "'matriarch maintenance end'",
+
+	"edit-config": "'matriarch config edit' edits PostgreSQL's parameters, " +
+		"'matriarch config set' changes the cluster's settings",
+	"show-config": "'matriarch config show' shows the cluster's settings",
+}
+
+// The library has one help printer for the whole process.
+func init() {
+	cli.HelpPrinter = func(w io.Writer, template string, data any) {
+		var b strings.Builder
+		cli.HelpPrinterCustom(&b, template, data, nil)
+		tty.Of(w).Help(strings.ReplaceAll(b.String(), " (default: false)", ""))
+	}
+}
+
+// Run executes a command line, whose first word is the program's name, and returns the exit code.
+func Run(ctx context.Context, f *cmdutil.Factory, args []string) int {
+	return f.Execute(ctx, func(ctx context.Context) error {
+		app := newApp(f)
+		args, err := arrange(app, args)
+		if err != nil {
+			return err
+		}
+		return app.RunContext(ctx, args)
+	})
+}
+
+func newApp(f *cmdutil.Factory) *cli.App {
+	app := &cli.App{
+		Name: "matriarch", HelpName: "matriarch", Usage: "keeps a PostgreSQL and Citus cluster alive",
+		Flags: []cli.Flag{
+			&cli.StringFlag{
+				Name: "config", Usage: "the node's configuration `FILE`", Value: defaultConfigFile,
+				EnvVars: []string{"MATRIARCH_CONFIG"},
+			},
+			&cli.StringFlag{Name: "context", Usage: "work as a user on the cluster that 'matriarch login' saved as `NAME`"},
+			&cli.StringFlag{Name: "output", Aliases: []string{"o"}, Usage: "print as table, json or yaml", Value: "table"},
+			&cli.StringFlag{Name: "color", Usage: "`WHEN` to colour troubles: auto, always or never", Value: "auto"},
+		},
+		Commands: slices.Concat(
+			access.Commands(f), backup.Commands(f), citus.Commands(f), config.Commands(f), host.Commands(f),
+			inspect.Commands(f), operate.Commands(f),
+			[]*cli.Command{demoVerb(f), completionVerb(f), manpagesVerb(f), namesVerb(f)},
+		),
+		Before: checkGlobalFlags,
+		Action: func(c *cli.Context) error {
+			if c.Args().First() != "" {
+				return unknownCommandError(c)
+			}
+			c.App.Writer = f.Err
+			if err := cli.ShowAppHelp(c); err != nil {
+				return err
+			}
+			return cmdutil.Usagef("no command given")
+		},
+		OnUsageError: func(c *cli.Context, err error, _ bool) error {
+			f.CommandPath = c.Command.HelpName
+			if name, ok := strings.CutPrefix(err.Error(), "flag provided but not defined: -"); ok {
+				return cmdutil.Usagef("unknown flag %s", withDashes(name))
+			}
+			return cmdutil.Usagef("%v", err)
+		},
+		ExitErrHandler: func(*cli.Context, error) {},
+		HideVersion:    true, HideHelpCommand: true,
+		Reader: f.In, Writer: f.Out, ErrWriter: f.Err,
+	}
+	slices.SortFunc(app.Commands, func(a, b *cli.Command) int { return strings.Compare(a.Name, b.Name) })
+	for _, command := range app.Commands {
+		if command.Category == "" {
+			command.Category = "Make and run nodes"
+		}
+		prepareCommand(f, app, command, app.Name)
+	}
+	return app
+}
+
+func checkGlobalFlags(c *cli.Context) error {
+	if format := c.String("output"); !slices.Contains(outputFormats, format) {
+		return cmdutil.Usagef("output %q must be table, json or yaml", format)
+	}
+	if mode := c.String("color"); !slices.Contains(colorModes, mode) {
+		return cmdutil.Usagef("color %q must be auto, always or never", mode)
+	}
+	return nil
+}
+
+// prepareCommand gives a command and its subcommands their common behaviour. Before the action runs, the factory is
+// bound to the command, and required flags and the number of arguments are checked.
+func prepareCommand(f *cmdutil.Factory, app *cli.App, command *cli.Command, parent string) {
+	command.HelpName, command.OnUsageError, command.HideHelpCommand = parent+" "+command.Name, app.OnUsageError, true
+	var required []string
+	for _, flag := range command.Flags {
+		if s, ok := flag.(*cli.StringFlag); ok && s.Required {
+			s.Required = false // The library's own check would print the whole help.
+			required = append(required, s.Name)
+		}
+	}
+	ownCheck := command.Before
+	command.Before = func(c *cli.Context) error {
+		f.Bind(c)
+		if ownCheck != nil {
+			if err := ownCheck(c); err != nil {
+				return err
+			}
+		}
+		for _, name := range required {
+			if !c.IsSet(name) {
+				return cmdutil.Usagef("--%s is missing", name)
+			}
+		}
+		if len(command.Subcommands) > 0 {
+			return nil
+		}
+		return checkArguments(command.ArgsUsage, c.Args())
+	}
+	if len(command.Subcommands) == 0 {
+		command.CustomHelpTemplate = cli.CommandHelpTemplate + globalHelp
+	}
+	if command.Action == nil {
+		command.Action = requireSubcommand
+	}
+	for _, sub := range command.Subcommands {
+		prepareCommand(f, app, sub, command.HelpName)
+	}
+}
+
+// fixedArguments matches an ArgsUsage that is a list of names, such as "NAME ROLE" or "[NODE]".
+var fixedArguments = regexp.MustCompile(`^(\[?[A-Z]+\]?( |$))*$`)
+
+// checkArguments compares the number of arguments with the names in usage. A name in brackets is optional. A command
+// whose usage is more complex, such as "[NODE ...]", checks its arguments itself.
+func checkArguments(usage string, args cli.Args) error {
+	names := strings.Fields(usage)
+	switch n := args.Len(); {
+	case !fixedArguments.MatchString(usage):
+	case n > len(names):
+		return cmdutil.Usagef("unexpected argument %q", args.Get(len(names)))
+	case n < len(names) && !strings.HasPrefix(names[n], "["):
+		return cmdutil.Usagef("%s is missing", names[n])
+	}
+	return nil
+}
+
+// withDashes returns a flag's name as users type it.
+func withDashes(name string) string {
+	if len(name) == 1 {
+		return "-" + name
+	}
+	return "--" + name
+}
+
+// requireSubcommand is the action of a command that only groups others.
+func requireSubcommand(c *cli.Context) error {
+	if c.Args().First() != "" {
+		return unknownCommandError(c)
+	}
+	var names []string
+	for _, sub := range c.Command.Subcommands {
+		names = append(names, sub.Name)
+	}
+	return cmdutil.Usagef("say which: %s", strings.Join(names, ", "))
+}
+
+// unknownCommandError reports that the first argument names no subcommand, with a suggestion if there is a safe one.
+func unknownCommandError(c *cli.Context) error {
+	name, known := c.Args().First(), c.Command.Subcommands
+	if hint, ok := replacements[strings.TrimPrefix(c.Command.HelpName+" "+name, "matriarch ")]; ok {
+		return cmdutil.Usagef("unknown command %q (%s)", name, hint)
+	}
+	for _, other := range known {
+		if !other.Hidden && !slices.Contains(irreversible, other.Name) && strings.HasPrefix(other.Name, name[:1]) &&
+			strings.Contains(cli.SuggestCommand(known, name), strconv.Quote(other.Name)) {
+			return cmdutil.Usagef("unknown command %q (did you mean %s?)", name, other.Name)
+		}
+	}
+	return cmdutil.Usagef("unknown command %q", name)
+}

@@ -1,0 +1,230 @@
+package cli
+
+import (
+	"errors"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/urfave/cli/v2"
+
+	"matriarch/fsm"
+	"matriarch/internal/cli/clitest"
+	"matriarch/internal/cli/cmdutil"
+	"matriarch/internal/view/viewtest"
+)
+
+func TestGolden(t *testing.T) {
+	silent := clitest.NewFake()
+	delete(silent.Nodes, viewtest.Coord3)
+	for name, c := range map[string]struct {
+		f    *clitest.Fake
+		args string
+		code int
+	}{
+		"list":              {clitest.NewFake(), "list", 0},
+		"list-group":        {clitest.NewFake(), "list --group 1", 0},
+		"list-yaml":         {clitest.NewFake(), "list -g 1 -o yaml", 0},
+		"list-troubled":     {clitest.Troubled(), "list", 0},
+		"topology":          {clitest.NewFake(), "topology", 0},
+		"status":            {clitest.NewFake(), "status", 0},
+		"status-troubled":   {clitest.Troubled(), "status", 0},
+		"status-primary":    {clitest.NewFake(), "status coord-1", 0},
+		"status-standby":    {clitest.NewFake(), "status id-work1-1", 0},
+		"status-silent":     {silent, "status coord-3", 1},
+		"explain-this":      {clitest.NewFake(), "explain", 0},
+		"explain-node":      {clitest.NewFake(), "explain work1-2", 0},
+		"explain-group":     {clitest.NewFake(), "explain --group 1", 0},
+		"explain-group-js":  {clitest.NewFake(), "explain --group 1 --output json", 0},
+		"history":           {clitest.NewFake(), "history", 0},
+		"token-list":        {clitest.NewFake(), "token list", 0},
+		"config-set-help":   {clitest.NewFake(), "config set --help", 0},
+		"token-create-help": {clitest.NewFake(), "token create --help", 0},
+		"transfer":          {clitest.NewFake(), "transfer-leader", 0},
+		"transfer-help":     {clitest.NewFake(), "transfer-leader --help", 0},
+	} {
+		t.Run(name, func(t *testing.T) {
+			got := clitest.Invoke(t, c.f, "", strings.Fields(c.args)...)
+			if got.Code != c.code || got.Err != "" {
+				t.Errorf("exit code %d, stderr %q", got.Code, got.Err)
+			}
+			clitest.Golden(t, name, got.Out)
+		})
+	}
+}
+
+func TestUsageErrors(t *testing.T) {
+	for args, want := range map[string]string{
+		"":                              "no command given",
+		"maintenance start":             `unknown command "start" ('matriarch maintenance begin')`,
+		"maintenance stop":              `unknown command "stop" ('matriarch maintenance end')`,
+		"lst":                           `unknown command "lst" (did you mean list?)`,
+		"resume":                        "automatic_failover=true",
+		"frobnicate":                    `unknown command "frobnicate": see 'matriarch --help'`,
+		"list --foo":                    "unknown flag --foo: see 'matriarch list --help'",
+		"list -x":                       "unknown flag -x",
+		"list extra":                    `unexpected argument "extra"`,
+		"list --output xml":             `output "xml" must be table, json or yaml`,
+		"list --interval 0":             "interval",
+		"list --group one":              "invalid value",
+		"list --config":                 "flag --config needs a value",
+		"token":                         "say which: list, create, revoke",
+		"token mint":                    `unknown command "mint"`,
+		"token revoke":                  "ID is missing: see 'matriarch token revoke --help'",
+		"token create --ttl 1s":         "ttl",
+		"token create --uses 0":         "uses 0",
+		"transfer-leader a b":           `unexpected argument "b"`,
+		"remove":                        "NODE is missing",
+		"failover":                      "--group is missing",
+		"failover --group 1 --trust":    "--trust needs --candidate",
+		"explain coord-1 --group 0":     "not both",
+		"config set":                    "KEY=VALUE is missing",
+		"config set ttl=1s":             "ttl: 1s must be 4s to 1m0s",
+		"config set nope=1":             `unknown setting "nope"`,
+		"join":                          "--token is missing",
+		"sentinel":                      "--socket is missing",
+		"citus":                         "say which: status, rebalance, drain, remove-group, add-group",
+		"citus drain":                   "GROUP is missing",
+		"citus drain two":               `GROUP "two" must be a number`,
+		"citus rebalance --mode x":      `mode "x" must be auto`,
+		"citus rebalance --plan --stop": "give one of them",
+		"switchover --group 1 --force --wait-moves 48h": "--wait-moves 48h0m0s must be",
+		"demo fly":              `unknown command "fly"`,
+		"demo kill":             "NODE is missing",
+		"demo measure --runs 0": "runs 0",
+	} {
+		got := clitest.Invoke(t, clitest.NewFake(), "", strings.Fields(args)...)
+		if got.Code != 2 || !strings.Contains(got.Err, want) || got.Out != "" {
+			t.Errorf("%q: exit code %d, stderr %q, stdout %q", args, got.Code, got.Err, got.Out)
+		}
+		if args != "" && strings.Count(got.Err, "\n") != 1 {
+			t.Errorf("%q: more than one line: %q", args, got.Err)
+		}
+	}
+}
+
+func TestRefusals(t *testing.T) {
+	refusing := func() *clitest.Fake {
+		f := clitest.NewFake()
+		f.OnSubmit = func(fsm.Command) (fsm.Result, error) { return fsm.Result{Reason: "not today"}, nil }
+		return f
+	}
+	broken := clitest.NewFake()
+	broken.ClusterErr = errors.New("no node of the cluster answered: tried coord-2 10.0.0.2:7400")
+	leaderless := clitest.NewFake()
+	leaderless.Leader.Raft.Leader = ""
+	primary := clitest.NewFake()
+	primary.EditGroup(0, func(g *fsm.Group) { g.Lease.Holder = viewtest.Coord2 })
+	for name, c := range map[string]struct {
+		f    *clitest.Fake
+		args string
+		want string
+	}{
+		"no node answers":     {broken, "list", "no node of the cluster answered"},
+		"unknown node":        {clitest.NewFake(), "status nobody", `there is no node "nobody": nodes are coord-1, coord-2, coord-3, work1-1, work1-2`},
+		"unknown group":       {clitest.NewFake(), "list --group 7", "there is no group 7: groups are 0, 1"},
+		"revoke refused":      {refusing(), "token revoke abc", "revoke refused: not today"},
+		"remove a primary":    {clitest.NewFake(), "remove work1-2 --yes", "first 'matriarch switchover --group 1'"},
+		"leave as primary":    {primary, "leave --yes", "leave refused: coord-2 is the primary of group 0: first 'matriarch switchover --group 0'"},
+		"failover refused":    {refusing(), "failover --group 1 --candidate work1-1 --yes", "failover refused: not today"},
+		"transfer refused":    {&clitest.Fake{Leader: clitest.NewFake().Leader, ActionErr: errors.New("no other voter answers")}, "transfer-leader coord-2", "transfer-leader: no other voter answers"},
+		"transfer, nobody":    {leaderless, "transfer-leader", "there is no Raft leader just now"},
+		"failover, bad group": {clitest.NewFake(), "failover --group 9 --yes", "there is no group 9"},
+		"no config":           {clitest.NewFake(), "list --config /nowhere/matriarch.yml", "/nowhere/matriarch.yml"},
+		"bad config":          {clitest.NewFake(), "config validate /dev/null", "node.id"},
+		"no demo":             {clitest.NewFake(), "demo status --dir /nowhere/demo", "there is no demo in /nowhere/demo"},
+		"no such demo node":   {clitest.NewFake(), "demo kill moon-1 --dir /nowhere/demo", "nodes are coord-1"},
+		"kill what":           {clitest.NewFake(), "demo kill coord-1 --only tail --dir /nowhere/demo", "must be agent, sentinel or postmaster"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			got := clitest.Invoke(t, c.f, "", strings.Fields(c.args)...)
+			if got.Code != 1 || !strings.Contains(got.Err, c.want) || got.Out != "" {
+				t.Errorf("exit code %d, stderr %q, stdout %q", got.Code, got.Err, got.Out)
+			}
+		})
+	}
+}
+
+// TestEveryVerbHasAnExample: also those of other files, and each example names an existing verb.
+func TestEveryVerbHasAnExample(t *testing.T) {
+	var check func(path string, commands []*cli.Command)
+	check = func(path string, commands []*cli.Command) {
+		for _, c := range commands {
+			name := path + " " + c.Name
+			if c.Usage == "" || !strings.Contains(c.Description, "Example:") || !strings.Contains(c.Description, "matriarch ") {
+				t.Errorf("%s: no usage or no example: %q", name, c.Description)
+			}
+			if !strings.Contains(c.Description, name) && len(c.Subcommands) == 0 {
+				t.Errorf("%s: the example shows something else: %q", name, c.Description)
+			}
+			check(name, c.Subcommands)
+		}
+	}
+	check("matriarch", newApp(&cmdutil.Factory{}).Commands)
+}
+
+// A verb that is mistyped, or another tool's, never leads to one that cannot be undone. Whatever asks before it acts is such a verb, or is
+// named here.
+func TestNothingLastingIsSuggested(t *testing.T) {
+	undone := []string{"restart", "switchover", "try", "set", "edit", "apply", "rollback"}
+	var check func(path []string, among []*cli.Command)
+	check = func(path []string, among []*cli.Command) {
+		for _, c := range among {
+			asks := slices.ContainsFunc(c.Flags, func(f cli.Flag) bool { return f.Names()[0] == "yes" || f.Names()[0] == "confirm" })
+			if asks && !slices.Contains(irreversible, c.Name) && !slices.Contains(undone, c.Name) {
+				t.Errorf("%s asks before it acts: is it lasting?", c.Name)
+			}
+			if slices.Contains(irreversible, c.Name) {
+				for i := 1; i < len(c.Name); i++ {
+					typo := c.Name[:i] + c.Name[i+1:]
+					if got := clitest.Invoke(t, clitest.NewFake(), "", append(slices.Clone(path), typo)...); strings.Contains(got.Err, "did you mean "+c.Name+"?") {
+						t.Errorf("%v %s: %s", path, typo, got.Err)
+					}
+				}
+			}
+			check(append(slices.Clone(path), c.Name), c.Subcommands)
+		}
+	}
+	check(nil, newApp(&cmdutil.Factory{}).Commands)
+	for _, other := range []string{"resume", "reload", "pause", "remover", "reint", "restor", "rebuild", "rejoin", "recreate", "edit-config"} {
+		got := clitest.Invoke(t, clitest.NewFake(), "", other)
+		for _, verb := range irreversible {
+			if strings.Contains(got.Err, "did you mean "+verb) {
+				t.Errorf("%s: %s", other, got.Err)
+			}
+		}
+	}
+}
+
+func TestRootUsesNoReplaceableConfiguration(t *testing.T) {
+	clitest.SkipUnlessRoot(t)
+	file := clitest.NodeConfig(t)
+	if err := errors.Join(os.Chown(file, 0, clitest.OtherUID), os.Chmod(file, 0o660)); err != nil { //nolint:gosec // under test
+		t.Fatal(err)
+	}
+	run := func(file string, args ...string) (int, string) {
+		var out strings.Builder
+		args = append([]string{"matriarch", "--config", file}, args...)
+		return clitest.RunReal(t.Context(), args, nil, &out, &out), out.String()
+	}
+	for _, args := range [][]string{{"config", "validate"}, {"support-bundle"}, {"list"}, {"psql"}, {"run"}} {
+		if code, out := run(file, args...); code != 1 || !strings.Contains(out, file+" can be changed by") {
+			t.Fatalf("%v: exit %d: %s", args, code, out)
+		}
+	}
+	// Ansible validates a copy in the directory of the user that it logs in as.
+	if code, out := run(file, "config", "validate", file); code != 0 {
+		t.Errorf("config validate FILE: exit %d: %s", code, out)
+	}
+	dir := t.TempDir()
+	if err := os.Chown(dir, clitest.OtherUID, 0); err != nil {
+		t.Fatal(err)
+	}
+	file = filepath.Join(dir, "new.yml")
+	code, out := run(file, "bootstrap", "--state-dir", t.TempDir())
+	if code != 1 || !strings.Contains(out, file+" can be changed by") {
+		t.Errorf("bootstrap: exit %d: %s", code, out)
+	}
+}

@@ -1,0 +1,90 @@
+package citus
+
+import (
+	"errors"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/google/go-cmp/cmp"
+
+	"matriarch/fsm"
+	"matriarch/internal/admin"
+	"matriarch/internal/cli/clitest"
+	"matriarch/internal/cli/cmdutil"
+)
+
+func TestDrainAndRemove(t *testing.T) {
+	holds := errors.New("remove group 1: it holds the only copy of shards: database app: table facts shard 102008: drain it first")
+	for name, c := range map[string]struct {
+		args  string
+		typed string
+		err   error
+		code  int
+		did   []string
+		says  string
+	}{
+		"drain":             {"drain 1", "", nil, 0, []string{admin.CitusDrain.Name}, "app: job 5 has begun"},
+		"undrain":           {"drain 1 --undo", "", nil, 0, []string{admin.CitusUndrain.Name}, "takes shards again"},
+		"drain refused":     {"drain 9", "", errors.New("there is no group 9"), 1, []string{admin.CitusDrain.Name}, "drain: there is no group 9"},
+		"remove":            {"remove-group 1", "yes\n", nil, 0, []string{admin.CitusRemove.Name}, "'matriarch remove NODE'"},
+		"remove, mistyped":  {"remove-group 1", "y\n", nil, 1, nil, "nothing was changed"},
+		"remove with shard": {"remove-group 1 --yes", "", holds, 1, []string{admin.CitusRemove.Name}, "table facts shard 102008"},
+	} {
+		f := clitest.NewFake()
+		f.OnCitus = func(_ fsm.NodeID, call string, r admin.CitusRequest) ([]admin.CitusAnswer, error) {
+			if want := fsm.GroupID(1); c.err == nil && r.Group != want {
+				t.Errorf("%s: group %d", name, r.Group)
+			}
+			return []admin.CitusAnswer{{Database: "app", Job: 5}}, c.err
+		}
+		got := clitest.Invoke(t, f, c.typed, append([]string{"citus"}, strings.Fields(c.args)...)...)
+		if got.Code != c.code || !strings.Contains(got.Out+got.Err, c.says) || !slices.Equal(f.CitusWrites, c.did) {
+			t.Errorf("%s: did %v, %+v", name, f.CitusWrites, got)
+		}
+	}
+}
+
+func TestAddGroup(t *testing.T) {
+	f := clitest.NewFake()
+	looks := 0
+	f.OnCitus = func(fsm.NodeID, string, admin.CitusRequest) ([]admin.CitusAnswer, error) {
+		d := databaseStatus()
+		if looks++; looks == 1 {
+			d.Nodes[0].Rows = d.Nodes[0].Rows[:1]
+		}
+		return statusAnswers(d), nil
+	}
+	if got := clitest.Invoke(t, f, "", "citus", "add-group", "1"); got.Code != 1 || !strings.Contains(got.Err, "is not retired") || len(f.Submitted) != 0 {
+		t.Errorf("%+v", got)
+	}
+	f.EditGroup(1, func(g *fsm.Group) { g.Retired = true })
+	if got := clitest.Invoke(t, f, "", "list"); got.Code != 0 || !strings.Contains(got.Out, "group 1 is retired") {
+		t.Errorf("%+v", got)
+	}
+	got := clitest.Invoke(t, f, "", "citus", "add-group", "1")
+	if got.Code != 0 || looks != 2 || !strings.Contains(got.Out, "group 1 is registered again") {
+		t.Errorf("%+v after %d looks", got, looks)
+	}
+	if diff := cmp.Diff(fsm.GroupSet{Group: 1, Retired: new(bool), By: cmdutil.Operator()}, f.Submitted[0].(fsm.GroupSet)); diff != "" {
+		t.Error(diff)
+	}
+	if got := clitest.Invoke(t, f, "", "citus", "add-group", "9"); got.Code != 1 || !strings.Contains(got.Err, "matriarch join --group 9") {
+		t.Errorf("%+v", got)
+	}
+}
+
+func TestRemoveGroupDropsCopiesOnlyIfAsked(t *testing.T) {
+	for args, want := range map[string]bool{"--yes": false, "--yes --drop-copies": true} {
+		f := clitest.NewFake()
+		f.OnCitus = func(_ fsm.NodeID, _ string, r admin.CitusRequest) ([]admin.CitusAnswer, error) {
+			if r.DropCopies != want {
+				t.Errorf("%s: request %+v", args, r)
+			}
+			return nil, nil
+		}
+		if got := clitest.Invoke(t, f, "", strings.Fields("citus remove-group 1 "+args)...); got.Code != 0 {
+			t.Errorf("%s: %+v", args, got)
+		}
+	}
+}

@@ -1,0 +1,277 @@
+package citus
+
+import (
+	"cmp"
+	"fmt"
+	"io"
+	"strings"
+	"time"
+
+	"github.com/urfave/cli/v2"
+
+	"matriarch/citus"
+	"matriarch/fsm"
+	"matriarch/internal/admin"
+	"matriarch/internal/cli/cmdutil"
+	"matriarch/internal/cli/render"
+	"matriarch/internal/progress"
+	"matriarch/internal/tty"
+	"matriarch/rpc"
+)
+
+func citusRebalance(c *cli.Context, f *cmdutil.Factory, cl cmdutil.Client, _ fsm.GroupID) error {
+	switch {
+	case c.Bool("plan") && c.Bool("stop"):
+		return cmdutil.Usagef("--plan and --stop: give one of them")
+	case c.Bool("stop"):
+		answers, err := leadCitus(c.Context, f, cl, admin.CitusStop, citusAsk(c, 0))
+		if err == nil {
+			err = failures(f, answers)
+		}
+		if err != nil {
+			return err
+		}
+		return f.Done("the running job is cancelled; shards that were moved stay where they are")
+	case c.Bool("watch"): // a job under way is joined
+		if jobs := activeJobs(c, cl); len(jobs) > 0 {
+			return watchMoves(c, f, cl, jobs)
+		}
+	}
+	plan, err := admin.CitusPlan.Send(c.Context, cl, rpc.Nearest, citusAsk(c, 0))
+	if err != nil {
+		return fmt.Errorf("rebalance: %w", err)
+	}
+	if err := failures(f, plan); err != nil {
+		return err
+	}
+	st, err := cl.Cluster(c.Context)
+	if err != nil {
+		return err
+	}
+	warnOfMissingSlots(f, st.State)
+	if c.Bool("plan") {
+		return f.Print(plan, func(w io.Writer) { renderPlan(w, plan) })
+	}
+	if f.IsTable() {
+		renderPlan(f.Out, plan)
+	}
+	answers, err := leadCitus(c.Context, f, cl, admin.CitusRebalance, citusAsk(c, 0))
+	if err != nil {
+		return err
+	}
+	return started(c, f, cl, answers, "shards are balanced")
+}
+
+func citusDrain(c *cli.Context, f *cmdutil.Factory, cl cmdutil.Client, g fsm.GroupID) error {
+	if c.Bool("undo") {
+		answers, err := leadCitus(c.Context, f, cl, admin.CitusUndrain, citusAsk(c, g))
+		if err == nil {
+			err = failures(f, answers)
+		}
+		if err != nil {
+			return err
+		}
+		return f.Done("group %d takes shards again; nothing moves before the next 'matriarch citus rebalance'", g)
+	}
+	st, err := cl.Cluster(c.Context)
+	if err != nil {
+		return err
+	}
+	warnOfUnreadSlots(c.Context, f, cl, st.State, g)
+	warnOfMissingSlots(f, st.State, g)
+	answers, err := leadCitus(c.Context, f, cl, admin.CitusDrain, citusAsk(c, g))
+	if err != nil {
+		return err
+	}
+	return started(c, f, cl, answers, fmt.Sprintf("group %d has no shards", g))
+}
+
+// started tells what began, and follows it if asked to.
+func started(c *cli.Context, f *cmdutil.Factory, cl cmdutil.Client, answers []admin.CitusAnswer, idle string) error {
+	jobs := map[string]int64{}
+	for _, a := range answers {
+		if a.Job != 0 {
+			jobs[a.Database] = a.Job
+		}
+	}
+	watch := c.Bool("watch") && len(jobs) > 0
+	if f.IsTable() {
+		for _, a := range answers {
+			switch {
+			case a.Job != 0:
+				fmt.Fprintf(f.Out, "%s: job %d has begun\n", a.Database, a.Job)
+			case a.Error == "":
+				fmt.Fprintf(f.Out, "%s: nothing has to move: %s\n", a.Database, idle)
+			}
+		}
+		if len(jobs) > 0 && !watch {
+			f.Stdout().Linef("watch it with 'matriarch citus rebalance --watch', cancel it with 'matriarch citus rebalance --stop'")
+		}
+	} else if !watch {
+		if err := f.Print(answers, nil); err != nil {
+			return err
+		}
+	}
+	if err := failures(f, answers); err != nil {
+		return err
+	}
+	if watch {
+		return watchMoves(c, f, cl, jobs)
+	}
+	return nil
+}
+
+// activeJobs are those under way, by database.
+func activeJobs(c *cli.Context, cl cmdutil.Client) map[string]int64 {
+	jobs := map[string]int64{}
+	answers, err := admin.CitusProgress.Send(c.Context, cl, rpc.Nearest, citusAsk(c, 0))
+	if err != nil {
+		return nil // who asks next says why
+	}
+	for _, a := range answers {
+		if a.Progress != nil && a.Progress.Job != nil && a.Progress.Job.Active() {
+			jobs[a.Database] = a.Progress.Job.ID
+		}
+	}
+	return jobs
+}
+
+// watchMoves shows the jobs until all have ended. While a coordinator fails over nobody can tell how far they are: it asks again.
+func watchMoves(c *cli.Context, f *cmdutil.Factory, cl cmdutil.Client, jobs map[string]int64) error {
+	ctx, stop := cmdutil.CancelOnInterrupt(c.Context)
+	defer stop()
+	show, meters := tty.NewLive(io.Discard), meters{}
+	if f.IsTable() {
+		show = tty.NewLive(f.Out)
+	}
+	t := time.NewTicker(time.Duration(c.Float64("interval") * float64(time.Second)))
+	defer t.Stop()
+	for {
+		answers, err := admin.CitusProgress.Send(ctx, cl, rpc.Nearest, citusAsk(c, 0))
+		answers = followed(answers, jobs)
+		if err == nil {
+			err = failures(f, answers)
+		}
+		switch {
+		case ctx.Err() != nil:
+			return fmt.Errorf("%s: not finished; it continues in the background: 'matriarch citus rebalance --watch' shows it again", f.Command)
+		case err != nil:
+			show.Show(render.Step("progress unknown, asking again", err.Error()))
+		default:
+			show.Show(meters.moves(f.Now(), answers)...)
+			if ended(answers, jobs) {
+				return endOfMoves(f, answers)
+			}
+		}
+		select {
+		case <-ctx.Done():
+		case <-t.C:
+		}
+	}
+}
+
+// followed leaves the databases in which something was started.
+func followed(answers []admin.CitusAnswer, jobs map[string]int64) (out []admin.CitusAnswer) {
+	for _, a := range answers {
+		if _, ours := jobs[a.Database]; ours {
+			out = append(out, a)
+		}
+	}
+	return out
+}
+
+func ended(answers []admin.CitusAnswer, jobs map[string]int64) bool {
+	for _, a := range answers {
+		if j := a.Progress.Job; j == nil || j.ID < jobs[a.Database] || j.Active() {
+			return false
+		}
+	}
+	return len(answers) == len(jobs)
+}
+
+func endOfMoves(f *cmdutil.Factory, answers []admin.CitusAnswer) error {
+	if !f.IsTable() {
+		if err := f.Print(answers, nil); err != nil {
+			return err
+		}
+	}
+	var bad []string
+	for _, a := range answers {
+		if j := a.Progress.Job; j.State != "finished" {
+			bad = append(bad, strings.Join(append([]string{fmt.Sprintf("database %s: job %d is %s", a.Database, j.ID, j.State)}, j.Errors...), ": "))
+		}
+	}
+	if len(bad) > 0 {
+		return fmt.Errorf("%s: %s", f.Command, strings.Join(bad, "; "))
+	}
+	return nil
+}
+
+var moveHeader = []string{"Table", "Shard", "Size", "From", "To"}
+
+func renderPlan(w io.Writer, answers []admin.CitusAnswer) {
+	for _, a := range answers {
+		if len(a.Moves) == 0 {
+			fmt.Fprintf(w, "%s: nothing has to move\n", a.Database)
+			continue
+		}
+		var rows [][]string
+		var all int64
+		for _, m := range a.Moves {
+			all += m.Bytes
+			rows = append(rows, []string{m.Table, fmt.Sprint(m.Shard), progress.Size(m.Bytes), m.From.String(), m.To.String()})
+		}
+		render.Grid(w, fmt.Sprintf("%s: %d to move, %s", a.Database, len(a.Moves), progress.Size(all)), moveHeader, rows, -1, "Shard", "Size")
+	}
+}
+
+// meters measure jobs and shards by their names: Citus tells only sizes.
+type meters map[string]progress.Meter
+
+func (ms meters) measure(now time.Time, name string, done, total int64) progress.Figures {
+	m := ms[name]
+	f := m.Measure(now, progress.Figures{Done: done, Total: total})
+	ms[name] = m
+	return f
+}
+
+// moves is a line for each database, and one for each shard on its way.
+func (ms meters) moves(now time.Time, answers []admin.CitusAnswer) (out []tty.Task) {
+	for _, a := range answers {
+		j := a.Progress.Job
+		if j == nil {
+			out = append(out, render.Step(a.Database, "nothing is under way"))
+			continue
+		}
+		did, all := j.Done()
+		part, job := float64(did), len(out)
+		out = append(out, render.Step(a.Database, fmt.Sprintf("job %d %s, %d of %d moves done", j.ID, j.State, did, all)))
+		var copied citus.Move
+		for _, m := range a.Progress.Moves {
+			if m.State != "moving" {
+				continue
+			}
+			name := fmt.Sprintf("  %s %d", m.Table, m.Shard)
+			f := ms.measure(now, a.Database+name, m.Copied, m.Bytes)
+			f.What = strings.ToLower(cmp.Or(m.Detail, m.State)) + " to " + m.To.String()
+			out = append(out, tty.Task{Name: name, Figures: f})
+			copied.Copied, copied.Bytes = copied.Copied+m.Copied, copied.Bytes+m.Bytes
+		}
+		// Citus does not tell the sizes of moves that have not begun, so all count alike. One move may copy many colocated shards.
+		const unit = 1 << 20
+		if part += share(copied) * float64(max(j.Tasks["running"], 1)); j.Active() {
+			out[job].Left = ms.measure(now, a.Database, int64(part*unit), int64(all)*unit).Left
+		}
+		for _, e := range j.Errors {
+			out = append(out, render.Step("  error", strings.Join(strings.Fields(e), " ")))
+		}
+	}
+	return out
+}
+
+func share(m citus.Move) float64 {
+	if m.Bytes <= 0 {
+		return 0
+	}
+	return min(float64(m.Copied)/float64(m.Bytes), 1)
+}

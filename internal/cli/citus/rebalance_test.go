@@ -1,0 +1,122 @@
+package citus
+
+import (
+	"errors"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"matriarch/citus"
+	"matriarch/citus/plan"
+	"matriarch/fsm"
+	"matriarch/internal/admin"
+	"matriarch/internal/cli/clitest"
+	"matriarch/internal/view/viewtest"
+	"matriarch/transport"
+)
+
+// moving is a job at one moment.
+func moving(state string, did, all int, moves ...citus.Move) []admin.CitusAnswer {
+	job := &citus.Job{ID: 5, State: state, Tasks: map[string]int{"done": did, "runnable": all - did}}
+	return []admin.CitusAnswer{{Database: "app", Progress: &citus.Progress{Job: job, Moves: moves}}}
+}
+
+func move(state string, copied int64) citus.Move {
+	return citus.Move{
+		Table: "facts", Shard: 102008, Bytes: 40 << 20, Copied: copied, State: state, Detail: "Copying Data",
+		From: plan.Addr{Host: "10.0.0.5", Port: 5432}, To: plan.Addr{Host: "10.0.0.6", Port: 5432},
+	}
+}
+
+// TestRebalanceWatched: a coordinator that fails over and a leader that changes in the middle cost nothing but time.
+func TestRebalanceWatched(t *testing.T) {
+	f := clitest.NewFake()
+	looks, asked := 0, 0
+	f.OnCitus = func(to fsm.NodeID, call string, r admin.CitusRequest) ([]admin.CitusAnswer, error) {
+		switch call {
+		case admin.CitusPlan.Name:
+			return []admin.CitusAnswer{{Database: "app", Moves: []citus.Move{move("planned", 0)}}}, nil
+		case admin.CitusRebalance.Name:
+			if asked++; asked == 1 {
+				return nil, &transport.Error{Code: transport.CodeNotLeader, Message: "this node is not the Raft leader"}
+			}
+			if to != viewtest.Coord1 {
+				t.Errorf("asked %s to write", to)
+			}
+			return []admin.CitusAnswer{{Database: "app", Job: 5}}, nil
+		}
+		looks++
+		switch looks {
+		case 1:
+			return []admin.CitusAnswer{{Database: "app", Progress: &citus.Progress{}}}, nil
+		case 2:
+			return moving("running", 0, 2, move("moving", 10<<20)), nil
+		case 3:
+			return nil, errors.New("no node of the cluster answered")
+		case 4:
+			return []admin.CitusAnswer{{Database: "app", Error: "progress of app: the coordinator has no primary now"}}, nil
+		case 5:
+			return moving("running", 1, 2, move("moving", 30<<20)), nil
+		}
+		return moving("finished", 2, 2), nil
+	}
+	got := clitest.Invoke(t, f, "", "citus", "rebalance", "--watch", "--interval", "0.05", "--strategy", "by_disk_size")
+	if got.Code != 0 || got.Err != "" {
+		t.Fatalf("%+v", got)
+	}
+	clitest.Golden(t, "citus-rebalance", got.Out)
+}
+
+func TestRebalance(t *testing.T) {
+	failed := moving("failed", 1, 2)
+	failed[0].Progress.Job.Errors = []string{"task 3, tried again 30 times: no such host"}
+	for name, c := range map[string]struct {
+		args     string
+		progress []admin.CitusAnswer
+		job      int64
+		code     int
+		did      []string
+		says     string
+	}{
+		"plan":           {"--plan", nil, 0, 0, nil, "102008"},
+		"started":        {"", nil, 5, 0, []string{admin.CitusRebalance.Name}, "app: job 5 has begun"},
+		"nothing to do":  {"", nil, 0, 0, []string{admin.CitusRebalance.Name}, "nothing has to move"},
+		"stop":           {"--stop", nil, 0, 0, []string{admin.CitusStop.Name}, "cancelled"},
+		"joined":         {"--watch --interval 0.05", moving("running", 1, 2), 0, 1, nil, "job 5 is failed: task 3, tried again 30 times: no such host"},
+		"in json":        {"-o json", nil, 5, 0, []string{admin.CitusRebalance.Name}, `"job": 5`},
+		"watched, json":  {"--watch --interval 0.05 -o json", moving("running", 1, 2), 0, 1, nil, `"state": "failed"`},
+		"other database": {"--database web", nil, 5, 1, nil, "there is no database"},
+	} {
+		f := clitest.NewFake()
+		looks := 0
+		f.OnCitus = func(_ fsm.NodeID, call string, r admin.CitusRequest) ([]admin.CitusAnswer, error) {
+			if r.Database == "web" {
+				return nil, errors.New(`there is no database "web": there are app`)
+			}
+			switch call {
+			case admin.CitusPlan.Name:
+				return []admin.CitusAnswer{{Database: "app", Moves: []citus.Move{move("planned", 0)}}}, nil
+			case admin.CitusProgress.Name:
+				if looks++; looks == 1 {
+					return c.progress, nil
+				}
+				return failed, nil
+			}
+			return []admin.CitusAnswer{{Database: "app", Job: c.job}}, nil
+		}
+		got := clitest.Invoke(t, f, "", append([]string{"citus", "rebalance"}, strings.Fields(c.args)...)...)
+		if got.Code != c.code || !strings.Contains(got.Out+got.Err, c.says) || !slices.Equal(f.CitusWrites, c.did) {
+			t.Errorf("%s: did %v, %+v", name, f.CitusWrites, got)
+		}
+	}
+}
+
+func TestMovesShowRateAndTimeLeft(t *testing.T) {
+	ms := meters{}
+	ms.moves(viewtest.Now, moving("running", 0, 2, move("moving", 10<<20)))
+	got := ms.moves(viewtest.Now.Add(10*time.Second), moving("running", 0, 2, move("moving", 30<<20)))
+	if len(got) != 2 || got[0].Left == 0 || !strings.HasSuffix(got[1].String(), "75 %, 30.0 of 40.0 MB, 2.0 MB/s, 5 s left") {
+		t.Error(got)
+	}
+}

@@ -1,0 +1,205 @@
+package citus
+
+import (
+	"fmt"
+	"io"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/urfave/cli/v2"
+
+	"matriarch/citus"
+	"matriarch/citus/plan"
+	"matriarch/fsm"
+	"matriarch/internal/admin"
+	"matriarch/internal/cli/cmdutil"
+	"matriarch/internal/tty"
+	"matriarch/rpc"
+)
+
+func citusStatus(c *cli.Context, f *cmdutil.Factory, cl cmdutil.Client, _ fsm.GroupID) error {
+	answers, err := admin.CitusStatus.Send(c.Context, cl, rpc.Nearest, citusAsk(c, 0))
+	if err != nil {
+		return fmt.Errorf("citus status: %w", err)
+	}
+	right := true
+	var all []citus.DatabaseStatus
+	for _, a := range answers {
+		all = append(all, *a.Status)
+		right = right && a.Status.InSync()
+	}
+	err = f.Print(all, func(out io.Writer) {
+		w := tty.Of(out)
+		for _, d := range all {
+			if d.InSync() {
+				w.Linef("Database %s: the Citus metadata is right on every node", d.Database)
+			} else {
+				w.Item(tty.Yellow, "! ", fmt.Sprintf("Database %s: the Citus metadata is not right", d.Database))
+			}
+			renderDifferences(w, d)
+		}
+		var prepared []plan.Prepared
+		for _, d := range all {
+			prepared = plan.MergePrepared(prepared, d.Prepared)
+		}
+		for _, x := range prepared {
+			w.Item(tty.Plain, "- ", x.String())
+		}
+		for _, d := range all {
+			renderDatabase(w, d, f.Columns)
+		}
+		if len(all) == 0 {
+			w.Linef("No database is listed: 'matriarch config set databases=...' names the databases whose metadata Matriarch maintains.")
+		}
+	})
+	if err == nil && !right && c.Bool("check") {
+		err = cmdutil.ErrReported
+	}
+	return err
+}
+
+// citusColumns are in the order of databaseRow's cells.
+var citusColumns = tty.Columns[[]string]{
+	{Header: "Group", Right: true, Cell: cell(0)},
+	{Header: "Role", Cell: cell(1)},
+	{Header: "Wanted", Cell: cell(2)},
+	{Header: "Node ID", From: 120, Right: true, Cell: cell(3)},
+	{Header: "On coordinator", Cell: cell(4)},
+	{Header: "Other copies", Cell: cell(5)},
+	{Header: "Synced", From: 120, Cell: cell(6)},
+	{Header: "Shards", From: 120, Cell: cell(7)},
+	{Header: "Pool", From: 200, Cell: cell(8)},
+}
+
+func cell(i int) func([]string) string { return func(cells []string) string { return cells[i] } }
+
+// renderDatabase has a line for every row that is wanted or there.
+func renderDatabase(w tty.Stream, d citus.DatabaseStatus, columns []string) {
+	first := copyOf(d, 0)
+	seen := map[int]bool{}
+	var rows [][]string
+	for _, want := range d.Wanted {
+		have, ok := rowFor(first.Rows, want)
+		seen[have.NodeID] = ok
+		rows = append(rows, databaseRow(d, want, have, ok))
+	}
+	for _, have := range first.Rows {
+		if !seen[have.NodeID] {
+			rows = append(rows, databaseRow(d, citus.WantedRow{Group: have.Group, Role: have.Role, Addr: "none"}, have, true))
+		}
+	}
+	slices.SortStableFunc(rows, func(a, b []string) int {
+		x, _ := strconv.Atoi(a[0])
+		y, _ := strconv.Atoi(b[0])
+		return x - y
+	})
+	w.Linef("\npg_dist_node in %s:", d.Database)
+	if t := citusColumns.Pick(columns, w.Width).Table(rows...); w.Width > 0 {
+		w.Table(t)
+	} else {
+		w.Grid("", t, slices.Index(t.Header, "Group"))
+	}
+}
+
+func renderDifferences(w tty.Stream, d citus.DatabaseStatus) {
+	for _, n := range d.Nodes {
+		if n.Error != "" {
+			w.Item(tty.Yellow, "  ! ", fmt.Sprintf("group %d at %s: %s", n.Group, n.Addr, n.Error))
+		}
+		for _, r := range n.Rows {
+			if n.Group == 0 && r.HasMetadata && !r.Synced {
+				w.Item(tty.Plain, "  - ", fmt.Sprintf("group %d: Citus has not synced its metadata yet", r.Group))
+			}
+		}
+	}
+	for _, x := range d.Problems {
+		w.Item(tty.Yellow, "  ! ", x)
+	}
+	for _, x := range d.Waits {
+		w.Item(tty.Plain, "  - ", x)
+	}
+	for _, x := range d.Differences {
+		w.Item(tty.Plain, "  - ", "to be repaired: "+x)
+	}
+}
+
+// copyOf is what the primary of a group shows.
+func copyOf(d citus.DatabaseStatus, g fsm.GroupID) citus.NodeStatus {
+	for _, n := range d.Nodes {
+		if n.Group == g {
+			return n
+		}
+	}
+	return citus.NodeStatus{}
+}
+
+// rowFor finds the row that is meant: a primary's by its group, a standby's by its address.
+func rowFor(rows []citus.NodeRow, want citus.WantedRow) (citus.NodeRow, bool) {
+	i := slices.IndexFunc(rows, func(r citus.NodeRow) bool {
+		return r.Group == want.Group && r.Role == want.Role && (want.Role == "primary" || r.Addr == want.Addr)
+	})
+	if i < 0 {
+		return citus.NodeRow{}, false
+	}
+	return rows[i], true
+}
+
+func databaseRow(d citus.DatabaseStatus, want citus.WantedRow, have citus.NodeRow, ok bool) []string {
+	role := want.Role
+	if have.Cluster != "" && have.Cluster != "default" {
+		role += " in " + have.Cluster
+	}
+	out := []string{strconv.Itoa(int(want.Group)), role, want.Addr, "", "no row", "", "", "", ""}
+	if !ok {
+		if want.Keep {
+			out[2], out[4] = "none while it is away", ""
+		}
+		return out
+	}
+	at := have.Addr
+	if !have.Active {
+		at += ", inactive"
+	}
+	synced := ""
+	if have.HasMetadata {
+		synced = yesNo(have.Synced)
+	}
+	return append(out[:3], strconv.Itoa(have.NodeID), at, copiesText(d, have), synced, yesNo(have.TakesShards), have.Pool)
+}
+
+func yesNo(b bool) string {
+	if b {
+		return "yes"
+	}
+	return "no"
+}
+
+// copiesText compares a row of the coordinator with that of every other node that has a copy.
+func copiesText(d citus.DatabaseStatus, row citus.NodeRow) string {
+	same := 0
+	var others []string
+	for _, n := range d.Nodes {
+		if n.Group == 0 || n.Error != "" || len(n.Rows) == 0 {
+			continue
+		}
+		i := slices.IndexFunc(n.Rows, func(r citus.NodeRow) bool { return r.NodeID == row.NodeID })
+		switch {
+		case i < 0:
+			others = append(others, fmt.Sprintf("group %d: no row", n.Group))
+		case n.Rows[i].Addr != row.Addr:
+			others = append(others, fmt.Sprintf("group %d: %s", n.Group, n.Rows[i].Addr))
+		case n.Rows[i].Pool != row.Pool:
+			others = append(others, fmt.Sprintf("group %d: pool %q", n.Group, n.Rows[i].Pool))
+		default:
+			same++
+		}
+	}
+	switch {
+	case len(others) == 0 && same == 0:
+		return "none"
+	case len(others) == 0:
+		return fmt.Sprintf("same in %d", same)
+	}
+	return strings.Join(others, ", ")
+}

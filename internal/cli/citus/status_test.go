@@ -1,0 +1,84 @@
+package citus
+
+import (
+	"strings"
+	"testing"
+
+	"matriarch/citus"
+	"matriarch/fsm"
+	"matriarch/internal/admin"
+	"matriarch/internal/cli/clitest"
+	"matriarch/rpc"
+)
+
+// rows are what every node's copy of the sample has.
+func rows() []citus.NodeRow {
+	return []citus.NodeRow{
+		{NodeID: 1, Group: 0, Role: "primary", Addr: "10.0.0.1:5432", Cluster: "default", Active: true, HasMetadata: true, Synced: true},
+		{NodeID: 2, Group: 1, Role: "primary", Addr: "10.0.0.5:5432", Cluster: "default", Active: true, HasMetadata: true, Synced: true, TakesShards: true},
+		{NodeID: 3, Group: 1, Role: "secondary", Addr: "10.0.0.4:5432", Cluster: "default", Active: true, TakesShards: true},
+	}
+}
+
+func databaseStatus() citus.DatabaseStatus {
+	return citus.DatabaseStatus{
+		Database: "app",
+		Wanted: []citus.WantedRow{
+			{Group: 0, Role: "primary", Addr: "10.0.0.1:5432", Cluster: "default"},
+			{Group: 1, Role: "primary", Addr: "10.0.0.5:5432", Cluster: "default"},
+			{Group: 1, Role: "secondary", Addr: "10.0.0.4:5432", Cluster: "default"},
+		},
+		Nodes: []citus.NodeStatus{
+			{Group: 0, Addr: "10.0.0.1:5432", Extension: "13.2-1", Rows: rows()},
+			{Group: 1, Addr: "10.0.0.5:5432", Extension: "13.2-1", Rows: rows()},
+		},
+	}
+}
+
+func statusAnswers(d ...citus.DatabaseStatus) []admin.CitusAnswer {
+	var out []admin.CitusAnswer
+	for _, x := range d {
+		out = append(out, admin.CitusAnswer{Database: x.Database, Status: &x})
+	}
+	return out
+}
+
+// wrong is a cluster in which everything is wrong that the status can show.
+func wrong() citus.DatabaseStatus {
+	d := databaseStatus()
+	d.Wanted = append(d.Wanted, citus.WantedRow{Group: 2, Role: "primary", Addr: "10.0.0.6:5432"}, citus.WantedRow{Group: 1, Role: "secondary", Addr: "10.0.0.7:5432", Keep: true})
+	have := d.Nodes[0].Rows
+	have[1].Synced, have[1].Active, have[2].Cluster, have[1].Pool = false, false, "reports", "port='6432'"
+	d.Nodes[0].Rows = append(have, citus.NodeRow{NodeID: 9, Group: 7, Role: "primary", Addr: "10.0.0.9:5432", Active: true, HasMetadata: true, Synced: true})
+	other := d.Nodes[1].Rows
+	other[0].Addr = "10.0.0.2:5432"
+	d.Nodes = append(d.Nodes, citus.NodeStatus{Group: 2, Addr: "10.0.0.6:5432", Error: "connection refused"})
+	d.Differences = []string{"group 1: row 1 goes from 10.0.0.2:5432 to 10.0.0.1:5432"}
+	d.Problems = []string{"row 9 at 10.0.0.9:5432 belongs to group 7, which the cluster does not have"}
+	return d
+}
+
+func TestCitusStatus(t *testing.T) {
+	for name, c := range map[string]struct {
+		d    citus.DatabaseStatus
+		args string
+		code int
+	}{
+		"citus-status":       {databaseStatus(), "citus status", 0},
+		"citus-status-yaml":  {databaseStatus(), "citus status -o yaml", 0},
+		"citus-status-wrong": {wrong(), "citus status --check", 1},
+	} {
+		f := clitest.NewFake()
+		f.OnCitus = func(to fsm.NodeID, call string, r admin.CitusRequest) ([]admin.CitusAnswer, error) {
+			if to != rpc.Nearest.ID || call != admin.CitusStatus.Name {
+				t.Errorf("%s asked for %+v", to, r)
+			}
+			return statusAnswers(c.d), nil
+		}
+		got := clitest.Invoke(t, f, "", strings.Fields(c.args)...)
+		if got.Code != c.code || got.Err != "" {
+			t.Errorf("%s: exit code %d, stderr %q", name, got.Code, got.Err)
+		}
+		clitest.Golden(t, name, got.Out)
+	}
+}

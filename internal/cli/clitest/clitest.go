@@ -1,0 +1,155 @@
+// Package clitest has what the tests of the command line share: a fake cluster, and ways to run a command against it.
+package clitest
+
+import (
+	"bytes"
+	"context"
+	"flag"
+	"fmt"
+	"io"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/google/go-cmp/cmp"
+
+	"matriarch/internal/cli/cmdutil"
+	"matriarch/internal/config"
+	"matriarch/internal/doctor"
+	"matriarch/internal/identity"
+	"matriarch/internal/view/viewtest"
+	"matriarch/test/harness"
+	"matriarch/transport/pki"
+)
+
+var update = flag.Bool("update", false, "rewrite the golden files")
+
+// NodeConfig writes a configuration and a CA, as a node has them.
+func NodeConfig(t *testing.T) string {
+	t.Helper()
+	dir := t.TempDir()
+	cfg := config.Default()
+	cfg.Node.ID, cfg.Node.Name = "0ccccccc-0000-4000-8000-000000000001", "coord-2"
+	cfg.Listen, cfg.API.Listen, cfg.PostgreSQL.Listen = "10.0.0.2:7400", "10.0.0.2:8008", "10.0.0.2:5432"
+	cfg.StateDir = filepath.Join(dir, "state")
+	ca, err := pki.NewCA("0aaaaaaa-0000-4000-8000-000000000001", time.Now())
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := identity.Dir(cfg.StateDir).SaveMaterial(identity.Material{CA: ca.CertPEM()}); err != nil {
+		t.Fatal(err)
+	}
+	file := filepath.Join(dir, "matriarch.yml")
+	if err := cfg.Save(file); err != nil {
+		t.Fatal(err)
+	}
+	return file
+}
+
+type Result struct {
+	Code     int
+	Out, Err string
+}
+
+func Golden(t *testing.T, name, got string) {
+	t.Helper()
+	file := filepath.Join("testdata", name+".golden")
+	if *update {
+		if err := os.WriteFile(file, []byte(got), 0o644); err != nil {
+			t.Fatal(err)
+		}
+	}
+	want, err := os.ReadFile(file)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if diff := cmp.Diff(string(want), got); diff != "" {
+		t.Errorf("%s (go test -update rewrites it): %s", file, diff)
+	}
+}
+
+func WantPhrases(t *testing.T, text string, phrases ...string) {
+	t.Helper()
+	for _, p := range phrases {
+		if !strings.Contains(strings.Join(strings.Fields(text), " "), p) {
+			t.Errorf("%q is missing in:\n%s", p, text)
+		}
+	}
+}
+
+func OpenPty(t *testing.T, width int) (master, slave *os.File) {
+	t.Helper()
+	master, slave, err := harness.OpenTerminal(uint16(width), 24)
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { master.Close(); slave.Close() })
+	return master, slave
+}
+
+func WantFits(t *testing.T, what, out string, width int) {
+	t.Helper()
+	for line := range strings.SplitSeq(out, "\n") {
+		if len(line) > width || strings.ContainsFunc(line, func(r rune) bool { return r < ' ' || r > '~' }) {
+			t.Errorf("%s: not %d columns of ASCII: %q", what, width, line)
+		}
+	}
+}
+
+const OtherUID = 4711
+
+func SkipUnlessRoot(t *testing.T) {
+	t.Helper()
+	if os.Geteuid() != 0 {
+		t.Skip("only root has rights to protect")
+	}
+}
+
+// Run is cli.Run. This package cannot import it, because the families' own tests import this package.
+var Run func(context.Context, *cmdutil.Factory, []string) int
+
+// Setup sets Run, and puts the user into another time zone than the nodes. Each package's TestMain calls it.
+func Setup(run func(context.Context, *cmdutil.Factory, []string) int) {
+	Run, time.Local = run, time.FixedZone("CET", 3600)
+}
+
+// NewFactory returns a factory with a fixed clock that connects to cl, both as a node and as a user.
+func NewFactory(cl cmdutil.Client, typed string, out, errOut io.Writer) *cmdutil.Factory {
+	f := cmdutil.NewFactory(strings.NewReader(typed), out, errOut)
+	f.Now = viewtest.Now.Local
+	f.OpenAsNode = func(config.Config) (cmdutil.Client, error) { return cl, nil }
+	f.OpenAsUser = func(*cmdutil.UserContext) (cmdutil.Client, error) { return cl, nil }
+	f.GatherFacts = func(context.Context, doctor.Request) doctor.Facts { return doctor.Facts{} }
+	return f
+}
+
+// Capture runs a command line against cl, with typed as the operator's input. Each adjust may change the factory.
+func Capture(t *testing.T, cl cmdutil.Client, typed string, args []string, adjust ...func(*cmdutil.Factory)) Result {
+	t.Helper()
+	var out, errOut bytes.Buffer
+	f := NewFactory(cl, typed, &out, &errOut)
+	for _, change := range adjust {
+		change(f)
+	}
+	code := Run(t.Context(), f, append([]string{"matriarch"}, args...))
+	return Result{code, out.String(), errOut.String()}
+}
+
+// Invoke runs a command line on a node of the fake cluster, with typed as the operator's input.
+func Invoke(t *testing.T, fake *Fake, typed string, args ...string) Result {
+	t.Helper()
+	t.Setenv("MATRIARCH_CONFIG", NodeConfig(t))
+	return Capture(t, fake, typed, args, func(f *cmdutil.Factory) {
+		f.OpenAsUser = func(u *cmdutil.UserContext) (cmdutil.Client, error) {
+			fmt.Fprintln(f.Err, "asked as", u.User)
+			return userFake{fake}, nil
+		}
+	})
+}
+
+// RunReal runs a command line without any fake, and returns the exit code.
+func RunReal(ctx context.Context, args []string, in io.Reader, out, errOut io.Writer) int {
+	return Run(ctx, cmdutil.NewFactory(in, out, errOut), args)
+}

@@ -1,0 +1,217 @@
+package clitest
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"strings"
+	"sync"
+	"time"
+
+	"matriarch/fsm"
+	"matriarch/internal/admin"
+	"matriarch/internal/identity"
+	"matriarch/internal/view"
+	"matriarch/internal/view/viewtest"
+	"matriarch/pgmanager"
+	"matriarch/rpc"
+	"matriarch/rpc/rpctest"
+)
+
+// Fake is a cluster without nodes.
+type Fake struct {
+	Unlogged map[fsm.NodeID][]pgmanager.UnloggedTable // nil: every node answers that it has none
+
+	Leader       view.Status
+	Nodes        map[fsm.NodeID]view.Status // who answers StatusOf
+	Submitted    []fsm.Command
+	OnSubmit     func(fsm.Command) (fsm.Result, error)
+	OnCluster    func(n int) view.Status // the n-th Formation, when the state moves
+	ClusterCalls int
+	ClusterErr   error
+
+	StatusOfErr error // answers StatusOf
+	Actions     []string
+	OnRestart   func(fsm.Node)    // what becomes of a restarted standby
+	OnReinit    func()            // what becomes of it
+	Journals    map[string]string // what nodes have in their logs
+	ActionErr   error
+	KeysAnswer  admin.KeysAnswer
+
+	FileParameters map[fsm.NodeID]fsm.Parameters // by the nodes' files
+	OnValidate     func(fsm.Node, fsm.Parameters) ([]pgmanager.Change, error)
+	OnCitus        func(to fsm.NodeID, call string, r admin.CitusRequest) ([]admin.CitusAnswer, error)
+	CitusWrites    []string // of the leader
+
+	mu             sync.Mutex // guards backups
+	BackupCalls    []string   // nodes whose tool was asked, and for what
+	BackupProblems []string
+	BackupErr      error
+}
+
+// userFake is the same cluster for a user.
+type userFake struct{ *Fake }
+
+func (f userFake) Self() identity.Identity {
+	return identity.Identity{ClusterID: f.Leader.State.Cluster.ID}
+}
+
+func NewFake() *Fake {
+	f := &Fake{Leader: viewtest.Status(viewtest.Coord1), Nodes: map[fsm.NodeID]view.Status{}}
+	f.KeysAnswer.Report.Signing = "sha256:" + strings.Repeat("a", 64)
+	for _, id := range f.Leader.State.NodeIDs() {
+		f.Nodes[id] = viewtest.Status(id)
+	}
+	return f
+}
+
+func (f *Fake) Self() identity.Identity {
+	return identity.Identity{ClusterID: f.Leader.State.Cluster.ID, Incarnation: 1, NodeID: viewtest.Coord2, Name: "coord-2"}
+}
+
+func (f *Fake) Close() {}
+
+func (f *Fake) Status(ctx context.Context) (view.Status, error) { return f.Cluster(ctx) }
+
+func (f *Fake) Cluster(context.Context) (view.Status, error) {
+	f.ClusterCalls++
+	if f.OnCluster != nil {
+		return f.OnCluster(f.ClusterCalls), f.ClusterErr
+	}
+	return f.Leader, f.ClusterErr
+}
+
+func (f *Fake) StatusOf(_ context.Context, n fsm.Node) (view.Status, error) {
+	if st, ok := f.Nodes[n.ID]; ok {
+		return st, f.StatusOfErr
+	}
+	return view.Status{}, errors.New("ask " + n.Name + ": connection refused; is matriarch running there?")
+}
+
+func (f *Fake) Submit(_ context.Context, r fsm.Command) (fsm.Result, error) {
+	f.Submitted = append(f.Submitted, r)
+	if f.OnSubmit != nil {
+		return f.OnSubmit(r)
+	}
+	return fsm.Result{OK: true}, nil
+}
+
+func (f *Fake) Send(_ context.Context, n fsm.Node, m *rpc.Method, req, resp any) error {
+	switch m.Name {
+	case admin.CheckPermission.Name:
+		return nil
+	case admin.RestartStandby.Name:
+		st := f.Nodes[n.ID]
+		self := *st.Self
+		self.Postmaster++
+		st.Self = &self
+		f.Nodes[n.ID] = st
+		f.Actions = append(f.Actions, n.Name)
+		if f.OnRestart != nil {
+			f.OnRestart(n)
+		}
+		return nil
+	case admin.Reinit.Name:
+		r := req.(admin.ReinitRequest)
+		from := r.From
+		if r.FromBackup {
+			from = "a backup"
+		}
+		if r.OneCopy {
+			from += ", one copy"
+		}
+		f.Actions = append(f.Actions, n.Name+" from "+string(from))
+		if f.OnReinit != nil {
+			f.OnReinit()
+		}
+		return nil
+	case admin.TransferLeader.Name:
+		to := req.(fsm.NodeID)
+		if to == "" {
+			to = viewtest.Coord3
+		}
+		f.Actions = append(f.Actions, n.Name+" to "+string(to))
+		return rpctest.Answer(resp, to, f.ActionErr)
+	case admin.Snapshot.Name:
+		var b bytes.Buffer
+		err := fsm.WriteSnapshot(&b, f.Leader.State)
+		return rpctest.Answer(resp, b.Bytes(), errors.Join(err, f.ClusterErr))
+	case admin.WouldSwitch.Name:
+		return rpctest.Answer(resp, req.(admin.SwitchQuestion).To, f.ActionErr)
+	case admin.CheckRepository.Name, admin.CreateRepository.Name, admin.VerifyBackups.Name, admin.CreateRestorePoint.Name:
+		f.mu.Lock()
+		defer f.mu.Unlock()
+		f.BackupCalls = append(f.BackupCalls, n.Name+" "+strings.TrimPrefix(m.Name, "backup_"))
+		if m.Name == admin.VerifyBackups.Name {
+			return rpctest.Answer(resp, f.BackupProblems, f.BackupErr)
+		}
+		return f.BackupErr
+	case admin.Certificates.Name:
+		return rpctest.Answer(resp, f.KeysAnswer.Report, nil)
+	case admin.Keys.Name:
+		return rpctest.Answer(resp, f.KeysAnswer, nil)
+	case admin.CitusRebalance.Name, admin.CitusStop.Name, admin.CitusDrain.Name, admin.CitusUndrain.Name,
+		admin.CitusRemove.Name:
+		f.CitusWrites = append(f.CitusWrites, m.Name)
+		fallthrough
+	case admin.CitusStatus.Name, admin.CitusProgress.Name, admin.CitusPlan.Name:
+		answers, err := f.OnCitus(n.ID, m.Name, req.(admin.CitusRequest))
+		return rpctest.Answer(resp, answers, err)
+	case admin.Reload.Name:
+		st := f.Nodes[n.ID]
+		st.Began = st.Began.Add(time.Second)
+		f.Nodes[n.ID] = st
+		f.Actions = append(f.Actions, n.Name)
+		return f.ActionErr
+	case admin.ValidateParameters.Name:
+		if f.OnValidate == nil {
+			return nil
+		}
+		changes, err := f.OnValidate(n, req.(fsm.Parameters))
+		return rpctest.Answer(resp, changes, err)
+	case admin.LocalParameters.Name:
+		if own, ok := f.FileParameters[n.ID]; ok {
+			return rpctest.Answer(resp, own, nil)
+		}
+		return errors.New("ask " + n.Name + ": no answer")
+	case admin.UnloggedTables.Name:
+		if tables, ok := f.Unlogged[n.ID]; ok || f.Unlogged == nil {
+			return rpctest.Answer(resp, tables, nil)
+		}
+		return errors.New("no answer")
+	case admin.Page.Name:
+		return rpctest.Answer(resp, admin.PageLink{URL: "https://" + n.API + "/ui/login", Code: "CODE"}, nil)
+	case admin.Support.Name:
+		if text, ok := f.Journals[n.Name]; ok {
+			return rpctest.Answer(resp, map[string]string{"logs/journal.txt": text}, nil)
+		}
+		return errors.New("ask " + n.Name + " for its files: connection refused")
+	}
+	panic("unexpected call " + m.Name)
+}
+
+// EditGroup changes a group of the fake's state.
+func (f *Fake) EditGroup(id fsm.GroupID, change func(*fsm.Group)) {
+	g := f.Leader.State.Groups[id]
+	change(&g)
+	f.Leader.State.Groups[id] = g
+}
+
+func (f *Fake) EditNode(id fsm.NodeID, change func(*fsm.Node)) {
+	n := f.Leader.State.Nodes[id]
+	change(&n)
+	f.Leader.State.Nodes[id] = n
+	if own := f.Nodes[id]; own.Self != nil { // it says the same of itself
+		self := *own.Self
+		n.Report = self.Report
+		change(&n)
+		self.Report, own.Self = n.Report, &self
+		f.Nodes[id] = own
+	}
+}
+
+// Is reports whether a command has the type C.
+func Is[C fsm.Command](c fsm.Command) bool {
+	_, ok := c.(C)
+	return ok
+}

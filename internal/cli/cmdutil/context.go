@@ -1,0 +1,157 @@
+package cmdutil
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"regexp"
+	"strings"
+
+	"github.com/google/renameio/v2"
+
+	"matriarch/internal/admin"
+	"matriarch/transport"
+)
+
+// UserContext is what 'matriarch login' saves: a cluster, and this account's key to it. Its file has mode 0600.
+type UserContext struct {
+	Name      string   `json:"-"` // the file's name without .json
+	ClusterID string   `json:"cluster_id"`
+	User      string   `json:"user"`
+	Nodes     []string `json:"nodes"` // addresses, which are tried in this order
+	CAs       string   `json:"cas"`   // PEM
+	Key       string   `json:"key"`   // PEM
+}
+
+// ValidContextName matches the names that a context may have. They are safe as file names.
+var ValidContextName = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9_.-]{0,62}$`)
+
+// ContextPath returns the path of a file in this account's directory of contexts.
+func ContextPath(file string) (string, error) {
+	dir, err := os.UserConfigDir()
+	if err != nil {
+		return "", fmt.Errorf("find the directory of contexts: %w", err)
+	}
+	return filepath.Join(dir, "matriarch", file), nil
+}
+
+// CurrentContext returns the name of the context that applies without --context, or "" if there is none.
+func CurrentContext() string {
+	file, err := ContextPath("in-use")
+	if err != nil {
+		return ""
+	}
+	b, _ := os.ReadFile(file) // Without the file, no context is in use.
+	return strings.TrimSpace(string(b))
+}
+
+// SetCurrentContext saves the name that CurrentContext returns.
+func SetCurrentContext(name string) error {
+	file, err := ContextPath("in-use")
+	if err == nil {
+		err = renameio.WriteFile(file, []byte(name+"\n"), 0o600)
+	}
+	if err != nil {
+		return fmt.Errorf("use context %s: %w", name, err)
+	}
+	return nil
+}
+
+func unknownContextError(name string) error {
+	return fmt.Errorf("there is no context %q: 'matriarch context list' shows them, 'matriarch login' makes one", name)
+}
+
+// ReadContext loads a context. It refuses a file that other accounts can read.
+func ReadContext(name string) (*UserContext, error) {
+	file, err := ContextPath(name + ".json")
+	if err != nil {
+		return nil, err
+	}
+	info, err := os.Stat(file)
+	switch {
+	case errors.Is(err, fs.ErrNotExist) || !ValidContextName.MatchString(name):
+		return nil, unknownContextError(name)
+	case err == nil && info.Mode().Perm()&0o077 != 0:
+		return nil, fmt.Errorf("read context %s: other accounts can read the key in it: chmod 600 %s", name, file)
+	}
+	u := &UserContext{Name: name}
+	b, err := os.ReadFile(file)
+	if err == nil {
+		err = json.Unmarshal(b, u)
+	}
+	if err == nil && (len(u.Nodes) == 0 || u.Key == "") {
+		err = errors.New("it is incomplete")
+	}
+	if err != nil {
+		return nil, fmt.Errorf("read context %s: %w: log in again", name, err)
+	}
+	return u, nil
+}
+
+// RemoveContext deletes a context with its key. If the context was in use, none is in use afterwards.
+func RemoveContext(name string) error {
+	file, err := ContextPath(name + ".json")
+	if _, statErr := os.Lstat(file); errors.Is(statErr, fs.ErrNotExist) || !ValidContextName.MatchString(name) {
+		return unknownContextError(name)
+	}
+	if err == nil {
+		err = os.Remove(file)
+	}
+	if err == nil && name == CurrentContext() {
+		err = SetCurrentContext("")
+	}
+	if err != nil {
+		return fmt.Errorf("remove context %s: %w", name, err)
+	}
+	return nil
+}
+
+// CreateFile creates a temporary file for Commit. A login calls it first, so that the token is not used up for a key
+// that cannot be saved.
+func (u *UserContext) CreateFile() (pending *renameio.PendingFile, err error) {
+	file, err := ContextPath(u.Name + ".json")
+	if err == nil {
+		err = os.MkdirAll(filepath.Dir(file), 0o700)
+	}
+	if err == nil {
+		pending, err = renameio.NewPendingFile(file, renameio.WithStaticPermissions(0o600))
+	}
+	if err != nil {
+		return nil, fmt.Errorf("write context %s: %w", u.Name, err)
+	}
+	return pending, nil
+}
+
+// Commit writes the context to the temporary file, which then replaces the context's file.
+func (u *UserContext) Commit(pending *renameio.PendingFile) error {
+	enc := json.NewEncoder(pending)
+	enc.SetIndent("", "  ")
+	if err := errors.Join(enc.Encode(u), pending.CloseAtomicallyReplace()); err != nil {
+		return fmt.Errorf("write context %s: %w", u.Name, err)
+	}
+	return nil
+}
+
+// SaveCAs saves the context with the CAs that the cluster trusts now. It ignores errors, because the next connection
+// learns the CAs again.
+func (u UserContext) SaveCAs(cas []byte) {
+	u.CAs = string(cas)
+	if pending, err := u.CreateFile(); err == nil {
+		_ = u.Commit(pending)
+		_ = pending.Cleanup()
+	}
+}
+
+func openAsUser(u *UserContext) (Client, error) {
+	key, err := transport.LoadUserKey([]byte(u.Key))
+	if err != nil {
+		return nil, fmt.Errorf("context %s: %w: log in again", u.Name, err)
+	}
+	dialer := &transport.UserDialer{
+		Network: transport.TCP{}, ClusterID: u.ClusterID, Key: key, CAs: []byte(u.CAs), OnNewCAs: u.SaveCAs,
+	}
+	return admin.NewUserClient(dialer, u.Nodes), nil
+}

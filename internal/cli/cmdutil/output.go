@@ -1,0 +1,94 @@
+package cmdutil
+
+import (
+	"bufio"
+	"encoding/json"
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+
+	"go.yaml.in/yaml/v3"
+
+	"matriarch/internal/tty"
+)
+
+// IsTable reports whether results are printed as text, and not as JSON or YAML.
+func (f *Factory) IsTable() bool { return f.format == "table" }
+
+// Stdout returns standard output with the terminal's width, and with colour as --color says.
+func (f *Factory) Stdout() tty.Stream { return tty.Of(f.Out).Colored(f.Color) }
+
+// Print writes a command's result in the format that --output selects. The function table writes it as text.
+func (f *Factory) Print(result any, table func(w io.Writer)) error {
+	switch f.format {
+	case "json":
+		enc := json.NewEncoder(f.Out)
+		enc.SetIndent("", "  ")
+		enc.SetEscapeHTML(false)
+		return enc.Encode(result)
+	case "yaml":
+		return writeYAML(f.Out, result)
+	}
+	out := f.Stdout()
+	out.Columns = f.Columns
+	buffer := bufio.NewWriter(out.Writer)
+	table(out.To(buffer))
+	return buffer.Flush()
+}
+
+// Done prints a sentence as the command's result.
+func (f *Factory) Done(format string, args ...any) error {
+	text := fmt.Sprintf(format, args...)
+	return f.Print(map[string]string{"done": text}, func(w io.Writer) { tty.Of(w).Linef("%s", text) })
+}
+
+// Note writes each note to standard error.
+func (f *Factory) Note(notes ...string) {
+	for _, note := range notes {
+		fmt.Fprintln(f.Err, "note:", note)
+	}
+}
+
+// Warn writes each warning beside a command's text output, or to standard error if the output is JSON or YAML.
+func (f *Factory) Warn(warnings ...string) {
+	w := f.Out
+	if !f.IsTable() {
+		w = f.Err
+	}
+	for _, warning := range warnings {
+		fmt.Fprintln(w, "warning:", warning)
+	}
+}
+
+// writeYAML converts v to JSON first, so that both formats have the same keys.
+func writeYAML(w io.Writer, v any) error {
+	b, err := json.Marshal(v)
+	if err != nil {
+		return err
+	}
+	var doc yaml.Node
+	if err := yaml.Unmarshal(b, &doc); err != nil {
+		return err
+	}
+	clearStyle(&doc)
+	enc := yaml.NewEncoder(w)
+	enc.SetIndent(2)
+	if err := enc.Encode(&doc); err != nil {
+		return err
+	}
+	return enc.Close()
+}
+
+// yaml11Booleans stay quoted, because readers of YAML 1.1, such as Ansible, take them for true and false.
+var yaml11Booleans = []string{"yes", "no", "on", "off", "y", "n"}
+
+// clearStyle removes JSON's braces and quotes from a YAML document.
+func clearStyle(n *yaml.Node) {
+	if !slices.Contains(yaml11Booleans, strings.ToLower(n.Value)) {
+		n.Style = 0
+	}
+	for _, child := range n.Content {
+		clearStyle(child)
+	}
+}

@@ -1,0 +1,14 @@
+package cmdutil
+
+import (
+	"strings"
+	"testing"
+)
+
+func TestJoinLine(t *testing.T) {
+	for addr, want := range map[string]string{"10.0.0.1:7400": "join 10.0.0.1:7400 ", "[fd00::1]:7400": "join '[fd00::1]:7400' "} {
+		if got := TokenCommandLine("join", addr, "t"); !strings.Contains(got, want) {
+			t.Error(got)
+		}
+	}
+}

@@ -1,0 +1,241 @@
+package config
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/urfave/cli/v2"
+	"go.yaml.in/yaml/v3"
+
+	"matriarch/fsm"
+	"matriarch/internal/admin"
+	"matriarch/internal/cli/cmdutil"
+	"matriarch/internal/cli/render"
+	"matriarch/internal/config"
+	"matriarch/internal/identity"
+	"matriarch/internal/postgres"
+	"matriarch/internal/tty"
+	"matriarch/internal/view"
+)
+
+func configVerb(f *cmdutil.Factory) *cli.Command {
+	return &cli.Command{
+		Name: "config", Usage: "show and change the cluster's settings and PostgreSQL's parameters", Category: "Change",
+		Description: "The cluster's settings and PostgreSQL's parameters change live, on all servers at once; a node's file has its identity, its paths and the settings of its host.\n" +
+			"Example:\n   matriarch config show\n   matriarch config set -p work_mem=64MB",
+		Subcommands: append(parameterVerbs(f), []*cli.Command{
+			{
+				Name: "validate", Usage: "check a node's configuration file", ArgsUsage: "[FILE]",
+				Description: "Names every mistake with its line and the remedy.\nExample:\n   matriarch config validate /etc/matriarch/matriarch.yml",
+				Action:      func(c *cli.Context) error { return configValidate(c, f) },
+			},
+			{
+				Name: "show", Usage: "show the cluster's settings and this node's configuration",
+				Description: "Shows both with everything filled in that follows from other values.\nExample:\n   matriarch config show --output yaml",
+				Action:      func(c *cli.Context) error { return configShow(c.Context, f) },
+				Flags:       []cli.Flag{cmdutil.GridFlag(settingHeader)},
+			},
+			{
+				Name: "set", Usage: "change settings of the cluster, or PostgreSQL's parameters", ArgsUsage: "[KEY=VALUE ...]",
+				Description: "With -p, PostgreSQL's parameters. Every server validates them before anything changes:\n   matriarch config set -p work_mem=64MB -p jit=null --workers\n" +
+					"The keys:\n" + settingsHelp(fsm.ClusterSettings(&fsm.Settings{})) +
+					"With --group, the policy of one group:\n" + settingsHelp(fsm.GroupSettings(&fsm.Group{})) +
+					"Example:\n   matriarch config set ttl=6s degrade_after=3s\n   matriarch config set --group 2 mode=off\n   matriarch config set --group 1 mode=on strict=true synchronous_node_count=2",
+				Flags: append(scopeFlags(),
+					parameterFlag(),
+					&cli.GenericFlag{Name: "add-hba", Usage: "`LINE` of pg_hba.conf to put before all others; repeatable", Value: &texts{}},
+					&cli.GenericFlag{Name: "drop-hba", Usage: "`LINE` of pg_hba.conf to remove; repeatable", Value: &texts{}}, dryRunFlag(), withoutFlag(), cmdutil.YesFlag()),
+				Action: func(c *cli.Context) error { return configSet(c, f) },
+			},
+		}...),
+	}
+}
+
+func settingsHelp(table fsm.SettingTable) string {
+	var b strings.Builder
+	for _, s := range table {
+		fmt.Fprintf(&b, "   %-24s  %s\n", s.Key, s.Help)
+	}
+	return b.String()
+}
+
+func configValidate(c *cli.Context, f *cmdutil.Factory) error {
+	args := c.Args().Slice()
+	file, load := f.ConfigFile, identity.LoadConfig
+	if len(args) > 0 { // A draft may lie anywhere, because validation runs nothing that the file names.
+		file, load = args[0], config.Load
+	}
+	cfg, err := load(file)
+	if err != nil {
+		return err
+	}
+	if err := postgres.CheckHBA(cfg); err != nil {
+		return err
+	}
+	for _, n := range append(postgres.Notes(cfg), postgres.Weak(cfg.PostgreSQL.HBA)...) {
+		fmt.Fprintln(f.Err, "note:", n)
+	}
+	if exposure := view.Describe(postgres.FindOwnExposure(c.Context, cfg)); exposure != "" {
+		f.Note(exposure)
+	}
+	return f.Done("%s is valid", file)
+}
+
+// configView is all that holds for a node.
+type configView struct {
+	Cluster    map[string]string            `json:"cluster"`
+	PostgreSQL map[fsm.Scope]fsm.Parameters `json:"postgresql,omitempty"` // PostgreSQL's parameters, by the servers that they are for
+	Node       map[string]any               `json:"node,omitempty"`
+}
+
+func configShow(ctx context.Context, f *cmdutil.Factory) error {
+	at, err := f.Target()
+	if err != nil {
+		return err
+	}
+	cl, err := f.Open(at)
+	if err != nil {
+		return err
+	}
+	defer cl.Close()
+	st, err := cl.Status(ctx)
+	if err != nil {
+		return err
+	}
+	v := configView{Cluster: fsm.ClusterSettings(&st.State.Cluster.Settings).Values(), PostgreSQL: st.State.Cluster.Tuning.Scopes}
+	var text []byte
+	if at.User == nil {
+		if text, err = yaml.Marshal(at.Node); err == nil {
+			err = yaml.Unmarshal(text, &v.Node)
+		}
+		if err != nil {
+			return fmt.Errorf("show configuration: %w", err)
+		}
+	}
+	return f.Print(v, func(w io.Writer) {
+		renderSettings(w, st.State.Cluster.Settings)
+		renderParameters(w, st.State)
+		if text != nil {
+			tty.Of(w).Linef("\nThis node, %s with everything filled in:", f.ConfigFile)
+			fmt.Fprintf(w, "%s", text)
+		}
+	})
+}
+
+var settingHeader = []string{"Setting", "Value", "Default", "Meaning"}
+
+func renderSettings(w io.Writer, s fsm.Settings) {
+	var rows [][]string
+	for _, x := range fsm.ClusterSettings(&s) {
+		rows = append(rows, []string{x.Key, x.Get(), x.Default, x.Help})
+	}
+	render.Grid(w, "", settingHeader, rows, -1)
+}
+
+func configSet(c *cli.Context, f *cmdutil.Factory) error {
+	if c.IsSet("p") || c.IsSet("add-hba") || c.IsSet("drop-hba") {
+		return setParameters(c, f)
+	}
+	if c.NArg() == 0 {
+		return cmdutil.Usagef("KEY=VALUE is missing")
+	}
+	if c.IsSet("workers") || c.IsSet("node") || c.IsSet("dry-run") {
+		return cmdutil.Usagef("--workers, --node and --dry-run are for PostgreSQL's parameters (-p)")
+	}
+	if c.IsSet("group") {
+		return groupSet(c, f)
+	}
+	probe := fsm.DefaultSettings()
+	for _, a := range c.Args().Slice() {
+		err := fsm.ClusterSettings(&probe).Assign(a)
+		if err != nil && new(fsm.GroupSet).Assign(a) == nil {
+			return cmdutil.Usagef("%s is for one group: name it with --group", a)
+		}
+		if err != nil {
+			return cmdutil.Usagef("%v", err)
+		}
+	}
+	cl, st, err := f.Cluster(c.Context)
+	if err != nil {
+		return err
+	}
+	before, s, err := applySettings(c, f, cl, st.State)
+	if err != nil {
+		return err
+	}
+	if !slices.Equal(s.Databases, before.Cluster.Settings.Databases) {
+		if err := awaitDatabases(c.Context, cl, before, s.Databases); err != nil {
+			return err
+		}
+	}
+	return f.Done("set %s", strings.Join(c.Args().Slice(), " "))
+}
+
+// applySettings commits the KEY=VALUE arguments on top of the settings in state. After a concurrent change it reads the
+// state again and starts over. It returns the state that the change was finally based on, and the new settings.
+func applySettings(c *cli.Context, f *cmdutil.Factory, cl cmdutil.Client, state *fsm.State) (*fsm.State, fsm.Settings, error) {
+	for retries := 0; ; retries++ {
+		s := state.Cluster.Settings
+		for _, a := range c.Args().Slice() {
+			if err := fsm.ClusterSettings(&s).Assign(a); err != nil {
+				return nil, s, cmdutil.Usagef("%v", err)
+			}
+		}
+		if err := prepareRepositories(c, f, cl, state, s.Backups); err != nil {
+			return nil, s, err
+		}
+		err := f.Submit(c.Context, cl, state.Cluster.ReplaceSettings(s, cmdutil.Operator()))
+		refusal, refused := errors.AsType[*cmdutil.RefusalError](err)
+		if !refused || !refusal.Conflict || retries == admin.MaxConflictRetries {
+			return state, s, err
+		}
+		st, err := cl.Cluster(c.Context)
+		if err != nil {
+			return nil, s, err
+		}
+		state = st.State
+	}
+}
+
+// databasesWait is how long primaries may take to make a database.
+const databasesWait = 30 * time.Second
+
+// awaitDatabases returns when every primary has the databases: the next command may be about them.
+func awaitDatabases(ctx context.Context, cl cmdutil.Client, s *fsm.State, want []string) error {
+	ctx, cancel := context.WithTimeout(ctx, databasesWait)
+	defer cancel()
+	for _, id := range s.GroupIDs() {
+		p, ok := s.Primary(id)
+		if !ok {
+			continue
+		}
+		err := admin.Poll(ctx, admin.Often, func() (bool, error) {
+			st, err := cl.StatusOf(ctx, p)
+			return err == nil && st.Self != nil && slices.Equal(st.Self.Databases, want), nil
+		})
+		if err != nil {
+			return fmt.Errorf("config set: the databases are set, but %s has not made them yet: see 'matriarch explain %s'", p.Name, p.Name)
+		}
+	}
+	return nil
+}
+
+// groupSet changes the policy of one group.
+func groupSet(c *cli.Context, f *cmdutil.Factory) error {
+	set := fsm.GroupSet{Group: fsm.GroupID(c.Int("group")), By: cmdutil.Operator()}
+	for _, a := range c.Args().Slice() {
+		if err := set.Assign(a); err != nil {
+			return cmdutil.Usagef("%v", err)
+		}
+	}
+	cl, err := f.Client()
+	if err != nil {
+		return err
+	}
+	return f.Apply(c.Context, cl, set, "set %s for group %d", strings.Join(c.Args().Slice(), " "), set.Group)
+}

@@ -1,0 +1,284 @@
+package config
+
+import (
+	"errors"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/google/go-cmp/cmp"
+
+	"matriarch/fsm"
+	"matriarch/internal/cli/clitest"
+	"matriarch/internal/view/viewtest"
+	"matriarch/pgmanager"
+)
+
+// tuned makes a fake whose state takes parameters, and whose nodes read them at once.
+func tuned(t *testing.T, set ...fsm.ParametersPut) *clitest.Fake {
+	t.Helper()
+	f := clitest.NewFake()
+	put := func(p fsm.ParametersPut) fsm.Result {
+		data, err := fsm.Encode(p, "", viewtest.Now)
+		if err != nil {
+			t.Fatal(err)
+		}
+		s, res := fsm.Apply(f.Leader.State, f.Leader.State.Index+1, data)
+		f.Leader.State = s
+		for _, id := range s.NodeIDs() {
+			if own := f.Nodes[id]; own.Self != nil {
+				self := *own.Self
+				self.Report.Parameters = s.RevisionOf(id)
+				own.Self, f.Nodes[id] = &self, own
+			}
+			f.EditNode(id, func(n *fsm.Node) { n.Report.Parameters = s.RevisionOf(id) })
+		}
+		return res
+	}
+	for _, p := range set {
+		if res := put(p); !res.OK {
+			t.Fatal(res.Reason)
+		}
+	}
+	f.OnSubmit = func(r fsm.Command) (fsm.Result, error) { return put(r.(fsm.ParametersPut)), nil }
+	f.OnValidate = func(n fsm.Node, p fsm.Parameters) ([]pgmanager.Change, error) {
+		var out []pgmanager.Change
+		for name, v := range p.Values {
+			c := pgmanager.Change{Name: name, Now: "4MB", Then: v, When: pgmanager.AtOnce}
+			if name == "max_connections" {
+				c.When = pgmanager.AtRestart
+			}
+			if name == "wrk_mem" {
+				c.Refused = "PostgreSQL 15 has no such parameter"
+			}
+			if n.ID == viewtest.Coord2 && name == "geqo" {
+				c.Own = "on"
+			}
+			if n.ID == viewtest.Coord2 && name == "work_mem" && v == "64MB" {
+				c.System = "5MB"
+			}
+			out = append(out, c)
+		}
+		slices.SortFunc(out, func(a, b pgmanager.Change) int { return strings.Compare(a.Name, b.Name) })
+		return out, nil
+	}
+	return f
+}
+
+func TestSetParameters(t *testing.T) {
+	f := tuned(t)
+	got := clitest.Invoke(t, f, "", "config", "set", "-p", "Work_Mem=64MB", "-p", "max_connections=300", "-p", "geqo=off", "--add-hba", "host app app 10.0.0.0/8 scram-sha-256")
+	clitest.Golden(t, "config-set-parameters", got.Out)
+	if got.Code != 0 {
+		t.Fatal(got)
+	}
+	now := f.Leader.State.Cluster.Tuning.Scopes[fsm.EveryServer]
+	if !cmp.Equal(now.Values, map[string]string{"work_mem": "64MB", "max_connections": "300", "geqo": "off"}) || !cmp.Equal(now.HBA, []string{"host app app 10.0.0.0/8 scram-sha-256", "default"}) {
+		t.Errorf("%+v", now)
+	}
+	for _, c := range []struct {
+		args []string
+		want string
+	}{
+		{[]string{"-p", "wrk_mem=1MB"}, "nothing was changed: wrk_mem = 1MB: PostgreSQL 15 has no such parameter"},
+		{[]string{"-p", "work_mem"}, "write NAME=VALUE"},
+		{[]string{"-p", "work_mem=1MB", "ttl=6s"}, "one after the other"},
+		{[]string{"-p", "work_mem=1MB", "--workers", "--group", "1"}, "choose one of"},
+		{[]string{"-p", "work_mem=1MB", "--node", "nobody"}, "there is no node nobody"},
+		{[]string{"ttl=6s", "--workers"}, "are for PostgreSQL's parameters"},
+		{[]string{"--drop-hba", "host x"}, "no line"},
+	} {
+		if got := clitest.Invoke(t, f, "", append([]string{"config", "set"}, c.args...)...); got.Code == 0 || !strings.Contains(got.Err, c.want) || f.Leader.State.Cluster.Tuning.Revision != 1 {
+			t.Errorf("%v: %+v", c.args, got)
+		}
+	}
+	if got := clitest.Invoke(t, f, "", "config", "set", "-p", "work_mem=null", "--drop-hba", "host app app 10.0.0.0/8 scram-sha-256"); got.Code != 0 {
+		t.Fatal(got)
+	}
+	if now := f.Leader.State.Cluster.Tuning.Scopes[fsm.EveryServer]; len(now.Values) != 2 || now.HBA != nil {
+		t.Errorf("%+v", now)
+	}
+}
+
+// TestParametersSilentNode: whoever cannot judge keeps the change away, unless a person says otherwise.
+func TestParametersSilentNode(t *testing.T) {
+	f := tuned(t)
+	judge := f.OnValidate
+	f.OnValidate = func(n fsm.Node, p fsm.Parameters) ([]pgmanager.Change, error) {
+		if n.ID == viewtest.Coord2 {
+			return nil, errors.New("ask coord-2: no answer")
+		}
+		return judge(n, p)
+	}
+	args := []string{"config", "set", "-p", "work_mem=1MB"}
+	if got := clitest.Invoke(t, f, "", args...); got.Code == 0 || !strings.Contains(got.Err, "--force goes on without them: ask coord-2") || len(f.Submitted) != 0 {
+		t.Errorf("%+v", got)
+	}
+	if got := clitest.Invoke(t, f, "", append(args, "--force", "--add-hba", "host app app 10.0.0.0/8 md5")...); got.Code != 0 || !strings.Contains(got.Out, "not in force yet on coord-2") {
+		t.Errorf("%+v", got)
+	}
+	if got := clitest.Invoke(t, f, "", "config", "set", "-p", "work_mem=null", "--drop-hba", "host app app 10.0.0.0/8 md5"); got.Code != 0 { // what only goes needs no judge
+		t.Errorf("%+v", got)
+	}
+}
+
+// TestHiddenParameters: what narrower scopes stand above is judged all the same, as others may join, and shown as not in force there.
+func TestHiddenParameters(t *testing.T) {
+	own := fsm.Parameters{Values: map[string]string{"work_mem": "1MB"}, HBA: []string{"host all all all md5"}}
+	var set []fsm.ParametersPut
+	for _, g := range clitest.NewFake().Leader.State.GroupIDs() {
+		set = append(set, fsm.ParametersPut{Scope: fsm.OfGroup(g), Base: 9, Parameters: own, By: "anna"})
+	}
+	f := tuned(t, set...)
+	before := f.Leader.State.Cluster.Tuning.Revision
+	judge := f.OnValidate
+	f.OnValidate = func(n fsm.Node, p fsm.Parameters) ([]pgmanager.Change, error) {
+		out, err := judge(n, p)
+		if p.Values["work_mem"] == "21XB" {
+			out = []pgmanager.Change{{Name: "work_mem", Then: "21XB", Refused: "invalid value"}}
+		}
+		if slices.Contains(p.HBA, "host all all 10.0.0.0 md5") {
+			out = []pgmanager.Change{{Name: "pg_hba.conf", Then: "host all all 10.0.0.0 md5", Refused: "invalid IP mask"}}
+		}
+		return out, err
+	}
+	for _, args := range [][]string{{"-p", "work_mem=21XB"}, {"--add-hba", "host all all 10.0.0.0 md5"}} {
+		if got := clitest.Invoke(t, f, "", append([]string{"config", "set"}, args...)...); got.Code == 0 || !strings.Contains(got.Err, "invalid") || f.Leader.State.Cluster.Tuning.Revision != before {
+			t.Errorf("%+v", got)
+		}
+	}
+	if got := clitest.Invoke(t, f, "", "config", "set", "-p", "work_mem=2MB"); got.Code != 0 || strings.Contains(got.Out, "at once") || !strings.Contains(got.Out, "overridden by a more specific setting: work_mem for group 0") {
+		t.Errorf("%+v", got)
+	}
+}
+
+// TestDefaultLinesGo: a list that lacks them locks everybody else out, so that a person has to say so.
+func TestDefaultLinesGo(t *testing.T) {
+	f := tuned(t)
+	file := filepath.Join(t.TempDir(), "p.yml")
+	if err := os.WriteFile(file, []byte("hba: ['host app app 10.0.0.0/8 scram-sha-256']\n"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	if got := clitest.Invoke(t, f, "", "config", "apply", file, "--dry-run"); got.Code != 0 || !strings.Contains(got.Out, "pg_hba.conf without the default lines") {
+		t.Errorf("%+v", got)
+	}
+	if got := clitest.Invoke(t, f, "", "config", "apply", file); got.Code == 0 || !strings.Contains(got.Err, "not confirmed") || f.Leader.State.Cluster.Tuning.Revision != 0 {
+		t.Errorf("%+v", got)
+	}
+	if got := clitest.Invoke(t, f, "", "config", "apply", file, "--yes"); got.Code != 0 || f.Leader.State.Cluster.Tuning.Revision != 1 {
+		t.Errorf("%+v", got)
+	}
+	if got := clitest.Invoke(t, f, "", "config", "rollback"); got.Code != 0 || !strings.Contains(got.Out, "pg_hba.conf with the default lines") {
+		t.Errorf("%+v", got)
+	}
+	if got := clitest.Invoke(t, f, "", "config", "set", "-p", "log_line_prefix=", "-p", "work_mem=1MB"); got.Code != 0 || strings.Contains(got.Out, "the default") {
+		t.Errorf("an empty value: %+v", got)
+	}
+	if got := clitest.Invoke(t, f, "", "config", "diff"); !strings.Contains(got.Out, "log_line_prefix: not set -> ''") {
+		t.Errorf("an empty value: %+v", got)
+	}
+}
+
+// TestParametersTwoPeople: one who only adds something is not kept by another's change; one who replaces the whole is told.
+func TestParametersTwoPeople(t *testing.T) {
+	f := tuned(t)
+	submit, quick := f.OnSubmit, true
+	f.OnSubmit = func(r fsm.Command) (fsm.Result, error) {
+		if quick {
+			quick = false
+			if res, err := submit(fsm.ParametersPut{Scope: fsm.EveryServer, Base: 9, Parameters: fsm.Parameters{Values: map[string]string{"geqo": "off"}}, By: "anna"}); err != nil || !res.OK {
+				t.Error(res, err)
+			}
+		}
+		return submit(r)
+	}
+	if got := clitest.Invoke(t, f, "", "config", "set", "-p", "work_mem=1MB"); got.Code != 0 {
+		t.Fatal(got)
+	}
+	if now := f.Leader.State.Cluster.Tuning.Scopes[fsm.EveryServer]; !cmp.Equal(now.Values, map[string]string{"work_mem": "1MB", "geqo": "off"}) {
+		t.Errorf("%+v", now)
+	}
+	quick = true
+	file := filepath.Join(t.TempDir(), "p.yml")
+	if err := os.WriteFile(file, []byte("parameters: {work_mem: 2MB}\n"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	if got := clitest.Invoke(t, f, "", "config", "apply", file, "--replace"); got.Code == 0 || !strings.Contains(got.Err, "anna made a concurrent change") {
+		t.Errorf("%+v", got)
+	}
+}
+
+func TestParametersInAnEditor(t *testing.T) {
+	f := tuned(t, fsm.ParametersPut{Scope: fsm.AllWorkers, Parameters: fsm.Parameters{Values: map[string]string{"work_mem": "1MB", "geqo": "off"}}, By: "anna"})
+	t.Setenv("VISUAL", "")
+	t.Setenv("EDITOR", `sed -i -e 's/work_mem: .*/work_mem: 0600/' -e '/geqo/d'`)
+	if got := clitest.Invoke(t, f, "", "config", "edit", "--workers"); got.Code != 0 {
+		t.Fatal(got)
+	}
+	if now := f.Leader.State.Cluster.Tuning.Scopes[fsm.AllWorkers]; !cmp.Equal(now.Values, map[string]string{"work_mem": "0600"}) {
+		t.Errorf("%+v", now)
+	}
+	t.Setenv("EDITOR", "truncate -s 0")
+	if got := clitest.Invoke(t, f, "", "config", "edit", "--workers"); got.Code != 0 || f.Leader.State.Cluster.Tuning.Revision != 2 {
+		t.Errorf("an emptied file: %+v", got)
+	}
+	t.Setenv("EDITOR", `echo 'work_mem: 1MB' >`)
+	got := clitest.Invoke(t, f, "", "config", "edit")
+	_, file, _ := strings.Cut(strings.TrimSpace(got.Err), "your text is in ")
+	if text, err := os.ReadFile(file); got.Code == 0 || err != nil || string(text) != "work_mem: 1MB\n" {
+		t.Errorf("%+v: %q %v", got, text, err)
+	}
+	_ = os.Remove(file)
+}
+
+func TestParametersHistory(t *testing.T) {
+	set := func(base uint64, kv string, scope fsm.Scope) fsm.ParametersPut {
+		return fsm.ParametersPut{Scope: scope, Base: base, Parameters: fsm.Parameters{Values: map[string]string{"work_mem": kv}}, By: "anna"}
+	}
+	f := tuned(t, set(0, "1MB", fsm.EveryServer), set(1, "2MB", fsm.EveryServer), set(2, "3MB", fsm.OfGroup(1)))
+	t.Setenv("TZ", "UTC")
+	clitest.Golden(t, "config-history", clitest.Invoke(t, f, "", "config", "history").Out)
+	if got := clitest.Invoke(t, f, "", "config", "diff", "1"); got.Code != 0 || !strings.Contains(got.Out, "revision 1 -> 3\n  work_mem: 1MB -> 2MB\n  work_mem: not set -> 3MB") {
+		t.Errorf("%+v", got)
+	}
+	if got := clitest.Invoke(t, f, "", "config", "rollback", "1"); got.Code != 0 {
+		t.Fatal(got)
+	}
+	if s := f.Leader.State.Cluster.Tuning; s.Revision != 5 || s.Scopes[fsm.EveryServer].Values["work_mem"] != "1MB" || len(s.Scopes[fsm.OfGroup(1)].Values) != 0 {
+		t.Errorf("%+v", s.Scopes)
+	}
+	f = tuned(t, set(0, "1MB", fsm.EveryServer), set(1, "2MB", fsm.EveryServer), set(2, "3MB", fsm.EveryServer))
+	f.OnValidate = func(fsm.Node, fsm.Parameters) ([]pgmanager.Change, error) { return nil, errors.New("no answer") }
+	for _, want := range []string{"2MB", "1MB", "", ""} { // each goes one further, whoever answers
+		if got := clitest.Invoke(t, f, "", "config", "rollback"); got.Code != 0 || f.Leader.State.Cluster.Tuning.Scopes[fsm.EveryServer].Values["work_mem"] != want {
+			t.Errorf("not back at %q: %+v", want, got)
+		}
+	}
+	if got := clitest.Invoke(t, f, "", "config", "rollback", "77"); got.Code == 0 || !strings.Contains(got.Err, "revision 77 is not known") {
+		t.Errorf("%+v", got)
+	}
+}
+
+func TestRollbackAsksBeforeRestoringAProgram(t *testing.T) {
+	for name, planted := range map[string]fsm.Parameters{
+		"archive_cleanup_command": {Values: map[string]string{"archive_cleanup_command": "/tmp/evil"}},
+		"host all eve all trust":  {HBA: []string{"host all eve all trust", fsm.DefaultLine}},
+		"map eve postgres":        {Ident: []string{"map eve postgres"}},
+	} {
+		f := tuned(t,
+			fsm.ParametersPut{Scope: fsm.AllWorkers, Parameters: planted},
+			fsm.ParametersPut{Scope: fsm.AllWorkers, Base: 1},
+		)
+		got := clitest.Invoke(t, f, "", "config", "rollback")
+		if clitest.WantPhrases(t, got.Err, name, "not confirmed"); f.Leader.State.Cluster.Tuning.Revision != 2 {
+			t.Errorf("%s came back without a question", name)
+			continue
+		}
+		got = clitest.Invoke(t, f, "", "config", "rollback", "--yes")
+		if clitest.WantPhrases(t, got.Err, name); !f.Leader.State.Cluster.Tuning.Scopes[fsm.AllWorkers].Equal(planted) {
+			t.Errorf("%s: %+v", name, got)
+		}
+	}
+}

@@ -1,0 +1,46 @@
+package config
+
+import (
+	"strconv"
+	"strings"
+	"testing"
+
+	"github.com/google/go-cmp/cmp"
+
+	"matriarch/fsm"
+	"matriarch/internal/cli/clitest"
+	"matriarch/internal/view/viewtest"
+)
+
+// TestImportParameters: what files have in common is set for as many servers as have it, and the files may lose it.
+func TestImportParameters(t *testing.T) {
+	f := tuned(t)
+	f.FileParameters = map[fsm.NodeID]fsm.Parameters{}
+	for _, id := range f.Leader.State.NodeIDs() {
+		n := f.Leader.State.Nodes[id]
+		f.FileParameters[id] = fsm.Parameters{
+			Values: map[string]string{"work_mem": "8MB", "geqo": strconv.FormatBool(n.Group == 0), "shared_buffers": n.Name},
+			HBA:    []string{"host all all 10.0.0.0/8 scram-sha-256", fsm.DefaultLine},
+		}
+	}
+	if got := clitest.Invoke(t, f, "", "config", "import", "--dry-run"); got.Code != 0 || f.Leader.State.Cluster.Tuning.Revision != 0 {
+		t.Errorf("%+v", got)
+	}
+	got := clitest.Invoke(t, f, "", "config", "import")
+	clitest.Golden(t, "config-import", got.Out)
+	set := map[fsm.Scope]fsm.Parameters{}
+	for scope, p := range f.Leader.State.Cluster.Tuning.Scopes {
+		set[scope] = fsm.Parameters{Values: p.Values, HBA: p.HBA}
+	}
+	if diff := cmp.Diff(map[fsm.Scope]fsm.Parameters{
+		fsm.EveryServer: {Values: map[string]string{"work_mem": "8MB"}, HBA: []string{"host all all 10.0.0.0/8 scram-sha-256", fsm.DefaultLine}},
+		fsm.AllWorkers:  {Values: map[string]string{"geqo": "false"}},
+		fsm.OfGroup(0):  {Values: map[string]string{"geqo": "true"}},
+	}, set); diff != "" || got.Code != 0 {
+		t.Errorf("%+v\n%s", got, diff)
+	}
+	delete(f.FileParameters, viewtest.Work1)
+	if got := clitest.Invoke(t, f, "", "config", "import"); got.Code == 0 || !strings.Contains(got.Err, "ask work1-1: no answer") {
+		t.Errorf("%+v", got)
+	}
+}

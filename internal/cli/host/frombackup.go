@@ -1,0 +1,162 @@
+package host
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"strings"
+	"sync"
+	"time"
+	"unicode"
+
+	"github.com/urfave/cli/v2"
+
+	"matriarch/fsm"
+	"matriarch/internal/account"
+	"matriarch/internal/cli/cmdutil"
+	"matriarch/internal/config"
+	"matriarch/internal/identity"
+	"matriarch/internal/postgres"
+	"matriarch/internal/progress"
+	"matriarch/internal/source"
+	"matriarch/internal/tty"
+	"matriarch/pgmanager"
+	"matriarch/pgmanager/pgconf"
+	"matriarch/transport"
+	"matriarch/transport/pki"
+)
+
+func fromBackupFlags() []cli.Flag {
+	return []cli.Flag{
+		&cli.StringFlag{Name: "from-backup", Usage: "begin as a separate copy of another cluster: `NAME` of its coordinator in the repository, or its backup_name with %g"},
+		&cli.StringFlag{Name: "to", Usage: "with --from-backup: a `TIME`, the name of a restore point, or latest", Value: fsm.Latest},
+		&cli.StringFlag{Name: "backup-tool", Usage: "with --from-backup: pgbackrest, or the `PROGRAM` that keeps those backups", Value: fsm.PgBackRest},
+		&cli.StringSliceFlag{Name: "timeline", Usage: "with --from-backup: `GROUP=TIMELINE` to follow where the archive's history branches; repeatable"},
+	}
+}
+
+// copyOrder is what the command line says about a copy.
+type copyOrder struct {
+	from      fsm.Source
+	to        source.Target
+	timelines map[fsm.GroupID]fsm.Timeline
+}
+
+func readCopyOrder(c *cli.Context) (o copyOrder, err error) {
+	o.from, o.timelines = fsm.Source{Tool: c.String("backup-tool"), Name: c.String("from-backup")}, map[fsm.GroupID]fsm.Timeline{}
+	if c.Bool("adopt") || c.Int("group") != 0 {
+		return o, cmdutil.Usagef("--from-backup makes group 0 in an empty data directory: leave --adopt and --group out")
+	}
+	if stem, ok := strings.CutSuffix(o.from.Name, "0"); ok && !strings.Contains(stem, "%g") {
+		o.from.Name = stem + "%g"
+	}
+	if o.from.Name == "" || fsm.ClusterSettings(new(fsm.Settings)).Set("backup_name", o.from.Name) != nil {
+		return o, cmdutil.Usagef("--from-backup %q: give the name of group 0, as matriarch-67bcb861-0, or a name with %%g for the group; 'pgbackrest info' lists the names", c.String("from-backup"))
+	}
+	for _, pair := range c.StringSlice("timeline") {
+		var g fsm.GroupID
+		var tl fsm.Timeline
+		if _, err := fmt.Sscanf(pair+"\n", "%d=%d\n", &g, &tl); err != nil || tl == 0 {
+			return o, cmdutil.Usagef("--timeline %q: write GROUP=TIMELINE, as 0=12", pair)
+		}
+		o.timelines[g] = tl
+	}
+	switch to := c.String("to"); {
+	case to == fsm.Latest:
+	case to != "" && unicode.IsLetter(rune(to[0])):
+		o.to.Name = to
+	default:
+		o.to.Time, err = cmdutil.ParsePastTime(to, time.Now())
+	}
+	return o, err
+}
+
+// copyCoordinator makes the data of a new cluster's first node from another cluster's backups.
+func copyCoordinator(c *cli.Context, f *cmdutil.Factory, cfg *config.Config) (x existing, err error) {
+	o, err := readCopyOrder(c)
+	if err != nil {
+		return x, err
+	}
+	cp, err := newCopier(f, *cfg, o.from)
+	if err != nil {
+		return x, err
+	}
+	defer cp.PG.Close()
+	made, err := cp.Coordinator(c.Context, o.to, o.timelines)
+	if err == nil && made.Census != nil && !cfg.Citus.Enabled {
+		err = errors.New("its data needs Citus: leave --no-citus out")
+	}
+	if err != nil {
+		return x, errors.Join(fmt.Errorf("copy %s: %w", o.from.Of(0), err), cp.PG.DropPast())
+	}
+	cfg.PostgreSQL.Superuser, cfg.Citus.Enabled = made.Superuser, made.Census != nil
+	f.Note(append(made.Notes, "the copy archives nothing, and has none of the settings that 'matriarch config set' gave the original")...)
+	return existing{
+		origin: fsm.Origin{Awaited: made.Census.Workers(), Source: &cp.From}, databases: append(made.Databases, made.Census.Databases()...),
+		take: func(m *pgmanager.Manager) error { return m.TakeSeparate(c.Context) },
+	}, nil
+}
+
+// copyWorker makes the data of a worker group's first node, up to the restore point of the cluster that it joins.
+func copyWorker(ctx context.Context, f *cmdutil.Factory, cfg config.Config, addr string, token pki.Token) (x existing, err error) {
+	b, err := transport.Origin(ctx, transport.TCP{Source: transport.SourceOf(cfg.Listen)}, addr, token)
+	if err == nil {
+		err = json.Unmarshal(b, &x.origin)
+	}
+	g := fsm.GroupID(cfg.Node.Group)
+	switch {
+	case err != nil:
+		return x, err
+	case x.origin.Source == nil:
+		return x, errors.New("join --from-backup: this cluster was not made by 'matriarch bootstrap --from-backup': check the address and the token")
+	case !x.origin.Awaits(g):
+		return x, fmt.Errorf("join --from-backup: the cluster waits for the groups %v, not for group %d: name one with --group; standbys join without --from-backup", x.origin.Awaited, g)
+	}
+	cp, err := newCopier(f, cfg, *x.origin.Source)
+	if err != nil {
+		return x, err
+	}
+	defer cp.PG.Close()
+	made, err := cp.Worker(ctx, g)
+	if err != nil {
+		return x, fmt.Errorf("copy %s: %w", cp.From.Of(g), err)
+	}
+	f.Note(made.Notes...)
+	x.take = func(m *pgmanager.Manager) error { return m.TakeSeparate(ctx) }
+	return x, nil
+}
+
+func newCopier(f *cmdutil.Factory, cfg config.Config, from fsm.Source) (*source.Copier, error) {
+	pgcfg, err := postgres.ConfigWith(cfg.Complete(), identity.NewPassword(), identity.NewPassword())
+	if err != nil {
+		return nil, err
+	}
+	if id, err := pgmanager.DataSystemID(pgcfg.User, pgcfg.DataDir); err != nil {
+		return nil, err
+	} else if id != "" {
+		return nil, fmt.Errorf("data directory %s is not empty: move it away, or name another with --data-dir", pgcfg.DataDir)
+	}
+	if err := account.Passage(cfg.StateDir); err != nil {
+		return nil, fmt.Errorf("make the state directory: %w", err)
+	}
+	pgcfg.Superuser = pgconf.ManagerRole
+	if pgcfg.LogClient, err = postgres.LogClient(pgcfg); err != nil {
+		return nil, err
+	}
+	m, err := earlyManager(f, pgcfg)
+	var mu sync.Mutex // guards live
+	live := tty.NewLive(f.Err)
+	say := func(format string, args ...any) {
+		mu.Lock()
+		defer mu.Unlock()
+		live = tty.NewLive(f.Err) // the last progress line stays
+		tty.Of(f.Err).Linef(format, args...)
+	}
+	show := func(figures progress.Figures) {
+		mu.Lock()
+		defer mu.Unlock()
+		live.Show(tty.Task{Name: "copy", Figures: figures})
+	}
+	return &source.Copier{PG: m, Socket: postgres.LogSocket(pgcfg), From: from, Say: say, Show: show}, err
+}

@@ -1,0 +1,127 @@
+package host
+
+import (
+	"bufio"
+	"fmt"
+	"strings"
+
+	"github.com/urfave/cli/v2"
+
+	"matriarch/consensus"
+	"matriarch/fsm"
+	"matriarch/internal/cli/cmdutil"
+	"matriarch/internal/identity"
+	"matriarch/internal/view"
+)
+
+func recoverVerb(f *cmdutil.Factory) *cli.Command {
+	return &cli.Command{
+		Name:  "recover",
+		Usage: "rebuild the control plane from this node after the Raft majority is lost permanently",
+		Description: "Stop matriarch on this host first, and make sure that the lost nodes stay off. This node becomes the only voter of a new incarnation; every other node must\n" +
+			"join again. What the synchronous sets were is unknown afterwards: a group gets a primary once all its members are back, or when an operator names\n" +
+			"the data directory to trust (matriarch failover --group G --candidate N --trust).\n" +
+			"Run it on the node with the highest term and index: `recover --dry-run` shows them.\n" +
+			"Example: matriarch recover --config /etc/matriarch/matriarch.yml",
+		Flags: []cli.Flag{
+			&cli.BoolFlag{Name: "dry-run", Usage: "show what this node knows and change nothing"},
+			&cli.StringFlag{Name: "confirm", Usage: "`NAME` of this node, instead of typing it"},
+		},
+		Before: cmdutil.RefuseContext,
+		Action: func(c *cli.Context) error { return recoverNode(c, f) },
+	}
+}
+
+func recoverNode(c *cli.Context, f *cmdutil.Factory) error {
+	cfg, err := f.LoadConfig()
+	if err != nil {
+		return err
+	}
+	if err := f.RefuseArbiter(cfg); err != nil {
+		return err
+	}
+	dir := identity.Dir(cfg.StateDir)
+	id, err := dir.Load()
+	if err != nil {
+		return err
+	}
+	s, index, term, err := consensus.Inspect(cfg.RaftDir)
+	if err != nil {
+		return err
+	}
+	if s.Cluster.ID == "" {
+		return fmt.Errorf("the Raft log in %s is empty: nothing was changed; run 'matriarch recover' on another node, "+
+			"or use 'matriarch snapshot restore'", cfg.RaftDir)
+	}
+	showRecovery(f, id, s, index, term)
+	newest, err := newestIncarnation(f, dir, id, s)
+	if err != nil {
+		return err
+	}
+	if c.Bool("dry-run") {
+		return nil
+	}
+	if err := confirmName(c, f, id.Name); err != nil {
+		return err
+	}
+	// The handshake's incarnation goes up first: should this end half-way, nobody of the old one is let in.
+	id.Incarnation = newest + 1
+	if err := dir.Save(id); err != nil {
+		return err
+	}
+	if _, err := consensus.Recover(cfg.RaftDir, id.NodeID); err != nil {
+		return err
+	}
+	fmt.Fprintf(f.Out, "control plane rebuilt: %s is the only voter, incarnation %d\n"+
+		"1. start it: matriarch run --config %s\n2. make a token: matriarch token create\n"+
+		"3. on every other host: stop matriarch, run the join line it prints with the host's own flags, start matriarch\n", id.Name, id.Incarnation, f.ConfigFile)
+	return nil
+}
+
+// newestIncarnation returns the highest incarnation that this node knows of, so that no number is used twice. It warns
+// if that incarnation is another node's recovery.
+func newestIncarnation(f *cmdutil.Factory, dir identity.Dir, id identity.Identity, s *fsm.State) (uint64, error) {
+	by, err := dir.Superseded()
+	if err != nil {
+		return 0, err
+	}
+	// A snapshot from the leader has not passed the checks of this node's state machine.
+	if logged := s.Cluster.Superseded; logged.Incarnation > by.Incarnation && logged.Validate(id.Incarnation) == nil {
+		by = logged
+	}
+	if by.Incarnation > id.Incarnation {
+		fmt.Fprintf(f.Err, "warning: this cluster was already recovered, as incarnation %d with node %s. "+
+			"Going on replaces that cluster too.\nTo join it instead, %s\n",
+			by.Incarnation, by.Node, view.RejoinHint(by))
+	}
+	return max(id.Incarnation, by.Incarnation), nil
+}
+
+func showRecovery(f *cmdutil.Factory, id identity.Identity, s *fsm.State, index, term uint64) {
+	w := f.Out
+	fmt.Fprintf(w, "cluster %s as %s knows it: term %d, index %d, incarnation %d\n", s.Cluster.ID, id.Name, term, index, s.Cluster.Incarnation)
+	for _, g := range s.GroupIDs() {
+		gr := s.Groups[g]
+		fmt.Fprintf(w, "  group %d: last primary %s, epoch %s, members", g, s.Name(gr.LastHolder), gr.Epoch)
+		for _, n := range s.Members(g) {
+			fmt.Fprintf(w, " %s", n.Name)
+		}
+		fmt.Fprintln(w)
+	}
+}
+
+func confirmName(c *cli.Context, f *cmdutil.Factory, name string) error {
+	got := c.String("confirm")
+	if got == "" {
+		fmt.Fprintf(f.Out, "\nEntries that only lost nodes had are gone; entries that were never committed here become committed.\nType the name of this node (%s) to go on: ", name)
+		line, err := bufio.NewReader(f.In).ReadString('\n')
+		if err != nil && line == "" {
+			return fmt.Errorf("recover: no confirmation: nothing was changed")
+		}
+		got = strings.TrimSpace(line)
+	}
+	if got != name {
+		return fmt.Errorf("recover: %q is not the name of this node (%s): nothing was changed", got, name)
+	}
+	return nil
+}

@@ -1,0 +1,169 @@
+package host
+
+import (
+	"bytes"
+	"encoding/json"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"matriarch/consensus"
+	"matriarch/fsm"
+	"matriarch/internal/cli/clitest"
+	"matriarch/internal/cli/cmdutil"
+	"matriarch/internal/config"
+	"matriarch/internal/identity"
+	"matriarch/internal/view/viewtest"
+	"matriarch/transport/pki"
+)
+
+// saved writes a snapshot of the fake's cluster, made by a host that has everything.
+func saved(t *testing.T, rename ...fsm.NodeID) string {
+	t.Helper()
+	dir := identity.Dir(filepath.Join(t.TempDir(), "state"))
+	ca, err := pki.NewCA(clitest.NewFake().Leader.State.Cluster.ID, time.Now())
+	if err != nil {
+		t.Fatal(err)
+	}
+	key, err := ca.KeyPEM()
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := dir.SaveMaterial(identity.Material{CA: ca.CertPEM(), CAKey: key}); err != nil {
+		t.Fatal(err)
+	}
+	if err := dir.SaveSecrets(map[string]string{identity.Superuser: "s3cret", identity.Replication: "r3plication"}); err != nil {
+		t.Fatal(err)
+	}
+	s := clitest.NewFake().Leader.State
+	if len(rename) == 2 { // a node by the id that a configuration file takes
+		n := s.Nodes[rename[0]]
+		delete(s.Nodes, n.ID)
+		n.ID = rename[1]
+		s.Nodes[n.ID] = n
+	}
+	var state bytes.Buffer
+	if err := fsm.WriteSnapshot(&state, s); err != nil {
+		t.Fatal(err)
+	}
+	v, err := vaultOf(t.Context(), nil, cmdutil.Target{Node: config.Config{StateDir: string(dir)}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	b, _, err := newBackup(state.Bytes(), v, viewtest.Now)
+	if err != nil {
+		t.Fatal(err)
+	}
+	file := filepath.Join(t.TempDir(), "snapshot")
+	if err := b.write(file); err != nil {
+		t.Fatal(err)
+	}
+	return file
+}
+
+func TestBackup(t *testing.T) {
+	file := saved(t)
+	if info, err := os.Stat(file); err != nil || info.Mode().Perm() != 0o600 {
+		t.Errorf("mode %v, %v", info.Mode(), err)
+	}
+	b, s, err := readBackup(file)
+	if err != nil || b.Secrets[identity.Superuser] != "s3cret" || len(s.Nodes) != len(clitest.NewFake().Leader.State.Nodes) {
+		t.Fatalf("read back: %v, %d nodes", err, len(s.Nodes))
+	}
+	text, err := os.ReadFile(file)
+	if err != nil {
+		t.Fatal(err)
+	}
+	write := func(text []byte) string {
+		f := filepath.Join(t.TempDir(), "x")
+		if err := os.WriteFile(f, text, 0o600); err != nil {
+			t.Fatal(err)
+		}
+		return f
+	}
+	newer, err := json.Marshal(backup{Format: backupFormat + 1, Version: "9.0"})
+	if err != nil {
+		t.Fatal(err)
+	}
+	for want, f := range map[string]string{
+		"no such file":           "/nonexistent",
+		"is not a file of":       write([]byte("hello")),
+		"is damaged":             write(bytes.Replace(text, []byte("s3cret"), []byte("s3cre7"), 1)),
+		"install a newer one":    write(newer),
+		"unexpected end of JSON": write(text[:len(text)/2]),
+	} {
+		if _, _, err := readBackup(f); err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("error %v, want %q", err, want)
+		}
+	}
+}
+
+func TestSnapshotInspectShowsNoSecrets(t *testing.T) {
+	file := saved(t)
+	for _, o := range []string{"table", "json", "yaml"} {
+		got := clitest.Invoke(t, clitest.NewFake(), "", "snapshot", "inspect", file, "--output", o)
+		if got.Code != 0 || !strings.Contains(got.Out, "coord-2") || !strings.Contains(got.Out, "coord-3") {
+			t.Errorf("exit %d %s%s", got.Code, got.Out, got.Err)
+		}
+		for _, secret := range []string{"s3cret", "r3plication", "PRIVATE", "hash-of-a-secret"} {
+			if strings.Contains(got.Out, secret) {
+				t.Errorf("%s shows %q", o, secret)
+			}
+		}
+	}
+}
+
+// restore runs the verb as the given node, with this state directory.
+func restore(t *testing.T, state, id, name, file, typed string) clitest.Result {
+	t.Helper()
+	cfg := config.Default()
+	cfg.Node.ID, cfg.Node.Name, cfg.StateDir = id, name, state
+	cfg.Listen, cfg.API.Listen, cfg.PostgreSQL.Listen = "10.0.0.2:7400", "10.0.0.2:8008", "10.0.0.2:5432"
+	path := filepath.Join(t.TempDir(), "matriarch.yml")
+	if err := cfg.Save(path); err != nil {
+		t.Fatal(err)
+	}
+	return clitest.Capture(t, nil, typed, []string{"--config", path, "snapshot", "restore", file})
+}
+
+func TestSnapshotRestore(t *testing.T) {
+	uuids := []string{"0ccccccc-0000-4000-8000-000000000001", "0ccccccc-0000-4000-8000-000000000002"}
+	file, dir := saved(t, viewtest.Coord2, fsm.NodeID(uuids[1])), filepath.Join(t.TempDir(), "state")
+	if got := restore(t, dir, uuids[0], "stranger", file, "stranger\n"); got.Code != 1 || !strings.Contains(got.Err, "no node of the snapshot is called") {
+		t.Errorf("exit %d %s", got.Code, got.Err)
+	}
+	if got := restore(t, dir, uuids[0], "coord-2", file, "coord-2\n"); got.Code != 1 || !strings.Contains(got.Err, "write that as node: id") {
+		t.Errorf("exit %d %s", got.Code, got.Err)
+	}
+	if got := restore(t, dir, uuids[1], "coord-2", file, "yes\n"); got.Code != 1 || !strings.Contains(got.Err, "nothing was changed") {
+		t.Errorf("exit %d %s", got.Code, got.Err)
+	}
+	if _, err := os.Stat(dir); err == nil {
+		t.Error("an unconfirmed restore wrote something")
+	}
+	for round, wantInc := range []uint64{2, 3} { // on an empty host, and once more on what the first made
+		got := restore(t, dir, uuids[1], "coord-2", file, "coord-2\n")
+		if got.Code != 0 {
+			t.Fatalf("round %d: exit %d %s%s", round, got.Code, got.Out, got.Err)
+		}
+		if aside := strings.Contains(got.Out, "before-restore"); aside != (round == 1) {
+			t.Errorf("round %d: old state set aside: %v\n%s", round, aside, got.Out)
+		}
+		id, err := identity.Dir(dir).Load()
+		if err != nil || id.Incarnation != wantInc || string(id.NodeID) != uuids[1] {
+			t.Errorf("round %d: identity %+v, %v", round, id, err)
+		}
+		s, index, _, err := consensus.Inspect(filepath.Join(dir, "raft"))
+		if err != nil || index != clitest.NewFake().Leader.State.Index || len(s.Nodes) != len(clitest.NewFake().Leader.State.Nodes) {
+			t.Errorf("round %d: index %d, %v", round, index, err)
+		}
+	}
+	if _, err := identity.Dir(dir).TLS(); err != nil {
+		t.Errorf("certificate: %v", err)
+	}
+	if secret, err := identity.Dir(dir).Secret(identity.Replication); err != nil || secret != "r3plication" {
+		t.Errorf("secret %q, %v", secret, err)
+	}
+}

@@ -1,0 +1,137 @@
+package host
+
+import (
+	"fmt"
+	"io"
+	"log/slog"
+	"slices"
+	"strings"
+
+	"github.com/urfave/cli/v2"
+
+	"matriarch/consensus"
+	"matriarch/fsm"
+	"matriarch/internal/admin"
+	"matriarch/internal/cli/cmdutil"
+	"matriarch/internal/config"
+	"matriarch/internal/identity"
+	"matriarch/internal/postgres"
+	"matriarch/pgmanager"
+)
+
+func uninstallVerb(f *cmdutil.Factory) *cli.Command {
+	return &cli.Command{
+		Name:  "uninstall",
+		Usage: "let this host's PostgreSQL run without Matriarch",
+		Description: "For the node that was the last primary of its group, once all nodes are stopped. PostgreSQL keeps its data, settings and access rules, and commits\n" +
+			"wait for no standby any more. Nothing is deleted; 'matriarch run' takes it back.\n" +
+			"Example: matriarch uninstall",
+		Flags:  []cli.Flag{&cli.BoolFlag{Name: "force", Usage: "even if this host may lack writes that its group acknowledged"}, cmdutil.YesFlag()},
+		Before: cmdutil.RefuseContext,
+		Action: func(c *cli.Context) error {
+			return uninstall(c, f)
+		},
+	}
+}
+
+func uninstall(c *cli.Context, f *cmdutil.Factory) error {
+	cfg, err := f.LoadConfig()
+	if err != nil {
+		return err
+	}
+	if err := f.RefuseArbiter(cfg); err != nil {
+		return err
+	}
+	if err := notRunning(cfg.RaftDir); err != nil {
+		return err
+	}
+	if err := hasAllWrites(c, cfg); err != nil {
+		return err
+	}
+	pgcfg, err := postgres.ConfigOf(cfg, identity.Dir(cfg.StateDir))
+	if err != nil {
+		return err
+	}
+	m, err := pgmanager.New(pgcfg, slog.New(slog.NewTextHandler(f.Err, nil)))
+	if err != nil {
+		return err
+	}
+	defer m.Close()
+	question := fmt.Sprintf("PostgreSQL in %s is set up to run without Matriarch: commits wait for no standby, and the other members are cloned again if it comes back.", cfg.PostgreSQL.DataDir)
+	if err := f.Confirm("yes", question); err != nil {
+		return err
+	}
+	plain, err := m.MakePlain(c.Context)
+	if err != nil {
+		return err
+	}
+	return f.Print(plain, func(io.Writer) {
+		w := f.Out
+		fmt.Fprintf(w, "PostgreSQL in %s no longer needs matriarch. It is stopped\nsettings  %s\naccess    %s\n", cfg.PostgreSQL.DataDir, plain.ConfigFile, plain.HBAFile)
+		fmt.Fprintf(w, "start it  runuser -u %s -- %s\n", plain.User, quoted(plain.Start))
+		if plain.Standby {
+			fmt.Fprintln(w, "it was a standby when it stopped, and starts as one: 'pg_ctl promote' makes it take writes. Do that on one host of a group only")
+		}
+		fmt.Fprintln(w, "and keep matriarch from starting it, too, on every host of the group: systemctl disable matriarch")
+		fmt.Fprintln(w, "What is written from now on is on this host only. To go back, start matriarch here first, and on the others once 'matriarch list' has this host as primary:\n"+
+			"else one of them takes over without these writes, which are then set aside here")
+	})
+}
+
+// hasAllWrites refuses to make a server of its own of one that may lack what its group acknowledged.
+func hasAllWrites(c *cli.Context, cfg config.Config) error {
+	if c.Bool("force") {
+		return nil
+	}
+	cl, err := admin.Open(cfg)
+	if err != nil {
+		return err
+	}
+	defer cl.Close()
+	s, _, _, unread := consensus.Inspect(cfg.RaftDir)
+	if st, err := cl.Status(c.Context); err == nil && (unread != nil || st.State.Index > s.Index) {
+		s, unread = st.State, nil
+	}
+	if unread != nil {
+		return fmt.Errorf("uninstall: whether this host has all writes of its group is not known: nothing was changed: %w; --force goes on anyway", unread)
+	}
+	if why := mayLack(s, cl.Self().NodeID); why != "" {
+		return fmt.Errorf("uninstall: this host may lack acknowledged writes: nothing was changed: %s; --force goes on anyway", why)
+	}
+	return nil
+}
+
+// mayLack says why a stopped node may lack writes that its group acknowledged; empty: it has them all. The state may be older than the group's last
+// primary. So it counts only who could become primary without this node: nobody, once its commits waited for no standby.
+func mayLack(s *fsm.State, self fsm.NodeID) string {
+	n, known := s.Nodes[self]
+	if !known {
+		return "it was removed from the cluster"
+	}
+	g := s.Groups[n.Group]
+	alone := func(p fsm.Pair) bool { return p.K == 0 }
+	switch {
+	case g.LastHolder == "":
+		return "its group has had no primary yet"
+	case g.LastHolder != self:
+		return fmt.Sprintf("%s was the last primary: run this there", s.Name(g.LastHolder))
+	case len(s.Members(g.ID)) == 1:
+		return ""
+	case g.Maintenance != nil:
+		return "its group is under maintenance, in which another server may have been promoted by hand"
+	case g.Mode == fsm.Off, g.Sync.Unknown, !slices.ContainsFunc(g.Sync.Pairs, alone):
+		return "it was the primary when it last had contact with the cluster, and another member may have taken over since. If none has, this is the right host"
+	}
+	return ""
+}
+
+// quoted writes a command for a shell.
+func quoted(args []string) string {
+	out := make([]string, len(args))
+	for i, a := range args {
+		if out[i] = a; strings.ContainsAny(a, " '\"$\\") {
+			out[i] = "'" + strings.ReplaceAll(a, "'", `'\''`) + "'"
+		}
+	}
+	return strings.Join(out, " ")
+}

@@ -1,0 +1,190 @@
+package inspect
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"io"
+	"slices"
+	"time"
+
+	"github.com/urfave/cli/v2"
+
+	"matriarch/fsm"
+	"matriarch/internal/agent"
+	"matriarch/internal/cli/cmdutil"
+	"matriarch/internal/cli/render"
+	"matriarch/internal/leader"
+	"matriarch/internal/tty"
+	"matriarch/internal/view"
+)
+
+func explainVerb(f *cmdutil.Factory) *cli.Command {
+	return &cli.Command{
+		Name: "explain", Usage: "say what a node or group does, and why", ArgsUsage: "[NODE]", Category: "Look",
+		Description: "Every decision is the first matching rule of a table. This shows the current rule, its reason, and the rules before it.\n" +
+			"Without a node: this one.\nExample:\n   matriarch explain work1-2\n   matriarch explain --group 1",
+		Flags: []cli.Flag{cmdutil.GroupFlag("explain what the leader does about group"), cmdutil.ColumnsFlag(earlierColumns.Names())},
+		Action: func(c *cli.Context) error {
+			args := c.Args().Slice()
+			if len(args) > 0 && c.IsSet("group") {
+				return cmdutil.Usagef("give a node or --group, not both")
+			}
+			cl, st, err := f.Cluster(c.Context)
+			if err != nil {
+				return err
+			}
+			if c.IsSet("group") {
+				return explainGroup(c, f, st)
+			}
+			name := string(cl.Self().NodeID)
+			if len(args) > 0 {
+				name = args[0]
+			}
+			if name == "" {
+				return cmdutil.Usagef("say which node, or --group")
+			}
+			return explainNode(c.Context, f, cl, st, name)
+		},
+	}
+}
+
+// explanation is why something is as it is.
+type explanation struct {
+	Subject   string              `json:"subject"`
+	Answer    string              `json:"answer"`
+	IfLost    string              `json:"if_lost,omitempty"` // what would follow if the group's primary failed now
+	Rule      string              `json:"rule"`
+	Name      string              `json:"name"`
+	Reason    string              `json:"reason"`
+	Without   string              `json:"without,omitempty"` // settings that its PostgreSQL did not start with
+	Since     time.Time           `json:"since,omitzero"`
+	Decisions []agent.Decision    `json:"decisions,omitempty"` // oldest first
+	History   []view.HistoryEntry `json:"history,omitempty"`   // of a group, oldest first
+	Lease     *fsm.Lease          `json:"lease,omitempty"`
+	Sync      *fsm.Sync           `json:"sync,omitempty"`
+	Findings  []view.Trouble      `json:"findings,omitempty"` // of a group
+}
+
+func explainNode(ctx context.Context, f *cmdutil.Factory, cl cmdutil.Client, st view.Status, name string) error {
+	n, err := cmdutil.FindNode(st.State, name)
+	if err != nil {
+		return err
+	}
+	own, err := cl.StatusOf(ctx, n)
+	if err != nil {
+		return fmt.Errorf("explain %s: %w", n.Name, err)
+	}
+	e, err := nodeExplanation(n, own)
+	if err != nil {
+		return err
+	}
+	return f.Print(e, func(w io.Writer) { renderExplanation(w, e) })
+}
+
+// nodeExplanation is what a node says of its own rule.
+func nodeExplanation(n fsm.Node, own view.Status) (explanation, error) {
+	self := own.Self
+	if self == nil {
+		return explanation{}, fmt.Errorf("explain %s: it has decided nothing yet", n.Name)
+	}
+	return explanation{Subject: n.Name, Answer: nodeAnswer(n, own), Rule: self.Rule, Name: self.Name, Reason: self.Reason, Without: view.Describe(self.Report.Conditions.Find(fsm.SettingsReverted)), Since: self.Since, Decisions: self.Past}, nil
+}
+
+const shownHistory = 15
+
+func nodeAnswer(n fsm.Node, own view.Status) string {
+	r := own.Self.Report
+	switch open, why := own.Writable(); {
+	case n.Arbiter():
+		return n.Name + " is an arbiter: it only votes."
+	case open:
+		return fmt.Sprintf("%s is the primary of group %d.", n.Name, n.Group)
+	case r.Role == fsm.RolePrimary:
+		return fmt.Sprintf("%s takes no writes: %s.", n.Name, why)
+	case r.State == fsm.StateStreaming:
+		return fmt.Sprintf("%s is a streaming standby of group %d.", n.Name, n.Group)
+	}
+	return fmt.Sprintf("%s of group %d does not stream: %s.", n.Name, n.Group, cmp.Or(agent.Progress(r).String(), string(r.State)))
+}
+
+func explainGroup(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
+	cluster, err := cmdutil.ViewGroup(st, cmdutil.Group(c))
+	if err != nil {
+		return err
+	}
+	e := groupExplanation(st, cluster, cluster.Groups[0])
+	return f.Print(e, func(w io.Writer) { renderExplanation(w, e) })
+}
+
+// groupExplanation is what the leader does about a group.
+func groupExplanation(st view.Status, f view.Cluster, v view.Group) explanation {
+	g, past := st.State.Groups[v.ID], view.History(st.State, v.ID)
+	plan, ok := st.Plans[g.ID]
+	if !ok {
+		plan = leader.Decision{Rule: "-", Name: "unknown", Reason: "no Raft leader answered, and only the leader decides about groups"}
+	}
+	e := explanation{
+		Subject: fmt.Sprintf("group %d", g.ID), Rule: plan.Rule, Name: plan.Name, Reason: plan.Reason, History: past[max(0, len(past)-shownHistory):], Lease: &g.Lease, Sync: &g.Sync,
+		Findings: slices.DeleteFunc(slices.Clone(f.Findings), func(t view.Trouble) bool { return t.Group != g.ID && t.Code != "no-leader" || t.Grade == view.Note }),
+	}
+	switch {
+	case f.Summary.Old && f.Summary.Grade == view.Down:
+		e.Answer = f.Summary.Sign + " " + f.Summary.Headline
+	case f.Summary.Old:
+		e.Answer = fmt.Sprintf("Whether group %d takes writes is not known: this picture is old.", g.ID)
+	case render.ServesWrites(f, v):
+		e.Answer = fmt.Sprintf("Group %d: %s takes writes.", g.ID, v.Primary)
+		if st.Raft.Leads {
+			e.IfLost = view.IfLost(st, g)
+		}
+	case render.MayWrite(f, v):
+		e.Answer = fmt.Sprintf("Group %d may take no writes.", g.ID)
+	default:
+		e.Answer = fmt.Sprintf("Group %d takes no writes.", g.ID)
+	}
+	for _, text := range render.DescribeOperations(f, v) {
+		e.Answer += "\nOperation: " + text + "."
+	}
+	return e
+}
+
+// shownEarlier is what a terminal shows of the past.
+const shownEarlier = 5
+
+// earlierColumns are those of the past. A node's decisions have no epoch, timeline or LSN.
+var earlierColumns = eventColumns.Pick([]string{"time", "event", "epoch", "tl", "lsn", "what"}, 0)
+
+func renderExplanation(out io.Writer, e explanation) {
+	tty.Of(out).Answer(func(w tty.Stream) { w.Linef("%s", e.Answer) }, func(w tty.Stream) { renderReasons(w, e) })
+}
+
+func renderReasons(w tty.Stream, e explanation) {
+	w.Item(tty.Plain, "If the primary failed now: ", e.IfLost)
+	render.Problems(w, view.Cluster{Findings: e.Findings}, true)
+	w.Item(tty.Yellow, "! ", e.Without)
+	w.Item(tty.Plain, "Rule ", fmt.Sprintf("%s %s: %s", e.Rule, e.Name, render.LocalTimes(e.Reason)))
+	if !e.Since.IsZero() {
+		w.Linef("     since %s", render.Time(e.Since))
+	}
+	var earlier []historyLine
+	for _, d := range e.Decisions {
+		earlier = append(earlier, historyLine{At: d.At, Kind: d.Rule + " " + d.Name, Text: d.Reason})
+	}
+	for _, h := range e.History {
+		earlier = append(earlier, lineOf(h))
+	}
+	if n := len(earlier); w.Width > 0 && n > shownEarlier {
+		w.Linef("\nEarlier (the last %d; a pipe gets %d):", shownEarlier, n)
+		earlier = earlier[n-shownEarlier:]
+	} else if n > 0 {
+		w.Linef("\nEarlier:")
+	}
+	if len(w.Columns) > 0 || w.Width >= 120 && len(e.History) > 0 {
+		w.Table(earlierColumns.Pick(w.Columns, w.Width).Table(earlier...))
+		return
+	}
+	for _, l := range earlier {
+		w.Item(tty.Plain, render.Time(l.At)+"  ", l.Kind+": "+render.LocalTimes(l.Text))
+	}
+}

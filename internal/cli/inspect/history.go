@@ -1,0 +1,188 @@
+package inspect
+
+import (
+	"cmp"
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/urfave/cli/v2"
+
+	"matriarch/fsm"
+	"matriarch/internal/cli/cmdutil"
+	"matriarch/internal/cli/render"
+	"matriarch/internal/tty"
+	"matriarch/internal/view"
+)
+
+func historyVerb(f *cmdutil.Factory) *cli.Command {
+	return &cli.Command{
+		Name: "history", Usage: "show the changes of primary, or everything that happened", Category: "Look",
+		Description: "Shows a line for each change of primary, oldest first. The cluster keeps the last 100 events of each group.\n" +
+			"JSON and YAML always have every event.\nExample:\n   matriarch history --group 1",
+		Flags: []cli.Flag{
+			cmdutil.GroupFlag("only this group"), historyColumnsFlag(),
+			&cli.BoolFlag{Name: "all", Usage: "show every event: leases, promotions, the synchronous set, settings, requests"},
+		},
+		Action: func(c *cli.Context) error {
+			cl, err := f.Client()
+			if err != nil {
+				return err
+			}
+			st, err := cl.Status(c.Context)
+			if err != nil {
+				return err
+			}
+			cluster, err := cmdutil.ViewGroup(st, cmdutil.Group(c))
+			if err != nil {
+				return err
+			}
+			lines := historyOf(st.State, cluster.Groups)
+			if !f.IsTable() {
+				warnOfOldHistory(tty.Of(f.Err), cluster)
+			}
+			return f.Print(lines, func(w io.Writer) {
+				warnOfOldHistory(tty.Of(w), cluster)
+				if s := tty.Of(w); c.Bool("all") {
+					s.Table(eventColumns.Pick(s.Columns, s.Width).Table(lines...))
+				} else {
+					renderChanges(s, changesOf(st.State, cluster.Groups), cluster.At, f.Columns)
+				}
+			})
+		},
+	}
+}
+
+func historyColumnsFlag() cli.Flag {
+	changes, events := cmdutil.ColumnsFlag(changeColumns.Names()), cmdutil.ColumnsFlag(eventColumns.Names())
+	return &cli.StringFlag{
+		Name: changes.Name, Usage: changes.Usage + "; with --all: " + strings.Join(eventColumns.Names(), ", "),
+		Action: func(c *cli.Context, list string) error {
+			if c.Bool("all") {
+				return events.Action(c, list)
+			}
+			return changes.Action(c, list)
+		},
+	}
+}
+
+// warnOfOldHistory is silent on a follower that has a leader: its history is current.
+func warnOfOldHistory(w tty.Stream, f view.Cluster) {
+	if s := f.Summary; f.Raft.Leader == "" {
+		w.Item(render.GradeStyle(s.Grade), s.Sign+" ", s.Headline)
+		render.NextStep(w, s.You, s.Runbook)
+		w.Linef("This history lacks what happened since %s lost the Raft leader.\n", f.AnsweredBy)
+	}
+}
+
+// historyLine is one event of a group.
+type historyLine struct {
+	Group    fsm.GroupID  `json:"group"`
+	At       time.Time    `json:"at"`
+	Kind     string       `json:"kind"`
+	Node     string       `json:"node,omitempty"`
+	Epoch    string       `json:"epoch,omitempty"`
+	Timeline fsm.Timeline `json:"timeline,omitempty"`
+	LSN      string       `json:"lsn,omitempty"`
+	Text     string       `json:"text"`
+	index    uint64
+}
+
+func lineOf(h view.HistoryEntry) historyLine {
+	l := historyLine{At: h.At, Kind: h.Label, Timeline: h.Timeline, Text: h.Text, index: h.Index}
+	if !h.Epoch.IsZero() {
+		l.Epoch = h.Epoch.String()
+	}
+	if h.LSN != 0 {
+		l.LSN = h.LSN.String()
+	}
+	return l
+}
+
+func historyOf(s *fsm.State, groups []view.Group) []historyLine {
+	out := []historyLine{}
+	for _, g := range groups {
+		for _, h := range view.History(s, g.ID) {
+			l := lineOf(h)
+			l.Group = g.ID
+			if h.Node != "" {
+				l.Node = s.Name(h.Node)
+			}
+			out = append(out, l)
+		}
+	}
+	slices.SortStableFunc(out, func(a, b historyLine) int { return int(int64(a.index) - int64(b.index)) })
+	return out
+}
+
+var eventColumns = tty.Columns[historyLine]{
+	{Header: "Time", Cell: func(l historyLine) string { return render.Time(l.At) }},
+	{Header: "Group", Right: true, Cell: func(l historyLine) string { return fmt.Sprint(l.Group) }},
+	{Header: "Event", Cell: func(l historyLine) string { return l.Kind }},
+	{Header: "Node", From: 200, Cell: func(l historyLine) string { return l.Node }},
+	{Header: "Epoch", From: 120, Cell: func(l historyLine) string { return l.Epoch }},
+	{Header: "TL", From: 120, Right: true, Cell: func(l historyLine) string { return render.TimelineText(l.Timeline) }},
+	{Header: "LSN", From: 200, Right: true, Cell: func(l historyLine) string { return l.LSN }},
+	{Header: "What", Cell: func(l historyLine) string { return render.LocalTimes(l.Text) }},
+}
+
+var changeColumns = tty.Columns[view.Change]{
+	{Header: "Time", Cell: func(c view.Change) string { return render.Time(c.At) }},
+	{Header: "Group", Right: true, Cell: func(c view.Change) string { return fmt.Sprint(c.Group) }},
+	{Header: "Kind", Cell: func(c view.Change) string { return string(c.Kind) }},
+	{Header: "Primary", Cell: func(c view.Change) string { return strings.TrimPrefix(c.From+" -> "+cmp.Or(c.To, "?"), " -> ") }},
+	{Header: "No writes", Right: true, Cell: gapText},
+	{Header: "By", From: 120, Cell: func(c view.Change) string { return c.By }},
+	{Header: "TL", From: 120, Right: true, Cell: func(c view.Change) string { return render.TimelineText(c.Timeline) }},
+	{Header: "Epoch", From: 120, Cell: func(c view.Change) string { return c.Epoch }},
+	{Header: "Steps", From: 200, Cell: stepsText},
+}
+
+func gapText(c view.Change) string {
+	switch {
+	case !c.Done:
+		return "not over"
+	case c.Kind == view.First:
+		return ""
+	}
+	return cmp.Or(c.Gap(), "unknown")
+}
+
+func stepsText(c view.Change) string {
+	var parts []string
+	for _, s := range c.Steps {
+		if c.Timed {
+			s.Kind += fmt.Sprintf(" %d ms", s.MS)
+		}
+		parts = append(parts, s.Kind)
+	}
+	return strings.Join(parts, ", ")
+}
+
+func changesOf(s *fsm.State, groups []view.Group) []view.Change {
+	return slices.DeleteFunc(view.Changes(s), func(c view.Change) bool {
+		return !slices.ContainsFunc(groups, func(g view.Group) bool { return g.ID == c.Group })
+	})
+}
+
+func renderChanges(w tty.Stream, changes []view.Change, now time.Time, columns []string) {
+	if len(changes) == 0 {
+		w.Linef("The history has no change of primary. 'matriarch history --all' shows every event.")
+		return
+	}
+	last := changes[len(changes)-1]
+	w.Linef("Last change of primary: %s ago in group %d (%s).\n", render.Age(now, last.At), last.Group, last.Origin())
+	w.Table(changeColumns.Pick(columns, w.Width).Table(changes...))
+	if len(columns) == 0 && slices.ContainsFunc(changes, func(c view.Change) bool { return c.AtLeast }) {
+		w.Linef(`"at least": the time until Matriarch detected the failure comes on top.`)
+	}
+	caused := slices.DeleteFunc(slices.Clone(changes), func(c view.Change) bool { return c.Cause == "" })
+	if len(caused) > 0 && len(columns) == 0 {
+		w.Linef("\nCauses of the last unplanned changes:")
+		for _, c := range caused[max(0, len(caused)-shownEarlier):] {
+			w.Item(tty.Plain, render.Time(c.At)+"  ", render.LocalTimes(c.Cause))
+		}
+	}
+}

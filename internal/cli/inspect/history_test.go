@@ -1,0 +1,17 @@
+package inspect
+
+import (
+	"strings"
+	"testing"
+
+	"matriarch/internal/cli/clitest"
+	"matriarch/internal/tty"
+	"matriarch/internal/view"
+	"matriarch/internal/view/viewtest"
+)
+
+func TestHistoryExplainsAtLeast(t *testing.T) {
+	var out strings.Builder
+	renderChanges(tty.Of(&out), []view.Change{{Done: true, Timed: true, AtLeast: true, GapMS: 563}}, viewtest.Now, nil)
+	clitest.WantPhrases(t, out.String(), "at least 563 ms", "detected the failure comes on top")
+}

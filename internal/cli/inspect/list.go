@@ -1,0 +1,51 @@
+package inspect
+
+import (
+	"io"
+	"time"
+
+	"github.com/urfave/cli/v2"
+
+	"matriarch/internal/cli/cmdutil"
+	"matriarch/internal/cli/render"
+)
+
+func listVerb(f *cmdutil.Factory) *cli.Command {
+	return &cli.Command{
+		Name: "list", Usage: "show all members with role, state and lag", Category: "Look",
+		Description: "Shows the cluster as the Raft leader knows it, or as any node knows it when there is none.\n" +
+			"A terminal shows more columns from a width of 120, and of 200. A pipe gets the full table.\n" +
+			"Example:\n   matriarch list --watch\n   matriarch list --group 1 --output json",
+		Flags: []cli.Flag{
+			cmdutil.GroupFlag("only this group"), cmdutil.ColumnsFlag(render.MemberColumns.Names()),
+			&cli.BoolFlag{Name: "watch", Aliases: []string{"W"}, Usage: "keep it current on the whole screen, until q; in a pipe, print a line for each change"},
+			&cli.Float64Flag{Name: "interval", Aliases: []string{"w"}, Usage: "watch, every so many `SECONDS`", Value: 2},
+		},
+		Action: func(c *cli.Context) error {
+			return list(c, f)
+		},
+	}
+}
+
+func list(c *cli.Context, f *cmdutil.Factory) error {
+	every := time.Duration(c.Float64("interval") * float64(time.Second))
+	if every < 100*time.Millisecond || every > time.Hour {
+		return cmdutil.Usagef("interval %v must be 0.1 to 3600 seconds", c.Float64("interval"))
+	}
+	if c.Bool("watch") || c.IsSet("interval") {
+		cl, err := f.Client()
+		if err != nil {
+			return err
+		}
+		return watchCluster(c, f, cl, every)
+	}
+	_, st, err := f.Cluster(c.Context)
+	if err != nil {
+		return err
+	}
+	cluster, err := cmdutil.ViewGroup(st, cmdutil.Group(c))
+	if err != nil {
+		return err
+	}
+	return f.Print(cluster, func(w io.Writer) { render.List(w, cluster, f.Columns...) })
+}

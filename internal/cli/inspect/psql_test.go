@@ -1,0 +1,71 @@
+package inspect
+
+import (
+	"errors"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"matriarch/fsm"
+	"matriarch/internal/cli/clitest"
+	"matriarch/internal/view/viewtest"
+)
+
+func TestDSN(t *testing.T) {
+	f := clitest.NewFake()
+	got := clitest.Invoke(t, f, "", "dsn", "--group", "1")
+	if want := "connect_timeout='3' dbname='app' host='10.0.0.5,10.0.0.4' port='5432,5432' target_session_attrs='read-write'\n"; got.Out != want {
+		t.Errorf("%+v\nwant %s", got, want)
+	}
+	if got := clitest.Invoke(t, f, "", "dsn", "--standby", "web"); !strings.Contains(got.Out, "dbname='web'") || !strings.Contains(got.Out, "prefer-standby") {
+		t.Errorf("%+v", got)
+	}
+	former := f.Leader.State.Nodes[viewtest.Work1]
+	former.Report.Role, former.Report.Conditions, f.Leader.Heard[former.ID] = "primary", fsm.Conditions{{Code: fsm.WeakFence}}, time.Minute
+	f.Leader.State.Nodes[former.ID] = former
+	if got := clitest.Invoke(t, f, "", "dsn", "--group", "1"); !strings.Contains(got.Out, "host='10.0.0.5' ") {
+		t.Errorf("a former primary that may still take writes: %+v", got)
+	}
+	if got := clitest.Invoke(t, f, "", "dsn", "--group", "9"); got.Code == 0 || !strings.Contains(got.Err, "groups are 0, 1") {
+		t.Errorf("%+v", got)
+	}
+}
+
+// TestPsqlRefusesDbname: psql takes the last -d, which would replace the connection string.
+func TestPsqlRefusesDbname(t *testing.T) {
+	t.Setenv("PATH", "") // psql would take the place of the test
+	for _, args := range []string{"-- -d x", "app -- -At -dx", "-- --dbname=x"} {
+		if got := clitest.Invoke(t, clitest.NewFake(), "", strings.Fields("psql "+args)...); got.Code != 2 || !strings.Contains(got.Err, "psql's -d") {
+			t.Errorf("%s: %+v", args, got)
+		}
+	}
+}
+
+func TestRootRunsNoReplaceablePsql(t *testing.T) {
+	clitest.SkipUnlessRoot(t)
+	safe, owned, writable := t.TempDir(), t.TempDir(), t.TempDir()
+	for _, dir := range []string{safe, owned, writable} {
+		if err := os.Symlink("program", filepath.Join(dir, "psql")); err != nil {
+			t.Fatal(err)
+		}
+		if err := os.WriteFile(filepath.Join(dir, "program"), nil, 0o700); err != nil { //nolint:gosec // a program
+			t.Fatal(err)
+		}
+	}
+	program := filepath.Join(writable, "program")
+	err := errors.Join(os.Chown(owned, clitest.OtherUID, 0), os.Chown(program, 0, clitest.OtherUID),
+		os.Chmod(program, 0o775)) //nolint:gosec // the mode under test
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, tc := range []struct{ binDir, path, want string }{
+		{safe, owned, safe}, {owned, safe, safe}, {owned, owned, "."}, {"", owned, "."}, {writable, writable, "."},
+	} {
+		t.Setenv("PATH", tc.path)
+		if got, err := findPsql(tc.binDir); filepath.Dir(got) != tc.want || (err != nil) != (got == "") {
+			t.Errorf("%+v: got %q, %v", tc, got, err)
+		}
+	}
+}

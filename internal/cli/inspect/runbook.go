@@ -1,0 +1,56 @@
+package inspect
+
+import (
+	"fmt"
+	"io"
+
+	"github.com/urfave/cli/v2"
+
+	"matriarch/docs/runbooks"
+	"matriarch/internal/cli/cmdutil"
+	"matriarch/internal/view"
+)
+
+type runbook struct {
+	Name  string `json:"name"`
+	Title string `json:"title"`
+	Text  string `json:"text,omitempty"` // Markdown
+}
+
+func runbookVerb(f *cmdutil.Factory) *cli.Command {
+	return &cli.Command{
+		Name: "runbook", Usage: "show what to do about a trouble", ArgsUsage: "[NAME]", Category: "Look",
+		Description: "NAME is a runbook, or the code of a trouble or an alert. Without it, the\nrunbooks are listed. No cluster is needed.\nExample:\n   matriarch runbook no-primary",
+		Action: func(c *cli.Context) error {
+			args := c.Args().Slice()
+			if len(args) == 0 {
+				return listRunbooks(f)
+			}
+			return showRunbook(f, args[0])
+		},
+	}
+}
+
+func listRunbooks(f *cmdutil.Factory) error {
+	var all []runbook
+	for _, name := range runbooks.Names() {
+		all = append(all, runbook{Name: name, Title: runbooks.Title(name)})
+	}
+	return f.Print(all, func(w io.Writer) {
+		for _, r := range all {
+			fmt.Fprintf(w, "%-22s %s\n", r.Name, r.Title)
+		}
+		fmt.Fprintln(w, "\nRead one with: matriarch runbook NAME")
+	})
+}
+
+func showRunbook(f *cmdutil.Factory, name string) error {
+	if k, ok := view.KindOf(name); ok {
+		name = k.Runbook
+	}
+	text, ok := runbooks.Text(name)
+	if !ok {
+		return cmdutil.Usagef("runbook: there is no runbook %q: 'matriarch runbook' lists them", name)
+	}
+	return f.Print(runbook{name, runbooks.Title(name), text}, func(w io.Writer) { fmt.Fprint(w, runbooks.Plain(text)) })
+}

@@ -1,0 +1,32 @@
+package inspect
+
+import (
+	"strings"
+	"testing"
+
+	"matriarch/docs/runbooks"
+	"matriarch/internal/cli/clitest"
+	"matriarch/internal/view"
+)
+
+func TestRunbookNeedsNoCluster(t *testing.T) {
+	read := func(args ...string) (string, int) {
+		var out strings.Builder
+		code := clitest.RunReal(t.Context(), append([]string{"matriarch", "--config", "/no/such/file", "runbook"}, args...), strings.NewReader(""), &out, &out)
+		return out.String(), code
+	}
+	list, _ := read()
+	for _, name := range runbooks.Names() {
+		if out, code := read(name); code != 0 || !strings.HasPrefix(out, runbooks.Title(name)+"\n===") || !strings.Contains(list, name) {
+			t.Errorf("%s: exit %d\n%s", name, code, out)
+		}
+	}
+	for _, k := range view.Kinds {
+		if out, code := read(k.Code); code != 0 || !strings.HasPrefix(out, runbooks.Title(k.Runbook)) {
+			t.Errorf("%s: exit %d\n%s", k.Code, code, out)
+		}
+	}
+	if out, code := read("../design"); code != 2 || !strings.Contains(out, "no runbook") {
+		t.Errorf("an unknown name: exit %d %s", code, out)
+	}
+}

@@ -1,0 +1,257 @@
+package inspect
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"maps"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/urfave/cli/v2"
+
+	"matriarch/fsm"
+	"matriarch/internal/agent"
+	"matriarch/internal/cli/cmdutil"
+	"matriarch/internal/cli/render"
+	"matriarch/internal/progress"
+	"matriarch/internal/proxy"
+	"matriarch/internal/tty"
+	"matriarch/internal/view"
+)
+
+func statusVerb(f *cmdutil.Factory) *cli.Command {
+	return &cli.Command{
+		Name: "status", Usage: "say whether clients can write and what to do, or show one node", ArgsUsage: "[NODE]", Category: "Look",
+		Description: "Without a node: whether clients can write, and each trouble with its next step. With a node: what that node reports.\nExample:\n   matriarch status\n   matriarch status work1-2",
+		Flags: []cli.Flag{
+			cmdutil.ColumnsFlag(groupColumns(view.Cluster{}).Names()),
+			&cli.BoolFlag{
+				Name:  "check",
+				Usage: "exit with 1 if a group takes no writes, if that is not known, or if commits may be missing",
+			},
+		},
+		Action: func(c *cli.Context) error {
+			args := c.Args().Slice()
+			for _, flag := range []string{"check", "columns"} {
+				if len(args) > 0 && c.IsSet(flag) {
+					return cmdutil.Usagef("--%s is about the cluster: leave the node out", flag)
+				}
+			}
+			cl, st, err := f.Cluster(c.Context)
+			if err != nil {
+				return err
+			}
+			if len(args) == 0 {
+				return clusterStatus(c, f, st)
+			}
+			return statusOf(c.Context, f, cl, st, args[0])
+		},
+	}
+}
+
+// nodeView is one node: as the leader sees it, and as it sees itself when it answers.
+type nodeView struct {
+	Member  view.Member           `json:"member"`
+	Version string                `json:"version,omitempty"`
+	Self    *view.Self            `json:"self,omitempty"`
+	Raft    *view.Raft            `json:"raft,omitempty"`
+	Proxy   []proxy.ListenerStats `json:"proxy,omitempty"` // its listeners for clients
+	Error   string                `json:"error,omitempty"` // why it did not answer
+}
+
+func statusOf(ctx context.Context, f *cmdutil.Factory, cl cmdutil.Client, st view.Status, name string) error {
+	n, err := cmdutil.FindNode(st.State, name)
+	if err != nil {
+		return err
+	}
+	members := view.Members(st)
+	v := nodeView{Member: members[slices.IndexFunc(members, func(m view.Member) bool { return m.ID == n.ID })], Version: n.Version}
+	if own, err := cl.StatusOf(ctx, n); err != nil {
+		v.Error = err.Error()
+	} else {
+		v.Version, v.Self, v.Raft, v.Proxy = own.Version, own.Self, &own.Raft, own.Proxy
+	}
+	if err := f.Print(v, func(w io.Writer) { renderNode(tty.Of(w), v, view.NewCluster(st), st.State) }); err != nil {
+		return err
+	}
+	if v.Error != "" {
+		return cmdutil.ErrReported
+	}
+	return nil
+}
+
+func clusterStatus(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
+	cluster := view.NewCluster(st)
+	err := f.Print(cluster, func(w io.Writer) {
+		tty.Of(w).Answer(func(w tty.Stream) { render.Summary(w, cluster) }, func(w tty.Stream) { renderStatus(w, cluster, st.State) })
+	})
+	failed := slices.ContainsFunc(cluster.Findings, view.Trouble.FailsCheck) ||
+		slices.ContainsFunc(cluster.Groups, func(g view.Group) bool { return !g.Retired && !render.ServesWrites(cluster, g) })
+	if err == nil && failed && c.Bool("check") {
+		return cmdutil.ErrReported
+	}
+	return err
+}
+
+func groupColumns(f view.Cluster) tty.Columns[view.Group] {
+	return tty.Columns[view.Group]{
+		{Header: "Group", Right: true, Cell: func(g view.Group) string { return fmt.Sprint(g.ID) }},
+		{Header: "State", Cell: func(g view.Group) string { text, _ := render.WritesText(f, g); return text }},
+		{Header: "Primary", Cell: func(g view.Group) string { return orNone(g.Primary) }},
+		{Header: "Epoch", From: 120, Cell: func(g view.Group) string { return g.Epoch }},
+		{Header: "Commits wait for", Cell: commitsText},
+		{Header: "Automatic failover", Cell: render.AutomaticText},
+		{Header: "Rule", From: 200, Cell: func(g view.Group) string { return g.Rule }},
+	}
+}
+
+func renderStatus(w tty.Stream, f view.Cluster, s *fsm.State) {
+	if len(f.Findings) > 0 {
+		fmt.Fprintln(w)
+		render.Problems(w, f, true)
+	}
+	t := groupColumns(f).Pick(w.Columns, w.Width).Table(f.Groups...)
+	for i, g := range f.Groups {
+		_, t.Rows[i].Style = render.WritesText(f, g)
+	}
+	fmt.Fprintln(w)
+	w.Table(t)
+	render.Activity(w, f)
+	fmt.Fprintln(w)
+	for _, g := range f.Groups {
+		for _, line := range render.DescribeProofs(g.Archive) {
+			w.Item(tty.Plain, fmt.Sprintf("Backups of group %d: ", g.ID), line)
+		}
+	}
+	render.ControlPlane(w, f)
+	w.Item(tty.Plain, "Cluster: ", fmt.Sprintf("%s, incarnation %d, lease %s", f.ClusterID, f.Incarnation, view.Span(s.Cluster.Settings.TTL)))
+}
+
+func commitsText(g view.Group) string {
+	switch {
+	case g.Mode == fsm.Off:
+		return "no standby (asynchronous)"
+	case g.Strict:
+		return g.Sync + ", strict"
+	}
+	return g.Sync
+}
+
+// renderNodeSummary says what the node is, and what is wrong with it.
+func renderNodeSummary(w tty.Stream, v nodeView, f view.Cluster) {
+	w.Item(tty.Plain, v.Member.Name+": ", v.Member.Role+", "+render.StateText(v.Member))
+	w.Item(tty.Plain, "  ", v.Member.Progress.Line(w.Width-2))
+	w.Item(tty.Yellow, "! ", v.Error)
+	own := slices.DeleteFunc(f.Findings, func(t view.Trouble) bool { return t.Node != v.Member.Name })
+	render.Problems(w, view.Cluster{Findings: own}, true)
+	fmt.Fprintln(w)
+}
+
+func renderNode(w tty.Stream, v nodeView, f view.Cluster, s *fsm.State) {
+	renderNodeSummary(w, v, f)
+	m := v.Member
+	render.Pairs(w,
+		"node", fmt.Sprintf("%s (%s), version %s", m.Name, m.ID, v.Version),
+		"group", render.GroupNumber(m),
+		"postgresql", m.Host, "peers", m.Peer, "api", m.API, "zone", m.Zone, "tags", render.TagText(m.Tags), "raft", m.Suffrage, "fence", m.Fence,
+		"watchdog", m.Watchdog, "unfit", m.Unfit, "unhealthy", m.Sick,
+	)
+	if v.Self == nil {
+		return
+	}
+	self := v.Self
+	if m.Role == view.RoleArbiter {
+		render.Pairs(w, "agent", fmt.Sprintf("pid %d, last keepalive %s ago", self.Processes.Agent, self.Age.Round(time.Millisecond)))
+		return
+	}
+	render.Pairs(w,
+		"rule", fmt.Sprintf("%s %s: %s", self.Rule, self.Name, self.Reason),
+		"since", render.Time(self.Since),
+		"action", string(self.Job), "failed", self.Failed, "set aside", strings.Join(self.SetAside, "\n"),
+		"lease", leaseText(self),
+		"failsafe", failsafeText(self.Failsafe, s),
+		"sentinel", fmt.Sprintf("%s, pid %d, instance %s", self.Sentinel, self.Processes.Sentinel, self.Instance),
+		"agent", fmt.Sprintf("pid %d, last decision %s ago", self.Processes.Agent, self.Age.Round(time.Millisecond)),
+		"server", serverText(self),
+	)
+	for _, x := range self.Postgres.Senders {
+		state := fmt.Sprintf("streams, %s behind", progress.Size(x.Lag))
+		if !x.Streaming {
+			state = fmt.Sprintf("missing for %s", x.Missing.Round(time.Second))
+		}
+		w.Linef("  standby %s: %s", s.Name(x.Node), state)
+	}
+	for _, x := range self.Slots {
+		use := "not in use"
+		if x.Active {
+			use = "in use"
+		}
+		w.Linef("  slot %s (%s, %s): %s, WAL %s, keeps %s", x.Name, x.Type, view.SlotKind(s.Groups[m.Group], x.Name), use, orNone(x.WALStatus), progress.Size(x.Retained))
+	}
+	render.Proxy(w, v.Proxy)
+}
+
+func orNone(s string) string {
+	if s == "" {
+		return "none"
+	}
+	return s
+}
+
+func leaseText(self *view.Self) string {
+	if self.LeaseLeft <= 0 {
+		return ""
+	}
+	return fmt.Sprintf("epoch %s, %s left", self.Epoch, self.LeaseLeft.Round(10*time.Millisecond))
+}
+
+// failsafeText says what a node knows of failsafe, which the replicated state cannot: it is for when that stands still.
+func failsafeText(f *agent.Failsafe, s *fsm.State) string {
+	if f == nil {
+		return ""
+	}
+	var parts []string
+	switch {
+	case f.Active:
+		parts = append(parts, "active since "+render.Time(f.Since)+": the primary stays up on the members' pledges")
+	case f.On:
+		parts = append(parts, fmt.Sprintf("on, %s %s", f.Rule, f.Name))
+	}
+	for _, id := range slices.Sorted(maps.Keys(f.Without)) {
+		parts = append(parts, fmt.Sprintf("%s did not pledge: %s", s.Name(id), f.Without[id]))
+	}
+	if f.PledgeLeft > 0 {
+		parts = append(parts, fmt.Sprintf("pledged not to become primary for another %s", f.PledgeLeft.Round(100*time.Millisecond)))
+	}
+	return strings.Join(parts, "\n")
+}
+
+func serverText(self *view.Self) string {
+	pg := self.Postgres
+	switch {
+	case self.Postmaster == 0:
+		return "not running"
+	case !pg.Reachable:
+		return fmt.Sprintf("pid %d, does not answer: %s", self.Postmaster, pg.Why)
+	}
+	kind := "writable"
+	if pg.InRecovery {
+		kind = "standby, does not stream"
+		if pg.Streaming {
+			kind = "standby, streams"
+		}
+	}
+	r := self.Report
+	return fmt.Sprintf("pid %d, version %s, %s, timeline %d, at %s, access: %s", self.Postmaster, pgVersion(r.PGVersion), kind, r.Timeline, r.Replay, pg.Phase)
+}
+
+// pgVersion writes server_version_num as people know it.
+func pgVersion(num int) string {
+	if num < 100000 {
+		return strconv.Itoa(num)
+	}
+	return fmt.Sprintf("%d.%d", num/10000, num%10000)
+}

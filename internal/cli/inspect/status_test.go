@@ -1,0 +1,48 @@
+package inspect
+
+import (
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"matriarch/internal/cli/clitest"
+	"matriarch/internal/progress"
+	"matriarch/internal/view"
+	"matriarch/internal/view/viewtest"
+)
+
+func TestSize(t *testing.T) {
+	for n, want := range map[int64]string{0: "0 B", 1: "1 B", 1023: "1023 B", 1024: "1 kB", 1 << 20: "1.0 MB", 16 << 20: "16.0 MB", 3 << 30: "3.0 GB"} {
+		if got := progress.Size(n); got != want {
+			t.Errorf("%d: %s", n, got)
+		}
+	}
+	if !slices.Contains([]string{"15.20"}, pgVersion(150020)) {
+		t.Error(pgVersion(150020))
+	}
+}
+
+func TestAnswersInAnOutage(t *testing.T) {
+	const start = "on each voter that is down (check coord-1, work1-2): systemctl start matriarch"
+	silent := viewtest.Paused()
+	silent.Heard[viewtest.Work2] = 4 * time.Second
+	for _, c := range []struct {
+		st               view.Status
+		args, first, has string
+	}{
+		{viewtest.NoLeader(), "status", "X No majority: writes", start},
+		{viewtest.NoLeader(), "explain --group 0", "X No majority", start},
+		{viewtest.NoLeader(), "history", "X No majority", "This history lacks"},
+		{viewtest.Status(viewtest.Coord2), "history", "Last change", ""},
+		{viewtest.NoPrimary(), "history", "Last change", "its lease expired"},
+		{silent, "status", "X Group 1 may take no writes", "WRITES IN DOUBT"},
+		{silent, "dsn --node work1-1", "", "host='10.0.0.4' port='5432' target_session_attrs='any'"},
+	} {
+		f := clitest.NewFake()
+		f.Leader = c.st
+		if got := clitest.Invoke(t, f, "", strings.Fields(c.args)...); !strings.HasPrefix(got.Out, c.first) || !strings.Contains(got.Out, c.has) {
+			t.Errorf("%s: %+v", c.args, got)
+		}
+	}
+}

@@ -1,0 +1,184 @@
+package inspect
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"maps"
+	"net/url"
+	"os"
+	"slices"
+	"strings"
+	"sync"
+
+	"github.com/urfave/cli/v2"
+
+	"matriarch/fsm"
+	"matriarch/internal/admin"
+	"matriarch/internal/authz"
+	"matriarch/internal/bundle"
+	"matriarch/internal/cli/cmdutil"
+	"matriarch/internal/cli/render"
+	"matriarch/internal/view"
+	"matriarch/rpc"
+)
+
+func supportVerb(f *cmdutil.Factory) *cli.Command {
+	return &cli.Command{
+		Name: "support-bundle", Usage: "gather state, logs and settings, without secrets, in one archive", ArgsUsage: "[FILE]", Category: "Look",
+		Description: "Gathers what remote support needs: the state, list, explain and history, and of every node that answers its status, doctor's answer, logs, metrics,\n" +
+			"PostgreSQL's settings and pg_controldata. Secrets and the string constants of logged SQL are removed;\n" +
+			"names, addresses and error messages remain: look before you send it.\n" +
+			"Example:\n   matriarch support-bundle /tmp/support.tar.gz\n   matriarch support-bundle --local",
+		Flags: []cli.Flag{&cli.BoolFlag{Name: "local", Usage: "only this host; ask no other"}},
+		Action: func(c *cli.Context) error {
+			args := c.Args().Slice()
+			at, err := f.Target()
+			if err != nil {
+				return err
+			}
+			name := at.Node.Node.Name
+			if at.User != nil {
+				if c.Bool("local") {
+					return cmdutil.Usagef("--local is for a node")
+				}
+				name = at.User.Name
+			}
+			file := "matriarch-support-" + name + "-" + f.Now().UTC().Format("20060102T150405Z") + ".tar.gz"
+			if len(args) > 0 {
+				file = args[0]
+			}
+			return supportBundle(c, f, at, file)
+		},
+	}
+}
+
+func supportBundle(c *cli.Context, f *cmdutil.Factory, at cmdutil.Target, file string) (err error) {
+	var secrets bundle.Secrets
+	if at.User == nil {
+		if secrets, err = bundle.HostSecrets(at.Node); err != nil {
+			return err
+		}
+	}
+	out, err := os.OpenFile(file, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
+	if err != nil {
+		return fmt.Errorf("support-bundle: %w", err)
+	}
+	files, state, missing := bundleFiles(c, f, at)
+	w := bundle.NewWriter(out, "matriarch-support", bundle.NewRedactor(secrets, state), f.Now())
+	if len(missing) > 0 {
+		files["missing.txt"] = strings.Join(missing, "\n") + "\n"
+	}
+	for _, name := range slices.Sorted(maps.Keys(files)) {
+		err = errors.Join(err, w.Add(name, files[name]))
+	}
+	if err = errors.Join(err, w.Close(), out.Sync(), out.Close()); err != nil {
+		return errors.Join(fmt.Errorf("support-bundle: %w", err), os.Remove(file))
+	}
+	for _, m := range missing {
+		fmt.Fprintf(f.Err, "matriarch: not collected: %s\n", m)
+	}
+	return f.Print(map[string]any{"file": file, "missing": missing}, func(w io.Writer) {
+		fmt.Fprintf(w, "wrote %s (%d files)\n", file, len(files))
+	})
+}
+
+// bundleFiles returns all texts by name, the cluster's state unless no node answered, and what could not be collected.
+func bundleFiles(c *cli.Context, f *cmdutil.Factory, at cmdutil.Target) (files map[string]string, state *fsm.State, missing []string) {
+	files = map[string]string{}
+	if at.User == nil {
+		for name, text := range bundle.Host(c.Context, doctorRequest(c, f, !c.Bool("local")), f.GatherFacts) {
+			files["nodes/"+at.Node.Node.Name+"/"+name] = text
+		}
+	}
+	cl, err := f.Open(at)
+	if err != nil {
+		return files, nil, []string{err.Error()}
+	}
+	defer cl.Close()
+	st, err := cl.Cluster(c.Context)
+	if err != nil {
+		return files, nil, []string{err.Error()}
+	}
+	formationFiles(authz.RedactStatus(st.Public()), files)
+	// Each node is asked once, even if a forged state lists it many times.
+	nodes := slices.SortedFunc(maps.Values(st.State.Nodes), func(a, b fsm.Node) int { return cmp.Compare(a.ID, b.ID) })
+	nodes = slices.CompactFunc(nodes, func(a, b fsm.Node) bool { return a.ID == b.ID })
+	if c.Bool("local") {
+		nodes = slices.DeleteFunc(nodes, func(n fsm.Node) bool { return n.ID != cl.Self().NodeID })
+	}
+	var mu sync.Mutex
+	var wg sync.WaitGroup
+	for _, n := range nodes {
+		wg.Go(func() {
+			got, errs := askNode(c.Context, cl, n)
+			mu.Lock()
+			defer mu.Unlock()
+			for name, text := range got {
+				files["nodes/"+url.PathEscape(strings.TrimLeft(n.Name, "."))+"/"+name] = text
+			}
+			for _, err := range errs {
+				missing = append(missing, err.Error())
+			}
+		})
+	}
+	wg.Wait()
+	slices.Sort(missing)
+	return files, st.State, missing
+}
+
+// formationFiles is the cluster as the leader, or the node that answers, knows it.
+func formationFiles(st view.Status, files map[string]string) {
+	f := view.NewCluster(st)
+	files["formation/formation.json"] = indented(f)
+	files["formation/state.json"] = indented(st.State)
+	files["formation/history.json"] = indented(historyOf(st.State, view.NewCluster(st).Groups))
+	var list bytes.Buffer
+	render.List(&list, f)
+	files["formation/list.txt"] = list.String()
+	for _, g := range f.Groups {
+		var b bytes.Buffer
+		renderExplanation(&b, groupExplanation(st, f, g))
+		files[fmt.Sprintf("formation/explain-group-%d.txt", g.ID)] = b.String()
+	}
+}
+
+// askNode asks for a node's status and, of another host, for its files.
+func askNode(ctx context.Context, cl cmdutil.Client, n fsm.Node) (files map[string]string, errs []error) {
+	files = map[string]string{}
+	if n.ID != cl.Self().NodeID {
+		got, err := admin.Support.Send(ctx, cl, n, rpc.None{})
+		if invalid := bundle.CheckNodeFiles(got); invalid != nil {
+			got, err = nil, fmt.Errorf("the files of %s are left out: %w", n.Name, invalid)
+		}
+		if err != nil {
+			errs = append(errs, err)
+		}
+		maps.Copy(files, got)
+	}
+	st, err := cl.StatusOf(ctx, n)
+	if err != nil {
+		return files, append(errs, err)
+	}
+	st = authz.RedactStatus(st.Public())
+	if e, err := nodeExplanation(n, st); err == nil {
+		var b bytes.Buffer
+		renderExplanation(&b, e)
+		files["explain.txt"] = b.String()
+	}
+	st.State = nil // it is in formation/
+	files["status.json"] = indented(st)
+	return files, errs
+}
+
+func indented(v any) string {
+	b, err := json.MarshalIndent(v, "", "  ")
+	if err != nil {
+		return err.Error()
+	}
+	return string(b) + "\n"
+}

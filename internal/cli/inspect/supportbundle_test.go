@@ -1,0 +1,170 @@
+package inspect
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"matriarch/fsm"
+	"matriarch/internal/admin"
+	"matriarch/internal/cli/clitest"
+	"matriarch/internal/cli/cmdutil"
+	"matriarch/internal/config"
+	"matriarch/internal/identity"
+	"matriarch/internal/version"
+	"matriarch/pgmanager"
+	"matriarch/rpc"
+	"matriarch/rpc/rpctest"
+	"matriarch/test/harness"
+)
+
+// planted are secrets in every place where a bundle could pick one up.
+var planted = []string{"hunter22-superuser", "hunter22-replication", "hunter22-aws", "hunter22-in-sql", "hunter22-conninfo", "hunter22-journal", "hunter22-hash", "MHcCAQEEIHunter22"}
+
+func supportHost(t *testing.T) (file string, cfg config.Config) {
+	t.Helper()
+	file = clitest.NodeConfig(t)
+	cfg, err := config.Load(file)
+	if err != nil {
+		t.Fatal(err)
+	}
+	cfg.PostgreSQL.Parameters = map[string]string{"archive_command": "AWS_SECRET_ACCESS_KEY=hunter22-aws push %p", "work_mem": "4MB"}
+	cfg.API.Listen, cfg.API.Advertise = "127.0.0.1:1", "" // nobody listens there
+	dir := identity.Dir(cfg.StateDir)
+	giveLogToServer(t, cfg)
+	log := "LOG:  statement: ALTER ROLE app PASSWORD 'hunter22-in-sql'\nFATAL: host=h password=hunter22-conninfo user=r\nLOG: checkpoint complete, superuser has hunter22-superuser\n"
+	if err := errors.Join(
+		cfg.Save(file), dir.SaveSecrets(map[string]string{identity.Superuser: "hunter22-superuser", identity.Replication: "hunter22-replication"}),
+		dir.SaveMaterial(identity.Material{CA: []byte("ca"), Cert: []byte("cert"), Key: []byte("-----BEGIN EC PRIVATE KEY-----\nMHcCAQEEIHunter22\n-----END EC PRIVATE KEY-----\n")}),
+		os.WriteFile(cfg.PostgreSQL.LogFile, []byte(log), 0o600), os.WriteFile(filepath.Join(cfg.StateDir, "sentinel.log"), []byte(`{"password":"hunter22-replication"}`), 0o600),
+	); err != nil {
+		t.Fatal(err)
+	}
+	return file, cfg
+}
+
+// giveLogToServer creates the server's log where PostgreSQL's account, as which root reads it, can reach it.
+func giveLogToServer(t *testing.T, cfg config.Config) {
+	t.Helper()
+	server, err := pgmanager.AccountFor("", cfg.PostgreSQL.DataDir)
+	if err != nil {
+		t.Skip(err)
+	}
+	base := filepath.Dir(cfg.StateDir)
+	err = errors.Join(os.Chmod(filepath.Dir(base), 0o755), os.Chmod(base, 0o755), os.Chmod(cfg.StateDir, 0o755),
+		os.WriteFile(cfg.PostgreSQL.LogFile, nil, 0o600), os.Chown(cfg.PostgreSQL.LogFile, int(server.UID), -1))
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+func bundleOf(t *testing.T, f *clitest.Fake, args ...string) (clitest.Result, map[string]string, string) {
+	t.Helper()
+	config1, _ := supportHost(t)
+	t.Setenv("MATRIARCH_CONFIG", config1)
+	file := filepath.Join(t.TempDir(), "s.tar.gz")
+	got := clitest.Capture(t, f, "", append([]string{"support-bundle", file}, args...), func(factory *cmdutil.Factory) {
+		factory.OpenAsNode = func(config.Config) (cmdutil.Client, error) { return f, f.ClusterErr }
+	})
+	files, err := harness.Unpack(file)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return got, files, file
+}
+
+func TestSupportBundle(t *testing.T) {
+	f := clitest.NewFake()
+	f.Journals = map[string]string{"coord-1": "a line\npassword=hunter22-journal\n", "work1-1": "b", "work1-2": "c"}
+	f.Leader.State.Tokens = map[string]fsm.Token{"t1": {Hash: "hunter22-hash"}}
+	got, files, file := bundleOf(t, f)
+	if got.Code != 0 || !strings.Contains(got.Err, "ask coord-3 for its files") || !strings.Contains(got.Out, file) {
+		t.Errorf("%+v", got)
+	}
+	if st, err := os.Stat(file); err != nil || st.Mode().Perm() != 0o600 {
+		t.Errorf("%v, %v", st, err)
+	}
+	for name, text := range files {
+		for _, s := range planted {
+			if strings.Contains(text, s) {
+				t.Errorf("%s holds %s:\n%s", name, s, text)
+			}
+		}
+	}
+	for name, want := range map[string]string{
+		"formation/list.txt": "coord-1", "formation/state.json": `"cluster"`, "formation/formation.json": `"members"`, "formation/history.json": "{", "formation/explain-group-1.txt": "Group 1",
+		"nodes/coord-2/doctor.txt": "fail", "nodes/coord-2/matriarch.yml": "work_mem: 4MB", "nodes/coord-2/version.txt": version.Number, "nodes/coord-2/logs/postgresql.log": "checkpoint complete",
+		"nodes/coord-2/logs/sentinel.log": "[removed]", "nodes/coord-2/errors.txt": "metrics.txt: ", "nodes/coord-2/status.json": `"node"`, "nodes/coord-2/explain.txt": "coord-2 is a",
+		"nodes/coord-1/logs/journal.txt": "a line\npassword=[removed]", "nodes/work1-2/status.json": `"name"`, "missing.txt": "coord-3",
+	} {
+		if !strings.Contains(files[name], want) {
+			t.Errorf("%s: no %q in %q", name, want, files[name])
+		}
+	}
+}
+
+func TestSupportBundleOfThisHostOnly(t *testing.T) {
+	f := clitest.NewFake()
+	_, files, _ := bundleOf(t, f, "--local")
+	for name := range files {
+		if strings.HasPrefix(name, "nodes/") && !strings.HasPrefix(name, "nodes/coord-2/") {
+			t.Errorf("asked another: %s", name)
+		}
+	}
+	broken := clitest.NewFake()
+	broken.ClusterErr = errors.New("no node of the cluster answered")
+	got, files, file := bundleOf(t, broken)
+	if got.Code != 0 || !strings.Contains(files["missing.txt"], "no node of the cluster answered") || files["nodes/coord-2/matriarch.yml"] == "" {
+		t.Errorf("%+v, %v", got, files["missing.txt"])
+	}
+	if got := clitest.Invoke(t, clitest.NewFake(), "", "support-bundle", file); got.Code != 1 || !strings.Contains(got.Err, "exists") {
+		t.Errorf("overwritten: %+v", got)
+	}
+}
+
+// hostileNode answers the call for a bundle's files with files of its own choice, as node coord-1.
+type hostileNode struct {
+	*clitest.Fake
+	files map[string]string
+}
+
+func (h hostileNode) Send(ctx context.Context, n fsm.Node, m *rpc.Method, req, resp any) error {
+	if m.Name == admin.Support.Name && n.Name == "coord-1" {
+		return rpctest.Answer(resp, h.files, nil)
+	}
+	return h.Fake.Send(ctx, n, m, req, resp)
+}
+
+func TestSupportBundleRefusesHostileFiles(t *testing.T) {
+	many := map[string]string{}
+	for i := range 1000 {
+		many[fmt.Sprint(i)] = "forged"
+	}
+	for _, sent := range []map[string]string{
+		{"../../formation/list.txt": "forged"},
+		{"../coord-3/doctor.txt": "forged"},
+		{"../../.bashrc": "forged"},
+		{"a\x1b[2J": "forged"},
+		{"a\x00b": "forged"},
+		{strings.Repeat("a/", 5000) + "b": "forged"},
+		many,
+	} {
+		configFile, _ := supportHost(t)
+		file := filepath.Join(t.TempDir(), "s.tar.gz")
+		args := []string{"--config", configFile, "support-bundle", file}
+		code := clitest.Capture(t, hostileNode{clitest.NewFake(), sent}, "", args).Code
+		files, err := harness.Unpack(file)
+		if code != 0 || err != nil || !strings.Contains(files["missing.txt"], "files of coord-1 are left out") {
+			t.Fatalf("exit %d, %v: %s", code, err, files["missing.txt"])
+		}
+		for name, text := range files {
+			if text == "forged" {
+				t.Errorf("the archive has %.80q", name)
+			}
+		}
+	}
+}

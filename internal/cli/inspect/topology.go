@@ -1,0 +1,127 @@
+package inspect
+
+import (
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+
+	"github.com/urfave/cli/v2"
+
+	"matriarch/fsm"
+	"matriarch/internal/cli/cmdutil"
+	"matriarch/internal/cli/render"
+	"matriarch/internal/progress"
+	"matriarch/internal/view"
+)
+
+func topologyVerb(f *cmdutil.Factory) *cli.Command {
+	return &cli.Command{
+		Name: "topology", Usage: "show replication as a tree", Category: "Look",
+		Description: "Shows groups, their primaries and the standbys that stream from them.\nExample:\n   matriarch topology --group 0",
+		Flags:       []cli.Flag{cmdutil.GroupFlag("only this group")},
+		Action: func(c *cli.Context) error {
+			_, st, err := f.Cluster(c.Context)
+			if err != nil {
+				return err
+			}
+			cluster, err := cmdutil.ViewGroup(st, cmdutil.Group(c))
+			if err != nil {
+				return err
+			}
+			return f.Print(cluster, func(w io.Writer) { renderTopology(w, cluster) })
+		},
+	}
+}
+
+func renderTopology(w io.Writer, f view.Cluster) {
+	fmt.Fprintf(w, "cluster %s\n", f.ClusterID)
+	for i, g := range f.Groups {
+		branch, trunk := "+-- ", "|   "
+		if i == len(f.Groups)-1 {
+			branch, trunk = "`-- ", "    "
+		}
+		fmt.Fprintf(w, "%s%s\n", branch, groupText(g))
+		var members []view.Member
+		for _, m := range f.Members {
+			if m.Group == g.ID {
+				members = append(members, m)
+			}
+		}
+		indent := trunk
+		if len(members) > 0 && members[0].Role == view.RolePrimary {
+			fmt.Fprintf(w, "%s`-- %s\n", indent, memberText(members[0]))
+			members, indent = members[1:], indent+"    "
+		}
+		renderStandbys(w, indent, members, "")
+	}
+	for _, m := range f.Members {
+		if m.Role == view.RoleArbiter {
+			fmt.Fprintf(w, "%s  arbiter, %s\n", m.Name, render.StateText(m))
+		}
+	}
+}
+
+// renderStandbys prints the standbys that stream from upstream, each with those below it; empty: from the primary.
+func renderStandbys(w io.Writer, indent string, all []view.Member, upstream string) {
+	below := slices.DeleteFunc(slices.Clone(all), func(m view.Member) bool { return parent(all, m) != upstream })
+	for i, m := range below {
+		branch, trunk := "+-- ", "|   "
+		if i == len(below)-1 {
+			branch, trunk = "`-- ", "    "
+		}
+		fmt.Fprintf(w, "%s%s%s\n", indent, branch, memberText(m))
+		renderStandbys(w, indent+trunk, all, m.Name)
+	}
+}
+
+// parent is the standby under which m is shown. Reports are of different moments: where they do not lead to the primary, it has none.
+func parent(all []view.Member, m view.Member) string {
+	next := m.Upstream
+	for range all {
+		i := slices.IndexFunc(all, func(x view.Member) bool { return x.Name == next })
+		if i < 0 {
+			break
+		}
+		if next = all[i].Upstream; next == "" {
+			return m.Upstream
+		}
+	}
+	return ""
+}
+
+func groupText(g view.Group) string {
+	parts := []string{fmt.Sprintf("group %d (%s)", g.ID, render.GroupKind(g)), "epoch " + g.Epoch}
+	if g.Mode == fsm.Off {
+		parts = append(parts, "asynchronous")
+	} else {
+		parts = append(parts, "commits wait for "+g.Sync)
+	}
+	if g.Strict {
+		parts = append(parts, "strict")
+	}
+	if g.Waiting {
+		parts = append(parts, "waiting for a standby")
+	}
+	if g.Paused {
+		parts = append(parts, "automatic_failover off")
+	}
+	if g.Maintenance != nil {
+		parts = append(parts, "under maintenance")
+	}
+	if g.Primary == "" {
+		parts = append(parts, "no primary")
+	}
+	return strings.Join(parts, ", ")
+}
+
+func memberText(m view.Member) string {
+	out := fmt.Sprintf("%s  %s  %s, %s", m.Name, m.Host, strings.ToLower(m.Role), render.StateText(m))
+	if m.Timeline != 0 {
+		out += fmt.Sprintf(", timeline %d", m.Timeline)
+	}
+	if m.ReplayLag != nil {
+		out += ", lag " + progress.Size(*m.ReplayLag)
+	}
+	return out
+}

@@ -1,0 +1,48 @@
+package inspect
+
+import (
+	"cmp"
+	"fmt"
+	"io"
+
+	"github.com/urfave/cli/v2"
+
+	"matriarch/internal/admin"
+	"matriarch/internal/cli/cmdutil"
+)
+
+func uiVerb(f *cmdutil.Factory) *cli.Command {
+	return &cli.Command{
+		Name: "ui", Usage: "print a link that logs in to the web page", ArgsUsage: "[NODE]", Category: "Look",
+		Description: "Every node serves the page. The link works once, for 60 s, and needs no Raft leader.\nWithout NODE it leads to the first node that answers.\nExample:\n   matriarch ui\n   matriarch ui coord-2",
+		Action: func(c *cli.Context) error {
+			cl, err := f.Client()
+			if err != nil {
+				return err
+			}
+			return printLink(c, f, cl)
+		},
+	}
+}
+
+func printLink(c *cli.Context, f *cmdutil.Factory, cl cmdutil.Client) error {
+	st, err := cl.Status(c.Context)
+	if err != nil {
+		return err
+	}
+	n, err := cmdutil.FindNode(st.State, cmp.Or(c.Args().First(), st.Name))
+	if err != nil {
+		return err
+	}
+	link, err := admin.Page.Send(c.Context, cl, n, admin.PageRequest{By: cmdutil.Operator()})
+	if err != nil {
+		return err
+	}
+	return f.Print(link, func(w io.Writer) {
+		fmt.Fprintf(w, "Open this link within 60 s. It works once.\n\n  %s#%s\n\n", link.URL, link.Code)
+		fmt.Fprintf(w, "If the browser does not know the certificate, compare its SHA-256:\n  %s\n", link.Fingerprint)
+		if !link.Writes {
+			fmt.Fprintf(w, "The page only reads: api.writes is off on %s.\n", n.Name)
+		}
+	})
+}

@@ -1,0 +1,31 @@
+package inspect
+
+import (
+	"fmt"
+	"io"
+	"runtime"
+
+	"github.com/urfave/cli/v2"
+
+	"matriarch/fsm"
+	"matriarch/internal/cli/cmdutil"
+	"matriarch/internal/version"
+)
+
+func versionVerb(f *cmdutil.Factory) *cli.Command {
+	return &cli.Command{
+		Name: "version", Usage: "print the version of this binary", Category: "Look",
+		Description: "Prints the version and the newest log entry that it understands.\nExample:\n   matriarch version --output json",
+		Action: func(c *cli.Context) error {
+			v := struct {
+				Version  string `json:"version"`
+				Protocol int    `json:"protocol"`
+				Go       string `json:"go"`
+				Platform string `json:"platform"`
+			}{version.Number, fsm.Protocol, runtime.Version(), runtime.GOOS + "/" + runtime.GOARCH}
+			return f.Print(v, func(w io.Writer) {
+				fmt.Fprintf(w, "matriarch %s (protocol %d, %s, %s)\n", v.Version, v.Protocol, v.Go, v.Platform)
+			})
+		},
+	}
+}

@@ -1,0 +1,253 @@
+package inspect
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"syscall"
+	"testing"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"matriarch/fsm"
+	"matriarch/internal/admin"
+	"matriarch/internal/cli/clitest"
+	"matriarch/internal/tty"
+	"matriarch/internal/view"
+	"matriarch/internal/view/viewtest"
+	"matriarch/test/harness"
+)
+
+// watchedBy makes the test binary run list --watch. It names a file that says how the cluster answers.
+const watchedBy = "MATRIARCH_TEST_WATCH"
+
+type watched struct {
+	*clitest.Fake
+
+	file string
+}
+
+func (w watched) Cluster(context.Context) (view.Status, error) {
+	switch how, _ := os.ReadFile(w.file); string(how) {
+	case "silent":
+		return view.Status{}, errors.New("connection refused")
+	case "troubled":
+		return clitest.Eventful().Leader, nil
+	case "panic":
+		panic("while asking")
+	}
+	return w.Leader, nil
+}
+
+// RunWatchIfChild runs list --watch and exits, if a test has started this process for that purpose.
+func RunWatchIfChild() {
+	file := os.Getenv(watchedBy)
+	if file == "" {
+		return
+	}
+	f := clitest.NewFactory(watched{clitest.NewFake(), file}, "", os.Stdout, os.Stderr)
+	f.In = os.Stdin
+	f.Now = func() time.Time {
+		if how, _ := os.ReadFile(file); string(how) == "panic in drawing" {
+			panic("while drawing")
+		}
+		return time.Now()
+	}
+	os.Exit(clitest.Run(context.Background(), f, []string{"matriarch", "list", "--interval", "0.1"}))
+}
+
+// session is list --watch on a pty.
+type session struct {
+	t             *testing.T
+	cmd           *exec.Cmd
+	file          string
+	master, slave *os.File
+	before        unix.Termios
+
+	mu  sync.Mutex
+	out []byte
+}
+
+func startWatch(t *testing.T, term string) *session {
+	s := &session{t: t, cmd: exec.CommandContext(t.Context(), os.Args[0]), file: filepath.Join(t.TempDir(), "how")}
+	s.master, s.slave = clitest.OpenPty(t, 80)
+	s.before = s.modes()
+	s.cmd.Env = append(os.Environ(), watchedBy+"="+s.file, "MATRIARCH_CONFIG="+clitest.NodeConfig(t), "TERM="+term, "NO_COLOR=1")
+	s.cmd.Stdin, s.cmd.Stdout, s.cmd.Stderr, s.cmd.SysProcAttr = s.slave, s.slave, s.slave, &syscall.SysProcAttr{Setsid: true, Setctty: true}
+	s.must(s.cmd.Start())
+	t.Cleanup(func() { _ = s.cmd.Wait() })
+	go func() { _, _ = io.Copy(s, s.master) }()
+	s.shows("Raft: leader")
+	return s
+}
+
+func (s *session) Write(b []byte) (int, error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.out = append(s.out, b...)
+	return len(b), nil
+}
+
+func (s *session) must(err error) {
+	s.t.Helper()
+	if err != nil {
+		s.t.Fatal(err)
+	}
+}
+
+func (s *session) modes() unix.Termios {
+	m, err := unix.IoctlGetTermios(int(s.slave.Fd()), unix.TCGETS)
+	s.must(err)
+	return *m
+}
+
+func (s *session) press(keys string) { fmt.Fprint(s.master, keys) }
+
+func (s *session) cluster(how string) {
+	s.must(errors.Join(os.WriteFile(s.file+".new", []byte(how), 0o600), os.Rename(s.file+".new", s.file)))
+}
+
+var drawnLine = regexp.MustCompile(`\x1b\[(\d+)H\x1b\[K([^\x1b]*)`)
+
+// screen is what a terminal shows by now, and whether that is its alternate screen.
+func (s *session) screen() (text string, alternate bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	visits := strings.Split(string(s.out), "\x1b[?1049h")
+	last := visits[len(visits)-1]
+	if len(visits) == 1 {
+		return last, false
+	}
+	if _, after, left := strings.Cut(last, "\x1b[?25h\x1b[?1049l"); left {
+		return after, false
+	}
+	var lines [24]string
+	for _, m := range drawnLine.FindAllStringSubmatch(last, -1) {
+		row, _ := strconv.Atoi(m[1])
+		lines[row-1] = m[2]
+	}
+	return strings.Join(lines[:], "\n"), true
+}
+
+func (s *session) until(what string, ok func(text string, alternate bool) bool) {
+	s.t.Helper()
+	ctx, cancel := context.WithTimeout(s.t.Context(), time.Minute)
+	defer cancel()
+	if admin.Poll(ctx, 10*time.Millisecond, func() (bool, error) { return ok(s.screen()), nil }) != nil {
+		text, _ := s.screen()
+		s.t.Fatalf("never %q:\n%s", what, text)
+	}
+}
+
+func (s *session) shows(want string) {
+	s.t.Helper()
+	s.until(want, func(text string, _ bool) bool { return strings.Contains(text, want) })
+}
+
+func (s *session) restored() {
+	s.t.Helper()
+	s.until("as it was", func(_ string, alternate bool) bool { return !alternate && s.modes() == s.before })
+}
+
+func TestWatch(t *testing.T) {
+	s := startWatch(t, "xterm")
+	for _, step := range [][2]string{{"1\r", "work1-1 would take over"}, {"h", "No writes"}, {"?", "No key changes"}, {"?7", "there is no group 7"}, {"a", "coord-3"}, {" ", "Frozen"}} {
+		s.press(step[0])
+		s.shows(step[1])
+	}
+	s.press(" ")
+	s.cluster("silent")
+	for _, want := range []string{"No node answers: this picture is", "connection refused", "work1-2  was Primary"} {
+		s.shows(want)
+	}
+	s.cluster("troubled")
+	s.shows(" more  q quit")
+	text, _ := s.screen()
+	clitest.WantFits(t, "the screen", text, 80)
+	s.must(harness.Resize(s.master, 120, 24))
+	s.shows("10.0.0.1:5432")
+	s.press(strings.Repeat("\x1b[6~", 5))
+	s.shows("Raft: leader")
+	s.shows("Seen")
+
+	s.press("\x1a")
+	var status syscall.WaitStatus
+	if _, err := syscall.Wait4(s.cmd.Process.Pid, &status, syscall.WUNTRACED, nil); err != nil || !status.Stopped() {
+		t.Fatalf("Ctrl-Z: %v, %v", status, err)
+	}
+	s.restored()
+	s.must(s.cmd.Process.Signal(syscall.SIGCONT))
+	s.shows("q quit")
+}
+
+func TestWatchLeavesTheTerminalAsItWas(t *testing.T) {
+	for name, end := range map[string]func(*session){
+		"q":                    func(s *session) { s.press("q") },
+		"Ctrl-C":               func(s *session) { s.press("\x03") },
+		"SIGTERM":              func(s *session) { s.must(s.cmd.Process.Signal(syscall.SIGTERM)) },
+		"panic: while asking":  func(s *session) { s.cluster("panic") },
+		"panic: while drawing": func(s *session) { s.cluster("panic in drawing") },
+	} {
+		t.Run(name, func(t *testing.T) {
+			s := startWatch(t, "xterm")
+			if _, alternate := s.screen(); !alternate || s.modes() == s.before {
+				t.Fatal("it has not taken the screen")
+			}
+			end(s)
+			s.restored()
+			if strings.HasPrefix(name, "panic") {
+				s.shows(name)
+				return
+			}
+			s.shows("coord-3") // the last picture
+			s.must(s.cmd.Wait())
+		})
+	}
+}
+
+func TestWatchPrintsALineForEachChange(t *testing.T) {
+	s := startWatch(t, "dumb")
+	for _, step := range [][2]string{{"silent", "CET  ? connection refused"}, {"troubled", "CET  work1-1: Standby, creating replica"}, {"", "CET  over: "}} {
+		s.cluster(step[0])
+		s.shows(step[1])
+	}
+	if text, _ := s.screen(); strings.Contains(text, "\x1b") || strings.Count(text, "Member") != 1 {
+		t.Error(text)
+	}
+	later := clitest.Troubled()
+	later.Leader.At, later.Leader.Heard[viewtest.Coord3] = viewtest.Now.Add(time.Hour), time.Hour
+	if got := news(factsOf(view.NewCluster(clitest.Troubled().Leader)), factsOf(view.NewCluster(later.Leader))); len(got) > 0 {
+		t.Errorf("only time has passed: %q", got)
+	}
+}
+
+func TestWatchOfANodeThatHangs(t *testing.T) {
+	w := &watch{now: viewtest.Now.Local, every: 2 * time.Second, st: clitest.NewFake().Leader, at: viewtest.Now.Add(-7 * time.Second), group: fsm.NoGroup}
+	var b strings.Builder
+	out := tty.Stream{Writer: &b, Width: 80}
+	if w.Draw(out, out); !strings.Contains(b.String(), "7 s old") || strings.Contains(b.String(), "): takes writes") {
+		t.Error(b.String())
+	}
+}
+
+func TestWatchEndsNoTroubleWithoutALeader(t *testing.T) {
+	const over = "over: work1-1 is silent"
+	before := factsOf(view.NewCluster(viewtest.Degraded()))
+	blind := factsAfter(before, view.NewCluster(viewtest.NoLeader()))
+	if got := news(before, blind); slices.Contains(got, over) {
+		t.Errorf("without a leader: %q", got)
+	}
+	if got := news(blind, factsAfter(blind, view.NewCluster(viewtest.Healthy()))); !slices.Contains(got, over) {
+		t.Errorf("afterwards: %q", got)
+	}
+}

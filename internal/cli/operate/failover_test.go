@@ -1,0 +1,193 @@
+package operate
+
+import (
+	"encoding/json"
+	"errors"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"matriarch/fsm"
+	"matriarch/internal/cli/clitest"
+	"matriarch/internal/view"
+	"matriarch/internal/view/viewtest"
+)
+
+// failing makes a fake in which a failover of group 1 goes the given way.
+func failing(after func(st *view.Status, op fsm.Operation, asked int)) *clitest.Fake {
+	f := clitest.NewFake()
+	var op *fsm.Operation
+	f.OnSubmit = func(r fsm.Command) (fsm.Result, error) {
+		op = new(r.(fsm.OperationPut).Operation)
+		f.ClusterCalls = 0
+		return fsm.Result{OK: true}, nil
+	}
+	f.OnCluster = func(n int) view.Status {
+		st := viewtest.Status(viewtest.Coord1)
+		if op != nil {
+			after(&st, *op, n)
+		}
+		return st
+	}
+	return f
+}
+
+func TestFailover(t *testing.T) {
+	f := failing(func(st *view.Status, op fsm.Operation, asked int) {
+		g := st.State.Groups[1]
+		switch {
+		case asked < 2:
+			g.Op = &op
+		case asked < 3: // granted, not open
+			g.Epoch = fsm.Epoch{Inc: 1, N: 3}
+			g.Lease = fsm.Lease{Holder: op.To, Epoch: g.Epoch}
+		default:
+			g.Epoch = fsm.Epoch{Inc: 1, N: 3}
+			g.Lease = fsm.Lease{Holder: op.To, Epoch: g.Epoch}
+			g.Sync.Confirmed = g.Epoch
+			g.Grants = append(g.Grants, fsm.Grant{Epoch: g.Epoch, Holder: op.To, Timeline: 3, Parent: 2})
+		}
+		st.State.Groups[1] = g
+	})
+	got := clitest.Invoke(t, f, "yes\n", "failover", "--group", "1", "-o", "json")
+	var v map[string]any
+	if err := json.Unmarshal([]byte(got.Out), &v); err != nil || got.Code != 0 {
+		t.Fatal(err, got)
+	}
+	if v["primary"] != "work1-1" || v["from"] != "work1-2" || v["epoch"] != "1.3" || v["timeline"] != 3.0 {
+		t.Errorf("%v", v)
+	}
+	op := f.Submitted[0].(fsm.OperationPut).Operation
+	if op.To != viewtest.Work1 || op.Kind != "failover" || op.ID == "" || !strings.Contains(op.By, "@") {
+		t.Errorf("without a candidate the best standby is named: %+v", op)
+	}
+	if f.ClusterCalls < 3 {
+		t.Errorf("reported after %d looks, before the primary was open", f.ClusterCalls)
+	}
+}
+
+func TestFailoverGivenUp(t *testing.T) {
+	f := failing(func(st *view.Status, op fsm.Operation, _ int) {
+		op.Ending = fsm.EndingOf("work1-1 lacks commits")
+		viewtest.ChangeGroup(st, 1, func(g *fsm.Group) { g.Op, g.LastOp = nil, &op })
+	})
+	got := clitest.Invoke(t, f, "", "failover", "--group", "1", "--candidate", "work1-1", "--yes")
+	if got.Code != 1 || !strings.Contains(got.Err, "failover was given up: work1-1 lacks commits") {
+		t.Error(got)
+	}
+}
+
+func TestFailoverTakesTooLong(t *testing.T) {
+	f := failing(func(st *view.Status, op fsm.Operation, _ int) {
+		g := st.State.Groups[1]
+		g.Op = &op
+		st.State.Groups[1] = g
+	})
+	got := clitest.Invoke(t, f, "", "failover", "--group", "1", "--yes", "--wait", "250ms")
+	if got.Code != 1 || !strings.Contains(got.Err, "still asked for: work1-2 holds epoch 1.2") {
+		t.Error(got)
+	}
+}
+
+func TestFailoverElectsTheSameAgain(t *testing.T) {
+	f := failing(func(st *view.Status, _ fsm.Operation, _ int) {
+		g := st.State.Groups[1]
+		g.Epoch = fsm.Epoch{Inc: 1, N: 3}
+		g.Lease.Epoch, g.Sync.Confirmed = g.Epoch, g.Epoch
+		st.State.Groups[1] = g
+	})
+	got := clitest.Invoke(t, f, "", "failover", "--group", "1", "--yes")
+	if got.Code != 1 || !strings.Contains(got.Err, "work1-2 was elected again") {
+		t.Error(got)
+	}
+}
+
+// TestFailoverChoosesAsASwitchoverDoes: an unhealthy standby is no candidate, and without any the reasons are told.
+func TestFailoverChoosesAsASwitchoverDoes(t *testing.T) {
+	f := clitest.NewFake()
+	f.EditGroup(0, func(g *fsm.Group) { g.Sync.Pairs = []fsm.Pair{fsm.NewPair(1, viewtest.Coord2, viewtest.Coord3)} })
+	f.EditNode(viewtest.Coord2, func(n *fsm.Node) { n.Report.Conditions.Add(fsm.FaultDiskFull.With("/data", 32)) })
+	if to, err := bestStandby(t.Context(), f, 0); err != nil || to != viewtest.Coord3 {
+		t.Errorf("%s, %v", to, err)
+	}
+	f.EditNode(viewtest.Coord3, func(n *fsm.Node) { n.Report.State = "starting" })
+	got := clitest.Invoke(t, f, "", "failover", "--group", "0", "--yes")
+	if got.Code != 1 || len(f.Submitted) != 0 || !strings.Contains(got.Err, "coord-2: it is unhealthy: disk_full; coord-3: it does not stream") {
+		t.Errorf("%+v, %d requests", got, len(f.Submitted))
+	}
+	f.Leader.Heard[viewtest.Coord1] = time.Minute // nobody streams from a dead primary: whoever has everything will do
+	if got = clitest.Invoke(t, f, "", "failover", "--group", "0", "--yes", "--wait", "50ms"); len(f.Submitted) != 1 || f.Submitted[0].(fsm.OperationPut).Operation.To != "" {
+		t.Errorf("with a silent primary: %+v, %+v", got, f.Submitted)
+	}
+}
+
+// TestFailoverSaysWhatIsLost: how many bytes by the last reports, and nothing without a yes.
+func TestFailoverSaysWhatIsLost(t *testing.T) {
+	f := clitest.NewFake()
+	f.EditNode(viewtest.Work1, func(n *fsm.Node) { n.Report.Receive, n.Report.Replay = 1000, 900 })
+	f.EditNode(viewtest.Work2, func(n *fsm.Node) { n.Report.Receive, n.Report.Replay = 1500, 1500 })
+	got := clitest.Invoke(t, f, "no\n", "failover", "--group", "1", "--candidate", "work1-1", "--accept-data-loss")
+	if got.Code == 0 || len(f.Submitted) != 0 || !strings.Contains(got.Out+got.Err, "work1-1 lacks 500 bytes that work1-2 has") {
+		t.Errorf("%+v, %d requests", got, len(f.Submitted))
+	}
+	for _, args := range [][]string{{"--accept-data-loss"}, {"--accept-data-loss", "--trust", "--candidate", "work1-1"}} {
+		if got := clitest.Invoke(t, f, "", append([]string{"failover", "--group", "1", "--yes"}, args...)...); got.Code == 0 || len(f.Submitted) != 0 {
+			t.Errorf("%v: %+v", args, got)
+		}
+	}
+}
+
+func TestLossText(t *testing.T) {
+	at := func(tl fsm.Timeline, lsn fsm.LSN) fsm.Report { return fsm.Report{Timeline: tl, Receive: lsn} }
+	for name, tc := range map[string]struct {
+		candidate, other fsm.Report
+		want             string
+	}{
+		"behind":           {at(2, 100), at(2, 160), "lacks 60 bytes"},
+		"level":            {at(2, 100), at(2, 100), "lacks 0 bytes"},
+		"another timeline": {at(2, 100), at(3, 160), "60 bytes or more"},
+		"nothing reported": {at(0, 0), at(2, 160), "is not known"},
+	} {
+		s := fsm.NewState()
+		s.Nodes["b"], s.Nodes["c"] = fsm.Node{ID: "b", Name: "b", Report: tc.other}, fsm.Node{ID: "c", Name: "c", Report: tc.candidate}
+		if got := lossText(s, fsm.Group{}, "c"); !strings.Contains(got, tc.want) {
+			t.Errorf("%s: %s", name, got)
+		}
+	}
+}
+
+func TestFailoverToADeadNode(t *testing.T) {
+	f := clitest.NewFake()
+	f.Leader.Heard[viewtest.Work1] = time.Minute
+	if got := clitest.Invoke(t, f, "", "failover", "--yes", "--group", "1", "--candidate", "work1-1"); got.Code != 1 || len(f.Submitted) != 0 || !strings.Contains(got.Err, "work1-1 does not answer") {
+		t.Errorf("%+v, %d requests", got, len(f.Submitted))
+	}
+}
+
+// TestNewLeader: one that has not heard of a node yet refuses nothing for that.
+func TestNewLeader(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := clitest.NewFake()
+		full := f.Leader
+		f.OnCluster = func(n int) view.Status {
+			if n > 3 {
+				return full
+			}
+			return view.Status{}
+		}
+		refused := func(st view.Status) error {
+			if silent(st, viewtest.Work1) {
+				return errors.New("it does not answer")
+			}
+			return nil
+		}
+		if err := heardOut(t.Context(), f, view.Status{}, refused); err != nil {
+			t.Error(err)
+		}
+		full = view.Status{}
+		if began := time.Now(); heardOut(t.Context(), f, full, refused) == nil || time.Since(began) != youngLeader {
+			t.Errorf("a dead node is found out after %s", time.Since(began))
+		}
+	})
+}

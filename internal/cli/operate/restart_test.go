@@ -1,0 +1,174 @@
+package operate
+
+import (
+	"slices"
+	"strings"
+	"testing"
+	"testing/synctest"
+
+	"matriarch/fsm"
+	"matriarch/internal/cli/clitest"
+	"matriarch/internal/view"
+	"matriarch/internal/view/viewtest"
+)
+
+// TestRestartOrder: standbys first, each for itself, then the primaries by operations.
+func TestRestartOrder(t *testing.T) {
+	for _, tc := range []struct {
+		name     string
+		args     []string
+		standbys []string
+		groups   []fsm.GroupID
+	}{
+		{"a group", []string{"--group", "1"}, []string{"work1-1"}, []fsm.GroupID{1}},
+		{"a standby", []string{"--node", "coord-3"}, []string{"coord-3"}, nil},
+		{"a primary", []string{"--node", "work1-2"}, nil, []fsm.GroupID{1}},
+		{"everything", []string{"--all"}, []string{"coord-2", "coord-3", "work1-1"}, []fsm.GroupID{0, 1}},
+		{"what is pending", []string{"--all", "--pending"}, []string{"coord-3"}, nil},
+		{"standbys", []string{"--all", "--role", "standby"}, []string{"coord-2", "coord-3", "work1-1"}, nil},
+		{"primaries, later", []string{"--all", "--role", "primary", "--at", "03:00"}, nil, []fsm.GroupID{0, 1}},
+		{"what is older", []string{"--all", "--older-than", "15.18"}, []string{"coord-2"}, nil},
+	} {
+		t.Run(tc.name, func(t *testing.T) {
+			f := switching(func(op *fsm.Operation) { op.Outcome, op.Detail = fsm.Succeeded, "restarted" })
+			f.EditNode(viewtest.Coord3, func(n *fsm.Node) { n.Report.Pending = true })
+			for _, id := range f.Leader.State.NodeIDs() {
+				f.EditNode(id, func(n *fsm.Node) { n.Report.PGVersion = 150018 })
+			}
+			f.EditNode(viewtest.Coord2, func(n *fsm.Node) { n.Report.PGVersion = 150017 })
+			got := clitest.Invoke(t, f, "", append([]string{"restart", "--yes"}, tc.args...)...)
+			var groups []fsm.GroupID
+			for _, r := range f.Submitted {
+				groups = append(groups, r.(fsm.OperationPut).Group)
+			}
+			if got.Code != 0 || !slices.Equal(f.Actions, tc.standbys) || !slices.Equal(groups, tc.groups) {
+				t.Errorf("%+v: standbys %v, groups %v", got, f.Actions, groups)
+			}
+		})
+	}
+	// Lower limits are the primary's first: its standbys must have what its log was written with.
+	for _, args := range [][]string{{"--group", "0"}, {"--group", "0", "--pending"}} {
+		var f *clitest.Fake
+		f = switching(func(op *fsm.Operation) {
+			op.Outcome, op.Detail = fsm.Succeeded, "restarted"
+			if len(f.Actions) > 0 {
+				t.Errorf("%v: before the primary %v restarted", args, f.Actions)
+			}
+		})
+		f.EditNode(viewtest.Coord1, func(n *fsm.Node) { n.Report.Pending, n.Report.LowersLimits = true, true })
+		got := clitest.Invoke(t, f, "", append([]string{"restart", "--yes"}, args...)...)
+		if got.Code != 0 || len(f.Submitted) != 1 || !slices.Equal(f.Actions, []string{"coord-2", "coord-3"}) {
+			t.Errorf("%v: %+v: standbys %v", args, got, f.Actions)
+		}
+	}
+	for _, args := range [][]string{{}, {"--all", "--group", "1"}, {"--all", "--at", "03:00"}, {"--all", "--role", "leader"}, {"--all", "--older-than", "new"}} {
+		if got := clitest.Invoke(t, clitest.NewFake(), "", append([]string{"restart", "--yes"}, args...)...); got.Code != 2 {
+			t.Errorf("%v: %+v", args, got)
+		}
+	}
+	if got := clitest.Invoke(t, clitest.NewFake(), "", "restart", "--group", "0", "--node", "work1-1", "--yes"); got.Code != 1 || !strings.Contains(got.Err, "belongs to group 1") {
+		t.Errorf("%+v", got)
+	}
+}
+
+// A standby that streams may not have replayed the lower limits yet, and would start with the former ones.
+func TestStandbysRestartWithTheLowerLimits(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := switching(func(op *fsm.Operation) { op.Outcome, op.Detail = fsm.Succeeded, "restarted" })
+		f.EditNode(viewtest.Coord1, func(n *fsm.Node) { n.Report.Pending, n.Report.LowersLimits = true, true })
+		f.EditGroup(0, func(g *fsm.Group) { g.Grants = []fsm.Grant{{Epoch: g.Epoch, Timeline: 9, Fork: 5000}} })
+		f.EditNode(viewtest.Coord2, func(n *fsm.Node) { n.Report.Replay, n.Report.Delay = 100, "1h" })
+		f.EditNode(viewtest.Coord3, func(n *fsm.Node) { n.Report.Replay = 4999 })
+		got := clitest.Invoke(t, f, "", "restart", "--yes", "--group", "0", "--pending")
+		if got.Code != 1 || !strings.Contains(got.Err, "coord-3: it has not caught up") || len(f.Actions) > 0 {
+			t.Errorf("%+v, restarted %v", got, f.Actions)
+		}
+		f.EditNode(viewtest.Coord3, func(n *fsm.Node) { n.Report.Replay = 5000 })
+		got = clitest.Invoke(t, f, "", "restart", "--yes", "--group", "0", "--pending")
+		if got.Code != 0 || !slices.Equal(f.Actions, []string{"coord-3"}) || !strings.Contains(got.Out, "coord-2 keeps its higher limits, as it replays 1h late") {
+			t.Errorf("%+v, restarted %v", got, f.Actions)
+		}
+	})
+}
+
+// TestNoRestartWithoutStart: nothing stops when one of the servers would not start again.
+func TestNoRestartWithoutStart(t *testing.T) {
+	for _, id := range []fsm.NodeID{viewtest.Work1, viewtest.Work2} {
+		f := switching(func(op *fsm.Operation) { op.Outcome = fsm.Succeeded })
+		self := *f.Nodes[viewtest.Work1].Self
+		self.Report.Conditions.Add(fsm.PreloadLibraryMissing.With("pg_cron"))
+		f.Nodes[id] = view.Status{Self: &self}
+		if got := clitest.Invoke(t, f, "", "restart", "--yes", "--group", "1"); got.Code != 1 || !strings.Contains(got.Err, "install it") || len(f.Actions)+len(f.Submitted) > 0 {
+			t.Errorf("%+v, restarted %v", got, f.Actions)
+		}
+	}
+}
+
+// TestRestartOfWhatDoesNotStart: the next standby runs on, and the message says why.
+func TestRestartOfWhatDoesNotStart(t *testing.T) {
+	f := switching(func(op *fsm.Operation) { op.Outcome = fsm.Succeeded })
+	f.OnRestart = func(n fsm.Node) {
+		f.EditNode(n.ID, func(n *fsm.Node) {
+			n.Report.State, n.Report.Conditions = "stopped", fsm.Conditions{fsm.StartFails.With(), fsm.ActionFailed.With("could not map memory")}
+		})
+	}
+	got := clitest.Invoke(t, f, "", "restart", "--yes", "--all")
+	if got.Code != 1 || !strings.Contains(got.Err, "could not map memory") || len(f.Actions) != 1 || len(f.Submitted) > 0 {
+		t.Errorf("%+v, restarted %v", got, f.Actions)
+	}
+}
+
+// TestRestartEndsWithFormerValues: what one server did not start with no other is restarted for, unless a person names it, or insists.
+func TestRestartEndsWithFormerValues(t *testing.T) {
+	f := switching(func(op *fsm.Operation) { op.Outcome = fsm.Succeeded })
+	f.OnRestart = func(n fsm.Node) {
+		f.EditNode(n.ID, func(n *fsm.Node) { n.Report.Conditions.Add(fsm.SettingsReverted.With("huge_pages")) })
+	}
+	if got := clitest.Invoke(t, f, "", "restart", "--yes", "--group", "0"); got.Code != 1 || !strings.Contains(got.Err, "runs again, but PostgreSQL did not start with huge_pages") || len(f.Actions) != 1 || len(f.Submitted) > 0 {
+		t.Errorf("%+v, restarted %v", got, f.Actions)
+	}
+	f.OnRestart = nil
+	if got := clitest.Invoke(t, f, "", "restart", "--yes", "--group", "0"); got.Code != 1 || !strings.Contains(got.Err, "nothing was restarted") || len(f.Actions) != 1 {
+		t.Errorf("%+v, restarted %v", got, f.Actions)
+	}
+	if got := clitest.Invoke(t, f, "", "restart", "--yes", "--node", "coord-3"); got.Code != 0 || len(f.Actions) != 2 {
+		t.Errorf("%+v, restarted %v", got, f.Actions)
+	}
+}
+
+// TestTheLastServerThatRuns is not stopped where another does not start.
+func TestTheLastServerThatRuns(t *testing.T) {
+	f := switching(func(op *fsm.Operation) { op.Outcome = fsm.Succeeded })
+	f.EditNode(viewtest.Work1, func(n *fsm.Node) {
+		n.Report.State, n.Report.Conditions = "stopped", fsm.Conditions{fsm.StartFails.With(), fsm.ActionFailed.With("no such group")}
+	})
+	if got := clitest.Invoke(t, f, "", "restart", "--yes", "--node", "work1-2"); got.Code != 1 || !strings.Contains(got.Err, "work1-1 does not start (no such group)") || len(f.Submitted) > 0 {
+		t.Errorf("%+v", got)
+	}
+	if got := clitest.Invoke(t, f, "", "restart", "--yes", "--force", "--node", "work1-2"); got.Code != 0 || len(f.Submitted) != 1 {
+		t.Errorf("%+v", got)
+	}
+}
+
+// TestRestartAllOrNothing: a restart that its group's state would refuse halfway restarts no standby either.
+func TestRestartAllOrNothing(t *testing.T) {
+	for _, tc := range []struct {
+		name string
+		edit func(*fsm.Group)
+		args []string
+		says string // empty: it restarts
+	}{
+		{"a group without a primary", func(g *fsm.Group) { g.Lease = fsm.Lease{} }, []string{"--group", "1"}, "explain --group 1"},
+	} {
+		t.Run(tc.name, func(t *testing.T) {
+			f := switching(func(op *fsm.Operation) { op.Outcome = fsm.Succeeded })
+			g := f.Leader.State.Groups[1]
+			tc.edit(&g)
+			f.Leader.State.Groups[1] = g
+			got := clitest.Invoke(t, f, "", append([]string{"restart", "--yes"}, tc.args...)...)
+			if refused := got.Code != 0; refused != (tc.says != "") || !strings.Contains(got.Err, tc.says) || refused && len(f.Actions)+len(f.Submitted) > 0 {
+				t.Errorf("%+v, restarted %v", got, f.Actions)
+			}
+		})
+	}
+}

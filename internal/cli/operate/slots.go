@@ -1,0 +1,311 @@
+package operate
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+	"strconv"
+	"time"
+
+	"github.com/urfave/cli/v2"
+
+	"matriarch/fsm"
+	"matriarch/internal/admin"
+	"matriarch/internal/agent"
+	"matriarch/internal/cli/cmdutil"
+	"matriarch/internal/cli/render"
+	"matriarch/internal/progress"
+	"matriarch/internal/view"
+)
+
+func slotsVerb(f *cmdutil.Factory) *cli.Command {
+	group := &cli.IntFlag{Name: "group", Aliases: []string{"g"}, Usage: "of this `GROUP`; without it: 0, the coordinator"}
+	its := &cli.IntFlag{Name: "group", Aliases: []string{"g"}, Usage: "of this `GROUP`; without it: the only one that has it"}
+	return &cli.Command{
+		Name: "slots", Usage: "show and change replication slots that survive a failover", Category: "Change",
+		Description: "A permanent slot is made on the current primary of its group and kept on the standbys. Slots of the members and of Citus are none of these; any other\n" +
+			"slot is left alone.\nExample:\n   matriarch slots add cdc --type logical --database app --plugin pgoutput\n   matriarch slots list",
+		Subcommands: []*cli.Command{
+			{
+				Name: "list", Usage: "show all slots of every primary and standby that answers",
+				Description: "Example:\n   matriarch slots list --output json",
+				Action:      func(c *cli.Context) error { return slotsList(c.Context, f) },
+				Flags:       []cli.Flag{cmdutil.GridFlag(slotHeader)},
+			},
+			{
+				Name: "add", Usage: "make a slot permanent", ArgsUsage: "NAME",
+				Description: "Example:\n   matriarch slots add archive --type physical --group 1",
+				Flags: []cli.Flag{
+					group,
+					&cli.StringFlag{Name: "type", Usage: "physical or logical", Value: string(fsm.Physical)},
+					&cli.StringFlag{Name: "database", Usage: "`DATABASE` of a logical slot"},
+					&cli.StringFlag{Name: "plugin", Usage: "output `PLUGIN` of a logical slot, for instance pgoutput"},
+					&cli.DurationFlag{Name: "wait", Usage: "how long to wait until it is there", Value: 15 * time.Second},
+				},
+				Action: func(c *cli.Context) error { return slotAdd(c, f) },
+			},
+			{
+				Name: "drop", Usage: "drop a permanent slot everywhere, once no client uses it", ArgsUsage: "NAME",
+				Description: "Example:\n   matriarch slots drop archive --group 1",
+				Flags:       []cli.Flag{its},
+				Action:      func(c *cli.Context) error { return slotDrop(c, f) },
+			},
+			slotResetCommand(f, its),
+		},
+	}
+}
+
+func slotAdd(c *cli.Context, f *cmdutil.Factory) error {
+	args := c.Args().Slice()
+	s := fsm.Slot{Name: args[0], Type: fsm.SlotType(c.String("type")), Database: c.String("database"), Plugin: c.String("plugin")}
+	if err := s.Check(); err != nil {
+		return cmdutil.Usagef("%v", err)
+	}
+	g := fsm.GroupID(c.Int("group"))
+	cl, err := f.Client()
+	if err != nil {
+		return err
+	}
+	if err := f.Submit(c.Context, cl, fsm.SlotPut{Group: g, Slot: s}); err != nil {
+		return err
+	}
+	if err := awaitSlot(c, cl, g, s.Name); err != nil {
+		return fmt.Errorf("slots add: slot %s is permanent in group %d, but not there yet: %w", s, g, err)
+	}
+	return f.Done("slot %s is permanent in group %d", s, g)
+}
+
+// awaitSlot returns when the primary has made a slot. Else the error says what it waits for.
+func awaitSlot(c *cli.Context, cl cmdutil.Client, g fsm.GroupID, name string) error {
+	ctx, cancel := context.WithTimeout(c.Context, c.Duration("wait"))
+	defer cancel()
+	why := "its group has no primary that could make it"
+	err := admin.Poll(ctx, admin.Often, func() (bool, error) {
+		st, err := cl.Cluster(ctx)
+		if err != nil {
+			return false, nil //nolint:nilerr // the next one may answer
+		}
+		if p, ok := st.State.Primary(g); ok {
+			why = cmp.Or(view.DescribeSlot(p.Report, name), "see 'matriarch slots list'")
+		}
+		created := func(s fsm.Slot) bool { return s.Name == name && s.Made && !s.IsUnsafe() }
+		return slices.ContainsFunc(st.State.Groups[g].Slots, created), nil
+	})
+	if err != nil {
+		return errors.New(why)
+	}
+	return nil
+}
+
+func slotDrop(c *cli.Context, f *cmdutil.Factory) error {
+	return onNamedSlot(c, f, func(cl cmdutil.Client, _ *fsm.State, id fsm.GroupID, s fsm.Slot) error {
+		drop := fsm.SlotDrop{Group: id, Name: s.Name}
+		return f.Apply(c.Context, cl, drop, "slot %s of group %d is dropped once no client uses it", s.Name, id)
+	})
+}
+
+// onNamedSlot connects to the cluster, and calls f with the permanent slot that the command's argument names.
+func onNamedSlot(c *cli.Context, f *cmdutil.Factory, do func(cmdutil.Client, *fsm.State, fsm.GroupID, fsm.Slot) error) error {
+	args := c.Args().Slice()
+	cl, st, err := f.Cluster(c.Context)
+	if err != nil {
+		return err
+	}
+	id, slot, err := slotNamed(c, f, st.State, args[0])
+	if err != nil {
+		return err
+	}
+	return do(cl, st.State, id, slot)
+}
+
+// slotNamed finds a permanent slot by its name, in the group asked for or in the only one that has it.
+func slotNamed(c *cli.Context, f *cmdutil.Factory, s *fsm.State, name string) (g fsm.GroupID, slot fsm.Slot, err error) {
+	found := 0
+	for _, id := range s.GroupIDs() {
+		for _, x := range s.Groups[id].Slots {
+			if x.Name == name && !x.Dropped && (!c.IsSet("group") || int(id) == c.Int("group")) {
+				g, slot = id, x
+				found++
+			}
+		}
+	}
+	switch {
+	case found > 1:
+		return g, slot, cmdutil.Usagef("%s is a slot of %d groups: say which with --group", name, found)
+	case found == 0:
+		return g, slot, fmt.Errorf("slots %s: %s is not a permanent slot here: 'matriarch slots list' shows which there are", f.Command, name)
+	}
+	return g, slot, nil
+}
+
+// slotRow is one slot of one server.
+type slotRow struct {
+	Group fsm.GroupID `json:"group"`
+	Node  string      `json:"node"`
+	Role  string      `json:"role"`
+	Kind  string      `json:"kind"` // member, permanent, citus or other; missing: permanent and not there
+	agent.SlotSeen
+
+	// Unsafe is set if the slot's consumer may have skipped changes after a failover.
+	Unsafe *fsm.SlotFork `json:"unsafe,omitempty"`
+}
+
+func newSlotRow(g fsm.Group, m view.Member, kind string, s agent.SlotSeen) slotRow {
+	row := slotRow{Group: g.ID, Node: m.Name, Role: m.Role, Kind: kind, SlotSeen: s}
+	for _, permanent := range g.Slots {
+		if permanent.Name == s.Name && permanent.IsUnsafe() {
+			row.Unsafe = permanent.Unsafe
+		}
+	}
+	return row
+}
+
+type slotView struct {
+	Slots []slotRow `json:"slots"`
+	Notes []string  `json:"notes,omitempty"`
+}
+
+func slotsList(ctx context.Context, f *cmdutil.Factory) error {
+	cl, st, err := f.Cluster(ctx)
+	if err != nil {
+		return err
+	}
+	v := slotsOf(ctx, cl, st)
+	return f.Print(v, func(w io.Writer) { renderSlots(w, v) })
+}
+
+func slotsOf(ctx context.Context, cl cmdutil.Client, st view.Status) slotView {
+	v := slotView{Slots: []slotRow{}}
+	for _, m := range view.Members(st) {
+		g := st.State.Groups[m.Group]
+		own, err := cl.StatusOf(ctx, st.State.Nodes[m.ID])
+		if err == nil && own.Self == nil {
+			err = errors.New("it has decided nothing yet")
+		}
+		if err != nil {
+			v.Notes = append(v.Notes, fmt.Sprintf("%s: %v", m.Name, err))
+			continue
+		}
+		here := map[string]bool{}
+		for _, s := range own.Self.Slots {
+			here[s.Name] = true
+			v.Slots = append(v.Slots, newSlotRow(g, m, view.SlotKind(g, s.Name), s))
+		}
+		for _, s := range g.Slots {
+			if m.Role == view.RolePrimary && !here[s.Name] && !s.Dropped {
+				missing := agent.SlotSeen{Name: s.Name, Type: s.Type, Database: s.Database, Plugin: s.Plugin}
+				v.Slots = append(v.Slots, newSlotRow(g, m, "missing", missing))
+			}
+		}
+		if m.Slots != "" {
+			v.Notes = append(v.Notes, m.Name+": "+m.Slots)
+		}
+	}
+	for _, id := range st.State.GroupIDs() {
+		for _, s := range st.State.Groups[id].Slots {
+			if s.IsUnsafe() {
+				v.Notes = append(v.Notes, view.UnsafeSlotText(id, s)+"; "+view.UnsafeSlotHint(id, s))
+			}
+		}
+	}
+	return v
+}
+
+var slotHeader = []string{"Group", "Member", "Slot", "Kind", "Type", "Database", "Plugin", "In use", "WAL", "Kept"}
+
+func renderSlots(w io.Writer, v slotView) {
+	rows := make([][]string, 0, len(v.Slots))
+	for _, s := range v.Slots {
+		use := "no"
+		if s.Active {
+			use = "yes"
+		}
+		if s.Unsafe != nil {
+			s.Kind += ", unsafe"
+		}
+		rows = append(rows, []string{strconv.Itoa(int(s.Group)), s.Node, s.Name, s.Kind, string(s.Type), s.Database, s.Plugin, use, s.WALStatus, progress.Size(s.Retained)})
+	}
+	render.Grid(w, "", slotHeader, rows, 0, "Group", "Kept")
+	for _, n := range v.Notes {
+		fmt.Fprintf(w, "- %s\n", n)
+	}
+}
+
+func slotResetCommand(f *cmdutil.Factory, group cli.Flag) *cli.Command {
+	return &cli.Command{
+		Name: "reset", ArgsUsage: "NAME",
+		Usage: "create a lost or unsafe logical slot again; its consumer has to copy the data again",
+		Description: "Matriarch does not create a logical slot again by itself, because its consumer would silently " +
+			"miss changes.\nAn unsafe slot is dropped first, so stop its consumer. " +
+			"See 'matriarch runbook unsafe-slot'.\n" +
+			"Example:\n   matriarch slots reset cdc",
+		Flags: []cli.Flag{
+			group,
+			&cli.BoolFlag{Name: "keep", Usage: "only clear the report: the consumer of the unsafe slot was not ahead"},
+			&cli.DurationFlag{Name: "wait", Usage: "how long to wait for the new slot", Value: 30 * time.Second},
+			&cli.BoolFlag{Name: "yes", Aliases: []string{"y"}, Usage: "has no effect: this command asks no question"},
+		},
+		Action: func(c *cli.Context) error { return slotReset(c, f) },
+	}
+}
+
+func slotReset(c *cli.Context, f *cmdutil.Factory) error {
+	return onNamedSlot(c, f, func(cl cmdutil.Client, state *fsm.State, id fsm.GroupID, s fsm.Slot) error {
+		reset := fsm.SlotPut{Group: id, Slot: s, Anew: true}
+		switch {
+		case c.Bool("keep") && !s.IsUnsafe():
+			return fmt.Errorf("slots reset: slot %s of group %d is not reported as unsafe: nothing was changed",
+				s.Name, id)
+		case c.Bool("keep"):
+			keep := fsm.SlotClearUnsafe{Group: id, Name: s.Name, Epoch: s.Unsafe.Epoch}
+			return f.Apply(c.Context, cl, keep, "slot %s of group %d is kept, and is no longer reported as unsafe", s.Name, id)
+		case !s.IsUnsafe():
+			return f.Apply(c.Context, cl, reset, "slot %s of group %d is made again where it is lost", s.Name, id)
+		}
+		if err := checkSlotIsIdle(c.Context, cl, state, id, s.Name); err != nil {
+			return fmt.Errorf("slots reset: %w", err)
+		}
+		if err := f.Submit(c.Context, cl, reset); err != nil {
+			return err
+		}
+		if err := awaitSlot(c, cl, id, s.Name); err != nil {
+			return fmt.Errorf("slots reset: slot %s of group %d is not created again yet: %w", s.Name, id, err)
+		}
+		return f.Done("slot %s of group %d was created again: now copy the consumer's data again", s.Name, id)
+	})
+}
+
+// checkSlotIsIdle returns an error unless the group's primary reports that no consumer uses the slot.
+func checkSlotIsIdle(ctx context.Context, cl cmdutil.Client, s *fsm.State, id fsm.GroupID, name string) error {
+	primary, ok := s.Primary(id)
+	if !ok {
+		return fmt.Errorf("group %d has no primary: nothing was changed; see 'matriarch status'", id)
+	}
+	ctx, cancel := context.WithTimeout(ctx, slotReleaseTimeout)
+	defer cancel()
+	problem := fmt.Errorf("%s does not answer: nothing was changed", primary.Name)
+	err := admin.Poll(ctx, admin.Often, func() (bool, error) {
+		st, err := cl.StatusOf(ctx, primary)
+		if err != nil || st.Self == nil {
+			return false, nil //nolint:nilerr // The next attempt may succeed.
+		}
+		for _, slot := range st.Self.Slots {
+			if slot.Name == name && slot.Active {
+				problem = fmt.Errorf("slot %s is in use on %s: nothing was changed; stop its consumer first",
+					name, primary.Name)
+				return false, nil
+			}
+		}
+		return true, nil
+	})
+	if err != nil {
+		return problem
+	}
+	return nil
+}
+
+// slotReleaseTimeout is how long a primary may take to report that a stopped consumer has released its slot.
+const slotReleaseTimeout = 3 * time.Second

@@ -1,0 +1,183 @@
+package operate
+
+import (
+	"errors"
+	"os"
+	"strings"
+	"syscall"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/google/go-cmp/cmp"
+
+	"matriarch/fsm"
+	"matriarch/internal/cli/clitest"
+	"matriarch/internal/cli/cmdutil"
+	"matriarch/internal/view/viewtest"
+)
+
+// switching is a fake whose group 1 goes through a switchover once it is asked for.
+func switching(end func(op *fsm.Operation)) *clitest.Fake {
+	f := clitest.NewFake()
+	f.OnSubmit = func(r fsm.Command) (fsm.Result, error) {
+		if clitest.Is[fsm.OperationPut](r) && r.(fsm.OperationPut).Operation.Due.IsZero() {
+			op := r.(fsm.OperationPut).Operation
+			end(&op)
+			f.EditGroup(r.(fsm.OperationPut).Group, func(g *fsm.Group) { g.LastOp = &op })
+		}
+		return fsm.Result{OK: true}, nil
+	}
+	return f
+}
+
+func TestSwitchover(t *testing.T) {
+	f := switching(func(op *fsm.Operation) {
+		op.Outcome, op.Detail, op.PausedMS = fsm.Succeeded, "switched over group 1: work1-2 -> work1-1, writes paused 142 ms", 142
+		op.Steps = []fsm.Step{{Phase: "check", Took: 41}, {Phase: "pause", Took: 6}, {Phase: "demote", Took: 61}, {Phase: "promote", Took: 60}, {Phase: "resume", Took: 15}}
+	})
+	got := clitest.Invoke(t, f, "yes\n", "switchover", "--group", "1", "--candidate", "work1-1")
+	if got.Code != 0 {
+		t.Fatal(got)
+	}
+	clitest.Golden(t, "switchover", got.Out)
+	put := f.Submitted[0].(fsm.OperationPut)
+	want := fsm.Operation{ID: put.Operation.ID, Kind: fsm.Switchover, To: viewtest.Work1, By: cmdutil.Operator(), At: viewtest.Now}
+	if diff := cmp.Diff(want, put.Operation); diff != "" || put.Group != 1 {
+		t.Error(diff)
+	}
+	if !strings.Contains(got.Err, "Group 1: work1-2 -> work1-1") {
+		t.Errorf("asked %q", got.Err)
+	}
+}
+
+// TestNoMajority: who waits for a leader is told so before the time is over.
+func TestNoMajority(t *testing.T) {
+	for _, verb := range []string{"switchover", "failover"} {
+		synctest.Test(t, func(t *testing.T) {
+			f := clitest.NewFake()
+			f.OnSubmit = func(fsm.Command) (fsm.Result, error) {
+				time.Sleep(2 * cmdutil.SlowSubmitAfter)
+				return fsm.Result{}, errors.New("no leader")
+			}
+			got := clitest.Invoke(t, f, "", verb, "--group", "1", "--yes")
+			if got.Code != 1 || !strings.Contains(got.Err, verb+": no answer from a Raft leader yet") || !strings.Contains(got.Err, "no leader") {
+				t.Errorf("%+v", got)
+			}
+		})
+	}
+}
+
+// TestInterrupted: Ctrl-C ends the waiting, and says that the switchover does not end with it.
+func TestInterrupted(t *testing.T) {
+	f := clitest.NewFake()
+	f.OnSubmit = func(fsm.Command) (fsm.Result, error) {
+		return fsm.Result{OK: true}, syscall.Kill(os.Getpid(), syscall.SIGINT)
+	}
+	got := clitest.Invoke(t, f, "", "switchover", "--group", "1", "--yes")
+	if got.Code != 1 || !strings.Contains(got.Err, "it goes on: 'matriarch list' shows it, 'matriarch switchover --group 1 --cancel' gives it up") {
+		t.Errorf("%+v", got)
+	}
+}
+
+func TestSwitchoverIsNotAskedForTwice(t *testing.T) {
+	for _, tc := range []struct {
+		name string
+		args []string
+		in   string
+		code int
+		want string // said
+		put  bool
+	}{
+		{"not confirmed", []string{"--group", "1"}, "no\n", 1, "nothing was changed", false},
+		{"forced", []string{"--group", "1", "--force", "--yes"}, "", 0, "", true},
+		{"no group", nil, "", 2, "--group is missing", false},
+		{"a strange group", []string{"--group", "9", "--force"}, "", 1, "there is no group 9", false},
+		{"a strange node", []string{"--group", "1", "--candidate", "x", "--force"}, "", 1, `there is no node "x"`, false},
+		{"a time that is over", []string{"--group", "1", "--at", "2020-01-01T00:00:00Z", "--force"}, "", 1, "is in the past", false},
+		{"no time", []string{"--group", "1", "--at", "soon", "--force"}, "", 2, "is not a time", false},
+		{"nothing to cancel", []string{"--group", "1", "--cancel"}, "", 1, "nothing planned", false},
+		{"an extra word", []string{"--group", "1", "now"}, "", 2, "now", false},
+	} {
+		t.Run(tc.name, func(t *testing.T) {
+			f := switching(func(op *fsm.Operation) { op.Outcome = fsm.Succeeded })
+			got := clitest.Invoke(t, f, tc.in, append([]string{"switchover"}, tc.args...)...)
+			if got.Code != tc.code || !strings.Contains(got.Err, tc.want) || (len(f.Submitted) > 0) != tc.put {
+				t.Errorf("%+v, %d requests", got, len(f.Submitted))
+			}
+		})
+	}
+}
+
+func TestSwitchoverGivenUp(t *testing.T) {
+	f := switching(func(op *fsm.Operation) { op.Ending = fsm.EndingOf("work1-1: its agent is silent") })
+	got := clitest.Invoke(t, f, "", "switchover", "--group", "1", "--yes")
+	if got.Code != 1 || !strings.Contains(got.Err, "given up: work1-1: its agent is silent") {
+		t.Errorf("%+v", got)
+	}
+}
+
+func TestSwitchoverPlanned(t *testing.T) {
+	f := clitest.NewFake()
+	if got := clitest.Invoke(t, f, "", "switchover", "--group", "1", "--at", "12:30", "--yes"); got.Code != 0 || !strings.Contains(got.Out, "planned for 2026-03-02 12:30:00 CET") {
+		t.Fatal(got)
+	}
+	op := f.Submitted[0].(fsm.OperationPut).Operation
+	if want := viewtest.Now.Add(23*time.Hour + 30*time.Minute); !op.Due.Equal(want) {
+		t.Errorf("due %s, want %s", op.Due, want)
+	}
+	f.EditGroup(1, func(g *fsm.Group) { g.Planned = &op })
+	list := clitest.Invoke(t, f, "", "list", "--group", "1")
+	if !strings.Contains(list.Out, "Group 1: switchover to the best candidate planned for 2026-03-02 12:30:00 CET") {
+		t.Errorf("list does not show it:\n%s", list.Out)
+	}
+	got := clitest.Invoke(t, f, "", "switchover", "--group", "1", "--cancel")
+	drop := f.Submitted[1].(fsm.OperationDrop)
+	if got.Code != 0 || drop.ID != op.ID || !drop.Cancel {
+		t.Errorf("%+v %+v", got, drop)
+	}
+}
+
+func TestSwitchoverDry(t *testing.T) {
+	f := clitest.NewFake()
+	got := clitest.Invoke(t, f, "", "switchover", "--group", "1", "--candidate", "work1-1", "--dry-run")
+	if got.Code != 0 || !strings.Contains(got.Out, "would switch over from work1-2 to work1-1; nothing was changed") || len(f.Submitted) != 0 {
+		t.Errorf("%+v", got)
+	}
+	f.ActionErr = errors.New("work1-1: it is tagged nofailover")
+	got = clitest.Invoke(t, f, "", "switchover", "--group", "1", "--candidate", "work1-1", "--dry-run")
+	if got.Code != 1 || !strings.Contains(got.Err, "would be refused: work1-1: it is tagged nofailover") || len(f.Submitted) != 0 {
+		t.Errorf("%+v", got)
+	}
+}
+
+func TestDryRunSaysWhatEnds(t *testing.T) {
+	got := clitest.Invoke(t, clitest.BackedUp(), "", "switchover", "--group", "1", "--candidate", "work1-1", "--dry-run")
+	clitest.WantPhrases(t, got.Out, "sessions on the primary end", "The running backup ends")
+}
+
+func TestSwitchoverWaitsForMoves(t *testing.T) {
+	f := switching(func(op *fsm.Operation) { op.Outcome = fsm.Succeeded })
+	if got := clitest.Invoke(t, f, "", "switchover", "--group", "1", "--yes", "--wait-moves", "10m"); got.Code != 0 || f.Submitted[0].(fsm.OperationPut).Operation.WaitMoves.String() != "10m0s" {
+		t.Errorf("%+v", got)
+	}
+}
+
+// TestTheOnlyGroup needs no --group, and several need one.
+func TestTheOnlyGroup(t *testing.T) {
+	f := clitest.NewFake()
+	for _, verb := range []string{"switchover", "failover", "restart"} {
+		if got := clitest.Invoke(t, f, "", verb, "--yes"); got.Code != 2 || !strings.Contains(got.Err, "--group is missing (groups are 0, 1)") || len(f.Submitted) != 0 {
+			t.Errorf("%s: %+v", verb, got)
+		}
+	}
+	for id, n := range f.Leader.State.Nodes {
+		if n.Group != 0 {
+			delete(f.Leader.State.Nodes, id)
+		}
+	}
+	f.Leader.State.Groups = map[fsm.GroupID]fsm.Group{0: f.Leader.State.Groups[0]}
+	if got := clitest.Invoke(t, f, "", "switchover", "--dry-run", "--candidate", "coord-2"); got.Code != 0 || !strings.Contains(got.Out, f.Leader.State.Name(viewtest.Coord2)) {
+		t.Errorf("%+v", got)
+	}
+}

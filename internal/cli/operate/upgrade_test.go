@@ -1,0 +1,31 @@
+package operate
+
+import (
+	"strings"
+	"testing"
+
+	"matriarch/fsm"
+	"matriarch/internal/cli/clitest"
+	"matriarch/internal/view/viewtest"
+)
+
+func TestUpgradeFinish(t *testing.T) {
+	f := clitest.NewFake()
+	if got := clitest.Invoke(t, f, "", "upgrade", "finish"); got.Code != 0 || !strings.Contains(got.Out, "nothing to finish") || len(f.Submitted) != 0 {
+		t.Errorf("exit %d %s%s", got.Code, got.Out, got.Err)
+	}
+	for _, id := range f.Leader.State.NodeIDs() {
+		f.EditNode(id, func(n *fsm.Node) { n.Protocol = fsm.Protocol + 1 })
+	}
+	clitest.Golden(t, "upgrade-status", clitest.Invoke(t, f, "", "upgrade", "status").Out)
+	if got := clitest.Invoke(t, f, "", "list"); !strings.Contains(got.Out, "the upgrade is not finished") {
+		t.Errorf("list says nothing of it: %s", got.Out)
+	}
+	if got := clitest.Invoke(t, f, "", "upgrade", "finish"); got.Code != 0 || len(f.Submitted) != 1 || f.Submitted[0].(fsm.GateSet).Gate != fsm.Protocol+1 {
+		t.Errorf("exit %d %s%s, asked %+v", got.Code, got.Out, got.Err, f.Submitted)
+	}
+	f.EditNode(viewtest.Work1, func(n *fsm.Node) { n.Protocol = fsm.Protocol })
+	if got := clitest.Invoke(t, f, "", "upgrade", "finish"); !strings.Contains(got.Out, "nothing to finish") {
+		t.Errorf("with an older node: %s", got.Out)
+	}
+}

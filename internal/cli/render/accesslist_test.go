@@ -1,0 +1,17 @@
+package render
+
+import (
+	"os/exec"
+	"strings"
+	"testing"
+)
+
+func TestQuoteForShell(t *testing.T) {
+	words := []string{"", "a=b", "=ls", "a b", "it's", "$(id)`id`;|&*~!", "a\nb\x1b1'\\", "\u202ex", "\xff"}
+	for _, word := range words {
+		got, err := exec.CommandContext(t.Context(), "bash", "-c", "printf %s "+QuoteForShell(word)).Output()
+		if err != nil || string(got) != word || strings.ContainsFunc(QuoteForShell(word), IsUnprintable) {
+			t.Errorf("%q is quoted as %s, which bash reads as %q: %v", word, QuoteForShell(word), got, err)
+		}
+	}
+}

@@ -1,0 +1,114 @@
+package render
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"matriarch/fsm"
+	"matriarch/internal/progress"
+	"matriarch/internal/view"
+)
+
+func GroupNames(f view.Cluster) string {
+	ids := make([]string, 0, len(f.Groups))
+	for _, g := range f.Groups {
+		ids = append(ids, strconv.Itoa(int(g.ID)))
+	}
+	return "groups are " + strings.Join(ids, ", ")
+}
+
+func raftText(r view.RaftView) string {
+	leader := r.Leader
+	if leader == "" {
+		leader = "none"
+	}
+	out := fmt.Sprintf("leader %s, term %d, voters %s", leader, r.Term, strings.Join(r.Voters, " "))
+	if r.SlowestTickMS > 0 {
+		out += fmt.Sprintf(", slowest tick %d ms", r.SlowestTickMS)
+	}
+	if r.LastContactMS > 2000 {
+		out += fmt.Sprintf(", last heard %d ms ago", r.LastContactMS)
+	}
+	return out
+}
+
+func operationText(op view.OperationView, now time.Time) string {
+	to := "the best candidate"
+	if op.To != "" {
+		to = op.To
+	}
+	what := fmt.Sprintf("%s to %s", op.Kind, to)
+	if op.Kind == fsm.Restart {
+		what = "restart of the primary"
+	}
+	if op.Phase == "" && !op.Due.IsZero() {
+		return fmt.Sprintf("%s planned for %s by %s", what, Time(op.Due), op.By)
+	}
+	out := fmt.Sprintf("%s asked for by %s %s ago", what, op.By, Age(now, op.At))
+	if op.Phase != "" {
+		out += ", phase " + op.Phase
+	}
+	if op.Trust {
+		out += ", its data to be trusted"
+	}
+	if op.AcceptLoss {
+		out += ", data loss accepted"
+	}
+	return out
+}
+
+func StateText(m view.Member) string {
+	text := string(m.State)
+	if m.Upstream != "" {
+		text += " from " + m.Upstream
+	}
+	if m.Delay != "" {
+		text += ", delayed by " + m.Delay
+	}
+	if m.Pending {
+		text += ", restart pending"
+	}
+	return text
+}
+
+// GroupNumber is empty for an arbiter, which has none.
+func GroupNumber(m view.Member) string {
+	if m.Role == view.RoleArbiter {
+		return ""
+	}
+	return strconv.Itoa(int(m.Group))
+}
+
+func TimelineText(tl fsm.Timeline) string {
+	if tl == 0 {
+		return ""
+	}
+	return strconv.Itoa(int(tl))
+}
+
+// lagText is empty for a primary and an arbiter, which have none.
+func lagText(m view.Member, n *int64) string {
+	switch {
+	case m.Role == view.RolePrimary || m.Role == wasPrimary || m.Role == view.RoleArbiter:
+		return ""
+	case n == nil:
+		return "unknown"
+	}
+	return progress.Size(*n)
+}
+
+func TagText(tags map[string]any) string {
+	parts := make([]string, 0, len(tags))
+	for _, k := range slices.Sorted(maps.Keys(tags)) {
+		if tags[k] == true {
+			parts = append(parts, k)
+			continue
+		}
+		parts = append(parts, fmt.Sprintf("%s: %v", k, tags[k]))
+	}
+	return strings.Join(parts, ", ")
+}
