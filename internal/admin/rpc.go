@@ -92,27 +92,13 @@ func insist(ctx context.Context, src Node, put fsm.OperationPut, refusal fsm.Res
 	why := fmt.Sprintf("a failover that %s asked for takes its place", put.Operation.By)
 	drop := fsm.OperationDrop{Group: g.ID, ID: g.Op.ID, Reason: why}
 	// An operator may not abort an operation, except to replace it with a failover that will be accepted.
-	if res, err := tryCommands(s, drop, put); err != nil || !res.OK {
+	if res, err := s.Simulate(time.Now(), drop, put); err != nil || !res.OK {
 		return res, err
 	}
 	if res, err := src.Submit(ctx, drop); err != nil || !res.OK {
 		return res, err
 	}
 	return src.Submit(ctx, put)
-}
-
-// tryCommands applies commands to a copy of the state. It returns the first refusal, or else the last result.
-func tryCommands(s *fsm.State, commands ...fsm.Command) (res fsm.Result, err error) {
-	for _, c := range commands {
-		data, err := fsm.Encode(c, "", time.Now())
-		if err != nil {
-			return res, err
-		}
-		if s, res = fsm.Apply(s, s.Index+1, data); !res.OK {
-			break
-		}
-	}
-	return res, nil
 }
 
 // confirmable refuses a policy under which no commit is ever acknowledged: the group has fewer members than have to confirm it. Those that

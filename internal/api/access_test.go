@@ -39,7 +39,10 @@ type writer struct {
 	fails    string     // why operations are given up
 	hangs    bool       // they never end
 	unlogged []admin.UnloggedTable
-	validate func(context.Context, fsm.Node, fsm.Parameters) ([]pgmanager.Change, error)
+
+	others        map[fsm.NodeID]view.Status // replaces the healthy status of other nodes
+	repositoryErr error
+	validate      func(context.Context, fsm.Node, fsm.Parameters) ([]pgmanager.Change, error)
 }
 
 func (w *writer) Status(context.Context) view.Status { return w.st }
@@ -94,6 +97,17 @@ func judge(_ context.Context, n fsm.Node, p fsm.Parameters) (out []pgmanager.Cha
 
 func (w *writer) Send(ctx context.Context, to fsm.Node, m *rpc.Method, req, resp any) (err error) {
 	switch m.Name {
+	case admin.CheckPermission.Name:
+	case admin.Status.Name:
+		st := viewtest.Status(to.ID)
+		if own, ok := w.others[to.ID]; ok {
+			st = own
+		} else if to.ID == w.st.Node {
+			st = w.st
+		}
+		*resp.(*view.Status) = st
+	case admin.CheckRepository.Name:
+		err = w.repositoryErr
 	case admin.UnloggedTables.Name:
 		*resp.(*[]admin.UnloggedTable) = w.unlogged
 	case admin.ValidateParameters.Name:

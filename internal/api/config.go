@@ -11,18 +11,14 @@ import (
 	"strings"
 	"time"
 
-	"golang.org/x/sync/errgroup"
-
 	"matriarch/fsm"
 	"matriarch/internal/admin"
+	"matriarch/internal/ops"
 	"matriarch/internal/view"
-	"matriarch/transport"
 )
 
-const (
-	judgeLimit = 5 * time.Second
-	settled    = 2 * time.Second // how long an answer waits for this node to know of its own change
-)
+// applyTimeout is how long an answer waits until this node has applied the requested change.
+const applyTimeout = 2 * time.Second
 
 // ignored are keys of Patroni's for which nothing here has to be set.
 var ignored = []string{"loop_wait", "retry_timeout", "use_pg_rewind", "use_slots"}
@@ -113,61 +109,38 @@ func (s *Server) configure(ctx context.Context, r request, whole bool) (answer, 
 	if len(doc) == 0 {
 		return answer{}, bad("no setting is named")
 	}
-	st, n, _, err := s.mine(ctx)
+	_, n, _, err := s.localGroup(ctx)
 	if err != nil {
 		return answer{}, err
 	}
-	// A PATCH names only what changes, so it can be repeated after a concurrent change. A PUT would undo that change.
-	last, conflict, err := s.applyDocument(ctx, n, doc, whole, r.by)
-	for retries := 0; conflict && !whole && retries < admin.MaxConflictRetries; retries++ {
-		last, conflict, err = s.applyDocument(ctx, n, doc, whole, r.by)
-	}
-	if err != nil {
-		return answer{}, err
-	}
-	ctx, cancel := context.WithTimeout(ctx, settled)
-	defer cancel()
-	_ = admin.Poll(ctx, admin.Often, func() (bool, error) { // an answer that is a moment old is one all the same
-		st = s.cfg.Source.Status(ctx)
-		return st.State.Index >= last, nil
-	})
-	return answer{http.StatusOK, configView(st)}, nil
-}
-
-// applyDocument commits the changes that doc makes to the newest state, and returns the index of a state that has them.
-// conflict is true if err is the refusal of a command because of a concurrent change.
-func (s *Server) applyDocument(
-	ctx context.Context, n fsm.Node, doc map[string]any, whole bool, by string,
-) (index uint64, conflict bool, err error) {
 	// Keys that already have the requested value are skipped, so this node's possibly older state is not enough.
-	readCtx, cancel := context.WithTimeout(ctx, submitTimeout)
-	defer cancel()
-	state, err := s.cfg.Source.Snapshot(readCtx)
+	runner := s.runner(r, true)
+	st, err := runner.Client.Cluster(ctx)
 	if err != nil {
-		return 0, false, err
+		return answer{}, err
 	}
 	if whole {
-		shown := configView(view.Status{Node: n.ID, State: state}).(map[string]any)
+		shown := configView(st).(map[string]any)
 		delete(shown, "matriarch")
-		shown["postgresql"] = postgresqlView(state.Cluster.Tuning.Scopes[tuned(state, n)])
+		shown["postgresql"] = postgresqlView(st.State.Cluster.Tuning.Scopes[tuned(st.State, n)])
 		replace(doc, shown)
 	}
-	todo, err := changes(state, n, doc, by)
-	if err != nil {
-		return 0, false, err
+	res, err := runner.Configure(ctx, st, ops.ConfigOptions{
+		Edit:  func(state *fsm.State) ([]fsm.Command, error) { return changes(state, n, doc, r.by) },
+		Merge: !whole, // A repeated PUT would undo the concurrent change.
+	})
+	if _, isInvalid := errors.AsType[*ops.InvalidError](err); isInvalid {
+		return answer{}, bad("%w", err)
+	} else if err != nil {
+		return answer{}, withRefusalStatus(err, http.StatusConflict)
 	}
-	if err := s.wouldDo(ctx, state, todo); err != nil {
-		return 0, false, err
-	}
-	index = state.Index
-	for _, c := range todo {
-		res, err := s.submit(ctx, c, http.StatusConflict)
-		if err != nil {
-			return 0, res.Conflict, err
-		}
-		index = max(index, res.Index)
-	}
-	return index, false, nil
+	ctx, cancel := context.WithTimeout(ctx, applyTimeout)
+	defer cancel()
+	_ = admin.Poll(ctx, admin.Often, func() (bool, error) { // After a timeout, the answer shows an older state.
+		st = s.cfg.Source.Status(ctx)
+		return st.State.Index >= res.Index, nil
+	})
+	return answer{http.StatusOK, configView(st)}, nil
 }
 
 // replace sets what is shown and missing in doc to null.
@@ -184,58 +157,6 @@ func replace(doc, shown map[string]any) {
 			replace(inner, old)
 		}
 	}
-}
-
-// wouldDo looks at all commands before the first is given.
-func (s *Server) wouldDo(ctx context.Context, st *fsm.State, todo []fsm.Command) error {
-	for _, c := range todo {
-		b, err := fsm.Encode(c, "", time.Time{})
-		if err != nil {
-			return err
-		}
-		next, res := fsm.Apply(st, st.Index+1, b)
-		if !res.OK {
-			return bad("%s", res.Reason)
-		}
-		if err := s.validateOnServers(ctx, st, next); err != nil {
-			return err
-		}
-		st = next
-	}
-	return nil
-}
-
-// validateOnServers asks every server whose parameters would change. If a node is up and does not answer, new values
-// and lines are refused. A node that is down is skipped, and later leaves out what it cannot apply.
-func (s *Server) validateOnServers(ctx context.Context, now, then *fsm.State) error {
-	status := s.cfg.Source.Status(ctx)
-	ctx, cancel := context.WithTimeout(ctx, judgeLimit)
-	defer cancel()
-	var all errgroup.Group
-	for _, id := range then.NodeIDs() {
-		n, revision := then.Nodes[id], then.RevisionOf(id)
-		if n.Arbiter() || revision == now.RevisionOf(id) {
-			continue
-		}
-		all.Go(func() error {
-			old, next := now.ParametersOf(id, now.RevisionOf(id)), then.ParametersOf(id, revision)
-			changes, err := admin.ValidateParameters.Send(ctx, s.cfg.Source, n, next)
-			if said, ok := errors.AsType[*transport.Error](err); ok {
-				return bad("%s: %w", n.Name, said)
-			}
-			if _, down := status.Silence(id); err != nil && !down && next.AddsTo(old) {
-				return refuse(http.StatusServiceUnavailable,
-					"nothing was changed, because %s could not validate the parameters: %w", n.Name, err)
-			}
-			for _, c := range changes {
-				if c.Refused != "" {
-					return bad("%s = %s: %s (%s)", c.Name, c.Then, c.Refused, n.Name)
-				}
-			}
-			return nil
-		})
-	}
-	return all.Wait()
 }
 
 // changes are the commands that a document stands for. What is so already needs none.

@@ -105,7 +105,7 @@ func TestAnswersTakeTheirTime(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer func() { _ = res.Body.Close() }()
-		if took := time.Since(began); res.StatusCode != http.StatusServiceUnavailable || took < handOverLimit {
+		if took := time.Since(began); res.StatusCode != http.StatusServiceUnavailable || took < switchoverTimeout {
 			t.Errorf("%s after %s", res.Status, took)
 		}
 	})

@@ -1,7 +1,9 @@
 package api
 
 import (
+	"context"
 	"encoding/json"
+	"errors"
 	"net/http"
 	"strings"
 	"testing"
@@ -14,6 +16,8 @@ import (
 	"matriarch/internal/admin"
 	"matriarch/internal/view"
 	"matriarch/internal/view/viewtest"
+	"matriarch/pgmanager"
+	"matriarch/rpc"
 )
 
 // on makes the asked node another one.
@@ -44,7 +48,8 @@ func TestPatronisRequests(t *testing.T) {
 	hangs := func(w *writer) { w.hangs = true }
 	standby := on(viewtest.Coord2, nil)
 	unlogged := func(w *writer) { w.unlogged = []admin.UnloggedTable{{Database: "app", Name: "public.cache"}} }
-	const emptied = "\nWarning: A change of primary empties these unlogged tables: public.cache (database app)."
+	const emptied = "\nWarning: These unlogged tables will lose the rows that group 0 holds: " +
+		"public.cache (database app). To keep a table's rows, first run ALTER TABLE ... SET LOGGED."
 	for _, tc := range []struct {
 		request, body string
 		situation     func(*writer)
@@ -106,7 +111,7 @@ func TestPatronisRequests(t *testing.T) {
 		{"POST /restart", `{"when":"now"}`, standby, 400, "Unknown filter for the scheduled restart: when"},
 		{"POST /restart", `{"timeout":7}`, hangs, 503, "postgres is still starting"},
 		{"POST /restart", ``, func(w *writer) { w.fails = "a session is in the way" }, 503, "restart failed: a session is in the way"},
-		{"POST /restart", ``, on(viewtest.Coord2, func(st *view.Status) { st.Self.Report.Conditions.Add(fsm.PreloadLibraryMissing.With("x")) }), 503, "restart failed: nothing was stopped: PostgreSQL would not start again: shared_preload_libraries names x, which this host does not have: install it, or correct the setting"},
+		{"POST /restart", ``, on(viewtest.Coord2, func(st *view.Status) { st.Self.Report.Conditions.Add(fsm.PreloadLibraryMissing.With("x")) }), 503, "restart failed: coord-2: PostgreSQL would not start again: shared_preload_libraries names x, which this host does not have: install it, or correct the setting; nothing was restarted"},
 		{"POST /restart", `{"schedule":"2030-01-01T03:00:00Z"}`, nil, 202, "Restart scheduled"},
 		{"POST /restart", `{"schedule":"2030-01-01T03:00:00Z"}`, planned(fsm.Restart), 409, "Another restart is already scheduled"},
 		{"POST /restart", `{"schedule":"2030-01-01T03:00:00Z"}`, paused, 500, "Can't schedule restart in the paused state"},
@@ -271,5 +276,104 @@ func TestPlannedWorkIsShown(t *testing.T) {
 	xlog := body(t, standby, "/patroni").(map[string]any)["xlog"].(map[string]any)
 	if xlog["paused"] != true || xlog["replayed_timestamp"] != "2026-03-01 11:59:00.000000+00:00" {
 		t.Errorf("%v", xlog)
+	}
+}
+
+// The REST API makes the checks of the command line, and changes nothing if one of them fails.
+func TestRequestsHaveTheChecksOfTheCommandLine(t *testing.T) {
+	standby := on(viewtest.Coord2, nil)
+	setOther := func(w *writer, id fsm.NodeID, change func(*view.Status)) {
+		if w.others == nil {
+			w.others = map[fsm.NodeID]view.Status{}
+		}
+		w.others[id] = with(id, change)
+	}
+	for name, tc := range map[string]struct {
+		request, body string
+		situation     func(*writer)
+		want          int
+		says          string
+	}{
+		"failover to a dead node, asked on a Raft follower": {
+			"POST /failover", `{"candidate":"coord-3"}`, func(w *writer) {
+				standby(w)
+				setOther(w, viewtest.Coord1, func(st *view.Status) { st.Heard[viewtest.Coord3] = time.Minute })
+			}, 412, "coord-3 does not answer, and coord-1 is a healthy primary",
+		},
+		"restart under maintenance": {
+			"POST /restart", ``, func(w *writer) {
+				standby(w)
+				group(&w.st, 0, func(g *fsm.Group) { g.Maintenance = &fsm.Maintenance{} })
+			}, 503, "group 0 is under maintenance",
+		},
+		"restart of a standby during a switchover": {
+			"POST /restart", ``, func(w *writer) {
+				standby(w)
+				group(&w.st, 0, func(g *fsm.Group) { g.Op = &fsm.Operation{Kind: fsm.Switchover} })
+			}, 503, "a switchover of group 0 is under way",
+		},
+		"restart of the last server that runs": {
+			"POST /restart", ``, func(w *writer) {
+				for _, id := range []fsm.NodeID{viewtest.Coord2, viewtest.Coord3} {
+					setOther(w, id, func(st *view.Status) {
+						st.Self.Report.State = fsm.StateStopped
+						st.Self.Report.Conditions = fsm.Conditions{{Code: fsm.StartFails}}
+					})
+				}
+			}, 503, "coord-2 does not start",
+		},
+		"a backup tool that does not work": {
+			"PATCH /config", `{"pause":true,"matriarch":{"backup":"pgbackrest"}}`,
+			func(w *writer) { w.repositoryErr = errors.New("no repository") }, 400, "no repository",
+		},
+		"a malformed access rule": {
+			"PATCH /config", `{"postgresql":{"pg_hba":["host all"]}}`, func(*writer) {}, 400, "host all",
+		},
+		"an invalid value that every node overrides": {
+			"PATCH /config", `{"postgresql":{"parameters":{"work_mem":"21XB"}}}`, func(w *writer) {
+				own := fsm.Parameters{Values: map[string]string{"work_mem": "1MB"}}
+				for _, n := range w.st.State.Members(0) {
+					w.st.State = w.st.State.With(fsm.OfNode(n.ID), own)
+				}
+				w.validate = func(_ context.Context, _ fsm.Node, p fsm.Parameters) ([]pgmanager.Change, error) {
+					if p.Values["work_mem"] == "21XB" {
+						return []pgmanager.Change{{Name: "work_mem", Refused: "invalid value"}}, nil
+					}
+					return nil, nil
+				}
+			}, 400, "invalid value",
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				s, w := strangers(Access{Writes: true})
+				tc.situation(w)
+				method, path, _ := strings.Cut(tc.request, " ")
+				got := ask(t, s, "192.0.2.1", method, path, tc.body, "Authorization", basicAdmin)
+				if got.Code != tc.want || !strings.Contains(got.Body.String(), tc.says) {
+					t.Errorf("%d %s\nwant %d %s", got.Code, got.Body, tc.want, tc.says)
+				}
+				if w.acts+len(w.commands) > 0 {
+					t.Errorf("carried out: %v, %d calls", w.commands, w.acts)
+				}
+			})
+		})
+	}
+}
+
+// The fake node panics at a call that creates a repository.
+func TestNewBackupToolCreatesNoRepository(t *testing.T) {
+	s, w := strangers(Access{Writes: true})
+	const body = `{"matriarch":{"backup":"pgbackrest"}}`
+	got := ask(t, s, "192.0.2.1", "PATCH", "/config", body, "Authorization", basicAdmin)
+	if got.Code != http.StatusOK || w.st.State.Cluster.Settings.Backups.Tool != fsm.PgBackRest {
+		t.Errorf("%d %s", got.Code, got.Body)
+	}
+	client, other := s.runner(request{}, false).Client, w.st.State.Nodes[viewtest.Coord2]
+	if _, err := admin.CreateRepository.Send(t.Context(), client, other, fsm.Backups{}); err == nil {
+		t.Error("the API may create a repository")
+	}
+	if _, err := admin.RestartStandby.Send(t.Context(), client, other, rpc.None{}); err == nil {
+		t.Error("the API may restart another node")
 	}
 }

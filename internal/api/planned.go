@@ -11,24 +11,22 @@ import (
 	"strings"
 	"time"
 
-	"github.com/google/uuid"
-
 	"matriarch/fsm"
 	"matriarch/internal/admin"
+	"matriarch/internal/ops"
 	"matriarch/internal/view"
 	"matriarch/pgmanager/pgconf"
 	"matriarch/rpc"
 )
 
 const (
-	submitTimeout = 20 * time.Second
-	handOverLimit = 20 * time.Second // Patroni's clients wait little longer for an answer
-	unloggedLimit = time.Second      // A failover must not wait long for the names of unlogged tables.
-	restartLimit  = 5 * time.Minute  // as Patroni's primary_start_timeout
+	switchoverTimeout = 20 * time.Second // Patroni's clients wait little longer for an answer.
+	unloggedTimeout   = time.Second      // A failover must not wait long for the names of unlogged tables.
+	restartTimeout    = 5 * time.Minute  // as Patroni's primary_start_timeout
 )
 
-// mine is the asked node with its group, which is Patroni's whole cluster.
-func (s *Server) mine(ctx context.Context) (view.Status, fsm.Node, fsm.Group, error) {
+// localGroup returns the status of the asked node, that node, and its group, which is Patroni's whole cluster.
+func (s *Server) localGroup(ctx context.Context) (view.Status, fsm.Node, fsm.Group, error) {
 	st := s.cfg.Source.Status(ctx)
 	n, ok := st.Me()
 	if !ok {
@@ -40,123 +38,118 @@ func (s *Server) mine(ctx context.Context) (view.Status, fsm.Node, fsm.Group, er
 	return st, n, st.State.Groups[n.Group], nil
 }
 
-// change is the body of POST /switchover and /failover.
-type change struct {
+// primaryChange is the body of POST /switchover and POST /failover.
+type primaryChange struct {
 	Leader      string `json:"leader"`
 	Candidate   string `json:"candidate"`
-	Member      string `json:"member"` // what older clients call the candidate
+	Member      string `json:"member"` // the name that older clients use for Candidate
 	ScheduledAt string `json:"scheduled_at"`
-	Force       bool   `json:"force"` // not Patroni's: transactions in the way are ended
+	Force       bool   `json:"force"` // Ends blocking transactions. Patroni has no such key.
 }
 
-// handOver gives the group another primary.
-func (s *Server) handOver(ctx context.Context, kind fsm.OperationKind, r request) (answer, error) {
-	var c change
+// check returns Patroni's error for a request that Patroni would refuse.
+func (c primaryChange) check(kind fsm.OperationKind, s *fsm.State, g fsm.Group) error {
+	to, isKnown := s.NodeByName(c.Candidate)
+	switch {
+	case kind == fsm.Failover && c.Candidate == "":
+		return bad("Failover could be performed only to a specific candidate")
+	case kind == fsm.Switchover && c.Leader == "":
+		return bad("Switchover could be performed only from a specific leader")
+	case kind == fsm.Failover && c.ScheduledAt != "":
+		return bad("Failover can't be scheduled")
+	case unattended(g) && c.ScheduledAt != "":
+		return bad("Can't schedule switchover in the paused state")
+	case c.Leader == c.Candidate:
+		return bad("Switchover target and source are the same")
+	case c.Leader != "" && c.Leader != s.Name(g.Lease.Holder):
+		return refuse(http.StatusPreconditionFailed, "leader name does not match")
+	case c.Candidate != "" && (!isKnown || to.Group != g.ID):
+		return refuse(http.StatusPreconditionFailed, "candidate does not exists")
+	}
+	return nil
+}
+
+// changePrimary answers POST /switchover and POST /failover. A failover that names the primary is a switchover.
+func (s *Server) changePrimary(ctx context.Context, kind fsm.OperationKind, r request) (answer, error) {
+	var c primaryChange
 	if err := r.needed(&c); err != nil {
 		return answer{}, err
 	}
 	c.Candidate = cmp.Or(c.Candidate, c.Member)
-	st, _, g, err := s.mine(ctx)
+	st, _, g, err := s.localGroup(ctx)
+	if err == nil {
+		err = c.check(kind, st.State, g)
+	}
 	if err != nil {
 		return answer{}, err
 	}
-	to, known := st.State.NodeByName(c.Candidate)
-	for _, p := range []struct {
-		wrong bool
-		code  int
-		text  string
-	}{
-		{kind == fsm.Failover && c.Candidate == "", http.StatusBadRequest, "Failover could be performed only to a specific candidate"},
-		{kind == fsm.Switchover && c.Leader == "", http.StatusBadRequest, "Switchover could be performed only from a specific leader"},
-		{kind == fsm.Failover && c.ScheduledAt != "", http.StatusBadRequest, "Failover can't be scheduled"},
-		{unattended(g) && c.ScheduledAt != "", http.StatusBadRequest, "Can't schedule switchover in the paused state"},
-		{c.Leader == c.Candidate, http.StatusBadRequest, "Switchover target and source are the same"},
-		{c.Leader != "" && c.Leader != st.State.Name(g.Lease.Holder), http.StatusPreconditionFailed, "leader name does not match"},
-		{c.Candidate != "" && (!known || to.Group != g.ID), http.StatusPreconditionFailed, "candidate does not exists"},
-	} {
-		if p.wrong {
-			return answer{}, refuse(p.code, "%s", p.text)
+	runner := s.runner(r, false)
+	to, _ := st.State.NodeByName(c.Candidate)
+	warning := make(chan string, 1)
+	go func() { // A primary that hangs must not delay its failover.
+		ctx, cancel := context.WithTimeout(ctx, unloggedTimeout)
+		defer cancel()
+		if text := runner.UnloggedWarning(ctx, st, g.ID); text != "" {
+			warning <- "\nWarning: " + text
+		}
+		close(warning)
+	}()
+	var plan *ops.OperationPlan
+	if c.Leader != "" {
+		o := ops.SwitchoverOptions{Candidate: to.ID, Force: c.Force, Timeout: switchoverTimeout}
+		o.At, err = parseSchedule(c.ScheduledAt, "switchover")
+		plan = runner.PlanSwitchover(g, o)
+	} else {
+		current, _ := runner.Client.Cluster(ctx) // Only a read through the Raft log can fail.
+		o := ops.FailoverOptions{Candidate: to.ID, Timeout: switchoverTimeout}
+		if plan, err = runner.PlanFailover(ctx, current, g, o); err != nil {
+			err = refusal{http.StatusPreconditionFailed, err}
 		}
 	}
-	if c.Leader != "" { // a failover from a primary that is named is a switchover
-		kind = fsm.Switchover
-	}
-	// The asked node may be the primary that is about to stop, or one that hangs and must not delay its failover.
-	warning := make(chan string, 1)
-	go func() { warning <- s.unloggedWarningLine(ctx) }()
-	op := operation(kind, r.by)
-	op.To, op.Force = to.ID, c.Force
-	if op.Due, err = due(c.ScheduledAt, string(kind), op.At); err != nil {
-		return answer{}, err
-	}
-	if _, err := s.submit(ctx, fsm.OperationPut{Group: g.ID, Operation: op}, http.StatusPreconditionFailed); err != nil {
-		return answer{}, err
-	}
-	if !op.Due.IsZero() {
-		return answer{http.StatusAccepted, "Switchover scheduled" + <-warning}, nil
-	}
-	title := strings.ToUpper(string(kind[:1])) + string(kind[1:])
-	now, why, ok := s.follow(ctx, g, op.ID, handOverLimit)
-	primary := st.State.Name(now.Lease.Holder)
-	switch {
-	case !ok:
-		return answer{}, fmt.Errorf("%s status unknown after %d seconds; operation may still be in progress", title, int(handOverLimit.Seconds()))
-	case now.Lease.Holder == "" || now.Lease.Holder == g.Lease.Holder:
-		return answer{}, fmt.Errorf("%s failed: %s", title, cmp.Or(why, "no other node became primary"))
-	case c.Candidate != "" && primary != c.Candidate:
-		text := fmt.Sprintf("%sed over to %q instead of %q", strings.TrimSuffix(title, "over"), primary, c.Candidate)
-		return answer{http.StatusOK, text + <-warning}, nil
-	}
-	text := fmt.Sprintf("Successfully %sed over to %q", strings.TrimSuffix(string(kind), "over"), primary)
-	return answer{http.StatusOK, text + <-warning}, nil
-}
-
-// unloggedWarningLine returns a further line for the answer to a change of primary, which names the unlogged tables of
-// the asked node's group. It returns "" if there are none.
-func (s *Server) unloggedWarningLine(ctx context.Context) string {
-	ctx, cancel := context.WithTimeout(ctx, unloggedLimit)
-	defer cancel()
-	tables, err := admin.UnloggedTables.Send(ctx, s.cfg.Source, rpc.Nearest, rpc.None{})
 	if err != nil {
-		return "\nWarning: A change of primary empties unlogged tables. They could not be listed."
+		return answer{}, err
 	}
-	if len(tables) == 0 {
-		return ""
+	a, err := s.runPrimaryChange(ctx, plan, g)
+	if err != nil {
+		return answer{}, err
 	}
-	return "\nWarning: A change of primary empties these unlogged tables: " + admin.JoinUnloggedTables(tables) + "."
+	return answer{a.code, fmt.Sprint(a.said) + <-warning}, nil
 }
 
-func operation(kind fsm.OperationKind, by string) fsm.Operation {
-	return fsm.Operation{ID: uuid.NewString(), Kind: kind, By: by, At: time.Now().UTC().Truncate(time.Millisecond)}
-}
-
-// follow returns the group when an operation on it is over, and if it was given up why. ok is false when that takes too long: it goes on.
-func (s *Server) follow(ctx context.Context, before fsm.Group, op string, limit time.Duration) (now fsm.Group, why string, ok bool) {
-	ctx, cancel := context.WithTimeout(ctx, limit)
+// runPrimaryChange words the result as Patroni does, for which any other primary than before is a success.
+func (s *Server) runPrimaryChange(ctx context.Context, plan *ops.OperationPlan, before fsm.Group) (answer, error) {
+	ctx, cancel := context.WithTimeout(ctx, switchoverTimeout)
 	defer cancel()
-	err := admin.Poll(ctx, admin.Often, func() (bool, error) {
-		now = s.cfg.Source.Status(ctx).State.Groups[before.ID]
-		return over(before, now, op), nil
-	})
-	if last := now.LastOp; last != nil && last.ID == op && !last.Succeeded() {
-		why = view.EndingText(last.Ending)
+	op, reason := plan.Operation, "no other node became primary"
+	res, err := plan.Run(ctx)
+	if _, isAborted := errors.AsType[*ops.AbortedError](err); isAborted {
+		reason, err = view.EndingText(res.Operation.Ending), nil
+		if before.Epoch.Less(res.Group.Epoch) { // An election has taken the operation's place.
+			read := func() (view.Status, error) { return s.cfg.Source.Status(ctx), nil }
+			res, err = ops.AwaitOperation(ctx, read, before, fsm.Operation{Kind: fsm.Failover}, nil)
+		}
 	}
-	return now, why, err == nil
+	title, primary := strings.ToUpper(string(op.Kind[:1]))+string(op.Kind[1:]), res.Group.Lease.Holder
+	switch _, isUnfinished := errors.AsType[*ops.UnfinishedError](err); {
+	case isUnfinished:
+		return answer{}, fmt.Errorf("%s status unknown after %.0f seconds; operation may still be in progress",
+			title, switchoverTimeout.Seconds())
+	case err != nil:
+		return answer{}, withRefusalStatus(err, http.StatusPreconditionFailed)
+	case !op.Due.IsZero():
+		return answer{http.StatusAccepted, "Switchover scheduled"}, nil
+	case primary == "" || primary == before.Lease.Holder:
+		return answer{}, fmt.Errorf("%s failed: %s", title, reason)
+	}
+	text := fmt.Sprintf("%sed over to %q", strings.TrimSuffix(title, "over"), res.State.Name(primary))
+	if op.To != "" && primary != op.To {
+		return answer{http.StatusOK, fmt.Sprintf("%s instead of %q", text, res.State.Name(op.To))}, nil
+	}
+	return answer{http.StatusOK, "Successfully " + string(op.Kind[:1]) + text[1:]}, nil
 }
 
-// over reports whether an operation has ended. A failover that succeeds leaves no more than the next epoch.
-func over(before, now fsm.Group, op string) bool {
-	switch {
-	case now.Op != nil && now.Op.ID == op:
-		return false
-	case before.Epoch.Less(now.Epoch):
-		return now.Opened()
-	}
-	return now.LastOp != nil && now.LastOp.ID == op
-}
-
-// due reads when something is to be done; empty: now.
-func due(text, what string, now time.Time) (time.Time, error) {
+// parseSchedule reads the time of a scheduled operation. It returns the zero time for an empty text.
+func parseSchedule(text, operation string) (time.Time, error) {
 	if text == "" {
 		return time.Time{}, nil
 	}
@@ -166,150 +159,108 @@ func due(text, what string, now time.Time) (time.Time, error) {
 			switch {
 			case err != nil:
 			case zone == "":
-				return at, refuse(http.StatusBadRequest, "Timezone information is mandatory for the scheduled %s", what)
-			case at.Before(now):
-				return at, refuse(http.StatusUnprocessableEntity, "Cannot schedule %s in the past", what)
+				return at, bad("Timezone information is mandatory for the scheduled %s", operation)
+			case at.Before(time.Now()):
+				return at, refuse(http.StatusUnprocessableEntity, "Cannot schedule %s in the past", operation)
 			default:
 				return at.UTC(), nil
 			}
 		}
 	}
-	return time.Time{}, refuse(http.StatusUnprocessableEntity, "Unable to parse scheduled timestamp. It should be in an unambiguous format, e.g. ISO 8601")
+	return time.Time{}, refuse(http.StatusUnprocessableEntity,
+		"Unable to parse scheduled timestamp. It should be in an unambiguous format, e.g. ISO 8601")
 }
 
-// unplan drops what is planned for the group, if it is of that kind.
-func (s *Server) unplan(kind fsm.OperationKind, done, none string) func(context.Context, request) (answer, error) {
+// cancelScheduled returns the handler that cancels the group's scheduled operation, if that is of the given kind.
+func (s *Server) cancelScheduled(kind fsm.OperationKind, success, notFound string) writeHandler {
 	return func(ctx context.Context, r request) (answer, error) {
-		_, _, g, err := s.mine(ctx)
-		if err == nil && (g.Planned == nil || g.Planned.Kind != kind) {
-			err = refuse(http.StatusNotFound, "%s", none)
+		_, _, g, err := s.localGroup(ctx)
+		if err != nil {
+			return answer{}, err
 		}
-		if err == nil {
-			_, err = s.submit(ctx, fsm.OperationDrop{Group: g.ID, ID: g.Planned.ID, Reason: "asked for by " + r.by, Cancel: true}, http.StatusConflict)
+		runner := s.runner(r, false)
+		op, drop, err := runner.PlanCancel(g)
+		if err != nil || op != g.Planned || op.Kind != kind {
+			return answer{}, refuse(http.StatusNotFound, "%s", notFound)
 		}
-		return answer{http.StatusOK, done}, err
+		return answer{http.StatusOK, success}, withRefusalStatus(runner.Submit(ctx, drop), http.StatusConflict)
 	}
 }
 
-// restart restarts the asked node's PostgreSQL, if the conditions hold at this moment.
+// restart restarts the asked node's PostgreSQL, if the request's conditions hold at this moment.
 func (s *Server) restart(ctx context.Context, r request) (answer, error) {
-	st, n, g, err := s.mine(ctx)
+	st, n, g, err := s.localGroup(ctx)
 	if err != nil {
 		return answer{}, err
 	}
-	primary := g.Lease.Holder == n.ID
-	q, err := restartOf(r, g, primary, st.Self)
-	if err != nil {
-		return answer{}, err
-	}
-	if !primary {
-		return s.restartStandby(ctx, st.Self, q.limit)
-	}
-	op := operation(fsm.Restart, r.by)
-	op.Due, op.Force = q.due, q.force
-	code := http.StatusServiceUnavailable
-	if !op.Due.IsZero() {
-		code = http.StatusConflict
-	}
-	if _, err := s.submit(ctx, fsm.OperationPut{Group: g.ID, Operation: op}, code); err != nil {
-		return answer{}, err
-	}
-	if !op.Due.IsZero() {
-		return answer{http.StatusAccepted, "Restart scheduled"}, nil
-	}
-	switch now, why, ok := s.follow(ctx, g, op.ID, q.limit); {
-	case !ok:
-		return answer{}, errors.New("postgres is still starting")
-	case why != "" || now.Lease.Holder != n.ID:
-		return answer{}, fmt.Errorf("restart failed: %s", cmp.Or(why, "another node became primary"))
-	}
-	return restarted, nil
-}
-
-var restarted = answer{http.StatusOK, "restarted successfully"}
-
-// restartStandby returns when it streams again, so that whoever restarts one after the other loses one standby at a time.
-func (s *Server) restartStandby(ctx context.Context, before *view.Self, limit time.Duration) (answer, error) {
-	ctx, cancel := context.WithTimeout(ctx, limit)
-	defer cancel()
-	if _, err := admin.RestartStandby.Send(ctx, s.cfg.Source, rpc.Nearest, rpc.None{}); err != nil {
-		return answer{}, fmt.Errorf("restart failed: %w", err)
-	}
-	var why string
-	err := admin.Poll(ctx, admin.Often, func() (ok bool, err error) {
-		ok, why, err = admin.Restarted(before, s.cfg.Source.Status(ctx).Self)
-		return ok, err
-	})
-	switch {
-	case ctx.Err() != nil:
-		return answer{}, fmt.Errorf("postgres is still starting: %s", why)
+	o, err := parseRestart(r)
+	switch isScheduled := !o.At.IsZero(); {
 	case err != nil:
+		return answer{}, err
+	case isScheduled && unattended(g):
+		return answer{}, refuse(http.StatusInternalServerError, "Can't schedule restart in the paused state")
+	case isScheduled && g.Planned != nil && g.Planned.Kind == fsm.Restart:
+		return answer{}, refuse(http.StatusConflict, "Another restart is already scheduled")
+	}
+	o.Groups, o.Node = []fsm.GroupID{g.ID}, n.ID
+	plan, err := s.runner(r, false).PlanRestart(ctx, st.State, o)
+	switch {
+	case errors.Is(err, ops.ErrStandbyScheduled):
+		return answer{}, bad("%w", err)
+	case err != nil:
+	case len(plan.Servers) == 0:
+		return answer{}, errors.New("restart conditions are not satisfied")
+	case !o.At.IsZero():
+		return answer{http.StatusAccepted, "Restart scheduled"}, withRefusalStatus(plan.Run(ctx), http.StatusConflict)
+	default:
+		err = plan.Run(ctx)
+	}
+	if aborted, ok := errors.AsType[*ops.AbortedError](err); ok {
+		err = errors.New(view.EndingText(aborted.Operation.Ending))
+	}
+	if _, isUnfinished := errors.AsType[*ops.UnfinishedError](err); isUnfinished {
+		return answer{}, errors.New("postgres is still starting")
+	} else if err != nil {
 		return answer{}, fmt.Errorf("restart failed: %w", err)
 	}
-	return restarted, nil
+	return answer{http.StatusOK, "restarted successfully"}, nil
 }
 
-// restarting is what POST /restart asks for.
-type restarting struct {
-	due   time.Time
-	limit time.Duration
-	force bool
-}
-
-func restartOf(r request, g fsm.Group, primary bool, self *view.Self) (q restarting, err error) {
-	var keys map[string]any
-	if err := r.decode(&keys); err != nil {
-		return q, err
+// parseRestart reads the body of POST /restart.
+func parseRestart(r request) (o ops.RestartOptions, err error) {
+	var body map[string]any
+	if err := r.decode(&body); err != nil {
+		return o, err
 	}
-	q.limit = restartLimit
-	var report fsm.Report
-	if self != nil {
-		report = self.Report
-	}
-	meant := true
-	for _, k := range slices.Sorted(maps.Keys(keys)) {
-		text := fmt.Sprint(keys[k])
-		switch k {
+	o.Timeout = restartTimeout
+	for _, key := range slices.Sorted(maps.Keys(body)) {
+		switch text := fmt.Sprint(body[key]); key {
 		case "schedule":
-			if q.due, err = due(text, "restart", time.Now()); err != nil {
-				return q, err
+			if o.At, err = parseSchedule(text, "restart"); err != nil {
+				return o, err
 			}
 		case "role":
-			if !slices.Contains([]string{"primary", "master", "replica", "standby_leader"}, text) {
-				return q, bad("PostgreSQL role should be either primary, standby_leader, or replica")
+			o.SkipPrimaries, o.SkipStandbys = text != "primary" && text != "master", text != "replica"
+			if o.SkipPrimaries && o.SkipStandbys && text != "standby_leader" {
+				return o, bad("PostgreSQL role should be either primary, standby_leader, or replica")
 			}
-			meant = meant && text != "standby_leader" && primary == (text != "replica")
 		case "postgres_version":
-			v, err := pgconf.ParseVersion(text)
-			if err != nil {
-				return q, bad("%w", err)
+			if o.OlderThan, err = pgconf.ParseVersion(text); err != nil {
+				return o, bad("%w", err)
 			}
-			meant = meant && report.PGVersion < int(v)
 		case "timeout":
-			if q.limit, err = time.ParseDuration(strings.TrimSuffix(text, "s") + "s"); err != nil || q.limit <= 0 {
-				return q, bad("Timeout should be a positive number of seconds")
+			if o.Timeout, err = time.ParseDuration(strings.TrimSuffix(text, "s") + "s"); err != nil || o.Timeout <= 0 {
+				return o, bad("Timeout should be a positive number of seconds")
 			}
-		case "restart_pending": // that it is there says it
-			meant = meant && report.Pending
+		case "restart_pending": // Patroni ignores the value.
+			o.OnlyPending = true
 		case "force":
-			q.force = text == "true"
+			o.Force = text == "true"
 		default:
-			return q, bad("Unknown filter for the scheduled restart: %s", k)
+			return o, bad("Unknown filter for the scheduled restart: %s", key)
 		}
 	}
-	switch {
-	case !q.due.IsZero() && unattended(g):
-		return q, refuse(http.StatusInternalServerError, "Can't schedule restart in the paused state")
-	case !q.due.IsZero() && g.Planned != nil && g.Planned.Kind == fsm.Restart:
-		return q, refuse(http.StatusConflict, "Another restart is already scheduled")
-	case !meant:
-		return q, refuse(http.StatusServiceUnavailable, "restart conditions are not satisfied")
-	case !q.due.IsZero() && !primary:
-		return q, bad("a restart can be scheduled for the primary only, whose clients wait: restart a standby now")
-	case report.Conditions.Has(fsm.StartBlockers...):
-		return q, fmt.Errorf("restart failed: nothing was stopped: %s", view.Describe(report.Conditions.Find(fsm.StartBlockers...)))
-	}
-	return q, nil
+	return o, nil
 }
 
 // reload has the node read its configuration file again.
@@ -321,24 +272,27 @@ func (s *Server) reload(ctx context.Context, r request) (answer, error) {
 	return answer{http.StatusAccepted, "reload scheduled"}, err
 }
 
-// reinitialize clones the asked node's PostgreSQL anew. It takes as long as the data is large, so that Patroni's clients ask /patroni how it goes.
+// reinitialize starts a new clone of the asked node's PostgreSQL. Patroni's clients follow the progress on /patroni.
 func (s *Server) reinitialize(ctx context.Context, r request) (answer, error) {
-	if err := r.decode(&struct { // none of them changes anything here: a clone comes from the primary, and no other work is given up for it
+	if err := r.decode(&struct { // Patroni's keys are accepted, and have no effect.
 		Force      bool `json:"force"`
 		FromLeader bool `json:"from_leader"`
 		Documented bool `json:"from-leader"`
 	}{}); err != nil {
 		return answer{}, err
 	}
-	_, n, g, err := s.mine(ctx)
+	st, n, g, err := s.localGroup(ctx)
 	switch {
 	case err != nil:
+		return answer{}, err
 	case !g.Held():
-		err = refuse(http.StatusServiceUnavailable, "Cluster has no leader, can not reinitialize")
+		return answer{}, refuse(http.StatusServiceUnavailable, "Cluster has no leader, can not reinitialize")
 	case g.Lease.Holder == n.ID:
-		err = refuse(http.StatusServiceUnavailable, "I am the leader, can not reinitialize")
-	default:
-		_, err = admin.Reinit.Send(ctx, s.cfg.Source, rpc.Nearest, admin.ReinitRequest{})
+		return answer{}, refuse(http.StatusServiceUnavailable, "I am the leader, can not reinitialize")
+	}
+	plan, err := s.runner(r, false).PlanReinit(st.State, n, admin.ReinitRequest{})
+	if err == nil {
+		err = plan.Run(ctx)
 	}
 	return answer{http.StatusOK, "reinitialize started"}, err
 }

@@ -16,6 +16,8 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/internal/admin"
+	"matriarch/internal/ops"
+	"matriarch/rpc"
 	"matriarch/transport"
 )
 
@@ -43,14 +45,17 @@ func refuse(code int, format string, args ...any) error {
 
 func bad(format string, args ...any) error { return refuse(http.StatusBadRequest, format, args...) }
 
+// writeHandler answers a request that changes something.
+type writeHandler func(context.Context, request) (answer, error)
+
 // writes are the requests that change something. Each returns when it is done, or clearly will not be: Patroni's clients take 200 for that.
-func (s *Server) writes() map[string]func(context.Context, request) (answer, error) {
-	return map[string]func(context.Context, request) (answer, error){
-		"POST /switchover":   func(ctx context.Context, r request) (answer, error) { return s.handOver(ctx, fsm.Switchover, r) },
-		"POST /failover":     func(ctx context.Context, r request) (answer, error) { return s.handOver(ctx, fsm.Failover, r) },
-		"DELETE /switchover": s.unplan(fsm.Switchover, "scheduled switchover deleted", "no switchover is scheduled"),
+func (s *Server) writes() map[string]writeHandler {
+	return map[string]writeHandler{
+		"POST /switchover":   func(ctx context.Context, r request) (answer, error) { return s.changePrimary(ctx, fsm.Switchover, r) },
+		"POST /failover":     func(ctx context.Context, r request) (answer, error) { return s.changePrimary(ctx, fsm.Failover, r) },
+		"DELETE /switchover": s.cancelScheduled(fsm.Switchover, "scheduled switchover deleted", "no switchover is scheduled"),
 		"POST /restart":      s.restart,
-		"DELETE /restart":    s.unplan(fsm.Restart, "scheduled restart deleted", "no restarts are scheduled"),
+		"DELETE /restart":    s.cancelScheduled(fsm.Restart, "scheduled restart deleted", "no restarts are scheduled"),
 		"POST /reload":       s.reload,
 		"POST /reinitialize": s.reinitialize,
 		"PATCH /config":      func(ctx context.Context, r request) (answer, error) { return s.configure(ctx, r, false) },
@@ -59,7 +64,7 @@ func (s *Server) writes() map[string]func(context.Context, request) (answer, err
 }
 
 // writing asks for the credential, then carries out. A client that hangs up stops nothing.
-func (s *Server) writing(do func(context.Context, request) (answer, error)) http.HandlerFunc {
+func (s *Server) writing(do writeHandler) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		if !s.cfg.Access.Writes {
 			s.notOffered(w, r)
@@ -165,17 +170,32 @@ func (r request) needed(into any) error {
 	return r.decode(into)
 }
 
-// submit has a command carried out; refused is the code when the cluster does not want it.
-func (s *Server) submit(ctx context.Context, c fsm.Command, refused int) (fsm.Result, error) {
-	ctx, cancel := context.WithTimeout(ctx, submitTimeout)
-	defer cancel()
-	res, err := admin.Carry(ctx, s.cfg.Source, c)
-	said, ok := errors.AsType[*transport.Error](err)
-	switch {
-	case ok && said.Code == transport.CodeRefused:
-		err = refuse(refused, "%w", err)
-	case err == nil && !res.OK:
-		err = refuse(refused, "%s", res.Reason)
+// runner returns the Runner for a request. See ops.Local for readsLog.
+func (s *Server) runner(r request, readsLog bool) *ops.Runner {
+	client := ops.Local{Node: s.cfg.Source, Authorize: s.authorizeCall, ReadsLog: readsLog}
+	return &ops.Runner{Client: client, By: r.by, Now: time.Now}
+}
+
+// authorizeCall limits the procedures to the calls that Patroni's requests need. In particular, a client cannot create
+// a backup repository, and can restart or clone only the node that it has asked.
+func (s *Server) authorizeCall(to fsm.Node, m *rpc.Method, _ any) error {
+	switch m.Name {
+	case admin.CheckPermission.Name, admin.Status.Name, admin.UnloggedTables.Name, admin.ValidateParameters.Name,
+		admin.CheckRepository.Name:
+		return nil
+	case admin.RestartStandby.Name, admin.Reinit.Name:
+		if to.ID == s.cfg.Source.Status(context.Background()).Node {
+			return nil
+		}
 	}
-	return res, err
+	return fmt.Errorf("the REST API may not make the call %s on %s", m.Name, to.Name)
+}
+
+// withRefusalStatus gives err the HTTP status if the cluster has refused a command, and otherwise returns it unchanged.
+func withRefusalStatus(err error, status int) error {
+	_, isRefusal := errors.AsType[*ops.RefusedError](err)
+	if e, ok := errors.AsType[*transport.Error](err); isRefusal || ok && e.Code == transport.CodeRefused {
+		return refusal{status, err}
+	}
+	return err
 }

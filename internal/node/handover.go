@@ -6,10 +6,9 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/google/uuid"
-
 	"matriarch/fsm"
 	"matriarch/internal/admin"
+	"matriarch/internal/ops"
 	"matriarch/internal/view"
 )
 
@@ -68,7 +67,7 @@ func (n *node) switchAway(ctx context.Context) error {
 		case busy(s):
 			return false, led()
 		}
-		op := fsm.Operation{ID: uuid.NewString(), Kind: fsm.Switchover, By: "the stop of " + n.id.Name, At: time.Now().UTC().Truncate(time.Millisecond)}
+		op := ops.NewOperation(fsm.Switchover, "the stop of "+n.id.Name, time.Now())
 		actx, cancel := context.WithTimeout(ctx, askLimit)
 		defer cancel()
 		res, err := n.consensus.Submit(actx, fsm.OperationPut{Group: n.group(), Operation: op})
@@ -80,7 +79,12 @@ func (n *node) switchAway(ctx context.Context) error {
 		case !res.OK:
 			return false, fmt.Errorf("switchover refused: %s", res.Reason)
 		}
-		return true, n.followOwn(ctx, op.ID)
+		led := n.ledLately()
+		read := func() (view.Status, error) { return view.Status{State: n.consensus.State()}, led() }
+		if _, err := ops.AwaitOperation(ctx, read, s.Groups[n.group()], op, nil); err != nil {
+			return false, fmt.Errorf("switchover %w", err)
+		}
+		return true, nil
 	})
 }
 
@@ -106,20 +110,6 @@ func busy(s *fsm.State) bool {
 		}
 	}
 	return false
-}
-
-// followOwn waits for the end of this node's own switchover.
-func (n *node) followOwn(ctx context.Context, op string) error {
-	led := n.ledLately()
-	return admin.Poll(ctx, admin.Often, func() (bool, error) {
-		switch g := n.consensus.State().Groups[n.group()]; {
-		case g.LastOp == nil || g.LastOp.ID != op:
-			return false, led()
-		case !g.LastOp.Succeeded():
-			return false, fmt.Errorf("switchover given up: %s", view.EndingText(g.LastOp.Ending))
-		}
-		return true, nil
-	})
 }
 
 // drain has the primary let go of this standby where its commits would wait otherwise. The tag that says so is this run's own: the next

@@ -120,3 +120,10 @@ func (m *Meter) Measure(now time.Time, f Figures) Figures {
 	}
 	return f
 }
+
+// Task is one progress line.
+type Task struct {
+	Figures
+
+	Name string // of the node, group or database
+}

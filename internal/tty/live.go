@@ -11,13 +11,6 @@ import (
 	"matriarch/internal/progress"
 )
 
-// Task is one progress line.
-type Task struct {
-	progress.Figures
-
-	Name string // of the node, group or database
-}
-
 // Live shows progress lines. A terminal has them redrawn in place; anything else gets a line for each new step and every 10 %.
 type Live struct {
 	w     io.Writer
@@ -29,7 +22,7 @@ type Live struct {
 func NewLive(w io.Writer) *Live { return &Live{w: w} }
 
 // Show replaces the lines. Without tasks it clears them, so that other output can follow.
-func (l *Live) Show(tasks ...Task) {
+func (l *Live) Show(tasks ...progress.Task) {
 	s := Of(l.w) // the window may have another size by now
 	var b strings.Builder
 	told := map[string]bool{}

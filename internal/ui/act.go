@@ -12,8 +12,9 @@ import (
 	"unicode"
 
 	"matriarch/fsm"
-	"matriarch/internal/admin"
 	"matriarch/internal/authz"
+	"matriarch/internal/ops"
+	"matriarch/internal/view"
 	"matriarch/rpc"
 )
 
@@ -32,15 +33,16 @@ type plan struct {
 	Form          string // the secret of the form, once the dry run has passed
 
 	s       *Server
-	state   *fsm.State
+	runner  *ops.Runner // It has the visitor's rights.
+	st      view.Status
+	state   *fsm.State // read through the Raft log
 	g       fsm.Group
 	leader  fsm.Node
-	by      string
-	caller  rpc.Caller
 	subject string                      // the operation or the jobs that it ends, which Command does not name
 	options url.Values                  // the dry run adds what it chose
-	cmd     fsm.Command                 // goes into the log
-	then    func(context.Context) error // follows it; nil: nothing
+	cmd     fsm.Command                 // the action's command; nil if it only makes a call
+	audit   fsm.Asked                   // the history's entry for an action without a command
+	run     func(context.Context) error // carries the action out; nil: cmd is submitted
 }
 
 type field struct {
@@ -87,7 +89,7 @@ func (s *Server) admit(w http.ResponseWriter, p *screen) bool {
 
 // plan changes nothing. It reads the state through the log: a node that is cut off may not know of a new primary, or of a removed user.
 func (p *screen) plan(ctx context.Context, options url.Values, reason string) (*plan, error) {
-	a := &plan{Title: "Not possible", s: p.s, options: options, by: fmt.Sprintf("%s (web page, %s%s)", p.Who.Name, client(p.r), either(reason == "", "", ": "+reason))}
+	a := &plan{Title: "Not possible", s: p.s, options: options}
 	state, err := p.s.cfg.Source.Snapshot(ctx)
 	if err != nil {
 		return a, fmt.Errorf("no Raft leader answers this node: %w", err)
@@ -99,40 +101,38 @@ func (p *screen) plan(ctx context.Context, options url.Values, reason string) (*
 	if a.g, known = state.Groups[p.Group]; !known {
 		return a, errors.New("the group was removed")
 	}
-	a.state, a.leader = state, state.Nodes[p.s.cfg.Source.Status(ctx).Raft.Leader]
-	a.caller = rpc.CallerWithRole(p.Who.role(state, p.s.now()))
-	if err := actions[p.r.PathValue("action")](a, ctx); err != nil {
-		return a, err
-	}
-	if _, isAuditEntry := a.cmd.(fsm.Asked); !isAuditEntry {
-		if _, err := authz.CheckCommand(rpc.Request{Caller: a.caller, State: state}, a.cmd); err != nil {
-			return a, err
+	a.st = p.s.cfg.Source.Status(ctx)
+	a.st.State, a.state, a.leader = state, state, state.Nodes[a.st.Raft.Leader]
+	caller := rpc.CallerWithRole(p.Who.role(state, p.s.now()))
+	authorize := func(to fsm.Node, m *rpc.Method, request any) error {
+		body, err := json.Marshal(request)
+		if err == nil {
+			_, err = authz.CheckCall(rpc.Request{Caller: caller, To: to.ID, State: state}, m.Name, body)
 		}
+		return err
 	}
-	cmd, err := fsm.Fit(a.cmd, state.Cluster.Gate)
-	if err != nil {
+	a.runner = &ops.Runner{
+		Client: ops.Local{Node: p.s.cfg.Source, Authorize: authorize}, Now: p.s.now,
+		By: fmt.Sprintf("%s (web page, %s%s)", p.Who.Name, client(p.r), either(reason == "", "", ": "+reason)),
+	}
+	if err := actions[p.r.PathValue("action")](a, ctx); err != nil || a.cmd == nil {
 		return a, err
 	}
-	data, err := fsm.Encode(cmd, "", p.s.now())
-	if err != nil {
-		return a, err
-	}
-	if _, res := fsm.Apply(state, state.Index+1, data); !res.OK { // on a copy
-		return a, errors.New(res.Reason)
-	}
-	return a, nil
+	return a, a.runner.Check(ctx, a.st, a.cmd)
 }
 
-// Send implements rpc.Sender. It makes a call in the node's name, if the permission table allows it to the visitor.
-func (a *plan) Send(ctx context.Context, to fsm.Node, m *rpc.Method, request, answer any) error {
-	body, err := json.Marshal(request)
-	if err != nil {
-		return err
+// execute carries the action out. The node records the audit entry in its own name, because no user may submit one.
+func (a *plan) execute(ctx context.Context) error {
+	if a.run == nil {
+		return a.runner.Submit(ctx, a.cmd)
 	}
-	if _, err := authz.CheckCall(rpc.Request{Caller: a.caller, To: to.ID, State: a.state}, m.Name, body); err != nil {
-		return err
+	if a.cmd == nil {
+		a.audit.By = a.runner.By
+		if err := ops.AsError(a.s.cfg.Source.Submit(ctx, a.audit)); err != nil {
+			return err
+		}
 	}
-	return a.s.cfg.Source.Send(ctx, to, m, request, answer)
+	return a.run(ctx)
 }
 
 func (s *Server) dryRun(w http.ResponseWriter, r *http.Request) {
@@ -185,18 +185,15 @@ func (s *Server) act(w http.ResponseWriter, r *http.Request) {
 		s.say(w, p, http.StatusConflict, "Nothing was changed", "Refused: "+err.Error())
 		return
 	}
-	s.cfg.Log.Info("action on the web page", "by", a.by, "command", a.Command)
-	res, err := admin.Carry(ctx, s.cfg.Source, a.cmd)
-	if err == nil && res.OK && a.then != nil {
-		err = a.then(ctx)
-	}
+	s.cfg.Log.Info("action on the web page", "by", a.runner.By, "command", a.Command)
+	err = a.execute(ctx)
 	s.statuses.forget()
 	s.citus.forget()
-	switch {
+	switch _, isRefusal := errors.AsType[*ops.RefusedError](err); {
+	case isRefusal:
+		s.say(w, p, http.StatusConflict, "Nothing was changed", "Refused: "+err.Error())
 	case err != nil:
 		s.say(w, p, http.StatusServiceUnavailable, "Not confirmed", "Look at the group before you try again: "+err.Error())
-	case !res.OK:
-		s.say(w, p, http.StatusConflict, "Nothing was changed", "Refused: "+res.Reason)
 	default:
 		http.Redirect(w, r, either(r.PathValue("action") == "rebalance-stop", "/ui/citus", fmt.Sprintf("/ui/group/%d", p.Group)), http.StatusSeeOther)
 	}

@@ -188,8 +188,8 @@ func awaitJob(ctx context.Context, f *cmdutil.Factory, cl cmdutil.Client, g fsm.
 }
 
 // backupTask is how far a node's backup, restore or restore test is.
-func backupTask(g fsm.GroupID, st view.Status) tty.Task {
-	return tty.Task{Name: fmt.Sprintf("group %d", g), Figures: cmp.Or(st.Progress, progress.Figures{What: st.Backup})}
+func backupTask(g fsm.GroupID, st view.Status) progress.Task {
+	return progress.Task{Name: fmt.Sprintf("group %d", g), Figures: cmp.Or(st.Progress, progress.Figures{What: st.Backup})}
 }
 
 // backupsOf is what backup list shows of a group.

@@ -16,6 +16,7 @@ import (
 	"matriarch/internal/admin"
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/cli/render"
+	"matriarch/internal/progress"
 	"matriarch/internal/tty"
 	"matriarch/internal/view"
 )
@@ -156,7 +157,7 @@ func awaitRestore(ctx context.Context, f *cmdutil.Factory, cl cmdutil.Client, pl
 		if err != nil {
 			return false, nil //nolint:nilerr // the next node may answer
 		}
-		var tasks []tty.Task
+		var tasks []progress.Task
 		open := 0
 		for _, part := range plan {
 			g, text := st.State.Groups[part.Group], ""

@@ -236,7 +236,7 @@ func (ms meters) measure(now time.Time, name string, done, total int64) progress
 }
 
 // moves is a line for each database, and one for each shard on its way.
-func (ms meters) moves(now time.Time, answers []admin.CitusAnswer) (out []tty.Task) {
+func (ms meters) moves(now time.Time, answers []admin.CitusAnswer) (out []progress.Task) {
 	for _, a := range answers {
 		j := a.Progress.Job
 		if j == nil {
@@ -254,7 +254,7 @@ func (ms meters) moves(now time.Time, answers []admin.CitusAnswer) (out []tty.Ta
 			name := fmt.Sprintf("  %s %d", m.Table, m.Shard)
 			f := ms.measure(now, a.Database+name, m.Copied, m.Bytes)
 			f.What = strings.ToLower(cmp.Or(m.Detail, m.State)) + " to " + m.To.String()
-			out = append(out, tty.Task{Name: name, Figures: f})
+			out = append(out, progress.Task{Name: name, Figures: f})
 			copied.Copied, copied.Bytes = copied.Copied+m.Copied, copied.Bytes+m.Bytes
 		}
 		// Citus does not tell the sizes of moves that have not begun, so all count alike. One move may copy many colocated shards.

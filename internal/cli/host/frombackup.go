@@ -156,7 +156,7 @@ func newCopier(f *cmdutil.Factory, cfg config.Config, from fsm.Source) (*source.
 	show := func(figures progress.Figures) {
 		mu.Lock()
 		defer mu.Unlock()
-		live.Show(tty.Task{Name: "copy", Figures: figures})
+		live.Show(progress.Task{Name: "copy", Figures: figures})
 	}
 	return &source.Copier{PG: m, Socket: postgres.LogSocket(pgcfg), From: from, Say: say, Show: show}, err
 }

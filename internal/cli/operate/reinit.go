@@ -16,6 +16,7 @@ import (
 	"matriarch/internal/agent"
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/cli/render"
+	"matriarch/internal/progress"
 	"matriarch/internal/tty"
 	"matriarch/internal/view"
 )
@@ -126,7 +127,7 @@ func followClone(ctx context.Context, f *cmdutil.Factory, cl cmdutil.Client, n f
 		if why = self.Reason; self.Failed != "" {
 			why = self.Failed
 		}
-		task := tty.Task{Name: n.Name, Figures: agent.Progress(self.Report)}
+		task := progress.Task{Name: n.Name, Figures: agent.Progress(self.Report)}
 		task.What = cmp.Or(task.What, string(self.Report.State))
 		if self.Failed != "" && self.Job == "" {
 			task = render.Step(n.Name, self.Failed)

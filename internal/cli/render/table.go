@@ -46,8 +46,8 @@ func Pairs(w io.Writer, kv ...string) {
 }
 
 // Step is a progress line without figures.
-func Step(name, what string) tty.Task {
-	return tty.Task{Name: name, Figures: progress.Figures{What: what}}
+func Step(name, what string) progress.Task {
+	return progress.Task{Name: name, Figures: progress.Figures{What: what}}
 }
 
 // SizeText writes bytes for people.

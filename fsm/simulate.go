@@ -1,0 +1,23 @@
+package fsm
+
+import "time"
+
+// Simulate applies commands to a copy of the state, as if they entered the log at the given time. It returns the first
+// refusal, or else a success.
+func (s *State) Simulate(at time.Time, commands ...Command) (Result, error) {
+	for _, c := range commands {
+		c, err := Fit(c, s.Cluster.Gate)
+		if err != nil {
+			return Result{}, err
+		}
+		data, err := Encode(c, "", at)
+		if err != nil {
+			return Result{}, err
+		}
+		var res Result
+		if s, res = Apply(s, s.Index+1, data); !res.OK {
+			return res, nil
+		}
+	}
+	return Result{OK: true}, nil
+}

@@ -1,0 +1,257 @@
+package ops
+
+import (
+	"fmt"
+	"maps"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+	"unicode"
+
+	"matriarch/fsm"
+	"matriarch/internal/authz"
+	"matriarch/internal/view"
+)
+
+// accessKind is the kind of an AccessItem.
+type accessKind string
+
+const (
+	accessNode       accessKind = "node"
+	accessUser       accessKind = "user"
+	accessLoginToken accessKind = "login token"
+	accessJoinToken  accessKind = "join token"
+	accessParameter  accessKind = "parameter"
+	accessHBA        accessKind = "pg_hba.conf"
+	accessIdent      accessKind = "pg_ident.conf"
+	accessSetting    accessKind = "setting"
+	accessSlot       accessKind = "slot"
+	accessOperation  accessKind = "operation"
+)
+
+// AccessItem is an entry of the replicated state that grants access or runs code. It names no author, because a node
+// can forge authors. An attacker may have chosen Name and Value.
+type AccessItem struct {
+	Kind  accessKind `json:"kind"`
+	Name  string     `json:"name"`
+	Value string     `json:"value"`
+	// Removal is a shell command that removes the item, with all arguments quoted, or else a shell comment.
+	Removal string `json:"remove_with"`
+}
+
+// String returns the item as one line without control characters.
+func (i AccessItem) String() string {
+	return fmt.Sprintf("%s %s: %s", i.Kind, EscapeUnprintable(i.Name), EscapeUnprintable(i.Value))
+}
+
+// ListAccess returns everything in s that grants access or runs code, in a fixed order (decision 94).
+func ListAccess(s *fsm.State) []AccessItem {
+	items := slices.Concat(listNodes(s), listCredentials(s))
+	for _, scope := range slices.Sorted(maps.Keys(s.Cluster.Tuning.Scopes)) {
+		items = append(items, listParameters(s, scope, s.Cluster.Tuning.Scopes[scope])...)
+	}
+	items = append(items, listSettings(s.Cluster.Settings)...)
+	if source := s.Cluster.Origin.Source; source != nil {
+		const advice = "# This cannot be removed. If you do not recognize it, never use 'matriarch join --from-backup'."
+		items = append(items, AccessItem{accessSetting, "backup program of the original cluster", source.Tool, advice})
+	}
+	for _, id := range s.GroupIDs() {
+		items = append(items, listGroupItems(s.Groups[id])...)
+	}
+	return items
+}
+
+func listNodes(s *fsm.State) (items []AccessItem) {
+	for _, id := range s.NodeIDs() {
+		n := s.Nodes[id]
+		value := fmt.Sprintf("group %d, peer %s, PostgreSQL %s, HTTP %s", n.Group, n.Peer, n.Postgres, n.API)
+		if n.Arbiter() {
+			value = fmt.Sprintf("arbiter, peer %s, HTTP %s", n.Peer, n.API)
+		}
+		items = append(items, AccessItem{accessNode, n.Name, value, commandOn(n.Name, "remove")})
+	}
+	return items
+}
+
+func listCredentials(s *fsm.State) (items []AccessItem) {
+	for _, name := range slices.Sorted(maps.Keys(s.Users)) {
+		u, removal := s.Users[name], commandOn(name, "user", "remove")
+		value := fmt.Sprintf("%s, no key", u.Role)
+		if u.Key != "" {
+			value = fmt.Sprintf("%s, key %s", u.Role, u.Key)
+		}
+		if !u.Expires.IsZero() {
+			value += ", until " + view.Time(u.Expires, nil)
+		}
+		items = append(items, AccessItem{accessUser, name, value, removal})
+		if t := u.Token; t != nil {
+			value := fmt.Sprintf("for user %s, until %s", name, view.Time(t.Expires, nil))
+			items = append(items, AccessItem{accessLoginToken, t.ID, value, removal})
+		}
+	}
+	for _, id := range slices.Sorted(maps.Keys(s.Tokens)) {
+		value := fmt.Sprintf("%d uses left, until %s", s.Tokens[id].Uses, view.Time(s.Tokens[id].Expires, nil))
+		items = append(items, AccessItem{accessJoinToken, id, value, commandOn(id, "token", "revoke")})
+	}
+	return items
+}
+
+// listParameters returns the parameters of p that only an admin may set, and all its access rules. A rule's name
+// contains its position, because the first matching rule applies.
+func listParameters(s *fsm.State, scope fsm.Scope, p fsm.Parameters) (items []AccessItem) {
+	add := func(kind accessKind, name, value string, configArgs ...string) {
+		if scope.Trial() {
+			configArgs = []string{"try", "--end"}
+		}
+		removal := commandLine(slices.Concat([]string{"config"}, configArgs, scopeArguments(s, scope))...)
+		items = append(items, AccessItem{kind, name + " for " + s.ScopeName(scope), value, removal})
+	}
+	for _, name := range slices.Sorted(maps.Keys(p.Values)) {
+		if !authz.MayOperatorSet(name) {
+			add(accessParameter, name, p.Values[name], "set", "-p", name+"=null")
+		}
+	}
+	for i, line := range p.HBA {
+		removal := []string{"set", "--drop-hba", line}
+		if line == fsm.DefaultLine { // Without a replacement for the default rules, clients are locked out.
+			removal = []string{"edit"}
+		}
+		add(accessHBA, fmt.Sprintf("line %d", i+1), line, removal...)
+	}
+	for i, line := range p.Ident {
+		add(accessIdent, fmt.Sprintf("line %d", i+1), line, "edit")
+	}
+	return items
+}
+
+// scopeArguments returns the flags that select a scope.
+func scopeArguments(s *fsm.State, scope fsm.Scope) []string {
+	kind, name, _ := strings.Cut(string(scope), "/")
+	switch {
+	case scope == fsm.EveryServer:
+		return nil
+	case scope == fsm.AllWorkers:
+		return []string{"--workers"}
+	case kind == "group":
+		return []string{"--group", name}
+	}
+	return []string{"--node", s.Name(fsm.NodeID(name))}
+}
+
+// listSettings returns the settings that name a program, redirect connections or weaken authentication.
+func listSettings(set fsm.Settings) (items []AccessItem) {
+	add := func(key, value, safeValue string) {
+		items = append(items, AccessItem{accessSetting, key, value, commandLine("config", "set", key+"="+safeValue)})
+	}
+	if set.Backups.Tool != "" {
+		add("backup", set.Backups.Tool, "off")
+	}
+	switch links := set.PostgresTLS; links {
+	case fsm.LinksOn:
+	case fsm.LinksBoth:
+		add("postgresql_tls", string(links), string(fsm.LinksOn))
+	default: // The setting changes by one step at a time.
+		add("postgresql_tls", string(links), string(fsm.LinksBoth))
+	}
+	if !set.ClosedByDefault {
+		add("closed_by_default", "false", "true")
+	}
+	if set.CitusPoolPort != 0 {
+		add("citus_pool_port", strconv.Itoa(set.CitusPoolPort), "0")
+	}
+	return items
+}
+
+// listGroupItems returns a group's logical slots, which load a plugin, and its pending operations. Maintenance is
+// included because the servers of such a group are not restarted.
+func listGroupItems(g fsm.Group) (items []AccessItem) {
+	group := strconv.Itoa(int(g.ID))
+	add := func(kind accessKind, name, value string, args ...string) {
+		removal := commandLine(append(args, "--group", group)...)
+		items = append(items, AccessItem{kind, name + " in group " + group, value, removal})
+	}
+	for _, slot := range g.Slots {
+		if slot.Plugin != "" && !slot.Dropped {
+			value := fmt.Sprintf("plugin %s, database %s", slot.Plugin, slot.Database)
+			add(accessSlot, slot.Name, value, "slots", "drop", slot.Name)
+		}
+	}
+	if op := g.Planned; op != nil {
+		add(accessOperation, string(op.Kind), "scheduled for "+view.Time(op.Due, nil), "switchover", "--cancel")
+	}
+	if r := g.Restore; r != nil {
+		add(accessOperation, "restore", "to "+view.Time(r.To, nil), "restore", "--abort")
+	}
+	if m := g.Maintenance; m != nil {
+		add(accessOperation, "maintenance", "since "+view.Time(m.At, nil), "maintenance", "end")
+	}
+	return items
+}
+
+// FormatItems returns one indented line for each item, with the prefix. Each line begins with a newline.
+func FormatItems(prefix string, items []AccessItem) (text string) {
+	for _, item := range items {
+		text += fmt.Sprintf("\n  %s%s", prefix, item)
+	}
+	return text
+}
+
+// UserAddCommand returns the command that adds a user again, with the same role and about the same end.
+func UserAddCommand(u fsm.User, now time.Time) string {
+	args := []string{"user", "add", "--role", string(u.Role)}
+	if !u.Expires.IsZero() {
+		const day = 24 * time.Hour
+		args = append(args, "--for", fmt.Sprintf("%dd", max(1, u.Expires.Sub(now).Round(day)/day)))
+	}
+	return commandOn(u.Name, args...)
+}
+
+// commandOn returns a matriarch command whose last argument is operand, also if operand looks like a flag.
+func commandOn(operand string, args ...string) string {
+	if strings.HasPrefix(operand, "-") {
+		args = append(args, "--")
+	}
+	return commandLine(append(args, operand)...)
+}
+
+// commandLine returns a matriarch command that is safe to paste into a shell, whatever the arguments contain.
+func commandLine(args ...string) string {
+	words := []string{"matriarch"}
+	for _, arg := range args {
+		words = append(words, quoteForShell(arg))
+	}
+	return strings.Join(words, " ")
+}
+
+var plainShellWord = regexp.MustCompile(`^[A-Za-z0-9_./:-][A-Za-z0-9_./:=-]*$`)
+
+// quoteForShell returns s as one word. A word with control characters uses the $'...' form of POSIX.1-2024 and bash.
+func quoteForShell(s string) string {
+	switch {
+	case plainShellWord.MatchString(s):
+		return s
+	case !strings.ContainsFunc(s, isUnprintable):
+		return "'" + strings.ReplaceAll(s, "'", `'\''`) + "'"
+	}
+	var b strings.Builder
+	for _, c := range []byte(s) {
+		if c < ' ' || c > '~' || strings.ContainsRune(`'\!`, rune(c)) {
+			fmt.Fprintf(&b, `\%03o`, c)
+		} else {
+			b.WriteByte(c)
+		}
+	}
+	return "$'" + b.String() + "'"
+}
+
+func isUnprintable(r rune) bool { return !unicode.IsPrint(r) }
+
+// EscapeUnprintable keeps text from moving the cursor or reordering a line, by which it could hide an item.
+func EscapeUnprintable(s string) string {
+	if strings.ContainsFunc(s, isUnprintable) {
+		return strconv.Quote(s)
+	}
+	return s
+}

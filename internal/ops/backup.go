@@ -1,0 +1,156 @@
+package ops
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/google/uuid"
+
+	"matriarch/fsm"
+	"matriarch/fsm/decide"
+	"matriarch/internal/admin"
+	"matriarch/internal/progress"
+	"matriarch/internal/view"
+	"matriarch/rpc"
+)
+
+// BackupOptions describes backups or restore tests, which run in all given groups at once.
+type BackupOptions struct {
+	Groups []fsm.Group
+	Full   bool // Makes full backups even if none is due.
+	OnDone func(g fsm.GroupID, title string, took time.Duration)
+}
+
+// job is a backup or a restore test.
+type job struct {
+	id      string
+	node    fsm.NodeID
+	took    time.Duration
+	failure string
+}
+
+// jobKind says how to begin and follow a backup or a restore test.
+type jobKind struct {
+	title string
+	begin func(g fsm.Group, id string) fsm.Command
+	find  func(fsm.GroupBackups) (running, last job)
+}
+
+// CreateBackups has the primary of each group make a backup, and waits for all of them.
+func (r *Runner) CreateBackups(ctx context.Context, s *fsm.State, o BackupOptions) error {
+	begin := func(g fsm.Group, id string) fsm.Command {
+		full := o.Full || decide.NeedsFull(s.Cluster.Settings.Backups, g, r.Now())
+		return fsm.BackupBegin{Group: g.ID, ID: id, Full: full, By: r.By}
+	}
+	return r.runJobs(ctx, o, jobKind{"backup", begin, func(b fsm.GroupBackups) (running, last job) {
+		if x := b.Run; x != nil {
+			running = job{id: x.ID, node: x.Node}
+		}
+		if x := b.Last; x != nil {
+			last = job{x.ID, x.Node, x.Ended.Sub(x.At), view.EndingText(x.Ending)}
+		}
+		return running, last
+	}})
+}
+
+// TestRestores runs a restore test from each repository in turn, and waits for all of them.
+func (r *Runner) TestRestores(ctx context.Context, o BackupOptions) (err error) {
+	find := func(b fsm.GroupBackups) (running, last job) {
+		if x := b.Testing; x != nil {
+			running = job{id: x.ID, node: x.Node}
+		}
+		if x := b.Tested; x != nil {
+			last = job{x.ID, x.Node, x.Ended.Sub(x.At), view.EndingText(x.Ending)}
+		}
+		return running, last
+	}
+	for i := 0; len(o.Groups) > 0 && ctx.Err() == nil; i++ {
+		title, repos := "restore test", map[fsm.GroupID]int{}
+		for _, g := range o.Groups {
+			if all := g.Backups.Repositories; len(all) > 1 {
+				title, repos[g.ID] = "restore test from "+all[i].Name(), all[i].ID
+			}
+		}
+		begin := func(g fsm.Group, id string) fsm.Command {
+			return fsm.RestoreTestBegin{Group: g.ID, ID: id, By: r.By, Repo: repos[g.ID]}
+		}
+		err = errors.Join(err, r.runJobs(ctx, o, jobKind{title, begin, find}))
+		o.Groups = slices.DeleteFunc(o.Groups, func(g fsm.Group) bool { return len(g.Backups.Repositories) <= i+1 })
+	}
+	return err
+}
+
+// errJobGone is the error of a backup or a restore that has neither a result nor a running job.
+var errJobGone = errors.New("it is no longer running: 'matriarch history --all' may show why")
+
+// runJobs begins a job in every group, and then waits for each.
+func (r *Runner) runJobs(ctx context.Context, o BackupOptions, kind jobKind) (failures error) {
+	ids := map[fsm.GroupID]string{}
+	for _, g := range o.Groups {
+		ids[g.ID] = uuid.NewString()
+		if err := r.Submit(ctx, kind.begin(g, ids[g.ID])); err != nil {
+			return err
+		}
+	}
+	for _, g := range o.Groups {
+		var running, last job
+		err := r.pollCluster(ctx, time.Second, func(st view.Status) (bool, error) {
+			switch running, last = kind.find(st.State.Groups[g.ID].Backups); {
+			case last.id == ids[g.ID] && last.failure != "":
+				return false, errors.New(last.failure)
+			case last.id == ids[g.ID]:
+				return true, nil
+			case running.id != ids[g.ID]:
+				return false, errJobGone
+			}
+			if own, err := fetchStatus(ctx, r.Client, st.State.Nodes[running.node]); err == nil && own.Backup != "" {
+				r.showProgress(groupTask(g.ID, cmp.Or(own.Progress, progress.Figures{What: own.Backup})))
+			}
+			return false, nil
+		})
+		r.showProgress()
+		switch {
+		case err == nil:
+			o.OnDone(g.ID, kind.title, last.took)
+		case ctx.Err() != nil:
+			return orUnfinished(err,
+				"not finished; it continues in the background: 'matriarch backup list' shows how it ends")
+		default:
+			failures = errors.Join(failures, fmt.Errorf("%s of group %d: %w", kind.title, g.ID, err))
+		}
+	}
+	return failures
+}
+
+func groupTask(g fsm.GroupID, f progress.Figures) progress.Task {
+	return progress.Task{Name: fmt.Sprintf("group %d", g), Figures: f}
+}
+
+// VerifyBackups has the group's primary read the whole repository, and returns the problems that it finds.
+func (r *Runner) VerifyBackups(ctx context.Context, s *fsm.State, id fsm.GroupID) ([]string, error) {
+	primary, ok := s.Primary(id)
+	if !ok {
+		return nil, fmt.Errorf("group %d has no primary to verify its backups", id)
+	}
+	problems, err := admin.VerifyBackups.Send(ctx, r.Client, primary, rpc.None{})
+	if err != nil {
+		return nil, fmt.Errorf("group %d: %w", id, err)
+	}
+	return problems, nil
+}
+
+// CreateRestorePoint writes a named restore point in all groups.
+func (r *Runner) CreateRestorePoint(ctx context.Context, s *fsm.State, name string) (fsm.Point, error) {
+	if err := s.MayNamePoint(name); err != nil {
+		return fsm.Point{}, err
+	}
+	point, err := CallLeader(ctx, r.Client, admin.CreateRestorePoint, name)
+	if err != nil {
+		err = fmt.Errorf("%w; no restore point was recorded", err)
+	}
+	return point, err
+}

@@ -1,0 +1,358 @@
+package ops
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"matriarch/fsm"
+	"matriarch/internal/admin"
+	"matriarch/internal/certificates"
+	"matriarch/transport/pki"
+)
+
+// CARotationOptions describes a rotation of the CA.
+type CARotationOptions struct {
+	Force     bool   // Continues without the nodes that do not answer, which then have to join again.
+	KeepUsers bool   // Removes no user. Otherwise only the caller remains.
+	CallerKey string // the hash of the calling user's key; empty on a node
+
+	// Reconnect replaces the Runner's client. It is called after each step, because the certificates of the caller's
+	// host have changed with those of its node.
+	Reconnect    func() error
+	OnRemoveUser func(fsm.User)
+}
+
+// CARotation is a rotation of the CA in which all nodes can take part. Decision 94 gives the reasons for its steps.
+type CARotation struct {
+	State   *fsm.State // The operator reviews ListAccess of this state before Run.
+	Missing NodeErrors // the nodes that do not answer; nil without Force
+
+	r       *Runner
+	o       CARotationOptions
+	answers keysAnswers
+}
+
+// caKeyPair is a CA with its private key, both in PEM.
+type caKeyPair struct {
+	fingerprint string
+	cert, key   []byte
+	variants    map[fsm.NodeID]caKeyPair // the nodes that have another certificate for the same key
+}
+
+// forNode returns the CA with the certificate that the node has, or is to get.
+func (ca caKeyPair) forNode(id fsm.NodeID) caKeyPair {
+	if variant, ok := ca.variants[id]; ok {
+		return variant
+	}
+	return ca
+}
+
+// buildRequest returns the request for one step of the rotation to the CA.
+func (ca caKeyPair) buildRequest(step string) admin.KeysRequest {
+	if step == admin.KeysTrust {
+		return admin.KeysRequest{Do: step, Cert: ca.cert, Key: ca.key}
+	}
+	return admin.KeysRequest{Do: step, CA: ca.fingerprint}
+}
+
+// PlanCARotation asks all nodes which CAs they trust.
+func (r *Runner) PlanCARotation(ctx context.Context, o CARotationOptions) (*CARotation, error) {
+	s, err := ReadNewestState(ctx, r.Client)
+	if err != nil {
+		return nil, err
+	}
+	answers, missing := r.askKeys(ctx, s, admin.KeysRequest{Do: admin.KeysShow})
+	for _, n := range s.Members(fsm.NoGroup) {
+		if _, err := r.askArbiter(ctx, n, false); err != nil {
+			missing = append(missing, err)
+		}
+	}
+	if missing != nil && !o.Force {
+		return nil, refusef("every node has to take part: %v: bring it back or remove it, "+
+			"or use --force, after which it has to join again", missing)
+	}
+	return &CARotation{s, missing, r, o, answers}, nil
+}
+
+// askArbiter returns an arbiter's certificates. It quotes an error, because the arbiter may have chosen the text.
+func (r *Runner) askArbiter(ctx context.Context, n fsm.Node, renew bool) (certificates.Report, error) {
+	report, err := admin.Certificates.Send(ctx, r.Client, n, admin.CertificatesRequest{Renew: renew})
+	if err != nil {
+		err = fmt.Errorf("the call to arbiter %s failed: %q", EscapeUnprintable(n.Name), err.Error())
+	}
+	return report, err
+}
+
+// Run revokes the credentials, finishes an unfinished rotation, and replaces the CA by one that it generates. It
+// returns the new CA's fingerprint.
+func (c *CARotation) Run(ctx context.Context) (string, error) {
+	unfinished, holder, err := c.FindUnfinished()
+	if err != nil {
+		return "", err
+	}
+	expected := slices.DeleteFunc(ListAccess(c.State), func(item AccessItem) bool {
+		return item.Kind == accessJoinToken || item.Kind == accessLoginToken ||
+			item.Kind == accessUser && !c.KeepsUser(c.State.Users[item.Name])
+	})
+	if err := c.revokeCredentials(ctx, c.State); err != nil {
+		return "", fmt.Errorf("stopped before the first step: %w: run it again", err)
+	}
+	s, err := ReadNewestState(ctx, c.r.Client)
+	if err == nil {
+		err = checkAccessUnchanged(s, expected)
+	}
+	if err != nil {
+		return "", fmt.Errorf("stopped before the first step: %w", err)
+	}
+	if unfinished != "" {
+		if err := c.finishEarlierRotation(ctx, s, unfinished, holder); err != nil {
+			return "", err
+		}
+	}
+	ca, err := generateCA(s.Cluster.ID)
+	if err == nil {
+		err = c.rotateTo(ctx, ca, "the new CA")
+	}
+	if err != nil {
+		return "", err
+	}
+	if s, err = ReadNewestState(ctx, c.r.Client); err == nil {
+		// A holder of the old CA's key was able to add users and tokens until the last step.
+		err = errors.Join(
+			c.revokeCredentials(ctx, s), checkAccessUnchanged(s, expected), c.checkRotated(ctx, s, ca.fingerprint))
+	}
+	if err != nil {
+		return "", fmt.Errorf("the CA is %s, but the final check failed: %w", ca.fingerprint, err)
+	}
+	return ca.fingerprint, nil
+}
+
+// KeepsUser reports whether a user outlives the rotation. The caller is identified by the key, because an attacker may
+// have given the caller's name to another user.
+func (c *CARotation) KeepsUser(u fsm.User) bool {
+	return c.o.KeepUsers || c.o.CallerKey != "" && u.Key == c.o.CallerKey
+}
+
+// revokeCredentials revokes the join tokens and login tokens in s, and removes the users that are not kept. It ignores
+// refusals, which a concurrent removal causes: checkAccessUnchanged finds what is left.
+func (c *CARotation) revokeCredentials(ctx context.Context, s *fsm.State) error {
+	var commands []fsm.Command
+	for _, id := range slices.Sorted(maps.Keys(s.Tokens)) {
+		commands = append(commands, fsm.TokenDrop{ID: id})
+	}
+	for _, name := range slices.Sorted(maps.Keys(s.Users)) {
+		switch u := s.Users[name]; {
+		case !c.KeepsUser(u):
+			commands = append(commands, fsm.UserDrop{Name: name, By: c.r.By})
+			c.o.OnRemoveUser(u)
+		case u.Token != nil: // A login with this token would replace the user's key.
+			u.Token = nil
+			commands = append(commands, fsm.UserPut{User: u, RevokeToken: true, By: c.r.By})
+		}
+	}
+	for _, command := range commands {
+		if _, err := c.r.Client.Submit(ctx, command); err != nil {
+			return fmt.Errorf("revoke users and tokens: %w", err)
+		}
+	}
+	return nil
+}
+
+// checkAccessUnchanged returns an error that lists how the items in s differ from those that the operator reviewed.
+func checkAccessUnchanged(s *fsm.State, reviewed []AccessItem) error {
+	now := ListAccess(s)
+	changes := FormatItems("- ", subtract(reviewed, now)) + FormatItems("+ ", subtract(now, reviewed))
+	if changes == "" {
+		return nil
+	}
+	return fmt.Errorf("items that grant access or run code changed after they were listed:%s\nIf no operator changed "+
+		"them, an attacker still has access, also to a new CA's key: see docs/security.md#when-a-secret-leaks. "+
+		"Then run the command again", changes)
+}
+
+// FindUnfinished returns the fingerprint of the CA that an unfinished rotation leads to, and a database node that has
+// the CA's key. The fingerprint is empty if there is no such rotation. Nodes may sign with different CAs: they have
+// answered the same caller, so they can all be given a new CA.
+func (c *CARotation) FindUnfinished() (string, fsm.Node, error) {
+	staged := map[string]fsm.Node{}
+	for _, n := range c.State.Servers() {
+		switch report := c.answers[n.ID].Report; {
+		case report.Old != "":
+			return report.Signing, n, nil
+		case report.Next != "":
+			staged[report.Next] = n
+		}
+	}
+	if len(staged) > 1 {
+		return "", fsm.Node{}, refusef("%d different rotations are unfinished: make sure that no operator is running "+
+			"one, then run 'matriarch ca rotate --abandon'", len(staged))
+	}
+	for fingerprint, n := range staged {
+		return fingerprint, n, nil
+	}
+	return "", fsm.Node{}, nil
+}
+
+// finishEarlierRotation completes the rotation to the CA with the given fingerprint, whose key the node holder has.
+func (c *CARotation) finishEarlierRotation(
+	ctx context.Context, s *fsm.State, fingerprint string, holder fsm.Node,
+) error {
+	ca, err := c.fetchCA(ctx, holder, fingerprint)
+	if err != nil {
+		return err
+	}
+	// An attacker can give each node another certificate for the same key. Each node then continues with its own.
+	ca.variants = map[fsm.NodeID]caKeyPair{}
+	for id, a := range c.answers {
+		for _, held := range []string{a.Report.Signing, a.Report.Next} {
+			if held == "" || held == fingerprint {
+				continue
+			}
+			other, err := c.fetchCA(ctx, s.Nodes[id], held)
+			if err != nil {
+				return err
+			}
+			if bytes.Equal(other.key, ca.key) {
+				ca.variants[id] = other
+			}
+		}
+		// A node that has staged yet another CA would refuse every step, and --abandon is no longer possible.
+		if next := a.Report.Next; next != "" && next != ca.forNode(id).fingerprint {
+			forget := admin.KeysRequest{Do: admin.KeysForget, CA: next}
+			if _, err := admin.Keys.Send(ctx, c.r.Client, s.Nodes[id], forget); err != nil {
+				return fmt.Errorf("discard the CA %s: %w", next, err)
+			}
+		}
+	}
+	return c.rotateTo(ctx, ca, "the unfinished rotation's CA")
+}
+
+func (c *CARotation) fetchCA(ctx context.Context, holder fsm.Node, fingerprint string) (caKeyPair, error) {
+	a, err := admin.Keys.Send(ctx, c.r.Client, holder, admin.KeysRequest{Do: admin.KeysHand, CA: fingerprint})
+	if err != nil {
+		return caKeyPair{}, fmt.Errorf("fetch the CA %s of the unfinished rotation: %w", fingerprint, err)
+	}
+	return caKeyPair{fingerprint: fingerprint, cert: a.Cert, key: a.Key}, nil
+}
+
+func generateCA(clusterID string) (caKeyPair, error) {
+	ca, err := pki.NewCA(clusterID, time.Now())
+	if err != nil {
+		return caKeyPair{}, err
+	}
+	key, err := ca.KeyPEM()
+	return caKeyPair{fingerprint: ca.Fingerprint(), cert: ca.CertPEM(), key: key}, err
+}
+
+// rotateTo takes all nodes through the three steps. Progress messages call the CA by label.
+func (c *CARotation) rotateTo(ctx context.Context, ca caKeyPair, label string) error {
+	for _, step := range []struct{ result, do string }{
+		{"trusts " + label + " too", admin.KeysTrust},
+		{"shows certificates of " + label, admin.KeysSign},
+		{"trusts " + label + " only", admin.KeysDrop},
+	} {
+		if err := c.takeStep(ctx, ca, step.do, step.result); err != nil {
+			return fmt.Errorf("stopped before the next step, nothing is broken: %w: run it again when all nodes "+
+				"answer, or with --force, after which the missing nodes must join again", err)
+		}
+		if err := c.o.Reconnect(); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// takeStep sends one step to every database node. A node that does not answer stops the rotation unless Force is set.
+// A node that refuses always stops it, because the next step would lock out a running node. Each arbiter then renews
+// its certificate, and so adopts the CAs of the others. Only checkRotated evaluates an arbiter's answer.
+func (c *CARotation) takeStep(ctx context.Context, ca caKeyPair, step, result string) error {
+	s, err := ReadNewestState(ctx, c.r.Client) // A node may have joined since the last step.
+	if err != nil {
+		return err
+	}
+	var failed NodeErrors
+	for _, n := range s.Servers() {
+		if _, err := admin.Keys.Send(ctx, c.r.Client, n, ca.forNode(n.ID).buildRequest(step)); err != nil {
+			failed = append(failed, err)
+		} else {
+			c.r.notify("%s %s", EscapeUnprintable(n.Name), result)
+		}
+	}
+	if failed != nil && (!c.o.Force || failed.hasRefusal()) {
+		return failed
+	}
+	for _, n := range s.Members(fsm.NoGroup) {
+		if _, err := c.r.askArbiter(ctx, n, true); err != nil {
+			c.r.notify("%v", err)
+		}
+	}
+	return nil
+}
+
+// checkRotated returns an error unless every node uses the given CA and no other. With Force it skips the nodes that do
+// not answer.
+func (c *CARotation) checkRotated(ctx context.Context, s *fsm.State, fingerprint string) error {
+	isRotated := func(report certificates.Report) bool {
+		return report.Signing == fingerprint && report.Next == "" && report.Old == "" && report.Signed()
+	}
+	var errs []error
+	answers, failed := c.r.askKeys(ctx, s, admin.KeysRequest{Do: admin.KeysShow})
+	if failed != nil && !c.o.Force {
+		errs = append(errs, fmt.Errorf("not all nodes answered: %w: run it again", failed))
+	}
+	for _, n := range s.Servers() {
+		if a, ok := answers[n.ID]; ok && !isRotated(a.Report) {
+			errs = append(errs, fmt.Errorf("%s missed some steps: run it again", n.Name))
+		}
+	}
+	for _, n := range s.Members(fsm.NoGroup) {
+		// Only a renewal proves that an arbiter has dropped the old CA: its report names just the CA that signs.
+		if report, err := c.r.askArbiter(ctx, n, true); err == nil && !isRotated(report) || err != nil && !c.o.Force {
+			errs = append(errs, fmt.Errorf("arbiter %s has not adopted the new CA: remove it with '%s', "+
+				"or join it again if you trust it", EscapeUnprintable(n.Name), commandOn(n.Name, "remove")))
+		}
+	}
+	return errors.Join(errs...)
+}
+
+// Abandon takes back the first step of an unfinished rotation, and reports whether there was one.
+func (c *CARotation) Abandon(ctx context.Context) (bool, error) {
+	staged := map[string]bool{}
+	for _, a := range c.answers {
+		if a.Report.Next != "" {
+			staged[a.Report.Next] = true
+		}
+	}
+	for _, n := range c.State.Servers() {
+		if report := c.answers[n.ID].Report; report.Old != "" || staged[report.Signing] {
+			return false, refusef("%s shows certificates of the new CA, or did: "+
+				"only forward is possible, with 'matriarch ca rotate'", n.Name)
+		}
+	}
+	if len(staged) == 0 {
+		return false, nil
+	}
+	err := c.r.confirm("The unfinished CA rotation is abandoned. Make sure that no other operator is running it.")
+	if err != nil {
+		return false, err
+	}
+	for fingerprint := range staged {
+		result := "does not trust the CA " + ShortFingerprint(fingerprint)
+		if err := c.takeStep(ctx, caKeyPair{fingerprint: fingerprint}, admin.KeysForget, result); err != nil {
+			return false, fmt.Errorf("stopped, nothing is broken: %w: run it again", err)
+		}
+	}
+	return true, nil
+}
+
+// ShortFingerprint returns enough of a fingerprint to distinguish CAs.
+func ShortFingerprint(fingerprint string) string {
+	return fmt.Sprintf("%.12s", cmp.Or(strings.TrimPrefix(fingerprint, "sha256:"), "unknown"))
+}

@@ -1,0 +1,170 @@
+package ops
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"matriarch/fsm"
+	"matriarch/internal/admin"
+	"matriarch/internal/view"
+	"matriarch/rpc"
+)
+
+// ConfigOptions describes a change of settings, parameters or slots.
+type ConfigOptions struct {
+	// Edit returns the commands that make the change in the given state.
+	Edit func(*fsm.State) ([]fsm.Command, error)
+	// Merge calls Edit again after a concurrent change. Without it, such a change causes a refusal.
+	Merge bool
+
+	DryRun bool
+	Force  bool // Continues without servers that cannot validate parameters.
+	// CreateRepository creates the backup repository if it is missing. Without it, a new repository must exist.
+	CreateRepository bool
+
+	skipQuestions bool // The caller has asked its own question about access rules.
+}
+
+// ConfigResult describes a change of the configuration.
+type ConfigResult struct {
+	Base       *fsm.State       // the state that Edit was last called with
+	Index      uint64           // the index of a state that has the change
+	Parameters *ParameterReport // nil if no parameter changes
+}
+
+// Configure validates all commands of a change, and only then submits the first. st must be recent.
+func (r *Runner) Configure(ctx context.Context, st view.Status, o ConfigOptions) (ConfigResult, error) {
+	for retries := 0; ; retries++ {
+		res, err := r.configureOnce(ctx, st, o)
+		refusal, isRefusal := errors.AsType[*RefusedError](err)
+		if !isRefusal || !refusal.Conflict || !o.Merge || retries == maxConflictRetries {
+			return res, err
+		}
+		if st, err = r.Client.Cluster(ctx); err != nil {
+			return res, err
+		}
+	}
+}
+
+// maxConflictRetries limits how often a change starts again after a concurrent change. Each conflict means that another
+// change succeeded, so this many concurrent changes all complete.
+const maxConflictRetries = 50
+
+func (r *Runner) configureOnce(ctx context.Context, st view.Status, o ConfigOptions) (ConfigResult, error) {
+	res := ConfigResult{Base: st.State, Index: st.State.Index}
+	commands, err := o.Edit(st.State)
+	if err != nil {
+		return res, err
+	}
+	if err := r.Check(ctx, st, commands...); err != nil {
+		if _, isRefusal := errors.AsType[*RefusedError](err); isRefusal {
+			err = &InvalidError{err}
+		}
+		return res, err
+	}
+	for _, c := range commands {
+		switch c := c.(type) {
+		case fsm.ParametersPut:
+			res.Parameters, err = r.validateParameters(ctx, st, c, o)
+		case fsm.SettingsPut:
+			err = r.checkRepository(ctx, st.State, c.Settings.Backups, o.CreateRepository && !o.DryRun)
+		}
+		if err != nil {
+			return res, err
+		}
+	}
+	if o.DryRun {
+		return res, nil
+	}
+	for _, c := range commands {
+		applied, err := r.Client.Submit(ctx, c)
+		if err := AsError(applied, err); err != nil {
+			return res, err
+		}
+		res.Index = max(res.Index, applied.Index)
+	}
+	return res, nil
+}
+
+// checkRepository requires that every server finds a new backup repository, before the settings name it. If create is
+// true, the primaries first create what is missing, also in the present repository.
+func (r *Runner) checkRepository(ctx context.Context, s *fsm.State, next fsm.Backups, create bool) (err error) {
+	isNew := next.Tool != s.Cluster.Settings.Backups.Tool || next.Name != s.Cluster.Settings.Backups.Name
+	if next.Tool == "" || !isNew && !create {
+		return nil
+	}
+	askTools := func(nodes []fsm.Node, call *rpc.Call[fsm.Backups, rpc.None]) error {
+		all, ctx := errgroup.WithContext(ctx)
+		for _, n := range nodes {
+			all.Go(func() error {
+				_, err := call.Send(ctx, r.Client, n, next)
+				return err
+			})
+		}
+		return all.Wait()
+	}
+	if !isNew {
+		if missing := askTools(listPrimaries(s), admin.CheckRepository); missing != nil {
+			if err := r.confirm("%v. A new, empty repository will be created there. "+
+				"If a mount is missing, stop here and mount it.", missing); err != nil {
+				return fmt.Errorf("%w; a new, empty repository would be created, because %w", err, missing)
+			}
+		}
+	}
+	if create {
+		err = askTools(listPrimaries(s), admin.CreateRepository)
+	}
+	if err == nil {
+		err = askTools(s.Servers(), admin.CheckRepository)
+	}
+	if err != nil {
+		return &InvalidError{err}
+	}
+	return nil
+}
+
+// listPrimaries returns the primaries that are open to clients.
+func listPrimaries(s *fsm.State) (primaries []fsm.Node) {
+	for _, id := range s.GroupIDs() {
+		if n, ok := s.Primary(id); ok {
+			primaries = append(primaries, n)
+		}
+	}
+	return primaries
+}
+
+// databasesTimeout is how long a primary may take to create the databases.
+const databasesTimeout = 30 * time.Second
+
+// ChangeSettings applies edit to the cluster's settings, on top of any concurrent change. If the list of databases
+// changes, it waits until the primaries have them, because the operator's next command may need them.
+func (r *Runner) ChangeSettings(
+	ctx context.Context, st view.Status, edit func(*fsm.Settings) error, createRepository bool,
+) error {
+	var next fsm.Settings
+	res, err := r.Configure(ctx, st, ConfigOptions{
+		Merge: true, CreateRepository: createRepository,
+		Edit: func(s *fsm.State) ([]fsm.Command, error) {
+			next = s.Cluster.Settings
+			err := edit(&next)
+			return []fsm.Command{s.Cluster.ReplaceSettings(next, r.By)}, err
+		},
+	})
+	if err != nil || slices.Equal(next.Databases, res.Base.Cluster.Settings.Databases) {
+		return err
+	}
+	for _, n := range listPrimaries(res.Base) {
+		if err := r.pollNode(ctx, n, databasesTimeout, func(self *view.Self) (bool, error) {
+			return slices.Equal(self.Databases, next.Databases), nil
+		}); err != nil {
+			return orUnfinished(err,
+				"the databases are set, but %s has not made them yet: see 'matriarch explain %[1]s'", n.Name)
+		}
+	}
+	return nil
+}

@@ -1,0 +1,15 @@
+// Package ops implements each procedure that an operator can ask for: switchover, failover, restart, reinit,
+// maintenance, removal of a node, changes of settings and parameters, backup, restore, and the rotation of the CA and
+// of the passwords. The command line, the REST API and the web page parse a request, call a Runner, and print the
+// result (decision 99).
+//
+// Most procedures have two parts. A Plan method checks the request and changes nothing. The front end shows the plan
+// and asks for confirmation, and then calls the plan's Run method. A procedure that learns only on its way what needs
+// confirmation calls Runner.Confirm.
+//
+// An error does not name the procedure, because each front end has its own name for it. Front ends choose exit codes
+// and HTTP statuses by the error types of this package.
+//
+// The package has no rights of its own. It reaches the cluster only through a Client, and the Client decides what
+// the caller may do.
+package ops

@@ -1,0 +1,77 @@
+package ops
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"time"
+
+	"matriarch/fsm"
+	"matriarch/fsm/decide"
+	"matriarch/internal/admin"
+	"matriarch/internal/view"
+)
+
+// FailoverOptions describes a failover.
+type FailoverOptions struct {
+	Candidate  fsm.NodeID    // If empty, the best standby takes over.
+	Trust      bool          // Accepts the candidate's data as authoritative after a recovery.
+	AcceptLoss bool          // Promotes the candidate even if it is missing acknowledged commits.
+	Timeout    time.Duration // how long Run waits
+}
+
+// PlanFailover prepares a failover of a group. It refuses to stop a healthy primary if no standby can take over.
+func (r *Runner) PlanFailover(
+	ctx context.Context, st view.Status, g fsm.Group, o FailoverOptions,
+) (p *OperationPlan, err error) {
+	switch {
+	case !g.Held():
+	case o.Candidate == "": // Without a candidate, the primary would win the election again.
+		o.Candidate, err = r.chooseStandby(ctx, g)
+	default:
+		err = r.checkWithNewLeader(ctx, st, func(st view.Status) error {
+			if !isSilent(st, g.Lease.Holder) && isSilent(st, o.Candidate) {
+				return fmt.Errorf("%s does not answer, and %s is a healthy primary: nothing was changed",
+					st.State.Name(o.Candidate), st.State.Name(g.Lease.Holder))
+			}
+			return nil
+		})
+	}
+	if err != nil {
+		return nil, err
+	}
+	p = r.planOperation(g, fsm.Failover, o.Timeout)
+	p.Operation.To, p.Operation.Trust, p.Operation.AcceptLoss = o.Candidate, o.Trust, o.AcceptLoss
+	return p, nil
+}
+
+func isSilent(st view.Status, id fsm.NodeID) bool {
+	ago, heard := st.Heard[id]
+	return !heard || ago >= decide.AliveWithin
+}
+
+// chooseStandby returns the standby that a switchover would choose. If the primary's agent is silent, no standby may
+// be streaming any more. The result is then empty, which leaves the choice to the election.
+func (r *Runner) chooseStandby(ctx context.Context, g fsm.Group) (to fsm.NodeID, err error) {
+	ctx, cancel := context.WithTimeout(ctx, keepaliveTimeout)
+	defer cancel()
+	var last view.Status
+	pollErr := r.pollCluster(ctx, admin.Often, func(st view.Status) (bool, error) {
+		last = st
+		to, err = decide.Fit(st.State, st.State.Groups[g.ID], "", st.Heard)
+		return err == nil || !slices.ContainsFunc(st.State.Members(g.ID), func(n fsm.Node) bool {
+			_, heard := st.Heard[n.ID]
+			return !heard
+		}), nil
+	})
+	switch {
+	case last.State == nil:
+		return "", fmt.Errorf("read the cluster's status: %w", pollErr)
+	case err == nil:
+		return to, nil
+	case isSilent(last, g.Lease.Holder):
+		return "", nil
+	}
+	return "", fmt.Errorf("no standby of group %d can take over from %s: %w; nothing was changed",
+		g.ID, last.State.Name(g.Lease.Holder), err)
+}

@@ -1,0 +1,63 @@
+package ops
+
+import (
+	"context"
+	"time"
+
+	"matriarch/fsm"
+	"matriarch/internal/admin"
+	"matriarch/internal/view"
+	"matriarch/rpc"
+)
+
+// localStatusTimeout limits a question for another node's status, so that a dead node does not delay an HTTP answer.
+const localStatusTimeout = 2 * time.Second
+
+// Local is the Client of a front end that runs inside a node. The node itself has the rights of an admin.
+type Local struct {
+	Node admin.Node
+	// Authorize returns an error unless the front end's caller may make the call. It receives each command before its
+	// submission, as the request of admin.CheckPermission.
+	Authorize func(to fsm.Node, m *rpc.Method, req any) error
+	// ReadsLog makes Cluster read the state through the Raft log. Otherwise the node's copy may be a moment old.
+	ReadsLog bool
+}
+
+// Send implements rpc.Sender.
+func (l Local) Send(ctx context.Context, to fsm.Node, m *rpc.Method, req, resp any) error {
+	if err := l.Authorize(to, m, req); err != nil {
+		return err
+	}
+	if m.Name == admin.Status.Name {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(ctx, localStatusTimeout)
+		defer cancel()
+	}
+	return l.Node.Send(ctx, to, m, req, resp)
+}
+
+// Cluster returns the node's own status, so that a client finds a reported change in its next request to this node.
+// Only the record of keepalives comes from the Raft leader.
+func (l Local) Cluster(ctx context.Context) (st view.Status, err error) {
+	st = l.Node.Status(ctx)
+	if leader, ok := st.State.Nodes[st.Raft.Leader]; ok && !st.Raft.Leads && !leader.Arbiter() {
+		led, _ := fetchStatus(ctx, l, leader) // Without an answer, no node counts as alive.
+		st.Heard = led.Heard
+	}
+	if l.ReadsLog {
+		ctx, cancel := context.WithTimeout(ctx, admin.Snapshot.Timeout)
+		defer cancel()
+		st.State, err = l.Node.Snapshot(ctx)
+	}
+	return st, err
+}
+
+// Submit implements Client.
+func (l Local) Submit(ctx context.Context, c fsm.Command) (fsm.Result, error) {
+	if err := admin.CheckMaySubmit(ctx, l, c); err != nil {
+		return fsm.Result{}, err
+	}
+	ctx, cancel := context.WithTimeout(ctx, admin.Submit.Timeout)
+	defer cancel()
+	return admin.Carry(ctx, l.Node, c)
+}

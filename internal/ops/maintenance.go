@@ -1,0 +1,228 @@
+package ops
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"net"
+	"slices"
+	"strings"
+	"time"
+
+	"matriarch/fsm"
+	"matriarch/internal/admin"
+	"matriarch/internal/view"
+)
+
+// ServerState is what runs on a member, which an operator may have changed by hand during a maintenance.
+type ServerState string
+
+// The states of a server.
+const (
+	ServerWritable    ServerState = "writable"
+	ServerStandby     ServerState = "standby"
+	ServerStopped     ServerState = "stopped"
+	ServerUnreachable ServerState = "no answer"
+	ServerUnmanaged   ServerState = "no answer from its agent, PostgreSQL's port is open"
+)
+
+// Server describes the PostgreSQL server of one member.
+type Server struct {
+	Node     string       `json:"node"`
+	Primary  bool         `json:"primary"` // The node holds the group's lease.
+	State    ServerState  `json:"state"`
+	Timeline fsm.Timeline `json:"timeline,omitempty"`
+	LSN      fsm.LSN      `json:"lsn,omitempty"`
+
+	job fsm.NodeState // a clone or a rewind that is running
+}
+
+func (s Server) isAgentSilent() bool {
+	return s.State == ServerUnreachable || s.State == ServerUnmanaged
+}
+
+// Servers describes the members of a group.
+type Servers []Server
+
+// String returns one indented line for each server.
+func (all Servers) String() string {
+	var lines []string
+	for _, s := range all {
+		line := fmt.Sprintf("  %s: %s", s.Node, s.State)
+		if s.Timeline != 0 {
+			line += fmt.Sprintf(", timeline %d at %s", s.Timeline, s.LSN)
+		}
+		if s.Primary {
+			line += " (the primary before)"
+		}
+		lines = append(lines, line)
+	}
+	return strings.Join(lines, "\n")
+}
+
+// InspectServers asks every member of a group what runs there.
+func (r *Runner) InspectServers(ctx context.Context, s *fsm.State, g fsm.Group) Servers {
+	return askEach(s.Members(g.ID), func(n fsm.Node) Server {
+		server := Server{Node: n.Name, Primary: n.ID == g.Lease.Holder, State: ServerUnreachable}
+		st, err := fetchStatus(ctx, r.Client, n)
+		if err != nil && isPortOpen(ctx, n.Postgres) { // The server may take writes that no agent reports.
+			server.State = ServerUnmanaged
+		}
+		if self := st.Self; err == nil && self != nil {
+			if self.Job.IsRebuilding() {
+				server.job = self.Job
+			}
+			server.State, server.Timeline, server.LSN = ServerWritable, self.Report.Timeline, self.Report.Replay
+			if !self.Postgres.Reachable {
+				server.State = ServerStopped
+			} else if self.Postgres.InRecovery {
+				server.State = ServerStandby
+			}
+		}
+		return server
+	})
+}
+
+func isPortOpen(ctx context.Context, addr string) bool {
+	conn, err := (&net.Dialer{Timeout: time.Second}).DialContext(ctx, "tcp", addr)
+	if err == nil {
+		_ = conn.Close()
+	}
+	return err == nil
+}
+
+// MaintenanceOptions describes the beginning or the end of a maintenance.
+type MaintenanceOptions struct {
+	Timeout time.Duration // how long Run waits for the group's nodes
+
+	For time.Duration // At the beginning: the maintenance counts as overdue after this time.
+
+	Primary    fsm.Node // At the end: the node whose data to keep. The zero value keeps the primary.
+	AcceptLoss bool     // At the end: continues although another server may have commits that Primary is missing.
+	// RequireUnchanged refuses the end unless every server runs, in the role that it had before the maintenance.
+	RequireUnchanged bool
+}
+
+// MaintenancePlan is a checked request to begin or end a maintenance.
+type MaintenancePlan struct {
+	fsm.MaintenanceSet
+
+	Holder  fsm.Node // the primary once the plan has run
+	Servers Servers
+
+	r       *Runner
+	timeout time.Duration
+}
+
+// PlanMaintenanceBegin checks that the agents of a group can hand their servers over to an operator.
+func (r *Runner) PlanMaintenanceBegin(
+	ctx context.Context, s *fsm.State, g fsm.Group, o MaintenanceOptions,
+) (*MaintenancePlan, error) {
+	servers := r.InspectServers(ctx, s, g)
+	for _, server := range servers {
+		switch {
+		case server.Primary && server.isAgentSilent():
+			return nil, fmt.Errorf("the agent of %s, the primary, does not answer: nothing was changed; "+
+				"start it first, or the primary stops and no other takes over", server.Node)
+		case server.job != "":
+			return nil, fmt.Errorf("%s: %s is under way: nothing was changed; wait for its end", server.Node, server.job)
+		}
+	}
+	begin := fsm.MaintenanceSet{Group: g.ID, On: true, For: o.For, By: r.By}
+	return &MaintenancePlan{begin, s.Nodes[g.Lease.Holder], servers, r, o.Timeout}, nil
+}
+
+// PlanMaintenanceEnd chooses the primary by what runs on the members, and refuses where an operator has to decide. The
+// node that receives the command also compares the members' commits, see decide.CheckMaintenanceEnd.
+func (r *Runner) PlanMaintenanceEnd(
+	ctx context.Context, s *fsm.State, g fsm.Group, o MaintenanceOptions,
+) (*MaintenancePlan, error) {
+	next := s.Nodes[cmp.Or(o.Primary.ID, g.Lease.Holder)]
+	switch {
+	case g.Maintenance == nil:
+		return nil, fmt.Errorf("group %d is not under maintenance: nothing was changed", g.ID)
+	case o.Primary.ID != "" && next.Group != g.ID:
+		return nil, fmt.Errorf("%s belongs to group %d: nothing was changed", next.Name, next.Group)
+	}
+	servers := r.InspectServers(ctx, s, g)
+	if o.RequireUnchanged {
+		if err := servers.checkUnchanged(g); err != nil {
+			return nil, err
+		}
+	}
+	if err := servers.checkNextPrimary(next.Name, o.Primary.ID != ""); err != nil {
+		return nil, fmt.Errorf("nothing was changed: %w:\n%s", err, servers)
+	}
+	end := fsm.MaintenanceSet{Group: g.ID, By: r.By, AcceptLoss: o.AcceptLoss}
+	if next.ID != g.Lease.Holder {
+		end.Primary = next.ID
+	}
+	return &MaintenancePlan{end, next, servers, r, o.Timeout}, nil
+}
+
+func (all Servers) checkUnchanged(g fsm.Group) error {
+	last, _ := g.LastGrant()
+	for _, s := range all {
+		switch {
+		case s.State != ServerWritable && s.State != ServerStandby:
+			return fmt.Errorf("%s or its PostgreSQL does not answer: start it, or use the command", s.Node)
+		case s.Primary != (s.State == ServerWritable) || s.Timeline > last.Timeline:
+			return fmt.Errorf("the role of %s was changed by hand: use the command, which asks whose data to keep", s.Node)
+		}
+	}
+	return nil
+}
+
+// checkNextPrimary returns an error if the named server must not be the primary after a maintenance. isChosen is true
+// if an operator has named it.
+func (all Servers) checkNextPrimary(name string, isChosen bool) error {
+	if !slices.ContainsFunc(all, func(s Server) bool { return s.Node == name && !s.isAgentSilent() }) {
+		return fmt.Errorf("the agent of %s, the primary, does not answer. Start it; if the host is lost, "+
+			"name the node whose data counts with --primary", name)
+	}
+	for _, s := range all {
+		switch {
+		case s.Node == name:
+		case s.State == ServerWritable && !isChosen:
+			return fmt.Errorf("%s was made writable by hand. Name the node whose data to keep with --primary; "+
+				"what the others wrote since is set aside there", s.Node)
+		case s.Primary && s.State == ServerWritable:
+			return fmt.Errorf("%s still takes writes. Stop its PostgreSQL first", s.Node)
+		case s.Primary && s.State == ServerUnmanaged:
+			return fmt.Errorf("PostgreSQL of %s runs, and Matriarch cannot stop it, as its agent does not answer. "+
+				"Stop it first, or it takes writes beside %s", s.Node, name)
+		}
+	}
+	return nil
+}
+
+// Run submits the plan. At the beginning of a maintenance, it then waits until the primary's agent has stopped managing
+// PostgreSQL. At the end, it waits until the group takes writes, and updates Holder.
+func (p *MaintenancePlan) Run(ctx context.Context) error {
+	if err := p.r.Submit(ctx, p.MaintenanceSet); err != nil {
+		return err
+	}
+	if p.On {
+		err := p.r.pollNode(ctx, p.Holder, p.timeout, func(self *view.Self) (bool, error) {
+			return self.Report.Free, nil
+		})
+		return orUnfinished(err, "%s, the primary, still stops PostgreSQL when its lease ends, although the "+
+			"maintenance has begun: 'matriarch maintenance end --group %d' takes it back; see 'matriarch explain %[1]s'",
+			p.Holder.Name, p.Group)
+	}
+	ctx, cancel := context.WithTimeout(ctx, p.timeout)
+	defer cancel()
+	state := "its state is not known"
+	err := p.r.pollCluster(ctx, admin.Often, func(st view.Status) (isWritable bool, _ error) {
+		if n, isOpen := st.State.Primary(p.Group); isOpen { // If all servers were stopped, another may start first.
+			p.Holder = n
+		}
+		own, err := fetchStatus(ctx, p.r.Client, p.Holder)
+		if err == nil && own.Self != nil && own.State.Groups[p.Group].Maintenance == nil {
+			state = own.Self.Reason
+			isWritable, _ = own.Writable()
+		}
+		return isWritable, nil
+	})
+	return orUnfinished(err, "asked for, but group %d has no open primary yet: %s: %s", p.Group, p.Holder.Name, state)
+}

@@ -1,0 +1,118 @@
+package ops
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"time"
+
+	"github.com/google/uuid"
+
+	"matriarch/fsm"
+	"matriarch/internal/admin"
+	"matriarch/internal/view"
+)
+
+// NewOperation returns an operation with a new ID.
+func NewOperation(kind fsm.OperationKind, by string, now time.Time) fsm.Operation {
+	return fsm.Operation{ID: uuid.NewString(), Kind: kind, By: by, At: now.UTC().Truncate(time.Millisecond)}
+}
+
+// OperationPlan is a checked request for a switchover, a failover or the restart of a primary.
+type OperationPlan struct {
+	fsm.OperationPut
+
+	OnStep func(fsm.Step) // Run calls it for each completed phase. It may be nil.
+
+	r       *Runner
+	before  fsm.Group
+	timeout time.Duration
+}
+
+func (r *Runner) planOperation(g fsm.Group, kind fsm.OperationKind, timeout time.Duration) *OperationPlan {
+	put := fsm.OperationPut{Group: g.ID, Operation: NewOperation(kind, r.By, r.Now())}
+	return &OperationPlan{OperationPut: put, r: r, before: g, timeout: timeout}
+}
+
+// Run submits the operation and waits for its end. It does not wait for a scheduled operation.
+func (p *OperationPlan) Run(ctx context.Context) (OperationResult, error) {
+	if err := p.r.Submit(ctx, p.OperationPut); err != nil || !p.Operation.Due.IsZero() {
+		return OperationResult{Operation: p.Operation}, err
+	}
+	ctx, cancel := context.WithTimeout(ctx, p.timeout)
+	defer cancel()
+	read := func() (view.Status, error) {
+		st, _ := p.r.Client.Cluster(ctx) // Nodes may be unreachable for a moment.
+		return st, nil
+	}
+	return AwaitOperation(ctx, read, p.before, p.Operation, p.OnStep)
+}
+
+// OperationResult describes an operation and its group as they were last seen.
+type OperationResult struct {
+	Operation fsm.Operation
+	Group     fsm.Group
+	State     *fsm.State // nil for a scheduled operation
+}
+
+// AbortedError reports that the cluster accepted an operation and gave it up later.
+type AbortedError struct {
+	Group     fsm.GroupID
+	Operation fsm.Operation
+}
+
+func (e *AbortedError) Error() string { return "given up: " + view.EndingText(e.Operation.Ending) }
+
+// AwaitOperation waits for the end of op, which was submitted when its group was in the state before. It ignores a
+// status without a state, and stops at an error of read. onStep may be nil.
+//
+// It returns an AbortedError if the operation was given up, and an UnfinishedError if ctx ends first.
+func AwaitOperation(
+	ctx context.Context, read func() (view.Status, error), before fsm.Group, op fsm.Operation, onStep func(fsm.Step),
+) (OperationResult, error) {
+	res, reason, reported := OperationResult{Operation: op}, "no node answers", 0
+	err := admin.Poll(ctx, admin.Often, func() (bool, error) {
+		st, err := read()
+		if err != nil || st.State == nil {
+			return false, err
+		}
+		g, ok := st.State.Groups[before.ID]
+		if !ok {
+			return false, fmt.Errorf("group %d is gone", before.ID)
+		}
+		res.Group, res.State, reason = g, st.State, cmp.Or(st.Plans[g.ID].Reason, reason)
+		hasEnded := g.LastOp != nil && g.LastOp.ID == op.ID
+		if hasEnded {
+			res.Operation = *g.LastOp
+		} else if g.Op != nil && g.Op.ID == op.ID {
+			res.Operation = *g.Op
+		}
+		for ; onStep != nil && reported < len(res.Operation.Steps); reported++ {
+			onStep(res.Operation.Steps[reported])
+		}
+		switch {
+		case op.Kind == fsm.Failover && before.Epoch.Less(g.Epoch): // A successful failover leaves only a new epoch.
+			return g.Opened(), nil
+		case hasEnded && !res.Operation.Succeeded():
+			return false, &AbortedError{g.ID, res.Operation}
+		}
+		return hasEnded, nil
+	})
+	if op.Kind == fsm.Failover {
+		return res, orUnfinished(err,
+			"not finished, and still asked for: %s: watch it with 'matriarch list --watch'", reason)
+	}
+	return res, orUnfinished(err, "not finished, in phase %s, and it goes on: 'matriarch list' shows it, "+
+		"'matriarch %s --group %d --cancel' gives it up while the primary runs",
+		cmp.Or(res.Operation.Phase, fsm.Check), op.Kind, before.ID)
+}
+
+// PlanCancel returns the group's scheduled switchover or restart, or else the running one, and the command that
+// cancels it.
+func (r *Runner) PlanCancel(g fsm.Group) (*fsm.Operation, fsm.OperationDrop, error) {
+	op := cmp.Or(g.Planned, g.Op)
+	if !op.Pausing() {
+		return nil, fsm.OperationDrop{}, fmt.Errorf("group %d has nothing planned", g.ID)
+	}
+	return op, fsm.OperationDrop{Group: g.ID, ID: op.ID, Reason: "cancelled by " + r.By, Cancel: true}, nil
+}

@@ -1,0 +1,244 @@
+package ops
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"matriarch/fsm"
+	"matriarch/internal/admin"
+	"matriarch/internal/view"
+)
+
+// applyTimeout is how long a change of parameters may take to reach every running server.
+const applyTimeout = 10 * time.Second
+
+// ParameterOptions is common to all changes of PostgreSQL's parameters.
+type ParameterOptions struct {
+	DryRun   bool
+	Force    bool                   // Continues without servers that cannot validate the change.
+	OnChange func(*ParameterReport) // It is called once for each scope.
+}
+
+// ParameterPatch is a change of one scope's parameters and access rules.
+type ParameterPatch struct {
+	Values     map[string]*string // A nil value removes the parameter.
+	HBA, Ident []string           // A list that is not nil replaces the present lines.
+	AddHBA     []string           // These lines are put before all others.
+	DropHBA    []string
+	// Replace removes everything that the patch does not name. A concurrent change then causes a refusal.
+	Replace bool
+}
+
+func (patch ParameterPatch) apply(old fsm.Parameters) (fsm.Parameters, error) {
+	next := fsm.Parameters{Values: map[string]string{}}
+	if !patch.Replace {
+		maps.Copy(next.Values, old.Values)
+		next.HBA, next.Ident = old.HBA, old.Ident
+	}
+	for name, v := range patch.Values {
+		if delete(next.Values, name); v != nil {
+			next.Values[name] = *v
+		}
+	}
+	if patch.HBA != nil {
+		next.HBA = patch.HBA
+	}
+	if patch.Ident != nil {
+		next.Ident = patch.Ident
+	}
+	for _, line := range patch.AddHBA {
+		if len(next.HBA) == 0 {
+			next.HBA = []string{fsm.DefaultLine}
+		}
+		if !slices.Contains(next.HBA, line) {
+			next.HBA = append([]string{line}, next.HBA...)
+		}
+	}
+	for _, line := range patch.DropHBA {
+		if !slices.Contains(next.HBA, line) {
+			return next, fmt.Errorf("no line %q is set: 'matriarch config show' lists them", line)
+		}
+		next.HBA = subtract(next.HBA, []string{line})
+	}
+	if slices.Equal(next.HBA, []string{fsm.DefaultLine}) {
+		next.HBA = nil
+	}
+	return next, nil
+}
+
+// ChangeParameters has every server of the scope validate a patch, commits it, and waits until they have applied it.
+func (r *Runner) ChangeParameters(
+	ctx context.Context, st view.Status, scope fsm.Scope, patch ParameterPatch, o ParameterOptions,
+) error {
+	return r.putParameters(ctx, st, parameterEdit{scope: scope, apply: patch.apply, merge: !patch.Replace, ask: true}, o)
+}
+
+// parameterEdit computes the next parameters of a scope from the present ones.
+type parameterEdit struct {
+	scope  fsm.Scope
+	apply  func(fsm.Parameters) (fsm.Parameters, error)
+	merge  bool   // see ConfigOptions.Merge
+	ask    bool   // Asks for confirmation of dangerous access rules.
+	undoes uint64 // the first revision that a rollback takes back
+}
+
+func replaceWith(scope fsm.Scope, next fsm.Parameters) parameterEdit {
+	return parameterEdit{scope: scope, apply: func(fsm.Parameters) (fsm.Parameters, error) { return next, nil }}
+}
+
+func (r *Runner) putParameters(ctx context.Context, st view.Status, e parameterEdit, o ParameterOptions) error {
+	res, err := r.Configure(ctx, st, ConfigOptions{
+		Merge: e.merge, DryRun: o.DryRun, Force: o.Force, skipQuestions: !e.ask,
+		Edit: func(s *fsm.State) ([]fsm.Command, error) {
+			t := s.Cluster.Tuning
+			next, err := e.apply(t.Scopes[e.scope])
+			if err != nil || next.Equal(t.Scopes[e.scope]) {
+				return nil, err
+			}
+			put := fsm.ParametersPut{Scope: e.scope, Base: t.Revision, Undoes: e.undoes, Parameters: next, By: r.By}
+			return []fsm.Command{put}, nil
+		},
+	})
+	switch {
+	case err != nil:
+	case res.Parameters == nil:
+		res.Parameters = &ParameterReport{Scope: st.State.ScopeName(e.scope), IsEmpty: true}
+	case !o.DryRun:
+		err = r.awaitParameters(ctx, e.scope, res.Base.Cluster.Tuning.Revision, res.Parameters)
+	}
+	if err == nil {
+		o.OnChange(res.Parameters)
+	}
+	return err
+}
+
+// awaitParameters waits until every running server has applied the scope's revision after base. It records that
+// revision and the servers that are still behind in the report.
+func (r *Runner) awaitParameters(ctx context.Context, scope fsm.Scope, base uint64, report *ParameterReport) error {
+	ctx, cancel := context.WithTimeout(ctx, applyTimeout)
+	defer cancel()
+	err := r.pollCluster(ctx, admin.Often, func(st view.Status) (bool, error) {
+		revision := st.State.Cluster.Tuning.Scopes[scope].Revision
+		if revision <= base {
+			return false, nil
+		}
+		report.Revision, report.Waiting = revision, nil
+		for _, n := range r.refreshReports(ctx, listScopeNodes(st.State, scope)) {
+			if n.Report.Parameters < revision && !slices.Contains(report.Silent, n.Name) {
+				report.Waiting = append(report.Waiting, n.Name)
+			}
+		}
+		return len(report.Waiting) == 0, nil
+	})
+	if report.Revision != 0 {
+		return nil
+	}
+	return orUnfinished(err, "the change is committed, and no node has reported yet whether it is in force: "+
+		"see 'matriarch config history'")
+}
+
+// putEach makes several edits, each on top of the previous one.
+func (r *Runner) putEach(ctx context.Context, st view.Status, edits []parameterEdit, o ParameterOptions) (err error) {
+	for _, e := range edits {
+		if err = r.putParameters(ctx, st, e, o); err == nil {
+			st, err = r.Client.Cluster(ctx)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// RollbackPlan is a return to the parameters of a former revision.
+type RollbackPlan struct {
+	// Restored lists the access rules and the admin-only parameters that come back. The history may contain values
+	// that an attacker has planted and an operator has removed.
+	Restored []AccessItem
+
+	r     *Runner
+	st    view.Status
+	edits []parameterEdit
+}
+
+// PlanRollback returns nil if the revision has the present parameters. A trial that has ended does not begin again.
+func (r *Runner) PlanRollback(st view.Status, revision uint64) *RollbackPlan {
+	p, t := &RollbackPlan{r: r, st: st}, st.State.Cluster.Tuning
+	scopes, _ := t.At(revision)
+	for _, scope := range slices.Sorted(maps.Keys(scopes)) {
+		if former := scopes[scope]; !former.Equal(t.Scopes[scope]) && former.Until.IsZero() {
+			e := replaceWith(scope, former)
+			e.undoes = revision + 1
+			p.edits = append(p.edits, e)
+			present := listParameters(st.State, scope, t.Scopes[scope])
+			p.Restored = append(p.Restored, subtract(listParameters(st.State, scope, former), present)...)
+		}
+	}
+	if p.edits == nil {
+		return nil
+	}
+	return p
+}
+
+// Run commits the former parameters as new revisions, one for each scope.
+func (p *RollbackPlan) Run(ctx context.Context, o ParameterOptions) error {
+	return p.r.putEach(ctx, p.st, p.edits, o)
+}
+
+// TrialOptions describes a trial of parameters on one standby.
+type TrialOptions struct {
+	Values    map[string]*string // A nil value removes the parameter from a running trial.
+	For       time.Duration
+	Timeout   time.Duration // for the restart
+	OnChange  func(*ParameterReport)
+	OnRestart func(StandbyRestart)
+}
+
+// ErrEmptyTrial is the error of a trial without a value.
+var ErrEmptyTrial = errors.New("no value is left to try")
+
+// BeginTrial sets parameters on a standby for a while, and restarts it if they need that. If the restart fails, the
+// trial ends at once.
+func (r *Runner) BeginTrial(ctx context.Context, st view.Status, n fsm.Node, o TrialOptions) error {
+	scope := fsm.OnTrial(n.ID)
+	next, _ := ParameterPatch{Values: o.Values}.apply(st.State.Cluster.Tuning.Scopes[scope])
+	switch {
+	case st.State.Groups[n.Group].Lease.Holder == n.ID:
+		return fmt.Errorf("%s is the primary of group %d: name one of its standbys", n.Name, n.Group)
+	case len(next.Values) == 0:
+		return ErrEmptyTrial
+	}
+	next.Until = st.At.Add(o.For).UTC().Truncate(time.Second) // The leader's clock ends the trial.
+	var report *ParameterReport
+	dryRun := ParameterOptions{DryRun: true, OnChange: func(p *ParameterReport) { report = p }}
+	err := r.putParameters(ctx, st, replaceWith(scope, next), dryRun)
+	switch {
+	case err != nil:
+	case len(report.Silent) > 0:
+		err = fmt.Errorf("%s does not answer: nothing was changed", n.Name)
+	case report.NeedsRestart():
+		err = r.confirm("PostgreSQL restarts on %s now, and when the trial is over.", n.Name)
+	}
+	if err == nil {
+		err = r.putParameters(ctx, st, replaceWith(scope, next), ParameterOptions{OnChange: o.OnChange})
+	}
+	if err != nil || !report.NeedsRestart() {
+		return err
+	}
+	restart, restartErr := r.RestartStandby(ctx, n, o.Timeout)
+	if restartErr == nil {
+		o.OnRestart(restart)
+		return nil
+	}
+	if st, err = r.Client.Cluster(ctx); err == nil {
+		err = r.Submit(ctx, fsm.ParametersPut{Scope: scope, Base: st.State.Cluster.Tuning.Revision, By: r.By})
+	}
+	if err != nil {
+		return fmt.Errorf("%w\nend the trial: %w", restartErr, err)
+	}
+	return fmt.Errorf("%w\nthe trial has ended", restartErr)
+}

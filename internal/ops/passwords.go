@@ -1,0 +1,130 @@
+package ops
+
+import (
+	"bytes"
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+
+	"matriarch/fsm"
+	"matriarch/internal/admin"
+	"matriarch/internal/identity"
+	"matriarch/rpc"
+)
+
+// ReadNewestState returns the replicated state with every committed entry, from a database node's own copy. It requires
+// the admin role and a Raft leader. The leader's status is no substitute, because an arbiter may be the leader.
+func ReadNewestState(ctx context.Context, s rpc.Sender) (*fsm.State, error) {
+	snapshot, err := admin.Snapshot.Send(ctx, s, rpc.Nearest, rpc.None{})
+	if err != nil {
+		return nil, err
+	}
+	return fsm.ReadSnapshot(bytes.NewReader(snapshot))
+}
+
+// keysAnswers holds the answers of the database nodes to one admin.KeysRequest.
+type keysAnswers = map[fsm.NodeID]admin.KeysAnswer
+
+// askKeys sends a request to every node of s except the arbiters. The second result is nil if all answered.
+func (r *Runner) askKeys(ctx context.Context, s *fsm.State, req admin.KeysRequest) (keysAnswers, NodeErrors) {
+	answers, failed := keysAnswers{}, NodeErrors(nil)
+	for _, n := range s.Servers() {
+		if a, err := admin.Keys.Send(ctx, r.Client, n, req); err != nil {
+			failed = append(failed, err)
+		} else {
+			answers[n.ID] = a
+		}
+	}
+	return answers, failed
+}
+
+// RotatePasswords replaces the generated passwords. It asks no arbiter, and always ends with passwords that it has
+// generated itself (decision 94).
+func (r *Runner) RotatePasswords(ctx context.Context) error {
+	s, err := ReadNewestState(ctx, r.Client)
+	if err != nil {
+		return err
+	}
+	answers, missing := r.askKeys(ctx, s, admin.KeysRequest{Do: admin.KeysShow})
+	if missing != nil {
+		return refusef("every database node has to take part: %v", missing)
+	}
+	if s.Cluster.Settings.PostgresTLS == fsm.LinksOff {
+		return refusef("with postgresql_tls off, links log in with the password and would fail in between: " +
+			"first 'matriarch config set postgresql_tls=both'")
+	}
+	nodes := s.Servers()
+	staged := slices.IndexFunc(nodes, func(n fsm.Node) bool { return answers[n.ID].Staged })
+	if staged >= 0 {
+		r.notify("An unfinished password rotation was found on %s. It is finished first, and its passwords are then "+
+			"replaced too. If no operator began it, an attacker did: see docs/security.md#when-a-secret-leaks.",
+			EscapeUnprintable(nodes[staged].Name))
+	}
+	err = r.confirm("The passwords of the superuser and of the replication user are replaced in every group.")
+	if err != nil {
+		return err
+	}
+	if staged >= 0 { // Some roles may have the staged passwords already, so all nodes must keep knowing them.
+		var a admin.KeysAnswer
+		if a, err = admin.Keys.Send(ctx, r.Client, nodes[staged], admin.KeysRequest{Do: admin.KeysHand}); err == nil {
+			err = r.installPasswords(ctx, a.Secrets)
+		}
+	}
+	if err == nil {
+		err = r.installPasswords(ctx, map[string]string{
+			identity.Superuser: identity.NewPassword(), identity.Replication: identity.NewPassword(),
+		})
+	}
+	if err != nil {
+		return fmt.Errorf("stopped: %w: run it again", err)
+	}
+	return nil
+}
+
+// installPasswords stages the passwords on all database nodes, sets them on the primaries, puts them in force, and
+// verifies that no other passwords have taken their place meanwhile.
+func (r *Runner) installPasswords(ctx context.Context, passwords map[string]string) error {
+	var s *fsm.State
+	var answers keysAnswers
+	ask := func(req admin.KeysRequest) (err error) {
+		if s, err = ReadNewestState(ctx, r.Client); err != nil { // A node may have joined since the last step.
+			return err
+		}
+		var failed NodeErrors
+		answers, failed = r.askKeys(ctx, s, req)
+		return failed.orNil()
+	}
+	if err := ask(admin.KeysRequest{Do: admin.KeysStage, Secrets: passwords}); err != nil {
+		return fmt.Errorf("the old passwords are in force: %w", err)
+	}
+	err := r.setPasswordsOnPrimaries(ctx, s)
+	if err == nil {
+		err = ask(admin.KeysRequest{Do: admin.KeysCommit})
+	}
+	if err != nil {
+		return fmt.Errorf("nodes know the old and the new passwords: %w", err)
+	}
+	if err := ask(admin.KeysRequest{Do: admin.KeysHand}); err != nil {
+		return fmt.Errorf("verify the new passwords: %w", err)
+	}
+	for _, n := range s.Servers() {
+		if a := answers[n.ID]; a.Staged || !maps.Equal(a.Secrets, passwords) {
+			return fmt.Errorf("%s has passwords of a concurrent rotation", EscapeUnprintable(n.Name))
+		}
+	}
+	return nil
+}
+
+func (r *Runner) setPasswordsOnPrimaries(ctx context.Context, s *fsm.State) error {
+	for _, id := range s.GroupIDs() {
+		n, ok := s.Primary(id)
+		if !ok {
+			return fmt.Errorf("group %d has no primary", id)
+		}
+		if _, err := admin.Keys.Send(ctx, r.Client, n, admin.KeysRequest{Do: admin.KeysSet}); err != nil {
+			return err
+		}
+	}
+	return nil
+}

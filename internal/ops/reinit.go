@@ -1,0 +1,88 @@
+package ops
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+
+	"matriarch/fsm"
+	"matriarch/fsm/decide"
+	"matriarch/internal/admin"
+	"matriarch/internal/agent"
+	"matriarch/internal/progress"
+	"matriarch/internal/view"
+)
+
+// ReinitPlan is a checked request to clone a standby again.
+type ReinitPlan struct {
+	Source string // the name of the node or the backup that the data will come from
+
+	r       *Runner
+	node    fsm.Node
+	request admin.ReinitRequest
+	before  *view.Self
+}
+
+// PlanReinit finds the source of a standby's new data.
+func (r *Runner) PlanReinit(s *fsm.State, n fsm.Node, o admin.ReinitRequest) (*ReinitPlan, error) {
+	source, err := agent.CloneSource(s, n.ID, o.From)
+	if err != nil {
+		return nil, fmt.Errorf("%s: %w", n.Name, err)
+	}
+	p := &ReinitPlan{Source: source.Name, r: r, node: n, request: o}
+	rule, backup := decide.Source(decide.SourceView{State: s, Group: n.Group, Asked: o.Options().Source})
+	if rule.Then == decide.SourceBackup {
+		p.Source = "backup " + backup.Label
+	} else if o.FromBackup {
+		return nil, fmt.Errorf("%s cannot be cloned from a backup: %s: see 'matriarch backup list', "+
+			"or leave --from-backup out", n.Name, rule.Name)
+	}
+	return p, nil
+}
+
+// Run starts the clone, and does not wait for it.
+func (p *ReinitPlan) Run(ctx context.Context) error {
+	st, err := fetchStatus(ctx, p.r.Client, p.node)
+	if err != nil {
+		return err
+	}
+	p.before = st.Self
+	_, err = admin.Reinit.Send(ctx, p.r.Client, p.node, p.request)
+	return err
+}
+
+// Await reports the progress of the clone that Run started, until a new postmaster streams on the node.
+func (p *ReinitPlan) Await(ctx context.Context) (cloned agent.Cloned, err error) {
+	var state string
+	name, before := p.node.Name, cmp.Or(p.before, &view.Self{})
+	err = admin.Poll(ctx, admin.Often, func() (bool, error) {
+		self := p.r.fetchSelf(ctx, p.node)
+		if self == nil {
+			if st, err := p.r.Client.Cluster(ctx); err == nil && st.State.Removed[p.node.ID] != "" {
+				return false, fmt.Errorf("%s was removed from the cluster meanwhile", name)
+			}
+			return false, nil
+		}
+		state = cmp.Or(self.Failed, self.Reason)
+		if p.before != nil && before.Postmaster == self.Postmaster {
+			return false, nil
+		}
+		task := progress.Task{Name: name, Figures: agent.Progress(self.Report)}
+		task.What = cmp.Or(task.What, string(self.Report.State))
+		if self.Failed != "" && self.Job == "" {
+			task.Figures = progress.Figures{What: self.Failed}
+		}
+		p.r.showProgress(task)
+		switch c := self.Cloned; {
+		case !self.Report.Follows():
+			return false, nil
+		case c != nil && (before.Cloned == nil || !c.At.Equal(before.Cloned.At)):
+			cloned = *c
+		case before.Postmaster != 0 && len(subtract(self.SetAside, before.SetAside)) == 0:
+			return false, fmt.Errorf("%s: the clone was given up, and the node streams with the data that it had: "+
+				"its log has the reason; try again", name)
+		}
+		return true, nil
+	})
+	return cloned, orUnfinished(err, "%s: it goes on, last seen: %s", name, state)
+}

@@ -1,0 +1,136 @@
+package ops
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math"
+	"slices"
+	"strings"
+	"time"
+
+	"matriarch/fsm"
+	"matriarch/fsm/decide"
+	"matriarch/internal/admin"
+	"matriarch/internal/view"
+)
+
+// drainTimeout is how long a standby may take to leave the synchronous set.
+const drainTimeout = 30 * time.Second
+
+// RemovalPlan is a checked request to remove a node permanently.
+type RemovalPlan struct {
+	r    *Runner
+	node fsm.Node
+}
+
+// PlanRemoval refuses a removal that would lose data, block commits, or leave Raft without a majority.
+func (r *Runner) PlanRemoval(ctx context.Context, st view.Status, n fsm.Node) (*RemovalPlan, error) {
+	err := r.checkWithNewLeader(ctx, st, func(st view.Status) error { return checkMajorityWithout(st, n) })
+	if err == nil && !n.Arbiter() {
+		err = r.checkGroupWithout(ctx, st.State, n)
+	}
+	if err != nil {
+		return nil, err
+	}
+	return &RemovalPlan{r, n}, nil
+}
+
+// checkMajorityWithout refuses to remove a voter while the other live voters are no majority, because the set of
+// voters could not be changed any more.
+func checkMajorityWithout(st view.Status, n fsm.Node) error {
+	var voters []decide.Elector
+	var silent []string
+	for id, suffrage := range st.Raft.Suffrage {
+		if suffrage != "voter" {
+			continue
+		}
+		v := decide.Elector{ID: id, Voter: true}
+		if _, isSilent := st.Silence(id); isSilent {
+			v.Heard = math.MaxInt64
+			if id != n.ID {
+				silent = append(silent, st.State.Name(id))
+			}
+		}
+		voters = append(voters, v)
+	}
+	if st.Raft.Suffrage[n.ID] != "voter" || len(silent) == 0 || decide.MayLose(voters, n.ID) {
+		return nil
+	}
+	slices.Sort(silent)
+	return refusef("%s votes, and without it most of the %d voters are away, so that primaries would stop: "+
+		"first bring back %s, or take it out with 'matriarch remove'", n.Name, len(voters), strings.Join(silent, ", "))
+}
+
+// checkGroupWithout refuses to remove a database node that its group needs.
+func (r *Runner) checkGroupWithout(ctx context.Context, s *fsm.State, n fsm.Node) error {
+	g := s.Groups[n.Group]
+	switch isLast := len(s.Members(g.ID)) == 1; {
+	case isLast && g.Retired:
+		if err := r.checkSlotsRead(ctx, s, n); err != nil {
+			return err
+		}
+	case isLast && g.SystemID != "":
+		remedy := ""
+		if g.ID != 0 && s.Cluster.Settings.Citus {
+			remedy = fmt.Sprintf(": first 'matriarch citus drain %d' and 'matriarch citus remove-group %[1]d'", g.ID)
+		}
+		return refusef("%s is the only node of group %d, its data would go with it%s", n.Name, g.ID, remedy)
+	case g.Lease.Holder == n.ID:
+		return refusef("%s is the primary of group %d: first 'matriarch switchover --group %[2]d'", n.Name, g.ID)
+	}
+	switch left := countSyncCandidates(s, g, n.ID); {
+	case g.Maintenance != nil && g.Sync.Has(n.ID):
+		return refusef("commits of group %d may wait for %s, which cannot be changed under maintenance: "+
+			"first 'matriarch maintenance end --group %[1]d'", g.ID, n.Name)
+	case g.Waits() && left < g.Confirmers() && left < countSyncCandidates(s, g, ""):
+		return refusef("group %d is strict and its commits need %d standbys: %s would leave %d, and they would wait "+
+			"for ever; first add a standby, or 'matriarch config set --group %[1]d strict=false', "+
+			"or a lower synchronous_node_count", g.ID, g.Confirmers(), n.Name, left)
+	}
+	return nil
+}
+
+// countSyncCandidates counts the standbys of a group that can be synchronous, except the given node.
+func countSyncCandidates(s *fsm.State, g fsm.Group, except fsm.NodeID) (n int) {
+	for _, m := range s.Members(g.ID) {
+		if m.ID != g.Lease.Holder && m.ID != except && !m.Tags.NoSync && m.Postgres != "" {
+			n++
+		}
+	}
+	return n
+}
+
+// Run has the primary take the node out of the synchronous set, by the tag nosync, and then removes the node. After an
+// error it restores the tag, also if ctx has ended.
+func (p *RemovalPlan) Run(ctx context.Context) (err error) {
+	r, n := p.r, p.node
+	st, err := r.Client.Cluster(ctx)
+	if err != nil {
+		return err
+	}
+	// Without a primary the set cannot change. The state machine then refuses the removal, and gives the reason.
+	if g := st.State.Groups[n.Group]; g.Sync.Has(n.ID) && g.Held() {
+		if !n.Tags.NoSync {
+			tagged := n
+			tagged.Tags.NoSync = true
+			if err := r.Submit(ctx, fsm.NodePut{Node: tagged}); err != nil {
+				return err
+			}
+			defer func() {
+				if err != nil {
+					err = errors.Join(err, r.Submit(context.WithoutCancel(ctx), fsm.NodePut{Node: n}))
+				}
+			}()
+		}
+		ctx, cancel := context.WithTimeout(ctx, drainTimeout)
+		defer cancel()
+		if r.pollCluster(ctx, admin.Often, func(st view.Status) (bool, error) {
+			return !st.State.Groups[g.ID].Sync.Has(n.ID), nil
+		}) != nil {
+			return fmt.Errorf("%s is still in the synchronous set of group %d after %s: "+
+				"see 'matriarch explain --group %[2]d'", n.Name, g.ID, drainTimeout)
+		}
+	}
+	return r.Submit(ctx, fsm.NodeRemove{Node: n.ID})
+}

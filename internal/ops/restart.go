@@ -1,0 +1,275 @@
+package ops
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"matriarch/fsm"
+	"matriarch/internal/admin"
+	"matriarch/internal/view"
+	"matriarch/pgmanager/pgconf"
+	"matriarch/rpc"
+)
+
+// RestartOptions selects the servers to restart, and describes their restart.
+type RestartOptions struct {
+	Groups        []fsm.GroupID
+	Node          fsm.NodeID // If not empty, only this member of Groups restarts.
+	SkipPrimaries bool
+	SkipStandbys  bool
+	OnlyPending   bool           // Selects only servers on which a parameter waits for a restart.
+	OlderThan     pgconf.Version // If not zero, selects only servers that run an older version.
+
+	At      time.Time     // If not zero, the restart is scheduled. Only a primary's restart can be scheduled.
+	Force   bool          // Ends blocking transactions, and continues although another server did not start.
+	Timeout time.Duration // for each server
+
+	OnStep    func(fsm.Step)                   // a completed phase of a primary's restart
+	OnPrimary func(fsm.GroupID, fsm.Operation) // a primary's restart that has ended, or is scheduled
+	OnStandby func(StandbyRestart)
+}
+
+// StandbyRestart is the result of a rolling restart for one standby.
+type StandbyRestart struct {
+	Node fsm.Node
+	Took time.Duration // zero if HeldBack is set
+	// HeldBack says why the standby has not replayed its primary's lower limits, and so keeps its higher limits.
+	HeldBack string
+}
+
+// ErrStandbyScheduled is the error of a scheduled restart that includes a standby.
+var ErrStandbyScheduled = errors.New("a restart can be scheduled for the primary only, whose clients wait: " +
+	"restart a standby now")
+
+// RestartPlan is a checked rolling restart.
+type RestartPlan struct {
+	// Servers is the order of the restart: standbys first, and then primaries. If a primary lowers limits such as
+	// max_connections, its standbys come last, because they need the limits with which its WAL was written.
+	Servers []fsm.Node
+
+	r      *Runner
+	o      RestartOptions
+	groups map[fsm.GroupID]fsm.Group
+	late   []fsm.Node // the standbys that come last
+}
+
+// PlanRestart selects the servers. It refuses a restart that would stop halfway, or after which a server would not
+// start. The plan has no servers if none meets the conditions.
+func (r *Runner) PlanRestart(ctx context.Context, s *fsm.State, o RestartOptions) (*RestartPlan, error) {
+	p := &RestartPlan{r: r, o: o, groups: s.Groups}
+	var members, primaries []fsm.Node
+	for _, id := range o.Groups {
+		members = append(members, s.Members(id)...)
+	}
+	members = r.refreshReports(ctx, members)
+	for _, n := range members {
+		isPrimary := p.isPrimary(n)
+		lowersLimits := o.Node == "" && slices.ContainsFunc(members, func(m fsm.Node) bool {
+			return m.Group == n.Group && p.isPrimary(m) && m.Report.LowersLimits
+		})
+		switch version := pgconf.Version(n.Report.PGVersion); {
+		case o.Node != "" && n.ID != o.Node, n.Postgres == "":
+		case o.OnlyPending && !n.Report.Pending && !lowersLimits:
+		case o.OlderThan != 0 && (version == 0 || version >= o.OlderThan):
+		case isPrimary && o.SkipPrimaries, !isPrimary && o.SkipStandbys:
+		case isPrimary:
+			primaries = append(primaries, n)
+		case !o.At.IsZero():
+			return nil, ErrStandbyScheduled
+		case lowersLimits:
+			p.late = append(p.late, n)
+		default:
+			p.Servers = append(p.Servers, n)
+		}
+	}
+	if len(p.Servers)+len(primaries) == 0 {
+		return p, nil
+	}
+	p.Servers = slices.Concat(p.Servers, primaries, p.late)
+	for _, n := range p.Servers {
+		group := slices.DeleteFunc(slices.Clone(members), func(m fsm.Node) bool { return m.Group != n.Group })
+		if err := p.checkServer(n, group); err != nil {
+			return nil, err
+		}
+	}
+	return p, nil
+}
+
+func (p *RestartPlan) isPrimary(n fsm.Node) bool { return p.groups[n.Group].Lease.Holder == n.ID }
+
+// checkServer returns an error if n must not restart. members are the members of its group, including n.
+func (p *RestartPlan) checkServer(n fsm.Node, members []fsm.Node) error {
+	g := p.groups[n.Group]
+	switch {
+	case g.Maintenance != nil:
+		return fmt.Errorf("group %d is under maintenance, and Matriarch leaves its servers alone: nothing was "+
+			"restarted; restart %s by hand, or first 'matriarch maintenance end --group %[1]d'", g.ID, n.Name)
+	case !p.isPrimary(n) && p.o.Node == "" && !g.Opened():
+		return fmt.Errorf("group %d has no primary that its standbys could follow afterwards: nothing was "+
+			"restarted; see 'matriarch explain --group %[1]d', or name a standby with --node", g.ID)
+	case n.Report.Conditions.Has(fsm.StartBlockers...):
+		return fmt.Errorf("%s: %s; nothing was restarted", n.Name,
+			view.Describe(n.Report.Conditions.Find(fsm.StartBlockers...)))
+	case p.o.Force:
+		return nil
+	case !p.isPrimary(n) && g.Op.Pausing():
+		return fmt.Errorf("a %s of group %d is under way: nothing was restarted; wait for its end", g.Op.Kind, g.ID)
+	}
+	hasStreamingStandby := slices.ContainsFunc(members, func(m fsm.Node) bool {
+		return m.ID != n.ID && m.Report.State == fsm.StateStreaming
+	})
+	for _, m := range members {
+		switch c := m.Report.Conditions; {
+		case p.isPrimary(n) && m.ID != n.ID && c.Has(fsm.StartFails) && !hasStreamingStandby: // n may not start either.
+			return fmt.Errorf("no other server of group %d streams from %s, and %s does not start (%s): "+
+				"nothing was restarted; correct its settings first, or use --force",
+				g.ID, n.Name, m.Name, startFailure(m.Report))
+		case p.o.Node == "" && c.Has(fsm.SettingsReverted):
+			return fmt.Errorf("%s: %s; nothing was restarted, --force does it anyway", m.Name,
+				view.Describe(c.Find(fsm.SettingsReverted)))
+		}
+	}
+	return nil
+}
+
+func startFailure(r fsm.Report) string {
+	return cmp.Or(view.DescribeFailure(r), "its log has the reason")
+}
+
+// Order returns the names of the servers in the order of the restart.
+func (p *RestartPlan) Order() (names []string) {
+	for _, n := range p.Servers {
+		names = append(names, n.Name)
+	}
+	return names
+}
+
+// Run restarts one server after the other, and stops at the first error. Each standby streams again before the next
+// server stops.
+func (p *RestartPlan) Run(ctx context.Context) (err error) {
+	for i, n := range p.Servers {
+		switch {
+		case p.isPrimary(n):
+			err = p.restartPrimary(ctx, n)
+		case i >= len(p.Servers)-len(p.late):
+			err = p.restartWithLowerLimits(ctx, n)
+		default:
+			err = p.restartStandby(ctx, n)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (p *RestartPlan) restartPrimary(ctx context.Context, n fsm.Node) error {
+	op := p.r.planOperation(p.groups[n.Group], fsm.Restart, p.o.Timeout)
+	op.Operation.Force, op.Operation.Due, op.OnStep = p.o.Force, p.o.At, p.o.OnStep
+	res, err := op.Run(ctx)
+	if err != nil {
+		return err
+	}
+	if p.o.OnPrimary != nil {
+		p.o.OnPrimary(n.Group, res.Operation)
+	}
+	switch {
+	case !p.o.At.IsZero():
+		return nil
+	case res.Group.Lease.Holder != n.ID:
+		return errors.New("another node became primary")
+	}
+	st, err := fetchStatus(ctx, p.r.Client, n)
+	if err != nil || st.Self == nil {
+		return err
+	}
+	return checkParametersApplied(n, st.Self)
+}
+
+// checkParametersApplied returns an error if a restarted server runs only because it has left out new parameters.
+func checkParametersApplied(n fsm.Node, self *view.Self) error {
+	if c := self.Report.Conditions; c.Has(fsm.SettingsReverted) {
+		return fmt.Errorf("%s runs again, but %s", n.Name, view.Describe(c.Find(fsm.SettingsReverted)))
+	}
+	return nil
+}
+
+// restartWithLowerLimits restarts a standby when it has replayed its primary's restart, whose WAL has the lower limits.
+// Before that, the standby would start with the former limits.
+func (p *RestartPlan) restartWithLowerLimits(ctx context.Context, n fsm.Node) error {
+	st, err := p.r.Client.Cluster(ctx)
+	if err != nil {
+		return err
+	}
+	restart, _ := st.State.Groups[n.Group].LastGrant()
+	var heldBack string
+	err = p.r.pollNode(ctx, n, p.o.Timeout, func(self *view.Self) (bool, error) {
+		switch r := self.Report; {
+		case r.Replay >= restart.Fork:
+			return r.Follows(), nil
+		case self.Postgres.Replay.Paused:
+			heldBack = "its replay is paused"
+		case r.Delay != "":
+			heldBack = "it replays " + r.Delay + " late"
+		case r.State == fsm.StateArchiveRecovery:
+			heldBack = "it gets WAL from the archive only"
+		}
+		return heldBack != "", nil
+	})
+	if err != nil {
+		return fmt.Errorf("%s: it has not caught up with the restarted primary: %w: see 'matriarch explain %[1]s'; "+
+			"then run 'matriarch restart --all --pending'", n.Name, err)
+	}
+	if heldBack == "" || n.Report.Pending || !p.o.OnlyPending {
+		err = p.restartStandby(ctx, n)
+	}
+	if heldBack != "" && err == nil && p.o.OnStandby != nil {
+		p.o.OnStandby(StandbyRestart{Node: n, HeldBack: heldBack})
+	}
+	return err
+}
+
+func (p *RestartPlan) restartStandby(ctx context.Context, n fsm.Node) error {
+	res, err := p.r.RestartStandby(ctx, n, p.o.Timeout)
+	switch {
+	case err != nil && len(p.Servers) > 1:
+		err = fmt.Errorf("%w; the restart stopped at this server; the order was: %s", err, strings.Join(p.Order(), ", "))
+	case err == nil && p.o.OnStandby != nil:
+		p.o.OnStandby(res)
+	}
+	return err
+}
+
+// RestartStandby restarts one standby without the checks of PlanRestart, and waits until it streams again.
+func (r *Runner) RestartStandby(ctx context.Context, n fsm.Node, timeout time.Duration) (StandbyRestart, error) {
+	began := time.Now()
+	before, err := fetchStatus(ctx, r.Client, n)
+	if err == nil {
+		_, err = admin.RestartStandby.Send(ctx, r.Client, n, rpc.None{})
+	}
+	if err != nil {
+		return StandbyRestart{}, err
+	}
+	state := "it does not answer"
+	err = r.pollNode(ctx, n, timeout, func(self *view.Self) (bool, error) {
+		switch {
+		case before.Self != nil && self.Postmaster == before.Self.Postmaster:
+			state = "it has not stopped"
+		case self.Report.Conditions.Has(fsm.StartFails):
+			return false, fmt.Errorf("%s does not start any more: %s; correct its settings, and have its agent read "+
+				"them (systemctl reload matriarch)", n.Name, startFailure(self.Report))
+		case self.Report.Follows():
+			return true, checkParametersApplied(n, self)
+		default:
+			state = "it does not stream yet: " + self.Reason
+		}
+		return false, nil
+	})
+	return StandbyRestart{Node: n, Took: time.Since(began)},
+		orUnfinished(err, "%s: %s: see 'matriarch explain %[1]s'", n.Name, state)
+}

@@ -1,0 +1,94 @@
+package ops
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"time"
+
+	"github.com/google/uuid"
+
+	"matriarch/fsm"
+	"matriarch/internal/admin"
+	"matriarch/internal/progress"
+	"matriarch/internal/view"
+)
+
+// RestoreOptions describes a point-in-time restore.
+type RestoreOptions struct {
+	All   bool // Restores all groups of a Citus cluster together, instead of Group.
+	Group fsm.GroupID
+	Point string    // the name of a restore point, or "latest"
+	Time  time.Time // the target if Point is empty
+}
+
+// RestorePlan is a checked restore.
+type RestorePlan struct {
+	Parts []fsm.RestorePart // one for each group
+
+	r     *Runner
+	begin fsm.RestoreBegin
+}
+
+// PlanRestore checks the caller's permission, and chooses the backup and the node for each group.
+func (r *Runner) PlanRestore(ctx context.Context, st view.Status, o RestoreOptions) (*RestorePlan, error) {
+	begin := fsm.RestoreBegin{ID: uuid.NewString(), By: r.By, All: o.All, Group: o.Group, Name: o.Point, To: o.Time}
+	for _, m := range view.NewCluster(st).Members {
+		if m.Silent {
+			begin.Silent = append(begin.Silent, m.ID)
+		}
+	}
+	if err := admin.CheckMaySubmit(ctx, r.Client, begin); err != nil {
+		return nil, err
+	}
+	parts, err := st.State.PlanRestore(begin, r.Now())
+	return &RestorePlan{parts, r, begin}, err
+}
+
+// Run begins the restore, waits until all its groups take writes again, and returns the time that they went back to.
+func (p *RestorePlan) Run(ctx context.Context) (restoredTo time.Time, err error) {
+	if err := p.r.Submit(ctx, p.begin); err != nil {
+		return restoredTo, err
+	}
+	defer p.r.showProgress()
+	err = p.r.pollCluster(ctx, time.Second, func(st view.Status) (bool, error) {
+		var unfinished []progress.Task
+		for _, part := range p.Parts {
+			var f progress.Figures
+			g := st.State.Groups[part.Group]
+			switch hasEnded := g.LastRestore != nil && g.LastRestore.ID == part.ID; {
+			case hasEnded && !g.LastRestore.Succeeded():
+				return false, errors.New(g.LastRestore.Detail)
+			case hasEnded && g.Opened():
+				restoredTo = g.LastRestore.To
+				continue
+			case hasEnded:
+				f.What = "the restored data is in place; waiting for a primary"
+			case g.Restore == nil || g.Restore.ID != part.ID:
+				return false, errJobGone
+			case g.Restore.Ready:
+				f.What = "the copy is complete"
+			default:
+				own, err := fetchStatus(ctx, p.r.Client, st.State.Nodes[g.Restore.Node])
+				if f = cmp.Or(own.Progress, progress.Figures{What: own.Backup}); err != nil {
+					f.What = st.State.Name(g.Restore.Node) + ", which makes the copy, does not answer"
+				}
+			}
+			unfinished = append(unfinished, groupTask(g.ID, f))
+		}
+		p.r.showProgress(unfinished...)
+		return len(unfinished) == 0, nil
+	})
+	return restoredTo, orUnfinished(err, "not finished; it continues in the background: "+
+		"'matriarch list' shows it, 'matriarch restore --abort' cancels it")
+}
+
+// AbortRestore cancels the first running restore among the groups, and returns its ID.
+func (r *Runner) AbortRestore(ctx context.Context, s *fsm.State, groups []fsm.GroupID) (string, error) {
+	for _, id := range groups {
+		if restore := s.Groups[id].Restore; restore != nil {
+			return restore.ID, r.Submit(ctx, fsm.RestoreMove{Group: id, ID: restore.ID, Failed: "given up by " + r.By})
+		}
+	}
+	return "", errors.New("none is under way")
+}

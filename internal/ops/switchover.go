@@ -1,0 +1,32 @@
+package ops
+
+import (
+	"context"
+	"time"
+
+	"matriarch/fsm"
+	"matriarch/internal/admin"
+)
+
+// SwitchoverOptions describes a switchover.
+type SwitchoverOptions struct {
+	Candidate fsm.NodeID    // If empty, the best standby takes over.
+	At        time.Time     // If zero, the switchover begins at once.
+	Force     bool          // Ends blocking transactions, and gives up permanent slots that are not copied yet.
+	WaitMoves time.Duration // how long the switchover waits for shard moves
+	Timeout   time.Duration // how long Run waits, in addition to WaitMoves
+}
+
+// PlanSwitchover prepares a switchover of a group. The Raft leader checks the candidate when the switchover begins.
+func (r *Runner) PlanSwitchover(g fsm.Group, o SwitchoverOptions) *OperationPlan {
+	p := r.planOperation(g, fsm.Switchover, o.Timeout+o.WaitMoves)
+	op := &p.Operation
+	op.To, op.Due, op.Force, op.WaitMoves, op.Anyway = o.Candidate, o.At, o.Force, o.WaitMoves, g.Paused
+	return p
+}
+
+// AskCandidate returns the node that a switchover would promote now, or the Raft leader's reason for a refusal.
+func (p *OperationPlan) AskCandidate(ctx context.Context) (fsm.NodeID, error) {
+	question := admin.SwitchQuestion{Group: p.Group, To: p.Operation.To, Force: p.Operation.Force}
+	return CallLeader(ctx, p.r.Client, admin.WouldSwitch, question)
+}

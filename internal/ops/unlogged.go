@@ -1,0 +1,55 @@
+package ops
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"matriarch/fsm"
+	"matriarch/internal/admin"
+	"matriarch/internal/view"
+	"matriarch/rpc"
+)
+
+// unloggedTimeout is short, because an operator who asks for a failover must not wait long for a dead member.
+const unloggedTimeout = 3 * time.Second
+
+// UnloggedWarning returns a warning that names the unlogged tables which a group empties when another server becomes
+// its primary, or "" if the group has none. If no member answers, the warning says that the tables are not known.
+func (r *Runner) UnloggedWarning(ctx context.Context, st view.Status, id fsm.GroupID) string {
+	ctx, cancel := context.WithTimeout(ctx, unloggedTimeout)
+	defer cancel()
+	var answers []chan []string
+	for _, n := range st.State.Members(id) {
+		if _, isSilent := st.Silence(n.ID); isSilent {
+			continue
+		}
+		answer, position := make(chan []string, 1), len(answers)
+		if n.ID == st.State.Groups[id].Lease.Holder { // A standby may not have replayed the newest table yet.
+			position = 0
+		}
+		answers = slices.Insert(answers, position, answer)
+		go func() {
+			defer close(answer)
+			if tables, err := admin.UnloggedTables.Send(ctx, r.Client, n, rpc.None{}); err == nil {
+				var names []string
+				for _, t := range tables {
+					names = append(names, t.String())
+				}
+				answer <- names
+			}
+		}()
+	}
+	for _, answer := range answers {
+		switch names, ok := <-answer; {
+		case len(names) > 0:
+			return fmt.Sprintf("These unlogged tables will lose the rows that group %d holds: %s. "+
+				"To keep a table's rows, first run ALTER TABLE ... SET LOGGED.", id, strings.Join(names, ", "))
+		case ok:
+			return ""
+		}
+	}
+	return fmt.Sprintf("If group %d has unlogged tables, they will be emptied: they could not be listed.", id)
+}

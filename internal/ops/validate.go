@@ -1,0 +1,225 @@
+package ops
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"matriarch/fsm"
+	"matriarch/internal/admin"
+	"matriarch/internal/postgres"
+	"matriarch/internal/view"
+	"matriarch/pgmanager"
+)
+
+// ParameterReport describes the effect of a change of one scope's parameters.
+type ParameterReport struct {
+	Scope      string            `json:"scope"`
+	Revision   uint64            `json:"revision,omitempty"` // zero unless the change is committed
+	Trial      string            `json:"trial,omitempty"`    // the node whose trial changes
+	Until      time.Time         `json:"until,omitzero"`     // the end of the trial; zero if it has ended
+	Changes    []ParameterChange `json:"changes"`
+	Lines      []string          `json:"lines,omitempty"`   // the access rules that are added and removed
+	Warnings   []string          `json:"weak,omitempty"`    // about new lines of pg_hba.conf
+	Overridden []string          `json:"above,omitempty"`   // changed parameters that a narrower scope sets too
+	Silent     []string          `json:"silent,omitempty"`  // the nodes that could not validate the change
+	Waiting    []string          `json:"waiting,omitempty"` // the nodes that have not applied the change yet
+
+	IsEmpty bool `json:"-"` // The scope has the requested parameters already.
+}
+
+// ParameterChange is the change of one parameter, with the nodes on which it has the same effect.
+type ParameterChange struct {
+	pgmanager.Change
+	Nodes []string `json:"nodes"`
+}
+
+// NeedsRestart reports whether one of the changes takes effect only after a restart.
+func (p *ParameterReport) NeedsRestart() bool {
+	return slices.ContainsFunc(p.Changes, func(c ParameterChange) bool {
+		return c.When == pgmanager.AtRestart && c.Own == "" && c.System == ""
+	})
+}
+
+// UnvalidatedError reports that live servers could not validate new parameters. Nothing was changed.
+type UnvalidatedError struct{ NodeErrors }
+
+func (e *UnvalidatedError) Error() string {
+	return "nothing was changed, as not every server could validate it: " + e.NodeErrors.Error()
+}
+
+// validateParameters checks a change locally and on every server of its scope, and asks for confirmation if it may lock
+// clients out or admit them without a credential.
+//
+// A live server that cannot validate new values blocks the change. A node that is known to be down does not, and later
+// leaves out what it cannot apply. No server blocks a rollback or a removal, which may be needed to start it again.
+func (r *Runner) validateParameters(
+	ctx context.Context, st view.Status, put fsm.ParametersPut, o ConfigOptions,
+) (*ParameterReport, error) {
+	s, old, next := st.State, st.State.Cluster.Tuning.Scopes[put.Scope], put.Parameters
+	if err := errors.Join(
+		postgres.CheckLines("hba", addedLines(old.HBA, next.HBA)),
+		postgres.CheckMaps("ident", addedLines(old.Ident, next.Ident)),
+	); err != nil {
+		return nil, &InvalidError{err}
+	}
+	report := &ParameterReport{
+		Scope: s.ScopeName(put.Scope), Until: next.Until, Changes: []ParameterChange{}, Lines: DiffAccessRules(old, next),
+		Warnings: postgres.Weak(addedLines(old.HBA, next.HBA)), Overridden: findOverrides(s, put.Scope, old, next),
+	}
+	changed, nodes := s.With(put.Scope, next), listScopeNodes(s, put.Scope)
+	if put.Scope.Trial() {
+		report.Trial = nodes[0].Name
+	}
+	type answer struct {
+		changes []pgmanager.Change
+		err     error
+	}
+	var unvalidated NodeErrors
+	var exposure string
+	for i, a := range askEach(nodes, func(n fsm.Node) answer {
+		p := changed.ParametersOf(n.ID, changed.RevisionOf(n.ID))
+		overridden := exposeOverridden(&p, old, next)
+		changes, err := admin.ValidateParameters.Send(ctx, r.Client, n, p)
+		return answer{slices.DeleteFunc(changes, func(c pgmanager.Change) bool {
+			return c.Refused == "" && overridden[c.Name]
+		}), err}
+	}) {
+		n := nodes[i]
+		if a.err != nil {
+			report.Silent = append(report.Silent, n.Name)
+			if _, isDown := st.Silence(n.ID); !isDown && put.Undoes == 0 && next.AddsTo(old) {
+				unvalidated = append(unvalidated, a.err)
+			}
+		}
+		report.addChanges(n.Name, a.changes)
+		text := view.Describe(postgres.FindClusterExposure(changed, n))
+		if text != view.Describe(postgres.FindClusterExposure(s, n)) {
+			exposure = cmp.Or(exposure, text)
+		}
+	}
+	if exposure != "" {
+		report.Warnings = append(report.Warnings, exposure)
+	}
+	switch err := report.collectRefusals(); {
+	case err != nil:
+		return nil, &InvalidError{err}
+	case unvalidated != nil && !o.Force:
+		return nil, &UnvalidatedError{unvalidated}
+	case o.DryRun || o.skipQuestions:
+		return report, nil
+	case hasDefaultRules(old.HBA) && !hasDefaultRules(next.HBA):
+		if err := r.confirm("The current lines of pg_hba.conf for %s are replaced. Clients that match no new line "+
+			"are locked out; a line 'default' among them keeps the others.", report.Scope); err != nil {
+			return nil, err
+		}
+	}
+	if exposure != "" {
+		if err := r.confirm("After this change, %s.", exposure); err != nil {
+			return nil, fmt.Errorf("%w: after this change, %s", err, exposure)
+		}
+	}
+	return report, nil
+}
+
+// addChanges merges a node's answer into the report, which stays sorted by parameter and by node.
+func (p *ParameterReport) addChanges(node string, changes []pgmanager.Change) {
+	for _, change := range changes {
+		i := slices.IndexFunc(p.Changes, func(c ParameterChange) bool { return c.Change == change })
+		if i < 0 {
+			i, p.Changes = len(p.Changes), append(p.Changes, ParameterChange{Change: change})
+		}
+		p.Changes[i].Nodes = append(p.Changes[i].Nodes, node)
+		slices.Sort(p.Changes[i].Nodes)
+	}
+	slices.SortStableFunc(p.Changes, func(a, b ParameterChange) int { return strings.Compare(a.Name, b.Name) })
+}
+
+// collectRefusals returns an error that lists the values which a server has refused, or nil.
+func (p *ParameterReport) collectRefusals() error {
+	var refusals NodeErrors
+	for _, c := range p.Changes {
+		if c.Refused != "" {
+			refusals = append(refusals, fmt.Errorf("%s = %s: %s (%s)", c.Name, c.Then, c.Refused, strings.Join(c.Nodes, ", ")))
+		}
+	}
+	return refusals.orNil()
+}
+
+// listScopeNodes returns the nodes to which the parameters of a scope apply.
+func listScopeNodes(s *fsm.State, scope fsm.Scope) (nodes []fsm.Node) {
+	changed := s.With(scope, fsm.Parameters{})
+	for _, id := range s.NodeIDs() {
+		if changed.RevisionOf(id) > s.Cluster.Tuning.Revision && !s.Nodes[id].Arbiter() {
+			nodes = append(nodes, s.Nodes[id])
+		}
+	}
+	return nodes
+}
+
+// findOverrides names the changed parameters that a narrower scope sets too.
+func findOverrides(s *fsm.State, scope fsm.Scope, old, next fsm.Parameters) (overrides []string) {
+	rank := func(scope fsm.Scope) int {
+		kind, _, _ := strings.Cut(string(scope), "/")
+		return slices.Index([]string{string(fsm.EveryServer), string(fsm.AllWorkers), "group", "node", "trial"}, kind)
+	}
+	for _, other := range slices.Sorted(maps.Keys(s.Cluster.Tuning.Scopes)) {
+		for name := range s.Cluster.Tuning.Scopes[other].Values {
+			was, had := old.Values[name]
+			is, has := next.Values[name]
+			if rank(other) > rank(scope) && (had != has || was != is) {
+				overrides = append(overrides, fmt.Sprintf("%s for %s", name, s.ScopeName(other)))
+			}
+		}
+	}
+	return overrides
+}
+
+// exposeOverridden adds to a server's parameters p the new values and lines that a narrower scope overrides there, and
+// returns the names of these values. They need validation too, because the override may be removed and other servers
+// may join.
+func exposeOverridden(p *fsm.Parameters, old, next fsm.Parameters) map[string]bool {
+	overridden := map[string]bool{}
+	for name, v := range next.Values {
+		if old.Values[name] != v && p.Values[name] != v {
+			p.Values[name], overridden[name] = v, true
+		}
+	}
+	p.HBA = slices.Concat(p.HBA, addedLines(slices.Concat(p.HBA, old.HBA), next.HBA))
+	return overridden
+}
+
+// hasDefaultRules reports whether lines of pg_hba.conf include the default rules, as an empty list does.
+func hasDefaultRules(hba []string) bool {
+	return len(hba) == 0 || slices.Contains(hba, fsm.DefaultLine)
+}
+
+// addedLines returns the lines of next that old does not have, except the placeholder for the default rules.
+func addedLines(old, next []string) []string {
+	return subtract(subtract(next, old), []string{fsm.DefaultLine})
+}
+
+// DiffAccessRules describes each line of pg_hba.conf and pg_ident.conf that a change adds or removes.
+func DiffAccessRules(old, next fsm.Parameters) (diff []string) {
+	add := func(file string, old, next []string) {
+		for _, line := range addedLines(next, old) {
+			diff = append(diff, file+" without "+line)
+		}
+		for _, line := range addedLines(old, next) {
+			diff = append(diff, file+" with "+line)
+		}
+	}
+	add("pg_hba.conf", old.HBA, next.HBA)
+	if had, has := hasDefaultRules(old.HBA), hasDefaultRules(next.HBA); had && !has {
+		diff = append(diff, "pg_hba.conf without the default lines")
+	} else if has && !had {
+		diff = append(diff, "pg_hba.conf with the default lines")
+	}
+	add("pg_ident.conf", old.Ident, next.Ident)
+	return diff
+}
