@@ -2,7 +2,6 @@ package e2e
 
 import (
 	"encoding/json"
-	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -15,17 +14,13 @@ import (
 	"matriarch/test/harness/turn"
 )
 
-// previous is the commit whose program runs beside the present one.
-const previous = "e54c771"
-
-// TestMixedVersions runs programs of two versions in one cluster, with failovers and switchovers among them, and goes back to the older one.
+// TestMixedVersions runs today's program beside one with the next protocol version, through a failover, switchovers and
+// a downgrade. After the upgrade is finished, today's program must refuse to run.
 func TestMixedVersions(t *testing.T) {
 	turn.Long(t)
 	t.Parallel()
-	older := cluster.BuildOf(t, previous, "v0.9.0-test")
+	older, newer := cluster.Program(t), cluster.BuildNextProtocol(t, "v1.1.0-test")
 	c := cluster.New(t)
-	newer := c.Bin
-	c.Bin, c.Older = older, true
 	c.Bootstrap("n1")
 	c.Join(0, "n2", "n3")
 	c.WaitHealthy()
@@ -35,10 +30,10 @@ func TestMixedVersions(t *testing.T) {
 		n.Stop()
 		n.Use(bin)
 		n.Start()
-		version := map[string]string{older: "v0.9.0-test", newer: "v1.0.0-test"}[bin]
-		c.WaitState(n.Name+" runs "+version, func(st view.Status) error {
-			if is := st.State.Nodes[n.ID()].Version; is != version {
-				return errors.New("it runs " + is)
+		protocol := map[string]int{older: fsm.Protocol, newer: fsm.Protocol + 1}[bin]
+		c.WaitState(fmt.Sprint(n.Name, " knows protocol version ", protocol), func(st view.Status) error {
+			if is := st.State.Nodes[n.ID()].Protocol; is != protocol {
+				return fmt.Errorf("it knows version %d", is)
 			}
 			return nil
 		})
@@ -67,7 +62,23 @@ func TestMixedVersions(t *testing.T) {
 		}
 		run(nodes[1], older)
 		w.WaitAck()
+		if r := nodes[0].CLI("upgrade", "finish"); !strings.Contains(r.Out, "nothing to finish") {
+			t.Errorf("upgrade finish with an older node: exit %d %s%s", r.Code, r.Out, r.Err)
+		}
 		run(nodes[1], newer)
+	})
+
+	c.Run("no way back after the upgrade is finished", func(t *testing.T) {
+		mustRun(t, nodes[0], "upgrade", "finish")
+		standby := others(nodes, c.WaitPrimary(0))[0]
+		standby.Stop()
+		standby.Use(older)
+		standby.Start()
+		if code := standby.WaitExit(); code == 0 || !strings.Contains(standby.Log(), "install a newer one") {
+			t.Errorf("the older program ended with exit code %d:\n%s", code, standby.Log())
+		}
+		run(standby, newer)
+		w.WaitAck()
 	})
 	w.Check()
 	timelinesAgree(t, c)

@@ -38,8 +38,6 @@ type Cluster struct {
 	Token string
 	Flags []string // for bootstrap and join, before the test's own
 	Proxy bool     // nodes are made with proxies for clients
-	// Older: nodes of a version take part that closes servers to clients at times.
-	Older bool
 	// DataIn is the directory, below a node's own, that its data directory lies in; empty: there itself.
 	DataIn string
 	// Hosts are machines for the nodes, in the order of their making; none: all share ours, with an address each.

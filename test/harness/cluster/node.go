@@ -88,7 +88,7 @@ func (n *Node) Start() {
 		n.c.T.Fatal(err)
 	}
 	defer log.Close()
-	line := slices.Concat(n.enter(), []string{"/bin/sh"}, strictly(n.c.T, true, n.bin, "run", "--config", n.Config()))
+	line := slices.Concat(n.enter(), []string{"/bin/sh"}, strictly(true, n.bin, "run", "--config", n.Config()))
 	cmd := exec.Command(line[0], line[1:]...)
 	cmd.Stdout, cmd.Stderr, cmd.Dir = log, log, "/"
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}

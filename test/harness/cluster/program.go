@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"bytes"
 	"errors"
 	"flag"
 	"fmt"
@@ -101,7 +102,7 @@ func Program(t testing.TB) string {
 }
 
 // Build builds the program with a version of its own.
-func Build(t testing.TB, version string) string {
+func Build(t testing.TB, version string, flags ...string) string {
 	t.Helper()
 	building.Lock()
 	defer building.Unlock()
@@ -109,7 +110,8 @@ func Build(t testing.TB, version string) string {
 		return path
 	}
 	path := filepath.Join(root, "matriarch-"+version)
-	cmd := exec.Command("go", "build", "-buildvcs=false", "-ldflags", "-X matriarch/internal/version.Number="+version, "-o", path, "matriarch/cmd/matriarch")
+	flags = append(flags, "-buildvcs=false", "-ldflags", "-X matriarch/internal/version.Number="+version, "-o", path)
+	cmd := exec.Command("go", slices.Concat([]string{"build"}, flags, []string{"matriarch/cmd/matriarch"})...)
 	cmd.Env = append(os.Environ(), "CGO_ENABLED=0")
 	if out, err := cmd.CombinedOutput(); err != nil {
 		t.Fatalf("build the program: %v\n%s", err, out)
@@ -140,14 +142,11 @@ func Laptop(t testing.TB, home string) func(args ...string) Result {
 }
 
 // strictly are the arguments by which a shell becomes the program, with the umask of the systemd unit, which hardened hosts have everywhere.
-// A service has no more rights either than the unit gives. Older versions of the program need more.
-func strictly(t testing.TB, service bool, bin string, args ...string) []string {
-	script := `exec "$0" "$@"`
-	switch tested := bin == Program(t); {
-	case tested && service && os.Geteuid() == 0:
+// A service has no more rights either than the unit gives.
+func strictly(service bool, bin string, args ...string) []string {
+	script := `umask 077; exec "$0" "$@"`
+	if service && os.Geteuid() == 0 {
 		script = `umask 077; exec setpriv --no-new-privs --bounding-set -dac_override,-dac_read_search,-fowner "$0" "$@"`
-	case tested:
-		script = "umask 077; " + script
 	}
 	return append([]string{"-c", script, bin}, args...)
 }
@@ -159,7 +158,7 @@ func (n *Node) cli(stdin string, args ...string) Result {
 
 func cli(t testing.TB, enter []string, bin, stdin string, args ...string) Result {
 	t.Helper()
-	line := slices.Concat(enter, []string{"/bin/sh"}, strictly(t, false, bin, args...))
+	line := slices.Concat(enter, []string{"/bin/sh"}, strictly(false, bin, args...))
 	cmd := exec.CommandContext(t.Context(), line[0], line[1:]...)
 	var out, errs strings.Builder
 	cmd.Stdin, cmd.Stdout, cmd.Stderr = strings.NewReader(stdin), &out, &errs
@@ -171,36 +170,21 @@ func cli(t testing.TB, enter []string, bin, stdin string, args ...string) Result
 	return Result{Code: cmd.ProcessState.ExitCode(), Out: out.String(), Err: errs.String()}
 }
 
-// BuildOf builds the program as a commit has it. It skips the test where the commit is not to be had: in a shallow clone, or in
-// sources without their history.
-func BuildOf(t testing.TB, commit, version string) string {
+// BuildNextProtocol builds the program as if a later release had raised fsm.Protocol.
+func BuildNextProtocol(t testing.TB, version string) string {
 	t.Helper()
-	building.Lock()
-	defer building.Unlock()
-	if path, ok := built[commit]; ok {
-		return path
-	}
-	top, err := exec.Command("git", "rev-parse", "--show-toplevel").Output()
-	if err == nil {
-		err = exec.Command("git", "cat-file", "-e", commit+"^{commit}").Run()
-	}
+	dir, err := exec.Command("go", "list", "-f", "{{.Dir}}", "matriarch/fsm").Output()
 	if err != nil {
-		t.Skipf("commit %s is not here: a clone with its whole history is needed to build the version before", commit)
+		t.Fatalf("find the sources: %v", err)
 	}
-	sources, path := filepath.Join(root, "sources-"+commit), filepath.Join(root, "matriarch-"+commit)
-	// The older sources are built with today's dependencies, so that no other module versions are needed.
-	script := `git -C "$1" archive "$2" | tar -x -C "$3"; cp "$1/go.mod" "$1/go.sum" "$3"`
-	if err := os.Mkdir(sources, 0o700); err != nil {
+	original := filepath.Join(strings.TrimSpace(string(dir)), "protocol.go")
+	changed, overlay := filepath.Join(t.TempDir(), "protocol.go"), filepath.Join(t.TempDir(), "overlay.json")
+	source, err := os.ReadFile(original)
+	source = bytes.Replace(source, []byte("const Protocol = "), []byte("const Protocol = 1 + "), 1)
+	err = errors.Join(err, os.WriteFile(changed, source, 0o600),
+		os.WriteFile(overlay, fmt.Appendf(nil, `{"Replace": {%q: %q}}`, original, changed), 0o600))
+	if err != nil {
 		t.Fatal(err)
 	}
-	if out, err := exec.Command("bash", "-eo", "pipefail", "-c", script, "-", strings.TrimSpace(string(top)), commit, sources).CombinedOutput(); err != nil {
-		t.Fatalf("unpack %s: %v\n%s", commit, err, out)
-	}
-	cmd := exec.Command("go", "build", "-buildvcs=false", "-ldflags", "-X main.version="+version+" -X matriarch/internal/version.Number="+version, "-o", path, "./cmd/matriarch")
-	cmd.Dir, cmd.Env = sources, append(os.Environ(), "CGO_ENABLED=0")
-	if out, err := cmd.CombinedOutput(); err != nil {
-		t.Fatalf("build %s: %v\n%s", commit, err, out)
-	}
-	built[commit] = path
-	return path
+	return Build(t, version, "-overlay", overlay)
 }

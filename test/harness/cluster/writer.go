@@ -157,7 +157,7 @@ func (c *Cluster) write(group int, dsn string, limit time.Duration) *Writer {
 	c.T.Cleanup(func() {
 		w.Stop()
 		for _, f := range w.Failures(time.Time{}) {
-			if !c.Older && strings.Contains(f.Err.Error(), "SQLSTATE 28000") { // libpq would try no other host
+			if strings.Contains(f.Err.Error(), "SQLSTATE 28000") { // libpq would try no other host
 				c.T.Errorf("group %d: a client was refused because of what a server was doing: %v", group, f.Err)
 				return
 			}
