@@ -386,94 +386,11 @@ func TestHistoryAndGrantsAreRings(t *testing.T) {
 	}
 }
 
-// TestGrantsThatMadeNothingGoFirst: as long as they do, 500 promotions that fail in a row leave it known whose data is true.
-func TestGrantsThatMadeNothingGoFirst(t *testing.T) {
-	s, _ := play(t, NewState(), initial...)
-	s, _ = play(t, s, grantTo("a", 0), Promoted{0, ep(1), 2, 1, 100, false}, Release{Group: 0, Epoch: ep(1)})
-	for i := range uint64(maxGrants + 5) {
-		s, _ = play(t, s, grantTo("a", i+1), Release{Group: 0, Epoch: ep(i + 2)})
-	}
-	g := s.Groups[0]
-	made, known := g.GrantOf(2)
-	if !known || len(g.Descent(made)) != 2 || len(g.Grants) != maxGrants || g.Grants[maxGrants-1].Epoch != ep(maxGrants+6) {
-		t.Errorf("timeline 2 is known: %t; %d grants", known, len(g.Grants))
-	}
-}
-
-// TestSickness: the state remembers when a node was last sick and when a group was last taken from one; the history says why, once.
-func TestSickness(t *testing.T) {
-	s := NewState()
-	for _, c := range freed {
-		s, _ = play(t, s, c)
-	}
-	at := func(conditions ...Condition) Tick {
-		return Tick{Reports: map[NodeID]Report{"b": {State: "streaming", Conditions: conditions}}}
-	}
-	kinds := func() (out []string) {
-		for _, h := range s.History[0] {
-			if h.Kind == EventUnhealthy || h.Kind == EventHealthy {
-				out = append(out, string(h.Kind))
-			}
-		}
-		return out
-	}
-	for _, tick := range []Tick{at(), at(FaultDiskFull.With("/d")), at(FaultDiskFull.With("/d")), at(), at()} {
-		s, _ = play(t, s, tick)
-	}
-	if got := strings.Join(kinds(), " "); got != "unhealthy healthy" {
-		t.Errorf("history %q", got)
-	}
-	if r := s.Nodes["b"].Report; !r.SickAt.Equal(epochZero) || r.IsUnhealthy() {
-		t.Errorf("report %+v", r)
-	}
-	if !s.Groups[0].SickMoved.IsZero() {
-		t.Error("the group was never taken from anybody")
-	}
-	s, res := play(t, s, GroupSet{Group: 0, Values: SettingValues{"failover_on_unhealthy": "false"}})
-	if !res.OK || !s.Groups[0].NoSick {
-		t.Errorf("%+v", res)
-	}
-}
-
 // openGroup returns a cluster whose only group has three members and an open primary.
 func openGroup(t *testing.T) *State {
 	t.Helper()
 	s, _ := play(t, NewState(), slices.Concat(members[:3], opened[len(members):])...)
 	return s
-}
-
-// TestLateConfirmation: a confirmation that comes after its pair was left and asked for again proves nothing of the second time.
-func TestLateConfirmation(t *testing.T) {
-	propose := func(s ...NodeID) Command { return SyncPropose{Group: 0, Epoch: ep(1), Pair: NewPair(1, s...)} }
-	s, _ := play(t, openGroup(t), propose("b"))
-	late := SyncConfirm{Group: 0, Epoch: ep(1), Pair: NewPair(1, "b"), Asked: s.Groups[0].Sync.Asked}
-	s, _ = play(t, s, propose("b", "c"), propose("b"))
-	if _, res := play(t, s, late); res.OK || !strings.Contains(res.Reason, "proposed again") {
-		t.Errorf("%+v", res)
-	}
-	late.Asked = s.Groups[0].Sync.Asked
-	if _, res := play(t, s, late); !res.OK {
-		t.Errorf("%+v", res)
-	}
-}
-
-// TestUnaskedChange: the state remembers the last change of primary that nobody asked for, whoever leads.
-func TestUnaskedChange(t *testing.T) {
-	for name, c := range map[string]struct {
-		cmds         []Command
-		moved, early bool
-	}{
-		"to another":           {[]Command{Expire{0, ep(1)}, grantTo("b", 1)}, true, false},
-		"to itself":            {[]Command{Expire{0, ep(1)}, grantTo("a", 1)}, false, false},
-		"before the end":       {[]Command{Revoke{Group: 0, Epoch: ep(1), Early: true}, grantTo("b", 1)}, true, true},
-		"an operator's wish":   {[]Command{opTo("b", false), Expire{0, ep(1)}, grantTo("b", 1)}, false, false},
-		"early, and to itself": {[]Command{Revoke{Group: 0, Epoch: ep(1), Early: true}, grantTo("a", 1)}, true, true},
-	} {
-		s, res := play(t, openGroup(t), c.cmds...)
-		if g := s.Groups[0]; !res.OK || !g.Moved.Equal(epochZero) == c.moved || g.MovedEarly != c.early {
-			t.Errorf("%s: %+v, moved %s, early %t", name, res, g.Moved, g.MovedEarly)
-		}
-	}
 }
 
 // recorded are the settings of the golden files, whatever the defaults are by now.

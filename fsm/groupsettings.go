@@ -8,10 +8,7 @@ import (
 	"strings"
 )
 
-func init() {
-	register(refuseBadText, GroupSet{})
-	register(sanitizeText, EligibleSet{})
-}
+func init() { register(refuseBadText, GroupSet{}) }
 
 // GroupSet changes some of a group's settings, or retires the group.
 type GroupSet struct {
@@ -110,39 +107,4 @@ func (r Replication) String() string {
 		text += fmt.Sprintf(", maximum_lag_on_syncnode %d", r.SyncLag)
 	}
 	return text
-}
-
-// apply takes members in. The set only grows while its holder lives, so that an old copy of it never has a node too many; and
-// only a holder that has been promoted changes it, since no pledge is in force any more by then.
-func (c EligibleSet) apply(e transition) Result {
-	g := e.Groups[c.Group]
-	if res := e.holderMayChange(g, c.Epoch); !res.OK {
-		return res
-	}
-	if !g.Opened() {
-		return refuse("group %d: epoch %s has not made its first synchronous commit yet", c.Group, c.Epoch)
-	}
-	if !g.Failsafe && g.Eligible == nil {
-		return refuse("group %d: failsafe is off", c.Group)
-	}
-	nodes := NewPair(0, append(slices.Clone(c.Nodes), g.Eligible...)...).S
-	if !slices.Contains(nodes, g.Lease.Holder) {
-		return refuse("group %d: the primary itself must be among those that may take over", c.Group)
-	}
-	for _, id := range nodes {
-		if n, ok := e.Nodes[id]; !ok || n.Group != c.Group {
-			return refuse("group %d: %s is not a member", c.Group, e.Name(id))
-		}
-	}
-	g.Eligible = nodes
-	e.Groups[c.Group] = g
-	return done
-}
-
-func (e transition) names(ids []NodeID) string {
-	var out []string
-	for _, id := range ids {
-		out = append(out, e.Name(id))
-	}
-	return strings.Join(out, ", ")
 }

@@ -5,7 +5,29 @@ import (
 	"regexp"
 )
 
-func init() { register(sanitizeText, Superseded{}) }
+func init() { register(sanitizeText, Recovered{}, Superseded{}) }
+
+// Recovered begins a new incarnation after the control plane was rebuilt from one node.
+type Recovered struct {
+	Incarnation uint64 `json:"incarnation"`
+}
+
+// Kind implements Command.
+func (Recovered) Kind() string { return "recovered" }
+
+func (c Recovered) apply(e transition) Result {
+	if c.Incarnation <= e.Cluster.Incarnation {
+		return refuse("incarnation %d is not newer than %d", c.Incarnation, e.Cluster.Incarnation)
+	}
+	e.Cluster.Incarnation, e.Cluster.Superseded = c.Incarnation, Superseded{}
+	for _, id := range e.GroupIDs() {
+		g := withLeaseRevoked(e.Groups[id])
+		g.Sync.Unknown, g.Ended = true, nil
+		e.Groups[id] = g
+		e.record(g, Event{Kind: EventRecovered, Number: c.Incarnation})
+	}
+	return done
+}
 
 // maxIncarnationStep limits how many recoveries a cluster can have missed. It keeps the number far from an overflow.
 const maxIncarnationStep = 1000
@@ -27,22 +49,6 @@ type Superseded struct {
 // Kind implements Command.
 func (Superseded) Kind() string { return "superseded" }
 
-// Validate returns an error unless c can replace the given incarnation. Node and Address become part of a command that
-// an operator runs as root, so they must be a node name and a host:port.
-func (c Superseded) Validate(current uint64) error {
-	switch {
-	case c.Incarnation <= current:
-		return fmt.Errorf("incarnation %d is not newer than %d", c.Incarnation, current)
-	case c.Incarnation-current > maxIncarnationStep:
-		return fmt.Errorf("incarnation %d is more than %d ahead of %d", c.Incarnation, maxIncarnationStep, current)
-	case !nodeName.MatchString(c.Node):
-		return fmt.Errorf("invalid node name %q", c.Node)
-	case !hostPort.MatchString(c.Address):
-		return fmt.Errorf("invalid address %q", c.Address)
-	}
-	return nil
-}
-
 func (c Superseded) apply(e transition) Result {
 	if err := c.Validate(e.Cluster.Incarnation); err != nil {
 		return refuse("%v", err)
@@ -61,6 +67,22 @@ func (c Superseded) apply(e transition) Result {
 		e.record(g, Event{Kind: EventSuperseded, Number: c.Incarnation})
 	}
 	return done
+}
+
+// Validate returns an error unless c can replace the given incarnation. Node and Address become part of a command that
+// an operator runs as root, so they must be a node name and a host:port.
+func (c Superseded) Validate(current uint64) error {
+	switch {
+	case c.Incarnation <= current:
+		return fmt.Errorf("incarnation %d is not newer than %d", c.Incarnation, current)
+	case c.Incarnation-current > maxIncarnationStep:
+		return fmt.Errorf("incarnation %d is more than %d ahead of %d", c.Incarnation, maxIncarnationStep, current)
+	case !nodeName.MatchString(c.Node):
+		return fmt.Errorf("invalid node name %q", c.Node)
+	case !hostPort.MatchString(c.Address):
+		return fmt.Errorf("invalid address %q", c.Address)
+	}
+	return nil
 }
 
 // withLeaseRevoked ends a group's lease, and the maintenance and operations that depend on the lease.

@@ -53,30 +53,8 @@ type MaintenanceSet struct {
 	Number uint64 `json:"number,omitempty"`
 }
 
-// NextPrimary returns the member of g whose data counts after the maintenance.
-func (c MaintenanceSet) NextPrimary(g Group) NodeID { return cmp.Or(c.Primary, g.Lease.Holder) }
-
-// MaintenanceOver ends it: the holder of the lease has a deadline again, or no server.
-type MaintenanceOver struct {
-	Group  GroupID `json:"group"`
-	Number uint64  `json:"number"`
-	// Instance is the sentinel that watches over the server by now: after a boot of the host it is another one than the lease was granted to.
-	Instance string `json:"instance"`
-}
-
 // Kind implements Command.
 func (MaintenanceSet) Kind() string { return "maintenance_set" }
-
-// Kind implements Command.
-func (MaintenanceOver) Kind() string { return "maintenance_over" }
-
-// maintained refuses what must not happen to a lease during maintenance.
-func (g Group) maintained() Result {
-	if m := g.Maintenance; m != nil {
-		return refuse("group %d is under maintenance, begun by %s: end it first (matriarch maintenance end --group %d)", g.ID, m.By, g.ID)
-	}
-	return done
-}
 
 func (c MaintenanceSet) apply(e transition) Result {
 	g, ok := e.Groups[c.Group]
@@ -110,6 +88,44 @@ func (c MaintenanceSet) apply(e transition) Result {
 	return done
 }
 
+// NextPrimary returns the member of g whose data counts after the maintenance.
+func (c MaintenanceSet) NextPrimary(g Group) NodeID { return cmp.Or(c.Primary, g.Lease.Holder) }
+
+// MaintenanceOver ends it: the holder of the lease has a deadline again, or no server.
+type MaintenanceOver struct {
+	Group  GroupID `json:"group"`
+	Number uint64  `json:"number"`
+	// Instance is the sentinel that watches over the server by now: after a boot of the host it is another one than the lease was granted to.
+	Instance string `json:"instance"`
+}
+
+// Kind implements Command.
+func (MaintenanceOver) Kind() string { return "maintenance_over" }
+
+func (c MaintenanceOver) apply(e transition) Result {
+	g := e.Groups[c.Group]
+	if m := g.Maintenance; m == nil || m.Number != c.Number || !m.Ending {
+		return refuse("group %d: maintenance %d is not ending", c.Group, c.Number)
+	}
+	g.Maintenance = nil
+	// Commits of a server that was restarted by hand, or set otherwise, may have waited for no standby: until the next barrier only the holder proves anything.
+	e.distrustStandbys(&g)
+	if g.Held() && c.Instance != "" {
+		g.Lease.Instance = c.Instance
+	}
+	e.Groups[c.Group] = g
+	e.record(g, Event{Kind: EventMaintenanceEnded, Node: g.LastHolder})
+	return done
+}
+
+// maintained refuses what must not happen to a lease during maintenance.
+func (g Group) maintained() Result {
+	if m := g.Maintenance; m != nil {
+		return refuse("group %d is under maintenance, begun by %s: end it first (matriarch maintenance end --group %d)", g.ID, m.By, g.ID)
+	}
+	return done
+}
+
 func (e transition) endMaintenance(g Group, c MaintenanceSet) Result {
 	if c.AcceptLoss {
 		e.record(g, Event{Kind: EventMaintenanceLossAccepted, Node: c.NextPrimary(g), By: c.By})
@@ -132,20 +148,4 @@ func (e transition) endMaintenance(g Group, c MaintenanceSet) Result {
 		ID: fmt.Sprintf("maintenance-%d", e.index), Kind: Failover, To: c.Primary, By: c.By, At: e.at,
 		Trust: true, WALCompared: !c.AcceptLoss,
 	})
-}
-
-func (c MaintenanceOver) apply(e transition) Result {
-	g := e.Groups[c.Group]
-	if m := g.Maintenance; m == nil || m.Number != c.Number || !m.Ending {
-		return refuse("group %d: maintenance %d is not ending", c.Group, c.Number)
-	}
-	g.Maintenance = nil
-	// Commits of a server that was restarted by hand, or set otherwise, may have waited for no standby: until the next barrier only the holder proves anything.
-	e.distrustStandbys(&g)
-	if g.Held() && c.Instance != "" {
-		g.Lease.Instance = c.Instance
-	}
-	e.Groups[c.Group] = g
-	e.record(g, Event{Kind: EventMaintenanceEnded, Node: g.LastHolder})
-	return done
 }

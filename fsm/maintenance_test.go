@@ -1,6 +1,7 @@
 package fsm
 
 import (
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -97,5 +98,32 @@ func TestMaintenanceRefusals(t *testing.T) {
 				t.Errorf("%+v, want %q", res, tc.why)
 			}
 		})
+	}
+}
+
+func TestMaintenanceRemembersPromotionByHand(t *testing.T) {
+	primary, stopped := Report{Free: true, Role: "primary"}, Report{Free: true}
+	s, _ := play(t, NewState(), append(slices.Clip(quorate), MaintenanceSet{On: true, For: time.Hour},
+		Tick{Reports: map[NodeID]Report{"a": primary, "b": primary, "c": stopped}},
+		Tick{Reports: map[NodeID]Report{"b": primary}},
+		Tick{Reports: map[NodeID]Report{"b": stopped}})...)
+	if got := s.Groups[0].Maintenance.PromotedByHand; !slices.Equal(got, []NodeID{"b"}) {
+		t.Errorf("promoted by hand: %v, want b", got)
+	}
+	again, _ := play(t, s, MaintenanceSet{}, MaintenanceSet{On: true, For: time.Hour})
+	before, after := s.Groups[0].Maintenance, again.Groups[0].Maintenance
+	if !after.At.Equal(before.At) || !slices.Equal(after.PromotedByHand, before.PromotedByHand) {
+		t.Errorf("a maintenance that begins again while it ends: %+v, was %+v", after, before)
+	}
+}
+
+func TestEndOfAnotherMaintenanceIsRefused(t *testing.T) {
+	s, _ := play(t, NewState(), maintained...)
+	number := s.Groups[0].Maintenance.Number
+	if _, res := play(t, s, MaintenanceSet{Group: 0, Primary: "b", Number: number + 1}); res.OK {
+		t.Error("a command that was checked for another maintenance ended this one")
+	}
+	if _, res := play(t, s, MaintenanceSet{Group: 0, Primary: "b", Number: number}); !res.OK {
+		t.Error(res.Reason)
 	}
 }

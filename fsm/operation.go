@@ -83,40 +83,6 @@ func (o *Operation) promotes(holder NodeID) bool {
 	return o.Pausing() && o.Phase == Promote && o.To == holder
 }
 
-// End is where a holder was shut down cleanly: its last record begins at LSN. A member with that record has everything that was ever
-// acknowledged up to that epoch, whatever the pairs in force then would say.
-type End struct {
-	Epoch    Epoch    `json:"epoch"`
-	Timeline Timeline `json:"timeline"`
-	LSN      LSN      `json:"lsn"`
-	Pairs    []Pair   `json:"pairs"` // in force then, for recruits that lack the record
-	// Seen: clients may have read all of it, what was never acknowledged included, so that no election may lose it, whatever the pairs say. If it is
-	// newer than Epoch, it is the first that they read it under. Zero: they have not.
-	Seen Epoch `json:"seen,omitzero"`
-}
-
-// In reports whether a log that ends at lsn on a timeline made by an epoch has all that the holder had when it stopped.
-func (e *End) In(tl Timeline, made Epoch, lsn LSN) bool {
-	if e == nil {
-		return false
-	}
-	after := e.Epoch.Less(e.Seen) && !made.Less(e.Seen) // what began with all of it
-	return after || e.is(tl, made, lsn)
-}
-
-// is reports whether such a log has that and nothing else.
-func (e *End) is(tl Timeline, made Epoch, lsn LSN) bool {
-	return e != nil && tl == e.Timeline && made == e.Epoch && lsn > e.LSN
-}
-
-// pairs are all that an election may have to satisfy.
-func (g Group) pairs() []Pair {
-	if g.Ended == nil {
-		return g.Sync.Pairs
-	}
-	return append(slices.Clone(g.Ended.Pairs), g.Sync.Pairs...)
-}
-
 // endOperation ends the group's operation.
 func (e transition) endOperation(g *Group, end Ending) {
 	op := *g.Op
@@ -129,6 +95,15 @@ func (e transition) recordOperationEnd(g *Group, op Operation, kind EventKind, e
 	op.Ending, g.LastOp = end, &op
 	e.record(*g, Event{Kind: kind, Operation: op.Kind, Node: op.To, By: op.By, Ending: end})
 }
+
+// OperationPut asks for planned work on a group, OperationDrop gives it up.
+type OperationPut struct {
+	Group     GroupID   `json:"group"`
+	Operation Operation `json:"operation"`
+}
+
+// Kind implements Command.
+func (OperationPut) Kind() string { return "operation_put" }
 
 func (c OperationPut) apply(e transition) Result {
 	g, ok := e.Groups[c.Group]
@@ -232,6 +207,21 @@ func (e transition) mayPause(g Group, op Operation) Result {
 	return done
 }
 
+// OperationMove takes an operation from one phase to the next: from "" when its time has come, to "" at its end.
+type OperationMove struct {
+	Group    GroupID `json:"group"`
+	ID       string  `json:"id"`
+	From     string  `json:"from"`
+	To       string  `json:"to"`
+	Node     NodeID  `json:"node,omitempty"` // the candidate, when none was named
+	Steps    []Step  `json:"steps,omitempty"`
+	PausedMS int64   `json:"paused_ms,omitempty"`
+	Text     string  `json:"text,omitempty"` // the outcome, at the end
+}
+
+// Kind implements Command.
+func (OperationMove) Kind() string { return "operation_move" }
+
 func (c OperationMove) apply(e transition) Result {
 	g := e.Groups[c.Group]
 	if c.From == "" {
@@ -281,6 +271,17 @@ func (e transition) due(g Group, c OperationMove) Result {
 	}
 	return done
 }
+
+// OperationDrop gives planned work up.
+type OperationDrop struct {
+	Group  GroupID `json:"group"`
+	ID     string  `json:"id"`
+	Reason string  `json:"reason"`
+	Cancel bool    `json:"cancel,omitempty"` // an operator asks: not once there is only forward
+}
+
+// Kind implements Command.
+func (OperationDrop) Kind() string { return "operation_drop" }
 
 func (c OperationDrop) apply(e transition) Result {
 	c.Reason = messageRule.sanitize(c.Reason)

@@ -177,14 +177,6 @@ func dump(t interface{ Fatal(...any) }, s *State) string {
 	return string(bytes.ReplaceAll(bytes.ReplaceAll(out, []byte("[]"), []byte("null")), []byte("{}"), []byte("null")))
 }
 
-func TestReadSnapshotRefuses(t *testing.T) {
-	for _, s := range []string{"", "{", `{"format":9,"min_reader":99,"state":{}}`, `{"format":1,"min_reader":1,"state":null}`} {
-		if _, err := ReadSnapshot(bytes.NewBufferString(s)); err == nil {
-			t.Errorf("%q was read", s)
-		}
-	}
-}
-
 // FuzzApply: no content makes Apply panic, and what it refuses changes nothing but the index.
 func FuzzApply(f *testing.F) {
 	for _, c := range everyCommand() {
@@ -213,18 +205,4 @@ func FuzzApply(f *testing.F) {
 			}
 		}
 	})
-}
-
-func TestLSNText(t *testing.T) {
-	turn.Property(t, func(t *rapid.T) {
-		l := LSN(rapid.Uint64().Draw(t, "lsn"))
-		if got, err := ParseLSN(l.String()); err != nil || got != l {
-			t.Fatalf("%s: %v %v", l, got, err)
-		}
-	})
-	for _, s := range []string{"1", "/", "x/0", "0/123456789", "-1/0"} {
-		if l, err := ParseLSN(s); err == nil {
-			t.Errorf("LSN %q read as %v", s, l)
-		}
-	}
 }

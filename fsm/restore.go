@@ -1,6 +1,7 @@
 package fsm
 
 import (
+	"fmt"
 	"slices"
 	"time"
 )
@@ -51,23 +52,8 @@ type RestoreBegin struct {
 	Silent []NodeID `json:"silent,omitempty"` // nodes that cannot make a copy
 }
 
-// RestoreMove takes a restore on: to the point from which there is only forward, to its end, or, with Failed, off.
-type RestoreMove struct {
-	Group  GroupID `json:"group"`
-	ID     string  `json:"id"`
-	Done   bool    `json:"done,omitempty"` // the copy has taken the place of the data
-	Failed string  `json:"failed,omitempty"`
-	Fork   *Fork   `json:"fork,omitempty"` // of the finished copy
-
-	// ArchivedTo is the latest time that can be restored, if the restore failed at a gap or an invalid WAL record.
-	ArchivedTo time.Time `json:"archived_to,omitzero"`
-}
-
 // Kind implements Command.
 func (RestoreBegin) Kind() string { return "restore_begin" }
-
-// Kind implements Command.
-func (RestoreMove) Kind() string { return "restore_move" }
 
 func (c RestoreBegin) apply(e transition) Result {
 	plan, err := e.PlanRestore(c, e.at)
@@ -83,32 +69,20 @@ func (c RestoreBegin) apply(e transition) Result {
 	return done
 }
 
-const toSecond = "2006-01-02 15:04:05 UTC"
+// RestoreMove takes a restore on: to the point from which there is only forward, to its end, or, with Failed, off.
+type RestoreMove struct {
+	Group  GroupID `json:"group"`
+	ID     string  `json:"id"`
+	Done   bool    `json:"done,omitempty"` // the copy has taken the place of the data
+	Failed string  `json:"failed,omitempty"`
+	Fork   *Fork   `json:"fork,omitempty"` // of the finished copy
 
-// restoring lists the groups that one restore is about.
-func (s *State) restoring(id string) (out []GroupID) {
-	for _, g := range s.GroupIDs() {
-		if r := s.Groups[g].Restore; r != nil && r.ID == id {
-			out = append(out, g)
-		}
-	}
-	return out
+	// ArchivedTo is the latest time that can be restored, if the restore failed at a gap or an invalid WAL record.
+	ArchivedTo time.Time `json:"archived_to,omitzero"`
 }
 
-// Restorable reports whether a finished copy may take the place of a group's data: every former primary of the restore has given its lease back, so that nobody writes to
-// what is left.
-func (s *State) Restorable(g GroupID) bool {
-	r := s.Groups[g].Restore
-	if r == nil || !r.Final {
-		return false
-	}
-	for _, id := range s.restoring(r.ID) {
-		if s.Groups[id].Held() {
-			return false
-		}
-	}
-	return true
-}
+// Kind implements Command.
+func (RestoreMove) Kind() string { return "restore_move" }
 
 func (c RestoreMove) apply(e transition) Result {
 	g := e.Groups[c.Group]
@@ -146,6 +120,33 @@ func (c RestoreMove) apply(e transition) Result {
 		return e.begin(g, Operation{ID: r.OperationID(), Kind: Failover, To: r.Node, Trust: true, By: r.By, At: e.at})
 	}
 	return e.restoreReady(g, c.Fork)
+}
+
+const toSecond = "2006-01-02 15:04:05 UTC"
+
+// restoring lists the groups that one restore is about.
+func (s *State) restoring(id string) (out []GroupID) {
+	for _, g := range s.GroupIDs() {
+		if r := s.Groups[g].Restore; r != nil && r.ID == id {
+			out = append(out, g)
+		}
+	}
+	return out
+}
+
+// Restorable reports whether a finished copy may take the place of a group's data: every former primary of the restore has given its lease back, so that nobody writes to
+// what is left.
+func (s *State) Restorable(g GroupID) bool {
+	r := s.Groups[g].Restore
+	if r == nil || !r.Final {
+		return false
+	}
+	for _, id := range s.restoring(r.ID) {
+		if s.Groups[id].Held() {
+			return false
+		}
+	}
+	return true
 }
 
 // AfterAbort says what is left when a restore is given up now. That is allowed to the end: the node with a copy may be lost for ever.
@@ -202,4 +203,36 @@ func (e transition) restoreReady(g Group, f *Fork) Result {
 		e.record(x, Event{Kind: EventRestoreFinal, Node: final.Node, By: final.By})
 	}
 	return done
+}
+
+// Fork is where a timeline began.
+type Fork struct {
+	Timeline Timeline `json:"timeline"`
+	Parent   Timeline `json:"parent"`
+	At       LSN      `json:"at"`
+
+	// LastTime is the time of the last transaction that the restore replayed. It is zero if there was none.
+	LastTime time.Time `json:"last_time,omitzero"`
+}
+
+// Return is what a restore did to a group's history: it has nothing of the time between.
+type Return struct {
+	From  time.Time `json:"from"` // when the restore ended
+	To    time.Time `json:"to"`
+	Epoch Epoch     `json:"epoch"`          // the last one before
+	Fork  *Fork     `json:"fork,omitempty"` // of the copy, whose timeline no grant made
+}
+
+// maxReturns are remembered.
+const maxReturns = 100
+
+// TakenBack says, where a restore has taken a time back, why the group's history does not lead there any more.
+func (g Group) TakenBack(to time.Time) string {
+	for _, r := range slices.Backward(g.Returns) {
+		if to.After(r.To) && to.Before(r.From) {
+			return fmt.Sprintf("the restore to %s, done at %s, has taken %s back: what was written then is in the data directories set aside on the hosts of group %d",
+				r.To.UTC().Format(toSecond), r.From.UTC().Format(toSecond), to.UTC().Format(toSecond), g.ID)
+		}
+	}
+	return ""
 }

@@ -4,8 +4,6 @@ import (
 	"strings"
 	"testing"
 	"time"
-
-	"github.com/google/go-cmp/cmp"
 )
 
 // together are two open groups, a and b in group 0 and w in group 1, of a Citus cluster with backups and a restore point.
@@ -87,101 +85,6 @@ func TestRestore(t *testing.T) {
 	s, _ = play(t, s, done)
 	if g := s.Groups[0]; g.Restore != nil || !g.LastRestore.Succeeded() || g.Op == nil || !g.Op.Trust || g.Op.To != "a" || !g.Sync.Unknown {
 		t.Errorf("restored, and the group does not wait for the node that has the data: %+v", g)
-	}
-}
-
-func TestPoints(t *testing.T) {
-	minute := func(m int) time.Time { return epochZero.Truncate(time.Minute).Add(time.Duration(m) * time.Minute) }
-	at := func(minutes ...int) (out []Command) {
-		for _, m := range minutes {
-			out = append(out, PointMade{At: minute(m), Epochs: map[GroupID]Epoch{0: ep(1)}})
-		}
-		return out
-	}
-	s, _ := play(t, NewState(), seq(opened, at(1, 2, 3, 7, 8)...)...)
-	if diff := cmp.Diff([]Points{{minute(1), minute(3), time.Minute}, {minute(7), minute(8), time.Minute}}, s.Points); diff != "" {
-		t.Error(diff)
-	}
-	for asked, want := range map[time.Duration]int{0: -1, time.Minute: 1, 150 * time.Second: 2, 5 * time.Minute: 3, 7 * time.Minute: 7, time.Hour: 8} {
-		got, ok := s.PointBefore(minute(0).Add(asked))
-		if ok != (want >= 0) || ok && !got.At.Equal(minute(want)) {
-			t.Errorf("before %s: %s %t, want minute %d", asked, got, ok, want)
-		}
-	}
-	for _, c := range []PointMade{{At: minute(8), Epochs: map[GroupID]Epoch{0: ep(1)}}, {At: minute(9), Epochs: map[GroupID]Epoch{0: ep(2)}}} {
-		if _, res := play(t, s, c); res.OK {
-			t.Errorf("taken: %+v", c)
-		}
-	}
-}
-
-func TestRestoreTargets(t *testing.T) {
-	ago := func(d time.Duration) time.Time { return epochZero.Add(-d) }
-	named := func(name string, at time.Time) Command {
-		return PointMade{Name: name, From: at, At: at, Epochs: map[GroupID]Epoch{0: ep(1), 1: ep(1)}}
-	}
-	down := []Command{Tick{map[NodeID]Report{"a": {Archived: Archived{Timeline: 2, LSN: 500, To: ago(time.Minute)}}}}, Expire{0, ep(1)}}
-	release := named("release", ago(time.Hour))
-	const inWAL = "release 2026-01-02T02:04:05.000Z"
-	for _, tc := range []struct {
-		name   string
-		first  []Command
-		ask    RestoreBegin
-		want   Restore
-		refuse string
-	}{
-		{"a name", seq(alone, release), RestoreBegin{Name: "release"}, Restore{Node: "a", To: ago(time.Hour), Point: inWAL}, ""},
-		{"an unknown name", alone, RestoreBegin{Name: "release"}, Restore{}, "no restore point"},
-		{"a name from before the backup", seq(alone, named("old", ago(48*time.Hour))), RestoreBegin{Name: "old"}, Restore{}, "before the first backup"},
-		{"latest", alone, RestoreBegin{Name: Latest}, Restore{Node: "a", To: epochZero, Latest: true}, ""},
-		{"latest without a primary", seq(alone, down...), RestoreBegin{Name: Latest}, Restore{Node: "a", To: ago(time.Minute), Latest: true, Down: true}, ""},
-		{"the primary's host is lost", seq(alone, down...), RestoreBegin{To: ago(time.Hour), Silent: []NodeID{"a"}}, Restore{Node: "b", To: ago(time.Hour), Down: true}, ""},
-		{"the next primary was lost before its promotion", seq(seq(alone, down...), GrantCmd{Prev: ep(1), Holder: "a", Instance: "i", TTL: 5 * time.Second, Pair: NewPair(0)}, Expire{0, ep(2)}), RestoreBegin{To: ago(time.Hour)}, Restore{Node: "a", To: ago(time.Hour), Down: true}, ""},
-		{"all hosts are lost", seq(alone, down...), RestoreBegin{Name: Latest, Silent: []NodeID{"a", "b", "c"}}, Restore{}, "no running node"},
-		{"beyond the archive", seq(alone, down...), RestoreBegin{To: epochZero}, Restore{}, "--to latest"},
-		{"latest of all groups", seq(together, release), RestoreBegin{All: true, Name: Latest}, Restore{Node: "a", To: epochZero, Point: PointName(epochZero)}, ""},
-		{"a time means the last point before it", seq(together, release), RestoreBegin{All: true, To: ago(time.Second)}, Restore{Node: "a", To: ago(time.Hour), Point: inWAL}, ""},
-		{"latest of all groups is in every archive", seq(seq(together, release), down...), RestoreBegin{All: true, Name: Latest}, Restore{Node: "a", To: ago(time.Hour), Point: inWAL, Down: true}, ""},
-	} {
-		t.Run(tc.name, func(t *testing.T) {
-			s, _ := play(t, NewState(), tc.first...)
-			s, res := play(t, s, tc.ask)
-			if res.OK != (tc.refuse == "") || !strings.Contains(res.Reason, tc.refuse) {
-				t.Fatalf("%+v, want %q", res, tc.refuse)
-			}
-			if r := s.Groups[0].Restore; res.OK {
-				if diff := cmp.Diff(tc.want, Restore{Node: r.Node, To: r.To, Point: r.Point, Latest: r.Latest, Down: r.Down}); diff != "" {
-					t.Error(diff)
-				}
-			}
-		})
-	}
-
-	s, _ := play(t, NewState(), seq(alone, release, named("later", ago(time.Minute)))...)
-	for _, name := range []string{"release", Latest, "2026", "a b", "it's", strings.Repeat("x", 39)} {
-		if _, res := play(t, s, named(name, epochZero)); res.OK {
-			t.Errorf("a new point may be called %q", name)
-		}
-	}
-	s, _ = play(t, s, RestoreBegin{Name: "release"}, RestoreMove{}, Expire{0, ep(1)}, RestoreMove{Done: true})
-	if len(s.NamedPoints) != 1 || s.NamedPoints[0].Name != "release" {
-		t.Errorf("points after the restore: %+v", s.NamedPoints)
-	}
-}
-
-func TestFirstUsablePoint(t *testing.T) {
-	s, _ := play(t, NewState(), together...)
-	ended := epochZero.Add(-24 * time.Hour)
-	// The second point may have been written just before the backup ended.
-	s.Points = []Points{{ended.Add(-29 * time.Second), epochZero, 30 * time.Second}}
-	first, _ := s.Recoverable(s.Groups[1])
-	if _, err := s.PlanRestore(RestoreBegin{All: true, To: first}, epochZero); err != nil || first.Sub(ended) != 31*time.Second {
-		t.Errorf("%s: %v", first, err)
-	}
-	for _, early := range []time.Duration{time.Second, time.Hour} {
-		if _, err := s.PlanRestore(RestoreBegin{All: true, To: first.Add(-early)}, epochZero); err == nil || !strings.HasSuffix(err.Error(), first.Format(toSecond)) {
-			t.Errorf("%s earlier: %v", early, err)
-		}
 	}
 }
 

@@ -38,23 +38,8 @@ type RestoreTestBegin struct {
 	First bool `json:"first,omitempty"`
 }
 
-// RestoreTestOver says how it ended.
-type RestoreTestOver struct {
-	Group  GroupID `json:"group"`
-	ID     string  `json:"id"`
-	Failed string  `json:"failed,omitempty"` // why; empty: a restore works
-
-	// Interrupted means that the test's node stopped. NoRoom means that its disk is too small for the copy.
-	// In both cases a first test has no result, and is tried again later.
-	Interrupted bool `json:"interrupted,omitempty"`
-	NoRoom      bool `json:"no_room,omitempty"`
-}
-
 // Kind implements Command.
 func (RestoreTestBegin) Kind() string { return "restore_test_begin" }
-
-// Kind implements Command.
-func (RestoreTestOver) Kind() string { return "restore_test_over" }
 
 func (c RestoreTestBegin) apply(e transition) Result {
 	g, ok := e.Groups[c.Group]
@@ -90,26 +75,20 @@ func (c RestoreTestBegin) apply(e transition) Result {
 	return done
 }
 
-// BackupToTest returns the newest backup of a repository that is usable, or whose only defect is a failed restore
-// test. repo is as in RestoreTestBegin. ok is false if there is no such backup.
-func (g Group) BackupToTest(repo int) (backup Backup, ok bool) {
-	for _, b := range g.Backups.Kept {
-		if defect := g.CheckBackup(b); defect != BackupUsable && defect != BackupTestFailed {
-			continue
-		}
-		provedEarlier := g.Backups.Repository(b.Repo).Proved.Before(g.Backups.Repository(backup.Repo).Proved)
-		if b.Repo == repo || repo == 0 && (!ok || b.Repo == backup.Repo || provedEarlier) {
-			backup, ok = b, true
-		}
-	}
-	return backup, ok
+// RestoreTestOver says how it ended.
+type RestoreTestOver struct {
+	Group  GroupID `json:"group"`
+	ID     string  `json:"id"`
+	Failed string  `json:"failed,omitempty"` // why; empty: a restore works
+
+	// Interrupted means that the test's node stopped. NoRoom means that its disk is too small for the copy.
+	// In both cases a first test has no result, and is tried again later.
+	Interrupted bool `json:"interrupted,omitempty"`
+	NoRoom      bool `json:"no_room,omitempty"`
 }
 
-// These are the delays before the first restore test of a repository is tried again.
-const (
-	retestAfterInterruption = time.Minute
-	retestAfterFailure      = 24 * time.Hour
-)
+// Kind implements Command.
+func (RestoreTestOver) Kind() string { return "restore_test_over" }
 
 func (c RestoreTestOver) apply(e transition) Result {
 	g := e.Groups[c.Group]
@@ -155,6 +134,27 @@ func (c RestoreTestOver) apply(e transition) Result {
 	e.record(g, event)
 	return done
 }
+
+// BackupToTest returns the newest backup of a repository that is usable, or whose only defect is a failed restore
+// test. repo is as in RestoreTestBegin. ok is false if there is no such backup.
+func (g Group) BackupToTest(repo int) (backup Backup, ok bool) {
+	for _, b := range g.Backups.Kept {
+		if defect := g.CheckBackup(b); defect != BackupUsable && defect != BackupTestFailed {
+			continue
+		}
+		provedEarlier := g.Backups.Repository(b.Repo).Proved.Before(g.Backups.Repository(backup.Repo).Proved)
+		if b.Repo == repo || repo == 0 && (!ok || b.Repo == backup.Repo || provedEarlier) {
+			backup, ok = b, true
+		}
+	}
+	return backup, ok
+}
+
+// These are the delays before the first restore test of a repository is tried again.
+const (
+	retestAfterInterruption = time.Minute
+	retestAfterFailure      = 24 * time.Hour
+)
 
 // listedFailedBackups returns a copy of a repository's FailedBackups, without the backups that have expired.
 func (g Group) listedFailedBackups(repo int) []string {

@@ -7,9 +7,6 @@ import (
 	"time"
 
 	"github.com/google/go-cmp/cmp"
-	"pgregory.net/rapid"
-
-	"matriarch/test/harness/turn"
 )
 
 func TestOutdatedSettingsAreRefused(t *testing.T) {
@@ -79,13 +76,6 @@ func TestEverySettingHasItsAuthor(t *testing.T) {
 	}
 }
 
-func TestNewGroupSettingNeedsItsVersion(t *testing.T) {
-	table := append(GroupSettings(&Group{}), Setting{Key: "future", settingValue: boolValue(new(false)).addedIn(2)})
-	if old, added := table.needs(SettingValues{"mode": "on"}), table.needs(SettingValues{"future": "false"}); old > 1 || added != 2 {
-		t.Errorf("an old key needs version %d, a new key version %d", old, added)
-	}
-}
-
 func TestSettingsRefuse(t *testing.T) {
 	for _, bad := range []string{
 		"ttl", "ttl=3s", "ttl=5", "ttl=", "tll=5s", "maximum_lag=-1", "maximum_lag=1.5MB", "maximum_lag=99999999999TB", "leader_avoid=perhaps", "databases=,", "databases=a,a",
@@ -125,15 +115,6 @@ func TestBackupSettings(t *testing.T) {
 	}
 }
 
-func TestBytes(t *testing.T) {
-	turn.Property(t, func(t *rapid.T) {
-		n := rapid.Int64Range(0, 1<<50).Draw(t, "n")
-		if got, err := ParseBytes(FormatBytes(n)); err != nil || got != n {
-			t.Fatalf("%d became %q became %d (%v)", n, FormatBytes(n), got, err)
-		}
-	})
-}
-
 func TestReplicaSettings(t *testing.T) {
 	var s Settings
 	for _, tc := range []struct {
@@ -152,6 +133,38 @@ func TestReplicaSettings(t *testing.T) {
 	} {
 		if err := ClusterSettings(&s).Assign(tc.set); (err == nil) != tc.ok || s.ReplicaSources != tc.sources || s.ReplicaMaxRate != tc.rate {
 			t.Errorf("%s: %q, %d: %v", tc.set, s.ReplicaSources, s.ReplicaMaxRate, err)
+		}
+	}
+}
+
+// links are settings that go a step of postgresql_tls.
+func links(l LinkSecurity) SettingsPut {
+	s := DefaultSettings()
+	s.PostgresTLS, s.ClosedByDefault = l, false
+	return SettingsPut{Settings: s}
+}
+
+func TestLinksGoStepByStep(t *testing.T) {
+	for _, tc := range []struct {
+		from, to LinkSecurity
+		ok       bool
+	}{
+		{LinksOff, LinksOn, false},
+		{LinksOn, LinksOff, false},
+		{LinksOff, LinksBoth, true},
+		{LinksBoth, LinksOn, true},
+		{LinksOn, LinksBoth, true},
+		{LinksBoth, LinksOff, true},
+		{LinksBoth, "", false},
+		{LinksOn, LinksOn, true},
+		{LinksBoth, "sometimes", false},
+	} {
+		s := NewState()
+		s.Cluster.Settings = links(tc.from).Settings
+		b, err := Encode(links(tc.to), "", epochZero)
+		must(t, err)
+		if _, res := Apply(s, 1, b); res.OK != tc.ok {
+			t.Errorf("from %q to %q: %+v", tc.from, tc.to, res)
 		}
 	}
 }

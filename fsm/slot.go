@@ -9,7 +9,7 @@ import (
 
 func init() {
 	register(refuseBadText, SlotPut{})
-	register(sanitizeText, SlotMade{})
+	register(sanitizeText, SlotMade{}, SlotClearUnsafe{})
 	register(keepText, SlotDrop{})
 }
 
@@ -45,10 +45,63 @@ type SlotPut struct {
 	Anew  bool    `json:"anew,omitempty"` // one that exists is to be made again where it is lost: its consumer begins anew
 }
 
+// Kind implements Command.
+func (SlotPut) Kind() string { return "slot_put" }
+
+func (c SlotPut) apply(e transition) Result {
+	g, ok := e.Groups[c.Group]
+	if !ok {
+		return refuse("group %d is not known", c.Group)
+	}
+	if err := c.Slot.Check(); err != nil {
+		return refuse("%v", err)
+	}
+	c.Slot.Made, c.Slot.Dropped, c.Slot.Unsafe = false, false, nil
+	slots := slices.Clone(g.Slots)
+	i := slices.IndexFunc(slots, func(s Slot) bool { return s.Name == c.Slot.Name })
+	switch {
+	case i >= 0 && !slots[i].Dropped && !slots[i].same(c.Slot):
+		return refuse("slot %s is a permanent one already: drop it first", slots[i])
+	case i >= 0 && !slots[i].Dropped && !c.Anew:
+		return refuse("slot %s is permanent already", slots[i])
+	case i < 0 && c.Anew:
+		return refuse("slot %s is not a permanent slot of group %d", c.Slot.Name, c.Group)
+	case i >= 0:
+		if slots[i].same(c.Slot) { // The report stays until the primary has dropped the unsafe slot.
+			c.Slot.Unsafe = slots[i].Unsafe
+		}
+		slots[i] = c.Slot
+	default:
+		if slots = forgetDropped(slots); len(slots) >= MaxSlots {
+			return refuse("group %d has %d permanent slots already: drop one first", c.Group, MaxSlots)
+		}
+		slots = append(slots, c.Slot)
+	}
+	g.Slots = slots
+	e.Groups[c.Group] = g
+	event := Event{Kind: EventSlotAdded, Slot: &c.Slot}
+	if c.Anew {
+		event.Kind = EventSlotReset
+	}
+	e.record(g, event)
+	return done
+}
+
 // SlotDrop ends that: the slot is dropped everywhere.
 type SlotDrop struct {
 	Group GroupID `json:"group"`
 	Name  string  `json:"name"`
+}
+
+// Kind implements Command.
+func (SlotDrop) Kind() string { return "slot_drop" }
+
+func (c SlotDrop) apply(e transition) Result {
+	return e.slotChange(c.Group, c.Name, func(s *Slot) bool {
+		s.Dropped = true
+		e.record(e.Groups[c.Group], Event{Kind: EventSlotDropped, Slot: new(*s)})
+		return true
+	})
 }
 
 // SlotMade records that a primary has made the slot.
@@ -58,13 +111,15 @@ type SlotMade struct {
 }
 
 // Kind implements Command.
-func (SlotPut) Kind() string { return "slot_put" }
-
-// Kind implements Command.
-func (SlotDrop) Kind() string { return "slot_drop" }
-
-// Kind implements Command.
 func (SlotMade) Kind() string { return "slot_made" }
+
+func (c SlotMade) apply(e transition) Result {
+	return e.slotChange(c.Group, c.Name, func(s *Slot) bool {
+		before := s.Made
+		s.Made = true
+		return !before
+	})
+}
 
 var slotName = regexp.MustCompile(`^[a-z0-9_]{1,63}$`)
 
@@ -123,45 +178,6 @@ func (g Group) HasLogicalSlots() bool {
 	return slices.ContainsFunc(g.Slots, func(s Slot) bool { return s.Type == Logical && !s.Dropped })
 }
 
-func (c SlotPut) apply(e transition) Result {
-	g, ok := e.Groups[c.Group]
-	if !ok {
-		return refuse("group %d is not known", c.Group)
-	}
-	if err := c.Slot.Check(); err != nil {
-		return refuse("%v", err)
-	}
-	c.Slot.Made, c.Slot.Dropped, c.Slot.Unsafe = false, false, nil
-	slots := slices.Clone(g.Slots)
-	i := slices.IndexFunc(slots, func(s Slot) bool { return s.Name == c.Slot.Name })
-	switch {
-	case i >= 0 && !slots[i].Dropped && !slots[i].same(c.Slot):
-		return refuse("slot %s is a permanent one already: drop it first", slots[i])
-	case i >= 0 && !slots[i].Dropped && !c.Anew:
-		return refuse("slot %s is permanent already", slots[i])
-	case i < 0 && c.Anew:
-		return refuse("slot %s is not a permanent slot of group %d", c.Slot.Name, c.Group)
-	case i >= 0:
-		if slots[i].same(c.Slot) { // The report stays until the primary has dropped the unsafe slot.
-			c.Slot.Unsafe = slots[i].Unsafe
-		}
-		slots[i] = c.Slot
-	default:
-		if slots = forgetDropped(slots); len(slots) >= MaxSlots {
-			return refuse("group %d has %d permanent slots already: drop one first", c.Group, MaxSlots)
-		}
-		slots = append(slots, c.Slot)
-	}
-	g.Slots = slots
-	e.Groups[c.Group] = g
-	event := Event{Kind: EventSlotAdded, Slot: &c.Slot}
-	if c.Anew {
-		event.Kind = EventSlotReset
-	}
-	e.record(g, event)
-	return done
-}
-
 // forgetDropped makes room: the oldest that is no longer permanent is forgotten.
 func forgetDropped(slots []Slot) []Slot {
 	if len(slots) < MaxSlots {
@@ -171,22 +187,6 @@ func forgetDropped(slots []Slot) []Slot {
 		return slices.Delete(slots, i, i+1)
 	}
 	return slots
-}
-
-func (c SlotDrop) apply(e transition) Result {
-	return e.slotChange(c.Group, c.Name, func(s *Slot) bool {
-		s.Dropped = true
-		e.record(e.Groups[c.Group], Event{Kind: EventSlotDropped, Slot: new(*s)})
-		return true
-	})
-}
-
-func (c SlotMade) apply(e transition) Result {
-	return e.slotChange(c.Group, c.Name, func(s *Slot) bool {
-		before := s.Made
-		s.Made = true
-		return !before
-	})
 }
 
 func (e transition) slotChange(id GroupID, name string, change func(*Slot) bool) Result {
@@ -204,4 +204,94 @@ func (e transition) slotChange(id GroupID, name string, change func(*Slot) bool)
 		e.Groups[id] = g
 	}
 	return done
+}
+
+// FailoverSlotsVersion is the first server_version_num whose primaries hold logical walsenders back until the
+// synchronous standbys have the WAL (synchronized_standby_slots), and whose standbys synchronize logical slots.
+const FailoverSlotsVersion = 170000
+
+// SlotFork records that a promotion may have discarded WAL which the consumer of a logical slot had already received.
+// A consumer that asks to continue from a position beyond LSN skips every commit of the new timeline before that
+// position, and PostgreSQL reports no error. See decision 86.
+type SlotFork struct {
+	// Epoch is the epoch of the newest such promotion.
+	Epoch Epoch `json:"epoch"`
+	// LSN is the lowest position at which the group's history has forked since the slot was last safe. It is 0 if
+	// the fork is unknown, because a running server was adopted.
+	LSN LSN `json:"lsn"`
+}
+
+// SlotClearUnsafe clears Slot.Unsafe. The primary proposes it after it has dropped the slot for a reset. An operator
+// proposes it after checking that the consumer was not ahead of the fork.
+type SlotClearUnsafe struct {
+	Group GroupID `json:"group"`
+	Name  string  `json:"name"`
+	// Epoch must equal SlotFork.Epoch, so that the command cannot clear the report of a later failover.
+	Epoch Epoch `json:"epoch"`
+}
+
+// Kind implements Command.
+func (SlotClearUnsafe) Kind() string { return "slot_safe" }
+
+func (c SlotClearUnsafe) apply(e transition) Result {
+	for _, s := range e.Groups[c.Group].Slots {
+		if s.Name == c.Name && s.IsUnsafe() && s.Unsafe.Epoch != c.Epoch {
+			return refuse("slot %s became unsafe again in epoch %s: see 'matriarch slots list'", c.Name, s.Unsafe.Epoch)
+		}
+	}
+	return e.slotChange(c.Group, c.Name, func(s *Slot) bool {
+		if s.Unsafe == nil {
+			return false
+		}
+		s.Unsafe = nil
+		e.record(e.Groups[c.Group], Event{Kind: EventSlotSafe, Subject: s.Name})
+		return true
+	})
+}
+
+// IsUnsafe reports whether the consumer of a permanent slot may have skipped changes.
+func (s Slot) IsUnsafe() bool { return s.Unsafe != nil && !s.Dropped }
+
+// AwaitsReplacement reports whether an operator has reset an unsafe slot that the primary has not dropped yet.
+func (s Slot) AwaitsReplacement() bool { return s.IsUnsafe() && !s.Made }
+
+// markUnsafeSlots marks the group's logical slots if the promotion that was just recorded in the newest grant may
+// have discarded WAL that a consumer has seen.
+func (e transition) markUnsafeSlots(g *Group) {
+	if !g.HasLogicalSlots() || e.keepsDecodedWAL(*g) {
+		return
+	}
+	promotion, _ := g.LastGrant()
+	g.Slots = slices.Clone(g.Slots)
+	for i, s := range g.Slots {
+		if s.Type != Logical || s.Dropped || !s.Made {
+			continue
+		}
+		fork := SlotFork{Epoch: promotion.Epoch, LSN: promotion.Fork}
+		if s.Unsafe != nil {
+			fork.LSN = min(fork.LSN, s.Unsafe.LSN)
+		}
+		g.Slots[i].Unsafe = &fork
+		e.record(*g, Event{Kind: EventSlotUnsafe, Subject: s.Name, LSN: promotion.Fork})
+	}
+}
+
+// keepsDecodedWAL reports whether the timeline of the newest grant is known to contain all WAL that the previous
+// primary can have sent to a logical consumer.
+func (e transition) keepsDecodedWAL(g Group) bool {
+	promotion, _ := g.LastGrant()
+	earlier := g
+	earlier.Grants = g.Grants[:len(g.Grants)-1]
+	previous, _ := earlier.Recorded().LastGrant()
+	continuesPrevious := promotion.Parent == previous.Timeline
+	switch {
+	case continuesPrevious && g.Ended.is(promotion.Parent, previous.Epoch, promotion.Fork):
+		return true // The new primary has replayed the shutdown checkpoint of the previous primary.
+	case promotion.AcceptedLoss || g.Sync.Unknown:
+		return false
+	case continuesPrevious && promotion.Holder == previous.Holder:
+		return true // A walsender sends only WAL that is flushed, so crash recovery has replayed all of it.
+	}
+	// The election that protects acknowledged commits also protects what synchronized_standby_slots has let through.
+	return g.Mode != Off && e.Nodes[promotion.Holder].Report.PGVersion >= FailoverSlotsVersion
 }

@@ -1,6 +1,7 @@
 package fsm
 
 import (
+	"slices"
 	"strings"
 	"testing"
 )
@@ -62,5 +63,120 @@ func TestSlotsAreRemembered(t *testing.T) {
 	}
 	if n := len(s.Groups[0].Slots); n > MaxSlots {
 		t.Errorf("%d slots are remembered", n)
+	}
+}
+
+var cdcSlot = Slot{Name: "cdc", Type: Logical, Database: "app", Plugin: "pgoutput"}
+
+// stateWithSlots returns a group whose primary a, in epoch 1 on timeline 2, has a logical and a physical slot.
+func stateWithSlots(t *testing.T, version int) *State {
+	t.Helper()
+	s, _ := play(t, NewState(), append(slices.Clip(quorate),
+		SlotPut{Slot: cdcSlot}, SlotMade{0, "cdc"}, SlotPut{Slot: Slot{Name: "wal", Type: Physical}},
+		SlotMade{0, "wal"},
+		Tick{map[NodeID]Report{"a": {PGVersion: version}, "b": {PGVersion: version}, "c": {PGVersion: version}}})...)
+	return s
+}
+
+func promotedAt(epoch uint64, parent Timeline, fork LSN) Promoted {
+	return Promoted{Epoch: ep(epoch), Timeline: Timeline(epoch + 1), Parent: parent, Fork: fork}
+}
+
+func TestPromotionMarksUnsafeSlots(t *testing.T) {
+	const pg15, pg17 = 150004, 170002
+	crash, shutdown := Expire{0, ep(1)}, releasedAt(1, 2)
+	acceptLoss := func(to NodeID) Command {
+		return OperationPut{Operation: Operation{ID: "op", Kind: Failover, To: to, AcceptLoss: true}}
+	}
+	toA, toB := grantTo("a", 1, "b"), grantTo("b", 1, "c")
+	for _, tc := range []struct {
+		name     string
+		version  int
+		commands []Command
+		want     LSN // 0: the slot is safe
+	}{
+		{"failover", pg15, []Command{crash, toB, promotedAt(2, 2, 400)}, 400},
+		{"failover, version unknown", 0, []Command{crash, toB, promotedAt(2, 2, 400)}, 400},
+		{"grant without a promotion", pg15, []Command{crash, toB}, 0},
+		{"switchover", pg15, []Command{shutdown, toB, promotedAt(2, 2, 600)}, 0},
+		{"standby without the shutdown checkpoint", pg15, []Command{shutdown, toB, promotedAt(2, 2, 500)}, 500},
+		{"restart", pg15, []Command{shutdown, toA, promotedAt(2, 2, 600)}, 0},
+		{"crash restart", pg15, []Command{crash, toA, promotedAt(2, 2, 400)}, 0},
+		{
+			"crash restart after another node's failed promotion", pg15,
+			[]Command{crash, toB, Expire{0, ep(2)}, grantTo("a", 2, "b"), promotedAt(3, 2, 400)},
+			0,
+		},
+		{
+			"failover just after a switchover", pg15,
+			[]Command{shutdown, toB, promotedAt(2, 2, 600), Expire{0, ep(2)}, grantTo("c", 2), promotedAt(3, 2, 600)},
+			600,
+		},
+		{
+			"two failovers", pg15,
+			[]Command{crash, toB, promotedAt(2, 2, 400), Expire{0, ep(2)}, grantTo("c", 2), promotedAt(3, 3, 900)},
+			400,
+		},
+		{"restored copy on the same node", pg15, []Command{shutdown, toA, promotedAt(2, 7, 200)}, 200},
+		{"same node with accepted loss", pg15, []Command{crash, acceptLoss("a"), toA, promotedAt(2, 2, 400)}, 400},
+		{
+			"same node while the synchronous set is unknown", pg15,
+			[]Command{MaintenanceSet{On: true}, MaintenanceSet{Primary: "b"}, toA, promotedAt(2, 2, 400)},
+			400,
+		},
+		{"17: failover", pg17, []Command{crash, toB, promotedAt(2, 2, 400)}, 0},
+		{"17: accepted loss", pg17, []Command{crash, acceptLoss("b"), toB, promotedAt(2, 2, 400)}, 400},
+		{
+			"17: accepted loss, and a second attempt to promote", pg17,
+			[]Command{crash, acceptLoss("b"), toB, Expire{0, ep(2)}, grantTo("b", 2, "c"), promotedAt(3, 2, 400)},
+			400,
+		},
+		{"17: asynchronous", pg17, []Command{GroupSet{Values: SettingValues{"mode": "off"}}, crash, grantTo("b", 1), promotedAt(2, 2, 400)}, 400},
+		{
+			"17: trusted directory", pg17,
+			[]Command{MaintenanceSet{On: true}, MaintenanceSet{Primary: "b"}, toB, promotedAt(2, 2, 400)},
+			400,
+		},
+	} {
+		t.Run(tc.name, func(t *testing.T) {
+			before := stateWithSlots(t, tc.version)
+			s, res := play(t, before, tc.commands...)
+			logical, physical := s.Groups[0].Slots[0], s.Groups[0].Slots[1]
+			var got LSN
+			if logical.IsUnsafe() {
+				got = logical.Unsafe.LSN
+			}
+			if !res.OK || got != tc.want || physical.IsUnsafe() || before.Groups[0].Slots[0].IsUnsafe() {
+				t.Errorf("%+v: unsafe from %s, want %s; physical slot %+v", res, got, tc.want, physical)
+			}
+		})
+	}
+}
+
+func TestUnsafeSlotStaysReportedUntilCleared(t *testing.T) {
+	unsafe, _ := play(t, stateWithSlots(t, 150004), Expire{0, ep(1)}, grantTo("b", 1, "c"), promotedAt(2, 2, 400))
+	for name, commands := range map[string][]Command{
+		"reset":        {SlotPut{Slot: cdcSlot, Anew: true}},
+		"drop and add": {SlotDrop{0, "cdc"}, SlotPut{Slot: cdcSlot}},
+	} {
+		if s, _ := play(t, unsafe, commands...); !s.Groups[0].Slots[0].AwaitsReplacement() {
+			t.Errorf("%s: %+v", name, s.Groups[0].Slots[0])
+		}
+	}
+	_, res := play(t, unsafe, SlotClearUnsafe{Name: "cdc", Epoch: ep(1)})
+	if !strings.Contains(res.Reason, "unsafe again") {
+		t.Errorf("the report of a later failover was cleared: %+v", res)
+	}
+	if s, _ := play(t, unsafe, SlotClearUnsafe{Name: "cdc", Epoch: ep(2)}); s.Groups[0].Slots[0].IsUnsafe() {
+		t.Error("the report was not cleared")
+	}
+}
+
+func TestAdoptingServerPromotedByHandMarksUnsafeSlots(t *testing.T) {
+	adopt := grantTo("b", 1, "c")
+	adopt.Adopt = 3
+	s, res := play(t, stateWithSlots(t, 170002), MaintenanceSet{On: true}, MaintenanceSet{Primary: "b"}, adopt)
+	if !res.OK || !s.Groups[0].Slots[0].IsUnsafe() {
+		t.Errorf("%+v: slot %+v", res, s.Groups[0].Slots[0])
 	}
 }

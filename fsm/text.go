@@ -2,7 +2,6 @@ package fsm
 
 import (
 	"cmp"
-	"encoding/json"
 	"fmt"
 	"iter"
 	"reflect"
@@ -190,12 +189,4 @@ func walkMap(v reflect.Value, field string, rule textRule, visit stringVisitor) 
 		replaced.SetMapIndex(key, value)
 	}
 	v.Set(replaced)
-}
-
-// checkSize bounds the number of a node's tags and settings.
-func (n Node) checkSize() Result {
-	if data, err := json.Marshal(n); err != nil || len(data) > maxNode {
-		return refuse("node %s has too many tags or parameters: its record may have %d kB", n.Name, maxNode>>10)
-	}
-	return done
 }

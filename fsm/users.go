@@ -48,49 +48,8 @@ type UserPut struct {
 	RevokeToken bool `json:"revoke_token,omitempty"`
 }
 
-// UserLogin gives a user a key in exchange for its token. The proposer has checked the token's secret.
-type UserLogin struct {
-	Token string `json:"token"` // id
-	Key   string `json:"key"`
-}
-
-// UserDrop takes a user's access away.
-type UserDrop struct {
-	Name string `json:"name"`
-	By   string `json:"by"`
-}
-
-// Asked tells the history of what a user had a node do and the state does not show.
-type Asked struct {
-	Node NodeID `json:"node,omitempty"`
-	What string `json:"what"`
-	By   string `json:"by"`
-}
-
 // Kind implements Command.
 func (UserPut) Kind() string { return "user_put" }
-
-// Kind implements Command.
-func (UserLogin) Kind() string { return "user_login" }
-
-// Kind implements Command.
-func (UserDrop) Kind() string { return "user_drop" }
-
-// Kind implements Command.
-func (Asked) Kind() string { return "asked" }
-
-// UserOf finds who has a key.
-func (s *State) UserOf(key string) (User, bool) {
-	for _, u := range s.Users {
-		if key != "" && u.Key == key {
-			return u, true
-		}
-	}
-	return User{}, false
-}
-
-// Without an @, which stands in the names of accounts on nodes.
-var userName = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9_.-]{0,62}$`)
 
 func (c UserPut) apply(e transition) Result {
 	u := c.User
@@ -117,6 +76,15 @@ func (c UserPut) apply(e transition) Result {
 	return e.recordForCluster(Event{Kind: EventUserSet, Subject: u.Name, Role: u.Role, Time: u.Expires, By: c.By})
 }
 
+// UserLogin gives a user a key in exchange for its token. The proposer has checked the token's secret.
+type UserLogin struct {
+	Token string `json:"token"` // id
+	Key   string `json:"key"`
+}
+
+// Kind implements Command.
+func (UserLogin) Kind() string { return "user_login" }
+
 func (c UserLogin) apply(e transition) Result {
 	if !plainIdentifier.MatchString(c.Key) {
 		return refuse("the key's hash %.40q is invalid: %s", c.Key, plainIdentifierHint)
@@ -134,6 +102,15 @@ func (c UserLogin) apply(e transition) Result {
 	return refuse("token %s was used or revoked: ask an admin to create another with 'matriarch user add'", c.Token)
 }
 
+// UserDrop takes a user's access away.
+type UserDrop struct {
+	Name string `json:"name"`
+	By   string `json:"by"`
+}
+
+// Kind implements Command.
+func (UserDrop) Kind() string { return "user_drop" }
+
 func (c UserDrop) apply(e transition) Result {
 	switch _, ok := e.Users[c.Name]; {
 	case !ok:
@@ -145,13 +122,15 @@ func (c UserDrop) apply(e transition) Result {
 	return e.recordForCluster(Event{Kind: EventUserRemoved, Subject: c.Name, By: c.By})
 }
 
-// recordForCluster adds an event that belongs to no group to the history of the first group.
-func (e transition) recordForCluster(event Event) Result {
-	if all := e.GroupIDs(); len(all) > 0 {
-		e.record(e.Groups[all[0]], event)
-	}
-	return done
+// Asked tells the history of what a user had a node do and the state does not show.
+type Asked struct {
+	Node NodeID `json:"node,omitempty"`
+	What string `json:"what"`
+	By   string `json:"by"`
 }
+
+// Kind implements Command.
+func (Asked) Kind() string { return "asked" }
 
 // asked leaves out what the history's last line says already: work on all nodes is one request to a person.
 func (c Asked) apply(e transition) Result {
@@ -170,5 +149,26 @@ func (c Asked) apply(e transition) Result {
 		}
 	}
 	e.record(e.Groups[id], event)
+	return done
+}
+
+// UserOf finds who has a key.
+func (s *State) UserOf(key string) (User, bool) {
+	for _, u := range s.Users {
+		if key != "" && u.Key == key {
+			return u, true
+		}
+	}
+	return User{}, false
+}
+
+// Without an @, which stands in the names of accounts on nodes.
+var userName = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9_.-]{0,62}$`)
+
+// recordForCluster adds an event that belongs to no group to the history of the first group.
+func (e transition) recordForCluster(event Event) Result {
+	if all := e.GroupIDs(); len(all) > 0 {
+		e.record(e.Groups[all[0]], event)
+	}
 	return done
 }

@@ -23,14 +23,3 @@ func TestFlushPositionNeverMovesBack(t *testing.T) {
 		}
 	}
 }
-
-func TestEndOfAnotherMaintenanceIsRefused(t *testing.T) {
-	s, _ := play(t, NewState(), maintained...)
-	number := s.Groups[0].Maintenance.Number
-	if _, res := play(t, s, MaintenanceSet{Group: 0, Primary: "b", Number: number + 1}); res.OK {
-		t.Error("a command that was checked for another maintenance ended this one")
-	}
-	if _, res := play(t, s, MaintenanceSet{Group: 0, Primary: "b", Number: number}); !res.OK {
-		t.Error(res.Reason)
-	}
-}

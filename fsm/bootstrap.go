@@ -7,6 +7,93 @@ import (
 	"strings"
 )
 
+func init() {
+	register(refuseBadText, Bootstrap{})
+	register(sanitizeText, Claim{}, Initialised{})
+}
+
+// Bootstrap is the first entry of a cluster.
+type Bootstrap struct {
+	ClusterID   string   `json:"cluster_id"`
+	Incarnation uint64   `json:"incarnation"`
+	Settings    Settings `json:"settings"`
+	Node        Node     `json:"node"`
+	Token       *Token   `json:"token,omitempty"`
+	Origin      Origin   `json:"origin,omitzero"`
+}
+
+// Kind implements Command.
+func (Bootstrap) Kind() string { return "bootstrap" }
+
+func (c Bootstrap) apply(e transition) Result {
+	if e.Cluster.ID != "" {
+		return refuse("cluster %s is bootstrapped already", e.Cluster.ID)
+	}
+	e.Cluster = Cluster{ID: c.ClusterID, Incarnation: c.Incarnation, Gate: c.Node.Protocol, Settings: c.Settings, Origin: c.Origin}
+	if c.Token != nil {
+		if res := (TokenPut{*c.Token}).apply(e); !res.OK {
+			return res
+		}
+	}
+	return e.putNode(c.Node)
+}
+
+// Claim lets one node create a group's first data directory.
+type Claim struct {
+	Group GroupID `json:"group"`
+	Node  NodeID  `json:"node"`
+}
+
+// Kind implements Command.
+func (Claim) Kind() string { return "claim" }
+
+func (c Claim) apply(e transition) Result {
+	g, ok := e.Groups[c.Group]
+	n, member := e.Nodes[c.Node]
+	switch {
+	case !ok || !member || n.Group != c.Group:
+		return refuse("claim group %d: node %s is not a member", c.Group, c.Node)
+	case g.SystemID != "":
+		return refuse("group %d is initialised already", c.Group)
+	}
+	g.ClaimedBy = c.Node
+	e.Groups[c.Group] = g
+	return done
+}
+
+// Initialised records the group's system identifier and the timeline it begins with.
+type Initialised struct {
+	Group    GroupID  `json:"group"`
+	Node     NodeID   `json:"node"`
+	SystemID string   `json:"system_id"`
+	Timeline Timeline `json:"timeline"`
+}
+
+// Kind implements Command.
+func (Initialised) Kind() string { return "initialised" }
+
+func (c Initialised) apply(e transition) Result {
+	g, ok := e.Groups[c.Group]
+	switch {
+	case !ok:
+		return refuse("group %d is not known", c.Group)
+	case g.SystemID == c.SystemID && g.SystemID != "":
+		return done
+	case g.SystemID != "":
+		return refuse("group %d has system identifier %s; the data directory of %s has %s and belongs to another database cluster", c.Group, g.SystemID, e.Name(c.Node), c.SystemID)
+	case g.ClaimedBy != c.Node:
+		return refuse("group %d may be initialised by %s only", c.Group, e.Name(g.ClaimedBy))
+	}
+	g.SystemID, g.LastHolder = c.SystemID, c.Node
+	e.arrived(c.Group)
+	g.Sync.Pairs = []Pair{{}}
+	// The zero epoch made the timeline the group begins with.
+	g.Grants = []Grant{{Holder: c.Node, Timeline: c.Timeline}}
+	e.Groups[c.Group] = g
+	e.record(g, Event{Kind: EventInitialised, Node: c.Node, Timeline: c.Timeline})
+	return done
+}
+
 // Origin describes a cluster that began with existing data: adopted, or copied from backups.
 type Origin struct {
 	// Awaited are the worker groups that the coordinator's data names and whose own data has not joined yet. They must not begin empty.

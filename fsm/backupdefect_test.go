@@ -57,3 +57,47 @@ func TestRestoreFromUnavailableRepository(t *testing.T) {
 		t.Error("without a primary, a restore is refused")
 	}
 }
+
+// TestUsableBackups: nothing is called recoverable that lies before a time in which nobody kept the log.
+func TestUsableBackups(t *testing.T) {
+	run := func(failed string, kept ...Backup) []Command {
+		over := BackupOver{Group: 0, ID: "k", Failed: failed, Kept: kept}
+		if failed == "" && len(kept) > 0 {
+			over.Made = []string{kept[len(kept)-1].Label}
+		}
+		return []Command{BackupBegin{Group: 0, ID: "k"}, over}
+	}
+	tool := func(name string) Command {
+		return SettingsPut{Settings: with(recorded(), func(s *Settings) { s.Backups.Tool = name })}
+	}
+	a, b, c := begunAt("a", 10), begunAt("b", 20), begunAt("c", 30)
+	torn := with(b, func(b *Backup) { b.Failed = "torn" })
+	for _, tc := range []struct {
+		name         string
+		cmds         []Command
+		kept, usable string
+	}{
+		{"the first", run("", a), "a", "a"},
+		{"two", seq(run("", a), run("", a, b)...), "a b", "a b"},
+		{"one is damaged", seq(run("", a), run("", a, torn, c)...), "a b c", "a c"},
+		{"one failed", seq(run("", a), run("why", a)...), "a", "a"},
+		{"what is there is not known", seq(run("", a), run("")...), "a", "a"},
+		{"the repository was emptied", seq(run("", a), BackupBegin{Group: 0, ID: "k"}, BackupOver{Group: 0, ID: "k", Failed: "why", Kept: []Backup{}}), "", ""},
+		{"the first since the tool was chosen; others were there", run("", a, b), "a b", "b"},
+		{"nobody kept the log for a while", seq(run("", a), seq([]Command{tool(""), tool(PgBackRest)}, run("", a, b)...)...), "a b", "b"},
+		{"nor is there a backup since", seq(run("", a), seq([]Command{tool(""), tool(PgBackRest)}, run("why", a)...)...), "", ""},
+		{"the primary found a gap", seq(run("", a), seq(run("", a, b), Tick{map[NodeID]Report{"a": {Archived: Archived{Gap: 15}}}})...), "a b", "b"},
+	} {
+		t.Run(tc.name, func(t *testing.T) {
+			s, res := play(t, NewState(), seq(keeping, tc.cmds...)...)
+			g := s.Groups[0]
+			if !res.OK || labels(g.Backups.Kept) != tc.kept || labels(g.Usable()) != tc.usable {
+				t.Errorf("%+v: kept %q, usable %q, want %q and %q", res, labels(g.Backups.Kept), labels(g.Usable()), tc.kept, tc.usable)
+			}
+			from, _ := g.Recoverable()
+			if tc.usable == "" != from.IsZero() || tc.usable != "" && !from.Equal(g.Usable()[0].Ended) {
+				t.Errorf("recoverable from %s", from)
+			}
+		})
+	}
+}

@@ -147,9 +147,6 @@ type PointMade struct {
 // Kind implements Command.
 func (PointMade) Kind() string { return "point_made" }
 
-// maxPoints is how many runs of scheduled points are remembered, and how many named points.
-const maxPoints = 1000
-
 func (c PointMade) apply(e transition) Result {
 	for _, id := range e.Active() {
 		if g := e.Groups[id]; c.Epochs[id] != g.Epoch || !g.Held() || g.Lease.Revoked {
@@ -179,6 +176,9 @@ func (c PointMade) apply(e transition) Result {
 	e.Points = all[max(0, len(all)-maxPoints):]
 	return done
 }
+
+// maxPoints is how many runs of scheduled points are remembered, and how many named points.
+const maxPoints = 1000
 
 // Active lists the groups that have data and are not retired.
 func (s *State) Active() []GroupID {

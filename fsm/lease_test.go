@@ -5,6 +5,25 @@ import (
 	"testing"
 )
 
+// TestUnaskedChange: the state remembers the last change of primary that nobody asked for, whoever leads.
+func TestUnaskedChange(t *testing.T) {
+	for name, c := range map[string]struct {
+		cmds         []Command
+		moved, early bool
+	}{
+		"to another":           {[]Command{Expire{0, ep(1)}, grantTo("b", 1)}, true, false},
+		"to itself":            {[]Command{Expire{0, ep(1)}, grantTo("a", 1)}, false, false},
+		"before the end":       {[]Command{Revoke{Group: 0, Epoch: ep(1), Early: true}, grantTo("b", 1)}, true, true},
+		"an operator's wish":   {[]Command{opTo("b", false), Expire{0, ep(1)}, grantTo("b", 1)}, false, false},
+		"early, and to itself": {[]Command{Revoke{Group: 0, Epoch: ep(1), Early: true}, grantTo("a", 1)}, true, true},
+	} {
+		s, res := play(t, openGroup(t), c.cmds...)
+		if g := s.Groups[0]; !res.OK || !g.Moved.Equal(epochZero) == c.moved || g.MovedEarly != c.early {
+			t.Errorf("%s: %+v, moved %s, early %t", name, res, g.Moved, g.MovedEarly)
+		}
+	}
+}
+
 func TestOnlyTheLastPrimaryContinuesItsTimeline(t *testing.T) {
 	adopt := func(id NodeID, tl Timeline, from Epoch) GrantCmd {
 		c := grantTo(id, 1)

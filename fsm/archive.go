@@ -3,9 +3,95 @@ package fsm
 import (
 	"fmt"
 	"slices"
+	"time"
 )
 
 func init() { register(sanitizeText, ArchiveChecked{}) }
+
+// Archived is how far the archive has a group's log, without a gap.
+type Archived struct {
+	Timeline Timeline  `json:"timeline,omitempty"`
+	LSN      LSN       `json:"lsn,omitempty"` // first byte that it lacks
+	To       time.Time `json:"to,omitzero"`   // To is the time of the last archived transaction.
+	Gap      LSN       `json:"gap,omitempty"` // log from before may be missing: a backup counts if it began later
+}
+
+// Has reports whether a file of the log on the way to the group's newest timeline, which ends before end, is in the archive.
+func (a Archived) Has(tl Timeline, end LSN) bool {
+	return tl < a.Timeline || tl == a.Timeline && end <= a.LSN
+}
+
+// archived takes over what the holder of the lease says of the archive. What others say may be of a history that was left. An agent that was restarted knows nothing yet.
+func (e transition) archived(n Node, r Report) {
+	g := e.Groups[n.Group]
+	if g.Lease.Holder != n.ID {
+		return
+	}
+	next := r.Archived
+	if next.Timeline < g.Archived.Timeline {
+		next = g.Archived
+	}
+	next.Gap = max(r.Archived.Gap, g.Archived.Gap)
+	next.To = e.advanceArchivedTime(g.Archived.To, next.To)
+	if next == g.Archived {
+		return
+	}
+	g.Archived = next
+	e.Groups = cloneWith(e.Groups, g.ID, g)
+}
+
+// advanceArchivedTime returns the next value of Archived.To. The value never decreases, because the newest segments
+// need not have a transaction. A time in the future is ignored, because it would promise times that are not archived.
+func (e transition) advanceArchivedTime(known, reported time.Time) time.Time {
+	if reported.Before(known) || reported.After(e.at.Add(e.Cluster.Settings.MaximumClockSkew)) {
+		return known
+	}
+	return reported
+}
+
+// LogFile is a file of PostgreSQL's log as the archive gets it.
+type LogFile struct {
+	Kind     LogKind
+	Timeline Timeline
+	Start    LSN // the first byte; 0 for a history
+	End      LSN // the first byte behind it; 0 for a history
+}
+
+// LogKind tells what is in it.
+type LogKind string
+
+// The kinds.
+const (
+	Segment LogKind = "segment"
+	Partial LogKind = "partial" // the last segment of a timeline that was left: the next one's first has all of it that counts
+	Past    LogKind = "history" // of a timeline
+	Label   LogKind = "label"   // says where a base backup began and ended
+)
+
+// OnWay reports whether all of a file, or at least its beginning, lies on the way to the group's newest timeline.
+func (g Group) OnWay(f LogFile) (begins, all bool) {
+	last, ok := g.LastGrant()
+	if !ok || last.Timeline == 0 {
+		return false, false
+	}
+	way := g.ancestry(last)
+	for i, gr := range way {
+		if gr.Timeline != f.Timeline {
+			continue
+		}
+		if i == 0 {
+			return true, true
+		}
+		fork := way[i-1].Fork
+		return f.Start < fork, f.End <= fork
+	}
+	first := way[len(way)-1]
+	if f.Timeline == first.Parent {
+		return f.Start < first.Fork, f.End <= first.Fork
+	}
+	older := f.Timeline < first.Timeline // from before the first grant that is known
+	return older, older
+}
 
 // Hole is a run of WAL segments that were archived and are not in the repository any more, or are damaged there.
 type Hole struct {

@@ -24,7 +24,8 @@ type sample struct {
 	P    *inner
 }
 
-func (sample) Kind() string            { return "sample" }
+func (sample) Kind() string { return "sample" }
+
 func (sample) apply(transition) Result { return done }
 
 // futureCommand and futureHint are commands of the next protocol version. This binary has not registered them.
@@ -34,7 +35,8 @@ type (
 )
 
 func (futureCommand) since() int { return Protocol + 1 }
-func (futureHint) ignorable()    {}
+
+func (futureHint) ignorable() {}
 
 func TestNeeds(t *testing.T) {
 	for name, tt := range map[string]struct {

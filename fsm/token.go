@@ -1,10 +1,22 @@
 package fsm
 
-import "regexp"
+import (
+	"regexp"
+	"time"
+)
 
 func init() {
-	register(refuseBadText, Join{}, TokenPut{})
+	register(refuseBadText, TokenPut{})
 	register(keepText, TokenDrop{})
+}
+
+// Token lets hosts join. Only the hash of its secret is known here.
+type Token struct {
+	ID      string    `json:"id"`
+	Hash    string    `json:"hash"`
+	Expires time.Time `json:"expires"`
+	Uses    int       `json:"uses"` // how many are left
+	Made    time.Time `json:"made"`
 }
 
 // These limits keep the state small enough for one answer of a node, on which 'matriarch ca rotate' depends.
@@ -25,30 +37,13 @@ func (t Token) checkIdentifiers() Result {
 	return done
 }
 
-func (c Join) apply(e transition) Result {
-	if res := e.checkNotSuperseded(); !res.OK {
-		return res
-	}
-	t, ok := e.Tokens[c.Token]
-	_, known := e.Nodes[c.Node.ID]
-	switch {
-	case !ok:
-		return refuse("join token %s is not known here: it was revoked, or belongs to another cluster; make one with `matriarch token create`", c.Token)
-	case !known && t.Uses <= 0:
-		return refuse("join token %s is used up: make another with `matriarch token create`", c.Token)
-	}
-	if res := e.mayEnter(c.Node); !res.OK {
-		return res
-	}
-	if res := e.putNode(c.Node); !res.OK {
-		return res
-	}
-	if !known { // a repeated join costs nothing
-		t.Uses--
-		e.Tokens = cloneWith(e.Tokens, c.Token, t)
-	}
-	return done
+// TokenPut makes a join token known, TokenDrop revokes it.
+type TokenPut struct {
+	Token Token `json:"token"`
 }
+
+// Kind implements Command.
+func (TokenPut) Kind() string { return "token_put" }
 
 func (c TokenPut) apply(e transition) Result {
 	if res := c.Token.checkIdentifiers(); !res.OK {
@@ -61,6 +56,14 @@ func (c TokenPut) apply(e transition) Result {
 	e.Tokens = cloneWith(e.Tokens, c.Token.ID, c.Token)
 	return done
 }
+
+// TokenDrop revokes a join token.
+type TokenDrop struct {
+	ID string `json:"id"`
+}
+
+// Kind implements Command.
+func (TokenDrop) Kind() string { return "token_drop" }
 
 func (c TokenDrop) apply(e transition) Result {
 	if _, ok := e.Tokens[c.ID]; !ok {

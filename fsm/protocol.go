@@ -10,6 +10,9 @@ import (
 
 func init() { register(sanitizeText, GateSet{}) }
 
+// Protocol is the highest command version this binary understands.
+const Protocol = 1
+
 // This file lets binaries of two releases apply one Raft log during a rolling upgrade (decisions 31 and 96).
 //
 // A release that adds a command or a field raises Protocol and marks the addition: a field with a tag such as
@@ -126,6 +129,14 @@ func sinceTag(f reflect.StructField) int {
 	}
 	return n
 }
+
+// GateSet raises the version of commands that may be proposed. Older binaries stop at it.
+type GateSet struct {
+	Gate int `json:"gate"`
+}
+
+// Kind implements Command.
+func (GateSet) Kind() string { return "gate_set" }
 
 // apply raises the gate, never beyond what the binary of some node knows.
 func (c GateSet) apply(e transition) Result {

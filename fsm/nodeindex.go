@@ -65,9 +65,6 @@ func (r *roster) read(s *State) *roster {
 	return r
 }
 
-// GroupIDs lists the groups in order.
-func (s *State) GroupIDs() []GroupID { return slices.Sorted(maps.Keys(s.Groups)) }
-
 // NodeIDs lists the nodes in order.
 func (s *State) NodeIDs() []NodeID { return slices.Clone(s.roster.read(s).all) }
 

@@ -1,0 +1,172 @@
+package fsm
+
+import (
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/google/go-cmp/cmp"
+)
+
+// TestArchived: the state believes the holder of the lease, and only what is news.
+func TestArchived(t *testing.T) {
+	has := func(tl Timeline, at, gap LSN) Archived { return Archived{Timeline: tl, LSN: at, Gap: gap} }
+	for _, tc := range []struct {
+		name      string
+		node      NodeID
+		was, says Archived
+		want      Archived
+	}{
+		{"the first file", "a", has(0, 0, 0), has(2, 16, 0), has(2, 16, 0)},
+		{"more", "a", has(2, 16, 0), has(2, 32, 0), has(2, 32, 0)},
+		{"of the next timeline", "a", has(2, 16, 0), has(3, 16, 0), has(3, 16, 0)},
+		{"a standby", "b", has(2, 16, 0), has(2, 32, 0), has(2, 16, 0)},
+		{"an agent that was restarted", "a", has(2, 16, 0), has(0, 0, 0), has(2, 16, 0)},
+		{"which has found a gap since", "a", has(2, 16, 0), has(0, 0, 8), has(2, 16, 8)},
+		{"a gap is remembered", "a", has(2, 16, 8), has(2, 32, 0), has(2, 32, 8)},
+	} {
+		t.Run(tc.name, func(t *testing.T) {
+			tick := func(id NodeID, a Archived) Command { return Tick{map[NodeID]Report{id: {Archived: a}}} }
+			s, _ := play(t, NewState(), seq(opened, tick("a", tc.was))...)
+			next, _ := play(t, s, tick(tc.node, tc.says))
+			if d := cmp.Diff(tc.want, next.Groups[0].Archived); d != "" {
+				t.Error(d)
+			}
+			if s.Groups[0].Archived != tc.was {
+				t.Error("the state before it changed")
+			}
+		})
+	}
+}
+
+func TestFutureArchivedTimeIsIgnored(t *testing.T) {
+	known := epochZero.Add(-time.Minute)
+	s, _ := play(t, NewState(), seq(opened, reportArchived(known), reportArchived(epochZero.AddDate(1, 0, 0)))...)
+	if got := s.Groups[0].Archived.To; !got.Equal(known) {
+		t.Errorf("the archive reaches to %s, want %s", got, known)
+	}
+}
+
+func TestArchivedHas(t *testing.T) {
+	a := Archived{Timeline: 3, LSN: 32}
+	for _, tc := range []struct {
+		tl   Timeline
+		end  LSN
+		want bool
+	}{{2, 64, true}, {3, 32, true}, {3, 33, false}, {4, 16, false}} {
+		if got := a.Has(tc.tl, tc.end); got != tc.want {
+			t.Errorf("timeline %d up to %d: %v", tc.tl, tc.end, got)
+		}
+	}
+}
+
+// TestOnWay: timeline 2 was left at 100 for 3, which nobody followed, and for 4, which was left at 200 for 5.
+func TestOnWay(t *testing.T) {
+	grants := []Grant{
+		{Epoch: ep(1), Timeline: 2, Parent: 1, Fork: 50},
+		{Epoch: ep(2), Timeline: 3, Parent: 2, Fork: 120, From: ep(1)},
+		{Epoch: ep(3), Timeline: 4, Parent: 2, Fork: 100, From: ep(1)},
+		{Epoch: ep(4), Timeline: 5, Parent: 4, Fork: 200, From: ep(3)},
+	}
+	for _, tc := range []struct {
+		name        string
+		grants      []Grant
+		file        LogFile
+		begins, all bool
+	}{
+		{"the newest", grants, LogFile{Segment, 5, 208, 224}, true, true},
+		{"its parent", grants, LogFile{Segment, 4, 176, 192}, true, true},
+		{"up to where that was left", grants, LogFile{Segment, 4, 184, 200}, true, true},
+		{"the segment in which it was left", grants, LogFile{Segment, 4, 192, 208}, true, false},
+		{"behind that", grants, LogFile{Segment, 4, 208, 224}, false, false},
+		{"a branch that nobody followed", grants, LogFile{Segment, 3, 112, 128}, false, false},
+		{"before the branches", grants, LogFile{Segment, 2, 64, 80}, true, true},
+		{"behind the one followed", grants, LogFile{Segment, 2, 112, 128}, false, false},
+		{"the timeline of a copied directory", grants, LogFile{Segment, 1, 16, 32}, true, true},
+		{"behind where that was left", grants, LogFile{Segment, 1, 64, 80}, false, false},
+		{"older than all that is known", grants[2:], LogFile{Segment, 1, 16, 32}, true, true},
+		{"of a parent that is not known any more", grants[2:], LogFile{Segment, 2, 96, 112}, true, false},
+		{"a history", grants, LogFile{Kind: Past, Timeline: 5}, true, true},
+		{"of a branch", grants, LogFile{Kind: Past, Timeline: 3}, false, false},
+		{"of another server", grants, LogFile{Kind: Past, Timeline: 6}, false, false},
+		{"no promotion yet", append(grants[:3:3], Grant{Epoch: ep(4)}), LogFile{Segment, 4, 176, 192}, false, false},
+		{"no group", nil, LogFile{Segment, 1, 16, 32}, false, false},
+	} {
+		if begins, all := (Group{Grants: tc.grants}).OnWay(tc.file); begins != tc.begins || all != tc.all {
+			t.Errorf("%s: begins %v, all %v", tc.name, begins, all)
+		}
+	}
+}
+
+// TestOnWayAfterRestores: timeline 2 was left at 60 for the copy 3, which was left at 70 for 4.
+func TestOnWayAfterRestores(t *testing.T) {
+	g := Group{
+		Grants:  []Grant{{Epoch: ep(1), Timeline: 2, Parent: 1, Fork: 50}, {Epoch: ep(2), Timeline: 4, Parent: 3, Fork: 70}},
+		Returns: []Return{{Epoch: ep(1), Fork: &Fork{Timeline: 3, Parent: 2, At: 60}}},
+	}
+	for file, want := range map[LogFile][2]bool{
+		{Segment, 4, 80, 96}: {true, true}, {Segment, 3, 48, 64}: {true, true}, {Segment, 3, 64, 80}: {true, false},
+		{Segment, 2, 32, 48}: {true, true}, {Segment, 2, 48, 64}: {true, false}, {Segment, 2, 64, 80}: {false, false},
+		{Segment, 1, 32, 48}: {true, true}, {Segment, 1, 64, 80}: {false, false},
+	} {
+		if begins, all := g.OnWay(file); begins != want[0] || all != want[1] {
+			t.Errorf("%+v: begins %v, all %v", file, begins, all)
+		}
+	}
+	backups := []Backup{{Label: "good", Timeline: 2, Start: 51, Stop: 55}, {Label: "of what was taken back", Timeline: 2, Start: 56, Stop: 65}}
+	if b, ok := g.BackupFor(backups, epochZero); !ok || b.Label != "good" {
+		t.Errorf("restored from %+v", b)
+	}
+}
+
+func TestArchiveChecked(t *testing.T) {
+	start, _ := play(t, NewState(), alone...)
+	b := start.Groups[0].Backups.Kept[0]
+	checked := func(epoch Epoch, repo Repository, holes ...Hole) ArchiveChecked {
+		return ArchiveChecked{Epoch: epoch, Repositories: []Repository{repo}, Kept: []Backup{b}, Holes: holes}
+	}
+	intact, hole := checked(ep(1), Repository{}), checked(ep(1), Repository{}, Hole{Segments: 1, End: b.Start + 1})
+	emptied := ArchiveChecked{Epoch: ep(1), Repositories: []Repository{{}}}
+	unmounted := ArchiveChecked{Epoch: ep(1), Repositories: []Repository{{Unavailable: "not mounted"}}}
+	for name, tc := range map[string]struct {
+		log    []Command
+		usable int
+	}{
+		"a hole after the backup began": {[]Command{hole}, 0},
+		"a hole before":                 {[]Command{checked(ep(1), Repository{}, Hole{Segments: 1, End: b.Start})}, 1},
+		"the segment is back":           {[]Command{hole, intact}, 1},
+		"only timelines were checked":   {[]Command{hole, ArchiveChecked{Epoch: ep(1)}}, 0},
+		"found in another epoch":        {[]Command{checked(ep(2), Repository{}, hole.Holes...)}, 1},
+		"the backup is damaged":         {[]Command{checked(ep(1), Repository{Damaged: []string{b.Label}})}, 0},
+		"the history is missing":        {[]Command{checked(ep(1), Repository{MissingHistory: 2})}, 0},
+		"the backup is gone":            {[]Command{emptied}, 0},
+		"the backup is found again":     {[]Command{emptied, intact}, 1},
+		"the mount is missing":          {[]Command{unmounted}, 0},
+		"the mount returns":             {[]Command{unmounted, intact}, 1},
+	} {
+		if s, _ := play(t, start, tc.log...); len(s.Groups[0].Usable()) != tc.usable {
+			t.Errorf("%s: %v are usable, want %d", name, s.Groups[0].Usable(), tc.usable)
+		}
+	}
+}
+
+func TestDamagedBackups(t *testing.T) {
+	s, _ := play(t, NewState(), alone...)
+	g := s.Groups[0]
+	b := g.Backups.Kept[0]
+	g.Backups.Kept = nil
+	for i, label := range []string{"A", "a", "B", "b"} {
+		b.Label, b.Full = label, i%2 == 0
+		g.Backups.Kept = append(g.Backups.Kept, b)
+	}
+	for damaged, want := range map[string]string{"": "AaBb from b", "A": "Bb from b", "b": "AaB from B", "B": "Aa from a", "A B": " from b"} {
+		g.Backups.Repositories = []Repository{{Damaged: strings.Fields(damaged)}}
+		var usable strings.Builder
+		for _, u := range g.Usable() {
+			usable.WriteString(u.Label)
+		}
+		if from, _ := g.BackupFor(g.Backups.Kept, b.Ended); usable.String()+" from "+from.Label != want {
+			t.Errorf("%q damaged: %s from %s, want %s", damaged, &usable, from.Label, want)
+		}
+	}
+}

@@ -1,0 +1,57 @@
+package fsm
+
+import (
+	"slices"
+	"strings"
+)
+
+func init() { register(sanitizeText, EligibleSet{}) }
+
+// EligibleSet adds members to those that may be granted the group's lease. Its holder proposes it, once it knows them: from then
+// on it asks them, too, before it stays up without a majority.
+type EligibleSet struct {
+	Group GroupID  `json:"group"`
+	Epoch Epoch    `json:"epoch"`
+	Nodes []NodeID `json:"nodes"`
+}
+
+// Kind implements Command.
+func (EligibleSet) Kind() string { return "eligible_set" }
+
+// apply takes members in. The set only grows while its holder lives, so that an old copy of it never has a node too many; and
+// only a holder that has been promoted changes it, since no pledge is in force any more by then.
+func (c EligibleSet) apply(e transition) Result {
+	g := e.Groups[c.Group]
+	if res := e.holderMayChange(g, c.Epoch); !res.OK {
+		return res
+	}
+	if !g.Opened() {
+		return refuse("group %d: epoch %s has not made its first synchronous commit yet", c.Group, c.Epoch)
+	}
+	if !g.Failsafe && g.Eligible == nil {
+		return refuse("group %d: failsafe is off", c.Group)
+	}
+	nodes := NewPair(0, append(slices.Clone(c.Nodes), g.Eligible...)...).S
+	if !slices.Contains(nodes, g.Lease.Holder) {
+		return refuse("group %d: the primary itself must be among those that may take over", c.Group)
+	}
+	for _, id := range nodes {
+		if n, ok := e.Nodes[id]; !ok || n.Group != c.Group {
+			return refuse("group %d: %s is not a member", c.Group, e.Name(id))
+		}
+	}
+	g.Eligible = nodes
+	e.Groups[c.Group] = g
+	return done
+}
+
+// MayHold reports whether a member may be granted the lease, as far as failsafe is concerned.
+func (g Group) MayHold(n NodeID) bool { return g.Eligible == nil || slices.Contains(g.Eligible, n) }
+
+func (e transition) names(ids []NodeID) string {
+	var out []string
+	for _, id := range ids {
+		out = append(out, e.Name(id))
+	}
+	return strings.Join(out, ", ")
+}

@@ -1,0 +1,238 @@
+package fsm
+
+import "slices"
+
+func init() { register(sanitizeText, SyncPropose{}, SyncConfirm{}, SyncOverridden{}) }
+
+// Pair is a synchronous set: a commit is acknowledged when K of S have flushed it. With K greater than S none is.
+type Pair struct {
+	K int      `json:"k"`
+	S []NodeID `json:"s"`
+}
+
+// NewPair sorts and copies the set.
+func NewPair(k int, s ...NodeID) Pair {
+	s = slices.Clone(s)
+	slices.Sort(s)
+	return Pair{K: k, S: slices.Compact(s)}
+}
+
+// Equal compares two pairs.
+func (p Pair) Equal(o Pair) bool { return p.K == o.K && slices.Equal(p.S, o.S) }
+
+// Has reports membership.
+func (p Pair) Has(n NodeID) bool { return slices.Contains(p.S, n) }
+
+// Sync is the truth about which members must have a commit. More than one pair means a joint phase: an election must satisfy all.
+type Sync struct {
+	Pairs     []Pair `json:"pairs"`             // the last is the one PostgreSQL is, or is being, set to
+	Confirmed Epoch  `json:"confirmed"`         // newest epoch under which clients may enter
+	Unknown   bool   `json:"unknown,omitempty"` // after recover: the pairs prove nothing
+	// Asked is the index of the entry that asked for the last pair.
+	Asked uint64 `json:"asked,omitempty"`
+	// Overridden is true from a SyncOverridden command until the next barrier has passed.
+	Overridden bool `json:"overridden,omitempty"`
+}
+
+// Target is the pair PostgreSQL is, or is being, set to.
+func (s Sync) Target() Pair {
+	if len(s.Pairs) == 0 {
+		return Pair{}
+	}
+	return s.Pairs[len(s.Pairs)-1]
+}
+
+// Joint reports whether a change is under way.
+func (s Sync) Joint() bool { return len(s.Pairs) > 1 }
+
+// Has reports whether commits may wait for a member: it is in one of the pairs in force.
+func (s Sync) Has(n NodeID) bool {
+	return slices.ContainsFunc(s.Pairs, func(p Pair) bool { return p.Has(n) })
+}
+
+// pairs are all that an election may have to satisfy.
+func (g Group) pairs() []Pair {
+	if g.Ended == nil {
+		return g.Sync.Pairs
+	}
+	return append(slices.Clone(g.Ended.Pairs), g.Sync.Pairs...)
+}
+
+func addPair(pairs []Pair, p Pair) []Pair {
+	out := slices.DeleteFunc(slices.Clone(pairs), p.Equal)
+	return append(out, p)
+}
+
+// checkPair judges a normalised pair: a node counted twice would be two votes. least is how many a strict group asks for.
+func (e transition) checkPair(g Group, p Pair, holder NodeID, least int) Result {
+	waits := g.Waits() && p.K >= least
+	if p.K < 0 || (p.K > len(p.S) && !waits) || (p.K == 0 && len(p.S) > 0) {
+		return refuse("group %d: %d of %d synchronous standbys is not a set that can confirm", g.ID, p.K, len(p.S))
+	}
+	switch {
+	case g.Mode == Off && p.K > 0:
+		return refuse("group %d replicates asynchronously: it has no synchronous set", g.ID)
+	case g.Waits() && p.K < least:
+		return refuse("group %d is strict: %d standbys confirm every commit, not %d", g.ID, least, p.K)
+	}
+	for _, id := range p.S {
+		n, ok := e.Nodes[id]
+		if !ok || n.Group != g.ID || id == holder {
+			return refuse("group %d: %s cannot be in the synchronous set of %s", g.ID, e.Name(id), e.Name(holder))
+		}
+	}
+	return done
+}
+
+// SyncPropose begins the change to another synchronous set.
+type SyncPropose struct {
+	Group  GroupID `json:"group"`
+	Epoch  Epoch   `json:"epoch"`
+	Pair   Pair    `json:"pair"`
+	Reason string  `json:"reason"`
+}
+
+// Kind implements Command.
+func (SyncPropose) Kind() string { return "sync_propose" }
+
+func (c SyncPropose) apply(e transition) Result {
+	g := e.Groups[c.Group]
+	if res := e.holderMayChange(g, c.Epoch); !res.OK {
+		return res
+	}
+	c.Pair = NewPair(c.Pair.K, c.Pair.S...)
+	least := g.Confirmers() // or as one of those in force: a pair that covers the others asks for no less
+	for _, p := range g.Sync.Pairs {
+		if p.K > 0 {
+			least = min(least, p.K)
+		}
+	}
+	if res := e.checkPair(g, c.Pair, g.Lease.Holder, least); !res.OK {
+		return res
+	}
+	if g.Sync.Target().Equal(c.Pair) {
+		return done
+	}
+	if p := g.Through(c.Pair, e.mayConfirm(g)); !p.Equal(c.Pair) {
+		return refuse("group %d: the way to %d of %d leads through %d of %d, which covers what may be acknowledged meanwhile", c.Group, c.Pair.K, len(c.Pair.S), p.K, len(p.S))
+	}
+	g.Sync.Pairs, g.Sync.Asked = addPair(g.Sync.Pairs, c.Pair), e.index
+	e.Groups[c.Group] = g
+	e.record(g, Event{Kind: EventSyncProposed, Node: g.Lease.Holder, Detail: c.Reason})
+	return done
+}
+
+// mayConfirm says which members can be in a pair.
+func (e transition) mayConfirm(g Group) func(NodeID) bool {
+	return func(id NodeID) bool {
+		n, ok := e.Nodes[id]
+		return ok && n.Group == g.ID && id != g.Lease.Holder
+	}
+}
+
+// Through is the pair to ask for on the way to next: next itself, or one that covers what may be acknowledged on the way.
+//
+// PostgreSQL's walsenders take up a new synchronous_standby_names one by one, and each releases commits by the k that it has read, counting
+// everybody who has found himself in the list that he has read (SyncRepGetSyncRecPtr). On the way from 1 of (a) to 2 of (a, b) one
+// may see b alone, as 1 of (a, b). An election must know of that, so some pair in force has the least k of all of them and all their members.
+func (g Group) Through(next Pair, member func(NodeID) bool) Pair {
+	all := append(slices.Clone(g.Sync.Pairs), next)
+	k, ids := next.K, []NodeID{}
+	for _, p := range all {
+		if p.K == 0 { // only the last primary has everything then, which covers the rest
+			return next
+		}
+		k = min(k, p.K)
+		for _, id := range p.S {
+			if member(id) {
+				ids = append(ids, id)
+			}
+		}
+	}
+	cover := NewPair(k, ids...)
+	if slices.ContainsFunc(all, cover.within) {
+		return next
+	}
+	return cover
+}
+
+// within reports whether an election that meets q needs everything that this pair needs.
+func (p Pair) within(q Pair) bool {
+	return q.K <= p.K && !slices.ContainsFunc(p.S, func(id NodeID) bool { return !q.Has(id) })
+}
+
+// SyncConfirm ends it: the barrier has been passed.
+type SyncConfirm struct {
+	Group GroupID `json:"group"`
+	Epoch Epoch   `json:"epoch"`
+	Pair  Pair    `json:"pair"`
+	// Asked is Sync.Asked of what is confirmed: the same pair may have been asked for again meanwhile. 0: not known.
+	Asked uint64 `json:"asked,omitempty"`
+}
+
+// Kind implements Command.
+func (SyncConfirm) Kind() string { return "sync_confirm" }
+
+func (c SyncConfirm) apply(e transition) Result {
+	g := e.Groups[c.Group]
+	if res := e.holderMayChange(g, c.Epoch); !res.OK {
+		return res
+	}
+	last, _ := g.LastGrant()
+	switch {
+	case !g.Sync.Target().Equal(NewPair(c.Pair.K, c.Pair.S...)):
+		return refuse("group %d: the synchronous set to confirm is not the proposed one", c.Group)
+	case c.Asked != 0 && c.Asked != g.Sync.Asked:
+		return refuse("group %d: the synchronous set to confirm was proposed again meanwhile", c.Group)
+	case c.Pair.K > len(c.Pair.S):
+		return refuse("group %d: nothing can be confirmed by %d of %d standbys", c.Group, c.Pair.K, len(c.Pair.S))
+	case last.Epoch != c.Epoch || last.Timeline == 0:
+		return refuse("group %d: epoch %s has not recorded its promotion", c.Group, c.Epoch)
+	}
+	opened := g.Opened()
+	g.Sync = Sync{Pairs: []Pair{g.Sync.Target()}, Confirmed: c.Epoch, Asked: g.Sync.Asked}
+	g.Ended = nil
+	if !opened {
+		e.open(&g, CauseFirstCommit)
+	}
+	e.Groups[c.Group] = g
+	return done
+}
+
+// SyncOverridden records that the primary's effective synchronous_standby_names matched no pair in force, so that
+// commits may have been acknowledged without the recorded standbys. See decision 79.
+type SyncOverridden struct {
+	Group GroupID `json:"group"`
+	Epoch Epoch   `json:"epoch"` // the epoch under which the primary ran
+}
+
+// Kind implements Command.
+func (SyncOverridden) Kind() string { return "sync_overridden" }
+
+// apply also accepts a lease that is revoked or has ended, because the command only makes elections stricter.
+func (c SyncOverridden) apply(e transition) Result {
+	g, ok := e.Groups[c.Group]
+	if !ok || c.Epoch.IsZero() || g.Epoch != c.Epoch {
+		return refuse("group %d: epoch %s is not the newest grant", c.Group, c.Epoch)
+	}
+	if g.Sync.Target().K == 0 {
+		return done
+	}
+	if !g.Sync.Overridden {
+		e.record(g, Event{Kind: EventSyncOverridden, Node: g.LastHolder})
+	}
+	e.distrustStandbys(&g)
+	g.Sync.Overridden = true
+	e.Groups[c.Group] = g
+	return done
+}
+
+// distrustStandbys puts the empty pair in force, which only the primary satisfies. Until a barrier that begins after
+// this entry has passed, no standby counts as having every commit.
+func (e transition) distrustStandbys(g *Group) {
+	if g.Sync.Target().Equal(Pair{}) {
+		return
+	}
+	g.Sync.Pairs = slices.Insert(slices.DeleteFunc(slices.Clone(g.Sync.Pairs), Pair{}.Equal), 0, Pair{})
+	g.Sync.Asked = e.index
+}

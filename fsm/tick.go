@@ -1,0 +1,50 @@
+package fsm
+
+import (
+	"maps"
+	"slices"
+)
+
+func init() { register(sanitizeText, Tick{}) }
+
+// Tick renews leases by its mere place in the log and carries the reports that changed.
+type Tick struct {
+	Reports map[NodeID]Report `json:"reports,omitempty"`
+}
+
+// Kind implements Command.
+func (Tick) Kind() string { return "tick" }
+
+func (c Tick) apply(e transition) Result {
+	e.Nodes = maps.Clone(e.Nodes)
+	for _, id := range slices.Sorted(maps.Keys(c.Reports)) { // the history must not depend on the order of a map
+		r := c.Reports[id]
+		if n, ok := e.Nodes[id]; ok {
+			r.At, r.SickAt = e.at, n.Report.SickAt
+			r.Flushed = e.Groups[n.Group].highestFlushed(n.Report.Flushed, r.Flushed)
+			if r.IsUnhealthy() || n.Report.IsUnhealthy() {
+				r.SickAt = e.at
+			}
+			if !r.SameButLSN(n.Report) {
+				e.moved = e.index
+			}
+			e.noteHealth(n, r)
+			e.notePromotionByHand(n, r)
+			e.archived(n, r)
+			n.Report = r
+			e.Nodes[id] = n
+		}
+	}
+	return done
+}
+
+// noteHealth tells the history when a node's PostgreSQL falls sick, and when it is well again.
+func (e transition) noteHealth(n Node, r Report) {
+	switch was := n.Report.Fault(); {
+	case r.Fault().Code == was.Code:
+	case r.IsUnhealthy():
+		e.record(e.Groups[n.Group], Event{Kind: EventUnhealthy, Node: n.ID, Fault: r.Fault()})
+	default:
+		e.record(e.Groups[n.Group], Event{Kind: EventHealthy, Node: n.ID, Fault: was})
+	}
+}

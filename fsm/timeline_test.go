@@ -1,0 +1,17 @@
+package fsm
+
+import "testing"
+
+// TestGrantsThatMadeNothingGoFirst: as long as they do, 500 promotions that fail in a row leave it known whose data is true.
+func TestGrantsThatMadeNothingGoFirst(t *testing.T) {
+	s, _ := play(t, NewState(), initial...)
+	s, _ = play(t, s, grantTo("a", 0), Promoted{0, ep(1), 2, 1, 100, false}, Release{Group: 0, Epoch: ep(1)})
+	for i := range uint64(maxGrants + 5) {
+		s, _ = play(t, s, grantTo("a", i+1), Release{Group: 0, Epoch: ep(i + 2)})
+	}
+	g := s.Groups[0]
+	made, known := g.GrantOf(2)
+	if !known || len(g.Descent(made)) != 2 || len(g.Grants) != maxGrants || g.Grants[maxGrants-1].Epoch != ep(maxGrants+6) {
+		t.Errorf("timeline 2 is known: %t; %d grants", known, len(g.Grants))
+	}
+}
