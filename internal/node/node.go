@@ -1,10 +1,7 @@
 package node
 
 import (
-	"bytes"
 	"context"
-	"crypto/tls"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -12,7 +9,6 @@ import (
 	"os"
 	"path/filepath"
 	"runtime/debug"
-	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -23,146 +19,200 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/admin"
 	"matriarch/internal/agent"
-	"matriarch/internal/api"
-	"matriarch/internal/archive"
 	"matriarch/internal/authz"
 	"matriarch/internal/certificates"
 	"matriarch/internal/config"
 	"matriarch/internal/identity"
 	"matriarch/internal/leader"
-	"matriarch/internal/limit"
+	"matriarch/internal/node/access"
+	"matriarch/internal/node/admission"
+	"matriarch/internal/node/backupjob"
+	"matriarch/internal/node/citusadmin"
+	"matriarch/internal/node/credentials"
+	"matriarch/internal/node/env"
+	"matriarch/internal/node/httpport"
+	"matriarch/internal/node/localadmin"
+	"matriarch/internal/node/membership"
+	"matriarch/internal/node/probe"
+	"matriarch/internal/node/process"
+	"matriarch/internal/node/routing"
+	"matriarch/internal/node/shardguard"
+	"matriarch/internal/node/switchover"
 	"matriarch/internal/obs"
 	"matriarch/internal/peer"
 	"matriarch/internal/postgres"
-	"matriarch/internal/progress"
-	"matriarch/internal/proxy"
-	"matriarch/internal/ui"
 	"matriarch/internal/version"
 	"matriarch/pgmanager"
 	"matriarch/pgmanager/fence"
+	"matriarch/pgmanager/pgconf"
 	"matriarch/rpc"
 	"matriarch/transport"
 )
 
-// node is the whole of one running matriarch. Parts are made in the order of their dependence and ended in reverse.
+// node holds the parts of a running daemon. They are created in the order of their dependencies, and closed in reverse.
 type node struct {
-	cfg  config.Config
-	file string // that cfg was read from
-	dir  identity.Dir
-	id   identity.Identity
-	log  *slog.Logger
+	*env.Env
+	systemd     process.Notifier
+	metrics     *obs.Metrics
+	events      *obs.Events
+	member      *membership.Member
+	credentials *credentials.Manager
+	http        *httpport.Port
+	rpc         *transport.RPCServer
+	users       *transport.RPCServer // relays the calls of users
+	join        *transport.JoinServer
 
-	tls       *transport.NodeTLS
-	mux       *transport.Mux
-	rpc       *transport.RPCServer
-	router    *rpc.Router
-	dialer    *transport.Dialer
-	client    *transport.Client
-	join      *transport.JoinServer
-	users     *transport.RPCServer // hands users' calls on
-	pg        *pgmanager.Manager
-	consensus *consensus.Node
-	sentinel  *postgres.Sentinel
-	keeper    *keeper
-	archive   *archive.Archiver
-	postgres  *postgres.Postgres
-	agent     *agent.Agent
-	arbiter   *agent.Arbiter // on an arbiter, which has nothing of PostgreSQL
-	leader    *leader.Leader
-	citus     *citus.Pool // nil without Citus
-	api       *api.Server
-	https     *tls.Config // of the HTTP port
-	page      *ui.Server  // nil: api.ui is off
-	apiPort   net.Listener
-	metrics   *obs.Metrics
-	events    *obs.Events
-	proxy     *proxy.Proxy // nil without one
-	roles     *roles       // nil without a proxy
+	arbiter *agent.Arbiter // nil on a database node
 
-	certs *certificates.Keeper
-	joins joins
-
-	citusReads limit.Coalescer[admin.CitusAnswer]
-
-	changed  chan struct{}                        // the nodes of the state moved: peers.json is written anew
-	moved    chan struct{}                        // the state has news, for leaveDeposed
-	onsets   atomic.Pointer[map[string]time.Time] // when troubles began
-	opened   atomic.Bool                          // consensus is there: connections come in before it is
-	backup   atomic.Pointer[progress.Figures]     // how far the backup or restore under way is, by its tool; nil: none is
-	leaving  atomic.Bool                          // this run ends: no commit shall wait for this node any more
-	service  service                              // systemd, if it is the parent
-	leading  atomic.Pointer[consensus.Leadership] // while this node leads
-	caughtUp atomic.Bool
-
-	superseded    atomic.Pointer[fsm.Superseded] // nil unless a newer incarnation has replaced this node's cluster
-	supersededSet chan struct{}                  // closed when superseded is set
+	// These parts are nil on an arbiter.
+	pg           *pgmanager.Manager
+	sentinel     *postgres.Sentinel
+	postgres     *postgres.Postgres
+	backups      *backupjob.Runner
+	shards       *shardguard.Guard
+	agent        *agent.Agent
+	leader       *leader.Leader
+	admin        *localadmin.DatabaseNode
+	disconnector *citusadmin.Disconnector
+	citus        *citus.Pool    // also nil without Citus
+	proxy        *routing.Proxy // also nil without a proxy
 }
 
-// wire makes a node. waits is what of its file does not count yet. Nothing outside its own folders is changed, and nothing runs yet but the sentinel.
-func wire(ctx context.Context, cfg config.Config, file string, waits []error, log *slog.Logger) (n *node, err error) {
-	n = &node{cfg: cfg, file: file, dir: identity.Dir(cfg.StateDir), log: log, changed: make(chan struct{}, 1), moved: make(chan struct{}, 1), service: newService(log)}
+// wire creates a node. pendingRestart lists the changes in its file that take effect only after a restart. wire changes
+// nothing outside the node's own directories, and starts nothing but the sentinel.
+func wire(
+	ctx context.Context, cfg config.Config, file string, pendingRestart []error, log *slog.Logger,
+) (n *node, err error) {
+	n = &node{Env: &env.Env{Config: cfg, Dir: identity.Dir(cfg.StateDir), Log: log}, systemd: process.NewNotifier(log)}
+	n.member = membership.New(n.Env)
 	defer func() {
 		if err != nil {
 			err = errors.Join(err, n.close())
 		}
 	}()
-	if n.id, err = n.dir.Load(); err != nil {
+	if n.Self, err = n.Dir.Load(); err != nil {
 		return n, err
 	}
-	if err := n.checkNotDuplicateAtStart(ctx); err != nil {
+	if err := n.member.CheckNotDuplicateAtStart(ctx); err != nil {
 		return n, err
 	}
-	n.supersededSet = make(chan struct{})
-	if err := n.loadSuperseded(); err != nil {
+	if err := n.member.LoadSuperseded(); err != nil {
 		return n, err
 	}
-	n.metrics = obs.NewMetrics(obs.Scope(n.id.ClusterID), n.id.Name, version.Number)
+	n.metrics = obs.NewMetrics(obs.Scope(n.Self.ClusterID), n.Self.Name, version.Number)
 	n.events = obs.NewEvents(log, n.metrics, 200)
+	common := localadmin.Common{Env: n.Env, Member: n.member, ConfigFile: file}
 	if cfg.Node.Arbiter {
-		return n, n.wireArbiter()
+		return n, n.wireArbiter(common)
 	}
-	pgcfg, err := postgres.ConfigOf(cfg, n.dir)
+	return n, n.wireDatabaseNode(ctx, common, pendingRestart)
+}
+
+func (n *node) wireDatabaseNode(ctx context.Context, common localadmin.Common, pendingRestart []error) error {
+	pgcfg, err := postgres.ConfigOf(n.Config, n.Dir)
 	if err != nil {
-		return n, err
+		return err
 	}
-	for _, w := range waits {
-		log.Warn("the configuration is older than the file", "reason", w)
+	for _, w := range pendingRestart {
+		n.Log.Warn("the configuration is older than the file", "reason", w)
 		pgcfg.Conditions.Add(fsm.ConfigOutdated.With(w))
 	}
 	pgcfg.IsValueVisible = authz.IsParameterVisible
 	if pgcfg.LogClient, err = postgres.LogClient(pgcfg); err != nil {
-		return n, err
+		return err
 	}
 	if err := n.openManager(pgcfg); err != nil {
-		return n, err
+		return err
 	}
-	if err := errors.Join(n.openAPI(source{n}), n.network()); err != nil {
-		return n, err
+	n.admin = &localadmin.DatabaseNode{Common: common, PG: n.pg}
+	n.disconnector = citusadmin.NewDisconnector(n.Env, n.pg)
+	n.http, err = httpport.Open(n.Env, n.admin, n.metrics, n.pg.TLSPaths().Server)
+	if err := errors.Join(err, n.network()); err != nil {
+		return err
 	}
-	if err := n.certificates(ctx, pgcfg); err != nil {
-		return n, err
+	n.credentials = credentials.New(n.Env, n.pg, pgcfg, n.member.Refresh)
+	n.exportExpiry(certificates.Uses(pgcfg.TLS))
+	if err := n.credentials.Keeper.Ensure(ctx); err != nil {
+		return err
 	}
-	if err := n.openProxy(); err != nil {
-		return n, err
+	if n.proxy, err = routing.Open(n.Env, func() agent.Failsafe { return n.agent.Failsafe() }); err != nil {
+		return err
 	}
 	if err := n.controlPlane(); err != nil {
-		return n, err
+		return err
 	}
+	if pgcfg.Citus {
+		n.citus = citusadmin.NewPool(n.Env, n.pg, pgcfg)
+	}
+	n.backups = backupjob.New(n.Env, n.pg, pgcfg, n.citus)
 	if err := n.openSentinel(ctx, pgcfg); err != nil {
-		return n, err
+		return err
 	}
-	n.openCitus(pgcfg)
-	n.leader = leader.New(leader.Config{Recruiter: recruiter{n.router}, Citus: n.citus, Planner: planner{n}, WaitOpen: n.waitOpen, Log: log, Decided: n.groupDecided})
-	n.services()
-	return n, nil
+	n.wireServices()
+	return nil
+}
+
+// wireServices creates the leader's loop, and registers the handlers that need a running agent.
+func (n *node) wireServices() {
+	planner := switchover.Planner{Env: n.Env, Citus: n.citus}
+	n.leader = leader.New(leader.Config{
+		Recruiter: peers{n.Router}, Citus: n.citus, Planner: planner, WaitOpen: planner.WaitOpen, Log: n.Log,
+		Decided: n.groupDecided,
+	})
+	a := n.admin
+	a.Postgres, a.Sentinel, a.Agent, a.Leader = n.postgres, n.sentinel, n.agent, n.leader
+	a.Backups, a.Shards, a.Proxy = n.backups, n.shards, n.proxy
+	a.Citus = &citusadmin.Admin{Env: n.Env, Citus: n.citus}
+	n.join = (&admission.Gate{Env: n.Env, Credentials: n.credentials, Shards: n.shards, Citus: n.citus}).NewServer()
+
+	a.HandleCalls()
+	a.Citus.HandleCalls()
+	n.member.HandleCalls()
+	n.http.HandleCalls()
+	switchover.HandleCalls(n.Router, n.pg)
+	admin.WouldSwitch.Handle(n.Router, planner.DryRun)
+	peer.Probe.Handle(n.Router, (&probe.Prober{Env: n.Env, PG: n.pg}).Probe)
+	peer.Recruit.Handle(n.Router, n.agent.Recruit)
+	peer.WaitOpen.Handle(n.Router, rpc.NoAnswer(n.agent.WaitOpen))
+	peer.Pledge.HandleFrom(n.Router, n.givePledge)
+	peer.SummarizeWAL.Handle(n.Router, rpc.NoRequest(n.postgres.SummarizeWAL))
+}
+
+// wireArbiter creates the parts of a node that only votes. It has no PostgreSQL, no proxy and none of the secrets.
+func (n *node) wireArbiter(common localadmin.Common) (err error) {
+	if err := credentials.CheckNoSecrets(n.Dir); err != nil {
+		return err
+	}
+	n.arbiter = &agent.Arbiter{Self: n.Self.NodeID, Log: n.Log, Alive: n.systemd.Alive}
+	local := &localadmin.Arbiter{Common: common, Agent: n.arbiter}
+	n.http, err = httpport.Open(n.Env, local, n.metrics, pgconf.KeyPair{})
+	if err := errors.Join(err, n.network()); err != nil {
+		return err
+	}
+	n.arbiter.Control = control{n.Consensus}
+	n.credentials = credentials.NewForArbiter(n.Env)
+	n.exportExpiry(certificates.Uses(false))
+	n.join = (&admission.Gate{Env: n.Env}).NewServer()
+	local.HandleCalls()
+	n.member.HandleCalls()
+	n.http.HandleCalls()
+	n.Router.RefuseUnhandled()
+	return nil
+}
+
+// exportExpiry adds a metric for the expiry of each of the given certificates.
+func (n *node) exportExpiry(uses []string) {
+	for _, use := range uses {
+		n.metrics.Certificate(use, func() time.Time { return n.credentials.Keeper.Expires(use) })
+	}
 }
 
 // openManager creates the manager of this node's PostgreSQL, resumes interrupted work, and checks the data directory.
 func (n *node) openManager(cfg pgmanager.Config) (err error) {
-	if n.pg, err = pgmanager.New(cfg, n.log); err != nil {
+	if n.pg, err = pgmanager.New(cfg, n.Log); err != nil {
 		return err
 	}
-	staged, err := n.dir.StagedSecret(identity.Superuser)
+	staged, err := n.Dir.StagedSecret(identity.Superuser)
 	if err != nil {
 		return err
 	}
@@ -170,72 +220,54 @@ func (n *node) openManager(cfg pgmanager.Config) (err error) {
 		n.pg.StagePasswords(staged)
 	}
 	if _, err := n.pg.Resume(); err != nil { // The rules make another clone.
-		n.log.Error("an interrupted clone", "error", err)
+		n.Log.Error("an interrupted clone", "error", err)
 	}
 	return n.pg.CheckData()
 }
 
 // network opens the peer port.
 func (n *node) network() error {
-	tls, err := n.dir.TLS()
+	tls, err := n.Dir.TLS()
 	if err != nil {
 		return err
 	}
-	n.tls = tls
-	netw := transport.TCP{Source: transport.SourceOf(n.cfg.Listen)}
-	n.mux, err = transport.Listen(netw, n.cfg.Listen, transport.ServerConfig{
-		Identity: tls, Log: n.log, Allow: n.authorizeConnection, Tokens: n.joinTokens,
-		OnNewerIncarnation: n.onNewerIncarnation, ClusterSize: n.clusterSize,
+	n.TLS = tls
+	guard := &access.Guard{Env: n.Env}
+	netw := transport.TCP{Source: transport.SourceOf(n.Config.Listen)}
+	n.Mux, err = transport.Listen(netw, n.Config.Listen, transport.ServerConfig{
+		Identity: tls, Log: n.Log, Allow: guard.AuthorizeConnection,
+		Tokens:             func() []string { return admission.TokenHashes(n.Env) },
+		OnNewerIncarnation: n.member.OnNewerIncarnation, ClusterSize: n.ClusterSize,
 	})
 	if err != nil {
-		return config.ListenError(err, "listen", n.cfg.Listen)
+		return config.ListenError(err, "listen", n.Config.Listen)
 	}
-	n.dialer = &transport.Dialer{Network: netw, Identity: tls, OnNewerIncarnation: n.onNewerIncarnation}
-	n.client = transport.NewClient(n.dialer)
-	n.rpc = transport.NewRPCServer(n.log)
-	n.rpc.Guard(n.authorizeCall)
-	n.router = rpc.NewRouter(n.id.NodeID, n.rpc, n.client)
-	n.users = n.newUserServer()
-	if n.arbiter != nil {
-		n.join = transport.NewJoinServer(n.log, n.redirectToLeader)
-	} else {
-		n.join = transport.NewJoinServer(n.log, n.admit)
-		n.join.HandleOrigins(n.tellOrigin)
-		n.join.HandleLogins(n.login)
-	}
-	n.consensus, err = consensus.Open(consensus.Config{
-		ID: n.id.NodeID, Name: n.id.Name, Advertise: n.cfg.Advertise, Dir: n.cfg.RaftDir, Seeds: n.seeds(), Contacts: n.cfg.Peers,
-		Mux: n.mux, Dialer: n.dialer, RPC: n.rpc, Client: n.client, Clock: clock, Log: n.log,
-		OnChange: n.stateChanged, OnTick: n.metrics.Tick, Lead: n.lead, WatermarkFile: n.dir.WatermarkFile(),
+	n.Dialer = &transport.Dialer{Network: netw, Identity: tls, OnNewerIncarnation: n.member.OnNewerIncarnation}
+	n.Client = transport.NewClient(n.Dialer)
+	n.rpc = transport.NewRPCServer(n.Log)
+	n.rpc.Guard(guard.AuthorizeCall)
+	n.Router = rpc.NewRouter(n.Self.NodeID, n.rpc, n.Client)
+	n.users = guard.NewUserServer()
+	n.Consensus, err = consensus.Open(consensus.Config{
+		ID: n.Self.NodeID, Name: n.Self.Name, Advertise: n.Config.Advertise, Dir: n.Config.RaftDir, Seeds: n.KnownPeers(), Contacts: n.Config.Peers,
+		Mux: n.Mux, Dialer: n.Dialer, RPC: n.rpc, Client: n.Client, Clock: clock, Log: n.Log,
+		OnChange: n.stateChanged, OnTick: n.metrics.Tick, Lead: n.lead, WatermarkFile: n.Dir.WatermarkFile(),
 	})
-	n.opened.Store(err == nil)
-	n.mux.Recheck() // Until now, the removed nodes were unknown.
+	n.Opened.Store(err == nil)
+	n.Mux.Recheck() // Until now, the removed nodes were unknown.
 	return err
-}
-
-// seeds are the last known addresses of the other nodes.
-func (n *node) seeds() map[fsm.NodeID]string {
-	out := map[fsm.NodeID]string{}
-	peers, err := n.dir.Peers()
-	if err != nil {
-		n.log.Warn("could not read the last known peers", "error", err)
-	}
-	for _, p := range peers {
-		out[p.ID] = p.Addr
-	}
-	return out
 }
 
 // controlPlane carries out a bootstrap that was asked for.
 func (n *node) controlPlane() error {
-	first, pending, err := n.dir.First()
+	first, pending, err := n.Dir.First()
 	if err != nil || !pending {
 		return err
 	}
-	if err := n.consensus.Bootstrap(first); err != nil && !errors.Is(err, consensus.ErrBootstrapped) {
+	if err := n.Consensus.Bootstrap(first); err != nil && !errors.Is(err, consensus.ErrBootstrapped) {
 		return err
 	}
-	return n.dir.DropFirst()
+	return n.Dir.DropFirst()
 }
 
 // openSentinel connects to the sentinel, or starts one, and makes the agent.
@@ -247,66 +279,28 @@ func (n *node) openSentinel(ctx context.Context, pgcfg pgmanager.Config) (err er
 		return fmt.Errorf("find our own program: %w", err)
 	}
 	spawn := fence.SpawnConfig{
-		Executable: exe, Args: []string{"sentinel", "--socket", n.cfg.Sentinel.Socket},
-		LogFile: filepath.Join(n.cfg.StateDir, "sentinel.log"), Socket: n.cfg.Sentinel.Socket,
+		Executable: exe, Args: []string{"sentinel", "--socket", n.Config.Sentinel.Socket},
+		LogFile: filepath.Join(n.Config.StateDir, "sentinel.log"), Socket: n.Config.Sentinel.Socket,
 	}
 	n.sentinel, err = postgres.OpenSentinel(ctx, postgres.SentinelConfig{
-		Spawn: spawn, DataDir: pgcfg.DataDir, Account: n.pg.Account(), Log: n.log,
-		Watchdog: fence.WatchdogRequest{Mode: fence.WatchdogMode(n.cfg.Sentinel.Watchdog), Device: n.cfg.Sentinel.WatchdogDevice},
+		Spawn: spawn, DataDir: pgcfg.DataDir, Account: n.pg.Account(), Log: n.Log,
+		Watchdog: fence.WatchdogRequest{Mode: fence.WatchdogMode(n.Config.Sentinel.Watchdog), Device: n.Config.Sentinel.WatchdogDevice},
 	}, n.pg)
 	if err != nil {
 		return err
 	}
-	n.keeper = &keeper{cfg: pgcfg, pg: n.pg, self: n.id.NodeID}
-	n.archive = archive.New(archive.Config{Self: n.id.NodeID, Socket: postgres.LogSocket(pgcfg), State: n.consensus.State, Current: n.catchUp, Server: n.pg, Store: n.keeper.Store, Log: n.log})
-	sources := postgres.Sources{Self: n.id.NodeID, State: n.consensus.State, Open: n.openBackup}
-	n.postgres = postgres.NewPostgres(n.pg, pgcfg, n.sentinel, n.archive, sources, n.linkSecurity, n.log)
+	sources := postgres.Sources{Self: n.Self.NodeID, State: n.Consensus.State, Open: n.backups.OpenBackup}
+	n.postgres = postgres.NewPostgres(n.pg, pgcfg, n.sentinel, n.backups.Archiver, sources, n.LinkSecurity, n.Log)
+	n.shards = &shardguard.Guard{Env: n.Env, Citus: n.citus, Postgres: n.postgres}
 	n.agent = agent.New(agent.Config{
-		Self: n.id.NodeID, Control: control{n.consensus}, Sentinel: n.sentinel, Peers: peers{n}, Clock: clock,
-		Postgres:   &addressInvalidator{Postgres: shardGuard{n.postgres, n}, node: n},
-		Superseded: func() bool { return n.superseded.Load() != nil },
-		Hooks:      postgres.NewHooks(ctx, n.cfg.Hooks, obs.Scope(n.id.ClusterID), n.pg, n.log),
-		Log:        n.log, Decided: n.nodeDecided, Alive: n.service.alive, Reloaded: reloaded,
-		Recovery: n.pg.Recovery, Expiring: n.expiring,
+		Self: n.Self.NodeID, Control: control{n.Consensus}, Sentinel: n.sentinel, Peers: peers{n.Router}, Clock: clock,
+		Postgres:   &citusadmin.AddressInvalidator{Postgres: n.shards.Wrap(), Env: n.Env, PG: n.pg},
+		Superseded: func() bool { return n.member.Superseded() != nil },
+		Hooks:      postgres.NewHooks(ctx, n.Config.Hooks, obs.Scope(n.Self.ClusterID), n.pg, n.Log),
+		Log:        n.Log, Decided: n.nodeDecided, Alive: n.systemd.Alive, Reloaded: reloaded,
+		Recovery: n.pg.Recovery, Expiring: n.credentials.ExpiringSoon,
 	})
 	return nil
-}
-
-// services registers what other nodes and the command line may call.
-func (n *node) services() {
-	r, s := n.router, source{n}
-	peer.Recruit.Handle(r, n.agent.Recruit)
-	peer.Checkpoint.Handle(r, rpc.NoRequest(n.writeOut))
-	peer.WaitReplay.Handle(r, n.reach)
-	peer.WaitOpen.Handle(r, rpc.NoAnswer(n.agent.WaitOpen))
-	peer.Probe.Handle(r, n.probe)
-	peer.SummarizeWAL.Handle(r, rpc.NoRequest(n.postgres.SummarizeWAL))
-	peer.Pledge.HandleFrom(r, n.givePledge)
-	peer.IssueCertificate.HandleFrom(r, n.issue)
-
-	admin.RestartStandby.Handle(r, func(ctx context.Context, _ rpc.None) (rpc.None, error) {
-		return rpc.None{}, n.agent.Restart(ctx)
-	})
-	admin.Reinit.Handle(r, rpc.NoAnswer(s.Reinit))
-	admin.WouldSwitch.Handle(r, n.wouldSwitch)
-	admin.UnloggedTables.Handle(r, rpc.NoRequest(s.UnloggedTables))
-	admin.ValidateParameters.Handle(r, s.Judge)
-	admin.LocalParameters.Handle(r, func(context.Context, rpc.None) (fsm.Parameters, error) {
-		return postgres.OwnParameters(n.cfg.PostgreSQL), nil
-	})
-	admin.Keys.Handle(r, s.Keys)
-	admin.Snapshot.Handle(r, func(ctx context.Context, _ rpc.None) (json.RawMessage, error) {
-		state, err := n.consensus.Read(ctx)
-		if err != nil {
-			return nil, err
-		}
-		var b bytes.Buffer
-		err = fsm.WriteSnapshot(&b, state)
-		return b.Bytes(), err
-	})
-	n.handleBackupCalls(r)
-	n.handleCitusCalls(r)
-	n.commonServices(s)
 }
 
 // run serves until ctx ends, something breaks, or the node is removed.
@@ -314,24 +308,30 @@ func (n *node) run(ctx context.Context) error {
 	g, ctx := errgroup.WithContext(ctx)
 	n.serve(ctx, g)
 	if n.arbiter != nil {
-		return n.runArbiter(ctx, g)
+		g.Go(func() error { return n.member.WatchForRemoval(ctx, n.arbiter.Removed) })
+		g.Go(func() error {
+			defer n.endServing()
+			return n.Consensus.Run(ctx)
+		})
+		g.Go(func() error { return n.arbiter.Run(ctx) })
+		return ignoreCanceled(g.Wait())
 	}
-	g.Go(func() error { return n.keepOnsets(ctx) })
-	g.Go(func() error { return n.leaveDeposed(ctx) })
-	g.Go(func() error { return n.rebalanceAsked(ctx) })
+	g.Go(func() error { return n.member.WatchForRemoval(ctx, n.agent.Removed) })
+	g.Go(func() error { return n.admin.TrackOnsets(ctx) })
+	g.Go(func() error { return n.disconnector.Run(ctx) })
+	g.Go(func() error { return n.admin.Citus.RebalanceAfterJoin(ctx) })
 	g.Go(func() error { return n.postgres.Tend(ctx) })
-	g.Go(func() error { return n.archive.Run(ctx) })
-	g.Go(func() error { return n.watchArchive(ctx) })
-	g.Go(func() error { return n.makeBackups(ctx) })
-	g.Go(func() error { return n.makeRestores(ctx) })
+	g.Go(func() error { return n.backups.Archiver.Run(ctx) })
+	g.Go(func() error { return n.backups.WatchArchive(ctx) })
+	g.Go(func() error { return n.backups.RunBackups(ctx) })
+	g.Go(func() error { return n.backups.RunRestores(ctx) })
 	if n.proxy != nil {
-		g.Go(func() error { return n.roles.run(ctx) })
-		g.Go(func() error { return n.proxy.Run(ctx) })
+		n.proxy.Start(ctx, g)
 	}
 	raftCtx, endRaft := context.WithCancel(context.WithoutCancel(ctx))
 	g.Go(func() error {
 		defer n.endServing()
-		return n.consensus.Run(raftCtx)
+		return n.Consensus.Run(raftCtx)
 	})
 	g.Go(func() error {
 		defer endRaft() // the agent goes first, so that its last words are still carried
@@ -354,20 +354,16 @@ func (n *node) run(ctx context.Context) error {
 
 // serve begins what every node does, with a PostgreSQL or without.
 func (n *node) serve(ctx context.Context, g *errgroup.Group) {
-	g.Go(func() error { return n.rpc.Serve(n.mux.Listener(transport.KindRPC)) })
-	g.Go(func() error { return n.join.Serve(n.mux.Listener(transport.KindJoin)) })
-	g.Go(func() error { return n.users.Serve(n.mux.Listener(transport.KindUser)) })
-	g.Go(func() error { return n.api.Serve(n.apiPort) })
-	g.Go(func() error { return n.keepPeers(ctx) })
-	g.Go(func() error { return n.announceStart(ctx) })
-	g.Go(func() error { return n.learnRemoval(ctx) })
-	g.Go(func() error { return n.watchForDuplicate(ctx) })
-	g.Go(func() error { return n.retireWhenSuperseded(ctx) })
+	g.Go(func() error { return n.rpc.Serve(n.Mux.Listener(transport.KindRPC)) })
+	g.Go(func() error { return n.join.Serve(n.Mux.Listener(transport.KindJoin)) })
+	g.Go(func() error { return n.users.Serve(n.Mux.Listener(transport.KindUser)) })
+	n.http.Start(ctx, g)
+	g.Go(func() error { return n.member.KeepPeers(ctx) })
+	g.Go(func() error { return n.member.AnnounceStart(ctx) })
+	g.Go(func() error { return n.member.WatchForDuplicate(ctx) })
+	g.Go(func() error { return n.member.RetireWhenSuperseded(ctx) })
 	g.Go(func() error { return n.settle(ctx) })
-	g.Go(func() error { return n.certs.Run(ctx) })
-	if n.page != nil {
-		g.Go(func() error { return n.page.Run(ctx) })
-	}
+	g.Go(func() error { return n.credentials.Keeper.Run(ctx) })
 }
 
 // settle gives start-up's memory back once the node has found its place.
@@ -378,7 +374,7 @@ func (n *node) settle(ctx context.Context) error {
 	case <-ctx.Done():
 	case <-t.C:
 		if _, err := fence.DropStartup(); err != nil {
-			n.log.Debug("could not release start-up memory", "error", err)
+			n.Log.Debug("could not release start-up memory", "error", err)
 		}
 		debug.FreeOSMemory()
 	}
@@ -392,7 +388,7 @@ func (n *node) stopPostgres() error {
 	ctx, cancel := context.WithTimeout(context.Background(), stopLimit)
 	defer cancel()
 	if err := n.agent.Stop(ctx, orderlyLimit); err != nil {
-		n.log.Warn("could not shut down cleanly", "error", err)
+		n.Log.Warn("could not shut down cleanly", "error", err)
 	}
 	return n.sentinel.Shutdown(ctx)
 }
@@ -406,18 +402,18 @@ func ignoreCanceled(err error) error {
 
 // endServing lets the servers return.
 func (n *node) endServing() {
-	_ = n.api.Close()
+	_ = n.http.Close()
 	_ = n.join.Close()
 	_ = n.users.Close()
 	_ = n.rpc.Close()
-	_ = n.mux.Close()
+	_ = n.Mux.Close()
 }
 
 // close ends what wire began. PostgreSQL and the sentinel stay.
 func (n *node) close() error {
 	var errs []error
-	if n.api != nil {
-		errs = append(errs, n.api.Close(), ignoreClosed(n.apiPort.Close()))
+	if n.http != nil {
+		errs = append(errs, n.http.Close())
 	}
 	if n.citus != nil {
 		n.citus.Close()
@@ -425,14 +421,14 @@ func (n *node) close() error {
 	if n.sentinel != nil {
 		errs = append(errs, ignoreClosed(n.sentinel.Close()))
 	}
-	if n.consensus != nil {
-		errs = append(errs, n.consensus.Close())
+	if n.Consensus != nil {
+		errs = append(errs, n.Consensus.Close())
 	}
-	if n.client != nil {
-		n.client.Close()
+	if n.Client != nil {
+		n.Client.Close()
 	}
-	if n.mux != nil {
-		errs = append(errs, n.mux.Close())
+	if n.Mux != nil {
+		errs = append(errs, n.Mux.Close())
 	}
 	if n.pg != nil {
 		n.pg.Close()

@@ -14,6 +14,9 @@ import (
 	"matriarch/internal/agent"
 	"matriarch/internal/config"
 	"matriarch/internal/identity"
+	"matriarch/internal/node/membership"
+	"matriarch/internal/node/process"
+	"matriarch/internal/node/switchover"
 	"matriarch/internal/postgres"
 	"matriarch/internal/version"
 )
@@ -35,32 +38,32 @@ func Run(ctx context.Context, cfg config.Config, file string, log *slog.Logger) 
 	signal.Notify(signals, syscall.SIGTERM, syscall.SIGINT, syscall.SIGHUP)
 	defer signal.Stop(signals)
 	signal.Notify(make(chan os.Signal, 1), syscall.SIGUSR1, syscall.SIGUSR2) // by them other programs open their log anew; nobody listens
-	if err := slacken(); err != nil {
+	if err := process.SetTimerSlack(); err != nil {
 		log.Debug("could not set the timer slack", "error", err)
 	}
 	if err := identity.CheckFolders(cfg); err != nil {
 		return err
 	}
 	started := postgres.AsStarted(ctx, cfg)
-	waits := outlast(started, cfg)
+	waits := process.PendingRestart(started, cfg)
 	cfg = started
-	if err := confine(cfg, file, log); err != nil {
+	if err := process.Confine(cfg, file, log); err != nil {
 		return err
 	}
 	n, err := wire(ctx, cfg, file, waits, log)
 	if err != nil {
 		return err
 	}
-	log.Info("node runs", "node", n.id.Name, "group", cfg.Node.Group, "arbiter", cfg.Node.Arbiter, "version", version.Number, "peer", cfg.Advertise, "api", cfg.API.Listen)
-	n.service.ready()
-	go n.obey(ctx, cancel, signals, func() error { return reloadable(cfg, file) })
+	log.Info("node runs", "node", n.Self.Name, "group", cfg.Node.Group, "arbiter", cfg.Node.Arbiter, "version", version.Number, "peer", cfg.Advertise, "api", cfg.API.Listen)
+	n.systemd.Ready()
+	go n.obey(ctx, cancel, signals, func() error { return process.CheckReloadable(cfg, file) })
 	err = n.run(ctx)
 	cause, _ := errors.AsType[signalled](context.Cause(ctx))
 	if cause.Signal == syscall.SIGHUP {
 		log.Info("node restarts with its configuration; PostgreSQL stays under its sentinel")
 		return errors.Join(err, n.close(), beginAnew())
 	}
-	n.service.stopping("ends")
+	n.systemd.Stopping("ends")
 	switch {
 	case errors.Is(err, agent.ErrRemoved):
 		log.Warn("node ends", "reason", err.Error())
@@ -68,7 +71,7 @@ func Run(ctx context.Context, cfg config.Config, file string, log *slog.Logger) 
 			return n.close()
 		}
 		return errors.Join(n.sentinel.Shutdown(context.WithoutCancel(ctx)), n.close()) // it did what it was told
-	case errors.Is(err, errDuplicate) && n.arbiter == nil:
+	case errors.Is(err, membership.ErrDuplicate) && n.arbiter == nil:
 		err = errors.Join(err, n.stopDuplicate(ctx))
 	case n.arbiter != nil:
 		log.Info("arbiter ends", "signal", cause.String())
@@ -102,13 +105,13 @@ func (n *node) obey(ctx context.Context, end context.CancelCauseFunc, signals <-
 			break
 		}
 		if err := valid(); err != nil {
-			n.log.Error("could not reload the configuration: the node keeps the current one", "error", err)
+			n.Log.Error("could not reload the configuration: the node keeps the current one", "error", err)
 			first = nil
 		}
 	}
 	if first == syscall.SIGINT {
-		n.service.stopping("hands over")
-		hctx, cancel := context.WithTimeout(ctx, n.cfg.Stop.HandoverTimeout)
+		n.systemd.Stopping("hands over")
+		hctx, cancel := context.WithTimeout(ctx, n.Config.Stop.HandoverTimeout)
 		go func() {
 			select {
 			case <-signals:
@@ -116,7 +119,8 @@ func (n *node) obey(ctx context.Context, end context.CancelCauseFunc, signals <-
 			case <-hctx.Done():
 			}
 		}()
-		n.handOver(hctx)
+		handover := switchover.Handover{Env: n.Env, PG: n.pg, AnnounceLeaving: n.member.AnnounceLeaving}
+		handover.Run(hctx)
 		cancel()
 	}
 	end(signalled{first})
@@ -126,3 +130,11 @@ func (n *node) obey(ctx context.Context, end context.CancelCauseFunc, signals <-
 type signalled struct{ os.Signal }
 
 func (s signalled) Error() string { return fmt.Sprintf("signal %s", s.Signal) }
+
+// stopDuplicate stops PostgreSQL and the sentinel of a copy, so that the copy confirms no commit in the name of the
+// original. It releases no lease, because a lease in this node's name belongs to the original.
+func (n *node) stopDuplicate(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), stopLimit)
+	defer cancel()
+	return errors.Join(n.sentinel.Stop(ctx, false), n.sentinel.Shutdown(ctx))
+}

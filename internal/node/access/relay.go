@@ -1,0 +1,111 @@
+package access
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"time"
+
+	"matriarch/fsm"
+	"matriarch/internal/admin"
+	"matriarch/internal/authz"
+	"matriarch/internal/config"
+	"matriarch/rpc"
+	"matriarch/transport"
+)
+
+// newsLimit is how long a user's change may wait for a leader, without whom no node knows whether the user still is one.
+// Clients wait for 5 s.
+const newsLimit = 3 * time.Second
+
+// user finds who has a key.
+func user(s *fsm.State, key string) (fsm.User, error) {
+	u, known := s.UserOf(key)
+	switch {
+	case !known:
+		return u, noAccess("no user has this key: the user was removed, or logged in on another machine; 'matriarch user add' on a node makes a new token")
+	case !u.Expires.IsZero() && time.Now().After(u.Expires):
+		return u, noAccess("the access of user %s ended at %s: 'matriarch user add' on a node renews it", u.Name, u.Expires.Format(time.RFC3339))
+	}
+	return u, nil
+}
+
+func noAccess(format string, args ...any) error {
+	return &transport.Error{Code: transport.CodeNoAccess, Message: fmt.Sprintf(format, args...)}
+}
+
+// relay checks a user's call against the permission table, and then makes it in this node's name on the node that it
+// is addressed to.
+func (n *Guard) relay(
+	ctx context.Context, from transport.Peer, to, call string, body json.RawMessage,
+) (json.RawMessage, error) {
+	// This node's own address needs no name resolution.
+	dest := fsm.Node{ID: n.Self.NodeID, Peer: cmp.Or(config.Local(n.Config.Listen), n.Config.Advertise)}
+	if other, known := n.State().Nodes[fsm.NodeID(to)]; known && other.ID != dest.ID {
+		dest = other
+	} else if !known && to != "" {
+		return nil, rpc.Refusef("there is no such node in this cluster")
+	}
+	u, rule, err := n.authorizeUser(ctx, from.Key, dest.ID, call, body)
+	if err != nil {
+		return nil, err
+	}
+	if rule.Audit != "" {
+		entry := fsm.Asked{What: rule.Audit, By: u.Name}
+		if rule.AuditNamesNode {
+			entry.Node = dest.ID
+		}
+		if _, err := n.Consensus.Submit(ctx, entry); err != nil {
+			return nil, fmt.Errorf("nothing was done: write the history: %w", err)
+		}
+	}
+	if body, err = admin.SetAuthor(u.Name, call, body); err != nil {
+		return nil, err
+	}
+	answer, err := n.forwardCall(ctx, dest, call, body)
+	if err != nil {
+		return nil, err
+	}
+	return authz.RedactAnswer(rpc.CallerWithRole(u.Role), call, answer)
+}
+
+// authorizeUser returns the user who has the key, and the rule that allows the call. A call that viewers may make is
+// checked against this node's copy of the state. Any other call needs the newest state, because a node that is cut off
+// may not know that the user was removed or demoted. Reading the newest state costs a Raft entry, so a viewer's
+// forbidden call is refused without it.
+func (n *Guard) authorizeUser(
+	ctx context.Context, key string, to fsm.NodeID, call string, body json.RawMessage,
+) (u fsm.User, rule rpc.Rule, err error) {
+	r := rpc.Request{Caller: rpc.Viewer, To: to, State: n.State()}
+	if _, err := authz.CheckCall(r, call, body); err != nil && !n.isViewerOrUnknown(key) {
+		ctx, cancel := context.WithTimeout(ctx, newsLimit)
+		defer cancel()
+		if r.State, err = n.Consensus.Read(ctx); err != nil {
+			return u, rule, rpc.Refusef("nothing was done: %s hears no Raft leader, and changes nothing for users "+
+				"meanwhile (%v): ask another node, or work on a node itself", n.Self.Name, err)
+		}
+	}
+	if u, err = user(r.State, key); err != nil {
+		return u, rule, err
+	}
+	r.Caller = rpc.CallerWithRole(u.Role)
+	rule, err = authz.CheckCall(r, call, body)
+	return u, rule, err
+}
+
+// forwardCall makes a call in this node's name. It uses a new connection, because the last step of a CA rotation closes
+// older ones.
+func (n *Guard) forwardCall(
+	ctx context.Context, to fsm.Node, call string, body json.RawMessage,
+) (json.RawMessage, error) {
+	client := transport.NewClient(n.Dialer)
+	defer client.Close()
+	var answer json.RawMessage
+	err := rpc.Client{Client: client}.Send(ctx, to, rpc.Lookup(call), body, &answer)
+	if errors.Is(err, transport.ErrArbiter) {
+		return nil, rpc.Refusef("%v", err)
+	}
+	return answer, err
+}

@@ -1,0 +1,240 @@
+package admission
+
+import (
+	"context"
+	"crypto/sha256"
+	"fmt"
+	"strings"
+	"sync"
+	"time"
+
+	"matriarch/citus"
+	"matriarch/consensus"
+	"matriarch/fsm"
+	"matriarch/internal/identity"
+	"matriarch/internal/node/credentials"
+	"matriarch/internal/node/env"
+	"matriarch/internal/node/shardguard"
+	"matriarch/internal/version"
+	"matriarch/internal/view"
+	"matriarch/rpc"
+	"matriarch/transport"
+	"matriarch/transport/pki"
+)
+
+// Gate answers the hosts and users who show a token. On an arbiter only Env is set.
+type Gate struct {
+	*env.Env
+	Credentials *credentials.Manager
+	Shards      *shardguard.Guard
+	Citus       *citus.Pool // nil without Citus
+
+	joins joins
+}
+
+// NewServer returns the server for the connections of kind transport.KindJoin.
+func (n *Gate) NewServer() *transport.JoinServer {
+	if n.Config.Node.Arbiter {
+		return transport.NewJoinServer(n.Log, n.redirectToLeader)
+	}
+	server := transport.NewJoinServer(n.Log, n.admit)
+	server.HandleOrigins(n.tellOrigin)
+	server.HandleLogins(n.login)
+	return server
+}
+
+// TokenHashes are the hashes that a newcomer's proof is compared with. Expired and used-up tokens are among them: who has one is told so.
+func TokenHashes(n *env.Env) []string {
+	if !n.Opened.Load() {
+		return nil
+	}
+	var out []string
+	for _, t := range n.State().Tokens {
+		out = append(out, t.Hash)
+	}
+	for _, u := range n.State().Users {
+		if u.Token != nil {
+			out = append(out, u.Token.Hash)
+		}
+	}
+	return out
+}
+
+// admit decides about a host that wants to join.
+func (n *Gate) admit(ctx context.Context, r transport.JoinRequest) (transport.JoinResponse, error) {
+	if err := mayJoin(n.State(), n.Consensus.Status(), r, time.Now(), n.joins.again(r)); err != nil {
+		return transport.JoinResponse{}, err
+	}
+	if err := n.checkAdopted(ctx, n.State(), r); err != nil {
+		return transport.JoinResponse{}, err
+	}
+	if err := n.Shards.CheckGroupNumberFree(ctx, n.State(), fsm.GroupID(r.Group)); err != nil {
+		return transport.JoinResponse{}, err
+	}
+	node := fsm.Node{
+		ID: fsm.NodeID(r.NodeID), Name: r.Name, Group: fsm.GroupID(r.Group), Peer: r.Addresses.Peer, Postgres: r.Addresses.PG, API: r.Addresses.API,
+		Zone: r.Zone, Tags: identity.TagsFromWire(r.Tags), Version: r.Version, Protocol: r.Commands,
+	}
+	res, err := n.Consensus.Submit(ctx, fsm.Join{Node: node, Token: r.TokenID})
+	if err != nil {
+		return transport.JoinResponse{}, fmt.Errorf("record the new node: %w", err)
+	}
+	if !res.OK {
+		return transport.JoinResponse{}, rpc.Refusef("%s", res.Reason)
+	}
+	n.joins.remember(r)
+	return n.welcome(r)
+}
+
+// joins remembers whom this node has admitted: a host whose answer was lost may ask once more although its token is used up. Nobody else
+// may, or a token that was seen somewhere would for ever be good for the identity of a node that is known.
+type joins struct {
+	mu sync.Mutex
+	of map[string][sha256.Size]byte // request for a certificate, by node
+}
+
+// mostJoins bounds what is remembered.
+const mostJoins = 1000
+
+func (j *joins) remember(r transport.JoinRequest) {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	if j.of == nil || len(j.of) >= mostJoins {
+		j.of = map[string][sha256.Size]byte{}
+	}
+	j.of[r.NodeID] = sha256.Sum256(r.CSR)
+}
+
+// again reports whether this very request was admitted before. It is of use only to who has the key that it was signed with.
+func (j *joins) again(r transport.JoinRequest) bool {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	was, ok := j.of[r.NodeID]
+	return ok && was == sha256.Sum256(r.CSR)
+}
+
+// mayJoin looks at the token's secret first, also where another node leads: the caller may be a stranger who overheard the proof. again: this
+// very host has used the token before.
+func mayJoin(s *fsm.State, raft consensus.Status, r transport.JoinRequest, now time.Time, again bool) error {
+	t, known := s.Tokens[r.TokenID]
+	switch {
+	case !known || !pki.SecretMatches(r.Secret, t.Hash):
+		return rpc.Refusef("the join token is not known to this cluster: it was revoked or copied wrongly, or is a user's, for 'matriarch login'; make one with `matriarch token create` on a node")
+	case !raft.Leading:
+		return notLeaderError(s, raft)
+	case now.After(t.Expires):
+		return rpc.Refusef("the join token expired at %s: make another with `matriarch token create` on a node", t.Expires.Format(time.RFC3339))
+	case t.Uses <= 0 && !again:
+		return rpc.Refusef("the join token is used up: make another with `matriarch token create` on a node")
+	}
+	return checkNewcomer(s, r, now)
+}
+
+// notLeaderError sends a joining host to the Raft leader. An arbiter that leads counts as no leader, because it admits
+// no host and is about to transfer its leadership.
+func notLeaderError(s *fsm.State, raft consensus.Status) error {
+	if raft.LeaderAddr == "" || s.Nodes[raft.Leader].Arbiter() {
+		return &transport.Error{
+			Code: transport.CodeNotLeader, Message: "the cluster has no Raft leader just now",
+			Hint: "try again in a few seconds; `matriarch list` on a node shows the leader",
+		}
+	}
+	return &transport.Error{Code: transport.CodeNotLeader, Message: "another node leads", Leader: raft.LeaderAddr}
+}
+
+// checkNewcomer refuses hosts whose clock or version would make trouble later.
+func checkNewcomer(s *fsm.State, r transport.JoinRequest, now time.Time) error {
+	skew := now.Sub(r.Now).Abs()
+	if limit := s.Cluster.Settings.MaximumClockSkew; skew > limit {
+		return rpc.Refusef("the clock of the new host is %s off (here it is %s, there %s); at most %s is allowed: correct it (chrony, systemd-timesyncd) and join again", skew.Round(time.Millisecond), now.UTC().Format(time.RFC3339), r.Now.UTC().Format(time.RFC3339), limit)
+	}
+	if ours, theirs := major(version.Number), major(r.Version); ours != theirs && ours != "" && theirs != "" {
+		return rpc.Refusef("the new host runs matriarch %s, the cluster %s: install a version of the same major number", r.Version, version.Number)
+	}
+	for _, m := range s.Members(fsm.GroupID(r.Group)) {
+		if have := m.Report.PGVersion / 10000; have != 0 && r.PGVersion != 0 && have != r.PGVersion {
+			return rpc.Refusef("the new host has PostgreSQL %d, group %d runs %d (%s): a group needs one major version; name the right one with --pg-bin", r.PGVersion, r.Group, have, m.Name)
+		}
+	}
+	return checkData(s, r)
+}
+
+// checkData refuses data that is not this group's. A node that is known already may repeat its join with what it made itself.
+func checkData(s *fsm.State, r transport.JoinRequest) error {
+	_, known := s.Nodes[fsm.NodeID(r.NodeID)]
+	id := s.Groups[fsm.GroupID(r.Group)].SystemID
+	switch {
+	case s.Cluster.Origin.Awaits(fsm.GroupID(r.Group)):
+		return checkAwaited(s, r)
+	case (r.Census != nil || r.Point != "") && id != "":
+		return rpc.Refusef("group %d has its data already: further hosts join with an empty data directory and --group %[1]d, and clone", r.Group)
+	case r.Census != nil:
+		return rpc.Refusef("the data directory of %s holds group %d, which is not a worker of the adopted coordinator: it belongs to another Citus cluster", r.Name, r.Group)
+	case r.SystemID == "" || r.SystemID == id:
+		return nil
+	case id != "":
+		return rpc.Refusef("the new host's data directory has system identifier %s, group %d has %s: it belongs to another database cluster; move it away, and this host clones", r.SystemID, r.Group, id)
+	case !known:
+		return rpc.Refusef("group %d has no data yet and the new host's data directory holds a database cluster (system identifier %s): move it away, or take it over as a new cluster with `matriarch bootstrap --adopt`", r.Group, r.SystemID)
+	}
+	return nil
+}
+
+// major is the number before the first dot; a development version has none and agrees with every other.
+func major(v string) string {
+	m, _, ok := strings.Cut(strings.TrimPrefix(v, "v"), ".")
+	if !ok {
+		return ""
+	}
+	return m
+}
+
+// welcome signs the certificate and hands over what a node has: an arbiter nothing else that is secret.
+func (n *Gate) welcome(r transport.JoinRequest) (transport.JoinResponse, error) {
+	s := n.State()
+	out := transport.JoinResponse{ClusterID: n.Self.ClusterID, Incarnation: s.Cluster.Incarnation, ServerTime: time.Now()}
+	for _, p := range env.PeersOf(s) {
+		out.Peers = append(out.Peers, transport.PeerAddr{NodeID: string(p.ID), Name: p.Name, Addr: p.Addr})
+	}
+	if fsm.GroupID(r.Group) == fsm.NoGroup {
+		c, err := n.Credentials.SignForArbiter(r.CSR, r.NodeID, r.Name)
+		out.CertPEM, out.CAPEM = c.Cert, c.CAs
+		return out, err
+	}
+	if g := fsm.GroupID(r.Group); g != 0 && len(s.Members(g)) == 1 {
+		out.Warnings = view.MissingSlotWarnings(s, g)
+	}
+	var ca *pki.CA
+	var rot identity.Rotation
+	err := n.Credentials.Keeper.Hold(func() (err error) {
+		if ca, err = n.Dir.CA(); err == nil {
+			rot, err = n.Dir.Rotation()
+		}
+		return err
+	})
+	if err != nil {
+		return out, err
+	}
+	if out.CertPEM, err = ca.SignCSR(r.CSR, r.NodeID, r.Name, time.Now()); err != nil {
+		return out, rpc.Refusef("certificate request: %v", err)
+	}
+	out.CAPEM = ca.CertPEM()
+	if out.CAKeyPEM, err = ca.KeyPEM(); err != nil {
+		return out, err
+	}
+	if out.Secrets, err = n.Dir.Secrets(); err != nil {
+		return out, err
+	}
+	if out.Settings, err = identity.AccessOf(n.Config); err != nil {
+		return out, err
+	}
+	if rot.NextCert != nil || rot.OldCert != nil {
+		out.Rotation = &transport.Rotation{NextCA: rot.NextCert, NextCAKey: rot.NextKey, OldCA: rot.OldCert, OldCAKey: rot.OldKey}
+	}
+	return out, nil
+}
+
+// redirectToLeader is an arbiter's answer to a client that has a token. The client sends no secret to an arbiter.
+func (n *Gate) redirectToLeader(context.Context, transport.JoinRequest) (transport.JoinResponse, error) {
+	return transport.JoinResponse{}, notLeaderError(n.State(), n.Consensus.Status())
+}

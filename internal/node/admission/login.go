@@ -1,0 +1,37 @@
+package admission
+
+import (
+	"context"
+	"fmt"
+	"time"
+
+	"matriarch/fsm"
+	"matriarch/rpc"
+	"matriarch/transport"
+	"matriarch/transport/pki"
+)
+
+// login exchanges a token for a key. It looks at the secret first: the caller may be a stranger who overheard the proof.
+func (n *Gate) login(ctx context.Context, r transport.LoginRequest) (res transport.LoginResponse, err error) {
+	for _, u := range n.State().Users {
+		if u.Token == nil || u.Token.ID != r.TokenID || !pki.SecretMatches(r.Secret, u.Token.Hash) {
+			continue
+		}
+		if time.Now().After(u.Token.Expires) {
+			return res, rpc.Refusef("the token expired at %s: make another with 'matriarch user add' on a node", u.Token.Expires.Format(time.RFC3339))
+		}
+		done, err := n.Consensus.Submit(ctx, fsm.UserLogin{Token: r.TokenID, Key: r.Key})
+		if err != nil {
+			return res, fmt.Errorf("record the user's key: %w", err)
+		}
+		if !done.OK {
+			return res, rpc.Refusef("%s", done.Reason)
+		}
+		res = transport.LoginResponse{User: u.Name, Role: string(u.Role), CAs: n.TLS.CAs()}
+		for _, server := range n.State().Servers() {
+			res.Nodes = append(res.Nodes, server.Peer)
+		}
+		return res, nil
+	}
+	return res, rpc.Refusef("this token is not a user's: one for hosts is used by 'matriarch join'")
+}

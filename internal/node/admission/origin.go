@@ -1,0 +1,90 @@
+package admission
+
+import (
+	"context"
+	"encoding/json"
+	"net"
+	"slices"
+	"time"
+
+	"matriarch/citus"
+	"matriarch/citus/plan"
+	"matriarch/fsm"
+	"matriarch/rpc"
+	"matriarch/transport"
+	"matriarch/transport/pki"
+)
+
+// tellOrigin answers a host that is about to restore a group.
+func (n *Gate) tellOrigin(r transport.JoinRequest) (any, error) {
+	s := n.State()
+	if t, known := s.Tokens[r.TokenID]; !known || !pki.SecretMatches(r.Secret, t.Hash) || time.Now().After(t.Expires) {
+		return nil, rpc.Refusef("the join token is not known to this cluster, or has expired: make one with `matriarch token create` on a node")
+	}
+	return s.Cluster.Origin, nil
+}
+
+// checkAwaited refuses a first node of an awaited group that does not bring the group's data.
+func checkAwaited(s *fsm.State, r transport.JoinRequest) error {
+	g, o := fsm.GroupID(r.Group), s.Cluster.Origin
+	_, known := s.Nodes[fsm.NodeID(r.NodeID)]
+	switch {
+	case o.Source == nil && r.Census != nil, o.Source != nil && r.Point == o.Source.Point, known && r.SystemID != "":
+		return nil
+	case !known && len(s.Members(g)) > 0: // the state refuses it, and names the node that it waits for
+		return nil
+	}
+	return rpc.Refusef("group %d has data that is not in this cluster yet: first run %s", g, o.HowToJoin(g))
+}
+
+// checkAdopted compares a worker that is to be adopted with what the coordinator says now.
+func (n *Gate) checkAdopted(ctx context.Context, s *fsm.State, r transport.JoinRequest) error {
+	if r.Census == nil {
+		return nil
+	}
+	var theirs citus.Census
+	if err := json.Unmarshal(r.Census, &theirs); err != nil {
+		return rpc.Refusef("read the Citus metadata of %s: %v", r.Name, err)
+	}
+	wants, err := plan.WantAll(s)
+	if err != nil {
+		return err
+	}
+	if n.Citus == nil {
+		return rpc.Refusef("this cluster runs without Citus, so it adopts no worker")
+	}
+	ours, err := n.Citus.Admin.Census(ctx, wants)
+	if err != nil {
+		return rpc.Refusef("compare %s with the coordinator: %v; try again when 'matriarch list' shows a primary of group 0", r.Name, err)
+	}
+	g := fsm.GroupID(r.Group)
+	if err := ours.Owns(theirs, g); err != nil {
+		return rpc.Refusef("the data directory of %s does not belong to this coordinator: %v; it is of another cluster or another time, or shards are being moved", r.Name, err)
+	}
+	at, err := plan.ParseAddr(r.Addresses.PG)
+	if err != nil {
+		return rpc.Refusef("%v", err)
+	}
+	for _, l := range ours.Of(g) {
+		if row := l.Workers[g].Addr; servedElsewhere(ctx, row, at) {
+			return rpc.Refusef("the coordinator reaches group %d at %s, where a server answers, and %s is at %s: adopt that server; if it is the same one, give that address with --pg-listen, or change the row with citus_update_node", g, row, r.Name, at)
+		}
+	}
+	return nil
+}
+
+// servedElsewhere reports whether another server may be the worker: adopting a copy of it would leave its newer writes behind.
+func servedElsewhere(ctx context.Context, row, newcomer plan.Addr) bool {
+	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
+	defer cancel()
+	there, _ := net.DefaultResolver.LookupHost(ctx, row.Host) // a name that leads nowhere serves nothing
+	here, _ := net.DefaultResolver.LookupHost(ctx, newcomer.Host)
+	if row.Port == newcomer.Port && slices.ContainsFunc(there, func(ip string) bool { return slices.Contains(here, ip) }) {
+		return false
+	}
+	c, err := new(net.Dialer).DialContext(ctx, "tcp", row.String())
+	if err == nil {
+		_ = c.Close()
+	}
+	return err == nil
+}

@@ -1,0 +1,262 @@
+package backupjob
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"matriarch/fsm"
+	"matriarch/fsm/decide"
+	"matriarch/internal/backup"
+	"matriarch/pgmanager"
+)
+
+// backupJob is one run of a backup on the primary: a backup into each repository, a check, and retention.
+type backupJob struct {
+	n    *Runner
+	run  fsm.BackupRun
+	tool backup.Tool
+
+	made    []string      // made has the labels of the backups that the tool has stored.
+	expired []string      // expired has the labels of the backups that retention has removed.
+	found   fsm.Inventory // found is the result of the latest check that succeeded.
+	// checksumErrors means that pages on this node have wrong checksums.
+	checksumErrors bool
+}
+
+func (n *Runner) makeBackup(ctx context.Context, run fsm.BackupRun) {
+	began := time.Now()
+	wanted := func() bool { now := n.backupHere(); return now != nil && now.ID == run.ID }
+	job := backupJob{n: n, run: run}
+	err := n.whileTrue(ctx, wanted, job.createBackups)
+	if err == nil {
+		n.archiveBackupEnd(ctx)
+	}
+	n.keeper.checking.Lock() // Until the result is recorded, so that it cannot replace the findings of a later check.
+	defer n.keeper.checking.Unlock()
+	if wanted() {
+		err = errors.Join(err, n.whileTrue(ctx, wanted, job.checkAndExpire))
+	} else if err == nil {
+		err = errUnwanted
+	}
+	n.backup.Store(nil)
+	if ctx.Err() != nil {
+		return // The next agent begins again.
+	}
+	over := fsm.BackupOver{
+		Group: n.Group(), ID: run.ID, Made: job.made, Expired: job.expired, ChecksumErrors: job.checksumErrors,
+		Repositories: job.found.Repositories, Holes: job.found.Holes,
+	}
+	if len(job.found.Repositories) > 0 {
+		over.Kept = append([]fsm.Backup{}, job.found.Backups...) // An empty list differs from nil.
+	}
+	if err != nil {
+		over.Failed = joinLines(err)
+		n.Log.Error("backup failed", "error", err)
+	} else {
+		n.Log.Info("backup done", "full", run.Full, "took", time.Since(began).String())
+	}
+	if _, err := n.finish(ctx, over); err != nil {
+		n.Log.Warn("could not record the end of a backup yet", "error", err) // it is made once more
+	}
+}
+
+// createBackups makes a backup into each repository. It makes none unless all repositories are there, because the
+// archive takes no WAL while one is missing.
+func (j *backupJob) createBackups(ctx context.Context) (err error) {
+	s := j.n.State()
+	if j.tool, err = j.n.keeper.Tool(s); err != nil || j.tool == nil {
+		return cmp.Or(err, errors.New("backups were switched off"))
+	}
+	repos, err := requireRepositories(ctx, j.tool)
+	if err != nil && j.n.mayCreateStanza(ctx, s) {
+		if err = j.tool.Prepare(ctx); err == nil {
+			repos, err = requireRepositories(ctx, j.tool)
+		}
+	}
+	if err != nil {
+		return fmt.Errorf("%w; if a mount or the configuration is missing, repair that; to create a new, empty "+
+			"repository instead, run 'matriarch config set backup=%s'", err, s.Cluster.Settings.Backups.Tool)
+	}
+	var failures []error
+	for _, r := range repos {
+		err := j.createBackup(ctx, r.ID)
+		if errors.Is(err, backup.ErrChecksums) {
+			j.checksumErrors = true
+			return fmt.Errorf("%w; %s", err, adviseOnChecksumErrors(s, j.run.Node))
+		}
+		if err != nil && len(repos) > 1 {
+			err = fmt.Errorf("%s: %w", fsm.Repository{ID: r.ID}.Name(), err)
+		}
+		failures = append(failures, err)
+	}
+	return errors.Join(failures...)
+}
+
+// createBackup makes a backup into one repository, and confirms that the repository lists it.
+func (j *backupJob) createBackup(ctx context.Context, repo int) error {
+	tool := j.tool.Select(repo)
+	before, err := tool.List(ctx)
+	if err != nil {
+		return err
+	}
+	g := j.n.State().Groups[j.n.Group()]
+	g.Backups.Kept = before
+	copied := j.n.measured("backing up")
+	err = tool.Create(ctx, j.run.Full || !decide.CanExtend(g, repo), func(line string) {
+		if done, total, ok := pgmanager.ParseProgress(line); ok {
+			copied(done, total)
+		} else {
+			j.n.say(line)
+		}
+	})
+	if err != nil {
+		return err
+	}
+	after, err := tool.List(ctx)
+	if err != nil {
+		return err
+	}
+	after = withoutBackups(after, before)
+	if len(after) == 0 {
+		return errors.New("the backup tool reported success, but the repository lists no new backup")
+	}
+	made := after[len(after)-1]
+	if j.made = append(j.made, made.Label); made.Failed != "" {
+		return checksumError{made}
+	}
+	return nil
+}
+
+// checksumError is backup.ErrChecksums for a backup that the tool has stored all the same.
+type checksumError struct{ backup fsm.Backup }
+
+func (e checksumError) Error() string {
+	return fmt.Sprintf("backup %s cannot be used: %s", e.backup.Label, e.backup.Failed)
+}
+
+func (checksumError) Unwrap() error { return backup.ErrChecksums }
+
+func adviseOnChecksumErrors(s *fsm.State, id fsm.NodeID) string {
+	n := s.Nodes[id]
+	if len(s.Members(n.Group)) == 1 {
+		return fmt.Sprintf("the data of %s is damaged, and no standby has another copy: "+
+			"see 'matriarch runbook no-backup'", n.Name)
+	}
+	return fmt.Sprintf("the data of %s is damaged: run 'matriarch switchover --group %d' and "+
+		"'matriarch backup create --group %[2]d --full', then 'matriarch reinit %[1]s'", n.Name, n.Group)
+}
+
+// checkAndExpire checks the repositories, confirms that the new backups are usable, and applies retention to each
+// repository that got a backup.
+func (j *backupJob) checkAndExpire(ctx context.Context) error {
+	j.n.say("checking the repository")
+	s, g, err := j.inspect(ctx)
+	if err != nil {
+		return err
+	}
+	var failures []error
+	for _, label := range j.made {
+		i := slices.IndexFunc(g.Backups.Kept, func(b fsm.Backup) bool { return b.Label == label })
+		if i < 0 {
+			failures = append(failures,
+				fmt.Errorf("backup %s was not found again: run 'matriarch backup verify'", label))
+			continue
+		}
+		b := g.Backups.Kept[i]
+		if defect := g.CheckBackup(b); defect != fsm.BackupUsable && defect != fsm.BackupChecksumErrors {
+			failures = append(failures,
+				fmt.Errorf("backup %s cannot be used: %s; run 'matriarch backup verify'", label, defect.Describe()))
+			continue
+		}
+		plan := decide.PlanExpiry(g, b.Repo, s.Cluster.Settings.Backups.Keep)
+		if len(plan.Labels) == 0 {
+			continue
+		}
+		if allowed, err := j.mayExpire(ctx, b.Repo); !allowed {
+			failures = append(failures, err)
+			continue
+		}
+		j.n.say("expiring old backups")
+		failures = append(failures, j.tool.Select(b.Repo).Expire(ctx, plan.Labels, plan.OldestKept))
+		j.expired = append(j.expired, plan.Labels...)
+	}
+	if len(j.expired) > 0 {
+		j.found = j.found.WithoutBackups(j.expired) // This result is recorded if the next check fails.
+		_, _, err = j.inspect(ctx)
+		j.expired = nil // The list is rebuilt with the dependent backups, which the tool also removed.
+		for _, b := range withoutBackups(g.Backups.Kept, j.found.Backups) {
+			j.expired = append(j.expired, b.Label)
+		}
+	}
+	return errors.Join(append(failures, err)...)
+}
+
+// mayExpire reads the state again, because a restore or a restore test may have begun during the listing.
+func (j *backupJob) mayExpire(ctx context.Context, repo int) (bool, error) {
+	s, err := j.n.Consensus.Read(ctx)
+	if err != nil {
+		return false, fmt.Errorf("expire old backups: %w", err)
+	}
+	return !decide.IsExpirySuspended(s.Groups[j.n.Group()], repo), nil
+}
+
+// inspect checks the repositories, and returns the group as it will be once the findings are recorded.
+func (j *backupJob) inspect(ctx context.Context) (*fsm.State, fsm.Group, error) {
+	s, g, err := j.n.readArchiveState(ctx)
+	if err != nil {
+		return nil, g, err
+	}
+	found, err := j.n.keeper.inspect(ctx, s, g, j.made)
+	if err != nil {
+		return nil, g, err
+	}
+	j.found = found
+	return s, g.WithInventory(found, time.Now()), nil
+}
+
+// withoutBackups returns the backups of all whose labels are not among those of others.
+func withoutBackups(all, others []fsm.Backup) []fsm.Backup {
+	return slices.DeleteFunc(slices.Clone(all), func(b fsm.Backup) bool {
+		return slices.ContainsFunc(others, func(o fsm.Backup) bool { return o.Label == b.Label })
+	})
+}
+
+// requireRepositories returns the tool's repositories, or an error unless each of them has the group.
+func requireRepositories(ctx context.Context, t backup.Tool) ([]backup.Repository, error) {
+	repos, err := t.Repositories(ctx)
+	for _, r := range repos {
+		if err == nil && r.Err != nil {
+			err = fmt.Errorf("%s cannot be read: %w", fsm.Repository{ID: r.ID}.Name(), r.Err)
+		}
+	}
+	return repos, err
+}
+
+// mayCreateStanza reports whether the first backup of this node's group may create the group's stanza. That is
+// so if this host sees another group's stanza, which rules out a missing mount. While no group has a backup, it is so
+// only for the attempt that directly follows the command which chose the tool.
+func (n *Runner) mayCreateStanza(ctx context.Context, s *fsm.State) bool {
+	own := s.Groups[n.Group()].Backups
+	if own.HasInventory() {
+		return false
+	}
+	for _, id := range s.GroupIDs() {
+		if !s.Groups[id].Backups.HasInventory() {
+			continue
+		}
+		other, err := backup.New(s.Cluster.Settings.Backups.Tool, n.keeper.describeServer(s.RepositoryName(id)), n.pg)
+		if err == nil {
+			_, err = requireRepositories(ctx, other)
+		}
+		return err == nil
+	}
+	return own.Last == nil
+}
+
+// joinLines returns the text of joined errors as one line.
+func joinLines(err error) string { return strings.ReplaceAll(err.Error(), "\n", "; ") }

@@ -1,0 +1,29 @@
+package backupjob
+
+import (
+	"context"
+	"errors"
+
+	"matriarch/fsm"
+	"matriarch/internal/backup"
+	"matriarch/pgmanager"
+)
+
+// OpenBackup says how a clone unpacks a backup.
+func (n *Runner) OpenBackup(ctx context.Context, b fsm.Backup) (p pgmanager.Past, err error) {
+	s := n.State()
+	t, err := n.keeper.Tool(s)
+	if err != nil {
+		return p, err
+	}
+	if t == nil {
+		return p, errors.New("backups were switched off")
+	}
+	last, _ := s.Groups[n.Group()].LastGrant()
+	p.Timeline, p.Size = last.Timeline, b.Size
+	p.Unpack = func(ctx context.Context, dir, wal string, spaces map[string]string) error {
+		return t.Restore(ctx, b.Label, backup.Place{Dir: dir, WAL: wal, Spaces: spaces})
+	}
+	p.Spaces, err = t.Tablespaces(ctx, b.Label)
+	return p, err
+}

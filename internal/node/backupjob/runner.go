@@ -1,0 +1,139 @@
+package backupjob
+
+import (
+	"context"
+	"errors"
+	"sync/atomic"
+	"time"
+
+	"matriarch/citus"
+	"matriarch/fsm"
+	"matriarch/internal/admin"
+	"matriarch/internal/archive"
+	"matriarch/internal/backup"
+	"matriarch/internal/node/env"
+	"matriarch/internal/postgres"
+	"matriarch/internal/progress"
+	"matriarch/pgmanager"
+	"matriarch/rpc"
+)
+
+// Runner runs the backups, restores and restore tests that the state assigns to this node.
+type Runner struct {
+	*env.Env
+	Archiver *archive.Archiver
+
+	pg     *pgmanager.Manager
+	citus  *citus.Pool // nil without Citus
+	keeper *toolCache
+	backup atomic.Pointer[progress.Figures]
+}
+
+// New returns the Runner and the archiver for a server, and registers the handlers of the calls about backups.
+func New(e *env.Env, pg *pgmanager.Manager, cfg pgmanager.Config, pool *citus.Pool) *Runner {
+	n := &Runner{Env: e, pg: pg, citus: pool, keeper: &toolCache{cfg: cfg, pg: pg, self: e.Self.NodeID}}
+	n.Archiver = archive.New(archive.Config{
+		Self: e.Self.NodeID, Socket: postgres.LogSocket(cfg), State: e.State, Current: e.CatchUp, Server: pg,
+		Store: n.keeper.Store, Log: e.Log,
+	})
+	n.handleCalls(e.Router)
+	return n
+}
+
+// Progress returns how far the running backup or restore is, or nil if none runs.
+func (n *Runner) Progress() *progress.Figures { return n.backup.Load() }
+
+func (n *Runner) handleCalls(r *rpc.Router) {
+	admin.CheckRepository.Handle(r, rpc.NoAnswer(func(ctx context.Context, settings fsm.Backups) error {
+		_, tool, err := n.openTool(settings)
+		if err == nil {
+			_, err = requireRepositories(ctx, tool)
+		}
+		return err
+	}))
+	admin.CreateRepository.Handle(r, rpc.NoAnswer(n.prepareRepositories))
+	admin.VerifyBackups.Handle(r, func(ctx context.Context, _ rpc.None) ([]string, error) {
+		_, tool, err := n.openTool(fsm.Backups{})
+		if err != nil {
+			return nil, err
+		}
+		return n.verifyBackups(ctx, tool)
+	})
+	admin.CreateRestorePoint.Handle(r, func(ctx context.Context, name string) (fsm.Point, error) {
+		if _, _, err := n.openTool(fsm.Backups{}); err != nil {
+			return fsm.Point{}, err
+		}
+		return n.namePoint(ctx, name)
+	})
+}
+
+// openTool returns the backup tool for the given settings, and a copy of the state that has these settings. The zero
+// value stands for the current settings.
+func (n *Runner) openTool(settings fsm.Backups) (*fsm.State, backup.Tool, error) {
+	state := *n.State()
+	if settings != (fsm.Backups{}) {
+		state.Cluster.Settings.Backups = settings
+	}
+	// Not even a check may touch the repository from which this cluster was copied.
+	if err := state.Cluster.Origin.MayArchive(settings); err != nil {
+		return nil, nil, err
+	}
+	tool, err := n.keeper.Tool(&state)
+	if err == nil && tool == nil {
+		err = errors.New("backups are off: choose a tool (matriarch config set backup=pgbackrest)")
+	}
+	return &state, tool, err
+}
+
+// prepareRepositories creates the group in the repositories that do not have it. If the settings are in force already,
+// it records the new repositories at once, so that their first backup begins.
+func (n *Runner) prepareRepositories(ctx context.Context, settings fsm.Backups) error {
+	s, t, err := n.openTool(settings)
+	if err != nil {
+		return err
+	}
+	if !n.IsPrimary(s) {
+		return errors.New("prepare the repository: this node is not the primary any more: try again")
+	}
+	if err := t.Prepare(ctx); err != nil {
+		return err
+	}
+	if _, err := requireRepositories(ctx, t); err != nil {
+		return err
+	}
+	next, now := s.Cluster.Settings.Backups, n.State().Cluster.Settings.Backups
+	if next.Tool != now.Tool || next.Name != now.Name {
+		return nil
+	}
+	return n.checkArchive(ctx, true, nil)
+}
+
+const backupLook = time.Second
+
+// RunBackups makes those that the state gives to this node, until ctx ends. An agent that was restarted meanwhile begins anew: its tool has ended with it.
+func (n *Runner) RunBackups(ctx context.Context) error {
+	return admin.Poll(ctx, backupLook, func() (bool, error) {
+		if run := n.backupHere(); run != nil {
+			n.makeBackup(ctx, *run)
+		}
+		return false, nil
+	})
+}
+
+// backupHere is the backup that this node is to make; nil: none.
+func (n *Runner) backupHere() *fsm.BackupRun {
+	g := n.State().Groups[n.Group()]
+	if run := g.Backups.Run; run != nil && run.Node == n.Self.NodeID && g.Lease.Epoch == run.Epoch && n.IsPrimary(n.State()) {
+		return run
+	}
+	return nil
+}
+
+// finish records the end of a job, and waits until this node's own state has it: by an older one it would begin the job again.
+func (n *Runner) finish(ctx context.Context, over fsm.Command) (fsm.Result, error) {
+	res, err := n.Consensus.Submit(ctx, over)
+	if err == nil {
+		_, err = n.Consensus.Read(ctx)
+	}
+	return res, err
+}

@@ -1,0 +1,69 @@
+package citusadmin
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync"
+
+	"github.com/jackc/pgx/v5/pgconn"
+
+	"matriarch/citus"
+	"matriarch/fsm"
+	"matriarch/internal/agent"
+	"matriarch/internal/node/env"
+	"matriarch/pgmanager"
+)
+
+// AddressInvalidator invalidates the addresses in pg_dist_node before a group's first primary after a recovery opens.
+// The leader could only do that after clients have entered.
+type AddressInvalidator struct {
+	agent.Postgres
+	Env *env.Env
+	PG  *pgmanager.Manager
+
+	invalidated sync.Map // by database, the epoch in which its addresses were invalidated
+}
+
+// Promoted implements agent.Postgres. The leader must not see the old rows either, or it would copy them to workers.
+func (p *AddressInvalidator) Promoted(ctx context.Context) (tl, parent fsm.Timeline, fork fsm.LSN, err error) {
+	if tl, parent, fork, err = p.Postgres.Promoted(ctx); err == nil {
+		err = p.invalidateAddresses(ctx)
+	}
+	return tl, parent, fork, err
+}
+
+// FirstCommit implements agent.Postgres. An adopted server opens without a promotion.
+func (p *AddressInvalidator) FirstCommit(ctx context.Context, e fsm.Epoch) error {
+	if err := p.invalidateAddresses(ctx); err != nil {
+		return err
+	}
+	return p.Postgres.FirstCommit(ctx, e)
+}
+
+func (p *AddressInvalidator) invalidateAddresses(ctx context.Context) error {
+	s := p.Env.State()
+	group := s.Groups[s.Nodes[p.Env.Self.NodeID].Group]
+	if !s.Cluster.Settings.Citus || !s.AwaitsFirstPrimary(group.ID) {
+		return nil
+	}
+	for _, database := range s.Cluster.Settings.Databases {
+		if epoch, _ := p.invalidated.Load(database); epoch == group.Epoch {
+			continue
+		}
+		conn, err := p.PG.ConnectToDatabase(ctx, database)
+		const invalidCatalogName = "3D000"
+		if pgErr, ok := errors.AsType[*pgconn.PgError](err); ok && pgErr.Code == invalidCatalogName {
+			continue
+		}
+		if err == nil {
+			// Workers that await their adoption belong to no incarnation, and the leader has no address for them.
+			err = errors.Join(citus.InvalidateAddresses(ctx, conn, s.Cluster.Origin.Awaited), conn.Close(ctx))
+		}
+		if err != nil {
+			return fmt.Errorf("database %s: %w", database, err)
+		}
+		p.invalidated.Store(database, group.Epoch)
+	}
+	return nil
+}

@@ -1,0 +1,43 @@
+package citusadmin
+
+import (
+	"context"
+	"strings"
+
+	"matriarch/citus/plan"
+	"matriarch/fsm"
+	"matriarch/transport"
+)
+
+// CheckPoolPort refuses settings that would lead Citus' links to connection pools through which they do not get: every distributed query would fail at
+// once. Any node may become primary, so the pools of all are tried.
+func (n *Admin) CheckPoolPort(ctx context.Context, c fsm.Command) error {
+	put, ok := c.(fsm.SettingsPut)
+	if !ok || n.Citus == nil {
+		return nil
+	}
+	s := n.State()
+	if port := put.Settings.CitusPoolPort; port == 0 || port == s.Cluster.Settings.CitusPoolPort {
+		return nil
+	}
+	err := n.tryPools(ctx, s, put.Settings.CitusPoolPort, s.Cluster.Settings.Databases)
+	if err == nil {
+		return nil
+	}
+	return &transport.Error{
+		Code: transport.CodeRefused, Message: "citus_pool_port: nothing was changed, as Citus would not get through the pools: " + strings.ReplaceAll(err.Error(), "\n", "; "),
+		Hint: "every node needs a pool on this port that takes and shows the node's certificates and leads to its own PostgreSQL: see 'Connection pools' in docs/citus.md",
+	}
+}
+
+func (n *Admin) tryPools(ctx context.Context, s *fsm.State, port int, databases []string) error {
+	servers := map[string]plan.Addr{}
+	for _, n := range s.Servers() {
+		at, err := plan.ParseAddr(n.Postgres)
+		if err != nil {
+			return err
+		}
+		servers[n.Name] = at
+	}
+	return n.Citus.Admin.TryPools(ctx, port, servers, databases)
+}

@@ -1,0 +1,60 @@
+package citusadmin
+
+import (
+	"context"
+	"strings"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"matriarch/citus/plan"
+	"matriarch/internal/admin"
+)
+
+// citusReadTimeout bounds one reading of the status or the progress in one database.
+const citusReadTimeout = 15 * time.Second
+
+// readCitus answers admin.CitusStatus or admin.CitusProgress. Viewers may ask for both, and both open superuser
+// connections. So concurrent callers share one reading of each kind per database.
+func (n *Admin) readCitus(
+	ctx context.Context, ws []plan.Wanted, kind string, read func(context.Context, plan.Wanted) admin.CitusAnswer,
+) ([]admin.CitusAnswer, error) {
+	var g errgroup.Group
+	answers := make([]admin.CitusAnswer, len(ws))
+	for i, w := range ws {
+		g.Go(func() (err error) {
+			key := kind + " " + w.Database
+			answers[i], err = n.citusReads.Do(ctx, key, func(ctx context.Context) admin.CitusAnswer {
+				ctx, cancel := context.WithTimeout(ctx, citusReadTimeout)
+				defer cancel()
+				return read(ctx, w)
+			})
+			return err
+		})
+	}
+	if err := g.Wait(); err != nil {
+		return nil, err
+	}
+	return answers, nil
+}
+
+func (n *Admin) readCitusStatus(ctx context.Context, w plan.Wanted) admin.CitusAnswer {
+	status := n.Citus.Admin.Status(ctx, []plan.Wanted{w})[0]
+	state := n.State()
+	if port := state.Cluster.Settings.CitusPoolPort; port != 0 {
+		if err := n.tryPools(ctx, state, port, []string{w.Database}); err != nil {
+			failures := strings.ReplaceAll(err.Error(), "\n", ", nor of ")
+			status.Problems = append(status.Problems, "Citus does not get through the connection pool of "+failures)
+		}
+	}
+	return admin.CitusAnswer{Database: w.Database, Status: &status}
+}
+
+func (n *Admin) readCitusProgress(ctx context.Context, w plan.Wanted) admin.CitusAnswer {
+	progress, err := n.Citus.Admin.Progress(ctx, w)
+	answer := admin.CitusAnswer{Database: w.Database, Progress: &progress}
+	if err != nil {
+		answer.Error = superseded(err).Error()
+	}
+	return answer
+}

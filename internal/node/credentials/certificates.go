@@ -1,0 +1,155 @@
+package credentials
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"maps"
+	"net"
+	"os"
+	"slices"
+	"strings"
+	"time"
+
+	"matriarch/fsm"
+	"matriarch/internal/account"
+	"matriarch/internal/admin"
+	"matriarch/internal/certificates"
+	"matriarch/internal/config"
+	"matriarch/internal/identity"
+	"matriarch/internal/node/env"
+	"matriarch/internal/peer"
+	"matriarch/pgmanager"
+	"matriarch/rpc"
+	"matriarch/transport"
+)
+
+// Manager keeps a node's certificates and passwords, and answers the calls about them.
+type Manager struct {
+	*env.Env
+	Keeper *certificates.Keeper
+
+	pg               *pgmanager.Manager // nil on an arbiter
+	onPasswordChange func()
+}
+
+// NewForArbiter returns the Manager of an arbiter, which has its certificate signed by a database node.
+func NewForArbiter(e *env.Env) *Manager {
+	n := &Manager{Env: e}
+	n.Keeper = certificates.New(certificates.Config{
+		Dir: n.Dir, Self: n.Self, TLS: n.TLS, Life: n.Config.Certificates.Lifetime, Issue: n.askIssue, Log: n.Log,
+	})
+	admin.Certificates.Handle(e.Router, n.describeCertificates)
+	return n
+}
+
+// New returns the Manager of a database node, and registers its handlers. Call Keeper.Ensure before PostgreSQL starts.
+func New(e *env.Env, server *pgmanager.Manager, pg pgmanager.Config, onPasswordChange func()) *Manager {
+	n := &Manager{Env: e, pg: server, onPasswordChange: onPasswordChange}
+	cfg := certificates.Config{
+		Dir: n.Dir, Self: n.Self, TLS: n.TLS, Host: pg.Host, Hosts: ServerNames(n.Config),
+		Super: pg.Superuser, Repl: pg.ReplicationUser, Life: n.Config.Certificates.Lifetime, Removed: n.removed, Log: n.Log,
+		Own: certificates.Own{CertFile: n.Config.Certificates.CertFile, KeyFile: n.Config.Certificates.KeyFile, CAFile: n.Config.Certificates.CAFile},
+	}
+	if pg.TLS {
+		cfg.Postgres = n.pg
+	} else {
+		n.Log.Warn("the server keeps the certificates that postgresql.parameters names: this server is no part of postgresql_tls until they are removed there")
+	}
+	n.Keeper = certificates.New(cfg)
+	admin.Certificates.Handle(e.Router, n.describeCertificates)
+	admin.Keys.Handle(e.Router, n.runRotationStep)
+	peer.IssueCertificate.HandleFrom(e.Router, n.issue)
+	return n
+}
+
+// expiresSoon is the limit of the alert MatriarchCertificateExpires.
+const expiresSoon = 14 * 24 * time.Hour
+
+// ExpiringSoon names the node's certificates that expire soon.
+func (n *Manager) ExpiringSoon() fsm.Condition {
+	var soon []string
+	for _, use := range certificates.Uses(true) {
+		if end := n.Keeper.Expires(use); !end.IsZero() && time.Until(end) < expiresSoon {
+			soon = append(soon, use)
+		}
+	}
+	if len(soon) == 0 {
+		return fsm.Condition{}
+	}
+	return fsm.CertificatesExpire.With(strings.Join(soon, ", "))
+}
+
+// ServerNames are the names and addresses under which PostgreSQL is reached.
+func ServerNames(cfg config.Config) []string {
+	names := append([]string{cfg.Node.Name}, cfg.Certificates.Names...)
+	for _, addr := range []string{cfg.PostgreSQL.Advertise, cfg.Advertise} {
+		if host, _, err := net.SplitHostPort(addr); err == nil {
+			names = append(names, host)
+		}
+	}
+	slices.Sort(names)
+	return slices.Compact(names)
+}
+
+// removed lists the nodes whose certificates count no more.
+func (n *Manager) removed() (uuids []string, known bool) {
+	s := n.State()
+	for _, id := range slices.Sorted(maps.Keys(s.Removed)) {
+		uuids = append(uuids, string(id))
+	}
+	return uuids, s.Cluster.ID != ""
+}
+
+// issue renews the certificate of the calling arbiter.
+func (n *Manager) issue(_ context.Context, from transport.Peer, csr []byte) (peer.IssuedCertificate, error) {
+	caller, ok := n.State().Nodes[fsm.NodeID(from.NodeID)]
+	if !ok {
+		return peer.IssuedCertificate{}, rpc.Refusef("node %s is not a member of this cluster", from.NodeID)
+	}
+	return n.SignForArbiter(csr, from.NodeID, caller.Name)
+}
+
+func (n *Manager) SignForArbiter(csr []byte, id, name string) (out peer.IssuedCertificate, err error) {
+	err = n.Keeper.Hold(func() error {
+		ca, err := n.Dir.CA()
+		if err != nil {
+			return err
+		}
+		ca.NodeLifetime = n.Config.Certificates.Lifetime
+		if out.Cert, err = ca.SignArbiterCSR(csr, id, name, time.Now()); err != nil {
+			return rpc.Refusef("certificate request: %v", err)
+		}
+		out.CAs, err = n.Dir.Trusted()
+		return err
+	})
+	return out, err
+}
+
+// askIssue implements certificates.Issue: it asks one node after the other.
+func (n *Manager) askIssue(ctx context.Context, csr []byte) (cert, cas []byte, err error) {
+	errs := []error{errors.New("no node with the CA's key answers")}
+	for _, to := range n.State().Servers() {
+		out, err := peer.IssueCertificate.Send(ctx, n.Router, to, csr)
+		if err == nil {
+			return out.Cert, out.CAs, nil
+		}
+		errs = append(errs, fmt.Errorf("%s: %w", to.Name, err))
+	}
+	return nil, nil, errors.Join(errs...)
+}
+
+// CheckNoSecrets returns an error if an arbiter's state directory holds the key of the CA.
+func CheckNoSecrets(dir identity.Dir) error {
+	err := account.Own(func() error {
+		_, err := os.Stat(dir.CAKeyFile())
+		return err
+	})
+	if err == nil {
+		return fmt.Errorf("node.arbiter: this host has the cluster's secrets (%s), which an arbiter must not have: remove node.arbiter from the configuration, or 'matriarch remove' the node, empty %s and join with --arbiter", dir.CAKeyFile(), dir)
+	} else if !errors.Is(err, fs.ErrNotExist) {
+		return fmt.Errorf("look for the cluster's secrets, which an arbiter must not have: %w", err)
+	}
+	return nil
+}

@@ -1,0 +1,97 @@
+package localadmin
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"syscall"
+	"time"
+
+	"matriarch/fsm"
+	"matriarch/internal/admin"
+	"matriarch/internal/bundle"
+	"matriarch/internal/doctor"
+	"matriarch/internal/node/env"
+	"matriarch/internal/node/membership"
+	"matriarch/internal/node/process"
+	"matriarch/internal/postgres"
+	"matriarch/internal/version"
+	"matriarch/internal/view"
+	"matriarch/rpc"
+)
+
+// Common is the part of admin.Node that database nodes and arbiters share.
+type Common struct {
+	*env.Env
+	Member     *membership.Member
+	ConfigFile string
+}
+
+func (n *Common) handleCommonCalls(node admin.Node) {
+	admin.Serve(n.Router, node)
+	admin.Support.Handle(n.Router, rpc.NoRequest(n.support))
+	admin.Reload.Handle(n.Router, rpc.NoAnswer(n.reload))
+	admin.TransferLeader.Handle(n.Router, func(_ context.Context, to fsm.NodeID) (fsm.NodeID, error) {
+		return n.Consensus.TransferLeader(to)
+	})
+}
+
+// began is when this program did: a reload begins it anew.
+var began = time.Now()
+
+// baseStatus is what every node knows, with a PostgreSQL or without.
+func (n *Common) baseStatus() view.Status {
+	raft := n.Consensus.Status()
+	var logLoss map[string]string
+	if raft.LogLoss != "" {
+		logLoss = map[string]string{n.Self.Name: string(raft.LogLoss)}
+	}
+	return view.Status{
+		Superseded: n.Member.Superseded(), LogLoss: logLoss,
+		Node: n.Self.NodeID, Name: n.Self.Name, Version: version.Number, At: time.Now(), Began: began, State: n.State(),
+		Raft: view.Raft{
+			Leader: raft.Leader, Leads: raft.Leading, State: raftState(raft.Leading, raft.Leader), Term: raft.Term, Applied: raft.Applied,
+			Commit: raft.Commit, Suffrage: raft.Suffrage, LastContact: raft.LastContact, SlowestTick: raft.SlowestTick,
+		},
+	}
+}
+
+func raftState(leading bool, leader fsm.NodeID) string {
+	switch {
+	case leading:
+		return "leader"
+	case leader == "":
+		return "candidate"
+	}
+	return "follower"
+}
+
+// Send implements admin.Node.
+func (n *Common) Send(ctx context.Context, to fsm.Node, m *rpc.Method, req, resp any) error {
+	return n.Router.Send(ctx, to, m, req, resp)
+}
+
+// Snapshot implements admin.Node.
+func (n *Common) Snapshot(ctx context.Context) (*fsm.State, error) { return n.Consensus.Read(ctx) }
+
+func (n *Common) reload(context.Context, rpc.None) error {
+	if err := process.CheckReloadable(n.Config, n.ConfigFile); err != nil {
+		return fmt.Errorf("nothing was changed: %w", err)
+	}
+	return syscall.Kill(os.Getpid(), syscall.SIGHUP)
+}
+
+// support answers another host's support-bundle. Secrets are taken out before anything leaves this host.
+func (n *Common) support(ctx context.Context) (map[string]string, error) {
+	secrets, err := bundle.HostSecrets(n.Config)
+	if err != nil {
+		return nil, err
+	}
+	q := doctor.Request{Config: n.Config, Configured: true, AgentPID: os.Getpid(), Find: postgres.Programs}
+	files := bundle.Host(ctx, q, doctor.Here)
+	redactor := bundle.NewRedactor(secrets, n.State())
+	for name, text := range files {
+		files[name] = redactor.Clean(name, text)
+	}
+	return files, nil
+}

@@ -1,0 +1,152 @@
+package localadmin
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"os"
+	"sync/atomic"
+	"time"
+
+	"matriarch/fsm"
+	"matriarch/internal/admin"
+	"matriarch/internal/agent"
+	"matriarch/internal/leader"
+	"matriarch/internal/node/backupjob"
+	"matriarch/internal/node/citusadmin"
+	"matriarch/internal/node/routing"
+	"matriarch/internal/node/shardguard"
+	"matriarch/internal/postgres"
+	"matriarch/internal/view"
+	"matriarch/pgmanager"
+	"matriarch/rpc"
+)
+
+// DatabaseNode implements admin.Node on a node with a PostgreSQL. All fields must be set before the node serves.
+type DatabaseNode struct {
+	Common
+	PG       *pgmanager.Manager
+	Postgres *postgres.Postgres
+	Sentinel *postgres.Sentinel
+	Agent    *agent.Agent
+	Leader   *leader.Leader
+	Backups  *backupjob.Runner
+	Citus    *citusadmin.Admin
+	Shards   *shardguard.Guard
+	Proxy    *routing.Proxy // nil without a proxy
+
+	onsets atomic.Pointer[map[string]time.Time] // when each problem began
+}
+
+// HandleCalls registers the handlers of the operators' calls, except those that a part of the node registers itself.
+func (n *DatabaseNode) HandleCalls() {
+	r := n.Router
+	n.handleCommonCalls(n)
+	admin.RestartStandby.Handle(r, func(ctx context.Context, _ rpc.None) (rpc.None, error) {
+		return rpc.None{}, n.Agent.Restart(ctx)
+	})
+	admin.Reinit.Handle(r, rpc.NoAnswer(n.reinit))
+	admin.UnloggedTables.Handle(r, rpc.NoRequest(n.unloggedTables))
+	admin.ValidateParameters.Handle(r, n.validateParameters)
+	admin.LocalParameters.Handle(r, func(context.Context, rpc.None) (fsm.Parameters, error) {
+		return postgres.OwnParameters(n.Config.PostgreSQL), nil
+	})
+	admin.Snapshot.Handle(r, func(ctx context.Context, _ rpc.None) (json.RawMessage, error) {
+		state, err := n.Consensus.Read(ctx)
+		if err != nil {
+			return nil, err
+		}
+		var b bytes.Buffer
+		err = fsm.WriteSnapshot(&b, state)
+		return b.Bytes(), err
+	})
+}
+
+// Status implements admin.Node. It does no I/O.
+func (n *DatabaseNode) Status(context.Context) view.Status {
+	st := n.baseStatus()
+	now := st.At
+	st.Plans = n.Leader.Plans()
+	if n.Proxy != nil {
+		st.Proxy = n.Proxy.Stats()
+	}
+	if b := n.Backups.Progress(); b != nil {
+		st.Backup, st.Progress = b.String(), *b
+	}
+	if began := n.onsets.Load(); began != nil {
+		st.Onsets = *began
+	}
+	waits := n.Backups.Archiver.Behind()
+	st.Log = view.Log{Files: len(waits.Names), Since: waits.Oldest}
+	if st.Raft.Leads {
+		st.Metadata, st.NoPoint = n.Leader.MetadataReport(), n.Leader.NoPoint()
+		st.Heard = n.LastSeen(st.State)
+	} else {
+		st.Missed = n.Agent.Missed()
+	}
+	fs := n.Sentinel.Status()
+	st.Self = view.NewSelf(n.Agent.Snapshot(), now, view.Processes{Agent: os.Getpid(), Sentinel: fs.SentinelPID, PostmasterStarted: fs.StartedAt})
+	if f := n.Agent.Failsafe(); st.Self != nil && (f.On || f.Active || f.PledgeLeft > 0) {
+		st.Self.Failsafe = &f
+	}
+	if st.Self != nil {
+		st.Self.Cloned = n.Postgres.Cloned()
+	}
+	return st
+}
+
+// Submit implements admin.Node.
+func (n *DatabaseNode) Submit(ctx context.Context, c fsm.Command) (fsm.Result, error) {
+	if err := n.Citus.CheckPoolPort(ctx, c); err != nil {
+		return fsm.Result{}, err
+	}
+	if err := n.checkSlotPlugin(ctx, c); err != nil {
+		return fsm.Result{}, err
+	}
+	if err := n.Shards.CheckCommand(ctx, c); err != nil {
+		return fsm.Result{}, err
+	}
+	if set, ok := c.(fsm.MaintenanceSet); ok && !set.On && !set.AcceptLoss {
+		return n.endMaintenance(ctx, set)
+	}
+	if put, ok := c.(fsm.OperationPut); ok && n.State().Groups[put.Group].Paused {
+		put.Operation.Anyway = true
+		c = put
+	}
+	return n.Consensus.Submit(ctx, c)
+}
+
+func (n *DatabaseNode) unloggedTables(ctx context.Context) ([]pgmanager.UnloggedTable, error) {
+	if !n.PG.HasData() {
+		return nil, errors.New("this node has no data directory")
+	}
+	return n.PG.UnloggedTables(ctx)
+}
+
+func (n *DatabaseNode) validateParameters(ctx context.Context, p fsm.Parameters) ([]pgmanager.Change, error) {
+	if err := postgres.CheckMaps("ident", p.Ident); err != nil {
+		return nil, err
+	}
+	return n.PG.Judge(ctx, postgres.GivenBy(p))
+}
+
+// reinit answers admin.Reinit. What takes time to look at is looked at before the node's loop is asked.
+func (n *DatabaseNode) reinit(ctx context.Context, r admin.ReinitRequest) error {
+	src, err := agent.CloneSource(n.State(), n.Self.NodeID, r.From)
+	if err != nil {
+		return err
+	}
+	if err := n.Shards.CheckLocalData(ctx); err != nil {
+		return err
+	}
+	if last := n.State().Groups[src.Group].Backups.Last; r.OneCopy && last.FoundDamageOn(src.ID) {
+		return fmt.Errorf("--one-copy would delete data that may be the only intact copy: "+
+			"the last backup, of the source %s, failed: %s", src.Name, last.Detail)
+	}
+	if err := n.Postgres.CheckCloneSpace(ctx, src, r.Options()); err != nil {
+		return err
+	}
+	return n.Agent.Reinit(ctx, r)
+}

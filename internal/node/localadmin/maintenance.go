@@ -1,0 +1,51 @@
+package localadmin
+
+import (
+	"context"
+	"fmt"
+	"sync"
+
+	"matriarch/fsm"
+	"matriarch/fsm/decide"
+	"matriarch/internal/peer"
+	"matriarch/rpc"
+)
+
+// endMaintenance asks the members for their WAL, and proposes the end of a maintenance unless that might discard
+// commits. Every such request without AcceptLoss comes through here, whichever client sent it.
+func (n *DatabaseNode) endMaintenance(ctx context.Context, end fsm.MaintenanceSet) (fsm.Result, error) {
+	s, err := n.Consensus.Read(ctx)
+	if err != nil {
+		return fsm.Result{}, fmt.Errorf("read the newest state: %w", err)
+	}
+	g := s.Groups[end.Group]
+	if g.Maintenance == nil {
+		return fsm.Result{Reason: fmt.Sprintf("group %d is not under maintenance", end.Group)}, nil
+	}
+	var mu sync.Mutex
+	summaries := map[fsm.NodeID]decide.WALSummary{}
+	ask := func(member fsm.Node) {
+		summary, err := peer.SummarizeWAL.Send(ctx, n.Router, member, rpc.None{})
+		if err != nil {
+			n.Log.Warn("could not get a summary of a member's WAL", "member", member.Name, "error", err)
+			return
+		}
+		mu.Lock()
+		defer mu.Unlock()
+		summaries[member.ID] = summary
+	}
+	next := end.NextPrimary(g)
+	var others sync.WaitGroup
+	for _, member := range s.Members(end.Group) {
+		if member.ID != next {
+			others.Go(func() { ask(member) })
+		}
+	}
+	others.Wait()
+	ask(s.Nodes[next])
+	if err := decide.CheckMaintenanceEnd(s, end, summaries); err != nil {
+		return fsm.Result{Reason: "nothing was changed: " + err.Error()}, nil //nolint:nilerr // A refusal is a Result.
+	}
+	end.Number = g.Maintenance.Number
+	return n.Consensus.Submit(ctx, end)
+}

@@ -1,0 +1,29 @@
+package localadmin
+
+import (
+	"context"
+
+	"matriarch/fsm"
+	"matriarch/rpc"
+)
+
+// checkSlotPlugin refuses a logical slot whose output plugin the group's primary does not have. A group without a
+// primary is not checked: its slots are created later.
+func (n *DatabaseNode) checkSlotPlugin(ctx context.Context, c fsm.Command) error {
+	put, ok := c.(fsm.SlotPut)
+	if !ok || put.Slot.Type != fsm.Logical || put.Slot.Check() != nil {
+		return nil //nolint:nilerr // The state machine refuses an invalid slot.
+	}
+	primary, open := n.State().Primary(put.Group)
+	if !open {
+		return nil
+	}
+	switch installed, err := n.Postgres.HasLibrary(ctx, primary, put.Slot.Plugin); {
+	case err != nil:
+		return rpc.Refusef("nothing was changed: could not look for output plugin %q: %v", put.Slot.Plugin, err)
+	case !installed:
+		return rpc.Refusef("nothing was changed: output plugin %q is not installed on %s: install its package on all "+
+			"members of group %d, or use pgoutput", put.Slot.Plugin, primary.Name, put.Group)
+	}
+	return nil
+}

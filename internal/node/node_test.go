@@ -1,0 +1,261 @@
+package node
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"log/slog"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"matriarch/consensus"
+	"matriarch/fsm"
+	"matriarch/internal/admin"
+	"matriarch/internal/authz"
+	"matriarch/internal/node/access"
+	"matriarch/internal/node/backupjob"
+	"matriarch/internal/node/credentials"
+	"matriarch/internal/node/env"
+	"matriarch/internal/node/httpport"
+	"matriarch/internal/node/localadmin"
+	"matriarch/internal/node/membership"
+	"matriarch/pgmanager"
+	"matriarch/rpc"
+	"matriarch/transport"
+	"matriarch/transport/pki"
+)
+
+// examples holds a request for each rule that shares its name with other rules, by the rule's purpose. The other rules
+// are tested with an empty object. SELF stands for the id of the caller.
+var examples = map[string]string{
+	"validate a change of allow-listed parameters":      `{"values":{"work_mem":"8MB"}}`,
+	"validate other parameters or access rules":         `{"hba":["include /etc/shadow"]}`,
+	"check the configured repository":                   `{}`,
+	"run another backup program, or use other settings": `{"tool":"/tmp/x"}`,
+	"describe the node's certificates":                  `{}`,
+	"renew the node's certificates":                     `{"renew":true}`,
+
+	"switch over, fail over or restart":                       `{"operation":{"kind":"failover"}}`,
+	"accept data loss, or trust a data directory":             `{"operation":{"kind":"failover","accept_loss":true}}`,
+	"cancel an operation":                                     `{"cancel":true}`,
+	"abort an operation in any phase":                         `{}`,
+	"turn automatic failover off or on":                       `{"values":{"automatic_failover":"false"}}`,
+	"change other settings of a group":                        `{"values":{"mode":"off"}}`,
+	"change allow-listed parameters":                          `{"parameters":{"values":{"work_mem":"8MB"}}}`,
+	"change other parameters or access rules":                 `{"parameters":{"values":{"archive_command":"x"}}}`,
+	"begin or end a maintenance":                              `{"on":true}`,
+	"name the next primary, or accept data loss":              `{"primary":"db"}`,
+	"add a physical slot, or one with an allow-listed plugin": `{"slot":{"plugin":"pgoutput"}}`,
+	"add a slot with another plugin":                          `{"slot":{"plugin":"other"}}`,
+	"update an arbiter's entry (an arbiter: only its own)":    `{"node":{"id":"SELF","group":-1}}`,
+	"update any other entry":                                  `{"node":{"id":"server"}}`,
+	"remove a node (an arbiter: only itself)":                 `{"node":"SELF"}`,
+	"remove any other node":                                   `{"node":"server"}`,
+}
+
+// TestPermissionTable makes every registered call, and sends every command, as every kind of caller. It uses real
+// certificates, keys and connections, and checks that a handler runs exactly if the table allows the request.
+func TestPermissionTable(t *testing.T) {
+	bed := newPermissionBed(t)
+	var listed []string
+	var callRules []rpc.Rule
+	for _, m := range rpc.Methods() {
+		listed, callRules = append(listed, m.Name), append(callRules, m.Rules...)
+		if slices.ContainsFunc(m.Rules, func(r rpc.Rule) bool { return r.Purpose == "" || r.Allowed == 0 }) {
+			t.Errorf("call %s needs a purpose and allowed callers", m.Name)
+		}
+	}
+	slices.Sort(listed)
+	if !slices.Equal(listed, bed.calls) {
+		t.Fatalf("the declared calls are\n%v\nbut the node registers\n%v", listed, bed.calls)
+	}
+
+	commandCalls := []string{admin.Submit.Name, admin.CheckPermission.Name, consensus.Propose.Name}
+	allowedCallers := map[string]rpc.Caller{}
+	for _, rule := range callRules {
+		if slices.Contains(commandCalls, rule.Name) {
+			allowedCallers[rule.Name] = rule.Allowed
+			continue
+		}
+		for _, c := range bed.callers {
+			bed.expect(c, rule, rule.Name, exampleFor(t, callRules, rule, c), rule.Allowed)
+		}
+	}
+	for _, rule := range authz.CommandRules() {
+		for _, c := range bed.callers {
+			data := fmt.Appendf(nil, `{"type":%q,"body":%s}`, rule.Name, exampleFor(t, authz.CommandRules(), rule, c))
+			request := consensus.ProposeRequest{Data: data}
+			bed.expect(c, rule, consensus.Propose.Name, request, rule.Allowed&allowedCallers[consensus.Propose.Name])
+			allowed := rule.Allowed
+			if !slices.ContainsFunc(authz.CommandRules(), func(r rpc.Rule) bool {
+				return r.Name == rule.Name && r.Allowed&rpc.Admin != 0
+			}) {
+				allowed = 0
+			}
+			for _, call := range []string{admin.Submit.Name, admin.CheckPermission.Name} {
+				bed.expect(c, rule, call, json.RawMessage(data), allowed&allowedCallers[call])
+			}
+		}
+	}
+}
+
+func exampleFor(t *testing.T, table []rpc.Rule, rule rpc.Rule, c testCaller) json.RawMessage {
+	t.Helper()
+	if body, ok := examples[rule.Purpose]; ok {
+		return json.RawMessage(strings.ReplaceAll(body, "SELF", c.name))
+	}
+	if slices.ContainsFunc(table, func(r rpc.Rule) bool { return r.Name == rule.Name && r.Purpose != rule.Purpose }) {
+		t.Fatalf("add an example for the rule %q", rule.Purpose)
+	}
+	return json.RawMessage("{}")
+}
+
+type testCaller struct {
+	name   string
+	kind   rpc.Caller
+	client *transport.Client
+	addr   string // of the server that it calls
+}
+
+// permissionBed is a database node and an arbiter with the real permission checks, whose handlers only count calls.
+type permissionBed struct {
+	t       *testing.T
+	ca      *pki.CA
+	calls   []string // the sorted names of the calls that a real node registers
+	callers []testCaller
+	handled atomic.Int64
+}
+
+func (b *permissionBed) expect(c testCaller, rule rpc.Rule, call string, body any, allowed rpc.Caller) {
+	b.t.Helper()
+	before := b.handled.Load()
+	err := c.client.Call(b.t.Context(), c.addr, "", call, body, nil)
+	refusal, _ := errors.AsType[*transport.Error](err)
+	isRefused := refusal != nil && refusal.Code == transport.CodeRefused
+	want, isHandled := allowed&c.kind != 0, b.handled.Load() > before
+	if isHandled != want || isRefused == want {
+		b.t.Errorf("%s, %s (%s): handled %v, want %v; error: %v", c.name, call, rule.Purpose, isHandled, want, err)
+	}
+}
+
+func newPermissionBed(t *testing.T) *permissionBed {
+	b := &permissionBed{t: t}
+	var err error
+	b.ca, err = pki.NewCA("cluster", time.Now())
+	b.must(err)
+
+	server := b.listen("server", b.ca.SignCSR)
+	server.rpc, server.Client = transport.NewRPCServer(nil), transport.NewClient(server.Dialer)
+	server.Router = rpc.NewRouter(server.Self.NodeID, server.rpc, server.Client)
+	server.member, server.http = membership.New(server.Env), &httpport.Port{Env: server.Env}
+	server.admin = &localadmin.DatabaseNode{Common: localadmin.Common{Env: server.Env}}
+	credentials.New(server.Env, nil, pgmanager.Config{}, nil)
+	backupjob.New(server.Env, nil, pgmanager.Config{}, nil)
+	server.wireServices()
+	b.startConsensus(server)
+	b.calls = slices.Sorted(slices.Values(server.rpc.Calls()))
+	arbiter := b.listen("arbiter", b.ca.SignArbiterCSR)
+	arbiter.Consensus = server.Consensus
+	b.serveCountingHandlers(server)
+	b.serveCountingHandlers(arbiter)
+	relay := (&access.Guard{Env: server.Env}).NewUserServer()
+	t.Cleanup(func() { relay.Close() })
+	go relay.Serve(server.Mux.Listener(transport.KindUser))
+
+	b.callers = []testCaller{
+		{"db", rpc.DatabaseNode, transport.NewClient(b.newDialer("db", b.ca.SignCSR)), server.Config.Listen},
+		{"gone", rpc.RemovedNode, transport.NewClient(b.newDialer("gone", b.ca.SignCSR)), server.Config.Listen},
+		{"arbiter", rpc.Arbiter, transport.NewClient(arbiter.Dialer), server.Config.Listen},
+		{"arbiter", rpc.LocalArbiter, transport.NewClient(arbiter.Dialer), arbiter.Config.Listen},
+	}
+	b.submit(server, fsm.Join{Node: fsm.Node{ID: "gone", Name: "gone", Protocol: fsm.Protocol}, Token: "token"})
+	b.submit(server, fsm.NodeRemove{Node: "gone"})
+	for _, role := range fsm.Roles() {
+		key, _, err := transport.NewUserKey()
+		b.must(err)
+		name := string(role)
+		b.submit(server, fsm.UserPut{User: fsm.User{Name: name, Role: role, Token: &fsm.Token{ID: name}}})
+		b.submit(server, fsm.UserLogin{Token: name, Key: key.Hash()})
+		dialer := &transport.UserDialer{Network: transport.TCP{}, ClusterID: "cluster", Key: key, CAs: b.ca.CertPEM()}
+		caller := testCaller{name, rpc.CallerWithRole(role), transport.NewUserClient(dialer), server.Config.Listen}
+		b.callers = append(b.callers, caller)
+	}
+	return b
+}
+
+func (b *permissionBed) must(err error) {
+	b.t.Helper()
+	if err != nil {
+		b.t.Fatal(err)
+	}
+}
+
+func (b *permissionBed) submit(n *node, c fsm.Command) {
+	b.t.Helper()
+	if res, err := n.Consensus.Submit(b.t.Context(), c); err != nil || !res.OK {
+		b.t.Fatalf("%s: %+v, %v", c.Kind(), res, err)
+	}
+}
+
+type signFunc func(csr []byte, id, name string, now time.Time) ([]byte, error)
+
+func (b *permissionBed) newDialer(id string, sign signFunc) *transport.Dialer {
+	key, csr, err := pki.NewKeyAndCSR()
+	b.must(err)
+	cert, err := sign(csr, id, id, time.Now())
+	b.must(err)
+	identity, err := transport.NewNodeTLS(cert, key, b.ca.CertPEM(), 1)
+	b.must(err)
+	return &transport.Dialer{Network: transport.TCP{}, Identity: identity}
+}
+
+func (b *permissionBed) listen(id string, sign signFunc) *node {
+	n := &node{Env: &env.Env{Log: slog.New(slog.DiscardHandler), Dialer: b.newDialer(id, sign)}}
+	var err error
+	n.Mux, err = transport.Listen(transport.TCP{}, "127.0.0.1:0", transport.ServerConfig{
+		Identity: n.Dialer.Identity, Allow: (&access.Guard{Env: n.Env}).AuthorizeConnection,
+	})
+	b.must(err)
+	b.t.Cleanup(func() { n.Mux.Close() })
+	n.Self.NodeID, n.Config.Listen = fsm.NodeID(id), n.Mux.Addr().String()
+	return n
+}
+
+func (b *permissionBed) startConsensus(n *node) {
+	var err error
+	n.Consensus, err = consensus.Open(consensus.Config{
+		ID: n.Self.NodeID, Advertise: n.Config.Listen, Dir: b.t.TempDir(), Mux: n.Mux, Dialer: n.Dialer, RPC: n.rpc,
+		Client: n.Client, Clock: clock, Log: n.Log,
+	})
+	b.must(err)
+	b.must(n.Consensus.Bootstrap(fsm.Bootstrap{
+		ClusterID: "cluster", Incarnation: 1, Settings: fsm.DefaultSettings(), Token: &fsm.Token{ID: "token", Uses: 1},
+		Node: fsm.Node{ID: n.Self.NodeID, Name: "server", Peer: n.Config.Listen, Protocol: fsm.Protocol},
+	}))
+	n.Opened.Store(true)
+	stopped := make(chan error)
+	go func() { stopped <- n.Consensus.Run(b.t.Context()) }()
+	b.t.Cleanup(func() {
+		<-stopped
+		n.Consensus.Close()
+	})
+	_, err = n.Consensus.Read(b.t.Context())
+	b.must(err)
+}
+
+func (b *permissionBed) serveCountingHandlers(n *node) {
+	server := transport.NewRPCServer(nil)
+	server.Guard((&access.Guard{Env: n.Env}).AuthorizeCall)
+	for _, call := range b.calls {
+		transport.Register(server, call, func(context.Context, transport.Peer, json.RawMessage) (any, error) {
+			b.handled.Add(1)
+			return nil, nil
+		})
+	}
+	b.t.Cleanup(func() { server.Close() })
+	go server.Serve(n.Mux.Listener(transport.KindRPC))
+}

@@ -1,0 +1,80 @@
+package process
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"log/slog"
+	"os"
+	"path/filepath"
+
+	"matriarch/internal/account"
+	"matriarch/internal/config"
+	"matriarch/pgmanager/pgconf"
+)
+
+// Confine gives up what the running node does not need of root's rights. Where that is not possible it goes on all the same: this is the
+// second wall.
+func Confine(cfg config.Config, file string, log *slog.Logger) error {
+	if err := os.MkdirAll(cfg.RaftDir, 0o700); err != nil { // rules are for folders that are there
+		return fmt.Errorf("make raft_dir: %w", err)
+	}
+	walled, err := account.Confine(rootPlaces(cfg, file))
+	switch {
+	case err != nil: // a build with cgo, as for the race detector, or a container that allows little
+		log.Warn("root's rights on files are kept", "error", err)
+	case !walled && os.Geteuid() == 0:
+		log.Info("this kernel has no Landlock: work on the node's own files is not restricted to their directories")
+	}
+	return nil
+}
+
+// rootPlaces returns the places in which the running agent may use root's rights on files. A path that another account
+// can change gets no rule: root does not work there, and a symbolic link would move the rule to any directory.
+func rootPlaces(cfg config.Config, configFile string) account.Places {
+	if abs, err := filepath.Abs(configFile); err == nil {
+		configFile = abs
+	}
+	pg, logBase := cfg.PostgreSQL, filepath.Dir(cfg.PostgreSQL.LogFile)
+	p := account.Places{
+		Own:    []string{cfg.StateDir, cfg.RaftDir},
+		Create: []string{pg.SocketDir, logBase, pgconf.DefaultLogDirectory(logBase)},
+	}
+	for _, dataDir := range []string{pg.DataDir, behind(pg.DataDir)} {
+		if account.CheckOnlyRootCanChange(filepath.Dir(dataDir)) == nil {
+			p.Entries = append(p.Entries, above(dataDir))
+		}
+	}
+	a, c := cfg.API, cfg.Certificates
+	for _, file := range []string{
+		configFile, a.CertFile, a.KeyFile, a.ClientCAFile, a.TokenFile, a.PasswordFile, c.CertFile, c.KeyFile, c.CAFile,
+	} {
+		if file == "" {
+			continue
+		}
+		if uid, err := account.Decides(file); err == nil && uid == 0 {
+			p.Read = append(p.Read, filepath.Dir(file), filepath.Dir(behind(file)))
+		} else if account.CheckOnlyRootCanChange(filepath.Dir(file)) == nil {
+			// A file of root's may replace the present one.
+			p.Read = append(p.Read, filepath.Dir(file))
+		}
+	}
+	return p
+}
+
+// behind resolves the symbolic links of a path if root alone controls them, and otherwise returns the path.
+func behind(path string) string {
+	if real, sure, err := account.Behind(path); err == nil && sure {
+		return real
+	}
+	return path
+}
+
+// above is the folder that something is made in, or the first above it that is there.
+func above(path string) string {
+	for dir := filepath.Dir(path); ; dir = filepath.Dir(dir) {
+		if _, err := os.Stat(dir); dir == "/" || !errors.Is(err, fs.ErrNotExist) {
+			return dir
+		}
+	}
+}

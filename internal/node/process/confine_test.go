@@ -1,0 +1,51 @@
+package process
+
+import (
+	"errors"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+
+	"matriarch/internal/config"
+)
+
+func TestRootPlacesAreNarrow(t *testing.T) {
+	if os.Geteuid() != 0 {
+		t.Skip("only root is confined")
+	}
+	dir := t.TempDir()
+	home := filepath.Join(dir, "home")
+	err := errors.Join(os.Mkdir(home, 0o755), os.Symlink("/", filepath.Join(home, "15")),
+		os.Symlink("/etc/passwd", filepath.Join(home, "server.key")), os.Chown(home, 4711, 4711))
+	if err != nil {
+		t.Fatal(err)
+	}
+	cfg := config.Default()
+	cfg.StateDir, cfg.Sentinel.Socket = filepath.Join(dir, "state"), "/run/sentinel.sock"
+	cfg.PostgreSQL.SocketDir, cfg.PostgreSQL.LogFile = "/run/postgresql", "/var/log/postgresql/server.log"
+	cfg.PostgreSQL.DataDir = filepath.Join(home, "15", "main")
+	cfg.Certificates.KeyFile = filepath.Join(home, "server.key")
+	cfg = cfg.Complete()
+	etc := filepath.Join(dir, "etc")
+	p := rootPlaces(cfg, filepath.Join(etc, "matriarch.yml"))
+	rules := slices.Compact(slices.Concat(p.Own, p.Entries, p.Read))
+	if want := []string{cfg.StateDir, cfg.RaftDir, etc}; !slices.Equal(rules, want) {
+		t.Errorf("Landlock allows %v, want %v", rules, want)
+	}
+}
+
+// The agent would exit after the reload, and could not start again.
+func TestReloadRefusesFileThatOthersCanChange(t *testing.T) {
+	if os.Geteuid() != 0 {
+		t.Skip("only root has rights to protect")
+	}
+	file := filepath.Join(t.TempDir(), "matriarch.yml")
+	if err := errors.Join(os.WriteFile(file, nil, 0o600), os.Chown(file, 4711, 0)); err != nil {
+		t.Fatal(err)
+	}
+	if err := CheckReloadable(config.Default(), file); err == nil || !strings.Contains(err.Error(), "changed by uid 4711") {
+		t.Errorf("the reload answers %v", err)
+	}
+}

@@ -1,0 +1,51 @@
+package process
+
+import (
+	"errors"
+	"fmt"
+	"strconv"
+
+	"matriarch/internal/account"
+	"matriarch/internal/config"
+	"matriarch/internal/identity"
+	"matriarch/internal/postgres"
+)
+
+// lasting are the keys that PostgreSQL and its sentinel, which run on, were started with: another data directory would be an older copy of the data,
+// another port nobody's.
+var lasting = []struct {
+	key string
+	of  func(config.Config) string
+}{
+	{"node.arbiter", func(c config.Config) string { return strconv.FormatBool(c.Node.Arbiter) }},
+	{"state_dir", func(c config.Config) string { return c.StateDir }},
+	{"raft_dir", func(c config.Config) string { return c.RaftDir }},
+	{"sentinel.socket", func(c config.Config) string { return c.Sentinel.Socket }},
+	{"postgresql.data_dir", func(c config.Config) string { return c.PostgreSQL.DataDir }},
+	{"postgresql.listen", func(c config.Config) string { return c.PostgreSQL.Listen }},
+	{"postgresql.socket_dir", func(c config.Config) string { return c.PostgreSQL.SocketDir }},
+}
+
+// CheckReloadable says why the file cannot take the place of the configuration that is in force while PostgreSQL runs.
+func CheckReloadable(now config.Config, file string) error {
+	var next config.Config
+	err := account.Own(func() (err error) {
+		next, err = identity.LoadConfig(file)
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	errs := PendingRestart(now.Complete(), next.Complete())
+	return errors.Join(append(errs, postgres.CheckHBA(next), identity.CheckFolders(next))...)
+}
+
+// PendingRestart tells what PostgreSQL goes on with, whatever the file says by now.
+func PendingRestart(now, next config.Config) (errs []error) {
+	for _, l := range lasting {
+		if was, is := l.of(now), l.of(next); was != is {
+			errs = append(errs, fmt.Errorf("%s is %s, and %s in the file: it changes with a stop and start of the whole node (systemctl stop matriarch)", l.key, was, is))
+		}
+	}
+	return errs
+}

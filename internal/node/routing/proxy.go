@@ -1,0 +1,66 @@
+package routing
+
+import (
+	"context"
+	"fmt"
+
+	"golang.org/x/sync/errgroup"
+
+	"matriarch/fsm"
+	"matriarch/internal/agent"
+	"matriarch/internal/config"
+	"matriarch/internal/node/env"
+	"matriarch/internal/proxy"
+)
+
+// Proxy is a node's proxy with the source of its targets.
+type Proxy struct {
+	proxy *proxy.Proxy
+	roles *roles
+}
+
+// Open opens the ports for clients, which Start then serves. It returns nil if the configuration has none. failsafe
+// returns the agent's state in failsafe mode.
+func Open(e *env.Env, failsafe func() agent.Failsafe) (*Proxy, error) {
+	listeners := proxyListeners(e.Config.Proxy)
+	if len(listeners) == 0 {
+		return nil, nil
+	}
+	// This node knows that failsafe mode keeps a primary up if it is that primary, or has pledged to it.
+	upheld := func(g fsm.GroupID) bool {
+		if e.State().Nodes[e.Self.NodeID].Group != g {
+			return false
+		}
+		f := failsafe()
+		return f.Active || f.PledgeLeft > 0
+	}
+	r := newRoles(e.State, e.Consensus.Read, e.Consensus.Status, upheld, e.Config.Proxy.Standby)
+	p, err := proxy.New(proxy.Config{Listeners: listeners, Source: r, Log: e.Log})
+	return &Proxy{p, r}, err
+}
+
+// Start serves clients in goroutines of g until ctx ends.
+func (p *Proxy) Start(ctx context.Context, g *errgroup.Group) {
+	g.Go(func() error { return p.roles.run(ctx) })
+	g.Go(func() error { return p.proxy.Run(ctx) })
+}
+
+// OnStateChange has the proxy recompute its targets. It does not block.
+func (p *Proxy) OnStateChange() { p.roles.moved() }
+
+// Stats returns the counters of the listeners.
+func (p *Proxy) Stats() []proxy.ListenerStats { return p.proxy.Stats() }
+
+func proxyListeners(p config.Proxy) []proxy.Listener {
+	var out []proxy.Listener
+	addrs := p.Listeners()
+	for _, kind := range []proxy.Kind{proxy.Coordinator, proxy.Worker, proxy.Standby} {
+		if addr := addrs[string(kind)]; addr != "" {
+			out = append(out, proxy.Listener{
+				Kind: kind, Addr: addr, Setting: fmt.Sprintf("proxy.%s.listen", kind), MaxConns: p.MaxConnections, MaxPerClient: p.MaxPerClient,
+				WaitLimit: p.WaitLimit, ConnectTimeout: p.ConnectTimeout, ProxyProtocol: p.ProxyProtocol,
+			})
+		}
+	}
+	return out
+}
