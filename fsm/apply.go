@@ -44,31 +44,31 @@ type transition struct {
 func Apply(s *State, index uint64, data []byte) (*State, Result) {
 	var env Envelope
 	if err := json.Unmarshal(data, &env); err != nil {
-		return s.at(index), refuse("entry %d is not a command: %v", index, err)
+		return s.withIndex(index), refuse("entry %d is not a command: %v", index, err)
 	}
 	if len(env.ID) > maxRequestID {
-		return s.at(index), refuse("entry %d has a request id of more than %d bytes", index, maxRequestID)
+		return s.withIndex(index), refuse("entry %d has a request id of more than %d bytes", index, maxRequestID)
 	}
 	if env.ID != "" {
 		for _, r := range slices.Backward(s.Requests) {
 			if r.ID == env.ID {
-				return s.at(index), r.Result
+				return s.withIndex(index), r.Result
 			}
 		}
 	}
 	cmd, err := env.Command()
 	switch unknown := errors.Is(err, errUnknownCommand); {
 	case unknown && env.Ignore:
-		return s.at(index), done
+		return s.withIndex(index), done
 	case unknown:
 		return s, Result{Fatal: true, Reason: fmt.Sprintf("entry %d is a %q command (version %d), "+
 			"which this version of matriarch does not know: install a newer one", index, env.Type, env.V)}
 	case err != nil:
-		return s.at(index), refuse("entry %d: decode %s: %v", index, env.Type, err)
+		return s.withIndex(index), refuse("entry %d: decode %s: %v", index, env.Type, err)
 	}
 	next, res := s.execute(cmd, index, env.At)
 	if env.ID != "" {
-		next.remember(env.ID, res)
+		next.rememberResult(env.ID, res)
 	}
 	return next, res
 }
@@ -77,12 +77,12 @@ func Apply(s *State, index uint64, data []byte) (*State, Result) {
 func (s *State) execute(cmd Command, index uint64, at time.Time) (*State, Result) {
 	tick, isTick := cmd.(Tick)
 	if isTick && len(tick.Reports) == 0 {
-		return s.at(index), done
+		return s.withIndex(index), done
 	}
-	e := transition{s.at(index), index, at}
+	e := transition{s.withIndex(index), index, at}
 	e.History = maps.Clone(s.History)
 	if !isTick { // Most entries are ticks, and few ticks change a group or wake the readers of the state.
-		e.Groups, e.moved = maps.Clone(s.Groups), index
+		e.Groups, e.lastChange = maps.Clone(s.Groups), index
 	}
 	cmd, res := checkOrSanitizeText(cmd)
 	if res.OK {
@@ -90,12 +90,12 @@ func (s *State) execute(cmd Command, index uint64, at time.Time) (*State, Result
 	}
 	res.Reason = messageRule.sanitize(res.Reason) // A refusal may quote the command.
 	if !res.OK {
-		return s.at(index), res
+		return s.withIndex(index), res
 	}
 	return e.State, res
 }
 
-func (s *State) at(index uint64) *State {
+func (s *State) withIndex(index uint64) *State {
 	c := *s
 	c.Index = index
 	return &c
@@ -117,8 +117,8 @@ func cloneWithout[K comparable, V any](m map[K]V, key K) map[K]V {
 	return m
 }
 
-// remember stores the answer for a proposer that repeats its request. That proposer gets a shortened reason.
-func (s *State) remember(id string, res Result) {
+// rememberResult stores the answer for a proposer that repeats its request. That proposer gets a shortened reason.
+func (s *State) rememberResult(id string, res Result) {
 	res.Reason = rememberedRule.sanitize(res.Reason)
 	keep := s.Requests
 	if len(keep) >= maxRequests {

@@ -21,8 +21,8 @@ func (a Archived) Has(tl Timeline, end LSN) bool {
 	return tl < a.Timeline || tl == a.Timeline && end <= a.LSN
 }
 
-// archived takes over what the holder of the lease says of the archive. What others say may be of a history that was left. An agent that was restarted knows nothing yet.
-func (e transition) archived(n Node, r Report) {
+// updateArchived takes over what the holder of the lease says of the archive. What others say may be of a history that was left. An agent that was restarted knows nothing yet.
+func updateArchived(e transition, n Node, r Report) {
 	g := e.Groups[n.Group]
 	if g.Lease.Holder != n.ID {
 		return
@@ -32,7 +32,7 @@ func (e transition) archived(n Node, r Report) {
 		next = g.Archived
 	}
 	next.Gap = max(r.Archived.Gap, g.Archived.Gap)
-	next.To = e.advanceArchivedTime(g.Archived.To, next.To)
+	next.To = advanceArchivedTime(e, g.Archived.To, next.To)
 	if next == g.Archived {
 		return
 	}
@@ -42,7 +42,7 @@ func (e transition) archived(n Node, r Report) {
 
 // advanceArchivedTime returns the next value of Archived.To. The value never decreases, because the newest segments
 // need not have a transaction. A time in the future is ignored, because it would promise times that are not archived.
-func (e transition) advanceArchivedTime(known, reported time.Time) time.Time {
+func advanceArchivedTime(e transition, known, reported time.Time) time.Time {
 	if reported.Before(known) || reported.After(e.at.Add(e.Cluster.Settings.MaximumClockSkew)) {
 		return known
 	}
@@ -143,7 +143,7 @@ func (c ArchiveChecked) apply(e transition) Result {
 			isNew := func(b Backup) bool { return !hasLabel(g.Backups.Kept, b.Label) }
 			found = slices.DeleteFunc(slices.Clone(found), isNew)
 		}
-		g = e.recordInventory(g, Inventory{Repositories: c.Repositories, Backups: found, Holes: c.Holes})
+		g = recordInventory(e, g, Inventory{Repositories: c.Repositories, Backups: found, Holes: c.Holes})
 	}
 	e.Groups[c.Group] = g
 	return done

@@ -103,8 +103,8 @@ func (s *State) Recoverable(g Group) (from, to time.Time) {
 	return from, to
 }
 
-// otherKeeper forgets what the former one had. A backup that it makes still is nobody's.
-func (e transition) otherKeeper() {
+// resetBackupState forgets what the former one had. A backup that it makes still is nobody's.
+func resetBackupState(e transition) {
 	e.Points, e.NamedPoints = nil, nil
 	for id, g := range e.Groups {
 		g.Backups = GroupBackups{}
@@ -176,7 +176,7 @@ func (c BackupOver) apply(e transition) Result {
 		end = Ending{Outcome: Interrupted}
 	}
 	if c.Kept != nil && (end.Succeeded() || len(c.Made) > 0 || g.Backups.HasInventory()) {
-		g = e.recordInventory(g, Inventory{c.Repositories, c.Kept, c.Holes, c.Made, c.Expired})
+		g = recordInventory(e, g, Inventory{c.Repositories, c.Kept, c.Holes, c.Made, c.Expired})
 	}
 	g.Backups.Run, g.Backups.Last = nil, &BackupResult{
 		BackupRun: *run, Ended: e.at, Ending: end, Stored: len(c.Made) > 0, ChecksumErrors: c.ChecksumErrors,

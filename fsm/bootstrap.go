@@ -35,7 +35,7 @@ func (c Bootstrap) apply(e transition) Result {
 			return res
 		}
 	}
-	return e.putNode(c.Node)
+	return putNode(e, c.Node)
 }
 
 // Claim lets one node create a group's first data directory.
@@ -85,7 +85,7 @@ func (c Initialised) apply(e transition) Result {
 		return refuse("group %d may be initialised by %s only", c.Group, e.Name(g.ClaimedBy))
 	}
 	g.SystemID, g.LastHolder = c.SystemID, c.Node
-	e.arrived(c.Group)
+	stopAwaitingGroup(e, c.Group)
 	g.Sync.Pairs = []Pair{{}}
 	// The zero epoch made the timeline the group begins with.
 	g.Grants = []Grant{{Holder: c.Node, Timeline: c.Timeline}}
@@ -138,8 +138,8 @@ func (o Origin) MayArchive(b Backups) error {
 	return nil
 }
 
-// arrived ends the wait for a group.
-func (e transition) arrived(g GroupID) {
+// stopAwaitingGroup ends the wait for a group.
+func stopAwaitingGroup(e transition, g GroupID) {
 	var left []GroupID
 	for _, id := range e.Cluster.Origin.Awaited {
 		if id != g {
@@ -149,8 +149,8 @@ func (e transition) arrived(g GroupID) {
 	e.Cluster.Origin.Awaited = left
 }
 
-// mayEnter keeps an awaited group to one node until that node has announced its data: a second one could be chosen to run initdb.
-func (e transition) mayEnter(n Node) Result {
+// checkAwaitedGroup keeps an awaited group to one node until that node has announced its data: a second one could be chosen to run initdb.
+func checkAwaitedGroup(e transition, n Node) Result {
 	if !e.Cluster.Origin.Awaits(n.Group) {
 		return done
 	}

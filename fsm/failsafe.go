@@ -22,7 +22,7 @@ func (EligibleSet) Kind() string { return "eligible_set" }
 // only a holder that has been promoted changes it, since no pledge is in force any more by then.
 func (c EligibleSet) apply(e transition) Result {
 	g := e.Groups[c.Group]
-	if res := e.holderMayChange(g, c.Epoch); !res.OK {
+	if res := checkLeaseHolder(g, c.Epoch); !res.OK {
 		return res
 	}
 	if !g.Opened() {
@@ -48,7 +48,7 @@ func (c EligibleSet) apply(e transition) Result {
 // MayHold reports whether a member may be granted the lease, as far as failsafe is concerned.
 func (g Group) MayHold(n NodeID) bool { return g.Eligible == nil || slices.Contains(g.Eligible, n) }
 
-func (e transition) names(ids []NodeID) string {
+func joinNodeNames(e transition, ids []NodeID) string {
 	var out []string
 	for _, id := range ids {
 		out = append(out, e.Name(id))

@@ -57,20 +57,20 @@ func (c GrantCmd) apply(e transition) Result {
 	case g.Held() && !g.Lease.Early:
 		return refuse("grant group %d: %s holds epoch %s", c.Group, e.Name(g.Lease.Holder), g.Lease.Epoch)
 	case !g.MayHold(c.Holder):
-		return refuse("grant group %d: %s joined without the last primary's knowledge, which may stay up by failsafe: only %s may take over", c.Group, e.Name(c.Holder), e.names(g.Eligible))
+		return refuse("grant group %d: %s joined without the last primary's knowledge, which may stay up by failsafe: only %s may take over", c.Group, e.Name(c.Holder), joinNodeNames(e, g.Eligible))
 	case g.Epoch != c.Prev:
 		return refuse("grant group %d: the epoch is %s, not %s", c.Group, g.Epoch, c.Prev)
 	case c.Instance == "" || c.TTL <= 0:
 		return refuse("grant group %d: instance or ttl missing", c.Group)
 	}
 	c.Pair = NewPair(c.Pair.K, c.Pair.S...)
-	if res := e.checkPair(g, c.Pair, c.Holder, g.Confirmers()); !res.OK {
+	if res := checkPair(e, g, c.Pair, c.Holder, g.Confirmers()); !res.OK {
 		return res
 	}
 	if g.Op == nil && g.LastHolder != "" && (c.Holder != g.LastHolder || g.Lease.Early) {
 		g.Moved, g.MovedEarly = e.at, g.Lease.Early
 	}
-	g.Epoch = e.nextEpoch(g)
+	g.Epoch = nextEpoch(e, g)
 	g.Lease = Lease{Holder: c.Holder, Instance: c.Instance, Epoch: g.Epoch, TTL: c.TTL}
 	g.LastHolder = c.Holder
 	// The pairs in force stay until the new one is confirmed: two losses in a row must not elect a node that has neither.
@@ -87,16 +87,16 @@ func (c GrantCmd) apply(e transition) Result {
 		isLastPrimary := last.Holder == c.Holder && last.Timeline == c.Adopt && last.Epoch == c.From
 		gr.ContinuesTimeline = isLastPrimary && !g.Sync.Unknown && !gr.AcceptedLoss
 	}
-	g.Grants = append(roomForGrant(g.Grants), gr)
+	g.Grants = append(makeRoomForGrant(g.Grants), gr)
 	if c.Adopt != 0 && g.Sync.Unknown {
-		e.markUnsafeSlots(&g) // The server may have been promoted by hand, and no Promoted command follows.
+		markUnsafeSlots(e, &g) // The server may have been promoted by hand, and no Promoted command follows.
 	}
 	switch {
 	case g.Op.promotes(c.Holder):
 		op := *g.Op
 		op.Epoch, g.Op = g.Epoch, &op
 	case g.Op.Pausing():
-		e.endOperation(&g, Ending{Outcome: Failed, Cause: CauseOtherPrimary, Primary: e.Name(c.Holder)})
+		endOperation(e, &g, Ending{Outcome: Failed, Cause: CauseOtherPrimary, Primary: e.Name(c.Holder)})
 	default:
 		g.Op = nil
 	}
@@ -105,7 +105,7 @@ func (c GrantCmd) apply(e transition) Result {
 	return Result{OK: true, Epoch: g.Epoch}
 }
 
-func (e transition) nextEpoch(g Group) Epoch {
+func nextEpoch(e transition, g Group) Epoch {
 	return Epoch{Inc: max(e.Cluster.Incarnation, g.Epoch.Inc), N: g.Epoch.N + 1}
 }
 
@@ -132,7 +132,7 @@ func (c Release) apply(e transition) Result {
 			end.Pairs, end.Seen = append(slices.Clone(g.Ended.Pairs), end.Pairs...), g.Ended.Seen
 		}
 	}
-	return e.end(c.Group, c.Epoch, EventReleased, c.Reason, end)
+	return endLease(e, c.Group, c.Epoch, EventReleased, c.Reason, end)
 }
 
 // Expire ends a lease whose deadline has passed on the leader.
@@ -145,16 +145,16 @@ type Expire struct {
 func (Expire) Kind() string { return "expire" }
 
 func (c Expire) apply(e transition) Result {
-	return e.end(c.Group, c.Epoch, EventExpired, "", nil)
+	return endLease(e, c.Group, c.Epoch, EventExpired, "", nil)
 }
 
-// end frees a lease: released by its holder or expired by the leader.
-func (e transition) end(id GroupID, epoch Epoch, kind EventKind, why string, end *End) Result {
+// endLease frees a lease: released by its holder or expired by the leader.
+func endLease(e transition, id GroupID, epoch Epoch, kind EventKind, why string, end *End) Result {
 	g := e.Groups[id]
 	if !g.Held() || g.Lease.Epoch != epoch {
 		return refuse("group %d: epoch %s does not hold the lease", id, epoch)
 	}
-	if res := g.maintained(); !res.OK {
+	if res := g.checkNotInMaintenance(); !res.OK {
 		return res
 	}
 	holder := g.Lease.Holder
@@ -172,7 +172,7 @@ func (e transition) end(id GroupID, epoch Epoch, kind EventKind, why string, end
 		if kind == EventExpired {
 			cause = CauseLeaseExpired
 		}
-		e.endOperation(&g, Ending{Failed, cause, e.Name(holder), g.Op.Phase, why})
+		endOperation(e, &g, Ending{Failed, cause, e.Name(holder), g.Op.Phase, why})
 	}
 	e.Groups[id] = g
 	return done
@@ -199,7 +199,7 @@ func (c Revoke) apply(e transition) Result {
 	if !g.Held() || g.Lease.Epoch != c.Epoch {
 		return refuse("group %d: epoch %s does not hold the lease", c.Group, c.Epoch)
 	}
-	if res := g.maintained(); !res.OK {
+	if res := g.checkNotInMaintenance(); !res.OK {
 		return res
 	}
 	switch {
@@ -215,7 +215,7 @@ func (c Revoke) apply(e transition) Result {
 			g.SickMoved = e.at
 		}
 		if g.Op.Pausing() {
-			e.endOperation(&g, Ending{Outcome: Failed, Cause: CauseLeaseRevoked, Detail: c.Reason})
+			endOperation(e, &g, Ending{Outcome: Failed, Cause: CauseLeaseRevoked, Detail: c.Reason})
 		}
 		e.Groups[c.Group] = g
 		e.record(g, Event{
@@ -225,8 +225,8 @@ func (c Revoke) apply(e transition) Result {
 	return done
 }
 
-// holderMayChange is the guard of every change of a synchronous set: only the holder, and not once it is revoked.
-func (e transition) holderMayChange(g Group, epoch Epoch) Result {
+// checkLeaseHolder is the guard of every change of a synchronous set: only the holder, and not once it is revoked.
+func checkLeaseHolder(g Group, epoch Epoch) Result {
 	switch {
 	case !g.Held() || g.Lease.Epoch != epoch:
 		return refuse("group %d: epoch %s does not hold the lease", g.ID, epoch)
@@ -254,10 +254,10 @@ func (e *End) In(tl Timeline, made Epoch, lsn LSN) bool {
 		return false
 	}
 	after := e.Epoch.Less(e.Seen) && !made.Less(e.Seen) // what began with all of it
-	return after || e.is(tl, made, lsn)
+	return after || e.endsExactlyAt(tl, made, lsn)
 }
 
-// is reports whether such a log has that and nothing else.
-func (e *End) is(tl Timeline, made Epoch, lsn LSN) bool {
+// endsExactlyAt reports whether such a log has that and nothing else.
+func (e *End) endsExactlyAt(tl Timeline, made Epoch, lsn LSN) bool {
 	return e != nil && tl == e.Timeline && made == e.Epoch && lsn > e.LSN
 }

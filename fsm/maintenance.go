@@ -25,8 +25,8 @@ type Maintenance struct {
 	PromotedByHand []NodeID `json:"promoted_by_hand,omitempty"`
 }
 
-// notePromotionByHand remembers that a member was promoted during maintenance. Its later reports no longer show that.
-func (e transition) notePromotionByHand(n Node, r Report) {
+// recordPromotionByHand remembers that a member was promoted during maintenance. Its later reports no longer show that.
+func recordPromotionByHand(e transition, n Node, r Report) {
 	g := e.Groups[n.Group]
 	if g.Maintenance == nil || !r.Free || r.Role != RolePrimary || n.ID == g.Lease.Holder {
 		return
@@ -67,7 +67,7 @@ func (c MaintenanceSet) apply(e transition) Result {
 	case !c.On && c.Number != 0 && c.Number != m.Number:
 		return refuse("group %d: another maintenance has begun in the meantime: repeat the command", c.Group)
 	case !c.On:
-		return e.endMaintenance(g, c)
+		return endMaintenance(e, g, c)
 	case m != nil && !m.Ending:
 		longer := *m
 		longer.Until, g.Maintenance = e.at.Add(c.For), &longer
@@ -109,7 +109,7 @@ func (c MaintenanceOver) apply(e transition) Result {
 	}
 	g.Maintenance = nil
 	// Commits of a server that was restarted by hand, or set otherwise, may have waited for no standby: until the next barrier only the holder proves anything.
-	e.distrustStandbys(&g)
+	distrustStandbys(e, &g)
 	if g.Held() && c.Instance != "" {
 		g.Lease.Instance = c.Instance
 	}
@@ -118,15 +118,15 @@ func (c MaintenanceOver) apply(e transition) Result {
 	return done
 }
 
-// maintained refuses what must not happen to a lease during maintenance.
-func (g Group) maintained() Result {
+// checkNotInMaintenance refuses what must not happen to a lease during maintenance.
+func (g Group) checkNotInMaintenance() Result {
 	if m := g.Maintenance; m != nil {
 		return refuse("group %d is under maintenance, begun by %s: end it first (matriarch maintenance end --group %d)", g.ID, m.By, g.ID)
 	}
 	return done
 }
 
-func (e transition) endMaintenance(g Group, c MaintenanceSet) Result {
+func endMaintenance(e transition, g Group, c MaintenanceSet) Result {
 	if c.AcceptLoss {
 		e.record(g, Event{Kind: EventMaintenanceLossAccepted, Node: c.NextPrimary(g), By: c.By})
 	}
@@ -144,7 +144,7 @@ func (e transition) endMaintenance(g Group, c MaintenanceSet) Result {
 	g.Maintenance, g.Lease, g.Eligible, g.Sync.Unknown = nil, Lease{}, nil, true
 	e.Groups[g.ID] = g
 	e.record(g, Event{Kind: EventMaintenanceFailover, Node: was, Subject: e.Name(c.Primary), By: c.By})
-	return e.begin(g, Operation{
+	return beginOperation(e, g, Operation{
 		ID: fmt.Sprintf("maintenance-%d", e.index), Kind: Failover, To: c.Primary, By: c.By, At: e.at,
 		Trust: true, WALCompared: !c.AcceptLoss,
 	})

@@ -95,10 +95,10 @@ func (c Join) apply(e transition) Result {
 	case !known && t.Uses <= 0:
 		return refuse("join token %s is used up: make another with `matriarch token create`", c.Token)
 	}
-	if res := e.mayEnter(c.Node); !res.OK {
+	if res := checkAwaitedGroup(e, c.Node); !res.OK {
 		return res
 	}
-	if res := e.putNode(c.Node); !res.OK {
+	if res := putNode(e, c.Node); !res.OK {
 		return res
 	}
 	if !known { // a repeated join costs nothing
@@ -124,11 +124,11 @@ func (c NodePut) apply(e transition) Result {
 	if old.Group != c.Node.Group {
 		return refuse("node %s belongs to group %d and cannot move to group %d: remove it and join again", old.Name, old.Group, c.Node.Group)
 	}
-	return e.putNode(c.Node)
+	return putNode(e, c.Node)
 }
 
 // putNode is the one place where a node enters the state: names and addresses are unique, groups come into being.
-func (e transition) putNode(n Node) Result {
+func putNode(e transition, n Node) Result {
 	if _, gone := e.Removed[n.ID]; gone {
 		return refuse("node %s was removed from this cluster permanently: put its state directory and its configuration file aside, and join again as a new node", n.Name)
 	}
@@ -159,7 +159,7 @@ func (e transition) putNode(n Node) Result {
 	} else {
 		n.Joined = e.index
 	}
-	e.Nodes, e.roster = cloneWith(e.Nodes, n.ID, n), &roster{}
+	e.Nodes, e.nodeIndex = cloneWith(e.Nodes, n.ID, n), &nodeIndex{}
 	if _, ok := e.Groups[n.Group]; !ok && !n.Arbiter() {
 		e.Groups[n.Group] = e.Cluster.Settings.NewGroup(n.Group)
 	}
@@ -203,7 +203,7 @@ func (c NodeRemove) apply(e transition) Result {
 	case g.LastHolder == c.Node && !g.Held() && g.SystemID != "":
 		return refuse("node %s was the last primary of group %d and no member has taken over: its data may be the only copy", n.Name, n.Group)
 	}
-	e.Nodes, e.roster = cloneWithout(e.Nodes, c.Node), &roster{}
+	e.Nodes, e.nodeIndex = cloneWithout(e.Nodes, c.Node), &nodeIndex{}
 	if own := []Scope{OfNode(c.Node), OnTrial(c.Node)}; slices.ContainsFunc(own, func(x Scope) bool { _, ok := e.Cluster.Tuning.Scopes[x]; return ok }) {
 		e.Cluster.Tuning.Scopes = maps.Clone(e.Cluster.Tuning.Scopes)
 		maps.DeleteFunc(e.Cluster.Tuning.Scopes, func(x Scope, _ Parameters) bool { return slices.Contains(own, x) })

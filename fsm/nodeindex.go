@@ -11,7 +11,7 @@ import (
 // Members lists the nodes of a group, oldest first.
 func (s *State) Members(g GroupID) []Node {
 	var out []Node
-	for _, id := range s.roster.read(s).members[g] {
+	for _, id := range s.nodeIndex.build(s).members[g] {
 		out = append(out, s.Nodes[id])
 	}
 	return out
@@ -20,7 +20,7 @@ func (s *State) Members(g GroupID) []Node {
 // Servers lists the nodes that have a PostgreSQL, in order: all but the arbiters.
 func (s *State) Servers() []Node {
 	var out []Node
-	for _, id := range s.roster.read(s).all {
+	for _, id := range s.nodeIndex.build(s).all {
 		if n := s.Nodes[id]; !n.Arbiter() {
 			out = append(out, n)
 		}
@@ -32,10 +32,10 @@ func (s *State) Servers() []Node {
 func (s *State) Large() bool { return len(s.Nodes) >= 50 }
 
 // Addresses lists where the servers listen, each followed by a space. It costs nothing while no node changes.
-func (s *State) Addresses() string { return s.roster.read(s).addresses }
+func (s *State) Addresses() string { return s.nodeIndex.build(s).addresses }
 
-// roster is what is asked of the nodes again and again. States share it until a node comes, changes or goes.
-type roster struct {
+// nodeIndex is what is asked of the nodes again and again. States share it until a node comes, changes or goes.
+type nodeIndex struct {
 	once    sync.Once
 	all     []NodeID // in order
 	members map[GroupID][]NodeID
@@ -43,9 +43,9 @@ type roster struct {
 	addresses string
 }
 
-func (r *roster) read(s *State) *roster {
+func (r *nodeIndex) build(s *State) *nodeIndex {
 	if r == nil { // a state that was made by hand
-		r = &roster{}
+		r = &nodeIndex{}
 	}
 	r.once.Do(func() {
 		r.all, r.members = slices.Sorted(maps.Keys(s.Nodes)), map[GroupID][]NodeID{}
@@ -66,7 +66,7 @@ func (r *roster) read(s *State) *roster {
 }
 
 // NodeIDs lists the nodes in order.
-func (s *State) NodeIDs() []NodeID { return slices.Clone(s.roster.read(s).all) }
+func (s *State) NodeIDs() []NodeID { return slices.Clone(s.nodeIndex.build(s).all) }
 
 // NodeByName finds a node by name or UUID.
 func (s *State) NodeByName(name string) (Node, bool) {

@@ -84,14 +84,14 @@ func (o *Operation) promotes(holder NodeID) bool {
 }
 
 // endOperation ends the group's operation.
-func (e transition) endOperation(g *Group, end Ending) {
+func endOperation(e transition, g *Group, end Ending) {
 	op := *g.Op
 	g.Op = nil
-	e.recordOperationEnd(g, op, EventOperationEnded, end)
+	recordOperationEnd(e, g, op, EventOperationEnded, end)
 }
 
 // recordOperationEnd stores an operation as the group's last one, and adds its ending to the history.
-func (e transition) recordOperationEnd(g *Group, op Operation, kind EventKind, end Ending) {
+func recordOperationEnd(e transition, g *Group, op Operation, kind EventKind, end Ending) {
 	op.Ending, g.LastOp = end, &op
 	e.record(*g, Event{Kind: kind, Operation: op.Kind, Node: op.To, By: op.By, Ending: end})
 }
@@ -118,17 +118,17 @@ func (c OperationPut) apply(e transition) Result {
 	case g.Restore != nil && op.Pausing() && op.Due.IsZero():
 		return refuse("group %d: a restore that %s asked for is under way, and this would end it: wait, or cancel it with 'matriarch restore --abort'", c.Group, g.Restore.By)
 	case op.Pausing() && !op.Due.IsZero():
-		return e.plan(g, op)
+		return scheduleOperation(e, g, op)
 	}
-	return e.begin(g, op)
+	return beginOperation(e, g, op)
 }
 
-// plan keeps an operation until its time has come.
-func (e transition) plan(g Group, op Operation) Result {
+// scheduleOperation keeps an operation until its time has come.
+func scheduleOperation(e transition, g Group, op Operation) Result {
 	if g.Planned != nil {
 		return refuse("group %d: a %s is planned for %s already: cancel it first", g.ID, g.Planned.Kind, g.Planned.Due.Format(time.RFC3339))
 	}
-	if res := e.fits(g, op); !res.OK {
+	if res := checkCandidate(e, g, op); !res.OK {
 		return res
 	}
 	op.Phase, op.Steps, op.Ending = "", nil, Ending{}
@@ -138,8 +138,8 @@ func (e transition) plan(g Group, op Operation) Result {
 	return done
 }
 
-// fits checks what does not change with time.
-func (e transition) fits(g Group, op Operation) Result {
+// checkCandidate checks what does not change with time.
+func checkCandidate(e transition, g Group, op Operation) Result {
 	n, member := e.Nodes[op.To]
 	switch {
 	case op.To != "" && (!member || n.Group != g.ID):
@@ -152,11 +152,11 @@ func (e transition) fits(g Group, op Operation) Result {
 	return done
 }
 
-func (e transition) begin(g Group, op Operation) Result {
-	if res := g.maintained(); !res.OK {
+func beginOperation(e transition, g Group, op Operation) Result {
+	if res := g.checkNotInMaintenance(); !res.OK {
 		return res
 	}
-	if res := e.fits(g, op); !res.OK {
+	if res := checkCandidate(e, g, op); !res.OK {
 		return res
 	}
 	switch {
@@ -170,7 +170,7 @@ func (e transition) begin(g Group, op Operation) Result {
 		return refuse("%s is the primary of group %d already", e.Name(op.To), g.ID)
 	}
 	if op.Pausing() {
-		if res := e.mayPause(g, op); !res.OK {
+		if res := checkMayPauseClients(e, g, op); !res.OK {
 			return res
 		}
 		op.From, op.Epoch, op.Phase = g.Lease.Holder, g.Epoch, Check
@@ -189,8 +189,8 @@ func (e transition) begin(g Group, op Operation) Result {
 	return done
 }
 
-// mayPause: a group that works as it should, and no other pause in the cluster.
-func (e transition) mayPause(g Group, op Operation) Result {
+// checkMayPauseClients: a group that works as it should, and no other pause in the cluster.
+func checkMayPauseClients(e transition, g Group, op Operation) Result {
 	switch {
 	case g.Paused && !op.Anyway:
 		return refuse("group %d: automatic_failover is off (matriarch config set --group %d automatic_failover=true)", g.ID, g.ID)
@@ -225,7 +225,7 @@ func (OperationMove) Kind() string { return "operation_move" }
 func (c OperationMove) apply(e transition) Result {
 	g := e.Groups[c.Group]
 	if c.From == "" {
-		return e.due(g, c)
+		return beginScheduledOperation(e, g, c)
 	}
 	switch {
 	case g.Op == nil || g.Op.ID != c.ID:
@@ -250,23 +250,23 @@ func (c OperationMove) apply(e transition) Result {
 		g.SickMoved = e.at
 	}
 	if c.To == "" {
-		e.endOperation(&g, Ending{Outcome: Succeeded, Detail: c.Text})
+		endOperation(e, &g, Ending{Outcome: Succeeded, Detail: c.Text})
 	}
 	e.Groups[g.ID] = g
 	return done
 }
 
-// due begins what was planned. What cannot begin is dropped: its time is over.
-func (e transition) due(g Group, c OperationMove) Result {
+// beginScheduledOperation begins what was planned. What cannot begin is dropped: its time is over.
+func beginScheduledOperation(e transition, g Group, c OperationMove) Result {
 	if g.Planned == nil || g.Planned.ID != c.ID {
 		return refuse("group %d has no such operation planned", c.Group)
 	}
 	op := *g.Planned
 	g.Planned = nil
 	e.Groups[g.ID] = g
-	if res := e.begin(g, op); !res.OK {
+	if res := beginOperation(e, g, op); !res.OK {
 		g = e.Groups[g.ID]
-		e.recordOperationEnd(&g, op, EventOperationRefused, EndingOf(messageRule.sanitize(res.Reason)))
+		recordOperationEnd(e, &g, op, EventOperationRefused, EndingOf(messageRule.sanitize(res.Reason)))
 		e.Groups[g.ID] = g
 	}
 	return done
@@ -291,14 +291,14 @@ func (c OperationDrop) apply(e transition) Result {
 	}
 	switch {
 	case g.Planned != nil && g.Planned.ID == c.ID:
-		e.recordOperationEnd(&g, *g.Planned, EventOperationUnplanned, end)
+		recordOperationEnd(e, &g, *g.Planned, EventOperationUnplanned, end)
 		g.Planned = nil
 	case g.Op == nil || g.Op.ID != c.ID:
 		return refuse("group %d has no such operation", c.Group)
 	case c.Cancel && g.Op.Forward():
 		return refuse("group %d: the %s is in phase %s, and can no longer be cancelled", c.Group, g.Op.Kind, g.Op.Phase)
 	default:
-		e.endOperation(&g, end)
+		endOperation(e, &g, end)
 	}
 	e.Groups[c.Group] = g
 	return done

@@ -53,8 +53,8 @@ const DefaultLine = "default"
 // IsDefaultLine reports whether a line is DefaultLine, in any case and with any blanks around it.
 func IsDefaultLine(line string) bool { return strings.EqualFold(strings.TrimSpace(line), DefaultLine) }
 
-// within puts a wider scope's lines where DefaultLine stands.
-func within(wider, lines []string) []string {
+// expandDefaultLine puts a wider scope's lines where DefaultLine stands.
+func expandDefaultLine(wider, lines []string) []string {
 	if len(lines) == 0 {
 		return wider
 	}
@@ -115,7 +115,7 @@ func (c ParametersPut) apply(e transition) Result {
 	if why := e.scopeMissing(c.Scope); why != "" && !exists {
 		return refuse("%s", why)
 	}
-	if why := e.noTrial(c); why != "" {
+	if why := e.whyNoTrial(c); why != "" {
 		return refuse("%s", why)
 	}
 	if was.Revision > c.Base {
@@ -153,8 +153,8 @@ func (c ParametersPut) apply(e transition) Result {
 	return done
 }
 
-// noTrial says why parameters cannot be tried; empty: they can, or are none to try.
-func (s *State) noTrial(c ParametersPut) string {
+// whyNoTrial says why parameters cannot be tried; empty: they can, or are none to try.
+func (s *State) whyNoTrial(c ParametersPut) string {
 	_, id, _ := strings.Cut(string(c.Scope), "/")
 	begins, n := c.Scope.Trial() && len(c.Parameters.Values) > 0, s.Nodes[NodeID(id)]
 	switch {
@@ -245,7 +245,7 @@ func (s *State) ParametersOf(id NodeID, revision uint64) Parameters {
 	for _, scope := range scopes(n) {
 		p := set[scope]
 		maps.Copy(out.Values, p.Values)
-		out.HBA = within(out.HBA, p.HBA)
+		out.HBA = expandDefaultLine(out.HBA, p.HBA)
 		if len(p.Ident) > 0 {
 			out.Ident = p.Ident
 		}

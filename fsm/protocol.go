@@ -40,7 +40,7 @@ func Needs(c Command) int {
 	if n, ok := c.(versioned); ok {
 		need = n.since()
 	}
-	return max(need, needs(reflect.ValueOf(c)))
+	return max(need, versionOfFields(reflect.ValueOf(c)))
 }
 
 // Newer is the refusal of what older nodes would not understand.
@@ -78,11 +78,11 @@ func Fit(c Command, gate int) (Command, error) {
 
 // Known returns v, a plain struct, without the fields that are newer than the gate.
 func Known[T any](v T, gate int) T {
-	strip(reflect.ValueOf(&v).Elem(), gate)
+	clearNewerFields(reflect.ValueOf(&v).Elem(), gate)
 	return v
 }
 
-func strip(v reflect.Value, gate int) {
+func clearNewerFields(v reflect.Value, gate int) {
 	for i := range v.NumField() {
 		f := v.Field(i)
 		switch {
@@ -90,32 +90,32 @@ func strip(v reflect.Value, gate int) {
 		case sinceTag(v.Type().Field(i)) > gate:
 			f.SetZero()
 		case f.Kind() == reflect.Struct:
-			strip(f, gate)
+			clearNewerFields(f, gate)
 		}
 	}
 }
 
-// needs is the greatest version among the fields that are set.
-func needs(v reflect.Value) int {
+// versionOfFields is the greatest version among the fields that are set.
+func versionOfFields(v reflect.Value) int {
 	need := 1
 	switch v.Kind() {
 	case reflect.Pointer:
 		if !v.IsNil() {
-			need = needs(v.Elem())
+			need = versionOfFields(v.Elem())
 		}
 	case reflect.Slice:
 		for i := range v.Len() {
-			need = max(need, needs(v.Index(i)))
+			need = max(need, versionOfFields(v.Index(i)))
 		}
 	case reflect.Map:
 		for _, k := range v.MapKeys() {
-			need = max(need, needs(v.MapIndex(k)))
+			need = max(need, versionOfFields(v.MapIndex(k)))
 		}
 	case reflect.Struct:
 		for i := range v.NumField() {
 			f := v.Type().Field(i)
 			if f.IsExported() && !v.Field(i).IsZero() {
-				need = max(need, sinceTag(f), needs(v.Field(i)))
+				need = max(need, sinceTag(f), versionOfFields(v.Field(i)))
 			}
 		}
 	}

@@ -147,7 +147,7 @@ func newestBackups(all []Backup) (newest []Backup) {
 }
 
 // recordInventory returns the group with the result of a check, and writes new findings to the group's history.
-func (e transition) recordInventory(g Group, inv Inventory) Group {
+func recordInventory(e transition, g Group, inv Inventory) Group {
 	record := func(event Event) {
 		event.Node = g.Lease.Holder
 		e.record(g, event)

@@ -92,18 +92,18 @@ func (c RestoreMove) apply(e transition) Result {
 	switch r := g.Restore; {
 	case c.Failed != "":
 		if r.Down { // No primary reports this time, and the operator needs it as the next target.
-			g.Archived.To = e.advanceArchivedTime(g.Archived.To, c.ArchivedTo)
+			g.Archived.To = advanceArchivedTime(e, g.Archived.To, c.ArchivedTo)
 			e.Groups[c.Group] = g
 		}
 		left := e.AfterAbort(c.ID)
-		for _, id := range e.restoring(c.ID) {
-			e.restoreOver(id, EndingOf(c.Failed), left)
+		for _, id := range e.groupsInRestore(c.ID) {
+			endRestore(e, id, EndingOf(c.Failed), left)
 		}
 		return done
 	case c.Done && !e.Restorable(c.Group):
 		return refuse("group %d: its primary, or that of another group, has not stopped yet", c.Group)
 	case c.Done:
-		e.restoreOver(c.Group, Ending{Outcome: Succeeded}, "")
+		endRestore(e, c.Group, Ending{Outcome: Succeeded}, "")
 		// Nobody else has this history: the data there counts because people have decided so.
 		g = e.Groups[c.Group]
 		g.Sync.Unknown, g.Ended, g.Eligible = true, nil, nil
@@ -115,17 +115,17 @@ func (c RestoreMove) apply(e transition) Result {
 			}
 		}
 		if e.Together() || len(e.Active()) == 1 { // else the other groups still have them
-			e.forgetPoints(*r)
+			dropAbandonedPoints(e, *r)
 		}
-		return e.begin(g, Operation{ID: r.OperationID(), Kind: Failover, To: r.Node, Trust: true, By: r.By, At: e.at})
+		return beginOperation(e, g, Operation{ID: r.OperationID(), Kind: Failover, To: r.Node, Trust: true, By: r.By, At: e.at})
 	}
-	return e.restoreReady(g, c.Fork)
+	return markRestoreReady(e, g, c.Fork)
 }
 
 const toSecond = "2006-01-02 15:04:05 UTC"
 
-// restoring lists the groups that one restore is about.
-func (s *State) restoring(id string) (out []GroupID) {
+// groupsInRestore lists the groups that one restore is about.
+func (s *State) groupsInRestore(id string) (out []GroupID) {
 	for _, g := range s.GroupIDs() {
 		if r := s.Groups[g].Restore; r != nil && r.ID == id {
 			out = append(out, g)
@@ -141,7 +141,7 @@ func (s *State) Restorable(g GroupID) bool {
 	if r == nil || !r.Final {
 		return false
 	}
-	for _, id := range s.restoring(r.ID) {
+	for _, id := range s.groupsInRestore(r.ID) {
 		if s.Groups[id].Held() {
 			return false
 		}
@@ -156,13 +156,13 @@ func (s *State) AfterAbort(id string) Cause {
 			return CausePartlyRestored
 		}
 	}
-	if slices.ContainsFunc(s.restoring(id), s.Restorable) {
+	if slices.ContainsFunc(s.groupsInRestore(id), s.Restorable) {
 		return CauseMaybeSwapped
 	}
 	return CauseDataUnchanged
 }
 
-func (e transition) restoreOver(id GroupID, end Ending, left Cause) {
+func endRestore(e transition, id GroupID, end Ending, left Cause) {
 	g := e.Groups[id]
 	r := *g.Restore
 	g.Restore, g.LastRestore = nil, &RestoreResult{Restore: r, Ended: e.at, Ending: end}
@@ -173,15 +173,15 @@ func (e transition) restoreOver(id GroupID, end Ending, left Cause) {
 	e.record(g, Event{Kind: EventRestoreEnded, Node: r.Node, By: r.By, Time: r.To, Ending: end, Cause: left})
 }
 
-// restoreReady notes that a copy is complete. With the last one there is only forward, for all groups in one entry.
-func (e transition) restoreReady(g Group, f *Fork) Result {
+// markRestoreReady notes that a copy is complete. With the last one there is only forward, for all groups in one entry.
+func markRestoreReady(e transition, g Group, f *Fork) Result {
 	if g.Restore.Final {
 		return done
 	}
 	r := *g.Restore
 	r.Ready, r.Fork, g.Restore = true, f, &r
 	e.Groups[g.ID] = g
-	all := e.restoring(r.ID)
+	all := e.groupsInRestore(r.ID)
 	for _, id := range all {
 		switch x := e.Groups[id]; {
 		case !x.Restore.Ready:
@@ -191,7 +191,7 @@ func (e transition) restoreReady(g Group, f *Fork) Result {
 		case x.Op != nil:
 			return refuse("group %d: a %s asked for by %s is under way", id, x.Op.Kind, x.Op.By)
 		case x.Maintenance != nil:
-			return x.maintained()
+			return x.checkNotInMaintenance()
 		}
 	}
 	for _, id := range all {

@@ -97,7 +97,7 @@ func (s *State) mayRestore(g Group, r Restore, asked time.Time) error {
 	case g.Restore != nil:
 		return fmt.Errorf("group %d: a restore that %s asked for is under way: 'matriarch restore --abort' cancels it", g.ID, g.Restore.By)
 	case g.Maintenance != nil:
-		return errors.New(g.maintained().Reason)
+		return errors.New(g.checkNotInMaintenance().Reason)
 	case r.Node == "":
 		return fmt.Errorf("group %d has no running node that may become primary: start one, or join a new one", g.ID)
 	case g.TakenBack(asked) != "":

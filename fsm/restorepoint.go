@@ -69,7 +69,7 @@ func (s *State) PointNamed(name string) (Point, bool) {
 
 // PointBefore is the last restore point at a time or before it.
 func (s *State) PointBefore(to time.Time) (last Point, ok bool) {
-	if runs := upTo(s.Points, to); len(runs) > 0 {
+	if runs := pointsUpTo(s.Points, to); len(runs) > 0 {
 		run := runs[len(runs)-1]
 		last = Scheduled(run.To, run.Every)
 	}
@@ -116,8 +116,8 @@ func (s *State) PointsAfter(ended time.Time) (out []Points) {
 	return out
 }
 
-// upTo leaves out the points after a time.
-func upTo(runs []Points, to time.Time) (out []Points) {
+// pointsUpTo leaves out the points after a time.
+func pointsUpTo(runs []Points, to time.Time) (out []Points) {
 	for _, r := range runs {
 		if r.From.After(to) {
 			break
@@ -130,9 +130,9 @@ func upTo(runs []Points, to time.Time) (out []Points) {
 	return out
 }
 
-// forgetPoints drops the points of a history that a restore has left.
-func (e transition) forgetPoints(r Restore) {
-	e.Points = upTo(e.Points, r.To)
+// dropAbandonedPoints drops the points of a history that a restore has left.
+func dropAbandonedPoints(e transition, r Restore) {
+	e.Points = pointsUpTo(e.Points, r.To)
 	e.NamedPoints = slices.DeleteFunc(slices.Clone(e.NamedPoints), func(p Point) bool { return p.At.After(r.Since) && p.InWAL() != r.Point })
 }
 

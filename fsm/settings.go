@@ -253,7 +253,7 @@ func (c SettingsPut) apply(e transition) Result {
 		return refuse("%v", err)
 	}
 	if old.Backups.Tool != c.Settings.Backups.Tool || old.Backups.Name != c.Settings.Backups.Name {
-		e.otherKeeper()
+		resetBackupState(e)
 	}
 	e.Cluster.Settings = c.Settings
 	if c.Base != nil {

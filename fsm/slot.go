@@ -60,19 +60,19 @@ func (c SlotPut) apply(e transition) Result {
 	slots := slices.Clone(g.Slots)
 	i := slices.IndexFunc(slots, func(s Slot) bool { return s.Name == c.Slot.Name })
 	switch {
-	case i >= 0 && !slots[i].Dropped && !slots[i].same(c.Slot):
+	case i >= 0 && !slots[i].Dropped && !slots[i].hasSameDefinition(c.Slot):
 		return refuse("slot %s is a permanent one already: drop it first", slots[i])
 	case i >= 0 && !slots[i].Dropped && !c.Anew:
 		return refuse("slot %s is permanent already", slots[i])
 	case i < 0 && c.Anew:
 		return refuse("slot %s is not a permanent slot of group %d", c.Slot.Name, c.Group)
 	case i >= 0:
-		if slots[i].same(c.Slot) { // The report stays until the primary has dropped the unsafe slot.
+		if slots[i].hasSameDefinition(c.Slot) { // The report stays until the primary has dropped the unsafe slot.
 			c.Slot.Unsafe = slots[i].Unsafe
 		}
 		slots[i] = c.Slot
 	default:
-		if slots = forgetDropped(slots); len(slots) >= MaxSlots {
+		if slots = forgetOldestDropped(slots); len(slots) >= MaxSlots {
 			return refuse("group %d has %d permanent slots already: drop one first", c.Group, MaxSlots)
 		}
 		slots = append(slots, c.Slot)
@@ -97,7 +97,7 @@ type SlotDrop struct {
 func (SlotDrop) Kind() string { return "slot_drop" }
 
 func (c SlotDrop) apply(e transition) Result {
-	return e.slotChange(c.Group, c.Name, func(s *Slot) bool {
+	return changeSlot(e, c.Group, c.Name, func(s *Slot) bool {
 		s.Dropped = true
 		e.record(e.Groups[c.Group], Event{Kind: EventSlotDropped, Slot: new(*s)})
 		return true
@@ -114,7 +114,7 @@ type SlotMade struct {
 func (SlotMade) Kind() string { return "slot_made" }
 
 func (c SlotMade) apply(e transition) Result {
-	return e.slotChange(c.Group, c.Name, func(s *Slot) bool {
+	return changeSlot(e, c.Group, c.Name, func(s *Slot) bool {
 		before := s.Made
 		s.Made = true
 		return !before
@@ -160,8 +160,8 @@ func (s Slot) Check() error {
 	return nil
 }
 
-// same reports whether two slots are of one kind.
-func (s Slot) same(o Slot) bool {
+// hasSameDefinition reports whether two slots are of one kind.
+func (s Slot) hasSameDefinition(o Slot) bool {
 	return s.Name == o.Name && s.Type == o.Type && s.Database == o.Database && s.Plugin == o.Plugin
 }
 
@@ -178,8 +178,8 @@ func (g Group) HasLogicalSlots() bool {
 	return slices.ContainsFunc(g.Slots, func(s Slot) bool { return s.Type == Logical && !s.Dropped })
 }
 
-// forgetDropped makes room: the oldest that is no longer permanent is forgotten.
-func forgetDropped(slots []Slot) []Slot {
+// forgetOldestDropped makes room: the oldest that is no longer permanent is forgotten.
+func forgetOldestDropped(slots []Slot) []Slot {
 	if len(slots) < MaxSlots {
 		return slots
 	}
@@ -189,7 +189,7 @@ func forgetDropped(slots []Slot) []Slot {
 	return slots
 }
 
-func (e transition) slotChange(id GroupID, name string, change func(*Slot) bool) Result {
+func changeSlot(e transition, id GroupID, name string, change func(*Slot) bool) Result {
 	g, ok := e.Groups[id]
 	if !ok {
 		return refuse("group %d is not known", id)
@@ -239,7 +239,7 @@ func (c SlotClearUnsafe) apply(e transition) Result {
 			return refuse("slot %s became unsafe again in epoch %s: see 'matriarch slots list'", c.Name, s.Unsafe.Epoch)
 		}
 	}
-	return e.slotChange(c.Group, c.Name, func(s *Slot) bool {
+	return changeSlot(e, c.Group, c.Name, func(s *Slot) bool {
 		if s.Unsafe == nil {
 			return false
 		}
@@ -257,8 +257,8 @@ func (s Slot) AwaitsReplacement() bool { return s.IsUnsafe() && !s.Made }
 
 // markUnsafeSlots marks the group's logical slots if the promotion that was just recorded in the newest grant may
 // have discarded WAL that a consumer has seen.
-func (e transition) markUnsafeSlots(g *Group) {
-	if !g.HasLogicalSlots() || e.keepsDecodedWAL(*g) {
+func markUnsafeSlots(e transition, g *Group) {
+	if !g.HasLogicalSlots() || keepsDecodedWAL(e, *g) {
 		return
 	}
 	promotion, _ := g.LastGrant()
@@ -278,14 +278,14 @@ func (e transition) markUnsafeSlots(g *Group) {
 
 // keepsDecodedWAL reports whether the timeline of the newest grant is known to contain all WAL that the previous
 // primary can have sent to a logical consumer.
-func (e transition) keepsDecodedWAL(g Group) bool {
+func keepsDecodedWAL(e transition, g Group) bool {
 	promotion, _ := g.LastGrant()
 	earlier := g
 	earlier.Grants = g.Grants[:len(g.Grants)-1]
 	previous, _ := earlier.Recorded().LastGrant()
 	continuesPrevious := promotion.Parent == previous.Timeline
 	switch {
-	case continuesPrevious && g.Ended.is(promotion.Parent, previous.Epoch, promotion.Fork):
+	case continuesPrevious && g.Ended.endsExactlyAt(promotion.Parent, previous.Epoch, promotion.Fork):
 		return true // The new primary has replayed the shutdown checkpoint of the previous primary.
 	case promotion.AcceptedLoss || g.Sync.Unknown:
 		return false

@@ -32,6 +32,6 @@ func ReadSnapshot(r io.Reader) (*State, error) {
 	if f.MinReader > Protocol || f.State == nil {
 		return nil, fmt.Errorf("read snapshot: it needs a matriarch that knows command version %d, this one knows %d: install a newer one", f.MinReader, Protocol)
 	}
-	f.State.moved, f.State.roster = f.State.Index, &roster{}
+	f.State.lastChange, f.State.nodeIndex = f.State.Index, &nodeIndex{}
 	return f.State, nil
 }

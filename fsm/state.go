@@ -18,8 +18,8 @@ type State struct {
 	Points      []Points `json:"points,omitempty"`       // scheduled restore points of a Citus cluster, oldest first
 	NamedPoints []Point  `json:"named_points,omitempty"` // people's restore points, oldest first
 
-	moved  uint64 // see Moved
-	roster *roster
+	lastChange uint64 // see Moved
+	nodeIndex  *nodeIndex
 }
 
 // Cluster describes the cluster as a whole.
@@ -59,4 +59,4 @@ func NewState() *State {
 
 // Moved reports whether anything but ticks without news, refused commands and repeated ones lies between two states of one log. Most entries
 // are such ticks: those that act on the state need not be woken for them.
-func Moved(prev, next *State) bool { return prev.moved != next.moved || next.moved == 0 }
+func Moved(prev, next *State) bool { return prev.lastChange != next.lastChange || next.lastChange == 0 }

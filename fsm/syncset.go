@@ -64,7 +64,7 @@ func addPair(pairs []Pair, p Pair) []Pair {
 }
 
 // checkPair judges a normalised pair: a node counted twice would be two votes. least is how many a strict group asks for.
-func (e transition) checkPair(g Group, p Pair, holder NodeID, least int) Result {
+func checkPair(e transition, g Group, p Pair, holder NodeID, least int) Result {
 	waits := g.Waits() && p.K >= least
 	if p.K < 0 || (p.K > len(p.S) && !waits) || (p.K == 0 && len(p.S) > 0) {
 		return refuse("group %d: %d of %d synchronous standbys is not a set that can confirm", g.ID, p.K, len(p.S))
@@ -97,7 +97,7 @@ func (SyncPropose) Kind() string { return "sync_propose" }
 
 func (c SyncPropose) apply(e transition) Result {
 	g := e.Groups[c.Group]
-	if res := e.holderMayChange(g, c.Epoch); !res.OK {
+	if res := checkLeaseHolder(g, c.Epoch); !res.OK {
 		return res
 	}
 	c.Pair = NewPair(c.Pair.K, c.Pair.S...)
@@ -107,13 +107,13 @@ func (c SyncPropose) apply(e transition) Result {
 			least = min(least, p.K)
 		}
 	}
-	if res := e.checkPair(g, c.Pair, g.Lease.Holder, least); !res.OK {
+	if res := checkPair(e, g, c.Pair, g.Lease.Holder, least); !res.OK {
 		return res
 	}
 	if g.Sync.Target().Equal(c.Pair) {
 		return done
 	}
-	if p := g.Through(c.Pair, e.mayConfirm(g)); !p.Equal(c.Pair) {
+	if p := g.Through(c.Pair, mayBeSynchronous(e, g)); !p.Equal(c.Pair) {
 		return refuse("group %d: the way to %d of %d leads through %d of %d, which covers what may be acknowledged meanwhile", c.Group, c.Pair.K, len(c.Pair.S), p.K, len(p.S))
 	}
 	g.Sync.Pairs, g.Sync.Asked = addPair(g.Sync.Pairs, c.Pair), e.index
@@ -122,8 +122,8 @@ func (c SyncPropose) apply(e transition) Result {
 	return done
 }
 
-// mayConfirm says which members can be in a pair.
-func (e transition) mayConfirm(g Group) func(NodeID) bool {
+// mayBeSynchronous says which members can be in a pair.
+func mayBeSynchronous(e transition, g Group) func(NodeID) bool {
 	return func(id NodeID) bool {
 		n, ok := e.Nodes[id]
 		return ok && n.Group == g.ID && id != g.Lease.Holder
@@ -150,14 +150,14 @@ func (g Group) Through(next Pair, member func(NodeID) bool) Pair {
 		}
 	}
 	cover := NewPair(k, ids...)
-	if slices.ContainsFunc(all, cover.within) {
+	if slices.ContainsFunc(all, cover.isCoveredBy) {
 		return next
 	}
 	return cover
 }
 
-// within reports whether an election that meets q needs everything that this pair needs.
-func (p Pair) within(q Pair) bool {
+// isCoveredBy reports whether an election that meets q needs everything that this pair needs.
+func (p Pair) isCoveredBy(q Pair) bool {
 	return q.K <= p.K && !slices.ContainsFunc(p.S, func(id NodeID) bool { return !q.Has(id) })
 }
 
@@ -175,7 +175,7 @@ func (SyncConfirm) Kind() string { return "sync_confirm" }
 
 func (c SyncConfirm) apply(e transition) Result {
 	g := e.Groups[c.Group]
-	if res := e.holderMayChange(g, c.Epoch); !res.OK {
+	if res := checkLeaseHolder(g, c.Epoch); !res.OK {
 		return res
 	}
 	last, _ := g.LastGrant()
@@ -193,7 +193,7 @@ func (c SyncConfirm) apply(e transition) Result {
 	g.Sync = Sync{Pairs: []Pair{g.Sync.Target()}, Confirmed: c.Epoch, Asked: g.Sync.Asked}
 	g.Ended = nil
 	if !opened {
-		e.open(&g, CauseFirstCommit)
+		openToClients(e, &g, CauseFirstCommit)
 	}
 	e.Groups[c.Group] = g
 	return done
@@ -221,7 +221,7 @@ func (c SyncOverridden) apply(e transition) Result {
 	if !g.Sync.Overridden {
 		e.record(g, Event{Kind: EventSyncOverridden, Node: g.LastHolder})
 	}
-	e.distrustStandbys(&g)
+	distrustStandbys(e, &g)
 	g.Sync.Overridden = true
 	e.Groups[c.Group] = g
 	return done
@@ -229,7 +229,7 @@ func (c SyncOverridden) apply(e transition) Result {
 
 // distrustStandbys puts the empty pair in force, which only the primary satisfies. Until a barrier that begins after
 // this entry has passed, no standby counts as having every commit.
-func (e transition) distrustStandbys(g *Group) {
+func distrustStandbys(e transition, g *Group) {
 	if g.Sync.Target().Equal(Pair{}) {
 		return
 	}

@@ -34,7 +34,7 @@ func TestThrough(t *testing.T) {
 				}
 				covered := false
 				for _, p := range g.Sync.Pairs {
-					covered = covered || mixed.within(p)
+					covered = covered || mixed.isCoveredBy(p)
 				}
 				if !covered {
 					t.Fatalf("%+v may be acknowledged by, and no pair in force covers it: %+v", mixed, g.Sync.Pairs)

@@ -26,11 +26,11 @@ func (c Tick) apply(e transition) Result {
 				r.SickAt = e.at
 			}
 			if !r.SameButLSN(n.Report) {
-				e.moved = e.index
+				e.lastChange = e.index
 			}
-			e.noteHealth(n, r)
-			e.notePromotionByHand(n, r)
-			e.archived(n, r)
+			recordHealthChange(e, n, r)
+			recordPromotionByHand(e, n, r)
+			updateArchived(e, n, r)
 			n.Report = r
 			e.Nodes[id] = n
 		}
@@ -38,8 +38,8 @@ func (c Tick) apply(e transition) Result {
 	return done
 }
 
-// noteHealth tells the history when a node's PostgreSQL falls sick, and when it is well again.
-func (e transition) noteHealth(n Node, r Report) {
+// recordHealthChange tells the history when a node's PostgreSQL falls sick, and when it is well again.
+func recordHealthChange(e transition, n Node, r Report) {
 	switch was := n.Report.Fault(); {
 	case r.Fault().Code == was.Code:
 	case r.IsUnhealthy():

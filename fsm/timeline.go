@@ -44,7 +44,7 @@ func (g Group) Descent(gr Grant) []Grant {
 	way := []Grant{gr}
 	i := len(g.Grants) - 1 // parents are older
 	for gr.Parent != 0 && gr.Parent != gr.Timeline {
-		for i >= 0 && !g.Grants[i].begot(gr) {
+		for i >= 0 && !g.Grants[i].isParentOf(gr) {
 			i--
 		}
 		if i < 0 {
@@ -67,13 +67,13 @@ func (g Group) Lineage() map[Timeline]Epoch {
 	return made
 }
 
-// begot reports whether gr's timeline left this one, where gr's record does not say otherwise the last of its number.
-func (gr Grant) begot(child Grant) bool {
+// isParentOf reports whether gr's timeline left this one, where gr's record does not say otherwise the last of its number.
+func (gr Grant) isParentOf(child Grant) bool {
 	return gr.Timeline == child.Parent && gr.Epoch.Less(child.Epoch) && (child.From.IsZero() || child.From == gr.Epoch)
 }
 
-// roomForGrant drops the oldest grant of too many; first those without a promotion, since the others tell whose data is true.
-func roomForGrant(all []Grant) []Grant {
+// makeRoomForGrant drops the oldest grant of too many; first those without a promotion, since the others tell whose data is true.
+func makeRoomForGrant(all []Grant) []Grant {
 	all = slices.Clone(all)
 	if len(all) < maxGrants {
 		return all
@@ -113,21 +113,21 @@ func (c Promoted) apply(e transition) Result {
 	last.Timeline, last.Parent, last.Fork = c.Timeline, c.Parent, c.Fork
 	g.Grants[len(g.Grants)-1] = last
 	e.record(g, Event{Kind: EventPromoted, Node: last.Holder, Timeline: c.Timeline, Parent: c.Parent, LSN: c.Fork})
-	e.markUnsafeSlots(&g)
-	if c.Armed && e.holderMayChange(g, c.Epoch).OK && g.Ended.is(c.Parent, last.From, last.Stood) {
+	markUnsafeSlots(e, &g)
+	if c.Armed && checkLeaseHolder(g, c.Epoch).OK && g.Ended.endsExactlyAt(c.Parent, last.From, last.Stood) {
 		end := *g.Ended
 		if !end.Epoch.Less(end.Seen) {
 			end.Seen = c.Epoch
 		}
 		g.Ended = &end
-		e.open(&g, CauseHasAllWAL)
+		openToClients(e, &g, CauseHasAllWAL)
 	}
 	e.Groups[c.Group] = g
 	return done
 }
 
-// open lets clients in under the newest epoch.
-func (e transition) open(g *Group, cause Cause) {
+// openToClients lets clients in under the newest epoch.
+func openToClients(e transition, g *Group, cause Cause) {
 	g.Sync.Confirmed = g.Epoch
 	if !g.Failsafe { // it was promoted, so that every pledge to a former primary is over
 		g.Eligible = nil
