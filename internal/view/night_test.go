@@ -11,34 +11,6 @@ import (
 	"matriarch/internal/view/viewtest"
 )
 
-var alterSystem = fsm.ReadOnlyByAlterSystem.With("/data/postgresql.auto.conf", 3)
-
-func TestReadOnly(t *testing.T) {
-	for _, c := range []struct {
-		source    fsm.Condition
-		code, fix string
-		refused   bool
-	}{
-		{alterSystem, "read-only", "psql --node work1-2 -- -c 'ALTER SYSTEM RESET", true},
-		{fsm.ReadOnlyByFile.With("/etc/my.conf", 3), "read-only", "remove /etc/my.conf line 3", true},
-		{fsm.ReadOnlyByParameter.With(false), "read-only", "correct it", true},
-		{fsm.ReadOnlyByRole.With(), "read-only", "READ WRITE; ALTER ROLE ALL RESET", false},
-		{fsm.ReadOnlyByDatabase.With("app"), "read-only", `DATABASE "app" RESET`, false},
-		{fsm.ReadOnlyByDatabase.With(`o'l"d`), "bad-setting", `"o'\''l""d"`, false},
-	} {
-		set := func(r *fsm.Report) { r.Conditions.Add(c.source) }
-		if got := troubleOf(edited(primary(set)), c.code); !strings.Contains(got.Next, c.fix) {
-			t.Errorf("%s: %+v", c.source, got)
-		}
-		st := edited(standby(set))
-		_, switchover := decide.FitToSwitch(st.State, st.State.Groups[1], viewtest.Work1, st.Heard)
-		_, failover := decide.Fit(st.State, st.State.Groups[1], viewtest.Work1, st.Heard)
-		if (switchover != nil) != c.refused || failover != nil || !view.NewCluster(st).Healthy {
-			t.Errorf("%s on a standby: switchover %v, failover %v", c.source, switchover, failover)
-		}
-	}
-}
-
 func TestLast(t *testing.T) {
 	asked := viewtest.PausedNoPrimary()
 	viewtest.Happened(&asked, 1, 4*time.Second, fsm.Event{Kind: fsm.EventOperationBegun, Operation: fsm.Failover, By: "anna"})

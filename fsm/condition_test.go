@@ -1,0 +1,53 @@
+package fsm
+
+import (
+	"encoding/json"
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+)
+
+func TestConditionsAreBounded(t *testing.T) {
+	long := strings.Repeat("<", 10_000)
+	for name, condition := range map[string]func(i int) Condition{
+		"many repetitions": func(i int) Condition { return LineDisabled.With("postgresql.conf", i) },
+		"long repetitions": func(int) Condition { return LineRefused.With(long, long, long, long) },
+		"many codes":       func(i int) Condition { return ConditionCode(fmt.Sprint(i, long)).With() },
+	} {
+		var sent Report
+		for i := range 300 {
+			sent.Conditions.Add(condition(i))
+		}
+		sent.Conditions.Add(FaultWALHangs.With(), ReadOnlyByFile.With("postgresql.conf", 1))
+		original := slices.Clone(sent.Conditions)
+
+		s, _ := play(t, NewState(), quorate...)
+		s, _ = play(t, s, Tick{map[NodeID]Report{"b": sent}})
+		stored := s.Nodes["b"].Report
+		data, err := json.Marshal(stored)
+		must(t, err)
+		if len(stored.Conditions) > maxConditions || len(data) > maxConditionBytes+1<<10 {
+			t.Errorf("%s: the state has %d conditions in %d bytes", name, len(stored.Conditions), len(data))
+		}
+		if name != "many codes" && (!stored.IsUnhealthy() || !stored.IsReadOnlyLocally()) {
+			t.Errorf("%s have displaced a condition that elections depend on", name)
+		}
+		if !stored.SameButLSN(sent.Sanitized()) || !stored.SameButLSN(stored.Sanitized()) {
+			t.Errorf("%s: the report would be replicated again", name)
+		}
+		if !slices.Equal(sent.Conditions, original) {
+			t.Errorf("%s: the sender's conditions were changed", name)
+		}
+	}
+}
+
+func TestReportsDifferByConditions(t *testing.T) {
+	with := func(cs ...Condition) Report { return Report{Conditions: cs} }
+	if !with().SameButLSN(Report{Conditions: Conditions{}}) {
+		t.Error("an empty list differs from none")
+	}
+	if with().SameButLSN(with(WeakFence.With())) || with(SlotLost.With("a")).SameButLSN(with(SlotLost.With("b"))) {
+		t.Error("a changed condition would not be replicated")
+	}
+}

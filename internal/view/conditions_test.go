@@ -1,0 +1,102 @@
+package view_test
+
+import (
+	"go/ast"
+	"go/parser"
+	"go/token"
+	"slices"
+	"strconv"
+	"strings"
+	"testing"
+
+	"matriarch/fsm"
+	"matriarch/fsm/decide"
+	"matriarch/internal/view"
+	"matriarch/internal/view/viewtest"
+)
+
+// declaredCodes returns the value of each constant of type fsm.ConditionCode.
+func declaredCodes(t *testing.T) (codes []fsm.ConditionCode) {
+	t.Helper()
+	file, err := parser.ParseFile(token.NewFileSet(), "../../fsm/condition.go", nil, 0)
+	if err != nil {
+		t.Fatal(err)
+	}
+	for node := range ast.Preorder(file) {
+		spec, ok := node.(*ast.ValueSpec)
+		if !ok || len(spec.Values) != 1 {
+			continue
+		}
+		if literal, ok := spec.Values[0].(*ast.BasicLit); ok && literal.Kind == token.STRING {
+			code, _ := strconv.Unquote(literal.Value)
+			codes = append(codes, fsm.ConditionCode(code))
+		}
+	}
+	if !slices.Contains(codes, fsm.WeakFence) {
+		t.Fatalf("the codes were not found: %q", codes)
+	}
+	return codes
+}
+
+func TestEveryConditionHasARow(t *testing.T) {
+	unlisted := []fsm.ConditionCode{fsm.WatchdogEnabled, fsm.StartFails, fsm.AsideLimitReached}
+	for _, code := range declaredCodes(t) {
+		for _, c := range []fsm.Condition{code.With("a", "b", "c", "d"), code.With()} {
+			// An unknown code and a template that fails both show the code.
+			text := view.Describe(c)
+			if text == c.String() || strings.Contains(text, "does not know") {
+				t.Errorf("%s has no valid row in conditionRows: %q", code, text)
+			}
+			add := func(r *fsm.Report) { r.Conditions.Add(c) }
+			problems := view.NewCluster(edited(primary(add), standby(add))).Findings
+			isListed := slices.ContainsFunc(problems, func(p view.Trouble) bool {
+				return strings.Contains(p.Text, text) && p.Next != c.String()
+			})
+			if text != "" && isListed == slices.Contains(unlisted, code) {
+				t.Errorf("%s: listed is %t in %+v", c, isListed, problems)
+			}
+		}
+	}
+}
+
+func TestUnknownConditionIsAWarning(t *testing.T) {
+	st := edited(primary(func(r *fsm.Report) { r.Conditions = fsm.Conditions{{Code: "{{newer}}"}, {}} }))
+	if c := view.NewCluster(st); !c.Healthy || !strings.Contains(strings.Join(c.Notes, ""), "condition {{newer}},") {
+		t.Errorf("healthy %t, notes %q", c.Healthy, c.Notes)
+	}
+}
+
+func TestArgumentsAreNotExpanded(t *testing.T) {
+	const message = "{{$2}} %s"
+	if got := view.Describe(fsm.ActionFailed.With(message, "x")); got != message {
+		t.Errorf("got %q, want %q", got, message)
+	}
+}
+
+var alterSystem = fsm.ReadOnlyByAlterSystem.With("/data/postgresql.auto.conf", 3)
+
+func TestReadOnly(t *testing.T) {
+	for _, c := range []struct {
+		source    fsm.Condition
+		code, fix string
+		refused   bool
+	}{
+		{alterSystem, "read-only", "psql --node work1-2 -- -c 'ALTER SYSTEM RESET", true},
+		{fsm.ReadOnlyByFile.With("/etc/my.conf", 3), "read-only", "remove /etc/my.conf line 3", true},
+		{fsm.ReadOnlyByParameter.With(false), "read-only", "correct it", true},
+		{fsm.ReadOnlyByRole.With(), "read-only", "READ WRITE; ALTER ROLE ALL RESET", false},
+		{fsm.ReadOnlyByDatabase.With("app"), "read-only", `DATABASE "app" RESET`, false},
+		{fsm.ReadOnlyByDatabase.With(`o'l"d`), "bad-setting", `"o'\''l""d"`, false},
+	} {
+		set := func(r *fsm.Report) { r.Conditions.Add(c.source) }
+		if got := troubleOf(edited(primary(set)), c.code); !strings.Contains(got.Next, c.fix) {
+			t.Errorf("%s: %+v", c.source, got)
+		}
+		st := edited(standby(set))
+		_, switchover := decide.FitToSwitch(st.State, st.State.Groups[1], viewtest.Work1, st.Heard)
+		_, failover := decide.Fit(st.State, st.State.Groups[1], viewtest.Work1, st.Heard)
+		if (switchover != nil) != c.refused || failover != nil || !view.NewCluster(st).Healthy {
+			t.Errorf("%s on a standby: switchover %v, failover %v", c.source, switchover, failover)
+		}
+	}
+}
