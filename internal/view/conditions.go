@@ -385,12 +385,12 @@ func (f *finder) checkConditions(m Member, r fsm.Report) {
 	}
 	for _, c := range r.Conditions {
 		row := renderCondition(c)
-		problem, text := row.problem, m.Name+": "+row.sentence
+		problem, predicate, detail := row.problem, problemPredicates[row.problem], row.sentence
 		switch {
 		case isListed[problem]:
 			continue
 		case problem == "read-only" && m.Role == RolePrimary:
-			text = m.Name + ": " + readOnlyEffect + row.sentence
+			detail = readOnlyEffect + detail
 			// A database beside the cluster's own may be read-only on purpose.
 			databases := f.st.State.Cluster.Settings.Databases
 			if m.Silent || c.Code == fsm.ReadOnlyByDatabase && !slices.Contains(databases, c.Args[0]) {
@@ -399,11 +399,11 @@ func (f *finder) checkConditions(m Member, r fsm.Report) {
 		case c.Code == fsm.ReadOnlyByDatabase || c.Code == fsm.ReadOnlyByRole:
 			continue // The catalog is the same on every member, and the primary reports it.
 		case problem == "read-only":
-			problem, text = "bad-setting", m.Name+" would take no writes as primary: "+row.sentence
+			problem, predicate = "bad-setting", " would take no writes as primary"
 		case problem != "bad-setting":
-			isListed[problem], text = true, m.Name+problemPredicates[problem]+": "+describeProblem(r.Conditions, problem)
+			isListed[problem], detail = true, describeProblem(r.Conditions, problem)
 		}
-		t := f.of(m, problem, "%s", text)
+		t := f.of(m, problem, "%s%s", m.Name, predicate).withDetail(detail)
 		t.Next = cmp.Or(row.hint, t.Next)
 	}
 }

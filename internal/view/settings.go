@@ -23,7 +23,7 @@ func (f *finder) settings(g fsm.Group) {
 		return
 	}
 	if have := syncable(s, g); g.Mode != fsm.Off && g.SyncCount > max(have, 1) {
-		f.add("too-few-standbys", g.ID, "", "group %d: synchronous_node_count is %d, but %s can confirm commits", g.ID, g.SyncCount, counted(have, "standby", "standbys"))
+		f.addForGroup("too-few-standbys", g.ID, "", "synchronous_node_count is %d, but %s can confirm commits", g.SyncCount, counted(have, "standby", "standbys"))
 	}
 	for _, n := range s.Members(g.ID) {
 		if len(n.Settings) == 0 || len(primary.Settings) == 0 || n.SettingsKey != primary.SettingsKey {

@@ -37,7 +37,8 @@ func UnsafeSlotHint(group fsm.GroupID, s fsm.Slot) string {
 func (f *finder) unsafeSlots(g fsm.Group) {
 	for _, s := range g.Slots {
 		if s.IsUnsafe() {
-			f.add("slot-unsafe", g.ID, "", "%s", UnsafeSlotText(g.ID, s)).Next = UnsafeSlotHint(g.ID, s)
+			t := f.add("slot-unsafe", g.ID, "", "slot %s of group %d is unsafe", s.Name, g.ID)
+			t.Text, t.Next = UnsafeSlotText(g.ID, s), UnsafeSlotHint(g.ID, s)
 		}
 	}
 }

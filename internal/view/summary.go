@@ -144,13 +144,12 @@ func noWrites(st Status, all []Trouble) string {
 	return text
 }
 
-// atRisk leaves out the details of a trouble, which may be a tool's whole message.
+// atRisk returns the part of the summary's headline that names a risk.
 func atRisk(t Trouble) string {
-	text, _, _ := strings.Cut(strings.TrimPrefix(t.Text, fmt.Sprintf("group %d: ", t.Group)), ": ")
 	if t.Group == fsm.NoGroup {
-		return "At risk: " + text
+		return "At risk: " + t.Headline
 	}
-	return fmt.Sprintf("Group %d at risk: %s", t.Group, text)
+	return fmt.Sprintf("Group %d at risk: %s", t.Group, t.Headline)
 }
 
 // unattended names the groups that do not fail over and, if it is one, who asked for that.

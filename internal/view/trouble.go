@@ -35,6 +35,9 @@ type Trouble struct {
 	Does    string      `json:"does"`           // what Matriarch does about it
 	Next    string      `json:"next"`           // what the reader does
 	Runbook string      `json:"runbook"`        // a name for 'matriarch runbook'
+
+	// Headline is Text without the group's number in front, and without details such as a tool's whole message.
+	Headline string `json:"-"`
 }
 
 // Key stays the same for as long as the trouble lasts.
@@ -47,11 +50,29 @@ type finder struct {
 	found   []*Trouble
 }
 
-// add notes a trouble. The caller may then set Since, and replace Does and Next where it knows better than the table.
+// add records a problem. The caller may then set Since, and replace Does and Next where it knows better than the table.
 func (f *finder) add(code string, group fsm.GroupID, node, format string, args ...any) *Trouble {
-	k := Kinds[rank(code)]
-	t := &Trouble{Code: code, Grade: k.Grade, Group: group, Node: node, Text: fmt.Sprintf(format, args...), Does: k.Does, Next: k.Next, Runbook: k.Runbook}
+	k, text := Kinds[rank(code)], fmt.Sprintf(format, args...)
+	t := &Trouble{
+		Code: code, Grade: k.Grade, Group: group, Node: node, Text: text, Headline: text,
+		Does: k.Does, Next: k.Next, Runbook: k.Runbook,
+	}
 	f.found = append(f.found, t)
+	return t
+}
+
+// addForGroup records a problem whose text begins with the group's number.
+func (f *finder) addForGroup(code string, group fsm.GroupID, node, format string, args ...any) *Trouble {
+	t := f.add(code, group, node, format, args...)
+	t.Text = fmt.Sprintf("group %d: %s", group, t.Text)
+	return t
+}
+
+// withDetail appends a detail, which may be empty, to the problem's text but not to its headline.
+func (t *Trouble) withDetail(detail string) *Trouble {
+	if detail != "" {
+		t.Text += ": " + detail
+	}
 	return t
 }
 
@@ -148,9 +169,10 @@ func (f *finder) citus() {
 	case md == nil:
 		f.add("citus-metadata", fsm.NoGroup, "", "Citus metadata has not been checked yet")
 	case md.Error != "":
-		f.add("citus-metadata", fsm.NoGroup, "", "Citus metadata: %s", md.Error)
+		f.add("citus-metadata", fsm.NoGroup, "", "Citus metadata").withDetail(md.Error)
 	case !md.Synced:
-		f.add("citus-metadata", fsm.NoGroup, "", "Citus metadata is not in sync%s", because(strings.Join(slices.Concat(md.Differences, md.Waits), "; ")))
+		f.add("citus-metadata", fsm.NoGroup, "", "Citus metadata is not in sync").
+			withDetail(strings.Join(slices.Concat(md.Differences, md.Waits), "; "))
 	}
 	if md == nil {
 		return
@@ -161,12 +183,4 @@ func (f *finder) citus() {
 	for _, db := range md.Left {
 		f.add("database-unlisted", fsm.NoGroup, "", "database %s is no longer in the setting databases", db)
 	}
-}
-
-// because appends a reason that may be missing.
-func because(reason string) string {
-	if reason == "" {
-		return ""
-	}
-	return ": " + reason
 }

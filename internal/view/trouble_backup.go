@@ -16,19 +16,22 @@ const (
 func (f *finder) archive(g fsm.Group) {
 	for _, r := range g.Backups.Repositories {
 		if r.Problem() != "" {
-			f.add("repository-unusable", g.ID, "", "group %d: %s", g.ID, r.Problem())
+			t := f.addForGroup("repository-unusable", g.ID, "", "%s", r.Problem())
+			if r.Unavailable != "" {
+				t.Headline = r.Name() + " cannot be read"
+			}
 		}
 	}
 	for _, h := range g.Backups.Holes {
 		text := g.Backups.DescribeHole(h)
 		if slices.ContainsFunc(g.UsableIn(h.Repo), func(b fsm.Backup) bool { return b.Start >= h.End }) {
-			f.add("old-archive-gap", g.ID, "", "group %d: %s: a newer backup covers the present", g.ID, text)
+			f.addForGroup("old-archive-gap", g.ID, "", "%s: a newer backup covers the present", text)
 		} else {
-			f.add("archive-gap", g.ID, "", "group %d: %s: no restore gets past that", g.ID, text)
+			f.addForGroup("archive-gap", g.ID, "", "%s", text).withDetail("no restore gets past that")
 		}
 	}
 	for _, tl := range g.Backups.Foreign {
-		f.add("foreign-timeline", g.ID, "", "group %d: another server has begun timeline %d in the archive", g.ID, tl)
+		f.addForGroup("foreign-timeline", g.ID, "", "another server has begun timeline %d in the archive", tl)
 	}
 }
 
@@ -40,7 +43,7 @@ func (f *finder) backups(g fsm.Group) {
 	if have := g.Usable(); len(have) == 0 {
 		missing = f.add("no-backup", g.ID, "", "group %d has no backup that can be restored", g.ID)
 	} else if last := have[len(have)-1].Ended; f.st.At.Sub(last) > backupTooOld {
-		missing = f.add("no-backup", g.ID, "", "group %d: the newest backup is %s old", g.ID, Span(f.st.At.Sub(last)))
+		missing = f.addForGroup("no-backup", g.ID, "", "the newest backup is %s old", Span(f.st.At.Sub(last)))
 		missing.Since = last.Add(backupTooOld)
 	} else if repo, ok := repositoryWithoutBackup(g); ok {
 		missing = f.add("no-backup", g.ID, "", "group %d has no usable backup in %s", g.ID, repo.Name())
@@ -52,27 +55,27 @@ func (f *finder) backups(g fsm.Group) {
 	case b == nil || b.Succeeded():
 	case b.ChecksumErrors:
 		node := f.st.State.Name(b.Node)
-		t := f.add("checksum-errors", g.ID, node, "group %d: the last backup failed: %s", g.ID, b.Detail)
+		t := f.addForGroup("checksum-errors", g.ID, node, "the last backup failed").withDetail(b.Detail)
 		t.Since = b.Ended
 	case !b.Interrupted():
-		t := f.add("backup-failed", g.ID, "", "group %d: the last backup failed: %s", g.ID, b.Detail)
+		t := f.addForGroup("backup-failed", g.ID, "", "the last backup failed").withDetail(b.Detail)
 		if t.Since = b.Ended; b.Stored {
 			t.Does = "makes the next backup as backup_at says"
 		}
 	case g.Backups.Run == nil:
-		t := f.add("backup-failed", g.ID, "", "group %d: a change or restart of the primary interrupted the last backup", g.ID)
+		t := f.addForGroup("backup-failed", g.ID, "", "a change or restart of the primary interrupted the last backup")
 		t.Since, t.Does, t.Next = b.Ended, "repeats the interrupted backup after a minute", "wait; to follow it: matriarch backup list --group {group}"
 		if missing != nil {
 			missing.Does, missing.Next = t.Does, t.Next
 		}
 	}
 	if why := g.Backups.RestoreTestFailure(); why != "" && g.Backups.Tested != nil {
-		t := f.add("restore-test-failed", g.ID, "", "group %d: the last restore test failed: %s", g.ID, why)
+		t := f.addForGroup("restore-test-failed", g.ID, "", "the last restore test failed: %s", why)
 		t.Since = g.Backups.Tested.Ended
 	}
 	for _, b := range g.Backups.Kept {
 		if slices.Contains(g.Backups.Repository(b.Repo).Damaged, b.Label) {
-			f.add("backup-damaged", g.ID, "", "group %d: files of backup %s are damaged", g.ID, b.Label)
+			f.addForGroup("backup-damaged", g.ID, "", "files of backup %s are damaged", b.Label)
 		}
 	}
 }

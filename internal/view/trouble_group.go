@@ -39,9 +39,9 @@ func (f *finder) writes(g Group, raw fsm.Group) bool {
 	case g.Waiting:
 		f.add("commits-wait", g.ID, "", "group %d is strict and waiting for a standby: commits on %s need %s", g.ID, g.Primary, g.Sync)
 	case !g.Open:
-		f.add("primary-opening", g.ID, g.Primary, "group %d: clients wait while %s becomes primary", g.ID, g.Primary).Since = lost
+		f.addForGroup("primary-opening", g.ID, g.Primary, "clients wait while %s becomes primary", g.Primary).Since = lost
 	case !raw.Sync.Unknown && !raw.Attached() && k > 0:
-		f.add("primary-opening", g.ID, g.Primary, "group %d: commits on %s wait for its first standby", g.ID, g.Primary)
+		f.addForGroup("primary-opening", g.ID, g.Primary, "commits on %s wait for its first standby", g.Primary)
 	default:
 		return true
 	}
@@ -107,17 +107,17 @@ func working(g fsm.Group) string {
 func (f *finder) durability(g Group, raw fsm.Group) {
 	switch k := raw.Sync.Target().K; {
 	case raw.Sync.Unknown:
-		f.add("sync-unknown", g.ID, "", "group %d: the synchronous set is unknown after 'matriarch recover'", g.ID).Since = f.st.newest(g.ID, fsm.EventRecovered, "").At
+		f.addForGroup("sync-unknown", g.ID, "", "the synchronous set is unknown after 'matriarch recover'").Since = f.st.newest(g.ID, fsm.EventRecovered, "").At
 	case raw.Sync.Overridden:
-		f.add("sync-overridden", g.ID, g.Primary, "group %d: synchronous_standby_names on %s was changed outside "+
-			"Matriarch, so its standbys may be missing commits", g.ID, g.Primary)
+		f.addForGroup("sync-overridden", g.ID, g.Primary, "synchronous_standby_names on %s was changed outside "+
+			"Matriarch, so its standbys may be missing commits", g.Primary)
 	case g.Degraded && k > 0:
-		f.add("degraded", g.ID, "", "group %d: commits wait for %s instead of %d", g.ID, counted(k, "standby", "standbys"), g.SyncCount).Next = f.degradedNext(g.ID)
+		f.addForGroup("degraded", g.ID, "", "commits wait for %s instead of %d", counted(k, "standby", "standbys"), g.SyncCount).Next = f.degradedNext(g.ID)
 	case g.Degraded:
-		t := f.add("degraded", g.ID, "", "group %d: commits stand on %s alone", g.ID, g.Primary)
+		t := f.addForGroup("degraded", g.ID, "", "commits stand on %s alone", g.Primary)
 		t.Since, t.Next = f.aloneSince(raw), f.degradedNext(g.ID)
 	case len(g.Joint) > 0:
-		f.add("sync-changing", g.ID, g.Primary, "group %d: the synchronous set is changing from %s", g.ID, strings.Join(g.Joint, " to "))
+		f.addForGroup("sync-changing", g.ID, g.Primary, "the synchronous set is changing from %s", strings.Join(g.Joint, " to "))
 	}
 }
 
@@ -154,10 +154,10 @@ func (f *finder) aloneSince(g fsm.Group) time.Time {
 // policy notes what people have set or begun in a group.
 func (f *finder) policy(g Group, raw fsm.Group) {
 	if g.Paused {
-		f.add("paused", g.ID, "", "group %d: automatic_failover is off", g.ID).Since = f.st.newest(g.ID, fsm.EventFailoverOff, "").At
+		f.addForGroup("paused", g.ID, "", "automatic_failover is off").Since = f.st.newest(g.ID, fsm.EventFailoverOff, "").At
 	}
 	if r := g.Restore; r != nil {
-		t := f.add("restoring", g.ID, "", "group %d: %s is restoring it to %s", g.ID, r.By, Time(r.To, time.UTC))
+		t := f.addForGroup("restoring", g.ID, "", "%s is restoring it to %s", r.By, Time(r.To, time.UTC))
 		if t.Since = r.At; r.Final {
 			t.Next = "wait: it can no longer be cancelled"
 		}
@@ -195,10 +195,10 @@ func (f *finder) slowFailover(g fsm.Group, why string) {
 		}
 	}
 	if len(missing) >= g.Sync.Target().K { // they alone may have confirmed a commit
-		f.add("slow-failover", g.ID, "", "group %d: a failover would wait for %s to return", g.ID, strings.Join(missing, " or ")).Does = "promotes no standby that may lack commits"
+		f.addForGroup("slow-failover", g.ID, "", "a failover would wait for %s to return", strings.Join(missing, " or ")).Does = "promotes no standby that may lack commits"
 		return
 	}
-	f.add("slow-failover", g.ID, "", "group %d: a failover would wait for the lease (%s): %s", g.ID, Span(g.Lease.TTL), why)
+	f.addForGroup("slow-failover", g.ID, "", "a failover would wait for the lease (%s): %s", Span(g.Lease.TTL), why)
 }
 
 // A group that lost its primary is noted for changedFor. It flaps with more than flapsAbove losses in an hour.

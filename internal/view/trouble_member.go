@@ -1,6 +1,7 @@
 package view
 
 import (
+	"fmt"
 	"maps"
 	"slices"
 	"strings"
@@ -64,11 +65,12 @@ func (f *finder) primary(m Member, n fsm.Node, g fsm.Group) {
 	}
 	if self := f.st.Self; m.ID == f.st.Node && self != nil && g.Maintenance == nil && !g.Lease.Revoked && !f.st.failsafeActive() {
 		if left := self.LeaseLeft.Seconds(); left > 0 && left < leaseShort*g.Lease.TTL.Seconds() {
-			f.of(m, "lease-late", "%s renews its lease late: %.1f of %s are left", m.Name, left, Span(g.Lease.TTL))
+			f.of(m, "lease-late", "%s renews its lease late", m.Name).
+				withDetail(fmt.Sprintf("%.1f of %s are left", left, Span(g.Lease.TTL)))
 		}
 	}
 	if why := describeProblem(n.Report.Conditions, "archive-failing"); why != "" {
-		f.of(m, "archive-failing", "%s cannot archive WAL: %s", m.Name, why)
+		f.of(m, "archive-failing", "%s cannot archive WAL", m.Name).withDetail(why)
 	}
 	if m.Why != "" {
 		f.of(m, "action-fails", "%s: %s", m.Name, m.Why)
@@ -85,7 +87,7 @@ func (f *finder) standby(m Member, n fsm.Node, g fsm.Group) {
 		if m.State == fsm.StateRunning {
 			m.State = "PostgreSQL is up but receives no WAL"
 		}
-		t := f.of(m, "not-streaming", "%s does not stream: %s%s", m.Name, m.State, because(m.Why))
+		t := f.of(m, "not-streaming", "%s does not stream", m.Name).withDetail(string(m.State)).withDetail(m.Why)
 		switch {
 		case g.Maintenance != nil:
 			t.Does = "starts no server during maintenance"
@@ -118,7 +120,7 @@ func (f *finder) unhealthy(m Member, n fsm.Node) {
 	if m.Role == RolePrimary {
 		code = "primary-unhealthy"
 	}
-	t := f.of(m, code, "%s is unhealthy: %s", m.Name, m.Sick)
+	t := f.of(m, code, "%s is unhealthy", m.Name).withDetail(m.Sick)
 	t.Since = f.st.newest(m.Group, fsm.EventUnhealthy, n.ID).At
 	if m.Role != RolePrimary {
 		return
