@@ -56,7 +56,7 @@ func TestAlertsFollowTheTroubles(t *testing.T) {
 			t.Errorf("%s asks for another code than its own: %s", a.Name, a.Expr)
 		}
 	}
-	for _, k := range view.Kinds {
+	for _, k := range view.ProblemKinds {
 		if k.Grade != view.Note && alertsFor(alerts, k.Code) == nil {
 			t.Errorf("no alert pages for %s", k.Code)
 		}
@@ -88,7 +88,7 @@ func TestTroublesAreDocumented(t *testing.T) {
 	}
 	var want strings.Builder
 	alerts, words := mustAlerts(t), strings.NewReplacer("{group}", "G", "{node}", "NODE")
-	for _, k := range view.Kinds {
+	for _, k := range view.ProblemKinds {
 		fmt.Fprintf(&want, "| `%s` | %s | %s | %s | [%s](runbooks/%[5]s.md) | %s |\n", k.Code, k.Grade, words.Replace(k.Does), words.Replace(k.Next), k.Runbook, strings.Join(alertsFor(alerts, k.Code), ", "))
 	}
 	intro, got, _ := strings.Cut(string(page), header)

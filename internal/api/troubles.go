@@ -12,13 +12,13 @@ type troubles struct {
 	Complete bool           `json:"complete"`         // this node is the Raft leader, which alone knows of every trouble
 	Leader   string         `json:"leader,omitempty"` // the address of the leader's API
 	Summary  *view.Summary  `json:"summary,omitempty"`
-	Troubles []view.Trouble `json:"troubles"`
+	Troubles []view.Problem `json:"troubles"`
 }
 
 // troublesView asks no other node. So a follower gives no headline, and does not claim that the leader failed to answer.
 func troublesView(st view.Status) any {
 	f := view.NewCluster(st)
-	out := troubles{At: st.At, Complete: st.Raft.Leads, Leader: st.State.Nodes[st.Raft.Leader].API, Troubles: []view.Trouble{}}
+	out := troubles{At: st.At, Complete: st.Raft.Leads, Leader: st.State.Nodes[st.Raft.Leader].API, Troubles: []view.Problem{}}
 	if st.Raft.Leads || st.Raft.Leader == "" {
 		out.Summary = &f.Summary
 	}

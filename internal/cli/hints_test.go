@@ -51,7 +51,7 @@ func TestAdviceNamesCommandsThatExist(t *testing.T) {
 	for _, name := range runbooks.Names() {
 		texts["runbook "+name], _ = runbooks.Text(name)
 	}
-	for _, k := range view.Kinds {
+	for _, k := range view.ProblemKinds {
 		texts["trouble "+k.Code] = k.Next
 	}
 	for name, st := range viewtest.States() {

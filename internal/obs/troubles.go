@@ -15,7 +15,7 @@ var (
 	troubleSince  = prometheus.NewDesc("matriarch_trouble_since_timestamp_seconds", "Unix time at which the trouble began, where that is known.", troubleLabels, nil)
 )
 
-func collectTroubles(gauge func(*prometheus.Desc, float64, ...string), all []view.Trouble, leads bool) {
+func collectTroubles(gauge func(*prometheus.Desc, float64, ...string), all []view.Problem, leads bool) {
 	codes, keys := map[string]bool{}, map[string]bool{}
 	for _, t := range all {
 		if keys[t.Key()] || !leads && t.Code != "no-leader" { // a series that comes twice fails the whole scrape
@@ -31,7 +31,7 @@ func collectTroubles(gauge func(*prometheus.Desc, float64, ...string), all []vie
 			gauge(troubleSince, seconds(t.Since), t.Code, string(t.Grade), group, t.Node)
 		}
 	}
-	for _, k := range view.Kinds {
+	for _, k := range view.ProblemKinds {
 		if leads && !codes[k.Code] {
 			gauge(trouble, 0, k.Code, string(k.Grade), "", "")
 		}

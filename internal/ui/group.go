@@ -20,7 +20,7 @@ type groupBody struct {
 	Sync, IfLost  string
 	Work          string
 	Members       []member
-	Troubles      []view.Trouble
+	Troubles      []view.Problem
 	Changes       []timeline
 	Actions       []link
 }
@@ -60,7 +60,7 @@ func (p *screen) group() {
 			b.Members = append(b.Members, p.member(m, primary))
 		}
 	}
-	b.Troubles = slices.DeleteFunc(slices.Clone(p.cluster.Findings), func(t view.Trouble) bool { return t.Group != p.Group })
+	b.Troubles = slices.DeleteFunc(slices.Clone(p.cluster.Findings), func(t view.Problem) bool { return t.Group != p.Group })
 	b.Actions = p.offered(g)
 	p.Title, p.Body = fmt.Sprintf("Group %d", p.Group), b
 }

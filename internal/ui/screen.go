@@ -171,7 +171,7 @@ func (p *screen) seat(m view.Member) seat {
 		s.Role = "was " + s.Role
 		return s
 	}
-	s.Troubled = m.Silent || slices.ContainsFunc(p.cluster.Findings, func(t view.Trouble) bool { return t.Node == m.Name && t.Grade != view.Note })
+	s.Troubled = m.Silent || slices.ContainsFunc(p.cluster.Findings, func(t view.Problem) bool { return t.Node == m.Name && t.Grade != view.Note })
 	return s
 }
 
@@ -185,7 +185,7 @@ func (p *screen) card(g view.Group) card {
 	switch grade := p.grade(g.ID); {
 	case p.old():
 		c.State, c.Tone = "? unknown", "old"
-	case !g.Open || g.Waiting || slices.ContainsFunc(p.cluster.Findings, func(t view.Trouble) bool { return t.Group == g.ID && t.Code == "read-only" }):
+	case !g.Open || g.Waiting || slices.ContainsFunc(p.cluster.Findings, func(t view.Problem) bool { return t.Group == g.ID && t.Code == "read-only" }):
 		c.State, c.Tone = noWrites, "down"
 	case grade == view.Down:
 		c.State, c.Tone = "X writes in doubt", "down"
@@ -216,7 +216,7 @@ func (p *screen) card(g view.Group) card {
 type overview struct {
 	Cards    []card
 	Arbiters []seat
-	Troubles []view.Trouble
+	Troubles []view.Problem
 	Last     []timeline
 }
 

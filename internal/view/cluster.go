@@ -23,7 +23,7 @@ type Cluster struct {
 	Raft        RaftView               `json:"raft"`
 	Metadata    *leader.MetadataReport `json:"metadata,omitempty"`
 	Summary     Summary                `json:"summary"`
-	Findings    []Trouble              `json:"findings"` // gravest first; the three fields below are derived from it
+	Findings    []Problem              `json:"findings"` // gravest first; the three fields below are derived from it
 	Healthy     bool                   `json:"healthy"`
 	Troubles    []string               `json:"troubles,omitempty"` // what keeps it from being healthy, one sentence each
 	Notes       []string               `json:"notes,omitempty"`    // what an operator should know besides
@@ -110,9 +110,9 @@ func NewCluster(st Status) Cluster {
 	for _, id := range s.GroupIDs() {
 		f.Groups = append(f.Groups, newGroup(st, s.Groups[id]))
 	}
-	f.Findings = findings(st, f)
+	f.Findings = findProblems(st, f)
 	for _, t := range f.Findings {
-		if t.unhealthy() {
+		if t.affectsHealth() {
 			f.Troubles = append(f.Troubles, t.Text)
 		} else {
 			f.Notes = append(f.Notes, t.Text)

@@ -377,7 +377,7 @@ func FenceOf(r fsm.Report) string {
 
 // checkConditions adds the problems that a node reports about itself. Each bad setting is a problem of its own. Other
 // conditions share one problem for each kind.
-func (f *finder) checkConditions(m Member, r fsm.Report) {
+func (f *problemFinder) checkConditions(m Member, r fsm.Report) {
 	// The checks of a primary, of a standby and of a node's health list these kinds, where they apply.
 	isListed := map[string]bool{
 		"": true, "action-fails": true, "archive-failing": true, "upstream-unused": true, "node-unhealthy": true,
@@ -403,7 +403,7 @@ func (f *finder) checkConditions(m Member, r fsm.Report) {
 		case problem != "bad-setting":
 			isListed[problem], detail = true, describeProblem(r.Conditions, problem)
 		}
-		t := f.of(m, problem, "%s%s", m.Name, predicate).withDetail(detail)
+		t := f.addForMember(m, problem, "%s%s", m.Name, predicate).withDetail(detail)
 		t.Next = cmp.Or(row.hint, t.Next)
 	}
 }

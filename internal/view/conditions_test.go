@@ -49,7 +49,7 @@ func TestEveryConditionHasARow(t *testing.T) {
 			}
 			add := func(r *fsm.Report) { r.Conditions.Add(c) }
 			problems := view.NewCluster(edited(primary(add), standby(add))).Findings
-			isListed := slices.ContainsFunc(problems, func(p view.Trouble) bool {
+			isListed := slices.ContainsFunc(problems, func(p view.Problem) bool {
 				return strings.Contains(p.Text, text) && p.Next != c.String()
 			})
 			if text != "" && isListed == slices.Contains(unlisted, code) {

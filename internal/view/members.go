@@ -23,40 +23,40 @@ const silentAfter = 3 * time.Second
 
 // Member is one node as list shows it.
 type Member struct {
-	Group      fsm.GroupID    `json:"group"` // fsm.NoGroup: an arbiter
-	Name       string         `json:"member"`
-	ID         fsm.NodeID     `json:"id"`
-	Host       string         `json:"host"` // host:port of PostgreSQL
-	Peer       string         `json:"peer"`
-	API        string         `json:"api"`
-	Role       string         `json:"role"`
-	State      fsm.NodeState  `json:"state"`
-	Timeline   fsm.Timeline   `json:"tl"`
-	ReceiveLSN string         `json:"receive_lsn,omitempty"`
-	ReceiveLag *int64         `json:"receive_lag,omitempty"` // bytes behind the primary; nil: unknown, or the primary itself
-	ReplayLSN  string         `json:"replay_lsn,omitempty"`
-	ReplayLag  *int64         `json:"replay_lag,omitempty"`
-	Tags       map[string]any `json:"tags,omitempty"`
-	Zone       string         `json:"zone,omitempty"`
-	Version    string         `json:"version,omitempty"`
-	Fence      string         `json:"fence,omitempty"`
-	Pending    bool           `json:"pending_restart,omitempty"`
-	Waits      string         `json:"pending_settings,omitempty"` // current and pending values before a restart
-	SetAside   int            `json:"set_aside,omitempty"`
-	Delay      string         `json:"delay,omitempty"`    // recovery_min_apply_delay of a standby
-	Upstream   string         `json:"upstream,omitempty"` // the standby that it streams from; empty: the primary
-	Fallback   string         `json:"fallback,omitempty"` // why it does not use the standby that replicatefrom names
-	Slots      string         `json:"slots,omitempty"`    // what is wrong with its replication slots
-	Login      string         `json:"login,omitempty"`    // what is wrong with the ways into it
-	Copied     int64          `json:"copied,omitempty"`   // bytes of a clone under way
-	ToCopy     int64          `json:"to_copy,omitempty"`  // its size
-	Unfit      string         `json:"unfit,omitempty"`    // why it must not become primary just now
-	Why        string         `json:"why,omitempty"`      // why its PostgreSQL last ended, by its log, while it does not answer
-	Doubts     []string       `json:"doubts,omitempty"`   // what to look at in its PostgreSQL's settings
-	Sick       string         `json:"sick,omitempty"`     // what ails its PostgreSQL or its disks, with the remedy
-	Watchdog   string         `json:"watchdog,omitempty"` // mode and state
-	Silent     bool           `json:"silent,omitempty"`   // no keepalive lately, by the leader's word
-	Suffrage   string         `json:"suffrage,omitempty"`
+	Group           fsm.GroupID    `json:"group"` // fsm.NoGroup: an arbiter
+	Name            string         `json:"member"`
+	ID              fsm.NodeID     `json:"id"`
+	Host            string         `json:"host"` // host:port of PostgreSQL
+	Peer            string         `json:"peer"`
+	API             string         `json:"api"`
+	Role            string         `json:"role"`
+	State           fsm.NodeState  `json:"state"`
+	Timeline        fsm.Timeline   `json:"tl"`
+	ReceiveLSN      string         `json:"receive_lsn,omitempty"`
+	ReceiveLag      *int64         `json:"receive_lag,omitempty"` // bytes behind the primary; nil: unknown, or the primary itself
+	ReplayLSN       string         `json:"replay_lsn,omitempty"`
+	ReplayLag       *int64         `json:"replay_lag,omitempty"`
+	Tags            map[string]any `json:"tags,omitempty"`
+	Zone            string         `json:"zone,omitempty"`
+	Version         string         `json:"version,omitempty"`
+	Fence           string         `json:"fence,omitempty"`
+	Pending         bool           `json:"pending_restart,omitempty"`
+	PendingSettings string         `json:"pending_settings,omitempty"` // current and pending values before a restart
+	SetAside        int            `json:"set_aside,omitempty"`
+	Delay           string         `json:"delay,omitempty"`    // recovery_min_apply_delay of a standby
+	Upstream        string         `json:"upstream,omitempty"` // the standby that it streams from; empty: the primary
+	Fallback        string         `json:"fallback,omitempty"` // why it does not use the standby that replicatefrom names
+	Slots           string         `json:"slots,omitempty"`    // what is wrong with its replication slots
+	Login           string         `json:"login,omitempty"`    // what is wrong with the ways into it
+	Copied          int64          `json:"copied,omitempty"`   // bytes of a clone under way
+	ToCopy          int64          `json:"to_copy,omitempty"`  // its size
+	WhyIneligible   string         `json:"unfit,omitempty"`    // why it must not become primary just now
+	Failure         string         `json:"why,omitempty"`      // why its PostgreSQL last ended, by its log, while it does not answer
+	SettingWarnings []string       `json:"doubts,omitempty"`   // what to look at in its PostgreSQL's settings
+	Fault           string         `json:"sick,omitempty"`     // what ails its PostgreSQL or its disks, with the remedy
+	Watchdog        string         `json:"watchdog,omitempty"` // mode and state
+	Silent          bool           `json:"silent,omitempty"`   // no keepalive lately, by the leader's word
+	Suffrage        string         `json:"suffrage,omitempty"`
 
 	Progress progress.Figures `json:"progress,omitzero"` // of a clone, a rewind or a long replay
 }
@@ -88,10 +88,10 @@ func member(st Status, n fsm.Node) Member {
 		Group: n.Group, Name: n.Name, ID: n.ID, Host: n.Postgres, Peer: n.Peer, API: n.API, Role: roleOf(g, n), State: r.State, Timeline: r.Timeline,
 		Tags: TagMap(n.Tags), Zone: n.Zone, Version: n.Version, Suffrage: st.Raft.Suffrage[n.ID], Fence: FenceOf(r),
 		Pending: r.Pending, SetAside: r.SetAside, Delay: r.Delay, Copied: r.Copied, ToCopy: r.ToCopy,
-		Waits: describeProblem(r.Conditions, "restart-pending"), Slots: describeProblem(r.Conditions, "slots"), Login: describeProblem(r.Conditions, "login"),
-		Unfit: describeProblem(r.Conditions, "cannot-promote"), Sick: Describe(r.Fault()), Why: DescribeFailure(r),
-		Watchdog: Describe(r.Conditions.Find(fsm.WatchdogEnabled, fsm.WatchdogFailed)),
-		Doubts:   SettingWarnings(r.Conditions),
+		PendingSettings: describeProblem(r.Conditions, "restart-pending"), Slots: describeProblem(r.Conditions, "slots"), Login: describeProblem(r.Conditions, "login"),
+		WhyIneligible: describeProblem(r.Conditions, "cannot-promote"), Fault: Describe(r.Fault()), Failure: DescribeFailure(r),
+		Watchdog:        Describe(r.Conditions.Find(fsm.WatchdogEnabled, fsm.WatchdogFailed)),
+		SettingWarnings: SettingWarnings(r.Conditions),
 	}
 	if r.State == "" {
 		m.State = "not heard of yet"

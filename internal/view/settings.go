@@ -15,8 +15,8 @@ var ofHost = []string{
 	"max_parallel_workers", "max_parallel_workers_per_gather", "max_parallel_maintenance_workers",
 }
 
-// settings notes what a failover would change. A node that has reported no settings is not compared.
-func (f *finder) settings(g fsm.Group) {
+// checkSettings notes what a failover would change. A node that has reported no settings is not compared.
+func (f *problemFinder) checkSettings(g fsm.Group) {
 	s := f.st.State
 	primary, ok := s.Nodes[g.Lease.Holder]
 	if !ok {

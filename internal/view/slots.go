@@ -34,7 +34,7 @@ func UnsafeSlotHint(group fsm.GroupID, s fsm.Slot) string {
 		s.Name, group)
 }
 
-func (f *finder) unsafeSlots(g fsm.Group) {
+func (f *problemFinder) checkUnsafeSlots(g fsm.Group) {
 	for _, s := range g.Slots {
 		if s.IsUnsafe() {
 			t := f.add("slot-unsafe", g.ID, "", "slot %s of group %d is unsafe", s.Name, g.ID)

@@ -27,11 +27,11 @@ const allWrite = "All groups take writes"
 
 func summary(st Status, c Cluster) Summary {
 	s := Summary{Headline: allWrite, Last: lastChange(st, c.Groups), Age: max(st.Raft.LastContact, 0), Old: !st.Raft.Leads}
-	var t Trouble
+	var t Problem
 	if len(c.Findings) > 0 {
 		t = c.Findings[0]
 	}
-	unsaved := slices.IndexFunc(c.Findings, func(t Trouble) bool { return t.Code == "no-backup" && len(st.State.Groups[t.Group].Usable()) == 0 })
+	unsaved := slices.IndexFunc(c.Findings, func(t Problem) bool { return t.Code == "no-backup" && len(st.State.Groups[t.Group].Usable()) == 0 })
 	switch {
 	case st.Superseded != nil:
 		s.Sign = Down.Sign()
@@ -41,8 +41,8 @@ func summary(st Status, c Cluster) Summary {
 	case st.Raft.Leader == "" && st.Raft.Suffrage[st.Node] == "voter":
 		s.Sign, s.Headline = Down.Sign(), noMajority(st)
 	case s.Old:
-		k := Kinds[rank("old-picture")]
-		t = Trouble{Grade: k.Grade, Does: k.Does, Next: k.Next, Runbook: k.Runbook}
+		k := ProblemKinds[rank("old-picture")]
+		t = Problem{Grade: k.Grade, Does: k.Does, Next: k.Next, Runbook: k.Runbook}
 		s.Sign, s.Headline = "?", fmt.Sprintf("Old picture: %s heard the leader %s ago", st.Name, Span(s.Age))
 		if st.Raft.LastContact < 0 {
 			s.Headline = fmt.Sprintf("Old picture: %s has heard no leader since it started", st.Name)
@@ -50,8 +50,8 @@ func summary(st Status, c Cluster) Summary {
 	case t.Grade == Down:
 		s.Sign, s.Headline = Down.Sign(), noWrites(st, c.Findings)
 	case c.Misrouted() != "":
-		k := Kinds[rank("citus-metadata")]
-		t = Trouble{Grade: k.Grade, Does: k.Does, Next: k.Next, Runbook: k.Runbook}
+		k := ProblemKinds[rank("citus-metadata")]
+		t = Problem{Grade: k.Grade, Does: k.Does, Next: k.Next, Runbook: k.Runbook}
 		s.Sign, s.Headline = Risk.Sign(), c.Misrouted()
 	case t.Grade == Risk:
 		s.Sign, s.Headline = Risk.Sign(), allWrite+". "+atRisk(t)
@@ -61,7 +61,7 @@ func summary(st Status, c Cluster) Summary {
 		t = c.Findings[unsaved]
 		t.Grade, s.Sign, s.Headline = Risk, Risk.Sign(), fmt.Sprintf("%s. Group %d at risk: it has no usable backup", allWrite, t.Group)
 	default:
-		t = Trouble{}
+		t = Problem{}
 	}
 	s.Grade, s.Now, s.You, s.Runbook = t.Grade, t.Does, t.Next, t.Runbook
 	for _, g := range c.Groups {
@@ -109,7 +109,7 @@ func noMajority(st Status) string {
 	return "No majority: writes have stopped, or stop within " + Span(ttl)
 }
 
-func noWrites(st Status, all []Trouble) string {
+func noWrites(st Status, all []Problem) string {
 	t := all[0]
 	text := fmt.Sprintf("Group %d takes no writes", t.Group)
 	switch t.Code {
@@ -145,7 +145,7 @@ func noWrites(st Status, all []Trouble) string {
 }
 
 // atRisk returns the part of the summary's headline that names a risk.
-func atRisk(t Trouble) string {
+func atRisk(t Problem) string {
 	if t.Group == fsm.NoGroup {
 		return "At risk: " + t.Headline
 	}

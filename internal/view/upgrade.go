@@ -32,7 +32,7 @@ func NewUpgrade(s *fsm.State) Upgrade {
 // Open reports whether every node knows a newer version than the cluster works with: it may be finished, or still be taken back.
 func (u Upgrade) Open() bool { return u.Known > u.Gate }
 
-func (f *finder) upgrade() {
+func (f *problemFinder) checkUpgrade() {
 	if u := NewUpgrade(f.st.State); u.Open() {
 		f.add("upgrade-open", fsm.NoGroup, "", "the upgrade is not finished: every node knows command version %d, the cluster uses %d", u.Known, u.Gate)
 	}

@@ -145,11 +145,11 @@ func (o *operator) troubles() (f view.Cluster, err error) {
 }
 
 // sees waits until both the list and the metric have a trouble.
-func (o *operator) sees(code string) (found view.Trouble) {
+func (o *operator) sees(code string) (found view.Problem) {
 	o.c.T.Helper()
 	o.c.Eventually("the trouble "+code, func() error {
 		f, err := o.troubles()
-		i := slices.IndexFunc(f.Findings, func(t view.Trouble) bool { return t.Code == code })
+		i := slices.IndexFunc(f.Findings, func(t view.Problem) bool { return t.Code == code })
 		if i < 0 || f.Summary.Old && code != "no-leader" {
 			return errors.Join(err, fmt.Errorf("listed are %q and %q", f.Troubles, f.Notes))
 		}
@@ -168,7 +168,7 @@ func (o *operator) fixed(code string) {
 	o.c.T.Helper()
 	o.c.Eventually("the end of the trouble "+code, func() error {
 		f, err := o.troubles()
-		if f.Summary.Old || slices.ContainsFunc(f.Findings, func(t view.Trouble) bool { return t.Code == code }) {
+		if f.Summary.Old || slices.ContainsFunc(f.Findings, func(t view.Problem) bool { return t.Code == code }) {
 			return fmt.Errorf("listed are %q and %q", f.Troubles, f.Notes)
 		}
 		return err

@@ -63,7 +63,7 @@ type explanation struct {
 	History   []view.HistoryEntry `json:"history,omitempty"`   // of a group, oldest first
 	Lease     *fsm.Lease          `json:"lease,omitempty"`
 	Sync      *fsm.Sync           `json:"sync,omitempty"`
-	Findings  []view.Trouble      `json:"findings,omitempty"` // of a group
+	Findings  []view.Problem      `json:"findings,omitempty"` // of a group
 }
 
 func explainNode(ctx context.Context, f *cmdutil.Factory, cl cmdutil.Client, st view.Status, name string) error {
@@ -126,7 +126,7 @@ func groupExplanation(st view.Status, f view.Cluster, v view.Group) explanation 
 	}
 	e := explanation{
 		Subject: fmt.Sprintf("group %d", g.ID), Rule: plan.Rule, Name: plan.Name, Reason: plan.Reason, History: past[max(0, len(past)-shownHistory):], Lease: &g.Lease, Sync: &g.Sync,
-		Findings: slices.DeleteFunc(slices.Clone(f.Findings), func(t view.Trouble) bool { return t.Group != g.ID && t.Code != "no-leader" || t.Grade == view.Note }),
+		Findings: slices.DeleteFunc(slices.Clone(f.Findings), func(t view.Problem) bool { return t.Group != g.ID && t.Code != "no-leader" || t.Grade == view.Note }),
 	}
 	switch {
 	case f.Summary.Old && f.Summary.Grade == view.Down:

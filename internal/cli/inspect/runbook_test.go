@@ -21,7 +21,7 @@ func TestRunbookNeedsNoCluster(t *testing.T) {
 			t.Errorf("%s: exit %d\n%s", name, code, out)
 		}
 	}
-	for _, k := range view.Kinds {
+	for _, k := range view.ProblemKinds {
 		if out, code := read(k.Code); code != 0 || !strings.HasPrefix(out, runbooks.Title(k.Runbook)) {
 			t.Errorf("%s: exit %d\n%s", k.Code, code, out)
 		}

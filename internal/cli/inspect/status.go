@@ -88,7 +88,7 @@ func clusterStatus(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 	err := f.Print(cluster, func(w io.Writer) {
 		tty.Of(w).Answer(func(w tty.Stream) { render.Summary(w, cluster) }, func(w tty.Stream) { renderStatus(w, cluster, st.State) })
 	})
-	failed := slices.ContainsFunc(cluster.Findings, view.Trouble.FailsCheck) ||
+	failed := slices.ContainsFunc(cluster.Findings, view.Problem.FailsCheck) ||
 		slices.ContainsFunc(cluster.Groups, func(g view.Group) bool { return !g.Retired && !render.ServesWrites(cluster, g) })
 	if err == nil && failed && c.Bool("check") {
 		return cmdutil.ErrReported
@@ -145,7 +145,7 @@ func renderNodeSummary(w tty.Stream, v nodeView, f view.Cluster) {
 	w.Item(tty.Plain, v.Member.Name+": ", v.Member.Role+", "+render.StateText(v.Member))
 	w.Item(tty.Plain, "  ", v.Member.Progress.Line(w.Width-2))
 	w.Item(tty.Yellow, "! ", v.Error)
-	own := slices.DeleteFunc(f.Findings, func(t view.Trouble) bool { return t.Node != v.Member.Name })
+	own := slices.DeleteFunc(f.Findings, func(t view.Problem) bool { return t.Node != v.Member.Name })
 	render.Problems(w, view.Cluster{Findings: own}, true)
 	fmt.Fprintln(w)
 }
@@ -157,7 +157,7 @@ func renderNode(w tty.Stream, v nodeView, f view.Cluster, s *fsm.State) {
 		"node", fmt.Sprintf("%s (%s), version %s", m.Name, m.ID, v.Version),
 		"group", render.GroupNumber(m),
 		"postgresql", m.Host, "peers", m.Peer, "api", m.API, "zone", m.Zone, "tags", render.TagText(m.Tags), "raft", m.Suffrage, "fence", m.Fence,
-		"watchdog", m.Watchdog, "unfit", m.Unfit, "unhealthy", m.Sick,
+		"watchdog", m.Watchdog, "unfit", m.WhyIneligible, "unhealthy", m.Fault,
 	)
 	if v.Self == nil {
 		return

@@ -131,7 +131,7 @@ func memberTable(f view.Cluster, columns tty.Columns[view.Member], width int) tt
 			if f.Summary.Old && m.Role == view.RolePrimary {
 				m.Role = wasPrimary
 			}
-			r, grade := columns.Row(m), gravest(f, func(t view.Trouble) bool { return t.Node == m.Name })
+			r, grade := columns.Row(m), gravest(f, func(t view.Problem) bool { return t.Node == m.Name })
 			if r.Sign, r.Style = "  "+grade.Sign(), GradeStyle(grade); grade == "" && m.Role == view.RolePrimary {
 				r.Style = tty.Bold
 			}

@@ -59,7 +59,7 @@ func Problems(w tty.Stream, f view.Cluster, full bool) {
 }
 
 // gravest is the grade of the first trouble that matches and is more than a note; empty: there is none.
-func gravest(f view.Cluster, match func(view.Trouble) bool) view.Grade {
+func gravest(f view.Cluster, match func(view.Problem) bool) view.Grade {
 	if i := slices.IndexFunc(f.Findings, match); i >= 0 && f.Findings[i].Grade != view.Note {
 		return f.Findings[i].Grade
 	}
@@ -68,12 +68,12 @@ func gravest(f view.Cluster, match func(view.Trouble) bool) view.Grade {
 
 // ServesWrites is false, too, where that is not known.
 func ServesWrites(f view.Cluster, g view.Group) bool {
-	return g.Open && !f.Summary.Old && gravest(f, func(t view.Trouble) bool { return t.Group == g.ID }) != view.Down
+	return g.Open && !f.Summary.Old && gravest(f, func(t view.Problem) bool { return t.Group == g.ID }) != view.Down
 }
 
 // MayWrite reports whether the group's gravest trouble leaves open if clients can write.
 func MayWrite(f view.Cluster, g view.Group) bool {
-	i := slices.IndexFunc(f.Findings, func(t view.Trouble) bool { return t.Group == g.ID })
+	i := slices.IndexFunc(f.Findings, func(t view.Problem) bool { return t.Group == g.ID })
 	return i >= 0 && f.Findings[i].Uncertain()
 }
 

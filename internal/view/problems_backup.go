@@ -12,8 +12,8 @@ const (
 	pointsMissed = 3              // a switchover or a busy moment costs one or two
 )
 
-// archive notes what the primary has found in the group's archive.
-func (f *finder) archive(g fsm.Group) {
+// checkArchive notes what the primary has found in the group's archive.
+func (f *problemFinder) checkArchive(g fsm.Group) {
 	for _, r := range g.Backups.Repositories {
 		if r.Problem() != "" {
 			t := f.addForGroup("repository-unusable", g.ID, "", "%s", r.Problem())
@@ -35,11 +35,11 @@ func (f *finder) archive(g fsm.Group) {
 	}
 }
 
-func (f *finder) backups(g fsm.Group) {
+func (f *problemFinder) checkBackups(g fsm.Group) {
 	if f.st.State.Cluster.Settings.Backups.Tool == "" || g.SystemID == "" || g.Retired {
 		return
 	}
-	var missing *Trouble
+	var missing *Problem
 	if have := g.Usable(); len(have) == 0 {
 		missing = f.add("no-backup", g.ID, "", "group %d has no backup that can be restored", g.ID)
 	} else if last := have[len(have)-1].Ended; f.st.At.Sub(last) > backupTooOld {
@@ -90,9 +90,9 @@ func repositoryWithoutBackup(g fsm.Group) (fsm.Repository, bool) {
 	return fsm.Repository{}, false
 }
 
-// restorePoints notes that the schedule has left out several points in a row. Without any point it counts from the time when every
+// checkRestorePoints notes that the schedule has left out several points in a row. Without any point it counts from the time when every
 // group had a backup, since a point is of no use before.
-func (f *finder) restorePoints() {
+func (f *problemFinder) checkRestorePoints() {
 	s := f.st.State
 	every := s.Cluster.Settings.Backups.Points
 	if f.st.NoPoint == "" || every == 0 || !s.Together() {

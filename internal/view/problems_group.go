@@ -11,29 +11,29 @@ import (
 	"matriarch/fsm/decide"
 )
 
-func (f *finder) group(g Group) {
+func (f *problemFinder) checkGroup(g Group) {
 	raw := f.st.State.Groups[g.ID]
-	if f.writes(g, raw) {
-		f.durability(g, raw)
+	if f.checkWrites(g, raw) {
+		f.checkDurability(g, raw)
 	}
-	f.policy(g, raw)
-	f.failovers(g)
-	f.unsafeSlots(raw)
-	f.archive(raw)
-	f.backups(raw)
-	f.settings(raw)
+	f.checkPolicy(g, raw)
+	f.checkFailovers(g)
+	f.checkUnsafeSlots(raw)
+	f.checkArchive(raw)
+	f.checkBackups(raw)
+	f.checkSettings(raw)
 }
 
-// writes notes what keeps a group from taking writes, and reports whether it found nothing.
-func (f *finder) writes(g Group, raw fsm.Group) bool {
-	lost := f.lostPrimary(raw)
+// checkWrites notes what keeps a group from taking writes, and reports whether it found nothing.
+func (f *problemFinder) checkWrites(g Group, raw fsm.Group) bool {
+	lost := f.primaryLostAt(raw)
 	switch k := raw.Sync.Target().K; {
 	case raw.SystemID == "":
 		f.add("not-initialised", g.ID, "", "group %d is not initialised", g.ID)
 	case g.Primary == "" || raw.Lease.Revoked:
 		t := f.add("no-primary", g.ID, "", "group %d has no primary", g.ID)
 		t.Since = lost
-		f.election(t, raw)
+		f.explainElection(t, raw)
 	case g.Waiting && !g.Open:
 		f.add("commits-wait", g.ID, "", "group %d is strict and waiting for a standby: %s opens once %s confirmed its first commit", g.ID, g.Primary, counted(k, "standby has", "standbys have")).Since = lost
 	case g.Waiting:
@@ -48,8 +48,8 @@ func (f *finder) writes(g Group, raw fsm.Group) bool {
 	return false
 }
 
-// lostPrimary is when the group's last open primary went. Promotions that failed since then do not restart the count.
-func (f *finder) lostPrimary(g fsm.Group) time.Time {
+// primaryLostAt is when the group's last open primary went. Promotions that failed since then do not restart the count.
+func (f *problemFinder) primaryLostAt(g fsm.Group) time.Time {
 	var end fsm.HistoryEntry
 	for _, h := range slices.Backward(f.st.State.History[g.ID]) {
 		switch h.Kind {
@@ -57,8 +57,8 @@ func (f *finder) lostPrimary(g fsm.Group) time.Time {
 			end = h
 		case fsm.EventOpened:
 			switch ago, silent := f.st.Silence(end.Node); {
-			case silent && ago > 0 && f.before(ago).Before(end.At):
-				return f.before(ago)
+			case silent && ago > 0 && f.timeAgo(ago).Before(end.At):
+				return f.timeAgo(ago)
 			case silent && ago == 0 && end.Kind == fsm.EventExpired: // this leader never heard it, but a lease expires only after a silence of ttl
 				return end.At.Add(-f.st.State.Cluster.Settings.TTL)
 			}
@@ -68,8 +68,8 @@ func (f *finder) lostPrimary(g fsm.Group) time.Time {
 	return time.Time{} // the history does not reach back that far
 }
 
-// election says what the election of a primary waits for.
-func (f *finder) election(t *Trouble, g fsm.Group) {
+// explainElection says what the election of a primary waits for.
+func (f *problemFinder) explainElection(t *Problem, g fsm.Group) {
 	s, plan := f.st.State, f.st.Plans[g.ID]
 	var missing []string
 	for _, n := range s.Members(g.ID) {
@@ -104,7 +104,7 @@ func working(g fsm.Group) string {
 	return fmt.Sprintf("runs a %s of group %d for %s", kind, g.ID, g.Op.By)
 }
 
-func (f *finder) durability(g Group, raw fsm.Group) {
+func (f *problemFinder) checkDurability(g Group, raw fsm.Group) {
 	switch k := raw.Sync.Target().K; {
 	case raw.Sync.Unknown:
 		f.addForGroup("sync-unknown", g.ID, "", "the synchronous set is unknown after 'matriarch recover'").Since = f.st.newest(g.ID, fsm.EventRecovered, "").At
@@ -112,17 +112,17 @@ func (f *finder) durability(g Group, raw fsm.Group) {
 		f.addForGroup("sync-overridden", g.ID, g.Primary, "synchronous_standby_names on %s was changed outside "+
 			"Matriarch, so its standbys may be missing commits", g.Primary)
 	case g.Degraded && k > 0:
-		f.addForGroup("degraded", g.ID, "", "commits wait for %s instead of %d", counted(k, "standby", "standbys"), g.SyncCount).Next = f.degradedNext(g.ID)
+		f.addForGroup("degraded", g.ID, "", "commits wait for %s instead of %d", counted(k, "standby", "standbys"), g.SyncCount).Next = f.degradedHint(g.ID)
 	case g.Degraded:
 		t := f.addForGroup("degraded", g.ID, "", "commits stand on %s alone", g.Primary)
-		t.Since, t.Next = f.aloneSince(raw), f.degradedNext(g.ID)
+		t.Since, t.Next = f.unreplicatedSince(raw), f.degradedHint(g.ID)
 	case len(g.Joint) > 0:
 		f.addForGroup("sync-changing", g.ID, g.Primary, "the synchronous set is changing from %s", strings.Join(g.Joint, " to "))
 	}
 }
 
-// degradedNext names the member that needs a person most, and what to do there.
-func (f *finder) degradedNext(g fsm.GroupID) string {
+// degradedHint names the member that needs a person most, and what to do there.
+func (f *problemFinder) degradedHint(g fsm.GroupID) string {
 	var down, stuck, lagging, rebuilding string
 	for _, m := range f.cluster.Members {
 		switch n := f.st.State.Nodes[m.ID]; {
@@ -132,27 +132,27 @@ func (f *finder) degradedNext(g fsm.GroupID) string {
 		case m.Role != RoleStandby || m.Delay != "" || n.Tags.NoSync || n.Report.Cascades:
 		case m.Silent:
 			down = "on " + m.Name + ": systemctl status matriarch"
-		case m.rebuilding():
-			rebuilding = m.waitAdvice()
+		case m.isRebuilding():
+			rebuilding = m.rebuildHint()
 		case m.State == fsm.StateStreaming:
 			lagging = fmt.Sprintf("%s is connected, but lags or hangs; if it lasts, check its walreceiver process, disk and network: matriarch status %[1]s", m.Name)
 		default:
 			stuck = "if it lasts: matriarch explain " + m.Name
 		}
 	}
-	return cmp.Or(down, stuck, lagging, rebuilding, Kinds[rank("degraded")].Next)
+	return cmp.Or(down, stuck, lagging, rebuilding, ProblemKinds[rank("degraded")].Next)
 }
 
-// aloneSince is when the present primary lost its last synchronous standby.
-func (f *finder) aloneSince(g fsm.Group) time.Time {
+// unreplicatedSince is when the present primary lost its last synchronous standby.
+func (f *problemFinder) unreplicatedSince(g fsm.Group) time.Time {
 	if h := f.st.newest(g.ID, fsm.EventSyncProposed, ""); h.Epoch == g.Epoch {
 		return h.At
 	}
 	return time.Time{}
 }
 
-// policy notes what people have set or begun in a group.
-func (f *finder) policy(g Group, raw fsm.Group) {
+// checkPolicy notes what people have set or begun in a group.
+func (f *problemFinder) checkPolicy(g Group, raw fsm.Group) {
 	if g.Paused {
 		f.addForGroup("paused", g.ID, "", "automatic_failover is off").Since = f.st.newest(g.ID, fsm.EventFailoverOff, "").At
 	}
@@ -170,14 +170,14 @@ func (f *finder) policy(g Group, raw fsm.Group) {
 		f.add("maintenance", g.ID, "", "group %d is under maintenance by %s, planned for another %s", g.ID, m.By, Span(m.Until.Sub(f.st.At))).Since = m.At
 	}
 	if g.NotEarly != "" && !g.Paused && g.Maintenance == nil && g.Mode != fsm.Off && !raw.Lease.Revoked {
-		f.slowFailover(raw, g.NotEarly)
+		f.addSlowFailover(raw, g.NotEarly)
 	}
 	if g.Retired {
 		f.add("retired", g.ID, "", "group %d is retired: Citus no longer uses it", g.ID).Since = f.st.newest(g.ID, fsm.EventRetired, "").At
 	}
 }
 
-func (f *finder) slowFailover(g fsm.Group, why string) {
+func (f *problemFinder) addSlowFailover(g fsm.Group, why string) {
 	members := f.st.State.Members(g.ID)
 	if len(members) < 2 {
 		t := f.add("too-few-standbys", g.ID, "", "group %d has no standby, so it cannot fail over", g.ID)
@@ -207,7 +207,7 @@ const (
 	flapsAbove = 4
 )
 
-func (f *finder) failovers(g Group) {
+func (f *problemFinder) checkFailovers(g Group) {
 	var times []time.Time
 	for _, c := range ChangesOf(f.st.State, g.ID) {
 		if c.Kind == Unplanned && c.Done && c.From != "" && f.st.At.Sub(c.At) < time.Hour {

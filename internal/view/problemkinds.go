@@ -2,8 +2,8 @@ package view
 
 import "slices"
 
-// Kind is what all troubles with one code have in common. In Does and Next, {group} and {node} stand for the trouble's own.
-type Kind struct {
+// ProblemKind is what all troubles with one code have in common. In Does and Next, {group} and {node} stand for the trouble's own.
+type ProblemKind struct {
 	Code    string
 	Grade   Grade
 	Runbook string
@@ -11,9 +11,9 @@ type Kind struct {
 	Next    string
 }
 
-// Kinds is the table of troubles. Its order is the order of the list: the gravest first, and a cause before its effects.
+// ProblemKinds is the table of troubles. Its order is the order of the list: the gravest first, and a cause before its effects.
 // Alerts and scripts rely on the codes, so a code never changes its meaning.
-var Kinds = []Kind{
+var ProblemKinds = []ProblemKind{
 	{
 		"superseded", Down, "lost-majority", "keeps PostgreSQL stopped on the nodes of the replaced cluster",
 		"join the node to the new cluster with the command in: matriarch status",
@@ -113,26 +113,26 @@ var Kinds = []Kind{
 }
 
 // KindOf finds a code in the table.
-func KindOf(code string) (Kind, bool) {
+func KindOf(code string) (ProblemKind, bool) {
 	if i := rank(code); i >= 0 {
-		return Kinds[i], true
+		return ProblemKinds[i], true
 	}
-	return Kind{}, false
+	return ProblemKind{}, false
 }
 
 // rank is the place of a code in Kinds.
 func rank(code string) int {
-	return slices.IndexFunc(Kinds, func(k Kind) bool { return k.Code == code })
+	return slices.IndexFunc(ProblemKinds, func(k ProblemKind) bool { return k.Code == code })
 }
 
-// unhealthy reports whether the trouble keeps the cluster from being healthy. Two risks look back over a period and outlast their
+// affectsHealth reports whether the trouble keeps the cluster from being healthy. Two risks look back over a period and outlast their
 // cause. They do not count, or a playbook that waits for health would sit that period out.
-func (t Trouble) unhealthy() bool {
+func (t Problem) affectsHealth() bool {
 	return t.Grade != Note && t.Code != "slow-raft" && t.Code != "primary-flaps"
 }
 
 // FailsCheck reports whether the problem makes 'status --check' exit with 1. That is so if clients cannot write, and if
 // acknowledged commits may be missing from a standby or a logical consumer that was promised to have them.
-func (t Trouble) FailsCheck() bool {
+func (t Problem) FailsCheck() bool {
 	return t.Grade == Down || t.Code == "sync-overridden" || t.Code == "slot-unsafe"
 }

@@ -50,13 +50,13 @@ func ZoneWarnings(st Status) (warnings []ZoneWarning) {
 	return warnings
 }
 
-func (f *finder) checkZones() {
+func (f *problemFinder) checkZones() {
 	for _, w := range ZoneWarnings(f.st) {
 		f.add("zone-loss", w.Group, "", "%s", w.Text).Next = w.Hint
 	}
 }
 
-func (f *finder) checkSuperseded() {
+func (f *problemFinder) checkSuperseded() {
 	if by := f.st.Superseded; by != nil {
 		f.add("superseded", fsm.NoGroup, "", "%s belongs to a cluster that 'matriarch recover' has replaced by "+
 			"incarnation %d", f.st.Name, by.Incarnation).Next = RejoinHint(*by)

@@ -24,8 +24,8 @@ const (
 // Sign is the character that stands for the grade where there is no colour.
 func (g Grade) Sign() string { return map[Grade]string{Down: "X", Risk: "!", Note: "-"}[g] }
 
-// Trouble is one thing that is wrong, or that an operator should know. Its sentences begin in lower case and have no full stop.
-type Trouble struct {
+// Problem is one thing that is wrong, or that an operator should know. Its sentences begin in lower case and have no full stop.
+type Problem struct {
 	Code    string      `json:"code"`
 	Grade   Grade       `json:"grade"`
 	Group   fsm.GroupID `json:"group"`          // fsm.NoGroup: none
@@ -41,19 +41,19 @@ type Trouble struct {
 }
 
 // Key stays the same for as long as the trouble lasts.
-func (t Trouble) Key() string { return fmt.Sprintf("%s/%d/%s", t.Code, t.Group, t.Node) }
+func (t Problem) Key() string { return fmt.Sprintf("%s/%d/%s", t.Code, t.Group, t.Node) }
 
-// finder collects the troubles of one status.
-type finder struct {
+// problemFinder collects the troubles of one status.
+type problemFinder struct {
 	st      Status
 	cluster Cluster
-	found   []*Trouble
+	found   []*Problem
 }
 
 // add records a problem. The caller may then set Since, and replace Does and Next where it knows better than the table.
-func (f *finder) add(code string, group fsm.GroupID, node, format string, args ...any) *Trouble {
-	k, text := Kinds[rank(code)], fmt.Sprintf(format, args...)
-	t := &Trouble{
+func (f *problemFinder) add(code string, group fsm.GroupID, node, format string, args ...any) *Problem {
+	k, text := ProblemKinds[rank(code)], fmt.Sprintf(format, args...)
+	t := &Problem{
 		Code: code, Grade: k.Grade, Group: group, Node: node, Text: text, Headline: text,
 		Does: k.Does, Next: k.Next, Runbook: k.Runbook,
 	}
@@ -62,50 +62,50 @@ func (f *finder) add(code string, group fsm.GroupID, node, format string, args .
 }
 
 // addForGroup records a problem whose text begins with the group's number.
-func (f *finder) addForGroup(code string, group fsm.GroupID, node, format string, args ...any) *Trouble {
+func (f *problemFinder) addForGroup(code string, group fsm.GroupID, node, format string, args ...any) *Problem {
 	t := f.add(code, group, node, format, args...)
 	t.Text = fmt.Sprintf("group %d: %s", group, t.Text)
 	return t
 }
 
 // withDetail appends a detail, which may be empty, to the problem's text but not to its headline.
-func (t *Trouble) withDetail(detail string) *Trouble {
+func (t *Problem) withDetail(detail string) *Problem {
 	if detail != "" {
 		t.Text += ": " + detail
 	}
 	return t
 }
 
-// before is the time an age ago; an unknown age gives an unknown time.
-func (f *finder) before(age time.Duration) time.Time {
+// timeAgo is the time an age ago; an unknown age gives an unknown time.
+func (f *problemFinder) timeAgo(age time.Duration) time.Time {
 	if age <= 0 {
 		return time.Time{}
 	}
 	return f.st.At.Add(-age)
 }
 
-func findings(st Status, c Cluster) []Trouble {
-	f := &finder{st: st, cluster: c}
+func findProblems(st Status, c Cluster) []Problem {
+	f := &problemFinder{st: st, cluster: c}
 	f.checkSuperseded()
-	f.raft()
+	f.checkRaft()
 	f.checkZones()
-	f.citus()
-	f.restorePoints()
-	f.upgrade()
+	f.checkCitus()
+	f.checkRestorePoints()
+	f.checkUpgrade()
 	for _, g := range c.Groups {
-		f.group(g)
+		f.checkGroup(g)
 	}
 	for _, m := range c.Members {
 		if !st.blind() || m.ID == st.Node {
-			f.member(m)
+			f.checkMember(m)
 		}
 	}
 	if st.Superseded != nil { // The other problems follow from this one, and their hints would mislead.
 		f.found = f.found[:1]
 	}
-	out := make([]Trouble, 0, len(f.found))
+	out := make([]Problem, 0, len(f.found))
 	for _, t := range f.found {
-		if t.Code == "primary-changed" && f.down(t.Group) { // that recovery is past
+		if t.Code == "primary-changed" && f.isDown(t.Group) { // that recovery is past
 			continue
 		}
 		fill := strings.NewReplacer("{group}", strconv.Itoa(int(t.Group)), "{node}", t.Node)
@@ -118,21 +118,21 @@ func findings(st Status, c Cluster) []Trouble {
 		}
 		out = append(out, *t)
 	}
-	slices.SortStableFunc(out, func(a, b Trouble) int { return cmp.Compare(rank(a.Code), rank(b.Code)) })
+	slices.SortStableFunc(out, func(a, b Problem) int { return cmp.Compare(rank(a.Code), rank(b.Code)) })
 	return out
 }
 
-func (f *finder) down(g fsm.GroupID) bool {
-	return slices.ContainsFunc(f.found, func(t *Trouble) bool { return t.Grade == Down && (t.Group == g || t.Group == fsm.NoGroup) })
+func (f *problemFinder) isDown(g fsm.GroupID) bool {
+	return slices.ContainsFunc(f.found, func(t *Problem) bool { return t.Grade == Down && (t.Group == g || t.Group == fsm.NoGroup) })
 }
 
 // Uncertain reports whether clients may still write although the trouble has the grade Down.
-func (t Trouble) Uncertain() bool { return t.Code == "primary-silent" || t.Code == "primary-unhealthy" }
+func (t Problem) Uncertain() bool { return t.Code == "primary-silent" || t.Code == "primary-unhealthy" }
 
 // slowTick is the limit of the alert MatriarchSlowTick.
 const slowTick = time.Second
 
-func (f *finder) raft() {
+func (f *problemFinder) checkRaft() {
 	st, r := f.st, f.cluster.Raft
 	switch {
 	case r.Leader == "" && len(st.LogLoss) > 0:
@@ -141,7 +141,7 @@ func (f *finder) raft() {
 		t.Next = "start the other voters; where raft_dir is not mounted, mount it and restart matriarch"
 	case r.Leader == "":
 		t := f.add("no-leader", fsm.NoGroup, "", "%s hears no Raft leader: a majority of the voters (%s) must run and reach each other", st.Name, strings.Join(r.Voters, ", "))
-		t.Since = f.before(st.Raft.LastContact)
+		t.Since = f.timeAgo(st.Raft.LastContact)
 		if others := slices.DeleteFunc(slices.Clone(r.Voters), func(name string) bool { return name == st.Name }); len(others) > 0 {
 			t.Next = "repair the network, or on each voter that is down (check " + strings.Join(others, ", ") + "): systemctl start matriarch" // only a leader knows which
 		}
@@ -162,7 +162,7 @@ func (st Status) failsafeActive() bool {
 	return st.Self != nil && st.Self.Failsafe != nil && st.Self.Failsafe.Active
 }
 
-func (f *finder) citus() {
+func (f *problemFinder) checkCitus() {
 	md := f.st.Metadata
 	switch {
 	case !f.st.State.Cluster.Settings.Citus || !f.st.Raft.Leads:

@@ -247,13 +247,13 @@ var wordings = []struct {
 	{"upgrade-open", "the upgrade is not finished: every node knows command version 1, the cluster uses 0", 0, edited(func(st *view.Status) { st.State.Cluster.Gate = 0 })},
 }
 
-func troubleOf(st view.Status, code string) view.Trouble {
+func troubleOf(st view.Status, code string) view.Problem {
 	for _, t := range view.NewCluster(st).Findings {
 		if t.Code == code {
 			return t
 		}
 	}
-	return view.Trouble{}
+	return view.Problem{}
 }
 
 func withRepositories(repos ...fsm.Repository) view.Status {
@@ -288,7 +288,7 @@ func TestEveryCodeHasAGradeARunbookAndAWording(t *testing.T) {
 		worded[c.code] = true
 	}
 	grades := []view.Grade{view.Down, view.Risk, view.Note}
-	for _, k := range view.Kinds {
+	for _, k := range view.ProblemKinds {
 		if _, ok := runbooks.Text(k.Runbook); !ok {
 			t.Errorf("%s: there is no runbook %q", k.Code, k.Runbook)
 		}
