@@ -40,7 +40,7 @@ const (
 	initTimeout    = 5 * time.Minute
 	longTimeout    = 30 * 24 * time.Hour
 	maxBackoff     = 10 * time.Second
-	breath         = 50 * time.Millisecond
+	startupGrace   = 50 * time.Millisecond
 	informedWithin = 2 * time.Second        // the first start waits so long for the newest state, and goes on without
 	startPause     = 250 * time.Millisecond // between two starts of PostgreSQL: a recruit ends the job that waits for the first breath. It doubles
 	mostDoubled    = 4                      // so often at most while PostgreSQL does not answer
@@ -151,9 +151,9 @@ func (a *Agent) executor(v decide.View, action decide.Action) (name string, f fo
 	case decide.Configure:
 		return "configuring", quick, quickTimeout, func(ctx context.Context) error { return a.configure(ctx, r, x.Conf, pg.Configure) }
 	case decide.Preset:
-		return "configuring", quick, quickTimeout, func(ctx context.Context) error { return a.configure(ctx, r, x.Conf, pg.Prepare) }
+		return "configuring", quick, quickTimeout, func(ctx context.Context) error { return a.configure(ctx, r, x.Conf, pg.PrepareStart) }
 	case decide.FreeReplay:
-		return "unblocking replay", quick, quickTimeout, pg.FreeReplay
+		return "unblocking replay", quick, quickTimeout, pg.UnblockReplay
 	case decide.GiveBack:
 		return "giving the lease back", quick, quickTimeout, func(ctx context.Context) error { return a.strayed(ctx, r, x) }
 	case decide.Promote:
@@ -164,7 +164,7 @@ func (a *Agent) executor(v decide.View, action decide.Action) (name string, f fo
 }
 
 // primaryExecutor maps the actions of a running primary to the functions that carry them out.
-func (a *Agent) primaryExecutor(r Roster, action decide.Action) (string, time.Duration, func(context.Context) error) {
+func (a *Agent) primaryExecutor(r Topology, action decide.Action) (string, time.Duration, func(context.Context) error) {
 	switch x := action.(type) {
 	case decide.Record:
 		return "recording", quickTimeout, func(ctx context.Context) error { return a.record(ctx, r, x.Epoch, nil) }
@@ -174,7 +174,7 @@ func (a *Agent) primaryExecutor(r Roster, action decide.Action) (string, time.Du
 		run := func(ctx context.Context) error { return a.restoreSync(ctx, r, x) }
 		return "restoring synchronous_standby_names", quickTimeout, run
 	case decide.Slots:
-		return "slots", quickTimeout, func(ctx context.Context) error { return a.cfg.Postgres.Slots(ctx, r) }
+		return "slots", quickTimeout, func(ctx context.Context) error { return a.cfg.Postgres.EnsureMemberSlots(ctx, r) }
 	case decide.Equip:
 		return "equipping", promoteTimeout, func(ctx context.Context) error { return a.equip(ctx, r, x.Epoch) }
 	case decide.MakeEligible:
@@ -187,7 +187,7 @@ func (a *Agent) primaryExecutor(r Roster, action decide.Action) (string, time.Du
 	return "nothing", quickTimeout, func(context.Context) error { return err }
 }
 
-func (a *Agent) proposeSync(ctx context.Context, r Roster, x decide.ProposeSync) error {
+func (a *Agent) proposeSync(ctx context.Context, r Topology, x decide.ProposeSync) error {
 	return a.submit(ctx, fsm.SyncPropose{Group: r.Group.ID, Epoch: x.Epoch, Pair: x.Pair, Reason: x.Reason})
 }
 
@@ -239,14 +239,14 @@ func (a *Agent) fenceLate(ctx context.Context) error {
 }
 
 func (a *Agent) killAll(ctx context.Context) error {
-	if err := a.cfg.Sentinel.Reset(ctx); err != nil {
+	if err := a.cfg.Sentinel.KillAndReplace(ctx); err != nil {
 		return fmt.Errorf("kill PostgreSQL and start another sentinel: %w", err)
 	}
 	_ = a.ping(ctx) // the heartbeat will tell otherwise
 	return nil
 }
 
-func (a *Agent) announce(ctx context.Context, r Roster) error {
+func (a *Agent) announce(ctx context.Context, r Topology) error {
 	s, err := a.cfg.Control.Read(ctx) // a starting node replays the past, in which the group had no data yet
 	if err != nil {
 		return fmt.Errorf("read the newest state first: %w", err)
@@ -254,7 +254,7 @@ func (a *Agent) announce(ctx context.Context, r Roster) error {
 	if g := s.Groups[r.Group.ID]; g.SystemID != "" || g.ClaimedBy != r.Self {
 		return errNotYet
 	}
-	id, tl, err := a.cfg.Postgres.Identify(ctx)
+	id, tl, err := a.cfg.Postgres.IdentifySystem(ctx)
 	if err != nil {
 		return fmt.Errorf("identify the data directory: %w", err)
 	}
@@ -266,7 +266,7 @@ func (a *Agent) announce(ctx context.Context, r Roster) error {
 
 // still reads the newest state before something that cannot be taken back, and checks that the primary decided on is still
 // the primary. What this node knows may be old.
-func (a *Agent) still(ctx context.Context, r Roster, e fsm.Epoch) error {
+func (a *Agent) still(ctx context.Context, r Topology, e fsm.Epoch) error {
 	s, err := a.cfg.Control.Read(ctx)
 	if err != nil {
 		return fmt.Errorf("read the newest state first: %w", err)
@@ -279,7 +279,7 @@ func (a *Agent) still(ctx context.Context, r Roster, e fsm.Epoch) error {
 	return nil
 }
 
-func (a *Agent) initDB(ctx context.Context, r Roster) error {
+func (a *Agent) initDB(ctx context.Context, r Topology) error {
 	s, err := a.cfg.Control.Read(ctx)
 	if err != nil {
 		return fmt.Errorf("read the newest state first: %w", err)
@@ -295,7 +295,7 @@ func (a *Agent) clone(ctx context.Context, v decide.View, x decide.Clone) error 
 		return err
 	}
 	// A standby that follows and finds the log gone has nothing of its own.
-	how := CloneOptions{Prefix: v.PG.WALRemoved && v.Conf.Upstream != ""}
+	how := CloneOptions{IsPrefix: v.PG.WALRemoved && v.Conf.Upstream != ""}
 	if v.Sentinel.Postmaster != 0 {
 		// While it runs it answers clients, and has what it has.
 		if err := a.cfg.Postgres.CheckCloneSpace(ctx, v.State.Nodes[x.From], how); err != nil {
@@ -342,11 +342,11 @@ func (a *Agent) whileHeld(ctx context.Context, end context.CancelFunc, g fsm.Gro
 	}
 }
 
-func (a *Agent) adopt(ctx context.Context, r Roster, e fsm.Epoch) error {
+func (a *Agent) adopt(ctx context.Context, r Topology, e fsm.Epoch) error {
 	a.lease.mu.Lock()
-	held, until, ok := a.lease.h.Until()
+	held, until, ok := a.lease.holder.Until()
 	a.lease.mu.Unlock()
-	leave, err := a.pledge.enter(a.cfg.Clock())
+	leave, err := a.pledge.beginPromotion(a.cfg.Clock())
 	if err != nil {
 		return err
 	}
@@ -359,7 +359,7 @@ func (a *Agent) adopt(ctx context.Context, r Roster, e fsm.Epoch) error {
 		return fmt.Errorf("record the timeline that goes on: %w", err)
 	}
 	// Before the server: a sentinel that has it under no epoch would show a primary under another one, which is fenced.
-	if err := a.cfg.Sentinel.Deadline(ctx, e, until); err != nil {
+	if err := a.cfg.Sentinel.SetDeadline(ctx, e, until); err != nil {
 		return fmt.Errorf("hand over the deadline: %w", err)
 	}
 	if err := a.cfg.Sentinel.Adopt(ctx, e); err != nil {

@@ -18,25 +18,25 @@ var ErrRemoved = errors.New("this node was removed from the cluster permanently;
 
 // Config is what an agent is made of.
 type Config struct {
-	Self     fsm.NodeID
-	Control  Control
-	Postgres Postgres
-	Sentinel Sentinel
-	Clock    lease.Clock
-	Hooks    Hooks // nil: none
-	Reloaded bool  // it begins anew since its configuration was to be read again
-	Peers    Peers // nil: no member can be asked, so there is no failsafe
-	Log      *slog.Logger
-	// Decided is told every decision whose rule differs from the one before.
-	Decided func(decide.Plan)
-	// Alive is told of every round of the loop, at least one a second or two while it is healthy. It never blocks. nil: not wanted.
-	Alive func()
+	Self        fsm.NodeID
+	Control     Control
+	Postgres    Postgres
+	Sentinel    Sentinel
+	Clock       lease.Clock
+	Hooks       Hooks // nil: none
+	AfterReload bool  // it begins anew since its configuration was to be read again
+	Peers       Peers // nil: no member can be asked, so there is no failsafe
+	Log         *slog.Logger
+	// OnDecision is told every decision whose rule differs from the one before.
+	OnDecision func(decide.Plan)
+	// OnRound is told of every round of the loop, at least one a second or two while it is healthy. It never blocks. nil: not wanted.
+	OnRound func()
 	// Expiring returns a condition if certificates expire soon. It never blocks, and it may be nil.
 	Expiring func() fsm.Condition
-	// Superseded reports whether a newer incarnation has replaced this node's cluster. It never blocks. It may be nil.
-	Superseded func() bool
-	// Recovery is how far a replay is while PostgreSQL accepts no connections, and where the local WAL ends; 0: unknown. It may be nil.
-	Recovery func() (at, end fsm.LSN)
+	// IsSuperseded reports whether a newer incarnation has replaced this node's cluster. It never blocks. It may be nil.
+	IsSuperseded func() bool
+	// RecoveryProgress is how far a replay is while PostgreSQL accepts no connections, and where the local WAL ends; 0: unknown. It may be nil.
+	RecoveryProgress func() (at, end fsm.LSN)
 }
 
 // Agent runs one node.
@@ -44,7 +44,7 @@ type Agent struct {
 	cfg  Config
 	wake chan struct{}
 
-	lease    leaseBox
+	lease    leaseTracker
 	sentinel sentinelBox
 	poke     chan struct{} // the state moved: a lease may wait for its first keepalive
 	moved    chan struct{} // an entry was applied: for the job that waits for it
@@ -55,7 +55,7 @@ type Agent struct {
 	restarts chan chan error
 	reinits  chan reinitCall
 	unfit    unfitBox
-	pledge   *pledgeBox
+	pledge   *pledgeGuard
 	failsafe failsafeBox
 	stopping atomic.Int32                  // stops of PostgreSQL under way: what it refuses meanwhile is no sickness
 	health   atomic.Pointer[fsm.Condition] // the fault that is reported
@@ -81,28 +81,28 @@ type Agent struct {
 	missing    map[fsm.NodeID]time.Time // when a standby was last seen streaming
 	primaryAt  time.Time
 	links      links
-	route      routeWatch
+	route      routeTracker
 	revision   revision
 	tried      tried
 	informed   bool // the newest state was asked for before the first start; only a job that starts PostgreSQL uses it
 	lastRule   string
 	restarting bool // PostgreSQL is stopped on request, to start again
-	course     course
-	gauge      gauge
+	course     callbackTracker
+	gauge      progressTracker
 
 	view atomic.Pointer[Snapshot]
 }
 
 // Snapshot is what readers see of the loop: the newest decision and what it rested on.
 type Snapshot struct {
-	At     time.Time
-	View   decide.View
-	Plan   decide.Plan
-	Report fsm.Report
-	Aside  []string   // what was set aside, and where
-	Slots  []SlotSeen // replication slots
-	Replay Replay     // of a standby
-	Past   []Decision // newest last
+	At            time.Time
+	View          decide.View
+	Plan          decide.Plan
+	Report        fsm.Report
+	SetAsidePaths []string   // what was set aside, and where
+	Slots         []SlotSeen // replication slots
+	Replay        Replay     // of a standby
+	Decisions     []Decision // newest last
 }
 
 // Decision is one change of the deciding rule.
@@ -118,19 +118,19 @@ const pastDecisions = 50
 // New makes an agent; Run starts it.
 func New(cfg Config) *Agent {
 	if cfg.Hooks == nil {
-		cfg.Hooks = NoHooks{}
+		cfg.Hooks = noHooks{}
 	}
-	if cfg.Alive == nil {
-		cfg.Alive = func() {}
+	if cfg.OnRound == nil {
+		cfg.OnRound = func() {}
 	}
 	return &Agent{
-		cfg: cfg, pledge: newPledgeBox(), wake: make(chan struct{}, 1), poke: make(chan struct{}, 1), news: make(chan struct{}, 1), opened: make(chan struct{}, 1), moved: make(chan struct{}, 1),
-		recruits: make(chan recruitCall), restarts: make(chan chan error), reinits: make(chan reinitCall), jobs: make(chan jobDone, 1), missing: map[fsm.NodeID]time.Time{}, course: course{reloaded: cfg.Reloaded},
+		cfg: cfg, pledge: newPledgeGuard(), wake: make(chan struct{}, 1), poke: make(chan struct{}, 1), news: make(chan struct{}, 1), opened: make(chan struct{}, 1), moved: make(chan struct{}, 1),
+		recruits: make(chan recruitCall), restarts: make(chan chan error), reinits: make(chan reinitCall), jobs: make(chan jobDone, 1), missing: map[fsm.NodeID]time.Time{}, course: callbackTracker{afterReload: cfg.AfterReload},
 	}
 }
 
-// Changed tells the agent of every applied entry. It never blocks, and does not wake the loop for an entry that moves nothing.
-func (a *Agent) Changed(prev, next *fsm.State) {
+// StateChanged tells the agent of every applied entry. It never blocks, and does not wake the loop for an entry that moves nothing.
+func (a *Agent) StateChanged(prev, next *fsm.State) {
 	nudge(a.moved)
 	if fsm.Moved(prev, next) {
 		nudge(a.wake)
@@ -138,8 +138,8 @@ func (a *Agent) Changed(prev, next *fsm.State) {
 	}
 }
 
-// Removed tells the agent that the node was taken out for good, which its own copy of the state may never say.
-func (a *Agent) Removed() {
+// MarkRemoved tells the agent that the node was taken out for good, which its own copy of the state may never say.
+func (a *Agent) MarkRemoved() {
 	a.removed.Store(true)
 	nudge(a.wake)
 }
@@ -158,11 +158,11 @@ func (a *Agent) Snapshot() *Snapshot { return a.view.Load() }
 func (a *Agent) Run(ctx context.Context) error {
 	ctx, cancel := context.WithCancel(ctx)
 	var wg sync.WaitGroup
-	if e, until, ok := a.cfg.Sentinel.Remembered(); ok {
+	if e, until, ok := a.cfg.Sentinel.RememberedDeadline(); ok {
 		a.lease.restore(a.cfg.Sentinel.Instance(), e, until)
 	}
 	a.present(nil)
-	a.pledge.tend(a.cfg.Clock, a.cfg.Postgres)
+	a.pledge.syncWithStore(a.cfg.Clock, a.cfg.Postgres)
 	a.meet(ctx)
 	wg.Go(func() { a.keepalives(ctx) })
 	wg.Go(func() { a.heartbeat(ctx) })
@@ -181,10 +181,10 @@ func (a *Agent) Run(ctx context.Context) error {
 // meet waits for the sentinel's first answer: before it, nothing is known of a PostgreSQL that may be running. A sentinel that
 // leaves the end of the lease it remembers unanswered counts as lost.
 func (a *Agent) meet(ctx context.Context) {
-	e, _, _ := a.cfg.Sentinel.Remembered()
+	e, _, _ := a.cfg.Sentinel.RememberedDeadline()
 	for ctx.Err() == nil {
 		err := a.ping(ctx)
-		if err == nil || errors.Is(err, ErrSentinelGone) || a.lease.left(a.cfg.Sentinel.Instance(), e, a.cfg.Clock()) <= 0 {
+		if err == nil || errors.Is(err, ErrSentinelGone) || a.lease.timeLeft(a.cfg.Sentinel.Instance(), e, a.cfg.Clock()) <= 0 {
 			return
 		}
 	}

@@ -15,7 +15,7 @@ type Arbiter struct {
 	Self    fsm.NodeID
 	Control Control
 	Log     *slog.Logger
-	Alive   func() // is told of every round; nil: not wanted
+	OnRound func() // is told of every round; nil: not wanted
 
 	removed atomic.Bool
 	round   atomic.Pointer[time.Time]
@@ -24,11 +24,11 @@ type Arbiter struct {
 // ArbiterReport is what an arbiter says of itself.
 var ArbiterReport = fsm.Report{State: fsm.StateRunning}
 
-// Removed tells it that the node was taken out for good, which the leader may not be able to say.
-func (a *Arbiter) Removed() { a.removed.Store(true) }
+// MarkRemoved tells it that the node was taken out for good, which the leader may not be able to say.
+func (a *Arbiter) MarkRemoved() { a.removed.Store(true) }
 
-// Age is how long ago the last round began; 0 before the first.
-func (a *Arbiter) Age(now time.Time) time.Duration {
+// SinceLastRound is how long ago the last round began; 0 before the first.
+func (a *Arbiter) SinceLastRound(now time.Time) time.Duration {
 	if at := a.round.Load(); at != nil {
 		return max(now.Sub(*at), 0)
 	}
@@ -41,8 +41,8 @@ func (a *Arbiter) Run(ctx context.Context) error {
 	for {
 		now := time.Now()
 		a.round.Store(&now)
-		if a.Alive != nil {
-			a.Alive()
+		if a.OnRound != nil {
+			a.OnRound()
 		}
 		next := every
 		actx, cancel := context.WithTimeout(ctx, 2*every)
@@ -52,7 +52,7 @@ func (a *Arbiter) Run(ctx context.Context) error {
 		case err != nil:
 			a.Log.Debug("keepalive not answered", "error", err)
 		case ans.Removed:
-			a.Removed()
+			a.MarkRemoved()
 		case ans.NextIn > 0 && ans.NextIn <= 2*every:
 			next += ans.NextIn // as every node without a lease: half as often is enough to be known alive
 		}

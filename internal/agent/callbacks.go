@@ -14,29 +14,29 @@ const (
 	OnRoleChange = "on_role_change"
 )
 
-// glance is what the loop sees of PostgreSQL in one round.
-type glance struct {
-	postmaster int
-	role       string // primary or standby; empty: not settled yet
-	restart    bool   // if it is down, that is for a restart on purpose
-	revision   uint64 // one more than that of the operators' parameters in force; 0: not known
+// serverState is what the loop sees of PostgreSQL in one round.
+type serverState struct {
+	postmaster   int
+	role         string // primary or standby; empty: not settled yet
+	isRestarting bool   // if it is down, that is for a restart on purpose
+	revision     uint64 // one more than that of the operators' parameters in force; 0: not known
 }
 
-// course is what has been told of PostgreSQL. The zero value has seen nothing.
-type course struct {
-	reloaded   bool // the agent begins anew since its configuration was to be read again
-	begun      bool
-	postmaster int    // that has a role; 0: none
-	role       string // the last one
-	restart    bool
-	revision   uint64
+// callbackTracker is what has been told of PostgreSQL. The zero value has seen nothing.
+type callbackTracker struct {
+	afterReload bool // the agent begins anew since its configuration was to be read again
+	begun       bool
+	postmaster  int    // that has a role; 0: none
+	role        string // the last one
+	restart     bool
+	revision    uint64
 }
 
-// sees returns what is to be told, in order, with the role that each is about. A server that runs when the agent begins is no news.
-func (c *course) sees(g glance) (told [][2]string) {
+// advance returns what is to be told, in order, with the role that each is about. A server that runs when the agent begins is no news.
+func (c *callbackTracker) advance(g serverState) (told [][2]string) {
 	tell := func(action, role string) { told = append(told, [2]string{action, role}) }
 	if c.postmaster != 0 && g.postmaster != c.postmaster { // it has ended, and another may run already
-		c.postmaster, c.restart = 0, g.restart
+		c.postmaster, c.restart = 0, g.isRestarting
 		if !c.restart {
 			tell(OnStop, c.role)
 		}
@@ -50,7 +50,7 @@ func (c *course) sees(g glance) (told [][2]string) {
 	}
 	c.begun = true
 	switch {
-	case first && c.reloaded:
+	case first && c.afterReload:
 		tell(OnReload, g.role)
 	case first:
 	case c.role != "" && c.role != g.role:
@@ -74,18 +74,18 @@ func (a *Agent) tellCourse(v decide.View, rep fsm.Report) {
 	}
 	op := v.State.Groups[self.Group].Op
 	planned := op.Pausing() && op.Kind == fsm.Restart && op.From == v.Self && op.Forward()
-	g := glance{postmaster: v.Sentinel.Postmaster, role: string(rep.Role), restart: planned || a.restarting, revision: revisionSeen(v)}
+	g := serverState{postmaster: v.Sentinel.Postmaster, role: string(rep.Role), isRestarting: planned || a.restarting, revision: callbackRevision(v)}
 	if v.Job != "" || rep.State == fsm.StatePromoting || planned && rep.Role != fsm.RolePrimary { // a primary starts as a standby
 		g.role = ""
 	}
 	if g.role != "" {
 		a.restarting = false
 	}
-	a.tell(v.State, a.course.sees(g), rep.Epoch)
+	a.tell(v.State, a.course.advance(g), rep.Epoch)
 }
 
-// revisionSeen is glance.revision.
-func revisionSeen(v decide.View) uint64 {
+// callbackRevision is glance.revision.
+func callbackRevision(v decide.View) uint64 {
 	switch {
 	case v.Conf.Phase == "":
 		return 0
@@ -97,6 +97,6 @@ func revisionSeen(v decide.View) uint64 {
 
 func (a *Agent) tell(s *fsm.State, told [][2]string, e fsm.Epoch) {
 	for _, t := range told {
-		a.cfg.Hooks.Tell(a.roster(s), t[0], t[1], e)
+		a.cfg.Hooks.Notify(a.roster(s), t[0], t[1], e)
 	}
 }

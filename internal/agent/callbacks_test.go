@@ -10,33 +10,33 @@ import (
 
 // TestCourse: each thing that becomes of PostgreSQL is told once, in order.
 func TestCourse(t *testing.T) {
-	up := func(pid int, role string) glance { return glance{postmaster: pid, role: role, revision: 1} }
-	down, restart := glance{}, glance{restart: true}
-	revision := func(g glance, r uint64) glance { g.revision = r; return g }
-	set := func(c decide.Conf) glance {
-		return revision(up(7, "standby"), revisionSeen(decide.View{Revision: 3, Conf: c}))
+	up := func(pid int, role string) serverState { return serverState{postmaster: pid, role: role, revision: 1} }
+	down, restart := serverState{}, serverState{isRestarting: true}
+	revision := func(g serverState, r uint64) serverState { g.revision = r; return g }
+	set := func(c decide.Conf) serverState {
+		return revision(up(7, "standby"), callbackRevision(decide.View{Revision: 3, Conf: c}))
 	}
 	for _, tt := range []struct {
 		name     string
 		reloaded bool
-		looks    []glance
+		looks    []serverState
 		want     string
 	}{
-		{"the agent comes back to a server that runs", false, []glance{up(7, ""), up(7, "primary"), up(7, "primary")}, ""},
-		{"and may have been told to read its configuration again", true, []glance{up(7, ""), up(7, "primary"), up(7, "primary")}, "on_reload primary"},
-		{"first start, and a promotion", false, []glance{down, up(7, ""), up(7, "standby"), up(7, ""), up(7, "primary")}, "on_start standby, on_role_change primary"},
-		{"a switchover", false, []glance{up(7, "primary"), down, up(8, ""), up(8, "standby")}, "on_stop primary, on_role_change standby"},
-		{"a restart", false, []glance{up(7, "primary"), restart, restart, up(8, ""), up(8, "primary")}, "on_restart primary"},
-		{"a restart that another node's promotion ends", false, []glance{up(7, "primary"), restart, down, up(8, "standby")}, "on_role_change standby"},
-		{"a crash that no round has seen", false, []glance{up(7, "standby"), up(8, ""), up(8, "standby")}, "on_stop standby, on_start standby"},
-		{"another start in vain", false, []glance{up(7, "standby"), down, up(8, ""), down, up(9, "standby")}, "on_stop standby, on_start standby"},
-		{"other parameters", false, []glance{up(7, "standby"), revision(up(7, "standby"), 0), revision(up(7, "standby"), 2), revision(up(7, "standby"), 2)}, "on_reload standby"},
-		{"seen between its start and its first configuration", false, []glance{down, set(decide.Conf{Phase: decide.Closed}), set(decide.Conf{Phase: decide.Closed, Access: "a", Revision: 3})}, "on_start standby"},
-		{"other parameters by a restart", false, []glance{up(7, "standby"), restart, revision(up(8, "standby"), 2)}, "on_restart standby"},
+		{"the agent comes back to a server that runs", false, []serverState{up(7, ""), up(7, "primary"), up(7, "primary")}, ""},
+		{"and may have been told to read its configuration again", true, []serverState{up(7, ""), up(7, "primary"), up(7, "primary")}, "on_reload primary"},
+		{"first start, and a promotion", false, []serverState{down, up(7, ""), up(7, "standby"), up(7, ""), up(7, "primary")}, "on_start standby, on_role_change primary"},
+		{"a switchover", false, []serverState{up(7, "primary"), down, up(8, ""), up(8, "standby")}, "on_stop primary, on_role_change standby"},
+		{"a restart", false, []serverState{up(7, "primary"), restart, restart, up(8, ""), up(8, "primary")}, "on_restart primary"},
+		{"a restart that another node's promotion ends", false, []serverState{up(7, "primary"), restart, down, up(8, "standby")}, "on_role_change standby"},
+		{"a crash that no round has seen", false, []serverState{up(7, "standby"), up(8, ""), up(8, "standby")}, "on_stop standby, on_start standby"},
+		{"another start in vain", false, []serverState{up(7, "standby"), down, up(8, ""), down, up(9, "standby")}, "on_stop standby, on_start standby"},
+		{"other parameters", false, []serverState{up(7, "standby"), revision(up(7, "standby"), 0), revision(up(7, "standby"), 2), revision(up(7, "standby"), 2)}, "on_reload standby"},
+		{"seen between its start and its first configuration", false, []serverState{down, set(decide.Conf{Phase: decide.Closed}), set(decide.Conf{Phase: decide.Closed, Access: "a", Revision: 3})}, "on_start standby"},
+		{"other parameters by a restart", false, []serverState{up(7, "standby"), restart, revision(up(8, "standby"), 2)}, "on_restart standby"},
 	} {
-		c, got := course{reloaded: tt.reloaded}, []string{}
+		c, got := callbackTracker{afterReload: tt.reloaded}, []string{}
 		for _, g := range tt.looks {
-			for _, told := range c.sees(g) {
+			for _, told := range c.advance(g) {
 				got = append(got, fmt.Sprintf("%s %s", told[0], told[1]))
 			}
 		}

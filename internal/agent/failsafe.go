@@ -25,7 +25,7 @@ type Failsafe struct {
 	Since      time.Time             `json:"since,omitzero"`   // Active
 	Rule       string                `json:"rule,omitempty"`   // why it asks for pledges, or does not
 	Name       string                `json:"name,omitempty"`   // of the rule
-	Without    map[fsm.NodeID]string `json:"without,omitzero"` // members that did not pledge when last asked, and why
+	Refusals   map[fsm.NodeID]string `json:"without,omitzero"` // members that did not pledge when last asked, and why
 	PledgeLeft time.Duration         `json:"word_left_ns"`     // how long its own pledge to another primary is in force
 }
 
@@ -50,14 +50,14 @@ func (b *failsafeBox) put(f Failsafe) {
 // Failsafe is what this node says of its own part in it.
 func (a *Agent) Failsafe() Failsafe {
 	f := a.failsafe.get()
-	f.PledgeLeft = max(a.pledge.left(a.cfg.Clock()), 0)
+	f.PledgeLeft = max(a.pledge.timeLeft(a.cfg.Clock()), 0)
 	return f
 }
 
 // keepFailsafe asks for pledges as long as the leader leaves keepalives unanswered, and forgets this node's own pledge when it is over.
 func (a *Agent) keepFailsafe(ctx context.Context) {
 	for {
-		a.pledge.tend(a.cfg.Clock, a.cfg.Postgres)
+		a.pledge.syncWithStore(a.cfg.Clock, a.cfg.Postgres)
 		a.hold(ctx)
 		t := time.NewTimer(a.interval() / 2)
 		select {
@@ -79,13 +79,13 @@ func (a *Agent) hold(ctx context.Context) {
 	asked := a.cfg.Clock()
 	f := a.failsafe.get()
 	rule := decide.Hold(decide.HoldView{
-		Self: a.cfg.Self, State: s, Instance: instance, Sentinel: a.sentinel.get(), LeaseLeft: a.lease.left(instance, e, asked),
-		Confirmed: a.lease.confirmed(instance, e, s.Index),
+		Self: a.cfg.Self, State: s, Instance: instance, Sentinel: a.sentinel.get(), LeaseLeft: a.lease.timeLeft(instance, e, asked),
+		Confirmed: a.lease.isConfirmed(instance, e, s.Index),
 	})
 	f.On, f.Rule, f.Name = g.Failsafe, rule.ID, rule.Name
 	if rule.Ask {
-		f.Without = a.askAll(ctx, s, decide.PledgeRequest{Group: g.ID, Holder: a.cfg.Self, Epoch: e, Length: g.Lease.TTL})
-		if len(f.Without) == 0 {
+		f.Refusals = a.askAll(ctx, s, decide.PledgeRequest{Group: g.ID, Holder: a.cfg.Self, Epoch: e, Length: g.Lease.TTL})
+		if len(f.Refusals) == 0 {
 			if until, moved := a.lease.extend(asked, a.cfg.Clock(), instance, e, g.Lease.TTL, membersOf(s, g.ID)); moved {
 				a.renewed(ctx, e, until)
 			}
@@ -97,7 +97,7 @@ func (a *Agent) hold(ctx context.Context) {
 // tellFailsafe publishes, and logs the begin, the end and what is in the way.
 func (a *Agent) tellFailsafe(s *fsm.State, f Failsafe, active bool) {
 	before := a.failsafe.get()
-	without := refusals(s, f.Without)
+	without := refusals(s, f.Refusals)
 	switch {
 	case active && !before.Active:
 		f.Active, f.Since = true, time.Now()
@@ -109,7 +109,7 @@ func (a *Agent) tellFailsafe(s *fsm.State, f Failsafe, active bool) {
 		f.Active = false
 		a.cfg.Log.Warn("failsafe ends: not every member pledged; the primary stops with its lease", "lasted", time.Since(before.Since).String(), "without", without)
 	}
-	if without != "" && !maps.Equal(f.Without, before.Without) {
+	if without != "" && !maps.Equal(f.Refusals, before.Refusals) {
 		a.cfg.Log.Warn("failsafe: no Raft leader answers and not every member pledged: the primary stops at the end of its lease unless that changes", "without", without)
 	}
 	a.failsafe.put(f)
@@ -144,7 +144,7 @@ func (a *Agent) askAll(ctx context.Context, s *fsm.State, r decide.PledgeRequest
 		wg.Go(func() {
 			err := errors.New("cannot be asked")
 			if a.cfg.Peers != nil {
-				err = a.cfg.Peers.Pledge(ctx, n, r)
+				err = a.cfg.Peers.RequestPledge(ctx, n, r)
 			}
 			if err != nil {
 				mu.Lock()
@@ -182,7 +182,7 @@ func (a *Agent) mayPledge(ctx context.Context, r decide.PledgeRequest) error {
 		st = decide.Sentinel{}
 	}
 	rule, text := decide.MayPledge(decide.PledgeView{
-		Self: a.cfg.Self, State: a.cfg.Control.State(), Hears: a.cfg.Control.HeardLeader(), Local: local, Sentinel: st, Promoting: a.pledge.promotes(), Asked: r,
+		Self: a.cfg.Self, State: a.cfg.Control.State(), Hears: a.cfg.Control.SinceLeaderContact(), Local: local, Sentinel: st, Promoting: a.pledge.isPromoting(), Asked: r,
 	})
 	if !rule.Give {
 		return errors.New(text)
@@ -190,8 +190,8 @@ func (a *Agent) mayPledge(ctx context.Context, r decide.PledgeRequest) error {
 	return nil
 }
 
-// pledgeBox keeps this node's pledge and promotions apart.
-type pledgeBox struct {
+// pledgeGuard keeps this node's pledge and promotions apart.
+type pledgeGuard struct {
 	disk chan struct{} // held by who writes; guards stored
 	// stored is the length on disk.
 	stored time.Duration
@@ -202,7 +202,7 @@ type pledgeBox struct {
 	promoting int  // promotions under way
 }
 
-func newPledgeBox() *pledgeBox { return &pledgeBox{disk: make(chan struct{}, 1)} }
+func newPledgeGuard() *pledgeGuard { return &pledgeGuard{disk: make(chan struct{}, 1)} }
 
 // pledgeStore is where a pledge outlives the process.
 type pledgeStore interface {
@@ -210,8 +210,8 @@ type pledgeStore interface {
 	SetPledge(length time.Duration) error
 }
 
-// tend takes over what an earlier process gave, as if it were given now, and forgets what is over.
-func (b *pledgeBox) tend(clock lease.Clock, s pledgeStore) {
+// syncWithStore takes over what an earlier process gave, as if it were given now, and forgets what is over.
+func (b *pledgeGuard) syncWithStore(clock lease.Clock, s pledgeStore) {
 	b.disk <- struct{}{}
 	defer func() { <-b.disk }()
 	if !b.isLoaded() {
@@ -222,18 +222,18 @@ func (b *pledgeBox) tend(clock lease.Clock, s pledgeStore) {
 		b.stored = local.Pledge
 		b.load(clock(), local.Pledge)
 	}
-	if b.stored > 0 && b.left(clock()) <= 0 && s.SetPledge(0) == nil {
+	if b.stored > 0 && b.timeLeft(clock()) <= 0 && s.SetPledge(0) == nil {
 		b.stored = 0
 	}
 }
 
-func (b *pledgeBox) isLoaded() bool {
+func (b *pledgeGuard) isLoaded() bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	return b.loaded
 }
 
-func (b *pledgeBox) load(now lease.Stamp, length time.Duration) {
+func (b *pledgeGuard) load(now lease.Stamp, length time.Duration) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.loaded = true
@@ -243,7 +243,7 @@ func (b *pledgeBox) load(now lease.Stamp, length time.Duration) {
 }
 
 // give binds this node. Before it returns the length is on disk: a process that begins later counts it from its own beginning.
-func (b *pledgeBox) give(received lease.Stamp, length time.Duration, s pledgeStore) error {
+func (b *pledgeGuard) give(received lease.Stamp, length time.Duration, s pledgeStore) error {
 	b.disk <- struct{}{}
 	defer func() { <-b.disk }()
 	if err := b.bind(received, length); err != nil {
@@ -258,7 +258,7 @@ func (b *pledgeBox) give(received lease.Stamp, length time.Duration, s pledgeSto
 	return nil
 }
 
-func (b *pledgeBox) bind(received lease.Stamp, length time.Duration) error {
+func (b *pledgeGuard) bind(received lease.Stamp, length time.Duration) error {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	switch {
@@ -271,8 +271,8 @@ func (b *pledgeBox) bind(received lease.Stamp, length time.Duration) error {
 	return nil
 }
 
-// enter begins a promotion, which no pledge may cross; leave ends it.
-func (b *pledgeBox) enter(now lease.Stamp) (leave func(), err error) {
+// beginPromotion begins a promotion, which no pledge may cross; leave ends it.
+func (b *pledgeGuard) beginPromotion(now lease.Stamp) (leave func(), err error) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if b.leftLocked(now) > 0 {
@@ -286,20 +286,20 @@ func (b *pledgeBox) enter(now lease.Stamp) (leave func(), err error) {
 	}, nil
 }
 
-func (b *pledgeBox) promotes() bool {
+func (b *pledgeGuard) isPromoting() bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	return b.promoting > 0
 }
 
-// left is how long the pledge is in force.
-func (b *pledgeBox) left(now lease.Stamp) time.Duration {
+// timeLeft is how long the pledge is in force.
+func (b *pledgeGuard) timeLeft(now lease.Stamp) time.Duration {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	return b.leftLocked(now)
 }
 
-func (b *pledgeBox) leftLocked(now lease.Stamp) time.Duration {
+func (b *pledgeGuard) leftLocked(now lease.Stamp) time.Duration {
 	if !b.loaded {
 		return decide.MaxPledge
 	}
@@ -307,8 +307,8 @@ func (b *pledgeBox) leftLocked(now lease.Stamp) time.Duration {
 }
 
 // takeIn makes every member that this node knows eligible. From now on it asks them all: pledges of fewer do not extend the lease.
-func (a *Agent) takeIn(ctx context.Context, r Roster, x decide.MakeEligible) error {
-	if !a.lease.offer(a.cfg.Sentinel.Instance(), x.Epoch, x.Nodes) {
+func (a *Agent) takeIn(ctx context.Context, r Topology, x decide.MakeEligible) error {
+	if !a.lease.requirePledges(a.cfg.Sentinel.Instance(), x.Epoch, x.Nodes) {
 		return errNotYet
 	}
 	return a.submit(ctx, fsm.EligibleSet{Group: r.Group.ID, Epoch: x.Epoch, Nodes: x.Nodes})

@@ -16,7 +16,7 @@ import (
 
 // A small model of the protocol of docs/adr/0027-failsafe.md: one group of three, a fourth node that joins, a leader elsewhere that comes and
 // goes, clocks within their drift, lost and late messages, restarted agents whose copy of the state is older than before. The leader
-// grants a free lease to whoever is drawn, without any election. The parts under test are the real ones: fsm.Apply, lease.Lessor, leaseBox,
+// grants a free lease to whoever is drawn, without any election. The parts under test are the real ones: fsm.Apply, lease.Lessor, leaseTracker,
 // wordBox, decide.Hold and decide.GiveWord.
 
 // TestFailsafeModel: at no time may two servers write.
@@ -156,8 +156,8 @@ type member struct {
 	raw, boot float64 // rates
 	copy      int     // how much of the log its state has
 	run       int     // of its agent
-	lease     *leaseBox
-	word      *pledgeBox
+	lease     *leaseTracker
+	word      *pledgeGuard
 	disk      decide.Local
 	bound     fsm.Epoch // of its sentinel
 	end       lease.Stamp
@@ -212,9 +212,9 @@ func newProtocol(rng *rand.Rand) *protocol {
 	for i := range protoNodes {
 		n := &member{
 			id: fsm.NodeID('a' + rune(i)), raw: 1 + (rng.Float64()*2-1)*lease.Drift/1000, boot: 1 + (rng.Float64()*2-1)*0.2, near: true,
-			lease: &leaseBox{}, word: newPledgeBox(), disk: decide.Local{Lineage: map[fsm.Timeline]fsm.Epoch{}},
+			lease: &leaseTracker{}, word: newPledgeGuard(), disk: decide.Local{Lineage: map[fsm.Timeline]fsm.Epoch{}},
 		}
-		n.word.tend(m.clock(n), n)
+		n.word.syncWithStore(m.clock(n), n)
 		m.nodes = append(m.nodes, n)
 	}
 	m.log = []*fsm.State{fsm.NewState()}
@@ -368,7 +368,7 @@ func (m *protocol) beat(n *member) {
 			if !held || n.run != run {
 				return
 			}
-			if until, moved := n.lease.answered(sent, "i-"+string(n.id), lease.KeepaliveAnswer{Held: true, Lease: got, Index: index}); moved {
+			if until, moved := n.lease.renew(sent, "i-"+string(n.id), lease.KeepaliveAnswer{Held: true, Lease: got, Index: index}); moved {
 				m.tell(n, got.Epoch, until)
 			}
 		})
@@ -388,9 +388,9 @@ func (m *protocol) hold(i int, n *member) {
 	g := s.Groups[0]
 	asked := m.read(n)
 	rule := decide.Hold(decide.HoldView{
-		Self: n.id, State: s, Instance: "i-" + string(n.id), LeaseLeft: n.lease.left("i-"+string(n.id), g.Lease.Epoch, asked),
+		Self: n.id, State: s, Instance: "i-" + string(n.id), LeaseLeft: n.lease.timeLeft("i-"+string(n.id), g.Lease.Epoch, asked),
 		Sentinel:  decide.Sentinel{Connected: true, Postmaster: 1, Primary: m.mayWrite(n), Epoch: n.bound},
-		Confirmed: m.askUnconfirmed || n.lease.confirmed("i-"+string(n.id), g.Lease.Epoch, s.Index),
+		Confirmed: m.askUnconfirmed || n.lease.isConfirmed("i-"+string(n.id), g.Lease.Epoch, s.Index),
 	})
 	if !rule.Ask || n.asking != nil && m.now < n.asking.patience {
 		return
@@ -429,8 +429,8 @@ func (m *protocol) complete(n *member, q *question) {
 		asked = m.read(n)
 	}
 	instance := "i-" + string(n.id)
-	if m.askUnconfirmed && n.lease.h != nil {
-		n.lease.epoch = q.epoch
+	if m.askUnconfirmed && n.lease.holder != nil {
+		n.lease.confirmedEpoch = q.epoch
 	}
 	if until, moved := n.lease.extend(asked, m.read(n), instance, q.epoch, protoTTL, q.of); moved {
 		m.upheld++
@@ -454,7 +454,7 @@ func (m *protocol) answer(o *member, r decide.PledgeRequest) bool {
 
 // act does what the agent's loop does for a holder.
 func (m *protocol) act(n *member) {
-	n.word.tend(m.clock(n), n)
+	n.word.syncWithStore(m.clock(n), n)
 	s := m.log[n.copy]
 	g, instance, now := s.Groups[0], "i-"+string(n.id), m.read(n)
 	e := g.Lease.Epoch
@@ -465,7 +465,7 @@ func (m *protocol) act(n *member) {
 		return
 	}
 	switch last, _ := g.LastGrant(); {
-	case n.bound.IsZero() && n.used.Less(e) && n.lease.left(instance, e, now) > time.Second:
+	case n.bound.IsZero() && n.used.Less(e) && n.lease.timeLeft(instance, e, now) > time.Second:
 		m.promote(n, e, now)
 	case n.bound != e:
 	case last.Timeline == 0:
@@ -477,7 +477,7 @@ func (m *protocol) act(n *member) {
 		if len(g.Eligible) == len(nodes) {
 			return
 		}
-		if n.lease.confirmed(instance, e, s.Index) && (m.takeInAnytime || n.lease.leased(instance, e, s.Index) && n.lease.offer(instance, e, nodes)) {
+		if n.lease.isConfirmed(instance, e, s.Index) && (m.takeInAnytime || n.lease.isRenewedByLeader(instance, e, s.Index) && n.lease.requirePledges(instance, e, nodes)) {
 			m.propose(n, fsm.EligibleSet{Epoch: e, Nodes: nodes})
 		}
 	}
@@ -485,14 +485,14 @@ func (m *protocol) act(n *member) {
 
 func (m *protocol) promote(n *member, e fsm.Epoch, now lease.Stamp) {
 	if !m.wordsBindNobody && (!m.earlierClock || !n.word.loaded || n.word.word.Left(m.earlier(n)) > 0) {
-		leave, err := n.word.enter(now)
+		leave, err := n.word.beginPromotion(now)
 		if err != nil {
 			return
 		}
 		defer leave()
 	}
 	n.disk.Lineage = map[fsm.Timeline]fsm.Epoch{0: e}
-	_, until, _ := n.lease.h.Until()
+	_, until, _ := n.lease.holder.Until()
 	n.bound, n.used, n.end = e, e, until
 	m.promotions++
 }
@@ -569,7 +569,7 @@ func (m *protocol) harm() {
 // restart is a new agent: its copy of the state is older, and what it held in memory is gone.
 func (m *protocol) restart(n *member) {
 	n.run++
-	n.asking, n.lease, n.word = nil, &leaseBox{}, newPledgeBox()
+	n.asking, n.lease, n.word = nil, &leaseTracker{}, newPledgeGuard()
 	n.copy -= m.rng.IntN(min(n.copy, 40) + 1)
 	if !n.bound.IsZero() {
 		n.lease.restore("i-"+string(n.id), n.bound, n.end)
@@ -577,5 +577,5 @@ func (m *protocol) restart(n *member) {
 	if m.forgetful {
 		n.disk.Pledge = 0
 	}
-	n.word.tend(m.clock(n), n)
+	n.word.syncWithStore(m.clock(n), n)
 }

@@ -18,37 +18,37 @@ import (
 	"matriarch/fsm/decide"
 )
 
-func ep(n uint64) fsm.Epoch { return fsm.Epoch{Inc: 1, N: n} }
+func epochN(n uint64) fsm.Epoch { return fsm.Epoch{Inc: 1, N: n} }
 
-// bed is one agent among fakes. Everything the agent does is in calls, in order.
-type bed struct {
+// fixture is one agent among fakes. Everything the agent does is in calls, in order.
+type fixture struct {
 	t     *testing.T
 	agent *Agent
 	began time.Time
 	stop  context.CancelFunc
 	done  chan error
 
-	mu        sync.Mutex
-	calls     []string
-	at        map[string][]time.Duration // when each was made
-	state     *fsm.State
-	obs       Observation
-	local     decide.Local
-	sentinel  decide.Sentinel
-	inOrder   bool                                       // PostgreSQL ended so
-	gone      bool                                       // the sentinel
-	silent    bool                                       // it does not answer
-	deaf      bool                                       // the leader does not answer
-	hooks     map[string]func(ctx context.Context) error // by call
-	beats     []lease.Keepalive
-	heard     time.Duration                              // since the leader
-	words     func(fsm.Node, decide.PledgeRequest) error // the members' answers
-	remembers fsm.Epoch
-	try       func(ctx context.Context, primary bool, connected func()) fsm.Trial // nil: all is well
-	tries     int
-	disks     []fsm.Disk
-	block     chan struct{} // what touches the disk waits for it
-	made      []string      // slots that KeepSlots has made
+	mu                 sync.Mutex
+	calls              []string
+	callTimes          map[string][]time.Duration // when each was made
+	state              *fsm.State
+	obs                Observation
+	local              decide.Local
+	sentinel           decide.Sentinel
+	stoppedCleanly     bool                                       // PostgreSQL ended so
+	sentinelGone       bool                                       // the sentinel
+	sentinelSilent     bool                                       // it does not answer
+	leaderSilent       bool                                       // the leader does not answer
+	hooks              map[string]func(ctx context.Context) error // by call
+	keepalives         []lease.Keepalive
+	sinceLeaderContact time.Duration                              // since the leader
+	answerPledge       func(fsm.Node, decide.PledgeRequest) error // the members' answers
+	rememberedEpoch    fsm.Epoch
+	probe              func(ctx context.Context, primary bool, connected func()) fsm.Trial // nil: all is well
+	probes             int
+	disks              []fsm.Disk
+	diskBlocked        chan struct{} // what touches the disk waits for it
+	createdSlots       []string      // slots that ReconcileSlots has made
 
 	checkpointing bool         // the answer of WritesShutdownCheckpoint
 	present       []fsm.NodeID // members that the leader hears of
@@ -63,34 +63,34 @@ func startState() *fsm.State {
 		s.Nodes[id] = fsm.Node{ID: id, Name: string(id), Postgres: string(id) + ":1", Peer: string(id) + ":2"}
 	}
 	s.Groups[0] = fsm.Group{
-		Mode: fsm.Quorum, SystemID: "sys", LastHolder: "a", Epoch: ep(1), Lease: fsm.Lease{Holder: "a", Instance: "i", Epoch: ep(1), TTL: 5 * time.Second},
-		Sync:   fsm.Sync{Pairs: []fsm.Pair{{}}, Confirmed: ep(1)},
-		Grants: []fsm.Grant{{Holder: "a", Timeline: 1}, {Epoch: ep(1), Holder: "a", Timeline: 2, Parent: 1, Fork: 50}},
+		Mode: fsm.Quorum, SystemID: "sys", LastHolder: "a", Epoch: epochN(1), Lease: fsm.Lease{Holder: "a", Instance: "i", Epoch: epochN(1), TTL: 5 * time.Second},
+		Sync:   fsm.Sync{Pairs: []fsm.Pair{{}}, Confirmed: epochN(1)},
+		Grants: []fsm.Grant{{Holder: "a", Timeline: 1}, {Epoch: epochN(1), Holder: "a", Timeline: 2, Parent: 1, Fork: 50}},
 	}
 	return s
 }
 
-// primaryBed is node a at rest as primary; standbyBed is node b at rest, following a.
-func primaryBed(b *bed) {
-	b.sentinel = decide.Sentinel{Postmaster: 1, Primary: true, Epoch: ep(1)}
-	b.remembers = ep(1)
-	b.local = decide.Local{HasData: true, SystemID: "sys", Promise: ep(1), Lineage: map[fsm.Timeline]fsm.Epoch{1: {}, 2: ep(1)}}
-	b.obs = Observation{PG: decide.Postgres{Reachable: true, Timeline: 2, LSN: 100}, Conf: decide.Conf{Phase: decide.Open, Epoch: ep(1), Access: b.state.Addresses()}}
+// asPrimary is node a at rest as primary; asStandby is node b at rest, following a.
+func asPrimary(b *fixture) {
+	b.sentinel = decide.Sentinel{Postmaster: 1, Primary: true, Epoch: epochN(1)}
+	b.rememberedEpoch = epochN(1)
+	b.local = decide.Local{HasData: true, SystemID: "sys", Promise: epochN(1), Lineage: map[fsm.Timeline]fsm.Epoch{1: {}, 2: epochN(1)}}
+	b.obs = Observation{PG: decide.Postgres{Reachable: true, Timeline: 2, LSN: 100}, Conf: decide.Conf{Phase: decide.Open, Epoch: epochN(1), Access: b.state.Addresses()}}
 }
 
-func standbyBed(b *bed) {
-	primaryBed(b)
-	b.sentinel, b.remembers = decide.Sentinel{Postmaster: 1}, fsm.Epoch{}
+func asStandby(b *fixture) {
+	asPrimary(b)
+	b.sentinel, b.rememberedEpoch = decide.Sentinel{Postmaster: 1}, fsm.Epoch{}
 	b.obs.PG.InRecovery, b.obs.PG.Streaming = true, true
 	b.obs.Conf.Upstream = "a"
 }
 
-// inBed runs a test of node self in a bubble. The agent runs once prepare has set the scene.
-func inBed(t *testing.T, self fsm.NodeID, prepare func(*bed), body func(*bed)) {
+// withAgent runs a test of node self in a bubble. The agent runs once prepare has set the scene.
+func withAgent(t *testing.T, self fsm.NodeID, prepare func(*fixture), body func(*fixture)) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
 		ctx, stop := context.WithCancel(context.Background())
-		b := &bed{t: t, began: time.Now(), stop: stop, done: make(chan error, 1), state: startState(), at: map[string][]time.Duration{}, hooks: map[string]func(context.Context) error{}}
+		b := &fixture{t: t, began: time.Now(), stop: stop, done: make(chan error, 1), state: startState(), callTimes: map[string][]time.Duration{}, hooks: map[string]func(context.Context) error{}}
 		prepare(b)
 		b.agent = New(Config{
 			Self: self, Control: fakeControl{b}, Peers: fakePeers{b}, Postgres: fakePostgres{b}, Sentinel: &fakeSentinel{b, make(chan struct{})},
@@ -105,17 +105,17 @@ func inBed(t *testing.T, self fsm.NodeID, prepare func(*bed), body func(*bed)) {
 	})
 }
 
-// set changes the scene and tells the agent.
-func (b *bed) set(f func()) {
+// update changes the scene and tells the agent.
+func (b *fixture) update(f func()) {
 	synctest.Wait() // what the agent does at this moment would mix with the new scene
 	b.mu.Lock()
 	f()
 	b.mu.Unlock()
-	b.agent.Changed(fsm.NewState(), b.state)
+	b.agent.StateChanged(fsm.NewState(), b.state)
 }
 
-// group changes the group in the state.
-func (b *bed) group(f func(*fsm.Group)) {
+// updateGroup changes the group in the state.
+func (b *fixture) updateGroup(f func(*fsm.Group)) {
 	s := *b.state
 	s.Groups = maps.Clone(s.Groups)
 	g := s.Groups[0]
@@ -126,12 +126,12 @@ func (b *bed) group(f func(*fsm.Group)) {
 	b.state = &s
 }
 
-func (b *bed) call(ctx context.Context, format string, args ...any) error {
+func (b *fixture) call(ctx context.Context, format string, args ...any) error {
 	name := fmt.Sprintf(format, args...)
 	b.mu.Lock()
 	b.calls = append(b.calls, name)
 	verb, _, _ := strings.Cut(name, " ")
-	b.at[verb] = append(b.at[verb], time.Since(b.began))
+	b.callTimes[verb] = append(b.callTimes[verb], time.Since(b.began))
 	hook := b.hooks[verb]
 	b.mu.Unlock()
 	if hook != nil {
@@ -140,14 +140,14 @@ func (b *bed) call(ctx context.Context, format string, args ...any) error {
 	return ctx.Err()
 }
 
-func (b *bed) count(verb string) int {
+func (b *fixture) count(verb string) int {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	return len(b.at[verb])
+	return len(b.callTimes[verb])
 }
 
-// order checks that the wanted calls came in this order, others between them or not.
-func (b *bed) order(want ...string) {
+// assertOrder checks that the wanted calls came in this order, others between them or not.
+func (b *fixture) assertOrder(want ...string) {
 	b.t.Helper()
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -164,7 +164,7 @@ func (b *bed) order(want ...string) {
 // hang is a hook that waits for its context.
 func hang(ctx context.Context) error { <-ctx.Done(); return ctx.Err() }
 
-type fakeControl struct{ *bed }
+type fakeControl struct{ *fixture }
 
 func (c fakeControl) State() *fsm.State {
 	c.mu.Lock()
@@ -180,20 +180,20 @@ func (c fakeControl) Submit(ctx context.Context, cmd fsm.Command) (fsm.Result, e
 	return fsm.Result{OK: true, Index: c.State().Index + 1}, c.call(ctx, "submit-%s %+v", cmd.Kind(), cmd)
 }
 
-func (c fakeControl) HeardLeader() time.Duration {
+func (c fakeControl) SinceLeaderContact() time.Duration {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.heard
+	return c.sinceLeaderContact
 }
 
-type fakePeers struct{ *bed }
+type fakePeers struct{ *fixture }
 
-func (p fakePeers) Pledge(ctx context.Context, to fsm.Node, r decide.PledgeRequest) error {
+func (p fakePeers) RequestPledge(ctx context.Context, to fsm.Node, r decide.PledgeRequest) error {
 	if err := p.call(ctx, "word %s %s %s", to.ID, r.Epoch, r.Length); err != nil {
 		return err
 	}
 	p.mu.Lock()
-	answer := p.words
+	answer := p.answerPledge
 	p.mu.Unlock()
 	if answer == nil {
 		return errSilent
@@ -203,8 +203,8 @@ func (p fakePeers) Pledge(ctx context.Context, to fsm.Node, r decide.PledgeReque
 
 func (c fakeControl) Keepalive(ctx context.Context, b lease.Keepalive) (lease.KeepaliveAnswer, error) {
 	c.mu.Lock()
-	c.beats = append(c.beats, b)
-	l, deaf, present := c.state.Groups[0].Lease, c.deaf, c.present
+	c.keepalives = append(c.keepalives, b)
+	l, deaf, present := c.state.Groups[0].Lease, c.leaderSilent, c.present
 	c.mu.Unlock()
 	if deaf {
 		return lease.KeepaliveAnswer{}, hang(ctx)
@@ -212,9 +212,9 @@ func (c fakeControl) Keepalive(ctx context.Context, b lease.Keepalive) (lease.Ke
 	return lease.KeepaliveAnswer{Held: l.Holder == b.Node && l.Instance == b.Instance && l.Epoch == b.Epoch, Lease: l, Index: 1, NextIn: 500 * time.Millisecond, Present: present}, c.call(ctx, "keepalive")
 }
 
-type fakePostgres struct{ *bed }
+type fakePostgres struct{ *fixture }
 
-func (p fakePostgres) Observe(context.Context, Roster) Observation {
+func (p fakePostgres) Observe(context.Context, Topology) Observation {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.obs
@@ -222,7 +222,7 @@ func (p fakePostgres) Observe(context.Context, Roster) Observation {
 
 func (p fakePostgres) Local() (decide.Local, error) {
 	p.mu.Lock()
-	block := p.block
+	block := p.diskBlocked
 	p.mu.Unlock()
 	if block != nil {
 		<-block
@@ -235,39 +235,39 @@ func (p fakePostgres) Local() (decide.Local, error) {
 }
 
 func (p fakePostgres) InitDB(ctx context.Context) error { return p.call(ctx, "initdb") }
-func (p fakePostgres) Identify(ctx context.Context) (string, fsm.Timeline, error) {
+func (p fakePostgres) IdentifySystem(ctx context.Context) (string, fsm.Timeline, error) {
 	return "sys", 1, p.call(ctx, "identify")
 }
 
 func (p fakePostgres) Clone(ctx context.Context, n fsm.Node, e fsm.Epoch, _ map[fsm.Timeline]fsm.Epoch, how CloneOptions) error {
-	return p.call(ctx, "clone %s %s prefix=%v", n.ID, e, how.Prefix)
+	return p.call(ctx, "clone %s %s prefix=%v", n.ID, e, how.IsPrefix)
 }
 
 func (p fakePostgres) CheckCloneSpace(ctx context.Context, n fsm.Node, _ CloneOptions) error {
 	return p.call(ctx, "room %s", n.ID)
 }
 
-func (p fakePostgres) KeepSlots(ctx context.Context, r Roster, primary fsm.Node) ([]fsm.Command, error) {
+func (p fakePostgres) ReconcileSlots(ctx context.Context, r Topology, primary fsm.Node) ([]fsm.Command, error) {
 	var results []fsm.Command
-	for _, name := range p.made {
+	for _, name := range p.createdSlots {
 		results = append(results, fsm.SlotMade{Group: r.Group.ID, Name: name})
 	}
 	return results, p.call(ctx, "keep-slots %s of %s absent=%v", r.Self, primary.ID, r.Absent)
 }
 
-func (p fakePostgres) PreparePromotion(ctx context.Context, _ Roster) error {
+func (p fakePostgres) PreparePromotion(ctx context.Context, _ Topology) error {
 	return p.call(ctx, "drop-unready")
 }
 
 func (p fakePostgres) WritesShutdownCheckpoint(context.Context) bool { return p.checkpointing }
 
-func (p fakePostgres) Progress() (copied, size int64) { return 0, 0 }
+func (p fakePostgres) CopyProgress() (copied, size int64) { return 0, 0 }
 
 func (p fakePostgres) Rewind(ctx context.Context, n fsm.Node, e fsm.Epoch, _ map[fsm.Timeline]fsm.Epoch, _ fsm.LSN) error {
 	return p.call(ctx, "rewind %s %s", n.ID, e)
 }
 
-func (p fakePostgres) Configure(ctx context.Context, _ Roster, c decide.Conf) error {
+func (p fakePostgres) Configure(ctx context.Context, _ Topology, c decide.Conf) error {
 	err := p.call(ctx, "configure %s from=%s %s", c.Phase, c.Upstream, c.Epoch)
 	if err == nil {
 		p.mu.Lock()
@@ -277,13 +277,13 @@ func (p fakePostgres) Configure(ctx context.Context, _ Roster, c decide.Conf) er
 	return err
 }
 
-func (p fakePostgres) Prepare(ctx context.Context, _ Roster, c decide.Conf) error {
+func (p fakePostgres) PrepareStart(ctx context.Context, _ Topology, c decide.Conf) error {
 	return p.call(ctx, "prepare %s", c.Phase)
 }
 
 func (p fakePostgres) RepairRoles(ctx context.Context) error { return p.call(ctx, "repair roles") }
 
-func (p fakePostgres) Promise(ctx context.Context, _ Roster, e fsm.Epoch) error {
+func (p fakePostgres) PromiseEpoch(ctx context.Context, _ Topology, e fsm.Epoch) error {
 	err := p.call(ctx, "promise %s", e)
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -291,14 +291,14 @@ func (p fakePostgres) Promise(ctx context.Context, _ Roster, e fsm.Epoch) error 
 	return err
 }
 
-func (p fakePostgres) Flushed(ctx context.Context) (WALEnd, error) {
+func (p fakePostgres) FindWALEnd(ctx context.Context) (WALEnd, error) {
 	p.mu.Lock()
-	end := WALEnd{Timeline: p.obs.PG.Timeline, LSN: p.obs.PG.LSN, Waits: p.obs.PG.Waits}
+	end := WALEnd{Timeline: p.obs.PG.Timeline, LSN: p.obs.PG.LSN, ReplayBlocker: p.obs.PG.Waits}
 	p.mu.Unlock()
 	return end, p.call(ctx, "flushed")
 }
 
-func (p fakePostgres) FreeReplay(ctx context.Context) error { return p.call(ctx, "free replay") }
+func (p fakePostgres) UnblockReplay(ctx context.Context) error { return p.call(ctx, "free replay") }
 
 func (p fakePostgres) SetLineage(made map[fsm.Timeline]fsm.Epoch) error {
 	p.mu.Lock()
@@ -321,7 +321,7 @@ func (p fakePostgres) SetPledge(length time.Duration) error {
 
 func (fakePostgres) TrimWAL(context.Context, fsm.Timeline, fsm.LSN) error { return nil }
 
-func (p fakePostgres) PutRestored(context.Context, string) error {
+func (p fakePostgres) InstallRestoredCopy(context.Context, string) error {
 	return p.call(context.Background(), "put-restored")
 }
 
@@ -332,15 +332,15 @@ func (p fakePostgres) SetFree(maintenance uint64) error {
 	return p.call(context.Background(), "set-free %d", maintenance)
 }
 
-func (p fakePostgres) Promoted(ctx context.Context) (tl, parent fsm.Timeline, fork fsm.LSN, err error) {
+func (p fakePostgres) AwaitPromotion(ctx context.Context) (tl, parent fsm.Timeline, fork fsm.LSN, err error) {
 	return 3, 2, 100, p.call(ctx, "promoted")
 }
 
-func (p fakePostgres) Origin(ctx context.Context, tl fsm.Timeline) (fsm.Timeline, fsm.LSN, error) {
+func (p fakePostgres) FindTimelineFork(ctx context.Context, tl fsm.Timeline) (fsm.Timeline, fsm.LSN, error) {
 	return tl - 1, 100, p.call(ctx, "origin %d", tl)
 }
 
-func (p fakePostgres) Applied() decide.Conf {
+func (p fakePostgres) AppliedConf() decide.Conf {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.obs.Conf
@@ -348,25 +348,27 @@ func (p fakePostgres) Applied() decide.Conf {
 
 func (p fakePostgres) Ended(ctx context.Context) (fsm.Timeline, fsm.LSN, bool, error) {
 	err := p.call(ctx, "ended")
-	return 2, 99, p.inOrder, err
+	return 2, 99, p.stoppedCleanly, err
 }
 
 func (p fakePostgres) EndSenders(ctx context.Context) error { return p.call(ctx, "end senders") }
 
-func (p fakePostgres) Slots(ctx context.Context, _ Roster) error { return p.call(ctx, "slots") }
-func (p fakePostgres) Arm(ctx context.Context) error             { return p.call(ctx, "arm") }
-func (p fakePostgres) Barrier(ctx context.Context, _ Roster, _ decide.Conf) error {
+func (p fakePostgres) EnsureMemberSlots(ctx context.Context, _ Topology) error {
+	return p.call(ctx, "slots")
+}
+func (p fakePostgres) ActivateSyncCommit(ctx context.Context) error { return p.call(ctx, "arm") }
+func (p fakePostgres) PassSyncBarrier(ctx context.Context, _ Topology, _ decide.Conf) error {
 	return p.call(ctx, "barrier")
 }
 
-func (p fakePostgres) FirstCommit(ctx context.Context, e fsm.Epoch) error {
+func (p fakePostgres) MakeFirstCommit(ctx context.Context, e fsm.Epoch) error {
 	return p.call(ctx, "commit %s", e)
 }
 
 func (p fakePostgres) Try(ctx context.Context, primary bool, connected func()) fsm.Trial {
 	p.mu.Lock()
-	try := p.try
-	p.tries++
+	try := p.probe
+	p.probes++
 	p.mu.Unlock()
 	if try == nil {
 		connected()
@@ -383,10 +385,12 @@ func (p fakePostgres) Disks() []fsm.Disk {
 
 func (p fakePostgres) Stopped() bool { return false }
 
-func (p fakePostgres) Equip(ctx context.Context, _ Roster) error { return p.call(ctx, "equip") }
+func (p fakePostgres) EnsureRolesAndDatabases(ctx context.Context, _ Topology) error {
+	return p.call(ctx, "equip")
+}
 
 type fakeSentinel struct {
-	*bed
+	*fixture
 	events chan struct{}
 }
 
@@ -395,12 +399,12 @@ var errSilent = errors.New("no answer")
 func (s *fakeSentinel) Instance() string {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return "i" + strings.Repeat("'", len(s.at["reset"]))
+	return "i" + strings.Repeat("'", len(s.callTimes["reset"]))
 }
 
 func (s *fakeSentinel) Ping(ctx context.Context) (decide.Sentinel, error) {
 	s.mu.Lock()
-	st, gone, silent := s.sentinel, s.gone, s.silent
+	st, gone, silent := s.sentinel, s.sentinelGone, s.sentinelSilent
 	s.mu.Unlock()
 	switch {
 	case gone:
@@ -413,9 +417,9 @@ func (s *fakeSentinel) Ping(ctx context.Context) (decide.Sentinel, error) {
 	return st, nil
 }
 
-func (s *fakeSentinel) Remembered() (fsm.Epoch, lease.Stamp, bool) {
+func (s *fakeSentinel) RememberedDeadline() (fsm.Epoch, lease.Stamp, bool) {
 	d := lease.Valid(5 * time.Second)
-	return s.remembers, lease.Stamp{Raw: d, Boot: d}, !s.remembers.IsZero()
+	return s.rememberedEpoch, lease.Stamp{Raw: d, Boot: d}, !s.rememberedEpoch.IsZero()
 }
 
 func (s *fakeSentinel) Start(ctx context.Context) error { return s.call(ctx, "start") }
@@ -444,7 +448,7 @@ func (s *fakeSentinel) Adopt(ctx context.Context, e fsm.Epoch) error {
 	return s.call(ctx, "adopt %s", e)
 }
 
-func (s *fakeSentinel) LetGo(ctx context.Context) error {
+func (s *fakeSentinel) SuspendFencing(ctx context.Context) error {
 	err := s.call(ctx, "let go")
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -452,7 +456,7 @@ func (s *fakeSentinel) LetGo(ctx context.Context) error {
 	return err
 }
 
-func (s *fakeSentinel) Hold(ctx context.Context, e fsm.Epoch, _ lease.Stamp) error {
+func (s *fakeSentinel) ResumeFencing(ctx context.Context, e fsm.Epoch, _ lease.Stamp) error {
 	err := s.call(ctx, "hold %s", e)
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -462,20 +466,20 @@ func (s *fakeSentinel) Hold(ctx context.Context, e fsm.Epoch, _ lease.Stamp) err
 
 func (s *fakeSentinel) Replace(ctx context.Context) error { return s.call(ctx, "replace") }
 
-func (s *fakeSentinel) Renounce(ctx context.Context, e fsm.Epoch) error {
+func (s *fakeSentinel) RefuseEpoch(ctx context.Context, e fsm.Epoch) error {
 	return s.call(ctx, "renounce %s", e)
 }
 
-func (s *fakeSentinel) Deadline(ctx context.Context, e fsm.Epoch, _ lease.Stamp) error {
+func (s *fakeSentinel) SetDeadline(ctx context.Context, e fsm.Epoch, _ lease.Stamp) error {
 	return s.call(ctx, "deadline %s", e)
 }
 func (s *fakeSentinel) Events() <-chan struct{} { return s.events }
-func (s *fakeSentinel) Reset(ctx context.Context) error {
+func (s *fakeSentinel) KillAndReplace(ctx context.Context) error {
 	err := s.call(ctx, "reset")
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if err == nil {
-		s.gone, s.silent, s.sentinel = false, false, decide.Sentinel{}
+		s.sentinelGone, s.sentinelSilent, s.sentinel = false, false, decide.Sentinel{}
 	}
 	return err
 }

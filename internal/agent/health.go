@@ -10,10 +10,10 @@ import (
 )
 
 const (
-	// tryEvery is the pace on a primary while nothing changes, tryStandby that on a standby, whose health decides nothing before the next
+	// primaryProbeInterval is the pace on a primary while nothing changes, standbyProbeInterval that on a standby, whose health decides nothing before the next
 	// election: a new session costs ten milliseconds of processor time.
-	tryEvery   = 2 * time.Second
-	tryStandby = 5 * time.Second
+	primaryProbeInterval = 2 * time.Second
+	standbyProbeInterval = 5 * time.Second
 	// turnEvery is the pace while looks disagree with what is told.
 	turnEvery = 500 * time.Millisecond
 	// maxTrials is how many trials may hang at once. They are not given up, since each holds a process of PostgreSQL that would stay
@@ -110,9 +110,9 @@ func (e *examiner) begin(ctx context.Context) {
 	case e.course.Turning():
 		e.next = now.Add(turnEvery)
 	case e.primary:
-		e.next = now.Add(tryEvery)
+		e.next = now.Add(primaryProbeInterval)
 	default:
-		e.next = now.Add(tryStandby)
+		e.next = now.Add(standbyProbeInterval)
 	}
 	if e.asked.IsZero() {
 		e.asked = now

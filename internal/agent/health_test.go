@@ -9,38 +9,38 @@ import (
 	"matriarch/fsm"
 )
 
-// told is what the last keepalive said, and the time of the first that said so in a row.
-func (b *bed) told() fsm.ConditionCode {
+// reportedFault is what the last keepalive said, and the time of the first that said so in a row.
+func (b *fixture) reportedFault() fsm.ConditionCode {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if len(b.beats) == 0 {
+	if len(b.keepalives) == 0 {
 		return ""
 	}
-	return b.beats[len(b.beats)-1].Report.Fault().Code
+	return b.keepalives[len(b.keepalives)-1].Report.Fault().Code
 }
 
-// until waits for what keepalives say and returns how long that took.
-func (b *bed) until(reason fsm.ConditionCode) time.Duration {
+// awaitFault waits for what keepalives say and returns how long that took.
+func (b *fixture) awaitFault(reason fsm.ConditionCode) time.Duration {
 	b.t.Helper()
 	began := time.Now()
-	for b.told() != reason {
+	for b.reportedFault() != reason {
 		if time.Since(began) > time.Minute {
-			b.t.Fatalf("keepalives say %q, want %q", b.told(), reason)
+			b.t.Fatalf("keepalives say %q, want %q", b.reportedFault(), reason)
 		}
 		time.Sleep(50 * time.Millisecond)
 	}
 	return time.Since(began)
 }
 
-func between(t *testing.T, what string, d, least, most time.Duration) {
+func assertBetween(t *testing.T, what string, d, least, most time.Duration) {
 	t.Helper()
 	if d < least || d > most {
 		t.Errorf("%s took %s, want %s to %s", what, d, least, most)
 	}
 }
 
-// stuck is a try that hangs until it is let go.
-func stuck(open *atomic.Int32, most *atomic.Int32, connects bool, let chan struct{}) func(context.Context, bool, func()) fsm.Trial {
+// hangingProbe is a try that hangs until it is let go.
+func hangingProbe(open *atomic.Int32, most *atomic.Int32, connects bool, let chan struct{}) func(context.Context, bool, func()) fsm.Trial {
 	return func(ctx context.Context, _ bool, connected func()) fsm.Trial {
 		if n := open.Add(1); n > most.Load() {
 			most.Store(n)
@@ -62,31 +62,31 @@ func stuck(open *atomic.Int32, most *atomic.Int32, connects bool, let chan struc
 func TestSicknessIsTold(t *testing.T) {
 	for name, tc := range map[string]struct {
 		self     fsm.NodeID
-		prepare  func(*bed)
+		prepare  func(*fixture)
 		connects bool
 		reason   fsm.ConditionCode
 		pace     time.Duration
 	}{
-		"no session":              {"a", primaryBed, false, fsm.FaultSessionsHang, tryEvery},
-		"no write":                {"a", primaryBed, true, fsm.FaultWALHangs, tryEvery},
-		"no session on a standby": {"b", standbyBed, false, fsm.FaultSessionsHang, tryStandby},
+		"no session":              {"a", asPrimary, false, fsm.FaultSessionsHang, primaryProbeInterval},
+		"no write":                {"a", asPrimary, true, fsm.FaultWALHangs, primaryProbeInterval},
+		"no session on a standby": {"b", asStandby, false, fsm.FaultSessionsHang, standbyProbeInterval},
 	} {
 		t.Run(name, func(t *testing.T) {
-			inBed(t, tc.self, tc.prepare, func(b *bed) {
+			withAgent(t, tc.self, tc.prepare, func(b *fixture) {
 				time.Sleep(3 * time.Second)
 				let := make(chan struct{})
 				var open, most atomic.Int32
-				b.set(func() { b.try = stuck(&open, &most, tc.connects, let) })
-				between(t, "telling", b.until(tc.reason), 5*time.Second, 7*time.Second+tc.pace)
+				b.update(func() { b.probe = hangingProbe(&open, &most, tc.connects, let) })
+				assertBetween(t, "telling", b.awaitFault(tc.reason), 5*time.Second, 7*time.Second+tc.pace)
 				time.Sleep(time.Minute)
-				if b.told() != tc.reason || most.Load() != 2 {
-					t.Errorf("after a minute: %q, with up to %d sessions", b.told(), most.Load())
+				if b.reportedFault() != tc.reason || most.Load() != 2 {
+					t.Errorf("after a minute: %q, with up to %d sessions", b.reportedFault(), most.Load())
 				}
 				if s := b.agent.fault(); s.Code == "" || b.agent.Snapshot().Report.Fault() != s {
 					t.Errorf("it tells %+v, its report is %+v", s, b.agent.Snapshot().Report)
 				}
 				close(let)
-				between(t, "telling the cure", b.until(""), 5*time.Second, 8*time.Second)
+				assertBetween(t, "telling the cure", b.awaitFault(""), 5*time.Second, 8*time.Second)
 			})
 		})
 	}
@@ -99,40 +99,40 @@ func TestNoSickness(t *testing.T) {
 			return fsm.Trial{Failed: true, Code: code, Text: code}
 		}
 	}
-	watch := func(b *bed, d time.Duration) {
+	watch := func(b *fixture, d time.Duration) {
 		for range int(d / (100 * time.Millisecond)) {
 			time.Sleep(100 * time.Millisecond)
-			if r := b.told(); r != "" {
+			if r := b.reportedFault(); r != "" {
 				b.t.Fatalf("keepalives say %q", r)
 			}
 		}
 	}
 	t.Run("moments", func(t *testing.T) {
-		inBed(t, "a", primaryBed, func(b *bed) {
+		withAgent(t, "a", asPrimary, func(b *fixture) {
 			for range 10 {
-				b.set(func() { b.try = fails("53200") })
+				b.update(func() { b.probe = fails("53200") })
 				watch(b, 4*time.Second)
-				b.set(func() { b.try = nil })
+				b.update(func() { b.probe = nil })
 				watch(b, 3*time.Second)
 			}
 		})
 	})
 	t.Run("too many clients", func(t *testing.T) {
-		inBed(t, "a", primaryBed, func(b *bed) {
-			b.set(func() { b.try = fails("53300") })
+		withAgent(t, "a", asPrimary, func(b *fixture) {
+			b.update(func() { b.probe = fails("53300") })
 			watch(b, 30*time.Second)
 		})
 	})
 	t.Run("a stop that takes its time", func(t *testing.T) {
-		inBed(t, "a", func(b *bed) {
-			primaryBed(b)
+		withAgent(t, "a", func(b *fixture) {
+			asPrimary(b)
 			b.hooks["stop"] = hang
-		}, func(b *bed) {
+		}, func(b *fixture) {
 			time.Sleep(time.Second)
-			b.set(func() {
-				b.try = fails("57P03")
-				b.group(func(g *fsm.Group) {
-					g.Op = &fsm.Operation{ID: "o", Kind: fsm.Switchover, To: "b", Phase: fsm.Demote, Epoch: ep(1)}
+			b.update(func() {
+				b.probe = fails("57P03")
+				b.updateGroup(func(g *fsm.Group) {
+					g.Op = &fsm.Operation{ID: "o", Kind: fsm.Switchover, To: "b", Phase: fsm.Demote, Epoch: epochN(1)}
 				})
 			})
 			watch(b, 9*time.Second)
@@ -142,12 +142,12 @@ func TestNoSickness(t *testing.T) {
 		})
 	})
 	t.Run("well at rest, and cheap", func(t *testing.T) {
-		inBed(t, "a", primaryBed, func(b *bed) {
+		withAgent(t, "a", asPrimary, func(b *fixture) {
 			watch(b, time.Minute)
 			b.mu.Lock()
 			defer b.mu.Unlock()
-			if b.tries < 25 || b.tries > 35 {
-				t.Errorf("%d tries in a minute", b.tries)
+			if b.probes < 25 || b.probes > 35 {
+				t.Errorf("%d tries in a minute", b.probes)
 			}
 		})
 	})
@@ -155,17 +155,17 @@ func TestNoSickness(t *testing.T) {
 
 // TestSicknessIsToldByALoopThatHangs: a disk that hangs takes the node's loop with it, but not its keepalives.
 func TestSicknessIsToldByALoopThatHangs(t *testing.T) {
-	inBed(t, "a", primaryBed, func(b *bed) {
+	withAgent(t, "a", asPrimary, func(b *fixture) {
 		time.Sleep(2 * time.Second)
 		block := make(chan struct{})
-		b.set(func() { b.block = block })
+		b.update(func() { b.diskBlocked = block })
 		time.Sleep(time.Second)
-		b.set(func() { b.disks = []fsm.Disk{{Path: "/d", Errno: "EIO", Inodes: -1}} })
-		b.until(fsm.FaultIOError)
+		b.update(func() { b.disks = []fsm.Disk{{Path: "/d", Errno: "EIO", Inodes: -1}} })
+		b.awaitFault(fsm.FaultIOError)
 		if b.agent.Snapshot().Report.IsUnhealthy() {
 			t.Error("the loop goes on: nothing was tested")
 		}
 		close(block)
-		b.set(func() { b.block = nil })
+		b.update(func() { b.diskBlocked = nil })
 	})
 }

@@ -65,7 +65,7 @@ func (a *Agent) unanswered() bool {
 	s := a.cfg.Control.State()
 	instance := a.cfg.Sentinel.Instance()
 	l := s.Groups[s.Nodes[a.cfg.Self].Group].Lease
-	return l.Holder == a.cfg.Self && l.Instance == instance && !l.Revoked && a.lease.left(instance, l.Epoch, a.cfg.Clock()) <= 0
+	return l.Holder == a.cfg.Self && l.Instance == instance && !l.Revoked && a.lease.timeLeft(instance, l.Epoch, a.cfg.Clock()) <= 0
 }
 
 func (a *Agent) interval() time.Duration {
@@ -110,7 +110,7 @@ func (a *Agent) beat(ctx context.Context) (next time.Duration, answered bool) {
 	}
 	a.present(ans.Present)
 	if ans.Held {
-		if until, moved := a.lease.answered(sent, instance, ans); moved {
+		if until, moved := a.lease.renew(sent, instance, ans); moved {
 			a.renewed(ctx, ans.Lease.Epoch, until)
 		}
 	}
@@ -133,7 +133,7 @@ func (a *Agent) sentinelAnswers() bool {
 func (a *Agent) renewed(ctx context.Context, e fsm.Epoch, until lease.Stamp) {
 	dctx, cancel := context.WithTimeout(ctx, pingTimeout)
 	defer cancel()
-	if err := a.cfg.Sentinel.Deadline(dctx, e, until); err != nil {
+	if err := a.cfg.Sentinel.SetDeadline(dctx, e, until); err != nil {
 		a.cfg.Log.Warn("hand the deadline to the sentinel", "epoch", e.String(), "error", err)
 	}
 	if snap := a.view.Load(); snap == nil || snap.View.LeaseLeft <= 0 {

@@ -25,13 +25,13 @@ const (
 
 func (a *Agent) loop(ctx context.Context) error {
 	for ctx.Err() == nil { // an agent that is ending knows too little to act: perhaps not even that its sentinel lives
-		a.cfg.Alive()
+		a.cfg.OnRound()
 		view := a.observe(ctx)
 		plan := decide.Node(view)
 		a.remember(view, plan)
 		if _, exit := plan.Action.(decide.Exit); exit {
 			fctx, cancel := context.WithTimeout(ctx, quickTimeout)
-			a.cfg.Hooks.Finish(fctx)
+			a.cfg.Hooks.Drain(fctx)
 			cancel()
 			return ErrRemoved
 		}
@@ -82,7 +82,7 @@ func (a *Agent) idle(ctx context.Context, wait time.Duration) error {
 func (a *Agent) observe(ctx context.Context) decide.View {
 	s := a.cfg.Control.State()
 	v := decide.View{Self: a.cfg.Self, State: s, Instance: a.cfg.Sentinel.Instance(), Sentinel: a.sentinel.get(), Failed: a.failed, Removed: a.removed.Load(), Links: a.links.told(s), Revision: a.revision.told(s, a.cfg.Self)}
-	v.Superseded = a.cfg.Superseded != nil && a.cfg.Superseded()
+	v.Superseded = a.cfg.IsSuperseded != nil && a.cfg.IsSuperseded()
 	if left := time.Until(a.backoff); left > 0 {
 		v.Backoff = left
 	}
@@ -108,7 +108,7 @@ func (a *Agent) observe(ctx context.Context) decide.View {
 		}
 	} else {
 		asideLimit := a.obs.Conditions.Find(fsm.AsideLimitReached)
-		a.obs = Observation{SetAside: a.obs.SetAside, Aside: a.obs.Aside}
+		a.obs = Observation{SetAsideCount: a.obs.SetAsideCount, SetAsidePaths: a.obs.SetAsidePaths}
 		a.obs.Conditions.Add(asideLimit)
 	}
 	if e := a.equipped.Load(); e != nil && slices.Equal(e.databases, s.Cluster.Settings.Databases) {
@@ -127,8 +127,8 @@ func (a *Agent) observe(ctx context.Context) decide.View {
 	a.noticeSyncResets(v)
 	v.PG.SyncOverridden = v.PG.SyncOverridden || a.hasUnrecordedOverride(epoch)
 	now := a.cfg.Clock()
-	v.Fresh = a.lease.confirmed(v.Instance, epoch, s.Index)
-	v.LeaseLeft, v.Leased, v.PledgeLeft = a.lease.left(v.Instance, epoch, now), a.lease.leased(v.Instance, epoch, s.Index), max(a.pledge.left(now), 0)
+	v.Fresh = a.lease.isConfirmed(v.Instance, epoch, s.Index)
+	v.LeaseLeft, v.Leased, v.PledgeLeft = a.lease.timeLeft(v.Instance, epoch, now), a.lease.isRenewedByLeader(v.Instance, epoch, s.Index), max(a.pledge.timeLeft(now), 0)
 	if g := s.Groups[s.Nodes[a.cfg.Self].Group]; v.Sentinel.Free && g.Lease.Holder == a.cfg.Self && (g.Maintenance != nil || local.Free > s.Index) {
 		v.LeaseLeft = g.Lease.TTL // it does not end
 	}
@@ -200,12 +200,12 @@ func (a *Agent) withMissing(s *fsm.State, v decide.View) []decide.Sender {
 	return out
 }
 
-func (a *Agent) roster(s *fsm.State) Roster {
+func (a *Agent) roster(s *fsm.State) Topology {
 	n := s.Nodes[a.cfg.Self]
 	set := s.Cluster.Settings
-	r := Roster{
+	r := Topology{
 		Self: a.cfg.Self, Group: s.Groups[n.Group], Members: s.Members(n.Group), Addresses: s.Addresses(), Databases: set.Databases, Citus: set.Citus,
-		Security: set.PostgresTLS, Set: s.ParametersOf(a.cfg.Self, a.revision.aim.Load()), ClosedByDefault: set.ClosedByDefault, Backups: set.Backups,
+		Security: set.PostgresTLS, Parameters: s.ParametersOf(a.cfg.Self, a.revision.aim.Load()), ClosedByDefault: set.ClosedByDefault, Backups: set.Backups,
 	}
 	r.Absent, r.Proxies = a.absent(s, r.Members), s.ProxiesTo(n.Group)
 	r.Incarnation, r.Index = s.Cluster.Incarnation, s.Index
@@ -214,21 +214,21 @@ func (a *Agent) roster(s *fsm.State) Roster {
 
 // remember publishes the decision and logs it when another rule holds than before.
 func (a *Agent) remember(v decide.View, p decide.Plan) {
-	snap := &Snapshot{At: time.Now(), View: v, Plan: p, Report: a.report(v, p), Aside: a.obs.Aside, Slots: a.obs.Slots, Replay: a.obs.Replay}
+	snap := &Snapshot{At: time.Now(), View: v, Plan: p, Report: a.report(v, p), SetAsidePaths: a.obs.SetAsidePaths, Slots: a.obs.Slots, Replay: a.obs.Replay}
 	old := a.view.Load()
 	if old != nil {
-		snap.Past = old.Past
+		snap.Decisions = old.Decisions
 	}
 	if p.Rule != a.lastRule {
 		a.lastRule = p.Rule
-		past := snap.Past
+		past := snap.Decisions
 		if len(past) >= pastDecisions {
 			past = past[1:]
 		}
-		snap.Past = append(slices.Clone(past), Decision{At: snap.At, Rule: p.Rule, Name: p.Name, Reason: p.Reason})
+		snap.Decisions = append(slices.Clone(past), Decision{At: snap.At, Rule: p.Rule, Name: p.Name, Reason: p.Reason})
 		a.cfg.Log.Info("decided", "rule", p.Rule, "name", p.Name, "reason", p.Reason)
-		if a.cfg.Decided != nil {
-			a.cfg.Decided(p)
+		if a.cfg.OnDecision != nil {
+			a.cfg.OnDecision(p)
 		}
 	}
 	a.view.Store(snap)
@@ -246,8 +246,8 @@ func (a *Agent) remember(v decide.View, p decide.Plan) {
 func (a *Agent) report(v decide.View, p decide.Plan) fsm.Report {
 	g := v.State.Groups[v.State.Nodes[v.Self].Group]
 	r := fsm.Report{
-		Timeline: v.PG.Timeline, Receive: a.obs.Receive, Replay: v.PG.LSN, PGVersion: a.obs.Version, Rule: p.Rule, RuleClass: p.Class,
-		Pending: len(a.obs.Pending) > 0, SetAside: a.obs.SetAside, LowersLimits: a.obs.Lowers, Delay: a.obs.Delay,
+		Timeline: v.PG.Timeline, Receive: a.obs.ReceiveLSN, Replay: v.PG.LSN, PGVersion: a.obs.Version, Rule: p.Rule, RuleClass: p.Class,
+		Pending: len(a.obs.PendingRestart) > 0, SetAside: a.obs.SetAsideCount, LowersLimits: a.obs.LowersLimits, Delay: a.obs.ApplyDelay,
 		Parameters: v.Conf.Revision, Archived: a.obs.Archived, Free: v.Sentinel.Free, Conditions: a.conditions(v),
 	}
 	promoting := v.Sentinel.Primary && v.PG.InRecovery // the last look still shows the standby, which was open
@@ -255,10 +255,10 @@ func (a *Agent) report(v decide.View, p decide.Plan) fsm.Report {
 	if r.Flushed = a.obs.Flushed; r.Flushed.LSN != 0 {
 		r.Flushed.Epoch = v.Local.LineageOf(r.Flushed.Timeline)
 	}
-	if a.obs.Stale && r.Parameters > 0 { // whoever waits for the revision wants to know what waits for a restart
+	if a.obs.IsPendingStale && r.Parameters > 0 { // whoever waits for the revision wants to know what waits for a restart
 		r.Parameters--
 	}
-	r.Copied, r.ToCopy = a.cfg.Postgres.Progress()
+	r.Copied, r.ToCopy = a.cfg.Postgres.CopyProgress()
 	switch {
 	case v.Job != "" && v.Sentinel.Postmaster == 0:
 		r.State = fsm.NodeState(v.Job)

@@ -19,7 +19,7 @@ func (a *Agent) maintained() bool {
 }
 
 // atMaintenance maps the actions of maintenance to what is done; nil: it is none of them.
-func (a *Agent) atMaintenance(r Roster, action decide.Action) (name string, run func(context.Context) error) {
+func (a *Agent) atMaintenance(r Topology, action decide.Action) (name string, run func(context.Context) error) {
 	const begin, end = "beginning the maintenance", "ending the maintenance"
 	switch x := action.(type) {
 	case decide.LetGo:
@@ -37,7 +37,7 @@ func (a *Agent) atMaintenance(r Roster, action decide.Action) (name string, run 
 }
 
 // letGo leaves PostgreSQL alone. The newest state must say so: an older one may tell of a maintenance that is over.
-func (a *Agent) letGo(ctx context.Context, r Roster, number uint64) error {
+func (a *Agent) letGo(ctx context.Context, r Topology, number uint64) error {
 	g, err := a.underMaintenance(ctx, r, number)
 	if err != nil {
 		return err
@@ -50,11 +50,11 @@ func (a *Agent) letGo(ctx context.Context, r Roster, number uint64) error {
 	}
 	if local, err := a.cfg.Postgres.Local(); err == nil && g.Lease.Holder != r.Self && a.sentinel.get().Postmaster == 0 && !local.Unmanaged && local.HasData && local.Unfinished == "" {
 		// A former primary that a person starts must not come up as one.
-		if err := a.cfg.Postgres.Prepare(ctx, r, decide.Conf{Phase: decide.Closed, Alone: true}); err != nil {
+		if err := a.cfg.Postgres.PrepareStart(ctx, r, decide.Conf{Phase: decide.Closed, Alone: true}); err != nil {
 			return fmt.Errorf("prepare a start by hand: %w", err)
 		}
 	}
-	if err := a.cfg.Sentinel.LetGo(ctx); err != nil {
+	if err := a.cfg.Sentinel.SuspendFencing(ctx); err != nil {
 		return fmt.Errorf("leave PostgreSQL alone: %w", err)
 	}
 	_ = a.ping(ctx) // the heartbeat will tell otherwise
@@ -62,7 +62,7 @@ func (a *Agent) letGo(ctx context.Context, r Roster, number uint64) error {
 }
 
 // underMaintenance reads the newest state and checks that it has this very maintenance.
-func (a *Agent) underMaintenance(ctx context.Context, r Roster, number uint64) (fsm.Group, error) {
+func (a *Agent) underMaintenance(ctx context.Context, r Topology, number uint64) (fsm.Group, error) {
 	s, err := a.cfg.Control.Read(ctx)
 	if err != nil {
 		return fsm.Group{}, fmt.Errorf("read the newest state first: %w", err)
@@ -76,7 +76,7 @@ func (a *Agent) underMaintenance(ctx context.Context, r Roster, number uint64) (
 
 // takeBack ends the maintenance on the holder of the lease. A state read after the clocks were that still has the maintenance is as good as an answered
 // keepalive: the lease can end a full ttl after the maintenance at the earliest. So the server has its deadline before anybody may propose that end.
-func (a *Agent) takeBack(ctx context.Context, r Roster, number uint64) error {
+func (a *Agent) takeBack(ctx context.Context, r Topology, number uint64) error {
 	asked := a.cfg.Clock()
 	g, err := a.underMaintenance(ctx, r, number)
 	if err != nil {
@@ -87,8 +87,8 @@ func (a *Agent) takeBack(ctx context.Context, r Roster, number uint64) error {
 		return errNotYet
 	}
 	l.Instance = a.cfg.Sentinel.Instance()
-	until, _ := a.lease.answered(asked, l.Instance, lease.KeepaliveAnswer{Held: true, Lease: l, Index: r.Group.Maintenance.Number})
-	if err := a.cfg.Sentinel.Hold(ctx, l.Epoch, until); err != nil {
+	until, _ := a.lease.renew(asked, l.Instance, lease.KeepaliveAnswer{Held: true, Lease: l, Index: r.Group.Maintenance.Number})
+	if err := a.cfg.Sentinel.ResumeFencing(ctx, l.Epoch, until); err != nil {
 		return fmt.Errorf("give PostgreSQL its deadline back: %w", err)
 	}
 	if err := a.submit(ctx, fsm.MaintenanceOver{Group: g.ID, Number: number, Instance: l.Instance}); err != nil {
@@ -100,7 +100,7 @@ func (a *Agent) takeBack(ctx context.Context, r Roster, number uint64) error {
 
 // guard ends the maintenance on a node without the lease.
 func (a *Agent) guard(ctx context.Context) error {
-	if err := a.cfg.Sentinel.Hold(ctx, fsm.Epoch{}, lease.Stamp{}); err != nil {
+	if err := a.cfg.Sentinel.ResumeFencing(ctx, fsm.Epoch{}, lease.Stamp{}); err != nil {
 		return fmt.Errorf("manage PostgreSQL again: %w", err)
 	}
 	_ = a.ping(ctx) // the heartbeat will tell otherwise

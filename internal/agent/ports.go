@@ -16,24 +16,24 @@ type Control interface {
 	Submit(ctx context.Context, c fsm.Command) (fsm.Result, error)
 	// Read answers a state that has everything committed when it was called.
 	Read(ctx context.Context) (*fsm.State, error)
-	// HeardLeader is how long ago a Raft leader was heard of: 0 on the leader itself, negative when never.
-	HeardLeader() time.Duration
+	// SinceLeaderContact is how long ago a Raft leader was heard of: 0 on the leader itself, negative when never.
+	SinceLeaderContact() time.Duration
 	// Keepalive sends one keepalive to the leader and waits for its answer.
 	Keepalive(ctx context.Context, b lease.Keepalive) (lease.KeepaliveAnswer, error)
 }
 
-// Roster is what a node's PostgreSQL must know of the group: which members to admit, whose slots to keep, how standbys are called.
-type Roster struct {
-	Self      fsm.NodeID
-	Group     fsm.Group
-	Members   []fsm.Node // of the group
-	Addresses string     // of all servers, as fsm.State.Addresses: their managers and Citus nodes may connect
-	Databases []string
-	Citus     bool
-	Absent    []fsm.NodeID     // members that have not been heard of for so long that nothing is kept for them
-	Security  fsm.LinkSecurity // how links prove themselves
-	Set       fsm.Parameters   // what operators have set for this node's server
-	Backups   fsm.Backups
+// Topology is what a node's PostgreSQL must know of the group: which members to admit, whose slots to keep, how standbys are called.
+type Topology struct {
+	Self       fsm.NodeID
+	Group      fsm.Group
+	Members    []fsm.Node // of the group
+	Addresses  string     // of all servers, as fsm.State.Addresses: their managers and Citus nodes may connect
+	Databases  []string
+	Citus      bool
+	Absent     []fsm.NodeID     // members that have not been heard of for so long that nothing is kept for them
+	Security   fsm.LinkSecurity // how links prove themselves
+	Parameters fsm.Parameters   // what operators have set for this node's server
+	Backups    fsm.Backups
 
 	ClosedByDefault bool       // see fsm.Settings
 	Proxies         []fsm.Node // the nodes whose proxy leads to this group
@@ -49,25 +49,25 @@ type Replay struct {
 
 // WALEnd describes the end of the WAL on a standby's disk.
 type WALEnd struct {
-	Timeline fsm.Timeline
-	LSN      fsm.LSN // the end of the last complete record
-	Extent   fsm.WALExtent
-	Waits    string // what blocks replay, for display; empty if nothing does
+	Timeline      fsm.Timeline
+	LSN           fsm.LSN // the end of the last complete record
+	Extent        fsm.WALExtent
+	ReplayBlocker string // what blocks replay, for display; empty if nothing does
 }
 
 // Observation is what PostgreSQL says of itself.
 type Observation struct {
-	PG       decide.Postgres // Senders without Missing
-	Conf     decide.Conf     // effective values
-	Receive  fsm.LSN
-	Delay    string // recovery_min_apply_delay of a standby; empty: none
-	Replay   Replay
-	Version  int
-	Pending  []string // settings that wait for a restart
-	Stale    bool     // Pending is older than the last reload
-	Lowers   bool     // see fsm.Report.LowersLimits
-	SetAside int
-	Aside    []string // where that is
+	PG             decide.Postgres // Senders without Missing
+	Conf           decide.Conf     // effective values
+	ReceiveLSN     fsm.LSN
+	ApplyDelay     string // recovery_min_apply_delay of a standby; empty: none
+	Replay         Replay
+	Version        int
+	PendingRestart []string // settings that wait for a restart
+	IsPendingStale bool     // Pending is older than the last reload
+	LowersLimits   bool     // see fsm.Report.LowersLimits
+	SetAsideCount  int
+	SetAsidePaths  []string // where that is
 
 	Conditions fsm.Conditions
 
@@ -82,76 +82,76 @@ type Observation struct {
 
 // Postgres works on the node's one PostgreSQL. Every method may block; all end with ctx.
 type Postgres interface {
-	Observe(ctx context.Context, r Roster) Observation
+	Observe(ctx context.Context, r Topology) Observation
 	Local() (decide.Local, error)
 	InitDB(ctx context.Context) error
-	// Identify reads system identifier and timeline of the data directory.
-	Identify(ctx context.Context) (string, fsm.Timeline, error)
+	// IdentifySystem reads system identifier and timeline of the data directory.
+	IdentifySystem(ctx context.Context) (string, fsm.Timeline, error)
 	// Clone replaces the data directory. from is the member to copy unless a backup serves.
 	// lineage is that of the primary of epoch: see decide.Local.
 	Clone(ctx context.Context, from fsm.Node, epoch fsm.Epoch, lineage map[fsm.Timeline]fsm.Epoch, how CloneOptions) error
 	// CheckCloneSpace reports why a clone of the node could not be made now. It changes nothing.
 	CheckCloneSpace(ctx context.Context, from fsm.Node, how CloneOptions) error
-	// Progress is how far the clone or rewind under way has come, in bytes; 0, 0 when there is none.
-	Progress() (copied, size int64)
+	// CopyProgress is how far the clone or rewind under way has come, in bytes; 0, 0 when there is none.
+	CopyProgress() (copied, size int64)
 	Rewind(ctx context.Context, from fsm.Node, epoch fsm.Epoch, lineage map[fsm.Timeline]fsm.Epoch, fork fsm.LSN) error
 	// TrimWAL sets aside the WAL of a timeline from fork on, unless the stopped standby has replayed some of it.
 	TrimWAL(ctx context.Context, tl fsm.Timeline, fork fsm.LSN) error
 	// Configure writes, reloads and verifies by the effective values. Leaving an upstream ends the walreceiver.
-	Configure(ctx context.Context, r Roster, c decide.Conf) error
-	// Applied is what Configure set last and saw in force.
-	Applied() decide.Conf
-	// Prepare gets everything ready for a start as standby with this configuration. With an upstream the server is starting already, and is told.
-	Prepare(ctx context.Context, r Roster, c decide.Conf) error
+	Configure(ctx context.Context, r Topology, c decide.Conf) error
+	// AppliedConf is what Configure set last and saw in force.
+	AppliedConf() decide.Conf
+	// PrepareStart gets everything ready for a start as standby with this configuration. With an upstream the server is starting already, and is told.
+	PrepareStart(ctx context.Context, r Topology, c decide.Conf) error
 	// RepairRoles gives our superusers back, in the data directory of a stopped server, what they need to log in. No other server has what it writes.
 	RepairRoles(ctx context.Context) error
-	// Promise makes the promise durable and makes this server unable to follow any epoch below it.
-	Promise(ctx context.Context, r Roster, e fsm.Epoch) error
-	// Flushed returns where the WAL on a standby's disk ends, replayed or not, once nothing more is received.
-	Flushed(ctx context.Context) (WALEnd, error)
-	// FreeReplay ends what keeps replay from going on: a pause, or sessions that read what the log removes.
-	FreeReplay(ctx context.Context) error
-	// PutRestored puts the restored copy that a restore has made in the place of the data directory of this stopped server. It may be repeated.
-	PutRestored(ctx context.Context, restore string) error
+	// PromiseEpoch makes the promise durable and makes this server unable to follow any epoch below it.
+	PromiseEpoch(ctx context.Context, r Topology, e fsm.Epoch) error
+	// FindWALEnd returns where the WAL on a standby's disk ends, replayed or not, once nothing more is received.
+	FindWALEnd(ctx context.Context) (WALEnd, error)
+	// UnblockReplay ends what keeps replay from going on: a pause, or sessions that read what the log removes.
+	UnblockReplay(ctx context.Context) error
+	// InstallRestoredCopy puts the restored copy that a restore has made in the place of the data directory of this stopped server. It may be repeated.
+	InstallRestoredCopy(ctx context.Context, restore string) error
 	// SetLineage writes down which epoch made each of these timelines; timeline 0 stands for any that is not listed.
 	SetLineage(made map[fsm.Timeline]fsm.Epoch) error
 	// SetPledge writes down for how long this node has pledged not to become primary; 0: it has not. See decide.Local.
 	SetPledge(length time.Duration) error
 	// SetFree writes down the maintenance in which the server is left alone; 0: it is managed. See decide.Local.
 	SetFree(maintenance uint64) error
-	// Promoted waits until the server is out of recovery and says what its promotion made.
-	Promoted(ctx context.Context) (tl, parent fsm.Timeline, fork fsm.LSN, err error)
-	// Origin says which timeline a timeline held here left, and where; it works on a standby, too.
-	Origin(ctx context.Context, tl fsm.Timeline) (parent fsm.Timeline, fork fsm.LSN, err error)
+	// AwaitPromotion waits until the server is out of recovery and says what its promotion made.
+	AwaitPromotion(ctx context.Context) (tl, parent fsm.Timeline, fork fsm.LSN, err error)
+	// FindTimelineFork says which timeline a timeline held here left, and where; it works on a standby, too.
+	FindTimelineFork(ctx context.Context, tl fsm.Timeline) (parent fsm.Timeline, fork fsm.LSN, err error)
 	// Ended says on which timeline, and with which last record, a primary ended cleanly; ok is false for any other end. While it still waits for
 	// standbys to confirm that record it has ended already.
 	Ended(ctx context.Context) (tl fsm.Timeline, last fsm.LSN, ok bool, err error)
 	// EndSenders ends every walsender: a fast stop waits for them.
 	EndSenders(ctx context.Context) error
-	// Slots makes the slots of the members on the lease holder, and on another standby keeps only those of Roster.Downstream.
-	Slots(ctx context.Context, r Roster) error
-	// KeepSlots looks after the group's permanent slots, on its primary or on a standby of it.
+	// EnsureMemberSlots makes the slots of the members on the lease holder, and on another standby keeps only those of Roster.Downstream.
+	EnsureMemberSlots(ctx context.Context, r Topology) error
+	// ReconcileSlots looks after the group's permanent slots, on its primary or on a standby of it.
 	// It returns the commands that record what it has done.
-	KeepSlots(ctx context.Context, r Roster, primary fsm.Node) (results []fsm.Command, err error)
+	ReconcileSlots(ctx context.Context, r Topology, primary fsm.Node) (results []fsm.Command, err error)
 	// PreparePromotion drops incomplete copies of logical slots on a standby that has replayed all its WAL, and gives
 	// a cleanly stopped primary its unlogged tables back. The call may be repeated.
-	PreparePromotion(ctx context.Context, r Roster) error
+	PreparePromotion(ctx context.Context, r Topology) error
 	// WritesShutdownCheckpoint reports whether a stopping primary has ended all sessions and is writing dirty pages.
 	WritesShutdownCheckpoint(ctx context.Context) bool
-	// Arm returns once every commit waits for the standbys that are named now. What it began goes on when ctx ends; the next call waits for that.
-	Arm(ctx context.Context) error
-	// Barrier passes when no walsender that releases commits goes by an older setting and K of S have flushed what the primary has now.
-	Barrier(ctx context.Context, r Roster, c decide.Conf) error
-	// FirstCommit makes one synchronous commit.
-	FirstCommit(ctx context.Context, e fsm.Epoch) error
+	// ActivateSyncCommit returns once every commit waits for the standbys that are named now. What it began goes on when ctx ends; the next call waits for that.
+	ActivateSyncCommit(ctx context.Context) error
+	// PassSyncBarrier passes when no walsender that releases commits goes by an older setting and K of S have flushed what the primary has now.
+	PassSyncBarrier(ctx context.Context, r Topology, c decide.Conf) error
+	// MakeFirstCommit makes one synchronous commit.
+	MakeFirstCommit(ctx context.Context, e fsm.Epoch) error
 	// Try opens a new session and, on a primary, writes through the log, durable here only. connected is called once the session is there.
 	Try(ctx context.Context, primary bool, connected func()) fsm.Trial
 	// Disks looks at the file systems of the data directory and of its log. It may hang with them.
 	Disks() []fsm.Disk
 	// Stopped reports whether the postmaster is stopped by a signal. It never hangs.
 	Stopped() bool
-	// Equip makes roles and databases that the group must have, on a primary.
-	Equip(ctx context.Context, r Roster) error
+	// EnsureRolesAndDatabases makes roles and databases that the group must have, on a primary.
+	EnsureRolesAndDatabases(ctx context.Context, r Topology) error
 }
 
 // Sentinel is the parent of PostgreSQL.
@@ -159,58 +159,58 @@ type Sentinel interface {
 	Instance() string
 	// Ping asks for the status and answers within the context.
 	Ping(ctx context.Context) (decide.Sentinel, error)
-	// Remembered is the deadline an earlier agent gave to this very instance.
-	Remembered() (fsm.Epoch, lease.Stamp, bool)
+	// RememberedDeadline is the deadline an earlier agent gave to this very instance.
+	RememberedDeadline() (fsm.Epoch, lease.Stamp, bool)
 	Start(ctx context.Context) error
 	Stop(ctx context.Context, immediate bool) error
-	// Promote answers ErrUnfit when this host must not have a primary, ErrSpent when another epoch is needed.
+	// Promote answers ErrIneligible when this host must not have a primary, ErrEpochRefused when another epoch is needed.
 	Promote(ctx context.Context, e fsm.Epoch) error
-	// Adopt watches a server that it did not start. After LetGo a primary needs no deadline, and is shown under e.
+	// Adopt watches a server that it did not start. After SuspendFencing a primary needs no deadline, and is shown under e.
 	Adopt(ctx context.Context, e fsm.Epoch) error
-	// LetGo leaves the server alone, whatever it does, until Hold.
-	LetGo(ctx context.Context) error
-	// Hold ends that: a primary goes on under this deadline. Without an epoch one that is writable ends at once.
-	Hold(ctx context.Context, e fsm.Epoch, until lease.Stamp) error
+	// SuspendFencing leaves the server alone, whatever it does, until Hold.
+	SuspendFencing(ctx context.Context) error
+	// ResumeFencing ends that: a primary goes on under this deadline. Without an epoch one that is writable ends at once.
+	ResumeFencing(ctx context.Context, e fsm.Epoch, until lease.Stamp) error
 	// Replace starts another sentinel where there is none, and touches no server.
 	Replace(ctx context.Context) error
-	// Renounce makes sure that this instance never promotes under e.
-	Renounce(ctx context.Context, e fsm.Epoch) error
-	Deadline(ctx context.Context, e fsm.Epoch, until lease.Stamp) error
+	// RefuseEpoch makes sure that this instance never promotes under e.
+	RefuseEpoch(ctx context.Context, e fsm.Epoch) error
+	SetDeadline(ctx context.Context, e fsm.Epoch, until lease.Stamp) error
 	// Events fires when something changed: ping again.
 	Events() <-chan struct{}
-	// Reset kills every process of PostgreSQL without the sentinel's help and starts another sentinel.
-	Reset(ctx context.Context) error
+	// KillAndReplace kills every process of PostgreSQL without the sentinel's help and starts another sentinel.
+	KillAndReplace(ctx context.Context) error
 }
 
 // Peers are the other members of the group.
 type Peers interface {
-	// Pledge asks a member for its pledge. An error says why it refused, or that it did not answer.
-	Pledge(ctx context.Context, to fsm.Node, r decide.PledgeRequest) error
+	// RequestPledge asks a member for its pledge. An error says why it refused, or that it did not answer.
+	RequestPledge(ctx context.Context, to fsm.Node, r decide.PledgeRequest) error
 }
 
 // Hooks are the operator's own commands.
 type Hooks interface {
 	// PrePromote runs before a promotion; an error gives the lease back.
-	PrePromote(ctx context.Context, r Roster, e fsm.Epoch) error
+	PrePromote(ctx context.Context, r Topology, e fsm.Epoch) error
 	// BeforeStop runs before PostgreSQL, of that role, is stopped cleanly, and is waited for.
-	BeforeStop(ctx context.Context, r Roster, role string)
-	// Tell tells what has become of PostgreSQL: OnStart and the like. It never blocks.
-	Tell(r Roster, action, role string, e fsm.Epoch)
-	// Finish waits until everything told has been dealt with. Nothing may be told afterwards.
-	Finish(ctx context.Context)
+	BeforeStop(ctx context.Context, r Topology, role string)
+	// Notify tells what has become of PostgreSQL: OnStart and the like. It never blocks.
+	Notify(r Topology, action, role string, e fsm.Epoch)
+	// Drain waits until everything told has been dealt with. Nothing may be told afterwards.
+	Drain(ctx context.Context)
 }
 
-// NoHooks runs nothing.
-type NoHooks struct{}
+// noHooks runs nothing.
+type noHooks struct{}
 
 // PrePromote implements Hooks.
-func (NoHooks) PrePromote(context.Context, Roster, fsm.Epoch) error { return nil }
+func (noHooks) PrePromote(context.Context, Topology, fsm.Epoch) error { return nil }
 
 // BeforeStop implements Hooks.
-func (NoHooks) BeforeStop(context.Context, Roster, string) {}
+func (noHooks) BeforeStop(context.Context, Topology, string) {}
 
-// Tell implements Hooks.
-func (NoHooks) Tell(Roster, string, string, fsm.Epoch) {}
+// Notify implements Hooks.
+func (noHooks) Notify(Topology, string, string, fsm.Epoch) {}
 
-// Finish implements Hooks.
-func (NoHooks) Finish(context.Context) {}
+// Drain implements Hooks.
+func (noHooks) Drain(context.Context) {}

@@ -14,22 +14,22 @@ const (
 	nearlyThere = 1 << 20
 )
 
-// gauge measures a clone, a rewind or a long replay.
-type gauge struct {
+// progressTracker measures a clone, a rewind or a long replay.
+type progressTracker struct {
 	meter progress.Meter
 	from  fsm.LSN // where the long replay began; 0: there is none
 }
 
 func (a *Agent) withProgress(r fsm.Report, primary fsm.LSN) fsm.Report {
 	var at, end fsm.LSN
-	if a.cfg.Recovery != nil {
-		at, end = a.cfg.Recovery()
+	if a.cfg.RecoveryProgress != nil {
+		at, end = a.cfg.RecoveryProgress()
 	}
-	return a.gauge.measure(time.Now(), r, primary, at, end)
+	return a.gauge.addToReport(time.Now(), r, primary, at, end)
 }
 
-// measure adds the figures to a report. primary is where the primary last was; 0: there is none. at and end are from Config.Recovery.
-func (p *gauge) measure(now time.Time, r fsm.Report, primary, at, end fsm.LSN) fsm.Report {
+// addToReport adds the figures to a report. primary is where the primary last was; 0: there is none. at and end are from Config.Recovery.
+func (p *progressTracker) addToReport(now time.Time, r fsm.Report, primary, at, end fsm.LSN) fsm.Report {
 	recovering := at != 0
 	if !recovering {
 		at, end = r.Replay, r.Receive

@@ -9,7 +9,7 @@ import (
 
 func TestGauge(t *testing.T) {
 	standby := func(mb fsm.LSN) fsm.Report { return fsm.Report{Role: "standby", State: "streaming", Replay: mb << 20} }
-	var p gauge
+	var p progressTracker
 	for i, c := range []struct {
 		r    fsm.Report
 		want string
@@ -24,7 +24,7 @@ func TestGauge(t *testing.T) {
 		{standby(190), ""}, // ordinary lag
 		{fsm.Report{Role: "standby", Replay: 1 << 20, Delay: "1h"}, ""},
 	} {
-		got := p.measure(time.Unix(int64(10*i), 0), c.r, 200<<20, 0, 0)
+		got := p.addToReport(time.Unix(int64(10*i), 0), c.r, 200<<20, 0, 0)
 		if Progress(got).String() != c.want || !got.SameButLSN(c.r) {
 			t.Errorf("step %d: %q, want %q", i, Progress(got), c.want)
 		}
@@ -33,7 +33,7 @@ func TestGauge(t *testing.T) {
 
 func TestGaugeWithoutSQL(t *testing.T) {
 	clone, starting := fsm.Report{State: fsm.StateCloning, Copied: 1, ToCopy: 1}, fsm.Report{State: "starting"}
-	var p gauge
+	var p progressTracker
 	for i, c := range []struct {
 		r                fsm.Report
 		primary, at, end fsm.LSN // in MB
@@ -46,7 +46,7 @@ func TestGaugeWithoutSQL(t *testing.T) {
 		{starting, 0, 210, 240, "replaying WAL [##........] 25 %, 10.0 of 40.0 MB, 1.0 MB/s, 30 s left"},
 		{starting, 0, 190, 240, "replaying WAL [..........] 0 %, 0 B of 50.0 MB"},
 	} {
-		got := p.measure(time.Unix(int64(10*i), 0), c.r, c.primary<<20, c.at<<20, c.end<<20)
+		got := p.addToReport(time.Unix(int64(10*i), 0), c.r, c.primary<<20, c.at<<20, c.end<<20)
 		if Progress(got).String() != c.want || got.Replay != 0 {
 			t.Errorf("step %d: %q at %s, want %q", i, Progress(got), got.Replay, c.want)
 		}

@@ -11,7 +11,7 @@ import (
 )
 
 // promote makes PostgreSQL writable. The sentinel checks the deadline once more, by itself.
-func (a *Agent) promote(ctx context.Context, r Roster, x decide.Promote) error {
+func (a *Agent) promote(ctx context.Context, r Topology, x decide.Promote) error {
 	if err := a.cfg.Postgres.Configure(ctx, r, x.Conf); err != nil {
 		return fmt.Errorf("configure before promotion: %w", err)
 	}
@@ -21,13 +21,13 @@ func (a *Agent) promote(ctx context.Context, r Roster, x decide.Promote) error {
 	if err := a.cfg.Postgres.PreparePromotion(ctx, r); err != nil {
 		return fmt.Errorf("prepare the promotion: %w", err)
 	}
-	leave, err := a.pledge.enter(a.cfg.Clock())
+	leave, err := a.pledge.beginPromotion(a.cfg.Clock())
 	if err != nil {
 		return err
 	}
 	defer leave()
 	a.lease.mu.Lock()
-	e, until, ok := a.lease.h.Until()
+	e, until, ok := a.lease.holder.Until()
 	a.lease.mu.Unlock()
 	if !ok || e != x.Epoch {
 		return errNotYet
@@ -35,11 +35,11 @@ func (a *Agent) promote(ctx context.Context, r Roster, x decide.Promote) error {
 	if err := a.claim(x.Epoch, x.From); err != nil {
 		return fmt.Errorf("record the promotion to come: %w", err)
 	}
-	if err := a.cfg.Sentinel.Deadline(ctx, e, until); err != nil {
+	if err := a.cfg.Sentinel.SetDeadline(ctx, e, until); err != nil {
 		return fmt.Errorf("hand over the deadline: %w", err)
 	}
 	err = a.cfg.Sentinel.Promote(ctx, x.Epoch)
-	if errors.Is(err, ErrUnfit) || errors.Is(err, ErrSpent) {
+	if errors.Is(err, ErrIneligible) || errors.Is(err, ErrEpochRefused) {
 		return a.giveBack(ctx, r, x.Epoch, err)
 	}
 	if err != nil {
@@ -53,7 +53,7 @@ func (a *Agent) promote(ctx context.Context, r Roster, x decide.Promote) error {
 }
 
 // configure applies a configuration. Following an epoch is written down before the first byte of it can arrive.
-func (a *Agent) configure(ctx context.Context, r Roster, c decide.Conf, apply func(context.Context, Roster, decide.Conf) error) error {
+func (a *Agent) configure(ctx context.Context, r Topology, c decide.Conf, apply func(context.Context, Topology, decide.Conf) error) error {
 	a.cleanStart.Store(nil)
 	if c.Upstream != "" {
 		local, err := a.cfg.Postgres.Local()
@@ -93,11 +93,11 @@ func (a *Agent) claim(e fsm.Epoch, present fsm.Timeline) error {
 
 // record makes the slots while PostgreSQL ends recovery, then tells the state which timeline the promotion made. Only then may standbys follow, and whoever the state by then lets
 // in enters. x is nil for a late record.
-func (a *Agent) record(ctx context.Context, r Roster, e fsm.Epoch, x *decide.Promote) error {
-	if err := a.cfg.Postgres.Slots(ctx, r); err != nil {
+func (a *Agent) record(ctx context.Context, r Topology, e fsm.Epoch, x *decide.Promote) error {
+	if err := a.cfg.Postgres.EnsureMemberSlots(ctx, r); err != nil {
 		return fmt.Errorf("make the members' slots: %w", err)
 	}
-	tl, parent, fork, err := a.cfg.Postgres.Promoted(ctx)
+	tl, parent, fork, err := a.cfg.Postgres.AwaitPromotion(ctx)
 	if err != nil {
 		return fmt.Errorf("wait for the end of recovery: %w", err)
 	}
@@ -118,8 +118,8 @@ type equipment struct {
 }
 
 // equip runs once per epoch, and when the databases change; what is there already costs one look.
-func (a *Agent) equip(ctx context.Context, r Roster, e fsm.Epoch) error {
-	if err := a.cfg.Postgres.Equip(ctx, r); err != nil {
+func (a *Agent) equip(ctx context.Context, r Topology, e fsm.Epoch) error {
+	if err := a.cfg.Postgres.EnsureRolesAndDatabases(ctx, r); err != nil {
 		return fmt.Errorf("make roles and databases: %w", err)
 	}
 	a.equipped.Store(&equipment{e, r.Databases})
@@ -127,7 +127,7 @@ func (a *Agent) equip(ctx context.Context, r Roster, e fsm.Epoch) error {
 }
 
 // confirm passes the barrier, makes the first synchronous commit of the epoch, and ends the joint phase.
-func (a *Agent) confirm(ctx context.Context, r Roster, x decide.Confirm) error {
+func (a *Agent) confirm(ctx context.Context, r Topology, x decide.Confirm) error {
 	if err := a.cfg.Postgres.Configure(ctx, r, x.Conf); err != nil {
 		return fmt.Errorf("set the synchronous standbys: %w", err)
 	}
@@ -135,10 +135,10 @@ func (a *Agent) confirm(ctx context.Context, r Roster, x decide.Confirm) error {
 	defer cancel()
 	var err error
 	if x.Arm {
-		err = a.cfg.Postgres.Arm(bctx)
+		err = a.cfg.Postgres.ActivateSyncCommit(bctx)
 	}
 	if err == nil {
-		err = a.cfg.Postgres.Barrier(bctx, r, x.Conf)
+		err = a.cfg.Postgres.PassSyncBarrier(bctx, r, x.Conf)
 	}
 	if err != nil {
 		if ctx.Err() == nil && bctx.Err() != nil {
@@ -147,7 +147,7 @@ func (a *Agent) confirm(ctx context.Context, r Roster, x decide.Confirm) error {
 		return fmt.Errorf("pass the barrier: %w", err)
 	}
 	if !r.Group.Opened() {
-		if err := a.cfg.Postgres.FirstCommit(bctx, x.Epoch); err != nil {
+		if err := a.cfg.Postgres.MakeFirstCommit(bctx, x.Epoch); err != nil {
 			if ctx.Err() == nil && bctx.Err() != nil {
 				return errNotYet // a standby went away: the set may have to change first
 			}
@@ -162,7 +162,7 @@ func (a *Agent) confirm(ctx context.Context, r Roster, x decide.Confirm) error {
 }
 
 // letIn lets in at once whom the state of now says: the loop would need another look first. Sessions that Citus has just made stay as they are.
-func (a *Agent) letIn(ctx context.Context, r Roster, was decide.Conf) error {
+func (a *Agent) letIn(ctx context.Context, r Topology, was decide.Conf) error {
 	c := decide.PrimaryConf(a.cfg.Control.State(), a.cfg.Self, was)
 	if c.Phase == decide.Closed || c.Epoch != was.Epoch {
 		return nil
@@ -178,7 +178,7 @@ func (a *Agent) WaitOpen(ctx context.Context, e fsm.Epoch) error {
 	tick := time.NewTicker(openPoll)
 	defer tick.Stop()
 	for {
-		if c := a.cfg.Postgres.Applied(); c.Phase == decide.Open && c.Upstream == "" && !c.Epoch.Less(e) {
+		if c := a.cfg.Postgres.AppliedConf(); c.Phase == decide.Open && c.Upstream == "" && !c.Epoch.Less(e) {
 			return nil
 		}
 		select {

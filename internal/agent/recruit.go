@@ -114,7 +114,7 @@ func (a *Agent) recruitable(ctx context.Context, s *fsm.State, e fsm.Epoch) erro
 	}
 	st := a.sentinel.get()
 	g := s.Groups[s.Nodes[a.cfg.Self].Group]
-	word := a.pledge.left(a.cfg.Clock())
+	word := a.pledge.timeLeft(a.cfg.Clock())
 	switch {
 	case word > 0: // a promise would leave that primary, which is up
 		return fmt.Errorf("it pledged to a primary without a majority to stay its standby for another %s", word.Round(100*time.Millisecond))
@@ -138,7 +138,7 @@ func (a *Agent) recruitable(ctx context.Context, s *fsm.State, e fsm.Epoch) erro
 	return nil
 }
 
-func (a *Agent) promise(ctx context.Context, r Roster, e fsm.Epoch) (decide.Recruit, error) {
+func (a *Agent) promise(ctx context.Context, r Topology, e fsm.Epoch) (decide.Recruit, error) {
 	rec := decide.Recruit{Node: a.cfg.Self, Instance: a.cfg.Sentinel.Instance(), Promise: e, Unfit: a.unfitNow(), Sick: a.fault().Code}
 	local, err := a.cfg.Postgres.Local()
 	if err != nil {
@@ -147,17 +147,17 @@ func (a *Agent) promise(ctx context.Context, r Roster, e fsm.Epoch) (decide.Recr
 	if local.Unmanaged {
 		return a.strayRecruit(ctx, r, rec)
 	}
-	if err := a.cfg.Postgres.Promise(ctx, r, e); err != nil {
+	if err := a.cfg.Postgres.PromiseEpoch(ctx, r, e); err != nil {
 		return rec, fmt.Errorf("promise epoch %s: %w", e, err)
 	}
-	end, err := a.cfg.Postgres.Flushed(ctx)
+	end, err := a.cfg.Postgres.FindWALEnd(ctx)
 	if err != nil {
 		return rec, fmt.Errorf("find the end of its WAL: %w", err)
 	}
 	if local, err = a.cfg.Postgres.Local(); err != nil { // it knows the age of the data from the first look on
 		return rec, err
 	}
-	rec.Timeline, rec.LSN, rec.Extent, rec.Waits = end.Timeline, end.LSN, end.Extent, end.Waits
+	rec.Timeline, rec.LSN, rec.Extent, rec.Waits = end.Timeline, end.LSN, end.Extent, end.ReplayBlocker
 	rec.Lineage, rec.Older = local.LineageOf(end.Timeline), local.Older
 	rec.StoppedAsPrimary = local.StoppedAsPrimary
 	if last, ok := r.Group.LastGrant(); ok && last.Holder == a.cfg.Self && last.Timeline == 0 && rec.Lineage == last.Epoch {
@@ -167,8 +167,8 @@ func (a *Agent) promise(ctx context.Context, r Roster, e fsm.Epoch) (decide.Recr
 }
 
 // recordLate records a promotion that this node did not live to record: its data is true, and may be the only copy.
-func (a *Agent) recordLate(ctx context.Context, r Roster, tl fsm.Timeline, e fsm.Epoch) error {
-	parent, fork, err := a.cfg.Postgres.Origin(ctx, tl)
+func (a *Agent) recordLate(ctx context.Context, r Topology, tl fsm.Timeline, e fsm.Epoch) error {
+	parent, fork, err := a.cfg.Postgres.FindTimelineFork(ctx, tl)
 	if err != nil {
 		return fmt.Errorf("find where timeline %d began: %w", tl, err)
 	}
@@ -180,7 +180,7 @@ func (a *Agent) recordLate(ctx context.Context, r Roster, tl fsm.Timeline, e fsm
 }
 
 // strayRecruit answers for a running server that waits to be adopted.
-func (a *Agent) strayRecruit(ctx context.Context, r Roster, rec decide.Recruit) (decide.Recruit, error) {
+func (a *Agent) strayRecruit(ctx context.Context, r Topology, rec decide.Recruit) (decide.Recruit, error) {
 	obs := a.cfg.Postgres.Observe(ctx, r)
 	if !obs.PG.Reachable {
 		return rec, fmt.Errorf("the running server does not answer: %s", obs.PG.Why)
@@ -199,7 +199,7 @@ func (a *Agent) strayRecruit(ctx context.Context, r Roster, rec decide.Recruit) 
 
 // adoptedLate records an adoption that this node did not live to record: the grant made no timeline, so that the data here, its
 // holder's, is the whole of it.
-func (a *Agent) adoptedLate(r Roster, rec decide.Recruit) (decide.Recruit, error) {
+func (a *Agent) adoptedLate(r Topology, rec decide.Recruit) (decide.Recruit, error) {
 	last, ok := r.Group.LastGrant()
 	if !ok || last.Holder != a.cfg.Self || last.Timeline != rec.Timeline || last.Parent != last.Timeline || rec.Lineage == last.Epoch {
 		return rec, nil
@@ -229,8 +229,8 @@ func (a *Agent) Stop(ctx context.Context, orderly time.Duration) error {
 	}
 	s := a.cfg.Control.State()
 	g := s.Groups[s.Nodes[a.cfg.Self].Group]
-	a.tell(s, a.course.sees(glance{}), g.Epoch)
-	defer a.cfg.Hooks.Finish(ctx) // a lease is not kept for that
+	a.tell(s, a.course.advance(serverState{}), g.Epoch)
+	defer a.cfg.Hooks.Drain(ctx) // a lease is not kept for that
 	if !g.Held() || g.Lease.Holder != a.cfg.Self {
 		return nil
 	}

@@ -31,13 +31,13 @@ func (r ReinitRequest) Options() CloneOptions {
 
 // CloneOptions say how a data directory is replaced.
 type CloneOptions struct {
-	Prefix  bool   // the primary has all of the old one
-	OneCopy bool   // the old one is deleted first
-	Source  string // in place of the setting replica_sources
+	IsPrefix bool   // the primary has all of the old one
+	OneCopy  bool   // the old one is deleted first
+	Source   string // in place of the setting replica_sources
 }
 
-// Cloned tells of a finished clone.
-type Cloned struct {
+// CloneResult tells of a finished clone.
+type CloneResult struct {
 	At       time.Time `json:"at"`
 	From     string    `json:"from"`               // a member's name, or "backup" and a label
 	Fallback string    `json:"fallback,omitempty"` // why the backup that was chosen did not serve
@@ -67,7 +67,7 @@ func (a *Agent) Reinit(ctx context.Context, req ReinitRequest) error {
 func (a *Agent) reinit(ctx context.Context, req ReinitRequest) error {
 	s := a.cfg.Control.State()
 	r := a.roster(s)
-	src, err := CloneSource(s, a.cfg.Self, req.From)
+	src, err := ResolveCloneSource(s, a.cfg.Self, req.From)
 	if err != nil {
 		return err
 	}
@@ -90,8 +90,8 @@ func (a *Agent) reinit(ctx context.Context, req ReinitRequest) error {
 	epoch := r.Group.Epoch
 	// Whatever streams under this epoch came from its primary, and so did all of a standby that follows it and finds the WAL gone.
 	how, pg := req.Options(), a.obs.PG
-	how.Prefix = a.obs.Conf.Epoch == epoch && (pg.Streaming && local.LineageOf(pg.Timeline) == epoch || pg.WALRemoved && a.obs.Conf.Upstream != "")
-	if how.OneCopy && !how.Prefix && local.HasData {
+	how.IsPrefix = a.obs.Conf.Epoch == epoch && (pg.Streaming && local.LineageOf(pg.Timeline) == epoch || pg.WALRemoved && a.obs.Conf.Upstream != "")
+	if how.OneCopy && !how.IsPrefix && local.HasData {
 		return errors.New("it does not follow the primary, so its data directory may have writes that no other node has: stop its agent, move or delete the directory yourself, and start the agent")
 	}
 	a.start(ctx, cloning, quick, longTimeout, func(ctx context.Context) error {
@@ -108,8 +108,8 @@ func (a *Agent) reinit(ctx context.Context, req ReinitRequest) error {
 	return nil
 }
 
-// CloneSource checks that node self may be cloned anew from the given node; empty: from the primary.
-func CloneSource(s *fsm.State, self, from fsm.NodeID) (fsm.Node, error) {
+// ResolveCloneSource checks that node self may be cloned anew from the given node; empty: from the primary.
+func ResolveCloneSource(s *fsm.State, self, from fsm.NodeID) (fsm.Node, error) {
 	me := s.Nodes[self]
 	g := s.Groups[me.Group]
 	if from == "" {

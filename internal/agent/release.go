@@ -13,11 +13,11 @@ import (
 
 // While PostgreSQL stops for planned work, clients wait: what holds it up is ended, the more firmly the longer it takes.
 const (
-	stopLook       = 250 * time.Millisecond // between looks at how far a stop is
-	sendersAfter   = time.Second            // from the last record on: walsenders that wait for a standby which does not confirm it
-	sendersLatest  = 3 * time.Second        // all of them: one may keep the last record from being written
-	immediateAfter = 5 * time.Second        // then whatever is left; the member with the last record is still looked at
-	hookLimit      = 5 * time.Second        // for the operator's hook before all that
+	shutdownPollInterval = 250 * time.Millisecond // between looks at how far a stop is
+	senderGrace          = time.Second            // from the last record on: walsenders that wait for a standby which does not confirm it
+	senderTimeout        = 3 * time.Second        // all of them: one may keep the last record from being written
+	fastShutdownTimeout  = 5 * time.Second        // then whatever is left; the member with the last record is still looked at
+	hookLimit            = 5 * time.Second        // for the operator's hook before all that
 )
 
 // stop stops PostgreSQL cleanly, after the operator's hook.
@@ -64,7 +64,7 @@ func (a *Agent) stepDown(ctx context.Context) error {
 	sctx, done := context.WithCancel(ctx)
 	defer done()
 	go a.endSenders(sctx)
-	fctx, cancel := context.WithTimeout(ctx, immediateAfter)
+	fctx, cancel := context.WithTimeout(ctx, fastShutdownTimeout)
 	defer cancel()
 	err := a.stopped(fctx, false)
 	if err == nil || fctx.Err() == nil || ctx.Err() != nil {
@@ -92,9 +92,9 @@ func (a *Agent) awaitRestartCheckpoint(ctx context.Context) bool {
 // endSenders ends the walsenders that hold up a stop. Without the last record no standby follows on and the former primary has to be rewound, so they
 // get the time that the server needs to write it, which is long on a busy host.
 func (a *Agent) endSenders(ctx context.Context) {
-	tick := time.NewTicker(stopLook)
+	tick := time.NewTicker(shutdownPollInterval)
 	defer tick.Stop()
-	end := time.Now().Add(sendersLatest)
+	end := time.Now().Add(senderTimeout)
 	for written := false; time.Now().Before(end); {
 		select {
 		case <-ctx.Done():
@@ -105,7 +105,7 @@ func (a *Agent) endSenders(ctx context.Context) {
 			continue
 		}
 		if _, _, ok, err := a.cfg.Postgres.Ended(ctx); err == nil && ok {
-			written, end = true, time.Now().Add(sendersAfter)
+			written, end = true, time.Now().Add(senderGrace)
 		}
 	}
 	if err := a.cfg.Postgres.EndSenders(ctx); err != nil && ctx.Err() == nil {
@@ -144,7 +144,7 @@ func patient(ctx context.Context, ask func() error) error {
 		select {
 		case <-ctx.Done():
 			return err
-		case <-time.After(breath):
+		case <-time.After(startupGrace):
 		}
 	}
 }
@@ -168,7 +168,7 @@ func (a *Agent) restart(ctx context.Context) error {
 
 // release gives the lease back, with the last record of a PostgreSQL that stopped cleanly. A refusal means that it is free
 // already, which this node's state will show in a moment.
-func (a *Agent) release(ctx context.Context, r Roster, e fsm.Epoch, why string) error {
+func (a *Agent) release(ctx context.Context, r Topology, e fsm.Epoch, why string) error {
 	if err := a.recordOverride(ctx, r.Group.ID, e); err != nil { // The election that follows must know of it.
 		return err
 	}
@@ -195,7 +195,7 @@ func (a *Agent) ended(ctx context.Context, e fsm.Epoch) (fsm.Timeline, fsm.LSN, 
 }
 
 // repairRoles stops the last primary for it. By an old state another may have come after it, whose log has to win.
-func (a *Agent) repairRoles(ctx context.Context, r Roster, last fsm.Epoch) error {
+func (a *Agent) repairRoles(ctx context.Context, r Topology, last fsm.Epoch) error {
 	s, err := a.cfg.Control.Read(ctx)
 	if err != nil {
 		return fmt.Errorf("read the newest state first: %w", err)

@@ -20,8 +20,8 @@ func TestSlowShutdownBecomesImmediate(t *testing.T) {
 		{fsm.Restart, false, "stop immediate=true"},
 		{fsm.Switchover, true, "stop immediate=true"},
 	} {
-		inBed(t, "a", func(b *bed) {
-			primaryBed(b)
+		withAgent(t, "a", func(b *fixture) {
+			asPrimary(b)
 			b.checkpointing = tc.checkpointing
 			b.hooks["stop"] = func(ctx context.Context) error {
 				if b.count("stop") == 1 {
@@ -29,11 +29,11 @@ func TestSlowShutdownBecomesImmediate(t *testing.T) {
 				}
 				return ctx.Err()
 			}
-			b.group(func(g *fsm.Group) { g.Op = &fsm.Operation{Kind: tc.kind, Phase: fsm.Demote, Epoch: ep(1)} })
-		}, func(b *bed) {
-			time.Sleep(2 * immediateAfter)
+			b.updateGroup(func(g *fsm.Group) { g.Op = &fsm.Operation{Kind: tc.kind, Phase: fsm.Demote, Epoch: epochN(1)} })
+		}, func(b *fixture) {
+			time.Sleep(2 * fastShutdownTimeout)
 			synctest.Wait()
-			b.order("stop immediate=false", tc.wantSecond)
+			b.assertOrder("stop immediate=false", tc.wantSecond)
 			if b.count("stop") != 2 {
 				t.Errorf("%+v: %d requests to stop", tc, b.count("stop"))
 			}

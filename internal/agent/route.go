@@ -18,8 +18,8 @@ const (
 	relayDoubled  = 5                // so often at most
 )
 
-// routeWatch measures the times that the choice of a route depends on.
-type routeWatch struct {
+// routeTracker measures the times that the choice of a route depends on.
+type routeTracker struct {
 	broken   time.Time // since when the relay has sent nothing
 	steady   time.Time // since when it streams
 	retry    time.Time
@@ -29,8 +29,8 @@ type routeWatch struct {
 	behind   time.Time // since when replay stands there while the archive has more
 }
 
-// relayFailed reports whether the relay failed lately.
-func (w *routeWatch) relayFailed(v decide.View, now time.Time) bool {
+// hasRelayFailed reports whether the relay failed lately.
+func (w *routeTracker) hasRelayFailed(v decide.View, now time.Time) bool {
 	switch {
 	case v.Conf.Via == "" || !v.PG.Reachable || v.PG.Waits != "": // while replay waits, PostgreSQL connects to no server
 		w.broken, w.steady = time.Time{}, time.Time{}
@@ -51,8 +51,8 @@ func (w *routeWatch) relayFailed(v decide.View, now time.Time) bool {
 	return now.Before(w.retry)
 }
 
-// standstill is decide.View.Standstill.
-func (w *routeWatch) standstill(replayed, archived fsm.LSN, now time.Time) time.Duration {
+// stalledFor is decide.View.Standstill.
+func (w *routeTracker) stalledFor(replayed, archived fsm.LSN, now time.Time) time.Duration {
 	const segment = 16 << 20 // the next record may end in one that is not archived yet
 	if replayed != w.replayed || archived < replayed+segment || w.behind.IsZero() {
 		w.replayed, w.behind = replayed, now
@@ -64,10 +64,10 @@ func (w *routeWatch) standstill(replayed, archived fsm.LSN, now time.Time) time.
 func (a *Agent) withRoute(v decide.View) decide.View {
 	n, now := v.State.Nodes[v.Self], time.Now()
 	if n.Tags.ReplicateFrom != "" {
-		v.Silent, v.RelayFailed = slices.Sorted(maps.Keys(a.Missed())), a.route.relayFailed(v, now)
+		v.Silent, v.RelayFailed = slices.Sorted(maps.Keys(a.MissingMembers())), a.route.hasRelayFailed(v, now)
 	}
 	if n.Tags.NoStream {
-		v.Standstill = a.route.standstill(v.PG.LSN, v.State.Groups[n.Group].Archived.LSN, now)
+		v.Standstill = a.route.stalledFor(v.PG.LSN, v.State.Groups[n.Group].Archived.LSN, now)
 	}
 	return v
 }
@@ -90,7 +90,7 @@ func reportRoute(r fsm.Report, v decide.View, failure fsm.Condition) fsm.Report 
 	return r
 }
 
-func (a *Agent) trimWAL(ctx context.Context, r Roster, x decide.TrimWAL) error {
+func (a *Agent) trimWAL(ctx context.Context, r Topology, x decide.TrimWAL) error {
 	if err := a.still(ctx, r, x.Epoch); err != nil {
 		return err
 	}
@@ -101,7 +101,7 @@ func (a *Agent) trimWAL(ctx context.Context, r Roster, x decide.TrimWAL) error {
 }
 
 // Downstream lists the standbys that name this node in replicatefrom and are not absent.
-func (r Roster) Downstream() (out []fsm.NodeID) {
+func (r Topology) Downstream() (out []fsm.NodeID) {
 	self := slices.IndexFunc(r.Members, func(n fsm.Node) bool { return n.ID == r.Self })
 	for _, n := range r.Members {
 		from := n.Tags.ReplicateFrom

@@ -15,7 +15,7 @@ func TestRelayFailed(t *testing.T) {
 		"replay waits":         {"wwwwwwww--", ".........."},
 		"dead, and tried anew": {"------pppppppppppppppp", ".....FFFFFFFFFFFFFFF.."},
 	} {
-		var w routeWatch
+		var w routeTracker
 		for i, look := range tc[0] {
 			v := decide.View{PG: decide.Postgres{Reachable: true, Streaming: look == 's'}}
 			if look != 'p' {
@@ -24,7 +24,7 @@ func TestRelayFailed(t *testing.T) {
 			if look == 'w' {
 				v.PG.Waits = "a delay"
 			}
-			if got := w.relayFailed(v, time.Unix(int64(i), 0)); got != (tc[1][i] == 'F') {
+			if got := w.hasRelayFailed(v, time.Unix(int64(i), 0)); got != (tc[1][i] == 'F') {
 				t.Errorf("%s: look %d says %t", name, i, got)
 			}
 		}
@@ -32,11 +32,11 @@ func TestRelayFailed(t *testing.T) {
 }
 
 func TestStandstill(t *testing.T) {
-	var w routeWatch
-	w.standstill(1, 2, time.Unix(0, 0))
-	idle := w.standstill(1, 2, time.Unix(100, 0))
-	behind := w.standstill(1, 1<<30, time.Unix(107, 0))
-	moving := w.standstill(2, 1<<30, time.Unix(200, 0))
+	var w routeTracker
+	w.stalledFor(1, 2, time.Unix(0, 0))
+	idle := w.stalledFor(1, 2, time.Unix(100, 0))
+	behind := w.stalledFor(1, 1<<30, time.Unix(107, 0))
+	moving := w.stalledFor(2, 1<<30, time.Unix(200, 0))
 	if idle != 0 || behind != 7*time.Second || moving != 0 {
 		t.Errorf("idle %s, behind %s, moving %s", idle, behind, moving)
 	}

@@ -32,12 +32,12 @@ func (b *presenceBox) last(n fsm.NodeID) time.Time {
 // missed reports whether leaders have left a member out for some time: a new one has not heard everybody yet. The mutex is held.
 func (b *presenceBox) missed(n fsm.NodeID) bool { return b.told.Sub(b.last(n)) > decide.AliveWithin }
 
-// slotPace is how often permanent slots are looked after: what a consumer has confirmed since then may come again after a failover.
-const slotPace = 2 * time.Second
+// slotInterval is how often permanent slots are looked after: what a consumer has confirmed since then may come again after a failover.
+const slotInterval = 2 * time.Second
 
 // keepSlots looks after the group's permanent slots and the idle ones of cascading standbys, beside the loop: no decision waits for it. It costs nothing where there are none.
 func (a *Agent) keepSlots(ctx context.Context) {
-	t := time.NewTicker(slotPace)
+	t := time.NewTicker(slotInterval)
 	defer t.Stop()
 	said := ""
 	for {
@@ -77,7 +77,7 @@ func (a *Agent) lookAtSlots(ctx context.Context) error {
 	if !settled {
 		return nil
 	}
-	results, err := a.cfg.Postgres.KeepSlots(ctx, r, primary)
+	results, err := a.cfg.Postgres.ReconcileSlots(ctx, r, primary)
 	for _, result := range results {
 		if serr := a.submit(ctx, result); serr != nil && err == nil {
 			err = serr
@@ -104,8 +104,8 @@ func (a *Agent) present(g []fsm.NodeID) {
 	}
 }
 
-// Missed tells for how long the leader has not heard the members of this node's group that it keeps leaving out.
-func (a *Agent) Missed() map[fsm.NodeID]time.Duration {
+// MissingMembers tells for how long the leader has not heard the members of this node's group that it keeps leaving out.
+func (a *Agent) MissingMembers() map[fsm.NodeID]time.Duration {
 	s := a.cfg.Control.State()
 	a.presence.mu.Lock()
 	defer a.presence.mu.Unlock()

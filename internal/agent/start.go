@@ -15,17 +15,17 @@ type cleanStart struct {
 }
 
 // startPG starts a standby that follows no server. It serves readers what it has.
-func (a *Agent) startPG(ctx context.Context, r Roster) error {
+func (a *Agent) startPG(ctx context.Context, r Topology) error {
 	if !a.informed { // what was set while this host was away is to count from the start
 		a.informed = true
 		rctx, cancel := context.WithTimeout(ctx, informedWithin)
 		s, err := a.cfg.Control.Read(rctx)
 		cancel()
-		if err == nil && s.RevisionOf(a.cfg.Self) != r.Set.Revision {
+		if err == nil && s.RevisionOf(a.cfg.Self) != r.Parameters.Revision {
 			return errNotYet
 		}
 	}
-	if err := a.cfg.Postgres.Prepare(ctx, r, decide.Conf{Phase: decide.Closed}); err != nil {
+	if err := a.cfg.Postgres.PrepareStart(ctx, r, decide.Conf{Phase: decide.Closed}); err != nil {
 		return fmt.Errorf("prepare the start: %w", err)
 	}
 	a.cleanStart.Store(nil)
@@ -43,7 +43,7 @@ func (a *Agent) startPG(ctx context.Context, r Roster) error {
 // firstBreath waits until the new postmaster has outlived the moment in which most failed starts end, so that one that
 // cannot start is not started again at once.
 func (a *Agent) firstBreath(ctx context.Context) error {
-	t := time.NewTimer(breath)
+	t := time.NewTimer(startupGrace)
 	defer t.Stop()
 	select {
 	case <-t.C:

@@ -16,7 +16,7 @@ const recordOverrideTimeout = 250 * time.Millisecond
 // restoreSync records that synchronous_standby_names was overridden, and restores the setting. The record comes first,
 // because restoring removes the evidence. The setting is restored even if no Raft leader answers; the agent then
 // remembers the override until it is recorded.
-func (a *Agent) restoreSync(ctx context.Context, r Roster, x decide.RestoreSync) error {
+func (a *Agent) restoreSync(ctx context.Context, r Topology, x decide.RestoreSync) error {
 	recordCtx, cancel := context.WithTimeout(ctx, recordOverrideTimeout)
 	defer cancel()
 	a.unrecordedOverride.Store(&x.Epoch)

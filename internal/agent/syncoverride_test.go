@@ -16,13 +16,13 @@ func TestPendingOverrideIsRecordedBeforeRelease(t *testing.T) {
 		{"a leader answers", nil, 1, 1},
 		{"no leader answers", errSilent, 1, 0},
 	} {
-		inBed(t, "a", func(b *bed) {
-			primaryBed(b)
+		withAgent(t, "a", func(b *fixture) {
+			asPrimary(b)
 			b.hooks["submit-sync_overridden"] = func(context.Context) error { return tc.submitErr }
-		}, func(b *bed) {
-			epoch := ep(7) // The running loop holds another epoch, and leaves this override alone.
+		}, func(b *fixture) {
+			epoch := epochN(7) // The running loop holds another epoch, and leaves this override alone.
 			b.agent.unrecordedOverride.Store(&epoch)
-			err := b.agent.release(context.Background(), Roster{}, epoch, "")
+			err := b.agent.release(context.Background(), Topology{}, epoch, "")
 			isPending := b.agent.hasUnrecordedOverride(epoch)
 			records, releases := b.count("submit-sync_overridden"), b.count("submit-release")
 			if records != tc.records || releases != tc.releases || isPending != (tc.submitErr != nil) {
@@ -34,7 +34,7 @@ func TestPendingOverrideIsRecordedBeforeRelease(t *testing.T) {
 
 func TestOverrideThatWasUndoneUnseenIsRecorded(t *testing.T) {
 	var view decide.View
-	view.Sentinel.Primary, view.Sentinel.Epoch = true, ep(7)
+	view.Sentinel.Primary, view.Sentinel.Epoch = true, epochN(7)
 	var a Agent
 	for i, step := range []struct {
 		resets    uint64
@@ -42,7 +42,7 @@ func TestOverrideThatWasUndoneUnseenIsRecorded(t *testing.T) {
 	}{{0, false}, {1, true}, {1, false}, {0, false}, {1, false}, {2, true}} {
 		a.unrecordedOverride.Store(nil)
 		a.obs.SyncResets = step.resets
-		if a.noticeSyncResets(view); a.hasUnrecordedOverride(ep(7)) != step.isPending {
+		if a.noticeSyncResets(view); a.hasUnrecordedOverride(epochN(7)) != step.isPending {
 			t.Errorf("step %d, after %d resets: want pending %v", i, step.resets, step.isPending)
 		}
 	}

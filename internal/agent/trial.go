@@ -19,9 +19,9 @@ func (t *tried) outlived(v decide.View, o Observation) bool {
 		return false
 	case v.Sentinel.Postmaster == 0: // the next start goes without
 		*t = nil
-	case o.Stale || v.Conf.Revision != v.State.RevisionOf(v.Self): // it has not heard of the end yet
+	case o.IsPendingStale || v.Conf.Revision != v.State.RevisionOf(v.Self): // it has not heard of the end yet
 		return false
 	}
-	*t = slices.DeleteFunc(*t, func(name string) bool { return !slices.Contains(o.Pending, name) })
+	*t = slices.DeleteFunc(*t, func(name string) bool { return !slices.Contains(o.PendingRestart, name) })
 	return len(*t) > 0
 }

@@ -11,11 +11,11 @@ import (
 	"matriarch/fsm/decide"
 )
 
-// ErrUnfit means that this host must not have a primary: a required watchdog is missing.
-var ErrUnfit = errors.New("this host must not have a primary")
+// ErrIneligible means that this host must not have a primary: a required watchdog is missing.
+var ErrIneligible = errors.New("this host must not have a primary")
 
-// ErrSpent means that the sentinel will never promote under this epoch (any more): an agent before this one made it refuse.
-var ErrSpent = errors.New("this epoch is used up")
+// ErrEpochRefused means that the sentinel will never promote under this epoch (any more): an agent before this one made it refuse.
+var ErrEpochRefused = errors.New("this epoch is used up")
 
 // unfitFor is how long a node whose promotion was refused leaves the lease to others; when none takes it, it tries again.
 const unfitFor = 30 * time.Second
@@ -52,14 +52,14 @@ func (a *Agent) unfitNow() string {
 
 // giveBack returns a lease that nothing was promoted under: another node may be luckier. The sentinel is made to refuse the epoch first, so that
 // no later agent with an older copy of the state can promote under it.
-func (a *Agent) giveBack(ctx context.Context, r Roster, e fsm.Epoch, why error) error {
+func (a *Agent) giveBack(ctx context.Context, r Topology, e fsm.Epoch, why error) error {
 	if ctx.Err() != nil {
 		return why
 	}
-	if err := a.cfg.Sentinel.Renounce(ctx, e); err != nil {
+	if err := a.cfg.Sentinel.RefuseEpoch(ctx, e); err != nil {
 		return fmt.Errorf("%w; renounce epoch %s: %w", why, e, err)
 	}
-	if !errors.Is(why, ErrSpent) { // the next epoch may be this node's
+	if !errors.Is(why, ErrEpochRefused) { // the next epoch may be this node's
 		a.unfit.set(why.Error())
 	}
 	if err := a.release(ctx, r, e, why.Error()); err != nil {
@@ -70,8 +70,8 @@ func (a *Agent) giveBack(ctx context.Context, r Roster, e fsm.Epoch, why error) 
 }
 
 // strayed gives a lease back, unless replay has come to what it was granted for after all: a look may come just before its last step.
-func (a *Agent) strayed(ctx context.Context, r Roster, x decide.GiveBack) error {
-	end, err := a.cfg.Postgres.Flushed(ctx)
+func (a *Agent) strayed(ctx context.Context, r Topology, x decide.GiveBack) error {
+	end, err := a.cfg.Postgres.FindWALEnd(ctx)
 	if err != nil {
 		return fmt.Errorf("find where replay ended: %w", err)
 	}

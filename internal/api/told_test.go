@@ -82,7 +82,7 @@ func everything() view.Status {
 	return with(viewtest.Coord1, func(st *view.Status) {
 		st.Self.Report.Conditions.Add(fsm.FaultDiskFull.With("/secret"), fsm.WeakFence.With())
 		st.Self.Reason = "secret reason"
-		st.Self.Failsafe = &agent.Failsafe{On: true, Active: true, Since: viewtest.Now, Without: map[fsm.NodeID]string{viewtest.Coord2: "secret word"}}
+		st.Self.Failsafe = &agent.Failsafe{On: true, Active: true, Since: viewtest.Now, Refusals: map[fsm.NodeID]string{viewtest.Coord2: "secret word"}}
 	})
 }
 

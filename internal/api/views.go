@@ -211,7 +211,7 @@ func failsafeView(st view.Status) failsafe {
 	if f.Active {
 		out.Since = &f.Since
 	}
-	for id, why := range f.Without {
+	for id, why := range f.Refusals {
 		if out.Without == nil {
 			out.Without = map[string]string{}
 		}

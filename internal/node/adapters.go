@@ -18,8 +18,8 @@ import (
 // control is the control plane as the agent sees it.
 type control struct{ *consensus.Node }
 
-// HeardLeader implements agent.Control.
-func (c control) HeardLeader() time.Duration { return c.Status().LastContact }
+// SinceLeaderContact implements agent.Control.
+func (c control) SinceLeaderContact() time.Duration { return c.Status().LastContact }
 
 func clock() lease.Stamp {
 	s := fence.Clock()
@@ -29,8 +29,8 @@ func clock() lease.Stamp {
 // peers are the other members as the agent sees them.
 type peers struct{ rpc.Sender }
 
-// Pledge implements agent.Peers.
-func (p peers) Pledge(ctx context.Context, to fsm.Node, r decide.PledgeRequest) error {
+// RequestPledge implements agent.Peers.
+func (p peers) RequestPledge(ctx context.Context, to fsm.Node, r decide.PledgeRequest) error {
 	_, err := peer.Pledge.Send(ctx, p, to, r)
 	if e, ok := errors.AsType[*transport.Error](err); ok {
 		return e // what the member said; the call around it says nothing more

@@ -17,7 +17,7 @@ import (
 func (n *node) stateChanged(prev, next *fsm.State) {
 	n.member.Supersede(next.Cluster.Superseded)
 	if n.agent != nil {
-		n.agent.Changed(prev, next)
+		n.agent.StateChanged(prev, next)
 	}
 	if n.backups != nil {
 		n.backups.Archiver.Changed()

@@ -183,7 +183,7 @@ func (n *node) wireArbiter(common localadmin.Common) (err error) {
 	if err := credentials.CheckNoSecrets(n.Dir); err != nil {
 		return err
 	}
-	n.arbiter = &agent.Arbiter{Self: n.Self.NodeID, Log: n.Log, Alive: n.systemd.Alive}
+	n.arbiter = &agent.Arbiter{Self: n.Self.NodeID, Log: n.Log, OnRound: n.systemd.Alive}
 	local := &localadmin.Arbiter{Common: common, Agent: n.arbiter}
 	n.http, err = httpport.Open(n.Env, local, n.metrics, pgconf.KeyPair{})
 	if err := errors.Join(err, n.network()); err != nil {
@@ -294,11 +294,11 @@ func (n *node) openSentinel(ctx context.Context, pgcfg pgmanager.Config) (err er
 	n.shards = &shardguard.Guard{Env: n.Env, Citus: n.citus, Postgres: n.postgres}
 	n.agent = agent.New(agent.Config{
 		Self: n.Self.NodeID, Control: control{n.Consensus}, Sentinel: n.sentinel, Peers: peers{n.Router}, Clock: clock,
-		Postgres:   &citusadmin.AddressInvalidator{Postgres: n.shards.Wrap(), Env: n.Env, PG: n.pg},
-		Superseded: func() bool { return n.member.Superseded() != nil },
-		Hooks:      postgres.NewHooks(ctx, n.Config.Hooks, obs.Scope(n.Self.ClusterID), n.pg, n.Log),
-		Log:        n.Log, Decided: n.nodeDecided, Alive: n.systemd.Alive, Reloaded: reloaded,
-		Recovery: n.pg.Recovery, Expiring: n.credentials.ExpiringSoon,
+		Postgres:     &citusadmin.AddressInvalidator{Postgres: n.shards.Wrap(), Env: n.Env, PG: n.pg},
+		IsSuperseded: func() bool { return n.member.Superseded() != nil },
+		Hooks:        postgres.NewHooks(ctx, n.Config.Hooks, obs.Scope(n.Self.ClusterID), n.pg, n.Log),
+		Log:          n.Log, OnDecision: n.nodeDecided, OnRound: n.systemd.Alive, AfterReload: reloaded,
+		RecoveryProgress: n.pg.Recovery, Expiring: n.credentials.ExpiringSoon,
 	})
 	return nil
 }
@@ -308,7 +308,7 @@ func (n *node) run(ctx context.Context) error {
 	g, ctx := errgroup.WithContext(ctx)
 	n.serve(ctx, g)
 	if n.arbiter != nil {
-		g.Go(func() error { return n.member.WatchForRemoval(ctx, n.arbiter.Removed) })
+		g.Go(func() error { return n.member.WatchForRemoval(ctx, n.arbiter.MarkRemoved) })
 		g.Go(func() error {
 			defer n.endServing()
 			return n.Consensus.Run(ctx)
@@ -316,7 +316,7 @@ func (n *node) run(ctx context.Context) error {
 		g.Go(func() error { return n.arbiter.Run(ctx) })
 		return ignoreCanceled(g.Wait())
 	}
-	g.Go(func() error { return n.member.WatchForRemoval(ctx, n.agent.Removed) })
+	g.Go(func() error { return n.member.WatchForRemoval(ctx, n.agent.MarkRemoved) })
 	g.Go(func() error { return n.admin.TrackOnsets(ctx) })
 	g.Go(func() error { return n.disconnector.Run(ctx) })
 	g.Go(func() error { return n.admin.Citus.RebalanceAfterJoin(ctx) })

@@ -25,7 +25,7 @@ type ReinitPlan struct {
 
 // PlanReinit finds the source of a standby's new data.
 func (r *Runner) PlanReinit(s *fsm.State, n fsm.Node, o admin.ReinitRequest) (*ReinitPlan, error) {
-	source, err := agent.CloneSource(s, n.ID, o.From)
+	source, err := agent.ResolveCloneSource(s, n.ID, o.From)
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", n.Name, err)
 	}
@@ -52,7 +52,7 @@ func (p *ReinitPlan) Run(ctx context.Context) error {
 }
 
 // Await reports the progress of the clone that Run started, until a new postmaster streams on the node.
-func (p *ReinitPlan) Await(ctx context.Context) (cloned agent.Cloned, err error) {
+func (p *ReinitPlan) Await(ctx context.Context) (cloned agent.CloneResult, err error) {
 	var state string
 	name, before := p.node.Name, cmp.Or(p.before, &view.Self{})
 	err = admin.Poll(ctx, admin.Often, func() (bool, error) {

@@ -20,8 +20,8 @@ func (p *Postgres) InitDB(ctx context.Context) error {
 	return err
 }
 
-// Identify implements agent.Postgres.
-func (p *Postgres) Identify(ctx context.Context) (string, fsm.Timeline, error) {
+// IdentifySystem implements agent.Postgres.
+func (p *Postgres) IdentifySystem(ctx context.Context) (string, fsm.Timeline, error) {
 	c, err := p.m.ControlData(ctx)
 	if err != nil {
 		return "", 0, err
@@ -29,13 +29,13 @@ func (p *Postgres) Identify(ctx context.Context) (string, fsm.Timeline, error) {
 	return c.SystemID, c.LastTimeline(), nil
 }
 
-// PutRestored implements agent.Postgres.
-func (p *Postgres) PutRestored(_ context.Context, restore string) error {
+// InstallRestoredCopy implements agent.Postgres.
+func (p *Postgres) InstallRestoredCopy(_ context.Context, restore string) error {
 	return p.m.PutRestored(restore)
 }
 
-// Progress implements agent.Postgres.
-func (p *Postgres) Progress() (copied, size int64) {
+// CopyProgress implements agent.Postgres.
+func (p *Postgres) CopyProgress() (copied, size int64) {
 	if c := p.copied.Load(); c != nil {
 		return c[0], c[1]
 	}

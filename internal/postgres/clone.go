@@ -33,7 +33,7 @@ type clones struct {
 	copied    atomic.Pointer[[2]int64] // of the clone under way, and of how many bytes
 	sources   Sources
 	badBackup string // the label of the last one that failed
-	cloned    atomic.Pointer[agent.Cloned]
+	cloned    atomic.Pointer[agent.CloneResult]
 }
 
 // backupPatience is how long a clone waits for a repository that hangs.
@@ -50,13 +50,13 @@ func (p *Postgres) Clone(ctx context.Context, from fsm.Node, epoch fsm.Epoch, li
 		up.Method.Asked = l.Unfinished.Asked
 	}
 	defer p.copied.Store(nil)
-	made := agent.Cloned{From: from.Name}
+	made := agent.CloneResult{From: from.Name}
 	rule, b := decide.Source(decide.SourceView{State: p.sources.State(), Group: from.Group, Asked: up.Method.Asked, Failed: p.badBackup})
 	p.log.Info("source of the clone chosen", "from", rule.Then, "rule", rule.ID, "reason", rule.Name)
 	if rule.Then == decide.SourceBackup {
-		err := p.cloneBackup(ctx, up, b, how.Prefix)
+		err := p.cloneBackup(ctx, up, b, how.IsPrefix)
 		if err == nil {
-			p.cloned.Store(&agent.Cloned{At: time.Now(), From: "backup " + b.Label})
+			p.cloned.Store(&agent.CloneResult{At: time.Now(), From: "backup " + b.Label})
 		}
 		if !errors.Is(err, pgmanager.ErrFromBackup) || ctx.Err() != nil || p.sources.group().Lease.Epoch != epoch {
 			return err
@@ -64,7 +64,7 @@ func (p *Postgres) Clone(ctx context.Context, from fsm.Node, epoch fsm.Epoch, li
 		p.log.Warn("the clone from a backup failed: cloning from a member", "backup", b.Label, "from", from.Name, "error", err)
 		p.badBackup, up.Method.Asked, made.Fallback = b.Label, decide.SourceMember, "backup "+b.Label+" failed: "+err.Error()
 	}
-	if err := p.m.Clone(ctx, up, how.Prefix, p.copying); err != nil {
+	if err := p.m.Clone(ctx, up, how.IsPrefix, p.copying); err != nil {
 		return err
 	}
 	made.At = time.Now()
@@ -95,7 +95,7 @@ func (p *Postgres) cloneBackup(ctx context.Context, up pgmanager.Upstream, b fsm
 func (p *Postgres) copying(done, total int64) { p.copied.Store(&[2]int64{done, total}) }
 
 // Cloned is the last clone that this agent has finished; nil: none.
-func (p *Postgres) Cloned() *agent.Cloned { return p.cloned.Load() }
+func (p *Postgres) Cloned() *agent.CloneResult { return p.cloned.Load() }
 
 // CheckCloneSpace reports why a clone of the node could not be made now, before anything is touched.
 func (p *Postgres) CheckCloneSpace(ctx context.Context, from fsm.Node, how agent.CloneOptions) error {
@@ -115,7 +115,7 @@ func (p *Postgres) cloneSource(from fsm.Node, epoch fsm.Epoch, how agent.CloneOp
 	switch {
 	case how.OneCopy:
 		up.Method.OneCopy = pgmanager.DeleteFirst
-	case how.Prefix && s.Cluster.Settings.ReplicaOneCopy:
+	case how.IsPrefix && s.Cluster.Settings.ReplicaOneCopy:
 		up.Method.OneCopy = pgmanager.DeleteIfShort
 	}
 	return up, errors.Join(err1, err2)

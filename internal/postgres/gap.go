@@ -47,7 +47,7 @@ func (g *gap) answer(from fsm.NodeID, at fsm.LSN, removed bool, refusal string, 
 
 // unsent reports whether the primary said that it no longer has the log which this standby needs next, or else why it sends nothing. It is asked
 // beside the loop, and only by a standby that waits for more and gets nothing.
-func (p *Postgres) unsent(ctx context.Context, r agent.Roster, c decide.Conf, o pgmanager.Observation) (removed bool, refusal string) {
+func (p *Postgres) unsent(ctx context.Context, r agent.Topology, c decide.Conf, o pgmanager.Observation) (removed bool, refusal string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if c.Upstream == "" || c.NoStream || streams(o) {
@@ -91,7 +91,7 @@ func (p *Postgres) askForWAL(ctx context.Context, from fsm.Node, o pgmanager.Obs
 	p.gap.answer(from.ID, o.Position, !kept, refusal, time.Now())
 }
 
-func member(r agent.Roster, id fsm.NodeID) (fsm.Node, bool) {
+func member(r agent.Topology, id fsm.NodeID) (fsm.Node, bool) {
 	for _, n := range r.Members {
 		if n.ID == id {
 			return n, true

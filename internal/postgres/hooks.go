@@ -46,7 +46,7 @@ func NewHooks(ctx context.Context, cfg config.Hooks, scope string, run runner, l
 }
 
 // PrePromote implements agent.Hooks: first the fence of the primary before, then the operator's own check.
-func (h *Hooks) PrePromote(ctx context.Context, r agent.Roster, e fsm.Epoch) error {
+func (h *Hooks) PrePromote(ctx context.Context, r agent.Topology, e fsm.Epoch) error {
 	env := environment(r, e)
 	if old, ok := oldPrimary(r); ok && len(h.cfg.FenceCommand) > 0 {
 		err := h.one(ctx, "fence_command", h.cfg.FenceCommand, append(env, old...))
@@ -70,7 +70,7 @@ func (h *Hooks) one(ctx context.Context, name string, argv, env []string) error 
 }
 
 // BeforeStop implements agent.Hooks.
-func (h *Hooks) BeforeStop(ctx context.Context, r agent.Roster, role string) {
+func (h *Hooks) BeforeStop(ctx context.Context, r agent.Topology, role string) {
 	if len(h.cfg.BeforeStop) == 0 {
 		return
 	}
@@ -79,8 +79,8 @@ func (h *Hooks) BeforeStop(ctx context.Context, r agent.Roster, role string) {
 	}
 }
 
-// Tell implements agent.Hooks.
-func (h *Hooks) Tell(r agent.Roster, action, role string, e fsm.Epoch) {
+// Notify implements agent.Hooks.
+func (h *Hooks) Notify(r agent.Topology, action, role string, e fsm.Epoch) {
 	env := append(environment(r, e), "MATRIARCH_ROLE="+role)
 	if action == agent.OnRoleChange {
 		h.later(notice{action, h.cfg.OnRoleChange, env})
@@ -118,8 +118,8 @@ func (h *Hooks) tell(ctx context.Context) {
 	}
 }
 
-// Finish implements agent.Hooks.
-func (h *Hooks) Finish(ctx context.Context) {
+// Drain implements agent.Hooks.
+func (h *Hooks) Drain(ctx context.Context) {
 	close(h.news)
 	select {
 	case <-h.idle:
@@ -129,7 +129,7 @@ func (h *Hooks) Finish(ctx context.Context) {
 }
 
 // environment tells a hook where it runs and why.
-func environment(r agent.Roster, e fsm.Epoch) []string {
+func environment(r agent.Topology, e fsm.Epoch) []string {
 	env := []string{"MATRIARCH_GROUP=" + strconv.Itoa(int(r.Group.ID)), "MATRIARCH_EPOCH=" + e.String(), "MATRIARCH_TIME=" + time.Now().UTC().Format(time.RFC3339)}
 	for _, n := range r.Members {
 		if n.ID == r.Self {
@@ -140,7 +140,7 @@ func environment(r agent.Roster, e fsm.Epoch) []string {
 }
 
 // oldPrimary describes the last primary whose end was not seen: one that is another node, and has not given its lease back.
-func oldPrimary(r agent.Roster) ([]string, bool) {
+func oldPrimary(r agent.Topology) ([]string, bool) {
 	if r.Group.Ended != nil {
 		return nil, false
 	}

@@ -38,8 +38,8 @@ func (r *ran) RunHook(_ context.Context, name string, argv, env []string) error 
 
 func epochOf(n uint64) fsm.Epoch { return fsm.Epoch{Inc: 1, N: n} }
 
-func rosterOf(grants []fsm.Grant, ended bool) agent.Roster {
-	r := agent.Roster{Self: "b", Group: fsm.Group{ID: 3, Epoch: grants[len(grants)-1].Epoch, Grants: grants}}
+func rosterOf(grants []fsm.Grant, ended bool) agent.Topology {
+	r := agent.Topology{Self: "b", Group: fsm.Group{ID: 3, Epoch: grants[len(grants)-1].Epoch, Grants: grants}}
 	if ended {
 		r.Group.Ended = &fsm.End{}
 	}
@@ -99,9 +99,9 @@ func TestTell(t *testing.T) {
 	cb := config.Callbacks{OnStop: []string{"/s", "x"}, OnRoleChange: []string{"/c"}}
 	h := NewHooks(t.Context(), config.Hooks{OnRoleChange: []string{"/r"}, Patroni: cb, Timeout: time.Second}, "0abc", r, slog.New(slog.DiscardHandler))
 	roster := rosterOf([]fsm.Grant{{Epoch: epochOf(9), Holder: "b"}}, false)
-	h.Tell(roster, agent.OnStop, "primary", epochOf(9))
-	h.Tell(roster, agent.OnStart, "standby", epochOf(9)) // no hook
-	h.Tell(roster, agent.OnRoleChange, "standby", epochOf(9))
+	h.Notify(roster, agent.OnStop, "primary", epochOf(9))
+	h.Notify(roster, agent.OnStart, "standby", epochOf(9)) // no hook
+	h.Notify(roster, agent.OnRoleChange, "standby", epochOf(9))
 	for _, want := range []string{"patroni.on_stop /s x on_stop primary 0abc", "on_role_change /r", "patroni.on_role_change /c on_role_change replica 0abc"} {
 		if got := <-r.told; got != want {
 			t.Errorf("ran %s, want %s", got, want)
@@ -111,11 +111,11 @@ func TestTell(t *testing.T) {
 		t.Errorf("environment %v", e)
 	}
 	for range 100 { // no one takes them: it must not block
-		h.Tell(roster, agent.OnStop, "primary", epochOf(9))
+		h.Notify(roster, agent.OnStop, "primary", epochOf(9))
 	}
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
-	h.Finish(ctx)
+	h.Drain(ctx)
 	for told := 0; ; told++ { // what was told before is still dealt with
 		select {
 		case <-r.told:

@@ -17,13 +17,13 @@ import (
 )
 
 // Observe implements agent.Postgres.
-func (p *Postgres) Observe(ctx context.Context, r agent.Roster) agent.Observation {
+func (p *Postgres) Observe(ctx context.Context, r agent.Topology) agent.Observation {
 	o := p.m.Observe(ctx)
 	aside := p.m.AsidePaths()
 	out := agent.Observation{
 		PG:   decide.Postgres{Reachable: o.Reachable, Why: o.Reason, Refuses: o.Refused, InRecovery: o.InRecovery, Timeline: o.Timeline, LSN: o.CurrentLSN},
-		Conf: p.effective(r, o), Receive: o.ReceiveLSN, Version: int(o.Version), Pending: o.PendingRestart, Stale: o.Stale,
-		Lowers: o.LowersLimits, SetAside: len(aside), Aside: aside, Conditions: o.Conditions,
+		Conf: p.effective(r, o), ReceiveLSN: o.ReceiveLSN, Version: int(o.Version), PendingRestart: o.PendingRestart, IsPendingStale: o.Stale,
+		LowersLimits: o.LowersLimits, SetAsideCount: len(aside), SetAsidePaths: aside, Conditions: o.Conditions,
 	}
 	out.Conditions.Add(p.checkLogin(o), pgconf.FindExposure(o.Rules, r.Self, r.Proxies))
 	if len(aside) > 0 && p.m.AsideFull() {
@@ -36,7 +36,7 @@ func (p *Postgres) Observe(ctx context.Context, r agent.Roster) agent.Observatio
 	if o.InRecovery {
 		out.PG.LSN = o.ReplayLSN
 		out.PG.Settled = o.Settled && o.Receiver == nil
-		out.PG.Waits, out.Delay = o.ReplayWaits, o.ReplayDelay
+		out.PG.Waits, out.ApplyDelay = o.ReplayWaits, o.ReplayDelay
 		out.Replay = agent.Replay{Paused: o.ReplayPaused, At: o.Replayed}
 		out.PG.Streaming = streams(o)
 		out.PG.SlotsWrong = slotsWrong(relaySlots(r), o)
@@ -60,7 +60,7 @@ func (p *Postgres) Observe(ctx context.Context, r agent.Roster) agent.Observatio
 }
 
 // checkSlotCopies returns a condition if the promotion of this standby would lose permanent slots.
-func (p *Postgres) checkSlotCopies(r agent.Roster, o pgmanager.Observation) fsm.Condition {
+func (p *Postgres) checkSlotCopies(r agent.Topology, o pgmanager.Observation) fsm.Condition {
 	if len(r.Group.Slots) == 0 {
 		return fsm.Condition{}
 	}
@@ -75,7 +75,7 @@ func (p *Postgres) checkSlotCopies(r agent.Roster, o pgmanager.Observation) fsm.
 
 // checkSubscriptions returns a condition if apply workers do not wait for standbys, which is PostgreSQL's default. The
 // publisher then discards rows that a failover may lose.
-func checkSubscriptions(r agent.Roster, o pgmanager.Observation) fsm.Condition {
+func checkSubscriptions(r agent.Topology, o pgmanager.Observation) fsm.Condition {
 	if r.Group.Mode == fsm.Off || len(o.Unconfirmed) == 0 {
 		return fsm.Condition{}
 	}
@@ -92,7 +92,7 @@ func (p *Postgres) starved(ctx context.Context) bool {
 }
 
 // senders are the members that stream under their name of this epoch and through their own slot: one name, one vote.
-func senders(r agent.Roster, o pgmanager.Observation) []decide.Sender {
+func senders(r agent.Topology, o pgmanager.Observation) []decide.Sender {
 	var out []decide.Sender
 	for _, n := range r.Members {
 		if n.ID == r.Self {
@@ -142,7 +142,7 @@ func slotsWrong(want []string, o pgmanager.Observation) bool {
 
 // effective is what PostgreSQL is set to, in the group's terms: what was applied last if the effective values agree, and
 // else what can be read from them.
-func (p *Postgres) effective(r agent.Roster, o pgmanager.Observation) decide.Conf {
+func (p *Postgres) effective(r agent.Topology, o pgmanager.Observation) decide.Conf {
 	p.mu.Lock()
 	applied := p.applied
 	p.mu.Unlock()
@@ -166,7 +166,7 @@ func (p *Postgres) effective(r agent.Roster, o pgmanager.Observation) decide.Con
 }
 
 // readConninfo finds the node and the epoch that a standby follows.
-func readConninfo(r agent.Roster, conninfo string) decide.Conf {
+func readConninfo(r agent.Topology, conninfo string) decide.Conf {
 	ci, err := pgconf.ParseConninfo(conninfo)
 	if err != nil || ci["host"] == "" {
 		return decide.Conf{}
@@ -190,9 +190,9 @@ func readConninfo(r agent.Roster, conninfo string) decide.Conf {
 	return decide.Conf{Upstream: fsm.NodeID(net.JoinHostPort(ci["host"], ci["port"]))} // a server that is no member: to be left
 }
 
-// Barrier implements agent.Postgres. (a) Every walsender that may release commits is gone, is new, or was seen with two newer reply times
+// PassSyncBarrier implements agent.Postgres. (a) Every walsender that may release commits is gone, is new, or was seen with two newer reply times
 // since the reload: it goes by the new list. (b) K of S have flushed a position read after that.
-func (p *Postgres) Barrier(ctx context.Context, r agent.Roster, c decide.Conf) error {
+func (p *Postgres) PassSyncBarrier(ctx context.Context, r agent.Topology, c decide.Conf) error {
 	if c.Sync.K == 0 {
 		return nil
 	}
@@ -255,8 +255,8 @@ type arming struct {
 // armLimit is longer than a checkpoint of the busiest server takes.
 const armLimit = time.Hour
 
-// Arm implements agent.Postgres. On a busy server it takes longer than a caller waits: there is one checkpoint for all of them.
-func (p *Postgres) Arm(ctx context.Context) error {
+// ActivateSyncCommit implements agent.Postgres. On a busy server it takes longer than a caller waits: there is one checkpoint for all of them.
+func (p *Postgres) ActivateSyncCommit(ctx context.Context) error {
 	p.mu.Lock()
 	a := p.armed
 	if a == nil {
@@ -303,7 +303,7 @@ func reloaded(senders []pgmanager.Sender, old map[int]time.Time, replies map[int
 	return ok
 }
 
-func flushed(r agent.Roster, c decide.Conf, o pgmanager.Observation, target fsm.LSN) (n int) {
+func flushed(r agent.Topology, c decide.Conf, o pgmanager.Observation, target fsm.LSN) (n int) {
 	for _, id := range c.Sync.S {
 		if x, ok := senderOf(id, r.Group.Epoch, o); ok && x.FlushLSN >= target {
 			n++

@@ -15,8 +15,8 @@ const self, other, third fsm.NodeID = "aaaaaaaa-0000-4000-8000-000000000001", "b
 
 func epoch(n uint64) fsm.Epoch { return fsm.Epoch{Inc: 1, N: n} }
 
-func roster() agent.Roster {
-	return agent.Roster{
+func roster() agent.Topology {
+	return agent.Topology{
 		Self: self, Group: fsm.Group{Epoch: epoch(2), Grants: []fsm.Grant{{}, {Epoch: epoch(1)}, {Epoch: epoch(2)}}},
 		Members: []fsm.Node{{ID: self, Postgres: "10.0.0.1:5432"}, {ID: other, Postgres: "10.0.0.2:5432"}, {ID: third, Postgres: "10.0.0.3:5432"}},
 	}

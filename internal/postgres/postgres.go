@@ -82,8 +82,8 @@ func (p *Postgres) Local() (decide.Local, error) {
 	return d, nil
 }
 
-// Prepare implements agent.Postgres.
-func (p *Postgres) Prepare(ctx context.Context, r agent.Roster, c decide.Conf) error {
+// PrepareStart implements agent.Postgres.
+func (p *Postgres) PrepareStart(ctx context.Context, r agent.Topology, c decide.Conf) error {
 	starting := c.Upstream != ""
 	if !starting {
 		p.copySlots(ctx, r)
@@ -116,7 +116,7 @@ func (p *Postgres) Prepare(ctx context.Context, r agent.Roster, c decide.Conf) e
 func (p *Postgres) RepairRoles(ctx context.Context) error { return p.m.RepairRoles(ctx) }
 
 // Configure implements agent.Postgres.
-func (p *Postgres) Configure(ctx context.Context, r agent.Roster, c decide.Conf) error {
+func (p *Postgres) Configure(ctx context.Context, r agent.Topology, c decide.Conf) error {
 	w, err := p.wanted(r, c)
 	if err != nil {
 		return err
@@ -150,8 +150,8 @@ func (p *Postgres) Configure(ctx context.Context, r agent.Roster, c decide.Conf)
 	return nil
 }
 
-// Applied implements agent.Postgres.
-func (p *Postgres) Applied() decide.Conf {
+// AppliedConf implements agent.Postgres.
+func (p *Postgres) AppliedConf() decide.Conf {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if !p.loaded {
@@ -167,7 +167,7 @@ func (p *Postgres) remember(c decide.Conf) {
 }
 
 // wanted translates into PostgreSQL's terms.
-func (p *Postgres) wanted(r agent.Roster, c decide.Conf) (pgmanager.Conf, error) {
+func (p *Postgres) wanted(r agent.Topology, c decide.Conf) (pgmanager.Conf, error) {
 	how := pgconf.Security(r.Security)
 	var members []string
 	for _, n := range r.Members {
@@ -175,7 +175,7 @@ func (p *Postgres) wanted(r agent.Roster, c decide.Conf) (pgmanager.Conf, error)
 	}
 	w := pgmanager.Conf{
 		Phase: phases[c.Phase], SyncNames: syncNames(c), Databases: len(r.Databases), Links: c.Links, Security: how,
-		Nodes: hosts(members), Standbys: hosts(members), Given: GivenBy(r.Set),
+		Nodes: hosts(members), Standbys: hosts(members), Given: GivenBy(r.Parameters),
 	}
 	w.Given.ClosedByDefault, w.Archive, w.Fetch = r.ClosedByDefault, r.Backups.Tool, c.Fetch
 	w.Given.Node, w.Given.Incarnation, w.Given.Index = r.Self, r.Incarnation, r.Index
@@ -266,8 +266,8 @@ func hosts(addresses []string) []string {
 	return out
 }
 
-// Promise implements agent.Postgres: durable first, then the credential, then the setting, then the process.
-func (p *Postgres) Promise(ctx context.Context, r agent.Roster, e fsm.Epoch) error {
+// PromiseEpoch implements agent.Postgres: durable first, then the credential, then the setting, then the process.
+func (p *Postgres) PromiseEpoch(ctx context.Context, r agent.Topology, e fsm.Epoch) error {
 	if err := p.m.Promise(e); err != nil {
 		return err
 	}
@@ -300,9 +300,9 @@ const (
 	settleFor = 150 * time.Millisecond
 )
 
-// Flushed implements agent.Postgres. Nothing is received any more. Replay is not waited for: what is on disk will be replayed, unless the startup
+// FindWALEnd implements agent.Postgres. Nothing is received any more. Replay is not waited for: what is on disk will be replayed, unless the startup
 // process has looked at it and asks for more all the same.
-func (p *Postgres) Flushed(ctx context.Context) (agent.WALEnd, error) {
+func (p *Postgres) FindWALEnd(ctx context.Context) (agent.WALEnd, error) {
 	var at fsm.LSN
 	var since time.Time
 	tick := time.NewTicker(settlePoll)
@@ -321,7 +321,7 @@ func (p *Postgres) Flushed(ctx context.Context) (agent.WALEnd, error) {
 				return agent.WALEnd{}, err
 			}
 			if !o.Settled || end == o.ReplayLSN {
-				return p.addExtent(o, agent.WALEnd{Timeline: tl, LSN: end, Waits: o.ReplayWaits})
+				return p.addExtent(o, agent.WALEnd{Timeline: tl, LSN: end, ReplayBlocker: o.ReplayWaits})
 			}
 			if o.ReplayLSN != at {
 				at, since = o.ReplayLSN, time.Now()
@@ -337,8 +337,8 @@ func (p *Postgres) Flushed(ctx context.Context) (agent.WALEnd, error) {
 	}
 }
 
-// FreeReplay implements agent.Postgres.
-func (p *Postgres) FreeReplay(ctx context.Context) error {
+// UnblockReplay implements agent.Postgres.
+func (p *Postgres) UnblockReplay(ctx context.Context) error {
 	n, err := p.m.FreeReplay(ctx)
 	if n > 0 {
 		p.log.Warn("ended sessions that blocked replay before a promotion", "sessions", n)
@@ -355,8 +355,8 @@ func (p *Postgres) SetPledge(length time.Duration) error { return p.m.SetPledge(
 // SetFree implements agent.Postgres.
 func (p *Postgres) SetFree(maintenance uint64) error { return p.m.SetFree(maintenance) }
 
-// Origin implements agent.Postgres.
-func (p *Postgres) Origin(_ context.Context, tl fsm.Timeline) (fsm.Timeline, fsm.LSN, error) {
+// FindTimelineFork implements agent.Postgres.
+func (p *Postgres) FindTimelineFork(_ context.Context, tl fsm.Timeline) (fsm.Timeline, fsm.LSN, error) {
 	h, err := p.m.History(tl)
 	if err != nil {
 		return 0, 0, err
@@ -376,14 +376,14 @@ func (p *Postgres) Ended(ctx context.Context) (fsm.Timeline, fsm.LSN, bool, erro
 // EndSenders implements agent.Postgres.
 func (p *Postgres) EndSenders(ctx context.Context) error { return p.m.EndSenders(ctx) }
 
-// FirstCommit implements agent.Postgres.
-func (p *Postgres) FirstCommit(ctx context.Context, e fsm.Epoch) error {
+// MakeFirstCommit implements agent.Postgres.
+func (p *Postgres) MakeFirstCommit(ctx context.Context, e fsm.Epoch) error {
 	_, err := p.m.FirstCommit(ctx, e)
 	return err
 }
 
-// Equip implements agent.Postgres.
-func (p *Postgres) Equip(ctx context.Context, r agent.Roster) error {
+// EnsureRolesAndDatabases implements agent.Postgres.
+func (p *Postgres) EnsureRolesAndDatabases(ctx context.Context, r agent.Topology) error {
 	if err := p.m.EnsureRoles(ctx); err != nil {
 		return err
 	}

@@ -11,15 +11,15 @@ import (
 )
 
 // PreparePromotion implements agent.Postgres.
-func (p *Postgres) PreparePromotion(ctx context.Context, r agent.Roster) error {
+func (p *Postgres) PreparePromotion(ctx context.Context, r agent.Topology) error {
 	if err := p.dropIncompleteCopies(ctx, r); err != nil {
 		return fmt.Errorf("drop incomplete copies of slots: %w", err)
 	}
 	return p.m.ReinstateUnlogged(ctx)
 }
 
-// Promoted implements agent.Postgres.
-func (p *Postgres) Promoted(ctx context.Context) (tl, parent fsm.Timeline, fork fsm.LSN, err error) {
+// AwaitPromotion implements agent.Postgres.
+func (p *Postgres) AwaitPromotion(ctx context.Context) (tl, parent fsm.Timeline, fork fsm.LSN, err error) {
 	tick := time.NewTicker(2 * time.Millisecond)
 	defer tick.Stop()
 	for {

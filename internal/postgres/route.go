@@ -16,7 +16,7 @@ import (
 )
 
 // relaySlots are the slots that a standby keeps for the members that name it in replicatefrom.
-func relaySlots(r agent.Roster) (want []string) {
+func relaySlots(r agent.Topology) (want []string) {
 	for _, id := range r.Downstream() {
 		want = append(want, pgconf.RelaySlotName(id, r.Group.Epoch))
 	}
@@ -25,7 +25,7 @@ func relaySlots(r agent.Roster) (want []string) {
 
 // idleSlots says how far the unused slots of cascading standbys can advance. Such a standby has one on the primary and one on its relay, so that
 // it can change between them at any time, and uses only one.
-func idleSlots(r agent.Roster, o pgmanager.Observation) map[string]fsm.LSN {
+func idleSlots(r agent.Topology, o pgmanager.Observation) map[string]fsm.LSN {
 	out := map[string]fsm.LSN{}
 	for _, n := range r.Members {
 		if n.Tags.ReplicateFrom == "" || !n.Report.StreamsIn(r.Group.Epoch) {
@@ -44,7 +44,7 @@ func idleSlots(r agent.Roster, o pgmanager.Observation) map[string]fsm.LSN {
 	return out
 }
 
-func (p *Postgres) advanceIdle(ctx context.Context, r agent.Roster, o pgmanager.Observation) (err error) {
+func (p *Postgres) advanceIdle(ctx context.Context, r agent.Topology, o pgmanager.Observation) (err error) {
 	for name, to := range idleSlots(r, o) {
 		err = errors.Join(err, p.m.AdvanceSlot(ctx, fsm.Slot{Name: name, Type: fsm.Physical}, to))
 	}
@@ -52,7 +52,7 @@ func (p *Postgres) advanceIdle(ctx context.Context, r agent.Roster, o pgmanager.
 }
 
 // relayedFeedback reports whether every server between this cascading standby and the primary keeps catalog rows for the one below it.
-func (p *Postgres) relayedFeedback(ctx context.Context, r agent.Roster, via fsm.NodeID) (bool, error) {
+func (p *Postgres) relayedFeedback(ctx context.Context, r agent.Topology, via fsm.NodeID) (bool, error) {
 	below := r.Self
 	for range r.Members {
 		id, slot := via, pgconf.RelaySlotName(below, r.Group.Epoch)
@@ -92,7 +92,7 @@ type walEnd struct {
 }
 
 // delayedEnd is decide.Postgres.End.
-func (p *Postgres) delayedEnd(r agent.Roster, c decide.Conf, o pgmanager.Observation) (fsm.Timeline, fsm.LSN) {
+func (p *Postgres) delayedEnd(r agent.Topology, c decide.Conf, o pgmanager.Observation) (fsm.Timeline, fsm.LSN) {
 	if o.ReplayDelay == "" || c.Upstream != "" || o.Receiver != nil {
 		return 0, 0
 	}
@@ -124,7 +124,7 @@ func streamSource(c decide.Conf) fsm.NodeID {
 // endRelaying keeps standbys that follow another epoch from getting the WAL of e through this server. A server that refuses the agent's login
 // cannot be asked, and has to follow its primary to be repaired.
 func (p *Postgres) endRelaying(ctx context.Context, e fsm.Epoch) error {
-	if e.IsZero() || e == p.Applied().Epoch {
+	if e.IsZero() || e == p.AppliedConf().Epoch {
 		return nil
 	}
 	if err := p.m.DropRelaySlots(ctx, e); err != nil && !p.m.Observe(ctx).Refused {
@@ -134,7 +134,7 @@ func (p *Postgres) endRelaying(ctx context.Context, e fsm.Epoch) error {
 }
 
 // upstream is how the walreceiver connects; nil: there is none.
-func (p *Postgres) upstream(r agent.Roster, c decide.Conf, slotSync bool) (*pgmanager.Upstream, error) {
+func (p *Postgres) upstream(r agent.Topology, c decide.Conf, slotSync bool) (*pgmanager.Upstream, error) {
 	if streamSource(c) == "" {
 		return nil, nil //nolint:nilnil // as said above
 	}

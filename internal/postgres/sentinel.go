@@ -154,8 +154,8 @@ func (s *Sentinel) Status() fence.Status {
 // Events implements agent.Sentinel.
 func (s *Sentinel) Events() <-chan struct{} { return s.events }
 
-// Remembered implements agent.Sentinel.
-func (s *Sentinel) Remembered() (fsm.Epoch, lease.Stamp, bool) {
+// RememberedDeadline implements agent.Sentinel.
+func (s *Sentinel) RememberedDeadline() (fsm.Epoch, lease.Stamp, bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	d := s.last.Deadline
@@ -299,19 +299,19 @@ func (s *Sentinel) Stop(ctx context.Context, immediate bool) error {
 func (s *Sentinel) Promote(ctx context.Context, e fsm.Epoch) error {
 	_, err := s.conn().Promote(ctx, fence.Epoch(e))
 	if errors.Is(err, fence.ErrWatchdog) {
-		return fmt.Errorf("%w: %w", agent.ErrUnfit, err)
+		return fmt.Errorf("%w: %w", agent.ErrIneligible, err)
 	}
 	if errors.Is(err, fence.ErrEpoch) {
 		// A server that runs under an epoch is refused with this code, too: that one is stopped first.
 		if st, serr := s.conn().Status(ctx); serr == nil && st.Role == fence.RoleStandby && st.Epoch.IsZero() {
-			return fmt.Errorf("%w: %w", agent.ErrSpent, err)
+			return fmt.Errorf("%w: %w", agent.ErrEpochRefused, err)
 		}
 	}
 	return err
 }
 
-// Renounce implements agent.Sentinel.
-func (s *Sentinel) Renounce(ctx context.Context, e fsm.Epoch) error {
+// RefuseEpoch implements agent.Sentinel.
+func (s *Sentinel) RefuseEpoch(ctx context.Context, e fsm.Epoch) error {
 	return s.conn().Renounce(ctx, fence.Epoch(e))
 }
 
@@ -329,14 +329,14 @@ func (s *Sentinel) Adopt(ctx context.Context, e fsm.Epoch) error {
 	return err
 }
 
-// LetGo implements agent.Sentinel.
-func (s *Sentinel) LetGo(ctx context.Context) error {
+// SuspendFencing implements agent.Sentinel.
+func (s *Sentinel) SuspendFencing(ctx context.Context) error {
 	_, err := s.conn().LetGo(ctx)
 	return err
 }
 
-// Hold implements agent.Sentinel.
-func (s *Sentinel) Hold(ctx context.Context, e fsm.Epoch, until lease.Stamp) error {
+// ResumeFencing implements agent.Sentinel.
+func (s *Sentinel) ResumeFencing(ctx context.Context, e fsm.Epoch, until lease.Stamp) error {
 	var d *fence.Deadline
 	if !e.IsZero() {
 		d = &fence.Deadline{Instance: s.Instance(), Epoch: fence.Epoch(e), Raw: until.Raw, Boot: until.Boot}
@@ -345,8 +345,8 @@ func (s *Sentinel) Hold(ctx context.Context, e fsm.Epoch, until lease.Stamp) err
 	return err
 }
 
-// Deadline implements agent.Sentinel.
-func (s *Sentinel) Deadline(ctx context.Context, e fsm.Epoch, until lease.Stamp) error {
+// SetDeadline implements agent.Sentinel.
+func (s *Sentinel) SetDeadline(ctx context.Context, e fsm.Epoch, until lease.Stamp) error {
 	err := s.conn().SetDeadline(ctx, fence.Deadline{Instance: s.Instance(), Epoch: fence.Epoch(e), Raw: until.Raw, Boot: until.Boot})
 	if errors.Is(err, fence.ErrStale) { // it has this one already, or a later one
 		return nil
@@ -354,8 +354,8 @@ func (s *Sentinel) Deadline(ctx context.Context, e fsm.Epoch, until lease.Stamp)
 	return err
 }
 
-// Reset implements agent.Sentinel.
-func (s *Sentinel) Reset(ctx context.Context) error {
+// KillAndReplace implements agent.Sentinel.
+func (s *Sentinel) KillAndReplace(ctx context.Context) error {
 	if st := s.Status(); st.SentinelPID != 0 {
 		killSentinel(st.SentinelPID, s.cfg.Spawn.Socket)
 	}

@@ -64,7 +64,7 @@ func TestResetIsNoTakeover(t *testing.T) {
 		}
 	}()
 	for range 20 {
-		if err := s.Reset(t.Context()); err != nil {
+		if err := s.KillAndReplace(t.Context()); err != nil {
 			t.Fatal(err)
 		}
 	}

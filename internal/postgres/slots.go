@@ -38,7 +38,7 @@ type slotBox struct {
 }
 
 // wantedSlots are those of the members that are, or may soon be, there.
-func wantedSlots(r agent.Roster) []string {
+func wantedSlots(r agent.Topology) []string {
 	var want []string
 	for _, n := range r.Members {
 		if n.ID != r.Self && !slices.Contains(r.Absent, n.ID) && !r.Group.ArchiveOnly(n) {
@@ -48,8 +48,8 @@ func wantedSlots(r agent.Roster) []string {
 	return want
 }
 
-// Slots implements agent.Postgres.
-func (p *Postgres) Slots(ctx context.Context, r agent.Roster) error {
+// EnsureMemberSlots implements agent.Postgres.
+func (p *Postgres) EnsureMemberSlots(ctx context.Context, r agent.Topology) error {
 	want := wantedSlots(r)
 	if r.Group.Lease.Holder != r.Self && p.m.Observe(ctx).InRecovery {
 		want = relaySlots(r)
@@ -58,8 +58,8 @@ func (p *Postgres) Slots(ctx context.Context, r agent.Roster) error {
 	return err
 }
 
-// KeepSlots implements agent.Postgres.
-func (p *Postgres) KeepSlots(ctx context.Context, r agent.Roster, primary fsm.Node) (_ []fsm.Command, err error) {
+// ReconcileSlots implements agent.Postgres.
+func (p *Postgres) ReconcileSlots(ctx context.Context, r agent.Topology, primary fsm.Node) (_ []fsm.Command, err error) {
 	life := ctx
 	ctx, cancel := context.WithTimeout(ctx, slotsLimit)
 	defer cancel()
@@ -73,7 +73,7 @@ func (p *Postgres) KeepSlots(ctx context.Context, r agent.Roster, primary fsm.No
 	case len(v.Wanted) == 0 && !slices.ContainsFunc(v.Here, func(s decide.SlotSeen) bool { return s.Failover }):
 	case v.Primary:
 		v.Databases, err = p.m.Databases(ctx)
-	case p.Applied().NoStream:
+	case p.AppliedConf().NoStream:
 		v = withoutCopies(v)
 	default:
 		if v.OldestWAL, err = p.m.FindOldestWAL(o); err == nil {
@@ -110,8 +110,8 @@ func slotCommands(group fsm.GroupID, steps []decide.SlotStep) (commands []fsm.Co
 	return commands
 }
 
-// reportedSlotView adds to slotView what the last call of KeepSlots has found out. It is for reports only.
-func (p *Postgres) reportedSlotView(r agent.Roster, o pgmanager.Observation) decide.SlotView {
+// reportedSlotView adds to slotView what the last call of ReconcileSlots has found out. It is for reports only.
+func (p *Postgres) reportedSlotView(r agent.Topology, o pgmanager.Observation) decide.SlotView {
 	v := slotView(r, o)
 	p.slots.mu.Lock()
 	defer p.slots.mu.Unlock()
@@ -119,12 +119,12 @@ func (p *Postgres) reportedSlotView(r agent.Roster, o pgmanager.Observation) dec
 	return v
 }
 
-func slotView(r agent.Roster, o pgmanager.Observation) decide.SlotView {
+func slotView(r agent.Topology, o pgmanager.Observation) decide.SlotView {
 	return decide.SlotView{Primary: !o.InRecovery, Version: int(o.Version), Wanted: r.Group.Slots, Here: seen(o.Slots), Replayed: o.ReplayLSN}
 }
 
 // compare fills in what a standby must know of its primary.
-func (p *Postgres) compare(ctx context.Context, r agent.Roster, v decide.SlotView, primary fsm.Node) (decide.SlotView, error) {
+func (p *Postgres) compare(ctx context.Context, r agent.Topology, v decide.SlotView, primary fsm.Node) (decide.SlotView, error) {
 	up, err := p.source(primary, fsm.Epoch{})
 	if err != nil {
 		return v, err
@@ -139,7 +139,7 @@ func (p *Postgres) compare(ctx context.Context, r agent.Roster, v decide.SlotVie
 	}
 	v.There, v.Feedback = seen(src.Slots), src.Feedback
 	v.LostOnPrimary = decide.GoneSlots(v)
-	if via := p.Applied().Via; via != "" {
+	if via := p.AppliedConf().Via; via != "" {
 		if v.Feedback, err = p.relayedFeedback(ctx, r, via); err != nil {
 			return v, err
 		}
@@ -237,7 +237,7 @@ func (p *Postgres) lack(names []string) {
 }
 
 // restartForSlots reports whether a restart would bring slots that are lacking. The standbys of a group take turns.
-func (p *Postgres) restartForSlots(r agent.Roster) bool {
+func (p *Postgres) restartForSlots(r agent.Topology) bool {
 	p.slots.mu.Lock()
 	defer p.slots.mu.Unlock()
 	if len(p.slots.lacking) == 0 || !p.slots.tried.IsZero() && time.Since(p.slots.tried) < copyAgain {
@@ -256,7 +256,7 @@ func (p *Postgres) restartForSlots(r agent.Roster) bool {
 }
 
 // copySlots brings what is lacking before a start. Without it the standby is a standby all the same.
-func (p *Postgres) copySlots(ctx context.Context, r agent.Roster) {
+func (p *Postgres) copySlots(ctx context.Context, r agent.Topology) {
 	p.slots.mu.Lock()
 	names := p.slots.lacking
 	p.slots.lacking = nil
@@ -280,7 +280,7 @@ func (p *Postgres) copySlots(ctx context.Context, r agent.Roster) {
 
 // dropIncompleteCopies drops the copies of logical slots that a standby must not keep when it is promoted. A node that
 // was the last primary has the original slots, and keeps them.
-func (p *Postgres) dropIncompleteCopies(ctx context.Context, r agent.Roster) error {
+func (p *Postgres) dropIncompleteCopies(ctx context.Context, r agent.Topology) error {
 	if !r.Group.HasLogicalSlots() {
 		return nil
 	}

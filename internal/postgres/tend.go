@@ -42,7 +42,7 @@ func (p *Postgres) Tend(ctx context.Context) error {
 }
 
 func (p *Postgres) tend(ctx context.Context) (found fsm.Condition, err error) {
-	server, now := p.sentinel.Status(), p.Applied()
+	server, now := p.sentinel.Status(), p.AppliedConf()
 	if server.Postmaster == 0 {
 		return found, nil
 	}

@@ -63,26 +63,26 @@ type Raft struct {
 
 // Self is the node's own loop and server.
 type Self struct {
-	Age        time.Duration    `json:"age_ns"` // of the newest decision
-	Rule       string           `json:"rule"`
-	Name       string           `json:"name"`
-	Reason     string           `json:"reason"`
-	Since      time.Time        `json:"since"`          // when this rule began to hold
-	Past       []agent.Decision `json:"past,omitempty"` // newest last
-	Job        fsm.NodeState    `json:"job,omitempty"`  // action under way
-	Failed     string           `json:"failed,omitempty"`
-	Instance   string           `json:"instance"`      // of the sentinel
-	LeaseLeft  time.Duration    `json:"lease_left_ns"` // 0: none
-	Epoch      fsm.Epoch        `json:"epoch"`         // that PostgreSQL was promoted under
-	Writable   bool             `json:"writable"`      // by the sentinel's word
-	Processes  Processes        `json:"processes"`
-	Postmaster int              `json:"postmaster"` // pid, 0: no process of PostgreSQL
-	Sentinel   string           `json:"sentinel"`   // ok, silent or gone
-	Report     fsm.Report       `json:"report"`
-	SetAside   []string         `json:"set_aside,omitempty"` // paths of what this node had and its group has not
-	Cloned     *agent.Cloned    `json:"cloned,omitempty"`    // the last clone since the agent started
-	Postgres   Postgres         `json:"postgres"`
-	Failsafe   *agent.Failsafe  `json:"failsafe,omitempty"` // nil: off, and no pledge of its is in force
+	Age        time.Duration      `json:"age_ns"` // of the newest decision
+	Rule       string             `json:"rule"`
+	Name       string             `json:"name"`
+	Reason     string             `json:"reason"`
+	Since      time.Time          `json:"since"`          // when this rule began to hold
+	Past       []agent.Decision   `json:"past,omitempty"` // newest last
+	Job        fsm.NodeState      `json:"job,omitempty"`  // action under way
+	Failed     string             `json:"failed,omitempty"`
+	Instance   string             `json:"instance"`      // of the sentinel
+	LeaseLeft  time.Duration      `json:"lease_left_ns"` // 0: none
+	Epoch      fsm.Epoch          `json:"epoch"`         // that PostgreSQL was promoted under
+	Writable   bool               `json:"writable"`      // by the sentinel's word
+	Processes  Processes          `json:"processes"`
+	Postmaster int                `json:"postmaster"` // pid, 0: no process of PostgreSQL
+	Sentinel   string             `json:"sentinel"`   // ok, silent or gone
+	Report     fsm.Report         `json:"report"`
+	SetAside   []string           `json:"set_aside,omitempty"` // paths of what this node had and its group has not
+	Cloned     *agent.CloneResult `json:"cloned,omitempty"`    // the last clone since the agent started
+	Postgres   Postgres           `json:"postgres"`
+	Failsafe   *agent.Failsafe    `json:"failsafe,omitempty"` // nil: off, and no pledge of its is in force
 
 	Slots     []agent.SlotSeen `json:"slots,omitempty"`     // replication slots of this server
 	Databases []string         `json:"databases,omitempty"` // of the settings, once this primary has them all
@@ -131,17 +131,17 @@ func NewSelf(snap *agent.Snapshot, now time.Time, p Processes) *Self {
 	}
 	v := snap.View
 	s := &Self{
-		Age: max(now.Sub(snap.At), 0), Rule: snap.Plan.Rule, Name: snap.Plan.Name, Reason: snap.Plan.Reason, Since: snap.At, Past: snap.Past,
+		Age: max(now.Sub(snap.At), 0), Rule: snap.Plan.Rule, Name: snap.Plan.Name, Reason: snap.Plan.Reason, Since: snap.At, Past: snap.Decisions,
 		Job: fsm.NodeState(v.Job), Failed: v.Failed, Instance: v.Instance, Epoch: v.Sentinel.Epoch, Writable: v.Sentinel.Primary, Processes: p,
-		Postmaster: v.Sentinel.Postmaster, Sentinel: "ok", Report: snap.Report, SetAside: snap.Aside,
+		Postmaster: v.Sentinel.Postmaster, Sentinel: "ok", Report: snap.Report, SetAside: snap.SetAsidePaths,
 		Slots: snap.Slots,
 	}
 	s.LeaseLeft = max(v.LeaseLeft-s.Age, 0)
 	if v.State != nil && !v.Equipped.IsZero() && v.Equipped == v.Sentinel.Epoch {
 		s.Databases = v.State.Cluster.Settings.Databases
 	}
-	if n := len(snap.Past); n > 0 && snap.Past[n-1].Rule == s.Rule {
-		s.Since = snap.Past[n-1].At
+	if n := len(snap.Decisions); n > 0 && snap.Decisions[n-1].Rule == s.Rule {
+		s.Since = snap.Decisions[n-1].At
 	}
 	switch {
 	case !v.Sentinel.Connected:

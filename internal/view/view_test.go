@@ -150,10 +150,10 @@ func TestWritableNeedsEverything(t *testing.T) {
 
 func TestNewSelfAgesTheLease(t *testing.T) {
 	snap := &agent.Snapshot{
-		At:   viewtest.Now,
-		View: decide.View{LeaseLeft: 4 * time.Second, Sentinel: decide.Sentinel{Connected: true, Primary: true}},
-		Plan: decide.Plan{Rule: "R300"},
-		Past: []agent.Decision{{At: viewtest.Now.Add(-time.Hour), Rule: "R300"}},
+		At:        viewtest.Now,
+		View:      decide.View{LeaseLeft: 4 * time.Second, Sentinel: decide.Sentinel{Connected: true, Primary: true}},
+		Plan:      decide.Plan{Rule: "R300"},
+		Decisions: []agent.Decision{{At: viewtest.Now.Add(-time.Hour), Rule: "R300"}},
 	}
 	s := view.NewSelf(snap, viewtest.Now.Add(time.Second), view.Processes{})
 	if s.LeaseLeft != 3*time.Second || s.Age != time.Second || !s.Since.Equal(viewtest.Now.Add(-time.Hour)) {

@@ -196,7 +196,7 @@ func (n *node) off() {
 // changed notes grants, on the leader's process.
 func (n *node) changed(prev, next *fsm.State) {
 	if n.agent != nil {
-		n.agent.Changed(prev, next)
+		n.agent.StateChanged(prev, next)
 	}
 	if n.h.From < lender { // the others never lead, and are not measured
 		n.duties.Changed(prev, next)
@@ -248,7 +248,7 @@ func whole(s *fsm.State, id fsm.GroupID) bool {
 
 type peers struct{ client *transport.Client }
 
-func (p peers) Pledge(ctx context.Context, to fsm.Node, r decide.PledgeRequest) error {
+func (p peers) RequestPledge(ctx context.Context, to fsm.Node, r decide.PledgeRequest) error {
 	return p.client.Call(ctx, to.Peer, string(to.ID), peer.Pledge.Name, r, &struct{}{})
 }
 

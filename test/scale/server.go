@@ -79,7 +79,7 @@ func (s *server) source() *server {
 
 var errDown = errors.New("the server does not run")
 
-func (s *server) Observe(_ context.Context, r agent.Roster) agent.Observation {
+func (s *server) Observe(_ context.Context, r agent.Topology) agent.Observation {
 	s.w.mu.Lock()
 	defer s.w.mu.Unlock()
 	if !s.up {
@@ -89,7 +89,7 @@ func (s *server) Observe(_ context.Context, r agent.Roster) agent.Observation {
 	if up != nil {
 		s.tl, s.lsn = up.tl, up.lsn
 	}
-	o := agent.Observation{PG: decide.Postgres{Reachable: true, InRecovery: !s.primary, Timeline: s.tl, LSN: s.lsn, Settled: up == nil, Streaming: up != nil}, Conf: s.conf, Receive: s.lsn, Version: 150000}
+	o := agent.Observation{PG: decide.Postgres{Reachable: true, InRecovery: !s.primary, Timeline: s.tl, LSN: s.lsn, Settled: up == nil, Streaming: up != nil}, Conf: s.conf, ReceiveLSN: s.lsn, Version: 150000}
 	if !s.primary {
 		return o
 	}
@@ -97,7 +97,7 @@ func (s *server) Observe(_ context.Context, r agent.Roster) agent.Observation {
 	return o
 }
 
-func (s *server) senders(r agent.Roster) (out []decide.Sender) {
+func (s *server) senders(r agent.Topology) (out []decide.Sender) {
 	for _, n := range r.Members {
 		if n.ID != r.Self {
 			o := s.w.servers[n.ID]
@@ -120,7 +120,7 @@ func (s *server) InitDB(context.Context) error {
 	return nil
 }
 
-func (s *server) Identify(context.Context) (string, fsm.Timeline, error) {
+func (s *server) IdentifySystem(context.Context) (string, fsm.Timeline, error) {
 	s.w.mu.Lock()
 	defer s.w.mu.Unlock()
 	return s.systemID, s.tl, nil
@@ -141,24 +141,24 @@ func (s *server) Rewind(ctx context.Context, from fsm.Node, e fsm.Epoch, lineage
 	return s.Clone(ctx, from, e, lineage, agent.CloneOptions{})
 }
 
-func (s *server) Configure(_ context.Context, _ agent.Roster, c decide.Conf) error {
+func (s *server) Configure(_ context.Context, _ agent.Topology, c decide.Conf) error {
 	s.w.mu.Lock()
 	defer s.w.mu.Unlock()
 	s.conf = c
 	return nil
 }
 
-func (s *server) Prepare(ctx context.Context, r agent.Roster, c decide.Conf) error {
+func (s *server) PrepareStart(ctx context.Context, r agent.Topology, c decide.Conf) error {
 	return s.Configure(ctx, r, c)
 }
 
-func (s *server) Applied() decide.Conf {
+func (s *server) AppliedConf() decide.Conf {
 	s.w.mu.Lock()
 	defer s.w.mu.Unlock()
 	return s.conf
 }
 
-func (s *server) Promise(_ context.Context, _ agent.Roster, e fsm.Epoch) error {
+func (s *server) PromiseEpoch(_ context.Context, _ agent.Topology, e fsm.Epoch) error {
 	s.w.mu.Lock()
 	defer s.w.mu.Unlock()
 	if !s.up {
@@ -171,7 +171,7 @@ func (s *server) Promise(_ context.Context, _ agent.Roster, e fsm.Epoch) error {
 	return nil
 }
 
-func (s *server) Flushed(context.Context) (agent.WALEnd, error) {
+func (s *server) FindWALEnd(context.Context) (agent.WALEnd, error) {
 	s.w.mu.Lock()
 	defer s.w.mu.Unlock()
 	return agent.WALEnd{Timeline: s.tl, LSN: s.lsn}, nil
@@ -184,7 +184,7 @@ func (s *server) SetLineage(made map[fsm.Timeline]fsm.Epoch) error {
 	return nil
 }
 
-func (s *server) Promoted(context.Context) (tl, parent fsm.Timeline, fork fsm.LSN, err error) {
+func (s *server) AwaitPromotion(context.Context) (tl, parent fsm.Timeline, fork fsm.LSN, err error) {
 	s.w.mu.Lock()
 	defer s.w.mu.Unlock()
 	if !s.primary {
@@ -193,7 +193,7 @@ func (s *server) Promoted(context.Context) (tl, parent fsm.Timeline, fork fsm.LS
 	return s.tl, s.parent, s.fork, nil
 }
 
-func (s *server) Origin(_ context.Context, tl fsm.Timeline) (fsm.Timeline, fsm.LSN, error) {
+func (s *server) FindTimelineFork(_ context.Context, tl fsm.Timeline) (fsm.Timeline, fsm.LSN, error) {
 	s.w.mu.Lock()
 	defer s.w.mu.Unlock()
 	if tl != s.tl {
@@ -202,8 +202,8 @@ func (s *server) Origin(_ context.Context, tl fsm.Timeline) (fsm.Timeline, fsm.L
 	return s.parent, s.fork, nil
 }
 
-// Barrier waits until enough standbys stream.
-func (s *server) Barrier(ctx context.Context, r agent.Roster, c decide.Conf) error {
+// PassSyncBarrier waits until enough standbys stream.
+func (s *server) PassSyncBarrier(ctx context.Context, r agent.Topology, c decide.Conf) error {
 	for {
 		s.w.mu.Lock()
 		n := 0
@@ -226,28 +226,28 @@ func (s *server) Barrier(ctx context.Context, r agent.Roster, c decide.Conf) err
 
 // What a server that is only simulated has nothing of.
 func (*server) CheckCloneSpace(context.Context, fsm.Node, agent.CloneOptions) error { return nil }
-func (*server) Progress() (copied, size int64)                                      { return 0, 0 }
+func (*server) CopyProgress() (copied, size int64)                                  { return 0, 0 }
 func (*server) RepairRoles(context.Context) error                                   { return nil }
-func (*server) FreeReplay(context.Context) error                                    { return nil }
+func (*server) UnblockReplay(context.Context) error                                 { return nil }
 func (*server) TrimWAL(context.Context, fsm.Timeline, fsm.LSN) error                { return nil }
-func (*server) PutRestored(context.Context, string) error                           { return nil }
+func (*server) InstallRestoredCopy(context.Context, string) error                   { return nil }
 func (*server) SetFree(uint64) error                                                { return nil }
 func (*server) SetPledge(time.Duration) error                                       { return nil }
 func (*server) Ended(context.Context) (fsm.Timeline, fsm.LSN, bool, error)          { return 0, 0, false, nil }
 func (*server) EndSenders(context.Context) error                                    { return nil }
-func (*server) Slots(context.Context, agent.Roster) error                           { return nil }
-func (*server) KeepSlots(context.Context, agent.Roster, fsm.Node) ([]fsm.Command, error) {
+func (*server) EnsureMemberSlots(context.Context, agent.Topology) error             { return nil }
+func (*server) ReconcileSlots(context.Context, agent.Topology, fsm.Node) ([]fsm.Command, error) {
 	return nil, nil
 }
 
-func (*server) PreparePromotion(context.Context, agent.Roster) error { return nil }
-func (*server) WritesShutdownCheckpoint(context.Context) bool        { return false }
+func (*server) PreparePromotion(context.Context, agent.Topology) error { return nil }
+func (*server) WritesShutdownCheckpoint(context.Context) bool          { return false }
 
-func (*server) Arm(context.Context) error                    { return nil }
-func (*server) FirstCommit(context.Context, fsm.Epoch) error { return nil }
-func (*server) Disks() []fsm.Disk                            { return nil }
-func (*server) Stopped() bool                                { return false }
-func (*server) Equip(context.Context, agent.Roster) error    { return nil }
+func (*server) ActivateSyncCommit(context.Context) error                      { return nil }
+func (*server) MakeFirstCommit(context.Context, fsm.Epoch) error              { return nil }
+func (*server) Disks() []fsm.Disk                                             { return nil }
+func (*server) Stopped() bool                                                 { return false }
+func (*server) EnsureRolesAndDatabases(context.Context, agent.Topology) error { return nil }
 func (*server) Try(_ context.Context, _ bool, connected func()) fsm.Trial {
 	connected()
 	return fsm.Trial{Connected: true}
@@ -269,7 +269,7 @@ func (c sentinel) Ping(context.Context) (decide.Sentinel, error) {
 	return out, nil
 }
 
-func (c sentinel) Remembered() (fsm.Epoch, lease.Stamp, bool) {
+func (c sentinel) RememberedDeadline() (fsm.Epoch, lease.Stamp, bool) {
 	return fsm.Epoch{}, lease.Stamp{}, false
 }
 
@@ -302,11 +302,11 @@ func (c sentinel) Promote(_ context.Context, e fsm.Epoch) error {
 	})
 }
 
-func (c sentinel) Adopt(context.Context, fsm.Epoch) error                 { return nil }
-func (c sentinel) LetGo(context.Context) error                            { return nil }
-func (c sentinel) Hold(context.Context, fsm.Epoch, lease.Stamp) error     { return nil }
-func (c sentinel) Replace(context.Context) error                          { return nil }
-func (c sentinel) Renounce(context.Context, fsm.Epoch) error              { return nil }
-func (c sentinel) Deadline(context.Context, fsm.Epoch, lease.Stamp) error { return nil }
-func (c sentinel) Events() <-chan struct{}                                { return c.s.events }
-func (c sentinel) Reset(ctx context.Context) error                        { return c.Stop(ctx, true) }
+func (c sentinel) Adopt(context.Context, fsm.Epoch) error                      { return nil }
+func (c sentinel) SuspendFencing(context.Context) error                        { return nil }
+func (c sentinel) ResumeFencing(context.Context, fsm.Epoch, lease.Stamp) error { return nil }
+func (c sentinel) Replace(context.Context) error                               { return nil }
+func (c sentinel) RefuseEpoch(context.Context, fsm.Epoch) error                { return nil }
+func (c sentinel) SetDeadline(context.Context, fsm.Epoch, lease.Stamp) error   { return nil }
+func (c sentinel) Events() <-chan struct{}                                     { return c.s.events }
+func (c sentinel) KillAndReplace(ctx context.Context) error                    { return c.Stop(ctx, true) }

@@ -81,7 +81,7 @@ func (c control) peer() *consensus.Node {
 
 func (c control) State() *fsm.State                            { return c.peer().State() }
 func (c control) Read(ctx context.Context) (*fsm.State, error) { return c.peer().Read(ctx) }
-func (c control) HeardLeader() time.Duration                   { return c.peer().Status().LastContact }
+func (c control) SinceLeaderContact() time.Duration            { return c.peer().Status().LastContact }
 
 func (c control) Submit(ctx context.Context, cmd fsm.Command) (fsm.Result, error) {
 	return c.peer().Submit(ctx, cmd)

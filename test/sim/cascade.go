@@ -12,7 +12,7 @@ import (
 // source is the server that a walreceiver connects to.
 func source(c decide.Conf) fsm.NodeID { return cmp.Or(c.Via, c.Upstream) }
 
-func relaySlots(r agent.Roster) map[fsm.NodeID]fsm.Epoch {
+func relaySlots(r agent.Topology) map[fsm.NodeID]fsm.Epoch {
 	want := map[fsm.NodeID]fsm.Epoch{}
 	for _, id := range r.Downstream() {
 		want[id] = r.Group.Epoch

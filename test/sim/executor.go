@@ -46,7 +46,7 @@ func (h executor) answering(ctx context.Context) (*proc, error) {
 	return p, p.query(ctx, always)
 }
 
-func (h executor) Observe(ctx context.Context, r agent.Roster) agent.Observation {
+func (h executor) Observe(ctx context.Context, r agent.Topology) agent.Observation {
 	if err := h.enter(ctx, 0, 3); err != nil {
 		return agent.Observation{PG: decide.Postgres{Why: err.Error()}}
 	}
@@ -59,7 +59,7 @@ func (h executor) Observe(ctx context.Context, r agent.Roster) agent.Observation
 	d := h.s.dir
 	o := agent.Observation{
 		PG:   decide.Postgres{Reachable: true, InRecovery: !p.primary, Timeline: p.timeline(), LSN: lsn(p.replayed)},
-		Conf: p.conf, Receive: lsn(len(d.wal)), Version: 150004, SetAside: h.s.aside,
+		Conf: p.conf, ReceiveLSN: lsn(len(d.wal)), Version: 150004, SetAsideCount: h.s.aside,
 		Flushed: fsm.WALPosition{Timeline: d.tl, LSN: lsn(len(d.wal))},
 	}
 	if !p.primary {
@@ -101,7 +101,7 @@ func (p *proc) senderOf(id fsm.NodeID, e fsm.Epoch) *sender {
 	return nil
 }
 
-func wantedSlots(r agent.Roster) map[fsm.NodeID]bool {
+func wantedSlots(r agent.Topology) map[fsm.NodeID]bool {
 	want := map[fsm.NodeID]bool{}
 	for _, n := range r.Members {
 		if n.ID != r.Self {
@@ -111,7 +111,7 @@ func wantedSlots(r agent.Roster) map[fsm.NodeID]bool {
 	return want
 }
 
-func (h executor) Applied() decide.Conf {
+func (h executor) AppliedConf() decide.Conf {
 	h.g.pass()
 	h.s.w.mu.Lock()
 	defer h.leave()
@@ -146,7 +146,7 @@ func (h executor) InitDB(ctx context.Context) error {
 	return nil
 }
 
-func (h executor) Identify(ctx context.Context) (string, fsm.Timeline, error) {
+func (h executor) IdentifySystem(ctx context.Context) (string, fsm.Timeline, error) {
 	if err := h.enter(ctx, 0, 5); err != nil {
 		return "", 0, err
 	}
@@ -235,7 +235,7 @@ func (h executor) Disks() []fsm.Disk {
 
 func (h executor) Stopped() bool { return false }
 
-func (h executor) Progress() (copied, size int64) { return 0, 0 }
+func (h executor) CopyProgress() (copied, size int64) { return 0, 0 }
 
 func (h executor) Clone(ctx context.Context, from fsm.Node, e fsm.Epoch, lineage map[fsm.Timeline]fsm.Epoch, _ agent.CloneOptions) error {
 	if err := h.enter(ctx, 0, 20); err != nil {

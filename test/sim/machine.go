@@ -286,7 +286,7 @@ func (p *process) changed(prev, next *fsm.State) {
 	w.watching = slices.DeleteFunc(w.watching, func(seen func(*fsm.State) bool) bool { return seen(next) })
 	w.mu.Unlock()
 	if p.agent != nil {
-		p.agent.Changed(prev, next)
+		p.agent.StateChanged(prev, next)
 	}
 	p.cond.Changed(prev, next)
 }
@@ -319,10 +319,13 @@ func (c control) Keepalive(ctx context.Context, b lease.Keepalive) (lease.Keepal
 	return c.p.judged(b, a), err
 }
 
-func (c control) HeardLeader() time.Duration { c.p.gate.pass(); return c.p.node.Status().LastContact }
+func (c control) SinceLeaderContact() time.Duration {
+	c.p.gate.pass()
+	return c.p.node.Status().LastContact
+}
 
-// Pledge asks a member by RPC.
-func (c control) Pledge(ctx context.Context, to fsm.Node, r decide.PledgeRequest) error {
+// RequestPledge asks a member by RPC.
+func (c control) RequestPledge(ctx context.Context, to fsm.Node, r decide.PledgeRequest) error {
 	c.p.gate.pass()
 	defer c.p.gate.pass()
 	return c.p.client.Call(ctx, to.Peer, string(to.ID), peer.Pledge.Name, r, &struct{}{})

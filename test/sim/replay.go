@@ -32,8 +32,8 @@ func (p *proc) waits() string {
 	return "a delay"
 }
 
-// FreeReplay ends the sessions that are in the way.
-func (h executor) FreeReplay(ctx context.Context) error {
+// UnblockReplay ends the sessions that are in the way.
+func (h executor) UnblockReplay(ctx context.Context) error {
 	if err := h.enter(ctx, 1, 10); err != nil {
 		return err
 	}
@@ -45,8 +45,8 @@ func (h executor) FreeReplay(ctx context.Context) error {
 	return err
 }
 
-// Flushed does not ask how far replay has come.
-func (h executor) Flushed(ctx context.Context) (agent.WALEnd, error) {
+// FindWALEnd does not ask how far replay has come.
+func (h executor) FindWALEnd(ctx context.Context) (agent.WALEnd, error) {
 	if err := h.enter(ctx, 0, 10); err != nil {
 		return agent.WALEnd{}, err
 	}
@@ -63,7 +63,7 @@ func (h executor) Flushed(ctx context.Context) (agent.WALEnd, error) {
 	}
 	d := h.s.dir
 	timeline := d.wal[len(d.wal)-1].tl
-	return agent.WALEnd{Timeline: timeline, LSN: lsn(len(d.wal)), Extent: h.s.walExtent(), Waits: p.waits()}, nil
+	return agent.WALEnd{Timeline: timeline, LSN: lsn(len(d.wal)), Extent: h.s.walExtent(), ReplayBlocker: p.waits()}, nil
 }
 
 // stray leads replay away from what was flushed, once, when the machine is told to: with another branch of the history in a WAL archive,
@@ -90,8 +90,8 @@ func named(c decide.Conf) bool {
 	return c.Upstream != "" || c.Epoch.IsZero() || c.Sync.K > 0
 }
 
-// Arm waits until the checkpointer has told the backends of the names.
-func (h executor) Arm(ctx context.Context) error {
+// ActivateSyncCommit waits until the checkpointer has told the backends of the names.
+func (h executor) ActivateSyncCommit(ctx context.Context) error {
 	if err := h.enter(ctx, 1, 5); err != nil {
 		return err
 	}

@@ -209,7 +209,7 @@ func (c port) Ping(ctx context.Context) (st decide.Sentinel, err error) {
 	return st, err
 }
 
-func (c port) Remembered() (fsm.Epoch, lease.Stamp, bool) {
+func (c port) RememberedDeadline() (fsm.Epoch, lease.Stamp, bool) {
 	c.g.pass()
 	c.m.w.mu.Lock()
 	defer c.m.w.mu.Unlock()
@@ -269,10 +269,10 @@ func (c port) Promote(ctx context.Context, e fsm.Epoch) error {
 		case !p.epoch.IsZero():
 			return errors.New("it is primary under another epoch")
 		case s.renounced[e]:
-			return fmt.Errorf("%w: epoch %s is renounced", agent.ErrSpent, e)
+			return fmt.Errorf("%w: epoch %s is renounced", agent.ErrEpochRefused, e)
 		case c.m.w.rng.Float64() < c.m.w.unfit:
 			c.m.w.noteLocked("%s: refuses to promote under epoch %s", c.m.name, e)
-			return agent.ErrUnfit
+			return agent.ErrIneligible
 		case s.left(e) <= 0:
 			return fmt.Errorf("no valid deadline for epoch %s", e)
 		}
@@ -282,7 +282,7 @@ func (c port) Promote(ctx context.Context, e fsm.Epoch) error {
 	})
 }
 
-func (c port) Renounce(ctx context.Context, e fsm.Epoch) error {
+func (c port) RefuseEpoch(ctx context.Context, e fsm.Epoch) error {
 	return c.call(ctx, func(s *sentinel) error {
 		if p := c.m.server.proc; p != nil && p.epoch == e {
 			return fmt.Errorf("epoch %s is promoted already", e)
@@ -314,14 +314,14 @@ func (c port) Adopt(ctx context.Context, _ fsm.Epoch) error {
 	})
 }
 
-func (c port) LetGo(ctx context.Context) error {
+func (c port) SuspendFencing(ctx context.Context) error {
 	return c.call(ctx, func(s *sentinel) error {
 		s.free = true
 		return nil
 	})
 }
 
-func (c port) Hold(ctx context.Context, e fsm.Epoch, until lease.Stamp) error {
+func (c port) ResumeFencing(ctx context.Context, e fsm.Epoch, until lease.Stamp) error {
 	return c.call(ctx, func(s *sentinel) error {
 		if run := s.beforeHold; run != nil {
 			s.beforeHold = nil
@@ -354,7 +354,7 @@ func (c port) Replace(ctx context.Context) error {
 	return nil
 }
 
-func (c port) Deadline(ctx context.Context, e fsm.Epoch, until lease.Stamp) error {
+func (c port) SetDeadline(ctx context.Context, e fsm.Epoch, until lease.Stamp) error {
 	until = c.m.w.until(until)
 	return c.call(ctx, func(s *sentinel) error {
 		old, ok := s.deadlines[e]
@@ -373,8 +373,8 @@ func (c port) Events() <-chan struct{} {
 	return c.m.sentinel.events
 }
 
-// Reset kills without the sentinel's help and starts another.
-func (c port) Reset(ctx context.Context) error {
+// KillAndReplace kills without the sentinel's help and starts another.
+func (c port) KillAndReplace(ctx context.Context) error {
 	c.g.pass()
 	defer c.g.pass()
 	if err := pause(ctx, c.m.w.draw(time.Millisecond, 20*time.Millisecond)); err != nil {

@@ -41,7 +41,7 @@ func (p *proc) set(c decide.Conf) {
 	p.cond.Broadcast()
 }
 
-func (h executor) Configure(ctx context.Context, _ agent.Roster, c decide.Conf) error {
+func (h executor) Configure(ctx context.Context, _ agent.Topology, c decide.Conf) error {
 	if err := h.enter(ctx, 1, 15); err != nil {
 		return err
 	}
@@ -98,7 +98,7 @@ func (h executor) endReceiver(ctx context.Context, p *proc, before decide.Conf) 
 	return nil
 }
 
-func (h executor) Prepare(ctx context.Context, _ agent.Roster, c decide.Conf) error {
+func (h executor) PrepareStart(ctx context.Context, _ agent.Topology, c decide.Conf) error {
 	if err := h.enter(ctx, 0, 5); err != nil {
 		return err
 	}
@@ -119,7 +119,7 @@ func (h executor) Prepare(ctx context.Context, _ agent.Roster, c decide.Conf) er
 // RepairRoles has nothing to do: these servers have no roles.
 func (h executor) RepairRoles(context.Context) error { return nil }
 
-func (h executor) Promise(ctx context.Context, _ agent.Roster, e fsm.Epoch) error {
+func (h executor) PromiseEpoch(ctx context.Context, _ agent.Topology, e fsm.Epoch) error {
 	if err := h.enter(ctx, 0, 10); err != nil {
 		return err
 	}
@@ -176,8 +176,8 @@ func (h executor) SetPledge(length time.Duration) error {
 	return nil
 }
 
-// PutRestored is never asked for: nobody restores here.
-func (h executor) PutRestored(context.Context, string) error { return nil }
+// InstallRestoredCopy is never asked for: nobody restores here.
+func (h executor) InstallRestoredCopy(context.Context, string) error { return nil }
 
 func (h executor) SetFree(maintenance uint64) error {
 	h.g.pass()
@@ -187,7 +187,7 @@ func (h executor) SetFree(maintenance uint64) error {
 	return nil
 }
 
-func (h executor) Promoted(ctx context.Context) (tl, parent fsm.Timeline, at fsm.LSN, err error) {
+func (h executor) AwaitPromotion(ctx context.Context) (tl, parent fsm.Timeline, at fsm.LSN, err error) {
 	if err := h.enter(ctx, 0, 5); err != nil {
 		return 0, 0, 0, err
 	}
@@ -204,7 +204,7 @@ func (h executor) Promoted(ctx context.Context) (tl, parent fsm.Timeline, at fsm
 	return d.tl, last.tl, lsn(last.end), nil
 }
 
-func (h executor) Origin(ctx context.Context, tl fsm.Timeline) (fsm.Timeline, fsm.LSN, error) {
+func (h executor) FindTimelineFork(ctx context.Context, tl fsm.Timeline) (fsm.Timeline, fsm.LSN, error) {
 	if err := h.enter(ctx, 0, 5); err != nil {
 		return 0, 0, err
 	}
@@ -217,7 +217,7 @@ func (h executor) Origin(ctx context.Context, tl fsm.Timeline) (fsm.Timeline, fs
 	return 0, 0, errors.New("no history of that timeline")
 }
 
-func (h executor) Slots(ctx context.Context, r agent.Roster) error {
+func (h executor) EnsureMemberSlots(ctx context.Context, r agent.Topology) error {
 	if err := h.enter(ctx, 1, 20); err != nil {
 		return err
 	}
@@ -237,9 +237,9 @@ func (h executor) Slots(ctx context.Context, r agent.Roster) error {
 	return nil
 }
 
-// Barrier waits until every walsender that may release commits goes by the settings in force, and then until K of S have flushed what is there at
+// PassSyncBarrier waits until every walsender that may release commits goes by the settings in force, and then until K of S have flushed what is there at
 // that time.
-func (h executor) Barrier(ctx context.Context, r agent.Roster, c decide.Conf) error {
+func (h executor) PassSyncBarrier(ctx context.Context, r agent.Topology, c decide.Conf) error {
 	if err := h.enter(ctx, 0, 5); err != nil {
 		return err
 	}
@@ -297,7 +297,7 @@ func (h executor) reloaded(p *proc, before map[*sender]int) bool {
 	return true
 }
 
-func (h executor) FirstCommit(ctx context.Context, _ fsm.Epoch) error {
+func (h executor) MakeFirstCommit(ctx context.Context, _ fsm.Epoch) error {
 	h.g.pass()
 	defer h.g.pass()
 	h.s.w.mu.Lock()
@@ -309,7 +309,7 @@ func (h executor) FirstCommit(ctx context.Context, _ fsm.Epoch) error {
 	return p.commit(ctx, 0)
 }
 
-func (h executor) Equip(ctx context.Context, _ agent.Roster) error {
+func (h executor) EnsureRolesAndDatabases(ctx context.Context, _ agent.Topology) error {
 	if err := h.enter(ctx, 1, 50); err != nil {
 		return err
 	}

@@ -9,11 +9,11 @@ import (
 
 // Permanent slots and the room on disk are no part of the model.
 
-func (h executor) KeepSlots(context.Context, agent.Roster, fsm.Node) ([]fsm.Command, error) {
+func (h executor) ReconcileSlots(context.Context, agent.Topology, fsm.Node) ([]fsm.Command, error) {
 	return nil, nil
 }
 
-func (h executor) PreparePromotion(context.Context, agent.Roster) error { return nil }
+func (h executor) PreparePromotion(context.Context, agent.Topology) error { return nil }
 
 func (h executor) WritesShutdownCheckpoint(context.Context) bool { return false }
 

@@ -220,8 +220,8 @@ func failsafeText(f *agent.Failsafe, s *fsm.State) string {
 	case f.On:
 		parts = append(parts, fmt.Sprintf("on, %s %s", f.Rule, f.Name))
 	}
-	for _, id := range slices.Sorted(maps.Keys(f.Without)) {
-		parts = append(parts, fmt.Sprintf("%s did not pledge: %s", s.Name(id), f.Without[id]))
+	for _, id := range slices.Sorted(maps.Keys(f.Refusals)) {
+		parts = append(parts, fmt.Sprintf("%s did not pledge: %s", s.Name(id), f.Refusals[id]))
 	}
 	if f.PledgeLeft > 0 {
 		parts = append(parts, fmt.Sprintf("pledged not to become primary for another %s", f.PledgeLeft.Round(100*time.Millisecond)))

@@ -64,7 +64,7 @@ func reinit(c *cli.Context, f *cmdutil.Factory, cl cmdutil.Client, name string) 
 			return err
 		}
 	}
-	src, err := agent.CloneSource(st.State, n.ID, from.ID)
+	src, err := agent.ResolveCloneSource(st.State, n.ID, from.ID)
 	if err != nil {
 		return fmt.Errorf("reinit %s: %w", n.Name, err)
 	}
@@ -112,7 +112,7 @@ func reinitQuestion(s *fsm.State, n fsm.Node, source string, oneCopy bool) strin
 }
 
 // followClone shows the progress until the node streams again, with another server than before.
-func followClone(ctx context.Context, f *cmdutil.Factory, cl cmdutil.Client, n fsm.Node, before view.Status) (made agent.Cloned, err error) {
+func followClone(ctx context.Context, f *cmdutil.Factory, cl cmdutil.Client, n fsm.Node, before view.Status) (made agent.CloneResult, err error) {
 	var why string
 	live := tty.NewLive(f.Err)
 	err = admin.Poll(ctx, admin.Often, func() (bool, error) {

@@ -25,20 +25,20 @@ type AddressInvalidator struct {
 	invalidated sync.Map // by database, the epoch in which its addresses were invalidated
 }
 
-// Promoted implements agent.Postgres. The leader must not see the old rows either, or it would copy them to workers.
-func (p *AddressInvalidator) Promoted(ctx context.Context) (tl, parent fsm.Timeline, fork fsm.LSN, err error) {
-	if tl, parent, fork, err = p.Postgres.Promoted(ctx); err == nil {
+// AwaitPromotion implements agent.Postgres. The leader must not see the old rows either, or it would copy them to workers.
+func (p *AddressInvalidator) AwaitPromotion(ctx context.Context) (tl, parent fsm.Timeline, fork fsm.LSN, err error) {
+	if tl, parent, fork, err = p.Postgres.AwaitPromotion(ctx); err == nil {
 		err = p.invalidateAddresses(ctx)
 	}
 	return tl, parent, fork, err
 }
 
-// FirstCommit implements agent.Postgres. An adopted server opens without a promotion.
-func (p *AddressInvalidator) FirstCommit(ctx context.Context, e fsm.Epoch) error {
+// MakeFirstCommit implements agent.Postgres. An adopted server opens without a promotion.
+func (p *AddressInvalidator) MakeFirstCommit(ctx context.Context, e fsm.Epoch) error {
 	if err := p.invalidateAddresses(ctx); err != nil {
 		return err
 	}
-	return p.Postgres.FirstCommit(ctx, e)
+	return p.Postgres.MakeFirstCommit(ctx, e)
 }
 
 func (p *AddressInvalidator) invalidateAddresses(ctx context.Context) error {

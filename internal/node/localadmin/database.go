@@ -84,7 +84,7 @@ func (n *DatabaseNode) Status(context.Context) view.Status {
 		st.Metadata, st.NoPoint = n.Leader.MetadataReport(), n.Leader.NoPoint()
 		st.Heard = n.LastSeen(st.State)
 	} else {
-		st.Missed = n.Agent.Missed()
+		st.Missed = n.Agent.MissingMembers()
 	}
 	fs := n.Sentinel.Status()
 	st.Self = view.NewSelf(n.Agent.Snapshot(), now, view.Processes{Agent: os.Getpid(), Sentinel: fs.SentinelPID, PostmasterStarted: fs.StartedAt})
@@ -134,7 +134,7 @@ func (n *DatabaseNode) validateParameters(ctx context.Context, p fsm.Parameters)
 
 // reinit answers admin.Reinit. What takes time to look at is looked at before the node's loop is asked.
 func (n *DatabaseNode) reinit(ctx context.Context, r admin.ReinitRequest) error {
-	src, err := agent.CloneSource(n.State(), n.Self.NodeID, r.From)
+	src, err := agent.ResolveCloneSource(n.State(), n.Self.NodeID, r.From)
 	if err != nil {
 		return err
 	}
