@@ -1,8 +1,10 @@
 package decide
 
 import (
+	"fmt"
 	"math"
 	"slices"
+	"strings"
 	"time"
 
 	"matriarch/fsm"
@@ -355,4 +357,43 @@ func (f Facts) outlived() bool {
 		return false
 	}
 	return f.Group.Held() || !f.Group.Op.Pausing() || f.Group.Op.To != f.Self
+}
+
+func (f Facts) leaseText() string {
+	l := f.Group.Lease
+	switch {
+	case l.Holder == "":
+		return fmt.Sprintf("free since epoch %s", f.Group.Epoch)
+	case l.Revoked:
+		return fmt.Sprintf("revoked (epoch %s of %s)", l.Epoch, f.State.Name(l.Holder))
+	case l.Holder == f.Self && l.Instance != f.Instance:
+		return fmt.Sprintf("of an earlier sentinel (epoch %s)", l.Epoch)
+	}
+	return fmt.Sprintf("with %s, epoch %s", f.State.Name(l.Holder), l.Epoch)
+}
+
+func (f Facts) names(ids []fsm.NodeID) string {
+	var out strings.Builder
+	out.WriteString("(")
+	for i, id := range ids {
+		if i > 0 {
+			out.WriteString(", ")
+		}
+		out.WriteString(f.State.Name(id))
+	}
+	return out.String() + ")"
+}
+
+func (f Facts) confText(c Conf) string {
+	up := "follows no server"
+	if c.Upstream != "" {
+		up = "follows " + f.State.Name(c.Upstream)
+	}
+	switch {
+	case c.Via != "":
+		up += " through " + f.State.Name(c.Via)
+	case c.NoStream:
+		up += " through the archive"
+	}
+	return fmt.Sprintf("access %s, %d of %s confirm, %s", c.Phase, c.Sync.K, f.names(c.Sync.S), up)
 }

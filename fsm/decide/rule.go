@@ -103,3 +103,12 @@ func RuleBehind(e fsm.Event) string {
 	}
 	return orElse(e.Rule, eventRules[e.Kind])
 }
+
+func round(d time.Duration) time.Duration { return d.Round(10 * time.Millisecond) }
+
+func orElse(s, def string) string {
+	if s == "" {
+		return def
+	}
+	return s
+}

@@ -40,3 +40,45 @@ func TestOnlyRuleTablesNameRuleIDs(t *testing.T) {
 		t.Fatalf("read %d files: %v", files, err)
 	}
 }
+
+func TestTablesAreWellFormed(t *testing.T) {
+	last := ""
+	for _, r := range NodeRules {
+		if r.ID <= last || r.Name == "" {
+			t.Errorf("node rule %s after %s", r.ID, last)
+		}
+		last = r.ID
+	}
+	if !NodeRules[len(NodeRules)-1].When(Facts{}) {
+		t.Error("the last node rule does not always hold")
+	}
+	for _, r := range HoldRules {
+		if r.ID <= last && last[0] == 'F' || r.Name == "" {
+			t.Errorf("rule %s after %s", r.ID, last)
+		}
+		last = r.ID
+	}
+	for _, r := range PledgeRules {
+		if r.ID <= last || r.Name == "" {
+			t.Errorf("rule %s after %s", r.ID, last)
+		}
+		last = r.ID
+	}
+	last = ""
+	for _, r := range ArchiveRules {
+		if r.ID <= last || r.Name == "" {
+			t.Errorf("rule %s after %s", r.ID, last)
+		}
+		last = r.ID
+	}
+	last = ""
+	for _, r := range ClusterRules {
+		if r.ID <= last || r.Name == "" {
+			t.Errorf("cluster rule %s after %s", r.ID, last)
+		}
+		last = r.ID
+	}
+	if !ClusterRules[len(ClusterRules)-1].When(GroupFacts{}) {
+		t.Error("the last cluster rule does not always hold")
+	}
+}

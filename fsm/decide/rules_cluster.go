@@ -3,82 +3,10 @@ package decide
 import (
 	"fmt"
 	"slices"
-	"strings"
 	"time"
 
 	"matriarch/fsm"
 )
-
-// GroupView holds everything the leader's decision about one group may depend on.
-type GroupView struct {
-	State     *fsm.State
-	Group     fsm.Group
-	Heard     map[fsm.NodeID]time.Duration // since a node's last keepalive, counted from the leader's Ready at the earliest
-	Recruits  []Recruit                    // answers for the next epoch
-	Refusals  map[fsm.NodeID]string        // why others could not be recruited yet
-	Asking    time.Duration                // since recruiting for this epoch began; 0: not begun
-	Enough    time.Duration                // since the recruits have sufficed; 0: they do not
-	Leading   time.Duration                // since the leader's Ready: nodes not in Heard have been silent for as long
-	Unheard   time.Duration                // the silence of a holder that is not in Heard; longer than Leading if it was the Raft leader
-	Reference fsm.LSN                      // newest position the last holder reported
-	Ends      int                          // how often the last holder's lease has ended in the last ReturnWindow
-	Moved     time.Duration                // since the group last changed its primary without being asked; 0: never
-	Due       bool                         // the time of what is planned has come
-	Late      time.Duration                // and since when
-	Work      Work
-	Probes    map[fsm.NodeID]Probe // fresh answers about the holder of this epoch
-	Probing   bool                 // some are still to come, or too new to ask again
-
-	SinceSick time.Duration                // since the group was last taken from a primary that was sick; 0: it was not
-	TriedSick time.Duration                // since a switchover for that was last begun; 0: none was, or another operation came after it
-	Unhealthy map[fsm.NodeID]time.Duration // since a member was last unhealthy; members that never were are missing
-}
-
-// ClusterAction is one step of the leader; the set is closed.
-type ClusterAction interface{ clusterAction() }
-
-type (
-	// ClaimGroup lets a node create the group's first data directory.
-	ClaimGroup struct{ Node fsm.NodeID }
-	// RevokeLease ends the renewals of a lease.
-	RevokeLease struct {
-		Epoch  fsm.Epoch
-		Reason string
-		Early  bool // the next Grant does not wait for its end
-		Sick   bool // the holder is taken off for sickness
-	}
-	// ProbeHolder asks members whether the holder lives.
-	ProbeHolder struct{ Witnesses []fsm.NodeID }
-	// RecruitAll asks every member for its promise and position.
-	RecruitAll struct{}
-	// GrantLease gives the lease away.
-	GrantLease struct {
-		To   Recruit
-		Pair fsm.Pair
-	}
-	// DropOperation gives planned work up.
-	DropOperation struct{ ID, Reason string }
-	// BeginOperation asks for planned work in Matriarch's own name.
-	BeginOperation struct{ Operation fsm.Operation }
-	// StartWork begins what a phase of planned work consists of, beside the loop.
-	StartWork struct{ Phase string }
-	// MoveOperation takes planned work to its next phase: from "" when its time has come, to "" at its end.
-	MoveOperation struct {
-		ID, From, To string
-		Node         fsm.NodeID
-		Text         string // of the outcome
-	}
-)
-
-func (ClaimGroup) clusterAction()     {}
-func (RevokeLease) clusterAction()    {}
-func (ProbeHolder) clusterAction()    {}
-func (RecruitAll) clusterAction()     {}
-func (GrantLease) clusterAction()     {}
-func (DropOperation) clusterAction()  {}
-func (BeginOperation) clusterAction() {}
-func (StartWork) clusterAction()      {}
-func (MoveOperation) clusterAction()  {}
 
 const (
 	// AliveWithin is how recently a node must have sent a keepalive to be waited for.
@@ -101,88 +29,6 @@ const (
 	// reclaimAfter is how long a silent node keeps the right to create the first data directory.
 	reclaimAfter = time.Minute
 )
-
-// GroupFacts are derived once from a GroupView.
-type GroupFacts struct {
-	GroupView
-	Members  []fsm.Node
-	True     []Recruit // those that prove something
-	Suffices bool
-	Lacking  string
-	Ranked   []Recruit
-	Pending  []fsm.NodeID // alive, not answered, not refused
-}
-
-func groupFacts(v GroupView) GroupFacts {
-	f := GroupFacts{GroupView: v, Members: v.State.Members(v.Group.ID)}
-	var got []fsm.NodeID
-	for _, r := range v.Recruits {
-		got = append(got, r.Node)
-		if r.proves(v.State, v.Group) {
-			f.True = append(f.True, r)
-		}
-	}
-	f.Suffices, f.Lacking = f.witnessesHaveAllCommits()
-	if v.Group.Mode == fsm.Off && !f.Suffices && !v.Group.Sync.Unknown && v.Group.Sync.Target().K == 0 {
-		f.Suffices, f.Lacking = f.asyncSufficient()
-	}
-	op := v.Group.Op
-	isTrusted := op != nil && op.Trust && slices.Contains(got, op.To) && !f.namedPrimaryHasLostWAL()
-	if isTrusted || f.acceptsLoss() && v.Asking >= AliveWithin {
-		f.Suffices, f.Lacking = true, ""
-	}
-	f.Lacking = f.named(f.Lacking)
-	f.Ranked = Candidates(v.State, v.Group, v.Recruits)
-	for _, n := range f.Members {
-		if ago, heard := v.Heard[n.ID]; heard && ago < AliveWithin && !slices.Contains(got, n.ID) && v.Refusals[n.ID] == "" {
-			f.Pending = append(f.Pending, n.ID)
-		}
-	}
-	return f
-}
-
-// named puts names where a sentence has ids.
-func (f GroupFacts) named(text string) string {
-	for _, n := range f.Members {
-		text = strings.ReplaceAll(text, string(n.ID)+" ", n.Name+" ")
-		text = strings.ReplaceAll(text, string(n.ID)+",", n.Name+",")
-	}
-	return text
-}
-
-func (f GroupFacts) memberIDs() (ids []fsm.NodeID) {
-	for _, n := range f.Members {
-		ids = append(ids, n.ID)
-	}
-	return ids
-}
-
-func nodesOf(rs []Recruit) (ids []fsm.NodeID) {
-	for _, r := range rs {
-		ids = append(ids, r.Node)
-	}
-	return ids
-}
-
-// asyncSufficient: an asynchronous group may elect a standby that misses at most so many bytes of what was last reported,
-// once the former primary had its chance to come back.
-func (f GroupFacts) asyncSufficient() (bool, string) {
-	ago, heard := f.Heard[f.Group.LastHolder]
-	if heard && ago < AliveWithin && f.Asking < f.State.Cluster.Settings.RestartWait {
-		return false, fmt.Sprintf("asynchronous group: giving %s %s to come back", f.State.Name(f.Group.LastHolder), (f.State.Cluster.Settings.RestartWait - f.Asking).Round(time.Second))
-	}
-	ranked := Candidates(f.State, f.Group, f.Recruits)
-	if len(ranked) == 0 {
-		return false, "no candidate has answered"
-	}
-	if lag := int64(f.Reference) - int64(ranked[0].LSN); lag > f.State.Cluster.Settings.MaximumLag {
-		return false, fmt.Sprintf("asynchronous group: %s is %d bytes behind the last position known of %s, more than maximum_lag %d", f.State.Name(ranked[0].Node), lag, f.State.Name(f.Group.LastHolder), f.State.Cluster.Settings.MaximumLag)
-	}
-	return true, ""
-}
-
-// Enough reports whether the recruits of a view suffice for an election.
-func Enough(v GroupView) bool { return groupFacts(v).Suffices }
 
 // Cluster decides what the leader does about one group: the first rule that holds.
 func Cluster(v GroupView) ClusterPlan { return evaluate(ClusterRules, groupFacts(v)) }
@@ -315,7 +161,16 @@ var electionRules = []ClusterRule{
 			return RecruitAll{}, fmt.Sprintf("on_crash is stay: waiting up to %s for %s%s", ReturnWait, f.State.Name(f.Group.LastHolder), f.refusalText())
 		},
 	).withClass(ClassElectionDelayed),
-	cleanRestartRule,
+	// This rule makes a clean stop and start of the primary a restart instead of a failover. See decision 85.
+	rule(
+		"C327", "the primary was shut down cleanly, and starts again",
+		"only the last primary has the contents of the unlogged tables",
+		func(f GroupFacts) bool { return f.lastPrimaryIsRestarting() && !f.recruited(f.Group.LastHolder) },
+		func(f GroupFacts) (ClusterAction, string) {
+			return RecruitAll{}, fmt.Sprintf("%s was shut down cleanly: waiting up to %s for it to start again%s",
+				f.State.Name(f.Group.LastHolder), RestartGrace, f.refusalText())
+		},
+	).withClass(ClassElectionDelayed),
 	rule(
 		"C328", "waiting for the requested candidate", "a server that restarts on request gets time to start",
 		func(f GroupFacts) bool { return f.lacksCandidate() && f.Asking <= f.candidateGrace() },

@@ -345,3 +345,6 @@ var primaryRules = []NodeRule{
 		},
 	),
 }
+
+// RewindStop is the value of rewind_failure that leaves a failed rewind to an operator.
+const RewindStop = "stop"

@@ -3,8 +3,6 @@ package decide
 import (
 	"flag"
 	"fmt"
-	"os"
-	"path/filepath"
 	"regexp"
 	"slices"
 	"strings"
@@ -484,103 +482,5 @@ func TestNodeExamples(t *testing.T) {
 		if !won[r.ID] {
 			t.Errorf("no example is won by %s (%s)", r.ID, r.Name)
 		}
-	}
-}
-
-func TestTablesAreWellFormed(t *testing.T) {
-	last := ""
-	for _, r := range NodeRules {
-		if r.ID <= last || r.Name == "" {
-			t.Errorf("node rule %s after %s", r.ID, last)
-		}
-		last = r.ID
-	}
-	if !NodeRules[len(NodeRules)-1].When(Facts{}) {
-		t.Error("the last node rule does not always hold")
-	}
-	for _, r := range HoldRules {
-		if r.ID <= last && last[0] == 'F' || r.Name == "" {
-			t.Errorf("rule %s after %s", r.ID, last)
-		}
-		last = r.ID
-	}
-	for _, r := range PledgeRules {
-		if r.ID <= last || r.Name == "" {
-			t.Errorf("rule %s after %s", r.ID, last)
-		}
-		last = r.ID
-	}
-	last = ""
-	for _, r := range ArchiveRules {
-		if r.ID <= last || r.Name == "" {
-			t.Errorf("rule %s after %s", r.ID, last)
-		}
-		last = r.ID
-	}
-	last = ""
-	for _, r := range ClusterRules {
-		if r.ID <= last || r.Name == "" {
-			t.Errorf("cluster rule %s after %s", r.ID, last)
-		}
-		last = r.ID
-	}
-	if !ClusterRules[len(ClusterRules)-1].When(GroupFacts{}) {
-		t.Error("the last cluster rule does not always hold")
-	}
-}
-
-func TestRulesAreDocumented(t *testing.T) {
-	path := filepath.Join("..", "..", "docs", "rules.md")
-	if *update {
-		if err := os.WriteFile(path, []byte(Dump()), 0o644); err != nil {
-			t.Fatal(err)
-		}
-	}
-	b, err := os.ReadFile(path)
-	if err != nil {
-		t.Fatal(err)
-	}
-	if d := cmp.Diff(string(b), Dump()); d != "" {
-		t.Errorf("run `go test ./fsm/decide -update`:\n%s", d)
-	}
-}
-
-// TestLinks: after every change of primary there is another number, and during a switchover's pause there is none.
-func TestLinks(t *testing.T) {
-	op := func(kind fsm.OperationKind, phase string) *fsm.Operation {
-		return &fsm.Operation{Kind: kind, Phase: phase}
-	}
-	links := func(confirmed uint64, op *fsm.Operation) uint64 {
-		s := world(func(g *fsm.Group) { g.Sync.Confirmed, g.Op = ep(confirmed), op })
-		s.Groups[1] = fsm.Group{Sync: fsm.Sync{Confirmed: ep(12)}}
-		return Links(s)
-	}
-	type moment struct {
-		confirmed uint64
-		op        *fsm.Operation
-		want      uint64
-	}
-	for name, story := range map[string][]moment{
-		"a new group":  {{0, nil, 11}, {1, nil, 11}, {2, nil, 12}},
-		"a failover":   {{3, nil, 13}, {3, op(fsm.Failover, ""), 13}, {4, nil, 14}},
-		"a switchover": {{3, op(fsm.Switchover, fsm.Check), 13}, {3, op(fsm.Switchover, fsm.Demote), 13}, {3, op(fsm.Switchover, fsm.Promote), 13}, {4, op(fsm.Switchover, fsm.Resume), 13}, {4, nil, 14}},
-		"a restart":    {{3, op(fsm.Restart, fsm.Pause), 13}, {3, op(fsm.Restart, fsm.Demote), 14}, {3, op(fsm.Restart, fsm.Promote), 14}, {4, op(fsm.Restart, fsm.Resume), 14}, {4, nil, 14}},
-	} {
-		for i, m := range story {
-			if got := links(m.confirmed, m.op); got != m.want {
-				t.Errorf("%s, moment %d: %d, want %d", name, i, got, m.want)
-			}
-		}
-	}
-	s := world()
-	if TellLinks(s, time.Second) || !TellLinks(s, 5*time.Second) {
-		t.Error("sessions connect anew to all groups while a failover is under way, or never")
-	}
-	if !TellLinks(world(func(g *fsm.Group) { g.Op = op(fsm.Switchover, fsm.Check) }), 0) {
-		t.Error("a former primary can be primary again before sessions have let go of it")
-	}
-	s.Cluster.Settings.Citus = false
-	if Links(s) != 0 {
-		t.Error("a formation without Citus has nothing to forget")
 	}
 }

@@ -8,55 +8,6 @@ import (
 	"matriarch/fsm/decide"
 )
 
-func (t *term) act(ctx context.Context, s *fsm.State, g fsm.Group, p decide.ClusterPlan) {
-	switch a := p.Action.(type) {
-	case nil:
-	case decide.RecruitAll:
-		t.recruitAll(ctx, s, g)
-	case decide.ProbeHolder:
-		t.probe(ctx, s, g, a.Witnesses)
-	case decide.ClaimGroup:
-		t.commit(ctx, fsm.Claim{Group: g.ID, Node: a.Node})
-	case decide.RevokeLease:
-		silent, _ := t.lead.Heard(g.Lease.Holder)
-		cmd := fsm.Revoke{Group: g.ID, Epoch: a.Epoch, Reason: a.Reason, Early: a.Early, Sick: a.Sick, Rule: p.Rule, Class: p.Class, Silent: silent}
-		t.commit(ctx, cmd)
-	case decide.DropOperation:
-		t.commit(ctx, fsm.OperationDrop{Group: g.ID, ID: a.ID, Reason: a.Reason})
-	case decide.BeginOperation:
-		a.Operation.At = time.Now().UTC().Truncate(time.Millisecond)
-		t.commit(ctx, fsm.OperationPut{Group: g.ID, Operation: a.Operation})
-	case decide.StartWork:
-		t.begin(ctx, s, g, a.Phase)
-	case decide.MoveOperation:
-		t.move(ctx, g, a)
-	case decide.GrantLease:
-		cmd := fsm.GrantCmd{
-			Group: g.ID, Prev: g.Epoch, Holder: a.To.Node, Instance: a.To.Instance, TTL: s.Cluster.Settings.TTL,
-			Pair: a.Pair, LSN: a.To.LSN, Reason: p.Reason, From: a.To.Lineage,
-		}
-		if a.To.Primary {
-			cmd.Adopt = a.To.Timeline
-		}
-		t.commit(ctx, cmd)
-	}
-}
-
-// commit proposes and waits: the next look must see the outcome. An unknown outcome ends with a fresh look at the state.
-func (t *term) commit(ctx context.Context, c fsm.Command) {
-	cctx, cancel := context.WithTimeout(ctx, commitLimit)
-	defer cancel()
-	res, err := t.lead.Submit(cctx, c)
-	switch {
-	case err != nil:
-		t.cfg.Log.Warn("proposal without an answer", "command", c.Kind(), "error", err)
-	case !res.OK:
-		t.cfg.Log.Warn("proposal refused", "command", c.Kind(), "reason", res.Reason)
-	default:
-		nudge(t.wake)
-	}
-}
-
 // recruitAll asks every member that has not answered for the next epoch, again after a refusal. It also asks members
 // that were ineligible or had lost WAL, because an operator may have repaired them.
 func (t *term) recruitAll(ctx context.Context, s *fsm.State, g fsm.Group) {
