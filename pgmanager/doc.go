@@ -1,16 +1,26 @@
-// Package pgmanager works on one PostgreSQL: it finds the programs, makes, clones and rewinds the data directory,
-// writes the managed files, observes the server and talks SQL to it.
+// Package pgmanager works on one running PostgreSQL server. It observes the server, prepares its start, runs the SQL
+// steps of a promotion, and maintains roles and replication slots. New wires these parts, and those of the packages
+// below, into an Instance.
 //
-// The node loop in internal/agent calls it; the leader uses it through the agent. The sentinel (pgmanager/fence) is the
-// parent of the postmaster: this package only builds the start command and never starts, stops or promotes a server.
+// The packages below are listed so that each imports only earlier ones:
+//   - pgconf: PostgreSQL's formats, without I/O;
+//   - host: the configuration, the OS account, programs, the run directory, the local record and SQL sessions;
+//   - pgwal: the files in pg_wal;
+//   - datadir: where data directories lie, and how one replaces another;
+//   - unlogged: the contents of unlogged relations across a restart;
+//   - settings: configuration files and access rules;
+//   - rebuild: initdb, clones, rewinds and restored copies;
+//   - adopt: taking over an existing server, and releasing it.
 //
-// Invariants:
-//   - a data directory that is started has standby.signal, our include line, and no unfinished clone or rewind;
-//   - what has to survive a clone or a rewind lives in RunDir, outside the data directory, written by rename and fsync;
-//   - no data directory is ever deleted: it is renamed aside; a rewind copies the log it discards aside first;
-//   - a promise only rises, and no credential is written for an epoch below it;
-//   - a setting counts as changed only when the running server shows the effective value.
+// None of these packages starts, stops or promotes the managed server: the sentinel in pgmanager/fence is the parent of
+// the postmaster. None takes a decision for the cluster, or retries beyond the context of its caller.
 //
-// It must never decide: no consensus, no lease, no retries beyond the caller's context. Passwords go through files with
-// mode 0600 only, never through arguments, logs or SQL text.
+// The packages keep these invariants together:
+//   - A data directory that is started has standby.signal, the managed include line, and no unfinished clone or rewind.
+//   - State that must survive a clone or a rewind lives in the run directory, and is written by rename and fsync.
+//   - A data directory that may hold the only copy of a write is set aside, not deleted. A rewind first copies the WAL
+//     that it discards.
+//   - A promise only rises, and no credential is written for an epoch below it.
+//   - A setting counts as changed only when the running server shows the effective value.
+//   - Passwords travel only through files with mode 0600, never through arguments, logs or SQL text.
 package pgmanager

@@ -6,18 +6,29 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"os"
-	"path/filepath"
-	"slices"
-	"strconv"
-	"strings"
 	"time"
 
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"matriarch/fsm"
+	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/pgconf"
+	"matriarch/pgmanager/pgwal"
+	"matriarch/pgmanager/rebuild"
+	"matriarch/pgmanager/settings"
 )
+
+// Monitor observes the running server.
+type Monitor struct {
+	host     *host.Host
+	sessions *host.Sessions
+	wal      *pgwal.Dir
+	auditor  *settings.Auditor
+	staging  *rebuild.Staging
+	loss     *lossDetector
+
+	recovery recoveryWatch
+}
 
 // Observation is what one look at the server saw. Of a server that does not answer only the first five fields are set.
 type Observation struct {
@@ -124,36 +135,31 @@ type Slot struct {
 var observeSQL string
 
 const (
-	observeTimeout = 2 * time.Second
-	// lookLimit ends a look that nobody waits for any more. A new session costs a busy server more than the answer.
-	lookLimit = 10 * time.Second
+	// queryTimeout ends a look that nobody waits for any more. A new session costs a busy server more than the answer.
+	queryTimeout = 10 * time.Second
 )
 
 // Observe looks once at the server, over a session that it keeps. A server that is down, starts, refuses or is too slow is an answer, not an
 // error. A slow server keeps the session: the next look follows on it.
-func (m *Manager) Observe(ctx context.Context) Observation {
-	ctx, cancel := context.WithTimeout(ctx, observeTimeout)
+func (m *Monitor) Observe(ctx context.Context) Observation {
+	ctx, cancel := context.WithTimeout(ctx, host.ObserveTimeout)
 	defer cancel()
-	p, running := m.postmaster()
+	p, running := m.host.ReadPostmaster()
 	o := Observation{PID: p.PID, Running: running}
 	if !running {
 		o.Reason = "not running"
-		select {
-		case m.looking <- struct{}{}:
-			m.dropConn()
-			<-m.looking
-		default:
+		if m.sessions.Monitoring.TryLock() {
+			m.sessions.Monitoring.Drop()
+			m.sessions.Monitoring.Unlock()
 		}
 		return o
 	}
-	select {
-	case m.looking <- struct{}{}:
-	case <-ctx.Done():
-		o.Reason = reason(ctx.Err())
+	if !m.sessions.Monitoring.Lock(ctx) {
+		o.Reason = describeFailure(ctx.Err())
 		return o
 	}
-	if m.conn == nil && p.Status == "starting" { // each session that it refuses costs it a process, and time to start
-		<-m.looking
+	if m.sessions.Monitoring.Conn == nil && p.Status == "starting" { // each session that it refuses costs it a process, and time to start
+		m.sessions.Monitoring.Unlock()
 		m.followRecovery(ctx, p.PID)
 		o.Reason = "the database system is starting up"
 		return o
@@ -161,12 +167,12 @@ func (m *Manager) Observe(ctx context.Context) Observation {
 	m.recovery.starting.Store(nil)
 	seen, failed := make(chan Observation, 1), make(chan error, 1)
 	go func() {
-		defer func() { <-m.looking }()
-		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), lookLimit)
+		defer m.sessions.Monitoring.Unlock()
+		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), queryTimeout)
 		defer cancel()
-		s, err := m.look(ctx)
+		s, err := m.query(ctx)
 		if err != nil {
-			m.dropConn()
+			m.sessions.Monitoring.Drop()
 			failed <- err
 			return
 		}
@@ -180,22 +186,15 @@ func (m *Manager) Observe(ctx context.Context) Observation {
 		}
 		return s
 	case err := <-failed:
-		o.Reason, o.Refused = reason(err), refuses(err)
+		o.Reason, o.Refused = describeFailure(err), host.IsLoginRefused(err)
 	case <-ctx.Done():
-		o.Reason = reason(ctx.Err())
+		o.Reason = describeFailure(ctx.Err())
 	}
 	return o
 }
 
-func (m *Manager) dropConn() {
-	if m.conn != nil {
-		closeConn(m.conn)
-		m.conn = nil
-	}
-}
-
-// reason says in a few words why the server did not answer.
-func reason(err error) string {
+// describeFailure says in a few words why the server did not answer.
+func describeFailure(err error) string {
 	if pg, ok := errors.AsType[*pgconn.PgError](err); ok {
 		return fmt.Sprintf("%s (%s)", pg.Message, pg.Code)
 	}
@@ -205,8 +204,8 @@ func reason(err error) string {
 	return err.Error()
 }
 
-// row is observe.sql's answer in its raw form.
-type row struct {
+// observedRow is observe.sql's answer in its raw form.
+type observedRow struct {
 	segment       string
 	startup       string // what the startup process waits for: type and name
 	delay         *string
@@ -225,20 +224,21 @@ type row struct {
 	serverVersion int
 }
 
-func (m *Manager) look(ctx context.Context) (Observation, error) {
-	if m.conn != nil && !m.usual(m.conn) {
-		m.dropConn()
+func (m *Monitor) query(ctx context.Context) (Observation, error) {
+	if m.sessions.Monitoring.Conn != nil && !m.sessions.IsUsualLogin(m.sessions.Monitoring.Conn) {
+		m.sessions.Monitoring.Drop()
 	}
-	if m.conn == nil || m.conn.IsClosed() {
-		c, err := m.local(ctx, stays)
+	if m.sessions.Monitoring.Conn == nil || m.sessions.Monitoring.Conn.IsClosed() {
+		c, err := m.sessions.ConnectWith(ctx, host.KeepOnCancel)
 		if err != nil {
 			return Observation{}, err
 		}
-		m.conn, m.followed, m.detached = c, false, time.Time{}
+		m.sessions.Monitoring.Conn = c
+		m.auditor.OnNewSession()
 	}
 	var o Observation
-	var r row
-	err := m.conn.QueryRow(ctx, observeSQL).Scan(
+	var r observedRow
+	err := m.sessions.Monitoring.Conn.QueryRow(ctx, observeSQL).Scan(
 		&o.InRecovery, &r.receive, &r.replay, &r.current, &r.flush,
 		&r.segment, &r.segmentSize, &o.ReplayPaused, &r.replayed, &r.startup, &r.delay,
 		&r.checkpoint, &r.checkpointLSN, &r.minRecovery, &o.SystemID, &o.PostmasterStart, &r.serverVersion,
@@ -246,37 +246,26 @@ func (m *Manager) look(ctx context.Context) (Observation, error) {
 	if err != nil {
 		return o, err
 	}
-	if m.unanswered.Swap(false) || m.begun.Load() == nil {
-		if err := m.noteStart(ctx, m.conn, o.InRecovery); err != nil {
-			m.log.Warn("could not record the settings that PostgreSQL started with", "error", err)
-		}
+	found, err := m.auditor.Audit(ctx, m.sessions.Monitoring.Conn, o.InRecovery, o.Conninfo != "")
+	if err != nil {
+		return o, err
 	}
-	if m.auditDue(o, time.Now()) {
-		if err := m.audit(ctx, o.InRecovery); err != nil {
-			return o, err
-		}
-	}
-	o.PendingRestart, o.Stale, o.LowersLimits, o.Unconfirmed = m.pending, m.reloaded.Load(), m.lowers, m.loose
-	o.Conditions = slices.Concat(m.warnings, m.waits)
-	o.Conditions.Add(m.begun.Load().revertedSettings(m.cfg))
-	if report := m.access.report.Load(); report != nil {
-		o.Conditions.Add(report.invalid...)
-		o.Rules = report.rules
-	}
-	o.Version, o.SyncResets = pgconf.Version(r.serverVersion), m.syncResets.Load()
+	o.PendingRestart, o.LowersLimits, o.Unconfirmed = found.PendingRestart, found.LowersLimits, found.Unconfirmed
+	o.Stale, o.SyncResets, o.Conditions, o.Rules = found.Stale, found.SyncResets, found.Conditions, found.Rules
+	o.Version = pgconf.Version(r.serverVersion)
 	o.ReceiveLSN, o.ReplayLSN, o.CurrentLSN = fsm.LSN(r.receive), fsm.LSN(r.replay), fsm.LSN(r.current)
 	err = errors.Join(decode(r.receiver, &o.Receiver), decode(r.senders, &o.Senders), decode(r.slots, &o.Slots))
 	if err != nil {
 		return o, err
 	}
-	if err := m.place(&o, r); err != nil {
+	if err := m.fillPosition(&o, r); err != nil {
 		return o, err
 	}
-	if err := m.detectShortenedPrimary(o); err != nil {
+	if err := m.loss.detectShortenedPrimary(o); err != nil {
 		return o, err
 	}
-	m.recordFlushed(o)
-	return o, m.keepAge(o, fsm.LSN(r.checkpointLSN))
+	m.loss.recordFlushed(o)
+	return o, m.loss.trackCheckpoint(o, fsm.LSN(r.checkpointLSN))
 }
 
 func decode(b []byte, into any) error {
@@ -286,82 +275,13 @@ func decode(b []byte, into any) error {
 	return json.Unmarshal(b, into)
 }
 
-// place works out where the log ends and on which timeline.
-func (m *Manager) place(o *Observation, r row) error {
-	if !o.InRecovery {
-		n, err := strconv.ParseUint(r.segment, 16, 32)
-		if err != nil {
-			return fmt.Errorf("read the timeline: %w", err)
-		}
-		o.Timeline, o.Position, o.Settled = fsm.Timeline(n), o.CurrentLSN, true
-		o.Flushed = fsm.WALPosition{Timeline: o.Timeline, LSN: fsm.LSN(r.flush)}
-		return nil
-	}
-	// Received starts at the beginning of a segment, before what is replayed already.
-	o.Position = max(o.ReceiveLSN, o.ReplayLSN)
-	kind, event, _ := strings.Cut(r.startup, " ")
-	o.Settled = event == "RecoveryWalStream" || event == "RecoveryRetrieveRetryInterval"
-	if r.replayed != nil {
-		o.Replayed = *r.replayed
-	}
-	if r.delay != nil {
-		o.ReplayDelay = *r.delay
-	}
-	switch {
-	case o.ReplayPaused:
-		o.ReplayWaits = "it is paused (pg_wal_replay_pause)"
-	case event == "RecoveryApplyDelay":
-		o.ReplayWaits = "recovery_min_apply_delay is " + o.ReplayDelay
-	case kind == "Lock", strings.HasPrefix(kind, "Buffer"), strings.HasPrefix(event, "RecoveryConflict"):
-		o.ReplayWaits = "queries on the standby conflict with recovery"
-	}
-	o.Torn = o.Receiver != nil && o.Receiver.StartLSN > o.ReplayLSN && o.Receiver.FlushedLSN <= o.Receiver.StartLSN
-	newest := max(r.checkpoint, r.minRecovery)
-	if o.Receiver != nil {
-		newest = max(newest, o.Receiver.Timeline)
-	} else {
-		// The control file learns of a timeline late, the receiver has forgotten it.
-		newest = max(newest, m.newestSegment(o.Position, uint64(r.segmentSize)))
-	}
-	o.newest, o.segmentSize = newest, uint64(r.segmentSize)
-	h, err := m.history(newest)
-	if err != nil {
-		return err
-	}
-	o.Timeline = h.At(o.Position)
-	flushed := o.ReceiveLSN
-	if o.Receiver != nil { // The walreceiver's position and timeline were read together.
-		flushed = o.Receiver.FlushedLSN
-	}
-	if flushed != 0 {
-		o.Flushed = fsm.WALPosition{Timeline: h.At(flushed), LSN: flushed}
-	}
-	return nil
+// WALProgress returns the part of the observation that is needed to read the WAL of a standby.
+func (o Observation) WALProgress() pgwal.Progress {
+	return pgwal.Progress{Newest: o.newest, SegmentSize: o.segmentSize, ReceiveLSN: o.ReceiveLSN, ReplayLSN: o.ReplayLSN}
 }
 
-// newestSegment is the highest timeline that has a log file at or before the position.
-func (m *Manager) newestSegment(pos fsm.LSN, segSize uint64) fsm.Timeline {
-	var newest fsm.Timeline
-	entries, _ := m.os.ReadDir(filepath.Join(m.cfg.DataDir, "pg_wal"))
-	for _, e := range entries {
-		if tl, start, ok := pgconf.ParseSegmentName(e.Name(), segSize); ok && start <= pos {
-			newest = max(newest, tl)
-		}
-	}
-	return newest
+// hasAllWAL reports whether the server has everything that its group has: it is the primary, or has received what the primary had to send.
+func (o Observation) hasAllWAL() bool {
+	r := o.Receiver
+	return !o.InRecovery || r != nil && r.Status == "streaming" && r.LatestLSN > 0 && r.FlushedLSN >= r.LatestLSN && r.FlushedLSN >= o.ReplayLSN
 }
-
-// history reads a timeline's ancestry from the data directory; without a file nothing is known of it.
-func (m *Manager) history(tl fsm.Timeline) (pgconf.History, error) {
-	b, err := m.os.ReadFile(filepath.Join(m.cfg.DataDir, "pg_wal", pgconf.HistoryName(tl)), mostConf)
-	if errors.Is(err, os.ErrNotExist) {
-		return pgconf.History{Timeline: tl}, nil
-	}
-	if err != nil {
-		return pgconf.History{}, fmt.Errorf("read the timeline history: %w", err)
-	}
-	return pgconf.ParseHistory(tl, b)
-}
-
-// History returns the ancestry of a timeline that the data directory holds.
-func (m *Manager) History(tl fsm.Timeline) (pgconf.History, error) { return m.history(tl) }

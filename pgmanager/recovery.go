@@ -30,11 +30,11 @@ const (
 	recoveryStale = 5 * time.Second // a stopped server is not observed
 )
 
-// Recovery tells how far a replay is that SQL cannot ask about: that of a starting server, or of a clone from a backup. at is the start of the
+// RecoveryProgress tells how far a replay is that SQL cannot ask about: that of a starting server, or of a clone from a backup. at is the start of the
 // segment being replayed, or 0. end is that of the WAL in pg_wal, if known. Both are for display only. It does not block.
-func (m *Manager) Recovery() (at, end fsm.LSN) {
-	if u := m.replaying.Load(); u != nil && m.CloneReplays() {
-		return fsm.LSN(u.fetched.Load()), 0
+func (m *Monitor) RecoveryProgress() (at, end fsm.LSN) {
+	if at, ok := m.staging.ClonePosition(); ok {
+		return at, 0
 	}
 	if seen, p := m.recovery.starting.Load(), m.recovery.position.Load(); seen != nil && p != nil && time.Since(*seen) < recoveryStale {
 		return p[0], p[1]
@@ -43,7 +43,7 @@ func (m *Manager) Recovery() (at, end fsm.LSN) {
 }
 
 // followRecovery reads in the background, since the disk of pg_wal may hang. A quick start ends before the first reading.
-func (m *Manager) followRecovery(ctx context.Context, postmaster int) {
+func (m *Monitor) followRecovery(ctx context.Context, postmaster int) {
 	w, now := &m.recovery, time.Now()
 	w.starting.Store(&now)
 	if !w.busy.TryLock() {
@@ -60,7 +60,7 @@ func (m *Manager) followRecovery(ctx context.Context, postmaster int) {
 	w.next = now.Add(recoveryEvery)
 	go func() {
 		defer w.busy.Unlock()
-		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), lookLimit)
+		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), queryTimeout)
 		defer cancel()
 		m.readRecovery(ctx)
 	}()
@@ -70,8 +70,8 @@ func (m *Manager) followRecovery(ctx context.Context, postmaster int) {
 var recovering = regexp.MustCompile(`(?:recovering|waiting for) ([0-9A-F]{24})`)
 
 // readRecovery keeps the last position while the title names none.
-func (m *Manager) readRecovery(ctx context.Context) {
-	pids, _ := m.children("startup")
+func (m *Monitor) readRecovery(ctx context.Context) {
+	pids, _ := m.host.FindChildren("startup")
 	if len(pids) == 0 {
 		return
 	}
@@ -81,9 +81,9 @@ func (m *Manager) readRecovery(ctx context.Context) {
 		return
 	}
 	if m.recovery.size == 0 {
-		m.recovery.size, _ = m.SegmentSize(ctx) // the next reading tries again
+		m.recovery.size, _ = m.staging.SegmentSize(ctx) // the next reading tries again
 	}
-	dir, size := filepath.Join(m.cfg.DataDir, walDir), m.recovery.size
+	dir, size := m.host.WALPath(), m.recovery.size
 	tl, at, ok := pgconf.ParseSegmentName(found[1], size)
 	if !ok {
 		return
@@ -93,7 +93,7 @@ func (m *Manager) readRecovery(ctx context.Context) {
 		end = max(end, before[1])
 	}
 	for ; ctx.Err() == nil; end += fsm.LSN(size) {
-		if path := filepath.Join(dir, pgconf.SegmentName(tl, end, size)); !m.exists(path) || !m.segmentUsed(path, end) {
+		if path := filepath.Join(dir, pgconf.SegmentName(tl, end, size)); !m.host.Exists(path) || !m.wal.IsSegmentUsed(path, end) {
 			break
 		}
 	}

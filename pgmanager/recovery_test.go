@@ -1,4 +1,4 @@
-package pgmanager
+package pgmanager_test
 
 import (
 	"os"
@@ -6,37 +6,41 @@ import (
 	"syscall"
 	"testing"
 
+	"matriarch/pgmanager"
+	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/pgconf"
+	"matriarch/pgmanager/pgtest"
+	"matriarch/pgmanager/settings"
 	"matriarch/test/harness/turn"
 )
 
 // A standby that lacks the last records before its consistent point stays in its start, as one does that has much to replay.
 func TestRecoveryOfAStartingServer(t *testing.T) {
-	turn.Take(t, 2, streams...)
-	p := primary(t)
-	s := clone(t, p, epoch(1))
-	p.sql("CREATE TABLE public.t AS SELECT 1 AS a")
-	first := p.answer().Position
-	p.sql("SELECT pg_switch_wal()")
-	p.sql("INSERT INTO public.t VALUES (2)")
-	last := p.answer().Position
-	o := s.eventually("has replayed it", func(o Observation) bool { return o.ReplayLSN >= last })
-	s.apply(Conf{Phase: pgconf.Members, Nodes: everyone})
-	s.end(syscall.SIGINT)
-	segment := filepath.Join(s.cfg.DataDir, walDir, pgconf.SegmentName(o.Timeline, last, o.segmentSize))
+	turn.Take(t, 2, pgtest.Streams...)
+	p := pgtest.Primary(t)
+	s := pgtest.Clone(t, p, pgtest.Epoch(1))
+	p.SQL("CREATE TABLE public.t AS SELECT 1 AS a")
+	first := p.Answer().Position
+	p.SQL("SELECT pg_switch_wal()")
+	p.SQL("INSERT INTO public.t VALUES (2)")
+	last := p.Answer().Position
+	o := s.Eventually("has replayed it", func(o pgmanager.Observation) bool { return o.ReplayLSN >= last })
+	s.Apply(settings.Desired{Phase: pgconf.Members, Nodes: pgtest.Everyone})
+	s.End(syscall.SIGINT)
+	segment := filepath.Join(s.Host.DataDir, host.WALDirName, pgconf.SegmentName(o.Timeline, last, o.WALProgress().SegmentSize))
 	whole, err := os.ReadFile(segment)
-	s.must(err)
+	s.Must(err)
 	const header = 40
-	s.must(os.WriteFile(segment, append(whole[:header:header], make([]byte, len(whole)-header)...), 0o600))
-	s.launch()
-	s.eventually("tells its position without SQL", func(o Observation) bool {
-		at, end := s.Recovery()
+	s.Must(os.WriteFile(segment, append(whole[:header:header], make([]byte, len(whole)-header)...), 0o600))
+	s.Launch()
+	s.Eventually("tells its position without SQL", func(o pgmanager.Observation) bool {
+		at, end := s.Monitor.RecoveryProgress()
 		return !o.Reachable && first < at && at < last && uint64(end-at) == uint64(len(whole))
 	})
-	s.end(syscall.SIGQUIT)
-	s.must(os.WriteFile(segment, whole, 0o600))
-	s.start()
-	if at, _ := s.Recovery(); at != 0 {
+	s.End(syscall.SIGQUIT)
+	s.Must(os.WriteFile(segment, whole, 0o600))
+	s.Start()
+	if at, _ := s.Monitor.RecoveryProgress(); at != 0 {
 		t.Errorf("a server that answers is still recovering at %s", at)
 	}
 }

@@ -6,106 +6,176 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"io/fs"
 	"os"
 	"path/filepath"
+	"strings"
+	"time"
 
 	"github.com/jackc/pgx/v5"
 
 	"matriarch/fsm"
+	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/pgconf"
 )
 
-// SlotSource is what a standby must know of its primary's slots.
-type SlotSource struct {
-	Slots []Slot
-	// Feedback: the primary keeps catalog rows on behalf of the standby whose slot was asked for.
-	Feedback bool
+// Slots maintains the replication slots of the server.
+type Slots struct {
+	host     *host.Host
+	sessions *host.Sessions
 }
 
-// SlotsOf asks another server for its slots, and what it keeps for the holder of the physical slot member.
-func (m *Manager) SlotsOf(ctx context.Context, up Upstream, member string) (SlotSource, error) {
-	var out SlotSource
-	c, err := m.connect(ctx, up)
-	if err != nil {
-		return out, err
-	}
-	defer closeConn(c)
-	var text []byte
-	err = c.QueryRow(ctx, `SELECT json_agg(json_build_object('name', l.slot_name, 'type', l.slot_type, 'database', coalesce(l.database, ''),
-		'plugin', coalesce(l.plugin, ''), 'active', l.active, 'temporary', l.temporary, 'wal', coalesce(l.wal_status, ''),
-		'failover', coalesce((to_jsonb(l) ->> 'failover')::bool, false),
-		'restart', coalesce((l.restart_lsn - '0/0'::pg_lsn)::int8, 0), 'confirmed', coalesce((l.confirmed_flush_lsn - '0/0'::pg_lsn)::int8, 0),
-		'catalog_xmin', coalesce(l.catalog_xmin::text::int8, 0))),
-		coalesce(bool_or(l.slot_name = $1 AND l.catalog_xmin IS NOT NULL), false)
-		FROM pg_replication_slots l`, member).Scan(&text, &out.Feedback)
-	if err == nil {
-		err = decode(text, &out.Slots)
-	}
-	if err != nil {
-		return out, fmt.Errorf("ask %s for its slots: %w", up.address(), err)
-	}
-	return out, nil
-}
-
-// Databases lists the databases that admit connections.
-func (m *Manager) Databases(ctx context.Context) (names []string, err error) {
-	err = m.withConn(ctx, "list databases", func(c *pgx.Conn) error {
-		rows, err := c.Query(ctx, "SELECT datname::text FROM pg_database WHERE datallowconn ORDER BY 1")
-		if err == nil {
-			names, err = pgx.CollectRows(rows, pgx.RowTo[string])
+// EnsureMembers makes the wanted physical slots, each holding the log from now on, and drops Matriarch's others unless in
+// use. A slot that has lost its log is made anew, and its standby connects again: it may stream through such a slot, which
+// keeps nothing for it. Slots without Matriarch's prefix are never touched.
+func (s *Slots) EnsureMembers(ctx context.Context, want []string) (created []string, err error) {
+	for _, n := range want {
+		if !strings.HasPrefix(n, pgconf.SlotPrefix) || len(n) > pgconf.MaxName {
+			return nil, fmt.Errorf("ensure slots: %q is not a Matriarch slot name", n)
 		}
+	}
+	err = s.sessions.WithConn(ctx, "ensure slots", func(c *pgx.Conn) error {
+		_, err := c.Exec(ctx, `SELECT pg_terminate_backend(active_pid, 1000) FROM pg_replication_slots
+			WHERE slot_type = 'physical' AND starts_with(slot_name, $1) AND active AND wal_status = 'lost'`, pgconf.SlotPrefix)
+		if err != nil {
+			return err
+		}
+		_, err = c.Exec(ctx, `SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots
+			WHERE slot_type = 'physical' AND starts_with(slot_name, $1) AND NOT active AND NOT temporary
+			AND (slot_name <> ALL($2) OR wal_status = 'lost')`, pgconf.SlotPrefix, notNil(want))
+		if err != nil {
+			return err
+		}
+		rows, err := c.Query(ctx, `SELECT (pg_create_physical_replication_slot(n, true)).slot_name::text FROM unnest($1::text[]) n
+			WHERE NOT EXISTS (SELECT FROM pg_replication_slots s WHERE s.slot_name = n) ORDER BY n`, notNil(want))
+		if err != nil {
+			return err
+		}
+		created, err = pgx.CollectRows(rows, pgx.RowTo[string])
 		return err
 	})
-	return names, err
+	return created, err
 }
 
-// CreateSlot makes a slot that holds the log from now on. A logical one is a failover slot where PostgreSQL knows these.
-func (m *Manager) CreateSlot(ctx context.Context, s fsm.Slot) error {
-	what := "create slot " + s.Name
-	if s.Type == fsm.Physical {
-		return m.withConn(ctx, what, func(c *pgx.Conn) error {
-			_, err := c.Exec(ctx, "SELECT pg_create_physical_replication_slot($1, true)", s.Name)
+// notNil keeps an empty list from becoming NULL, which would match nothing.
+func notNil(s []string) []string {
+	if s == nil {
+		return []string{}
+	}
+	return s
+}
+
+// DropMember drops one of Matriarch's slots, ending the walsender that uses it. A missing slot is no error.
+func (s *Slots) DropMember(ctx context.Context, name string) error {
+	if !strings.HasPrefix(name, pgconf.SlotPrefix) {
+		return fmt.Errorf("drop slot %q: not a Matriarch slot", name)
+	}
+	if _, err := s.TerminateSenders(ctx, []string{name}, nil); err != nil {
+		return fmt.Errorf("drop slot %s: %w", name, err)
+	}
+	return s.sessions.WithConn(ctx, "drop slot "+name, func(c *pgx.Conn) error {
+		_, err := c.Exec(ctx, `SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots
+			WHERE slot_name = $1 AND slot_type = 'physical'`, name)
+		return err
+	})
+}
+
+// TerminateSenders ends the walsenders that use one of the slots or have one of the process ids, waits up to a second for
+// each, and returns how many there were.
+func (s *Slots) TerminateSenders(ctx context.Context, slots []string, pids []int) (n int, err error) {
+	ids := make([]int32, 0, len(pids))
+	for _, p := range pids {
+		ids = append(ids, int32(p))
+	}
+	err = s.sessions.WithConn(ctx, "end walsenders", func(c *pgx.Conn) error {
+		return c.QueryRow(ctx, `SELECT count(pg_terminate_backend(r.pid, 1000)) FROM pg_stat_replication r
+			WHERE r.pid = ANY($1) OR r.pid IN (SELECT active_pid FROM pg_replication_slots WHERE slot_name = ANY($2))`,
+			ids, notNil(slots)).Scan(&n)
+	})
+	return n, err
+}
+
+// DropRelaySlots ends the streams of cascading standbys that follow another epoch than keep, and drops their slots, so that they cannot connect again.
+// Without such slots it does not ask the server.
+func (s *Slots) DropRelaySlots(ctx context.Context, keep fsm.Epoch) error {
+	const what = "drop the slots of cascading standbys"
+	entries, err := s.host.Account.ReadDir(s.host.DataPath("pg_replslot"))
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return fmt.Errorf("%s: %w", what, err)
+	}
+	var names []string
+	for _, e := range entries {
+		if strings.HasPrefix(e.Name(), pgconf.RelayPrefix) && !strings.HasPrefix(e.Name(), pgconf.RelaySlotName("", keep)) {
+			names = append(names, e.Name())
+		}
+	}
+	if len(names) == 0 {
+		return nil
+	}
+	return s.sessions.WithConn(ctx, what, func(c *pgx.Conn) error {
+		const inUse = "55006" // the standby has connected again meanwhile
+		for {
+			left, err := c.Exec(ctx, `SELECT CASE WHEN active THEN pg_terminate_backend(active_pid)::text ELSE pg_drop_replication_slot(slot_name)::text END
+				FROM pg_replication_slots WHERE slot_name = ANY($1)`, names)
+			if host.SQLState(err) != inUse && (err != nil || left.RowsAffected() == 0) {
+				return err
+			}
+			select {
+			case <-ctx.Done():
+				return ctx.Err()
+			case <-time.After(pollInterval):
+			}
+		}
+	})
+}
+
+// Create makes a slot that holds the log from now on. A logical one is a failover slot where PostgreSQL knows these.
+func (s *Slots) Create(ctx context.Context, slot fsm.Slot) error {
+	what := "create slot " + slot.Name
+	if slot.Type == fsm.Physical {
+		return s.sessions.WithConn(ctx, what, func(c *pgx.Conn) error {
+			_, err := c.Exec(ctx, "SELECT pg_create_physical_replication_slot($1, true)", slot.Name)
 			return err
 		})
 	}
 	sql := "SELECT pg_create_logical_replication_slot($1, $2)"
-	if m.tools.Version.Major() >= failoverSlots {
+	if s.host.Tools.Version.Major() >= failoverSlotsSince {
 		sql = "SELECT pg_create_logical_replication_slot($1, $2, failover => true)"
 	}
-	return m.inDatabase(ctx, what, s.Database, func(c *pgx.Conn) error {
-		_, err := c.Exec(ctx, sql, s.Name, s.Plugin)
+	return s.sessions.InDatabase(ctx, what, slot.Database, func(c *pgx.Conn) error {
+		_, err := c.Exec(ctx, sql, slot.Name, slot.Plugin)
 		return err
 	})
 }
 
-// failoverSlots is the first major version whose standbys copy logical slots.
-const failoverSlots = 17
+// failoverSlotsSince is the first major version whose standbys copy logical slots.
+const failoverSlotsSince = 17
 
-// DropReplicationSlot drops a slot that is not in use. A missing one is no error.
-func (m *Manager) DropReplicationSlot(ctx context.Context, name string) error {
-	return m.withConn(ctx, "drop slot "+name, func(c *pgx.Conn) error {
+// Drop drops a slot that is not in use. A missing one is no error.
+func (s *Slots) Drop(ctx context.Context, name string) error {
+	return s.sessions.WithConn(ctx, "drop slot "+name, func(c *pgx.Conn) error {
 		_, err := c.Exec(ctx, "SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots WHERE slot_name = $1 AND NOT active", name)
 		return err
 	})
 }
 
-// AdvanceSlot moves a standby's slot forward. A physical one that is left over from this server's time as a primary forgets which rows its consumer
+// Advance moves a standby's slot forward. A physical one that is left over from this server's time as a primary forgets which rows its consumer
 // needed: through hot_standby_feedback they would keep VACUUM from working on the present primary.
-func (m *Manager) AdvanceSlot(ctx context.Context, s fsm.Slot, to fsm.LSN) error {
-	what := "advance slot " + s.Name
+func (s *Slots) Advance(ctx context.Context, slot fsm.Slot, to fsm.LSN) error {
+	what := "advance slot " + slot.Name
 	move := func(c *pgx.Conn) error {
-		_, err := c.Exec(ctx, "SELECT pg_replication_slot_advance($1, $2::pg_lsn)", s.Name, to.String())
+		_, err := c.Exec(ctx, "SELECT pg_replication_slot_advance($1, $2::pg_lsn)", slot.Name, to.String())
 		return err
 	}
-	if s.Type == fsm.Physical {
-		return m.withConn(ctx, what, func(c *pgx.Conn) error { return errors.Join(move(c), forgetRows(ctx, c, s.Name, to)) })
+	if slot.Type == fsm.Physical {
+		return s.sessions.WithConn(ctx, what, func(c *pgx.Conn) error { return errors.Join(move(c), resetXmin(ctx, c, slot.Name, to)) })
 	}
-	return m.inDatabase(ctx, what, s.Database, move)
+	return s.sessions.InDatabase(ctx, what, slot.Database, move)
 }
 
-// forgetRows makes a slot anew, as one that keeps no rows. A new one keeps the log from the last checkpoint on: while its consumer stands before
+// resetXmin makes a slot anew, as one that keeps no rows. A new one keeps the log from the last checkpoint on: while its consumer stands before
 // that, the old one stays.
-func forgetRows(ctx context.Context, c *pgx.Conn, name string, to fsm.LSN) error {
+func resetXmin(ctx context.Context, c *pgx.Conn, name string, to fsm.LSN) error {
 	var keeps bool
 	err := c.QueryRow(ctx, "SELECT EXISTS (SELECT FROM pg_replication_slots WHERE slot_name = $1 AND NOT active AND (xmin IS NOT NULL OR catalog_xmin IS NOT NULL))",
 		name).Scan(&keeps)
@@ -130,80 +200,39 @@ func forgetRows(ctx context.Context, c *pgx.Conn, name string, to fsm.LSN) error
 	return errors.Join(err, gone)
 }
 
-// inDatabase runs f in a session of its own in another database than the manager's.
-func (m *Manager) inDatabase(ctx context.Context, what, database string, f func(*pgx.Conn) error) error {
-	c, err := m.local(ctx, func(cfg *pgx.ConnConfig) { cfg.Database = database })
-	if err != nil {
-		return fmt.Errorf("%s: %w", what, err)
-	}
-	defer closeConn(c)
-	if err := f(c); err != nil {
-		return fmt.Errorf("%s: %w", what, err)
-	}
-	return nil
-}
-
-// FindOldestWAL returns the position from which pg_wal has every segment up to the replay position of a standby.
-func (m *Manager) FindOldestWAL(o Observation) (fsm.LSN, error) {
-	entries, err := m.os.ReadDir(filepath.Join(m.cfg.DataDir, walDir))
-	if err != nil {
-		return 0, fmt.Errorf("list the WAL segments: %w", err)
-	}
-	exists := map[fsm.LSN]bool{}
-	for _, entry := range entries {
-		if _, start, ok := pgconf.ParseSegmentName(entry.Name(), o.segmentSize); ok {
-			exists[start] = true
-		}
-	}
-	size := fsm.LSN(o.segmentSize)
-	oldest := o.ReplayLSN - o.ReplayLSN%size
-	for oldest >= size && exists[oldest-size] {
-		oldest -= size
-	}
-	return oldest, nil
-}
-
-// SetReadySlots records which copies of logical slots a promotion may keep.
-func (m *Manager) SetReadySlots(r ReadySlots) error {
-	return m.change(func(l *Local) error {
-		l.ReadySlots = &r
-		return nil
-	})
-}
-
-// CopySlots puts the primary's logical slots into the data directory of this stopped standby, each with the snapshot that decoding
+// CopyLogical puts the primary's logical slots into the data directory of this stopped standby, each with the snapshot that decoding
 // begins with. One that is here already stays as it is. Both servers have to be of one major version.
-func (m *Manager) CopySlots(ctx context.Context, up Upstream, names []string) error {
-	if pid, ok := m.RunningPostmaster(); ok {
-		return fmt.Errorf("copy slots: %w (pid %d): stop it first", ErrRunning, pid)
+func (s *Slots) CopyLogical(ctx context.Context, up host.Upstream, names []string) error {
+	if err := s.host.RequireStopped(); err != nil {
+		return fmt.Errorf("copy slots: %w", err)
 	}
-	c, err := m.connect(ctx, up)
+	c, err := s.sessions.ConnectTo(ctx, up)
 	if err != nil {
 		return fmt.Errorf("copy slots: %w", err)
 	}
-	defer closeConn(c)
+	defer host.CloseConn(c)
 	// What is on its disk is of its last checkpoint.
 	if _, err := c.Exec(ctx, "CHECKPOINT"); err != nil {
-		return fmt.Errorf("copy slots: checkpoint %s: %w", up.address(), err)
+		return fmt.Errorf("copy slots: checkpoint %s: %w", up.Address(), err)
 	}
 	for _, name := range names {
-		if err := m.copySlot(ctx, c, name); err != nil {
-			return fmt.Errorf("copy slot %s from %s: %w", name, up.address(), err)
+		if err := s.copySlot(ctx, c, name); err != nil {
+			return fmt.Errorf("copy slot %s from %s: %w", name, up.Address(), err)
 		}
-		m.log.Info("logical slot copied", "slot", name, "from", up.address())
+		s.host.Log.Info("logical slot copied", "slot", name, "from", up.Address())
 	}
 	return nil
 }
 
-func (m *Manager) copySlot(ctx context.Context, c *pgx.Conn, name string) error {
+func (s *Slots) copySlot(ctx context.Context, c *pgx.Conn, name string) error {
 	if !filepath.IsLocal(name) || name != filepath.Base(name) {
 		return errors.New("not a name of a slot")
 	}
-	dir := filepath.Join(m.cfg.DataDir, "pg_replslot", name)
-	if m.exists(dir) {
+	dir := s.host.DataPath("pg_replslot", name)
+	if s.host.Exists(dir) {
 		return nil
 	}
-	state, err := readFile(ctx, c, "pg_replslot/"+name+"/state")
+	state, err := readRemoteFile(ctx, c, "pg_replslot/"+name+"/state")
 	if err != nil {
 		return err
 	}
@@ -213,31 +242,31 @@ func (m *Manager) copySlot(ctx context.Context, c *pgx.Conn, name string) error 
 	}
 	// None is needed where no transaction ran when the slot was made.
 	snap := fmt.Sprintf("pg_logical/snapshots/%X-%X.snap", uint32(restart>>32), uint32(restart))
-	if b, err := readFile(ctx, c, snap); err == nil {
-		if err := m.replace(filepath.Join(m.cfg.DataDir, snap), b, 0o600); err != nil {
+	if b, err := readRemoteFile(ctx, c, snap); err == nil {
+		if err := s.host.ReplaceFile(s.host.DataPath(snap), b, 0o600); err != nil {
 			return err
 		}
 	}
 	tmp := dir + ".tmp" // which a starting server removes
-	if err := m.os.Do(func() error { return os.RemoveAll(tmp) }); err != nil {
+	if err := s.host.Account.Do(func() error { return os.RemoveAll(tmp) }); err != nil {
 		return err
 	}
-	if err := m.makeDir(tmp, 0o700); err != nil {
+	if err := s.host.MakeDir(tmp, 0o700); err != nil {
 		return err
 	}
-	if err := m.replace(filepath.Join(tmp, "state"), state, 0o600); err != nil {
+	if err := s.host.ReplaceFile(filepath.Join(tmp, "state"), state, 0o600); err != nil {
 		return err
 	}
-	return m.os.Do(func() error {
+	return s.host.Account.Do(func() error {
 		if err := os.Rename(tmp, dir); err != nil {
 			return err
 		}
-		return syncDir(filepath.Dir(dir))
+		return host.SyncDir(filepath.Dir(dir))
 	})
 }
 
-// readFile reads a file of another server's data directory.
-func readFile(ctx context.Context, c *pgx.Conn, path string) (b []byte, err error) {
+// readRemoteFile reads a file of another server's data directory.
+func readRemoteFile(ctx context.Context, c *pgx.Conn, path string) (b []byte, err error) {
 	err = c.QueryRow(ctx, "SELECT pg_read_binary_file($1, 0, 16777216, true)", path).Scan(&b)
 	if err == nil && b == nil {
 		err = fmt.Errorf("%s is not there", path)

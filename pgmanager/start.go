@@ -4,17 +4,32 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"maps"
-	"path/filepath"
-	"slices"
-	"strconv"
 	"time"
 
-	"matriarch/pgmanager/pgconf"
+	"matriarch/pgmanager/datadir"
+	"matriarch/pgmanager/host"
+	"matriarch/pgmanager/pgwal"
+	"matriarch/pgmanager/rebuild"
+	"matriarch/pgmanager/settings"
+	"matriarch/pgmanager/unlogged"
 )
 
-// Start is what the sentinel needs to start the postmaster.
-type Start struct {
+// Starter prepares the data directory and the command for a start of the postmaster.
+type Starter struct {
+	host     *host.Host
+	state    *host.StateStore
+	wal      *pgwal.Dir
+	data     *datadir.Dir
+	unlogged *unlogged.Relations
+	files    *settings.Files
+	startup  *settings.Startup
+	applier  *settings.Applier
+	rewinder *rebuild.Rewinder
+	loss     *lossDetector
+}
+
+// StartSpec is what the sentinel needs to start the postmaster.
+type StartSpec struct {
 	Argv    []string
 	Env     []string
 	Dir     string // the data directory
@@ -24,91 +39,65 @@ type Start struct {
 	LogFile string
 }
 
-// StartCommand prepares the data directory for a start as standby and returns the command. It refuses a directory of
+// Prepare prepares the data directory for a start as standby and returns the command. It refuses a directory of
 // another owner or version and, with ErrUnfinished, one under construction. Apply has to have written the managed files;
 // where it has not, a closed configuration without upstream is written.
-func (m *Manager) StartCommand(ctx context.Context) (Start, error) {
-	if err := m.prepareStart(ctx); err != nil {
-		return Start{}, fmt.Errorf("prepare the start: %w", err)
+func (s *Starter) Prepare(ctx context.Context) (StartSpec, error) {
+	if err := s.prepareStart(ctx); err != nil {
+		return StartSpec{}, fmt.Errorf("prepare the start: %w", err)
 	}
-	argv := []string{m.tools.Path("postgres"), "-D", m.cfg.DataDir}
-	argv = append(argv, configArgs(m.cfg.DataDir, m.cfg.mainConfFile())...)
-	former := m.former(ctx)
-	for _, name := range slices.Sorted(maps.Keys(former)) {
-		argv = append(argv, "-c", name+"="+former[name])
+	args, err := s.startup.Arguments(ctx)
+	if err == nil {
+		err = s.host.RecordLocation()
 	}
-	for _, s := range pgconf.CommandLine(m.settings(Conf{})) {
-		argv = append(argv, "-c", s.Name+"="+s.Value)
-	}
-	log, err := m.ControlData(ctx)
 	if err != nil {
-		return Start{}, fmt.Errorf("prepare the start: %w", err)
+		return StartSpec{}, fmt.Errorf("prepare the start: %w", err)
 	}
-	next := m.nextLimits(log, former)
-	for _, l := range limits {
-		argv = append(argv, "-c", l.name+"="+strconv.Itoa(next[l.name]))
-	}
-	argv = append(argv, m.withoutCollector()...)
-	if err := m.recordLocation(); err != nil {
-		return Start{}, fmt.Errorf("prepare the start: %w", err)
-	}
-	m.unanswered.Store(true)
-	return Start{
-		Argv: argv, Env: m.environment(), Dir: m.cfg.DataDir,
-		UID: m.os.UID, GID: m.os.GID, Groups: m.os.Groups, LogFile: m.cfg.LogFile,
+	s.startup.MarkStarting()
+	argv := append([]string{s.host.Tools.Path("postgres"), "-D", s.host.DataDir}, args...)
+	return StartSpec{
+		Argv: argv, Env: s.host.Environment(), Dir: s.host.DataDir,
+		UID: s.host.Account.UID, GID: s.host.Account.GID, Groups: s.host.Account.Groups, LogFile: s.host.ServerLogFile,
 	}, nil
 }
 
-// Stopped tells that somebody stopped the server: that it had not answered yet was no fault of its configuration.
-func (m *Manager) Stopped() { m.unanswered.Store(false) }
-
-func (m *Manager) prepareStart(ctx context.Context) error {
-	if err := m.checkDataDir(); err != nil {
+func (s *Starter) prepareStart(ctx context.Context) error {
+	if err := s.host.CheckDataDir(); err != nil {
 		return err
 	}
-	l, err := m.Local()
+	l, err := s.state.Read()
 	if err != nil {
 		return err
 	}
-	if l.Broken() && !m.catchingUp.Load() {
-		return fmt.Errorf("%w (%s since %s): clone again", ErrUnfinished, l.Unfinished.Kind, l.Unfinished.Since.Format(time.RFC3339))
+	if l.IsBroken() && !s.rewinder.IsCatchingUp() {
+		return fmt.Errorf("%w (%s since %s): clone again", host.ErrUnfinished, l.Unfinished.Kind, l.Unfinished.Since.Format(time.RFC3339))
 	}
-	if pid, ok := m.RunningPostmaster(); ok {
-		return fmt.Errorf("%w already (pid %d)", ErrRunning, pid)
+	if pid, ok := s.host.RunningPostmaster(); ok {
+		return fmt.Errorf("%w already (pid %d)", host.ErrRunning, pid)
 	}
-	if err := errors.Join(m.forgetClone(), m.cancelExclusiveBackup(), m.freeLocks()); err != nil {
+	if err := errors.Join(s.data.AbandonClone(), s.data.CancelExclusiveBackup(), s.host.ReleaseStaleLocks()); err != nil {
 		return err
 	}
-	if err := m.makeRunDirs(); err != nil {
+	if err := s.host.MakeRunDirs(); err != nil {
 		return err
 	}
-	if err := m.detectHotCopy(ctx, l); err != nil {
+	if err := s.loss.detectHotCopy(ctx, l); err != nil {
 		return err
 	}
-	if !m.exists(m.cfg.managedFile()) || !m.exists(m.cfg.hbaFile()) {
-		if _, err := m.Apply(Conf{}); err != nil {
+	if !s.host.Exists(s.host.ManagedFile()) || !s.host.Exists(s.host.HBAFile()) {
+		if _, err := s.applier.Apply(settings.Desired{}); err != nil {
 			return err
 		}
 	}
-	if err := errors.Join(m.writeMainConf(), m.leaveHBA(), m.leaveMinimal(ctx), m.unskip()); err != nil {
+	if err := errors.Join(settings.WriteMainConf(s.host), settings.RemoveMemberRules(s.host), s.files.RaiseMinimalWALLevel(ctx), s.wal.RemoveReservations()); err != nil {
 		return err
 	}
-	if err := m.preserveUnlogged(ctx); err != nil {
+	if err := s.unlogged.Preserve(ctx); err != nil {
 		return err
 	}
-	if err := m.makeStandby(m.cfg.DataDir); err != nil {
+	if err := settings.MakeStandby(s.host, s.host.DataDir); err != nil {
 		return err
 	}
-	m.CheckFiles(ctx)
+	s.startup.CheckFiles(ctx)
 	return nil
-}
-
-// configFileArgs names a postgresql.conf outside of the data directory; such a file may name another data directory too.
-func (m *Manager) configFileArgs() []string { return configArgs(m.cfg.DataDir, m.cfg.ConfigFile) }
-
-func configArgs(dataDir, configFile string) []string {
-	if configFile == filepath.Join(dataDir, "postgresql.conf") {
-		return nil
-	}
-	return []string{"-c", "config_file=" + configFile, "-c", "data_directory=" + dataDir}
 }

@@ -11,7 +11,8 @@ import (
 	"matriarch/internal/authz"
 	"matriarch/internal/certificates"
 	"matriarch/internal/view"
-	"matriarch/pgmanager"
+	"matriarch/pgmanager/settings"
+	"matriarch/pgmanager/unlogged"
 	"matriarch/rpc"
 )
 
@@ -72,7 +73,7 @@ type SwitchQuestion struct {
 }
 
 // UnloggedTables lists the unlogged tables of a node's PostgreSQL.
-var UnloggedTables = rpc.Declare(rpc.Call[rpc.None, []pgmanager.UnloggedTable]{
+var UnloggedTables = rpc.Declare(rpc.Call[rpc.None, []unlogged.Table]{
 	Name: "unlogged_tables", Purpose: "list the unlogged tables", Allowed: rpc.OperatorLevel,
 })
 
@@ -114,7 +115,7 @@ var TransferLeader = rpc.Declare(rpc.Call[fsm.NodeID, fsm.NodeID]{
 })
 
 // ValidateParameters returns what the given parameters would change on a node's PostgreSQL. It changes nothing.
-var ValidateParameters = rpc.Declare(rpc.Call[fsm.Parameters, []pgmanager.Change]{
+var ValidateParameters = rpc.Declare(rpc.Call[fsm.Parameters, []settings.Change]{
 	Name: "validate_parameters", Timeout: longTimeout, ErrorFormat: "ask %s: %w",
 	Purpose: "validate other parameters or access rules", Allowed: rpc.AdminLevel,
 	Exceptions: []rpc.Exception[fsm.Parameters]{{
@@ -122,8 +123,8 @@ var ValidateParameters = rpc.Declare(rpc.Call[fsm.Parameters, []pgmanager.Change
 		If: authz.DiffersOnlyInAllowedParameters,
 	}},
 	// A node that has not yet applied an admin's change reports that change too, with values from its own file.
-	Redact: func(changes []pgmanager.Change) []pgmanager.Change {
-		return slices.DeleteFunc(changes, func(c pgmanager.Change) bool { return !authz.MayOperatorSet(c.Name) })
+	Redact: func(changes []settings.Change) []settings.Change {
+		return slices.DeleteFunc(changes, func(c settings.Change) bool { return !authz.MayOperatorSet(c.Name) })
 	},
 	Unredacted: rpc.AdminLevel,
 })

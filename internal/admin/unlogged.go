@@ -7,12 +7,12 @@ import (
 	"time"
 
 	"matriarch/fsm"
-	"matriarch/pgmanager"
+	"matriarch/pgmanager/unlogged"
 	"matriarch/rpc"
 )
 
 // UnloggedTable is an element of the answer to UnloggedTables.
-type UnloggedTable = pgmanager.UnloggedTable
+type UnloggedTable = unlogged.Table
 
 // unloggedTimeout is short, because an operator who asks for a failover must not wait long for a dead member.
 const unloggedTimeout = 3 * time.Second
@@ -23,9 +23,9 @@ const unloggedTimeout = 3 * time.Second
 func UnloggedWarning(ctx context.Context, group fsm.GroupID, members []fsm.Node, s rpc.Sender) string {
 	ctx, cancel := context.WithTimeout(ctx, unloggedTimeout)
 	defer cancel()
-	answers := make([]chan []pgmanager.UnloggedTable, len(members))
+	answers := make([]chan []unlogged.Table, len(members))
 	for i, n := range members {
-		answers[i] = make(chan []pgmanager.UnloggedTable, 1)
+		answers[i] = make(chan []unlogged.Table, 1)
 		go func() {
 			defer close(answers[i])
 			if tables, err := UnloggedTables.Send(ctx, s, n, rpc.None{}); err == nil {
@@ -41,7 +41,7 @@ func UnloggedWarning(ctx context.Context, group fsm.GroupID, members []fsm.Node,
 	return fmt.Sprintf("If group %d has unlogged tables, they will be emptied: they could not be listed.", group)
 }
 
-func unloggedText(group fsm.GroupID, tables []pgmanager.UnloggedTable) string {
+func unloggedText(group fsm.GroupID, tables []unlogged.Table) string {
 	if len(tables) == 0 {
 		return ""
 	}

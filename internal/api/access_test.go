@@ -21,7 +21,7 @@ import (
 	"matriarch/internal/admin"
 	"matriarch/internal/view"
 	"matriarch/internal/view/viewtest"
-	"matriarch/pgmanager"
+	"matriarch/pgmanager/settings"
 	"matriarch/rpc"
 	"matriarch/transport"
 	"matriarch/transport/pki"
@@ -42,7 +42,7 @@ type writer struct {
 
 	others        map[fsm.NodeID]view.Status // replaces the healthy status of other nodes
 	repositoryErr error
-	validate      func(context.Context, fsm.Node, fsm.Parameters) ([]pgmanager.Change, error)
+	validate      func(context.Context, fsm.Node, fsm.Parameters) ([]settings.Change, error)
 }
 
 func (w *writer) Status(context.Context) view.Status { return w.st }
@@ -85,12 +85,12 @@ func (w *writer) carryOut(g fsm.Group) fsm.Group {
 	return g
 }
 
-func judge(_ context.Context, n fsm.Node, p fsm.Parameters) (out []pgmanager.Change, err error) {
+func judge(_ context.Context, n fsm.Node, p fsm.Parameters) (out []settings.Change, err error) {
 	if n.Arbiter() {
 		return nil, &transport.Error{Message: "it has no PostgreSQL"}
 	}
 	if v, ok := p.Values["no_such"]; ok && n.ID == viewtest.Coord2 {
-		out = append(out, pgmanager.Change{Name: "no_such", Then: v, Refused: "PostgreSQL 15 has no such parameter"})
+		out = append(out, settings.Change{Name: "no_such", Then: v, Refused: "PostgreSQL 15 has no such parameter"})
 	}
 	return out, nil
 }
@@ -115,7 +115,7 @@ func (w *writer) Send(ctx context.Context, to fsm.Node, m *rpc.Method, req, resp
 		if w.validate != nil {
 			validate = w.validate
 		}
-		*resp.(*[]pgmanager.Change), err = validate(ctx, to, req.(fsm.Parameters))
+		*resp.(*[]settings.Change), err = validate(ctx, to, req.(fsm.Parameters))
 	case admin.RestartStandby.Name:
 		again := *w.st.Self
 		again.Postmaster++

@@ -9,7 +9,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/internal/view/viewtest"
-	"matriarch/pgmanager"
+	"matriarch/pgmanager/settings"
 )
 
 // racingWriter commits another user's change of the settings just before the first command that it is given.
@@ -47,7 +47,7 @@ func TestConfigKeepsConcurrentChange(t *testing.T) {
 // A node that is up must validate a new value. A node that is down has no say, and removing a value needs no answer.
 func TestConfigNeedsValidationByLiveNodes(t *testing.T) {
 	s, w := strangers(Access{Writes: true})
-	w.validate = func(_ context.Context, n fsm.Node, _ fsm.Parameters) ([]pgmanager.Change, error) {
+	w.validate = func(_ context.Context, n fsm.Node, _ fsm.Parameters) ([]settings.Change, error) {
 		if n.ID == viewtest.Coord3 {
 			return nil, context.DeadlineExceeded
 		}

@@ -16,7 +16,7 @@ import (
 	"matriarch/internal/admin"
 	"matriarch/internal/view"
 	"matriarch/internal/view/viewtest"
-	"matriarch/pgmanager"
+	"matriarch/pgmanager/settings"
 	"matriarch/rpc"
 )
 
@@ -335,9 +335,9 @@ func TestRequestsHaveTheChecksOfTheCommandLine(t *testing.T) {
 				for _, n := range w.st.State.Members(0) {
 					w.st.State = w.st.State.With(fsm.OfNode(n.ID), own)
 				}
-				w.validate = func(_ context.Context, _ fsm.Node, p fsm.Parameters) ([]pgmanager.Change, error) {
+				w.validate = func(_ context.Context, _ fsm.Node, p fsm.Parameters) ([]settings.Change, error) {
 					if p.Values["work_mem"] == "21XB" {
-						return []pgmanager.Change{{Name: "work_mem", Refused: "invalid value"}}, nil
+						return []settings.Change{{Name: "work_mem", Refused: "invalid value"}}, nil
 					}
 					return nil, nil
 				}

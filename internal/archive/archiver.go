@@ -13,8 +13,9 @@ import (
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
 	"matriarch/internal/backup"
-	"matriarch/pgmanager"
+	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/pgconf"
+	"matriarch/pgmanager/pgwal"
 )
 
 // Store keeps files of the log outside of the cluster. Its errors are those of backup.Tool.
@@ -23,29 +24,34 @@ type Store interface {
 	Get(ctx context.Context, name, path string) error
 }
 
-// Server is this node's PostgreSQL; *pgmanager.Manager is one.
-type Server interface {
-	ListenForLog(path string) (net.Listener, error)
-	Listens(path string) bool
-	Unarchived() (pgmanager.Unarchived, error)
-	Archived(names []string) error
-	HandInAgain(wanted func(name string) bool) error
-	SegmentSize(ctx context.Context) (uint64, error)
-	LogFile(name string) (path string, written time.Time)
+// WALDir is the pg_wal directory of this node's server; *pgwal.Dir implements it.
+type WALDir interface {
+	Listen(path string) (net.Listener, error)
+	SocketExists(path string) bool
+	Unarchived() (pgwal.Unarchived, error)
+	MarkArchived(names []string) error
+	MarkReady(wanted func(name string) bool) error
+	FilePath(name string) (path string, written time.Time)
 	LastTimestamp(segment fsm.LogFile) time.Time
-	InData(path string) (string, error)
-	InPast(path string) (string, error)
+	ResolvePath(path string) (string, error)
 	TrimSegment(path string, keep fsm.LSN) error
+}
+
+// Staging is the copy that is being built beside the data directory; *rebuild.Staging implements it.
+type Staging interface {
+	SegmentSize(ctx context.Context) (uint64, error)
+	ResolveInCopy(path string) (string, error)
 	ScreenWAL(start fsm.LSN, path string) error
-	Local() (pgmanager.Local, error)
 }
 
 // Config is what an archiver is made of.
 type Config struct {
-	Self   fsm.NodeID
-	Socket string // where PostgreSQL asks
-	State  func() *fsm.State
-	Server Server
+	Self    fsm.NodeID
+	Socket  string // where PostgreSQL asks
+	State   func() *fsm.State
+	WAL     WALDir
+	Staging Staging
+	Local   func() (host.LocalState, error)
 	// Current returns once State has caught up with the Raft log after the agent's start.
 	Current func(context.Context) error
 	// Store answers who keeps the log now; nil: nobody. It may be asked for files, too, if gives says so.
@@ -65,7 +71,7 @@ type Archiver struct {
 	deaf    string        // why PostgreSQL cannot ask; empty: it can
 	failure string        // why the last one was not taken; empty: it was
 	at      fsm.Archived  // what this primary knows to be there
-	behind  pgmanager.Unarchived
+	behind  pgwal.Unarchived
 	lacks   lack
 	missed  lack    // by a restored copy
 	fetched fsm.LSN // see Fetched
@@ -116,7 +122,7 @@ func (a *Archiver) tend(ctx context.Context) {
 }
 
 func (a *Archiver) count() {
-	u, err := a.cfg.Server.Unarchived()
+	u, err := a.cfg.WAL.Unarchived()
 	if err != nil {
 		a.cfg.Log.Warn("could not measure the WAL that waits for the archive", "error", err)
 		return
@@ -129,15 +135,15 @@ func (a *Archiver) count() {
 // forget marks what the archive has by now. The file that PostgreSQL waits for it marks itself.
 func (a *Archiver) forget(ctx context.Context, g fsm.Group) {
 	size, err := a.segment(ctx)
-	var u pgmanager.Unarchived
+	var u pgwal.Unarchived
 	if err == nil {
-		u, err = a.cfg.Server.Unarchived()
+		u, err = a.cfg.WAL.Unarchived()
 	}
 	if err == nil {
 		a.mu.Lock()
 		busy := a.busy
 		a.mu.Unlock()
-		err = a.cfg.Server.Archived(slices.DeleteFunc(u.Names, func(name string) bool {
+		err = a.cfg.WAL.MarkArchived(slices.DeleteFunc(u.Names, func(name string) bool {
 			f, err := pgconf.ParseLogFile(name, size)
 			_, all := g.OnWay(f)
 			return err != nil || name == busy || !all || !g.Archived.Has(f.Timeline, f.End)
@@ -222,7 +228,7 @@ func (a *Archiver) handIn(ctx context.Context, s *fsm.State, keeper Store, name 
 	if err := a.sweep(ctx, s, keeper); err != nil {
 		return a.refused(ctx, name, err)
 	}
-	path, _ := a.cfg.Server.LogFile(name)
+	path, _ := a.cfg.WAL.FilePath(name)
 	err := keeper.Push(ctx, name, path)
 	if errors.Is(err, backup.ErrDiffers) {
 		err = a.differs(s, name, f, err)
@@ -249,7 +255,7 @@ func (a *Archiver) sweep(ctx context.Context, s *fsm.State, keeper Store) error 
 		return err
 	}
 	last, _ := g.LastGrant()
-	err = a.cfg.Server.HandInAgain(func(name string) bool {
+	err = a.cfg.WAL.MarkReady(func(name string) bool {
 		f, err := pgconf.ParseLogFile(name, size)
 		_, all := g.OnWay(f)
 		return err == nil && f.Kind == fsm.Segment && f.Timeline < last.Timeline && all && !g.Archived.Has(f.Timeline, f.End)
@@ -260,7 +266,7 @@ func (a *Archiver) sweep(ctx context.Context, s *fsm.State, keeper Store) error 
 	if _, gives, _ := a.cfg.Store(s); gives { // it takes a file twice
 		for _, tl := range ownTimelines(g) {
 			name := pgconf.HistoryName(tl)
-			path, written := a.cfg.Server.LogFile(name)
+			path, written := a.cfg.WAL.FilePath(name)
 			if written.IsZero() {
 				continue
 			}
@@ -309,12 +315,12 @@ func (a *Archiver) refused(ctx context.Context, name string, err error) answer {
 func (a *Archiver) took(ctx context.Context, f fsm.LogFile) {
 	var last time.Time
 	if f.Kind == fsm.Segment {
-		last = a.cfg.Server.LastTimestamp(f)
+		last = a.cfg.WAL.LastTimestamp(f)
 	}
 	if last.After(time.Now().Add(a.cfg.State().Cluster.Settings.MaximumClockSkew)) {
 		last = time.Time{} // Reports repeat the time, so the state would accept it once the clock has caught up.
 	}
-	u, err := a.cfg.Server.Unarchived()
+	u, err := a.cfg.WAL.Unarchived()
 	size, serr := a.segment(ctx)
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -371,7 +377,7 @@ func (a *Archiver) Report() (at fsm.Archived, failing fsm.Condition) {
 }
 
 // Behind is what waits on this node.
-func (a *Archiver) Behind() pgmanager.Unarchived {
+func (a *Archiver) Behind() pgwal.Unarchived {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	return a.behind
@@ -393,7 +399,7 @@ func (a *Archiver) segment(ctx context.Context) (uint64, error) {
 	if size != 0 {
 		return size, nil
 	}
-	size, err := a.cfg.Server.SegmentSize(ctx)
+	size, err := a.cfg.Staging.SegmentSize(ctx)
 	if err == nil {
 		a.set(func() { a.size = size })
 	}

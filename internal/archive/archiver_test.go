@@ -20,8 +20,9 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/internal/backup"
-	"matriarch/pgmanager"
+	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/pgconf"
+	"matriarch/pgmanager/pgwal"
 )
 
 const size = 16 << 20
@@ -45,10 +46,10 @@ type server struct {
 	promise  fsm.Epoch
 }
 
-func (*server) ListenForLog(path string) (net.Listener, error) { return net.Listen("unix", path) }
-func (*server) Listens(path string) bool                       { _, err := os.Lstat(path); return err == nil }
-func (*server) SegmentSize(context.Context) (uint64, error)    { return size, nil }
-func (s *server) LogFile(name string) (path string, at time.Time) {
+func (*server) Listen(path string) (net.Listener, error)    { return net.Listen("unix", path) }
+func (*server) SocketExists(path string) bool               { _, err := os.Lstat(path); return err == nil }
+func (*server) SegmentSize(context.Context) (uint64, error) { return size, nil }
+func (s *server) FilePath(name string) (path string, at time.Time) {
 	if _, past := pgconf.ParseHistoryName(name); !past || slices.Contains(s.pasts, name) {
 		at = written
 	}
@@ -57,28 +58,28 @@ func (s *server) LogFile(name string) (path string, at time.Time) {
 
 func (*server) LastTimestamp(fsm.LogFile) time.Time { return written }
 
-func (s *server) Local() (pgmanager.Local, error) { return pgmanager.Local{Promise: s.promise}, nil }
+func (s *server) Local() (host.LocalState, error) { return host.LocalState{Promise: s.promise}, nil }
 
-func (s *server) Unarchived() (pgmanager.Unarchived, error) {
+func (s *server) Unarchived() (pgwal.Unarchived, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return pgmanager.Unarchived{Names: slices.Clone(s.waits), Oldest: written}, nil
+	return pgwal.Unarchived{Names: slices.Clone(s.waits), Oldest: written}, nil
 }
 
 func (s *server) TrimSegment(_ string, keep fsm.LSN) error { s.kept = keep; return nil }
 
 func (*server) ScreenWAL(fsm.LSN, string) error { return nil }
 
-func (s *server) InPast(path string) (string, error) { return s.InData(path) }
+func (s *server) ResolveInCopy(path string) (string, error) { return s.ResolvePath(path) }
 
-func (s *server) InData(path string) (string, error) {
+func (s *server) ResolvePath(path string) (string, error) {
 	if !filepath.IsLocal(path) {
 		return "", errors.New("outside")
 	}
 	return "/data/" + path, nil
 }
 
-func (s *server) Archived(names []string) error {
+func (s *server) MarkArchived(names []string) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.forgot = append(s.forgot, names...)
@@ -86,7 +87,7 @@ func (s *server) Archived(names []string) error {
 	return nil
 }
 
-func (s *server) HandInAgain(wanted func(name string) bool) error {
+func (s *server) MarkReady(wanted func(name string) bool) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.sweeps++
@@ -130,7 +131,8 @@ func newRig(t *testing.T, self fsm.NodeID) *rig {
 	}
 	r.state.Store(s)
 	r.Archiver = New(Config{
-		Self: self, State: r.state.Load, Server: &r.pg, Log: slog.New(slog.NewTextHandler(&r.log, nil)),
+		Self: self, State: r.state.Load, WAL: &r.pg, Staging: &r.pg, Local: r.pg.Local,
+		Log:     slog.New(slog.NewTextHandler(&r.log, nil)),
 		Current: func(context.Context) error { return nil },
 		Store:   func(*fsm.State) (Store, bool, error) { return r.store, true, nil },
 	})
@@ -505,7 +507,7 @@ func TestFutureCommitTimeIsNotReported(t *testing.T) {
 		r := newRig(t, "a")
 		r.store.push = func(context.Context, string) error { return nil }
 		r.want(r.hand(t.Context(), name(2, 4)), 0)
-		r.cfg.Server = serverWithFastClock{&r.pg}
+		r.cfg.WAL = serverWithFastClock{&r.pg}
 		r.want(r.hand(t.Context(), name(2, 5)), 0)
 		if at, _ := r.Report(); at != (fsm.Archived{Timeline: 2, LSN: 6 * size, To: written}) {
 			t.Errorf("reported %+v, want the new position with the earlier time", at)

@@ -29,7 +29,7 @@ func postmaster(t *testing.T) (stop func()) {
 func agent(t *testing.T, r *rig) (socket string, end func()) {
 	t.Helper()
 	socket = filepath.Join(t.TempDir(), "s")
-	l, err := r.pg.ListenForLog(socket)
+	l, err := r.pg.Listen(socket)
 	if err != nil {
 		t.Fatal(err)
 	}

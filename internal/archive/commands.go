@@ -20,7 +20,7 @@ type Commands struct {
 	Runner  Runner
 }
 
-// Runner runs programs as PostgreSQL's account; *pgmanager.Manager is one.
+// Runner runs programs as PostgreSQL's account; *host.Host is one.
 type Runner interface {
 	RunProgram(ctx context.Context, argv, env []string, onLine func(line string)) ([]byte, error)
 }

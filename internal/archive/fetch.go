@@ -20,12 +20,12 @@ type lack struct {
 // get answers PostgreSQL, which lacks a file.
 func (a *Archiver) get(ctx context.Context, r request) answer {
 	f, err := a.file(ctx, r.Name)
-	to, perr := a.cfg.Server.InData(r.Path)
+	to, perr := a.cfg.WAL.ResolvePath(r.Path)
 	if err := errors.Join(err, perr); err != nil {
 		return answer{failed, err.Error()}
 	}
 	keeper, gives, err := a.cfg.Store(a.cfg.State())
-	local, lerr := a.cfg.Server.Local()
+	local, lerr := a.cfg.Local()
 	if err := errors.Join(err, lerr); err != nil {
 		return answer{failed, err.Error()}
 	}
@@ -60,7 +60,7 @@ const pastTries, cloneTries = 24, 3
 // past answers a restored copy, which goes along the group's own history.
 func (a *Archiver) past(ctx context.Context, r request) answer {
 	f, err := a.file(ctx, r.Name)
-	to, perr := a.cfg.Server.InPast(r.Path)
+	to, perr := a.cfg.Staging.ResolveInCopy(r.Path)
 	if err := errors.Join(err, perr); err != nil {
 		return answer{failed, err.Error()}
 	}
@@ -88,10 +88,10 @@ func (a *Archiver) past(ctx context.Context, r request) answer {
 		return answer{failed, err.Error()}
 	}
 	if err == nil && cut {
-		err = a.cfg.Server.TrimSegment(to, g.LeftAt(f.Timeline)-f.Start)
+		err = a.cfg.WAL.TrimSegment(to, g.LeftAt(f.Timeline)-f.Start)
 	}
 	if err == nil && f.Kind == fsm.Segment {
-		err = a.cfg.Server.ScreenWAL(f.Start, to)
+		err = a.cfg.Staging.ScreenWAL(f.Start, to)
 	}
 	if err != nil { // PostgreSQL would take a mere failure for the end of the WAL
 		return answer{endsNow, err.Error()}

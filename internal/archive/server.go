@@ -19,7 +19,7 @@ func (a *Archiver) Run(ctx context.Context) error {
 	defer cancel()
 	tends.Go(func() { a.tend(ctx) })
 	for ctx.Err() == nil {
-		l, err := a.cfg.Server.ListenForLog(a.cfg.Socket)
+		l, err := a.cfg.WAL.Listen(a.cfg.Socket)
 		if err == nil {
 			a.set(func() { a.deaf = "" })
 			err = a.serveWhileThere(ctx, l)
@@ -56,7 +56,7 @@ func (a *Archiver) serveWhileThere(outer context.Context, l net.Listener) error 
 		defer cancel()
 		t := time.NewTicker(tendEvery)
 		defer t.Stop()
-		for ctx.Err() == nil && a.cfg.Server.Listens(a.cfg.Socket) {
+		for ctx.Err() == nil && a.cfg.WAL.SocketExists(a.cfg.Socket) {
 			select {
 			case <-ctx.Done():
 			case <-t.C:

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"matriarch/pgmanager"
+	"matriarch/pgmanager/host"
 	"matriarch/test/harness/pgserver"
 )
 
@@ -58,12 +59,12 @@ func shipped(name string) string {
 
 // runner runs programs as the agent does, with more in their environment.
 type runner struct {
-	*pgmanager.Manager
+	*host.Host
 	env []string
 }
 
 func (r runner) RunProgram(ctx context.Context, argv, env []string, onLine func(string)) ([]byte, error) {
-	return r.Manager.RunProgram(ctx, argv, append(r.env, env...), onLine)
+	return r.Host.RunProgram(ctx, argv, append(r.env, env...), onLine)
 }
 
 // segment size of the servers, small for the sake of time.
@@ -75,7 +76,7 @@ type site struct {
 	*pgserver.Server
 	t          *testing.T
 	kind       kind
-	manager    *pgmanager.Manager
+	manager    *pgmanager.Instance
 	repository string
 	space      string
 	env        []string // leads to the repository
@@ -94,8 +95,8 @@ func newSite(t *testing.T, k kind) *site {
 		// It hands the name over and waits, as the agent's client does. pgBackRest wants to find itself here.
 		fmt.Sprintf("archive_command = 'echo %%f >%s && read code <%s && exit $code # pgbackrest'", ask, answer))
 	var err error
-	s.manager, err = pgmanager.New(pgmanager.Config{
-		BinDir: s.Bin, DataDir: s.Data(), RunDir: filepath.Join(s.Dir, "run"), SocketDir: s.Dir, Host: s.IP, Port: s.Port, LogFile: filepath.Join(s.Dir, "log"),
+	s.manager, err = pgmanager.New(host.Config{
+		BinDir: s.Bin, DataDir: s.Data(), RunDir: filepath.Join(s.Dir, "run"), SocketDir: s.Dir, Address: s.IP, Port: s.Port, ServerLogFile: filepath.Join(s.Dir, "log"),
 		Superuser: "postgres", ReplicationUser: "repl", SuperuserPassword: "x", ReplicationPassword: "x",
 	}, slog.New(slog.DiscardHandler))
 	s.must(err)
@@ -108,7 +109,7 @@ func newSite(t *testing.T, k kind) *site {
 
 func (s *site) tool(env []string) Tool {
 	about := Server{Name: "group", DataDir: s.Data(), SocketDir: s.Dir, Port: s.Port, User: "postgres"}
-	tool, err := New(s.kind.tool, about, runner{s.manager, env})
+	tool, err := New(s.kind.tool, about, runner{s.manager.Host, env})
 	s.must(err)
 	return tool
 }

@@ -71,7 +71,7 @@ func TestContract(t *testing.T) {
 
 // tooOldForHost reports whether this pgBackRest sends only WAL to a repository host. Then a backup has to say what to do.
 func tooOldForHost(s *site) bool {
-	version, _, err := call(s.ctx(), s.manager, []string{"pgbackrest", "version"}, nil, nil)
+	version, _, err := call(s.ctx(), s.manager.Host, []string{"pgbackrest", "version"}, nil, nil)
 	s.must(err)
 	if string(version) >= "pgBackRest 2.55" {
 		return false

@@ -25,6 +25,8 @@ import (
 	"matriarch/internal/postgres"
 	"matriarch/internal/version"
 	"matriarch/pgmanager"
+	"matriarch/pgmanager/host"
+	"matriarch/pgmanager/settings"
 )
 
 const (
@@ -94,7 +96,7 @@ func (h *hostFiles) addLogs(cfg config.Config) {
 	text, err := account.Account{}.Tail(filepath.Join(cfg.StateDir, "sentinel.log"), 0, tailOf)
 	h.add("logs/sentinel.log", lastLines(string(text)), err)
 	pg := cfg.PostgreSQL
-	server, err := pgmanager.AccountFor(pg.User, pg.DataDir)
+	server, err := host.AccountFor(pg.User, pg.DataDir)
 	if err != nil {
 		h.add("logs/postgresql.log", "", err)
 		return
@@ -104,7 +106,7 @@ func (h *hostFiles) addLogs(cfg config.Config) {
 		h.add(name, redactServerLog(string(text), format, len(text) == tailOf), err)
 	}
 	addServerLog("logs/postgresql.log", pg.LogFile, "stderr")
-	if path, format := pgmanager.ServerLog(server, pg.DataDir, pg.LogFile); path != pg.LogFile {
+	if path, format := settings.FindServerLog(server, pg.DataDir, pg.LogFile); path != pg.LogFile {
 		addServerLog("logs/collector."+format, path, format)
 	}
 }
@@ -163,7 +165,7 @@ func serverTables(ctx context.Context, cfg config.Config) (map[string]string, er
 	if err != nil {
 		return nil, err
 	}
-	conn, err := m.Connect(ctx)
+	conn, err := m.Sessions.Connect(ctx)
 	if err != nil {
 		return nil, err
 	}

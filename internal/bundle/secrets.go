@@ -16,7 +16,7 @@ import (
 	"matriarch/internal/identity"
 	"matriarch/internal/postgres"
 	"matriarch/internal/redact"
-	"matriarch/pgmanager"
+	"matriarch/pgmanager/settings"
 )
 
 // maxSecretFile is the largest key or credential that is read, in bytes.
@@ -59,7 +59,7 @@ func hostFragments(cfg config.Config) (secrets []string) {
 	secrets = append(secrets, parameterSecrets(own)...)
 	// Without PostgreSQL's account or address the bundle has nothing from the server either.
 	if pg, err := postgres.ConfigWith(cfg, "", ""); err == nil && !cfg.Node.Arbiter {
-		settings, hba := pgmanager.ReadUserSettings(pg)
+		settings, hba := settings.ReadUserSettings(pg)
 		secrets = append(secrets, parameterSecrets(fsm.Parameters{HBA: hba})...)
 		for _, s := range settings {
 			secrets = append(secrets, valueSecrets(s.Name, s.Value)...)

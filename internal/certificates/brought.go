@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"matriarch/internal/account"
-	"matriarch/pgmanager"
+	pghost "matriarch/pgmanager/host"
 	"matriarch/transport/pki"
 )
 
@@ -20,7 +20,7 @@ type files struct{ cert, key, cas []byte }
 
 // brought is what of the operator's is to be used, beside these CAs of the cluster. What is wrong with his files is refused, and then
 // it is what was in use before. They are judged together: a server never shows what its own node would not trust.
-func (k *Keeper) brought(installed pgmanager.TLSFiles, cluster []byte, now time.Time) (use files, refused error) {
+func (k *Keeper) brought(installed pghost.TLSFiles, cluster []byte, now time.Time) (use files, refused error) {
 	before := files{installed.ServerCert, installed.ServerKey, pki.ExternalCAs(installed.CA)}
 	cas, caErr := k.broughtCAs(now)
 	if caErr != nil {

@@ -12,16 +12,16 @@ import (
 	"time"
 
 	"matriarch/internal/identity"
-	"matriarch/pgmanager"
+	pghost "matriarch/pgmanager/host"
+	"matriarch/pgmanager/settings"
 	"matriarch/transport"
 	"matriarch/transport/pki"
 )
 
 // Postgres is where PostgreSQL's certificates go.
 type Postgres interface {
-	TLS() (pgmanager.TLSFiles, error)
-	InstallTLS(pgmanager.TLSFiles) (changed bool, err error)
-	Reload(context.Context) error
+	ReadTLS() (pghost.TLSFiles, error)
+	InstallTLS(pghost.TLSFiles) (changed bool, err error)
 }
 
 // Own names files that the operator brought. Empty: none.
@@ -32,12 +32,13 @@ type Config struct {
 	Dir      identity.Dir
 	Self     identity.Identity
 	TLS      *transport.NodeTLS
-	Postgres Postgres // nil leaves PostgreSQL's to the operator
-	Host     string   // by which the other nodes reach PostgreSQL
-	Hosts    []string // by which it is reached, Host among them
-	Super    string   // database superuser
-	Repl     string   // replication user
-	Own      Own      // PostgreSQL's server certificate, and a CA trusted beside the cluster's
+	Postgres Postgres                    // nil leaves PostgreSQL's to the operator
+	Reload   func(context.Context) error // makes PostgreSQL load its certificates
+	Host     string                      // by which the other nodes reach PostgreSQL
+	Hosts    []string                    // by which it is reached, Host among them
+	Super    string                      // database superuser
+	Repl     string                      // replication user
+	Own      Own                         // PostgreSQL's server certificate, and a CA trusted beside the cluster's
 	Life     time.Duration
 	Removed  func() (uuids []string, known bool) // nodes that were removed; not known before the state is
 	Issue    Issue                               // nil: this node has the CA's key
@@ -175,7 +176,7 @@ func (k *Keeper) ensure(ctx context.Context, now time.Time, anew bool) error {
 	if err != nil || !k.unread {
 		return err
 	}
-	if err := k.cfg.Postgres.Reload(ctx); err != nil && !errors.Is(err, pgmanager.ErrUnverified) { // a server that does not answer was told all the same
+	if err := k.cfg.Reload(ctx); err != nil && !errors.Is(err, settings.ErrUnverified) { // a server that does not answer was told all the same
 		return fmt.Errorf("have PostgreSQL read its certificates: %w", err)
 	}
 	k.unread = false
@@ -234,7 +235,7 @@ func fresh(certPEM, keyPEM []byte, ca *pki.CA, hosts []string, now time.Time) bo
 
 // postgres puts PostgreSQL's certificates in place and reports whether one changed.
 func (k *Keeper) postgres(ca *pki.CA, now time.Time, anew bool) (bool, error) {
-	f, err := k.cfg.Postgres.TLS()
+	f, err := k.cfg.Postgres.ReadTLS()
 	if err != nil {
 		return false, err
 	}

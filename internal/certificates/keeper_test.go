@@ -21,7 +21,7 @@ import (
 	"time"
 
 	"matriarch/internal/identity"
-	"matriarch/pgmanager"
+	pghost "matriarch/pgmanager/host"
 	"matriarch/transport/pki"
 )
 
@@ -34,19 +34,19 @@ const (
 // server stands for PostgreSQL.
 type server struct {
 	mu      sync.Mutex // while a keeper runs beside the test
-	files   pgmanager.TLSFiles
-	read    pgmanager.TLSFiles // as of the last reload
+	files   pghost.TLSFiles
+	read    pghost.TLSFiles // as of the last reload
 	reloads int
 	fail    error
 }
 
-func (s *server) TLS() (pgmanager.TLSFiles, error) {
+func (s *server) ReadTLS() (pghost.TLSFiles, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.files, nil
 }
 
-func (s *server) InstallTLS(f pgmanager.TLSFiles) (bool, error) {
+func (s *server) InstallTLS(f pghost.TLSFiles) (bool, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	changed := !bytes.Equal(flat(s.files), flat(f))
@@ -71,7 +71,7 @@ func (s *server) current() bool {
 	return bytes.Equal(flat(s.read), flat(s.files))
 }
 
-func flat(f pgmanager.TLSFiles) []byte {
+func flat(f pghost.TLSFiles) []byte {
 	return bytes.Join([][]byte{f.CA, f.CRL, f.ServerCert, f.ServerKey, f.SuperuserCert, f.SuperuserKey, f.ReplicationCert, f.ReplicationKey}, []byte{0})
 }
 
@@ -105,7 +105,8 @@ func newBench(t *testing.T, life time.Duration, own Own) *bench {
 		t.Fatal(err)
 	}
 	b.Keeper = New(Config{
-		Dir: dir, Self: id, TLS: tls, Postgres: b.server, Host: host, Hosts: []string{host, "n1"}, Super: "boss", Repl: "repl", Own: own, Life: life,
+		Dir: dir, Self: id, TLS: tls, Postgres: b.server, Reload: b.server.Reload,
+		Host: host, Hosts: []string{host, "n1"}, Super: "boss", Repl: "repl", Own: own, Life: life,
 		Removed: func() ([]string, bool) { return nil, true }, Log: slog.New(slog.NewTextHandler(b.log, nil)),
 	})
 	return b

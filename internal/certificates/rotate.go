@@ -72,7 +72,7 @@ func (k *Keeper) show() (Report, error) {
 		pem []byte
 	}{{useNode, m.Cert}}
 	if k.cfg.Postgres != nil {
-		f, err := k.cfg.Postgres.TLS()
+		f, err := k.cfg.Postgres.ReadTLS()
 		if err != nil {
 			return out, err
 		}

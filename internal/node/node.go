@@ -44,6 +44,7 @@ import (
 	"matriarch/internal/version"
 	"matriarch/pgmanager"
 	"matriarch/pgmanager/fence"
+	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/pgconf"
 	"matriarch/rpc"
 	"matriarch/transport"
@@ -65,7 +66,7 @@ type node struct {
 	arbiter *agent.Arbiter // nil on a database node
 
 	// These parts are nil on an arbiter.
-	pg           *pgmanager.Manager
+	pg           *pgmanager.Instance
 	sentinel     *postgres.Sentinel
 	postgres     *postgres.Postgres
 	backups      *backupjob.Runner
@@ -118,7 +119,7 @@ func (n *node) wireDatabaseNode(ctx context.Context, common localadmin.Common, p
 		pgcfg.Conditions.Add(fsm.ConfigOutdated.With(w))
 	}
 	pgcfg.IsValueVisible = authz.IsParameterVisible
-	if pgcfg.LogClient, err = postgres.LogClient(pgcfg); err != nil {
+	if pgcfg.WALClient, err = postgres.LogClient(pgcfg); err != nil {
 		return err
 	}
 	if err := n.openManager(pgcfg); err != nil {
@@ -126,7 +127,7 @@ func (n *node) wireDatabaseNode(ctx context.Context, common localadmin.Common, p
 	}
 	n.admin = &localadmin.DatabaseNode{Common: common, PG: n.pg}
 	n.disconnector = citusadmin.NewDisconnector(n.Env, n.pg)
-	n.http, err = httpport.Open(n.Env, n.admin, n.metrics, n.pg.TLSPaths().Server)
+	n.http, err = httpport.Open(n.Env, n.admin, n.metrics, n.pg.Host.TLSPaths().Server)
 	if err := errors.Join(err, n.network()); err != nil {
 		return err
 	}
@@ -208,7 +209,7 @@ func (n *node) exportExpiry(uses []string) {
 }
 
 // openManager creates the manager of this node's PostgreSQL, resumes interrupted work, and checks the data directory.
-func (n *node) openManager(cfg pgmanager.Config) (err error) {
+func (n *node) openManager(cfg host.Config) (err error) {
 	if n.pg, err = pgmanager.New(cfg, n.Log); err != nil {
 		return err
 	}
@@ -217,12 +218,12 @@ func (n *node) openManager(cfg pgmanager.Config) (err error) {
 		return err
 	}
 	if staged != "" { // A change of the passwords was interrupted.
-		n.pg.StagePasswords(staged)
+		n.pg.Sessions.StagePasswords(staged)
 	}
-	if _, err := n.pg.Resume(); err != nil { // The rules make another clone.
+	if _, err := n.pg.Data.ResumeSwap(); err != nil { // The rules make another clone.
 		n.Log.Error("an interrupted clone", "error", err)
 	}
-	return n.pg.CheckData()
+	return n.pg.Host.CheckData()
 }
 
 // network opens the peer port.
@@ -271,7 +272,7 @@ func (n *node) controlPlane() error {
 }
 
 // openSentinel connects to the sentinel, or starts one, and makes the agent.
-func (n *node) openSentinel(ctx context.Context, pgcfg pgmanager.Config) (err error) {
+func (n *node) openSentinel(ctx context.Context, pgcfg host.Config) (err error) {
 	_, reloaded := os.LookupEnv(begunAnew)
 	_ = os.Unsetenv(begunAnew) // neither for PostgreSQL nor for the next time
 	exe, err := os.Executable()
@@ -283,7 +284,7 @@ func (n *node) openSentinel(ctx context.Context, pgcfg pgmanager.Config) (err er
 		LogFile: filepath.Join(n.Config.StateDir, "sentinel.log"), Socket: n.Config.Sentinel.Socket,
 	}
 	n.sentinel, err = postgres.OpenSentinel(ctx, postgres.SentinelConfig{
-		Spawn: spawn, DataDir: pgcfg.DataDir, Account: n.pg.Account(), Log: n.Log,
+		Spawn: spawn, DataDir: pgcfg.DataDir, Account: n.pg.Host.Account, Log: n.Log,
 		Watchdog: fence.WatchdogRequest{Mode: fence.WatchdogMode(n.Config.Sentinel.Watchdog), Device: n.Config.Sentinel.WatchdogDevice},
 	}, n.pg)
 	if err != nil {
@@ -296,9 +297,9 @@ func (n *node) openSentinel(ctx context.Context, pgcfg pgmanager.Config) (err er
 		Self: n.Self.NodeID, Control: control{n.Consensus}, Sentinel: n.sentinel, Peers: peers{n.Router}, Clock: clock,
 		Postgres:     &citusadmin.AddressInvalidator{Postgres: n.shards.Wrap(), Env: n.Env, PG: n.pg},
 		IsSuperseded: func() bool { return n.member.Superseded() != nil },
-		Hooks:        postgres.NewHooks(ctx, n.Config.Hooks, obs.Scope(n.Self.ClusterID), n.pg, n.Log),
+		Hooks:        postgres.NewHooks(ctx, n.Config.Hooks, obs.Scope(n.Self.ClusterID), n.pg.Host, n.Log),
 		Log:          n.Log, OnDecision: n.nodeDecided, OnRound: n.systemd.Alive, AfterReload: reloaded,
-		RecoveryProgress: n.pg.Recovery, Expiring: n.credentials.ExpiringSoon,
+		RecoveryProgress: n.pg.Monitor.RecoveryProgress, Expiring: n.credentials.ExpiringSoon,
 	})
 	return nil
 }

@@ -23,7 +23,7 @@ import (
 	"matriarch/internal/node/httpport"
 	"matriarch/internal/node/localadmin"
 	"matriarch/internal/node/membership"
-	"matriarch/pgmanager"
+	"matriarch/pgmanager/host"
 	"matriarch/rpc"
 	"matriarch/transport"
 	"matriarch/transport/pki"
@@ -153,8 +153,8 @@ func newPermissionBed(t *testing.T) *permissionBed {
 	server.Router = rpc.NewRouter(server.Self.NodeID, server.rpc, server.Client)
 	server.member, server.http = membership.New(server.Env), &httpport.Port{Env: server.Env}
 	server.admin = &localadmin.DatabaseNode{Common: localadmin.Common{Env: server.Env}}
-	credentials.New(server.Env, nil, pgmanager.Config{}, nil)
-	backupjob.New(server.Env, nil, pgmanager.Config{}, nil)
+	credentials.New(server.Env, nil, host.Config{}, nil)
+	backupjob.New(server.Env, nil, host.Config{}, nil)
 	server.wireServices()
 	b.startConsensus(server)
 	b.calls = slices.Sorted(slices.Values(server.rpc.Calls()))

@@ -14,7 +14,7 @@ import (
 	"matriarch/internal/admin"
 	"matriarch/internal/postgres"
 	"matriarch/internal/view"
-	"matriarch/pgmanager"
+	"matriarch/pgmanager/settings"
 )
 
 // ParameterReport describes the effect of a change of one scope's parameters.
@@ -35,14 +35,14 @@ type ParameterReport struct {
 
 // ParameterChange is the change of one parameter, with the nodes on which it has the same effect.
 type ParameterChange struct {
-	pgmanager.Change
+	settings.Change
 	Nodes []string `json:"nodes"`
 }
 
 // NeedsRestart reports whether one of the changes takes effect only after a restart.
 func (p *ParameterReport) NeedsRestart() bool {
 	return slices.ContainsFunc(p.Changes, func(c ParameterChange) bool {
-		return c.When == pgmanager.AtRestart && c.Own == "" && c.System == ""
+		return c.When == settings.AtRestart && c.Own == "" && c.System == ""
 	})
 }
 
@@ -77,7 +77,7 @@ func (r *Runner) validateParameters(
 		report.Trial = nodes[0].Name
 	}
 	type answer struct {
-		changes []pgmanager.Change
+		changes []settings.Change
 		err     error
 	}
 	var unvalidated NodeErrors
@@ -86,7 +86,7 @@ func (r *Runner) validateParameters(
 		p := changed.ParametersOf(n.ID, changed.RevisionOf(n.ID))
 		overridden := exposeOverridden(&p, old, next)
 		changes, err := admin.ValidateParameters.Send(ctx, r.Client, n, p)
-		return answer{slices.DeleteFunc(changes, func(c pgmanager.Change) bool {
+		return answer{slices.DeleteFunc(changes, func(c settings.Change) bool {
 			return c.Refused == "" && overridden[c.Name]
 		}), err}
 	}) {
@@ -128,7 +128,7 @@ func (r *Runner) validateParameters(
 }
 
 // addChanges merges a node's answer into the report, which stays sorted by parameter and by node.
-func (p *ParameterReport) addChanges(node string, changes []pgmanager.Change) {
+func (p *ParameterReport) addChanges(node string, changes []settings.Change) {
 	for _, change := range changes {
 		i := slices.IndexFunc(p.Changes, func(c ParameterChange) bool { return c.Change == change })
 		if i < 0 {

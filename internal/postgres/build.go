@@ -11,18 +11,20 @@ import (
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
 	"matriarch/pgmanager"
+	pghost "matriarch/pgmanager/host"
 	"matriarch/pgmanager/pgconf"
+	"matriarch/pgmanager/settings"
 )
 
 // InitDB implements agent.Postgres.
 func (p *Postgres) InitDB(ctx context.Context) error {
-	_, err := p.m.InitDB(ctx)
+	_, err := p.m.Initializer.InitDB(ctx)
 	return err
 }
 
 // IdentifySystem implements agent.Postgres.
 func (p *Postgres) IdentifySystem(ctx context.Context) (string, fsm.Timeline, error) {
-	c, err := p.m.ControlData(ctx)
+	c, err := p.m.Host.ControlData(ctx)
 	if err != nil {
 		return "", 0, err
 	}
@@ -31,7 +33,7 @@ func (p *Postgres) IdentifySystem(ctx context.Context) (string, fsm.Timeline, er
 
 // InstallRestoredCopy implements agent.Postgres.
 func (p *Postgres) InstallRestoredCopy(_ context.Context, restore string) error {
-	return p.m.PutRestored(restore)
+	return p.m.Restorer.InstallCopy(restore)
 }
 
 // CopyProgress implements agent.Postgres.
@@ -54,19 +56,19 @@ func (p *Postgres) Rewind(ctx context.Context, from fsm.Node, epoch fsm.Epoch, l
 		p.copied.Store(nil)
 		return p.catchUp(ctx, from, up)
 	}
-	return p.m.Rewind(ctx, up, fork, catchUp, func(done, total int64) { p.copied.Store(&[2]int64{done, total}) })
+	return p.m.Rewinder.Rewind(ctx, up, fork, catchUp, func(done, total int64) { p.copied.Store(&[2]int64{done, total}) })
 }
 
 // catchUp starts a rewound server, and waits until it has what it lacks. Its name is not one that
 // confirms commits. When that fails the server is stopped: what it holds is of no use.
-func (p *Postgres) catchUp(ctx context.Context, from fsm.Node, up pgmanager.Upstream) (err error) {
-	pass, err := p.m.WriteCredential(up.Epoch, up.Security)
+func (p *Postgres) catchUp(ctx context.Context, from fsm.Node, up pghost.Upstream) (err error) {
+	pass, err := p.m.Credentials.WriteCredential(up.Epoch, up.Security)
 	if err != nil {
 		return err
 	}
 	up.AppName, up.PassFile = "matriarch_rewound", pass
 	start := func() error {
-		if _, err := p.m.Apply(pgmanager.Conf{Phase: pgconf.Closed, Upstream: &up, Security: up.Security}); err != nil {
+		if _, err := p.m.Applier.Apply(settings.Desired{Phase: pgconf.Closed, Upstream: &up, Security: up.Security}); err != nil {
 			return err
 		}
 		p.remember(decide.Conf{Phase: decide.Closed, Upstream: from.ID, Epoch: up.Epoch})
@@ -93,12 +95,12 @@ func (p *Postgres) catchUp(ctx context.Context, from fsm.Node, up pgmanager.Upst
 var errServerEnded = errors.New("PostgreSQL ended: see its log")
 
 // answering waits until the server lets its manager in, which takes the log of its source.
-func (p *Postgres) answering(ctx context.Context, from pgmanager.Upstream) error {
+func (p *Postgres) answering(ctx context.Context, from pghost.Upstream) error {
 	tick, ask := time.NewTicker(settlePoll), time.NewTicker(askEvery)
 	defer tick.Stop()
 	defer ask.Stop()
 	for {
-		o := p.m.Observe(ctx)
+		o := p.m.Monitor.Observe(ctx)
 		if o.Reachable {
 			return nil
 		}
@@ -123,25 +125,25 @@ func (p *Postgres) answering(ctx context.Context, from pgmanager.Upstream) error
 
 // hopeless says why a rewound server that does not answer yet never will: it answers once it has replayed its source's log up to the end of the
 // rewind. A source that cannot be asked is waited for.
-func (p *Postgres) hopeless(ctx context.Context, from pgmanager.Upstream) error {
-	c, err := p.m.ControlData(ctx)
+func (p *Postgres) hopeless(ctx context.Context, from pghost.Upstream) error {
+	c, err := p.m.Host.ControlData(ctx)
 	if err != nil {
 		return err
 	}
 	ctx, cancel := context.WithTimeout(ctx, askLimit)
 	defer cancel()
-	if kept, err := p.m.KeepsWAL(ctx, from, c.MinRecoveryEnd); err == nil && !kept {
+	if kept, err := pgmanager.KeepsWAL(ctx, p.m.Sessions, from, c.MinRecoveryEnd); err == nil && !kept {
 		return fmt.Errorf("the source has removed the WAL that PostgreSQL needs to replay, up to %s", c.MinRecoveryEnd)
 	}
 	return nil
 }
 
-func (p *Postgres) source(from fsm.Node, epoch fsm.Epoch) (pgmanager.Upstream, error) {
+func (p *Postgres) source(from fsm.Node, epoch fsm.Epoch) (pghost.Upstream, error) {
 	host, port, err := splitAddress(from.Postgres)
 	if err != nil {
-		return pgmanager.Upstream{}, err
+		return pghost.Upstream{}, err
 	}
-	return pgmanager.Upstream{Host: host, Port: port, Epoch: epoch, Security: pgconf.Security(p.security())}, nil
+	return pghost.Upstream{Host: host, Port: port, Epoch: epoch, Security: pgconf.Security(p.security())}, nil
 }
 
 func splitAddress(addr string) (string, int, error) {

@@ -11,8 +11,9 @@ import (
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
 	"matriarch/internal/agent"
-	"matriarch/pgmanager"
+	"matriarch/pgmanager/datadir"
 	"matriarch/pgmanager/pgconf"
+	"matriarch/pgmanager/rebuild"
 )
 
 // Sources is what a clone has to know of the cluster.
@@ -20,7 +21,7 @@ type Sources struct {
 	Self  fsm.NodeID
 	State func() *fsm.State
 	// Open asks the repository about a backup, and says how to unpack it.
-	Open func(context.Context, fsm.Backup) (pgmanager.Past, error)
+	Open func(context.Context, fsm.Backup) (rebuild.RestoreSpec, error)
 }
 
 func (s Sources) group() fsm.Group {
@@ -46,25 +47,25 @@ func (p *Postgres) Clone(ctx context.Context, from fsm.Node, epoch fsm.Epoch, li
 		return err
 	}
 	up.Lineage = lineage
-	if l, err := p.m.Local(); err == nil && l.Unfinished != nil && how.Source == "" { // the agent was restarted meanwhile
-		up.Method.Asked = l.Unfinished.Asked
+	if l, err := p.m.State.Read(); err == nil && l.Unfinished != nil && how.Source == "" { // the agent was restarted meanwhile
+		up.Method.RequestedSource = l.Unfinished.RequestedSource
 	}
 	defer p.copied.Store(nil)
 	made := agent.CloneResult{From: from.Name}
-	rule, b := decide.Source(decide.SourceView{State: p.sources.State(), Group: from.Group, Asked: up.Method.Asked, Failed: p.badBackup})
+	rule, b := decide.Source(decide.SourceView{State: p.sources.State(), Group: from.Group, Asked: up.Method.RequestedSource, Failed: p.badBackup})
 	p.log.Info("source of the clone chosen", "from", rule.Then, "rule", rule.ID, "reason", rule.Name)
 	if rule.Then == decide.SourceBackup {
 		err := p.cloneBackup(ctx, up, b, how.IsPrefix)
 		if err == nil {
 			p.cloned.Store(&agent.CloneResult{At: time.Now(), From: "backup " + b.Label})
 		}
-		if !errors.Is(err, pgmanager.ErrFromBackup) || ctx.Err() != nil || p.sources.group().Lease.Epoch != epoch {
+		if !errors.Is(err, rebuild.ErrFromBackup) || ctx.Err() != nil || p.sources.group().Lease.Epoch != epoch {
 			return err
 		}
 		p.log.Warn("the clone from a backup failed: cloning from a member", "backup", b.Label, "from", from.Name, "error", err)
-		p.badBackup, up.Method.Asked, made.Fallback = b.Label, decide.SourceMember, "backup "+b.Label+" failed: "+err.Error()
+		p.badBackup, up.Method.RequestedSource, made.Fallback = b.Label, decide.SourceMember, "backup "+b.Label+" failed: "+err.Error()
 	}
-	if err := p.m.Clone(ctx, up, how.IsPrefix, p.copying); err != nil {
+	if err := p.m.Cloner.Clone(ctx, up, how.IsPrefix, p.copying); err != nil {
 		return err
 	}
 	made.At = time.Now()
@@ -72,14 +73,14 @@ func (p *Postgres) Clone(ctx context.Context, from fsm.Node, epoch fsm.Epoch, li
 	return nil
 }
 
-func (p *Postgres) cloneBackup(ctx context.Context, up pgmanager.Upstream, b fsm.Backup, prefix bool) error {
+func (p *Postgres) cloneBackup(ctx context.Context, up rebuild.Source, b fsm.Backup, prefix bool) error {
 	octx, cancel := context.WithTimeout(ctx, backupPatience)
 	defer cancel()
 	past, err := p.sources.Open(octx, b)
 	if err != nil {
-		return fmt.Errorf("%w: %w", pgmanager.ErrFromBackup, err)
+		return fmt.Errorf("%w: %w", rebuild.ErrFromBackup, err)
 	}
-	up.Method.Backup = &pgmanager.CloneBackup{Past: past, Patience: backupPatience, Archived: func() (fsm.Archived, error) {
+	up.Method.Backup = &rebuild.CloneBackup{Spec: past, StallTimeout: backupPatience, Archived: func() (fsm.Archived, error) {
 		g := p.sources.group()
 		if g.Lease.Epoch != up.Epoch {
 			return fsm.Archived{}, errors.New("the group has another primary by now")
@@ -89,7 +90,7 @@ func (p *Postgres) cloneBackup(ctx context.Context, up pgmanager.Upstream, b fsm
 		}
 		return g.Archived, nil
 	}}
-	return p.m.Clone(ctx, up, prefix, p.copying)
+	return p.m.Cloner.Clone(ctx, up, prefix, p.copying)
 }
 
 func (p *Postgres) copying(done, total int64) { p.copied.Store(&[2]int64{done, total}) }
@@ -103,20 +104,21 @@ func (p *Postgres) CheckCloneSpace(ctx context.Context, from fsm.Node, how agent
 	if err != nil {
 		return err
 	}
-	return p.m.CheckCloneSpace(ctx, up)
+	return p.m.Cloner.CheckSpace(ctx, up)
 }
 
-func (p *Postgres) cloneSource(from fsm.Node, epoch fsm.Epoch, how agent.CloneOptions) (pgmanager.Upstream, error) {
+func (p *Postgres) cloneSource(from fsm.Node, epoch fsm.Epoch, how agent.CloneOptions) (rebuild.Source, error) {
 	s := p.sources.State()
-	up, err1 := p.source(from, epoch)
+	upstream, err1 := p.source(from, epoch)
 	primary, err2 := p.source(s.Nodes[cmp.Or(s.Groups[from.Group].Lease.Holder, from.ID)], epoch)
 	primary.Slot = pgconf.SlotName(p.sources.Self)
-	up.Method = pgmanager.CloneMethod{Primary: &primary, Asked: how.Source, MaxRate: s.Cluster.Settings.ReplicaMaxRate}
+	up := rebuild.Source{Upstream: upstream}
+	up.Method = rebuild.CloneMethod{Primary: &primary, RequestedSource: how.Source, MaxRate: s.Cluster.Settings.ReplicaMaxRate}
 	switch {
 	case how.OneCopy:
-		up.Method.OneCopy = pgmanager.DeleteFirst
+		up.Method.OneCopy = datadir.DeleteFirst
 	case how.IsPrefix && s.Cluster.Settings.ReplicaOneCopy:
-		up.Method.OneCopy = pgmanager.DeleteIfShort
+		up.Method.OneCopy = datadir.DeleteIfShort
 	}
 	return up, errors.Join(err1, err2)
 }

@@ -10,41 +10,42 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/config"
 	"matriarch/internal/identity"
-	"matriarch/pgmanager"
+	pghost "matriarch/pgmanager/host"
+	"matriarch/pgmanager/settings"
 )
 
 // ConfigOf is what a host's configuration and secrets make of its PostgreSQL.
-func ConfigOf(cfg config.Config, dir identity.Dir) (pgmanager.Config, error) {
+func ConfigOf(cfg config.Config, dir identity.Dir) (pghost.Config, error) {
 	super, err := dir.Secret(identity.Superuser)
 	if err != nil {
-		return pgmanager.Config{}, err
+		return pghost.Config{}, err
 	}
 	repl, err := dir.Secret(identity.Replication)
 	if err != nil {
-		return pgmanager.Config{}, err
+		return pghost.Config{}, err
 	}
 	return ConfigWith(cfg, super, repl)
 }
 
 // ConfigWith is ConfigOf for a host that has not stored the passwords.
-func ConfigWith(cfg config.Config, super, repl string) (pgmanager.Config, error) {
+func ConfigWith(cfg config.Config, super, repl string) (pghost.Config, error) {
 	p := cfg.PostgreSQL
 	host, _, err := net.SplitHostPort(p.Advertise)
 	if err != nil {
-		return pgmanager.Config{}, fmt.Errorf("postgresql.advertise: %w", err)
+		return pghost.Config{}, fmt.Errorf("postgresql.advertise: %w", err)
 	}
 	listen, port, err := net.SplitHostPort(p.Listen)
 	if err != nil {
-		return pgmanager.Config{}, fmt.Errorf("postgresql.listen: %w", err)
+		return pghost.Config{}, fmt.Errorf("postgresql.listen: %w", err)
 	}
 	num, err := strconv.Atoi(port)
 	if err != nil {
-		return pgmanager.Config{}, fmt.Errorf("postgresql.listen: %w", err)
+		return pghost.Config{}, fmt.Errorf("postgresql.listen: %w", err)
 	}
-	return pgmanager.Config{
-		BinDir: p.BinDir, DataDir: p.DataDir, RunDir: runDir(cfg), SocketDir: p.SocketDir, Host: host, Port: num,
+	return pghost.Config{
+		BinDir: p.BinDir, DataDir: p.DataDir, RunDir: runDir(cfg), SocketDir: p.SocketDir, Address: host, Port: num,
 		ListenAddresses: listenAddresses(listen), User: p.User, Superuser: p.Superuser, ReplicationUser: p.ReplicationUser, SuperuserPassword: super,
-		ReplicationPassword: repl, Name: cfg.Node.Name, Parameters: p.Parameters, HBA: p.HBA, Citus: cfg.Citus.Enabled, LogFile: p.LogFile,
+		ReplicationPassword: repl, Name: cfg.Node.Name, Parameters: p.Parameters, HBA: p.HBA, Citus: cfg.Citus.Enabled, ServerLogFile: p.LogFile,
 		SetAsideLimit: p.SetAsideLimit, TLS: !ownSSL(p.Parameters), ForeignCA: cfg.Certificates.CAFile != "",
 		WALDir: p.WALDir, TablespaceMap: p.TablespaceMap,
 	}, nil
@@ -72,8 +73,8 @@ func ownSSL(parameters map[string]string) bool {
 }
 
 // GivenBy is what operators have set for a node's server.
-func GivenBy(p fsm.Parameters) pgmanager.Given {
-	return pgmanager.Given{Parameters: p.Values, HBA: p.HBA, Ident: p.Ident, Tried: p.Tried, Revision: p.Revision}
+func GivenBy(p fsm.Parameters) settings.ClusterParameters {
+	return settings.ClusterParameters{Parameters: p.Values, HBA: p.HBA, Ident: p.Ident, Tried: p.Tried, Revision: p.Revision}
 }
 
 // OwnParameters are those of a node's file that other nodes could have as well: they name no files of its host.
@@ -90,6 +91,6 @@ func OwnParameters(p config.PostgreSQL) fsm.Parameters {
 
 // Programs finds PostgreSQL's programs for the doctor; binDir may be empty.
 func Programs(binDir string) (string, error) {
-	t, err := pgmanager.Find(binDir)
+	t, err := pghost.FindTools(binDir)
 	return t.Dir, err
 }

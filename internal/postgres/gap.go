@@ -77,10 +77,10 @@ func (p *Postgres) askForWAL(ctx context.Context, from fsm.Node, o pgmanager.Obs
 	case err != nil:
 	case o.Torn:
 		refusal = fmt.Sprintf("the WAL here ends within a record of a server that died, and %s has yet to come to %s", from.Name, o.Receiver.StartLSN)
-		err = p.m.EndSegment(ctx, up, o.Receiver.StartLSN)
+		err = pgmanager.EndSegment(ctx, p.m.Sessions, up, o.Receiver.StartLSN)
 	default:
-		refusal = p.m.Refusal(ctx, up)
-		kept, err = p.m.KeepsWAL(ctx, up, o.Position)
+		refusal = pgmanager.ProbeReplication(ctx, p.m.Sessions, up)
+		kept, err = pgmanager.KeepsWAL(ctx, p.m.Sessions, up, o.Position)
 	}
 	if err != nil {
 		p.log.Debug("could not check whether the primary has the WAL that this node needs", "error", err)

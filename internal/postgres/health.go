@@ -9,11 +9,11 @@ import (
 
 // Try implements agent.Postgres.
 func (p *Postgres) Try(ctx context.Context, primary bool, connected func()) fsm.Trial {
-	return p.m.Try(ctx, primary, connected)
+	return p.m.Monitor.Probe(ctx, primary, connected)
 }
 
 // Disks implements agent.Postgres.
-func (p *Postgres) Disks() []fsm.Disk { return p.m.Disks() }
+func (p *Postgres) Disks() []fsm.Disk { return p.m.Data.Disks() }
 
 // Stopped implements agent.Postgres. It touches no file but the kernel's, as the disk may hang.
 func (p *Postgres) Stopped() bool { return frozen(p.sentinel.Status().Postmaster) }

@@ -13,7 +13,7 @@ import (
 	"matriarch/internal/config"
 )
 
-// runner runs one command; pgmanager.Manager is one.
+// runner runs one command; *host.Host is one.
 type runner interface {
 	RunHook(ctx context.Context, name string, argv, env []string) error
 }

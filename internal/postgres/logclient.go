@@ -5,17 +5,17 @@ import (
 	"os"
 	"path/filepath"
 
-	"matriarch/pgmanager"
+	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/pgconf"
 )
 
 // LogSocket is where PostgreSQL hands its log in: its account has to get there, and the name is no longer than that of PostgreSQL's own socket.
-func LogSocket(cfg pgmanager.Config) string {
+func LogSocket(cfg host.Config) string {
 	return filepath.Join(cfg.SocketDir, fmt.Sprintf(".s.WAL.%d", cfg.Port))
 }
 
 // LogClient is what PostgreSQL calls for that.
-func LogClient(cfg pgmanager.Config) (string, error) {
+func LogClient(cfg host.Config) (string, error) {
 	exe, err := os.Executable()
 	if err != nil {
 		return "", fmt.Errorf("find our own program: %w", err)

@@ -18,15 +18,15 @@ import (
 
 // Observe implements agent.Postgres.
 func (p *Postgres) Observe(ctx context.Context, r agent.Topology) agent.Observation {
-	o := p.m.Observe(ctx)
-	aside := p.m.AsidePaths()
+	o := p.m.Monitor.Observe(ctx)
+	aside := p.m.Data.AsidePaths()
 	out := agent.Observation{
 		PG:   decide.Postgres{Reachable: o.Reachable, Why: o.Reason, Refuses: o.Refused, InRecovery: o.InRecovery, Timeline: o.Timeline, LSN: o.CurrentLSN},
 		Conf: p.effective(r, o), ReceiveLSN: o.ReceiveLSN, Version: int(o.Version), PendingRestart: o.PendingRestart, IsPendingStale: o.Stale,
 		LowersLimits: o.LowersLimits, SetAsideCount: len(aside), SetAsidePaths: aside, Conditions: o.Conditions,
 	}
 	out.Conditions.Add(p.checkLogin(o), pgconf.FindExposure(o.Rules, r.Self, r.Proxies))
-	if len(aside) > 0 && p.m.AsideFull() {
+	if len(aside) > 0 && p.m.Data.AsideFull() {
 		out.Conditions.Add(fsm.AsideLimitReached.With())
 	}
 	if !o.Reachable {
@@ -64,12 +64,12 @@ func (p *Postgres) checkSlotCopies(r agent.Topology, o pgmanager.Observation) fs
 	if len(r.Group.Slots) == 0 {
 		return fsm.Condition{}
 	}
-	l, err := p.m.Local()
+	l, err := p.m.State.Read()
 	if err != nil {
 		return fsm.Condition{} // it is told elsewhere
 	}
 	v := p.reportedSlotView(r, o)
-	v.Ready = l.ReadySlots.Under(r.Group.Epoch)
+	v.Ready = l.ReadySlots.NamesFor(r.Group.Epoch)
 	return decide.CheckSlotCopies(v)
 }
 
@@ -84,7 +84,7 @@ func checkSubscriptions(r agent.Topology, o pgmanager.Observation) fsm.Condition
 
 // starved reports whether replay stopped because a limit is lower than where the log was written. Else an operator paused it.
 func (p *Postgres) starved(ctx context.Context) bool {
-	low, err := p.m.LimitsTooLow(ctx)
+	low, err := p.m.Settings.LimitsTooLow(ctx)
 	if err != nil {
 		p.log.Warn("could not find out why replay is paused", "error", err)
 	}
@@ -196,7 +196,7 @@ func (p *Postgres) PassSyncBarrier(ctx context.Context, r agent.Topology, c deci
 	if c.Sync.K == 0 {
 		return nil
 	}
-	o := p.m.Observe(ctx)
+	o := p.m.Monitor.Observe(ctx)
 	if !o.Reachable {
 		return fmt.Errorf("PostgreSQL does not answer: %s", o.Reason)
 	}
@@ -211,7 +211,7 @@ func (p *Postgres) PassSyncBarrier(ctx context.Context, r agent.Topology, c deci
 	ready := len(old) == 0
 	for {
 		if target == 0 {
-			lsn, err := p.m.Mark(ctx) // standbys answer it, an idle one would answer once a second only
+			lsn, err := p.m.Server.MarkWAL(ctx) // standbys answer it, an idle one would answer once a second only
 			if err != nil {
 				return err
 			}
@@ -219,7 +219,7 @@ func (p *Postgres) PassSyncBarrier(ctx context.Context, r agent.Topology, c deci
 				target = lsn
 			}
 		}
-		if o = p.m.Observe(ctx); !o.Reachable {
+		if o = p.m.Monitor.Observe(ctx); !o.Reachable {
 			return fmt.Errorf("PostgreSQL does not answer: %s", o.Reason)
 		}
 		if o.SyncNames != syncNames(c) {
@@ -276,7 +276,7 @@ func (p *Postgres) ActivateSyncCommit(ctx context.Context) error {
 func (p *Postgres) arm(ctx context.Context, a *arming) {
 	ctx, cancel := context.WithTimeout(ctx, armLimit)
 	defer cancel()
-	a.err = p.m.Arm(ctx)
+	a.err = p.m.Server.ArmSynchronousCommit(ctx)
 	if a.err != nil {
 		p.mu.Lock()
 		if p.armed == a {

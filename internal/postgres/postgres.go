@@ -17,13 +17,15 @@ import (
 	"matriarch/fsm/decide"
 	"matriarch/internal/agent"
 	"matriarch/pgmanager"
+	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/pgconf"
+	"matriarch/pgmanager/settings"
 )
 
-// Postgres implements agent.Postgres on a pgmanager.Manager.
+// Postgres implements agent.Postgres on a pgmanager.Instance.
 type Postgres struct {
-	m        *pgmanager.Manager
-	cfg      pgmanager.Config
+	m        *pgmanager.Instance
+	cfg      host.Config
 	security func() fsm.LinkSecurity // how a link to another server proves itself now
 	sentinel *Sentinel
 	log      *slog.Logger
@@ -51,33 +53,33 @@ type Archive interface {
 }
 
 // NewPostgres wraps a manager, whose server the sentinel is parent of. security tells how links prove themselves.
-func NewPostgres(m *pgmanager.Manager, cfg pgmanager.Config, sentinel *Sentinel, archive Archive, sources Sources, security func() fsm.LinkSecurity, log *slog.Logger) *Postgres {
+func NewPostgres(m *pgmanager.Instance, cfg host.Config, sentinel *Sentinel, archive Archive, sources Sources, security func() fsm.LinkSecurity, log *slog.Logger) *Postgres {
 	return &Postgres{m: m, cfg: cfg, sentinel: sentinel, archive: archive, clones: clones{sources: sources}, security: security, log: log}
 }
 
 // Local implements agent.Postgres.
 func (p *Postgres) Local() (decide.Local, error) {
-	l, err := p.m.Local()
+	l, err := p.m.State.Read()
 	if err != nil {
 		return decide.Local{}, err
 	}
-	d := decide.Local{HasData: p.m.HasData(), Promise: l.Promise, Lineage: l.Lineage, Pledge: l.Pledge, Free: l.Free, Older: l.Older}
-	d.StoppedAsPrimary = p.m.StoppedAsPrimary()
-	if l.Unfinished != nil && l.Unfinished.Whole {
+	d := decide.Local{HasData: p.m.Host.HasData(), Promise: l.Promise, Lineage: l.Lineage, Pledge: l.Pledge, Free: l.MaintenanceIndex, Older: l.IsOlderCopy}
+	d.StoppedAsPrimary = p.m.Unlogged.StoppedAsPrimary()
+	if l.Unfinished != nil && l.Unfinished.OldDataIntact {
 		d.Reclone = true
 	} else if l.Unfinished != nil {
 		d.Unfinished, d.RewindFailed = "unfinished "+l.Unfinished.Kind, l.Unfinished.Kind == "rewind"
-		if l.Unfinished.Why != "" {
-			d.Unfinished += " (" + l.Unfinished.Why + ")"
+		if l.Unfinished.Error != "" {
+			d.Unfinished += " (" + l.Unfinished.Error + ")"
 		}
 	}
 	if d.HasData {
-		if d.SystemID, err = p.m.SystemID(); err != nil {
+		if d.SystemID, err = p.m.Host.ReadSystemID(); err != nil {
 			return d, err
 		}
 	}
-	if pid, ok := p.m.RunningPostmaster(); ok && pid != p.sentinel.Status().Postmaster {
-		d.Unmanaged, d.Frozen, d.Writable = true, frozen(pid), !p.m.Standby()
+	if pid, ok := p.m.Host.RunningPostmaster(); ok && pid != p.sentinel.Status().Postmaster {
+		d.Unmanaged, d.Frozen, d.Writable = true, frozen(pid), !p.m.Host.HasStandbySignal()
 	}
 	return d, nil
 }
@@ -92,20 +94,20 @@ func (p *Postgres) PrepareStart(ctx context.Context, r agent.Topology, c decide.
 	if err != nil {
 		return err
 	}
-	if _, err := p.m.Apply(w); err != nil {
+	if _, err := p.m.Applier.Apply(w); err != nil {
 		return err
 	}
 	p.remember(c)
 	if starting {
-		return p.m.Notify()
+		return p.m.Host.SignalReload()
 	}
 	if op := r.Group.Op; op != nil && op.Kind == fsm.Restart && op.To == r.Self {
-		if err := p.m.LowerLimits(ctx); err != nil {
+		if err := p.m.Settings.LowerLimits(ctx); err != nil {
 			p.log.Warn("could not lower PostgreSQL's limits", "error", err)
 		}
 	}
 	if c.Alone { // a person starts it, without the command that this makes
-		if _, err := p.m.StartCommand(ctx); err != nil {
+		if _, err := p.m.Starter.Prepare(ctx); err != nil {
 			return err
 		}
 	}
@@ -113,7 +115,7 @@ func (p *Postgres) PrepareStart(ctx context.Context, r agent.Topology, c decide.
 }
 
 // RepairRoles implements agent.Postgres.
-func (p *Postgres) RepairRoles(ctx context.Context) error { return p.m.RepairRoles(ctx) }
+func (p *Postgres) RepairRoles(ctx context.Context) error { return p.m.Roles.Repair(ctx) }
 
 // Configure implements agent.Postgres.
 func (p *Postgres) Configure(ctx context.Context, r agent.Topology, c decide.Conf) error {
@@ -132,11 +134,11 @@ func (p *Postgres) Configure(ctx context.Context, r agent.Topology, c decide.Con
 	}
 	p.mu.Unlock()
 	if leaving {
-		err = p.m.ClearUpstream(ctx, w)
+		err = p.m.Applier.ClearUpstream(ctx, w)
 	} else {
 		var changed bool
-		if changed, err = p.m.Apply(w); err == nil && (changed || !same) {
-			err = p.m.Reload(ctx)
+		if changed, err = p.m.Applier.Apply(w); err == nil && (changed || !same) {
+			err = p.m.Applier.Reload(ctx)
 		}
 	}
 	if err != nil {
@@ -167,27 +169,27 @@ func (p *Postgres) remember(c decide.Conf) {
 }
 
 // wanted translates into PostgreSQL's terms.
-func (p *Postgres) wanted(r agent.Topology, c decide.Conf) (pgmanager.Conf, error) {
+func (p *Postgres) wanted(r agent.Topology, c decide.Conf) (settings.Desired, error) {
 	how := pgconf.Security(r.Security)
 	var members []string
 	for _, n := range r.Members {
 		members = append(members, n.Postgres)
 	}
-	w := pgmanager.Conf{
+	w := settings.Desired{
 		Phase: phases[c.Phase], SyncNames: syncNames(c), Databases: len(r.Databases), Links: c.Links, Security: how,
-		Nodes: hosts(members), Standbys: hosts(members), Given: GivenBy(r.Parameters),
+		Nodes: hosts(members), Standbys: hosts(members), Cluster: GivenBy(r.Parameters),
 	}
-	w.Given.ClosedByDefault, w.Archive, w.Fetch = r.ClosedByDefault, r.Backups.Tool, c.Fetch
-	w.Given.Node, w.Given.Incarnation, w.Given.Index = r.Self, r.Incarnation, r.Index
+	w.Cluster.ClosedByDefault, w.Archive, w.Fetch = r.ClosedByDefault, r.Backups.Tool, c.Fetch
+	w.Cluster.Node, w.Cluster.Incarnation, w.Cluster.Index = r.Self, r.Incarnation, r.Index
 	if p.cfg.Citus {
 		w.Nodes = hosts(strings.Fields(r.Addresses))
 	}
-	major := p.m.Tools().Version.Major()
+	major := p.m.Host.Tools.Version.Major()
 	w.Parameters = slotParameters(c, major)
 	w.SlotSync = c.Logical && major*10000 >= decide.FailoverSlots
 	if c.Upstream == "" {
 		if !c.Epoch.IsZero() { // it is to be promoted, and clients wait for what it still has to replay
-			if err := p.m.Skip(decide.Taken(r.Group)); err != nil {
+			if err := p.m.WAL.ReserveTimelines(decide.Taken(r.Group)); err != nil {
 				return w, err
 			}
 			prompt := maps.Clone(promptReplay)
@@ -196,7 +198,7 @@ func (p *Postgres) wanted(r agent.Topology, c decide.Conf) (pgmanager.Conf, erro
 		}
 		return w, nil
 	}
-	if err := p.m.DiscardUnloggedContents(); err != nil { // The upstream's WAL makes the contents stale.
+	if err := p.m.Unlogged.DiscardContents(); err != nil { // The upstream's WAL makes the contents stale.
 		return w, err
 	}
 	up, err := p.upstream(r, c, w.SlotSync)
@@ -268,13 +270,13 @@ func hosts(addresses []string) []string {
 
 // PromiseEpoch implements agent.Postgres: durable first, then the credential, then the setting, then the process.
 func (p *Postgres) PromiseEpoch(ctx context.Context, r agent.Topology, e fsm.Epoch) error {
-	if err := p.m.Promise(e); err != nil {
+	if err := p.m.State.Promise(e); err != nil {
 		return err
 	}
-	if err := p.m.DropCredentialsBelow(e); err != nil {
+	if err := p.m.Credentials.DropCredentialsBelow(e); err != nil {
 		return err
 	}
-	o := p.m.Observe(ctx)
+	o := p.m.Monitor.Observe(ctx)
 	if !o.Reachable {
 		return fmt.Errorf("PostgreSQL does not answer: %s", o.Reason)
 	}
@@ -287,7 +289,7 @@ func (p *Postgres) PromiseEpoch(ctx context.Context, r agent.Topology, e fsm.Epo
 	if err != nil {
 		return err
 	}
-	if err := p.m.ClearUpstream(ctx, w); err != nil {
+	if err := p.m.Applier.ClearUpstream(ctx, w); err != nil {
 		return err
 	}
 	p.remember(c)
@@ -308,7 +310,7 @@ func (p *Postgres) FindWALEnd(ctx context.Context) (agent.WALEnd, error) {
 	tick := time.NewTicker(settlePoll)
 	defer tick.Stop()
 	for {
-		o := p.m.Observe(ctx)
+		o := p.m.Monitor.Observe(ctx)
 		switch {
 		case !o.Reachable:
 			return agent.WALEnd{}, fmt.Errorf("PostgreSQL does not answer: %s", o.Reason)
@@ -316,7 +318,7 @@ func (p *Postgres) FindWALEnd(ctx context.Context) (agent.WALEnd, error) {
 			return agent.WALEnd{}, errors.New("it is not a standby")
 		case o.Receiver != nil:
 		default:
-			tl, end, err := p.m.WALEnd(o)
+			tl, end, err := p.m.WAL.FindEnd(o.WALProgress())
 			if err != nil {
 				return agent.WALEnd{}, err
 			}
@@ -339,7 +341,7 @@ func (p *Postgres) FindWALEnd(ctx context.Context) (agent.WALEnd, error) {
 
 // UnblockReplay implements agent.Postgres.
 func (p *Postgres) UnblockReplay(ctx context.Context) error {
-	n, err := p.m.FreeReplay(ctx)
+	n, err := p.m.Server.UnblockReplay(ctx)
 	if n > 0 {
 		p.log.Warn("ended sessions that blocked replay before a promotion", "sessions", n)
 	}
@@ -347,17 +349,21 @@ func (p *Postgres) UnblockReplay(ctx context.Context) error {
 }
 
 // SetLineage implements agent.Postgres.
-func (p *Postgres) SetLineage(made map[fsm.Timeline]fsm.Epoch) error { return p.m.SetLineage(made) }
+func (p *Postgres) SetLineage(made map[fsm.Timeline]fsm.Epoch) error {
+	return p.m.State.SetLineage(made)
+}
 
 // SetPledge implements agent.Postgres.
-func (p *Postgres) SetPledge(length time.Duration) error { return p.m.SetPledge(length) }
+func (p *Postgres) SetPledge(length time.Duration) error { return p.m.State.SetPledge(length) }
 
 // SetFree implements agent.Postgres.
-func (p *Postgres) SetFree(maintenance uint64) error { return p.m.SetFree(maintenance) }
+func (p *Postgres) SetFree(maintenance uint64) error {
+	return p.m.State.SetMaintenanceIndex(maintenance)
+}
 
 // FindTimelineFork implements agent.Postgres.
 func (p *Postgres) FindTimelineFork(_ context.Context, tl fsm.Timeline) (fsm.Timeline, fsm.LSN, error) {
-	h, err := p.m.History(tl)
+	h, err := p.m.WAL.ReadHistory(tl)
 	if err != nil {
 		return 0, 0, err
 	}
@@ -370,25 +376,25 @@ func (p *Postgres) FindTimelineFork(_ context.Context, tl fsm.Timeline) (fsm.Tim
 
 // Ended implements agent.Postgres.
 func (p *Postgres) Ended(ctx context.Context) (fsm.Timeline, fsm.LSN, bool, error) {
-	return p.m.Ended(ctx)
+	return p.m.Host.ReadShutdownState(ctx)
 }
 
 // EndSenders implements agent.Postgres.
-func (p *Postgres) EndSenders(ctx context.Context) error { return p.m.EndSenders(ctx) }
+func (p *Postgres) EndSenders(ctx context.Context) error { return p.m.Host.EndSenders(ctx) }
 
 // MakeFirstCommit implements agent.Postgres.
 func (p *Postgres) MakeFirstCommit(ctx context.Context, e fsm.Epoch) error {
-	_, err := p.m.FirstCommit(ctx, e)
+	_, err := p.m.Server.FirstCommit(ctx, e)
 	return err
 }
 
 // EnsureRolesAndDatabases implements agent.Postgres.
 func (p *Postgres) EnsureRolesAndDatabases(ctx context.Context, r agent.Topology) error {
-	if err := p.m.EnsureRoles(ctx); err != nil {
+	if err := p.m.Roles.Ensure(ctx); err != nil {
 		return err
 	}
 	for _, db := range r.Databases {
-		if err := p.m.EnsureDatabase(ctx, db); err != nil {
+		if err := p.m.Roles.EnsureDatabase(ctx, db); err != nil {
 			return err
 		}
 	}

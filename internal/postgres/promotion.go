@@ -15,7 +15,7 @@ func (p *Postgres) PreparePromotion(ctx context.Context, r agent.Topology) error
 	if err := p.dropIncompleteCopies(ctx, r); err != nil {
 		return fmt.Errorf("drop incomplete copies of slots: %w", err)
 	}
-	return p.m.ReinstateUnlogged(ctx)
+	return p.m.Server.ReinstateUnlogged(ctx)
 }
 
 // AwaitPromotion implements agent.Postgres.
@@ -23,13 +23,13 @@ func (p *Postgres) AwaitPromotion(ctx context.Context) (tl, parent fsm.Timeline,
 	tick := time.NewTicker(2 * time.Millisecond)
 	defer tick.Stop()
 	for {
-		p.m.AwaitPromotion(ctx, 100*time.Millisecond)
-		o := p.m.Observe(ctx)
+		p.m.Server.AwaitPromotion(ctx, 100*time.Millisecond)
+		o := p.m.Monitor.Observe(ctx)
 		if o.Reachable && !o.InRecovery {
-			if err := p.m.RemovePreservedLinks(); err != nil {
+			if err := p.m.Unlogged.RemovePreservedLinks(); err != nil {
 				return 0, 0, 0, err
 			}
-			return p.m.PromotionPoint(o)
+			return p.m.Server.PromotionPoint(o)
 		}
 		if !o.Running {
 			return 0, 0, 0, errors.New("PostgreSQL ended during the promotion: see its log")
@@ -44,5 +44,5 @@ func (p *Postgres) AwaitPromotion(ctx context.Context) (tl, parent fsm.Timeline,
 
 // WritesShutdownCheckpoint implements agent.Postgres.
 func (p *Postgres) WritesShutdownCheckpoint(ctx context.Context) bool {
-	return p.m.WritesShutdownCheckpoint(ctx)
+	return p.m.Host.WritesShutdownCheckpoint(ctx)
 }

@@ -12,6 +12,7 @@ import (
 	"matriarch/fsm/decide"
 	"matriarch/internal/agent"
 	"matriarch/pgmanager"
+	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/pgconf"
 )
 
@@ -46,7 +47,7 @@ func idleSlots(r agent.Topology, o pgmanager.Observation) map[string]fsm.LSN {
 
 func (p *Postgres) advanceIdle(ctx context.Context, r agent.Topology, o pgmanager.Observation) (err error) {
 	for name, to := range idleSlots(r, o) {
-		err = errors.Join(err, p.m.AdvanceSlot(ctx, fsm.Slot{Name: name, Type: fsm.Physical}, to))
+		err = errors.Join(err, p.m.Slots.Advance(ctx, fsm.Slot{Name: name, Type: fsm.Physical}, to))
 	}
 	return err
 }
@@ -64,7 +65,7 @@ func (p *Postgres) relayedFeedback(ctx context.Context, r agent.Topology, via fs
 		if err != nil {
 			return false, err
 		}
-		src, err := p.m.SlotsOf(ctx, up, slot)
+		src, err := pgmanager.QuerySlots(ctx, p.m.Sessions, up, slot)
 		if err != nil || !src.Feedback || via == "" {
 			return src.Feedback, err
 		}
@@ -99,7 +100,7 @@ func (p *Postgres) delayedEnd(r agent.Topology, c decide.Conf, o pgmanager.Obser
 	if e := p.end.Load(); e != nil && e.started.Equal(o.PostmasterStart) && e.received == o.ReceiveLSN && e.epoch == r.Group.Epoch {
 		return e.timeline, e.at
 	}
-	tl, at, err := p.m.WALEnd(o)
+	tl, at, err := p.m.WAL.FindEnd(o.WALProgress())
 	if err != nil {
 		p.log.Warn("the end of the WAL of this delayed standby is not known", "error", err)
 		return 0, 0
@@ -110,7 +111,7 @@ func (p *Postgres) delayedEnd(r agent.Topology, c decide.Conf, o pgmanager.Obser
 
 // TrimWAL implements agent.Postgres.
 func (p *Postgres) TrimWAL(ctx context.Context, tl fsm.Timeline, fork fsm.LSN) error {
-	return p.m.TrimWAL(ctx, tl, fork)
+	return p.m.Rewinder.TrimWAL(ctx, tl, fork)
 }
 
 // streamSource is the member that primary_conninfo names; empty: none.
@@ -127,14 +128,14 @@ func (p *Postgres) endRelaying(ctx context.Context, e fsm.Epoch) error {
 	if e.IsZero() || e == p.AppliedConf().Epoch {
 		return nil
 	}
-	if err := p.m.DropRelaySlots(ctx, e); err != nil && !p.m.Observe(ctx).Refused {
+	if err := p.m.Slots.DropRelaySlots(ctx, e); err != nil && !p.m.Monitor.Observe(ctx).Refused {
 		return err
 	}
 	return nil
 }
 
 // upstream is how the walreceiver connects; nil: there is none.
-func (p *Postgres) upstream(r agent.Topology, c decide.Conf, slotSync bool) (*pgmanager.Upstream, error) {
+func (p *Postgres) upstream(r agent.Topology, c decide.Conf, slotSync bool) (*host.Upstream, error) {
 	if streamSource(c) == "" {
 		return nil, nil //nolint:nilnil // as said above
 	}
@@ -142,17 +143,17 @@ func (p *Postgres) upstream(r agent.Topology, c decide.Conf, slotSync bool) (*pg
 	if !ok {
 		return nil, fmt.Errorf("follow %s: it is not a member of the group", streamSource(c))
 	}
-	up := &pgmanager.Upstream{AppName: pgconf.AppName(r.Self, c.Epoch), Slot: pgconf.SlotName(r.Self), Epoch: c.Epoch, Security: pgconf.Security(r.Security)}
+	up := &host.Upstream{AppName: pgconf.AppName(r.Self, c.Epoch), Slot: pgconf.SlotName(r.Self), Epoch: c.Epoch, Security: pgconf.Security(r.Security)}
 	if c.Via != "" {
 		up.Relay, up.Slot = true, pgconf.RelaySlotName(r.Self, c.Epoch)
 	}
 	if slotSync {
-		up.Database = pgmanager.MaintenanceDB
+		up.Database = host.MaintenanceDB
 	}
 	var err error
 	if up.Host, up.Port, err = splitAddress(n.Postgres); err != nil {
 		return nil, err
 	}
-	up.PassFile, err = p.m.WriteCredential(c.Epoch, up.Security)
+	up.PassFile, err = p.m.Credentials.WriteCredential(c.Epoch, up.Security)
 	return up, err
 }

@@ -32,7 +32,7 @@ type SentinelConfig struct {
 // Sentinel is the agent's connection to the parent of PostgreSQL.
 type Sentinel struct {
 	cfg    SentinelConfig
-	pg     *pgmanager.Manager
+	pg     *pgmanager.Instance
 	events chan struct{}
 	taken  chan struct{}
 	once   sync.Once
@@ -56,13 +56,13 @@ type lastWords struct {
 const wordsWait = 100 * time.Millisecond
 
 // OpenSentinel connects to the sentinel that runs, or starts one.
-func OpenSentinel(ctx context.Context, cfg SentinelConfig, pg *pgmanager.Manager) (*Sentinel, error) {
+func OpenSentinel(ctx context.Context, cfg SentinelConfig, pg *pgmanager.Instance) (*Sentinel, error) {
 	s := &Sentinel{cfg: cfg, pg: pg, events: make(chan struct{}, 1), taken: make(chan struct{})}
 	if st, err := fence.Peek(ctx, cfg.Spawn.Socket); err == nil {
 		go reap(st.SentinelPID)
 	} else {
 		// The sentinel died, perhaps with the postmaster, and a session of the latter may live a moment longer.
-		if _, running := pg.RunningPostmaster(); !running {
+		if _, running := pg.Host.RunningPostmaster(); !running {
 			if err := fence.KillAll(ctx, cfg.Account, cfg.DataDir); err != nil {
 				return nil, fmt.Errorf("end what an earlier PostgreSQL left: %w", err)
 			}
@@ -196,7 +196,7 @@ func (s *Sentinel) lastWords(ended time.Time, refused bool) string {
 		w = &lastWords{ended: ended, done: make(chan struct{})}
 		s.words = w
 		go func() {
-			w.text = s.pg.LastWords(refused)
+			w.text = s.pg.Startup.ExitReason(refused)
 			close(w.done)
 		}()
 	}
@@ -266,7 +266,7 @@ func checkWatchdog(w *fence.WatchdogStatus, mode fence.WatchdogMode) (found fsm.
 
 // Start implements agent.Sentinel.
 func (s *Sentinel) Start(ctx context.Context) error {
-	c, err := s.pg.StartCommand(ctx)
+	c, err := s.pg.Starter.Prepare(ctx)
 	if err != nil {
 		return err
 	}
@@ -290,7 +290,7 @@ func (s *Sentinel) Stop(ctx context.Context, immediate bool) error {
 		return nil
 	}
 	if err == nil {
-		s.pg.Stopped()
+		s.pg.Startup.MarkStopped()
 	}
 	return err
 }
@@ -317,7 +317,7 @@ func (s *Sentinel) RefuseEpoch(ctx context.Context, e fsm.Epoch) error {
 
 // Adopt implements agent.Sentinel.
 func (s *Sentinel) Adopt(ctx context.Context, e fsm.Epoch) error {
-	pid, ok := s.pg.RunningPostmaster()
+	pid, ok := s.pg.Host.RunningPostmaster()
 	if !ok {
 		return errors.New("the server to adopt is not running any more")
 	}

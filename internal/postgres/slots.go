@@ -14,6 +14,7 @@ import (
 	"matriarch/fsm/decide"
 	"matriarch/internal/agent"
 	"matriarch/pgmanager"
+	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/pgconf"
 )
 
@@ -51,10 +52,10 @@ func wantedSlots(r agent.Topology) []string {
 // EnsureMemberSlots implements agent.Postgres.
 func (p *Postgres) EnsureMemberSlots(ctx context.Context, r agent.Topology) error {
 	want := wantedSlots(r)
-	if r.Group.Lease.Holder != r.Self && p.m.Observe(ctx).InRecovery {
+	if r.Group.Lease.Holder != r.Self && p.m.Monitor.Observe(ctx).InRecovery {
 		want = relaySlots(r)
 	}
-	_, err := p.m.EnsureSlots(ctx, want)
+	_, err := p.m.Slots.EnsureMembers(ctx, want)
 	return err
 }
 
@@ -63,7 +64,7 @@ func (p *Postgres) ReconcileSlots(ctx context.Context, r agent.Topology, primary
 	life := ctx
 	ctx, cancel := context.WithTimeout(ctx, slotsLimit)
 	defer cancel()
-	o := p.m.Observe(ctx)
+	o := p.m.Monitor.Observe(ctx)
 	if !o.Reachable || o.InRecovery == (primary.ID == r.Self) {
 		return nil, nil // on its way from one role to the other
 	}
@@ -72,11 +73,11 @@ func (p *Postgres) ReconcileSlots(ctx context.Context, r agent.Topology, primary
 	switch {
 	case len(v.Wanted) == 0 && !slices.ContainsFunc(v.Here, func(s decide.SlotSeen) bool { return s.Failover }):
 	case v.Primary:
-		v.Databases, err = p.m.Databases(ctx)
+		v.Databases, err = p.m.Roles.ListDatabases(ctx)
 	case p.AppliedConf().NoStream:
 		v = withoutCopies(v)
 	default:
-		if v.OldestWAL, err = p.m.FindOldestWAL(o); err == nil {
+		if v.OldestWAL, err = p.m.WAL.FindOldest(o.WALProgress()); err == nil {
 			v, err = p.compare(ctx, r, v, primary)
 		}
 	}
@@ -92,7 +93,7 @@ func (p *Postgres) ReconcileSlots(ctx context.Context, r agent.Topology, primary
 			p.makeLogical(life, s)
 		}
 	}
-	err = p.slotSteps(ctx, steps, pgmanager.ReadySlots{Epoch: r.Group.Epoch, Names: v.Ready})
+	err = p.slotSteps(ctx, steps, host.ReadySlots{Epoch: r.Group.Epoch, Names: v.Ready})
 	return slotCommands(r.Group.ID, steps), errors.Join(idle, err)
 }
 
@@ -129,11 +130,11 @@ func (p *Postgres) compare(ctx context.Context, r agent.Topology, v decide.SlotV
 	if err != nil {
 		return v, err
 	}
-	src, err := p.m.SlotsOf(ctx, up, pgconf.SlotName(r.Self))
+	src, err := pgmanager.QuerySlots(ctx, p.m.Sessions, up, pgconf.SlotName(r.Self))
 	if err != nil {
 		return v, err
 	}
-	l, err := p.m.Local()
+	l, err := p.m.State.Read()
 	if err != nil {
 		return v, err
 	}
@@ -147,10 +148,10 @@ func (p *Postgres) compare(ctx context.Context, r agent.Topology, v decide.SlotV
 	here := func(name string) bool {
 		return slices.ContainsFunc(v.Here, func(s decide.SlotSeen) bool { return s.Name == name })
 	}
-	before := l.ReadySlots.Under(r.Group.Epoch)
+	before := l.ReadySlots.NamesFor(r.Group.Epoch)
 	v.Ready = slices.DeleteFunc(slices.Clone(before), func(name string) bool { return !here(name) })
 	if len(v.Ready) < len(before) {
-		if err := p.m.SetReadySlots(pgmanager.ReadySlots{Epoch: r.Group.Epoch, Names: v.Ready}); err != nil {
+		if err := p.m.State.SetReadySlots(host.ReadySlots{Epoch: r.Group.Epoch, Names: v.Ready}); err != nil {
 			return v, err
 		}
 	}
@@ -169,7 +170,7 @@ func (p *Postgres) compare(ctx context.Context, r agent.Topology, v decide.SlotV
 }
 
 // slotSteps does what the plan says. One slot's failure does not keep the others from being looked after.
-func (p *Postgres) slotSteps(ctx context.Context, steps []decide.SlotStep, ready pgmanager.ReadySlots) error {
+func (p *Postgres) slotSteps(ctx context.Context, steps []decide.SlotStep, ready host.ReadySlots) error {
 	var errs []error
 	var lacking []string
 	for _, s := range steps {
@@ -179,14 +180,14 @@ func (p *Postgres) slotSteps(ctx context.Context, steps []decide.SlotStep, ready
 			if s.Slot.Type == fsm.Logical {
 				continue // see makeLogical
 			}
-			err = p.m.CreateSlot(ctx, s.Slot)
+			err = p.m.Slots.Create(ctx, s.Slot)
 		case decide.SlotDrop:
-			err = p.m.DropReplicationSlot(ctx, s.Slot.Name)
+			err = p.m.Slots.Drop(ctx, s.Slot.Name)
 		case decide.SlotAdvance:
-			err = p.m.AdvanceSlot(ctx, s.Slot, s.To)
+			err = p.m.Slots.Advance(ctx, s.Slot, s.To)
 		case decide.SlotReady:
 			ready.Names = append(ready.Names, s.Slot.Name)
-			err = p.m.SetReadySlots(ready)
+			err = p.m.State.SetReadySlots(ready)
 		case decide.SlotCopy:
 			lacking = append(lacking, s.Slot.Name)
 		case decide.SlotTell, decide.SlotMade, decide.SlotClearUnsafe:
@@ -212,7 +213,7 @@ func (p *Postgres) makeLogical(ctx context.Context, s decide.SlotStep) {
 	}
 	p.slots.making[s.Slot.Name] = true
 	go func() {
-		err := p.m.CreateSlot(ctx, s.Slot)
+		err := p.m.Slots.Create(ctx, s.Slot)
 		if err == nil {
 			p.log.Info("replication slot", "do", string(s.Do), "slot", s.Slot.Name, "rule", s.Rule, "reason", s.Reason)
 		} else if ctx.Err() == nil {
@@ -271,7 +272,7 @@ func (p *Postgres) copySlots(ctx context.Context, r agent.Topology) {
 	}
 	up, err := p.source(r.Members[i], fsm.Epoch{})
 	if err == nil {
-		err = p.m.CopySlots(ctx, up, names)
+		err = p.m.Slots.CopyLogical(ctx, up, names)
 	}
 	if err != nil {
 		p.log.Warn("logical slots are not copied, trying again later", "error", err)
@@ -284,7 +285,7 @@ func (p *Postgres) dropIncompleteCopies(ctx context.Context, r agent.Topology) e
 	if !r.Group.HasLogicalSlots() {
 		return nil
 	}
-	l, err := p.m.Local()
+	l, err := p.m.State.Read()
 	if err != nil {
 		return err
 	}
@@ -292,15 +293,15 @@ func (p *Postgres) dropIncompleteCopies(ctx context.Context, r agent.Topology) e
 	if served.Holder == r.Self {
 		return nil
 	}
-	o := p.m.Observe(ctx)
+	o := p.m.Monitor.Observe(ctx)
 	if !o.Reachable {
 		return fmt.Errorf("PostgreSQL does not answer: %s", o.Reason)
 	}
 	v := slotView(r, o)
-	v.Ready = l.ReadySlots.Under(served.Epoch)
+	v.Ready = l.ReadySlots.NamesFor(served.Epoch)
 	for _, s := range decide.Unready(v) {
 		p.log.Warn("a logical slot is dropped: the copy here was not complete at the promotion, so that its consumer would silently miss changes", "slot", s.Name)
-		if err := p.m.DropReplicationSlot(ctx, s.Name); err != nil {
+		if err := p.m.Slots.Drop(ctx, s.Name); err != nil {
 			return err
 		}
 	}
@@ -349,5 +350,5 @@ func (p *Postgres) HasLibrary(ctx context.Context, n fsm.Node, name string) (boo
 	if err != nil {
 		return false, err
 	}
-	return p.m.HasLibrary(ctx, server, name)
+	return pgmanager.HasLibrary(ctx, p.m.Sessions, server, name)
 }

@@ -7,8 +7,8 @@ import (
 	"time"
 
 	"matriarch/internal/config"
-	"matriarch/pgmanager"
 	"matriarch/pgmanager/fence"
+	"matriarch/pgmanager/host"
 )
 
 // AsStarted is a configuration with the data directory, the port and the socket of the PostgreSQL that runs on under its sentinel: it would not be
@@ -20,7 +20,7 @@ func AsStarted(ctx context.Context, cfg config.Config) config.Config {
 	if err != nil || st.Postmaster == 0 || st.Weak { // of an adopted one the files tell
 		return cfg
 	}
-	location, err := pgmanager.ReadLocation(runDir(cfg))
+	location, err := host.ReadLocation(runDir(cfg))
 	if err != nil {
 		return cfg
 	}
@@ -28,7 +28,7 @@ func AsStarted(ctx context.Context, cfg config.Config) config.Config {
 }
 
 // withLocation returns the configuration with the directories and the address of a running server.
-func withLocation(cfg config.Config, at pgmanager.Location) config.Config {
+func withLocation(cfg config.Config, at host.Location) config.Config {
 	cfg.PostgreSQL.DataDir, cfg.PostgreSQL.SocketDir = at.DataDir, at.SocketDir
 	host, port, err := net.SplitHostPort(cfg.PostgreSQL.Listen)
 	if err != nil {

@@ -6,7 +6,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"matriarch/internal/config"
-	"matriarch/pgmanager"
+	"matriarch/pgmanager/host"
 )
 
 // TestStartedWith: what PostgreSQL runs with counts, not what the file says by now.
@@ -14,11 +14,11 @@ func TestStartedWith(t *testing.T) {
 	pg := func(dir, listen, advertise, socket string) config.PostgreSQL {
 		return config.PostgreSQL{DataDir: dir, Listen: listen, Advertise: advertise, SocketDir: socket}
 	}
-	runs := pgmanager.Location{DataDir: "/data", SocketDir: "/run/pg", ListenAddresses: "*", Port: 5432}
+	runs := host.Location{DataDir: "/data", SocketDir: "/run/pg", ListenAddresses: "*", Port: 5432}
 	onOne := runs
 	onOne.ListenAddresses = "fd00::1"
 	for name, tc := range map[string]struct {
-		at         pgmanager.Location
+		at         host.Location
 		file, want config.PostgreSQL
 	}{
 		"the same":                 {runs, pg("/data", "0.0.0.0:5432", "10.0.0.1:5432", "/run/pg"), pg("/data", "0.0.0.0:5432", "10.0.0.1:5432", "/run/pg")},

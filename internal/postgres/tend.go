@@ -49,9 +49,9 @@ func (p *Postgres) tend(ctx context.Context) (found fsm.Condition, err error) {
 	ctx, cancel := context.WithTimeout(ctx, tendLimit)
 	defer cancel()
 	if now.Phase != "" {
-		found, err = p.m.Tend(ctx, server.Role == fence.RolePrimary && now.Phase == decide.Open)
+		found, err = p.m.Server.Maintain(ctx, server.Role == fence.RolePrimary && now.Phase == decide.Open)
 	}
-	return found, errors.Join(err, p.m.MaintainAccessRules(ctx))
+	return found, errors.Join(err, p.m.Access.Maintain(ctx))
 }
 
 // checkLogin returns the condition that hinders logins to PostgreSQL, or the zero Condition.

@@ -10,7 +10,7 @@ import (
 
 // addExtent completes the description of the end of the WAL with the evidence of damage.
 func (p *Postgres) addExtent(o pgmanager.Observation, end agent.WALEnd) (_ agent.WALEnd, err error) {
-	end.Extent, err = p.m.WALExtent(o, end.LSN)
+	end.Extent, err = p.m.WAL.FindExtent(o.WALProgress(), end.LSN)
 	return end, err
 }
 
@@ -20,15 +20,15 @@ func (p *Postgres) SummarizeWAL(ctx context.Context) (decide.WALSummary, error) 
 	if err != nil || !local.HasData || local.Unfinished != "" {
 		return decide.WALSummary{}, err
 	}
-	wal, err := p.m.SummarizeWAL(ctx)
+	wal, err := p.m.WAL.Summarize(ctx)
 	if err != nil {
 		return decide.WALSummary{}, err
 	}
-	_, running := p.m.RunningPostmaster()
+	_, running := p.m.Host.RunningPostmaster()
 	s := decide.WALSummary{
 		SystemID: wal.SystemID, Timeline: wal.History.At(wal.End), End: wal.End, LastCommit: wal.LastCommit,
 		Extent: wal.Extent, IsOlderCopy: local.Older,
-		IsWritable: running && !p.m.Standby(), IsStandby: p.m.Standby(),
+		IsWritable: running && !p.m.Host.HasStandbySignal(), IsStandby: p.m.Host.HasStandbySignal(),
 	}
 	s.Lineage = local.LineageOf(s.Timeline)
 	for _, e := range wal.History.Entries {

@@ -19,12 +19,13 @@ import (
 	"matriarch/internal/progress"
 	"matriarch/pgmanager"
 	"matriarch/pgmanager/pgconf"
+	"matriarch/pgmanager/rebuild"
 )
 
 // Copier makes one group's copy beside an empty data directory. pgmanager's TakeSeparate puts it in place.
 type Copier struct {
-	PG     *pgmanager.Manager // with pgconf.ManagerRole as its superuser, which every cluster has
-	Socket string             // that its LogClient calls
+	PG     *pgmanager.Instance // with pgconf.ManagerRole as its superuser, which every cluster has
+	Socket string              // that its LogClient calls
 	From   fsm.Source
 	Say    func(format string, args ...any)
 	Show   func(progress.Figures) // between calls of Say
@@ -37,7 +38,7 @@ type Copier struct {
 // so the copy is made again until both agree.
 func (c *Copier) Coordinator(ctx context.Context, to Target, timelines map[fsm.GroupID]fsm.Timeline) (made Copy, err error) {
 	var remove func() error
-	if c.scratch, c.control, remove, err = c.PG.Scratch(ctx); err != nil {
+	if c.scratch, c.control, remove, err = c.PG.Initializer.CreateScratchCluster(ctx); err != nil {
 		return made, err
 	}
 	defer func() { err = errors.Join(err, remove()) }()
@@ -96,11 +97,11 @@ func (c *Copier) plan(ctx context.Context, groups map[fsm.GroupID]*group, to Tar
 
 // Worker copies a group as the coordinator's copy has planned it. A finished copy of an earlier try counts.
 func (c *Copier) Worker(ctx context.Context, id fsm.GroupID) (made Copy, err error) {
-	if c.PG.HasPast(c.copyID(id)) {
+	if c.PG.Restorer.HasCopy(c.copyID(id)) {
 		return made, nil
 	}
 	var remove func() error
-	if c.scratch, c.control, remove, err = c.PG.Scratch(ctx); err != nil {
+	if c.scratch, c.control, remove, err = c.PG.Initializer.CreateScratchCluster(ctx); err != nil {
 		return made, err
 	}
 	defer func() { err = errors.Join(err, remove()) }()
@@ -120,8 +121,8 @@ const mostSegment = 1 << 30
 
 // open reaches a group in the repository. The tool gets a folder with nothing but a control file for a data directory.
 func (c *Copier) open(ctx context.Context, id fsm.GroupID) (*group, error) {
-	dir, as := filepath.Join(c.scratch, fmt.Sprint("group-", id)), c.PG.Account()
-	r, systemID, err := backup.NewReader(ctx, c.From.Tool, backup.Server{Name: c.From.Of(id), DataDir: dir}, c.PG)
+	dir, as := filepath.Join(c.scratch, fmt.Sprint("group-", id)), c.PG.Host.Account
+	r, systemID, err := backup.NewReader(ctx, c.From.Tool, backup.Server{Name: c.From.Of(id), DataDir: dir}, c.PG.Host)
 	if err != nil {
 		return nil, err
 	}
@@ -142,8 +143,8 @@ func (c *Copier) open(ctx context.Context, id fsm.GroupID) (*group, error) {
 
 func (c *Copier) make(ctx context.Context, g *group, to time.Time) (made Copy, err error) {
 	part := c.From.Parts[g.id]
-	p := pgmanager.Past{ID: c.copyID(g.id), Separate: true, To: to, Point: c.From.Point, Timeline: part.Timeline, Size: part.Size, Settle: made.detach}
-	if p.Spaces, err = g.Tablespaces(ctx, part.Backup); err != nil {
+	p := rebuild.RestoreSpec{ID: c.copyID(g.id), Separate: true, To: to, Point: c.From.Point, Timeline: part.Timeline, Size: part.Size, FixDatabase: made.detach}
+	if p.Tablespaces, err = g.Tablespaces(ctx, part.Backup); err != nil {
 		return made, err
 	}
 	made.group = g.id
@@ -159,14 +160,14 @@ func (c *Copier) make(ctx context.Context, g *group, to time.Time) (made Copy, e
 	p.Unpack = func(ctx context.Context, dir, wal string, spaces map[string]string) error {
 		c.Say("restoring backup %s of %s", part.Backup, g.name)
 		var meter progress.Meter
-		stop := c.PG.WatchUnpack(ctx, dir, spaces, func(size int64) {
+		stop := c.PG.Data.WatchUnpack(ctx, dir, spaces, func(size int64) {
 			c.Show(meter.Measure(time.Now(), progress.Figures{What: "restoring backup", Done: size, Total: part.Size}))
 		})
 		err := g.Restore(ctx, part.Backup, backup.Place{Dir: dir, WAL: wal, Spaces: spaces})
 		if stop(); err != nil {
 			return err
 		}
-		removed, err := c.PG.Separate(dir)
+		removed, err := c.PG.Restorer.SeparateFromOrigin(dir)
 		made.note("settings removed from the copy", removed)
 		c.Say("reading WAL along timeline %d up to %s", part.Timeline, target)
 		return err
@@ -177,7 +178,7 @@ func (c *Copier) make(ctx context.Context, g *group, to time.Time) (made Copy, e
 		replaying.Store(true)
 	}
 	scanWAL, replayWAL := c.wal(g, "reading WAL"), c.wal(g, "replaying WAL")
-	l, err := c.PG.ListenForLog(c.Socket)
+	l, err := c.PG.WAL.Listen(c.Socket)
 	if err != nil {
 		return made, err
 	}
@@ -192,14 +193,14 @@ func (c *Copier) make(ctx context.Context, g *group, to time.Time) (made Copy, e
 			return scanWAL(ctx, name, path)
 		})
 	})
-	err = c.PG.MakePast(ctx, p) // p.Unpack records its results in made.
+	err = c.PG.Restorer.BuildCopy(ctx, p) // p.Unpack records its results in made.
 	return made, g.explainShortWAL(err, p, target)
 }
 
 // explainShortWAL replaces a *pgmanager.WALEndsEarlyError by an error that names the missing segment or the latest
 // target.
-func (g *group) explainShortWAL(err error, p pgmanager.Past, target string) error {
-	short, ok := errors.AsType[*pgmanager.WALEndsEarlyError](err)
+func (g *group) explainShortWAL(err error, p rebuild.RestoreSpec, target string) error {
+	short, ok := errors.AsType[*rebuild.WALEndsEarlyError](err)
 	if !ok || short.At == 0 || short.InvalidAfter != 0 {
 		return err
 	}
@@ -219,14 +220,14 @@ func (c *Copier) wal(g *group, step string) func(ctx context.Context, name, path
 		if tl > g.history.Timeline {
 			return backup.ErrMissing
 		}
-		path, err := c.PG.InPast(path)
+		path, err := c.PG.Staging.ResolveInCopy(path)
 		if err == nil {
 			err = g.Get(ctx, name, path)
 		}
 		if err != nil || history {
 			return err
 		}
-		st, err := c.PG.Account().Stat(path)
+		st, err := c.PG.Host.Account.Stat(path)
 		if err != nil {
 			return err
 		}
@@ -244,11 +245,11 @@ func (c *Copier) wal(g *group, step string) func(ctx context.Context, name, path
 		case keep == 0:
 			return backup.ErrMissing
 		case keep < fsm.LSN(st.Size()):
-			if err := c.PG.TrimSegment(path, keep); err != nil {
+			if err := c.PG.WAL.TrimSegment(path, keep); err != nil {
 				return err
 			}
 		}
 		c.Show(meter.Measure(time.Now(), replayed))
-		return c.PG.ScreenWAL(start, path)
+		return c.PG.Staging.ScreenWAL(start, path)
 	}
 }

@@ -9,7 +9,8 @@ import (
 
 	"matriarch/citus"
 	"matriarch/fsm"
-	"matriarch/pgmanager"
+	"matriarch/pgmanager/adopt"
+	"matriarch/pgmanager/host"
 )
 
 // Copy is what a finished copy holds.
@@ -46,7 +47,7 @@ const (
 // detach cuts one database off from all that the original was connected to.
 func (x *Copy) detach(ctx context.Context, c *pgx.Conn) error {
 	db := c.Config().Database
-	if err := c.QueryRow(ctx, superuserSQL, pgmanager.RoleMark).Scan(&x.Superuser); err != nil {
+	if err := c.QueryRow(ctx, superuserSQL, adopt.RoleMark).Scan(&x.Superuser); err != nil {
 		return fmt.Errorf("find the superuser: %w", err)
 	}
 	l, err := citus.Detach(ctx, c, x.Superuser)
@@ -74,7 +75,7 @@ func (x *Copy) detach(ctx context.Context, c *pgx.Conn) error {
 		}
 		x.note(step.what, names)
 	}
-	if db != pgmanager.MaintenanceDB {
+	if db != host.MaintenanceDB {
 		return nil
 	}
 	return x.describe(ctx, c)

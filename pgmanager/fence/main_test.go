@@ -19,7 +19,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"matriarch/internal/account"
-	"matriarch/pgmanager"
+	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/pgtest"
 )
 
@@ -239,7 +239,7 @@ var (
 	template    = sync.OnceValues(initTemplate)
 )
 
-var postgres = sync.OnceValues(func() (pgmanager.Tools, error) { return pgmanager.Find(pgtest.Bin()) })
+var postgres = sync.OnceValues(func() (host.Tools, error) { return host.FindTools(pgtest.Bin()) })
 
 // pgBin returns a tool of the PostgreSQL under test.
 func pgBin(tool string) string {

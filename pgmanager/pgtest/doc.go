@@ -1,5 +1,3 @@
-// Package pgtest says which PostgreSQL the tests run.
-//
-// Called by: the tests of pgmanager and of its folders, and test/harness/cluster. It is a leaf, so that all of them can import it;
-// product code must never do so.
+// Package pgtest runs real PostgreSQL servers for the tests of pgmanager and its packages, and says which PostgreSQL
+// all tests use. Product code must not import it.
 package pgtest

@@ -17,7 +17,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/internal/view"
-	"matriarch/pgmanager"
+	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/pgconf"
 	"matriarch/pgmanager/pgtest"
 	"matriarch/test/harness/cluster"
@@ -255,7 +255,7 @@ func TestForeignHistory(t *testing.T) {
 // promoteCopy restores the newest backup by hand, runs a statement there, and lets the copy archive it.
 func promoteCopy(t *testing.T, c *cluster.Cluster, sql string) {
 	t.Helper()
-	tools, err := pgmanager.Find(pgtest.Bin())
+	tools, err := host.FindTools(pgtest.Bin())
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -6,7 +6,7 @@ import (
 	"strings"
 	"testing"
 
-	"matriarch/pgmanager"
+	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/pgtest"
 	"matriarch/test/harness/cluster"
 	"matriarch/test/harness/turn"
@@ -43,7 +43,7 @@ func TestAttackerBefore(t *testing.T) {
 
 	c.Run("programs that are not root's", func(t *testing.T) {
 		a := attacked(t, c, k, "programs")
-		tools, err := pgmanager.Find(pgtest.Bin())
+		tools, err := host.FindTools(pgtest.Bin())
 		if err != nil {
 			t.Fatal(err)
 		}

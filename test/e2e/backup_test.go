@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"matriarch/internal/view"
-	"matriarch/pgmanager"
+	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/pgtest"
 	"matriarch/test/harness/cluster"
 	"matriarch/test/harness/turn"
@@ -135,7 +135,7 @@ func bringBack(t *testing.T, c *cluster.Cluster, p *cluster.Node) {
 	}
 	p.Exec(cluster.Database, "DROP TABLE orders", "SELECT pg_switch_wal()")
 	dir := makeScratchDir(t)
-	tools, err := pgmanager.Find(pgtest.Bin())
+	tools, err := host.FindTools(pgtest.Bin())
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -17,7 +17,7 @@ import (
 	"matriarch/citus"
 	"matriarch/citus/metadata"
 	"matriarch/internal/view"
-	"matriarch/pgmanager"
+	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/pgtest"
 	"matriarch/test/harness/cluster"
 )
@@ -27,7 +27,7 @@ const facts = 1000
 // needsCitus skips where neither Citus nor its stand-in is installed.
 func needsCitus(t *testing.T) {
 	t.Helper()
-	tools, err := pgmanager.Find(pgtest.Bin())
+	tools, err := host.FindTools(pgtest.Bin())
 	if err != nil {
 		t.Skip(err)
 	}

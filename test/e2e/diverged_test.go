@@ -11,7 +11,7 @@ import (
 	"testing"
 	"time"
 
-	"matriarch/pgmanager"
+	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/pgtest"
 	"matriarch/test/harness/cluster"
 	"matriarch/test/harness/turn"
@@ -127,7 +127,7 @@ func files(t *testing.T, dir string) (out []string) {
 // tool runs one of PostgreSQL's programs as its user.
 func tool(t *testing.T, stdin, name string, args ...string) string {
 	t.Helper()
-	tools, err := pgmanager.Find(pgtest.Bin())
+	tools, err := host.FindTools(pgtest.Bin())
 	if err != nil {
 		t.Fatal(err)
 	}

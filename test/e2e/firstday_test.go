@@ -13,7 +13,7 @@ import (
 	"syscall"
 	"testing"
 
-	"matriarch/pgmanager"
+	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/pgtest"
 	"matriarch/test/harness"
 	"matriarch/test/harness/cluster"
@@ -110,7 +110,7 @@ func (d *day) run(n *cluster.Node, command string) string {
 	if strings.HasPrefix(command, "mv ") {
 		n.WaitExit()
 	}
-	tools, err := pgmanager.Find(pgtest.Bin())
+	tools, err := host.FindTools(pgtest.Bin())
 	if err != nil {
 		d.t.Fatal(err)
 	}

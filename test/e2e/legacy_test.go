@@ -17,7 +17,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"matriarch/internal/demo/workload"
-	"matriarch/pgmanager"
+	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/pgtest"
 	"matriarch/test/harness/cluster"
 )
@@ -26,7 +26,7 @@ import (
 type legacy struct {
 	*cluster.Node
 	t     *testing.T
-	tools pgmanager.Tools
+	tools host.Tools
 	sock  string
 	cmd   *exec.Cmd
 }
@@ -36,7 +36,7 @@ const shopPassword = "shop's own"
 // newLegacy makes the server's data in the place of a node that does not exist yet, and runs it.
 func newLegacy(t *testing.T, c *cluster.Cluster, name string, settings ...string) *legacy {
 	t.Helper()
-	tools, err := pgmanager.Find(pgtest.Bin())
+	tools, err := host.FindTools(pgtest.Bin())
 	if err != nil {
 		t.Fatal(err)
 	}

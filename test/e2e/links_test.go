@@ -14,7 +14,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"matriarch/pgmanager"
+	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/pgtest"
 	"matriarch/test/harness/cluster"
 	"matriarch/transport/pki"
@@ -131,7 +131,7 @@ func TestLinksOfRoles(t *testing.T) {
 // needsRealCitus skips where only the stand-in is: its links know the superuser alone.
 func needsRealCitus(t *testing.T) {
 	t.Helper()
-	tools, err := pgmanager.Find(pgtest.Bin())
+	tools, err := host.FindTools(pgtest.Bin())
 	if err != nil {
 		t.Skip(err)
 	}

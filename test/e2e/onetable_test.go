@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"matriarch/pgmanager"
+	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/pgtest"
 )
 
@@ -32,7 +32,7 @@ func TestBringBackDistributedTable(t *testing.T) {
 	for g := range c.State().Groups {
 		archiveNow(c, c.WaitPrimary(int(g)))
 	}
-	tools, err := pgmanager.Find(pgtest.Bin())
+	tools, err := host.FindTools(pgtest.Bin())
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -13,14 +13,15 @@ import (
 	"matriarch/internal/identity"
 	"matriarch/internal/view"
 	"matriarch/internal/view/viewtest"
-	"matriarch/pgmanager"
+	"matriarch/pgmanager/settings"
+	"matriarch/pgmanager/unlogged"
 	"matriarch/rpc"
 	"matriarch/rpc/rpctest"
 )
 
 // Fake is a cluster without nodes.
 type Fake struct {
-	Unlogged map[fsm.NodeID][]pgmanager.UnloggedTable // nil: every node answers that it has none
+	Unlogged map[fsm.NodeID][]unlogged.Table // nil: every node answers that it has none
 
 	Leader       view.Status
 	Nodes        map[fsm.NodeID]view.Status // who answers StatusOf
@@ -39,7 +40,7 @@ type Fake struct {
 	KeysAnswer  admin.KeysAnswer
 
 	FileParameters map[fsm.NodeID]fsm.Parameters // by the nodes' files
-	OnValidate     func(fsm.Node, fsm.Parameters) ([]pgmanager.Change, error)
+	OnValidate     func(fsm.Node, fsm.Parameters) ([]settings.Change, error)
 	OnCitus        func(to fsm.NodeID, call string, r admin.CitusRequest) ([]admin.CitusAnswer, error)
 	CitusWrites    []string // of the leader
 

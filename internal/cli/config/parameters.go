@@ -21,7 +21,7 @@ import (
 	"matriarch/internal/cli/render"
 	"matriarch/internal/postgres"
 	"matriarch/internal/view"
-	"matriarch/pgmanager"
+	"matriarch/pgmanager/settings"
 )
 
 // forceWait is how long a change may take to reach every server that runs.
@@ -177,13 +177,13 @@ type judged struct {
 
 // judgedGroup is one change that is the same on some nodes.
 type judgedGroup struct {
-	pgmanager.Change
+	settings.Change
 	Nodes []string `json:"nodes"`
 }
 
 // restarts reports whether the change needs one to take effect.
 func (g judgedGroup) restarts() bool {
-	return g.When == pgmanager.AtRestart && g.Own == "" && g.System == ""
+	return g.When == settings.AtRestart && g.Own == "" && g.System == ""
 }
 
 // then is the value that it would have.
@@ -217,14 +217,14 @@ func judge(c *cli.Context, f *cmdutil.Factory, cl cmdutil.Client, st view.Status
 	if scope.Trial() {
 		v.Trial = nodes[0].Name
 	}
-	answers, errs := make([][]pgmanager.Change, len(nodes)), make([]error, len(nodes))
+	answers, errs := make([][]settings.Change, len(nodes)), make([]error, len(nodes))
 	var all sync.WaitGroup
 	for i, n := range nodes {
 		all.Go(func() {
 			p := then.ParametersOf(n.ID, then.RevisionOf(n.ID))
 			hidden := unhide(&p, old, next)
 			answers[i], errs[i] = admin.ValidateParameters.Send(c.Context, cl, n, p)
-			answers[i] = slices.DeleteFunc(answers[i], func(ch pgmanager.Change) bool { return ch.Refused == "" && hidden[ch.Name] })
+			answers[i] = slices.DeleteFunc(answers[i], func(ch settings.Change) bool { return ch.Refused == "" && hidden[ch.Name] })
 		})
 	}
 	all.Wait()

@@ -13,7 +13,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/cli/clitest"
 	"matriarch/internal/view/viewtest"
-	"matriarch/pgmanager"
+	"matriarch/pgmanager/settings"
 )
 
 // tuned makes a fake whose state takes parameters, and whose nodes read them at once.
@@ -43,12 +43,12 @@ func tuned(t *testing.T, set ...fsm.ParametersPut) *clitest.Fake {
 		}
 	}
 	f.OnSubmit = func(r fsm.Command) (fsm.Result, error) { return put(r.(fsm.ParametersPut)), nil }
-	f.OnValidate = func(n fsm.Node, p fsm.Parameters) ([]pgmanager.Change, error) {
-		var out []pgmanager.Change
+	f.OnValidate = func(n fsm.Node, p fsm.Parameters) ([]settings.Change, error) {
+		var out []settings.Change
 		for name, v := range p.Values {
-			c := pgmanager.Change{Name: name, Now: "4MB", Then: v, When: pgmanager.AtOnce}
+			c := settings.Change{Name: name, Now: "4MB", Then: v, When: settings.AtOnce}
 			if name == "max_connections" {
-				c.When = pgmanager.AtRestart
+				c.When = settings.AtRestart
 			}
 			if name == "wrk_mem" {
 				c.Refused = "PostgreSQL 15 has no such parameter"
@@ -61,7 +61,7 @@ func tuned(t *testing.T, set ...fsm.ParametersPut) *clitest.Fake {
 			}
 			out = append(out, c)
 		}
-		slices.SortFunc(out, func(a, b pgmanager.Change) int { return strings.Compare(a.Name, b.Name) })
+		slices.SortFunc(out, func(a, b settings.Change) int { return strings.Compare(a.Name, b.Name) })
 		return out, nil
 	}
 	return f
@@ -106,7 +106,7 @@ func TestSetParameters(t *testing.T) {
 func TestParametersSilentNode(t *testing.T) {
 	f := tuned(t)
 	judge := f.OnValidate
-	f.OnValidate = func(n fsm.Node, p fsm.Parameters) ([]pgmanager.Change, error) {
+	f.OnValidate = func(n fsm.Node, p fsm.Parameters) ([]settings.Change, error) {
 		if n.ID == viewtest.Coord2 {
 			return nil, errors.New("ask coord-2: no answer")
 		}
@@ -134,13 +134,13 @@ func TestHiddenParameters(t *testing.T) {
 	f := tuned(t, set...)
 	before := f.Leader.State.Cluster.Tuning.Revision
 	judge := f.OnValidate
-	f.OnValidate = func(n fsm.Node, p fsm.Parameters) ([]pgmanager.Change, error) {
+	f.OnValidate = func(n fsm.Node, p fsm.Parameters) ([]settings.Change, error) {
 		out, err := judge(n, p)
 		if p.Values["work_mem"] == "21XB" {
-			out = []pgmanager.Change{{Name: "work_mem", Then: "21XB", Refused: "invalid value"}}
+			out = []settings.Change{{Name: "work_mem", Then: "21XB", Refused: "invalid value"}}
 		}
 		if slices.Contains(p.HBA, "host all all 10.0.0.0 md5") {
-			out = []pgmanager.Change{{Name: "pg_hba.conf", Then: "host all all 10.0.0.0 md5", Refused: "invalid IP mask"}}
+			out = []settings.Change{{Name: "pg_hba.conf", Then: "host all all 10.0.0.0 md5", Refused: "invalid IP mask"}}
 		}
 		return out, err
 	}
@@ -250,7 +250,7 @@ func TestParametersHistory(t *testing.T) {
 		t.Errorf("%+v", s.Scopes)
 	}
 	f = tuned(t, set(0, "1MB", fsm.EveryServer), set(1, "2MB", fsm.EveryServer), set(2, "3MB", fsm.EveryServer))
-	f.OnValidate = func(fsm.Node, fsm.Parameters) ([]pgmanager.Change, error) { return nil, errors.New("no answer") }
+	f.OnValidate = func(fsm.Node, fsm.Parameters) ([]settings.Change, error) { return nil, errors.New("no answer") }
 	for _, want := range []string{"2MB", "1MB", "", ""} { // each goes one further, whoever answers
 		if got := clitest.Invoke(t, f, "", "config", "rollback"); got.Code != 0 || f.Leader.State.Cluster.Tuning.Scopes[fsm.EveryServer].Values["work_mem"] != want {
 			t.Errorf("not back at %q: %+v", want, got)

@@ -17,6 +17,8 @@ import (
 	"matriarch/internal/postgres"
 	"matriarch/internal/view"
 	"matriarch/pgmanager"
+	"matriarch/pgmanager/adopt"
+	pghost "matriarch/pgmanager/host"
 )
 
 // adoptedSuperuser is the role that an adopted database gets for us: no role that is there is touched.
@@ -27,7 +29,7 @@ type existing struct {
 	census    citus.Census
 	origin    fsm.Origin
 	databases []string
-	take      func(*pgmanager.Manager) error // makes it fit to be run; the manager has the cluster's passwords
+	take      func(*pgmanager.Instance) error // makes it fit to be run; the manager has the cluster's passwords
 }
 
 // handOver gives the data to the cluster whose secrets these are.
@@ -62,7 +64,7 @@ func (x existing) begin(c *cli.Context, first *fsm.Bootstrap) {
 }
 
 // earlyManager works on PostgreSQL before the node runs, and so without certificates.
-func earlyManager(f *cmdutil.Factory, cfg pgmanager.Config) (*pgmanager.Manager, error) {
+func earlyManager(f *cmdutil.Factory, cfg pghost.Config) (*pgmanager.Instance, error) {
 	cfg.TLS = false
 	return pgmanager.New(cfg, slog.New(slog.NewTextHandler(f.Err, nil)))
 }
@@ -79,7 +81,7 @@ func examineExisting(c *cli.Context, f *cmdutil.Factory, cfg *config.Config, wor
 		return x, err
 	}
 	defer m.Close()
-	a, err := m.AdoptCheck(c.Context)
+	a, err := m.Adopter.Inspect(c.Context)
 	if err != nil {
 		return x, err
 	}
@@ -100,8 +102,8 @@ func examineExisting(c *cli.Context, f *cmdutil.Factory, cfg *config.Config, wor
 	if !worker && len(x.origin.Awaited) > 0 {
 		a.Notes = append(a.Notes, "set citus.recover_2pc_interval = -1 on the workers before you start matriarch: Citus' own recovery can undo half of a transaction while an adopted server starts")
 	}
-	x.take = func(m *pgmanager.Manager) error {
-		err := m.Adopt(c.Context, a)
+	x.take = func(m *pgmanager.Instance) error {
+		err := m.Adopter.Adopt(c.Context, a)
 		if err == nil {
 			f.Note(append(a.Notes, postgres.Weak(a.HBA)...)...)
 			if exposure := view.Describe(postgres.FindOwnExposure(c.Context, *cfg)); exposure != "" {
@@ -113,16 +115,16 @@ func examineExisting(c *cli.Context, f *cmdutil.Factory, cfg *config.Config, wor
 	return x, nil
 }
 
-func censusOf(c *cli.Context, m *pgmanager.Manager, a pgmanager.Adoption) (all citus.Census, err error) {
+func censusOf(c *cli.Context, m *pgmanager.Instance, a adopt.Adoption) (all citus.Census, err error) {
 	if c.Bool("no-citus") {
 		return citus.Census{}, nil
 	}
-	b, err := m.AskCitus(c.Context, a, citus.LayoutSQL)
+	b, err := m.Adopter.QueryCitus(c.Context, a, citus.LayoutSQL)
 	if err == nil {
 		err = json.Unmarshal(b, &all)
 	}
 	if err == nil && len(all.Workers()) > 0 {
-		err = a.KeepsLinks()
+		err = a.CheckCitusLinks()
 	}
 	return all, err
 }

@@ -20,7 +20,8 @@ import (
 	"matriarch/internal/cli/render"
 	"matriarch/internal/config"
 	"matriarch/internal/identity"
-	"matriarch/pgmanager"
+	"matriarch/pgmanager/datadir"
+	pghost "matriarch/pgmanager/host"
 	"matriarch/transport/pki"
 )
 
@@ -124,11 +125,11 @@ func (m membership) found(c *cli.Context, f *cmdutil.Factory, cfg config.Config,
 
 // checkDataForBootstrap refuses to begin a new database beside an old one.
 func checkDataForBootstrap(osUser, dataDir string, adopt bool) error {
-	as, err := pgmanager.AccountFor(osUser, dataDir)
+	as, err := pghost.AccountFor(osUser, dataDir)
 	if err != nil {
 		return err
 	}
-	if err := pgmanager.RefuseMountPoint(as, dataDir); err != nil {
+	if err := datadir.RefuseMountPoint(as, dataDir); err != nil {
 		return err
 	}
 	entries, err := as.ReadDir(dataDir)

@@ -11,7 +11,7 @@ import (
 	"testing"
 
 	"matriarch/internal/cli/clitest"
-	"matriarch/pgmanager"
+	"matriarch/pgmanager/datadir"
 )
 
 // Names of databases that the cluster's settings refuse are refused at its beginning, before anything is written.
@@ -41,7 +41,7 @@ func TestMountPointAsDataDirectory(t *testing.T) {
 	if err := errors.Join(os.Chmod(filepath.Dir(dir), 0o755), os.Chmod(dir, 0o755), os.Mkdir(filepath.Join(dir, "lost+found"), 0o700)); err != nil {
 		t.Fatal(err)
 	}
-	_, join := pgmanager.DataSystemID(me.Username, dir)
+	_, join := datadir.DataSystemID(me.Username, dir)
 	for _, err := range []error{join, checkDataForBootstrap(me.Username, dir, false)} {
 		clitest.WantPhrases(t, fmt.Sprint(err), "is a mount point", "--data-dir "+dir+"/data")
 	}

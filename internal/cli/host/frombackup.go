@@ -22,6 +22,7 @@ import (
 	"matriarch/internal/source"
 	"matriarch/internal/tty"
 	"matriarch/pgmanager"
+	"matriarch/pgmanager/datadir"
 	"matriarch/pgmanager/pgconf"
 	"matriarch/transport"
 	"matriarch/transport/pki"
@@ -88,13 +89,13 @@ func copyCoordinator(c *cli.Context, f *cmdutil.Factory, cfg *config.Config) (x 
 		err = errors.New("its data needs Citus: leave --no-citus out")
 	}
 	if err != nil {
-		return x, errors.Join(fmt.Errorf("copy %s: %w", o.from.Of(0), err), cp.PG.DropPast())
+		return x, errors.Join(fmt.Errorf("copy %s: %w", o.from.Of(0), err), cp.PG.Restorer.DropCopy())
 	}
 	cfg.PostgreSQL.Superuser, cfg.Citus.Enabled = made.Superuser, made.Census != nil
 	f.Note(append(made.Notes, "the copy archives nothing, and has none of the settings that 'matriarch config set' gave the original")...)
 	return existing{
 		origin: fsm.Origin{Awaited: made.Census.Workers(), Source: &cp.From}, databases: append(made.Databases, made.Census.Databases()...),
-		take: func(m *pgmanager.Manager) error { return m.TakeSeparate(c.Context) },
+		take: func(m *pgmanager.Instance) error { return m.Restorer.InstallSeparateCopy(c.Context) },
 	}, nil
 }
 
@@ -123,7 +124,7 @@ func copyWorker(ctx context.Context, f *cmdutil.Factory, cfg config.Config, addr
 		return x, fmt.Errorf("copy %s: %w", cp.From.Of(g), err)
 	}
 	f.Note(made.Notes...)
-	x.take = func(m *pgmanager.Manager) error { return m.TakeSeparate(ctx) }
+	x.take = func(m *pgmanager.Instance) error { return m.Restorer.InstallSeparateCopy(ctx) }
 	return x, nil
 }
 
@@ -132,7 +133,7 @@ func newCopier(f *cmdutil.Factory, cfg config.Config, from fsm.Source) (*source.
 	if err != nil {
 		return nil, err
 	}
-	if id, err := pgmanager.DataSystemID(pgcfg.User, pgcfg.DataDir); err != nil {
+	if id, err := datadir.DataSystemID(pgcfg.User, pgcfg.DataDir); err != nil {
 		return nil, err
 	} else if id != "" {
 		return nil, fmt.Errorf("data directory %s is not empty: move it away, or name another with --data-dir", pgcfg.DataDir)
@@ -141,7 +142,7 @@ func newCopier(f *cmdutil.Factory, cfg config.Config, from fsm.Source) (*source.
 		return nil, fmt.Errorf("make the state directory: %w", err)
 	}
 	pgcfg.Superuser = pgconf.ManagerRole
-	if pgcfg.LogClient, err = postgres.LogClient(pgcfg); err != nil {
+	if pgcfg.WALClient, err = postgres.LogClient(pgcfg); err != nil {
 		return nil, err
 	}
 	m, err := earlyManager(f, pgcfg)

@@ -15,7 +15,8 @@ import (
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/config"
 	"matriarch/internal/identity"
-	"matriarch/pgmanager"
+	"matriarch/pgmanager/datadir"
+	pghost "matriarch/pgmanager/host"
 )
 
 // hostFlags describe a host that is about to become a node.
@@ -154,7 +155,7 @@ func chooseAdvertise(cfg *config.Config) error {
 
 // checkHost looks for everything that would stop the node later, and changes nothing. PostgreSQL's port may be in use by the
 // server to be adopted.
-func checkHost(cfg config.Config, adopt bool) (pgmanager.Tools, error) {
+func checkHost(cfg config.Config, adopt bool) (pghost.Tools, error) {
 	done := cfg.Complete()
 	done.Node.ID = "00000000-0000-4000-8000-000000000000" // drawn later
 	var errs []error
@@ -162,10 +163,10 @@ func checkHost(cfg config.Config, adopt bool) (pgmanager.Tools, error) {
 		errs = append(errs, err)
 	}
 	server := !cfg.Node.Arbiter
-	var tools pgmanager.Tools
+	var tools pghost.Tools
 	if server {
 		var err error
-		tools, err = pgmanager.Find(done.PostgreSQL.BinDir)
+		tools, err = pghost.FindTools(done.PostgreSQL.BinDir)
 		errs = append(errs, err)
 	}
 	ports := [][2]string{{"--listen", done.Listen}, {"--api", done.API.Listen}}
@@ -184,7 +185,7 @@ func checkHost(cfg config.Config, adopt bool) (pgmanager.Tools, error) {
 		errs = append(errs, ln.Close())
 	}
 	if server && !adopt { // one that is taken over works as it is, and its owner is told
-		errs = append(errs, pgmanager.CheckPlace(done.PostgreSQL.User, done.PostgreSQL.DataDir))
+		errs = append(errs, datadir.CheckNotMountPoint(done.PostgreSQL.User, done.PostgreSQL.DataDir))
 	}
 	errs = append(errs, cmp.Or(identity.CheckFolders(done), writable(done.StateDir)))
 	return tools, errors.Join(errs...)

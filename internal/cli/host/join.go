@@ -24,7 +24,8 @@ import (
 	"matriarch/internal/config"
 	"matriarch/internal/identity"
 	"matriarch/internal/version"
-	"matriarch/pgmanager"
+	"matriarch/pgmanager/datadir"
+	pghost "matriarch/pgmanager/host"
 	"matriarch/transport"
 	"matriarch/transport/pki"
 )
@@ -179,8 +180,8 @@ func called(n config.Node) string {
 }
 
 // noteLibraries says what PostgreSQL would not start without.
-func noteLibraries(f *cmdutil.Factory, tools pgmanager.Tools, cfg config.Config) {
-	for _, lib := range tools.Lacks(cfg.PostgreSQL.Parameters["shared_preload_libraries"]) {
+func noteLibraries(f *cmdutil.Factory, tools pghost.Tools, cfg config.Config) {
+	for _, lib := range tools.MissingLibraries(cfg.PostgreSQL.Parameters["shared_preload_libraries"]) {
 		fmt.Fprintf(f.Err, "note: the cluster's PostgreSQL loads %s, which is not installed on this host: install its package first, or PostgreSQL does not start here\n", lib)
 	}
 }
@@ -213,12 +214,12 @@ func joinedBefore(c *cli.Context, f *cmdutil.Factory, dir identity.Dir, token pk
 }
 
 // hostTools checks the host before a first join; a repeated one finds its own ports in use.
-func hostTools(cfg config.Config, again string, adopt bool) (pgmanager.Tools, error) {
+func hostTools(cfg config.Config, again string, adopt bool) (pghost.Tools, error) {
 	if again != "" && cfg.Node.Arbiter {
-		return pgmanager.Tools{}, nil
+		return pghost.Tools{}, nil
 	}
 	if again != "" {
-		return pgmanager.Find(cfg.PostgreSQL.BinDir)
+		return pghost.FindTools(cfg.PostgreSQL.BinDir)
 	}
 	return checkHost(cfg, adopt)
 }
@@ -262,7 +263,7 @@ func openDraft(dir identity.Dir) (d draft, err error) {
 func joinRequest(cfg config.Config, d draft, pgMajor int) (transport.JoinRequest, error) {
 	data, err := "", error(nil)
 	if !cfg.Node.Arbiter {
-		data, err = pgmanager.DataSystemID(cfg.PostgreSQL.User, cfg.PostgreSQL.DataDir)
+		data, err = datadir.DataSystemID(cfg.PostgreSQL.User, cfg.PostgreSQL.DataDir)
 	}
 	n := identity.Member(cfg, fsm.NodeID(cfg.Node.ID))
 	return transport.JoinRequest{

@@ -61,7 +61,7 @@ func uninstall(c *cli.Context, f *cmdutil.Factory) error {
 	if err := f.Confirm("yes", question); err != nil {
 		return err
 	}
-	plain, err := m.MakePlain(c.Context)
+	plain, err := m.Adopter.Release(c.Context)
 	if err != nil {
 		return err
 	}

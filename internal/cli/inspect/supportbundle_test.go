@@ -16,7 +16,7 @@ import (
 	"matriarch/internal/config"
 	"matriarch/internal/identity"
 	"matriarch/internal/version"
-	"matriarch/pgmanager"
+	"matriarch/pgmanager/host"
 	"matriarch/rpc"
 	"matriarch/rpc/rpctest"
 	"matriarch/test/harness"
@@ -50,7 +50,7 @@ func supportHost(t *testing.T) (file string, cfg config.Config) {
 // giveLogToServer creates the server's log where PostgreSQL's account, as which root reads it, can reach it.
 func giveLogToServer(t *testing.T, cfg config.Config) {
 	t.Helper()
-	server, err := pgmanager.AccountFor("", cfg.PostgreSQL.DataDir)
+	server, err := host.AccountFor("", cfg.PostgreSQL.DataDir)
 	if err != nil {
 		t.Skip(err)
 	}

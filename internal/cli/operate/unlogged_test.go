@@ -7,12 +7,12 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/cli/clitest"
 	"matriarch/internal/view/viewtest"
-	"matriarch/pgmanager"
+	"matriarch/pgmanager/unlogged"
 )
 
 func TestCommandsNameUnloggedTables(t *testing.T) {
-	type answers = map[fsm.NodeID][]pgmanager.UnloggedTable
-	cache := []pgmanager.UnloggedTable{{Database: "app", Name: "public.cache"}}
+	type answers = map[fsm.NodeID][]unlogged.Table
+	cache := []unlogged.Table{{Database: "app", Name: "public.cache"}}
 	for _, tc := range []struct {
 		args     string
 		unlogged answers

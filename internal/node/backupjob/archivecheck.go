@@ -151,19 +151,19 @@ func (k *toolCache) foreign(ctx context.Context, s *fsm.State, g fsm.Group) ([]f
 // fetchHistory implements archive.Inspector.Fetch. The caller holds k.checking, which guards the scratch file.
 func (k *toolCache) fetchHistory(ctx context.Context, from archive.Store, name string) (matches bool, err error) {
 	const scratch = "matriarch-probe.tmp" // PostgreSQL must never find such a history under its name
-	path, _ := k.pg.LogFile(scratch)
+	path, _ := k.pg.WAL.FilePath(scratch)
 	err = from.Get(ctx, name, path)
-	if _, written := k.pg.LogFile(scratch); written.IsZero() {
+	if _, written := k.pg.WAL.FilePath(scratch); written.IsZero() {
 		return false, cmp.Or(err, backup.ErrMissing)
 	}
 	matches = true
-	if local, written := k.pg.LogFile(name); err == nil && !written.IsZero() {
-		_, err = k.pg.RunProgram(ctx, []string{"cmp", "-s", local, path}, nil, func(string) {})
+	if local, written := k.pg.WAL.FilePath(name); err == nil && !written.IsZero() {
+		_, err = k.pg.Host.RunProgram(ctx, []string{"cmp", "-s", local, path}, nil, func(string) {})
 		if exit, ok := errors.AsType[*exec.ExitError](err); ok && exit.ExitCode() == 1 {
 			matches, err = false, nil
 		}
 	}
-	_, removed := k.pg.RunProgram(context.WithoutCancel(ctx), []string{"rm", "-f", path}, nil, func(string) {})
+	_, removed := k.pg.Host.RunProgram(context.WithoutCancel(ctx), []string{"rm", "-f", path}, nil, func(string) {})
 	return matches, cmp.Or(removed, err)
 }
 
@@ -174,13 +174,13 @@ func (k *toolCache) inspect(ctx context.Context, s *fsm.State, g fsm.Group, made
 	if err != nil || t == nil {
 		return fsm.Inventory{}, err
 	}
-	size, err := k.pg.SegmentSize(ctx)
+	size, err := k.pg.Staging.SegmentSize(ctx)
 	if err != nil {
 		return fsm.Inventory{}, fmt.Errorf("check the archive: %w", err)
 	}
 	inspector := archive.Inspector{Tool: t, SegmentSize: size, Fetch: k.fetchHistory}
 	inspector.LocalFile = func(name string) (string, bool) {
-		path, written := k.pg.LogFile(name)
+		path, written := k.pg.WAL.FilePath(name)
 		return path, !written.IsZero()
 	}
 	limited, cancel := context.WithTimeout(ctx, archiveLimit)

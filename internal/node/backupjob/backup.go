@@ -12,7 +12,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
 	"matriarch/internal/backup"
-	"matriarch/pgmanager"
+	"matriarch/pgmanager/rebuild"
 )
 
 // backupJob is one run of a backup on the primary: a backup into each repository, a check, and retention.
@@ -108,7 +108,7 @@ func (j *backupJob) createBackup(ctx context.Context, repo int) error {
 	g.Backups.Kept = before
 	copied := j.n.measured("backing up")
 	err = tool.Create(ctx, j.run.Full || !decide.CanExtend(g, repo), func(line string) {
-		if done, total, ok := pgmanager.ParseProgress(line); ok {
+		if done, total, ok := rebuild.ParseProgress(line); ok {
 			copied(done, total)
 		} else {
 			j.n.say(line)
@@ -249,7 +249,7 @@ func (n *Runner) mayCreateStanza(ctx context.Context, s *fsm.State) bool {
 		if !s.Groups[id].Backups.HasInventory() {
 			continue
 		}
-		other, err := backup.New(s.Cluster.Settings.Backups.Tool, n.keeper.describeServer(s.RepositoryName(id)), n.pg)
+		other, err := backup.New(s.Cluster.Settings.Backups.Tool, n.keeper.describeServer(s.RepositoryName(id)), n.pg.Host)
 		if err == nil {
 			_, err = requireRepositories(ctx, other)
 		}

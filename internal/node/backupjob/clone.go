@@ -6,11 +6,11 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/internal/backup"
-	"matriarch/pgmanager"
+	"matriarch/pgmanager/rebuild"
 )
 
 // OpenBackup says how a clone unpacks a backup.
-func (n *Runner) OpenBackup(ctx context.Context, b fsm.Backup) (p pgmanager.Past, err error) {
+func (n *Runner) OpenBackup(ctx context.Context, b fsm.Backup) (p rebuild.RestoreSpec, err error) {
 	s := n.State()
 	t, err := n.keeper.Tool(s)
 	if err != nil {
@@ -24,6 +24,6 @@ func (n *Runner) OpenBackup(ctx context.Context, b fsm.Backup) (p pgmanager.Past
 	p.Unpack = func(ctx context.Context, dir, wal string, spaces map[string]string) error {
 		return t.Restore(ctx, b.Label, backup.Place{Dir: dir, WAL: wal, Spaces: spaces})
 	}
-	p.Spaces, err = t.Tablespaces(ctx, b.Label)
+	p.Tablespaces, err = t.Tablespaces(ctx, b.Label)
 	return p, err
 }

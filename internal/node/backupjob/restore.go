@@ -18,7 +18,7 @@ import (
 	"matriarch/internal/node/citusadmin"
 	"matriarch/internal/node/env"
 	"matriarch/internal/progress"
-	"matriarch/pgmanager"
+	"matriarch/pgmanager/rebuild"
 )
 
 // RunRestores makes the copies of the past that the state gives to this node, until ctx ends. An agent that was restarted meanwhile begins anew.
@@ -34,7 +34,7 @@ func (n *Runner) RunRestores(ctx context.Context) error {
 		if r := n.restoreHere(); r != nil {
 			n.makeRestore(ctx, r)
 		} else if n.State().Groups[n.Group()].Restore == nil {
-			if err := n.pg.DropPast(); err != nil {
+			if err := n.pg.Restorer.DropCopy(); err != nil {
 				n.Log.Warn("could not remove the copy of an aborted restore", "error", err)
 			}
 		}
@@ -46,19 +46,19 @@ func (n *Runner) RunRestores(ctx context.Context) error {
 func (n *Runner) makeRestore(ctx context.Context, r *fsm.Restore) {
 	over := fsm.RestoreMove{Group: n.Group(), ID: r.ID}
 	var err error
-	if !n.pg.HasPast(r.ID) {
+	if !n.pg.Restorer.HasCopy(r.ID) {
 		err = n.whileTrue(ctx, func() bool { return n.goesOn(r) }, func(ctx context.Context) error { return n.makePast(ctx, *r) })
 		n.backup.Store(nil)
 	}
 	if err == nil {
-		over.Fork, err = n.pg.PastFork(ctx)
+		over.Fork, err = n.pg.Restorer.ReadFork(ctx)
 	}
 	if ctx.Err() != nil {
 		return // the next agent begins anew
 	}
 	if err != nil {
 		over.Failed = err.Error()
-		if early, ok := errors.AsType[*pgmanager.WALEndsEarlyError](err); ok {
+		if early, ok := errors.AsType[*rebuild.WALEndsEarlyError](err); ok {
 			over.ArchivedTo = early.Last
 		}
 		n.Log.Error("restore failed", "error", err)
@@ -98,12 +98,12 @@ func (n *Runner) makePast(ctx context.Context, r fsm.Restore) error {
 		}
 	}
 	s := n.State()
-	p := pgmanager.Past{ID: r.ID, To: r.To, Point: r.Point, ArchiveEnd: s.Groups[n.Group()].Archived.LSN}
+	p := rebuild.RestoreSpec{ID: r.ID, To: r.To, Point: r.Point, ArchiveEnd: s.Groups[n.Group()].Archived.LSN}
 	if r.Latest {
 		p.To = time.Time{}
 	}
 	if s.Cluster.Settings.Citus {
-		p.Settle = func(ctx context.Context, c *pgx.Conn) error { return settleCitus(ctx, c, s) }
+		p.FixDatabase = func(ctx context.Context, c *pgx.Conn) error { return settleCitus(ctx, c, s) }
 	}
 	return n.copyPast(ctx, p, r.Since, "")
 }
@@ -152,7 +152,7 @@ func (n *Runner) namePoint(ctx context.Context, name string) (fsm.Point, error) 
 func (n *Runner) archiveAll(ctx context.Context) error {
 	const waits = "waiting until the archive has the WAL up to now"
 	n.say(waits)
-	tl, end, err := n.pg.EndLog(ctx)
+	tl, end, err := n.pg.Server.SwitchWAL(ctx)
 	if err != nil {
 		return err
 	}
@@ -198,7 +198,7 @@ func (n *Runner) measured(what string) func(done, total int64) {
 
 // copyPast makes a copy from the newest backup that ended before a time, along the group's own history. A restore test
 // ignores the time: the state names its backup.
-func (n *Runner) copyPast(ctx context.Context, p pgmanager.Past, before time.Time, doing string) error {
+func (n *Runner) copyPast(ctx context.Context, p rebuild.RestoreSpec, before time.Time, doing string) error {
 	s := n.State()
 	g := s.Groups[n.Group()]
 	t, err := n.keeper.Tool(s)
@@ -223,7 +223,7 @@ func (n *Runner) copyPast(ctx context.Context, p pgmanager.Past, before time.Tim
 			return err
 		}
 	}
-	if p.Spaces, err = t.Tablespaces(ctx, from.Label); err != nil {
+	if p.Tablespaces, err = t.Tablespaces(ctx, from.Label); err != nil {
 		return err
 	}
 	n.say(doing + "restoring backup " + from.Label)
@@ -234,10 +234,10 @@ func (n *Runner) copyPast(ctx context.Context, p pgmanager.Past, before time.Tim
 	}
 	defer n.measurePast(&p, from, g.Archived.LSN, doing)()
 	n.Archiver.Missed()
-	if err := n.pg.MakePast(ctx, p); err != nil {
+	if err := n.pg.Restorer.BuildCopy(ctx, p); err != nil {
 		if name := n.Archiver.Missed(); name != "" && ctx.Err() == nil {
 			before := "a target before it"
-			if short, ok := errors.AsType[*pgmanager.WALEndsEarlyError](err); ok && !short.Last.IsZero() {
+			if short, ok := errors.AsType[*rebuild.WALEndsEarlyError](err); ok && !short.Last.IsZero() {
 				before += " (the latest is " + short.Last.Format(time.RFC3339Nano) + ")"
 			}
 			return fmt.Errorf("WAL segment %s of group %d is missing from the archive: put it back, or choose %s or one after a later backup", name, g.ID, before)

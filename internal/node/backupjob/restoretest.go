@@ -7,7 +7,8 @@ import (
 	"time"
 
 	"matriarch/fsm"
-	"matriarch/pgmanager"
+	"matriarch/pgmanager/datadir"
+	"matriarch/pgmanager/rebuild"
 )
 
 // testHere is the restore that this node is to try; nil: none.
@@ -24,7 +25,7 @@ func (n *Runner) testRestore(ctx context.Context, t fsm.RestoreTest) {
 	isCurrent := func() bool { now := n.testHere(); return now != nil && now.ID == t.ID }
 	var stopped atomic.Bool
 	err := n.whileTrue(ctx, func() bool {
-		if _, runs := n.pg.RunningPostmaster(); !runs { // Without a server this node may have to be cloned.
+		if _, runs := n.pg.Host.RunningPostmaster(); !runs { // Without a server this node may have to be cloned.
 			stopped.Store(true)
 		}
 		return isCurrent() && !stopped.Load()
@@ -35,7 +36,7 @@ func (n *Runner) testRestore(ctx context.Context, t fsm.RestoreTest) {
 	}
 	over := fsm.RestoreTestOver{Group: n.Group(), ID: t.ID}
 	if err != nil {
-		over.Failed, over.Interrupted, over.NoRoom = err.Error(), stopped.Load(), errors.Is(err, pgmanager.ErrNoRoom)
+		over.Failed, over.Interrupted, over.NoRoom = err.Error(), stopped.Load(), errors.Is(err, datadir.ErrNoRoom)
 		n.Log.Warn("restore test did not pass", "error", err)
 	}
 	if _, err := n.finish(ctx, over); err != nil {
@@ -51,13 +52,13 @@ func (n *Runner) tryPast(ctx context.Context, t fsm.RestoreTest) error {
 	const doing = "restore test: "
 	g := n.State().Groups[n.Group()]
 	if b, ok := g.BackupToTest(t.Repo); t.First && ok {
-		if err := n.pg.CheckRoomForCopy(ctx, b.Size+b.Size/2+firstTestReserve); err != nil {
+		if err := n.pg.Restorer.CheckRoomForCopy(ctx, b.Size+b.Size/2+firstTestReserve); err != nil {
 			return err
 		}
 	}
-	if err := n.copyPast(ctx, pgmanager.Past{ID: t.ID, ArchiveEnd: g.Archived.LSN}, time.Time{}, doing); err != nil {
+	if err := n.copyPast(ctx, rebuild.RestoreSpec{ID: t.ID, ArchiveEnd: g.Archived.LSN}, time.Time{}, doing); err != nil {
 		return err
 	}
 	n.say(doing + "checking the copy")
-	return n.pg.CheckPast(ctx)
+	return n.pg.Restorer.VerifyChecksums(ctx)
 }

@@ -15,6 +15,7 @@ import (
 	"matriarch/internal/postgres"
 	"matriarch/internal/progress"
 	"matriarch/pgmanager"
+	"matriarch/pgmanager/host"
 	"matriarch/rpc"
 )
 
@@ -23,17 +24,17 @@ type Runner struct {
 	*env.Env
 	Archiver *archive.Archiver
 
-	pg     *pgmanager.Manager
+	pg     *pgmanager.Instance
 	citus  *citus.Pool // nil without Citus
 	keeper *toolCache
 	backup atomic.Pointer[progress.Figures]
 }
 
 // New returns the Runner and the archiver for a server, and registers the handlers of the calls about backups.
-func New(e *env.Env, pg *pgmanager.Manager, cfg pgmanager.Config, pool *citus.Pool) *Runner {
+func New(e *env.Env, pg *pgmanager.Instance, cfg host.Config, pool *citus.Pool) *Runner {
 	n := &Runner{Env: e, pg: pg, citus: pool, keeper: &toolCache{cfg: cfg, pg: pg, self: e.Self.NodeID}}
 	n.Archiver = archive.New(archive.Config{
-		Self: e.Self.NodeID, Socket: postgres.LogSocket(cfg), State: e.State, Current: e.CatchUp, Server: pg,
+		Self: e.Self.NodeID, Socket: postgres.LogSocket(cfg), State: e.State, Current: e.CatchUp, WAL: pg.WAL, Staging: pg.Staging, Local: pg.State.Read,
 		Store: n.keeper.Store, Log: e.Log,
 	})
 	n.handleCalls(e.Router)

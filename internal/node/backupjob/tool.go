@@ -7,12 +7,13 @@ import (
 	"matriarch/internal/archive"
 	"matriarch/internal/backup"
 	"matriarch/pgmanager"
+	"matriarch/pgmanager/host"
 )
 
 // toolCache knows who keeps the log and the backups of this node's group.
 type toolCache struct {
-	cfg  pgmanager.Config
-	pg   *pgmanager.Manager
+	cfg  host.Config
+	pg   *pgmanager.Instance
 	self fsm.NodeID
 
 	checking sync.Mutex // one check of the archive at a time: older findings must not replace newer ones
@@ -31,9 +32,9 @@ func (k *toolCache) Tool(s *fsm.State) (backup.Tool, error) {
 	}
 	name := s.RepositoryName(s.Nodes[k.self].Group)
 	dir := k.cfg.DataDir
-	if r := s.Groups[s.Nodes[k.self].Group].Restore; r != nil && r.Down && r.Node == k.self || k.pg.CloneReplays() { // tools read pg_control, which may be lost
+	if r := s.Groups[s.Nodes[k.self].Group].Restore; r != nil && r.Down && r.Node == k.self || k.pg.Staging.CloneReplays() { // tools read pg_control, which may be lost
 		var err error
-		if dir, err = k.pg.InPast("."); err != nil {
+		if dir, err = k.pg.Staging.ResolveInCopy("."); err != nil {
 			return nil, err
 		}
 	}
@@ -44,7 +45,7 @@ func (k *toolCache) Tool(s *fsm.State) (backup.Tool, error) {
 	if k.tool != nil && k.of == b && k.server == server {
 		return k.tool, nil
 	}
-	t, err := backup.New(b.Tool, server, k.pg)
+	t, err := backup.New(b.Tool, server, k.pg.Host)
 	if err != nil {
 		return nil, err
 	}
@@ -65,9 +66,9 @@ func (k *toolCache) Store(s *fsm.State) (archive.Store, bool, error) {
 		t, err := k.Tool(s)
 		return t, true, err
 	}
-	push, get := k.pg.OwnArchive()
+	push, get := k.pg.Settings.UserArchiveCommands()
 	if push == "" {
 		return nil, false, nil
 	}
-	return archive.Commands{Archive: push, Restore: get, DataDir: k.cfg.DataDir, Runner: k.pg}, get != "", nil
+	return archive.Commands{Archive: push, Restore: get, DataDir: k.cfg.DataDir, Runner: k.pg.Host}, get != "", nil
 }

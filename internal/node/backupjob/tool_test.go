@@ -5,12 +5,13 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/pgmanager"
+	"matriarch/pgmanager/host"
 )
 
 // TestKeeper: the tool is that of the settings in force, also after others were tried, and none once it is off.
 func TestKeeper(t *testing.T) {
 	s := fsm.NewState()
-	k := &toolCache{cfg: pgmanager.Config{DataDir: "/data"}, pg: &pgmanager.Manager{}, self: "a"}
+	k := &toolCache{cfg: host.Config{DataDir: "/data"}, pg: pgmanager.Assemble(&host.Host{}), self: "a"}
 	use := func(tool string) bool {
 		t.Helper()
 		s.Cluster.Settings.Backups.Tool = tool

@@ -17,6 +17,7 @@ import (
 	"matriarch/internal/limit"
 	"matriarch/internal/node/env"
 	"matriarch/pgmanager"
+	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/pgconf"
 	"matriarch/transport"
 )
@@ -30,8 +31,8 @@ type Admin struct {
 }
 
 // NewPool returns a pool of superuser sessions with the servers of the cluster.
-func NewPool(n *env.Env, server *pgmanager.Manager, pg pgmanager.Config) *citus.Pool {
-	return citus.NewPool(metadata.Config{User: pg.Superuser, Secret: server.Password, TLS: server.TLSPaths(), Files: server.Account().Do, Access: func() pgconf.Security {
+func NewPool(n *env.Env, server *pgmanager.Instance, pg host.Config) *citus.Pool {
+	return citus.NewPool(metadata.Config{User: pg.Superuser, Secret: server.Sessions.SuperuserPassword, TLS: server.Host.TLSPaths(), Files: server.Host.Account.Do, Access: func() pgconf.Security {
 		if !pg.TLS {
 			return pgconf.Passwords
 		}

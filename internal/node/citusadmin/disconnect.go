@@ -17,12 +17,12 @@ import (
 // Disconnector closes the connections of this node's PostgreSQL to the former primaries of other groups.
 type Disconnector struct {
 	*env.Env
-	pg    *pgmanager.Manager
+	pg    *pgmanager.Instance
 	moved chan struct{} // signals that a group's primary may have changed
 }
 
 // NewDisconnector returns the Disconnector for a server.
-func NewDisconnector(e *env.Env, pg *pgmanager.Manager) *Disconnector {
+func NewDisconnector(e *env.Env, pg *pgmanager.Instance) *Disconnector {
 	return &Disconnector{e, pg, make(chan struct{}, 1)}
 }
 
@@ -74,7 +74,7 @@ func (n *Disconnector) Run(ctx context.Context) error {
 
 // disconnect makes one attempt, and says when to make the next.
 func (n *Disconnector) disconnect(addrs []netip.AddrPort) time.Duration {
-	closed, err := n.pg.Disconnect(addrs)
+	closed, err := n.pg.Host.Disconnect(addrs)
 	if err != nil {
 		n.Log.Warn("sessions may wait for a former primary until its host answers: stop its PostgreSQL or restart that host", "error", err)
 		return disconnectFor

@@ -20,7 +20,7 @@ import (
 type AddressInvalidator struct {
 	agent.Postgres
 	Env *env.Env
-	PG  *pgmanager.Manager
+	PG  *pgmanager.Instance
 
 	invalidated sync.Map // by database, the epoch in which its addresses were invalidated
 }
@@ -51,7 +51,7 @@ func (p *AddressInvalidator) invalidateAddresses(ctx context.Context) error {
 		if epoch, _ := p.invalidated.Load(database); epoch == group.Epoch {
 			continue
 		}
-		conn, err := p.PG.ConnectToDatabase(ctx, database)
+		conn, err := p.PG.Sessions.ConnectToDatabase(ctx, database)
 		const invalidCatalogName = "3D000"
 		if pgErr, ok := errors.AsType[*pgconn.PgError](err); ok && pgErr.Code == invalidCatalogName {
 			continue

@@ -21,6 +21,7 @@ import (
 	"matriarch/internal/node/env"
 	"matriarch/internal/peer"
 	"matriarch/pgmanager"
+	"matriarch/pgmanager/host"
 	"matriarch/rpc"
 	"matriarch/transport"
 )
@@ -30,7 +31,7 @@ type Manager struct {
 	*env.Env
 	Keeper *certificates.Keeper
 
-	pg               *pgmanager.Manager // nil on an arbiter
+	pg               *pgmanager.Instance // nil on an arbiter
 	onPasswordChange func()
 }
 
@@ -45,15 +46,15 @@ func NewForArbiter(e *env.Env) *Manager {
 }
 
 // New returns the Manager of a database node, and registers its handlers. Call Keeper.Ensure before PostgreSQL starts.
-func New(e *env.Env, server *pgmanager.Manager, pg pgmanager.Config, onPasswordChange func()) *Manager {
+func New(e *env.Env, server *pgmanager.Instance, pg host.Config, onPasswordChange func()) *Manager {
 	n := &Manager{Env: e, pg: server, onPasswordChange: onPasswordChange}
 	cfg := certificates.Config{
-		Dir: n.Dir, Self: n.Self, TLS: n.TLS, Host: pg.Host, Hosts: ServerNames(n.Config),
+		Dir: n.Dir, Self: n.Self, TLS: n.TLS, Host: pg.Address, Hosts: ServerNames(n.Config),
 		Super: pg.Superuser, Repl: pg.ReplicationUser, Life: n.Config.Certificates.Lifetime, Removed: n.removed, Log: n.Log,
 		Own: certificates.Own{CertFile: n.Config.Certificates.CertFile, KeyFile: n.Config.Certificates.KeyFile, CAFile: n.Config.Certificates.CAFile},
 	}
 	if pg.TLS {
-		cfg.Postgres = n.pg
+		cfg.Postgres, cfg.Reload = n.pg.Credentials, n.pg.Applier.Reload
 	} else {
 		n.Log.Warn("the server keeps the certificates that postgresql.parameters names: this server is no part of postgresql_tls until they are removed there")
 	}

@@ -78,7 +78,7 @@ func (n *Manager) stagePasswords(secrets map[string]string) error {
 	if err := n.Dir.StageSecrets(secrets); err != nil {
 		return err
 	}
-	n.pg.StagePasswords(super)
+	n.pg.Sessions.StagePasswords(super)
 	return nil
 }
 
@@ -88,7 +88,7 @@ func (n *Manager) setPasswords(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	return n.pg.SetPasswords(ctx, super, repl)
+	return n.pg.Roles.SetPasswords(ctx, super, repl)
 }
 
 // commitPasswords is the last, once every primary has them. Repeated it does nothing.
@@ -100,7 +100,7 @@ func (n *Manager) commitPasswords() error {
 	if err := n.Dir.CommitSecrets(identity.Superuser, identity.Replication); err != nil {
 		return err
 	}
-	n.pg.UsePasswords(super, repl)
+	n.pg.Sessions.UsePasswords(super, repl)
 	n.onPasswordChange() // The password is the key of the digests in Node.Settings.
 	return nil
 }

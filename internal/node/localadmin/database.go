@@ -21,13 +21,15 @@ import (
 	"matriarch/internal/postgres"
 	"matriarch/internal/view"
 	"matriarch/pgmanager"
+	"matriarch/pgmanager/settings"
+	"matriarch/pgmanager/unlogged"
 	"matriarch/rpc"
 )
 
 // DatabaseNode implements admin.Node on a node with a PostgreSQL. All fields must be set before the node serves.
 type DatabaseNode struct {
 	Common
-	PG       *pgmanager.Manager
+	PG       *pgmanager.Instance
 	Postgres *postgres.Postgres
 	Sentinel *postgres.Sentinel
 	Agent    *agent.Agent
@@ -118,18 +120,18 @@ func (n *DatabaseNode) Submit(ctx context.Context, c fsm.Command) (fsm.Result, e
 	return n.Consensus.Submit(ctx, c)
 }
 
-func (n *DatabaseNode) unloggedTables(ctx context.Context) ([]pgmanager.UnloggedTable, error) {
-	if !n.PG.HasData() {
+func (n *DatabaseNode) unloggedTables(ctx context.Context) ([]unlogged.Table, error) {
+	if !n.PG.Host.HasData() {
 		return nil, errors.New("this node has no data directory")
 	}
-	return n.PG.UnloggedTables(ctx)
+	return n.PG.Unlogged.ListTables(ctx)
 }
 
-func (n *DatabaseNode) validateParameters(ctx context.Context, p fsm.Parameters) ([]pgmanager.Change, error) {
+func (n *DatabaseNode) validateParameters(ctx context.Context, p fsm.Parameters) ([]settings.Change, error) {
 	if err := postgres.CheckMaps("ident", p.Ident); err != nil {
 		return nil, err
 	}
-	return n.PG.Judge(ctx, postgres.GivenBy(p))
+	return n.PG.Validator.ValidateParameters(ctx, postgres.GivenBy(p))
 }
 
 // reinit answers admin.Reinit. What takes time to look at is looked at before the node's loop is asked.

@@ -23,7 +23,7 @@ import (
 // Prober answers peer.Probe.
 type Prober struct {
 	*env.Env
-	PG *pgmanager.Manager
+	PG *pgmanager.Instance
 }
 
 const (
@@ -44,7 +44,7 @@ func (n *Prober) Probe(ctx context.Context, primary fsm.NodeID) (decide.Probe, e
 	}
 	port := func(ctx context.Context) error { return answers(ctx, n.Config.Listen, p.Postgres) }
 	return witness(ctx, port, func(ctx context.Context) (ago time.Duration, streams bool) {
-		rec := n.PG.Observe(ctx).Receiver
+		rec := n.PG.Monitor.Observe(ctx).Receiver
 		if rec == nil || strings.HasPrefix(rec.SlotName, pgconf.RelayPrefix) { // a relay also speaks when the primary is dead
 			return 0, false
 		}

@@ -17,7 +17,7 @@ import (
 // Handover prepares the stop of this node, so that its clients are interrupted as little as possible.
 type Handover struct {
 	*env.Env
-	PG *pgmanager.Manager // nil on an arbiter
+	PG *pgmanager.Instance // nil on an arbiter
 	// AnnounceLeaving has the primary remove this node from its synchronous standbys.
 	AnnounceLeaving func()
 }
@@ -51,7 +51,7 @@ func (n *Handover) Run(ctx context.Context) {
 func (n *Handover) warnOfUnloggedTables(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, askLimit)
 	defer cancel()
-	if tables, err := n.PG.UnloggedTables(ctx); err != nil {
+	if tables, err := n.PG.Unlogged.ListTables(ctx); err != nil {
 		n.Log.Warn("could not list the unlogged tables, which are emptied if another member takes over", "error", err)
 	} else if len(tables) > 0 {
 		n.Log.Warn("unlogged tables are emptied if another member takes over", "tables", fmt.Sprint(tables))

@@ -14,24 +14,24 @@ import (
 )
 
 // participant prepares this node's PostgreSQL for a switchover in which it is the primary or the candidate.
-type participant struct{ pg *pgmanager.Manager }
+type participant struct{ pg *pgmanager.Instance }
 
 // HandleCalls registers the handlers of the calls that a Planner makes on the members of a group.
-func HandleCalls(r *rpc.Router, pg *pgmanager.Manager) {
+func HandleCalls(r *rpc.Router, pg *pgmanager.Instance) {
 	peer.Checkpoint.Handle(r, rpc.NoRequest(participant{pg}.writeOut))
 	peer.WaitReplay.Handle(r, participant{pg}.reach)
 }
 
 // writeOut runs a checkpoint, on a standby a restart point.
 func (n participant) writeOut(ctx context.Context) (at peer.Position, err error) {
-	if err := n.pg.FreshSegment(ctx); err != nil {
+	if err := n.pg.Server.StartFreshSegment(ctx); err != nil {
 		return peer.Position{}, err
 	}
-	n.pg.CheckFiles(ctx) // a former primary starts again while clients wait
-	if err := n.pg.Checkpoint(ctx); err != nil {
+	n.pg.Startup.CheckFiles(ctx) // a former primary starts again while clients wait
+	if err := n.pg.Server.Checkpoint(ctx); err != nil {
 		return peer.Position{}, err
 	}
-	o := n.pg.Observe(ctx)
+	o := n.pg.Monitor.Observe(ctx)
 	switch {
 	case !o.Reachable:
 		return peer.Position{}, errors.New("PostgreSQL does not answer: " + o.Reason)
@@ -52,7 +52,7 @@ func (n participant) reach(ctx context.Context, to fsm.LSN) (why string, err err
 	wait, cancel := context.WithTimeout(ctx, receiveLimit)
 	defer cancel()
 	if admin.Poll(wait, admin.Often, func() (bool, error) {
-		o = n.pg.Observe(wait)
+		o = n.pg.Monitor.Observe(wait)
 		return o.Position >= to || o.ReplayPaused, nil
 	}) != nil {
 		return fmt.Sprintf("has not received its primary's WAL up to %s within %s: check its walreceiver, its disk and the network", to, receiveLimit), ctx.Err()
@@ -74,7 +74,7 @@ func (n participant) awaitReplay(ctx context.Context, to fsm.LSN) (why string, e
 	ctx, cancel := context.WithTimeout(ctx, replayLimit)
 	defer cancel()
 	err = admin.Poll(ctx, admin.Often, func() (bool, error) {
-		o := n.pg.Observe(ctx)
+		o := n.pg.Monitor.Observe(ctx)
 		if !o.Reachable {
 			return false, nil
 		}

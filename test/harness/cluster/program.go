@@ -16,7 +16,7 @@ import (
 	"syscall"
 	"testing"
 
-	"matriarch/pgmanager"
+	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/pgtest"
 )
 
@@ -36,7 +36,7 @@ func Main(m *testing.M) int {
 	if testing.Short() {
 		return m.Run()
 	}
-	if _, err := pgmanager.Find(pgtest.Bin()); err != nil {
+	if _, err := host.FindTools(pgtest.Bin()); err != nil {
 		fmt.Fprintf(os.Stderr, "real PostgreSQL is needed here, `make deps` installs it: %v\n", err)
 		return 1
 	}

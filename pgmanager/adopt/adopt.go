@@ -1,0 +1,168 @@
+package adopt
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"strings"
+	"time"
+
+	"matriarch/pgmanager/host"
+	"matriarch/pgmanager/pgconf"
+	"matriarch/pgmanager/settings"
+)
+
+// Adopt makes the data directory fit to be run by Matriarch: our two roles, and for a running server a way in for the manager.
+// Roles of other origin with the same names are refused, and nothing else of the database is touched. After an error the server
+// lets in whom it let in before. It may be repeated.
+func (ad *Adopter) Adopt(ctx context.Context, a Adoption) error {
+	adopt := ad.adoptStopped
+	if a.Running {
+		adopt = ad.adoptRunning
+	}
+	err := adopt(ctx, a)
+	if err == nil {
+		err = ad.copyIdentFile(a)
+	}
+	if err != nil {
+		return fmt.Errorf("adopt %s: %w", ad.host.DataDir, err)
+	}
+	return nil
+}
+
+func (ad *Adopter) adoptStopped(ctx context.Context, a Adoption) error {
+	sql, err := ad.roleSQL(func(rows [][2]string) string {
+		var values []string
+		for _, r := range rows {
+			values = append(values, fmt.Sprintf("(%s, %s)", pgconf.QuoteLiteral(r[0]), pgconf.QuoteLiteral(r[1])))
+		}
+		return "INSERT INTO pg_temp.verifiers VALUES " + strings.Join(values, ", ") + ";\n"
+	})
+	if err != nil {
+		return err
+	}
+	if _, err := settings.RunSingleUserIn(ctx, ad.host, ad.host.DataDir, a.ConfigFile, host.MaintenanceDB, sql); err != nil {
+		return fmt.Errorf("create Matriarch's roles in single-user mode: %w", err)
+	}
+	a.HBAFile = "" // ours from the first start on
+	return ad.saveRecord(a)
+}
+
+// RoleMark tells our roles from the user's.
+const RoleMark = "made by Matriarch"
+
+// roleSQL makes both roles or none. Every statement has one line, as single-user mode wants it. load hands the verifiers over.
+func (ad *Adopter) roleSQL(load func(rows [][2]string) string) (string, error) {
+	var b strings.Builder
+	var verifiers [][2]string
+	b.WriteString("DO $matriarch$ BEGIN ")
+	for _, r := range []struct{ name, attributes, password string }{
+		{ad.host.Superuser, "SUPERUSER LOGIN", ad.host.SuperuserPassword},
+		{ad.host.ReplicationUser, "REPLICATION LOGIN", ad.host.ReplicationPassword},
+	} {
+		v, err := host.NewVerifier(r.password)
+		if err != nil {
+			return "", err
+		}
+		verifiers = append(verifiers, [2]string{r.name, v})
+		name, ident, mark := pgconf.QuoteLiteral(r.name), pgconf.QuoteIdent(r.name), pgconf.QuoteLiteral(RoleMark)
+		here := "EXISTS (SELECT FROM pg_catalog.pg_authid WHERE rolname = " + name
+		fmt.Fprintf(&b, "IF %s AND pg_catalog.shobj_description(oid, 'pg_authid') IS DISTINCT FROM %s) THEN RAISE EXCEPTION 'role %% exists and was not made by Matriarch: rename it (ALTER ROLE ... RENAME TO ...)', %s; END IF; ", here, mark, name)
+		fmt.Fprintf(&b, "IF NOT %s) THEN CREATE ROLE %s; COMMENT ON ROLE %s IS %s; END IF; ", here, ident, ident, mark)
+		fmt.Fprintf(&b, "ALTER ROLE %s %s VALID UNTIL 'infinity'; ", ident, r.attributes)
+	}
+	b.WriteString(host.StoreVerifiersSQL + "; END $matriarch$;\n")
+	return "BEGIN;\n" + host.VerifierTableSQL + ";\n" + load(verifiers) + b.String() + "COMMIT;\n", nil
+}
+
+// adoptRunning makes the roles and opens the way for our superuser; the server is not disturbed.
+func (ad *Adopter) adoptRunning(ctx context.Context, a Adoption) error {
+	sql, err := ad.roleSQL(func(rows [][2]string) string {
+		var lines strings.Builder
+		for _, r := range rows {
+			lines.WriteString(host.CopyTextEscaper.Replace(r[0]) + "\t" + r[1] + "\n")
+		}
+		return "COPY pg_temp.verifiers FROM STDIN;\n" + lines.String() + "\\.\n"
+	})
+	if err != nil {
+		return err
+	}
+	if !a.timelineIsCurrent { // the control file is what the group learns the timeline from
+		sql += "CHECKPOINT;\n"
+	}
+	if _, err := ad.Psql(ctx, a, ad.host.SessionSettings("psql"), sql); err != nil {
+		return fmt.Errorf("create Matriarch's roles: %w", err)
+	}
+	if err := ad.saveRecord(a); err != nil {
+		return err
+	}
+	if err := ad.admitSuperuser(ctx, a); err != nil {
+		return errors.Join(err, ad.undoAdoption())
+	}
+	return nil
+}
+
+const admitTimeout = 5 * time.Second
+
+// admitSuperuser puts our lines into the server's own pg_hba.conf and waits until it goes by them.
+func (ad *Adopter) admitSuperuser(ctx context.Context, a Adoption) error {
+	ctx, cancel := context.WithTimeout(ctx, admitTimeout)
+	defer cancel()
+	pid, ok := ad.host.RunningPostmaster()
+	if !ok {
+		return errors.New("the running server has ended meanwhile: adopt it stopped")
+	}
+	if _, err := ad.files.WriteMemberRules(settings.Desired{}); err != nil {
+		return err
+	}
+	if err := ad.host.SendSIGHUP(pid); err != nil {
+		return fmt.Errorf("have the running server read its pg_hba.conf: %w", err)
+	}
+	tick := time.NewTicker(20 * time.Millisecond)
+	defer tick.Stop()
+	for {
+		c, err := ad.sessions.ConnectTo(ctx, host.Upstream{Host: a.SocketDir, Port: a.Port})
+		if err == nil {
+			host.CloseConn(c)
+			return nil
+		}
+		select {
+		case <-ctx.Done():
+			return fmt.Errorf("log in as %s after a line for it was added to %s: %w", ad.host.Superuser, a.HBAFile, err)
+		case <-tick.C:
+		}
+	}
+}
+
+func (ad *Adopter) saveRecord(a Adoption) error {
+	rec := host.AdoptionRecord{HBAFile: a.HBAFile}
+	if a.ConfigFile != ad.host.DataPath("postgresql.conf") {
+		rec.ConfigFile = a.ConfigFile
+	}
+	return ad.host.WriteAdoptionRecord(rec)
+}
+
+// undoAdoption takes back an adoption that failed.
+func (ad *Adopter) undoAdoption() error {
+	return errors.Join(settings.RemoveMemberRules(ad.host), ad.host.SignalReload(), ad.host.RemoveAdoptionRecord())
+}
+
+// copyIdentFile copies identity maps that lie elsewhere into the data directory, with which they come to every node.
+func (ad *Adopter) copyIdentFile(a Adoption) error {
+	to := ad.host.DataPath("pg_ident.conf")
+	if a.IdentFile == "" || a.IdentFile == to || ad.host.Exists(to) {
+		return nil
+	}
+	b, err := ad.host.Account.ReadFile(a.IdentFile, host.MaxConfSize)
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil
+	}
+	if err == nil {
+		err = ad.host.ReplaceFile(to, b, 0o600)
+	}
+	if err != nil {
+		return fmt.Errorf("copy the identity maps for the other nodes: %w", err)
+	}
+	return nil
+}

@@ -1,0 +1,347 @@
+package adopt_test
+
+import (
+	"bytes"
+	"fmt"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/google/go-cmp/cmp"
+
+	"matriarch/fsm"
+	"matriarch/internal/view"
+	"matriarch/pgmanager"
+	"matriarch/pgmanager/adopt"
+	"matriarch/pgmanager/host"
+	"matriarch/pgmanager/pgconf"
+	"matriarch/pgmanager/pgtest"
+	"matriarch/pgmanager/settings"
+	"matriarch/test/harness/turn"
+)
+
+const application = "CREATE ROLE app LOGIN PASSWORD 'app'; CREATE TABLE public.t AS SELECT 7 AS a; GRANT SELECT ON public.t TO app; ALTER SYSTEM SET wal_receiver_status_interval = '99s'"
+
+// underMatriarch starts the adopted server as the sentinel would, with what its owner had, and promotes it.
+func underMatriarch(n *pgtest.Node, a adopt.Adoption) {
+	n.T.Helper()
+	n.Host.HBA, n.Host.Parameters = a.HBA, a.Parameters
+	m, err := pgmanager.New(n.Host.Config, slog.New(slog.DiscardHandler))
+	n.Must(err)
+	n.Instance = m
+	n.Must(os.RemoveAll(n.Host.ManagedFile()))
+	n.Start()
+	n.Promote()
+	n.Apply(settings.Desired{Phase: pgconf.Open, Nodes: pgtest.Everyone})
+	if got := pgtest.Value[int](n, "SELECT a FROM public.t"); got != 7 {
+		n.T.Fatalf("the table holds %d", got)
+	}
+	if s := n.Login("app", "app", "postgres"); s != "" {
+		n.T.Fatalf("the application is refused: %s", s)
+	}
+	if s := n.Login("app", "other", "postgres"); s != "28P01" {
+		n.T.Fatalf("the application with another password: %q", s)
+	}
+	n.Must(n.Roles.Ensure(n.Ctx()))
+}
+
+func TestAdoptStopped(t *testing.T) {
+	turn.Take(t, 2, pgtest.Adoptions...)
+	for _, tc := range []struct {
+		name string
+		how  syscall.Signal
+		conf []string
+	}{
+		{"clean", syscall.SIGINT, nil},
+		{"crashed", syscall.SIGKILL, []string{"wal_level = minimal", "max_wal_senders = 0"}},
+	} {
+		t.Run(tc.name, func(t *testing.T) {
+			n := pgtest.NewForeignNode(t, tc.conf...)
+			n.Serve()
+			n.AsOwner(application)
+			n.End(tc.how)
+			a := n.Adopt()
+			if a.Running || a.Port != n.Host.Port || a.SocketDir != n.Host.SocketDir || a.Timeline != 1 || a.Parameters["max_connections"] != "60" {
+				t.Fatalf("%+v", a)
+			}
+			if notes := strings.Join(a.Notes, "\n"); !strings.Contains(notes, "postgresql.auto.conf: wal_receiver_status_interval") || strings.Contains(notes, "weak") {
+				t.Errorf("notes: %s", notes)
+			}
+			c, err := n.Host.ControlData(n.Ctx())
+			n.Must(err)
+			if c.State != "shut down" || c.WALLevel != "logical" {
+				t.Fatalf("left %q, wal_level %s", c.State, c.WALLevel)
+			}
+			if pgtest.Exists(filepath.Join(n.Host.DataDir, "standby.signal")) {
+				t.Error("marked as a standby before its first start")
+			}
+			n.Adopt() // a bootstrap that failed later is repeated
+			underMatriarch(n, a)
+			if p := pgtest.Value[string](n, "SELECT coalesce(rolpassword, '') FROM pg_authid WHERE rolname = '"+n.Host.Account.Name+"'"); p != "" {
+				t.Errorf("the owner's role got a password: %q", p)
+			}
+			if got := pgtest.Value[string](n, "SHOW max_connections"); got != "60" {
+				t.Errorf("max_connections is %s", got)
+			}
+		})
+	}
+}
+
+func TestAdoptRunning(t *testing.T) {
+	turn.Take(t, 2, pgtest.Adoptions...)
+	n := pgtest.NewForeignNode(t, "synchronous_standby_names = ''")
+	n.Serve()
+	n.AsOwner(application)
+	hba := filepath.Join(n.Host.DataDir, "pg_hba.conf")
+	conf := filepath.Join(n.Host.DataDir, "postgresql.conf")
+	before, err := os.ReadFile(hba)
+	n.Must(err)
+	mine, err := os.ReadFile(conf)
+	n.Must(err)
+	a := n.Adopt()
+	if !a.Running || a.HBAFile != hba || a.ConfigFile != conf || !slices.Contains(a.HBA, "host all app 127.0.0.0/8 md5") {
+		t.Fatalf("%+v", a)
+	}
+	if now, err := os.ReadFile(conf); err != nil || !bytes.Equal(now, mine) {
+		t.Fatalf("postgresql.conf was touched before there is a lease: %v", err)
+	}
+	pid, _ := n.Host.RunningPostmaster()
+	n.Host.HBA = a.HBA
+	for _, tc := range []struct {
+		phase pgconf.Phase
+		boss  string // over the network; 28000: no line
+	}{{pgconf.Closed, "28000"}, {pgconf.Members, ""}, {pgconf.Open, ""}} {
+		n.Apply(settings.Desired{Phase: tc.phase, Nodes: pgtest.Everyone, SyncNames: pgconf.SyncNames(1, []string{tc.phase.String()})})
+		if boss, app := n.Login("boss", n.Host.SuperuserPassword, "postgres"), n.Login("app", "app", "postgres"); boss != tc.boss || app != "" {
+			t.Errorf("%s: superuser %q, want %q; application %q", tc.phase, boss, tc.boss, app)
+		}
+		n.Eventually("has our names", func(o pgmanager.Observation) bool { return strings.Contains(o.SyncNames, tc.phase.String()) })
+	}
+	if now, _ := n.Host.RunningPostmaster(); now != pid {
+		t.Fatal("the server was restarted")
+	}
+	n.Eventually("tells what waits for a restart", func(o pgmanager.Observation) bool {
+		return slices.Contains(o.PendingRestart, "wal_level")
+	})
+	log, err := os.ReadFile(filepath.Join(n.Dir, "users.log"))
+	n.Must(err)
+	for _, secret := range []string{n.Host.SuperuserPassword, n.Host.ReplicationPassword, "SCRAM-SHA-256$"} {
+		if strings.Contains(string(log), secret) {
+			t.Errorf("the server's log shows %q", secret)
+		}
+	}
+	n.Apply(settings.Desired{Phase: pgconf.Open, Nodes: pgtest.Everyone})
+	if _, err := n.Server.FirstCommit(n.Ctx(), pgtest.Epoch(4)); err != nil {
+		t.Fatal(err)
+	}
+	if l, err := n.State.Read(); err != nil || !cmp.Equal(l.Lineage, map[fsm.Timeline]fsm.Epoch{1: pgtest.Epoch(4)}) {
+		t.Errorf("lineage %v: the timeline goes on under the epoch that adopted it (%v)", l.Lineage, err)
+	}
+
+	n.End(syscall.SIGKILL)
+	underMatriarch(n, a)
+	if now, err := os.ReadFile(hba); err != nil || !bytes.Equal(now, before) {
+		t.Errorf("its pg_hba.conf is not as it was (%v):\n%s", err, now)
+	}
+	n.Edit("pg_hba.conf", func(old string) string {
+		return string(settings.WithManagedBlock([]byte(old), []byte("local all m trust\n")))
+	})
+	n.End(syscall.SIGINT)
+	n.Start() // with the file of another node's copy
+	n.Apply(settings.Desired{Phase: pgconf.Members})
+	if now, err := os.ReadFile(hba); err != nil || !bytes.Equal(now, before) {
+		t.Errorf("its former pg_hba.conf was written again: %v", err)
+	}
+}
+
+// TestAdoptRunningLacks: what standbys need from the running server is told, and a server that cannot replay its own log after
+// a crash is helped over it.
+func TestAdoptRunningLacks(t *testing.T) {
+	turn.Take(t, 2, pgtest.Adoptions...)
+	n := pgtest.NewForeignNode(t, "wal_level = minimal", "max_wal_senders = 0", "listen_addresses = 'localhost'")
+	n.Serve()
+	n.AsOwner(application)
+	a := n.Adopt()
+	notes := strings.Join(a.Notes, "\n")
+	for _, want := range []string{"wal_level is minimal", "max_wal_senders is 0", "listen_addresses is 'localhost', without " + n.Host.Address, "weak"} {
+		if !strings.Contains(notes, want) {
+			t.Errorf("notes do not say %q: %s", want, notes)
+		}
+	}
+	n.Apply(settings.Desired{Phase: pgconf.Open, Nodes: pgtest.Everyone})
+	n.End(syscall.SIGKILL)
+	underMatriarch(n, a)
+}
+
+func TestAdoptConfigurationElsewhere(t *testing.T) {
+	turn.Take(t, 2, pgtest.Adoptions...)
+	n := pgtest.NewForeignNode(t)
+	etc := filepath.Join(n.Dir, "etc")
+	n.Must(n.Host.MakeConfiguredDir(etc, 0o755))
+	for _, f := range []string{"postgresql.conf", "pg_hba.conf", "pg_ident.conf"} {
+		n.Must(os.Rename(filepath.Join(n.Host.DataDir, f), filepath.Join(etc, f)))
+	}
+	conf := filepath.Join(etc, "postgresql.conf")
+	old, err := os.ReadFile(conf)
+	n.Must(err)
+	n.Must(os.WriteFile(conf, append(old, "hba_file = '"+etc+"/pg_hba.conf'\nident_file = '"+etc+"/pg_ident.conf'\ninclude_dir 'conf.d'\n"...), 0o600))
+	n.Must(n.Host.MakeConfiguredDir(filepath.Join(etc, "conf.d"), 0o755))
+	more := "archive_mode = on\narchive_command = 'true %p'\nfsync = off\nrecovery_target_time = '2020-01-01 00:00:00+00'\npassword_encryption = md5\n" +
+		"external_pid_file = '" + etc + "/pid'\nlog_destination = csvlog\nlog_directory = 'mylog'\n"
+	n.Must(os.WriteFile(filepath.Join(etc, "conf.d", "ours.conf"), []byte(more), 0o644)) //nolint:gosec // PostgreSQL's account reads it
+	n.Serve("-c", "config_file="+conf)
+	n.AsOwner(application)
+	n.End(syscall.SIGINT)
+	a := n.Adopt()
+	if a.ConfigFile != filepath.Join(etc, "postgresql.conf") || a.HBAFile != filepath.Join(etc, "pg_hba.conf") {
+		t.Fatalf("%+v", a)
+	}
+	want := map[string]string{"archive_mode": "on", "archive_command": "true %p", "password_encryption": "md5", "log_statement": "all", "fsync": "", "external_pid_file": "", "log_destination": "csvlog", "log_directory": "mylog"}
+	for name, v := range want {
+		if a.Parameters[name] != v {
+			t.Errorf("%s = %q goes to the other nodes, want %q", name, a.Parameters[name], v)
+		}
+	}
+	notes := strings.Join(a.Notes, "\n")
+	for _, w := range []string{"fsync = 'off' becomes 'on'", "recovery_target_time = '2020-01-01"} {
+		if !strings.Contains(notes, w) {
+			t.Errorf("notes do not say %q: %s", w, notes)
+		}
+	}
+	if maps, err := os.ReadFile(filepath.Join(n.Host.DataDir, "pg_ident.conf")); err != nil || len(maps) == 0 {
+		t.Errorf("the identity maps do not come with a clone: %v", err)
+	}
+	n.Host.ConfigFile = ""
+	underMatriarch(n, a)
+	if got := pgtest.Value[string](n, "SELECT current_setting('archive_command') || current_setting('fsync') || current_setting('recovery_target_time')"); got != "true %pon" {
+		t.Errorf("in force are %s", got)
+	}
+	const readFiles = "SELECT array_agg(DISTINCT sourcefile) FROM pg_file_settings"
+	if got := pgtest.Value[[]string](n, readFiles); !slices.Contains(got, a.ConfigFile) {
+		t.Errorf("runs with %v, without %s", got, a.ConfigFile)
+	}
+}
+
+func TestAdoptRefusals(t *testing.T) {
+	turn.Take(t, 2, pgtest.Adoptions...)
+	n := pgtest.NewForeignNode(t)
+	n.Serve()
+	n.AsOwner(application)
+	hba := filepath.Join(n.Host.DataDir, "pg_hba.conf")
+	before, err := os.ReadFile(hba)
+	n.Must(err)
+	refused := func(what string, words ...string) {
+		t.Helper()
+		a, err := n.Adopter.Inspect(n.Ctx())
+		if err == nil {
+			err = n.Adopter.Adopt(n.Ctx(), a)
+		}
+		if err == nil {
+			t.Fatalf("%s: adopted", what)
+		}
+		pgtest.Contains(t, err, words...)
+		now, err := os.ReadFile(hba)
+		n.Must(err)
+		if strings.Contains(string(now), "matriarch") || pgtest.Exists(host.AdoptionRecordFile(n.Host.Config)) {
+			t.Errorf("%s: something was changed", what)
+		}
+		if strings.Contains(n.AsOwner("SELECT string_agg(rolname, ' ') FROM pg_roles"), "repl ") {
+			t.Errorf("%s: a role was made", what)
+		}
+	}
+	signal := filepath.Join(n.Host.DataDir, "standby.signal")
+	n.Must(os.WriteFile(signal, nil, 0o600))
+	refused("a standby", "adopt its primary")
+	n.Must(os.Remove(signal))
+
+	port := n.Host.Port
+	n.Host.Port = 1
+	a, err := n.Adopter.Inspect(n.Ctx())
+	if err == nil {
+		t.Fatalf("wrong port: %+v", a)
+	}
+	pgtest.Contains(t, err, fmt.Sprintf("listens on port %d, not 1", port), "--pg-listen")
+	n.Host.Port = port
+
+	n.Host.SystemID = "42"
+	refused("another group", "this group has 42")
+	n.Host.SystemID = ""
+
+	n.AsOwner("CREATE ROLE boss")
+	refused("a role of the user's with our name", "role boss exists", "rename")
+	n.AsOwner("DROP ROLE boss")
+
+	n.Must(os.WriteFile(hba, append(slices.Clone(before), "nonsense\n"...), 0o600))
+	refused("mistakes in pg_hba.conf", "mistakes in lines", hba)
+
+	n.Must(os.WriteFile(hba, append([]byte("local all "+n.Host.Account.Name+" reject\n"), before...), 0o600))
+	asOwnerReload(n)
+	_, err = n.Adopter.Inspect(n.Ctx())
+	pgtest.Contains(t, err, "nothing was changed", "peer", "stop the server")
+}
+
+// asOwnerReload makes the server read its files again and waits until it lets nobody in.
+func asOwnerReload(n *pgtest.Node) {
+	n.T.Helper()
+	n.Must(n.Cmd.Process.Signal(syscall.SIGHUP))
+	a := adopt.Adoption{SocketDir: n.Host.SocketDir, Port: n.Host.Port}
+	for deadline := time.Now().Add(pgtest.Timeout); ; <-time.After(20 * time.Millisecond) {
+		if _, err := n.Adopter.Psql(n.Ctx(), a, nil, "SELECT 1"); err != nil {
+			return
+		}
+		if time.Now().After(deadline) {
+			n.T.Fatal("the server still lets its owner in")
+		}
+	}
+}
+
+func TestAdoptRefusesStoppedStandby(t *testing.T) {
+	p := pgtest.Primary(t)
+	s := pgtest.Clone(t, p, pgtest.Epoch(1))
+	s.End(syscall.SIGINT)
+	n := pgtest.NewNode(t, func(c *host.Config) { c.DataDir = s.Host.DataDir })
+	_, err := n.Adopter.Inspect(n.Ctx())
+	pgtest.Contains(t, err, "adopt its primary")
+	n.Must(os.Remove(filepath.Join(s.Host.DataDir, "standby.signal")))
+	_, err = n.Adopter.Inspect(n.Ctx())
+	pgtest.Contains(t, err, "adopt its primary")
+}
+
+// An adopted server reports the invalid and the trusting lines of its own file, and fails closed after its restart.
+func TestAdoptedRules(t *testing.T) {
+	n := pgtest.NewForeignNode(t)
+	banned, method := n.WriteFile("banned", "bob\n"), n.WriteFile("method", "trust\n")
+	n.Edit("pg_hba.conf", func(string) string {
+		return "local all all peer\nhost all @" + banned + " all reject\nhost all all 127.0.0.0/8 @" + method + "\n"
+	})
+	n.Serve()
+	n.AsOwner("CREATE ROLE app LOGIN; CREATE ROLE bob LOGIN")
+	n.Host.HBA = n.Adopt().HBA
+	conf := settings.Desired{Phase: pgconf.Open, Nodes: pgtest.Everyone}
+	n.Apply(conf)
+	proxies := []fsm.Node{{Proxy: fsm.Proxy{Sources: pgtest.Everyone}}}
+	if pgconf.FindExposure(n.Answer().Rules, "", proxies).Code == "" {
+		t.Error("the trust line is not reported")
+	}
+	n.Must(os.Remove(banned))
+	n.Maintain()
+	if report := strings.Join(view.AccessProblems(n.Answer().Conditions), ""); !strings.Contains(report, "keeps its former rules") {
+		t.Errorf("the invalid line is reported as %q", report)
+	}
+	n.AwaitAdmitted("app")
+	n.End(syscall.SIGINT)
+	_, err := n.Applier.Apply(conf)
+	n.Must(err)
+	n.Start()
+	n.AwaitAdmitted("")
+	n.Maintain()
+	if o := n.Answer(); !strings.Contains(strings.Join(view.AccessProblems(o.Conditions), ""), `"host all all all" are rejected`) ||
+		strings.Contains(strings.Join(view.AccessProblems(o.Conditions), ""), "former") || pgconf.FindExposure(o.Rules, "", proxies).Code != "" {
+		t.Errorf("after the restart: %q, %v", strings.Join(view.AccessProblems(o.Conditions), ""), o.Rules)
+	}
+}

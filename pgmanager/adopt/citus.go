@@ -1,0 +1,71 @@
+package adopt
+
+import (
+	"context"
+	"encoding/hex"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"regexp"
+	"strings"
+
+	"matriarch/pgmanager/host"
+	"matriarch/pgmanager/settings"
+)
+
+// QueryCitus runs a query that returns one JSON value in every database with Citus, and returns a JSON object of the answers by database. A stopped server is asked in
+// single-user mode, where it reaches no other.
+func (ad *Adopter) QueryCitus(ctx context.Context, a Adoption, query string) (json.RawMessage, error) {
+	var databases []string
+	if strings.Contains(a.configured["shared_preload_libraries"], "citus") {
+		list, err := ad.queryValue(ctx, a, host.MaintenanceDB, "SELECT json_agg(datname) FROM pg_database WHERE datallowconn AND datconnlimit <> -2")
+		if err == nil {
+			err = json.Unmarshal(list, &databases)
+		}
+		if err != nil {
+			return nil, fmt.Errorf("list its databases: %w", err)
+		}
+	}
+	all := map[string]json.RawMessage{}
+	for _, db := range databases {
+		has, err := ad.queryValue(ctx, a, db, "SELECT EXISTS (SELECT FROM pg_extension WHERE extname = 'citus')")
+		if string(has) == "true" {
+			all[db], err = ad.queryValue(ctx, a, db, query)
+		}
+		if err != nil {
+			return nil, fmt.Errorf("read the Citus metadata of database %s as %s: %w", db, ad.host.Account.Name, err)
+		}
+	}
+	return json.Marshal(all)
+}
+
+var hexAnswer = regexp.MustCompile(`answer:([0-9a-f]+)`)
+
+// queryValue returns one value. It travels in hex, because single-user mode prints for people.
+func (ad *Adopter) queryValue(ctx context.Context, a Adoption, database, query string) (value []byte, err error) {
+	sql := "SELECT 'answer:' || encode(convert_to((" + strings.ReplaceAll(query, "\n", " ") + ")::text, 'UTF8'), 'hex');\n"
+	var out string
+	if a.Running {
+		out, err = ad.psqlIn(ctx, a, database, ad.host.SessionSettings("psql"), sql)
+	} else {
+		out, err = settings.RunSingleUserIn(ctx, ad.host, ad.host.DataDir, a.ConfigFile, database, sql)
+	}
+	if err != nil {
+		return nil, err
+	}
+	found := hexAnswer.FindStringSubmatch(out)
+	if found == nil {
+		return nil, errors.New("PostgreSQL returned no value")
+	}
+	return hex.DecodeString(found[1])
+}
+
+var linkCredential = regexp.MustCompile(`\b(password|passfile|sslcert|sslkey)\s*=`)
+
+// CheckCitusLinks returns an error if Citus could not log in to the other nodes once Matriarch sets citus.node_conninfo.
+func (a Adoption) CheckCitusLinks() error {
+	if found := linkCredential.FindStringSubmatch(a.configured["citus.node_conninfo"]); found != nil {
+		return fmt.Errorf("citus.node_conninfo has %s, and Matriarch replaces this setting: move the credentials to pg_dist_authinfo first", found[1])
+	}
+	return nil
+}

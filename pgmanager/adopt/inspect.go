@@ -1,0 +1,319 @@
+package adopt
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+
+	"matriarch/fsm"
+	"matriarch/pgmanager/datadir"
+	"matriarch/pgmanager/host"
+	"matriarch/pgmanager/pgconf"
+	"matriarch/pgmanager/settings"
+)
+
+// Adopter takes over a server that Matriarch did not create, and releases a server again.
+type Adopter struct {
+	host     *host.Host
+	state    *host.StateStore
+	sessions *host.Sessions
+	data     *datadir.Dir
+	files    *settings.Files
+}
+
+// New returns the Adopter of a server. A server must have only one.
+func New(
+	h *host.Host, state *host.StateStore, sessions *host.Sessions, data *datadir.Dir, files *settings.Files,
+) *Adopter {
+	return &Adopter{host: h, state: state, sessions: sessions, data: data, files: files}
+}
+
+// Adoption describes an existing data directory that can be adopted.
+type Adoption struct {
+	Running    bool
+	SystemID   string
+	Timeline   fsm.Timeline
+	ConfigFile string            // its postgresql.conf
+	HBAFile    string            // its pg_hba.conf
+	IdentFile  string            // its pg_ident.conf
+	SocketDir  string            // the first of its socket directories; empty if the server cannot use it
+	Port       int               // that it listens on or is configured for
+	HBA        []string          // its lines for clients, without comments; never empty
+	Parameters map[string]string // what its owner has set, for all nodes; and what Matriarch would set otherwise
+	Notes      []string          // what its owner has to know, a sentence each
+	TLS        TLSFiles          // its certificate, when it has one in use
+
+	timelineIsCurrent bool              // the control file knows the timeline
+	configured        map[string]string // what its files and command line set
+}
+
+// TLSFiles names the files of a server's own certificate.
+type TLSFiles struct{ CertFile, KeyFile, CAFile string }
+
+// findTLSFiles reads them from its settings; relative paths begin at the data directory. Files that the server's account cannot read are not in use,
+// whatever the settings say: nobody shall read them for it.
+func (ad *Adopter) findTLSFiles(s map[string]string) (t TLSFiles, notes []string) {
+	if s["ssl"] != "on" {
+		return t, nil
+	}
+	full := func(path string) string {
+		if path == "" || filepath.IsAbs(path) {
+			return path
+		}
+		return ad.host.DataPath(path)
+	}
+	t = TLSFiles{full(s["ssl_cert_file"]), full(s["ssl_key_file"]), full(s["ssl_ca_file"])}
+	for _, file := range []string{t.CertFile, t.KeyFile, t.CAFile} {
+		if file == "" {
+			continue
+		}
+		if err := ad.checkAdoptedFile(file); err != nil {
+			return TLSFiles{}, []string{"its certificate is not taken over, matriarch makes another: " + err.Error()}
+		}
+	}
+	return t, nil
+}
+
+// Inspect looks at the data directory and the server that may run on it, and changes nothing. The error says why it cannot
+// be adopted and what helps.
+func (ad *Adopter) Inspect(ctx context.Context) (Adoption, error) {
+	a, err := ad.inspect(ctx)
+	if err != nil {
+		return Adoption{}, fmt.Errorf("adopt %s: %w", ad.host.DataDir, err)
+	}
+	return a, nil
+}
+
+func (ad *Adopter) inspect(ctx context.Context) (Adoption, error) {
+	if err := ad.host.CheckDataDir(); err != nil {
+		return Adoption{}, err
+	}
+	c, err := ad.host.ControlData(ctx)
+	if err != nil {
+		return Adoption{}, err
+	}
+	a := Adoption{SystemID: c.SystemID, Timeline: c.LastTimeline(), timelineIsCurrent: true}
+	_, a.Running = ad.host.RunningPostmaster()
+	if err := ad.checkAdoptable(c, a.Running); err != nil {
+		return a, err
+	}
+	var s map[string]string
+	if a.Running {
+		s, err = ad.inspectRunning(ctx, &a)
+	} else {
+		s, err = ad.inspectStopped(ctx, &a)
+	}
+	if err != nil {
+		return a, err
+	}
+	if a.HBA, err = settings.ReadClientRules(ad.host.Account, a.HBAFile); err != nil {
+		return a, err
+	}
+	a.Parameters, a.IdentFile = ad.keptParameters(s, a.configured), s["ident_file"]
+	tls, without := ad.findTLSFiles(s)
+	a.TLS, a.Notes = tls, slices.Concat(a.Notes, ad.describeAdoption(a, s), ad.describeChanges(a), ad.describeRewindLimits(c), without)
+	return a, nil
+}
+
+// checkAdoptable refuses directories that belong to another account.
+func (ad *Adopter) checkAdoptable(c pgconf.ControlData, running bool) error {
+	standby := ad.host.HasStandbySignal() || ad.host.Exists(ad.host.DataPath("recovery.signal"))
+	if !running {
+		standby = standby || c.State == "shut down in recovery" || c.State == "in archive recovery"
+	}
+	l, err := ad.state.Read()
+	switch {
+	case err != nil:
+		return err
+	case standby:
+		return errStandby
+	case ad.host.SystemID != "" && ad.host.SystemID != c.SystemID:
+		return fmt.Errorf("%w: it has system identifier %s, this group has %s", host.ErrForeignCluster, c.SystemID, ad.host.SystemID)
+	case l.Unfinished != nil:
+		return fmt.Errorf("%w (%s)", host.ErrUnfinished, l.Unfinished.Kind)
+	}
+	return nil
+}
+
+var errStandby = errors.New("it is a standby: adopt its primary; this host then joins and clones it")
+
+// inspectedSettings are the settings of an adopted server that something depends on, besides those in adjustable.
+var inspectedSettings = []string{
+	"config_file", "hba_file", "ident_file", "port", "unix_socket_directories", "listen_addresses", "wal_level", "max_wal_senders",
+	"max_replication_slots", "shared_preload_libraries", "synchronous_standby_names", "ssl", "ssl_cert_file", "ssl_key_file", "ssl_ca_file",
+}
+
+// adjustableSettings are the managed settings that the user may choose.
+func (ad *Adopter) adjustableSettings() []string {
+	base := pgconf.Settings{Citus: ad.host.Citus}
+	var out []string
+	for name, v := range base.Managed() {
+		base.Parameters = map[string]string{name: v}
+		if base.Validate() == nil && !strings.HasPrefix(name, "citus.") { // those are fixed, and a stopped server does not know them
+			out = append(out, name)
+		}
+	}
+	return out
+}
+
+// inspectStopped reads the configuration as the server would at its next start.
+func (ad *Adopter) inspectStopped(ctx context.Context, a *Adoption) (map[string]string, error) {
+	if a.ConfigFile = ad.findConfigFile(); a.ConfigFile == "" {
+		return nil, fmt.Errorf("its postgresql.conf was not found: start it once, or link its configuration to %s", ad.host.DataPath("postgresql.conf"))
+	}
+	s, err := ad.settingsOf(ctx, a.ConfigFile, append(ad.adjustableSettings(), inspectedSettings...))
+	if err != nil {
+		return nil, err
+	}
+	if a.configured, err = ad.readConfiguredSettings(ctx, a.ConfigFile, s); err != nil {
+		return nil, err
+	}
+	a.HBAFile = s["hba_file"]
+	a.Port, _ = strconv.Atoi(s["port"])
+	first, _, _ := strings.Cut(s["unix_socket_directories"], ",")
+	if first = strings.Trim(strings.TrimSpace(first), `"`); first != "" {
+		if a.SocketDir, err = ad.adoptSocketDir(first); err != nil {
+			a.Notes = append(a.Notes, fmt.Sprintf("socket directory %s is not kept: %v; "+
+				"to choose another than the default, set postgresql.socket_dir", first, err))
+		}
+	}
+	return s, nil
+}
+
+// settingsOf asks for settings as a server that starts with that file would have them.
+func (ad *Adopter) settingsOf(ctx context.Context, file string, names []string) (map[string]string, error) {
+	s := map[string]string{}
+	for _, name := range names {
+		args := append([]string{"-D", ad.host.DataDir}, host.ConfigArgs(ad.host.DataDir, file)...)
+		out, err := ad.host.Run(ctx, host.Command{Name: "postgres", Args: append(args, "-C", name)})
+		if err != nil {
+			return nil, fmt.Errorf("read its setting %s: %w: correct %s", name, err, file)
+		}
+		s[name] = strings.TrimSuffix(string(out), "\n")
+	}
+	return s, nil
+}
+
+// findConfigFile looks for postgresql.conf where it is configured, and in the options of the last start.
+func (ad *Adopter) findConfigFile() string {
+	if ad.host.Exists(ad.host.ConfigFile) {
+		return ad.host.ConfigFile
+	}
+	b, err := ad.host.Account.ReadFile(ad.host.DataPath("postmaster.opts"), host.MaxSmallFileSize)
+	if err != nil {
+		return ""
+	}
+	dir := false
+	for word := range strings.FieldsSeq(string(b)) {
+		word = strings.Trim(word, `"`)
+		path, ok := strings.CutPrefix(strings.TrimPrefix(word, "--"), "config_file=")
+		if dir {
+			path, ok = filepath.Join(word, "postgresql.conf"), true
+		}
+		if path = settings.ResolveUserConf(ad.host, path); ok && ad.host.Exists(path) {
+			return path
+		}
+		dir = word == "-D"
+	}
+	return ""
+}
+
+const inspectSQL = `SELECT json_build_object('in_recovery', pg_is_in_recovery(),
+	'timeline', CASE WHEN pg_is_in_recovery() THEN '0' ELSE substr(pg_walfile_name(pg_current_wal_insert_lsn()), 1, 8) END,
+	'bad_lines', (SELECT array_agg(line_number ORDER BY line_number) FROM pg_hba_file_rules WHERE type IS NULL),
+	'settings', (SELECT json_object_agg(name, setting) FROM pg_settings WHERE name = ANY (%s::text[])),
+	'own', (SELECT json_object_agg(lower(name), current_setting(name)) FROM pg_settings WHERE source IN ('configuration file', 'command line')));
+`
+
+// inspectRunning asks the running server as the OS user that owns it, over its own socket.
+func (ad *Adopter) inspectRunning(ctx context.Context, a *Adoption) (map[string]string, error) {
+	if err := ad.findSocket(a); err != nil {
+		return nil, err
+	}
+	if a.Port != ad.host.Port {
+		return nil, fmt.Errorf("the running server listens on port %d, not %d: give --pg-listen with port %d", a.Port, ad.host.Port, a.Port)
+	}
+	var ans struct {
+		InRecovery bool              `json:"in_recovery"`
+		Timeline   string            `json:"timeline"`
+		BadLines   []int             `json:"bad_lines"`
+		Settings   map[string]string `json:"settings"`
+		Own        map[string]string `json:"own"`
+	}
+	super, err := ad.Psql(ctx, *a, map[string]string{"role": "none", "local_preload_libraries": ""}, "SHOW is_superuser;\n") // others take a superuser
+	if err != nil {
+		return nil, ad.loginError(a, err)
+	}
+	if super != "on" {
+		return nil, fmt.Errorf("role %s of the running server is not a superuser: as one run ALTER ROLE %s SUPERUSER, or stop the server and adopt it stopped", ad.host.Account.Name, pgconf.QuoteIdent(ad.host.Account.Name))
+	}
+	names := append(ad.adjustableSettings(), inspectedSettings...)
+	out, err := ad.Psql(ctx, *a, ad.host.SessionSettings("psql"), fmt.Sprintf(inspectSQL, pgconf.QuoteLiteral("{"+strings.Join(names, ",")+"}")))
+	if err == nil {
+		err = json.Unmarshal([]byte(out), &ans)
+	}
+	if err != nil {
+		return nil, fmt.Errorf("ask the running server: %w", err)
+	}
+	a.configured = ans.Own
+	a.ConfigFile, a.HBAFile = settings.ResolveUserConf(ad.host, ans.Settings["config_file"]), ans.Settings["hba_file"]
+	if ans.InRecovery {
+		return nil, errStandby
+	}
+	if len(ans.BadLines) > 0 {
+		return nil, fmt.Errorf("%s has mistakes in lines %v, so that the server would not read it again: correct them", a.HBAFile, ans.BadLines)
+	}
+	tl, err := strconv.ParseUint(ans.Timeline, 16, 32)
+	if err != nil {
+		return nil, fmt.Errorf("ask the running server for its timeline: %w", err)
+	}
+	a.timelineIsCurrent = a.Timeline == fsm.Timeline(tl)
+	a.Timeline = fsm.Timeline(tl)
+	return ans.Settings, nil
+}
+
+func (ad *Adopter) findSocket(a *Adoption) error {
+	p, err := ad.host.ReadPidFile(ad.host.DataDir)
+	if err != nil {
+		return fmt.Errorf("look for the running server: %w", err)
+	}
+	if p.Port == 0 {
+		return errors.New("the running server has not finished its start: wait until it answers, and try again")
+	}
+	if !filepath.IsAbs(p.SocketDir) {
+		return errors.New("the running server has no Unix socket: set unix_socket_directories and restart it, or stop it and adopt it stopped")
+	}
+	a.Port = p.Port
+	if a.SocketDir, err = ad.adoptSocketDir(p.SocketDir); err != nil {
+		return fmt.Errorf("postmaster.pid names an unusable socket directory: %w: stop the server and adopt it stopped",
+			err)
+	}
+	return nil
+}
+
+func (ad *Adopter) loginError(a *Adoption, err error) error {
+	role := pgconf.QuoteIdent(ad.host.Account.Name)
+	return fmt.Errorf("log in to the running server as its OS user: %w: nothing was changed; let that user in (as a superuser: CREATE ROLE %s SUPERUSER LOGIN; first in pg_hba.conf: local %s %s peer; then SELECT pg_reload_conf()), or stop the server and adopt it stopped",
+		err, role, host.MaintenanceDB, role)
+}
+
+// Psql runs statements in one session of the OS user's; the first error ends it. The answer is without column names.
+func (ad *Adopter) Psql(ctx context.Context, a Adoption, settings map[string]string, sql string) (string, error) {
+	return ad.psqlIn(ctx, a, host.MaintenanceDB, settings, sql)
+}
+
+func (ad *Adopter) psqlIn(ctx context.Context, a Adoption, database string, settings map[string]string, sql string) (string, error) {
+	if !ad.host.Exists(ad.host.Tools.Path("psql")) {
+		return "", fmt.Errorf("%s is missing: install PostgreSQL's client package of the same version", ad.host.Tools.Path("psql"))
+	}
+	out, err := ad.host.Run(ctx, host.Command{Name: "psql", Stdin: sql, Env: []string{"PGOPTIONS=" + pgconf.Options(settings)}, Args: []string{
+		"-X", "-q", "-A", "-t", "-w", "-v", "ON_ERROR_STOP=1", "-v", "VERBOSITY=terse", "-v", "SHOW_CONTEXT=never",
+		"-h", a.SocketDir, "-p", strconv.Itoa(a.Port), "-U", ad.host.Account.Name, "-d", pgconf.Conninfo{"dbname": database}.String(),
+	}})
+	return strings.TrimSpace(string(out)), err
+}

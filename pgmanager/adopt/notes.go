@@ -1,0 +1,88 @@
+package adopt
+
+import (
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+
+	"matriarch/pgmanager/datadir"
+	"matriarch/pgmanager/host"
+	"matriarch/pgmanager/pgconf"
+)
+
+// What standbys need: one sender each and one more while it clones, and a slot each.
+const (
+	enoughSenders = 4
+	enoughSlots   = 4
+)
+
+// describeAdoption says what adoption changes, and what has to wait for a restart.
+func (ad *Adopter) describeAdoption(a Adoption, s map[string]string) []string {
+	var out []string
+	add := func(format string, args ...any) { out = append(out, fmt.Sprintf(format, args...)) }
+	if a.Running {
+		if lacks := ad.findRestartReasons(s); len(lacks) > 0 {
+			add("before standbys can stream, the running server needs a restart: %s; once it is adopted, stop it: matriarch starts it again", strings.Join(lacks, "; "))
+		}
+		add("fencing is weak until the server's next start, which matriarch makes")
+	}
+	if names := s["synchronous_standby_names"]; names != "" {
+		add("synchronous_standby_names = %s is replaced by the group's own", pgconf.QuoteSetting(names))
+	}
+	if p, err := ad.data.Locate(); err == nil {
+		if err := ad.host.Account.Do(func() error { return datadir.CheckNoMounts(p.Path) }); err != nil {
+			add("%v", err)
+		}
+	}
+	if auto, err := ad.host.Account.ReadFile(ad.host.DataPath(host.AutoConfName), host.MaxConfSize); err == nil {
+		if _, removed := pgconf.StripManaged(auto); len(removed) > 0 {
+			add("postgresql.auto.conf: %s will be removed, matriarch manages them", strings.Join(removed, ", "))
+		}
+	}
+	add("whatever starts this PostgreSQL today must not do so any more (Debian: systemctl disable postgresql): matriarch run starts it")
+	return out
+}
+
+// findRestartReasons names the settings of a running server that keep standbys away and cannot change while it runs.
+func (ad *Adopter) findRestartReasons(s map[string]string) []string {
+	var out []string
+	few := func(name string, least int) {
+		if n, err := strconv.Atoi(s[name]); err != nil || n < least {
+			out = append(out, fmt.Sprintf("%s is %s", name, s[name]))
+		}
+	}
+	if l := s["wal_level"]; l != "replica" && l != "logical" {
+		out = append(out, "wal_level is "+l)
+	}
+	few("max_wal_senders", enoughSenders)
+	few("max_replication_slots", enoughSlots)
+	if !listensOn(s["listen_addresses"], ad.host.Address) {
+		out = append(out, fmt.Sprintf("listen_addresses is %s, without %s", pgconf.QuoteSetting(s["listen_addresses"]), ad.host.Address))
+	}
+	if ad.host.Citus && !slices.ContainsFunc(strings.Split(s["shared_preload_libraries"], ","), func(l string) bool { return strings.Trim(l, `" `) == "citus" }) {
+		out = append(out, "shared_preload_libraries lacks citus")
+	}
+	return out
+}
+
+// listensOn judges by the spelling; other names for the same address count as missing.
+func listensOn(addresses, host string) bool {
+	for a := range strings.SplitSeq(addresses, ",") {
+		ipv6 := strings.Contains(host, ":")
+		switch a = strings.Trim(a, `" `); {
+		case a == "*", a == host, a == "0.0.0.0" && !ipv6, a == "::" && ipv6:
+			return true
+		case a == "localhost" && (host == "127.0.0.1" || host == "::1"):
+			return true
+		}
+	}
+	return false
+}
+
+func (ad *Adopter) describeRewindLimits(c pgconf.ControlData) []string {
+	if c.Checksums || c.WALLogHints {
+		return nil
+	}
+	return []string{"neither data checksums nor wal_log_hints were on: until the next checkpoint after a restart a diverged copy has to be cloned again"}
+}

@@ -1,0 +1,95 @@
+package adopt
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"matriarch/pgmanager/host"
+	"matriarch/pgmanager/pgconf"
+	"matriarch/pgmanager/settings"
+)
+
+// hostSpecific are settings of an adopted server that other nodes do not get: they name files of its host, or are taken over in another way.
+var hostSpecific = []string{
+	"config_file", "data_directory", "hba_file", "ident_file", "external_pid_file", "stats_temp_directory", "krb_server_keyfile",
+	"ssl", "ssl_cert_file", "ssl_key_file", "ssl_ca_file", "ssl_crl_file", "ssl_crl_dir",
+}
+
+// readConfiguredSettings are the settings that the files of a stopped server give, as its next start would take them.
+func (ad *Adopter) readConfiguredSettings(ctx context.Context, file string, known map[string]string) (map[string]string, error) {
+	r := settings.Reader{Account: ad.host.Account, Budget: host.MaxConfSize}
+	r.Read(file, 0)
+	r.Read(ad.host.DataPath(host.AutoConfName), 0)
+	names := map[string]bool{}
+	for _, s := range r.Settings {
+		names[s.Name] = true
+	}
+	own := map[string]string{}
+	for name := range names {
+		if v, ok := known[name]; ok {
+			own[name] = v
+			delete(names, name)
+		}
+	}
+	more, err := ad.settingsOf(ctx, file, slices.Sorted(maps.Keys(names)))
+	maps.Copy(own, more)
+	return own, err
+}
+
+// describeChanges says, a line each, which settings of the owner's will not be in force after the next start, and what is.
+func (ad *Adopter) describeChanges(a Adoption) []string {
+	ours := ad.host.Config
+	if a.SocketDir != "" {
+		ours.SocketDir = a.SocketDir
+	}
+	s := settings.FromConfig(ours, settings.Desired{})
+	s.Major = ad.host.Tools.Version.Major()
+	managed := s.Managed()
+	_, why := pgconf.Overridden(s.Major)
+	told := append([]string{"synchronous_standby_names", "shared_preload_libraries", "primary_conninfo", "primary_slot_name", "cluster_name"}, hostSpecific...)
+	var out []string
+	for _, name := range slices.Sorted(maps.Keys(a.configured)) {
+		was, now := a.configured[name], managed[name]
+		_, ok := managed[name]
+		if _, taken := a.Parameters[name]; taken || !ok || slices.Contains(told, name) || pgconf.SameValue(was, now) {
+			continue
+		}
+		note := fmt.Sprintf("%s = %s becomes %s at the next start", name, pgconf.QuoteSetting(was), pgconf.QuoteSetting(now))
+		if why[name] != "" {
+			note += ": " + why[name]
+		}
+		out = append(out, note)
+	}
+	if len(a.Parameters) > 0 {
+		out = append(out, "its other settings are in postgresql.parameters of the configuration now, and come to every node that joins: change them there")
+	}
+	return out
+}
+
+// keptParameters keeps what the managed file, which is read last, would otherwise change, and what other nodes would not have.
+func (ad *Adopter) keptParameters(s, own map[string]string) map[string]string {
+	const room = 16 // databases: a value that is enough for one must not be refused for the next
+	managed := pgconf.Settings{Citus: ad.host.Citus}.Managed()
+	out := map[string]string{}
+	for _, name := range slices.Sorted(slices.Values(ad.adjustableSettings())) {
+		v := s[name]
+		if v == "" || v == "0" || v == managed[name] {
+			continue
+		}
+		out[name] = v
+		if (pgconf.Settings{Parameters: out, Citus: ad.host.Citus, Databases: room}).Validate() != nil {
+			delete(out, name)
+		}
+	}
+	for name, v := range own {
+		one := pgconf.Settings{Parameters: map[string]string{name: v}, Citus: ad.host.Citus, Databases: room}
+		if _, kept := out[name]; kept || slices.Contains(hostSpecific, name) || strings.ContainsAny(v, "\r\n") || one.Validate() != nil {
+			continue
+		}
+		out[name] = v
+	}
+	return out
+}

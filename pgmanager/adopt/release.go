@@ -1,0 +1,139 @@
+package adopt
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+
+	"matriarch/pgmanager/host"
+	"matriarch/pgmanager/pgconf"
+	"matriarch/pgmanager/settings"
+)
+
+// Standalone tells how a server goes on without Matriarch.
+type Standalone struct {
+	Standby    bool     `json:"standby"` // it starts as one, and takes no writes before it is promoted
+	User       string   `json:"user"`    // account that it runs as
+	Start      []string `json:"start"`   // command
+	ConfigFile string   `json:"config_file"`
+	HBAFile    string   `json:"hba_file"`
+}
+
+// standaloneHBA is the name of the access rules, in the data directory: a pg_hba.conf may be there, and is somebody's.
+const standaloneHBA = "pg_hba.plain.conf"
+
+// Release makes a stopped server run without Matriarch: with the settings, access rules and certificate that it had, no standby to wait for and none
+// of its slots, which would keep the log for ever. It may be repeated.
+func (ad *Adopter) Release(ctx context.Context) (Standalone, error) {
+	p, err := ad.release(ctx)
+	if err != nil {
+		return Standalone{}, fmt.Errorf("let %s run without matriarch: %w", ad.host.DataDir, err)
+	}
+	return p, nil
+}
+
+func (ad *Adopter) release(ctx context.Context) (Standalone, error) {
+	p := Standalone{
+		Standby: ad.host.HasStandbySignal(), User: ad.host.Account.Name,
+		Start:      []string{ad.host.Tools.Path("pg_ctl"), "-D", ad.host.DataDir, "-l", ad.host.ServerLogFile},
+		ConfigFile: ad.host.ConfigFile, HBAFile: ad.host.DataPath(standaloneHBA),
+	}
+	if len(ad.host.ConfigFileArgs()) > 0 {
+		p.Start = append(p.Start, "-o", "-c config_file="+ad.host.ConfigFile)
+	}
+	p.Start = append(p.Start, "start")
+	if err := ad.host.CheckDataDir(); err != nil {
+		return p, err
+	}
+	l, err := ad.state.Read()
+	if err != nil {
+		return p, err
+	}
+	if l.IsBroken() {
+		return p, fmt.Errorf("%w (%s): there is nothing here to start", host.ErrUnfinished, l.Unfinished.Kind)
+	}
+	if err := ad.host.RequireStopped(); err != nil {
+		return p, err
+	}
+	managed, err := host.ReadRunFile(ad.host.ManagedFile())
+	if err != nil {
+		return p, err
+	}
+	if !p.Standby {
+		sql := fmt.Sprintf("SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots WHERE slot_type = 'physical' AND starts_with(slot_name, %s);\n",
+			pgconf.QuoteLiteral(pgconf.SlotPrefix))
+		if err := ad.files.RunSingleUser(ctx, ad.host.ConfigFile, sql); err != nil {
+			return p, fmt.Errorf("drop the slots of the group's standbys: %w", err)
+		}
+	}
+	more, err := ad.copyCertificate()
+	if err != nil {
+		return p, err
+	}
+	if err := errors.Join(settings.RemoveMemberRules(ad.host), ad.host.ReplaceFile(p.HBAFile, ad.standaloneRules(), 0o600)); err != nil {
+		return p, err
+	}
+	more = append(more, ad.standaloneArchiveSettings()...)
+	more = append(more, pgconf.Setting{Name: "hba_file", Value: p.HBAFile})
+	_, err = ad.host.EditFile(ad.host.ConfigFile, func(b []byte) []byte {
+		text, _ := pgconf.WithoutManaged(b, managed, more...)
+		return text
+	})
+	if err != nil {
+		return p, err
+	}
+	a, err := host.ReadAdoptionRecord(ad.host.Config)
+	if err != nil {
+		return p, err
+	}
+	a.HBAFile = p.HBAFile // for who takes it back while it runs
+	return p, ad.host.WriteAdoptionRecord(a)
+}
+
+// standaloneArchiveSettings gives PostgreSQL the operator's own commands, which the agent ran.
+func (ad *Adopter) standaloneArchiveSettings() (out []pgconf.Setting) {
+	push, get := ad.files.UserArchiveCommands()
+	if push != "" {
+		out = append(out, pgconf.Setting{Name: "archive_mode", Value: "on"}, pgconf.Setting{Name: "archive_command", Value: push})
+	}
+	if get != "" {
+		out = append(out, pgconf.Setting{Name: "restore_command", Value: get})
+	}
+	return out
+}
+
+// standaloneRules are the access rules without those for members.
+func (ad *Adopter) standaloneRules() []byte {
+	rules := pgconf.RenderHBA(pgconf.HBA{
+		Phase: pgconf.Open, Superuser: ad.host.Superuser, ReplicationUser: ad.host.ReplicationUser,
+		Lines:           ad.files.ConfiguredRules(),
+		ClosedByDefault: ad.files.ClusterParameters().ClosedByDefault, NoTLS: ad.host.LacksTLS(),
+	})
+	_, rules, _ = bytes.Cut(rules, []byte("\n"))   // who wrote them does not matter any more
+	if ad.host.Account.Name == ad.host.Superuser { // it has the data, and logs in without a password as before
+		rules = append([]byte("local all "+pgconf.QuoteIdent(ad.host.Superuser)+" peer\n"), rules...)
+	}
+	return rules
+}
+
+// copyCertificate copies the server's certificate to where the data directory is: clients may insist on TLS.
+func (ad *Adopter) copyCertificate() ([]pgconf.Setting, error) {
+	if !ad.host.TLS {
+		return nil, nil
+	}
+	out := []pgconf.Setting{{Name: "ssl", Value: "on"}}
+	pair := ad.host.TLSFilePaths().Server
+	for _, f := range [][3]string{{"ssl_cert_file", pair.Cert, "server.plain.crt"}, {"ssl_key_file", pair.Key, "server.plain.key"}} {
+		b, err := ad.host.Account.ReadFile(f[1], host.MaxConfSize)
+		if err != nil {
+			return nil, fmt.Errorf("keep the server's certificate: %w", err)
+		}
+		to := ad.host.DataPath(f[2])
+		if err := ad.host.ReplaceFile(to, b, 0o600); err != nil {
+			return nil, err
+		}
+		out = append(out, pgconf.Setting{Name: f[0], Value: to})
+	}
+	return out, nil
+}

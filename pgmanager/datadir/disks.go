@@ -1,0 +1,57 @@
+package datadir
+
+import (
+	"errors"
+	"os"
+	"syscall"
+
+	"golang.org/x/sys/unix"
+
+	"matriarch/fsm"
+	"matriarch/pgmanager/host"
+)
+
+// Disks looks at the file systems of the data directory and of its log; one that is not there is left out. It may hang with its disk.
+func (d *Dir) Disks() (out []fsm.Disk) {
+	_ = d.host.Account.Do(func() error { // it always answers
+		out = d.statDisks()
+		return nil
+	})
+	return out
+}
+
+func (d *Dir) statDisks() []fsm.Disk {
+	var out []fsm.Disk
+	var before unix.Fsid
+	for _, path := range []string{d.host.DataDir, d.host.WALPath()} {
+		var fs unix.Statfs_t
+		err := unix.Statfs(path, &fs)
+		switch {
+		case errors.Is(err, os.ErrNotExist):
+			continue
+		case err != nil:
+			out = append(out, fsm.Disk{Path: path, Inodes: -1, Errno: ErrnoName(err)})
+			continue
+		case len(out) > 0 && fs.Fsid == before:
+			continue
+		}
+		before = fs.Fsid
+		usage := fsm.Disk{Path: path, Free: int64(fs.Bavail) * fs.Frsize, Inodes: -1, ReadOnly: fs.Flags&unix.ST_RDONLY != 0}
+		if fs.Files > 0 {
+			usage.Inodes = int64(fs.Ffree)
+		}
+		// It writes nothing new, and yet finds a file system that has stopped to write: after an error some say so in no other way.
+		if err := host.SyncDir(path); err != nil && !errors.Is(err, unix.EINVAL) { // some have no such thing for directories
+			usage.Errno = ErrnoName(err)
+		}
+		out = append(out, usage)
+	}
+	return out
+}
+
+func ErrnoName(err error) string {
+	if no, ok := errors.AsType[syscall.Errno](err); ok {
+		return unix.ErrnoName(no)
+	}
+	return ""
+}

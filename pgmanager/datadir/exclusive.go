@@ -1,0 +1,42 @@
+package datadir
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"syscall"
+
+	"matriarch/pgmanager/host"
+)
+
+// CancelExclusiveBackup does after a crash what PostgreSQL 14 does when it stops during an exclusive backup: it renames backup_label. With that
+// file the server would wait for ever for the end of the backup.
+//
+// A restored backup needs its label, so the label stays unless a server died here and the file is as
+// that server wrote it (tools that restore files set their times).
+func (d *Dir) CancelExclusiveBackup() error {
+	if method, _ := d.host.ReadBackupLabel(d.host.DataDir, "BACKUP METHOD"); method != "pg_start_backup" || !d.crashedHere() {
+		return nil
+	}
+	info, err := d.host.Account.Stat(d.host.DataPath("backup_label"))
+	if err != nil {
+		return fmt.Errorf("cancel an exclusive backup: %w", err)
+	}
+	if st, ok := info.Sys().(*syscall.Stat_t); !ok || st.Ctim != st.Mtim {
+		return nil
+	}
+	for _, name := range []string{"tablespace_map", "backup_label"} {
+		if err := d.host.Account.Do(func() error { return host.RenameDurably(d.host.DataPath(name), d.host.DataPath(name+".old")) }); err != nil && !errors.Is(err, fs.ErrNotExist) {
+			return fmt.Errorf("cancel an exclusive backup: %w", err)
+		}
+	}
+	d.host.Log.Warn("the server crashed during an exclusive backup: backup_label is renamed to backup_label.old; that backup is invalid, make another")
+	return nil
+}
+
+// crashedHere reports whether postmaster.pid is that of a server which ran on these very files. Those of a copy are younger than the server's start.
+func (d *Dir) crashedHere() bool {
+	pid, perr := d.host.ReadPidFile(d.host.DataDir)
+	info, err := d.host.Account.Stat(d.host.DataPath("PG_VERSION"))
+	return perr == nil && err == nil && info.Sys().(*syscall.Stat_t).Ctim.Sec <= pid.Started.Unix()
+}

@@ -1,0 +1,9 @@
+package datadir
+
+// These names let the external tests, which need a whole server, reach the package's internals.
+
+const AsideMark = asideMark
+
+var Locate = locate
+var SumPerDisk = (*Dir).sumPerDisk
+var WriteNote = (*Dir).writeNote

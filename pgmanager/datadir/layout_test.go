@@ -1,0 +1,85 @@
+package datadir_test
+
+import (
+	"errors"
+	"os"
+	"path/filepath"
+	"testing"
+
+	"matriarch/pgmanager"
+	"matriarch/pgmanager/datadir"
+	"matriarch/pgmanager/host"
+	"matriarch/pgmanager/pgtest"
+)
+
+// TestRoomForOneCopy: the old data counts as room only where it may go, and goes only where it has to.
+func TestRoomForOneCopy(t *testing.T) {
+	const old = 1 << 40
+	h := pgtest.NewFakeNode(t)
+	h.Must(os.Truncate(h.Path("ts/PG_15_1/rows"), old))
+	free, err := datadir.FreeBytes(h.Base)
+	h.Must(err)
+	for _, tc := range []struct {
+		one     datadir.OneCopy
+		size    int64
+		deletes bool
+		want    error
+	}{
+		{datadir.KeepOld, free + old/2, false, datadir.ErrNoRoom},
+		{datadir.DeleteIfShort, 1, false, nil},
+		{datadir.DeleteIfShort, free + old/2, true, nil},
+		{datadir.DeleteFirst, 1, true, nil},
+		{datadir.DeleteFirst, free + 2*old, true, datadir.ErrNoRoom},
+	} {
+		if l, err := h.Data.MakeRoom(t.Context(), datadir.Footprint{Size: tc.size}, tc.one); l.DeletesOld != tc.deletes || !errors.Is(err, tc.want) {
+			t.Errorf("%+v: deletes %t: %v", tc, l.DeletesOld, err)
+		}
+	}
+}
+
+// TestDeleteGoesOn: after a crash at any step the old data goes, nothing else does, and the next clone lies as it did.
+func TestDeleteGoesOn(t *testing.T) {
+	src := datadir.Footprint{Tablespaces: []datadir.Tablespace{{"16384", "/elsewhere", 1}}}
+	for done := 0; ; done++ {
+		h := pgtest.NewFakeNode(t)
+		l, err1 := h.Data.PlanLayout(src)
+		old, err2 := h.Data.ListParts(h.Path("big/data"))
+		h.Must(errors.Join(err1, err2, h.State.Update(func(rec *host.LocalState) error {
+			rec.Unfinished = &host.Unfinished{Kind: "clone", Delete: l.Stamp, Places: l.Places}
+			return nil
+		})))
+		steps := steps(h, host.Swap{Stamp: l.Stamp}, old)
+		if done == len(steps) { // the last one puts a clone in place
+			return
+		}
+		for _, step := range steps[:done] {
+			h.Must(step())
+		}
+		h.Must(h.Data.FinishDelete())
+		for dir, want := range map[string]int{"big": 0, "ts": 1, "wal": 1} { // another server's files, and lost+found
+			if left, err := os.ReadDir(h.Path(dir)); err != nil || len(left) != want {
+				t.Errorf("after %d steps %s has %v: %v", done, dir, left, err)
+			}
+		}
+		_, err1 = h.Data.BeginClone(host.Upstream{}, "", false, l)
+		l, err2 = h.Data.PlanLayout(src)
+		h.Must(errors.Join(err1, err2))
+		if filepath.Dir(l.Dir) != h.Path("big") || filepath.Dir(l.WAL) != h.Path("wal") || filepath.Dir(l.Spaces[0].To) != h.Path("ts") {
+			t.Errorf("after %d steps the clone goes to %v", done, l.Dirs())
+		}
+	}
+}
+
+func TestWatchUnpack(t *testing.T) {
+	m, dir, space := pgmanager.Assemble(&host.Host{}), t.TempDir(), t.TempDir()
+	for _, in := range []string{dir, space} {
+		if err := os.WriteFile(filepath.Join(in, "1259"), make([]byte, 8192), 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+	sizes := make(chan int64, 1000)
+	defer m.Data.WatchUnpack(t.Context(), dir, map[string]string{"16384": space}, func(size int64) { sizes <- size })()
+	if size := <-sizes; size != 2*8192 {
+		t.Errorf("%d bytes", size)
+	}
+}

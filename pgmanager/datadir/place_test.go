@@ -1,0 +1,274 @@
+package datadir_test
+
+import (
+	"errors"
+	"io/fs"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"runtime"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/google/go-cmp/cmp"
+	"golang.org/x/sys/unix"
+
+	"matriarch/fsm"
+	"matriarch/internal/account"
+	"matriarch/pgmanager"
+	"matriarch/pgmanager/datadir"
+	"matriarch/pgmanager/host"
+	"matriarch/pgmanager/pgtest"
+)
+
+// finished makes what a complete clone is, and records it.
+func finished(h *pgtest.FakeNode) (host.Swap, []datadir.Part) {
+	h.T.Helper()
+	l, err := h.Data.PlanLayout(datadir.Footprint{Size: 1 << 20, Tablespaces: []datadir.Tablespace{{"16384", "/elsewhere=too", 1 << 20}}})
+	h.Must(err)
+	note, err := h.Data.BeginClone(host.Upstream{Host: "h", Port: 1, Epoch: pgtest.Epoch(1)}, "", true, l)
+	h.Must(err)
+	rec, err := h.State.Read()
+	h.Must(err)
+	if rec.IsBroken() || rec.Unfinished == nil {
+		h.T.Fatalf("a clone that has only begun: %+v", rec.Unfinished)
+	}
+	for name, text := range map[string]string{l.Dir + "/PG_VERSION": "15\n", l.Dir + "/new": "new", l.WAL + "/000000010000000000000009": "new", l.Spaces[0].To + "/PG_15_1/rows": "new"} {
+		h.Must(errors.Join(os.MkdirAll(filepath.Dir(name), 0o700), os.WriteFile(name, []byte(text), 0o600)))
+	}
+	h.Must(errors.Join(os.Mkdir(l.Dir+"/pg_tblspc", 0o700), os.Symlink(l.Spaces[0].To, l.Dir+"/pg_tblspc/16384"), os.Symlink(l.WAL, l.Dir+"/pg_wal")))
+	st, err := os.Stat(l.Dir)
+	h.Must(err)
+	s := host.Swap{From: l.Dir, Inode: host.Inode(st), Stamp: l.Stamp, Note: note, SystemID: "42", Lineage: map[fsm.Timeline]fsm.Epoch{2: pgtest.Epoch(1)}}
+	h.Must(h.State.Update(func(l *host.LocalState) error {
+		l.Unfinished, l.Scrap = &host.Unfinished{Kind: "clone", Swap: &s}, nil
+		return nil
+	}))
+	old, err := h.Data.ListParts(h.Path("big/data"))
+	h.Must(err)
+	return s, old
+}
+
+// steps are what the swap does, one change of the disk each.
+func steps(h *pgtest.FakeNode, s host.Swap, old []datadir.Part) (out []func() error) {
+	data := h.Path("big/data")
+	out = append(out, func() error { return datadir.WriteNote(h.Data, s.Note) })
+	for _, p := range old {
+		name, entries := "wal", []string{"000000010000000000000001", "archive_status"}
+		if filepath.Base(p.Link) != host.WALDirName {
+			name, entries = filepath.Base(p.Link), []string{"PG_15_1"}
+		}
+		to := datadir.ManagedDirFor(p.Dir, name, s.Stamp+"-old")
+		out = append(out, func() error { return os.Mkdir(to, 0o700) }, func() error { return os.Symlink(to, p.Link+".new") })
+		for _, e := range entries {
+			out = append(out, func() error { return os.Rename(filepath.Join(p.Dir, e), filepath.Join(to, e)) })
+		}
+		out = append(out, func() error { return os.Rename(p.Link+".new", p.Link) })
+	}
+	return append(out,
+		func() error { return os.Rename(data, data+datadir.AsideMark+s.Stamp) },
+		func() error { return os.Rename(s.From, data) },
+	)
+}
+
+// TestSwapGoesOn: whatever step a crash comes after, the next start ends the work. The old directory and what it had elsewhere is whole, the new one
+// lies where the old one lay, and neither has anything of the other.
+func TestSwapGoesOn(t *testing.T) {
+	for done := 0; ; done++ {
+		h := pgtest.NewFakeNode(t)
+		s, old := finished(h)
+		steps := steps(h, s, old)
+		if done > len(steps) {
+			break
+		}
+		for _, step := range steps[:done] {
+			h.Must(step())
+		}
+		if ended, err := h.Data.ResumeSwap(); !ended || err != nil {
+			t.Fatalf("after %d steps: %v %v", done, ended, err)
+		}
+		if again, err := h.Data.ResumeSwap(); again || err != nil {
+			t.Errorf("after %d steps: not ended: %v", done, err)
+		}
+		rec, err := h.State.Read()
+		h.Must(err)
+		if rec.Unfinished != nil || rec.SystemID != "42" || rec.Lineage[2] != pgtest.Epoch(1) {
+			t.Errorf("after %d steps: %+v", done, rec)
+		}
+		aside, err := h.Data.ListSetAside()
+		h.Must(err)
+		if len(aside) != 1 || !aside[0].Note.Prefix || filepath.Dir(aside[0].Path) != h.Path("big") {
+			t.Fatalf("after %d steps: set aside %+v", done, aside)
+		}
+		for _, c := range []struct{ dir, own, log, text string }{{h.Host.DataDir, "new", "000000010000000000000009", "new"}, {aside[0].Path, "precious", "000000010000000000000001", "old"}} {
+			got := []string{h.Read(c.dir, c.own), h.Read(c.dir, "pg_tblspc/16384/PG_15_1/rows"), h.Read(c.dir, "pg_wal", c.log)}
+			if !slices.Equal(got, []string{c.text, c.text, c.text}) {
+				t.Errorf("after %d steps, %s: %q", done, c.dir, got)
+			}
+		}
+		if h.Read(h.Path("wal/lost+found/x")) != "the disk's" || h.Read(h.Path("ts/PG_14_1/rows")) != "another server's" {
+			t.Errorf("after %d steps: what is not the server's was moved", done)
+		}
+		if st, err := os.Lstat(h.Host.DataDir); err != nil || st.Mode()&fs.ModeSymlink == 0 {
+			t.Errorf("after %d steps: the link is gone: %v", done, err)
+		}
+	}
+}
+
+// TestDiscard: with a directory that was set aside go the folders that are its own, and nothing that is in use.
+func TestDiscard(t *testing.T) {
+	h := pgtest.NewFakeNode(t)
+	finished(h)
+	_, err := h.Data.ResumeSwap()
+	h.Must(err)
+	aside, err := h.Data.ListSetAside()
+	h.Must(err)
+	old, err := h.Data.ListParts(aside[0].Path)
+	h.Must(err)
+	h.Must(os.Symlink(h.Path("wal"), filepath.Join(aside[0].Path, "pg_tblspc/5"))) // as older versions left them
+	live, err := h.Data.ListParts(h.Host.DataDir)
+	h.Must(err)
+	h.Must(os.Symlink(live[0].Dir, filepath.Join(aside[0].Path, "pg_tblspc/6")))
+	p, err := h.Data.Locate()
+	h.Must(errors.Join(err, h.Data.Discard(p, aside[0].Path)))
+	for _, o := range old {
+		if pgtest.Exists(o.Dir) {
+			t.Errorf("%s is left", o.Dir)
+		}
+	}
+	if pgtest.Exists(aside[0].Path) || h.Read(h.Host.DataDir, "pg_wal/000000010000000000000009") != "new" || !pgtest.Exists(h.Path("wal/lost+found/x")) {
+		t.Error("the wrong things went")
+	}
+}
+
+// TestLostSwap: somebody made room by deleting the finished clone. The old directory must not pass for it.
+func TestLostSwap(t *testing.T) {
+	h := pgtest.NewFakeNode(t)
+	s, _ := finished(h)
+	h.Must(os.RemoveAll(s.From))
+	if done, err := h.Data.ResumeSwap(); done || err != nil {
+		t.Fatalf("%v %v", done, err)
+	}
+	l, err := h.State.Read()
+	h.Must(err)
+	if !l.IsBroken() || l.SystemID == "42" || h.Read(h.Host.DataDir, "precious") != "old" {
+		t.Errorf("%+v", l)
+	}
+}
+
+// TestBrokenParts: what the old directory had on a disk that is gone, or a link that somebody left there, does not keep the clone out.
+func TestBrokenParts(t *testing.T) {
+	h := pgtest.NewFakeNode(t)
+	finished(h)
+	h.Must(errors.Join(os.RemoveAll(h.Path("ts")), os.Symlink("/proc/sys", h.Path("big/data/pg_tblspc/7"))))
+	if done, err := h.Data.ResumeSwap(); !done || err != nil || h.Read(h.Host.DataDir, "new") != "new" {
+		t.Fatalf("%v %v", done, err)
+	}
+}
+
+func TestPlan(t *testing.T) {
+	h := pgtest.NewFakeNode(t)
+	l, err := h.Data.PlanLayout(datadir.Footprint{Size: 3, Tablespaces: []datadir.Tablespace{{"16384", "/a=b", 5}, {"9", "/matriarch-ts/matriarch-9-20261231T235959.999Z", 7}}})
+	h.Must(err)
+	want := []string{
+		"--waldir=" + h.Path("wal/matriarch-wal-"+l.Stamp), `--tablespace-mapping=/a\=b=` + h.Path("ts/matriarch-16384-"+l.Stamp),
+		"--tablespace-mapping=/matriarch-ts/matriarch-9-20261231T235959.999Z=/matriarch-ts/matriarch-9-" + l.Stamp,
+	}
+	if diff := cmp.Diff(want, l.BaseBackupArgs()); diff != "" {
+		t.Error(diff)
+	}
+	if l.Dir != h.Path("big/data.clone") {
+		t.Errorf("made in %s", l.Dir)
+	}
+	disks, err := datadir.SumPerDisk(h.Data, []datadir.SpaceNeed{{h.Path("ts"), 1}, {"/proc", 10}, {h.Path("not/there"), 2}})
+	h.Must(err)
+	if len(disks) != 2 || disks[0].Need != 3 || disks[1].Need != 10 || disks[0].Free == 0 {
+		t.Errorf("%+v", disks)
+	}
+	if _, err := h.Data.CheckFits(datadir.Layout{Place: l.Place, Dir: l.Dir, Needs: []datadir.SpaceNeed{{h.Path("big"), 1}, {"/proc", 1 << 20}}}); !errors.Is(err, datadir.ErrNoRoom) || !strings.Contains(err.Error(), "/proc") {
+		t.Errorf("no room on one disk: %v", err)
+	}
+}
+
+func TestMountPoint(t *testing.T) {
+	h := pgtest.NewFakeNode(t)
+	if err := datadir.CheckNoMounts(h.Base); err != nil {
+		t.Error(err)
+	}
+	h.Host.DataDir = "/proc"
+	l, err := h.Data.PlanLayout(datadir.Footprint{})
+	h.Must(err)
+	if _, err := h.Data.CheckFits(l); !errors.Is(err, datadir.ErrMountPoint) || !strings.Contains(err.Error(), "/proc/data") {
+		t.Errorf("%v", err)
+	}
+
+	// Its log may be one, too. The thread with mounts of its own ends with the test.
+	h = pgtest.NewFakeNode(t)
+	if os.Geteuid() != 0 {
+		t.Skip("only root mounts")
+	}
+	log := h.Path("big/data/pg_wal")
+	h.Must(errors.Join(os.Remove(log), os.Mkdir(log, 0o700)))
+	h.Must(datadir.CheckNoMounts(h.Path("big/data")))
+	runtime.LockOSThread()
+	if err := unix.Unshare(unix.CLONE_NEWNS); err != nil {
+		t.Skipf("no namespaces here: %v", err)
+	}
+	h.Must(errors.Join(unix.Mount("", "/", "", unix.MS_REC|unix.MS_PRIVATE, ""), unix.Mount("none", log, "tmpfs", 0, "")))
+	defer unix.Unmount(log, 0)
+	l, err = h.Data.PlanLayout(datadir.Footprint{})
+	h.Must(err)
+	if _, err := h.Data.CheckFits(l); !errors.Is(err, datadir.ErrMountPoint) || !strings.Contains(err.Error(), log) {
+		t.Errorf("%v", err)
+	}
+}
+
+// TestLocate: with the rights of root a step beside the data directory is taken only where nobody else could have led it to.
+func TestLocate(t *testing.T) {
+	if os.Geteuid() != 0 {
+		t.Skip("only root has more rights than others")
+	}
+	base := pgtest.OpenDir(t)
+	theirs, roots := filepath.Join(base, "theirs"), filepath.Join(base, "roots")
+	as := account.Account{Name: "them", UID: 4711, GID: 4711}
+	data := filepath.Join(roots, "data")
+	for _, dir := range []string{theirs, roots, data} {
+		if err := os.Mkdir(dir, 0o755); err != nil { //nolint:gosec // all may enter
+			t.Fatal(err)
+		}
+	}
+	mine, led := filepath.Join(base, "mine"), filepath.Join(theirs, "led")
+	if err := errors.Join(os.Chown(theirs, 4711, 4711), os.Chown(data, 4711, 4711), os.Symlink(data, mine), os.Symlink(data, led)); err != nil {
+		t.Fatal(err)
+	}
+	for path, want := range map[string]datadir.Place{data: {data, true}, mine: {data, true}, led: {data, false}, filepath.Join(roots, "not", "yet"): {filepath.Join(roots, "not", "yet"), true}} {
+		if got, err := datadir.Locate(as, path); got != want || err != nil {
+			t.Errorf("%s: %+v %v", path, got, err)
+		}
+	}
+	m := pgmanager.Assemble(&host.Host{Account: as, Log: slog.New(slog.DiscardHandler), Config: host.Config{DataDir: led}})
+	if err := m.Data.CheckReplaceable(datadir.Place{data, false}); !errors.Is(err, fs.ErrPermission) || !strings.Contains(err.Error(), data) {
+		t.Errorf("root was led: %v", err)
+	}
+	if err := m.Data.CheckReplaceable(datadir.Place{data, true}); err != nil {
+		t.Error(err)
+	}
+	if left, _ := os.ReadDir(roots); len(left) != 1 {
+		t.Errorf("left: %v", left)
+	}
+}
+
+func TestDataSystemID(t *testing.T) {
+	n := pgtest.NewNode(t)
+	if id, err := datadir.DataSystemID("", n.Host.DataDir); id != "" || err != nil {
+		t.Fatalf("missing: %q %v", id, err)
+	}
+	want, err := n.Initializer.InitDB(n.Ctx())
+	n.Must(err)
+	if id, err := datadir.DataSystemID("", n.Host.DataDir); id != want || err != nil {
+		t.Fatalf("%q %v, want %q", id, err, want)
+	}
+	_, err = datadir.DataSystemID("", n.Dir)
+	pgtest.Contains(t, err, "not empty", "move it away")
+}

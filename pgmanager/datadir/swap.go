@@ -1,0 +1,254 @@
+package datadir
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"time"
+
+	"matriarch/pgmanager/host"
+)
+
+// Replace puts a finished clone in the place of the data directory. From the record on there is only forward: see Resume.
+func (d *Dir) Replace(s host.Swap) error {
+	st, err := d.host.Account.Stat(s.From)
+	if err != nil {
+		return err
+	}
+	s.Inode = host.Inode(st)
+	err = d.state.Update(func(l *host.LocalState) error {
+		l.Unfinished, l.Scrap = &host.Unfinished{Kind: "clone", Since: s.Note.At, Prefix: s.Note.Prefix, Swap: &s}, nil
+		return nil
+	})
+	if err != nil {
+		return err
+	}
+	return d.swap(s)
+}
+
+// errSwapLost means that the finished clone was taken away before it was in place.
+var errSwapLost = errors.New("the finished clone is gone")
+
+// ResumeSwap ends what a crash interrupted while a finished clone took the place of the data directory, and reports whether there was anything to end.
+// It needs no other server. What a clone left that did not get so far is removed in the background.
+func (d *Dir) ResumeSwap() (done bool, err error) {
+	l, err := d.state.Read()
+	if err != nil {
+		return false, err
+	}
+	if l.Unfinished == nil || l.Unfinished.Swap == nil {
+		if l.Unfinished == nil && len(l.Scrap) > 0 {
+			go d.removeScrapInBackground()
+		}
+		return false, nil
+	}
+	if err := d.host.RequireStopped(); err != nil {
+		return true, fmt.Errorf("put the finished clone in place: %w", err)
+	}
+	err = d.swap(*l.Unfinished.Swap)
+	if errors.Is(err, errSwapLost) {
+		d.host.Log.Warn("a clone has to be made again", "error", err)
+		return false, d.state.Update(func(l *host.LocalState) error {
+			l.Unfinished.Swap = nil
+			return nil
+		})
+	}
+	if err != nil {
+		return true, fmt.Errorf("put the finished clone in place: %w", err)
+	}
+	d.host.Log.Info("a finished clone has taken the data directory's place", "path", d.host.DataDir)
+	return true, nil
+}
+
+// swap looks at what is there before each step, so that it can begin again at any.
+func (d *Dir) swap(s host.Swap) error {
+	p, err := d.Locate()
+	if err != nil {
+		return err
+	}
+	next, err1 := d.inodeOf(p, s.From)
+	now, err2 := d.inodeOf(p, p.Path)
+	if err := errors.Join(err1, err2); err != nil {
+		return err
+	}
+	if now == s.Inode {
+		return d.state.MarkFinished(s.SystemID, s.Lineage)
+	}
+	if next != s.Inode {
+		return fmt.Errorf("%w from %s", errSwapLost, s.From)
+	}
+	if now != 0 {
+		if err := d.moveAside(p, s); err != nil {
+			return err
+		}
+	}
+	if err := d.doBeside(p, func() error { return host.RenameDurably(s.From, p.Path) }); err != nil {
+		return err
+	}
+	return d.state.MarkFinished(s.SystemID, s.Lineage)
+}
+
+// inodeOf is that of a folder beside the data directory; 0: it is not there.
+func (d *Dir) inodeOf(p Place, path string) (n uint64, err error) {
+	err = d.doBeside(p, func() error {
+		st, err := os.Lstat(path)
+		if err == nil {
+			n = host.Inode(st)
+		}
+		return err
+	})
+	if errors.Is(err, fs.ErrNotExist) {
+		return 0, nil
+	}
+	return n, err
+}
+
+// moveAside renames the data directory, with its parts in folders of their own. An empty one goes.
+func (d *Dir) moveAside(p Place, s host.Swap) error {
+	empty, err := host.IsEmptyDir(d.host.Account, p.Path)
+	if err != nil {
+		return err
+	}
+	if empty {
+		return d.doBeside(p, func() error { return os.Remove(p.Path) })
+	}
+	if err := d.writeNote(s.Note); err != nil { // without one it counts as the only copy of something
+		d.host.Log.Warn("could not write the note for the old data directory", "error", err)
+	}
+	d.isolateParts(p.Path, s.Stamp+"-old")
+	aside := p.Path + asideMark + s.Stamp
+	if err := d.doBeside(p, func() error { return host.RenameDurably(p.Path, aside) }); err != nil {
+		return err
+	}
+	d.host.Log.Info("old data directory set aside", "path", aside)
+	return nil
+}
+
+// CreateSibling creates an empty folder of ours beside the data directory; what an interrupted run left there goes.
+func (d *Dir) CreateSibling(path string) error {
+	p, err := d.Locate()
+	if err != nil {
+		return err
+	}
+	if err := d.RemoveBeside(p, path); err != nil {
+		return fmt.Errorf("remove the rest of an interrupted run: %w", err)
+	}
+	return d.host.MakeDirWith(func(f func() error) error { return d.doBeside(p, f) }, path, 0o700)
+}
+
+// MoveIn puts a finished folder in the place of a data directory that is empty or not there.
+func (d *Dir) MoveIn(tmp string) error {
+	p, err := d.Locate()
+	if err != nil {
+		return err
+	}
+	return d.doBeside(p, func() error {
+		if err := os.Remove(p.Path); err != nil && !errors.Is(err, fs.ErrNotExist) {
+			return err
+		}
+		return host.RenameDurably(tmp, p.Path)
+	})
+}
+
+// RemoveScrap removes what an interrupted clone left. all says that no clone is under way; otherwise it only works after one that is over.
+func (d *Dir) RemoveScrap(all bool) error {
+	d.sweepMu.Lock()
+	defer d.sweepMu.Unlock()
+	l, err := d.state.Read()
+	if err != nil || len(l.Scrap) == 0 || (l.Unfinished != nil && !all) {
+		return err
+	}
+	p, err := d.Locate()
+	if err != nil {
+		return err
+	}
+	for _, path := range l.Scrap {
+		if filepath.Dir(path) == filepath.Dir(p.Path) {
+			err = d.RemoveBeside(p, path)
+		} else {
+			err = d.host.Account.Do(func() error { return os.RemoveAll(path) })
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return d.state.Update(func(l *host.LocalState) error {
+		l.Scrap = nil
+		return nil
+	})
+}
+
+// removeScrapInBackground is sweep for the background: it may take long, and a server that has to start does not wait for it.
+func (d *Dir) removeScrapInBackground() {
+	if err := d.RemoveScrap(false); err != nil {
+		d.host.Log.Warn("could not remove the files of an interrupted clone: the next clone removes them", "error", err)
+	}
+}
+
+// AbandonClone gives up a clone that has not touched the data directory, if there is one: the directory can be used as before.
+func (d *Dir) AbandonClone() error {
+	l, err := d.state.Read()
+	if err != nil || l.Unfinished == nil || !l.Unfinished.OldDataIntact {
+		return err
+	}
+	d.host.Log.Warn("incomplete clone abandoned; the existing data directory stays in use", "path", d.host.DataDir)
+	err = d.state.Update(func(l *host.LocalState) error {
+		l.Unfinished = nil
+		return nil
+	})
+	if err == nil {
+		go d.removeScrapInBackground()
+	}
+	return err
+}
+
+// BeginClone records what the clone will make, and that the directory in place is still whole. What an interrupted clone from the same primary knew of
+// it is true still.
+func (d *Dir) BeginClone(up host.Upstream, requestedSource string, prefix bool, l Layout) (host.SetAsideNote, error) {
+	now := time.Now().UTC()
+	n := host.SetAsideNote{At: now, For: up.Address(), Prefix: prefix}
+	err := d.state.Update(func(rec *host.LocalState) error {
+		u := rec.Unfinished
+		if u != nil {
+			n.Prefix = u.Kind == "clone" && u.Prefix && u.Epoch == up.Epoch
+		}
+		n.Lineage = rec.Lineage
+		rec.Unfinished = &host.Unfinished{Kind: "clone", Since: now, Prefix: n.Prefix, Epoch: up.Epoch, OldDataIntact: (u == nil || u.OldDataIntact) && d.host.HasData()}
+		if rec.Unfinished.RequestedSource = requestedSource; u != nil {
+			rec.Unfinished.Places = u.Places
+		}
+		rec.Scrap = l.Dirs()
+		return nil
+	})
+	return n, err
+}
+
+// FinishDelete deletes what the record gives up, if anything. After a crash it goes on.
+func (d *Dir) FinishDelete() error {
+	rec, err := d.state.Read()
+	if err != nil || rec.Unfinished == nil || rec.Unfinished.Delete == "" {
+		return err
+	}
+	p, err := d.Locate()
+	if err != nil {
+		return err
+	}
+	s := host.Swap{Stamp: rec.Unfinished.Delete, Note: host.SetAsideNote{At: rec.Unfinished.Since, Prefix: true}}
+	d.host.Log.Warn("deleting the data directory to make room for its clone", "path", p.Path)
+	there, err := d.inodeOf(p, p.Path)
+	if there != 0 {
+		err = d.moveAside(p, s)
+	}
+	if err == nil {
+		err = d.Discard(p, p.Path+asideMark+s.Stamp)
+	}
+	if err != nil {
+		return fmt.Errorf("delete the old data directory: %w", err)
+	}
+	return d.state.Update(func(rec *host.LocalState) error {
+		rec.Unfinished.Delete = ""
+		return nil
+	})
+}

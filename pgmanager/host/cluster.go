@@ -1,0 +1,162 @@
+package host
+
+import (
+	"cmp"
+	"context"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"strconv"
+	"strings"
+
+	"matriarch/fsm"
+	"matriarch/internal/account"
+	"matriarch/pgmanager/pgconf"
+)
+
+// HasData reports whether the data directory holds a database cluster.
+func (h *Host) HasData() bool {
+	return h.Exists(h.DataDir+"/PG_VERSION") && h.Exists(h.DataDir+"/global/pg_control")
+}
+
+// CheckData reports why PostgreSQL would refuse the data directory, if there is one: owner, mode, version.
+func (h *Host) CheckData() error {
+	empty, err := IsEmptyDir(h.Account, h.DataDir)
+	if empty {
+		return nil
+	}
+	return cmp.Or(h.CheckDataDir(), err) // the first says more of a folder that is closed to PostgreSQL's account
+}
+
+// CheckDataDir refuses a data directory that PostgreSQL would refuse to start from.
+func (h *Host) CheckDataDir() error {
+	st, err := h.Account.Stat(h.DataDir)
+	if err != nil {
+		return fmt.Errorf("check the data directory: %w", err)
+	}
+	if uid := account.Owner(st); uid != h.Account.UID {
+		return fmt.Errorf("data directory %s belongs to uid %d, PostgreSQL runs as %s (uid %d): chown -R %s %s, or name its owner in postgresql.user",
+			h.DataDir, uid, h.Account.Name, h.Account.UID, h.Account.Name, h.DataDir)
+	}
+	if perm := st.Mode().Perm(); perm&^0o750 != 0 {
+		return fmt.Errorf("data directory %s has mode %04o, PostgreSQL demands 0700 or 0750: chmod 0700 %s", h.DataDir, perm, h.DataDir)
+	}
+	if _, err := h.Account.Stat(h.DataPath("PG_VERSION")); err != nil {
+		return fmt.Errorf("data directory %s holds no PostgreSQL cluster: %w", h.DataDir, err)
+	}
+	if major := h.dataMajor(); major != h.Tools.Version.Major() {
+		return fmt.Errorf("data directory %s is of PostgreSQL %d, the programs in %s are %s: name the right directory with --pg-bin",
+			h.DataDir, major, h.Tools.Dir, h.Tools.Version)
+	}
+	return nil
+}
+
+// HasStandbySignal reports whether the data directory has standby.signal.
+func (h *Host) HasStandbySignal() bool { return h.Exists(h.DataPath("standby.signal")) }
+
+func (h *Host) WriteStandbySignal(dir string) error {
+	_, err := h.replaceFileIfChanged(filepath.Join(dir, "standby.signal"), nil, 0o600)
+	return err
+}
+
+// dataMajor returns the major version of the data directory; 0 when there is none.
+func (h *Host) dataMajor() int { return h.MajorOf(h.DataDir) }
+
+func (h *Host) MajorOf(dir string) int {
+	b, err := h.Account.ReadFile(filepath.Join(dir, "PG_VERSION"), MaxSmallFileSize)
+	if err != nil {
+		return 0
+	}
+	v, err := pgconf.ParseVersion(string(b))
+	if err != nil {
+		return 0
+	}
+	return v.Major()
+}
+
+// ReadSystemID returns the system identifier of the data directory, from its control file.
+func (h *Host) ReadSystemID() (string, error) { return SystemIDOf(h.Account, h.DataDir) }
+
+func SystemIDOf(as account.Account, dir string) (string, error) {
+	b, err := as.ReadFile(filepath.Join(dir, "global", "pg_control"), MaxSmallFileSize)
+	if err != nil {
+		return "", fmt.Errorf("read the system identifier: %w", err)
+	}
+	if len(b) < 8 {
+		return "", fmt.Errorf("read the system identifier: %s/global/pg_control has %d bytes: restore or clone this data directory", dir, len(b))
+	}
+	return strconv.FormatUint(binary.NativeEndian.Uint64(b), 10), nil
+}
+
+// ControlData runs pg_controldata on the data directory.
+func (h *Host) ControlData(ctx context.Context) (pgconf.ControlData, error) {
+	_, running := h.RunningPostmaster()
+	st, err := h.Account.Stat(h.DataPath("global", "pg_control"))
+	if last := h.cachedControl.Load(); err == nil && !running && last != nil && os.SameFile(last.file, st) && last.file.ModTime().Equal(st.ModTime()) {
+		return last.data, nil
+	}
+	c, err := h.ControlDataOf(ctx, h.DataDir)
+	if err == nil && !running && st != nil {
+		h.cachedControl.Store(&controlCache{st, c})
+	}
+	return c, err
+}
+
+// controlCache is what a stopped server's control file said. While one runs, the file may change within one tick of its clock.
+type controlCache struct {
+	file fs.FileInfo
+	data pgconf.ControlData
+}
+
+func (h *Host) ControlDataOf(ctx context.Context, dir string) (pgconf.ControlData, error) {
+	out, err := h.Run(ctx, Command{Name: "pg_controldata", Args: []string{"-D", dir}})
+	if err != nil {
+		return pgconf.ControlData{}, err
+	}
+	return pgconf.ParseControlData(out)
+}
+
+// ReadShutdownState reads from a stopped data directory whether it was shut down in order as a primary, on which timeline, and where its last
+// record begins: the shutdown checkpoint.
+func (h *Host) ReadShutdownState(ctx context.Context) (fsm.Timeline, fsm.LSN, bool, error) {
+	c, err := h.ControlData(ctx)
+	if err != nil {
+		return 0, 0, false, fmt.Errorf("read how the server ended: %w", err)
+	}
+	const asPrimary = "shut down"
+	return c.Timeline, c.Checkpoint, c.State == asPrimary, nil
+}
+
+// WritesShutdownCheckpoint reports whether all sessions of a stopping primary have ended and the server is writing its
+// dirty pages.
+func (h *Host) WritesShutdownCheckpoint(ctx context.Context) bool {
+	c, err := h.ControlData(ctx)
+	return err == nil && c.State == "shutting down"
+}
+
+// ReadBackupLabel reads one value of backup_label.
+func (h *Host) ReadBackupLabel(dir, key string) (string, error) {
+	b, err := h.Account.ReadFile(filepath.Join(dir, "backup_label"), MaxSmallFileSize)
+	if err != nil {
+		return "", fmt.Errorf("read backup_label: %w", err)
+	}
+	for line := range strings.SplitSeq(string(b), "\n") {
+		if v, ok := strings.CutPrefix(line, key+": "); ok {
+			return strings.TrimSpace(v), nil
+		}
+	}
+	return "", fmt.Errorf("read backup_label: it does not name %s", key)
+}
+
+// ReadOrigins returns the replication origins in the last checkpoint of a data directory. If the file cannot be read,
+// PostgreSQL reports that when it starts.
+func (h *Host) ReadOrigins(dir string) []uint16 {
+	file, _ := h.Account.ReadFile(filepath.Join(dir, "pg_logical", "replorigin_checkpoint"), MaxConfSize)
+	return pgconf.ParseOriginCheckpoint(file)
+}
+
+// ErrForeignCluster means that the data directory holds a cluster that Matriarch did not make.
+var ErrForeignCluster = errors.New("the data directory holds another cluster")

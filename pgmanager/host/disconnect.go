@@ -1,0 +1,103 @@
+package host
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"net/netip"
+	"os"
+	"slices"
+
+	"github.com/prometheus/procfs"
+	"golang.org/x/sys/unix"
+)
+
+// Disconnect shuts down the TCP connections of PostgreSQL's processes to these addresses, and counts them. Each process sees a lost connection.
+// No signal does that for one that waits in libpq's PQcancel. It needs Linux 5.6 and the right to trace the processes.
+func (h *Host) Disconnect(from []netip.AddrPort) (n int, err error) {
+	postmaster, ok := h.RunningPostmaster()
+	if !ok {
+		return 0, nil
+	}
+	err = h.Account.Do(func() (err error) {
+		n, err = disconnect(postmaster, from)
+		return err
+	})
+	if err != nil {
+		return n, fmt.Errorf("close PostgreSQL's connections to %v: %w", from, err)
+	}
+	return n, nil
+}
+
+func disconnect(parent int, from []netip.AddrPort) (n int, err error) {
+	sockets, err := socketsTo(from)
+	if err != nil || len(sockets) == 0 {
+		return 0, err
+	}
+	all, err := procfs.AllProcs()
+	for _, p := range all {
+		if !isLivingChild(p.PID, parent) {
+			continue
+		}
+		fds, _ := p.FileDescriptors() // it may have ended
+		for _, fd := range fds {
+			if name := openFile(p.PID, int(fd)); sockets[name] {
+				switch failed := shutSocket(p.PID, int(fd), name); {
+				case failed == nil:
+					n++
+				case !errors.Is(failed, unix.ESRCH) && !errors.Is(failed, unix.EBADF) && !errors.Is(failed, unix.ENOTCONN):
+					err = failed
+				}
+			}
+		}
+	}
+	return n, err
+}
+
+// socketsTo finds the sockets that are connected or connecting to these addresses, by their names in /proc/PID/fd.
+func socketsTo(addrs []netip.AddrPort) (map[string]bool, error) {
+	proc, err := procfs.NewDefaultFS()
+	if err != nil {
+		return nil, err
+	}
+	found := map[string]bool{}
+	for _, table := range []func() (procfs.NetTCP, error){proc.NetTCP, proc.NetTCP6} { //nolint:staticcheck // netlink needs a kernel module
+		lines, err := table()
+		if err != nil && !errors.Is(err, fs.ErrNotExist) { // IPv6 may be off
+			return nil, err
+		}
+		for _, l := range lines {
+			ip, _ := netip.AddrFromSlice(l.RemAddr)
+			if (l.St == unix.BPF_TCP_ESTABLISHED || l.St == unix.BPF_TCP_SYN_SENT) && slices.Contains(addrs, netip.AddrPortFrom(ip.Unmap(), uint16(l.RemPort))) {
+				found[socketName(l.Inode)] = true
+			}
+		}
+	}
+	return found, nil
+}
+
+func socketName(inode uint64) string { return fmt.Sprintf("socket:[%d]", inode) }
+
+func openFile(pid, fd int) string {
+	name, _ := os.Readlink(fmt.Sprintf("/proc/%d/fd/%d", pid, fd))
+	return name
+}
+
+// shutSocket shuts down a socket of another process. It returns EBADF if the descriptor has been reused.
+func shutSocket(pid, fd int, name string) error {
+	process, err := unix.PidfdOpen(pid, 0)
+	if err != nil {
+		return os.NewSyscallError("pidfd_open", err)
+	}
+	defer unix.Close(process)
+	socket, err := unix.PidfdGetfd(process, fd, 0)
+	if err != nil {
+		return os.NewSyscallError("pidfd_getfd", err)
+	}
+	defer unix.Close(socket)
+	var st unix.Stat_t
+	if err := unix.Fstat(socket, &st); err != nil || socketName(st.Ino) != name {
+		return unix.EBADF
+	}
+	return unix.Shutdown(socket, unix.SHUT_RDWR)
+}

@@ -1,0 +1,56 @@
+package host
+
+import (
+	"errors"
+	"fmt"
+	"net"
+	"net/netip"
+	"os"
+	"os/exec"
+	"testing"
+
+	"golang.org/x/sys/unix"
+)
+
+// A child waits for a server that never answers. It then reports over a second connection, which must have stayed.
+func TestDisconnect(t *testing.T) {
+	for _, host := range []string{"127.0.0.1", "::1"} {
+		t.Run(host, func(t *testing.T) {
+			listen := func() (net.Listener, netip.AddrPort) {
+				l, err := net.Listen("tcp", net.JoinHostPort(host, "0"))
+				if err != nil {
+					t.Skipf("needs this address: %v", err)
+				}
+				t.Cleanup(func() { _ = l.Close() })
+				return l, netip.MustParseAddrPort(l.Addr().String())
+			}
+			_, frozen := listen()
+			l, healthy := listen()
+			const script = "exec 3<>/dev/tcp/%[1]s/%[2]d 4<>/dev/tcp/%[1]s/%[3]d; read -u 3; echo >&4"
+			child := exec.CommandContext(t.Context(), "bash", "-c", fmt.Sprintf(script, host, frozen.Port(), healthy.Port()))
+			if err := child.Start(); err != nil {
+				t.Fatal(err)
+			}
+			t.Cleanup(func() { _ = child.Wait() })
+			report, err := l.Accept()
+			if err != nil {
+				t.Fatal(err)
+			}
+			defer report.Close()
+			if n, err := disconnect(child.Process.Pid, []netip.AddrPort{frozen}); n != 0 || err != nil {
+				t.Fatalf("closed %d connections of another server's processes: %v", n, err)
+			}
+			for n, tries := 0, 0; n == 0; tries++ { // the kernel's table skips lines while it changes
+				if n, err = disconnect(os.Getpid(), []netip.AddrPort{frozen}); errors.Is(err, unix.EPERM) || errors.Is(err, unix.ENOSYS) {
+					t.Skipf("needs pidfd_getfd: %v", err)
+				}
+				if err != nil || tries == 100 {
+					t.Fatalf("nothing was closed: %v", err)
+				}
+			}
+			if _, err := report.Read(make([]byte, 1)); err != nil {
+				t.Errorf("the other connection: %v", err)
+			}
+		})
+	}
+}

@@ -1,0 +1,312 @@
+package host
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"runtime"
+	"slices"
+	"strings"
+	"sync"
+	"syscall"
+	"time"
+
+	"matriarch/internal/limit"
+	"matriarch/pgmanager/pgconf"
+)
+
+// CancelGrace is how long a cancelled tool may take to clean up after SIGINT.
+const CancelGrace = 10 * time.Second
+
+// outputLimits are the megabytes that a program may write before it is stopped. Standard output is kept in memory. Of
+// standard error, only the last lines are kept.
+type outputLimits struct{ stdoutMB, stderrMB int64 }
+
+var (
+	toolOutput = outputLimits{stdoutMB: 16, stderrMB: 256}
+	// programOutput has room for pgBackRest's list of 3 million WAL segments, and for its log of 20 million files.
+	programOutput = outputLimits{stdoutMB: 256, stderrMB: 4096}
+)
+
+// Command is one run of one of PostgreSQL's programs.
+type Command struct {
+	Name         string
+	Args         []string
+	Env          []string
+	Stdin        string         // stdin
+	CancelSignal syscall.Signal // ends a cancelled run; 0: SIGINT, upon which it cleans up
+	OnLine       func(string)   // every line of stderr
+	output       outputLimits   // The zero value means toolOutput.
+
+	QuotesValues bool // the error may quote values of parameters, because it is only shown to the user who gave them
+}
+
+// Run runs one of PostgreSQL's programs and returns its stdout.
+func (h *Host) Run(ctx context.Context, t Command) ([]byte, error) {
+	tail := &TailWriter{onLine: t.OnLine}
+	out, err := h.Execute(ctx, h.Tools.Path(t.Name), t, CancelGrace, tail)
+	switch {
+	case ctx.Err() != nil:
+		return nil, fmt.Errorf("%s: %w", t.Name, context.Cause(ctx))
+	case err != nil:
+		if !t.QuotesValues {
+			for i, line := range tail.lines {
+				tail.lines[i] = omitParameterValue(line)
+			}
+		}
+		return nil, fmt.Errorf("%s: %w: %s", t.Name, err, tail)
+	}
+	return out, nil
+}
+
+// Execute runs a program as PostgreSQL's account. It dies with us, so that it never works on a data directory that a restarted agent already
+// uses. One that was cancelled has the grace to clean up.
+func (h *Host) Execute(ctx context.Context, path string, t Command, grace time.Duration, stderr io.Writer) ([]byte, error) {
+	ctx, stop := context.WithCancel(ctx)
+	defer stop()
+	cmd := exec.CommandContext(ctx, path, t.Args...)
+	cmd.Dir = "/"
+	cmd.Env = append(h.Environment(), t.Env...)
+	// A group of its own: pg_basebackup and initdb have children that keep writing.
+	kill := func() { _ = syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) }
+	var late *time.Timer
+	cmd.Cancel = func() error {
+		late = time.AfterFunc(grace, kill)
+		return syscall.Kill(-cmd.Process.Pid, cmp.Or(t.CancelSignal, syscall.SIGINT))
+	}
+	cmd.WaitDelay = grace
+	cmd.SysProcAttr = h.Account.ProcessAttributes()
+	cmd.SysProcAttr.Pdeathsig = syscall.SIGKILL
+	var out chunks
+	limits := cmp.Or(t.output, toolOutput)
+	boundedOut := &limit.Output{To: &out, Name: "standard output", MaxMB: limits.stdoutMB, Stop: stop}
+	boundedErr := &limit.Output{To: stderr, Name: "standard error", MaxMB: limits.stderrMB, Stop: stop}
+	cmd.Stdout, cmd.Stderr = boundedOut, boundedErr
+	if t.Stdin != "" {
+		cmd.Stdin = strings.NewReader(t.Stdin)
+	}
+	runtime.LockOSThread() // the death signal is sent when the forking thread ends
+	defer runtime.UnlockOSThread()
+	err := cmd.Run()
+	if late != nil {
+		late.Stop()
+		kill()
+	}
+	if err := cmp.Or(boundedOut.Err(), boundedErr.Err()); err != nil {
+		kill() // The closed pipe may have ended the program, but not its children.
+		return nil, err
+	}
+	return bytes.Join(out, nil), err
+}
+
+// chunks collects output. Unlike a bytes.Buffer, it does not double its memory as it grows.
+type chunks [][]byte
+
+func (c *chunks) Write(p []byte) (int, error) {
+	const chunkSize = 64 << 10
+	if last := len(*c) - 1; last >= 0 && len((*c)[last])+len(p) <= chunkSize {
+		(*c)[last] = append((*c)[last], p...)
+	} else {
+		*c = append(*c, bytes.Clone(p))
+	}
+	return len(p), nil
+}
+
+// Environment is ours without what would change the behaviour of PostgreSQL or tell systemd about the wrong process.
+func (h *Host) Environment() []string {
+	env := []string{"LC_ALL=C", "HOME=" + h.Account.Home, "USER=" + h.Account.Name, "LOGNAME=" + h.Account.Name}
+	for _, kv := range os.Environ() {
+		k, _, _ := strings.Cut(kv, "=")
+		switch {
+		case pgconf.ClientVariable(k), strings.HasPrefix(k, "MATRIARCH"), strings.HasPrefix(k, "LISTEN_"), strings.HasPrefix(k, "LC_"):
+		case k == "HOME", k == "USER", k == "LOGNAME", k == "LANG", k == "NOTIFY_SOCKET", k == "WATCHDOG_USEC", k == "WATCHDOG_PID", k == "INVOCATION_ID":
+		default:
+			env = append(env, kv)
+		}
+	}
+	return env
+}
+
+// tailLines is how much of a failed tool's stderr the error shows.
+const tailLines = 12
+
+// maxLineBytes is how much of a line a TailWriter keeps. The rest of the line is discarded.
+const maxLineBytes = 4 << 10
+
+// TailWriter keeps the last lines and hands each one on. Progress lines end in a carriage return.
+type TailWriter struct {
+	onLine  func(string)
+	partial []byte
+	lines   []string
+}
+
+var _ io.Writer = (*TailWriter)(nil)
+
+func (w *TailWriter) Write(p []byte) (int, error) {
+	for rest := p; ; {
+		end := bytes.IndexAny(rest, "\r\n")
+		if end < 0 {
+			w.extendLine(rest)
+			return len(p), nil
+		}
+		w.extendLine(rest[:end])
+		line := string(w.partial)
+		w.partial, rest = w.partial[:0], rest[end+1:]
+		if w.onLine != nil {
+			w.onLine(line)
+		}
+		if line = strings.TrimSpace(line); line != "" {
+			w.lines = append(w.lines, line)
+			w.lines = w.lines[max(0, len(w.lines)-tailLines):]
+		}
+	}
+}
+
+func (w *TailWriter) extendLine(p []byte) {
+	w.partial = append(w.partial, p[:min(len(p), maxLineBytes-len(w.partial))]...)
+}
+
+// String joins what is kept.
+func (w *TailWriter) String() string {
+	lines := w.lines
+	if s := strings.TrimSpace(string(w.partial)); s != "" {
+		lines = append(slices.Clip(lines), s)
+	}
+	return strings.Join(lines, "; ")
+}
+
+const (
+	// programGrace is how long a cancelled program may take to clean up, and how long the output of one that ended is waited for.
+	programGrace = 2 * time.Second
+	// maxPrograms may run at once. Where a file system hangs each call leaves one behind.
+	maxPrograms = 64
+)
+
+// RunProgram runs a program that is not PostgreSQL's own, for instance an archive tool, as PostgreSQL's account and in the environment of an
+// archive_command, and returns its stdout. PostgreSQL's programs come first in its PATH. Each line of its stderr goes to OnLine. An error wraps
+// *exec.ExitError, or exec.ErrNotFound or fs.ErrNotExist where the program is not installed.
+//
+// It returns soon after ctx ends, whatever the program does. One that waits for a dead file system cannot be killed: it is left behind, and
+// ends when that file system answers.
+func (h *Host) RunProgram(ctx context.Context, argv, env []string, onLine func(line string)) ([]byte, error) {
+	name := filepath.Base(argv[0])
+	if h.runningPrograms.Add(1) > maxPrograms {
+		h.runningPrograms.Add(-1)
+		return nil, fmt.Errorf("start %s: %d programs before it have not ended: find out what they wait for, for instance a network file system", name, maxPrograms)
+	}
+	path := argv[0]
+	if own := h.Tools.Path(path); !strings.Contains(path, "/") && isFile(own) {
+		path = own
+	}
+	var mu sync.Mutex // guards left
+	left := false
+	lines := &TailWriter{onLine: func(line string) {
+		mu.Lock()
+		defer mu.Unlock()
+		if !left {
+			onLine(line)
+		}
+	}}
+	t := Command{Args: argv[1:], Env: append([]string{"PATH=" + h.Tools.Dir + ":" + os.Getenv("PATH")}, env...), CancelSignal: syscall.SIGTERM}
+	t.output = programOutput
+	type result struct {
+		out []byte
+		err error
+	}
+	ended := make(chan result, 1)
+	go func() {
+		defer h.runningPrograms.Add(-1)
+		out, err := h.Execute(ctx, path, t, programGrace, lines)
+		if errors.Is(err, exec.ErrWaitDelay) { // it ended well; a child of its own has its output, as an ssh that keeps connections
+			err = nil
+		}
+		if len(lines.partial) > 0 {
+			_, _ = lines.Write([]byte{'\n'})
+		}
+		ended <- result{out, err}
+	}()
+	var r result
+	select {
+	case r = <-ended:
+	case <-ctx.Done():
+		select {
+		case r = <-ended:
+		case <-time.After(2 * programGrace):
+			mu.Lock()
+			left = true
+			mu.Unlock()
+			return nil, fmt.Errorf("%s: %w; it cannot be killed and is left behind: find out what it waits for, for instance a network file system", name, context.Cause(ctx))
+		}
+	}
+	switch {
+	case ctx.Err() != nil:
+		return nil, fmt.Errorf("%s: %w", name, context.Cause(ctx))
+	case r.err != nil:
+		return nil, fmt.Errorf("%s: %w", name, r.err)
+	}
+	return r.out, nil
+}
+
+func isFile(path string) bool {
+	st, err := os.Stat(path)
+	return err == nil && st.Mode().IsRegular()
+}
+
+// hookGrace is how long the output of a killed hook is waited for.
+const hookGrace = time.Second
+
+const (
+	maxHookOutputMB = 16   // A hook that writes more is killed, and fails.
+	maxHookLogLines = 1000 // Further lines of one run are not logged.
+)
+
+// RunHook runs an operator's command as PostgreSQL's account, in a session of its own, with nothing in its environment but PATH, HOME, USER,
+// LANG and env. Its output goes to the log line by line; the error has its last lines. When ctx ends the command and its children are killed.
+func (h *Host) RunHook(ctx context.Context, name string, argv, env []string) error {
+	running, stop := context.WithCancel(ctx)
+	defer stop()
+	cmd := exec.CommandContext(running, argv[0], argv[1:]...)
+	cmd.Dir = "/"
+	cmd.Env = append(h.Account.Environment(), env...)
+	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) }
+	cmd.WaitDelay = hookGrace
+	cmd.SysProcAttr = h.Account.ProcessAttributes()
+	cmd.SysProcAttr.Pdeathsig = syscall.SIGKILL
+	lines := 0
+	out := &TailWriter{onLine: func(line string) {
+		if line = strings.TrimSpace(line); line == "" {
+			return
+		}
+		switch lines++; {
+		case lines <= maxHookLogLines:
+			h.Log.Info("hook says", "hook", name, "output", line)
+		case lines == maxHookLogLines+1:
+			h.Log.Warn("further output of the hook is not logged", "hook", name, "lines", maxHookLogLines)
+		}
+	}}
+	bounded := &limit.Output{To: out, Name: "standard output and standard error", MaxMB: maxHookOutputMB, Stop: stop}
+	cmd.Stdout, cmd.Stderr = bounded, bounded
+	runtime.LockOSThread() // the death signal is sent when the forking thread ends
+	defer runtime.UnlockOSThread()
+	began := time.Now()
+	err := cmd.Run()
+	what := fmt.Sprintf("hook %s (%s)", name, filepath.Base(argv[0]))
+	switch {
+	case bounded.Err() != nil:
+		return fmt.Errorf("%s: %w", what, bounded.Err())
+	case errors.Is(ctx.Err(), context.DeadlineExceeded):
+		return fmt.Errorf("%s took longer than %s", what, time.Since(began).Round(100*time.Millisecond))
+	case ctx.Err() != nil:
+		return fmt.Errorf("%s: %w", what, context.Cause(ctx))
+	case err != nil:
+		return fmt.Errorf("%s: %w: %s", what, err, out)
+	}
+	h.Log.Info("hook succeeded", "hook", name, "took", time.Since(began).String())
+	return nil
+}

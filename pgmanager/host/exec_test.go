@@ -1,0 +1,255 @@
+package host_test
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"runtime"
+	"strconv"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"matriarch/pgmanager"
+	"matriarch/pgmanager/host"
+	"matriarch/pgmanager/pgtest"
+)
+
+func TestToolsAreStoppedByTheContext(t *testing.T) {
+	n := pgtest.NewNode(t)
+	n.Host.Tools.Dir = pgtest.ToolsWith(t, n.Host.Tools, "pg_controldata", "#!/bin/sh\ntrap 'echo bye >&2; exit 1' INT\necho started >&2\nwhile :; do sleep 0.05; done\n")
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	last := ""
+	_, err := n.Host.Run(ctx, host.Command{Name: "pg_controldata", OnLine: func(line string) { last = line; cancel() }})
+	if !errors.Is(err, context.Canceled) || last != "bye" {
+		t.Fatalf("%v, its last word was %q", err, last)
+	}
+}
+
+func TestProgramOutputIsBounded(t *testing.T) {
+	n := pgtest.NewNode(t)
+	longestLine := 0
+	run := func(script string) ([]byte, error) {
+		return n.Host.RunProgram(n.Ctx(), []string{"/bin/sh", "-c", script}, nil, func(line string) {
+			longestLine = max(longestLine, len(line))
+		})
+	}
+
+	// pgBackRest lists a segment in 87 bytes.
+	const listing = 500_000 * 87
+	if out, err := run("yes $(printf %086d 0) | head -n 500000"); err != nil || len(out) != listing {
+		t.Errorf("a listing of 500,000 segments: %d bytes, %v", len(out), err)
+	}
+
+	// The exit code must not reach the caller, for which 1 means that a file is missing from the archive.
+	out, err := run("trap '' PIPE; head -c 257M /dev/zero; exit 1")
+	if _, exited := errors.AsType[*exec.ExitError](err); exited || len(out) != 0 ||
+		err == nil || !strings.Contains(err.Error(), "more than 256 MB to standard output") {
+		t.Errorf("257 MB of output: %d bytes, %v", len(out), err)
+	}
+
+	if _, err := run("head -c 1M /dev/zero | tr '\\0' x >&2"); err != nil || longestLine != 4096 {
+		t.Errorf("a line of 1 MB on standard error was passed on with %d bytes: %v", longestLine, err)
+	}
+}
+
+func TestToolOutputIsBounded(t *testing.T) {
+	n := pgtest.NewNode(t)
+	for script, want := range map[string]string{
+		"head -c 17M /dev/zero":      "more than 16 MB to standard output",
+		"head -c 257M /dev/zero >&2": "more than 256 MB to standard error",
+	} {
+		_, err := n.Host.Execute(n.Ctx(), "/bin/sh", host.Command{Args: []string{"-c", script}}, host.CancelGrace, &bytesCounter{})
+		if err == nil || !strings.Contains(err.Error(), want) {
+			t.Fatalf("%s: %v, want %q", script, err, want)
+		}
+		// A program that ignores the closed pipe is ended, too.
+		deaf := host.Command{Args: []string{"-c", "trap '' PIPE; " + script + "; exec sleep 3600"}}
+		_, err = n.Host.Execute(n.Ctx(), "/bin/sh", deaf, host.CancelGrace, &bytesCounter{})
+		if err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("%s, then sleep: %v, want %q", script, err, want)
+		}
+	}
+}
+
+type bytesCounter struct{ bytes, lines int }
+
+func (c *bytesCounter) Write(p []byte) (int, error) {
+	c.bytes, c.lines = c.bytes+len(p), c.lines+bytes.Count(p, []byte("\n"))
+	return len(p), nil
+}
+
+func TestHookOutputIsBounded(t *testing.T) {
+	n := pgtest.NewNode(t)
+	var log bytesCounter
+	m := pgmanager.Assemble(&host.Host{Account: n.Host.Account, Log: slog.New(slog.NewTextHandler(&log, nil))})
+	if err := m.Host.RunHook(n.Ctx(), "h", []string{"seq", "5000"}, nil); err != nil || log.lines > 1002 {
+		t.Errorf("a hook with 5,000 lines of output has logged %d lines: %v", log.lines, err)
+	}
+	err := m.Host.RunHook(n.Ctx(), "h", []string{"head", "-c", "17M", "/dev/zero"}, nil)
+	if err == nil || !strings.Contains(err.Error(), "more than 16 MB") || len(err.Error()) > 64<<10 {
+		t.Errorf("a hook with 17 MB of output: %.200v", err)
+	}
+}
+
+// traced has this program, started once more, trace a process for as long as it runs. A traced process that is killed does not end for its
+// parent: to whom waits for it, that looks like one that hangs in the kernel.
+const traced = "MATRIARCH_TEST_TRACED"
+
+func TestRunProgram(t *testing.T) {
+	n := pgtest.NewNode(t)
+	var said []string
+	sh := func(ctx context.Context, script string, args ...string) (string, error) {
+		said = nil
+		out, err := n.Host.RunProgram(ctx, append([]string{"/bin/sh", "-c", script, "sh"}, args...), []string{"GIVEN=this"}, func(line string) { said = append(said, line) })
+		return string(out), err
+	}
+	code := func(err error) int {
+		var exit *exec.ExitError
+		if !errors.As(err, &exit) {
+			return -1
+		}
+		return exit.ExitCode()
+	}
+	out, err := sh(n.Ctx(), `echo "$GIVEN $1 $(id -un) $(command -v pg_controldata)"; echo one >&2; printf two >&2; exit 3`, "a b")
+	if want := "this a b " + n.Host.Account.Name + " " + n.Host.Tools.Path("pg_controldata") + "\n"; code(err) != 3 || strings.Join(said, ",") != "one,two" {
+		t.Errorf("%q, %v, said %q; want %q", out, err, said, want)
+	}
+	if out, err = sh(n.Ctx(), "sleep 300 & echo done"); err != nil || out != "done\n" {
+		t.Errorf("a child keeps the output open: %q, %v", out, err)
+	}
+	for path, want := range map[string]error{"no-such-program": exec.ErrNotFound, "/no/such/program": os.ErrNotExist} {
+		if _, err := n.Host.RunProgram(n.Ctx(), []string{path}, nil, nil); !errors.Is(err, want) {
+			t.Errorf("%s: %v", path, err)
+		}
+	}
+	if out, err := n.Host.RunProgram(n.Ctx(), []string{"pg_controldata", "--version"}, nil, nil); err != nil || !strings.Contains(string(out), n.Host.Tools.Version.String()) {
+		t.Errorf("PostgreSQL's own: %q, %v", out, err)
+	}
+}
+
+// TestRunProgramEndsWithItsContext: what deaf programs and their children do, and one that cannot be killed.
+func TestRunProgramEndsWithItsContext(t *testing.T) {
+	for _, hangs := range []bool{false, true} {
+		n := pgtest.NewNode(t)
+		ctx, cancel := context.WithCancelCause(n.Ctx())
+		why := errors.New("no longer wanted")
+		up, ended := make(chan string, 1), make(chan error, 1)
+		go func() {
+			_, err := n.Host.RunProgram(ctx, []string{"/bin/sh", "-c", "trap '' TERM; sleep 1000 & echo $$ $! >&2; while :; do sleep 0.1; done"}, nil, func(line string) { up <- line })
+			ended <- err
+		}()
+		pids := strings.Fields(<-up)
+		release := func() {}
+		if hangs {
+			release = trace(t, pids[0])
+		}
+		cancel(why)
+		if err := <-ended; !errors.Is(err, why) || strings.Contains(fmt.Sprint(err), "left behind") != hangs {
+			t.Errorf("hangs %v: %v", hangs, err)
+		}
+		if left := n.Host.RunningPrograms().Load(); (left == 1) != hangs {
+			t.Errorf("hangs %v: %d programs are left", hangs, left)
+		}
+		for deadline := time.Now().Add(pgtest.Timeout); alive(pids[1]); <-time.After(10 * time.Millisecond) {
+			if time.Now().After(deadline) {
+				t.Fatalf("hangs %v: its child is still there", hangs)
+			}
+		}
+		release()
+		for deadline := time.Now().Add(pgtest.Timeout); n.Host.RunningPrograms().Load() != 0; <-time.After(10 * time.Millisecond) {
+			if time.Now().After(deadline) {
+				t.Fatalf("hangs %v: the program counts although it is gone", hangs)
+			}
+		}
+	}
+}
+
+// trace keeps a process from ending for its parent until release.
+func trace(t *testing.T, pid string) (release func()) {
+	tracer := exec.Command(os.Args[0])
+	tracer.Env = []string{traced + "=" + pid}
+	in, err := tracer.StdinPipe()
+	if err != nil {
+		t.Fatal(err)
+	}
+	out, err := tracer.StdoutPipe()
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := tracer.Start(); err != nil {
+		t.Fatal(err)
+	}
+	release = func() { _ = in.Close(); _ = tracer.Wait() }
+	answer := make([]byte, 64)
+	if k, _ := out.Read(answer); string(answer[:k]) != "traced\n" {
+		release()
+		t.Skipf("this machine does not let one process trace another: %s", answer[:k])
+	}
+	return release
+}
+
+// alive is false for a process that is gone, and for one whose end nobody has asked after.
+func alive(pid string) bool {
+	b, err := os.ReadFile("/proc/" + pid + "/stat")
+	return err == nil && !strings.Contains(string(b), ") Z ")
+}
+
+func init() {
+	if os.Getenv(traced) == "" {
+		return
+	}
+	runtime.LockOSThread()
+	pid, _ := strconv.Atoi(os.Getenv(traced))
+	if _, _, errno := syscall.Syscall6(syscall.SYS_PTRACE, unix.PTRACE_SEIZE, uintptr(pid), 0, 0, 0, 0); errno != 0 {
+		fmt.Println(errno)
+		os.Exit(1)
+	}
+	fmt.Println("traced")
+	_, _ = os.Stdin.Read(make([]byte, 1))
+	os.Exit(0)
+}
+
+func TestRunHook(t *testing.T) {
+	pgtest.Parallel.Store(t, true) // it changes the environment
+	s := pgtest.NewNode(t)
+	dir := filepath.Dir(s.Host.DataDir)
+	script := func(name, body string) []string {
+		path := filepath.Join(dir, name)
+		s.Must(os.WriteFile(path, []byte("#!/bin/sh\n"+body+"\n"), 0o755)) //nolint:gosec // a program
+		return []string{path, "one argument"}
+	}
+	t.Setenv("SECRET_OF_THE_AGENT", "x")
+	s.Must(s.Host.RunHook(s.Ctx(), "h", script("good", `test "$1" = "one argument" && test "$MATRIARCH_EPOCH" = 1.2 && test -z "$SECRET_OF_THE_AGENT" && test $(id -u) != 0`), []string{"MATRIARCH_EPOCH=1.2"}))
+	if err := s.Host.RunHook(s.Ctx(), "h", script("bad", "echo the reason >&2; exit 3"), nil); err == nil || !strings.Contains(err.Error(), "exit status 3: the reason") {
+		t.Errorf("failing hook: %v", err)
+	}
+	if err := s.Host.RunHook(s.Ctx(), "h", []string{"/nowhere"}, nil); err == nil {
+		t.Error("a missing program was run")
+	}
+	ctx, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond)
+	defer cancel()
+	began := time.Now()
+	if err := s.Host.RunHook(ctx, "h", script("slow", "sleep 600 & sleep 600"), nil); err == nil || !strings.Contains(err.Error(), "took longer") || time.Since(began) > pgtest.Timeout {
+		t.Errorf("hanging hook, after %s: %v", time.Since(began), err)
+	}
+}
+
+// A program in the session of bootstrap could type commands into root's terminal.
+func TestProgramsRunInOwnSession(t *testing.T) {
+	n := pgtest.NewNode(t)
+	script := `read -r pid _ _ _ _ session _ </proc/$$/stat; echo "$pid $session"`
+	out, err := n.Host.RunProgram(n.Ctx(), []string{"/bin/sh", "-c", script}, nil, func(string) {})
+	if ids := strings.Fields(string(out)); err != nil || len(ids) != 2 || ids[0] != ids[1] {
+		t.Errorf("process and session are %q: %v", out, err)
+	}
+}

@@ -1,0 +1,17 @@
+package host
+
+import "sync/atomic"
+
+// These names let the external tests, which need a whole server, reach the package's internals.
+
+func (h *Host) RunningPrograms() *atomic.Int32 { return &h.runningPrograms }
+
+func (s *Sessions) Spare() chan spareSession { return s.spare }
+
+const AllInUse = allInUse
+const FallbackDB = fallbackDB
+const NoProcess = noProcess
+
+var ConnConfig = (*Sessions).connConfig
+var SearchTools = searchTools
+var TlsDir = (Config).tlsDir

@@ -1,0 +1,76 @@
+package host
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"log/slog"
+	"os"
+	"sync/atomic"
+
+	"matriarch/internal/account"
+)
+
+// Host is the machine as one PostgreSQL server sees it: the configuration, the programs, the OS account and the
+// postmaster process.
+type Host struct {
+	Config
+	Tools   Tools
+	Account account.Account // the account that PostgreSQL runs as
+	Log     *slog.Logger
+
+	runningPrograms atomic.Int32 // the programs that RunProgram has started and that have not ended
+	lastPID         atomic.Int64 // the process that last ran on the data directory, or 0
+	cachedControl   atomic.Pointer[controlCache]
+}
+
+// New finds the OS account and PostgreSQL's programs for a valid configuration. It changes nothing.
+func New(cfg Config, log *slog.Logger) (*Host, error) {
+	as, err := AccountFor(cfg.User, cfg.DataDir)
+	if err != nil {
+		return nil, err
+	}
+	record, err := ReadAdoptionRecord(cfg)
+	if err != nil {
+		return nil, err
+	}
+	cfg.ListenAddresses = cmp.Or(cfg.ListenAddresses, cfg.Address)
+	cfg.ConfigFile = cmp.Or(cfg.ConfigFile, record.ConfigFile, cfg.DataPath("postgresql.conf"))
+	h := &Host{Config: cfg, Account: as, Log: log}
+	if h.Tools, err = findToolsFor(as, cfg.BinDir, h.dataMajor()); err != nil {
+		return nil, err
+	}
+	return h, nil
+}
+
+// AccountFor finds the account that PostgreSQL runs as: the configured one, ours, or for root the one that decides on the data directory, or
+// postgres.
+func AccountFor(name, dataDir string) (a account.Account, err error) {
+	switch {
+	case name != "":
+		a, err = account.Named(name)
+	case os.Geteuid() != 0:
+		a, err = account.Current()
+	default:
+		if uid, ok := controllingUID(dataDir); ok {
+			a, err = account.Numbered(uid)
+		} else {
+			a, err = account.Named("postgres")
+		}
+	}
+	if err != nil {
+		return a, fmt.Errorf("find the OS user for PostgreSQL: %w; create it or name another in postgresql.user", err)
+	}
+	if a.UID == 0 {
+		return a, errors.New("run PostgreSQL as root: it refuses; name an ordinary one in postgresql.user")
+	}
+	if me := os.Geteuid(); me != 0 && a.UID != uint32(me) {
+		return a, fmt.Errorf("run PostgreSQL as %s: we are uid %d; start matriarch as root or as %s", a.Name, me, a.Name)
+	}
+	return a, nil
+}
+
+func controllingUID(path string) (uid uint32, ok bool) {
+	uid, err := account.Decides(path)
+	return uid, err == nil && uid != 0 && uid != account.Others
+}

@@ -1,0 +1,40 @@
+package host
+
+import (
+	"slices"
+	"testing"
+)
+
+// The programs of PostgreSQL get the environment of the agent, as an archive command needs it, but nothing that changes how they work.
+func TestEnvironment(t *testing.T) {
+	for name, kept := range map[string]bool{
+		"PGBACKREST_CONFIG": true, "PGBACKREST_REPO1_S3_KEY": true, "PG_OOM_ADJUST_FILE": true, "AWS_REGION": true, "WALG_S3_PREFIX": true,
+		"PGHOST": false, "PGDATA": false, "PGOPTIONS": false, "PGCONNECT_TIMEOUT": false, "MATRIARCH_TOKEN": false, "LC_MESSAGES": false, "NOTIFY_SOCKET": false,
+	} {
+		t.Setenv(name, "x")
+		if got := slices.Contains((&Host{}).Environment(), name+"=x"); got != kept {
+			t.Errorf("%s: %v", name, got)
+		}
+	}
+}
+
+func TestTitleIs(t *testing.T) {
+	for _, tc := range []struct {
+		title string
+		want  bool
+	}{
+		{"postgres: n1: walreceiver streaming 0/3000060", true},
+		{"postgres: n1: walreceiver", true},
+		{"postgres: walreceiver ", true},
+		{"postgres: a: b: walreceiver streaming 0/1", true},
+		{"postgres: n1: walsender repl 127.0.0.1(1) streaming 0/1", false},
+		{"postgres: n1: startup waiting for 000000010000000000000003", false},
+		{"/usr/lib/postgresql/15/bin/postgres -D /x walreceiver", false},
+		{"vim walreceiver", false},
+		{"postgres: n1: walreceivers db", false},
+	} {
+		if got := titleIs(tc.title, "walreceiver"); got != tc.want {
+			t.Errorf("%q: %v", tc.title, got)
+		}
+	}
+}

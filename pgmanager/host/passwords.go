@@ -1,0 +1,105 @@
+package host
+
+import (
+	"crypto/hmac"
+	"crypto/pbkdf2"
+	"crypto/rand"
+	"crypto/sha256"
+	"crypto/subtle"
+	"encoding/base64"
+	"fmt"
+	"strconv"
+	"strings"
+
+	"matriarch/pgmanager/pgconf"
+)
+
+// Passwords are those in force; other is a second one that a server may still, or already, know for the superuser.
+type Passwords struct {
+	Superuser, Replication, alternate string
+	IsStaged                          bool // a change is under way: the roles may have the next ones already
+}
+
+// Passwords returns the passwords in force.
+func (s *Sessions) Passwords() Passwords { return *s.passwords.Load() }
+
+// StagePasswords has logins try a superuser password that is not in force everywhere yet.
+func (s *Sessions) StagePasswords(super string) {
+	now := *s.passwords.Load()
+	now.alternate, now.IsStaged = super, true
+	s.passwords.Store(&now)
+}
+
+// SuperuserPassword is the superuser's, as it is in force.
+func (s *Sessions) SuperuserPassword() string { return s.passwords.Load().Superuser }
+
+// UsePasswords puts passwords in force. The one before is still tried: a standby may not have replayed the change.
+func (s *Sessions) UsePasswords(super, repl string) {
+	now := *s.passwords.Load()
+	if now.Superuser != super {
+		now.alternate = now.Superuser
+	}
+	now.Superuser, now.Replication, now.IsStaged = super, repl, false
+	s.passwords.Store(&now)
+}
+
+// WritePassFile writes a password file for one run of a tool, where the role needs one; done removes it.
+func (s *Sessions) WritePassFile(up Upstream, role string) (env []string, done func(), err error) {
+	if s.Host.UsesCertificates(up.Security) && !up.Security.PasswordLinks() && role != pgconf.ManagerRole {
+		return nil, func() {}, nil
+	}
+	text := pgconf.PassfileLine(s.Host.ReplicationUser, s.Passwords().Replication) +
+		pgconf.PassfileLine(s.Host.Superuser, s.Passwords().Superuser) + pgconf.PassfileLine(pgconf.ManagerRole, s.Passwords().Superuser)
+	path, done, err := s.Host.WriteSecretFile(text)
+	return []string{"PGPASSFILE=" + path}, done, err
+}
+
+// A verifier travels as data of COPY. A statement that holds it, or has it as a parameter, can be read in the server's log, in
+// pg_stat_activity and in what extensions keep. The table is for one transaction; event triggers of others are not called for it.
+const (
+	VerifierTableSQL = "SET LOCAL session_replication_role = replica; SET LOCAL log_error_verbosity = terse; " +
+		"CREATE TEMP TABLE verifiers (role name, verifier text) ON COMMIT DROP"
+	StoreVerifiersSQL = "UPDATE pg_catalog.pg_authid SET rolpassword = verifier FROM pg_temp.verifiers WHERE rolname = role"
+)
+
+// CopyTextEscaper escapes a value for COPY.
+var CopyTextEscaper = strings.NewReplacer(`\`, `\\`, "\t", `\t`, "\n", `\n`, "\r", `\r`)
+
+const scramIterations = 4096 // PostgreSQL's default
+
+// NewVerifier renders what PostgreSQL stores for a password under scram-sha-256.
+func NewVerifier(password string) (string, error) {
+	salt := make([]byte, 16)
+	_, _ = rand.Read(salt) // never fails
+	return deriveVerifier(password, salt, scramIterations)
+}
+
+func deriveVerifier(password string, salt []byte, iterations int) (string, error) {
+	salted, err := pbkdf2.Key(sha256.New, password, salt, iterations, sha256.Size)
+	if err != nil {
+		return "", fmt.Errorf("derive the SCRAM verifier: %w", err)
+	}
+	stored := sha256.Sum256(mac(salted, "Client Key"))
+	b64 := base64.StdEncoding.EncodeToString
+	return fmt.Sprintf("SCRAM-SHA-256$%d:%s$%s:%s", iterations, b64(salt), b64(stored[:]), b64(mac(salted, "Server Key"))), nil
+}
+
+func mac(key []byte, text string) []byte {
+	h := hmac.New(sha256.New, key)
+	h.Write([]byte(text))
+	return h.Sum(nil)
+}
+
+// VerifierMatches reports whether a stored verifier belongs to a password.
+func VerifierMatches(stored, password string) bool {
+	rest, ok := strings.CutPrefix(stored, "SCRAM-SHA-256$")
+	head, _, ok2 := strings.Cut(rest, "$")
+	count, salt64, ok3 := strings.Cut(head, ":")
+	n, err := strconv.Atoi(count)
+	salt, err2 := base64.StdEncoding.DecodeString(salt64)
+	if !ok || !ok2 || !ok3 || err != nil || err2 != nil || n < 1 || n > 1_000_000 {
+		return false
+	}
+	want, err := deriveVerifier(password, salt, n)
+	return err == nil && subtle.ConstantTimeCompare([]byte(want), []byte(stored)) == 1
+}

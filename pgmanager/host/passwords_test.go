@@ -1,0 +1,24 @@
+package host
+
+import (
+	"testing"
+
+	"pgregory.net/rapid"
+
+	"matriarch/test/harness/turn"
+)
+
+func TestVerifier(t *testing.T) {
+	turn.Property(t, func(t *rapid.T) {
+		pw := rapid.StringMatching(`[ -~]{1,40}`).Draw(t, "password")
+		v, err := deriveVerifier(pw, rapid.SliceOfN(rapid.Byte(), 16, 16).Draw(t, "salt"), 64)
+		if err != nil || !VerifierMatches(v, pw) || VerifierMatches(v, pw+"x") {
+			t.Fatalf("%q: %s %v", pw, v, err)
+		}
+	})
+	for _, s := range []string{"", "md5abc", "SCRAM-SHA-256$x:y$z", "SCRAM-SHA-256$4096:!!$a:b"} {
+		if VerifierMatches(s, "p") {
+			t.Errorf("%q fits", s)
+		}
+	}
+}

@@ -1,0 +1,53 @@
+package host
+
+import (
+	"regexp"
+	"strings"
+)
+
+// Viewers can read a node's reports and the errors of its actions. So these quote only the values that
+// Config.IsValueVisible allows. PostgreSQL's own log has the others (decision 93).
+
+const (
+	hiddenValue = "(hidden)" // stands in for a value in a report
+	omitted     = "..."      // stands in for a value in a message of PostgreSQL
+)
+
+var (
+	// quotedValue matches the value in a message about an invalid parameter, or about a syntax error in a file.
+	quotedValue = regexp.MustCompile(`(parameter "[^"]*": |near token )".*"`)
+	// beforeValue matches the start of a message, up to its first quoted string that is not the name of a parameter.
+	beforeValue = regexp.MustCompile(`^(?:[^"]*parameter "[\w.]*")*[^"]*`)
+)
+
+// omitParameterValue removes the value from a message in which PostgreSQL refuses a parameter.
+func omitParameterValue(message string) string {
+	return quotedValue.ReplaceAllString(message, `$1"`+omitted+`"`)
+}
+
+// OmitQuoted removes what a message of PostgreSQL quotes, except names of parameters. A start that fails quotes the
+// libraries, files and other strings that parameters gave it.
+func OmitQuoted(message string) string {
+	start := beforeValue.FindString(message)
+	first, last := len(start), strings.LastIndexByte(message, '"')
+	if first >= len(message) {
+		return message
+	}
+	if last == first {
+		return start + omitted
+	}
+	value, _, _ := strings.Cut(message[first+1:], `"`)
+	rest := message[last+1:]
+	if value != "" {
+		rest = strings.ReplaceAll(rest, value, omitted) // The dynamic loader repeats a library's path without quotes.
+	}
+	return start + `"` + omitted + `"` + rest
+}
+
+// ReportableValue returns a parameter's value if viewers may see it. Otherwise it returns a placeholder.
+func (c Config) ReportableValue(parameter, value string) string {
+	if c.IsValueVisible != nil && c.IsValueVisible(parameter) {
+		return value
+	}
+	return hiddenValue
+}

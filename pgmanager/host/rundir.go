@@ -1,0 +1,205 @@
+package host
+
+import (
+	"bytes"
+	"crypto/rand"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+
+	"golang.org/x/sys/unix"
+
+	"matriarch/internal/account"
+)
+
+// FileAccess says who may read a file in RunDir. Only this process writes there: what it reads back can be believed.
+type FileAccess int
+
+const (
+	AgentOnly        FileAccess = iota // this process alone
+	PostgresReadable                   // PostgreSQL too: its settings
+	PostgresOwned                      // PostgreSQL as the owner, on which it insists with keys and passwords; nothing is concluded from these
+)
+
+func (h *Host) modeFor(who FileAccess) (uid, gid uint32, mode fs.FileMode) {
+	switch {
+	case os.Geteuid() != 0:
+		return uint32(os.Geteuid()), uint32(os.Getegid()), 0o600
+	case who == PostgresOwned:
+		return h.Account.UID, h.Account.GID, 0o600
+	case who == PostgresReadable:
+		return 0, h.Account.GID, 0o640
+	}
+	return 0, 0, 0o600
+}
+
+// WriteRunFile writes a file in RunDir durably.
+func (h *Host) WriteRunFile(path string, content []byte, who FileAccess) error {
+	uid, gid, mode := h.modeFor(who)
+	return account.Own(func() error {
+		return writeAtomically(path, content, mode, func(f *os.File) error { return f.Chown(int(uid), int(gid)) })
+	})
+}
+
+// UpdateRunFile is keep for content that rarely differs.
+func (h *Host) UpdateRunFile(path string, content []byte, who FileAccess) (changed bool, err error) {
+	uid, _, mode := h.modeFor(who)
+	if st, err := os.Lstat(path); err == nil && st.Mode() == mode && account.Owner(st) == uid {
+		old, err := h.Account.ReadFile(path, MaxConfSize)
+		if err == nil && bytes.Equal(old, content) {
+			return false, nil
+		}
+	}
+	return true, h.WriteRunFile(path, content, who)
+}
+
+// ReadRunFile reads a file in RunDir.
+func ReadRunFile(path string) (b []byte, err error) {
+	if _, err := os.Lstat(path); errors.Is(err, fs.ErrNotExist) { // Own starts a thread, which is slow on a busy host
+		return nil, err
+	}
+	err = account.Own(func() error {
+		b, err = os.ReadFile(path)
+		return err
+	})
+	return b, err
+}
+
+// RemoveRunFile removes a file from RunDir; one that is not there is no error.
+func RemoveRunFile(path string) error {
+	err := account.Own(func() error { return os.Remove(path) })
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil
+	}
+	return err
+}
+
+// MakeRunDirs creates what the managed files and the socket live in.
+func (h *Host) MakeRunDirs() error {
+	return errors.Join(
+		h.MakeRunDir(h.RunDir), h.MakeRunDir(h.PassDir()), h.MakeRunDir(h.tlsDir()),
+		h.MakeConfiguredDir(h.SocketDir, 0o755), h.MakeConfiguredDir(filepath.Dir(h.ServerLogFile), 0o755),
+	)
+}
+
+// MakeRunDir creates a folder that all can look into and only this process can change.
+func (h *Host) MakeRunDir(path string) error {
+	if st, err := os.Lstat(path); err == nil && st.IsDir() {
+		return nil
+	}
+	err := account.Own(func() error {
+		if err := account.Passage(filepath.Dir(path)); err != nil {
+			return err
+		}
+		if err := os.Mkdir(path, 0o700); err != nil {
+			return err
+		}
+		return errors.Join(giveDirToRoot(path), SyncDir(filepath.Dir(path)))
+	})
+	if err != nil {
+		return fmt.Errorf("create directory %s: %w", path, err)
+	}
+	return nil
+}
+
+// giveDirToRoot makes a folder ours, whatever account had it.
+func giveDirToRoot(path string) error {
+	if os.Geteuid() != 0 {
+		return nil
+	}
+	if err := os.Lchown(path, 0, 0); err != nil { // from here on no other account can put something in its place
+		return err
+	}
+	d, err := os.OpenFile(path, os.O_RDONLY|unix.O_DIRECTORY|unix.O_NOFOLLOW, 0)
+	if err != nil {
+		return err
+	}
+	return errors.Join(d.Chmod(0o755), d.Close())
+}
+
+// WriteSecretFile writes a file that only PostgreSQL's account can read.
+func (h *Host) WriteSecretFile(text string) (path string, done func(), err error) {
+	if err := h.MakeRunDirs(); err != nil {
+		return "", nil, err
+	}
+	path = filepath.Join(h.PassDir(), "tool-"+rand.Text())
+	if err := h.WriteRunFile(path, []byte(text), PostgresOwned); err != nil {
+		return "", nil, fmt.Errorf("write a password file: %w", err)
+	}
+	return path, func() { _ = RemoveRunFile(path) }, nil
+}
+
+// AdoptionRecord is what has to be known of an adopted server for longer than its adoption takes.
+type AdoptionRecord struct {
+	ConfigFile string `json:"config_file,omitempty"` // postgresql.conf, when it is not in the data directory
+	HBAFile    string `json:"hba_file,omitempty"`    // that the running server goes by, until its next start
+}
+
+func AdoptionRecordFile(c Config) string { return filepath.Join(c.RunDir, "adopted.json") }
+
+// ReadAdoptionRecord reads the record; a missing one is empty.
+func ReadAdoptionRecord(c Config) (a AdoptionRecord, err error) {
+	b, err := ReadRunFile(AdoptionRecordFile(c))
+	if errors.Is(err, fs.ErrNotExist) {
+		return a, nil
+	}
+	if err == nil {
+		err = json.Unmarshal(b, &a)
+	}
+	if err != nil {
+		return a, fmt.Errorf("read the record of the adopted server %s: %w", AdoptionRecordFile(c), err)
+	}
+	return a, nil
+}
+
+func (h *Host) WriteAdoptionRecord(a AdoptionRecord) error {
+	b, err := json.MarshalIndent(a, "", "  ")
+	if err != nil {
+		return fmt.Errorf("encode the record of the adopted server: %w", err)
+	}
+	if err := h.MakeRunDir(h.RunDir); err != nil {
+		return err
+	}
+	return h.WriteRunFile(AdoptionRecordFile(h.Config), append(b, '\n'), AgentOnly)
+}
+
+// RemoveAdoptionRecord removes the record.
+func (h *Host) RemoveAdoptionRecord() error { return RemoveRunFile(AdoptionRecordFile(h.Config)) }
+
+// Location holds the directories and the address with which a server was started. A restarted agent takes them from a
+// record that only root can write. The postmaster's command line has the same values, but PostgreSQL's account can
+// overwrite it, and would then choose directories for root to create.
+type Location struct {
+	DataDir         string `json:"data_dir"`
+	SocketDir       string `json:"socket_dir"`
+	ListenAddresses string `json:"listen_addresses"`
+	Port            int    `json:"port"`
+}
+
+func locationFile(runDir string) string { return filepath.Join(runDir, "location.json") }
+
+// RecordLocation stores the location of the server that is about to start.
+func (h *Host) RecordLocation() error {
+	record, err := json.Marshal(Location{h.DataDir, h.SocketDir, h.ListenAddresses, h.Port})
+	if err == nil {
+		_, err = h.UpdateRunFile(locationFile(h.RunDir), record, PostgresReadable)
+	}
+	return err
+}
+
+// ReadLocation returns the location of the last server that Prepare prepared. runDir is Config.RunDir. The error
+// wraps fs.ErrNotExist if there has been no such server.
+func ReadLocation(runDir string) (Location, error) {
+	var at Location
+	record, err := ReadRunFile(locationFile(runDir))
+	if err == nil {
+		err = json.Unmarshal(record, &at)
+	}
+	if err != nil {
+		return Location{}, fmt.Errorf("read the location of the running server: %w", err)
+	}
+	return at, nil
+}

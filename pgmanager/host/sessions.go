@@ -1,0 +1,383 @@
+package host
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"net"
+	"strconv"
+	"strings"
+	"sync/atomic"
+	"syscall"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgconn"
+	"github.com/jackc/pgx/v5/pgconn/ctxwatch"
+
+	"matriarch/pgmanager/pgconf"
+)
+
+// Sessions opens superuser sessions on the local server and on other servers, and holds the passwords in force.
+type Sessions struct {
+	Host *Host
+
+	// Monitoring is the session in which the server is observed.
+	Monitoring MonitoringSession
+
+	passwords atomic.Pointer[Passwords]
+	spare     chan spareSession // holds at most one idle session
+}
+
+// NewSessions returns the Sessions of a server. A server must have only one.
+func NewSessions(h *Host) *Sessions {
+	s := &Sessions{Host: h, spare: make(chan spareSession, 1)}
+	s.Monitoring.token = make(chan struct{}, 1)
+	s.passwords.Store(&Passwords{Superuser: h.SuperuserPassword, Replication: h.ReplicationPassword})
+	return s
+}
+
+// MaintenanceDB is where the manager's own sessions live. It is not a Citus database: a session there would start Citus'
+// maintenance daemon before the leader has corrected its rows.
+const MaintenanceDB = "postgres"
+
+const connectTimeout = 3 * time.Second
+
+// Connect opens a session as superuser through the Unix socket. The caller closes it.
+func (s *Sessions) Connect(ctx context.Context) (*pgx.Conn, error) {
+	return s.ConnectWith(ctx, func(*pgx.ConnConfig) {})
+}
+
+// ConnectToDatabase is Connect for a database of the caller's choice.
+func (s *Sessions) ConnectToDatabase(ctx context.Context, database string) (*pgx.Conn, error) {
+	return s.ConnectWith(ctx, func(cfg *pgx.ConnConfig) { cfg.Database = database })
+}
+
+// ConnectWith opens a session with this host's server. Where its socket was removed or replaced, the way leads over the address that it listens on.
+func (s *Sessions) ConnectWith(ctx context.Context, edit func(*pgx.ConnConfig)) (*pgx.Conn, error) {
+	c, err := s.ConnectToWith(ctx, Upstream{Host: s.Host.SocketDir, Port: s.Host.Port}, edit)
+	if !errors.Is(err, fs.ErrNotExist) && !errors.Is(err, fs.ErrPermission) && !errors.Is(err, syscall.ECONNREFUSED) {
+		return c, err
+	}
+	c, second := s.ConnectToWith(ctx, Upstream{Host: s.Host.Address, Port: s.Host.Port, Security: pgconf.Both}, func(cfg *pgx.ConnConfig) {
+		cfg.Host = s.Host.loopbackAddress() // the server proves itself by its name all the same
+		edit(cfg)
+	})
+	if second != nil {
+		return nil, err
+	}
+	return c, nil
+}
+
+// loopbackAddress is an address at which only this host's server can answer.
+func (c Config) loopbackAddress() string {
+	first, _, _ := strings.Cut(c.ListenAddresses, ",")
+	switch first = strings.TrimSpace(first); first {
+	case "*", "0.0.0.0", "":
+		return "127.0.0.1"
+	case "::":
+		return "::1"
+	}
+	return first
+}
+
+// ConnectTo opens a session as superuser. Its commits do not wait for standbys: what the manager writes is written again by the
+// next primary, and a wait would hang the manager exactly when it is needed.
+func (s *Sessions) ConnectTo(ctx context.Context, to Upstream) (*pgx.Conn, error) {
+	return s.ConnectToWith(ctx, to, func(*pgx.ConnConfig) {})
+}
+
+func (s *Sessions) ConnectToWith(ctx context.Context, to Upstream, edit func(*pgx.ConnConfig)) (*pgx.Conn, error) {
+	cfg, err := s.connConfig(to)
+	if err != nil {
+		return nil, err
+	}
+	edit(cfg)
+	c, err := s.login(ctx, cfg)
+	if err != nil {
+		return nil, fmt.Errorf("connect to PostgreSQL at %s port %d: %w", to.Host, to.Port, err)
+	}
+	return c, nil
+}
+
+const (
+	fallbackDB       = "template1"   // there when somebody has dropped, renamed or closed MaintenanceDB
+	ReplicationParam = "replication" // the parameter by which a session takes the place of a walsender
+)
+
+// login opens the session by the first way that is open. A person can close each by a change of a role or a database; Tend opens it again on
+// the primary. While the password is being changed, which of the two this server knows depends on what it replayed. Where superusers use up
+// all connections, the reserved ones too, there is still room among the walsenders.
+func (s *Sessions) login(ctx context.Context, cfg *pgx.ConnConfig) (*pgx.Conn, error) {
+	pw, usualMode := s.passwords.Load(), cfg.DefaultQueryExecMode
+	type way struct{ role, password string }
+	ways := []way{{cfg.User, cfg.Password}}
+	if pw.alternate != "" && cfg.Password != "" {
+		ways = append(ways, way{cfg.User, pw.alternate})
+	}
+	ways = append(ways, way{pgconf.ManagerRole, pw.Superuser})
+	if pw.alternate != "" {
+		ways = append(ways, way{pgconf.ManagerRole, pw.alternate})
+	}
+	var refused error
+	for len(ways) > 0 {
+		cfg.User, cfg.Password = ways[0].role, ways[0].password
+		c, err := pgx.ConnectConfig(ctx, cfg)
+		switch code := SQLState(err); {
+		case cfg.Database == MaintenanceDB && (code == noDatabase || code == closedDatabase):
+			cfg.Database = fallbackDB
+		case code == allInUse && cfg.RuntimeParams[ReplicationParam] == "":
+			cfg.RuntimeParams[ReplicationParam], cfg.DefaultQueryExecMode = "database", pgx.QueryExecModeSimpleProtocol // they know no other
+		case IsLoginRefused(err):
+			refused, ways = cmp.Or(refused, err), ways[1:]
+			delete(cfg.RuntimeParams, ReplicationParam)
+			cfg.DefaultQueryExecMode = usualMode
+		default:
+			return c, err
+		}
+	}
+	return nil, refused
+}
+
+// Codes with which a server refuses a session.
+const (
+	refusedLogin    = "28000" // no line in pg_hba.conf, no such role, or NOLOGIN
+	invalidPassword = "28P01"
+	noPrivilege     = "42501" // our settings are a superuser's
+	noDatabase      = "3D000"
+	closedDatabase  = "55000"
+	allInUse        = "53300"
+)
+
+// IsLoginRefused reports whether a server does not let us in as whom we came.
+func IsLoginRefused(err error) bool {
+	code := SQLState(err)
+	return code == refusedLogin || code == invalidPassword || code == noPrivilege
+}
+
+// SQLState returns PostgreSQL's code of an error, or "".
+func SQLState(err error) string {
+	if pg, ok := errors.AsType[*pgconn.PgError](err); ok {
+		return pg.Code
+	}
+	return ""
+}
+
+func (s *Sessions) connConfig(to Upstream) (*pgx.ConnConfig, error) {
+	return s.ConnConfigAs(to, s.Host.Superuser, s.passwords.Load().Superuser, s.Host.TLSFilePaths().Superuser)
+}
+
+func (s *Sessions) ConnConfigAs(to Upstream, role, password string, pair pgconf.KeyPair) (*pgx.ConnConfig, error) {
+	certificates := s.Host.UsesCertificates(to.Security) && to.Host != s.Host.SocketDir
+	ci := pgconf.Conninfo{"sslmode": "prefer"}
+	if certificates {
+		ci = s.Host.TLSFilePaths().Link(pair)
+	}
+	ci["host"], ci["port"], ci["dbname"] = to.Host, strconv.Itoa(to.Port), MaintenanceDB
+	var cfg *pgx.ConnConfig
+	err := s.Host.Account.Do(func() (err error) { // it reads the certificates
+		cfg, err = pgx.ParseConfig(ci.String())
+		return err
+	})
+	if err != nil {
+		return nil, fmt.Errorf("connect to PostgreSQL at %s port %d: %w", to.Host, to.Port, err)
+	}
+	cfg.User, cfg.Password = role, ""
+	if !certificates || to.Security.PasswordLinks() {
+		cfg.Password = password
+	}
+	cfg.ConnectTimeout = connectTimeout
+	cfg.RequireAuth, cfg.MaxProtocolMessageBodyLen = pgconf.NoCleartext, pgconf.MostMessage
+	dial := cfg.DialFunc
+	cfg.DialFunc = func(ctx context.Context, network, addr string) (c net.Conn, err error) {
+		if network != "unix" {
+			return dial(ctx, network, addr)
+		}
+		err = s.Host.Account.Do(func() error { // the socket's folder may be for that account only
+			c, err = dial(ctx, network, addr)
+			return err
+		})
+		return c, err
+	}
+	cfg.RuntimeParams = s.Host.SessionSettings("matriarch")
+	cfg.OnNotice = func(c *pgconn.PgConn, n *pgconn.Notice) {
+		if n.SeverityUnlocalized == "WARNING" {
+			c.CustomData()[WarnedKey] = true
+		}
+	}
+	return cfg, nil
+}
+
+// WarnedKey is kept with a session that the server gave a warning.
+const WarnedKey = "warned"
+
+// CloseConn says goodbye without waiting for long.
+func CloseConn(c *pgx.Conn) {
+	if c == nil {
+		return
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), 200*time.Millisecond) //nolint:forbidigo // the goodbye also follows a context that ended
+	defer cancel()
+	_ = c.Close(ctx)
+}
+
+// WithConn runs f in a session that nothing else uses meanwhile.
+func (s *Sessions) WithConn(ctx context.Context, what string, f func(*pgx.Conn) error) error {
+	c, giveBack, err := s.Borrow(ctx)
+	if err != nil {
+		return fmt.Errorf("%s: %w", what, err)
+	}
+	err = f(c)
+	giveBack(err)
+	if err != nil {
+		return fmt.Errorf("%s: %w", what, err)
+	}
+	return nil
+}
+
+// spareSession is the session that is kept for the next to need one: while a primary changes, clients wait for every session that is opened.
+type spareSession struct {
+	Conn *pgx.Conn
+	pid  int // of the postmaster it belongs to
+}
+
+// Borrow gives the spare session, or a new one.
+func (s *Sessions) Borrow(ctx context.Context) (*pgx.Conn, func(error), error) {
+	pid, _ := s.Host.RunningPostmaster()
+	select {
+	case idle := <-s.spare:
+		if idle.pid == pid && idle.Conn.Ping(ctx) == nil {
+			return idle.Conn, func(err error) { s.giveBack(idle, err) }, nil
+		}
+		CloseConn(idle.Conn)
+	default:
+	}
+	c, err := s.Connect(ctx)
+	if IsLoginRefused(err) {
+		if c, giveBack := s.borrowMonitoring(ctx); c != nil {
+			return c, giveBack, nil
+		}
+	}
+	if err != nil {
+		return nil, nil, err
+	}
+	return c, func(err error) { s.giveBack(spareSession{c, pid}, err) }, nil
+}
+
+// borrowMonitoring gives Observe's session to others where the server lets no new one in: it is older than what a person did to the roles.
+func (s *Sessions) borrowMonitoring(ctx context.Context) (*pgx.Conn, func(error)) {
+	ctx, cancel := context.WithTimeout(ctx, ObserveTimeout)
+	defer cancel()
+	if !s.Monitoring.Lock(ctx) {
+		return nil, nil
+	}
+	if s.Monitoring.Conn == nil || s.Monitoring.Conn.IsClosed() {
+		s.Monitoring.Unlock()
+		return nil, nil
+	}
+	return s.Monitoring.Conn, func(error) { s.Monitoring.Unlock() }
+}
+
+// giveBack keeps a session that is as good as new; one that has lost its rights is not.
+func (s *Sessions) giveBack(idle spareSession, err error) {
+	if s.IsUsualLogin(idle.Conn) && !idle.Conn.IsClosed() && idle.Conn.PgConn().TxStatus() == 'I' && SQLState(err) != noPrivilege {
+		select {
+		case s.spare <- idle:
+			return
+		default:
+		}
+	}
+	CloseConn(idle.Conn)
+}
+
+// IsUsualLogin reports whether a session came by the way that is open when nothing is wrong. Others are not kept: one in template1 is in the way of
+// CREATE DATABASE, one in the place of a walsender in that of a standby.
+func (s *Sessions) IsUsualLogin(c *pgx.Conn) bool {
+	cfg := c.Config()
+	return cfg.User == s.Host.Superuser && cfg.Database == MaintenanceDB && cfg.RuntimeParams[ReplicationParam] == ""
+}
+
+// KeepOnCancel keeps a session when a statement's time is over: it may be the last that the server has let in. A server that says nothing ends it.
+func KeepOnCancel(cfg *pgx.ConnConfig) {
+	cfg.BuildContextWatcherHandler = func(c *pgconn.PgConn) ctxwatch.Handler {
+		return &pgconn.CancelRequestContextWatcherHandler{Conn: c, DeadlineDelay: 200 * time.Millisecond}
+	}
+}
+
+// Close ends the monitoring session and the spare session.
+func (s *Sessions) Close() {
+	select {
+	case s.Monitoring.token <- struct{}{}:
+		s.Monitoring.Drop()
+		s.Monitoring.Unlock()
+	case <-time.After(ObserveTimeout): // A query to a server that hangs ends its session by itself.
+	}
+	select {
+	case idle := <-s.spare:
+		CloseConn(idle.Conn)
+	default:
+	}
+}
+
+// ObserveTimeout is how long a caller waits for the monitoring session and for its answer.
+const ObserveTimeout = 2 * time.Second
+
+// MonitoringSession is the session that is kept open to observe the server. It is lent to other callers when the
+// server refuses new logins.
+type MonitoringSession struct {
+	Conn *pgx.Conn // guarded by the lock; nil if no session is open
+
+	token chan struct{} // holds one token while the session is locked
+}
+
+// Lock waits for exclusive use of the session. It returns false if ctx ends first.
+func (s *MonitoringSession) Lock(ctx context.Context) bool {
+	select {
+	case s.token <- struct{}{}:
+		return true
+	case <-ctx.Done():
+		return false
+	}
+}
+
+// TryLock is Lock without waiting.
+func (s *MonitoringSession) TryLock() bool {
+	select {
+	case s.token <- struct{}{}:
+		return true
+	default:
+		return false
+	}
+}
+
+// Unlock ends the exclusive use.
+func (s *MonitoringSession) Unlock() { <-s.token }
+
+// Drop closes the connection. The caller holds the lock.
+func (s *MonitoringSession) Drop() {
+	CloseConn(s.Conn)
+	s.Conn = nil
+}
+
+// InDatabase runs f in a session of its own in another database than the manager's.
+func (s *Sessions) InDatabase(ctx context.Context, what, database string, f func(*pgx.Conn) error) error {
+	c, err := s.ConnectToDatabase(ctx, database)
+	if err != nil {
+		return fmt.Errorf("%s: %w", what, err)
+	}
+	defer CloseConn(c)
+	if err := f(c); err != nil {
+		return fmt.Errorf("%s: %w", what, err)
+	}
+	return nil
+}
+
+// SessionSettings is what our sessions begin with, whatever the server or a user of it has set.
+func (h *Host) SessionSettings(app string) map[string]string {
+	return pgconf.Session(h.Tools.Version.Major(), map[string]string{
+		"application_name": app, "synchronous_commit": "local",
+		"citus.enable_ddl_propagation": "off", // Citus may be in MaintenanceDB, and every group makes its own roles
+	})
+}

@@ -1,0 +1,53 @@
+package host_test
+
+import (
+	"errors"
+	"os"
+	"path/filepath"
+	"testing"
+
+	"matriarch/internal/account"
+	"matriarch/pgmanager/host"
+	"matriarch/pgmanager/pgtest"
+)
+
+func TestFind(t *testing.T) {
+	empty, as := pgtest.OpenDir(t), account.Account{Name: "nobody", UID: 65534, GID: 65534}
+	_, err := host.SearchTools(as, []string{filepath.Join(empty, "*")}, empty, 0)
+	if !errors.Is(err, host.ErrNoPostgres) {
+		t.Fatal(err)
+	}
+	pgtest.Contains(t, err, "install", "postgresql-17", "--pg-bin")
+	_, err = host.FindTools(empty)
+	pgtest.Contains(t, err, "lacks postgres, initdb", "--pg-bin")
+
+	bins := pgtest.OpenDir(t)
+	fake := func(version string) string {
+		dir := filepath.Join(bins, version)
+		if err := os.MkdirAll(dir, 0o755); err != nil { //nolint:gosec // programs
+			t.Fatal(err)
+		}
+		for _, n := range host.RequiredPrograms {
+			if err := os.WriteFile(filepath.Join(dir, n), []byte("#!/bin/sh\necho 'postgres (PostgreSQL) "+version+" (Debian)'\n"), 0o755); err != nil { //nolint:gosec // programs
+				t.Fatal(err)
+			}
+		}
+		return dir
+	}
+	for _, v := range []string{"13.9", "14.11", "16.2", "17.1", "19beta1"} {
+		fake(v)
+	}
+	for _, tc := range []struct {
+		major int
+		want  string
+	}{{0, "17.1"}, {14, "14.11"}, {16, "16.2"}} {
+		got, err := host.SearchTools(as, []string{filepath.Join(bins, "*")}, "", tc.major)
+		if err != nil || got.Version.String() != tc.want || got.Dir != filepath.Join(bins, tc.want) {
+			t.Errorf("major %d: %+v %v", tc.major, got, err)
+		}
+	}
+	_, err = host.SearchTools(as, []string{filepath.Join(bins, "*")}, "", 15)
+	pgtest.Contains(t, err, "version 15", "postgresql-15", "the data directory needs 15")
+	_, err = host.FindTools(filepath.Join(bins, "13.9"))
+	pgtest.Contains(t, err, "13.9", "14 to 18")
+}

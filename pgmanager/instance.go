@@ -1,0 +1,110 @@
+package pgmanager
+
+import (
+	"errors"
+	"fmt"
+	"log/slog"
+
+	"matriarch/pgmanager/adopt"
+	"matriarch/pgmanager/datadir"
+	"matriarch/pgmanager/host"
+	"matriarch/pgmanager/pgwal"
+	"matriarch/pgmanager/rebuild"
+	"matriarch/pgmanager/settings"
+	"matriarch/pgmanager/unlogged"
+)
+
+// Instance holds the parts that manage one PostgreSQL server. It only wires them: code that needs few parts takes
+// those. All parts may be used from several goroutines, but only one of InitDB, Clone and Rewind may run at a time.
+type Instance struct {
+	Host         *host.Host
+	State        *host.StateStore
+	Sessions     *host.Sessions
+	Credentials  *host.Credentials
+	WAL          *pgwal.Dir
+	Data         *datadir.Dir
+	Unlogged     *unlogged.Relations
+	Settings     *settings.Files
+	LogCollector *settings.LogCollector
+	Startup      *settings.Startup
+	Access       *settings.AccessRules
+	Applier      *settings.Applier
+	Validator    *settings.Validator
+	Auditor      *settings.Auditor
+	Staging      *rebuild.Staging
+	Initializer  *rebuild.Initializer
+	Cloner       *rebuild.Cloner
+	Restorer     *rebuild.Restorer
+	Rewinder     *rebuild.Rewinder
+	Adopter      *adopt.Adopter
+	loss         *lossDetector
+	Monitor      *Monitor
+	Starter      *Starter
+	Roles        *Roles
+	Server       *Server
+	Slots        *Slots
+}
+
+// Assemble wires the parts for a host. Unlike New, it reads nothing from disk.
+func Assemble(h *host.Host) *Instance {
+	pg := &Instance{Host: h}
+	pg.State = host.NewStateStore(h)
+	pg.Sessions = host.NewSessions(h)
+	pg.Credentials = host.NewCredentials(h, pg.State, pg.Sessions)
+	pg.WAL = pgwal.NewDir(h, pg.State, pg.Sessions)
+	pg.Data = datadir.NewDir(h, pg.State)
+	pg.Unlogged = unlogged.New(h, pg.Sessions, pg.WAL)
+	pg.Settings = settings.NewFiles(h, pg.Sessions)
+	pg.LogCollector = settings.NewLogCollector(h, pg.Settings)
+	pg.Startup = settings.NewStartup(h, pg.Settings, pg.LogCollector)
+	pg.Access = settings.NewAccessRules(h, pg.Sessions, pg.Settings, pg.Startup)
+	pg.Applier = settings.NewApplier(h, pg.Sessions, pg.Settings, pg.Startup, pg.Access)
+	pg.Validator = settings.NewValidator(h, pg.Sessions, pg.Settings)
+	pg.Auditor = settings.NewAuditor(h, pg.Settings, pg.LogCollector, pg.Startup, pg.Access, pg.Applier)
+	pg.Staging = rebuild.NewStaging(h, pg.State, pg.WAL, pg.Data, pg.Settings)
+	pg.Initializer = rebuild.NewInitializer(h, pg.State, pg.Sessions, pg.Data)
+	pg.Cloner = rebuild.NewCloner(h, pg.State, pg.Sessions, pg.Data, pg.Staging)
+	pg.Restorer = rebuild.NewRestorer(h, pg.State, pg.Sessions, pg.Data, pg.Staging)
+	pg.Rewinder = rebuild.NewRewinder(h, pg.State, pg.Sessions, pg.WAL, pg.Data, pg.Applier)
+	pg.Adopter = adopt.New(h, pg.State, pg.Sessions, pg.Data, pg.Settings)
+	pg.loss = &lossDetector{
+		host: h, state: pg.State, checkpointWrite: make(chan struct{}, 1), flushWrite: make(chan struct{}, 1),
+	}
+	pg.Monitor = &Monitor{
+		host: h, sessions: pg.Sessions, wal: pg.WAL, auditor: pg.Auditor, staging: pg.Staging, loss: pg.loss,
+	}
+	pg.Starter = &Starter{
+		host: h, state: pg.State, wal: pg.WAL, data: pg.Data, unlogged: pg.Unlogged, files: pg.Settings,
+		startup: pg.Startup, applier: pg.Applier, rewinder: pg.Rewinder, loss: pg.loss,
+	}
+	pg.Roles = &Roles{host: h, sessions: pg.Sessions, files: pg.Settings, applier: pg.Applier}
+	pg.Server = &Server{
+		host: h, state: pg.State, sessions: pg.Sessions, wal: pg.WAL, unlogged: pg.Unlogged, applier: pg.Applier,
+		monitor: pg.Monitor, roles: pg.Roles,
+	}
+	pg.Slots = &Slots{host: h, sessions: pg.Sessions}
+	return pg
+}
+
+// New returns the parts that manage the configured server, with the state that they have saved. It changes nothing.
+func New(cfg host.Config, log *slog.Logger) (*Instance, error) {
+	if err := errors.Join(cfg.Validate(), settings.FromConfig(cfg, settings.Desired{}).Validate()); err != nil {
+		return nil, fmt.Errorf("postgresql configuration: %w", err)
+	}
+	h, err := host.New(cfg, log)
+	if err != nil {
+		return nil, err
+	}
+	pg := Assemble(h)
+	if err := pg.Settings.LoadClusterParameters(); err != nil {
+		return nil, err
+	}
+	pg.Startup.LoadLastGoodStart()
+	return pg, nil
+}
+
+// Close ends the kept sessions and waits for background writes. It does not wait long for a server or disk that hangs.
+func (pg *Instance) Close() {
+	pg.Sessions.Close()
+	pg.loss.awaitWrites()
+}

@@ -1,0 +1,9 @@
+package pgmanager_test
+
+import (
+	"testing"
+
+	"matriarch/pgmanager/pgtest"
+)
+
+func TestMain(m *testing.M) { pgtest.Main(m) }

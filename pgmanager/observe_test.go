@@ -1,0 +1,202 @@
+package pgmanager_test
+
+import (
+	"context"
+	"errors"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"matriarch/internal/view"
+	"matriarch/pgmanager"
+	"matriarch/pgmanager/host"
+	"matriarch/pgmanager/pgconf"
+	"matriarch/pgmanager/pgtest"
+	"matriarch/pgmanager/rebuild"
+	"matriarch/pgmanager/settings"
+	"matriarch/test/harness/turn"
+)
+
+func TestObserveOfAServerThatDoesNotAnswer(t *testing.T) {
+	n := pgtest.NewNode(t)
+	if o := n.Monitor.Observe(n.Ctx()); o.Running || o.Reachable || o.Reason != "not running" {
+		t.Fatalf("no data: %+v", o)
+	}
+	_, err := n.Initializer.InitDB(n.Ctx())
+	n.Must(err)
+	n.Start()
+	pid, ok := n.Host.RunningPostmaster()
+	if !ok || pid != n.Cmd.Process.Pid {
+		t.Fatalf("postmaster %d %v", pid, ok)
+	}
+	n.Close()
+	n.Must(n.Cmd.Process.Signal(syscall.SIGSTOP))
+	if o := n.Monitor.Observe(t.Context()); !o.Running || o.Reachable || o.Reason == "" { // it has a limit of its own
+		t.Fatalf("frozen: %+v", o)
+	}
+	n.Must(n.Cmd.Process.Signal(syscall.SIGCONT))
+	n.Eventually("answers again", func(o pgmanager.Observation) bool { return o.Reachable })
+
+	session := int(n.Sessions.Monitoring.Conn.PgConn().PID())
+	n.Must(syscall.Kill(session, syscall.SIGSTOP))
+	short, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
+	defer cancel()
+	if o := n.Monitor.Observe(short); !o.Running || o.Reachable || o.Reason != "no answer in time" {
+		t.Fatalf("slow: %+v", o)
+	}
+	n.Must(syscall.Kill(session, syscall.SIGCONT))
+	n.Eventually("answers at last", func(o pgmanager.Observation) bool { return o.Reachable })
+	if now := int(n.Sessions.Monitoring.Conn.PgConn().PID()); now != session {
+		t.Errorf("session %d took the place of %d, which was only slow", now, session)
+	}
+
+	file := filepath.Join(n.Host.DataDir, "postmaster.pid")
+	b, err := os.ReadFile(file)
+	n.Must(err)
+	for what, change := range map[string]func() error{
+		"removed": func() error { return os.Remove(file) },
+		"emptied": func() error { return os.WriteFile(file, nil, 0o600) },
+		"another": func() error { return os.WriteFile(file, []byte("1\n"), 0o600) },
+	} {
+		n.Must(change())
+		if o := n.Monitor.Observe(t.Context()); !o.Reachable || o.PID != pid || !strings.Contains(strings.Join(view.SettingWarnings(o.Conditions), "\n"), "postmaster.pid") {
+			t.Errorf("postmaster.pid %s: %+v", what, o)
+		}
+	}
+	n.Must(os.WriteFile(file, b, 0o600))
+	n.End(syscall.SIGKILL)
+	if _, ok := n.Host.RunningPostmaster(); ok {
+		t.Fatal("a dead postmaster counts as running")
+	}
+	_, rest, _ := strings.Cut(string(b), "\n")
+	n.Must(os.WriteFile(file, []byte(strconv.Itoa(os.Getpid())+"\n"+rest), 0o600))
+	if _, ok := n.Host.RunningPostmaster(); ok {
+		t.Fatal("another program with the old number counts as running")
+	}
+}
+
+// TestTimelineOfAStandby: what a standby reports has to follow from the log it holds, not from what its receiver or its
+// control file was told.
+func TestTimelineOfAStandby(t *testing.T) {
+	turn.Take(t, 2, pgtest.Streams...)
+	a := pgtest.Primary(t)
+	b := pgtest.Clone(t, a, pgtest.Epoch(1))
+	c := pgtest.Clone(t, a, pgtest.Epoch(1))
+	a.End(syscall.SIGINT)
+	want := b.Eventually("settles", func(o pgmanager.Observation) bool { return o.Settled && o.Receiver == nil })
+	c.Eventually("settles", func(o pgmanager.Observation) bool {
+		return o.Settled && o.Receiver == nil && o.Position == want.Position
+	})
+	if want.Timeline != 2 {
+		t.Fatalf("%+v", want)
+	}
+	c.SQL("SELECT pg_wal_replay_pause()")
+	b.Must(b.Applier.ClearUpstream(b.Ctx(), settings.Desired{Phase: pgconf.Members, Nodes: pgtest.Everyone}))
+	b.Promote()
+	_, _, fork := b.PromotionPoint()
+	c.SQL("SELECT pg_wal_replay_resume()")
+	c.Follow(b, pgtest.Epoch(2))
+	c.Eventually("is on the new timeline", func(o pgmanager.Observation) bool { return o.Timeline == 3 && o.Position > fork })
+	c.Must(c.Applier.ClearUpstream(c.Ctx(), settings.Desired{Phase: pgconf.Members, Nodes: pgtest.Everyone}))
+	o := c.Answer()
+	if o.Receiver != nil || o.Timeline != 3 {
+		t.Fatalf("without a receiver: %+v", o)
+	}
+}
+
+func TestObservationIsPlannedOnce(t *testing.T) {
+	p := pgtest.Primary(t)
+	for range 10 {
+		p.Answer()
+	}
+	var plans int
+	p.Must(p.Sessions.Monitoring.Conn.QueryRow(p.Ctx(), "SELECT custom_plans FROM pg_prepared_statements WHERE statement = $1", pgmanager.ObserveSQL).Scan(&plans))
+	if plans != 0 {
+		t.Errorf("planned %d times", plans)
+	}
+}
+
+// TestTornRecord: a primary died within a record that goes on in the next segment of the log, of which the new primary has nothing. As its standby
+// it asks for that segment, which the new primary has not begun.
+func TestTornRecord(t *testing.T) {
+	p := pgtest.Primary(t)
+	s := pgtest.Clone(t, p, pgtest.Epoch(1))
+	quiet, err := os.FindProcess(pgtest.Value[int](p, "SELECT pid FROM pg_stat_activity WHERE backend_type = 'background writer'"))
+	p.Must(err)
+	p.Must(quiet.Signal(syscall.SIGSTOP)) // it would write to the log
+	for pgtest.Value[int](p, "SELECT 16777216 - (pg_current_wal_insert_lsn() - '0/0'::pg_lsn) % 16777216") > 1<<20 {
+		p.SQL("SELECT pg_logical_emit_message(true, 'test', repeat('x', 1000000))")
+	}
+	at, err := p.Server.MarkWAL(p.Ctx())
+	p.Must(err)
+	s.Eventually("has everything", func(o pgmanager.Observation) bool { return o.ReceiveLSN >= at && o.ReplayLSN >= at })
+	s.Must(s.Applier.ClearUpstream(s.Ctx(), settings.Desired{Phase: pgconf.Members, Nodes: pgtest.Everyone}))
+	next := pgtest.Value[string](p, "SELECT pg_walfile_name(pg_current_wal_insert_lsn() + 1048576)")
+	p.SQL("SELECT pg_logical_emit_message(true, 'test', repeat('x', 1500000))")
+	p.Must(errors.Join(p.Cmd.Process.Signal(syscall.SIGQUIT), quiet.Signal(syscall.SIGCONT)))
+	p.End(syscall.SIGQUIT)
+	if err := os.Remove(filepath.Join(p.Host.DataDir, "pg_wal", next)); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		t.Fatal(err)
+	}
+	s.Promote()
+	s.Must(s.State.SetLineage(nil))
+
+	p.Start()
+	p.Apply(settings.Desired{Phase: pgconf.Members, Nodes: pgtest.Everyone})
+	p.Follow(s, pgtest.Epoch(2))
+	torn := p.Eventually("waits for what is not there", func(o pgmanager.Observation) bool { return o.Torn })
+	p.Must(pgmanager.EndSegment(p.Ctx(), p.Sessions, s.Upstream(p, pgtest.Epoch(2)), torn.Receiver.StartLSN))
+	at, err = s.Server.MarkWAL(s.Ctx())
+	s.Must(err)
+	p.Eventually("follows", func(o pgmanager.Observation) bool {
+		if !o.Running { // PostgreSQL 15 ends when it finds that the record does not go on, and asks for all of it after a start
+			p.End(syscall.SIGQUIT)
+			p.Start()
+		}
+		return o.ReceiveLSN >= at && o.ReplayLSN >= at && !o.Torn
+	})
+}
+
+// TestServerLog: the server logs as its DBA wants, a new clone keeps the old log, and a folder that cannot be written stops nothing.
+func TestServerLog(t *testing.T) {
+	collects := func(c *host.Config) {
+		c.Parameters["logging_collector"], c.Parameters["log_destination"] = "on", "csvlog"
+	}
+	p := pgtest.Primary(t, collects)
+	s := pgtest.NewNode(t, collects)
+	_, err := p.Slots.EnsureMembers(p.Ctx(), []string{pgconf.SlotName(s.ID)})
+	p.Must(err)
+	up := p.Upstream(s, pgtest.Epoch(1))
+	s.Must(s.Cloner.Clone(s.Ctx(), rebuild.Source{Upstream: up}, false, nil))
+	s.Follow(p, pgtest.Epoch(1))
+	path, format := settings.FindServerLog(s.Host.Account, s.Host.DataDir, s.Host.ServerLogFile)
+	if format != "csvlog" || filepath.Dir(path) != filepath.Join(s.Dir, "log", "log") {
+		t.Errorf("logs to %s, %s", path, format)
+	}
+	s.End(syscall.SIGINT)
+	before, err := os.ReadFile(path)
+	if err != nil || !strings.Contains(string(before), "LOG,00000,") {
+		t.Fatalf("%v: %s", err, before)
+	}
+	s.Must(s.Cloner.Clone(s.Ctx(), rebuild.Source{Upstream: up}, false, nil))
+	if b, err := os.ReadFile(path); err != nil || string(b) != string(before) {
+		t.Errorf("after a clone: %v, %d bytes of %d", err, len(b), len(before))
+	}
+
+	p.End(syscall.SIGINT)
+	logs := filepath.Join(p.Dir, "log", "log")
+	p.Must(os.RemoveAll(logs))
+	p.Must(os.WriteFile(logs, nil, 0o600))
+	p.Start()
+	p.Eventually("tells where it logs", func(o pgmanager.Observation) bool {
+		return strings.Contains(strings.Join(view.SettingWarnings(o.Conditions), ""), "without its logging collector")
+	})
+	if got := pgtest.Value[string](p, "SHOW logging_collector"); got != "off" {
+		t.Errorf("the collector is %s", got)
+	}
+}

@@ -1,0 +1,241 @@
+package pgtest
+
+import (
+	"errors"
+	"fmt"
+	"log/slog"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"matriarch/internal/account"
+	"matriarch/pgmanager"
+	"matriarch/pgmanager/adopt"
+	"matriarch/pgmanager/host"
+	"matriarch/pgmanager/pgconf"
+	"matriarch/pgmanager/settings"
+	"matriarch/transport/pki"
+)
+
+// WriteFile writes a file that PostgreSQL's account can read, and returns its path.
+func (n *Node) WriteFile(name, text string) string {
+	n.T.Helper()
+	path := filepath.Join(n.Dir, name)
+	n.Must(os.WriteFile(path, []byte(text), 0o644))
+	return path
+}
+
+// AwaitAdmitted waits until the server admits exactly the given ones of the roles app and bob.
+func (n *Node) AwaitAdmitted(want string) {
+	n.T.Helper()
+	n.Eventually("admits only: "+want, func(pgmanager.Observation) bool {
+		var admitted []string
+		for _, role := range []string{"app", "bob"} {
+			if n.Login(role, "x", "postgres") == "" {
+				admitted = append(admitted, role)
+			}
+		}
+		return strings.Join(admitted, " ") == want
+	})
+}
+
+func (n *Node) Maintain() {
+	n.T.Helper()
+	n.Must(n.Access.Maintain(n.Ctx()))
+}
+
+// NewForeignNode is a node whose data directory somebody else made: with its own lines for clients and settings.
+func NewForeignNode(t *testing.T, conf ...string) *Node {
+	t.Helper()
+	n := NewNode(t, func(c *host.Config) { c.Parameters = nil })
+	n.Must(n.Host.MakeConfiguredDir(n.Host.DataDir, 0o700))
+	n.Must(n.Host.MakeConfiguredDir(n.Host.SocketDir, 0o755))
+	_, err := n.Host.Run(n.Ctx(), host.Command{Name: "initdb", Args: []string{"-D", n.Host.DataDir, "-U", n.Host.Account.Name, "--auth=peer", "-N"}})
+	n.Must(err)
+	conf = append([]string{
+		fmt.Sprintf("port = %d", n.Host.Port), "listen_addresses = '" + n.Host.Address + "'", "unix_socket_directories = '" + n.Host.SocketDir + "'",
+		"max_connections = 60", "shared_buffers = 16MB", "log_statement = all",
+	}, conf...)
+	n.Edit("postgresql.conf", func(old string) string { return old + strings.Join(conf, "\n") + "\n" })
+	n.Edit("pg_hba.conf", func(old string) string {
+		return "# an application\nhost all app 127.0.0.0/8 md5 # with its password\n" + old
+	})
+	return n
+}
+
+func (n *Node) Edit(file string, change func(string) string) {
+	n.T.Helper()
+	path := filepath.Join(n.Host.DataDir, file)
+	old, err := os.ReadFile(path)
+	n.Must(err)
+	n.Must(os.WriteFile(path, []byte(change(string(old))), 0o600))
+}
+
+// Serve runs the postmaster as the user did before, and makes what an application has.
+func (n *Node) Serve(args ...string) {
+	n.T.Helper()
+	log, err := os.Create(filepath.Join(n.Dir, "users.log"))
+	n.Must(err)
+	defer log.Close()
+	cmd := exec.Command(n.Host.Tools.Path("postgres"), append([]string{"-D", n.Host.DataDir}, args...)...)
+	cmd.Env, cmd.Dir, cmd.Stdout, cmd.Stderr = n.Host.Environment(), "/", log, log
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true, Pdeathsig: syscall.SIGKILL, Credential: n.Host.Account.Credential()}
+	n.Must(cmd.Start())
+	n.Cmd = cmd
+	n.T.Cleanup(func() { n.End(syscall.SIGQUIT) })
+	n.AsOwner(`SELECT 1`)
+}
+
+func (n *Node) AsOwner(sql string) string {
+	n.T.Helper()
+	for deadline := time.Now().Add(Timeout); ; <-time.After(20 * time.Millisecond) {
+		out, err := n.Adopter.Psql(n.Ctx(), adopt.Adoption{SocketDir: n.Host.SocketDir, Port: n.Host.Port}, n.Host.SessionSettings("psql"), sql)
+		if err == nil {
+			return out
+		}
+		if time.Now().After(deadline) || !strings.Contains(err.Error(), "connection to server") {
+			log, _ := os.ReadFile(filepath.Join(n.Dir, "users.log"))
+			n.T.Fatalf("%v\n%s", err, log)
+		}
+	}
+}
+
+func (n *Node) Adopt() adopt.Adoption {
+	n.T.Helper()
+	a, err := n.Adopter.Inspect(n.Ctx())
+	n.Must(err)
+	n.Must(n.Adopter.Adopt(n.Ctx(), a))
+	return a
+}
+
+var Archiving = settings.Desired{Phase: pgconf.Members, Nodes: Everyone, Archive: "a tool"}
+
+// ToolsWith makes a bin folder in which one program is replaced by a script.
+func ToolsWith(t *testing.T, from host.Tools, name, script string) string {
+	t.Helper()
+	dir, err := os.MkdirTemp("/tmp", "mpgbin")
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = os.RemoveAll(dir) })
+	if err := os.Chmod(dir, 0o755); err != nil { //nolint:gosec // postgres has to traverse it
+		t.Fatal(err)
+	}
+	for _, n := range host.RequiredPrograms {
+		if n != name {
+			if err := os.Symlink(from.Path(n), filepath.Join(dir, n)); err != nil {
+				t.Fatal(err)
+			}
+		}
+	}
+	if err := os.WriteFile(filepath.Join(dir, name), []byte(script), 0o755); err != nil { //nolint:gosec // a program
+		t.Fatal(err)
+	}
+	return dir
+}
+
+// Families of tests of which each run plays some.
+var (
+	Rewinds   = []string{"TestRewind", "TestRewindKeepsWAL", "TestRewindFetchesWAL", "TestFailedRewindLeavesTheMark"}
+	Adoptions = []string{"TestAdoptStopped", "TestAdoptRunning", "TestAdoptRunningLacks", "TestAdoptConfigurationElsewhere", "TestAdoptRefusals"}
+	Strangers = []string{"TestClosedByDefault", "TestHostileDatabase", "TestPostgresRefusesStrangers", "TestNoStatementShowsASecret", "TestDroppedCredentialKeepsTheReceiverOut", "TestLinksByCertificate", "TestLinksMove"}
+	Logins    = []string{"TestTheLastSessionServesAll", "TestNobodyLocksTheManagerOut", "TestReplicationRoleIsRepaired", "TestRoomForTheManager", "TestAccountsOfTheHost", "TestMembersFromAnywhere", "TestWarnings", "TestNextStart", "TestAllRolesAreLocked"}
+	Streams   = []string{"TestRecoveryOfAStartingServer", "TestTrimWAL", "TestClusterParameters", "TestTimelineOfAStandby", "TestStandbyIsNoUpstream", "TestClearUpstreamEndsConfirmationsWhileReplayIsPaused", "TestFirstCommitWaitsForTheStandby", "TestCloneFollowsThroughItsSlot", "TestKeepsWAL", "TestLowerLimits", "TestWALEnd", "TestFreeReplay", "TestRoomForStandbys", "TestLeftSlotForgetsRows"}
+)
+
+// Layouts are tests of which each run plays some.
+var Layouts = []string{"TestCloneKeepsTheLayout", "TestStartAfterAPowerCut", "TestRelease"}
+
+// MakeDir makes one of PostgreSQL's account.
+func (n *Node) MakeDir(name string) string {
+	n.T.Helper()
+	path := filepath.Join(n.Dir, name)
+	n.Must(errors.Join(os.Mkdir(path, 0o700), os.Chown(path, int(n.Host.Account.UID), int(n.Host.Account.GID))))
+	return path
+}
+
+// FakeNode is a node without PostgreSQL, whose data directory is a link to another disk, as are its log and a tablespace.
+type FakeNode struct {
+	*pgmanager.Instance
+	T    *testing.T
+	Base string
+}
+
+func NewFakeNode(t *testing.T) *FakeNode {
+	base := t.TempDir()
+	h := &FakeNode{T: t, Base: base, Instance: pgmanager.Assemble(&host.Host{
+		Config: host.Config{DataDir: filepath.Join(base, "pgdata"), RunDir: filepath.Join(base, "run"), SocketDir: filepath.Join(base, "sock"), Port: 5432},
+		Log:    slog.New(slog.DiscardHandler), Account: account.Account{UID: uint32(os.Geteuid())},
+	})}
+	h.link("big/data", "pgdata")
+	h.file("big/data/PG_VERSION", "15\n")
+	h.file("big/data/precious", "old")
+	h.file("big/data/global/pg_control", "")
+	h.file("ts/PG_15_1/rows", "old")
+	h.link("ts", "big/data/pg_tblspc/16384")
+	h.file("wal/000000010000000000000001", "old")
+	h.file("wal/archive_status/000000010000000000000001.done", "")
+	h.file("wal/lost+found/x", "the disk's")
+	h.file("ts/PG_14_1/rows", "another server's")
+	h.link("wal", "big/data/pg_wal")
+	return h
+}
+
+func (h *FakeNode) Path(name string) string { return filepath.Join(h.Base, name) }
+
+func (h *FakeNode) Must(err error) {
+	h.T.Helper()
+	if err != nil {
+		h.T.Fatal(err)
+	}
+}
+
+func (h *FakeNode) file(name, text string) {
+	h.T.Helper()
+	h.Must(errors.Join(os.MkdirAll(filepath.Dir(h.Path(name)), 0o700), os.WriteFile(h.Path(name), []byte(text), 0o600)))
+}
+
+func (h *FakeNode) link(to, name string) {
+	h.T.Helper()
+	h.Must(errors.Join(os.MkdirAll(filepath.Dir(h.Path(name)), 0o700), os.Symlink(h.Path(to), h.Path(name))))
+}
+
+func (h *FakeNode) Read(path ...string) string {
+	b, err := os.ReadFile(filepath.Join(path...))
+	if err != nil {
+		return err.Error()
+	}
+	return string(b)
+}
+
+func SkipUnlessRoot(t *testing.T) {
+	t.Helper()
+	if os.Geteuid() != 0 {
+		t.Skip("only root has more rights than PostgreSQL's account")
+	}
+}
+
+const ClusterID = "0aaaaaaa-0000-4000-8000-000000000001"
+
+func NewCA(t *testing.T, cluster string) *pki.CA {
+	t.Helper()
+	ca, err := pki.NewCA(cluster, time.Now())
+	if err != nil {
+		t.Fatal(err)
+	}
+	return ca
+}
+
+// IssueCertificate makes a certificate as of a moment.
+func IssueCertificate(t *testing.T, ca *pki.CA, p pki.PostgresCert, now time.Time) (cert, key []byte) {
+	t.Helper()
+	cert, key, err := ca.IssuePostgres(p, now)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return cert, key
+}

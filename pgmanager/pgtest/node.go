@@ -1,0 +1,444 @@
+package pgtest
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"net"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+
+	"matriarch/fsm"
+	"matriarch/pgmanager"
+	"matriarch/pgmanager/host"
+	"matriarch/pgmanager/pgconf"
+	"matriarch/pgmanager/rebuild"
+	"matriarch/pgmanager/settings"
+)
+
+// Node is one real PostgreSQL under test.
+type Node struct {
+	*pgmanager.Instance
+	T   *testing.T
+	ID  fsm.NodeID
+	Dir string
+	Cmd *exec.Cmd
+}
+
+var nodeCount atomic.Int32
+
+// Everyone admits the whole loopback network as members: a client's source address is 127.0.0.1 whatever it connects to.
+var Everyone = []string{"127.0.0.0/8"}
+
+func Epoch(n uint64) fsm.Epoch { return fsm.Epoch{Inc: 1, N: n} }
+
+// Parallel has the tests that wait for others already.
+var Parallel sync.Map
+
+// NewNode lays out a node without data. Tests without PostgreSQL on the machine are skipped.
+func NewNode(t *testing.T, edit ...func(*host.Config)) *Node {
+	t.Helper()
+	if testing.Short() {
+		t.Skip("needs real PostgreSQL")
+	}
+	if _, err := host.FindTools(Bin()); err != nil {
+		t.Skip(err)
+	}
+	if _, twice := Parallel.LoadOrStore(t, true); !twice {
+		t.Parallel()
+	}
+	n := int(nodeCount.Add(1))
+	dir := OpenDir(t)
+	address := fmt.Sprintf("127.%d.%d.%d", 64+os.Getpid()%128, (os.Getpid()>>7)%256, n)
+	l, err := net.Listen("tcp", address+":0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	port := l.Addr().(*net.TCPAddr).Port
+	_ = l.Close()
+	cfg := host.Config{
+		BinDir: Bin(), DataDir: filepath.Join(dir, "data"), RunDir: filepath.Join(dir, "run"), SocketDir: filepath.Join(dir, "sock"),
+		Address: address, Port: port, Superuser: "boss", ReplicationUser: "repl", SuperuserPassword: `s3:cr\et`,
+		ReplicationPassword: "r:pl", Name: fmt.Sprintf("node %d", n), ServerLogFile: filepath.Join(dir, "log", "postgres.log"),
+		Parameters: map[string]string{"shared_buffers": "16MB", "max_connections": "40"},
+
+		IsValueVisible: func(string) bool { return true },
+	}
+	for _, f := range edit {
+		f(&cfg)
+	}
+	m, err := pgmanager.New(cfg, slog.New(slog.DiscardHandler))
+	if err != nil {
+		t.Fatal(err)
+	}
+	id := fsm.NodeID(fmt.Sprintf("%08x-aaaa-bbbb-cccc-%012d", n, n))
+	return &Node{Instance: m, T: t, ID: id, Dir: dir}
+}
+
+// OpenDir makes a folder that PostgreSQL's account can enter, as it cannot enter t.TempDir().
+func OpenDir(t *testing.T) string {
+	t.Helper()
+	dir, err := os.MkdirTemp("/tmp", "mpg")
+	if err == nil {
+		err = os.Chmod(dir, 0o755) //nolint:gosec // see above
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = os.RemoveAll(dir) })
+	return dir
+}
+
+// Timeout is the limit for what takes a second or two on an idle machine.
+const Timeout = 2 * time.Minute
+
+func (n *Node) Ctx() context.Context {
+	ctx, cancel := context.WithTimeout(n.T.Context(), Timeout)
+	n.T.Cleanup(cancel)
+	return ctx
+}
+
+func (n *Node) Must(err error) {
+	n.T.Helper()
+	if err != nil {
+		n.T.Fatal(err)
+	}
+}
+
+// Start runs the postmaster and waits until it answers.
+func (n *Node) Start() {
+	n.T.Helper()
+	n.Launch()
+	n.Answer()
+}
+
+// Launch runs the postmaster as the sentinel would.
+func (n *Node) Launch() {
+	n.T.Helper()
+	s, err := n.Starter.Prepare(n.Ctx())
+	n.Must(err)
+	n.LaunchCommand(s)
+}
+
+func (n *Node) LaunchCommand(s pgmanager.StartSpec) {
+	n.T.Helper()
+	log, err := os.OpenFile(s.LogFile, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
+	n.Must(err)
+	defer log.Close()
+	cmd := exec.Command(s.Argv[0], s.Argv[1:]...)
+	cmd.Env, cmd.Dir, cmd.Stdout, cmd.Stderr = s.Env, s.Dir, log, log
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true, Pdeathsig: syscall.SIGKILL}
+	if os.Geteuid() != int(s.UID) {
+		cmd.SysProcAttr.Credential = &syscall.Credential{Uid: s.UID, Gid: s.GID, Groups: s.Groups}
+	}
+	n.Must(cmd.Start())
+	n.Cmd = cmd
+	n.T.Cleanup(func() { n.End(syscall.SIGQUIT) })
+}
+
+// End signals the postmaster and waits until it and all its children are gone.
+func (n *Node) End(sig syscall.Signal) {
+	if n.Cmd == nil {
+		return
+	}
+	cmd := n.Cmd
+	n.Cmd = nil
+	n.Close()
+	_ = cmd.Process.Signal(sig)
+	_ = cmd.Process.Signal(syscall.SIGCONT)
+	done := make(chan struct{})
+	go func() { _ = cmd.Wait(); close(done) }()
+	select {
+	case <-done:
+	case <-time.After(Timeout):
+		_ = cmd.Process.Kill()
+		<-done
+	}
+	n.waitGone()
+}
+
+// waitGone waits for orphaned backends: they stand in the data directory.
+func (n *Node) waitGone() {
+	deadline := time.Now().Add(Timeout)
+	for {
+		left := standingIn(n.Host.DataDir)
+		if len(left) == 0 {
+			return
+		}
+		if time.Now().After(deadline) {
+			for _, pid := range left {
+				_ = syscall.Kill(pid, syscall.SIGKILL)
+			}
+			return
+		}
+		<-time.After(5 * time.Millisecond)
+	}
+}
+
+func standingIn(dir string) (pids []int) {
+	entries, _ := os.ReadDir("/proc")
+	for _, e := range entries {
+		var pid int
+		if k, _ := fmt.Sscanf(e.Name(), "%d", &pid); k != 1 {
+			continue
+		}
+		if cwd, err := os.Readlink(fmt.Sprintf("/proc/%d/cwd", pid)); err == nil && cwd == dir {
+			pids = append(pids, pid)
+		}
+	}
+	return pids
+}
+
+func (n *Node) Eventually(what string, ok func(pgmanager.Observation) bool) pgmanager.Observation {
+	n.T.Helper()
+	deadline := time.Now().Add(Timeout)
+	for {
+		o := n.Monitor.Observe(n.T.Context())
+		if ok(o) {
+			return o
+		}
+		if time.Now().After(deadline) {
+			log, _ := os.ReadFile(n.Host.ServerLogFile)
+			n.T.Fatalf("%s never %s; last seen %+v\n%s", n.Host.Name, what, o, Tail(string(log), 3000))
+		}
+		<-time.After(25 * time.Millisecond)
+	}
+}
+
+// Answer looks until the server answers: one look may take too long.
+func (n *Node) Answer() pgmanager.Observation {
+	n.T.Helper()
+	return n.Eventually("answers", func(o pgmanager.Observation) bool { return o.Reachable })
+}
+
+// PromotionPoint is PromotionPoint of a server that answers.
+func (n *Node) PromotionPoint() (tl, parent fsm.Timeline, fork fsm.LSN) {
+	n.T.Helper()
+	n.Eventually("answers", func(pgmanager.Observation) bool {
+		var err error
+		tl, parent, fork, err = n.Server.PromotionPoint(n.Monitor.Observe(n.Ctx()))
+		if err != nil && strings.Contains(err.Error(), "does not answer") {
+			return false
+		}
+		n.Must(err)
+		return true
+	})
+	return tl, parent, fork
+}
+
+// Unconfirmed runs a first commit, breaks it off when it has waited for standbys for a second, and returns its error.
+func (n *Node) Unconfirmed(e fsm.Epoch) error {
+	n.T.Helper()
+	ctx, cancel := context.WithCancel(n.Ctx())
+	defer cancel()
+	done := make(chan error, 1)
+	go func() {
+		_, err := n.Server.FirstCommit(ctx, e)
+		done <- err
+	}()
+	const waits = "SELECT EXISTS (SELECT FROM pg_stat_activity WHERE application_name = 'matriarch first commit' AND wait_event = 'SyncRep')"
+	n.Eventually("waits for standbys", func(pgmanager.Observation) bool { return len(done) > 0 || Value[bool](n, waits) })
+	select {
+	case err := <-done:
+		return err
+	case <-time.After(time.Second):
+	}
+	cancel()
+	return <-done
+}
+
+// KeepsOut ends the receiver of s, which tries to come back again and again, and fails when n lets it in.
+func (n *Node) KeepsOut(s *Node) {
+	n.T.Helper()
+	ended := map[int]bool{} // their processes may notice late that the receiver is gone
+	for _, sender := range n.Answer().Senders {
+		ended[sender.PID] = true
+	}
+	s.Must(s.Host.EndReceiver(s.Ctx()))
+	begun := time.Now()
+	for left := 1; left > 0 || time.Since(begun) < time.Second; <-time.After(20 * time.Millisecond) {
+		o := n.Answer()
+		left = len(o.Senders)
+		for _, sender := range o.Senders {
+			if !ended[sender.PID] || time.Since(begun) > Timeout {
+				n.T.Fatalf("back without a credential: %+v", o.Senders)
+			}
+		}
+	}
+}
+
+func Tail(s string, n int) string { return s[max(0, len(s)-n):] }
+
+func (n *Node) Apply(c settings.Desired) {
+	n.T.Helper()
+	_, err := n.Applier.Apply(c)
+	n.Must(err)
+	n.Must(n.Applier.Reload(n.Ctx()))
+}
+
+// Promote does what the sentinel does, and waits for the end of it.
+func (n *Node) Promote() {
+	n.T.Helper()
+	n.SQL("SELECT pg_promote(true, 30)")
+	n.Eventually("became primary", func(o pgmanager.Observation) bool { return o.Reachable && !o.InRecovery })
+}
+
+func (n *Node) SQL(q string, args ...any) {
+	n.T.Helper()
+	c, err := n.Sessions.Connect(n.Ctx())
+	n.Must(err)
+	defer host.CloseConn(c)
+	_, err = c.Exec(n.Ctx(), q, args...)
+	if err != nil {
+		n.T.Fatalf("%s: %v", q, err)
+	}
+}
+
+func Value[T any](n *Node, q string, args ...any) T {
+	n.T.Helper()
+	c, err := n.Sessions.Connect(n.Ctx())
+	n.Must(err)
+	defer host.CloseConn(c)
+	var v T
+	if err := c.QueryRow(n.Ctx(), q, args...).Scan(&v); err != nil {
+		n.T.Fatalf("%s: %v", q, err)
+	}
+	return v
+}
+
+// template is what initdb makes, for all nodes with the usual settings.
+var template struct {
+	sync.Once
+	dir string
+}
+
+// Main runs the tests of a package, and removes their template afterwards.
+func Main(m *testing.M) {
+	code := m.Run()
+	if template.dir != "" {
+		_ = os.RemoveAll(template.dir)
+	}
+	os.Exit(code)
+}
+
+// CopyDB is InitDB with a copy in the place of initdb, which takes ten times as long.
+func (n *Node) CopyDB() {
+	n.T.Helper()
+	template.Do(func() {
+		dir, err := os.MkdirTemp("/tmp", "mpg-template")
+		n.Must(err)
+		n.Must(os.Chmod(dir, 0o755)) //nolint:gosec // PostgreSQL's account passes through it
+		template.dir = dir
+		made := n.Host.DataDir + ".template"
+		n.Must(errors.Join(n.Data.CreateSibling(made), n.Initializer.CreateCluster(n.Ctx(), made)))
+		n.Must(exec.Command("cp", "-a", made, filepath.Join(dir, "data")).Run())
+	})
+	tmp := n.Host.DataDir + ".initdb"
+	n.Must(n.Data.CreateSibling(tmp))
+	n.Must(exec.Command("cp", "-a", filepath.Join(template.dir, "data")+"/.", tmp).Run())
+	id, err := host.SystemIDOf(n.Host.Account, tmp)
+	n.Must(errors.Join(err, settings.MakeStandby(n.Host, tmp), n.State.MarkFinished(id, nil), n.Data.MoveIn(tmp)))
+}
+
+// Primary makes a running primary of epoch 1 that admits members.
+func Primary(t *testing.T, edit ...func(*host.Config)) *Node {
+	t.Helper()
+	n := NewNode(t, edit...)
+	if len(edit) > 0 {
+		_, err := n.Initializer.InitDB(n.Ctx())
+		n.Must(err)
+	} else {
+		n.CopyDB()
+	}
+	n.Start()
+	n.Apply(settings.Desired{Phase: pgconf.Members, Nodes: Everyone})
+	n.Promote()
+	n.Must(n.State.SetLineage(map[fsm.Timeline]fsm.Epoch{2: Epoch(1)}))
+	n.Must(n.Roles.Ensure(n.Ctx()))
+	return n
+}
+
+// Upstream is how standby s follows n in an epoch.
+func (n *Node) Upstream(s *Node, e fsm.Epoch) host.Upstream {
+	s.T.Helper()
+	pass, err := s.Credentials.WriteCredential(e, pgconf.Passwords)
+	s.Must(err)
+	l, err := n.State.Read()
+	s.Must(err)
+	return host.Upstream{Lineage: l.Lineage, Host: n.Host.Address, Port: n.Host.Port, AppName: pgconf.AppName(s.ID, e), Slot: pgconf.SlotName(s.ID), PassFile: pass, Epoch: e}
+}
+
+// Follow starts s as a standby of n and waits until it streams.
+func (s *Node) Follow(n *Node, e fsm.Epoch) {
+	s.T.Helper()
+	_, err := n.Slots.EnsureMembers(n.Ctx(), []string{pgconf.SlotName(s.ID)})
+	n.Must(err)
+	up := n.Upstream(s, e)
+	if s.Cmd == nil {
+		_, err := s.Applier.Apply(settings.Desired{Phase: pgconf.Members, Nodes: Everyone, Upstream: &up})
+		s.Must(err)
+		s.Start()
+	} else {
+		s.Apply(settings.Desired{Phase: pgconf.Members, Nodes: Everyone, Upstream: &up})
+	}
+	s.Eventually("streams", func(o pgmanager.Observation) bool { return o.Receiver != nil && o.Receiver.Status == "streaming" })
+}
+
+// Clone makes a running standby of n.
+func Clone(t *testing.T, n *Node, e fsm.Epoch) *Node {
+	t.Helper()
+	s := NewNode(t)
+	_, err := n.Slots.EnsureMembers(n.Ctx(), []string{pgconf.SlotName(s.ID)})
+	n.Must(err)
+	s.Must(s.Cloner.Clone(s.Ctx(), rebuild.Source{Upstream: n.Upstream(s, e)}, false, nil))
+	s.Follow(n, e)
+	return s
+}
+
+// Login tries a session over TCP and returns its SQLSTATE, empty when it is let in.
+func (n *Node) Login(user, password, db string) string {
+	n.T.Helper()
+	cfg, err := pgx.ParseConfig(fmt.Sprintf("host=%s port=%d dbname=%s sslmode=disable", n.Host.Address, n.Host.Port, db))
+	n.Must(err)
+	cfg.User, cfg.Password = user, password
+	c, err := pgx.ConnectConfig(n.Ctx(), cfg)
+	if err == nil {
+		host.CloseConn(c)
+		return ""
+	}
+	var pg interface{ SQLState() string }
+	if errors.As(err, &pg) {
+		return pg.SQLState()
+	}
+	return err.Error()
+}
+
+func Contains(t *testing.T, err error, words ...string) {
+	t.Helper()
+	if err == nil {
+		t.Fatalf("no error, want one that says %q", words)
+	}
+	for _, w := range words {
+		if !strings.Contains(err.Error(), w) {
+			t.Fatalf("error %q does not say %q", err, w)
+		}
+	}
+}
+
+func Exists(path string) bool {
+	_, err := os.Stat(path)
+	return err == nil
+}
+
+// Bin returns the directory of the programs to test, from MATRIARCH_PG_BIN. It is empty for the distribution's newest.
+func Bin() string { return os.Getenv("MATRIARCH_PG_BIN") }

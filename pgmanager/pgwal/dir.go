@@ -1,0 +1,146 @@
+package pgwal
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"path/filepath"
+	"time"
+
+	"matriarch/fsm"
+	"matriarch/pgmanager/host"
+	"matriarch/pgmanager/pgconf"
+)
+
+// Dir is the pg_wal directory of the server.
+type Dir struct {
+	host     *host.Host
+	state    *host.StateStore
+	sessions *host.Sessions
+}
+
+// NewDir returns the Dir of a server. A server must have only one.
+func NewDir(h *host.Host, state *host.StateStore, sessions *host.Sessions) *Dir {
+	return &Dir{host: h, state: state, sessions: sessions}
+}
+
+// MaxSegmentSize is the largest size that PostgreSQL's files of the log can have, in bytes.
+const MaxSegmentSize = 1 << 30
+
+// FilePath is where a file of the log lies, and when it was last written; zero: it is not there.
+func (d *Dir) FilePath(name string) (path string, written time.Time) {
+	path = d.host.WALPath(name)
+	if st, err := d.host.Account.Stat(path); err == nil {
+		written = st.ModTime()
+	}
+	return path, written
+}
+
+// ReadHistory reads a timeline's ancestry from the data directory; without a file nothing is known of it.
+func (d *Dir) ReadHistory(tl fsm.Timeline) (pgconf.History, error) {
+	b, err := d.host.Account.ReadFile(d.host.WALPath(pgconf.HistoryName(tl)), host.MaxConfSize)
+	if errors.Is(err, os.ErrNotExist) {
+		return pgconf.History{Timeline: tl}, nil
+	}
+	if err != nil {
+		return pgconf.History{}, fmt.Errorf("read the timeline history: %w", err)
+	}
+	return pgconf.ParseHistory(tl, b)
+}
+
+// NewestTimeline is the highest timeline that has a log file at or before the position.
+func (d *Dir) NewestTimeline(pos fsm.LSN, segSize uint64) fsm.Timeline {
+	var newest fsm.Timeline
+	entries, _ := d.host.Account.ReadDir(d.host.WALPath())
+	for _, e := range entries {
+		if tl, start, ok := pgconf.ParseSegmentName(e.Name(), segSize); ok && start <= pos {
+			newest = max(newest, tl)
+		}
+	}
+	return newest
+}
+
+func (d *Dir) IsSegmentUsed(path string, start fsm.LSN) bool {
+	f, err := d.host.Account.Open(path)
+	if err != nil {
+		return true // copying says what is wrong
+	}
+	defer f.Close()
+	head := make([]byte, 16)
+	_, err = io.ReadFull(f, head)
+	return err == nil && pgconf.SegmentUsed(head, start)
+}
+
+// ListFrom names the files of the log from a position on, and every history, and says how many bytes they have.
+func (d *Dir) ListFrom(ctx context.Context, from fsm.LSN) (names []string, size int64, err error) {
+	c, err := d.host.ControlData(ctx)
+	if err != nil {
+		return nil, 0, err
+	}
+	wal := d.host.WALPath()
+	entries, err := d.host.Account.ReadDir(wal)
+	if err != nil {
+		return nil, 0, err
+	}
+	for _, e := range entries {
+		_, history := pgconf.ParseHistoryName(e.Name())
+		_, start, segment := pgconf.ParseSegmentName(e.Name(), c.SegmentSize)
+		if !history && (!segment || uint64(start)+c.SegmentSize <= uint64(from) || !d.IsSegmentUsed(filepath.Join(wal, e.Name()), start)) {
+			continue
+		}
+		info, err := d.host.Account.Stat(filepath.Join(wal, e.Name()))
+		if err != nil {
+			return nil, 0, err
+		}
+		names, size = append(names, e.Name()), size+info.Size()
+	}
+	return names, size, nil
+}
+
+// TrimSegment keeps the first bytes of a segment, and fills it up with zeros.
+func (d *Dir) TrimSegment(path string, keep fsm.LSN) error {
+	if keep == 0 {
+		return d.host.Account.Do(func() error {
+			if err := os.Remove(path); err != nil {
+				return err
+			}
+			return host.SyncDir(filepath.Dir(path))
+		})
+	}
+	b, err := d.host.Account.ReadFile(path, MaxSegmentSize)
+	if err != nil {
+		return err
+	}
+	clear(b[min(keep, fsm.LSN(len(b))):])
+	return d.host.ReplaceFile(path, b, 0o600)
+}
+
+// Progress says how far a standby has come in its WAL.
+type Progress struct {
+	Newest      fsm.Timeline // the newest timeline that the server knows
+	SegmentSize uint64       // in bytes
+	ReceiveLSN  fsm.LSN
+	ReplayLSN   fsm.LSN
+}
+
+// FindOldest returns the position from which pg_wal has every segment up to the replay position of a standby.
+func (d *Dir) FindOldest(p Progress) (fsm.LSN, error) {
+	entries, err := d.host.Account.ReadDir(d.host.WALPath())
+	if err != nil {
+		return 0, fmt.Errorf("list the WAL segments: %w", err)
+	}
+	exists := map[fsm.LSN]bool{}
+	for _, entry := range entries {
+		if _, start, ok := pgconf.ParseSegmentName(entry.Name(), p.SegmentSize); ok {
+			exists[start] = true
+		}
+	}
+	size := fsm.LSN(p.SegmentSize)
+	oldest := p.ReplayLSN - p.ReplayLSN%size
+	for oldest >= size && exists[oldest-size] {
+		oldest -= size
+	}
+	return oldest, nil
+}

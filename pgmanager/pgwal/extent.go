@@ -1,0 +1,152 @@
+package pgwal
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"slices"
+	"strings"
+	"sync"
+
+	"matriarch/fsm"
+	"matriarch/pgmanager/host"
+	"matriarch/pgmanager/pgconf"
+)
+
+// FindEnd finds where the log in a standby's pg_wal ends, replayed or not, and on which timeline. o is a look at it. Its receiver has to be gone:
+// as it ends it flushes what it has received.
+func (d *Dir) FindEnd(p Progress) (fsm.Timeline, fsm.LSN, error) {
+	f, err := d.openReader(p.Newest, p.SegmentSize)
+	if err != nil {
+		return 0, 0, fmt.Errorf("find the end of the WAL: %w", err)
+	}
+	defer f.close()
+	h := f.history
+	if h.Timeline > 1 && len(h.Entries) == 0 && !f.has(p.ReplayLSN) && !f.has(p.ReplayLSN-1) {
+		return 0, 0, fmt.Errorf("find the end of the WAL: no history of timeline %d in pg_wal", h.Timeline)
+	}
+	end := pgconf.WALEnd(p.ReplayLSN, p.SegmentSize, f.read)
+	if f.err != nil {
+		return 0, 0, fmt.Errorf("find the end of the WAL: %w", f.err)
+	}
+	return h.At(end), end, nil
+}
+
+// CheckpointEnd returns the end of the shutdown checkpoint record that the control data names.
+func (d *Dir) CheckpointEnd(control pgconf.ControlData) (fsm.LSN, error) {
+	history, err := d.ReadHistory(control.Timeline)
+	if err != nil {
+		return 0, err
+	}
+	wal := timelineReader{host: d.host, history: history, size: fsm.LSN(control.SegmentSize)}
+	defer wal.close()
+	end, ok := pgconf.RecordEnd(control.Checkpoint, control.SegmentSize, wal.read)
+	if !ok {
+		return 0, errors.Join(fmt.Errorf("no valid shutdown checkpoint record at %s", control.Checkpoint), wal.err)
+	}
+	return end, nil
+}
+
+// FindExtent collects a standby's evidence of damaged or missing WAL. end is the end of the last complete record.
+// The walreceiver must have ended before o was observed.
+func (d *Dir) FindExtent(p Progress, end fsm.LSN) (fsm.WALExtent, error) {
+	l, err := d.state.Read()
+	if err != nil {
+		return fsm.WALExtent{}, err
+	}
+	f, err := d.openReader(p.Newest, p.SegmentSize)
+	if err != nil {
+		return fsm.WALExtent{}, fmt.Errorf("check the end of the WAL: %w", err)
+	}
+	defer f.close()
+	scanner := pgconf.NewWALScanner(end, p.SegmentSize, f.read)
+	extent := scanner.FindExtent()
+	extent.Expected = max(p.ReceiveLSN, l.Flushed.LimitTo(f.history))
+	// A postmaster that has streamed up to the end knows its flush position exactly, so an ordinary failover needs no
+	// search. The start of a segment is only the position at which streaming was requested.
+	if hasStreamedToEnd := p.ReceiveLSN >= end && p.ReceiveLSN%f.size != 0; !hasStreamedToEnd {
+		extent.Expected = max(extent.Expected, f.findRecordsAfterGap(scanner, max(end, extent.Partial), l.Flushed))
+	}
+	if f.err != nil {
+		return fsm.WALExtent{}, fmt.Errorf("check the end of the WAL: %w", f.err)
+	}
+	return extent, nil
+}
+
+// findRecordsAfterGap returns the end of valid records behind the intact WAL that prove damage, or 0.
+//
+// PostgreSQL syncs a segment before it writes the next, so a record in a later segment always proves damage. Within
+// one segment a power cut can leave the same pattern in WAL that was never flushed or confirmed. So can pg_rewind,
+// which copies segments while the source writes them.
+func (f *timelineReader) findRecordsAfterGap(scanner pgconf.WALScanner, intact fsm.LSN, record host.FlushRecord) fsm.LSN {
+	const searchLimit = 16 << 20 // bytes of each segment
+	if record.Boot == "" {
+		return 0
+	}
+	entries, _ := f.host.Account.ReadDir(f.host.WALPath()) // Without a listing there is no evidence.
+	for _, entry := range slices.Backward(entries) {
+		_, start, ok := pgconf.ParseSegmentName(entry.Name(), uint64(f.size))
+		var head [16]byte
+		if !ok || start <= intact || !f.read(start, head[:]) || !pgconf.SegmentUsed(head[:], start) {
+			continue
+		}
+		if found := scanner.FindRecordsBehindGap(f.history, start, start+min(f.size, searchLimit)); found != 0 {
+			return found
+		}
+	}
+	if record.Boot != BootID() {
+		return 0
+	}
+	return scanner.FindRecordsBehindGap(f.history, intact, min(intact-intact%f.size+f.size, intact+searchLimit))
+}
+
+// Summary describes the WAL in a data directory.
+type Summary struct {
+	SystemID string
+	History  pgconf.History // of the newest timeline that has a segment
+	End      fsm.LSN        // of the last complete record
+	Extent   fsm.WALExtent
+	// LastCommit is a position after which the WAL has no commit of a client.
+	LastCommit fsm.LSN
+}
+
+// Summarize reads the WAL from disk, so it works whether the server runs or not. It fails if there is no usable
+// data directory.
+func (d *Dir) Summarize(ctx context.Context) (Summary, error) {
+	const commitSearchLimit = 32 << 20 // bytes
+	l, err := d.state.Read()           // The record is read first, because a running server advances it.
+	if err != nil {
+		return Summary{}, err
+	}
+	if l.IsBroken() {
+		return Summary{}, host.ErrUnfinished
+	}
+	c, err := d.host.ControlData(ctx)
+	if err != nil {
+		return Summary{}, err
+	}
+	f, err := d.openReader(c.LastTimeline(), c.SegmentSize)
+	if err != nil {
+		return Summary{}, fmt.Errorf("read the WAL: %w", err)
+	}
+	defer f.close()
+	s := Summary{SystemID: c.SystemID, History: f.history, End: pgconf.WALEnd(c.Checkpoint, c.SegmentSize, f.read)}
+	scanner := pgconf.NewWALScanner(s.End, c.SegmentSize, f.read)
+	s.Extent, s.LastCommit = scanner.FindExtent(), scanner.FindLastCommit(commitSearchLimit)
+	s.Extent.Expected = max(l.Flushed.LimitTo(f.history), c.Checkpoint+1) // The checkpoint record must be complete.
+	if _, running := d.host.RunningPostmaster(); !running {
+		afterGap := f.findRecordsAfterGap(scanner, max(s.End, s.Extent.Partial), l.Flushed)
+		s.Extent.Expected = max(s.Extent.Expected, afterGap)
+	}
+	if f.err != nil {
+		return Summary{}, fmt.Errorf("read the WAL: %w", f.err)
+	}
+	return s, nil
+}
+
+// BootID identifies this boot of the host. It is empty if the kernel does not reveal it.
+var BootID = sync.OnceValue(func() string {
+	id, _ := os.ReadFile("/proc/sys/kernel/random/boot_id")
+	return strings.TrimSpace(string(id))
+})

@@ -1,0 +1,172 @@
+package pgwal_test
+
+import (
+	"os"
+	"path/filepath"
+	"syscall"
+	"testing"
+
+	"matriarch/fsm"
+	"matriarch/pgmanager"
+	"matriarch/pgmanager/host"
+	"matriarch/pgmanager/pgconf"
+	"matriarch/pgmanager/pgtest"
+	"matriarch/pgmanager/pgwal"
+	"matriarch/pgmanager/settings"
+	"matriarch/test/harness/turn"
+)
+
+// TestWALEnd: what a standby has on disk is known long before it is replayed, also after a restart, and replay ends exactly there.
+func TestWALEnd(t *testing.T) {
+	turn.Take(t, 2, pgtest.Streams...)
+	p := pgtest.Primary(t)
+	s := pgtest.Clone(t, p, pgtest.Epoch(1))
+	s.Host.Parameters["recovery_min_apply_delay"] = "1h"
+	follows := settings.Desired{Phase: pgconf.Members, Nodes: pgtest.Everyone}
+	up := p.Upstream(s, pgtest.Epoch(1))
+	follows.Upstream = &up
+	s.Apply(follows)
+	for range 3 { // a segment that ends early, records over many pages, small ones
+		p.SQL("CREATE TABLE IF NOT EXISTS public.t (a int, b text)")
+		p.SQL("INSERT INTO public.t SELECT a, repeat('x', 1000) FROM generate_series(1, 9000) a")
+		p.SQL("SELECT pg_switch_wal()")
+	}
+	p.SQL("CHECKPOINT")
+	p.SQL("INSERT INTO public.t VALUES (0, 'last')")
+	at := p.Answer().Position
+	o := s.Eventually("has everything and waits", func(o pgmanager.Observation) bool { return o.ReceiveLSN >= at && o.ReplayWaits != "" })
+	if o.ReplayDelay != "1h" || o.ReplayLSN+30<<20 > at || o.Settled {
+		t.Fatalf("a standby with a delay: %+v", o)
+	}
+	s.Must(s.Applier.ClearUpstream(s.Ctx(), settings.Desired{Phase: pgconf.Members, Nodes: pgtest.Everyone}))
+	ends := func(when string) fsm.LSN {
+		t.Helper()
+		o := s.Answer()
+		tl, end, err := s.WAL.FindEnd(o.WALProgress())
+		s.Must(err)
+		if tl != 2 || end < at || o.ReplayLSN+30<<20 > at {
+			t.Fatalf("%s: the log ends at %s on timeline %d, replayed to %s; the primary was at %s", when, end, tl, o.ReplayLSN, at)
+		}
+		return end
+	}
+	end := ends("detached")
+	s.End(syscall.SIGQUIT)
+	s.Start()
+	if o := s.Answer(); o.ReceiveLSN != 0 {
+		t.Fatalf("a restarted server knows what it had received: %+v", o)
+	}
+	if again := ends("restarted"); again != end {
+		t.Fatalf("the log ended at %s, and after a restart at %s", end, again)
+	}
+	s.Host.Parameters["recovery_min_apply_delay"] = "0"
+	s.Apply(settings.Desired{Phase: pgconf.Members, Nodes: pgtest.Everyone})
+	s.Eventually("has replayed it", func(o pgmanager.Observation) bool { return o.Settled && o.ReplayLSN == end })
+}
+
+// TestWALLoss damages WAL that a standby has flushed and not replayed, and checks each kind of evidence alone.
+func TestWALLoss(t *testing.T) {
+	p := pgtest.Primary(t)
+	s := pgtest.Clone(t, p, pgtest.Epoch(1))
+	s.Host.Parameters["recovery_min_apply_delay"] = "1h"
+	detached := settings.Desired{Phase: pgconf.Members, Nodes: pgtest.Everyone}
+	follows, up := detached, p.Upstream(s, pgtest.Epoch(1))
+	follows.Upstream = &up
+	s.Apply(follows)
+	p.SQL("CREATE TABLE public.t (a int)")
+	p.SQL("SELECT pg_switch_wal()")
+	p.SQL("INSERT INTO public.t VALUES (1)")
+	earlier := p.Answer().Position
+	p.SQL("SELECT pg_switch_wal()")
+	p.SQL("INSERT INTO public.t VALUES (2)")
+	late := p.Answer().Position
+	p.SQL("INSERT INTO public.t VALUES (3)")
+	last := p.Answer().Position
+	s.Eventually("has recorded its flush position", func(pgmanager.Observation) bool {
+		l, err := s.State.Read()
+		return err == nil && l.Flushed.LSN >= last && l.Flushed.Boot != ""
+	})
+	s.Must(s.Applier.ClearUpstream(s.Ctx(), detached))
+	o := s.Answer()
+	segment := func(at fsm.LSN) string {
+		return filepath.Join(s.Host.DataDir, host.WALDirName, pgconf.SegmentName(o.Timeline, at, o.WALProgress().SegmentSize))
+	}
+	type damage struct {
+		at     fsm.LSN
+		change func(file string, offset int64) error
+	}
+	flip := func(file string, offset int64) error {
+		b, err := os.ReadFile(file)
+		if err != nil {
+			return err
+		}
+		b[offset+10] ^= 0xff
+		return os.WriteFile(file, b, 0o600)
+	}
+	remove := func(file string, _ int64) error { return os.Rename(file, file+".away") }
+	none := damage{late, func(string, int64) error { return nil }}
+	recorded, sameBoot := host.FlushRecord{Timeline: o.Timeline, LSN: last}, host.FlushRecord{Boot: pgwal.BootID()}
+	afterPowerCut := host.FlushRecord{Boot: "an earlier boot"}
+	for _, tc := range []struct {
+		name     string
+		damage   damage
+		received fsm.LSN // The value is 0 after a restart of PostgreSQL.
+		record   host.FlushRecord
+		isLost   bool
+	}{
+		{"intact", none, o.ReceiveLSN, recorded, false},
+		{"intact after a restart", none, 0, sameBoot, false},
+		{"the postmaster knows its flush position", damage{late, flip}, o.ReceiveLSN, host.FlushRecord{}, true},
+		{"the last segment is missing", damage{late, remove}, 0, recorded, true},
+		{"the last segment is truncated", damage{late, os.Truncate}, 0, recorded, true},
+		{"records follow a gap", damage{late, flip}, 0, sameBoot, true},
+		{"a power cut tore the last segment", damage{late, flip}, 0, afterPowerCut, false},
+		{"an earlier segment is damaged", damage{earlier, flip}, 0, afterPowerCut, true},
+		{"an earlier segment is missing", damage{earlier, remove}, 0, afterPowerCut, true},
+	} {
+		file := segment(tc.damage.at)
+		original, err := os.ReadFile(file)
+		s.Must(err)
+		s.Must(tc.damage.change(file, int64(uint64(tc.damage.at)%o.WALProgress().SegmentSize)))
+		s.Must(s.State.Update(func(l *host.LocalState) error { l.Flushed = tc.record; return nil }))
+		o.ReceiveLSN = tc.received
+		_, end, err := s.WAL.FindEnd(o.WALProgress())
+		s.Must(err)
+		extent, err := s.WAL.FindExtent(o.WALProgress(), end)
+		s.Must(err)
+		if isLost := !extent.Reaches(end, extent.Expected); isLost != tc.isLost {
+			t.Errorf("%s: the WAL ends at %s: %+v", tc.name, end, extent)
+		}
+		o.ReceiveLSN = last
+		_ = os.Rename(file+".away", file) // Only some cases have moved the file.
+		s.Must(os.WriteFile(file, original, 0o600))
+	}
+}
+
+// TestSummarizeWALFindsLastCommit checks that Matriarch's own transactions do not count as commits of clients.
+func TestSummarizeWALFindsLastCommit(t *testing.T) {
+	p := pgtest.Primary(t)
+	p.SQL("SELECT pg_switch_wal()")
+	p.SQL("CREATE TABLE public.t (a int)")
+	for _, statement := range []string{
+		"INSERT INTO public.t VALUES (1)",
+		"SELECT pg_logical_emit_message(true, 'outbox', 'event')",
+		"INSERT INTO public.t SELECT 2 FROM pg_logical_emit_message(true, 'matriarch', 'probe')",
+	} {
+		before := p.Answer().Position
+		p.SQL(statement)
+		after := p.Answer().Position
+		p.SQL("SELECT pg_switch_wal()")
+		_, err := p.Server.MarkWAL(p.Ctx())
+		p.Must(err)
+		p.Monitor.Probe(p.Ctx(), true, func() {})
+		s, err := p.WAL.Summarize(p.Ctx())
+		if err != nil || s.LastCommit <= before || s.LastCommit > after || s.End <= after {
+			t.Errorf("%s committed in (%s, %s]: %+v, %v", statement, before, after, s, err)
+		}
+	}
+	p.End(syscall.SIGINT)
+	s, err := p.WAL.Summarize(p.Ctx())
+	if err != nil || !s.Extent.Reaches(s.End, s.Extent.Expected) || s.LastCommit >= s.End {
+		t.Errorf("after a shutdown: %+v, %v", s, err)
+	}
+}

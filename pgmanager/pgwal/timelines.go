@@ -1,0 +1,95 @@
+package pgwal
+
+import (
+	"context"
+	"fmt"
+	"math"
+	"os"
+	"path/filepath"
+	"slices"
+
+	"github.com/jackc/pgx/v5"
+
+	"matriarch/fsm"
+	"matriarch/pgmanager/host"
+	"matriarch/pgmanager/pgconf"
+)
+
+// placeholderHistory is all that the history of a timeline has whose number a promotion must not use. It leads nowhere: a standby takes it for no timeline of its own.
+const placeholderHistory = "# not a timeline of this server: its number is in use elsewhere\n"
+
+// ReserveTimelines keeps the next promotion from numbers of timelines, in order. Standbys that follow it ask for the histories of all.
+func (d *Dir) ReserveTimelines(timelines []fsm.Timeline) error {
+	for _, tl := range timelines {
+		path := d.host.WALPath(pgconf.HistoryName(tl))
+		if d.host.Exists(path) {
+			continue
+		}
+		if err := d.host.ReplaceFile(path, []byte(placeholderHistory), 0o600); err != nil {
+			return fmt.Errorf("keep timeline %d from being used twice: %w", tl, err)
+		}
+	}
+	return nil
+}
+
+// RemoveReservations removes what Skip left where no promotion came: a server that starts looks for the newest timeline, and finds that it does not lead to its own.
+func (d *Dir) RemoveReservations() error {
+	dir := d.host.WALPath()
+	entries, err := d.host.Account.ReadDir(dir)
+	if err != nil {
+		return err
+	}
+	for _, e := range slices.Backward(entries) { // by name, so by number
+		if _, ok := pgconf.ParseHistoryName(e.Name()); !ok {
+			continue
+		}
+		path := filepath.Join(dir, e.Name())
+		b, err := d.host.Account.ReadFile(path, host.MaxConfSize)
+		if err != nil || string(b) != placeholderHistory {
+			return err
+		}
+		if err := d.host.Account.Do(func() error { return os.Remove(path) }); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// BridgeTimelines gives a primary the segment of each timeline that began and ended within it. A walsender reads the end of the timeline before from that
+// file, but with archive_mode a promotion renames it to .partial: a standby that has missed two promotions would wait for ever. The last timeline's segment
+// begins with the same bytes. A hard link would not do, as PostgreSQL recycles both names.
+func (d *Dir) BridgeTimelines(ctx context.Context) error {
+	var size uint64
+	err := d.sessions.WithConn(ctx, "read wal_segment_size", func(c *pgx.Conn) error {
+		return c.QueryRow(ctx, "SELECT pg_size_bytes(current_setting('wal_segment_size'))").Scan(&size)
+	})
+	if err != nil {
+		return err
+	}
+	h, err := d.ReadHistory(d.NewestTimeline(math.MaxUint64, size))
+	if err != nil {
+		return err
+	}
+	for i, e := range h.Entries {
+		start := e.End - e.End%fsm.LSN(size)
+		if i == 0 || h.Entries[i-1].End <= start {
+			continue
+		}
+		file := func(tl fsm.Timeline) string {
+			return d.host.WALPath(pgconf.SegmentName(tl, start, size))
+		}
+		from, to := file(h.At(start+fsm.LSN(size))), file(e.Timeline)
+		if d.host.Exists(to) || !d.host.Exists(from) {
+			continue
+		}
+		b, err := d.host.Account.ReadFile(from, MaxSegmentSize)
+		if err == nil {
+			clear(b[min(int(e.End-start), len(b)):])
+			err = d.host.ReplaceFile(to, b, 0o600)
+		}
+		if err != nil {
+			return fmt.Errorf("provide the WAL of timeline %d for standbys: %w", e.Timeline, err)
+		}
+	}
+	return nil
+}

@@ -1,0 +1,59 @@
+package pgwal_test
+
+import (
+	"syscall"
+	"testing"
+
+	"matriarch/fsm"
+	"matriarch/pgmanager"
+	"matriarch/pgmanager/pgconf"
+	"matriarch/pgmanager/pgtest"
+	"matriarch/pgmanager/settings"
+)
+
+// TestReserveTimelines: a promotion does not use the number of a timeline that is taken, and nobody is kept from following.
+func TestReserveTimelines(t *testing.T) {
+	p := pgtest.Primary(t)
+	s, u := pgtest.Clone(t, p, pgtest.Epoch(1)), pgtest.Clone(t, p, pgtest.Epoch(1))
+	taken := []fsm.Timeline{3, 4}
+	s.Must(s.WAL.ReserveTimelines(taken))
+	s.End(syscall.SIGINT) // no promotion came
+	s.Follow(p, pgtest.Epoch(1))
+
+	alone := settings.Desired{Phase: pgconf.Members, Nodes: pgtest.Everyone}
+	s.Apply(alone)
+	u.Apply(alone)
+	p.End(syscall.SIGINT)
+	for range 2 { // it may be repeated
+		s.Must(s.WAL.ReserveTimelines(taken))
+	}
+	s.Promote()
+	if tl, parent, _ := s.PromotionPoint(); tl != 5 || parent != 2 {
+		t.Fatalf("timeline %d, from %d", tl, parent)
+	}
+	s.Must(s.State.SetLineage(map[fsm.Timeline]fsm.Epoch{2: pgtest.Epoch(1), 5: pgtest.Epoch(2)}))
+	s.Must(s.Roles.Ensure(s.Ctx()))
+	fill(s, 1)
+	for range 2 { // after a restart it streams before it has replayed up to the fork again
+		u.Follow(s, pgtest.Epoch(2))
+		u.Eventually("reaches the new timeline", func(o pgmanager.Observation) bool { return o.Timeline == 5 })
+		u.End(syscall.SIGINT)
+	}
+}
+
+// TestTwoPromotionsInOneSegment: a standby that has missed both catches up.
+func TestTwoPromotionsInOneSegment(t *testing.T) {
+	p := pgtest.Primary(t)
+	s := pgtest.Clone(t, p, pgtest.Epoch(1))
+	s.End(syscall.SIGINT)
+	p.SQL("CREATE TABLE public.missed AS SELECT 1")
+	for range 2 {
+		p.End(syscall.SIGQUIT) // a clean shutdown would end the segment
+		p.Start()
+		p.Promote()
+	}
+	_, err := p.Server.Maintain(p.Ctx(), true)
+	p.Must(err)
+	s.Follow(p, pgtest.Epoch(3))
+	s.Eventually("reaches the newest timeline", func(o pgmanager.Observation) bool { return o.Timeline == 4 })
+}

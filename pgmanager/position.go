@@ -1,0 +1,62 @@
+package pgmanager
+
+import (
+	"fmt"
+	"strconv"
+	"strings"
+
+	"matriarch/fsm"
+)
+
+// fillPosition works out where the log ends and on which timeline.
+func (m *Monitor) fillPosition(o *Observation, r observedRow) error {
+	if !o.InRecovery {
+		n, err := strconv.ParseUint(r.segment, 16, 32)
+		if err != nil {
+			return fmt.Errorf("read the timeline: %w", err)
+		}
+		o.Timeline, o.Position, o.Settled = fsm.Timeline(n), o.CurrentLSN, true
+		o.Flushed = fsm.WALPosition{Timeline: o.Timeline, LSN: fsm.LSN(r.flush)}
+		return nil
+	}
+	// Received starts at the beginning of a segment, before what is replayed already.
+	o.Position = max(o.ReceiveLSN, o.ReplayLSN)
+	kind, event, _ := strings.Cut(r.startup, " ")
+	o.Settled = event == "RecoveryWalStream" || event == "RecoveryRetrieveRetryInterval"
+	if r.replayed != nil {
+		o.Replayed = *r.replayed
+	}
+	if r.delay != nil {
+		o.ReplayDelay = *r.delay
+	}
+	switch {
+	case o.ReplayPaused:
+		o.ReplayWaits = "it is paused (pg_wal_replay_pause)"
+	case event == "RecoveryApplyDelay":
+		o.ReplayWaits = "recovery_min_apply_delay is " + o.ReplayDelay
+	case kind == "Lock", strings.HasPrefix(kind, "Buffer"), strings.HasPrefix(event, "RecoveryConflict"):
+		o.ReplayWaits = "queries on the standby conflict with recovery"
+	}
+	o.Torn = o.Receiver != nil && o.Receiver.StartLSN > o.ReplayLSN && o.Receiver.FlushedLSN <= o.Receiver.StartLSN
+	newest := max(r.checkpoint, r.minRecovery)
+	if o.Receiver != nil {
+		newest = max(newest, o.Receiver.Timeline)
+	} else {
+		// The control file learns of a timeline late, the receiver has forgotten it.
+		newest = max(newest, m.wal.NewestTimeline(o.Position, uint64(r.segmentSize)))
+	}
+	o.newest, o.segmentSize = newest, uint64(r.segmentSize)
+	h, err := m.wal.ReadHistory(newest)
+	if err != nil {
+		return err
+	}
+	o.Timeline = h.At(o.Position)
+	flushed := o.ReceiveLSN
+	if o.Receiver != nil { // The walreceiver's position and timeline were read together.
+		flushed = o.Receiver.FlushedLSN
+	}
+	if flushed != 0 {
+		o.Flushed = fsm.WALPosition{Timeline: h.At(flushed), LSN: flushed}
+	}
+	return nil
+}

@@ -1,0 +1,49 @@
+package pgmanager
+
+import (
+	"os"
+	"path/filepath"
+	"testing"
+
+	"pgregory.net/rapid"
+
+	"matriarch/fsm"
+	"matriarch/pgmanager/host"
+	"matriarch/pgmanager/pgconf"
+	"matriarch/test/harness/turn"
+)
+
+func TestPlaceNeverClaimsATimelineBeforeItsFork(t *testing.T) {
+	dir := t.TempDir()
+	m := Assemble(&host.Host{Config: host.Config{DataDir: dir}})
+	if err := os.MkdirAll(filepath.Join(dir, "pg_wal"), 0o700); err != nil {
+		t.Fatal(err)
+	}
+	history := filepath.Join(dir, "pg_wal", pgconf.HistoryName(3))
+	if err := os.WriteFile(history, []byte("1\t0/2000000\tx\n2\t0/3000100\tx\n"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	turn.Property(t, func(t *rapid.T) {
+		r := observedRow{checkpoint: fsm.Timeline(rapid.IntRange(1, 3).Draw(t, "checkpoint")), minRecovery: 3, segmentSize: 16 << 20}
+		o := Observation{
+			InRecovery: true,
+			ReceiveLSN: fsm.LSN(rapid.Uint64Range(0, 0x5000000).Draw(t, "receive")),
+			ReplayLSN:  fsm.LSN(rapid.Uint64Range(1, 0x5000000).Draw(t, "replay")),
+		}
+		if rapid.Bool().Draw(t, "receiver") {
+			o.Receiver = &Receiver{Timeline: 3}
+		}
+		if err := m.Monitor.fillPosition(&o, r); err != nil {
+			t.Fatal(err)
+		}
+		want := fsm.Timeline(3)
+		if o.Position <= 0x2000000 {
+			want = 1
+		} else if o.Position <= 0x3000100 {
+			want = 2
+		}
+		if o.Position < o.ReplayLSN || o.Position < o.ReceiveLSN || o.Timeline != want {
+			t.Fatalf("%+v, want timeline %d", o, want)
+		}
+	})
+}

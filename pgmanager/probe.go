@@ -1,0 +1,47 @@
+package pgmanager
+
+import (
+	"context"
+	"errors"
+	"fmt"
+
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgconn"
+
+	"matriarch/fsm"
+	"matriarch/pgmanager/datadir"
+)
+
+// Probe opens a new session on the Unix socket, as a stranger would, and on a primary writes a record through the log, durable here only.
+// It takes as long as ctx lets it. connected is called once the session is there.
+func (m *Monitor) Probe(ctx context.Context, primary bool, connected func()) fsm.Trial {
+	c, err := m.sessions.ConnectWith(ctx, func(cfg *pgx.ConnConfig) {
+		cfg.ConnectTimeout = 0
+		cfg.RuntimeParams["application_name"] = "matriarch probe"
+	})
+	if err != nil {
+		return trialOf(err, false)
+	}
+	connected()
+	statement := "SELECT 1"
+	if primary {
+		statement = "SELECT pg_logical_emit_message(true, 'matriarch', 'probe')"
+	}
+	_, err = c.Exec(ctx, statement)
+	if err == nil {
+		err = c.Close(ctx)
+	}
+	return trialOf(err, true)
+}
+
+// trialOf keeps of an error what a diagnosis needs.
+func trialOf(err error, connected bool) fsm.Trial {
+	if err == nil {
+		return fsm.Trial{Connected: connected}
+	}
+	t := fsm.Trial{Failed: true, Connected: connected, Text: err.Error(), Errno: datadir.ErrnoName(err)}
+	if pg, ok := errors.AsType[*pgconn.PgError](err); ok {
+		t.Code, t.Text = pg.Code, fmt.Sprintf("%s (%s)", pg.Message, pg.Code)
+	}
+	return t
+}

@@ -1,0 +1,103 @@
+package rebuild
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"matriarch/fsm"
+	"matriarch/pgmanager/host"
+	"matriarch/pgmanager/pgconf"
+)
+
+// archivedWAL fetches WAL as the recovering server will: by its restore_command, and otherwise from its pg_wal.
+type archivedWAL struct {
+	host   *host.Host
+	dir    string // the data directory of the copy
+	source walSource
+	size   uint64 // of a segment, in bytes
+
+	history  pgconf.History
+	timeline fsm.Timeline // of the segment that was opened last
+}
+
+func (w *archivedWAL) readHistory(ctx context.Context, timeline fsm.Timeline) error {
+	w.history.Timeline = timeline
+	if timeline == 1 {
+		return nil
+	}
+	name := pgconf.HistoryName(timeline)
+	file, err := w.openFile(ctx, name)
+	if errors.Is(err, fs.ErrNotExist) {
+		return fmt.Errorf("timeline history file %s is missing from the archive: run 'matriarch backup verify'", name)
+	} else if err != nil {
+		return err
+	}
+	defer file.Close()
+	content, err := io.ReadAll(io.LimitReader(file, host.MaxConfSize+1))
+	if err != nil {
+		return err
+	} else if len(content) > host.MaxConfSize {
+		return fmt.Errorf("timeline history file %s is longer than %d bytes", name, host.MaxConfSize)
+	}
+	w.history, err = pgconf.ParseHistory(timeline, content)
+	return err
+}
+
+// endsAtFork reports whether the history has left the timeline of the last opened segment by the position end. Such a
+// segment stands in for the missing first segment of the next timeline, and is trimmed at the fork.
+func (w *archivedWAL) endsAtFork(end fsm.LSN) bool {
+	return slices.ContainsFunc(w.history.Begun(end+1), func(t fsm.Timeline) bool { return t > w.timeline })
+}
+
+// openSegment tries the newest timeline first, and never returns to an older timeline.
+func (w *archivedWAL) openSegment(ctx context.Context, start fsm.LSN) (*os.File, error) {
+	for _, timeline := range w.history.Begun(start + fsm.LSN(w.size)) {
+		if timeline < w.timeline {
+			break
+		}
+		file, err := w.openFile(ctx, pgconf.SegmentName(timeline, start, w.size))
+		if !errors.Is(err, fs.ErrNotExist) {
+			w.timeline = timeline
+			return file, err
+		}
+	}
+	return nil, fs.ErrNotExist
+}
+
+// openFile returns fs.ErrNotExist if neither the archive nor the backup has the file. A fetched file is unlinked at
+// once, so that the scan needs disk space for one segment only.
+func (w *archivedWAL) openFile(ctx context.Context, name string) (*os.File, error) {
+	const exitMissing = 1
+	h, path := w.host, filepath.Join(w.dir, host.WALDirName, "matriarch-scan.tmp")
+	command := strings.ReplaceAll(h.WALClient, "%%", "%") + ` "$@"`
+	stderr := &host.TailWriter{}
+	fetch := host.Command{Args: []string{"-c", command, "sh", string(w.source), name, path}}
+	_, err := h.Execute(ctx, "/bin/sh", fetch, host.CancelGrace, stderr)
+	switch exit, exited := errors.AsType[*exec.ExitError](err); {
+	case ctx.Err() != nil:
+		return nil, context.Cause(ctx)
+	case exited && exit.ExitCode() == exitMissing:
+		if err := h.RemoveFile(path); err != nil {
+			return nil, err
+		}
+		return h.Account.Open(filepath.Join(w.dir, host.WALDirName, name))
+	case err != nil:
+		return nil, fmt.Errorf("could not fetch %s: %s (%w)", name, stderr, err)
+	}
+	file, err := h.Account.Open(path)
+	if err != nil {
+		return nil, err
+	}
+	if err := h.RemoveFile(path); err != nil {
+		return nil, errors.Join(err, file.Close())
+	}
+	return file, nil
+}

@@ -1,0 +1,183 @@
+package rebuild
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+
+	"matriarch/fsm"
+	"matriarch/pgmanager/datadir"
+	"matriarch/pgmanager/host"
+	"matriarch/pgmanager/pgwal"
+)
+
+// ErrFromBackup means that the backup or the archive failed a clone. A clone from a member may still work.
+var ErrFromBackup = errors.New("restore the backup")
+
+// CloneBackup is a backup from which a standby is made.
+type CloneBackup struct {
+	Spec RestoreSpec // its Timeline, Size, Spaces and Unpack
+	// Archived tells how far the archive has the group's WAL; an error: it will get no further.
+	Archived     func() (fsm.Archived, error)
+	StallTimeout time.Duration // the clone fails after so long without progress
+}
+
+// fromBackup fills l from a backup, and replays the archive up to a checkpoint that the primary writes now. So the copy has every commit that this node
+// has ever confirmed before it takes the data directory's place, and it has no WAL that the archive lacks.
+func (c *Cloner) fromBackup(ctx context.Context, primary host.Upstream, b CloneBackup, l datadir.Layout, progress func(done, total int64)) error {
+	var watching sync.WaitGroup
+	defer watching.Wait()
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	u := c.staging.newUnpackedBackup(l)
+	watching.Go(func() { cancel(c.watchBackup(ctx, primary, b, u, progress)) })
+	if err := u.unpack(ctx, b.Spec); err != nil {
+		return err
+	}
+	p := b.Spec
+	p.To, p.Point = time.Now(), "matriarch clone "+l.Stamp
+	checkpoint, end, err := c.writeRestorePoint(ctx, primary, p)
+	if err != nil {
+		return fmt.Errorf("write a restore point on the primary: %w", err)
+	}
+	err = poll(ctx, func() (bool, error) {
+		at, err := b.Archived()
+		return at.Has(p.Timeline, end), err
+	})
+	if err != nil {
+		return fmt.Errorf("wait until the archive has the WAL up to %s: %w", end, err)
+	}
+	if err := u.replay(func() (fsm.LSN, error) { return end, c.replayClone(ctx, u, p, checkpoint) }); err != nil {
+		return fmt.Errorf("replay the archived WAL: %w", err)
+	}
+	if err := c.copyConfiguration(ctx, primary, l.Dir); err != nil {
+		return fmt.Errorf("copy the primary's configuration files: %w", err)
+	}
+	return nil
+}
+
+// writeRestorePoint has the primary write a checkpoint and then p's restore point, and end the segment.
+func (c *Cloner) writeRestorePoint(ctx context.Context, primary host.Upstream, p RestoreSpec) (checkpoint, end fsm.LSN, err error) {
+	conn, err := c.sessions.ConnectTo(ctx, primary)
+	if err != nil {
+		return 0, 0, err
+	}
+	defer host.CloseConn(conn)
+	if _, err := conn.Exec(ctx, "CHECKPOINT"); err != nil {
+		return 0, 0, err
+	}
+	var tl fsm.Timeline
+	err = conn.QueryRow(ctx, "SELECT timeline_id, (checkpoint_lsn - '0/0')::int8, (pg_create_restore_point($1) - '0/0')::int8 FROM pg_control_checkpoint()", p.Point).Scan(&tl, &checkpoint, &end)
+	if err != nil {
+		return 0, 0, err
+	}
+	if tl != p.Timeline {
+		return 0, 0, fmt.Errorf("it is on timeline %d by now, not on %d", tl, p.Timeline)
+	}
+	_, err = conn.Exec(ctx, "SELECT pg_switch_wal()")
+	return checkpoint, end, err
+}
+
+// replayClone runs PostgreSQL in the copy until it stops at the restore point, still in recovery.
+func (c *Cloner) replayClone(ctx context.Context, u *unpackedBackup, p RestoreSpec, checkpoint fsm.LSN) error {
+	dir := u.layout.Dir
+	plan, err := u.planRecovery(ctx, p, walForClone)
+	if err != nil {
+		return err
+	}
+	undo, err := c.staging.prepareRecovery(dir, "reject")
+	if err != nil {
+		return err
+	}
+	args := c.staging.recoveryArgs(dir, p, plan, walForClone, "shutdown")
+	if _, err := c.host.Run(ctx, host.Command{Name: "postgres", Args: args}); err != nil {
+		return err
+	}
+	control, err := c.host.ControlDataOf(ctx, dir)
+	if err != nil {
+		return err
+	}
+	if control.State != "shut down in recovery" || control.Timeline != p.Timeline || control.Checkpoint < checkpoint {
+		return fmt.Errorf("the copy is %s at %s on timeline %d, and has to reach %s on timeline %d", control.State, control.Checkpoint, control.Timeline, checkpoint, p.Timeline)
+	}
+	return errors.Join(undo(), c.host.Account.Do(func() error { return host.SyncDir(dir) }))
+}
+
+// copyConfiguration brings the *.conf files of dir up to date: the WAL has no change to them, not even by ALTER SYSTEM.
+func (c *Cloner) copyConfiguration(ctx context.Context, from host.Upstream, dir string) error {
+	conn, err := c.sessions.ConnectTo(ctx, from)
+	if err != nil {
+		return err
+	}
+	defer host.CloseConn(conn)
+	rows, err := conn.Query(ctx, `SELECT name, pg_read_binary_file(name) FROM (SELECT pg_ls_dir('.') UNION SELECT 'conf.d/' || pg_ls_dir('conf.d', true, false)) f (name)
+		WHERE name LIKE '%.conf' AND NOT (pg_stat_file(name, true)).isdir`)
+	if err != nil {
+		return err
+	}
+	var name string
+	var text []byte
+	_, err = pgx.ForEachRow(rows, []any{&name, &text}, func() error {
+		path, err := pgwal.ResolveWithin(dir, name)
+		if err == nil && strings.Contains(name, "/") {
+			err = c.host.Account.Do(func() error { return os.MkdirAll(filepath.Dir(path), 0o700) })
+		}
+		if err != nil {
+			return err
+		}
+		return c.host.ReplaceFile(path, text, 0o600)
+	})
+	return err
+}
+
+// watchBackup reports the progress, and returns an error when there is none. Meanwhile it keeps this node's slot from filling the primary's disk with
+// WAL that the archive has.
+func (c *Cloner) watchBackup(ctx context.Context, primary host.Upstream, b CloneBackup, u *unpackedBackup, progress func(done, total int64)) error {
+	var bytes, segments int64
+	var slot fsm.LSN
+	for moved := time.Now(); time.Since(moved) < b.StallTimeout; {
+		if at, err := b.Archived(); err == nil && at.Timeline == b.Spec.Timeline && at.LSN > slot {
+			slot = at.LSN
+			if err := c.advanceOwnSlot(ctx, primary, slot); err != nil && ctx.Err() == nil {
+				c.host.Log.Warn("the primary keeps archived WAL for this node", "error", err)
+			}
+		}
+		began := time.Now()
+		rec, err := c.state.Read()
+		if err != nil {
+			return err
+		}
+		if size, n := c.data.SizeOf(ctx, rec.Scrap...), u.segments.Load(); size != bytes || n != segments {
+			bytes, segments, moved = size, n, time.Now()
+		}
+		if progress != nil {
+			progress(min(bytes, b.Spec.Size), b.Spec.Size)
+		}
+		select {
+		case <-ctx.Done():
+			return nil
+		case <-time.After(min(time.Second+10*time.Since(began), b.StallTimeout/4)): // counting many files takes its time
+		}
+	}
+	return fmt.Errorf("no progress for %s: check that the repository answers", b.StallTimeout)
+}
+
+func (c *Cloner) advanceOwnSlot(ctx context.Context, primary host.Upstream, to fsm.LSN) error {
+	ctx, cancel := context.WithTimeout(ctx, time.Minute)
+	defer cancel()
+	conn, err := c.sessions.ConnectTo(ctx, primary)
+	if err != nil {
+		return err
+	}
+	defer host.CloseConn(conn)
+	_, err = conn.Exec(ctx, "SELECT pg_replication_slot_advance(slot_name, $2::pg_lsn) FROM pg_replication_slots WHERE slot_name = $1 AND NOT active AND restart_lsn < $2::pg_lsn",
+		primary.Slot, to.String())
+	return err
+}

@@ -1,0 +1,105 @@
+package rebuild
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"matriarch/fsm"
+	"matriarch/pgmanager/host"
+	"matriarch/pgmanager/pgconf"
+)
+
+// maxHeldSegments bounds how many files of the log are held open; 16 GB at the usual size.
+const maxHeldSegments = 1024
+
+// heldWAL is the log before a fork, held open, since pg_rewind removes what its source has recycled: older minor versions all of it, newer
+// ones what is older than the record of the last common checkpoint. Replay starts earlier, where that checkpoint began. A file that was
+// removed keeps its room on the disk until it is closed: putting it back needs no more than there was.
+type heldWAL []*os.File
+
+func (h heldWAL) close() {
+	for _, f := range h {
+		_ = f.Close()
+	}
+}
+
+// holdWAL opens the files of the log that end at fork or before, the newest first.
+func (r *Rewinder) holdWAL(ctx context.Context, fork fsm.LSN) (held heldWAL, err error) {
+	c, err := r.host.ControlData(ctx)
+	if err != nil {
+		return nil, err
+	}
+	wal := r.host.WALPath()
+	entries, err := r.host.Account.ReadDir(wal)
+	if err != nil {
+		return nil, err
+	}
+	for _, e := range slices.Backward(entries) {
+		path := filepath.Join(wal, e.Name())
+		_, start, segment := pgconf.ParseSegmentName(e.Name(), c.SegmentSize)
+		if !segment || uint64(start)+c.SegmentSize > uint64(fork) || !r.wal.IsSegmentUsed(path, start) || len(held) == maxHeldSegments {
+			continue
+		}
+		f, err := r.host.Account.Open(path)
+		if err != nil {
+			held.close()
+			return nil, fmt.Errorf("keep the WAL: %w", err)
+		}
+		held = append(held, f)
+	}
+	return held, nil
+}
+
+// restoreHeldWAL writes what is missing of the held log from the point on where the rewound server starts its replay.
+func (r *Rewinder) restoreHeldWAL(ctx context.Context, held heldWAL) error {
+	from, err := r.backupStart(r.host.DataDir)
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil // nothing was rewound
+	}
+	if err != nil {
+		return err
+	}
+	c, err := r.host.ControlData(ctx)
+	if err != nil {
+		return err
+	}
+	back := 0
+	for _, f := range held {
+		_, start, _ := pgconf.ParseSegmentName(filepath.Base(f.Name()), c.SegmentSize)
+		if uint64(start)+c.SegmentSize <= uint64(from) {
+			continue
+		}
+		err := r.host.Account.Do(func() error { return host.CreateFile(f.Name(), f) })
+		switch {
+		case err == nil:
+			back++
+		case !errors.Is(err, fs.ErrExist):
+			return fmt.Errorf("put the WAL back: %w", err)
+		}
+	}
+	if back == 0 {
+		return nil
+	}
+	r.host.Log.Info("restored WAL that the source of the rewind no longer has", "files", back, "from", from)
+	return r.host.Account.Do(func() error { return host.SyncDir(r.host.WALPath()) })
+}
+
+// backupStart reads from backup_label where replay starts.
+func (r *Rewinder) backupStart(dir string) (fsm.LSN, error) {
+	v, err := r.host.ReadBackupLabel(dir, "START WAL LOCATION")
+	if err != nil {
+		return 0, err
+	}
+	at, _, _ := strings.Cut(v, " ")
+	lsn, err := fsm.ParseLSN(at)
+	if err != nil {
+		return 0, fmt.Errorf("read backup_label: %w", err)
+	}
+	return lsn, nil
+}

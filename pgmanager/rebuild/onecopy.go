@@ -1,0 +1,111 @@
+package rebuild
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strconv"
+	"strings"
+	"syscall"
+	"time"
+
+	"matriarch/pgmanager/datadir"
+	"matriarch/pgmanager/host"
+	"matriarch/pgmanager/pgconf"
+)
+
+// secondCopyWait is how long the other standbys may take to flush what the primary has.
+const secondCopyWait = time.Minute
+
+// awaitSecondCopy returns when another standby has all that the primary has now, or when none is connected: this node may be the only one that has
+// confirmed a commit.
+func (c *Cloner) awaitSecondCopy(ctx context.Context, primary host.Upstream) error {
+	ctx, cancel := context.WithTimeoutCause(ctx, secondCopyWait, errors.New("all of them lag behind: try again when one has caught up"))
+	defer cancel()
+	conn, err := c.sessions.ConnectTo(ctx, primary)
+	if err != nil {
+		return err
+	}
+	defer host.CloseConn(conn)
+	var end string
+	if err := conn.QueryRow(ctx, "SELECT pg_current_wal_flush_lsn()::text").Scan(&end); err != nil { // fails on a standby
+		return err
+	}
+	return poll(ctx, func() (has bool, err error) {
+		err = conn.QueryRow(ctx, `SELECT coalesce(bool_or(coalesce(flush_lsn >= $1::pg_lsn, false)), true) FROM pg_stat_replication JOIN pg_replication_slots ON pid = active_pid
+			WHERE starts_with(slot_name, $2) AND slot_name <> $3`, end, pgconf.SlotPrefix, primary.Slot).Scan(&has)
+		return has, err
+	})
+}
+
+// deleteOld makes room for the clone that has begun. The record comes first, so that half a data directory is never started, and the layout outlives it.
+func (c *Cloner) deleteOld(ctx context.Context, primary host.Upstream, l datadir.Layout, note host.SetAsideNote) error {
+	if !note.Prefix {
+		return fmt.Errorf("delete %s: it may have writes that the primary lacks: look at it, then move or delete it yourself", c.host.DataDir)
+	}
+	if err := c.awaitSecondCopy(ctx, primary); err != nil {
+		return fmt.Errorf("wait until another standby has this node's WAL: %w", err)
+	}
+	err := c.state.Update(func(rec *host.LocalState) error {
+		rec.Unfinished.OldDataIntact, rec.Unfinished.Delete, rec.Unfinished.Places = false, l.Stamp, l.Places
+		return ctx.Err() // an election needs the data
+	})
+	if err != nil {
+		return err
+	}
+	return c.data.FinishDelete()
+}
+
+// checkSourceReadable takes a base backup of the source and discards it. It fails where a clone would fail: on a page
+// with a wrong checksum, or on a file that the source cannot read.
+func (c *Cloner) checkSourceReadable(ctx context.Context, up Source, src SourceInfo) error {
+	pass, done, err := c.sessions.WritePassFile(up.Upstream, c.host.ReplicationUser)
+	if err != nil {
+		return err
+	}
+	defer done()
+	args := []string{ // With -X none, the source would wait until its WAL is archived, possibly for ever.
+		"-X", "fetch", "-c", "fast", "-w", "--no-manifest",
+		"-h", up.Host, "-p", strconv.Itoa(up.Port), "-U", c.host.ReplicationUser,
+	}
+	if rate := up.Method.MaxRate; rate > 0 {
+		args = append(args, fmt.Sprintf("--max-rate=%dk", rate>>10))
+	}
+	env := append(linkEnv(c.host.Config, up.Upstream, c.host.TLSFilePaths().Replication), pass...)
+	var output checkOutput
+	switch {
+	case c.host.Tools.Version.Major() >= 15:
+		args = append(args, "--target=blackhole")
+		check := host.Command{Name: "pg_basebackup", Args: args, Env: env, CancelSignal: syscall.SIGKILL, OnLine: output.addLine}
+		_, err = c.host.Run(ctx, check)
+	case len(src.Tablespaces) == 0:
+		script := []string{"/bin/sh", "-c", `exec pg_basebackup -Ft -D - "$@" >/dev/null`, "sh"}
+		if _, err = c.host.RunProgram(ctx, append(script, args...), env, output.addLine); err != nil {
+			err = fmt.Errorf("pg_basebackup: %w: %s", err, output.last)
+		}
+	default: // PostgreSQL 14 cannot send several tablespaces to standard output.
+		c.host.Log.Warn("the source of the clone cannot be checked in advance: that needs PostgreSQL 15")
+	}
+	if err != nil && (ctx.Err() != nil || !output.failedOnlyOnRecycledWAL()) {
+		return fmt.Errorf("the data directory was not deleted, because %s cannot be cloned: %w; "+
+			"if pages are damaged there, switch over to this node", up.Address(), err)
+	}
+	return nil
+}
+
+// checkOutput collects what pg_basebackup reports. The program has one exit code for all failures.
+type checkOutput struct {
+	last                       string
+	walRemoved, checksumErrors bool
+}
+
+func (o *checkOutput) addLine(line string) {
+	o.last = line
+	o.walRemoved = o.walRemoved || strings.Contains(line, "has already been removed") ||
+		strings.Contains(line, "could not find WAL file") || strings.Contains(line, "could not find any WAL files")
+	o.checksumErrors = o.checksumErrors || strings.Contains(line, "checksum verification fail")
+}
+
+// failedOnlyOnRecycledWAL reports whether the source has read all data files without an error, and has meanwhile
+// recycled the WAL of the backup. That is no sign of damage, and a clone streams its WAL.
+func (o *checkOutput) failedOnlyOnRecycledWAL() bool { return o.walRemoved && !o.checksumErrors }

@@ -1,0 +1,268 @@
+package rebuild
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"maps"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"matriarch/fsm"
+	"matriarch/pgmanager/host"
+	"matriarch/pgmanager/pgconf"
+	"matriarch/pgmanager/pgwal"
+	"matriarch/pgmanager/settings"
+)
+
+// Every server that recovers a base backup gets its target and its settings from this file. See decision 88.
+
+// recoveryPlan says where the recovery of an unpacked backup ends and which settings the recovery needs.
+type recoveryPlan struct {
+	pgconf.WALScan
+
+	settings map[string]string
+}
+
+// walSource is the request by which the copy asks the agent for archived WAL.
+type walSource string
+
+const (
+	walForRestore walSource = "past"
+	walForClone   walSource = "clone"
+)
+
+// WALEndsEarlyError means that the archived WAL ends before the target of a recovery.
+type WALEndsEarlyError struct {
+	At   fsm.LSN   // the end of the last segment that could be read; 0 if there was none
+	Last time.Time // the latest time that can be restored from this backup; zero if there is none
+
+	// InvalidAfter is the end of the last valid record, if an invalid record follows it. Otherwise it is 0.
+	InvalidAfter fsm.LSN
+	// MissingSegment names the segment at At, if the archive is known to continue there.
+	MissingSegment string
+}
+
+func (e *WALEndsEarlyError) Error() string {
+	text := fmt.Sprintf("the archived WAL ends at %s, before the target", e.At)
+	switch {
+	case e.InvalidAfter != 0:
+		text = fmt.Sprintf("the archived WAL has an invalid record after %s", e.InvalidAfter)
+	case e.MissingSegment != "":
+		text = fmt.Sprintf("WAL segment %s is missing from the archive", e.MissingSegment)
+	}
+	if e.Last.IsZero() {
+		return text
+	}
+	return text + ": repair the archive, or choose a target up to " + e.Last.Format(time.RFC3339Nano)
+}
+
+// planRecovery reads the WAL from the start of the unpacked backup to the target. It returns a *WALEndsEarlyError if
+// the WAL ends too early.
+func (u *unpackedBackup) planRecovery(ctx context.Context, p RestoreSpec, source walSource) (plan recoveryPlan, err error) {
+	u.scanning.Store(true)
+	defer u.scanning.Store(false)
+	s, dir := u.staging, u.layout.Dir
+	backup, err := s.readBackupState(ctx, dir)
+	if err != nil {
+		return plan, err
+	}
+	wal := archivedWAL{host: s.host, dir: dir, source: source, size: backup.Control.SegmentSize}
+	if err := wal.readHistory(ctx, p.Timeline); err != nil {
+		return plan, err
+	}
+	r := pgwal.SegmentReader{
+		Size: fsm.LSN(wal.size),
+		Open: func(start fsm.LSN) (*os.File, error) { return wal.openSegment(ctx, start) },
+	}
+	defer r.Close()
+	plan.WALScan, err = pgconf.ScanWAL(backup, pgconf.RecoveryTarget{Time: p.To, Name: p.Point}, r.Read)
+	if err = errors.Join(err, r.Err); err != nil {
+		return plan, fmt.Errorf("read the archived WAL: %w", err)
+	}
+	p.ArchiveEnd = max(p.ArchiveEnd, wal.history.ArchiveEnd(slices.Values(p.ArchivedSegments), wal.size))
+	if err := wal.checkReachesTarget(p, plan.WALScan, r.FileEnd, r.Missing); err != nil {
+		return plan, err
+	}
+	if plan.settings, err = s.recoverySettings(dir, plan.WALScan); err == nil && p.BeforeReplay != nil {
+		p.BeforeReplay()
+	}
+	return plan, err
+}
+
+// checkReachesTarget returns an error unless the scanned WAL leads to the target. readTo is the end of the last segment
+// that was read, and nextIsMissing means that the scan ended for want of the next one. PostgreSQL itself takes both a
+// missing segment and an invalid record for the end of the WAL.
+func (w *archivedWAL) checkReachesTarget(p RestoreSpec, scan pgconf.WALScan, readTo fsm.LSN, nextIsMissing bool) error {
+	if scan.ReachedTarget {
+		if !scan.Consistent {
+			return errors.New("the target lies before the end of the backup: choose a later target")
+		}
+		return nil
+	}
+	early := &WALEndsEarlyError{At: readTo}
+	if scan.Consistent {
+		early.Last = scan.LastTime
+	}
+	// A time after the last record is covered only if the caller knows where the archive ends.
+	acceptsEnd := p.Point == "" && (p.To.IsZero() || p.ArchiveEnd != 0)
+	switch {
+	case !nextIsMissing && !w.endsAtFork(scan.ValidEnd): // Only complete segments are archived.
+		early.InvalidAfter = cmp.Or(scan.ValidEnd, readTo-fsm.LSN(w.size))
+	case nextIsMissing && readTo != 0 && readTo < p.ArchiveEnd:
+		early.MissingSegment = w.history.SegmentAt(readTo, w.size)
+	case acceptsEnd && scan.Consistent && readTo >= p.ArchiveEnd:
+		return nil
+	}
+	return early
+}
+
+func (s *Staging) readBackupState(ctx context.Context, dir string) (b pgconf.BackupState, err error) {
+	if b.Control, err = s.host.ControlDataOf(ctx, dir); err != nil {
+		return b, err
+	}
+	b.Origins = s.host.ReadOrigins(dir)
+	b.Label, err = s.host.Account.ReadFile(filepath.Join(dir, "backup_label"), host.MaxSmallFileSize)
+	if errors.Is(err, fs.ErrNotExist) {
+		b.Label, err = nil, nil
+	}
+	return b, err
+}
+
+// recoverySettings returns the settings that a server needs to replay the scanned WAL.
+func (s *Staging) recoverySettings(dir string, scan pgconf.WALScan) (map[string]string, error) {
+	settings := s.dataSettings(dir, scan.Control, scan.Origins)
+	if len(scan.CustomResourceManagers) > 0 {
+		libraries := s.findResourceManagerLibraries(dir)
+		if len(libraries) == 0 {
+			return nil, fmt.Errorf("the WAL has records of the custom resource managers %v, and no library on this "+
+				"host registers any: install the extensions of the original server", scan.CustomResourceManagers)
+		}
+		settings["shared_preload_libraries"] = `"` + strings.Join(libraries, `","`) + `"`
+	}
+	return settings, nil
+}
+
+// dataSettings returns the settings that a server needs to run on a data directory without any configuration file.
+// origins is the number of replication origins.
+func (s *Staging) dataSettings(dir string, control pgconf.ControlData, origins int) map[string]string {
+	values := formatSettings(control)
+	slots, _ := s.host.Account.ReadDir(filepath.Join(dir, "pg_replslot")) // Most backup tools leave the slots out.
+	for _, l := range settings.Limits {
+		need := l.Required(control)
+		if l.Name == settings.SlotLimit {
+			need = max(origins, len(slots))
+		}
+		values[l.Name] = strconv.Itoa(max(l.Default, need))
+	}
+	if s.host.Tools.Version.Major() >= settings.OriginLimitSince {
+		values[settings.OriginLimit] = values[settings.SlotLimit]
+	}
+	return values
+}
+
+// formatSettings returns the settings other than limits for which PostgreSQL's default does not suit the data.
+func formatSettings(control pgconf.ControlData) map[string]string {
+	const defaultMinWAL, defaultMaxWAL = 80, 1024 // MB
+	settings := map[string]string{}
+	twoSegments := int(2 * control.SegmentSize >> 20)
+	if twoSegments > defaultMinWAL {
+		settings["min_wal_size"] = strconv.Itoa(twoSegments) + "MB"
+		settings["max_wal_size"] = strconv.Itoa(max(defaultMaxWAL, 2*twoSegments)) + "MB"
+	}
+	if control.TrackCommitTimestamp { // A server that starts without it deletes the recorded timestamps.
+		settings["track_commit_timestamp"] = "on"
+	}
+	return settings
+}
+
+// findResourceManagerLibraries returns the paths of the libraries that call RegisterCustomRmgr. The WAL does not say
+// which library owns a resource manager, and other libraries must not be loaded: their workers might reach production.
+// Libraries that the backup or this node preloads are preferred. After the loss of a cluster neither may be known, and
+// all installed libraries are considered.
+func (s *Staging) findResourceManagerLibraries(dir string) []string {
+	const setting, longestLibrary = "shared_preload_libraries", 1 << 30
+	names, libDir := s.files.ReadNextStartValues()[setting], s.host.Tools.LibraryDir()
+	for _, name := range []string{"postgresql.conf", host.AutoConfName} {
+		file, _ := s.host.Account.ReadFile(filepath.Join(dir, name), host.MaxConfSize) // A backup need not have these files.
+		for _, line := range pgconf.ParseFile(file) {
+			if line.Name == setting {
+				names += "," + line.Value
+			}
+		}
+	}
+	var configured []string
+	for name := range strings.SplitSeq(names, ",") {
+		path := strings.TrimPrefix(strings.Trim(name, `" `), "$libdir/")
+		if !filepath.IsAbs(path) {
+			path = filepath.Join(libDir, path)
+		}
+		if path = strings.TrimSuffix(path, ".so") + ".so"; !slices.Contains(configured, path) {
+			configured = append(configured, path)
+		}
+	}
+	isUnrelated := func(path string) bool {
+		library, _ := s.host.Account.ReadFile(path, longestLibrary)
+		return !bytes.Contains(library, []byte("RegisterCustomRmgr\x00"))
+	}
+	if found := slices.DeleteFunc(configured, isUnrelated); len(found) > 0 || libDir == "" {
+		return found
+	}
+	installed, _ := filepath.Glob(filepath.Join(libDir, "*.so"))
+	return slices.DeleteFunc(installed, func(path string) bool {
+		// The JIT provider and its relatives refer to every function of the server.
+		return strings.HasPrefix(filepath.Base(path), "llvmjit") || isUnrelated(path)
+	})
+}
+
+// recoveryArgs returns the command line of a server that recovers the copy in dir. The server has no network address,
+// and reaches no other server. action is its recovery_target_action.
+func (s *Staging) recoveryArgs(dir string, p RestoreSpec, plan recoveryPlan, source walSource, action string) []string {
+	settings := map[string]string{
+		"config_file": os.DevNull, "hba_file": filepath.Join(dir, recoveryHBA), "ident_file": os.DevNull,
+		"listen_addresses": "", "port": strconv.Itoa(copyPort),
+		"unix_socket_directories": s.host.SocketDir, "unix_socket_permissions": "0700",
+		"huge_pages": "off", "hot_standby": "off", "autovacuum": "off", "max_logical_replication_workers": "0",
+		"wal_level": "logical", "wal_log_hints": "on", "restart_after_crash": "off",
+		"log_min_messages": "fatal", "log_line_prefix": "", // The operator sees the output if the server fails.
+		"recovery_target_timeline": strconv.Itoa(int(p.Timeline)), "recovery_target_action": action,
+		"restore_command": s.host.WALClient + " " + string(source) + " %f %p",
+	}
+	// The archive may have grown since the scan, so even a recovery to its end needs a target.
+	if p.Point != "" {
+		settings["recovery_target_name"] = p.Point
+	} else {
+		settings["recovery_target_lsn"] = plan.LastRecord.String()
+	}
+	maps.Copy(settings, plan.settings)
+	return append([]string{"-D", dir}, host.SettingArgs(settings)...)
+}
+
+const recoveryHBA = "matriarch-restore.hba"
+
+// prepareRecovery makes the next start in dir an archive recovery, with one authentication method for the socket. It
+// also empties postgresql.auto.conf, which PostgreSQL reads whatever config_file says. The returned function undoes the
+// changes once the server has stopped.
+func (s *Staging) prepareRecovery(dir, authMethod string) (undo func() error, err error) {
+	hba, signal := filepath.Join(dir, recoveryHBA), filepath.Join(dir, "recovery.signal")
+	auto := filepath.Join(dir, host.AutoConfName)
+	content, err := s.host.Account.ReadFile(auto, host.MaxConfSize)
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return nil, err
+	}
+	undo = func() error {
+		return errors.Join(s.host.RemoveFile(hba), s.host.RemoveFile(signal), s.host.ReplaceFile(auto, content, 0o600))
+	}
+	return undo, errors.Join(
+		s.host.ReplaceFile(hba, []byte("local all all "+authMethod+"\n"), 0o600),
+		s.host.ReplaceFile(signal, nil, 0o600),
+		s.host.RemoveFile(filepath.Join(dir, "standby.signal")),
+		s.host.RemoveFile(auto))
+}

@@ -1,0 +1,84 @@
+package rebuild_test
+
+import (
+	"context"
+	"errors"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"syscall"
+	"testing"
+	"time"
+
+	"matriarch/pgmanager/datadir"
+	"matriarch/pgmanager/host"
+	"matriarch/pgmanager/pgconf"
+	"matriarch/pgmanager/pgtest"
+	"matriarch/pgmanager/rebuild"
+	"matriarch/test/harness/turn"
+)
+
+var errUnpacked = errors.New("the test ends here")
+
+// TestRestoreRemovesEarlierCopy: what a killed agent left would take the room of the next copy, and stay for ever.
+func TestRestoreRemovesEarlierCopy(t *testing.T) {
+	h := pgtest.NewFakeNode(t)
+	left := datadir.ManagedDirFor(h.Path("ts"), "16384", host.Timestamp(time.Unix(0, 0)))
+	h.Must(h.Host.Account.Do(func() error { return os.Mkdir(left, 0o700) }))
+	h.Must(h.State.Update(func(l *host.LocalState) error { l.Scrap = []string{left}; return nil }))
+	if err := h.Restorer.BuildCopy(t.Context(), rebuild.RestoreSpec{Size: 1 << 60}); !errors.Is(err, datadir.ErrNoRoom) || h.Host.Exists(left) {
+		t.Errorf("the earlier copy is there: %t; %v", h.Host.Exists(left), err)
+	}
+}
+
+// TestSeparateCopyKeepsOut: a copy of another cluster puts nothing where a server has a tablespace, unless the operator says so.
+func TestSeparateCopyKeepsOut(t *testing.T) {
+	h := pgtest.NewFakeNode(t)
+	used, free := h.Path("ts"), h.Path("ts/free")
+	for _, tc := range []struct{ location, mapped, want string }{{used, "", ""}, {used, free, free}, {used, used, used}, {free, "", free}} {
+		h.Host.TablespaceMap = map[string]string{tc.location: tc.mapped}
+		var got string
+		p := rebuild.RestoreSpec{Separate: true, Tablespaces: map[string]string{"7": tc.location, "8": tc.location}}
+		p.Unpack = func(_ context.Context, _, _ string, spaces map[string]string) error {
+			got = filepath.Dir(spaces["7"])
+			return errUnpacked
+		}
+		if err := h.Restorer.BuildCopy(t.Context(), p); got != tc.want {
+			t.Errorf("%+v: unpacked into %q: %v", tc, got, err)
+		} else if got == "" {
+			pgtest.Contains(t, err, "--tablespace-map "+used+"=")
+		}
+	}
+}
+
+// TestRestoreWithOldSettings: the backup's ALTER SYSTEM neither delays a restore nor runs commands, and its limits may be lower than its WAL needs.
+func TestRestoreWithOldSettings(t *testing.T) {
+	turn.Long(t)
+	p := pgtest.Primary(t, func(c *host.Config) { c.WALClient = "false" })
+	old := p.Host.DataDir + ".old"
+	copyTo := func(from, to string) error { return exec.CommandContext(t.Context(), "cp", "-aT", from, to).Run() }
+	p.SQL("ALTER SYSTEM SET recovery_min_apply_delay = '1d'")
+	p.SQL("ALTER SYSTEM SET recovery_end_command = 'touch ran'")
+	p.End(syscall.SIGINT)
+	p.Must(copyTo(p.Host.DataDir, old))
+	p.Must(os.WriteFile(filepath.Join(p.Host.DataDir, host.AutoConfName), []byte("max_prepared_transactions = 5\n"), 0o600))
+	p.Start()
+	p.Promote()
+	p.SQL("BEGIN; CREATE TABLE public.t (); PREPARE TRANSACTION 'x'")
+	p.SQL("COMMIT PREPARED 'x'")
+	tl, end, err := p.Server.SwitchWAL(p.Ctx())
+	p.Must(err)
+	const size = 16 << 20
+	incomplete := pgconf.SegmentName(tl, (end+size-1)/size*size, size) // An archive never has this segment.
+	p.Must(p.Restorer.BuildCopy(p.Ctx(), rebuild.RestoreSpec{
+		ID: "r", Timeline: tl,
+		Unpack: func(_ context.Context, dir, _ string, _ map[string]string) error {
+			return errors.Join(copyTo(old, dir),
+				copyTo(filepath.Join(p.Host.DataDir, host.WALDirName), filepath.Join(dir, host.WALDirName)),
+				os.RemoveAll(filepath.Join(dir, host.WALDirName, incomplete)))
+		},
+	}))
+	if fork, err := p.Restorer.ReadFork(p.Ctx()); err != nil || fork.Parent != tl || p.Host.Exists(p.Host.DataDir+datadir.RestoreSuffix+"/ran") {
+		t.Errorf("the copy has run recovery_end_command, or ended before timeline %d: %+v, %v", tl, fork, err)
+	}
+}

@@ -1,0 +1,281 @@
+package rebuild
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"sync/atomic"
+	"time"
+
+	"matriarch/fsm"
+	"matriarch/internal/account"
+	"matriarch/pgmanager/datadir"
+	"matriarch/pgmanager/host"
+	"matriarch/pgmanager/pgconf"
+	"matriarch/pgmanager/pgwal"
+	"matriarch/pgmanager/settings"
+)
+
+// Rewinder discards the WAL that a stopped server has beyond the history of its primary.
+type Rewinder struct {
+	host     *host.Host
+	state    *host.StateStore
+	sessions *host.Sessions
+	wal      *pgwal.Dir
+	data     *datadir.Dir
+	applier  *settings.Applier
+
+	catchingUp atomic.Bool // a rewound server may be started to finish its rewind
+}
+
+// NewRewinder returns the Rewinder of a server. A server must have only one.
+func NewRewinder(
+	h *host.Host, state *host.StateStore, sessions *host.Sessions, wal *pgwal.Dir, data *datadir.Dir, applier *settings.Applier,
+) *Rewinder {
+	return &Rewinder{host: h, state: state, sessions: sessions, wal: wal, data: data, applier: applier}
+}
+
+// Rewind takes back what this stopped server wrote behind from, the point where its history left that of up, and makes it
+// a standby of up. The log from there on is copied to RunDir/set-aside first; ErrNoRoom: it does not fit, nothing has changed. up has to be a primary. Files that up changes
+// meanwhile are only right again with the log up to the end of the copy, which may be missing here: catchUp has to start the
+// server as a standby of up and return once it answers. Nil leaves that out, for an up that takes no writes. After a
+// failure the mark stays and only Clone helps. progress (may be nil) gets bytes.
+func (r *Rewinder) Rewind(ctx context.Context, up host.Upstream, from fsm.LSN, catchUp func(context.Context) error, progress func(done, total int64)) error {
+	err := r.rewind(ctx, up, from, catchUp, progress)
+	if err == nil {
+		return nil
+	}
+	err = fmt.Errorf("rewind to %s: %w", up.Address(), err)
+	return errors.Join(err, r.state.Update(func(l *host.LocalState) error {
+		if l.Unfinished != nil && l.Unfinished.Kind == "rewind" {
+			l.Unfinished.Error = err.Error()
+		}
+		return nil
+	}))
+}
+
+func (r *Rewinder) rewind(ctx context.Context, up host.Upstream, from fsm.LSN, catchUp func(context.Context) error, progress func(done, total int64)) error {
+	if err := r.host.CheckDataDir(); err != nil {
+		return err
+	}
+	if err := r.host.RequireStopped(); err != nil {
+		return err
+	}
+	l, err := r.state.Read()
+	if err != nil {
+		return err
+	}
+	if l.IsBroken() {
+		return fmt.Errorf("%w (%s since %s): clone instead", host.ErrUnfinished, l.Unfinished.Kind, l.Unfinished.Since.Format(time.RFC3339))
+	}
+	src, err := InspectSource(ctx, r.sessions, up)
+	if err != nil {
+		return err
+	}
+	if src.inRecovery {
+		return errors.New("the source is a standby: rewind to a primary")
+	}
+	if err := r.setWALAside(ctx, from); err != nil {
+		return err
+	}
+	if err := r.state.MarkUnfinished("rewind"); err != nil {
+		return err
+	}
+	if err := r.data.CheckPartsNotShared(); err != nil {
+		return err
+	}
+	if err := r.recoverSingleUser(ctx); err != nil {
+		return err
+	}
+	if err := r.pgRewind(ctx, up, src, from, progress); err != nil {
+		return err
+	}
+	if err := settings.MakeStandby(r.host, r.host.DataDir); err != nil {
+		return err
+	}
+	if catchUp != nil {
+		r.catchingUp.Store(true)
+		defer r.catchingUp.Store(false)
+		if err := catchUp(ctx); err != nil {
+			return fmt.Errorf("catch up with the source: %w", err)
+		}
+	}
+	if err := r.state.MarkFinished(src.systemID, up.Lineage); err != nil {
+		return err
+	}
+	r.host.Log.Info("data directory rewound", "to", up.Address(), "fork", from, "timeline", src.Timeline)
+	return nil
+}
+
+func (r *Rewinder) pgRewind(ctx context.Context, up host.Upstream, src SourceInfo, fork fsm.LSN, progress func(done, total int64)) error {
+	held, err := r.holdWAL(ctx, fork)
+	if err != nil {
+		return err
+	}
+	defer held.close()
+	pass, done, err := r.sessions.WritePassFile(up, src.role)
+	if err != nil {
+		return err
+	}
+	defer done()
+	ci := pgconf.Conninfo{
+		"host": up.Host, "port": strconv.Itoa(up.Port), "user": src.role, "dbname": src.database,
+		"application_name": "matriarch rewind", "options": pgconf.Options(r.host.SessionSettings("")),
+	}
+	args := []string{"--target-pgdata=" + r.host.DataDir, "--source-server=" + ci.String(), "--no-ensure-shutdown", "--progress"}
+	restore, err := r.restoreArgs(ctx)
+	if err != nil {
+		return err
+	}
+	if _, err := r.host.Run(ctx, host.Command{Name: "pg_rewind", Args: append(args, restore...), Env: append(linkEnv(r.host.Config, up, r.host.TLSFilePaths().Superuser), pass...), OnLine: progressLines(progress)}); err != nil {
+		return err
+	}
+	return r.restoreHeldWAL(ctx, held)
+}
+
+// restoreArgs has pg_rewind fetch log that is here no more by the restore_command, if there is one.
+func (r *Rewinder) restoreArgs(ctx context.Context) ([]string, error) {
+	if r.host.WALClient != "" {
+		if _, err := r.applier.Apply(settings.Desired{Fetch: true}); err != nil {
+			return nil, err
+		}
+	}
+	args := append([]string{"-D", r.host.DataDir}, r.host.ConfigFileArgs()...)
+	out, err := r.host.Run(ctx, host.Command{Name: "postgres", Args: append(args, "-C", "restore_command")})
+	if err != nil {
+		return nil, fmt.Errorf("read restore_command: %w", err)
+	}
+	if strings.TrimSpace(string(out)) == "" {
+		return nil, nil
+	}
+	restore := []string{"--restore-target-wal"}
+	if r.host.ConfigFile != r.host.DataPath("postgresql.conf") {
+		restore = append(restore, "--config-file="+r.host.ConfigFile)
+	}
+	return restore, nil
+}
+
+// recoverSingleUser ends crash recovery in a single-user server, as pg_rewind needs a clean end. It does what pg_rewind would do
+// itself, which fails on a data directory that has standby.signal. Its checkpoint must not remove the log that pg_rewind reads.
+func (r *Rewinder) recoverSingleUser(ctx context.Context) error {
+	c, err := r.host.ControlData(ctx)
+	if err != nil || c.Clean() {
+		return err
+	}
+	if err := errors.Join(r.data.CancelExclusiveBackup(), r.host.ReleaseStaleLocks()); err != nil {
+		return err
+	}
+	if err := r.host.RemoveFile(r.host.DataPath("standby.signal")); err != nil {
+		return fmt.Errorf("recover before the rewind: %w", err)
+	}
+	args := append([]string{"--single", "-D", r.host.DataDir}, r.host.ConfigFileArgs()...)
+	args = append(args, "-c", "archive_mode=off", "-c", "synchronous_standby_names=", "-c", "wal_keep_size=2147483647", "-c", "max_slot_wal_keep_size=-1", "template1")
+	if _, err := r.host.Run(ctx, host.Command{Name: "postgres", Args: args}); err != nil {
+		return fmt.Errorf("recover before the rewind: %w", err)
+	}
+	return nil
+}
+
+// controlSlack stays free beside the log set aside: on the same disk are promises, and often Raft's log.
+const controlSlack = 64 << 20
+
+// setWALAside copies the log from the fork on, and every history, aside. ErrNoRoom: it does not fit; nothing was copied.
+func (r *Rewinder) setWALAside(ctx context.Context, from fsm.LSN) error {
+	names, size, err := r.wal.ListFrom(ctx, from)
+	if err != nil {
+		return fmt.Errorf("set the WAL aside: %w", err)
+	}
+	base := r.host.SetAsideWALDir()
+	var free int64
+	err = account.Own(func() error {
+		free, err = datadir.FreeBytes(base)
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	if free < size+controlSlack {
+		return fmt.Errorf("%w in %s: %d MB of WAL have to be set aside before the rewind, %d MB are free, and %d MB have to stay free: look at what is there, move or delete it, or make room",
+			datadir.ErrNoRoom, base, size>>20, free>>20, controlSlack>>20)
+	}
+	dir := filepath.Join(base, host.Timestamp(time.Now()))
+	if err := errors.Join(r.host.MakeRunDirs(), r.host.MakeRunDir(base), r.host.MakeRunDir(dir)); err != nil {
+		return err
+	}
+	if err := r.copyWAL(ctx, names, dir); err != nil {
+		// Half a copy is of no use: the log itself is where it was.
+		return errors.Join(fmt.Errorf("set the WAL aside: %w", err), account.Own(func() error { return os.RemoveAll(dir) }))
+	}
+	r.host.Log.Info("WAL set aside before the rewind", "path", dir, "from", from)
+	return account.Own(func() error { return errors.Join(host.SyncDir(dir), host.SyncDir(base)) })
+}
+
+func (r *Rewinder) copyWAL(ctx context.Context, names []string, to string) error {
+	for _, name := range names {
+		if ctx.Err() != nil {
+			return context.Cause(ctx)
+		}
+		if err := r.copyFile(r.host.WALPath(name), filepath.Join(to, name)); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (r *Rewinder) copyFile(from, to string) error {
+	src, err := r.host.Account.Open(from)
+	if err != nil {
+		return err
+	}
+	defer src.Close()
+	return account.Own(func() error { return host.CreateFile(to, io.LimitReader(src, pgwal.MaxSegmentSize)) })
+}
+
+// IsCatchingUp reports whether the server may be started although its rewind is unfinished, in order to finish it.
+func (r *Rewinder) IsCatchingUp() bool { return r.catchingUp.Load() }
+
+// TrimWAL makes the WAL of a stopped standby end at fork, where its primary left timeline tl. The rest is set aside first, as before a rewind.
+// If the data files depend on any of it, nothing changes: only a rewind helps then. It may be repeated after a crash.
+func (r *Rewinder) TrimWAL(ctx context.Context, tl fsm.Timeline, fork fsm.LSN) error {
+	if err := r.trimWAL(ctx, tl, fork); err != nil {
+		return fmt.Errorf("set aside the WAL after %s: %w", fork, err)
+	}
+	return nil
+}
+
+func (r *Rewinder) trimWAL(ctx context.Context, tl fsm.Timeline, fork fsm.LSN) error {
+	if err := r.host.RequireStopped(); err != nil {
+		return err
+	}
+	c, err := r.host.ControlData(ctx)
+	if err != nil {
+		return err
+	}
+	if c.MinRecoveryEnd == 0 || c.MinRecoveryEnd > fork || c.Checkpoint >= fork { // 0: it last ran as a primary
+		return nil
+	}
+	if err := r.setWALAside(ctx, fork); err != nil {
+		return err
+	}
+	if err := r.state.Update(func(l *host.LocalState) error { l.Flushed = host.FlushRecord{}; return nil }); err != nil {
+		return err
+	}
+	names, _, err := r.wal.ListFrom(ctx, fork)
+	if err != nil {
+		return err
+	}
+	for _, name := range slices.Backward(names) { // the newest first: what a crash leaves has no hole
+		if of, start, ok := pgconf.ParseSegmentName(name, c.SegmentSize); ok && of == tl {
+			if err := r.wal.TrimSegment(r.host.WALPath(name), fork-min(start, fork)); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}

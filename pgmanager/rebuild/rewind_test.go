@@ -1,0 +1,298 @@
+package rebuild_test
+
+import (
+	"bytes"
+	"errors"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"syscall"
+	"testing"
+
+	"github.com/google/go-cmp/cmp"
+
+	"matriarch/fsm"
+	"matriarch/pgmanager"
+	"matriarch/pgmanager/datadir"
+	"matriarch/pgmanager/host"
+	"matriarch/pgmanager/pgconf"
+	"matriarch/pgmanager/pgtest"
+	"matriarch/pgmanager/rebuild"
+	"matriarch/pgmanager/settings"
+	"matriarch/test/harness/turn"
+)
+
+// TestRewind: the old primary dies with writes that nobody else has, the standby is promoted, the old one comes back.
+func TestRewind(t *testing.T) {
+	turn.Take(t, 2, pgtest.Rewinds...)
+	for _, tc := range []struct {
+		name string
+		sig  syscall.Signal
+	}{{"after a crash", syscall.SIGKILL}, {"after a clean stop", syscall.SIGINT}} {
+		t.Run(tc.name, func(t *testing.T) { rewindAfter(t, tc.sig) })
+	}
+}
+
+func rewindAfter(t *testing.T, sig syscall.Signal) {
+	a := pgtest.Primary(t)
+	b := pgtest.Clone(t, a, pgtest.Epoch(1))
+	a.SQL("CREATE TABLE public.w (who text)")
+	at := a.Answer().Position
+	b.Eventually("caught up", func(o pgmanager.Observation) bool { return o.ReplayLSN >= at })
+	b.Must(b.State.Promise(pgtest.Epoch(2)))
+	b.Must(b.Credentials.DropCredentialsBelow(pgtest.Epoch(2)))
+	b.Must(b.Applier.ClearUpstream(b.Ctx(), settings.Desired{Phase: pgconf.Members, Nodes: pgtest.Everyone}))
+	a.SQL("INSERT INTO public.w SELECT 'only on a' FROM generate_series(1, 10000)")
+	a.End(sig)
+	b.Promote()
+	b.Must(b.State.SetLineage(map[fsm.Timeline]fsm.Epoch{3: pgtest.Epoch(2)}))
+	b.SQL("INSERT INTO public.w VALUES ('only on b')")
+	_, _, fork := b.PromotionPoint()
+	c, err := a.Host.ControlData(a.Ctx())
+	a.Must(err)
+	if sig == syscall.SIGINT && c.Checkpoint <= fork {
+		t.Fatalf("the old primary ended at %s, before the fork at %s", c.Checkpoint, fork)
+	}
+
+	a.Must(a.Host.WriteStandbySignal(a.Host.DataDir)) // as left behind by a start that failed
+	var done, total int64
+	if err := a.Rewinder.Rewind(a.Ctx(), b.Upstream(a, pgtest.Epoch(2)), fork, nil, func(d, all int64) { done, total = d, all }); err != nil {
+		t.Fatal(err)
+	}
+	if done == 0 || done != total {
+		t.Errorf("the progress ended at %d of %d bytes", done, total)
+	}
+	l, err := a.State.Read()
+	a.Must(err)
+	if l.Unfinished != nil || !cmp.Equal(l.Lineage, map[fsm.Timeline]fsm.Epoch{2: pgtest.Epoch(1), 3: pgtest.Epoch(2)}) {
+		t.Fatalf("record: %+v", l)
+	}
+	if !asideHolds(t, a, "only on a") {
+		t.Fatal("the log that the rewind took back was not kept")
+	}
+	a.Follow(b, pgtest.Epoch(2))
+	o := a.Eventually("reaches the new timeline", func(o pgmanager.Observation) bool { return o.Timeline == 3 && o.Settled })
+	if o.Position < fork {
+		t.Fatalf("%+v", o)
+	}
+	if got := pgtest.Value[string](a, "SELECT string_agg(DISTINCT who, ',') FROM public.w"); got != "only on b" {
+		t.Fatalf("after the rewind: %q", got)
+	}
+}
+
+func asideHolds(t *testing.T, n *pgtest.Node, text string) bool {
+	files, _ := filepath.Glob(filepath.Join(n.Host.RunDir, "set-aside", "*", "*"))
+	return slices.ContainsFunc(files, func(f string) bool {
+		b, err := os.ReadFile(f)
+		return err == nil && len(filepath.Base(f)) == 24 && bytes.Contains(b, []byte(text))
+	})
+}
+
+// TestRewindKeepsWAL: the rewound server replays from the beginning of a checkpoint that took long. Neither the crash recovery before the
+// rewind nor what the new primary has recycled may take that log from it.
+func TestRewindKeepsWAL(t *testing.T) {
+	turn.Take(t, 2, pgtest.Rewinds...)
+	a := pgtest.Primary(t)
+	a.SQL("ALTER SYSTEM SET wal_keep_size = 0")
+	a.SQL("ALTER SYSTEM SET checkpoint_timeout = '1h'")
+	a.SQL("ALTER SYSTEM SET checkpoint_completion_target = 0.9") // so it sleeps after every page, until this is changed
+	b := pgtest.Clone(t, a, pgtest.Epoch(1))
+	a.SQL("SELECT pg_reload_conf()")
+	a.SQL("CREATE TABLE public.w (who text)")
+	a.SQL("INSERT INTO public.w SELECT 'on both' FROM generate_series(1, 60000)") // more than 300 pages
+	begin := "SELECT pg_backup_start('slowly', false)"
+	if pgtest.Value[int](a, "SELECT current_setting('server_version_num')::int") < 150000 {
+		begin = "SELECT pg_start_backup('slowly', false, false)"
+	}
+	slowly := make(chan error, 1)
+	go func() {
+		slowly <- func() error {
+			c, err := a.Sessions.Connect(a.Ctx())
+			if err != nil {
+				return err
+			}
+			defer host.CloseConn(c)
+			_, err = c.Exec(a.Ctx(), begin)
+			return err
+		}()
+	}()
+	a.Eventually("its checkpoint waits", func(pgmanager.Observation) bool {
+		return pgtest.Value[bool](a, "SELECT EXISTS (SELECT FROM pg_stat_activity WHERE wait_event = 'CheckpointWriteDelay')")
+	})
+	for range 4 {
+		a.SQL("INSERT INTO public.w VALUES ('on both')")
+		a.SQL("SELECT pg_switch_wal()")
+	}
+	a.SQL("ALTER SYSTEM SET checkpoint_completion_target = 0")
+	a.SQL("SELECT pg_reload_conf()")
+	a.Must(<-slowly)
+	c, err := a.Host.ControlData(a.Ctx())
+	a.Must(err)
+	first := pgconf.SegmentName(2, c.Redo, c.SegmentSize)
+	if first == pgconf.SegmentName(2, c.Checkpoint, c.SegmentSize) {
+		t.Fatal("the checkpoint was too quick")
+	}
+	at := a.Answer().Position
+	b.Eventually("caught up", func(o pgmanager.Observation) bool { return o.ReplayLSN >= at })
+	b.Must(b.Applier.ClearUpstream(b.Ctx(), settings.Desired{Phase: pgconf.Members, Nodes: pgtest.Everyone}))
+	a.SQL("SELECT pg_switch_wal()")
+	a.SQL("INSERT INTO public.w VALUES ('only on a')")
+	a.Eventually("the standby is gone", func(o pgmanager.Observation) bool { return len(o.Senders) == 0 })
+	a.SQL("SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots")
+	a.End(syscall.SIGKILL)
+	b.Promote()
+	b.SQL("CHECKPOINT")
+	if _, err := os.Stat(filepath.Join(b.Host.DataDir, "pg_wal", first)); !errors.Is(err, fs.ErrNotExist) {
+		t.Fatalf("the new primary still has %s: %v", first, err)
+	}
+	_, _, fork := b.PromotionPoint()
+	if err := a.Rewinder.Rewind(a.Ctx(), b.Upstream(a, pgtest.Epoch(2)), fork, nil, nil); err != nil {
+		t.Fatal(err)
+	}
+	a.Follow(b, pgtest.Epoch(2))
+	a.Eventually("reaches the new timeline", func(o pgmanager.Observation) bool { return o.Timeline == 3 && o.Settled })
+	if got := pgtest.Value[string](a, "SELECT string_agg(DISTINCT who, ',') FROM public.w"); got != "on both" {
+		t.Fatalf("after the rewind: %q", got)
+	}
+}
+
+// TestRewindFetchesWAL: what the server has removed since the fork comes from the archive.
+func TestRewindFetchesWAL(t *testing.T) {
+	turn.Take(t, 2, pgtest.Rewinds...)
+	archive, err := os.MkdirTemp("/tmp", "mpgarchive")
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = os.RemoveAll(archive) })
+	if err := os.Chmod(archive, 0o755); err != nil { //nolint:gosec // postgres reads it
+		t.Fatal(err)
+	}
+	a := pgtest.Primary(t)
+	b := pgtest.Clone(t, a, pgtest.Epoch(1))
+	a.SQL("CHECKPOINT")
+	a.SQL("SELECT pg_switch_wal()")
+	a.SQL("CREATE TABLE public.w (who text)")
+	at := a.Answer().Position
+	b.Eventually("caught up", func(o pgmanager.Observation) bool { return o.ReplayLSN >= at })
+	b.Must(b.Applier.ClearUpstream(b.Ctx(), settings.Desired{Phase: pgconf.Members, Nodes: pgtest.Everyone}))
+	a.SQL("INSERT INTO public.w VALUES ('only on a')")
+	a.End(syscall.SIGINT)
+	b.Promote()
+	_, _, fork := b.PromotionPoint()
+	wal := filepath.Join(a.Host.DataDir, "pg_wal")
+	entries, err := os.ReadDir(wal)
+	a.Must(err)
+	moved := 0
+	for _, e := range entries {
+		_, start, ok := pgconf.ParseSegmentName(e.Name(), 16<<20)
+		if !ok || start+16<<20 > fork {
+			continue
+		}
+		text, err := os.ReadFile(filepath.Join(wal, e.Name()))
+		a.Must(err)
+		a.Must(os.WriteFile(filepath.Join(archive, e.Name()), text, 0o644)) //nolint:gosec // postgres reads it
+		a.Must(os.Remove(filepath.Join(wal, e.Name())))
+		moved++
+	}
+	if moved == 0 {
+		t.Fatal("no log before the fork")
+	}
+	a.Host.Parameters = map[string]string{"restore_command": "cp " + archive + "/%f %p"}
+	_, err = a.Applier.Apply(settings.Desired{})
+	a.Must(err)
+	if err := a.Rewinder.Rewind(a.Ctx(), b.Upstream(a, pgtest.Epoch(2)), fork, nil, nil); err != nil {
+		t.Fatal(err)
+	}
+}
+
+func TestFailedRewindLeavesTheMark(t *testing.T) {
+	turn.Take(t, 2, pgtest.Rewinds...)
+	a := pgtest.Primary(t)
+	b := pgtest.Clone(t, a, pgtest.Epoch(1))
+	b.Must(b.Applier.ClearUpstream(b.Ctx(), settings.Desired{Phase: pgconf.Members, Nodes: pgtest.Everyone}))
+	b.Promote()
+	a.End(syscall.SIGINT)
+	_, _, fork := b.PromotionPoint()
+	n := a.Host.Tools
+	a.Host.Tools.Dir = pgtest.ToolsWith(t, n, "pg_rewind", "#!/bin/sh\nrm -f \"${1#--target-pgdata=}/standby.signal\"\necho broke in the middle >&2\nexit 1\n")
+	err := a.Rewinder.Rewind(a.Ctx(), b.Upstream(a, pgtest.Epoch(2)), fork, nil, nil)
+	pgtest.Contains(t, err, "pg_rewind", "broke in the middle")
+	a.Host.Tools = n
+	l, err := a.State.Read()
+	a.Must(err)
+	if l.Unfinished == nil || !strings.Contains(l.Unfinished.Error, "broke in the middle") {
+		t.Errorf("the record does not say why: %+v", l.Unfinished)
+	}
+	if _, err := a.Starter.Prepare(a.Ctx()); !errors.Is(err, host.ErrUnfinished) {
+		t.Fatalf("start of a half rewound directory: %v", err)
+	}
+	a.Must(a.Cloner.Clone(a.Ctx(), rebuild.Source{Upstream: b.Upstream(a, pgtest.Epoch(2))}, false, nil))
+	a.Follow(b, pgtest.Epoch(2))
+}
+
+// TestTrimWAL: a delayed standby that received more than the next primary follows it without a rewind, and never shows the rest.
+func TestTrimWAL(t *testing.T) {
+	turn.Take(t, 2, pgtest.Streams...)
+	p := pgtest.Primary(t)
+	next, late := pgtest.Clone(t, p, pgtest.Epoch(1)), pgtest.Clone(t, p, pgtest.Epoch(1))
+	alone := settings.Desired{Phase: pgconf.Members, Nodes: pgtest.Everyone}
+	late.Host.Parameters["recovery_min_apply_delay"] = "1h"
+	late.Follow(p, pgtest.Epoch(1))
+	leave := func(s *pgtest.Node) {
+		at := p.Answer().Position
+		s.Eventually("has everything", func(o pgmanager.Observation) bool { return o.ReceiveLSN >= at })
+		s.Must(s.Applier.ClearUpstream(s.Ctx(), alone))
+	}
+	p.SQL("CREATE TABLE public.t AS SELECT 1 AS a")
+	leave(next)
+	p.SQL("INSERT INTO public.t VALUES (10)")
+	p.SQL("SELECT pg_switch_wal()")
+	p.SQL("INSERT INTO public.t VALUES (100)")
+	leave(late)
+	next.Promote()
+	_, parent, fork := next.PromotionPoint()
+	next.SQL("INSERT INTO public.t VALUES (1000)")
+
+	pgtest.Contains(t, late.Rewinder.TrimWAL(late.Ctx(), parent, fork), "stop it first")
+	late.End(syscall.SIGINT)
+	c, err := late.Host.ControlData(late.Ctx())
+	late.Must(err)
+	late.Must(late.Rewinder.TrimWAL(late.Ctx(), parent, c.MinRecoveryEnd-8))
+	if aside := late.Data.AsidePaths(); len(aside) != 0 {
+		t.Fatalf("WAL that is replayed was touched: %v", aside)
+	}
+	late.Must(late.Rewinder.TrimWAL(late.Ctx(), parent, fork))
+	late.Start()
+	o := late.Eventually("keeps its delay", func(o pgmanager.Observation) bool { return o.ReplayWaits != "" })
+	if tl, end, err := late.WAL.FindEnd(o.WALProgress()); err != nil || tl != parent || end != fork || len(late.Data.AsidePaths()) != 1 {
+		t.Fatalf("the WAL ends at %s on timeline %d, want %s on %d; set aside: %v; %v", end, tl, fork, parent, late.Data.AsidePaths(), err)
+	}
+	late.Host.Parameters["recovery_min_apply_delay"] = "0"
+	late.Follow(next, pgtest.Epoch(2))
+	at := next.Answer().Position
+	late.Eventually("follows the new timeline", func(o pgmanager.Observation) bool { return o.ReplayLSN >= at })
+	if sum := pgtest.Value[int64](late, "SELECT sum(a) FROM public.t"); sum != 1001 {
+		t.Errorf("the rows add up to %d, want 1001", sum)
+	}
+}
+
+// TestWALSetAsideNeedsRoom: without it the copies of one rewind after the other would take the disk that promises and Raft's log need.
+func TestWALSetAsideNeedsRoom(t *testing.T) {
+	s := pgtest.NewNode(t)
+	_, err := s.Initializer.InitDB(s.Ctx())
+	s.Must(err)
+	logs, err := filepath.Glob(filepath.Join(s.Host.DataDir, "pg_wal", "0000*"))
+	if err != nil || len(logs) == 0 {
+		t.Fatal("no log", err)
+	}
+	s.Must(os.Truncate(logs[0], 1<<42)) // a hole, but a copy would fill it: a file in the way keeps a broken version from trying
+	base := filepath.Join(s.Host.RunDir, "set-aside")
+	s.Must(errors.Join(s.Host.MakeRunDirs(), os.WriteFile(base, nil, 0o600)))
+	if err := rebuild.SetWALAside(s.Rewinder, s.Ctx(), 0); !errors.Is(err, datadir.ErrNoRoom) {
+		t.Errorf("%v", err)
+	}
+	s.Must(errors.Join(os.Remove(base), os.Truncate(logs[0], 16<<20)))
+	s.Must(rebuild.SetWALAside(s.Rewinder, s.Ctx(), 0))
+}

@@ -1,0 +1,150 @@
+package rebuild
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"regexp"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+
+	"matriarch/fsm"
+	"matriarch/pgmanager/datadir"
+	"matriarch/pgmanager/host"
+	"matriarch/pgmanager/pgconf"
+)
+
+// Source is the server that a clone copies, and the way to copy it.
+type Source struct {
+	host.Upstream
+	Method CloneMethod
+}
+
+func (s Source) primary() host.Upstream { return *cmp.Or(s.Method.Primary, &s.Upstream) }
+
+// SourceInfo is what a clone or rewind has to know about the other server.
+type SourceInfo struct {
+	systemID   string
+	inRecovery bool
+	Timeline   fsm.Timeline // of a primary; 0 in recovery
+	checkpoint fsm.Timeline // of the last checkpoint
+	slotFree   bool
+	role       string // that the superuser's session was let in as
+	database   string // and where
+	datadir.Footprint
+}
+
+// InspectSource looks at the other server as superuser and refuses one of another cluster. A just promoted primary gets a
+// checkpoint: pg_rewind takes the timeline from the control file and else finds nothing to do.
+func InspectSource(ctx context.Context, s *host.Sessions, up host.Upstream) (SourceInfo, error) {
+	var info SourceInfo
+	c, err := s.ConnectTo(ctx, up)
+	if err != nil {
+		return info, err
+	}
+	defer host.CloseConn(c)
+	info.role, info.database = c.Config().User, c.Config().Database
+	var segment string
+	err = c.QueryRow(ctx, `SELECT s.system_identifier::text, pg_is_in_recovery(), c.timeline_id,
+		CASE WHEN pg_is_in_recovery() THEN '' ELSE substr(pg_walfile_name(pg_current_wal_insert_lsn()), 1, 8) END,
+		EXISTS (SELECT FROM pg_replication_slots WHERE slot_name = $1 AND slot_type = 'physical' AND NOT active
+			AND wal_status IS DISTINCT FROM 'lost'),
+		pg_tablespace_size('pg_default') + pg_tablespace_size('pg_global')
+		FROM pg_control_system() s, pg_control_checkpoint() c`, up.Slot).
+		Scan(&info.systemID, &info.inRecovery, &info.checkpoint, &segment, &info.slotFree, &info.Size)
+	if err != nil {
+		return info, fmt.Errorf("ask the source: %w", err)
+	}
+	if want := cmp.Or(up.SystemID, s.Host.SystemID); want != "" && want != info.systemID {
+		return info, fmt.Errorf("%w: %s there, %s expected here; check the address", ErrOtherSystem, info.systemID, want)
+	}
+	if info.Tablespaces, err = queryTablespaces(ctx, c); err != nil {
+		return info, fmt.Errorf("ask the source for its tablespaces: %w", err)
+	}
+	if segment != "" {
+		n, err := strconv.ParseUint(segment, 16, 32)
+		if err != nil {
+			return info, fmt.Errorf("ask the source for its timeline: %w", err)
+		}
+		info.Timeline = fsm.Timeline(n)
+		if info.Timeline != info.checkpoint {
+			if _, err := c.Exec(ctx, "CHECKPOINT"); err != nil {
+				return info, fmt.Errorf("checkpoint the source: %w", err)
+			}
+		}
+	}
+	return info, nil
+}
+
+func queryTablespaces(ctx context.Context, c *pgx.Conn) ([]datadir.Tablespace, error) {
+	rows, err := c.Query(ctx, `SELECT oid::text, pg_tablespace_location(oid), coalesce(pg_tablespace_size(oid), 0) FROM pg_tablespace
+		WHERE starts_with(pg_tablespace_location(oid), '/')`)
+	if err != nil {
+		return nil, err
+	}
+	defer rows.Close()
+	var out []datadir.Tablespace
+	for rows.Next() {
+		var t datadir.Tablespace
+		if err := rows.Scan(&t.OID, &t.Path, &t.Size); err != nil {
+			return nil, err
+		}
+		out = append(out, t)
+	}
+	return out, rows.Err()
+}
+
+// ErrOtherSystem means that the other server belongs to another cluster.
+var ErrOtherSystem = errors.New("another system identifier")
+
+// linkEnv makes a tool prove itself to the source, and check it, as the walreceiver does.
+func linkEnv(c host.Config, up host.Upstream, as pgconf.KeyPair) []string {
+	env := []string{"PGCONNECT_TIMEOUT=5"}
+	if !c.UsesCertificates(up.Security) {
+		return append(env, "PGSSLMODE=prefer")
+	}
+	for key, v := range c.TLSFilePaths().Link(as) {
+		env = append(env, "PG"+strings.ToUpper(key)+"="+v)
+	}
+	return env
+}
+
+// progressLines hands the figures in a tool's lines to progress, which may be nil.
+func progressLines(progress func(done, total int64)) func(string) {
+	return func(line string) {
+		if d, t, ok := ParseProgress(line); ok && progress != nil {
+			progress(d, t)
+		}
+	}
+}
+
+var progressPattern = regexp.MustCompile(`^\s*(\d+)/(\d+) kB \(`)
+
+// ParseProgress reads a progress line of pg_basebackup or pg_rewind; the numbers are bytes.
+func ParseProgress(line string) (done, total int64, ok bool) {
+	f := progressPattern.FindStringSubmatch(line)
+	if f == nil {
+		return 0, 0, false
+	}
+	done, err1 := strconv.ParseInt(f[1], 10, 50)
+	total, err2 := strconv.ParseInt(f[2], 10, 50)
+	return done << 10, total << 10, err1 == nil && err2 == nil
+}
+
+// poll asks until the answer is yes or an error.
+func poll(ctx context.Context, ask func() (bool, error)) error {
+	for {
+		if yes, err := ask(); yes || err != nil {
+			return err
+		}
+		select {
+		case <-ctx.Done():
+			return context.Cause(ctx)
+		case <-time.After(100 * time.Millisecond):
+		}
+	}
+}

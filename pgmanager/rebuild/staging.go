@@ -1,0 +1,301 @@
+package rebuild
+
+import (
+	"context"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"sync/atomic"
+
+	"matriarch/fsm"
+	"matriarch/pgmanager/datadir"
+	"matriarch/pgmanager/host"
+	"matriarch/pgmanager/pgconf"
+	"matriarch/pgmanager/pgwal"
+	"matriarch/pgmanager/settings"
+)
+
+// Staging is the one copy that may be under construction beside the data directory: a clone or a restored copy.
+type Staging struct {
+	host  *host.Host
+	state *host.StateStore
+	wal   *pgwal.Dir
+	data  *datadir.Dir
+	files *settings.Files
+
+	mu        sync.Mutex                     // held while a copy is built
+	replaying atomic.Pointer[unpackedBackup] // the copy that is asking for archived WAL, or nil
+}
+
+// NewStaging returns the Staging of a server. A server must have only one.
+func NewStaging(
+	h *host.Host, state *host.StateStore, wal *pgwal.Dir, data *datadir.Dir, files *settings.Files,
+) *Staging {
+	return &Staging{host: h, state: state, wal: wal, data: data, files: files}
+}
+
+// ResolveInCopy is the same for the copy of a restore, or of a clone from a backup.
+func (s *Staging) ResolveInCopy(path string) (string, error) {
+	if u := s.replaying.Load(); u != nil {
+		return pgwal.ResolveWithin(u.layout.Dir, path)
+	}
+	p, err := s.data.Locate()
+	if err != nil {
+		return "", err
+	}
+	return pgwal.ResolveWithin(p.Path+datadir.RestoreSuffix, path)
+}
+
+// SegmentSize is that of the log's files in bytes.
+func (s *Staging) SegmentSize(ctx context.Context) (uint64, error) {
+	c, err := s.host.ControlData(ctx)
+	if past, perr := s.ResolveInCopy("."); err != nil && perr == nil && s.host.Exists(past) { // a restore of data that is lost
+		c, err = s.host.ControlDataOf(ctx, past)
+	}
+	return c.SegmentSize, err
+}
+
+// CloneReplays reports whether a clone from a backup is replaying archived WAL. There may be no data directory meanwhile.
+func (s *Staging) CloneReplays() bool {
+	u := s.replaying.Load()
+	return u != nil && strings.HasSuffix(u.layout.Dir, datadir.CloneSuffix)
+}
+
+// ClonePosition returns the start of the segment that a clone from a backup is replaying, if there is such a clone.
+func (s *Staging) ClonePosition() (at fsm.LSN, ok bool) {
+	if u := s.replaying.Load(); u != nil && s.CloneReplays() {
+		return fsm.LSN(u.fetched.Load()), true
+	}
+	return 0, false
+}
+
+// unpackedBackup is a backup beside the data directory that replays archived WAL. Each of its tablespaces has a folder of its own, also one that was created
+// or dropped after the backup.
+type unpackedBackup struct {
+	staging  *Staging
+	layout   datadir.Layout
+	separate bool          // see Past.Separate
+	segments atomic.Int64  // that it has got
+	fetched  atomic.Uint64 // where the last of them begins
+	scanning atomic.Bool   // the segments are fetched for planRecovery, not for PostgreSQL
+
+	mu             sync.Mutex
+	tablespaceDirs map[string]string // by OID
+	size           uint64            // of a WAL segment; 0: the tablespaces are the caller's matter, see Past.Spaces
+	filter         pgconf.TablespaceFilter
+	created        []pgconf.NewTablespace
+	failed         error // why a segment was kept from it
+}
+
+func (s *Staging) newUnpackedBackup(l datadir.Layout) *unpackedBackup {
+	return &unpackedBackup{staging: s, layout: l, tablespaceDirs: map[string]string{}}
+}
+
+// unpack writes the backup, and checks that nothing in it leads to the files of another copy.
+func (u *unpackedBackup) unpack(ctx context.Context, p RestoreSpec) error {
+	s, l := u.staging, u.layout
+	u.separate = p.Separate
+	for oid, location := range p.Tablespaces {
+		if err := u.makeTablespaceDir(oid, location); err != nil {
+			return err
+		}
+	}
+	if err := p.Unpack(ctx, l.Dir, l.WAL, u.tablespaceDirs); err != nil || p.Tablespaces == nil {
+		return err
+	}
+	parts, err := s.data.ListParts(l.Dir)
+	if err != nil {
+		return err
+	}
+	for _, x := range parts {
+		if x.Dir != l.WAL && x.Dir != u.tablespaceDirs[filepath.Base(x.Link)] {
+			return fmt.Errorf("the backup tool has linked %s to %s, which another server may use: fix how it lists and restores tablespaces", x.Link, x.Dir)
+		}
+	}
+	for oid, dir := range u.tablespaceDirs {
+		if !s.data.AnyPartIn(parts, dir) {
+			return fmt.Errorf("the backup tool has not linked pg_tblspc/%s to %s: fix how it restores tablespaces", oid, dir)
+		}
+	}
+	c, err := s.host.ControlDataOf(ctx, l.Dir)
+	if err != nil {
+		return err
+	}
+	u.size = c.SegmentSize
+	// With tablespace_map PostgreSQL would link the original locations again.
+	return errors.Join(s.host.RemoveFile(filepath.Join(l.Dir, "tablespace_map")), u.eachSegment(u.screen))
+}
+
+// makeTablespaceDir makes the folder of a tablespace that the group has, or had, at location.
+func (u *unpackedBackup) makeTablespaceDir(oid, location string) error {
+	s, dir := u.staging, u.layout.TablespaceDir(oid, location)
+	if place := datadir.ConfiguredLocation(location); u.separate && u.layout.TablespaceMap[place] == "" && u.isLocationUsed(place) {
+		return fmt.Errorf("place tablespace %s: %s has the files of another server: name a directory for the copy with --tablespace-map %[2]s=DIRECTORY", oid, place)
+	}
+	err := s.state.Update(func(rec *host.LocalState) error {
+		if !slices.Contains(rec.Scrap, dir) {
+			rec.Scrap = append(rec.Scrap, dir)
+		}
+		return nil
+	})
+	if err != nil {
+		return err
+	}
+	if err := s.host.Account.Do(func() error { return os.MkdirAll(dir, 0o700) }); err != nil {
+		return fmt.Errorf("make a directory for tablespace %s: %w: make %s and let it belong to %s, or name another place in postgresql.tablespace_map", oid, err, filepath.Dir(dir), s.host.Account.Name)
+	}
+	u.tablespaceDirs[oid] = dir
+	return nil
+}
+
+// isLocationUsed reports whether another data directory has a tablespace at a location.
+func (u *unpackedBackup) isLocationUsed(location string) bool {
+	entries, _ := u.staging.host.Account.ReadDir(location) // what is missing has none
+	return slices.ContainsFunc(entries, func(e fs.DirEntry) bool {
+		return strings.HasPrefix(e.Name(), "PG_") || datadir.IsManagedDir(e.Name()) && !strings.HasSuffix(e.Name(), u.layout.Stamp)
+	})
+}
+
+// replay calls run, which starts PostgreSQL in the copy, stops it, and says where its recovery ended.
+func (u *unpackedBackup) replay(run func() (end fsm.LSN, err error)) error {
+	u.staging.replaying.Store(u)
+	end, err := run()
+	u.staging.replaying.Store(nil)
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	switch {
+	case u.failed != nil:
+		return u.failed
+	case err != nil || u.size == 0:
+		return err
+	}
+	return errors.Join(u.eachSegment(u.reveal), u.dropUnused(end))
+}
+
+// ScreenWAL has to see each segment, fetched to path, before a copy beside the data directory replays it. It creates the tablespaces of that segment in
+// PostgreSQL's place. After an error the copy must not go on.
+func (s *Staging) ScreenWAL(start fsm.LSN, path string) error {
+	u := s.replaying.Load()
+	if u == nil {
+		return errors.New("no restore is under way on this node")
+	}
+	u.segments.Add(1)
+	if u.scanning.Load() {
+		u.fetched.CompareAndSwap(0, uint64(start)) // The replay will begin with the first segment.
+		return nil
+	}
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	if u.failed == nil {
+		u.failed = u.screen(start, path)
+	}
+	u.fetched.Store(uint64(start))
+	return u.failed
+}
+
+func (u *unpackedBackup) screen(start fsm.LSN, path string) error {
+	b, err := u.staging.host.Account.ReadFile(path, pgwal.MaxSegmentSize)
+	if err != nil {
+		return err
+	}
+	found, changed, err := u.filter.Hide(start, b)
+	if err != nil {
+		return err
+	}
+	for _, t := range found {
+		// PostgreSQL reads some segments twice, and a backup may have a tablespace that was created while it ran.
+		if slices.Contains(u.created, t) || u.staging.host.Exists(u.link(t)) {
+			continue
+		}
+		if err := u.createTablespace(t); err != nil {
+			return err
+		}
+		u.created = append(u.created, t)
+	}
+	if !changed {
+		return nil
+	}
+	return u.staging.host.ReplaceFile(path, b, 0o600)
+}
+
+func (u *unpackedBackup) link(t pgconf.NewTablespace) string {
+	return filepath.Join(u.layout.Dir, "pg_tblspc", strconv.FormatUint(uint64(t.OID), 10))
+}
+
+// catalogVersionAt is the same in the pg_control of every version.
+const catalogVersionAt = 12
+
+// createTablespace does what replaying the record would do, in a folder of the copy's own.
+func (u *unpackedBackup) createTablespace(t pgconf.NewTablespace) error {
+	s, link := u.staging, u.link(t)
+	control, err := s.host.Account.ReadFile(filepath.Join(u.layout.Dir, "global", "pg_control"), host.MaxSmallFileSize)
+	if err != nil || len(control) < catalogVersionAt+4 {
+		return errors.Join(errors.New("read the catalog version in pg_control"), err)
+	}
+	version := fmt.Sprintf("PG_%d_%d", s.host.MajorOf(u.layout.Dir), binary.NativeEndian.Uint32(control[catalogVersionAt:]))
+	if oid := filepath.Base(link); t.Location != "" {
+		if err := u.makeTablespaceDir(oid, t.Location); err != nil {
+			return err
+		}
+		if err := s.host.Account.Do(func() error { return os.Symlink(u.tablespaceDirs[oid], link) }); err != nil {
+			return err
+		}
+	}
+	return s.host.Account.Do(func() error {
+		return errors.Join(os.MkdirAll(filepath.Join(link, version), 0o700), host.SyncDir(link+"/"), host.SyncDir(link+"/.."), host.SyncDir(filepath.Dir(link)))
+	})
+}
+
+// reveal gives a segment its records back: standbys and the archive get it later.
+func (u *unpackedBackup) reveal(start fsm.LSN, path string) error {
+	if !u.filter.Touches(start, start+fsm.LSN(u.size)) {
+		return nil
+	}
+	b, err := u.staging.host.Account.ReadFile(path, pgwal.MaxSegmentSize)
+	if err != nil {
+		return err
+	}
+	u.filter.Reveal(start, b)
+	return u.staging.host.ReplaceFile(path, b, 0o600)
+}
+
+func (u *unpackedBackup) eachSegment(f func(start fsm.LSN, path string) error) error {
+	dir := filepath.Join(u.layout.Dir, host.WALDirName)
+	entries, err := u.staging.host.Account.ReadDir(dir)
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	for _, e := range entries {
+		path := filepath.Join(dir, e.Name())
+		if _, start, ok := pgconf.ParseSegmentName(strings.TrimSuffix(e.Name(), ".partial"), u.size); ok && u.staging.wal.IsSegmentUsed(path, start) {
+			if err := f(start, path); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// dropUnused removes the tablespaces whose records recovery did not reach, and the folders of those that it dropped.
+func (u *unpackedBackup) dropUnused(end fsm.LSN) error {
+	return u.staging.host.Account.Do(func() (err error) {
+		for _, t := range u.created {
+			if t.At >= end {
+				err = errors.Join(err, os.RemoveAll(u.link(t)))
+			}
+		}
+		for oid, dir := range u.tablespaceDirs {
+			if _, gone := os.Lstat(filepath.Join(u.layout.Dir, "pg_tblspc", oid)); errors.Is(gone, fs.ErrNotExist) {
+				err = errors.Join(err, os.RemoveAll(dir))
+			}
+		}
+		return err
+	})
+}

@@ -1,0 +1,266 @@
+package pgmanager
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+
+	"matriarch/fsm"
+	"matriarch/pgmanager/host"
+	"matriarch/pgmanager/pgwal"
+	"matriarch/pgmanager/settings"
+	"matriarch/pgmanager/unlogged"
+)
+
+// Server runs the steps of promotions and of routine maintenance on the running server.
+type Server struct {
+	host     *host.Host
+	state    *host.StateStore
+	sessions *host.Sessions
+	wal      *pgwal.Dir
+	unlogged *unlogged.Relations
+	applier  *settings.Applier
+	monitor  *Monitor
+	roles    *Roles
+}
+
+// ErrNotConfirmed means that a commit is on this disk, but its synchronous standbys have not been waited for.
+var ErrNotConfirmed = errors.New("not confirmed by synchronous standbys")
+
+// AwaitPromotion waits, for at most limit, until PostgreSQL removes standby.signal, one of the last steps of a promotion. Queries would slow it down.
+func (s *Server) AwaitPromotion(ctx context.Context, limit time.Duration) {
+	ctx, cancel := context.WithTimeout(ctx, limit)
+	defer cancel()
+	tick := time.NewTicker(pollInterval)
+	defer tick.Stop()
+	for ctx.Err() == nil && s.host.HasStandbySignal() {
+		<-tick.C
+	}
+}
+
+// PromotionPoint returns the timeline that the last promotion made, the one it left, and where. A server that was never
+// promoted has parent 0.
+func (s *Server) PromotionPoint(o Observation) (tl, parent fsm.Timeline, fork fsm.LSN, err error) {
+	switch {
+	case !o.Reachable:
+		return 0, 0, 0, fmt.Errorf("read the promotion point: the server does not answer: %s", o.Reason)
+	case o.InRecovery:
+		return 0, 0, 0, errors.New("read the promotion point: the server is still a standby")
+	}
+	h, err := s.wal.ReadHistory(o.Timeline)
+	if err != nil {
+		return 0, 0, 0, fmt.Errorf("read the promotion point: %w", err)
+	}
+	p, ok := h.Parent()
+	if !ok && o.Timeline > 1 {
+		return 0, 0, 0, fmt.Errorf("read the promotion point: no history of timeline %d in pg_wal", o.Timeline)
+	}
+	return o.Timeline, p.Timeline, p.End, nil
+}
+
+// FirstCommit writes a mark of the epoch into the log as a synchronous transaction and returns a position at or behind its
+// commit. Before it, the timeline is recorded as the epoch's: an adopted server goes on with the one that it has. It waits for the synchronous standbys until ctx ends; a wait that is broken off in any way is an error, with
+// ErrNotConfirmed when the commit itself was done.
+func (s *Server) FirstCommit(ctx context.Context, e fsm.Epoch) (fsm.LSN, error) {
+	lsn, err := s.firstCommit(ctx, e)
+	if err != nil {
+		return 0, fmt.Errorf("first commit of epoch %s: %w", e, err)
+	}
+	return lsn, nil
+}
+
+func (s *Server) firstCommit(ctx context.Context, e fsm.Epoch) (lsn fsm.LSN, err error) {
+	c, giveBack, err := s.sessions.Borrow(ctx)
+	if err != nil {
+		return 0, err
+	}
+	defer func() { giveBack(err) }()
+	if err := s.claimTimeline(ctx, c, e); err != nil {
+		return 0, err
+	}
+	tx, err := c.Begin(ctx)
+	if err != nil {
+		return 0, err
+	}
+	const mark = "SELECT pg_logical_emit_message(true, 'matriarch', $1::text), set_config('synchronous_commit', 'on', true), " +
+		"set_config('application_name', 'matriarch first commit', true)"
+	if _, err := tx.Exec(ctx, mark, e.String()); err != nil {
+		return 0, errors.Join(err, tx.Rollback(ctx))
+	}
+	delete(c.PgConn().CustomData(), host.WarnedKey) // a session may begin with one, about collations for instance
+	err = tx.Commit(ctx)
+	// A broken wait still commits and says so by a warning only.
+	if ctx.Err() != nil || (err == nil && c.PgConn().CustomData()[host.WarnedKey] != nil) {
+		return 0, fmt.Errorf("%w: %w", ErrNotConfirmed, errors.Join(err, context.Cause(ctx)))
+	}
+	if err != nil {
+		return 0, err
+	}
+	var text string
+	if err := c.QueryRow(ctx, "SELECT pg_current_wal_lsn()::text").Scan(&text); err != nil {
+		return 0, err
+	}
+	return fsm.ParseLSN(text)
+}
+
+// claimTimeline records that the timeline written to is of this epoch.
+func (s *Server) claimTimeline(ctx context.Context, c *pgx.Conn, e fsm.Epoch) error {
+	var segment string
+	if err := c.QueryRow(ctx, "SELECT substr(pg_walfile_name(pg_current_wal_insert_lsn()), 1, 8)").Scan(&segment); err != nil {
+		return err
+	}
+	tl, err := strconv.ParseUint(segment, 16, 32)
+	if err != nil {
+		return fmt.Errorf("read the timeline: %w", err)
+	}
+	return s.state.SetLineage(map[fsm.Timeline]fsm.Epoch{fsm.Timeline(tl): e})
+}
+
+// StartFreshSegment begins another segment of the log, unless the present one is hardly used: a standby that follows anew asks for the
+// whole of it.
+func (s *Server) StartFreshSegment(ctx context.Context) error {
+	return s.sessions.WithConn(ctx, "begin a WAL segment", func(c *pgx.Conn) error {
+		const unlessFresh = `SELECT CASE WHEN pg_is_in_recovery() THEN NULL
+			WHEN (pg_current_wal_lsn() - '0/0') % (SELECT setting::int8 FROM pg_settings WHERE name = 'wal_segment_size') > 65536 THEN pg_switch_wal() END`
+		_, err := c.Exec(ctx, unlessFresh)
+		return err
+	})
+}
+
+// Checkpoint runs a checkpoint (on a standby a restart point) and waits for its end.
+func (s *Server) Checkpoint(ctx context.Context) error {
+	return s.sessions.WithConn(ctx, "checkpoint", func(c *pgx.Conn) error {
+		_, err := c.Exec(ctx, "CHECKPOINT")
+		return err
+	})
+}
+
+// ArmSynchronousCommit returns once every commit waits for the synchronous standbys that are named when it is called. The checkpointer tells the backends that
+// there are names, and reads its settings before it begins a checkpoint that was asked for. The session is a new one: that there can be one proves
+// that the postmaster has told all its children to read them.
+func (s *Server) ArmSynchronousCommit(ctx context.Context) error {
+	c, err := s.sessions.Connect(ctx)
+	if err != nil {
+		return fmt.Errorf("make commits wait for standbys: %w", err)
+	}
+	defer host.CloseConn(c)
+	if _, err := c.Exec(ctx, "CHECKPOINT"); err != nil {
+		return fmt.Errorf("make commits wait for standbys: %w", err)
+	}
+	return nil
+}
+
+// pollInterval is how often a step of a promotion is checked. Clients wait meanwhile.
+const pollInterval = 2 * time.Millisecond
+
+// MarkWAL writes a small record into a primary's log, makes it durable here only, and returns a position at or behind it.
+// Standbys answer it at once, which a barrier needs.
+func (s *Server) MarkWAL(ctx context.Context) (lsn fsm.LSN, err error) {
+	err = s.sessions.WithConn(ctx, "mark the WAL", func(c *pgx.Conn) error {
+		if err := writeMark(ctx, c); err != nil {
+			return err
+		}
+		var text string
+		if err := c.QueryRow(ctx, "SELECT pg_current_wal_lsn()::text").Scan(&text); err != nil {
+			return err
+		}
+		lsn, err = fsm.ParseLSN(text)
+		return err
+	})
+	return lsn, err
+}
+
+func writeMark(ctx context.Context, c *pgx.Conn) error {
+	if _, err := c.Exec(ctx, "SET synchronous_commit = local"); err != nil {
+		return err
+	}
+	_, err := c.Exec(ctx, "SELECT pg_logical_emit_message(true, 'matriarch', 'barrier')")
+	return err
+}
+
+// The startup process is in no list of backends, so that pg_blocking_pids does not know it. Of those who read what the log removes, the oldest
+// snapshots are in the way first; the others may not be at all, and a session without one is not.
+const endBlockingSQL = `WITH replay AS (
+		SELECT pid, coalesce(wait_event_type, '') AS kind, coalesce(wait_event, '') AS event FROM pg_stat_activity WHERE backend_type = 'startup'),
+	readers AS (
+		SELECT pid, age(backend_xmin) AS age FROM pg_stat_activity
+		WHERE backend_type = 'client backend' AND backend_xmin IS NOT NULL AND pid <> pg_backend_pid()),
+	blocking AS (
+		SELECT h.pid FROM replay r JOIN pg_locks w ON w.pid = r.pid AND NOT w.granted
+			JOIN pg_locks h ON h.granted AND h.pid <> w.pid
+			AND (h.locktype, h.database, h.relation, h.classid, h.objid) IS NOT DISTINCT FROM (w.locktype, w.database, w.relation, w.classid, w.objid)
+		UNION
+		SELECT d.pid FROM replay r, readers d
+		WHERE (r.event LIKE 'RecoveryConflict%' OR r.kind LIKE 'Buffer%') AND d.age = (SELECT max(age) FROM readers))
+	SELECT count(pg_terminate_backend(pid)) FROM blocking WHERE pid <> pg_backend_pid()`
+
+// UnblockReplay lets a standby's replay go on: it is resumed where somebody paused it, and the sessions that are in its way now are ended. Others
+// may be in the way of what follows.
+func (s *Server) UnblockReplay(ctx context.Context) (ended int, err error) {
+	err = s.sessions.WithConn(ctx, "unblock replay", func(c *pgx.Conn) error {
+		if _, err := c.Exec(ctx, "SELECT pg_wal_replay_resume() WHERE pg_is_in_recovery() AND pg_is_wal_replay_paused()"); err != nil {
+			return err
+		}
+		if err := s.resetReplayDelay(ctx, c); err != nil {
+			return err
+		}
+		return c.QueryRow(ctx, endBlockingSQL).Scan(&ended)
+	})
+	return ended, err
+}
+
+// resetReplayDelay takes back what ALTER SYSTEM has set: it beats the settings with which a winner replays at once.
+func (s *Server) resetReplayDelay(ctx context.Context, c *pgx.Conn) error {
+	rows, err := c.Query(ctx, `SELECT name FROM pg_settings WHERE sourcefile LIKE '%/postgresql.auto.conf'
+		AND name IN ('recovery_min_apply_delay', 'max_standby_streaming_delay', 'max_standby_archive_delay')`)
+	if err != nil {
+		return err
+	}
+	names, err := pgx.CollectRows(rows, pgx.RowTo[string])
+	if err != nil || len(names) == 0 {
+		return err
+	}
+	if err := settings.ResetParameters(ctx, s.host, c, names, "they would hold up a promotion: set them again on the standby that should have them"); err != nil {
+		return err
+	}
+	_, err = c.Exec(ctx, "SELECT pg_reload_conf()")
+	return err
+}
+
+// SwitchWAL commits a transaction and switches to a new WAL segment. Once the old segment is archived, its last commit
+// proves that the archive can be restored to the time of the call.
+func (s *Server) SwitchWAL(ctx context.Context) (tl fsm.Timeline, end fsm.LSN, err error) {
+	err = s.sessions.WithConn(ctx, "switch to a new WAL segment", func(c *pgx.Conn) error {
+		var segment, at string
+		if _, err := c.Exec(ctx, "SELECT pg_logical_emit_message(true, 'matriarch', 'restore')"); err != nil {
+			return err
+		}
+		if err := c.QueryRow(ctx, "SELECT pg_walfile_name(at), at::text FROM pg_switch_wal() at").Scan(&segment, &at); err != nil {
+			return err
+		}
+		n, err := strconv.ParseUint(segment[:min(8, len(segment))], 16, 32)
+		if err != nil {
+			return fmt.Errorf("read the timeline: %w", err)
+		}
+		tl = fsm.Timeline(n)
+		end, err = fsm.ParseLSN(strings.TrimSpace(at))
+		return err
+	})
+	return tl, end, err
+}
+
+// ReinstateUnlogged gives the unlogged relations their contents back before a promotion, if these are still valid.
+func (s *Server) ReinstateUnlogged(ctx context.Context) error {
+	return s.unlogged.Reinstate(ctx, func() (bool, fsm.LSN, error) {
+		o := s.monitor.Observe(ctx)
+		if !o.Reachable {
+			return false, 0, fmt.Errorf("PostgreSQL does not answer: %s", o.Reason)
+		}
+		return o.InRecovery, o.ReplayLSN, nil
+	})
+}

@@ -1,0 +1,310 @@
+package settings
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"path/filepath"
+	"reflect"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+
+	"github.com/jackc/pgx/v5"
+
+	"matriarch/fsm"
+	"matriarch/pgmanager/host"
+	"matriarch/pgmanager/pgconf"
+)
+
+// AccessRules writes pg_hba.conf and pg_ident.conf, and keeps them loadable.
+type AccessRules struct {
+	host     *host.Host
+	sessions *host.Sessions
+	files    *Files
+	startup  *Startup
+
+	mu           sync.Mutex          // guards the fields up to the blank line; never held during a query
+	template     *pgconf.HBA         // the last Apply's rules, without the user's lines; nil before the first Apply
+	refused      map[string]bool     // the user's lines of pg_hba.conf that PostgreSQL has refused
+	patterns     map[string]bool     // whether PostgreSQL compiles each regular expression of pg_ident.conf
+	newPatterns  []string            // regular expressions that are not in patterns yet
+	ruleFiles    map[string][]string // for each of the user's lines in the file, the files that the line reads
+	written      []string            // the lines of the generated pg_hba.conf
+	adoptedError fsm.Condition       // reports the invalid lines in the pg_hba.conf of an adopted server
+	loadedRules  []pgconf.Rule       // the reported rules at the last check that found no invalid line
+
+	report          atomic.Pointer[accessReport]
+	failedLastCheck atomic.Bool // the last periodic check left a failing line in place
+}
+
+// NewAccessRules returns the AccessRules of a server. A server must have only one.
+func NewAccessRules(h *host.Host, sessions *host.Sessions, files *Files, startup *Startup) *AccessRules {
+	return &AccessRules{
+		host: h, sessions: sessions, files: files, startup: startup,
+		refused: map[string]bool{}, patterns: map[string]bool{},
+	}
+}
+
+// PostgreSQL loads pg_hba.conf entirely or not at all, so one invalid line would keep the members' lines out of force
+// and the server from starting. Leaving the line out would pass its clients on to later lines. Matriarch therefore
+// writes a reject rule in the line's place, until the line loads again (decision 93).
+
+// accessReport is the part of an Observation that describes the access rules.
+type accessReport struct {
+	Invalid fsm.Conditions // the lines that do not load
+	rules   []pgconf.Rule
+}
+
+// maxReportedLines bounds the report, which is part of the replicated state.
+const maxReportedLines = 5
+
+var (
+	errRefusedLine = errors.New("PostgreSQL refuses it")
+	errRuleFailing = errors.New("a line of pg_hba.conf has stopped loading")
+)
+
+// failurePolicy says what happens to a line that has stopped loading.
+type failurePolicy int
+
+const (
+	replaceFailing failurePolicy = iota // A reject rule takes the line's place.
+	keepFailing                         // Nothing changes, and the error is errRuleFailing.
+)
+
+// write writes pg_hba.conf and pg_ident.conf, and reports whether the server must reload. It reads the
+// files that the user's lines name each time. A nil template keeps the rules of the last Apply.
+func (a *AccessRules) write(template *pgconf.HBA, policy failurePolicy) (changed bool, err error) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if template != nil {
+		a.template = template
+	}
+	if a.template == nil {
+		return false, nil
+	}
+	hba := *a.template
+	adopted, adoptedErr := host.ReadAdoptionRecord(a.host.Config)
+	lines, files, problems := a.replaceInvalidRules()
+	for line := range a.ruleFiles {
+		if _, loads := files[line]; !loads && policy == keepFailing && adopted.HBAFile == "" {
+			return false, errRuleFailing
+		}
+	}
+	hba.Lines, a.ruleFiles = lines, files
+	// A line that PostgreSQL has not been asked about may be why the last start failed.
+	hba.Apart = hba.Apart && a.startup.unanswered.Load()
+	content := pgconf.RenderHBA(hba)
+	hbaChanged, hbaErr := a.host.UpdateRunFile(a.host.HBAFile(), content, host.PostgresReadable)
+	a.written = strings.Split(string(content), "\n")
+
+	identMaps, mapProblems := a.loadableMaps()
+	ident := pgconf.RenderIdent(a.host.Superuser, []string{"root", a.host.Account.Name}, identMaps)
+	identChanged, identErr := a.host.UpdateRunFile(a.host.IdentFile(), ident, host.PostgresReadable)
+
+	if adopted.HBAFile != "" { // The server does not read the generated files before its next start.
+		problems, mapProblems = nil, nil
+	}
+	problems.Add(mapProblems...)
+	problems.Add(a.adoptedError)
+	if extra := len(problems) - maxReportedLines; extra > 0 {
+		problems = append(problems[:maxReportedLines], fsm.MoreAccessRulesFail.With(extra))
+	}
+	rulesChanged := a.publishReport(problems, a.readRulesOnDisk(adopted.HBAFile))
+	return hbaChanged || identChanged || rulesChanged, errors.Join(hbaErr, identErr, adoptedErr)
+}
+
+// publishReport stores the report, and returns whether its rules have changed. The report is then true only after
+// a reload, because the change may come from a file that Matriarch does not write. The caller holds a.mu.
+func (a *AccessRules) publishReport(invalid fsm.Conditions, rules []pgconf.Rule) (rulesChanged bool) {
+	if a.adoptedError.Code != "" && a.loadedRules != nil { // PostgreSQL keeps its former rules.
+		rules = a.loadedRules
+	}
+	old := a.report.Swap(&accessReport{Invalid: invalid, rules: rules})
+	if len(invalid) > 0 && (old == nil || !slices.Equal(old.Invalid, invalid)) {
+		a.host.Log.Error("access rules do not load", "reason", fmt.Sprint(invalid))
+	}
+	return old != nil && !reflect.DeepEqual(old.rules, rules)
+}
+
+// replaceInvalidRules returns the user's lines with reject rules in place of those that do not load, the files
+// that each remaining line reads, and a condition for each replaced line.
+func (a *AccessRules) replaceInvalidRules() (lines []string, files map[string][]string, problems fsm.Conditions) {
+	all := a.files.ConfiguredRules()
+	maps.DeleteFunc(a.refused, func(line string, _ bool) bool { return !slices.Contains(all, line) })
+	files = map[string][]string{}
+	reader := authReader{as: a.host.Account}
+	for _, line := range all {
+		reader.read = nil
+		_, err := reader.expandLine(line, a.host.RunDir)
+		if err == nil && a.refused[line] {
+			err = errRefusedLine
+		}
+		if err == nil {
+			lines, files[line] = append(lines, line), reader.read
+			continue
+		}
+		rules, selector := pgconf.RejectInstead(line)
+		lines = append(lines, rules...)
+		problems.Add(fsm.HBALineInvalid.With(selector, fsm.ParseAuthLine(line).WithoutOptions(), err))
+	}
+	return lines, files, problems
+}
+
+// readRulesOnDisk returns the rules of the server's pg_hba.conf, with the contents of the files that they name. It
+// returns nil if no rule trusts an address. adoptedHBA is empty unless the server still reads its own file.
+func (a *AccessRules) readRulesOnDisk(adoptedHBA string) []pgconf.Rule {
+	lines, dir := a.written, a.host.RunDir
+	if adoptedHBA != "" {
+		if own, err := ReadClientRules(a.host.Account, adoptedHBA); err == nil {
+			lines, dir = own, filepath.Dir(adoptedHBA)
+		}
+	}
+	var rules []pgconf.Rule
+	reader := authReader{as: a.host.Account}
+	for _, rule := range pgconf.ParseRules(lines) {
+		expanded, _ := reader.expand(rule.Line, dir, 0) // A line that does not load admits no client.
+		for _, line := range expanded {
+			rules = append(rules, pgconf.Rule{Line: line, Label: rule.Label})
+		}
+	}
+	if !slices.ContainsFunc(rules, pgconf.Rule.TrustsAddress) {
+		return nil
+	}
+	return rules
+}
+
+// refusedRule is a row of pg_hba_file_rules that did not load.
+type refusedRule struct {
+	File    string // empty for the server's hba_file
+	Line    int
+	Message string
+}
+
+// refusedRulesSQL selects the rows whose column type is null. The column error is unreliable: PostgreSQL refuses some
+// lines without a message, and loads a hostssl line despite its message. The column file_name is new in PostgreSQL 16.
+const refusedRulesSQL = `SELECT coalesce(nullif(to_jsonb(r) ->> 'file_name', current_setting('hba_file')), ''),
+	line_number, coalesce(error, '') FROM pg_hba_file_rules r WHERE type IS NULL`
+
+// check asks the running server which lines it cannot load, replaces these, and signals the server if that
+// changes a file.
+func (a *AccessRules) check(ctx context.Context, c *pgx.Conn, pid int, policy failurePolicy) error {
+	a.mu.Lock()
+	written, newPatterns := a.written, a.newPatterns
+	a.mu.Unlock()
+	var hbaFile string
+	if err := c.QueryRow(ctx, "SELECT current_setting('hba_file')").Scan(&hbaFile); err != nil {
+		return fmt.Errorf("check the access rules: %w: %w", ErrUnverified, err)
+	}
+	rows, _ := c.Query(ctx, refusedRulesSQL) // CollectRows returns the error.
+	refused, err := pgx.CollectRows(rows, pgx.RowToStructByPos[refusedRule])
+	patterns, patternErr := compilePatterns(ctx, c, newPatterns)
+	if err := errors.Join(err, patternErr); err != nil {
+		return fmt.Errorf("check the access rules: %w: %w", ErrUnverified, err)
+	}
+	if policy == keepFailing && len(refused) > 0 && hbaFile == a.host.HBAFile() {
+		return errRuleFailing
+	}
+	a.mu.Lock()
+	hadAdoptedError, rewritten := a.adoptedError.Code != "", !slices.Equal(written, a.written)
+	maps.Copy(a.patterns, patterns)
+	if !rewritten {
+		a.recordRefusedRules(hbaFile, refused)
+	}
+	a.mu.Unlock()
+	if rewritten { // The line numbers may be those of either file.
+		return a.check(ctx, c, pid, policy)
+	}
+	if len(refused) == 0 && len(patterns) == 0 && !hadAdoptedError {
+		return nil
+	}
+	changed, err := a.write(nil, policy)
+	if repaired := hadAdoptedError && len(refused) == 0; changed || repaired {
+		err = errors.Join(err, a.host.SendSIGHUP(pid))
+	}
+	return err
+}
+
+// recordRefusedRules finds the user's lines that the refused rows come from.
+func (a *AccessRules) recordRefusedRules(hbaFile string, refused []refusedRule) {
+	if report := a.report.Load(); report != nil && len(refused) == 0 && a.adoptedError.Code == "" {
+		a.loadedRules = report.rules
+	}
+	a.adoptedError = fsm.Condition{}
+	if hbaFile != a.host.HBAFile() {
+		if len(refused) > 0 {
+			file := resolvePath(filepath.Dir(hbaFile), refused[0].File)
+			if refused[0].File == "" {
+				file = hbaFile
+			}
+			a.adoptedError = fsm.AdoptedHBAInvalid.With(file, refused[0].Line)
+		}
+		return
+	}
+	for _, row := range refused {
+		for line, files := range a.ruleFiles {
+			inFile := slices.Contains(files, filepath.Clean(row.File))
+			if !inFile && (row.File != "" || row.Line > len(a.written) || a.written[row.Line-1] != line) {
+				continue
+			}
+			a.refused[line] = true
+			// PostgreSQL's message may quote a file or an option.
+			if rule := fsm.ParseAuthLine(line); len(files) == 0 && rule.WithoutOptions() == rule.String() {
+				a.host.Log.Error("a line of pg_hba.conf does not load", "line", rule.String(), "error", row.Message)
+			}
+		}
+	}
+}
+
+// Maintain puts lines that load again back into force, and replaces lines that have stopped loading. It
+// replaces a line only if the previous call has failed too: a lookup may fail once, or a file may be half written, and
+// PostgreSQL keeps the rules that it has loaded.
+func (a *AccessRules) Maintain(ctx context.Context) error {
+	pid, running := a.host.RunningPostmaster()
+	if !running {
+		return nil
+	}
+	retryErr := a.retryRefusedRules(ctx)
+	policy := keepFailing
+	if a.failedLastCheck.Swap(false) {
+		policy = replaceFailing
+	}
+	changed, err := a.write(nil, policy)
+	if errors.Is(err, errRuleFailing) { // PostgreSQL must not open the line's files: one may be a FIFO.
+		a.failedLastCheck.Store(true)
+		return retryErr
+	}
+	if changed {
+		err = errors.Join(err, a.host.SendSIGHUP(pid))
+	}
+	return errors.Join(retryErr, err, a.sessions.WithConn(ctx, "check the access rules", func(c *pgx.Conn) error {
+		err := a.check(ctx, c, pid, policy)
+		if errors.Is(err, errRuleFailing) {
+			a.failedLastCheck.Store(true)
+			return nil
+		}
+		return err
+	}))
+}
+
+// retryRefusedRules forgets the refusals that a trial start does not repeat. A file may have been corrected, or the
+// name of a RADIUS server may resolve again.
+func (a *AccessRules) retryRefusedRules(ctx context.Context) error {
+	a.mu.Lock()
+	lines := slices.Sorted(maps.Keys(a.refused))
+	a.mu.Unlock()
+	for _, line := range lines {
+		refused, err := validateRules(ctx, a.host, nil, []string{line})
+		if err != nil {
+			return err
+		}
+		if len(refused) == 0 {
+			a.mu.Lock()
+			delete(a.refused, line)
+			a.mu.Unlock()
+		}
+	}
+	return nil
+}

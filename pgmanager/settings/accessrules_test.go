@@ -1,0 +1,416 @@
+package settings_test
+
+import (
+	"fmt"
+	"log/slog"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"syscall"
+	"testing"
+
+	"github.com/jackc/pgx/v5"
+
+	"matriarch/internal/view"
+	"matriarch/pgmanager"
+	"matriarch/pgmanager/host"
+	"matriarch/pgmanager/pgconf"
+	"matriarch/pgmanager/pgtest"
+	"matriarch/pgmanager/settings"
+)
+
+const admitAll = "host all all 127.0.0.0/8 scram-sha-256"
+
+// primaryWithClients returns a primary with the roles app and bob, whose password is x.
+func primaryWithClients(t *testing.T) *pgtest.Node {
+	p := pgtest.Primary(t)
+	p.SQL("CREATE ROLE app LOGIN PASSWORD 'x'; CREATE ROLE bob LOGIN PASSWORD 'x'")
+	return p
+}
+
+// A strict line that does not load must not hand its clients to the laxer line after it.
+func TestInvalidRuleFailsClosed(t *testing.T) {
+	p := primaryWithClients(t)
+	fifo := filepath.Join(p.Dir, "fifo")
+	p.Must(syscall.Mkfifo(fifo, 0o644))
+	cases := map[string]string{ // the line, and who may still log in
+		"host all bob 127.0.0.0/8 ldap ldapbindpasswd=SECRET":                   "app",
+		"host all bob 127.0.0.0/8 ldap SECRET":                                  "app",
+		"host all bob all cert":                                                 "app",
+		"host all bob all radius radiusservers=a..invalid radiussecrets=SECRET": "app",
+		`host all bob all reject \`:                                             "app",
+		"host all bob 10.0.0.0/8 scram":                                         "app bob",
+		"host all bob 127.0.0.0/33 reject":                                      "",
+		"host bob 127.0.0.0/8 reject":                                           "",
+		"hots all bob all reject":                                               "",
+		"host @/no/such/file bob all reject":                                    "app",
+		"host all @" + fifo + " all reject":                                     "",
+		"host all @" + p.WriteFile("empty", "") + " all reject":                 "",
+		"host all @" + p.WriteFile("outer", "@/SECRET\n") + " all reject":       "",
+		"host all bob all @" + p.WriteFile("method", "SECRET\n"):                "",
+		"include " + p.WriteFile("more", "host all bob all SECRET\n"):           "",
+	}
+	for line, admitted := range cases {
+		t.Log(line)
+		p.Apply(settings.Desired{Phase: pgconf.Open, Nodes: pgtest.Everyone, Cluster: settings.ClusterParameters{HBA: []string{admitAll}}})
+		p.AwaitAdmitted("app bob")
+		p.Apply(settings.Desired{Phase: pgconf.Open, Nodes: pgtest.Everyone, Cluster: settings.ClusterParameters{HBA: []string{line, admitAll}}})
+		p.AwaitAdmitted(admitted)
+		if report := strings.Join(view.AccessProblems(p.Answer().Conditions), ""); !strings.Contains(report, "rejected") || strings.Contains(report, "SECRET") {
+			t.Errorf("%s is reported as %q", line, report)
+		}
+		if state := p.Login("boss", p.Host.SuperuserPassword, "postgres"); state != "" {
+			t.Errorf("%s locks out the members: %s", line, state)
+		}
+	}
+}
+
+// A list of banned roles that becomes unreadable keeps them out through a reload and a restart, until it is repaired.
+func TestInvalidRuleHeals(t *testing.T) {
+	p := primaryWithClients(t)
+	banned := p.WriteFile("banned", "bob\n")
+	options := p.WriteFile("options", "reject\n")
+	conf := settings.Desired{Phase: pgconf.Open, Nodes: pgtest.Everyone, Cluster: settings.ClusterParameters{
+		HBA: []string{"host all @" + banned + " all @" + options, admitAll},
+	}}
+	p.Apply(conf)
+	p.AwaitAdmitted("app")
+	p.Must(os.Remove(banned))
+	p.Apply(conf)
+	p.AwaitAdmitted("")
+	p.End(syscall.SIGINT)
+	p.Start()
+	p.AwaitAdmitted("")
+	p.WriteFile("banned", "bob\n")
+	p.Maintain()
+	p.AwaitAdmitted("app")
+
+	p.WriteFile("options", "rejekt\n") // Only PostgreSQL can find this error.
+	p.Maintain()
+	p.Maintain()
+	p.AwaitAdmitted("")
+	p.Maintain()
+	if strings.Join(view.AccessProblems(p.Answer().Conditions), "") == "" {
+		t.Error("the line is not reported")
+	}
+	p.WriteFile("options", "reject\n")
+	p.Maintain()
+	p.AwaitAdmitted("app")
+	if report := strings.Join(view.AccessProblems(p.Answer().Conditions), ""); report != "" {
+		t.Errorf("still reported: %s", report)
+	}
+}
+
+// An invalid line of pg_ident.conf must not keep a mapping in force that was removed at the same time.
+func TestInvalidMapKeepsNoOldMapping(t *testing.T) {
+	p := pgtest.Primary(t)
+	for _, line := range []string{"m /(SECRET app", "m a,SECRET app", "m @/no/such/file app", `m "SECRET app`} {
+		p.Must(p.Host.ReplaceFile(filepath.Join(p.Host.DataDir, "pg_ident.conf"), []byte("# maps\n"+line+"\nm a b\n"), 0o600))
+		p.Apply(settings.Desired{Phase: pgconf.Open, Nodes: pgtest.Everyone})
+		inForce, err := os.ReadFile(p.Host.IdentFile())
+		p.Must(err)
+		if strings.Contains(string(inForce), line) || !strings.Contains(string(inForce), "\nm a b\n") {
+			t.Errorf("PostgreSQL would keep its old maps:\n%s", inForce)
+		}
+		if report := strings.Join(view.AccessProblems(p.Answer().Conditions), ""); !strings.Contains(report, "line 2 of") || strings.Contains(report, "SECRET") {
+			t.Errorf("%s is reported as %q", line, report)
+		}
+	}
+}
+
+// The start during a rewind, and an agent that has not read the newest state yet, keep the cluster's rules.
+func TestOlderStateKeepsTheRules(t *testing.T) {
+	n := pgtest.NewNode(t)
+	const ban = "host all bob all reject"
+	current := settings.ClusterParameters{
+		HBA: []string{ban, "default"}, ClosedByDefault: true, Node: "a", Incarnation: 1, Index: 9, Revision: 2,
+	}
+	for _, c := range []struct {
+		name string
+		next settings.ClusterParameters
+		kept bool
+	}{
+		{"a rewind", settings.ClusterParameters{}, true},
+		{"an empty state", settings.ClusterParameters{Node: "a"}, true},
+		{"an old snapshot", settings.ClusterParameters{Node: "a", Incarnation: 1, Index: 8, Revision: 2}, true},
+		{"a primary that waits for its standbys", settings.ClusterParameters{Node: "a", Incarnation: 1, Index: 10}, true},
+		{"a newer revision", settings.ClusterParameters{Node: "a", Incarnation: 1, Index: 10, Revision: 3}, false},
+		{"a recovered cluster", settings.ClusterParameters{Node: "a", Incarnation: 2}, false},
+		{"a node that joined again", settings.ClusterParameters{Node: "b", Incarnation: 1}, false},
+	} {
+		n.Settings.Cluster().Store(nil)
+		for _, g := range []settings.ClusterParameters{current, c.next} {
+			_, err := n.Applier.Apply(settings.Desired{Cluster: g})
+			n.Must(err)
+		}
+		rules, err := os.ReadFile(n.Host.HBAFile())
+		n.Must(err)
+		kept := strings.Contains(string(rules), ban) && !strings.Contains(string(rules), "0.0.0.0/0")
+		if kept != c.kept {
+			t.Errorf("%s:\n%s", c.name, rules)
+		}
+	}
+}
+
+// The reports of a server, which viewers can read, name parameters and quote no value that is hidden from viewers.
+func TestReportsQuoteNoValues(t *testing.T) {
+	p := pgtest.Primary(t)
+	p.Host.IsValueVisible = nil
+	p.SQL("ALTER SYSTEM SET session_preload_libraries = 'SECRET'")
+	p.Must(os.WriteFile(p.Host.ConfigFile, []byte("recovery_target_name = 'SECRET'\n"), 0o600))
+	p.Apply(settings.Desired{Phase: pgconf.Open, Nodes: pgtest.Everyone, Cluster: settings.ClusterParameters{Parameters: map[string]string{
+		"shared_preload_libraries": "SECRET", "event_source": "SECRET", "max_files_per_process": "900",
+	}}})
+	check := func(name string) {
+		t.Helper()
+		var all string
+		p.Eventually("reports "+name, func(o pgmanager.Observation) bool {
+			p.Auditor.AuditNext()
+			all = strings.Join(append(view.SettingWarnings(o.Conditions), fmt.Sprint(o.Conditions), p.Startup.ExitReason(true)), "\n")
+			return strings.Contains(all, name)
+		})
+		if strings.Contains(all, "SECRET") {
+			t.Errorf("a value is quoted:\n%s", all)
+		}
+	}
+	for _, name := range []string{"event_source", "session_preload_libraries", "recovery_target", "would not start"} {
+		check(name)
+	}
+	p.End(syscall.SIGINT)
+	failsToStart(p)
+	if words := p.Startup.ExitReason(true); words == "" || strings.Contains(words, "SECRET") {
+		t.Errorf("the failed start is reported as %q", words)
+	}
+	p.Start()
+	check("did not start with")
+}
+
+// The periodic check replaces a working line only if the line fails twice in a row.
+func TestOneFailedCheckKeepsTheRule(t *testing.T) {
+	p := pgtest.Primary(t)
+	line := "host all @" + p.WriteFile("banned", "bob\n") + " all @" + p.WriteFile("method", "reject\n")
+	p.Apply(settings.Desired{Phase: pgconf.Open, Nodes: pgtest.Everyone, Cluster: settings.ClusterParameters{HBA: []string{line, admitAll}}})
+	for _, step := range []struct {
+		file, text string
+		replaced   bool
+	}{
+		{"banned", "", false},
+		{"banned", "bob\n", false},
+		{"method", "rejekt\n", false},
+		{"method", "reject\n", false},
+		{"banned", "", false},
+		{"banned", "", true},
+		{"banned", "", true},
+		{"banned", "bob\n", false},
+	} {
+		p.WriteFile(step.file, step.text)
+		p.Maintain()
+		if report := strings.Join(view.AccessProblems(p.Answer().Conditions), ""); (report != "") != step.replaced {
+			t.Fatalf("%+v: %q", step, report)
+		}
+	}
+}
+
+// An exposure is reported until the server has loaded rules without it.
+func TestExposureEndsWithReload(t *testing.T) {
+	n := pgtest.NewForeignNode(t)
+	const local = "local all all peer\n"
+	n.Edit("pg_hba.conf", func(string) string { return local + "host all all 127.0.0.0/8 trust\n" })
+	n.Serve()
+	n.AsOwner("CREATE ROLE app LOGIN; CREATE ROLE bob LOGIN")
+	n.Host.HBA = n.Adopt().HBA
+	n.Apply(settings.Desired{Phase: pgconf.Open, Nodes: pgtest.Everyone})
+	n.Maintain()
+	n.Edit("pg_hba.conf", func(s string) string { return strings.Replace(s, "/8 trust", "/8 rejekt", 1) })
+	n.Maintain()
+	n.AwaitAdmitted("app bob")
+	if n.Answer().Rules == nil {
+		t.Error("the trust line is still loaded, and not reported")
+	}
+	n.Edit("pg_hba.conf", func(s string) string { return strings.Replace(s, "rejekt", "trust", 1) })
+	n.Maintain()
+	n.Edit("pg_hba.conf", func(s string) string { return strings.Replace(s, "/8 trust", "/8 reject", 1) })
+	n.Maintain()
+	if rules := n.Answer().Rules; rules != nil {
+		t.Errorf("still reported: %v", rules)
+	}
+	n.AwaitAdmitted("")
+}
+
+// Neither the report nor the agent's log quotes a part of an option.
+func TestInvalidOptionsAreNotQuoted(t *testing.T) {
+	n := pgtest.NewNode(t)
+	var log strings.Builder
+	n.Host.Log = slog.New(slog.NewTextHandler(&log, nil))
+	const twoWords = "host all bob all ldap ldapbindpasswd=two SECRET"
+	_, err := n.Applier.Apply(settings.Desired{Phase: pgconf.Open, Cluster: settings.ClusterParameters{HBA: []string{
+		twoWords, "host all bob all radius radiussecrets=a,@SECRET", "host all bob all ldap ldapbindpasswd=a @SECRET",
+		"host bob ldap ldapbindpasswd=a,@SECRET",
+	}}})
+	n.Must(err)
+	settings.RecordRefusedRules(n.Access, n.Host.HBAFile(), []settings.RefusedRule{{
+		Line: slices.Index(n.Access.Written(), twoWords) + 1, Message: "option not in name=value format: SECRET",
+	}})
+	if all := log.String() + fmt.Sprint(n.Access.Report().Load().Invalid); strings.Contains(all, "SECRET") ||
+		!n.Access.Refused()[twoWords] {
+		t.Error(all)
+	}
+}
+
+// Validation counts the files of the lines that stay towards the limit, as writing the rules does.
+func TestValidationCountsAllFiles(t *testing.T) {
+	p := pgtest.Primary(t)
+	large := p.WriteFile("large", "bob\n#"+strings.Repeat("x", settings.MaxAuthBytes*2/3))
+	old, added := "host all @"+large+" all ldap ldapserver=x ldapprefix=SECRET", "local all @"+large+" reject"
+	p.Apply(settings.Desired{Phase: pgconf.Open, Nodes: pgtest.Everyone, Cluster: settings.ClusterParameters{HBA: []string{old}}})
+	for _, lines := range [][]string{{old, added}, {added, old}} {
+		changes, err := p.Validator.ValidateParameters(p.Ctx(), settings.ClusterParameters{HBA: lines})
+		p.Must(err)
+		if len(changes) != 1 || changes[0].Refused == "" || strings.Contains(changes[0].Then, "SECRET") {
+			t.Errorf("%q: %+v", lines, changes)
+		}
+	}
+}
+
+// TestClientsGoOnToTheNextHost: a server that is not ready for clients stands first in their list, an open primary behind it. libpq tries no other
+// host after most errors.
+func TestClientsGoOnToTheNextHost(t *testing.T) {
+	first, open := pgtest.Primary(t), pgtest.Primary(t)
+	for _, n := range []*pgtest.Node{first, open} {
+		n.SQL("CREATE ROLE app LOGIN PASSWORD 'app'")
+	}
+	open.Apply(settings.Desired{Phase: pgconf.Open, Nodes: pgtest.Everyone})
+	list := fmt.Sprintf("host=%s,%s port=%d,%d user=app password=app dbname=postgres connect_timeout=30 target_session_attrs=read-write",
+		first.Host.Address, open.Host.Address, first.Host.Port, open.Host.Port)
+	reaches := func(want *pgtest.Node) {
+		t.Helper()
+		out, err := exec.CommandContext(t.Context(), first.Host.Tools.Path("psql"), "-XAtc", "SELECT current_setting('port')", list).CombinedOutput()
+		if got := strings.TrimSpace(string(out)); err != nil || got != strconv.Itoa(want.Host.Port) {
+			t.Errorf("psql reaches %q, not %s (%v)", got, want.Host.Name, err)
+		}
+		c, err := pgx.Connect(want.Ctx(), list)
+		if err != nil {
+			t.Errorf("pgx: %v", err)
+			return
+		}
+		defer host.CloseConn(c)
+		var port string
+		if err := c.QueryRow(want.Ctx(), "SELECT current_setting('port')").Scan(&port); err != nil || port != strconv.Itoa(want.Host.Port) {
+			t.Errorf("pgx reaches %q, not %s (%v)", port, want.Host.Name, err)
+		}
+	}
+	for _, phase := range []pgconf.Phase{pgconf.Closed, pgconf.Members} {
+		first.Apply(settings.Desired{Phase: phase, Nodes: pgtest.Everyone})
+		reaches(open)
+	}
+	// Who asks for any server is served, and may write in the same session once the server is open.
+	reader, err := pgx.Connect(first.Ctx(), strings.Replace(list, "read-write", "any", 1))
+	first.Must(err)
+	defer host.CloseConn(reader)
+	const write = "CREATE TEMP TABLE t()"
+	if _, err := reader.Exec(first.Ctx(), write); err == nil || !strings.Contains(err.Error(), "25006") {
+		t.Errorf("it writes: %v", err)
+	}
+	first.Apply(settings.Desired{Phase: pgconf.Open, Nodes: pgtest.Everyone})
+	if _, err := reader.Exec(first.Ctx(), write); err != nil {
+		t.Errorf("it never writes: %v", err)
+	}
+	reaches(first)
+
+	first.End(3) // SIGQUIT
+	_, err = first.Applier.Apply(settings.Desired{})
+	first.Must(err)
+	first.Start() // as a standby, which follows nobody yet
+	reaches(open)
+}
+
+// TestStartWithoutClientsLines: a line that PostgreSQL does not understand keeps it from starting. The next start does without.
+func TestStartWithoutClientsLines(t *testing.T) {
+	n := pgtest.NewNode(t, func(c *host.Config) { c.HBA = []string{"host all all 10.0.0.0/8 scram-sha-257"} })
+	_, err := n.Initializer.InitDB(n.Ctx())
+	n.Must(err)
+	_, err = n.Applier.Apply(settings.Desired{})
+	n.Must(err)
+	n.Launch()
+	if n.Cmd.Wait() == nil {
+		t.Fatal("PostgreSQL starts with the mistake: the test shows nothing")
+	}
+	n.Cmd = nil
+	_, err = n.Applier.Apply(settings.Desired{})
+	n.Must(err)
+	n.Start()
+}
+
+// TestStoppedWhileStarting: a start that was broken off says nothing against the lines for clients, who would be refused by the next one.
+func TestStoppedWhileStarting(t *testing.T) {
+	const line = "host all app 10.0.0.0/8 scram-sha-256"
+	for _, own := range []bool{false, true} {
+		n := pgtest.NewNode(t, func(c *host.Config) {
+			if own {
+				c.HBA = []string{line}
+			}
+		})
+		n.CopyDB()
+		_, err := n.Applier.Apply(settings.Desired{})
+		n.Must(err)
+		n.Launch()
+		n.End(syscall.SIGQUIT)
+		if own {
+			n.Startup.MarkStopped()
+		}
+		_, err = n.Applier.Apply(settings.Desired{})
+		n.Must(err)
+		want := "host all all 0.0.0.0/0 scram-sha-256"
+		if own {
+			want = line
+		}
+		if b, err := os.ReadFile(n.Host.HBAFile()); err != nil || !strings.Contains(string(b), want) {
+			t.Errorf("own lines %t: %v\n%s", own, err, b)
+		}
+	}
+}
+
+// TestBadHBALine: a line that PostgreSQL refuses keeps it from reading the whole file, and clients out of a new primary.
+func TestBadHBALine(t *testing.T) {
+	p := pgtest.Primary(t)
+	p.SQL("CREATE ROLE app LOGIN PASSWORD 'app'")
+	for _, bad := range []string{"host all all 10.0.0.0/33 md5", "hots all all all md5", "local all all peer map"} {
+		p.Host.HBA = []string{"host all app 127.0.0.0/8 scram-sha-256", bad}
+		p.Apply(settings.Desired{Phase: pgconf.Closed})
+		p.Apply(settings.Desired{Phase: pgconf.Open, Nodes: pgtest.Everyone})
+		p.Eventually("lets the client in", func(pgmanager.Observation) bool { return p.Login("app", "app", "postgres") == "" })
+		if report := strings.Join(view.AccessProblems(p.Answer().Conditions), ""); !strings.Contains(report, strings.TrimSuffix(bad, " map")) {
+			t.Errorf("%s is reported as %q", bad, report)
+		}
+	}
+	p.Host.HBA = []string{"host all all all open"}
+	p.Apply(settings.Desired{Phase: pgconf.Open, Nodes: pgtest.Everyone})
+	p.Eventually("rejects the client", func(pgmanager.Observation) bool { return p.Login("app", "app", "postgres") == "28000" })
+}
+
+func TestHBAPhases(t *testing.T) {
+	p := pgtest.Primary(t)
+	p.SQL("CREATE ROLE app LOGIN PASSWORD 'app'")
+	for _, tc := range []struct {
+		phase pgconf.Phase
+		boss  string
+	}{
+		{pgconf.Open, ""},
+		{pgconf.Closed, "28000"},
+		{pgconf.Members, ""},
+		{pgconf.Open, ""},
+	} {
+		p.Apply(settings.Desired{Phase: tc.phase, Nodes: pgtest.Everyone})
+		boss, app := p.Login("boss", p.Host.SuperuserPassword, "postgres"), p.Login("app", "app", "postgres")
+		if boss != tc.boss || app != "" {
+			t.Errorf("phase %s: superuser %q want %q, client %q", tc.phase, boss, tc.boss, app)
+		}
+		p.Answer() // the manager is never locked out
+	}
+	if got := p.Login("boss", "wrong", "postgres"); got != "28P01" {
+		t.Errorf("wrong password: %q", got)
+	}
+}

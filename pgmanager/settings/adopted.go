@@ -1,0 +1,109 @@
+package settings
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"io/fs"
+	"path/filepath"
+
+	"matriarch/fsm"
+	"matriarch/internal/account"
+	"matriarch/pgmanager/host"
+	"matriarch/pgmanager/pgconf"
+)
+
+// Our lines in a file of the user's stand between these.
+const (
+	blockBegin = "# BEGIN matriarch\n"
+	blockEnd   = "# END matriarch\n"
+)
+
+// WithManagedBlock returns content with our block at its top, where the first matching line counts, or without one when block is empty.
+func WithManagedBlock(content, block []byte) []byte {
+	if before, rest, ok := bytes.Cut(content, []byte(blockBegin)); ok {
+		if _, after, ok := bytes.Cut(rest, []byte(blockEnd)); ok {
+			content = append(bytes.Clone(before), after...)
+		}
+	}
+	if len(block) == 0 {
+		return content
+	}
+	return bytes.Join([][]byte{[]byte(blockBegin), block, []byte(blockEnd), content}, nil)
+}
+
+// WriteMemberRules keeps our block in the pg_hba.conf that an adopted server goes by: what the generated file would say, without the
+// clients, who have their own lines there.
+func (f *Files) WriteMemberRules(w Desired) (changed bool, err error) {
+	a, err := host.ReadAdoptionRecord(f.host.Config)
+	if err != nil || a.HBAFile == "" {
+		return false, err
+	}
+	w.Phase = min(w.Phase, pgconf.Members)
+	ours := f.memberRules(w)
+	ours.Apart = true
+	block := pgconf.RenderHBA(ours)
+	return f.host.EditFile(a.HBAFile, func(b []byte) []byte { return WithManagedBlock(b, block) })
+}
+
+// applyToAdopted makes an adopted server that still runs as it was started go by what Apply writes.
+func (f *Files) applyToAdopted(w Desired) (changed bool, err error) {
+	a, err := host.ReadAdoptionRecord(f.host.Config)
+	if err != nil || a.HBAFile == "" {
+		return false, err
+	}
+	changed, err = f.WriteMemberRules(w)
+	return changed, errors.Join(err, ensureInclude(f.host, f.host.DataDir))
+}
+
+// rejectAll stands for a pg_hba.conf without lines: no lines at all would mean our default, which is wider.
+const rejectAll = "local all all reject"
+
+// ReadClientRules returns the user's lines of a pg_hba.conf, without comments and with absolute paths.
+func ReadClientRules(as account.Account, path string) ([]string, error) {
+	b, err := as.ReadFile(path, host.MaxConfSize)
+	if err != nil {
+		return nil, fmt.Errorf("read its client access rules: %w", err)
+	}
+	lines := hbaLines(string(WithManagedBlock(b, nil)), filepath.Dir(path))
+	if len(lines) == 0 {
+		lines = []string{rejectAll}
+	}
+	return lines, nil
+}
+
+// hbaLines returns the lines of a pg_hba.conf in dir, in a form that means the same among a node's own lines.
+func hbaLines(content, dir string) []string {
+	var lines []string
+	for _, l := range splitAuthFile(content) {
+		line := pgconf.RebaseAuthLine(l.text, dir)
+		if fsm.IsDefaultLine(line) { // The line is invalid, and must not turn into the default rules.
+			line = pgconf.QuoteIdent(line)
+		}
+		lines = append(lines, line)
+	}
+	return lines
+}
+
+// RemoveMemberRules takes our block out of the user's pg_hba.conf, and out of the copy that a clone or rewind brought along: from its next
+// start on the server goes by the generated file.
+func RemoveMemberRules(h *host.Host) error {
+	a, err := host.ReadAdoptionRecord(h.Config)
+	if err != nil {
+		return err
+	}
+	for _, path := range []string{a.HBAFile, h.DataPath("pg_hba.conf")} {
+		if path == "" {
+			continue
+		}
+		_, err := h.EditFile(path, func(b []byte) []byte { return WithManagedBlock(b, nil) })
+		if err != nil && !errors.Is(err, fs.ErrNotExist) {
+			h.Log.Warn("could not remove Matriarch's lines from the former pg_hba.conf", "path", path, "error", err)
+		}
+	}
+	if a.HBAFile == "" {
+		return nil
+	}
+	a.HBAFile = ""
+	return h.WriteAdoptionRecord(a)
+}

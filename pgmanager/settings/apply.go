@@ -1,0 +1,224 @@
+package settings
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+
+	"matriarch/pgmanager/host"
+	"matriarch/pgmanager/pgconf"
+)
+
+// Applier writes the desired configuration and makes the running server load it.
+type Applier struct {
+	host     *host.Host
+	sessions *host.Sessions
+	files    *Files
+	startup  *Startup
+	access   *AccessRules
+
+	isOpen       atomic.Bool               // the last Apply admitted clients
+	passwordless atomic.Bool               // after the last Apply no link uses the superuser's password
+	reloaded     atomic.Bool               // the server has read its files since the last audit
+	signalledAt  atomic.Pointer[time.Time] // when the server was last told to reload
+	syncResets   atomic.Uint64             // counts the resets of synchronous_standby_names
+}
+
+// NewApplier returns the Applier of a server. A server must have only one.
+func NewApplier(
+	h *host.Host, sessions *host.Sessions, files *Files, startup *Startup, access *AccessRules,
+) *Applier {
+	return &Applier{host: h, sessions: sessions, files: files, startup: startup, access: access}
+}
+
+// ErrUnverified means that the server could not be asked whether it took the new settings.
+var ErrUnverified = errors.New("the effective settings could not be read")
+
+// Apply writes the managed settings and the hba file, each by rename, and reports whether one changed. It does not tell
+// the server: see Reload.
+func (a *Applier) Apply(w Desired) (changed bool, err error) {
+	record, err := host.ReadAdoptionRecord(a.host.Config)
+	if err != nil {
+		return false, fmt.Errorf("apply settings: %w", err)
+	}
+	if err := errors.Join(a.host.MakeRunDirs(), WriteMainConf(a.host), a.files.storeClusterParameters(w.Cluster)); err != nil {
+		return false, fmt.Errorf("apply settings: %w", err)
+	}
+	s := a.files.Effective(w)
+	s.ReadOnly = s.ReadOnly && record.HBAFile == "" // clients write to an adopted server all the time
+	hba := a.files.memberRules(w)
+	// A mistake in the user's lines keeps a server from starting: the next try goes without. The default ones have none.
+	hba.Apart = w.Phase == pgconf.Closed && a.startup.unanswered.Load() && len(a.files.ConfiguredRules()) > 0
+	if w.SlotSync {
+		hba.SlotDatabase = host.MaintenanceDB
+	}
+	c1, err1 := a.access.write(&hba, replaceFailing)
+	c2, err2 := a.host.UpdateRunFile(a.host.ManagedFile(), pgconf.RenderManaged(s), host.PostgresReadable)
+	c3, err3 := a.files.applyToAdopted(w)
+	changed = c1 || c2 || c3
+	a.isOpen.Store(w.Phase == pgconf.Open)
+	a.passwordless.Store(a.host.UsesCertificates(w.Security) && !w.Security.PasswordLinks())
+	if err := errors.Join(err1, err2, err3); err != nil {
+		return changed, fmt.Errorf("apply settings: %w", err)
+	}
+	return changed, nil
+}
+
+// verifiedAfterReload are the settings whose effective value decides over data.
+var verifiedAfterReload = []string{"primary_conninfo", "primary_slot_name", "synchronous_standby_names", "restore_command"}
+
+const (
+	reloadPoll      = 2 * time.Millisecond
+	reloadSlowAfter = 100 * time.Millisecond // after that the configuration files are searched for mistakes
+)
+
+// Reload makes the running server read what Apply wrote and returns once its effective values agree. Lines of other origin that keep it from
+// reading any are put out of force. The error names what beats a value; ErrUnverified means that the server does not answer. Without a server it
+// is done.
+func (a *Applier) Reload(ctx context.Context) error {
+	pid, ok := a.host.RunningPostmaster()
+	if !ok {
+		return nil
+	}
+	if err := RestoreInclude(a.host); err != nil {
+		a.host.Log.Warn("the managed settings may not be the last ones of postgresql.conf", "error", err)
+	}
+	c, giveBack, connErr := a.sessions.Borrow(ctx)
+	var ended error
+	stripErr := connErr
+	if connErr == nil {
+		defer func() { giveBack(ended) }()
+		_, stripErr = a.ResetAlterSystem(ctx, c)
+	}
+	if stripErr != nil {
+		removed, err := stripAutoConf(a.host, a.host.DataDir)
+		if err != nil {
+			return fmt.Errorf("reload: %w", err)
+		}
+		a.countSyncReset(removed)
+	}
+	before, loadErr := loadTime(ctx, c, connErr)
+	told := time.Now()
+	a.signalledAt.Store(&told)
+	if err := a.host.SendSIGHUP(pid); err != nil {
+		return fmt.Errorf("reload: %w", err)
+	}
+	if loadErr != nil {
+		ended = loadErr
+		return fmt.Errorf("reload: %w: %w", ErrUnverified, loadErr)
+	}
+	ended = a.awaitReload(ctx, c, pid, before)
+	a.reloaded.Store(true)
+	return ended
+}
+
+func loadTime(ctx context.Context, c *pgx.Conn, connErr error) (t time.Time, err error) {
+	if connErr != nil {
+		return t, connErr
+	}
+	return t, c.QueryRow(ctx, "SELECT pg_conf_load_time()").Scan(&t)
+}
+
+// awaitReload waits until the session has read the files again, and judges the values it then has.
+func (a *Applier) awaitReload(ctx context.Context, c *pgx.Conn, pid int, before time.Time) error {
+	tick := time.NewTicker(reloadPoll)
+	defer tick.Stop()
+	begun := time.Now()
+	for {
+		now, err := loadTime(ctx, c, nil)
+		if err != nil {
+			return fmt.Errorf("reload: %w: %w", ErrUnverified, err)
+		}
+		if now.After(before) {
+			return errors.Join(a.checkEffective(ctx, c), a.access.check(ctx, c, pid, replaceFailing))
+		}
+		if time.Since(begun) > reloadSlowAfter {
+			begun = time.Now()
+			if err := a.files.unblockReload(ctx, c, pid); err != nil {
+				return fmt.Errorf("reload: %w", err)
+			}
+		}
+		select {
+		case <-ctx.Done():
+			return fmt.Errorf("reload: the server has not read its files: %w", context.Cause(ctx))
+		case <-tick.C:
+		}
+	}
+}
+
+func (a *Applier) checkEffective(ctx context.Context, c *pgx.Conn) error {
+	want := a.files.LastApplied()
+	rows, err := c.Query(ctx, `SELECT name, coalesce(setting, ''), source, coalesce(sourcefile, '') FROM pg_settings WHERE name = ANY($1)`, verifiedAfterReload)
+	if err != nil {
+		return fmt.Errorf("reload: %w: %w", ErrUnverified, err)
+	}
+	defer rows.Close()
+	var errs []error
+	for rows.Next() {
+		var name, value, source, file string
+		if err := rows.Scan(&name, &value, &source, &file); err != nil {
+			return fmt.Errorf("reload: %w: %w", ErrUnverified, err)
+		}
+		if value != want[name] {
+			errs = append(errs, fmt.Errorf("reload: %s is overridden by %s %s: remove it there", name, source, file))
+		}
+	}
+	if err := rows.Err(); err != nil {
+		return fmt.Errorf("reload: %w: %w", ErrUnverified, err)
+	}
+	return errors.Join(errs...)
+}
+
+// ClearUpstream makes a standby stop following: w without upstream is written, loaded and verified, and the walreceiver
+// ended. The credentials of the old epochs have to be dropped before, so that none comes back. The receiver is ended even
+// when the server cannot be asked; the error is then ErrUnverified.
+func (a *Applier) ClearUpstream(ctx context.Context, w Desired) error {
+	w.Upstream = nil
+	if _, err := a.Apply(w); err != nil {
+		return fmt.Errorf("clear the upstream: %w", err)
+	}
+	if err := errors.Join(a.Reload(ctx), a.host.EndReceiver(ctx)); err != nil {
+		return fmt.Errorf("clear the upstream: %w", err)
+	}
+	return nil
+}
+
+// IsPasswordless reports whether no link uses the superuser's password under the last applied configuration.
+func (a *Applier) IsPasswordless() bool { return a.passwordless.Load() }
+
+// ResetAlterSystem takes back what ALTER SYSTEM set on a running server for settings that are ours. The server does it itself, as a session may be changing
+// its file. It reads that again at the next reload.
+func (a *Applier) ResetAlterSystem(ctx context.Context, c *pgx.Conn) (removed []string, err error) {
+	b, err := a.host.Account.ReadFile(a.host.DataPath(host.AutoConfName), host.MaxConfSize)
+	if err != nil {
+		return nil, fmt.Errorf("read the settings of ALTER SYSTEM: %w", err)
+	}
+	_, removed = pgconf.StripManaged(b)
+	a.countSyncReset(removed)
+	return removed, ResetParameters(ctx, a.host, c, removed, "they would override the managed ones")
+}
+
+// countSyncReset advances Observation.SyncResets if the removed settings include synchronous_standby_names.
+func (a *Applier) countSyncReset(removed []string) {
+	if slices.Contains(removed, "synchronous_standby_names") {
+		a.syncResets.Add(1)
+	}
+}
+
+func ResetParameters(ctx context.Context, h *host.Host, c *pgx.Conn, names []string, why string) error {
+	if len(names) == 0 {
+		return nil
+	}
+	h.Log.Warn("settings of ALTER SYSTEM are reset", "settings", names, "reason", why)
+	for _, name := range names {
+		if _, err := c.Exec(ctx, "ALTER SYSTEM RESET "+name); err != nil {
+			return fmt.Errorf("reset the setting %s: %w", name, err)
+		}
+	}
+	return nil
+}

@@ -1,0 +1,175 @@
+package settings
+
+import (
+	"context"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+
+	"matriarch/fsm"
+	"matriarch/pgmanager/host"
+	"matriarch/pgmanager/pgconf"
+)
+
+// Auditor finds the settings of the running server that are wrong or wait for a restart. The lock of the monitoring
+// session guards its fields.
+type Auditor struct {
+	host      *host.Host
+	files     *Files
+	collector *LogCollector
+	startup   *Startup
+	access    *AccessRules
+	applier   *Applier
+
+	last        Findings
+	polls       int
+	hadUpstream bool      // the server had an upstream at the last observation
+	detachedAt  time.Time // when the current session saw the server lose its upstream
+}
+
+// NewAuditor returns the Auditor of a server. A server must have only one.
+func NewAuditor(
+	h *host.Host, files *Files, collector *LogCollector, startup *Startup, access *AccessRules, applier *Applier,
+) *Auditor {
+	return &Auditor{
+		host: h, files: files, collector: collector, startup: startup, access: access, applier: applier,
+	}
+}
+
+const (
+	auditEvery = 20 // looks
+	// auditDelay is how long audits rest after a standby has left its upstream: clients wait for the election that follows.
+	auditDelay = 2 * time.Second
+)
+
+// pg_settings keeps pending_restart for a change that was taken back.
+const auditSQL = `SELECT
+  (SELECT array_agg(name::text ORDER BY name) FROM pg_settings s WHERE pending_restart
+    AND NOT (setting = boot_val AND NOT EXISTS (SELECT FROM pg_file_settings f WHERE lower(f.name) = lower(s.name)))),
+  (SELECT array_agg(format('%s in database %s', u.subname, d.datname) ORDER BY u.subname) FROM pg_subscription u JOIN pg_database d ON d.oid = u.subdbid
+    WHERE u.subenabled AND u.subsynccommit IN ('off', 'local') AND NOT pg_is_in_recovery())`
+
+// isDue counts a look and reports whether it includes an audit. After a reload it does, unless clients wait for the server to open.
+func (a *Auditor) isDue(hasUpstream bool, now time.Time) bool {
+	if a.hadUpstream && !hasUpstream {
+		a.detachedAt = now
+	}
+	a.hadUpstream = hasUpstream
+	if now.Sub(a.detachedAt) < auditDelay {
+		return false
+	}
+	periodic := a.polls%auditEvery == 0
+	a.polls++
+	return a.applier.isOpen.Load() && a.applier.reloaded.Swap(false) || periodic
+}
+
+// Findings describes the settings of a running server. Most of it comes from the last audit, and is some seconds old.
+type Findings struct {
+	PendingRestart []string // the settings that take effect only after a restart
+	LowersLimits   bool     // a restart of this primary would lower limits of its standbys too, and raise none
+	Unconfirmed    []string // the subscriptions that acknowledge rows before a standby has them
+	Stale          bool     // the last audit is older than the last reload
+	SyncResets     uint64   // how often an ALTER SYSTEM SET synchronous_standby_names has been undone
+
+	Conditions fsm.Conditions
+	Rules      []pgconf.Rule // the rules of pg_hba.conf if one of them trusts an address, and nil otherwise
+}
+
+// Audit returns the findings about the server, which it renews when an audit is due. It is called for each observation,
+// with the monitoring session.
+func (a *Auditor) Audit(ctx context.Context, conn *pgx.Conn, inRecovery, hasUpstream bool) (Findings, error) {
+	if a.startup.unanswered.Swap(false) || a.startup.lastGood.Load() == nil {
+		if err := a.startup.recordGoodStart(ctx, conn, inRecovery); err != nil {
+			a.host.Log.Warn("could not record the settings that PostgreSQL started with", "error", err)
+		}
+	}
+	if a.isDue(hasUpstream, time.Now()) {
+		if err := a.refresh(ctx, conn, inRecovery); err != nil {
+			return Findings{}, err
+		}
+	}
+	found := a.last
+	found.Stale, found.SyncResets = a.applier.reloaded.Load(), a.applier.syncResets.Load()
+	found.Conditions = slices.Clone(found.Conditions)
+	found.Conditions.Add(a.startup.lastGood.Load().revertedSettings(a.host.Config))
+	if report := a.access.report.Load(); report != nil {
+		found.Conditions.Add(report.Invalid...)
+		found.Rules = report.rules
+	}
+	return found, nil
+}
+
+// OnNewSession forgets what the previous monitoring session has seen of the server's upstream.
+func (a *Auditor) OnNewSession() { a.hadUpstream, a.detachedAt = false, time.Time{} }
+
+// refresh finds the settings that are wrong or wait for a restart. It parses all configuration files several times.
+func (a *Auditor) refresh(ctx context.Context, conn *pgx.Conn, standby bool) error {
+	if told := a.applier.signalledAt.Load(); told != nil { // each session reads the files by itself, this one perhaps only later
+		if at, err := loadTime(ctx, conn, nil); err == nil && at.Before(*told) {
+			a.applier.reloaded.Store(true)
+		}
+	}
+	var pending, unconfirmed []string
+	err := conn.QueryRow(ctx, auditSQL).Scan(&pending, &unconfirmed)
+	if err != nil {
+		return err
+	}
+	if pending, err = a.filterPending(ctx, conn, pending); err != nil {
+		return err
+	}
+	pending, lowers, err := a.files.dropUnchangedLimits(ctx, conn, standby, pending)
+	if err != nil {
+		return err
+	}
+	a.startup.lastPending.Store(&pending)
+	values := a.pendingValues(ctx, conn, pending)
+	if err := a.startup.clearFailedSettings(ctx, conn); err != nil {
+		return err
+	}
+	a.last = Findings{PendingRestart: pending, LowersLimits: lowers, Unconfirmed: unconfirmed}
+	a.last.Conditions = a.checkSettings(ctx, conn)
+	a.last.Conditions.Add(a.checkNextStart(ctx, conn))
+	a.last.Conditions.Add(values...)
+	return nil
+}
+
+// filterPending leaves out settings that wait for a restart in vain, as the start command beats them, and adds what only a start changes.
+func (a *Auditor) filterPending(ctx context.Context, c *pgx.Conn, pending []string) ([]string, error) {
+	safe, _ := pgconf.Overridden(a.host.Tools.Version.Major())
+	pending = slices.DeleteFunc(pending, func(name string) bool { _, never := safe[name]; return never || name == identSetting })
+	if !a.files.usesManagedIdent() {
+		pending = append(pending, identSetting)
+	}
+	later, err := heldByCommandLine(ctx, c)
+	return slices.AppendSeq(pending, maps.Keys(later)), err
+}
+
+// pendingValues returns a condition for each setting that waits for a restart. It has the current and the pending value
+// if viewers may see these, and if PostgreSQL answers.
+func (a *Auditor) pendingValues(ctx context.Context, c *pgx.Conn, names []string) (found fsm.Conditions) {
+	if len(names) == 0 {
+		return nil
+	}
+	rows, _ := c.Query(ctx, `SELECT name, current_setting(name), coalesce((SELECT setting FROM pg_file_settings f
+			WHERE lower(f.name) = lower(s.name) ORDER BY seqno DESC LIMIT 1), '')
+		FROM pg_settings s WHERE name = ANY($1) ORDER BY name`, names) // ForEachRow returns the error.
+	var name, current, pending string
+	_, err := pgx.ForEachRow(rows, []any{&name, &current, &pending}, func() error {
+		if name == identSetting || a.host.ReportableValue(strings.ToLower(name), current) != current {
+			found.Add(fsm.RestartPending.With(name))
+		} else {
+			found.Add(fsm.RestartPending.With(name, current, pending, true))
+		}
+		return nil
+	})
+	if err != nil {
+		found = nil
+		for _, name := range names {
+			found.Add(fsm.RestartPending.With(name))
+		}
+	}
+	return found
+}

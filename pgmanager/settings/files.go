@@ -1,0 +1,275 @@
+package settings
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"io/fs"
+	"maps"
+	"path/filepath"
+	"strings"
+	"sync"
+	"sync/atomic"
+
+	"matriarch/pgmanager/host"
+	"matriarch/pgmanager/pgconf"
+)
+
+// Files knows what the configuration files of the server contain and should contain: the node's parameters, the
+// cluster's parameters, and the parameters that PostgreSQL has refused.
+type Files struct {
+	host     *host.Host
+	sessions *host.Sessions
+
+	cluster atomic.Pointer[ClusterParameters]
+
+	refusedMu sync.Mutex        // guards refused
+	refused   map[string]string // maps each parameter that PostgreSQL refuses to the reason
+}
+
+// NewFiles returns the Files of a server. A server must have only one.
+func NewFiles(h *host.Host, sessions *host.Sessions) *Files {
+	return &Files{host: h, sessions: sessions}
+}
+
+// Desired is what changes while PostgreSQL runs. The zero value is closed, without upstream and without synchronous standbys.
+type Desired struct {
+	Phase      pgconf.Phase
+	SyncNames  string            // as pgconf.SyncNames renders it
+	Upstream   *host.Upstream    // nil for none
+	Nodes      []string          // addresses of the nodes that need the superuser, own included
+	Standbys   []string          // addresses of the group's nodes, own included; nil: as Nodes
+	Security   pgconf.Security   // how nodes prove themselves
+	Databases  int               // Citus databases
+	Links      uint64            // see pgconf.Settings
+	Parameters map[string]string // the cluster's settings, over the node's own
+	SlotSync   bool              // standbys may ask for slots, from PostgreSQL 17
+	Cluster    ClusterParameters // the cluster's parameters; ignored if a newer state has been applied
+	Archive    string            // the cluster's backup tool, which takes the log; empty: it has none
+	Fetch      bool              // a standby gets log from there that its upstream has no more
+	NoStream   bool              // it gets all WAL from there
+}
+
+// FromConfig are those of the managed file for one wanted configuration.
+func FromConfig(c host.Config, w Desired) pgconf.Settings {
+	s := pgconf.Settings{
+		Name: c.Name, Host: c.Address, Port: c.Port, ListenAddresses: c.ListenAddresses, SocketDir: c.SocketDir, DataDir: c.DataDir, LogBase: filepath.Dir(c.ServerLogFile),
+		HBAFile: c.HBAFile(), IdentFile: c.IdentFile(), SyncNames: w.SyncNames, Citus: c.Citus, Databases: w.Databases, Links: w.Links,
+		Secure: w.Security, ReadOnly: w.Phase < pgconf.Open, Parameters: map[string]string{},
+	}
+	if c.TLS {
+		s.TLS = c.TLSFilePaths()
+	}
+	if w.Archive != "" { // else a quiet server's commits would wait for a full segment
+		s.Parameters["archive_timeout"] = "60s"
+	}
+	maps.Copy(s.Parameters, w.Cluster.Parameters)
+	for name, v := range c.Parameters {
+		s.Parameters[strings.ToLower(strings.TrimSpace(name))] = v
+	}
+	maps.Copy(s.Parameters, w.Cluster.Tried)
+	maps.Copy(s.Parameters, w.Parameters)
+	delete(s.Parameters, identSetting) // names the user's file, which ours has a copy of
+	s.Archive, s.Fetch = archiveAndRestoreCommands(c, s.Parameters, w)
+	s.NoStream = w.NoStream
+	if u := w.Upstream; u != nil {
+		s.PrimaryConninfo, s.PrimarySlotName = c.PrimaryConninfo(*u), u.Slot
+	}
+	return s
+}
+
+// archiveAndRestoreCommands is how PostgreSQL gives its log away and gets it back.
+func archiveAndRestoreCommands(c host.Config, own map[string]string, w Desired) (archive, fetch string) {
+	archive, fetch = userArchiveCommands(own)
+	if c.WALClient == "" {
+		return archive, fetch
+	}
+	if archive != "" || w.Archive != "" {
+		archive = c.WALClient + " push %f"
+	}
+	if w.Archive != "" { // for people, and for pgBackRest, which wants to find its name there
+		archive += " # for " + strings.ReplaceAll(w.Archive, "%", "%%")
+	}
+	fetch = ""
+	if w.Fetch {
+		fetch = c.WALClient + " get %f %p %r"
+	}
+	return archive, fetch
+}
+
+// userArchiveCommands are the operator's own commands; both are empty where archive_mode is off.
+func userArchiveCommands(own map[string]string) (archive, fetch string) {
+	if mode, set := own["archive_mode"]; set && pgconf.SameValue(mode, "off") {
+		return "", ""
+	}
+	return own["archive_command"], own["restore_command"]
+}
+
+// Effective are those of the managed file, without what PostgreSQL has refused.
+func (f *Files) Effective(w Desired) pgconf.Settings {
+	if g := f.cluster.Load(); g != nil {
+		w.Cluster = *g
+	}
+	s := FromConfig(f.host.Config, w)
+	s.Major, s.Mapped = f.host.Tools.Version.Major(), f.usesManagedIdent()
+	f.refusedMu.Lock()
+	defer f.refusedMu.Unlock()
+	maps.DeleteFunc(s.Parameters, func(name, _ string) bool {
+		_, refused := f.refused[strings.ToLower(strings.TrimSpace(name))]
+		return refused
+	})
+	return s
+}
+
+// UserArchiveCommands are the operator's own archive_command and restore_command; empty: none.
+func (f *Files) UserArchiveCommands() (push, get string) {
+	return userArchiveCommands(f.Effective(Desired{}).Parameters)
+}
+
+// LastApplied reads back what Apply wrote last.
+func (f *Files) LastApplied() map[string]string {
+	out := map[string]string{}
+	b, err := host.ReadRunFile(f.host.ManagedFile())
+	if err != nil {
+		return out
+	}
+	for _, s := range pgconf.ParseFile(b) {
+		out[s.Name] = s.Value
+	}
+	return out
+}
+
+// ReadNextStartValues is what the files say for the next start; those that they include are not looked into.
+func (f *Files) ReadNextStartValues() map[string]string {
+	out := map[string]string{}
+	read := func(file string) {
+		if b, err := f.host.Account.ReadFile(file, host.MaxConfSize); err == nil {
+			for _, s := range pgconf.ParseFile(b) {
+				out[s.Name] = s.Value
+			}
+		}
+	}
+	read(f.host.ConfigFile)
+	maps.Copy(out, f.LastApplied())
+	read(f.host.DataPath(host.AutoConfName))
+	return out
+}
+
+// memberRules is who may enter, but for the user's lines.
+func (f *Files) memberRules(w Desired) pgconf.HBA {
+	h := pgconf.HBA{
+		Phase: w.Phase, Superuser: f.host.Superuser, ReplicationUser: f.host.ReplicationUser, Mapped: f.usesManagedIdent(), Nodes: w.Nodes, Standbys: w.Standbys, Links: f.host.Citus,
+		ClosedByDefault: f.ClusterParameters().ClosedByDefault, NoTLS: f.host.LacksTLS(),
+	}
+	if w.Standbys == nil {
+		h.Standbys = w.Nodes
+	}
+	if f.host.TLS {
+		h.Security = w.Security
+	}
+	return h
+}
+
+// usesManagedIdent reports whether the server goes by our pg_ident file. One that was started by somebody else does not
+// before its next start.
+func (f *Files) usesManagedIdent() bool {
+	if _, running := f.host.RunningPostmaster(); !running {
+		return true
+	}
+	b, err := f.host.Account.ReadFile(f.host.DataPath("postmaster.opts"), host.MaxSmallFileSize)
+	return err == nil && bytes.Contains(b, []byte(identSetting+"="+f.host.IdentFile())) || f.LastApplied()[identSetting] == f.host.IdentFile()
+}
+
+// ConfiguredRules returns the user's lines of pg_hba.conf: those of the node's file, or else the cluster's.
+func (f *Files) ConfiguredRules() []string {
+	if len(f.host.HBA) == 0 {
+		return f.ClusterParameters().HBA
+	}
+	return f.host.HBA
+}
+
+func mainConfFile(c host.Config) string { return filepath.Join(c.RunDir, mainConfName) }
+
+// mainConfName names the file in RunDir that is the config_file of every server that Matriarch starts. The file
+// includes the user's postgresql.conf and then the managed file. So the managed settings stay in force however
+// postgresql.conf is rewritten (decision 79).
+const mainConfName = "matriarch-main.conf"
+
+// WriteMainConf writes the main configuration file if it is missing or differs.
+func WriteMainConf(h *host.Host) error {
+	content := fmt.Sprintf("# Generated by Matriarch. Do not edit.\ninclude %s\ninclude %s\n",
+		pgconf.QuoteSetting(h.ConfigFile), pgconf.QuoteSetting(h.ManagedFile()))
+	_, err := h.UpdateRunFile(mainConfFile(h.Config), []byte(content), host.PostgresReadable)
+	return err
+}
+
+// ResolveUserConf returns the user's postgresql.conf, given the config_file of a server. The two differ for a server
+// that Matriarch started, for instance as a member of an earlier cluster.
+func ResolveUserConf(h *host.Host, configFile string) string {
+	if filepath.Base(configFile) != mainConfName {
+		return configFile
+	}
+	content, err := h.Account.ReadFile(configFile, host.MaxSmallFileSize)
+	if includes := pgconf.ParseFile(content); err == nil && len(includes) > 0 {
+		return includes[0].Value
+	}
+	return h.ConfigFile
+}
+
+// MakeStandby gives a data directory all that it needs before it may be started. The signal file comes first: from there
+// on nothing can start it writable.
+func MakeStandby(h *host.Host, dir string) error {
+	if err := h.WriteStandbySignal(dir); err != nil {
+		return err
+	}
+	if err := ensureInclude(h, dir); err != nil {
+		return err
+	}
+	_, err := stripAutoConf(h, dir)
+	return err
+}
+
+// ensureInclude makes postgresql.conf read the managed file. A clone of a server whose configuration lives elsewhere
+// brings none along and gets one.
+func ensureInclude(h *host.Host, dir string) error {
+	path := h.ConfigFile
+	if path == h.DataPath("postgresql.conf") {
+		path = filepath.Join(dir, "postgresql.conf")
+	}
+	include := func(old []byte) []byte {
+		text, _ := pgconf.EnsureInclude(old, h.ManagedFile())
+		return text
+	}
+	_, err := h.EditFile(path, include)
+	if errors.Is(err, fs.ErrNotExist) {
+		return h.ReplaceFile(path, include(nil), 0o600)
+	}
+	return err
+}
+
+// RestoreInclude makes the include of the managed file the last line of postgresql.conf again. A server that was adopted
+// or started by hand reads the managed settings only through that line. Before an adoption the file is left alone.
+func RestoreInclude(h *host.Host) error {
+	if !h.Exists(h.ManagedFile()) {
+		return nil
+	}
+	return ensureInclude(h, h.DataDir)
+}
+
+// stripAutoConf removes from a data directory without a server what ALTER SYSTEM or pg_basebackup -R wrote for settings that are ours.
+func stripAutoConf(h *host.Host, dir string) (removed []string, err error) {
+	path := filepath.Join(dir, host.AutoConfName)
+	old, err := h.Account.ReadFile(path, host.MaxConfSize)
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil, nil
+	}
+	if err != nil {
+		return nil, fmt.Errorf("read %s: %w", path, err)
+	}
+	text, removed := pgconf.StripManaged(old)
+	if len(removed) == 0 {
+		return nil, nil
+	}
+	h.Log.Warn("settings in postgresql.auto.conf removed, they would override the managed ones", "path", path, "settings", removed)
+	return removed, h.ReplaceFile(path, text, 0o600)
+}

@@ -1,0 +1,116 @@
+package settings
+
+import (
+	"context"
+	"errors"
+	"io/fs"
+	"path/filepath"
+	"strings"
+
+	"github.com/jackc/pgx/v5"
+
+	"matriarch/fsm"
+	"matriarch/pgmanager/host"
+	"matriarch/pgmanager/pgconf"
+)
+
+const (
+	identSetting = "ident_file"
+	includeSince = 16 // the first version of PostgreSQL with include directives in pg_ident.conf
+)
+
+// loadableMaps returns the lines of the user's pg_ident.conf and the cluster's, and a condition for each line that it
+// leaves out. With an invalid line PostgreSQL would keep its former maps, including mappings that were removed since. A
+// mapping only ever admits clients, so leaving one out is safe. The caller holds a.mu.
+func (a *AccessRules) loadableMaps() (lines []string, problems fsm.Conditions) {
+	path := a.userIdentFile()
+	content, err := a.host.Account.ReadFile(path, host.MaxConfSize)
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		problems.Add(fsm.IdentFileUnreadable.With(readFailure(err)))
+	}
+	a.newPatterns = nil
+	reader := authReader{as: a.host.Account}
+	add := func(text, dir string, invalid fsm.Condition) {
+		mappings, err := expandMap(&reader, text, dir)
+		if err == nil && fsm.ParseAuthLine(text).IsInclude() && a.host.Tools.Version.Major() < includeSince {
+			err = errors.ErrUnsupported
+		}
+		if err == nil {
+			err = a.checkPatterns(mappings)
+		}
+		if err != nil { // The reason may quote the line, which is part of a file.
+			problems.Add(invalid)
+			return
+		}
+		lines = append(lines, pgconf.RebaseAuthLine(text, dir))
+	}
+	for _, l := range splitAuthFile(string(content)) {
+		add(l.text, filepath.Dir(path), fsm.IdentLineInvalid.With(false, l.number))
+	}
+	for i, text := range a.files.ClusterParameters().Ident {
+		add(text, a.host.RunDir, fsm.IdentLineInvalid.With(true, i+1))
+	}
+	return lines, problems
+}
+
+// expandMap returns the mappings that a line of pg_ident.conf stands for, or an error if one has the wrong form.
+func expandMap(reader *authReader, text, dir string) ([]fsm.AuthLine, error) {
+	mappings, err := reader.expandLine(text, dir)
+	for _, l := range mappings {
+		if len(l) < 3 || len(l[0]) > 1 || len(l[1]) > 1 || len(l[2]) > 1 {
+			return nil, errors.New("a line has three columns with one name each: map, system user, database user")
+		}
+	}
+	return mappings, err
+}
+
+// checkPatterns returns an error if PostgreSQL is known to refuse one of the mappings. It adds the regular expressions
+// that PostgreSQL has not been asked about to a.newPatterns.
+func (a *AccessRules) checkPatterns(mappings []fsm.AuthLine) error {
+	for _, l := range mappings {
+		for _, name := range []string{l.Word(1), l.Word(2)} {
+			pattern, isPattern := strings.CutPrefix(name, "/")
+			switch compiles, known := a.patterns[pattern]; {
+			case !isPattern:
+			case !known:
+				a.newPatterns = append(a.newPatterns, pattern)
+			case !compiles:
+				return errors.New("invalid regular expression")
+			}
+		}
+	}
+	return nil
+}
+
+// compilePatterns reports for each regular expression whether PostgreSQL can compile it.
+func compilePatterns(ctx context.Context, c *pgx.Conn, patterns []string) (map[string]bool, error) {
+	const invalidExpression, invalidEncoding = "2201B", "22021"
+	compiles := map[string]bool{}
+	for _, pattern := range patterns {
+		_, err := c.Exec(ctx, "SELECT '' ~ $1", pattern)
+		if code := host.SQLState(err); err != nil && code != invalidExpression && code != invalidEncoding {
+			return nil, err
+		}
+		compiles[pattern] = host.SQLState(err) != invalidExpression
+	}
+	return compiles, nil
+}
+
+// userIdentFile is where PostgreSQL would look for the file without us.
+func (a *AccessRules) userIdentFile() string {
+	path := filepath.Join(filepath.Dir(a.host.ConfigFile), "pg_ident.conf")
+	if b, err := a.host.Account.ReadFile(a.host.ConfigFile, host.MaxConfSize); err == nil {
+		for _, s := range pgconf.ParseFile(b) {
+			if s.Name == identSetting {
+				path = s.Value
+			}
+		}
+	}
+	if p := a.host.Parameters[identSetting]; p != "" {
+		path = p
+	}
+	if !filepath.IsAbs(path) {
+		path = a.host.DataPath(path)
+	}
+	return path
+}

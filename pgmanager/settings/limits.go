@@ -1,0 +1,144 @@
+package settings
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"strconv"
+
+	"github.com/jackc/pgx/v5"
+
+	"matriarch/pgmanager/pgconf"
+)
+
+// Limit is a setting with which a server may refuse to start.
+type Limit struct {
+	Name     string
+	Default  int                          // PostgreSQL's own default, where no file says anything
+	Required func(pgconf.ControlData) int // what the log was written with
+}
+
+// Limits: a standby needs most of them at least as high as the primary that wrote its log, which the control file tells; with lower ones
+// recovery stops.
+var Limits = []Limit{
+	{"max_connections", 100, func(c pgconf.ControlData) int { return c.MaxConnections }},
+	{"max_worker_processes", 8, func(c pgconf.ControlData) int { return c.MaxWorkerProcesses }},
+	{"max_wal_senders", 10, func(c pgconf.ControlData) int { return c.MaxWALSenders }},
+	{"max_prepared_transactions", 0, func(c pgconf.ControlData) int { return c.MaxPreparedXacts }},
+	{"max_locks_per_transaction", 64, func(c pgconf.ControlData) int { return c.MaxLocksPerXact }},
+	{SlotLimit, 10, func(pgconf.ControlData) int { return 0 }},
+}
+
+// SlotLimit also limits the number of replication origins, until PostgreSQL 18 introduces OriginLimit for that.
+const (
+	SlotLimit        = "max_replication_slots"
+	OriginLimit      = "max_active_replication_origins"
+	OriginLimitSince = 18
+)
+
+// nextLimits are those of the next start: what the files say, or the former values, but never less than the members need, or than the log held here.
+// They stand on the command line, which no file beats.
+func (f *Files) nextLimits(log pgconf.ControlData, former map[string]string) map[string]int {
+	file, least, next := f.ReadNextStartValues(), f.Effective(Desired{}), map[string]int{}
+	maps.Copy(file, former)
+	for _, l := range Limits {
+		v, err := strconv.Atoi(file[l.Name])
+		if err != nil {
+			v = l.Default
+		}
+		next[l.Name] = max(v, least.Least(l.Name), l.Required(log))
+	}
+	// Restored or cloned data may have more replication origins than this node's configuration allows.
+	next[SlotLimit] = max(next[SlotLimit], len(f.host.ReadOrigins(f.host.DataDir)))
+	return next
+}
+
+// queryLimits reads the limits that are in force.
+func queryLimits(ctx context.Context, c *pgx.Conn) (map[string]int, error) {
+	have := map[string]int{}
+	for _, l := range Limits {
+		var v int
+		if err := c.QueryRow(ctx, "SELECT current_setting($1)::int", l.Name).Scan(&v); err != nil {
+			return nil, err
+		}
+		have[l.Name] = v
+	}
+	return have, nil
+}
+
+// LimitsTooLow reports whether the running server has less of something than the log held here needs. Its replay has then
+// stopped until it is started again, with what Prepare raises.
+func (f *Files) LimitsTooLow(ctx context.Context) (low bool, err error) {
+	log, err := f.host.ControlData(ctx)
+	if err != nil {
+		return false, err
+	}
+	err = f.sessions.WithConn(ctx, "read the limits", func(c *pgx.Conn) error {
+		have, err := queryLimits(ctx, c)
+		for _, l := range Limits {
+			low = low || err == nil && have[l.Name] < l.Required(log)
+		}
+		return err
+	})
+	return low, err
+}
+
+// dropUnchangedLimits drops from the settings that wait for a restart the limits which it would leave as they are: a standby has its primary's, and some have
+// a least value. lowers: it would lower limits of this primary, and raise none.
+func (f *Files) dropUnchangedLimits(ctx context.Context, c *pgx.Conn, standby bool, pending []string) (names []string, lowers bool, err error) {
+	if !slices.ContainsFunc(Limits, func(l Limit) bool { return slices.Contains(pending, l.Name) }) {
+		return pending, false, nil
+	}
+	var log pgconf.ControlData // a primary writes its own
+	if standby {
+		if log, err = f.host.ControlData(ctx); err != nil {
+			return nil, false, err
+		}
+	}
+	have, err := queryLimits(ctx, c)
+	if err != nil {
+		return nil, false, err
+	}
+	next, raises := f.nextLimits(log, nil), false
+	for _, name := range pending {
+		to, limit := next[name]
+		if limit && to == have[name] {
+			continue
+		}
+		names = append(names, name)
+		lowers, raises = lowers || limit && to < have[name], raises || limit && to > have[name]
+	}
+	return names, lowers && !raises && !standby, nil
+}
+
+// LowerLimits makes lower limits count for a primary that has ended cleanly and is about to be one again. It starts as a standby, which has to
+// have what its log was written with: so single-user mode writes the new limits into the log, behind all that anybody else has.
+func (f *Files) LowerLimits(ctx context.Context) error {
+	log, err := f.host.ControlData(ctx)
+	const asPrimary = "shut down"
+	if err != nil || log.State != asPrimary || f.host.HasStandbySignal() {
+		return err
+	}
+	next, lower := f.nextLimits(pgconf.ControlData{}, nil), false
+	for _, l := range Limits {
+		lower = lower || next[l.Name] < l.Required(log)
+	}
+	if !lower {
+		return nil
+	}
+	prepared, err := f.host.Account.ReadDir(f.host.DataPath("pg_twophase"))
+	if err != nil {
+		return fmt.Errorf("lower the limits: %w", err)
+	}
+	if n := next["max_prepared_transactions"]; len(prepared) > n {
+		return fmt.Errorf("lower the limits: %d prepared transactions exist, and max_prepared_transactions is %d: end them first (pg_prepared_xacts)", len(prepared), n)
+	}
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), SingleUserTimeout) // broken off it would leave a crash to recover from
+	defer cancel()
+	f.host.Log.Info("lowering limits of PostgreSQL", "path", f.host.DataDir)
+	if err := f.RunSingleUser(ctx, f.host.ConfigFile, ""); err != nil {
+		return fmt.Errorf("lower the limits: %w", err)
+	}
+	return nil
+}

@@ -1,0 +1,76 @@
+package settings_test
+
+import (
+	"fmt"
+	"slices"
+	"syscall"
+	"testing"
+
+	"matriarch/pgmanager"
+	"matriarch/pgmanager/host"
+	"matriarch/pgmanager/pgconf"
+	"matriarch/pgmanager/pgtest"
+	"matriarch/pgmanager/settings"
+	"matriarch/test/harness/turn"
+)
+
+// TestLowerLimits: a primary that restarts takes lower limits along, then its standbys do; before, they are not said to wait for a restart.
+func TestLowerLimits(t *testing.T) {
+	turn.Take(t, 2, pgtest.Streams...)
+	p := pgtest.Primary(t, func(c *host.Config) {
+		c.Parameters["max_connections"], c.Parameters["max_locks_per_transaction"] = "90", "100"
+	})
+	s := pgtest.Clone(t, p, pgtest.Epoch(1))
+	have := func(n *pgtest.Node) string {
+		return pgtest.Value[string](n, "SELECT current_setting('max_connections') || ' ' || current_setting('max_locks_per_transaction')")
+	}
+	pending := func(n *pgtest.Node, want bool) {
+		t.Helper()
+		n.Eventually(fmt.Sprintf("has limits that wait for a restart: %v", want), func(o pgmanager.Observation) bool {
+			n.Auditor.AuditNext()
+			return slices.Contains(o.PendingRestart, "max_connections") == want && o.LowersLimits == (want && !o.InRecovery)
+		})
+	}
+	if got := have(s); got != "90 100" { // its own are 40 and 64
+		t.Fatalf("the standby has %s", got)
+	}
+	s.Must(s.Applier.Reload(s.Ctx()))
+	pending(s, false)
+	p.Host.Parameters["max_connections"] = "40"
+	delete(p.Host.Parameters, "max_locks_per_transaction")
+	p.Apply(settings.Desired{Phase: pgconf.Members, Nodes: pgtest.Everyone})
+	pending(p, true)
+
+	p.End(syscall.SIGINT)
+	p.Must(p.Settings.LowerLimits(p.Ctx()))
+	p.Must(p.Settings.LowerLimits(p.Ctx()))
+	p.Start()
+	p.Promote()
+	if got := have(p); got != "40 64" {
+		t.Fatalf("the restarted primary has %s", got)
+	}
+	pending(p, false)
+	s.Follow(p, pgtest.Epoch(1))
+	at := p.Answer().Position
+	s.Eventually("caught up", func(o pgmanager.Observation) bool { return o.ReplayLSN >= at })
+	s.End(syscall.SIGINT)
+	s.Follow(p, pgtest.Epoch(1))
+	if got := have(s); got != "40 64" {
+		t.Fatalf("the restarted standby has %s", got)
+	}
+	pending(s, false)
+}
+
+func TestRaisedLimits(t *testing.T) {
+	n := pgtest.Primary(t)
+	n.End(syscall.SIGINT)
+	n.Host.Parameters = map[string]string{"max_connections": "25"}
+	_, err := n.Applier.Apply(settings.Desired{})
+	n.Must(err)
+	s, err := n.Starter.Prepare(n.Ctx())
+	n.Must(err)
+	if !slices.Contains(s.Argv, "max_connections=40") || !slices.Contains(s.Argv, "max_wal_senders=10") {
+		t.Fatalf("command: %q", s.Argv)
+	}
+	n.Start() // with 25 the standby would refuse its own log
+}

@@ -1,0 +1,140 @@
+package settings
+
+import (
+	"encoding/csv"
+	"encoding/json"
+	"fmt"
+	"path/filepath"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"matriarch/fsm"
+	"matriarch/internal/account"
+	"matriarch/pgmanager/host"
+	"matriarch/pgmanager/pgconf"
+)
+
+// LogCollector checks that the logging collector of the server can write.
+type LogCollector struct {
+	host  *host.Host
+	files *Files
+
+	disabled  atomic.Pointer[fsm.Condition] // why the server was started without its collector, or nil
+	diskCheck sync.Mutex                    // held while the collector's disk is checked
+}
+
+// NewLogCollector returns the LogCollector of a server. A server must have only one.
+func NewLogCollector(h *host.Host, files *Files) *LogCollector {
+	return &LogCollector{host: h, files: files}
+}
+
+// prepareStart makes the folder of the logging collector. Where that cannot write, it keeps PostgreSQL from starting: the returned arguments
+// leave it out.
+func (l *LogCollector) prepareStart() []string {
+	var disabled *fsm.Condition
+	defer func() { l.disabled.Store(disabled) }()
+	s := l.files.Effective(Desired{}).Managed()
+	if !pgconf.SameValue(s["logging_collector"], "on") {
+		return nil
+	}
+	dir := s["log_directory"]
+	// Root creates only the default directory, because a parameter chooses any other.
+	if err := l.host.MakeConfiguredDir(pgconf.DefaultLogDirectory(filepath.Dir(l.host.ServerLogFile)), 0o750); err != nil {
+		l.host.Log.Warn("could not create the default directory of the logging collector", "error", err)
+	}
+	err := l.host.MakeDir(dir, 0o750)
+	if err == nil {
+		err = l.host.CheckWritable(dir)
+	}
+	if err == nil {
+		return nil
+	}
+	disabled = new(fsm.LogCollectorDisabled.With(l.host.ServerLogFile, l.host.Account.Name, readFailure(err)))
+	l.host.Log.Error("logging collector disabled: it could not write", "error", err)
+	return []string{"-c", "logging_collector=off"}
+}
+
+const (
+	logDiskLow  = 32 << 20 // bytes
+	logDiskWait = 100 * time.Millisecond
+)
+
+// checkDisk returns a condition if the disk of the logging collector is full or hangs. A full disk loses lines, and a
+// disk that hangs blocks every session that logs something.
+func (l *LogCollector) checkDisk() fsm.Condition {
+	s := l.files.LastApplied()
+	if !pgconf.SameValue(s["logging_collector"], "on") {
+		return fsm.Condition{}
+	}
+	dir, found := s["log_directory"], make(chan fsm.Condition, 1)
+	if !l.diskCheck.TryLock() { // the last look has not ended
+		return fsm.LogDiskHangs.With()
+	}
+	go func() {
+		defer l.diskCheck.Unlock()
+		var fs unix.Statfs_t
+		err := l.host.Account.Do(func() error { return unix.Statfs(dir, &fs) })
+		if err == nil && int64(fs.Bavail)*fs.Frsize < logDiskLow {
+			found <- fsm.LogDiskFull.With()
+		}
+		close(found)
+	}()
+	select {
+	case condition := <-found:
+		return condition
+	case <-time.After(logDiskWait):
+		return fsm.LogDiskHangs.With()
+	}
+}
+
+// FindServerLog is the file that a server logs to, and its format: stderr, csvlog or jsonlog. What it prints before its logging collector runs, or without
+// one, is in logFile. PostgreSQL's account chooses the path, so it must be opened with the rights of that account.
+func FindServerLog(as account.Account, dataDir, logFile string) (path, format string) {
+	b, err := as.ReadFile(filepath.Join(dataDir, "current_logfiles"), host.MaxSmallFileSize) // PostgreSQL removes it at a start without a collector
+	if err != nil {
+		return logFile, "stderr"
+	}
+	line, _, _ := strings.Cut(string(b), "\n")
+	format, path, _ = strings.Cut(line, " ")
+	if format != "stderr" && format != "csvlog" && format != "jsonlog" {
+		return logFile, "stderr"
+	}
+	if !filepath.IsAbs(path) {
+		path = filepath.Join(dataDir, path)
+	}
+	return path, format
+}
+
+// toStderrFormat turns the lines of another format into what stderr would get, as far as parseExitReason looks at it.
+func toStderrFormat(format string, log []byte) []byte {
+	var out strings.Builder
+	for line := range strings.Lines(string(log)) {
+		var severity, message string
+		switch format {
+		case "csvlog":
+			r := csv.NewReader(strings.NewReader(line))
+			r.LazyQuotes = true
+			if f, err := r.Read(); err == nil && len(f) > 13 {
+				severity, message = f[11], f[13]
+			}
+		case "jsonlog":
+			var e struct {
+				Severity string `json:"error_severity"`
+				Message  string `json:"message"`
+			}
+			if json.Unmarshal([]byte(line), &e) == nil {
+				severity, message = e.Severity, e.Message
+			}
+		default:
+			return log
+		}
+		if severity != "" {
+			fmt.Fprintf(&out, "%s:  %s\n", severity, strings.ReplaceAll(strings.TrimSpace(message), "\n", " "))
+		}
+	}
+	return []byte(out.String())
+}

@@ -1,0 +1,68 @@
+package settings
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strconv"
+	"time"
+
+	"matriarch/pgmanager/host"
+	"matriarch/pgmanager/pgconf"
+)
+
+// SingleUserTimeout bounds a recovery in single-user mode.
+const SingleUserTimeout = 5 * time.Minute
+
+// RunSingleUser runs one line of SQL, or none, in single-user mode. The server recovers from a crash first. It leaves log behind that
+// a standby can replay, and neither loads libraries nor waits for standbys.
+func (f *Files) RunSingleUser(ctx context.Context, configFile, sql string) error {
+	var args []string
+	if origins := len(f.host.ReadOrigins(f.host.DataDir)); origins > f.Effective(Desired{}).Least(SlotLimit) {
+		args = []string{"-c", SlotLimit + "=" + strconv.Itoa(f.nextLimits(pgconf.ControlData{}, nil)[SlotLimit])}
+	}
+	_, err := RunSingleUserWith(ctx, f.host, f.host.DataDir, configFile, host.MaintenanceDB, sql, args...)
+	return err
+}
+
+// RaiseMinimalWALLevel makes log that was written under wal_level minimal fit for a start as standby. No standby can have followed such
+// a server, so that there is no other copy to differ from.
+func (f *Files) RaiseMinimalWALLevel(ctx context.Context) error {
+	c, err := f.host.ControlData(ctx)
+	if err != nil || c.WALLevel != "minimal" || f.host.HasStandbySignal() {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), SingleUserTimeout) // begun again it would take as long again
+	defer cancel()
+	f.host.Log.Info("raising wal_level from minimal", "path", f.host.DataDir)
+	if err := f.RunSingleUser(ctx, f.host.ConfigFile, ""); err != nil {
+		return fmt.Errorf("raise wal_level: %w", err)
+	}
+	return nil
+}
+
+// RunSingleUserIn is for data whose files do not have our settings yet. Citus, which is not loaded here, raises max_prepared_transactions by itself, and recovery needs room
+// for what is prepared.
+func RunSingleUserIn(ctx context.Context, h *host.Host, dir, configFile, database, sql string) (string, error) {
+	control, err := h.ControlDataOf(ctx, dir)
+	if err != nil {
+		return "", err
+	}
+	return RunSingleUserWith(ctx, h, dir, configFile, database, sql, "-c", "max_prepared_transactions="+strconv.Itoa(control.MaxPreparedXacts))
+}
+
+func RunSingleUserWith(ctx context.Context, h *host.Host, dir, configFile, database, sql string, more ...string) (string, error) {
+	if err := h.ReleaseStaleLocks(); err != nil {
+		return "", err
+	}
+	args := slices.Concat([]string{"--single", "-D", dir}, host.ConfigArgs(dir, configFile), more)
+	settings := pgconf.Session(h.Tools.Version.Major(), map[string]string{
+		"exit_on_error": "on", "wal_level": "logical", "wal_log_hints": "on", "shared_preload_libraries": "", "synchronous_standby_names": "",
+		"log_destination": "stderr", "log_min_messages": "warning", "log_error_verbosity": "terse", "log_min_error_statement": "panic",
+		"log_statement": "none", "log_min_duration_statement": "-1", "log_min_duration_sample": "-1", "log_transaction_sample_rate": "0",
+		"debug_print_parse": "off", "debug_print_rewritten": "off", "debug_print_plan": "off",
+	})
+	args = append(args, host.SettingArgs(settings)...)
+	out, err := h.Run(ctx, host.Command{Name: "postgres", Stdin: sql, Args: append(args, "--", database)})
+	return string(out), err
+}

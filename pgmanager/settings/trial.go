@@ -1,0 +1,141 @@
+package settings
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+
+	"matriarch/pgmanager/host"
+	"matriarch/pgmanager/pgconf"
+)
+
+// A reload takes some settings with which no start succeeds: the running server goes on with its former TLS, and says so in its log only.
+
+const reloadable = `^(ssl.*|m(ax|in)_wal_size|wal_consistency_checking)$`
+
+var isReloadable = regexp.MustCompile(reloadable)
+
+// passedConfiguration is what PostgreSQL says in a directory without data when its configuration has kept it from nothing.
+var passedConfiguration = regexp.MustCompile(`"pg_wal"|startup process`)
+
+// dropUnneededFallbacks drops the former values that no start needs: on the command line they are out of a reload's reach.
+func dropUnneededFallbacks(ctx context.Context, h *host.Host, former, files map[string]string) {
+	conf := maps.Clone(files)
+	maps.DeleteFunc(conf, func(name, _ string) bool { return !isReloadable.MatchString(name) })
+	why, err := trialStart(ctx, h, conf)
+	for _, name := range slices.Sorted(maps.Keys(former)) {
+		if !isReloadable.MatchString(name) {
+			continue
+		}
+		if err == nil && why != "" {
+			with := maps.Clone(conf)
+			with[name] = former[name]
+			if other, err := trialStart(ctx, h, with); err == nil && other != why {
+				conf, why = with, other
+				continue
+			}
+		}
+		delete(former, name)
+	}
+	if err != nil {
+		h.Log.Warn("settings of PostgreSQL could not be tried before its start", "error", err)
+	}
+}
+
+// trialStart has PostgreSQL start with some settings, where it finds no data, and returns what keeps it from looking for them.
+func trialStart(ctx context.Context, h *host.Host, settings map[string]string) (why string, err error) {
+	err = runTrialServer(ctx, h, settings, nil, nil)
+	if err == nil || ctx.Err() != nil || passedConfiguration.MatchString(err.Error()) {
+		return "", ctx.Err()
+	}
+	said := fatalMessage.FindStringSubmatch(err.Error())
+	if said == nil {
+		return "", err
+	}
+	return strings.TrimSpace(said[1]), nil
+}
+
+var fatalMessage = regexp.MustCompile(`FATAL: +([^;]+)`)
+
+// runTrialServer starts PostgreSQL with a configuration of its own in a folder that is a data directory without data. It always ends with an error.
+func runTrialServer(ctx context.Context, h *host.Host, settings map[string]string, hba []string, onLine func(string)) (err error) {
+	all := map[string]string{"ssl_cert_file": "server.crt", "ssl_key_file": "server.key"} // PostgreSQL's defaults, in the data directory
+	maps.Copy(all, settings)
+	var conf strings.Builder
+	for _, name := range slices.Sorted(maps.Keys(all)) {
+		value := all[name]
+		if strings.HasPrefix(name, "ssl_") && (strings.HasSuffix(name, "_file") || strings.HasSuffix(name, "_dir")) && value != "" && !filepath.IsAbs(value) {
+			value = h.DataPath(value)
+		}
+		fmt.Fprintf(&conf, "%s = %s\n", name, pgconf.QuoteSetting(value))
+	}
+	files := map[string][]byte{"postgresql.conf": []byte(conf.String()), "pg_hba.conf": []byte(strings.Join(append(slices.Clone(hba), rejectAll), "\n") + "\n"), "pg_ident.conf": nil}
+	for _, name := range []string{"PG_VERSION", "global/pg_control"} {
+		if files[name], err = h.Account.ReadFile(h.DataPath(name), host.MaxSmallFileSize); err != nil {
+			return err
+		}
+	}
+	folders, err := h.Account.ReadDir(h.DataDir)
+	if err != nil {
+		return err
+	}
+	var dir string
+	defer func() { err = errors.Join(err, h.Account.Do(func() error { return os.RemoveAll(dir) })) }()
+	err = h.Account.Do(func() error {
+		if dir, err = os.MkdirTemp(h.SocketDir, ".matriarch-trial-"); err != nil {
+			return err
+		}
+		err := os.Mkdir(filepath.Join(dir, "global"), 0o700)
+		for _, f := range folders {
+			if strings.HasPrefix(f.Name(), "pg_") && f.IsDir() && f.Name() != "pg_wal" {
+				err = errors.Join(err, os.Mkdir(filepath.Join(dir, f.Name()), 0o700))
+			}
+		}
+		for name, b := range files {
+			err = errors.Join(err, os.WriteFile(filepath.Join(dir, name), b, 0o600))
+		}
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	args := []string{"-D", dir}
+	for _, s := range []string{
+		"listen_addresses=", "unix_socket_directories=.", "shared_buffers=128kB", "huge_pages=off", "lc_messages=C",
+		"log_destination=stderr", "log_min_messages=log", "log_line_prefix=",
+	} {
+		args = append(args, "-c", s)
+	}
+	_, err = h.Run(ctx, host.Command{Name: "postgres", Args: args, OnLine: onLine, QuotesValues: true})
+	return err
+}
+
+// tryParameter has PostgreSQL read a file with one line, as a start would.
+func tryParameter(ctx context.Context, h *host.Host, name, value string) (refused string, err error) {
+	file := filepath.Join(h.RunDir, "trial.conf")
+	if err := h.WriteRunFile(file, fmt.Appendf(nil, "%s = %s\n", name, pgconf.QuoteSetting(value)), host.PostgresReadable); err != nil {
+		return "", err
+	}
+	defer func() { _ = host.RemoveRunFile(file) }()
+	args := []string{"-D", h.DataDir, "-c", "config_file=" + file, "-c", "lc_messages=C", "-C", "port"}
+	_, err = h.Run(ctx, host.Command{Name: "postgres", Args: args, QuotesValues: true})
+	if err == nil || ctx.Err() != nil {
+		return "", err
+	}
+	said := refusalMessage.FindStringSubmatch(err.Error())
+	if said == nil {
+		return "", err
+	}
+	why, _, _ := strings.Cut(said[1], " in file ")
+	return cmp.Or(strings.TrimSpace(why), err.Error()), nil
+}
+
+// refusalMessage is how PostgreSQL refuses a line of a configuration file; the first sentence says why.
+var refusalMessage = regexp.MustCompile(`(?:LOG|FATAL|ERROR): +([^;]+)`)

@@ -1,0 +1,82 @@
+package settings
+
+import (
+	"cmp"
+	"errors"
+	"path/filepath"
+	"strings"
+
+	"matriarch/internal/account"
+	"matriarch/pgmanager/host"
+	"matriarch/pgmanager/pgconf"
+)
+
+// maxIncludeDepth is how deep PostgreSQL follows includes.
+const maxIncludeDepth = 10
+
+// Reader collects the settings in configuration files, and in the files that they include. It skips a file that
+// cannot be read, which PostgreSQL reports itself.
+type Reader struct {
+	Account  account.Account
+	skip     string // a file that is not read
+	Budget   int64  // how many more bytes may be read; includes can repeat a file without end
+	Settings []pgconf.Setting
+}
+
+func (r *Reader) Read(file string, depth int) {
+	const costOfOpen = 1 << 10 // bytes; so empty files use up the budget too
+	if r.Budget -= costOfOpen; r.Budget < 0 || depth > maxIncludeDepth || file == r.skip {
+		return
+	}
+	content, err := r.Account.ReadFile(file, r.Budget)
+	if errors.Is(err, account.ErrTooLarge) {
+		r.Budget = 0
+	}
+	r.Budget -= int64(len(content))
+	for _, s := range pgconf.ParseFile(content) {
+		path := s.Value
+		if !filepath.IsAbs(path) {
+			path = filepath.Join(filepath.Dir(file), path)
+		}
+		switch s.Name {
+		case "include", "include_if_exists":
+			r.Read(path, depth+1)
+		case "include_dir":
+			r.readDir(path, depth+1)
+		default:
+			r.Settings = append(r.Settings, s)
+		}
+	}
+}
+
+func (r *Reader) readDir(dir string, depth int) {
+	entries, _ := r.Account.ReadDir(dir)
+	for _, e := range entries {
+		if strings.HasSuffix(e.Name(), ".conf") {
+			r.Read(filepath.Join(dir, e.Name()), depth)
+		}
+	}
+}
+
+// ReadUserSettings returns the settings in postgresql.auto.conf, in postgresql.conf and in the files that those
+// include, and the parameters and pg_hba.conf lines that the node last got from the cluster. A name may occur more than
+// once. It needs neither a running server nor its programs, and leaves out what cannot be read.
+func ReadUserSettings(cfg host.Config) (settings []pgconf.Setting, hba []string) {
+	const budget = 2 << 20 // bytes
+	as, err := host.AccountFor(cfg.User, cfg.DataDir)
+	if err != nil {
+		return nil, nil
+	}
+	record, _ := host.ReadAdoptionRecord(cfg)
+	r := Reader{Account: as, skip: cfg.ManagedFile(), Budget: budget}
+	r.Read(filepath.Join(cfg.DataDir, host.AutoConfName), 0)
+	r.Read(cmp.Or(cfg.ConfigFile, record.ConfigFile, filepath.Join(cfg.DataDir, "postgresql.conf")), 0)
+	cluster, err := readClusterParameters(cfg)
+	if err != nil || cluster == nil {
+		return r.Settings, nil
+	}
+	for name, value := range cluster.Parameters {
+		r.Settings = append(r.Settings, pgconf.Setting{Name: name, Value: value})
+	}
+	return r.Settings, cluster.HBA
+}

@@ -1,0 +1,325 @@
+package settings
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"sync/atomic"
+
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgconn"
+
+	"matriarch/fsm"
+	"matriarch/internal/account"
+	"matriarch/pgmanager/host"
+	"matriarch/pgmanager/pgconf"
+)
+
+// Validator reports what new cluster parameters would change on the server, and whether PostgreSQL accepts them.
+type Validator struct {
+	host     *host.Host
+	sessions *host.Sessions
+	files    *Files
+
+	queue validationQueue
+}
+
+// NewValidator returns the Validator of a server. A server must have only one.
+func NewValidator(h *host.Host, sessions *host.Sessions, files *Files) *Validator {
+	return &Validator{
+		host: h, sessions: sessions, files: files, queue: validationQueue{Running: make(chan struct{}, 1)},
+	}
+}
+
+// When a change takes effect.
+const (
+	AtOnce         = "at once"
+	ForNewSessions = "for new sessions"
+	AtRestart      = "at a restart"
+)
+
+// Change is what one parameter would become on this server.
+type Change struct {
+	Name    string `json:"name"`
+	Now     string `json:"now"`               // in force
+	Then    string `json:"then"`              // as it is set
+	Default bool   `json:"default,omitempty"` // PostgreSQL's default holds again, and Then is empty
+	When    string `json:"when,omitempty"`    // AtOnce, ForNewSessions or AtRestart
+	Refused string `json:"refused,omitempty"` // why it cannot be set here
+	Own     string `json:"own,omitempty"`     // the node's own configuration says this, and stands above
+	System  string `json:"system,omitempty"`  // ALTER SYSTEM has set this, which PostgreSQL reads last
+}
+
+// ValidateParameters reports what other parameters would change on this server, and changes nothing. It returns an error for input
+// that fsm.Parameters.Validate refuses; PostgreSQL itself validates the rest. Calls run one at a time, and fail if too
+// many are waiting.
+func (v *Validator) ValidateParameters(ctx context.Context, next ClusterParameters) ([]Change, error) {
+	input := fsm.Parameters{Values: next.Parameters, Tried: next.Tried, HBA: next.HBA, Ident: next.Ident}
+	if err := input.Validate(); err != nil {
+		return nil, err
+	}
+	release, err := v.queue.acquire(ctx)
+	if err != nil {
+		return nil, err
+	}
+	defer release()
+	now := v.files.ClusterParameters()
+	names := maps.Clone(next.Parameters)
+	if names == nil {
+		names = map[string]string{}
+	}
+	maps.Copy(names, now.Parameters)
+	out := []Change{}
+	err = v.sessions.WithConn(ctx, "validate the parameters", func(c *pgx.Conn) error {
+		for _, name := range slices.Sorted(maps.Keys(names)) {
+			was, had := now.Parameters[name]
+			is, has := next.Parameters[name]
+			if had == has && was == is && now.Tried[name] == next.Tried[name] {
+				continue
+			}
+			ch, err := v.validateParameter(ctx, c, name, next)
+			if err != nil {
+				return fmt.Errorf("%s: %w", name, err)
+			}
+			out = append(out, ch)
+		}
+		return v.validateStart(ctx, c, out, next)
+	})
+	if err != nil {
+		return nil, err
+	}
+	rules, err := validateRules(ctx, v.host, now.HBA, next.HBA)
+	if len(v.host.HBA) > 0 && len(rules) == 0 && !slices.Equal(now.HBA, next.HBA) {
+		rules = []Change{{Name: "pg_hba.conf", Then: "other lines", When: AtOnce, Own: "postgresql.hba"}}
+	}
+	_, mappings := checkNamedFiles(v.host, "pg_ident.conf", now.Ident, next.Ident, expandMap)
+	return slices.Concat(out, rules, mappings), err
+}
+
+func (v *Validator) validateParameter(ctx context.Context, c *pgx.Conn, name string, next ClusterParameters) (Change, error) {
+	value, set := next.Parameters[name]
+	ch := Change{Name: name, Then: value, Default: !set}
+	_, tried := next.Tried[name]
+	for own, ownValue := range v.host.Parameters {
+		if strings.EqualFold(strings.TrimSpace(own), name) && !tried {
+			ch.Own = ownValue
+		}
+	}
+	var context string
+	const look = `SELECT context, CASE WHEN source IN ('client', 'session') THEN coalesce((SELECT setting FROM pg_file_settings f WHERE lower(f.name) = $1 ORDER BY seqno DESC LIMIT 1), boot_val)
+		ELSE current_setting(name) END FROM pg_settings WHERE lower(name) = $1`
+	err := c.QueryRow(ctx, look, name).Scan(&context, &ch.Now)
+	unknown := errors.Is(err, pgx.ErrNoRows)
+	if err != nil && !unknown {
+		return ch, err
+	}
+	const system = "SELECT coalesce((SELECT setting FROM pg_file_settings WHERE lower(name) = $1 AND sourcefile LIKE '%/" + host.AutoConfName + "' ORDER BY seqno DESC LIMIT 1), '')"
+	if err := c.QueryRow(ctx, system, name).Scan(&ch.System); err != nil {
+		return ch, err
+	}
+	switch context {
+	case "postmaster":
+		ch.When = AtRestart
+	case "backend", "superuser-backend":
+		ch.When = ForNewSessions
+	default:
+		ch.When = AtOnce
+	}
+	if slices.Contains(pgconf.Handed, name) { // PostgreSQL has the agent's in its place
+		ch.Now, ch.System, ch.When = v.files.Effective(Desired{}).Parameters[name], "", AtOnce
+	}
+	if !set {
+		return ch, nil
+	}
+	if ch.Refused = cmp.Or(v.whyForbidden(name, next.Parameters), checkInputFile(v.host, name, value)); ch.Refused != "" {
+		return ch, nil
+	}
+	if name == "shared_buffers" {
+		var bytes uint64
+		err := c.QueryRow(ctx, "SELECT CASE WHEN $1 ~ '^[0-9]+$' THEN $1::int8 * current_setting('block_size')::int8 ELSE pg_size_bytes($1) END", value).Scan(&bytes)
+		if err == nil && bytes > hostMemory() {
+			ch.Refused = value + " is more memory than this host has"
+			return ch, nil
+		}
+	}
+	if unknown && !strings.Contains(name, ".") {
+		ch.Refused = fmt.Sprintf("PostgreSQL %d has no such parameter", v.host.Tools.Version.Major())
+		return ch, nil
+	}
+	if lacks := v.host.Tools.MissingLibraries(value); strings.HasSuffix(name, "_preload_libraries") && len(lacks) > 0 {
+		ch.Refused = fmt.Sprintf("%s is not installed on this host", strings.Join(lacks, ", "))
+		return ch, nil
+	}
+	if strings.Contains(name, ".") {
+		ch.Refused = validateInSession(ctx, c, name, value)
+		return ch, nil
+	}
+	ch.Refused, err = tryParameter(ctx, v.host, name, value)
+	return ch, err
+}
+
+// whyForbidden is why a person may not set a parameter, or not to this value.
+func (v *Validator) whyForbidden(name string, next map[string]string) string {
+	value := next[name]
+	if value == "" && !slices.Contains(pgconf.Handed, name) && v.files.Effective(Desired{}).Sets(name) {
+		return "Matriarch sets it itself"
+	}
+	switch name {
+	case "default_transaction_read_only":
+		if pgconf.SameValue(value, "on") {
+			return "clients would find no server that takes writes: ALTER ROLE and ALTER DATABASE set it for some"
+		}
+	case "unix_socket_permissions":
+		if n, err := strconv.ParseUint(value, 8, 32); err == nil && n&0o777 != 0o777 {
+			return "Matriarch connects through the socket; lines of pg_hba.conf that begin with local say who else may"
+		}
+	case "dynamic_library_path":
+		if !strings.Contains(value, "$libdir") {
+			return "without $libdir the server finds none of its own libraries, and does not start"
+		}
+	case "log_filename":
+		if value == "" || strings.Contains(value, "/") {
+			return "it names a file in log_directory: with another directory the logging collector keeps the server from starting"
+		}
+	case "log_file_mode":
+		if n, err := strconv.ParseUint(value, 8, 32); err == nil && n&0o600 != 0o600 {
+			return "PostgreSQL itself has to read and write its log, or does not start with it again"
+		}
+	case "superuser_reserved_connections", "reserved_connections", "max_connections":
+		if kept, most := v.reservedConnections(next); kept >= most {
+			return fmt.Sprintf("%d connections would be reserved, and max_connections be %d: the server would not start", kept, most)
+		}
+	}
+	s := FromConfig(v.host.Config, Desired{})
+	s.Parameters = map[string]string{name: value}
+	if n, ok := next["max_connections"]; ok { // others have to follow it
+		s.Parameters["max_connections"] = n
+	}
+	for err := range strings.SplitSeq(fmt.Sprint(s.Validate()), "\n") {
+		if _, why, ok := strings.Cut(err, "parameter "+name+": "); ok {
+			return why
+		}
+	}
+	return ""
+}
+
+// reservedConnections is how many connections would be kept for some roles, and how many there would be.
+func (v *Validator) reservedConnections(next map[string]string) (kept, most int) {
+	s := FromConfig(v.host.Config, Desired{Cluster: ClusterParameters{Parameters: next}}).Managed()
+	number := func(name string, std int) int {
+		if n, err := strconv.Atoi(s[name]); err == nil {
+			return n
+		}
+		return std
+	}
+	return number("superuser_reserved_connections", 3) + number("reserved_connections", 0), number("max_connections", 100)
+}
+
+// validateInSession has the running server judge a parameter of a library that it has loaded.
+func validateInSession(ctx context.Context, c *pgx.Conn, name, value string) string {
+	tx, err := c.Begin(ctx)
+	if err != nil {
+		return ""
+	}
+	defer func() { _ = tx.Rollback(ctx) }()
+	_, err = tx.Exec(ctx, "SELECT set_config($1, $2, true)", name, value)
+	const notNow = "55P02" // only a start or a reload changes it
+	if said, ok := errors.AsType[*pgconn.PgError](err); ok && said.Code != notNow {
+		return said.Message
+	}
+	return ""
+}
+
+// validateStart refuses those of the changes with which PostgreSQL would not start. What keeps it from that without them, too, is no fault of theirs.
+func (v *Validator) validateStart(ctx context.Context, c *pgx.Conn, changes []Change, next ClusterParameters) error {
+	const runsIt = "ssl_passphrase_command" // which whoever only asks must not
+	names, conf := []string{}, map[string]string{}
+	for _, ch := range changes {
+		value, set := next.Parameters[ch.Name]
+		if ch.Name == runsIt || !isReloadable.MatchString(ch.Name) {
+			continue
+		}
+		names = append(names, ch.Name)
+		if set && ch.Refused == "" {
+			conf[ch.Name] = value
+		}
+	}
+	if len(conf) == 0 {
+		return nil
+	}
+	asked := maps.Clone(conf)
+	rows, err := c.Query(ctx, "SELECT name, setting FROM pg_settings WHERE context = 'sighup' AND name ~ '^ssl' AND NOT name = ANY($1)", names)
+	if err != nil {
+		return err
+	}
+	var name, value string
+	if _, err := pgx.ForEachRow(rows, []any{&name, &value}, func() error { conf[name] = value; return nil }); err != nil {
+		return err
+	}
+	why, err := trialStart(ctx, v.host, conf)
+	if err != nil || why == "" {
+		return err
+	}
+	for i, ch := range changes {
+		if _, ok := asked[ch.Name]; !ok {
+			continue
+		}
+		without := maps.Clone(conf)
+		delete(without, ch.Name)
+		other, err := trialStart(ctx, v.host, without)
+		if err != nil {
+			return err
+		}
+		if other != why {
+			changes[i].Refused = "PostgreSQL would not start with it: " + why
+		}
+	}
+	return nil
+}
+
+// maxValidations is how many calls of Judge may run or wait on one node. It exceeds admin.MaxConflictRetries, the
+// number of concurrent changes that all complete.
+const maxValidations = 64
+
+// validationQueue lets one validation run at a time, because each holds a superuser's session and starts programs.
+type validationQueue struct {
+	Running chan struct{} // holds one token while a validation runs
+	callers atomic.Int32
+}
+
+// acquire waits until no other validation runs. The caller must call release unless there is an error.
+func (q *validationQueue) acquire(ctx context.Context) (release func(), err error) {
+	if q.callers.Add(1) > maxValidations {
+		q.callers.Add(-1)
+		return nil, errors.New("too many validations of parameters are waiting on this node: try again later")
+	}
+	select {
+	case q.Running <- struct{}{}:
+		return func() { <-q.Running; q.callers.Add(-1) }, nil
+	case <-ctx.Done():
+		q.callers.Add(-1)
+		return nil, fmt.Errorf("wait for another validation of parameters: %w", context.Cause(ctx))
+	}
+}
+
+// namesInputFile matches the parameters whose value is a file that PostgreSQL reads to its end.
+var namesInputFile = regexp.MustCompile(`^(ssl_.*_file|krb_server_keyfile)$`)
+
+// checkInputFile returns why PostgreSQL must not open the file that a parameter names, and "" if it may. A missing file
+// is left to PostgreSQL, which may not need it.
+func checkInputFile(h *host.Host, name, value string) string {
+	if value == "" || !namesInputFile.MatchString(name) {
+		return ""
+	}
+	_, err := h.Account.ReadFile(resolvePath(h.DataDir, strings.TrimPrefix(value, "FILE:")), host.MaxConfSize)
+	if errors.Is(err, account.ErrNotRegular) || errors.Is(err, account.ErrTooLarge) {
+		return fmt.Sprintf("it must name a regular file of at most %d MB", host.MaxConfSize>>20)
+	}
+	return ""
+}

@@ -1,0 +1,110 @@
+package settings
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"regexp"
+	"slices"
+	"strings"
+
+	"matriarch/fsm"
+	"matriarch/pgmanager/host"
+	"matriarch/pgmanager/pgconf"
+)
+
+// refusedLine returns the refusal of a line of pg_hba.conf or pg_ident.conf.
+func refusedLine(file, line, reason string) Change {
+	return Change{Name: file, Then: line, Refused: reason}
+}
+
+// lineExpander is authReader.expandLine or expandMap.
+type lineExpander func(reader *authReader, text, dir string) ([]fsm.AuthLine, error)
+
+// checkNamedFiles expands all lines of next under one size limit, as writing the file does. It returns the added lines
+// that pass, and the refusals of the lines that fail unless they fail in old too.
+func checkNamedFiles(h *host.Host,
+	file string, old, next []string, expand lineExpander,
+) (passed []string, refused []Change) {
+	failed := map[string]bool{}
+	reader := &authReader{as: h.Account}
+	for _, line := range old {
+		_, err := expand(reader, line, h.RunDir)
+		failed[line] = err != nil
+	}
+	reader = &authReader{as: h.Account}
+	for _, line := range next {
+		_, err := expand(reader, line, h.RunDir)
+		switch failedBefore, existed := failed[line]; {
+		case fsm.IsDefaultLine(line), failedBefore, existed && err == nil:
+		case err == nil:
+			passed = append(passed, line)
+		case existed: // The caller may have no right to see this line's options.
+			refused = append(refused, refusedLine(file, fsm.ParseAuthLine(line).WithoutOptions(), err.Error()))
+		default:
+			refused = append(refused, refusedLine(file, line, err.Error()))
+		}
+	}
+	return passed, refused
+}
+
+// validateRules returns the lines of pg_hba.conf that do not load after a change from old to next. PostgreSQL reads a
+// line only after the files that the line names have been checked. No reason quotes the contents of a file.
+func validateRules(ctx context.Context, h *host.Host, old, next []string) ([]Change, error) {
+	readable, refused := checkNamedFiles(h, "pg_hba.conf", old, next, (*authReader).expandLine)
+	more, err := findRefusedRules(ctx, h, readable)
+	return append(refused, more...), err
+}
+
+// maxRefusedRules bounds the trial starts of one validation.
+const maxRefusedRules = 10
+
+// findRefusedRules bisects lines with trial starts, and returns the first lines that PostgreSQL refuses.
+func findRefusedRules(ctx context.Context, h *host.Host, lines []string) ([]Change, error) {
+	if len(lines) == 0 {
+		return nil, nil
+	}
+	reason, err := tryRules(ctx, h, lines)
+	switch {
+	case err != nil || reason == "":
+		return nil, err
+	case len(lines) > 1:
+		refused, err := findRefusedRules(ctx, h, lines[:len(lines)/2])
+		if err != nil || len(refused) >= maxRefusedRules {
+			return refused, err
+		}
+		more, err := findRefusedRules(ctx, h, lines[len(lines)/2:])
+		return append(refused, more...), err
+	case fsm.ParseAuthLine(lines[0]).ReadsFiles():
+		reason = "PostgreSQL refuses the line; its message is not shown, because it may quote a file"
+	}
+	return []Change{refusedLine("pg_hba.conf", lines[0], reason)}, nil
+}
+
+// hbaNotLoaded is the last message of a start with an invalid pg_hba.conf.
+var hbaNotLoaded = regexp.MustCompile(`^FATAL: +could not load .*pg_hba\.conf`)
+
+// tryRules has a trial start load lines. It returns PostgreSQL's message if they do not load, and "" if they do.
+func tryRules(ctx context.Context, h *host.Host, lines []string) (reason string, err error) {
+	rebased := make([]string, len(lines))
+	for i, line := range lines {
+		rebased[i] = pgconf.RebaseAuthLine(line, h.RunDir)
+	}
+	message := "PostgreSQL refuses the line"
+	err = runTrialServer(ctx, h, nil, rebased, func(text string) {
+		if logged, ok := strings.CutPrefix(text, "LOG:"); ok {
+			message = strings.TrimSpace(logged)
+		} else if hbaNotLoaded.MatchString(text) {
+			reason = message
+		}
+	})
+	switch {
+	case ctx.Err() != nil:
+		return "", context.Cause(ctx)
+	case reason != "" || err == nil || passedConfiguration.MatchString(err.Error()):
+		return reason, nil
+	case slices.ContainsFunc(lines, func(l string) bool { return fsm.ParseAuthLine(l).ReadsFiles() }):
+		err = errors.New("the trial start of PostgreSQL failed") // The output may quote a file.
+	}
+	return "", fmt.Errorf("validate the lines of pg_hba.conf: %w", err)
+}

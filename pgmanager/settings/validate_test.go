@@ -1,0 +1,276 @@
+package settings_test
+
+import (
+	"errors"
+	"fmt"
+	"maps"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/google/go-cmp/cmp"
+	"github.com/google/go-cmp/cmp/cmpopts"
+
+	"matriarch/fsm"
+	"matriarch/internal/view"
+	"matriarch/pgmanager"
+	"matriarch/pgmanager/host"
+	"matriarch/pgmanager/pgconf"
+	"matriarch/pgmanager/pgtest"
+	"matriarch/pgmanager/settings"
+	"matriarch/test/harness/turn"
+	"matriarch/transport/pki"
+)
+
+// TestClusterParameters: PostgreSQL judges what operators set before it is set, the node's own configuration stands above it, and a mistake that gets
+// through all the same is left out until there is another word.
+func TestClusterParameters(t *testing.T) {
+	turn.Take(t, 2, pgtest.Streams...)
+	p := pgtest.Primary(t)
+	p.Host.Parameters["work_mem"] = "7MB"
+	changes, err := p.Validator.ValidateParameters(p.Ctx(), settings.ClusterParameters{Parameters: map[string]string{
+		"work_mem": "64MB", "geqo": "off", "max_locks_per_transaction": "300", "log_connections": "on", "no_such_parameter": "1", "maintenance_work_mem": "12 apples", "random_page_cost": "-1",
+		"log_line_prefix": "", "synchronous_standby_names": "", "primary_conninfo": "", "default_transaction_read_only": "true",
+		"fsync": "off", "shared_preload_libraries": "no_such_library", "myapp.tenant": "x", "superuser_reserved_connections": "50", "dynamic_library_path": "/x", "unix_socket_permissions": "0000",
+	}})
+	p.Must(err)
+	want := []settings.Change{
+		{Name: "default_transaction_read_only", Refused: "no server that takes writes"},
+		{Name: "dynamic_library_path", Refused: "without $libdir"},
+		{Name: "fsync", Refused: "may not be set"},
+		{Name: "geqo", When: settings.AtOnce},
+		{Name: "log_connections", When: settings.ForNewSessions},
+		{Name: "log_line_prefix", When: settings.AtOnce},
+		{Name: "maintenance_work_mem", Refused: "invalid value"},
+		{Name: "max_locks_per_transaction", When: settings.AtRestart},
+		{Name: "myapp.tenant", When: settings.AtOnce},
+		{Name: "no_such_parameter", Refused: "no such parameter"},
+		{Name: "primary_conninfo", Refused: "sets it itself"},
+		{Name: "random_page_cost", Refused: "outside the valid range"},
+		{Name: "shared_preload_libraries", Refused: "no_such_library is not installed"},
+		{Name: "superuser_reserved_connections", Refused: "50 connections would be reserved"},
+		{Name: "synchronous_standby_names", Refused: "sets it itself"},
+		{Name: "unix_socket_permissions", Refused: "connects through the socket"},
+		{Name: "work_mem", When: settings.AtOnce, Own: "7MB"},
+	}
+	same := cmp.Comparer(func(a, b settings.Change) bool {
+		return a.Name == b.Name && a.Own == b.Own && (a.Refused == b.Refused || b.Refused != "" && strings.Contains(a.Refused, b.Refused) || a.Refused != "" && strings.Contains(b.Refused, a.Refused)) &&
+			(a.When == b.When || a.Refused != "")
+	})
+	if diff := cmp.Diff(want, changes, same, cmpopts.EquateEmpty()); diff != "" {
+		t.Error(diff)
+	}
+	c, err := p.Sessions.Connect(p.Ctx())
+	p.Must(err)
+	defer host.CloseConn(c)
+	if _, err := c.Exec(p.Ctx(), "LOAD 'plpgsql'"); err != nil {
+		t.Fatal(err)
+	}
+	if why := settings.ValidateInSession(p.Ctx(), c, "plpgsql.variable_conflict", "sometimes"); !strings.Contains(why, "invalid value") || settings.ValidateInSession(p.Ctx(), c, "plpgsql.variable_conflict", "error") != "" {
+		t.Errorf("a library's parameter: %q", why)
+	}
+	reload := func(g settings.ClusterParameters) {
+		t.Helper()
+		_, err := p.Applier.Apply(settings.Desired{Phase: pgconf.Open, Cluster: g})
+		p.Must(err)
+		p.Must(p.Applier.Reload(p.Ctx()))
+	}
+	reload(settings.ClusterParameters{Parameters: map[string]string{"work_mem": "64MB", "geqo": "off", "no_such_parameter": "1"}})
+	if mem, geqo := pgtest.Value[string](p, "SELECT current_setting('work_mem')"), pgtest.Value[string](p, "SELECT current_setting('geqo')"); mem != "7MB" || geqo != "off" {
+		t.Errorf("work_mem %s, geqo %s", mem, geqo)
+	}
+	again, err := pgmanager.New(p.Host.Config, p.Host.Log)
+	p.Must(err)
+	defer again.Close()
+	if g := again.Settings.Cluster().Load(); g == nil || g.Parameters["geqo"] != "off" {
+		t.Errorf("an agent that starts anew knows %+v", g)
+	}
+	tried := map[string]string{"work_mem": "9MB"}
+	if changes, err := p.Validator.ValidateParameters(p.Ctx(), settings.ClusterParameters{Parameters: tried, Tried: tried}); err != nil || len(changes) == 0 || changes[len(changes)-1].Own != "" {
+		t.Errorf("a trial: %+v, %v", changes, err)
+	}
+	reload(settings.ClusterParameters{Parameters: tried, Tried: tried})
+	if mem := pgtest.Value[string](p, "SELECT current_setting('work_mem')"); mem != "9MB" {
+		t.Errorf("on trial work_mem is %s", mem)
+	}
+	p.SQL("ALTER SYSTEM SET work_mem = '5MB'")
+	if changes, err := p.Validator.ValidateParameters(p.Ctx(), settings.ClusterParameters{Parameters: map[string]string{"work_mem": "8MB"}}); err != nil || len(changes) != 1 || changes[0].System != "5MB" {
+		t.Errorf("beside ALTER SYSTEM: %+v, %v", changes, err)
+	}
+	p.SQL("ALTER SYSTEM RESET work_mem")
+	reload(settings.ClusterParameters{})
+	if geqo := pgtest.Value[string](p, "SELECT current_setting('geqo')"); geqo != "on" {
+		t.Errorf("geqo %s", geqo)
+	}
+}
+
+// TestValidationTriesAStart: a reload takes settings with which no start succeeds. They are refused before they are set, each for its own fault, and a server that got one all the
+// same starts with what it had, and lets go of that with its next restart.
+func TestValidationTriesAStart(t *testing.T) {
+	p := pgtest.Primary(t)
+	cert, key := pgtest.IssueCertificate(t, pgtest.NewCA(t, pgtest.ClusterID), pki.PostgresCert{NodeID: string(p.ID), Hosts: []string{p.Host.Address}}, time.Now())
+	p.Must(p.Host.Account.Do(func() error {
+		return errors.Join(os.WriteFile(filepath.Join(p.Host.DataDir, "server.crt"), cert, 0o600), os.WriteFile(filepath.Join(p.Host.DataDir, "server.key"), key, 0o600))
+	}))
+	with := func(more map[string]string) settings.ClusterParameters {
+		all := map[string]string{"ssl": "on"}
+		maps.Copy(all, more)
+		return settings.ClusterParameters{Parameters: all, Revision: 7}
+	}
+	reload := func(g settings.ClusterParameters) {
+		t.Helper()
+		p.Apply(settings.Desired{Phase: pgconf.Members, Nodes: pgtest.Everyone, Cluster: g})
+	}
+	reload(with(nil))
+	for _, c := range []struct {
+		set     map[string]string
+		refused string // the names
+	}{
+		{set: map[string]string{"ssl_ciphers": "HIGH", "ssl_min_protocol_version": "TLSv1.3", "work_mem": "9MB", "max_wal_size": "1GB"}},
+		{map[string]string{"ssl_ciphers": "foo", "ssl_prefer_server_ciphers": "off"}, "ssl_ciphers"},
+		{map[string]string{"ssl_ecdh_curve": "foo"}, "ssl_ecdh_curve"},
+		{map[string]string{"ssl_dh_params_file": "/nix"}, "ssl_dh_params_file"},
+		{map[string]string{"ssl_ca_file": "nix"}, "ssl_ca_file"},
+		{map[string]string{"ssl_crl_file": "/nix"}, "ssl_crl_file"},
+		{map[string]string{"ssl_cert_file": "/nix"}, "ssl_cert_file"},
+		{map[string]string{"ssl_min_protocol_version": "TLSv1.3", "ssl_max_protocol_version": "TLSv1.2"}, "ssl_max_protocol_version ssl_min_protocol_version"},
+		{map[string]string{"wal_consistency_checking": "foo", "log_min_messages": "panic"}, "wal_consistency_checking"},
+		{map[string]string{"max_wal_size": "20MB"}, "max_wal_size"},
+		{map[string]string{"log_filename": "no/such.log", "log_file_mode": "0400"}, "log_file_mode log_filename"},
+	} {
+		changes, err := p.Validator.ValidateParameters(p.Ctx(), with(c.set))
+		p.Must(err)
+		var refused []string
+		for _, ch := range changes {
+			if ch.Refused != "" {
+				refused = append(refused, ch.Name)
+			}
+		}
+		if got := strings.Join(refused, " "); got != c.refused {
+			t.Errorf("%v: refused %q: %+v", c.set, got, changes)
+		}
+	}
+
+	p.End(syscall.SIGINT)
+	p.Start()
+	p.Answer() // and writes down what it started with
+	reload(with(map[string]string{"ssl_ciphers": "foo", "ssl_min_protocol_version": "TLSv1.3"}))
+	if changes, err := p.Validator.ValidateParameters(p.Ctx(), with(map[string]string{"ssl_ciphers": "foo", "ssl_ecdh_curve": "prime256v1"})); err != nil || changes[0].Refused != "" {
+		t.Errorf("a good value beside a bad one that is there: %+v, %v", changes, err)
+	}
+	p.End(syscall.SIGINT)
+	failsToStart(p)
+	p.Start()
+	inForce := "SELECT concat_ws(' ', current_setting('ssl'), current_setting('ssl_ciphers'), current_setting('ssl_min_protocol_version'))"
+	if got := pgtest.Value[string](p, inForce); got != "on HIGH:MEDIUM:+3DES:!aNULL TLSv1.3" {
+		t.Errorf("it started with %s", got)
+	}
+	if o := p.Answer(); !strings.HasPrefix(view.Describe(o.Conditions.Find(fsm.SettingsReverted)), "PostgreSQL did not start with ssl_ciphers = 'foo' of revision 7 (could not set the cipher list") {
+		t.Errorf("told: %s", view.Describe(o.Conditions.Find(fsm.SettingsReverted)))
+	}
+	reload(with(map[string]string{"ssl_ciphers": "HIGH"}))
+	p.Eventually("forgets the value, and waits for a restart", func(o pgmanager.Observation) bool {
+		p.Auditor.AuditNext()
+		return view.Describe(o.Conditions.Find(fsm.SettingsReverted)) == "" && slices.Equal(o.PendingRestart, []string{"ssl_ciphers"})
+	})
+	p.End(syscall.SIGINT)
+	p.Start()
+	if got, o := pgtest.Value[string](p, inForce), p.Answer(); got != "on HIGH TLSv1.2" || len(o.PendingRestart) > 0 {
+		t.Errorf("after another start: %s, waits for %v", got, o.PendingRestart)
+	}
+}
+
+// TestAccessRulesAreValidated: PostgreSQL reads new lines of pg_hba.conf before they are set; one that it refuses would be left out, and the next might let in whom it was to keep out.
+func TestAccessRulesAreValidated(t *testing.T) {
+	p := pgtest.Primary(t)
+	good := []string{
+		"hostssl all all all cert", "host all all 10.0.0.0 255.0.0.0 md5", "hostssl all app 10.0.0.0/8 scram-sha-256 clientcert=verify-full", `local "my db" all peer map=x`, "host all all all ldap ldapserver=x ldapprefix=y",
+	}
+	bad := []string{
+		"host all all 10.0.0.0 md5", "host all all 10.0.0.0/8 ldap", "local all all cert", `host "all all all md5`, "host all all 10.0.0.0/8 rejekt", "host all all all reject foo=bar", "host all all 10.0.0.0/99 reject",
+	}
+	p.Apply(settings.Desired{Phase: pgconf.Members, Nodes: pgtest.Everyone, Cluster: settings.ClusterParameters{HBA: []string{"host all all 10.1.0.0 md5"}}}) // one that is there already is nobody's change
+	if report := strings.Join(view.AccessProblems(p.Answer().Conditions), ""); !strings.Contains(report, "host all all 10.1.0.0 md5") {
+		t.Errorf("the line is reported as %q", report)
+	}
+	changes, err := p.Validator.ValidateParameters(p.Ctx(), settings.ClusterParameters{HBA: slices.Concat([]string{pgconf.DefaultLine, "host all all 10.1.0.0 md5"}, good, bad)})
+	p.Must(err)
+	var refused []string
+	for _, ch := range changes {
+		if ch.Name != "pg_hba.conf" || ch.Refused == "" {
+			t.Errorf("%+v", ch)
+		}
+		refused = append(refused, ch.Then)
+	}
+	if diff := cmp.Diff(bad, refused); diff != "" {
+		t.Error(diff)
+	}
+	if left, _ := filepath.Glob(filepath.Join(p.Host.SocketDir, ".matriarch-*")); len(left) > 0 {
+		t.Errorf("left behind: %v", left)
+	}
+}
+
+func TestValidationRevealsNoFile(t *testing.T) {
+	p := pgtest.Primary(t, func(c *host.Config) { c.Parameters["archive_command"] = "SECRET" })
+	key := p.WriteFile("key", "SECRET\n")
+	refused := func(g settings.ClusterParameters) {
+		t.Helper()
+		changes, err := p.Validator.ValidateParameters(p.Ctx(), g)
+		accepted := err == nil && (len(changes) == 0 || changes[0].Refused == "")
+		if answer := fmt.Sprint(changes, err); accepted || strings.Contains(answer, "SECRET") {
+			t.Fatalf("%+v: %s", g, answer)
+		}
+	}
+	refused(settings.ClusterParameters{Parameters: map[string]string{"ARCHIVE_COMMAND": "x"}})
+	fifo, loop := filepath.Join(p.Dir, "fifo"), p.WriteFile("loop", "@loop @loop\n")
+	large := p.WriteFile("large", "a\n")
+	p.Must(errors.Join(syscall.Mkfifo(fifo, 0o644), os.Truncate(large, 1<<30)))
+	for _, line := range []string{
+		"@" + key + " all all all trust", "include " + key, `"include" ` + key, "# x\ninclude " + key, `host all \`,
+		"host all all all @" + key, "host all all all trust @" + key, "host all all 10.0.0.0 @" + key + " trust",
+		"host all @" + p.WriteFile("nested", "@/SECRET\n") + " all reject",
+	} {
+		refused(settings.ClusterParameters{HBA: []string{line}})
+	}
+	for _, file := range []string{
+		fifo, loop, large, p.Dir, "/dev/urandom", "/proc/self/environ", "/proc/version",
+		p.WriteFile("device", "a, @/dev/zero\n"), p.WriteFile("directive", "include "+fifo+"\n"),
+	} {
+		refused(settings.ClusterParameters{HBA: []string{`host all @"` + file + `" all reject`}})
+		refused(settings.ClusterParameters{Ident: []string{"m @" + file + " app"}})
+	}
+	refused(settings.ClusterParameters{Parameters: map[string]string{"ssl_ca_file": fifo}})
+	changes, err := p.Validator.ValidateParameters(p.Ctx(), settings.ClusterParameters{HBA: []string{"host all @" + key + " all reject"}})
+	if err != nil || len(changes) > 0 {
+		t.Errorf("a list of roles is refused: %v, %v", changes, err)
+	}
+}
+
+// Concurrent validations hold one session between them, and callers beyond the queue are refused.
+func TestValidationsQueue(t *testing.T) {
+	p := pgtest.Primary(t)
+	p.Validator.Queue().Running <- struct{}{}
+	results := make(chan error, settings.MaxValidations+1)
+	var callers sync.WaitGroup
+	for range cap(results) {
+		callers.Go(func() {
+			_, err := p.Validator.ValidateParameters(p.Ctx(), settings.ClusterParameters{Parameters: map[string]string{"a.b": "1"}})
+			results <- err
+		})
+	}
+	pgtest.Contains(t, <-results, "too many")
+	const sessions = "SELECT count(*)::int FROM pg_stat_activity WHERE backend_type = 'client backend'"
+	if n := pgtest.Value[int](p, sessions); n > 5 {
+		t.Errorf("%d sessions are open while the callers wait", n)
+	}
+	<-p.Validator.Queue().Running
+	callers.Wait()
+	for range settings.MaxValidations {
+		p.Must(<-results)
+	}
+}

@@ -1,0 +1,204 @@
+package settings
+
+import (
+	"context"
+	"maps"
+	"math"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"github.com/jackc/pgx/v5"
+	"golang.org/x/sys/unix"
+
+	"matriarch/fsm"
+	"matriarch/pgmanager/host"
+	"matriarch/pgmanager/pgconf"
+)
+
+// checkSettings returns the conditions of the running server's settings that an operator should correct.
+func (a *Auditor) checkSettings(ctx context.Context, c *pgx.Conn) fsm.Conditions {
+	out := slices.Clone(a.host.Conditions)
+	found, err := queryRefusedLines(ctx, c)
+	if err != nil {
+		return nil
+	}
+	for _, x := range found {
+		if x.file == a.host.ManagedFile() { // An operator cannot correct it in that file.
+			out.Add(fsm.ParameterRefused.With(a.files.isClusterParameter(x.name), x.name, x.text))
+		} else {
+			out.Add(fsm.LineRefused.With(x.file, x.line, x.name, x.text))
+		}
+	}
+	a.files.refusedMu.Lock()
+	for _, name := range slices.Sorted(maps.Keys(a.files.refused)) {
+		out.Add(fsm.ParameterOmitted.With(a.files.isClusterParameter(name), name, a.files.refused[name]))
+	}
+	a.files.refusedMu.Unlock()
+	if disabled := a.collector.disabled.Load(); disabled != nil {
+		out.Add(*disabled)
+	} else {
+		out.Add(a.collector.checkDisk())
+	}
+	for _, file := range []string{a.host.ConfigFile, a.host.DataPath(host.AutoConfName)} {
+		if b, err := a.host.Account.ReadFile(file, host.MaxConfSize); err == nil {
+			for _, n := range pgconf.Disabled(b) {
+				out.Add(fsm.LineDisabled.With(file, n))
+			}
+		}
+	}
+	for _, check := range []func(context.Context, *pgx.Conn) (fsm.Conditions, error){
+		a.checkSessionLibraries, a.checkReadOnly, a.checkOverridden, a.checkCollations,
+	} {
+		more, err := check(ctx, c)
+		if err != nil {
+			return out
+		}
+		out.Add(more...)
+	}
+	return out
+}
+
+// checkOverridden finds dangerous settings in other files, which the managed file overrides.
+func (a *Auditor) checkOverridden(ctx context.Context, c *pgx.Conn) (out fsm.Conditions, err error) {
+	safe, why := pgconf.Overridden(a.host.Tools.Version.Major())
+	rows, err := c.Query(ctx, `SELECT sourcefile || ' line ' || sourceline, lower(name), coalesce(setting, '') FROM pg_file_settings
+		WHERE lower(name) = ANY($1) AND sourcefile <> $2 ORDER BY seqno`, slices.Collect(maps.Keys(safe)), a.host.ManagedFile())
+	if err != nil {
+		return nil, err
+	}
+	var place, name, value string
+	_, err = pgx.ForEachRow(rows, []any{&place, &name, &value}, func() error {
+		if !pgconf.SameValue(value, safe[name]) {
+			shown := a.host.ReportableValue(name, pgconf.QuoteSetting(value))
+			out.Add(fsm.SettingOverridden.With(place, name, shown, why[name]))
+		}
+		return nil
+	})
+	return out, err
+}
+
+// checkSessionLibraries finds missing libraries that keep clients from logging in. PostgreSQL loads them at each login,
+// except at the agent's.
+func (a *Auditor) checkSessionLibraries(ctx context.Context, c *pgx.Conn) (out fsm.Conditions, err error) {
+	rows, err := c.Query(ctx, `SELECT value, place FROM (
+		(SELECT setting AS value, sourcefile || ' line ' || sourceline AS place FROM pg_file_settings
+			WHERE lower(name) = 'session_preload_libraries' ORDER BY seqno DESC LIMIT 1)
+		UNION ALL SELECT split_part(x, '=', 2), concat_ws(' ', 'ALTER', 'ROLE ' || coalesce(rolname, CASE setdatabase WHEN 0 THEN 'ALL' END), 'DATABASE ' || datname)
+			FROM pg_db_role_setting s LEFT JOIN pg_database d ON d.oid = s.setdatabase LEFT JOIN pg_roles r ON r.oid = s.setrole, unnest(setconfig) x
+			WHERE x LIKE 'session_preload_libraries=%') found
+		WHERE current_setting('dynamic_library_path') = '$libdir' ORDER BY place`)
+	if err != nil {
+		return nil, err
+	}
+	var value, place string
+	_, err = pgx.ForEachRow(rows, []any{&value, &place}, func() error {
+		if lacks := a.host.Tools.MissingLibraries(value); len(lacks) > 0 {
+			shown := a.host.ReportableValue("session_preload_libraries", strings.Join(lacks, ", "))
+			out.Add(fsm.SessionLibraryMissing.With(shown, place))
+		}
+		return nil
+	})
+	return out, err
+}
+
+// checkReadOnly finds where default_transaction_read_only is on. Clients that look for a writable server then find none.
+func (a *Auditor) checkReadOnly(ctx context.Context, c *pgx.Conn) (out fsm.Conditions, err error) {
+	rows, _ := c.Query(ctx, `SELECT coalesce(datname::text, ''), '', 0
+			FROM pg_db_role_setting s LEFT JOIN pg_database d ON d.oid = s.setdatabase
+			WHERE setrole = 0 AND EXISTS (SELECT FROM unnest(setconfig) x
+				WHERE CASE WHEN x LIKE 'default_transaction_read_only=%' THEN split_part(x, '=', 2)::bool END)
+		UNION ALL SELECT '', sourcefile, sourceline FROM pg_file_settings
+			WHERE CASE WHEN lower(name) = 'default_transaction_read_only' AND applied AND sourcefile <> $1
+				THEN setting::bool END
+		ORDER BY 1, 2, 3`, a.host.ManagedFile()) // ForEachRow returns the error.
+	var database, file string
+	var line int
+	_, err = pgx.ForEachRow(rows, []any{&database, &file, &line}, func() error {
+		switch {
+		case database != "":
+			out.Add(fsm.ReadOnlyByDatabase.With(database))
+		case file == "":
+			out.Add(fsm.ReadOnlyByRole.With())
+		case filepath.Base(file) == host.AutoConfName:
+			out.Add(fsm.ReadOnlyByAlterSystem.With(file, line))
+		default:
+			out.Add(fsm.ReadOnlyByFile.With(file, line))
+		}
+		return nil
+	})
+	const name = "default_transaction_read_only"
+	if pgconf.SameValue(a.files.Effective(Desired{}).Parameters[name], "on") {
+		out.Add(fsm.ReadOnlyByParameter.With(a.files.isClusterParameter(name)))
+	}
+	return out, err
+}
+
+// checkCollations finds databases whose text was sorted by another version of the C library or of ICU than this host
+// has. PostgreSQL records a database's version from 15 on.
+func (a *Auditor) checkCollations(ctx context.Context, c *pgx.Conn) (out fsm.Conditions, err error) {
+	if a.host.Tools.Version.Major() < 15 {
+		return nil, nil
+	}
+	rows, err := c.Query(ctx, `SELECT string_agg(datname, ', ' ORDER BY datname), made, here FROM
+		(SELECT datname, datcollversion AS made, pg_database_collation_actual_version(oid) AS here FROM pg_database WHERE datallowconn) d
+		WHERE made <> here GROUP BY made, here ORDER BY made, here`)
+	if err != nil {
+		return nil, err
+	}
+	var names, made, here string
+	_, err = pgx.ForEachRow(rows, []any{&names, &made, &here}, func() error {
+		out.Add(fsm.CollationMismatch.With(names, made, here))
+		return nil
+	})
+	return out, err
+}
+
+// checkNextStart returns the condition that would keep the server from starting with its present files, or the zero
+// Condition. PostgreSQL validates libraries and memory only at a start.
+func (a *Auditor) checkNextStart(ctx context.Context, c *pgx.Conn) fsm.Condition {
+	if found := a.checkSharedBuffers(ctx, c); found.Code != "" {
+		return found
+	}
+	var libraries string
+	err := c.QueryRow(ctx, `SELECT coalesce(setting, '') FROM pg_file_settings
+		WHERE lower(name) = 'shared_preload_libraries' AND current_setting('dynamic_library_path') = '$libdir' ORDER BY seqno DESC LIMIT 1`).Scan(&libraries)
+	if err != nil { // none is set, or they are elsewhere
+		return fsm.Condition{}
+	}
+	lacks := a.host.Tools.MissingLibraries(libraries)
+	if len(lacks) == 0 {
+		return fsm.Condition{}
+	}
+	return fsm.PreloadLibraryMissing.With(a.host.ReportableValue("shared_preload_libraries", strings.Join(lacks, ", ")))
+}
+
+// hostMemory is what this host has, swap included, in bytes.
+func hostMemory() uint64 {
+	var host unix.Sysinfo_t
+	if unix.Sysinfo(&host) != nil {
+		return math.MaxUint64
+	}
+	return (uint64(host.Totalram) + uint64(host.Totalswap)) * uint64(host.Unit)
+}
+
+// checkSharedBuffers returns a condition if shared_buffers exceeds the host's memory, which Linux refuses by default.
+func (a *Auditor) checkSharedBuffers(ctx context.Context, c *pgx.Conn) fsm.Condition {
+	var buffers, place string
+	var bytes uint64
+	err := c.QueryRow(ctx, `SELECT setting, CASE WHEN setting ~ '^[0-9]+$' THEN setting::int8 * current_setting('block_size')::int8 ELSE pg_size_bytes(setting) END, sourcefile || ' line ' || sourceline
+		FROM pg_file_settings WHERE lower(name) = 'shared_buffers' ORDER BY seqno DESC LIMIT 1`).Scan(&buffers, &bytes, &place)
+	if err != nil || bytes <= hostMemory() {
+		return fsm.Condition{}
+	}
+	return fsm.SharedBuffersTooLarge.With(a.host.ReportableValue("shared_buffers", buffers), place)
+}
+
+// isClusterParameter reports whether a parameter comes from the cluster's settings, and not from this node's file.
+func (f *Files) isClusterParameter(name string) bool {
+	_, isSet := f.ClusterParameters().Parameters[strings.ToLower(name)]
+	for own := range f.host.Parameters {
+		isSet = isSet && !strings.EqualFold(strings.TrimSpace(own), name)
+	}
+	return isSet
+}

@@ -1,0 +1,266 @@
+package unlogged
+
+import (
+	"bufio"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/google/renameio/v2"
+	"golang.org/x/sys/unix"
+
+	"matriarch/pgmanager/host"
+	"matriarch/pgmanager/pgconf"
+)
+
+// preservedName is the name of the shutdown record in the data directory, and of the directory with preserved forks in
+// each database directory. pg_basebackup, pg_rewind, pg_checksums and pgBackRest skip names with this prefix.
+const preservedName = "pgsql_tmp.unlogged"
+
+const initForkSuffix = "_init"
+
+var (
+	// dataFork matches a file of the main, free space map or visibility map fork. The groups are the relation's file
+	// number, the fork's suffix and the segment number.
+	dataFork = regexp.MustCompile(`^(\d+)(_fsm|_vm)?(?:\.(\d+))?$`)
+	oidName  = regexp.MustCompile(`^\d+$`)
+)
+
+// databaseDir is the path of a database's directory in one tablespace. Its methods need the rights of PostgreSQL's
+// account.
+type databaseDir string
+
+func (d databaseDir) path(name string) string { return filepath.Join(string(d), name) }
+
+func (d databaseDir) preservedPath(name string) string {
+	return filepath.Join(string(d), preservedName, name)
+}
+
+// listDatabaseDirs finds the directories in which recovery looks for init forks.
+func listDatabaseDirs(dataDir string, major int) ([]databaseDir, error) {
+	roots := []string{filepath.Join(dataDir, "base")}
+	tablespaces, err := listNames(filepath.Join(dataDir, "pg_tblspc"))
+	if err != nil {
+		return nil, err
+	}
+	for _, oid := range slices.DeleteFunc(tablespaces, func(name string) bool { return !oidName.MatchString(name) }) {
+		location := filepath.Join(dataDir, "pg_tblspc", oid)
+		versions, err := listNames(location)
+		if err != nil {
+			return nil, err
+		}
+		for _, version := range versions {
+			if strings.HasPrefix(version, fmt.Sprintf("PG_%d_", major)) {
+				roots = append(roots, filepath.Join(location, version))
+			}
+		}
+	}
+	var dirs []databaseDir
+	for _, root := range roots {
+		names, err := listNames(root)
+		if err != nil {
+			return nil, err
+		}
+		for _, name := range names {
+			if oidName.MatchString(name) {
+				dirs = append(dirs, databaseDir(filepath.Join(root, name)))
+			}
+		}
+	}
+	return dirs, nil
+}
+
+// listNames returns the entries of a directory in no particular order. A missing directory has none.
+func listNames(dir string) ([]string, error) {
+	f, err := os.OpenFile(dir, os.O_RDONLY|unix.O_DIRECTORY, 0)
+	if err != nil {
+		return nil, ignoreNotExist(err)
+	}
+	defer f.Close()
+	return f.Readdirnames(-1)
+}
+
+// listUnloggedForks returns the files that recovery would unlink. Tables, their TOAST tables, indexes and sequences
+// are all recognized by their init forks.
+func (d databaseDir) listUnloggedForks() ([]string, error) {
+	names, err := listNames(string(d))
+	unlogged := map[string]bool{}
+	for _, name := range names {
+		if relation, ok := strings.CutSuffix(name, initForkSuffix); ok {
+			unlogged[relation] = true
+		}
+	}
+	if len(unlogged) == 0 {
+		return nil, err
+	}
+	return slices.DeleteFunc(names, func(name string) bool { return !unlogged[relationOf(name)] }), err
+}
+
+// relationOf returns the file number of the relation that a data fork belongs to, and "" for any other name.
+func relationOf(name string) string {
+	if match := dataFork.FindStringSubmatch(name); match != nil {
+		return match[1]
+	}
+	return ""
+}
+
+// listPreserved returns the preserved data forks, and the relations whose init forks have been moved beside them.
+func (d databaseDir) listPreserved() (forks []string, reinstated map[string]bool, err error) {
+	names, err := listNames(d.preservedPath(""))
+	reinstated = map[string]bool{}
+	for _, name := range names {
+		if relation, ok := strings.CutSuffix(name, initForkSuffix); ok {
+			reinstated[relation] = true
+		} else if relationOf(name) != "" {
+			forks = append(forks, name)
+		}
+	}
+	return forks, reinstated, err
+}
+
+func (d databaseDir) preserveForks(forks []string) error {
+	if len(forks) == 0 {
+		return nil
+	}
+	if err := os.Mkdir(d.preservedPath(""), 0o700); err != nil {
+		return err
+	}
+	for _, name := range forks {
+		if err := os.Link(d.path(name), d.preservedPath(name)); err != nil {
+			return err
+		}
+	}
+	return errors.Join(host.SyncDir(d.preservedPath("")), host.SyncDir(string(d)))
+}
+
+// reinstateForks moves each init fork away before it links the relation's data forks, because a promotion fails if it
+// finds both.
+func (d databaseDir) reinstateForks(checksums bool) error {
+	forks, reinstated, err := d.listPreserved()
+	if err != nil {
+		return err
+	}
+	for _, name := range forks {
+		if relation := relationOf(name); !reinstated[relation] {
+			if err := d.resetGiSTIndex(relation, checksums); err != nil {
+				return err
+			}
+			if err := os.Rename(d.path(relation+initForkSuffix), d.preservedPath(relation+initForkSuffix)); err != nil {
+				return err
+			}
+			reinstated[relation] = true
+		}
+		if err := os.Link(d.preservedPath(name), d.path(name)); err != nil && !errors.Is(err, fs.ErrExist) {
+			return err
+		}
+	}
+	return nil
+}
+
+// unlinkReinstatedForks removes the links that reinstateForks has made.
+func (d databaseDir) unlinkReinstatedForks() error {
+	forks, reinstated, err := d.listPreserved()
+	for _, name := range forks {
+		if reinstated[relationOf(name)] {
+			err = errors.Join(err, ignoreNotExist(os.Remove(d.path(name))))
+		}
+	}
+	return err
+}
+
+// restoreInitForks durably moves the init forks back, so that the next recovery empties the relations as usual.
+func (d databaseDir) restoreInitForks() error {
+	_, reinstated, err := d.listPreserved()
+	if err != nil || len(reinstated) == 0 {
+		return err
+	}
+	for relation := range reinstated {
+		if err := os.Rename(d.preservedPath(relation+initForkSuffix), d.path(relation+initForkSuffix)); err != nil {
+			return err
+		}
+	}
+	return host.SyncDir(string(d))
+}
+
+func (d databaseDir) removePreserved() error {
+	if _, err := os.Lstat(d.preservedPath("")); err != nil {
+		return ignoreNotExist(err)
+	}
+	if err := d.restoreInitForks(); err != nil {
+		return err
+	}
+	if err := os.RemoveAll(d.preservedPath("")); err != nil {
+		return err
+	}
+	return host.SyncDir(string(d))
+}
+
+// resetGiSTIndex rewrites the preserved main fork of a relation if the relation is a GiST index. An unlogged GiST
+// index orders its page splits by a counter that recovery resets. With numbers from the former counter in its pages,
+// scans would return rows twice and inserts would loop forever.
+func (d databaseDir) resetGiSTIndex(relation string, checksums bool) error {
+	const largestPage = 32 << 10
+	initFork, err := os.Open(d.path(relation + initForkSuffix))
+	if err != nil {
+		return err
+	}
+	defer initFork.Close()
+	firstPage, err := io.ReadAll(io.LimitReader(initFork, largestPage))
+	pageSize := pgconf.GiSTPageSize(firstPage)
+	if err != nil || pageSize == 0 {
+		return err
+	}
+	page, block := make([]byte, pageSize), uint32(0)
+	reset := func() {
+		pgconf.ResetGiSTPage(page, block, checksums)
+		block++
+	}
+	for segment := 0; ; segment++ {
+		name := relation
+		if segment > 0 {
+			name += "." + strconv.Itoa(segment)
+		}
+		if err := rewritePages(d.preservedPath(name), page, reset); err != nil {
+			return ignoreNotExist(err) // The first missing segment is the end of the fork.
+		}
+	}
+}
+
+// rewritePages replaces a file atomically. It reads each page into the buffer, calls edit, and writes the buffer.
+func rewritePages(path string, page []byte, edit func()) error {
+	const bufferSize = 1 << 20
+	old, err := os.Open(path)
+	if err != nil {
+		return err
+	}
+	defer old.Close()
+	next, err := renameio.NewPendingFile(path, renameio.WithTempDir(filepath.Dir(path)),
+		renameio.WithExistingPermissions())
+	if err != nil {
+		return err
+	}
+	defer func() { _ = next.Cleanup() }()
+	in, out := bufio.NewReaderSize(old, bufferSize), bufio.NewWriterSize(next, bufferSize)
+	for {
+		if _, err := io.ReadFull(in, page); errors.Is(err, io.EOF) {
+			break
+		} else if err != nil {
+			return fmt.Errorf("read %s: %w", path, err)
+		}
+		edit()
+		if _, err := out.Write(page); err != nil {
+			return err
+		}
+	}
+	if err := out.Flush(); err != nil {
+		return err
+	}
+	return next.CloseAtomicallyReplace()
+}

@@ -1,0 +1,9 @@
+package unlogged_test
+
+import (
+	"testing"
+
+	"matriarch/pgmanager/pgtest"
+)
+
+func TestMain(m *testing.M) { pgtest.Main(m) }

@@ -1,0 +1,210 @@
+package unlogged
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"sync"
+
+	"matriarch/fsm"
+	"matriarch/pgmanager/host"
+	"matriarch/pgmanager/pgconf"
+	"matriarch/pgmanager/pgwal"
+)
+
+// Relations preserves and lists the unlogged relations of the server.
+type Relations struct {
+	host     *host.Host
+	sessions *host.Sessions
+	wal      *pgwal.Dir
+
+	mu      sync.Mutex    // serializes the work on the preserved files
+	listing chan struct{} // holds one token while a listing runs
+}
+
+// New returns the Relations of a server. A server must have only one.
+func New(h *host.Host, sessions *host.Sessions, wal *pgwal.Dir) *Relations {
+	return &Relations{host: h, sessions: sessions, wal: wal, listing: make(chan struct{}, 1)}
+}
+
+// Reinstate prepares the running standby for its promotion. If the standby has replayed no WAL since its own
+// clean shutdown as a primary, the unlogged relations get their contents back, and their init forks are moved away so
+// that the promotion leaves them alone. Otherwise the preserved contents are stale, and are discarded.
+//
+// The call may be repeated. The caller must call RemovePreservedLinks after the promotion.
+func (r *Relations) Reinstate(ctx context.Context, observe ObserveFunc) error {
+	text, err := r.host.Account.ReadFile(r.shutdownRecordPath(), host.MaxSmallFileSize)
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil
+	}
+	if err != nil {
+		return fmt.Errorf("reinstate unlogged tables: %w", err)
+	}
+	var record shutdownRecord
+	if json.Unmarshal(text, &record) != nil || record.Files == 0 {
+		return r.DiscardContents()
+	}
+	if err := r.reinstateForks(ctx, record, observe); err != nil {
+		return fmt.Errorf("reinstate unlogged tables: %w", err)
+	}
+	return nil
+}
+
+func (r *Relations) reinstateForks(ctx context.Context, record shutdownRecord, observe ObserveFunc) error {
+	inRecovery, replayed, err := observe()
+	if err != nil || !inRecovery {
+		return err // An earlier call has prepared the promotion, which is complete by now.
+	}
+	files := 0
+	err = r.eachPreservedDatabase(func(d databaseDir) error {
+		forks, _, err := d.listPreserved()
+		files += len(forks)
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	if replayed != record.End || files != record.Files {
+		r.host.Log.Warn("unlogged tables are emptied: the server has changed since its clean shutdown",
+			"shutdown_lsn", record.End.String(), "replay_lsn", replayed.String(),
+			"missing_files", record.Files-files)
+		return r.DiscardContents()
+	}
+	control, err := r.host.ControlData(ctx)
+	if err != nil {
+		return err
+	}
+	r.host.Log.Info("unlogged tables keep their contents", "files", files)
+	return r.eachPreservedDatabase(func(d databaseDir) error { return d.reinstateForks(control.Checksums) })
+}
+
+// DiscardContents gives up the preserved contents on a standby, which must happen before the standby replays
+// another server's WAL. It also undoes ReinstateUnlogged. It costs one stat call if nothing is preserved.
+func (r *Relations) DiscardContents() error {
+	if err := r.eachPreservedDatabase(databaseDir.unlinkReinstatedForks); err != nil {
+		return fmt.Errorf("discard preserved unlogged tables: %w", err)
+	}
+	return r.RemovePreservedLinks()
+}
+
+// RemovePreservedLinks puts the init forks back and removes the preserved links. The relations keep the contents
+// that they have. It costs one stat call if nothing is preserved.
+func (r *Relations) RemovePreservedLinks() error {
+	if !r.StoppedAsPrimary() {
+		return nil
+	}
+	err := r.eachDatabase(databaseDir.removePreserved)
+	if err == nil {
+		err = r.host.RemoveFile(r.shutdownRecordPath())
+	}
+	if err != nil {
+		return fmt.Errorf("remove the preserved files of unlogged tables: %w", err)
+	}
+	return nil
+}
+
+// eachPreservedDatabase is eachDatabase if a shutdown record exists, and does nothing otherwise.
+func (r *Relations) eachPreservedDatabase(f func(databaseDir) error) error {
+	if !r.StoppedAsPrimary() {
+		return nil
+	}
+	return r.eachDatabase(f)
+}
+
+// eachDatabase calls walkDatabases while holding unloggedMu.
+func (r *Relations) eachDatabase(f func(databaseDir) error) error {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.walkDatabases(f)
+}
+
+// walkDatabases calls f, with the rights of PostgreSQL's account, for each database directory of each tablespace.
+func (r *Relations) walkDatabases(f func(databaseDir) error) error {
+	return r.host.Account.Do(func() error {
+		dirs, err := listDatabaseDirs(r.host.DataDir, r.host.Tools.Version.Major())
+		if err != nil {
+			return err
+		}
+		for _, d := range dirs {
+			if err := f(d); err != nil {
+				return err
+			}
+		}
+		return nil
+	})
+}
+
+func ignoreNotExist(err error) error {
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil
+	}
+	return err
+}
+
+// ObserveFunc returns the present state of the running server.
+type ObserveFunc func() (inRecovery bool, replayed fsm.LSN, err error)
+
+// shutdownRecord describes the clean shutdown of a primary. It is stored in the data directory, so that it moves with
+// the data when a clone or a restore replaces the directory.
+type shutdownRecord struct {
+	// End is the end of the shutdown checkpoint record: the replay position of a standby that has replayed no more.
+	End fsm.LSN `json:"end"`
+	// Files is the number of preserved files in all database directories.
+	Files int `json:"files"`
+}
+
+func (r *Relations) shutdownRecordPath() string { return r.host.DataPath(preservedName) }
+
+// StoppedAsPrimary reports whether the server has neither followed another server nor been promoted since it was shut
+// down cleanly as a primary. Only this server has the contents of the unlogged relations.
+func (r *Relations) StoppedAsPrimary() bool { return r.host.Exists(r.shutdownRecordPath()) }
+
+// Preserve runs before every start. After a clean shutdown of a primary it links the forks of the unlogged
+// relations into directories that recovery does not touch.
+func (r *Relations) Preserve(ctx context.Context) error {
+	control, err := r.host.ControlData(ctx)
+	if err != nil {
+		return err
+	}
+	if control.State == "shut down in recovery" || control.State == "in archive recovery" {
+		// A standby cannot have changed the preserved files. Recovery must find the init forks, however.
+		return r.eachPreservedDatabase(databaseDir.restoreInitForks)
+	}
+	if err := r.RemovePreservedLinks(); err != nil || control.State != "shut down" {
+		return err
+	}
+	if err := r.linkForks(control); err != nil {
+		// A full disk or a file system without hard links must not keep the server from starting.
+		r.host.Log.Error("could not preserve unlogged tables: this start empties them", "error", err)
+		return r.RemovePreservedLinks()
+	}
+	return nil
+}
+
+func (r *Relations) linkForks(control pgconf.ControlData) error {
+	end, err := r.wal.CheckpointEnd(control)
+	if err != nil {
+		return err
+	}
+	record := shutdownRecord{End: end}
+	forks := map[databaseDir][]string{}
+	err = r.eachDatabase(func(d databaseDir) (err error) {
+		forks[d], err = d.listUnloggedForks()
+		record.Files += len(forks[d])
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	// The record comes first, so that no link exists without it. Its count exposes an incomplete set of links.
+	text, err := json.Marshal(record)
+	if err != nil {
+		return err
+	}
+	if err := r.host.ReplaceFile(r.shutdownRecordPath(), text, 0o600); err != nil {
+		return err
+	}
+	return r.eachDatabase(func(d databaseDir) error { return d.preserveForks(forks[d]) })
+}

@@ -1,0 +1,135 @@
+package unlogged_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"path/filepath"
+	"syscall"
+	"testing"
+	"time"
+
+	"matriarch/pgmanager"
+	"matriarch/pgmanager/pgconf"
+	"matriarch/pgmanager/pgtest"
+	"matriarch/pgmanager/settings"
+	"matriarch/pgmanager/unlogged"
+)
+
+// createUnlogged makes an unlogged table with 1000 rows, a TOAST table, a sequence and a B-tree index.
+func createUnlogged(n *pgtest.Node) {
+	n.T.Helper()
+	n.SQL("CREATE UNLOGGED TABLE public.u (id serial PRIMARY KEY, p point, v text)")
+	n.SQL("ALTER TABLE public.u ALTER v SET STORAGE EXTERNAL")
+	n.SQL("INSERT INTO public.u (v) SELECT repeat('x', 3000) FROM generate_series(1, 1000)")
+	n.SQL("VACUUM public.u")
+}
+
+// promoteWithUnlogged promotes a running standby in the steps that the agent takes.
+func promoteWithUnlogged(n *pgtest.Node) {
+	n.T.Helper()
+	n.Must(n.Server.ReinstateUnlogged(n.Ctx()))
+	n.Promote()
+	n.Must(n.Unlogged.RemovePreservedLinks())
+}
+
+func restart(n *pgtest.Node, stop syscall.Signal) {
+	n.T.Helper()
+	n.End(stop)
+	n.Start()
+	n.Eventually("has replayed its WAL", func(o pgmanager.Observation) bool { return o.Settled })
+}
+
+func expectUnloggedRows(n *pgtest.Node, want int) {
+	n.T.Helper()
+	if got := pgtest.Value[int](n, "SELECT count(*) FROM public.u WHERE v = repeat('x', 3000)"); got != want {
+		n.T.Fatalf("the unlogged table has %d rows, want %d", got, want)
+	}
+	left, err := filepath.Glob(filepath.Join(n.Host.DataDir, "base", "*", unlogged.PreservedName))
+	if err != nil || len(left) > 0 || n.Unlogged.StoppedAsPrimary() {
+		n.T.Fatalf("preserved files are left: %v, %v", left, err)
+	}
+}
+
+func TestUnloggedRelationsSurviveCleanRestarts(t *testing.T) {
+	p := pgtest.Primary(t)
+	createUnlogged(p)
+	p.SQL("CREATE TABLESPACE other LOCATION " + pgconf.QuoteLiteral(p.MakeDir("other")))
+	p.SQL("CREATE UNLOGGED TABLE public.g (p point) TABLESPACE other")
+	p.SQL("CREATE INDEX ON public.g USING gist (p) TABLESPACE other")
+	const addPoints = "INSERT INTO public.g SELECT point(random(), random()) FROM generate_series(1, %d)"
+	p.SQL(fmt.Sprintf(addPoints, 50000))
+
+	restart(p, syscall.SIGINT)
+	promoteWithUnlogged(p)
+	expectUnloggedRows(p, 1000)
+
+	// The standby restarts in both ways before its promotion, once with the promotion already prepared.
+	restart(p, syscall.SIGINT)
+	restart(p, syscall.SIGINT)
+	p.Must(p.Server.ReinstateUnlogged(p.Ctx()))
+	restart(p, syscall.SIGQUIT)
+	p.Must(p.Server.ReinstateUnlogged(p.Ctx()))
+	promoteWithUnlogged(p)
+	expectUnloggedRows(p, 1000)
+
+	if id := pgtest.Value[int](p, "INSERT INTO public.u DEFAULT VALUES RETURNING id"); id <= 1000 {
+		t.Errorf("the sequence returned %d", id)
+	}
+	p.SQL("SET statement_timeout = '60s'; " + fmt.Sprintf(addPoints, 5000))
+	p.SQL(`SET enable_seqscan = off; SET enable_bitmapscan = off; DO $$ BEGIN
+		ASSERT (SELECT count(*) FROM public.g WHERE p <@ box '(0,0),(1,1)') = 55000, 'wrong GiST index';
+		ASSERT (SELECT count(*) FROM public.u WHERE id > 500) = 501, 'wrong B-tree index'; END $$`)
+}
+
+func TestStaleUnloggedContentsNeverReturn(t *testing.T) {
+	t.Run("crash just after the promotion", func(t *testing.T) {
+		p := pgtest.Primary(t)
+		createUnlogged(p)
+		restart(p, syscall.SIGINT)
+		p.Must(p.Server.ReinstateUnlogged(p.Ctx()))
+		p.Promote()
+		p.SQL("DELETE FROM public.u WHERE id > 10")
+		restart(p, syscall.SIGQUIT)
+		promoteWithUnlogged(p)
+		expectUnloggedRows(p, 0)
+	})
+	for _, prepared := range []bool{false, true} {
+		t.Run(fmt.Sprintf("another primary in between, promotion prepared: %v", prepared), func(t *testing.T) {
+			p := pgtest.Primary(t)
+			createUnlogged(p)
+			s := pgtest.Clone(t, p, pgtest.Epoch(1))
+			restart(p, syscall.SIGINT)
+			if prepared { // Otherwise the replay position alone has to expose the stale contents.
+				p.Must(p.Server.ReinstateUnlogged(p.Ctx()))
+				p.Must(p.Unlogged.DiscardContents())
+			}
+			s.Apply(settings.Desired{Phase: pgconf.Members, Nodes: pgtest.Everyone})
+			s.Promote()
+			s.SQL("CREATE TABLE public.later ()")
+			at := s.Answer().CurrentLSN
+			p.Follow(s, pgtest.Epoch(2))
+			p.Eventually("has the new primary's WAL", func(o pgmanager.Observation) bool { return o.ReplayLSN >= at })
+			promoteWithUnlogged(p)
+			expectUnloggedRows(p, 0)
+		})
+	}
+}
+
+func TestListingOfUnloggedTablesDelaysNoPromotion(t *testing.T) {
+	p := pgtest.Primary(t)
+	createUnlogged(p)
+	p.Unlogged.Mu().Lock() // A start or a promotion holds the mutex while it works on the preserved files.
+	tables, err := p.Unlogged.ListTables(p.Ctx())
+	p.Unlogged.Mu().Unlock()
+	if err != nil || len(tables) != 1 || tables[0].Name != "public.u" {
+		t.Errorf("tables %v, error %v; want public.u", tables, err)
+	}
+
+	p.Unlogged.Listing() <- struct{}{} // Another listing is under way.
+	ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+	defer cancel()
+	if tables, err := p.Unlogged.ListTables(ctx); !errors.Is(err, context.DeadlineExceeded) {
+		t.Errorf("a second listing gave %v, error %v; want it to wait until its context ends", tables, err)
+	}
+}

@@ -1,0 +1,43 @@
+package pgmanager_test
+
+import (
+	"testing"
+
+	"matriarch/fsm"
+	"matriarch/pgmanager"
+	"matriarch/pgmanager/host"
+	"matriarch/pgmanager/pgconf"
+	"matriarch/pgmanager/pgtest"
+	"matriarch/test/harness/turn"
+)
+
+// TestKeepsWAL: the primary says what it can still send, by its own files. Nothing that its log says, or a standby's, has a part in it.
+func TestKeepsWAL(t *testing.T) {
+	turn.Take(t, 2, pgtest.Streams...)
+	p := pgtest.Primary(t, func(c *host.Config) { c.Parameters["wal_keep_size"] = "0" })
+	s := pgtest.Clone(t, p, pgtest.Epoch(1))
+	up := p.Upstream(s, pgtest.Epoch(1))
+	kept := func(what string, from fsm.LSN, want bool) {
+		t.Helper()
+		if got, err := pgmanager.KeepsWAL(s.Ctx(), s.Sessions, up, from); err != nil || got != want {
+			t.Errorf("%s: %v, want %v: %v", what, got, want, err)
+		}
+	}
+	before := p.Answer().CurrentLSN
+	kept("where it writes", before, true)
+	p.SQL("SELECT pg_switch_wal()")
+	kept("a segment that has not begun", p.Answer().CurrentLSN, true)
+	kept("what is not written yet", before+64<<20, true)
+	if _, err := pgmanager.KeepsWAL(p.Ctx(), p.Sessions, s.Upstream(p, pgtest.Epoch(1)), before); err == nil {
+		t.Error("a standby has answered for the primary")
+	}
+	s.End(3)
+	p.Eventually("drops the slot", func(pgmanager.Observation) bool { return p.Slots.DropMember(p.Ctx(), pgconf.SlotName(s.ID)) == nil })
+	for range 4 {
+		p.SQL("SELECT pg_logical_emit_message(false, 'x', 'x')")
+		p.SQL("SELECT pg_switch_wal()")
+		p.Must(p.Server.Checkpoint(p.Ctx()))
+	}
+	kept("removed segments", before, false)
+	kept("where it writes now", p.Answer().CurrentLSN, true)
+}
