@@ -124,7 +124,7 @@ func newApp(f *cmdutil.Factory) *cli.App {
 		if command.Category == "" {
 			command.Category = "Make and run nodes"
 		}
-		prepareCommand(f, app, command, app.Name)
+		prepareCommand(f, app, command)
 	}
 	return app
 }
@@ -141,8 +141,8 @@ func checkGlobalFlags(c *cli.Context) error {
 
 // prepareCommand gives a command and its subcommands their common behaviour. Before the action runs, the factory is
 // bound to the command, and required flags and the number of arguments are checked.
-func prepareCommand(f *cmdutil.Factory, app *cli.App, command *cli.Command, parent string) {
-	command.HelpName, command.OnUsageError, command.HideHelpCommand = parent+" "+command.Name, app.OnUsageError, true
+func prepareCommand(f *cmdutil.Factory, app *cli.App, command *cli.Command) {
+	command.OnUsageError, command.HideHelpCommand = app.OnUsageError, true
 	var required []string
 	for _, flag := range command.Flags {
 		if s, ok := flag.(*cli.StringFlag); ok && s.Required {
@@ -175,7 +175,7 @@ func prepareCommand(f *cmdutil.Factory, app *cli.App, command *cli.Command, pare
 		command.Action = requireSubcommand
 	}
 	for _, sub := range command.Subcommands {
-		prepareCommand(f, app, sub, command.HelpName)
+		prepareCommand(f, app, sub)
 	}
 }
 
