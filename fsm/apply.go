@@ -9,13 +9,13 @@ import (
 	"time"
 )
 
-// Result is the answer to one entry. Reason is a sentence for the operator when OK is false.
+// Result is the answer to one entry. If OK is false, Reason explains the refusal to the operator.
 type Result struct {
 	OK     bool   `json:"ok"`
 	Reason string `json:"reason,omitempty"`
-	Epoch  Epoch  `json:"epoch"` // the new epoch, of a Grant
-	Index  uint64 `json:"-"`     // of a state that has it; set for who proposed, not kept
-	Fatal  bool   `json:"-"`     // this binary does not know the command: the node must stop
+	Epoch  Epoch  `json:"epoch"` // Epoch is the new epoch after a GrantCmd.
+	Index  uint64 `json:"-"`     // Index is that of a state with the entry. Only the proposer gets it.
+	Fatal  bool   `json:"-"`     // Fatal means that the command is unknown, and the node must stop.
 
 	// Conflict is true if the command was refused only because it was derived from an outdated revision. The proposer
 	// may read the state again and repeat its change.

@@ -2,6 +2,7 @@ package fsm
 
 import (
 	"fmt"
+	"maps"
 	"reflect"
 	"slices"
 	"strings"
@@ -30,7 +31,11 @@ func play(t testing.TB, s *State, cmds ...Command) (*State, Result) {
 		if i > 0 && !res.OK {
 			t.Fatalf("setup command %d (%s) was refused: %s", i-1, cmds[i-1].Kind(), res.Reason)
 		}
+		groups, nodes, tokens := maps.Clone(s.Groups), maps.Clone(s.Nodes), maps.Clone(s.Tokens)
 		next, r := Apply(s, s.Index+1, data)
+		if !reflect.DeepEqual([]any{groups, nodes, tokens}, []any{s.Groups, s.Nodes, s.Tokens}) {
+			t.Fatalf("%s wrote to the state before it", c.Kind())
+		}
 		if err := Invariant(s, next); err != nil {
 			t.Fatalf("after %s %+v: %v", c.Kind(), c, err)
 		}

@@ -8,20 +8,21 @@ import (
 
 func init() { register(sanitizeText, ArchiveChecked{}) }
 
-// Archived is how far the archive has a group's log, without a gap.
+// Archived says how far a group's WAL is archived without a gap.
 type Archived struct {
 	Timeline Timeline  `json:"timeline,omitempty"`
-	LSN      LSN       `json:"lsn,omitempty"` // first byte that it lacks
+	LSN      LSN       `json:"lsn,omitempty"` // LSN is the first position that is not archived.
 	To       time.Time `json:"to,omitzero"`   // To is the time of the last archived transaction.
-	Gap      LSN       `json:"gap,omitempty"` // log from before may be missing: a backup counts if it began later
+	Gap      LSN       `json:"gap,omitempty"` // WAL before Gap may be missing, so only later backups are usable.
 }
 
-// Has reports whether a file of the log on the way to the group's newest timeline, which ends before end, is in the archive.
+// Has reports whether a WAL file of the group's history, which ends before end, is archived.
 func (a Archived) Has(tl Timeline, end LSN) bool {
 	return tl < a.Timeline || tl == a.Timeline && end <= a.LSN
 }
 
-// updateArchived takes over what the holder of the lease says of the archive. What others say may be of a history that was left. An agent that was restarted knows nothing yet.
+// updateArchived copies the archive position from the lease holder's report. Other members may report an abandoned
+// timeline. The position is kept if the report is from an agent that has just restarted and knows none.
 func updateArchived(e transition, n Node, r Report) {
 	g := e.Groups[n.Group]
 	if g.Lease.Holder != n.ID {
@@ -49,7 +50,7 @@ func advanceArchivedTime(e transition, known, reported time.Time) time.Time {
 	return reported
 }
 
-// LogFile is a file of PostgreSQL's log as the archive gets it.
+// LogFile is a file that PostgreSQL archives.
 type LogFile struct {
 	Kind     LogKind
 	Timeline Timeline
@@ -63,12 +64,15 @@ type LogKind string
 // The kinds.
 const (
 	Segment LogKind = "segment"
-	Partial LogKind = "partial" // the last segment of a timeline that was left: the next one's first has all of it that counts
+	// Partial is the last segment of a timeline that was left. The first segment of the next timeline has its valid
+	// WAL.
+	Partial LogKind = "partial"
 	Past    LogKind = "history" // of a timeline
 	Label   LogKind = "label"   // says where a base backup began and ended
 )
 
-// OnWay reports whether all of a file, or at least its beginning, lies on the way to the group's newest timeline.
+// OnWay reports whether the beginning of a file, and whether all of it, belongs to the history of the group's newest
+// timeline.
 func (g Group) OnWay(f LogFile) (begins, all bool) {
 	last, ok := g.LastGrant()
 	if !ok || last.Timeline == 0 {
@@ -109,7 +113,8 @@ func (h Hole) String() string {
 	case h.Damaged && h.Segments == 1:
 		return "WAL segment " + h.First + " is damaged in the archive"
 	case h.Damaged:
-		return fmt.Sprintf("%d WAL segments, %s to %s, are damaged or missing in the archive", h.Segments, h.First, h.Last)
+		return fmt.Sprintf("%d WAL segments, %s to %s, are damaged or missing in the archive",
+			h.Segments, h.First, h.Last)
 	case h.Segments == 1:
 		return "WAL segment " + h.First + " is missing from the archive"
 	}

@@ -11,7 +11,8 @@ func init() {
 	register(sanitizeText, BackupOver{})
 }
 
-// RepositoryName is that of a group in the repository. Another cluster, a copy of this one for instance, has another.
+// RepositoryName returns a group's name in the backup repository. The default name is unique to the cluster, so that a
+// copy of the cluster has another.
 func (s *State) RepositoryName(g GroupID) string {
 	name := s.Cluster.Settings.Backups.Name
 	if name == "" {
@@ -91,7 +92,8 @@ func (g Group) Recoverable() (from, to time.Time) {
 	return from, to
 }
 
-// Recoverable is as Group.Recoverable, but groups that go back together begin at the first restore point after a backup of each.
+// Recoverable is like Group.Recoverable. For groups that must be restored together, the range begins at the first
+// restore point that follows a backup of each.
 func (s *State) Recoverable(g Group) (from, to time.Time) {
 	if from, to = g.Recoverable(); !s.Together() || g.Retired || from.IsZero() {
 		return from, to
@@ -103,7 +105,7 @@ func (s *State) Recoverable(g Group) (from, to time.Time) {
 	return from, to
 }
 
-// resetBackupState forgets what the former one had. A backup that it makes still is nobody's.
+// resetBackupState clears the catalog when the repository changes. The result of a running backup is then ignored.
 func resetBackupState(e transition) {
 	e.Points, e.NamedPoints = nil, nil
 	for id, g := range e.Groups {
@@ -112,7 +114,7 @@ func resetBackupState(e transition) {
 	}
 }
 
-// BackupBegin has the primary of a group make a backup.
+// BackupBegin asks a group's primary to make a backup.
 type BackupBegin struct {
 	Group GroupID `json:"group"`
 	ID    string  `json:"id"`
@@ -131,7 +133,8 @@ func (c BackupBegin) apply(e transition) Result {
 	case e.Cluster.Settings.Backups.Tool == "":
 		return refuse("backups are off: choose a tool (matriarch config set backup=pgbackrest)")
 	case run != nil:
-		return refuse("group %d: a backup that %s asked for is under way since %s", c.Group, run.By, run.At.UTC().Format("15:04 UTC"))
+		return refuse("group %d: a backup that %s asked for is under way since %s",
+			c.Group, run.By, run.At.UTC().Format("15:04 UTC"))
 	case !g.Opened():
 		return refuse("group %d has no open primary, which makes its backups", c.Group)
 	}
@@ -143,12 +146,12 @@ func (c BackupBegin) apply(e transition) Result {
 	return done
 }
 
-// BackupOver says how it ended.
+// BackupOver records the result of a backup, and the contents of the repository afterwards.
 type BackupOver struct {
 	Group  GroupID  `json:"group"`
 	ID     string   `json:"id"`
 	Failed string   `json:"failed,omitempty"`
-	Kept   []Backup `json:"kept"` // what the repository has by now; nil: not known
+	Kept   []Backup `json:"kept"` // Kept lists the stored backups. It is nil if they are unknown.
 
 	// The next four fields are those of Inventory. They are ignored if Kept is nil.
 	Repositories []Repository `json:"repositories,omitempty"`

@@ -29,7 +29,9 @@ func (c Bootstrap) apply(e transition) Result {
 	if e.Cluster.ID != "" {
 		return refuse("cluster %s is bootstrapped already", e.Cluster.ID)
 	}
-	e.Cluster = Cluster{ID: c.ClusterID, Incarnation: c.Incarnation, Gate: c.Node.Protocol, Settings: c.Settings, Origin: c.Origin}
+	e.Cluster = Cluster{
+		ID: c.ClusterID, Incarnation: c.Incarnation, Gate: c.Node.Protocol, Settings: c.Settings, Origin: c.Origin,
+	}
 	if c.Token != nil {
 		if res := (TokenPut{*c.Token}).apply(e); !res.OK {
 			return res
@@ -38,7 +40,7 @@ func (c Bootstrap) apply(e transition) Result {
 	return putNode(e, c.Node)
 }
 
-// Claim lets one node create a group's first data directory.
+// Claim chooses the node that may create a group's first data directory.
 type Claim struct {
 	Group GroupID `json:"group"`
 	Node  NodeID  `json:"node"`
@@ -61,7 +63,7 @@ func (c Claim) apply(e transition) Result {
 	return done
 }
 
-// Initialised records the group's system identifier and the timeline it begins with.
+// Initialised records the system identifier and the first timeline of a group's data.
 type Initialised struct {
 	Group    GroupID  `json:"group"`
 	Node     NodeID   `json:"node"`
@@ -80,14 +82,15 @@ func (c Initialised) apply(e transition) Result {
 	case g.SystemID == c.SystemID && g.SystemID != "":
 		return done
 	case g.SystemID != "":
-		return refuse("group %d has system identifier %s; the data directory of %s has %s and belongs to another database cluster", c.Group, g.SystemID, e.Name(c.Node), c.SystemID)
+		return refuse("group %d has system identifier %s; the data directory of %s has %s and belongs to another "+
+			"database cluster", c.Group, g.SystemID, e.Name(c.Node), c.SystemID)
 	case g.ClaimedBy != c.Node:
 		return refuse("group %d may be initialised by %s only", c.Group, e.Name(g.ClaimedBy))
 	}
 	g.SystemID, g.LastHolder = c.SystemID, c.Node
 	stopAwaitingGroup(e, c.Group)
 	g.Sync.Pairs = []Pair{{}}
-	// The zero epoch made the timeline the group begins with.
+	// The first timeline counts as created by the zero epoch.
 	g.Grants = []Grant{{Holder: c.Node, Timeline: c.Timeline}}
 	e.Groups[c.Group] = g
 	e.record(g, Event{Kind: EventInitialised, Node: c.Node, Timeline: c.Timeline})
@@ -96,16 +99,18 @@ func (c Initialised) apply(e transition) Result {
 
 // Origin describes a cluster that began with existing data: adopted, or copied from backups.
 type Origin struct {
-	// Awaited are the worker groups that the coordinator's data names and whose own data has not joined yet. They must not begin empty.
+	// Awaited are the worker groups in the coordinator's metadata whose own data has not joined yet. They must not be
+	// initialised empty.
 	Awaited []GroupID `json:"awaited,omitempty"`
 	Source  *Source   `json:"source,omitempty"` // nil: it is no copy
 }
 
 // Source names the backups of another cluster that this one is a copy of.
 type Source struct {
-	Tool  string                 `json:"tool"`
-	Name  string                 `json:"name"`            // of a group in the repository, with %g for its number
-	Point string                 `json:"point,omitempty"` // the restore point at which every group stops, as the WAL names it
+	Tool string `json:"tool"`
+	Name string `json:"name"` // of a group in the repository, with %g for its number
+	// Point is the WAL name of the restore point at which every group stops.
+	Point string                 `json:"point,omitempty"`
 	Parts map[GroupID]SourcePart `json:"parts,omitempty"`
 }
 
@@ -130,15 +135,17 @@ func (o Origin) HowToJoin(g GroupID) string {
 	return "'matriarch join --adopt' on the host of its primary"
 }
 
-// MayArchive refuses the original's name in the repository. A copy has the original's system identifiers, so the tool would take its WAL and expire the original's backups.
+// MayArchive returns an error if a copy of another cluster would use the original's name in the repository. The copy
+// has the original's system identifiers, so the tool would accept its WAL and expire the original's backups.
 func (o Origin) MayArchive(b Backups) error {
 	if o.Source != nil && b.Name == o.Source.Name {
-		return fmt.Errorf("backup_name %s belongs to the cluster that this one was copied from: choose another, or leave it empty", b.Name)
+		return fmt.Errorf("backup_name %s belongs to the cluster that this one was copied from: choose another, or "+
+			"leave it empty", b.Name)
 	}
 	return nil
 }
 
-// stopAwaitingGroup ends the wait for a group.
+// stopAwaitingGroup removes a group from Origin.Awaited.
 func stopAwaitingGroup(e transition, g GroupID) {
 	var left []GroupID
 	for _, id := range e.Cluster.Origin.Awaited {
@@ -149,14 +156,16 @@ func stopAwaitingGroup(e transition, g GroupID) {
 	e.Cluster.Origin.Awaited = left
 }
 
-// checkAwaitedGroup keeps an awaited group to one node until that node has announced its data: a second one could be chosen to run initdb.
+// checkAwaitedGroup limits an awaited group to one node until that node has announced its data. A second node could be
+// chosen to run initdb.
 func checkAwaitedGroup(e transition, n Node) Result {
 	if !e.Cluster.Origin.Awaits(n.Group) {
 		return done
 	}
 	for _, first := range e.Members(n.Group) {
 		if first.ID != n.ID {
-			return refuse("group %d waits for the data of %s: start matriarch there, then join this host with an empty data directory", n.Group, first.Name)
+			return refuse("group %d waits for the data of %s: start matriarch there, then join this host with an "+
+				"empty data directory", n.Group, first.Name)
 		}
 	}
 	return done

@@ -10,13 +10,13 @@ import (
 	"time"
 )
 
-// Envelope carries one command through the log. Old logs replay for ever: fields are only added.
+// Envelope carries one command through the Raft log, or from a client to a node.
 type Envelope struct {
 	V      int             `json:"v"`
 	Type   string          `json:"type"`
-	ID     string          `json:"id,omitempty"`     // request id; empty for ticks, which are never repeated
-	Ignore bool            `json:"ignore,omitempty"` // a node that does not know the type may skip it
-	At     time.Time       `json:"at,omitzero"`      // proposer's wall clock, for people
+	ID     string          `json:"id,omitempty"`     // ID is the request id. A Tick has none.
+	Ignore bool            `json:"ignore,omitempty"` // Ignore lets a node skip a type that it does not know.
+	At     time.Time       `json:"at,omitzero"`      // At is the proposer's wall-clock time.
 	Body   json.RawMessage `json:"body"`
 }
 

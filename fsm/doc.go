@@ -1,17 +1,23 @@
-// Package fsm holds the replicated truth of a cluster: its nodes, groups, leases, synchronous sets, grants and join tokens.
+// Package fsm is the replicated state machine of a cluster. State holds the nodes, groups, leases, synchronous sets,
+// settings, backups, users and history, and each Raft log entry carries one Command that changes it.
 //
-// Everything here is pure. Apply is a function (State, index, Command) -> (State, Result): it reads no clock, starts no
-// goroutine, does no I/O and never depends on map order, so that every node reaches the same state from the same log.
-// Times and UUIDs inside commands are stamped by the proposer and serve people only, never a decision.
+// Apply is a pure function. It reads no clock, starts no goroutine, does no I/O and never depends on the order of a
+// map, so that every node reaches the same state from the same log. The only time that it knows is the proposer's,
+// which is part of the entry. That time is recorded for display, for schedules and for cooldowns. The expiry of a lease
+// never depends on it. Machine and the snapshot functions adapt the package to raft.FSM.
 //
-// Called by: consensus (machine.go adapts the package to raft.FSM), the leader and the agents (which read State).
+// A State is immutable once it is published. A command copies what it changes, and no other code may write to a State.
 //
-// Invariants, checked by Invariant and by the simulation after every entry:
-//   - epochs of a group only rise, and each Grant has its own;
-//   - while a node holds the lease of a group, no other node is granted it;
-//   - while a group keeps a list of nodes that may be granted its lease, no other node is, and its last holder is on the list (failsafe);
-//   - any set of nodes that can acknowledge a commit meets any set that can elect a primary: the pairs of Sync are replaced
-//     one by one, never before the new one is confirmed.
+// Each file covers one subject, with its part of the state and its commands. A command is a struct with the methods
+// Kind and apply. The init function of its file registers it, and internal/authz/commands.go says who may send it.
+// The table in settings.go describes the settings of the cluster and of its groups. protocol.go says what an addition
+// must do after the first release.
 //
-// A State is immutable once published. Apply copies what it changes; nothing else may write to a State.
+// These invariants hold after every entry. Invariant checks them, also in the simulation:
+//   - The epochs of a group only rise, and each Grant has its own.
+//   - While a node holds the lease of a group, no other node is granted it.
+//   - While a group has a list of eligible members (failsafe mode), only they are granted its lease, and its last
+//     holder is on the list.
+//   - Every set of nodes that can acknowledge a commit overlaps every set that can elect a primary. A Pair stays in
+//     force until its successor is confirmed.
 package fsm

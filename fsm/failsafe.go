@@ -7,8 +7,8 @@ import (
 
 func init() { register(sanitizeText, EligibleSet{}) }
 
-// EligibleSet adds members to those that may be granted the group's lease. Its holder proposes it, once it knows them: from then
-// on it asks them, too, before it stays up without a majority.
+// EligibleSet adds members to Group.Eligible. The lease holder proposes it once it knows of the members. From then on
+// it needs their pledges, too, to stay primary without a Raft majority.
 type EligibleSet struct {
 	Group GroupID  `json:"group"`
 	Epoch Epoch    `json:"epoch"`
@@ -18,8 +18,8 @@ type EligibleSet struct {
 // Kind implements Command.
 func (EligibleSet) Kind() string { return "eligible_set" }
 
-// apply takes members in. The set only grows while its holder lives, so that an old copy of it never has a node too many; and
-// only a holder that has been promoted changes it, since no pledge is in force any more by then.
+// apply only adds members, so that an outdated copy of the list never has a node too many. It requires a promoted
+// holder, because all pledges to former primaries have ended by then.
 func (c EligibleSet) apply(e transition) Result {
 	g := e.Groups[c.Group]
 	if res := checkLeaseHolder(g, c.Epoch); !res.OK {
@@ -45,7 +45,7 @@ func (c EligibleSet) apply(e transition) Result {
 	return done
 }
 
-// MayHold reports whether a member may be granted the lease, as far as failsafe is concerned.
+// MayHold reports whether failsafe mode allows a member to be granted the lease.
 func (g Group) MayHold(n NodeID) bool { return g.Eligible == nil || slices.Contains(g.Eligible, n) }
 
 func joinNodeNames(e transition, ids []NodeID) string {

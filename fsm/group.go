@@ -9,68 +9,84 @@ import (
 // Mode says how a group replicates.
 type Mode string
 
-// The modes of this version.
+// These are the replication modes.
 const (
 	Quorum Mode = "quorum" // synchronous_standby_names = 'ANY k (S)'
-	On     Mode = "on"     // 'FIRST k (S)': the connected ones that stand first by priority
+	On     Mode = "on"     // synchronous_standby_names = 'FIRST k (S)', ordered by priority
 	Off    Mode = "off"    // asynchronous
 )
 
-// Group is one replication set.
+// Group is a primary with its standbys: the coordinator, or one worker.
 type Group struct {
-	ID         GroupID    `json:"id"`
-	Mode       Mode       `json:"mode"`
-	Paused     bool       `json:"paused,omitempty"`                  // no automatic change of primary
-	NoEarly    bool       `json:"no_early,omitempty"`                // a failover always waits for the end of the lease
-	NoSick     bool       `json:"no_sick,omitempty"`                 // an unhealthy primary stays: no failover for sickness
-	Stay       bool       `json:"stay_on_crash,omitempty"`           // on_crash is stay: a crashed primary that lives gets a moment to be primary again
-	SickMoved  time.Time  `json:"sick_moved,omitzero"`               // when it was last taken from a primary that was sick, by the leader's clock
-	Moved      time.Time  `json:"moved,omitzero"`                    // when it last changed its primary without being asked, by the leader's clock
-	MovedEarly bool       `json:"moved_early,omitempty"`             // and did not wait for the end of the lease
-	Strict     bool       `json:"strict,omitempty"`                  // commits wait rather than being confirmed by fewer than Confirmers
-	SyncCount  int        `json:"synchronous_node_count,omitempty"`  // how many standbys must confirm a commit
-	SyncLag    int64      `json:"maximum_lag_on_syncnode,omitempty"` // a synchronous standby that lacks more bytes leaves the set; 0: any may
-	Retired    bool       `json:"retired,omitempty"`                 // not wanted in the Citus metadata any more: its nodes may go, down to the last
-	Failsafe   bool       `json:"failsafe,omitempty"`                // without a majority the primary stays up as long as every member pledges
-	Eligible   []NodeID   `json:"eligible,omitempty"`                // members that may be granted the lease, since a primary relied on their pledges; nil: every member
-	ClaimedBy  NodeID     `json:"claimed_by"`                        // the node that may create the group's first data directory
-	SystemID   string     `json:"system_id"`                         // PostgreSQL's system identifier; empty until initialised
-	Lease      Lease      `json:"lease"`
-	Epoch      Epoch      `json:"epoch"`       // of the last Grant
-	LastHolder NodeID     `json:"last_holder"` // of the last Grant, or the initialiser
-	Sync       Sync       `json:"sync"`
-	Grants     []Grant    `json:"grants"`          // oldest first
-	Ended      *End       `json:"ended,omitempty"` // of the last holder that stopped cleanly, until another has confirmed
-	Op         *Operation `json:"op,omitempty"`
-	Planned    *Operation `json:"planned,omitempty"` // waits for its time
-	LastOp     *Operation `json:"last_op,omitempty"` // how the one before ended
-	Slots      []Slot     `json:"slots,omitempty"`   // permanent ones, beside the members' own
+	ID GroupID `json:"id"`
 
-	Maintenance *Maintenance `json:"maintenance,omitempty"` // nil: Matriarch manages the servers
-	Archived    Archived     `json:"archived,omitzero"`     // what the archive has of its log
+	// GroupSettings describes these fields.
+	Mode      Mode  `json:"mode"`
+	Strict    bool  `json:"strict,omitempty"`
+	SyncCount int   `json:"synchronous_node_count,omitempty"`
+	SyncLag   int64 `json:"maximum_lag_on_syncnode,omitempty"`
+	Paused    bool  `json:"paused,omitempty"`
+	NoEarly   bool  `json:"no_early,omitempty"`
+	NoSick    bool  `json:"no_sick,omitempty"`
+	Failsafe  bool  `json:"failsafe,omitempty"`
+	Stay      bool  `json:"stay_on_crash,omitempty"`
+
+	// SickMoved is the time of the last failover from an unhealthy primary.
+	SickMoved time.Time `json:"sick_moved,omitzero"`
+	// Moved is the time of the last unplanned change of primary.
+	Moved time.Time `json:"moved,omitzero"`
+	// MovedEarly means that this change did not wait for the lease to expire.
+	MovedEarly bool `json:"moved_early,omitempty"`
+	// Retired means that the group has left the Citus metadata, so that even its last member may be removed.
+	Retired bool `json:"retired,omitempty"`
+	// Eligible lists the members that may be granted the lease, because a primary in failsafe mode relies on their
+	// pledges. Nil means all members.
+	Eligible []NodeID `json:"eligible,omitempty"`
+	// ClaimedBy is the node that may create the first data directory.
+	ClaimedBy NodeID `json:"claimed_by"`
+	// SystemID is empty until the group is initialised.
+	SystemID   string  `json:"system_id"`
+	Lease      Lease   `json:"lease"`
+	Epoch      Epoch   `json:"epoch"`       // Epoch is that of the last Grant.
+	LastHolder NodeID  `json:"last_holder"` // LastHolder had the last Grant, or initialised the group.
+	Sync       Sync    `json:"sync"`
+	Grants     []Grant `json:"grants"` // oldest first
+	// Ended is where the last primary shut down cleanly. It is cleared when a later primary's synchronous set is
+	// confirmed.
+	Ended   *End       `json:"ended,omitempty"`
+	Op      *Operation `json:"op,omitempty"`
+	Planned *Operation `json:"planned,omitempty"` // Planned is scheduled for a later time.
+	LastOp  *Operation `json:"last_op,omitempty"` // LastOp is the operation that ended last.
+	Slots   []Slot     `json:"slots,omitempty"`   // Slots are the permanent replication slots.
+
+	Maintenance *Maintenance `json:"maintenance,omitempty"` // Maintenance is nil while Matriarch manages the servers.
+	Archived    Archived     `json:"archived,omitzero"`
 	Backups     GroupBackups `json:"backups,omitzero"`
 
-	Restore     *Restore       `json:"restore,omitempty"` // nil: none is under way
+	Restore     *Restore       `json:"restore,omitempty"` // Restore is nil unless a restore is running.
 	LastRestore *RestoreResult `json:"last_restore,omitempty"`
-	Returns     []Return       `json:"returns,omitempty"` // what restores did to its history, oldest first
+	Returns     []Return       `json:"returns,omitempty"` // Returns are the completed restores, oldest first.
 }
 
-// Confirmers is how many standbys shall confirm a commit, where that many are there.
+// Confirmers returns how many standbys must acknowledge a commit if enough are available. The result is never less than
+// 1.
 func (g Group) Confirmers() int { return max(g.SyncCount, 1) }
 
-// Waits reports whether commits wait for standbys that are not there, instead of going on without them.
+// Waits reports whether commits wait for missing standbys, instead of going on with fewer.
 func (g Group) Waits() bool { return g.Strict && g.Mode != Off }
 
 // Held reports whether a member has the lease.
 func (g Group) Held() bool { return g.Lease.Holder != "" }
 
-// Opened reports whether clients may enter under the current epoch.
+// Opened reports whether clients may connect to the primary of the current epoch.
 func (g Group) Opened() bool { return g.Held() && g.Sync.Confirmed == g.Epoch }
 
-// Attached reports whether, besides, the holder's own synchronous set has confirmed what it has. Before that commits wait for its first standby.
+// Attached reports whether the group is open and the new primary's synchronous set is confirmed. Until then commits
+// wait for the first standby.
 func (g Group) Attached() bool { return g.Opened() && g.Ended == nil }
 
-// ArchiveOnly reports whether a standby gets its WAL from the archive alone. It streams for as long as commits may wait for it.
+// ArchiveOnly reports whether a standby gets its WAL only from the archive. A standby that is tagged nostream keeps
+// streaming while commits may wait for it.
 func (g Group) ArchiveOnly(n Node) bool {
 	return n.Tags.NoStream && g.Lease.Holder != n.ID && !g.Sync.Has(n.ID)
 }
@@ -78,7 +94,7 @@ func (g Group) ArchiveOnly(n Node) bool {
 // GroupIDs lists the groups in order.
 func (s *State) GroupIDs() []GroupID { return slices.Sorted(maps.Keys(s.Groups)) }
 
-// AsOpened is the state as it will be once clients may enter under the group's present epoch.
+// AsOpened returns the state as it will be once the group is open to clients in its current epoch.
 func (s *State) AsOpened(id GroupID) *State {
 	next := *s
 	next.Groups = maps.Clone(s.Groups)
@@ -88,8 +104,8 @@ func (s *State) AsOpened(id GroupID) *State {
 	return &next
 }
 
-// Promoted returns the node whose promotion under the present lease is recorded: members may follow it, clients may not enter
-// before Primary says so.
+// Promoted returns the lease holder if its promotion is recorded. Standbys may then follow it, but clients must wait
+// until Primary returns it.
 func (s *State) Promoted(g GroupID) (Node, bool) {
 	gr := s.Groups[g]
 	last, ok := gr.LastGrant()

@@ -1,19 +1,20 @@
 package fsm
 
-// Trial is one new session, which on a primary writes a record through the log and makes it durable here. No standby is waited for.
+// Trial is the result of one health check. The check opens a new session. On a primary it also writes and flushes a WAL
+// record, without waiting for a standby.
 type Trial struct {
 	Failed    bool
-	Connected bool   // the session was there
-	Code      string // SQLSTATE of what PostgreSQL said, if it said something
-	Errno     string // name of the system's error, if that was it: ENOSPC, EIO, ECONNREFUSED
+	Connected bool   // Connected means that the session was established.
+	Code      string // Code is the SQLSTATE of PostgreSQL's error, if any.
+	Errno     string // Errno names a system error, such as ENOSPC or ECONNREFUSED.
 	Text      string
 }
 
-// Disk is one file system.
+// Disk is the result of checking one file system.
 type Disk struct {
 	Path     string
-	Free     int64  // bytes for PostgreSQL's user
-	Inodes   int64  // files that may still be made; -1: no limit
-	ReadOnly bool   // the kernel writes nothing to it
-	Errno    string // of the look at it
+	Free     int64 // Free is the number of bytes available to PostgreSQL's user.
+	Inodes   int64 // Inodes is the number of free inodes, or -1 if there is no limit.
+	ReadOnly bool
+	Errno    string // Errno names the error with which the check failed.
 }

@@ -9,14 +9,14 @@ import (
 // NodeID is the random UUID a host draws when it bootstraps or joins. It never changes and is never reused.
 type NodeID string
 
-// GroupID numbers a PostgreSQL replication set: 0 is the coordinator, 1, 2, 3 ... are workers.
+// GroupID numbers a group: 0 is the coordinator, and higher numbers are workers.
 type GroupID int
 
 // NoGroup is the group of an arbiter.
 const NoGroup GroupID = -1
 
-// Epoch numbers the leases of one group. It only rises: a recovered control plane gets a higher Inc, each Grant a higher N.
-// The zero Epoch stands before every Grant.
+// Epoch numbers the leases of one group, and only rises: a recovery of the control plane raises Inc, and each Grant
+// raises N. The zero Epoch precedes every Grant.
 type Epoch struct {
 	Inc uint64 `json:"inc"` // incarnation of the control plane
 	N   uint64 `json:"n"`   // counter within the group
@@ -25,10 +25,10 @@ type Epoch struct {
 // Less reports whether e is older than o.
 func (e Epoch) Less(o Epoch) bool { return e.Inc < o.Inc || (e.Inc == o.Inc && e.N < o.N) }
 
-// IsZero reports whether e stands before every Grant.
+// IsZero reports whether e precedes every Grant.
 func (e Epoch) IsZero() bool { return e == Epoch{} }
 
-// String renders the epoch as people read it: incarnation.counter.
+// String formats the epoch as incarnation.counter.
 func (e Epoch) String() string { return fmt.Sprintf("%d.%d", e.Inc, e.N) }
 
 // Suffix renders the epoch for names that allow letters, digits and underscores only.

@@ -20,8 +20,10 @@ func Invariant(prev, next *State) error {
 		case g.Epoch.Less(p.Epoch):
 			return fmt.Errorf("group %d: epoch fell from %s to %s", id, p.Epoch, g.Epoch)
 		case p.Held() && g.Held() && p.Lease.Epoch != g.Lease.Epoch && !p.Lease.Early:
-			return fmt.Errorf("group %d: lease went from epoch %s to %s without being free", id, p.Lease.Epoch, g.Lease.Epoch)
-		case p.Held() && g.Held() && p.Lease.Epoch == g.Lease.Epoch && (p.Lease.Holder != g.Lease.Holder || p.Lease.Instance != g.Lease.Instance && p.Maintenance == nil):
+			return fmt.Errorf("group %d: lease went from epoch %s to %s without being free",
+				id, p.Lease.Epoch, g.Lease.Epoch)
+		case p.Held() && g.Held() && p.Lease.Epoch == g.Lease.Epoch &&
+			(p.Lease.Holder != g.Lease.Holder || p.Lease.Instance != g.Lease.Instance && p.Maintenance == nil):
 			return fmt.Errorf("group %d: epoch %s changed hands", id, g.Lease.Epoch)
 		case p.Maintenance != nil && g.Maintenance != nil && p.Lease != g.Lease:
 			return fmt.Errorf("group %d: the lease changed during maintenance", id)

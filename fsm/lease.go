@@ -10,34 +10,37 @@ func init() { register(sanitizeText, GrantCmd{}, Release{}, Expire{}, Revoke{}) 
 
 // Lease is the right of one node to run the writable primary of the group.
 type Lease struct {
-	Holder   NodeID        `json:"holder"`   // empty: free
-	Instance string        `json:"instance"` // the holder's sentinel, as SameBoot reads it
+	Holder   NodeID        `json:"holder"`   // Holder is empty while the lease is free.
+	Instance string        `json:"instance"` // Instance identifies the holder's sentinel. See SameBoot.
 	Epoch    Epoch         `json:"epoch"`
 	TTL      time.Duration `json:"ttl"`
 	Revoked  bool          `json:"revoked,omitempty"`
-	Early    bool          `json:"early,omitempty"` // revoked, and the next Grant need not wait for its end: the standbys recruited confirm nothing for it any more
+	// Early means that the lease is revoked and the next Grant need not wait for its expiry, because the recruited
+	// standbys no longer acknowledge the holder's commits.
+	Early bool `json:"early,omitempty"`
 }
 
-// SameBoot reports whether two sentinel instances were drawn on one host since its last boot. An instance is BOOT-NUMBER; one
-// without a boot is like no other.
+// SameBoot reports whether two sentinel instances started on the same host during the same boot. An instance has the
+// form BOOT-NUMBER. Any other string matches no instance.
 func SameBoot(a, b string) bool {
 	boot, _, ok := strings.Cut(a, "-")
 	other, _, also := strings.Cut(b, "-")
 	return ok && also && boot == other
 }
 
-// GrantCmd gives the free lease of a group away.
+// GrantCmd gives a group's lease to the winner of an election, and begins a new epoch. The lease must be free, or
+// revoked for an early failover.
 type GrantCmd struct {
 	Group    GroupID       `json:"group"`
-	Prev     Epoch         `json:"prev"` // compare-and-set: the group's epoch as the proposer saw it
+	Prev     Epoch         `json:"prev"` // Prev must be the group's current epoch.
 	Holder   NodeID        `json:"holder"`
 	Instance string        `json:"instance"`
 	TTL      time.Duration `json:"ttl"`
 	Pair     Pair          `json:"pair"`
-	LSN      LSN           `json:"lsn"` // position the winner answered
+	LSN      LSN           `json:"lsn"` // LSN is the end of the winner's WAL.
 	Reason   string        `json:"reason"`
-	Adopt    Timeline      `json:"adopt,omitempty"` // a server that is already writable, on this timeline
-	From     Epoch         `json:"from,omitzero"`   // the epoch that made the timeline it stands on, by its own record
+	Adopt    Timeline      `json:"adopt,omitempty"` // Adopt is the winner's timeline if it is writable already.
+	From     Epoch         `json:"from,omitzero"`   // From is the epoch that created the winner's timeline.
 }
 
 // Kind implements Command.
@@ -57,7 +60,8 @@ func (c GrantCmd) apply(e transition) Result {
 	case g.Held() && !g.Lease.Early:
 		return refuse("grant group %d: %s holds epoch %s", c.Group, e.Name(g.Lease.Holder), g.Lease.Epoch)
 	case !g.MayHold(c.Holder):
-		return refuse("grant group %d: %s joined without the last primary's knowledge, which may stay up by failsafe: only %s may take over", c.Group, e.Name(c.Holder), joinNodeNames(e, g.Eligible))
+		return refuse("grant group %d: %s joined without the last primary's knowledge, which may stay up by "+
+			"failsafe: only %s may take over", c.Group, e.Name(c.Holder), joinNodeNames(e, g.Eligible))
 	case g.Epoch != c.Prev:
 		return refuse("grant group %d: the epoch is %s, not %s", c.Group, g.Epoch, c.Prev)
 	case c.Instance == "" || c.TTL <= 0:
@@ -73,9 +77,10 @@ func (c GrantCmd) apply(e transition) Result {
 	g.Epoch = nextEpoch(e, g)
 	g.Lease = Lease{Holder: c.Holder, Instance: c.Instance, Epoch: g.Epoch, TTL: c.TTL}
 	g.LastHolder = c.Holder
-	// The pairs in force stay until the new one is confirmed: two losses in a row must not elect a node that has neither.
+	// The pairs in force stay until the new one is confirmed. Otherwise a second failover could elect a node that
+	// satisfies neither.
 	if g.Ended != nil && g.Ended.Epoch == c.Prev {
-		g.Sync.Pairs = nil // they are kept with the end
+		g.Sync.Pairs = nil // Group.Ended has these pairs.
 	}
 	g.Sync.Pairs, g.Sync.Asked = addPair(g.Sync.Pairs, c.Pair), e.index
 	gr := Grant{Epoch: g.Epoch, Holder: c.Holder, From: c.From, Stood: c.LSN}
@@ -109,19 +114,19 @@ func nextEpoch(e transition, g Group) Epoch {
 	return Epoch{Inc: max(e.Cluster.Incarnation, g.Epoch.Inc), N: g.Epoch.N + 1}
 }
 
-// Release gives a lease back: no process of that PostgreSQL is left.
+// Release frees a lease at its holder's request. No process of the holder's PostgreSQL may be running.
 type Release struct {
-	Group    GroupID  `json:"group"`
-	Epoch    Epoch    `json:"epoch"`
-	Reason   string   `json:"reason"`
-	Timeline Timeline `json:"timeline,omitempty"` // with LSN: it stopped cleanly, and its last record begins there
+	Group  GroupID `json:"group"`
+	Epoch  Epoch   `json:"epoch"`
+	Reason string  `json:"reason"`
+	// Timeline and LSN locate the start of the last WAL record after a clean shutdown.
+	Timeline Timeline `json:"timeline,omitempty"`
 	LSN      LSN      `json:"lsn,omitempty"`
 }
 
 // Kind implements Command.
 func (Release) Kind() string { return "release" }
 
-// apply gives a lease back. A holder that stopped cleanly says where.
 func (c Release) apply(e transition) Result {
 	g := e.Groups[c.Group]
 	last, _ := g.LastGrant()
@@ -135,7 +140,7 @@ func (c Release) apply(e transition) Result {
 	return endLease(e, c.Group, c.Epoch, EventReleased, c.Reason, end)
 }
 
-// Expire ends a lease whose deadline has passed on the leader.
+// Expire frees a lease whose deadline has passed on the Raft leader.
 type Expire struct {
 	Group GroupID `json:"group"`
 	Epoch Epoch   `json:"epoch"`
@@ -148,7 +153,7 @@ func (c Expire) apply(e transition) Result {
 	return endLease(e, c.Group, c.Epoch, EventExpired, "", nil)
 }
 
-// endLease frees a lease: released by its holder or expired by the leader.
+// endLease frees a released or expired lease. end is nil unless the holder shut down cleanly.
 func endLease(e transition, id GroupID, epoch Epoch, kind EventKind, why string, end *End) Result {
 	g := e.Groups[id]
 	if !g.Held() || g.Lease.Epoch != epoch {
@@ -178,17 +183,17 @@ func endLease(e transition, id GroupID, epoch Epoch, kind EventKind, why string,
 	return done
 }
 
-// Revoke forbids every further renewal of a lease and every change of sync under it.
+// Revoke forbids any further renewal of a lease, and any change of the synchronous set in its epoch.
 type Revoke struct {
 	Group  GroupID `json:"group"`
 	Epoch  Epoch   `json:"epoch"`
 	Reason string  `json:"reason"`
-	Early  bool    `json:"early,omitempty"` // the next Grant does not wait for the end of the lease
-	Sick   bool    `json:"sick,omitempty"`  // the holder is taken off for sickness
+	Early  bool    `json:"early,omitempty"` // Early lets the next Grant precede the lease's expiry.
+	Sick   bool    `json:"sick,omitempty"`  // Sick means that the holder is replaced because it is unhealthy.
 
 	Class  RuleClass     `json:"class,omitempty"`
-	Rule   string        `json:"rule,omitempty"`   // that decided it, for people
-	Silent time.Duration `json:"silent,omitempty"` // since the holder's last keepalive, for people
+	Rule   string        `json:"rule,omitempty"`   // Rule is the id of the deciding rule, for display.
+	Silent time.Duration `json:"silent,omitempty"` // Silent is the age of the last keepalive, for display.
 }
 
 // Kind implements Command.
@@ -225,7 +230,7 @@ func (c Revoke) apply(e transition) Result {
 	return done
 }
 
-// checkLeaseHolder is the guard of every change of a synchronous set: only the holder, and not once it is revoked.
+// checkLeaseHolder refuses a command unless its epoch holds the lease and the lease is not revoked.
 func checkLeaseHolder(g Group, epoch Epoch) Result {
 	switch {
 	case !g.Held() || g.Lease.Epoch != epoch:
@@ -236,28 +241,30 @@ func checkLeaseHolder(g Group, epoch Epoch) Result {
 	return done
 }
 
-// End is where a holder was shut down cleanly: its last record begins at LSN. A member with that record has everything that was ever
-// acknowledged up to that epoch, whatever the pairs in force then would say.
+// End is the position at which a primary shut down cleanly: its last WAL record begins at LSN. A member with that
+// record has every commit that was acknowledged up to that epoch, whatever the pairs in force were.
 type End struct {
 	Epoch    Epoch    `json:"epoch"`
 	Timeline Timeline `json:"timeline"`
 	LSN      LSN      `json:"lsn"`
-	Pairs    []Pair   `json:"pairs"` // in force then, for recruits that lack the record
-	// Seen: clients may have read all of it, what was never acknowledged included, so that no election may lose it, whatever the pairs say. If it is
-	// newer than Epoch, it is the first that they read it under. Zero: they have not.
+	Pairs    []Pair   `json:"pairs"` // Pairs were in force then. They apply to candidates without the record.
+	// Seen is not zero if clients may have read all of this WAL, including commits that were never acknowledged. No
+	// election may then lose any of it. If Seen is newer than Epoch, it is the first epoch in which clients could read
+	// that WAL.
 	Seen Epoch `json:"seen,omitzero"`
 }
 
-// In reports whether a log that ends at lsn on a timeline made by an epoch has all that the holder had when it stopped.
+// In reports whether a member has all WAL up to the shutdown. The member's WAL ends at lsn on timeline tl, which was
+// created in the epoch made.
 func (e *End) In(tl Timeline, made Epoch, lsn LSN) bool {
 	if e == nil {
 		return false
 	}
-	after := e.Epoch.Less(e.Seen) && !made.Less(e.Seen) // what began with all of it
+	after := e.Epoch.Less(e.Seen) && !made.Less(e.Seen) // A timeline from Seen or later began with all of that WAL.
 	return after || e.endsExactlyAt(tl, made, lsn)
 }
 
-// endsExactlyAt reports whether such a log has that and nothing else.
+// endsExactlyAt is like In, but requires that the member is still on the timeline of the shutdown.
 func (e *End) endsExactlyAt(tl Timeline, made Epoch, lsn LSN) bool {
 	return e != nil && tl == e.Timeline && made == e.Epoch && lsn > e.LSN
 }

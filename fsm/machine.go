@@ -9,8 +9,8 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// Applied is what Machine.Apply answers: the entry's result, and the state right after it. A keepalive is answered by this
-// state and by no other.
+// Applied is the result of Machine.Apply, with the state directly after the entry. A keepalive must be answered from
+// exactly this state.
 type Applied struct {
 	Result
 	State *State
@@ -25,9 +25,12 @@ type Machine struct {
 	broken  error
 }
 
-// NewMachine starts with an empty state. apply is Apply, or answers the same. publish is called after every entry, fatal when an entry is unknown to this binary;
-// from then on the machine applies nothing.
-func NewMachine(apply func(*State, uint64, []byte) (*State, Result), publish func(prev, next *State), fatal func(error)) *Machine {
+// NewMachine returns a machine with an empty state. apply is Apply, or a function with the same results. publish is
+// called after every entry. fatal is called when this binary does not know an entry, after which the machine applies
+// nothing.
+func NewMachine(
+	apply func(*State, uint64, []byte) (*State, Result), publish func(prev, next *State), fatal func(error),
+) *Machine {
 	m := &Machine{apply: apply, publish: publish, fatal: fatal}
 	m.state.Store(NewState())
 	return m

@@ -12,14 +12,16 @@ func init() {
 	register(sanitizeText, MaintenanceOver{})
 }
 
-// Maintenance is the time in which people work on the PostgreSQL servers of a group and Matriarch leaves them alone. While it lasts the log takes nothing
-// that ends the primary's lease, so no other member can be granted one, and the primary needs no deadline.
+// Maintenance is a period in which operators work on a group's servers and Matriarch does not manage them. Every
+// command that would end the lease is refused meanwhile. No other member can be granted the lease, so the primary needs
+// no deadline.
 type Maintenance struct {
 	Number uint64    `json:"number"` // index of the entry that began it
 	By     string    `json:"by"`
 	At     time.Time `json:"at"`
-	Until  time.Time `json:"until"`            // after that it counts as forgotten; nothing else happens then
-	Ending bool      `json:"ending,omitempty"` // the primary is to get its deadline back
+	// Until is when the maintenance is reported as overdue. It does not end then.
+	Until  time.Time `json:"until"`
+	Ending bool      `json:"ending,omitempty"` // Ending means that the primary must get a deadline again.
 
 	// PromotedByHand lists the members besides the holder of the lease that have reported being a primary.
 	PromotedByHand []NodeID `json:"promoted_by_hand,omitempty"`
@@ -42,8 +44,8 @@ type MaintenanceSet struct {
 	Group GroupID       `json:"group"`
 	On    bool          `json:"on,omitempty"`
 	For   time.Duration `json:"for,omitempty"`
-	// Primary, at the end, is the member whose data counts from now on. Empty, or the holder of the lease: nothing changes. Any other: a person vouches
-	// that the former primary is stopped, and gives up what that one may have alone.
+	// Primary, at the end, is the member whose data the group keeps. Empty means the lease holder. By naming another
+	// member, the operator asserts that the former primary is stopped, and gives up commits that only it has.
 	Primary NodeID `json:"primary,omitempty"`
 	By      string `json:"by"`
 	// AcceptLoss, at the end, discards the commits that other members have, or may have, and the next primary does not.
@@ -74,7 +76,8 @@ func (c MaintenanceSet) apply(e transition) Result {
 		e.Groups[c.Group] = g
 		return done
 	case !g.Opened() || g.Lease.Revoked:
-		return refuse("group %d has no open primary to leave alone; to keep Matriarch from choosing another: matriarch config set --group %d automatic_failover=false", c.Group, c.Group)
+		return refuse("group %d has no open primary to leave alone; to keep Matriarch from choosing another: "+
+			"matriarch config set --group %d automatic_failover=false", c.Group, c.Group)
 	case g.Op != nil:
 		return refuse("group %d: a %s asked for by %s is under way: wait for its end", c.Group, g.Op.Kind, g.Op.By)
 	}
@@ -91,11 +94,12 @@ func (c MaintenanceSet) apply(e transition) Result {
 // NextPrimary returns the member of g whose data counts after the maintenance.
 func (c MaintenanceSet) NextPrimary(g Group) NodeID { return cmp.Or(c.Primary, g.Lease.Holder) }
 
-// MaintenanceOver ends it: the holder of the lease has a deadline again, or no server.
+// MaintenanceOver completes the end of a maintenance. The lease holder proposes it once its server has a deadline
+// again, or is stopped.
 type MaintenanceOver struct {
 	Group  GroupID `json:"group"`
 	Number uint64  `json:"number"`
-	// Instance is the sentinel that watches over the server by now: after a boot of the host it is another one than the lease was granted to.
+	// Instance is the holder's current sentinel. After a reboot it differs from the sentinel in the lease.
 	Instance string `json:"instance"`
 }
 
@@ -108,7 +112,7 @@ func (c MaintenanceOver) apply(e transition) Result {
 		return refuse("group %d: maintenance %d is not ending", c.Group, c.Number)
 	}
 	g.Maintenance = nil
-	// Commits of a server that was restarted by hand, or set otherwise, may have waited for no standby: until the next barrier only the holder proves anything.
+	// A server that was restarted or reconfigured by hand may have acknowledged commits without a standby.
 	distrustStandbys(e, &g)
 	if g.Held() && c.Instance != "" {
 		g.Lease.Instance = c.Instance
@@ -118,10 +122,11 @@ func (c MaintenanceOver) apply(e transition) Result {
 	return done
 }
 
-// checkNotInMaintenance refuses what must not happen to a lease during maintenance.
+// checkNotInMaintenance refuses a command while the group is under maintenance.
 func (g Group) checkNotInMaintenance() Result {
 	if m := g.Maintenance; m != nil {
-		return refuse("group %d is under maintenance, begun by %s: end it first (matriarch maintenance end --group %d)", g.ID, m.By, g.ID)
+		return refuse("group %d is under maintenance, begun by %s: end it first (matriarch maintenance end --group %d)",
+			g.ID, m.By, g.ID)
 	}
 	return done
 }

@@ -2,7 +2,6 @@ package fsm
 
 import (
 	"encoding/json"
-	"maps"
 	"slices"
 )
 
@@ -11,7 +10,7 @@ func init() {
 	register(keepText, NodeRemove{})
 }
 
-// Node is one host.
+// Node is a member of the cluster: a host with a PostgreSQL server, or an arbiter.
 type Node struct {
 	ID       NodeID  `json:"id"`
 	Name     string  `json:"name"`
@@ -22,8 +21,8 @@ type Node struct {
 	Zone     string  `json:"zone,omitempty"`
 	Tags     Tags    `json:"tags"`
 	Version  string  `json:"version"`
-	Protocol int     `json:"protocol"` // highest command version the node's binary understands
-	Joined   uint64  `json:"joined"`   // index of the entry that added it
+	Protocol int     `json:"protocol"` // Protocol is the highest version that the node's binary knows.
+	Joined   uint64  `json:"joined"`   // Joined is the index of the entry that added the node.
 	Report   Report  `json:"report"`
 
 	// Settings has a keyed digest of each parameter in the node's file. SettingsKey identifies the key: only digests
@@ -33,10 +32,10 @@ type Node struct {
 	Proxy       Proxy             `json:"proxy,omitzero"`
 }
 
-// Arbiter reports whether the node is a mere vote: it has no PostgreSQL, and none of the cluster's secrets.
+// Arbiter reports whether the node only votes in Raft. An arbiter has no PostgreSQL and none of the cluster's secrets.
 func (n Node) Arbiter() bool { return n.Group == NoGroup }
 
-// Tags steer what a node may become.
+// Tags limit the roles that a node may take, and rank it among the candidates.
 type Tags struct {
 	NoFailover       bool              `json:"nofailover,omitempty"`
 	NoSync           bool              `json:"nosync,omitempty"`
@@ -44,11 +43,11 @@ type Tags struct {
 	CloneFrom        bool              `json:"clonefrom,omitempty"`
 	NeverVoter       bool              `json:"never_voter,omitempty"`
 	FailoverPriority int               `json:"failover_priority,omitempty"`
-	SyncPriority     int               `json:"sync_priority,omitempty"` // in mode on: the greatest confirm commits
+	SyncPriority     int               `json:"sync_priority,omitempty"` // In mode On, higher values are preferred.
 	User             map[string]string `json:"user,omitempty"`
 
-	ReplicateFrom string `json:"replicatefrom,omitempty"` // name of the member that it streams from
-	NoStream      bool   `json:"nostream,omitempty"`      // it gets WAL from the archive only
+	ReplicateFrom string `json:"replicatefrom,omitempty"` // ReplicateFrom names the upstream member.
+	NoStream      bool   `json:"nostream,omitempty"`      // NoStream makes the node read only the archive.
 }
 
 // Proxy describes a node's proxy for clients. The zero value means that the node has none.
@@ -74,10 +73,10 @@ func (s *State) ProxiesTo(g GroupID) []Node {
 	return nodes
 }
 
-// Join adds a node on the strength of a token, or renews what a known node says of itself.
+// Join adds a node that has presented a join token. If the node is a member already, Join updates its record.
 type Join struct {
 	Node  Node   `json:"node"`
-	Token string `json:"token"` // token id; the leader has checked secret and expiry
+	Token string `json:"token"` // Token is the token's id. The proposer has checked its secret and expiry.
 }
 
 // Kind implements Command.
@@ -91,7 +90,8 @@ func (c Join) apply(e transition) Result {
 	_, known := e.Nodes[c.Node.ID]
 	switch {
 	case !ok:
-		return refuse("join token %s is not known here: it was revoked, or belongs to another cluster; make one with `matriarch token create`", c.Token)
+		return refuse("join token %s is not known here: it was revoked, or belongs to another cluster; make one with "+
+			"`matriarch token create`", c.Token)
 	case !known && t.Uses <= 0:
 		return refuse("join token %s is used up: make another with `matriarch token create`", c.Token)
 	}
@@ -101,14 +101,14 @@ func (c Join) apply(e transition) Result {
 	if res := putNode(e, c.Node); !res.OK {
 		return res
 	}
-	if !known { // a repeated join costs nothing
+	if !known { // A repeated join does not use up the token.
 		t.Uses--
 		e.Tokens = cloneWith(e.Tokens, c.Token, t)
 	}
 	return done
 }
 
-// NodePut updates what a node says of itself.
+// NodePut updates a member's record, such as its addresses, tags and version.
 type NodePut struct {
 	Node Node `json:"node"`
 }
@@ -122,21 +122,24 @@ func (c NodePut) apply(e transition) Result {
 		return refuse("node %s is not a member of this cluster: join it first", c.Node.ID)
 	}
 	if old.Group != c.Node.Group {
-		return refuse("node %s belongs to group %d and cannot move to group %d: remove it and join again", old.Name, old.Group, c.Node.Group)
+		return refuse("node %s belongs to group %d and cannot move to group %d: remove it and join again",
+			old.Name, old.Group, c.Node.Group)
 	}
 	return putNode(e, c.Node)
 }
 
-// putNode is the one place where a node enters the state: names and addresses are unique, groups come into being.
+// putNode adds or updates a node. It keeps names and addresses unique, and creates a group with its first member.
 func putNode(e transition, n Node) Result {
 	if _, gone := e.Removed[n.ID]; gone {
-		return refuse("node %s was removed from this cluster permanently: put its state directory and its configuration file aside, and join again as a new node", n.Name)
+		return refuse("node %s was removed from this cluster permanently: put its state directory and its "+
+			"configuration file aside, and join again as a new node", n.Name)
 	}
 	if res := n.checkSize(); !res.OK {
 		return res
 	}
 	if n.Protocol < e.Cluster.Gate {
-		return refuse("node %s runs matriarch %s, which knows version %d of the commands; this cluster works with version %d: install what the other nodes run", n.Name, n.Version, n.Protocol, e.Cluster.Gate)
+		return refuse("node %s runs matriarch %s, which knows version %d of the commands; this cluster works with "+
+			"version %d: install what the other nodes run", n.Name, n.Version, n.Protocol, e.Cluster.Gate)
 	}
 	if n.Group < 0 && !n.Arbiter() {
 		return refuse("group %d: groups are numbered from 0 (the coordinator)", n.Group)
@@ -146,14 +149,16 @@ func putNode(e transition, n Node) Result {
 		switch {
 		case id == n.ID:
 		case o.Name == n.Name:
-			return refuse("the name %s is taken by another node (%s at %s): choose another with --name, or remove that node first", n.Name, o.ID, o.Peer)
+			return refuse("the name %s is taken by another node (%s at %s): choose another with --name, or remove "+
+				"that node first", n.Name, o.ID, o.Peer)
 		case o.Peer == n.Peer || (n.Postgres != "" && o.Postgres == n.Postgres):
 			return refuse("address %s / %s is taken by node %s", n.Peer, n.Postgres, o.Name)
 		}
 	}
 	if old, ok := e.Nodes[n.ID]; ok {
 		if old.Group != n.Group {
-			return refuse("node %s belongs to group %d: remove it before it joins group %d", old.Name, old.Group, n.Group)
+			return refuse("node %s belongs to group %d: remove it before it joins group %d",
+				old.Name, old.Group, n.Group)
 		}
 		n.Joined, n.Report = old.Joined, old.Report
 	} else {
@@ -174,7 +179,7 @@ func (n Node) checkSize() Result {
 	return done
 }
 
-// NodeRemove takes a node out for good.
+// NodeRemove removes a node permanently. It is refused if the group needs the node or its data.
 type NodeRemove struct {
 	Node NodeID `json:"node"`
 }
@@ -189,25 +194,26 @@ func (c NodeRemove) apply(e transition) Result {
 	}
 	g := e.Groups[n.Group]
 	only := len(e.Members(n.Group)) == 1
-	last := only && g.Retired // no member is left to hand over to, or to miss it
+	last := only && g.Retired // A retired group may lose its last member.
 	switch {
 	case last:
 	case only && g.SystemID != "" && n.Group != 0:
-		return refuse("node %s is the only node of group %d, whose data would be lost: retire the group first (matriarch citus remove-group %d)", n.Name, n.Group, n.Group)
+		return refuse("node %s is the only node of group %d, whose data would be lost: retire the group first "+
+			"(matriarch citus remove-group %d)", n.Name, n.Group, n.Group)
 	case only && g.SystemID != "":
 		return refuse("node %s is the only node of the coordinator's group, whose data would be lost", n.Name)
 	case g.Lease.Holder == c.Node:
 		return refuse("node %s holds the lease of group %d: fail over to another node first", n.Name, n.Group)
 	case slices.ContainsFunc(g.pairs(), func(p Pair) bool { return p.Has(c.Node) }):
-		return refuse("node %s is in the synchronous set of group %d: stop it and wait until the primary has removed it from the set", n.Name, n.Group)
+		return refuse("node %s is in the synchronous set of group %d: stop it and wait until the primary has removed "+
+			"it from the set", n.Name, n.Group)
 	case g.LastHolder == c.Node && !g.Held() && g.SystemID != "":
-		return refuse("node %s was the last primary of group %d and no member has taken over: its data may be the only copy", n.Name, n.Group)
+		return refuse("node %s was the last primary of group %d and no member has taken over: its data may be the "+
+			"only copy", n.Name, n.Group)
 	}
 	e.Nodes, e.nodeIndex = cloneWithout(e.Nodes, c.Node), &nodeIndex{}
-	if own := []Scope{OfNode(c.Node), OnTrial(c.Node)}; slices.ContainsFunc(own, func(x Scope) bool { _, ok := e.Cluster.Tuning.Scopes[x]; return ok }) {
-		e.Cluster.Tuning.Scopes = maps.Clone(e.Cluster.Tuning.Scopes)
-		maps.DeleteFunc(e.Cluster.Tuning.Scopes, func(x Scope, _ Parameters) bool { return slices.Contains(own, x) })
-	}
+	e.Cluster.Tuning.Scopes = cloneWithout(e.Cluster.Tuning.Scopes, OfNode(c.Node))
+	delete(e.Cluster.Tuning.Scopes, OnTrial(c.Node))
 	e.Removed = cloneWith(e.Removed, c.Node, n.Name)
 	if n.Arbiter() {
 		return done
@@ -215,7 +221,7 @@ func (c NodeRemove) apply(e transition) Result {
 	if g.ClaimedBy == c.Node && g.SystemID == "" {
 		g.ClaimedBy = ""
 	}
-	if g.Eligible != nil { // a removed node is never granted anything
+	if g.Eligible != nil { // A removed node can never be granted a lease.
 		g.Eligible = slices.DeleteFunc(slices.Clone(g.Eligible), func(id NodeID) bool { return id == c.Node })
 	}
 	e.Groups[g.ID] = g

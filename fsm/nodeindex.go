@@ -17,7 +17,7 @@ func (s *State) Members(g GroupID) []Node {
 	return out
 }
 
-// Servers lists the nodes that have a PostgreSQL, in order: all but the arbiters.
+// Servers lists the nodes that are not arbiters, ordered by id.
 func (s *State) Servers() []Node {
 	var out []Node
 	for _, id := range s.nodeIndex.build(s).all {
@@ -28,13 +28,14 @@ func (s *State) Servers() []Node {
 	return out
 }
 
-// Large reports whether the cluster has so many nodes that what does not concern a node or a group may reach it a second late. See ADR 75.
+// Large reports whether the cluster has so many nodes that a change may reach an unaffected node a second late. See
+// decision 75.
 func (s *State) Large() bool { return len(s.Nodes) >= 50 }
 
-// Addresses lists where the servers listen, each followed by a space. It costs nothing while no node changes.
+// Addresses returns the addresses of all PostgreSQL servers, each followed by a space. The result is cached.
 func (s *State) Addresses() string { return s.nodeIndex.build(s).addresses }
 
-// nodeIndex is what is asked of the nodes again and again. States share it until a node comes, changes or goes.
+// nodeIndex caches lists that are derived from State.Nodes. States share it until a node is added, updated or removed.
 type nodeIndex struct {
 	once    sync.Once
 	all     []NodeID // in order
@@ -44,7 +45,7 @@ type nodeIndex struct {
 }
 
 func (r *nodeIndex) build(s *State) *nodeIndex {
-	if r == nil { // a state that was made by hand
+	if r == nil { // The state was not built by Apply.
 		r = &nodeIndex{}
 	}
 	r.once.Do(func() {
@@ -59,13 +60,15 @@ func (r *nodeIndex) build(s *State) *nodeIndex {
 		}
 		r.addresses = addresses.String()
 		for _, ids := range r.members {
-			slices.SortStableFunc(ids, func(a, b NodeID) int { return cmp.Compare(s.Nodes[a].Joined, s.Nodes[b].Joined) })
+			slices.SortStableFunc(ids, func(a, b NodeID) int {
+				return cmp.Compare(s.Nodes[a].Joined, s.Nodes[b].Joined)
+			})
 		}
 	})
 	return r
 }
 
-// NodeIDs lists the nodes in order.
+// NodeIDs returns the ids of all nodes, sorted.
 func (s *State) NodeIDs() []NodeID { return slices.Clone(s.nodeIndex.build(s).all) }
 
 // NodeByName finds a node by name or UUID.

@@ -34,13 +34,14 @@ type Operation struct {
 	// void if To turns out to have lost WAL.
 	WALCompared bool `json:"compared,omitempty"`
 
-	Anyway bool `json:"anyway,omitempty"` // a person asks, who knows that the group's automatic_failover is off
-	Sick   bool `json:"sick,omitempty"`   // Matriarch's own switchover: the primary is unhealthy, but still stops cleanly
+	Anyway bool `json:"anyway,omitempty"` // Anyway overrides automatic_failover=false.
+	Sick   bool `json:"sick,omitempty"`   // Sick marks an automatic switchover from an unhealthy primary.
 
-	WaitMoves time.Duration `json:"wait_moves,omitempty"` // how long the check waits for shards on the move; 0: they are a refusal
+	// WaitMoves is how long the check waits for shard moves to end. With 0, a running move fails the check.
+	WaitMoves time.Duration `json:"wait_moves,omitempty"`
 }
 
-// Step is one phase that is over. Took is of the leader's clock; 0 when the leader changed meanwhile.
+// Step is a completed phase. Took is 0 if the Raft leader changed during the phase.
 type Step struct {
 	Phase string `json:"phase"`
 	Took  int64  `json:"ms"`
@@ -56,7 +57,7 @@ const (
 	Restart    OperationKind = "restart" // The primary restarts and stays primary.
 )
 
-// The phases of a switchover or a restart. Check and pause roll back; from demote on there is only forward.
+// These are the phases of a switchover or a restart. The operation can be rolled back only before Demote.
 const (
 	Check   = "check"
 	Pause   = "pause"
@@ -73,7 +74,7 @@ func (o *Operation) Pausing() bool {
 // Demoting reports whether the holder of an epoch has been asked to stop cleanly.
 func (o *Operation) Demoting(e Epoch) bool { return o.Pausing() && o.Phase == Demote && o.Epoch == e }
 
-// Forward reports whether the operation cannot be taken back any more.
+// Forward reports whether the operation can no longer be rolled back.
 func (o *Operation) Forward() bool {
 	return o.Pausing() && slices.Contains([]string{Demote, Promote, Resume}, o.Phase)
 }
@@ -96,7 +97,7 @@ func recordOperationEnd(e transition, g *Group, op Operation, kind EventKind, en
 	e.record(*g, Event{Kind: kind, Operation: op.Kind, Node: op.To, By: op.By, Ending: end})
 }
 
-// OperationPut asks for planned work on a group, OperationDrop gives it up.
+// OperationPut begins a failover, switchover or restart, or schedules it if Operation.Due is set.
 type OperationPut struct {
 	Group     GroupID   `json:"group"`
 	Operation Operation `json:"operation"`
@@ -116,17 +117,19 @@ func (c OperationPut) apply(e transition) Result {
 	case g.Op != nil && g.Op.ID == op.ID || g.Planned != nil && g.Planned.ID == op.ID:
 		return done
 	case g.Restore != nil && op.Pausing() && op.Due.IsZero():
-		return refuse("group %d: a restore that %s asked for is under way, and this would end it: wait, or cancel it with 'matriarch restore --abort'", c.Group, g.Restore.By)
+		return refuse("group %d: a restore that %s asked for is under way, and this would end it: wait, or cancel it "+
+			"with 'matriarch restore --abort'", c.Group, g.Restore.By)
 	case op.Pausing() && !op.Due.IsZero():
 		return scheduleOperation(e, g, op)
 	}
 	return beginOperation(e, g, op)
 }
 
-// scheduleOperation keeps an operation until its time has come.
+// scheduleOperation stores an operation until it is due.
 func scheduleOperation(e transition, g Group, op Operation) Result {
 	if g.Planned != nil {
-		return refuse("group %d: a %s is planned for %s already: cancel it first", g.ID, g.Planned.Kind, g.Planned.Due.Format(time.RFC3339))
+		return refuse("group %d: a %s is planned for %s already: cancel it first",
+			g.ID, g.Planned.Kind, g.Planned.Due.Format(time.RFC3339))
 	}
 	if res := checkCandidate(e, g, op); !res.OK {
 		return res
@@ -138,7 +141,7 @@ func scheduleOperation(e transition, g Group, op Operation) Result {
 	return done
 }
 
-// checkCandidate checks what does not change with time.
+// checkCandidate checks that the named node is a member that may become primary.
 func checkCandidate(e transition, g Group, op Operation) Result {
 	n, member := e.Nodes[op.To]
 	switch {
@@ -161,7 +164,8 @@ func beginOperation(e transition, g Group, op Operation) Result {
 	}
 	switch {
 	case op.Trust && (!g.Sync.Unknown || op.To == ""):
-		return refuse("group %d: a data directory to trust is named only after the control plane was rebuilt, together with the node", g.ID)
+		return refuse("group %d: a data directory to trust is named only after the control plane was rebuilt, "+
+			"together with the node", g.ID)
 	case op.AcceptLoss && (op.Kind != Failover || op.To == ""):
 		return refuse("group %d: the loss of data is accepted only for a failover to a node that is named", g.ID)
 	case g.Op != nil:
@@ -189,11 +193,12 @@ func beginOperation(e transition, g Group, op Operation) Result {
 	return done
 }
 
-// checkMayPauseClients: a group that works as it should, and no other pause in the cluster.
+// checkMayPauseClients requires an open primary, and that no other operation is pausing the cluster's clients.
 func checkMayPauseClients(e transition, g Group, op Operation) Result {
 	switch {
 	case g.Paused && !op.Anyway:
-		return refuse("group %d: automatic_failover is off (matriarch config set --group %d automatic_failover=true)", g.ID, g.ID)
+		return refuse("group %d: automatic_failover is off (matriarch config set --group %d automatic_failover=true)",
+			g.ID, g.ID)
 	case !g.Opened():
 		return refuse("group %d has no open primary to take over from: use `matriarch failover --group %d`", g.ID, g.ID)
 	case g.Lease.Revoked:
@@ -201,22 +206,24 @@ func checkMayPauseClients(e transition, g Group, op Operation) Result {
 	}
 	for _, id := range e.GroupIDs() {
 		if o := e.Groups[id].Op; o.Pausing() {
-			return refuse("group %d: a %s of group %d is under way, and one at a time may pause the cluster", g.ID, o.Kind, id)
+			return refuse("group %d: a %s of group %d is under way, and one at a time may pause the cluster",
+				g.ID, o.Kind, id)
 		}
 	}
 	return done
 }
 
-// OperationMove takes an operation from one phase to the next: from "" when its time has come, to "" at its end.
+// OperationMove advances an operation to its next phase. An empty From begins a scheduled operation, and an empty To
+// ends the operation successfully.
 type OperationMove struct {
 	Group    GroupID `json:"group"`
 	ID       string  `json:"id"`
 	From     string  `json:"from"`
 	To       string  `json:"to"`
-	Node     NodeID  `json:"node,omitempty"` // the candidate, when none was named
+	Node     NodeID  `json:"node,omitempty"` // Node is the candidate, if the operator named none.
 	Steps    []Step  `json:"steps,omitempty"`
 	PausedMS int64   `json:"paused_ms,omitempty"`
-	Text     string  `json:"text,omitempty"` // the outcome, at the end
+	Text     string  `json:"text,omitempty"` // Text describes the outcome when To is empty.
 }
 
 // Kind implements Command.
@@ -256,7 +263,7 @@ func (c OperationMove) apply(e transition) Result {
 	return done
 }
 
-// beginScheduledOperation begins what was planned. What cannot begin is dropped: its time is over.
+// beginScheduledOperation begins the operation that is due, and drops it if it cannot begin.
 func beginScheduledOperation(e transition, g Group, c OperationMove) Result {
 	if g.Planned == nil || g.Planned.ID != c.ID {
 		return refuse("group %d has no such operation planned", c.Group)
@@ -272,12 +279,12 @@ func beginScheduledOperation(e transition, g Group, c OperationMove) Result {
 	return done
 }
 
-// OperationDrop gives planned work up.
+// OperationDrop aborts a running or scheduled operation.
 type OperationDrop struct {
 	Group  GroupID `json:"group"`
 	ID     string  `json:"id"`
 	Reason string  `json:"reason"`
-	Cancel bool    `json:"cancel,omitempty"` // an operator asks: not once there is only forward
+	Cancel bool    `json:"cancel,omitempty"` // Cancel is refused once the operation cannot be rolled back.
 }
 
 // Kind implements Command.

@@ -15,8 +15,8 @@ import (
 
 func init() { register(refuseBadText, ParametersPut{}) }
 
-// Scope names the servers that a Parameters holds for: every server, those of all workers, a group's or a node's. The narrower wins, and what a standby
-// has on trial.
+// Scope names the servers to which Parameters apply: all servers, all workers, one group or one node. The narrower
+// scope wins, and a standby's trial wins over all of them.
 type Scope string
 
 // The two scopes without a name in them.
@@ -39,12 +39,14 @@ func (x Scope) Trial() bool { return strings.HasPrefix(string(x), "trial/") }
 
 // Parameters are what operators set for PostgreSQL in one scope. A node's own file stands above all of them.
 type Parameters struct {
-	Values   map[string]string `json:"values,omitempty"`   // settings of postgresql.conf, names in lower case
-	HBA      []string          `json:"hba,omitempty"`      // lines of pg_hba.conf for clients; DefaultLine stands for those of the wider scope, as do none
-	Ident    []string          `json:"ident,omitempty"`    // lines of pg_ident.conf, as well
-	Revision uint64            `json:"revision,omitempty"` // of the last change
-	Until    time.Time         `json:"until,omitzero"`     // of a trial: its end, by the leader's clock
-	Tried    map[string]string `json:"tried,omitempty"`    // by ParametersOf: those of Values that are on trial, above the node's own file
+	Values map[string]string `json:"values,omitempty"` // settings of postgresql.conf, names in lower case
+	// HBA has the lines of pg_hba.conf for clients. DefaultLine, or an empty list, stands for those of the wider scope.
+	HBA      []string  `json:"hba,omitempty"`
+	Ident    []string  `json:"ident,omitempty"`    // lines of pg_ident.conf, as well
+	Revision uint64    `json:"revision,omitempty"` // of the last change
+	Until    time.Time `json:"until,omitzero"`     // of a trial: its end, by the leader's clock
+	// Tried is set by ParametersOf. It has the Values that are on trial, which override the node's own file.
+	Tried map[string]string `json:"tried,omitempty"`
 }
 
 // DefaultLine stands for the lines that would hold without the scope: a wider one's, or Matriarch's own.
@@ -71,7 +73,8 @@ func expandDefaultLine(wider, lines []string) []string {
 
 // Equal compares what is set.
 func (p Parameters) Equal(o Parameters) bool {
-	return maps.Equal(p.Values, o.Values) && slices.Equal(p.HBA, o.HBA) && slices.Equal(p.Ident, o.Ident) && p.Until.Equal(o.Until)
+	return maps.Equal(p.Values, o.Values) && slices.Equal(p.HBA, o.HBA) && slices.Equal(p.Ident, o.Ident) &&
+		p.Until.Equal(o.Until)
 }
 
 // Tuning is what operators have set for PostgreSQL in all scopes, and the last changes of it.
@@ -96,10 +99,11 @@ const (
 	maxParameters = 64 << 10 // bytes of one scope: all of it is in the log and in every snapshot
 )
 
-// ParametersPut replaces what is set in one scope.
+// ParametersPut replaces the PostgreSQL parameters and access rules of one scope.
 type ParametersPut struct {
-	Scope      Scope      `json:"scope"`
-	Base       uint64     `json:"base"` // the revision that was edited: another change of the scope since then refuses this one
+	Scope Scope `json:"scope"`
+	// Base is the revision that was edited. The command is refused if the scope has changed since.
+	Base       uint64     `json:"base"`
 	Parameters Parameters `json:"parameters"`
 	By         string     `json:"by"`
 	Undoes     uint64     `json:"undoes,omitempty"` // as in ParametersChange
@@ -143,7 +147,9 @@ func (c ParametersPut) apply(e transition) Result {
 	}
 	t.Scopes[c.Scope] = c.Parameters
 	past := t.Past[max(0, len(t.Past)-maxRevisions+1):]
-	t.Past = append(slices.Clone(past), ParametersChange{Revision: t.Revision, At: e.at, By: c.By, Scope: c.Scope, Was: was, Undoes: c.Undoes})
+	t.Past = append(slices.Clone(past), ParametersChange{
+		Revision: t.Revision, At: e.at, By: c.By, Scope: c.Scope, Was: was, Undoes: c.Undoes,
+	})
 	for _, id := range e.GroupIDs() {
 		if e.reaches(c.Scope, id) {
 			names := strings.Join(Changed(was, c.Parameters), ", ")
@@ -153,7 +159,8 @@ func (c ParametersPut) apply(e transition) Result {
 	return done
 }
 
-// whyNoTrial says why parameters cannot be tried; empty: they can, or are none to try.
+// whyNoTrial returns why the command's parameters cannot be tried. It returns an empty string if they can, or if the
+// command begins no trial.
 func (s *State) whyNoTrial(c ParametersPut) string {
 	_, id, _ := strings.Cut(string(c.Scope), "/")
 	begins, n := c.Scope.Trial() && len(c.Parameters.Values) > 0, s.Nodes[NodeID(id)]
@@ -231,7 +238,8 @@ func scopes(n Node) []Scope {
 	return append(out, OfGroup(n.Group), OfNode(n.ID), OnTrial(n.ID))
 }
 
-// ParametersOf is what operators have set for a node's server, up to a revision. One that is too old to be known is the present one.
+// ParametersOf returns the parameters of a node's server as of a revision. If that revision is too old to be known, it
+// returns the current ones.
 func (s *State) ParametersOf(id NodeID, revision uint64) Parameters {
 	n, ok := s.Nodes[id]
 	if !ok || revision == 0 {

@@ -34,7 +34,7 @@ func (c GateSet) since() int { return c.Gate }
 // since makes a cluster begin with the protocol version of its first node.
 func (c Bootstrap) since() int { return c.Node.Protocol }
 
-// Needs returns the command version that a reader must know to understand the command wholly: 1 or more.
+// Needs returns the lowest protocol version that has the command and all fields that are set in it.
 func Needs(c Command) int {
 	need := 1
 	if n, ok := c.(versioned); ok {
@@ -43,7 +43,7 @@ func Needs(c Command) int {
 	return max(need, versionOfFields(reflect.ValueOf(c)))
 }
 
-// Newer is the refusal of what older nodes would not understand.
+// Newer is the error for a command that is newer than the gate.
 type Newer struct {
 	Kind        string
 	Needs, Gate int
@@ -51,8 +51,9 @@ type Newer struct {
 
 // Error implements error.
 func (n *Newer) Error() string {
-	return fmt.Sprintf("this needs command version %d (%s), and the cluster still works with version %d, so that older binaries can take part: "+
-		"upgrade every node, then run `matriarch upgrade finish`", n.Needs, n.Kind, n.Gate)
+	return fmt.Sprintf("this needs command version %d (%s), and the cluster still works with version %d, "+
+		"so that older binaries can take part: upgrade every node, then run `matriarch upgrade finish`",
+		n.Needs, n.Kind, n.Gate)
 }
 
 // Fit returns the command in a form that may enter the log of a cluster with the given gate. A node's description of
@@ -95,7 +96,7 @@ func clearNewerFields(v reflect.Value, gate int) {
 	}
 }
 
-// versionOfFields is the greatest version among the fields that are set.
+// versionOfFields returns the highest protocol version among the fields of v that are not zero.
 func versionOfFields(v reflect.Value) int {
 	need := 1
 	switch v.Kind() {
@@ -130,7 +131,8 @@ func sinceTag(f reflect.StructField) int {
 	return n
 }
 
-// GateSet raises the version of commands that may be proposed. Older binaries stop at it.
+// GateSet finishes a rolling upgrade by raising Cluster.Gate. It is refused while a node's binary is older. An older
+// binary that is started afterwards stops at this entry.
 type GateSet struct {
 	Gate int `json:"gate"`
 }
@@ -138,16 +140,16 @@ type GateSet struct {
 // Kind implements Command.
 func (GateSet) Kind() string { return "gate_set" }
 
-// apply raises the gate, never beyond what the binary of some node knows.
 func (c GateSet) apply(e transition) Result {
 	if old := e.Outdated(c.Gate); len(old) > 0 {
-		return refuse("version %d of the commands is not known to every node: upgrade matriarch on %s first", c.Gate, strings.Join(old, ", "))
+		return refuse("version %d of the commands is not known to every node: upgrade matriarch on %s first",
+			c.Gate, strings.Join(old, ", "))
 	}
 	e.Cluster.Gate = max(e.Cluster.Gate, c.Gate)
 	return done
 }
 
-// Outdated lists the nodes, by name and version, whose binary does not know a version of the commands.
+// Outdated returns the name and release of each node whose binary does not know a protocol version.
 func (s *State) Outdated(gate int) []string {
 	var out []string
 	for _, n := range s.Nodes {

@@ -11,7 +11,8 @@ func init() {
 	register(sanitizeText, RestoreMove{})
 }
 
-// Restore takes a group back to an earlier time. Until Final nothing has changed: clients go on with the data that they have, and a restored copy is made beside it.
+// Restore is a running point-in-time restore of a group. A restored copy is built beside the data directory, and
+// clients are not affected until Final is set.
 type Restore struct {
 	ID    string    `json:"id"`
 	Node  NodeID    `json:"node"`  // on whose disks the copy is made
@@ -19,12 +20,14 @@ type Restore struct {
 	To    time.Time `json:"to"`    // nothing that was committed later is in it
 	By    string    `json:"by"`
 	At    time.Time `json:"at"`
-	Fork  *Fork     `json:"fork,omitempty"`  // of the finished copy
-	Point string    `json:"point,omitempty"` // the restore point that all groups go back to together; empty: the group goes alone, to the time
-	Ready bool      `json:"ready,omitempty"` // the copy is complete
-	Final bool      `json:"final,omitempty"` // and takes the place of the data
+	Fork  *Fork     `json:"fork,omitempty"` // of the finished copy
+	// Point is the common restore point of all groups. If it is empty, the group is restored alone, to the time To.
+	Point string `json:"point,omitempty"`
+	Ready bool   `json:"ready,omitempty"` // the copy is complete
+	Final bool   `json:"final,omitempty"` // and takes the place of the data
 
-	Since  time.Time `json:"since,omitzero"`   // everything that was committed before is in it: the backup must be older
+	// The copy has every commit from before Since, so its backup must be older.
+	Since  time.Time `json:"since,omitzero"`
 	Latest bool      `json:"latest,omitempty"` // the copy replays the whole archive
 	Down   bool      `json:"down,omitempty"`   // the group has no open primary, so the archive gets nothing more
 }
@@ -40,7 +43,7 @@ type RestoreResult struct {
 	Ending
 }
 
-// RestoreBegin has the primary of a group, or of each, make a restored copy.
+// RestoreBegin starts a point-in-time restore of one group, or of all groups.
 type RestoreBegin struct {
 	Group GroupID   `json:"group"`
 	All   bool      `json:"all,omitempty"`
@@ -69,7 +72,8 @@ func (c RestoreBegin) apply(e transition) Result {
 	return done
 }
 
-// RestoreMove takes a restore on: to the point from which there is only forward, to its end, or, with Failed, off.
+// RestoreMove advances a restore: the copy is ready, the copy has replaced the data (Done), or the restore is aborted
+// (Failed).
 type RestoreMove struct {
 	Group  GroupID `json:"group"`
 	ID     string  `json:"id"`
@@ -117,14 +121,16 @@ func (c RestoreMove) apply(e transition) Result {
 		if e.Together() || len(e.Active()) == 1 { // else the other groups still have them
 			dropAbandonedPoints(e, *r)
 		}
-		return beginOperation(e, g, Operation{ID: r.OperationID(), Kind: Failover, To: r.Node, Trust: true, By: r.By, At: e.at})
+		return beginOperation(e, g, Operation{
+			ID: r.OperationID(), Kind: Failover, To: r.Node, Trust: true, By: r.By, At: e.at,
+		})
 	}
 	return markRestoreReady(e, g, c.Fork)
 }
 
 const toSecond = "2006-01-02 15:04:05 UTC"
 
-// groupsInRestore lists the groups that one restore is about.
+// groupsInRestore lists the groups that take part in a restore.
 func (s *State) groupsInRestore(id string) (out []GroupID) {
 	for _, g := range s.GroupIDs() {
 		if r := s.Groups[g].Restore; r != nil && r.ID == id {
@@ -134,8 +140,8 @@ func (s *State) groupsInRestore(id string) (out []GroupID) {
 	return out
 }
 
-// Restorable reports whether a finished copy may take the place of a group's data: every former primary of the restore has given its lease back, so that nobody writes to
-// what is left.
+// Restorable reports whether a finished copy may replace a group's data. Every former primary in the restore must have
+// given up its lease, so that no client can still write to the old data.
 func (s *State) Restorable(g GroupID) bool {
 	r := s.Groups[g].Restore
 	if r == nil || !r.Final {
@@ -149,7 +155,8 @@ func (s *State) Restorable(g GroupID) bool {
 	return true
 }
 
-// AfterAbort says what is left when a restore is given up now. That is allowed to the end: the node with a copy may be lost for ever.
+// AfterAbort returns what remains if a restore is aborted now. An abort is allowed in every phase, because the node
+// with a copy may be lost permanently.
 func (s *State) AfterAbort(id string) Cause {
 	for _, g := range s.Groups {
 		if g.LastRestore != nil && g.LastRestore.ID == id && g.LastRestore.Succeeded() {
@@ -167,13 +174,15 @@ func endRestore(e transition, id GroupID, end Ending, left Cause) {
 	r := *g.Restore
 	g.Restore, g.LastRestore = nil, &RestoreResult{Restore: r, Ended: e.at, Ending: end}
 	if end.Succeeded() {
-		g.Returns = append(slices.Clone(g.Returns[max(0, len(g.Returns)-maxReturns+1):]), Return{From: e.at, To: r.To, Epoch: r.Epoch, Fork: r.Fork})
+		g.Returns = append(slices.Clone(g.Returns[max(0, len(g.Returns)-maxReturns+1):]),
+			Return{From: e.at, To: r.To, Epoch: r.Epoch, Fork: r.Fork})
 	}
 	e.Groups[id] = g
 	e.record(g, Event{Kind: EventRestoreEnded, Node: r.Node, By: r.By, Time: r.To, Ending: end, Cause: left})
 }
 
-// markRestoreReady notes that a copy is complete. With the last one there is only forward, for all groups in one entry.
+// markRestoreReady records that a group's copy is complete. The last copy makes the restore final for all groups in the
+// same entry.
 func markRestoreReady(e transition, g Group, f *Fork) Result {
 	if g.Restore.Final {
 		return done
@@ -215,7 +224,7 @@ type Fork struct {
 	LastTime time.Time `json:"last_time,omitzero"`
 }
 
-// Return is what a restore did to a group's history: it has nothing of the time between.
+// Return records a completed restore. The group's history has nothing from the time between To and From.
 type Return struct {
 	From  time.Time `json:"from"` // when the restore ended
 	To    time.Time `json:"to"`
@@ -226,11 +235,12 @@ type Return struct {
 // maxReturns are remembered.
 const maxReturns = 100
 
-// TakenBack says, where a restore has taken a time back, why the group's history does not lead there any more.
+// TakenBack explains why a time cannot be reached if a restore has removed it from the group's history.
 func (g Group) TakenBack(to time.Time) string {
 	for _, r := range slices.Backward(g.Returns) {
 		if to.After(r.To) && to.Before(r.From) {
-			return fmt.Sprintf("the restore to %s, done at %s, has taken %s back: what was written then is in the data directories set aside on the hosts of group %d",
+			return fmt.Sprintf("the restore to %s, done at %s, has taken %s back: "+
+				"what was written then is in the data directories set aside on the hosts of group %d",
 				r.To.UTC().Format(toSecond), r.From.UTC().Format(toSecond), to.UTC().Format(toSecond), g.ID)
 		}
 	}

@@ -15,7 +15,8 @@ type RestorePart struct {
 	Backup Backup // that it starts from
 }
 
-// PlanRestore works out what a restore does in each group, or why it is refused. The dry run and the log go by the same plan.
+// PlanRestore returns what a restore does in each group, or why it is refused. The dry run and RestoreBegin use the
+// same plan.
 func (s *State) PlanRestore(c RestoreBegin, now time.Time) ([]RestorePart, error) {
 	groups := []GroupID{c.Group}
 	switch _, known := s.Groups[c.Group]; {
@@ -26,7 +27,8 @@ func (s *State) PlanRestore(c RestoreBegin, now time.Time) ([]RestorePart, error
 	case c.To.After(now):
 		return nil, fmt.Errorf("%s is in the future", c.To.UTC().Format(toSecond))
 	case s.Together() && !c.All:
-		return nil, fmt.Errorf("group %d belongs to a Citus cluster of %d groups, and alone would not fit the others any more: restore all of them, without --group", c.Group, len(s.Active()))
+		return nil, fmt.Errorf("group %d belongs to a Citus cluster of %d groups, and alone would not fit the others "+
+			"any more: restore all of them, without --group", c.Group, len(s.Active()))
 	case s.Together():
 		groups = s.Active()
 	}
@@ -66,14 +68,16 @@ func (s *State) target(c RestoreBegin, groups []GroupID, now time.Time) (Restore
 	switch {
 	case c.Name != "" && c.Name != Latest:
 		if p, ok = s.PointNamed(c.Name); !ok {
-			return Restore{}, fmt.Errorf("there is no restore point %q: 'matriarch backup list' shows them; a time is written as 2026-12-21 02:10:30", c.Name)
+			return Restore{}, fmt.Errorf("there is no restore point %q: 'matriarch backup list' shows them; a time "+
+				"is written as 2026-12-21 02:10:30", c.Name)
 		}
 	case !s.Together() && c.Name == Latest:
 		return Restore{To: to, Since: now, Latest: true}, nil
 	case !s.Together():
 		return Restore{To: to, Since: to}, nil
 	case !ok:
-		return Restore{}, fmt.Errorf("there is no restore point that all groups have at %s or before it: %s", to.Format(toSecond), s.earliest())
+		return Restore{}, fmt.Errorf("there is no restore point that all groups have at %s or before it: %s",
+			to.Format(toSecond), s.earliest())
 	}
 	return Restore{To: p.At, Since: p.From, Point: p.InWAL()}, nil
 }
@@ -95,7 +99,8 @@ func (s *State) restorer(g Group, silent []NodeID) (best NodeID) {
 func (s *State) mayRestore(g Group, r Restore, asked time.Time) error {
 	switch archiving := s.Nodes[r.Node].Report.ArchiveError(); {
 	case g.Restore != nil:
-		return fmt.Errorf("group %d: a restore that %s asked for is under way: 'matriarch restore --abort' cancels it", g.ID, g.Restore.By)
+		return fmt.Errorf("group %d: a restore that %s asked for is under way: 'matriarch restore --abort' cancels it",
+			g.ID, g.Restore.By)
 	case g.Maintenance != nil:
 		return errors.New(g.checkNotInMaintenance().Reason)
 	case r.Node == "":
@@ -105,13 +110,15 @@ func (s *State) mayRestore(g Group, r Restore, asked time.Time) error {
 	case g.TakenBack(r.To) != "" && !r.Latest:
 		return errors.New(g.TakenBack(r.To))
 	case r.Down && r.To.After(g.archiveCoversUntil()):
-		return fmt.Errorf("group %d has no open primary, and its archive ends at %s: choose an earlier target, or --to latest", g.ID, g.Archived.To.UTC().Format(toSecond))
+		return fmt.Errorf("group %d has no open primary, and its archive ends at %s: choose an earlier target, or "+
+			"--to latest", g.ID, g.Archived.To.UTC().Format(toSecond))
 	case !r.Down && archiving != "" && g.NeedsUnarchivedWAL(r):
 		return fmt.Errorf("the archive does not take the WAL of group %d, which the restore needs: %s", g.ID, archiving)
 	}
 	for _, n := range s.Members(g.ID) { // each sets its data aside once more
 		if n.Report.Conditions.Has(AsideLimitReached) {
-			return fmt.Errorf("%s keeps as many data directories aside as it may: 'matriarch status %s' shows where; delete those you do not need, then restore again", n.Name, n.Name)
+			return fmt.Errorf("%s keeps as many data directories aside as it may: 'matriarch status %s' shows where; "+
+				"delete those you do not need, then restore again", n.Name, n.Name)
 		}
 	}
 	return nil
@@ -131,7 +138,8 @@ func (g Group) NeedsUnarchivedWAL(r Restore) bool {
 	return r.Latest || r.To.After(g.archiveCoversUntil())
 }
 
-// firstBackup is when the oldest backup ended that a restore can start from. One before a gap in the archive counts, too.
+// firstBackup returns the end of the oldest backup that a restore can start from, even if a gap in the archive follows
+// it.
 func (g Group) firstBackup() time.Time {
 	for _, kept := range g.Backups.Kept {
 		if _, usable := g.BackupFor([]Backup{kept}, kept.Ended); usable {
@@ -158,8 +166,10 @@ func (s *State) startOf(g Group, r Restore) (Backup, error) {
 	case first.IsZero():
 		return b, fmt.Errorf("group %d has no backup to restore: 'matriarch backup create' makes one", g.ID)
 	case s.Together():
-		return b, fmt.Errorf("the target means the restore point of %s, which began before the first backup of group %d ended: %s", r.To.Format(toSecond), g.ID, s.earliest())
+		return b, fmt.Errorf("the target means the restore point of %s, which began before the first backup of group "+
+			"%d ended: %s", r.To.Format(toSecond), g.ID, s.earliest())
 	default:
-		return b, fmt.Errorf("%s is before the first backup: group %d can be restored to %s and later", r.Since.Format(toSecond), g.ID, first.UTC().Format(toSecond))
+		return b, fmt.Errorf("%s is before the first backup: group %d can be restored to %s and later",
+			r.Since.Format(toSecond), g.ID, first.UTC().Format(toSecond))
 	}
 }

@@ -26,7 +26,8 @@ type Points struct {
 // PointLimit bounds how long a restore point may take, and so how long commits wait for it.
 const PointLimit = 3 * time.Second
 
-// Scheduled is the restore point of a time on the schedule. It is written just before that time, so that it holds nothing later.
+// Scheduled returns the restore point for a time on the schedule. The point is written just before that time, so that
+// it contains no later commit.
 func Scheduled(at time.Time, every time.Duration) Point {
 	return Point{From: at.Add(-min(every, PointLimit)).UTC(), At: at.UTC()}
 }
@@ -34,7 +35,8 @@ func Scheduled(at time.Time, every time.Duration) Point {
 // PointName is the name of a scheduled restore point in the WAL.
 func PointName(at time.Time) string { return "matriarch " + at.UTC().Format(time.RFC3339) }
 
-// InWAL is the name of the point in the WAL. A person's name is followed by a time: recovery stops at the first record of a name, and a failed attempt may have left one.
+// InWAL returns the point's name in the WAL. An operator's name gets a time as a suffix, because recovery stops at the
+// first record with a name, and a failed attempt may have left such a record.
 func (p Point) InWAL() string {
 	if p.Name == "" {
 		return PointName(p.At)
@@ -51,7 +53,8 @@ var pointName = regexp.MustCompile(`^[A-Za-z][A-Za-z0-9_.-]{0,37}$`)
 // MayNamePoint returns why a new restore point cannot have a name, or nil.
 func (s *State) MayNamePoint(name string) error {
 	if !pointName.MatchString(name) || name == Latest || name == "matriarch" {
-		return fmt.Errorf("%q cannot name a restore point: begin with a letter and use up to 38 letters, digits, '_', '.' and '-'; latest and matriarch are reserved", name)
+		return fmt.Errorf("%q cannot name a restore point: begin with a letter and use up to 38 letters, digits, "+
+			"'_', '.' and '-'; latest and matriarch are reserved", name)
 	}
 	if p, ok := s.PointNamed(name); ok {
 		return fmt.Errorf("restore point %s exists since %s: choose another name", name, p.At.Format(toSecond))
@@ -81,7 +84,8 @@ func (s *State) PointBefore(to time.Time) (last Point, ok bool) {
 	return last, !last.At.IsZero()
 }
 
-// firstPoint is the time of the first restore point that every group reaches from a backup; zero: there is none. ended tells when a group's first backup did.
+// firstPoint returns the time of the first restore point that every group can reach from a backup, or zero. ended
+// returns when a group's first backup ended.
 func (s *State) firstPoint(ended func(Group) time.Time) (first time.Time) {
 	var from time.Time
 	for _, id := range s.Active() {
@@ -130,13 +134,16 @@ func pointsUpTo(runs []Points, to time.Time) (out []Points) {
 	return out
 }
 
-// dropAbandonedPoints drops the points of a history that a restore has left.
+// dropAbandonedPoints drops the restore points after the target of a restore.
 func dropAbandonedPoints(e transition, r Restore) {
 	e.Points = pointsUpTo(e.Points, r.To)
-	e.NamedPoints = slices.DeleteFunc(slices.Clone(e.NamedPoints), func(p Point) bool { return p.At.After(r.Since) && p.InWAL() != r.Point })
+	e.NamedPoints = slices.DeleteFunc(slices.Clone(e.NamedPoints), func(p Point) bool {
+		return p.At.After(r.Since) && p.InWAL() != r.Point
+	})
 }
 
-// PointMade records a restore point. It counts only if no group has begun another timeline since it was asked for: a standby that took over may lack it.
+// PointMade records a restore point. It is refused if a group has begun another epoch since the point was requested,
+// because a promoted standby may be missing the point.
 type PointMade struct {
 	At     time.Time         `json:"at"`
 	Epochs map[GroupID]Epoch `json:"epochs"`
@@ -182,7 +189,9 @@ const maxPoints = 1000
 
 // Active lists the groups that have data and are not retired.
 func (s *State) Active() []GroupID {
-	return slices.DeleteFunc(slices.Clone(s.GroupIDs()), func(id GroupID) bool { return s.Groups[id].Retired || s.Groups[id].SystemID == "" })
+	return slices.DeleteFunc(s.GroupIDs(), func(id GroupID) bool {
+		return s.Groups[id].Retired || s.Groups[id].SystemID == ""
+	})
 }
 
 // Together reports whether the groups share transactions, and so can only be restored to a common restore point.

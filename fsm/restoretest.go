@@ -10,7 +10,8 @@ func init() {
 	register(sanitizeText, RestoreTestOver{})
 }
 
-// RestoreTest restores a group's newest backup with all the log since into a folder of its own, looks whether it is whole, and removes it.
+// RestoreTest restores a group's newest backup and all later WAL into a separate directory, checks the result, and
+// removes it.
 type RestoreTest struct {
 	ID    string    `json:"id"`
 	Node  NodeID    `json:"node"` // on whose disks; a standby if one streams
@@ -26,7 +27,7 @@ type RestoreTest struct {
 	Backup string `json:"backup,omitempty"` // Backup is the label of the backup under test.
 }
 
-// RestoreTestBegin has a member of a group try a restore.
+// RestoreTestBegin asks a member of a group to run a restore test.
 type RestoreTestBegin struct {
 	Group GroupID `json:"group"`
 	ID    string  `json:"id"`
@@ -48,7 +49,8 @@ func (c RestoreTestBegin) apply(e transition) Result {
 	case !ok:
 		return refuse("group %d is not known", c.Group)
 	case run != nil && (c.First || !run.First):
-		return refuse("group %d: a restore test that %s asked for is under way since %s", c.Group, run.By, run.At.UTC().Format("15:04 UTC"))
+		return refuse("group %d: a restore test that %s asked for is under way since %s",
+			c.Group, run.By, run.At.UTC().Format("15:04 UTC"))
 	case g.Restore != nil:
 		return refuse("group %d is being restored", c.Group)
 	case !g.Opened():
@@ -75,7 +77,7 @@ func (c RestoreTestBegin) apply(e transition) Result {
 	return done
 }
 
-// RestoreTestOver says how it ended.
+// RestoreTestOver records the result of a restore test.
 type RestoreTestOver struct {
 	Group  GroupID `json:"group"`
 	ID     string  `json:"id"`

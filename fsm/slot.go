@@ -19,8 +19,10 @@ type Slot struct {
 	Type     SlotType `json:"type"`
 	Database string   `json:"database,omitempty"` // of a logical one
 	Plugin   string   `json:"plugin,omitempty"`   // of a logical one
-	Made     bool     `json:"made,omitempty"`     // it has been there: a logical one is never made again without being asked for, since its consumer would miss changes in silence
-	Dropped  bool     `json:"dropped,omitempty"`  // not wanted any more: dropped wherever it is found unused
+	// Made means that the slot has existed. A lost logical slot is then created again only on request, because its
+	// consumer would silently miss changes.
+	Made    bool `json:"made,omitempty"`
+	Dropped bool `json:"dropped,omitempty"` // not wanted any more: dropped wherever it is found unused
 
 	// Unsafe is set while the consumer of a logical slot may have skipped changes after a failover.
 	Unsafe *SlotFork `json:"unsafe,omitempty"`
@@ -38,11 +40,11 @@ const (
 // MaxSlots bounds a group's permanent slots, those not wanted any more included.
 const MaxSlots = 32
 
-// SlotPut makes a slot permanent in a group.
+// SlotPut adds a permanent replication slot to a group.
 type SlotPut struct {
 	Group GroupID `json:"group"`
 	Slot  Slot    `json:"slot"`
-	Anew  bool    `json:"anew,omitempty"` // one that exists is to be made again where it is lost: its consumer begins anew
+	Anew  bool    `json:"anew,omitempty"` // Anew asks to create a lost slot again. Its consumer must start over.
 }
 
 // Kind implements Command.
@@ -87,7 +89,7 @@ func (c SlotPut) apply(e transition) Result {
 	return done
 }
 
-// SlotDrop ends that: the slot is dropped everywhere.
+// SlotDrop has a permanent slot dropped on all members.
 type SlotDrop struct {
 	Group GroupID `json:"group"`
 	Name  string  `json:"name"`
@@ -178,7 +180,7 @@ func (g Group) HasLogicalSlots() bool {
 	return slices.ContainsFunc(g.Slots, func(s Slot) bool { return s.Type == Logical && !s.Dropped })
 }
 
-// forgetOldestDropped makes room: the oldest that is no longer permanent is forgotten.
+// forgetOldestDropped removes the oldest dropped slot from the list, to make room for another.
 func forgetOldestDropped(slots []Slot) []Slot {
 	if len(slots) < MaxSlots {
 		return slots

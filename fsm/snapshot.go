@@ -30,7 +30,8 @@ func ReadSnapshot(r io.Reader) (*State, error) {
 		return nil, fmt.Errorf("read snapshot: %w", err)
 	}
 	if f.MinReader > Protocol || f.State == nil {
-		return nil, fmt.Errorf("read snapshot: it needs a matriarch that knows command version %d, this one knows %d: install a newer one", f.MinReader, Protocol)
+		return nil, fmt.Errorf("read snapshot: it needs a matriarch that knows command version %d, this one knows "+
+			"%d: install a newer one", f.MinReader, Protocol)
 	}
 	f.State.lastChange, f.State.nodeIndex = f.State.Index, &nodeIndex{}
 	return f.State, nil

@@ -1,43 +1,44 @@
 package fsm
 
-// State is the replicated truth after the entry Index. It is immutable.
+// State is the replicated state after the entry at Index. It is immutable.
 type State struct {
 	Index    uint64                     `json:"index"`
 	Cluster  Cluster                    `json:"cluster"`
 	Nodes    map[NodeID]Node            `json:"nodes"`
-	Removed  map[NodeID]string          `json:"removed"` // nodes taken out for good, with the name they had
+	Removed  map[NodeID]string          `json:"removed"` // Removed has the names of removed nodes.
 	Groups   map[GroupID]Group          `json:"groups"`
 	Tokens   map[string]Token           `json:"tokens"`
 	History  map[GroupID][]HistoryEntry `json:"history"`
-	Requests []Request                  `json:"requests"` // the last maxRequests answered request ids, oldest first
+	Requests []Request                  `json:"requests"` // Requests has the latest answers, oldest first.
 
-	Users map[string]User `json:"users,omitempty"` // by name: who may ask the nodes without being one
+	Users map[string]User `json:"users,omitempty"` // The key is the user's name.
 
-	Authors map[string]Author `json:"authors,omitempty"` // by the key of a setting, or its GroupKey
+	Authors map[string]Author `json:"authors,omitempty"` // The key is a setting's key, or a GroupKey.
 
-	Points      []Points `json:"points,omitempty"`       // scheduled restore points of a Citus cluster, oldest first
-	NamedPoints []Point  `json:"named_points,omitempty"` // people's restore points, oldest first
+	Points      []Points `json:"points,omitempty"`       // Points are the scheduled restore points, oldest first.
+	NamedPoints []Point  `json:"named_points,omitempty"` // NamedPoints are the operators' ones, oldest first.
 
-	lastChange uint64 // see Moved
+	lastChange uint64 // lastChange is the index of the last entry that Moved reports.
 	nodeIndex  *nodeIndex
 }
 
 // Cluster describes the cluster as a whole.
 type Cluster struct {
-	ID          string   `json:"id"`
-	Incarnation uint64   `json:"incarnation"` // raised by recover; part of every epoch and of the TLS handshake
-	Gate        int      `json:"gate"`        // command version that every node is known to understand
+	ID string `json:"id"`
+	// Incarnation is raised by 'matriarch recover'. It is part of every epoch and of the TLS handshake.
+	Incarnation uint64   `json:"incarnation"`
+	Gate        int      `json:"gate"` // Gate is the protocol version that the log may use.
 	Settings    Settings `json:"settings"`
-	Tuning      Tuning   `json:"tuning,omitzero"` // what operators set for PostgreSQL
+	Tuning      Tuning   `json:"tuning,omitzero"` // Tuning has the PostgreSQL parameters.
 	Origin      Origin   `json:"origin,omitzero"`
 
-	Superseded Superseded `json:"superseded,omitzero"` // zero unless a newer incarnation exists
+	Superseded Superseded `json:"superseded,omitzero"` // Superseded is zero unless a newer incarnation exists.
 
 	// SettingsRevision counts the changes of Settings. See SettingsPut.Base.
 	SettingsRevision uint64 `json:"settings_revision,omitempty"`
 }
 
-// Request remembers how a proposal ended, since its proposer may not have heard.
+// Request records the result of a proposal, because the proposer may have missed the answer and may ask again.
 type Request struct {
 	ID     string `json:"id"`
 	Result Result `json:"result"`
@@ -49,7 +50,7 @@ const (
 	maxGrants   = 500
 )
 
-// NewState is the state before the first entry.
+// NewState returns the state before the first entry.
 func NewState() *State {
 	return &State{
 		Nodes: map[NodeID]Node{}, Removed: map[NodeID]string{}, Groups: map[GroupID]Group{}, Tokens: map[string]Token{},
@@ -57,6 +58,6 @@ func NewState() *State {
 	}
 }
 
-// Moved reports whether anything but ticks without news, refused commands and repeated ones lies between two states of one log. Most entries
-// are such ticks: those that act on the state need not be woken for them.
+// Moved reports whether next differs from the earlier state prev in more than positions and progress. Most entries are
+// ticks that change nothing else, and loops that act on the state need not wake up for them.
 func Moved(prev, next *State) bool { return prev.lastChange != next.lastChange || next.lastChange == 0 }

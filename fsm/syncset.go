@@ -4,7 +4,8 @@ import "slices"
 
 func init() { register(sanitizeText, SyncPropose{}, SyncConfirm{}, SyncOverridden{}) }
 
-// Pair is a synchronous set: a commit is acknowledged when K of S have flushed it. With K greater than S none is.
+// Pair is a synchronous set: a commit is acknowledged when K of the standbys in S have flushed it. If K exceeds the
+// size of S, no commit is acknowledged.
 type Pair struct {
 	K int      `json:"k"`
 	S []NodeID `json:"s"`
@@ -23,18 +24,20 @@ func (p Pair) Equal(o Pair) bool { return p.K == o.K && slices.Equal(p.S, o.S) }
 // Has reports membership.
 func (p Pair) Has(n NodeID) bool { return slices.Contains(p.S, n) }
 
-// Sync is the truth about which members must have a commit. More than one pair means a joint phase: an election must satisfy all.
+// Sync records which members must have an acknowledged commit. During a change there are several pairs, and an election
+// must satisfy all of them.
 type Sync struct {
-	Pairs     []Pair `json:"pairs"`             // the last is the one PostgreSQL is, or is being, set to
-	Confirmed Epoch  `json:"confirmed"`         // newest epoch under which clients may enter
-	Unknown   bool   `json:"unknown,omitempty"` // after recover: the pairs prove nothing
+	Pairs     []Pair `json:"pairs"`     // The last pair is the Target.
+	Confirmed Epoch  `json:"confirmed"` // Confirmed is the newest epoch that was opened to clients.
+	// Unknown means that the pairs prove nothing, as after 'matriarch recover'.
+	Unknown bool `json:"unknown,omitempty"`
 	// Asked is the index of the entry that asked for the last pair.
 	Asked uint64 `json:"asked,omitempty"`
 	// Overridden is true from a SyncOverridden command until the next barrier has passed.
 	Overridden bool `json:"overridden,omitempty"`
 }
 
-// Target is the pair PostgreSQL is, or is being, set to.
+// Target returns the pair that PostgreSQL is configured with, or is about to be.
 func (s Sync) Target() Pair {
 	if len(s.Pairs) == 0 {
 		return Pair{}
@@ -50,7 +53,7 @@ func (s Sync) Has(n NodeID) bool {
 	return slices.ContainsFunc(s.Pairs, func(p Pair) bool { return p.Has(n) })
 }
 
-// pairs are all that an election may have to satisfy.
+// pairs returns every pair that an election may have to satisfy.
 func (g Group) pairs() []Pair {
 	if g.Ended == nil {
 		return g.Sync.Pairs
@@ -63,7 +66,8 @@ func addPair(pairs []Pair, p Pair) []Pair {
 	return append(out, p)
 }
 
-// checkPair judges a normalised pair: a node counted twice would be two votes. least is how many a strict group asks for.
+// checkPair validates a pair from NewPair, which has removed duplicates. least is the lowest K that a strict group
+// accepts.
 func checkPair(e transition, g Group, p Pair, holder NodeID, least int) Result {
 	waits := g.Waits() && p.K >= least
 	if p.K < 0 || (p.K > len(p.S) && !waits) || (p.K == 0 && len(p.S) > 0) {
@@ -84,7 +88,7 @@ func checkPair(e transition, g Group, p Pair, holder NodeID, least int) Result {
 	return done
 }
 
-// SyncPropose begins the change to another synchronous set.
+// SyncPropose begins the change to another synchronous set. The earlier pairs stay in force until SyncConfirm.
 type SyncPropose struct {
 	Group  GroupID `json:"group"`
 	Epoch  Epoch   `json:"epoch"`
@@ -101,7 +105,7 @@ func (c SyncPropose) apply(e transition) Result {
 		return res
 	}
 	c.Pair = NewPair(c.Pair.K, c.Pair.S...)
-	least := g.Confirmers() // or as one of those in force: a pair that covers the others asks for no less
+	least := g.Confirmers() // A pair that covers those in force may have the lowest K among them.
 	for _, p := range g.Sync.Pairs {
 		if p.K > 0 {
 			least = min(least, p.K)
@@ -114,7 +118,8 @@ func (c SyncPropose) apply(e transition) Result {
 		return done
 	}
 	if p := g.Through(c.Pair, mayBeSynchronous(e, g)); !p.Equal(c.Pair) {
-		return refuse("group %d: the way to %d of %d leads through %d of %d, which covers what may be acknowledged meanwhile", c.Group, c.Pair.K, len(c.Pair.S), p.K, len(p.S))
+		return refuse("group %d: the way to %d of %d leads through %d of %d, which covers what may be acknowledged "+
+			"meanwhile", c.Group, c.Pair.K, len(c.Pair.S), p.K, len(p.S))
 	}
 	g.Sync.Pairs, g.Sync.Asked = addPair(g.Sync.Pairs, c.Pair), e.index
 	e.Groups[c.Group] = g
@@ -122,7 +127,7 @@ func (c SyncPropose) apply(e transition) Result {
 	return done
 }
 
-// mayBeSynchronous says which members can be in a pair.
+// mayBeSynchronous returns a function that reports whether a node may be in a pair of the group.
 func mayBeSynchronous(e transition, g Group) func(NodeID) bool {
 	return func(id NodeID) bool {
 		n, ok := e.Nodes[id]
@@ -130,16 +135,18 @@ func mayBeSynchronous(e transition, g Group) func(NodeID) bool {
 	}
 }
 
-// Through is the pair to ask for on the way to next: next itself, or one that covers what may be acknowledged on the way.
+// Through returns the pair to propose on the way to next. That is next itself, or a pair that covers every commit that
+// may be acknowledged during the change.
 //
-// PostgreSQL's walsenders take up a new synchronous_standby_names one by one, and each releases commits by the k that it has read, counting
-// everybody who has found himself in the list that he has read (SyncRepGetSyncRecPtr). On the way from 1 of (a) to 2 of (a, b) one
-// may see b alone, as 1 of (a, b). An election must know of that, so some pair in force has the least k of all of them and all their members.
+// Each walsender reads a new synchronous_standby_names at its own time. It releases commits with the k that it has
+// read, and counts every standby whose walsender has found itself in a list (SyncRepGetSyncRecPtr). During the change
+// from 1 of (a) to 2 of (a, b), a commit may therefore be acknowledged by b alone. Elections must allow for that, so
+// some pair in force must have the lowest k and all members of the pairs.
 func (g Group) Through(next Pair, member func(NodeID) bool) Pair {
 	all := append(slices.Clone(g.Sync.Pairs), next)
 	k, ids := next.K, []NodeID{}
 	for _, p := range all {
-		if p.K == 0 { // only the last primary has everything then, which covers the rest
+		if p.K == 0 { // Only the last primary satisfies this pair, so it covers all others.
 			return next
 		}
 		k = min(k, p.K)
@@ -156,17 +163,19 @@ func (g Group) Through(next Pair, member func(NodeID) bool) Pair {
 	return cover
 }
 
-// isCoveredBy reports whether an election that meets q needs everything that this pair needs.
+// isCoveredBy reports whether an election that satisfies q also satisfies p.
 func (p Pair) isCoveredBy(q Pair) bool {
 	return q.K <= p.K && !slices.ContainsFunc(p.S, func(id NodeID) bool { return !q.Has(id) })
 }
 
-// SyncConfirm ends it: the barrier has been passed.
+// SyncConfirm completes the change, once the proposed set has flushed all WAL from before it. The first SyncConfirm of
+// an epoch opens the group to clients.
 type SyncConfirm struct {
 	Group GroupID `json:"group"`
 	Epoch Epoch   `json:"epoch"`
 	Pair  Pair    `json:"pair"`
-	// Asked is Sync.Asked of what is confirmed: the same pair may have been asked for again meanwhile. 0: not known.
+	// Asked is the Sync.Asked of the confirmed proposal, because the same pair may have been proposed again since. 0
+	// skips that check.
 	Asked uint64 `json:"asked,omitempty"`
 }
 

@@ -7,7 +7,8 @@ import (
 
 func init() { register(sanitizeText, Tick{}) }
 
-// Tick renews leases by its mere place in the log and carries the reports that changed.
+// Tick carries the reports that have changed. Its commit also renews leases, because it proves that the Raft leader
+// still has a majority.
 type Tick struct {
 	Reports map[NodeID]Report `json:"reports,omitempty"`
 }
@@ -17,7 +18,7 @@ func (Tick) Kind() string { return "tick" }
 
 func (c Tick) apply(e transition) Result {
 	e.Nodes = maps.Clone(e.Nodes)
-	for _, id := range slices.Sorted(maps.Keys(c.Reports)) { // the history must not depend on the order of a map
+	for _, id := range slices.Sorted(maps.Keys(c.Reports)) { // The history must not depend on the order of a map.
 		r := c.Reports[id]
 		if n, ok := e.Nodes[id]; ok {
 			r.At, r.SickAt = e.at, n.Report.SickAt
@@ -38,7 +39,7 @@ func (c Tick) apply(e transition) Result {
 	return done
 }
 
-// recordHealthChange tells the history when a node's PostgreSQL falls sick, and when it is well again.
+// recordHealthChange adds a history entry when a node becomes unhealthy or healthy again.
 func recordHealthChange(e transition, n Node, r Report) {
 	switch was := n.Report.Fault(); {
 	case r.Fault().Code == was.Code:

@@ -4,15 +4,17 @@ import "slices"
 
 func init() { register(sanitizeText, Promoted{}) }
 
-// Grant records one lease and the timeline its promotion made.
+// Grant records one lease, and the timeline that its holder's promotion created.
 type Grant struct {
 	Epoch    Epoch    `json:"epoch"`
 	Holder   NodeID   `json:"holder"`
-	Timeline Timeline `json:"timeline"`        // 0 until the promotion is recorded
-	Parent   Timeline `json:"parent"`          // the timeline it left
-	Fork     LSN      `json:"fork"`            // where it left it
-	From     Epoch    `json:"from,omitzero"`   // the epoch that made the timeline it stood on when it was elected; zero: the newest of that number
-	Stood    LSN      `json:"stood,omitempty"` // where its log ended when it was elected; 0: not known
+	Timeline Timeline `json:"timeline"` // Timeline is 0 until the promotion is recorded.
+	Parent   Timeline `json:"parent"`   // Parent is the timeline before the promotion.
+	Fork     LSN      `json:"fork"`     // Fork is the position at which Timeline leaves Parent.
+	// From is the epoch that created the holder's timeline at its election. Zero means the newest epoch that created a
+	// timeline with that number.
+	From  Epoch `json:"from,omitzero"`
+	Stood LSN   `json:"stood,omitempty"` // Stood is the end of the holder's WAL at its election, or 0.
 
 	// AcceptedLoss is set if an operator has used --accept-data-loss since the previous promotion.
 	AcceptedLoss bool `json:"accepted_loss,omitempty"`
@@ -39,7 +41,7 @@ func (g Group) GrantOf(tl Timeline) (Grant, bool) {
 	return Grant{}, false
 }
 
-// Descent is a grant's timeline and those before it, newest first, as far back as they are known.
+// Descent returns a grant and the grants of its known ancestor timelines, newest first.
 func (g Group) Descent(gr Grant) []Grant {
 	way := []Grant{gr}
 	i := len(g.Grants) - 1 // parents are older
@@ -56,7 +58,7 @@ func (g Group) Descent(gr Grant) []Grant {
 	return way
 }
 
-// Lineage tells which epoch made each timeline on the way to the newest one, as far back as it is known.
+// Lineage maps the newest timeline and its known ancestors to the epochs that created them.
 func (g Group) Lineage() map[Timeline]Epoch {
 	made := map[Timeline]Epoch{}
 	if last, ok := g.LastGrant(); ok && last.Timeline != 0 {
@@ -67,12 +69,13 @@ func (g Group) Lineage() map[Timeline]Epoch {
 	return made
 }
 
-// isParentOf reports whether gr's timeline left this one, where gr's record does not say otherwise the last of its number.
+// isParentOf reports whether the child's timeline may have forked from the timeline of gr.
 func (gr Grant) isParentOf(child Grant) bool {
 	return gr.Timeline == child.Parent && gr.Epoch.Less(child.Epoch) && (child.From.IsZero() || child.From == gr.Epoch)
 }
 
-// makeRoomForGrant drops the oldest grant of too many; first those without a promotion, since the others tell whose data is true.
+// makeRoomForGrant returns a copy of the grants with room for one more. It prefers to drop the oldest grant without a
+// promotion, because the others record the timeline history.
 func makeRoomForGrant(all []Grant) []Grant {
 	all = slices.Clone(all)
 	if len(all) < maxGrants {
@@ -82,14 +85,14 @@ func makeRoomForGrant(all []Grant) []Grant {
 	return slices.Delete(all, i, i+1)
 }
 
-// Promoted records the timeline a promotion made, before a standby may follow it.
+// Promoted records the timeline that a promotion has created. Standbys may follow the new primary only afterwards.
 type Promoted struct {
 	Group    GroupID  `json:"group"`
 	Epoch    Epoch    `json:"epoch"`
 	Timeline Timeline `json:"timeline"`
 	Parent   Timeline `json:"parent"`
 	Fork     LSN      `json:"fork"`
-	// Armed: every commit waits for the new synchronous set already.
+	// Armed means that every commit already waits for the new synchronous set.
 	Armed bool `json:"armed,omitempty"`
 }
 
@@ -126,10 +129,10 @@ func (c Promoted) apply(e transition) Result {
 	return done
 }
 
-// openToClients lets clients in under the newest epoch.
+// openToClients lets clients connect to the primary of the newest epoch.
 func openToClients(e transition, g *Group, cause Cause) {
 	g.Sync.Confirmed = g.Epoch
-	if !g.Failsafe { // it was promoted, so that every pledge to a former primary is over
+	if !g.Failsafe { // Every pledge to a former primary has ended before the promotion.
 		g.Eligible = nil
 	}
 	if g.Op.promotes(g.Lease.Holder) {
@@ -140,7 +143,7 @@ func openToClients(e transition, g *Group, cause Cause) {
 	e.record(*g, Event{Kind: EventOpened, Node: g.Lease.Holder, Timeline: last.Timeline, Cause: cause})
 }
 
-// Current reports whether data on a timeline is of the history since the last restore.
+// Current reports whether a timeline belongs to the group's history since the last restore.
 func (g Group) Current(tl Timeline) bool {
 	if len(g.Returns) == 0 {
 		return true
@@ -149,7 +152,7 @@ func (g Group) Current(tl Timeline) bool {
 	return last.Fork == nil || tl >= last.Fork.Timeline
 }
 
-// ancestry is Descent, and on through the copies of restores.
+// ancestry is like Descent, but continues through the timelines that restores have created.
 func (g Group) ancestry(last Grant) []Grant {
 	way := g.Descent(last)
 	for {
@@ -171,7 +174,8 @@ func (g Group) ancestry(last Grant) []Grant {
 	}
 }
 
-// Recorded is the group without its newest grants that made no timeline: their holders may be lost. Its history is the one that a restore follows.
+// Recorded returns the group without its latest grants that created no timeline, whose holders may be lost. A restore
+// follows the history of the result.
 func (g Group) Recorded() Group {
 	for last, ok := g.LastGrant(); ok && last.Timeline == 0; last, ok = g.LastGrant() {
 		g.Grants = g.Grants[:len(g.Grants)-1]
@@ -179,7 +183,7 @@ func (g Group) Recorded() Group {
 	return g
 }
 
-// LeftAt is where the group's history leaves a timeline; 0: nowhere.
+// LeftAt returns the position at which the group's history leaves a timeline, or 0 if it does not.
 func (g Group) LeftAt(tl Timeline) LSN {
 	last, _ := g.LastGrant()
 	for _, gr := range g.ancestry(last) {
@@ -190,7 +194,7 @@ func (g Group) LeftAt(tl Timeline) LSN {
 	return 0
 }
 
-// leadsThrough reports whether a backup is of the group's history.
+// leadsThrough reports whether a backup belongs to the group's timeline history.
 func (g Group) leadsThrough(b Backup) bool {
 	_, all := g.Recorded().OnWay(LogFile{Kind: Segment, Timeline: b.Timeline, Start: b.Start, End: b.Stop})
 	return all

@@ -10,12 +10,12 @@ func init() {
 	register(keepText, TokenDrop{})
 }
 
-// Token lets hosts join. Only the hash of its secret is known here.
+// Token lets a host join or a user log in. The state has only the hash of its secret.
 type Token struct {
 	ID      string    `json:"id"`
 	Hash    string    `json:"hash"`
 	Expires time.Time `json:"expires"`
-	Uses    int       `json:"uses"` // how many are left
+	Uses    int       `json:"uses"` // Uses is the number of remaining uses.
 	Made    time.Time `json:"made"`
 }
 
@@ -37,7 +37,7 @@ func (t Token) checkIdentifiers() Result {
 	return done
 }
 
-// TokenPut makes a join token known, TokenDrop revokes it.
+// TokenPut adds a join token, or replaces the one with the same id.
 type TokenPut struct {
 	Token Token `json:"token"`
 }

@@ -39,7 +39,7 @@ type User struct {
 	Expires time.Time `json:"expires,omitzero"` // zero: never
 }
 
-// UserPut makes a user known, or changes its role, its end and, if there is one, its token. Its key stays.
+// UserPut adds a user, or changes its role and expiry. It replaces the login token if User has one, and keeps the key.
 type UserPut struct {
 	User User   `json:"user"`
 	By   string `json:"by"`
@@ -102,7 +102,7 @@ func (c UserLogin) apply(e transition) Result {
 	return refuse("token %s was used or revoked: ask an admin to create another with 'matriarch user add'", c.Token)
 }
 
-// UserDrop takes a user's access away.
+// UserDrop removes a user.
 type UserDrop struct {
 	Name string `json:"name"`
 	By   string `json:"by"`
@@ -115,14 +115,14 @@ func (c UserDrop) apply(e transition) Result {
 	switch _, ok := e.Users[c.Name]; {
 	case !ok:
 		return refuse("user %s is not known", c.Name)
-	case c.By == c.Name: // the answer would not arrive
+	case c.By == c.Name: // The user could not receive the answer.
 		return refuse("users cannot remove themselves: ask another admin, or root on a node")
 	}
 	e.Users = cloneWithout(e.Users, c.Name)
 	return e.recordForCluster(Event{Kind: EventUserRemoved, Subject: c.Name, By: c.By})
 }
 
-// Asked tells the history of what a user had a node do and the state does not show.
+// Asked records in the history a user's request that changes nothing else in the state, such as a reload.
 type Asked struct {
 	Node NodeID `json:"node,omitempty"`
 	What string `json:"what"`
@@ -132,7 +132,7 @@ type Asked struct {
 // Kind implements Command.
 func (Asked) Kind() string { return "asked" }
 
-// asked leaves out what the history's last line says already: work on all nodes is one request to a person.
+// apply skips a repetition of the last history entry, because one CLI command may call every node.
 func (c Asked) apply(e transition) Result {
 	all := e.GroupIDs()
 	if len(all) == 0 {
