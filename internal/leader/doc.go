@@ -1,11 +1,10 @@
-// Package leader holds the duties of the Raft leader: elections, planned changes of a primary, and the Citus metadata.
+// Package leader does what only the Raft leader does: it elects primaries, leads switchovers and restarts through their
+// phases, schedules backups and restore points, and maintains the Citus metadata.
 //
-// Run serves one term of leadership and returns when it ends. The loop gathers what it sees into a decide.GroupView per
-// group, asks the pure table, and carries the answer out: recruiting calls run beside it and report back by channel.
-// Citus metadata is reconciled by a second goroutine, so that a slow database never delays an election.
+// Run serves one term of leadership. Its loop builds a decide.GroupView for each group, asks the rules of package
+// decide, and executes their decision. Calls to other nodes run outside the loop and report back by channel. The Citus
+// metadata has its own goroutine, so that a slow database never delays an election.
 //
-// Called by: internal/node through consensus, the simulation.
-//
-// Invariants: nothing is decided before the leader's Barrier; every destructive command carries the epoch it was decided on.
-// It must never touch a PostgreSQL itself, nor grant a lease that is not free.
+// Nothing is decided before the leader's Raft barrier has passed. Every destructive command carries the epoch for which
+// it was decided. This package never starts or stops a PostgreSQL server.
 package leader

@@ -8,14 +8,33 @@ import (
 	"matriarch/fsm/decide"
 )
 
+// election gathers the answers of one group's members for one epoch.
+type election struct {
+	previousEpoch   fsm.Epoch // previousEpoch is the group's epoch when the election began.
+	began           time.Time
+	sufficientSince time.Time
+	recruits        map[fsm.NodeID]decide.Recruit
+	refusals        map[fsm.NodeID]string
+	inFlight        map[fsm.NodeID]bool
+	retryAt         map[fsm.NodeID]time.Time
+}
+
+type recruitAnswer struct {
+	group         fsm.GroupID
+	previousEpoch fsm.Epoch
+	node          fsm.NodeID
+	recruit       decide.Recruit
+	err           error
+}
+
 // recruitAll asks every member that has not answered for the next epoch, again after a refusal. It also asks members
 // that were ineligible or had lost WAL, because an operator may have repaired them.
 func (t *term) recruitAll(ctx context.Context, s *fsm.State, g fsm.Group) {
 	e := t.elections[g.ID]
 	if e == nil {
 		e = &election{
-			prev: g.Epoch, began: time.Now(), recruits: map[fsm.NodeID]decide.Recruit{}, refusals: map[fsm.NodeID]string{},
-			asking: map[fsm.NodeID]bool{}, again: map[fsm.NodeID]time.Time{},
+			previousEpoch: g.Epoch, began: time.Now(), recruits: map[fsm.NodeID]decide.Recruit{},
+			refusals: map[fsm.NodeID]string{}, inFlight: map[fsm.NodeID]bool{}, retryAt: map[fsm.NodeID]time.Time{},
 		}
 		t.elections[g.ID] = e
 	}
@@ -30,47 +49,48 @@ func (t *term) recruitAll(ctx context.Context, s *fsm.State, g fsm.Group) {
 		}
 		r, answered := e.recruits[n.ID]
 		isFinal := answered && r.Unfit == "" && !r.HasLostWAL(s, g)
-		if isFinal || e.asking[n.ID] || time.Now().Before(e.again[n.ID]) || n.Postgres == "" {
+		if isFinal || e.inFlight[n.ID] || time.Now().Before(e.retryAt[n.ID]) || n.Postgres == "" {
 			continue
 		}
-		e.asking[n.ID] = true
-		t.wg.Go(func() { t.ask(ctx, g, n, next) })
+		e.inFlight[n.ID] = true
+		t.wg.Go(func() { t.recruitNode(ctx, g, n, next) })
 	}
 }
 
-func (t *term) ask(ctx context.Context, g fsm.Group, n fsm.Node, next fsm.Epoch) {
-	actx, cancel := context.WithTimeout(ctx, recruitLimit)
+func (t *term) recruitNode(ctx context.Context, g fsm.Group, n fsm.Node, next fsm.Epoch) {
+	actx, cancel := context.WithTimeout(ctx, recruitTimeout)
 	defer cancel()
 	r, err := t.cfg.Recruiter.Recruit(actx, n, next)
 	select {
-	case t.answers <- answer{group: g.ID, prev: g.Epoch, node: n.ID, r: r, err: err}:
+	case t.recruitAnswers <- recruitAnswer{group: g.ID, previousEpoch: g.Epoch, node: n.ID, recruit: r, err: err}:
 	case <-ctx.Done():
 	}
 }
 
-func (t *term) take(a answer) {
+func (t *term) onRecruitAnswer(a recruitAnswer) {
 	e := t.elections[a.group]
-	if e == nil || e.prev != a.prev {
+	if e == nil || e.previousEpoch != a.previousEpoch {
 		return
 	}
-	delete(e.asking, a.node)
-	name := t.lead.State().Name(a.node)
+	delete(e.inFlight, a.node)
+	name := t.leadership.State().Name(a.node)
 	if a.err != nil {
 		if e.refusals[a.node] != a.err.Error() {
 			t.cfg.Log.Info("not recruited", "group", int(a.group), "node", name, "error", a.err)
 		}
 		e.refusals[a.node] = a.err.Error()
-		e.again[a.node] = time.Now().Add(recruitAgain)
+		e.retryAt[a.node] = time.Now().Add(recruitRetryDelay)
 		if time.Since(e.began) < decide.PlannedRecruit {
-			e.again[a.node] = time.Now().Add(fastLook)
+			e.retryAt[a.node] = time.Now().Add(busyDecideInterval)
 		}
 		return
 	}
 	delete(e.refusals, a.node)
-	e.again[a.node] = time.Now().Add(unfitAgain)
-	if e.recruits[a.node] == a.r {
+	e.retryAt[a.node] = time.Now().Add(ineligibleRetryDelay)
+	if e.recruits[a.node] == a.recruit {
 		return
 	}
-	e.recruits[a.node] = a.r
-	t.cfg.Log.Info("recruited", "group", int(a.group), "node", name, "timeline", int(a.r.Timeline), "lsn", a.r.LSN.String(), "lineage", a.r.Lineage.String())
+	e.recruits[a.node] = a.recruit
+	t.cfg.Log.Info("recruited", "group", int(a.group), "node", name,
+		"timeline", int(a.recruit.Timeline), "lsn", a.recruit.LSN.String(), "lineage", a.recruit.Lineage.String())
 }

@@ -12,51 +12,50 @@ import (
 	"matriarch/fsm/decide"
 )
 
-// bench is a group whose lease is free, and its two members.
-type bench struct {
-	mu    sync.Mutex
-	state *fsm.State
-	fit   time.Time // when the only candidate becomes so
-	asked int
-	given time.Time
+// fakeCluster is a group with a free lease and two members.
+type fakeCluster struct {
+	mu         sync.Mutex
+	state      *fsm.State
+	eligibleAt time.Time // eligibleAt is when the only candidate becomes eligible.
+	asked      int
+	grantedAt  time.Time
 }
 
-func (b *bench) Term() uint64 { return 1 }
+func (b *fakeCluster) Term() uint64 { return 1 }
 
-func (b *bench) State() *fsm.State { return b.state }
+func (b *fakeCluster) State() *fsm.State { return b.state }
 
-func (b *bench) Heard(fsm.NodeID) (time.Duration, bool) { return 0, true }
+func (b *fakeCluster) Heard(fsm.NodeID) (time.Duration, bool) { return 0, true }
 
-func (b *bench) Submit(_ context.Context, c fsm.Command) (fsm.Result, error) {
+func (b *fakeCluster) Submit(_ context.Context, c fsm.Command) (fsm.Result, error) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if g, ok := c.(fsm.GrantCmd); ok && g.Holder == "a" && b.given.IsZero() {
-		b.given = time.Now()
+	if g, ok := c.(fsm.GrantCmd); ok && g.Holder == "a" && b.grantedAt.IsZero() {
+		b.grantedAt = time.Now()
 	}
 	return fsm.Result{Reason: "this is a bench"}, nil
 }
 
-func (b *bench) Probe(context.Context, fsm.Node, fsm.Node) (decide.Probe, error) {
+func (b *fakeCluster) Probe(context.Context, fsm.Node, fsm.Node) (decide.Probe, error) {
 	return decide.Probe{}, nil
 }
 
-func (b *bench) Recruit(_ context.Context, n fsm.Node, e fsm.Epoch) (decide.Recruit, error) {
+func (b *fakeCluster) Recruit(_ context.Context, n fsm.Node, e fsm.Epoch) (decide.Recruit, error) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	r := decide.Recruit{Node: n.ID, Instance: "i", Promise: e, Timeline: 1, LSN: 10}
 	if n.ID == "a" {
 		b.asked++
 		r.LSN = 20
-		if time.Now().Before(b.fit) {
+		if time.Now().Before(b.eligibleAt) {
 			r.Unfit = "its watchdog is missing"
 		}
 	}
 	return r, nil
 }
 
-// TestAnUnfitCandidateIsAskedAgain: the only one who has everything may not become primary at first. The election does not wait for it for
-// ever by what it said then.
-func TestAnUnfitCandidateIsAskedAgain(t *testing.T) {
+// The only member with all commits is ineligible at first. The election must not rely on that first answer forever.
+func TestIneligibleCandidateIsAskedAgain(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := fsm.NewState()
 		s.Cluster.Settings = fsm.DefaultSettings()
@@ -66,12 +65,12 @@ func TestAnUnfitCandidateIsAskedAgain(t *testing.T) {
 		s.Groups[0] = fsm.Group{
 			Mode: fsm.Quorum, SystemID: "sys", LastHolder: "a", Sync: fsm.Sync{Pairs: []fsm.Pair{{}}}, Grants: []fsm.Grant{{Holder: "a", Timeline: 1}},
 		}
-		b := &bench{state: s, fit: time.Now().Add(10 * time.Second)}
+		b := &fakeCluster{state: s, eligibleAt: time.Now().Add(10 * time.Second)}
 		ctx, cancel := context.WithTimeout(context.Background(), 20*time.Second)
 		defer cancel()
 		began := time.Now()
 		New(Config{Recruiter: b, Log: slog.New(slog.DiscardHandler)}).Run(ctx, b)
-		if took := b.given.Sub(began); b.given.IsZero() || took < 10*time.Second || took > 12*time.Second {
+		if took := b.grantedAt.Sub(began); b.grantedAt.IsZero() || took < 10*time.Second || took > 12*time.Second {
 			t.Errorf("granted after %s, and it was fit after 10s", took)
 		}
 		if b.asked > 15 {

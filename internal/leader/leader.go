@@ -14,45 +14,49 @@ import (
 	"matriarch/fsm/decide"
 )
 
-// Lead is one term of leadership.
-type Lead interface {
+// Leadership gives access to the cluster during one term as Raft leader.
+type Leadership interface {
 	Term() uint64
 	State() *fsm.State
-	// Submit commits a command in this term or says that it could not.
+	// Submit commits a command in this term. It fails if the term has ended.
 	Submit(ctx context.Context, c fsm.Command) (fsm.Result, error)
-	// Heard is the time since a node's last keepalive, counted from this leader's Barrier at the earliest; ok is false when
-	// it has not been heard in this term.
+	// Heard returns the time since a node's last keepalive, counted from this leader's barrier at the earliest. The
+	// boolean is false if the node has sent none in this term.
 	Heard(n fsm.NodeID) (time.Duration, bool)
 }
 
-// Recruiter asks one node for its promise, or for what it sees.
+// Recruiter makes the calls to members that an election needs.
 type Recruiter interface {
 	Recruit(ctx context.Context, n fsm.Node, e fsm.Epoch) (decide.Recruit, error)
-	// Probe asks a standby whether its primary lives. It answers soon in any case.
+	// Probe asks a standby whether it can reach its primary. It returns quickly in any case.
 	Probe(ctx context.Context, n, primary fsm.Node) (decide.Probe, error)
 }
 
-// Config is what a Leader is made of.
+// Config holds the dependencies of a Leader.
 type Config struct {
 	Recruiter Recruiter
-	Citus     *citus.Pool                                          // nil: no Citus
-	Planner   Planner                                              // nil: planned work checks nothing and pauses no clients
-	WaitOpen  func(context.Context, *fsm.State, fsm.GroupID) error // returns when the primary's PostgreSQL accepts clients; nil: the state says so
-	Log       *slog.Logger
-	Decided   func(fsm.GroupID, decide.ClusterPlan) // told every decision whose rule differs from the one before
+	Citus     *citus.Pool // Citus is nil in a cluster without Citus.
+	// Without a Planner, switchovers and restarts check nothing and pause no clients.
+	Planner Planner
+	// WaitOpen returns when the primary accepts clients. If it is nil, the replicated state is trusted for that.
+	WaitOpen func(context.Context, *fsm.State, fsm.GroupID) error
+	Log      *slog.Logger
+	// Decided is called for each decision whose rule differs from that of the previous decision.
+	Decided func(fsm.GroupID, decide.ClusterPlan)
 }
 
-// Leader does the duties of one term after the other.
+// Leader performs the duties of the Raft leader, in each term in which this node leads.
 type Leader struct {
-	cfg     Config
-	wake    chan struct{}
-	meta    chan struct{}
-	plans   atomic.Pointer[map[fsm.GroupID]Decision]
-	report  atomic.Pointer[MetadataReport]
-	noPoint atomic.Pointer[string]
-	watch   stopwatch
-	left    []string  // databases that were listed before; keepMetadata's own, as is the next
-	awaited fsm.Epoch // of the last new primary whose rows were written ahead
+	cfg               Config
+	wake              chan struct{}
+	wakeMetadata      chan struct{}
+	plans             atomic.Pointer[map[fsm.GroupID]Decision]
+	metadataReport    atomic.Pointer[MetadataReport]
+	restorePointError atomic.Pointer[string]
+	stopwatch         stopwatch
+	// unlistedDatabases were removed from the setting databases. Only maintainMetadata uses this field and the next.
+	unlistedDatabases []string
+	prewrittenEpoch   fsm.Epoch // prewrittenEpoch is the epoch that prewriteNewPrimary handled last.
 }
 
 // Decision is the newest decision about a group.
@@ -63,20 +67,22 @@ type Decision struct {
 	Reason string        `json:"reason"`
 	Class  fsm.RuleClass `json:"class,omitempty"`
 
-	Past []Decision `json:"past,omitempty"` // when each rule of this term began to hold, newest last
+	// Past has the first decision of each rule that held in this term, oldest first.
+	Past []Decision `json:"past,omitempty"`
 }
 
-// New makes a Leader.
+// New returns a Leader, which is idle until Run is called.
 func New(cfg Config) *Leader {
-	return &Leader{cfg: cfg, wake: make(chan struct{}, 1), meta: make(chan struct{}, 1)}
+	return &Leader{cfg: cfg, wake: make(chan struct{}, 1), wakeMetadata: make(chan struct{}, 1)}
 }
 
-// Changed tells the leader of every applied entry. It never blocks, and does not wake the loop for an entry that moves nothing.
+// Changed must be called for every applied log entry. It never blocks. It wakes the loop only if the entry changed
+// something that rules depend on.
 func (c *Leader) Changed(prev, next *fsm.State) {
-	c.watch.entry(time.Now(), prev, next)
+	c.stopwatch.onApplied(time.Now(), prev, next)
 	if fsm.Moved(prev, next) {
 		nudge(c.wake)
-		nudge(c.meta)
+		nudge(c.wakeMetadata)
 	}
 }
 
@@ -87,7 +93,7 @@ func nudge(ch chan struct{}) {
 	}
 }
 
-// Plans are the newest decisions by group; empty on a node that does not lead.
+// Plans returns the newest decision for each group. It returns nil on a node that does not lead.
 func (c *Leader) Plans() map[fsm.GroupID]Decision {
 	if p := c.plans.Load(); p != nil {
 		return maps.Clone(*p)
@@ -95,214 +101,214 @@ func (c *Leader) Plans() map[fsm.GroupID]Decision {
 	return nil
 }
 
-// MetadataReport is the newest look at the Citus metadata, nil before the first.
-func (c *Leader) MetadataReport() *MetadataReport { return c.report.Load() }
+// MetadataReport returns the result of the last check of the Citus metadata, or nil before the first.
+func (c *Leader) MetadataReport() *MetadataReport { return c.metadataReport.Load() }
 
 const (
-	lookEvery    = 100 * time.Millisecond                   // a silent holder is noticed that late
-	quietLook    = time.Second                              // between looks at a quiet group of a large cluster
-	quietSilence = decide.ProbeAfter + 200*time.Millisecond // there a busy leader would probe hundreds of primaries, and so become busier
-	fastLook     = 25 * time.Millisecond
-	recruitAgain = 100 * time.Millisecond
-	unfitAgain   = time.Second // between questions to a member that promised, but may not become primary just now
-	recruitLimit = 3 * time.Second
-	commitLimit  = 5 * time.Second
+	// decideInterval bounds how late a silent lease holder is noticed.
+	decideInterval = 100 * time.Millisecond
+	// idleDecideInterval applies to the idle groups of a large cluster.
+	idleDecideInterval = time.Second
+	// idleMaxSilence exceeds ProbeAfter. Otherwise a busy leader would probe hundreds of primaries and become even
+	// busier.
+	idleMaxSilence     = decide.ProbeAfter + 200*time.Millisecond
+	busyDecideInterval = 25 * time.Millisecond
+	recruitRetryDelay  = 100 * time.Millisecond
+	// ineligibleRetryDelay applies to a member that has promised, but may not become primary at present.
+	ineligibleRetryDelay = time.Second
+	recruitTimeout       = 3 * time.Second
+	commitTimeout        = 5 * time.Second
 )
 
-// Run serves one term and returns after everything it began has ended.
-func (c *Leader) Run(ctx context.Context, lead Lead) {
+// Run serves one term. It returns when ctx has ended and all of its goroutines have finished.
+func (c *Leader) Run(ctx context.Context, lead Leadership) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	if c.cfg.Citus != nil {
-		wg.Go(func() { c.keepMetadata(ctx, lead) })
-		wg.Go(func() { c.keepPoints(ctx, lead) })
+		wg.Go(func() { c.maintainMetadata(ctx, lead) })
+		wg.Go(func() { c.writeScheduledRestorePoints(ctx, lead) })
 	}
-	t := &term{Leader: c, lead: lead, elections: map[fsm.GroupID]*election{}, answers: make(chan answer), last: map[fsm.GroupID]string{}, works: map[fsm.GroupID]*work{}, results: make(chan worked), probes: map[fsm.GroupID]*probing{}, seen: make(chan sight), began: time.Now()}
-	t.past = map[fsm.GroupID][]Decision{}
-	c.watch.lead(t.began)
+	t := &term{
+		Leader: c, leadership: lead, began: time.Now(),
+		elections: map[fsm.GroupID]*election{}, recruitAnswers: make(chan recruitAnswer),
+		operations: map[fsm.GroupID]*operationState{}, workResults: make(chan workResult),
+		probes: map[fsm.GroupID]*holderProbes{}, probeResults: make(chan probeResult),
+		pastDecisions: map[fsm.GroupID][]Decision{},
+	}
+	c.stopwatch.onTermBegin(t.began)
 	t.run(ctx)
-	c.watch.follow()
+	c.stopwatch.onTermEnd()
 	c.plans.Store(nil)
 }
 
-// term is the loop's own state; one goroutine owns it.
+// term holds the state of the decision loop, which only the loop's goroutine uses.
 type term struct {
 	*Leader
-	lead      Lead
-	elections map[fsm.GroupID]*election
-	answers   chan answer
-	last      map[fsm.GroupID]string
-	past      map[fsm.GroupID][]Decision
-	works     map[fsm.GroupID]*work
-	results   chan worked
-	probes    map[fsm.GroupID]*probing
-	seen      chan sight
-	began     time.Time
-	wg        sync.WaitGroup
-}
-
-// election gathers the answers of one group's members for one epoch.
-type election struct {
-	prev     fsm.Epoch // the group's epoch when it began
-	began    time.Time
-	enough   time.Time
-	recruits map[fsm.NodeID]decide.Recruit
-	refusals map[fsm.NodeID]string
-	asking   map[fsm.NodeID]bool
-	again    map[fsm.NodeID]time.Time
-}
-
-type answer struct {
-	group fsm.GroupID
-	prev  fsm.Epoch
-	node  fsm.NodeID
-	r     decide.Recruit
-	err   error
+	leadership     Leadership
+	elections      map[fsm.GroupID]*election
+	recruitAnswers chan recruitAnswer
+	pastDecisions  map[fsm.GroupID][]Decision
+	operations     map[fsm.GroupID]*operationState
+	workResults    chan workResult
+	probes         map[fsm.GroupID]*holderProbes
+	probeResults   chan probeResult
+	began          time.Time
+	wg             sync.WaitGroup
 }
 
 func (t *term) run(ctx context.Context) {
 	defer t.wg.Wait()
-	defer t.endWork()
+	defer t.cancelAllPauses()
 	for ctx.Err() == nil {
-		wait := lookEvery
-		if t.look(ctx) {
-			wait = fastLook
+		wait := decideInterval
+		if t.decideAllGroups(ctx) {
+			wait = busyDecideInterval
 		}
 		timer := time.NewTimer(wait)
-		t.hear(ctx, timer.C)
-		if t.lead.State().Large() { // a look costs more than an answer: gather those that come together
-			timer.Reset(fastLook)
+		t.handleNextEvent(ctx, timer.C)
+		// Deciding about all groups is expensive here, so events that arrive together are handled together.
+		if t.leadership.State().Large() {
+			timer.Reset(busyDecideInterval)
 			for more := true; more; {
-				more = t.hear(ctx, timer.C)
+				more = t.handleNextEvent(ctx, timer.C)
 			}
 		}
 		timer.Stop()
 	}
 }
 
-// hear takes the next event, and reports whether one came before the end.
-func (t *term) hear(ctx context.Context, end <-chan time.Time) bool {
+// handleNextEvent waits for one event and handles it. It returns false if ctx or the timer ended first.
+func (t *term) handleNextEvent(ctx context.Context, end <-chan time.Time) bool {
 	select {
 	case <-ctx.Done():
 		return false
 	case <-end:
 		return false
 	case <-t.wake:
-	case a := <-t.answers:
-		t.take(a)
-	case r := <-t.results:
-		t.took(r)
-	case x := <-t.seen:
-		t.saw(x)
+	case a := <-t.recruitAnswers:
+		t.onRecruitAnswer(a)
+	case r := <-t.workResults:
+		t.onWorkDone(r)
+	case x := <-t.probeResults:
+		t.onProbeResult(x)
 	}
 	return true
 }
 
-// look decides about every group once. It reports whether an election is under way.
-func (t *term) look(ctx context.Context) (busy bool) {
-	s := t.lead.State()
+// decideAllGroups decides once about every group. It reports whether an election, an operation or a probe is under way.
+func (t *term) decideAllGroups(ctx context.Context) (busy bool) {
+	s := t.leadership.State()
 	before, plans := t.Plans(), make(map[fsm.GroupID]Decision, len(s.Groups))
-	room := t.probeRoom()
-	for _, id := range t.bySilence(s) {
+	room := t.freeProbeSlots()
+	for _, id := range t.groupsBySilence(s) {
 		g := s.Groups[id]
-		if s.Large() && t.quiet(g, before[id]) {
+		if s.Large() && t.isIdle(g, before[id]) {
 			plans[id] = before[id]
 			continue
 		}
-		if e := t.elections[id]; e != nil && (g.Held() && !g.Lease.Early || e.prev != g.Epoch) {
+		if e := t.elections[id]; e != nil && (g.Held() && !g.Lease.Early || e.previousEpoch != g.Epoch) {
 			delete(t.elections, id)
 		}
-		v := t.view(s, g, t.elections[id])
-		v.Work = t.track(g).view()
+		v := t.groupView(s, g, t.elections[id])
+		v.Work = t.trackOperation(g).progress()
 		if pl := g.Planned; pl != nil && !time.Now().Before(pl.Due) {
 			v.Due, v.Late = true, time.Since(pl.Due)
 		}
-		v.Probes, v.Probing = t.probed(g)
+		v.Probes, v.Probing = t.freshProbes(g)
 		v.Probing = v.Probing || room <= 0
-		memories(s, g, &v)
+		fillElapsedTimes(s, g, &v)
 		p := decide.Cluster(v)
 		if _, ok := p.Action.(decide.ProbeHolder); ok {
 			room--
 		}
-		t.watch.alive(id, t.signs(g))
+		t.stopwatch.setSignsOfLife(id, t.lastSignsOfLife(g))
 		d := Decision{At: time.Now(), Rule: p.Rule, Name: p.Name, Reason: p.Reason, Class: p.Class}
-		if t.last[id] != p.Rule {
-			t.last[id], t.past[id] = p.Rule, remember(t.past[id], d)
-			t.watch.decided(id, d)
+		if before[id].Rule != p.Rule {
+			t.pastDecisions[id] = appendDecision(t.pastDecisions[id], d)
+			t.stopwatch.onDecision(id, d)
 			t.cfg.Log.Info("decided", "group", int(id), "rule", p.Rule, "name", p.Name, "reason", p.Reason)
 			if t.cfg.Decided != nil {
 				t.cfg.Decided(id, p)
 			}
 		}
-		d.Past = t.past[id]
+		d.Past = t.pastDecisions[id]
 		plans[id] = d
-		t.act(ctx, s, g, p)
-		if timed, ok := t.watch.take(s, id); ok {
-			t.wg.Go(func() { t.commit(ctx, timed) }) // no election waits for it
+		t.execute(ctx, s, g, p)
+		if timed, ok := t.stopwatch.takeTiming(s, id); ok {
+			t.wg.Go(func() { t.commit(ctx, timed) }) // Elections must not wait for this commit.
 		}
-		busy = busy || t.elections[id] != nil || t.works[id] != nil || p.Class == decide.ClassHolderDead || p.Class == decide.ClassProbing
+		busy = busy || t.elections[id] != nil || t.operations[id] != nil ||
+			p.Class == decide.ClassHolderDead || p.Class == decide.ClassProbing
 	}
 	t.plans.Store(&plans)
 	for _, end := range decide.TrialsOver(s, time.Now()) {
 		t.commit(ctx, end)
 	}
-	silent := func(n fsm.NodeID) bool { ago, ok := t.lead.Heard(n); return ok && ago > lostAfter }
-	for _, c := range slices.Concat(decide.BackupsDue(s, time.Now()), decide.RestoreTestsDue(s, time.Now(), silent), decide.RestoresLost(s)) {
+	silent := func(n fsm.NodeID) bool { ago, ok := t.leadership.Heard(n); return ok && ago > restoreTestMaxSilence }
+	for _, c := range slices.Concat(
+		decide.BackupsDue(s, time.Now()), decide.RestoreTestsDue(s, time.Now(), silent), decide.RestoresLost(s),
+	) {
 		t.commit(ctx, c)
 	}
 	return busy
 }
 
-// quiet reports whether a group can wait for its next look: it had nothing to do a moment ago, and its primary is open and heard.
-func (t *term) quiet(g fsm.Group, last Decision) bool {
-	if last.Class != decide.ClassHeld || time.Since(last.At) >= quietLook || !g.Attached() || g.Lease.Revoked || g.Op != nil {
+// isIdle reports whether a group can be skipped: it recently had nothing to do, and its primary is open and sends
+// keepalives.
+func (t *term) isIdle(g fsm.Group, last Decision) bool {
+	if last.Class != decide.ClassHeld || time.Since(last.At) >= idleDecideInterval ||
+		!g.Attached() || g.Lease.Revoked || g.Op != nil {
 		return false
 	}
-	ago, heard := t.lead.Heard(g.Lease.Holder)
-	return heard && ago < quietSilence
+	ago, heard := t.leadership.Heard(g.Lease.Holder)
+	return heard && ago < idleMaxSilence
 }
 
-// maxPast is how many decisions about a group are remembered.
-const maxPast = 50
+const maxPastDecisions = 50
 
-// remember adds a decision to a new list. Probes of a silent primary alternate with ClassHeld four times a second: that is noted once a minute.
-func remember(past []Decision, d Decision) []Decision {
+// appendDecision returns a copy of past with d appended. Probes of a silent primary alternate with ClassHeld four times
+// a second, so that pair is recorded only once a minute.
+func appendDecision(past []Decision, d Decision) []Decision {
 	n := len(past)
-	if n >= 2 && past[n-2].Class == decide.ClassProbing && past[n-1].Class == decide.ClassHeld && (d.Class == decide.ClassHeld || d.Class == decide.ClassProbing && d.At.Sub(past[n-2].At) < time.Minute) {
+	if n >= 2 && past[n-2].Class == decide.ClassProbing && past[n-1].Class == decide.ClassHeld &&
+		(d.Class == decide.ClassHeld || d.Class == decide.ClassProbing && d.At.Sub(past[n-2].At) < time.Minute) {
 		return past
 	}
-	return append(slices.Clone(past[max(0, n-maxPast+1):]), d)
+	return append(slices.Clone(past[max(0, n-maxPastDecisions+1):]), d)
 }
 
-// lostAfter is how long the node of a restore test may be silent.
-const lostAfter = time.Minute
+// restoreTestMaxSilence is how long the node of a restore test may be silent.
+const restoreTestMaxSilence = time.Minute
 
-// memories fills in how long ago what happened. By the wall clock, as it may have happened before this leader came: one that was set back
-// makes the group wait, not change its primary.
-func memories(s *fsm.State, g fsm.Group, v *decide.GroupView) {
-	v.Moved, v.SinceSick, v.Unhealthy = ago(g.Moved), ago(g.SickMoved), map[fsm.NodeID]time.Duration{}
+// fillElapsedTimes sets the ages of earlier failovers and faults. They may precede this term, so it uses the wall
+// clock. A clock that was set back delays a change of primary, and never causes one.
+func fillElapsedTimes(s *fsm.State, g fsm.Group, v *decide.GroupView) {
+	v.Moved, v.SinceSick, v.Unhealthy = timeSince(g.Moved), timeSince(g.SickMoved), map[fsm.NodeID]time.Duration{}
 	if g.LastOp != nil && g.LastOp.Sick {
-		v.TriedSick = ago(g.LastOp.At)
+		v.TriedSick = timeSince(g.LastOp.At)
 	}
 	for _, n := range s.Members(g.ID) {
 		if at := n.Report.SickAt; !at.IsZero() {
-			v.Unhealthy[n.ID] = ago(at)
+			v.Unhealthy[n.ID] = timeSince(at)
 		}
 	}
 }
 
-// ago is 0 for a time that never was, and more than 0 for any other.
-func ago(at time.Time) time.Duration {
+// timeSince returns 0 for the zero time, and a positive duration for any other time.
+func timeSince(at time.Time) time.Duration {
 	if at.IsZero() {
 		return 0
 	}
 	return max(time.Since(at), 1)
 }
 
-func (t *term) view(s *fsm.State, g fsm.Group, e *election) decide.GroupView {
-	v := decide.GroupView{State: s, Group: g, Heard: map[fsm.NodeID]time.Duration{}, Leading: time.Since(t.began), Reference: s.Nodes[g.LastHolder].Report.Replay}
+func (t *term) groupView(s *fsm.State, g fsm.Group, e *election) decide.GroupView {
+	v := decide.GroupView{
+		State: s, Group: g, Heard: map[fsm.NodeID]time.Duration{}, Leading: time.Since(t.began),
+		Reference: s.Nodes[g.LastHolder].Report.Replay,
+	}
 	for _, n := range s.Members(g.ID) {
-		if ago, ok := t.lead.Heard(n.ID); ok {
+		if ago, ok := t.leadership.Heard(n.ID); ok {
 			v.Heard[n.ID] = ago
 		} else if n.ID == g.Lease.Holder {
 			v.Unheard = ago
@@ -312,7 +318,8 @@ func (t *term) view(s *fsm.State, g fsm.Group, e *election) decide.GroupView {
 		return v
 	}
 	for _, h := range s.History[g.ID] {
-		if g.Stay && (h.Kind == fsm.EventReleased || h.Kind == fsm.EventExpired) && h.Node == g.LastHolder && time.Since(h.At) < decide.ReturnWindow {
+		if g.Stay && (h.Kind == fsm.EventReleased || h.Kind == fsm.EventExpired) &&
+			h.Node == g.LastHolder && time.Since(h.At) < decide.ReturnWindow {
 			v.Ends++
 		}
 	}
@@ -323,38 +330,40 @@ func (t *term) view(s *fsm.State, g fsm.Group, e *election) decide.GroupView {
 		}
 	}
 	if !decide.Enough(v) {
-		e.enough = time.Time{}
+		e.sufficientSince = time.Time{}
 		return v
 	}
-	if e.enough.IsZero() {
-		e.enough = time.Now()
+	if e.sufficientSince.IsZero() {
+		e.sufficientSince = time.Now()
 	}
-	v.Enough = time.Since(e.enough)
+	v.Enough = time.Since(e.sufficientSince)
 	return v
 }
 
-func (t *term) act(ctx context.Context, s *fsm.State, g fsm.Group, p decide.ClusterPlan) {
+func (t *term) execute(ctx context.Context, s *fsm.State, g fsm.Group, p decide.ClusterPlan) {
 	switch a := p.Action.(type) {
 	case nil:
 	case decide.RecruitAll:
 		t.recruitAll(ctx, s, g)
 	case decide.ProbeHolder:
-		t.probe(ctx, s, g, a.Witnesses)
+		t.probeHolder(ctx, s, g, a.Witnesses)
 	case decide.ClaimGroup:
 		t.commit(ctx, fsm.Claim{Group: g.ID, Node: a.Node})
 	case decide.RevokeLease:
-		silent, _ := t.lead.Heard(g.Lease.Holder)
-		cmd := fsm.Revoke{Group: g.ID, Epoch: a.Epoch, Reason: a.Reason, Early: a.Early, Sick: a.Sick, Rule: p.Rule, Class: p.Class, Silent: silent}
-		t.commit(ctx, cmd)
+		silent, _ := t.leadership.Heard(g.Lease.Holder)
+		t.commit(ctx, fsm.Revoke{
+			Group: g.ID, Epoch: a.Epoch, Reason: a.Reason, Early: a.Early, Sick: a.Sick,
+			Rule: p.Rule, Class: p.Class, Silent: silent,
+		})
 	case decide.DropOperation:
 		t.commit(ctx, fsm.OperationDrop{Group: g.ID, ID: a.ID, Reason: a.Reason})
 	case decide.BeginOperation:
 		a.Operation.At = time.Now().UTC().Truncate(time.Millisecond)
 		t.commit(ctx, fsm.OperationPut{Group: g.ID, Operation: a.Operation})
 	case decide.StartWork:
-		t.begin(ctx, s, g, a.Phase)
+		t.startPhase(ctx, s, g, a.Phase)
 	case decide.MoveOperation:
-		t.move(ctx, g, a)
+		t.proposeNextPhase(ctx, g, a)
 	case decide.GrantLease:
 		cmd := fsm.GrantCmd{
 			Group: g.ID, Prev: g.Epoch, Holder: a.To.Node, Instance: a.To.Instance, TTL: s.Cluster.Settings.TTL,
@@ -367,11 +376,12 @@ func (t *term) act(ctx context.Context, s *fsm.State, g fsm.Group, p decide.Clus
 	}
 }
 
-// commit proposes and waits: the next look must see the outcome. An unknown outcome ends with a fresh look at the state.
+// commit proposes a command and waits for the result, so that the next decision sees its effect. If the result is
+// unknown, the next decision finds out from the state.
 func (t *term) commit(ctx context.Context, c fsm.Command) {
-	cctx, cancel := context.WithTimeout(ctx, commitLimit)
+	cctx, cancel := context.WithTimeout(ctx, commitTimeout)
 	defer cancel()
-	res, err := t.lead.Submit(cctx, c)
+	res, err := t.leadership.Submit(cctx, c)
 	switch {
 	case err != nil:
 		t.cfg.Log.Warn("proposal without an answer", "command", c.Kind(), "error", err)

@@ -10,13 +10,13 @@ import (
 )
 
 type silentFor struct {
-	Lead
+	Leadership
 	ago time.Duration
 }
 
 func (s silentFor) Heard(fsm.NodeID) (time.Duration, bool) { return s.ago, true }
 
-func TestQuietGroups(t *testing.T) {
+func TestIdleGroups(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		open := fsm.Group{Epoch: epoch(1), Lease: fsm.Lease{Holder: "a", Epoch: epoch(1)}, Sync: fsm.Sync{Confirmed: epoch(1)}}
 		released, revoked, planned := open, open, open
@@ -34,8 +34,8 @@ func TestQuietGroups(t *testing.T) {
 			{"revoked", revoked, 0, 0, false},
 			{"work begins", planned, 0, 0, false},
 		} {
-			leader := &term{lead: silentFor{ago: c.silent}}
-			if got := leader.quiet(c.group, Decision{Rule: "C220", Class: decide.ClassHeld, At: time.Now().Add(-c.looked)}); got != c.want {
+			leader := &term{leadership: silentFor{ago: c.silent}}
+			if got := leader.isIdle(c.group, Decision{Rule: "C220", Class: decide.ClassHeld, At: time.Now().Add(-c.looked)}); got != c.want {
 				t.Errorf("%s: quiet is %v", c.name, got)
 			}
 		}

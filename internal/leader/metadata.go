@@ -14,29 +14,35 @@ import (
 	"matriarch/fsm"
 )
 
-// MetadataReport is the outcome of one look at the Citus metadata.
+// MetadataReport is the result of one check of the Citus metadata.
 type MetadataReport struct {
-	At          time.Time      `json:"at"`
-	Synced      bool           `json:"synced"`
-	Differences []string       `json:"differences,omitempty"`
-	Error       string         `json:"error,omitempty"`
-	Waits       []string       `json:"waits,omitempty"` // what has to happen first where nothing can be put right just now
-	Rows        []citus.Report `json:"rows,omitempty"`
-	Left        []string       `json:"left,omitempty"` // databases that are not listed any more, which are left as they are
+	At          time.Time `json:"at"`
+	Synced      bool      `json:"synced"`
+	Differences []string  `json:"differences,omitempty"`
+	Error       string    `json:"error,omitempty"`
+	// Waits lists what has to happen before the remaining differences can be repaired.
+	Waits []string       `json:"waits,omitempty"`
+	Rows  []citus.Report `json:"rows,omitempty"`
+	// Left lists the databases that are no longer in the settings, and so no longer maintained.
+	Left []string `json:"left,omitempty"`
 
-	Prepared []plan.Prepared `json:"prepared,omitempty"` // prepared transactions that keep their locks for long, in any database
+	// Prepared lists the prepared transactions of all databases that have held locks for long.
+	Prepared []plan.Prepared `json:"prepared,omitempty"`
 }
 
 const (
-	metadataEvery = 1500 * time.Millisecond // what was changed by hand is right again within two seconds
-	metadataAgain = 250 * time.Millisecond
-	metadataSoon  = 30 * time.Second // after a change of a primary; what is not in sync by then waits for a person
-	metadataLimit = 20 * time.Second
-	everyGroup    = fsm.GroupID(-1) // is no group: none is left out
+	// metadataInterval ensures that manual changes are reverted within two seconds.
+	metadataInterval   = 1500 * time.Millisecond
+	metadataRetryDelay = 250 * time.Millisecond
+	// For metadataRetryWindow after a change of primary, a failed round is repeated quickly.
+	metadataRetryWindow = 30 * time.Second
+	metadataTimeout     = 20 * time.Second
+	everyGroup          = fsm.GroupID(-1) // everyGroup matches no group, so TakeOver skips none.
 )
 
-// keepMetadata looks at once when a group has another open primary, and otherwise so often that rows changed by hand are put right as well.
-func (c *Leader) keepMetadata(ctx context.Context, lead Lead) {
+// maintainMetadata reconciles the Citus metadata at once when a group has a new open primary, and otherwise every
+// metadataInterval.
+func (c *Leader) maintainMetadata(ctx context.Context, lead Leadership) {
 	var seen []string
 	next, tookOver := time.Now(), false
 	var changed time.Time
@@ -47,74 +53,75 @@ func (c *Leader) keepMetadata(ctx context.Context, lead Lead) {
 			t.Stop()
 			return
 		case <-t.C:
-		case <-c.meta:
+		case <-c.wakeMetadata:
 			t.Stop()
-			c.ahead(ctx, lead)
-			if slices.Equal(primaries(lead.State(), seen), seen) {
+			c.prewriteNewPrimary(ctx, lead)
+			if slices.Equal(primaryFingerprint(lead.State(), seen), seen) {
 				continue
 			}
 		}
 		s := lead.State()
-		next = time.Now().Add(metadataEvery)
+		next = time.Now().Add(metadataInterval)
 		if !s.Cluster.Settings.Citus {
 			continue
 		}
-		rctx, cancel := context.WithTimeout(ctx, metadataLimit)
+		rctx, cancel := context.WithTimeout(ctx, metadataTimeout)
 		if !tookOver {
-			c.takeOver(rctx, lead.Term(), s)
+			c.endEarlierSessions(rctx, lead.Term(), s)
 			tookOver = true
 		}
-		rep, err := c.interruptible(rctx, lead)
+		rep, err := c.reconcileUntilPrimaryChanges(rctx, lead)
 		cancel()
-		if errors.Is(err, errOvertaken) {
-			c.ahead(ctx, lead)
+		if errors.Is(err, errPrimaryChanging) {
+			c.prewriteNewPrimary(ctx, lead)
 			next = time.Now()
 			continue
 		}
-		if errors.Is(err, citus.ErrPaused) { // an operation has the metadata: that is no news
-			next = time.Now().Add(metadataAgain)
+		if errors.Is(err, citus.ErrPaused) { // An operation is using the metadata, which is not worth a report.
+			next = time.Now().Add(metadataRetryDelay)
 			continue
 		}
-		if now := primaries(s, seen); !slices.Equal(now, seen) {
+		if now := primaryFingerprint(s, seen); !slices.Equal(now, seen) {
 			seen, changed = now, time.Now()
 		}
-		c.noteMetadata(rep)
-		if !rep.Synced && time.Since(changed) < metadataSoon {
-			next = time.Now().Add(metadataAgain)
+		c.publishMetadataReport(rep)
+		if !rep.Synced && time.Since(changed) < metadataRetryWindow {
+			next = time.Now().Add(metadataRetryDelay)
 		}
 	}
 }
 
-// errOvertaken says that a round was broken off for a new primary.
-var errOvertaken = errors.New("a group gets another primary")
+// errPrimaryChanging means that a round was cancelled because a group is about to get a new primary.
+var errPrimaryChanging = errors.New("a group gets another primary")
 
-// interruptible is a round that gives way when a group is about to have a new primary: it may be waiting for the one before.
-func (c *Leader) interruptible(ctx context.Context, lead Lead) (rep MetadataReport, err error) {
+// reconcileUntilPrimaryChanges runs one round. It cancels the round when a group is about to get a new primary, because
+// the round may be waiting for the old primary.
+func (c *Leader) reconcileUntilPrimaryChanges(ctx context.Context, lead Leadership) (rep MetadataReport, err error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
-		rep, err = c.reconcile(ctx, lead)
+		rep, err = c.reconcileMetadata(ctx, lead)
 	}()
 	for {
 		select {
 		case <-done:
 			return rep, err
-		case <-c.meta:
+		case <-c.wakeMetadata:
 		}
-		if g, ok := coming(lead.State()); ok && g.Epoch != c.awaited {
+		if g, ok := openingGroup(lead.State()); ok && g.Epoch != c.prewrittenEpoch {
 			cancel()
 			<-done
-			return rep, errOvertaken
+			return rep, errPrimaryChanging
 		}
-		defer nudge(c.meta) // what has moved is looked at after the round
+		defer nudge(c.wakeMetadata) // The change is handled after this round.
 	}
 }
 
-// takeOver ends what leaders of earlier terms hold: a pause of theirs would keep the first round waiting. Servers that do not answer are
-// skipped: their own timeout ends such a session.
-func (c *Leader) takeOver(ctx context.Context, term uint64, s *fsm.State) {
+// endEarlierSessions terminates the sessions of earlier Raft leaders, whose pause would block the first round. It skips
+// servers that do not answer; a timeout ends the sessions there.
+func (c *Leader) endEarlierSessions(ctx context.Context, term uint64, s *fsm.State) {
 	ws, err := plan.WantAll(s)
 	if err == nil {
 		err = pause.TakeOver(c.cfg.Citus, ctx, term, ws, everyGroup)
@@ -124,12 +131,12 @@ func (c *Leader) takeOver(ctx context.Context, term uint64, s *fsm.State) {
 	}
 }
 
-// reconcile looks once at every database and repairs what it finds. It reads the state again before each, as a round can take seconds. The
-// error is citus.ErrPaused or nil; all others are in the report.
-func (c *Leader) reconcile(ctx context.Context, lead Lead) (MetadataReport, error) {
+// reconcileMetadata checks and repairs the metadata of every database. It reads the state again for each database,
+// because a round can take seconds. It returns only citus.ErrPaused; other errors are in the report.
+func (c *Leader) reconcileMetadata(ctx context.Context, lead Leadership) (MetadataReport, error) {
 	out := MetadataReport{At: time.Now(), Synced: true}
 	databases := lead.State().Cluster.Settings.Databases
-	out.Left = c.leave(databases)
+	out.Left = c.closeUnlistedDatabases(databases)
 	var errs []error
 	for _, db := range databases {
 		want, err := plan.Want(lead.State(), db)
@@ -163,28 +170,31 @@ func (c *Leader) reconcile(ctx context.Context, lead Lead) (MetadataReport, erro
 	return out, nil
 }
 
-// leave closes the sessions with databases that are not listed any more, and remembers these for the report.
-func (c *Leader) leave(databases []string) []string {
-	c.left = append(c.left, c.cfg.Citus.CloseUnlistedDatabases(databases)...)
-	slices.Sort(c.left)
-	c.left = slices.DeleteFunc(slices.Compact(c.left), func(db string) bool { return slices.Contains(databases, db) })
-	return slices.Clone(c.left)
+// closeUnlistedDatabases closes the sessions with databases that are no longer in the settings. It returns all such
+// databases, for the report.
+func (c *Leader) closeUnlistedDatabases(databases []string) []string {
+	c.unlistedDatabases = append(c.unlistedDatabases, c.cfg.Citus.CloseUnlistedDatabases(databases)...)
+	slices.Sort(c.unlistedDatabases)
+	c.unlistedDatabases = slices.DeleteFunc(slices.Compact(c.unlistedDatabases), func(db string) bool {
+		return slices.Contains(databases, db)
+	})
+	return slices.Clone(c.unlistedDatabases)
 }
 
-func (c *Leader) noteMetadata(rep MetadataReport) {
-	old := c.report.Load()
+func (c *Leader) publishMetadataReport(rep MetadataReport) {
+	old := c.metadataReport.Load()
 	if rep.Error != "" && (old == nil || old.Error != rep.Error) {
 		c.cfg.Log.Warn("could not repair citus metadata", "error", rep.Error)
 	}
 	for _, d := range rep.Differences {
 		c.cfg.Log.Info("citus metadata repaired", "difference", d)
 	}
-	c.report.Store(&rep)
+	c.metadataReport.Store(&rep)
 }
 
-// primaries names the open primary of every group with its epoch, and where that has to be known: when this moves, rows must move. A group
-// without one is as it was before: there is nothing to tell yet.
-func primaries(s *fsm.State, before []string) []string {
+// primaryFingerprint describes the databases, and each group's open primary and epoch. When it changes, pg_dist_node
+// must change. A group without a primary keeps its element of before, because there is nothing to write yet.
+func primaryFingerprint(s *fsm.State, before []string) []string {
 	out := []string{strings.Join(s.Cluster.Settings.Databases, ",")}
 	for i, id := range s.GroupIDs() {
 		text := fmt.Sprint(id, " ")
@@ -205,53 +215,57 @@ func primaries(s *fsm.State, before []string) []string {
 	return out
 }
 
-// aheadLimit is how long clients wait for the shards of a group whose new primary is about to open. Those of a switchover wait otherwise: see Pause.
-const aheadLimit = 3 * time.Second
+// prewriteTimeout bounds how long clients wait for the shards of a group whose new primary is about to open. A
+// switchover uses a Pause instead.
+const prewriteTimeout = 3 * time.Second
 
-// ahead has the rows of all other primaries lead to a group's new one in the moment in which that opens. It returns when they do, or when nothing
-// comes of it: the round that follows puts right what is left.
-func (c *Leader) ahead(ctx context.Context, lead Lead) {
+// prewriteNewPrimary updates pg_dist_node on all other primaries, so that the rows point to a group's new primary the
+// moment it opens. If that fails, the next round repairs the rows.
+func (c *Leader) prewriteNewPrimary(ctx context.Context, lead Leadership) {
 	s := lead.State()
-	g, ok := coming(s)
-	if !ok || g.Epoch == c.awaited || !s.Cluster.Settings.Citus {
+	g, ok := openingGroup(s)
+	if !ok || g.Epoch == c.prewrittenEpoch || !s.Cluster.Settings.Citus {
 		return
 	}
-	c.awaited = g.Epoch
+	c.prewrittenEpoch = g.Epoch
 	wants, err := plan.WantAll(s.AsOpened(g.ID))
 	if err != nil {
-		return // the round says so
+		return // The next round reports the error.
 	}
-	ctx, cancel := context.WithTimeout(ctx, aheadLimit)
+	ctx, cancel := context.WithTimeout(ctx, prewriteTimeout)
 	defer cancel()
 	open, done := make(chan struct{}), make(chan error, 1)
 	go func() { done <- c.cfg.Citus.PrewriteAddress(ctx, lead.Term(), wants, g.ID, open) }()
-	before := primaries(s, nil)
+	before := primaryFingerprint(s, nil)
 	for {
 		select {
 		case err := <-done:
 			if err != nil {
-				c.cfg.Log.Debug("could not update pg_dist_node before the new primary opens", "group", int(g.ID), "error", err)
+				c.cfg.Log.Debug("could not update pg_dist_node before the new primary opens",
+					"group", int(g.ID), "error", err)
 			}
 			return
-		case <-c.meta:
+		case <-c.wakeMetadata:
 		}
 		now := lead.State()
 		switch at := now.Groups[g.ID]; {
 		case open == nil:
 		case at.Epoch == g.Epoch && at.Opened():
 			if c.cfg.WaitOpen != nil {
-				_ = c.cfg.WaitOpen(ctx, now, g.ID) // the rows are right either way
+				_ = c.cfg.WaitOpen(ctx, now, g.ID) // The rows are correct even if the wait fails.
 			}
 			close(open)
 			open = nil
-		case at.Epoch != g.Epoch, !at.Held(), !slices.Equal(primaries(now, before), before): // nothing, or not this alone, comes of it
+		// The promotion has failed, or another primary has changed too.
+		case at.Epoch != g.Epoch, !at.Held(), !slices.Equal(primaryFingerprint(now, before), before):
 			cancel()
 		}
 	}
 }
 
-// coming is the group, if there is exactly one, whose new holder is not open yet, and for which no planned work makes clients wait.
-func coming(s *fsm.State) (found fsm.Group, ok bool) {
+// openingGroup returns the worker group whose new primary is not open yet. It returns false if there are several, or if
+// a switchover or restart pauses the clients.
+func openingGroup(s *fsm.State) (found fsm.Group, ok bool) {
 	for _, id := range s.GroupIDs() {
 		g := s.Groups[id]
 		if !g.Held() || g.Opened() || g.Retired || id == 0 {

@@ -7,7 +7,8 @@ import (
 	"matriarch/fsm"
 )
 
-// The loss of a primary is no reason for a round, which would wait for it; another primary is, and is awaited from its grant on.
+// The loss of a primary starts no round, because the round would wait for that primary. A new primary starts one, and
+// is prewritten from its grant on.
 func TestWhenRowsMove(t *testing.T) {
 	epoch := func(n uint64) fsm.Epoch { return fsm.Epoch{Inc: 1, N: n} }
 	state := func(edit func(*fsm.Group)) *fsm.State {
@@ -21,7 +22,7 @@ func TestWhenRowsMove(t *testing.T) {
 		return s
 	}
 	granted := func(g *fsm.Group) { g.Epoch, g.Lease = epoch(2), fsm.Lease{Holder: "b", Epoch: epoch(2)} }
-	before := primaries(state(func(*fsm.Group) {}), nil)
+	before := primaryFingerprint(state(func(*fsm.Group) {}), nil)
 	for _, c := range []struct {
 		name          string
 		edit          func(*fsm.Group)
@@ -35,10 +36,10 @@ func TestWhenRowsMove(t *testing.T) {
 		{"retired", func(g *fsm.Group) { g.Retired = true }, true, false},
 	} {
 		s := state(c.edit)
-		if moves := !slices.Equal(primaries(s, before), before); moves != c.moves {
+		if moves := !slices.Equal(primaryFingerprint(s, before), before); moves != c.moves {
 			t.Errorf("%s: a round %v, want %v", c.name, moves, c.moves)
 		}
-		if _, awaits := coming(s); awaits != c.awaits {
+		if _, awaits := openingGroup(s); awaits != c.awaits {
 			t.Errorf("%s: awaited %v, want %v", c.name, awaits, c.awaits)
 		}
 	}

@@ -11,56 +11,58 @@ import (
 )
 
 const (
-	probeLimit = 800 * time.Millisecond
-	probeAgain = 250 * time.Millisecond
-	mostProbes = 64 // groups at once: to a busy leader all primaries seem silent, and probes make it busier
+	probeTimeout  = 800 * time.Millisecond
+	probeInterval = 250 * time.Millisecond
+	// maxProbedGroups limits concurrent probes. To a busy leader all primaries seem silent, and probes make it busier.
+	maxProbedGroups = 64
 )
 
-// probing is what the members of a group have said of its holder.
-type probing struct {
-	epoch  fsm.Epoch
-	asked  time.Time
-	asking int
-	alive  time.Time // when a standby last reached the holder
-	found  map[fsm.NodeID]found
+// holderProbes collects the standbys' probes of a group's lease holder.
+type holderProbes struct {
+	epoch       fsm.Epoch
+	startedAt   time.Time
+	inFlight    int
+	lastReached time.Time // lastReached is when a standby last reached the holder.
+	answers     map[fsm.NodeID]timedProbe
 }
 
-func (p *probing) busy() bool { return p.asking > 0 || time.Since(p.asked) < probeAgain }
+func (p *holderProbes) isBusy() bool {
+	return p.inFlight > 0 || time.Since(p.startedAt) < probeInterval
+}
 
-type found struct {
+type timedProbe struct {
 	decide.Probe
 	at time.Time
 }
 
-// sight is one answer.
-type sight struct {
+type probeResult struct {
 	group fsm.GroupID
 	epoch fsm.Epoch
 	node  fsm.NodeID
-	p     decide.Probe
+	probe decide.Probe
 	err   error
 }
 
-// probeRoom is how many more groups may be probed now.
-func (t *term) probeRoom() int {
-	room := mostProbes
+// freeProbeSlots returns how many more groups may be probed now.
+func (t *term) freeProbeSlots() int {
+	room := maxProbedGroups
 	for _, p := range t.probes {
-		if p.busy() {
+		if p.isBusy() {
 			room--
 		}
 	}
 	return room
 }
 
-// bySilence lists the groups. If not all can be probed at once, the longest silence comes first.
-func (t *term) bySilence(s *fsm.State) []fsm.GroupID {
+// groupsBySilence lists the groups. If not all can be probed at once, the longest silence comes first.
+func (t *term) groupsBySilence(s *fsm.State) []fsm.GroupID {
 	ids := slices.Clone(s.GroupIDs())
-	if len(ids) <= mostProbes {
+	if len(ids) <= maxProbedGroups {
 		return ids
 	}
 	silent := map[fsm.GroupID]time.Duration{}
 	for _, id := range ids {
-		if ago, _ := t.lead.Heard(s.Groups[id].Lease.Holder); ago >= decide.ProbeAfter {
+		if ago, _ := t.leadership.Heard(s.Groups[id].Lease.Holder); ago >= decide.ProbeAfter {
 			silent[id] = ago
 		}
 	}
@@ -68,67 +70,66 @@ func (t *term) bySilence(s *fsm.State) []fsm.GroupID {
 	return ids
 }
 
-// probe asks the witnesses at once.
-func (t *term) probe(ctx context.Context, s *fsm.State, g fsm.Group, witnesses []fsm.NodeID) {
+// probeHolder asks the witnesses concurrently whether they can reach the lease holder.
+func (t *term) probeHolder(ctx context.Context, s *fsm.State, g fsm.Group, witnesses []fsm.NodeID) {
 	pr := t.probes[g.ID]
 	if pr == nil || pr.epoch != g.Epoch {
-		pr = &probing{epoch: g.Epoch, found: map[fsm.NodeID]found{}}
+		pr = &holderProbes{epoch: g.Epoch, answers: map[fsm.NodeID]timedProbe{}}
 		t.probes[g.ID] = pr
 	}
-	pr.asked = time.Now()
+	pr.startedAt = time.Now()
 	holder := s.Nodes[g.Lease.Holder]
 	for _, id := range witnesses {
 		n := s.Nodes[id]
-		pr.asking++
+		pr.inFlight++
 		t.wg.Go(func() {
-			pctx, cancel := context.WithTimeout(ctx, probeLimit)
+			pctx, cancel := context.WithTimeout(ctx, probeTimeout)
 			defer cancel()
 			p, err := t.cfg.Recruiter.Probe(pctx, n, holder)
 			select {
-			case t.seen <- sight{g.ID, g.Epoch, n.ID, p, err}:
+			case t.probeResults <- probeResult{g.ID, g.Epoch, n.ID, p, err}:
 			case <-ctx.Done():
 			}
 		})
 	}
 }
 
-func (t *term) saw(x sight) {
+func (t *term) onProbeResult(x probeResult) {
 	pr := t.probes[x.group]
 	if pr == nil || pr.epoch != x.epoch {
 		return
 	}
-	pr.asking--
+	pr.inFlight--
 	if x.err == nil {
-		pr.found[x.node] = found{x.p, time.Now()}
-		if !x.p.Dead {
-			pr.alive = time.Now()
+		pr.answers[x.node] = timedProbe{x.probe, time.Now()}
+		if !x.probe.Dead {
+			pr.lastReached = time.Now()
 		}
 	}
 }
 
-// signs are the last signs of life of a group's holder.
-func (t *term) signs(g fsm.Group) (s signs) {
-	if ago, ok := t.lead.Heard(g.Lease.Holder); ok {
+func (t *term) lastSignsOfLife(g fsm.Group) (s signsOfLife) {
+	if ago, ok := t.leadership.Heard(g.Lease.Holder); ok {
 		s.keepalive = time.Now().Add(-ago)
 	}
 	if pr := t.probes[g.ID]; pr != nil {
-		s.probe = pr.alive
+		s.probe = pr.lastReached
 	}
 	return s
 }
 
-// probed gives the fresh answers about the present holder.
-func (t *term) probed(g fsm.Group) (map[fsm.NodeID]decide.Probe, bool) {
+// freshProbes returns the recent probes of the present lease holder, and whether it is too early for new probes.
+func (t *term) freshProbes(g fsm.Group) (map[fsm.NodeID]decide.Probe, bool) {
 	pr := t.probes[g.ID]
 	if pr == nil || pr.epoch != g.Epoch {
 		delete(t.probes, g.ID)
 		return nil, false
 	}
 	out := map[fsm.NodeID]decide.Probe{}
-	for id, f := range pr.found {
+	for id, f := range pr.answers {
 		if time.Since(f.at) < decide.ProbeFresh {
 			out[id] = f.Probe
 		}
 	}
-	return out, pr.busy()
+	return out, pr.isBusy()
 }

@@ -14,7 +14,7 @@ import (
 
 // lateLeader hears standbys, and no primary: that of group g has been silent for g seconds. No probe is answered.
 type lateLeader struct {
-	bench
+	fakeCluster
 	probed chan fsm.GroupID
 }
 
@@ -44,16 +44,16 @@ func TestLongestSilenceIsProbedFirst(t *testing.T) {
 				Sync: fsm.Sync{Confirmed: epoch(1), Pairs: []fsm.Pair{fsm.NewPair(1, primary+"b")}},
 			}
 		}
-		l := &lateLeader{bench{state: s}, make(chan fsm.GroupID, groups)}
-		ctx, cancel := context.WithTimeout(t.Context(), probeLimit/2)
+		l := &lateLeader{fakeCluster{state: s}, make(chan fsm.GroupID, groups)}
+		ctx, cancel := context.WithTimeout(t.Context(), probeTimeout/2)
 		defer cancel()
 		New(Config{Recruiter: l, Log: slog.New(slog.DiscardHandler)}).Run(ctx, l)
 		close(l.probed)
-		if len(l.probed) != mostProbes {
+		if len(l.probed) != maxProbedGroups {
 			t.Fatalf("%d probes at once", len(l.probed))
 		}
 		for g := range l.probed {
-			if g < groups-mostProbes {
+			if g < groups-maxProbedGroups {
 				t.Errorf("group %d came before one with a longer silence", g)
 			}
 		}

@@ -12,15 +12,16 @@ import (
 	"matriarch/fsm"
 )
 
-// clockSkew is how far the clocks of hosts may differ.
-const clockSkew = 30 * time.Second
+// maxClockSkew is how far the clocks of hosts may differ.
+const maxClockSkew = 30 * time.Second
 
-// keepPoints writes the scheduled restore points of a Citus cluster. A point that cannot be written in time is left out.
-func (c *Leader) keepPoints(ctx context.Context, lead Lead) {
-	defer c.noPoint.Store(nil)
+// writeScheduledRestorePoints writes the scheduled restore points of a Citus cluster. It skips a point that cannot be
+// written in time.
+func (c *Leader) writeScheduledRestorePoints(ctx context.Context, lead Leadership) {
+	defer c.restorePointError.Store(nil)
 	began := time.Now()
 	var last time.Time
-	tick := time.NewTicker(lookEvery)
+	tick := time.NewTicker(decideInterval)
 	defer tick.Stop()
 	for {
 		select {
@@ -31,11 +32,11 @@ func (c *Leader) keepPoints(ctx context.Context, lead Lead) {
 		s, now := lead.State(), time.Now()
 		every := s.Cluster.Settings.Backups.Points
 		if every == 0 || s.Cluster.Settings.Backups.Tool == "" {
-			c.noPoint.Store(nil)
+			c.restorePointError.Store(nil)
 			continue
 		}
 		p := fsm.Scheduled(now.Truncate(every).Add(every), every)
-		early := now.Sub(began) < min(every, clockSkew) // the former leader may have used this name
+		early := now.Sub(began) < min(every, maxClockSkew) // The previous leader may have used this point's name.
 		if early || now.Before(p.From) || !p.At.After(last) || !s.Together() {
 			continue
 		}
@@ -45,32 +46,32 @@ func (c *Leader) keepPoints(ctx context.Context, lead Lead) {
 			why = err.Error()
 			c.cfg.Log.Warn("scheduled restore point skipped", "at", p.At, "error", err)
 		}
-		c.noPoint.Store(&why)
+		c.restorePointError.Store(&why)
 	}
 }
 
-// NoPoint says why the last scheduled restore point was left out; empty: it was not.
+// NoPoint returns why the last scheduled restore point was skipped, or an empty string.
 func (c *Leader) NoPoint() string {
-	if why := c.noPoint.Load(); why != nil {
+	if why := c.restorePointError.Load(); why != nil {
 		return *why
 	}
 	return ""
 }
 
 // WritePoint writes a restore point in all groups before p.At, and records it. It returns the point as recorded.
-func WritePoint(ctx context.Context, lead Lead, pool *citus.Pool, p fsm.Point) (fsm.Point, error) {
+func WritePoint(ctx context.Context, lead Leadership, pool *citus.Pool, p fsm.Point) (fsm.Point, error) {
 	s := lead.State()
-	epochs, err := steady(s)
+	epochs, err := stableEpochs(s)
 	if err != nil {
 		return p, err
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	go func() { // a failover needs the pool
+	go func() { // A failover needs the pool, so it cancels the restore point.
 		defer cancel()
-		untilMoved(ctx, lead, epochs)
+		waitForPrimaryChange(ctx, lead, epochs)
 	}()
-	if err := intoWAL(ctx, s, lead.Term(), pool, p); err != nil {
+	if err := createRestorePoint(ctx, s, lead.Term(), pool, p); err != nil {
 		return p, err
 	}
 	made := fsm.PointMade{At: p.At, Epochs: epochs}
@@ -85,7 +86,7 @@ func WritePoint(ctx context.Context, lead Lead, pool *citus.Pool, p fsm.Point) (
 	return p, err
 }
 
-func intoWAL(ctx context.Context, s *fsm.State, term uint64, pool *citus.Pool, p fsm.Point) error {
+func createRestorePoint(ctx context.Context, s *fsm.State, term uint64, pool *citus.Pool, p fsm.Point) error {
 	wants, err := plan.WantAll(s)
 	if err != nil {
 		return err
@@ -100,8 +101,8 @@ func intoWAL(ctx context.Context, s *fsm.State, term uint64, pool *citus.Pool, p
 	return pool.CreatePlainRestorePoint(ctx, term, want, p.InWAL())
 }
 
-// steady returns the epochs of all groups, if each has a primary that is to stay.
-func steady(s *fsm.State) (map[fsm.GroupID]fsm.Epoch, error) {
+// stableEpochs returns the epochs of all groups. It fails if a group has no primary or is about to change it.
+func stableEpochs(s *fsm.State) (map[fsm.GroupID]fsm.Epoch, error) {
 	epochs := map[fsm.GroupID]fsm.Epoch{}
 	for _, id := range s.Active() {
 		g := s.Groups[id]
@@ -113,9 +114,9 @@ func steady(s *fsm.State) (map[fsm.GroupID]fsm.Epoch, error) {
 	return epochs, nil
 }
 
-// untilMoved returns when a group loses its primary, or ctx ends.
-func untilMoved(ctx context.Context, lead Lead, epochs map[fsm.GroupID]fsm.Epoch) {
-	tick := time.NewTicker(fastLook)
+// waitForPrimaryChange returns when a group loses its primary, or ctx ends.
+func waitForPrimaryChange(ctx context.Context, lead Leadership, epochs map[fsm.GroupID]fsm.Epoch) {
+	tick := time.NewTicker(busyDecideInterval)
 	defer tick.Stop()
 	for {
 		select {
@@ -123,7 +124,7 @@ func untilMoved(ctx context.Context, lead Lead, epochs map[fsm.GroupID]fsm.Epoch
 			return
 		case <-tick.C:
 		}
-		if now, err := steady(lead.State()); err != nil || !maps.Equal(now, epochs) {
+		if now, err := stableEpochs(lead.State()); err != nil || !maps.Equal(now, epochs) {
 			return
 		}
 	}

@@ -10,121 +10,126 @@ import (
 )
 
 const (
-	maxMarks    = 24                      // steps of one change; beyond that the middle is dropped
-	lostContact = 3 * time.Second         // without a log entry: what comes next may be old
-	caughtUp    = time.Second             // of steady entries after that: they arrive as they are made
-	fenceAhead  = 1500 * time.Millisecond // a sentinel stops its primary so long before the lease ends
+	// maxSteps bounds the steps of one change. Further steps displace those in the middle.
+	maxSteps = 24
+	// After a pause of maxEntryGap between log entries, the next entries may be old.
+	maxEntryGap = 3 * time.Second
+	// After catchUpTime without such a pause, entries are taken to arrive as they are made.
+	catchUpTime = time.Second
+	fenceMargin = 1500 * time.Millisecond // A sentinel stops its primary fenceMargin before the lease ends.
 )
 
-// stopwatch times changes of primary. It runs on every node and reads only that node's monotonic clock, as entries are applied: wall clocks
-// differ between hosts, and any voter may lead by the time the change ends. See ADR 74.
+// stopwatch times changes of primary. It runs on every node, because any voter may lead by the time a change ends. It
+// reads only that node's monotonic clock, because wall clocks differ between hosts. See ADR 74.
 type stopwatch struct {
-	mu      sync.Mutex
-	applied []time.Time // of the last entries, oldest first
-	steady  time.Time   // since when entries have come without a break
-	led     time.Time   // since when this node leads; zero: it does not
-	quiet   time.Time   // of the last entry from the leader before; zero: unknown
-	signs   map[fsm.GroupID]signs
-	laps    map[fsm.GroupID]*lap
-	manual  map[fsm.GroupID]time.Time // when each group was last seen under maintenance
+	mu           sync.Mutex
+	applied      []time.Time // applied has the times of the last log entries, oldest first.
+	steadySince  time.Time   // steadySince is the end of the last pause of maxEntryGap.
+	leadingSince time.Time   // leadingSince is zero on a follower.
+	// previousLeaderContact is the time of the previous leader's last entry, or zero if that is unknown.
+	previousLeaderContact time.Time
+	signs                 map[fsm.GroupID]signsOfLife
+	changes               map[fsm.GroupID]*primaryChange
+	// lastMaintenance says when each group was last seen under maintenance.
+	lastMaintenance map[fsm.GroupID]time.Time
 }
 
-// signs are the last signs of life of a group's primary that this leader had.
-type signs struct{ keepalive, probe time.Time }
+// signsOfLife holds the times of a primary's last keepalive and of its last successful probe.
+type signsOfLife struct{ keepalive, probe time.Time }
 
-// lap is one change of primary.
-type lap struct {
-	marks   []mark
-	atLeast bool
-	opened  fsm.Epoch // zero until clients write again
+// primaryChange collects the steps of one change of primary.
+type primaryChange struct {
+	steps       []step
+	atLeast     bool
+	openedEpoch fsm.Epoch // openedEpoch is zero until clients can write again.
 }
 
-type mark struct {
+type step struct {
 	at    time.Time
 	event fsm.Event
 }
 
-func (l *lap) add(at time.Time, event fsm.Event) {
-	if len(l.marks) >= maxMarks {
-		l.marks = slices.Delete(l.marks, maxMarks/2, maxMarks/2+1)
+func (change *primaryChange) add(at time.Time, event fsm.Event) {
+	if len(change.steps) >= maxSteps {
+		change.steps = slices.Delete(change.steps, maxSteps/2, maxSteps/2+1)
 	}
-	l.marks = append(l.marks, mark{at, event})
+	change.steps = append(change.steps, step{at, event})
 }
 
-// serves reports whether a group acknowledges commits, as far as the state knows.
-func serves(g fsm.Group) bool {
+// acknowledgesCommits reports whether a group acknowledges commits, as far as the state knows.
+func acknowledgesCommits(g fsm.Group) bool {
 	return g.Opened() && !g.Lease.Revoked && !g.Op.Forward() && (g.Attached() || g.Sync.Target().K == 0)
 }
 
-// entry notes one applied log entry.
-func (w *stopwatch) entry(now time.Time, prev, next *fsm.State) {
+// onApplied records the steps that one log entry has caused.
+func (w *stopwatch) onApplied(now time.Time, prev, next *fsm.State) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if n := len(w.applied); n == 0 || now.Sub(w.applied[n-1]) > lostContact {
-		w.steady = now
+	if n := len(w.applied); n == 0 || now.Sub(w.applied[n-1]) > maxEntryGap {
+		w.steadySince = now
 	}
 	w.applied = append(w.applied[max(0, len(w.applied)-63):], now)
 	if !fsm.Moved(prev, next) {
 		return
 	}
-	if w.laps == nil {
-		w.laps, w.manual = map[fsm.GroupID]*lap{}, map[fsm.GroupID]time.Time{}
+	if w.changes == nil {
+		w.changes, w.lastMaintenance = map[fsm.GroupID]*primaryChange{}, map[fsm.GroupID]time.Time{}
 	}
 	for id, g := range next.Groups {
-		was, l := prev.Groups[id], w.laps[id]
+		was, change := prev.Groups[id], w.changes[id]
 		if was.Maintenance != nil {
-			w.manual[id] = now
+			w.lastMaintenance[id] = now
 		}
 		switch {
-		case was.Sync.Confirmed.IsZero(), serves(was) && serves(g):
+		case was.Sync.Confirmed.IsZero(), acknowledgesCommits(was) && acknowledgesCommits(g):
 			continue
-		case w.led.IsZero() && now.Sub(w.steady) < caughtUp: // it replays the past
-			delete(w.laps, id)
+		case w.leadingSince.IsZero() && now.Sub(w.steadySince) < catchUpTime: // This node is replaying old entries.
+			delete(w.changes, id)
 			continue
-		case serves(was):
-			l = &lap{}
-		case l == nil || !l.opened.IsZero():
-			l = &lap{atLeast: true}
+		case acknowledgesCommits(was):
+			change = &primaryChange{}
+		case change == nil || !change.openedEpoch.IsZero():
+			change = &primaryChange{atLeast: true}
 		}
-		w.laps[id] = l
-		w.steps(now, l, prev, next, id)
+		w.changes[id] = change
+		w.addSteps(now, change, prev, next, id)
 	}
 }
 
-// steps adds what one entry did to a group.
-func (w *stopwatch) steps(now time.Time, l *lap, prev, next *fsm.State, id fsm.GroupID) {
+// addSteps records the effects of one log entry on one group.
+func (w *stopwatch) addSteps(now time.Time, change *primaryChange, prev, next *fsm.State, id fsm.GroupID) {
 	was, g := prev.Groups[id], next.Groups[id]
 	if g.Op.Forward() && !was.Op.Forward() {
-		l.add(now, fsm.Event{Kind: fsm.EventClientsPaused, Node: g.Op.From})
+		change.add(now, fsm.Event{Kind: fsm.EventClientsPaused, Node: g.Op.From})
 	}
 	for _, h := range next.History[id] {
 		if h.Index <= prev.Index || !h.Kind.ChangesPrimary() {
 			continue
 		}
-		if len(l.marks) == 0 && !l.atLeast {
-			w.begin(now, l, was, h.Event)
+		if len(change.steps) == 0 && !change.atLeast {
+			w.addFirstSteps(now, change, was, h.Event)
 		}
-		l.add(now, h.Event)
+		change.add(now, h.Event)
 	}
 	switch {
 	case was.Opened() && was.Op.Forward() && g.Op == nil && g.LastOp != nil && g.LastOp.Succeeded():
-		l.add(now, fsm.Event{Kind: fsm.EventClientsResumed})
+		change.add(now, fsm.Event{Kind: fsm.EventClientsResumed})
 	case was.Opened() && !was.Attached() && g.Attached():
-		l.add(now, fsm.Event{Kind: fsm.EventStandbysAttached})
+		change.add(now, fsm.Event{Kind: fsm.EventStandbysAttached})
 	}
-	if serves(g) {
-		l.opened = g.Epoch
+	if acknowledgesCommits(g) {
+		change.openedEpoch = g.Epoch
 	}
 }
 
-// begin finds when writes stopped, given the line that ended the lease.
-func (w *stopwatch) begin(now time.Time, l *lap, was fsm.Group, h fsm.Event) {
-	s, leads := w.signs[was.ID], !w.led.IsZero()
+// addFirstSteps estimates when writes stopped, given the event that ended the lease.
+func (w *stopwatch) addFirstSteps(now time.Time, change *primaryChange, was fsm.Group, h fsm.Event) {
+	s, leads := w.signs[was.ID], !w.leadingSince.IsZero()
 	silent := h.Kind == fsm.EventExpired || h.Class == decide.ClassHolderDead
-	add := func(at time.Time, kind fsm.EventKind) { l.add(at, fsm.Event{Kind: kind, Node: h.Node}) }
-	newLeader := leads && (s.keepalive.IsZero() || now.Sub(w.led) < lostContact)
+	add := func(at time.Time, kind fsm.EventKind) { change.add(at, fsm.Event{Kind: kind, Node: h.Node}) }
+	newLeader := leads && (s.keepalive.IsZero() || now.Sub(w.leadingSince) < maxEntryGap)
 	switch {
-	case h.Kind == fsm.EventExpired && s.probe.After(s.keepalive.Add(lostContact)): // PostgreSQL outlived its agent
+	case h.Kind == fsm.EventExpired && s.probe.After(s.keepalive.Add(maxEntryGap)): // PostgreSQL outlived its agent.
 		add(s.probe, fsm.EventLastProbe)
 	case silent && !s.keepalive.IsZero():
 		add(s.keepalive, fsm.EventLastKeepalive)
@@ -132,61 +137,62 @@ func (w *stopwatch) begin(now time.Time, l *lap, was fsm.Group, h fsm.Event) {
 		add(now.Add(-was.Lease.TTL), fsm.EventLastKeepalive)
 	case silent && !leads:
 		add(now.Add(-h.Duration), fsm.EventLastKeepalive)
-	case newLeader && w.quiet.IsZero():
-		l.atLeast = true
-		add(w.led, fsm.EventLeaderElected)
+	case newLeader && w.previousLeaderContact.IsZero():
+		change.atLeast = true
+		add(w.leadingSince, fsm.EventLeaderElected)
 	case silent:
-		add(w.quiet, fsm.EventLastLeaderContact)
-		add(w.led, fsm.EventLeaderElected)
-	case newLeader && h.Kind == fsm.EventReleased && !was.Failsafe && w.led.Sub(w.quiet) > was.Lease.TTL-fenceAhead:
-		add(w.quiet.Add(was.Lease.TTL-fenceAhead), fsm.EventFenced)
-		add(w.led, fsm.EventLeaderElected)
-	default: // an unhealthy primary refuses writes before it is reported, and a release waits for a leader
-		l.atLeast = h.Class == decide.ClassHolderUnhealthy || newLeader && h.Kind == fsm.EventReleased
+		add(w.previousLeaderContact, fsm.EventLastLeaderContact)
+		add(w.leadingSince, fsm.EventLeaderElected)
+	case newLeader && h.Kind == fsm.EventReleased && !was.Failsafe &&
+		w.leadingSince.Sub(w.previousLeaderContact) > was.Lease.TTL-fenceMargin:
+		add(w.previousLeaderContact.Add(was.Lease.TTL-fenceMargin), fsm.EventFenced)
+		add(w.leadingSince, fsm.EventLeaderElected)
+	default: // An unhealthy primary refuses writes before it reports the fault, and a release waits for a Raft leader.
+		change.atLeast = h.Class == decide.ClassHolderUnhealthy || newLeader && h.Kind == fsm.EventReleased
 	}
 	first := now
-	if len(l.marks) > 0 {
-		first = l.marks[0].at
+	if len(change.steps) > 0 {
+		first = change.steps[0].at
 	}
 	// The primary may have stopped unrecorded: while there was no majority, or by hand during maintenance.
-	if first.Before(w.steady.Add(caughtUp)) || first.Before(w.manual[was.ID].Add(was.Lease.TTL)) {
-		l.atLeast = true
+	if first.Before(w.steadySince.Add(catchUpTime)) || first.Before(w.lastMaintenance[was.ID].Add(was.Lease.TTL)) {
+		change.atLeast = true
 	}
 }
 
-// lead begins a term. The election is the longest of the last breaks between entries: a winner first applies what its predecessor left.
-func (w *stopwatch) lead(now time.Time) {
+// onTermBegin notes that this node leads. It takes the longest recent pause between entries for the Raft election. That
+// need not be the last pause, because the winner first applies the entries that its predecessor left.
+func (w *stopwatch) onTermBegin(now time.Time) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.led, w.quiet, w.signs = now, time.Time{}, map[fsm.GroupID]signs{}
+	w.leadingSince, w.previousLeaderContact, w.signs = now, time.Time{}, map[fsm.GroupID]signsOfLife{}
 	end, longest := now, time.Duration(0)
 	for _, at := range slices.Backward(w.applied) {
 		if end.Sub(at) > longest {
-			w.quiet, longest = at, end.Sub(at)
+			w.previousLeaderContact, longest = at, end.Sub(at)
 		}
-		if end = at; now.Sub(end) > caughtUp {
+		if end = at; now.Sub(end) > catchUpTime {
 			break
 		}
 	}
-	if since := w.quiet.Sub(w.steady); since >= 0 && since < caughtUp || len(w.applied) > 0 && w.quiet.Equal(w.applied[0]) {
-		w.quiet = time.Time{} // this node has just started
+	since := w.previousLeaderContact.Sub(w.steadySince)
+	if since >= 0 && since < catchUpTime || len(w.applied) > 0 && w.previousLeaderContact.Equal(w.applied[0]) {
+		w.previousLeaderContact = time.Time{} // This node has just started.
 	}
-	for _, l := range w.laps {
-		if l.opened.IsZero() {
-			l.add(now, fsm.Event{Kind: fsm.EventLeaderElected})
+	for _, change := range w.changes {
+		if change.openedEpoch.IsZero() {
+			change.add(now, fsm.Event{Kind: fsm.EventLeaderElected})
 		}
 	}
 }
 
-// follow ends the term.
-func (w *stopwatch) follow() {
+func (w *stopwatch) onTermEnd() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.led, w.signs = time.Time{}, nil
+	w.leadingSince, w.signs = time.Time{}, nil
 }
 
-// alive notes signs of life of a group's primary.
-func (w *stopwatch) alive(g fsm.GroupID, s signs) {
+func (w *stopwatch) setSignsOfLife(g fsm.GroupID, s signsOfLife) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if w.signs != nil {
@@ -194,37 +200,40 @@ func (w *stopwatch) alive(g fsm.GroupID, s signs) {
 	}
 }
 
-// decided notes a rule of an election that leaves no line in the history: what the leader waited for.
-func (w *stopwatch) decided(g fsm.GroupID, d Decision) {
+// onDecision records what an election waited for. The history has no entries for such decisions.
+func (w *stopwatch) onDecision(g fsm.GroupID, d Decision) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	l := w.laps[g]
-	if l == nil || !l.opened.IsZero() {
+	change := w.changes[g]
+	if change == nil || !change.openedEpoch.IsZero() {
 		return
 	}
 	switch d.Class {
 	case decide.ClassRecruiting:
-		l.add(d.At, fsm.Event{Kind: fsm.EventRecruiting, Rule: d.Rule, Detail: d.Reason})
+		change.add(d.At, fsm.Event{Kind: fsm.EventRecruiting, Rule: d.Rule, Detail: d.Reason})
 	case decide.ClassFailoverOff, decide.ClassNoQuorum, decide.ClassNoCandidate, decide.ClassElectionDelayed:
-		l.add(d.At, fsm.Event{Kind: fsm.EventElectionWaiting, Rule: d.Rule, Detail: d.Name})
+		change.add(d.At, fsm.Event{Kind: fsm.EventElectionWaiting, Rule: d.Rule, Detail: d.Name})
 	}
 }
 
-// take returns, once, the timing of a change that has ended, unless the state has it.
-func (w *stopwatch) take(s *fsm.State, g fsm.GroupID) (fsm.Timed, bool) {
+// takeTiming removes a finished change and returns its timing. It returns false if there is none, or if the history has
+// the timing already.
+func (w *stopwatch) takeTiming(s *fsm.State, g fsm.GroupID) (fsm.Timed, bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	l := w.laps[g]
-	if l == nil || l.opened.IsZero() {
+	change := w.changes[g]
+	if change == nil || change.openedEpoch.IsZero() {
 		return fsm.Timed{}, false
 	}
-	delete(w.laps, g)
-	c := fsm.Timed{Group: g, Epoch: l.opened, Timing: fsm.Timing{AtLeast: l.atLeast}}
+	delete(w.changes, g)
+	c := fsm.Timed{Group: g, Epoch: change.openedEpoch, Timing: fsm.Timing{AtLeast: change.atLeast}}
 	var ms int64
-	for _, m := range l.marks {
-		ms = max(ms, m.at.Sub(l.marks[0].at).Milliseconds())
+	for _, m := range change.steps {
+		ms = max(ms, m.at.Sub(change.steps[0].at).Milliseconds())
 		c.Timing.Steps = append(c.Timing.Steps, fsm.TimedEvent{MS: ms, Event: m.event})
 	}
-	known := slices.ContainsFunc(s.History[g], func(h fsm.HistoryEntry) bool { return h.Epoch == c.Epoch && h.Timing != nil })
+	known := slices.ContainsFunc(s.History[g], func(h fsm.HistoryEntry) bool {
+		return h.Epoch == c.Epoch && h.Timing != nil
+	})
 	return c, !known
 }

@@ -10,8 +10,8 @@ import (
 	"matriarch/fsm/decide"
 )
 
-// watched is a node that applies the log of a group of a and b. The clocks of the proposers are 20 s apart.
-type watched struct {
+// timedNode is a node that applies the log of a group of a and b. The clocks of the proposers are 20 s apart.
+type timedNode struct {
 	stopwatch
 	t   *testing.T
 	s   *fsm.State
@@ -20,9 +20,9 @@ type watched struct {
 
 func epoch(n uint64) fsm.Epoch { return fsm.Epoch{Inc: 1, N: n} }
 
-func (w *watched) wait(ms time.Duration) { w.now = w.now.Add(ms * time.Millisecond) }
+func (w *timedNode) wait(ms time.Duration) { w.now = w.now.Add(ms * time.Millisecond) }
 
-func (w *watched) apply(ms time.Duration, all ...fsm.Command) {
+func (w *timedNode) apply(ms time.Duration, all ...fsm.Command) {
 	w.t.Helper()
 	for _, c := range all {
 		w.wait(ms)
@@ -31,92 +31,92 @@ func (w *watched) apply(ms time.Duration, all ...fsm.Command) {
 		if !res.OK {
 			w.t.Fatalf("%s: %s", c.Kind(), res.Reason)
 		}
-		w.entry(w.now, w.s, next)
+		w.onApplied(w.now, w.s, next)
 		w.s = next
 	}
 }
 
-func (w *watched) ticks(n int) {
+func (w *timedNode) ticks(n int) {
 	for range n {
 		w.apply(500, fsm.Tick{})
 	}
 }
 
-func (w *watched) elect(to fsm.NodeID, n uint64) {
+func (w *timedNode) elect(to fsm.NodeID, n uint64) {
 	w.apply(100, fsm.GrantCmd{Prev: w.s.Groups[0].Epoch, Holder: to, Instance: "i", TTL: 20 * time.Second},
 		fsm.Promoted{Epoch: epoch(n), Timeline: fsm.Timeline(n + 1)}, fsm.SyncConfirm{Epoch: epoch(n)})
 }
 
-func (w *watched) leadLong() {
-	w.lead(w.now)
+func (w *timedNode) leadLong() {
+	w.onTermBegin(w.now)
 	w.ticks(10)
-	w.alive(0, signs{keepalive: w.now})
+	w.setSignsOfLife(0, signsOfLife{keepalive: w.now})
 }
 
 func TestStopwatch(t *testing.T) {
 	revoke, release := fsm.Revoke{Epoch: epoch(1), Early: true, Rule: "C130", Class: decide.ClassHolderDead, Silent: time.Second}, fsm.Release{Epoch: epoch(1)}
 	for name, x := range map[string]struct {
-		lose func(*watched)
+		lose func(*timedNode)
 		want string // before the election, which takes 300 ms
 		gap  int64
 	}{
-		"host lost": {func(w *watched) {
+		"host lost": {func(w *timedNode) {
 			w.leadLong()
 			w.apply(1000, revoke)
-			w.decided(0, Decision{At: w.now, Rule: "C310", Class: decide.ClassNoQuorum})
+			w.onDecision(0, Decision{At: w.now, Rule: "C310", Class: decide.ClassNoQuorum})
 		}, "0 last_keepalive, 1000 revoked C130, 1000 election_waiting C310", 1300},
-		"with the Raft leader": {func(w *watched) {
+		"with the Raft leader": {func(w *timedNode) {
 			w.apply(900, fsm.Tick{}) // its last entry, which the winner commits
-			w.lead(w.now)
+			w.onTermBegin(w.now)
 			w.apply(1000, revoke)
 		}, "0 last_leader_contact, 900 leader_elected, 1900 revoked C130", 2200},
-		"Raft leader lost in the middle": {func(w *watched) {
+		"Raft leader lost in the middle": {func(w *timedNode) {
 			w.apply(500, revoke)
 			w.wait(800)
-			w.lead(w.now)
+			w.onTermBegin(w.now)
 		}, "0 last_keepalive, 1000 revoked C130, 1800 leader_elected", 2100},
-		"only the agent lost": {func(w *watched) {
+		"only the agent lost": {func(w *timedNode) {
 			w.leadLong()
-			w.alive(0, signs{w.now, w.now.Add(18500 * time.Millisecond)})
+			w.setSignsOfLife(0, signsOfLife{w.now, w.now.Add(18500 * time.Millisecond)})
 			w.ticks(40)
 			w.apply(0, fsm.Expire{Epoch: epoch(1)})
 		}, "0 last_probe C135, 1500 expired", 1800},
-		"PostgreSQL crashed": {func(w *watched) { w.leadLong(); w.apply(200, release) }, "0 released R115", 300},
-		"no majority for a minute": {func(w *watched) {
+		"PostgreSQL crashed": {func(w *timedNode) { w.leadLong(); w.apply(200, release) }, "0 released R115", 300},
+		"no majority for a minute": {func(w *timedNode) {
 			w.apply(60_000, fsm.Tick{})
-			w.lead(w.now)
+			w.onTermBegin(w.now)
 			w.apply(100, release)
 		}, "at least, 0 fenced R110, 41500 leader_elected, 41600 released R115", 41900},
-		"stopped by hand during maintenance": {func(w *watched) {
+		"stopped by hand during maintenance": {func(w *timedNode) {
 			w.leadLong()
 			during, g := fsm.NewState(), w.s.Groups[0]
 			g.Maintenance = &fsm.Maintenance{}
 			during.Groups = map[fsm.GroupID]fsm.Group{0: g}
-			w.entry(w.now, during, w.s)
+			w.onApplied(w.now, during, w.s)
 			w.apply(200, release)
 		}, "at least, 0 released R115", 300},
-		"lost with the majority": {func(w *watched) {
+		"lost with the majority": {func(w *timedNode) {
 			w.wait(18_000)
 			w.ticks(41)
 			w.apply(0, fsm.Expire{Epoch: epoch(1)})
 		}, "at least, 0 last_keepalive, 20000 expired", 20300},
-		"all nodes restarted": {func(w *watched) {
+		"all nodes restarted": {func(w *timedNode) {
 			w.applied = nil
 			w.apply(1, fsm.Tick{}, fsm.Tick{})
-			w.lead(w.now)
+			w.onTermBegin(w.now)
 			w.apply(1000, revoke)
 		}, "at least, 0 leader_elected, 1000 revoked C130", 1300},
-		"the log is replayed": {func(w *watched) { w.applied = nil; w.apply(1, revoke) }, "", 0},
+		"the log is replayed": {func(w *timedNode) { w.applied = nil; w.apply(1, revoke) }, "", 0},
 	} {
 		t.Run(name, func(t *testing.T) {
-			w := &watched{t: t, s: fsm.NewState(), now: time.Now()}
+			w := &timedNode{t: t, s: fsm.NewState(), now: time.Now()}
 			w.apply(1, fsm.Bootstrap{ClusterID: "c", Incarnation: 1, Settings: fsm.DefaultSettings(), Node: fsm.Node{ID: "a", Name: "a", Protocol: fsm.Protocol}, Token: &fsm.Token{ID: "t", Uses: 1}},
 				fsm.Join{Node: fsm.Node{ID: "b", Name: "b", Peer: "b", Protocol: fsm.Protocol}, Token: "t"}, fsm.Claim{Node: "a"}, fsm.Initialised{Node: "a", SystemID: "1", Timeline: 1})
 			w.elect("a", 1)
 			w.ticks(10)
 			x.lose(w)
 			w.elect("b", 2)
-			c, ok := w.take(w.s, 0)
+			c, ok := w.takeTiming(w.s, 0)
 			if ok != (x.want != "") {
 				t.Fatalf("timed: %v, %+v", ok, c)
 			} else if !ok {
@@ -141,7 +141,7 @@ func TestStopwatch(t *testing.T) {
 func TestProbesDoNotFloodTheDecisions(t *testing.T) {
 	var past []Decision
 	for class := range strings.FieldsSeq(strings.Repeat("held probing ", 80) + "holder_dead") {
-		past = remember(past, Decision{Class: fsm.RuleClass(class)})
+		past = appendDecision(past, Decision{Class: fsm.RuleClass(class)})
 	}
 	if len(past) != 4 || past[3].Class != decide.ClassHolderDead {
 		t.Errorf("%+v", past)
