@@ -95,7 +95,7 @@ func newApp(f *cmdutil.Factory) *cli.App {
 		Commands: slices.Concat(
 			access.Commands(f), backup.Commands(f), citus.Commands(f), config.Commands(f), host.Commands(f),
 			inspect.Commands(f), operate.Commands(f),
-			[]*cli.Command{demoVerb(f), completionVerb(f), manpagesVerb(f), namesVerb(f)},
+			[]*cli.Command{demoCommand(f), completionVerb(f), manpagesVerb(f), namesVerb(f)},
 		),
 		Before: checkGlobalFlags,
 		Action: func(c *cli.Context) error {

@@ -2,6 +2,7 @@ package access
 
 import (
 	"cmp"
+	"context"
 	"fmt"
 	"io"
 	"path/filepath"
@@ -24,54 +25,53 @@ func loginVerb(f *cmdutil.Factory) *cli.Command {
 			"Example:\n   matriarch login 10.0.0.11:7400 --token mt1....\n   matriarch --context prod login 10.0.0.11:7400 --token-file -",
 		Flags: cmdutil.TokenFlags("the `TOKEN` that 'matriarch user add' printed"),
 		Action: func(c *cli.Context) error {
-			args := c.Args().Slice()
 			token, err := cmdutil.ReadToken(c)
 			if err != nil {
 				return err
 			}
-			return login(c, f, append(args, token.Server)[0], token)
+			return login(c.Context, f, cmp.Or(c.Args().First(), token.Server), token)
 		},
 	}
 }
 
-func login(c *cli.Context, f *cmdutil.Factory, addr string, token pki.Token) error {
-	a := &cmdutil.UserContext{Name: cmp.Or(c.String("context"), "default"), ClusterID: token.ClusterID}
-	if !cmdutil.ValidContextName.MatchString(a.Name) {
-		return cmdutil.Usagef("context %q: a name has 1 to 63 letters, digits, dots, dashes and underscores", a.Name)
+func login(ctx context.Context, f *cmdutil.Factory, addr string, token pki.Token) error {
+	saved := &cmdutil.UserContext{Name: cmp.Or(f.ContextName, "default"), ClusterID: token.ClusterID}
+	if !cmdutil.ValidContextName.MatchString(saved.Name) {
+		return cmdutil.Usagef("context %q: a name has 1 to 63 letters, digits, dots, dashes and underscores", saved.Name)
 	}
-	if old, err := cmdutil.ReadContext(a.Name); err == nil && old.ClusterID != a.ClusterID {
-		return fmt.Errorf("login: context %s is for cluster %s, the token for %s: give this one a name, as in 'matriarch --context NAME login ...'", a.Name, old.ClusterID, a.ClusterID)
+	if old, err := cmdutil.ReadContext(saved.Name); err == nil && old.ClusterID != saved.ClusterID {
+		return fmt.Errorf("login: context %s is for cluster %s, the token for %s: give this one a name, as in 'matriarch --context NAME login ...'", saved.Name, old.ClusterID, saved.ClusterID)
 	}
 	key, keyPEM, err := transport.NewUserKey()
 	if err != nil {
 		return fmt.Errorf("login: %w", err)
 	}
-	pending, err := a.CreateFile()
+	pending, err := saved.CreateFile()
 	if err != nil {
 		return err
 	}
 	defer func() { _ = pending.Cleanup() }() // does nothing once it is written
-	res, err := transport.Login(c.Context, transport.TCP{}, addr, token, key)
+	res, err := transport.Login(ctx, transport.TCP{}, addr, token, key)
 	if err != nil {
 		return err
 	}
-	a.User, a.Key, a.CAs = res.User, string(keyPEM), string(res.CAs)
-	a.Nodes = append([]string{addr}, slices.DeleteFunc(res.Nodes, func(n string) bool { return n == addr })...)
-	if err := a.Commit(pending); err != nil {
+	saved.User, saved.Key, saved.CAs = res.User, string(keyPEM), string(res.CAs)
+	saved.Nodes = append([]string{addr}, slices.DeleteFunc(res.Nodes, func(n string) bool { return n == addr })...)
+	if err := saved.Commit(pending); err != nil {
 		return err
 	}
-	text, err := useFirst(a.Name)
+	text, err := useFirst(saved.Name)
 	if err != nil {
 		return err
 	}
-	return f.Done("%s may work on cluster %s from here, as %s: %s", a.User, a.ClusterID, res.Role, text)
+	return f.Done("%s may work on cluster %s from here, as %s: %s", saved.User, saved.ClusterID, res.Role, text)
 }
 
 // useFirst uses a new context where none is in use: verbs must not go to another cluster than before unasked.
 func useFirst(name string) (text string, err error) {
-	now := cmdutil.CurrentContext()
-	if _, err := cmdutil.ReadContext(now); err == nil && now != name {
-		return fmt.Sprintf("context %s stays in use; 'matriarch context use %s' changes that, 'matriarch --context %s' is for one command", now, name, name), nil
+	current := cmdutil.CurrentContext()
+	if _, err := cmdutil.ReadContext(current); err == nil && current != name {
+		return fmt.Sprintf("context %s stays in use; 'matriarch context use %s' changes that, 'matriarch --context %s' is for one command", current, name, name), nil
 	}
 	return fmt.Sprintf("context %s is in use", name), cmdutil.SetCurrentContext(name)
 }
@@ -81,23 +81,14 @@ func contextVerb(f *cmdutil.Factory) *cli.Command {
 		Name: "context", Usage: "choose among the clusters that this account has logged in to", Category: "Look",
 		Description: "A context is a cluster and this account's key to it. 'matriarch --context NAME' uses one for one command. On a node, without --context, commands are about that node's cluster.\nExample:\n   matriarch context use prod",
 		Subcommands: []*cli.Command{
-			{Name: "list", Usage: "show the contexts", Description: "Asks no node.\nExample:\n   matriarch context list", Action: func(c *cli.Context) error { return contextList(f) }, Flags: []cli.Flag{cmdutil.GridFlag(contextHeader)}},
+			{Name: "list", Usage: "show the contexts", Description: "Asks no node.\nExample:\n   matriarch context list", Action: f.Action(listContexts), Flags: []cli.Flag{cmdutil.GridFlag(contextHeader)}},
 			{
 				Name: "use", Usage: "have commands use a context from now on", ArgsUsage: "NAME", Description: "Example:\n   matriarch context use prod",
-				Action: func(c *cli.Context) error {
-					args := c.Args().Slice()
-					if _, err := cmdutil.ReadContext(args[0]); err != nil {
-						return err
-					}
-					if err := cmdutil.SetCurrentContext(args[0]); err != nil {
-						return err
-					}
-					return f.Done("context %s is in use", args[0])
-				},
+				Action: func(c *cli.Context) error { return useContext(f, c.Args().First()) },
 			},
 			{
 				Name: "remove", Usage: "forget a context and its key", ArgsUsage: "NAME",
-				Description: "The cluster still knows the key: 'matriarch user remove' ends that.\nExample:\n   matriarch context remove prod", Action: func(c *cli.Context) error { return contextRemove(c, f) },
+				Description: "The cluster still knows the key: 'matriarch user remove' ends that.\nExample:\n   matriarch context remove prod", Action: func(c *cli.Context) error { return removeContext(f, c.Args().First()) },
 			},
 		},
 	}
@@ -113,7 +104,7 @@ type contextView struct {
 
 var contextHeader = []string{"In use", "Context", "User", "Cluster", "Nodes"}
 
-func contextList(f *cmdutil.Factory) error {
+func listContexts(_ context.Context, f *cmdutil.Factory) error {
 	pattern, err := cmdutil.ContextPath("*.json")
 	if err != nil {
 		return err
@@ -124,15 +115,15 @@ func contextList(f *cmdutil.Factory) error {
 	}
 	out := []contextView{}
 	for _, file := range files {
-		a, err := cmdutil.ReadContext(strings.TrimSuffix(filepath.Base(file), ".json"))
+		saved, err := cmdutil.ReadContext(strings.TrimSuffix(filepath.Base(file), ".json"))
 		if err != nil {
 			fmt.Fprintln(f.Err, "matriarch:", err)
 			continue
 		}
-		out = append(out, contextView{a.Name, a.Name == cmdutil.CurrentContext(), a.User, a.ClusterID, a.Nodes})
+		out = append(out, contextView{saved.Name, saved.Name == cmdutil.CurrentContext(), saved.User, saved.ClusterID, saved.Nodes})
 	}
 	return f.Print(out, func(w io.Writer) {
-		rows := make([][]string, 0, len(out))
+		var rows [][]string
 		for _, x := range out {
 			mark := ""
 			if x.InUse {
@@ -144,10 +135,19 @@ func contextList(f *cmdutil.Factory) error {
 	})
 }
 
-func contextRemove(c *cli.Context, f *cmdutil.Factory) error {
-	args := c.Args().Slice()
-	if err := cmdutil.RemoveContext(args[0]); err != nil {
+func useContext(f *cmdutil.Factory, name string) error {
+	if _, err := cmdutil.ReadContext(name); err != nil {
 		return err
 	}
-	return f.Done("context %s is removed", args[0])
+	if err := cmdutil.SetCurrentContext(name); err != nil {
+		return err
+	}
+	return f.Done("context %s is in use", name)
+}
+
+func removeContext(f *cmdutil.Factory, name string) error {
+	if err := cmdutil.RemoveContext(name); err != nil {
+		return err
+	}
+	return f.Done("context %s is removed", name)
 }

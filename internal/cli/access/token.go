@@ -12,9 +12,9 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"matriarch/fsm"
+	"matriarch/internal/admin"
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/cli/render"
-	"matriarch/transport/pki"
 )
 
 func tokenVerb(f *cmdutil.Factory) *cli.Command {
@@ -25,7 +25,7 @@ func tokenVerb(f *cmdutil.Factory) *cli.Command {
 			{
 				Name: "list", Usage: "show the tokens",
 				Description: "Shows each token's remaining time and uses; secrets are not kept anywhere.\nExample:\n   matriarch token list",
-				Action:      func(c *cli.Context) error { return tokenList(c.Context, f) },
+				Action:      f.Action(listTokens),
 				Flags:       []cli.Flag{cmdutil.GridFlag(tokenHeader)},
 			},
 			{
@@ -35,12 +35,14 @@ func tokenVerb(f *cmdutil.Factory) *cli.Command {
 					&cli.DurationFlag{Name: "ttl", Usage: "how long the token is valid", Value: 24 * time.Hour},
 					&cli.IntFlag{Name: "uses", Usage: "how many hosts may join by it", Value: 20},
 				},
-				Action: func(c *cli.Context) error { return tokenCreate(c, f) },
+				Action: func(c *cli.Context) error {
+					return createToken(c.Context, f, c.Duration("ttl"), c.Int("uses"))
+				},
 			},
 			{
 				Name: "revoke", Usage: "revoke a token", ArgsUsage: "ID",
 				Description: "Hosts that have joined by it stay.\nExample:\n   matriarch token revoke a1b2c3d4",
-				Action:      func(c *cli.Context) error { return tokenRevoke(c, f) },
+				Action:      func(c *cli.Context) error { return revokeToken(c.Context, f, c.Args().First()) },
 			},
 		},
 	}
@@ -57,12 +59,8 @@ type tokenView struct {
 
 var tokenHeader = []string{"ID", "State", "Uses left", "Expires", "Made"}
 
-func tokenList(ctx context.Context, f *cmdutil.Factory) error {
-	cl, err := f.Client()
-	if err != nil {
-		return err
-	}
-	st, err := cl.Status(ctx)
+func listTokens(ctx context.Context, f *cmdutil.Factory) error {
+	_, st, err := f.Status(ctx)
 	if err != nil {
 		return err
 	}
@@ -71,7 +69,7 @@ func tokenList(ctx context.Context, f *cmdutil.Factory) error {
 		out = append(out, viewToken(st.State.Tokens[id], f.Now()))
 	}
 	return f.Print(out, func(w io.Writer) {
-		rows := make([][]string, 0, len(out))
+		var rows [][]string
 		for _, t := range out {
 			rows = append(rows, []string{t.ID, t.State, strconv.Itoa(t.Uses), render.Time(t.Expires), render.Time(t.Made)})
 		}
@@ -99,8 +97,7 @@ type tokenMade struct {
 	Uses    int       `json:"uses"`
 }
 
-func tokenCreate(c *cli.Context, f *cmdutil.Factory) error {
-	ttl, uses := c.Duration("ttl"), c.Int("uses")
+func createToken(ctx context.Context, f *cmdutil.Factory, ttl time.Duration, uses int) error {
 	if ttl < time.Minute || ttl > 365*24*time.Hour || uses < 1 || uses > 10000 {
 		return cmdutil.Usagef("ttl %s and uses %d: from 1m to a year, from 1 to 10000", ttl, uses)
 	}
@@ -108,31 +105,41 @@ func tokenCreate(c *cli.Context, f *cmdutil.Factory) error {
 	if err != nil {
 		return err
 	}
-	now := f.Now().UTC().Truncate(time.Second)
-	t, addr, err := newToken(c.Context, f, cl, now.Add(ttl))
+	token, err := issueToken(ctx, f, ttl, uses)
 	if err != nil {
 		return err
 	}
-	text, err := t.Encode()
-	if err != nil {
+	if err := f.Submit(ctx, cl, fsm.TokenPut{Token: token.Record}); err != nil {
 		return err
 	}
-	put := fsm.TokenPut{Token: fsm.Token{ID: t.ID, Hash: pki.HashSecret(t.Secret), Expires: now.Add(ttl), Uses: uses, Made: now}}
-	if err := f.Submit(c.Context, cl, put); err != nil {
-		return err
-	}
-	made := tokenMade{ID: t.ID, Token: text, Join: cmdutil.TokenCommandLine("join", addr, text), Expires: now.Add(ttl), Uses: uses}
+	made := tokenMade{token.Record.ID, token.Text, token.CommandLine("join"), token.Record.Expires, uses}
 	return f.Print(made, func(w io.Writer) {
-		fmt.Fprintf(w, "%s\n\nRun this on the new host, with --name and --group. Good until %s for %d hosts; revoke it with: matriarch token revoke %s\n", made.Join,
-			render.Time(made.Expires), uses, made.ID)
+		fmt.Fprintf(w, "%s\n\nRun this on the new host, with --name and --group. Good until %s for %d hosts; "+
+			"revoke it with: matriarch token revoke %s\n", made.Join, render.Time(made.Expires), uses, made.ID)
 	})
 }
 
-func tokenRevoke(c *cli.Context, f *cmdutil.Factory) error {
-	args := c.Args().Slice()
+// issueToken makes a join token or a login token that leads to the first node that answers.
+func issueToken(ctx context.Context, f *cmdutil.Factory, ttl time.Duration, uses int) (cmdutil.IssuedToken, error) {
+	cl, st, err := f.Status(ctx)
+	if err != nil {
+		return cmdutil.IssuedToken{}, err
+	}
+	n, _ := st.Me()
+	keys, err := admin.Keys.Send(ctx, cl, n, admin.KeysRequest{Do: admin.KeysShow})
+	if err != nil {
+		return cmdutil.IssuedToken{}, fmt.Errorf("%s: learn the cluster's CA: %w", f.Command, err)
+	}
+	if keys.Report.Next != "" || keys.Report.Old != "" {
+		fmt.Fprintln(f.Err, "The cluster's CA is being replaced ('matriarch ca rotate'): the end of that revokes this token.")
+	}
+	return f.IssueToken(st.State.Cluster.ID, keys.Report.Signing, n.Peer, ttl, uses)
+}
+
+func revokeToken(ctx context.Context, f *cmdutil.Factory, id string) error {
 	cl, err := f.Client()
 	if err != nil {
 		return err
 	}
-	return f.Apply(c.Context, cl, fsm.TokenDrop{ID: args[0]}, "token %s is revoked", args[0])
+	return f.Apply(ctx, cl, fsm.TokenDrop{ID: id}, "token %s is revoked", id)
 }

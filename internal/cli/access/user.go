@@ -13,10 +13,8 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"matriarch/fsm"
-	"matriarch/internal/admin"
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/cli/render"
-	"matriarch/transport/pki"
 )
 
 func userVerb(f *cmdutil.Factory) *cli.Command {
@@ -33,29 +31,24 @@ func userVerb(f *cmdutil.Factory) *cli.Command {
 				Name: "add", Usage: "print a login command for a user", ArgsUsage: "NAME",
 				Description: "The line is for the user's machine, and good once, within an hour. For a user that is known, the new key takes the place of the old one.\n" +
 					"Example:\n   matriarch user add anna --role operator --for 90d",
-				Flags:  []cli.Flag{role, &cli.StringFlag{Name: "for", Usage: "end the access after this `TIME`, as 90d, 12h or never; without: as before, and never for a new user"}},
-				Action: func(c *cli.Context) error { return userAdd(c, f) },
+				Flags: []cli.Flag{role, &cli.StringFlag{Name: "for", Usage: "end the access after this `TIME`, as 90d, 12h or never; without: as before, and never for a new user"}},
+				Action: func(c *cli.Context) error {
+					user := fsm.User{Name: c.Args().First(), Role: fsm.Role(c.String("role"))}
+					return addUser(c.Context, f, user, c.String("for"))
+				},
 			},
-			{Name: "list", Usage: "show the users", Description: "Example:\n   matriarch user list", Action: func(c *cli.Context) error { return userList(c.Context, f) }, Flags: []cli.Flag{cmdutil.GridFlag(userHeader)}},
+			{Name: "list", Usage: "show the users", Description: "Example:\n   matriarch user list", Action: f.Action(listUsers), Flags: []cli.Flag{cmdutil.GridFlag(userHeader)}},
 			{
 				Name: "set-role", Usage: "change what a user may do", ArgsUsage: "NAME ROLE", Description: "From the next call on.\nExample:\n   matriarch user set-role anna viewer",
-				Action: func(c *cli.Context) error { return userSetRole(c, f) },
+				Action: func(c *cli.Context) error {
+					return setUserRole(c.Context, f, c.Args().Get(0), fsm.Role(c.Args().Get(1)))
+				},
 			},
 			{
 				Name: "remove", Usage: "revoke a user's access", ArgsUsage: "NAME",
 				Description: "At once, and what the user has under way is given up where that is possible. An admin may have kept the CA's key: see 'matriarch ca rotate'.\nExample:\n   matriarch user remove anna",
 				Flags:       []cli.Flag{cmdutil.YesFlag()},
-				Action: func(c *cli.Context) error {
-					args := c.Args().Slice()
-					cl, err := f.Client()
-					if err != nil {
-						return err
-					}
-					if err := f.Confirm("yes", fmt.Sprintf("User %s loses the access at once.", args[0])); err != nil {
-						return err
-					}
-					return f.Apply(c.Context, cl, fsm.UserDrop{Name: args[0], By: cmdutil.Operator()}, "user %s has no access any more", args[0])
-				},
+				Action:      func(c *cli.Context) error { return removeUser(c.Context, f, c.Args().First()) },
 			},
 		},
 	}
@@ -76,44 +69,41 @@ type userMade struct {
 	Expires time.Time `json:"expires"`
 }
 
-func userAdd(c *cli.Context, f *cmdutil.Factory) error {
-	args := c.Args().Slice()
+// addUser adds a user, or gives a known user a new login token. An empty lifetime keeps a known user's expiry.
+func addUser(ctx context.Context, f *cmdutil.Factory, u fsm.User, lifetime string) error {
 	now := f.Now().UTC().Truncate(time.Second)
-	u := fsm.User{Name: args[0], Role: fsm.Role(c.String("role"))}
-	if text := c.String("for"); text != "" && text != forEver {
-		last, err := days(text)
+	if lifetime != "" && lifetime != forEver {
+		d, err := days(lifetime)
 		if err != nil {
 			return cmdutil.Usagef("--for: %v", err)
 		}
-		u.Expires = now.Add(last)
+		u.Expires = now.Add(d)
 	}
 	if !slices.Contains(fsm.Roles(), u.Role) {
 		return cmdutil.Usagef("--role %q: use viewer, operator or admin", u.Role)
 	}
-	cl, st, err := f.Cluster(c.Context)
+	cl, st, err := f.Cluster(ctx)
 	if err != nil {
 		return err
 	}
-	if known := st.State.Users[u.Name]; c.String("for") == "" {
-		if u.Expires = known.Expires; !u.Expires.IsZero() && !now.Before(u.Expires) {
-			return cmdutil.Usagef("the access of %s ended at %s: say with --for how long the new one lasts, as 90d or %s", u.Name, render.Time(u.Expires), forEver)
+	if lifetime == "" {
+		if u.Expires = st.State.Users[u.Name].Expires; !u.Expires.IsZero() && !now.Before(u.Expires) {
+			return cmdutil.Usagef("the access of %s ended at %s: say with --for how long the new one lasts, as 90d or %s",
+				u.Name, render.Time(u.Expires), forEver)
 		}
 	}
-	t, addr, err := newToken(c.Context, f, cl, now.Add(loginLimit))
+	token, err := issueToken(ctx, f, loginLimit, 1)
 	if err != nil {
 		return err
 	}
-	text, err := t.Encode()
-	if err != nil {
+	u.Token = &token.Record
+	if err := f.Submit(ctx, cl, fsm.UserPut{User: u, By: cmdutil.Operator()}); err != nil {
 		return err
 	}
-	u.Token = &fsm.Token{ID: t.ID, Hash: pki.HashSecret(t.Secret), Expires: now.Add(loginLimit), Uses: 1, Made: now}
-	if err := f.Submit(c.Context, cl, fsm.UserPut{User: u, By: cmdutil.Operator()}); err != nil {
-		return err
-	}
-	made := userMade{User: u.Name, Role: u.Role, Token: text, Login: cmdutil.TokenCommandLine("login", addr, text), Expires: u.Token.Expires}
+	made := userMade{u.Name, u.Role, token.Text, token.CommandLine("login"), u.Token.Expires}
 	return f.Print(made, func(w io.Writer) {
-		fmt.Fprintf(w, "%s\n\nRun this on the machine of %s, who may then do what the role %s allows. Good once, until %s.\n", made.Login, u.Name, u.Role, render.Time(made.Expires))
+		fmt.Fprintf(w, "%s\n\nRun this on the machine of %s, who may then do what the role %s allows. "+
+			"Good once, until %s.\n", made.Login, u.Name, u.Role, render.Time(made.Expires))
 	})
 }
 
@@ -129,23 +119,6 @@ func days(text string) (time.Duration, error) {
 		return 0, fmt.Errorf("%q is not a time of a minute or more: write 90d or 12h", text)
 	}
 	return d, nil
-}
-
-// newToken makes a token that leads to the node that answers.
-func newToken(ctx context.Context, f *cmdutil.Factory, cl cmdutil.Client, expires time.Time) (t pki.Token, addr string, err error) {
-	st, err := cl.Status(ctx)
-	if err != nil {
-		return t, "", err
-	}
-	n, _ := st.Me()
-	k, err := admin.Keys.Send(ctx, cl, n, admin.KeysRequest{Do: admin.KeysShow})
-	if err != nil {
-		return t, "", fmt.Errorf("%s: learn the cluster's CA: %w", f.Command, err)
-	}
-	if k.Report.Next != "" || k.Report.Old != "" {
-		fmt.Fprintln(f.Err, "The cluster's CA is being replaced ('matriarch ca rotate'): the end of that revokes this token.")
-	}
-	return pki.NewToken(st.State.Cluster.ID, k.Report.Signing, expires, n.Peer), n.Peer, nil
 }
 
 type userView struct {
@@ -171,7 +144,7 @@ func viewUser(u fsm.User, now time.Time) userView {
 
 var userHeader = []string{"User", "Role", "State", "Ends"}
 
-func userList(ctx context.Context, f *cmdutil.Factory) error {
+func listUsers(ctx context.Context, f *cmdutil.Factory) error {
 	_, st, err := f.Cluster(ctx)
 	if err != nil {
 		return err
@@ -181,7 +154,7 @@ func userList(ctx context.Context, f *cmdutil.Factory) error {
 		out = append(out, viewUser(st.State.Users[name], f.Now()))
 	}
 	return f.Print(out, func(w io.Writer) {
-		rows := make([][]string, 0, len(out))
+		var rows [][]string
 		for _, u := range out {
 			until := "never"
 			if !u.Expires.IsZero() {
@@ -193,16 +166,26 @@ func userList(ctx context.Context, f *cmdutil.Factory) error {
 	})
 }
 
-func userSetRole(c *cli.Context, f *cmdutil.Factory) error {
-	args := c.Args().Slice()
-	cl, st, err := f.Cluster(c.Context)
+func setUserRole(ctx context.Context, f *cmdutil.Factory, name string, role fsm.Role) error {
+	cl, st, err := f.Cluster(ctx)
 	if err != nil {
 		return err
 	}
-	u, known := st.State.Users[args[0]]
+	u, known := st.State.Users[name]
 	if !known {
-		return fmt.Errorf("set-role: there is no user %q: 'matriarch user list' shows them", args[0])
+		return fmt.Errorf("set-role: there is no user %q: 'matriarch user list' shows them", name)
 	}
-	u.Role, u.Token = fsm.Role(args[1]), nil
-	return f.Apply(c.Context, cl, fsm.UserPut{User: u, By: cmdutil.Operator()}, "user %s is %s", u.Name, u.Role)
+	u.Role, u.Token = role, nil
+	return f.Apply(ctx, cl, fsm.UserPut{User: u, By: cmdutil.Operator()}, "user %s is %s", u.Name, u.Role)
+}
+
+func removeUser(ctx context.Context, f *cmdutil.Factory, name string) error {
+	cl, err := f.Client()
+	if err != nil {
+		return err
+	}
+	if err := f.Confirm("yes", fmt.Sprintf("User %s loses the access at once.", name)); err != nil {
+		return err
+	}
+	return f.Apply(ctx, cl, fsm.UserDrop{Name: name, By: cmdutil.Operator()}, "user %s has no access any more", name)
 }

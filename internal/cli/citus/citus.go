@@ -2,7 +2,6 @@ package citus
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"strconv"
 	"strings"
@@ -31,7 +30,9 @@ func citusVerb(f *cmdutil.Factory) *cli.Command {
 					databaseFlag(), cmdutil.ColumnsFlag(citusColumns.Names()),
 					&cli.BoolFlag{Name: "check", Usage: "exit with 1 if a node does not answer or anything differs"},
 				},
-				Action: onCitus(f, 0, citusStatus),
+				Action: func(c *cli.Context) error {
+					return showStatus(c.Context, f, c.String("database"), c.Bool("check"))
+				},
 			},
 			{
 				Name: "rebalance", Usage: "spread shards over the groups",
@@ -43,13 +44,34 @@ func citusVerb(f *cmdutil.Factory) *cli.Command {
 					&cli.BoolFlag{Name: "plan", Aliases: []string{"dry-run"}, Usage: "say what would move, and change nothing"},
 					&cli.BoolFlag{Name: "stop", Usage: "cancel the running job; moved shards stay where they are"},
 				),
-				Action: onCitus(f, 0, citusRebalance),
+				Action: func(c *cli.Context) error {
+					opts, err := readMoveFlags(c)
+					switch {
+					case err != nil:
+						return err
+					case c.Bool("plan") && c.Bool("stop"):
+						return cmdutil.Usagef("--plan and --stop: give one of them")
+					case c.Bool("stop"):
+						return stopMoves(c.Context, f, opts.request)
+					}
+					return rebalance(c.Context, f, opts, c.Bool("plan"))
+				},
 			},
 			{
 				Name: "drain", Usage: "move all shards away from a worker group", ArgsUsage: "GROUP",
 				Description: "The group takes no new shards, either. It stays a part of the cluster.\nExample:\n   matriarch citus drain 2 --watch\n   matriarch citus drain 2 --undo",
 				Flags:       append(moveFlags(), &cli.BoolFlag{Name: "undo", Usage: "let it take shards again; nothing moves before the next rebalance"}),
-				Action:      onCitus(f, 1, citusDrain),
+				Action: withGroupArgument(func(c *cli.Context, group fsm.GroupID) error {
+					opts, err := readMoveFlags(c)
+					if err != nil {
+						return err
+					}
+					opts.request.Group = group
+					if c.Bool("undo") {
+						return undrainGroup(c.Context, f, opts.request)
+					}
+					return drainGroup(c.Context, f, opts)
+				}),
 			},
 			{
 				Name: "remove-group", Usage: "take a drained worker group out of the metadata", ArgsUsage: "GROUP",
@@ -58,13 +80,17 @@ func citusVerb(f *cmdutil.Factory) *cli.Command {
 				Flags: []cli.Flag{cmdutil.YesFlag(), &cli.BoolFlag{
 					Name: "drop-copies", Usage: "give up the group's copies of shards that other groups have, too",
 				}},
-				Action: onCitus(f, 1, citusRemoveGroup),
+				Action: withGroupArgument(func(c *cli.Context, group fsm.GroupID) error {
+					return removeGroup(c.Context, f, group, c.Bool("drop-copies"))
+				}),
 			},
 			{
 				Name: "add-group", Usage: "take a retired worker group back", ArgsUsage: "GROUP",
 				Description: "A new group needs no command: it is registered when its first node joins.\nExample:\n   matriarch citus add-group 2",
 				Flags:       []cli.Flag{&cli.DurationFlag{Name: "wait", Usage: "how long to wait until it is registered", Value: time.Minute}},
-				Action:      onCitus(f, 1, citusAddGroup),
+				Action: withGroupArgument(func(c *cli.Context, group fsm.GroupID) error {
+					return addGroup(c.Context, f, group, c.Duration("wait"))
+				}),
 			},
 		},
 	}
@@ -84,81 +110,90 @@ func moveFlags() []cli.Flag {
 	}
 }
 
-// onCitus connects, and reads GROUP where there is one.
-func onCitus(f *cmdutil.Factory, groups int, do func(*cli.Context, *cmdutil.Factory, cmdutil.Client, fsm.GroupID) error) cli.ActionFunc {
-	return func(c *cli.Context) error {
-		args := c.Args().Slice()
-		var g int
-		if groups > 0 {
-			var err error
-			if g, err = strconv.Atoi(args[0]); err != nil || g < 0 {
-				return cmdutil.Usagef("GROUP %q must be a number, as 'matriarch list' shows it", args[0])
-			}
-		}
-		if m := c.String("mode"); m != "" && m != "auto" && m != "force_logical" && m != "block_writes" {
-			return cmdutil.Usagef("mode %q must be auto, force_logical or block_writes", m)
-		}
-		if every := c.Float64("interval"); c.IsSet("interval") && (every < 0.05 || every > 3600) {
-			return cmdutil.Usagef("interval %v must be 0.05 to 3600 seconds", every)
-		}
-		cl, err := f.Client()
-		if err != nil {
-			return err
-		}
-		return do(c, f, cl, fsm.GroupID(g))
-	}
+// moveOptions are the options of the commands that move shards.
+type moveOptions struct {
+	request  admin.CitusRequest
+	watch    bool
+	interval time.Duration
 }
 
-func citusAsk(c *cli.Context, g fsm.GroupID) admin.CitusRequest {
-	mode := c.String("mode")
-	if mode == "auto" {
+func readMoveFlags(c *cli.Context) (opts moveOptions, err error) {
+	mode, seconds := c.String("mode"), c.Float64("interval")
+	switch mode {
+	case "auto":
 		mode = ""
+	case "", "force_logical", "block_writes":
+	default:
+		return opts, cmdutil.Usagef("mode %q must be auto, force_logical or block_writes", mode)
 	}
-	return admin.CitusRequest{Database: c.String("database"), Group: g, Options: citus.RebalanceOptions{Strategy: c.String("strategy"), Mode: mode}}
+	if seconds < 0.05 || seconds > 3600 {
+		return opts, cmdutil.Usagef("interval %v must be 0.05 to 3600 seconds", seconds)
+	}
+	request := admin.CitusRequest{
+		Database: c.String("database"), Options: citus.RebalanceOptions{Strategy: c.String("strategy"), Mode: mode},
+	}
+	return moveOptions{request, c.Bool("watch"), time.Duration(seconds * float64(time.Second))}, nil
 }
 
-func leadCitus(ctx context.Context, f *cmdutil.Factory, cl cmdutil.Client, call *admin.CitusCall, req admin.CitusRequest) ([]admin.CitusAnswer, error) {
-	return cmdutil.CallLeader(ctx, f, cl, func(leader fsm.Node) ([]admin.CitusAnswer, error) { return call.Send(ctx, cl, leader, req) })
+// withGroupArgument returns an action that parses the argument GROUP first.
+func withGroupArgument(action func(*cli.Context, fsm.GroupID) error) cli.ActionFunc {
+	return func(c *cli.Context) error {
+		group, err := strconv.Atoi(c.Args().First())
+		if err != nil || group < 0 {
+			return cmdutil.Usagef("GROUP %q must be a number, as 'matriarch list' shows it", c.Args().First())
+		}
+		return action(c, fsm.GroupID(group))
+	}
 }
 
-// failures joins what went wrong in single databases.
-func failures(f *cmdutil.Factory, answers []admin.CitusAnswer) error {
-	var errs []error
+// callLeader sends a request that changes the metadata, which only the Raft leader may do.
+func callLeader(ctx context.Context, f *cmdutil.Factory, call *admin.CitusCall, req admin.CitusRequest) ([]admin.CitusAnswer, error) {
+	cl, err := f.Client()
+	if err != nil {
+		return nil, err
+	}
+	return cmdutil.CallLeader(ctx, f, cl, func(leader fsm.Node) ([]admin.CitusAnswer, error) {
+		return call.Send(ctx, cl, leader, req)
+	})
+}
+
+// joinDatabaseErrors returns one error with the failures of all databases, or nil if there were none.
+func joinDatabaseErrors(f *cmdutil.Factory, answers []admin.CitusAnswer) error {
+	var failures []string
 	for _, a := range answers {
 		if a.Error != "" {
-			errs = append(errs, errors.New(a.Error))
+			failures = append(failures, strings.ReplaceAll(a.Error, "\n", "; "))
 		}
 	}
-	if err := errors.Join(errs...); err != nil {
-		return fmt.Errorf("%s: %s", f.Command, strings.ReplaceAll(err.Error(), "\n", "; "))
+	if len(failures) == 0 {
+		return nil
 	}
-	return nil
+	return fmt.Errorf("%s: %s", f.Command, strings.Join(failures, "; "))
 }
 
-func citusRemoveGroup(c *cli.Context, f *cmdutil.Factory, cl cmdutil.Client, g fsm.GroupID) error {
-	st, err := cl.Cluster(c.Context)
+func removeGroup(ctx context.Context, f *cmdutil.Factory, g fsm.GroupID, dropCopies bool) error {
+	cl, st, err := f.Cluster(ctx)
 	if err != nil {
 		return err
 	}
-	warnOfUnreadSlots(c.Context, f, cl, st.State, g)
-	req := citusAsk(c, g)
-	req.DropCopies = c.Bool("drop-copies")
+	warnOfUnreadSlots(ctx, f, cl, st.State, g)
+	req := admin.CitusRequest{Group: g, DropCopies: dropCopies}
 	question := fmt.Sprintf("Group %d leaves the Citus metadata of every database. "+
 		"Its data directories stay as they are.", g)
-	if req.DropCopies {
+	if dropCopies {
 		question += " Each replicated shard that it holds will have one copy fewer."
 	}
 	if err := f.Confirm("yes", question); err != nil {
 		return err
 	}
-	if _, err := leadCitus(c.Context, f, cl, admin.CitusRemove, req); err != nil {
+	if _, err := callLeader(ctx, f, admin.CitusRemove, req); err != nil {
 		return err
 	}
 	return f.Done("group %d is out of the metadata; take its nodes out with 'matriarch remove NODE', or the group back with 'matriarch citus add-group %d'", g, g)
 }
 
-func citusAddGroup(c *cli.Context, f *cmdutil.Factory, cl cmdutil.Client, id fsm.GroupID) error {
-	st, err := cl.Cluster(c.Context)
+func addGroup(ctx context.Context, f *cmdutil.Factory, id fsm.GroupID, wait time.Duration) error {
+	cl, st, err := f.Cluster(ctx)
 	if err != nil {
 		return err
 	}
@@ -170,18 +205,15 @@ func citusAddGroup(c *cli.Context, f *cmdutil.Factory, cl cmdutil.Client, id fsm
 		return fmt.Errorf("add-group: group %d is not retired: it is registered by itself, see 'matriarch citus status'", id)
 	}
 	f.Warn(view.MissingSlotWarnings(st.State, id)...)
-	back := false
-	if err := f.Submit(c.Context, cl, fsm.GroupSet{Group: id, Retired: &back, By: cmdutil.Operator()}); err != nil {
+	if err := f.Submit(ctx, cl, fsm.GroupSet{Group: id, Retired: new(false), By: cmdutil.Operator()}); err != nil {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(c.Context, c.Duration("wait"))
-	defer cancel()
-	err = admin.Poll(ctx, admin.Often, func() (bool, error) {
+	err = cmdutil.Await(ctx, wait, func(ctx context.Context) (bool, error) {
 		answers, err := admin.CitusStatus.Send(ctx, cl, rpc.Nearest, admin.CitusRequest{})
 		return err == nil && registered(answers, id), nil
 	})
 	if err != nil {
-		return fmt.Errorf("add-group: group %d is taken back, but not registered after %s: see 'matriarch citus status'", id, c.Duration("wait"))
+		return fmt.Errorf("add-group: group %d is taken back, but not registered after %s: see 'matriarch citus status'", id, wait)
 	}
 	return f.Done("group %d is registered again; 'matriarch citus rebalance' gives it shards", id)
 }

@@ -2,15 +2,14 @@ package citus
 
 import (
 	"cmp"
+	"context"
 	"fmt"
 	"io"
+	"slices"
 	"strings"
 	"time"
 
-	"github.com/urfave/cli/v2"
-
 	"matriarch/citus"
-	"matriarch/fsm"
 	"matriarch/internal/admin"
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/cli/render"
@@ -19,89 +18,86 @@ import (
 	"matriarch/rpc"
 )
 
-func citusRebalance(c *cli.Context, f *cmdutil.Factory, cl cmdutil.Client, _ fsm.GroupID) error {
-	switch {
-	case c.Bool("plan") && c.Bool("stop"):
-		return cmdutil.Usagef("--plan and --stop: give one of them")
-	case c.Bool("stop"):
-		answers, err := leadCitus(c.Context, f, cl, admin.CitusStop, citusAsk(c, 0))
-		if err == nil {
-			err = failures(f, answers)
-		}
-		if err != nil {
-			return err
-		}
-		return f.Done("the running job is cancelled; shards that were moved stay where they are")
-	case c.Bool("watch"): // a job under way is joined
-		if jobs := activeJobs(c, cl); len(jobs) > 0 {
-			return watchMoves(c, f, cl, jobs)
+// rebalance spreads the shards over the groups, or only prints the moves if planOnly is set.
+func rebalance(ctx context.Context, f *cmdutil.Factory, opts moveOptions, planOnly bool) error {
+	cl, err := f.Client()
+	if err != nil {
+		return err
+	}
+	if opts.watch {
+		if jobs := fetchActiveJobs(ctx, cl, opts.request); len(jobs) > 0 {
+			return watchMoves(ctx, f, cl, opts, jobs)
 		}
 	}
-	plan, err := admin.CitusPlan.Send(c.Context, cl, rpc.Nearest, citusAsk(c, 0))
+	plan, err := admin.CitusPlan.Send(ctx, cl, rpc.Nearest, opts.request)
 	if err != nil {
 		return fmt.Errorf("rebalance: %w", err)
 	}
-	if err := failures(f, plan); err != nil {
+	if err := joinDatabaseErrors(f, plan); err != nil {
 		return err
 	}
-	st, err := cl.Cluster(c.Context)
+	st, err := cl.Cluster(ctx)
 	if err != nil {
 		return err
 	}
 	warnOfMissingSlots(f, st.State)
-	if c.Bool("plan") {
+	if planOnly {
 		return f.Print(plan, func(w io.Writer) { renderPlan(w, plan) })
 	}
 	if f.IsTable() {
 		renderPlan(f.Out, plan)
 	}
-	answers, err := leadCitus(c.Context, f, cl, admin.CitusRebalance, citusAsk(c, 0))
-	if err != nil {
-		return err
-	}
-	return started(c, f, cl, answers, "shards are balanced")
+	return startMoves(ctx, f, cl, admin.CitusRebalance, opts, "shards are balanced")
 }
 
-func citusDrain(c *cli.Context, f *cmdutil.Factory, cl cmdutil.Client, g fsm.GroupID) error {
-	if c.Bool("undo") {
-		answers, err := leadCitus(c.Context, f, cl, admin.CitusUndrain, citusAsk(c, g))
-		if err == nil {
-			err = failures(f, answers)
-		}
-		if err != nil {
-			return err
-		}
-		return f.Done("group %d takes shards again; nothing moves before the next 'matriarch citus rebalance'", g)
-	}
-	st, err := cl.Cluster(c.Context)
-	if err != nil {
+func stopMoves(ctx context.Context, f *cmdutil.Factory, req admin.CitusRequest) error {
+	answers, err := callLeader(ctx, f, admin.CitusStop, req)
+	if err := cmp.Or(err, joinDatabaseErrors(f, answers)); err != nil {
 		return err
 	}
-	warnOfUnreadSlots(c.Context, f, cl, st.State, g)
-	warnOfMissingSlots(f, st.State, g)
-	answers, err := leadCitus(c.Context, f, cl, admin.CitusDrain, citusAsk(c, g))
-	if err != nil {
-		return err
-	}
-	return started(c, f, cl, answers, fmt.Sprintf("group %d has no shards", g))
+	return f.Done("the running job is cancelled; shards that were moved stay where they are")
 }
 
-// started tells what began, and follows it if asked to.
-func started(c *cli.Context, f *cmdutil.Factory, cl cmdutil.Client, answers []admin.CitusAnswer, idle string) error {
+func drainGroup(ctx context.Context, f *cmdutil.Factory, opts moveOptions) error {
+	cl, st, err := f.Cluster(ctx)
+	if err != nil {
+		return err
+	}
+	group := opts.request.Group
+	warnOfUnreadSlots(ctx, f, cl, st.State, group)
+	warnOfMissingSlots(f, st.State, group)
+	return startMoves(ctx, f, cl, admin.CitusDrain, opts, fmt.Sprintf("group %d has no shards", group))
+}
+
+func undrainGroup(ctx context.Context, f *cmdutil.Factory, req admin.CitusRequest) error {
+	answers, err := callLeader(ctx, f, admin.CitusUndrain, req)
+	if err := cmp.Or(err, joinDatabaseErrors(f, answers)); err != nil {
+		return err
+	}
+	return f.Done("group %d takes shards again; nothing moves before the next 'matriarch citus rebalance'", req.Group)
+}
+
+// startMoves starts a background job in each database, and watches the jobs if the user asked for that. It prints
+// idleReason for a database in which nothing has to move.
+func startMoves(ctx context.Context, f *cmdutil.Factory, cl cmdutil.Client, call *admin.CitusCall, opts moveOptions, idleReason string) error {
+	answers, err := callLeader(ctx, f, call, opts.request)
+	if err != nil {
+		return err
+	}
 	jobs := map[string]int64{}
 	for _, a := range answers {
 		if a.Job != 0 {
 			jobs[a.Database] = a.Job
 		}
 	}
-	watch := c.Bool("watch") && len(jobs) > 0
+	watch := opts.watch && len(jobs) > 0
 	if f.IsTable() {
 		for _, a := range answers {
 			switch {
 			case a.Job != 0:
 				fmt.Fprintf(f.Out, "%s: job %d has begun\n", a.Database, a.Job)
 			case a.Error == "":
-				fmt.Fprintf(f.Out, "%s: nothing has to move: %s\n", a.Database, idle)
+				fmt.Fprintf(f.Out, "%s: nothing has to move: %s\n", a.Database, idleReason)
 			}
 		}
 		if len(jobs) > 0 && !watch {
@@ -112,22 +108,19 @@ func started(c *cli.Context, f *cmdutil.Factory, cl cmdutil.Client, answers []ad
 			return err
 		}
 	}
-	if err := failures(f, answers); err != nil {
+	if err := joinDatabaseErrors(f, answers); err != nil || !watch {
 		return err
 	}
-	if watch {
-		return watchMoves(c, f, cl, jobs)
-	}
-	return nil
+	return watchMoves(ctx, f, cl, opts, jobs)
 }
 
-// activeJobs are those under way, by database.
-func activeJobs(c *cli.Context, cl cmdutil.Client) map[string]int64 {
-	jobs := map[string]int64{}
-	answers, err := admin.CitusProgress.Send(c.Context, cl, rpc.Nearest, citusAsk(c, 0))
+// fetchActiveJobs returns the id of the running job in each database. It ignores an error, which the next call reports.
+func fetchActiveJobs(ctx context.Context, cl cmdutil.Client, req admin.CitusRequest) map[string]int64 {
+	answers, err := admin.CitusProgress.Send(ctx, cl, rpc.Nearest, req)
 	if err != nil {
-		return nil // who asks next says why
+		return nil
 	}
+	jobs := map[string]int64{}
 	for _, a := range answers {
 		if a.Progress != nil && a.Progress.Job != nil && a.Progress.Job.Active() {
 			jobs[a.Database] = a.Progress.Job.ID
@@ -136,22 +129,20 @@ func activeJobs(c *cli.Context, cl cmdutil.Client) map[string]int64 {
 	return jobs
 }
 
-// watchMoves shows the jobs until all have ended. While a coordinator fails over nobody can tell how far they are: it asks again.
-func watchMoves(c *cli.Context, f *cmdutil.Factory, cl cmdutil.Client, jobs map[string]int64) error {
-	ctx, stop := cmdutil.CancelOnInterrupt(c.Context)
+// watchMoves shows the jobs' progress until all have ended. It keeps asking while the coordinator fails over.
+func watchMoves(ctx context.Context, f *cmdutil.Factory, cl cmdutil.Client, opts moveOptions, jobs map[string]int64) error {
+	ctx, stop := cmdutil.CancelOnInterrupt(ctx)
 	defer stop()
 	show, meters := tty.NewLive(io.Discard), meters{}
 	if f.IsTable() {
 		show = tty.NewLive(f.Out)
 	}
-	t := time.NewTicker(time.Duration(c.Float64("interval") * float64(time.Second)))
+	t := time.NewTicker(opts.interval)
 	defer t.Stop()
 	for {
-		answers, err := admin.CitusProgress.Send(ctx, cl, rpc.Nearest, citusAsk(c, 0))
-		answers = followed(answers, jobs)
-		if err == nil {
-			err = failures(f, answers)
-		}
+		answers, err := admin.CitusProgress.Send(ctx, cl, rpc.Nearest, admin.CitusRequest{Database: opts.request.Database})
+		answers = slices.DeleteFunc(answers, func(a admin.CitusAnswer) bool { return jobs[a.Database] == 0 })
+		err = cmp.Or(err, joinDatabaseErrors(f, answers))
 		switch {
 		case ctx.Err() != nil:
 			return fmt.Errorf("%s: not finished; it continues in the background: 'matriarch citus rebalance --watch' shows it again", f.Command)
@@ -168,16 +159,6 @@ func watchMoves(c *cli.Context, f *cmdutil.Factory, cl cmdutil.Client, jobs map[
 		case <-t.C:
 		}
 	}
-}
-
-// followed leaves the databases in which something was started.
-func followed(answers []admin.CitusAnswer, jobs map[string]int64) (out []admin.CitusAnswer) {
-	for _, a := range answers {
-		if _, ours := jobs[a.Database]; ours {
-			out = append(out, a)
-		}
-	}
-	return out
 }
 
 func ended(answers []admin.CitusAnswer, jobs map[string]int64) bool {

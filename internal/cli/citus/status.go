@@ -1,33 +1,38 @@
 package citus
 
 import (
+	"context"
 	"fmt"
 	"io"
 	"slices"
 	"strconv"
 	"strings"
 
-	"github.com/urfave/cli/v2"
-
 	"matriarch/citus"
 	"matriarch/citus/plan"
 	"matriarch/fsm"
 	"matriarch/internal/admin"
 	"matriarch/internal/cli/cmdutil"
+	"matriarch/internal/cli/render"
 	"matriarch/internal/tty"
 	"matriarch/rpc"
 )
 
-func citusStatus(c *cli.Context, f *cmdutil.Factory, cl cmdutil.Client, _ fsm.GroupID) error {
-	answers, err := admin.CitusStatus.Send(c.Context, cl, rpc.Nearest, citusAsk(c, 0))
+// showStatus compares the metadata of all nodes. With check, it fails if the metadata differs anywhere.
+func showStatus(ctx context.Context, f *cmdutil.Factory, database string, check bool) error {
+	cl, err := f.Client()
+	if err != nil {
+		return err
+	}
+	answers, err := admin.CitusStatus.Send(ctx, cl, rpc.Nearest, admin.CitusRequest{Database: database})
 	if err != nil {
 		return fmt.Errorf("citus status: %w", err)
 	}
-	right := true
+	inSync := true
 	var all []citus.DatabaseStatus
 	for _, a := range answers {
 		all = append(all, *a.Status)
-		right = right && a.Status.InSync()
+		inSync = inSync && a.Status.InSync()
 	}
 	err = f.Print(all, func(out io.Writer) {
 		w := tty.Of(out)
@@ -53,7 +58,7 @@ func citusStatus(c *cli.Context, f *cmdutil.Factory, cl cmdutil.Client, _ fsm.Gr
 			w.Linef("No database is listed: 'matriarch config set databases=...' names the databases whose metadata Matriarch maintains.")
 		}
 	})
-	if err == nil && !right && c.Bool("check") {
+	if err == nil && !inSync && check {
 		err = cmdutil.ErrReported
 	}
 	return err
@@ -163,16 +168,9 @@ func databaseRow(d citus.DatabaseStatus, want citus.WantedRow, have citus.NodeRo
 	}
 	synced := ""
 	if have.HasMetadata {
-		synced = yesNo(have.Synced)
+		synced = render.YesNo(have.Synced)
 	}
-	return append(out[:3], strconv.Itoa(have.NodeID), at, copiesText(d, have), synced, yesNo(have.TakesShards), have.Pool)
-}
-
-func yesNo(b bool) string {
-	if b {
-		return "yes"
-	}
-	return "no"
+	return append(out[:3], strconv.Itoa(have.NodeID), at, copiesText(d, have), synced, render.YesNo(have.TakesShards), have.Pool)
 }
 
 // copiesText compares a row of the coordinator with that of every other node that has a copy.

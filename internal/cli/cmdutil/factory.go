@@ -69,6 +69,11 @@ func (f *Factory) Bind(c *cli.Context) {
 	f.format, f.Color, f.Columns, f.AssumeYes = c.String("output"), c.String("color"), parseColumns(c), c.Bool("yes")
 }
 
+// Action returns the action of a command that has neither arguments nor flags of its own.
+func (f *Factory) Action(run func(context.Context, *Factory) error) cli.ActionFunc {
+	return func(c *cli.Context) error { return run(c.Context, f) }
+}
+
 // Execute runs a command, closes its client, prints its error and returns the exit code. It cancels the command's
 // context when the user's access is revoked, because a command that polls ignores other errors.
 func (f *Factory) Execute(ctx context.Context, command func(context.Context) error) int {

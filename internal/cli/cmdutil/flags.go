@@ -38,13 +38,14 @@ func Group(c *cli.Context) *fsm.GroupID {
 	return new(fsm.GroupID(c.Int("group")))
 }
 
-// ViewGroup returns the view of the cluster, reduced to one group unless group is nil.
+// ViewGroup returns the view of the cluster, reduced to one group and its members unless group is nil.
 func ViewGroup(st view.Status, group *fsm.GroupID) (view.Cluster, error) {
 	cluster := view.NewCluster(st)
 	if group == nil {
 		return cluster, nil
 	}
-	return cluster, KeepGroup(&cluster, *group)
+	err := KeepGroup(&cluster, *group)
+	return cluster, err
 }
 
 // KeepGroup removes all other groups and their members from the view.

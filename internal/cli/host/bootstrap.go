@@ -228,7 +228,7 @@ func (m membership) undo(dir identity.Dir) error {
 func (m membership) print(f *cmdutil.Factory, cfg config.Config) error {
 	r := bootstrapResult{
 		ClusterID: m.id.ClusterID, NodeID: string(m.id.NodeID), Config: f.ConfigFile, Token: m.token,
-		Join: cmdutil.TokenCommandLine("join", cfg.Advertise, m.token),
+		Join: cmdutil.IssuedToken{Text: m.token, Addr: cfg.Advertise}.CommandLine("join"),
 	}
 	return f.Print(r, func(io.Writer) {
 		fmt.Fprintf(f.Out, "cluster %s is ready to run; its first node is %s, group %d\n", r.ClusterID, m.id.Name, cfg.Node.Group)

@@ -34,24 +34,33 @@ func doctorVerb(f *cmdutil.Factory) *cli.Command {
 		},
 		Before: cmdutil.RefuseContext,
 		Action: func(c *cli.Context) error {
-			found := doctor.Examine(f.GatherFacts(c.Context, doctorRequest(c, f, true)))
-			v := struct {
-				Worst    doctor.Level     `json:"worst"`
-				Findings []doctor.Finding `json:"findings"`
-			}{doctor.Worst(found), found}
-			if err := f.Print(v, func(w io.Writer) { doctor.Print(w, found) }); err != nil {
-				return err
-			}
-			if v.Worst == doctor.Fail {
-				return cmdutil.ErrReported
-			}
-			return nil
+			opts := doctorOptions{peers: c.StringSlice("peer"), binDir: c.String("pg-bin"), dataDir: c.String("data-dir"), stateDir: c.String("state-dir")}
+			return runDoctor(c.Context, f, opts)
 		},
 	}
 }
 
-// doctorRequest is what the doctor is told; a host that is no node yet is examined with the defaults. The other nodes are asked if wanted.
-func doctorRequest(c *cli.Context, f *cmdutil.Factory, others bool) doctor.Request {
+type doctorOptions struct {
+	peers                     []string // addresses that must be reachable
+	binDir, dataDir, stateDir string   // override the configuration
+	localOnly                 bool     // No node is asked.
+}
+
+func runDoctor(ctx context.Context, f *cmdutil.Factory, opts doctorOptions) error {
+	findings := doctor.Examine(f.GatherFacts(ctx, doctorRequest(ctx, f, opts)))
+	result := struct {
+		Worst    doctor.Level     `json:"worst"`
+		Findings []doctor.Finding `json:"findings"`
+	}{doctor.Worst(findings), findings}
+	err := f.Print(result, func(w io.Writer) { doctor.Print(w, findings) })
+	if err == nil && result.Worst == doctor.Fail {
+		return cmdutil.ErrReported
+	}
+	return err
+}
+
+// doctorRequest describes what to examine. A host that is not a node yet is examined with the default configuration.
+func doctorRequest(ctx context.Context, f *cmdutil.Factory, opts doctorOptions) doctor.Request {
 	q := doctor.Request{ConfigFile: f.ConfigFile, Config: config.Default().Complete(), Find: postgres.Programs}
 	if free, err := config.Free(q.ConfigFile); err != nil || !free {
 		q.Configured = true
@@ -62,19 +71,19 @@ func doctorRequest(c *cli.Context, f *cmdutil.Factory, others bool) doctor.Reque
 			q.Config = cfg
 		}
 	}
-	if c.IsSet("state-dir") {
+	if opts.stateDir != "" {
 		q.Config = config.Default()
-		q.Config.StateDir = c.String("state-dir")
+		q.Config.StateDir = opts.stateDir
 		q.Config = q.Config.Complete()
 	}
-	q.Config.PostgreSQL.BinDir = cmp.Or(c.String("pg-bin"), q.Config.PostgreSQL.BinDir)
-	q.Config.PostgreSQL.DataDir = cmp.Or(c.String("data-dir"), q.Config.PostgreSQL.DataDir)
-	for _, addr := range c.StringSlice("peer") {
+	q.Config.PostgreSQL.BinDir = cmp.Or(opts.binDir, q.Config.PostgreSQL.BinDir)
+	q.Config.PostgreSQL.DataDir = cmp.Or(opts.dataDir, q.Config.PostgreSQL.DataDir)
+	for _, addr := range opts.peers {
 		q.Reach = append(q.Reach, doctor.Reach{Node: addr, What: "the port given", Addr: addr})
 	}
-	if others && q.Configured && q.ConfigErr == "" {
-		askCluster(c.Context, f, &q)
-		if exposure := view.Describe(postgres.FindOwnExposure(c.Context, q.Config)); exposure != "" && q.AgentPID == 0 {
+	if !opts.localOnly && q.Configured && q.ConfigErr == "" {
+		askCluster(ctx, f, &q)
+		if exposure := view.Describe(postgres.FindOwnExposure(ctx, q.Config)); exposure != "" && q.AgentPID == 0 {
 			q.AccessProblems = append(q.AccessProblems, exposure)
 		}
 	}
@@ -91,7 +100,7 @@ func askCluster(ctx context.Context, f *cmdutil.Factory, q *doctor.Request) {
 	self := cl.Self()
 	if own, err := cl.StatusOf(ctx, fsm.Node{ID: self.NodeID, Name: self.Name, Peer: q.Config.Advertise}); err == nil && own.Self != nil {
 		q.AgentPID = own.Self.Processes.Agent
-		q.Doubts, q.AccessProblems = doubtsOf(self.Name, own), accessProblems(self.Name, own)
+		addNodeWarnings(q, self.Name, own)
 	}
 	if st, err := cl.Status(ctx); err == nil {
 		for _, id := range st.State.NodeIDs() {
@@ -116,33 +125,23 @@ func askCluster(ctx context.Context, f *cmdutil.Factory, q *doctor.Request) {
 		if err != nil {
 			continue
 		}
-		q.Doubts = append(q.Doubts, doubtsOf(n.Name, other)...)
-		q.AccessProblems = append(q.AccessProblems, accessProblems(n.Name, other)...)
+		addNodeWarnings(q, n.Name, other)
 		took := f.Now().Sub(asked)
 		q.PeerClocks = append(q.PeerClocks, doctor.PeerClock{Name: n.Name, Offset: other.At.Sub(asked.Add(took / 2)), Within: took/2 + time.Millisecond})
 	}
 }
 
-// doubtsOf are those of a node's PostgreSQL.
-func doubtsOf(name string, st view.Status) (out []string) {
+// addNodeWarnings adds what a node reports about its settings and its access rules.
+func addNodeWarnings(q *doctor.Request, name string, st view.Status) {
 	if st.Self == nil {
-		return nil
+		return
 	}
-	for _, d := range view.SettingWarnings(st.Self.Report.Conditions) {
-		out = append(out, name+": "+d)
-	}
-	return out
-}
-
-// accessProblems returns what a node reports about its access rules.
-func accessProblems(name string, st view.Status) (problems []string) {
-	if st.Self == nil {
-		return nil
+	for _, text := range view.SettingWarnings(st.Self.Report.Conditions) {
+		q.Doubts = append(q.Doubts, name+": "+text)
 	}
 	for _, text := range view.AccessProblems(st.Self.Report.Conditions) {
-		problems = append(problems, name+": "+text)
+		q.AccessProblems = append(q.AccessProblems, name+": "+text)
 	}
-	return problems
 }
 
 // othersOf are the other nodes, by the state or, where this node has none yet, as they were last known.

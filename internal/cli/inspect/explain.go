@@ -26,25 +26,14 @@ func explainVerb(f *cmdutil.Factory) *cli.Command {
 			"Without a node: this one.\nExample:\n   matriarch explain work1-2\n   matriarch explain --group 1",
 		Flags: []cli.Flag{cmdutil.GroupFlag("explain what the leader does about group"), cmdutil.ColumnsFlag(earlierColumns.Names())},
 		Action: func(c *cli.Context) error {
-			args := c.Args().Slice()
-			if len(args) > 0 && c.IsSet("group") {
+			group := cmdutil.Group(c)
+			switch {
+			case group == nil:
+				return explainNode(c.Context, f, c.Args().First())
+			case c.Args().Present():
 				return cmdutil.Usagef("give a node or --group, not both")
 			}
-			cl, st, err := f.Cluster(c.Context)
-			if err != nil {
-				return err
-			}
-			if c.IsSet("group") {
-				return explainGroup(c, f, st)
-			}
-			name := string(cl.Self().NodeID)
-			if len(args) > 0 {
-				name = args[0]
-			}
-			if name == "" {
-				return cmdutil.Usagef("say which node, or --group")
-			}
-			return explainNode(c.Context, f, cl, st, name)
+			return explainGroup(c.Context, f, group)
 		},
 	}
 }
@@ -66,7 +55,15 @@ type explanation struct {
 	Findings  []view.Problem      `json:"findings,omitempty"` // of a group
 }
 
-func explainNode(ctx context.Context, f *cmdutil.Factory, cl cmdutil.Client, st view.Status, name string) error {
+// explainNode explains the named node, or this host's node if name is empty.
+func explainNode(ctx context.Context, f *cmdutil.Factory, name string) error {
+	cl, st, err := f.Cluster(ctx)
+	if err != nil {
+		return err
+	}
+	if name = cmp.Or(name, string(cl.Self().NodeID)); name == "" {
+		return cmdutil.Usagef("say which node, or --group")
+	}
 	n, err := cmdutil.FindNode(st.State, name)
 	if err != nil {
 		return err
@@ -108,8 +105,12 @@ func nodeAnswer(n fsm.Node, own view.Status) string {
 	return fmt.Sprintf("%s of group %d does not stream: %s.", n.Name, n.Group, cmp.Or(agent.Progress(r).String(), string(r.State)))
 }
 
-func explainGroup(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
-	cluster, err := cmdutil.ViewGroup(st, cmdutil.Group(c))
+func explainGroup(ctx context.Context, f *cmdutil.Factory, group *fsm.GroupID) error {
+	_, st, err := f.Cluster(ctx)
+	if err != nil {
+		return err
+	}
+	cluster, err := cmdutil.ViewGroup(st, group)
 	if err != nil {
 		return err
 	}

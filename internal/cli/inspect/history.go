@@ -2,6 +2,7 @@ package inspect
 
 import (
 	"cmp"
+	"context"
 	"fmt"
 	"io"
 	"slices"
@@ -27,34 +28,36 @@ func historyVerb(f *cmdutil.Factory) *cli.Command {
 			&cli.BoolFlag{Name: "all", Usage: "show every event: leases, promotions, the synchronous set, settings, requests"},
 		},
 		Action: func(c *cli.Context) error {
-			cl, err := f.Client()
-			if err != nil {
-				return err
-			}
-			st, err := cl.Status(c.Context)
-			if err != nil {
-				return err
-			}
-			cluster, err := cmdutil.ViewGroup(st, cmdutil.Group(c))
-			if err != nil {
-				return err
-			}
-			lines := historyOf(st.State, cluster.Groups)
-			if !f.IsTable() {
-				warnOfOldHistory(tty.Of(f.Err), cluster)
-			}
-			return f.Print(lines, func(w io.Writer) {
-				warnOfOldHistory(tty.Of(w), cluster)
-				if s := tty.Of(w); c.Bool("all") {
-					s.Table(eventColumns.Pick(s.Columns, s.Width).Table(lines...))
-				} else {
-					renderChanges(s, changesOf(st.State, cluster.Groups), cluster.At, f.Columns)
-				}
-			})
+			return showHistory(c.Context, f, cmdutil.Group(c), c.Bool("all"))
 		},
 	}
 }
 
+func showHistory(ctx context.Context, f *cmdutil.Factory, group *fsm.GroupID, allEvents bool) error {
+	_, st, err := f.Status(ctx)
+	if err != nil {
+		return err
+	}
+	cluster, err := cmdutil.ViewGroup(st, group)
+	if err != nil {
+		return err
+	}
+	lines := historyOf(st.State, cluster.Groups)
+	if !f.IsTable() {
+		warnOfOldHistory(tty.Of(f.Err), cluster)
+	}
+	return f.Print(lines, func(out io.Writer) {
+		w := tty.Of(out)
+		warnOfOldHistory(w, cluster)
+		if allEvents {
+			w.Table(eventColumns.Pick(w.Columns, w.Width).Table(lines...))
+		} else {
+			renderChanges(w, changesOf(st.State, cluster.Groups), cluster.At, w.Columns)
+		}
+	})
+}
+
+// historyColumnsFlag returns --columns, whose valid names depend on --all.
 func historyColumnsFlag() cli.Flag {
 	changes, events := cmdutil.ColumnsFlag(changeColumns.Names()), cmdutil.ColumnsFlag(eventColumns.Names())
 	return &cli.StringFlag{
@@ -113,7 +116,7 @@ func historyOf(s *fsm.State, groups []view.Group) []historyLine {
 			out = append(out, l)
 		}
 	}
-	slices.SortStableFunc(out, func(a, b historyLine) int { return int(int64(a.index) - int64(b.index)) })
+	slices.SortStableFunc(out, func(a, b historyLine) int { return cmp.Compare(a.index, b.index) })
 	return out
 }
 

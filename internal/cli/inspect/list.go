@@ -1,13 +1,16 @@
 package inspect
 
 import (
+	"context"
 	"io"
 	"time"
 
 	"github.com/urfave/cli/v2"
 
+	"matriarch/fsm"
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/cli/render"
+	"matriarch/internal/view"
 )
 
 func listVerb(f *cmdutil.Factory) *cli.Command {
@@ -22,30 +25,32 @@ func listVerb(f *cmdutil.Factory) *cli.Command {
 			&cli.Float64Flag{Name: "interval", Aliases: []string{"w"}, Usage: "watch, every so many `SECONDS`", Value: 2},
 		},
 		Action: func(c *cli.Context) error {
-			return list(c, f)
+			seconds := c.Float64("interval")
+			interval := time.Duration(seconds * float64(time.Second))
+			if interval < 100*time.Millisecond || interval > time.Hour {
+				return cmdutil.Usagef("interval %v must be 0.1 to 3600 seconds", seconds)
+			}
+			if c.Bool("watch") || c.IsSet("interval") {
+				return watchCluster(c.Context, f, cmdutil.Group(c), interval)
+			}
+			return listMembers(c.Context, f, cmdutil.Group(c))
 		},
 	}
 }
 
-func list(c *cli.Context, f *cmdutil.Factory) error {
-	every := time.Duration(c.Float64("interval") * float64(time.Second))
-	if every < 100*time.Millisecond || every > time.Hour {
-		return cmdutil.Usagef("interval %v must be 0.1 to 3600 seconds", c.Float64("interval"))
-	}
-	if c.Bool("watch") || c.IsSet("interval") {
-		cl, err := f.Client()
-		if err != nil {
-			return err
-		}
-		return watchCluster(c, f, cl, every)
-	}
-	_, st, err := f.Cluster(c.Context)
-	if err != nil {
-		return err
-	}
-	cluster, err := cmdutil.ViewGroup(st, cmdutil.Group(c))
+func listMembers(ctx context.Context, f *cmdutil.Factory, group *fsm.GroupID) error {
+	cluster, err := fetchView(ctx, f, group)
 	if err != nil {
 		return err
 	}
 	return f.Print(cluster, func(w io.Writer) { render.List(w, cluster, f.Columns...) })
+}
+
+// fetchView returns the Raft leader's view of one group, or of all groups if group is nil.
+func fetchView(ctx context.Context, f *cmdutil.Factory, group *fsm.GroupID) (view.Cluster, error) {
+	_, st, err := f.Cluster(ctx)
+	if err != nil {
+		return view.Cluster{}, err
+	}
+	return cmdutil.ViewGroup(st, group)
 }

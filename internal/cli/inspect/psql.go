@@ -1,6 +1,7 @@
 package inspect
 
 import (
+	"context"
 	"fmt"
 	"io"
 	"maps"
@@ -24,6 +25,17 @@ import (
 	"matriarch/pgmanager/pgconf"
 )
 
+// connectionOptions select the servers and the database of a connection string.
+type connectionOptions struct {
+	group          *fsm.GroupID
+	node, database string
+	preferStandby  bool
+}
+
+func readConnectionFlags(c *cli.Context, database string) connectionOptions {
+	return connectionOptions{cmdutil.Group(c), c.String("node"), database, c.Bool("standby")}
+}
+
 func connectionFlags() []cli.Flag {
 	return []cli.Flag{
 		cmdutil.GroupFlag("of group"),
@@ -39,16 +51,7 @@ func dsnVerb(f *cmdutil.Factory) *cli.Command {
 			"Example:\n   matriarch dsn app\n   psql \"$(matriarch dsn --group 1 app) user=anna\"",
 		Flags: connectionFlags(),
 		Action: func(c *cli.Context) error {
-			args := c.Args().Slice()
-			cl, err := f.Client()
-			if err != nil {
-				return err
-			}
-			ci, err := serversOf(c, f, cl, args)
-			if err != nil {
-				return err
-			}
-			return f.Print(ci, func(w io.Writer) { fmt.Fprintln(w, ci) })
+			return printDSN(c.Context, f, readConnectionFlags(c, c.Args().First()))
 		},
 	}
 }
@@ -60,56 +63,52 @@ func psqlVerb(f *cmdutil.Factory) *cli.Command {
 			"Example:\n   matriarch psql\n   matriarch psql --group 1 --standby app -- -c 'SELECT count(*) FROM orders'",
 		Flags: append(connectionFlags(), &cli.StringFlag{Name: "user", Aliases: []string{"U"}, Usage: "connect as this `ROLE`"}),
 		Action: func(c *cli.Context) error {
-			at, err := f.Target()
-			if err != nil {
-				return err
+			database, psqlArgs := "", c.Args().Slice()
+			if len(psqlArgs) > 0 && !strings.HasPrefix(psqlArgs[0], "-") {
+				database, psqlArgs = psqlArgs[0], psqlArgs[1:]
 			}
-			var database []string
-			more := c.Args().Slice()
-			if len(more) > 0 && !strings.HasPrefix(more[0], "-") {
-				database, more = more[:1], more[1:]
-			}
-			if slices.ContainsFunc(more, func(o string) bool { return strings.HasPrefix(o, "-d") || strings.HasPrefix(o, "--dbname") }) {
-				return cmdutil.Usagef("psql's -d would lead to another server: name the database before the --")
-			}
-			cl, err := f.Client()
-			if err != nil {
-				return err
-			}
-			ci, err := serversOf(c, f, cl, database)
-			if err != nil {
-				return err
-			}
-			return psql(c, f, at, ci, more)
+			return execPsql(c.Context, f, readConnectionFlags(c, database), c.String("user"), psqlArgs)
 		},
 	}
 }
 
-// serversOf is the way to a group's servers. The primary comes first, and a former one that may run beside it is left out: both would take writes.
-func serversOf(c *cli.Context, f *cmdutil.Factory, cl cmdutil.Client, database []string) (pgconf.Conninfo, error) {
-	st, err := cl.Cluster(c.Context)
+func printDSN(ctx context.Context, f *cmdutil.Factory, opts connectionOptions) error {
+	conninfo, err := buildConninfo(ctx, f, opts)
+	if err != nil {
+		return err
+	}
+	return f.Print(conninfo, func(w io.Writer) { fmt.Fprintln(w, conninfo) })
+}
+
+// buildConninfo returns a connection string with a group's servers, the primary first. It leaves out a former primary
+// that is not fenced, because that server may still take writes.
+func buildConninfo(ctx context.Context, f *cmdutil.Factory, opts connectionOptions) (pgconf.Conninfo, error) {
+	_, st, err := f.Cluster(ctx)
 	if err != nil {
 		return nil, err
 	}
-	id := fsm.GroupID(max(c.Int("group"), 0))
+	var id fsm.GroupID
+	if opts.group != nil {
+		id = max(*opts.group, 0)
+	}
 	servers := slices.DeleteFunc(st.State.Members(id), st.Unfenced)
-	if name := c.String("node"); name != "" {
-		if c.IsSet("group") || c.Bool("standby") {
+	if opts.node != "" {
+		if opts.group != nil || opts.preferStandby {
 			return nil, cmdutil.Usagef("--node excludes --group and --standby")
 		}
-		n, err := cmdutil.FindServer(st.State, name)
+		n, err := cmdutil.FindServer(st.State, opts.node)
 		if err != nil {
 			return nil, err
 		}
 		servers = []fsm.Node{n}
 	}
-	primary := func(n fsm.Node) int {
+	rank := func(n fsm.Node) int {
 		if n.ID == st.State.Groups[id].Lease.Holder {
 			return 0
 		}
 		return 1
 	}
-	slices.SortStableFunc(servers, func(a, b fsm.Node) int { return primary(a) - primary(b) })
+	slices.SortStableFunc(servers, func(a, b fsm.Node) int { return rank(a) - rank(b) })
 	var hosts, ports []string
 	for _, n := range servers {
 		host, port, err := net.SplitHostPort(n.Postgres)
@@ -120,24 +119,25 @@ func serversOf(c *cli.Context, f *cmdutil.Factory, cl cmdutil.Client, database [
 	if len(hosts) == 0 {
 		return nil, fmt.Errorf("%s: group %d has no server: %s", f.Command, id, render.GroupNames(view.NewCluster(st)))
 	}
-	ci := pgconf.Conninfo{"host": strings.Join(hosts, ","), "port": strings.Join(ports, ","), "target_session_attrs": sessionKind(c, f, st.State, id), "connect_timeout": "3"}
+	conninfo := pgconf.Conninfo{"host": strings.Join(hosts, ","), "port": strings.Join(ports, ","), "target_session_attrs": targetSessionAttrs(f, opts, st.State, id), "connect_timeout": "3"}
 	switch all := st.State.Cluster.Settings.Databases; {
-	case len(database) > 0:
-		ci["dbname"] = database[0]
+	case opts.database != "":
+		conninfo["dbname"] = opts.database
 	case len(all) > 0:
-		ci["dbname"] = all[0]
+		conninfo["dbname"] = all[0]
 	default:
-		ci["dbname"] = "postgres"
+		conninfo["dbname"] = "postgres"
 	}
-	return ci, nil
+	return conninfo, nil
 }
 
-// sessionKind is the value of target_session_attrs. psql has to reach a read-only primary, since the setting is corrected there.
-func sessionKind(c *cli.Context, f *cmdutil.Factory, s *fsm.State, id fsm.GroupID) string {
+// targetSessionAttrs returns the value of target_session_attrs. It lets psql reach a primary that is read-only by
+// mistake, because the setting has to be corrected there.
+func targetSessionAttrs(f *cmdutil.Factory, opts connectionOptions, s *fsm.State, id fsm.GroupID) string {
 	switch g := s.Groups[id]; {
-	case c.String("node") != "":
+	case opts.node != "":
 		return "any"
-	case c.Bool("standby"):
+	case opts.preferStandby:
 		return "prefer-standby"
 	case f.Command == "psql" && g.Opened() && s.Nodes[g.Lease.Holder].Report.IsReadOnly():
 		return "primary"
@@ -145,11 +145,26 @@ func sessionKind(c *cli.Context, f *cmdutil.Factory, s *fsm.State, id fsm.GroupI
 	return "read-write"
 }
 
-func psql(c *cli.Context, f *cmdutil.Factory, at cmdutil.Target, ci pgconf.Conninfo, more []string) error {
-	env, cfg := os.Environ(), at.Node
-	if user := c.String("user"); user != "" {
-		ci["user"] = user
-	} else if at.User == nil {
+// execPsql replaces this process with psql, so that signals and the exit code are psql's. On a node it connects as the
+// superuser unless user is set.
+func execPsql(ctx context.Context, f *cmdutil.Factory, opts connectionOptions, user string, args []string) error {
+	target, err := f.Target()
+	if err != nil {
+		return err
+	}
+	for _, arg := range args {
+		if strings.HasPrefix(arg, "-d") || strings.HasPrefix(arg, "--dbname") {
+			return cmdutil.Usagef("psql's -d would lead to another server: name the database before the --")
+		}
+	}
+	conninfo, err := buildConninfo(ctx, f, opts)
+	if err != nil {
+		return err
+	}
+	env, cfg := os.Environ(), target.Node
+	if user != "" {
+		conninfo["user"] = user
+	} else if target.User == nil {
 		if err := f.RefuseArbiter(cfg); err != nil {
 			return fmt.Errorf("%w, or name a role with --user", err)
 		}
@@ -157,16 +172,15 @@ func psql(c *cli.Context, f *cmdutil.Factory, at cmdutil.Target, ci pgconf.Conni
 		if err != nil {
 			return fmt.Errorf("psql: %w: only root connects as the superuser; name a role with --user", err)
 		}
-		maps.Copy(ci, pg.SuperuserLink())
-		ci["user"] = pg.Superuser
-		env = append(env, "PGPASSWORD="+pg.SuperuserPassword) // for servers that go by passwords still
+		maps.Copy(conninfo, pg.SuperuserLink())
+		conninfo["user"] = pg.Superuser
+		env = append(env, "PGPASSWORD="+pg.SuperuserPassword) // Some servers may still require the password.
 	}
 	path, err := findPsql(cfg.PostgreSQL.BinDir)
 	if err != nil {
 		return err
 	}
-	// In our place, so that signals and exit codes are psql's.
-	return syscall.Exec(path, append([]string{"psql", "-d", ci.String()}, more...), env) //nolint:gosec // the person's own words
+	return syscall.Exec(path, append([]string{"psql", "-d", conninfo.String()}, args...), env) //nolint:gosec // the user's arguments
 }
 
 // findPsql prefers the psql in binDir to the one in PATH. Root runs no psql that another account, such as PostgreSQL's,

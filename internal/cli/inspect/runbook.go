@@ -22,11 +22,10 @@ func runbookVerb(f *cmdutil.Factory) *cli.Command {
 		Name: "runbook", Usage: "show what to do about a trouble", ArgsUsage: "[NAME]", Category: "Look",
 		Description: "NAME is a runbook, or the code of a trouble or an alert. Without it, the\nrunbooks are listed. No cluster is needed.\nExample:\n   matriarch runbook no-primary",
 		Action: func(c *cli.Context) error {
-			args := c.Args().Slice()
-			if len(args) == 0 {
+			if !c.Args().Present() {
 				return listRunbooks(f)
 			}
-			return showRunbook(f, args[0])
+			return showRunbook(f, c.Args().First())
 		},
 	}
 }

@@ -1,12 +1,12 @@
 package inspect
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"io"
 	"maps"
 	"slices"
-	"strconv"
 	"strings"
 	"time"
 
@@ -20,6 +20,7 @@ import (
 	"matriarch/internal/proxy"
 	"matriarch/internal/tty"
 	"matriarch/internal/view"
+	"matriarch/pgmanager/pgconf"
 )
 
 func statusVerb(f *cmdutil.Factory) *cli.Command {
@@ -34,20 +35,15 @@ func statusVerb(f *cmdutil.Factory) *cli.Command {
 			},
 		},
 		Action: func(c *cli.Context) error {
-			args := c.Args().Slice()
+			if !c.Args().Present() {
+				return showClusterStatus(c.Context, f, c.Bool("check"))
+			}
 			for _, flag := range []string{"check", "columns"} {
-				if len(args) > 0 && c.IsSet(flag) {
+				if c.IsSet(flag) {
 					return cmdutil.Usagef("--%s is about the cluster: leave the node out", flag)
 				}
 			}
-			cl, st, err := f.Cluster(c.Context)
-			if err != nil {
-				return err
-			}
-			if len(args) == 0 {
-				return clusterStatus(c, f, st)
-			}
-			return statusOf(c.Context, f, cl, st, args[0])
+			return showNodeStatus(c.Context, f, c.Args().First())
 		},
 	}
 }
@@ -62,7 +58,11 @@ type nodeView struct {
 	Error   string                `json:"error,omitempty"` // why it did not answer
 }
 
-func statusOf(ctx context.Context, f *cmdutil.Factory, cl cmdutil.Client, st view.Status, name string) error {
+func showNodeStatus(ctx context.Context, f *cmdutil.Factory, name string) error {
+	cl, st, err := f.Cluster(ctx)
+	if err != nil {
+		return err
+	}
 	n, err := cmdutil.FindNode(st.State, name)
 	if err != nil {
 		return err
@@ -83,14 +83,19 @@ func statusOf(ctx context.Context, f *cmdutil.Factory, cl cmdutil.Client, st vie
 	return nil
 }
 
-func clusterStatus(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
+// showClusterStatus prints the status of all groups. With check, it fails unless every group takes writes safely.
+func showClusterStatus(ctx context.Context, f *cmdutil.Factory, check bool) error {
+	_, st, err := f.Cluster(ctx)
+	if err != nil {
+		return err
+	}
 	cluster := view.NewCluster(st)
-	err := f.Print(cluster, func(w io.Writer) {
+	err = f.Print(cluster, func(w io.Writer) {
 		tty.Of(w).Answer(func(w tty.Stream) { render.Summary(w, cluster) }, func(w tty.Stream) { renderStatus(w, cluster, st.State) })
 	})
 	failed := slices.ContainsFunc(cluster.Findings, view.Problem.FailsCheck) ||
 		slices.ContainsFunc(cluster.Groups, func(g view.Group) bool { return !g.Retired && !render.ServesWrites(cluster, g) })
-	if err == nil && failed && c.Bool("check") {
+	if err == nil && failed && check {
 		return cmdutil.ErrReported
 	}
 	return err
@@ -100,7 +105,7 @@ func groupColumns(f view.Cluster) tty.Columns[view.Group] {
 	return tty.Columns[view.Group]{
 		{Header: "Group", Right: true, Cell: func(g view.Group) string { return fmt.Sprint(g.ID) }},
 		{Header: "State", Cell: func(g view.Group) string { text, _ := render.WritesText(f, g); return text }},
-		{Header: "Primary", Cell: func(g view.Group) string { return orNone(g.Primary) }},
+		{Header: "Primary", Cell: func(g view.Group) string { return cmp.Or(g.Primary, "none") }},
 		{Header: "Epoch", From: 120, Cell: func(g view.Group) string { return g.Epoch }},
 		{Header: "Commits wait for", Cell: commitsText},
 		{Header: "Automatic failover", Cell: render.AutomaticText},
@@ -189,16 +194,9 @@ func renderNode(w tty.Stream, v nodeView, f view.Cluster, s *fsm.State) {
 		if x.Active {
 			use = "in use"
 		}
-		w.Linef("  slot %s (%s, %s): %s, WAL %s, keeps %s", x.Name, x.Type, view.SlotKind(s.Groups[m.Group], x.Name), use, orNone(x.WALStatus), progress.Size(x.Retained))
+		w.Linef("  slot %s (%s, %s): %s, WAL %s, keeps %s", x.Name, x.Type, view.SlotKind(s.Groups[m.Group], x.Name), use, cmp.Or(x.WALStatus, "none"), progress.Size(x.Retained))
 	}
 	render.Proxy(w, v.Proxy)
-}
-
-func orNone(s string) string {
-	if s == "" {
-		return "none"
-	}
-	return s
 }
 
 func leaseText(self *view.Self) string {
@@ -209,22 +207,22 @@ func leaseText(self *view.Self) string {
 }
 
 // failsafeText says what a node knows of failsafe, which the replicated state cannot: it is for when that stands still.
-func failsafeText(f *agent.Failsafe, s *fsm.State) string {
-	if f == nil {
+func failsafeText(failsafe *agent.Failsafe, s *fsm.State) string {
+	if failsafe == nil {
 		return ""
 	}
 	var parts []string
 	switch {
-	case f.Active:
-		parts = append(parts, "active since "+render.Time(f.Since)+": the primary stays up on the members' pledges")
-	case f.On:
-		parts = append(parts, fmt.Sprintf("on, %s %s", f.Rule, f.Name))
+	case failsafe.Active:
+		parts = append(parts, "active since "+render.Time(failsafe.Since)+": the primary stays up on the members' pledges")
+	case failsafe.On:
+		parts = append(parts, fmt.Sprintf("on, %s %s", failsafe.Rule, failsafe.Name))
 	}
-	for _, id := range slices.Sorted(maps.Keys(f.Refusals)) {
-		parts = append(parts, fmt.Sprintf("%s did not pledge: %s", s.Name(id), f.Refusals[id]))
+	for _, id := range slices.Sorted(maps.Keys(failsafe.Refusals)) {
+		parts = append(parts, fmt.Sprintf("%s did not pledge: %s", s.Name(id), failsafe.Refusals[id]))
 	}
-	if f.PledgeLeft > 0 {
-		parts = append(parts, fmt.Sprintf("pledged not to become primary for another %s", f.PledgeLeft.Round(100*time.Millisecond)))
+	if failsafe.PledgeLeft > 0 {
+		parts = append(parts, fmt.Sprintf("pledged not to become primary for another %s", failsafe.PledgeLeft.Round(100*time.Millisecond)))
 	}
 	return strings.Join(parts, "\n")
 }
@@ -245,13 +243,5 @@ func serverText(self *view.Self) string {
 		}
 	}
 	r := self.Report
-	return fmt.Sprintf("pid %d, version %s, %s, timeline %d, at %s, access: %s", self.Postmaster, pgVersion(r.PGVersion), kind, r.Timeline, r.Replay, pg.Phase)
-}
-
-// pgVersion writes server_version_num as people know it.
-func pgVersion(num int) string {
-	if num < 100000 {
-		return strconv.Itoa(num)
-	}
-	return fmt.Sprintf("%d.%d", num/10000, num%10000)
+	return fmt.Sprintf("pid %d, version %s, %s, timeline %d, at %s, access: %s", self.Postmaster, pgconf.Version(r.PGVersion), kind, r.Timeline, r.Replay, pg.Phase)
 }

@@ -1,7 +1,6 @@
 package inspect
 
 import (
-	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -10,6 +9,7 @@ import (
 	"matriarch/internal/progress"
 	"matriarch/internal/view"
 	"matriarch/internal/view/viewtest"
+	"matriarch/pgmanager/pgconf"
 )
 
 func TestSize(t *testing.T) {
@@ -18,8 +18,8 @@ func TestSize(t *testing.T) {
 			t.Errorf("%d: %s", n, got)
 		}
 	}
-	if !slices.Contains([]string{"15.20"}, pgVersion(150020)) {
-		t.Error(pgVersion(150020))
+	if got := pgconf.Version(150020).String(); got != "15.20" {
+		t.Error(got)
 	}
 }
 

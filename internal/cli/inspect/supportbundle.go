@@ -36,31 +36,28 @@ func supportVerb(f *cmdutil.Factory) *cli.Command {
 			"Example:\n   matriarch support-bundle /tmp/support.tar.gz\n   matriarch support-bundle --local",
 		Flags: []cli.Flag{&cli.BoolFlag{Name: "local", Usage: "only this host; ask no other"}},
 		Action: func(c *cli.Context) error {
-			args := c.Args().Slice()
-			at, err := f.Target()
-			if err != nil {
-				return err
-			}
-			name := at.Node.Node.Name
-			if at.User != nil {
-				if c.Bool("local") {
-					return cmdutil.Usagef("--local is for a node")
-				}
-				name = at.User.Name
-			}
-			file := "matriarch-support-" + name + "-" + f.Now().UTC().Format("20060102T150405Z") + ".tar.gz"
-			if len(args) > 0 {
-				file = args[0]
-			}
-			return supportBundle(c, f, at, file)
+			return writeSupportBundle(c.Context, f, c.Args().First(), c.Bool("local"))
 		},
 	}
 }
 
-func supportBundle(c *cli.Context, f *cmdutil.Factory, at cmdutil.Target, file string) (err error) {
+// writeSupportBundle creates the archive, under a generated name if file is empty.
+func writeSupportBundle(ctx context.Context, f *cmdutil.Factory, file string, localOnly bool) error {
+	target, err := f.Target()
+	if err != nil {
+		return err
+	}
+	origin := target.Node.Node.Name
+	if target.User != nil {
+		if localOnly {
+			return cmdutil.Usagef("--local is for a node")
+		}
+		origin = target.User.Name
+	}
+	file = cmp.Or(file, "matriarch-support-"+origin+"-"+f.Now().UTC().Format("20060102T150405Z")+".tar.gz")
 	var secrets bundle.Secrets
-	if at.User == nil {
-		if secrets, err = bundle.HostSecrets(at.Node); err != nil {
+	if target.User == nil {
+		if secrets, err = bundle.HostSecrets(target.Node); err != nil {
 			return err
 		}
 	}
@@ -68,7 +65,7 @@ func supportBundle(c *cli.Context, f *cmdutil.Factory, at cmdutil.Target, file s
 	if err != nil {
 		return fmt.Errorf("support-bundle: %w", err)
 	}
-	files, state, missing := bundleFiles(c, f, at)
+	files, state, missing := bundleFiles(ctx, f, target, localOnly)
 	w := bundle.NewWriter(out, "matriarch-support", bundle.NewRedactor(secrets, state), f.Now())
 	if len(missing) > 0 {
 		files["missing.txt"] = strings.Join(missing, "\n") + "\n"
@@ -88,19 +85,19 @@ func supportBundle(c *cli.Context, f *cmdutil.Factory, at cmdutil.Target, file s
 }
 
 // bundleFiles returns all texts by name, the cluster's state unless no node answered, and what could not be collected.
-func bundleFiles(c *cli.Context, f *cmdutil.Factory, at cmdutil.Target) (files map[string]string, state *fsm.State, missing []string) {
+func bundleFiles(ctx context.Context, f *cmdutil.Factory, target cmdutil.Target, localOnly bool) (files map[string]string, state *fsm.State, missing []string) {
 	files = map[string]string{}
-	if at.User == nil {
-		for name, text := range bundle.Host(c.Context, doctorRequest(c, f, !c.Bool("local")), f.GatherFacts) {
-			files["nodes/"+at.Node.Node.Name+"/"+name] = text
+	if target.User == nil {
+		for name, text := range bundle.Host(ctx, doctorRequest(ctx, f, doctorOptions{localOnly: localOnly}), f.GatherFacts) {
+			files["nodes/"+target.Node.Node.Name+"/"+name] = text
 		}
 	}
-	cl, err := f.Open(at)
+	cl, err := f.Open(target)
 	if err != nil {
 		return files, nil, []string{err.Error()}
 	}
 	defer cl.Close()
-	st, err := cl.Cluster(c.Context)
+	st, err := cl.Cluster(ctx)
 	if err != nil {
 		return files, nil, []string{err.Error()}
 	}
@@ -108,14 +105,14 @@ func bundleFiles(c *cli.Context, f *cmdutil.Factory, at cmdutil.Target) (files m
 	// Each node is asked once, even if a forged state lists it many times.
 	nodes := slices.SortedFunc(maps.Values(st.State.Nodes), func(a, b fsm.Node) int { return cmp.Compare(a.ID, b.ID) })
 	nodes = slices.CompactFunc(nodes, func(a, b fsm.Node) bool { return a.ID == b.ID })
-	if c.Bool("local") {
+	if localOnly {
 		nodes = slices.DeleteFunc(nodes, func(n fsm.Node) bool { return n.ID != cl.Self().NodeID })
 	}
 	var mu sync.Mutex
 	var wg sync.WaitGroup
 	for _, n := range nodes {
 		wg.Go(func() {
-			got, errs := askNode(c.Context, cl, n)
+			got, errs := askNode(ctx, cl, n)
 			mu.Lock()
 			defer mu.Unlock()
 			for name, text := range got {

@@ -1,6 +1,7 @@
 package inspect
 
 import (
+	"context"
 	"fmt"
 	"io"
 	"slices"
@@ -20,27 +21,30 @@ func topologyVerb(f *cmdutil.Factory) *cli.Command {
 		Name: "topology", Usage: "show replication as a tree", Category: "Look",
 		Description: "Shows groups, their primaries and the standbys that stream from them.\nExample:\n   matriarch topology --group 0",
 		Flags:       []cli.Flag{cmdutil.GroupFlag("only this group")},
-		Action: func(c *cli.Context) error {
-			_, st, err := f.Cluster(c.Context)
-			if err != nil {
-				return err
-			}
-			cluster, err := cmdutil.ViewGroup(st, cmdutil.Group(c))
-			if err != nil {
-				return err
-			}
-			return f.Print(cluster, func(w io.Writer) { renderTopology(w, cluster) })
-		},
+		Action:      func(c *cli.Context) error { return showTopology(c.Context, f, cmdutil.Group(c)) },
 	}
+}
+
+func showTopology(ctx context.Context, f *cmdutil.Factory, group *fsm.GroupID) error {
+	cluster, err := fetchView(ctx, f, group)
+	if err != nil {
+		return err
+	}
+	return f.Print(cluster, func(w io.Writer) { renderTopology(w, cluster) })
+}
+
+// treeLines returns the prefix of a tree's item, and the prefix of the lines below the item.
+func treeLines(isLast bool) (branch, trunk string) {
+	if isLast {
+		return "`-- ", "    "
+	}
+	return "+-- ", "|   "
 }
 
 func renderTopology(w io.Writer, f view.Cluster) {
 	fmt.Fprintf(w, "cluster %s\n", f.ClusterID)
 	for i, g := range f.Groups {
-		branch, trunk := "+-- ", "|   "
-		if i == len(f.Groups)-1 {
-			branch, trunk = "`-- ", "    "
-		}
+		branch, trunk := treeLines(i == len(f.Groups)-1)
 		fmt.Fprintf(w, "%s%s\n", branch, groupText(g))
 		var members []view.Member
 		for _, m := range f.Members {
@@ -66,10 +70,7 @@ func renderTopology(w io.Writer, f view.Cluster) {
 func renderStandbys(w io.Writer, indent string, all []view.Member, upstream string) {
 	below := slices.DeleteFunc(slices.Clone(all), func(m view.Member) bool { return parent(all, m) != upstream })
 	for i, m := range below {
-		branch, trunk := "+-- ", "|   "
-		if i == len(below)-1 {
-			branch, trunk = "`-- ", "    "
-		}
+		branch, trunk := treeLines(i == len(below)-1)
 		fmt.Fprintf(w, "%s%s%s\n", indent, branch, memberText(m))
 		renderStandbys(w, indent+trunk, all, m.Name)
 	}

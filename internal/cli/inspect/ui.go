@@ -2,6 +2,7 @@ package inspect
 
 import (
 	"cmp"
+	"context"
 	"fmt"
 	"io"
 
@@ -15,26 +16,20 @@ func uiVerb(f *cmdutil.Factory) *cli.Command {
 	return &cli.Command{
 		Name: "ui", Usage: "print a link that logs in to the web page", ArgsUsage: "[NODE]", Category: "Look",
 		Description: "Every node serves the page. The link works once, for 60 s, and needs no Raft leader.\nWithout NODE it leads to the first node that answers.\nExample:\n   matriarch ui\n   matriarch ui coord-2",
-		Action: func(c *cli.Context) error {
-			cl, err := f.Client()
-			if err != nil {
-				return err
-			}
-			return printLink(c, f, cl)
-		},
+		Action:      func(c *cli.Context) error { return printLoginLink(c.Context, f, c.Args().First()) },
 	}
 }
 
-func printLink(c *cli.Context, f *cmdutil.Factory, cl cmdutil.Client) error {
-	st, err := cl.Status(c.Context)
+func printLoginLink(ctx context.Context, f *cmdutil.Factory, node string) error {
+	cl, st, err := f.Status(ctx)
 	if err != nil {
 		return err
 	}
-	n, err := cmdutil.FindNode(st.State, cmp.Or(c.Args().First(), st.Name))
+	n, err := cmdutil.FindNode(st.State, cmp.Or(node, st.Name))
 	if err != nil {
 		return err
 	}
-	link, err := admin.Page.Send(c.Context, cl, n, admin.PageRequest{By: cmdutil.Operator()})
+	link, err := admin.Page.Send(ctx, cl, n, admin.PageRequest{By: cmdutil.Operator()})
 	if err != nil {
 		return err
 	}

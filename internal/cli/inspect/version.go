@@ -1,6 +1,7 @@
 package inspect
 
 import (
+	"context"
 	"fmt"
 	"io"
 	"runtime"
@@ -16,16 +17,18 @@ func versionVerb(f *cmdutil.Factory) *cli.Command {
 	return &cli.Command{
 		Name: "version", Usage: "print the version of this binary", Category: "Look",
 		Description: "Prints the version and the newest log entry that it understands.\nExample:\n   matriarch version --output json",
-		Action: func(c *cli.Context) error {
-			v := struct {
-				Version  string `json:"version"`
-				Protocol int    `json:"protocol"`
-				Go       string `json:"go"`
-				Platform string `json:"platform"`
-			}{version.Number, fsm.Protocol, runtime.Version(), runtime.GOOS + "/" + runtime.GOARCH}
-			return f.Print(v, func(w io.Writer) {
-				fmt.Fprintf(w, "matriarch %s (protocol %d, %s, %s)\n", v.Version, v.Protocol, v.Go, v.Platform)
-			})
-		},
+		Action:      f.Action(showVersion),
 	}
+}
+
+func showVersion(_ context.Context, f *cmdutil.Factory) error {
+	v := struct {
+		Version  string `json:"version"`
+		Protocol int    `json:"protocol"`
+		Go       string `json:"go"`
+		Platform string `json:"platform"`
+	}{version.Number, fsm.Protocol, runtime.Version(), runtime.GOOS + "/" + runtime.GOARCH}
+	return f.Print(v, func(w io.Writer) {
+		fmt.Fprintf(w, "matriarch %s (protocol %d, %s, %s)\n", v.Version, v.Protocol, v.Go, v.Platform)
+	})
 }

@@ -1,6 +1,7 @@
 package inspect
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -10,8 +11,6 @@ import (
 	"strconv"
 	"strings"
 	"time"
-
-	"github.com/urfave/cli/v2"
 
 	"matriarch/fsm"
 	"matriarch/internal/admin"
@@ -50,16 +49,20 @@ q        quit, and print the last picture
 
 No key changes anything in the cluster.`
 
-func watchCluster(c *cli.Context, f *cmdutil.Factory, cl cmdutil.Client, every time.Duration) error {
-	ctx, stop := cmdutil.CancelOnInterrupt(c.Context)
+func watchCluster(ctx context.Context, f *cmdutil.Factory, group *fsm.GroupID, interval time.Duration) error {
+	cl, err := f.Client()
+	if err != nil {
+		return err
+	}
+	ctx, stop := cmdutil.CancelOnInterrupt(ctx)
 	defer stop()
-	w := &watch{now: f.Now, every: every, columns: f.Columns, group: fsm.NoGroup}
-	if c.IsSet("group") {
-		w.group = fsm.GroupID(c.Int("group"))
+	w := &watch{now: f.Now, every: interval, columns: f.Columns, group: fsm.NoGroup}
+	if group != nil {
+		w.group = *group
 	}
 	screen := tty.NewScreen(f.In, f.Stdout())
 	if screen == nil || !f.IsTable() {
-		return w.lines(ctx, c, f, cl)
+		return w.lines(ctx, f, cl, group)
 	}
 	updates := make(chan func())
 	send := func(update func()) {
@@ -71,7 +74,7 @@ func watchCluster(c *cli.Context, f *cmdutil.Factory, cl cmdutil.Client, every t
 	go repeat(ctx, time.Second, func() { send(func() {}) }) // the picture ages while no answer comes
 	go func() {
 		defer screen.Restore()
-		repeat(ctx, every, func() {
+		repeat(ctx, interval, func() {
 			if st, err := cl.Cluster(ctx); ctx.Err() == nil {
 				send(func() { w.answer(st, err) })
 			}
@@ -190,7 +193,7 @@ func (w *watch) drawPage(body tty.Stream, f view.Cluster) {
 }
 
 // lines is the watch without a screen: the list once, and then a line for each change. JSON and YAML get every answer.
-func (w *watch) lines(ctx context.Context, c *cli.Context, f *cmdutil.Factory, cl cmdutil.Client) error {
+func (w *watch) lines(ctx context.Context, f *cmdutil.Factory, cl cmdutil.Client, group *fsm.GroupID) error {
 	var before []fact
 	err := admin.Poll(ctx, w.every, func() (bool, error) {
 		st, err := cl.Cluster(ctx)
@@ -201,16 +204,16 @@ func (w *watch) lines(ctx context.Context, c *cli.Context, f *cmdutil.Factory, c
 		if !table {
 			out = tty.Of(f.Err)
 		}
-		tell := func(text string) { out.Item(tty.Plain, render.Time(w.now())+"  ", render.LocalTimes(text)) }
+		printLine := func(text string) { out.Item(tty.Plain, render.Time(w.now())+"  ", render.LocalTimes(text)) }
 		if err != nil && w.err == nil {
-			tell("? " + err.Error())
+			printLine("? " + err.Error())
 		} else if err == nil && w.err != nil {
-			tell(st.Name + " answers")
+			printLine(st.Name + " answers")
 		}
 		if w.err = err; err != nil {
 			return false, nil //nolint:nilerr // an outage is what people watch
 		}
-		cluster, err := cmdutil.ViewGroup(st, cmdutil.Group(c))
+		cluster, err := cmdutil.ViewGroup(st, group)
 		if err != nil {
 			return false, err
 		}
@@ -219,7 +222,7 @@ func (w *watch) lines(ctx context.Context, c *cli.Context, f *cmdutil.Factory, c
 			return false, f.Print(cluster, func(out io.Writer) { render.List(out, cluster, w.columns...) })
 		}
 		for _, text := range news(was, before) {
-			tell(text)
+			printLine(text)
 		}
 		return false, nil
 	})
@@ -256,7 +259,7 @@ var ticking = regexp.MustCompile(`(?: for)? (?:[\d.]+ ?(?:ms|s|min|m|h|days))+\b
 func factsOf(f view.Cluster) (out []fact) {
 	state := func(text string) { out = append(out, fact{key: ticking.ReplaceAllString(text, ""), begins: text}) }
 	state(strings.TrimSpace(f.Summary.Sign + " " + f.Summary.Headline))
-	state("Raft leader: " + orNone(f.Raft.Leader))
+	state("Raft leader: " + cmp.Or(f.Raft.Leader, "none"))
 	for _, g := range f.Groups {
 		for _, text := range render.DescribeOperations(f, g) {
 			state(fmt.Sprintf("group %d: %s", g.ID, text))

@@ -13,7 +13,6 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"matriarch/fsm"
-	"matriarch/internal/admin"
 	"matriarch/internal/agent"
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/cli/render"
@@ -23,7 +22,7 @@ import (
 
 func slotsVerb(f *cmdutil.Factory) *cli.Command {
 	group := &cli.IntFlag{Name: "group", Aliases: []string{"g"}, Usage: "of this `GROUP`; without it: 0, the coordinator"}
-	its := &cli.IntFlag{Name: "group", Aliases: []string{"g"}, Usage: "of this `GROUP`; without it: the only one that has it"}
+	owningGroup := &cli.IntFlag{Name: "group", Aliases: []string{"g"}, Usage: "of this `GROUP`; without it: the only one that has it"}
 	return &cli.Command{
 		Name: "slots", Usage: "show and change replication slots that survive a failover", Category: "Change",
 		Description: "A permanent slot is made on the current primary of its group and kept on the standbys. Slots of the members and of Citus are none of these; any other\n" +
@@ -32,7 +31,7 @@ func slotsVerb(f *cmdutil.Factory) *cli.Command {
 			{
 				Name: "list", Usage: "show all slots of every primary and standby that answers",
 				Description: "Example:\n   matriarch slots list --output json",
-				Action:      func(c *cli.Context) error { return slotsList(c.Context, f) },
+				Action:      f.Action(listSlots),
 				Flags:       []cli.Flag{cmdutil.GridFlag(slotHeader)},
 			},
 			{
@@ -45,48 +44,48 @@ func slotsVerb(f *cmdutil.Factory) *cli.Command {
 					&cli.StringFlag{Name: "plugin", Usage: "output `PLUGIN` of a logical slot, for instance pgoutput"},
 					&cli.DurationFlag{Name: "wait", Usage: "how long to wait until it is there", Value: 15 * time.Second},
 				},
-				Action: func(c *cli.Context) error { return slotAdd(c, f) },
+				Action: func(c *cli.Context) error {
+					slot := fsm.Slot{Name: c.Args().First(), Type: fsm.SlotType(c.String("type")), Database: c.String("database"), Plugin: c.String("plugin")}
+					return addSlot(c.Context, f, fsm.GroupID(c.Int("group")), slot, c.Duration("wait"))
+				},
 			},
 			{
 				Name: "drop", Usage: "drop a permanent slot everywhere, once no client uses it", ArgsUsage: "NAME",
 				Description: "Example:\n   matriarch slots drop archive --group 1",
-				Flags:       []cli.Flag{its},
-				Action:      func(c *cli.Context) error { return slotDrop(c, f) },
+				Flags:       []cli.Flag{owningGroup},
+				Action: func(c *cli.Context) error {
+					return dropSlot(c.Context, f, c.Args().First(), cmdutil.Group(c))
+				},
 			},
-			slotResetCommand(f, its),
+			slotResetCommand(f, owningGroup),
 		},
 	}
 }
 
-func slotAdd(c *cli.Context, f *cmdutil.Factory) error {
-	args := c.Args().Slice()
-	s := fsm.Slot{Name: args[0], Type: fsm.SlotType(c.String("type")), Database: c.String("database"), Plugin: c.String("plugin")}
+func addSlot(ctx context.Context, f *cmdutil.Factory, g fsm.GroupID, s fsm.Slot, wait time.Duration) error {
 	if err := s.Check(); err != nil {
 		return cmdutil.Usagef("%v", err)
 	}
-	g := fsm.GroupID(c.Int("group"))
 	cl, err := f.Client()
 	if err != nil {
 		return err
 	}
-	if err := f.Submit(c.Context, cl, fsm.SlotPut{Group: g, Slot: s}); err != nil {
+	if err := f.Submit(ctx, cl, fsm.SlotPut{Group: g, Slot: s}); err != nil {
 		return err
 	}
-	if err := awaitSlot(c, cl, g, s.Name); err != nil {
+	if err := awaitSlot(ctx, cl, g, s.Name, wait); err != nil {
 		return fmt.Errorf("slots add: slot %s is permanent in group %d, but not there yet: %w", s, g, err)
 	}
 	return f.Done("slot %s is permanent in group %d", s, g)
 }
 
 // awaitSlot returns when the primary has made a slot. Else the error says what it waits for.
-func awaitSlot(c *cli.Context, cl cmdutil.Client, g fsm.GroupID, name string) error {
-	ctx, cancel := context.WithTimeout(c.Context, c.Duration("wait"))
-	defer cancel()
+func awaitSlot(ctx context.Context, cl cmdutil.Client, g fsm.GroupID, name string, wait time.Duration) error {
 	why := "its group has no primary that could make it"
-	err := admin.Poll(ctx, admin.Often, func() (bool, error) {
+	err := cmdutil.Await(ctx, wait, func(ctx context.Context) (bool, error) {
 		st, err := cl.Cluster(ctx)
 		if err != nil {
-			return false, nil //nolint:nilerr // the next one may answer
+			return false, nil //nolint:nilerr // The next attempt may succeed.
 		}
 		if p, ok := st.State.Primary(g); ok {
 			why = cmp.Or(view.DescribeSlot(p.Report, name), "see 'matriarch slots list'")
@@ -100,33 +99,25 @@ func awaitSlot(c *cli.Context, cl cmdutil.Client, g fsm.GroupID, name string) er
 	return nil
 }
 
-func slotDrop(c *cli.Context, f *cmdutil.Factory) error {
-	return onNamedSlot(c, f, func(cl cmdutil.Client, _ *fsm.State, id fsm.GroupID, s fsm.Slot) error {
-		drop := fsm.SlotDrop{Group: id, Name: s.Name}
-		return f.Apply(c.Context, cl, drop, "slot %s of group %d is dropped once no client uses it", s.Name, id)
-	})
-}
-
-// onNamedSlot connects to the cluster, and calls f with the permanent slot that the command's argument names.
-func onNamedSlot(c *cli.Context, f *cmdutil.Factory, do func(cmdutil.Client, *fsm.State, fsm.GroupID, fsm.Slot) error) error {
-	args := c.Args().Slice()
-	cl, st, err := f.Cluster(c.Context)
+func dropSlot(ctx context.Context, f *cmdutil.Factory, name string, group *fsm.GroupID) error {
+	cl, st, err := f.Cluster(ctx)
 	if err != nil {
 		return err
 	}
-	id, slot, err := slotNamed(c, f, st.State, args[0])
+	id, _, err := findSlot(f, st.State, name, group)
 	if err != nil {
 		return err
 	}
-	return do(cl, st.State, id, slot)
+	return f.Apply(ctx, cl, fsm.SlotDrop{Group: id, Name: name},
+		"slot %s of group %d is dropped once no client uses it", name, id)
 }
 
-// slotNamed finds a permanent slot by its name, in the group asked for or in the only one that has it.
-func slotNamed(c *cli.Context, f *cmdutil.Factory, s *fsm.State, name string) (g fsm.GroupID, slot fsm.Slot, err error) {
+// findSlot returns the permanent slot with the given name. If group is nil, only one group may have such a slot.
+func findSlot(f *cmdutil.Factory, s *fsm.State, name string, group *fsm.GroupID) (g fsm.GroupID, slot fsm.Slot, err error) {
 	found := 0
 	for _, id := range s.GroupIDs() {
 		for _, x := range s.Groups[id].Slots {
-			if x.Name == name && !x.Dropped && (!c.IsSet("group") || int(id) == c.Int("group")) {
+			if x.Name == name && !x.Dropped && (group == nil || id == *group) {
 				g, slot = id, x
 				found++
 			}
@@ -168,7 +159,7 @@ type slotView struct {
 	Notes []string  `json:"notes,omitempty"`
 }
 
-func slotsList(ctx context.Context, f *cmdutil.Factory) error {
+func listSlots(ctx context.Context, f *cmdutil.Factory) error {
 	cl, st, err := f.Cluster(ctx)
 	if err != nil {
 		return err
@@ -217,16 +208,12 @@ func slotsOf(ctx context.Context, cl cmdutil.Client, st view.Status) slotView {
 var slotHeader = []string{"Group", "Member", "Slot", "Kind", "Type", "Database", "Plugin", "In use", "WAL", "Kept"}
 
 func renderSlots(w io.Writer, v slotView) {
-	rows := make([][]string, 0, len(v.Slots))
+	var rows [][]string
 	for _, s := range v.Slots {
-		use := "no"
-		if s.Active {
-			use = "yes"
-		}
 		if s.Unsafe != nil {
 			s.Kind += ", unsafe"
 		}
-		rows = append(rows, []string{strconv.Itoa(int(s.Group)), s.Node, s.Name, s.Kind, string(s.Type), s.Database, s.Plugin, use, s.WALStatus, progress.Size(s.Retained)})
+		rows = append(rows, []string{strconv.Itoa(int(s.Group)), s.Node, s.Name, s.Kind, string(s.Type), s.Database, s.Plugin, render.YesNo(s.Active), s.WALStatus, progress.Size(s.Retained)})
 	}
 	render.Grid(w, "", slotHeader, rows, 0, "Group", "Kept")
 	for _, n := range v.Notes {
@@ -248,34 +235,50 @@ func slotResetCommand(f *cmdutil.Factory, group cli.Flag) *cli.Command {
 			&cli.DurationFlag{Name: "wait", Usage: "how long to wait for the new slot", Value: 30 * time.Second},
 			&cli.BoolFlag{Name: "yes", Aliases: []string{"y"}, Usage: "has no effect: this command asks no question"},
 		},
-		Action: func(c *cli.Context) error { return slotReset(c, f) },
+		Action: func(c *cli.Context) error {
+			opts := resetSlotOptions{c.Args().First(), cmdutil.Group(c), c.Bool("keep"), c.Duration("wait")}
+			return resetSlot(c.Context, f, opts)
+		},
 	}
 }
 
-func slotReset(c *cli.Context, f *cmdutil.Factory) error {
-	return onNamedSlot(c, f, func(cl cmdutil.Client, state *fsm.State, id fsm.GroupID, s fsm.Slot) error {
-		reset := fsm.SlotPut{Group: id, Slot: s, Anew: true}
-		switch {
-		case c.Bool("keep") && !s.IsUnsafe():
-			return fmt.Errorf("slots reset: slot %s of group %d is not reported as unsafe: nothing was changed",
-				s.Name, id)
-		case c.Bool("keep"):
-			keep := fsm.SlotClearUnsafe{Group: id, Name: s.Name, Epoch: s.Unsafe.Epoch}
-			return f.Apply(c.Context, cl, keep, "slot %s of group %d is kept, and is no longer reported as unsafe", s.Name, id)
-		case !s.IsUnsafe():
-			return f.Apply(c.Context, cl, reset, "slot %s of group %d is made again where it is lost", s.Name, id)
-		}
-		if err := checkSlotIsIdle(c.Context, cl, state, id, s.Name); err != nil {
-			return fmt.Errorf("slots reset: %w", err)
-		}
-		if err := f.Submit(c.Context, cl, reset); err != nil {
-			return err
-		}
-		if err := awaitSlot(c, cl, id, s.Name); err != nil {
-			return fmt.Errorf("slots reset: slot %s of group %d is not created again yet: %w", s.Name, id, err)
-		}
-		return f.Done("slot %s of group %d was created again: now copy the consumer's data again", s.Name, id)
-	})
+type resetSlotOptions struct {
+	name  string
+	group *fsm.GroupID
+	keep  bool // Only the report that the slot is unsafe is cleared.
+	wait  time.Duration
+}
+
+func resetSlot(ctx context.Context, f *cmdutil.Factory, opts resetSlotOptions) error {
+	cl, st, err := f.Cluster(ctx)
+	if err != nil {
+		return err
+	}
+	id, s, err := findSlot(f, st.State, opts.name, opts.group)
+	if err != nil {
+		return err
+	}
+	reset := fsm.SlotPut{Group: id, Slot: s, Anew: true}
+	switch {
+	case opts.keep && !s.IsUnsafe():
+		return fmt.Errorf("slots reset: slot %s of group %d is not reported as unsafe: nothing was changed",
+			s.Name, id)
+	case opts.keep:
+		keep := fsm.SlotClearUnsafe{Group: id, Name: s.Name, Epoch: s.Unsafe.Epoch}
+		return f.Apply(ctx, cl, keep, "slot %s of group %d is kept, and is no longer reported as unsafe", s.Name, id)
+	case !s.IsUnsafe():
+		return f.Apply(ctx, cl, reset, "slot %s of group %d is made again where it is lost", s.Name, id)
+	}
+	if err := checkSlotIsIdle(ctx, cl, st.State, id, s.Name); err != nil {
+		return fmt.Errorf("slots reset: %w", err)
+	}
+	if err := f.Submit(ctx, cl, reset); err != nil {
+		return err
+	}
+	if err := awaitSlot(ctx, cl, id, s.Name, opts.wait); err != nil {
+		return fmt.Errorf("slots reset: slot %s of group %d is not created again yet: %w", s.Name, id, err)
+	}
+	return f.Done("slot %s of group %d was created again: now copy the consumer's data again", s.Name, id)
 }
 
 // checkSlotIsIdle returns an error unless the group's primary reports that no consumer uses the slot.
@@ -284,10 +287,8 @@ func checkSlotIsIdle(ctx context.Context, cl cmdutil.Client, s *fsm.State, id fs
 	if !ok {
 		return fmt.Errorf("group %d has no primary: nothing was changed; see 'matriarch status'", id)
 	}
-	ctx, cancel := context.WithTimeout(ctx, slotReleaseTimeout)
-	defer cancel()
 	problem := fmt.Errorf("%s does not answer: nothing was changed", primary.Name)
-	err := admin.Poll(ctx, admin.Often, func() (bool, error) {
+	err := cmdutil.Await(ctx, slotReleaseTimeout, func(ctx context.Context) (bool, error) {
 		st, err := cl.StatusOf(ctx, primary)
 		if err != nil || st.Self == nil {
 			return false, nil //nolint:nilerr // The next attempt may succeed.

@@ -17,19 +17,12 @@ func transferVerb(f *cmdutil.Factory) *cli.Command {
 		Description: "No primary changes and no client notices. Without NODE a voter is chosen whose host holds no lease. With the setting leader_avoid on, leadership leaves\n" +
 			"a host that holds a lease again while another voter is free.\n" +
 			"Example:\n   matriarch transfer-leader\n   matriarch transfer-leader work1-2",
-		Action: func(c *cli.Context) error {
-			name := c.Args().First()
-			cl, err := f.Client()
-			if err != nil {
-				return err
-			}
-			return transferLeader(c.Context, f, cl, name)
-		},
+		Action: func(c *cli.Context) error { return transferLeader(c.Context, f, c.Args().First()) },
 	}
 }
 
-func transferLeader(ctx context.Context, f *cmdutil.Factory, cl cmdutil.Client, name string) error {
-	st, err := cl.Cluster(ctx)
+func transferLeader(ctx context.Context, f *cmdutil.Factory, name string) error {
+	cl, st, err := f.Cluster(ctx)
 	if err != nil {
 		return err
 	}
@@ -46,9 +39,9 @@ func transferLeader(ctx context.Context, f *cmdutil.Factory, cl cmdutil.Client, 
 			return f.Done("%s leads already", to.Name)
 		}
 	}
-	now, err := admin.TransferLeader.Send(ctx, cl, leader, to.ID)
+	newLeader, err := admin.TransferLeader.Send(ctx, cl, leader, to.ID)
 	if err != nil {
 		return fmt.Errorf("%s: %w", f.Command, err)
 	}
-	return f.Done("%s hands leadership to %s", leader.Name, st.State.Name(now))
+	return f.Done("%s hands leadership to %s", leader.Name, st.State.Name(newLeader))
 }

@@ -24,13 +24,13 @@ func upgradeVerb(f *cmdutil.Factory) *cli.Command {
 			{
 				Name: "status", Usage: "show each node's version",
 				Description: "Shows each node's binary, the command version that it knows, and the one the cluster works with.\nExample:\n   matriarch upgrade status --output json",
-				Action:      func(c *cli.Context) error { return upgradeStatus(c.Context, f) },
+				Action:      f.Action(showUpgrade),
 				Flags:       []cli.Flag{cmdutil.GridFlag(versionHeader)},
 			},
 			{
 				Name: "finish", Usage: "enable the features that every node's binary supports",
 				Description: "From then on older binaries cannot take part any more: they stop and say so. Refused while a node's binary is older.\nExample:\n   matriarch upgrade finish",
-				Action:      func(c *cli.Context) error { return upgradeFinish(c.Context, f) },
+				Action:      f.Action(finishUpgrade),
 			},
 		},
 	}
@@ -38,46 +38,35 @@ func upgradeVerb(f *cmdutil.Factory) *cli.Command {
 
 var versionHeader = []string{"Member", "Version", "Knows commands"}
 
-func upgradeStatus(ctx context.Context, f *cmdutil.Factory) error {
-	u, _, err := fetchUpgrade(ctx, f)
+func showUpgrade(ctx context.Context, f *cmdutil.Factory) error {
+	_, st, err := f.Cluster(ctx)
 	if err != nil {
 		return err
 	}
+	u := view.NewUpgrade(st.State)
 	return f.Print(u, func(w io.Writer) {
-		rows := make([][]string, 0, len(u.Nodes))
+		var rows [][]string
 		for _, n := range u.Nodes {
 			rows = append(rows, []string{n.Name, n.Version, strconv.Itoa(n.Protocol)})
 		}
 		slices.SortFunc(rows, func(a, b []string) int { return strings.Compare(a[0], b[0]) })
 		render.Grid(w, "", versionHeader, rows, -1, "Knows commands")
-		switch {
-		case u.Open():
+		if u.Open() {
 			fmt.Fprintf(w, "The cluster works with command version %d; every node knows %d.\nEach node may still go back to its older binary. To end that: matriarch upgrade finish\n", u.Gate, u.Known)
-		default:
+		} else {
 			fmt.Fprintf(w, "The cluster works with command version %d: nothing to finish.\n", u.Gate)
 		}
 	})
 }
 
-func upgradeFinish(ctx context.Context, f *cmdutil.Factory) error {
-	u, cl, err := fetchUpgrade(ctx, f)
+func finishUpgrade(ctx context.Context, f *cmdutil.Factory) error {
+	cl, st, err := f.Cluster(ctx)
 	if err != nil {
 		return err
 	}
+	u := view.NewUpgrade(st.State)
 	if !u.Open() {
 		return f.Done("nothing to finish: the cluster works with command version %d, the newest that all nodes know", u.Gate)
 	}
 	return f.Apply(ctx, cl, fsm.GateSet{Gate: u.Known}, "the cluster works with command version %d from now on; binaries that do not know it cannot take part", u.Known)
-}
-
-func fetchUpgrade(ctx context.Context, f *cmdutil.Factory) (view.Upgrade, cmdutil.Client, error) {
-	cl, err := f.Client()
-	if err != nil {
-		return view.Upgrade{}, nil, err
-	}
-	st, err := cl.Cluster(ctx)
-	if err != nil {
-		return view.Upgrade{}, nil, err
-	}
-	return view.NewUpgrade(st.State), cl, nil
 }

@@ -1,6 +1,7 @@
 package render
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
 	"slices"
@@ -22,11 +23,7 @@ func GroupNames(f view.Cluster) string {
 }
 
 func raftText(r view.RaftView) string {
-	leader := r.Leader
-	if leader == "" {
-		leader = "none"
-	}
-	out := fmt.Sprintf("leader %s, term %d, voters %s", leader, r.Term, strings.Join(r.Voters, " "))
+	out := fmt.Sprintf("leader %s, term %d, voters %s", cmp.Or(r.Leader, "none"), r.Term, strings.Join(r.Voters, " "))
 	if r.SlowestTickMS > 0 {
 		out += fmt.Sprintf(", slowest tick %d ms", r.SlowestTickMS)
 	}
@@ -37,11 +34,7 @@ func raftText(r view.RaftView) string {
 }
 
 func operationText(op view.OperationView, now time.Time) string {
-	to := "the best candidate"
-	if op.To != "" {
-		to = op.To
-	}
-	what := fmt.Sprintf("%s to %s", op.Kind, to)
+	what := fmt.Sprintf("%s to %s", op.Kind, cmp.Or(op.To, "the best candidate"))
 	if op.Kind == fsm.Restart {
 		what = "restart of the primary"
 	}
@@ -111,4 +104,12 @@ func TagText(tags map[string]any) string {
 		parts = append(parts, fmt.Sprintf("%s: %v", k, tags[k]))
 	}
 	return strings.Join(parts, ", ")
+}
+
+// YesNo formats a boolean for a table.
+func YesNo(b bool) string {
+	if b {
+		return "yes"
+	}
+	return "no"
 }
