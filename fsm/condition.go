@@ -117,7 +117,7 @@ const (
 // Faults are the conditions that make a node unhealthy. A report has at most one of them. Metrics and the REST API
 // show these codes.
 const (
-	FaultDiskHangs    ConditionCode = "disk_hangs" // only processes that do not exit show it
+	FaultDiskHangs    ConditionCode = "disk_hangs" // set if the only sign is processes that do not exit
 	FaultReadOnly     ConditionCode = "read_only"  // path, if known
 	FaultStopped      ConditionCode = "stopped"
 	FaultSessionsHang ConditionCode = "hangs"
@@ -182,8 +182,8 @@ func (cs Conditions) Find(codes ...ConditionCode) Condition {
 // Has reports whether a condition has one of the codes.
 func (cs Conditions) Has(codes ...ConditionCode) bool { return cs.Find(codes...).Code != "" }
 
-// truncate cuts the list to maxConditions and maxConditionBytes. It keeps the first condition of each code in preference
-// to repetitions, so that hundreds of warnings cannot displace a condition that an election depends on.
+// truncate cuts the list to maxConditions and maxConditionBytes. It keeps the first condition of each code in
+// preference to repetitions, so that hundreds of warnings cannot displace a condition that an election depends on.
 func (cs Conditions) truncate() Conditions {
 	var firsts, repeats Conditions
 	seen := map[ConditionCode]bool{}
@@ -202,4 +202,12 @@ func (cs Conditions) truncate() Conditions {
 		}
 	}
 	return cs
+}
+
+// shortened returns a condition that is no larger than one message, for the history.
+func (c Condition) shortened() Condition {
+	for i, arg := range c.Args {
+		c.Args[i] = textRule{maxBytes: maxMessage / len(c.Args)}.sanitize(arg)
+	}
+	return c
 }

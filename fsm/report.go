@@ -40,8 +40,8 @@ const (
 	RoleStandby ServerRole = "standby"
 )
 
-// Report is what a node last reported about its PostgreSQL. Elections use it only to rank safe candidates, and to exclude
-// a member whose WAL no longer reaches Flushed.
+// Report is what a node last reported about its PostgreSQL. Elections use it only to rank safe candidates, and to
+// exclude a member whose WAL no longer reaches Flushed.
 type Report struct {
 	At        time.Time  `json:"at,omitzero"` // by the leader's clock, for display
 	State     NodeState  `json:"state"`
@@ -57,9 +57,9 @@ type Report struct {
 	Free      bool       `json:"free,omitempty"` // The agent leaves PostgreSQL alone, for maintenance.
 
 	Conditions Conditions `json:"conditions,omitempty"`
-	SickAt     time.Time  `json:"sick_at,omitzero"` // when the node last had a fault, by the leader's clock; set by Apply
+	SickAt     time.Time  `json:"sick_at,omitzero"` // when the node last had a fault; Apply sets it
 
-	Parameters   uint64 `json:"parameters,omitempty"` // the revision of the cluster's parameters that PostgreSQL has read
+	Parameters   uint64 `json:"parameters,omitempty"` // the revision of parameters that PostgreSQL has read
 	Pending      bool   `json:"pending_restart,omitempty"`
 	LowersLimits bool   `json:"lowers_limits,omitempty"` // A restart lowers limits, so this primary restarts first.
 	SetAside     int    `json:"set_aside,omitempty"`     // the number of data directories that are kept aside

@@ -44,8 +44,8 @@ func recordHealthChange(e transition, n Node, r Report) {
 	switch was := n.Report.Fault(); {
 	case r.Fault().Code == was.Code:
 	case r.IsUnhealthy():
-		e.record(e.Groups[n.Group], Event{Kind: EventUnhealthy, Node: n.ID, Fault: r.Fault()})
+		e.record(e.Groups[n.Group], Event{Kind: EventUnhealthy, Node: n.ID, Fault: r.Fault().shortened()})
 	default:
-		e.record(e.Groups[n.Group], Event{Kind: EventHealthy, Node: n.ID, Fault: was})
+		e.record(e.Groups[n.Group], Event{Kind: EventHealthy, Node: n.ID, Fault: was.shortened()})
 	}
 }

@@ -36,7 +36,7 @@ func TestAlertsFollowTheTroubles(t *testing.T) {
 	for _, a := range alerts {
 		k, ok := view.KindOf(a.Labels["code"])
 		if !ok || seen[a.Name] || a.Annotations["summary"] == "" || a.Annotations["description"] == "" {
-			t.Errorf("%s needs a name of its own, a code of view.Kinds, a summary and a description", a.Name)
+			t.Errorf("%s needs a name of its own, a code of view.ProblemKinds, a summary and a description", a.Name)
 			continue
 		}
 		seen[a.Name] = true

@@ -48,7 +48,8 @@ type Group struct {
 	Restore     *fsm.Restore     `json:"restore,omitempty"`        // nil: none is under way
 	Maintenance *fsm.Maintenance `json:"maintenance,omitempty"`    // nil: Matriarch manages the servers
 	Early       string           `json:"early_failover,omitempty"` // yes, or why a failover now would have to wait for the end of the lease; when the leader answered
-	// NotEarly says why a failover would now have to wait for the end of the lease. It is empty if that is not so, or not known.
+	// NotEarly says why a failover would now have to wait for the end of the lease. It is empty if that is not so, or
+	// not known.
 	NotEarly  string         `json:"-"`
 	Failsafe  string         `json:"failsafe,omitempty"` // on, or why it would not help yet; empty: off
 	Retired   bool           `json:"retired,omitempty"`  // left the Citus metadata
@@ -171,8 +172,8 @@ func nameOf(s *fsm.State, id fsm.NodeID) string {
 	return s.Name(id)
 }
 
-// waiting reports whether a strict group has fewer standbys that stream, by their last reports and as far as they are heard of, than have
-// to confirm a commit.
+// waiting reports whether a strict group has fewer standbys that stream, by their last reports and as far as they are
+// heard of, than have to confirm a commit.
 func waiting(st Status, g fsm.Group) bool {
 	if !g.Waits() || !g.Held() {
 		return false

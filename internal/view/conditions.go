@@ -12,9 +12,9 @@ import (
 // conditionRow says how one condition is shown. The sentence and the hint are templates of text/template, in which $1
 // to $4 are the condition's arguments.
 type conditionRow struct {
-	problem  string // is a code of Kinds, which has the severity; empty: status does not list the condition
+	problem  string // a code of ProblemKinds, which has the severity; empty if status does not list the condition
 	sentence string
-	hint     string // replaces Kind.Next, unless it is empty
+	hint     string // replaces ProblemKind.Next, unless it is empty
 }
 
 // These fragments occur in several rows.
@@ -302,6 +302,7 @@ var templateFuncs = template.FuncMap{
 	"escape": strings.NewReplacer(`"`, `""`, `'`, `'\''`).Replace,
 }
 
+// expandTemplate fills a condition's arguments into a template. An invalid template yields the code and the arguments.
 func expandTemplate(text string, c fsm.Condition) string {
 	const declarations = "{{$1 := index . 0}}{{$2 := index . 1}}{{$3 := index . 2}}{{$4 := index . 3}}"
 	var out strings.Builder

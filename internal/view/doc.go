@@ -1,5 +1,8 @@
-// Package view says what a cluster looks like, as data: the Status that one node gives, and what list, status, the HTTP API, the metrics
-// and the demo make of it.
+// Package view says what a cluster looks like, as data: the Status that one node gives, and what list, status, the HTTP
+// API, the metrics and the demo make of it.
+//
+// Only this package has the sentences for what nodes report: conditions.go words each fsm.Condition, and the files
+// problems*.go derive the list of problems.
 //
 // Called by: internal/admin, which carries a Status between hosts; cmd, internal/api and internal/demo, which show it.
 //

@@ -46,14 +46,14 @@ type Member struct {
 	Delay           string         `json:"delay,omitempty"`    // recovery_min_apply_delay of a standby
 	Upstream        string         `json:"upstream,omitempty"` // the standby that it streams from; empty: the primary
 	Fallback        string         `json:"fallback,omitempty"` // why it does not use the standby that replicatefrom names
-	Slots           string         `json:"slots,omitempty"`    // what is wrong with its replication slots
-	Login           string         `json:"login,omitempty"`    // what is wrong with the ways into it
+	Slots           string         `json:"slots,omitempty"`    // the conditions of its replication slots
+	Login           string         `json:"login,omitempty"`    // the conditions that hinder logins
 	Copied          int64          `json:"copied,omitempty"`   // bytes of a clone under way
 	ToCopy          int64          `json:"to_copy,omitempty"`  // its size
 	WhyIneligible   string         `json:"unfit,omitempty"`    // why it must not become primary just now
-	Failure         string         `json:"why,omitempty"`      // why its PostgreSQL last ended, by its log, while it does not answer
-	SettingWarnings []string       `json:"doubts,omitempty"`   // what to look at in its PostgreSQL's settings
-	Fault           string         `json:"sick,omitempty"`     // what ails its PostgreSQL or its disks, with the remedy
+	Failure         string         `json:"why,omitempty"`      // see DescribeFailure
+	SettingWarnings []string       `json:"doubts,omitempty"`   // see SettingWarnings
+	Fault           string         `json:"sick,omitempty"`     // why it is unhealthy, with a hint
 	Watchdog        string         `json:"watchdog,omitempty"` // mode and state
 	Silent          bool           `json:"silent,omitempty"`   // no keepalive lately, by the leader's word
 	Suffrage        string         `json:"suffrage,omitempty"`
@@ -61,7 +61,8 @@ type Member struct {
 	Progress progress.Figures `json:"progress,omitzero"` // of a clone, a rewind or a long replay
 }
 
-// Members lists the nodes by group, in each the primary first, then the synchronous standbys, then by name; arbiters come last.
+// Members lists the nodes by group, in each the primary first, then the synchronous standbys, then by name; arbiters
+// come last.
 func Members(st Status) []Member {
 	s := st.State
 	out := make([]Member, 0, len(s.Nodes))
@@ -88,9 +89,14 @@ func member(st Status, n fsm.Node) Member {
 		Group: n.Group, Name: n.Name, ID: n.ID, Host: n.Postgres, Peer: n.Peer, API: n.API, Role: roleOf(g, n), State: r.State, Timeline: r.Timeline,
 		Tags: TagMap(n.Tags), Zone: n.Zone, Version: n.Version, Suffrage: st.Raft.Suffrage[n.ID], Fence: FenceOf(r),
 		Pending: r.Pending, SetAside: r.SetAside, Delay: r.Delay, Copied: r.Copied, ToCopy: r.ToCopy,
-		PendingSettings: describeProblem(r.Conditions, "restart-pending"), Slots: describeProblem(r.Conditions, "slots"), Login: describeProblem(r.Conditions, "login"),
-		WhyIneligible: describeProblem(r.Conditions, "cannot-promote"), Fault: Describe(r.Fault()), Failure: DescribeFailure(r),
+
+		Fault:           Describe(r.Fault()),
+		Failure:         DescribeFailure(r),
 		Watchdog:        Describe(r.Conditions.Find(fsm.WatchdogEnabled, fsm.WatchdogFailed)),
+		Slots:           describeProblem(r.Conditions, "slots"),
+		Login:           describeProblem(r.Conditions, "login"),
+		WhyIneligible:   describeProblem(r.Conditions, "cannot-promote"),
+		PendingSettings: describeProblem(r.Conditions, "restart-pending"),
 		SettingWarnings: SettingWarnings(r.Conditions),
 	}
 	if r.State == "" {
@@ -140,8 +146,8 @@ func (st Status) blind() bool {
 	return st.Raft.Leader == "" && (st.Raft.LastContact <= 0 || st.Raft.LastContact > silentAfter)
 }
 
-// Silence reports whether the leader misses a node's keepalives, and for how long; 0 when it has not heard it in its term. The other nodes know
-// it of their own group.
+// Silence reports whether the leader misses a node's keepalives, and for how long; 0 when it has not heard it in its
+// term. The other nodes know it of their own group.
 func (st Status) Silence(n fsm.NodeID) (time.Duration, bool) {
 	if !st.Raft.Leads {
 		ago := st.Missed[n]
@@ -154,7 +160,8 @@ func (st Status) Silence(n fsm.NodeID) (time.Duration, bool) {
 	return ago, !heard || ago > silentAfter
 }
 
-// Unfenced reports whether a former primary may still take writes: its node is silent, and by its last report no sentinel would have stopped it.
+// Unfenced reports whether a former primary may still take writes: its node is silent, and by its last report no
+// sentinel would have stopped it.
 func (st Status) Unfenced(n fsm.Node) bool {
 	_, silent := st.Silence(n.ID)
 	return silent && n.Report.Role == fsm.RolePrimary && FenceOf(n.Report) != "" && st.State.Groups[n.Group].Lease.Holder != n.ID

@@ -10,7 +10,8 @@ import (
 // settleTime is how long a new Raft leader needs to hear every node and to check the Citus metadata.
 const settleTime = 5 * time.Second
 
-// Onsets remembers when troubles began whose beginning the replicated state does not record. The zero value is ready for use.
+// Onsets remembers when problems began whose beginning the replicated state does not record. The zero value is ready
+// for use.
 type Onsets struct {
 	leader fsm.NodeID
 	steady time.Time // since when the pictures have come under this leader, without a gap
@@ -18,8 +19,8 @@ type Onsets struct {
 	began  map[string]time.Time
 }
 
-// See takes a node's next status and returns the value for Status.Onsets. A trouble that may have begun unseen keeps the zero time:
-// an unknown time is better than a wrong one.
+// See takes a node's next status and returns the value for Status.Onsets. A problem that may have begun unseen keeps
+// the zero time: an unknown time is better than a wrong one.
 func (o *Onsets) See(st Status) map[string]time.Time {
 	gap := st.At.Sub(o.last) > settleTime
 	if gap {

@@ -2,7 +2,8 @@ package view
 
 import "slices"
 
-// ProblemKind is what all troubles with one code have in common. In Does and Next, {group} and {node} stand for the trouble's own.
+// ProblemKind is what all problems with one code have in common. In Does and Next, {group} and {node} stand for the
+// problem's group and node.
 type ProblemKind struct {
 	Code    string
 	Grade   Grade
@@ -11,8 +12,8 @@ type ProblemKind struct {
 	Next    string
 }
 
-// ProblemKinds is the table of troubles. Its order is the order of the list: the gravest first, and a cause before its effects.
-// Alerts and scripts rely on the codes, so a code never changes its meaning.
+// ProblemKinds has every kind of problem, in the order in which status lists them: the most severe first, and a cause
+// before its effects. Alerts and scripts rely on the codes, so a code never changes its meaning.
 var ProblemKinds = []ProblemKind{
 	{
 		"superseded", Down, "lost-majority", "keeps PostgreSQL stopped on the nodes of the replaced cluster",
@@ -120,13 +121,13 @@ func KindOf(code string) (ProblemKind, bool) {
 	return ProblemKind{}, false
 }
 
-// rank is the place of a code in Kinds.
+// rank is the place of a code in ProblemKinds.
 func rank(code string) int {
 	return slices.IndexFunc(ProblemKinds, func(k ProblemKind) bool { return k.Code == code })
 }
 
-// affectsHealth reports whether the trouble keeps the cluster from being healthy. Two risks look back over a period and outlast their
-// cause. They do not count, or a playbook that waits for health would sit that period out.
+// affectsHealth reports whether the problem keeps the cluster from being healthy. Two risks cover a past period and
+// outlast their cause. They do not count, because a playbook that waits for health would wait for that period to end.
 func (t Problem) affectsHealth() bool {
 	return t.Grade != Note && t.Code != "slow-raft" && t.Code != "primary-flaps"
 }

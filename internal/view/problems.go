@@ -11,7 +11,7 @@ import (
 	"matriarch/fsm"
 )
 
-// Grade says how grave a trouble is. The empty grade means that there is no trouble.
+// Grade is the severity of a problem. The empty grade means that there is no problem.
 type Grade string
 
 // The grades. Down and Risk page a person.
@@ -24,26 +24,27 @@ const (
 // Sign is the character that stands for the grade where there is no colour.
 func (g Grade) Sign() string { return map[Grade]string{Down: "X", Risk: "!", Note: "-"}[g] }
 
-// Problem is one thing that is wrong, or that an operator should know. Its sentences begin in lower case and have no full stop.
+// Problem is one item of what status lists: something that is wrong, or that an operator should know. Its sentences
+// begin in lower case and have no full stop.
 type Problem struct {
 	Code    string      `json:"code"`
 	Grade   Grade       `json:"grade"`
 	Group   fsm.GroupID `json:"group"`          // fsm.NoGroup: none
-	Node    string      `json:"node,omitempty"` // its name
+	Node    string      `json:"node,omitempty"` // the node's name
 	Since   time.Time   `json:"since,omitzero"` // zero: unknown
-	Text    string      `json:"text"`           // what is so; it names the group or the node
+	Text    string      `json:"text"`           // names the group or the node
 	Does    string      `json:"does"`           // what Matriarch does about it
-	Next    string      `json:"next"`           // what the reader does
+	Next    string      `json:"next"`           // the operator's next step
 	Runbook string      `json:"runbook"`        // a name for 'matriarch runbook'
 
 	// Headline is Text without the group's number in front, and without details such as a tool's whole message.
 	Headline string `json:"-"`
 }
 
-// Key stays the same for as long as the trouble lasts.
+// Key stays the same for as long as the problem lasts.
 func (t Problem) Key() string { return fmt.Sprintf("%s/%d/%s", t.Code, t.Group, t.Node) }
 
-// problemFinder collects the troubles of one status.
+// problemFinder collects the problems of one status.
 type problemFinder struct {
 	st      Status
 	cluster Cluster
@@ -76,7 +77,7 @@ func (t *Problem) withDetail(detail string) *Problem {
 	return t
 }
 
-// timeAgo is the time an age ago; an unknown age gives an unknown time.
+// timeAgo subtracts an age from the time of the status. It returns the zero time for an unknown age.
 func (f *problemFinder) timeAgo(age time.Duration) time.Time {
 	if age <= 0 {
 		return time.Time{}
@@ -84,6 +85,7 @@ func (f *problemFinder) timeAgo(age time.Duration) time.Time {
 	return f.st.At.Add(-age)
 }
 
+// findProblems returns the problems of a cluster in the order of ProblemKinds.
 func findProblems(st Status, c Cluster) []Problem {
 	f := &problemFinder{st: st, cluster: c}
 	f.checkSuperseded()
@@ -105,7 +107,7 @@ func findProblems(st Status, c Cluster) []Problem {
 	}
 	out := make([]Problem, 0, len(f.found))
 	for _, t := range f.found {
-		if t.Code == "primary-changed" && f.isDown(t.Group) { // that recovery is past
+		if t.Code == "primary-changed" && f.isDown(t.Group) { // The group has failed again since that recovery.
 			continue
 		}
 		fill := strings.NewReplacer("{group}", strconv.Itoa(int(t.Group)), "{node}", t.Node)
@@ -113,7 +115,7 @@ func findProblems(st Status, c Cluster) []Problem {
 		if t.Since.IsZero() {
 			t.Since = st.Onsets[t.Key()]
 		}
-		if t.Since.After(st.At) { // another host's clock stamped it
+		if t.Since.After(st.At) { // The time comes from another host's clock.
 			t.Since = st.At
 		}
 		out = append(out, *t)
@@ -126,7 +128,7 @@ func (f *problemFinder) isDown(g fsm.GroupID) bool {
 	return slices.ContainsFunc(f.found, func(t *Problem) bool { return t.Grade == Down && (t.Group == g || t.Group == fsm.NoGroup) })
 }
 
-// Uncertain reports whether clients may still write although the trouble has the grade Down.
+// Uncertain reports whether clients may still write although the problem has the grade Down.
 func (t Problem) Uncertain() bool { return t.Code == "primary-silent" || t.Code == "primary-unhealthy" }
 
 // slowTick is the limit of the alert MatriarchSlowTick.

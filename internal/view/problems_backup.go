@@ -90,8 +90,8 @@ func repositoryWithoutBackup(g fsm.Group) (fsm.Repository, bool) {
 	return fsm.Repository{}, false
 }
 
-// checkRestorePoints notes that the schedule has left out several points in a row. Without any point it counts from the time when every
-// group had a backup, since a point is of no use before.
+// checkRestorePoints notes that the schedule has left out several points in a row. Without any point it counts from the
+// time when every group had a backup, since a point is of no use before.
 func (f *problemFinder) checkRestorePoints() {
 	s := f.st.State
 	every := s.Cluster.Settings.Backups.Points

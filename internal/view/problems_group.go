@@ -222,7 +222,8 @@ func (f *problemFinder) checkFailovers(g Group) {
 	}
 }
 
-// newest is the last entry of a kind in a group's history, about one node or, without one, about any. It is zero if there is none.
+// newest is the last entry of a kind in a group's history, about one node or, without one, about any. It is zero if
+// there is none.
 func (st Status) newest(g fsm.GroupID, kind fsm.EventKind, node fsm.NodeID) fsm.HistoryEntry {
 	for _, h := range slices.Backward(st.State.History[g]) {
 		if h.Kind == kind && (node == "" || h.Node == node) {

@@ -81,8 +81,8 @@ func (f *problemFinder) checkStandby(m Member, n fsm.Node, g fsm.Group) {
 	switch {
 	case n.Report.Role == fsm.RolePrimary && g.Maintenance != nil:
 		f.addForMember(m, "two-primaries", "%s was made writable by hand, beside the primary of group %d", m.Name, m.Group)
-	case m.State == fsm.StateArchiveRecovery || m.State == fsm.StateReplaying: // as its tags or its delay ask
-	case m.State == fsm.StateRunning && m.Failure == "" && f.hasNoUpstream(g): // the trouble is the primary's
+	case m.State == fsm.StateArchiveRecovery || m.State == fsm.StateReplaying: // It is configured that way.
+	case m.State == fsm.StateRunning && m.Failure == "" && f.hasNoUpstream(g): // The primary has the problem.
 	case m.State != fsm.StateStreaming:
 		if m.State == fsm.StateRunning {
 			m.State = "PostgreSQL is up but receives no WAL"
@@ -96,7 +96,7 @@ func (f *problemFinder) checkStandby(m Member, n fsm.Node, g fsm.Group) {
 		case m.isRebuilding():
 			t.Next = m.rebuildHint()
 		}
-	case n.Report.Cascades || m.Delay != "": // not meant to be synchronous
+	case n.Report.Cascades || m.Delay != "": // It is not meant to be synchronous.
 	case decide.InPrimaryZone(f.st.State, g.Lease.Holder, n): // It is synchronous only when too few others are.
 	case m.Role == RoleStandby && !n.Tags.NoSync && g.Mode != fsm.Off:
 		f.addForMember(m, "not-synchronous", "%s streams but is not synchronous yet", m.Name)
@@ -126,7 +126,7 @@ func (f *problemFinder) addUnhealthyMember(m Member, n fsm.Node) {
 		return
 	}
 	switch plan := f.st.Plans[m.Group]; plan.Class {
-	case decide.ClassUnhealthyStays: // only the leader's rule knows why
+	case decide.ClassUnhealthyStays: // Only the leader's rule knows the reason.
 		t.Text += "; " + plan.Reason
 		t.Does, t.Next = "leaves {node} primary ("+plan.Rule+")", "repair the host, or: matriarch failover --group {group}"
 	case decide.ClassMaintenance:
@@ -134,7 +134,7 @@ func (f *problemFinder) addUnhealthyMember(m Member, n fsm.Node) {
 	}
 }
 
-// checkWarnings notes what a node last reported about itself and can wait.
+// checkWarnings adds the problems that are listed for a member in any role, even if the member is silent.
 func (f *problemFinder) checkWarnings(m Member, r fsm.Report) {
 	if m.Role == RoleArbiter && len(f.cluster.Members) == 2 {
 		f.addForMember(m, "arbiter-idle", "the arbiter %s has no vote while only one host has a database", m.Name)

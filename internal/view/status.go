@@ -26,7 +26,7 @@ type Status struct {
 	Self     *Self                           `json:"self,omitempty"`      // nil until the first decision
 	Heard    map[fsm.NodeID]time.Duration    `json:"heard_ns,omitempty"`  // on the leader: since each node's last keepalive
 	NoPoint  string                          `json:"no_point,omitempty"`  // on the leader: why the last scheduled restore point was left out
-	Onsets   map[string]time.Time            `json:"onsets,omitempty"`    // on voters: when troubles began, by Trouble.Key
+	Onsets   map[string]time.Time            `json:"onsets,omitempty"`    // on voters: when problems began, by Problem.Key
 	Missed   map[fsm.NodeID]time.Duration    `json:"missed_ns,omitempty"` // on the others: which members of the node's group the leader does not hear, and since when
 	Plans    map[fsm.GroupID]leader.Decision `json:"plans,omitempty"`     // on the leader
 	Metadata *leader.MetadataReport          `json:"metadata,omitempty"`  // on the leader
@@ -124,7 +124,8 @@ func (st Status) Abstentions() string {
 	return strings.Join(parts, "; ")
 }
 
-// NewSelf makes a Self of the loop's newest decision; nil gives nil. now ages it: what was left of the lease then is less by now.
+// NewSelf makes a Self of the loop's newest decision; nil gives nil. now ages it: what was left of the lease then is
+// less by now.
 func NewSelf(snap *agent.Snapshot, now time.Time, p Processes) *Self {
 	if snap == nil {
 		return nil

@@ -57,7 +57,7 @@ func summary(st Status, c Cluster) Summary {
 		s.Sign, s.Headline = Risk.Sign(), allWrite+". "+atRisk(t)
 	case t.Code == "paused" || t.Code == "maintenance" || t.Code == "maintenance-overdue":
 		s.Sign, s.Headline = "=", allWrite+". "+unattended(st, c)
-	case unsaved >= 0: // the trouble stays a note, or a playbook that waits for health would wait for the first backup
+	case unsaved >= 0: // the problem stays a note, or a playbook that waits for health would wait for the first backup
 		t = c.Findings[unsaved]
 		t.Grade, s.Sign, s.Headline = Risk, Risk.Sign(), fmt.Sprintf("%s. Group %d at risk: it has no usable backup", allWrite, t.Group)
 	default:
@@ -72,7 +72,8 @@ func summary(st Status, c Cluster) Summary {
 	return s
 }
 
-// Misrouted is the headline while the leader fails to give the coordinator the address of a worker's primary; otherwise it is empty.
+// Misrouted is the headline while the leader fails to give the coordinator the address of a worker's primary; otherwise
+// it is empty.
 func (c Cluster) Misrouted() string {
 	if c.Metadata == nil || c.Metadata.Error == "" { // a round without an error has repaired what it found
 		return ""
@@ -91,7 +92,8 @@ func (c Cluster) Misrouted() string {
 	return "Queries may not reach " + groupList(ids) + ": pg_dist_node has a wrong address"
 }
 
-// noMajority is the headline of a voter without a leader. It cannot tell whether the others are down or it is cut off from them.
+// noMajority is the headline of a voter without a leader. It cannot tell whether the others are down or it is cut off
+// from them.
 func noMajority(st Status) string {
 	age, ttl := st.Raft.LastContact, st.State.Cluster.Settings.TTL
 	switch {
@@ -184,8 +186,8 @@ func groupList(ids []fsm.GroupID) string {
 	return "groups " + strings.Join(names, ", ")
 }
 
-// lastChange is the newest event of any group. It leaves out backups, and changes of the synchronous set that merely follow an event,
-// unless they left the group degraded.
+// lastChange is the newest event of any group. It leaves out backups, and changes of the synchronous set that merely
+// follow an event, unless they left the group degraded.
 func lastChange(st Status, groups []Group) string {
 	var last fsm.HistoryEntry
 	var group fsm.GroupID

@@ -29,7 +29,8 @@ func NewUpgrade(s *fsm.State) Upgrade {
 	return u
 }
 
-// Open reports whether every node knows a newer version than the cluster works with: it may be finished, or still be taken back.
+// Open reports whether every node knows a newer version than the cluster works with: it may be finished, or still be
+// taken back.
 func (u Upgrade) Open() bool { return u.Known > u.Gate }
 
 func (f *problemFinder) checkUpgrade() {

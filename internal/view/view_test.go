@@ -91,7 +91,8 @@ func TestNotesAreNoTroubles(t *testing.T) {
 	}
 }
 
-// Settings that a failover would change are named, by groups; those of a host's size are its own business, and silence proves nothing.
+// Settings that a failover would change are named, by groups; those of a host's size are its own business, and silence
+// proves nothing.
 func TestSettingsDiffer(t *testing.T) {
 	st := viewtest.Status(viewtest.Coord1)
 	set := func(id fsm.NodeID, conditions fsm.Conditions, kv map[string]string) {

@@ -15,8 +15,8 @@ type Checked struct {
 	Text   string `json:"text,omitempty"` // why, for the rule that holds and for those on the way to a failover
 }
 
-// Why lists the leader's rules for a group in their order: the first that holds decides. Later ones rely on those before, and are not
-// evaluated. It is nil unless the status is the leader's.
+// Why lists the leader's rules for a group in their order: the first that holds decides. Later ones rely on those
+// before, and are not evaluated. It is nil unless the status is the leader's.
 func Why(st Status, id fsm.GroupID) (out []Checked) {
 	d := st.Plans[id]
 	holds := slices.IndexFunc(decide.ClusterRules, func(r decide.ClusterRule) bool { return r.ID == d.Rule })
@@ -71,8 +71,8 @@ func whyNot(st Status, g fsm.Group, class fsm.RuleClass) string {
 	return ""
 }
 
-// IfLost says which node would take over if the primary's host were lost now, and when. It is empty without an open primary, and unless the
-// status is the leader's.
+// IfLost says which node would take over if the primary's host were lost now, and when. It is empty without an open
+// primary, and unless the status is the leader's.
 func IfLost(st Status, g fsm.Group) string {
 	switch to, unfit := decide.Fit(st.State, g, "", st.Heard); {
 	case !g.Opened() || !st.Raft.Leads:
@@ -92,7 +92,8 @@ func IfLost(st Status, g fsm.Group) string {
 	}
 }
 
-// needsPrimary reports whether the members that the leader hears are too few to replace the group's present or last primary.
+// needsPrimary reports whether the members that the leader hears are too few to replace the group's present or last
+// primary.
 func needsPrimary(st Status, g fsm.Group) bool {
 	var all, alive []fsm.NodeID
 	for _, n := range st.State.Members(g.ID) {
