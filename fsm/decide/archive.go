@@ -37,21 +37,21 @@ var ArchiveRules = []ArchiveRule{
 	{
 		"A20", "the file is archived", "every member keeps its WAL until then, as it may be the next primary",
 		func(v ArchiveView) bool {
-			return v.onWay() && v.group().Archived.Has(v.File.Timeline, v.File.End)
+			return v.isInCurrentHistory() && v.group().Archived.Has(v.File.Timeline, v.File.End)
 		}, Forget,
 	},
 	{
 		"A30", "a primary archives its WAL", "one node of a group archives, and only recorded timelines, so two histories never share a file name",
 		func(v ArchiveView) bool {
 			begins, all := v.group().OnWay(v.File)
-			return v.primary() && (all || begins && v.File.Kind == fsm.Partial)
+			return v.isRecordedPrimary() && (all || begins && v.File.Kind == fsm.Partial)
 		}, HandIn,
 	},
 	{
 		"A40", "an abandoned timeline", "the primary's WAL has every acknowledged commit of that timeline",
 		func(v ArchiveView) bool {
 			last, _ := v.group().LastGrant()
-			return v.primary() || v.File.Timeline < last.Timeline && v.group().Opened() && !v.onWay()
+			return v.isRecordedPrimary() || v.File.Timeline < last.Timeline && v.group().Opened() && !v.isInCurrentHistory()
 		}, Forget,
 	},
 	{
@@ -76,10 +76,10 @@ func Archive(v ArchiveView) (verdict Verdict, rule string) {
 
 func (v ArchiveView) group() fsm.Group { return v.State.Groups[v.State.Nodes[v.Self].Group] }
 
-func (v ArchiveView) onWay() bool { _, all := v.group().OnWay(v.File); return all }
+func (v ArchiveView) isInCurrentHistory() bool { _, all := v.group().OnWay(v.File); return all }
 
 // primary: this node has the lease, and the state knows the timeline that it made.
-func (v ArchiveView) primary() bool {
+func (v ArchiveView) isRecordedPrimary() bool {
 	g := v.group()
 	last, ok := g.LastGrant()
 	return ok && g.Lease.Holder == v.Self && last.Epoch == g.Lease.Epoch && last.Timeline != 0

@@ -9,12 +9,12 @@ import (
 )
 
 const (
-	// backupAgain is how long after a failure the next backup begins by itself.
-	backupAgain = 15 * time.Minute
-	// backupResumed is the same after a change of primary: the standbys connect first.
-	backupResumed = time.Minute
-	// dayBetween is a little less than a day: backups of the same time of day are not always as far apart.
-	dayBetween = 23 * time.Hour
+	// backupRetryDelay is how long after a failure the next backup begins by itself.
+	backupRetryDelay = 15 * time.Minute
+	// interruptedBackupDelay is the same after a change of primary: the standbys connect first.
+	interruptedBackupDelay = time.Minute
+	// almostOneDay is a little less than a day: backups of the same time of day are not always as far apart.
+	almostOneDay = 23 * time.Hour
 )
 
 // BackupsDue ends backups whose primary is none any more, and begins those that are due. A backup belongs to nobody but the node that makes it: the next one begins anew.
@@ -28,7 +28,7 @@ func BackupsDue(s *fsm.State, now time.Time) (out []fsm.Command) {
 		case run != nil && b.Tool == "":
 			out = append(out, fsm.BackupOver{Group: id, ID: run.ID, Failed: "the setting backup is off"})
 		case run != nil || b.Tool == "" || !g.Opened() || g.Op != nil || g.Maintenance != nil || g.Restore != nil:
-		case due(b, g, now):
+		case isBackupDue(b, g, now):
 			full := NeedsFull(b, g, now) || g.Backups.Last.Interrupted() && g.Backups.Last.Full
 			out = append(out, fsm.BackupBegin{Group: id, ID: fmt.Sprintf("%d-%d", id, s.Index), Full: full, By: "matriarch"})
 		}
@@ -55,7 +55,7 @@ func RestoreTestsDue(s *fsm.State, now time.Time, silent func(fsm.NodeID) bool) 
 			begin.Repo, begin.First = unprovedRepository(g, now)
 		}
 		scheduled := set.Test != 0 &&
-			(last == nil || now.Sub(last.At) >= set.Test || !last.Succeeded() && now.Sub(last.Ended) >= dayBetween)
+			(last == nil || now.Sub(last.At) >= set.Test || !last.Succeeded() && now.Sub(last.Ended) >= almostOneDay)
 		if _, hasBackup := g.BackupToTest(0); begin.First || scheduled && hasBackup {
 			out = append(out, begin)
 		}
@@ -81,15 +81,15 @@ func hasNewEmptyRepository(g fsm.Group, since time.Time) bool {
 }
 
 // due: the first backup comes at once, as without one the log in the archive is worth nothing, and the others at their time of day.
-func due(b fsm.Backups, g fsm.Group, now time.Time) bool {
+func isBackupDue(b fsm.Backups, g fsm.Group, now time.Time) bool {
 	last := g.Backups.Last
 	if last.Interrupted() {
-		return now.Sub(last.Ended) >= backupResumed
+		return now.Sub(last.Ended) >= interruptedBackupDelay
 	}
 	if last != nil && hasNewEmptyRepository(g, last.Ended) {
 		return true
 	}
-	if last != nil && !last.Succeeded() && now.Sub(last.Ended) < backupAgain {
+	if last != nil && !last.Succeeded() && now.Sub(last.Ended) < backupRetryDelay {
 		return false
 	}
 	var began time.Time
@@ -128,7 +128,7 @@ func NeedsFull(b fsm.Backups, g fsm.Group, now time.Time) bool {
 
 func needsFullIn(b fsm.Backups, g fsm.Group, repo int, now time.Time) bool {
 	return !CanExtend(g, repo) || !slices.ContainsFunc(g.UsableIn(repo), func(k fsm.Backup) bool {
-		return k.Full && now.Sub(k.Began) < b.Full-(24*time.Hour-dayBetween)
+		return k.Full && now.Sub(k.Began) < b.Full-(24*time.Hour-almostOneDay)
 	})
 }
 

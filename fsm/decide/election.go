@@ -15,23 +15,23 @@ func (f GroupFacts) opCandidate() fsm.NodeID {
 	return f.Group.Op.To
 }
 
-// lacksCandidate reports that the election could end but for the candidate asked for.
-func (f GroupFacts) lacksCandidate() bool {
-	return f.opCandidate() != "" && f.chosen() == nil && len(f.Ranked) > 0
+// awaitsRequestedCandidate reports that the election could end but for the candidate asked for.
+func (f GroupFacts) awaitsRequestedCandidate() bool {
+	return f.opCandidate() != "" && f.winner() == nil && len(f.Ranked) > 0
 }
 
 // candidateGrace is how long the election waits for the candidate asked for.
 func (f GroupFacts) candidateGrace() time.Duration {
-	if to := f.Group.Op.To; f.Group.Op.Kind == fsm.Restart && f.lives(to) && !f.State.Nodes[to].Report.Conditions.Has(fsm.StartFails) {
+	if to := f.Group.Op.To; f.Group.Op.Kind == fsm.Restart && f.isAlive(to) && !f.State.Nodes[to].Report.Conditions.Has(fsm.StartFails) {
 		return RestartGrace
 	}
 	return AliveWithin
 }
 
-// chosen is the winner: the candidate an operator named (or names to be trusted), else the best; but only one that is sure
+// winner is the winner: the candidate an operator named (or names to be trusted), else the best; but only one that is sure
 // to have every acknowledged commit, unless the operator gave up the rest. The best may not be: a node that may not become
 // primary can have more.
-func (f GroupFacts) chosen() *Recruit {
+func (f GroupFacts) winner() *Recruit {
 	to := f.opCandidate()
 	if f.Group.Op != nil && f.Group.Op.Trust {
 		if f.namedPrimaryHasLostWAL() {
@@ -39,23 +39,23 @@ func (f GroupFacts) chosen() *Recruit {
 		}
 		return f.recruitOf(to)
 	}
-	if f.stayed() {
+	if f.isFailoverOff() {
 		for _, r := range f.Ranked {
-			if r.Node == f.Group.LastHolder && f.safe(r) {
+			if r.Node == f.Group.LastHolder && f.hasAllCommits(r) {
 				return &r
 			}
 		}
 		return nil
 	}
-	if f.spent() || f.returns() || f.lastPrimaryIsRestarting() {
+	if f.inFailoverCooldown() || f.awaitsCrashedPrimary() || f.lastPrimaryIsRestarting() {
 		for _, r := range f.Ranked {
-			if r.Node == f.Group.LastHolder && f.safe(r) && !f.weak(r) {
+			if r.Node == f.Group.LastHolder && f.hasAllCommits(r) && !f.isLastResort(r) {
 				return &r
 			}
 		}
 	}
 	for _, r := range f.preferred() {
-		if (to == "" || r.Node == to) && f.safe(r) {
+		if (to == "" || r.Node == to) && f.hasAllCommits(r) {
 			return &r
 		}
 	}
@@ -72,8 +72,8 @@ func (f GroupFacts) namedPrimaryHasLostWAL() bool {
 	return r != nil && f.Group.Op.WALCompared && r.HasLostWAL(f.State, f.Group)
 }
 
-// failed is the node that had the last Grant and did not record a promotion under it, if there is one.
-func failed(g fsm.Group) fsm.NodeID {
+// failedGrantee is the node that had the last Grant and did not record a promotion under it, if there is one.
+func failedGrantee(g fsm.Group) fsm.NodeID {
 	if last, ok := g.LastGrant(); ok && last.Timeline == 0 && !g.Held() {
 		return last.Holder
 	}
@@ -83,19 +83,19 @@ func failed(g fsm.Group) fsm.NodeID {
 // acceptsLoss: an operator prefers the candidate, which has answered and is of this group's history, to all that it lacks.
 func (f GroupFacts) acceptsLoss() bool {
 	op := f.Group.Op
-	return op != nil && op.AcceptLoss && slices.ContainsFunc(f.Recruits, func(r Recruit) bool { return r.Node == op.To && r.related(f.Group) })
+	return op != nil && op.AcceptLoss && slices.ContainsFunc(f.Recruits, func(r Recruit) bool { return r.Node == op.To && r.hasGroupHistory(f.Group) })
 }
 
 // How long a group waits for members before the reason names what a person can do without them.
 const (
-	wayOutAfter   = 10 * time.Second
-	startingAfter = time.Minute // where one of them lives: its PostgreSQL may just be starting, and have more than the others
+	failoverHintAfter           = 10 * time.Second
+	failoverHintAfterIfStarting = time.Minute // where one of them lives: its PostgreSQL may just be starting, and have more than the others
 )
 
-// wayOut names the command that gives a group without a primary one all the same, from the data that is there.
-func (f GroupFacts) wayOut() string {
-	starting := slices.ContainsFunc(f.memberIDs(), func(id fsm.NodeID) bool { return f.lives(id) && !f.recruited(id) })
-	if f.Asking < wayOutAfter || starting && f.Asking < startingAfter || f.Group.Op != nil {
+// manualFailoverHint names the command that gives a group without a primary one all the same, from the data that is there.
+func (f GroupFacts) manualFailoverHint() string {
+	starting := slices.ContainsFunc(f.memberIDs(), func(id fsm.NodeID) bool { return f.isAlive(id) && !f.isRecruited(id) })
+	if f.Asking < failoverHintAfter || starting && f.Asking < failoverHintAfterIfStarting || f.Group.Op != nil {
 		return ""
 	}
 	first, how := "", "--accept-data-loss"
@@ -107,13 +107,13 @@ func (f GroupFacts) wayOut() string {
 		return "; start a member that has the group's data"
 	}
 	best := all[0]
-	if i := slices.IndexFunc(all, func(r Recruit) bool { return r.related(f.Group) }); i >= 0 {
+	if i := slices.IndexFunc(all, func(r Recruit) bool { return r.hasGroupHistory(f.Group) }); i >= 0 {
 		best = all[i]
 	} else {
 		first, how = "'matriarch recover', and then ", "--trust" // data of another history is trusted only then
 	}
 	for _, r := range all { // A member that has lost WAL may still have more than the others.
-		if r.HasLostWAL(f.State, f.Group) && r.related(f.Group) && r.Lineage == best.Lineage && r.LSN > best.LSN {
+		if r.HasLostWAL(f.State, f.Group) && r.hasGroupHistory(f.Group) && r.Lineage == best.Lineage && r.LSN > best.LSN {
 			best = r
 		}
 	}
@@ -121,11 +121,11 @@ func (f GroupFacts) wayOut() string {
 	return fmt.Sprintf("; only if the others never come back: %s'matriarch failover --group %d --candidate %s %s' goes on with what %s has", first, f.Group.ID, name, how, name)
 }
 
-// merit says why the winner is the winner.
-func (f GroupFacts) merit(w Recruit) string {
+// winnerText says why the winner is the winner.
+func (f GroupFacts) winnerText(w Recruit) string {
 	op := f.Group.Op
 	switch {
-	case op == nil || op.To != w.Node || !op.AcceptLoss || f.sufficed() && f.safe(w):
+	case op == nil || op.To != w.Node || !op.AcceptLoss || f.hasQuorum() && f.hasAllCommits(w):
 		return "best"
 	case f.Reference > w.LSN:
 		return fmt.Sprintf("named by %s, who accepts the loss of what it lacks (%d bytes of what %s had reported), one", op.By, f.Reference-w.LSN, f.State.Name(f.Group.LastHolder))
@@ -133,8 +133,8 @@ func (f GroupFacts) merit(w Recruit) string {
 	return fmt.Sprintf("named by %s, who accepts the loss of what it lacks, one", op.By)
 }
 
-// sufficed reports whether the recruits suffice by themselves.
-func (f GroupFacts) sufficed() bool {
+// hasQuorum reports whether the recruits suffice by themselves.
+func (f GroupFacts) hasQuorum() bool {
 	ok, _ := f.witnessesHaveAllCommits()
 	return ok
 }
@@ -142,7 +142,7 @@ func (f GroupFacts) sufficed() bool {
 // witnessesHaveAllCommits reports whether the recruits that prove something have every acknowledged commit, and if not,
 // why.
 func (f GroupFacts) witnessesHaveAllCommits() (bool, string) {
-	hasLastRecord := slices.ContainsFunc(f.True, func(r Recruit) bool { return atEnd(f.Group, r) })
+	hasLastRecord := slices.ContainsFunc(f.True, func(r Recruit) bool { return hasShutdownRecord(f.Group, r) })
 	return f.checkSufficient(nodesOf(f.True), hasLastRecord)
 }
 
@@ -155,8 +155,8 @@ func (f GroupFacts) recruitOf(id fsm.NodeID) *Recruit {
 	return nil
 }
 
-// syncable lists the members other than the winner that may confirm commits.
-func (f GroupFacts) syncable(winner fsm.NodeID) (out []fsm.NodeID) {
+// syncCandidates lists the members other than the winner that may confirm commits.
+func (f GroupFacts) syncCandidates(winner fsm.NodeID) (out []fsm.NodeID) {
 	for _, n := range f.Members {
 		if n.ID != winner && !n.Tags.NoSync && n.Postgres != "" {
 			out = append(out, n.ID)
@@ -165,18 +165,18 @@ func (f GroupFacts) syncable(winner fsm.NodeID) (out []fsm.NodeID) {
 	return out
 }
 
-// spent reports whether the group has had its one unplanned change of the time being, and its holder, which did promote, lives to
+// inFailoverCooldown reports whether the group has had its one unplanned change of the time being, and its holder, which did promote, lives to
 // come back.
-func (f GroupFacts) spent() bool {
+func (f GroupFacts) inFailoverCooldown() bool {
 	last := f.Group.LastHolder
-	return f.Group.Op == nil && failed(f.Group) == "" && f.movedLately() && f.lives(last) && !f.State.Nodes[last].Report.Conditions.Has(fsm.StartFails)
+	return f.Group.Op == nil && failedGrantee(f.Group) == "" && f.changedPrimaryRecently() && f.isAlive(last) && !f.State.Nodes[last].Report.Conditions.Has(fsm.StartFails)
 }
 
-// returns reports whether a primary that crashed gets the time to be primary again.
-func (f GroupFacts) returns() bool {
+// awaitsCrashedPrimary reports whether a primary that crashed gets the time to be primary again.
+func (f GroupFacts) awaitsCrashedPrimary() bool {
 	last := f.Group.LastHolder
-	return f.Group.Stay && f.Group.Op == nil && failed(f.Group) == "" && f.Asking < ReturnWait && f.Ends <= returnsMost &&
-		f.lives(last) && !f.lastIsSick() && !f.State.Nodes[last].Report.Conditions.Has(fsm.StartFails)
+	return f.Group.Stay && f.Group.Op == nil && failedGrantee(f.Group) == "" && f.Asking < ReturnWait && f.Ends <= maxCrashReturns &&
+		f.isAlive(last) && !f.lastPrimaryIsUnhealthy() && !f.State.Nodes[last].Report.Conditions.Has(fsm.StartFails)
 }
 
 // lastPrimaryIsRestarting reports whether the last primary was shut down cleanly, no operator has asked for another
@@ -184,45 +184,45 @@ func (f GroupFacts) returns() bool {
 // holder whose lease expired during a reboot could not release it, and reports the clean shutdown as a recruit instead.
 func (f GroupFacts) lastPrimaryIsRestarting() bool {
 	g, last := f.Group, f.Group.LastHolder
-	if g.Op != nil || failed(g) != "" || f.lastIsSick() {
+	if g.Op != nil || failedGrantee(g) != "" || f.lastPrimaryIsUnhealthy() {
 		return false
 	}
 	if r := f.recruitOf(last); r != nil && r.StoppedAsPrimary {
 		return true
 	}
 	released := g.Ended != nil && g.Ended.Epoch == g.Epoch
-	return released && f.Asking < RestartGrace && f.lives(last) && !f.State.Nodes[last].Report.Conditions.Has(fsm.StartFails)
+	return released && f.Asking < RestartGrace && f.isAlive(last) && !f.State.Nodes[last].Report.Conditions.Has(fsm.StartFails)
 }
 
 // stayed: the group is paused, so that it keeps the primary that it had, or none.
-func (f GroupFacts) stayed() bool { return f.Group.Paused && f.Group.Op == nil }
+func (f GroupFacts) isFailoverOff() bool { return f.Group.Paused && f.Group.Op == nil }
 
-func (f GroupFacts) lives(id fsm.NodeID) bool {
+func (f GroupFacts) isAlive(id fsm.NodeID) bool {
 	ago, heard := f.Heard[id]
 	return heard && ago < AliveWithin
 }
 
 // outageLimit is how long planned work may leave the group without a primary. A host that lives may have much to replay.
 func (f GroupFacts) outageLimit() time.Duration {
-	if f.lives(f.Group.Op.To) {
+	if f.isAlive(f.Group.Op.To) {
 		return checkLimit
 	}
 	return RestartGrace
 }
 
-func (f GroupFacts) movedLately() bool { return f.Moved > 0 && f.Moved < ChangeBudget }
+func (f GroupFacts) changedPrimaryRecently() bool { return f.Moved > 0 && f.Moved < ChangeBudget }
 
-func (f GroupFacts) recruited(id fsm.NodeID) bool { return slices.Contains(nodesOf(f.Recruits), id) }
+func (f GroupFacts) isRecruited(id fsm.NodeID) bool { return slices.Contains(nodesOf(f.Recruits), id) }
 
-// safe reports whether the recruits that c is not behind suffice by themselves: then c has every acknowledged commit, though
+// hasAllCommits reports whether the recruits that c is not behind suffice by themselves: then c has every acknowledged commit, though
 // others may have more that never was.
-func (f GroupFacts) safe(c Recruit) bool {
+func (f GroupFacts) hasAllCommits(c Recruit) bool {
 	var behind []fsm.NodeID
 	for _, r := range f.True {
 		if r.Node == c.Node || r.Lineage.Less(c.Lineage) || (r.Lineage == c.Lineage && r.LSN <= c.LSN) {
 			behind = append(behind, r.Node)
 		}
 	}
-	ok, _ := f.checkSufficient(behind, atEnd(f.Group, c))
+	ok, _ := f.checkSufficient(behind, hasShutdownRecord(f.Group, c))
 	return ok || f.Group.Mode == fsm.Off
 }

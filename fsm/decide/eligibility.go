@@ -43,8 +43,8 @@ func Unfit(s *fsm.State, g fsm.Group, n fsm.Node, heard map[fsm.NodeID]time.Dura
 		return fmt.Sprintf("it does not stream from %s (last reported: %s)", s.Name(g.Lease.Holder), cmp.Or(n.Report.State, "nothing"))
 	case g.Mode != fsm.Off && !g.Sync.Target().Has(n.ID):
 		return "it is not in the synchronous set, so it may lack commits"
-	case g.Waits() && confirmersOf(s, g, n.ID, heard) < g.Confirmers():
-		return fmt.Sprintf("the group is strict, and its commits would wait: %d standbys have to confirm them, %d would be there", g.Confirmers(), confirmersOf(s, g, n.ID, heard))
+	case g.Waits() && countSyncCandidates(s, g, n.ID, heard) < g.Confirmers():
+		return fmt.Sprintf("the group is strict, and its commits would wait: %d standbys have to confirm them, %d would be there", g.Confirmers(), countSyncCandidates(s, g, n.ID, heard))
 	}
 	return ""
 }
@@ -52,8 +52,8 @@ func Unfit(s *fsm.State, g fsm.Group, n fsm.Node, heard map[fsm.NodeID]time.Dura
 // MissesSlotCopies reports whether permanent slots would be lost if a standby became primary now.
 func MissesSlotCopies(n fsm.Node) bool { return n.Report.Conditions.Has(fsm.SlotCopiesMissing) }
 
-// confirmersOf counts the members that could confirm a candidate's commits at once: those that stream now, and the present primary.
-func confirmersOf(s *fsm.State, g fsm.Group, candidate fsm.NodeID, heard map[fsm.NodeID]time.Duration) (count int) {
+// countSyncCandidates counts the members that could confirm a candidate's commits at once: those that stream now, and the present primary.
+func countSyncCandidates(s *fsm.State, g fsm.Group, candidate fsm.NodeID, heard map[fsm.NodeID]time.Duration) (count int) {
 	for _, n := range s.Members(g.ID) {
 		if n.ID == candidate || n.Tags.NoSync {
 			continue
@@ -68,12 +68,12 @@ func confirmersOf(s *fsm.State, g fsm.Group, candidate fsm.NodeID, heard map[fsm
 
 // Fit chooses the candidate of a planned change: the one asked for, or the best of those that are fit. The error says what is against each.
 func Fit(s *fsm.State, g fsm.Group, to fsm.NodeID, heard map[fsm.NodeID]time.Duration) (fsm.NodeID, error) {
-	return choose(s, g, to, func(n fsm.Node) string { return Unfit(s, g, n, heard) })
+	return chooseEligible(s, g, to, func(n fsm.Node) string { return Unfit(s, g, n, heard) })
 }
 
 // FitToSwitch is Fit for a switchover, which also refuses a standby that would take no writes. A failover may have no other.
 func FitToSwitch(s *fsm.State, g fsm.Group, to fsm.NodeID, heard map[fsm.NodeID]time.Duration) (fsm.NodeID, error) {
-	return choose(s, g, to, func(n fsm.Node) string {
+	return chooseEligible(s, g, to, func(n fsm.Node) string {
 		why := Unfit(s, g, n, heard)
 		if why == "" && n.Report.IsReadOnlyLocally() {
 			return "it would take no writes, as default_transaction_read_only is on there: 'matriarch status' shows the fix"
@@ -82,7 +82,7 @@ func FitToSwitch(s *fsm.State, g fsm.Group, to fsm.NodeID, heard map[fsm.NodeID]
 	})
 }
 
-func choose(s *fsm.State, g fsm.Group, to fsm.NodeID, unfit func(fsm.Node) string) (fsm.NodeID, error) {
+func chooseEligible(s *fsm.State, g fsm.Group, to fsm.NodeID, unfit func(fsm.Node) string) (fsm.NodeID, error) {
 	var fit []fsm.Node
 	var against []string
 	for _, n := range s.Members(g.ID) {
@@ -101,5 +101,5 @@ func choose(s *fsm.State, g fsm.Group, to fsm.NodeID, unfit func(fsm.Node) strin
 		}
 		return "", errors.New(strings.Join(against, "; "))
 	}
-	return bestFit(s, g, fit).ID, nil
+	return bestCandidate(s, g, fit).ID, nil
 }

@@ -35,7 +35,7 @@ type HoldRule struct {
 var HoldRules = []HoldRule{
 	{"F10", "failsafe is off", "", func(_ HoldView, g fsm.Group) bool { return !g.Failsafe }, false},
 	{"F15", "under maintenance", "the lease does not end", func(_ HoldView, g fsm.Group) bool { return g.Maintenance != nil }, false},
-	{"F20", "not an open primary", "only a primary with a valid lease can extend its deadline", HoldView.idle, false},
+	{"F20", "not an open primary", "only a primary with a valid lease can extend its deadline", HoldView.isNotOpenPrimary, false},
 	{
 		"F30", "its fence does not answer", "a server that cannot be fenced gets no extension",
 		func(v HoldView, _ fsm.Group) bool {
@@ -52,16 +52,16 @@ var HoldRules = []HoldRule{
 	},
 	{
 		"F60", "the lease is long enough", "a change of the Raft leader takes a second or two",
-		func(v HoldView, g fsm.Group) bool { return v.LeaseLeft > askBelow(g.Lease.TTL) }, false,
+		func(v HoldView, g fsm.Group) bool { return v.LeaseLeft > pledgeThreshold(g.Lease.TTL) }, false,
 	},
 	{"F90", "ask every member for a pledge", "a member does not become primary while its pledge lasts", func(HoldView, fsm.Group) bool { return true }, true},
 }
 
-// askBelow is what may be left of a lease before the members are asked. Asking needs time before PostgreSQL is stopped softly, a
+// pledgeThreshold is what may be left of a lease before the members are asked. Asking needs time before PostgreSQL is stopped softly, a
 // second before the end.
-func askBelow(ttl time.Duration) time.Duration { return ttl * 6 / 10 }
+func pledgeThreshold(ttl time.Duration) time.Duration { return ttl * 6 / 10 }
 
-func (v HoldView) idle(g fsm.Group) bool {
+func (v HoldView) isNotOpenPrimary(g fsm.Group) bool {
 	l := g.Lease
 	return l.Holder != v.Self || l.Instance != v.Instance || l.Revoked || !g.Opened() || v.Sentinel.Postmaster == 0 || !v.Sentinel.Primary ||
 		v.Sentinel.Epoch != l.Epoch || v.LeaseLeft <= 0
@@ -149,8 +149,8 @@ var PledgeRules = []PledgeRule{
 	},
 	{
 		"W50", "a newer epoch", "by its own durable records: it promised to leave this primary, or has followed or been another",
-		func(v PledgeView, _ fsm.Group) bool { return v.Asked.Epoch.Less(v.newest()) },
-		func(v PledgeView, _ fsm.Group) string { return fmt.Sprintf("it knows epoch %s", v.newest()) }, false,
+		func(v PledgeView, _ fsm.Group) bool { return v.Asked.Epoch.Less(v.newestKnownEpoch()) },
+		func(v PledgeView, _ fsm.Group) string { return fmt.Sprintf("it knows epoch %s", v.newestKnownEpoch()) }, false,
 	},
 	{
 		"W60", "the lease is over", "the majority has ended it",
@@ -179,8 +179,8 @@ var PledgeRules = []PledgeRule{
 	},
 }
 
-// newest is the newest epoch that the member has been part of.
-func (v PledgeView) newest() fsm.Epoch {
+// newestKnownEpoch is the newest epoch that the member has been part of.
+func (v PledgeView) newestKnownEpoch() fsm.Epoch {
 	e := v.Local.Promise
 	if g := v.State.Groups[v.Asked.Group]; e.Less(g.Epoch) {
 		e = g.Epoch

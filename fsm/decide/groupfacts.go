@@ -50,7 +50,7 @@ func groupFacts(v GroupView) GroupFacts {
 	var got []fsm.NodeID
 	for _, r := range v.Recruits {
 		got = append(got, r.Node)
-		if r.proves(v.State, v.Group) {
+		if r.countsForQuorum(v.State, v.Group) {
 			f.True = append(f.True, r)
 		}
 	}
@@ -63,7 +63,7 @@ func groupFacts(v GroupView) GroupFacts {
 	if isTrusted || f.acceptsLoss() && v.Asking >= AliveWithin {
 		f.Suffices, f.Lacking = true, ""
 	}
-	f.Lacking = f.named(f.Lacking)
+	f.Lacking = f.withNodeNames(f.Lacking)
 	f.Ranked = Candidates(v.State, v.Group, v.Recruits)
 	for _, n := range f.Members {
 		if ago, heard := v.Heard[n.ID]; heard && ago < AliveWithin && !slices.Contains(got, n.ID) && v.Refusals[n.ID] == "" {
@@ -73,8 +73,8 @@ func groupFacts(v GroupView) GroupFacts {
 	return f
 }
 
-// named puts names where a sentence has ids.
-func (f GroupFacts) named(text string) string {
+// withNodeNames puts names where a sentence has ids.
+func (f GroupFacts) withNodeNames(text string) string {
 	for _, n := range f.Members {
 		text = strings.ReplaceAll(text, string(n.ID)+" ", n.Name+" ")
 		text = strings.ReplaceAll(text, string(n.ID)+",", n.Name+",")

@@ -280,7 +280,7 @@ func takesNoWrites(id fsm.NodeID) func(*GroupView) {
 
 func TestHandOverPrefersWritable(t *testing.T) {
 	fit := []fsm.Node{{Name: "a", Report: fsm.Report{Receive: 2, Conditions: fsm.Conditions{{Code: fsm.ReadOnlyByFile}}}}, {Name: "b"}}
-	if got := bestFit(fsm.NewState(), fsm.Group{}, fit); got.Name != "b" {
+	if got := bestCandidate(fsm.NewState(), fsm.Group{}, fit); got.Name != "b" {
 		t.Errorf("it chose %s", got.Name)
 	}
 }

@@ -35,7 +35,7 @@ type Facts struct {
 	WantSlots bool
 }
 
-func facts(v View) Facts {
+func nodeFacts(v View) Facts {
 	f := Facts{View: v}
 	f.Node, f.Member = v.State.Nodes[v.Self]
 	_, gone := v.State.Removed[v.Self]
@@ -50,7 +50,7 @@ func facts(v View) Facts {
 	f.Ours = f.HoldsAny && (l.Instance == v.Instance || fsm.SameBoot(l.Instance, v.Instance))
 	f.Epoch = l.Epoch
 	f.Last, f.HasLast = f.Group.LastGrant()
-	f.Stale = f.Group.Epoch.Less(f.newestSeen())
+	f.Stale = f.Group.Epoch.Less(f.newestKnownEpoch())
 	f.Upstream = f.Member && !f.Stale && f.Group.Held() && !f.HoldsAny && f.HasLast && f.Last.Epoch == l.Epoch &&
 		f.Last.Timeline != 0 && !l.Epoch.Less(v.Local.Promise)
 	// A strict group may have no other member to open it. Its holder has everything that was ever acknowledged, open or not.
@@ -61,8 +61,8 @@ func facts(v View) Facts {
 	return f
 }
 
-// newestSeen is the newest epoch that this node has been primary under or has followed, by its own records.
-func (f Facts) newestSeen() fsm.Epoch {
+// newestKnownEpoch is the newest epoch that this node has been primary under or has followed, by its own records.
+func (f Facts) newestKnownEpoch() fsm.Epoch {
 	var e fsm.Epoch
 	if f.Primary {
 		e = f.Sentinel.Epoch
@@ -75,16 +75,16 @@ func (f Facts) newestSeen() fsm.Epoch {
 	return e
 }
 
-// ofPrimary reports whether all that is here came from the present primary, by this node's record of what it has followed: from its lease of now, or
+// hasOnlyPrimaryWAL reports whether all that is here came from the present primary, by this node's record of what it has followed: from its lease of now, or
 // the one from which that went on.
-func (f Facts) ofPrimary() bool {
+func (f Facts) hasOnlyPrimaryWAL() bool {
 	before, ok := f.Group.GrantOf(f.Last.Parent)
-	newest := f.newestSeen()
+	newest := f.newestKnownEpoch()
 	return newest == f.Last.Epoch || ok && before.Holder == f.Last.Holder && before.Epoch == newest
 }
 
-// wroteLast reports whether this node made the group's newest timeline, and has it still.
-func (f Facts) wroteLast() bool {
+// isLastWriter reports whether this node made the group's newest timeline, and has it still.
+func (f Facts) isLastWriter() bool {
 	for _, g := range slices.Backward(f.Group.Grants) {
 		if g.Timeline != 0 {
 			return g.Holder == f.Self && f.Local.LineageOf(g.Timeline) == g.Epoch
@@ -93,10 +93,10 @@ func (f Facts) wroteLast() bool {
 	return false
 }
 
-// unseen brings a standby to its primary that does not let this node look where its log ends. What it got from others PostgreSQL itself compares with the
+// rejoinWithoutLogin brings a standby to its primary that does not let this node look where its log ends. What it got from others PostgreSQL itself compares with the
 // primary's log; only what it wrote itself is sure to need a rewind.
-func (f Facts) unseen() (a Action, how string) {
-	newest, on := f.newestSeen(), fsm.Timeline(0)
+func (f Facts) rejoinWithoutLogin() (a Action, how string) {
+	newest, on := f.newestKnownEpoch(), fsm.Timeline(0)
 	for tl, made := range f.Local.Lineage {
 		if made == newest {
 			on = max(on, tl)
@@ -105,7 +105,7 @@ func (f Facts) unseen() (a Action, how string) {
 	made, known := f.Group.GrantOf(on)
 	relation, fork := Relate(f.Group, on, math.MaxUint64, newest)
 	switch {
-	case f.ofPrimary() || relation != Foreign && made.Holder != f.Self:
+	case f.hasOnlyPrimaryWAL() || relation != Foreign && made.Holder != f.Self:
 		return Configure{f.wantStandbyConf()}, "following"
 	case known && relation == Diverged && f.Clonable:
 		return Rewind{f.Group.Lease.Holder, f.Epoch, fork}, "rewinding to"
@@ -113,8 +113,8 @@ func (f Facts) unseen() (a Action, how string) {
 	return nil, "its data has another history ('matriarch reinit' clones it) than that of"
 }
 
-// followsUnseen reports whether the primary has the last record of a clean shutdown here: then this server can follow it before it answers.
-func (f Facts) followsUnseen() bool {
+// canFollowWhileStarting reports whether the primary has the last record of a clean shutdown here: then this server can follow it before it answers.
+func (f Facts) canFollowWhileStarting() bool {
 	end := f.Shutdown
 	if !f.Upstream || end.LSN == 0 || f.Group.ArchiveOnly(f.Node) {
 		return false
@@ -142,7 +142,7 @@ func Relate(g fsm.Group, tl fsm.Timeline, lsn fsm.LSN, lineage fsm.Epoch) (Relat
 		}
 	}
 	last, ok := g.LastGrant()
-	if !ok || last.Timeline == 0 || tl == 0 || !lineageTrue(g, tl, lineage) {
+	if !ok || last.Timeline == 0 || tl == 0 || !isRecordedLineage(g, tl, lineage) {
 		return Foreign, 0
 	}
 	made, _ := g.GrantOf(tl)
@@ -175,15 +175,15 @@ func rewindable(ours, theirs []fsm.Grant) bool {
 	return false
 }
 
-// newcomer reports whether there is a member that could not be elected as long as failsafe keeps a list of those that can.
-func (f Facts) newcomer() bool {
+// hasUnlistedMember reports whether there is a member that could not be elected as long as failsafe keeps a list of those that can.
+func (f Facts) hasUnlistedMember() bool {
 	if !f.Group.Opened() || !f.Group.Failsafe && f.Group.Eligible == nil {
 		return false
 	}
-	return f.Group.Eligible == nil || slices.ContainsFunc(f.members(), func(id fsm.NodeID) bool { return !f.Group.MayHold(id) })
+	return f.Group.Eligible == nil || slices.ContainsFunc(f.memberIDs(), func(id fsm.NodeID) bool { return !f.Group.MayHold(id) })
 }
 
-func (f Facts) members() (ids []fsm.NodeID) {
+func (f Facts) memberIDs() (ids []fsm.NodeID) {
 	for _, n := range f.State.Members(f.Group.ID) {
 		ids = append(ids, n.ID)
 	}
@@ -193,8 +193,8 @@ func (f Facts) members() (ids []fsm.NodeID) {
 // needsClone reports whether there is no data here to start.
 func (f Facts) needsClone() bool { return !f.Local.HasData || f.Local.Unfinished != "" }
 
-// whyClone tells what a clone makes good.
-func (f Facts) whyClone() string {
+// cloneReason tells what a clone makes good.
+func (f Facts) cloneReason() string {
 	if f.Local.Reclone {
 		return "a clone was interrupted"
 	}
@@ -213,13 +213,13 @@ func (f Facts) cloneSource() fsm.NodeID {
 
 // PrimaryConf is what the PostgreSQL of a holder must be set to by a state. What has its own time to change stays as it was.
 func PrimaryConf(s *fsm.State, self fsm.NodeID, was Conf) Conf {
-	return facts(View{State: s, Self: self, Links: was.Links, Revision: was.Revision}).wantPrimaryConf()
+	return nodeFacts(View{State: s, Self: self, Links: was.Links, Revision: was.Revision}).wantPrimaryConf()
 }
 
 // wantPrimaryConf is what a holder's PostgreSQL must be set to, at every stage from before its promotion on.
 func (f Facts) wantPrimaryConf() Conf {
 	target := f.Group.Sync.Target()
-	c := f.shared(Conf{Phase: Closed, Sync: target, Order: SyncOrder(f.State, f.Group, target.S), Epoch: f.Epoch})
+	c := f.withClusterSettings(Conf{Phase: Closed, Sync: target, Order: SyncOrder(f.State, f.Group, target.S), Epoch: f.Epoch})
 	switch {
 	case f.Group.Opened():
 		c.Phase = Open
@@ -232,11 +232,11 @@ func (f Facts) wantPrimaryConf() Conf {
 // wantStandbyConf is what a follower must be set to. It is open, to Citus for instance, once it has streamed: a former primary may have
 // what was never acknowledged.
 func (f Facts) wantStandbyConf() Conf {
-	c := f.shared(Conf{Phase: f.Conf.Phase, Epoch: f.Epoch, Upstream: f.Group.Lease.Holder, Fetch: f.fetches()})
+	c := f.withClusterSettings(Conf{Phase: f.Conf.Phase, Epoch: f.Epoch, Upstream: f.Group.Lease.Holder, Fetch: f.needsArchiveWAL()})
 	if f.Group.ArchiveOnly(f.Node) {
 		c.NoStream, c.Fetch, c.Histories = true, true, f.skipsTimeline()
 	} else {
-		c.Via = f.via()
+		c.Via = f.activeRelay()
 	}
 	if (f.PG.Streaming || c.NoStream) && f.Conf.Upstream == c.Upstream && f.Conf.Epoch == c.Epoch {
 		c.Phase = Open
@@ -245,12 +245,12 @@ func (f Facts) wantStandbyConf() Conf {
 }
 
 // fetches: log that the upstream has removed may be in the archive. Otherwise no standby asks there: what a former primary has handed in may be nobody else's.
-func (f Facts) fetches() bool {
+func (f Facts) needsArchiveWAL() bool {
 	return f.PG.Archive && !f.PG.Lacks && !f.PG.Streaming && (f.PG.WALRemoved || f.Conf.Fetch)
 }
 
-// shared fills in what is the same on all nodes.
-func (f Facts) shared(c Conf) Conf {
+// withClusterSettings fills in what is the same on all nodes.
+func (f Facts) withClusterSettings(c Conf) Conf {
 	c.Access, c.Links, c.Spaces, c.Logical, c.Security = f.State.Addresses(), f.Links, len(f.Settings.Databases), f.Group.HasLogicalSlots(), Security(f.State)
 	c.Revision, c.ClosedByDefault, c.Archive = f.Revision, f.Settings.ClosedByDefault, f.Settings.Backups.Tool
 	return c
@@ -325,23 +325,25 @@ func Revision(s *fsm.State, self fsm.NodeID, now uint64, waited time.Duration) u
 }
 
 // spent: a timeline was made under our lease, by the state or by our own record, and PostgreSQL is a standby again.
-func (f Facts) spent() bool {
+func (f Facts) epochAlreadyPromoted() bool {
 	return f.PG.Reachable && f.PG.InRecovery && f.Last.Epoch == f.Epoch && (f.Last.Timeline != 0 || f.Local.LineageOf(f.PG.Timeline) == f.Epoch)
 }
 
-// lastWords quotes the server's log on why it ended.
-func (f Facts) lastWords() string {
+// exitMessageText quotes the server's log on why it ended.
+func (f Facts) exitMessageText() string {
 	if f.Sentinel.Words == "" {
 		return ""
 	}
 	return ", it last ended with: " + f.Sentinel.Words
 }
 
-// replaysToPromote: the lease is ours, and what was flushed is not all replayed.
-func (f Facts) replaysToPromote() bool { return f.Mine && !f.Primary && f.Fresh && !f.PG.Settled }
+// isReplayingForPromotion: the lease is ours, and what was flushed is not all replayed.
+func (f Facts) isReplayingForPromotion() bool {
+	return f.Mine && !f.Primary && f.Fresh && !f.PG.Settled
+}
 
 // strayed: replay is over, and has not come to where the log ended when this node was elected for it.
-func (f Facts) strayed() bool {
+func (f Facts) replayMissedElectedLSN() bool {
 	return f.Last.Epoch == f.Epoch && f.Last.Timeline == 0 && f.Last.Stood != 0 &&
 		(f.PG.LSN < f.Last.Stood || f.Local.LineageOf(f.PG.Timeline) != f.Last.From)
 }
@@ -352,7 +354,7 @@ func (f Facts) sentinelSilent() bool { return f.Sentinel.Silent >= SentinelSilen
 func (f Facts) couldBePrimary() bool { return f.Primary || f.HoldsAny }
 
 // outlived: the epoch followed is over. A member that is asked to take over detaches by its promise.
-func (f Facts) outlived() bool {
+func (f Facts) followsEndedEpoch() bool {
 	if !f.Member || f.Stale || f.HoldsAny || f.Conf.Upstream == "" || f.Conf.Epoch == f.Epoch {
 		return false
 	}
@@ -372,7 +374,7 @@ func (f Facts) leaseText() string {
 	return fmt.Sprintf("with %s, epoch %s", f.State.Name(l.Holder), l.Epoch)
 }
 
-func (f Facts) names(ids []fsm.NodeID) string {
+func (f Facts) nameList(ids []fsm.NodeID) string {
 	var out strings.Builder
 	out.WriteString("(")
 	for i, id := range ids {
@@ -395,5 +397,5 @@ func (f Facts) confText(c Conf) string {
 	case c.NoStream:
 		up += " through the archive"
 	}
-	return fmt.Sprintf("access %s, %d of %s confirm, %s", c.Phase, c.Sync.K, f.names(c.Sync.S), up)
+	return fmt.Sprintf("access %s, %d of %s confirm, %s", c.Phase, c.Sync.K, f.nameList(c.Sync.S), up)
 }

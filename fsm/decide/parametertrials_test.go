@@ -29,7 +29,7 @@ func TestTrialsOver(t *testing.T) {
 		t.Errorf("the election prefers %+v", got)
 	}
 	s.Nodes["b"] = fsm.Node{ID: "b", Name: "b", Report: fsm.Report{Receive: 2}}
-	if got := bestFit(s, fsm.Group{}, []fsm.Node{s.Nodes["b"], s.Nodes["a"]}); got.ID != "a" {
+	if got := bestCandidate(s, fsm.Group{}, []fsm.Node{s.Nodes["b"], s.Nodes["a"]}); got.ID != "a" {
 		t.Errorf("a switchover prefers %s", got.ID)
 	}
 }

@@ -188,7 +188,7 @@ func TestNodeIsSafe(t *testing.T) {
 		for _, self := range []fsm.NodeID{"a", "b", "c"} {
 			v := drawView(t, s, self)
 			p := Node(v)
-			f := facts(v)
+			f := nodeFacts(v)
 			switch a := p.Action.(type) {
 			case Promote:
 				promoted++
@@ -321,7 +321,7 @@ func TestGrantIsSafe(t *testing.T) {
 		if grant.To.Older {
 			t.Fatalf("%s wins with an older copy of its data", grant.To.Node)
 		}
-		if ok, why := Sufficient(g, all, proven, atEnd(g, grant.To)); !ok {
+		if ok, why := Sufficient(g, all, proven, hasShutdownRecord(g, grant.To)); !ok {
 			t.Fatalf("%s wins at %v, but what it has proves nothing: %s; recruits %+v, pairs %v, last %s", grant.To.Node, grant.To.LSN, why, v.Recruits, g.Sync.Pairs, g.LastHolder)
 		}
 		for _, id := range grant.Pair.S {

@@ -8,9 +8,9 @@ import (
 	"matriarch/fsm"
 )
 
-// meets reports whether every set that can acknowledge a commit under p has a member in r: |r n S| >= n - k + 1.
+// intersectsEveryQuorum reports whether every set that can acknowledge a commit under p has a member in r: |r n S| >= n - k + 1.
 // A pair that needs no standby is met by the holder only; one that needs more than there are acknowledges nothing.
-func meets(p fsm.Pair, r []fsm.NodeID) bool {
+func intersectsEveryQuorum(p fsm.Pair, r []fsm.NodeID) bool {
 	if p.K == 0 {
 		return false
 	}
@@ -24,7 +24,7 @@ func meets(p fsm.Pair, r []fsm.NodeID) bool {
 }
 
 // Sufficient reports whether the recruited nodes r must together have every acknowledged commit of the group, and if not,
-// who is missing. The set suffices iff it has the last holder or the last writer with its data intact, or meets every pair in force. atEnd says that
+// who is missing. The set suffices iff it has the last holder or the last writer with its data intact, or meets every pair in force. hasShutdownRecord says that
 // it has the last record of a holder that stopped cleanly: then the pairs in force at that time are met, too.
 func Sufficient(g fsm.Group, members, r []fsm.NodeID, atEnd bool) (bool, string) {
 	if g.Sync.Unknown {
@@ -46,8 +46,8 @@ func Sufficient(g fsm.Group, members, r []fsm.NodeID, atEnd bool) (bool, string)
 		pairs = since
 	}
 	for _, p := range pairs {
-		if !meets(p, r) {
-			return false, lacking(p, r)
+		if !intersectsEveryQuorum(p, r) {
+			return false, missingStandbysText(p, r)
 		}
 	}
 	return atEnd || len(pairs) > 0, ""
@@ -78,10 +78,10 @@ func pairsInForce(g fsm.Group) (all, since []fsm.Pair) {
 	return slices.Concat(g.Ended.Pairs, g.Sync.Pairs), g.Sync.Pairs
 }
 
-// atEnd reports whether a recruit has everything that the holder which stopped cleanly had.
-func atEnd(g fsm.Group, r Recruit) bool { return g.Ended.In(r.Timeline, r.Lineage, r.LSN) }
+// hasShutdownRecord reports whether a recruit has everything that the holder which stopped cleanly had.
+func hasShutdownRecord(g fsm.Group, r Recruit) bool { return g.Ended.In(r.Timeline, r.Lineage, r.LSN) }
 
-func lacking(p fsm.Pair, r []fsm.NodeID) string {
+func missingStandbysText(p fsm.Pair, r []fsm.NodeID) string {
 	if p.K == 0 {
 		return "only the last primary has every acknowledged commit: no standby was synchronous"
 	}

@@ -24,7 +24,7 @@ func Candidates(s *fsm.State, g fsm.Group, recruits []Recruit) []Recruit {
 		if !ok || r.Unfit != "" || !g.MayHold(r.Node) || n.Tags.NoFailover || n.Tags.FailoverPriority < 0 {
 			continue
 		}
-		if !r.proves(s, g) || outdated(s, g, r) {
+		if !r.countsForQuorum(s, g) || isOnOldTimeline(s, g, r) {
 			continue
 		}
 		out = append(out, r)
@@ -35,7 +35,7 @@ func Candidates(s *fsm.State, g fsm.Group, recruits []Recruit) []Recruit {
 		return cmp.Or(
 			compareEpoch(b.Lineage, a.Lineage),
 			cmp.Compare(b.LSN, a.LSN),
-			compareBool(a.Node != failed(g), b.Node != failed(g)),
+			compareBool(a.Node != failedGrantee(g), b.Node != failedGrantee(g)),
 			compareBool(!na.Report.IsReadOnlyLocally(), !nb.Report.IsReadOnlyLocally()),
 			compareBool(na.Report.Delay == "", nb.Report.Delay == ""),
 			compareWishes(s, g, na, nb),
@@ -62,9 +62,9 @@ func (f GroupFacts) preferred() []Recruit {
 	}
 	class := func(r Recruit) int {
 		switch {
-		case r.Node == failed(f.Group):
+		case r.Node == failedGrantee(f.Group):
 			return 6
-		case f.weak(r):
+		case f.isLastResort(r):
 			return 5
 		case f.State.Nodes[r.Node].Report.IsReadOnlyLocally():
 			return 4
@@ -80,7 +80,7 @@ func (f GroupFacts) preferred() []Recruit {
 	return out
 }
 
-// bestFit chooses the new primary of a planned change. All of fit are healthy, stream and, in a synchronous group, confirm commits, and the
+// bestCandidate chooses the new primary of a planned change. All of fit are healthy, stream and, in a synchronous group, confirm commits, and the
 // old primary waits until the new one has everything. So the position comes late:
 //
 //  1. one that is not read-only, then one that has copies of all permanent slots;
@@ -88,7 +88,7 @@ func (f GroupFacts) preferred() []Recruit {
 //  3. the operator's wishes, see compareWishes;
 //  4. the greatest position;
 //  5. the name.
-func bestFit(s *fsm.State, g fsm.Group, fit []fsm.Node) fsm.Node {
+func bestCandidate(s *fsm.State, g fsm.Group, fit []fsm.Node) fsm.Node {
 	return slices.MinFunc(fit, func(a, b fsm.Node) int {
 		return cmp.Or(
 			compareBool(!a.Report.IsReadOnlyLocally(), !b.Report.IsReadOnlyLocally()),

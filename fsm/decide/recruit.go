@@ -26,23 +26,25 @@ type Recruit struct {
 	StoppedAsPrimary bool `json:"stopped_as_primary,omitempty"` // see Local.StoppedAsPrimary
 }
 
-// related reports whether a recruit's data is of the group's history.
-func (r Recruit) related(g fsm.Group) bool {
-	return g.Sync.Unknown || lineageTrue(g, r.Timeline, r.Lineage)
+// hasGroupHistory reports whether a recruit's data is of the group's history.
+func (r Recruit) hasGroupHistory(g fsm.Group) bool {
+	return g.Sync.Unknown || isRecordedLineage(g, r.Timeline, r.Lineage)
 }
 
-// proves reports whether where a recruit's log ends says something about acknowledged commits.
-func (r Recruit) proves(s *fsm.State, g fsm.Group) bool { return r.related(g) && !r.HasLostWAL(s, g) }
+// countsForQuorum reports whether where a recruit's log ends says something about acknowledged commits.
+func (r Recruit) countsForQuorum(s *fsm.State, g fsm.Group) bool {
+	return r.hasGroupHistory(g) && !r.HasLostWAL(s, g)
+}
 
-// lineageTrue reports whether the node's last timeline was made by the Grant recorded for that number. Two promotions can both
+// isRecordedLineage reports whether the node's last timeline was made by the Grant recorded for that number. Two promotions can both
 // make timeline 2: such a node may neither be followed, followed on, rewound nor elected.
-func lineageTrue(g fsm.Group, tl fsm.Timeline, lineage fsm.Epoch) bool {
+func isRecordedLineage(g fsm.Group, tl fsm.Timeline, lineage fsm.Epoch) bool {
 	gr, ok := g.GrantOf(tl)
 	return ok && gr.Epoch == lineage
 }
 
 // outdated: by the setting check_timeline, only members on the newest timeline that was written to may become primary.
-func outdated(s *fsm.State, g fsm.Group, r Recruit) bool {
+func isOnOldTimeline(s *fsm.State, g fsm.Group, r Recruit) bool {
 	if !s.Cluster.Settings.CheckTimeline || g.Sync.Unknown {
 		return false
 	}
@@ -77,7 +79,7 @@ func (f GroupFacts) refusalText() string {
 			case r.Node != n.ID:
 			case r.HasLostWAL(f.State, f.Group):
 				why = r.describeLoss(f.State, f.Group)
-			case r.Unfit == "" && outdated(f.State, f.Group, r):
+			case r.Unfit == "" && isOnOldTimeline(f.State, f.Group, r):
 				why = fmt.Sprintf("has not reached the newest timeline, which the setting check_timeline asks for: it is on timeline %d", r.Timeline)
 			default:
 				why = r.Unfit

@@ -108,11 +108,11 @@ func TestStoredBackupIsNotRepeatedAtOnce(t *testing.T) {
 	last := over("4 01:00", "4 01:10", "wrong checksums")
 	last.Stored = true
 	g := fsm.Group{Backups: fsm.GroupBackups{Kept: copies("3 01:00 full"), Last: last}}
-	if due(fsm.DefaultSettings().Backups, g, at("4 12:00")) || !due(fsm.DefaultSettings().Backups, g, at("5 01:00")) {
+	if isBackupDue(fsm.DefaultSettings().Backups, g, at("4 12:00")) || !isBackupDue(fsm.DefaultSettings().Backups, g, at("5 01:00")) {
 		t.Error("the next backup is not the one of the next day")
 	}
 	g.Backups.Repositories = []fsm.Repository{{}, {ID: 2, Since: at("4 01:11")}}
-	if !due(fsm.DefaultSettings().Backups, g, at("4 01:12")) {
+	if !isBackupDue(fsm.DefaultSettings().Backups, g, at("4 01:12")) {
 		t.Error("a new repository gets no backup at once")
 	}
 }

@@ -23,9 +23,9 @@ const (
 	ChangeBudget = 30 * time.Second
 	// ReturnWait is how long a group whose on_crash is stay waits for its crashed primary.
 	ReturnWait = 10 * time.Second
-	// ReturnWindow is the time in which it does so returnsMost times at most.
-	ReturnWindow = 10 * time.Minute
-	returnsMost  = 2
+	// ReturnWindow is the time in which it does so maxCrashReturns times at most.
+	ReturnWindow    = 10 * time.Minute
+	maxCrashReturns = 2
 	// reclaimAfter is how long a silent node keeps the right to create the first data directory.
 	reclaimAfter = time.Minute
 )
@@ -34,7 +34,7 @@ const (
 func Cluster(v GroupView) ClusterPlan { return evaluate(ClusterRules, groupFacts(v)) }
 
 // ClusterRules is ordered: the beginning of a group, a holder that is gone, planned work, the lease, elections.
-var ClusterRules = slices.Concat(beginRules, earlyRules, sickRules, plannedRules, electionRules)
+var ClusterRules = slices.Concat(beginRules, earlyRules, unhealthyRules, plannedRules, electionRules)
 
 var beginRules = []ClusterRule{
 	rule(
@@ -54,10 +54,10 @@ var beginRules = []ClusterRule{
 	rule(
 		"C100", "let a node initialise the group", "one node, and only one, creates the first data directory",
 		func(f GroupFacts) bool {
-			return f.Group.SystemID == "" && f.beginner() != "" && f.beginner() != f.Group.ClaimedBy
+			return f.Group.SystemID == "" && f.initialiser() != "" && f.initialiser() != f.Group.ClaimedBy
 		},
 		func(f GroupFacts) (ClusterAction, string) {
-			return ClaimGroup{f.beginner()}, fmt.Sprintf("%s may create the data directory of group %d", f.State.Name(f.beginner()), f.Group.ID)
+			return ClaimGroup{f.initialiser()}, fmt.Sprintf("%s may create the data directory of group %d", f.State.Name(f.initialiser()), f.Group.ID)
 		},
 	),
 	rule(
@@ -99,7 +99,7 @@ var electionRules = []ClusterRule{
 	).withClass(ClassHeld),
 	rule(
 		"C230", "automatic_failover off, and the last primary is away", "no automatic change of primary",
-		func(f GroupFacts) bool { return f.stayed() && !f.lives(f.Group.LastHolder) },
+		func(f GroupFacts) bool { return f.isFailoverOff() && !f.isAlive(f.Group.LastHolder) },
 		func(f GroupFacts) (ClusterAction, string) {
 			return nil, fmt.Sprintf("group %d has no primary, and automatic_failover is off: bring %s back, switch it on (matriarch config set --group %d automatic_failover=true), or fail over by hand", f.Group.ID, f.State.Name(f.Group.LastHolder), f.Group.ID)
 		},
@@ -115,7 +115,7 @@ var electionRules = []ClusterRule{
 		"C305", "planned work that became an outage", "it would keep every other group from planned work, for as long as this one waits",
 		func(f GroupFacts) bool { return f.Group.Op.Pausing() && !f.Suffices && f.Asking > f.outageLimit() },
 		func(f GroupFacts) (ClusterAction, string) {
-			why := fmt.Sprintf("%s: no primary for %s: %s%s; the group waits on without it", f.opText(), round(f.Asking), f.Lacking, f.refusalText())
+			why := fmt.Sprintf("%s: no primary for %s: %s%s; the group waits on without it", f.operationText(), round(f.Asking), f.Lacking, f.refusalText())
 			return DropOperation{f.Group.Op.ID, why}, why
 		},
 	).withClass(ClassElectionDelayed),
@@ -123,13 +123,13 @@ var electionRules = []ClusterRule{
 		"C310", "too few members to be sure of every acknowledged commit", "an election among these members could lose a commit",
 		func(f GroupFacts) bool { return !f.Suffices },
 		func(f GroupFacts) (ClusterAction, string) {
-			return RecruitAll{}, fmt.Sprintf("%d of %d members recruited after %s: %s%s", len(f.Recruits), len(f.Members), round(f.Asking), f.Lacking, f.refusalText()) + f.wayOut()
+			return RecruitAll{}, fmt.Sprintf("%d of %d members recruited after %s: %s%s", len(f.Recruits), len(f.Members), round(f.Asking), f.Lacking, f.refusalText()) + f.manualFailoverHint()
 		},
 	).withClass(ClassNoQuorum),
 	rule(
 		"C320", "short grace for further answers", "",
 		func(f GroupFacts) bool {
-			return len(f.Pending) > 0 && f.Enough < RecruitGrace && (!f.Group.Op.Pausing() || f.chosen() == nil)
+			return len(f.Pending) > 0 && f.Enough < RecruitGrace && (!f.Group.Op.Pausing() || f.winner() == nil)
 		},
 		func(f GroupFacts) (ClusterAction, string) {
 			return nil, fmt.Sprintf("%d recruited suffice; waiting %s for %d more", len(f.Recruits), RecruitGrace, len(f.Pending))
@@ -138,17 +138,17 @@ var electionRules = []ClusterRule{
 	rule(
 		"C322", "waiting for a healthy member", "a member that is or recently was unhealthy is elected only if no other can be",
 		func(f GroupFacts) bool {
-			c := f.chosen()
-			return c != nil && f.weak(*c) && c.Node != f.opCandidate() && len(f.Pending) > 0 && f.Enough < WellGrace
+			c := f.winner()
+			return c != nil && f.isLastResort(*c) && c.Node != f.opCandidate() && len(f.Pending) > 0 && f.Enough < WellGrace
 		},
 		func(f GroupFacts) (ClusterAction, string) {
-			return RecruitAll{}, fmt.Sprintf("%s could be elected, but is or was unhealthy: waiting up to %s for %d more", f.State.Name(f.chosen().Node), WellGrace, len(f.Pending))
+			return RecruitAll{}, fmt.Sprintf("%s could be elected, but is or was unhealthy: waiting up to %s for %d more", f.State.Name(f.winner().Node), WellGrace, len(f.Pending))
 		},
 	).withClass(ClassElectionDelayed),
 	rule(
 		"C325", "the holder comes back, as the group has just changed", "at most one unplanned change in 30 s while the holder lives: this prevents flapping",
 		func(f GroupFacts) bool {
-			return f.spent() && !f.recruited(f.Group.LastHolder) && (!f.lastIsSick() || f.chosen() == nil || f.weak(*f.chosen()))
+			return f.inFailoverCooldown() && !f.isRecruited(f.Group.LastHolder) && (!f.lastPrimaryIsUnhealthy() || f.winner() == nil || f.isLastResort(*f.winner()))
 		},
 		func(f GroupFacts) (ClusterAction, string) {
 			return RecruitAll{}, fmt.Sprintf("%s took over %s ago and is up: waiting up to %s for it to come back%s", f.State.Name(f.Group.LastHolder), round(f.Moved), round(ChangeBudget-f.Moved), f.refusalText())
@@ -156,7 +156,7 @@ var electionRules = []ClusterRule{
 	).withClass(ClassElectionDelayed),
 	rule(
 		"C326", "the primary crashed, and comes back", "by on_crash: the same host stays primary, unless it crashes again and again",
-		func(f GroupFacts) bool { return f.returns() && !f.recruited(f.Group.LastHolder) },
+		func(f GroupFacts) bool { return f.awaitsCrashedPrimary() && !f.isRecruited(f.Group.LastHolder) },
 		func(f GroupFacts) (ClusterAction, string) {
 			return RecruitAll{}, fmt.Sprintf("on_crash is stay: waiting up to %s for %s%s", ReturnWait, f.State.Name(f.Group.LastHolder), f.refusalText())
 		},
@@ -165,7 +165,7 @@ var electionRules = []ClusterRule{
 	rule(
 		"C327", "the primary was shut down cleanly, and starts again",
 		"only the last primary has the contents of the unlogged tables",
-		func(f GroupFacts) bool { return f.lastPrimaryIsRestarting() && !f.recruited(f.Group.LastHolder) },
+		func(f GroupFacts) bool { return f.lastPrimaryIsRestarting() && !f.isRecruited(f.Group.LastHolder) },
 		func(f GroupFacts) (ClusterAction, string) {
 			return RecruitAll{}, fmt.Sprintf("%s was shut down cleanly: waiting up to %s for it to start again%s",
 				f.State.Name(f.Group.LastHolder), RestartGrace, f.refusalText())
@@ -173,17 +173,17 @@ var electionRules = []ClusterRule{
 	).withClass(ClassElectionDelayed),
 	rule(
 		"C328", "waiting for the requested candidate", "a server that restarts on request gets time to start",
-		func(f GroupFacts) bool { return f.lacksCandidate() && f.Asking <= f.candidateGrace() },
+		func(f GroupFacts) bool { return f.awaitsRequestedCandidate() && f.Asking <= f.candidateGrace() },
 		func(f GroupFacts) (ClusterAction, string) {
 			return RecruitAll{}, fmt.Sprintf("waiting up to %s for %s%s", f.candidateGrace(), f.State.Name(f.opCandidate()), f.refusalText())
 		},
 	).withClass(ClassElectionDelayed),
 	rule(
 		"C330", "the requested candidate cannot be elected", "",
-		func(f GroupFacts) bool { return f.lacksCandidate() },
+		func(f GroupFacts) bool { return f.awaitsRequestedCandidate() },
 		func(f GroupFacts) (ClusterAction, string) {
 			why := fmt.Sprintf("%s does not have everything that %s has%s", f.State.Name(f.opCandidate()), f.State.Name(f.Ranked[0].Node), f.refusalText())
-			if !f.recruited(f.opCandidate()) {
+			if !f.isRecruited(f.opCandidate()) {
 				why = fmt.Sprintf("%s cannot be asked%s", f.State.Name(f.opCandidate()), f.refusalText())
 			}
 			return DropOperation{f.Group.Op.ID, why}, why
@@ -191,34 +191,34 @@ var electionRules = []ClusterRule{
 	).withClass(ClassElectionDelayed),
 	rule(
 		"C335", "automatic_failover off: the last primary comes back, and no other", "no automatic change of primary",
-		func(f GroupFacts) bool { return f.stayed() && f.chosen() == nil },
+		func(f GroupFacts) bool { return f.isFailoverOff() && f.winner() == nil },
 		func(f GroupFacts) (ClusterAction, string) {
 			return RecruitAll{}, fmt.Sprintf("group %d: automatic_failover is off: waiting until %s is back with every acknowledged commit; switch it on, or fail over by hand, and another takes over%s", f.Group.ID, f.State.Name(f.Group.LastHolder), f.refusalText())
 		},
 	).withClass(ClassElectionDelayed),
 	rule(
 		"C340", "no candidate", "",
-		func(f GroupFacts) bool { return f.chosen() == nil },
+		func(f GroupFacts) bool { return f.winner() == nil },
 		func(f GroupFacts) (ClusterAction, string) {
-			return RecruitAll{}, fmt.Sprintf("%d members recruited, none may become primary (nofailover, a timeline that is not the recorded one, or behind a node that may not)%s", len(f.Recruits), f.refusalText()) + f.wayOut()
+			return RecruitAll{}, fmt.Sprintf("%d members recruited, none may become primary (nofailover, a timeline that is not the recorded one, or behind a node that may not)%s", len(f.Recruits), f.refusalText()) + f.manualFailoverHint()
 		},
 	).withClass(ClassNoCandidate),
 	rule(
 		"C400", "grant", "the recruits suffice and the best of them wins",
 		func(GroupFacts) bool { return true },
 		func(f GroupFacts) (ClusterAction, string) {
-			w := *f.chosen()
-			p := PairFor(f.Group, f.followers(w), f.syncable(w.Node))
+			w := *f.winner()
+			p := PairFor(f.Group, f.followers(w), f.syncCandidates(w.Node))
 			if f.Group.Op.Pausing() {
 				p = f.plannedPair(w.Node)
 			}
-			return GrantLease{w, p}, fmt.Sprintf("%s stands at %s on timeline %d, %s of %d recruited; %d of %d will confirm", f.State.Name(w.Node), w.LSN, w.Timeline, f.merit(w), len(f.Recruits), p.K, len(p.S))
+			return GrantLease{w, p}, fmt.Sprintf("%s stands at %s on timeline %d, %s of %d recruited; %d of %d will confirm", f.State.Name(w.Node), w.LSN, w.Timeline, f.winnerText(w), len(f.Recruits), p.K, len(p.S))
 		},
 	),
 }
 
-// beginner is the node that should create the group: the one with the right, unless it is silent; then the oldest alive.
-func (f GroupFacts) beginner() fsm.NodeID {
+// initialiser is the node that should create the group: the one with the right, unless it is silent; then the oldest alive.
+func (f GroupFacts) initialiser() fsm.NodeID {
 	silent, heard := f.Heard[f.Group.ClaimedBy]
 	if !heard {
 		silent = f.Leading

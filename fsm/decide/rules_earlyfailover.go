@@ -30,32 +30,36 @@ const (
 var earlyRules = []ClusterRule{
 	rule(
 		"C130", "holder gone, by its silence and by what its standbys see", "evidence of both kinds; then the lease is not renewed, and the standbys decide",
-		func(f GroupFacts) bool { return f.mayEarly() == "" && f.missing() >= f.patience() && f.foundDead() },
+		func(f GroupFacts) bool {
+			return f.earlyFailoverObstacle() == "" && f.holderSilence() >= f.requiredSilence() && f.probesFoundHolderDead()
+		},
 		func(f GroupFacts) (ClusterAction, string) {
-			why := fmt.Sprintf("%s has been silent for %s, and %s", f.State.Name(f.Group.Lease.Holder), round(f.missing()), f.probeText())
+			why := fmt.Sprintf("%s has been silent for %s, and %s", f.State.Name(f.Group.Lease.Holder), round(f.holderSilence()), f.probeText())
 			return RevokeLease{Epoch: f.Group.Epoch, Reason: why, Early: true}, why
 		},
 	).withClass(ClassHolderDead),
 	rule(
 		"C135", "probe the lease holder", "its standbys probe its port and report when they last heard from it",
-		func(f GroupFacts) bool { return f.mayEarly() == "" && f.missing() >= ProbeAfter && !f.Probing },
+		func(f GroupFacts) bool {
+			return f.earlyFailoverObstacle() == "" && f.holderSilence() >= ProbeAfter && !f.Probing
+		},
 		func(f GroupFacts) (ClusterAction, string) {
-			return ProbeHolder{f.witnesses()}, fmt.Sprintf("%s has been silent for %s%s", f.State.Name(f.Group.Lease.Holder), round(f.missing()), f.andProbes())
+			return ProbeHolder{f.witnesses()}, fmt.Sprintf("%s has been silent for %s%s", f.State.Name(f.Group.Lease.Holder), round(f.holderSilence()), f.probeSuffix())
 		},
 	).withClass(ClassProbing),
 }
 
-// missing is how long this leader knows the holder to be silent.
-func (f GroupFacts) missing() time.Duration {
+// holderSilence is how long this leader knows the holder to be silent.
+func (f GroupFacts) holderSilence() time.Duration {
 	if ago, ok := f.Heard[f.Group.Lease.Holder]; ok {
 		return ago
 	}
 	return max(f.Leading, f.Unheard)
 }
 
-// patience is how long a holder that was found dead must be silent. A closed port is no slow one: there is nothing to wait for, unless
+// requiredSilence is how long a holder that was found dead must be silent. A closed port is no slow one: there is nothing to wait for, unless
 // PostgreSQL is expected to start again.
-func (f GroupFacts) patience() time.Duration {
+func (f GroupFacts) requiredSilence() time.Duration {
 	for _, p := range f.Probes {
 		if !p.Closed {
 			return EarlyAfter
@@ -78,8 +82,8 @@ func (f GroupFacts) witnesses() []fsm.NodeID {
 	return out
 }
 
-// foundDead: at least one standby has looked, and none has found it alive.
-func (f GroupFacts) foundDead() bool {
+// probesFoundHolderDead: at least one standby has looked, and none has found it alive.
+func (f GroupFacts) probesFoundHolderDead() bool {
 	for _, p := range f.Probes {
 		if !p.Dead {
 			return false
@@ -98,15 +102,15 @@ func (f GroupFacts) probeText() string {
 	return strings.Join(parts, "; ")
 }
 
-func (f GroupFacts) andProbes() string {
+func (f GroupFacts) probeSuffix() string {
 	if text := f.probeText(); text != "" {
 		return "; " + text
 	}
 	return "; asking its standbys"
 }
 
-// mayEarly says why the group could not fail over before the end of the lease and without loss, or "".
-func (f GroupFacts) mayEarly() string {
+// earlyFailoverObstacle says why the group could not fail over before the end of the lease and without loss, or "".
+func (f GroupFacts) earlyFailoverObstacle() string {
 	g := f.Group
 	switch {
 	case !g.Held():
@@ -123,14 +127,14 @@ func (f GroupFacts) mayEarly() string {
 		return "it has one member"
 	case g.Sync.Unknown:
 		return "the synchronous set is unknown"
-	case g.MovedEarly && f.movedLately():
+	case g.MovedEarly && f.changedPrimaryRecently():
 		return fmt.Sprintf("it failed over early %s ago", round(f.Moved))
 	}
 	alive := slices.DeleteFunc(f.witnesses(), func(id fsm.NodeID) bool { return f.State.Nodes[id].Tags.NoFailover && len(f.witnesses()) == 1 })
 	pairs, _ := pairsInForce(g)
 	for _, p := range pairs {
-		if !meets(p, alive) {
-			return "not enough of its standbys are up: " + f.named(lacking(p, alive))
+		if !intersectsEveryQuorum(p, alive) {
+			return "not enough of its standbys are up: " + f.withNodeNames(missingStandbysText(p, alive))
 		}
 	}
 	if len(pairs) == 0 {
@@ -140,4 +144,4 @@ func (f GroupFacts) mayEarly() string {
 }
 
 // Early says why a group could not fail over now before the end of its lease and without loss; "" when it could.
-func Early(v GroupView) string { return groupFacts(v).mayEarly() }
+func Early(v GroupView) string { return groupFacts(v).earlyFailoverObstacle() }

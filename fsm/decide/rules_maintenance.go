@@ -7,28 +7,28 @@ import (
 	"matriarch/fsm"
 )
 
-// maintained reports whether people work on the group's servers: by the state, or by the node's own record while its copy of the state is older.
-func (f Facts) maintained() bool {
+// underMaintenance reports whether people work on the group's servers: by the state, or by the node's own record while its copy of the state is older.
+func (f Facts) underMaintenance() bool {
 	return f.Group.Maintenance != nil || f.Local.Free > f.State.Index
 }
 
-// alone reports whether the server here is left alone, or is to be. One that writes under anything but the group's lease is not: it would have been stopped
+// leavesServerAlone reports whether the server here is left alone, or is to be. One that writes under anything but the group's lease is not: it would have been stopped
 // before the maintenance began.
-func (f Facts) alone() bool {
-	return f.maintained() && !f.Removed && !f.Superseded &&
+func (f Facts) leavesServerAlone() bool {
+	return f.underMaintenance() && !f.Removed && !f.Superseded &&
 		(f.Sentinel.Free || !f.Primary || f.Mine && f.Sentinel.Epoch == f.Epoch)
 }
 
-func whileAlone(rules []NodeRule) []NodeRule {
+func onlyDuringMaintenance(rules []NodeRule) []NodeRule {
 	out := slices.Clone(rules)
 	for i, r := range out {
-		out[i].When = func(f Facts) bool { return f.alone() && r.When(f) }
+		out[i].When = func(f Facts) bool { return f.leavesServerAlone() && r.When(f) }
 	}
 	return out
 }
 
 // maintenanceRules stop, start and promote nothing.
-var maintenanceRules = whileAlone([]NodeRule{
+var maintenanceRules = onlyDuringMaintenance([]NodeRule{
 	rule(
 		"R010", "action under way, during maintenance", "one action at a time",
 		func(f Facts) bool { return f.Job != "" },
@@ -79,13 +79,13 @@ var maintenanceRules = whileAlone([]NodeRule{
 	),
 	rule(
 		"R040", "slots of the members, during maintenance", "a standby that was restarted goes on where it was",
-		func(f Facts) bool { return f.writes() && f.PG.SlotsWrong },
+		func(f Facts) bool { return f.runsGroupPrimary() && f.PG.SlotsWrong },
 		func(Facts) (Action, string) { return Slots{}, "the members' replication slots need work" },
 	),
 	rule(
 		"R045", "commits wait for standbys that are there", "operators may stop standbys, even without a majority; a later election does not rely on any standby to have every commit",
-		func(f Facts) bool { return f.PG.Reachable && !f.Conf.Equal(f.maintainedConf()) },
-		func(f Facts) (Action, string) { return Configure{f.maintainedConf()}, f.confText(f.maintainedConf()) },
+		func(f Facts) bool { return f.PG.Reachable && !f.Conf.Equal(f.maintenanceConf()) },
+		func(f Facts) (Action, string) { return Configure{f.maintenanceConf()}, f.confText(f.maintenanceConf()) },
 	),
 	rule(
 		"R050", "under maintenance", "",
@@ -110,12 +110,12 @@ func (f Facts) heldEpoch() fsm.Epoch {
 	return f.Epoch
 }
 
-// writes reports whether the group's primary runs here, whoever started it.
-func (f Facts) writes() bool { return f.HoldsAny && f.PG.Reachable && !f.PG.InRecovery }
+// runsGroupPrimary reports whether the group's primary runs here, whoever started it.
+func (f Facts) runsGroupPrimary() bool { return f.HoldsAny && f.PG.Reachable && !f.PG.InRecovery }
 
-// maintainedConf is what a server is set to while people work on it. A primary leaves out standbys that are missing, without asking the log.
-func (f Facts) maintainedConf() Conf {
-	if !f.writes() {
+// maintenanceConf is what a server is set to while people work on it. A primary leaves out standbys that are missing, without asking the log.
+func (f Facts) maintenanceConf() Conf {
+	if !f.runsGroupPrimary() {
 		c := f.Conf
 		if f.PG.InRecovery && f.Upstream && f.Relation == Follows && (f.Conf.Upstream != "" || f.PG.Settled) {
 			c = f.wantStandbyConf()
@@ -124,7 +124,7 @@ func (f Facts) maintainedConf() Conf {
 		return c
 	}
 	c := f.wantPrimaryConf()
-	there := slices.DeleteFunc(slices.Clone(c.Sync.S), func(id fsm.NodeID) bool { return f.leaves(id) != "" })
+	there := slices.DeleteFunc(slices.Clone(c.Sync.S), func(id fsm.NodeID) bool { return f.removalReason(id) != "" })
 	if !f.Group.Waits() {
 		c.Sync = f.pairOf(there)
 		c.Order = SyncOrder(f.State, f.Group, there)

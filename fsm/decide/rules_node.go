@@ -7,7 +7,7 @@ import (
 )
 
 // Node decides what a node does about its PostgreSQL: the first rule that holds.
-func Node(v View) Plan { return evaluate(NodeRules, facts(v)) }
+func Node(v View) Plan { return evaluate(NodeRules, nodeFacts(v)) }
 
 // SentinelSilence is how long a sentinel may leave a heartbeat unanswered before the agent stops renewing the lease.
 const SentinelSilence = 500 * time.Millisecond
@@ -103,7 +103,9 @@ var startingRules = []NodeRule{
 	),
 	rule(
 		"R119", "the grant is used up", "one epoch, one timeline: PostgreSQL that stopped under a lease needs another Grant to be promoted again",
-		func(f Facts) bool { return f.Mine && !f.Primary && !f.Stale && f.Running && f.spent() && f.Job == "" },
+		func(f Facts) bool {
+			return f.Mine && !f.Primary && !f.Stale && f.Running && f.epochAlreadyPromoted() && f.Job == ""
+		},
 		func(f Facts) (Action, string) {
 			return Fence{}, fmt.Sprintf("epoch %s has made its timeline already: stopping so that the lease can be given back", f.Epoch)
 		},
@@ -198,7 +200,7 @@ var startingRules = []NodeRule{
 		},
 		func(f Facts) (Action, string) {
 			from := f.cloneSource()
-			return Clone{from, f.Epoch}, fmt.Sprintf("%s: cloning from %s", f.whyClone(), f.State.Name(from))
+			return Clone{from, f.Epoch}, fmt.Sprintf("%s: cloning from %s", f.cloneReason(), f.State.Name(from))
 		},
 	),
 	rule(
@@ -232,7 +234,7 @@ var startingRules = []NodeRule{
 	rule(
 		"R149", "Matriarch cannot log in", "only a primary can repair the roles; the last primary does so while stopped, if no standby has more WAL",
 		func(f Facts) bool {
-			return f.PG.Refuses && !f.Group.Held() && f.wroteLast() && !f.Local.Older && !f.Stale
+			return f.PG.Refuses && !f.Group.Held() && f.isLastWriter() && !f.Local.Older && !f.Stale
 		},
 		func(f Facts) (Action, string) {
 			return RepairRoles{f.Last.Epoch}, "PostgreSQL refuses every login of Matriarch's, and no primary is there to repair that: starting again with the roles repaired"
@@ -242,14 +244,14 @@ var startingRules = []NodeRule{
 		"R150", "start PostgreSQL", "always as a standby; it becomes writable by promotion only",
 		func(f Facts) bool { return !f.Running },
 		func(f Facts) (Action, string) {
-			return StartPG{}, "PostgreSQL is not running" + f.lastWords() + ": starting it as a standby"
+			return StartPG{}, "PostgreSQL is not running" + f.exitMessageText() + ": starting it as a standby"
 		},
 	).withInterval(50 * time.Millisecond),
 	rule(
 		"R151", "follow without a login", "the primary's WAL brings the repaired roles; where the primary may lack some of what is here, a rewind does",
 		func(f Facts) bool { return f.PG.Refuses && f.Upstream },
 		func(f Facts) (Action, string) {
-			a, how := f.unseen()
+			a, how := f.rejoinWithoutLogin()
 			return a, fmt.Sprintf("PostgreSQL refuses Matriarch's logins (%s), which the primary has repaired there: %s %s", f.PG.Why, how, f.State.Name(f.Group.Lease.Holder))
 		},
 	),
@@ -257,7 +259,7 @@ var startingRules = []NodeRule{
 		"R152", "PostgreSQL does not answer yet", "a former primary that stopped cleanly gets its upstream meanwhile: commits may wait for it",
 		func(f Facts) bool { return !f.PG.Reachable },
 		func(f Facts) (Action, string) {
-			if f.followsUnseen() {
+			if f.canFollowWhileStarting() {
 				return Preset{f.wantStandbyConf()}, fmt.Sprintf("PostgreSQL is starting after a clean shutdown: following %s, which has all its WAL", f.State.Name(f.Group.Lease.Holder))
 			}
 			return nil, "PostgreSQL does not answer: " + f.PG.Why
@@ -283,16 +285,16 @@ var primaryRules = []NodeRule{
 	rule(
 		"R212", "restore synchronous_standby_names",
 		"elections must not rely on a synchronous set that was not in force",
-		func(f Facts) bool { return f.Primary && f.PG.SyncOverridden && !f.lacked() },
+		func(f Facts) bool { return f.Primary && f.PG.SyncOverridden && !f.hasAsyncPair() },
 		func(f Facts) (Action, string) {
 			return RestoreSync{f.Epoch, f.wantPrimaryConf()}, "synchronous_standby_names differs from the recorded set"
 		},
 	),
 	rule(
 		"R215", "change the synchronous set", "a missing standby leaves, a streaming one enters, one at a time",
-		func(f Facts) bool { _, _, ok := f.syncChange(); return f.Primary && ok },
+		func(f Facts) bool { _, _, ok := f.nextSyncChange(); return f.Primary && ok },
 		func(f Facts) (Action, string) {
-			p, why, _ := f.syncChange()
+			p, why, _ := f.nextSyncChange()
 			return ProposeSync{f.Epoch, p, why}, why
 		},
 	),
@@ -300,7 +302,7 @@ var primaryRules = []NodeRule{
 		"R218", "slots for synchronous standbys", "without its slot a new member streams nothing, and a strict group would wait for ever",
 		func(f Facts) bool {
 			t := f.Group.Sync.Target()
-			return f.Primary && f.PG.SlotsWrong && (f.Group.Sync.Joint() || !f.Group.Attached()) && f.present(t.S) < t.K
+			return f.Primary && f.PG.SlotsWrong && (f.Group.Sync.Joint() || !f.Group.Attached()) && f.countUsableStandbys(t.S) < t.K
 		},
 		func(f Facts) (Action, string) {
 			return Slots{}, "too few standbys stream to confirm commits, and the members' replication slots need work"
@@ -311,7 +313,7 @@ var primaryRules = []NodeRule{
 		func(f Facts) bool { return f.Primary && (f.Group.Sync.Joint() || !f.Group.Attached()) },
 		func(f Facts) (Action, string) {
 			t := f.Group.Sync.Target()
-			return Confirm{f.Epoch, t, f.wantPrimaryConf(), f.unarmed()}, fmt.Sprintf("waiting until %d of %s have all WAL", t.K, f.names(t.S))
+			return Confirm{f.Epoch, t, f.wantPrimaryConf(), f.commitsMayNotWait()}, fmt.Sprintf("waiting until %d of %s have all WAL", t.K, f.nameList(t.S))
 		},
 	),
 	rule(
@@ -321,9 +323,9 @@ var primaryRules = []NodeRule{
 	),
 	rule(
 		"R235", "make members eligible for failover", "with failsafe, only members that the primary would ask for a pledge can be elected",
-		func(f Facts) bool { return f.Primary && f.Leased && f.newcomer() },
+		func(f Facts) bool { return f.Primary && f.Leased && f.hasUnlistedMember() },
 		func(f Facts) (Action, string) {
-			return MakeEligible{f.Epoch, f.members()}, "failsafe: recording every member that this node knows as eligible for failover"
+			return MakeEligible{f.Epoch, f.memberIDs()}, "failsafe: recording every member that this node knows as eligible for failover"
 		},
 	),
 	rule(
@@ -341,7 +343,7 @@ var primaryRules = []NodeRule{
 		func(f Facts) bool { return f.Primary },
 		func(f Facts) (Action, string) {
 			t := f.Group.Sync.Target()
-			return nil, fmt.Sprintf("primary of group %d, epoch %s, timeline %d, lease valid for %s, %d of %s confirm commits", f.Group.ID, f.Epoch, f.PG.Timeline, round(f.LeaseLeft), t.K, f.names(t.S))
+			return nil, fmt.Sprintf("primary of group %d, epoch %s, timeline %d, lease valid for %s, %d of %s confirm commits", f.Group.ID, f.Epoch, f.PG.Timeline, round(f.LeaseLeft), t.K, f.nameList(t.S))
 		},
 	),
 }

@@ -9,14 +9,14 @@ import (
 var promotionRules = []NodeRule{
 	rule(
 		"R185", "settings of a primary before the end of replay", "with them replay has no delay, and waits for no reader",
-		func(f Facts) bool { return f.replaysToPromote() && !f.Conf.Equal(f.wantPrimaryConf()) },
+		func(f Facts) bool { return f.isReplayingForPromotion() && !f.Conf.Equal(f.wantPrimaryConf()) },
 		func(f Facts) (Action, string) {
 			return Configure{f.wantPrimaryConf()}, fmt.Sprintf("epoch %s is granted; replaying without delay, at %s of %s", f.Epoch, f.PG.LSN, f.Last.Stood)
 		},
 	),
 	rule(
 		"R187", "replay is blocked before the promotion", "clients wait for a primary: Matriarch ends whatever blocks replay",
-		func(f Facts) bool { return f.replaysToPromote() && f.PG.Waits != "" },
+		func(f Facts) bool { return f.isReplayingForPromotion() && f.PG.Waits != "" },
 		func(f Facts) (Action, string) {
 			return FreeReplay{}, fmt.Sprintf("epoch %s is granted; replay stands at %s of %s: %s; ending that", f.Epoch, f.PG.LSN, f.Last.Stood, f.PG.Waits)
 		},
@@ -30,7 +30,7 @@ var promotionRules = []NodeRule{
 	).withInterval(20 * time.Millisecond),
 	rule(
 		"R192", "replay ended elsewhere", "it was elected for the WAL it had on disk: without that WAL it may lack acknowledged commits",
-		func(f Facts) bool { return f.Mine && !f.Primary && f.Fresh && f.strayed() },
+		func(f Facts) bool { return f.Mine && !f.Primary && f.Fresh && f.replayMissedElectedLSN() },
 		func(f Facts) (Action, string) {
 			return GiveBack{f.Epoch, f.Last.Stood, f.Last.From}, fmt.Sprintf("epoch %s was granted for the WAL up to %s, but replay ended at %s on timeline %d: giving the lease back", f.Epoch, f.Last.Stood, f.PG.LSN, f.PG.Timeline)
 		},
@@ -46,7 +46,7 @@ var promotionRules = []NodeRule{
 		"R200", "promote", "this node holds the lease and its first keepalive was answered",
 		func(f Facts) bool { return f.Mine && !f.Primary && f.LeaseLeft > 0 },
 		func(f Facts) (Action, string) {
-			return Promote{f.Epoch, f.PG.Timeline, f.wantPrimaryConf(), !f.unarmed()}, fmt.Sprintf("epoch %s is ours for %s: promoting at %s", f.Epoch, round(f.LeaseLeft), f.PG.LSN)
+			return Promote{f.Epoch, f.PG.Timeline, f.wantPrimaryConf(), !f.commitsMayNotWait()}, fmt.Sprintf("epoch %s is ours for %s: promoting at %s", f.Epoch, round(f.LeaseLeft), f.PG.LSN)
 		},
 	),
 	rule(

@@ -9,16 +9,16 @@ import (
 var standbyRules = []NodeRule{
 	rule(
 		"R290", "a delayed standby has WAL that the primary lacks", "once that is replayed only a rewind helps, which brings the data up to the present",
-		func(f Facts) bool { return f.Clonable && f.Conf.Upstream == "" && f.excess() != 0 },
+		func(f Facts) bool { return f.Clonable && f.Conf.Upstream == "" && f.unreplayedFork() != 0 },
 		func(f Facts) (Action, string) {
-			return TrimWAL{f.Epoch, f.PG.EndTimeline, f.excess()}, fmt.Sprintf("timeline %d ends at %s here, but %s left it at %s: restarting to set the rest aside before it is replayed", f.PG.EndTimeline, f.PG.End, f.State.Name(f.Group.Lease.Holder), f.excess())
+			return TrimWAL{f.Epoch, f.PG.EndTimeline, f.unreplayedFork()}, fmt.Sprintf("timeline %d ends at %s here, but %s left it at %s: restarting to set the rest aside before it is replayed", f.PG.EndTimeline, f.PG.End, f.State.Name(f.Group.Lease.Holder), f.unreplayedFork())
 		},
 	),
 	rule(
 		"R295", "a relay was promoted by hand", "its cascading standbys have followed it onto a timeline that is not the group's",
-		Facts.misled,
+		Facts.followedPromotedRelay,
 		func(f Facts) (Action, string) {
-			return Configure{f.Conf.Detached()}, fmt.Sprintf("timeline %d is not of the primary's history: leaving %s", f.PG.Timeline, f.source())
+			return Configure{f.Conf.Detached()}, fmt.Sprintf("timeline %d is not of the primary's history: leaving %s", f.PG.Timeline, f.upstreamName())
 		},
 	),
 	rule(
@@ -27,21 +27,21 @@ var standbyRules = []NodeRule{
 			return f.Upstream && f.Conf.Upstream != "" && !f.PG.Streaming && f.Relation == Diverged
 		},
 		func(f Facts) (Action, string) {
-			return Configure{f.Conf.Detached()}, fmt.Sprintf("timeline %d stands at %s here, but the primary left it at %s: leaving %s, to be rewound", f.PG.Timeline, f.PG.LSN, f.Fork, f.source())
+			return Configure{f.Conf.Detached()}, fmt.Sprintf("timeline %d stands at %s here, but the primary left it at %s: leaving %s, to be rewound", f.PG.Timeline, f.PG.LSN, f.Fork, f.upstreamName())
 		},
 	),
 	rule(
 		"R300", "detach from a former primary", "its position is compared with the new one's once nothing more arrives, and that server may come back on another timeline",
-		func(f Facts) bool { return f.outlived() },
+		func(f Facts) bool { return f.followsEndedEpoch() },
 		func(f Facts) (Action, string) {
 			return Configure{f.Conf.Detached()}, fmt.Sprintf("epoch %s ended: leaving %s", f.Conf.Epoch, f.State.Name(f.Conf.Upstream))
 		},
 	),
 	rule(
 		"R301", "a delayed standby replays what it has", "PostgreSQL streams only after that; settings, a shorter delay among them, do not wait so long",
-		func(f Facts) bool { return f.Upstream && f.Conf.Upstream == "" && f.replaysLate() },
+		func(f Facts) bool { return f.Upstream && f.Conf.Upstream == "" && f.isDelayedAndReplaying() },
 		func(f Facts) (Action, string) {
-			if c := f.lateConf(); !f.Conf.Equal(c) {
+			if c := f.delayedStandbyConf(); !f.Conf.Equal(c) {
 				return Configure{c}, "applying the settings while replay is delayed"
 			}
 			return nil, fmt.Sprintf("replaying with recovery_min_apply_delay, at %s of %s; it follows the primary after that", f.PG.LSN, f.PG.End)
@@ -82,7 +82,7 @@ var standbyRules = []NodeRule{
 	rule(
 		"R320", "the primary no longer has the WAL needed", "this node's WAL is a prefix of the primary's, so a clone loses nothing; the archive is asked first",
 		func(f Facts) bool {
-			return f.Clonable && f.PG.WALRemoved && !f.PG.Streaming && !f.fetches() && f.via() == "" && !f.Group.ArchiveOnly(f.Node)
+			return f.Clonable && f.PG.WALRemoved && !f.PG.Streaming && !f.needsArchiveWAL() && f.activeRelay() == "" && !f.Group.ArchiveOnly(f.Node)
 		},
 		func(f Facts) (Action, string) {
 			from := f.cloneSource()
@@ -119,7 +119,7 @@ var standbyRules = []NodeRule{
 		"R340", "standby", "",
 		func(f Facts) bool { return f.Upstream && f.PG.Streaming },
 		func(f Facts) (Action, string) {
-			return nil, fmt.Sprintf("streaming from %s, epoch %s, timeline %d, at %s", f.source(), f.Epoch, f.PG.Timeline, f.PG.LSN)
+			return nil, fmt.Sprintf("streaming from %s, epoch %s, timeline %d, at %s", f.upstreamName(), f.Epoch, f.PG.Timeline, f.PG.LSN)
 		},
 	),
 	rule(
@@ -136,7 +136,7 @@ var standbyRules = []NodeRule{
 		"R350", "standby that does not stream", "",
 		func(f Facts) bool { return f.Upstream },
 		func(f Facts) (Action, string) {
-			text := fmt.Sprintf("connecting to %s, epoch %s, at %s", f.source(), f.Epoch, f.PG.LSN)
+			text := fmt.Sprintf("connecting to %s, epoch %s, at %s", f.upstreamName(), f.Epoch, f.PG.LSN)
 			if f.PG.Refusal != "" {
 				text += ": " + f.PG.Refusal
 			}

@@ -50,7 +50,7 @@ var plannedRules = []ClusterRule{
 	rule(
 		"C150", "begin planned work", "one group after the other: only one at a time may make clients wait",
 		func(f GroupFacts) bool {
-			return f.Due && f.Group.Planned != nil && f.Group.Op == nil && f.itsTurn()
+			return f.Due && f.Group.Planned != nil && f.Group.Op == nil && f.isNextScheduled()
 		},
 		func(f GroupFacts) (ClusterAction, string) {
 			p := f.Group.Planned
@@ -59,7 +59,9 @@ var plannedRules = []ClusterRule{
 	),
 	rule(
 		"C160", "planned work refused", "nothing has changed yet: clients go on with the primary they have",
-		func(f GroupFacts) bool { return f.rollsBack() && (f.Work.Refused != "" || f.Work.For > f.checkLimit()) },
+		func(f GroupFacts) bool {
+			return f.canRollBack() && (f.Work.Refused != "" || f.Work.For > f.checkLimit())
+		},
 		func(f GroupFacts) (ClusterAction, string) {
 			why := orElse(f.Work.Refused, fmt.Sprintf("phase %s took longer than %s", f.Group.Op.Phase, f.checkLimit()))
 			return DropOperation{f.Group.Op.ID, why}, why
@@ -69,7 +71,7 @@ var plannedRules = []ClusterRule{
 		"C162", "the candidate left the synchronous set", "it may lack commits by now, and the primary has not stopped yet",
 		func(f GroupFacts) bool {
 			op := f.Group.Op
-			return f.rollsBack() && op.Kind == fsm.Switchover && op.Phase == fsm.Pause && f.Group.Mode != fsm.Off && !f.Group.Sync.Target().Has(op.To)
+			return f.canRollBack() && op.Kind == fsm.Switchover && op.Phase == fsm.Pause && f.Group.Mode != fsm.Off && !f.Group.Sync.Target().Has(op.To)
 		},
 		func(f GroupFacts) (ClusterAction, string) {
 			why := fmt.Sprintf("%s has left the synchronous set since the check", f.State.Name(f.Group.Op.To))
@@ -78,9 +80,9 @@ var plannedRules = []ClusterRule{
 	),
 	rule(
 		"C165", "check or pause", "choose and check the candidate, and make clients wait instead of fail",
-		func(f GroupFacts) bool { return f.rollsBack() && !f.Work.Ready },
+		func(f GroupFacts) bool { return f.canRollBack() && !f.Work.Ready },
 		func(f GroupFacts) (ClusterAction, string) {
-			why := fmt.Sprintf("%s: phase %s for %s", f.opText(), f.Group.Op.Phase, round(f.Work.For))
+			why := fmt.Sprintf("%s: phase %s for %s", f.operationText(), f.Group.Op.Phase, round(f.Work.For))
 			if f.Work.Busy {
 				return nil, why
 			}
@@ -89,11 +91,11 @@ var plannedRules = []ClusterRule{
 	),
 	rule(
 		"C170", "next phase", "",
-		func(f GroupFacts) bool { return f.rollsBack() },
+		func(f GroupFacts) bool { return f.canRollBack() },
 		func(f GroupFacts) (ClusterAction, string) {
 			op := f.Group.Op
 			next := map[string]string{fsm.Check: fsm.Pause, fsm.Pause: fsm.Demote}[op.Phase]
-			return MoveOperation{ID: op.ID, From: op.Phase, To: next, Node: f.Work.Fit}, fmt.Sprintf("%s: %s done after %s", f.opText(), op.Phase, round(f.Work.For))
+			return MoveOperation{ID: op.ID, From: op.Phase, To: next, Node: f.Work.Fit}, fmt.Sprintf("%s: %s done after %s", f.operationText(), op.Phase, round(f.Work.For))
 		},
 	),
 	rule(
@@ -112,7 +114,7 @@ var plannedRules = []ClusterRule{
 			return f.Group.Held() && f.Group.Op.Pausing() && f.Group.Op.Phase != fsm.Resume
 		},
 		func(f GroupFacts) (ClusterAction, string) {
-			return nil, fmt.Sprintf("%s: phase %s for %s", f.opText(), f.Group.Op.Phase, round(f.Work.For))
+			return nil, fmt.Sprintf("%s: phase %s for %s", f.operationText(), f.Group.Op.Phase, round(f.Work.For))
 		},
 	),
 	rule(
@@ -121,7 +123,7 @@ var plannedRules = []ClusterRule{
 			return f.Group.Op.Pausing() && f.Group.Op.Phase == fsm.Resume && !f.Work.Ready && f.Work.Refused == ""
 		},
 		func(f GroupFacts) (ClusterAction, string) {
-			why := fmt.Sprintf("%s: phase resume for %s", f.opText(), round(f.Work.For))
+			why := fmt.Sprintf("%s: phase resume for %s", f.operationText(), round(f.Work.For))
 			if f.Work.Busy {
 				return nil, why
 			}
@@ -132,24 +134,24 @@ var plannedRules = []ClusterRule{
 		"C198", "planned work done", "",
 		func(f GroupFacts) bool { return f.Group.Op.Pausing() && f.Group.Op.Phase == fsm.Resume },
 		func(f GroupFacts) (ClusterAction, string) {
-			text := f.outcome()
+			text := f.successText()
 			return MoveOperation{ID: f.Group.Op.ID, From: fsm.Resume, Text: text}, text
 		},
 	),
 }
 
-// itsTurn reports whether no other group is at work, nor has planned anything for an earlier time, or the same with a lower number.
-func (f GroupFacts) itsTurn() bool {
+// isNextScheduled reports whether no other group is at work, nor has planned anything for an earlier time, or the same with a lower number.
+func (f GroupFacts) isNextScheduled() bool {
 	for id, o := range f.State.Groups {
 		p, mine := o.Planned, f.Group.Planned
 		if id != f.Group.ID && p != nil && (p.Due.Before(mine.Due) || p.Due.Equal(mine.Due) && id < f.Group.ID) {
 			return false
 		}
 	}
-	return !f.pausing()
+	return !f.anyGroupPausesClients()
 }
 
-func (f GroupFacts) rollsBack() bool { return f.Group.Op.Pausing() && !f.Group.Op.Forward() }
+func (f GroupFacts) canRollBack() bool { return f.Group.Op.Pausing() && !f.Group.Op.Forward() }
 
 // checkLimit leaves time to wait for shards on the move, where that was asked for.
 func (f GroupFacts) checkLimit() time.Duration {
@@ -167,7 +169,7 @@ func (f GroupFacts) demoteLimit() time.Duration {
 	return demoteLimit
 }
 
-func (f GroupFacts) opText() string {
+func (f GroupFacts) operationText() string {
 	op := f.Group.Op
 	if op.Kind == fsm.Restart {
 		return "restart of " + f.State.Name(op.From)
@@ -175,7 +177,7 @@ func (f GroupFacts) opText() string {
 	return fmt.Sprintf("switchover %s -> %s", f.State.Name(op.From), orElse(f.State.Name(op.To), "the best standby"))
 }
 
-func (f GroupFacts) outcome() string {
+func (f GroupFacts) successText() string {
 	op := f.Group.Op
 	text := fmt.Sprintf("switched over group %d: %s -> %s", f.Group.ID, f.State.Name(op.From), f.State.Name(op.To))
 	if op.Kind == fsm.Restart {
@@ -203,5 +205,5 @@ func (f GroupFacts) plannedPair(winner fsm.NodeID) fsm.Pair {
 			out = append(out, n.ID)
 		}
 	}
-	return PairFor(f.Group, out, f.syncable(winner))
+	return PairFor(f.Group, out, f.syncCandidates(winner))
 }

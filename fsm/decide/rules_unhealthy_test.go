@@ -10,9 +10,9 @@ import (
 	"matriarch/test/harness/turn"
 )
 
-// TestSickNeverFlaps: whoever falls sick whenever, a group is taken from sick primaries at most once in the cool-down, only while a
+// TestUnhealthyFailoverNeverFlaps: whoever falls sick whenever, a group is taken from sick primaries at most once in the cool-down, only while a
 // standby that is well streams synchronously, and never goes to a node that is unhealthy or was in the cool-down.
-func TestSickNeverFlaps(t *testing.T) {
+func TestUnhealthyFailoverNeverFlaps(t *testing.T) {
 	handovers := 0
 	turn.Property(t, func(t *rapid.T) {
 		w := &ward{lab: newLab(t), now: time.Unix(1e9, 0)}

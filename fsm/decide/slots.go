@@ -152,11 +152,11 @@ func PlanSlots(v SlotView) []SlotStep {
 			break
 		}
 	}
-	return append(out, v.strays()...)
+	return append(out, v.orphanedSlots()...)
 }
 
-// strays are failover slots that a former primary still has as its own: as long as they are there, no slot is copied.
-func (v SlotView) strays() (out []SlotStep) {
+// orphanedSlots are failover slots that a former primary still has as its own: as long as they are there, no slot is copied.
+func (v SlotView) orphanedSlots() (out []SlotStep) {
 	for _, s := range v.Here {
 		named := slices.ContainsFunc(v.Wanted, func(w fsm.Slot) bool { return w.Name == s.Name })
 		if !v.Primary && s.Failover && !s.Synced && !s.Active && !named && slotNamed(v.There, s.Name) != nil {

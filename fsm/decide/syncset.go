@@ -30,28 +30,28 @@ func PairFor(g fsm.Group, followers, all []fsm.NodeID) fsm.Pair {
 	}
 }
 
-// syncChange says which pair the primary should ask for next, if any. Where k and a member change, one comes after the other.
-func (f Facts) syncChange() (fsm.Pair, string, bool) {
-	p, why, ok := f.wantedChange()
+// nextSyncChange says which pair the primary should ask for next, if any. Where k and a member change, one comes after the other.
+func (f Facts) nextSyncChange() (fsm.Pair, string, bool) {
+	p, why, ok := f.targetSyncChange()
 	if !ok {
 		return p, why, ok
 	}
 	t := f.Group.Sync.Target()
-	via := f.Group.Through(p, func(id fsm.NodeID) bool { return id != f.Self && slices.Contains(f.members(), id) })
+	via := f.Group.Through(p, func(id fsm.NodeID) bool { return id != f.Self && slices.Contains(f.memberIDs(), id) })
 	if !via.Equal(p) {
-		why = fmt.Sprintf("by way of %d of %s: %s", via.K, f.names(via.S), why)
+		why = fmt.Sprintf("by way of %d of %s: %s", via.K, f.nameList(via.S), why)
 	}
 	return via, why, !via.Equal(t)
 }
 
-// wantedChange is where it is to lead: first missing members leave, then k follows the settings, then members that stream enter.
-func (f Facts) wantedChange() (fsm.Pair, string, bool) {
+// targetSyncChange is where it is to lead: first missing members leave, then k follows the settings, then members that stream enter.
+func (f Facts) targetSyncChange() (fsm.Pair, string, bool) {
 	target := f.Group.Sync.Target()
 	if f.Group.Mode == fsm.Off {
-		return fsm.Pair{}, fmt.Sprintf("commits wait for no standby any more, not for %d of %s: mode off", target.K, f.names(target.S)), target.K > 0
+		return fsm.Pair{}, fmt.Sprintf("commits wait for no standby any more, not for %d of %s: mode off", target.K, f.nameList(target.S)), target.K > 0
 	}
 	for _, id := range target.S {
-		if why := f.leaves(id); why != "" && f.maySpare(target, id) {
+		if why := f.removalReason(id); why != "" && f.mayRemoveStandby(target, id) {
 			return f.pairOf(without(target.S, id)), fmt.Sprintf("%s leaves the synchronous set%s", f.State.Name(id), why), true
 		}
 	}
@@ -59,47 +59,47 @@ func (f Facts) wantedChange() (fsm.Pair, string, bool) {
 		return fsm.Pair{}, "", false // see unarmed
 	}
 	if p := f.pairOf(target.S); p.K != target.K {
-		return p, fmt.Sprintf("commits wait for %d of %s, not %d: %s", p.K, f.names(p.S), target.K, f.Group.Replication()), true
+		return p, fmt.Sprintf("commits wait for %d of %s, not %d: %s", p.K, f.nameList(p.S), target.K, f.Group.Replication()), true
 	}
-	waits := f.Group.Waits() && f.present(target.S) < target.K
+	waits := f.Group.Waits() && f.countUsableStandbys(target.S) < target.K
 	if !waits && (f.Group.Sync.Joint() || !f.Group.Attached()) {
 		return fsm.Pair{}, "", false
 	}
 	for _, s := range f.PG.Senders {
 		n, member := f.State.Nodes[s.Node]
-		if member && s.Streaming && !target.Has(s.Node) && f.excused(n) == "" && s.Lag <= f.joinLag() {
+		if member && s.Streaming && !target.Has(s.Node) && f.exclusionReason(n) == "" && s.Lag <= f.maxJoinLag() {
 			return f.pairOf(append([]fsm.NodeID{s.Node}, target.S...)), fmt.Sprintf("%s joins the synchronous set: streams, %d bytes behind", n.Name, s.Lag), true
 		}
 	}
 	return fsm.Pair{}, "", false
 }
 
-// unarmed reports whether commits may still return at once, although the newest pair asks for standbys: backends wait only once the checkpointer
+// commitsMayNotWait reports whether commits may still return at once, although the newest pair asks for standbys: backends wait only once the checkpointer
 // has told them that there are names, and a long checkpoint keeps it from reading them. A server starts with a name (0020), so names were missing
 //
 //   - while it was open with a pair that needs no standby, which stays in force until another is confirmed;
 //   - while the setting was overridden;
 //   - before it was adopted;
 //   - when it got an earlier Grant of that kind, and did not promote.
-func (f Facts) unarmed() bool {
+func (f Facts) commitsMayNotWait() bool {
 	switch g := f.Group; {
 	case g.Sync.Target().K == 0:
 		return false
 	case g.Sync.Overridden:
 		return true
 	case g.Attached():
-		return f.lacked()
+		return f.hasAsyncPair()
 	}
-	return f.Last.Timeline != 0 && f.Last.Parent == f.Last.Timeline || f.lacked() && f.triedBefore()
+	return f.Last.Timeline != 0 && f.Last.Parent == f.Last.Timeline || f.hasAsyncPair() && f.hadEarlierGrant()
 }
 
-// lacked reports whether a pair in force needs no standby.
-func (f Facts) lacked() bool {
+// hasAsyncPair reports whether a pair in force needs no standby.
+func (f Facts) hasAsyncPair() bool {
 	return slices.ContainsFunc(f.Group.Sync.Pairs, func(p fsm.Pair) bool { return p.K == 0 })
 }
 
-// triedBefore: since the group's last promotion this node had another Grant.
-func (f Facts) triedBefore() bool {
+// hadEarlierGrant: since the group's last promotion this node had another Grant.
+func (f Facts) hadEarlierGrant() bool {
 	before := f.Group.Grants[:max(len(f.Group.Grants)-1, 0)]
 	for _, gr := range slices.Backward(before) {
 		if gr.Timeline != 0 {
@@ -121,8 +121,8 @@ func (f Facts) pairOf(s []fsm.NodeID) fsm.Pair {
 	return fsm.NewPair(k, s...)
 }
 
-// leaves says why a member of the set should be in it no more, or "".
-func (f Facts) leaves(id fsm.NodeID) string {
+// removalReason says why a member of the set should be in it no more, or "".
+func (f Facts) removalReason(id fsm.NodeID) string {
 	patience := f.Settings.DegradeAfter
 	if f.Group.Op.Pausing() || f.Group.Opened() && !f.Group.Attached() {
 		patience = min(patience, AttachTimeout) // clients wait for it
@@ -132,8 +132,8 @@ func (f Facts) leaves(id fsm.NodeID) string {
 	switch {
 	case !member:
 		return ": it is not a member"
-	case f.excused(n) != "":
-		return ": " + f.excused(n)
+	case f.exclusionReason(n) != "":
+		return ": " + f.exclusionReason(n)
 	case i < 0:
 		return ""
 	}
@@ -146,9 +146,9 @@ func (f Facts) leaves(id fsm.NodeID) string {
 	return ""
 }
 
-// excused says why a member should confirm no commits although it streams, or "". A delayed standby confirms only where too few others do: as the
+// exclusionReason says why a member should confirm no commits although it streams, or "". A delayed standby confirms only where too few others do: as the
 // only one with the last commits it would have to take over, and lose its delay.
-func (f Facts) excused(n fsm.Node) string {
+func (f Facts) exclusionReason(n fsm.Node) string {
 	switch {
 	case n.Tags.NoSync:
 		return "it confirms no commits any more (nosync)"
@@ -172,7 +172,7 @@ func (f Facts) hasEnoughBetterRankedStandbys(n fsm.Node) bool {
 	preferred := slices.DeleteFunc(slices.Clone(f.Group.Sync.Target().S), func(id fsm.NodeID) bool {
 		return f.syncRank(f.State.Nodes[id]) >= rank
 	})
-	return f.present(preferred) >= f.Group.Confirmers()
+	return f.countUsableStandbys(preferred) >= f.Group.Confirmers()
 }
 
 // syncRank orders standbys for the synchronous set, lowest first. A delay weighs more than the zone (decision 84).
@@ -186,23 +186,23 @@ func (f Facts) syncRank(n fsm.Node) (rank int) {
 	return rank
 }
 
-// maySpare: a strict group lets no member go before enough others are there.
-func (f Facts) maySpare(target fsm.Pair, id fsm.NodeID) bool {
-	return !f.Group.Waits() || f.present(without(target.S, id)) >= f.Group.Confirmers()
+// mayRemoveStandby: a strict group lets no member go before enough others are there.
+func (f Facts) mayRemoveStandby(target fsm.Pair, id fsm.NodeID) bool {
+	return !f.Group.Waits() || f.countUsableStandbys(without(target.S, id)) >= f.Group.Confirmers()
 }
 
-// present counts the members that stream and have no reason to leave.
-func (f Facts) present(ids []fsm.NodeID) (n int) {
+// countUsableStandbys counts the members that stream and have no reason to leave.
+func (f Facts) countUsableStandbys(ids []fsm.NodeID) (n int) {
 	for _, s := range f.PG.Senders {
-		if s.Streaming && slices.Contains(ids, s.Node) && f.leaves(s.Node) == "" {
+		if s.Streaming && slices.Contains(ids, s.Node) && f.removalReason(s.Node) == "" {
 			n++
 		}
 	}
 	return n
 }
 
-// joinLag is well below the lag at which a member leaves, so that none comes and goes.
-func (f Facts) joinLag() int64 {
+// maxJoinLag is well below the lag at which a member leaves, so that none comes and goes.
+func (f Facts) maxJoinLag() int64 {
 	if f.Group.SyncLag > 0 {
 		return min(maxSyncLag, f.Group.SyncLag/2)
 	}

@@ -66,7 +66,7 @@ func TestSyncChangeFor(t *testing.T) {
 		{"off lets everybody go", group(func(g *fsm.Group) { g.Mode = fsm.Off }), "0 []"},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
-			p, _, ok := facts(primary(tc.edit)).syncChange()
+			p, _, ok := nodeFacts(primary(tc.edit)).nextSyncChange()
 			got := ""
 			if ok {
 				got = pairString(p)

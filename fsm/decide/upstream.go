@@ -21,7 +21,7 @@ type Route struct {
 
 // RouteOf describes the route of a standby.
 func RouteOf(v View) Route {
-	f := facts(v)
+	f := nodeFacts(v)
 	if !f.Upstream || !f.PG.InRecovery {
 		return Route{}
 	}
@@ -33,9 +33,9 @@ func RouteOf(v View) Route {
 		if r.Failure = f.archiveFailure(); r.Failure.Code == "" {
 			r.State = fsm.StateArchiveRecovery
 		}
-	case f.replaysLate() && f.Relation == Foreign:
+	case f.isDelayedAndReplaying() && f.Relation == Foreign:
 		r.Failure = fsm.TimelineAbandoned.With(f.Node.Name)
-	case f.replaysLate():
+	case f.isDelayedAndReplaying():
 		r.State = fsm.StateReplaying
 	}
 	return r
@@ -66,7 +66,7 @@ func (f Facts) relay() (id fsm.NodeID, fallback fsm.Condition) {
 		return "", fsm.DirectForOlderCopy.With()
 	case f.Group.Op != nil && f.Group.Op.To == f.Self && f.Group.Op.Phase != fsm.Check: // the check of a switchover refuses it
 		return "", fsm.DirectForPromotion.With()
-	case f.Group.Waits() && f.otherConfirmers() < f.Group.Confirmers():
+	case f.Group.Waits() && f.countOtherSyncStandbys() < f.Group.Confirmers():
 		return "", fsm.DirectForStrictGroup.With()
 	case f.Group.HasLogicalSlots() && n.Report.PGVersion >= FailoverSlots:
 		return "", fsm.DirectForSlotSync.With()
@@ -74,8 +74,8 @@ func (f Facts) relay() (id fsm.NodeID, fallback fsm.Condition) {
 	return n.ID, fsm.Condition{}
 }
 
-// via is the relay to stream from now. A standby stays with the primary until no commit waits for it any more.
-func (f Facts) via() fsm.NodeID {
+// activeRelay is the relay to stream from now. A standby stays with the primary until no commit waits for it any more.
+func (f Facts) activeRelay() fsm.NodeID {
 	if f.Group.Sync.Has(f.Self) {
 		return ""
 	}
@@ -95,7 +95,7 @@ func (f Facts) memberNamed(name string) (fsm.Node, bool) {
 // inCycle reports whether the tags lead back to this node without passing the primary.
 func (f Facts) inCycle() bool {
 	n := f.Node
-	for range f.members() {
+	for range f.memberIDs() {
 		next, known := f.memberNamed(n.Tags.ReplicateFrom)
 		if !known || next.ID == f.Group.Lease.Holder {
 			return false
@@ -111,8 +111,8 @@ func (f Facts) streams(n fsm.Node) bool {
 	return n.Report.StreamsIn(f.Epoch) && !slices.Contains(f.Silent, n.ID)
 }
 
-// otherConfirmers counts the other members of the synchronous set that stream and may stay in it.
-func (f Facts) otherConfirmers() (count int) {
+// countOtherSyncStandbys counts the other members of the synchronous set that stream and may stay in it.
+func (f Facts) countOtherSyncStandbys() (count int) {
 	for _, id := range f.Group.Sync.Target().S {
 		if n := f.State.Nodes[id]; id != f.Self && f.streams(n) && !n.Tags.NoSync && !n.Report.Cascades {
 			count++
@@ -121,8 +121,8 @@ func (f Facts) otherConfirmers() (count int) {
 	return count
 }
 
-// misled reports whether a relay that a person promoted has led this standby onto its own timeline.
-func (f Facts) misled() bool {
+// followedPromotedRelay reports whether a relay that a person promoted has led this standby onto its own timeline.
+func (f Facts) followedPromotedRelay() bool {
 	return f.Upstream && f.Conf.Upstream != "" && f.Node.Tags.ReplicateFrom != "" && f.PG.Timeline > f.Last.Timeline && f.Relation == Foreign
 }
 
@@ -148,26 +148,26 @@ func (f Facts) archiveFailure() fsm.Condition {
 	return fsm.Condition{}
 }
 
-// replaysLate reports whether a delayed standby has no walreceiver because it still has WAL to replay.
-func (f Facts) replaysLate() bool {
+// isDelayedAndReplaying reports whether a delayed standby has no walreceiver because it still has WAL to replay.
+func (f Facts) isDelayedAndReplaying() bool {
 	return f.PG.Delayed && !f.PG.Streaming && (f.PG.Waits != "" || f.Conf.Upstream == "" && !f.PG.Settled)
 }
 
-// lateConf is what a delayed standby without an upstream is set to. It opens without having streamed if the primary has all of its WAL.
-func (f Facts) lateConf() Conf {
+// delayedStandbyConf is what a delayed standby without an upstream is set to. It opens without having streamed if the primary has all of its WAL.
+func (f Facts) delayedStandbyConf() Conf {
 	c := Conf{Phase: cmp.Or(f.Conf.Phase, Closed)}
 	if relation, _ := f.relateEnd(); relation == Follows {
 		c.Phase = Open
 	}
-	return f.shared(c)
+	return f.withClusterSettings(c)
 }
 
 func (f Facts) relateEnd() (Relation, fsm.LSN) {
 	return Relate(f.Group, f.PG.EndTimeline, f.PG.End, f.Local.LineageOf(f.PG.EndTimeline))
 }
 
-// excess is where the WAL of a delayed standby leaves the primary's history, if replay has not passed that point; otherwise 0.
-func (f Facts) excess() fsm.LSN {
+// unreplayedFork is where the WAL of a delayed standby leaves the primary's history, if replay has not passed that point; otherwise 0.
+func (f Facts) unreplayedFork() fsm.LSN {
 	relation, fork := f.relateEnd()
 	if relation != Diverged || f.PG.LSN > fork {
 		return 0
@@ -175,8 +175,8 @@ func (f Facts) excess() fsm.LSN {
 	return fork
 }
 
-// source names the server that a standby is set to stream from.
-func (f Facts) source() string {
+// upstreamName names the server that a standby is set to stream from.
+func (f Facts) upstreamName() string {
 	if f.Conf.Via != "" {
 		return f.State.Name(f.Conf.Via)
 	}

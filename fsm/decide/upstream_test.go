@@ -94,7 +94,7 @@ func TestRelay(t *testing.T) {
 		{"strict", standby(cascading, strict), "c", true, fsm.Condition{}},
 		{"strict, and needed", standby(cascading, strict, confirming(2, "c")), "", false, fsm.DirectForStrictGroup.With()},
 	} {
-		r, via := RouteOf(tc.view), facts(tc.view).wantStandbyConf().Via
+		r, via := RouteOf(tc.view), nodeFacts(tc.view).wantStandbyConf().Via
 		if via != tc.via || r.Cascades != tc.cascades || r.Fallback != tc.fallback {
 			t.Errorf("%s: via %q, %+v", tc.name, via, r)
 		}
@@ -142,7 +142,7 @@ func TestWhoConfirms(t *testing.T) {
 		{"it stays where two must confirm", primary(late, confirming(2, "b", "c")), ""},
 		{"it joins when the other is gone", primary(late, gone, confirming(1, "c")), "1 [b c]"},
 	} {
-		p, why, ok := facts(tc.view).syncChange()
+		p, why, ok := nodeFacts(tc.view).nextSyncChange()
 		if ok != (tc.want != "") || ok && pairString(p) != tc.want {
 			t.Errorf("%s: %s (%s), want %q", tc.name, pairString(p), why, tc.want)
 		}

@@ -23,7 +23,7 @@ func (r Recruit) describeLoss(s *fsm.State, g fsm.Group) string {
 	case !r.Extent.Reaches(r.LSN, r.Extent.Expected):
 		return fmt.Sprintf("its WAL is damaged or missing: it is readable up to %s, but once reached %s",
 			r.LSN, r.Extent.Expected)
-	case lineageTrue(g, r.Timeline, r.Lineage) && isBehindReport:
+	case isRecordedLineage(g, r.Timeline, r.Lineage) && isBehindReport:
 		return fmt.Sprintf("its WAL ends at %s on timeline %d, but it once reported %s on timeline %d: "+
 			"it is an older copy of the node, or its WAL is damaged or missing",
 			r.LSN, r.Timeline, reported.LSN, reported.Timeline)

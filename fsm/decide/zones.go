@@ -78,5 +78,5 @@ func primaryZoneRisk(s *fsm.State, g fsm.Group) (ZoneRisk, bool) {
 	// A group without synchronous standbys is asynchronous, or is reported as degraded.
 	pair := g.Sync.Target()
 	risk.Cause = ZoneHasSyncStandbys
-	return risk, pair.K > 0 && !meets(pair, survivors)
+	return risk, pair.K > 0 && !intersectsEveryQuorum(pair, survivors)
 }

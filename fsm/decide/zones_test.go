@@ -52,7 +52,7 @@ func TestSynchronousZonePreference(t *testing.T) {
 		{"the setting is off", both(split, func(v *View) { v.State.Cluster.Settings.SyncZone = "" }), ""},
 	} {
 		got, prefer := "", func(v *View) { v.State.Cluster.Settings.SyncZone = ZoneOther }
-		if p, _, ok := facts(primary(prefer, tc.edit)).syncChange(); ok {
+		if p, _, ok := nodeFacts(primary(prefer, tc.edit)).nextSyncChange(); ok {
 			got = pairString(p)
 		}
 		if got != tc.want {
