@@ -2,23 +2,23 @@ package decide
 
 import "matriarch/fsm"
 
-// ArchiveView is what the answer to PostgreSQL depends on, which wants to forget a file of its log.
+// ArchiveView holds the inputs for the answer to PostgreSQL's archive_command.
 type ArchiveView struct {
 	State    *fsm.State
 	Self     fsm.NodeID
 	File     fsm.LogFile
-	Kept     bool // somebody keeps the log
-	Compares bool // what is in the archive can be compared with what comes again
+	Kept     bool // The WAL is archived at all.
+	Compares bool // The tool can compare a file with the archived file of the same name.
 }
 
-// Verdict is the answer.
+// Verdict says what happens to a WAL file.
 type Verdict string
 
-// The verdicts.
+// These are the verdicts.
 const (
-	Forget Verdict = "forget" // PostgreSQL needs it no more
+	Forget Verdict = "forget" // PostgreSQL may remove the file.
 	HandIn Verdict = "hand in"
-	Keep   Verdict = "keep" // until the state says something else
+	Keep   Verdict = "keep" // PostgreSQL keeps the file and asks again.
 )
 
 // ArchiveRule is one row of the table.
@@ -64,7 +64,7 @@ var ArchiveRules = []ArchiveRule{
 	},
 }
 
-// Archive answers PostgreSQL; rule tells by which row.
+// Archive returns the verdict on a WAL file, and the id of the rule that decided.
 func Archive(v ArchiveView) (verdict Verdict, rule string) {
 	for _, r := range ArchiveRules {
 		if r.When(v) {
@@ -78,15 +78,15 @@ func (v ArchiveView) group() fsm.Group { return v.State.Groups[v.State.Nodes[v.S
 
 func (v ArchiveView) isInCurrentHistory() bool { _, all := v.group().OnWay(v.File); return all }
 
-// primary: this node has the lease, and the state knows the timeline that it made.
+// isRecordedPrimary reports whether this node holds the lease and its timeline is recorded.
 func (v ArchiveView) isRecordedPrimary() bool {
 	g := v.group()
 	last, ok := g.LastGrant()
 	return ok && g.Lease.Holder == v.Self && last.Epoch == g.Lease.Epoch && last.Timeline != 0
 }
 
-// Serves reports whether a standby may get a file from the archive: only what the primary that it follows has, too. The end of a segment in which a timeline was left is
-// another history's.
+// MayFetchFromArchive reports whether a standby may get a file from the archive, which requires that its primary has
+// all of that file too. The end of a segment in which a timeline was left belongs to another history.
 func Serves(s *fsm.State, self fsm.NodeID, promised fsm.Epoch, f fsm.LogFile) bool {
 	g := s.Groups[s.Nodes[self].Group]
 	last, ok := g.LastGrant()
@@ -104,8 +104,9 @@ func Unrecorded(s *fsm.State, self fsm.NodeID, lineage map[fsm.Timeline]fsm.Epoc
 	return n.Tags.NoStream && known && lineage[f.Timeline] != made
 }
 
-// Taken lists the timelines whose numbers the promotion to come must not use, in order: PostgreSQL takes the next one that it sees no history of, and in an archive two
-// timelines of one number would meet. There are some after a promotion that nobody followed, and where another server archives into the same place.
+// ReservedTimelines lists, in order, the timeline numbers that the coming promotion must not use. PostgreSQL takes the
+// first number for which it finds no history file, and two timelines with one number would collide in the archive.
+// Numbers are reserved after a promotion that no standby followed, and if another server archives to the same place.
 func Taken(g fsm.Group) (taken []fsm.Timeline) {
 	last, ok := g.LastGrant()
 	if !ok || last.Timeline != 0 || last.From.IsZero() {

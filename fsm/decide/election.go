@@ -15,7 +15,7 @@ func (f GroupFacts) opCandidate() fsm.NodeID {
 	return f.Group.Op.To
 }
 
-// awaitsRequestedCandidate reports that the election could end but for the candidate asked for.
+// awaitsRequestedCandidate reports whether the election could end if no particular candidate had been requested.
 func (f GroupFacts) awaitsRequestedCandidate() bool {
 	return f.opCandidate() != "" && f.winner() == nil && len(f.Ranked) > 0
 }
@@ -28,9 +28,9 @@ func (f GroupFacts) candidateGrace() time.Duration {
 	return AliveWithin
 }
 
-// winner is the winner: the candidate an operator named (or names to be trusted), else the best; but only one that is sure
-// to have every acknowledged commit, unless the operator gave up the rest. The best may not be: a node that may not become
-// primary can have more.
+// winner returns the candidate that an operator named, or else the best one, or nil. The winner must certainly have
+// every acknowledged commit, unless the operator trusts it or accepts the loss. Even the best candidate may not
+// qualify, because an ineligible node can have more WAL.
 func (f GroupFacts) winner() *Recruit {
 	to := f.opCandidate()
 	if f.Group.Op != nil && f.Group.Op.Trust {
@@ -72,7 +72,7 @@ func (f GroupFacts) namedPrimaryHasLostWAL() bool {
 	return r != nil && f.Group.Op.WALCompared && r.HasLostWAL(f.State, f.Group)
 }
 
-// failedGrantee is the node that had the last Grant and did not record a promotion under it, if there is one.
+// failedGrantee returns the node whose grant has ended without a recorded promotion, if the newest grant did.
 func failedGrantee(g fsm.Group) fsm.NodeID {
 	if last, ok := g.LastGrant(); ok && last.Timeline == 0 && !g.Held() {
 		return last.Holder
@@ -80,19 +80,21 @@ func failedGrantee(g fsm.Group) fsm.NodeID {
 	return ""
 }
 
-// acceptsLoss: an operator prefers the candidate, which has answered and is of this group's history, to all that it lacks.
+// acceptsLoss reports whether an operator accepts the loss of data for a candidate that has answered and has the
+// group's history.
 func (f GroupFacts) acceptsLoss() bool {
 	op := f.Group.Op
 	return op != nil && op.AcceptLoss && slices.ContainsFunc(f.Recruits, func(r Recruit) bool { return r.Node == op.To && r.hasGroupHistory(f.Group) })
 }
 
-// How long a group waits for members before the reason names what a person can do without them.
+// These are the delays before the leader's reason suggests a manual failover.
 const (
-	failoverHintAfter           = 10 * time.Second
-	failoverHintAfterIfStarting = time.Minute // where one of them lives: its PostgreSQL may just be starting, and have more than the others
+	failoverHintAfter = 10 * time.Second
+	// A live member's PostgreSQL may still be starting, and may have the most WAL.
+	failoverHintAfterIfStarting = time.Minute
 )
 
-// manualFailoverHint names the command that gives a group without a primary one all the same, from the data that is there.
+// manualFailoverHint returns the command that elects a primary from the members that have answered.
 func (f GroupFacts) manualFailoverHint() string {
 	starting := slices.ContainsFunc(f.memberIDs(), func(id fsm.NodeID) bool { return f.isAlive(id) && !f.isRecruited(id) })
 	if f.Asking < failoverHintAfter || starting && f.Asking < failoverHintAfterIfStarting || f.Group.Op != nil {
@@ -110,7 +112,8 @@ func (f GroupFacts) manualFailoverHint() string {
 	if i := slices.IndexFunc(all, func(r Recruit) bool { return r.hasGroupHistory(f.Group) }); i >= 0 {
 		best = all[i]
 	} else {
-		first, how = "'matriarch recover', and then ", "--trust" // data of another history is trusted only then
+		// Data of another history can be trusted only after a recovery.
+		first, how = "'matriarch recover', and then ", "--trust"
 	}
 	for _, r := range all { // A member that has lost WAL may still have more than the others.
 		if r.HasLostWAL(f.State, f.Group) && r.hasGroupHistory(f.Group) && r.Lineage == best.Lineage && r.LSN > best.LSN {
@@ -121,7 +124,7 @@ func (f GroupFacts) manualFailoverHint() string {
 	return fmt.Sprintf("; only if the others never come back: %s'matriarch failover --group %d --candidate %s %s' goes on with what %s has", first, f.Group.ID, name, how, name)
 }
 
-// winnerText says why the winner is the winner.
+// winnerText says why the recruit was chosen.
 func (f GroupFacts) winnerText(w Recruit) string {
 	op := f.Group.Op
 	switch {
@@ -165,14 +168,14 @@ func (f GroupFacts) syncCandidates(winner fsm.NodeID) (out []fsm.NodeID) {
 	return out
 }
 
-// inFailoverCooldown reports whether the group has had its one unplanned change of the time being, and its holder, which did promote, lives to
-// come back.
+// inFailoverCooldown reports whether the group has just failed over, and its last holder was promoted and is alive, so
+// that it can come back.
 func (f GroupFacts) inFailoverCooldown() bool {
 	last := f.Group.LastHolder
 	return f.Group.Op == nil && failedGrantee(f.Group) == "" && f.changedPrimaryRecently() && f.isAlive(last) && !f.State.Nodes[last].Report.Conditions.Has(fsm.StartFails)
 }
 
-// awaitsCrashedPrimary reports whether a primary that crashed gets the time to be primary again.
+// awaitsCrashedPrimary reports whether a crashed primary gets time to start again.
 func (f GroupFacts) awaitsCrashedPrimary() bool {
 	last := f.Group.LastHolder
 	return f.Group.Stay && f.Group.Op == nil && failedGrantee(f.Group) == "" && f.Asking < ReturnWait && f.Ends <= maxCrashReturns &&
@@ -194,7 +197,7 @@ func (f GroupFacts) lastPrimaryIsRestarting() bool {
 	return released && f.Asking < RestartGrace && f.isAlive(last) && !f.State.Nodes[last].Report.Conditions.Has(fsm.StartFails)
 }
 
-// stayed: the group is paused, so that it keeps the primary that it had, or none.
+// isFailoverOff reports whether only the last primary may be elected, because automatic_failover is off.
 func (f GroupFacts) isFailoverOff() bool { return f.Group.Paused && f.Group.Op == nil }
 
 func (f GroupFacts) isAlive(id fsm.NodeID) bool {
@@ -214,8 +217,8 @@ func (f GroupFacts) changedPrimaryRecently() bool { return f.Moved > 0 && f.Move
 
 func (f GroupFacts) isRecruited(id fsm.NodeID) bool { return slices.Contains(nodesOf(f.Recruits), id) }
 
-// hasAllCommits reports whether the recruits that c is not behind suffice by themselves: then c has every acknowledged commit, though
-// others may have more that never was.
+// hasAllCommits reports whether c certainly has every acknowledged commit: the recruits that have no more WAL than c
+// suffice by themselves. Other recruits may have more WAL, which was never acknowledged.
 func (f GroupFacts) hasAllCommits(c Recruit) bool {
 	var behind []fsm.NodeID
 	for _, r := range f.True {

@@ -10,10 +10,10 @@ import (
 	"matriarch/fsm"
 )
 
-// MaxPlannedLag is how many bytes a candidate may lack before clients are made to wait for it.
+// MaxPlannedLag is how many bytes a candidate may be behind when clients are paused for it.
 const MaxPlannedLag = 16 << 20
 
-// Unfit says why a member cannot take over by plan, or "".
+// TakeoverObstacle says why a member cannot be the candidate of a switchover, or returns "".
 func Unfit(s *fsm.State, g fsm.Group, n fsm.Node, heard map[fsm.NodeID]time.Duration) string {
 	ago, known := heard[n.ID]
 	switch {
@@ -66,12 +66,14 @@ func countSyncCandidates(s *fsm.State, g fsm.Group, candidate fsm.NodeID, heard 
 	return count
 }
 
-// Fit chooses the candidate of a planned change: the one asked for, or the best of those that are fit. The error says what is against each.
+// ChooseCandidate returns the requested member if it can take over, or else the best member that can. The error gives
+// the obstacle of each member.
 func Fit(s *fsm.State, g fsm.Group, to fsm.NodeID, heard map[fsm.NodeID]time.Duration) (fsm.NodeID, error) {
 	return chooseEligible(s, g, to, func(n fsm.Node) string { return Unfit(s, g, n, heard) })
 }
 
-// FitToSwitch is Fit for a switchover, which also refuses a standby that would take no writes. A failover may have no other.
+// ChooseSwitchoverCandidate is like ChooseCandidate, but also refuses a read-only standby. A failover may have no
+// alternative to such a standby.
 func FitToSwitch(s *fsm.State, g fsm.Group, to fsm.NodeID, heard map[fsm.NodeID]time.Duration) (fsm.NodeID, error) {
 	return chooseEligible(s, g, to, func(n fsm.Node) string {
 		why := Unfit(s, g, n, heard)

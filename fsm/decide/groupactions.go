@@ -12,8 +12,8 @@ type (
 	RevokeLease struct {
 		Epoch  fsm.Epoch
 		Reason string
-		Early  bool // the next Grant does not wait for its end
-		Sick   bool // the holder is taken off for sickness
+		Early  bool // The next grant does not wait for the end of the lease.
+		Sick   bool // The lease is revoked because its holder is unhealthy.
 	}
 	// ProbeHolder asks members whether the holder lives.
 	ProbeHolder struct{ Witnesses []fsm.NodeID }
@@ -24,17 +24,18 @@ type (
 		To   Recruit
 		Pair fsm.Pair
 	}
-	// DropOperation gives planned work up.
+	// DropOperation aborts an operation.
 	DropOperation struct{ ID, Reason string }
-	// BeginOperation asks for planned work in Matriarch's own name.
+	// BeginOperation begins an operation that no operator has requested.
 	BeginOperation struct{ Operation fsm.Operation }
-	// StartWork begins what a phase of planned work consists of, beside the loop.
+	// StartWork starts the work of an operation's phase, outside the leader's loop.
 	StartWork struct{ Phase string }
-	// MoveOperation takes planned work to its next phase: from "" when its time has come, to "" at its end.
+	// MoveOperation takes an operation to its next phase. From is empty when a scheduled operation begins, and To is
+	// empty when an operation ends.
 	MoveOperation struct {
 		ID, From, To string
 		Node         fsm.NodeID
-		Text         string // of the outcome
+		Text         string // Text describes the result, at the end.
 	}
 )
 

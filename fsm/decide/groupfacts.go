@@ -11,38 +11,46 @@ import (
 
 // GroupView holds everything the leader's decision about one group may depend on.
 type GroupView struct {
-	State     *fsm.State
-	Group     fsm.Group
-	Heard     map[fsm.NodeID]time.Duration // since a node's last keepalive, counted from the leader's Ready at the earliest
-	Recruits  []Recruit                    // answers for the next epoch
-	Refusals  map[fsm.NodeID]string        // why others could not be recruited yet
-	Asking    time.Duration                // since recruiting for this epoch began; 0: not begun
-	Enough    time.Duration                // since the recruits have sufficed; 0: they do not
-	Leading   time.Duration                // since the leader's Ready: nodes not in Heard have been silent for as long
-	Unheard   time.Duration                // the silence of a holder that is not in Heard; longer than Leading if it was the Raft leader
-	Reference fsm.LSN                      // newest position the last holder reported
-	Ends      int                          // how often the last holder's lease has ended in the last ReturnWindow
-	Moved     time.Duration                // since the group last changed its primary without being asked; 0: never
-	Due       bool                         // the time of what is planned has come
-	Late      time.Duration                // and since when
-	Work      Work
-	Probes    map[fsm.NodeID]Probe // fresh answers about the holder of this epoch
-	Probing   bool                 // some are still to come, or too new to ask again
+	State *fsm.State
+	Group fsm.Group
+	// SinceKeepalive has the time since each node's last keepalive. It omits nodes that sent none in this term.
+	Heard    map[fsm.NodeID]time.Duration
+	Recruits []Recruit             // Recruits are the answers for the next epoch.
+	Refusals map[fsm.NodeID]string // Refusals say why other members could not be recruited yet.
+	Asking   time.Duration         // RecruitingFor is 0 until recruiting for the next epoch begins.
+	Enough   time.Duration         // QuorumFor is how long the recruits have sufficed, or 0.
+	// LeadingFor is the age of this term, and so the silence of the nodes that SinceKeepalive omits.
+	Leading time.Duration
+	// HolderSilence applies to a holder that SinceKeepalive omits. It exceeds LeadingFor if the holder was the previous
+	// Raft leader.
+	Unheard   time.Duration
+	Reference fsm.LSN // LastReportedLSN is the last position that the last holder reported.
+	// RecentLeaseEnds counts the ends of the last holder's lease within CrashRestartWindow.
+	Ends int
+	// SinceFailover is the time since the last unplanned change of primary, or 0 if there was none.
+	Moved   time.Duration
+	Due     bool          // The scheduled operation is due.
+	Late    time.Duration // Overdue is how long it has been due.
+	Work    Work
+	Probes  map[fsm.NodeID]Probe // Probes are the recent probes of this epoch's holder.
+	Probing bool                 // Probes are running, or too recent to be repeated.
 
-	SinceSick time.Duration                // since the group was last taken from a primary that was sick; 0: it was not
-	TriedSick time.Duration                // since a switchover for that was last begun; 0: none was, or another operation came after it
-	Unhealthy map[fsm.NodeID]time.Duration // since a member was last unhealthy; members that never were are missing
+	// SinceUnhealthyFailover is the time since an unhealthy primary was last replaced, or 0.
+	SinceSick time.Duration
+	// SinceUnhealthySwitchover is the age of the last operation if it was such a switchover, and otherwise 0.
+	TriedSick time.Duration
+	Unhealthy map[fsm.NodeID]time.Duration // SinceUnhealthy omits the members that were never unhealthy.
 }
 
 // GroupFacts are derived once from a GroupView.
 type GroupFacts struct {
 	GroupView
 	Members  []fsm.Node
-	True     []Recruit // those that prove something
+	True     []Recruit // QuorumRecruits are the recruits whose WAL is evidence of acknowledged commits.
 	Suffices bool
 	Lacking  string
 	Ranked   []Recruit
-	Pending  []fsm.NodeID // alive, not answered, not refused
+	Pending  []fsm.NodeID // Pending lists the live members that have neither answered nor refused.
 }
 
 func groupFacts(v GroupView) GroupFacts {
@@ -73,7 +81,7 @@ func groupFacts(v GroupView) GroupFacts {
 	return f
 }
 
-// withNodeNames puts names where a sentence has ids.
+// withNodeNames replaces the members' ids in a sentence by their names.
 func (f GroupFacts) withNodeNames(text string) string {
 	for _, n := range f.Members {
 		text = strings.ReplaceAll(text, string(n.ID)+" ", n.Name+" ")
@@ -96,8 +104,8 @@ func nodesOf(rs []Recruit) (ids []fsm.NodeID) {
 	return ids
 }
 
-// asyncSufficient: an asynchronous group may elect a standby that misses at most so many bytes of what was last reported,
-// once the former primary had its chance to come back.
+// asyncSufficient lets an asynchronous group elect a standby that is at most maximum_lag behind the last reported
+// position. The former primary first gets time to come back.
 func (f GroupFacts) asyncSufficient() (bool, string) {
 	ago, heard := f.Heard[f.Group.LastHolder]
 	if heard && ago < AliveWithin && f.Asking < f.State.Cluster.Settings.RestartWait {

@@ -7,7 +7,7 @@ import (
 	"matriarch/fsm"
 )
 
-// Signs are what a node finds when it looks at its PostgreSQL as a stranger would, through new sessions, and at its disks.
+// HealthSigns are what a node observes through new sessions to its PostgreSQL, and on its disks.
 type Signs struct {
 	Running bool       // a postmaster of the sentinel's lives
 	Primary bool       // and it is writable
@@ -106,7 +106,7 @@ func CannotTell(t fsm.Trial) string {
 	return t.Text
 }
 
-// Course follows a PostgreSQL's health over time, so that one bad moment is no sickness and one good moment no cure.
+// HealthTracker follows a server's health over time, so that a single observation neither reports nor clears a fault.
 type Course struct {
 	Now   fsm.Condition // the fault that is reported
 	since time.Time

@@ -5,11 +5,13 @@ import "matriarch/fsm"
 // Action is one step for the agent; the set is closed.
 type Action interface{ action() }
 
-// Actions. Those that can hurt carry the epoch they were decided under, and are checked again before they run.
+// These are the actions. Dangerous actions carry the epoch for which they were decided, and the agent checks it again
+// before it runs them.
 type (
 	// Exit ends the agent: the node was removed.
 	Exit struct{}
-	// Fence stops PostgreSQL at once. Late: the sentinel was to have killed it by now; without its help soon.
+	// Fence stops PostgreSQL at once. Late means that the sentinel should have killed it already, so the agent soon
+	// proceeds without the sentinel.
 	Fence struct{ Late bool }
 	// KillAll kills every process of the data directory without the sentinel's help, and starts another sentinel.
 	KillAll struct{}
@@ -17,9 +19,9 @@ type (
 	Release struct{ Epoch fsm.Epoch }
 	// StopPG stops PostgreSQL cleanly.
 	StopPG struct{}
-	// StepDown does so while clients wait: soon it asks less kindly.
+	// StepDown stops PostgreSQL cleanly while clients wait, and so escalates soon.
 	StepDown struct{ Epoch fsm.Epoch }
-	// RepairRoles gives our superusers back what they need to log in, while the last primary is stopped.
+	// RepairRoles restores the logins of Matriarch's superusers, while the last primary is stopped.
 	RepairRoles struct{ Epoch fsm.Epoch }
 	// InitDB creates the group's first data directory.
 	InitDB struct{}
@@ -30,7 +32,7 @@ type (
 		From  fsm.NodeID
 		Epoch fsm.Epoch
 	}
-	// Rewind takes back what the new primary does not have, after setting it aside.
+	// Rewind sets aside the WAL that the new primary does not have, and runs pg_rewind.
 	Rewind struct {
 		From  fsm.NodeID
 		Epoch fsm.Epoch
@@ -48,13 +50,14 @@ type (
 	StartPG struct{}
 	// Adopt puts a running server under the sentinel's watch.
 	Adopt struct{ Epoch fsm.Epoch }
-	// Configure writes and reloads the configuration. With an upstream it is what following means.
+	// Configure writes and reloads the configuration. A Conf with an upstream makes the server follow it.
 	Configure struct{ Conf Conf }
 	// Preset is Configure for a server that is still starting: it does not wait for an answer.
 	Preset struct{ Conf Conf }
-	// FreeReplay ends what keeps a winner's replay from going on.
+	// UnblockReplay removes whatever blocks the replay of an elected standby.
 	FreeReplay struct{}
-	// GiveBack returns the lease of Epoch: replay ended short of Stood, or on a timeline that another epoch than From made.
+	// DeclineGrant releases the lease of Epoch, because replay ended before Stood or on a timeline that From did not
+	// make.
 	GiveBack struct {
 		Epoch fsm.Epoch
 		Stood fsm.LSN
@@ -63,40 +66,42 @@ type (
 	// Promote makes PostgreSQL writable under the lease of Epoch.
 	Promote struct {
 		Epoch fsm.Epoch
-		From  fsm.Timeline // the one it leaves
+		From  fsm.Timeline // From is the timeline before the promotion.
 		Conf  Conf
-		Armed bool // see fsm.Promoted
+		Armed bool // See fsm.Promoted.
 	}
-	// Record tells the state which timeline the promotion made; slots stand before.
+	// RecordTimeline creates the members' slots, and then records the timeline that the promotion made.
 	Record struct{ Epoch fsm.Epoch }
 	// Confirm passes the barrier for Pair and makes the first synchronous commit.
 	Confirm struct {
 		Epoch fsm.Epoch
 		Pair  fsm.Pair
 		Conf  Conf
-		Arm   bool // until now commits waited for no standby: make sure first that they do
+		// Arm means that commits have not waited for standbys so far, so the agent first verifies that they do.
+		Arm bool
 	}
 	// RestoreSync records that synchronous_standby_names was overridden, and sets the primary to Conf again.
 	RestoreSync struct {
 		Epoch fsm.Epoch
 		Conf  Conf
 	}
-	// Slots creates the members' slots and drops those of strangers.
+	// ReconcileSlots creates the members' slots and drops those of former members.
 	Slots struct{}
-	// Equip makes the roles and databases that every group has.
+	// EnsureRolesAndDatabases creates the roles and databases that every group has.
 	Equip struct{ Epoch fsm.Epoch }
 	// MakeEligible adds all members that the state knows to those that may take over.
 	MakeEligible struct {
 		Epoch fsm.Epoch
 		Nodes []fsm.NodeID
 	}
-	// LetGo leaves the server alone from here on, for the maintenance that an entry began.
+	// BeginMaintenance stops managing the server.
 	LetGo struct{ Maintenance uint64 }
-	// TakeBack ends that on the holder of the lease: its server gets a deadline, and then the maintenance is over.
+	// EndMaintenanceAsHolder gives the lease holder's server a deadline again, and then ends the group's maintenance.
 	TakeBack struct{ Maintenance uint64 }
-	// Guard ends it on any other node: a server that is writable there stops.
+	// EndMaintenance resumes managing a server that does not hold the lease, and stops it if it is writable.
 	Guard struct{}
-	// Watch puts a server that a person started under the eyes of a sentinel that leaves it alone. A primary has the epoch of the node's lease.
+	// WatchUnmanaged makes a sentinel watch, but not manage, a server that was started by hand. For a primary, Epoch is
+	// the epoch of the node's lease.
 	Watch struct{ Epoch fsm.Epoch }
 	// ReplaceSentinel starts another sentinel and touches no server.
 	ReplaceSentinel struct{}

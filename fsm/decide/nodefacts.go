@@ -10,29 +10,33 @@ import (
 	"matriarch/fsm"
 )
 
-// Facts are derived once from a View, so that rules read as sentences.
+// Facts extends a View with values that several rules need.
 type Facts struct {
 	View
 	Node     fsm.Node
 	Group    fsm.Group
 	Settings fsm.Settings
 
-	Member    bool      // this node is in the state
-	Removed   bool      // it was taken out for good, by the state, or as the leader says
-	Running   bool      // some process of PostgreSQL lives
-	Primary   bool      // PostgreSQL is writable
-	Mine      bool      // the state has the lease with this node and this sentinel, unrevoked
-	HoldsAny  bool      // the state has the lease with this node, whatever the sentinel
-	Ours      bool      // and we know that its sentinel is gone, and with it whatever it ran: it was ours, or lived here since the host's boot
-	Stale     bool      // this node has seen a newer epoch of its group than its copy of the state: the log has not caught up yet
-	Epoch     fsm.Epoch // of our lease
-	Last      fsm.Grant // the group's newest grant
-	HasLast   bool
-	Upstream  bool // there is a primary other than us that may be followed
-	Clonable  bool // and it is open, or waits for us to open, so that it may be cloned or rewound from
-	Relation  Relation
-	Fork      fsm.LSN // where the primary's history left ours, when Relation is not Follows
-	WantSlots bool
+	Member  bool // The state lists this node.
+	Removed bool // The state or the Raft leader says that this node was removed.
+	Running bool // Some process of PostgreSQL is running.
+	Primary bool // PostgreSQL is writable
+	// HoldsValidLease means that the state has an unrevoked lease for this node and its present sentinel.
+	Mine bool
+	// NamedAsHolder means that the state has a lease for this node, whichever sentinel it was granted to.
+	HoldsAny bool
+	// MayRelease means that the lease's sentinel is the present one, or ran on this host since its last boot. This node
+	// then knows whether that sentinel's PostgreSQL still runs.
+	Ours bool
+	// StateIsStale means that this node has seen a newer epoch of its group than its copy of the state has.
+	Stale    bool
+	Epoch    fsm.Epoch // Epoch is the epoch of the group's lease.
+	Last     fsm.Grant
+	HasLast  bool
+	Upstream bool // CanFollow means that another node is primary, and that this node may follow it.
+	Clonable bool // Clonable means that this node may also clone or rewind from that primary.
+	Relation Relation
+	Fork     fsm.LSN // Fork is where the primary's history left this node's, unless Relation is Follows.
 }
 
 func nodeFacts(v View) Facts {
@@ -53,7 +57,8 @@ func nodeFacts(v View) Facts {
 	f.Stale = f.Group.Epoch.Less(f.newestKnownEpoch())
 	f.Upstream = f.Member && !f.Stale && f.Group.Held() && !f.HoldsAny && f.HasLast && f.Last.Epoch == l.Epoch &&
 		f.Last.Timeline != 0 && !l.Epoch.Less(v.Local.Promise)
-	// A strict group may have no other member to open it. Its holder has everything that was ever acknowledged, open or not.
+	// The primary of a strict group may need this node in order to open. It has every acknowledged commit even before
+	// it opens.
 	f.Clonable = f.Upstream && (f.Group.Opened() || f.Group.Waits())
 	if f.Upstream {
 		f.Relation, f.Fork = Relate(f.Group, f.PG.Timeline, f.PG.LSN, v.Local.LineageOf(f.PG.Timeline))
@@ -61,7 +66,7 @@ func nodeFacts(v View) Facts {
 	return f
 }
 
-// newestKnownEpoch is the newest epoch that this node has been primary under or has followed, by its own records.
+// newestKnownEpoch returns the newest epoch in which this node was primary or followed one, by its own records.
 func (f Facts) newestKnownEpoch() fsm.Epoch {
 	var e fsm.Epoch
 	if f.Primary {
@@ -75,15 +80,15 @@ func (f Facts) newestKnownEpoch() fsm.Epoch {
 	return e
 }
 
-// hasOnlyPrimaryWAL reports whether all that is here came from the present primary, by this node's record of what it has followed: from its lease of now, or
-// the one from which that went on.
+// hasOnlyPrimaryWAL reports whether the last server that this node followed is the present primary, under its present
+// lease or under the lease that made the parent timeline.
 func (f Facts) hasOnlyPrimaryWAL() bool {
 	before, ok := f.Group.GrantOf(f.Last.Parent)
 	newest := f.newestKnownEpoch()
 	return newest == f.Last.Epoch || ok && before.Holder == f.Last.Holder && before.Epoch == newest
 }
 
-// isLastWriter reports whether this node made the group's newest timeline, and has it still.
+// isLastWriter reports whether this node made the group's newest timeline and still has it.
 func (f Facts) isLastWriter() bool {
 	for _, g := range slices.Backward(f.Group.Grants) {
 		if g.Timeline != 0 {
@@ -93,8 +98,9 @@ func (f Facts) isLastWriter() bool {
 	return false
 }
 
-// rejoinWithoutLogin brings a standby to its primary that does not let this node look where its log ends. What it got from others PostgreSQL itself compares with the
-// primary's log; only what it wrote itself is sure to need a rewind.
+// rejoinWithoutLogin returns the action for a standby that refuses the agent's logins, so that the end of its WAL is
+// unknown. PostgreSQL itself compares received WAL with the primary's. Only WAL that the node wrote as a primary
+// certainly needs a rewind.
 func (f Facts) rejoinWithoutLogin() (a Action, how string) {
 	newest, on := f.newestKnownEpoch(), fsm.Timeline(0)
 	for tl, made := range f.Local.Lineage {
@@ -113,7 +119,8 @@ func (f Facts) rejoinWithoutLogin() (a Action, how string) {
 	return nil, "its data has another history ('matriarch reinit' clones it) than that of"
 }
 
-// canFollowWhileStarting reports whether the primary has the last record of a clean shutdown here: then this server can follow it before it answers.
+// canFollowWhileStarting reports whether the primary has this server's shutdown checkpoint. The server can then be set
+// to follow before it accepts connections.
 func (f Facts) canFollowWhileStarting() bool {
 	end := f.Shutdown
 	if !f.Upstream || end.LSN == 0 || f.Group.ArchiveOnly(f.Node) {
@@ -126,11 +133,12 @@ func (f Facts) canFollowWhileStarting() bool {
 // Relation says how a node's data relates to the group's primary.
 type Relation string
 
-// How data can relate.
+// These are the relations.
 const (
-	Follows  Relation = "follows"  // it is a prefix: stream
-	Diverged Relation = "diverged" // it has something the primary lacks: rewind
-	Foreign  Relation = "foreign"  // another history, which numbers do not tell from the primary's: clone, never rewind
+	Follows  Relation = "follows"  // The data is a prefix of the primary's, so the node can stream.
+	Diverged Relation = "diverged" // The node has WAL that the primary does not have, and needs a rewind.
+	// The data has another history, possibly with the same timeline numbers. It needs a clone; a rewind is unsafe.
+	Foreign Relation = "foreign"
 )
 
 // Relate compares a position with the history of the group's newest grant. lineage is the epoch that made the node's timeline,
@@ -161,8 +169,8 @@ func Relate(g fsm.Group, tl fsm.Timeline, lsn fsm.LSN, lineage fsm.Epoch) (Relat
 	return Foreign, 0
 }
 
-// rewindable reports whether two histories are known to meet, and no number on one of them is another timeline on the other:
-// PostgreSQL and pg_rewind would take the two for one.
+// rewindable reports whether two histories have a common ancestor and use no timeline number for different timelines.
+// PostgreSQL and pg_rewind would take two such timelines for one.
 func rewindable(ours, theirs []fsm.Grant) bool {
 	for _, o := range ours {
 		if slices.Contains(theirs, o) {
@@ -175,7 +183,7 @@ func rewindable(ours, theirs []fsm.Grant) bool {
 	return false
 }
 
-// hasUnlistedMember reports whether there is a member that could not be elected as long as failsafe keeps a list of those that can.
+// hasUnlistedMember reports whether a member is missing from the list of eligible members that failsafe requires.
 func (f Facts) hasUnlistedMember() bool {
 	if !f.Group.Opened() || !f.Group.Failsafe && f.Group.Eligible == nil {
 		return false
@@ -193,7 +201,7 @@ func (f Facts) memberIDs() (ids []fsm.NodeID) {
 // needsClone reports whether there is no data here to start.
 func (f Facts) needsClone() bool { return !f.Local.HasData || f.Local.Unfinished != "" }
 
-// cloneReason tells what a clone makes good.
+// cloneReason says why the node needs a clone.
 func (f Facts) cloneReason() string {
 	if f.Local.Reclone {
 		return "a clone was interrupted"
@@ -211,12 +219,13 @@ func (f Facts) cloneSource() fsm.NodeID {
 	return f.Group.Lease.Holder
 }
 
-// PrimaryConf is what the PostgreSQL of a holder must be set to by a state. What has its own time to change stays as it was.
+// PrimaryConf returns the configuration of a lease holder. It keeps the values of was that change on their own
+// schedule.
 func PrimaryConf(s *fsm.State, self fsm.NodeID, was Conf) Conf {
 	return nodeFacts(View{State: s, Self: self, Links: was.Links, Revision: was.Revision}).wantPrimaryConf()
 }
 
-// wantPrimaryConf is what a holder's PostgreSQL must be set to, at every stage from before its promotion on.
+// wantPrimaryConf returns the configuration of the lease holder, before and after its promotion.
 func (f Facts) wantPrimaryConf() Conf {
 	target := f.Group.Sync.Target()
 	c := f.withClusterSettings(Conf{Phase: Closed, Sync: target, Order: SyncOrder(f.State, f.Group, target.S), Epoch: f.Epoch})
@@ -229,8 +238,8 @@ func (f Facts) wantPrimaryConf() Conf {
 	return c
 }
 
-// wantStandbyConf is what a follower must be set to. It is open, to Citus for instance, once it has streamed: a former primary may have
-// what was never acknowledged.
+// wantStandbyConf returns the configuration of a standby. A standby opens only after it has streamed, because a former
+// primary may have commits that were never acknowledged.
 func (f Facts) wantStandbyConf() Conf {
 	c := f.withClusterSettings(Conf{Phase: f.Conf.Phase, Epoch: f.Epoch, Upstream: f.Group.Lease.Holder, Fetch: f.needsArchiveWAL()})
 	if f.Group.ArchiveOnly(f.Node) {
@@ -244,19 +253,20 @@ func (f Facts) wantStandbyConf() Conf {
 	return c
 }
 
-// fetches: log that the upstream has removed may be in the archive. Otherwise no standby asks there: what a former primary has handed in may be nobody else's.
+// needsArchiveWAL reports whether the standby should fetch WAL that its upstream has removed. A standby reads the
+// archive in no other case, because a former primary may have archived WAL that no other member has.
 func (f Facts) needsArchiveWAL() bool {
 	return f.PG.Archive && !f.PG.Lacks && !f.PG.Streaming && (f.PG.WALRemoved || f.Conf.Fetch)
 }
 
-// withClusterSettings fills in what is the same on all nodes.
+// withClusterSettings fills in the fields that do not depend on the node's role.
 func (f Facts) withClusterSettings(c Conf) Conf {
 	c.Access, c.Links, c.Spaces, c.Logical, c.Security = f.State.Addresses(), f.Links, len(f.Settings.Databases), f.Group.HasLogicalSlots(), Security(f.State)
 	c.Revision, c.ClosedByDefault, c.Archive = f.Revision, f.Settings.ClosedByDefault, f.Settings.Backups.Tool
 	return c
 }
 
-// Security tells apart the ways in which links prove themselves; empty: by passwords.
+// LinkSecurity returns how connections between nodes are authenticated. It is empty for passwords.
 func Security(s *fsm.State) string {
 	how := string(s.Cluster.Settings.PostgresTLS)
 	if how == string(fsm.LinksOff) {
@@ -265,10 +275,13 @@ func Security(s *fsm.State) string {
 	return how
 }
 
-// Links is a number that changes after every change of primary anywhere. Citus' sessions keep a connection to a server that was
-// stopped, and COPY fails on it once that server is primary again at the same address: so they are told to forget in between.
-// After a change of primary that is a while later: see TellLinks. A restart leaves no such time: it is told while the server is down,
-// to those who are not waiting for it yet. A group's first primary does not count: a change can fail a session's next DDL, and tables are created just then.
+// ReconnectGeneration returns a number that changes after every change of primary in a Citus cluster. When it changes,
+// sessions drop their connections to other groups. Otherwise they would keep a connection to a stopped server, and COPY
+// would fail once that server is primary again at the same address.
+//
+// After a change of primary, ShouldReconnect delays the new number. A restart leaves no time for that, so the number
+// changes while the server is down. A group's first primary does not count: reconnecting can fail a session's next DDL,
+// and tables are created just then.
 func Links(s *fsm.State) uint64 {
 	if !s.Cluster.Settings.Citus {
 		return 0
@@ -287,9 +300,9 @@ func Links(s *fsm.State) uint64 {
 	return n
 }
 
-// TellLinks reports whether sessions should be told of Links, which has not changed for so long. Each then connects anew to all groups. Just
-// after a change of primary the processors have better things to do, and a primary that was stopped is none again that soon, unless planned work
-// has begun.
+// ShouldReconnect reports whether a ReconnectGeneration that has been stable for the given time should take effect. All
+// sessions then reconnect to all groups, which is too expensive right after a change of primary. The delay is safe,
+// because only a switchover or restart makes a stopped server primary again that soon.
 func TellLinks(s *fsm.State, since time.Duration) bool {
 	const calm = 5 * time.Second
 	for _, g := range s.Groups {
@@ -300,8 +313,9 @@ func TellLinks(s *fsm.State, since time.Duration) bool {
 	return since >= calm
 }
 
-// Revision is that of the operators' parameters by which a server should go by now, after it has gone by another for so long. A primary follows its
-// standbys: what a check has missed shows where no client writes.
+// WantedRevision returns the revision of the cluster's parameters that a server should use. It uses the revision now,
+// and a newer one has existed for the time waited. A primary waits for a standby to go first, so that a bad value shows
+// where no client writes.
 func Revision(s *fsm.State, self fsm.NodeID, now uint64, waited time.Duration) uint64 {
 	const patience = 10 * time.Second
 	next, g := s.RevisionOf(self), s.Groups[s.Nodes[self].Group]
@@ -324,7 +338,7 @@ func Revision(s *fsm.State, self fsm.NodeID, now uint64, waited time.Duration) u
 	return next
 }
 
-// spent: a timeline was made under our lease, by the state or by our own record, and PostgreSQL is a standby again.
+// epochAlreadyPromoted reports whether PostgreSQL was promoted under the present lease and is a standby again.
 func (f Facts) epochAlreadyPromoted() bool {
 	return f.PG.Reachable && f.PG.InRecovery && f.Last.Epoch == f.Epoch && (f.Last.Timeline != 0 || f.Local.LineageOf(f.PG.Timeline) == f.Epoch)
 }
@@ -337,12 +351,12 @@ func (f Facts) exitMessageText() string {
 	return ", it last ended with: " + f.Sentinel.Words
 }
 
-// isReplayingForPromotion: the lease is ours, and what was flushed is not all replayed.
+// isReplayingForPromotion reports whether this node holds the lease and still has WAL to replay.
 func (f Facts) isReplayingForPromotion() bool {
 	return f.Mine && !f.Primary && f.Fresh && !f.PG.Settled
 }
 
-// strayed: replay is over, and has not come to where the log ended when this node was elected for it.
+// replayMissedElectedLSN reports whether replay has ended without reaching the WAL for which this node was elected.
 func (f Facts) replayMissedElectedLSN() bool {
 	return f.Last.Epoch == f.Epoch && f.Last.Timeline == 0 && f.Last.Stood != 0 &&
 		(f.PG.LSN < f.Last.Stood || f.Local.LineageOf(f.PG.Timeline) != f.Last.From)
@@ -350,10 +364,11 @@ func (f Facts) replayMissedElectedLSN() bool {
 
 func (f Facts) sentinelSilent() bool { return f.Sentinel.Silent >= SentinelSilence }
 
-// couldBePrimary: with a silent sentinel the last known role may be out of date.
+// couldBePrimary allows for a silent sentinel, whose last known role may be out of date.
 func (f Facts) couldBePrimary() bool { return f.Primary || f.HoldsAny }
 
-// outlived: the epoch followed is over. A member that is asked to take over detaches by its promise.
+// followsEndedEpoch reports whether the standby is set to follow an epoch that has ended. The candidate of a switchover
+// is exempt, because it detaches when it is recruited.
 func (f Facts) followsEndedEpoch() bool {
 	if !f.Member || f.Stale || f.HoldsAny || f.Conf.Upstream == "" || f.Conf.Epoch == f.Epoch {
 		return false

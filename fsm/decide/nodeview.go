@@ -11,113 +11,127 @@ import (
 type View struct {
 	Self       fsm.NodeID
 	State      *fsm.State
-	Removed    bool          // the leader says that this node was taken out for good
-	Superseded bool          // a newer incarnation has replaced this node's cluster
-	Instance   string        // of our sentinel, drawn at its start
-	LeaseLeft  time.Duration // how long the answered keepalive of Sentinel.Epoch or, on a standby, of our lease in State is still valid
-	Fresh      bool          // State is as new as a keepalive that was answered to this very process, for Sentinel.Epoch or our lease
-	Leased     bool          // that rests on keepalives answered to this very process alone, and State is as new as their answers
-	PledgeLeft time.Duration // how long this node's pledge not to become primary is still in force; 0: it is not
+	Removed    bool   // The Raft leader says that this node was removed.
+	Superseded bool   // A newer incarnation has replaced this node's cluster.
+	Instance   string // Instance identifies the present sentinel.
+	// LeaseLeft is the remaining validity of the last answered keepalive. On a primary it refers to Sentinel.Epoch, and
+	// on a standby to this node's lease in State.
+	LeaseLeft time.Duration
+	// StateIsFresh means that State is as new as the answer to such a keepalive that this process sent.
+	Fresh bool
+	// LeaseConfirmed means that LeaseLeft rests only on keepalives of this process, and that State is as new as their
+	// answers.
+	Leased     bool
+	PledgeLeft time.Duration // PledgeLeft is the remaining time of this node's pledge not to become primary.
 	Sentinel   Sentinel
 	PG         Postgres
 	Local      Local
-	Conf       Conf          // what PostgreSQL is set to, effective values
-	Equipped   fsm.Epoch     // the epoch under which roles and databases were last seen to be in place
-	Job        string        // action under way, empty when none
-	Backoff    time.Duration // left until a failed action may be tried again
-	Failed     string        // what failed last, for the reason
-	Links      uint64        // what Conf.Links should be by now
-	Revision   uint64        // and Conf.Revision
-	Tried      bool          // PostgreSQL still runs with a setting whose trial has ended
+	Conf       Conf          // Conf has the values that are in effect in PostgreSQL.
+	Equipped   fsm.Epoch     // RolesEnsuredEpoch is the last epoch in which the roles and databases were verified.
+	Job        string        // Job names the running action, if there is one.
+	Backoff    time.Duration // Backoff is the time until a failed action may be repeated.
+	Failed     string        // LastFailure is only displayed.
+	Links      uint64        // ReconnectGeneration and Revision are the wanted values of the same fields of Conf.
+	Revision   uint64
+	Tried      bool // RunsExpiredTrial means that PostgreSQL still uses a setting whose trial has ended.
 
-	Shutdown Shutdown // how this postmaster found the data directory, until it answers or follows
+	// Shutdown describes the data directory as this postmaster found it. It is set until the server answers or follows.
+	Shutdown Shutdown
 
-	Silent      []fsm.NodeID  // members that the leader does not hear
-	RelayFailed bool          // the standby that replicatefrom names sent no WAL lately
-	Standstill  time.Duration // how long replay has stood still while the archive has more
+	Silent      []fsm.NodeID  // Silent lists the members whose keepalives do not reach the Raft leader.
+	RelayFailed bool          // The standby that replicatefrom names has sent no WAL recently.
+	Standstill  time.Duration // ReplayStalledFor is how long replay has stood still although the archive has more WAL.
 }
 
-// Shutdown is the last record of a primary that stopped cleanly; zero after any other end.
+// Shutdown locates the shutdown checkpoint of a primary that stopped cleanly. It is zero after any other stop.
 type Shutdown struct {
 	Timeline fsm.Timeline
-	LSN      fsm.LSN // where the record begins
+	LSN      fsm.LSN // LSN is the start of the record.
 }
 
-// Sentinel is what the parent of PostgreSQL says.
+// Sentinel is the state of the sentinel, which is the postmaster's parent process.
 type Sentinel struct {
 	Connected  bool
-	Silent     time.Duration // since its last answer
-	Postmaster int           // pid, 0 when no process of PostgreSQL is left
-	Remains    bool          // the postmaster is gone, and others of its processes are not
-	Primary    bool          // writable, however it was promoted
-	Epoch      fsm.Epoch     // of the promotion
-	Adopted    bool          // it did not start this postmaster
-	Exit       string        // how the last postmaster ended
-	Words      string        // what its log last said of why, for people; empty: nothing
-	Watchdog   fsm.Condition // zero if the watchdog is off
-	Unfit      string        // why it would refuse a promotion
-	Free       bool          // it leaves the server alone, whatever it does: people work on it
+	Silent     time.Duration // Silent is the time since its last answer.
+	Postmaster int           // Postmaster is a process id, or 0 if no process of PostgreSQL is left.
+	Remains    bool          // The postmaster has exited, but some of its children have not.
+	Primary    bool          // The server is writable, however it was promoted.
+	Epoch      fsm.Epoch     // Epoch is the epoch of the promotion.
+	Adopted    bool          // The sentinel did not start this postmaster.
+	Exit       string        // Exit says how the last postmaster ended.
+	Words      string        // ExitMessage is the reason that the server's log gave, if any.
+	Watchdog   fsm.Condition // Watchdog is zero if the watchdog is off.
+	Unfit      string        // PromotionObstacle says why the sentinel would refuse a promotion.
+	Free       bool          // The sentinel leaves the server alone, whatever the server does.
 }
 
-// Postgres is what PostgreSQL says.
+// Postgres is the observed state of the server.
 type Postgres struct {
 	Reachable  bool
-	Why        string // when it is not
-	Refuses    bool   // it runs, and lets the agent in by no way
+	Why        string
+	Refuses    bool // The server runs, but refuses all of the agent's logins.
 	InRecovery bool
 	Timeline   fsm.Timeline
-	LSN        fsm.LSN // end of what is replayed; with Settled, of all there is
-	Settled    bool    // a standby that has replayed everything it has and receives nothing
-	Waits      string  // what keeps a standby's replay from going on just now, in words; empty: nothing
-	Streaming  bool    // its walreceiver streams
-	WALRemoved bool    // the upstream no longer has what it needs
-	Refusal    string  // why the upstream sends it nothing; empty: nothing is known
-	Archive    bool    // an archive may have that
-	Lacks      bool    // it does not
-	Starved    bool    // replay has stopped: a limit is lower than where the log was written
-	CopySlots  bool    // logical slots of the primary can be copied while this standby is stopped
-	SlotsWrong bool    // the members' slots here are not those wanted: a primary has them all, a standby those that cascade from it
+	LSN        fsm.LSN // LSN is the end of the replayed WAL.
+	Settled    bool    // The standby has replayed all of its WAL and receives none.
+	Waits      string  // ReplayObstacle says what blocks replay at present, if anything.
+	Streaming  bool
+	WALRemoved bool   // The upstream has removed WAL that this standby needs.
+	Refusal    string // UpstreamRefusal says why the upstream sends no WAL, if that is known.
+	Archive    bool
+	Lacks      bool // The archive does not have the removed WAL either.
+	Starved    bool // Replay has stopped, because a limit is lower than on the server that wrote the WAL.
+	CopySlots  bool // The primary's logical slots can be copied while this standby is stopped.
+	// SlotsWrong means that the members' slots need changes. A primary has a slot for every member, and a standby for
+	// each member that cascades from it.
+	SlotsWrong bool
 	Senders    []Sender
 
 	// SyncOverridden is true if a primary's effective synchronous_standby_names matches no pair in force, or if it did
 	// so earlier and the Raft log does not record that yet.
 	SyncOverridden bool
 
-	Delayed     bool         // recovery_min_apply_delay is set
-	End         fsm.LSN      // of the WAL of a delayed standby without an upstream, replayed or not; otherwise 0
-	EndTimeline fsm.Timeline // that End is on
+	Delayed bool // The setting recovery_min_apply_delay is in effect.
+	// End is the end of the WAL, replayed or not. It is set only on a delayed standby without an upstream.
+	End         fsm.LSN
+	EndTimeline fsm.Timeline
 }
 
-// Sender is one standby as the primary sees it, matched by its name of this epoch.
+// Sender is a standby in the primary's pg_stat_replication, matched by its name in this epoch.
 type Sender struct {
 	Node      fsm.NodeID
 	Streaming bool
-	Lag       int64         // bytes between the primary's end of log and what it has flushed
-	Missing   time.Duration // since it was last seen streaming
+	Lag       int64         // Lag is the number of bytes that the standby has not flushed yet.
+	Missing   time.Duration // Missing is the time since the standby was last seen streaming.
 }
 
 // Local is the node's own durable record, kept outside the data directory.
 type Local struct {
-	HasData      bool
-	Promise      fsm.Epoch                  // nothing below it is followed any more
-	Lineage      map[fsm.Timeline]fsm.Epoch // see LineageOf
-	Unfinished   string                     // a clone or rewind that did not end, and left nothing to start
-	RewindFailed bool                       // Unfinished describes a rewind.
-	Reclone      bool                       // a clone was interrupted before it touched the data directory, which can be started
+	HasData bool
+	Promise fsm.Epoch                  // The node follows no epoch below Promise.
+	Lineage map[fsm.Timeline]fsm.Epoch // See LineageOf.
+	// Unfinished describes an interrupted clone or rewind that left no startable data. It is only displayed.
+	Unfinished   string
+	RewindFailed bool // Unfinished describes a rewind.
+	Reclone      bool // A clone was interrupted before it touched the data directory.
 	SystemID     string
-	Pledge       time.Duration // the longest pledge not to become primary that may still be in force, from its start on; 0: none
-	Unmanaged    bool          // a postmaster runs here that no sentinel of ours started or watches
-	Frozen       bool          // that postmaster is stopped by a signal
-	Writable     bool          // that postmaster runs without standby.signal
-	Free         uint64        // the entry that began the maintenance in which the server here is left alone; 0: it is managed
-	Older        bool          // the data directory is an older copy than this node had: it may lack commits that the node confirmed
+	// Pledge is the length of the longest pledge not to become primary that may still be in force.
+	Pledge    time.Duration
+	Unmanaged bool // A postmaster runs that no sentinel started or watches.
+	Frozen    bool // That postmaster is stopped by a signal.
+	Writable  bool // That postmaster runs without standby.signal.
+	// MaintenanceNumber identifies the maintenance in which the server is left alone. It is 0 for a managed server.
+	Free uint64
+	// IsOlderCopy means that the data directory was replaced by an older copy, which may be missing commits that this
+	// node has confirmed.
+	Older bool
 
 	// StoppedAsPrimary is set if the server has followed no other server since its clean shutdown as a primary.
 	StoppedAsPrimary bool
 }
 
-// LineageOf is the epoch that made a timeline held here. Before a promotion, key 0 gets its epoch: a timeline that is not
-// listed was made by a promotion whose end this node did not live to write down.
+// LineageOf returns the epoch that made one of this node's timelines. Key 0 gets the epoch before each promotion, so a
+// timeline that is not listed belongs to a promotion whose end the node could not record.
 func (l Local) LineageOf(tl fsm.Timeline) fsm.Epoch {
 	if e, ok := l.Lineage[tl]; ok {
 		return e
@@ -125,38 +139,40 @@ func (l Local) LineageOf(tl fsm.Timeline) fsm.Epoch {
 	return l.Lineage[0]
 }
 
-// Phase says what PostgreSQL is open for. Readers may come in each.
+// Phase says which connections pg_hba.conf admits. Readers are admitted in every phase.
 type Phase string
 
-// The phases of the generated pg_hba.conf.
+// These are the phases.
 const (
-	Closed  Phase = "closed"  // nothing else
-	Members Phase = "members" // the cluster's nodes
-	Open    Phase = "open"    // and writes
+	Closed  Phase = "closed"  // Only readers are admitted.
+	Members Phase = "members" // The cluster's nodes are admitted too.
+	Open    Phase = "open"    // Writing clients are admitted too.
 )
 
 // Conf is the part of PostgreSQL's configuration that changes with roles.
 type Conf struct {
-	Phase    Phase
-	Sync     fsm.Pair
-	Order    []fsm.NodeID // of Sync.S: the first k connected confirm; nil: any k
-	Epoch    fsm.Epoch    // names in Sync, or the upstream, are of this epoch
-	Upstream fsm.NodeID   // empty: it follows no server
-	Access   string       // the nodes that Members lets in, as fsm.State.Addresses names them
-	Links    uint64       // when it changes, sessions give up their connections to other groups, as Links says
-	Spaces   int          // how many databases need worker processes
-	Logical  bool         // the group has logical slots that standbys keep, too
-	Security string       // how links prove themselves, as Security says
-	Revision uint64       // of the parameters that operators have set
-	Alone    bool         // commits wait for no standby if a person promotes this one
-	Archive  string       // the cluster's backup tool, which takes the log; empty: it has none
-	Fetch    bool         // a standby gets log from there that its upstream has no more
+	Phase Phase
+	Sync  fsm.Pair
+	// Order ranks Sync.S, of which the first K connected standbys confirm commits. If it is nil, any K do.
+	Order    []fsm.NodeID
+	Epoch    fsm.Epoch  // Epoch is the epoch of the standby names in Sync, or of the upstream.
+	Upstream fsm.NodeID // Upstream is empty if the server follows no other.
+	Access   string     // Access lists the addresses that the phase Members admits; see fsm.State.Addresses.
+	Links    uint64     // See the function ReconnectGeneration.
+	Spaces   int        // DatabaseCount is the number of databases that need worker processes.
+	Logical  bool       // The group has logical slots, which standbys keep too.
+	Security string     // See LinkSecurity.
+	Revision uint64     // Revision is the revision of the cluster's parameters.
+	Alone    bool       // Commits wait for no standby if an operator promotes this server by hand.
+	Archive  string     // Archive is the backup tool that archives the WAL, if there is one.
+	Fetch    bool       // The standby fetches WAL that its upstream has removed.
 
-	ClosedByDefault bool // as the cluster's setting
+	ClosedByDefault bool // ClosedByDefault is the cluster's setting of that name.
 
-	Via       fsm.NodeID // the standby through which the WAL of Upstream arrives; empty: it arrives directly
-	NoStream  bool       // it arrives through the archive only
-	Histories bool       // with NoStream: a walreceiver fetches timeline history files; without a slot it gets no WAL
+	Via      fsm.NodeID // Via is the standby that relays the WAL of Upstream, if any.
+	NoStream bool       // The WAL arrives only through the archive.
+	// Histories makes a NoStream standby run a walreceiver for timeline history files. Without a slot, it gets no WAL.
+	Histories bool
 }
 
 // Equal compares two configurations.
@@ -166,7 +182,8 @@ func (c Conf) Equal(o Conf) bool {
 		c.Via == o.Via && c.NoStream == o.NoStream && c.Histories == o.Histories
 }
 
-// Detached is the configuration of a standby that stops following. All else stays: every other change makes the sessions of Citus connect anew.
+// Detached returns the configuration of a standby that stops following. The other fields stay, because any other change
+// makes Citus sessions reconnect.
 func (c Conf) Detached() Conf {
 	c.Upstream, c.Epoch, c.Sync, c.Order, c.Fetch = "", fsm.Epoch{}, fsm.Pair{}, nil, false
 	c.Via, c.NoStream, c.Histories = "", false, false

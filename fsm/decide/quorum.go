@@ -53,8 +53,8 @@ func Sufficient(g fsm.Group, members, r []fsm.NodeID, atEnd bool) (bool, string)
 	return atEnd || len(pairs) > 0, ""
 }
 
-// lastWriter is the node of the last promotion that was recorded. Whoever had the lease after it had no standby yet, and if it asked for one no commit
-// of its own was acknowledged.
+// lastWriter returns the node of the last recorded promotion. Later holders had no standby, so they acknowledged no
+// commit if they required one. If a pair in force requires none, lastWriter returns no node.
 func lastWriter(g fsm.Group) fsm.NodeID {
 	if slices.ContainsFunc(g.Sync.Pairs, func(p fsm.Pair) bool { return p.K == 0 }) {
 		return ""
@@ -67,12 +67,13 @@ func lastWriter(g fsm.Group) fsm.NodeID {
 	return ""
 }
 
-// pairsInForce lists all that an election has to meet, and those that came after a holder's clean end.
+// pairsInForce returns the pairs that an election has to satisfy, and those of them that followed a holder's clean
+// shutdown.
 func pairsInForce(g fsm.Group) (all, since []fsm.Pair) {
 	switch {
 	case g.Ended == nil:
 		return g.Sync.Pairs, g.Sync.Pairs
-	case g.Ended.Epoch == g.Epoch: // nothing was granted since
+	case g.Ended.Epoch == g.Epoch: // No lease was granted since.
 		return g.Ended.Pairs, nil
 	}
 	return slices.Concat(g.Ended.Pairs, g.Sync.Pairs), g.Sync.Pairs

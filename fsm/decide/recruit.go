@@ -8,22 +8,26 @@ import (
 	"matriarch/fsm"
 )
 
-// Recruit is a node's answer to recruitment: it follows no primary any more, and this is where its log ends, replayed or not.
+// Recruit is a node's answer to recruitment. The node follows no primary any more, and reports the end of its WAL,
+// replayed or not.
 type Recruit struct {
-	Node     fsm.NodeID        `json:"node"`
-	Instance string            `json:"instance"`
-	Promise  fsm.Epoch         `json:"promise"`
-	Timeline fsm.Timeline      `json:"timeline"`
-	Lineage  fsm.Epoch         `json:"lineage"` // the epoch that made this timeline, as the node's own record has it
-	LSN      fsm.LSN           `json:"lsn"`
-	Waits    string            `json:"waits,omitempty"`   // what blocks its replay; it streams only after the replay
-	Primary  bool              `json:"primary,omitempty"` // an adopted server that is writable already
-	Unfit    string            `json:"unfit,omitempty"`   // why it must not become primary now; its promise still counts
-	Sick     fsm.ConditionCode `json:"sick,omitempty"`    // its fault: healthy members come first
-	Older    bool              `json:"older,omitempty"`   // see Local.Older
-	Extent   fsm.WALExtent     `json:"extent,omitzero"`
+	Node     fsm.NodeID   `json:"node"`
+	Instance string       `json:"instance"`
+	Promise  fsm.Epoch    `json:"promise"`
+	Timeline fsm.Timeline `json:"timeline"`
+	Lineage  fsm.Epoch    `json:"lineage"` // Lineage is the epoch that made Timeline, by the node's own record.
+	LSN      fsm.LSN      `json:"lsn"`
+	// ReplayObstacle says what blocks the node's replay. The node streams only after the replay.
+	Waits string `json:"waits,omitempty"`
+	// Primary is set for an adopted server that is writable already.
+	Primary bool `json:"primary,omitempty"`
+	// PromotionObstacle says why the node must not become primary now. Its promise still counts.
+	Unfit  string            `json:"unfit,omitempty"`
+	Sick   fsm.ConditionCode `json:"sick,omitempty"`  // Healthy members are preferred.
+	Older  bool              `json:"older,omitempty"` // See Local.IsOlderCopy.
+	Extent fsm.WALExtent     `json:"extent,omitzero"`
 
-	StoppedAsPrimary bool `json:"stopped_as_primary,omitempty"` // see Local.StoppedAsPrimary
+	StoppedAsPrimary bool `json:"stopped_as_primary,omitempty"` // See Local.StoppedAsPrimary.
 }
 
 // hasGroupHistory reports whether a recruit's data is of the group's history.
@@ -31,7 +35,7 @@ func (r Recruit) hasGroupHistory(g fsm.Group) bool {
 	return g.Sync.Unknown || isRecordedLineage(g, r.Timeline, r.Lineage)
 }
 
-// countsForQuorum reports whether where a recruit's log ends says something about acknowledged commits.
+// countsForQuorum reports whether the end of a recruit's WAL is evidence of acknowledged commits.
 func (r Recruit) countsForQuorum(s *fsm.State, g fsm.Group) bool {
 	return r.hasGroupHistory(g) && !r.HasLostWAL(s, g)
 }
@@ -43,7 +47,8 @@ func isRecordedLineage(g fsm.Group, tl fsm.Timeline, lineage fsm.Epoch) bool {
 	return ok && gr.Epoch == lineage
 }
 
-// outdated: by the setting check_timeline, only members on the newest timeline that was written to may become primary.
+// isOnOldTimeline reports whether the setting check_timeline excludes a recruit, because it has not reached the newest
+// recorded timeline.
 func isOnOldTimeline(s *fsm.State, g fsm.Group, r Recruit) bool {
 	if !s.Cluster.Settings.CheckTimeline || g.Sync.Unknown {
 		return false

@@ -14,16 +14,16 @@ const (
 	// RecruitGrace is how long a sufficient set waits for further answers, so that the best candidate may win and more
 	// standbys may follow at once.
 	RecruitGrace = 100 * time.Millisecond
-	// WellGrace is how long recruits that were sick wait for one that was not.
+	// HealthyGrace is how long an election with only unhealthy candidates waits for a healthy one.
 	WellGrace = 2 * time.Second
 	// firstHostWait is how long a leader waits for a group's first host before a later one may begin.
 	firstHostWait = 10 * time.Second
-	// ChangeBudget is the time in which a group whose holder lives changes its primary at most once without being asked, and does so at
-	// most once before the end of the lease.
+	// FailoverCooldown prevents flapping. Within this time, a group has at most one unplanned change away from a live
+	// holder, and at most one early failover.
 	ChangeBudget = 30 * time.Second
 	// ReturnWait is how long a group whose on_crash is stay waits for its crashed primary.
 	ReturnWait = 10 * time.Second
-	// ReturnWindow is the time in which it does so maxCrashReturns times at most.
+	// CrashRestartWindow is the time in which the group waits at most maxCrashReturns times.
 	ReturnWindow    = 10 * time.Minute
 	maxCrashReturns = 2
 	// reclaimAfter is how long a silent node keeps the right to create the first data directory.
@@ -217,7 +217,8 @@ var electionRules = []ClusterRule{
 	),
 }
 
-// initialiser is the node that should create the group: the one with the right, unless it is silent; then the oldest alive.
+// initialiser returns the node that should create the group's data: the node that has the claim, unless it is silent,
+// and otherwise the oldest live member.
 func (f GroupFacts) initialiser() fsm.NodeID {
 	silent, heard := f.Heard[f.Group.ClaimedBy]
 	if !heard {
@@ -233,7 +234,7 @@ func (f GroupFacts) initialiser() fsm.NodeID {
 		case heard && ago < AliveWithin:
 			return n.ID
 		case !heard && f.Leading < firstHostWait:
-			return "" // the oldest member is meant to begin: it may be starting
+			return "" // The oldest member should initialise the group, and may still be starting.
 		}
 	}
 	return ""

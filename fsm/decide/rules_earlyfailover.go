@@ -9,10 +9,11 @@ import (
 	"matriarch/fsm"
 )
 
-// Probe is what a standby found when it looked at its primary.
+// Probe is the result of a standby's attempt to reach its primary.
 type Probe struct {
-	Dead   bool   `json:"dead"`             // the port gives no answer, and the walreceiver has heard nothing for a while
-	Closed bool   `json:"closed,omitempty"` // the host answers that nothing listens there
+	// The port does not answer, and the walreceiver has received nothing recently.
+	Dead   bool   `json:"dead"`
+	Closed bool   `json:"closed,omitempty"` // The host refuses the connection.
 	Text   string `json:"text"`
 }
 
@@ -25,8 +26,8 @@ const (
 	ProbeFresh = time.Second
 )
 
-// earlyRules end the lease of a holder that is gone before its time. The standbys that were recruited confirm nothing for it any
-// more, so that it can acknowledge no synchronous commit, whatever it still does until its sentinel stops it.
+// earlyRules revoke the lease of a dead holder without waiting for its end. Recruited standbys no longer confirm that
+// holder's commits, so it cannot acknowledge any, even if it runs until its sentinel stops it.
 var earlyRules = []ClusterRule{
 	rule(
 		"C130", "holder gone, by its silence and by what its standbys see", "evidence of both kinds; then the lease is not renewed, and the standbys decide",
@@ -49,7 +50,7 @@ var earlyRules = []ClusterRule{
 	).withClass(ClassProbing),
 }
 
-// holderSilence is how long this leader knows the holder to be silent.
+// holderSilence returns how long the holder is known to have sent no keepalive.
 func (f GroupFacts) holderSilence() time.Duration {
 	if ago, ok := f.Heard[f.Group.Lease.Holder]; ok {
 		return ago
@@ -57,8 +58,8 @@ func (f GroupFacts) holderSilence() time.Duration {
 	return max(f.Leading, f.Unheard)
 }
 
-// requiredSilence is how long a holder that was found dead must be silent. A closed port is no slow one: there is nothing to wait for, unless
-// PostgreSQL is expected to start again.
+// requiredSilence returns how long a holder that was found dead must be silent. A closed port needs less time, because
+// it rules out a slow server, unless PostgreSQL is expected to start again.
 func (f GroupFacts) requiredSilence() time.Duration {
 	for _, p := range f.Probes {
 		if !p.Closed {
@@ -71,7 +72,7 @@ func (f GroupFacts) requiredSilence() time.Duration {
 	return ProbeAfter
 }
 
-// witnesses are the members that live, the holder excepted.
+// witnesses returns the live members other than the holder.
 func (f GroupFacts) witnesses() []fsm.NodeID {
 	var out []fsm.NodeID
 	for _, n := range f.Members {
@@ -82,7 +83,7 @@ func (f GroupFacts) witnesses() []fsm.NodeID {
 	return out
 }
 
-// probesFoundHolderDead: at least one standby has looked, and none has found it alive.
+// probesFoundHolderDead reports whether there is a probe, and no probe has reached the holder.
 func (f GroupFacts) probesFoundHolderDead() bool {
 	for _, p := range f.Probes {
 		if !p.Dead {

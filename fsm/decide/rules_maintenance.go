@@ -7,13 +7,14 @@ import (
 	"matriarch/fsm"
 )
 
-// underMaintenance reports whether people work on the group's servers: by the state, or by the node's own record while its copy of the state is older.
+// underMaintenance reports whether the group is under maintenance. The node's own record counts while its copy of the
+// state is older.
 func (f Facts) underMaintenance() bool {
 	return f.Group.Maintenance != nil || f.Local.Free > f.State.Index
 }
 
-// leavesServerAlone reports whether the server here is left alone, or is to be. One that writes under anything but the group's lease is not: it would have been stopped
-// before the maintenance began.
+// leavesServerAlone reports whether the maintenance applies to this server. It does not apply to a server that is
+// writable without the group's lease, which would have been stopped before the maintenance began.
 func (f Facts) leavesServerAlone() bool {
 	return f.underMaintenance() && !f.Removed && !f.Superseded &&
 		(f.Sentinel.Free || !f.Primary || f.Mine && f.Sentinel.Epoch == f.Epoch)
@@ -102,7 +103,7 @@ func maintenanceText(g fsm.Group) string {
 	return text
 }
 
-// heldEpoch is that of the lease with this node; zero: it has none.
+// heldEpoch returns the epoch of this node's lease, or zero.
 func (f Facts) heldEpoch() fsm.Epoch {
 	if !f.HoldsAny {
 		return fsm.Epoch{}
@@ -113,7 +114,8 @@ func (f Facts) heldEpoch() fsm.Epoch {
 // runsGroupPrimary reports whether the group's primary runs here, whoever started it.
 func (f Facts) runsGroupPrimary() bool { return f.HoldsAny && f.PG.Reachable && !f.PG.InRecovery }
 
-// maintenanceConf is what a server is set to while people work on it. A primary leaves out standbys that are missing, without asking the log.
+// maintenanceConf returns the configuration of a server during maintenance. A primary omits missing standbys without
+// recording that in the Raft log.
 func (f Facts) maintenanceConf() Conf {
 	if !f.runsGroupPrimary() {
 		c := f.Conf

@@ -5,7 +5,8 @@ import (
 	"time"
 )
 
-// promotionRules lead a standby from its Grant to its promotion. It was elected for what it has on disk: that is replayed now, and by nobody else.
+// promotionRules lead a standby from its grant to its promotion. It was elected for the WAL on its disk, so it first
+// replays that WAL.
 var promotionRules = []NodeRule{
 	rule(
 		"R185", "settings of a primary before the end of replay", "with them replay has no delay, and waits for no reader",

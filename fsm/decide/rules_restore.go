@@ -34,7 +34,8 @@ var (
 	)
 )
 
-// RestoresLost gives up restores that a failover has overtaken. The node with the copy may be gone, and cannot say so itself.
+// AbortOvertakenRestores aborts restores whose group has elected a primary since. The node with the copy may be gone,
+// and so cannot abort the restore itself.
 func RestoresLost(s *fsm.State) (out []fsm.Command) {
 	for _, id := range s.GroupIDs() {
 		if g := s.Groups[id]; g.Restore != nil && !g.Restore.Final && g.Restore.Epoch != g.Epoch {

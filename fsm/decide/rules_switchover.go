@@ -8,16 +8,16 @@ import (
 	"matriarch/fsm"
 )
 
-// Work is how far the leader is with the present phase of planned work.
+// Work is the leader's progress in the present phase of a switchover or restart.
 type Work struct {
-	Phase   string        // what follows belongs to it
-	For     time.Duration // since this leader saw it begin
-	Busy    bool          // its action is under way
-	Ready   bool          // its action is done
-	Refused string        // its action came to nothing, and why
-	Fit     fsm.NodeID    // of check: the candidate
-	Paused  time.Duration // how long clients have waited, or did; 0: not at all
-	Ended   []string      // transactions that were ended because they stood in the way
+	Phase   string
+	For     time.Duration // Elapsed counts from when this leader first saw the phase.
+	Busy    bool          // The phase's work is running.
+	Ready   bool          // The phase's work has succeeded.
+	Refused string        // Refusal says why the phase's work has failed.
+	Fit     fsm.NodeID    // Candidate is the result of the check.
+	Paused  time.Duration // Paused is how long clients have waited.
+	Ended   []string      // Ended lists the transactions that were terminated because they blocked the pause.
 }
 
 const (
@@ -32,12 +32,12 @@ const (
 	MaxLate = 10 * time.Minute
 	// PlannedRecruit is how long a planned election asks its candidate only.
 	PlannedRecruit = time.Second
-	// RestartGrace is how long a primary that restarts on request may take to come back before another member takes over, while its
-	// agent lives: much memory takes its time to start with.
+	// RestartGrace is how long a restarting primary whose agent is alive may take before another member takes over. A
+	// server with much memory starts slowly.
 	RestartGrace = 15 * time.Second
 )
 
-// plannedRules lead a switchover or a restart through its phases. Check and pause roll back; then there is only forward.
+// plannedRules lead a switchover or a restart through its phases. Only the phases check and pause can be rolled back.
 var plannedRules = []ClusterRule{
 	rule(
 		"C145", "too late for planned work", "operators no longer expect it",
@@ -140,7 +140,8 @@ var plannedRules = []ClusterRule{
 	),
 }
 
-// isNextScheduled reports whether no other group is at work, nor has planned anything for an earlier time, or the same with a lower number.
+// isNextScheduled reports whether no group pauses clients, and this group's scheduled operation is the earliest. The
+// lower group number wins a tie.
 func (f GroupFacts) isNextScheduled() bool {
 	for id, o := range f.State.Groups {
 		p, mine := o.Planned, f.Group.Planned
@@ -153,7 +154,7 @@ func (f GroupFacts) isNextScheduled() bool {
 
 func (f GroupFacts) canRollBack() bool { return f.Group.Op.Pausing() && !f.Group.Op.Forward() }
 
-// checkLimit leaves time to wait for shards on the move, where that was asked for.
+// checkLimit adds the time that the operator has allowed for shard moves to finish.
 func (f GroupFacts) checkLimit() time.Duration {
 	if f.Group.Op.Phase == fsm.Check {
 		return checkLimit + f.Group.Op.WaitMoves
@@ -195,8 +196,8 @@ func (f GroupFacts) successText() string {
 	return text
 }
 
-// plannedPair is the synchronous pair of a planned holder: the members of the set before, and the former holder, which stopped
-// cleanly where the new one stands and begins again meanwhile.
+// plannedPair returns the synchronous set after a switchover or restart. It has the members of the previous set, and
+// the former holder, which stopped cleanly at the winner's position and is starting again.
 func (f GroupFacts) plannedPair(winner fsm.NodeID) fsm.Pair {
 	var out []fsm.NodeID
 	for _, n := range f.Members {

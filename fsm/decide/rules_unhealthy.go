@@ -8,8 +8,8 @@ import (
 	"matriarch/fsm"
 )
 
-// unhealthyRules take a group from a primary that is unhealthy, where a standby is well, lives and has every acknowledged commit. Once only in a
-// while: whatever ails one host may ail the next.
+// unhealthyRules replace an unhealthy primary if a healthy, live standby has every acknowledged commit. They do so at
+// most once per cool-down, because the same fault may strike the next host.
 var unhealthyRules = []ClusterRule{
 	rule(
 		"C136", "holder unhealthy, a healthy standby takes over", "it no longer takes writes: its lease is revoked, it is stopped at once, and the standbys decide",
@@ -47,7 +47,7 @@ func (f GroupFacts) holderFault() fsm.ConditionCode {
 	return f.State.Nodes[f.Group.Lease.Holder].Report.Fault().Code
 }
 
-// ails: the holder, which lives, says that it is unhealthy, and nothing else is under way.
+// holderIsUnhealthy reports whether a live holder reports a fault while no operation is running or due.
 func (f GroupFacts) holderIsUnhealthy() bool {
 	ago, heard := f.Heard[f.Group.Lease.Holder]
 	return f.Group.Held() && !f.Group.Lease.Revoked && f.Group.Op == nil && (!f.Due || f.Group.Planned == nil) && heard && ago < AliveWithin && f.holderFault() != ""
@@ -95,7 +95,7 @@ func (f GroupFacts) healthyWitnesses() (out []fsm.NodeID) {
 	return out
 }
 
-// stayText is stays, or what C137 waits for.
+// stayText says why an unhealthy holder remains primary.
 func (f GroupFacts) stayText() string {
 	switch why := f.unhealthyFailoverObstacle(); {
 	case why != "":
@@ -108,7 +108,7 @@ func (f GroupFacts) stayText() string {
 	return "a switchover was tried already"
 }
 
-// healthyCandidates are those that could take over now, and were not sick lately.
+// healthyCandidates returns the standbys that could take over now and were not unhealthy recently.
 func (f GroupFacts) healthyCandidates() (out []fsm.Node) {
 	for _, n := range f.Members {
 		if Unfit(f.State, f.Group, n, f.Heard) == "" && !f.wasRecentlyUnhealthy(n.ID) {
@@ -118,12 +118,13 @@ func (f GroupFacts) healthyCandidates() (out []fsm.Node) {
 	return out
 }
 
-// ending: the holder was told to shut down. It does not recover, and nothing is wrong with its host.
+// holderIsShuttingDown reports whether the holder was told to shut down. It will not recover, but its host is healthy.
 func (f GroupFacts) holderIsShuttingDown() bool {
 	return f.Group.Held() && f.holderFault() == fsm.FaultShuttingDown
 }
 
-// ailed: it was sick within the cool-down. In place of a primary that ends it is better than none.
+// wasRecentlyUnhealthy reports whether a member had a fault within the cool-down. That is ignored if the holder is
+// shutting down, because any primary is then better than none.
 func (f GroupFacts) wasRecentlyUnhealthy(id fsm.NodeID) bool {
 	ago, known := f.Unhealthy[id]
 	return known && ago < f.State.Cluster.Settings.UnhealthyCooldown && !f.holderIsShuttingDown()
@@ -146,12 +147,11 @@ func (f GroupFacts) ineligibleText() string {
 	return " (" + strings.Join(parts, "; ") + ")"
 }
 
-// tried: a switchover was begun for this sickness already.
+// triedSwitchover reports whether a switchover was begun for this fault already.
 func (f GroupFacts) triedSwitchover() bool {
 	return f.TriedSick > 0 && f.TriedSick < f.State.Cluster.Settings.UnhealthyCooldown
 }
 
-// pausing: some group's clients wait already.
 func (f GroupFacts) anyGroupPausesClients() bool {
 	for _, g := range f.State.Groups {
 		if g.Op.Pausing() {
@@ -161,12 +161,12 @@ func (f GroupFacts) anyGroupPausesClients() bool {
 	return false
 }
 
-// lastPrimaryIsUnhealthy: there is no point in waiting for the last holder to come back.
+// lastPrimaryIsUnhealthy reports whether waiting for the last holder is pointless.
 func (f GroupFacts) lastPrimaryIsUnhealthy() bool {
 	return f.State.Nodes[f.Group.LastHolder].Report.IsUnhealthy()
 }
 
-// weak: a recruit that is elected only where no better one is sure to have everything.
+// isLastResort reports whether a recruit is elected only if no healthy recruit certainly has every commit.
 func (f GroupFacts) isLastResort(r Recruit) bool {
 	return r.Sick != "" || f.wasRecentlyUnhealthy(r.Node)
 }

@@ -44,7 +44,8 @@ func (f Facts) nextSyncChange() (fsm.Pair, string, bool) {
 	return via, why, !via.Equal(t)
 }
 
-// targetSyncChange is where it is to lead: first missing members leave, then k follows the settings, then members that stream enter.
+// targetSyncChange returns the next change of the synchronous set. First missing members leave, then K follows the
+// settings, and then streaming members join.
 func (f Facts) targetSyncChange() (fsm.Pair, string, bool) {
 	target := f.Group.Sync.Target()
 	if f.Group.Mode == fsm.Off {
@@ -98,7 +99,7 @@ func (f Facts) hasAsyncPair() bool {
 	return slices.ContainsFunc(f.Group.Sync.Pairs, func(p fsm.Pair) bool { return p.K == 0 })
 }
 
-// hadEarlierGrant: since the group's last promotion this node had another Grant.
+// hadEarlierGrant reports whether this node had another grant since the group's last promotion.
 func (f Facts) hadEarlierGrant() bool {
 	before := f.Group.Grants[:max(len(f.Group.Grants)-1, 0)]
 	for _, gr := range slices.Backward(before) {
@@ -112,7 +113,7 @@ func (f Facts) hadEarlierGrant() bool {
 	return false
 }
 
-// pairOf is how many of a set shall confirm.
+// pairOf returns the pair for a set of standbys, with K as the settings require.
 func (f Facts) pairOf(s []fsm.NodeID) fsm.Pair {
 	k := f.Group.Confirmers()
 	if !f.Group.Waits() {
@@ -121,7 +122,7 @@ func (f Facts) pairOf(s []fsm.NodeID) fsm.Pair {
 	return fsm.NewPair(k, s...)
 }
 
-// removalReason says why a member of the set should be in it no more, or "".
+// removalReason says why a member should leave the synchronous set, or returns "".
 func (f Facts) removalReason(id fsm.NodeID) string {
 	patience := f.Settings.DegradeAfter
 	if f.Group.Op.Pausing() || f.Group.Opened() && !f.Group.Attached() {
@@ -146,8 +147,9 @@ func (f Facts) removalReason(id fsm.NodeID) string {
 	return ""
 }
 
-// exclusionReason says why a member should confirm no commits although it streams, or "". A delayed standby confirms only where too few others do: as the
-// only one with the last commits it would have to take over, and lose its delay.
+// exclusionReason says why a streaming member should not be synchronous, or returns "". A delayed standby is
+// synchronous only if too few others are: if it alone had the last commits, it would have to take over and lose its
+// delay.
 func (f Facts) exclusionReason(n fsm.Node) string {
 	switch {
 	case n.Tags.NoSync:
@@ -186,7 +188,7 @@ func (f Facts) syncRank(n fsm.Node) (rank int) {
 	return rank
 }
 
-// mayRemoveStandby: a strict group lets no member go before enough others are there.
+// mayRemoveStandby keeps a strict group from removing a member before enough others stream.
 func (f Facts) mayRemoveStandby(target fsm.Pair, id fsm.NodeID) bool {
 	return !f.Group.Waits() || f.countUsableStandbys(without(target.S, id)) >= f.Group.Confirmers()
 }
@@ -201,7 +203,7 @@ func (f Facts) countUsableStandbys(ids []fsm.NodeID) (n int) {
 	return n
 }
 
-// maxJoinLag is well below the lag at which a member leaves, so that none comes and goes.
+// maxJoinLag is well below the lag at which a member leaves, so that membership does not flap.
 func (f Facts) maxJoinLag() int64 {
 	if f.Group.SyncLag > 0 {
 		return min(maxSyncLag, f.Group.SyncLag/2)
