@@ -17,11 +17,10 @@ stage=$(mktemp -d /tmp/matriarch-packages-XXXXXX)
 trap 'rm -rf "$stage"' EXIT
 deploy/release/binaries.sh "$version" "$stage/bin"
 
-# Pages and completions come from the program itself, so it must run here.
+# The man page and the completions come from the program itself, so it must run here.
 case $(uname -m) in aarch64) here=arm64 ;; *) here=amd64 ;; esac
-mkdir "$stage/man"
-"$stage/bin/matriarch_linux_$here" manpages "$stage/man"
-gzip -9n "$stage"/man/*.8
+"$stage/bin/matriarch_linux_$here" manpage >"$stage/matriarch.8"
+gzip -9n "$stage/matriarch.8"
 for shell in bash zsh fish; do
   "$stage/bin/matriarch_linux_$here" completion "$shell" >"$stage/$shell"
 done

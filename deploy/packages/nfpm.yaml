@@ -33,7 +33,7 @@ contents:
   - { src: internal/config/sample.yaml, dst: /usr/share/doc/matriarch/matriarch.example.yml }
   - { src: LICENSE, dst: /usr/share/doc/matriarch/copyright }
   - { src: CHANGELOG.md, dst: /usr/share/doc/matriarch/CHANGELOG.md }
-  - { src: "${STAGE}/man/*.8.gz", dst: /usr/share/man/man8/ }
+  - { src: "${STAGE}/matriarch.8.gz", dst: /usr/share/man/man8/matriarch.8.gz }
   - { src: "${STAGE}/bash", dst: /usr/share/bash-completion/completions/matriarch }
   - { src: "${STAGE}/zsh", dst: /usr/share/zsh/site-functions/_matriarch, packager: rpm }
   - { src: "${STAGE}/zsh", dst: /usr/share/zsh/vendor-completions/_matriarch, packager: deb }

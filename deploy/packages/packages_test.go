@@ -109,7 +109,7 @@ func TestDebInstalledAndRemoved(t *testing.T) {
 
 	tr.must("dpkg -i /tmp/m.deb", "next 'matriarch doctor'")
 	tr.must("matriarch version", "matriarch ", "protocol")
-	tr.must("man -w matriarch; man -w matriarch-list; MANPAGER=cat man matriarch-config", "matriarch-list.8.gz", "settings")
+	tr.must("man -w matriarch; MANPAGER=cat man matriarch", "matriarch.8.gz", "matriarch list", "settings")
 	tr.must("id postgres; stat -c %a /etc/matriarch/matriarch.yml", "postgres", "600")
 	tr.must("bash -n /usr/share/bash-completion/completions/matriarch")
 	tr.must("grep ExecStart= /lib/systemd/system/matriarch.service", "/usr/bin/matriarch run")

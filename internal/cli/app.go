@@ -72,11 +72,14 @@ func init() {
 func Run(ctx context.Context, f *cmdutil.Factory, args []string) int {
 	return f.Execute(ctx, func(ctx context.Context) error {
 		app := newApp(f)
-		args, err := arrange(app, args)
-		if err != nil {
-			return err
+		if n := len(args); n > 2 && args[n-1] == completionFlag {
+			return app.RunContext(ctx, prepareCompletion(f, app, args[:n-2], args[n-2]))
 		}
-		return app.RunContext(ctx, args)
+		line := parseCommandLine(app, args)
+		if line.openFlag != "" {
+			return cmdutil.Usagef("flag %s needs a value", line.openFlag)
+		}
+		return app.RunContext(ctx, line.words())
 	})
 }
 
@@ -89,13 +92,13 @@ func newApp(f *cmdutil.Factory) *cli.App {
 				EnvVars: []string{"MATRIARCH_CONFIG"},
 			},
 			&cli.StringFlag{Name: "context", Usage: "work as a user on the cluster that 'matriarch login' saved as `NAME`"},
-			&cli.StringFlag{Name: "output", Aliases: []string{"o"}, Usage: "print as table, json or yaml", Value: "table"},
+			&cli.StringFlag{Name: "output", Aliases: []string{"o"}, Usage: "print in this `FORMAT`: table, json or yaml", Value: "table"},
 			&cli.StringFlag{Name: "color", Usage: "`WHEN` to colour troubles: auto, always or never", Value: "auto"},
 		},
 		Commands: slices.Concat(
 			access.Commands(f), backup.Commands(f), citus.Commands(f), config.Commands(f), host.Commands(f),
 			inspect.Commands(f), operate.Commands(f),
-			[]*cli.Command{demoCommand(f), completionVerb(f), manpagesVerb(f), namesVerb(f)},
+			[]*cli.Command{demoCommand(f), completionCommand(f), manpageCommand(f)},
 		),
 		Before: checkGlobalFlags,
 		Action: func(c *cli.Context) error {

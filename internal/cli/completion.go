@@ -1,9 +1,8 @@
 package cli
 
 import (
+	"embed"
 	"fmt"
-	"os"
-	"path/filepath"
 	"slices"
 	"strings"
 
@@ -11,70 +10,107 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/internal/cli/cmdutil"
-	"matriarch/internal/clidoc"
 	"matriarch/internal/identity"
-	"matriarch/internal/version"
 )
 
-func completionVerb(f *cmdutil.Factory) *cli.Command {
+// completionFlag is the library's request for completions. The scripts put it after the word that is being typed.
+const completionFlag = "--generate-bash-completion"
+
+// completeFiles is the answer that makes a script complete the names of files.
+const completeFiles = ":files"
+
+//go:embed shells
+var completionScripts embed.FS
+
+func completionCommand(f *cmdutil.Factory) *cli.Command {
 	return &cli.Command{
-		Name: "completion", Usage: "print a shell completion script", ArgsUsage: strings.Join(clidoc.Shells(), "|"), Category: "Look",
-		Description: "The packages install it already.\nExample:\n   matriarch completion bash > /etc/bash_completion.d/matriarch",
+		Name: "completion", Usage: "print a shell completion script", ArgsUsage: "SHELL", Category: "Look",
+		Description: "SHELL is bash, fish or zsh. The packages install the scripts already.\n" +
+			"Example:\n   matriarch completion bash > /etc/bash_completion.d/matriarch",
 		Action: func(c *cli.Context) error {
-			args := c.Args().Slice()
-			if err := checkArguments("SHELL", c.Args()); err != nil {
-				return err
+			script, err := completionScripts.ReadFile("shells/" + c.Args().First())
+			if err != nil {
+				return cmdutil.Usagef("shell %q must be one of bash, fish, zsh", c.Args().First())
 			}
-			script, ok := clidoc.Completion(newApp(f), args[0])
-			if !ok {
-				return cmdutil.Usagef("shell %q must be one of %s", args[0], strings.Join(clidoc.Shells(), ", "))
-			}
-			_, err := f.Out.Write(script)
+			_, err = f.Out.Write(script)
 			return err
 		},
 	}
 }
 
-// manpagesVerb is for the build of the packages only.
-func manpagesVerb(f *cmdutil.Factory) *cli.Command {
-	return &cli.Command{
-		Name: "manpages", Usage: "write the man pages", ArgsUsage: "DIR", Category: "Look", Hidden: true,
-		Description: "Writes one page for each command into an existing directory.\nExample:\n   matriarch manpages man/",
-		Action: func(c *cli.Context) error {
-			args := c.Args().Slice()
-			for name, page := range clidoc.ManPages(newApp(f), version.Number) {
-				if err := os.WriteFile(filepath.Join(args[0], name), page, 0o644); err != nil { //nolint:gosec // for everybody to read
-					return fmt.Errorf("write man pages: %w", err)
-				}
+// prepareCompletion makes app print the candidates for the word that follows the typed words, and returns the arguments
+// to run app with. They contain only commands and global flags: after "--" the library would run the command instead.
+func prepareCompletion(f *cmdutil.Factory, app *cli.App, typed []string, prefix string) []string {
+	// Bash splits --flag=value into three words.
+	line := parseCommandLine(app, slices.DeleteFunc(slices.Clone(typed), func(word string) bool { return word == "=" }))
+	app.EnableBashCompletion = true
+	app.BashComplete = func(c *cli.Context) {
+		f.Bind(c)
+		for _, candidate := range listCandidates(f, line, prefix) {
+			if candidate == completeFiles || strings.HasPrefix(candidate, prefix) {
+				fmt.Fprintln(f.Out, candidate)
 			}
-			return nil
-		},
+		}
 	}
+	line.command().BashComplete = app.BashComplete
+	args := append([]string{typed[0]}, line.levels[0].flags...)
+	for _, level := range line.levels[1:] {
+		args = append(args, level.command.Name)
+	}
+	return append(args, completionFlag)
 }
 
-// namesVerb is for the completion scripts. It asks no node, and is silent where it may not read: a shell must neither hang nor complain.
-func namesVerb(f *cmdutil.Factory) *cli.Command {
-	return &cli.Command{
-		Name: "names", Usage: "print the nodes or groups that this host knows", ArgsUsage: "nodes|groups", Category: "Look", Hidden: true,
-		Description: "Example:\n   matriarch names nodes",
-		Action: func(c *cli.Context) error {
-			var peers []identity.Peer
-			if cfg, err := f.LoadConfig(); err == nil && !c.IsSet("context") {
-				peers, _ = identity.Dir(cfg.StateDir).Peers()
+// listCandidates returns the words that may follow line. A tab separates a candidate from its description.
+func listCandidates(f *cmdutil.Factory, line commandLine, prefix string) (candidates []string) {
+	command := line.command()
+	switch {
+	case line.openFlag != "":
+		_, flag := line.findFlag(line.openFlag)
+		_, usage, _ := strings.Cut(flag.GetUsage(), "`")
+		placeholder, _, _ := strings.Cut(usage, "`")
+		return listValues(f, placeholder)
+	case strings.HasPrefix(prefix, "-"):
+		for _, flag := range slices.Concat(command.Flags, line.levels[0].command.Flags, []cli.Flag{cli.HelpFlag}) {
+			for _, name := range flag.Names() {
+				candidates = append(candidates, withDashes(name))
 			}
-			var names []string
-			for _, p := range peers {
-				if c.Args().First() == "nodes" {
-					names = append(names, p.Name)
-				} else if p.Group != fsm.NoGroup {
-					names = append(names, fmt.Sprint(p.Group))
-				}
-			}
-			slices.Sort(names)
-			for _, name := range slices.Compact(names) {
-				fmt.Fprintln(f.Out, name)
-			}
-			return nil
-		},
+		}
+		slices.Sort(candidates)
+		return slices.Compact(candidates)
+	case len(command.Subcommands) == 0:
+		placeholder, _, _ := strings.Cut(command.ArgsUsage, " ")
+		return listValues(f, strings.Trim(placeholder, "[]"))
 	}
+	for _, sub := range command.VisibleCommands() {
+		candidates = append(candidates, sub.Name+"\t"+sub.Usage)
+	}
+	return candidates
+}
+
+// listValues returns the values for a placeholder of the help text. It reads nodes and groups from the state directory.
+// It asks no node and ignores errors, because a shell must neither hang nor print a message.
+func listValues(f *cmdutil.Factory, placeholder string) (values []string) {
+	switch placeholder {
+	case "FILE", "DIR", "SOCKET":
+		return []string{completeFiles}
+	case "FORMAT":
+		return outputFormats
+	case "WHEN":
+		return colorModes
+	}
+	cfg, err := f.LoadConfig()
+	if err != nil || f.ContextName != "" {
+		return nil
+	}
+	peers, _ := identity.Dir(cfg.StateDir).Peers()
+	for _, peer := range peers {
+		switch {
+		case placeholder == "NODE":
+			values = append(values, peer.Name)
+		case (placeholder == "G" || placeholder == "GROUP") && peer.Group != fsm.NoGroup:
+			values = append(values, fmt.Sprint(peer.Group))
+		}
+	}
+	slices.Sort(values)
+	return slices.Compact(values)
 }

@@ -1,27 +1,114 @@
 package cli
 
 import (
+	"errors"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 
 	"matriarch/fsm"
 	"matriarch/internal/cli/clitest"
-	"matriarch/internal/config"
 	"matriarch/internal/identity"
 )
 
-func TestNames(t *testing.T) {
+// configWithPeers returns the configuration file of a node that knows other nodes.
+func configWithPeers(t *testing.T) string {
+	t.Helper()
 	file := clitest.NodeConfig(t)
-	cfg, err := config.Load(file)
+	cfg, err := identity.LoadConfig(file)
 	if err == nil {
-		err = identity.Dir(cfg.StateDir).SavePeers([]identity.Peer{{Name: "w", Group: 2}, {Name: "b"}, {Name: "a"}, {Name: "third", Group: fsm.NoGroup}})
+		peers := []identity.Peer{{Name: "w", Group: 2}, {Name: "b"}, {Name: "a"}, {Name: "third", Group: fsm.NoGroup}}
+		err = identity.Dir(cfg.StateDir).SavePeers(peers)
 	}
 	if err != nil {
 		t.Fatal(err)
 	}
-	for args, want := range map[string]string{file + " nodes": "a\nb\nthird\nw\n", file + " groups": "0\n2\n", "/nowhere nodes": "", file + " --context other nodes": ""} {
-		if got := clitest.Invoke(t, nil, "", strings.Fields("names --config "+args)...); got != (clitest.Result{Out: want}) {
-			t.Errorf("%s: %+v", args, got)
+	return file
+}
+
+func TestCompletionCandidates(t *testing.T) {
+	file := configWithPeers(t)
+	for typed, want := range map[string]string{
+		"l":                         "leave list login",
+		"st":                        "status", // stop is hidden
+		"token ":                    "list create revoke",
+		"config set --o":            "--output",
+		"topology --":               "--color --config --context --group --help --output",
+		"list -o ":                  "table json yaml",
+		"list --color n":            "never",
+		"-o json li":                "list",
+		"--config list conf":        "config", // The word after --config is its value, not a command.
+		"config show --output=":     "",
+		"config nothing --wat":      "",
+		"list ":                     "",
+		"snapshot save x":           ":files",
+		"list --config ":            ":files",
+		"status ":                   "a b third w",
+		"reinit a --from t":         "third",
+		"list --group ":             "0 2",
+		"citus drain ":              "0 2",
+		"status --config /none ":    "",
+		"--context other status ":   "",
+		"status --context = other ": "",
+		"remove --yes -- coord-2 x": "", // The library alone would run the command.
+	} {
+		fake := clitest.NewFake()
+		args := slices.Concat([]string{"--config", file}, strings.Split(typed, " "), []string{completionFlag})
+		got := clitest.Invoke(t, fake, "", args...)
+		var candidates []string
+		for line := range strings.Lines(got.Out) {
+			candidates = append(candidates, strings.Fields(line)[0])
 		}
+		if strings.Join(candidates, " ") != want || got.Code != 0 || got.Err != "" || fake.ClusterCalls > 0 {
+			t.Errorf("%q: %+v after %d calls, want %q", typed, got, fake.ClusterCalls, want)
+		}
+	}
+}
+
+// asProgram makes the test binary behave as the program.
+const asProgram = "MATRIARCH_TEST_AS_PROGRAM"
+
+func TestShellsComplete(t *testing.T) {
+	dir := t.TempDir()
+	self, err := os.Executable()
+	if err == nil {
+		err = errors.Join(os.Symlink(self, filepath.Join(dir, "matriarch")), os.WriteFile(filepath.Join(dir, "x.snap"), nil, 0o600))
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	env := append(os.Environ(), asProgram+"=1", "PATH="+dir+":"+os.Getenv("PATH"), "HOME="+dir, "MATRIARCH_CONFIG="+configWithPeers(t))
+	for shell, around := range map[string][2]string{
+		"bash": {"", `COMP_WORDS=(matriarch WORDS); COMP_CWORD=$((${#COMP_WORDS[@]} - 1)); _matriarch; echo "${COMPREPLY[@]}"`},
+		"zsh": {
+			"compdef() { :; }; _files() { echo x*; }; _describe() { echo ${${(P)2}%%:*}; }\n",
+			`words=(matriarch WORDS); CURRENT=$#words; _matriarch`,
+		},
+		"fish": {"", `complete -C 'matriarch LINE' | cut -f1`},
+	} {
+		t.Run(shell, func(t *testing.T) {
+			if _, err := exec.LookPath(shell); err != nil {
+				t.Skip("it is not installed")
+			}
+			script := around[0] + clitest.Invoke(t, nil, "", "completion", shell).Out + around[1]
+			for line, want := range map[string]string{
+				"tok": "token", "status ": "a b third w", "list --group ": "0 2", "list --wa": "--watch", "list ": "",
+				"snapshot inspect x": "x.snap",
+			} {
+				words := "'" + strings.ReplaceAll(line, " ", "' '") + "'"
+				replacer := strings.NewReplacer("matriarch WORDS", "matriarch "+words, "matriarch LINE", "matriarch "+line)
+				cmd := exec.CommandContext(t.Context(), shell, "-c", replacer.Replace(script))
+				cmd.Dir, cmd.Env = dir, env
+				if out, err := cmd.CombinedOutput(); err != nil || strings.Join(strings.Fields(string(out)), " ") != want {
+					t.Errorf("%q offers %q, want %q (%v)", line, out, want, err)
+				}
+			}
+		})
+	}
+	if got := clitest.Invoke(t, nil, "", "completion", "tcsh"); got.Code != 2 {
+		t.Errorf("an unknown shell: %+v", got)
 	}
 }

@@ -27,13 +27,14 @@ func checkCommand(line string) error {
 			if !slices.ContainsFunc(flags, func(f cli.Flag) bool { return slices.Contains(f.Names(), strings.TrimLeft(key, "-")) }) {
 				return fmt.Errorf("there is no flag %s", word)
 			}
-			if _, takes := owner([]level{{known: flags}}, word); takes {
+			line := commandLine{levels: []level{{command: &cli.Command{Flags: flags}}}}
+			if _, flag := line.findFlag(word); flag.TakesValue() && !setting {
 				if words = words[1:]; len(words) == 0 {
 					return fmt.Errorf("%s needs a value", word)
 				}
 			}
 		case len(verb.Subcommands) > 0:
-			if verb = find(verb.Subcommands, word); verb == nil {
+			if verb = verb.Command(word); verb == nil {
 				return fmt.Errorf("there is no verb %s", word)
 			}
 			flags = append(flags, verb.Flags...)

@@ -25,9 +25,9 @@ func TestArrange(t *testing.T) {
 		"m remove --help":                      "m remove --help",
 		"m status list":                        "m status list", // a node may be called like a verb
 	} {
-		got, err := arrange(app, strings.Fields(in))
-		if err != nil || strings.Join(got, " ") != want {
-			t.Errorf("%s became %s, not %s (%v)", in, strings.Join(got, " "), want, err)
+		line := parseCommandLine(app, strings.Fields(in))
+		if got := strings.Join(line.words(), " "); got != want || line.openFlag != "" {
+			t.Errorf("%s became %s, not %s (open flag %q)", in, got, want, line.openFlag)
 		}
 	}
 }

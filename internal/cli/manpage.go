@@ -1,0 +1,48 @@
+package cli
+
+import (
+	"fmt"
+	"strings"
+
+	"github.com/urfave/cli/v2"
+
+	"matriarch/internal/cli/cmdutil"
+	"matriarch/internal/tty"
+)
+
+const manDescription = `One binary runs on every host of a PostgreSQL and Citus cluster. It elects one primary per
+group, fails over, switches over and maintains the Citus metadata. All commands that look at a cluster or change it work
+on any of its hosts.
+
+The exit status is 0 on success, 1 after a refusal or failure, and 2 for a wrong command line.`
+
+// manpageCommand serves the build of the packages only.
+func manpageCommand(f *cmdutil.Factory) *cli.Command {
+	return &cli.Command{
+		Name: "manpage", Usage: "print the man page", Category: "Look", Hidden: true,
+		Description: "Example:\n   matriarch manpage > matriarch.8",
+		Action: func(c *cli.Context) error {
+			c.App.Description = manDescription
+			addUsageText(c.App.Commands, c.App.Name)
+			page, err := c.App.ToMan()
+			if err == nil {
+				_, err = fmt.Fprint(f.Out, page)
+			}
+			return err
+		},
+	}
+}
+
+// addUsageText copies each command's synopsis and description into UsageText, because ToMan prints no Description.
+func addUsageText(commands []*cli.Command, parent string) {
+	for _, command := range commands {
+		path := parent + " " + command.Name
+		var text strings.Builder
+		tty.Stream{Writer: &text, Width: manTextWidth}.Help(path + " " + command.ArgsUsage + "\n" + command.Description)
+		command.UsageText = text.String()
+		addUsageText(command.Subcommands, path)
+	}
+}
+
+// manTextWidth is the width of UsageText, which man indents and does not wrap.
+const manTextWidth = 68
