@@ -1,6 +1,6 @@
 // Package runbooks makes the runbooks part of the binary, so that they are at hand on a host without a network.
 //
-// Called by: cmd/matriarch and the page.
+// Called by: the runbook command and the page.
 //
 // It must never ask a cluster.
 package runbooks
