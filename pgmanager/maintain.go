@@ -14,8 +14,8 @@ import (
 	"matriarch/pgmanager/settings"
 )
 
-// endNewestSenderSQL ends the newest program that copies the log while all walsenders are taken and a member has none. Backups are left alone: a program that
-// fetches the log comes back and goes on.
+// endNewestSenderSQL terminates the newest third-party walsender if all walsenders are in use and a member has none. It
+// spares base backups, because only a program that streams WAL can reconnect and continue.
 const endNewestSenderSQL = `SELECT application_name, pg_terminate_backend(pid) FROM (SELECT pid, application_name FROM pg_stat_replication r
 		WHERE state <> 'backup' AND NOT starts_with(application_name, 'matriarch')
 			AND NOT EXISTS (SELECT FROM pg_replication_slots s WHERE s.active_pid = r.pid AND starts_with(s.slot_name, $1))
@@ -23,7 +23,7 @@ const endNewestSenderSQL = `SELECT application_name, pg_terminate_backend(pid) F
 	WHERE (SELECT count(*) FROM pg_stat_replication WHERE application_name <> '` + replicationProbeName + `') >= current_setting('max_wal_senders')::int
 		AND EXISTS (SELECT FROM pg_replication_slots WHERE starts_with(slot_name, $1) AND NOT active)`
 
-// reserveWALSender keeps a walsender free for a member that does not stream.
+// reserveWALSender frees a walsender for a member that does not stream.
 func (s *Server) reserveWALSender(ctx context.Context) error {
 	return s.sessions.WithConn(ctx, "keep a walsender for the members", func(c *pgx.Conn) error {
 		var ended string
@@ -39,8 +39,8 @@ func (s *Server) reserveWALSender(ctx context.Context) error {
 	})
 }
 
-// Maintain looks after the manager's hold on a running server: its settings, a session to fall back on, and on a
-// primary the roles, whatever a user did to them. The condition is one that only an operator can repair.
+// Maintain undoes changes by users that would take the running server out of Matriarch's control: overridden settings
+// and, on a primary, altered roles. It returns a condition that only an operator can repair, if there is one.
 func (s *Server) Maintain(ctx context.Context, primary bool) (found fsm.Condition, err error) {
 	changed := false
 	err = errors.Join(settings.RestoreInclude(s.host), s.sessions.WithConn(ctx, "check the settings", func(c *pgx.Conn) error {
@@ -54,7 +54,7 @@ func (s *Server) Maintain(ctx context.Context, primary bool) (found fsm.Conditio
 	if primary {
 		err = errors.Join(err, s.roles.Ensure(ctx), s.reserveWALSender(ctx))
 	}
-	if !s.host.HasStandbySignal() { // also before it is open, for which it may need such a standby
+	if !s.host.HasStandbySignal() { // A primary may need such a standby before it can open.
 		err = errors.Join(err, s.wal.BridgeTimelines(ctx))
 	}
 	socket := filepath.Join(s.host.SocketDir, fmt.Sprintf(".s.PGSQL.%d", s.host.Port))

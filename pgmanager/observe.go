@@ -30,30 +30,31 @@ type Monitor struct {
 	recovery recoveryWatch
 }
 
-// Observation is what one look at the server saw. Of a server that does not answer only the first five fields are set.
+// Observation is the result of one query of the server. If the server does not answer, only the first five fields are
+// set.
 type Observation struct {
 	Running   bool   // a postmaster runs on the data directory
 	PID       int    // its process
 	Reachable bool   // it answered
 	Reason    string // why it did not
-	Refused   bool   // as it lets the manager in by no way
+	Refused   bool   // the server refuses every login of Matriarch
 
 	InRecovery   bool
-	Timeline     fsm.Timeline // the one that Position lies on
+	Timeline     fsm.Timeline // the timeline of Position
 	ReceiveLSN   fsm.LSN      // standby: received and flushed; 0 before the first stream
 	ReplayLSN    fsm.LSN      // standby: replayed
 	CurrentLSN   fsm.LSN      // primary: written
-	Position     fsm.LSN      // end of the log held here; final only when Settled
-	Settled      bool         // standby: replay has consumed all log that is here and waits for more
+	Position     fsm.LSN      // the end of the local WAL; final only if Settled
+	Settled      bool         // standby: replay has consumed all local WAL and waits for more
 	ReplayPaused bool
-	Replayed     time.Time // when the last commit was made that a standby has replayed; zero: none
-	ReplayWaits  string    // standby: what keeps replay from going on just now, in words; empty: nothing
-	Torn         bool      // standby: its log ends within a record, and it asks for the rest, which its primary may never have had
-	ReplayDelay  string    // standby: recovery_min_apply_delay as SHOW tells it; empty: none
+	Replayed     time.Time // standby: the time of the last replayed commit, or zero
+	ReplayWaits  string    // standby: what blocks replay now, for display; may be empty
+	Torn         bool      // standby: the WAL ends within a record that the primary may never have had
+	ReplayDelay  string    // standby: recovery_min_apply_delay as SHOW prints it; empty if not set
 	Receiver     *Receiver // nil when none streams
 
-	// SyncResets counts how often this Manager has undone an ALTER SYSTEM SET synchronous_standby_names. Such a value
-	// may have been in force between two observations.
+	// SyncResets counts how often an ALTER SYSTEM SET synchronous_standby_names has been undone. Such a value may have
+	// been in force between two observations.
 	SyncResets uint64
 
 	// Flushed is how far the WAL is durable, without the epoch. It is zero on a standby that has not streamed yet.
@@ -71,13 +72,13 @@ type Observation struct {
 	PostmasterStart time.Time
 	PendingRestart  []string // settings that wait for a restart, at most some seconds old
 	Stale           bool     // PendingRestart and the conditions of settings are older than the last reload
-	LowersLimits    bool     // of a primary: the restart would lower limits of its standbys, too, and raise none
-	Unconfirmed     []string // subscriptions of a primary that tell their publisher of rows which no standby has yet; as old
+	LowersLimits    bool     // primary: a restart would lower limits of its standbys too, and raise none
+	Unconfirmed     []string // primary: subscriptions that acknowledge rows before a standby has them
 
 	Conditions fsm.Conditions // of the settings, the access rules and the server's log
 	Rules      []pgconf.Rule  // the rules of pg_hba.conf if one of them trusts an address, and nil otherwise
 
-	newest      fsm.Timeline // standby: the last one that the server has heard of
+	newest      fsm.Timeline // standby: the newest timeline that the server knows
 	segmentSize uint64       // bytes
 }
 
@@ -87,8 +88,8 @@ type Receiver struct {
 	Status     string        `json:"status"`
 	Timeline   fsm.Timeline  `json:"timeline"`
 	FlushedLSN fsm.LSN       `json:"flushed"`
-	LatestLSN  fsm.LSN       `json:"latest"` // where the upstream's log ended when it last sent anything; 0: it has not yet
-	StartLSN   fsm.LSN       `json:"start"`  // what it asked for
+	LatestLSN  fsm.LSN       `json:"latest"` // the upstream's end of WAL in its last message, or 0
+	StartLSN   fsm.LSN       `json:"start"`  // the position that it requested
 	LastMsgAge time.Duration `json:"age_ns"` // since the upstream last sent anything
 	SenderHost string        `json:"host"`
 	SenderPort int           `json:"port"`
@@ -125,8 +126,8 @@ type Slot struct {
 	RestartLSN   fsm.LSN `json:"restart"`
 	ConfirmedLSN fsm.LSN `json:"confirmed"`
 	CatalogXmin  uint32  `json:"catalog_xmin"`
-	Retained     int64   `json:"retained"` // bytes of log
-	WALStatus    string  `json:"wal"`      // lost as well when it was invalidated for another reason
+	Retained     int64   `json:"retained"` // bytes of WAL
+	WALStatus    string  `json:"wal"`      // also "lost" if the slot was invalidated for another reason
 }
 
 // observeSQL has no parameter, so PostgreSQL plans it once per session. Planning costs more than running it.
@@ -135,12 +136,13 @@ type Slot struct {
 var observeSQL string
 
 const (
-	// queryTimeout ends a look that nobody waits for any more. A new session costs a busy server more than the answer.
+	// queryTimeout ends a query that no caller waits for any more. It is long, because a new session costs a busy
+	// server more than the answer.
 	queryTimeout = 10 * time.Second
 )
 
-// Observe looks once at the server, over a session that it keeps. A server that is down, starts, refuses or is too slow is an answer, not an
-// error. A slow server keeps the session: the next look follows on it.
+// Observe queries the server once in the monitoring session. A server that is down, starting, refusing logins or too
+// slow yields an Observation, not an error. A slow query keeps the session, and the next query follows it there.
 func (m *Monitor) Observe(ctx context.Context) Observation {
 	ctx, cancel := context.WithTimeout(ctx, host.ObserveTimeout)
 	defer cancel()
@@ -158,7 +160,8 @@ func (m *Monitor) Observe(ctx context.Context) Observation {
 		o.Reason = describeFailure(ctx.Err())
 		return o
 	}
-	if m.sessions.Monitoring.Conn == nil && p.Status == "starting" { // each session that it refuses costs it a process, and time to start
+	// Each refused session costs the server a process, and delays its start.
+	if m.sessions.Monitoring.Conn == nil && p.Status == "starting" {
 		m.sessions.Monitoring.Unlock()
 		m.followRecovery(ctx, p.PID)
 		o.Reason = "the database system is starting up"
@@ -193,7 +196,7 @@ func (m *Monitor) Observe(ctx context.Context) Observation {
 	return o
 }
 
-// describeFailure says in a few words why the server did not answer.
+// describeFailure says briefly why the server did not answer.
 func describeFailure(err error) string {
 	if pg, ok := errors.AsType[*pgconn.PgError](err); ok {
 		return fmt.Sprintf("%s (%s)", pg.Message, pg.Code)
@@ -204,7 +207,7 @@ func describeFailure(err error) string {
 	return err.Error()
 }
 
-// observedRow is observe.sql's answer in its raw form.
+// observedRow holds the columns of observe.sql that need further processing.
 type observedRow struct {
 	segment       string
 	startup       string // what the startup process waits for: type and name
@@ -280,7 +283,8 @@ func (o Observation) WALProgress() pgwal.Progress {
 	return pgwal.Progress{Newest: o.newest, SegmentSize: o.segmentSize, ReceiveLSN: o.ReceiveLSN, ReplayLSN: o.ReplayLSN}
 }
 
-// hasAllWAL reports whether the server has everything that its group has: it is the primary, or has received what the primary had to send.
+// hasAllWAL reports whether the server has all WAL of its group: it is the primary, or has received all that the
+// primary had to send.
 func (o Observation) hasAllWAL() bool {
 	r := o.Receiver
 	return !o.InRecovery || r != nil && r.Status == "streaming" && r.LatestLSN > 0 && r.FlushedLSN >= r.LatestLSN && r.FlushedLSN >= o.ReplayLSN

@@ -8,7 +8,7 @@ import (
 	"matriarch/fsm"
 )
 
-// fillPosition works out where the log ends and on which timeline.
+// fillPosition sets where the WAL ends, and on which timeline.
 func (m *Monitor) fillPosition(o *Observation, r observedRow) error {
 	if !o.InRecovery {
 		n, err := strconv.ParseUint(r.segment, 16, 32)
@@ -19,7 +19,7 @@ func (m *Monitor) fillPosition(o *Observation, r observedRow) error {
 		o.Flushed = fsm.WALPosition{Timeline: o.Timeline, LSN: fsm.LSN(r.flush)}
 		return nil
 	}
-	// Received starts at the beginning of a segment, before what is replayed already.
+	// ReceiveLSN starts at the beginning of a segment, which may be before ReplayLSN.
 	o.Position = max(o.ReceiveLSN, o.ReplayLSN)
 	kind, event, _ := strings.Cut(r.startup, " ")
 	o.Settled = event == "RecoveryWalStream" || event == "RecoveryRetrieveRetryInterval"
@@ -42,7 +42,7 @@ func (m *Monitor) fillPosition(o *Observation, r observedRow) error {
 	if o.Receiver != nil {
 		newest = max(newest, o.Receiver.Timeline)
 	} else {
-		// The control file learns of a timeline late, the receiver has forgotten it.
+		// The control file learns of a timeline late, and there is no walreceiver to ask.
 		newest = max(newest, m.wal.NewestTimeline(o.Position, uint64(r.segmentSize)))
 	}
 	o.newest, o.segmentSize = newest, uint64(r.segmentSize)

@@ -12,8 +12,8 @@ import (
 	"matriarch/pgmanager/datadir"
 )
 
-// Probe opens a new session on the Unix socket, as a stranger would, and on a primary writes a record through the log, durable here only.
-// It takes as long as ctx lets it. connected is called once the session is there.
+// Probe opens a new session on the Unix socket, as a client would. On a primary it also commits a WAL record without
+// waiting for standbys. Only ctx limits its duration. connected is called once the session is open.
 func (m *Monitor) Probe(ctx context.Context, primary bool, connected func()) fsm.Trial {
 	c, err := m.sessions.ConnectWith(ctx, func(cfg *pgx.ConnConfig) {
 		cfg.ConnectTimeout = 0
@@ -34,7 +34,7 @@ func (m *Monitor) Probe(ctx context.Context, primary bool, connected func()) fsm
 	return trialOf(err, true)
 }
 
-// trialOf keeps of an error what a diagnosis needs.
+// trialOf extracts from an error what a diagnosis needs.
 func trialOf(err error, connected bool) fsm.Trial {
 	if err == nil {
 		return fsm.Trial{Connected: connected}

@@ -16,12 +16,12 @@ import (
 
 // recoveryWatch follows the replay of a server that accepts no connections yet.
 type recoveryWatch struct {
-	starting atomic.Pointer[time.Time] // when Observe last found it so; nil: it has answered since
+	starting atomic.Pointer[time.Time] // when Observe last found the server starting; nil once it answers
 	position atomic.Pointer[[2]fsm.LSN]
 
 	busy sync.Mutex // guards the rest
 	pid  int
-	size uint64 // of a segment; 0: not read yet
+	size uint64 // of a segment; 0 until it has been read
 	next time.Time
 }
 
@@ -30,8 +30,9 @@ const (
 	recoveryStale = 5 * time.Second // a stopped server is not observed
 )
 
-// RecoveryProgress tells how far a replay is that SQL cannot ask about: that of a starting server, or of a clone from a backup. at is the start of the
-// segment being replayed, or 0. end is that of the WAL in pg_wal, if known. Both are for display only. It does not block.
+// RecoveryProgress returns the position of a replay that SQL cannot report: that of a starting server, or of a clone
+// from a backup. at is the start of the segment being replayed, or 0. end is the end of the WAL in pg_wal, if it is
+// known. Both are for display only. The call does not block.
 func (m *Monitor) RecoveryProgress() (at, end fsm.LSN) {
 	if at, ok := m.staging.ClonePosition(); ok {
 		return at, 0
@@ -42,7 +43,8 @@ func (m *Monitor) RecoveryProgress() (at, end fsm.LSN) {
 	return 0, 0
 }
 
-// followRecovery reads in the background, since the disk of pg_wal may hang. A quick start ends before the first reading.
+// followRecovery reads the position in the background, because the disk of pg_wal may hang. A quick start ends before
+// the first reading.
 func (m *Monitor) followRecovery(ctx context.Context, postmaster int) {
 	w, now := &m.recovery, time.Now()
 	w.starting.Store(&now)
@@ -66,10 +68,10 @@ func (m *Monitor) followRecovery(ctx context.Context, postmaster int) {
 	}()
 }
 
-// The startup process names its segment in its title, also with update_process_title off.
+// recovering matches the segment in the title of the startup process, which has it even with update_process_title off.
 var recovering = regexp.MustCompile(`(?:recovering|waiting for) ([0-9A-F]{24})`)
 
-// readRecovery keeps the last position while the title names none.
+// readRecovery reads the position from the title of the startup process. It keeps the last one if the title has none.
 func (m *Monitor) readRecovery(ctx context.Context) {
 	pids, _ := m.host.FindChildren("startup")
 	if len(pids) == 0 {

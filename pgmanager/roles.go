@@ -21,16 +21,16 @@ type Roles struct {
 	applier  *settings.Applier
 }
 
-// Ensure gives our roles their attributes and passwords, makes the role of Citus' links, and keeps MaintenanceDB open. Where links need
-// no password, the superuser's is its user's own affair. PostgreSQL sees a SCRAM verifier only, and no statement holds that. Passwords have to
-// be ASCII.
+// Ensure gives Matriarch's roles their attributes and passwords, creates the role of Citus links, and keeps the
+// maintenance database open. If no link needs the superuser's password, the user may change it. PostgreSQL sees only
+// SCRAM verifiers, and no statement contains one. Passwords must be ASCII.
 func (r *Roles) Ensure(ctx context.Context) error {
 	pw := r.sessions.Passwords()
 	return r.ensureRoles(ctx, pw, r.applier.IsPasswordless() || pw.IsStaged, pw.IsStaged)
 }
 
-// Repair gives our superusers back what they need to log in, in the data directory of a stopped server that has refused all of them. No
-// other server has what it writes: it is for the last primary.
+// Repair lets Matriarch's superusers log in again to a stopped server that has refused all of them. No other server
+// gets the WAL that this writes, so it is only for the last primary.
 func (r *Roles) Repair(ctx context.Context) error {
 	if pid, ok := r.host.RunningPostmaster(); ok {
 		return fmt.Errorf("repair the roles: %w (pid %d)", host.ErrRunning, pid)
@@ -54,7 +54,7 @@ func (r *Roles) Repair(ctx context.Context) error {
 	return nil
 }
 
-// SetPasswords gives the roles of a primary new passwords, which are not used for anything else before UsePasswords.
+// SetPasswords gives the roles on a primary new passwords. Logins use them only after Sessions.UsePasswords.
 func (r *Roles) SetPasswords(ctx context.Context, super, repl string) error {
 	return r.ensureRoles(ctx, host.Passwords{Superuser: super, Replication: repl}, false, false)
 }
@@ -81,7 +81,7 @@ func (r *Roles) ensureRoles(ctx context.Context, pw host.Passwords, keepSuper, k
 	})
 }
 
-// ensureMaintenanceDB makes MaintenanceDB, or opens it again.
+// ensureMaintenanceDB creates the maintenance database, or allows connections to it again.
 func (r *Roles) ensureMaintenanceDB(ctx context.Context, c *pgx.Conn) error {
 	var open bool
 	err := c.QueryRow(ctx, "SELECT datallowconn FROM pg_database WHERE datname = $1", host.MaintenanceDB).Scan(&open)
@@ -99,7 +99,7 @@ func (r *Roles) ensureMaintenanceDB(ctx context.Context, c *pgx.Conn) error {
 	return nil
 }
 
-// ensureLinkRole makes a role without login and rights, of this server only: every group gets its own in the same way.
+// ensureLinkRole creates a role without login and privileges on this server only. Every group creates its own.
 func ensureLinkRole(ctx context.Context, c *pgx.Conn) error {
 	var there bool
 	if err := c.QueryRow(ctx, "SELECT EXISTS (SELECT FROM pg_roles WHERE rolname = $1)", pgconf.LinkRole).Scan(&there); err != nil || there {
@@ -109,13 +109,13 @@ func ensureLinkRole(ctx context.Context, c *pgx.Conn) error {
 	return err
 }
 
-// role is one that Matriarch needs.
+// role is a role that Matriarch needs.
 type role struct {
 	name, attributes, password string
-	keep                       bool // the password that it has
+	keep                       bool // keep the present password
 }
 
-// ensureRole makes a role, or repairs it and says what was wrong.
+// ensureRole creates or repairs a role, and returns what was wrong with it.
 func ensureRole(ctx context.Context, c *pgx.Conn, r role) (was string, err error) {
 	var stored string
 	err = c.QueryRow(ctx, `SELECT coalesce(rolpassword, ''), concat_ws(', ',
@@ -162,7 +162,7 @@ const (
 	uniqueViolation   = "23505"
 )
 
-// EnsureDatabase makes a database unless it is there, or was once: one that a person dropped stays away.
+// EnsureDatabase creates a database unless it exists or once existed. A database that a user has dropped stays dropped.
 func (r *Roles) EnsureDatabase(ctx context.Context, name string) error {
 	return r.sessions.WithConn(ctx, "ensure database "+name, func(c *pgx.Conn) error {
 		var made, there bool
@@ -179,7 +179,7 @@ func (r *Roles) EnsureDatabase(ctx context.Context, name string) error {
 		if !there {
 			_, err = c.Exec(ctx, "CREATE DATABASE "+pgconf.QuoteIdent(name))
 			if code := host.SQLState(err); err != nil && code != duplicateDatabase && code != uniqueViolation {
-				return err // else another session was quicker
+				return err // The other errors mean that another session has just created the database.
 			}
 		}
 		_, err = c.Exec(ctx, pgconf.DatabaseNoted, name)
@@ -187,7 +187,7 @@ func (r *Roles) EnsureDatabase(ctx context.Context, name string) error {
 	})
 }
 
-// ListDatabases lists the databases that admit connections.
+// ListDatabases lists the databases that allow connections.
 func (r *Roles) ListDatabases(ctx context.Context) (names []string, err error) {
 	err = r.sessions.WithConn(ctx, "list databases", func(c *pgx.Conn) error {
 		rows, err := c.Query(ctx, "SELECT datname::text FROM pg_database WHERE datallowconn ORDER BY 1")

@@ -29,10 +29,11 @@ type Server struct {
 	roles    *Roles
 }
 
-// ErrNotConfirmed means that a commit is on this disk, but its synchronous standbys have not been waited for.
+// ErrNotConfirmed means that a commit is on the local disk, but was not confirmed by the synchronous standbys.
 var ErrNotConfirmed = errors.New("not confirmed by synchronous standbys")
 
-// AwaitPromotion waits, for at most limit, until PostgreSQL removes standby.signal, one of the last steps of a promotion. Queries would slow it down.
+// AwaitPromotion waits, for at most limit, until PostgreSQL removes standby.signal, which is one of the last steps of a
+// promotion. Queries would slow the promotion down.
 func (s *Server) AwaitPromotion(ctx context.Context, limit time.Duration) {
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
@@ -43,8 +44,8 @@ func (s *Server) AwaitPromotion(ctx context.Context, limit time.Duration) {
 	}
 }
 
-// PromotionPoint returns the timeline that the last promotion made, the one it left, and where. A server that was never
-// promoted has parent 0.
+// PromotionPoint returns the timeline that the last promotion created, its parent, and the position of the fork. The
+// parent is 0 if the server was never promoted.
 func (s *Server) PromotionPoint(o Observation) (tl, parent fsm.Timeline, fork fsm.LSN, err error) {
 	switch {
 	case !o.Reachable:
@@ -63,9 +64,10 @@ func (s *Server) PromotionPoint(o Observation) (tl, parent fsm.Timeline, fork fs
 	return o.Timeline, p.Timeline, p.End, nil
 }
 
-// FirstCommit writes a mark of the epoch into the log as a synchronous transaction and returns a position at or behind its
-// commit. Before it, the timeline is recorded as the epoch's: an adopted server goes on with the one that it has. It waits for the synchronous standbys until ctx ends; a wait that is broken off in any way is an error, with
-// ErrNotConfirmed when the commit itself was done.
+// FirstCommit commits a WAL record for the epoch synchronously, and returns a position at or after the commit. It first
+// records the current timeline as that of the epoch, because an adopted server keeps its timeline. It waits for the
+// synchronous standbys until ctx ends. An interrupted wait is an error, which wraps ErrNotConfirmed if the commit
+// itself was done.
 func (s *Server) FirstCommit(ctx context.Context, e fsm.Epoch) (fsm.LSN, error) {
 	lsn, err := s.firstCommit(ctx, e)
 	if err != nil {
@@ -92,9 +94,9 @@ func (s *Server) firstCommit(ctx context.Context, e fsm.Epoch) (lsn fsm.LSN, err
 	if _, err := tx.Exec(ctx, mark, e.String()); err != nil {
 		return 0, errors.Join(err, tx.Rollback(ctx))
 	}
-	delete(c.PgConn().CustomData(), host.WarnedKey) // a session may begin with one, about collations for instance
+	delete(c.PgConn().CustomData(), host.WarnedKey) // A session may begin with a warning, such as one about collations.
 	err = tx.Commit(ctx)
-	// A broken wait still commits and says so by a warning only.
+	// An interrupted wait still commits, and PostgreSQL only sends a warning.
 	if ctx.Err() != nil || (err == nil && c.PgConn().CustomData()[host.WarnedKey] != nil) {
 		return 0, fmt.Errorf("%w: %w", ErrNotConfirmed, errors.Join(err, context.Cause(ctx)))
 	}
@@ -108,7 +110,7 @@ func (s *Server) firstCommit(ctx context.Context, e fsm.Epoch) (lsn fsm.LSN, err
 	return fsm.ParseLSN(text)
 }
 
-// claimTimeline records that the timeline written to is of this epoch.
+// claimTimeline records that the timeline being written belongs to the epoch.
 func (s *Server) claimTimeline(ctx context.Context, c *pgx.Conn, e fsm.Epoch) error {
 	var segment string
 	if err := c.QueryRow(ctx, "SELECT substr(pg_walfile_name(pg_current_wal_insert_lsn()), 1, 8)").Scan(&segment); err != nil {
@@ -121,8 +123,8 @@ func (s *Server) claimTimeline(ctx context.Context, c *pgx.Conn, e fsm.Epoch) er
 	return s.state.SetLineage(map[fsm.Timeline]fsm.Epoch{fsm.Timeline(tl): e})
 }
 
-// StartFreshSegment begins another segment of the log, unless the present one is hardly used: a standby that follows anew asks for the
-// whole of it.
+// StartFreshSegment switches to a new WAL segment unless the present one is nearly empty. A standby that reconnects
+// requests its whole current segment.
 func (s *Server) StartFreshSegment(ctx context.Context) error {
 	return s.sessions.WithConn(ctx, "begin a WAL segment", func(c *pgx.Conn) error {
 		const unlessFresh = `SELECT CASE WHEN pg_is_in_recovery() THEN NULL
@@ -132,7 +134,7 @@ func (s *Server) StartFreshSegment(ctx context.Context) error {
 	})
 }
 
-// Checkpoint runs a checkpoint (on a standby a restart point) and waits for its end.
+// Checkpoint runs a checkpoint, or a restartpoint on a standby, and waits for its end.
 func (s *Server) Checkpoint(ctx context.Context) error {
 	return s.sessions.WithConn(ctx, "checkpoint", func(c *pgx.Conn) error {
 		_, err := c.Exec(ctx, "CHECKPOINT")
@@ -140,9 +142,10 @@ func (s *Server) Checkpoint(ctx context.Context) error {
 	})
 }
 
-// ArmSynchronousCommit returns once every commit waits for the synchronous standbys that are named when it is called. The checkpointer tells the backends that
-// there are names, and reads its settings before it begins a checkpoint that was asked for. The session is a new one: that there can be one proves
-// that the postmaster has told all its children to read them.
+// ArmSynchronousCommit returns once every commit waits for the synchronous standbys that are configured at the time of
+// the call. The checkpointer tells the backends that there are such standbys, and reloads its settings before a
+// requested checkpoint. The session must be new: that proves that the postmaster has signalled the reload to all its
+// children.
 func (s *Server) ArmSynchronousCommit(ctx context.Context) error {
 	c, err := s.sessions.Connect(ctx)
 	if err != nil {
@@ -158,8 +161,8 @@ func (s *Server) ArmSynchronousCommit(ctx context.Context) error {
 // pollInterval is how often a step of a promotion is checked. Clients wait meanwhile.
 const pollInterval = 2 * time.Millisecond
 
-// MarkWAL writes a small record into a primary's log, makes it durable here only, and returns a position at or behind it.
-// Standbys answer it at once, which a barrier needs.
+// MarkWAL commits a small WAL record on a primary without waiting for standbys, and returns a position at or after it.
+// Standbys acknowledge the record at once, which a barrier needs.
 func (s *Server) MarkWAL(ctx context.Context) (lsn fsm.LSN, err error) {
 	err = s.sessions.WithConn(ctx, "mark the WAL", func(c *pgx.Conn) error {
 		if err := writeMark(ctx, c); err != nil {
@@ -183,8 +186,8 @@ func writeMark(ctx context.Context, c *pgx.Conn) error {
 	return err
 }
 
-// The startup process is in no list of backends, so that pg_blocking_pids does not know it. Of those who read what the log removes, the oldest
-// snapshots are in the way first; the others may not be at all, and a session without one is not.
+// endBlockingSQL terminates the sessions that block replay. pg_blocking_pids does not know the startup process. In a
+// snapshot conflict only the oldest snapshots are certain to block replay, so only their sessions are terminated.
 const endBlockingSQL = `WITH replay AS (
 		SELECT pid, coalesce(wait_event_type, '') AS kind, coalesce(wait_event, '') AS event FROM pg_stat_activity WHERE backend_type = 'startup'),
 	readers AS (
@@ -199,8 +202,8 @@ const endBlockingSQL = `WITH replay AS (
 		WHERE (r.event LIKE 'RecoveryConflict%' OR r.kind LIKE 'Buffer%') AND d.age = (SELECT max(age) FROM readers))
 	SELECT count(pg_terminate_backend(pid)) FROM blocking WHERE pid <> pg_backend_pid()`
 
-// UnblockReplay lets a standby's replay go on: it is resumed where somebody paused it, and the sessions that are in its way now are ended. Others
-// may be in the way of what follows.
+// UnblockReplay resumes a paused replay, and terminates the sessions that block it now. Other sessions may block it
+// later.
 func (s *Server) UnblockReplay(ctx context.Context) (ended int, err error) {
 	err = s.sessions.WithConn(ctx, "unblock replay", func(c *pgx.Conn) error {
 		if _, err := c.Exec(ctx, "SELECT pg_wal_replay_resume() WHERE pg_is_in_recovery() AND pg_is_wal_replay_paused()"); err != nil {
@@ -214,7 +217,8 @@ func (s *Server) UnblockReplay(ctx context.Context) (ended int, err error) {
 	return ended, err
 }
 
-// resetReplayDelay takes back what ALTER SYSTEM has set: it beats the settings with which a winner replays at once.
+// resetReplayDelay undoes ALTER SYSTEM for the replay delays, which would override the settings of an election's
+// winner.
 func (s *Server) resetReplayDelay(ctx context.Context, c *pgx.Conn) error {
 	rows, err := c.Query(ctx, `SELECT name FROM pg_settings WHERE sourcefile LIKE '%/postgresql.auto.conf'
 		AND name IN ('recovery_min_apply_delay', 'max_standby_streaming_delay', 'max_standby_archive_delay')`)

@@ -25,9 +25,9 @@ type Slots struct {
 	sessions *host.Sessions
 }
 
-// EnsureMembers makes the wanted physical slots, each holding the log from now on, and drops Matriarch's others unless in
-// use. A slot that has lost its log is made anew, and its standby connects again: it may stream through such a slot, which
-// keeps nothing for it. Slots without Matriarch's prefix are never touched.
+// EnsureMembers creates the wanted physical slots, which retain WAL from now on, and drops Matriarch's other slots
+// unless they are active. A slot that has lost its WAL is created again, and its standby is disconnected, because such
+// a slot retains nothing. Slots without Matriarch's prefix are never touched.
 func (s *Slots) EnsureMembers(ctx context.Context, want []string) (created []string, err error) {
 	for _, n := range want {
 		if !strings.HasPrefix(n, pgconf.SlotPrefix) || len(n) > pgconf.MaxName {
@@ -65,7 +65,7 @@ func notNil(s []string) []string {
 	return s
 }
 
-// DropMember drops one of Matriarch's slots, ending the walsender that uses it. A missing slot is no error.
+// DropMember drops one of Matriarch's slots, and terminates the walsender that uses it. A missing slot is not an error.
 func (s *Slots) DropMember(ctx context.Context, name string) error {
 	if !strings.HasPrefix(name, pgconf.SlotPrefix) {
 		return fmt.Errorf("drop slot %q: not a Matriarch slot", name)
@@ -80,8 +80,8 @@ func (s *Slots) DropMember(ctx context.Context, name string) error {
 	})
 }
 
-// TerminateSenders ends the walsenders that use one of the slots or have one of the process ids, waits up to a second for
-// each, and returns how many there were.
+// TerminateSenders terminates the walsenders that use one of the slots or have one of the PIDs. It waits up to a second
+// for each, and returns their number.
 func (s *Slots) TerminateSenders(ctx context.Context, slots []string, pids []int) (n int, err error) {
 	ids := make([]int32, 0, len(pids))
 	for _, p := range pids {
@@ -95,8 +95,8 @@ func (s *Slots) TerminateSenders(ctx context.Context, slots []string, pids []int
 	return n, err
 }
 
-// DropRelaySlots ends the streams of cascading standbys that follow another epoch than keep, and drops their slots, so that they cannot connect again.
-// Without such slots it does not ask the server.
+// DropRelaySlots terminates the streams of cascading standbys that follow an epoch other than keep, and drops their
+// slots so that they cannot reconnect. Without such slots it does not query the server.
 func (s *Slots) DropRelaySlots(ctx context.Context, keep fsm.Epoch) error {
 	const what = "drop the slots of cascading standbys"
 	entries, err := s.host.Account.ReadDir(s.host.DataPath("pg_replslot"))
@@ -129,7 +129,7 @@ func (s *Slots) DropRelaySlots(ctx context.Context, keep fsm.Epoch) error {
 	})
 }
 
-// Create makes a slot that holds the log from now on. A logical one is a failover slot where PostgreSQL knows these.
+// Create creates a slot that retains WAL from now on. A logical slot is a failover slot if PostgreSQL supports that.
 func (s *Slots) Create(ctx context.Context, slot fsm.Slot) error {
 	what := "create slot " + slot.Name
 	if slot.Type == fsm.Physical {
@@ -151,7 +151,7 @@ func (s *Slots) Create(ctx context.Context, slot fsm.Slot) error {
 // failoverSlotsSince is the first major version whose standbys copy logical slots.
 const failoverSlotsSince = 17
 
-// Drop drops a slot that is not in use. A missing one is no error.
+// Drop drops a slot unless it is active. A missing slot is not an error.
 func (s *Slots) Drop(ctx context.Context, name string) error {
 	return s.sessions.WithConn(ctx, "drop slot "+name, func(c *pgx.Conn) error {
 		_, err := c.Exec(ctx, "SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots WHERE slot_name = $1 AND NOT active", name)
@@ -159,8 +159,8 @@ func (s *Slots) Drop(ctx context.Context, name string) error {
 	})
 }
 
-// Advance moves a standby's slot forward. A physical one that is left over from this server's time as a primary forgets which rows its consumer
-// needed: through hot_standby_feedback they would keep VACUUM from working on the present primary.
+// Advance moves a slot on a standby forward. It also resets the xmin of a physical slot that is left from this server's
+// time as a primary. Through hot_standby_feedback that xmin would hold back VACUUM on the present primary.
 func (s *Slots) Advance(ctx context.Context, slot fsm.Slot, to fsm.LSN) error {
 	what := "advance slot " + slot.Name
 	move := func(c *pgx.Conn) error {
@@ -173,8 +173,8 @@ func (s *Slots) Advance(ctx context.Context, slot fsm.Slot, to fsm.LSN) error {
 	return s.sessions.InDatabase(ctx, what, slot.Database, move)
 }
 
-// resetXmin makes a slot anew, as one that keeps no rows. A new one keeps the log from the last checkpoint on: while its consumer stands before
-// that, the old one stays.
+// resetXmin recreates a slot without an xmin. A new slot retains WAL only from the last checkpoint on, so the old slot
+// stays while its consumer is before that checkpoint.
 func resetXmin(ctx context.Context, c *pgx.Conn, name string, to fsm.LSN) error {
 	var keeps bool
 	err := c.QueryRow(ctx, "SELECT EXISTS (SELECT FROM pg_replication_slots WHERE slot_name = $1 AND NOT active AND (xmin IS NOT NULL OR catalog_xmin IS NOT NULL))",
@@ -200,8 +200,8 @@ func resetXmin(ctx context.Context, c *pgx.Conn, name string, to fsm.LSN) error 
 	return errors.Join(err, gone)
 }
 
-// CopyLogical puts the primary's logical slots into the data directory of this stopped standby, each with the snapshot that decoding
-// begins with. One that is here already stays as it is. Both servers have to be of one major version.
+// CopyLogical copies logical slots from the primary into the data directory of this stopped standby, each with the
+// snapshot at which decoding begins. It skips slots that exist here. Both servers must have the same major version.
 func (s *Slots) CopyLogical(ctx context.Context, up host.Upstream, names []string) error {
 	if err := s.host.RequireStopped(); err != nil {
 		return fmt.Errorf("copy slots: %w", err)
@@ -211,7 +211,7 @@ func (s *Slots) CopyLogical(ctx context.Context, up host.Upstream, names []strin
 		return fmt.Errorf("copy slots: %w", err)
 	}
 	defer host.CloseConn(c)
-	// What is on its disk is of its last checkpoint.
+	// The state files are only as recent as the last checkpoint.
 	if _, err := c.Exec(ctx, "CHECKPOINT"); err != nil {
 		return fmt.Errorf("copy slots: checkpoint %s: %w", up.Address(), err)
 	}
@@ -240,7 +240,7 @@ func (s *Slots) copySlot(ctx context.Context, c *pgx.Conn, name string) error {
 	if err != nil {
 		return err
 	}
-	// None is needed where no transaction ran when the slot was made.
+	// No snapshot is needed if no transaction was running when the slot was created.
 	snap := fmt.Sprintf("pg_logical/snapshots/%X-%X.snap", uint32(restart>>32), uint32(restart))
 	if b, err := readRemoteFile(ctx, c, snap); err == nil {
 		if err := s.host.ReplaceFile(s.host.DataPath(snap), b, 0o600); err != nil {
@@ -274,7 +274,7 @@ func readRemoteFile(ctx context.Context, c *pgx.Conn, path string) (b []byte, er
 	return b, err
 }
 
-// Places in a slot's state file that no version from 14 to 16 has moved.
+// These offsets in a slot's state file are the same from PostgreSQL 14 to 16.
 const (
 	slotNameAt    = 16
 	slotRestartAt = 96

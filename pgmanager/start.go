@@ -39,9 +39,9 @@ type StartSpec struct {
 	LogFile string
 }
 
-// Prepare prepares the data directory for a start as standby and returns the command. It refuses a directory of
-// another owner or version and, with ErrUnfinished, one under construction. Apply has to have written the managed files;
-// where it has not, a closed configuration without upstream is written.
+// Prepare prepares the data directory for a start as a standby, and returns the command. It refuses a directory of
+// another owner or version, and returns host.ErrUnfinished for one under construction. If the managed files are
+// missing, it writes a closed configuration without an upstream.
 func (s *Starter) Prepare(ctx context.Context) (StartSpec, error) {
 	if err := s.prepareStart(ctx); err != nil {
 		return StartSpec{}, fmt.Errorf("prepare the start: %w", err)

@@ -11,12 +11,12 @@ import (
 	"matriarch/pgmanager/host"
 )
 
-// keepsWALSQL looks for the segment by its number: PostgreSQL removes segments so, whatever their timeline. The byte at a position lies in the
-// segment that ends behind it, which need not be there before something was written into it.
+// keepsWALSQL looks for a segment by its number, because PostgreSQL removes segments regardless of their timeline. The
+// segment of the current position need not exist before WAL is written to it.
 const keepsWALSQL = `SELECT $1::pg_lsn >= pg_current_wal_lsn() OR EXISTS
 	(SELECT FROM pg_ls_waldir() WHERE substr(name, 9) = substr(pg_walfile_name($1::pg_lsn + 1), 9))`
 
-// KeepsWAL asks the primary up whether it can still send its log from a position on. A standby is no answer.
+// KeepsWAL asks the primary up whether it still has its WAL from a position on. It fails if up is a standby.
 func KeepsWAL(ctx context.Context, s *host.Sessions, up host.Upstream, from fsm.LSN) (kept bool, err error) {
 	c, err := s.ConnectTo(ctx, up)
 	if err != nil {
@@ -29,8 +29,8 @@ func KeepsWAL(ctx context.Context, s *host.Sessions, up host.Upstream, from fsm.
 	return kept, nil
 }
 
-// EndSegment has the primary up begin another segment of its log unless it has come to a position. A standby whose own log ends within a record that
-// nobody has the rest of waits there, for as long as the primary has little to write.
+// EndSegment makes the primary up switch to a new WAL segment unless it has reached the position at. A standby whose
+// WAL ends within a record that the primary never had waits there until the primary's WAL passes that position.
 func EndSegment(ctx context.Context, s *host.Sessions, up host.Upstream, at fsm.LSN) error {
 	c, err := s.ConnectTo(ctx, up)
 	if err != nil {
@@ -39,7 +39,7 @@ func EndSegment(ctx context.Context, s *host.Sessions, up host.Upstream, at fsm.
 	defer host.CloseConn(c)
 	_, err = c.Exec(ctx, "SELECT pg_switch_wal() WHERE pg_current_wal_lsn() < $1::pg_lsn", at.String())
 	if err == nil {
-		err = writeMark(ctx, c) // the segment begins with what is written next
+		err = writeMark(ctx, c) // The new segment begins only with the next record.
 	}
 	if err != nil {
 		return fmt.Errorf("have %s begin another segment of its WAL: %w", up.Address(), err)
@@ -47,10 +47,11 @@ func EndSegment(ctx context.Context, s *host.Sessions, up host.Upstream, at fsm.
 	return nil
 }
 
-// replicationProbeName is the name of a link that ends as soon as it is there.
+// replicationProbeName is the application_name of the connections of ProbeReplication.
 const replicationProbeName = "matriarch try"
 
-// ProbeReplication asks the server up for a stream as this standby does, and says why it gets none; empty: it would.
+// ProbeReplication opens a replication connection to up, as this standby would. It returns the reason for a refusal, or
+// "" if up accepts the connection.
 func ProbeReplication(ctx context.Context, s *host.Sessions, up host.Upstream) string {
 	cfg, err := s.ConnConfigAs(up, s.Host.ReplicationUser, s.Passwords().Replication, s.Host.TLSFilePaths().Replication)
 	if err != nil {
@@ -64,7 +65,7 @@ func ProbeReplication(ctx context.Context, s *host.Sessions, up host.Upstream) s
 	if err != nil {
 		return err.Error()
 	}
-	_ = c.Close(ctx) // it has said what it had to
+	_ = c.Close(ctx) // Only the login matters.
 	return ""
 }
 
@@ -90,11 +91,11 @@ func HasLibrary(ctx context.Context, s *host.Sessions, server host.Upstream, nam
 // SlotSource is what a standby must know of its primary's slots.
 type SlotSource struct {
 	Slots []Slot
-	// Feedback: the primary keeps catalog rows on behalf of the standby whose slot was asked for.
+	// Feedback means that the primary retains catalog rows for the standby whose slot was named.
 	Feedback bool
 }
 
-// QuerySlots asks another server for its slots, and what it keeps for the holder of the physical slot member.
+// QuerySlots returns the slots of another server, and whether it retains catalog rows for the physical slot member.
 func QuerySlots(ctx context.Context, s *host.Sessions, up host.Upstream, member string) (SlotSource, error) {
 	var out SlotSource
 	c, err := s.ConnectTo(ctx, up)

@@ -22,9 +22,9 @@ type lossDetector struct {
 	flushedAt       time.Time     // when recordFlushed last began to write
 }
 
-// trackCheckpoint notices when an older data directory has taken the place of the one that ran here: one restored from a copy, or a former data_dir. It
-// lacks what this node confirmed in the other until it has received all that its primary has. What tells is the latest checkpoint, which only a
-// clone or a rewind takes back.
+// trackCheckpoint records the latest checkpoint, and thereby detects when an older data directory has replaced the one
+// that ran here: a restored copy, or a former data_dir. Only a clone or a rewind legitimately moves the checkpoint
+// back. An older directory may be missing commits that this node has confirmed, until it has caught up with a primary.
 func (d *lossDetector) trackCheckpoint(o Observation, checkpoint fsm.LSN) error {
 	l, err := d.state.Read()
 	if err != nil {
@@ -48,16 +48,17 @@ func (d *lossDetector) trackCheckpoint(o Observation, checkpoint fsm.LSN) error 
 	}
 	select {
 	case d.checkpointWrite <- struct{}{}:
-		go func() { // a slow disk must not make a healthy server seem silent
+		go func() { // A slow disk must not make a healthy server seem silent.
 			defer func() { <-d.checkpointWrite }()
 			err := d.state.Update(func(now *host.LocalState) error {
-				if now.Checkpoint == l.Checkpoint && now.IsOlderCopy == l.IsOlderCopy { // else the data directory is another by now
+				// Otherwise the directory has been replaced meanwhile.
+				if now.Checkpoint == l.Checkpoint && now.IsOlderCopy == l.IsOlderCopy {
 					now.Checkpoint, now.IsOlderCopy, now.OlderCopyID = checkpoint, false, ""
 					now.Directory = d.directoryIdentity()
 				}
 				return nil
 			})
-			if err != nil { // an older copy would be noticed later; nothing that works is to end for that
+			if err != nil { // An older copy would only be detected later, so the server keeps running.
 				d.host.Log.Warn("could not record the data directory's WAL position", "error", err)
 			}
 		}()
@@ -97,10 +98,10 @@ func (d *lossDetector) detectHotCopy(ctx context.Context, l host.LocalState) err
 	})
 }
 
-// directoryIdentity tells a data directory from its copies, wherever they are moved. PG_VERSION is written once, and
-// that of a copy is another file with another birth time. The result is empty if the birth time is unknown.
+// directoryIdentity distinguishes a data directory from its copies, wherever they are moved. PG_VERSION is written
+// once, and the file of a copy has another birth time. The result is empty if the birth time is unknown.
 func (d *lossDetector) directoryIdentity() (id string) {
-	_ = d.host.Account.Do(func() error { // nothing may be concluded from a failed look
+	_ = d.host.Account.Do(func() error { // After an error the identity stays unknown.
 		var st unix.Statx_t
 		err := unix.Statx(unix.AT_FDCWD, d.host.DataPath("PG_VERSION"), 0, unix.STATX_BTIME, &st)
 		if err == nil && st.Mask&unix.STATX_BTIME != 0 {

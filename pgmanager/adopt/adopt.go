@@ -13,9 +13,10 @@ import (
 	"matriarch/pgmanager/settings"
 )
 
-// Adopt makes the data directory fit to be run by Matriarch: our two roles, and for a running server a way in for the manager.
-// Roles of other origin with the same names are refused, and nothing else of the database is touched. After an error the server
-// lets in whom it let in before. It may be repeated.
+// Adopt prepares the data directory for Matriarch. It creates the superuser and the replication role, and lets
+// Matriarch log in to a running server. It refuses existing roles with the same names that Matriarch did not create,
+// and changes nothing else in the database. After an error the server admits the same clients as before. The call can
+// be repeated.
 func (ad *Adopter) Adopt(ctx context.Context, a Adoption) error {
 	adopt := ad.adoptStopped
 	if a.Running {
@@ -45,14 +46,15 @@ func (ad *Adopter) adoptStopped(ctx context.Context, a Adoption) error {
 	if _, err := settings.RunSingleUserIn(ctx, ad.host, ad.host.DataDir, a.ConfigFile, host.MaintenanceDB, sql); err != nil {
 		return fmt.Errorf("create Matriarch's roles in single-user mode: %w", err)
 	}
-	a.HBAFile = "" // ours from the first start on
+	a.HBAFile = "" // The first start already uses the generated file.
 	return ad.saveRecord(a)
 }
 
-// RoleMark tells our roles from the user's.
+// RoleMark is the comment that distinguishes Matriarch's roles from the user's.
 const RoleMark = "made by Matriarch"
 
-// roleSQL makes both roles or none. Every statement has one line, as single-user mode wants it. load hands the verifiers over.
+// roleSQL returns a transaction that creates both roles. Each statement is one line, as single-user mode requires. load
+// returns the statements that fill the table of verifiers.
 func (ad *Adopter) roleSQL(load func(rows [][2]string) string) (string, error) {
 	var b strings.Builder
 	var verifiers [][2]string
@@ -76,7 +78,7 @@ func (ad *Adopter) roleSQL(load func(rows [][2]string) string) (string, error) {
 	return "BEGIN;\n" + host.VerifierTableSQL + ";\n" + load(verifiers) + b.String() + "COMMIT;\n", nil
 }
 
-// adoptRunning makes the roles and opens the way for our superuser; the server is not disturbed.
+// adoptRunning creates the roles and lets the superuser log in, without disturbing the server.
 func (ad *Adopter) adoptRunning(ctx context.Context, a Adoption) error {
 	sql, err := ad.roleSQL(func(rows [][2]string) string {
 		var lines strings.Builder
@@ -88,7 +90,7 @@ func (ad *Adopter) adoptRunning(ctx context.Context, a Adoption) error {
 	if err != nil {
 		return err
 	}
-	if !a.timelineIsCurrent { // the control file is what the group learns the timeline from
+	if !a.timelineIsCurrent { // The group learns the timeline from the control file.
 		sql += "CHECKPOINT;\n"
 	}
 	if _, err := ad.Psql(ctx, a, ad.host.SessionSettings("psql"), sql); err != nil {
@@ -105,7 +107,7 @@ func (ad *Adopter) adoptRunning(ctx context.Context, a Adoption) error {
 
 const admitTimeout = 5 * time.Second
 
-// admitSuperuser puts our lines into the server's own pg_hba.conf and waits until it goes by them.
+// admitSuperuser adds Matriarch's lines to the server's own pg_hba.conf, and waits until the superuser can log in.
 func (ad *Adopter) admitSuperuser(ctx context.Context, a Adoption) error {
 	ctx, cancel := context.WithTimeout(ctx, admitTimeout)
 	defer cancel()
@@ -143,12 +145,12 @@ func (ad *Adopter) saveRecord(a Adoption) error {
 	return ad.host.WriteAdoptionRecord(rec)
 }
 
-// undoAdoption takes back an adoption that failed.
+// undoAdoption reverts an adoption that has failed.
 func (ad *Adopter) undoAdoption() error {
 	return errors.Join(settings.RemoveMemberRules(ad.host), ad.host.SignalReload(), ad.host.RemoveAdoptionRecord())
 }
 
-// copyIdentFile copies identity maps that lie elsewhere into the data directory, with which they come to every node.
+// copyIdentFile copies a pg_ident.conf that lies elsewhere into the data directory, from where clones get it.
 func (ad *Adopter) copyIdentFile(a Adoption) error {
 	to := ad.host.DataPath("pg_ident.conf")
 	if a.IdentFile == "" || a.IdentFile == to || ad.host.Exists(to) {

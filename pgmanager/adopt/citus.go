@@ -13,8 +13,8 @@ import (
 	"matriarch/pgmanager/settings"
 )
 
-// QueryCitus runs a query that returns one JSON value in every database with Citus, and returns a JSON object of the answers by database. A stopped server is asked in
-// single-user mode, where it reaches no other.
+// QueryCitus runs a query that returns one JSON value in every database with Citus. It returns a JSON object that maps
+// the databases to the values. A stopped server runs in single-user mode, where it reaches no other server.
 func (ad *Adopter) QueryCitus(ctx context.Context, a Adoption, query string) (json.RawMessage, error) {
 	var databases []string
 	if strings.Contains(a.configured["shared_preload_libraries"], "citus") {
@@ -41,7 +41,7 @@ func (ad *Adopter) QueryCitus(ctx context.Context, a Adoption, query string) (js
 
 var hexAnswer = regexp.MustCompile(`answer:([0-9a-f]+)`)
 
-// queryValue returns one value. It travels in hex, because single-user mode prints for people.
+// queryValue returns the one value of a query. The value is sent in hex, because single-user mode formats its output.
 func (ad *Adopter) queryValue(ctx context.Context, a Adoption, database, query string) (value []byte, err error) {
 	sql := "SELECT 'answer:' || encode(convert_to((" + strings.ReplaceAll(query, "\n", " ") + ")::text, 'UTF8'), 'hex');\n"
 	var out string

@@ -44,19 +44,19 @@ type Adoption struct {
 	SocketDir  string            // the first of its socket directories; empty if the server cannot use it
 	Port       int               // that it listens on or is configured for
 	HBA        []string          // its lines for clients, without comments; never empty
-	Parameters map[string]string // what its owner has set, for all nodes; and what Matriarch would set otherwise
-	Notes      []string          // what its owner has to know, a sentence each
+	Parameters map[string]string // the owner's settings that all nodes get
+	Notes      []string          // what the owner must know, one sentence each
 	TLS        TLSFiles          // its certificate, when it has one in use
 
-	timelineIsCurrent bool              // the control file knows the timeline
-	configured        map[string]string // what its files and command line set
+	timelineIsCurrent bool              // the control file has the current timeline
+	configured        map[string]string // the settings from its files and its command line
 }
 
-// TLSFiles names the files of a server's own certificate.
+// TLSFiles names the files of the server's own certificate.
 type TLSFiles struct{ CertFile, KeyFile, CAFile string }
 
-// findTLSFiles reads them from its settings; relative paths begin at the data directory. Files that the server's account cannot read are not in use,
-// whatever the settings say: nobody shall read them for it.
+// findTLSFiles takes the files from the server's settings. Relative paths begin at the data directory. Files that the
+// server's account cannot read are not in use, and the agent must not read them on its behalf.
 func (ad *Adopter) findTLSFiles(s map[string]string) (t TLSFiles, notes []string) {
 	if s["ssl"] != "on" {
 		return t, nil
@@ -79,8 +79,8 @@ func (ad *Adopter) findTLSFiles(s map[string]string) (t TLSFiles, notes []string
 	return t, nil
 }
 
-// Inspect looks at the data directory and the server that may run on it, and changes nothing. The error says why it cannot
-// be adopted and what helps.
+// Inspect examines the data directory and the server that may run on it. It changes nothing. An error says why the
+// directory cannot be adopted, and what to do.
 func (ad *Adopter) Inspect(ctx context.Context) (Adoption, error) {
 	a, err := ad.inspect(ctx)
 	if err != nil {
@@ -120,7 +120,7 @@ func (ad *Adopter) inspect(ctx context.Context) (Adoption, error) {
 	return a, nil
 }
 
-// checkAdoptable refuses directories that belong to another account.
+// checkAdoptable refuses a standby, another group's cluster and an unfinished clone or rewind.
 func (ad *Adopter) checkAdoptable(c pgconf.ControlData, running bool) error {
 	standby := ad.host.HasStandbySignal() || ad.host.Exists(ad.host.DataPath("recovery.signal"))
 	if !running {
@@ -142,19 +142,20 @@ func (ad *Adopter) checkAdoptable(c pgconf.ControlData, running bool) error {
 
 var errStandby = errors.New("it is a standby: adopt its primary; this host then joins and clones it")
 
-// inspectedSettings are the settings of an adopted server that something depends on, besides those in adjustable.
+// inspectedSettings lists the settings that an adoption depends on, besides those of adjustableSettings.
 var inspectedSettings = []string{
 	"config_file", "hba_file", "ident_file", "port", "unix_socket_directories", "listen_addresses", "wal_level", "max_wal_senders",
 	"max_replication_slots", "shared_preload_libraries", "synchronous_standby_names", "ssl", "ssl_cert_file", "ssl_key_file", "ssl_ca_file",
 }
 
-// adjustableSettings are the managed settings that the user may choose.
+// adjustableSettings returns the managed settings whose value the user may choose.
 func (ad *Adopter) adjustableSettings() []string {
 	base := pgconf.Settings{Citus: ad.host.Citus}
 	var out []string
 	for name, v := range base.Managed() {
 		base.Parameters = map[string]string{name: v}
-		if base.Validate() == nil && !strings.HasPrefix(name, "citus.") { // those are fixed, and a stopped server does not know them
+		// Citus settings are fixed, and unknown to a stopped server.
+		if base.Validate() == nil && !strings.HasPrefix(name, "citus.") {
 			out = append(out, name)
 		}
 	}
@@ -185,7 +186,7 @@ func (ad *Adopter) inspectStopped(ctx context.Context, a *Adoption) (map[string]
 	return s, nil
 }
 
-// settingsOf asks for settings as a server that starts with that file would have them.
+// settingsOf returns the values that the named settings would have after a start with the given file.
 func (ad *Adopter) settingsOf(ctx context.Context, file string, names []string) (map[string]string, error) {
 	s := map[string]string{}
 	for _, name := range names {
@@ -199,7 +200,7 @@ func (ad *Adopter) settingsOf(ctx context.Context, file string, names []string) 
 	return s, nil
 }
 
-// findConfigFile looks for postgresql.conf where it is configured, and in the options of the last start.
+// findConfigFile looks for postgresql.conf at the configured path, and then in the options of the last start.
 func (ad *Adopter) findConfigFile() string {
 	if ad.host.Exists(ad.host.ConfigFile) {
 		return ad.host.ConfigFile
@@ -230,7 +231,7 @@ const inspectSQL = `SELECT json_build_object('in_recovery', pg_is_in_recovery(),
 	'own', (SELECT json_object_agg(lower(name), current_setting(name)) FROM pg_settings WHERE source IN ('configuration file', 'command line')));
 `
 
-// inspectRunning asks the running server as the OS user that owns it, over its own socket.
+// inspectRunning queries the running server over its socket, as the OS user that owns it.
 func (ad *Adopter) inspectRunning(ctx context.Context, a *Adoption) (map[string]string, error) {
 	if err := ad.findSocket(a); err != nil {
 		return nil, err
@@ -245,7 +246,8 @@ func (ad *Adopter) inspectRunning(ctx context.Context, a *Adoption) (map[string]
 		Settings   map[string]string `json:"settings"`
 		Own        map[string]string `json:"own"`
 	}
-	super, err := ad.Psql(ctx, *a, map[string]string{"role": "none", "local_preload_libraries": ""}, "SHOW is_superuser;\n") // others take a superuser
+	// The usual settings need a superuser.
+	super, err := ad.Psql(ctx, *a, map[string]string{"role": "none", "local_preload_libraries": ""}, "SHOW is_superuser;\n")
 	if err != nil {
 		return nil, ad.loginError(a, err)
 	}
@@ -302,7 +304,7 @@ func (ad *Adopter) loginError(a *Adoption, err error) error {
 		err, role, host.MaintenanceDB, role)
 }
 
-// Psql runs statements in one session of the OS user's; the first error ends it. The answer is without column names.
+// Psql runs statements in one session of the OS user, up to the first error. The output has no column names.
 func (ad *Adopter) Psql(ctx context.Context, a Adoption, settings map[string]string, sql string) (string, error) {
 	return ad.psqlIn(ctx, a, host.MaintenanceDB, settings, sql)
 }

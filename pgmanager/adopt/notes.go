@@ -11,13 +11,13 @@ import (
 	"matriarch/pgmanager/pgconf"
 )
 
-// What standbys need: one sender each and one more while it clones, and a slot each.
+// Each standby needs a walsender, a second one while it is cloned, and a slot.
 const (
 	enoughSenders = 4
 	enoughSlots   = 4
 )
 
-// describeAdoption says what adoption changes, and what has to wait for a restart.
+// describeAdoption returns a sentence for each change that the adoption makes, and for what needs a restart.
 func (ad *Adopter) describeAdoption(a Adoption, s map[string]string) []string {
 	var out []string
 	add := func(format string, args ...any) { out = append(out, fmt.Sprintf(format, args...)) }
@@ -44,7 +44,7 @@ func (ad *Adopter) describeAdoption(a Adoption, s map[string]string) []string {
 	return out
 }
 
-// findRestartReasons names the settings of a running server that keep standbys away and cannot change while it runs.
+// findRestartReasons names the settings of a running server that keep standbys from streaming and need a restart.
 func (ad *Adopter) findRestartReasons(s map[string]string) []string {
 	var out []string
 	few := func(name string, least int) {
@@ -66,7 +66,7 @@ func (ad *Adopter) findRestartReasons(s map[string]string) []string {
 	return out
 }
 
-// listensOn judges by the spelling; other names for the same address count as missing.
+// listensOn compares the addresses as text, so another name for the same address does not match.
 func listensOn(addresses, host string) bool {
 	for a := range strings.SplitSeq(addresses, ",") {
 		ipv6 := strings.Contains(host, ":")

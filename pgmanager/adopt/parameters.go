@@ -12,13 +12,14 @@ import (
 	"matriarch/pgmanager/settings"
 )
 
-// hostSpecific are settings of an adopted server that other nodes do not get: they name files of its host, or are taken over in another way.
+// hostSpecific lists the settings that other nodes do not get. They name files on this host, or are adopted in another
+// way.
 var hostSpecific = []string{
 	"config_file", "data_directory", "hba_file", "ident_file", "external_pid_file", "stats_temp_directory", "krb_server_keyfile",
 	"ssl", "ssl_cert_file", "ssl_key_file", "ssl_ca_file", "ssl_crl_file", "ssl_crl_dir",
 }
 
-// readConfiguredSettings are the settings that the files of a stopped server give, as its next start would take them.
+// readConfiguredSettings returns the settings in the files of a stopped server, with their values at the next start.
 func (ad *Adopter) readConfiguredSettings(ctx context.Context, file string, known map[string]string) (map[string]string, error) {
 	r := settings.Reader{Account: ad.host.Account, Budget: host.MaxConfSize}
 	r.Read(file, 0)
@@ -39,7 +40,7 @@ func (ad *Adopter) readConfiguredSettings(ctx context.Context, file string, know
 	return own, err
 }
 
-// describeChanges says, a line each, which settings of the owner's will not be in force after the next start, and what is.
+// describeChanges returns a sentence for each of the owner's settings that the next start overrides.
 func (ad *Adopter) describeChanges(a Adoption) []string {
 	ours := ad.host.Config
 	if a.SocketDir != "" {
@@ -69,9 +70,10 @@ func (ad *Adopter) describeChanges(a Adoption) []string {
 	return out
 }
 
-// keptParameters keeps what the managed file, which is read last, would otherwise change, and what other nodes would not have.
+// keptParameters returns the settings that the managed file would otherwise override, and those that other nodes would
+// be missing.
 func (ad *Adopter) keptParameters(s, own map[string]string) map[string]string {
-	const room = 16 // databases: a value that is enough for one must not be refused for the next
+	const room = 16 // databases, so that a value is not refused once a database is added
 	managed := pgconf.Settings{Citus: ad.host.Citus}.Managed()
 	out := map[string]string{}
 	for _, name := range slices.Sorted(slices.Values(ad.adjustableSettings())) {

@@ -11,20 +11,21 @@ import (
 	"matriarch/pgmanager/settings"
 )
 
-// Standalone tells how a server goes on without Matriarch.
+// Standalone describes how a released server runs without Matriarch.
 type Standalone struct {
-	Standby    bool     `json:"standby"` // it starts as one, and takes no writes before it is promoted
-	User       string   `json:"user"`    // account that it runs as
+	Standby    bool     `json:"standby"` // it starts as a standby, and must be promoted to accept writes
+	User       string   `json:"user"`    // the OS account that it runs as
 	Start      []string `json:"start"`   // command
 	ConfigFile string   `json:"config_file"`
 	HBAFile    string   `json:"hba_file"`
 }
 
-// standaloneHBA is the name of the access rules, in the data directory: a pg_hba.conf may be there, and is somebody's.
+// standaloneHBA is the name of the access rules in the data directory. A pg_hba.conf there belongs to the user.
 const standaloneHBA = "pg_hba.plain.conf"
 
-// Release makes a stopped server run without Matriarch: with the settings, access rules and certificate that it had, no standby to wait for and none
-// of its slots, which would keep the log for ever. It may be repeated.
+// Release makes a stopped server run without Matriarch. The server keeps its settings, access rules and certificate. It
+// no longer waits for standbys, and loses the slots of the members, which would retain WAL forever. The call can be
+// repeated.
 func (ad *Adopter) Release(ctx context.Context) (Standalone, error) {
 	p, err := ad.release(ctx)
 	if err != nil {
@@ -87,11 +88,11 @@ func (ad *Adopter) release(ctx context.Context) (Standalone, error) {
 	if err != nil {
 		return p, err
 	}
-	a.HBAFile = p.HBAFile // for who takes it back while it runs
+	a.HBAFile = p.HBAFile // The server may be adopted again while it runs.
 	return p, ad.host.WriteAdoptionRecord(a)
 }
 
-// standaloneArchiveSettings gives PostgreSQL the operator's own commands, which the agent ran.
+// standaloneArchiveSettings gives PostgreSQL the operator's archive and restore commands, which the agent used to run.
 func (ad *Adopter) standaloneArchiveSettings() (out []pgconf.Setting) {
 	push, get := ad.files.UserArchiveCommands()
 	if push != "" {
@@ -103,21 +104,21 @@ func (ad *Adopter) standaloneArchiveSettings() (out []pgconf.Setting) {
 	return out
 }
 
-// standaloneRules are the access rules without those for members.
+// standaloneRules returns the access rules without those for members.
 func (ad *Adopter) standaloneRules() []byte {
 	rules := pgconf.RenderHBA(pgconf.HBA{
 		Phase: pgconf.Open, Superuser: ad.host.Superuser, ReplicationUser: ad.host.ReplicationUser,
 		Lines:           ad.files.ConfiguredRules(),
 		ClosedByDefault: ad.files.ClusterParameters().ClosedByDefault, NoTLS: ad.host.LacksTLS(),
 	})
-	_, rules, _ = bytes.Cut(rules, []byte("\n"))   // who wrote them does not matter any more
-	if ad.host.Account.Name == ad.host.Superuser { // it has the data, and logs in without a password as before
+	_, rules, _ = bytes.Cut(rules, []byte("\n"))   // Drop the comment that names Matriarch.
+	if ad.host.Account.Name == ad.host.Superuser { // The owner of the data logs in without a password, as before.
 		rules = append([]byte("local all "+pgconf.QuoteIdent(ad.host.Superuser)+" peer\n"), rules...)
 	}
 	return rules
 }
 
-// copyCertificate copies the server's certificate to where the data directory is: clients may insist on TLS.
+// copyCertificate copies the server's certificate into the data directory, because clients may require TLS.
 func (ad *Adopter) copyCertificate() ([]pgconf.Setting, error) {
 	if !ad.host.TLS {
 		return nil, nil

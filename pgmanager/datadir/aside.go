@@ -13,10 +13,11 @@ import (
 	"matriarch/pgmanager/host"
 )
 
-// ErrNoRoom means that a clone, or the log set aside before a rewind, would not fit on the disk.
+// ErrNoRoom means that a copy, or the WAL that a rewind sets aside, would not fit on the disk.
 var ErrNoRoom = errors.New("not enough room")
 
-// ErrAsideFull means that as many data directories as allowed are kept aside, and each may hold the only copy of something.
+// ErrAsideFull means that the limit of set-aside data directories is reached, and that each may hold the only copy of a
+// write.
 var ErrAsideFull = errors.New("too many data directories are kept aside")
 
 // Aside is a data directory that a clone replaced.
@@ -25,10 +26,10 @@ type Aside struct {
 	Note host.SetAsideNote
 }
 
-// noteFile lies in the directory that is set aside. PostgreSQL does not mind it.
+// noteFile holds the note in a set-aside directory. PostgreSQL ignores it.
 const noteFile = "matriarch-set-aside.json"
 
-// ListSetAside lists the data directories kept aside, the oldest first. One without a note is never a prefix.
+// ListSetAside lists the set-aside data directories, oldest first. A directory without a note is never a prefix.
 func (d *Dir) ListSetAside() ([]Aside, error) {
 	paths, err := d.asideDirs()
 	if err != nil {
@@ -45,7 +46,7 @@ func (d *Dir) ListSetAside() ([]Aside, error) {
 	return out, nil
 }
 
-// asideDirs lists their paths, by name, which ends in the time.
+// asideDirs returns the paths of the set-aside data directories, ordered by the timestamp in their names.
 func (d *Dir) asideDirs() (out []string, err error) {
 	p, err := d.Locate()
 	if err != nil {
@@ -67,10 +68,11 @@ func (d *Dir) asideDirs() (out []string, err error) {
 	return out, err
 }
 
-// asideMark stands between the name of a data directory and the time when it was set aside.
+// asideMark separates the name of a data directory from the time at which it was set aside.
 const asideMark = ".set-aside-"
 
-// AsidePaths lists all that is kept aside: data directories, and the log saved before rewinds. What cannot be looked at is left out.
+// AsidePaths lists the set-aside data directories and the WAL that was saved before rewinds. It skips what it cannot
+// read.
 func (d *Dir) AsidePaths() []string {
 	out, _ := d.asideDirs()
 	logs, _ := os.ReadDir(d.host.SetAsideWALDir())
@@ -80,7 +82,7 @@ func (d *Dir) AsidePaths() []string {
 	return out
 }
 
-// AsideFull reports whether as many are kept as allowed, and none may be deleted unseen: a clone that replaces data would be refused.
+// AsideFull reports whether a clone that replaces data would be refused with ErrAsideFull.
 func (d *Dir) AsideFull() bool {
 	all, err := d.ListSetAside()
 	kept := 0
@@ -92,8 +94,8 @@ func (d *Dir) AsideFull() bool {
 	return err == nil && d.host.SetAsideLimit > 0 && kept >= d.host.SetAsideLimit
 }
 
-// CheckFits reports why a clone could not be made now: ErrNoRoom, ErrAsideFull or ErrMountPoint, and which directories have to be deleted first. It
-// changes nothing.
+// CheckFits returns ErrNoRoom, ErrAsideFull or ErrMountPoint if a clone could not be built now. Otherwise it returns
+// the set-aside directories that must be deleted first. It changes nothing.
 func (d *Dir) CheckFits(l Layout) (spare []string, err error) {
 	if err := d.checkLayout(l); err != nil {
 		return nil, err
@@ -133,7 +135,7 @@ func (d *Dir) CheckFits(l Layout) (spare []string, err error) {
 	return spare, nil
 }
 
-// MakeRoom deletes what fits found to be of no use any more, and looks again.
+// MakeRoom plans a clone, and deletes the set-aside directories that CheckFits names.
 func (d *Dir) MakeRoom(ctx context.Context, src Footprint, one OneCopy) (Layout, error) {
 	l, err := d.PlanClone(ctx, src, one)
 	if err != nil {

@@ -11,9 +11,10 @@ import (
 	"matriarch/pgmanager/host"
 )
 
-// Disks looks at the file systems of the data directory and of its log; one that is not there is left out. It may hang with its disk.
+// Disks returns the state of the file systems of the data directory and of pg_wal. It skips a missing directory, and
+// may hang if a disk hangs.
 func (d *Dir) Disks() (out []fsm.Disk) {
-	_ = d.host.Account.Do(func() error { // it always answers
+	_ = d.host.Account.Do(func() error { // The function never fails.
 		out = d.statDisks()
 		return nil
 	})
@@ -40,8 +41,9 @@ func (d *Dir) statDisks() []fsm.Disk {
 		if fs.Files > 0 {
 			usage.Inodes = int64(fs.Ffree)
 		}
-		// It writes nothing new, and yet finds a file system that has stopped to write: after an error some say so in no other way.
-		if err := host.SyncDir(path); err != nil && !errors.Is(err, unix.EINVAL) { // some have no such thing for directories
+		// A sync writes nothing new, but detects a file system that has stopped writing after an error.
+		// Some file systems cannot sync a directory.
+		if err := host.SyncDir(path); err != nil && !errors.Is(err, unix.EINVAL) {
 			usage.Errno = ErrnoName(err)
 		}
 		out = append(out, usage)
@@ -49,6 +51,7 @@ func (d *Dir) statDisks() []fsm.Disk {
 	return out
 }
 
+// ErrnoName returns the name of the system error that err wraps, or "".
 func ErrnoName(err error) string {
 	if no, ok := errors.AsType[syscall.Errno](err); ok {
 		return unix.ErrnoName(no)

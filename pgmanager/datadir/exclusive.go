@@ -9,11 +9,11 @@ import (
 	"matriarch/pgmanager/host"
 )
 
-// CancelExclusiveBackup does after a crash what PostgreSQL 14 does when it stops during an exclusive backup: it renames backup_label. With that
-// file the server would wait for ever for the end of the backup.
+// CancelExclusiveBackup renames backup_label after a crash, as PostgreSQL 14 does when it is stopped during an
+// exclusive backup. With that file the server would wait forever for the end of the backup.
 //
-// A restored backup needs its label, so the label stays unless a server died here and the file is as
-// that server wrote it (tools that restore files set their times).
+// A restored backup needs its label. So the label is renamed only if a server crashed here and the file is as that
+// server wrote it. Tools that restore files set their modification times.
 func (d *Dir) CancelExclusiveBackup() error {
 	if method, _ := d.host.ReadBackupLabel(d.host.DataDir, "BACKUP METHOD"); method != "pg_start_backup" || !d.crashedHere() {
 		return nil
@@ -34,7 +34,8 @@ func (d *Dir) CancelExclusiveBackup() error {
 	return nil
 }
 
-// crashedHere reports whether postmaster.pid is that of a server which ran on these very files. Those of a copy are younger than the server's start.
+// crashedHere reports whether postmaster.pid comes from a server that ran on these very files. The files of a copy are
+// newer than the start of the server.
 func (d *Dir) crashedHere() bool {
 	pid, perr := d.host.ReadPidFile(d.host.DataDir)
 	info, err := d.host.Account.Stat(d.host.DataPath("PG_VERSION"))

@@ -24,40 +24,41 @@ type Footprint struct {
 	Tablespaces []Tablespace
 }
 
-// Tablespace is one that lies outside of the source's data directory.
+// Tablespace is a tablespace outside of the data directory.
 type Tablespace struct {
 	OID  string
 	Path string
 	Size int64 // bytes
 }
 
-// Layout says where a clone is made: as the data directory that it will replace lies, each part on the disk that the operator chose for it.
+// Layout says where a new copy is built. It follows the data directory, so that each part stays on the disk that the
+// operator has chosen.
 type Layout struct {
 	Place  Place
 	Dir    string           // the new data directory, beside the old one
-	Stamp  string           // names all that belongs to it
-	WAL    string           // folder for its log; empty: inside
+	Stamp  string           // is part of the names of its directories
+	WAL    string           // the directory for its pg_wal; empty if pg_wal is not a link
 	Spaces []tablespaceMove // tablespaces
 	Needs  []SpaceNeed
 
-	Places        map[string]string // where the old directory has pg_wal, and its tablespaces by OID
+	Places        map[string]string // the old locations of pg_wal and, by OID, of the tablespaces
 	TablespaceMap map[string]string // see Config.TablespaceMap
-	DeletesOld    bool              // the old directory goes first
+	DeletesOld    bool              // the old data directory is deleted before the copy is built
 }
 
-// CloneSuffix lies beside the data directory.
+// CloneSuffix is appended to the name of the data directory while a clone is built.
 const CloneSuffix = ".clone"
 
-// tablespaceMove is a tablespace of the source's, and its folder here.
+// tablespaceMove maps the location of a tablespace on the source to its directory here.
 type tablespaceMove struct{ from, To string }
 
-// SpaceNeed is how many bytes one part takes on the disk of a folder.
+// SpaceNeed is the number of bytes that one part needs on the file system of a directory.
 type SpaceNeed struct {
 	Dir  string
 	Size int64
 }
 
-// PlanLayout lays out a clone of src. A tablespace that this node does not have yet lies where the source has it.
+// PlanLayout lays out a copy of src. A tablespace that is new to this node gets the location that it has on the source.
 func (d *Dir) PlanLayout(src Footprint) (Layout, error) {
 	p, err := d.Locate()
 	if err != nil {
@@ -93,13 +94,13 @@ func (d *Dir) PlanLayout(src Footprint) (Layout, error) {
 	return l, nil
 }
 
-// TablespaceDir names the new folder of a tablespace that the source has at location.
+// TablespaceDir returns the new directory of a tablespace that the source has at location.
 func (l Layout) TablespaceDir(oid, location string) string {
 	dir := cmp.Or(l.Places[oid], ConfiguredLocation(location))
 	return ManagedDirFor(cmp.Or(l.TablespaceMap[dir], dir), oid, l.Stamp)
 }
 
-// Dirs are all that the clone makes.
+// Dirs returns all directories of the copy, beginning with its data directory.
 func (l Layout) Dirs() []string {
 	out := []string{l.Dir}
 	if l.WAL != "" {
@@ -111,7 +112,7 @@ func (l Layout) Dirs() []string {
 	return out
 }
 
-// BaseBackupArgs tells pg_basebackup.
+// BaseBackupArgs returns the options that make pg_basebackup use the layout.
 func (l Layout) BaseBackupArgs() (out []string) {
 	if l.WAL != "" {
 		out = append(out, "--waldir="+l.WAL)
@@ -123,7 +124,7 @@ func (l Layout) BaseBackupArgs() (out []string) {
 	return out
 }
 
-// checkLayout reports why a clone could not be made so. It changes nothing.
+// checkLayout returns an error if the directories of the layout could not be created. It changes nothing.
 func (d *Dir) checkLayout(l Layout) error {
 	if err := d.CheckReplaceable(l.Place); err != nil {
 		return err
@@ -136,13 +137,13 @@ func (d *Dir) checkLayout(l Layout) error {
 	return nil
 }
 
-// DiskUsage is what a clone takes of one file system.
+// DiskUsage is the space that a copy needs on one file system.
 type DiskUsage struct {
-	dir        string // one folder on it
+	dir        string // a directory on the file system
 	Free, Need int64  // bytes
 }
 
-// sumPerDisk adds up what lies on the same one.
+// sumPerDisk adds up the needs on each file system.
 func (d *Dir) sumPerDisk(needs []SpaceNeed) ([]DiskUsage, error) {
 	var out []DiskUsage
 	index := map[uint64]int{}
@@ -166,7 +167,7 @@ func (d *Dir) sumPerDisk(needs []SpaceNeed) ([]DiskUsage, error) {
 	return out, nil
 }
 
-// statDisk tells which file system a folder, or the first above it that is there, is on, and how many bytes are free.
+// statDisk returns the device and the free bytes of the file system of dir, or of its nearest ancestor that exists.
 func statDisk(dir string) (dev uint64, free int64, err error) {
 	for {
 		var st unix.Stat_t
@@ -189,14 +190,14 @@ func statDisk(dir string) (dev uint64, free int64, err error) {
 // OneCopy says whether a clone deletes the data directory before it begins.
 type OneCopy int
 
-// The choices.
+// These are the values of OneCopy.
 const (
 	KeepOld       OneCopy = iota
-	DeleteIfShort         // where both do not fit
+	DeleteIfShort         // delete the old data if both copies do not fit
 	DeleteFirst
 )
 
-// PlanClone lays out a clone, and decides whether the old data goes first.
+// PlanClone lays out a clone, and decides whether the old data is deleted first.
 func (d *Dir) PlanClone(ctx context.Context, src Footprint, one OneCopy) (Layout, error) {
 	l, err := d.PlanLayout(src)
 	if err != nil || one == KeepOld || !d.host.HasData() {
@@ -213,7 +214,7 @@ func (d *Dir) PlanClone(ctx context.Context, src Footprint, one OneCopy) (Layout
 	return l, err
 }
 
-// SizeOf adds up the files in some folders, without those of other copies. It is an estimate: what cannot be read does not count.
+// SizeOf estimates the size of the files in some directories. It skips other copies, and whatever it cannot read.
 func (d *Dir) SizeOf(ctx context.Context, dirs ...string) (size int64) {
 	for _, dir := range dirs {
 		entries, _ := d.host.Account.ReadDir(dir)
@@ -234,7 +235,8 @@ func (d *Dir) SizeOf(ctx context.Context, dirs ...string) (size int64) {
 	return size
 }
 
-// PlanRestore lays it out as the data directory lies, and reports whether there is room. Tablespaces count with their present size.
+// PlanRestore lays out a restored copy of size bytes, and returns ErrNoRoom if it does not fit. Tablespaces count with
+// their present size.
 func (d *Dir) PlanRestore(ctx context.Context, size int64) (Layout, error) {
 	var now Footprint
 	old, err := d.ListParts(d.host.DataDir)
@@ -262,18 +264,20 @@ func (d *Dir) PlanRestore(ctx context.Context, size int64) (Layout, error) {
 	return l, err
 }
 
-// RestoreSuffix lies beside the data directory.
+// RestoreSuffix is appended to the name of the data directory for a restored copy.
 const RestoreSuffix = ".restore"
 
+// FreeBytes returns the free space on the file system of dir.
 func FreeBytes(dir string) (int64, error) {
 	_, free, err := statDisk(dir)
 	return free, err
 }
 
-// backupSlack is what a base backup takes beside the tables: the log meanwhile, and what is written until it ends.
+// backupSlack is the room for the WAL and the data that are written during a base backup.
 const backupSlack = 64 << 20
 
-// WatchUnpack reports the size of the folders into which a tool restores a backup, until stop has returned. So it works with any tool.
+// WatchUnpack reports the size of the directories into which a backup is restored, until stop has returned. Measuring
+// the directories works with every backup tool.
 func (d *Dir) WatchUnpack(ctx context.Context, dir string, spaces map[string]string, report func(size int64)) (stop func()) {
 	dirs := slices.AppendSeq([]string{dir}, maps.Values(spaces))
 	return PollUntilStopped(ctx, func(ctx context.Context) {
@@ -283,7 +287,7 @@ func (d *Dir) WatchUnpack(ctx context.Context, dir string, spaces map[string]str
 	})
 }
 
-// PollUntilStopped calls look every second until stop has returned; less often if looking takes long, as it does with many files.
+// PollUntilStopped calls look every second until stop has returned. It calls less often if look is slow.
 func PollUntilStopped(ctx context.Context, look func(context.Context)) (stop func()) {
 	ctx, cancel := context.WithCancel(ctx)
 	var running sync.WaitGroup

@@ -32,16 +32,16 @@ func NewDir(h *host.Host, state *host.StateStore) *Dir {
 	return &Dir{host: h, state: state}
 }
 
-// ErrMountPoint means that the data directory, or its pg_wal, is a mount point: nothing can take its place.
+// ErrMountPoint means that the data directory or its pg_wal is a mount point, which a rename cannot replace.
 var ErrMountPoint = errors.New("a mount point is where a clone has to put a directory")
 
-// Place is where the data directory lies. What replaces it, and what is kept of it, lies beside it, on the same disk.
+// Place is the real location of the data directory. New copies and old ones lie beside it, on the same file system.
 type Place struct {
-	Path           string // no link, unlike Config.DataDir
-	RootControlled bool   // root alone decided on that: else no step around it has more rights than PostgreSQL's account
+	Path           string // has no symbolic links, unlike Config.DataDir
+	RootControlled bool   // only root can change the path; otherwise work there uses PostgreSQL's account
 }
 
-// Locate follows the links in the place of the data directory.
+// Locate resolves the symbolic links in the path of the data directory.
 func (d *Dir) Locate() (Place, error) { return locate(d.host.Account, d.host.DataDir) }
 
 func locate(as account.Account, dataDir string) (Place, error) {
@@ -58,7 +58,7 @@ func locate(as account.Account, dataDir string) (Place, error) {
 	return Place{dir, sure}, nil
 }
 
-// resolveLinks resolves a path whose end may be missing.
+// resolveLinks resolves a path whose last elements may be missing.
 func resolveLinks(path string) (string, error) {
 	real, err := filepath.EvalSymlinks(path)
 	if !errors.Is(err, fs.ErrNotExist) || path == "/" {
@@ -74,7 +74,7 @@ func resolveLinks(path string) (string, error) {
 	return filepath.Join(dir, filepath.Base(path)), err
 }
 
-// doBeside runs f, which makes, renames or removes folders beside the data directory.
+// doBeside runs f with the rights that creating, renaming or removing directories beside the data directory needs.
 func (d *Dir) doBeside(p Place, f func() error) error {
 	if !p.RootControlled {
 		return d.host.Account.Do(f)
@@ -82,7 +82,7 @@ func (d *Dir) doBeside(p Place, f func() error) error {
 	return d.host.Account.At(filepath.Dir(p.Path), f)
 }
 
-// CheckReplaceable reports why no other directory could take the place of this one. It leaves nothing behind.
+// CheckReplaceable returns an error if no other directory could replace the data directory. It leaves nothing behind.
 func (d *Dir) CheckReplaceable(p Place) error {
 	err := d.host.Account.Do(func() error { return CheckNoMounts(p.Path) })
 	if err != nil {
@@ -96,7 +96,7 @@ func (d *Dir) CheckReplaceable(p Place) error {
 	return nil
 }
 
-// probeWritable makes a folder in dir, or in the first above it that is there, and removes it again.
+// probeWritable creates and removes a directory in dir, or in its nearest ancestor that exists.
 func probeWritable(dir string) error {
 	made, err := os.MkdirTemp(dir, ".matriarch-probe-")
 	if errors.Is(err, fs.ErrNotExist) && dir != "/" {
@@ -108,7 +108,8 @@ func probeWritable(dir string) error {
 	return os.Remove(made)
 }
 
-// CheckNotMountPoint reports whether a data directory is a mount point: ErrMountPoint. osUser is the account that PostgreSQL runs as; empty: found as New does.
+// CheckNotMountPoint returns ErrMountPoint if a data directory or its pg_wal is a mount point. osUser is passed to
+// host.AccountFor.
 func CheckNotMountPoint(osUser, dataDir string) error {
 	as, err := host.AccountFor(osUser, dataDir)
 	if err != nil {
@@ -116,7 +117,7 @@ func CheckNotMountPoint(osUser, dataDir string) error {
 	}
 	p, err := locate(as, dataDir)
 	if errors.Is(err, unix.ENOTDIR) {
-		return nil // there is a file on the way: whoever makes the folder says where
+		return nil // The path leads through a file. Creating the directory reports that.
 	}
 	if err != nil {
 		return err
@@ -124,7 +125,8 @@ func CheckNotMountPoint(osUser, dataDir string) error {
 	return as.Do(func() error { return CheckNoMounts(p.Path) })
 }
 
-// CheckNoMounts refuses a data directory in whose place, or in that of its log, something is mounted. What is not there is no mount point.
+// CheckNoMounts returns an error if the data directory dir or its pg_wal is a mount point. A clone replaces both by
+// renaming, which fails on a mount point.
 func CheckNoMounts(dir string) error {
 	if mounted, err := isMountPoint(dir); mounted || err != nil {
 		return cmp.Or(err, fmt.Errorf("%w: nothing can take the place of %s: set data_dir to a directory in it, for instance %s; what is there already is moved into that while PostgreSQL is stopped",
@@ -156,22 +158,23 @@ func isMountPoint(dir string) (bool, error) {
 	return up.Dev_major != st.Dev_major || up.Dev_minor != st.Dev_minor, nil
 }
 
-// Part is a piece of a data directory that lies elsewhere: its log, or a tablespace.
+// Part is a part of a data directory that lies elsewhere: pg_wal or a tablespace.
 type Part struct {
 	Link string // in the data directory
-	Dir  string // where it leads
+	Dir  string // the target of the link
 }
 
-// managedPrefix begins the names of the folders that parts of data directories have, inside the place that the operator chose for them. A link
-// leads to each, so that no part is ever shared between a data directory in use and one that was set aside.
+// managedPrefix begins the name of the directory that Matriarch creates for a part, inside the location that the
+// operator has configured. Each copy has its own, so the data directory shares no part with one that was set aside.
 const managedPrefix = "matriarch-"
 
-// managedPattern is what ManagedDirFor makes; an operator may have folders with a name that only begins so.
+// managedPattern matches the names that ManagedDirFor returns. An operator's directories may have the same prefix.
 var managedPattern = regexp.MustCompile(`^` + managedPrefix + `(wal|\d+)-\d{8}T\d{6}\.\d{3}Z(-old)?$`)
 
+// IsManagedDir reports whether Matriarch has created dir for a part.
 func IsManagedDir(dir string) bool { return managedPattern.MatchString(filepath.Base(dir)) }
 
-// ConfiguredLocation is the place that the operator chose for a part.
+// ConfiguredLocation returns the location that the operator has configured for the part in dir.
 func ConfiguredLocation(dir string) string {
 	if IsManagedDir(dir) {
 		return filepath.Dir(dir)
@@ -179,12 +182,12 @@ func ConfiguredLocation(dir string) string {
 	return dir
 }
 
-// ManagedDirFor names a new folder for a part: wal, or the tablespace's number.
+// ManagedDirFor returns the path of a new directory for a part, which is "wal" or the OID of a tablespace.
 func ManagedDirFor(chosen, part, stamp string) string {
 	return filepath.Join(chosen, managedPrefix+part+"-"+stamp)
 }
 
-// ListParts lists what a data directory has elsewhere.
+// ListParts lists the parts of the data directory dir that lie elsewhere.
 func (d *Dir) ListParts(dir string) (out []Part, err error) {
 	err = d.host.Account.Do(func() error {
 		links := []string{filepath.Join(dir, host.WALDirName)}
@@ -200,7 +203,7 @@ func (d *Dir) ListParts(dir string) (out []Part, err error) {
 		for _, link := range links {
 			to, err := os.Readlink(link)
 			switch {
-			case errors.Is(err, unix.EINVAL), errors.Is(err, fs.ErrNotExist): // it lies inside
+			case errors.Is(err, unix.EINVAL), errors.Is(err, fs.ErrNotExist): // The part is not a link.
 				continue
 			case err != nil:
 				return err
@@ -217,9 +220,9 @@ func (d *Dir) ListParts(dir string) (out []Part, err error) {
 	return out, nil
 }
 
-// isolateParts moves the parts of a stopped data directory from where the operator wants them into folders of its own. What comes after it there, a
-// tablespace made anew in the same place for instance, then meets nothing old. Begun again it goes on where it was. What another server uses, too,
-// or what cannot be moved, on a broken disk perhaps, stays where it is.
+// isolateParts moves the parts of a stopped data directory from their configured locations into managed directories. A
+// tablespace that is later created in the same location then finds no old files. The call can be repeated after a
+// crash. A part stays in place if another server uses it, or if it cannot be moved.
 func (d *Dir) isolateParts(dir, stamp string) {
 	all, err := d.ListParts(dir)
 	if err != nil {
@@ -244,12 +247,12 @@ func (d *Dir) isolateParts(dir, stamp string) {
 	}
 }
 
-// isWALEntry tells what PostgreSQL has in pg_wal from whatever else may lie on a disk of its own.
+// isWALEntry distinguishes PostgreSQL's entries in pg_wal from other entries at the top of a file system.
 func isWALEntry(e fs.DirEntry) bool {
 	return e.Type().IsRegular() || e.Name() == "archive_status" || e.Name() == "summaries"
 }
 
-// movePart does first what can fail.
+// movePart moves the selected entries of a part and redirects its link. The steps that may fail come first.
 func movePart(p Part, to string, mine func(fs.DirEntry) bool) error {
 	entries, err := os.ReadDir(p.Dir)
 	if err != nil {
@@ -279,8 +282,8 @@ func movePart(p Part, to string, mine func(fs.DirEntry) bool) error {
 	return host.RenameDurably(next, p.Link)
 }
 
-// isUsedByServer reports whether a PostgreSQL that runs on this host has a part of its data directory in dir. Nodes that share a host can have the same place
-// for a tablespace by mistake.
+// isUsedByServer reports whether a running PostgreSQL server on this host has a part in dir. Nodes that share a host
+// may have been given the same location for a tablespace by mistake.
 func (d *Dir) isUsedByServer(dir string) (used bool, err error) {
 	entries, err := os.ReadDir("/proc")
 	if err != nil {
@@ -295,7 +298,7 @@ func (d *Dir) isUsedByServer(dir string) (used bool, err error) {
 		cwd := filepath.Join("/proc", e.Name(), "cwd")
 		to, err := os.Readlink(cwd)
 		if err != nil || seen[to] {
-			continue // it has ended, or is no server: that one can be looked at
+			continue // The process has ended, or is not a server: a server could be inspected.
 		}
 		seen[to] = true
 		theirs, err := d.ListParts(cwd)
@@ -306,9 +309,9 @@ func (d *Dir) isUsedByServer(dir string) (used bool, err error) {
 	return false, nil
 }
 
-// AnyPartIn reports whether one of the parts lies in dir.
+// AnyPartIn reports whether one of the parts is the directory dir.
 func (d *Dir) AnyPartIn(parts []Part, dir string) (yes bool) {
-	_ = d.host.Account.Do(func() error { // what is not there is nowhere
+	_ = d.host.Account.Do(func() error { // A missing directory has no parts.
 		at, err := os.Stat(dir)
 		if err != nil {
 			return err
@@ -323,7 +326,7 @@ func (d *Dir) AnyPartIn(parts []Part, dir string) (yes bool) {
 	return yes
 }
 
-// Discard removes a directory that was set aside, with the folders that its parts have for themselves.
+// Discard removes a data directory that was set aside, and the managed directories of its parts.
 func (d *Dir) Discard(p Place, aside string) error {
 	old, err := d.ListParts(aside)
 	if err != nil {
@@ -344,7 +347,8 @@ func (d *Dir) Discard(p Place, aside string) error {
 	return d.RemoveBeside(p, aside)
 }
 
-// RemoveBeside removes a folder beside the data directory: what is in it with the rights of PostgreSQL's account, and then the folder itself.
+// RemoveBeside removes a directory beside the data directory. It removes the contents with the rights of PostgreSQL's
+// account.
 func (d *Dir) RemoveBeside(p Place, path string) error {
 	left := d.host.Account.Do(func() error { return os.RemoveAll(path) })
 	err := d.doBeside(p, func() error { return os.Remove(path) })
@@ -354,7 +358,8 @@ func (d *Dir) RemoveBeside(p Place, path string) error {
 	return errors.Join(left, err)
 }
 
-// CheckPartsNotShared reports where a part of the data directory lies beside parts of others. pg_rewind would delete those.
+// CheckPartsNotShared returns an error if the location of a part also holds parts of other copies, which pg_rewind
+// would delete.
 func (d *Dir) CheckPartsNotShared() error {
 	all, err := d.ListParts(d.host.DataDir)
 	if err != nil {
@@ -372,8 +377,8 @@ func (d *Dir) CheckPartsNotShared() error {
 	return nil
 }
 
-// DataSystemID returns the system identifier of the database cluster in a data directory, and "" when the directory is empty or
-// missing. Anything else in it is an error. osUser is the account that PostgreSQL runs as; empty: found as New does.
+// DataSystemID returns the system identifier of the cluster in a data directory, or "" if the directory is empty or
+// missing. Any other content is an error. osUser is passed to host.AccountFor.
 func DataSystemID(osUser, dataDir string) (string, error) {
 	as, err := host.AccountFor(osUser, dataDir)
 	if err != nil {

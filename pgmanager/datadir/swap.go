@@ -11,7 +11,8 @@ import (
 	"matriarch/pgmanager/host"
 )
 
-// Replace puts a finished clone in the place of the data directory. From the record on there is only forward: see Resume.
+// Replace puts a finished copy in the place of the data directory. Once the swap is recorded it cannot be undone, and
+// ResumeSwap completes it after a crash.
 func (d *Dir) Replace(s host.Swap) error {
 	st, err := d.host.Account.Stat(s.From)
 	if err != nil {
@@ -28,11 +29,11 @@ func (d *Dir) Replace(s host.Swap) error {
 	return d.swap(s)
 }
 
-// errSwapLost means that the finished clone was taken away before it was in place.
+// errSwapLost means that the finished copy was removed before it was in place.
 var errSwapLost = errors.New("the finished clone is gone")
 
-// ResumeSwap ends what a crash interrupted while a finished clone took the place of the data directory, and reports whether there was anything to end.
-// It needs no other server. What a clone left that did not get so far is removed in the background.
+// ResumeSwap completes a swap that a crash has interrupted, and reports whether there was one. It needs no other
+// server. The remains of an incomplete clone are removed in the background.
 func (d *Dir) ResumeSwap() (done bool, err error) {
 	l, err := d.state.Read()
 	if err != nil {
@@ -62,7 +63,7 @@ func (d *Dir) ResumeSwap() (done bool, err error) {
 	return true, nil
 }
 
-// swap looks at what is there before each step, so that it can begin again at any.
+// swap checks the state of the directories before each step, so that it can be repeated after a crash.
 func (d *Dir) swap(s host.Swap) error {
 	p, err := d.Locate()
 	if err != nil {
@@ -90,7 +91,7 @@ func (d *Dir) swap(s host.Swap) error {
 	return d.state.MarkFinished(s.SystemID, s.Lineage)
 }
 
-// inodeOf is that of a folder beside the data directory; 0: it is not there.
+// inodeOf returns the inode of a directory beside the data directory, or 0 if the directory is missing.
 func (d *Dir) inodeOf(p Place, path string) (n uint64, err error) {
 	err = d.doBeside(p, func() error {
 		st, err := os.Lstat(path)
@@ -105,7 +106,7 @@ func (d *Dir) inodeOf(p Place, path string) (n uint64, err error) {
 	return n, err
 }
 
-// moveAside renames the data directory, with its parts in folders of their own. An empty one goes.
+// moveAside renames the data directory, after moving its parts into managed directories. It removes an empty one.
 func (d *Dir) moveAside(p Place, s host.Swap) error {
 	empty, err := host.IsEmptyDir(d.host.Account, p.Path)
 	if err != nil {
@@ -114,7 +115,7 @@ func (d *Dir) moveAside(p Place, s host.Swap) error {
 	if empty {
 		return d.doBeside(p, func() error { return os.Remove(p.Path) })
 	}
-	if err := d.writeNote(s.Note); err != nil { // without one it counts as the only copy of something
+	if err := d.writeNote(s.Note); err != nil { // Without a note the directory is never deleted.
 		d.host.Log.Warn("could not write the note for the old data directory", "error", err)
 	}
 	d.isolateParts(p.Path, s.Stamp+"-old")
@@ -126,7 +127,8 @@ func (d *Dir) moveAside(p Place, s host.Swap) error {
 	return nil
 }
 
-// CreateSibling creates an empty folder of ours beside the data directory; what an interrupted run left there goes.
+// CreateSibling creates an empty directory beside the data directory. It removes what an interrupted run has left
+// there.
 func (d *Dir) CreateSibling(path string) error {
 	p, err := d.Locate()
 	if err != nil {
@@ -138,7 +140,7 @@ func (d *Dir) CreateSibling(path string) error {
 	return d.host.MakeDirWith(func(f func() error) error { return d.doBeside(p, f) }, path, 0o700)
 }
 
-// MoveIn puts a finished folder in the place of a data directory that is empty or not there.
+// MoveIn puts a finished directory in the place of a data directory that is empty or missing.
 func (d *Dir) MoveIn(tmp string) error {
 	p, err := d.Locate()
 	if err != nil {
@@ -152,7 +154,8 @@ func (d *Dir) MoveIn(tmp string) error {
 	})
 }
 
-// RemoveScrap removes what an interrupted clone left. all says that no clone is under way; otherwise it only works after one that is over.
+// RemoveScrap removes the directories of an incomplete copy. Unless all is set, it does nothing while a clone or rewind
+// is unfinished.
 func (d *Dir) RemoveScrap(all bool) error {
 	d.sweepMu.Lock()
 	defer d.sweepMu.Unlock()
@@ -180,14 +183,14 @@ func (d *Dir) RemoveScrap(all bool) error {
 	})
 }
 
-// removeScrapInBackground is sweep for the background: it may take long, and a server that has to start does not wait for it.
+// removeScrapInBackground is RemoveScrap for a goroutine. Removing may take long, and must not delay a start.
 func (d *Dir) removeScrapInBackground() {
 	if err := d.RemoveScrap(false); err != nil {
 		d.host.Log.Warn("could not remove the files of an interrupted clone: the next clone removes them", "error", err)
 	}
 }
 
-// AbandonClone gives up a clone that has not touched the data directory, if there is one: the directory can be used as before.
+// AbandonClone gives up an unfinished clone that has not touched the data directory, which can then be used as before.
 func (d *Dir) AbandonClone() error {
 	l, err := d.state.Read()
 	if err != nil || l.Unfinished == nil || !l.Unfinished.OldDataIntact {
@@ -204,8 +207,8 @@ func (d *Dir) AbandonClone() error {
 	return err
 }
 
-// BeginClone records what the clone will make, and that the directory in place is still whole. What an interrupted clone from the same primary knew of
-// it is true still.
+// BeginClone records the directories of a new clone, and whether the data directory is still intact. If an interrupted
+// clone from the same primary found the directory to be a prefix, that is still true.
 func (d *Dir) BeginClone(up host.Upstream, requestedSource string, prefix bool, l Layout) (host.SetAsideNote, error) {
 	now := time.Now().UTC()
 	n := host.SetAsideNote{At: now, For: up.Address(), Prefix: prefix}
@@ -225,7 +228,7 @@ func (d *Dir) BeginClone(up host.Upstream, requestedSource string, prefix bool, 
 	return n, err
 }
 
-// FinishDelete deletes what the record gives up, if anything. After a crash it goes on.
+// FinishDelete deletes the data directory if the record says so. It can be repeated after a crash.
 func (d *Dir) FinishDelete() error {
 	rec, err := d.state.Read()
 	if err != nil || rec.Unfinished == nil || rec.Unfinished.Delete == "" {

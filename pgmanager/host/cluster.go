@@ -22,16 +22,16 @@ func (h *Host) HasData() bool {
 	return h.Exists(h.DataDir+"/PG_VERSION") && h.Exists(h.DataDir+"/global/pg_control")
 }
 
-// CheckData reports why PostgreSQL would refuse the data directory, if there is one: owner, mode, version.
+// CheckData is CheckDataDir, except that it accepts an empty or missing data directory.
 func (h *Host) CheckData() error {
 	empty, err := IsEmptyDir(h.Account, h.DataDir)
 	if empty {
 		return nil
 	}
-	return cmp.Or(h.CheckDataDir(), err) // the first says more of a folder that is closed to PostgreSQL's account
+	return cmp.Or(h.CheckDataDir(), err) // The first error explains a directory that the account cannot read.
 }
 
-// CheckDataDir refuses a data directory that PostgreSQL would refuse to start from.
+// CheckDataDir returns an error if PostgreSQL would refuse the owner, the mode or the version of the data directory.
 func (h *Host) CheckDataDir() error {
 	st, err := h.Account.Stat(h.DataDir)
 	if err != nil {
@@ -57,14 +57,15 @@ func (h *Host) CheckDataDir() error {
 // HasStandbySignal reports whether the data directory has standby.signal.
 func (h *Host) HasStandbySignal() bool { return h.Exists(h.DataPath("standby.signal")) }
 
+// WriteStandbySignal creates standby.signal in the data directory dir.
 func (h *Host) WriteStandbySignal(dir string) error {
 	_, err := h.replaceFileIfChanged(filepath.Join(dir, "standby.signal"), nil, 0o600)
 	return err
 }
 
-// dataMajor returns the major version of the data directory; 0 when there is none.
 func (h *Host) dataMajor() int { return h.MajorOf(h.DataDir) }
 
+// MajorOf returns the major version of the data directory dir, or 0 if it cannot be read.
 func (h *Host) MajorOf(dir string) int {
 	b, err := h.Account.ReadFile(filepath.Join(dir, "PG_VERSION"), MaxSmallFileSize)
 	if err != nil {
@@ -80,6 +81,7 @@ func (h *Host) MajorOf(dir string) int {
 // ReadSystemID returns the system identifier of the data directory, from its control file.
 func (h *Host) ReadSystemID() (string, error) { return SystemIDOf(h.Account, h.DataDir) }
 
+// SystemIDOf reads the system identifier from the control file of the data directory dir.
 func SystemIDOf(as account.Account, dir string) (string, error) {
 	b, err := as.ReadFile(filepath.Join(dir, "global", "pg_control"), MaxSmallFileSize)
 	if err != nil {
@@ -91,7 +93,7 @@ func SystemIDOf(as account.Account, dir string) (string, error) {
 	return strconv.FormatUint(binary.NativeEndian.Uint64(b), 10), nil
 }
 
-// ControlData runs pg_controldata on the data directory.
+// ControlData runs pg_controldata on the data directory. The result is cached while the server is stopped.
 func (h *Host) ControlData(ctx context.Context) (pgconf.ControlData, error) {
 	_, running := h.RunningPostmaster()
 	st, err := h.Account.Stat(h.DataPath("global", "pg_control"))
@@ -105,12 +107,14 @@ func (h *Host) ControlData(ctx context.Context) (pgconf.ControlData, error) {
 	return c, err
 }
 
-// controlCache is what a stopped server's control file said. While one runs, the file may change within one tick of its clock.
+// controlCache is the control data of a stopped server. The modification time of a running server's file is too coarse
+// to show every change.
 type controlCache struct {
 	file fs.FileInfo
 	data pgconf.ControlData
 }
 
+// ControlDataOf runs pg_controldata on the data directory dir.
 func (h *Host) ControlDataOf(ctx context.Context, dir string) (pgconf.ControlData, error) {
 	out, err := h.Run(ctx, Command{Name: "pg_controldata", Args: []string{"-D", dir}})
 	if err != nil {
@@ -119,8 +123,8 @@ func (h *Host) ControlDataOf(ctx context.Context, dir string) (pgconf.ControlDat
 	return pgconf.ParseControlData(out)
 }
 
-// ReadShutdownState reads from a stopped data directory whether it was shut down in order as a primary, on which timeline, and where its last
-// record begins: the shutdown checkpoint.
+// ReadShutdownState returns the timeline and the position of the last checkpoint of a stopped server, and whether the
+// server was shut down cleanly as a primary.
 func (h *Host) ReadShutdownState(ctx context.Context) (fsm.Timeline, fsm.LSN, bool, error) {
 	c, err := h.ControlData(ctx)
 	if err != nil {
@@ -137,7 +141,7 @@ func (h *Host) WritesShutdownCheckpoint(ctx context.Context) bool {
 	return err == nil && c.State == "shutting down"
 }
 
-// ReadBackupLabel reads one value of backup_label.
+// ReadBackupLabel returns one value from the backup_label of the data directory dir.
 func (h *Host) ReadBackupLabel(dir, key string) (string, error) {
 	b, err := h.Account.ReadFile(filepath.Join(dir, "backup_label"), MaxSmallFileSize)
 	if err != nil {
@@ -158,5 +162,5 @@ func (h *Host) ReadOrigins(dir string) []uint16 {
 	return pgconf.ParseOriginCheckpoint(file)
 }
 
-// ErrForeignCluster means that the data directory holds a cluster that Matriarch did not make.
+// ErrForeignCluster means that the data directory holds a cluster that Matriarch did not create.
 var ErrForeignCluster = errors.New("the data directory holds another cluster")

@@ -12,40 +12,43 @@ import (
 	"matriarch/pgmanager/pgconf"
 )
 
-// Config describes one node's PostgreSQL. Paths are absolute.
+// Config describes the PostgreSQL server of one node. All paths are absolute.
 type Config struct {
-	BinDir              string            // folder of PostgreSQL's programs; empty searches the distribution's places
+	BinDir              string            // empty means the distribution's usual directories
 	DataDir             string            // PGDATA
 	ConfigFile          string            // postgresql.conf; empty means inside DataDir
-	RunDir              string            // holds files that must outlive PGDATA; only root may be able to change it
-	SocketDir           string            // folder of the Unix socket
-	Address             string            // address under which other nodes reach this PostgreSQL
+	RunDir              string            // for files that outlive PGDATA; only root may be able to change it
+	SocketDir           string            // the directory of the Unix socket
+	Address             string            // the address at which other nodes reach the server
 	Port                int               // TCP port
-	ListenAddresses     string            // as listen_addresses; empty means Host
-	User                string            // OS user; empty means ours, or for root the data directory's owner or postgres
-	Superuser           string            // role the manager and Citus work as
+	ListenAddresses     string            // as in listen_addresses; empty means Address
+	User                string            // the OS user; see AccountFor for the default
+	Superuser           string            // the role that Matriarch and Citus log in as
 	ReplicationUser     string            // role of the standbys
 	SuperuserPassword   string            //nolint:gosec // a field, not a secret
 	ReplicationPassword string            //nolint:gosec // a field, not a secret
 	Name                string            // cluster_name
 	Parameters          map[string]string // the user's settings
-	HBA                 []string          // the user's pg_hba lines; empty admits clients with a password
+	HBA                 []string          // the user's pg_hba.conf lines; empty admits clients with a password
 	Citus               bool
-	TLS                 bool           // InstallTLS gives the certificates; without, ssl is the user's
-	ForeignCA           bool           // another CA than the cluster's is trusted too, which has no revocation list here
+	TLS                 bool           // InstallTLS provides the certificates; otherwise the user configures ssl
+	ForeignCA           bool           // a second CA is trusted, for which there is no revocation list
 	ServerLogFile       string         // PostgreSQL's stderr
 	SetAsideLimit       int            // data directories kept aside; 0 means no limit
 	SystemID            string         // expected system identifier; empty means not known yet
 	Conditions          fsm.Conditions // of the node's own configuration; Observe reports them with those of the server
-	WALClient           string         // for the shell: the program by which PostgreSQL hands its log to the agent; empty: the operator's commands are PostgreSQL's own
+	// WALClient is the shell command by which PostgreSQL passes WAL requests to the agent. If it is empty, PostgreSQL
+	// runs the operator's archive_command and restore_command itself.
+	WALClient string
 
-	WALDir        string            // where new data directories get their pg_wal; empty: where the old one has it
-	TablespaceMap map[string]string // location of a tablespace -> where new data directories get it
+	WALDir        string            // the location of pg_wal in new data directories; empty keeps the old one
+	TablespaceMap map[string]string // maps a tablespace's location to its location in new data directories
 
 	// IsValueVisible reports whether an Observation may quote a parameter's value. If it is nil, none is quoted.
 	IsValueVisible func(parameter string) bool
 }
 
+// Validate returns all errors in the paths, the address and the roles.
 func (c Config) Validate() error {
 	var errs []error
 	for _, p := range []struct{ key, path string }{
@@ -83,29 +86,38 @@ func (c Config) WALPath(names ...string) string {
 	return c.DataPath(WALDirName, filepath.Join(names...))
 }
 
+// WALDirName is the name of the WAL directory in a data directory.
 const WALDirName = "pg_wal"
 
+// AutoConfName is the name of the file that ALTER SYSTEM writes.
 const AutoConfName = "postgresql.auto.conf"
 
 // maxSocketPath is the longest path of a Unix socket on Linux.
 const maxSocketPath = 107
 
+// ManagedFile returns the path of the settings that Matriarch generates.
 func (c Config) ManagedFile() string { return filepath.Join(c.RunDir, "managed.conf") }
 
+// HBAFile returns the path of the generated pg_hba.conf.
 func (c Config) HBAFile() string { return filepath.Join(c.RunDir, "hba.conf") }
 
+// IdentFile returns the path of the generated pg_ident.conf.
 func (c Config) IdentFile() string { return filepath.Join(c.RunDir, "ident.conf") }
 
+// PassDir returns the directory of the password files and of the credentials of each epoch.
 func (c Config) PassDir() string { return filepath.Join(c.RunDir, "pass") }
 
+// SetAsideWALDir returns the directory in which WAL is kept before a rewind discards it.
 func (c Config) SetAsideWALDir() string { return filepath.Join(c.RunDir, "set-aside") }
 
-// LacksTLS reports whether the operator's own ssl settings leave the server without.
+// LacksTLS reports whether the server runs without TLS, because neither Matriarch nor the user enables it.
 func (c Config) LacksTLS() bool { return !c.TLS && !pgconf.SameValue(c.Parameters["ssl"], "on") }
 
-// ConfigFileArgs names a postgresql.conf outside of the data directory; such a file may name another data directory too.
+// ConfigFileArgs returns ConfigArgs for the server's own data directory and postgresql.conf.
 func (c Config) ConfigFileArgs() []string { return ConfigArgs(c.DataDir, c.ConfigFile) }
 
+// ConfigArgs returns the options that name a postgresql.conf outside of the data directory. They also name the data
+// directory, because such a file may name another one.
 func ConfigArgs(dataDir, configFile string) []string {
 	if configFile == filepath.Join(dataDir, "postgresql.conf") {
 		return nil
@@ -127,27 +139,27 @@ type Upstream struct {
 	Port     int
 	AppName  string    // application_name, see pgconf.AppName
 	Slot     string    // physical slot on the upstream; empty for none
-	Database string    // in which the slots of the upstream are asked for, from PostgreSQL 17; empty for none
+	Database string    // the database for slot synchronization (PostgreSQL 17); may be empty
 	PassFile string    // credential of the epoch, see WriteCredential
 	Epoch    fsm.Epoch // epoch of the primary; used by Clone and Rewind only
-	// Lineage tells which epoch made each timeline of the upstream's history; used by Clone and Rewind only.
+	// Lineage maps each timeline in the upstream's history to the epoch that created it. Only Clone and Rewind use it.
 	Lineage  map[fsm.Timeline]fsm.Epoch
-	SystemID string // expected of it; empty means Config.ReadSystemID; used by Clone and Rewind only
+	SystemID string // the expected identifier, for Clone and Rewind; empty means Config.SystemID
 	Security pgconf.Security
-	Relay    bool // it is a standby
+	Relay    bool // the upstream is itself a standby
 }
 
-// Address is host:port for messages.
+// Address returns host:port.
 func (u Upstream) Address() string { return net.JoinHostPort(u.Host, fmt.Sprint(u.Port)) }
 
-// PrimaryConninfo is how a walreceiver reaches its upstream, which has to be a primary: a standby of another branch may have a
-// timeline of the same number, and nothing in the protocol would notice (0005).
+// PrimaryConninfo returns the connection string of a walreceiver. Unless the upstream is a relay, it must be a primary:
+// a standby on another branch may have a timeline with the same number, and the protocol would not notice (decision 5).
 func (c Config) PrimaryConninfo(u Upstream) string {
 	ci := pgconf.Conninfo{
 		"host": u.Host, "port": fmt.Sprint(u.Port), "user": c.ReplicationUser, "application_name": u.AppName,
 		"sslmode": "prefer", "connect_timeout": "3", "target_session_attrs": "primary",
-		// This link alone is ended soon when the other side is gone: subscribers and backups keep the server's timeouts. The receiver speaks once a
-		// second, so that TCP notices.
+		// Only this link gets a short timeout: subscribers and backups keep those of the server. The walreceiver sends
+		// a message every second, so TCP notices a dead peer.
 		"options": pgconf.Options(map[string]string{"wal_sender_timeout": "5s"}), "tcp_user_timeout": "3000",
 	}
 	if c.UsesCertificates(u.Security) {

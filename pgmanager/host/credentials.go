@@ -25,10 +25,10 @@ func NewCredentials(h *Host, state *StateStore, sessions *Sessions) *Credentials
 	return &Credentials{host: h, state: state, sessions: sessions}
 }
 
-// WriteCredential writes the replication credential of one epoch, as password, certificate or both, and returns the path for
-// Upstream.PassFile. Below the promise it is refused with ErrPromised.
+// WriteCredential writes the replication credential of an epoch, as a password, a certificate or both. It returns the
+// path for Upstream.PassFile, or ErrPromised if the epoch is below the promise.
 func (c *Credentials) WriteCredential(e fsm.Epoch, how pgconf.Security) (string, error) {
-	c.state.writeMu.Lock() // a promise made meanwhile has to see this file
+	c.state.writeMu.Lock() // A concurrent promise must see this file.
 	defer c.state.writeMu.Unlock()
 	l, err := c.state.Read()
 	if err != nil {
@@ -53,8 +53,8 @@ func (c *Credentials) WriteCredential(e fsm.Epoch, how pgconf.Security) (string,
 	return path, err
 }
 
-// DropCredentialsBelow durably removes the credential of every epoch below e: no walreceiver forked later can log in for
-// one of them, neither now nor after a restart.
+// DropCredentialsBelow durably removes the credentials of all epochs below e. No walreceiver that starts later can log
+// in for those epochs, even after a restart.
 func (c *Credentials) DropCredentialsBelow(e fsm.Epoch) error {
 	c.state.writeMu.Lock()
 	defer c.state.writeMu.Unlock()
@@ -79,7 +79,7 @@ func (c *Credentials) DropCredentialsBelow(e fsm.Epoch) error {
 	return account.Own(func() error { return SyncDir(c.host.PassDir()) })
 }
 
-// TLSFiles is what PostgreSQL's links need, in PEM. CRL may be empty.
+// TLSFiles holds the certificates and keys of PostgreSQL's connections in PEM format. CRL may be empty.
 type TLSFiles struct {
 	CA, CRL                         []byte
 	ServerCert, ServerKey           []byte
@@ -91,7 +91,7 @@ const certSuffix, keySuffix = ".crt", ".key"
 
 func (c Config) tlsDir() string { return filepath.Join(c.RunDir, "tls") }
 
-// TLSFilePaths names the files, which are there only with Config.TLS.
+// TLSFilePaths returns the paths of the files that InstallTLS writes. They exist only with Config.TLS.
 func (c Config) TLSFilePaths() *pgconf.TLS {
 	pair := func(name string) pgconf.KeyPair {
 		return pgconf.KeyPair{Cert: filepath.Join(c.tlsDir(), name+certSuffix), Key: filepath.Join(c.tlsDir(), name+keySuffix)}
@@ -99,13 +99,13 @@ func (c Config) TLSFilePaths() *pgconf.TLS {
 	t := &pgconf.TLS{
 		Server: pair("server"), Superuser: pair("superuser"), Replication: pair("replication"), CAFile: filepath.Join(c.tlsDir(), "ca.crt"),
 	}
-	if !c.ForeignCA { // with a list, a CA without one would be refused as a whole
+	if !c.ForeignCA { // With a revocation list, OpenSSL would reject every CA that has none.
 		t.CRLFile = filepath.Join(c.tlsDir(), "ca.crl")
 	}
 	return t
 }
 
-// SuperuserLink is how the superuser proves itself from node to node.
+// SuperuserLink returns the TLS options of the superuser's connections between nodes.
 func (c Config) SuperuserLink() pgconf.Conninfo {
 	if !c.TLS {
 		return pgconf.Conninfo{"sslmode": "prefer"}
@@ -113,13 +113,14 @@ func (c Config) SuperuserLink() pgconf.Conninfo {
 	return c.TLSFilePaths().Link(c.TLSFilePaths().Superuser)
 }
 
-// UsesCertificates reports whether a link of this security goes by certificates here.
+// UsesCertificates reports whether this node authenticates links of the given security by certificate.
 func (c Config) UsesCertificates(s pgconf.Security) bool { return c.TLS && s.Certificates() }
 
-// InstallTLS puts certificates in place, readable by PostgreSQL's account only, and reports whether one changed. New connections go by
-// them; a running server needs a Reload for its own and for whom it trusts. Epochs that are followed get the new certificate too.
+// InstallTLS writes the certificates, which only PostgreSQL's account can read, and reports whether any has changed.
+// New outgoing connections use them at once, but a running server needs a reload. The credentials of the current epochs
+// get the new certificate too.
 func (c *Credentials) InstallTLS(f TLSFiles) (changed bool, err error) {
-	c.state.writeMu.Lock() // a promise made meanwhile deletes what this must not bring back
+	c.state.writeMu.Lock() // This must not restore a credential that a concurrent promise deletes.
 	defer c.state.writeMu.Unlock()
 	if err := c.host.MakeRunDirs(); err != nil {
 		return false, fmt.Errorf("install certificates: %w", err)
@@ -129,7 +130,7 @@ func (c *Credentials) InstallTLS(f TLSFiles) (changed bool, err error) {
 		path string
 		pem  []byte
 	}{
-		// Trust comes first, and a key before its certificate: a reader in between finds a pair that does not fit and tries again.
+		// The CA comes first, and a key before its certificate. A concurrent reader finds a mismatch and retries.
 		{t.CAFile, f.CA},
 		{t.CRLFile, f.CRL},
 		{t.Server.Key, f.ServerKey},
@@ -169,7 +170,7 @@ func (c *Credentials) refreshCredentials() error {
 	return nil
 }
 
-// ReadTLS reads back what is installed; nothing is no error.
+// ReadTLS returns the installed certificates and keys. Missing files are not an error.
 func (c *Credentials) ReadTLS() (f TLSFiles, err error) {
 	t := c.host.TLSFilePaths()
 	for path, into := range map[string]*[]byte{
@@ -186,7 +187,7 @@ func (c *Credentials) ReadTLS() (f TLSFiles, err error) {
 	return f, nil
 }
 
-// epochPair is the certificate that goes with the password file of an epoch.
+// epochPair returns the paths of the certificate and key that belong to the password file of an epoch.
 func epochPair(passFile string) pgconf.KeyPair {
 	return pgconf.KeyPair{Cert: passFile + certSuffix, Key: passFile + keySuffix}
 }

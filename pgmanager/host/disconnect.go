@@ -12,8 +12,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Disconnect shuts down the TCP connections of PostgreSQL's processes to these addresses, and counts them. Each process sees a lost connection.
-// No signal does that for one that waits in libpq's PQcancel. It needs Linux 5.6 and the right to trace the processes.
+// Disconnect shuts down the TCP connections from PostgreSQL's processes to these addresses, and returns their number.
+// No signal interrupts a process that waits in libpq's PQcancel, but a lost connection does. Disconnect needs Linux 5.6
+// and the right to trace the processes.
 func (h *Host) Disconnect(from []netip.AddrPort) (n int, err error) {
 	postmaster, ok := h.RunningPostmaster()
 	if !ok {

@@ -34,20 +34,20 @@ var (
 	programOutput = outputLimits{stdoutMB: 256, stderrMB: 4096}
 )
 
-// Command is one run of one of PostgreSQL's programs.
+// Command describes one run of a program.
 type Command struct {
 	Name         string
 	Args         []string
 	Env          []string
 	Stdin        string         // stdin
-	CancelSignal syscall.Signal // ends a cancelled run; 0: SIGINT, upon which it cleans up
-	OnLine       func(string)   // every line of stderr
+	CancelSignal syscall.Signal // ends a cancelled run; 0 means SIGINT, which lets the program clean up
+	OnLine       func(string)   // is called for every line of standard error
 	output       outputLimits   // The zero value means toolOutput.
 
 	QuotesValues bool // the error may quote values of parameters, because it is only shown to the user who gave them
 }
 
-// Run runs one of PostgreSQL's programs and returns its stdout.
+// Run runs one of PostgreSQL's programs and returns its standard output.
 func (h *Host) Run(ctx context.Context, t Command) ([]byte, error) {
 	tail := &TailWriter{onLine: t.OnLine}
 	out, err := h.Execute(ctx, h.Tools.Path(t.Name), t, CancelGrace, tail)
@@ -65,15 +65,15 @@ func (h *Host) Run(ctx context.Context, t Command) ([]byte, error) {
 	return out, nil
 }
 
-// Execute runs a program as PostgreSQL's account. It dies with us, so that it never works on a data directory that a restarted agent already
-// uses. One that was cancelled has the grace to clean up.
+// Execute runs a program as PostgreSQL's account. The program dies with the agent, so that it never works on a data
+// directory that a restarted agent uses. A cancelled program gets the grace period to clean up.
 func (h *Host) Execute(ctx context.Context, path string, t Command, grace time.Duration, stderr io.Writer) ([]byte, error) {
 	ctx, stop := context.WithCancel(ctx)
 	defer stop()
 	cmd := exec.CommandContext(ctx, path, t.Args...)
 	cmd.Dir = "/"
 	cmd.Env = append(h.Environment(), t.Env...)
-	// A group of its own: pg_basebackup and initdb have children that keep writing.
+	// The whole process group is signalled, because pg_basebackup and initdb have children that keep writing.
 	kill := func() { _ = syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) }
 	var late *time.Timer
 	cmd.Cancel = func() error {
@@ -118,7 +118,8 @@ func (c *chunks) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// Environment is ours without what would change the behaviour of PostgreSQL or tell systemd about the wrong process.
+// Environment returns the agent's environment without the variables that would change PostgreSQL's behaviour, or make
+// it report to systemd.
 func (h *Host) Environment() []string {
 	env := []string{"LC_ALL=C", "HOME=" + h.Account.Home, "USER=" + h.Account.Name, "LOGNAME=" + h.Account.Name}
 	for _, kv := range os.Environ() {
@@ -139,7 +140,8 @@ const tailLines = 12
 // maxLineBytes is how much of a line a TailWriter keeps. The rest of the line is discarded.
 const maxLineBytes = 4 << 10
 
-// TailWriter keeps the last lines and hands each one on. Progress lines end in a carriage return.
+// TailWriter keeps the last lines of its input, and passes each line to a callback. A carriage return also ends a line,
+// as it does in progress reports.
 type TailWriter struct {
 	onLine  func(string)
 	partial []byte
@@ -172,7 +174,7 @@ func (w *TailWriter) extendLine(p []byte) {
 	w.partial = append(w.partial, p[:min(len(p), maxLineBytes-len(w.partial))]...)
 }
 
-// String joins what is kept.
+// String returns the kept lines, joined by semicolons.
 func (w *TailWriter) String() string {
 	lines := w.lines
 	if s := strings.TrimSpace(string(w.partial)); s != "" {
@@ -182,18 +184,19 @@ func (w *TailWriter) String() string {
 }
 
 const (
-	// programGrace is how long a cancelled program may take to clean up, and how long the output of one that ended is waited for.
+	// programGrace is how long a cancelled program may clean up, and how long the output of an ended one is awaited.
 	programGrace = 2 * time.Second
-	// maxPrograms may run at once. Where a file system hangs each call leaves one behind.
+	// maxPrograms limits the programs that run at once. If a file system hangs, each call leaves one behind.
 	maxPrograms = 64
 )
 
-// RunProgram runs a program that is not PostgreSQL's own, for instance an archive tool, as PostgreSQL's account and in the environment of an
-// archive_command, and returns its stdout. PostgreSQL's programs come first in its PATH. Each line of its stderr goes to OnLine. An error wraps
-// *exec.ExitError, or exec.ErrNotFound or fs.ErrNotExist where the program is not installed.
+// RunProgram runs a third-party program, such as an archive tool, as PostgreSQL's account and in the environment of an
+// archive_command. It returns the standard output, and passes each line of standard error to onLine. PostgreSQL's
+// programs come first in PATH. An error wraps *exec.ExitError, or exec.ErrNotFound or fs.ErrNotExist if the program is
+// not installed.
 //
-// It returns soon after ctx ends, whatever the program does. One that waits for a dead file system cannot be killed: it is left behind, and
-// ends when that file system answers.
+// RunProgram returns soon after ctx ends. A program that waits for a dead file system cannot be killed. It is left
+// behind, and ends when the file system answers.
 func (h *Host) RunProgram(ctx context.Context, argv, env []string, onLine func(line string)) ([]byte, error) {
 	name := filepath.Base(argv[0])
 	if h.runningPrograms.Add(1) > maxPrograms {
@@ -223,7 +226,7 @@ func (h *Host) RunProgram(ctx context.Context, argv, env []string, onLine func(l
 	go func() {
 		defer h.runningPrograms.Add(-1)
 		out, err := h.Execute(ctx, path, t, programGrace, lines)
-		if errors.Is(err, exec.ErrWaitDelay) { // it ended well; a child of its own has its output, as an ssh that keeps connections
+		if errors.Is(err, exec.ErrWaitDelay) { // A child still holds the output, as a persistent ssh connection does.
 			err = nil
 		}
 		if len(lines.partial) > 0 {
@@ -266,8 +269,9 @@ const (
 	maxHookLogLines = 1000 // Further lines of one run are not logged.
 )
 
-// RunHook runs an operator's command as PostgreSQL's account, in a session of its own, with nothing in its environment but PATH, HOME, USER,
-// LANG and env. Its output goes to the log line by line; the error has its last lines. When ctx ends the command and its children are killed.
+// RunHook runs an operator's command as PostgreSQL's account, in its own session. The environment has only PATH, HOME,
+// USER, LANG and env. The output is logged line by line, and an error quotes the last lines. When ctx ends, the command
+// and its children are killed.
 func (h *Host) RunHook(ctx context.Context, name string, argv, env []string) error {
 	running, stop := context.WithCancel(ctx)
 	defer stop()

@@ -16,19 +16,18 @@ import (
 	"matriarch/internal/account"
 )
 
-// Files of PostgreSQL's account are read up to here, in bytes: it can make them as large as it likes.
+// These limits, in bytes, apply when reading files that PostgreSQL's account can make as large as it likes.
 const (
 	MaxConfSize      = 16 << 20
 	MaxSmallFileSize = 64 << 10 // postmaster.pid, backup_label and the like
 )
 
-// ReplaceFile writes a file in one of PostgreSQL's directories, with the rights of its account, so that a crash leaves the old or the new
-// content, never a part.
+// ReplaceFile atomically replaces a file in one of PostgreSQL's directories, with the rights of its account.
 func (h *Host) ReplaceFile(path string, content []byte, mode fs.FileMode) error {
 	return h.Account.Do(func() error { return writeAtomically(path, content, mode, nil) })
 }
 
-// replaceFileIfChanged is replace for content that rarely differs.
+// replaceFileIfChanged is ReplaceFile for content that rarely changes.
 func (h *Host) replaceFileIfChanged(path string, content []byte, mode fs.FileMode) (changed bool, err error) {
 	old, err := h.Account.ReadFile(path, max(MaxConfSize, int64(len(content))))
 	if err == nil && bytes.Equal(old, content) {
@@ -40,7 +39,7 @@ func (h *Host) replaceFileIfChanged(path string, content []byte, mode fs.FileMod
 	return true, h.ReplaceFile(path, content, mode)
 }
 
-// writeAtomically replaces a file. owner, if any, gets it before it has a content.
+// writeAtomically durably replaces a file. If owner is not nil, it is called before the content is written.
 func writeAtomically(path string, content []byte, mode fs.FileMode, owner func(*os.File) error) error {
 	f, err := renameio.NewPendingFile(path, renameio.WithTempDir(filepath.Dir(path)), renameio.WithStaticPermissions(mode))
 	if err != nil {
@@ -73,7 +72,7 @@ func (h *Host) MakeConfiguredDir(path string, mode fs.FileMode) error {
 	return h.MakeDirWith(func(create func() error) error { return h.Account.WithCreateRights(path, create) }, path, mode)
 }
 
-// MakeDirWith is MakeDir with the rights that by gives.
+// MakeDirWith is MakeDir with the rights under which the function by runs its argument.
 func (h *Host) MakeDirWith(by func(func() error) error, path string, mode fs.FileMode) error {
 	st, err := h.Account.Stat(path)
 	switch {
@@ -89,10 +88,10 @@ func (h *Host) MakeDirWith(by func(func() error) error, path string, mode fs.Fil
 		if err := account.Passage(parent); err != nil {
 			return err
 		}
-		if err := os.Mkdir(path, mode); err != nil { // what is there, a link perhaps, is not ours to change
+		if err := os.Mkdir(path, mode); err != nil { // An existing entry, which may be a link, must not be changed.
 			return err
 		}
-		if err := os.Chmod(path, mode); err != nil { // the umask has no say
+		if err := os.Chmod(path, mode); err != nil { // The umask must not apply.
 			return err
 		}
 		if os.Geteuid() == 0 {
@@ -108,12 +107,13 @@ func (h *Host) MakeDirWith(by func(func() error) error, path string, mode fs.Fil
 	return nil
 }
 
+// Exists reports whether PostgreSQL's account finds a file at path.
 func (h *Host) Exists(path string) bool {
 	_, err := h.Account.Stat(path)
 	return err == nil
 }
 
-// IsEmptyDir reports whether a folder of PostgreSQL's account has nothing in it, or is not there.
+// IsEmptyDir reports whether a directory is empty or missing.
 func IsEmptyDir(as account.Account, dir string) (bool, error) {
 	entries, err := as.ReadDir(dir)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -137,7 +137,8 @@ func SyncDir(path string) error {
 	return nil
 }
 
-// EditFile rewrites a file of the user's in its place, behind links, with the rights of PostgreSQL's account: that can change what the path leads to.
+// EditFile rewrites one of the user's files, following symbolic links. It uses the rights of PostgreSQL's account,
+// because that account can change where the path leads.
 func (h *Host) EditFile(path string, change func([]byte) []byte) (changed bool, err error) {
 	old, err := h.Account.ReadFile(path, MaxConfSize)
 	if err != nil {
@@ -157,7 +158,7 @@ func (h *Host) EditFile(path string, change func([]byte) []byte) (changed bool, 
 			return err
 		}
 		return writeAtomically(real, text, st.Mode().Perm(), func(f *os.File) error {
-			_ = f.Chown(-1, int(account.Group(st))) // where the account is in that group
+			_ = f.Chown(-1, int(account.Group(st))) // This fails unless the account is in that group.
 			return nil
 		})
 	})
@@ -167,7 +168,7 @@ func (h *Host) EditFile(path string, change func([]byte) []byte) (changed bool, 
 	return true, nil
 }
 
-// RemoveFile removes a file of PostgreSQL's. A missing one is no error.
+// RemoveFile removes a file with the rights of PostgreSQL's account. A missing file is not an error.
 func (h *Host) RemoveFile(path string) error {
 	return h.Account.Do(func() error {
 		if err := os.Remove(path); err != nil && !errors.Is(err, fs.ErrNotExist) {
@@ -188,7 +189,7 @@ func (h *Host) CheckWritable(dir string) error {
 	})
 }
 
-// RenameDurably moves a folder within the one that it is in, durably.
+// RenameDurably renames a file or directory within its parent, and syncs the parent.
 func RenameDurably(from, to string) error {
 	if err := os.Rename(from, to); err != nil {
 		return err
@@ -196,6 +197,7 @@ func RenameDurably(from, to string) error {
 	return SyncDir(filepath.Dir(to))
 }
 
+// CreateFile writes and syncs a file that must not exist yet.
 func CreateFile(path string, from io.Reader) error {
 	to, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
 	if err != nil {
@@ -208,7 +210,8 @@ func CreateFile(path string, from io.Reader) error {
 	return errors.Join(err, to.Close())
 }
 
+// Inode returns the inode number of a file.
 func Inode(st fs.FileInfo) uint64 { return st.Sys().(*syscall.Stat_t).Ino }
 
-// Timestamp names things that are set aside, in UTC, fine enough for two in a row.
+// Timestamp formats a time in UTC for the name of a directory. Milliseconds keep consecutive names distinct.
 func Timestamp(t time.Time) string { return t.UTC().Format("20060102T150405.000Z") }

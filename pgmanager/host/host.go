@@ -43,8 +43,8 @@ func New(cfg Config, log *slog.Logger) (*Host, error) {
 	return h, nil
 }
 
-// AccountFor finds the account that PostgreSQL runs as: the configured one, ours, or for root the one that decides on the data directory, or
-// postgres.
+// AccountFor finds the OS account that PostgreSQL runs as. Without a name it is the current account. Root uses the
+// account that controls the data directory, or else postgres.
 func AccountFor(name, dataDir string) (a account.Account, err error) {
 	switch {
 	case name != "":

@@ -14,26 +14,28 @@ import (
 	"matriarch/pgmanager/pgconf"
 )
 
-// Passwords are those in force; other is a second one that a server may still, or already, know for the superuser.
+// Passwords holds the passwords in force. The alternate is a second superuser password that a server may still, or
+// already, expect.
 type Passwords struct {
 	Superuser, Replication, alternate string
-	IsStaged                          bool // a change is under way: the roles may have the next ones already
+	IsStaged                          bool // a rotation is under way, so the roles may already have the next passwords
 }
 
 // Passwords returns the passwords in force.
 func (s *Sessions) Passwords() Passwords { return *s.passwords.Load() }
 
-// StagePasswords has logins try a superuser password that is not in force everywhere yet.
+// StagePasswords makes logins also try a superuser password that is not yet in force everywhere.
 func (s *Sessions) StagePasswords(super string) {
 	now := *s.passwords.Load()
 	now.alternate, now.IsStaged = super, true
 	s.passwords.Store(&now)
 }
 
-// SuperuserPassword is the superuser's, as it is in force.
+// SuperuserPassword returns the superuser's password in force.
 func (s *Sessions) SuperuserPassword() string { return s.passwords.Load().Superuser }
 
-// UsePasswords puts passwords in force. The one before is still tried: a standby may not have replayed the change.
+// UsePasswords puts passwords in force. Logins still try the previous one, because a standby may not have replayed the
+// change.
 func (s *Sessions) UsePasswords(super, repl string) {
 	now := *s.passwords.Load()
 	if now.Superuser != super {
@@ -43,7 +45,7 @@ func (s *Sessions) UsePasswords(super, repl string) {
 	s.passwords.Store(&now)
 }
 
-// WritePassFile writes a password file for one run of a tool, where the role needs one; done removes it.
+// WritePassFile writes a password file for one run of a program, if the role needs one. done removes the file.
 func (s *Sessions) WritePassFile(up Upstream, role string) (env []string, done func(), err error) {
 	if s.Host.UsesCertificates(up.Security) && !up.Security.PasswordLinks() && role != pgconf.ManagerRole {
 		return nil, func() {}, nil
@@ -54,8 +56,8 @@ func (s *Sessions) WritePassFile(up Upstream, role string) (env []string, done f
 	return []string{"PGPASSFILE=" + path}, done, err
 }
 
-// A verifier travels as data of COPY. A statement that holds it, or has it as a parameter, can be read in the server's log, in
-// pg_stat_activity and in what extensions keep. The table is for one transaction; event triggers of others are not called for it.
+// A verifier is sent as COPY data. As part of a statement or as a parameter, it would be visible in the server log, in
+// pg_stat_activity and in extensions. The table lasts for one transaction, and fires no event triggers.
 const (
 	VerifierTableSQL = "SET LOCAL session_replication_role = replica; SET LOCAL log_error_verbosity = terse; " +
 		"CREATE TEMP TABLE verifiers (role name, verifier text) ON COMMIT DROP"
@@ -67,7 +69,7 @@ var CopyTextEscaper = strings.NewReplacer(`\`, `\\`, "\t", `\t`, "\n", `\n`, "\r
 
 const scramIterations = 4096 // PostgreSQL's default
 
-// NewVerifier renders what PostgreSQL stores for a password under scram-sha-256.
+// NewVerifier returns the SCRAM-SHA-256 verifier that PostgreSQL would store for a password.
 func NewVerifier(password string) (string, error) {
 	salt := make([]byte, 16)
 	_, _ = rand.Read(salt) // never fails

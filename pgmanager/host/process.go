@@ -20,15 +20,15 @@ import (
 // ErrRunning means that the server has to be stopped first.
 var ErrRunning = errors.New("PostgreSQL is running")
 
-// RunningPostmaster returns the process that runs on the data directory. It looks behind postmaster.pid: the process has to be of
-// PostgreSQL's account and to stand in the data directory, so a pid file left by a crash and reused by another program does not count.
+// RunningPostmaster returns the postmaster of the data directory. The process must belong to PostgreSQL's account and
+// have the data directory as its working directory, so a stale postmaster.pid whose PID was reused does not count.
 func (h *Host) RunningPostmaster() (pid int, ok bool) {
 	p, ok := h.ReadPostmaster()
 	return p.PID, ok
 }
 
-// ReadPostmaster is RunningPostmaster with what the server says of itself in the file. A server whose file was removed or overwritten runs on until it
-// looks at the file, once a minute: of that one only the number is known, from before.
+// ReadPostmaster is RunningPostmaster with the contents of postmaster.pid. A server whose file was removed or
+// overwritten runs for up to a minute longer. Only the remembered PID is returned for such a server.
 func (h *Host) ReadPostmaster() (p pgconf.PidFile, ok bool) {
 	p, err := h.ReadPidFile(h.DataDir)
 	if err == nil && h.servesDataDir(p.PID, h.DataDir) {
@@ -39,19 +39,19 @@ func (h *Host) ReadPostmaster() (p pgconf.PidFile, ok bool) {
 		if h.servesDataDir(int(pid), h.DataDir) {
 			return pgconf.PidFile{PID: int(pid)}, true
 		}
-		h.lastPID.CompareAndSwap(pid, 0) // the number may become another's
+		h.lastPID.CompareAndSwap(pid, 0) // The PID may be reused.
 	}
 	return p, false
 }
 
-// servesDataDir reports whether a process is the server of a data directory: it is of PostgreSQL's account and stands there.
+// servesDataDir reports whether a process belongs to PostgreSQL's account and has dataDir as its working directory.
 func (h *Host) servesDataDir(pid int, dataDir string) bool {
 	if !h.Account.Runs(pid) {
 		return false
 	}
 	cwd, err := os.Stat(fmt.Sprintf("/proc/%d/cwd", pid))
 	if errors.Is(err, fs.ErrPermission) {
-		return true // alive and not ours to look at: the careful answer
+		return true // The process is alive and cannot be inspected, so this is the safe answer.
 	}
 	if err != nil {
 		return false
@@ -60,18 +60,18 @@ func (h *Host) servesDataDir(pid int, dataDir string) bool {
 	return err == nil && os.SameFile(cwd, dir)
 }
 
-// noProcess is a number that Linux gives to no process.
+// noProcess is a PID that Linux never assigns.
 const noProcess = 1 << 22
 
-// ReleaseStaleLocks lets a server start that ended without removing its lock files. PostgreSQL refuses to while any process of its account has the number
-// in one: after a power cut another program may have it, and a file may be empty. Only the number is replaced: by the rest PostgreSQL still finds
-// shared memory that is in use.
+// ReleaseStaleLocks lets a server start that ended without removing its lock files. PostgreSQL refuses to start while
+// any process of its account has the PID in such a file, or if the file is empty. Both happen after a power cut. Only
+// the PID is replaced, because PostgreSQL needs the rest to find shared memory that is still in use.
 func (h *Host) ReleaseStaleLocks() error {
 	socket := filepath.Join(h.SocketDir, fmt.Sprintf(".s.PGSQL.%d.lock", h.Port))
 	return errors.Join(h.releaseStaleLock(h.DataPath("postmaster.pid"), h.DataDir), h.releaseStaleLock(socket, ""))
 }
 
-// releaseStaleLock does so with one file. dataDir is whose server holds it; empty: as the file says.
+// releaseStaleLock releases one lock file. If dataDir is empty, the file names the data directory of its holder.
 func (h *Host) releaseStaleLock(path, dataDir string) error {
 	b, err := h.Account.ReadFile(path, MaxSmallFileSize)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -82,7 +82,7 @@ func (h *Host) releaseStaleLock(path, dataDir string) error {
 	}
 	p, err := pgconf.ParsePidFile(b)
 	if err == nil && (!h.Account.Runs(p.PID) || h.servesDataDir(p.PID, cmp.Or(dataDir, p.DataDir))) {
-		return nil // PostgreSQL judges these itself
+		return nil // PostgreSQL handles these cases correctly.
 	}
 	_, rest, _ := strings.Cut(string(b), "\n")
 	h.Log.Info("releasing the stale lock file of an earlier server", "path", path, "pid", p.PID)
@@ -94,7 +94,7 @@ func (h *Host) releaseStaleLock(path, dataDir string) error {
 
 // SendSIGHUP sends SIGHUP to the postmaster.
 func (h *Host) SendSIGHUP(pid int) error {
-	p, err := os.FindProcess(pid) // holds the process, not the number
+	p, err := os.FindProcess(pid) // The handle stays with the process if the PID is reused.
 	if err != nil {
 		return err
 	}
@@ -105,14 +105,14 @@ func (h *Host) SendSIGHUP(pid int) error {
 	return p.Signal(syscall.SIGHUP)
 }
 
-// endPoll is how often a process that was told to end is looked at.
+// endPoll is how often a terminated process is checked.
 const endPoll = 2 * time.Millisecond
 
-// EndReceiver ends the walreceiver and returns once no process of it is left. With the credentials dropped and the
-// upstream cleared before, none that could confirm a write comes back.
+// EndReceiver terminates the walreceiver and waits until it is gone. If the credentials were dropped and the upstream
+// was cleared before, no walreceiver that could confirm a write comes back.
 func (h *Host) EndReceiver(ctx context.Context) error { return h.endChildren(ctx, "walreceiver") }
 
-// EndSenders ends every walsender without asking SQL; a fast shutdown waits for them.
+// EndSenders terminates all walsenders without using SQL. A fast shutdown would wait for them.
 func (h *Host) EndSenders(ctx context.Context) error { return h.endChildren(ctx, "walsender") }
 
 // endChildren terminates the postmaster's children of one kind until a scan finds none. It repeats the signal: after the first one,
@@ -141,7 +141,7 @@ func (h *Host) endChildren(ctx context.Context, kind string) error {
 	}
 }
 
-// terminate sends SIGTERM, having made sure that the number still means the same process.
+// terminate sends SIGTERM if the PID still belongs to a process of that kind.
 func (h *Host) terminate(pid int, kind string) error {
 	p, err := os.FindProcess(pid)
 	if err != nil {
@@ -157,8 +157,8 @@ func (h *Host) terminate(pid int, kind string) error {
 	return nil
 }
 
-// FindChildren returns the living children of the postmaster that carry a kind in their title. It reads /proc: during
-// recovery, a shutdown or with all connections in use SQL is not to be had.
+// FindChildren returns the living children of the postmaster whose title names a kind of process. It reads /proc,
+// because SQL is unavailable during recovery, during a shutdown, and when all connections are in use.
 func (h *Host) FindChildren(kind string) ([]int, error) {
 	parent, ok := h.RunningPostmaster()
 	if !ok {
@@ -184,7 +184,7 @@ func isLivingChild(pid, parent int) bool {
 	if err != nil {
 		return false
 	}
-	i := bytes.LastIndexByte(b, ')') // the name before it may hold anything
+	i := bytes.LastIndexByte(b, ')') // The process name before it may contain any character.
 	if i < 0 {
 		return false
 	}

@@ -15,13 +15,13 @@ import (
 	"matriarch/internal/account"
 )
 
-// FileAccess says who may read a file in RunDir. Only this process writes there: what it reads back can be believed.
+// FileAccess says who may read a file in the run directory. Only the agent writes there, so the files can be trusted.
 type FileAccess int
 
 const (
-	AgentOnly        FileAccess = iota // this process alone
-	PostgresReadable                   // PostgreSQL too: its settings
-	PostgresOwned                      // PostgreSQL as the owner, on which it insists with keys and passwords; nothing is concluded from these
+	AgentOnly        FileAccess = iota // only the agent
+	PostgresReadable                   // PostgreSQL too, for its settings
+	PostgresOwned                      // PostgreSQL owns the file, as it requires for keys; the content is not trusted
 )
 
 func (h *Host) modeFor(who FileAccess) (uid, gid uint32, mode fs.FileMode) {
@@ -36,7 +36,7 @@ func (h *Host) modeFor(who FileAccess) (uid, gid uint32, mode fs.FileMode) {
 	return 0, 0, 0o600
 }
 
-// WriteRunFile writes a file in RunDir durably.
+// WriteRunFile durably writes a file in the run directory.
 func (h *Host) WriteRunFile(path string, content []byte, who FileAccess) error {
 	uid, gid, mode := h.modeFor(who)
 	return account.Own(func() error {
@@ -44,7 +44,7 @@ func (h *Host) WriteRunFile(path string, content []byte, who FileAccess) error {
 	})
 }
 
-// UpdateRunFile is keep for content that rarely differs.
+// UpdateRunFile is WriteRunFile for content that rarely changes. It reports whether it has written the file.
 func (h *Host) UpdateRunFile(path string, content []byte, who FileAccess) (changed bool, err error) {
 	uid, _, mode := h.modeFor(who)
 	if st, err := os.Lstat(path); err == nil && st.Mode() == mode && account.Owner(st) == uid {
@@ -68,7 +68,7 @@ func ReadRunFile(path string) (b []byte, err error) {
 	return b, err
 }
 
-// RemoveRunFile removes a file from RunDir; one that is not there is no error.
+// RemoveRunFile removes a file from the run directory. A missing file is not an error.
 func RemoveRunFile(path string) error {
 	err := account.Own(func() error { return os.Remove(path) })
 	if errors.Is(err, fs.ErrNotExist) {
@@ -77,7 +77,7 @@ func RemoveRunFile(path string) error {
 	return err
 }
 
-// MakeRunDirs creates what the managed files and the socket live in.
+// MakeRunDirs creates the directories of the managed files, the socket and the server log.
 func (h *Host) MakeRunDirs() error {
 	return errors.Join(
 		h.MakeRunDir(h.RunDir), h.MakeRunDir(h.PassDir()), h.MakeRunDir(h.tlsDir()),
@@ -85,7 +85,7 @@ func (h *Host) MakeRunDirs() error {
 	)
 }
 
-// MakeRunDir creates a folder that all can look into and only this process can change.
+// MakeRunDir creates a directory that every account can read and only the agent can change.
 func (h *Host) MakeRunDir(path string) error {
 	if st, err := os.Lstat(path); err == nil && st.IsDir() {
 		return nil
@@ -105,12 +105,12 @@ func (h *Host) MakeRunDir(path string) error {
 	return nil
 }
 
-// giveDirToRoot makes a folder ours, whatever account had it.
+// giveDirToRoot makes root the owner of a directory. It does nothing unless the agent runs as root.
 func giveDirToRoot(path string) error {
 	if os.Geteuid() != 0 {
 		return nil
 	}
-	if err := os.Lchown(path, 0, 0); err != nil { // from here on no other account can put something in its place
+	if err := os.Lchown(path, 0, 0); err != nil { // Now no other account can replace the directory.
 		return err
 	}
 	d, err := os.OpenFile(path, os.O_RDONLY|unix.O_DIRECTORY|unix.O_NOFOLLOW, 0)
@@ -132,15 +132,16 @@ func (h *Host) WriteSecretFile(text string) (path string, done func(), err error
 	return path, func() { _ = RemoveRunFile(path) }, nil
 }
 
-// AdoptionRecord is what has to be known of an adopted server for longer than its adoption takes.
+// AdoptionRecord is what must be remembered about an adopted server.
 type AdoptionRecord struct {
 	ConfigFile string `json:"config_file,omitempty"` // postgresql.conf, when it is not in the data directory
-	HBAFile    string `json:"hba_file,omitempty"`    // that the running server goes by, until its next start
+	HBAFile    string `json:"hba_file,omitempty"`    // the pg_hba.conf that the server reads until its next start
 }
 
+// AdoptionRecordFile returns the path of the AdoptionRecord.
 func AdoptionRecordFile(c Config) string { return filepath.Join(c.RunDir, "adopted.json") }
 
-// ReadAdoptionRecord reads the record; a missing one is empty.
+// ReadAdoptionRecord returns the saved record, or an empty one if there is none.
 func ReadAdoptionRecord(c Config) (a AdoptionRecord, err error) {
 	b, err := ReadRunFile(AdoptionRecordFile(c))
 	if errors.Is(err, fs.ErrNotExist) {
@@ -155,6 +156,7 @@ func ReadAdoptionRecord(c Config) (a AdoptionRecord, err error) {
 	return a, nil
 }
 
+// WriteAdoptionRecord durably saves the record.
 func (h *Host) WriteAdoptionRecord(a AdoptionRecord) error {
 	b, err := json.MarshalIndent(a, "", "  ")
 	if err != nil {
@@ -166,7 +168,7 @@ func (h *Host) WriteAdoptionRecord(a AdoptionRecord) error {
 	return h.WriteRunFile(AdoptionRecordFile(h.Config), append(b, '\n'), AgentOnly)
 }
 
-// RemoveAdoptionRecord removes the record.
+// RemoveAdoptionRecord removes the saved record.
 func (h *Host) RemoveAdoptionRecord() error { return RemoveRunFile(AdoptionRecordFile(h.Config)) }
 
 // Location holds the directories and the address with which a server was started. A restarted agent takes them from a

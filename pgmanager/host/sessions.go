@@ -39,8 +39,8 @@ func NewSessions(h *Host) *Sessions {
 	return s
 }
 
-// MaintenanceDB is where the manager's own sessions live. It is not a Citus database: a session there would start Citus'
-// maintenance daemon before the leader has corrected its rows.
+// MaintenanceDB is the database of Matriarch's own sessions. It is not a Citus database, because a session there would
+// start the Citus maintenance daemon before the leader has corrected the metadata.
 const MaintenanceDB = "postgres"
 
 const connectTimeout = 3 * time.Second
@@ -55,14 +55,15 @@ func (s *Sessions) ConnectToDatabase(ctx context.Context, database string) (*pgx
 	return s.ConnectWith(ctx, func(cfg *pgx.ConnConfig) { cfg.Database = database })
 }
 
-// ConnectWith opens a session with this host's server. Where its socket was removed or replaced, the way leads over the address that it listens on.
+// ConnectWith opens a session on the local server, with a configuration that edit adjusts. If the Unix socket was
+// removed or replaced, it connects over TCP.
 func (s *Sessions) ConnectWith(ctx context.Context, edit func(*pgx.ConnConfig)) (*pgx.Conn, error) {
 	c, err := s.ConnectToWith(ctx, Upstream{Host: s.Host.SocketDir, Port: s.Host.Port}, edit)
 	if !errors.Is(err, fs.ErrNotExist) && !errors.Is(err, fs.ErrPermission) && !errors.Is(err, syscall.ECONNREFUSED) {
 		return c, err
 	}
 	c, second := s.ConnectToWith(ctx, Upstream{Host: s.Host.Address, Port: s.Host.Port, Security: pgconf.Both}, func(cfg *pgx.ConnConfig) {
-		cfg.Host = s.Host.loopbackAddress() // the server proves itself by its name all the same
+		cfg.Host = s.Host.loopbackAddress() // The certificate is still checked against the node's address.
 		edit(cfg)
 	})
 	if second != nil {
@@ -71,7 +72,7 @@ func (s *Sessions) ConnectWith(ctx context.Context, edit func(*pgx.ConnConfig)) 
 	return c, nil
 }
 
-// loopbackAddress is an address at which only this host's server can answer.
+// loopbackAddress returns an address at which only this host's server can answer.
 func (c Config) loopbackAddress() string {
 	first, _, _ := strings.Cut(c.ListenAddresses, ",")
 	switch first = strings.TrimSpace(first); first {
@@ -83,12 +84,13 @@ func (c Config) loopbackAddress() string {
 	return first
 }
 
-// ConnectTo opens a session as superuser. Its commits do not wait for standbys: what the manager writes is written again by the
-// next primary, and a wait would hang the manager exactly when it is needed.
+// ConnectTo opens a superuser session on another server. Its commits do not wait for standbys: the next primary repeats
+// whatever Matriarch writes, and a wait would block Matriarch exactly when it is needed.
 func (s *Sessions) ConnectTo(ctx context.Context, to Upstream) (*pgx.Conn, error) {
 	return s.ConnectToWith(ctx, to, func(*pgx.ConnConfig) {})
 }
 
+// ConnectToWith is ConnectTo with a configuration that edit adjusts.
 func (s *Sessions) ConnectToWith(ctx context.Context, to Upstream, edit func(*pgx.ConnConfig)) (*pgx.Conn, error) {
 	cfg, err := s.connConfig(to)
 	if err != nil {
@@ -103,13 +105,13 @@ func (s *Sessions) ConnectToWith(ctx context.Context, to Upstream, edit func(*pg
 }
 
 const (
-	fallbackDB       = "template1"   // there when somebody has dropped, renamed or closed MaintenanceDB
-	ReplicationParam = "replication" // the parameter by which a session takes the place of a walsender
+	fallbackDB       = "template1"   // used if MaintenanceDB was dropped, renamed or closed
+	ReplicationParam = "replication" // the startup parameter that makes a session a walsender
 )
 
-// login opens the session by the first way that is open. A person can close each by a change of a role or a database; Tend opens it again on
-// the primary. While the password is being changed, which of the two this server knows depends on what it replayed. Where superusers use up
-// all connections, the reserved ones too, there is still room among the walsenders.
+// login tries each role, password and database until one is accepted. A user can break any of them by altering a role
+// or a database, which the primary repairs later. During a password change, a standby may know either password. If
+// superusers have used up all connections, including the reserved ones, login connects as a walsender.
 func (s *Sessions) login(ctx context.Context, cfg *pgx.ConnConfig) (*pgx.Conn, error) {
 	pw, usualMode := s.passwords.Load(), cfg.DefaultQueryExecMode
 	type way struct{ role, password string }
@@ -129,7 +131,8 @@ func (s *Sessions) login(ctx context.Context, cfg *pgx.ConnConfig) (*pgx.Conn, e
 		case cfg.Database == MaintenanceDB && (code == noDatabase || code == closedDatabase):
 			cfg.Database = fallbackDB
 		case code == allInUse && cfg.RuntimeParams[ReplicationParam] == "":
-			cfg.RuntimeParams[ReplicationParam], cfg.DefaultQueryExecMode = "database", pgx.QueryExecModeSimpleProtocol // they know no other
+			// Walsenders support no other protocol.
+			cfg.RuntimeParams[ReplicationParam], cfg.DefaultQueryExecMode = "database", pgx.QueryExecModeSimpleProtocol
 		case IsLoginRefused(err):
 			refused, ways = cmp.Or(refused, err), ways[1:]
 			delete(cfg.RuntimeParams, ReplicationParam)
@@ -141,17 +144,17 @@ func (s *Sessions) login(ctx context.Context, cfg *pgx.ConnConfig) (*pgx.Conn, e
 	return nil, refused
 }
 
-// Codes with which a server refuses a session.
+// These are the SQLSTATE codes with which a server refuses a session.
 const (
 	refusedLogin    = "28000" // no line in pg_hba.conf, no such role, or NOLOGIN
 	invalidPassword = "28P01"
-	noPrivilege     = "42501" // our settings are a superuser's
+	noPrivilege     = "42501" // only a superuser may use the session's settings
 	noDatabase      = "3D000"
 	closedDatabase  = "55000"
 	allInUse        = "53300"
 )
 
-// IsLoginRefused reports whether a server does not let us in as whom we came.
+// IsLoginRefused reports whether a server has refused the role or its password.
 func IsLoginRefused(err error) bool {
 	code := SQLState(err)
 	return code == refusedLogin || code == invalidPassword || code == noPrivilege
@@ -169,6 +172,7 @@ func (s *Sessions) connConfig(to Upstream) (*pgx.ConnConfig, error) {
 	return s.ConnConfigAs(to, s.Host.Superuser, s.passwords.Load().Superuser, s.Host.TLSFilePaths().Superuser)
 }
 
+// ConnConfigAs returns the configuration of a session for a role, which logs in by password, certificate or both.
 func (s *Sessions) ConnConfigAs(to Upstream, role, password string, pair pgconf.KeyPair) (*pgx.ConnConfig, error) {
 	certificates := s.Host.UsesCertificates(to.Security) && to.Host != s.Host.SocketDir
 	ci := pgconf.Conninfo{"sslmode": "prefer"}
@@ -177,7 +181,7 @@ func (s *Sessions) ConnConfigAs(to Upstream, role, password string, pair pgconf.
 	}
 	ci["host"], ci["port"], ci["dbname"] = to.Host, strconv.Itoa(to.Port), MaintenanceDB
 	var cfg *pgx.ConnConfig
-	err := s.Host.Account.Do(func() (err error) { // it reads the certificates
+	err := s.Host.Account.Do(func() (err error) { // ParseConfig reads the certificates.
 		cfg, err = pgx.ParseConfig(ci.String())
 		return err
 	})
@@ -195,7 +199,7 @@ func (s *Sessions) ConnConfigAs(to Upstream, role, password string, pair pgconf.
 		if network != "unix" {
 			return dial(ctx, network, addr)
 		}
-		err = s.Host.Account.Do(func() error { // the socket's folder may be for that account only
+		err = s.Host.Account.Do(func() error { // Perhaps only this account may enter the socket directory.
 			c, err = dial(ctx, network, addr)
 			return err
 		})
@@ -210,7 +214,7 @@ func (s *Sessions) ConnConfigAs(to Upstream, role, password string, pair pgconf.
 	return cfg, nil
 }
 
-// WarnedKey is kept with a session that the server gave a warning.
+// WarnedKey is set in the custom data of a session that has received a warning.
 const WarnedKey = "warned"
 
 // CloseConn says goodbye without waiting for long.
@@ -223,7 +227,7 @@ func CloseConn(c *pgx.Conn) {
 	_ = c.Close(ctx)
 }
 
-// WithConn runs f in a session that nothing else uses meanwhile.
+// WithConn runs f in a session that nothing else uses meanwhile. An error is prefixed with what.
 func (s *Sessions) WithConn(ctx context.Context, what string, f func(*pgx.Conn) error) error {
 	c, giveBack, err := s.Borrow(ctx)
 	if err != nil {
@@ -237,13 +241,14 @@ func (s *Sessions) WithConn(ctx context.Context, what string, f func(*pgx.Conn) 
 	return nil
 }
 
-// spareSession is the session that is kept for the next to need one: while a primary changes, clients wait for every session that is opened.
+// spareSession is an idle session that is kept for the next caller. During a change of primary, clients wait for every
+// session that has to be opened.
 type spareSession struct {
 	Conn *pgx.Conn
-	pid  int // of the postmaster it belongs to
+	pid  int // the postmaster that the session belongs to
 }
 
-// Borrow gives the spare session, or a new one.
+// Borrow returns the spare session or a new one. The caller must pass its last error to the returned function.
 func (s *Sessions) Borrow(ctx context.Context) (*pgx.Conn, func(error), error) {
 	pid, _ := s.Host.RunningPostmaster()
 	select {
@@ -266,7 +271,7 @@ func (s *Sessions) Borrow(ctx context.Context) (*pgx.Conn, func(error), error) {
 	return c, func(err error) { s.giveBack(spareSession{c, pid}, err) }, nil
 }
 
-// borrowMonitoring gives Observe's session to others where the server lets no new one in: it is older than what a person did to the roles.
+// borrowMonitoring lends the monitoring session, which may be older than the change that made the server refuse logins.
 func (s *Sessions) borrowMonitoring(ctx context.Context) (*pgx.Conn, func(error)) {
 	ctx, cancel := context.WithTimeout(ctx, ObserveTimeout)
 	defer cancel()
@@ -280,7 +285,7 @@ func (s *Sessions) borrowMonitoring(ctx context.Context) (*pgx.Conn, func(error)
 	return s.Monitoring.Conn, func(error) { s.Monitoring.Unlock() }
 }
 
-// giveBack keeps a session that is as good as new; one that has lost its rights is not.
+// giveBack keeps a session as the spare if it is idle and still has its privileges. Otherwise it closes the session.
 func (s *Sessions) giveBack(idle spareSession, err error) {
 	if s.IsUsualLogin(idle.Conn) && !idle.Conn.IsClosed() && idle.Conn.PgConn().TxStatus() == 'I' && SQLState(err) != noPrivilege {
 		select {
@@ -292,14 +297,15 @@ func (s *Sessions) giveBack(idle spareSession, err error) {
 	CloseConn(idle.Conn)
 }
 
-// IsUsualLogin reports whether a session came by the way that is open when nothing is wrong. Others are not kept: one in template1 is in the way of
-// CREATE DATABASE, one in the place of a walsender in that of a standby.
+// IsUsualLogin reports whether a session needed none of the fallbacks of login. Other sessions are not kept: one in
+// template1 blocks CREATE DATABASE, and one that is a walsender takes the place of a standby.
 func (s *Sessions) IsUsualLogin(c *pgx.Conn) bool {
 	cfg := c.Config()
 	return cfg.User == s.Host.Superuser && cfg.Database == MaintenanceDB && cfg.RuntimeParams[ReplicationParam] == ""
 }
 
-// KeepOnCancel keeps a session when a statement's time is over: it may be the last that the server has let in. A server that says nothing ends it.
+// KeepOnCancel configures a session to survive a statement that times out, because the server may accept no other
+// session. The session still ends if the server does not answer the cancel request.
 func KeepOnCancel(cfg *pgx.ConnConfig) {
 	cfg.BuildContextWatcherHandler = func(c *pgconn.PgConn) ctxwatch.Handler {
 		return &pgconn.CancelRequestContextWatcherHandler{Conn: c, DeadlineDelay: 200 * time.Millisecond}
@@ -361,7 +367,7 @@ func (s *MonitoringSession) Drop() {
 	s.Conn = nil
 }
 
-// InDatabase runs f in a session of its own in another database than the manager's.
+// InDatabase runs f in a new session in the given database. An error is prefixed with what.
 func (s *Sessions) InDatabase(ctx context.Context, what, database string, f func(*pgx.Conn) error) error {
 	c, err := s.ConnectToDatabase(ctx, database)
 	if err != nil {
@@ -374,7 +380,7 @@ func (s *Sessions) InDatabase(ctx context.Context, what, database string, f func
 	return nil
 }
 
-// SessionSettings is what our sessions begin with, whatever the server or a user of it has set.
+// SessionSettings returns the settings of Matriarch's sessions, which override those of the server and of its roles.
 func (h *Host) SessionSettings(app string) map[string]string {
 	return pgconf.Session(h.Tools.Version.Major(), map[string]string{
 		"application_name": app, "synchronous_commit": "local",

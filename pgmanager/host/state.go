@@ -34,10 +34,10 @@ func NewStateStore(h *Host) *StateStore {
 	return &StateStore{host: h}
 }
 
-// ErrPromised means that this node has promised a newer epoch than the one asked for.
+// ErrPromised means that this node has promised a newer epoch than the requested one.
 var ErrPromised = errors.New("a newer epoch is promised")
 
-// ErrUnfinished means that a clone or rewind of the data directory did not end: it may be neither started nor trusted.
+// ErrUnfinished means that a clone or rewind did not finish, so the data directory may be neither started nor trusted.
 var ErrUnfinished = errors.New("an unfinished clone or rewind")
 
 // Unfinished marks a clone or rewind that has begun.
@@ -46,17 +46,17 @@ type Unfinished struct {
 	Since time.Time `json:"since"`
 	// OldDataIntact: the data directory is as it was before the clone began, and can be started. That ends the clone.
 	OldDataIntact bool `json:"whole,omitempty"`
-	// Swap: the clone is complete, and on its way into the place of the data directory.
+	// Swap is set once the clone is complete and is being moved into place.
 	Swap *Swap `json:"swap,omitempty"`
-	// Epoch of the primary that a clone comes from.
+	// Epoch is the epoch of the primary that is cloned.
 	Epoch fsm.Epoch `json:"epoch,omitzero"`
-	// Prefix: a clone that will set aside nothing that its group has not.
+	// Prefix means that the old data directory has no WAL that its group is missing.
 	Prefix bool `json:"prefix,omitempty"`
 	// RequestedSource: see CloneMethod.
 	RequestedSource string `json:"asked,omitempty"`
-	// Delete: the old data directory is being deleted, under this stamp.
+	// Delete is the timestamp under which the old data directory is being deleted.
 	Delete string `json:"delete,omitempty"`
-	// Places: where the deleted directory had its WAL and its tablespaces.
+	// Places holds the locations of the WAL and the tablespaces of the deleted directory.
 	Places map[string]string `json:"places,omitempty"`
 	// Error: the error of a rewind that failed; empty when it was interrupted.
 	Error string `json:"why,omitempty"`
@@ -64,25 +64,31 @@ type Unfinished struct {
 
 // LocalState is the node's durable record about its data directory, kept outside of it.
 type LocalState struct {
-	Promise          fsm.Epoch                  `json:"promise"`           // nothing below it is followed any more
-	Lineage          map[fsm.Timeline]fsm.Epoch `json:"lineage,omitempty"` // which epoch made each timeline held here
-	Unfinished       *Unfinished                `json:"unfinished,omitempty"`
-	SystemID         string                     `json:"system_id,omitempty"`
-	Pledge           time.Duration              `json:"word_ns,omitempty"` // it pledged to a primary to stay a standby for so long, and that may still be in force
-	MaintenanceIndex uint64                     `json:"free,omitempty"`    // people work on the server since the entry with this index, and it is left alone; 0: it is managed
-	ReadySlots       *ReadySlots                `json:"ready_slots,omitempty"`
-	Scrap            []string                   `json:"scrap,omitempty"`      // folders that a clone makes: of no use until it is complete
-	Checkpoint       fsm.LSN                    `json:"checkpoint,omitempty"` // the latest one in the data directory
-	IsOlderCopy      bool                       `json:"older,omitempty"`      // see trackCheckpoint
-	OlderCopyID      string                     `json:"copy,omitempty"`       // the older data directory, by which
-	RestoredCopy     string                     `json:"past,omitempty"`       // the restore whose finished copy lies beside the data directory
-	InstalledRestore string                     `json:"restored,omitempty"`   // the last one whose copy took its place
+	Promise    fsm.Epoch                  `json:"promise"`           // no lower epoch is followed any more
+	Lineage    map[fsm.Timeline]fsm.Epoch `json:"lineage,omitempty"` // the epoch that created each timeline
+	Unfinished *Unfinished                `json:"unfinished,omitempty"`
+	SystemID   string                     `json:"system_id,omitempty"`
+	// Pledge is how long the node has pledged to a primary to stay a standby. The pledge may still be in force.
+	Pledge time.Duration `json:"word_ns,omitempty"`
+	// MaintenanceIndex is the Raft index at which the server's maintenance began, or 0 if the server is managed.
+	MaintenanceIndex uint64      `json:"free,omitempty"`
+	ReadySlots       *ReadySlots `json:"ready_slots,omitempty"`
+	Scrap            []string    `json:"scrap,omitempty"` // the directories of an incomplete copy
+	// the latest checkpoint of the data directory
+	Checkpoint fsm.LSN `json:"checkpoint,omitempty"`
+	// an older copy has replaced the data directory
+	IsOlderCopy bool   `json:"older,omitempty"`
+	OlderCopyID string `json:"copy,omitempty"` // identifies that copy
+	// the restore whose finished copy lies beside the data directory
+	RestoredCopy string `json:"past,omitempty"`
+	// the last restore whose copy was installed
+	InstalledRestore string `json:"restored,omitempty"`
 
 	Directory string      `json:"directory,omitempty"` // identifies the data directory that ran here, see detectHotCopy
 	Flushed   FlushRecord `json:"flushed,omitzero"`
 	Revision  string      `json:"revision,omitempty"` // a random text that is new after every change, see FlushUpdate
-	// ShortenedEpoch is the epoch of the timeline on which detectShortenedPrimary has set Older. Older then stays set
-	// on a primary until it has been elected again, or until an operator has ended a maintenance.
+	// ShortenedEpoch is the epoch of the timeline on which a primary was started with less WAL than it had flushed.
+	// IsOlderCopy then stays set on a primary until it is elected again, or until an operator ends a maintenance.
 	ShortenedEpoch fsm.Epoch `json:"shortened_epoch,omitzero"`
 
 	// RestoredLastCommitTime is the time of the last transaction in the restored copy.
@@ -92,13 +98,13 @@ type LocalState struct {
 // IsBroken reports whether the data directory can be neither started nor trusted.
 func (l LocalState) IsBroken() bool { return l.Unfinished != nil && !l.Unfinished.OldDataIntact }
 
-// ReadySlots are copies of logical slots that a promotion may keep, if the epoch followed before it was this one.
+// ReadySlots names the copies of logical slots that a promotion may keep, if the node last followed this epoch.
 type ReadySlots struct {
 	Epoch fsm.Epoch `json:"epoch"`
 	Names []string  `json:"names"`
 }
 
-// NamesFor are the names that are valid for the epoch that is, or was last, followed.
+// NamesFor returns the names that are valid if e is the epoch that the node follows or last followed.
 func (r *ReadySlots) NamesFor(e fsm.Epoch) []string {
 	if r == nil || r.Epoch != e {
 		return nil
@@ -108,7 +114,7 @@ func (r *ReadySlots) NamesFor(e fsm.Epoch) []string {
 
 func (s *StateStore) Path() string { return filepath.Join(s.host.RunDir, "local.json") }
 
-// Read reads the record; a missing one is empty. It does not wait for a change that is being written.
+// Read returns the record, or an empty one if there is none. It does not wait for an update that is being written.
 func (s *StateStore) Read() (LocalState, error) {
 	l := LocalState{Lineage: map[fsm.Timeline]fsm.Epoch{}}
 	b, err := s.readText()
@@ -128,7 +134,7 @@ func (s *StateStore) Read() (LocalState, error) {
 	return l, nil
 }
 
-// readText is what the file says: asked for in every round, and changed in few.
+// readText returns the content of local.json. It is cached, because every round of the agent reads it.
 func (s *StateStore) readText() ([]byte, error) {
 	s.readMu.Lock()
 	defer s.readMu.Unlock()
@@ -146,7 +152,7 @@ func (s *StateStore) readText() ([]byte, error) {
 	return b, err
 }
 
-// Update rewrites the record durably.
+// Update lets f change the record, and saves the result durably unless f fails.
 func (s *StateStore) Update(f func(*LocalState) error) error {
 	s.writeMu.Lock()
 	defer s.writeMu.Unlock()
@@ -168,7 +174,7 @@ func (s *StateStore) Update(f func(*LocalState) error) error {
 	return s.host.WriteRunFile(s.Path(), append(b, '\n'), AgentOnly)
 }
 
-// Promise durably rules out every epoch below e. It is idempotent; a lower epoch than the promised one is ErrPromised.
+// Promise durably rules out every epoch below e. It is idempotent, and returns ErrPromised if e is below the promise.
 func (s *StateStore) Promise(e fsm.Epoch) error {
 	return s.Update(func(l *LocalState) error {
 		if e.Less(l.Promise) {
@@ -179,7 +185,8 @@ func (s *StateStore) Promise(e fsm.Epoch) error {
 	})
 }
 
-// SetLineage records which epoch made timelines that are held here, before the first byte of them is written or followed.
+// SetLineage records which epochs created the given timelines. It must be called before their WAL is written or
+// followed.
 func (s *StateStore) SetLineage(made map[fsm.Timeline]fsm.Epoch) error {
 	l, err := s.Read()
 	if err != nil {
@@ -196,7 +203,7 @@ func (s *StateStore) SetLineage(made map[fsm.Timeline]fsm.Epoch) error {
 	})
 }
 
-// SetPledge records for how long this node has pledged not to become primary; 0: no pledge is in force any more.
+// SetPledge records how long this node has pledged not to become primary. 0 means that no pledge is in force.
 func (s *StateStore) SetPledge(length time.Duration) error {
 	return s.Update(func(l *LocalState) error {
 		l.Pledge = length
@@ -204,7 +211,8 @@ func (s *StateStore) SetPledge(length time.Duration) error {
 	})
 }
 
-// SetMaintenanceIndex records the maintenance in which the server is left alone; 0: it is managed.
+// SetMaintenanceIndex records the maintenance during which the server is left alone. 0 means that the server is
+// managed.
 func (s *StateStore) SetMaintenanceIndex(maintenance uint64) error {
 	return s.Update(func(l *LocalState) error {
 		if l.MaintenanceIndex != 0 && maintenance == 0 {
@@ -223,7 +231,7 @@ func (s *StateStore) MarkUnfinished(kind string) error {
 	})
 }
 
-// MarkFinished records what the data directory holds now and removes the mark.
+// MarkFinished records the new contents of the data directory, and removes the mark of MarkUnfinished.
 func (s *StateStore) MarkFinished(systemID string, lineage map[fsm.Timeline]fsm.Epoch) error {
 	return s.Update(func(l *LocalState) error {
 		if u := l.Unfinished; u != nil && u.Swap != nil && u.Swap.Restore != "" {
@@ -244,23 +252,23 @@ func (s *StateStore) SetReadySlots(r ReadySlots) error {
 	})
 }
 
-// Swap is a finished clone on its way into the place of the data directory.
+// Swap describes a finished copy that is being moved into the place of the data directory.
 type Swap struct {
 	From     string                     `json:"from"`  // the new directory
-	Inode    uint64                     `json:"inode"` // of it, which it keeps
-	Stamp    string                     `json:"stamp"` // names where the old one goes
+	Inode    uint64                     `json:"inode"` // of the new directory; a rename keeps it
+	Stamp    string                     `json:"stamp"` // names the place of the old directory
 	Note     SetAsideNote               `json:"note"`  // for the old one
 	SystemID string                     `json:"system_id"`
 	Lineage  map[fsm.Timeline]fsm.Epoch `json:"lineage,omitempty"`
-	Restore  string                     `json:"restore,omitempty"` // that made it; empty: it is a clone
+	Restore  string                     `json:"restore,omitempty"` // the restore that built the copy; empty for a clone
 }
 
-// SetAsideNote tells, inside a data directory set aside, what it is.
+// SetAsideNote is stored in a data directory that was set aside, and describes it.
 type SetAsideNote struct {
 	At      time.Time                  `json:"at"`
 	For     string                     `json:"replaced_by_clone_of"` // host:port
-	Prefix  bool                       `json:"prefix"`               // every byte of it came from the primary of that time
-	Lineage map[fsm.Timeline]fsm.Epoch `json:"lineage,omitempty"`    // which epoch made the timelines in it
+	Prefix  bool                       `json:"prefix"`               // all its WAL came from the primary of that time
+	Lineage map[fsm.Timeline]fsm.Epoch `json:"lineage,omitempty"`    // the epoch that created each timeline
 }
 
 // FlushRecord is the node's own evidence of how much WAL its data directory must hold. A clone, a rewind, a restore and

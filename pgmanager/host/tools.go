@@ -20,7 +20,7 @@ import (
 // ErrNoPostgres means that no usable PostgreSQL is installed.
 var ErrNoPostgres = errors.New("no PostgreSQL found")
 
-// Tools are PostgreSQL's programs, all of one folder: clients of another version than the server's do not work with it.
+// Tools locates PostgreSQL's programs. All come from one directory, because clients must have the server's version.
 type Tools struct {
 	Dir     string
 	Version pgconf.Version
@@ -33,8 +33,8 @@ var RequiredPrograms = []string{"postgres", "initdb", "pg_basebackup", "pg_rewin
 
 var searchPatterns = []string{"/usr/lib/postgresql/*/bin", "/usr/pgsql-*/bin"}
 
-// MissingLibraries names those libraries of a shared_preload_libraries that are not installed beside the programs. It names none where it does not find
-// the server's own.
+// MissingLibraries returns the libraries in a value of shared_preload_libraries that are not installed. It returns none
+// if the library directory is unknown.
 func (t Tools) MissingLibraries(libraries string) (missing []string) {
 	dir := t.LibraryDir()
 	if dir == "" {
@@ -61,17 +61,17 @@ func (t Tools) LibraryDir() string {
 	return ""
 }
 
-// FindTools returns the programs in binDir; when it is empty, the newest of the distribution's places and PATH. The error
-// says what to install.
+// FindTools returns the programs in binDir. If binDir is empty, it returns the newest version in the distribution's
+// usual directories and in PATH. The error says what to install.
 func FindTools(binDir string) (Tools, error) {
 	as, err := AccountFor("", binDir)
-	if err != nil { // not there yet: a program that says its version needs no rights
+	if err != nil { // The account may not exist yet, and printing a version needs no rights.
 		as = account.Nobody()
 	}
 	return findToolsFor(as, binDir, 0)
 }
 
-// findToolsFor prefers the major version that a data directory needs; 0 means the newest.
+// findToolsFor finds the programs of one major version, or the newest if major is 0.
 func findToolsFor(as account.Account, binDir string, major int) (Tools, error) {
 	if binDir != "" {
 		t, err := inspectTools(as, binDir)
@@ -119,8 +119,8 @@ func searchTools(as account.Account, places []string, path string, major int) (T
 	return Tools{}, errors.Join(append([]error{err}, reasons...)...)
 }
 
-// inspectTools checks that a folder holds every program needed, of a version that is supported. What is there runs as the account that may have
-// put it there.
+// inspectTools checks that a directory holds all required programs in a supported version. It runs postgres as the
+// given account, which may have put the program there.
 func inspectTools(as account.Account, dir string) (Tools, error) {
 	missing := slices.DeleteFunc(slices.Clone(RequiredPrograms), func(n string) bool {
 		st, err := as.Stat(filepath.Join(dir, n))

@@ -14,20 +14,20 @@ import (
 	"matriarch/pgmanager/pgconf"
 )
 
-// PostgreSQL keeps each file of its log until archive_status says that it is done. With archive_mode=always standbys do so, too.
+// PostgreSQL keeps each WAL file until archive_status marks it as done. With archive_mode=always, standbys do so too.
 const (
 	StatusDir   = "archive_status"
 	ReadySuffix = ".ready"
 	DoneSuffix  = ".done"
 )
 
-// Unarchived is what this server's archive_status says.
+// Unarchived describes the WAL files that are marked as ready in archive_status.
 type Unarchived struct {
-	Names  []string  // files that wait, in the order in which PostgreSQL hands them in
-	Oldest time.Time // since when the first of these waits; zero: none does
+	Names  []string  // in the order in which PostgreSQL archives them
+	Oldest time.Time // when the oldest file became ready; zero if there is none
 }
 
-// Unarchived lists the files of the log that wait for the archive.
+// Unarchived lists the WAL files that wait to be archived.
 func (d *Dir) Unarchived() (u Unarchived, err error) {
 	dir := d.host.WALPath(StatusDir)
 	entries, err := d.host.Account.ReadDir(dir)
@@ -58,7 +58,8 @@ func (d *Dir) Unarchived() (u Unarchived, err error) {
 	return u, nil
 }
 
-// MarkArchived lets PostgreSQL forget files that the archive has by now. One that it has dealt with itself meanwhile is no error.
+// MarkArchived marks files as done, so that PostgreSQL may remove them. It ignores files that are no longer marked as
+// ready.
 func (d *Dir) MarkArchived(names []string) error {
 	dir := d.host.WALPath(StatusDir)
 	err := d.host.Account.Do(func() error {
@@ -76,8 +77,8 @@ func (d *Dir) MarkArchived(names []string) error {
 	return nil
 }
 
-// MarkReady has PostgreSQL hand in segments of its log that nobody has marked, if wanted says so: it does not notice the end of a timeline that ends with its last
-// segment before it wants to remove that.
+// MarkReady marks segments without an archive status as ready, if wanted accepts them. When a timeline ends exactly at
+// the end of a segment, PostgreSQL does not mark that segment until it wants to remove it.
 func (d *Dir) MarkReady(wanted func(name string) bool) error {
 	wal := d.host.WALPath()
 	entries, err := d.host.Account.ReadDir(wal)
@@ -96,9 +97,10 @@ func (d *Dir) MarkReady(wanted func(name string) bool) error {
 	return nil
 }
 
-// ResolvePath is the full path of a file that PostgreSQL names as seen from its data directory. It has to lie in there.
+// ResolvePath returns the absolute form of a path that PostgreSQL has given. The path must lie in the data directory.
 func (d *Dir) ResolvePath(path string) (string, error) { return ResolveWithin(d.host.DataDir, path) }
 
+// ResolveWithin returns the absolute form of a path relative to dir, or an error if the path leaves dir.
 func ResolveWithin(dir, path string) (string, error) {
 	full := path
 	if !filepath.IsAbs(path) {
@@ -110,20 +112,21 @@ func ResolveWithin(dir, path string) (string, error) {
 	return full, nil
 }
 
-// Listen opens the socket by which PostgreSQL hands its log in. Its account alone reaches it.
+// Listen opens the socket on which PostgreSQL sends WAL requests. Only PostgreSQL's account can connect.
 func (d *Dir) Listen(path string) (l net.Listener, err error) {
-	if err := d.host.MakeConfiguredDir(d.host.SocketDir, 0o755); err != nil { // after a boot it is not there yet
+	if err := d.host.MakeConfiguredDir(d.host.SocketDir, 0o755); err != nil { // The directory is missing after a boot.
 		return nil, fmt.Errorf("listen for WAL requests: %w", err)
 	}
 	err = d.host.Account.Do(func() error {
-		if err := os.Remove(path); err != nil && !errors.Is(err, fs.ErrNotExist) { // of an agent that was killed
+		// A killed agent leaves its socket behind.
+		if err := os.Remove(path); err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return err
 		}
 		u, err := net.ListenUnix("unix", &net.UnixAddr{Name: path, Net: "unix"})
 		if err != nil {
 			return err
 		}
-		u.SetUnlinkOnClose(false) // by then the next agent may listen there
+		u.SetUnlinkOnClose(false) // The next agent may be listening there by then.
 		l = u
 		return os.Chmod(path, 0o600)
 	})
@@ -133,5 +136,5 @@ func (d *Dir) Listen(path string) (l net.Listener, err error) {
 	return l, nil
 }
 
-// SocketExists reports whether a socket is still where Listen made it: cleaners of temporary folders remove them.
+// SocketExists reports whether the socket of Listen still exists. Cleaners of temporary directories remove sockets.
 func (d *Dir) SocketExists(path string) bool { return d.host.Exists(path) }

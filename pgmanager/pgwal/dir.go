@@ -26,10 +26,10 @@ func NewDir(h *host.Host, state *host.StateStore, sessions *host.Sessions) *Dir 
 	return &Dir{host: h, state: state, sessions: sessions}
 }
 
-// MaxSegmentSize is the largest size that PostgreSQL's files of the log can have, in bytes.
+// MaxSegmentSize is the largest size of a WAL segment in bytes.
 const MaxSegmentSize = 1 << 30
 
-// FilePath is where a file of the log lies, and when it was last written; zero: it is not there.
+// FilePath returns the path of a file in pg_wal and its modification time, which is zero if the file does not exist.
 func (d *Dir) FilePath(name string) (path string, written time.Time) {
 	path = d.host.WALPath(name)
 	if st, err := d.host.Account.Stat(path); err == nil {
@@ -38,7 +38,7 @@ func (d *Dir) FilePath(name string) (path string, written time.Time) {
 	return path, written
 }
 
-// ReadHistory reads a timeline's ancestry from the data directory; without a file nothing is known of it.
+// ReadHistory returns the ancestry of a timeline. Without a history file the ancestry is empty.
 func (d *Dir) ReadHistory(tl fsm.Timeline) (pgconf.History, error) {
 	b, err := d.host.Account.ReadFile(d.host.WALPath(pgconf.HistoryName(tl)), host.MaxConfSize)
 	if errors.Is(err, os.ErrNotExist) {
@@ -50,7 +50,7 @@ func (d *Dir) ReadHistory(tl fsm.Timeline) (pgconf.History, error) {
 	return pgconf.ParseHistory(tl, b)
 }
 
-// NewestTimeline is the highest timeline that has a log file at or before the position.
+// NewestTimeline returns the highest timeline that has a segment at or before pos.
 func (d *Dir) NewestTimeline(pos fsm.LSN, segSize uint64) fsm.Timeline {
 	var newest fsm.Timeline
 	entries, _ := d.host.Account.ReadDir(d.host.WALPath())
@@ -62,10 +62,11 @@ func (d *Dir) NewestTimeline(pos fsm.LSN, segSize uint64) fsm.Timeline {
 	return newest
 }
 
+// IsSegmentUsed reports whether a segment file holds WAL from the position start, and is not a recycled file.
 func (d *Dir) IsSegmentUsed(path string, start fsm.LSN) bool {
 	f, err := d.host.Account.Open(path)
 	if err != nil {
-		return true // copying says what is wrong
+		return true // The caller reports the error when it reads the file.
 	}
 	defer f.Close()
 	head := make([]byte, 16)
@@ -73,7 +74,7 @@ func (d *Dir) IsSegmentUsed(path string, start fsm.LSN) bool {
 	return err == nil && pgconf.SegmentUsed(head, start)
 }
 
-// ListFrom names the files of the log from a position on, and every history, and says how many bytes they have.
+// ListFrom returns the segments from a position on and all history files, with their total size in bytes.
 func (d *Dir) ListFrom(ctx context.Context, from fsm.LSN) (names []string, size int64, err error) {
 	c, err := d.host.ControlData(ctx)
 	if err != nil {
@@ -99,7 +100,7 @@ func (d *Dir) ListFrom(ctx context.Context, from fsm.LSN) (names []string, size 
 	return names, size, nil
 }
 
-// TrimSegment keeps the first bytes of a segment, and fills it up with zeros.
+// TrimSegment keeps the first bytes of a segment and zeroes the rest. If keep is 0, it removes the segment.
 func (d *Dir) TrimSegment(path string, keep fsm.LSN) error {
 	if keep == 0 {
 		return d.host.Account.Do(func() error {

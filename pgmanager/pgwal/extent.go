@@ -14,8 +14,8 @@ import (
 	"matriarch/pgmanager/pgconf"
 )
 
-// FindEnd finds where the log in a standby's pg_wal ends, replayed or not, and on which timeline. o is a look at it. Its receiver has to be gone:
-// as it ends it flushes what it has received.
+// FindEnd returns the timeline and the position at which a standby's WAL ends, whether replayed or not. The walreceiver
+// must have ended, because it flushes the received WAL when it exits.
 func (d *Dir) FindEnd(p Progress) (fsm.Timeline, fsm.LSN, error) {
 	f, err := d.openReader(p.Newest, p.SegmentSize)
 	if err != nil {
@@ -48,8 +48,8 @@ func (d *Dir) CheckpointEnd(control pgconf.ControlData) (fsm.LSN, error) {
 	return end, nil
 }
 
-// FindExtent collects a standby's evidence of damaged or missing WAL. end is the end of the last complete record.
-// The walreceiver must have ended before o was observed.
+// FindExtent collects a standby's evidence of damaged or missing WAL. end is the end of the last complete record. The
+// walreceiver must have ended before p was observed.
 func (d *Dir) FindExtent(p Progress, end fsm.LSN) (fsm.WALExtent, error) {
 	l, err := d.state.Read()
 	if err != nil {

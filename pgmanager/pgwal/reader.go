@@ -20,13 +20,13 @@ func (d *Dir) openReader(known fsm.Timeline, segmentSize uint64) (*timelineReade
 	return &timelineReader{host: d.host, history: h, size: fsm.LSN(segmentSize)}, err
 }
 
-// timelineReader reads the log as recovery does: each segment from the file of the newest timeline that reaches into it.
+// timelineReader reads pg_wal as recovery does: each segment comes from the newest timeline that reaches into it.
 type timelineReader struct {
 	host       *host.Host
 	history    pgconf.History
 	size       fsm.LSN
-	file       *os.File // nil: there is none
-	segmentEnd fsm.LSN  // where the segment looked at last ends; 0: none was
+	file       *os.File // nil if the segment is missing
+	segmentEnd fsm.LSN  // the end of the segment that was opened last, or 0
 	err        error
 }
 
@@ -126,6 +126,7 @@ func (r *SegmentReader) loadChunk(start fsm.LSN) error {
 	return err
 }
 
+// Close closes the current segment.
 func (r *SegmentReader) Close() {
 	if r.file != nil {
 		_ = r.file.Close()

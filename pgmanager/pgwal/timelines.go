@@ -15,10 +15,12 @@ import (
 	"matriarch/pgmanager/pgconf"
 )
 
-// placeholderHistory is all that the history of a timeline has whose number a promotion must not use. It leads nowhere: a standby takes it for no timeline of its own.
+// placeholderHistory is the content of a history file that only reserves a timeline's number. It has no entries, so no
+// standby follows that timeline.
 const placeholderHistory = "# not a timeline of this server: its number is in use elsewhere\n"
 
-// ReserveTimelines keeps the next promotion from numbers of timelines, in order. Standbys that follow it ask for the histories of all.
+// ReserveTimelines keeps the next promotion from using the given timelines, which must be in order. Standbys of the
+// promoted server ask for the history files of all of them.
 func (d *Dir) ReserveTimelines(timelines []fsm.Timeline) error {
 	for _, tl := range timelines {
 		path := d.host.WALPath(pgconf.HistoryName(tl))
@@ -32,7 +34,8 @@ func (d *Dir) ReserveTimelines(timelines []fsm.Timeline) error {
 	return nil
 }
 
-// RemoveReservations removes what Skip left where no promotion came: a server that starts looks for the newest timeline, and finds that it does not lead to its own.
+// RemoveReservations removes the placeholders that no promotion has followed. A starting server would look for the
+// newest timeline, and fail because that timeline is not a child of its own.
 func (d *Dir) RemoveReservations() error {
 	dir := d.host.WALPath()
 	entries, err := d.host.Account.ReadDir(dir)
@@ -55,9 +58,10 @@ func (d *Dir) RemoveReservations() error {
 	return nil
 }
 
-// BridgeTimelines gives a primary the segment of each timeline that began and ended within it. A walsender reads the end of the timeline before from that
-// file, but with archive_mode a promotion renames it to .partial: a standby that has missed two promotions would wait for ever. The last timeline's segment
-// begins with the same bytes. A hard link would not do, as PostgreSQL recycles both names.
+// BridgeTimelines recreates, on a primary, the segment of each timeline that began and ended within one segment. A
+// walsender reads the end of the previous timeline from that file, but with archive_mode a promotion renames it to
+// .partial. A standby that has missed two promotions would then wait forever. The last timeline's segment begins with
+// the same bytes. A hard link would not do, because PostgreSQL recycles both names.
 func (d *Dir) BridgeTimelines(ctx context.Context) error {
 	var size uint64
 	err := d.sessions.WithConn(ctx, "read wal_segment_size", func(c *pgx.Conn) error {

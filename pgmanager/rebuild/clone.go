@@ -35,30 +35,31 @@ func NewCloner(
 	return &Cloner{host: h, state: state, sessions: sessions, data: data, staging: staging}
 }
 
-// CloneMethod says how a clone is made. The zero value is pg_basebackup at full speed, beside the old data.
+// CloneMethod says how a clone is built. The zero value is pg_basebackup at full speed, beside the old data.
 type CloneMethod struct {
-	Backup          *CloneBackup // in place of pg_basebackup
-	MaxRate         int64        // of pg_basebackup, in bytes a second; 0: no limit
+	Backup          *CloneBackup // the backup to restore instead of running pg_basebackup
+	MaxRate         int64        // the rate of pg_basebackup in bytes per second; 0 means no limit
 	OneCopy         datadir.OneCopy
-	Primary         *host.Upstream // of the group, with this node's slot; nil: it is the source
-	RequestedSource string         // the source that an operator chose: recorded for the next agent
+	Primary         *host.Upstream // the group's primary, with this node's slot; nil if it is the source
+	RequestedSource string         // the operator's choice of source, which a restarted agent keeps
 }
 
-// Clone replaces the data directory by a base backup of up, which is made beside it, on the same disk. The log and tablespaces that lie elsewhere get
-// new folders where the old ones lie. Until the backup is complete the old directory stays as it is, and can be started, which ends the clone; then it is renamed to
-// <DataDir>.set-aside-<UTC time>. progress (may be nil) gets bytes. up.Method chooses other ways.
+// Clone replaces the data directory with a base backup of up. The backup is built beside the data directory, and pg_wal
+// and tablespaces that lie elsewhere get new directories in their old locations. Until the backup is complete the old
+// directory is untouched, and starting the server abandons the clone. The old directory is then renamed to
+// <DataDir>.set-aside-<UTC time>. up.Method selects other ways to clone. progress may be nil, and counts bytes.
 //
-// prefix says that every byte of the old directory came from the present primary. Only such directories are ever deleted, the oldest first, when
-// more than Config.SetAsideLimit are kept; while all of them may hold the only copy of something, ErrAsideFull is returned. ErrNoRoom means that the
-// backup would not fit, ErrMountPoint that nothing could take the old directory's place. All of these come before anything is touched.
+// prefix means that all WAL of the old directory came from the present primary. Only such directories are ever deleted,
+// oldest first, when more than Config.SetAsideLimit are kept. The errors ErrAsideFull, ErrNoRoom and ErrMountPoint of
+// package datadir are returned before anything is changed.
 func (c *Cloner) Clone(ctx context.Context, up Source, prefix bool, progress func(done, total int64)) error {
-	c.staging.mu.Lock() // a restored copy ends soon, as no server runs here
+	c.staging.mu.Lock() // A restore in progress ends soon, because no server runs here.
 	defer c.staging.mu.Unlock()
 	err := c.clone(ctx, up, prefix, progress)
 	if err == nil {
 		return nil
 	}
-	if ctx.Err() == nil { // it failed: what this node has is worth more than another try
+	if ctx.Err() == nil { // The existing data is worth more than another attempt.
 		err = errors.Join(err, c.data.AbandonClone())
 	}
 	if errors.Is(err, ErrFromBackup) {
@@ -119,7 +120,7 @@ func (c *Cloner) clone(ctx context.Context, up Source, prefix bool, progress fun
 	return nil
 }
 
-// fillClone writes the new data directory, and says which timeline it is on.
+// fillClone writes the new data directory and returns its timeline.
 func (c *Cloner) fillClone(ctx context.Context, up Source, src SourceInfo, l datadir.Layout, progress func(done, total int64)) (fsm.Timeline, error) {
 	if b := up.Method.Backup; b != nil {
 		if err := c.fromBackup(ctx, up.primary(), *b, l, progress); err != nil {
@@ -130,7 +131,7 @@ func (c *Cloner) fillClone(ctx context.Context, up Source, src SourceInfo, l dat
 	if err := c.baseBackup(ctx, up, src.slotFree, l, progress); err != nil {
 		return 0, err
 	}
-	if err := c.copyUnarchivedWAL(ctx, up.Upstream, l.Dir); err != nil { // a copy without it is better than none
+	if err := c.copyUnarchivedWAL(ctx, up.Upstream, l.Dir); err != nil { // The clone is still usable.
 		c.host.Log.Warn("could not copy the source's unarchived WAL: the archive has a gap if the source is lost before it archives that WAL", "from", up.Address(), "error", err)
 	}
 	return c.backupTimeline(l.Dir)
@@ -153,7 +154,8 @@ func (c *Cloner) baseBackup(ctx context.Context, up Source, useSlot bool, l data
 		args = append(args, "-S", up.Slot)
 	}
 	env := append(linkEnv(c.host.Config, up.Upstream, c.host.TLSFilePaths().Replication), pass...)
-	_, err = c.host.Run(ctx, host.Command{Name: "pg_basebackup", Args: args, Env: env, OnLine: progressLines(progress), CancelSignal: syscall.SIGKILL}) // an election may wait for its end
+	// An election may be waiting.
+	_, err = c.host.Run(ctx, host.Command{Name: "pg_basebackup", Args: args, Env: env, OnLine: progressLines(progress), CancelSignal: syscall.SIGKILL})
 	return err
 }
 
@@ -170,7 +172,7 @@ func (c *Cloner) backupTimeline(dir string) (fsm.Timeline, error) {
 	return fsm.Timeline(n), nil
 }
 
-// CheckSpace asks the source how much a clone of it takes, and reports why it could not be made now. It changes nothing.
+// CheckSpace asks the source for its size, and returns an error if a clone could not be built now. It changes nothing.
 func (c *Cloner) CheckSpace(ctx context.Context, up Source) error {
 	src, err := InspectSource(ctx, c.sessions, up.Upstream)
 	var l datadir.Layout
@@ -186,8 +188,9 @@ func (c *Cloner) CheckSpace(ctx context.Context, up Source) error {
 	return nil
 }
 
-// copyUnarchivedWAL gives a clone in dir, complete but for that, the log that its source has yet to archive. pg_basebackup takes what it brings for archived, and
-// brings nothing from before it began: if the source were lost, nobody would archive that.
+// copyUnarchivedWAL gives the finished clone in dir the WAL that its source has not archived yet. pg_basebackup marks
+// the WAL that it copies as archived, and copies none from before its start. If the source were lost, no node would
+// archive that WAL.
 func (c *Cloner) copyUnarchivedWAL(ctx context.Context, up host.Upstream, dir string) error {
 	conn, err := c.sessions.ConnectTo(ctx, up)
 	if err != nil {
@@ -210,7 +213,7 @@ func (c *Cloner) copyUnarchivedWAL(ctx context.Context, up host.Upstream, dir st
 	for _, name := range waits {
 		path := filepath.Join(dir, host.WALDirName, name)
 		if !c.host.Exists(path) {
-			if len(name) == len(first) && name[8:] >= first[8:] { // its stream brings that
+			if len(name) == len(first) && name[8:] >= first[8:] { // The clone will stream this segment.
 				continue
 			}
 			if err := c.fetchWALFile(ctx, conn, name, path); err != nil {
@@ -228,10 +231,10 @@ func (c *Cloner) copyUnarchivedWAL(ctx context.Context, up host.Upstream, dir st
 	return nil
 }
 
-// fetchChunkSize is how much of a file of the log is fetched at once, in bytes.
+// fetchChunkSize is how many bytes of a WAL file are fetched at once.
 const fetchChunkSize = 4 << 20
 
-// fetchWALFile copies a file of another server's log.
+// fetchWALFile copies a WAL file from another server.
 func (c *Cloner) fetchWALFile(ctx context.Context, conn *pgx.Conn, name, to string) error {
 	part := to + ".part"
 	defer c.host.Account.Do(func() error { return os.Remove(part) }) //nolint:errcheck // it has its name by now

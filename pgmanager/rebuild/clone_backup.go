@@ -18,19 +18,19 @@ import (
 	"matriarch/pgmanager/pgwal"
 )
 
-// ErrFromBackup means that the backup or the archive failed a clone. A clone from a member may still work.
+// ErrFromBackup means that a clone failed because of the backup or the archive. A clone from a member may still work.
 var ErrFromBackup = errors.New("restore the backup")
 
 // CloneBackup is a backup from which a standby is made.
 type CloneBackup struct {
-	Spec RestoreSpec // its Timeline, Size, Spaces and Unpack
-	// Archived tells how far the archive has the group's WAL; an error: it will get no further.
+	Spec RestoreSpec // only Timeline, Size, Tablespaces and Unpack are used
+	// Archived returns how far the group's WAL is archived. An error means that archiving will not advance.
 	Archived     func() (fsm.Archived, error)
 	StallTimeout time.Duration // the clone fails after so long without progress
 }
 
-// fromBackup fills l from a backup, and replays the archive up to a checkpoint that the primary writes now. So the copy has every commit that this node
-// has ever confirmed before it takes the data directory's place, and it has no WAL that the archive lacks.
+// fromBackup fills l from a backup, and replays the archive up to a checkpoint that the primary writes now. The copy
+// then has every commit that this node has ever confirmed, and no WAL that is missing from the archive.
 func (c *Cloner) fromBackup(ctx context.Context, primary host.Upstream, b CloneBackup, l datadir.Layout, progress func(done, total int64)) error {
 	var watching sync.WaitGroup
 	defer watching.Wait()
@@ -63,7 +63,7 @@ func (c *Cloner) fromBackup(ctx context.Context, primary host.Upstream, b CloneB
 	return nil
 }
 
-// writeRestorePoint has the primary write a checkpoint and then p's restore point, and end the segment.
+// writeRestorePoint has the primary write a checkpoint and then the restore point of p, and switch to a new segment.
 func (c *Cloner) writeRestorePoint(ctx context.Context, primary host.Upstream, p RestoreSpec) (checkpoint, end fsm.LSN, err error) {
 	conn, err := c.sessions.ConnectTo(ctx, primary)
 	if err != nil {
@@ -110,7 +110,8 @@ func (c *Cloner) replayClone(ctx context.Context, u *unpackedBackup, p RestoreSp
 	return errors.Join(undo(), c.host.Account.Do(func() error { return host.SyncDir(dir) }))
 }
 
-// copyConfiguration brings the *.conf files of dir up to date: the WAL has no change to them, not even by ALTER SYSTEM.
+// copyConfiguration copies the *.conf files of a server into dir. The WAL does not record changes to these files, not
+// even those by ALTER SYSTEM.
 func (c *Cloner) copyConfiguration(ctx context.Context, from host.Upstream, dir string) error {
 	conn, err := c.sessions.ConnectTo(ctx, from)
 	if err != nil {
@@ -137,8 +138,8 @@ func (c *Cloner) copyConfiguration(ctx context.Context, from host.Upstream, dir 
 	return err
 }
 
-// watchBackup reports the progress, and returns an error when there is none. Meanwhile it keeps this node's slot from filling the primary's disk with
-// WAL that the archive has.
+// watchBackup reports the progress of a clone from a backup, and returns an error if it stalls. It also advances this
+// node's slot, so that archived WAL does not fill the primary's disk.
 func (c *Cloner) watchBackup(ctx context.Context, primary host.Upstream, b CloneBackup, u *unpackedBackup, progress func(done, total int64)) error {
 	var bytes, segments int64
 	var slot fsm.LSN
@@ -163,7 +164,7 @@ func (c *Cloner) watchBackup(ctx context.Context, primary host.Upstream, b Clone
 		select {
 		case <-ctx.Done():
 			return nil
-		case <-time.After(min(time.Second+10*time.Since(began), b.StallTimeout/4)): // counting many files takes its time
+		case <-time.After(min(time.Second+10*time.Since(began), b.StallTimeout/4)): // Measuring many files is slow.
 		}
 	}
 	return fmt.Errorf("no progress for %s: check that the repository answers", b.StallTimeout)

@@ -15,12 +15,13 @@ import (
 	"matriarch/pgmanager/pgconf"
 )
 
-// maxHeldSegments bounds how many files of the log are held open; 16 GB at the usual size.
+// maxHeldSegments bounds the number of open segments. They take 16 GB at the default segment size.
 const maxHeldSegments = 1024
 
-// heldWAL is the log before a fork, held open, since pg_rewind removes what its source has recycled: older minor versions all of it, newer
-// ones what is older than the record of the last common checkpoint. Replay starts earlier, where that checkpoint began. A file that was
-// removed keeps its room on the disk until it is closed: putting it back needs no more than there was.
+// heldWAL holds the segments before a fork open, because pg_rewind removes those that its source has recycled. Older
+// minor versions remove all of them. Newer ones keep only those from the record of the last common checkpoint on, but
+// replay starts earlier, at its redo point. An open file keeps its disk space, so restoring it needs no more space than
+// there was.
 type heldWAL []*os.File
 
 func (h heldWAL) close() {
@@ -29,7 +30,7 @@ func (h heldWAL) close() {
 	}
 }
 
-// holdWAL opens the files of the log that end at fork or before, the newest first.
+// holdWAL opens the segments that end at or before fork, newest first.
 func (r *Rewinder) holdWAL(ctx context.Context, fork fsm.LSN) (held heldWAL, err error) {
 	c, err := r.host.ControlData(ctx)
 	if err != nil {
@@ -56,7 +57,7 @@ func (r *Rewinder) holdWAL(ctx context.Context, fork fsm.LSN) (held heldWAL, err
 	return held, nil
 }
 
-// restoreHeldWAL writes what is missing of the held log from the point on where the rewound server starts its replay.
+// restoreHeldWAL writes back the held segments that pg_rewind has removed and that replay needs.
 func (r *Rewinder) restoreHeldWAL(ctx context.Context, held heldWAL) error {
 	from, err := r.backupStart(r.host.DataDir)
 	if errors.Is(err, fs.ErrNotExist) {

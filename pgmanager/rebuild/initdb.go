@@ -27,8 +27,9 @@ func NewInitializer(h *host.Host, state *host.StateStore, sessions *host.Session
 	return &Initializer{host: h, state: state, sessions: sessions, data: data}
 }
 
-// InitDB makes a new cluster and returns its system identifier. It works in a folder beside the data directory and renames
-// at the end, so an interrupted run leaves nothing that looks finished. On a cluster that it made before it does nothing.
+// InitDB creates a database cluster and returns its system identifier. It works beside the data directory and renames
+// the result, so an interrupted run leaves nothing that looks finished. It does nothing if it has created the cluster
+// before.
 func (i *Initializer) InitDB(ctx context.Context) (systemID string, err error) {
 	if id, done, err := i.checkExisting(); done || err != nil {
 		return id, err
@@ -54,7 +55,7 @@ func (i *Initializer) InitDB(ctx context.Context) (systemID string, err error) {
 	if err != nil {
 		return "", err
 	}
-	// The record first: a crash in between leaves a record without data, which the next run overwrites.
+	// The record comes first. A crash then leaves a record without data, which the next run overwrites.
 	if err := i.state.MarkFinished(id, nil); err != nil {
 		return "", err
 	}
@@ -65,7 +66,7 @@ func (i *Initializer) InitDB(ctx context.Context) (systemID string, err error) {
 	return id, nil
 }
 
-// checkExisting reports whether the data directory is the one that InitDB or Clone finished before.
+// checkExisting reports whether the data directory is one that InitDB or Clone has finished. Other data is an error.
 func (i *Initializer) checkExisting() (id string, done bool, err error) {
 	empty, err := host.IsEmptyDir(i.host.Account, i.host.DataDir)
 	if err != nil || empty {
@@ -110,8 +111,8 @@ func (i *Initializer) initdb(ctx context.Context, dir string) error {
 	return err
 }
 
-// setInitialLimits brings our limits into the control file, where initdb put its own: a standby cannot start with lower ones,
-// and PostgreSQL is only ever started as a standby.
+// setInitialLimits replaces the limits that initdb wrote to the control file with the node's. PostgreSQL is always
+// started as a standby, and a standby cannot start with lower limits.
 func (i *Initializer) setInitialLimits(ctx context.Context, dir string) error {
 	args := []string{"--single", "-D", dir, "-c", "shared_preload_libraries="}
 	managed := pgconf.Settings{Parameters: i.host.Parameters, Citus: i.host.Citus}.Managed()
@@ -134,9 +135,8 @@ func (i *Initializer) CreateCluster(ctx context.Context, dir string) error {
 	return i.setInitialLimits(ctx, dir)
 }
 
-// The functions here turn a copy of another cluster's past, which BuildCopy makes, into the first data directory of a group.
-
-// CreateScratchCluster makes a folder beside the data directory, and returns a control file of this version of PostgreSQL.
+// CreateScratchCluster creates a temporary cluster beside the data directory, and returns its path and its control
+// file.
 func (i *Initializer) CreateScratchCluster(ctx context.Context) (dir string, control []byte, remove func() error, err error) {
 	p, err := i.data.Locate()
 	if err != nil {

@@ -14,11 +14,11 @@ import (
 	"matriarch/pgmanager/pgconf"
 )
 
-// secondCopyWait is how long the other standbys may take to flush what the primary has.
+// secondCopyWait is how long the other standbys may take to flush the primary's present WAL.
 const secondCopyWait = time.Minute
 
-// awaitSecondCopy returns when another standby has all that the primary has now, or when none is connected: this node may be the only one that has
-// confirmed a commit.
+// awaitSecondCopy waits until another standby has the primary's present WAL, or until none is connected. This node may
+// be the only one that has confirmed a commit.
 func (c *Cloner) awaitSecondCopy(ctx context.Context, primary host.Upstream) error {
 	ctx, cancel := context.WithTimeoutCause(ctx, secondCopyWait, errors.New("all of them lag behind: try again when one has caught up"))
 	defer cancel()
@@ -38,7 +38,8 @@ func (c *Cloner) awaitSecondCopy(ctx context.Context, primary host.Upstream) err
 	})
 }
 
-// deleteOld makes room for the clone that has begun. The record comes first, so that half a data directory is never started, and the layout outlives it.
+// deleteOld deletes the data directory to make room for the clone. It updates the record first, so that a half-deleted
+// directory is never started, and so that the locations of its parts are remembered.
 func (c *Cloner) deleteOld(ctx context.Context, primary host.Upstream, l datadir.Layout, note host.SetAsideNote) error {
 	if !note.Prefix {
 		return fmt.Errorf("delete %s: it may have writes that the primary lacks: look at it, then move or delete it yourself", c.host.DataDir)
@@ -48,7 +49,7 @@ func (c *Cloner) deleteOld(ctx context.Context, primary host.Upstream, l datadir
 	}
 	err := c.state.Update(func(rec *host.LocalState) error {
 		rec.Unfinished.OldDataIntact, rec.Unfinished.Delete, rec.Unfinished.Places = false, l.Stamp, l.Places
-		return ctx.Err() // an election needs the data
+		return ctx.Err() // An election cancels the clone, and needs the data.
 	})
 	if err != nil {
 		return err

@@ -33,13 +33,13 @@ func NewRestorer(
 	return &Restorer{host: h, state: state, sessions: sessions, data: data, staging: staging}
 }
 
-// RestoreSpec says which restored copy is to be made, and of what.
+// RestoreSpec describes a restored copy: its backup and its recovery target.
 type RestoreSpec struct {
 	ID         string       // of the restore
-	To         time.Time    // nothing that was committed later is in it; zero: it has all that the archive has
-	Point      string       // the restore point that it ends at; empty: at the time
+	To         time.Time    // the target time; zero means the end of the archive
+	Point      string       // the target restore point; empty if the target is a time
 	ArchiveEnd fsm.LSN      // the position that the archived WAL must reach; 0 if unknown
-	Timeline   fsm.Timeline // the history that it goes along
+	Timeline   fsm.Timeline // the timeline to recover along
 	Size       int64        // of the data in the backup, in bytes
 	Separate   bool         // the backup is another cluster's, whose tablespace directories this host may reach
 	// ArchivedSegments, unless nil, names the segments in the archive. The WAL must also reach the last of them that
@@ -47,7 +47,8 @@ type RestoreSpec struct {
 	ArchivedSegments []string
 	// FixDatabase, unless nil, works as superuser in every database of the promoted copy. No library is preloaded, and no trigger fires.
 	FixDatabase func(context.Context, *pgx.Conn) error
-	// Unpack writes the backup: into dir, its log into wal unless that is empty, and each tablespace, by its OID, into the folder named.
+	// Unpack writes the backup into dir, its WAL into wal unless that is empty, and each tablespace into the directory
+	// that spaces gives for its OID.
 	Unpack func(ctx context.Context, dir, wal string, spaces map[string]string) error
 	// BeforeReplay, unless nil, is called between the scan of the WAL and its replay. Both fetch the same segments.
 	BeforeReplay func()
@@ -61,7 +62,8 @@ func (r *Restorer) HasCopy(restore string) bool {
 	return err == nil && l.RestoredCopy == restore
 }
 
-// BuildCopy makes a restored copy beside the data directory, whose server runs on. The copy recovers by itself, is reached by nobody, and ends on a timeline of its own.
+// BuildCopy builds a restored copy beside the data directory, whose server keeps running. The copy recovers without a
+// network address, and ends on a new timeline.
 func (r *Restorer) BuildCopy(ctx context.Context, p RestoreSpec) error {
 	r.staging.mu.Lock()
 	defer r.staging.mu.Unlock()
@@ -114,10 +116,11 @@ func (r *Restorer) CheckRoomForCopy(ctx context.Context, size int64) error {
 	return err
 }
 
-// copyPollInterval is how often a recovering copy is looked at.
+// copyPollInterval is how often a recovering copy is checked.
 const copyPollInterval = 200 * time.Millisecond
 
-// recoverCopy replays the log up to the target. PostgreSQL promotes the copy there, so that no later start goes beyond it, and is stopped.
+// recoverCopy replays the WAL up to the target. PostgreSQL promotes the copy there, so that no later start replays
+// further, and is then stopped.
 func (r *Restorer) recoverCopy(ctx context.Context, dir string, p RestoreSpec, plan recoveryPlan) error {
 	undo, err := r.staging.prepareRecovery(dir, "trust") // Only PostgreSQL's account can open the socket.
 	if err != nil {
@@ -191,7 +194,7 @@ func (r *Restorer) awaitPromotion(ctx context.Context, dir string, ended chan er
 	return nil
 }
 
-// VerifyChecksums looks whether the pages of the finished copy are whole, where they have checksums.
+// VerifyChecksums verifies the data checksums of the finished copy, if it has any.
 func (r *Restorer) VerifyChecksums(ctx context.Context) error {
 	dir, now, _, err := r.inspectCopy(ctx)
 	if err != nil {
@@ -205,7 +208,7 @@ func (r *Restorer) VerifyChecksums(ctx context.Context) error {
 	return nil
 }
 
-// ReadFork tells where the timeline of the finished copy began.
+// ReadFork returns where the timeline of the finished copy began.
 func (r *Restorer) ReadFork(ctx context.Context) (*fsm.Fork, error) {
 	_, _, fork, err := r.inspectCopy(ctx)
 	if err != nil {
@@ -237,13 +240,14 @@ func (r *Restorer) inspectCopy(ctx context.Context) (dir string, now pgconf.Cont
 	return dir, now, fsm.Fork{Timeline: now.Timeline, Parent: from.Timeline, At: from.End}, err
 }
 
-// answersClients reports whether the server of a data directory says so: without hot_standby that is once its recovery is over.
+// answersClients reports whether the server in dir accepts connections. Without hot_standby that is once recovery has
+// ended.
 func (r *Restorer) answersClients(dir string) bool {
 	p, err := r.host.ReadPidFile(dir)
 	return err == nil && p.Status == "ready"
 }
 
-// InstallCopy puts the finished copy of a restore in the place of the data directory, which is set aside. Repeated it does nothing.
+// InstallCopy sets the data directory aside and puts the finished copy of a restore in its place. It is idempotent.
 func (r *Restorer) InstallCopy(restore string) error {
 	if err := r.host.RequireStopped(); err != nil {
 		return fmt.Errorf("put restored data in place: %w", err)
@@ -278,9 +282,9 @@ func (r *Restorer) InstallCopy(restore string) error {
 	return nil
 }
 
-// DropCopy removes the copy of a restore that was given up. During a clone it does nothing.
+// DropCopy removes the copy of an abandoned restore. It does nothing during a clone.
 func (r *Restorer) DropCopy() error {
-	if !r.staging.mu.TryLock() { // Local.Scrap is the clone's until it ends
+	if !r.staging.mu.TryLock() { // LocalState.Scrap belongs to the clone until it ends.
 		return nil
 	}
 	defer r.staging.mu.Unlock()
@@ -293,7 +297,7 @@ func (r *Restorer) dropCopy() error {
 		return err
 	}
 	if l.RestoredCopy == "" {
-		return r.data.RemoveScrap(false) // a copy that was interrupted
+		return r.data.RemoveScrap(false) // There may be an incomplete copy.
 	}
 	p, err := r.data.Locate()
 	if err != nil {
@@ -319,7 +323,7 @@ func (r *Restorer) dropCopy() error {
 	return r.data.RemoveScrap(true)
 }
 
-// copyPort names the socket of a restored copy, which listens on no address.
+// copyPort names the socket of a restored copy, which listens on no network address.
 const copyPort = 1
 
 // visitDatabases opens every database of the running restored copy that allows connections, and calls f there unless f is nil.

@@ -41,11 +41,14 @@ func NewRewinder(
 	return &Rewinder{host: h, state: state, sessions: sessions, wal: wal, data: data, applier: applier}
 }
 
-// Rewind takes back what this stopped server wrote behind from, the point where its history left that of up, and makes it
-// a standby of up. The log from there on is copied to RunDir/set-aside first; ErrNoRoom: it does not fit, nothing has changed. up has to be a primary. Files that up changes
-// meanwhile are only right again with the log up to the end of the copy, which may be missing here: catchUp has to start the
-// server as a standby of up and return once it answers. Nil leaves that out, for an up that takes no writes. After a
-// failure the mark stays and only Clone helps. progress (may be nil) gets bytes.
+// Rewind discards what the stopped server wrote after from, where its history diverged from that of the primary up, and
+// makes it a standby of up. It first copies the discarded WAL to the run directory, and returns datadir.ErrNoRoom
+// without any change if that does not fit.
+//
+// Files that up changes during the rewind become consistent only with the WAL up to the end of the rewind, which may be
+// missing here. So catchUp must start the server as a standby of up, and return once it answers. catchUp may be nil if
+// up accepts no writes. After a failure the data directory stays marked as unfinished, and must be cloned. progress may
+// be nil, and counts bytes.
 func (r *Rewinder) Rewind(ctx context.Context, up host.Upstream, from fsm.LSN, catchUp func(context.Context) error, progress func(done, total int64)) error {
 	err := r.rewind(ctx, up, from, catchUp, progress)
 	if err == nil {
@@ -139,7 +142,7 @@ func (r *Rewinder) pgRewind(ctx context.Context, up host.Upstream, src SourceInf
 	return r.restoreHeldWAL(ctx, held)
 }
 
-// restoreArgs has pg_rewind fetch log that is here no more by the restore_command, if there is one.
+// restoreArgs returns the options that make pg_rewind fetch removed WAL by the restore_command, if there is one.
 func (r *Rewinder) restoreArgs(ctx context.Context) ([]string, error) {
 	if r.host.WALClient != "" {
 		if _, err := r.applier.Apply(settings.Desired{Fetch: true}); err != nil {
@@ -161,8 +164,8 @@ func (r *Rewinder) restoreArgs(ctx context.Context) ([]string, error) {
 	return restore, nil
 }
 
-// recoverSingleUser ends crash recovery in a single-user server, as pg_rewind needs a clean end. It does what pg_rewind would do
-// itself, which fails on a data directory that has standby.signal. Its checkpoint must not remove the log that pg_rewind reads.
+// recoverSingleUser completes crash recovery in single-user mode, because pg_rewind needs a clean shutdown. pg_rewind
+// would do this itself, but fails if standby.signal exists. The checkpoint must not remove WAL that pg_rewind reads.
 func (r *Rewinder) recoverSingleUser(ctx context.Context) error {
 	c, err := r.host.ControlData(ctx)
 	if err != nil || c.Clean() {
@@ -182,10 +185,11 @@ func (r *Rewinder) recoverSingleUser(ctx context.Context) error {
 	return nil
 }
 
-// controlSlack stays free beside the log set aside: on the same disk are promises, and often Raft's log.
+// controlSlack must stay free after WAL is set aside. The same disk holds the promises, and often the Raft log.
 const controlSlack = 64 << 20
 
-// setWALAside copies the log from the fork on, and every history, aside. ErrNoRoom: it does not fit; nothing was copied.
+// setWALAside copies the WAL from a position on, and all history files, to the run directory. It returns
+// datadir.ErrNoRoom without copying if they do not fit.
 func (r *Rewinder) setWALAside(ctx context.Context, from fsm.LSN) error {
 	names, size, err := r.wal.ListFrom(ctx, from)
 	if err != nil {
@@ -209,7 +213,7 @@ func (r *Rewinder) setWALAside(ctx context.Context, from fsm.LSN) error {
 		return err
 	}
 	if err := r.copyWAL(ctx, names, dir); err != nil {
-		// Half a copy is of no use: the log itself is where it was.
+		// A partial copy is useless, and the WAL is still in place.
 		return errors.Join(fmt.Errorf("set the WAL aside: %w", err), account.Own(func() error { return os.RemoveAll(dir) }))
 	}
 	r.host.Log.Info("WAL set aside before the rewind", "path", dir, "from", from)
@@ -240,8 +244,9 @@ func (r *Rewinder) copyFile(from, to string) error {
 // IsCatchingUp reports whether the server may be started although its rewind is unfinished, in order to finish it.
 func (r *Rewinder) IsCatchingUp() bool { return r.catchingUp.Load() }
 
-// TrimWAL makes the WAL of a stopped standby end at fork, where its primary left timeline tl. The rest is set aside first, as before a rewind.
-// If the data files depend on any of it, nothing changes: only a rewind helps then. It may be repeated after a crash.
+// TrimWAL makes the WAL of a stopped standby end at fork, where its primary left timeline tl. The rest is set aside
+// first, as before a rewind. If the data files depend on that WAL, nothing changes and a rewind is needed. The call can
+// be repeated after a crash.
 func (r *Rewinder) TrimWAL(ctx context.Context, tl fsm.Timeline, fork fsm.LSN) error {
 	if err := r.trimWAL(ctx, tl, fork); err != nil {
 		return fmt.Errorf("set aside the WAL after %s: %w", fork, err)
@@ -257,7 +262,8 @@ func (r *Rewinder) trimWAL(ctx context.Context, tl fsm.Timeline, fork fsm.LSN) e
 	if err != nil {
 		return err
 	}
-	if c.MinRecoveryEnd == 0 || c.MinRecoveryEnd > fork || c.Checkpoint >= fork { // 0: it last ran as a primary
+	// MinRecoveryEnd is 0 on a former primary.
+	if c.MinRecoveryEnd == 0 || c.MinRecoveryEnd > fork || c.Checkpoint >= fork {
 		return nil
 	}
 	if err := r.setWALAside(ctx, fork); err != nil {
@@ -270,7 +276,7 @@ func (r *Rewinder) trimWAL(ctx context.Context, tl fsm.Timeline, fork fsm.LSN) e
 	if err != nil {
 		return err
 	}
-	for _, name := range slices.Backward(names) { // the newest first: what a crash leaves has no hole
+	for _, name := range slices.Backward(names) { // Newest first, so that a crash leaves no gap.
 		if of, start, ok := pgconf.ParseSegmentName(name, c.SegmentSize); ok && of == tl {
 			if err := r.wal.TrimSegment(r.host.WALPath(name), fork-min(start, fork)); err != nil {
 				return err

@@ -16,7 +16,8 @@ import (
 	"matriarch/pgmanager/settings"
 )
 
-// SeparateFromOrigin prepares an unpacked backup before any server runs on it, and names the settings that it removes.
+// SeparateFromOrigin prepares an unpacked backup of another cluster before any server runs on it. It removes the
+// settings that refer to that cluster, and returns their names.
 func (r *Restorer) SeparateFromOrigin(dir string) (removed []string, err error) {
 	if major := r.host.MajorOf(dir); major != r.host.Tools.Version.Major() {
 		return nil, fmt.Errorf("the backup is of PostgreSQL %d, the programs in %s are %s: name the right directory with --pg-bin", major, r.host.Tools.Dir, r.host.Tools.Version)
@@ -29,14 +30,16 @@ func (r *Restorer) SeparateFromOrigin(dir string) (removed []string, err error) 
 		}
 		kept, gone := pgconf.ForCopy(old)
 		removed = append(removed, gone...)
-		if err := errors.Join(r.host.RemoveFile(path), r.host.ReplaceFile(path, kept, 0o600)); err != nil { // it may be a link to the original's
+		// The file may be a link to the original's.
+		if err := errors.Join(r.host.RemoveFile(path), r.host.ReplaceFile(path, kept, 0o600)); err != nil {
 			return nil, err
 		}
 	}
 	return slices.Compact(slices.Sorted(slices.Values(removed))), nil
 }
 
-// InstallSeparateCopy gives our roles in the finished copy this cluster's passwords, and puts it in the place of an empty data directory.
+// InstallSeparateCopy gives Matriarch's roles in the finished copy of another cluster the passwords of this cluster,
+// and puts the copy in the place of an empty data directory.
 func (r *Restorer) InstallSeparateCopy(ctx context.Context) error {
 	p, err := r.data.Locate()
 	if err != nil {

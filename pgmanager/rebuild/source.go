@@ -26,20 +26,21 @@ type Source struct {
 
 func (s Source) primary() host.Upstream { return *cmp.Or(s.Method.Primary, &s.Upstream) }
 
-// SourceInfo is what a clone or rewind has to know about the other server.
+// SourceInfo is what a clone or rewind must know about the other server.
 type SourceInfo struct {
 	systemID   string
 	inRecovery bool
 	Timeline   fsm.Timeline // of a primary; 0 in recovery
 	checkpoint fsm.Timeline // of the last checkpoint
 	slotFree   bool
-	role       string // that the superuser's session was let in as
-	database   string // and where
+	role       string // the role that the session logged in as
+	database   string // the database of the session
 	datadir.Footprint
 }
 
-// InspectSource looks at the other server as superuser and refuses one of another cluster. A just promoted primary gets a
-// checkpoint: pg_rewind takes the timeline from the control file and else finds nothing to do.
+// InspectSource queries the other server, and refuses one that belongs to another cluster. It requests a checkpoint
+// from a primary that was just promoted, because pg_rewind takes the timeline from the control file and would otherwise
+// find nothing to do.
 func InspectSource(ctx context.Context, s *host.Sessions, up host.Upstream) (SourceInfo, error) {
 	var info SourceInfo
 	c, err := s.ConnectTo(ctx, up)
@@ -101,7 +102,7 @@ func queryTablespaces(ctx context.Context, c *pgx.Conn) ([]datadir.Tablespace, e
 // ErrOtherSystem means that the other server belongs to another cluster.
 var ErrOtherSystem = errors.New("another system identifier")
 
-// linkEnv makes a tool prove itself to the source, and check it, as the walreceiver does.
+// linkEnv returns the environment with which a program authenticates itself and the source, as the walreceiver does.
 func linkEnv(c host.Config, up host.Upstream, as pgconf.KeyPair) []string {
 	env := []string{"PGCONNECT_TIMEOUT=5"}
 	if !c.UsesCertificates(up.Security) {
@@ -113,7 +114,7 @@ func linkEnv(c host.Config, up host.Upstream, as pgconf.KeyPair) []string {
 	return env
 }
 
-// progressLines hands the figures in a tool's lines to progress, which may be nil.
+// progressLines returns a function that passes the numbers in a program's progress lines to progress, which may be nil.
 func progressLines(progress func(done, total int64)) func(string) {
 	return func(line string) {
 		if d, t, ok := ParseProgress(line); ok && progress != nil {
@@ -124,7 +125,7 @@ func progressLines(progress func(done, total int64)) func(string) {
 
 var progressPattern = regexp.MustCompile(`^\s*(\d+)/(\d+) kB \(`)
 
-// ParseProgress reads a progress line of pg_basebackup or pg_rewind; the numbers are bytes.
+// ParseProgress parses a progress line of pg_basebackup or pg_rewind. The results are in bytes.
 func ParseProgress(line string) (done, total int64, ok bool) {
 	f := progressPattern.FindStringSubmatch(line)
 	if f == nil {
@@ -135,7 +136,7 @@ func ParseProgress(line string) (done, total int64, ok bool) {
 	return done << 10, total << 10, err1 == nil && err2 == nil
 }
 
-// poll asks until the answer is yes or an error.
+// poll calls ask until it returns true or an error.
 func poll(ctx context.Context, ask func() (bool, error)) error {
 	for {
 		if yes, err := ask(); yes || err != nil {

@@ -41,7 +41,8 @@ func NewStaging(
 	return &Staging{host: h, state: state, wal: wal, data: data, files: files}
 }
 
-// ResolveInCopy is the same for the copy of a restore, or of a clone from a backup.
+// ResolveInCopy returns the absolute form of a path in the copy of a restore or of a clone from a backup. The path must
+// lie in the copy.
 func (s *Staging) ResolveInCopy(path string) (string, error) {
 	if u := s.replaying.Load(); u != nil {
 		return pgwal.ResolveWithin(u.layout.Dir, path)
@@ -53,10 +54,11 @@ func (s *Staging) ResolveInCopy(path string) (string, error) {
 	return pgwal.ResolveWithin(p.Path+datadir.RestoreSuffix, path)
 }
 
-// SegmentSize is that of the log's files in bytes.
+// SegmentSize returns the size of a WAL segment in bytes.
 func (s *Staging) SegmentSize(ctx context.Context) (uint64, error) {
 	c, err := s.host.ControlData(ctx)
-	if past, perr := s.ResolveInCopy("."); err != nil && perr == nil && s.host.Exists(past) { // a restore of data that is lost
+	// The data directory may be lost, and be being restored.
+	if past, perr := s.ResolveInCopy("."); err != nil && perr == nil && s.host.Exists(past) {
 		c, err = s.host.ControlDataOf(ctx, past)
 	}
 	return c.SegmentSize, err
@@ -76,29 +78,29 @@ func (s *Staging) ClonePosition() (at fsm.LSN, ok bool) {
 	return 0, false
 }
 
-// unpackedBackup is a backup beside the data directory that replays archived WAL. Each of its tablespaces has a folder of its own, also one that was created
-// or dropped after the backup.
+// unpackedBackup is a backup beside the data directory that replays archived WAL. Each of its tablespaces has its own
+// directory, even one that was created or dropped after the backup.
 type unpackedBackup struct {
 	staging  *Staging
 	layout   datadir.Layout
-	separate bool          // see Past.Separate
-	segments atomic.Int64  // that it has got
-	fetched  atomic.Uint64 // where the last of them begins
+	separate bool          // see RestoreSpec.Separate
+	segments atomic.Int64  // the number of segments fetched
+	fetched  atomic.Uint64 // the start of the last one
 	scanning atomic.Bool   // the segments are fetched for planRecovery, not for PostgreSQL
 
 	mu             sync.Mutex
 	tablespaceDirs map[string]string // by OID
-	size           uint64            // of a WAL segment; 0: the tablespaces are the caller's matter, see Past.Spaces
+	size           uint64            // of a WAL segment; 0 if RestoreSpec.Tablespaces is nil
 	filter         pgconf.TablespaceFilter
 	created        []pgconf.NewTablespace
-	failed         error // why a segment was kept from it
+	failed         error // why a segment was withheld from the copy
 }
 
 func (s *Staging) newUnpackedBackup(l datadir.Layout) *unpackedBackup {
 	return &unpackedBackup{staging: s, layout: l, tablespaceDirs: map[string]string{}}
 }
 
-// unpack writes the backup, and checks that nothing in it leads to the files of another copy.
+// unpack writes the backup, and checks that none of its links leads to the files of another copy.
 func (u *unpackedBackup) unpack(ctx context.Context, p RestoreSpec) error {
 	s, l := u.staging, u.layout
 	u.separate = p.Separate
@@ -133,7 +135,7 @@ func (u *unpackedBackup) unpack(ctx context.Context, p RestoreSpec) error {
 	return errors.Join(s.host.RemoveFile(filepath.Join(l.Dir, "tablespace_map")), u.eachSegment(u.screen))
 }
 
-// makeTablespaceDir makes the folder of a tablespace that the group has, or had, at location.
+// makeTablespaceDir creates the directory for a tablespace that the group has, or had, at location.
 func (u *unpackedBackup) makeTablespaceDir(oid, location string) error {
 	s, dir := u.staging, u.layout.TablespaceDir(oid, location)
 	if place := datadir.ConfiguredLocation(location); u.separate && u.layout.TablespaceMap[place] == "" && u.isLocationUsed(place) {
@@ -157,13 +159,13 @@ func (u *unpackedBackup) makeTablespaceDir(oid, location string) error {
 
 // isLocationUsed reports whether another data directory has a tablespace at a location.
 func (u *unpackedBackup) isLocationUsed(location string) bool {
-	entries, _ := u.staging.host.Account.ReadDir(location) // what is missing has none
+	entries, _ := u.staging.host.Account.ReadDir(location) // A missing directory is unused.
 	return slices.ContainsFunc(entries, func(e fs.DirEntry) bool {
 		return strings.HasPrefix(e.Name(), "PG_") || datadir.IsManagedDir(e.Name()) && !strings.HasSuffix(e.Name(), u.layout.Stamp)
 	})
 }
 
-// replay calls run, which starts PostgreSQL in the copy, stops it, and says where its recovery ended.
+// replay lets the copy fetch WAL while run starts PostgreSQL in it, stops it, and returns the end of recovery.
 func (u *unpackedBackup) replay(run func() (end fsm.LSN, err error)) error {
 	u.staging.replaying.Store(u)
 	end, err := run()
@@ -179,8 +181,8 @@ func (u *unpackedBackup) replay(run func() (end fsm.LSN, err error)) error {
 	return errors.Join(u.eachSegment(u.reveal), u.dropUnused(end))
 }
 
-// ScreenWAL has to see each segment, fetched to path, before a copy beside the data directory replays it. It creates the tablespaces of that segment in
-// PostgreSQL's place. After an error the copy must not go on.
+// ScreenWAL must be called for each segment, which was fetched to path, before the copy replays it. It creates the
+// tablespaces of the segment in PostgreSQL's stead. After an error the copy must not continue.
 func (s *Staging) ScreenWAL(start fsm.LSN, path string) error {
 	u := s.replaying.Load()
 	if u == nil {
@@ -229,10 +231,10 @@ func (u *unpackedBackup) link(t pgconf.NewTablespace) string {
 	return filepath.Join(u.layout.Dir, "pg_tblspc", strconv.FormatUint(uint64(t.OID), 10))
 }
 
-// catalogVersionAt is the same in the pg_control of every version.
+// catalogVersionAt is the offset of the catalog version in pg_control, which is the same in every version.
 const catalogVersionAt = 12
 
-// createTablespace does what replaying the record would do, in a folder of the copy's own.
+// createTablespace does what replaying the record would do, but in a directory that belongs to the copy.
 func (u *unpackedBackup) createTablespace(t pgconf.NewTablespace) error {
 	s, link := u.staging, u.link(t)
 	control, err := s.host.Account.ReadFile(filepath.Join(u.layout.Dir, "global", "pg_control"), host.MaxSmallFileSize)
@@ -253,7 +255,7 @@ func (u *unpackedBackup) createTablespace(t pgconf.NewTablespace) error {
 	})
 }
 
-// reveal gives a segment its records back: standbys and the archive get it later.
+// reveal restores the hidden records of a segment, because standbys and the archive get the segment later.
 func (u *unpackedBackup) reveal(start fsm.LSN, path string) error {
 	if !u.filter.Touches(start, start+fsm.LSN(u.size)) {
 		return nil
@@ -283,7 +285,8 @@ func (u *unpackedBackup) eachSegment(f func(start fsm.LSN, path string) error) e
 	return nil
 }
 
-// dropUnused removes the tablespaces whose records recovery did not reach, and the folders of those that it dropped.
+// dropUnused removes the tablespaces whose records recovery did not reach, and the directories of those that it
+// dropped.
 func (u *unpackedBackup) dropUnused(end fsm.LSN) error {
 	return u.staging.host.Account.Do(func() (err error) {
 		for _, t := range u.created {

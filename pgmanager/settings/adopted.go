@@ -13,13 +13,14 @@ import (
 	"matriarch/pgmanager/pgconf"
 )
 
-// Our lines in a file of the user's stand between these.
+// These lines enclose Matriarch's block in the user's pg_hba.conf.
 const (
 	blockBegin = "# BEGIN matriarch\n"
 	blockEnd   = "# END matriarch\n"
 )
 
-// WithManagedBlock returns content with our block at its top, where the first matching line counts, or without one when block is empty.
+// WithManagedBlock returns content with Matriarch's block at the top, because the first matching line wins. An empty
+// block removes the existing one.
 func WithManagedBlock(content, block []byte) []byte {
 	if before, rest, ok := bytes.Cut(content, []byte(blockBegin)); ok {
 		if _, after, ok := bytes.Cut(rest, []byte(blockEnd)); ok {
@@ -32,8 +33,8 @@ func WithManagedBlock(content, block []byte) []byte {
 	return bytes.Join([][]byte{[]byte(blockBegin), block, []byte(blockEnd), content}, nil)
 }
 
-// WriteMemberRules keeps our block in the pg_hba.conf that an adopted server goes by: what the generated file would say, without the
-// clients, who have their own lines there.
+// WriteMemberRules maintains Matriarch's block in the pg_hba.conf that an adopted server still reads. The block has the
+// generated rules for members only, because the file has its own lines for clients.
 func (f *Files) WriteMemberRules(w Desired) (changed bool, err error) {
 	a, err := host.ReadAdoptionRecord(f.host.Config)
 	if err != nil || a.HBAFile == "" {
@@ -46,7 +47,7 @@ func (f *Files) WriteMemberRules(w Desired) (changed bool, err error) {
 	return f.host.EditFile(a.HBAFile, func(b []byte) []byte { return WithManagedBlock(b, block) })
 }
 
-// applyToAdopted makes an adopted server that still runs as it was started go by what Apply writes.
+// applyToAdopted makes an adopted server that has not been restarted yet use what Apply writes.
 func (f *Files) applyToAdopted(w Desired) (changed bool, err error) {
 	a, err := host.ReadAdoptionRecord(f.host.Config)
 	if err != nil || a.HBAFile == "" {
@@ -56,7 +57,8 @@ func (f *Files) applyToAdopted(w Desired) (changed bool, err error) {
 	return changed, errors.Join(err, ensureInclude(f.host, f.host.DataDir))
 }
 
-// rejectAll stands for a pg_hba.conf without lines: no lines at all would mean our default, which is wider.
+// rejectAll stands for a pg_hba.conf without lines. An empty list would mean Matriarch's default rules, which admit
+// more.
 const rejectAll = "local all all reject"
 
 // ReadClientRules returns the user's lines of a pg_hba.conf, without comments and with absolute paths.
@@ -85,8 +87,8 @@ func hbaLines(content, dir string) []string {
 	return lines
 }
 
-// RemoveMemberRules takes our block out of the user's pg_hba.conf, and out of the copy that a clone or rewind brought along: from its next
-// start on the server goes by the generated file.
+// RemoveMemberRules removes Matriarch's block from the user's pg_hba.conf, and from the copy that a clone or rewind has
+// brought. From its next start on, the server reads the generated file.
 func RemoveMemberRules(h *host.Host) error {
 	a, err := host.ReadAdoptionRecord(h.Config)
 	if err != nil {

@@ -36,11 +36,11 @@ func NewApplier(
 	return &Applier{host: h, sessions: sessions, files: files, startup: startup, access: access}
 }
 
-// ErrUnverified means that the server could not be asked whether it took the new settings.
+// ErrUnverified means that the server could not be asked whether it has loaded the new settings.
 var ErrUnverified = errors.New("the effective settings could not be read")
 
-// Apply writes the managed settings and the hba file, each by rename, and reports whether one changed. It does not tell
-// the server: see Reload.
+// Apply atomically writes the managed settings and the access rules, and reports whether a file has changed. The server
+// loads them at the next Reload.
 func (a *Applier) Apply(w Desired) (changed bool, err error) {
 	record, err := host.ReadAdoptionRecord(a.host.Config)
 	if err != nil {
@@ -50,9 +50,9 @@ func (a *Applier) Apply(w Desired) (changed bool, err error) {
 		return false, fmt.Errorf("apply settings: %w", err)
 	}
 	s := a.files.Effective(w)
-	s.ReadOnly = s.ReadOnly && record.HBAFile == "" // clients write to an adopted server all the time
+	s.ReadOnly = s.ReadOnly && record.HBAFile == "" // An adopted server keeps accepting writes.
 	hba := a.files.memberRules(w)
-	// A mistake in the user's lines keeps a server from starting: the next try goes without. The default ones have none.
+	// An invalid line of the user's may have made the last start fail, so the next start omits these lines.
 	hba.Apart = w.Phase == pgconf.Closed && a.startup.unanswered.Load() && len(a.files.ConfiguredRules()) > 0
 	if w.SlotSync {
 		hba.SlotDatabase = host.MaintenanceDB
@@ -69,17 +69,17 @@ func (a *Applier) Apply(w Desired) (changed bool, err error) {
 	return changed, nil
 }
 
-// verifiedAfterReload are the settings whose effective value decides over data.
+// verifiedAfterReload lists the settings on which the safety of data depends.
 var verifiedAfterReload = []string{"primary_conninfo", "primary_slot_name", "synchronous_standby_names", "restore_command"}
 
 const (
 	reloadPoll      = 2 * time.Millisecond
-	reloadSlowAfter = 100 * time.Millisecond // after that the configuration files are searched for mistakes
+	reloadSlowAfter = 100 * time.Millisecond // after this time the files are searched for refused lines
 )
 
-// Reload makes the running server read what Apply wrote and returns once its effective values agree. Lines of other origin that keep it from
-// reading any are put out of force. The error names what beats a value; ErrUnverified means that the server does not answer. Without a server it
-// is done.
+// Reload makes the running server load the files that Apply wrote, and waits until the effective values agree. Lines
+// that block the reload are commented out. An error names the source that overrides a value, or wraps ErrUnverified if
+// the server does not answer. Without a running server Reload does nothing.
 func (a *Applier) Reload(ctx context.Context) error {
 	pid, ok := a.host.RunningPostmaster()
 	if !ok {
@@ -124,7 +124,7 @@ func loadTime(ctx context.Context, c *pgx.Conn, connErr error) (t time.Time, err
 	return t, c.QueryRow(ctx, "SELECT pg_conf_load_time()").Scan(&t)
 }
 
-// awaitReload waits until the session has read the files again, and judges the values it then has.
+// awaitReload waits until the session has reloaded its configuration, and then verifies the effective values.
 func (a *Applier) awaitReload(ctx context.Context, c *pgx.Conn, pid int, before time.Time) error {
 	tick := time.NewTicker(reloadPoll)
 	defer tick.Stop()
@@ -174,9 +174,9 @@ func (a *Applier) checkEffective(ctx context.Context, c *pgx.Conn) error {
 	return errors.Join(errs...)
 }
 
-// ClearUpstream makes a standby stop following: w without upstream is written, loaded and verified, and the walreceiver
-// ended. The credentials of the old epochs have to be dropped before, so that none comes back. The receiver is ended even
-// when the server cannot be asked; the error is then ErrUnverified.
+// ClearUpstream makes a standby stop following. It applies w without an upstream, verifies the reload, and terminates
+// the walreceiver. The caller must first drop the credentials of old epochs, so that no walreceiver comes back. The
+// walreceiver is terminated even if the server does not answer; the error is then ErrUnverified.
 func (a *Applier) ClearUpstream(ctx context.Context, w Desired) error {
 	w.Upstream = nil
 	if _, err := a.Apply(w); err != nil {
@@ -191,8 +191,8 @@ func (a *Applier) ClearUpstream(ctx context.Context, w Desired) error {
 // IsPasswordless reports whether no link uses the superuser's password under the last applied configuration.
 func (a *Applier) IsPasswordless() bool { return a.passwordless.Load() }
 
-// ResetAlterSystem takes back what ALTER SYSTEM set on a running server for settings that are ours. The server does it itself, as a session may be changing
-// its file. It reads that again at the next reload.
+// ResetAlterSystem undoes ALTER SYSTEM for the managed settings. The server edits postgresql.auto.conf itself, because
+// a session may be changing the file. The change takes effect at the next reload.
 func (a *Applier) ResetAlterSystem(ctx context.Context, c *pgx.Conn) (removed []string, err error) {
 	b, err := a.host.Account.ReadFile(a.host.DataPath(host.AutoConfName), host.MaxConfSize)
 	if err != nil {
@@ -203,13 +203,14 @@ func (a *Applier) ResetAlterSystem(ctx context.Context, c *pgx.Conn) (removed []
 	return removed, ResetParameters(ctx, a.host, c, removed, "they would override the managed ones")
 }
 
-// countSyncReset advances Observation.SyncResets if the removed settings include synchronous_standby_names.
+// countSyncReset advances Findings.SyncResets if the removed settings include synchronous_standby_names.
 func (a *Applier) countSyncReset(removed []string) {
 	if slices.Contains(removed, "synchronous_standby_names") {
 		a.syncResets.Add(1)
 	}
 }
 
+// ResetParameters runs ALTER SYSTEM RESET for the named parameters, and logs the reason.
 func ResetParameters(ctx context.Context, h *host.Host, c *pgx.Conn, names []string, why string) error {
 	if len(names) == 0 {
 		return nil

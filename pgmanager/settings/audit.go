@@ -41,18 +41,20 @@ func NewAuditor(
 
 const (
 	auditEvery = 20 // looks
-	// auditDelay is how long audits rest after a standby has left its upstream: clients wait for the election that follows.
+	// auditDelay is how long audits pause after a standby has lost its upstream. Clients wait for the election then.
 	auditDelay = 2 * time.Second
 )
 
-// pg_settings keeps pending_restart for a change that was taken back.
+// auditSQL lists the settings that wait for a restart, and the subscriptions that do not wait for standbys. It skips
+// changes that were undone, for which pg_settings keeps pending_restart.
 const auditSQL = `SELECT
   (SELECT array_agg(name::text ORDER BY name) FROM pg_settings s WHERE pending_restart
     AND NOT (setting = boot_val AND NOT EXISTS (SELECT FROM pg_file_settings f WHERE lower(f.name) = lower(s.name)))),
   (SELECT array_agg(format('%s in database %s', u.subname, d.datname) ORDER BY u.subname) FROM pg_subscription u JOIN pg_database d ON d.oid = u.subdbid
     WHERE u.subenabled AND u.subsynccommit IN ('off', 'local') AND NOT pg_is_in_recovery())`
 
-// isDue counts a look and reports whether it includes an audit. After a reload it does, unless clients wait for the server to open.
+// isDue counts an observation and reports whether it includes an audit. An audit follows each reload, unless clients
+// are waiting for the server to open.
 func (a *Auditor) isDue(hasUpstream bool, now time.Time) bool {
 	if a.hadUpstream && !hasUpstream {
 		a.detachedAt = now
@@ -105,9 +107,10 @@ func (a *Auditor) Audit(ctx context.Context, conn *pgx.Conn, inRecovery, hasUpst
 // OnNewSession forgets what the previous monitoring session has seen of the server's upstream.
 func (a *Auditor) OnNewSession() { a.hadUpstream, a.detachedAt = false, time.Time{} }
 
-// refresh finds the settings that are wrong or wait for a restart. It parses all configuration files several times.
+// refresh audits the settings. This parses all configuration files several times.
 func (a *Auditor) refresh(ctx context.Context, conn *pgx.Conn, standby bool) error {
-	if told := a.applier.signalledAt.Load(); told != nil { // each session reads the files by itself, this one perhaps only later
+	// Each session reloads by itself, and this one may not have yet.
+	if told := a.applier.signalledAt.Load(); told != nil {
 		if at, err := loadTime(ctx, conn, nil); err == nil && at.Before(*told) {
 			a.applier.reloaded.Store(true)
 		}
@@ -136,7 +139,8 @@ func (a *Auditor) refresh(ctx context.Context, conn *pgx.Conn, standby bool) err
 	return nil
 }
 
-// filterPending leaves out settings that wait for a restart in vain, as the start command beats them, and adds what only a start changes.
+// filterPending removes the settings that a restart would not change because the command line overrides them. It adds
+// those that only a restart changes.
 func (a *Auditor) filterPending(ctx context.Context, c *pgx.Conn, pending []string) ([]string, error) {
 	safe, _ := pgconf.Overridden(a.host.Tools.Version.Major())
 	pending = slices.DeleteFunc(pending, func(name string) bool { _, never := safe[name]; return never || name == identSetting })

@@ -7,11 +7,11 @@ import (
 	"matriarch/pgmanager/host"
 )
 
-const tailSize = 16 << 10 // bytes of the log that are looked through
+const tailSize = 16 << 10 // bytes at the end of the server log that are searched
 
-// ExitReason is what the server's log says of why it ended by itself: that a process of it was killed, as the kernel does when memory is
-// short, or that it gave up; refused: its last FATAL, of one that ended with an exit code of its own. It is for people to read. Empty where the log
-// says nothing, in a language other than English, or is syslog's.
+// ExitReason returns, for display, the server log's reason for an unexpected exit: a killed process or a PANIC. If
+// refused is set, because the postmaster exited with an error code, the last FATAL message counts too. The result is
+// empty if the log gives no reason, is not in English, or goes to syslog.
 func (s *Startup) ExitReason(refused bool) string {
 	words, fatal := s.readExitReason()
 	if words == "" && refused {
@@ -29,7 +29,7 @@ func (s *Startup) readExitReason() (words, fatal string) {
 	return parseExitReason(toStderrFormat(format, b))
 }
 
-// describeNewSettings names the settings that had waited for the start: PostgreSQL's words seldom do.
+// describeNewSettings names the settings that were waiting for this start, because PostgreSQL's message seldom does.
 func (s *Startup) describeNewSettings() string {
 	waited := s.lastPending.Load()
 	if waited == nil || len(*waited) == 0 {
@@ -38,7 +38,7 @@ func (s *Startup) describeNewSettings() string {
 	return "; this start was the first with what is set for " + strings.Join(*waited, ", ")
 }
 
-// parseExitReason reads the log of the last run. A server that gives up before it listens does not begin its own.
+// parseExitReason searches the log of the last run. A server that fails before it listens logs no start message.
 func parseExitReason(log []byte) (words, fatal string) {
 	for b := range bytes.Lines(log) {
 		line := strings.TrimSpace(string(b))
@@ -61,7 +61,7 @@ func parseExitReason(log []byte) (words, fatal string) {
 	return words, fatal
 }
 
-// isSessionFatal tells the FATALs of sessions that meet a server on its way up or down.
+// isSessionFatal reports whether a FATAL message ended only a session, not the server.
 func isSessionFatal(said string) bool {
 	for _, s := range []string{"the database system is ", "terminating ", "no pg_hba.conf entry", "password authentication failed", "sorry, too many clients"} {
 		if strings.HasPrefix(said, s) {

@@ -32,25 +32,26 @@ func NewFiles(h *host.Host, sessions *host.Sessions) *Files {
 	return &Files{host: h, sessions: sessions}
 }
 
-// Desired is what changes while PostgreSQL runs. The zero value is closed, without upstream and without synchronous standbys.
+// Desired is the part of the configuration that changes while PostgreSQL runs. The zero value describes a closed server
+// without an upstream and without synchronous standbys.
 type Desired struct {
 	Phase      pgconf.Phase
 	SyncNames  string            // as pgconf.SyncNames renders it
 	Upstream   *host.Upstream    // nil for none
-	Nodes      []string          // addresses of the nodes that need the superuser, own included
-	Standbys   []string          // addresses of the group's nodes, own included; nil: as Nodes
-	Security   pgconf.Security   // how nodes prove themselves
+	Nodes      []string          // the addresses of the nodes that log in as superuser, including this one
+	Standbys   []string          // the addresses of the group's nodes, including this one; nil means Nodes
+	Security   pgconf.Security   // how nodes authenticate
 	Databases  int               // Citus databases
 	Links      uint64            // see pgconf.Settings
-	Parameters map[string]string // the cluster's settings, over the node's own
-	SlotSync   bool              // standbys may ask for slots, from PostgreSQL 17
+	Parameters map[string]string // settings that override the node's configuration
+	SlotSync   bool              // standbys may synchronize slots (PostgreSQL 17)
 	Cluster    ClusterParameters // the cluster's parameters; ignored if a newer state has been applied
-	Archive    string            // the cluster's backup tool, which takes the log; empty: it has none
-	Fetch      bool              // a standby gets log from there that its upstream has no more
-	NoStream   bool              // it gets all WAL from there
+	Archive    string            // the backup tool that archives the WAL; empty if there is none
+	Fetch      bool              // a standby fetches from the archive the WAL that its upstream has removed
+	NoStream   bool              // a standby fetches all WAL from the archive
 }
 
-// FromConfig are those of the managed file for one wanted configuration.
+// FromConfig returns the settings of the managed file for a node's configuration and a desired state.
 func FromConfig(c host.Config, w Desired) pgconf.Settings {
 	s := pgconf.Settings{
 		Name: c.Name, Host: c.Address, Port: c.Port, ListenAddresses: c.ListenAddresses, SocketDir: c.SocketDir, DataDir: c.DataDir, LogBase: filepath.Dir(c.ServerLogFile),
@@ -60,7 +61,7 @@ func FromConfig(c host.Config, w Desired) pgconf.Settings {
 	if c.TLS {
 		s.TLS = c.TLSFilePaths()
 	}
-	if w.Archive != "" { // else a quiet server's commits would wait for a full segment
+	if w.Archive != "" { // Otherwise an idle server would archive commits only with a full segment.
 		s.Parameters["archive_timeout"] = "60s"
 	}
 	maps.Copy(s.Parameters, w.Cluster.Parameters)
@@ -69,7 +70,7 @@ func FromConfig(c host.Config, w Desired) pgconf.Settings {
 	}
 	maps.Copy(s.Parameters, w.Cluster.Tried)
 	maps.Copy(s.Parameters, w.Parameters)
-	delete(s.Parameters, identSetting) // names the user's file, which ours has a copy of
+	delete(s.Parameters, identSetting) // The generated file includes the lines of the user's file.
 	s.Archive, s.Fetch = archiveAndRestoreCommands(c, s.Parameters, w)
 	s.NoStream = w.NoStream
 	if u := w.Upstream; u != nil {
@@ -78,7 +79,7 @@ func FromConfig(c host.Config, w Desired) pgconf.Settings {
 	return s
 }
 
-// archiveAndRestoreCommands is how PostgreSQL gives its log away and gets it back.
+// archiveAndRestoreCommands returns the archive_command and the restore_command of the server.
 func archiveAndRestoreCommands(c host.Config, own map[string]string, w Desired) (archive, fetch string) {
 	archive, fetch = userArchiveCommands(own)
 	if c.WALClient == "" {
@@ -87,7 +88,7 @@ func archiveAndRestoreCommands(c host.Config, own map[string]string, w Desired) 
 	if archive != "" || w.Archive != "" {
 		archive = c.WALClient + " push %f"
 	}
-	if w.Archive != "" { // for people, and for pgBackRest, which wants to find its name there
+	if w.Archive != "" { // pgBackRest requires its name in archive_command.
 		archive += " # for " + strings.ReplaceAll(w.Archive, "%", "%%")
 	}
 	fetch = ""
@@ -97,7 +98,8 @@ func archiveAndRestoreCommands(c host.Config, own map[string]string, w Desired) 
 	return archive, fetch
 }
 
-// userArchiveCommands are the operator's own commands; both are empty where archive_mode is off.
+// userArchiveCommands returns the operator's archive_command and restore_command. Both are empty if archive_mode is
+// off.
 func userArchiveCommands(own map[string]string) (archive, fetch string) {
 	if mode, set := own["archive_mode"]; set && pgconf.SameValue(mode, "off") {
 		return "", ""
@@ -105,7 +107,7 @@ func userArchiveCommands(own map[string]string) (archive, fetch string) {
 	return own["archive_command"], own["restore_command"]
 }
 
-// Effective are those of the managed file, without what PostgreSQL has refused.
+// Effective returns the settings of the managed file, without the parameters that PostgreSQL has refused.
 func (f *Files) Effective(w Desired) pgconf.Settings {
 	if g := f.cluster.Load(); g != nil {
 		w.Cluster = *g
@@ -121,12 +123,12 @@ func (f *Files) Effective(w Desired) pgconf.Settings {
 	return s
 }
 
-// UserArchiveCommands are the operator's own archive_command and restore_command; empty: none.
+// UserArchiveCommands returns the operator's archive_command and restore_command, which may be empty.
 func (f *Files) UserArchiveCommands() (push, get string) {
 	return userArchiveCommands(f.Effective(Desired{}).Parameters)
 }
 
-// LastApplied reads back what Apply wrote last.
+// LastApplied returns the settings in the managed file.
 func (f *Files) LastApplied() map[string]string {
 	out := map[string]string{}
 	b, err := host.ReadRunFile(f.host.ManagedFile())
@@ -139,7 +141,7 @@ func (f *Files) LastApplied() map[string]string {
 	return out
 }
 
-// ReadNextStartValues is what the files say for the next start; those that they include are not looked into.
+// ReadNextStartValues returns the values that the configuration files give the next start. It does not follow includes.
 func (f *Files) ReadNextStartValues() map[string]string {
 	out := map[string]string{}
 	read := func(file string) {
@@ -155,7 +157,7 @@ func (f *Files) ReadNextStartValues() map[string]string {
 	return out
 }
 
-// memberRules is who may enter, but for the user's lines.
+// memberRules returns the access rules without the user's lines.
 func (f *Files) memberRules(w Desired) pgconf.HBA {
 	h := pgconf.HBA{
 		Phase: w.Phase, Superuser: f.host.Superuser, ReplicationUser: f.host.ReplicationUser, Mapped: f.usesManagedIdent(), Nodes: w.Nodes, Standbys: w.Standbys, Links: f.host.Citus,
@@ -170,8 +172,8 @@ func (f *Files) memberRules(w Desired) pgconf.HBA {
 	return h
 }
 
-// usesManagedIdent reports whether the server goes by our pg_ident file. One that was started by somebody else does not
-// before its next start.
+// usesManagedIdent reports whether the server reads the generated pg_ident.conf. A server that Matriarch did not start
+// does not read it before its next start.
 func (f *Files) usesManagedIdent() bool {
 	if _, running := f.host.RunningPostmaster(); !running {
 		return true
@@ -216,8 +218,8 @@ func ResolveUserConf(h *host.Host, configFile string) string {
 	return h.ConfigFile
 }
 
-// MakeStandby gives a data directory all that it needs before it may be started. The signal file comes first: from there
-// on nothing can start it writable.
+// MakeStandby prepares the data directory dir for a start as a standby. It writes standby.signal first, so that the
+// server cannot start writable from then on.
 func MakeStandby(h *host.Host, dir string) error {
 	if err := h.WriteStandbySignal(dir); err != nil {
 		return err
@@ -229,8 +231,8 @@ func MakeStandby(h *host.Host, dir string) error {
 	return err
 }
 
-// ensureInclude makes postgresql.conf read the managed file. A clone of a server whose configuration lives elsewhere
-// brings none along and gets one.
+// ensureInclude makes postgresql.conf include the managed file. It creates postgresql.conf if necessary, because a
+// clone of a server whose configuration lies elsewhere has none.
 func ensureInclude(h *host.Host, dir string) error {
 	path := h.ConfigFile
 	if path == h.DataPath("postgresql.conf") {
@@ -256,7 +258,8 @@ func RestoreInclude(h *host.Host) error {
 	return ensureInclude(h, h.DataDir)
 }
 
-// stripAutoConf removes from a data directory without a server what ALTER SYSTEM or pg_basebackup -R wrote for settings that are ours.
+// stripAutoConf removes managed settings from the postgresql.auto.conf of a stopped server. ALTER SYSTEM and
+// pg_basebackup -R write such settings.
 func stripAutoConf(h *host.Host, dir string) (removed []string, err error) {
 	path := filepath.Join(dir, host.AutoConfName)
 	old, err := h.Account.ReadFile(path, host.MaxConfSize)

@@ -96,7 +96,7 @@ func compilePatterns(ctx context.Context, c *pgx.Conn, patterns []string) (map[s
 	return compiles, nil
 }
 
-// userIdentFile is where PostgreSQL would look for the file without us.
+// userIdentFile returns the path of the pg_ident.conf that PostgreSQL would read without Matriarch.
 func (a *AccessRules) userIdentFile() string {
 	path := filepath.Join(filepath.Dir(a.host.ConfigFile), "pg_ident.conf")
 	if b, err := a.host.Account.ReadFile(a.host.ConfigFile, host.MaxConfSize); err == nil {

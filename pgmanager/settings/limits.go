@@ -12,15 +12,15 @@ import (
 	"matriarch/pgmanager/pgconf"
 )
 
-// Limit is a setting with which a server may refuse to start.
+// Limit is a setting that can keep a server from starting if it is too low.
 type Limit struct {
 	Name     string
-	Default  int                          // PostgreSQL's own default, where no file says anything
-	Required func(pgconf.ControlData) int // what the log was written with
+	Default  int                          // PostgreSQL's default
+	Required func(pgconf.ControlData) int // the value that the WAL was written with
 }
 
-// Limits: a standby needs most of them at least as high as the primary that wrote its log, which the control file tells; with lower ones
-// recovery stops.
+// Limits lists the limits. For most of them a standby needs at least the value of the primary that wrote its WAL, which
+// the control file records. With a lower value recovery stops.
 var Limits = []Limit{
 	{"max_connections", 100, func(c pgconf.ControlData) int { return c.MaxConnections }},
 	{"max_worker_processes", 8, func(c pgconf.ControlData) int { return c.MaxWorkerProcesses }},
@@ -37,8 +37,8 @@ const (
 	OriginLimitSince = 18
 )
 
-// nextLimits are those of the next start: what the files say, or the former values, but never less than the members need, or than the log held here.
-// They stand on the command line, which no file beats.
+// nextLimits returns the limits of the next start. They come from the files or the fallback values, but are never lower
+// than the members or the local WAL need. They are passed on the command line, which overrides every file.
 func (f *Files) nextLimits(log pgconf.ControlData, former map[string]string) map[string]int {
 	file, least, next := f.ReadNextStartValues(), f.Effective(Desired{}), map[string]int{}
 	maps.Copy(file, former)
@@ -54,7 +54,7 @@ func (f *Files) nextLimits(log pgconf.ControlData, former map[string]string) map
 	return next
 }
 
-// queryLimits reads the limits that are in force.
+// queryLimits returns the limits in force.
 func queryLimits(ctx context.Context, c *pgx.Conn) (map[string]int, error) {
 	have := map[string]int{}
 	for _, l := range Limits {
@@ -67,8 +67,8 @@ func queryLimits(ctx context.Context, c *pgx.Conn) (map[string]int, error) {
 	return have, nil
 }
 
-// LimitsTooLow reports whether the running server has less of something than the log held here needs. Its replay has then
-// stopped until it is started again, with what Prepare raises.
+// LimitsTooLow reports whether the running server has a lower limit than its WAL needs. Replay has then stopped until a
+// restart, which raises the limit.
 func (f *Files) LimitsTooLow(ctx context.Context) (low bool, err error) {
 	log, err := f.host.ControlData(ctx)
 	if err != nil {
@@ -84,13 +84,13 @@ func (f *Files) LimitsTooLow(ctx context.Context) (low bool, err error) {
 	return low, err
 }
 
-// dropUnchangedLimits drops from the settings that wait for a restart the limits which it would leave as they are: a standby has its primary's, and some have
-// a least value. lowers: it would lower limits of this primary, and raise none.
+// dropUnchangedLimits removes from pending the limits that a restart would not change: a standby needs those of its
+// primary, and some have a minimum. lowers reports that a restart would lower limits of this primary and raise none.
 func (f *Files) dropUnchangedLimits(ctx context.Context, c *pgx.Conn, standby bool, pending []string) (names []string, lowers bool, err error) {
 	if !slices.ContainsFunc(Limits, func(l Limit) bool { return slices.Contains(pending, l.Name) }) {
 		return pending, false, nil
 	}
-	var log pgconf.ControlData // a primary writes its own
+	var log pgconf.ControlData // A primary is not bound by its WAL.
 	if standby {
 		if log, err = f.host.ControlData(ctx); err != nil {
 			return nil, false, err
@@ -112,8 +112,9 @@ func (f *Files) dropUnchangedLimits(ctx context.Context, c *pgx.Conn, standby bo
 	return names, lowers && !raises && !standby, nil
 }
 
-// LowerLimits makes lower limits count for a primary that has ended cleanly and is about to be one again. It starts as a standby, which has to
-// have what its log was written with: so single-user mode writes the new limits into the log, behind all that anybody else has.
+// LowerLimits puts lower limits into effect on a primary that was shut down cleanly and will be primary again. The
+// server starts as a standby, which needs the limits that its WAL was written with. So single-user mode first appends
+// the new limits to the WAL.
 func (f *Files) LowerLimits(ctx context.Context) error {
 	log, err := f.host.ControlData(ctx)
 	const asPrimary = "shut down"
@@ -134,7 +135,8 @@ func (f *Files) LowerLimits(ctx context.Context) error {
 	if n := next["max_prepared_transactions"]; len(prepared) > n {
 		return fmt.Errorf("lower the limits: %d prepared transactions exist, and max_prepared_transactions is %d: end them first (pg_prepared_xacts)", len(prepared), n)
 	}
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), SingleUserTimeout) // broken off it would leave a crash to recover from
+	// An interruption would need crash recovery.
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), SingleUserTimeout)
 	defer cancel()
 	f.host.Log.Info("lowering limits of PostgreSQL", "path", f.host.DataDir)
 	if err := f.RunSingleUser(ctx, f.host.ConfigFile, ""); err != nil {

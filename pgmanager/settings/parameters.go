@@ -13,13 +13,14 @@ import (
 	"matriarch/pgmanager/host"
 )
 
-// ClusterParameters is what operators have set for the whole cluster, or a part of it. The node's own configuration stands above.
+// ClusterParameters holds what operators have set for the cluster, a group or a node. The node's configuration file
+// takes precedence.
 type ClusterParameters struct {
 	Parameters map[string]string `json:"parameters,omitempty"` // names in lower case
 	HBA        []string          `json:"hba,omitempty"`        // lines of pg_hba.conf for clients
-	Ident      []string          `json:"ident,omitempty"`      // lines of pg_ident.conf, beside those of the node's file
-	Tried      map[string]string `json:"tried,omitempty"`      // those of Parameters that stand above the node's own configuration
-	Revision   uint64            `json:"revision,omitempty"`   // that this came with
+	Ident      []string          `json:"ident,omitempty"`      // lines of pg_ident.conf, in addition to the node's
+	Tried      map[string]string `json:"tried,omitempty"`      // the Parameters that override the node's configuration
+	Revision   uint64            `json:"revision,omitempty"`   // the revision of these values
 
 	ClosedByDefault bool `json:"closed_by_default,omitempty"` // see pgconf.HBA
 
@@ -63,7 +64,7 @@ func (g ClusterParameters) equal(o ClusterParameters) bool {
 
 func clusterParametersFile(c host.Config) string { return filepath.Join(c.RunDir, "given.json") }
 
-// ClusterParameters returns the parameters that storeClusterParameters has saved last.
+// ClusterParameters returns the parameters that were last saved.
 func (f *Files) ClusterParameters() ClusterParameters {
 	if g := f.cluster.Load(); g != nil {
 		return *g

@@ -16,14 +16,14 @@ import (
 	"matriarch/pgmanager/pgconf"
 )
 
-// One line that PostgreSQL refuses keeps it from reading all others at a reload, the names of the synchronous standbys too, and from starting.
-// So such a line is turned into a comment. What PostgreSQL itself leaves out is only told.
+// One refused line keeps PostgreSQL from starting, and from reloading any setting, including synchronous_standby_names.
+// Such a line is therefore commented out. A line that PostgreSQL merely skips is only reported.
 
 // refusedConfLine is a line of a configuration file that PostgreSQL refuses.
 type refusedConfLine struct {
 	file string
 	line int
-	name string // of the setting; empty for a line that is none
+	name string // the parameter; empty if the line is not a setting
 	text string
 }
 
@@ -31,8 +31,9 @@ func (x refusedConfLine) String() string {
 	return strings.TrimSpace(fmt.Sprintf("%s line %d: %s %s", x.file, x.line, x.name, x.text))
 }
 
-// queryRefusedLines asks the running server. What only waits for a restart is none; of a line that was removed PostgreSQL names no file.
-// The managed file is included twice, and each of its lines is returned once.
+// queryRefusedLines asks the running server for the lines that it refuses. It ignores settings that only wait for a
+// restart, and removed lines, for which PostgreSQL names no file. The managed file is included twice, but each line is
+// returned once.
 func queryRefusedLines(ctx context.Context, c *pgx.Conn) ([]refusedConfLine, error) {
 	rows, err := c.Query(ctx, `SELECT sourcefile, coalesce(sourceline, 0), coalesce(name, ''), error FROM pg_file_settings f
 		WHERE error IS NOT NULL AND sourcefile IS NOT NULL
@@ -46,8 +47,8 @@ func queryRefusedLines(ctx context.Context, c *pgx.Conn) ([]refusedConfLine, err
 	})
 }
 
-// unblockReload puts out of force what keeps a server from taking anything from its files, and has it read them again. Where it says that it would take
-// some, it is only slow.
+// unblockReload comments out the lines that block a reload, and signals the server again. It does nothing if the server
+// can apply any setting, because the server is then only slow.
 func (f *Files) unblockReload(ctx context.Context, c *pgx.Conn, pid int) error {
 	var takes bool
 	if err := c.QueryRow(ctx, "SELECT coalesce(bool_or(applied), false) FROM pg_file_settings").Scan(&takes); err != nil {
@@ -66,7 +67,7 @@ func (f *Files) unblockReload(ctx context.Context, c *pgx.Conn, pid int) error {
 	return f.host.SendSIGHUP(pid)
 }
 
-// commentOutLines puts lines out of force and reports whether any was.
+// commentOutLines comments out the refused lines, and reports whether any file has changed.
 func (f *Files) commentOutLines(found []refusedConfLine) (done bool) {
 	lines := map[string][]int{}
 	for _, x := range found {
@@ -92,7 +93,7 @@ func (f *Files) commentOutLines(found []refusedConfLine) (done bool) {
 	return done
 }
 
-// dropRefusedParameters leaves parameters out of the managed file, now and later.
+// dropRefusedParameters leaves parameters out of the managed file until the cluster's parameters change.
 func (f *Files) dropRefusedParameters(found []refusedConfLine, out func([]byte) []byte) (changed bool, err error) {
 	f.refusedMu.Lock()
 	defer f.refusedMu.Unlock()
@@ -117,7 +118,8 @@ var (
 	missingInclude   = regexp.MustCompile(`could not open configuration (?:file|directory) "([^"]+)"`)
 )
 
-// parseRefusedLines reads what PostgreSQL said of its files. Of a bad value it gives only the setting's name: the last line that has it counts.
+// parseRefusedLines finds the refused lines in PostgreSQL's error message. For an invalid value the message has only
+// the parameter's name, so the last line that sets the parameter is taken.
 func (f *Files) parseRefusedLines(text string) (found []refusedConfLine) {
 	for part := range strings.SplitSeq(text, "; ") {
 		if match := refusedAtLine.FindStringSubmatch(part); match != nil {

@@ -32,8 +32,8 @@ func NewLogCollector(h *host.Host, files *Files) *LogCollector {
 	return &LogCollector{host: h, files: files}
 }
 
-// prepareStart makes the folder of the logging collector. Where that cannot write, it keeps PostgreSQL from starting: the returned arguments
-// leave it out.
+// prepareStart creates the directory of the logging collector. A collector that cannot write keeps PostgreSQL from
+// starting, so in that case prepareStart returns options that disable it.
 func (l *LogCollector) prepareStart() []string {
 	var disabled *fsm.Condition
 	defer func() { l.disabled.Store(disabled) }()
@@ -71,7 +71,7 @@ func (l *LogCollector) checkDisk() fsm.Condition {
 		return fsm.Condition{}
 	}
 	dir, found := s["log_directory"], make(chan fsm.Condition, 1)
-	if !l.diskCheck.TryLock() { // the last look has not ended
+	if !l.diskCheck.TryLock() { // The previous check has not ended.
 		return fsm.LogDiskHangs.With()
 	}
 	go func() {
@@ -91,8 +91,9 @@ func (l *LogCollector) checkDisk() fsm.Condition {
 	}
 }
 
-// FindServerLog is the file that a server logs to, and its format: stderr, csvlog or jsonlog. What it prints before its logging collector runs, or without
-// one, is in logFile. PostgreSQL's account chooses the path, so it must be opened with the rights of that account.
+// FindServerLog returns the file that a server logs to, and its format: stderr, csvlog or jsonlog. Without a logging
+// collector, and before it starts, the server writes to logFile. PostgreSQL's account chooses the path, so the file
+// must be opened with the rights of that account.
 func FindServerLog(as account.Account, dataDir, logFile string) (path, format string) {
 	b, err := as.ReadFile(filepath.Join(dataDir, "current_logfiles"), host.MaxSmallFileSize) // PostgreSQL removes it at a start without a collector
 	if err != nil {
@@ -109,7 +110,7 @@ func FindServerLog(as account.Account, dataDir, logFile string) (path, format st
 	return path, format
 }
 
-// toStderrFormat turns the lines of another format into what stderr would get, as far as parseExitReason looks at it.
+// toStderrFormat converts the severity and the message of csvlog or jsonlog lines to the stderr format.
 func toStderrFormat(format string, log []byte) []byte {
 	var out strings.Builder
 	for line := range strings.Lines(string(log)) {

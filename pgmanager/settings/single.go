@@ -11,11 +11,11 @@ import (
 	"matriarch/pgmanager/pgconf"
 )
 
-// SingleUserTimeout bounds a recovery in single-user mode.
+// SingleUserTimeout bounds a run in single-user mode, including its crash recovery.
 const SingleUserTimeout = 5 * time.Minute
 
-// RunSingleUser runs one line of SQL, or none, in single-user mode. The server recovers from a crash first. It leaves log behind that
-// a standby can replay, and neither loads libraries nor waits for standbys.
+// RunSingleUser runs one line of SQL, or none, in single-user mode. The server first recovers from a crash. It writes
+// WAL that a standby can replay, loads no libraries and does not wait for standbys.
 func (f *Files) RunSingleUser(ctx context.Context, configFile, sql string) error {
 	var args []string
 	if origins := len(f.host.ReadOrigins(f.host.DataDir)); origins > f.Effective(Desired{}).Least(SlotLimit) {
@@ -25,14 +25,15 @@ func (f *Files) RunSingleUser(ctx context.Context, configFile, sql string) error
 	return err
 }
 
-// RaiseMinimalWALLevel makes log that was written under wal_level minimal fit for a start as standby. No standby can have followed such
-// a server, so that there is no other copy to differ from.
+// RaiseMinimalWALLevel prepares a server that ran with wal_level=minimal for a start as a standby. No standby can have
+// followed such a server, so the added WAL cannot diverge from another copy.
 func (f *Files) RaiseMinimalWALLevel(ctx context.Context) error {
 	c, err := f.host.ControlData(ctx)
 	if err != nil || c.WALLevel != "minimal" || f.host.HasStandbySignal() {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), SingleUserTimeout) // begun again it would take as long again
+	// A second attempt would take as long again.
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), SingleUserTimeout)
 	defer cancel()
 	f.host.Log.Info("raising wal_level from minimal", "path", f.host.DataDir)
 	if err := f.RunSingleUser(ctx, f.host.ConfigFile, ""); err != nil {
@@ -41,8 +42,8 @@ func (f *Files) RaiseMinimalWALLevel(ctx context.Context) error {
 	return nil
 }
 
-// RunSingleUserIn is for data whose files do not have our settings yet. Citus, which is not loaded here, raises max_prepared_transactions by itself, and recovery needs room
-// for what is prepared.
+// RunSingleUserIn runs SQL in a data directory that does not have the managed settings yet. Recovery needs room for the
+// prepared transactions, and Citus, which raises max_prepared_transactions by itself, is not loaded.
 func RunSingleUserIn(ctx context.Context, h *host.Host, dir, configFile, database, sql string) (string, error) {
 	control, err := h.ControlDataOf(ctx, dir)
 	if err != nil {
@@ -51,6 +52,7 @@ func RunSingleUserIn(ctx context.Context, h *host.Host, dir, configFile, databas
 	return RunSingleUserWith(ctx, h, dir, configFile, database, sql, "-c", "max_prepared_transactions="+strconv.Itoa(control.MaxPreparedXacts))
 }
 
+// RunSingleUserWith runs SQL in single-user mode in the data directory dir, with more options, and returns the output.
 func RunSingleUserWith(ctx context.Context, h *host.Host, dir, configFile, database, sql string, more ...string) (string, error) {
 	if err := h.ReleaseStaleLocks(); err != nil {
 		return "", err

@@ -42,15 +42,18 @@ func NewStartup(h *host.Host, files *Files, collector *LogCollector) *Startup {
 
 func goodStartFile(c host.Config) string { return filepath.Join(c.RunDir, "begun.json") }
 
-// Some settings are judged by a start alone: memory that the host does not have, a library that is broken. So it is written down what the last start
-// went by that succeeded, and one that fails is followed by one with the same values.
+// Only a start can check some settings, such as too much memory or a broken library. The settings of the last
+// successful start are therefore saved, and a failed start is repeated with them.
 
-// goodStart is the last start that succeeded.
+// goodStart describes the last successful start.
 type goodStart struct {
-	Settings map[string]string `json:"settings"`           // those that only a start judges, as they came into force
-	Without  map[string]string `json:"without,omitempty"`  // what the files say instead, as the start before it failed with that
-	Why      string            `json:"why,omitempty"`      // what PostgreSQL said of that
-	Revision uint64            `json:"revision,omitempty"` // of the operators' parameters that were among it; 0: none was
+	// the values in force of the settings that only a start checks
+	Settings map[string]string `json:"settings"`
+	// the values in the files with which the previous start failed
+	Without map[string]string `json:"without,omitempty"`
+	Why     string            `json:"why,omitempty"` // PostgreSQL's error message for that start
+	// the revision of the cluster's parameters, if any were rejected
+	Revision uint64 `json:"revision,omitempty"`
 }
 
 // revertedSettings returns a condition that names the settings which the server did not start with, if there are any.
@@ -65,12 +68,13 @@ func (b *goodStart) revertedSettings(cfg host.Config) fsm.Condition {
 	return fsm.SettingsReverted.With(strings.Join(names, ", "), b.Revision, host.OmitQuoted(b.Why))
 }
 
-// fallbackStart is a start with former values.
+// fallbackStart is a start with the values of the last successful start.
 type fallbackStart struct {
 	values map[string]string
-	why    string // what PostgreSQL said of the start before
+	why    string // PostgreSQL's error message for the failed start
 }
 
+// LoadLastGoodStart loads the record of the last successful start, if an earlier agent has saved one.
 func (s *Startup) LoadLastGoodStart() {
 	var b goodStart
 	text, err := host.ReadRunFile(goodStartFile(s.host.Config))
@@ -84,8 +88,8 @@ func (s *Startup) LoadLastGoodStart() {
 	}
 }
 
-// fallbackValues are the values that the next start goes by in place of those in the files, when the start before it has failed with these. Otherwise the files
-// count: the host may have been at fault, or somebody has corrected them.
+// fallbackValues returns the values that override the files at the next start, if the last start has failed with the
+// files. After a failed fallback the files are tried again, because they or the host may have been repaired.
 func (s *Startup) fallbackValues(ctx context.Context) map[string]string {
 	last := s.lastGood.Load()
 	if !s.unanswered.Load() || last == nil || s.fallback.Load() != nil {
@@ -107,7 +111,7 @@ func (s *Startup) fallbackValues(ctx context.Context) map[string]string {
 	return values
 }
 
-// recordGoodStart writes down what the server has started with.
+// recordGoodStart saves the settings with which the server has started.
 func (s *Startup) recordGoodStart(ctx context.Context, c *pgx.Conn, standby bool) error {
 	var b goodStart
 	err := c.QueryRow(ctx, "SELECT json_object_agg(lower(name), setting) FROM pg_settings WHERE "+checkedAtStartSQL).Scan(&b.Settings)
@@ -144,7 +148,8 @@ func (s *Startup) saveGoodStart(b goodStart) error {
 	return err
 }
 
-// clearFailedSettings forgets what failed once the files say something else: nobody knows which of the values it was.
+// clearFailedSettings forgets the rejected values once any of them has changed in the files, because it is unknown
+// which one made the start fail.
 func (s *Startup) clearFailedSettings(ctx context.Context, c *pgx.Conn) error {
 	last := s.lastGood.Load()
 	if last == nil || len(last.Without) == 0 {
@@ -157,7 +162,7 @@ func (s *Startup) clearFailedSettings(ctx context.Context, c *pgx.Conn) error {
 	return s.saveGoodStart(goodStart{Settings: last.Settings})
 }
 
-// changedAtNextStart are those of the settings that the files would change, and only a start can.
+// changedAtNextStart returns the values in the files of those named settings that only a restart would change.
 func changedAtNextStart(ctx context.Context, c *pgx.Conn, names []string) (later map[string]string, err error) {
 	if later, err = heldByCommandLine(ctx, c); err != nil {
 		return nil, err
@@ -194,11 +199,13 @@ func (s *Startup) Arguments(ctx context.Context) ([]string, error) {
 // MarkStarting records that a server is about to start. Unless it answers or is stopped, its start counts as failed.
 func (s *Startup) MarkStarting() { s.unanswered.Store(true) }
 
-// MarkStopped tells that somebody stopped the server: that it had not answered yet was no fault of its configuration.
+// MarkStopped records that the server was stopped on purpose, so that a missing answer does not count as a failed
+// start.
 func (s *Startup) MarkStopped() { s.unanswered.Store(false) }
 
-// CheckFiles has PostgreSQL read its configuration as the next start will, and puts out of force what would stop it. Where nobody has changed the
-// files since, and the last start worked, there is nothing to do: so before a planned stop it spares the start that.
+// CheckFiles has PostgreSQL parse its configuration as the next start will, and comments out the lines that would stop
+// it. It does nothing if the files are unchanged and the last start succeeded. Calling it before a planned stop
+// therefore shortens the next start.
 func (s *Startup) CheckFiles(ctx context.Context) {
 	now := s.fingerprintFiles()
 	if last := s.checkedFiles.Load(); last != nil && *last == now && !s.unanswered.Load() {
@@ -213,12 +220,12 @@ func (s *Startup) CheckFiles(ctx context.Context) {
 			s.checkedFiles.Store(&now)
 		}
 		if err == nil || ctx.Err() != nil || !s.files.commentOutLines(s.files.parseRefusedLines(err.Error())) {
-			return // what else there is the start will say
+			return // The start reports any other error.
 		}
 	}
 }
 
-// fingerprintFiles tells the files that people change from what they were.
+// fingerprintFiles returns a text that changes when a user edits postgresql.conf or postgresql.auto.conf.
 func (s *Startup) fingerprintFiles() (out string) {
 	for _, file := range []string{s.host.ConfigFile, s.host.DataPath(host.AutoConfName)} {
 		if st, err := s.host.Account.Stat(file); err == nil {
@@ -228,10 +235,11 @@ func (s *Startup) fingerprintFiles() (out string) {
 	return out
 }
 
-// maxCheckRounds is how often PostgreSQL is asked before one start: at one time it names only some of its mistakes.
+// maxCheckRounds limits how often the files are parsed before one start. PostgreSQL reports only some errors each time.
 const maxCheckRounds = 20
 
-// heldByCommandLine are the settings that the last start gave former values, so that no reload changes them, with what the files say instead.
+// heldByCommandLine returns the settings that a fallback has put on the command line, where no reload changes them. The
+// values are those in the files.
 func heldByCommandLine(ctx context.Context, c *pgx.Conn) (map[string]string, error) {
 	rows, err := c.Query(ctx, `SELECT lower(name), setting, coalesce(CASE WHEN unit = 'MB' AND f.value ~* '^\s*\d+\s*[kmgt]b\s*$' THEN (pg_size_bytes(f.value) / 1048576)::text ELSE f.value END, boot_val, ''), coalesce(f.value, '')
 		FROM pg_settings s LEFT JOIN LATERAL (SELECT setting AS value FROM pg_file_settings WHERE lower(name) = lower(s.name) ORDER BY seqno DESC LIMIT 1) f ON true
@@ -250,5 +258,5 @@ func heldByCommandLine(ctx context.Context, c *pgx.Conn) (map[string]string, err
 	return out, err
 }
 
-// checkedAtStartSQL finds the settings in pg_settings that a start alone judges.
+// checkedAtStartSQL selects the rows of pg_settings whose values only a start checks.
 const checkedAtStartSQL = `(context = 'postmaster' OR context <> 'internal' AND name ~ '` + reloadable + `')`

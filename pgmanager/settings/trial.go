@@ -18,14 +18,17 @@ import (
 
 // A reload takes some settings with which no start succeeds: the running server goes on with its former TLS, and says so in its log only.
 
+// reloadable matches the settings that a reload accepts although a start fails with them. For instance, a running
+// server keeps its previous TLS settings and only logs the error.
 const reloadable = `^(ssl.*|m(ax|in)_wal_size|wal_consistency_checking)$`
 
 var isReloadable = regexp.MustCompile(reloadable)
 
-// passedConfiguration is what PostgreSQL says in a directory without data when its configuration has kept it from nothing.
+// passedConfiguration matches the errors of a trial start that has accepted its configuration and then finds no data.
 var passedConfiguration = regexp.MustCompile(`"pg_wal"|startup process`)
 
-// dropUnneededFallbacks drops the former values that no start needs: on the command line they are out of a reload's reach.
+// dropUnneededFallbacks removes the fallback values that the start does not need, because no reload can change a value
+// on the command line.
 func dropUnneededFallbacks(ctx context.Context, h *host.Host, former, files map[string]string) {
 	conf := maps.Clone(files)
 	maps.DeleteFunc(conf, func(name, _ string) bool { return !isReloadable.MatchString(name) })
@@ -49,7 +52,8 @@ func dropUnneededFallbacks(ctx context.Context, h *host.Host, former, files map[
 	}
 }
 
-// trialStart has PostgreSQL start with some settings, where it finds no data, and returns what keeps it from looking for them.
+// trialStart starts PostgreSQL with the given settings in a directory without data. It returns PostgreSQL's message if
+// the settings stop the start, and "" otherwise.
 func trialStart(ctx context.Context, h *host.Host, settings map[string]string) (why string, err error) {
 	err = runTrialServer(ctx, h, settings, nil, nil)
 	if err == nil || ctx.Err() != nil || passedConfiguration.MatchString(err.Error()) {
@@ -64,7 +68,8 @@ func trialStart(ctx context.Context, h *host.Host, settings map[string]string) (
 
 var fatalMessage = regexp.MustCompile(`FATAL: +([^;]+)`)
 
-// runTrialServer starts PostgreSQL with a configuration of its own in a folder that is a data directory without data. It always ends with an error.
+// runTrialServer starts PostgreSQL with its own configuration in a temporary data directory that has no data. The start
+// always ends with an error.
 func runTrialServer(ctx context.Context, h *host.Host, settings map[string]string, hba []string, onLine func(string)) (err error) {
 	all := map[string]string{"ssl_cert_file": "server.crt", "ssl_key_file": "server.key"} // PostgreSQL's defaults, in the data directory
 	maps.Copy(all, settings)
@@ -117,7 +122,7 @@ func runTrialServer(ctx context.Context, h *host.Host, settings map[string]strin
 	return err
 }
 
-// tryParameter has PostgreSQL read a file with one line, as a start would.
+// tryParameter has PostgreSQL parse a file with one setting, and returns the reason if PostgreSQL refuses it.
 func tryParameter(ctx context.Context, h *host.Host, name, value string) (refused string, err error) {
 	file := filepath.Join(h.RunDir, "trial.conf")
 	if err := h.WriteRunFile(file, fmt.Appendf(nil, "%s = %s\n", name, pgconf.QuoteSetting(value)), host.PostgresReadable); err != nil {
@@ -137,5 +142,5 @@ func tryParameter(ctx context.Context, h *host.Host, name, value string) (refuse
 	return cmp.Or(strings.TrimSpace(why), err.Error()), nil
 }
 
-// refusalMessage is how PostgreSQL refuses a line of a configuration file; the first sentence says why.
+// refusalMessage matches PostgreSQL's message about a refused line. The first sentence gives the reason.
 var refusalMessage = regexp.MustCompile(`(?:LOG|FATAL|ERROR): +([^;]+)`)

@@ -37,28 +37,28 @@ func NewValidator(h *host.Host, sessions *host.Sessions, files *Files) *Validato
 	}
 }
 
-// When a change takes effect.
+// These values of Change.When say when a change takes effect.
 const (
 	AtOnce         = "at once"
 	ForNewSessions = "for new sessions"
 	AtRestart      = "at a restart"
 )
 
-// Change is what one parameter would become on this server.
+// Change describes the effect of one changed parameter on this server.
 type Change struct {
 	Name    string `json:"name"`
 	Now     string `json:"now"`               // in force
-	Then    string `json:"then"`              // as it is set
-	Default bool   `json:"default,omitempty"` // PostgreSQL's default holds again, and Then is empty
+	Then    string `json:"then"`              // the new value
+	Default bool   `json:"default,omitempty"` // the parameter returns to its default, and Then is empty
 	When    string `json:"when,omitempty"`    // AtOnce, ForNewSessions or AtRestart
 	Refused string `json:"refused,omitempty"` // why it cannot be set here
-	Own     string `json:"own,omitempty"`     // the node's own configuration says this, and stands above
-	System  string `json:"system,omitempty"`  // ALTER SYSTEM has set this, which PostgreSQL reads last
+	Own     string `json:"own,omitempty"`     // the value in the node's configuration, which takes precedence
+	System  string `json:"system,omitempty"`  // the value from ALTER SYSTEM, which takes precedence
 }
 
-// ValidateParameters reports what other parameters would change on this server, and changes nothing. It returns an error for input
-// that fsm.Parameters.Validate refuses; PostgreSQL itself validates the rest. Calls run one at a time, and fail if too
-// many are waiting.
+// ValidateParameters reports what the parameters would change on this server. It changes nothing. It returns an error
+// for input that fsm.Parameters.Validate refuses; PostgreSQL itself validates the rest. Calls run one at a time, and
+// fail if too many are waiting.
 func (v *Validator) ValidateParameters(ctx context.Context, next ClusterParameters) ([]Change, error) {
 	input := fsm.Parameters{Values: next.Parameters, Tried: next.Tried, HBA: next.HBA, Ident: next.Ident}
 	if err := input.Validate(); err != nil {
@@ -131,7 +131,7 @@ func (v *Validator) validateParameter(ctx context.Context, c *pgx.Conn, name str
 	default:
 		ch.When = AtOnce
 	}
-	if slices.Contains(pgconf.Handed, name) { // PostgreSQL has the agent's in its place
+	if slices.Contains(pgconf.Handed, name) { // PostgreSQL itself shows the agent's command.
 		ch.Now, ch.System, ch.When = v.files.Effective(Desired{}).Parameters[name], "", AtOnce
 	}
 	if !set {
@@ -164,7 +164,7 @@ func (v *Validator) validateParameter(ctx context.Context, c *pgx.Conn, name str
 	return ch, err
 }
 
-// whyForbidden is why a person may not set a parameter, or not to this value.
+// whyForbidden returns the reason why an operator may not give a parameter its value in next, or "".
 func (v *Validator) whyForbidden(name string, next map[string]string) string {
 	value := next[name]
 	if value == "" && !slices.Contains(pgconf.Handed, name) && v.files.Effective(Desired{}).Sets(name) {
@@ -198,7 +198,7 @@ func (v *Validator) whyForbidden(name string, next map[string]string) string {
 	}
 	s := FromConfig(v.host.Config, Desired{})
 	s.Parameters = map[string]string{name: value}
-	if n, ok := next["max_connections"]; ok { // others have to follow it
+	if n, ok := next["max_connections"]; ok { // Other limits depend on it.
 		s.Parameters["max_connections"] = n
 	}
 	for err := range strings.SplitSeq(fmt.Sprint(s.Validate()), "\n") {
@@ -209,7 +209,7 @@ func (v *Validator) whyForbidden(name string, next map[string]string) string {
 	return ""
 }
 
-// reservedConnections is how many connections would be kept for some roles, and how many there would be.
+// reservedConnections returns the number of reserved connections and max_connections under the given parameters.
 func (v *Validator) reservedConnections(next map[string]string) (kept, most int) {
 	s := FromConfig(v.host.Config, Desired{Cluster: ClusterParameters{Parameters: next}}).Managed()
 	number := func(name string, std int) int {
@@ -221,7 +221,7 @@ func (v *Validator) reservedConnections(next map[string]string) (kept, most int)
 	return number("superuser_reserved_connections", 3) + number("reserved_connections", 0), number("max_connections", 100)
 }
 
-// validateInSession has the running server judge a parameter of a library that it has loaded.
+// validateInSession has the running server check a parameter of a loaded library, and returns its message or "".
 func validateInSession(ctx context.Context, c *pgx.Conn, name, value string) string {
 	tx, err := c.Begin(ctx)
 	if err != nil {
@@ -236,9 +236,10 @@ func validateInSession(ctx context.Context, c *pgx.Conn, name, value string) str
 	return ""
 }
 
-// validateStart refuses those of the changes with which PostgreSQL would not start. What keeps it from that without them, too, is no fault of theirs.
+// validateStart refuses the changes with which PostgreSQL would not start. An error that also occurs without a change
+// does not count against that change.
 func (v *Validator) validateStart(ctx context.Context, c *pgx.Conn, changes []Change, next ClusterParameters) error {
-	const runsIt = "ssl_passphrase_command" // which whoever only asks must not
+	const runsIt = "ssl_passphrase_command" // A validation must not run this command.
 	names, conf := []string{}, map[string]string{}
 	for _, ch := range changes {
 		value, set := next.Parameters[ch.Name]
@@ -283,8 +284,8 @@ func (v *Validator) validateStart(ctx context.Context, c *pgx.Conn, changes []Ch
 	return nil
 }
 
-// maxValidations is how many calls of Judge may run or wait on one node. It exceeds admin.MaxConflictRetries, the
-// number of concurrent changes that all complete.
+// maxValidations is how many validations may run or wait on one node. It exceeds the number of concurrent changes that
+// all complete, which is the number of a client's retries after a conflict.
 const maxValidations = 64
 
 // validationQueue lets one validation run at a time, because each holds a superuser's session and starts programs.

@@ -173,7 +173,7 @@ func (a *Auditor) checkNextStart(ctx context.Context, c *pgx.Conn) fsm.Condition
 	return fsm.PreloadLibraryMissing.With(a.host.ReportableValue("shared_preload_libraries", strings.Join(lacks, ", ")))
 }
 
-// hostMemory is what this host has, swap included, in bytes.
+// hostMemory returns the memory of this host in bytes, including swap space.
 func hostMemory() uint64 {
 	var host unix.Sysinfo_t
 	if unix.Sysinfo(&host) != nil {
