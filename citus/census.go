@@ -10,6 +10,7 @@ import (
 	"matriarch/citus/metadata"
 	"matriarch/citus/plan"
 	"matriarch/fsm"
+	"matriarch/internal/pgsql"
 )
 
 // Census is what a data directory says about its Citus cluster, for each database that has the extension.
@@ -126,7 +127,7 @@ func (p *Admin) Census(ctx context.Context, wants []plan.Wanted) (Census, error)
 		}
 		var l Layout
 		err = c.QueryRow(ctx, LayoutSQL).Scan(&l)
-		metadata.CloseConn(c)
+		pgsql.Close(c)
 		if err != nil {
 			return nil, fmt.Errorf("database %s: %w", w.Database, err)
 		}

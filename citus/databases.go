@@ -9,6 +9,7 @@ import (
 
 	"matriarch/citus/metadata"
 	"matriarch/citus/plan"
+	"matriarch/internal/pgsql"
 	"matriarch/pgmanager/pgconf"
 )
 
@@ -30,7 +31,7 @@ func (p *Pool) ensureDatabase(ctx context.Context, addr plan.Addr, database stri
 	if err != nil {
 		return fmt.Errorf("prepare database %s: %w", database, err)
 	}
-	defer metadata.CloseConn(c)
+	defer pgsql.Close(c)
 	if err := p.prepareDatabase(ctx, c); err != nil {
 		return fmt.Errorf("prepare database %s on %s: %w", database, addr, err)
 	}
@@ -47,7 +48,7 @@ func (p *Pool) CloseUnlistedDatabases(databases []string) []string {
 		if slices.Contains(databases, at.Database) {
 			continue
 		}
-		metadata.CloseConn(s.Conn)
+		pgsql.Close(s.Conn)
 		delete(p.sessions, at)
 		delete(p.recovery, at.Database)
 		delete(p.published, at.Database)
@@ -64,7 +65,7 @@ func (p *Pool) createDatabase(ctx context.Context, addr plan.Addr, database stri
 	if err != nil {
 		return err
 	}
-	defer metadata.CloseConn(c)
+	defer pgsql.Close(c)
 	var there bool
 	err = c.QueryRow(ctx, "SELECT EXISTS (SELECT FROM pg_database WHERE datname = $1)", database).Scan(&there)
 	if err != nil {
@@ -79,7 +80,7 @@ func (p *Pool) createDatabase(ctx context.Context, addr plan.Addr, database stri
 	if !there {
 		_, err = c.Exec(ctx, "CREATE DATABASE "+pgx.Identifier{database}.Sanitize())
 		const duplicate, alsoDuplicate = "42P04", "23505" // another session was quicker
-		if code := metadata.SQLState(err); err != nil && code != duplicate && code != alsoDuplicate {
+		if code := pgsql.State(err); err != nil && code != duplicate && code != alsoDuplicate {
 			return err
 		}
 	}

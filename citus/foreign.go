@@ -11,6 +11,7 @@ import (
 	"matriarch/citus/metadata"
 	"matriarch/citus/plan"
 	"matriarch/fsm"
+	"matriarch/internal/pgsql"
 )
 
 // A foreign row is a row of pg_dist_node that Matriarch did not write. Citus' clone functions make such a row for a
@@ -97,14 +98,14 @@ func (p *Admin) readShardHolders(ctx context.Context, server plan.Addr, database
 	var holders []ShardHolder
 	c, err := p.Dialer.Dial(ctx, 0, server, database, metadata.CloseTimeout)
 	if err == nil {
-		defer metadata.CloseConn(c)
+		defer pgsql.Close(c)
 		rows, _ := c.Query(ctx, sql)
 		holders, err = pgx.CollectRows(rows, func(r pgx.CollectableRow) (h ShardHolder, err error) {
 			err = r.Scan(&h.Database, &h.Group, &h.Addr.Host, &h.Addr.Port, &h.Shards)
 			return h, err
 		})
 	}
-	if code := metadata.SQLState(err); code == undefinedDatabase || code == undefinedTable {
+	if code := pgsql.State(err); code == undefinedDatabase || code == undefinedTable {
 		return nil, nil
 	}
 	return holders, err

@@ -13,6 +13,7 @@ import (
 	"matriarch/citus/metadata"
 	"matriarch/citus/plan"
 	"matriarch/fsm"
+	"matriarch/internal/pgsql"
 )
 
 // startTimeout bounds what makes Citus plan a rebalance: it asks all nodes for sizes.
@@ -252,7 +253,7 @@ func (p *Admin) onCoordinator(ctx context.Context, term uint64, want plan.Wanted
 	if err != nil {
 		return err
 	}
-	defer metadata.CloseConn(c)
+	defer pgsql.Close(c)
 	a, err := metadata.Observe(ctx, c)
 	if err != nil {
 		return err

@@ -12,6 +12,7 @@ import (
 	"matriarch/citus/metadata"
 	"matriarch/citus/plan"
 	"matriarch/fsm"
+	"matriarch/internal/pgsql"
 	"matriarch/pgmanager/pgconf"
 )
 
@@ -85,7 +86,7 @@ func (p *Admin) listOwnersWithoutCredentials(ctx context.Context, at plan.Endpoi
 	if err != nil {
 		return nil, err
 	}
-	defer metadata.CloseConn(c)
+	defer pgsql.Close(c)
 	rows, err := c.Query(ctx, sql, pgconf.LinkRole)
 	if err != nil {
 		return nil, err
@@ -106,7 +107,7 @@ func (p *Admin) tryOwners(ctx context.Context, want plan.Wanted, owners []owner)
 	if err != nil {
 		return nil
 	}
-	defer metadata.CloseConn(c)
+	defer pgsql.Close(c)
 	var out []string
 	for _, o := range owners {
 		var ok bool

@@ -9,6 +9,7 @@ import (
 
 	"matriarch/citus/metadata"
 	"matriarch/citus/plan"
+	"matriarch/internal/pgsql"
 )
 
 // Pool keeps the metadata correct. It holds one session per server and database, for one Raft term at a time.
@@ -51,7 +52,7 @@ func (p *Pool) Close() {
 
 func (p *Pool) closeAll() {
 	for at, s := range p.sessions {
-		metadata.CloseConn(s.Conn)
+		pgsql.Close(s.Conn)
 		delete(p.sessions, at)
 	}
 }
@@ -110,7 +111,7 @@ func (p *Pool) closeUnwantedSessions(want plan.Wanted) {
 	}
 	for at, s := range p.sessions {
 		if at.Database == want.Database && !keep[at] {
-			metadata.CloseConn(s.Conn)
+			pgsql.Close(s.Conn)
 			delete(p.sessions, at)
 		}
 	}

@@ -12,6 +12,7 @@ import (
 
 	"matriarch/citus/metadata"
 	"matriarch/citus/plan"
+	"matriarch/internal/pgsql"
 )
 
 // TryPools connects to the connection pool beside each PostgreSQL, to each database, as Citus does where pg_dist_poolinfo names its port, and sees
@@ -53,7 +54,7 @@ func (p *Admin) tryPool(ctx context.Context, name string, at plan.Addr, database
 	if err != nil {
 		return err
 	}
-	defer metadata.CloseConn(c)
+	defer pgsql.Close(c)
 	var found string
 	if err := c.QueryRow(ctx, "SELECT current_setting('cluster_name')").Scan(&found); err != nil {
 		return fmt.Errorf("ask %s, database %s: %w", at, database, err)

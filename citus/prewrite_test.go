@@ -7,9 +7,9 @@ import (
 	"testing"
 
 	"matriarch/citus"
-	"matriarch/citus/metadata"
 	"matriarch/citus/plan"
 	"matriarch/fsm"
+	"matriarch/internal/pgsql"
 	"matriarch/test/harness/citustest"
 	"matriarch/test/harness/turn"
 )
@@ -35,7 +35,7 @@ func TestAhead(t *testing.T) {
 		name  string
 		opens bool
 	}{{"it does not open", false}, {"it opens", true}} {
-		metadata.CloseConn(citus.ExistingSession(f.Pool, plan.Endpoint{f.Servers[2].Addr, citustest.AppDB}).Conn) // as a round that was broken off may leave it
+		pgsql.Close(citus.ExistingSession(f.Pool, plan.Endpoint{f.Servers[2].Addr, citustest.AppDB}).Conn) // as a round that was broken off may leave it
 		ctx, cancel := context.WithCancel(t.Context())
 		open, done := make(chan struct{}), make(chan error, 1)
 		go func() { done <- f.Pool.PrewriteAddress(ctx, f.Term, []plan.Wanted{want}, 1, open) }()

@@ -10,6 +10,7 @@ import (
 
 	"matriarch/citus/metadata"
 	"matriarch/citus/plan"
+	"matriarch/internal/pgsql"
 )
 
 // Move is one shard on its way, or planned to go, from one node to another.
@@ -163,7 +164,7 @@ func (p *Admin) Progress(ctx context.Context, want plan.Wanted) (Progress, error
 func (p *Admin) MovesRunning(ctx context.Context, want plan.Wanted) ([]string, error) {
 	g, err := p.Progress(ctx, want)
 	const undefinedFunction = "42883" // a Citus that cannot rebalance in the background
-	if metadata.SQLState(err) == undefinedFunction {
+	if pgsql.State(err) == undefinedFunction {
 		return nil, nil
 	}
 	if err != nil {

@@ -11,6 +11,7 @@ import (
 	"matriarch/citus/metadata"
 	"matriarch/citus/plan"
 	"matriarch/fsm"
+	"matriarch/internal/pgsql"
 )
 
 // Citus gives every bigint sequence on a worker the range that begins at (group << 48) + 1, and restarts the sequence
@@ -182,7 +183,7 @@ func stepsToRecordReachedBlocks(ctx context.Context, p *metadata.Dialer, databas
 	if err != nil {
 		return nil
 	}
-	defer metadata.CloseConn(worker)
+	defer pgsql.Close(worker)
 	blocks, err := readReachedBlocks(ctx, worker, row.Group)
 	if err != nil {
 		return nil

@@ -10,6 +10,7 @@ import (
 	"matriarch/citus/metadata"
 	"matriarch/citus/plan"
 	"matriarch/fsm"
+	"matriarch/internal/pgsql"
 )
 
 // DatabaseStatus compares one database's metadata on every node with what is wanted.
@@ -135,7 +136,7 @@ func (p *Admin) statusOf(ctx context.Context, want plan.Wanted) DatabaseStatus {
 func (p *Admin) observeWithRetry(ctx context.Context, g fsm.GroupID, at plan.Endpoint) (plan.Actual, error) {
 	a, err := p.Dialer.ObserveOnce(ctx, 0, at)
 	const ended = "57P01"
-	if metadata.SQLState(err) == ended {
+	if pgsql.State(err) == ended {
 		return p.Dialer.ObserveOnce(ctx, 0, at)
 	}
 	return a, err

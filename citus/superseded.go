@@ -8,6 +8,7 @@ import (
 
 	"matriarch/citus/metadata"
 	"matriarch/fsm"
+	"matriarch/internal/pgsql"
 )
 
 // supersededPrefix begins the host name of a row whose address dates from before a recovery. libpq takes the name for a
@@ -34,7 +35,7 @@ func InvalidateAddresses(ctx context.Context, conn *pgx.Conn, keep []fsm.GroupID
 		return err
 	})
 	const undefinedTable = "42P01"
-	if err != nil && metadata.SQLState(err) != undefinedTable {
+	if err != nil && pgsql.State(err) != undefinedTable {
 		return fmt.Errorf("invalidate the addresses in pg_dist_node: %w", err)
 	}
 	return nil

@@ -16,7 +16,7 @@ import (
 
 // TestRoomForStandbys: programs that copy the log use up all walsenders, and a member wants to stream.
 func TestRoomForStandbys(t *testing.T) {
-	turn.Take(t, 2, pgtest.Streams...)
+	turn.Take(t, 2, pgtest.StreamingTests...)
 	p := pgtest.Primary(t)
 	s := pgtest.NewNode(t)
 	_, err := p.Slots.EnsureMembers(p.Ctx(), []string{pgconf.SlotName(s.ID)})

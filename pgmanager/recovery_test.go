@@ -16,7 +16,7 @@ import (
 
 // A standby that lacks the last records before its consistent point stays in its start, as one does that has much to replay.
 func TestRecoveryOfAStartingServer(t *testing.T) {
-	turn.Take(t, 2, pgtest.Streams...)
+	turn.Take(t, 2, pgtest.StreamingTests...)
 	p := pgtest.Primary(t)
 	s := pgtest.Clone(t, p, pgtest.Epoch(1))
 	p.SQL("CREATE TABLE public.t AS SELECT 1 AS a")

@@ -8,6 +8,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"matriarch/internal/pgsql"
 	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/pgconf"
 	"matriarch/pgmanager/settings"
@@ -59,12 +60,12 @@ func (r *Roles) SetPasswords(ctx context.Context, super, repl string) error {
 	return r.ensureRoles(ctx, host.Passwords{Superuser: super, Replication: repl}, false, false)
 }
 
-func (r *Roles) ensureRoles(ctx context.Context, pw host.Passwords, keepSuper, keepOurs bool) error {
+func (r *Roles) ensureRoles(ctx context.Context, pw host.Passwords, keepSuper, keepOthers bool) error {
 	return r.sessions.WithConn(ctx, "ensure roles", func(c *pgx.Conn) error {
 		for _, want := range []role{
 			{name: r.host.Superuser, attributes: "SUPERUSER LOGIN CONNECTION LIMIT -1", password: pw.Superuser, keep: keepSuper},
-			{name: pgconf.ManagerRole, attributes: "SUPERUSER LOGIN CONNECTION LIMIT -1", password: pw.Superuser, keep: keepOurs},
-			{name: r.host.ReplicationUser, attributes: "LOGIN REPLICATION CONNECTION LIMIT -1", password: pw.Replication, keep: keepOurs},
+			{name: pgconf.ManagerRole, attributes: "SUPERUSER LOGIN CONNECTION LIMIT -1", password: pw.Superuser, keep: keepOthers},
+			{name: r.host.ReplicationUser, attributes: "LOGIN REPLICATION CONNECTION LIMIT -1", password: pw.Replication, keep: keepOthers},
 		} {
 			was, err := ensureRole(ctx, c, want)
 			if err != nil {
@@ -167,7 +168,7 @@ func (r *Roles) EnsureDatabase(ctx context.Context, name string) error {
 	return r.sessions.WithConn(ctx, "ensure database "+name, func(c *pgx.Conn) error {
 		var made, there bool
 		err := c.QueryRow(ctx, pgconf.DatabaseMade, name).Scan(&made)
-		if host.SQLState(err) == pgconf.UndefinedTable {
+		if pgsql.State(err) == pgconf.UndefinedTable {
 			_, err = c.Exec(ctx, pgconf.DatabasesTable)
 		}
 		if err != nil || made {
@@ -178,7 +179,7 @@ func (r *Roles) EnsureDatabase(ctx context.Context, name string) error {
 		}
 		if !there {
 			_, err = c.Exec(ctx, "CREATE DATABASE "+pgconf.QuoteIdent(name))
-			if code := host.SQLState(err); err != nil && code != duplicateDatabase && code != uniqueViolation {
+			if code := pgsql.State(err); err != nil && code != duplicateDatabase && code != uniqueViolation {
 				return err // The other errors mean that another session has just created the database.
 			}
 		}

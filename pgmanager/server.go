@@ -11,6 +11,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"matriarch/fsm"
+	"matriarch/internal/pgsql"
 	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/pgwal"
 	"matriarch/pgmanager/settings"
@@ -151,7 +152,7 @@ func (s *Server) ArmSynchronousCommit(ctx context.Context) error {
 	if err != nil {
 		return fmt.Errorf("make commits wait for standbys: %w", err)
 	}
-	defer host.CloseConn(c)
+	defer pgsql.Close(c)
 	if _, err := c.Exec(ctx, "CHECKPOINT"); err != nil {
 		return fmt.Errorf("make commits wait for standbys: %w", err)
 	}

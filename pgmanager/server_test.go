@@ -9,8 +9,8 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"matriarch/fsm"
+	"matriarch/internal/pgsql"
 	"matriarch/pgmanager"
-	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/pgconf"
 	"matriarch/pgmanager/pgtest"
 	"matriarch/pgmanager/settings"
@@ -53,7 +53,7 @@ func TestFirstCommitOnAChangedSystem(t *testing.T) {
 }
 
 func TestFirstCommitWaitsForTheStandby(t *testing.T) {
-	turn.Take(t, 2, pgtest.Streams...)
+	turn.Take(t, 2, pgtest.StreamingTests...)
 	p := pgtest.Primary(t)
 	alone, err := p.Server.FirstCommit(p.Ctx(), pgtest.Epoch(1))
 	p.Must(err)
@@ -101,7 +101,7 @@ func TestFirstCommitWaitsForTheStandby(t *testing.T) {
 
 // TestFreeReplay: readers with all the time of the world hold up replay; those who do are ended, and others stay.
 func TestFreeReplay(t *testing.T) {
-	turn.Take(t, 2, pgtest.Streams...)
+	turn.Take(t, 2, pgtest.StreamingTests...)
 	p := pgtest.Primary(t)
 	p.SQL("CREATE TABLE public.t AS SELECT generate_series(1, 1000) AS a")
 	p.SQL("CREATE TABLE public.other AS SELECT 1 AS a")
@@ -119,7 +119,7 @@ func TestFreeReplay(t *testing.T) {
 		t.Helper()
 		c, err := s.Sessions.Connect(s.Ctx())
 		s.Must(err)
-		t.Cleanup(func() { host.CloseConn(c) })
+		t.Cleanup(func() { pgsql.Close(c) })
 		for _, q := range []string{begin, "SELECT count(*) FROM public." + table} {
 			_, err = c.Exec(s.Ctx(), q)
 			s.Must(err)
@@ -161,7 +161,7 @@ func TestFreeReplay(t *testing.T) {
 		if err := bystander.Ping(s.Ctx()); err != nil {
 			t.Errorf("%s: a session that was not in the way: %v", name, err)
 		}
-		host.CloseConn(bystander)
+		pgsql.Close(bystander)
 	}
 }
 

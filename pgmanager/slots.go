@@ -15,6 +15,8 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"matriarch/fsm"
+	"matriarch/internal/durable"
+	"matriarch/internal/pgsql"
 	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/pgconf"
 )
@@ -117,7 +119,7 @@ func (s *Slots) DropRelaySlots(ctx context.Context, keep fsm.Epoch) error {
 		for {
 			left, err := c.Exec(ctx, `SELECT CASE WHEN active THEN pg_terminate_backend(active_pid)::text ELSE pg_drop_replication_slot(slot_name)::text END
 				FROM pg_replication_slots WHERE slot_name = ANY($1)`, names)
-			if host.SQLState(err) != inUse && (err != nil || left.RowsAffected() == 0) {
+			if pgsql.State(err) != inUse && (err != nil || left.RowsAffected() == 0) {
 				return err
 			}
 			select {
@@ -210,7 +212,7 @@ func (s *Slots) CopyLogical(ctx context.Context, up host.Upstream, names []strin
 	if err != nil {
 		return fmt.Errorf("copy slots: %w", err)
 	}
-	defer host.CloseConn(c)
+	defer pgsql.Close(c)
 	// The state files are only as recent as the last checkpoint.
 	if _, err := c.Exec(ctx, "CHECKPOINT"); err != nil {
 		return fmt.Errorf("copy slots: checkpoint %s: %w", up.Address(), err)
@@ -261,7 +263,7 @@ func (s *Slots) copySlot(ctx context.Context, c *pgx.Conn, name string) error {
 		if err := os.Rename(tmp, dir); err != nil {
 			return err
 		}
-		return host.SyncDir(filepath.Dir(dir))
+		return durable.SyncDir(filepath.Dir(dir))
 	})
 }
 

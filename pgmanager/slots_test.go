@@ -62,7 +62,7 @@ func TestSlots(t *testing.T) {
 
 // TestLeftSlotForgetsRows: a former primary's slot of a consumer that had sent hot_standby_feedback.
 func TestLeftSlotForgetsRows(t *testing.T) {
-	turn.Take(t, 2, pgtest.Streams...)
+	turn.Take(t, 2, pgtest.StreamingTests...)
 	p := pgtest.Primary(t)
 	s := pgtest.NewNode(t, func(c *host.Config) { c.Parameters["hot_standby_feedback"] = "on" })
 	slot := pgconf.SlotName(s.ID)

@@ -63,7 +63,7 @@ func TestStartCommandRefusals(t *testing.T) {
 
 // TestStartAfterAPowerCut: other programs have the numbers in the lock files by now.
 func TestStartAfterAPowerCut(t *testing.T) {
-	turn.Take(t, 2, pgtest.Layouts...)
+	turn.Take(t, 2, pgtest.LayoutTests...)
 	n := pgtest.Primary(t)
 	n.End(syscall.SIGKILL)
 	stranger := exec.Command("sleep", "600")

@@ -8,6 +8,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"matriarch/fsm"
+	"matriarch/internal/pgsql"
 	"matriarch/pgmanager/host"
 )
 
@@ -22,7 +23,7 @@ func KeepsWAL(ctx context.Context, s *host.Sessions, up host.Upstream, from fsm.
 	if err != nil {
 		return false, err
 	}
-	defer host.CloseConn(c)
+	defer pgsql.Close(c)
 	if err := c.QueryRow(ctx, keepsWALSQL, from.String()).Scan(&kept); err != nil {
 		return false, fmt.Errorf("ask %s for its WAL from %s on: %w", up.Address(), from, err)
 	}
@@ -36,7 +37,7 @@ func EndSegment(ctx context.Context, s *host.Sessions, up host.Upstream, at fsm.
 	if err != nil {
 		return err
 	}
-	defer host.CloseConn(c)
+	defer pgsql.Close(c)
 	_, err = c.Exec(ctx, "SELECT pg_switch_wal() WHERE pg_current_wal_lsn() < $1::pg_lsn", at.String())
 	if err == nil {
 		err = writeMark(ctx, c) // The new segment begins only with the next record.
@@ -76,7 +77,7 @@ func HasLibrary(ctx context.Context, s *host.Sessions, server host.Upstream, nam
 	if err != nil {
 		return false, err
 	}
-	defer host.CloseConn(c)
+	defer pgsql.Close(c)
 	const query = `SELECT EXISTS (
 		SELECT FROM unnest(string_to_array(current_setting('dynamic_library_path'), ':')) AS directory,
 			pg_config() AS build,
@@ -102,7 +103,7 @@ func QuerySlots(ctx context.Context, s *host.Sessions, up host.Upstream, member 
 	if err != nil {
 		return out, err
 	}
-	defer host.CloseConn(c)
+	defer pgsql.Close(c)
 	var text []byte
 	err = c.QueryRow(ctx, `SELECT json_agg(json_build_object('name', l.slot_name, 'type', l.slot_type, 'database', coalesce(l.database, ''),
 		'plugin', coalesce(l.plugin, ''), 'active', l.active, 'temporary', l.temporary, 'wal', coalesce(l.wal_status, ''),

@@ -11,6 +11,7 @@ import (
 
 	"matriarch/citus/plan"
 	"matriarch/fsm"
+	"matriarch/internal/pgsql"
 	"matriarch/pgmanager/pgconf"
 )
 
@@ -205,7 +206,7 @@ func (p *Dialer) findBlockersOf(ctx context.Context, c *pgx.Conn) []Blocker {
 	if err != nil {
 		return nil
 	}
-	defer CloseConn(o)
+	defer pgsql.Close(o)
 	found, err := ListLockHolders(ctx, o, locksOfWaiter, int64(c.PgConn().PID()))
 	if err != nil {
 		return nil

@@ -17,6 +17,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn/ctxwatch"
 
 	"matriarch/citus/plan"
+	"matriarch/internal/pgsql"
 	"matriarch/pgmanager/pgconf"
 )
 
@@ -73,21 +74,6 @@ func setTCPUserTimeout(_, _ string, c syscall.RawConn) error {
 	return errors.Join(err, failed)
 }
 
-// CloseConn says goodbye without waiting for long, whatever became of the caller's context.
-func CloseConn(c *pgx.Conn) {
-	ctx, cancel := context.WithTimeout(context.Background(), CloseTimeout) //nolint:forbidigo // a session ends when its work is cancelled, too
-	defer cancel()
-	_ = c.Close(ctx)
-}
-
-// SQLState returns PostgreSQL's code of an error.
-func SQLState(err error) string {
-	if pg, ok := errors.AsType[*pgconn.PgError](err); ok {
-		return pg.Code
-	}
-	return ""
-}
-
 // HashAuthinfo hides what authinfo holds as Observe does.
 func HashAuthinfo(authinfo string) string {
 	if authinfo == "" {
@@ -113,7 +99,7 @@ func (p *Dialer) DialOnce(ctx context.Context, at plan.Endpoint) (Querier, func(
 	if err != nil {
 		return nil, nil, err
 	}
-	return c, func() { CloseConn(c) }, nil
+	return c, func() { pgsql.Close(c) }, nil
 }
 
 // Authinfo is what Citus' links of the superuser need beside certificates; empty: nothing.

@@ -10,6 +10,7 @@ import (
 
 	"matriarch/citus/plan"
 	"matriarch/fsm"
+	"matriarch/internal/pgsql"
 	"matriarch/pgmanager/pgconf"
 )
 
@@ -96,7 +97,7 @@ func readNodes(ctx context.Context, q Querier) ([]plan.Row, error) {
 // WasDatabaseCreated reports whether a database was there once. It is asked in database postgres.
 func WasDatabaseCreated(ctx context.Context, q Querier, database string) (made bool, err error) {
 	err = q.QueryRow(ctx, pgconf.DatabaseMade, database).Scan(&made)
-	if SQLState(err) == pgconf.UndefinedTable {
+	if pgsql.State(err) == pgconf.UndefinedTable {
 		return false, nil
 	}
 	return made, err
@@ -112,7 +113,7 @@ func (p *Dialer) ObserveAll(ctx context.Context, want plan.Wanted, ask func(cont
 		wg.Go(func() {
 			a, err := ask(ctx, g, at)
 			const noDatabase = "3D000"
-			if SQLState(err) == noDatabase {
+			if pgsql.State(err) == noDatabase {
 				a, err = p.observeMissingDatabase(ctx, at)
 			}
 			mu.Lock()
@@ -145,7 +146,7 @@ func (p *Dialer) ObserveOnce(ctx context.Context, term uint64, at plan.Endpoint)
 	if err != nil {
 		return plan.Actual{}, err
 	}
-	defer CloseConn(c)
+	defer pgsql.Close(c)
 	return p.ObserveSession(ctx, &Session{Conn: c})
 }
 
@@ -157,7 +158,7 @@ func (p *Dialer) observeMissingDatabase(ctx context.Context, at plan.Endpoint) (
 	if err != nil {
 		return plan.Actual{}, err
 	}
-	defer CloseConn(c)
+	defer pgsql.Close(c)
 	dropped, err := WasDatabaseCreated(ctx, c, at.Database)
 	return plan.Actual{Missing: true, Dropped: dropped}, err
 }

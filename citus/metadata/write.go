@@ -12,6 +12,7 @@ import (
 
 	"matriarch/citus/plan"
 	"matriarch/fsm"
+	"matriarch/internal/pgsql"
 )
 
 // appName begins the application_name of every session; the Raft term follows.
@@ -77,7 +78,7 @@ func LockRows(ctx context.Context, tx pgx.Tx) error {
 		AND database = (SELECT oid FROM pg_database WHERE datname = current_database())
 		AND application_name = 'Citus Metadata Sync Daemon' AND backend_type <> 'client backend'`
 	err := tryLock(ctx, tx)
-	if SQLState(err) != lockNotAvailable {
+	if pgsql.State(err) != lockNotAvailable {
 		return err
 	}
 	if _, err := tx.Exec(ctx, endDaemon); err != nil {
@@ -120,7 +121,7 @@ func Apply(ctx context.Context, tx pgx.Tx, force bool, steps ...plan.Step) error
 			return err
 		}
 	}
-	if err := tx.SendBatch(ctx, b).Close(); !force || SQLState(err) != lockNotAvailable {
+	if err := tx.SendBatch(ctx, b).Close(); !force || pgsql.State(err) != lockNotAvailable {
 		return err
 	}
 	// Some session cannot be ended. All others need the new address regardless, as those on the workers get it.
@@ -302,7 +303,7 @@ func (p *Dialer) CorrectCoordinator(ctx context.Context, s *Session, want plan.W
 		return Apply(ctx, tx, true, done...)
 	})
 	const undefinedTable, invalidSchema, readOnly, inRecovery = "42P01", "3F000", "25006", "55000"
-	switch SQLState(err) {
+	switch pgsql.State(err) {
 	case undefinedTable, invalidSchema, readOnly, inRecovery:
 		return nil, nil
 	}

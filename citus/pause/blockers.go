@@ -13,6 +13,7 @@ import (
 	"matriarch/citus/metadata"
 	"matriarch/citus/plan"
 	"matriarch/fsm"
+	"matriarch/internal/pgsql"
 )
 
 // What a Pause needs: the rows of pg_dist_node, or, in group mode, Citus' locks of shards being written to, as numbered by its objsubid. In
@@ -63,7 +64,7 @@ func CheckBlockers(p *citus.Pool, ctx context.Context, wants []plan.Wanted, grou
 			found, err := metadata.ListLockHolders(ctx, q, locks)
 			end()
 			const undefinedTable, invalidSchema = "42P01", "3F000" // there is no extension yet
-			if code := metadata.SQLState(err); err != nil && code != undefinedTable && code != invalidSchema {
+			if code := pgsql.State(err); err != nil && code != undefinedTable && code != invalidSchema {
 				return fmt.Errorf("find blocking sessions at %s: %w", at.Addr, err)
 			}
 			for _, b := range metadata.UserBlockers(found) {

@@ -12,6 +12,7 @@ import (
 	"matriarch/citus"
 	"matriarch/citus/metadata"
 	"matriarch/citus/pause"
+	"matriarch/internal/pgsql"
 	"matriarch/test/harness/citustest"
 )
 
@@ -41,7 +42,7 @@ func pauseOurs(t *testing.T, f *citustest.Cluster) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer metadata.CloseConn(c)
+	defer pgsql.Close(c)
 	looked := make(chan error, 1)
 	if _, err := c.Exec(t.Context(), "BEGIN; SELECT count(*) FROM pg_dist_node", pgx.QueryExecModeSimpleProtocol); err != nil {
 		t.Fatal(err)

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"matriarch/citus/metadata"
+	"matriarch/internal/pgsql"
 )
 
 const (
@@ -132,7 +133,7 @@ func (h *Pause) lock(ctx context.Context, s *participant) error {
 // markRetryable marks the errors that another attempt may not meet.
 func markRetryable(err error) error {
 	const lockNotAvailable, deadlock = "55P03", "40P01"
-	switch metadata.SQLState(err) {
+	switch pgsql.State(err) {
 	case lockNotAvailable, deadlock:
 		return fmt.Errorf("%w: %w", errLockTimeout, err)
 	}

@@ -15,6 +15,7 @@ import (
 	"matriarch/citus/metadata"
 	"matriarch/citus/plan"
 	"matriarch/fsm"
+	"matriarch/internal/pgsql"
 )
 
 // Mode says what waits while the primary of a group changes.
@@ -180,7 +181,7 @@ func endOlderSessionsAt(p *citus.Pool, ctx context.Context, term uint64, addr pl
 	if err != nil {
 		return err
 	}
-	defer metadata.CloseConn(c)
+	defer pgsql.Close(c)
 	_, err = metadata.EndOlderSessions(ctx, c, term)
 	return err
 }
@@ -191,7 +192,7 @@ func (h *Pause) open(ctx context.Context, s *participant) error {
 	defer cancel()
 	c, err := h.dial(ctx, s.Endpoint)
 	const noDatabase = "3D000"
-	if metadata.SQLState(err) == noDatabase {
+	if pgsql.State(err) == noDatabase {
 		return nil
 	}
 	if err != nil {
@@ -205,7 +206,7 @@ func (h *Pause) open(ctx context.Context, s *participant) error {
 		return fmt.Errorf("look for the extension: %w", err)
 	}
 	if !ready {
-		metadata.CloseConn(c.Conn)
+		pgsql.Close(c.Conn)
 		s.Session = nil
 		return nil
 	}
@@ -258,7 +259,7 @@ func (h *Pause) Warm(ctx context.Context, addr plan.Addr) error {
 	defer h.Mu.Unlock()
 	for at, s := range found {
 		if h.phase == over || h.warm[at] != nil {
-			metadata.CloseConn(s.Conn)
+			pgsql.Close(s.Conn)
 			continue
 		}
 		h.warm[at] = s
@@ -333,11 +334,11 @@ func (h *Pause) release() {
 			return nil
 		}
 		_ = s.rollback(h.life, h.pool.Dialer.Scale(metadata.CancelGrace))
-		metadata.CloseConn(s.Conn)
+		pgsql.Close(s.Conn)
 		return nil
 	})
 	for _, s := range h.warm {
-		metadata.CloseConn(s.Conn)
+		pgsql.Close(s.Conn)
 	}
 	if h.gated {
 		h.pool.Gate.EndPause()

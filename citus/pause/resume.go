@@ -14,6 +14,7 @@ import (
 	"matriarch/citus/metadata"
 	"matriarch/citus/plan"
 	"matriarch/fsm"
+	"matriarch/internal/pgsql"
 )
 
 const (
@@ -148,7 +149,7 @@ func (h *Pause) updateNewPrimary(ctx context.Context, w plan.Wanted) (err error)
 		if s, err = h.dial(ctx, at); err != nil {
 			return err
 		}
-		defer metadata.CloseConn(s.Conn)
+		defer pgsql.Close(s.Conn)
 	}
 	if h.group == 0 {
 		if _, err := h.pool.Dialer.CorrectCoordinator(ctx, s, w, nil); err != nil {

@@ -12,6 +12,8 @@ import (
 
 	"github.com/google/renameio/v2"
 	"go.yaml.in/yaml/v3"
+
+	"matriarch/internal/durable"
 )
 
 // Load reads the file, completes it and validates it. The error names the file and, one a line, everything that is wrong with it.
@@ -78,7 +80,7 @@ func (c Config) Save(path string) error {
 	if err := replace(path, b.Bytes()); err != nil {
 		return fmt.Errorf("save configuration: %w: check that %s exists, is writable and has room", err, dir)
 	}
-	return syncDir(dir)
+	return durable.SyncDir(dir)
 }
 
 // replace does without renameio.WriteFile, which would keep the mode of an older file.
@@ -92,18 +94,6 @@ func replace(path string, data []byte) error {
 		err = f.CloseAtomicallyReplace()
 	}
 	return errors.Join(err, f.Cleanup())
-}
-
-// syncDir makes a rename in dir survive a power cut.
-func syncDir(dir string) error {
-	d, err := os.Open(dir)
-	if err != nil {
-		return fmt.Errorf("save configuration: %w", err)
-	}
-	if err := errors.Join(d.Sync(), d.Close()); err != nil {
-		return fmt.Errorf("save configuration: sync %s: %w", dir, err)
-	}
-	return nil
 }
 
 func parse(data []byte, name string) (Config, lineNumbers, error) {

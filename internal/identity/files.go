@@ -11,6 +11,7 @@ import (
 	"github.com/google/renameio/v2"
 
 	"matriarch/internal/account"
+	"matriarch/internal/durable"
 )
 
 func readFile(path string) (b []byte, err error) {
@@ -61,11 +62,7 @@ func replace(path string, data []byte) error {
 	if err = errors.Join(err, f.Cleanup()); err != nil {
 		return err
 	}
-	d, err := os.Open(dir)
-	if err != nil {
-		return err
-	}
-	return errors.Join(d.Sync(), d.Close())
+	return durable.SyncDir(dir)
 }
 
 func privateDir(dir string) error {

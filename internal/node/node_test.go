@@ -23,6 +23,7 @@ import (
 	"matriarch/internal/node/httpport"
 	"matriarch/internal/node/localadmin"
 	"matriarch/internal/node/membership"
+	"matriarch/pgmanager"
 	"matriarch/pgmanager/host"
 	"matriarch/rpc"
 	"matriarch/transport"
@@ -154,7 +155,7 @@ func newPermissionBed(t *testing.T) *permissionBed {
 	server.member, server.http = membership.New(server.Env), &httpport.Port{Env: server.Env}
 	server.admin = &localadmin.DatabaseNode{Common: localadmin.Common{Env: server.Env}}
 	credentials.New(server.Env, nil, host.Config{}, nil)
-	backupjob.New(server.Env, nil, host.Config{}, nil)
+	backupjob.New(server.Env, pgmanager.Assemble(&host.Host{}), host.Config{}, nil)
 	server.wireServices()
 	b.startConsensus(server)
 	b.calls = slices.Sorted(slices.Values(server.rpc.Calls()))

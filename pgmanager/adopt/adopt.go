@@ -8,6 +8,7 @@ import (
 	"strings"
 	"time"
 
+	"matriarch/internal/pgsql"
 	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/pgconf"
 	"matriarch/pgmanager/settings"
@@ -126,7 +127,7 @@ func (ad *Adopter) admitSuperuser(ctx context.Context, a Adoption) error {
 	for {
 		c, err := ad.sessions.ConnectTo(ctx, host.Upstream{Host: a.SocketDir, Port: a.Port})
 		if err == nil {
-			host.CloseConn(c)
+			pgsql.Close(c)
 			return nil
 		}
 		select {

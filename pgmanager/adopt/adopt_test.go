@@ -51,7 +51,7 @@ func underMatriarch(n *pgtest.Node, a adopt.Adoption) {
 }
 
 func TestAdoptStopped(t *testing.T) {
-	turn.Take(t, 2, pgtest.Adoptions...)
+	turn.Take(t, 2, pgtest.AdoptionTests...)
 	for _, tc := range []struct {
 		name string
 		how  syscall.Signal
@@ -93,7 +93,7 @@ func TestAdoptStopped(t *testing.T) {
 }
 
 func TestAdoptRunning(t *testing.T) {
-	turn.Take(t, 2, pgtest.Adoptions...)
+	turn.Take(t, 2, pgtest.AdoptionTests...)
 	n := pgtest.NewForeignNode(t, "synchronous_standby_names = ''")
 	n.Serve()
 	n.AsOwner(application)
@@ -162,7 +162,7 @@ func TestAdoptRunning(t *testing.T) {
 // TestAdoptRunningLacks: what standbys need from the running server is told, and a server that cannot replay its own log after
 // a crash is helped over it.
 func TestAdoptRunningLacks(t *testing.T) {
-	turn.Take(t, 2, pgtest.Adoptions...)
+	turn.Take(t, 2, pgtest.AdoptionTests...)
 	n := pgtest.NewForeignNode(t, "wal_level = minimal", "max_wal_senders = 0", "listen_addresses = 'localhost'")
 	n.Serve()
 	n.AsOwner(application)
@@ -179,7 +179,7 @@ func TestAdoptRunningLacks(t *testing.T) {
 }
 
 func TestAdoptConfigurationElsewhere(t *testing.T) {
-	turn.Take(t, 2, pgtest.Adoptions...)
+	turn.Take(t, 2, pgtest.AdoptionTests...)
 	n := pgtest.NewForeignNode(t)
 	etc := filepath.Join(n.Dir, "etc")
 	n.Must(n.Host.MakeConfiguredDir(etc, 0o755))
@@ -228,7 +228,7 @@ func TestAdoptConfigurationElsewhere(t *testing.T) {
 }
 
 func TestAdoptRefusals(t *testing.T) {
-	turn.Take(t, 2, pgtest.Adoptions...)
+	turn.Take(t, 2, pgtest.AdoptionTests...)
 	n := pgtest.NewForeignNode(t)
 	n.Serve()
 	n.AsOwner(application)

@@ -22,8 +22,8 @@ func (ad *Adopter) describeAdoption(a Adoption, s map[string]string) []string {
 	var out []string
 	add := func(format string, args ...any) { out = append(out, fmt.Sprintf(format, args...)) }
 	if a.Running {
-		if lacks := ad.findRestartReasons(s); len(lacks) > 0 {
-			add("before standbys can stream, the running server needs a restart: %s; once it is adopted, stop it: matriarch starts it again", strings.Join(lacks, "; "))
+		if reasons := ad.findRestartReasons(s); len(reasons) > 0 {
+			add("before standbys can stream, the running server needs a restart: %s; once it is adopted, stop it: matriarch starts it again", strings.Join(reasons, "; "))
 		}
 		add("fencing is weak until the server's next start, which matriarch makes")
 	}

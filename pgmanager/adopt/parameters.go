@@ -42,20 +42,20 @@ func (ad *Adopter) readConfiguredSettings(ctx context.Context, file string, know
 
 // describeChanges returns a sentence for each of the owner's settings that the next start overrides.
 func (ad *Adopter) describeChanges(a Adoption) []string {
-	ours := ad.host.Config
+	cfg := ad.host.Config
 	if a.SocketDir != "" {
-		ours.SocketDir = a.SocketDir
+		cfg.SocketDir = a.SocketDir
 	}
-	s := settings.FromConfig(ours, settings.Desired{})
+	s := settings.FromConfig(cfg, settings.Desired{})
 	s.Major = ad.host.Tools.Version.Major()
 	managed := s.Managed()
 	_, why := pgconf.Overridden(s.Major)
-	told := append([]string{"synchronous_standby_names", "shared_preload_libraries", "primary_conninfo", "primary_slot_name", "cluster_name"}, hostSpecific...)
+	reportedElsewhere := append([]string{"synchronous_standby_names", "shared_preload_libraries", "primary_conninfo", "primary_slot_name", "cluster_name"}, hostSpecific...)
 	var out []string
 	for _, name := range slices.Sorted(maps.Keys(a.configured)) {
 		was, now := a.configured[name], managed[name]
 		_, ok := managed[name]
-		if _, taken := a.Parameters[name]; taken || !ok || slices.Contains(told, name) || pgconf.SameValue(was, now) {
+		if _, taken := a.Parameters[name]; taken || !ok || slices.Contains(reportedElsewhere, name) || pgconf.SameValue(was, now) {
 			continue
 		}
 		note := fmt.Sprintf("%s = %s becomes %s at the next start", name, pgconf.QuoteSetting(was), pgconf.QuoteSetting(now))

@@ -8,7 +8,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"matriarch/fsm"
-	"matriarch/pgmanager/host"
+	"matriarch/internal/durable"
 )
 
 // Disks returns the state of the file systems of the data directory and of pg_wal. It skips a missing directory, and
@@ -43,7 +43,7 @@ func (d *Dir) statDisks() []fsm.Disk {
 		}
 		// A sync writes nothing new, but detects a file system that has stopped writing after an error.
 		// Some file systems cannot sync a directory.
-		if err := host.SyncDir(path); err != nil && !errors.Is(err, unix.EINVAL) {
+		if err := durable.SyncDir(path); err != nil && !errors.Is(err, unix.EINVAL) {
 			usage.Errno = ErrnoName(err)
 		}
 		out = append(out, usage)

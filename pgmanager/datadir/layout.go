@@ -34,12 +34,12 @@ type Tablespace struct {
 // Layout says where a new copy is built. It follows the data directory, so that each part stays on the disk that the
 // operator has chosen.
 type Layout struct {
-	Place  Place
-	Dir    string           // the new data directory, beside the old one
-	Stamp  string           // is part of the names of its directories
-	WAL    string           // the directory for its pg_wal; empty if pg_wal is not a link
-	Spaces []tablespaceMove // tablespaces
-	Needs  []SpaceNeed
+	Place       Place
+	Dir         string           // the new data directory, beside the old one
+	Stamp       string           // is part of the names of its directories
+	WAL         string           // the directory for its pg_wal; empty if pg_wal is not a link
+	Tablespaces []tablespaceMove // tablespaces
+	Needs       []SpaceNeed
 
 	Places        map[string]string // the old locations of pg_wal and, by OID, of the tablespaces
 	TablespaceMap map[string]string // see Config.TablespaceMap
@@ -81,14 +81,14 @@ func (d *Dir) PlanLayout(src Footprint) (Layout, error) {
 	}
 	l := Layout{Place: p, Dir: p.Path + CloneSuffix, Stamp: host.Timestamp(time.Now()), Places: at, TablespaceMap: d.host.TablespaceMap}
 	l.Needs = []SpaceNeed{{filepath.Dir(p.Path), src.Size}}
-	log := filepath.Dir(p.Path)
+	walLocation := filepath.Dir(p.Path)
 	if dir := cmp.Or(d.host.WALDir, at[host.WALDirName]); dir != "" {
-		l.WAL, log = ManagedDirFor(dir, "wal", l.Stamp), dir
+		l.WAL, walLocation = ManagedDirFor(dir, "wal", l.Stamp), dir
 	}
-	l.Needs = append(l.Needs, SpaceNeed{log, backupSlack})
+	l.Needs = append(l.Needs, SpaceNeed{walLocation, backupSlack})
 	for _, s := range src.Tablespaces {
 		dir := l.TablespaceDir(s.OID, s.Path)
-		l.Spaces = append(l.Spaces, tablespaceMove{s.Path, dir})
+		l.Tablespaces = append(l.Tablespaces, tablespaceMove{s.Path, dir})
 		l.Needs = append(l.Needs, SpaceNeed{filepath.Dir(dir), s.Size})
 	}
 	return l, nil
@@ -106,7 +106,7 @@ func (l Layout) Dirs() []string {
 	if l.WAL != "" {
 		out = append(out, l.WAL)
 	}
-	for _, s := range l.Spaces {
+	for _, s := range l.Tablespaces {
 		out = append(out, s.To)
 	}
 	return out
@@ -118,7 +118,7 @@ func (l Layout) BaseBackupArgs() (out []string) {
 		out = append(out, "--waldir="+l.WAL)
 	}
 	quote := func(path string) string { return strings.ReplaceAll(path, "=", `\=`) }
-	for _, s := range l.Spaces {
+	for _, s := range l.Tablespaces {
 		out = append(out, "--tablespace-mapping="+quote(s.from)+"="+quote(s.To))
 	}
 	return out

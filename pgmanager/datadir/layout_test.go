@@ -64,7 +64,7 @@ func TestDeleteGoesOn(t *testing.T) {
 		_, err1 = h.Data.BeginClone(host.Upstream{}, "", false, l)
 		l, err2 = h.Data.PlanLayout(src)
 		h.Must(errors.Join(err1, err2))
-		if filepath.Dir(l.Dir) != h.Path("big") || filepath.Dir(l.WAL) != h.Path("wal") || filepath.Dir(l.Spaces[0].To) != h.Path("ts") {
+		if filepath.Dir(l.Dir) != h.Path("big") || filepath.Dir(l.WAL) != h.Path("wal") || filepath.Dir(l.Tablespaces[0].To) != h.Path("ts") {
 			t.Errorf("after %d steps the clone goes to %v", done, l.Dirs())
 		}
 	}

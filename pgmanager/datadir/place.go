@@ -16,6 +16,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"matriarch/internal/account"
+	"matriarch/internal/durable"
 	"matriarch/pgmanager/host"
 )
 
@@ -132,9 +133,9 @@ func CheckNoMounts(dir string) error {
 		return cmp.Or(err, fmt.Errorf("%w: nothing can take the place of %s: set data_dir to a directory in it, for instance %s; what is there already is moved into that while PostgreSQL is stopped",
 			ErrMountPoint, dir, filepath.Join(dir, "data")))
 	}
-	log := filepath.Join(dir, host.WALDirName)
-	if mounted, err := isMountPoint(log); mounted || err != nil {
-		return cmp.Or(err, fmt.Errorf("%w: the WAL of a clone would not lie on the disk that is mounted at %s: mount it elsewhere while PostgreSQL is stopped, and let %s be a link to a directory in it", ErrMountPoint, log, log))
+	wal := filepath.Join(dir, host.WALDirName)
+	if mounted, err := isMountPoint(wal); mounted || err != nil {
+		return cmp.Or(err, fmt.Errorf("%w: the WAL of a clone would not lie on the disk that is mounted at %s: mount it elsewhere while PostgreSQL is stopped, and let %s be a link to a directory in it", ErrMountPoint, wal, wal))
 	}
 	return nil
 }
@@ -233,13 +234,13 @@ func (d *Dir) isolateParts(dir, stamp string) {
 		if IsManagedDir(p.Dir) {
 			continue
 		}
-		name, mine := filepath.Base(p.Link), func(e fs.DirEntry) bool { return strings.HasPrefix(e.Name(), fmt.Sprintf("PG_%d_", major)) }
+		name, belongs := filepath.Base(p.Link), func(e fs.DirEntry) bool { return strings.HasPrefix(e.Name(), fmt.Sprintf("PG_%d_", major)) }
 		if name == host.WALDirName {
-			name, mine = "wal", isWALEntry
+			name, belongs = "wal", isWALEntry
 		}
 		used, err := d.isUsedByServer(p.Dir)
 		if err == nil && !used {
-			err = d.host.Account.Do(func() error { return movePart(p, ManagedDirFor(p.Dir, name, stamp), mine) })
+			err = d.host.Account.Do(func() error { return movePart(p, ManagedDirFor(p.Dir, name, stamp), belongs) })
 		}
 		if err != nil || used {
 			d.host.Log.Warn("a part of the old data directory stays where it is", "path", p.Dir, "used_by_another_server", used, "error", err)
@@ -253,7 +254,7 @@ func isWALEntry(e fs.DirEntry) bool {
 }
 
 // movePart moves the selected entries of a part and redirects its link. The steps that may fail come first.
-func movePart(p Part, to string, mine func(fs.DirEntry) bool) error {
+func movePart(p Part, to string, belongs func(fs.DirEntry) bool) error {
 	entries, err := os.ReadDir(p.Dir)
 	if err != nil {
 		return err
@@ -269,14 +270,14 @@ func movePart(p Part, to string, mine func(fs.DirEntry) bool) error {
 		return err
 	}
 	for _, e := range entries {
-		if !mine(e) {
+		if !belongs(e) {
 			continue
 		}
 		if err := os.Rename(filepath.Join(p.Dir, e.Name()), filepath.Join(to, e.Name())); err != nil {
 			return err
 		}
 	}
-	if err := errors.Join(host.SyncDir(to), host.SyncDir(p.Dir)); err != nil {
+	if err := errors.Join(durable.SyncDir(to), durable.SyncDir(p.Dir)); err != nil {
 		return err
 	}
 	return host.RenameDurably(next, p.Link)
@@ -301,8 +302,8 @@ func (d *Dir) isUsedByServer(dir string) (used bool, err error) {
 			continue // The process has ended, or is not a server: a server could be inspected.
 		}
 		seen[to] = true
-		theirs, err := d.ListParts(cwd)
-		if err == nil && d.AnyPartIn(theirs, dir) {
+		parts, err := d.ListParts(cwd)
+		if err == nil && d.AnyPartIn(parts, dir) {
 			return true, nil
 		}
 	}

@@ -34,10 +34,10 @@ func finished(h *pgtest.FakeNode) (host.Swap, []datadir.Part) {
 	if rec.IsBroken() || rec.Unfinished == nil {
 		h.T.Fatalf("a clone that has only begun: %+v", rec.Unfinished)
 	}
-	for name, text := range map[string]string{l.Dir + "/PG_VERSION": "15\n", l.Dir + "/new": "new", l.WAL + "/000000010000000000000009": "new", l.Spaces[0].To + "/PG_15_1/rows": "new"} {
+	for name, text := range map[string]string{l.Dir + "/PG_VERSION": "15\n", l.Dir + "/new": "new", l.WAL + "/000000010000000000000009": "new", l.Tablespaces[0].To + "/PG_15_1/rows": "new"} {
 		h.Must(errors.Join(os.MkdirAll(filepath.Dir(name), 0o700), os.WriteFile(name, []byte(text), 0o600)))
 	}
-	h.Must(errors.Join(os.Mkdir(l.Dir+"/pg_tblspc", 0o700), os.Symlink(l.Spaces[0].To, l.Dir+"/pg_tblspc/16384"), os.Symlink(l.WAL, l.Dir+"/pg_wal")))
+	h.Must(errors.Join(os.Mkdir(l.Dir+"/pg_tblspc", 0o700), os.Symlink(l.Tablespaces[0].To, l.Dir+"/pg_tblspc/16384"), os.Symlink(l.WAL, l.Dir+"/pg_wal")))
 	st, err := os.Stat(l.Dir)
 	h.Must(err)
 	s := host.Swap{From: l.Dir, Inode: host.Inode(st), Stamp: l.Stamp, Note: note, SystemID: "42", Lineage: map[fsm.Timeline]fsm.Epoch{2: pgtest.Epoch(1)}}

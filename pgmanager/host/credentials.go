@@ -10,6 +10,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/internal/account"
+	"matriarch/internal/durable"
 	"matriarch/pgmanager/pgconf"
 )
 
@@ -76,7 +77,7 @@ func (c *Credentials) DropCredentialsBelow(e fsm.Epoch) error {
 			return fmt.Errorf("drop credentials below epoch %s: %w", e, err)
 		}
 	}
-	return account.Own(func() error { return SyncDir(c.host.PassDir()) })
+	return account.Own(func() error { return durable.SyncDir(c.host.PassDir()) })
 }
 
 // TLSFiles holds the certificates and keys of PostgreSQL's connections in PEM format. CRL may be empty.

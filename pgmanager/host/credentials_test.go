@@ -20,6 +20,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/internal/account"
+	"matriarch/internal/pgsql"
 	"matriarch/pgmanager"
 	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/pgconf"
@@ -123,7 +124,7 @@ func sender(n *pgtest.Node) string {
 }
 
 func TestLinksByCertificate(t *testing.T) {
-	turn.Take(t, 3, pgtest.Strangers...)
+	turn.Take(t, 3, pgtest.AuthenticationTests...)
 	ca := pgtest.NewCA(t, pgtest.ClusterID)
 	p, s := secured(t, ca)
 	if got := sender(p); got != "true /CN=repl" {
@@ -148,7 +149,7 @@ func TestLinksByCertificate(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			defer host.CloseConn(c)
+			defer pgsql.Close(c)
 			return string(c.PgConn().Conn().(*tls.Conn).ConnectionState().PeerCertificates[0].Raw)
 		}
 		before, pid := shown(), pgtest.Value[int](p, "SELECT pid FROM pg_stat_replication")
@@ -178,7 +179,7 @@ func TestLinksByCertificate(t *testing.T) {
 
 // TestLinksMove takes a pair from passwords to certificates and back: who is a step ahead locks nobody out.
 func TestLinksMove(t *testing.T) {
-	turn.Take(t, 3, pgtest.Strangers...)
+	turn.Take(t, 3, pgtest.AuthenticationTests...)
 	ca := pgtest.NewCA(t, pgtest.ClusterID)
 	p, s := secured(t, ca)
 	// Each row leaves the two one step apart, the primary ahead or behind.
@@ -214,7 +215,7 @@ func TestLinksMove(t *testing.T) {
 
 // TestPostgresRefusesStrangers knocks at a server's port in every way but the right one.
 func TestPostgresRefusesStrangers(t *testing.T) {
-	turn.Take(t, 3, pgtest.Strangers...)
+	turn.Take(t, 3, pgtest.AuthenticationTests...)
 	ca := pgtest.NewCA(t, pgtest.ClusterID)
 	p, s := secured(t, ca)
 	gone := "0ccccccc-0000-4000-8000-00000000000f"
@@ -280,7 +281,7 @@ func TestPostgresRefusesStrangers(t *testing.T) {
 
 // TestClosedByDefault: a stranger from elsewhere needs TLS, and is the superuser only by a line that names it.
 func TestClosedByDefault(t *testing.T) {
-	turn.Take(t, 3, pgtest.Strangers...)
+	turn.Take(t, 3, pgtest.AuthenticationTests...)
 	ca := pgtest.NewCA(t, pgtest.ClusterID)
 	p, _ := secured(t, ca)
 	p.SQL("CREATE ROLE client LOGIN PASSWORD " + pgconf.QuoteLiteral(p.Host.SuperuserPassword))
@@ -374,7 +375,7 @@ func knock(n *pgtest.Node, user string, cert, key []byte, trust *pki.CA, useTLS 
 	defer cancel()
 	c, err := pgx.ConnectConfig(ctx, cfg)
 	if err == nil {
-		host.CloseConn(c)
+		pgsql.Close(c)
 	}
 	if errors.Is(err, context.DeadlineExceeded) {
 		n.T.Fatal("no answer")
@@ -383,7 +384,7 @@ func knock(n *pgtest.Node, user string, cert, key []byte, trust *pki.CA, useTLS 
 }
 
 func TestDroppedCredentialKeepsTheReceiverOut(t *testing.T) {
-	turn.Take(t, 3, pgtest.Strangers...)
+	turn.Take(t, 3, pgtest.AuthenticationTests...)
 	p := pgtest.Primary(t)
 	s := pgtest.Clone(t, p, pgtest.Epoch(1))
 	s.Must(s.Credentials.DropCredentialsBelow(pgtest.Epoch(2)))

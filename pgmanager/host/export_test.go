@@ -15,3 +15,5 @@ const NoProcess = noProcess
 var ConnConfig = (*Sessions).connConfig
 var SearchTools = searchTools
 var TlsDir = (Config).tlsDir
+
+func (s *Sessions) DropSpare() { s.dropSpare() }

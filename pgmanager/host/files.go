@@ -14,6 +14,7 @@ import (
 	"github.com/google/renameio/v2"
 
 	"matriarch/internal/account"
+	"matriarch/internal/durable"
 )
 
 // These limits, in bytes, apply when reading files that PostgreSQL's account can make as large as it likes.
@@ -58,7 +59,7 @@ func writeAtomically(path string, content []byte, mode fs.FileMode, owner func(*
 	if err != nil {
 		return fmt.Errorf("write %s: %w", path, err)
 	}
-	return SyncDir(filepath.Dir(path))
+	return durable.SyncDir(filepath.Dir(path))
 }
 
 // MakeDir creates a directory and its parents with the rights of PostgreSQL's account.
@@ -99,7 +100,7 @@ func (h *Host) MakeDirWith(by func(func() error) error, path string, mode fs.Fil
 				return err
 			}
 		}
-		return SyncDir(parent)
+		return durable.SyncDir(parent)
 	})
 	if err != nil {
 		return fmt.Errorf("create directory %s: %w", path, err)
@@ -123,18 +124,6 @@ func IsEmptyDir(as account.Account, dir string) (bool, error) {
 		return false, fmt.Errorf("look into the data directory: %w", err)
 	}
 	return len(entries) == 0, nil
-}
-
-func SyncDir(path string) error {
-	d, err := os.Open(path)
-	if err != nil {
-		return fmt.Errorf("sync directory %s: %w", path, err)
-	}
-	defer d.Close()
-	if err := d.Sync(); err != nil {
-		return fmt.Errorf("sync directory %s: %w", path, err)
-	}
-	return nil
 }
 
 // EditFile rewrites one of the user's files, following symbolic links. It uses the rights of PostgreSQL's account,
@@ -194,7 +183,7 @@ func RenameDurably(from, to string) error {
 	if err := os.Rename(from, to); err != nil {
 		return err
 	}
-	return SyncDir(filepath.Dir(to))
+	return durable.SyncDir(filepath.Dir(to))
 }
 
 // CreateFile writes and syncs a file that must not exist yet.

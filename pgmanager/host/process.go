@@ -215,7 +215,7 @@ func (h *Host) RequireStopped() error {
 	return nil
 }
 
-// SignalReload tells a server that may still be starting to read its configuration files. It does not wait. Without a
+// SignalReload signals a server, which may still be starting, to reload its configuration. It does not wait. Without a
 // server it does nothing.
 func (h *Host) SignalReload() error {
 	if pid, ok := h.RunningPostmaster(); ok {

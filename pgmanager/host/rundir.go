@@ -13,6 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"matriarch/internal/account"
+	"matriarch/internal/durable"
 )
 
 // FileAccess says who may read a file in the run directory. Only the agent writes there, so the files can be trusted.
@@ -97,7 +98,7 @@ func (h *Host) MakeRunDir(path string) error {
 		if err := os.Mkdir(path, 0o700); err != nil {
 			return err
 		}
-		return errors.Join(giveDirToRoot(path), SyncDir(filepath.Dir(path)))
+		return errors.Join(giveDirToRoot(path), durable.SyncDir(filepath.Dir(path)))
 	})
 	if err != nil {
 		return fmt.Errorf("create directory %s: %w", path, err)

@@ -17,6 +17,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/jackc/pgx/v5/pgconn/ctxwatch"
 
+	"matriarch/internal/pgsql"
 	"matriarch/pgmanager/pgconf"
 )
 
@@ -127,7 +128,7 @@ func (s *Sessions) login(ctx context.Context, cfg *pgx.ConnConfig) (*pgx.Conn, e
 	for len(ways) > 0 {
 		cfg.User, cfg.Password = ways[0].role, ways[0].password
 		c, err := pgx.ConnectConfig(ctx, cfg)
-		switch code := SQLState(err); {
+		switch code := pgsql.State(err); {
 		case cfg.Database == MaintenanceDB && (code == noDatabase || code == closedDatabase):
 			cfg.Database = fallbackDB
 		case code == allInUse && cfg.RuntimeParams[ReplicationParam] == "":
@@ -156,16 +157,8 @@ const (
 
 // IsLoginRefused reports whether a server has refused the role or its password.
 func IsLoginRefused(err error) bool {
-	code := SQLState(err)
+	code := pgsql.State(err)
 	return code == refusedLogin || code == invalidPassword || code == noPrivilege
-}
-
-// SQLState returns PostgreSQL's code of an error, or "".
-func SQLState(err error) string {
-	if pg, ok := errors.AsType[*pgconn.PgError](err); ok {
-		return pg.Code
-	}
-	return ""
 }
 
 func (s *Sessions) connConfig(to Upstream) (*pgx.ConnConfig, error) {
@@ -217,16 +210,6 @@ func (s *Sessions) ConnConfigAs(to Upstream, role, password string, pair pgconf.
 // WarnedKey is set in the custom data of a session that has received a warning.
 const WarnedKey = "warned"
 
-// CloseConn says goodbye without waiting for long.
-func CloseConn(c *pgx.Conn) {
-	if c == nil {
-		return
-	}
-	ctx, cancel := context.WithTimeout(context.Background(), 200*time.Millisecond) //nolint:forbidigo // the goodbye also follows a context that ended
-	defer cancel()
-	_ = c.Close(ctx)
-}
-
 // WithConn runs f in a session that nothing else uses meanwhile. An error is prefixed with what.
 func (s *Sessions) WithConn(ctx context.Context, what string, f func(*pgx.Conn) error) error {
 	c, giveBack, err := s.Borrow(ctx)
@@ -256,7 +239,7 @@ func (s *Sessions) Borrow(ctx context.Context) (*pgx.Conn, func(error), error) {
 		if idle.pid == pid && idle.Conn.Ping(ctx) == nil {
 			return idle.Conn, func(err error) { s.giveBack(idle, err) }, nil
 		}
-		CloseConn(idle.Conn)
+		pgsql.Close(idle.Conn)
 	default:
 	}
 	c, err := s.Connect(ctx)
@@ -287,14 +270,14 @@ func (s *Sessions) borrowMonitoring(ctx context.Context) (*pgx.Conn, func(error)
 
 // giveBack keeps a session as the spare if it is idle and still has its privileges. Otherwise it closes the session.
 func (s *Sessions) giveBack(idle spareSession, err error) {
-	if s.IsUsualLogin(idle.Conn) && !idle.Conn.IsClosed() && idle.Conn.PgConn().TxStatus() == 'I' && SQLState(err) != noPrivilege {
+	if s.IsUsualLogin(idle.Conn) && !idle.Conn.IsClosed() && idle.Conn.PgConn().TxStatus() == 'I' && pgsql.State(err) != noPrivilege {
 		select {
 		case s.spare <- idle:
 			return
 		default:
 		}
 	}
-	CloseConn(idle.Conn)
+	pgsql.Close(idle.Conn)
 }
 
 // IsUsualLogin reports whether a session needed none of the fallbacks of login. Other sessions are not kept: one in
@@ -320,9 +303,13 @@ func (s *Sessions) Close() {
 		s.Monitoring.Unlock()
 	case <-time.After(ObserveTimeout): // A query to a server that hangs ends its session by itself.
 	}
+	s.dropSpare()
+}
+
+func (s *Sessions) dropSpare() {
 	select {
 	case idle := <-s.spare:
-		CloseConn(idle.Conn)
+		pgsql.Close(idle.Conn)
 	default:
 	}
 }
@@ -363,7 +350,7 @@ func (s *MonitoringSession) Unlock() { <-s.token }
 
 // Drop closes the connection. The caller holds the lock.
 func (s *MonitoringSession) Drop() {
-	CloseConn(s.Conn)
+	pgsql.Close(s.Conn)
 	s.Conn = nil
 }
 
@@ -373,7 +360,7 @@ func (s *Sessions) InDatabase(ctx context.Context, what, database string, f func
 	if err != nil {
 		return fmt.Errorf("%s: %w", what, err)
 	}
-	defer CloseConn(c)
+	defer pgsql.Close(c)
 	if err := f(c); err != nil {
 		return fmt.Errorf("%s: %w", what, err)
 	}

@@ -18,6 +18,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/internal/account"
+	"matriarch/internal/pgsql"
 	"matriarch/pgmanager"
 	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/pgconf"
@@ -34,7 +35,7 @@ func harm(n *pgtest.Node, statements ...string) {
 		cfg.User, cfg.Password, cfg.Database = pgconf.ManagerRole, n.Host.SuperuserPassword, host.FallbackDB
 	})
 	n.Must(err)
-	defer host.CloseConn(c)
+	defer pgsql.Close(c)
 	for _, s := range statements {
 		if _, err := c.Exec(n.Ctx(), s); err != nil {
 			n.T.Fatalf("%s: %v", s, err)
@@ -48,7 +49,7 @@ func usual(n *pgtest.Node) error {
 	n.Must(err)
 	c, err := pgx.ConnectConfig(n.Ctx(), cfg)
 	if err == nil {
-		host.CloseConn(c)
+		pgsql.Close(c)
 	}
 	return err
 }
@@ -56,7 +57,7 @@ func usual(n *pgtest.Node) error {
 // TestNobodyLocksTheManagerOut: whatever a person does to its role, to its database or to the socket, new sessions go on, and a primary
 // repairs it.
 func TestNobodyLocksTheManagerOut(t *testing.T) {
-	turn.Take(t, 2, pgtest.Logins...)
+	turn.Take(t, 2, pgtest.LoginTests...)
 	p := pgtest.Primary(t)
 	socket := filepath.Join(p.Host.SocketDir, fmt.Sprintf(".s.PGSQL.%d", p.Host.Port))
 	for _, tc := range []struct {
@@ -126,7 +127,7 @@ func TestNobodyLocksTheManagerOut(t *testing.T) {
 
 // TestAllRolesAreLocked: nobody could repair them by SQL, and the server was killed.
 func TestAllRolesAreLocked(t *testing.T) {
-	turn.Take(t, 2, pgtest.Logins...)
+	turn.Take(t, 2, pgtest.LoginTests...)
 	p := pgtest.Primary(t)
 	if p.Host.Tools.Version.Major() > 15 {
 		t.Skip("this version does not let the first superuser lose its rights")
@@ -154,13 +155,13 @@ func TestAllRolesAreLocked(t *testing.T) {
 
 // TestTheLastSessionServesAll: a standby whose server lets nobody in any more can still do what an election asks of it.
 func TestTheLastSessionServesAll(t *testing.T) {
-	turn.Take(t, 2, pgtest.Logins...)
+	turn.Take(t, 2, pgtest.LoginTests...)
 	p := pgtest.Primary(t)
 	s := pgtest.Clone(t, p, pgtest.Epoch(1))
 	s.Answer()
 	harm(p, "ALTER ROLE boss NOLOGIN", "ALTER ROLE matriarch_manager NOLOGIN")
 	s.Eventually("lets nobody in", func(o pgmanager.Observation) bool { return o.Reachable && usual(s) != nil })
-	s.Sessions.Close()
+	s.Sessions.DropSpare()
 	s.Must(s.Applier.Reload(s.Ctx()))
 	if o := s.Monitor.Observe(s.Ctx()); !o.Reachable {
 		t.Errorf("the session is lost: %+v", o)
@@ -169,7 +170,7 @@ func TestTheLastSessionServesAll(t *testing.T) {
 
 // TestReplicationRoleIsRepaired: a standby that cannot log in comes back by itself.
 func TestReplicationRoleIsRepaired(t *testing.T) {
-	turn.Take(t, 2, pgtest.Logins...)
+	turn.Take(t, 2, pgtest.LoginTests...)
 	p := pgtest.Primary(t)
 	s := pgtest.Clone(t, p, pgtest.Epoch(1))
 	for _, harm := range []string{"NOLOGIN", "NOREPLICATION", "CONNECTION LIMIT 0", "VALID UNTIL '2020-01-01'", "PASSWORD 'x:y@z'"} {
@@ -183,17 +184,17 @@ func TestReplicationRoleIsRepaired(t *testing.T) {
 
 // TestRoomForTheManager: superusers use up all connections, the reserved ones too, and the manager goes on, also after a restart of its own.
 func TestRoomForTheManager(t *testing.T) {
-	turn.Take(t, 2, pgtest.Logins...)
+	turn.Take(t, 2, pgtest.LoginTests...)
 	p := pgtest.Primary(t)
 	for {
 		cfg, err := host.ConnConfig(p.Sessions, host.Upstream{Host: p.Host.SocketDir, Port: p.Host.Port})
 		p.Must(err)
 		c, err := pgx.ConnectConfig(p.Ctx(), cfg)
-		if host.SQLState(err) == host.AllInUse {
+		if pgsql.State(err) == host.AllInUse {
 			break
 		}
 		p.Must(err)
-		defer host.CloseConn(c)
+		defer pgsql.Close(c)
 	}
 	p.Close()
 	if o := p.Answer(); o.InRecovery || len(o.Senders) > 0 || o.SystemID == "" {
@@ -224,7 +225,7 @@ func TestRoomForTheManager(t *testing.T) {
 
 // TestAccountsOfTheHost: those that have the data anyway log in without a password, others do not.
 func TestAccountsOfTheHost(t *testing.T) {
-	turn.Take(t, 2, pgtest.Logins...)
+	turn.Take(t, 2, pgtest.LoginTests...)
 	if os.Geteuid() != 0 {
 		t.Skip("needs root, to be others")
 	}
@@ -264,7 +265,7 @@ func TestAccountsOfTheHost(t *testing.T) {
 
 // TestMembersFromAnywhere: a member that shows its certificate clones, rewinds and streams from an address that no list has.
 func TestMembersFromAnywhere(t *testing.T) {
-	turn.Take(t, 2, pgtest.Logins...)
+	turn.Take(t, 2, pgtest.LoginTests...)
 	for _, lines := range [][]string{nil, {"host all app all scram-sha-256"}} {
 		t.Run(fmt.Sprintf("%d lines of the user's", len(lines)), func(t *testing.T) {
 			ca := pgtest.NewCA(t, pgtest.ClusterID)
@@ -348,7 +349,7 @@ END $plant$`
 
 // TestHostileDatabase: neither settings of roles and databases nor objects of a database's owner reach a statement of ours.
 func TestHostileDatabase(t *testing.T) {
-	turn.Take(t, 3, pgtest.Strangers...)
+	turn.Take(t, 3, pgtest.AuthenticationTests...)
 	p := pgtest.Primary(t)
 	p.SQL("CREATE ROLE mallory LOGIN PASSWORD 'm'")
 	p.SQL("ALTER DATABASE postgres OWNER TO mallory")
@@ -384,7 +385,7 @@ func TestHostileDatabase(t *testing.T) {
 	pgtest.Contains(t, err, "caught")
 	_, err = victim.Exec(p.Ctx(), "SELECT 1 = 1")
 	pgtest.Contains(t, err, "caught")
-	host.CloseConn(victim)
+	pgsql.Close(victim)
 	p.SQL("ALTER SEQUENCE public.caught RESTART")
 
 	p.Close() // sessions from before
@@ -428,7 +429,7 @@ func settingsAre(n *pgtest.Node, want map[string]string) error {
 	if err != nil {
 		return err
 	}
-	defer host.CloseConn(c)
+	defer pgsql.Close(c)
 	for name, v := range want {
 		var got, user string
 		if err := c.QueryRow(n.Ctx(), "SELECT current_setting($1), current_user || ' ' || session_user", name).Scan(&got, &user); err != nil {
@@ -455,7 +456,7 @@ var talkative = map[string]string{
 
 // TestNoStatementShowsASecret reads all that a talkative server keeps of our statements with verifiers, also of those that fail.
 func TestNoStatementShowsASecret(t *testing.T) {
-	turn.Take(t, 3, pgtest.Strangers...)
+	turn.Take(t, 3, pgtest.AuthenticationTests...)
 	p := pgtest.Primary(t, func(c *host.Config) { c.Parameters = talkative })
 	p.SQL("CREATE EXTENSION pg_stat_statements SCHEMA public")
 	p.Must(p.Roles.SetPasswords(p.Ctx(), "first secret", "second secret"))
@@ -464,7 +465,7 @@ func TestNoStatementShowsASecret(t *testing.T) {
 	// Another session is in the way, and the wait is broken off.
 	c, err := p.Sessions.Connect(p.Ctx())
 	p.Must(err)
-	defer host.CloseConn(c)
+	defer pgsql.Close(c)
 	tx, err := c.Begin(p.Ctx())
 	p.Must(err)
 	_, err = tx.Exec(p.Ctx(), "LOCK TABLE pg_authid IN EXCLUSIVE MODE")
@@ -536,7 +537,7 @@ func TestFalseServer(t *testing.T) {
 	cfg, err := host.ConnConfig(s.Sessions, host.Upstream{Host: s.Host.SocketDir, Port: s.Host.Port})
 	s.Must(err)
 	if c, err := pgx.ConnectConfig(s.Ctx(), cfg); err == nil {
-		host.CloseConn(c)
+		pgsql.Close(c)
 		t.Error("connected")
 	} else {
 		pgtest.Contains(t, err, "require_auth")

@@ -44,22 +44,22 @@ var ErrUnfinished = errors.New("an unfinished clone or rewind")
 type Unfinished struct {
 	Kind  string    `json:"kind"` // clone or rewind
 	Since time.Time `json:"since"`
-	// OldDataIntact: the data directory is as it was before the clone began, and can be started. That ends the clone.
-	OldDataIntact bool `json:"whole,omitempty"`
+	// OldDataIntact means that the clone has not touched the data directory. Starting the server abandons the clone.
+	OldDataIntact bool `json:"old_data_intact,omitempty"`
 	// Swap is set once the clone is complete and is being moved into place.
 	Swap *Swap `json:"swap,omitempty"`
 	// Epoch is the epoch of the primary that is cloned.
 	Epoch fsm.Epoch `json:"epoch,omitzero"`
 	// Prefix means that the old data directory has no WAL that its group is missing.
 	Prefix bool `json:"prefix,omitempty"`
-	// RequestedSource: see CloneMethod.
-	RequestedSource string `json:"asked,omitempty"`
+	// RequestedSource is the source that an operator has chosen for the clone.
+	RequestedSource string `json:"requested_source,omitempty"`
 	// Delete is the timestamp under which the old data directory is being deleted.
 	Delete string `json:"delete,omitempty"`
 	// Places holds the locations of the WAL and the tablespaces of the deleted directory.
 	Places map[string]string `json:"places,omitempty"`
-	// Error: the error of a rewind that failed; empty when it was interrupted.
-	Error string `json:"why,omitempty"`
+	// Error is the error of a failed rewind. It is empty if the rewind was interrupted.
+	Error string `json:"error,omitempty"`
 }
 
 // LocalState is the node's durable record about its data directory, kept outside of it.
@@ -69,20 +69,20 @@ type LocalState struct {
 	Unfinished *Unfinished                `json:"unfinished,omitempty"`
 	SystemID   string                     `json:"system_id,omitempty"`
 	// Pledge is how long the node has pledged to a primary to stay a standby. The pledge may still be in force.
-	Pledge time.Duration `json:"word_ns,omitempty"`
+	Pledge time.Duration `json:"pledge_ns,omitempty"`
 	// MaintenanceIndex is the Raft index at which the server's maintenance began, or 0 if the server is managed.
-	MaintenanceIndex uint64      `json:"free,omitempty"`
+	MaintenanceIndex uint64      `json:"maintenance_index,omitempty"`
 	ReadySlots       *ReadySlots `json:"ready_slots,omitempty"`
 	Scrap            []string    `json:"scrap,omitempty"` // the directories of an incomplete copy
 	// the latest checkpoint of the data directory
 	Checkpoint fsm.LSN `json:"checkpoint,omitempty"`
 	// an older copy has replaced the data directory
-	IsOlderCopy bool   `json:"older,omitempty"`
-	OlderCopyID string `json:"copy,omitempty"` // identifies that copy
+	IsOlderCopy bool   `json:"is_older_copy,omitempty"`
+	OlderCopyID string `json:"older_copy_id,omitempty"` // identifies that copy
 	// the restore whose finished copy lies beside the data directory
-	RestoredCopy string `json:"past,omitempty"`
+	RestoredCopy string `json:"restored_copy,omitempty"`
 	// the last restore whose copy was installed
-	InstalledRestore string `json:"restored,omitempty"`
+	InstalledRestore string `json:"installed_restore,omitempty"`
 
 	Directory string      `json:"directory,omitempty"` // identifies the data directory that ran here, see detectHotCopy
 	Flushed   FlushRecord `json:"flushed,omitzero"`
@@ -112,6 +112,7 @@ func (r *ReadySlots) NamesFor(e fsm.Epoch) []string {
 	return r.Names
 }
 
+// Path returns the path of local.json.
 func (s *StateStore) Path() string { return filepath.Join(s.host.RunDir, "local.json") }
 
 // Read returns the record, or an empty one if there is none. It does not wait for an update that is being written.

@@ -48,7 +48,8 @@ func (n *Node) Maintain() {
 	n.Must(n.Access.Maintain(n.Ctx()))
 }
 
-// NewForeignNode is a node whose data directory somebody else made: with its own lines for clients and settings.
+// NewForeignNode returns a node whose data directory Matriarch did not create. It has its own access rules and
+// settings.
 func NewForeignNode(t *testing.T, conf ...string) *Node {
 	t.Helper()
 	n := NewNode(t, func(c *host.Config) { c.Parameters = nil })
@@ -114,7 +115,7 @@ func (n *Node) Adopt() adopt.Adoption {
 
 var Archiving = settings.Desired{Phase: pgconf.Members, Nodes: Everyone, Archive: "a tool"}
 
-// ToolsWith makes a bin folder in which one program is replaced by a script.
+// ToolsWith creates a directory of programs in which one program is replaced by a script.
 func ToolsWith(t *testing.T, from host.Tools, name, script string) string {
 	t.Helper()
 	dir, err := os.MkdirTemp("/tmp", "mpgbin")
@@ -140,15 +141,15 @@ func ToolsWith(t *testing.T, from host.Tools, name, script string) string {
 
 // Families of tests of which each run plays some.
 var (
-	Rewinds   = []string{"TestRewind", "TestRewindKeepsWAL", "TestRewindFetchesWAL", "TestFailedRewindLeavesTheMark"}
-	Adoptions = []string{"TestAdoptStopped", "TestAdoptRunning", "TestAdoptRunningLacks", "TestAdoptConfigurationElsewhere", "TestAdoptRefusals"}
-	Strangers = []string{"TestClosedByDefault", "TestHostileDatabase", "TestPostgresRefusesStrangers", "TestNoStatementShowsASecret", "TestDroppedCredentialKeepsTheReceiverOut", "TestLinksByCertificate", "TestLinksMove"}
-	Logins    = []string{"TestTheLastSessionServesAll", "TestNobodyLocksTheManagerOut", "TestReplicationRoleIsRepaired", "TestRoomForTheManager", "TestAccountsOfTheHost", "TestMembersFromAnywhere", "TestWarnings", "TestNextStart", "TestAllRolesAreLocked"}
-	Streams   = []string{"TestRecoveryOfAStartingServer", "TestTrimWAL", "TestClusterParameters", "TestTimelineOfAStandby", "TestStandbyIsNoUpstream", "TestClearUpstreamEndsConfirmationsWhileReplayIsPaused", "TestFirstCommitWaitsForTheStandby", "TestCloneFollowsThroughItsSlot", "TestKeepsWAL", "TestLowerLimits", "TestWALEnd", "TestFreeReplay", "TestRoomForStandbys", "TestLeftSlotForgetsRows"}
+	RewindTests         = []string{"TestRewind", "TestRewindKeepsWAL", "TestRewindFetchesWAL", "TestFailedRewindLeavesTheMark"}
+	AdoptionTests       = []string{"TestAdoptStopped", "TestAdoptRunning", "TestAdoptRunningLacks", "TestAdoptConfigurationElsewhere", "TestAdoptRefusals"}
+	AuthenticationTests = []string{"TestClosedByDefault", "TestHostileDatabase", "TestPostgresRefusesStrangers", "TestNoStatementShowsASecret", "TestDroppedCredentialKeepsTheReceiverOut", "TestLinksByCertificate", "TestLinksMove"}
+	LoginTests          = []string{"TestTheLastSessionServesAll", "TestNobodyLocksTheManagerOut", "TestReplicationRoleIsRepaired", "TestRoomForTheManager", "TestAccountsOfTheHost", "TestMembersFromAnywhere", "TestWarnings", "TestNextStart", "TestAllRolesAreLocked"}
+	StreamingTests      = []string{"TestRecoveryOfAStartingServer", "TestTrimWAL", "TestClusterParameters", "TestTimelineOfAStandby", "TestStandbyIsNoUpstream", "TestClearUpstreamEndsConfirmationsWhileReplayIsPaused", "TestFirstCommitWaitsForTheStandby", "TestCloneFollowsThroughItsSlot", "TestKeepsWAL", "TestLowerLimits", "TestWALEnd", "TestFreeReplay", "TestRoomForStandbys", "TestLeftSlotForgetsRows"}
 )
 
-// Layouts are tests of which each run plays some.
-var Layouts = []string{"TestCloneKeepsTheLayout", "TestStartAfterAPowerCut", "TestRelease"}
+// LayoutTests are tests of which each run plays some.
+var LayoutTests = []string{"TestCloneKeepsTheLayout", "TestStartAfterAPowerCut", "TestRelease"}
 
 // MakeDir makes one of PostgreSQL's account.
 func (n *Node) MakeDir(name string) string {
@@ -158,7 +159,7 @@ func (n *Node) MakeDir(name string) string {
 	return path
 }
 
-// FakeNode is a node without PostgreSQL, whose data directory is a link to another disk, as are its log and a tablespace.
+// FakeNode is a node without PostgreSQL. Its data directory, its pg_wal and a tablespace are links to other disks.
 type FakeNode struct {
 	*pgmanager.Instance
 	T    *testing.T

@@ -19,6 +19,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"matriarch/fsm"
+	"matriarch/internal/pgsql"
 	"matriarch/pgmanager"
 	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/pgconf"
@@ -85,7 +86,7 @@ func NewNode(t *testing.T, edit ...func(*host.Config)) *Node {
 	return &Node{Instance: m, T: t, ID: id, Dir: dir}
 }
 
-// OpenDir makes a folder that PostgreSQL's account can enter, as it cannot enter t.TempDir().
+// OpenDir creates a directory that PostgreSQL's account can enter, which it cannot do with t.TempDir().
 func OpenDir(t *testing.T) string {
 	t.Helper()
 	dir, err := os.MkdirTemp("/tmp", "mpg")
@@ -297,7 +298,7 @@ func (n *Node) SQL(q string, args ...any) {
 	n.T.Helper()
 	c, err := n.Sessions.Connect(n.Ctx())
 	n.Must(err)
-	defer host.CloseConn(c)
+	defer pgsql.Close(c)
 	_, err = c.Exec(n.Ctx(), q, args...)
 	if err != nil {
 		n.T.Fatalf("%s: %v", q, err)
@@ -308,7 +309,7 @@ func Value[T any](n *Node, q string, args ...any) T {
 	n.T.Helper()
 	c, err := n.Sessions.Connect(n.Ctx())
 	n.Must(err)
-	defer host.CloseConn(c)
+	defer pgsql.Close(c)
 	var v T
 	if err := c.QueryRow(n.Ctx(), q, args...).Scan(&v); err != nil {
 		n.T.Fatalf("%s: %v", q, err)
@@ -413,7 +414,7 @@ func (n *Node) Login(user, password, db string) string {
 	cfg.User, cfg.Password = user, password
 	c, err := pgx.ConnectConfig(n.Ctx(), cfg)
 	if err == nil {
-		host.CloseConn(c)
+		pgsql.Close(c)
 		return ""
 	}
 	var pg interface{ SQLState() string }

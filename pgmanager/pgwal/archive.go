@@ -45,12 +45,12 @@ func (d *Dir) Unarchived() (u Unarchived, err error) {
 		}
 	}
 	slices.SortStableFunc(u.Names, func(a, b string) int { // histories first
-		_, pastA := pgconf.ParseHistoryName(a)
-		_, pastB := pgconf.ParseHistoryName(b)
+		_, isHistoryA := pgconf.ParseHistoryName(a)
+		_, isHistoryB := pgconf.ParseHistoryName(b)
 		switch {
-		case pastA && !pastB:
+		case isHistoryA && !isHistoryB:
 			return -1
-		case pastB && !pastA:
+		case isHistoryB && !isHistoryA:
 			return 1
 		}
 		return strings.Compare(a, b)

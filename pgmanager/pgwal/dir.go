@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"matriarch/fsm"
+	"matriarch/internal/durable"
 	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/pgconf"
 )
@@ -107,7 +108,7 @@ func (d *Dir) TrimSegment(path string, keep fsm.LSN) error {
 			if err := os.Remove(path); err != nil {
 				return err
 			}
-			return host.SyncDir(filepath.Dir(path))
+			return durable.SyncDir(filepath.Dir(path))
 		})
 	}
 	b, err := d.host.Account.ReadFile(path, MaxSegmentSize)

@@ -18,7 +18,7 @@ import (
 
 // TestWALEnd: what a standby has on disk is known long before it is replayed, also after a restart, and replay ends exactly there.
 func TestWALEnd(t *testing.T) {
-	turn.Take(t, 2, pgtest.Streams...)
+	turn.Take(t, 2, pgtest.StreamingTests...)
 	p := pgtest.Primary(t)
 	s := pgtest.Clone(t, p, pgtest.Epoch(1))
 	s.Host.Parameters["recovery_min_apply_delay"] = "1h"

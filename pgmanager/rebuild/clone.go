@@ -13,6 +13,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"matriarch/fsm"
+	"matriarch/internal/pgsql"
 	"matriarch/pgmanager/datadir"
 	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/pgwal"
@@ -196,7 +197,7 @@ func (c *Cloner) copyUnarchivedWAL(ctx context.Context, up host.Upstream, dir st
 	if err != nil {
 		return err
 	}
-	defer host.CloseConn(conn)
+	defer pgsql.Close(conn)
 	rows, err := conn.Query(ctx, "SELECT left(name, -length($1)) FROM pg_ls_archive_statusdir() WHERE right(name, length($1)) = $1 ORDER BY 1", pgwal.ReadySuffix)
 	if err != nil {
 		return err

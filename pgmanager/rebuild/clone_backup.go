@@ -13,6 +13,8 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"matriarch/fsm"
+	"matriarch/internal/durable"
+	"matriarch/internal/pgsql"
 	"matriarch/pgmanager/datadir"
 	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/pgwal"
@@ -69,7 +71,7 @@ func (c *Cloner) writeRestorePoint(ctx context.Context, primary host.Upstream, p
 	if err != nil {
 		return 0, 0, err
 	}
-	defer host.CloseConn(conn)
+	defer pgsql.Close(conn)
 	if _, err := conn.Exec(ctx, "CHECKPOINT"); err != nil {
 		return 0, 0, err
 	}
@@ -107,7 +109,7 @@ func (c *Cloner) replayClone(ctx context.Context, u *unpackedBackup, p RestoreSp
 	if control.State != "shut down in recovery" || control.Timeline != p.Timeline || control.Checkpoint < checkpoint {
 		return fmt.Errorf("the copy is %s at %s on timeline %d, and has to reach %s on timeline %d", control.State, control.Checkpoint, control.Timeline, checkpoint, p.Timeline)
 	}
-	return errors.Join(undo(), c.host.Account.Do(func() error { return host.SyncDir(dir) }))
+	return errors.Join(undo(), c.host.Account.Do(func() error { return durable.SyncDir(dir) }))
 }
 
 // copyConfiguration copies the *.conf files of a server into dir. The WAL does not record changes to these files, not
@@ -117,7 +119,7 @@ func (c *Cloner) copyConfiguration(ctx context.Context, from host.Upstream, dir 
 	if err != nil {
 		return err
 	}
-	defer host.CloseConn(conn)
+	defer pgsql.Close(conn)
 	rows, err := conn.Query(ctx, `SELECT name, pg_read_binary_file(name) FROM (SELECT pg_ls_dir('.') UNION SELECT 'conf.d/' || pg_ls_dir('conf.d', true, false)) f (name)
 		WHERE name LIKE '%.conf' AND NOT (pg_stat_file(name, true)).isdir`)
 	if err != nil {
@@ -177,7 +179,7 @@ func (c *Cloner) advanceOwnSlot(ctx context.Context, primary host.Upstream, to f
 	if err != nil {
 		return err
 	}
-	defer host.CloseConn(conn)
+	defer pgsql.Close(conn)
 	_, err = conn.Exec(ctx, "SELECT pg_replication_slot_advance(slot_name, $2::pg_lsn) FROM pg_replication_slots WHERE slot_name = $1 AND NOT active AND restart_lsn < $2::pg_lsn",
 		primary.Slot, to.String())
 	return err

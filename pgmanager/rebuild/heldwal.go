@@ -11,6 +11,7 @@ import (
 	"strings"
 
 	"matriarch/fsm"
+	"matriarch/internal/durable"
 	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/pgconf"
 )
@@ -88,7 +89,7 @@ func (r *Rewinder) restoreHeldWAL(ctx context.Context, held heldWAL) error {
 		return nil
 	}
 	r.host.Log.Info("restored WAL that the source of the rewind no longer has", "files", back, "from", from)
-	return r.host.Account.Do(func() error { return host.SyncDir(r.host.WALPath()) })
+	return r.host.Account.Do(func() error { return durable.SyncDir(r.host.WALPath()) })
 }
 
 // backupStart reads from backup_label where replay starts.

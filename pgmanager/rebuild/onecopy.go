@@ -9,6 +9,7 @@ import (
 	"syscall"
 	"time"
 
+	"matriarch/internal/pgsql"
 	"matriarch/pgmanager/datadir"
 	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/pgconf"
@@ -26,7 +27,7 @@ func (c *Cloner) awaitSecondCopy(ctx context.Context, primary host.Upstream) err
 	if err != nil {
 		return err
 	}
-	defer host.CloseConn(conn)
+	defer pgsql.Close(conn)
 	var end string
 	if err := conn.QueryRow(ctx, "SELECT pg_current_wal_flush_lsn()::text").Scan(&end); err != nil { // fails on a standby
 		return err

@@ -15,6 +15,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"matriarch/fsm"
+	"matriarch/internal/pgsql"
 	"matriarch/pgmanager/datadir"
 	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/pgconf"
@@ -119,7 +120,7 @@ func sqlIn(n *pgtest.Node, database string, statements ...string) {
 	n.T.Helper()
 	c, err := n.Sessions.ConnectWith(n.Ctx(), func(cfg *pgx.ConnConfig) { cfg.Database = database })
 	n.Must(err)
-	defer host.CloseConn(c)
+	defer pgsql.Close(c)
 	for _, s := range statements {
 		_, err := c.Exec(n.Ctx(), s)
 		n.Must(err)
@@ -221,7 +222,7 @@ func TestRestoreWithinDropDatabase(t *testing.T) {
 	defer syscall.Kill(checkpointer, syscall.SIGCONT)
 	c, err := b.Sessions.ConnectWith(b.Ctx(), func(*pgx.ConnConfig) {})
 	b.Must(err)
-	defer host.CloseConn(c)
+	defer pgsql.Close(c)
 	dropped := make(chan error)
 	go func() { _, err := c.Exec(b.Ctx(), "DROP DATABASE shop"); dropped <- err }()
 	b.Must(rebuild.Poll(b.Ctx(), func() (bool, error) {

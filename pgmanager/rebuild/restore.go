@@ -11,6 +11,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"matriarch/fsm"
+	"matriarch/internal/pgsql"
 	"matriarch/pgmanager/datadir"
 	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/pgconf"
@@ -45,14 +46,16 @@ type RestoreSpec struct {
 	// ArchivedSegments, unless nil, names the segments in the archive. The WAL must also reach the last of them that
 	// belongs to the history.
 	ArchivedSegments []string
-	// FixDatabase, unless nil, works as superuser in every database of the promoted copy. No library is preloaded, and no trigger fires.
+	// FixDatabase, unless nil, runs as superuser in every database of the promoted copy. No library is preloaded, and
+	// no trigger fires.
 	FixDatabase func(context.Context, *pgx.Conn) error
 	// Unpack writes the backup into dir, its WAL into wal unless that is empty, and each tablespace into the directory
 	// that spaces gives for its OID.
 	Unpack func(ctx context.Context, dir, wal string, spaces map[string]string) error
 	// BeforeReplay, unless nil, is called between the scan of the WAL and its replay. Both fetch the same segments.
 	BeforeReplay func()
-	// Tablespaces are the tablespaces in the backup: where each was, by its OID. nil: all go to their original locations, and the caller checks that these are free.
+	// Tablespaces maps the OID of each tablespace in the backup to its original location. If it is nil, all tablespaces
+	// are restored to their original locations, and the caller must check that these are free.
 	Tablespaces map[string]string
 }
 
@@ -354,7 +357,7 @@ func (r *Restorer) inCopy(ctx context.Context, database string, f func(context.C
 	if err != nil {
 		return err
 	}
-	defer host.CloseConn(c)
+	defer pgsql.Close(c)
 	return f(ctx, c)
 }
 

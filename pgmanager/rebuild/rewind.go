@@ -15,6 +15,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/internal/account"
+	"matriarch/internal/durable"
 	"matriarch/pgmanager/datadir"
 	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/pgconf"
@@ -217,7 +218,7 @@ func (r *Rewinder) setWALAside(ctx context.Context, from fsm.LSN) error {
 		return errors.Join(fmt.Errorf("set the WAL aside: %w", err), account.Own(func() error { return os.RemoveAll(dir) }))
 	}
 	r.host.Log.Info("WAL set aside before the rewind", "path", dir, "from", from)
-	return account.Own(func() error { return errors.Join(host.SyncDir(dir), host.SyncDir(base)) })
+	return account.Own(func() error { return errors.Join(durable.SyncDir(dir), durable.SyncDir(base)) })
 }
 
 func (r *Rewinder) copyWAL(ctx context.Context, names []string, to string) error {

@@ -13,6 +13,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"matriarch/fsm"
+	"matriarch/internal/pgsql"
 	"matriarch/pgmanager/datadir"
 	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/pgconf"
@@ -47,7 +48,7 @@ func InspectSource(ctx context.Context, s *host.Sessions, up host.Upstream) (Sou
 	if err != nil {
 		return info, err
 	}
-	defer host.CloseConn(c)
+	defer pgsql.Close(c)
 	info.role, info.database = c.Config().User, c.Config().Database
 	var segment string
 	err = c.QueryRow(ctx, `SELECT s.system_identifier::text, pg_is_in_recovery(), c.timeline_id,

@@ -15,6 +15,7 @@ import (
 	"sync/atomic"
 
 	"matriarch/fsm"
+	"matriarch/internal/durable"
 	"matriarch/pgmanager/datadir"
 	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/pgconf"
@@ -58,8 +59,8 @@ func (s *Staging) ResolveInCopy(path string) (string, error) {
 func (s *Staging) SegmentSize(ctx context.Context) (uint64, error) {
 	c, err := s.host.ControlData(ctx)
 	// The data directory may be lost, and be being restored.
-	if past, perr := s.ResolveInCopy("."); err != nil && perr == nil && s.host.Exists(past) {
-		c, err = s.host.ControlDataOf(ctx, past)
+	if copyDir, perr := s.ResolveInCopy("."); err != nil && perr == nil && s.host.Exists(copyDir) {
+		c, err = s.host.ControlDataOf(ctx, copyDir)
 	}
 	return c.SegmentSize, err
 }
@@ -251,7 +252,7 @@ func (u *unpackedBackup) createTablespace(t pgconf.NewTablespace) error {
 		}
 	}
 	return s.host.Account.Do(func() error {
-		return errors.Join(os.MkdirAll(filepath.Join(link, version), 0o700), host.SyncDir(link+"/"), host.SyncDir(link+"/.."), host.SyncDir(filepath.Dir(link)))
+		return errors.Join(os.MkdirAll(filepath.Join(link, version), 0o700), durable.SyncDir(link+"/"), durable.SyncDir(link+"/.."), durable.SyncDir(filepath.Dir(link)))
 	})
 }
 

@@ -14,6 +14,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"matriarch/internal/pgsql"
 	"matriarch/internal/view"
 	"matriarch/pgmanager"
 	"matriarch/pgmanager/host"
@@ -296,7 +297,7 @@ func TestClientsGoOnToTheNextHost(t *testing.T) {
 			t.Errorf("pgx: %v", err)
 			return
 		}
-		defer host.CloseConn(c)
+		defer pgsql.Close(c)
 		var port string
 		if err := c.QueryRow(want.Ctx(), "SELECT current_setting('port')").Scan(&port); err != nil || port != strconv.Itoa(want.Host.Port) {
 			t.Errorf("pgx reaches %q, not %s (%v)", port, want.Host.Name, err)
@@ -309,7 +310,7 @@ func TestClientsGoOnToTheNextHost(t *testing.T) {
 	// Who asks for any server is served, and may write in the same session once the server is open.
 	reader, err := pgx.Connect(first.Ctx(), strings.Replace(list, "read-write", "any", 1))
 	first.Must(err)
-	defer host.CloseConn(reader)
+	defer pgsql.Close(reader)
 	const write = "CREATE TEMP TABLE t()"
 	if _, err := reader.Exec(first.Ctx(), write); err == nil || !strings.Contains(err.Error(), "25006") {
 		t.Errorf("it writes: %v", err)

@@ -41,9 +41,9 @@ func (f *Files) WriteMemberRules(w Desired) (changed bool, err error) {
 		return false, err
 	}
 	w.Phase = min(w.Phase, pgconf.Members)
-	ours := f.memberRules(w)
-	ours.Apart = true
-	block := pgconf.RenderHBA(ours)
+	members := f.memberRules(w)
+	members.Apart = true
+	block := pgconf.RenderHBA(members)
 	return f.host.EditFile(a.HBAFile, func(b []byte) []byte { return WithManagedBlock(b, block) })
 }
 

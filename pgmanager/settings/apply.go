@@ -103,8 +103,8 @@ func (a *Applier) Reload(ctx context.Context) error {
 		a.countSyncReset(removed)
 	}
 	before, loadErr := loadTime(ctx, c, connErr)
-	told := time.Now()
-	a.signalledAt.Store(&told)
+	now := time.Now()
+	a.signalledAt.Store(&now)
 	if err := a.host.SendSIGHUP(pid); err != nil {
 		return fmt.Errorf("reload: %w", err)
 	}

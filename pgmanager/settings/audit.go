@@ -40,7 +40,7 @@ func NewAuditor(
 }
 
 const (
-	auditEvery = 20 // looks
+	auditEvery = 20 // observations
 	// auditDelay is how long audits pause after a standby has lost its upstream. Clients wait for the election then.
 	auditDelay = 2 * time.Second
 )
@@ -110,8 +110,8 @@ func (a *Auditor) OnNewSession() { a.hadUpstream, a.detachedAt = false, time.Tim
 // refresh audits the settings. This parses all configuration files several times.
 func (a *Auditor) refresh(ctx context.Context, conn *pgx.Conn, standby bool) error {
 	// Each session reloads by itself, and this one may not have yet.
-	if told := a.applier.signalledAt.Load(); told != nil {
-		if at, err := loadTime(ctx, conn, nil); err == nil && at.Before(*told) {
+	if signalledAt := a.applier.signalledAt.Load(); signalledAt != nil {
+		if at, err := loadTime(ctx, conn, nil); err == nil && at.Before(*signalledAt) {
 			a.applier.reloaded.Store(true)
 		}
 	}

@@ -13,14 +13,14 @@ const tailSize = 16 << 10 // bytes at the end of the server log that are searche
 // refused is set, because the postmaster exited with an error code, the last FATAL message counts too. The result is
 // empty if the log gives no reason, is not in English, or goes to syslog.
 func (s *Startup) ExitReason(refused bool) string {
-	words, fatal := s.readExitReason()
-	if words == "" && refused {
+	crash, fatal := s.readExitReason()
+	if crash == "" && refused {
 		return host.OmitQuoted(fatal) + s.describeNewSettings()
 	}
-	return words
+	return crash
 }
 
-func (s *Startup) readExitReason() (words, fatal string) {
+func (s *Startup) readExitReason() (crash, fatal string) {
 	path, format := FindServerLog(s.host.Account, s.host.DataDir, s.host.ServerLogFile)
 	b, err := s.host.Account.Tail(path, 0, tailSize)
 	if err != nil {
@@ -39,32 +39,32 @@ func (s *Startup) describeNewSettings() string {
 }
 
 // parseExitReason searches the log of the last run. A server that fails before it listens logs no start message.
-func parseExitReason(log []byte) (words, fatal string) {
+func parseExitReason(log []byte) (crash, fatal string) {
 	for b := range bytes.Lines(log) {
 		line := strings.TrimSpace(string(b))
-		_, said, logged := strings.Cut(line, "LOG:  ")
-		_, gaveUp, ended := strings.Cut(line, "FATAL:  ")
+		_, message, logged := strings.Cut(line, "LOG:  ")
+		_, fatalText, ended := strings.Cut(line, "FATAL:  ")
 		switch {
 		case strings.Contains(line, "LOG:  starting PostgreSQL"):
-			words, fatal = "", ""
-		case logged && strings.Contains(said, " was terminated by signal "):
-			words = said
-			if strings.Contains(said, "signal 9") {
-				words += " (perhaps by the OOM killer: see 'dmesg' or 'journalctl -k')"
+			crash, fatal = "", ""
+		case logged && strings.Contains(message, " was terminated by signal "):
+			crash = message
+			if strings.Contains(message, "signal 9") {
+				crash += " (perhaps by the OOM killer: see 'dmesg' or 'journalctl -k')"
 			}
 		case strings.Contains(line, "PANIC:  "):
-			_, words, _ = strings.Cut(line, "PANIC:  ")
-		case ended && !isSessionFatal(gaveUp):
-			fatal = gaveUp
+			_, crash, _ = strings.Cut(line, "PANIC:  ")
+		case ended && !isSessionFatal(fatalText):
+			fatal = fatalText
 		}
 	}
-	return words, fatal
+	return crash, fatal
 }
 
 // isSessionFatal reports whether a FATAL message ended only a session, not the server.
-func isSessionFatal(said string) bool {
+func isSessionFatal(message string) bool {
 	for _, s := range []string{"the database system is ", "terminating ", "no pg_hba.conf entry", "password authentication failed", "sorry, too many clients"} {
-		if strings.HasPrefix(said, s) {
+		if strings.HasPrefix(message, s) {
 			return true
 		}
 	}

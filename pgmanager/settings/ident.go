@@ -10,6 +10,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"matriarch/fsm"
+	"matriarch/internal/pgsql"
 	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/pgconf"
 )
@@ -88,10 +89,10 @@ func compilePatterns(ctx context.Context, c *pgx.Conn, patterns []string) (map[s
 	compiles := map[string]bool{}
 	for _, pattern := range patterns {
 		_, err := c.Exec(ctx, "SELECT '' ~ $1", pattern)
-		if code := host.SQLState(err); err != nil && code != invalidExpression && code != invalidEncoding {
+		if code := pgsql.State(err); err != nil && code != invalidExpression && code != invalidEncoding {
 			return nil, err
 		}
-		compiles[pattern] = host.SQLState(err) != invalidExpression
+		compiles[pattern] = pgsql.State(err) != invalidExpression
 	}
 	return compiles, nil
 }

@@ -39,15 +39,15 @@ const (
 
 // nextLimits returns the limits of the next start. They come from the files or the fallback values, but are never lower
 // than the members or the local WAL need. They are passed on the command line, which overrides every file.
-func (f *Files) nextLimits(log pgconf.ControlData, former map[string]string) map[string]int {
+func (f *Files) nextLimits(control pgconf.ControlData, fallback map[string]string) map[string]int {
 	file, least, next := f.ReadNextStartValues(), f.Effective(Desired{}), map[string]int{}
-	maps.Copy(file, former)
+	maps.Copy(file, fallback)
 	for _, l := range Limits {
 		v, err := strconv.Atoi(file[l.Name])
 		if err != nil {
 			v = l.Default
 		}
-		next[l.Name] = max(v, least.Least(l.Name), l.Required(log))
+		next[l.Name] = max(v, least.Least(l.Name), l.Required(control))
 	}
 	// Restored or cloned data may have more replication origins than this node's configuration allows.
 	next[SlotLimit] = max(next[SlotLimit], len(f.host.ReadOrigins(f.host.DataDir)))
@@ -70,14 +70,14 @@ func queryLimits(ctx context.Context, c *pgx.Conn) (map[string]int, error) {
 // LimitsTooLow reports whether the running server has a lower limit than its WAL needs. Replay has then stopped until a
 // restart, which raises the limit.
 func (f *Files) LimitsTooLow(ctx context.Context) (low bool, err error) {
-	log, err := f.host.ControlData(ctx)
+	control, err := f.host.ControlData(ctx)
 	if err != nil {
 		return false, err
 	}
 	err = f.sessions.WithConn(ctx, "read the limits", func(c *pgx.Conn) error {
 		have, err := queryLimits(ctx, c)
 		for _, l := range Limits {
-			low = low || err == nil && have[l.Name] < l.Required(log)
+			low = low || err == nil && have[l.Name] < l.Required(control)
 		}
 		return err
 	})
@@ -90,9 +90,9 @@ func (f *Files) dropUnchangedLimits(ctx context.Context, c *pgx.Conn, standby bo
 	if !slices.ContainsFunc(Limits, func(l Limit) bool { return slices.Contains(pending, l.Name) }) {
 		return pending, false, nil
 	}
-	var log pgconf.ControlData // A primary is not bound by its WAL.
+	var control pgconf.ControlData // A primary is not bound by its WAL.
 	if standby {
-		if log, err = f.host.ControlData(ctx); err != nil {
+		if control, err = f.host.ControlData(ctx); err != nil {
 			return nil, false, err
 		}
 	}
@@ -100,7 +100,7 @@ func (f *Files) dropUnchangedLimits(ctx context.Context, c *pgx.Conn, standby bo
 	if err != nil {
 		return nil, false, err
 	}
-	next, raises := f.nextLimits(log, nil), false
+	next, raises := f.nextLimits(control, nil), false
 	for _, name := range pending {
 		to, limit := next[name]
 		if limit && to == have[name] {
@@ -116,14 +116,14 @@ func (f *Files) dropUnchangedLimits(ctx context.Context, c *pgx.Conn, standby bo
 // server starts as a standby, which needs the limits that its WAL was written with. So single-user mode first appends
 // the new limits to the WAL.
 func (f *Files) LowerLimits(ctx context.Context) error {
-	log, err := f.host.ControlData(ctx)
+	control, err := f.host.ControlData(ctx)
 	const asPrimary = "shut down"
-	if err != nil || log.State != asPrimary || f.host.HasStandbySignal() {
+	if err != nil || control.State != asPrimary || f.host.HasStandbySignal() {
 		return err
 	}
 	next, lower := f.nextLimits(pgconf.ControlData{}, nil), false
 	for _, l := range Limits {
-		lower = lower || next[l.Name] < l.Required(log)
+		lower = lower || next[l.Name] < l.Required(control)
 	}
 	if !lower {
 		return nil

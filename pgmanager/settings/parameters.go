@@ -62,7 +62,9 @@ func (g ClusterParameters) equal(o ClusterParameters) bool {
 		g.ClosedByDefault == o.ClosedByDefault
 }
 
-func clusterParametersFile(c host.Config) string { return filepath.Join(c.RunDir, "given.json") }
+func clusterParametersFile(c host.Config) string {
+	return filepath.Join(c.RunDir, "cluster-parameters.json")
+}
 
 // ClusterParameters returns the parameters that were last saved.
 func (f *Files) ClusterParameters() ClusterParameters {

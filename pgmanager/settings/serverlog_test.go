@@ -18,7 +18,7 @@ func TestRootCreatesNoLogDirectory(t *testing.T) {
 		created     bool
 	}{
 		{filepath.Join(n.Dir, "unit", "x.service.d"), "unit", false},
-		{filepath.Join(n.Host.RunDir, "given.json"), "run/given.json", false},
+		{filepath.Join(n.Host.RunDir, "cluster-parameters.json"), "run/cluster-parameters.json", false},
 		{"../../escaped", "escaped", false},
 		{"pg_log/2026", "log/log/pg_log/2026", true},
 	} {

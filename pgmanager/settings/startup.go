@@ -40,7 +40,7 @@ func NewStartup(h *host.Host, files *Files, collector *LogCollector) *Startup {
 	return &Startup{host: h, files: files, collector: collector}
 }
 
-func goodStartFile(c host.Config) string { return filepath.Join(c.RunDir, "begun.json") }
+func goodStartFile(c host.Config) string { return filepath.Join(c.RunDir, "last-good-start.json") }
 
 // Only a start can check some settings, such as too much memory or a broken library. The settings of the last
 // successful start are therefore saved, and a failed start is repeated with them.
@@ -50,28 +50,28 @@ type goodStart struct {
 	// the values in force of the settings that only a start checks
 	Settings map[string]string `json:"settings"`
 	// the values in the files with which the previous start failed
-	Without map[string]string `json:"without,omitempty"`
-	Why     string            `json:"why,omitempty"` // PostgreSQL's error message for that start
+	Rejected map[string]string `json:"rejected,omitempty"`
+	Error    string            `json:"error,omitempty"` // PostgreSQL's error message for that start
 	// the revision of the cluster's parameters, if any were rejected
 	Revision uint64 `json:"revision,omitempty"`
 }
 
 // revertedSettings returns a condition that names the settings which the server did not start with, if there are any.
 func (b *goodStart) revertedSettings(cfg host.Config) fsm.Condition {
-	if b == nil || len(b.Without) == 0 {
+	if b == nil || len(b.Rejected) == 0 {
 		return fsm.Condition{}
 	}
 	var names []string
-	for _, name := range slices.Sorted(maps.Keys(b.Without)) {
-		names = append(names, name+" = "+cfg.ReportableValue(name, pgconf.QuoteSetting(b.Without[name])))
+	for _, name := range slices.Sorted(maps.Keys(b.Rejected)) {
+		names = append(names, name+" = "+cfg.ReportableValue(name, pgconf.QuoteSetting(b.Rejected[name])))
 	}
-	return fsm.SettingsReverted.With(strings.Join(names, ", "), b.Revision, host.OmitQuoted(b.Why))
+	return fsm.SettingsReverted.With(strings.Join(names, ", "), b.Revision, host.OmitQuoted(b.Error))
 }
 
 // fallbackStart is a start with the values of the last successful start.
 type fallbackStart struct {
-	values map[string]string
-	why    string // PostgreSQL's error message for the failed start
+	values  map[string]string
+	message string // PostgreSQL's error message for the failed start
 }
 
 // LoadLastGoodStart loads the record of the last successful start, if an earlier agent has saved one.
@@ -96,18 +96,18 @@ func (s *Startup) fallbackValues(ctx context.Context) map[string]string {
 		s.fallback.Store(nil)
 		return nil
 	}
-	files, ours := s.files.ReadNextStartValues(), s.files.Effective(Desired{})
+	files, managed := s.files.ReadNextStartValues(), s.files.Effective(Desired{})
 	values := maps.Clone(files)
 	for name := range values {
-		if was, ok := last.Settings[name]; ok && !ours.Sets(name) {
+		if was, ok := last.Settings[name]; ok && !managed.Sets(name) {
 			values[name] = was
 		} else {
 			delete(values, name)
 		}
 	}
 	dropUnneededFallbacks(ctx, s.host, values, files)
-	words, fatal := s.readExitReason()
-	s.fallback.Store(&fallbackStart{values, cmp.Or(fatal, words)})
+	crash, fatal := s.readExitReason()
+	s.fallback.Store(&fallbackStart{values, cmp.Or(fatal, crash)})
 	return values
 }
 
@@ -128,12 +128,12 @@ func (s *Startup) recordGoodStart(ctx context.Context, c *pgx.Conn, standby bool
 			return err
 		}
 		maps.DeleteFunc(later, func(name, _ string) bool { return !slices.Contains(names, name) })
-		b.Without, b.Why = later, r.why
+		b.Rejected, b.Error = later, r.message
 		if g := s.files.cluster.Load(); g != nil && slices.ContainsFunc(names, func(name string) bool { _, ok := g.Parameters[name]; return ok }) {
 			b.Revision = g.Revision
 		}
 		if len(later) > 0 {
-			s.host.Log.Error("new settings kept PostgreSQL from starting, it runs with the former values", "settings", names, "error", r.why)
+			s.host.Log.Error("new settings kept PostgreSQL from starting, it runs with the former values", "settings", names, "error", r.message)
 		}
 	}
 	return s.saveGoodStart(b)
@@ -152,11 +152,11 @@ func (s *Startup) saveGoodStart(b goodStart) error {
 // which one made the start fail.
 func (s *Startup) clearFailedSettings(ctx context.Context, c *pgx.Conn) error {
 	last := s.lastGood.Load()
-	if last == nil || len(last.Without) == 0 {
+	if last == nil || len(last.Rejected) == 0 {
 		return nil
 	}
-	later, err := changedAtNextStart(ctx, c, slices.Collect(maps.Keys(last.Without)))
-	if err != nil || maps.Equal(later, last.Without) {
+	later, err := changedAtNextStart(ctx, c, slices.Collect(maps.Keys(last.Rejected)))
+	if err != nil || maps.Equal(later, last.Rejected) {
 		return err
 	}
 	return s.saveGoodStart(goodStart{Settings: last.Settings})

@@ -29,23 +29,23 @@ var passedConfiguration = regexp.MustCompile(`"pg_wal"|startup process`)
 
 // dropUnneededFallbacks removes the fallback values that the start does not need, because no reload can change a value
 // on the command line.
-func dropUnneededFallbacks(ctx context.Context, h *host.Host, former, files map[string]string) {
+func dropUnneededFallbacks(ctx context.Context, h *host.Host, fallback, files map[string]string) {
 	conf := maps.Clone(files)
 	maps.DeleteFunc(conf, func(name, _ string) bool { return !isReloadable.MatchString(name) })
 	why, err := trialStart(ctx, h, conf)
-	for _, name := range slices.Sorted(maps.Keys(former)) {
+	for _, name := range slices.Sorted(maps.Keys(fallback)) {
 		if !isReloadable.MatchString(name) {
 			continue
 		}
 		if err == nil && why != "" {
 			with := maps.Clone(conf)
-			with[name] = former[name]
+			with[name] = fallback[name]
 			if other, err := trialStart(ctx, h, with); err == nil && other != why {
 				conf, why = with, other
 				continue
 			}
 		}
-		delete(former, name)
+		delete(fallback, name)
 	}
 	if err != nil {
 		h.Log.Warn("settings of PostgreSQL could not be tried before its start", "error", err)
@@ -59,11 +59,11 @@ func trialStart(ctx context.Context, h *host.Host, settings map[string]string) (
 	if err == nil || ctx.Err() != nil || passedConfiguration.MatchString(err.Error()) {
 		return "", ctx.Err()
 	}
-	said := fatalMessage.FindStringSubmatch(err.Error())
-	if said == nil {
+	match := fatalMessage.FindStringSubmatch(err.Error())
+	if match == nil {
 		return "", err
 	}
-	return strings.TrimSpace(said[1]), nil
+	return strings.TrimSpace(match[1]), nil
 }
 
 var fatalMessage = regexp.MustCompile(`FATAL: +([^;]+)`)
@@ -87,7 +87,7 @@ func runTrialServer(ctx context.Context, h *host.Host, settings map[string]strin
 			return err
 		}
 	}
-	folders, err := h.Account.ReadDir(h.DataDir)
+	entries, err := h.Account.ReadDir(h.DataDir)
 	if err != nil {
 		return err
 	}
@@ -98,7 +98,7 @@ func runTrialServer(ctx context.Context, h *host.Host, settings map[string]strin
 			return err
 		}
 		err := os.Mkdir(filepath.Join(dir, "global"), 0o700)
-		for _, f := range folders {
+		for _, f := range entries {
 			if strings.HasPrefix(f.Name(), "pg_") && f.IsDir() && f.Name() != "pg_wal" {
 				err = errors.Join(err, os.Mkdir(filepath.Join(dir, f.Name()), 0o700))
 			}
@@ -134,11 +134,11 @@ func tryParameter(ctx context.Context, h *host.Host, name, value string) (refuse
 	if err == nil || ctx.Err() != nil {
 		return "", err
 	}
-	said := refusalMessage.FindStringSubmatch(err.Error())
-	if said == nil {
+	match := refusalMessage.FindStringSubmatch(err.Error())
+	if match == nil {
 		return "", err
 	}
-	why, _, _ := strings.Cut(said[1], " in file ")
+	why, _, _ := strings.Cut(match[1], " in file ")
 	return cmp.Or(strings.TrimSpace(why), err.Error()), nil
 }
 

@@ -152,8 +152,8 @@ func (v *Validator) validateParameter(ctx context.Context, c *pgx.Conn, name str
 		ch.Refused = fmt.Sprintf("PostgreSQL %d has no such parameter", v.host.Tools.Version.Major())
 		return ch, nil
 	}
-	if lacks := v.host.Tools.MissingLibraries(value); strings.HasSuffix(name, "_preload_libraries") && len(lacks) > 0 {
-		ch.Refused = fmt.Sprintf("%s is not installed on this host", strings.Join(lacks, ", "))
+	if missing := v.host.Tools.MissingLibraries(value); strings.HasSuffix(name, "_preload_libraries") && len(missing) > 0 {
+		ch.Refused = fmt.Sprintf("%s is not installed on this host", strings.Join(missing, ", "))
 		return ch, nil
 	}
 	if strings.Contains(name, ".") {
@@ -230,8 +230,8 @@ func validateInSession(ctx context.Context, c *pgx.Conn, name, value string) str
 	defer func() { _ = tx.Rollback(ctx) }()
 	_, err = tx.Exec(ctx, "SELECT set_config($1, $2, true)", name, value)
 	const notNow = "55P02" // only a start or a reload changes it
-	if said, ok := errors.AsType[*pgconn.PgError](err); ok && said.Code != notNow {
-		return said.Message
+	if pgErr, ok := errors.AsType[*pgconn.PgError](err); ok && pgErr.Code != notNow {
+		return pgErr.Message
 	}
 	return ""
 }

@@ -17,6 +17,7 @@ import (
 	"github.com/google/go-cmp/cmp/cmpopts"
 
 	"matriarch/fsm"
+	"matriarch/internal/pgsql"
 	"matriarch/internal/view"
 	"matriarch/pgmanager"
 	"matriarch/pgmanager/host"
@@ -30,7 +31,7 @@ import (
 // TestClusterParameters: PostgreSQL judges what operators set before it is set, the node's own configuration stands above it, and a mistake that gets
 // through all the same is left out until there is another word.
 func TestClusterParameters(t *testing.T) {
-	turn.Take(t, 2, pgtest.Streams...)
+	turn.Take(t, 2, pgtest.StreamingTests...)
 	p := pgtest.Primary(t)
 	p.Host.Parameters["work_mem"] = "7MB"
 	changes, err := p.Validator.ValidateParameters(p.Ctx(), settings.ClusterParameters{Parameters: map[string]string{
@@ -67,7 +68,7 @@ func TestClusterParameters(t *testing.T) {
 	}
 	c, err := p.Sessions.Connect(p.Ctx())
 	p.Must(err)
-	defer host.CloseConn(c)
+	defer pgsql.Close(c)
 	if _, err := c.Exec(p.Ctx(), "LOAD 'plpgsql'"); err != nil {
 		t.Fatal(err)
 	}

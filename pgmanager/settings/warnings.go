@@ -93,8 +93,8 @@ func (a *Auditor) checkSessionLibraries(ctx context.Context, c *pgx.Conn) (out f
 	}
 	var value, place string
 	_, err = pgx.ForEachRow(rows, []any{&value, &place}, func() error {
-		if lacks := a.host.Tools.MissingLibraries(value); len(lacks) > 0 {
-			shown := a.host.ReportableValue("session_preload_libraries", strings.Join(lacks, ", "))
+		if missing := a.host.Tools.MissingLibraries(value); len(missing) > 0 {
+			shown := a.host.ReportableValue("session_preload_libraries", strings.Join(missing, ", "))
 			out.Add(fsm.SessionLibraryMissing.With(shown, place))
 		}
 		return nil
@@ -166,11 +166,11 @@ func (a *Auditor) checkNextStart(ctx context.Context, c *pgx.Conn) fsm.Condition
 	if err != nil { // none is set, or they are elsewhere
 		return fsm.Condition{}
 	}
-	lacks := a.host.Tools.MissingLibraries(libraries)
-	if len(lacks) == 0 {
+	missing := a.host.Tools.MissingLibraries(libraries)
+	if len(missing) == 0 {
 		return fsm.Condition{}
 	}
-	return fsm.PreloadLibraryMissing.With(a.host.ReportableValue("shared_preload_libraries", strings.Join(lacks, ", ")))
+	return fsm.PreloadLibraryMissing.With(a.host.ReportableValue("shared_preload_libraries", strings.Join(missing, ", ")))
 }
 
 // hostMemory returns the memory of this host in bytes, including swap space.

@@ -16,7 +16,7 @@ import (
 	"github.com/google/renameio/v2"
 	"golang.org/x/sys/unix"
 
-	"matriarch/pgmanager/host"
+	"matriarch/internal/durable"
 	"matriarch/pgmanager/pgconf"
 )
 
@@ -137,7 +137,7 @@ func (d databaseDir) preserveForks(forks []string) error {
 			return err
 		}
 	}
-	return errors.Join(host.SyncDir(d.preservedPath("")), host.SyncDir(string(d)))
+	return errors.Join(durable.SyncDir(d.preservedPath("")), durable.SyncDir(string(d)))
 }
 
 // reinstateForks moves each init fork away before it links the relation's data forks, because a promotion fails if it
@@ -186,7 +186,7 @@ func (d databaseDir) restoreInitForks() error {
 			return err
 		}
 	}
-	return host.SyncDir(string(d))
+	return durable.SyncDir(string(d))
 }
 
 func (d databaseDir) removePreserved() error {
@@ -199,7 +199,7 @@ func (d databaseDir) removePreserved() error {
 	if err := os.RemoveAll(d.preservedPath("")); err != nil {
 		return err
 	}
-	return host.SyncDir(string(d))
+	return durable.SyncDir(string(d))
 }
 
 // resetGiSTIndex rewrites the preserved main fork of a relation if the relation is a GiST index. An unlogged GiST

@@ -7,8 +7,6 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/jackc/pgx/v5/pgconn"
-
 	"matriarch/citus"
 	"matriarch/citus/metadata"
 	"matriarch/citus/plan"
@@ -16,6 +14,7 @@ import (
 	"matriarch/internal/admin"
 	"matriarch/internal/limit"
 	"matriarch/internal/node/env"
+	"matriarch/internal/pgsql"
 	"matriarch/pgmanager"
 	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/pgconf"
@@ -118,7 +117,7 @@ const adminShutdown = "57P01"
 
 // superseded says in other words that the leader of a newer term has ended this one's session.
 func superseded(err error) error {
-	if pg, ok := errors.AsType[*pgconn.PgError](err); ok && pg.Code == adminShutdown {
+	if pgsql.State(err) == adminShutdown {
 		return &transport.Error{Code: transport.CodeRefused, Message: "the Raft leader changed meanwhile, and the new one ended what this one had begun", Hint: "look with 'matriarch citus status', then repeat it"}
 	}
 	return err

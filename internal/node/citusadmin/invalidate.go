@@ -6,12 +6,11 @@ import (
 	"fmt"
 	"sync"
 
-	"github.com/jackc/pgx/v5/pgconn"
-
 	"matriarch/citus"
 	"matriarch/fsm"
 	"matriarch/internal/agent"
 	"matriarch/internal/node/env"
+	"matriarch/internal/pgsql"
 	"matriarch/pgmanager"
 )
 
@@ -53,7 +52,7 @@ func (p *AddressInvalidator) invalidateAddresses(ctx context.Context) error {
 		}
 		conn, err := p.PG.Sessions.ConnectToDatabase(ctx, database)
 		const invalidCatalogName = "3D000"
-		if pgErr, ok := errors.AsType[*pgconn.PgError](err); ok && pgErr.Code == invalidCatalogName {
+		if pgsql.State(err) == invalidCatalogName {
 			continue
 		}
 		if err == nil {

@@ -22,6 +22,7 @@ import (
 	"matriarch/citus/pause"
 	"matriarch/citus/plan"
 	"matriarch/fsm"
+	"matriarch/internal/pgsql"
 	"matriarch/pgmanager/pgconf"
 )
 
@@ -360,7 +361,7 @@ func (f *Cluster) Traffic() (end func()) {
 		defer close(done)
 		for all, waited := 1, 0; ; all++ {
 			_, err := c.Exec(f.T.Context(), "SELECT v FROM items WHERE id = 7")
-			if code := metadata.SQLState(err); code == "55P03" || code == "40P01" { // lock timeout or deadlock
+			if code := pgsql.State(err); code == "55P03" || code == "40P01" { // lock timeout or deadlock
 				waited++
 			} else if err != nil {
 				f.T.Error(err)

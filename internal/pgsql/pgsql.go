@@ -1,0 +1,30 @@
+// Package pgsql has the helpers for pgx connections that several packages share.
+package pgsql
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgconn"
+)
+
+// Close closes a connection, which may be nil, without waiting long for the server. It takes no context, because a
+// connection is also closed after its work was cancelled.
+func Close(c *pgx.Conn) {
+	if c == nil {
+		return
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), 200*time.Millisecond) //nolint:forbidigo // see above
+	defer cancel()
+	_ = c.Close(ctx)
+}
+
+// State returns the SQLSTATE of an error from PostgreSQL, and "" for any other error.
+func State(err error) string {
+	if pg, ok := errors.AsType[*pgconn.PgError](err); ok {
+		return pg.Code
+	}
+	return ""
+}
