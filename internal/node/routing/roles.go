@@ -1,7 +1,6 @@
 package routing
 
 import (
-	"cmp"
 	"context"
 	"maps"
 	"slices"
@@ -150,7 +149,10 @@ func (r *roles) publish(lists map[proxy.Kind][]proxy.Target) {
 
 // stale reports whether the state may be of the past, and when to look again.
 func (r *roles) stale(s *fsm.State, st consensus.Status) (bool, time.Duration) {
-	ttl := cmp.Or(s.Cluster.Settings.TTL, fsm.DefaultSettings().TTL)
+	ttl := s.Cluster.Settings.TTL
+	if ttl == 0 { // The state is empty until the Raft log has been read.
+		ttl = fsm.DefaultSettings().TTL
+	}
 	r.current = r.current || st.LastContact >= 0 && st.Applied >= st.Commit
 	if !r.current || st.LastContact < 0 || st.LastContact >= ttl {
 		return true, staleLook
