@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"matriarch/fsm"
+	"matriarch/transport"
 )
 
 // None is the request or the answer of a call that has none.
@@ -39,6 +40,9 @@ type Call[Req, Resp any] struct {
 	Command func(Req) (fsm.Command, error)
 	// IsDryRun is true if the command is only checked, so that the history must not record it.
 	IsDryRun bool
+	// SetAuthor names the authenticated user in a request, whatever author the client has sent. Every request that
+	// names its author needs it.
+	SetAuthor func(user string, req Req) (Req, error)
 	// Redact removes from the answer what only the callers in Unredacted may see.
 	Redact     func(Resp) Resp
 	Unredacted Caller
@@ -66,8 +70,10 @@ type Method struct {
 	Rules                     []Rule // in the order in which they apply
 	Unredacted                Caller
 
-	Command func(request json.RawMessage) (fsm.Command, error)    // nil if the call carries no command
-	Redact  func(answer json.RawMessage) (json.RawMessage, error) // nil if every caller may see the whole answer
+	// Each function is nil if that of the Call is.
+	Command   func(request json.RawMessage) (fsm.Command, error)
+	SetAuthor func(user string, request json.RawMessage) (json.RawMessage, error)
+	Redact    func(answer json.RawMessage) (json.RawMessage, error)
 }
 
 // methods is written only while packages are initialized.
@@ -101,17 +107,31 @@ func Declare[Req, Resp any](c Call[Req, Resp]) *Call[Req, Resp] {
 			return c.Command(req)
 		}
 	}
+	if c.SetAuthor != nil {
+		m.SetAuthor = func(user string, body json.RawMessage) (json.RawMessage, error) {
+			return rewrite(body, func(req Req) (Req, error) { return c.SetAuthor(user, req) })
+		}
+	}
 	if c.Redact != nil {
 		m.Redact = func(body json.RawMessage) (json.RawMessage, error) {
-			var resp Resp
-			if err := json.Unmarshal(body, &resp); err != nil {
-				return nil, err
-			}
-			return json.Marshal(c.Redact(resp))
+			return rewrite(body, func(resp Resp) (Resp, error) { return c.Redact(resp), nil })
 		}
 	}
 	c.method, methods = m, append(methods, m)
 	return &c
+}
+
+// rewrite decodes a JSON value, changes it, and encodes the result.
+func rewrite[T any](body json.RawMessage, change func(T) (T, error)) (json.RawMessage, error) {
+	var v T
+	if err := json.Unmarshal(body, &v); err != nil {
+		return nil, &transport.Error{Code: transport.CodeBadRequest, Message: "decode JSON: " + err.Error()}
+	}
+	v, err := change(v)
+	if err != nil {
+		return nil, err
+	}
+	return json.Marshal(v)
 }
 
 // Methods returns all declared calls.

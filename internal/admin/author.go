@@ -1,25 +1,16 @@
 package admin
 
 import (
-	"encoding/json"
 	"reflect"
-	"time"
 
 	"matriarch/fsm"
-	"matriarch/transport"
 )
 
-// SetAuthor rewrites the body of a call so that it names the authenticated user, whatever author the client has sent.
-func SetAuthor(user, call string, body json.RawMessage) (json.RawMessage, error) {
-	if call == Page.Name {
-		return json.Marshal(PageRequest{By: user, User: true})
-	}
-	if call != Submit.Name {
-		return body, nil
-	}
-	cmd, err := fsm.Decode(body)
+// setCommandAuthor names the user as the author of a command, whatever author the client has sent.
+func setCommandAuthor(user string, env fsm.Envelope) (fsm.Envelope, error) {
+	cmd, err := decodeCommand(env)
 	if err != nil {
-		return nil, &transport.Error{Code: transport.CodeBadRequest, Message: "decode request: " + err.Error()}
+		return env, err
 	}
 	if drop, ok := cmd.(fsm.OperationDrop); ok {
 		drop.Reason = "cancelled by " + user
@@ -28,7 +19,7 @@ func SetAuthor(user, call string, body json.RawMessage) (json.RawMessage, error)
 	settable := reflect.New(reflect.TypeOf(cmd)).Elem()
 	settable.Set(reflect.ValueOf(cmd))
 	setByFields(settable, user)
-	return fsm.Encode(settable.Interface().(fsm.Command), "", time.Time{})
+	return fsm.Wrap(settable.Interface().(fsm.Command))
 }
 
 // setByFields sets every string field named By in v and in the structs that v contains or points to.

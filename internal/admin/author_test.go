@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"matriarch/fsm"
+	"matriarch/rpc"
 )
 
 func TestSetAuthorReplacesForgedNames(t *testing.T) {
@@ -22,9 +23,16 @@ func TestSetAuthorReplacesForgedNames(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		got, err := SetAuthor("anna", Submit.Name, body)
+		got, err := rpc.Lookup(Submit.Name).SetAuthor("anna", body)
 		if err != nil || strings.Contains(string(got), forged) || !strings.Contains(string(got), "anna") {
 			t.Errorf("got %s and %v", got, err)
 		}
+	}
+}
+
+func TestUsersLogInAsThemselves(t *testing.T) {
+	got, err := rpc.Lookup(Page.Name).SetAuthor("anna", []byte(`{"by":"root@h1","user":false}`))
+	if err != nil || string(got) != `{"by":"anna","user":true}` {
+		t.Errorf("%s, %v", got, err)
 	}
 }

@@ -23,8 +23,9 @@ const (
 
 // Submit has a node check a command and propose it to the Raft leader.
 var Submit = rpc.Declare(rpc.Call[fsm.Envelope, fsm.Result]{
-	Name: "admin", Timeout: longTimeout, Command: decodeCommand, NoAnswerHint: "'matriarch list'",
+	Name: "admin", Timeout: longTimeout, NoAnswerHint: "'matriarch list'",
 	Purpose: "have a command carried out, if the next table allows it", Allowed: rpc.ViewerLevel,
+	Command: decodeCommand, SetAuthor: setCommandAuthor,
 })
 
 // CheckPermission succeeds if the caller may submit a command. It changes nothing.
@@ -44,6 +45,7 @@ var Status = rpc.Declare(rpc.Call[rpc.None, view.Status]{
 var Page = rpc.Declare(rpc.Call[PageRequest, PageLink]{
 	Name: "page", Timeout: shortTimeout, ToArbiter: true, ErrorFormat: "ask %s for a login code: %w",
 	Purpose: "log in to the web page", Allowed: rpc.ViewerLevel &^ rpc.Arbiter,
+	SetAuthor: func(user string, _ PageRequest) (PageRequest, error) { return PageRequest{By: user, User: true}, nil },
 })
 
 // PageRequest says who wants to log in.

@@ -20,21 +20,22 @@ import (
 
 const (
 	leaderTimeout = 2 * time.Second
-	hedge         = 300 * time.Millisecond // a node that has not answered by then gets company
+	hedgeDelay    = 300 * time.Millisecond // After this delay, the next node is asked as well.
 )
 
-// Client asks the cluster's nodes with this host's certificate, or with a user's key.
+// Client calls the cluster's nodes with this host's certificate, or with a user's key.
 type Client struct {
 	self  identity.Identity
 	peers []identity.Peer // this node first
-	rpc   *transport.Client
-	via   *atomic.Pointer[string] // of a user: the address of the node that answered last, by which it reaches the others; nil for a node
+	conn  *transport.Client
+	// via is the address of the node that answered last, which relays a user's calls. It is nil on a node.
+	via *atomic.Pointer[string]
 }
 
 // Send implements rpc.Sender. Its errors are written for the command line.
 func (c *Client) Send(ctx context.Context, to fsm.Node, m *rpc.Method, req, resp any) error {
 	if to.ID == rpc.Nearest.ID {
-		r, err := c.first(ctx)
+		r, err := c.askFirst(ctx)
 		if err != nil {
 			return err
 		}
@@ -56,9 +57,9 @@ func (c *Client) Send(ctx context.Context, to fsm.Node, m *rpc.Method, req, resp
 func (c *Client) send(
 	ctx context.Context, addr string, id fsm.NodeID, name string, mayBeArbiter bool, req, resp any,
 ) error {
-	call := c.rpc.CallDatabaseNode
+	call := c.conn.CallDatabaseNode
 	if mayBeArbiter || id != "" && id == c.self.NodeID {
-		call = c.rpc.Call
+		call = c.conn.Call
 	}
 	err := call(ctx, addr, string(id), name, req, resp)
 	if refusal, ok := errors.AsType[*transport.Error](err); ok {
@@ -67,7 +68,7 @@ func (c *Client) send(
 	return err
 }
 
-// Open reads this host's identity and the known peers.
+// Open returns a client with this host's identity and the peers that the host knows.
 func Open(cfg config.Config) (*Client, error) {
 	dir := identity.Dir(cfg.StateDir)
 	self, err := dir.Load()
@@ -96,14 +97,15 @@ func Open(cfg config.Config) (*Client, error) {
 	return NewClient(self, peers, transport.NewClient(&transport.Dialer{Network: transport.TCP{}, Identity: tls})), nil
 }
 
-// NewClient makes a client that asks the peers in this order.
+// NewClient returns a client that asks the peers in the given order.
 func NewClient(self identity.Identity, peers []identity.Peer, client *transport.Client) *Client {
-	return &Client{self: self, peers: peers, rpc: client}
+	return &Client{self: self, peers: peers, conn: client}
 }
 
-// NewUserClient makes a client for a user. The addresses are tried in this order; the node that answers hands on what is for others.
+// NewUserClient returns a client for a user. It tries the addresses in the given order. The node that answers relays
+// the calls for other nodes.
 func NewUserClient(d *transport.UserDialer, addrs []string) *Client {
-	c := &Client{self: identity.Identity{ClusterID: d.ClusterID}, rpc: transport.NewUserClient(d), via: &atomic.Pointer[string]{}}
+	c := &Client{self: identity.Identity{ClusterID: d.ClusterID}, conn: transport.NewUserClient(d), via: &atomic.Pointer[string]{}}
 	for _, a := range addrs {
 		c.peers = append(c.peers, identity.Peer{Addr: a})
 	}
@@ -111,7 +113,7 @@ func NewUserClient(d *transport.UserDialer, addrs []string) *Client {
 	return c
 }
 
-// addr is where a node is called. This host's own needs no name to be resolved.
+// addr returns the address to dial for a node. The address of this host's own node needs no name resolution.
 func (c *Client) addr(n fsm.Node) string {
 	if c.via != nil {
 		return *c.via.Load()
@@ -122,11 +124,11 @@ func (c *Client) addr(n fsm.Node) string {
 	return n.Peer
 }
 
-// Self is this host's identity.
+// Self returns this host's identity. For a user, only ClusterID is set.
 func (c *Client) Self() identity.Identity { return c.self }
 
 // Close closes the connections.
-func (c *Client) Close() { c.rpc.Close() }
+func (c *Client) Close() { c.conn.Close() }
 
 type reply struct {
 	peer identity.Peer
@@ -134,14 +136,14 @@ type reply struct {
 	err  error
 }
 
-// Status asks the nodes one after the other, this host's first, and does not wait long for any. The first answer counts.
-// Arbiters on other hosts are skipped, because commands derive their changes from the answer.
+// Status returns the first answer of any node. It asks this host's node first, and adds another node after each
+// hedgeDelay. Arbiters on other hosts are skipped, because commands derive their changes from the answer.
 func (c *Client) Status(ctx context.Context) (view.Status, error) {
-	r, err := c.first(ctx)
+	r, err := c.askFirst(ctx)
 	return r.st, err
 }
 
-func (c *Client) first(ctx context.Context) (reply, error) {
+func (c *Client) askFirst(ctx context.Context) (reply, error) {
 	ctx, cancel := context.WithTimeout(ctx, Status.Timeout)
 	defer cancel()
 	replies := make(chan reply, len(c.peers))
@@ -165,7 +167,7 @@ func (c *Client) first(ctx context.Context) (reply, error) {
 	var errs []error
 	logLoss := map[string]string{}
 	for waiting > 0 {
-		t := time.NewTimer(hedge)
+		t := time.NewTimer(hedgeDelay)
 		select {
 		case r := <-replies:
 			waiting--
@@ -187,7 +189,7 @@ func (c *Client) first(ctx context.Context) (reply, error) {
 		}
 		t.Stop()
 	}
-	return reply{}, c.silent(errs)
+	return reply{}, c.explainNoAnswer(errs)
 }
 
 // checkHasState returns an error if a node's answer says nothing about the cluster. A superseded node's answer is used
@@ -203,13 +205,13 @@ func checkHasState(p identity.Peer, st view.Status) error {
 	return fmt.Errorf("%s has no copy of the cluster's state yet: it has not heard from a leader", p.Addr)
 }
 
-// silent is the error when no node answers.
-func (c *Client) silent(errs []error) error {
+// explainNoAnswer returns the error for the case that no node returned a status.
+func (c *Client) explainNoAnswer(errs []error) error {
 	for _, err := range errs {
-		_, said := errors.AsType[*transport.Error](err) // that this one was removed, for instance
+		_, said := errors.AsType[*transport.Error](err) // For example, this node was removed.
 		if said || errors.Is(err, transport.ErrOtherIncarnation) || errors.Is(err, transport.ErrForeignCluster) || errors.Is(err, transport.ErrUntrusted) ||
 			c.via != nil && (errors.Is(err, transport.ErrRefused) || errors.Is(err, transport.ErrOtherCA)) {
-			return err // a node answers, and says what is wrong
+			return err // A node has answered, and the error names the cause.
 		}
 	}
 	tried := make([]string, 0, len(c.peers))
@@ -246,8 +248,8 @@ func (c *Client) Cluster(ctx context.Context) (view.Status, error) {
 	return st, nil
 }
 
-// Submit has a node that answers carry the request to the leader. A refusal is a Result, not an error. After an error the outcome is
-// open: it is never tried again elsewhere.
+// Submit sends a command to the Raft leader through the first node that answers. A refusal is a Result, not an error.
+// After an error the outcome is unknown, so the command is never retried on another node.
 func (c *Client) Submit(ctx context.Context, cmd fsm.Command) (fsm.Result, error) {
 	env, err := fsm.Wrap(cmd)
 	if err != nil {

@@ -1,9 +1,8 @@
-// Package admin carries what operators ask for: requests, the calls between hosts, and the client that makes them.
+// Package admin declares the calls that operators make on nodes, and has the client that makes them.
 //
-// A node registers the calls with Register. The command line opens a Client with the node's own certificate and asks any node, or with a user's
-// key. Package authz decides who may make each call.
+// Each call is one value in calls.go, with its timeout and its permission rules. The command line sends calls through a
+// Client, with the host's node certificate or with a user's key. The REST API and the web page send them through the
+// Node on which they run. The handlers are in the packages below internal/node.
 //
-// Invariants: one Request carries exactly one command, and only commands that operators may give.
-//
-// It must never decide anything about the cluster, nor touch PostgreSQL or a process.
+// The package decides nothing about the cluster, and touches neither PostgreSQL nor a process.
 package admin

@@ -2,20 +2,20 @@ package admin
 
 import "matriarch/internal/certificates"
 
-// What a KeysRequest asks for.
+// These are the values of KeysRequest.Do.
 const (
 	KeysShow   = "show"   // describe
-	KeysTrust  = "trust"  // Cert and Key: trust this CA too
-	KeysSign   = "sign"   // CA: it signs from now on
-	KeysDrop   = "drop"   // CA: trust no other
-	KeysForget = "forget" // CA: trust it no more; it must not sign yet
-	KeysHand   = "hand"   // give certificate and key of CA, or without one the staged passwords
-	KeysStage  = "stage"  // Secrets: know these passwords too
-	KeysSet    = "set"    // a primary gives its roles the staged passwords
-	KeysCommit = "commit" // the staged passwords are in force
+	KeysTrust  = "trust"  // Trust the CA in Cert and Key as well.
+	KeysSign   = "sign"   // Sign with CA from now on.
+	KeysDrop   = "drop"   // Trust only CA.
+	KeysForget = "forget" // Stop trusting CA, which must not be the signer.
+	KeysHand   = "hand"   // Return the certificate and key of CA, or the staged passwords if CA is empty.
+	KeysStage  = "stage"  // Store Secrets as the staged passwords.
+	KeysSet    = "set"    // Give the staged passwords to the roles on a primary.
+	KeysCommit = "commit" // Make the staged passwords the current ones.
 )
 
-// KeysRequest asks one node. It may hold secrets: they travel in mutual TLS between members, and are never logged.
+// KeysRequest is the request of Keys. It may hold secrets, which travel in mutual TLS and are never logged.
 type KeysRequest struct {
 	Do      string            `json:"do"`
 	CA      string            `json:"ca,omitempty"` // fingerprint
@@ -27,10 +27,10 @@ type KeysRequest struct {
 // String leaves out the secrets.
 func (r KeysRequest) String() string { return "keys: " + r.Do }
 
-// KeysAnswer is what the node answers; secrets only to KeysHand.
+// KeysAnswer is the answer to Keys. Only the answer to KeysExport holds secrets.
 type KeysAnswer struct {
 	Report certificates.Report `json:"report"`
-	Staged bool                `json:"staged,omitempty"` // passwords wait to be put in force
+	Staged bool                `json:"staged,omitempty"` // The node has staged passwords.
 	Cert   []byte              `json:"cert,omitempty"`
 	Key    []byte              `json:"key,omitempty"`
 

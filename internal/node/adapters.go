@@ -15,7 +15,7 @@ import (
 	"matriarch/transport"
 )
 
-// control is the control plane as the agent sees it.
+// control implements agent.Control.
 type control struct{ *consensus.Node }
 
 // SinceLeaderContact implements agent.Control.
@@ -26,20 +26,20 @@ func clock() lease.Stamp {
 	return lease.Stamp{Raw: s.Raw, Boot: s.Boot}
 }
 
-// peers are the other members as the agent sees them.
+// peers implements agent.Peers and leader.Recruiter.
 type peers struct{ rpc.Sender }
 
 // RequestPledge implements agent.Peers.
 func (p peers) RequestPledge(ctx context.Context, to fsm.Node, r decide.PledgeRequest) error {
 	_, err := peer.Pledge.Send(ctx, p, to, r)
 	if e, ok := errors.AsType[*transport.Error](err); ok {
-		return e // what the member said; the call around it says nothing more
+		return e // The member's reason needs neither the call's name nor the address.
 	}
 	return err
 }
 
-// givePledge answers a primary that has no leader.
-func (n *node) givePledge(ctx context.Context, from transport.Peer, r decide.PledgeRequest) (struct{}, error) {
+// answerPledge handles peer.Pledge. A primary may ask only for a pledge to itself.
+func (n *node) answerPledge(ctx context.Context, from transport.Peer, r decide.PledgeRequest) (struct{}, error) {
 	if string(r.Holder) != from.NodeID {
 		return struct{}{}, rpc.Refusef("node %s asked for a pledge to node %s", from.NodeID, r.Holder)
 	}

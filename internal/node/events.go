@@ -13,8 +13,9 @@ import (
 	"matriarch/internal/view"
 )
 
-// stateChanged runs after every applied entry and must not block.
-func (n *node) stateChanged(prev, next *fsm.State) {
+// onStateChange notifies the parts of the node after every applied entry. It must not block. Entries are applied while
+// the node is still being wired, so a part may be nil.
+func (n *node) onStateChange(prev, next *fsm.State) {
 	n.member.Supersede(next.Cluster.Superseded)
 	if n.agent != nil {
 		n.agent.StateChanged(prev, next)
@@ -32,7 +33,7 @@ func (n *node) stateChanged(prev, next *fsm.State) {
 		n.disconnector.OnPrimaryChange()
 	}
 	if len(prev.Users) != len(next.Users) {
-		n.Mux.Recheck() // what a removed user has begun ends
+		n.Mux.Recheck() // This closes the connections of a removed user.
 	}
 	if len(prev.Removed) != len(next.Removed) {
 		n.Mux.Recheck()
@@ -43,14 +44,14 @@ func (n *node) stateChanged(prev, next *fsm.State) {
 	if len(prev.Nodes) != len(next.Nodes) || !slices.Equal(env.PeersOf(prev), env.PeersOf(next)) {
 		n.member.Refresh()
 	}
-	n.observeEvents(prev, next)
+	n.emitEvents(prev, next)
 }
 
 // lead runs while this node is the Raft leader.
 func (n *node) lead(ctx context.Context, l consensus.Leadership) {
 	n.metrics.Election()
 	if n.arbiter != nil {
-		return // it elects no primary, and leads for a moment only
+		return // An arbiter elects no primary, and transfers its leadership at once.
 	}
 	term := &env.Leadership{Leadership: l}
 	n.Leading.Store(term)
@@ -58,12 +59,12 @@ func (n *node) lead(ctx context.Context, l consensus.Leadership) {
 	n.leader.Run(ctx, term)
 }
 
-func (n *node) nodeDecided(p decide.Plan) {
+func (n *node) onNodeDecision(p decide.Plan) {
 	n.metrics.Decision(p.Rule)
 	n.systemd.Status(p.Rule + " " + p.Name + ": " + p.Reason)
 }
 
-func (n *node) groupDecided(_ fsm.GroupID, p decide.ClusterPlan) { n.metrics.Decision(p.Rule) }
+func (n *node) onGroupDecision(_ fsm.GroupID, p decide.ClusterPlan) { n.metrics.Decision(p.Rule) }
 
 // historyEvents maps the kinds of a group's history to typed events.
 var historyEvents = map[fsm.EventKind]obs.Kind{
@@ -75,14 +76,14 @@ var historyEvents = map[fsm.EventKind]obs.Kind{
 	fsm.EventOperationEnded: obs.OperatorAsked,
 }
 
-// newsAge is how old an entry may be to count as an event.
-const newsAge = 30 * time.Second
+// maxEventAge is the age above which a history entry is not emitted as an event.
+const maxEventAge = 30 * time.Second
 
-// observeEvents turns new lines of history into events.
-func (n *node) observeEvents(prev, next *fsm.State) {
+// emitEvents emits an event for each new entry of the groups' histories.
+func (n *node) emitEvents(prev, next *fsm.State) {
 	for _, id := range next.GroupIDs() {
 		for _, h := range next.History[id] {
-			if h.Index <= prev.Index || time.Since(h.At) > newsAge { // a starting node replays the past
+			if h.Index <= prev.Index || time.Since(h.At) > maxEventAge { // A starting node replays old entries.
 				continue
 			}
 			kind, ok := historyEvents[h.Kind]

@@ -128,7 +128,7 @@ func (n *node) wireDatabaseNode(ctx context.Context, common localadmin.Common, p
 	n.admin = &localadmin.DatabaseNode{Common: common, PG: n.pg}
 	n.disconnector = citusadmin.NewDisconnector(n.Env, n.pg)
 	n.http, err = httpport.Open(n.Env, n.admin, n.metrics, n.pg.Host.TLSPaths().Server)
-	if err := errors.Join(err, n.network()); err != nil {
+	if err := errors.Join(err, n.openPeerPort()); err != nil {
 		return err
 	}
 	n.credentials = credentials.New(n.Env, n.pg, pgcfg, n.member.Refresh)
@@ -139,14 +139,14 @@ func (n *node) wireDatabaseNode(ctx context.Context, common localadmin.Common, p
 	if n.proxy, err = routing.Open(n.Env, func() agent.Failsafe { return n.agent.Failsafe() }); err != nil {
 		return err
 	}
-	if err := n.controlPlane(); err != nil {
+	if err := n.bootstrapIfPending(); err != nil {
 		return err
 	}
 	if pgcfg.Citus {
 		n.citus = citusadmin.NewPool(n.Env, n.pg, pgcfg)
 	}
 	n.backups = backupjob.New(n.Env, n.pg, pgcfg, n.citus)
-	if err := n.openSentinel(ctx, pgcfg); err != nil {
+	if err := n.wireAgent(ctx, pgcfg); err != nil {
 		return err
 	}
 	n.wireServices()
@@ -158,7 +158,7 @@ func (n *node) wireServices() {
 	planner := switchover.Planner{Env: n.Env, Citus: n.citus}
 	n.leader = leader.New(leader.Config{
 		Recruiter: peers{n.Router}, Citus: n.citus, Planner: planner, WaitOpen: planner.WaitOpen, Log: n.Log,
-		Decided: n.groupDecided,
+		Decided: n.onGroupDecision,
 	})
 	a := n.admin
 	a.Postgres, a.Sentinel, a.Agent, a.Leader = n.postgres, n.sentinel, n.agent, n.leader
@@ -175,7 +175,7 @@ func (n *node) wireServices() {
 	peer.Probe.Handle(n.Router, (&probe.Prober{Env: n.Env, PG: n.pg}).Probe)
 	peer.Recruit.Handle(n.Router, n.agent.Recruit)
 	peer.WaitOpen.Handle(n.Router, rpc.NoAnswer(n.agent.WaitOpen))
-	peer.Pledge.HandleFrom(n.Router, n.givePledge)
+	peer.Pledge.HandleFrom(n.Router, n.answerPledge)
 	peer.SummarizeWAL.Handle(n.Router, rpc.NoRequest(n.postgres.SummarizeWAL))
 }
 
@@ -187,7 +187,7 @@ func (n *node) wireArbiter(common localadmin.Common) (err error) {
 	n.arbiter = &agent.Arbiter{Self: n.Self.NodeID, Log: n.Log, OnRound: n.systemd.Alive}
 	local := &localadmin.Arbiter{Common: common, Agent: n.arbiter}
 	n.http, err = httpport.Open(n.Env, local, n.metrics, pgconf.KeyPair{})
-	if err := errors.Join(err, n.network()); err != nil {
+	if err := errors.Join(err, n.openPeerPort()); err != nil {
 		return err
 	}
 	n.arbiter.Control = control{n.Consensus}
@@ -220,14 +220,14 @@ func (n *node) openManager(cfg host.Config) (err error) {
 	if staged != "" { // A change of the passwords was interrupted.
 		n.pg.Sessions.StagePasswords(staged)
 	}
-	if _, err := n.pg.Data.ResumeSwap(); err != nil { // The rules make another clone.
+	if _, err := n.pg.Data.ResumeSwap(); err != nil { // The agent's rules start another clone.
 		n.Log.Error("an interrupted clone", "error", err)
 	}
 	return n.pg.Host.CheckData()
 }
 
-// network opens the peer port.
-func (n *node) network() error {
+// openPeerPort opens the peer port and the control plane.
+func (n *node) openPeerPort() error {
 	tls, err := n.Dir.TLS()
 	if err != nil {
 		return err
@@ -252,15 +252,15 @@ func (n *node) network() error {
 	n.Consensus, err = consensus.Open(consensus.Config{
 		ID: n.Self.NodeID, Name: n.Self.Name, Advertise: n.Config.Advertise, Dir: n.Config.RaftDir, Seeds: n.KnownPeers(), Contacts: n.Config.Peers,
 		Mux: n.Mux, Dialer: n.Dialer, RPC: n.rpc, Client: n.Client, Clock: clock, Log: n.Log,
-		OnChange: n.stateChanged, OnTick: n.metrics.Tick, Lead: n.lead, WatermarkFile: n.Dir.WatermarkFile(),
+		OnChange: n.onStateChange, OnTick: n.metrics.Tick, Lead: n.lead, WatermarkFile: n.Dir.WatermarkFile(),
 	})
 	n.Opened.Store(err == nil)
 	n.Mux.Recheck() // Until now, the removed nodes were unknown.
 	return err
 }
 
-// controlPlane carries out a bootstrap that was asked for.
-func (n *node) controlPlane() error {
+// bootstrapIfPending writes the first entry of the Raft log, if the command bootstrap has prepared one.
+func (n *node) bootstrapIfPending() error {
 	first, pending, err := n.Dir.First()
 	if err != nil || !pending {
 		return err
@@ -271,10 +271,10 @@ func (n *node) controlPlane() error {
 	return n.Dir.DropFirst()
 }
 
-// openSentinel connects to the sentinel, or starts one, and makes the agent.
-func (n *node) openSentinel(ctx context.Context, pgcfg host.Config) (err error) {
-	_, reloaded := os.LookupEnv(begunAnew)
-	_ = os.Unsetenv(begunAnew) // neither for PostgreSQL nor for the next time
+// wireAgent connects to the sentinel, or starts one, and creates the agent.
+func (n *node) wireAgent(ctx context.Context, pgcfg host.Config) (err error) {
+	_, reloaded := os.LookupEnv(reloadedVariable)
+	_ = os.Unsetenv(reloadedVariable) // Neither PostgreSQL nor a later start may inherit the variable.
 	exe, err := os.Executable()
 	if err != nil {
 		return fmt.Errorf("find our own program: %w", err)
@@ -298,27 +298,27 @@ func (n *node) openSentinel(ctx context.Context, pgcfg host.Config) (err error) 
 		Postgres:     &citusadmin.AddressInvalidator{Postgres: n.shards.Wrap(), Env: n.Env, PG: n.pg},
 		IsSuperseded: func() bool { return n.member.Superseded() != nil },
 		Hooks:        postgres.NewHooks(ctx, n.Config.Hooks, obs.Scope(n.Self.ClusterID), n.pg.Host, n.Log),
-		Log:          n.Log, OnDecision: n.nodeDecided, OnRound: n.systemd.Alive, AfterReload: reloaded,
+		Log:          n.Log, OnDecision: n.onNodeDecision, OnRound: n.systemd.Alive, AfterReload: reloaded,
 		RecoveryProgress: n.pg.Monitor.RecoveryProgress, Expiring: n.credentials.ExpiringSoon,
 	})
 	return nil
 }
 
-// run serves until ctx ends, something breaks, or the node is removed.
+// run serves until ctx ends, a part fails, or the node is removed.
 func (n *node) run(ctx context.Context) error {
 	g, ctx := errgroup.WithContext(ctx)
-	n.serve(ctx, g)
+	n.startCommonParts(ctx, g)
 	if n.arbiter != nil {
 		g.Go(func() error { return n.member.WatchForRemoval(ctx, n.arbiter.MarkRemoved) })
 		g.Go(func() error {
-			defer n.endServing()
+			defer n.closeServers()
 			return n.Consensus.Run(ctx)
 		})
 		g.Go(func() error { return n.arbiter.Run(ctx) })
 		return ignoreCanceled(g.Wait())
 	}
 	g.Go(func() error { return n.member.WatchForRemoval(ctx, n.agent.MarkRemoved) })
-	g.Go(func() error { return n.admin.TrackOnsets(ctx) })
+	g.Go(func() error { return n.admin.TrackProblems(ctx) })
 	g.Go(func() error { return n.disconnector.Run(ctx) })
 	g.Go(func() error { return n.admin.Citus.RebalanceAfterJoin(ctx) })
 	g.Go(func() error { return n.postgres.Tend(ctx) })
@@ -331,13 +331,13 @@ func (n *node) run(ctx context.Context) error {
 	}
 	raftCtx, endRaft := context.WithCancel(context.WithoutCancel(ctx))
 	g.Go(func() error {
-		defer n.endServing()
+		defer n.closeServers()
 		return n.Consensus.Run(raftCtx)
 	})
 	g.Go(func() error {
-		defer endRaft() // the agent goes first, so that its last words are still carried
+		defer endRaft() // Raft outlives the agent, so that the agent's last commands are still committed.
 		err := n.agent.Run(ctx)
-		if s, ok := errors.AsType[signalled](context.Cause(ctx)); ok && s.Signal == syscall.SIGINT {
+		if s, ok := errors.AsType[signalError](context.Cause(ctx)); ok && s.Signal == syscall.SIGINT {
 			err = errors.Join(ignoreCanceled(err), n.stopPostgres())
 		}
 		return err
@@ -353,8 +353,8 @@ func (n *node) run(ctx context.Context) error {
 	return ignoreCanceled(g.Wait())
 }
 
-// serve begins what every node does, with a PostgreSQL or without.
-func (n *node) serve(ctx context.Context, g *errgroup.Group) {
+// startCommonParts starts the goroutines that database nodes and arbiters share.
+func (n *node) startCommonParts(ctx context.Context, g *errgroup.Group) {
 	g.Go(func() error { return n.rpc.Serve(n.Mux.Listener(transport.KindRPC)) })
 	g.Go(func() error { return n.join.Serve(n.Mux.Listener(transport.KindJoin)) })
 	g.Go(func() error { return n.users.Serve(n.Mux.Listener(transport.KindUser)) })
@@ -363,13 +363,13 @@ func (n *node) serve(ctx context.Context, g *errgroup.Group) {
 	g.Go(func() error { return n.member.AnnounceStart(ctx) })
 	g.Go(func() error { return n.member.WatchForDuplicate(ctx) })
 	g.Go(func() error { return n.member.RetireWhenSuperseded(ctx) })
-	g.Go(func() error { return n.settle(ctx) })
+	g.Go(func() error { return n.releaseStartupMemory(ctx) })
 	g.Go(func() error { return n.credentials.Keeper.Run(ctx) })
 }
 
-// settle gives start-up's memory back once the node has found its place.
-func (n *node) settle(ctx context.Context) error {
-	t := time.NewTimer(settleAfter)
+// releaseStartupMemory returns the memory that only the start needed to the operating system, after a delay.
+func (n *node) releaseStartupMemory(ctx context.Context) error {
+	t := time.NewTimer(releaseMemoryAfter)
 	defer t.Stop()
 	select {
 	case <-ctx.Done():
@@ -382,13 +382,13 @@ func (n *node) settle(ctx context.Context) error {
 	return nil
 }
 
-const settleAfter = 15 * time.Second
+const releaseMemoryAfter = 15 * time.Second
 
-// stopPostgres stops PostgreSQL cleanly, gives the lease back and ends the sentinel.
+// stopPostgres stops PostgreSQL cleanly, releases the lease and shuts the sentinel down.
 func (n *node) stopPostgres() error {
-	ctx, cancel := context.WithTimeout(context.Background(), stopLimit)
+	ctx, cancel := context.WithTimeout(context.Background(), stopTimeout)
 	defer cancel()
-	if err := n.agent.Stop(ctx, orderlyLimit); err != nil {
+	if err := n.agent.Stop(ctx, cleanShutdownTimeout); err != nil {
 		n.Log.Warn("could not shut down cleanly", "error", err)
 	}
 	return n.sentinel.Shutdown(ctx)
@@ -401,8 +401,8 @@ func ignoreCanceled(err error) error {
 	return err
 }
 
-// endServing lets the servers return.
-func (n *node) endServing() {
+// closeServers makes the goroutines that serve the ports return.
+func (n *node) closeServers() {
 	_ = n.http.Close()
 	_ = n.join.Close()
 	_ = n.users.Close()
@@ -410,7 +410,7 @@ func (n *node) endServing() {
 	_ = n.Mux.Close()
 }
 
-// close ends what wire began. PostgreSQL and the sentinel stay.
+// close releases what wire has opened. PostgreSQL and the sentinel keep running.
 func (n *node) close() error {
 	var errs []error
 	if n.http != nil {

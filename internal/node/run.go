@@ -21,23 +21,24 @@ import (
 	"matriarch/internal/version"
 )
 
-// Limits of an orderly end after the handover. TimeoutStopSec of the unit is longer than all of them together.
+// These timeouts apply to a stop, after the handover. The unit's TimeoutStopSec is longer than all of them together.
 const (
-	stopLimit    = 90 * time.Second
-	orderlyLimit = 75 * time.Second // then PostgreSQL is stopped at once
+	stopTimeout          = 90 * time.Second
+	cleanShutdownTimeout = 75 * time.Second // After this time, PostgreSQL gets an immediate shutdown.
 )
 
-// Run runs the node until a signal. Only SIGINT ends PostgreSQL as well. Upon SIGHUP the program begins anew in the same process, with its file as it is
-// by then, if that will do: see reloadable.
+// Run runs the node until a signal arrives. Only SIGINT also stops PostgreSQL. On SIGHUP the program executes itself
+// again in the same process and reads its file again, provided that process.CheckReloadable accepts the file.
 func Run(ctx context.Context, cfg config.Config, file string, log *slog.Logger) error {
-	// Little is live and little is allocated at rest: a smaller heap costs hardly any time.
+	// The live heap is small and an idle node allocates little, so frequent collections are cheap.
 	debug.SetGCPercent(40)
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	signals := make(chan os.Signal, 2)
 	signal.Notify(signals, syscall.SIGTERM, syscall.SIGINT, syscall.SIGHUP)
 	defer signal.Stop(signals)
-	signal.Notify(make(chan os.Signal, 1), syscall.SIGUSR1, syscall.SIGUSR2) // by them other programs open their log anew; nobody listens
+	// Log rotation sends these signals. They are ignored.
+	signal.Notify(make(chan os.Signal, 1), syscall.SIGUSR1, syscall.SIGUSR2)
 	if err := process.SetTimerSlack(); err != nil {
 		log.Debug("could not set the timer slack", "error", err)
 	}
@@ -56,12 +57,12 @@ func Run(ctx context.Context, cfg config.Config, file string, log *slog.Logger) 
 	}
 	log.Info("node runs", "node", n.Self.Name, "group", cfg.Node.Group, "arbiter", cfg.Node.Arbiter, "version", version.Number, "peer", cfg.Advertise, "api", cfg.API.Listen)
 	n.systemd.Ready()
-	go n.obey(ctx, cancel, signals, func() error { return process.CheckReloadable(cfg, file) })
+	go n.handleSignals(ctx, cancel, signals, func() error { return process.CheckReloadable(cfg, file) })
 	err = n.run(ctx)
-	cause, _ := errors.AsType[signalled](context.Cause(ctx))
+	cause, _ := errors.AsType[signalError](context.Cause(ctx))
 	if cause.Signal == syscall.SIGHUP {
 		log.Info("node restarts with its configuration; PostgreSQL stays under its sentinel")
-		return errors.Join(err, n.close(), beginAnew())
+		return errors.Join(err, n.close(), reexec())
 	}
 	n.systemd.Stopping("ends")
 	switch {
@@ -70,7 +71,7 @@ func Run(ctx context.Context, cfg config.Config, file string, log *slog.Logger) 
 		if n.arbiter != nil {
 			return n.close()
 		}
-		return errors.Join(n.sentinel.Shutdown(context.WithoutCancel(ctx)), n.close()) // it did what it was told
+		return errors.Join(n.sentinel.Shutdown(context.WithoutCancel(ctx)), n.close()) // A removal is no failure.
 	case errors.Is(err, membership.ErrDuplicate) && n.arbiter == nil:
 		err = errors.Join(err, n.stopDuplicate(ctx))
 	case n.arbiter != nil:
@@ -83,17 +84,17 @@ func Run(ctx context.Context, cfg config.Config, file string, log *slog.Logger) 
 	return errors.Join(err, n.close())
 }
 
-// begunAnew is in the environment of a program that took its own place.
-const begunAnew = "MATRIARCH_BEGUN_ANEW"
+// reloadedVariable is set in the environment of a program that has executed itself again.
+const reloadedVariable = "MATRIARCH_BEGUN_ANEW"
 
-// beginAnew replaces this program by itself. systemd goes on with the process, and the sentinel with its lease.
-func beginAnew() error {
-	return fmt.Errorf("begin again: %w", syscall.Exec("/proc/self/exe", os.Args, append(os.Environ(), begunAnew+"=1")))
+// reexec executes this program again. The process id stays the same for systemd, and the sentinel keeps its lease.
+func reexec() error {
+	return fmt.Errorf("begin again: %w", syscall.Exec("/proc/self/exe", os.Args, append(os.Environ(), reloadedVariable+"=1")))
 }
 
-// obey ends ctx with the first signal; SIGINT hands over before, until it is done, takes too long, or another signal comes. A SIGHUP counts only while
-// the configuration is valid.
-func (n *node) obey(ctx context.Context, end context.CancelCauseFunc, signals <-chan os.Signal, valid func() error) {
+// handleSignals cancels ctx with the first signal as the cause. After SIGINT it first runs the handover, until that
+// finishes, times out, or another signal arrives. It ignores a SIGHUP if the configuration is invalid.
+func (n *node) handleSignals(ctx context.Context, end context.CancelCauseFunc, signals <-chan os.Signal, valid func() error) {
 	var first os.Signal
 	for first == nil {
 		select {
@@ -123,18 +124,18 @@ func (n *node) obey(ctx context.Context, end context.CancelCauseFunc, signals <-
 		handover.Run(hctx)
 		cancel()
 	}
-	end(signalled{first})
+	end(signalError{first})
 }
 
-// signalled is why a run ended.
-type signalled struct{ os.Signal }
+// signalError is the cause with which a signal cancels the node's context.
+type signalError struct{ os.Signal }
 
-func (s signalled) Error() string { return fmt.Sprintf("signal %s", s.Signal) }
+func (s signalError) Error() string { return fmt.Sprintf("signal %s", s.Signal) }
 
 // stopDuplicate stops PostgreSQL and the sentinel of a copy, so that the copy confirms no commit in the name of the
 // original. It releases no lease, because a lease in this node's name belongs to the original.
 func (n *node) stopDuplicate(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), stopLimit)
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), stopTimeout)
 	defer cancel()
 	return errors.Join(n.sentinel.Stop(ctx, false), n.sentinel.Shutdown(ctx))
 }

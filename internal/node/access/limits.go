@@ -21,31 +21,31 @@ var (
 const callsPerViewer = 2
 
 // isViewerOrUnknown reports whether this node's copy of the state gives a key no role above viewer.
-func (n *Guard) isViewerOrUnknown(key string) bool {
-	u, _ := n.State().UserOf(key)
+func (g *Guard) isViewerOrUnknown(key string) bool {
+	u, _ := g.State().UserOf(key)
 	return !u.Role.Covers(fsm.Operator)
 }
 
 // NewUserServer returns the server for users' calls, with the limits of their roles.
-func (n *Guard) NewUserServer() *transport.RPCServer {
+func (g *Guard) NewUserServer() *transport.RPCServer {
 	var calls limit.Semaphores
-	server := transport.NewRelayServer(n.Log, func(
+	server := transport.NewRelayServer(g.Log, func(
 		ctx context.Context, from transport.Peer, to, call string, body json.RawMessage,
 	) (json.RawMessage, error) {
-		if n.isViewerOrUnknown(from.Key) {
+		if g.isViewerOrUnknown(from.Key) {
 			release, err := calls.Acquire(ctx, from.Key, callsPerViewer)
 			if err != nil {
 				return nil, rpc.Refusef("the call has timed out behind other calls of the same user")
 			}
 			defer release()
 			if call == admin.CitusStatus.Name || call == admin.CitusProgress.Name {
-				to = string(n.citusReader())
+				to = string(g.citusReader())
 			}
 		}
-		return n.relay(ctx, from, to, call, body)
+		return g.relay(ctx, from, to, call, body)
 	})
 	server.LimitUsers(func(from transport.Peer) transport.Quota {
-		if n.isViewerOrUnknown(from.Key) {
+		if g.isViewerOrUnknown(from.Key) {
 			return viewerQuota
 		}
 		return operatorQuota
@@ -53,11 +53,11 @@ func (n *Guard) NewUserServer() *transport.RPCServer {
 	return server
 }
 
-// citusReader returns the node that reads Citus' status for viewers: the Raft leader if it can, and else this node. A
-// viewer who could choose the node could have every node hold connections to the same primary.
-func (n *Guard) citusReader() fsm.NodeID {
-	if leader, ok := n.State().Nodes[n.Consensus.Status().Leader]; ok && !leader.Arbiter() {
+// citusReader returns the node that reads the status of Citus for viewers: the Raft leader unless it is an arbiter, and
+// otherwise this node. A viewer who could choose the node could make every node connect to the same primary.
+func (g *Guard) citusReader() fsm.NodeID {
+	if leader, ok := g.State().Nodes[g.Consensus.Status().Leader]; ok && !leader.Arbiter() {
 		return leader.ID
 	}
-	return n.Self.NodeID
+	return g.Self.NodeID
 }

@@ -9,19 +9,18 @@ import (
 	"time"
 
 	"matriarch/fsm"
-	"matriarch/internal/admin"
 	"matriarch/internal/authz"
 	"matriarch/internal/config"
 	"matriarch/rpc"
 	"matriarch/transport"
 )
 
-// newsLimit is how long a user's change may wait for a leader, without whom no node knows whether the user still is one.
-// Clients wait for 5 s.
-const newsLimit = 3 * time.Second
+// stateReadTimeout is how long a user's change may wait for a Raft leader. Without a leader, no node knows whether the
+// user still has access. Clients wait for 5 seconds.
+const stateReadTimeout = 3 * time.Second
 
-// user finds who has a key.
-func user(s *fsm.State, key string) (fsm.User, error) {
+// findUser returns the user who has the key, or an error if there is none or the access has expired.
+func findUser(s *fsm.State, key string) (fsm.User, error) {
 	u, known := s.UserOf(key)
 	switch {
 	case !known:
@@ -38,17 +37,17 @@ func noAccess(format string, args ...any) error {
 
 // relay checks a user's call against the permission table, and then makes it in this node's name on the node that it
 // is addressed to.
-func (n *Guard) relay(
+func (g *Guard) relay(
 	ctx context.Context, from transport.Peer, to, call string, body json.RawMessage,
 ) (json.RawMessage, error) {
 	// This node's own address needs no name resolution.
-	dest := fsm.Node{ID: n.Self.NodeID, Peer: cmp.Or(config.Local(n.Config.Listen), n.Config.Advertise)}
-	if other, known := n.State().Nodes[fsm.NodeID(to)]; known && other.ID != dest.ID {
+	dest := fsm.Node{ID: g.Self.NodeID, Peer: cmp.Or(config.Local(g.Config.Listen), g.Config.Advertise)}
+	if other, known := g.State().Nodes[fsm.NodeID(to)]; known && other.ID != dest.ID {
 		dest = other
 	} else if !known && to != "" {
 		return nil, rpc.Refusef("there is no such node in this cluster")
 	}
-	u, rule, err := n.authorizeUser(ctx, from.Key, dest.ID, call, body)
+	u, rule, err := g.authorizeUser(ctx, from.Key, dest.ID, call, body)
 	if err != nil {
 		return nil, err
 	}
@@ -57,14 +56,17 @@ func (n *Guard) relay(
 		if rule.AuditNamesNode {
 			entry.Node = dest.ID
 		}
-		if _, err := n.Consensus.Submit(ctx, entry); err != nil {
+		if _, err := g.Consensus.Submit(ctx, entry); err != nil {
 			return nil, fmt.Errorf("nothing was done: write the history: %w", err)
 		}
 	}
-	if body, err = admin.SetAuthor(u.Name, call, body); err != nil {
-		return nil, err
+	method := rpc.Lookup(call) // The call is declared, because a rule has allowed it.
+	if method.SetAuthor != nil {
+		if body, err = method.SetAuthor(u.Name, body); err != nil {
+			return nil, err
+		}
 	}
-	answer, err := n.forwardCall(ctx, dest, call, body)
+	answer, err := g.forwardCall(ctx, dest, method, body)
 	if err != nil {
 		return nil, err
 	}
@@ -75,19 +77,19 @@ func (n *Guard) relay(
 // checked against this node's copy of the state. Any other call needs the newest state, because a node that is cut off
 // may not know that the user was removed or demoted. Reading the newest state costs a Raft entry, so a viewer's
 // forbidden call is refused without it.
-func (n *Guard) authorizeUser(
+func (g *Guard) authorizeUser(
 	ctx context.Context, key string, to fsm.NodeID, call string, body json.RawMessage,
 ) (u fsm.User, rule rpc.Rule, err error) {
-	r := rpc.Request{Caller: rpc.Viewer, To: to, State: n.State()}
-	if _, err := authz.CheckCall(r, call, body); err != nil && !n.isViewerOrUnknown(key) {
-		ctx, cancel := context.WithTimeout(ctx, newsLimit)
+	r := rpc.Request{Caller: rpc.Viewer, To: to, State: g.State()}
+	if _, err := authz.CheckCall(r, call, body); err != nil && !g.isViewerOrUnknown(key) {
+		ctx, cancel := context.WithTimeout(ctx, stateReadTimeout)
 		defer cancel()
-		if r.State, err = n.Consensus.Read(ctx); err != nil {
+		if r.State, err = g.Consensus.Read(ctx); err != nil {
 			return u, rule, rpc.Refusef("nothing was done: %s hears no Raft leader, and changes nothing for users "+
-				"meanwhile (%v): ask another node, or work on a node itself", n.Self.Name, err)
+				"meanwhile (%v): ask another node, or work on a node itself", g.Self.Name, err)
 		}
 	}
-	if u, err = user(r.State, key); err != nil {
+	if u, err = findUser(r.State, key); err != nil {
 		return u, rule, err
 	}
 	r.Caller = rpc.CallerWithRole(u.Role)
@@ -97,13 +99,13 @@ func (n *Guard) authorizeUser(
 
 // forwardCall makes a call in this node's name. It uses a new connection, because the last step of a CA rotation closes
 // older ones.
-func (n *Guard) forwardCall(
-	ctx context.Context, to fsm.Node, call string, body json.RawMessage,
+func (g *Guard) forwardCall(
+	ctx context.Context, to fsm.Node, method *rpc.Method, body json.RawMessage,
 ) (json.RawMessage, error) {
-	client := transport.NewClient(n.Dialer)
+	client := transport.NewClient(g.Dialer)
 	defer client.Close()
 	var answer json.RawMessage
-	err := rpc.Client{Client: client}.Send(ctx, to, rpc.Lookup(call), body, &answer)
+	err := rpc.Client{Client: client}.Send(ctx, to, method, body, &answer)
 	if errors.Is(err, transport.ErrArbiter) {
 		return nil, rpc.Refusef("%v", err)
 	}

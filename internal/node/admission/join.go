@@ -29,21 +29,22 @@ type Gate struct {
 	Shards      *shardguard.Guard
 	Citus       *citus.Pool // nil without Citus
 
-	joins joins
+	admitted admittedRequests
 }
 
 // NewServer returns the server for the connections of kind transport.KindJoin.
-func (n *Gate) NewServer() *transport.JoinServer {
-	if n.Config.Node.Arbiter {
-		return transport.NewJoinServer(n.Log, n.redirectToLeader)
+func (gate *Gate) NewServer() *transport.JoinServer {
+	if gate.Config.Node.Arbiter {
+		return transport.NewJoinServer(gate.Log, gate.redirectToLeader)
 	}
-	server := transport.NewJoinServer(n.Log, n.admit)
-	server.HandleOrigins(n.tellOrigin)
-	server.HandleLogins(n.login)
+	server := transport.NewJoinServer(gate.Log, gate.admit)
+	server.HandleOrigins(gate.describeOrigin)
+	server.HandleLogins(gate.login)
 	return server
 }
 
-// TokenHashes are the hashes that a newcomer's proof is compared with. Expired and used-up tokens are among them: who has one is told so.
+// TokenHashes returns the hashes with which a joining client's proof is compared. Expired and used-up tokens are
+// included, so that their holders get a precise error.
 func TokenHashes(n *env.Env) []string {
 	if !n.Opened.Load() {
 		return nil
@@ -60,62 +61,64 @@ func TokenHashes(n *env.Env) []string {
 	return out
 }
 
-// admit decides about a host that wants to join.
-func (n *Gate) admit(ctx context.Context, r transport.JoinRequest) (transport.JoinResponse, error) {
-	if err := mayJoin(n.State(), n.Consensus.Status(), r, time.Now(), n.joins.again(r)); err != nil {
+// admit checks a host's request to join, records the new node, and returns its credentials.
+func (gate *Gate) admit(ctx context.Context, r transport.JoinRequest) (transport.JoinResponse, error) {
+	if err := checkJoin(gate.State(), gate.Consensus.Status(), r, time.Now(), gate.admitted.contains(r)); err != nil {
 		return transport.JoinResponse{}, err
 	}
-	if err := n.checkAdopted(ctx, n.State(), r); err != nil {
+	if err := gate.checkAdopted(ctx, gate.State(), r); err != nil {
 		return transport.JoinResponse{}, err
 	}
-	if err := n.Shards.CheckGroupNumberFree(ctx, n.State(), fsm.GroupID(r.Group)); err != nil {
+	if err := gate.Shards.CheckGroupNumberFree(ctx, gate.State(), fsm.GroupID(r.Group)); err != nil {
 		return transport.JoinResponse{}, err
 	}
 	node := fsm.Node{
 		ID: fsm.NodeID(r.NodeID), Name: r.Name, Group: fsm.GroupID(r.Group), Peer: r.Addresses.Peer, Postgres: r.Addresses.PG, API: r.Addresses.API,
 		Zone: r.Zone, Tags: identity.TagsFromWire(r.Tags), Version: r.Version, Protocol: r.Commands,
 	}
-	res, err := n.Consensus.Submit(ctx, fsm.Join{Node: node, Token: r.TokenID})
+	res, err := gate.Consensus.Submit(ctx, fsm.Join{Node: node, Token: r.TokenID})
 	if err != nil {
 		return transport.JoinResponse{}, fmt.Errorf("record the new node: %w", err)
 	}
 	if !res.OK {
 		return transport.JoinResponse{}, rpc.Refusef("%s", res.Reason)
 	}
-	n.joins.remember(r)
-	return n.welcome(r)
+	gate.admitted.add(r)
+	return gate.buildJoinResponse(r)
 }
 
-// joins remembers whom this node has admitted: a host whose answer was lost may ask once more although its token is used up. Nobody else
-// may, or a token that was seen somewhere would for ever be good for the identity of a node that is known.
-type joins struct {
-	mu sync.Mutex
-	of map[string][sha256.Size]byte // request for a certificate, by node
+// admittedRequests remembers the requests that this node has admitted. A host that lost the answer may repeat its
+// request although the token is used up. No other request may use such a token, because a leaked token would otherwise
+// yield the identity of an existing node for ever.
+type admittedRequests struct {
+	mu        sync.Mutex
+	csrHashes map[string][sha256.Size]byte // the hash of the certificate request, by node id
 }
 
-// mostJoins bounds what is remembered.
-const mostJoins = 1000
+// maxAdmittedRequests bounds the memory of admittedRequests.
+const maxAdmittedRequests = 1000
 
-func (j *joins) remember(r transport.JoinRequest) {
-	j.mu.Lock()
-	defer j.mu.Unlock()
-	if j.of == nil || len(j.of) >= mostJoins {
-		j.of = map[string][sha256.Size]byte{}
+func (a *admittedRequests) add(r transport.JoinRequest) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if a.csrHashes == nil || len(a.csrHashes) >= maxAdmittedRequests {
+		a.csrHashes = map[string][sha256.Size]byte{}
 	}
-	j.of[r.NodeID] = sha256.Sum256(r.CSR)
+	a.csrHashes[r.NodeID] = sha256.Sum256(r.CSR)
 }
 
-// again reports whether this very request was admitted before. It is of use only to who has the key that it was signed with.
-func (j *joins) again(r transport.JoinRequest) bool {
-	j.mu.Lock()
-	defer j.mu.Unlock()
-	was, ok := j.of[r.NodeID]
+// contains reports whether the same certificate request was admitted before. Only the holder of its key can use the
+// certificate.
+func (a *admittedRequests) contains(r transport.JoinRequest) bool {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	was, ok := a.csrHashes[r.NodeID]
 	return ok && was == sha256.Sum256(r.CSR)
 }
 
-// mayJoin looks at the token's secret first, also where another node leads: the caller may be a stranger who overheard the proof. again: this
-// very host has used the token before.
-func mayJoin(s *fsm.State, raft consensus.Status, r transport.JoinRequest, now time.Time, again bool) error {
+// checkJoin checks the token's secret first, even if another node leads: the caller may be an unauthenticated client
+// that overheard the proof. isRepeated is true if the same request was admitted before.
+func checkJoin(s *fsm.State, raft consensus.Status, r transport.JoinRequest, now time.Time, again bool) error {
 	t, known := s.Tokens[r.TokenID]
 	switch {
 	case !known || !pki.SecretMatches(r.Secret, t.Hash):
@@ -127,7 +130,7 @@ func mayJoin(s *fsm.State, raft consensus.Status, r transport.JoinRequest, now t
 	case t.Uses <= 0 && !again:
 		return rpc.Refusef("the join token is used up: make another with `matriarch token create` on a node")
 	}
-	return checkNewcomer(s, r, now)
+	return checkHost(s, r, now)
 }
 
 // notLeaderError sends a joining host to the Raft leader. An arbiter that leads counts as no leader, because it admits
@@ -142,13 +145,13 @@ func notLeaderError(s *fsm.State, raft consensus.Status) error {
 	return &transport.Error{Code: transport.CodeNotLeader, Message: "another node leads", Leader: raft.LeaderAddr}
 }
 
-// checkNewcomer refuses hosts whose clock or version would make trouble later.
-func checkNewcomer(s *fsm.State, r transport.JoinRequest, now time.Time) error {
+// checkHost refuses a host whose clock, Matriarch version or PostgreSQL version does not fit the cluster.
+func checkHost(s *fsm.State, r transport.JoinRequest, now time.Time) error {
 	skew := now.Sub(r.Now).Abs()
 	if limit := s.Cluster.Settings.MaximumClockSkew; skew > limit {
 		return rpc.Refusef("the clock of the new host is %s off (here it is %s, there %s); at most %s is allowed: correct it (chrony, systemd-timesyncd) and join again", skew.Round(time.Millisecond), now.UTC().Format(time.RFC3339), r.Now.UTC().Format(time.RFC3339), limit)
 	}
-	if ours, theirs := major(version.Number), major(r.Version); ours != theirs && ours != "" && theirs != "" {
+	if ours, theirs := majorVersion(version.Number), majorVersion(r.Version); ours != theirs && ours != "" && theirs != "" {
 		return rpc.Refusef("the new host runs matriarch %s, the cluster %s: install a version of the same major number", r.Version, version.Number)
 	}
 	for _, m := range s.Members(fsm.GroupID(r.Group)) {
@@ -159,7 +162,8 @@ func checkNewcomer(s *fsm.State, r transport.JoinRequest, now time.Time) error {
 	return checkData(s, r)
 }
 
-// checkData refuses data that is not this group's. A node that is known already may repeat its join with what it made itself.
+// checkData refuses a data directory that does not belong to the group. A known node may repeat its join with the data
+// directory that it has created itself.
 func checkData(s *fsm.State, r transport.JoinRequest) error {
 	_, known := s.Nodes[fsm.NodeID(r.NodeID)]
 	id := s.Groups[fsm.GroupID(r.Group)].SystemID
@@ -180,8 +184,9 @@ func checkData(s *fsm.State, r transport.JoinRequest) error {
 	return nil
 }
 
-// major is the number before the first dot; a development version has none and agrees with every other.
-func major(v string) string {
+// majorVersion returns the text before the first dot. It is empty for a development version, which is compatible with
+// every version.
+func majorVersion(v string) string {
 	m, _, ok := strings.Cut(strings.TrimPrefix(v, "v"), ".")
 	if !ok {
 		return ""
@@ -189,15 +194,15 @@ func major(v string) string {
 	return m
 }
 
-// welcome signs the certificate and hands over what a node has: an arbiter nothing else that is secret.
-func (n *Gate) welcome(r transport.JoinRequest) (transport.JoinResponse, error) {
-	s := n.State()
-	out := transport.JoinResponse{ClusterID: n.Self.ClusterID, Incarnation: s.Cluster.Incarnation, ServerTime: time.Now()}
+// buildJoinResponse signs the new node's certificate, and adds the cluster's secrets unless the node is an arbiter.
+func (gate *Gate) buildJoinResponse(r transport.JoinRequest) (transport.JoinResponse, error) {
+	s := gate.State()
+	out := transport.JoinResponse{ClusterID: gate.Self.ClusterID, Incarnation: s.Cluster.Incarnation, ServerTime: time.Now()}
 	for _, p := range env.PeersOf(s) {
 		out.Peers = append(out.Peers, transport.PeerAddr{NodeID: string(p.ID), Name: p.Name, Addr: p.Addr})
 	}
 	if fsm.GroupID(r.Group) == fsm.NoGroup {
-		c, err := n.Credentials.SignForArbiter(r.CSR, r.NodeID, r.Name)
+		c, err := gate.Credentials.SignForArbiter(r.CSR, r.NodeID, r.Name)
 		out.CertPEM, out.CAPEM = c.Cert, c.CAs
 		return out, err
 	}
@@ -206,9 +211,9 @@ func (n *Gate) welcome(r transport.JoinRequest) (transport.JoinResponse, error) 
 	}
 	var ca *pki.CA
 	var rot identity.Rotation
-	err := n.Credentials.Keeper.Hold(func() (err error) {
-		if ca, err = n.Dir.CA(); err == nil {
-			rot, err = n.Dir.Rotation()
+	err := gate.Credentials.Keeper.Hold(func() (err error) {
+		if ca, err = gate.Dir.CA(); err == nil {
+			rot, err = gate.Dir.Rotation()
 		}
 		return err
 	})
@@ -222,10 +227,10 @@ func (n *Gate) welcome(r transport.JoinRequest) (transport.JoinResponse, error) 
 	if out.CAKeyPEM, err = ca.KeyPEM(); err != nil {
 		return out, err
 	}
-	if out.Secrets, err = n.Dir.Secrets(); err != nil {
+	if out.Secrets, err = gate.Dir.Secrets(); err != nil {
 		return out, err
 	}
-	if out.Settings, err = identity.AccessOf(n.Config); err != nil {
+	if out.Settings, err = identity.AccessOf(gate.Config); err != nil {
 		return out, err
 	}
 	if rot.NextCert != nil || rot.OldCert != nil {
@@ -235,6 +240,6 @@ func (n *Gate) welcome(r transport.JoinRequest) (transport.JoinResponse, error) 
 }
 
 // redirectToLeader is an arbiter's answer to a client that has a token. The client sends no secret to an arbiter.
-func (n *Gate) redirectToLeader(context.Context, transport.JoinRequest) (transport.JoinResponse, error) {
-	return transport.JoinResponse{}, notLeaderError(n.State(), n.Consensus.Status())
+func (gate *Gate) redirectToLeader(context.Context, transport.JoinRequest) (transport.JoinResponse, error) {
+	return transport.JoinResponse{}, notLeaderError(gate.State(), gate.Consensus.Status())
 }

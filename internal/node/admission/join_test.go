@@ -25,8 +25,8 @@ func TestWhoMayJoin(t *testing.T) {
 	s.Groups[1] = fsm.Group{ID: 1, SystemID: "111"}
 	s.Nodes["member"] = fsm.Node{ID: "member", Name: "work1-1", Group: 1, Report: fsm.Report{PGVersion: 150020}}
 	good := transport.JoinRequest{TokenID: "good", Secret: "s", NodeID: "new", Group: 1, Version: "1.0.2", PGVersion: 15, Now: now}
-	var before joins
-	before.remember(transport.JoinRequest{NodeID: "repeats", CSR: []byte("a")})
+	var before admittedRequests
+	before.add(transport.JoinRequest{NodeID: "repeats", CSR: []byte("a")})
 	for name, tc := range map[string]struct {
 		change func(*transport.JoinRequest)
 		want   string // part of the refusal; empty: admitted
@@ -51,7 +51,7 @@ func TestWhoMayJoin(t *testing.T) {
 	} {
 		r := good
 		tc.change(&r)
-		err := mayJoin(s, consensus.Status{Leading: true}, r, now, before.again(r))
+		err := checkJoin(s, consensus.Status{Leading: true}, r, now, before.contains(r))
 		switch {
 		case tc.want == "" && err != nil:
 			t.Errorf("%s: refused: %v", name, err)
@@ -68,12 +68,12 @@ func TestTheLeaderIsToldToTokensOnly(t *testing.T) {
 	s.Tokens["good"] = fsm.Token{ID: "good", Hash: pki.HashSecret("s"), Expires: now.Add(time.Hour), Uses: 1}
 	for leader, want := range map[string]string{"": "no Raft leader", "10.0.0.1:7400": "another node leads"} {
 		raft := consensus.Status{LeaderAddr: leader}
-		err := mayJoin(s, raft, transport.JoinRequest{TokenID: "good", Secret: "s"}, now, false)
+		err := checkJoin(s, raft, transport.JoinRequest{TokenID: "good", Secret: "s"}, now, false)
 		if e, ok := errors.AsType[*transport.Error](err); !ok || e.Leader != leader || !strings.Contains(e.Message, want) {
 			t.Errorf("with the secret, leader %q: %v", leader, err)
 		}
 		for _, r := range []transport.JoinRequest{{TokenID: "good"}, {TokenID: "good", Secret: "x"}, {Secret: "s"}} {
-			err := mayJoin(s, raft, r, now, false)
+			err := checkJoin(s, raft, r, now, false)
 			if e, ok := errors.AsType[*transport.Error](err); !ok || e.Leader != "" || !strings.Contains(e.Message, "not known") {
 				t.Errorf("%s, leader %q: %v", r, leader, err)
 			}

@@ -11,24 +11,25 @@ import (
 	"matriarch/transport/pki"
 )
 
-// login exchanges a token for a key. It looks at the secret first: the caller may be a stranger who overheard the proof.
-func (n *Gate) login(ctx context.Context, r transport.LoginRequest) (res transport.LoginResponse, err error) {
-	for _, u := range n.State().Users {
+// login registers a user's key in exchange for a token. It checks the secret first, because the caller may be an
+// unauthenticated client that overheard the proof.
+func (gate *Gate) login(ctx context.Context, r transport.LoginRequest) (res transport.LoginResponse, err error) {
+	for _, u := range gate.State().Users {
 		if u.Token == nil || u.Token.ID != r.TokenID || !pki.SecretMatches(r.Secret, u.Token.Hash) {
 			continue
 		}
 		if time.Now().After(u.Token.Expires) {
 			return res, rpc.Refusef("the token expired at %s: make another with 'matriarch user add' on a node", u.Token.Expires.Format(time.RFC3339))
 		}
-		done, err := n.Consensus.Submit(ctx, fsm.UserLogin{Token: r.TokenID, Key: r.Key})
+		done, err := gate.Consensus.Submit(ctx, fsm.UserLogin{Token: r.TokenID, Key: r.Key})
 		if err != nil {
 			return res, fmt.Errorf("record the user's key: %w", err)
 		}
 		if !done.OK {
 			return res, rpc.Refusef("%s", done.Reason)
 		}
-		res = transport.LoginResponse{User: u.Name, Role: string(u.Role), CAs: n.TLS.CAs()}
-		for _, server := range n.State().Servers() {
+		res = transport.LoginResponse{User: u.Name, Role: string(u.Role), CAs: gate.TLS.CAs()}
+		for _, server := range gate.State().Servers() {
 			res.Nodes = append(res.Nodes, server.Peer)
 		}
 		return res, nil

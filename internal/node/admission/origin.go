@@ -15,9 +15,9 @@ import (
 	"matriarch/transport/pki"
 )
 
-// tellOrigin answers a host that is about to restore a group.
-func (n *Gate) tellOrigin(r transport.JoinRequest) (any, error) {
-	s := n.State()
+// describeOrigin tells a host that is about to restore a group from which backups the cluster was created.
+func (gate *Gate) describeOrigin(r transport.JoinRequest) (any, error) {
+	s := gate.State()
 	if t, known := s.Tokens[r.TokenID]; !known || !pki.SecretMatches(r.Secret, t.Hash) || time.Now().After(t.Expires) {
 		return nil, rpc.Refusef("the join token is not known to this cluster, or has expired: make one with `matriarch token create` on a node")
 	}
@@ -31,14 +31,14 @@ func checkAwaited(s *fsm.State, r transport.JoinRequest) error {
 	switch {
 	case o.Source == nil && r.Census != nil, o.Source != nil && r.Point == o.Source.Point, known && r.SystemID != "":
 		return nil
-	case !known && len(s.Members(g)) > 0: // the state refuses it, and names the node that it waits for
+	case !known && len(s.Members(g)) > 0: // The state machine refuses the join, and names the awaited node.
 		return nil
 	}
 	return rpc.Refusef("group %d has data that is not in this cluster yet: first run %s", g, o.HowToJoin(g))
 }
 
-// checkAdopted compares a worker that is to be adopted with what the coordinator says now.
-func (n *Gate) checkAdopted(ctx context.Context, s *fsm.State, r transport.JoinRequest) error {
+// checkAdopted compares the metadata of a worker that is to be adopted with the coordinator's current metadata.
+func (gate *Gate) checkAdopted(ctx context.Context, s *fsm.State, r transport.JoinRequest) error {
 	if r.Census == nil {
 		return nil
 	}
@@ -50,10 +50,10 @@ func (n *Gate) checkAdopted(ctx context.Context, s *fsm.State, r transport.JoinR
 	if err != nil {
 		return err
 	}
-	if n.Citus == nil {
+	if gate.Citus == nil {
 		return rpc.Refusef("this cluster runs without Citus, so it adopts no worker")
 	}
-	ours, err := n.Citus.Admin.Census(ctx, wants)
+	ours, err := gate.Citus.Admin.Census(ctx, wants)
 	if err != nil {
 		return rpc.Refusef("compare %s with the coordinator: %v; try again when 'matriarch list' shows a primary of group 0", r.Name, err)
 	}
@@ -66,18 +66,19 @@ func (n *Gate) checkAdopted(ctx context.Context, s *fsm.State, r transport.JoinR
 		return rpc.Refusef("%v", err)
 	}
 	for _, l := range ours.Of(g) {
-		if row := l.Workers[g].Addr; servedElsewhere(ctx, row, at) {
+		if row := l.Workers[g].Addr; isServedElsewhere(ctx, row, at) {
 			return rpc.Refusef("the coordinator reaches group %d at %s, where a server answers, and %s is at %s: adopt that server; if it is the same one, give that address with --pg-listen, or change the row with citus_update_node", g, row, r.Name, at)
 		}
 	}
 	return nil
 }
 
-// servedElsewhere reports whether another server may be the worker: adopting a copy of it would leave its newer writes behind.
-func servedElsewhere(ctx context.Context, row, newcomer plan.Addr) bool {
+// isServedElsewhere reports whether a server other than the joining host answers at the worker's address. Adopting a
+// copy of that server would lose its newer writes.
+func isServedElsewhere(ctx context.Context, row, newcomer plan.Addr) bool {
 	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
 	defer cancel()
-	there, _ := net.DefaultResolver.LookupHost(ctx, row.Host) // a name that leads nowhere serves nothing
+	there, _ := net.DefaultResolver.LookupHost(ctx, row.Host) // A name that does not resolve has no server.
 	here, _ := net.DefaultResolver.LookupHost(ctx, newcomer.Host)
 	if row.Port == newcomer.Port && slices.ContainsFunc(there, func(ip string) bool { return slices.Contains(here, ip) }) {
 		return false

@@ -17,39 +17,40 @@ import (
 )
 
 const (
-	foreignEvery = time.Minute // asks for one small file
-	holesEvery   = time.Hour   // lists the whole archive
-	archiveLimit = 10 * time.Minute
+	foreignCheckInterval = time.Minute // The check for foreign timelines fetches one small file.
+	gapCheckInterval     = time.Hour   // The check for gaps lists the whole archive.
+	archiveCheckTimeout  = 10 * time.Minute
 )
 
-// WatchArchive has a primary check its archive from time to time, after a promotion and after each backup.
-func (n *Runner) WatchArchive(ctx context.Context) error {
+// WatchArchive checks the archive periodically, after a promotion and after each backup, while this node is the
+// primary. It runs until ctx ends.
+func (jobs *Runner) WatchArchive(ctx context.Context) error {
 	var asked, listed time.Time
 	var epoch fsm.Epoch
 	var made string
-	return admin.Poll(ctx, backupLook, func() (bool, error) {
-		s := n.State()
-		g := s.Groups[n.Group()]
+	return admin.Poll(ctx, pollInterval, func() (bool, error) {
+		s := jobs.State()
+		g := s.Groups[jobs.Group()]
 		if last := g.Backups.Last; last != nil && (last.ID != made || g.Epoch != epoch) {
 			if g.Epoch != epoch { // A backup lists the repositories itself.
 				listed = time.Time{}
 			}
 			made, epoch, asked = last.ID, g.Epoch, time.Time{}
 		}
-		if !n.IsPrimary(s) || g.Maintenance != nil || g.Restore != nil || time.Since(asked) < foreignEvery {
+		if !jobs.IsPrimary(s) || g.Maintenance != nil || g.Restore != nil || time.Since(asked) < foreignCheckInterval {
 			return false, nil
 		}
-		if _, gives, _ := n.keeper.Store(s); !gives && len(g.Backups.Foreign) == 0 {
+		if _, gives, _ := jobs.tools.Store(s); !gives && len(g.Backups.Foreign) == 0 {
 			asked = time.Now()
 			return false, nil
 		}
-		list := time.Since(listed) >= holesEvery
-		err := n.checkArchive(ctx, list, nil)
+		list := time.Since(listed) >= gapCheckInterval
+		err := jobs.checkArchive(ctx, list, nil)
 		if asked = time.Now(); err == nil && list {
 			listed = asked
 		}
 		if err != nil && ctx.Err() == nil {
-			n.Log.Warn("the archive could not be checked", "error", err)
+			jobs.Log.Warn("the archive could not be checked", "error", err)
 		}
 		return false, nil
 	})
@@ -57,50 +58,50 @@ func (n *Runner) WatchArchive(ctx context.Context) error {
 
 // readArchiveState returns the newest state and this node's group, with the archiver's own position. It must be called
 // before a repository is listed: all WAL that the group calls archived has to be in the listing.
-func (n *Runner) readArchiveState(ctx context.Context) (*fsm.State, fsm.Group, error) {
-	s, err := n.Consensus.Read(ctx)
+func (jobs *Runner) readArchiveState(ctx context.Context) (*fsm.State, fsm.Group, error) {
+	s, err := jobs.Consensus.Read(ctx)
 	if err != nil {
 		return nil, fsm.Group{}, fmt.Errorf("check the archive: %w", err)
 	}
-	g := s.Groups[n.Group()]
-	if at, _ := n.Archiver.Report(); at.Has(g.Archived.Timeline, g.Archived.LSN) { // the state is some seconds behind
+	g := s.Groups[jobs.Group()]
+	if at, _ := jobs.Archiver.Report(); at.Has(g.Archived.Timeline, g.Archived.LSN) { // The state lags by some seconds.
 		g.Archived.Timeline, g.Archived.LSN = at.Timeline, at.LSN
 	}
 	return s, g, nil
 }
 
-// checkArchive looks for foreign timelines. It also lists the repositories if list is set, or if there is any sign of a
-// fault. It records what is new. damaged has the findings of a verification by repository; other repositories keep
-// their former findings.
-func (n *Runner) checkArchive(ctx context.Context, list bool, damaged map[int][]string) error {
-	n.keeper.checking.Lock()
-	defer n.keeper.checking.Unlock()
-	s, known, err := n.readArchiveState(ctx)
+// checkArchive looks for foreign timelines, and records the findings that are new. It also lists the repositories if
+// list is set or if there is any sign of a fault. damaged holds the findings of a verification by repository. The other
+// repositories keep their former findings.
+func (jobs *Runner) checkArchive(ctx context.Context, list bool, damaged map[int][]string) error {
+	jobs.tools.checking.Lock()
+	defer jobs.tools.checking.Unlock()
+	s, known, err := jobs.readArchiveState(ctx)
 	if err != nil {
 		return err
 	}
 	isPrimaryWithSameSettings := func() bool {
-		now := n.State()
-		return n.IsPrimary(now) && now.Cluster.Settings.Backups == s.Cluster.Settings.Backups
+		now := jobs.State()
+		return jobs.IsPrimary(now) && now.Cluster.Settings.Backups == s.Cluster.Settings.Backups
 	}
 	g := withDamage(known, damaged)
 	c := fsm.ArchiveChecked{Group: g.ID, Epoch: g.Epoch}
 	var inv fsm.Inventory
 	var foreignErr error
-	err = n.whileTrue(ctx, isPrimaryWithSameSettings, func(ctx context.Context) (err error) {
-		if c.Foreign, foreignErr = n.keeper.foreign(ctx, s, g); foreignErr != nil {
+	err = jobs.runWhile(ctx, isPrimaryWithSameSettings, func(ctx context.Context) (err error) {
+		if c.Foreign, foreignErr = jobs.tools.findForeignTimelines(ctx, s, g); foreignErr != nil {
 			c.Foreign = g.Backups.Foreign
 		}
-		_, failing := n.Archiver.Report()
+		_, failing := jobs.Archiver.Report()
 		hasProblem := func(r fsm.Repository) bool { return r.Problem() != "" }
 		suspect := foreignErr != nil || failing.Code != "" || slices.ContainsFunc(g.Backups.Repositories, hasProblem)
 		if g.Backups.HasInventory() && (list || suspect) {
-			inv, err = n.keeper.inspect(ctx, s, g, nil)
+			inv, err = jobs.tools.inspect(ctx, s, g, nil)
 		}
 		return err
 	})
 	switch {
-	case !n.IsPrimary(s) || !isPrimaryWithSameSettings():
+	case !jobs.IsPrimary(s) || !isPrimaryWithSameSettings():
 		return errors.New("check the archive: the primary or the backup settings changed meanwhile: try again")
 	case err != nil:
 		return err
@@ -113,7 +114,7 @@ func (n *Runner) checkArchive(ctx context.Context, list bool, damaged map[int][]
 	if unchanged {
 		return nil
 	}
-	res, err := n.finish(ctx, c)
+	res, err := jobs.recordResult(ctx, c)
 	if err == nil && !res.OK {
 		err = errors.New(res.Reason)
 	}
@@ -134,63 +135,64 @@ func withDamage(g fsm.Group, damaged map[int][]string) fsm.Group {
 	return g
 }
 
-// foreign asks the archive for timelines of other servers, if it can be read.
-func (k *toolCache) foreign(ctx context.Context, s *fsm.State, g fsm.Group) ([]fsm.Timeline, error) {
-	store, gives, err := k.Store(s)
+// findForeignTimelines returns the timelines that other servers have written to the archive, if the archive can be
+// read.
+func (c *toolCache) findForeignTimelines(ctx context.Context, s *fsm.State, g fsm.Group) ([]fsm.Timeline, error) {
+	store, gives, err := c.Store(s)
 	if err != nil || !gives {
 		return nil, err
 	}
-	ctx, cancel := context.WithTimeout(ctx, archiveLimit)
+	ctx, cancel := context.WithTimeout(ctx, archiveCheckTimeout)
 	defer cancel()
 	return archive.Foreign(ctx, g, func(ctx context.Context, name string) error {
-		_, err := k.fetchHistory(ctx, store, name)
+		_, err := c.fetchHistory(ctx, store, name)
 		return err
 	})
 }
 
 // fetchHistory implements archive.Inspector.Fetch. The caller holds k.checking, which guards the scratch file.
-func (k *toolCache) fetchHistory(ctx context.Context, from archive.Store, name string) (matches bool, err error) {
-	const scratch = "matriarch-probe.tmp" // PostgreSQL must never find such a history under its name
-	path, _ := k.pg.WAL.FilePath(scratch)
+func (c *toolCache) fetchHistory(ctx context.Context, from archive.Store, name string) (matches bool, err error) {
+	const scratch = "matriarch-probe.tmp" // PostgreSQL must never find a foreign history file under its real name.
+	path, _ := c.pg.WAL.FilePath(scratch)
 	err = from.Get(ctx, name, path)
-	if _, written := k.pg.WAL.FilePath(scratch); written.IsZero() {
+	if _, written := c.pg.WAL.FilePath(scratch); written.IsZero() {
 		return false, cmp.Or(err, backup.ErrMissing)
 	}
 	matches = true
-	if local, written := k.pg.WAL.FilePath(name); err == nil && !written.IsZero() {
-		_, err = k.pg.Host.RunProgram(ctx, []string{"cmp", "-s", local, path}, nil, func(string) {})
+	if local, written := c.pg.WAL.FilePath(name); err == nil && !written.IsZero() {
+		_, err = c.pg.Host.RunProgram(ctx, []string{"cmp", "-s", local, path}, nil, func(string) {})
 		if exit, ok := errors.AsType[*exec.ExitError](err); ok && exit.ExitCode() == 1 {
 			matches, err = false, nil
 		}
 	}
-	_, removed := k.pg.Host.RunProgram(context.WithoutCancel(ctx), []string{"rm", "-f", path}, nil, func(string) {})
+	_, removed := c.pg.Host.RunProgram(context.WithoutCancel(ctx), []string{"rm", "-f", path}, nil, func(string) {})
 	return matches, cmp.Or(removed, err)
 }
 
 // inspect lists the group's repositories. The caller holds k.checking. A repository that fails or hangs is a finding;
 // the error is for faults of this node.
-func (k *toolCache) inspect(ctx context.Context, s *fsm.State, g fsm.Group, made []string) (fsm.Inventory, error) {
-	t, err := k.Tool(s)
+func (c *toolCache) inspect(ctx context.Context, s *fsm.State, g fsm.Group, made []string) (fsm.Inventory, error) {
+	t, err := c.Tool(s)
 	if err != nil || t == nil {
 		return fsm.Inventory{}, err
 	}
-	size, err := k.pg.Staging.SegmentSize(ctx)
+	size, err := c.pg.Staging.SegmentSize(ctx)
 	if err != nil {
 		return fsm.Inventory{}, fmt.Errorf("check the archive: %w", err)
 	}
-	inspector := archive.Inspector{Tool: t, SegmentSize: size, Fetch: k.fetchHistory}
+	inspector := archive.Inspector{Tool: t, SegmentSize: size, Fetch: c.fetchHistory}
 	inspector.LocalFile = func(name string) (string, bool) {
-		path, written := k.pg.WAL.FilePath(name)
+		path, written := c.pg.WAL.FilePath(name)
 		return path, !written.IsZero()
 	}
-	limited, cancel := context.WithTimeout(ctx, archiveLimit)
+	limited, cancel := context.WithTimeout(ctx, archiveCheckTimeout)
 	defer cancel()
 	return inspector.Inspect(limited, g, made), context.Cause(ctx)
 }
 
 // verifyBackups has the tool read each repository, records the findings, and returns all problems as sentences.
-func (n *Runner) verifyBackups(ctx context.Context, t backup.Tool) (problems []string, err error) {
-	was := n.State().Cluster.Settings.Backups
+func (jobs *Runner) verifyBackups(ctx context.Context, t backup.Tool) (problems []string, err error) {
+	was := jobs.State().Cluster.Settings.Backups
 	repos, _ := t.Repositories(ctx) // The check below records and reports every repository that cannot be read.
 	damaged := map[int][]string{}
 	var toolProblems []string
@@ -215,11 +217,11 @@ func (n *Runner) verifyBackups(ctx context.Context, t backup.Tool) (problems []s
 			toolProblems = append(toolProblems, text)
 		}
 	}
-	if now := n.State().Cluster.Settings.Backups; was.Tool != now.Tool || was.Name != now.Name {
+	if now := jobs.State().Cluster.Settings.Backups; was.Tool != now.Tool || was.Name != now.Name {
 		return nil, errors.New("verify the repository: the cluster has changed to another one meanwhile: try again")
 	}
-	if err := n.checkArchive(ctx, true, damaged); err != nil { // The tool may have read for hours: show its findings.
+	if err := jobs.checkArchive(ctx, true, damaged); err != nil { // The tool may have read for hours: show its findings.
 		problems = append(problems, err.Error())
 	}
-	return slices.Concat(problems, archive.Problems(n.State().Groups[n.Group()]), toolProblems), nil
+	return slices.Concat(problems, archive.Problems(jobs.State().Groups[jobs.Group()]), toolProblems), nil
 }

@@ -17,9 +17,9 @@ import (
 
 // backupJob is one run of a backup on the primary: a backup into each repository, a check, and retention.
 type backupJob struct {
-	n    *Runner
-	run  fsm.BackupRun
-	tool backup.Tool
+	runner *Runner
+	run    fsm.BackupRun
+	tool   backup.Tool
 
 	made    []string      // made has the labels of the backups that the tool has stored.
 	expired []string      // expired has the labels of the backups that retention has removed.
@@ -28,27 +28,28 @@ type backupJob struct {
 	checksumErrors bool
 }
 
-func (n *Runner) makeBackup(ctx context.Context, run fsm.BackupRun) {
+func (jobs *Runner) runBackup(ctx context.Context, run fsm.BackupRun) {
 	began := time.Now()
-	wanted := func() bool { now := n.backupHere(); return now != nil && now.ID == run.ID }
-	job := backupJob{n: n, run: run}
-	err := n.whileTrue(ctx, wanted, job.createBackups)
+	wanted := func() bool { now := jobs.assignedBackup(); return now != nil && now.ID == run.ID }
+	job := backupJob{runner: jobs, run: run}
+	err := jobs.runWhile(ctx, wanted, job.createBackups)
 	if err == nil {
-		n.archiveBackupEnd(ctx)
+		jobs.archiveBackupEnd(ctx)
 	}
-	n.keeper.checking.Lock() // Until the result is recorded, so that it cannot replace the findings of a later check.
-	defer n.keeper.checking.Unlock()
+	// The lock is held until the result is recorded, so that the result cannot replace the findings of a later check.
+	jobs.tools.checking.Lock()
+	defer jobs.tools.checking.Unlock()
 	if wanted() {
-		err = errors.Join(err, n.whileTrue(ctx, wanted, job.checkAndExpire))
+		err = errors.Join(err, jobs.runWhile(ctx, wanted, job.checkAndExpire))
 	} else if err == nil {
-		err = errUnwanted
+		err = errJobObsolete
 	}
-	n.backup.Store(nil)
+	jobs.progress.Store(nil)
 	if ctx.Err() != nil {
 		return // The next agent begins again.
 	}
 	over := fsm.BackupOver{
-		Group: n.Group(), ID: run.ID, Made: job.made, Expired: job.expired, ChecksumErrors: job.checksumErrors,
+		Group: jobs.Group(), ID: run.ID, Made: job.made, Expired: job.expired, ChecksumErrors: job.checksumErrors,
 		Repositories: job.found.Repositories, Holes: job.found.Holes,
 	}
 	if len(job.found.Repositories) > 0 {
@@ -56,24 +57,24 @@ func (n *Runner) makeBackup(ctx context.Context, run fsm.BackupRun) {
 	}
 	if err != nil {
 		over.Failed = joinLines(err)
-		n.Log.Error("backup failed", "error", err)
+		jobs.Log.Error("backup failed", "error", err)
 	} else {
-		n.Log.Info("backup done", "full", run.Full, "took", time.Since(began).String())
+		jobs.Log.Info("backup done", "full", run.Full, "took", time.Since(began).String())
 	}
-	if _, err := n.finish(ctx, over); err != nil {
-		n.Log.Warn("could not record the end of a backup yet", "error", err) // it is made once more
+	if _, err := jobs.recordResult(ctx, over); err != nil {
+		jobs.Log.Warn("could not record the end of a backup yet", "error", err) // The backup is then repeated.
 	}
 }
 
 // createBackups makes a backup into each repository. It makes none unless all repositories are there, because the
 // archive takes no WAL while one is missing.
 func (j *backupJob) createBackups(ctx context.Context) (err error) {
-	s := j.n.State()
-	if j.tool, err = j.n.keeper.Tool(s); err != nil || j.tool == nil {
+	s := j.runner.State()
+	if j.tool, err = j.runner.tools.Tool(s); err != nil || j.tool == nil {
 		return cmp.Or(err, errors.New("backups were switched off"))
 	}
 	repos, err := requireRepositories(ctx, j.tool)
-	if err != nil && j.n.mayCreateStanza(ctx, s) {
+	if err != nil && j.runner.mayCreateStanza(ctx, s) {
 		if err = j.tool.Prepare(ctx); err == nil {
 			repos, err = requireRepositories(ctx, j.tool)
 		}
@@ -104,14 +105,14 @@ func (j *backupJob) createBackup(ctx context.Context, repo int) error {
 	if err != nil {
 		return err
 	}
-	g := j.n.State().Groups[j.n.Group()]
+	g := j.runner.State().Groups[j.runner.Group()]
 	g.Backups.Kept = before
-	copied := j.n.measured("backing up")
+	copied := j.runner.newProgressMeter("backing up")
 	err = tool.Create(ctx, j.run.Full || !decide.CanExtend(g, repo), func(line string) {
 		if done, total, ok := rebuild.ParseProgress(line); ok {
 			copied(done, total)
 		} else {
-			j.n.say(line)
+			j.runner.reportStep(line)
 		}
 	})
 	if err != nil {
@@ -132,7 +133,7 @@ func (j *backupJob) createBackup(ctx context.Context, repo int) error {
 	return nil
 }
 
-// checksumError is backup.ErrChecksums for a backup that the tool has stored all the same.
+// checksumError is backup.ErrChecksums for a backup that the tool has stored despite the errors.
 type checksumError struct{ backup fsm.Backup }
 
 func (e checksumError) Error() string {
@@ -154,7 +155,7 @@ func adviseOnChecksumErrors(s *fsm.State, id fsm.NodeID) string {
 // checkAndExpire checks the repositories, confirms that the new backups are usable, and applies retention to each
 // repository that got a backup.
 func (j *backupJob) checkAndExpire(ctx context.Context) error {
-	j.n.say("checking the repository")
+	j.runner.reportStep("checking the repository")
 	s, g, err := j.inspect(ctx)
 	if err != nil {
 		return err
@@ -181,7 +182,7 @@ func (j *backupJob) checkAndExpire(ctx context.Context) error {
 			failures = append(failures, err)
 			continue
 		}
-		j.n.say("expiring old backups")
+		j.runner.reportStep("expiring old backups")
 		failures = append(failures, j.tool.Select(b.Repo).Expire(ctx, plan.Labels, plan.OldestKept))
 		j.expired = append(j.expired, plan.Labels...)
 	}
@@ -198,20 +199,20 @@ func (j *backupJob) checkAndExpire(ctx context.Context) error {
 
 // mayExpire reads the state again, because a restore or a restore test may have begun during the listing.
 func (j *backupJob) mayExpire(ctx context.Context, repo int) (bool, error) {
-	s, err := j.n.Consensus.Read(ctx)
+	s, err := j.runner.Consensus.Read(ctx)
 	if err != nil {
 		return false, fmt.Errorf("expire old backups: %w", err)
 	}
-	return !decide.IsExpirySuspended(s.Groups[j.n.Group()], repo), nil
+	return !decide.IsExpirySuspended(s.Groups[j.runner.Group()], repo), nil
 }
 
 // inspect checks the repositories, and returns the group as it will be once the findings are recorded.
 func (j *backupJob) inspect(ctx context.Context) (*fsm.State, fsm.Group, error) {
-	s, g, err := j.n.readArchiveState(ctx)
+	s, g, err := j.runner.readArchiveState(ctx)
 	if err != nil {
 		return nil, g, err
 	}
-	found, err := j.n.keeper.inspect(ctx, s, g, j.made)
+	found, err := j.runner.tools.inspect(ctx, s, g, j.made)
 	if err != nil {
 		return nil, g, err
 	}
@@ -240,8 +241,8 @@ func requireRepositories(ctx context.Context, t backup.Tool) ([]backup.Repositor
 // mayCreateStanza reports whether the first backup of this node's group may create the group's stanza. That is
 // so if this host sees another group's stanza, which rules out a missing mount. While no group has a backup, it is so
 // only for the attempt that directly follows the command which chose the tool.
-func (n *Runner) mayCreateStanza(ctx context.Context, s *fsm.State) bool {
-	own := s.Groups[n.Group()].Backups
+func (jobs *Runner) mayCreateStanza(ctx context.Context, s *fsm.State) bool {
+	own := s.Groups[jobs.Group()].Backups
 	if own.HasInventory() {
 		return false
 	}
@@ -249,7 +250,7 @@ func (n *Runner) mayCreateStanza(ctx context.Context, s *fsm.State) bool {
 		if !s.Groups[id].Backups.HasInventory() {
 			continue
 		}
-		other, err := backup.New(s.Cluster.Settings.Backups.Tool, n.keeper.describeServer(s.RepositoryName(id)), n.pg.Host)
+		other, err := backup.New(s.Cluster.Settings.Backups.Tool, jobs.tools.describeServer(s.RepositoryName(id)), jobs.pg.Host)
 		if err == nil {
 			_, err = requireRepositories(ctx, other)
 		}

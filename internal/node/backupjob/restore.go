@@ -21,95 +21,96 @@ import (
 	"matriarch/pgmanager/rebuild"
 )
 
-// RunRestores makes the copies of the past that the state gives to this node, until ctx ends. An agent that was restarted meanwhile begins anew.
-func (n *Runner) RunRestores(ctx context.Context) error {
-	// An agent that has just started may know a state from before the restore whose copy lies here, and would remove that.
-	if err := n.CatchUp(ctx); err != nil {
+// RunRestores runs the restores and restore tests that the state assigns to this node, until ctx ends.
+func (jobs *Runner) RunRestores(ctx context.Context) error {
+	// With a state that is older than a running restore, the loop would remove that restore's copy.
+	if err := jobs.CatchUp(ctx); err != nil {
 		return err
 	}
-	return admin.Poll(ctx, backupLook, func() (bool, error) {
-		if t := n.testHere(); t != nil {
-			n.testRestore(ctx, *t)
+	return admin.Poll(ctx, pollInterval, func() (bool, error) {
+		if t := jobs.assignedRestoreTest(); t != nil {
+			jobs.runRestoreTest(ctx, *t)
 		}
-		if r := n.restoreHere(); r != nil {
-			n.makeRestore(ctx, r)
-		} else if n.State().Groups[n.Group()].Restore == nil {
-			if err := n.pg.Restorer.DropCopy(); err != nil {
-				n.Log.Warn("could not remove the copy of an aborted restore", "error", err)
+		if r := jobs.assignedRestore(); r != nil {
+			jobs.runRestore(ctx, r)
+		} else if jobs.State().Groups[jobs.Group()].Restore == nil {
+			if err := jobs.pg.Restorer.DropCopy(); err != nil {
+				jobs.Log.Warn("could not remove the copy of an aborted restore", "error", err)
 			}
 		}
 		return false, nil
 	})
 }
 
-// makeRestore makes one, if it is not there yet, and tells how that ended.
-func (n *Runner) makeRestore(ctx context.Context, r *fsm.Restore) {
-	over := fsm.RestoreMove{Group: n.Group(), ID: r.ID}
+// runRestore builds the restored copy unless it exists already, and records the result.
+func (jobs *Runner) runRestore(ctx context.Context, r *fsm.Restore) {
+	over := fsm.RestoreMove{Group: jobs.Group(), ID: r.ID}
 	var err error
-	if !n.pg.Restorer.HasCopy(r.ID) {
-		err = n.whileTrue(ctx, func() bool { return n.goesOn(r) }, func(ctx context.Context) error { return n.makePast(ctx, *r) })
-		n.backup.Store(nil)
+	if !jobs.pg.Restorer.HasCopy(r.ID) {
+		err = jobs.runWhile(ctx, func() bool { return jobs.isRestoreCurrent(r) }, func(ctx context.Context) error { return jobs.buildRestoredCopy(ctx, *r) })
+		jobs.progress.Store(nil)
 	}
 	if err == nil {
-		over.Fork, err = n.pg.Restorer.ReadFork(ctx)
+		over.Fork, err = jobs.pg.Restorer.ReadFork(ctx)
 	}
 	if ctx.Err() != nil {
-		return // the next agent begins anew
+		return // The next agent begins again.
 	}
 	if err != nil {
 		over.Failed = err.Error()
 		if early, ok := errors.AsType[*rebuild.WALEndsEarlyError](err); ok {
 			over.ArchivedTo = early.Last
 		}
-		n.Log.Error("restore failed", "error", err)
+		jobs.Log.Error("restore failed", "error", err)
 	}
-	res, err := n.finish(ctx, over)
+	res, err := jobs.recordResult(ctx, over)
 	if err == nil && !res.OK && over.Failed == "" {
 		over.Failed = res.Reason
-		_, err = n.finish(ctx, over)
+		_, err = jobs.recordResult(ctx, over)
 	}
 	if err != nil {
-		n.Log.Warn("could not record the end of a restore yet", "error", err)
+		jobs.Log.Warn("could not record the end of a restore yet", "error", err)
 	}
 }
 
-// restoreHere is the copy that this node is to make; nil: none.
-func (n *Runner) restoreHere() *fsm.Restore {
-	r := n.State().Groups[n.Group()].Restore
-	if r == nil || r.Node != n.Self.NodeID || r.Ready {
+// assignedRestore returns the restore for which this node has to build a copy, or nil.
+func (jobs *Runner) assignedRestore() *fsm.Restore {
+	r := jobs.State().Groups[jobs.Group()].Restore
+	if r == nil || r.Node != jobs.Self.NodeID || r.Ready {
 		return nil
 	}
 	return r
 }
 
-// goesOn reports whether a copy can still come to something. A former primary may have to be cloned itself.
-func (n *Runner) goesOn(r *fsm.Restore) bool {
-	now, s := n.restoreHere(), n.State()
-	return now != nil && now.ID == r.ID && s.Groups[n.Group()].Epoch == r.Epoch && (r.Down || n.IsPrimary(s))
+// isRestoreCurrent reports whether a restore can still succeed. It cannot after a change of the primary, because the
+// former primary may have to be cloned.
+func (jobs *Runner) isRestoreCurrent(r *fsm.Restore) bool {
+	now, s := jobs.assignedRestore(), jobs.State()
+	return now != nil && now.ID == r.ID && s.Groups[jobs.Group()].Epoch == r.Epoch && (r.Down || jobs.IsPrimary(s))
 }
 
-func (n *Runner) makePast(ctx context.Context, r fsm.Restore) error {
-	if !n.goesOn(&r) {
-		return fmt.Errorf("group %d has another primary, or timeline, than when the restore began: restore again", n.Group())
+func (jobs *Runner) buildRestoredCopy(ctx context.Context, r fsm.Restore) error {
+	if !jobs.isRestoreCurrent(&r) {
+		return fmt.Errorf("group %d has another primary, or timeline, than when the restore began: restore again", jobs.Group())
 	}
-	if !r.Down && n.State().Groups[n.Group()].NeedsUnarchivedWAL(r) {
-		if err := n.archiveAll(ctx); err != nil {
+	if !r.Down && jobs.State().Groups[jobs.Group()].NeedsUnarchivedWAL(r) {
+		if err := jobs.waitUntilArchived(ctx); err != nil {
 			return err
 		}
 	}
-	s := n.State()
-	p := rebuild.RestoreSpec{ID: r.ID, To: r.To, Point: r.Point, ArchiveEnd: s.Groups[n.Group()].Archived.LSN}
+	s := jobs.State()
+	p := rebuild.RestoreSpec{ID: r.ID, To: r.To, Point: r.Point, ArchiveEnd: s.Groups[jobs.Group()].Archived.LSN}
 	if r.Latest {
 		p.To = time.Time{}
 	}
 	if s.Cluster.Settings.Citus {
-		p.FixDatabase = func(ctx context.Context, c *pgx.Conn) error { return settleCitus(ctx, c, s) }
+		p.FixDatabase = func(ctx context.Context, c *pgx.Conn) error { return adaptCitusMetadata(ctx, c, s) }
 	}
-	return n.copyPast(ctx, p, r.Since, "")
+	return jobs.restoreFromBackup(ctx, p, r.Since, "")
 }
 
-// settleCitus makes a database of the copy fit the cluster as it will be after the restore.
-func settleCitus(ctx context.Context, c *pgx.Conn, s *fsm.State) error {
+// adaptCitusMetadata changes the metadata in a database of the restored copy to match the cluster after the restore.
+func adaptCitusMetadata(ctx context.Context, c *pgx.Conn, s *fsm.State) error {
 	if !slices.Contains(s.Cluster.Settings.Databases, c.Config().Database) {
 		return nil
 	}
@@ -130,38 +131,38 @@ func settleCitus(ctx context.Context, c *pgx.Conn, s *fsm.State) error {
 	return citus.Readdress(ctx, c, primaries)
 }
 
-// namePoint writes a person's restore point.
-func (n *Runner) namePoint(ctx context.Context, name string) (fsm.Point, error) {
-	l := n.Leading.Load()
+// createRestorePoint writes a restore point that an operator has named.
+func (jobs *Runner) createRestorePoint(ctx context.Context, name string) (fsm.Point, error) {
+	l := jobs.Leading.Load()
 	if l == nil {
 		return fsm.Point{}, env.ErrNotLeader
 	}
-	if err := n.State().MayNamePoint(name); err != nil {
+	if err := jobs.State().MayNamePoint(name); err != nil {
 		return fsm.Point{}, err
 	}
-	pool := n.citus
+	pool := jobs.citus
 	if pool == nil {
-		pool = citusadmin.NewPool(n.Env, n.pg, n.keeper.cfg)
+		pool = citusadmin.NewPool(jobs.Env, jobs.pg, jobs.tools.cfg)
 		defer pool.Close()
 	}
 	now := time.Now()
 	return leader.WritePoint(ctx, l, pool, fsm.Point{Name: name, From: now, At: now.Add(fsm.PointLimit)})
 }
 
-// archiveAll returns when the archive has all WAL that the primary has written until now.
-func (n *Runner) archiveAll(ctx context.Context) error {
+// waitUntilArchived waits until the archive has all WAL that the primary has written so far.
+func (jobs *Runner) waitUntilArchived(ctx context.Context) error {
 	const waits = "waiting until the archive has the WAL up to now"
-	n.say(waits)
-	tl, end, err := n.pg.Server.SwitchWAL(ctx)
+	jobs.reportStep(waits)
+	tl, end, err := jobs.pg.Server.SwitchWAL(ctx)
 	if err != nil {
 		return err
 	}
 	err = admin.Poll(ctx, admin.Often, func() (bool, error) {
-		now := n.State()
-		if why := now.Nodes[n.Self.NodeID].Report.ArchiveError(); why != "" {
-			n.say(waits + ": " + why)
+		now := jobs.State()
+		if why := now.Nodes[jobs.Self.NodeID].Report.ArchiveError(); why != "" {
+			jobs.reportStep(waits + ": " + why)
 		}
-		return now.Groups[n.Group()].Archived.Has(tl, end), nil
+		return now.Groups[jobs.Group()].Archived.Has(tl, end), nil
 	})
 	if err != nil {
 		return fmt.Errorf("wait until the archive has the WAL up to %s: %w", end, err)
@@ -172,7 +173,7 @@ func (n *Runner) archiveAll(ctx context.Context) error {
 // archiveBackupEnd archives a commit that is later than the listed end of the backup that has just finished. Without
 // that commit the archive would not cover the first time to which the backup can be restored. The backup is valid even
 // if this fails: the next archived segment has the same effect.
-func (n *Runner) archiveBackupEnd(ctx context.Context) {
+func (jobs *Runner) archiveBackupEnd(ctx context.Context) {
 	const timeout = 30 * time.Second
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
@@ -180,28 +181,28 @@ func (n *Runner) archiveBackupEnd(ctx context.Context) {
 	case <-ctx.Done():
 	case <-time.After(time.Until(time.Now().Truncate(time.Second).Add(time.Second))):
 	}
-	if err := n.whileTrue(ctx, func() bool { return n.backupHere() != nil }, n.archiveAll); err != nil {
-		n.Log.Warn("the WAL that follows the backup is not archived yet", "error", err)
+	if err := jobs.runWhile(ctx, func() bool { return jobs.assignedBackup() != nil }, jobs.waitUntilArchived); err != nil {
+		jobs.Log.Warn("the WAL that follows the backup is not archived yet", "error", err)
 	}
 }
 
-func (n *Runner) say(line string) { n.backup.Store(&progress.Figures{What: line}) }
+func (jobs *Runner) reportStep(line string) { jobs.progress.Store(&progress.Figures{What: line}) }
 
-// measured returns a function that reports how far one step is, in bytes. Its calls must not overlap.
-func (n *Runner) measured(what string) func(done, total int64) {
+// newProgressMeter returns a function that reports the progress of one step in bytes. Its calls must not overlap.
+func (jobs *Runner) newProgressMeter(what string) func(done, total int64) {
 	var m progress.Meter
 	return func(done, total int64) {
 		f := m.Measure(time.Now(), progress.Figures{What: what, Done: done, Total: total})
-		n.backup.Store(&f)
+		jobs.progress.Store(&f)
 	}
 }
 
-// copyPast makes a copy from the newest backup that ended before a time, along the group's own history. A restore test
-// ignores the time: the state names its backup.
-func (n *Runner) copyPast(ctx context.Context, p rebuild.RestoreSpec, before time.Time, doing string) error {
-	s := n.State()
-	g := s.Groups[n.Group()]
-	t, err := n.keeper.Tool(s)
+// restoreFromBackup builds a copy from the newest backup that ended before the given time, following the group's own
+// timelines. A restore test ignores the time, because the state names its backup.
+func (jobs *Runner) restoreFromBackup(ctx context.Context, p rebuild.RestoreSpec, before time.Time, doing string) error {
+	s := jobs.State()
+	g := s.Groups[jobs.Group()]
+	t, err := jobs.tools.Tool(s)
 	if err != nil {
 		return err
 	}
@@ -226,16 +227,16 @@ func (n *Runner) copyPast(ctx context.Context, p rebuild.RestoreSpec, before tim
 	if p.Tablespaces, err = t.Tablespaces(ctx, from.Label); err != nil {
 		return err
 	}
-	n.say(doing + "restoring backup " + from.Label)
+	jobs.reportStep(doing + "restoring backup " + from.Label)
 	last, _ := g.Recorded().LastGrant()
 	p.Timeline, p.Size = last.Timeline, from.Size
 	p.Unpack = func(ctx context.Context, dir, wal string, spaces map[string]string) error {
 		return t.Restore(ctx, from.Label, backup.Place{Dir: dir, WAL: wal, Spaces: spaces})
 	}
-	defer n.measurePast(&p, from, g.Archived.LSN, doing)()
-	n.Archiver.Missed()
-	if err := n.pg.Restorer.BuildCopy(ctx, p); err != nil {
-		if name := n.Archiver.Missed(); name != "" && ctx.Err() == nil {
+	defer jobs.trackRestoreProgress(&p, from, g.Archived.LSN, doing)()
+	jobs.Archiver.Missed()
+	if err := jobs.pg.Restorer.BuildCopy(ctx, p); err != nil {
+		if name := jobs.Archiver.Missed(); name != "" && ctx.Err() == nil {
 			before := "a target before it"
 			if short, ok := errors.AsType[*rebuild.WALEndsEarlyError](err); ok && !short.Last.IsZero() {
 				before += " (the latest is " + short.Last.Format(time.RFC3339Nano) + ")"
@@ -273,15 +274,15 @@ func findBackup(ctx context.Context, t backup.Tool, label string) (fsm.Backup, e
 	return all[i], nil
 }
 
-var errUnwanted = errors.New("it was given up, or the group has another primary since")
+var errJobObsolete = errors.New("it was given up, or the group has another primary since")
 
-// whileTrue ends f once wanted is false.
-func (n *Runner) whileTrue(ctx context.Context, wanted func() bool, f func(context.Context) error) error {
+// runWhile runs f, and cancels its context as soon as wanted returns false.
+func (jobs *Runner) runWhile(ctx context.Context, wanted func() bool, f func(context.Context) error) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	go func() {
-		if admin.Poll(ctx, backupLook, func() (bool, error) { return !wanted(), nil }) == nil {
-			cancel(errUnwanted)
+		if admin.Poll(ctx, pollInterval, func() (bool, error) { return !wanted(), nil }) == nil {
+			cancel(errJobObsolete)
 		}
 	}()
 	return f(ctx)

@@ -24,54 +24,54 @@ type Runner struct {
 	*env.Env
 	Archiver *archive.Archiver
 
-	pg     *pgmanager.Instance
-	citus  *citus.Pool // nil without Citus
-	keeper *toolCache
-	backup atomic.Pointer[progress.Figures]
+	pg       *pgmanager.Instance
+	citus    *citus.Pool // nil without Citus
+	tools    *toolCache
+	progress atomic.Pointer[progress.Figures]
 }
 
 // New returns the Runner and the archiver for a server, and registers the handlers of the calls about backups.
 func New(e *env.Env, pg *pgmanager.Instance, cfg host.Config, pool *citus.Pool) *Runner {
-	n := &Runner{Env: e, pg: pg, citus: pool, keeper: &toolCache{cfg: cfg, pg: pg, self: e.Self.NodeID}}
+	n := &Runner{Env: e, pg: pg, citus: pool, tools: &toolCache{cfg: cfg, pg: pg, self: e.Self.NodeID}}
 	n.Archiver = archive.New(archive.Config{
 		Self: e.Self.NodeID, Socket: postgres.LogSocket(cfg), State: e.State, Current: e.CatchUp, WAL: pg.WAL, Staging: pg.Staging, Local: pg.State.Read,
-		Store: n.keeper.Store, Log: e.Log,
+		Store: n.tools.Store, Log: e.Log,
 	})
 	n.handleCalls(e.Router)
 	return n
 }
 
 // Progress returns how far the running backup or restore is, or nil if none runs.
-func (n *Runner) Progress() *progress.Figures { return n.backup.Load() }
+func (jobs *Runner) Progress() *progress.Figures { return jobs.progress.Load() }
 
-func (n *Runner) handleCalls(r *rpc.Router) {
+func (jobs *Runner) handleCalls(r *rpc.Router) {
 	admin.CheckRepository.Handle(r, rpc.NoAnswer(func(ctx context.Context, settings fsm.Backups) error {
-		_, tool, err := n.openTool(settings)
+		_, tool, err := jobs.openTool(settings)
 		if err == nil {
 			_, err = requireRepositories(ctx, tool)
 		}
 		return err
 	}))
-	admin.CreateRepository.Handle(r, rpc.NoAnswer(n.prepareRepositories))
+	admin.CreateRepository.Handle(r, rpc.NoAnswer(jobs.prepareRepositories))
 	admin.VerifyBackups.Handle(r, func(ctx context.Context, _ rpc.None) ([]string, error) {
-		_, tool, err := n.openTool(fsm.Backups{})
+		_, tool, err := jobs.openTool(fsm.Backups{})
 		if err != nil {
 			return nil, err
 		}
-		return n.verifyBackups(ctx, tool)
+		return jobs.verifyBackups(ctx, tool)
 	})
 	admin.CreateRestorePoint.Handle(r, func(ctx context.Context, name string) (fsm.Point, error) {
-		if _, _, err := n.openTool(fsm.Backups{}); err != nil {
+		if _, _, err := jobs.openTool(fsm.Backups{}); err != nil {
 			return fsm.Point{}, err
 		}
-		return n.namePoint(ctx, name)
+		return jobs.createRestorePoint(ctx, name)
 	})
 }
 
 // openTool returns the backup tool for the given settings, and a copy of the state that has these settings. The zero
 // value stands for the current settings.
-func (n *Runner) openTool(settings fsm.Backups) (*fsm.State, backup.Tool, error) {
-	state := *n.State()
+func (jobs *Runner) openTool(settings fsm.Backups) (*fsm.State, backup.Tool, error) {
+	state := *jobs.State()
 	if settings != (fsm.Backups{}) {
 		state.Cluster.Settings.Backups = settings
 	}
@@ -79,7 +79,7 @@ func (n *Runner) openTool(settings fsm.Backups) (*fsm.State, backup.Tool, error)
 	if err := state.Cluster.Origin.MayArchive(settings); err != nil {
 		return nil, nil, err
 	}
-	tool, err := n.keeper.Tool(&state)
+	tool, err := jobs.tools.Tool(&state)
 	if err == nil && tool == nil {
 		err = errors.New("backups are off: choose a tool (matriarch config set backup=pgbackrest)")
 	}
@@ -88,12 +88,12 @@ func (n *Runner) openTool(settings fsm.Backups) (*fsm.State, backup.Tool, error)
 
 // prepareRepositories creates the group in the repositories that do not have it. If the settings are in force already,
 // it records the new repositories at once, so that their first backup begins.
-func (n *Runner) prepareRepositories(ctx context.Context, settings fsm.Backups) error {
-	s, t, err := n.openTool(settings)
+func (jobs *Runner) prepareRepositories(ctx context.Context, settings fsm.Backups) error {
+	s, t, err := jobs.openTool(settings)
 	if err != nil {
 		return err
 	}
-	if !n.IsPrimary(s) {
+	if !jobs.IsPrimary(s) {
 		return errors.New("prepare the repository: this node is not the primary any more: try again")
 	}
 	if err := t.Prepare(ctx); err != nil {
@@ -102,39 +102,40 @@ func (n *Runner) prepareRepositories(ctx context.Context, settings fsm.Backups) 
 	if _, err := requireRepositories(ctx, t); err != nil {
 		return err
 	}
-	next, now := s.Cluster.Settings.Backups, n.State().Cluster.Settings.Backups
+	next, now := s.Cluster.Settings.Backups, jobs.State().Cluster.Settings.Backups
 	if next.Tool != now.Tool || next.Name != now.Name {
 		return nil
 	}
-	return n.checkArchive(ctx, true, nil)
+	return jobs.checkArchive(ctx, true, nil)
 }
 
-const backupLook = time.Second
+const pollInterval = time.Second
 
-// RunBackups makes those that the state gives to this node, until ctx ends. An agent that was restarted meanwhile begins anew: its tool has ended with it.
-func (n *Runner) RunBackups(ctx context.Context) error {
-	return admin.Poll(ctx, backupLook, func() (bool, error) {
-		if run := n.backupHere(); run != nil {
-			n.makeBackup(ctx, *run)
+// RunBackups runs the backups that the state assigns to this node, until ctx ends.
+func (jobs *Runner) RunBackups(ctx context.Context) error {
+	return admin.Poll(ctx, pollInterval, func() (bool, error) {
+		if run := jobs.assignedBackup(); run != nil {
+			jobs.runBackup(ctx, *run)
 		}
 		return false, nil
 	})
 }
 
-// backupHere is the backup that this node is to make; nil: none.
-func (n *Runner) backupHere() *fsm.BackupRun {
-	g := n.State().Groups[n.Group()]
-	if run := g.Backups.Run; run != nil && run.Node == n.Self.NodeID && g.Lease.Epoch == run.Epoch && n.IsPrimary(n.State()) {
+// assignedBackup returns the backup that this node has to make, or nil.
+func (jobs *Runner) assignedBackup() *fsm.BackupRun {
+	g := jobs.State().Groups[jobs.Group()]
+	if run := g.Backups.Run; run != nil && run.Node == jobs.Self.NodeID && g.Lease.Epoch == run.Epoch && jobs.IsPrimary(jobs.State()) {
 		return run
 	}
 	return nil
 }
 
-// finish records the end of a job, and waits until this node's own state has it: by an older one it would begin the job again.
-func (n *Runner) finish(ctx context.Context, over fsm.Command) (fsm.Result, error) {
-	res, err := n.Consensus.Submit(ctx, over)
+// recordResult records the end of a job, and waits until this node's copy of the state has the entry. With an older
+// state the node would begin the job again.
+func (jobs *Runner) recordResult(ctx context.Context, over fsm.Command) (fsm.Result, error) {
+	res, err := jobs.Consensus.Submit(ctx, over)
 	if err == nil {
-		_, err = n.Consensus.Read(ctx)
+		_, err = jobs.Consensus.Read(ctx)
 	}
 	return res, err
 }

@@ -10,65 +10,67 @@ import (
 	"matriarch/pgmanager/host"
 )
 
-// toolCache knows who keeps the log and the backups of this node's group.
+// toolCache creates the backup tool for this node's server, and reuses it while the settings stay the same.
 type toolCache struct {
 	cfg  host.Config
 	pg   *pgmanager.Instance
 	self fsm.NodeID
 
-	checking sync.Mutex // one check of the archive at a time: older findings must not replace newer ones
+	checking sync.Mutex // serializes checks of the archive, so that older findings cannot replace newer ones
 
-	mu     sync.Mutex
-	of     fsm.Backups // that tool was made for
-	server backup.Server
-	tool   backup.Tool
+	mu       sync.Mutex
+	settings fsm.Backups // the settings for which tool was created
+	server   backup.Server
+	tool     backup.Tool
 }
 
-// Tool is the cluster's backup tool for this node's server; nil: there is none.
-func (k *toolCache) Tool(s *fsm.State) (backup.Tool, error) {
+// Tool returns the cluster's backup tool for this node's server, or nil if backups are off.
+func (c *toolCache) Tool(s *fsm.State) (backup.Tool, error) {
 	b := s.Cluster.Settings.Backups
 	if b.Tool == "" {
 		return nil, nil //nolint:nilnil // as said above
 	}
-	name := s.RepositoryName(s.Nodes[k.self].Group)
-	dir := k.cfg.DataDir
-	if r := s.Groups[s.Nodes[k.self].Group].Restore; r != nil && r.Down && r.Node == k.self || k.pg.Staging.CloneReplays() { // tools read pg_control, which may be lost
+	name := s.RepositoryName(s.Nodes[c.self].Group)
+	dir := c.cfg.DataDir
+	// The tools read pg_control, which the data directory may have lost.
+	if r := s.Groups[s.Nodes[c.self].Group].Restore; r != nil && r.Down && r.Node == c.self || c.pg.Staging.CloneReplays() {
 		var err error
-		if dir, err = k.pg.Staging.ResolveInCopy("."); err != nil {
+		if dir, err = c.pg.Staging.ResolveInCopy("."); err != nil {
 			return nil, err
 		}
 	}
-	server := k.describeServer(name)
+	server := c.describeServer(name)
 	server.DataDir = dir
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	if k.tool != nil && k.of == b && k.server == server {
-		return k.tool, nil
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.tool != nil && c.settings == b && c.server == server {
+		return c.tool, nil
 	}
-	t, err := backup.New(b.Tool, server, k.pg.Host)
+	t, err := backup.New(b.Tool, server, c.pg.Host)
 	if err != nil {
 		return nil, err
 	}
-	k.of, k.server, k.tool = b, server, t
+	c.settings, c.server, c.tool = b, server, t
 	return t, nil
 }
 
 // describeServer returns this node's server under a name in the repository.
-func (k *toolCache) describeServer(name string) backup.Server {
+func (c *toolCache) describeServer(name string) backup.Server {
 	return backup.Server{
-		Name: name, DataDir: k.cfg.DataDir, SocketDir: k.cfg.SocketDir, Port: k.cfg.Port, User: k.cfg.Superuser,
+		Name: name, DataDir: c.cfg.DataDir, SocketDir: c.cfg.SocketDir, Port: c.cfg.Port, User: c.cfg.Superuser,
 	}
 }
 
-// Store is who takes the log: the cluster's tool, or else the commands that the operator gave PostgreSQL.
-func (k *toolCache) Store(s *fsm.State) (archive.Store, bool, error) {
+// Store returns where WAL is archived: with the cluster's backup tool, or else with the operator's own archive_command.
+// The boolean is true if WAL can also be fetched from there.
+func (c *toolCache) Store(s *fsm.State) (archive.Store, bool, error) {
 	if s.Cluster.Settings.Backups.Tool != "" {
-		t, err := k.Tool(s)
+		t, err := c.Tool(s)
 		return t, true, err
 	}
-	push, get := k.pg.Settings.UserArchiveCommands()
+	push, get := c.pg.Settings.UserArchiveCommands()
 	if push == "" {
 		return nil, false, nil
 	}
-	return archive.Commands{Archive: push, Restore: get, DataDir: k.cfg.DataDir, Runner: k.pg.Host}, get != "", nil
+	return archive.Commands{Archive: push, Restore: get, DataDir: c.cfg.DataDir, Runner: c.pg.Host}, get != "", nil
 }

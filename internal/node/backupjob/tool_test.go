@@ -8,8 +8,8 @@ import (
 	"matriarch/pgmanager/host"
 )
 
-// TestKeeper: the tool is that of the settings in force, also after others were tried, and none once it is off.
-func TestKeeper(t *testing.T) {
+// TestToolCacheFollowsSettings: the tool is that of the settings in force, also after others were tried, and none once it is off.
+func TestToolCacheFollowsSettings(t *testing.T) {
 	s := fsm.NewState()
 	k := &toolCache{cfg: host.Config{DataDir: "/data"}, pg: pgmanager.Assemble(&host.Host{}), self: "a"}
 	use := func(tool string) bool {

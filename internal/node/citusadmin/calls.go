@@ -26,7 +26,7 @@ type Admin struct {
 	*env.Env
 	Citus *citus.Pool // nil without Citus
 
-	citusReads limit.Coalescer[admin.CitusAnswer]
+	reads limit.Coalescer[admin.CitusAnswer]
 }
 
 // NewPool returns a pool of superuser sessions with the servers of the cluster.
@@ -40,15 +40,15 @@ func NewPool(n *env.Env, server *pgmanager.Instance, pg host.Config) *citus.Pool
 }
 
 // HandleCalls registers the handlers of all calls of type admin.CitusCall.
-func (n *Admin) HandleCalls() {
+func (adm *Admin) HandleCalls() {
 	type request = admin.CitusRequest
 	handle := func(call *admin.CitusCall, f func(context.Context, []plan.Wanted, request) ([]admin.CitusAnswer, error)) {
-		call.Handle(n.Router, func(ctx context.Context, r request) ([]admin.CitusAnswer, error) {
-			state := n.State()
-			if n.Citus == nil || !state.Cluster.Settings.Citus {
+		call.Handle(adm.Router, func(ctx context.Context, r request) ([]admin.CitusAnswer, error) {
+			state := adm.State()
+			if adm.Citus == nil || !state.Cluster.Settings.Citus {
 				return nil, errors.New("this cluster has no Citus: see citus and citus.enabled in 'matriarch config show'")
 			}
-			ws, err := chosen(state, r.Database)
+			ws, err := selectDatabases(state, r.Database)
 			if err != nil {
 				return nil, err
 			}
@@ -58,56 +58,56 @@ func (n *Admin) HandleCalls() {
 	// change registers a call that the Raft leader carries out in each database. f returns the job that it started.
 	change := func(call *admin.CitusCall, f func(context.Context, uint64, plan.Wanted, request) (int64, error)) {
 		handle(call, func(ctx context.Context, ws []plan.Wanted, r request) ([]admin.CitusAnswer, error) {
-			l, err := n.checkMayChange(r.Group)
+			l, err := adm.checkMayChange(r.Group)
 			if err != nil {
 				return nil, err
 			}
-			return inEach(ws, func(w plan.Wanted, a *admin.CitusAnswer) (err error) {
+			return inEachDatabase(ws, func(w plan.Wanted, a *admin.CitusAnswer) (err error) {
 				a.Job, err = f(ctx, l.Term(), w, r)
 				return err
 			}), nil
 		})
 	}
 	handle(admin.CitusStatus, func(ctx context.Context, ws []plan.Wanted, _ request) ([]admin.CitusAnswer, error) {
-		return n.readCitus(ctx, ws, "status", n.readCitusStatus)
+		return adm.readShared(ctx, ws, "status", adm.readStatus)
 	})
 	handle(admin.CitusProgress, func(ctx context.Context, ws []plan.Wanted, _ request) ([]admin.CitusAnswer, error) {
-		return n.readCitus(ctx, ws, "progress", n.readCitusProgress)
+		return adm.readShared(ctx, ws, "progress", adm.readProgress)
 	})
 	handle(admin.CitusPlan, func(ctx context.Context, ws []plan.Wanted, r request) ([]admin.CitusAnswer, error) {
-		return inEach(ws, func(w plan.Wanted, a *admin.CitusAnswer) (err error) {
-			a.Moves, err = n.Citus.Admin.Plan(ctx, w, r.Options)
+		return inEachDatabase(ws, func(w plan.Wanted, a *admin.CitusAnswer) (err error) {
+			a.Moves, err = adm.Citus.Admin.Plan(ctx, w, r.Options)
 			return err
 		}), nil
 	})
 	handle(admin.CitusRemove, func(ctx context.Context, _ []plan.Wanted, r request) ([]admin.CitusAnswer, error) {
-		l, err := n.checkMayChange(r.Group)
+		l, err := adm.checkMayChange(r.Group)
 		if err != nil {
 			return nil, err
 		}
-		return nil, superseded(n.retire(ctx, l, r.Group, r.DropCopies))
+		return nil, explainLeaderChange(adm.removeGroup(ctx, l, r.Group, r.DropCopies))
 	})
 	change(admin.CitusRebalance, func(ctx context.Context, term uint64, w plan.Wanted, r request) (int64, error) {
-		return n.Citus.Admin.Rebalance(ctx, term, w, r.Options)
+		return adm.Citus.Admin.Rebalance(ctx, term, w, r.Options)
 	})
 	change(admin.CitusStop, func(ctx context.Context, term uint64, w plan.Wanted, _ request) (int64, error) {
-		return 0, n.Citus.Admin.StopRebalance(ctx, term, w)
+		return 0, adm.Citus.Admin.StopRebalance(ctx, term, w)
 	})
 	change(admin.CitusDrain, func(ctx context.Context, term uint64, w plan.Wanted, r request) (int64, error) {
-		return n.Citus.Admin.Drain(ctx, term, w, r.Group, r.Options)
+		return adm.Citus.Admin.Drain(ctx, term, w, r.Group, r.Options)
 	})
 	change(admin.CitusUndrain, func(ctx context.Context, term uint64, w plan.Wanted, r request) (int64, error) {
-		return 0, n.Citus.Admin.Undrain(ctx, term, w, r.Group)
+		return 0, adm.Citus.Admin.Undrain(ctx, term, w, r.Group)
 	})
 }
 
 // checkMayChange returns this node's leadership, or an error if it does not lead or the group does not exist.
-func (n *Admin) checkMayChange(g fsm.GroupID) (*env.Leadership, error) {
-	l := n.Leading.Load()
+func (adm *Admin) checkMayChange(g fsm.GroupID) (*env.Leadership, error) {
+	l := adm.Leading.Load()
 	if l == nil {
 		return nil, env.ErrNotLeader
 	}
-	if _, ok := n.State().Groups[g]; !ok {
+	if _, ok := adm.State().Groups[g]; !ok {
 		return nil, fmt.Errorf("there is no group %d", g)
 	}
 	return l, nil
@@ -115,16 +115,16 @@ func (n *Admin) checkMayChange(g fsm.GroupID) (*env.Leadership, error) {
 
 const adminShutdown = "57P01"
 
-// superseded says in other words that the leader of a newer term has ended this one's session.
-func superseded(err error) error {
+// explainLeaderChange replaces the error of a session that the leader of a newer term has terminated.
+func explainLeaderChange(err error) error {
 	if pgsql.State(err) == adminShutdown {
 		return &transport.Error{Code: transport.CodeRefused, Message: "the Raft leader changed meanwhile, and the new one ended what this one had begun", Hint: "look with 'matriarch citus status', then repeat it"}
 	}
 	return err
 }
 
-// chosen is what is wanted of one database, or of all.
-func chosen(s *fsm.State, database string) ([]plan.Wanted, error) {
+// selectDatabases returns the wanted metadata of one database, or of all if database is empty.
+func selectDatabases(s *fsm.State, database string) ([]plan.Wanted, error) {
 	ws, err := plan.WantAll(s)
 	if err != nil || database == "" {
 		return ws, err
@@ -136,49 +136,50 @@ func chosen(s *fsm.State, database string) ([]plan.Wanted, error) {
 	return ws[i : i+1], nil
 }
 
-// inEach collects answers; what fails in one database holds up no other.
-func inEach(ws []plan.Wanted, do func(plan.Wanted, *admin.CitusAnswer) error) []admin.CitusAnswer {
+// inEachDatabase calls do for each database, and collects the answers. A failure in one database does not stop the
+// others.
+func inEachDatabase(ws []plan.Wanted, do func(plan.Wanted, *admin.CitusAnswer) error) []admin.CitusAnswer {
 	var out []admin.CitusAnswer
 	for _, w := range ws {
 		a := admin.CitusAnswer{Database: w.Database}
 		if err := do(w, &a); err != nil {
-			a.Error = superseded(err).Error()
+			a.Error = explainLeaderChange(err).Error()
 		}
 		out = append(out, a)
 	}
 	return out
 }
 
-// retire takes a group out of the metadata of every database: first out of what is wanted, or the next round would register it
-// again while its rows go.
-func (n *Admin) retire(ctx context.Context, l *env.Leadership, g fsm.GroupID, dropCopies bool) error {
-	ws, err := plan.WantAll(n.State())
+// removeGroup removes a group from the metadata of every database. It marks the group as retired first, because the
+// leader would otherwise register it again while its rows are deleted.
+func (adm *Admin) removeGroup(ctx context.Context, l *env.Leadership, g fsm.GroupID, dropCopies bool) error {
+	ws, err := plan.WantAll(adm.State())
 	if err == nil {
-		err = n.Citus.Admin.Removable(ctx, ws, g)
+		err = adm.Citus.Admin.Removable(ctx, ws, g)
 	}
 	if err == nil && !dropCopies {
-		err = n.Citus.Admin.CheckNoReplicas(ctx, ws, g)
+		err = adm.Citus.Admin.CheckNoReplicas(ctx, ws, g)
 	}
 	if err == nil {
-		err = n.setRetired(ctx, g, true)
+		err = adm.setRetired(ctx, g, true)
 	}
 	if err != nil {
 		return err
 	}
-	if ws, err = plan.WantAll(n.State()); err == nil {
-		err = n.Citus.Admin.RemoveGroup(ctx, l.Term(), ws, g)
+	if ws, err = plan.WantAll(adm.State()); err == nil {
+		err = adm.Citus.Admin.RemoveGroup(ctx, l.Term(), ws, g)
 	}
 	switch {
 	case err == nil:
 		return nil
-	case errors.Is(err, citus.ErrHasShards): // it got shards meanwhile
-		return errors.Join(err, n.setRetired(ctx, g, false))
+	case errors.Is(err, citus.ErrHasShards): // The group has received shards meanwhile.
+		return errors.Join(err, adm.setRetired(ctx, g, false))
 	}
 	return fmt.Errorf("%w: the group is retired, and its rows go as soon as that is over: see 'matriarch citus status'", err)
 }
 
-func (n *Admin) setRetired(ctx context.Context, g fsm.GroupID, retired bool) error {
-	res, err := n.Consensus.Submit(ctx, fsm.GroupSet{Group: g, Retired: &retired})
+func (adm *Admin) setRetired(ctx context.Context, g fsm.GroupID, retired bool) error {
+	res, err := adm.Consensus.Submit(ctx, fsm.GroupSet{Group: g, Retired: &retired})
 	if err == nil && !res.OK {
 		err = errors.New(res.Reason)
 	}

@@ -11,9 +11,9 @@ import (
 	"matriarch/internal/admin"
 )
 
-// TestInEachTellsOfANewLeader: one database's answer, too, says in words why its session ended.
-func TestInEachTellsOfANewLeader(t *testing.T) {
-	out := inEach([]plan.Wanted{{Database: "app"}, {Database: "other"}}, func(w plan.Wanted, _ *admin.CitusAnswer) error {
+// The answer of a single database also explains that a new leader has ended its session.
+func TestAnswerExplainsLeaderChange(t *testing.T) {
+	out := inEachDatabase([]plan.Wanted{{Database: "app"}, {Database: "other"}}, func(w plan.Wanted, _ *admin.CitusAnswer) error {
 		if w.Database == "other" {
 			return nil
 		}

@@ -17,8 +17,8 @@ import (
 // Disconnector closes the connections of this node's PostgreSQL to the former primaries of other groups.
 type Disconnector struct {
 	*env.Env
-	pg    *pgmanager.Instance
-	moved chan struct{} // signals that a group's primary may have changed
+	pg   *pgmanager.Instance
+	wake chan struct{} // signals that a group's primary may have changed
 }
 
 // NewDisconnector returns the Disconnector for a server.
@@ -27,41 +27,42 @@ func NewDisconnector(e *env.Env, pg *pgmanager.Instance) *Disconnector {
 }
 
 // OnPrimaryChange wakes Run. It does not block.
-func (n *Disconnector) OnPrimaryChange() {
+func (dc *Disconnector) OnPrimaryChange() {
 	select {
-	case n.moved <- struct{}{}:
+	case dc.wake <- struct{}{}:
 	default:
 	}
 }
 
 const (
-	disconnectEvery = 250 * time.Millisecond
-	disconnectFor   = 10 * time.Second // sessions connect to it again until pg_dist_node has changed
+	disconnectInterval = 250 * time.Millisecond
+	disconnectPeriod   = 10 * time.Second // Sessions reconnect to a former primary until pg_dist_node has changed.
 )
 
-// Run frees the sessions that wait for another group's former primary. They hold locks, and a frozen or lost host never ends their connections.
-func (n *Disconnector) Run(ctx context.Context) error {
-	if n.CatchUp(ctx) != nil {
+// Run frees the sessions that wait for the former primary of another group, until ctx ends. Such sessions hold locks,
+// and a frozen or lost host never closes their connections.
+func (dc *Disconnector) Run(ctx context.Context) error {
+	if dc.CatchUp(ctx) != nil {
 		return nil //nolint:nilerr // the node is stopping
 	}
 	var since map[fsm.NodeID]time.Time
 	for {
-		s, next := n.State(), map[fsm.NodeID]time.Time{}
-		moved, again := n.moved, (<-chan time.Time)(nil)
+		s, next := dc.State(), map[fsm.NodeID]time.Time{}
+		moved, again := dc.wake, (<-chan time.Time)(nil)
 		var addrs []netip.AddrPort
-		for _, d := range decide.Deposed(s, n.Self.NodeID) {
+		for _, d := range decide.Deposed(s, dc.Self.NodeID) {
 			next[d.ID] = cmp.Or(since[d.ID], time.Now())
 			age := time.Since(next[d.ID])
-			if age >= disconnectFor {
+			if age >= disconnectPeriod {
 				continue
 			}
-			moved, again = nil, time.After(disconnectEvery)
-			if age >= disconnectEvery { // a node that was cut off passes quickly through old failovers
+			moved, again = nil, time.After(disconnectInterval)
+			if age >= disconnectInterval { // A node that catches up passes quickly through old failovers.
 				addrs = append(addrs, linkAddresses(ctx, d.Postgres, s.Cluster.Settings.CitusPoolPort)...)
 			}
 		}
 		if since = next; len(addrs) > 0 {
-			again = time.After(n.disconnect(addrs))
+			again = time.After(dc.disconnect(addrs))
 		}
 		select {
 		case <-ctx.Done():
@@ -72,20 +73,21 @@ func (n *Disconnector) Run(ctx context.Context) error {
 	}
 }
 
-// disconnect makes one attempt, and says when to make the next.
-func (n *Disconnector) disconnect(addrs []netip.AddrPort) time.Duration {
-	closed, err := n.pg.Host.Disconnect(addrs)
+// disconnect closes the connections to the addresses, and returns the delay before the next attempt.
+func (dc *Disconnector) disconnect(addrs []netip.AddrPort) time.Duration {
+	closed, err := dc.pg.Host.Disconnect(addrs)
 	if err != nil {
-		n.Log.Warn("sessions may wait for a former primary until its host answers: stop its PostgreSQL or restart that host", "error", err)
-		return disconnectFor
+		dc.Log.Warn("sessions may wait for a former primary until its host answers: stop its PostgreSQL or restart that host", "error", err)
+		return disconnectPeriod
 	}
 	if closed > 0 {
-		n.Log.Info("closed connections to a former primary", "connections", closed, "addresses", addrs)
+		dc.Log.Info("closed connections to a former primary", "connections", closed, "addresses", addrs)
 	}
-	return disconnectEvery
+	return disconnectInterval
 }
 
-// linkAddresses are where Citus reaches a server or its pool; none if the name does not resolve.
+// linkAddresses returns the addresses at which Citus reaches a server or its connection pool. It returns none if the
+// name does not resolve.
 func linkAddresses(ctx context.Context, server string, pool int) (out []netip.AddrPort) {
 	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
 	defer cancel()

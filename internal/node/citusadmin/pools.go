@@ -9,18 +9,18 @@ import (
 	"matriarch/transport"
 )
 
-// CheckPoolPort refuses settings that would lead Citus' links to connection pools through which they do not get: every distributed query would fail at
-// once. Any node may become primary, so the pools of all are tried.
-func (n *Admin) CheckPoolPort(ctx context.Context, c fsm.Command) error {
+// CheckPoolPort refuses a citus_pool_port at which Citus cannot connect, because every distributed query would fail at
+// once. Any node may become a primary, so the pools of all nodes are tried.
+func (adm *Admin) CheckPoolPort(ctx context.Context, c fsm.Command) error {
 	put, ok := c.(fsm.SettingsPut)
-	if !ok || n.Citus == nil {
+	if !ok || adm.Citus == nil {
 		return nil
 	}
-	s := n.State()
+	s := adm.State()
 	if port := put.Settings.CitusPoolPort; port == 0 || port == s.Cluster.Settings.CitusPoolPort {
 		return nil
 	}
-	err := n.tryPools(ctx, s, put.Settings.CitusPoolPort, s.Cluster.Settings.Databases)
+	err := adm.tryPools(ctx, s, put.Settings.CitusPoolPort, s.Cluster.Settings.Databases)
 	if err == nil {
 		return nil
 	}
@@ -30,7 +30,7 @@ func (n *Admin) CheckPoolPort(ctx context.Context, c fsm.Command) error {
 	}
 }
 
-func (n *Admin) tryPools(ctx context.Context, s *fsm.State, port int, databases []string) error {
+func (adm *Admin) tryPools(ctx context.Context, s *fsm.State, port int, databases []string) error {
 	servers := map[string]plan.Addr{}
 	for _, n := range s.Servers() {
 		at, err := plan.ParseAddr(n.Postgres)
@@ -39,5 +39,5 @@ func (n *Admin) tryPools(ctx context.Context, s *fsm.State, port int, databases 
 		}
 		servers[n.Name] = at
 	}
-	return n.Citus.Admin.TryPools(ctx, port, servers, databases)
+	return adm.Citus.Admin.TryPools(ctx, port, servers, databases)
 }

@@ -11,12 +11,12 @@ import (
 	"matriarch/internal/admin"
 )
 
-// citusReadTimeout bounds one reading of the status or the progress in one database.
-const citusReadTimeout = 15 * time.Second
+// readTimeout bounds one reading of the status or the progress in one database.
+const readTimeout = 15 * time.Second
 
-// readCitus answers admin.CitusStatus or admin.CitusProgress. Viewers may ask for both, and both open superuser
+// readShared answers admin.CitusStatus or admin.CitusProgress. Viewers may ask for both, and both open superuser
 // connections. So concurrent callers share one reading of each kind per database.
-func (n *Admin) readCitus(
+func (adm *Admin) readShared(
 	ctx context.Context, ws []plan.Wanted, kind string, read func(context.Context, plan.Wanted) admin.CitusAnswer,
 ) ([]admin.CitusAnswer, error) {
 	var g errgroup.Group
@@ -24,8 +24,8 @@ func (n *Admin) readCitus(
 	for i, w := range ws {
 		g.Go(func() (err error) {
 			key := kind + " " + w.Database
-			answers[i], err = n.citusReads.Do(ctx, key, func(ctx context.Context) admin.CitusAnswer {
-				ctx, cancel := context.WithTimeout(ctx, citusReadTimeout)
+			answers[i], err = adm.reads.Do(ctx, key, func(ctx context.Context) admin.CitusAnswer {
+				ctx, cancel := context.WithTimeout(ctx, readTimeout)
 				defer cancel()
 				return read(ctx, w)
 			})
@@ -38,11 +38,11 @@ func (n *Admin) readCitus(
 	return answers, nil
 }
 
-func (n *Admin) readCitusStatus(ctx context.Context, w plan.Wanted) admin.CitusAnswer {
-	status := n.Citus.Admin.Status(ctx, []plan.Wanted{w})[0]
-	state := n.State()
+func (adm *Admin) readStatus(ctx context.Context, w plan.Wanted) admin.CitusAnswer {
+	status := adm.Citus.Admin.Status(ctx, []plan.Wanted{w})[0]
+	state := adm.State()
 	if port := state.Cluster.Settings.CitusPoolPort; port != 0 {
-		if err := n.tryPools(ctx, state, port, []string{w.Database}); err != nil {
+		if err := adm.tryPools(ctx, state, port, []string{w.Database}); err != nil {
 			failures := strings.ReplaceAll(err.Error(), "\n", ", nor of ")
 			status.Problems = append(status.Problems, "Citus does not get through the connection pool of "+failures)
 		}
@@ -50,11 +50,11 @@ func (n *Admin) readCitusStatus(ctx context.Context, w plan.Wanted) admin.CitusA
 	return admin.CitusAnswer{Database: w.Database, Status: &status}
 }
 
-func (n *Admin) readCitusProgress(ctx context.Context, w plan.Wanted) admin.CitusAnswer {
-	progress, err := n.Citus.Admin.Progress(ctx, w)
+func (adm *Admin) readProgress(ctx context.Context, w plan.Wanted) admin.CitusAnswer {
+	progress, err := adm.Citus.Admin.Progress(ctx, w)
 	answer := admin.CitusAnswer{Database: w.Database, Progress: &progress}
 	if err != nil {
-		answer.Error = superseded(err).Error()
+		answer.Error = explainLeaderChange(err).Error()
 	}
 	return answer
 }

@@ -17,18 +17,19 @@ import (
 )
 
 const (
-	rebalanceLook = 2 * time.Second
-	rebalanceWait = 30 * time.Minute // for a group to be registered; then an operator has to look anyway
+	rebalanceRetryInterval = 2 * time.Second
+	registrationTimeout    = 30 * time.Minute // A group that is not registered by then needs an operator.
 )
 
-// RebalanceAfterJoin moves shards to the group that this node was joined to, once it is registered with Citus.
-func (n *Admin) RebalanceAfterJoin(ctx context.Context) error {
-	file := n.Dir.RebalanceFile()
+// RebalanceAfterJoin starts a rebalance once this node's group is registered with Citus, if the command join asked for
+// one.
+func (adm *Admin) RebalanceAfterJoin(ctx context.Context) error {
+	file := adm.Dir.RebalanceFile()
 	st, err := os.Stat(file)
-	if err != nil || n.Citus == nil {
+	if err != nil || adm.Citus == nil {
 		return nil
 	}
-	tick := time.NewTicker(rebalanceLook)
+	tick := time.NewTicker(rebalanceRetryInterval)
 	defer tick.Stop()
 	for {
 		select {
@@ -36,32 +37,33 @@ func (n *Admin) RebalanceAfterJoin(ctx context.Context) error {
 			return nil
 		case <-tick.C:
 		}
-		job, err := n.rebalanceNow(ctx)
+		job, err := adm.requestRebalance(ctx)
 		switch {
 		case err == nil:
-			n.Log.Info("shards move to the new group", "group", n.Config.Node.Group, "jobs", job)
-		case time.Since(st.ModTime()) > rebalanceWait:
-			n.Log.Error("the rebalance asked for at the join was given up: start it with 'matriarch citus rebalance'", "error", err)
+			adm.Log.Info("shards move to the new group", "group", adm.Config.Node.Group, "jobs", job)
+		case time.Since(st.ModTime()) > registrationTimeout:
+			adm.Log.Error("the rebalance asked for at the join was given up: start it with 'matriarch citus rebalance'", "error", err)
 		default:
-			n.Log.Debug("not rebalanced yet", "error", err)
+			adm.Log.Debug("not rebalanced yet", "error", err)
 			continue
 		}
 		if err := account.Own(func() error { return os.Remove(file) }); err != nil && !errors.Is(err, fs.ErrNotExist) {
-			n.Log.Warn("could not clear the rebalance request", "file", file, "error", err)
+			adm.Log.Warn("could not clear the rebalance request", "file", file, "error", err)
 		}
 		return nil
 	}
 }
 
-// rebalanceNow asks the leader, if the group's primary is registered and in sync in every database.
-func (n *Admin) rebalanceNow(ctx context.Context) (jobs []int64, err error) {
-	s := n.State()
+// requestRebalance has the Raft leader start a rebalance, if the group's primary is registered and synced in every
+// database.
+func (adm *Admin) requestRebalance(ctx context.Context) (jobs []int64, err error) {
+	s := adm.State()
 	ws, err := plan.WantAll(s)
 	if err != nil {
 		return nil, err
 	}
-	g := fsm.GroupID(n.Config.Node.Group)
-	for _, d := range n.Citus.Admin.Status(ctx, ws) {
+	g := fsm.GroupID(adm.Config.Node.Group)
+	for _, d := range adm.Citus.Admin.Status(ctx, ws) {
 		there := slices.ContainsFunc(d.Nodes, func(x citus.NodeStatus) bool {
 			return x.Group == 0 && slices.ContainsFunc(x.Rows, func(r citus.NodeRow) bool { return r.Group == g && r.Role == "primary" && r.Synced })
 		})
@@ -69,11 +71,11 @@ func (n *Admin) rebalanceNow(ctx context.Context) (jobs []int64, err error) {
 			return nil, fmt.Errorf("group %d is not registered in database %s yet", g, d.Database)
 		}
 	}
-	leader, ok := s.Nodes[n.Consensus.Status().Leader]
+	leader, ok := s.Nodes[adm.Consensus.Status().Leader]
 	if !ok {
 		return nil, errors.New("there is no Raft leader just now")
 	}
-	out, err := admin.CitusRebalance.Send(ctx, n.Router, leader, admin.CitusRequest{})
+	out, err := admin.CitusRebalance.Send(ctx, adm.Router, leader, admin.CitusRequest{})
 	for _, a := range out {
 		jobs = append(jobs, a.Job)
 		if a.Error != "" {

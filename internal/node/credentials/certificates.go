@@ -39,7 +39,7 @@ type Manager struct {
 func NewForArbiter(e *env.Env) *Manager {
 	n := &Manager{Env: e}
 	n.Keeper = certificates.New(certificates.Config{
-		Dir: n.Dir, Self: n.Self, TLS: n.TLS, Life: n.Config.Certificates.Lifetime, Issue: n.askIssue, Log: n.Log,
+		Dir: n.Dir, Self: n.Self, TLS: n.TLS, Life: n.Config.Certificates.Lifetime, Issue: n.requestCertificate, Log: n.Log,
 	})
 	admin.Certificates.Handle(e.Router, n.describeCertificates)
 	return n
@@ -50,7 +50,7 @@ func New(e *env.Env, server *pgmanager.Instance, pg host.Config, onPasswordChang
 	n := &Manager{Env: e, pg: server, onPasswordChange: onPasswordChange}
 	cfg := certificates.Config{
 		Dir: n.Dir, Self: n.Self, TLS: n.TLS, Host: pg.Address, Hosts: ServerNames(n.Config),
-		Super: pg.Superuser, Repl: pg.ReplicationUser, Life: n.Config.Certificates.Lifetime, Removed: n.removed, Log: n.Log,
+		Super: pg.Superuser, Repl: pg.ReplicationUser, Life: n.Config.Certificates.Lifetime, Removed: n.removedNodes, Log: n.Log,
 		Own: certificates.Own{CertFile: n.Config.Certificates.CertFile, KeyFile: n.Config.Certificates.KeyFile, CAFile: n.Config.Certificates.CAFile},
 	}
 	if pg.TLS {
@@ -61,7 +61,7 @@ func New(e *env.Env, server *pgmanager.Instance, pg host.Config, onPasswordChang
 	n.Keeper = certificates.New(cfg)
 	admin.Certificates.Handle(e.Router, n.describeCertificates)
 	admin.Keys.Handle(e.Router, n.runRotationStep)
-	peer.IssueCertificate.HandleFrom(e.Router, n.issue)
+	peer.IssueCertificate.HandleFrom(e.Router, n.issueCertificate)
 	return n
 }
 
@@ -69,10 +69,10 @@ func New(e *env.Env, server *pgmanager.Instance, pg host.Config, onPasswordChang
 const expiresSoon = 14 * 24 * time.Hour
 
 // ExpiringSoon names the node's certificates that expire soon.
-func (n *Manager) ExpiringSoon() fsm.Condition {
+func (m *Manager) ExpiringSoon() fsm.Condition {
 	var soon []string
 	for _, use := range certificates.Uses(true) {
-		if end := n.Keeper.Expires(use); !end.IsZero() && time.Until(end) < expiresSoon {
+		if end := m.Keeper.Expires(use); !end.IsZero() && time.Until(end) < expiresSoon {
 			soon = append(soon, use)
 		}
 	}
@@ -82,7 +82,7 @@ func (n *Manager) ExpiringSoon() fsm.Condition {
 	return fsm.CertificatesExpire.With(strings.Join(soon, ", "))
 }
 
-// ServerNames are the names and addresses under which PostgreSQL is reached.
+// ServerNames returns the names and addresses under which clients reach this node's PostgreSQL.
 func ServerNames(cfg config.Config) []string {
 	names := append([]string{cfg.Node.Name}, cfg.Certificates.Names...)
 	for _, addr := range []string{cfg.PostgreSQL.Advertise, cfg.Advertise} {
@@ -94,45 +94,45 @@ func ServerNames(cfg config.Config) []string {
 	return slices.Compact(names)
 }
 
-// removed lists the nodes whose certificates count no more.
-func (n *Manager) removed() (uuids []string, known bool) {
-	s := n.State()
+// removedNodes lists the nodes whose certificates are revoked. known is false while the node has no state.
+func (m *Manager) removedNodes() (uuids []string, known bool) {
+	s := m.State()
 	for _, id := range slices.Sorted(maps.Keys(s.Removed)) {
 		uuids = append(uuids, string(id))
 	}
 	return uuids, s.Cluster.ID != ""
 }
 
-// issue renews the certificate of the calling arbiter.
-func (n *Manager) issue(_ context.Context, from transport.Peer, csr []byte) (peer.IssuedCertificate, error) {
-	caller, ok := n.State().Nodes[fsm.NodeID(from.NodeID)]
+// issueCertificate renews the certificate of the calling arbiter.
+func (m *Manager) issueCertificate(_ context.Context, from transport.Peer, csr []byte) (peer.IssuedCertificate, error) {
+	caller, ok := m.State().Nodes[fsm.NodeID(from.NodeID)]
 	if !ok {
 		return peer.IssuedCertificate{}, rpc.Refusef("node %s is not a member of this cluster", from.NodeID)
 	}
-	return n.SignForArbiter(csr, from.NodeID, caller.Name)
+	return m.SignForArbiter(csr, from.NodeID, caller.Name)
 }
 
-func (n *Manager) SignForArbiter(csr []byte, id, name string) (out peer.IssuedCertificate, err error) {
-	err = n.Keeper.Hold(func() error {
-		ca, err := n.Dir.CA()
+func (m *Manager) SignForArbiter(csr []byte, id, name string) (out peer.IssuedCertificate, err error) {
+	err = m.Keeper.Hold(func() error {
+		ca, err := m.Dir.CA()
 		if err != nil {
 			return err
 		}
-		ca.NodeLifetime = n.Config.Certificates.Lifetime
+		ca.NodeLifetime = m.Config.Certificates.Lifetime
 		if out.Cert, err = ca.SignArbiterCSR(csr, id, name, time.Now()); err != nil {
 			return rpc.Refusef("certificate request: %v", err)
 		}
-		out.CAs, err = n.Dir.Trusted()
+		out.CAs, err = m.Dir.Trusted()
 		return err
 	})
 	return out, err
 }
 
-// askIssue implements certificates.Issue: it asks one node after the other.
-func (n *Manager) askIssue(ctx context.Context, csr []byte) (cert, cas []byte, err error) {
+// requestCertificate implements certificates.Issue. It asks one database node after the other.
+func (m *Manager) requestCertificate(ctx context.Context, csr []byte) (cert, cas []byte, err error) {
 	errs := []error{errors.New("no node with the CA's key answers")}
-	for _, to := range n.State().Servers() {
-		out, err := peer.IssueCertificate.Send(ctx, n.Router, to, csr)
+	for _, to := range m.State().Servers() {
+		out, err := peer.IssueCertificate.Send(ctx, m.Router, to, csr)
 		if err == nil {
 			return out.Cert, out.CAs, nil
 		}

@@ -44,18 +44,18 @@ type Env struct {
 var ErrNotLeader = &transport.Error{Code: transport.CodeNotLeader, Message: "this node is not the Raft leader"}
 
 // State returns this node's copy of the replicated state.
-func (n *Env) State() *fsm.State { return n.Consensus.State() }
+func (e *Env) State() *fsm.State { return e.Consensus.State() }
 
-func (n *Env) Group() fsm.GroupID { return fsm.GroupID(n.Config.Node.Group) }
+func (e *Env) Group() fsm.GroupID { return fsm.GroupID(e.Config.Node.Group) }
 
-func (n *Env) IsPrimary(s *fsm.State) bool {
-	g := s.Groups[n.Group()]
-	return g.Opened() && g.Lease.Holder == n.Self.NodeID
+func (e *Env) IsPrimary(s *fsm.State) bool {
+	g := s.Groups[e.Group()]
+	return g.Opened() && g.Lease.Holder == e.Self.NodeID
 }
 
-// LastSeen is how long ago each node was heard of, while this node leads.
-func (n *Env) LastSeen(s *fsm.State) map[fsm.NodeID]time.Duration {
-	l := n.Leading.Load()
+// LastSeen returns how long ago each node sent a keepalive. It returns nil unless this node is the Raft leader.
+func (e *Env) LastSeen(s *fsm.State) map[fsm.NodeID]time.Duration {
+	l := e.Leading.Load()
 	if l == nil {
 		return nil
 	}
@@ -68,24 +68,25 @@ func (n *Env) LastSeen(s *fsm.State) map[fsm.NodeID]time.Duration {
 	return out
 }
 
-// CatchUp returns once this node's state has been the newest at some time since the agent started. Until then it replays the Raft log.
-func (n *Env) CatchUp(ctx context.Context) error {
+// CatchUp waits until this node's copy of the state has been up to date at least once since the start. Until then the
+// node may still be replaying old entries of the Raft log.
+func (e *Env) CatchUp(ctx context.Context) error {
 	return admin.Poll(ctx, time.Second, func() (bool, error) {
-		if !n.caughtUp.Load() {
-			if _, err := n.Consensus.Read(ctx); err == nil {
-				n.caughtUp.Store(true)
+		if !e.caughtUp.Load() {
+			if _, err := e.Consensus.Read(ctx); err == nil {
+				e.caughtUp.Store(true)
 			}
 		}
-		return n.caughtUp.Load(), nil
+		return e.caughtUp.Load(), nil
 	})
 }
 
-// KnownPeers are the last known addresses of the other nodes.
-func (n *Env) KnownPeers() map[fsm.NodeID]string {
+// KnownPeers returns the peer addresses that this node saved last.
+func (e *Env) KnownPeers() map[fsm.NodeID]string {
 	out := map[fsm.NodeID]string{}
-	peers, err := n.Dir.Peers()
+	peers, err := e.Dir.Peers()
 	if err != nil {
-		n.Log.Warn("could not read the last known peers", "error", err)
+		e.Log.Warn("could not read the last known peers", "error", err)
 	}
 	for _, p := range peers {
 		out[p.ID] = p.Addr
@@ -93,17 +94,17 @@ func (n *Env) KnownPeers() map[fsm.NodeID]string {
 	return out
 }
 
-// LinkSecurity is how links to other servers prove themselves now.
-func (n *Env) LinkSecurity() fsm.LinkSecurity {
-	return n.State().Cluster.Settings.PostgresTLS
+// LinkSecurity returns how the PostgreSQL servers of the cluster currently authenticate to each other.
+func (e *Env) LinkSecurity() fsm.LinkSecurity {
+	return e.State().Cluster.Settings.PostgresTLS
 }
 
 // ClusterSize returns the number of nodes, or 0 while the node starts.
-func (n *Env) ClusterSize() int {
-	if !n.Opened.Load() {
+func (e *Env) ClusterSize() int {
+	if !e.Opened.Load() {
 		return 0
 	}
-	return len(n.State().Nodes)
+	return len(e.State().Nodes)
 }
 
 func PeersOf(s *fsm.State) []identity.Peer {

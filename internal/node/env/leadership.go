@@ -7,16 +7,16 @@ import (
 	"matriarch/fsm"
 )
 
-// Leadership is one term as internal/leader needs it.
+// Leadership is one term of this node as the Raft leader, with the methods that internal/leader needs.
 type Leadership struct{ consensus.Leadership }
 
-// Term rises for the life of the databases that it is written into: a restored control plane counts Raft's terms from the beginning, in
-// another incarnation. The first incarnation's are Raft's own.
+// Term returns the fencing token that is written into the databases. It increases even across a recovery of the control
+// plane, after which Raft counts its terms from the beginning. In the first incarnation it equals Raft's term.
 func (l Leadership) Term() uint64 {
-	return provenTerm(l.State().Cluster.Incarnation, l.Leadership.Term)
+	return fencingTerm(l.State().Cluster.Incarnation, l.Leadership.Term)
 }
 
-func provenTerm(incarnation, term uint64) uint64 { return (max(incarnation, 1)-1)<<40 | term }
+func fencingTerm(incarnation, term uint64) uint64 { return (max(incarnation, 1)-1)<<40 | term }
 
 func (l Leadership) Submit(ctx context.Context, c fsm.Command) (fsm.Result, error) {
 	return l.Propose(ctx, c)

@@ -29,61 +29,61 @@ import (
 type Port struct {
 	*env.Env
 
-	api     *api.Server
-	apiPort net.Listener
-	https   *tls.Config
-	page    *ui.Server // nil if api.ui is off
+	api      *api.Server
+	listener net.Listener
+	https    *tls.Config
+	page     *ui.Server // nil if api.ui is off
 }
 
 // Open opens the port, which Start then serves. own is the certificate for HTTPS if the configuration names none.
 func Open(e *env.Env, s admin.Node, metrics *obs.Metrics, own pgconf.KeyPair) (_ *Port, err error) {
 	n := &Port{Env: e}
-	n.apiPort, err = net.Listen("tcp", n.Config.API.Listen) //nolint:noctx // an address to listen on needs no waiting for
+	n.listener, err = net.Listen("tcp", n.Config.API.Listen) //nolint:noctx // an address to listen on needs no waiting for
 	if err != nil {
 		return nil, config.ListenError(err, "api.listen", n.Config.API.Listen)
 	}
 	access, err := apiAccess(n.Config)
 	if err != nil {
-		return nil, errors.Join(err, n.apiPort.Close())
+		return nil, errors.Join(err, n.listener.Close())
 	}
-	access.Revoked = n.revoked
+	access.Revoked = n.isRevoked
 	cfg := api.Config{Source: s, Metrics: metrics, Log: n.Log, Access: access}
-	n.https = apiTLS(n.Config.API, own, n.Log)
+	n.https = newTLSConfig(n.Config.API, own, n.Log)
 	page := n.Config.API.UI != "off"
 	switch {
 	case n.Config.API.HTTPS():
 		cfg.TLS = n.https
 	case page:
-		cfg.TLS = n.whileInvited()
+		cfg.TLS = n.tlsWhileInvited()
 	}
 	n.api = api.New(cfg)
 	if page {
-		n.openPage(s)
+		n.mountPage(s)
 	}
 	return n, nil
 }
 
 // HandleCalls registers the handler of admin.Page.
-func (n *Port) HandleCalls() { admin.Page.HandleFrom(n.Router, n.invite) }
+func (p *Port) HandleCalls() { admin.Page.HandleFrom(p.Router, p.invite) }
 
 // Start serves the port in goroutines of g until Close is called and ctx has ended.
-func (n *Port) Start(ctx context.Context, g *errgroup.Group) {
-	g.Go(func() error { return n.api.Serve(n.apiPort) })
-	if n.page != nil {
-		g.Go(func() error { return n.page.Run(ctx) })
+func (p *Port) Start(ctx context.Context, g *errgroup.Group) {
+	g.Go(func() error { return p.api.Serve(p.listener) })
+	if p.page != nil {
+		g.Go(func() error { return p.page.Run(ctx) })
 	}
 }
 
 // Close closes the port and its connections. It may be called more than once.
-func (n *Port) Close() error {
-	err := n.api.Close()
-	if closeErr := n.apiPort.Close(); !errors.Is(closeErr, net.ErrClosed) {
+func (p *Port) Close() error {
+	err := p.api.Close()
+	if closeErr := p.listener.Close(); !errors.Is(closeErr, net.ErrClosed) {
 		err = errors.Join(err, closeErr)
 	}
 	return err
 }
 
-// apiAccess is what the configuration says of the HTTP port.
+// apiAccess returns the access rules that the configuration sets for the port.
 func apiAccess(cfg config.Config) (api.Access, error) {
 	a := cfg.API
 	allow, err := api.ParseAllow(a.Allow)
@@ -96,8 +96,8 @@ func apiAccess(cfg config.Config) (api.Access, error) {
 	}, nil
 }
 
-// apiNames are the names by which this node may be asked: those that are configured, and the host's, short and full. Only /etc/hosts is asked
-// for the full one: a name server may be away when a node starts.
+// apiNames returns the host names that a request may address: the configured names, and the host's short and full name.
+// The full name is looked up only in /etc/hosts, because DNS may be unavailable when a node starts.
 func apiNames(cfg config.Config) []string {
 	names := append(credentials.ServerNames(cfg), cfg.API.Names...)
 	if host, _, err := net.SplitHostPort(cfg.API.Advertise); err == nil {
@@ -116,32 +116,32 @@ func apiNames(cfg config.Config) []string {
 	return names
 }
 
-// shortestToken keeps a token from being guessed.
-const shortestToken = 20
+// minTokenLength keeps a token from being guessed.
+const minTokenLength = 20
 
 func apiCredentials(a config.API) (c api.Credentials, err error) {
 	if a.TokenFile != "" {
-		if c.Token, err = secretOf(a.TokenFile); err != nil {
+		if c.Token, err = readSecret(a.TokenFile); err != nil {
 			return c, fmt.Errorf("api.token_file: %w", err)
 		}
-		if len(c.Token) < shortestToken {
-			return c, fmt.Errorf("api.token_file: the token has %d characters, at least %d are needed", len(c.Token), shortestToken)
+		if len(c.Token) < minTokenLength {
+			return c, fmt.Errorf("api.token_file: the token has %d characters, at least %d are needed", len(c.Token), minTokenLength)
 		}
 	}
 	if a.PasswordFile != "" {
 		c.User = a.Username
-		if c.Password, err = secretOf(a.PasswordFile); err != nil {
+		if c.Password, err = readSecret(a.PasswordFile); err != nil {
 			return c, fmt.Errorf("api.password_file: %w", err)
 		}
 	}
 	return c, nil
 }
 
-// mostSecret bounds files with keys, certificates and tokens, in bytes.
-const mostSecret = 4 << 20
+// maxSecretBytes bounds the files with keys, certificates and tokens.
+const maxSecretBytes = 4 << 20
 
-func secretOf(path string) (string, error) {
-	b, err := account.ReadConfigured(path, mostSecret)
+func readSecret(path string) (string, error) {
+	b, err := account.ReadConfigured(path, maxSecretBytes)
 	if err != nil {
 		return "", err
 	}
@@ -152,12 +152,13 @@ func secretOf(path string) (string, error) {
 	return s, nil
 }
 
-// revoked reports whether a certificate belongs to a node that was taken out for good, or to PostgreSQL, whose account is no operator. Where
-// api.client_ca_file is the cluster's own CA, nothing else would keep it from being a credential.
-func (n *Port) revoked(c *x509.Certificate) bool {
+// isRevoked reports whether a client certificate belongs to a removed node or to PostgreSQL, whose account is not an
+// operator. If api.client_ca_file is the cluster's own CA, nothing else keeps these certificates from being
+// credentials.
+func (p *Port) isRevoked(c *x509.Certificate) bool {
 	if pki.IsPostgresCertificate(c) {
 		return true
 	}
-	_, gone := n.State().Removed[fsm.NodeID(pki.NodeIDOf(c))]
+	_, gone := p.State().Removed[fsm.NodeID(pki.NodeIDOf(c))]
 	return gone
 }

@@ -17,29 +17,30 @@ import (
 	"matriarch/transport/pki"
 )
 
-// apiTLS reads its files again when they change; own is this node's server certificate.
-func apiTLS(a config.API, own pgconf.KeyPair, log *slog.Logger) *tls.Config {
+// newTLSConfig returns a configuration that reloads its files when they change. own is this node's server certificate.
+func newTLSConfig(a config.API, own pgconf.KeyPair, log *slog.Logger) *tls.Config {
 	if a.CertFile != "" {
 		own = pgconf.KeyPair{Cert: a.CertFile, Key: a.KeyFile}
 	}
-	f := &apiFiles{pair: own, ca: a.ClientCAFile, log: log}
+	f := &tlsFiles{pair: own, ca: a.ClientCAFile, log: log}
 	return &tls.Config{MinVersion: tls.VersionTLS12, GetConfigForClient: func(*tls.ClientHelloInfo) (*tls.Config, error) { return f.current() }}
 }
 
-// apiFiles are the files behind the HTTPS port, looked at in each handshake. What is wrong is refused and logged, and what was in use
-// before stays. Only an expired certificate without a better one is shown all the same: its clients then know what is the matter.
-type apiFiles struct {
+// tlsFiles holds the certificate files of the port, and checks them in each handshake. Invalid files are logged, and
+// the previous ones stay in use. If there are no previous ones, an expired certificate is used anyway, so that clients
+// can see the cause.
+type tlsFiles struct {
 	pair pgconf.KeyPair
 	ca   string
 	log  *slog.Logger
 
-	mu    sync.Mutex
-	of    [3]time.Time // when they were last changed
-	bad   bool         // they were refused, and that was said
-	ready *tls.Config
+	mu        sync.Mutex
+	modTimes  [3]time.Time // of the certificate, the key and the CA file
+	isRefused bool         // The files were refused, and the refusal was logged.
+	inUse     *tls.Config
 }
 
-func (f *apiFiles) current() (*tls.Config, error) {
+func (f *tlsFiles) current() (*tls.Config, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	var now [3]time.Time
@@ -48,28 +49,28 @@ func (f *apiFiles) current() (*tls.Config, error) {
 			now[i] = st.ModTime()
 		}
 	}
-	if f.ready != nil && now == f.of && !f.bad {
-		return f.ready, nil
+	if f.inUse != nil && now == f.modTimes && !f.isRefused {
+		return f.inUse, nil
 	}
 	cfg, expired, err := f.load()
 	bad := errors.Join(err, expired)
-	if bad != nil && (!f.bad || now != f.of) {
+	if bad != nil && (!f.isRefused || now != f.modTimes) {
 		f.log.Warn("certificate of the HTTP port refused, the previous one stays in use", "error", bad)
 	}
-	f.of, f.bad = now, bad != nil
+	f.modTimes, f.isRefused = now, bad != nil
 	switch {
-	case bad == nil, err == nil && f.ready == nil:
-		f.ready = cfg
-	case f.ready == nil:
+	case bad == nil, err == nil && f.inUse == nil:
+		f.inUse = cfg
+	case f.inUse == nil:
 		return nil, err
 	}
-	return f.ready, nil
+	return f.inUse, nil
 }
 
-// load reads the files; expired says why what they hold should not be used.
-func (f *apiFiles) load() (cfg *tls.Config, expired, err error) {
-	cert, err1 := account.ReadConfigured(f.pair.Cert, mostSecret)
-	key, err2 := account.ReadConfigured(f.pair.Key, mostSecret)
+// load reads the files. expired is not nil if the certificate is outside its validity period.
+func (f *tlsFiles) load() (cfg *tls.Config, expired, err error) {
+	cert, err1 := account.ReadConfigured(f.pair.Cert, maxSecretBytes)
+	key, err2 := account.ReadConfigured(f.pair.Key, maxSecretBytes)
 	pair, err := tls.X509KeyPair(cert, key)
 	if err = cmp.Or(err1, err2, err); err != nil {
 		return nil, nil, fmt.Errorf("load the certificate of the HTTP port: %w", err)
@@ -81,7 +82,7 @@ func (f *apiFiles) load() (cfg *tls.Config, expired, err error) {
 	if f.ca == "" {
 		return cfg, expired, nil
 	}
-	b, err := account.ReadConfigured(f.ca, mostSecret)
+	b, err := account.ReadConfigured(f.ca, maxSecretBytes)
 	if err != nil {
 		return nil, nil, fmt.Errorf("load api.client_ca_file: %w", err)
 	}

@@ -38,7 +38,7 @@ func TestAPIFiles(t *testing.T) {
 	var log bytes.Buffer
 	var served *tls.Config
 	at := time.Now().Add(-time.Hour)
-	start := func() { served = apiTLS(cfg, pgconf.KeyPair{}, slog.New(slog.NewTextHandler(&log, nil))) }
+	start := func() { served = newTLSConfig(cfg, pgconf.KeyPair{}, slog.New(slog.NewTextHandler(&log, nil))) }
 	for _, r := range []struct {
 		name           string
 		restart        bool

@@ -29,17 +29,17 @@ type Common struct {
 
 func (n *Common) handleCommonCalls(node admin.Node) {
 	admin.Serve(n.Router, node)
-	admin.Support.Handle(n.Router, rpc.NoRequest(n.support))
+	admin.Support.Handle(n.Router, rpc.NoRequest(n.collectSupportFiles))
 	admin.Reload.Handle(n.Router, rpc.NoAnswer(n.reload))
 	admin.TransferLeader.Handle(n.Router, func(_ context.Context, to fsm.NodeID) (fsm.NodeID, error) {
 		return n.Consensus.TransferLeader(to)
 	})
 }
 
-// began is when this program did: a reload begins it anew.
-var began = time.Now()
+// startedAt is when this program started. A reload resets it.
+var startedAt = time.Now()
 
-// baseStatus is what every node knows, with a PostgreSQL or without.
+// baseStatus returns the part of the status that does not depend on PostgreSQL.
 func (n *Common) baseStatus() view.Status {
 	raft := n.Consensus.Status()
 	var logLoss map[string]string
@@ -48,7 +48,7 @@ func (n *Common) baseStatus() view.Status {
 	}
 	return view.Status{
 		Superseded: n.Member.Superseded(), LogLoss: logLoss,
-		Node: n.Self.NodeID, Name: n.Self.Name, Version: version.Number, At: time.Now(), Began: began, State: n.State(),
+		Node: n.Self.NodeID, Name: n.Self.Name, Version: version.Number, At: time.Now(), Began: startedAt, State: n.State(),
 		Raft: view.Raft{
 			Leader: raft.Leader, Leads: raft.Leading, State: raftState(raft.Leading, raft.Leader), Term: raft.Term, Applied: raft.Applied,
 			Commit: raft.Commit, Suffrage: raft.Suffrage, LastContact: raft.LastContact, SlowestTick: raft.SlowestTick,
@@ -81,8 +81,8 @@ func (n *Common) reload(context.Context, rpc.None) error {
 	return syscall.Kill(os.Getpid(), syscall.SIGHUP)
 }
 
-// support answers another host's support-bundle. Secrets are taken out before anything leaves this host.
-func (n *Common) support(ctx context.Context) (map[string]string, error) {
+// collectSupportFiles answers admin.Support. It removes all secrets before the files leave this host.
+func (n *Common) collectSupportFiles(ctx context.Context) (map[string]string, error) {
 	secrets, err := bundle.HostSecrets(n.Config)
 	if err != nil {
 		return nil, err

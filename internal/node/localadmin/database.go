@@ -39,7 +39,7 @@ type DatabaseNode struct {
 	Shards   *shardguard.Guard
 	Proxy    *routing.Proxy // nil without a proxy
 
-	onsets atomic.Pointer[map[string]time.Time] // when each problem began
+	problemStarts atomic.Pointer[map[string]time.Time] // when each problem began
 }
 
 // HandleCalls registers the handlers of the operators' calls, except those that a part of the node registers itself.
@@ -50,7 +50,7 @@ func (n *DatabaseNode) HandleCalls() {
 		return rpc.None{}, n.Agent.Restart(ctx)
 	})
 	admin.Reinit.Handle(r, rpc.NoAnswer(n.reinit))
-	admin.UnloggedTables.Handle(r, rpc.NoRequest(n.unloggedTables))
+	admin.UnloggedTables.Handle(r, rpc.NoRequest(n.listUnloggedTables))
 	admin.ValidateParameters.Handle(r, n.validateParameters)
 	admin.LocalParameters.Handle(r, func(context.Context, rpc.None) (fsm.Parameters, error) {
 		return postgres.OwnParameters(n.Config.PostgreSQL), nil
@@ -77,7 +77,7 @@ func (n *DatabaseNode) Status(context.Context) view.Status {
 	if b := n.Backups.Progress(); b != nil {
 		st.Backup, st.Progress = b.String(), *b
 	}
-	if began := n.onsets.Load(); began != nil {
+	if began := n.problemStarts.Load(); began != nil {
 		st.Onsets = *began
 	}
 	waits := n.Backups.Archiver.Behind()
@@ -120,7 +120,7 @@ func (n *DatabaseNode) Submit(ctx context.Context, c fsm.Command) (fsm.Result, e
 	return n.Consensus.Submit(ctx, c)
 }
 
-func (n *DatabaseNode) unloggedTables(ctx context.Context) ([]unlogged.Table, error) {
+func (n *DatabaseNode) listUnloggedTables(ctx context.Context) ([]unlogged.Table, error) {
 	if !n.PG.Host.HasData() {
 		return nil, errors.New("this node has no data directory")
 	}
@@ -134,7 +134,7 @@ func (n *DatabaseNode) validateParameters(ctx context.Context, p fsm.Parameters)
 	return n.PG.Validator.ValidateParameters(ctx, postgres.GivenBy(p))
 }
 
-// reinit answers admin.Reinit. What takes time to look at is looked at before the node's loop is asked.
+// reinit answers admin.Reinit. The slow checks run here, so that they do not block the agent's loop.
 func (n *DatabaseNode) reinit(ctx context.Context, r admin.ReinitRequest) error {
 	src, err := agent.ResolveCloneSource(n.State(), n.Self.NodeID, r.From)
 	if err != nil {

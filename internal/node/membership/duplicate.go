@@ -19,8 +19,8 @@ var ErrDuplicate = errors.New("this host is a copy of a running node")
 // processID distinguishes this process from other processes that have the same node certificate.
 var processID = rand.Text()
 
-func (n *Member) identify(_ context.Context, from transport.Peer, _ struct{}) (peer.Identity, error) {
-	return peer.Identity{Process: processID, CallerAddress: n.State().Nodes[fsm.NodeID(from.NodeID)].Peer}, nil
+func (m *Member) identify(_ context.Context, from transport.Peer, _ struct{}) (peer.Identity, error) {
+	return peer.Identity{Process: processID, CallerAddress: m.State().Nodes[fsm.NodeID(from.NodeID)].Peer}, nil
 }
 
 func askIdentity(ctx context.Context, client *transport.Client, id fsm.NodeID, addr string) (peer.Identity, error) {
@@ -29,36 +29,36 @@ func askIdentity(ctx context.Context, client *transport.Client, id fsm.NodeID, a
 
 // checkNotDuplicate returns ErrDuplicate if another process answers as this node at addr, which is the address that the
 // cluster has for this node. If no process answers there, the node has moved.
-func (n *Member) checkNotDuplicate(ctx context.Context, client *transport.Client, addr string) error {
-	if addr == "" || addr == n.Config.Listen { // The advertised address proves nothing: a copy has the same one.
+func (m *Member) checkNotDuplicate(ctx context.Context, client *transport.Client, addr string) error {
+	if addr == "" || addr == m.Config.Listen { // The advertised address proves nothing: a copy has the same one.
 		return nil
 	}
-	if answer, err := askIdentity(ctx, client, n.Self.NodeID, addr); err == nil && answer.Process != processID {
+	if answer, err := askIdentity(ctx, client, m.Self.NodeID, addr); err == nil && answer.Process != processID {
 		return fmt.Errorf("%w: node %s (id %s) is already alive at another address, %s. To add this host as a new "+
 			"node, put %s and its configuration file aside, and run 'matriarch join' with another name. "+
-			"To move the node here, stop it at %[4]s first", ErrDuplicate, n.Self.Name, n.Self.NodeID, addr, n.Dir)
+			"To move the node here, stop it at %[4]s first", ErrDuplicate, m.Self.Name, m.Self.NodeID, addr, m.Dir)
 	}
 	return nil
 }
 
 // CheckNotDuplicateAtStart runs before the node opens its Raft log or starts PostgreSQL, so that a copy neither votes
 // nor confirms commits beside the original.
-func (n *Member) CheckNotDuplicateAtStart(ctx context.Context) error {
-	identity, err := n.Dir.TLS()
+func (m *Member) CheckNotDuplicateAtStart(ctx context.Context) error {
+	identity, err := m.Dir.TLS()
 	if err != nil {
 		return err
 	}
-	network := transport.TCP{Source: transport.SourceOf(n.Config.Listen)}
+	network := transport.TCP{Source: transport.SourceOf(m.Config.Listen)}
 	client := transport.NewClient(&transport.Dialer{Network: network, Identity: identity})
 	defer client.Close()
-	return n.checkNotDuplicate(ctx, client, n.KnownPeers()[n.Self.NodeID])
+	return m.checkNotDuplicate(ctx, client, m.KnownPeers()[m.Self.NodeID])
 }
 
 // WatchForDuplicate returns ErrDuplicate if the cluster knows this node under another address at which it is alive.
 // The check at the start misses that if the other process was unreachable then, or has moved. The Raft leader
 // replicates to only one of the two processes, so the process that hears no leader asks the other nodes.
-func (n *Member) WatchForDuplicate(ctx context.Context) error {
-	ticker := time.NewTicker(askEvery)
+func (m *Member) WatchForDuplicate(ctx context.Context) error {
+	ticker := time.NewTicker(askInterval)
 	defer ticker.Stop()
 	for {
 		select {
@@ -66,23 +66,23 @@ func (n *Member) WatchForDuplicate(ctx context.Context) error {
 			return nil
 		case <-ticker.C:
 		}
-		addr := n.State().Nodes[n.Self.NodeID].Peer
-		if silence := n.Consensus.Status().LastContact; silence < 0 || silence >= longSilence {
-			addr = n.askOwnAddress(ctx)
+		addr := m.State().Nodes[m.Self.NodeID].Peer
+		if silence := m.Consensus.Status().LastContact; silence < 0 || silence >= maxLeaderSilence {
+			addr = m.askOwnAddress(ctx)
 		}
-		if err := n.checkNotDuplicate(ctx, n.Client, addr); err != nil {
+		if err := m.checkNotDuplicate(ctx, m.Client, addr); err != nil {
 			return err
 		}
 	}
 }
 
 // askOwnAddress returns the address of this node according to the first peer that answers, or an empty string.
-func (n *Member) askOwnAddress(ctx context.Context) string {
-	for id, addr := range n.KnownPeers() {
-		if id == n.Self.NodeID {
+func (m *Member) askOwnAddress(ctx context.Context) string {
+	for id, addr := range m.KnownPeers() {
+		if id == m.Self.NodeID {
 			continue
 		}
-		if answer, err := askIdentity(ctx, n.Client, id, addr); err == nil {
+		if answer, err := askIdentity(ctx, m.Client, id, addr); err == nil {
 			return answer.CallerAddress
 		}
 	}

@@ -9,15 +9,15 @@ import (
 )
 
 // Superseded returns nil unless a newer incarnation has replaced this node's cluster.
-func (n *Member) Superseded() *fsm.Superseded { return n.superseded.Load() }
+func (m *Member) Superseded() *fsm.Superseded { return m.superseded.Load() }
 
 // OnNewerIncarnation is called when a handshake has shown a node of a newer incarnation. It must not block.
-func (n *Member) OnNewerIncarnation(peer transport.Peer, incarnation uint64) {
-	if !n.Opened.Load() {
+func (m *Member) OnNewerIncarnation(peer transport.Peer, incarnation uint64) {
+	if !m.Opened.Load() {
 		return // Both sides keep dialing, so another handshake follows.
 	}
-	if member, ok := maySupersede(n.Consensus.NewestState(), fsm.NodeID(peer.NodeID)); ok {
-		n.Supersede(fsm.Superseded{Incarnation: incarnation, Node: member.Name, Address: member.Peer, ID: member.ID})
+	if member, ok := maySupersede(m.Consensus.NewestState(), fsm.NodeID(peer.NodeID)); ok {
+		m.Supersede(fsm.Superseded{Incarnation: incarnation, Node: member.Name, Address: member.Peer, ID: member.ID})
 	}
 }
 
@@ -29,46 +29,46 @@ func maySupersede(s *fsm.State, id fsm.NodeID) (fsm.Node, bool) {
 }
 
 // Supersede takes this node out of service, if the incarnation is newer than its own. It does not block.
-func (n *Member) Supersede(by fsm.Superseded) {
-	if by.Incarnation <= n.Self.Incarnation {
+func (m *Member) Supersede(by fsm.Superseded) {
+	if by.Incarnation <= m.Self.Incarnation {
 		return
 	}
-	if err := by.Validate(n.Self.Incarnation); err != nil {
-		n.Log.Warn("ignoring an invalid claim of a newer incarnation", "error", err)
-	} else if n.superseded.CompareAndSwap(nil, &by) {
-		close(n.supersededSet)
+	if err := by.Validate(m.Self.Incarnation); err != nil {
+		m.Log.Warn("ignoring an invalid claim of a newer incarnation", "error", err)
+	} else if m.superseded.CompareAndSwap(nil, &by) {
+		close(m.supersededSet)
 	}
 }
 
-// LoadSuperseded restores what an earlier run has learned. The agent must know it before its first decision.
-func (n *Member) LoadSuperseded() error {
-	by, err := n.Dir.Superseded()
-	n.Supersede(by)
+// LoadSuperseded reads from disk whether the node is superseded. The agent must know that before its first decision.
+func (m *Member) LoadSuperseded() error {
+	by, err := m.Dir.Superseded()
+	m.Supersede(by)
 	return err
 }
 
 // RetireWhenSuperseded waits until the node is superseded. It then records that on disk and in the Raft log, from which
 // the nodes that cannot reach the newer incarnation learn of it. The agent stops PostgreSQL by itself.
-func (n *Member) RetireWhenSuperseded(ctx context.Context) error {
+func (m *Member) RetireWhenSuperseded(ctx context.Context) error {
 	select {
 	case <-ctx.Done():
 		return nil
-	case <-n.supersededSet:
+	case <-m.supersededSet:
 	}
-	by := *n.superseded.Load()
-	if err := n.Dir.SaveSuperseded(by); err != nil {
-		n.Log.Error("could not record that this node is superseded", "error", err)
+	by := *m.superseded.Load()
+	if err := m.Dir.SaveSuperseded(by); err != nil {
+		m.Log.Error("could not record that this node is superseded", "error", err)
 	}
-	n.Log.Error("'matriarch recover' has replaced this cluster: this node runs no PostgreSQL until it has joined again",
-		"incarnation", n.Self.Incarnation, "newer_incarnation", by.Incarnation, "hint", view.RejoinHint(by))
-	if n.Config.Node.Arbiter {
+	m.Log.Error("'matriarch recover' has replaced this cluster: this node runs no PostgreSQL until it has joined again",
+		"incarnation", m.Self.Incarnation, "newer_incarnation", by.Incarnation, "hint", view.RejoinHint(by))
+	if m.Config.Node.Arbiter {
 		return nil
 	}
 	// Submit retries until a leader has answered, and fails only when the node stops.
-	if res, err := n.Consensus.Submit(ctx, by); err != nil {
-		n.Log.Warn("could not revoke the leases of the replaced cluster", "error", err)
+	if res, err := m.Consensus.Submit(ctx, by); err != nil {
+		m.Log.Warn("could not revoke the leases of the replaced cluster", "error", err)
 	} else if !res.OK {
-		n.Log.Warn("could not revoke the leases of the replaced cluster", "reason", res.Reason)
+		m.Log.Warn("could not revoke the leases of the replaced cluster", "reason", res.Reason)
 	}
 	return nil
 }

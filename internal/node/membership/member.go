@@ -32,94 +32,95 @@ func New(e *env.Env) *Member {
 }
 
 // HandleCalls registers the handlers of the calls about membership.
-func (n *Member) HandleCalls() {
-	peer.WasRemoved.HandleFrom(n.Router, n.tellRemoved)
-	peer.Identify.HandleFrom(n.Router, n.identify)
+func (m *Member) HandleCalls() {
+	peer.WasRemoved.HandleFrom(m.Router, m.answerWasRemoved)
+	peer.Identify.HandleFrom(m.Router, m.identify)
 }
 
 // AnnounceLeaving tags this node as nosync until its next start.
-func (n *Member) AnnounceLeaving() {
-	n.leaving.Store(true)
-	n.Refresh()
+func (m *Member) AnnounceLeaving() {
+	m.leaving.Store(true)
+	m.Refresh()
 }
 
-// Refresh has KeepPeers look again.
-func (n *Member) Refresh() {
+// Refresh wakes KeepPeers. It does not block.
+func (m *Member) Refresh() {
 	select {
-	case n.changed <- struct{}{}:
+	case m.changed <- struct{}{}:
 	default:
 	}
 }
 
-// KeepPeers keeps the list of first contacts fresh, and tells the cluster what this node's configuration says of it.
-func (n *Member) KeepPeers(ctx context.Context) error {
+// KeepPeers saves the addresses of the peers and announces this node's configuration after each Refresh, until ctx
+// ends.
+func (m *Member) KeepPeers(ctx context.Context) error {
 	for {
 		select {
 		case <-ctx.Done():
 			return nil
-		case <-n.changed:
+		case <-m.changed:
 		}
-		s := n.State()
+		s := m.State()
 		if peers := env.PeersOf(s); len(peers) > 0 {
-			if err := n.Dir.SavePeers(peers); err != nil {
-				n.Log.Warn("could not save the known peers", "error", err)
+			if err := m.Dir.SavePeers(peers); err != nil {
+				m.Log.Warn("could not save the known peers", "error", err)
 			}
 		}
-		n.announceSelf(ctx, s)
+		m.announceSelf(ctx, s)
 	}
 }
 
-// AnnounceStart tells what the configuration says as soon as the newest state can be read. What an older one says is not enough: this
-// node's last run may have changed that at its end.
-func (n *Member) AnnounceStart(ctx context.Context) error {
+// AnnounceStart announces this node's configuration as soon as the newest state can be read. An older state is not
+// enough, because the node's previous run may have changed its entry while it stopped.
+func (m *Member) AnnounceStart(ctx context.Context) error {
 	for told := false; !told; {
-		s, err := n.Consensus.Read(ctx)
-		told = err != nil || n.announceSelf(ctx, s) // an error: ctx has ended
+		s, err := m.Consensus.Read(ctx)
+		told = err != nil || m.announceSelf(ctx, s) // An error means that ctx has ended.
 	}
 	return nil
 }
 
 // describeSelf returns what the replicated state should record about this node.
-func (n *Member) describeSelf(ctx context.Context) fsm.Node {
-	self := identity.Member(n.Config, n.Self.NodeID)
+func (m *Member) describeSelf(ctx context.Context) fsm.Node {
+	self := identity.Member(m.Config, m.Self.NodeID)
 	if self.Arbiter() {
 		return self
 	}
-	self.Proxy = postgres.DescribeProxy(ctx, n.Config)
-	if secret, err := n.Dir.Secret(identity.Superuser); err != nil {
-		n.Log.Warn("this node's settings cannot be compared with those of other nodes", "error", err)
+	self.Proxy = postgres.DescribeProxy(ctx, m.Config)
+	if secret, err := m.Dir.Secret(identity.Superuser); err != nil {
+		m.Log.Warn("this node's settings cannot be compared with those of other nodes", "error", err)
 	} else {
-		self.Settings, self.SettingsKey = identity.DigestSettings(n.Config.PostgreSQL, secret)
+		self.Settings, self.SettingsKey = identity.DigestSettings(m.Config.PostgreSQL, secret)
 	}
 	return self
 }
 
-// announceSelf proposes what the configuration says of this node, if the state says otherwise. It answers false if no
-// answer came in time.
-func (n *Member) announceSelf(ctx context.Context, s *fsm.State) bool {
-	have, ok := s.Nodes[n.Self.NodeID]
+// announceSelf proposes this node's entry if the state differs from the configuration. It returns false if no answer
+// came in time.
+func (m *Member) announceSelf(ctx context.Context, s *fsm.State) bool {
+	have, ok := s.Nodes[m.Self.NodeID]
 	if !ok {
 		return true
 	}
-	want := fsm.Known(n.describeSelf(ctx), s.Cluster.Gate)
+	want := fsm.Known(m.describeSelf(ctx), s.Cluster.Gate)
 	want.Joined, want.Report = have.Joined, have.Report
-	want.Tags.NoSync = want.Tags.NoSync || n.leaving.Load()
-	if sameNode(have, want) {
+	want.Tags.NoSync = want.Tags.NoSync || m.leaving.Load()
+	if isSameNode(have, want) {
 		return true
 	}
-	if n.checkNotDuplicate(ctx, n.Client, have.Peer) != nil {
+	if m.checkNotDuplicate(ctx, m.Client, have.Peer) != nil {
 		return true // The address stays with the original, and WatchForDuplicate ends this process.
 	}
 	pctx, cancel := context.WithTimeout(ctx, 10*time.Second)
 	defer cancel()
-	res, err := n.Consensus.Submit(pctx, fsm.NodePut{Node: want})
+	res, err := m.Consensus.Submit(pctx, fsm.NodePut{Node: want})
 	if err != nil || !res.OK {
-		n.Log.Warn("the cluster refused this node's configuration", "reason", res.Reason, "error", err)
+		m.Log.Warn("the cluster refused this node's configuration", "reason", res.Reason, "error", err)
 	}
 	return !errors.Is(err, consensus.ErrNoLeader) && !errors.Is(err, consensus.ErrUnknownOutcome)
 }
 
-func sameNode(a, b fsm.Node) bool {
+func isSameNode(a, b fsm.Node) bool {
 	if len(a.Tags.User) == 0 && len(b.Tags.User) == 0 {
 		a.Tags.User, b.Tags.User = nil, nil
 	}

@@ -10,21 +10,21 @@ import (
 	"matriarch/transport"
 )
 
-// tellRemoved answers a node whether it was taken out for good. Once true that stays true, so that any copy of the state will do.
-func (n *Member) tellRemoved(_ context.Context, from transport.Peer, _ struct{}) (bool, error) {
-	_, gone := n.State().Removed[fsm.NodeID(from.NodeID)]
+// answerWasRemoved handles peer.WasRemoved. A removal is permanent, so any copy of the state that has it is right.
+func (m *Member) answerWasRemoved(_ context.Context, from transport.Peer, _ struct{}) (bool, error) {
+	_, gone := m.State().Removed[fsm.NodeID(from.NodeID)]
 	return gone, nil
 }
 
 const (
-	askEvery    = 2 * time.Second  // how often a node without a leader asks whether it was removed
-	longSilence = 10 * time.Second // of a leader, who may have sent a last word to a node that was just removed
+	askInterval      = 2 * time.Second  // how often a node without a leader asks its peers
+	maxLeaderSilence = 10 * time.Second // A leader may still have contacted a node shortly after its removal.
 )
 
-// WatchForRemoval asks the nodes known from before while no leader is heard of: a node that was removed while it was away has a copy of the state from
-// before.
-func (n *Member) WatchForRemoval(ctx context.Context, onRemoved func()) error {
-	t := time.NewTicker(askEvery)
+// WatchForRemoval asks the known peers whether this node was removed, while the node has no contact with a Raft leader.
+// A node that was removed while it was down has a copy of the state that does not show the removal.
+func (m *Member) WatchForRemoval(ctx context.Context, onRemoved func()) error {
+	t := time.NewTicker(askInterval)
 	defer t.Stop()
 	for {
 		select {
@@ -32,12 +32,12 @@ func (n *Member) WatchForRemoval(ctx context.Context, onRemoved func()) error {
 			return nil
 		case <-t.C:
 		}
-		heard := n.Consensus.Status().LastContact
-		if _, member := n.State().Nodes[n.Self.NodeID]; member && heard >= 0 && heard < longSilence {
+		heard := m.Consensus.Status().LastContact
+		if _, member := m.State().Nodes[m.Self.NodeID]; member && heard >= 0 && heard < maxLeaderSilence {
 			continue
 		}
-		for id, addr := range n.KnownPeers() {
-			if id != n.Self.NodeID && n.removedBy(ctx, id, addr) {
+		for id, addr := range m.KnownPeers() {
+			if id != m.Self.NodeID && m.askWasRemoved(ctx, id, addr) {
 				onRemoved()
 				return nil
 			}
@@ -45,7 +45,7 @@ func (n *Member) WatchForRemoval(ctx context.Context, onRemoved func()) error {
 	}
 }
 
-func (n *Member) removedBy(ctx context.Context, id fsm.NodeID, addr string) bool {
-	isRemoved, err := peer.WasRemoved.Send(ctx, n.Router, fsm.Node{ID: id, Peer: addr}, rpc.None{})
+func (m *Member) askWasRemoved(ctx context.Context, id fsm.NodeID, addr string) bool {
+	isRemoved, err := peer.WasRemoved.Send(ctx, m.Router, fsm.Node{ID: id, Peer: addr}, rpc.None{})
 	return err == nil && isRemoved
 }

@@ -28,38 +28,41 @@ type Prober struct {
 
 const (
 	probeTimeout = 500 * time.Millisecond
-	// quiet is how long a walreceiver must have heard nothing for its primary to be suspected. An idle primary speaks less often:
-	// then the port decides.
-	quiet = 500 * time.Millisecond
-	// stall is how late a host may be for its own clock before it cannot tell whether others were.
-	stall = 100 * time.Millisecond
+	// maxReceiverSilence is how recent the WAL receiver's last message must be to prove that the primary is alive. An
+	// idle primary sends messages less often, and then its port decides.
+	maxReceiverSilence = 500 * time.Millisecond
+	// maxStall is by how much this host may overrun the timeout. A host that stalled longer cannot tell whether the
+	// primary was slow.
+	maxStall = 100 * time.Millisecond
 )
 
-// Probe looks whether the primary that this node follows lives: its port is opened and asked something that only a living
-// postmaster can answer, and the walreceiver knows when it last heard of it.
-func (n *Prober) Probe(ctx context.Context, primary fsm.NodeID) (decide.Probe, error) {
-	p, known := n.State().Nodes[primary]
+// Probe checks whether a primary is alive. It sends a request to the primary's port that only a running postmaster can
+// answer, and reads when the local WAL receiver last got a message.
+func (pr *Prober) Probe(ctx context.Context, primary fsm.NodeID) (decide.Probe, error) {
+	p, known := pr.State().Nodes[primary]
 	if !known {
 		return decide.Probe{}, errors.New("probe the primary: it is not a node of this cluster")
 	}
-	port := func(ctx context.Context) error { return answers(ctx, n.Config.Listen, p.Postgres) }
-	return witness(ctx, port, func(ctx context.Context) (ago time.Duration, streams bool) {
-		rec := n.PG.Monitor.Observe(ctx).Receiver
-		if rec == nil || strings.HasPrefix(rec.SlotName, pgconf.RelayPrefix) { // a relay also speaks when the primary is dead
+	port := func(ctx context.Context) error { return sendSSLRequest(ctx, pr.Config.Listen, p.Postgres) }
+	return checkPrimary(ctx, port, func(ctx context.Context) (ago time.Duration, streams bool) {
+		rec := pr.PG.Monitor.Observe(ctx).Receiver
+		// A relay sends messages even if the primary is dead.
+		if rec == nil || strings.HasPrefix(rec.SlotName, pgconf.RelayPrefix) {
 			return 0, false
 		}
 		return rec.LastMsgAge, true
 	})
 }
 
-// witness asks port and walreceiver at the same time: a server of one's own that is slow to tell must not take the port's time.
-func witness(ctx context.Context, port func(context.Context) error, heard func(context.Context) (time.Duration, bool)) (decide.Probe, error) {
+// checkPrimary asks the port and the WAL receiver concurrently, so that a slow local server cannot use up the port's
+// time.
+func checkPrimary(ctx context.Context, port func(context.Context) error, heard func(context.Context) (time.Duration, bool)) (decide.Probe, error) {
 	began := time.Now()
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
-	alive := make(chan string, 1) // empty: not by the walreceiver
+	alive := make(chan string, 1) // closed without a value if the WAL receiver proves nothing
 	go func() {
-		if ago, streams := heard(ctx); streams && ago < quiet {
+		if ago, streams := heard(ctx); streams && ago < maxReceiverSilence {
 			alive <- fmt.Sprintf("heard from it %d ms ago", ago.Milliseconds())
 		}
 		close(alive)
@@ -72,7 +75,7 @@ func witness(ctx context.Context, port func(context.Context) error, heard func(c
 	select {
 	case text = <-alive:
 	case <-ctx.Done():
-		select { // what is known counts, however late the port was
+		select { // The WAL receiver's evidence counts even if the port used up the time.
 		case text = <-alive:
 		default:
 		}
@@ -80,14 +83,14 @@ func witness(ctx context.Context, port func(context.Context) error, heard func(c
 	if text != "" {
 		return decide.Probe{Text: text}, nil
 	}
-	if late := time.Since(began) - probeTimeout; late > stall {
+	if late := time.Since(began) - probeTimeout; late > maxStall {
 		return decide.Probe{}, fmt.Errorf("probe the primary: this host stood still for %d ms and cannot tell", late.Milliseconds())
 	}
-	return decide.Probe{Dead: true, Closed: errors.Is(err, syscall.ECONNREFUSED), Text: "its port: " + shortly(err)}, nil
+	return decide.Probe{Dead: true, Closed: errors.Is(err, syscall.ECONNREFUSED), Text: "its port: " + describeNetError(err)}, nil
 }
 
-// answers sends PostgreSQL's question for encryption, which a postmaster's child answers with one byte.
-func answers(ctx context.Context, from, addr string) error {
+// sendSSLRequest sends an SSLRequest message, which a PostgreSQL backend answers with one byte.
+func sendSSLRequest(ctx context.Context, from, addr string) error {
 	var d net.Dialer
 	if ip := transport.SourceOf(from); ip != nil {
 		d.LocalAddr = &net.TCPAddr{IP: ip}
@@ -110,8 +113,8 @@ func answers(ctx context.Context, from, addr string) error {
 	return nil
 }
 
-// shortly says what is wrong without the addresses, which the reader knows.
-func shortly(err error) string {
+// describeNetError returns the text of an error without the addresses, which the reader knows.
+func describeNetError(err error) string {
 	if errors.Is(err, context.DeadlineExceeded) || errors.Is(err, os.ErrDeadlineExceeded) {
 		return fmt.Sprintf("no answer within %d ms", probeTimeout.Milliseconds())
 	}

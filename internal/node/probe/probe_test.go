@@ -13,7 +13,7 @@ import (
 func TestWitness(t *testing.T) {
 	refused := func(context.Context) error { return errors.New("connection refused") }
 	silent := func(ctx context.Context) error { <-ctx.Done(); return ctx.Err() }
-	stuck := func(context.Context) error { time.Sleep(probeTimeout + 2*stall); return context.DeadlineExceeded }
+	stuck := func(context.Context) error { time.Sleep(probeTimeout + 2*maxStall); return context.DeadlineExceeded }
 	ago := func(d time.Duration) func(context.Context) (time.Duration, bool) {
 		return func(context.Context) (time.Duration, bool) { return d, true }
 	}
@@ -28,19 +28,19 @@ func TestWitness(t *testing.T) {
 	}{
 		{"answers", func(context.Context) error { return nil }, nothing, false, "its port answers", 0},
 		{"answers, own server slow", func(context.Context) error { time.Sleep(probeTimeout - 1); return nil }, slowly(nothing), false, "its port answers", probeTimeout - 1},
-		{"refuses, but streams", refused, ago(quiet - 1), false, "heard from it 499 ms ago", 0},
-		{"refuses, heard of long ago", refused, ago(quiet), true, "its port: connection refused", 0},
+		{"refuses, but streams", refused, ago(maxReceiverSilence - 1), false, "heard from it 499 ms ago", 0},
+		{"refuses, heard of long ago", refused, ago(maxReceiverSilence), true, "its port: connection refused", 0},
 		{"refuses, streams nothing", refused, nothing, true, "its port: connection refused", 0},
 		{"refuses, own server slow", refused, slowly(ago(0)), true, "its port: connection refused", probeTimeout},
 		{"silent", silent, nothing, true, "its port: no answer within 500 ms", probeTimeout},
 		{"silent, but streams", silent, ago(0), false, "heard from it 0 ms ago", probeTimeout},
 		{"silent, own server slow", silent, slowly(ago(0)), true, "its port: no answer within 500 ms", probeTimeout},
-		{"this host stood still", stuck, nothing, false, "stood still for 200 ms", probeTimeout + 2*stall},
+		{"this host stood still", stuck, nothing, false, "stood still for 200 ms", probeTimeout + 2*maxStall},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				began := time.Now()
-				p, err := witness(t.Context(), c.port, c.heard)
+				p, err := checkPrimary(t.Context(), c.port, c.heard)
 				took, says := time.Since(began), p.Text
 				time.Sleep(3 * probeTimeout) // until nobody is left who was slow
 				if err != nil {

@@ -13,15 +13,15 @@ import (
 	"matriarch/pgmanager/pgconf"
 )
 
-// Confine gives up what the running node does not need of root's rights. Where that is not possible it goes on all the same: this is the
-// second wall.
+// Confine drops the rights of root that the running node does not need. If that is impossible, the node runs anyway,
+// because the confinement is a second line of defense.
 func Confine(cfg config.Config, file string, log *slog.Logger) error {
-	if err := os.MkdirAll(cfg.RaftDir, 0o700); err != nil { // rules are for folders that are there
+	if err := os.MkdirAll(cfg.RaftDir, 0o700); err != nil { // Landlock rules need existing directories.
 		return fmt.Errorf("make raft_dir: %w", err)
 	}
 	walled, err := account.Confine(rootPlaces(cfg, file))
 	switch {
-	case err != nil: // a build with cgo, as for the race detector, or a container that allows little
+	case err != nil: // This happens with cgo, as under the race detector, and in restricted containers.
 		log.Warn("root's rights on files are kept", "error", err)
 	case !walled && os.Geteuid() == 0:
 		log.Info("this kernel has no Landlock: work on the node's own files is not restricted to their directories")
@@ -40,9 +40,9 @@ func rootPlaces(cfg config.Config, configFile string) account.Places {
 		Own:    []string{cfg.StateDir, cfg.RaftDir},
 		Create: []string{pg.SocketDir, logBase, pgconf.DefaultLogDirectory(logBase)},
 	}
-	for _, dataDir := range []string{pg.DataDir, behind(pg.DataDir)} {
+	for _, dataDir := range []string{pg.DataDir, resolveTrusted(pg.DataDir)} {
 		if account.CheckOnlyRootCanChange(filepath.Dir(dataDir)) == nil {
-			p.Entries = append(p.Entries, above(dataDir))
+			p.Entries = append(p.Entries, existingParent(dataDir))
 		}
 	}
 	a, c := cfg.API, cfg.Certificates
@@ -53,7 +53,7 @@ func rootPlaces(cfg config.Config, configFile string) account.Places {
 			continue
 		}
 		if uid, err := account.Decides(file); err == nil && uid == 0 {
-			p.Read = append(p.Read, filepath.Dir(file), filepath.Dir(behind(file)))
+			p.Read = append(p.Read, filepath.Dir(file), filepath.Dir(resolveTrusted(file)))
 		} else if account.CheckOnlyRootCanChange(filepath.Dir(file)) == nil {
 			// A file of root's may replace the present one.
 			p.Read = append(p.Read, filepath.Dir(file))
@@ -62,16 +62,16 @@ func rootPlaces(cfg config.Config, configFile string) account.Places {
 	return p
 }
 
-// behind resolves the symbolic links of a path if root alone controls them, and otherwise returns the path.
-func behind(path string) string {
+// resolveTrusted resolves the symbolic links of a path if root alone controls them, and otherwise returns the path.
+func resolveTrusted(path string) string {
 	if real, sure, err := account.Behind(path); err == nil && sure {
 		return real
 	}
 	return path
 }
 
-// above is the folder that something is made in, or the first above it that is there.
-func above(path string) string {
+// existingParent returns the nearest ancestor of a path that exists.
+func existingParent(path string) string {
 	for dir := filepath.Dir(path); ; dir = filepath.Dir(dir) {
 		if _, err := os.Stat(dir); dir == "/" || !errors.Is(err, fs.ErrNotExist) {
 			return dir

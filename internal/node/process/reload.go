@@ -11,9 +11,9 @@ import (
 	"matriarch/internal/postgres"
 )
 
-// lasting are the keys that PostgreSQL and its sentinel, which run on, were started with: another data directory would be an older copy of the data,
-// another port nobody's.
-var lasting = []struct {
+// restartOnlyKeys are the keys with which PostgreSQL and its sentinel were started. Both keep running during a reload.
+// Another data directory would be an older copy of the data, and no server would listen on another port.
+var restartOnlyKeys = []struct {
 	key string
 	of  func(config.Config) string
 }{
@@ -26,7 +26,7 @@ var lasting = []struct {
 	{"postgresql.socket_dir", func(c config.Config) string { return c.PostgreSQL.SocketDir }},
 }
 
-// CheckReloadable says why the file cannot take the place of the configuration that is in force while PostgreSQL runs.
+// CheckReloadable returns an error if the file cannot replace the current configuration while PostgreSQL runs.
 func CheckReloadable(now config.Config, file string) error {
 	var next config.Config
 	err := account.Own(func() (err error) {
@@ -40,9 +40,9 @@ func CheckReloadable(now config.Config, file string) error {
 	return errors.Join(append(errs, postgres.CheckHBA(next), identity.CheckFolders(next))...)
 }
 
-// PendingRestart tells what PostgreSQL goes on with, whatever the file says by now.
+// PendingRestart lists the configuration changes that take effect only after a restart of the whole node.
 func PendingRestart(now, next config.Config) (errs []error) {
-	for _, l := range lasting {
+	for _, l := range restartOnlyKeys {
 		if was, is := l.of(now), l.of(next); was != is {
 			errs = append(errs, fmt.Errorf("%s is %s, and %s in the file: it changes with a stop and start of the whole node (systemctl stop matriarch)", l.key, was, is))
 		}

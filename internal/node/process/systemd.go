@@ -8,11 +8,11 @@ import (
 	"github.com/coreos/go-systemd/v22/daemon"
 )
 
-// Notifier tells systemd how the node is. Without systemd it does nothing.
+// Notifier reports the node's state to systemd. It does nothing if systemd is not the parent.
 type Notifier struct {
-	log    *slog.Logger
-	every  time.Duration // between two signs of life; 0: systemd does not wait for them
-	patted *atomic.Int64 // when the last one was sent, in nanoseconds
+	log      *slog.Logger
+	interval time.Duration // between two watchdog notifications; 0 if systemd's watchdog is off
+	lastSent *atomic.Int64 // the time of the last watchdog notification, in Unix nanoseconds
 }
 
 func NewNotifier(log *slog.Logger) Notifier {
@@ -23,28 +23,28 @@ func NewNotifier(log *slog.Logger) Notifier {
 	return Notifier{log, within / 4, &atomic.Int64{}}
 }
 
-func (s Notifier) Ready() { s.tell(daemon.SdNotifyReady) }
+func (n Notifier) Ready() { n.notify(daemon.SdNotifyReady) }
 
-func (s Notifier) Status(text string) { s.tell("STATUS=" + text) }
+func (n Notifier) Status(text string) { n.notify("STATUS=" + text) }
 
-// Stopping begins the time that the unit's TimeoutStopSec allows.
-func (s Notifier) Stopping(what string) { s.tell(daemon.SdNotifyStopping + "\nSTATUS=" + what) }
+// Stopping reports that the node stops, which starts the unit's TimeoutStopSec.
+func (n Notifier) Stopping(what string) { n.notify(daemon.SdNotifyStopping + "\nSTATUS=" + what) }
 
-// Alive is a sign of life of the agent's loop. A loop that hangs gives none, and systemd starts the agent anew; PostgreSQL and its sentinel
-// are not touched.
-func (s Notifier) Alive() {
-	if s.every == 0 {
+// Alive resets systemd's watchdog. The agent's loop calls it in every round. If the loop hangs, systemd restarts the
+// agent, while PostgreSQL and its sentinel keep running.
+func (n Notifier) Alive() {
+	if n.interval == 0 {
 		return
 	}
 	now := time.Now().UnixNano()
-	if last := s.patted.Load(); now-last < int64(s.every) || !s.patted.CompareAndSwap(last, now) {
+	if last := n.lastSent.Load(); now-last < int64(n.interval) || !n.lastSent.CompareAndSwap(last, now) {
 		return
 	}
-	s.tell(daemon.SdNotifyWatchdog)
+	n.notify(daemon.SdNotifyWatchdog)
 }
 
-func (s Notifier) tell(what string) {
+func (n Notifier) notify(what string) {
 	if _, err := daemon.SdNotify(false, what); err != nil {
-		s.log.Debug("could not notify systemd", "what", what, "error", err)
+		n.log.Debug("could not notify systemd", "what", what, "error", err)
 	}
 }

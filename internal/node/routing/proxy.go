@@ -15,8 +15,8 @@ import (
 
 // Proxy is a node's proxy with the source of its targets.
 type Proxy struct {
-	proxy *proxy.Proxy
-	roles *roles
+	proxy   *proxy.Proxy
+	targets *targets
 }
 
 // Open opens the ports for clients, which Start then serves. It returns nil if the configuration has none. failsafe
@@ -34,19 +34,19 @@ func Open(e *env.Env, failsafe func() agent.Failsafe) (*Proxy, error) {
 		f := failsafe()
 		return f.Active || f.PledgeLeft > 0
 	}
-	r := newRoles(e.State, e.Consensus.Read, e.Consensus.Status, upheld, e.Config.Proxy.Standby)
+	r := newTargets(e.State, e.Consensus.Read, e.Consensus.Status, upheld, e.Config.Proxy.Standby)
 	p, err := proxy.New(proxy.Config{Listeners: listeners, Source: r, Log: e.Log})
 	return &Proxy{p, r}, err
 }
 
 // Start serves clients in goroutines of g until ctx ends.
 func (p *Proxy) Start(ctx context.Context, g *errgroup.Group) {
-	g.Go(func() error { return p.roles.run(ctx) })
+	g.Go(func() error { return p.targets.run(ctx) })
 	g.Go(func() error { return p.proxy.Run(ctx) })
 }
 
 // OnStateChange has the proxy recompute its targets. It does not block.
-func (p *Proxy) OnStateChange() { p.roles.moved() }
+func (p *Proxy) OnStateChange() { p.targets.onStateChange() }
 
 // Stats returns the counters of the listeners.
 func (p *Proxy) Stats() []proxy.ListenerStats { return p.proxy.Stats() }

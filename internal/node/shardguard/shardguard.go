@@ -30,28 +30,28 @@ type Guard struct {
 }
 
 // Wrap returns the agent's PostgreSQL with a check before every rewind and clone.
-func (n *Guard) Wrap() agent.Postgres { return shardGuard{n.Postgres, n} }
+func (n *Guard) Wrap() agent.Postgres { return guardedPostgres{n.Postgres, n} }
 
-type shardGuard struct {
+type guardedPostgres struct {
 	*postgres.Postgres
-	node *Guard
+	guard *Guard
 }
 
 // Rewind implements agent.Postgres.
-func (g shardGuard) Rewind(
+func (g guardedPostgres) Rewind(
 	ctx context.Context, from fsm.Node, epoch fsm.Epoch, lineage map[fsm.Timeline]fsm.Epoch, fork fsm.LSN,
 ) error {
-	if err := g.node.CheckLocalData(ctx); err != nil {
+	if err := g.guard.CheckLocalData(ctx); err != nil {
 		return err
 	}
 	return g.Postgres.Rewind(ctx, from, epoch, lineage, fork)
 }
 
 // Clone implements agent.Postgres.
-func (g shardGuard) Clone(
+func (g guardedPostgres) Clone(
 	ctx context.Context, from fsm.Node, epoch fsm.Epoch, lineage map[fsm.Timeline]fsm.Epoch, how agent.CloneOptions,
 ) error {
-	if err := g.node.CheckLocalData(ctx); err != nil {
+	if err := g.guard.CheckLocalData(ctx); err != nil {
 		return err
 	}
 	return g.Postgres.Clone(ctx, from, epoch, lineage, how)

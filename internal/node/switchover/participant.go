@@ -18,47 +18,48 @@ type participant struct{ pg *pgmanager.Instance }
 
 // HandleCalls registers the handlers of the calls that a Planner makes on the members of a group.
 func HandleCalls(r *rpc.Router, pg *pgmanager.Instance) {
-	peer.Checkpoint.Handle(r, rpc.NoRequest(participant{pg}.writeOut))
-	peer.WaitReplay.Handle(r, participant{pg}.reach)
+	peer.Checkpoint.Handle(r, rpc.NoRequest(participant{pg}.checkpoint))
+	peer.WaitReplay.Handle(r, participant{pg}.awaitPosition)
 }
 
-// writeOut runs a checkpoint, on a standby a restart point.
-func (n participant) writeOut(ctx context.Context) (at peer.Position, err error) {
-	if err := n.pg.Server.StartFreshSegment(ctx); err != nil {
+// checkpoint runs a checkpoint, or a restartpoint on a standby, and returns the server's WAL position.
+func (p participant) checkpoint(ctx context.Context) (at peer.Position, err error) {
+	if err := p.pg.Server.StartFreshSegment(ctx); err != nil {
 		return peer.Position{}, err
 	}
-	n.pg.Startup.CheckFiles(ctx) // a former primary starts again while clients wait
-	if err := n.pg.Server.Checkpoint(ctx); err != nil {
+	p.pg.Startup.CheckFiles(ctx) // The former primary restarts while clients wait.
+	if err := p.pg.Server.Checkpoint(ctx); err != nil {
 		return peer.Position{}, err
 	}
-	o := n.pg.Monitor.Observe(ctx)
+	o := p.pg.Monitor.Observe(ctx)
 	switch {
 	case !o.Reachable:
 		return peer.Position{}, errors.New("PostgreSQL does not answer: " + o.Reason)
 	case o.InRecovery:
 		at = peer.Position{LSN: o.ReceiveLSN, Standby: true, Streaming: o.Receiver != nil}
-		at.Replay, err = n.awaitReplay(ctx, o.ReceiveLSN)
+		at.Replay, err = p.awaitReplay(ctx, o.ReceiveLSN)
 		return at, err
 	}
 	return peer.Position{LSN: o.CurrentLSN}, nil
 }
 
-// receiveLimit is how long a candidate may take to receive decide.MaxPlannedLag.
-const receiveLimit = 5 * time.Second
+// receiveTimeout is how long a candidate may take to receive decide.MaxPlannedLag bytes of WAL.
+const receiveTimeout = 5 * time.Second
 
-// reach waits until this standby has received and replayed the WAL up to a position, or says what it has not done.
-func (n participant) reach(ctx context.Context, to fsm.LSN) (why string, err error) {
+// awaitPosition waits until this standby has received and replayed the WAL up to a position. If it does not, why gives
+// the reason.
+func (p participant) awaitPosition(ctx context.Context, to fsm.LSN) (why string, err error) {
 	var o pgmanager.Observation
-	wait, cancel := context.WithTimeout(ctx, receiveLimit)
+	wait, cancel := context.WithTimeout(ctx, receiveTimeout)
 	defer cancel()
 	if admin.Poll(wait, admin.Often, func() (bool, error) {
-		o = n.pg.Monitor.Observe(wait)
+		o = p.pg.Monitor.Observe(wait)
 		return o.Position >= to || o.ReplayPaused, nil
 	}) != nil {
-		return fmt.Sprintf("has not received its primary's WAL up to %s within %s: check its walreceiver, its disk and the network", to, receiveLimit), ctx.Err()
+		return fmt.Sprintf("has not received its primary's WAL up to %s within %s: check its walreceiver, its disk and the network", to, receiveTimeout), ctx.Err()
 	}
 	if why = o.ReplayWaits; !o.ReplayPaused {
-		why, err = n.awaitReplay(ctx, o.Position)
+		why, err = p.awaitReplay(ctx, o.Position)
 	}
 	if why != "" {
 		why = "does not keep up with replay: " + why
@@ -66,15 +67,16 @@ func (n participant) reach(ctx context.Context, to fsm.LSN) (why string, err err
 	return why, err
 }
 
-// replayLimit is how long a candidate may take to replay what it has received: clients would wait for it.
-const replayLimit = 2 * time.Second
+// replayTimeout is how long a candidate may take to replay the WAL that it has received. Clients would wait for that
+// replay.
+const replayTimeout = 2 * time.Second
 
-// awaitReplay waits until a standby has replayed the log up to a position, or says what is in the way.
-func (n participant) awaitReplay(ctx context.Context, to fsm.LSN) (why string, err error) {
-	ctx, cancel := context.WithTimeout(ctx, replayLimit)
+// awaitReplay waits until this standby has replayed the WAL up to a position. If it does not, why gives the reason.
+func (p participant) awaitReplay(ctx context.Context, to fsm.LSN) (why string, err error) {
+	ctx, cancel := context.WithTimeout(ctx, replayTimeout)
 	defer cancel()
 	err = admin.Poll(ctx, admin.Often, func() (bool, error) {
-		o := n.pg.Monitor.Observe(ctx)
+		o := p.pg.Monitor.Observe(ctx)
 		if !o.Reachable {
 			return false, nil
 		}

@@ -15,12 +15,14 @@ import (
 	"matriarch/internal/leader"
 )
 
-// syncedLimit is how long a check waits for Citus' daemon, which writes the metadata of workers some seconds after each change of a primary.
-const syncedLimit = 30 * time.Second
+// metadataSyncTimeout is how long a check waits for the maintenance daemon of Citus, which syncs the workers' metadata
+// some seconds after each change of a primary.
+const metadataSyncTimeout = 30 * time.Second
 
-// checkPause looks whether the clients of the cluster can be made to wait for a change in group g. Without Citus there is nothing to do.
-func (n Planner) checkPause(ctx context.Context, term uint64, s *fsm.State, g fsm.Group) error {
-	if n.Citus == nil || !s.Cluster.Settings.Citus {
+// checkPause returns an error if the clients of the cluster cannot be paused for a change in group g. Without Citus it
+// does nothing.
+func (pl Planner) checkPause(ctx context.Context, term uint64, s *fsm.State, g fsm.Group) error {
+	if pl.Citus == nil || !s.Cluster.Settings.Citus {
 		return nil
 	}
 	ws, err := plan.WantAll(s)
@@ -28,10 +30,10 @@ func (n Planner) checkPause(ctx context.Context, term uint64, s *fsm.State, g fs
 		return err
 	}
 	var refusals []pause.Refusal
-	wctx, cancel := context.WithTimeout(ctx, syncedLimit)
+	wctx, cancel := context.WithTimeout(ctx, metadataSyncTimeout)
 	defer cancel()
 	err = admin.Poll(wctx, 5*admin.Often, func() (bool, error) {
-		refusals, err = pause.Check(n.Citus, ctx, term, ws, g.ID)
+		refusals, err = pause.Check(pl.Citus, ctx, term, ws, g.ID)
 		synced := slices.ContainsFunc(refusals, func(r pause.Refusal) bool { return r.Kind != pause.RefusalUnsynced })
 		return len(refusals) == 0 || synced, err
 	})
@@ -48,30 +50,30 @@ func (n Planner) checkPause(ctx context.Context, term uint64, s *fsm.State, g fs
 	return nil
 }
 
-// inTheWay says whom a pause for a change in group g would have to wait for now.
-func (n Planner) inTheWay(ctx context.Context, s *fsm.State, g fsm.Group) error {
+// checkBlockers returns an error that names the sessions which would block a pause for a change in group g.
+func (pl Planner) checkBlockers(ctx context.Context, s *fsm.State, g fsm.Group) error {
 	mode := pause.Mode(s.Cluster.Settings.CitusPause)
-	if n.Citus == nil || !s.Cluster.Settings.Citus || mode == pause.ModeOff {
+	if pl.Citus == nil || !s.Cluster.Settings.Citus || mode == pause.ModeOff {
 		return nil
 	}
 	ws, err := plan.WantAll(s)
 	if err != nil {
 		return err
 	}
-	return pause.CheckBlockers(n.Citus, ctx, ws, g.ID, mode)
+	return pause.CheckBlockers(pl.Citus, ctx, ws, g.ID, mode)
 }
 
-// Pause implements leader.Planner: clients wait at Citus' table of nodes.
-func (p Planner) Pause(ctx context.Context, term uint64, s *fsm.State, g fsm.Group) (leader.Pause, error) {
+// Pause implements leader.Planner. It makes clients wait for a lock on pg_dist_node.
+func (pl Planner) Pause(ctx context.Context, term uint64, s *fsm.State, g fsm.Group) (leader.Pause, error) {
 	mode := pause.Mode(s.Cluster.Settings.CitusPause)
-	if p.Citus == nil || !s.Cluster.Settings.Citus || mode == pause.ModeOff {
+	if pl.Citus == nil || !s.Cluster.Settings.Citus || mode == pause.ModeOff {
 		return nil, nil
 	}
 	ws, err := plan.WantAll(s)
 	if err != nil {
 		return nil, err
 	}
-	h, err := pause.Prepare(p.Citus, ctx, term, ws, g.ID, pause.Options{Mode: mode, LockTimeout: s.Cluster.Settings.PauseLockTimeout, Force: g.Op.Force})
+	h, err := pause.Prepare(pl.Citus, ctx, term, ws, g.ID, pause.Options{Mode: mode, LockTimeout: s.Cluster.Settings.PauseLockTimeout, Force: g.Op.Force})
 	if err != nil {
 		return nil, err
 	}
@@ -80,21 +82,21 @@ func (p Planner) Pause(ctx context.Context, term uint64, s *fsm.State, g fsm.Gro
 		err = h.Warm(ctx, next)
 	}
 	if err != nil {
-		p.Log.Debug("no session with the candidate before the pause", "error", err)
+		pl.Log.Debug("no session with the candidate before the pause", "error", err)
 	}
 	if err := h.Hold(ctx); err != nil {
 		h.Cancel()
 		return nil, err
 	}
 	for _, b := range h.Ended() {
-		p.Log.Warn("ended a transaction that blocked the pause", "blocker", b.String())
+		pl.Log.Warn("ended a transaction that blocked the pause", "blocker", b.String())
 	}
-	go func() { // it ends with the pause
+	go func() { // The goroutine ends with the pause.
 		if err := h.Stage(ws, next); err != nil {
-			p.Log.Info("pg_dist_node is updated after the promotion instead of before it", "error", err)
+			pl.Log.Info("pg_dist_node is updated after the promotion instead of before it", "error", err)
 		}
 	}()
-	return clientPause{h, p, g.ID}, nil
+	return clientPause{h, pl, g.ID}, nil
 }
 
 // clientPause implements leader.Pause.
@@ -119,22 +121,22 @@ func (h clientPause) Resume(ctx context.Context, s *fsm.State) error {
 	return err
 }
 
-// movesPoll is how often it is looked whether shards still move: a look opens a session.
-const movesPoll = 500 * time.Millisecond
+// movesInterval is how often awaitMoves checks for shard moves. Each check opens a session.
+const movesInterval = 500 * time.Millisecond
 
-// awaitMoves returns when no shard moves in any database, or says which do when the operation has waited for as long as it was
-// told to, or is there no more.
-func (n Planner) awaitMoves(ctx context.Context, g fsm.Group) error {
+// awaitMoves waits until no shard moves in any database. It fails if the operation's WaitMoves has passed, or if the
+// operation has ended.
+func (pl Planner) awaitMoves(ctx context.Context, g fsm.Group) error {
 	ctx, cancel := context.WithTimeout(ctx, g.Op.WaitMoves)
 	defer cancel()
-	t := time.NewTicker(movesPoll)
+	t := time.NewTicker(movesInterval)
 	defer t.Stop()
 	for {
-		s := n.State()
+		s := pl.State()
 		if op := s.Groups[g.ID].Op; op == nil || op.ID != g.Op.ID {
 			return errors.New("it was given up while shards moved")
 		}
-		moving, err := n.moving(ctx, s)
+		moving, err := pl.listMoves(ctx, s)
 		if err == nil && len(moving) == 0 {
 			return nil
 		}
@@ -149,14 +151,14 @@ func (n Planner) awaitMoves(ctx context.Context, g fsm.Group) error {
 	}
 }
 
-func (n Planner) moving(ctx context.Context, s *fsm.State) ([]string, error) {
+func (pl Planner) listMoves(ctx context.Context, s *fsm.State) ([]string, error) {
 	ws, err := plan.WantAll(s)
 	if err != nil {
 		return nil, err
 	}
 	var out []string
 	for _, w := range ws {
-		moves, err := n.Citus.Admin.MovesRunning(ctx, w)
+		moves, err := pl.Citus.Admin.MovesRunning(ctx, w)
 		if err != nil {
 			return nil, err
 		}

@@ -7,7 +7,9 @@ import (
 	"log/slog"
 	"net"
 	"path/filepath"
+	"slices"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -24,23 +26,6 @@ import (
 	"matriarch/transport"
 	"matriarch/transport/pki"
 )
-
-func TestDecodeCommand(t *testing.T) {
-	want := fsm.Command(fsm.GroupSet{Group: 1})
-	env, _ := fsm.Wrap(want)
-	if cmd, err := admin.Submit.Command(env); err != nil || !cmp.Equal(want, cmd) {
-		t.Errorf("got %+v and %v", cmd, err)
-	}
-	for name, bad := range map[string]fsm.Envelope{
-		"none":    {},
-		"unknown": {Type: "future", Body: env.Body},
-		"newer":   {V: fsm.Protocol + 1, Type: env.Type, Body: env.Body},
-	} {
-		if cmd, err := admin.Submit.Command(bad); err == nil {
-			t.Errorf("%s: %v", name, cmd)
-		}
-	}
-}
 
 // node serves the two calls like a real one.
 type node struct {
@@ -71,57 +56,6 @@ func (n *node) Submit(_ context.Context, c fsm.Command) (fsm.Result, error) {
 		return fsm.Result{}, &transport.Error{Code: "no_leader", Message: "no Raft leader", Hint: "wait"}
 	}
 	return fsm.Result{OK: true}, nil
-}
-
-// A failover that a person asks for takes the place of planned work that has taken the group its primary. While there is one, it does not.
-func TestFailoverInsists(t *testing.T) {
-	ca, err := pki.NewCA(clusterID, time.Now())
-	if err != nil {
-		t.Fatal(err)
-	}
-	for name, tc := range map[string]struct {
-		kind  fsm.OperationKind
-		phase string
-		free  bool
-		want  string // the operation afterwards
-	}{
-		"a restart whose host died":            {fsm.Restart, fsm.Promote, true, "new"},
-		"a switchover whose candidate died":    {fsm.Switchover, fsm.Promote, true, "new"},
-		"a failover to a node that never came": {fsm.Failover, "", true, "new"},
-		"a switchover that is checked yet":     {fsm.Switchover, fsm.Check, false, "old"},
-		"a failover that is itself refused":    {fsm.Switchover, fsm.Promote, true, "old"},
-		"a primary that is stopping":           {fsm.Restart, fsm.Demote, false, "old"},
-	} {
-		t.Run(name, func(t *testing.T) {
-			n := &node{st: viewtest.Status(viewtest.Coord1), real: true}
-			g := n.st.State.Groups[0]
-			g.Op = &fsm.Operation{ID: "old", Kind: tc.kind, Phase: tc.phase, From: viewtest.Coord1, To: viewtest.Coord1, Epoch: g.Epoch, By: "ann"}
-			if tc.free {
-				g.Lease = fsm.Lease{}
-			}
-			n.st.State.Groups[0] = g
-			mine := host(t, ca, "n1")
-			if err := identity.Dir(mine.StateDir).SavePeers([]identity.Peer{{ID: viewtest.Coord1, Addr: serve(t, host(t, ca, viewtest.Coord1), n)}}); err != nil {
-				t.Fatal(err)
-			}
-			cl, err := admin.Open(mine)
-			if err != nil {
-				t.Fatal(err)
-			}
-			defer cl.Close()
-			failover := fsm.Operation{ID: "new", Kind: fsm.Failover, To: viewtest.Coord2, By: "bob"}
-			if tc.free && tc.want == "old" {
-				failover.To = "unknown"
-			}
-			res, err := cl.Submit(t.Context(), fsm.OperationPut{Operation: failover})
-			if err != nil || res.OK != (tc.want == "new") {
-				t.Fatalf("%+v, %v", res, err)
-			}
-			if op := n.st.State.Groups[0].Op; op == nil || op.ID != tc.want {
-				t.Errorf("%+v", op)
-			}
-		})
-	}
 }
 
 const clusterID = "0aaaaaaa-0000-4000-8000-000000000001"
@@ -356,5 +290,65 @@ func TestStatusSurvivesTheWire(t *testing.T) {
 	want.State.Requests = nil
 	if diff := cmp.Diff(want, got, cmpopts.IgnoreUnexported(fsm.State{})); diff != "" {
 		t.Error(diff)
+	}
+}
+
+// TestUserNeedsOneNode: whatever node a user's call is for, it goes to the one that answers. The addresses of the others lead nowhere.
+func TestUserNeedsOneNode(t *testing.T) {
+	ca, err := pki.NewCA(clusterID, time.Now())
+	if err != nil {
+		t.Fatal(err)
+	}
+	tls, err := identity.Dir(host(t, ca, viewtest.Coord2).StateDir).TLS()
+	if err != nil {
+		t.Fatal(err)
+	}
+	mux, err := transport.Listen(transport.TCP{}, "127.0.0.1:0", transport.ServerConfig{Identity: tls, Allow: func(transport.Kind, transport.Peer) error { return nil }})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer mux.Close()
+	var mu sync.Mutex
+	var got []string
+	relay := transport.NewRelayServer(nil, func(_ context.Context, _ transport.Peer, node, call string, _ json.RawMessage) (json.RawMessage, error) {
+		mu.Lock()
+		defer mu.Unlock()
+		got = append(got, call+" "+node)
+		switch {
+		case call != admin.Status.Name:
+			return json.Marshal(fsm.Result{OK: true})
+		case node == "":
+			return json.Marshal(viewtest.Status(viewtest.Coord2))
+		}
+		return json.Marshal(viewtest.Status(fsm.NodeID(node)))
+	})
+	defer relay.Close()
+	go func() { _ = relay.Serve(mux.Listener(transport.KindUser)) }()
+
+	hung, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer hung.Close()
+	key, _, err := transport.NewUserKey()
+	if err != nil {
+		t.Fatal(err)
+	}
+	c := admin.NewUserClient(&transport.UserDialer{Network: transport.TCP{}, ClusterID: clusterID, Key: key, CAs: ca.CertPEM()}, []string{hung.Addr().String(), mux.Addr().String()})
+	defer c.Close()
+	st, err := c.Cluster(t.Context())
+	if err != nil || st.Name != "coord-1" {
+		t.Fatalf("the leader's status comes from %q: %v", st.Name, err)
+	}
+	if _, err := admin.RestartStandby.Send(t.Context(), c, st.State.Nodes[viewtest.Work1], rpc.None{}); err != nil {
+		t.Error(err)
+	}
+	if res, err := c.Submit(t.Context(), fsm.TokenDrop{}); err != nil || !res.OK {
+		t.Error(res, err)
+	}
+	mu.Lock()
+	defer mu.Unlock()
+	if want := []string{"status ", "status id-coord-1", "restart_standby id-work1-1", "status ", "admin "}; !slices.Equal(got, want) {
+		t.Errorf("got %q", got)
 	}
 }

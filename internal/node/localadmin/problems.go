@@ -7,8 +7,9 @@ import (
 	"matriarch/internal/view"
 )
 
-// TrackOnsets notes when troubles begin, whether or not anybody looks. Every voter does, since it may be the next leader.
-func (n *DatabaseNode) TrackOnsets(ctx context.Context) error {
+// TrackProblems records when each problem begins, even if no client asks for the status. Every voter does so, because
+// it may become the Raft leader.
+func (n *DatabaseNode) TrackProblems(ctx context.Context) error {
 	var onsets view.Onsets
 	tick := time.NewTicker(time.Second)
 	defer tick.Stop()
@@ -22,6 +23,6 @@ func (n *DatabaseNode) TrackOnsets(ctx context.Context) error {
 		if st := n.Status(ctx); st.Raft.Suffrage[st.Node] == "voter" {
 			began = onsets.See(st)
 		}
-		n.onsets.Store(&began)
+		n.problemStarts.Store(&began)
 	}
 }

@@ -52,20 +52,20 @@ func Serve(r *rpc.Router, n Node) {
 	})
 }
 
-// Carry looks at a command that an operator gives, and has it carried out. A refusal is a Result or an error.
+// CheckAndSubmit applies the checks for an operator's command, and then submits it. A refusal is a Result or an error.
 func Carry(ctx context.Context, src Node, cmd fsm.Command) (res fsm.Result, err error) {
 	switch c := cmd.(type) {
 	case fsm.NodePut:
-		cmd, err = retagged(src.Status(ctx).State, c)
+		cmd, err = keepAllButTags(src.Status(ctx).State, c)
 	case fsm.SettingsPut:
 		if c.Base == nil {
-			err = &transport.Error{Code: transport.CodeRefused, Message: "the settings name no base revision"}
+			err = rpc.Refusef("the settings name no base revision")
 		}
 	case fsm.GroupSet:
-		err = confirmable(src.Status(ctx).State, c)
+		err = checkEnoughStandbys(src.Status(ctx).State, c)
 	case fsm.RestoreMove:
 		if c.Done || c.Failed == "" {
-			err = &transport.Error{Code: transport.CodeRefused, Message: "an operator can only abort a restore"}
+			err = rpc.Refusef("an operator can only abort a restore")
 		}
 	}
 	if err != nil {
@@ -73,14 +73,14 @@ func Carry(ctx context.Context, src Node, cmd fsm.Command) (res fsm.Result, err 
 	}
 	res, err = src.Submit(ctx, cmd)
 	if put, ok := cmd.(fsm.OperationPut); ok && err == nil && !res.OK && put.Operation.Kind == fsm.Failover {
-		return insist(ctx, src, put, res)
+		return replaceWithFailover(ctx, src, put, res)
 	}
 	return res, err
 }
 
-// insist carries out a failover that was refused because of other work on a group without a primary: a person who asks for one knows that it
-// does not go on.
-func insist(ctx context.Context, src Node, put fsm.OperationPut, refusal fsm.Result) (fsm.Result, error) {
+// replaceWithFailover retries a failover that was refused because another operation is running in a group without a
+// primary. The operator's request shows that the other operation makes no progress, so it is aborted.
+func replaceWithFailover(ctx context.Context, src Node, put fsm.OperationPut, refusal fsm.Result) (fsm.Result, error) {
 	s, err := src.Snapshot(ctx)
 	if err != nil {
 		return refusal, nil //nolint:nilerr // the refusal says more
@@ -101,9 +101,9 @@ func insist(ctx context.Context, src Node, put fsm.OperationPut, refusal fsm.Res
 	return src.Submit(ctx, put)
 }
 
-// confirmable refuses a policy under which no commit is ever acknowledged: the group has fewer members than have to confirm it. Those that
-// are merely away do not matter.
-func confirmable(s *fsm.State, c fsm.GroupSet) error {
+// checkEnoughStandbys refuses settings under which no commit would ever be acknowledged, because the group has fewer
+// standbys than must confirm a commit. Standbys that are merely down are counted.
+func checkEnoughStandbys(s *fsm.State, c fsm.GroupSet) error {
 	if s == nil || c.Values["mode"]+c.Values["strict"]+c.Values["synchronous_node_count"] == "" {
 		return nil
 	}
@@ -126,13 +126,13 @@ func confirmable(s *fsm.State, c fsm.GroupSet) error {
 	}
 }
 
-// retagged keeps everything of a node but its tags as the state has it.
-func retagged(s *fsm.State, put fsm.NodePut) (fsm.Command, error) {
+// keepAllButTags returns a command that changes only the tags of a node, and takes the other fields from the state.
+func keepAllButTags(s *fsm.State, put fsm.NodePut) (fsm.Command, error) {
 	if s != nil {
 		if n, ok := s.Nodes[put.Node.ID]; ok {
 			n.Tags = put.Node.Tags
 			return fsm.NodePut{Node: n}, nil
 		}
 	}
-	return nil, &transport.Error{Code: transport.CodeRefused, Message: fmt.Sprintf("node %s is not a member of this cluster", put.Node.ID)}
+	return nil, rpc.Refusef("node %s is not a member of this cluster", put.Node.ID)
 }

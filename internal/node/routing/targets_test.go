@@ -59,8 +59,8 @@ func report(id fsm.NodeID, change func(*fsm.Report)) func(*fsm.State) {
 	}
 }
 
-func newTestRoles(standby config.ProxyStandby) *roles {
-	return newRoles(nil, nil, nil, func(fsm.GroupID) bool { return false }, standby)
+func newTestRoles(standby config.ProxyStandby) *targets {
+	return newTargets(nil, nil, nil, func(fsm.GroupID) bool { return false }, standby)
 }
 
 // shown writes lists as text: a draining server in parentheses.
@@ -123,7 +123,7 @@ func TestRoles(t *testing.T) {
 		"empty":     {fsm.NewState(), limit, false, "| | | "},
 	} {
 		t.Run(name, func(t *testing.T) {
-			lists, _ := newTestRoles(tc.standby).cast(tc.state, tc.stale, time.Unix(1000, 0))
+			lists, _ := newTestRoles(tc.standby).computeTargets(tc.state, tc.stale, time.Unix(1000, 0))
 			if got := shown(lists); got != tc.want {
 				t.Errorf("%s, want %s", got, tc.want)
 			}
@@ -132,7 +132,7 @@ func TestRoles(t *testing.T) {
 }
 
 func TestTargetsSayWhoAndWhere(t *testing.T) {
-	lists, _ := newTestRoles(config.ProxyStandby{Groups: "coordinator"}).cast(castState(), false, time.Unix(1000, 0))
+	lists, _ := newTestRoles(config.ProxyStandby{Groups: "coordinator"}).computeTargets(castState(), false, time.Unix(1000, 0))
 	want := map[proxy.Kind][]proxy.Target{
 		proxy.Coordinator: {{Node: "c1", Name: "c1", Addr: "c1:5432", Epoch: second}},
 		proxy.Worker:      {{Node: "w1", Name: "w1", Addr: "w1:5432", Epoch: second}},
@@ -147,19 +147,19 @@ func TestTargetsSayWhoAndWhere(t *testing.T) {
 func TestOpenGrace(t *testing.T) {
 	r, at := newTestRoles(config.ProxyStandby{Groups: "coordinator"}), time.Unix(1000, 0)
 	silent := castState(report("c1", func(r *fsm.Report) { r.Open = false }))
-	lists, next := r.cast(silent, false, at)
+	lists, next := r.computeTargets(silent, false, at)
 	if !lists[proxy.Coordinator][0].Draining || next != openGrace {
 		t.Errorf("at once: %s, look again after %s", shown(lists), next)
 	}
-	if lists, next = r.cast(silent, false, at.Add(700*time.Millisecond)); !lists[proxy.Coordinator][0].Draining || next != openGrace-700*time.Millisecond {
+	if lists, next = r.computeTargets(silent, false, at.Add(700*time.Millisecond)); !lists[proxy.Coordinator][0].Draining || next != openGrace-700*time.Millisecond {
 		t.Errorf("after 700 ms: %s, look again after %s", shown(lists), next)
 	}
-	if lists, _ = r.cast(silent, false, at.Add(openGrace)); lists[proxy.Coordinator][0].Draining {
+	if lists, _ = r.computeTargets(silent, false, at.Add(openGrace)); lists[proxy.Coordinator][0].Draining {
 		t.Errorf("after %s: %s", openGrace, shown(lists))
 	}
-	r.cast(castState(group(0, func(g *fsm.Group) { g.Lease = fsm.Lease{} })), false, at.Add(2*openGrace))
-	if len(r.open) != 1 {
-		t.Errorf("%d primaries remembered, want the worker's alone", len(r.open))
+	r.computeTargets(castState(group(0, func(g *fsm.Group) { g.Lease = fsm.Lease{} })), false, at.Add(2*openGrace))
+	if len(r.openSince) != 1 {
+		t.Errorf("%d primaries remembered, want the worker's alone", len(r.openSince))
 	}
 }
 
@@ -180,7 +180,7 @@ func TestLagging(t *testing.T) {
 		{at(16, 500), at(0, 300), false, true},
 		{at(0, 300), at(1, 500), true, false},
 	} {
-		if got := lagging(tc.primary, tc.standby, 100, tc.before); got != tc.want {
+		if got := isLagging(tc.primary, tc.standby, 100, tc.before); got != tc.want {
 			t.Errorf("%+v: %t", tc, got)
 		}
 	}
@@ -194,14 +194,14 @@ func TestStale(t *testing.T) {
 		stale bool
 		next  time.Duration
 	}{
-		{consensus.Status{LastContact: -1}, true, staleLook},
-		{consensus.Status{LastContact: time.Second, Applied: 5, Commit: 9}, true, staleLook}, // still reading the past
+		{consensus.Status{LastContact: -1}, true, staleCheckInterval},
+		{consensus.Status{LastContact: time.Second, Applied: 5, Commit: 9}, true, staleCheckInterval}, // still reading the past
 		{consensus.Status{LastContact: time.Second, Applied: 9, Commit: 9}, false, 4 * time.Second},
 		{consensus.Status{LastContact: 0, Applied: 9, Commit: 10}, false, 5 * time.Second},
-		{consensus.Status{LastContact: 5 * time.Second, Applied: 10, Commit: 10}, true, staleLook},
+		{consensus.Status{LastContact: 5 * time.Second, Applied: 10, Commit: 10}, true, staleCheckInterval},
 		{consensus.Status{LastContact: 10 * time.Millisecond, Applied: 10, Commit: 12}, false, 4990 * time.Millisecond},
 	} {
-		if stale, next := r.stale(s, step.st); stale != step.stale || next != step.next {
+		if stale, next := r.isStale(s, step.st); stale != step.stale || next != step.next {
 			t.Errorf("step %d: %t, look again after %s", i, stale, next)
 		}
 	}
@@ -230,7 +230,7 @@ func TestStoppingAsksTheLeader(t *testing.T) {
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			state, reads := tc.here, 0
-			r := newRoles(func() *fsm.State { return state }, func(ctx context.Context) (*fsm.State, error) {
+			r := newTargets(func() *fsm.State { return state }, func(ctx context.Context) (*fsm.State, error) {
 				if reads++; tc.leader == nil {
 					<-ctx.Done()
 					return nil, ctx.Err()
@@ -253,7 +253,7 @@ func TestRolesRun(t *testing.T) {
 		var upheld atomic.Bool
 		state.Store(castState())
 		heard.Store(new(time.Now()))
-		r := newRoles(state.Load, nil, func() consensus.Status {
+		r := newTargets(state.Load, nil, func() consensus.Status {
 			return consensus.Status{Applied: 1, Commit: 1, LastContact: time.Since(*heard.Load())}
 		}, func(g fsm.GroupID) bool { return g == 0 && upheld.Load() }, config.ProxyStandby{Groups: "coordinator"})
 		ctx, cancel := context.WithCancel(t.Context())
@@ -275,16 +275,16 @@ func TestRolesRun(t *testing.T) {
 				t.Errorf("%s: changed %t, %s", what, got, now)
 			}
 		}
-		step("nothing new", false, "c1 ", r.moved)
+		step("nothing new", false, "c1 ", r.onStateChange)
 		step("another primary", true, "c2 ", func() {
 			state.Store(castState(group(0, func(g *fsm.Group) { g.Lease.Holder = "c2" }), report("c2", func(r *fsm.Report) { r.Role = "primary" })))
-			r.moved()
+			r.onStateChange()
 		})
 		step("no leader for less than a TTL", false, "c2 ", func() { time.Sleep(4 * time.Second) })
 		step("no leader for a TTL", true, "(c2) ", func() { time.Sleep(2 * time.Second) })
-		step("a leader again", true, "c2 ", func() { heard.Store(new(time.Now())); time.Sleep(staleLook) })
+		step("a leader again", true, "c2 ", func() { heard.Store(new(time.Now())); time.Sleep(staleCheckInterval) })
 		step("no leader, but failsafe in this group", true, "c2 ", func() { upheld.Store(true); time.Sleep(7 * time.Second) })
-		step("the end of failsafe", true, "(c2) ", func() { upheld.Store(false); time.Sleep(staleLook) })
+		step("the end of failsafe", true, "(c2) ", func() { upheld.Store(false); time.Sleep(staleCheckInterval) })
 		cancel()
 		if err := <-ended; err != nil {
 			t.Error(err)

@@ -1,0 +1,227 @@
+package routing
+
+import (
+	"context"
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	"matriarch/consensus"
+	"matriarch/fsm"
+	"matriarch/internal/config"
+	"matriarch/internal/proxy"
+)
+
+const (
+	// openGrace is how long the proxy waits for a new primary to report that it is open. Until then the primary's
+	// transactions are read-only.
+	openGrace = 5 * time.Second
+
+	// stateReadTimeout is how long a new connection waits for the newest state during a planned operation.
+	stateReadTimeout = 500 * time.Millisecond
+
+	// staleCheckInterval is how often a node without a Raft leader checks whether it has one again.
+	staleCheckInterval = 500 * time.Millisecond
+
+	// maxReportSkew is how much older than the primary's report a standby's report can be, because positions are
+	// reported rarely. Within this time, a difference of the positions proves no lag.
+	maxReportSkew = 15 * time.Second
+)
+
+// targets implements proxy.Source with the replicated state.
+//
+// A node that has had no contact with a Raft leader for a TTL may have missed a change of a primary. That is safe,
+// because a replaced primary has stopped itself by then. The proxy therefore keeps existing sessions, and new sessions
+// wait until the node has a leader again. Standbys keep accepting readers, which were never promised current data. In
+// failsafe mode, the primary's own node and the members that have pledged know that the primary is up, and keep routing
+// clients to it.
+type targets struct {
+	state    func() *fsm.State
+	read     func(context.Context) (*fsm.State, error) // reads the newest state from the Raft leader
+	status   func() consensus.Status
+	isUpheld func(fsm.GroupID) bool // reports whether this node knows that failsafe mode keeps the primary up
+	standby  config.ProxyStandby
+	wake     chan struct{}
+
+	mu      sync.Mutex
+	lists   map[proxy.Kind][]proxy.Target
+	changed chan struct{} // closed when lists change
+
+	reading sync.Mutex // lets concurrent connections share one read
+	readAt  time.Time  // when the last read began
+
+	// Only run uses the following fields.
+	isCaughtUp bool                 // The node has applied all entries from before its start.
+	openSince  map[tenure]time.Time // when each current primary was first seen as open in the state
+	lagging    map[fsm.NodeID]bool
+}
+
+// tenure identifies one node's time as a primary.
+type tenure struct {
+	node  fsm.NodeID
+	epoch fsm.Epoch
+}
+
+func newTargets(state func() *fsm.State, read func(context.Context) (*fsm.State, error), status func() consensus.Status, upheld func(fsm.GroupID) bool, standby config.ProxyStandby) *targets {
+	return &targets{
+		state: state, read: read, status: status, isUpheld: upheld, standby: standby, wake: make(chan struct{}, 1), lists: map[proxy.Kind][]proxy.Target{}, changed: make(chan struct{}),
+		openSince: map[tenure]time.Time{}, lagging: map[fsm.NodeID]bool{},
+	}
+}
+
+// onStateChange wakes run. It does not block.
+func (ts *targets) onStateChange() {
+	select {
+	case ts.wake <- struct{}{}:
+	default:
+	}
+}
+
+// Targets implements proxy.Source.
+func (ts *targets) Targets(k proxy.Kind) []proxy.Target {
+	ts.mu.Lock()
+	defer ts.mu.Unlock()
+	return ts.lists[k]
+}
+
+// Changed implements proxy.Source.
+func (ts *targets) Changed() <-chan struct{} {
+	ts.mu.Lock()
+	defer ts.mu.Unlock()
+	return ts.changed
+}
+
+// Stopping implements proxy.Source. A primary may stop for a planned operation before this node has applied the entry,
+// and its clients reconnect at once. During such an operation, Stopping therefore reads the newest state first.
+func (ts *targets) Stopping(ctx context.Context, t proxy.Target) bool {
+	if t.Epoch.IsZero() { // The target serves readers.
+		return false
+	}
+	group := ts.state().Nodes[t.Node].Group
+	if ts.state().Groups[group].Op.Pausing() {
+		ts.catchUp(ctx)
+	}
+	g := ts.state().Groups[group]
+	return g.Op.Demoting(t.Epoch) || !g.Held() || g.Epoch != t.Epoch
+}
+
+// catchUp waits until this node has every entry that was committed before the call, if the leader answers in time.
+func (ts *targets) catchUp(ctx context.Context) {
+	asked := time.Now()
+	ts.reading.Lock()
+	defer ts.reading.Unlock()
+	if ts.readAt.After(asked) {
+		return
+	}
+	ts.readAt = time.Now()
+	ctx, cancel := context.WithTimeout(ctx, stateReadTimeout)
+	defer cancel()
+	_, _ = ts.read(ctx) // If the read fails, the current lists apply.
+}
+
+// run keeps the lists of targets up to date until ctx ends.
+func (ts *targets) run(ctx context.Context) error {
+	for {
+		s := ts.state()
+		stale, next := ts.isStale(s, ts.status())
+		lists, soon := ts.computeTargets(s, stale, time.Now())
+		ts.publish(lists)
+		t := time.NewTimer(min(next, soon))
+		select {
+		case <-ctx.Done():
+			t.Stop()
+			return nil
+		case <-ts.wake:
+		case <-t.C:
+		}
+		t.Stop()
+	}
+}
+
+func (ts *targets) publish(lists map[proxy.Kind][]proxy.Target) {
+	ts.mu.Lock()
+	defer ts.mu.Unlock()
+	if maps.EqualFunc(ts.lists, lists, slices.Equal[[]proxy.Target]) {
+		return
+	}
+	ts.lists = lists
+	close(ts.changed)
+	ts.changed = make(chan struct{})
+}
+
+// isStale reports whether the state may be out of date, and returns the delay before the next check.
+func (ts *targets) isStale(s *fsm.State, st consensus.Status) (bool, time.Duration) {
+	ttl := s.Cluster.Settings.TTL
+	if ttl == 0 { // The state is empty until the Raft log has been read.
+		ttl = fsm.DefaultSettings().TTL
+	}
+	ts.isCaughtUp = ts.isCaughtUp || st.LastContact >= 0 && st.Applied >= st.Commit
+	if !ts.isCaughtUp || st.LastContact < 0 || st.LastContact >= ttl {
+		return true, staleCheckInterval
+	}
+	return false, ttl - st.LastContact
+}
+
+// computeTargets returns the targets of each kind of listener, and the time after which they change even if the state
+// does not.
+func (ts *targets) computeTargets(s *fsm.State, stale bool, now time.Time) (map[proxy.Kind][]proxy.Target, time.Duration) {
+	lists := map[proxy.Kind][]proxy.Target{proxy.Coordinator: nil, proxy.Worker: nil, proxy.Standby: nil}
+	open, next := map[tenure]time.Time{}, time.Hour
+	for _, id := range s.GroupIDs() {
+		g := s.Groups[id]
+		if n, ok := s.Primary(id); ok && !g.Lease.Revoked {
+			p := tenure{n.ID, g.Epoch}
+			open[p] = now
+			if since, known := ts.openSince[p]; known {
+				open[p] = since
+			}
+			wait := openGrace - now.Sub(open[p])
+			shut := wait > 0 && (!n.Report.Open || n.Report.Role != fsm.RolePrimary || n.Report.Epoch != g.Epoch)
+			if shut {
+				next = min(next, wait)
+			}
+			kind := proxy.Worker
+			if id == 0 {
+				kind = proxy.Coordinator
+			}
+			lists[kind] = append(lists[kind], proxy.Target{
+				Node: n.ID, Name: n.Name, Addr: n.Postgres, Epoch: g.Epoch, Draining: stale && (!ts.isCaughtUp || !ts.isUpheld(id)) || shut || g.Op.Demoting(g.Epoch),
+			})
+		}
+		if ts.standby.Groups == "all" || (id == 0) == (ts.standby.Groups == "coordinator") {
+			lists[proxy.Standby] = append(lists[proxy.Standby], ts.readerTargets(s, g)...)
+		}
+	}
+	ts.openSince = open
+	return lists, next
+}
+
+// readerTargets lists a group's servers for readers. Every running server keeps its existing sessions, even a standby
+// that has been promoted.
+func (ts *targets) readerTargets(s *fsm.State, g fsm.Group) []proxy.Target {
+	var out []proxy.Target
+	primary := s.Nodes[g.Lease.Holder].Report
+	for _, n := range s.Members(g.ID) {
+		if n.Report.State == "" || n.Report.State == fsm.StateStopped {
+			continue
+		}
+		ts.lagging[n.ID] = isLagging(primary, n.Report, ts.standby.MaxLagBytes, ts.lagging[n.ID])
+		fit := n.ID != g.Lease.Holder && n.Report.StreamsIn(g.Epoch) && n.Report.Open && !n.Tags.NoLoadBalance && n.Report.Delay == "" && !ts.lagging[n.ID]
+		out = append(out, proxy.Target{Node: n.ID, Name: n.Name, Addr: n.Postgres, Draining: !fit})
+	}
+	return out
+}
+
+// isLagging compares the reports of a primary and a standby, which were made at different times. If they prove nothing,
+// it returns the previous result.
+func isLagging(primary, standby fsm.Report, limit int, before bool) bool {
+	early := primary.At.Sub(standby.At)
+	switch {
+	case limit == 0 || int64(primary.Replay)-int64(standby.Replay) <= int64(limit):
+		return false
+	case early > 0 && early <= maxReportSkew:
+		return before
+	}
+	return true
+}

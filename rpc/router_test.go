@@ -1,0 +1,60 @@
+package rpc
+
+import (
+	"context"
+	"errors"
+	"testing"
+	"time"
+
+	"matriarch/fsm"
+	"matriarch/transport"
+)
+
+var (
+	userCall = Declare(Call[string, string]{Name: "user", Timeout: time.Minute, Allowed: OperatorLevel})
+	nodeCall = Declare(Call[string, string]{Name: "node", Allowed: DatabaseNode})
+)
+
+func newTestRouter() *Router { return NewRouter("self", transport.NewRPCServer(nil), nil) }
+
+func TestCallToOwnNodeNeedsNoNetwork(t *testing.T) {
+	r := newTestRouter()
+	userCall.HandleFrom(r, func(ctx context.Context, from transport.Peer, req string) (string, error) {
+		if _, ok := ctx.Deadline(); !ok {
+			t.Error("the call's timeout was not applied")
+		}
+		return req + " from " + from.NodeID, nil
+	})
+	for _, to := range []fsm.Node{{ID: "self"}, Nearest} {
+		if got, err := userCall.Send(t.Context(), r, to, "hello"); err != nil || got != "hello from self" {
+			t.Errorf("to %s: got %q and %v", to.ID, got, err)
+		}
+	}
+	if _, err := nodeCall.Send(t.Context(), r, Nearest, ""); !errors.Is(err, transport.ErrArbiter) {
+		t.Errorf("a call without a handler returned %v", err)
+	}
+}
+
+func TestOnlyFailuresOfUsersCallsAreRefusals(t *testing.T) {
+	r := newTestRouter()
+	fail := func(context.Context, string) (string, error) { return "", errors.New("no") }
+	userCall.Handle(r, fail)
+	nodeCall.Handle(r, fail)
+	canceled, cancel := context.WithCancel(t.Context())
+	cancel()
+	for name, tc := range map[string]struct {
+		call *Call[string, string]
+		ctx  context.Context
+		want bool
+	}{
+		"a user's call": {userCall, t.Context(), true},
+		"a node's call": {nodeCall, t.Context(), false},
+		"out of time":   {userCall, canceled, false},
+	} {
+		_, err := tc.call.Send(tc.ctx, r, Nearest, "")
+		e, ok := errors.AsType[*transport.Error](err)
+		if isRefusal := ok && e.Code == transport.CodeRefused; err == nil || isRefusal != tc.want {
+			t.Errorf("%s: got %#v, want a refusal: %t", name, err, tc.want)
+		}
+	}
+}
