@@ -82,3 +82,11 @@ func TestTablesAreWellFormed(t *testing.T) {
 		t.Error("the last cluster rule does not always hold")
 	}
 }
+
+func TestEventRulesExist(t *testing.T) {
+	for kind, id := range eventRules {
+		if !strings.Contains(Dump(), "| "+id+" |") {
+			t.Errorf("the event %s refers to the unknown rule %s", kind, id)
+		}
+	}
+}
