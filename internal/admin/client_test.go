@@ -80,7 +80,7 @@ func host(t *testing.T, ca *pki.CA, id fsm.NodeID) config.Config {
 	if err != nil {
 		t.Fatal(err)
 	}
-	return config.Config{StateDir: dir, Advertise: "127.0.0.1:1"} // nobody listens there
+	return config.Config{StateDir: dir, Advertise: "127.0.0.1:1"} // No server listens there.
 }
 
 // serve runs a node's port and returns its address.

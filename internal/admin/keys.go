@@ -4,7 +4,7 @@ import "matriarch/internal/certificates"
 
 // These are the values of KeysRequest.Do.
 const (
-	KeysShow   = "show"   // describe
+	KeysShow   = "show"   // Change nothing.
 	KeysTrust  = "trust"  // Trust the CA in Cert and Key as well.
 	KeysSign   = "sign"   // Sign with CA from now on.
 	KeysDrop   = "drop"   // Trust only CA.

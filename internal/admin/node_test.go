@@ -30,7 +30,7 @@ func TestDecodeCommand(t *testing.T) {
 	}
 }
 
-// A failover that a person asks for takes the place of planned work that has taken the group its primary. While there is one, it does not.
+// An operator's failover replaces a planned operation only if that operation has left the group without a primary.
 func TestFailoverInsists(t *testing.T) {
 	ca, err := pki.NewCA(clusterID, time.Now())
 	if err != nil {

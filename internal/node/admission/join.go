@@ -45,15 +45,15 @@ func (gate *Gate) NewServer() *transport.JoinServer {
 
 // TokenHashes returns the hashes with which a joining client's proof is compared. Expired and used-up tokens are
 // included, so that their holders get a precise error.
-func TokenHashes(n *env.Env) []string {
-	if !n.Opened.Load() {
+func TokenHashes(e *env.Env) []string {
+	if !e.Opened.Load() {
 		return nil
 	}
 	var out []string
-	for _, t := range n.State().Tokens {
+	for _, t := range e.State().Tokens {
 		out = append(out, t.Hash)
 	}
-	for _, u := range n.State().Users {
+	for _, u := range e.State().Users {
 		if u.Token != nil {
 			out = append(out, u.Token.Hash)
 		}
@@ -118,7 +118,7 @@ func (a *admittedRequests) contains(r transport.JoinRequest) bool {
 
 // checkJoin checks the token's secret first, even if another node leads: the caller may be an unauthenticated client
 // that overheard the proof. isRepeated is true if the same request was admitted before.
-func checkJoin(s *fsm.State, raft consensus.Status, r transport.JoinRequest, now time.Time, again bool) error {
+func checkJoin(s *fsm.State, raft consensus.Status, r transport.JoinRequest, now time.Time, isRepeated bool) error {
 	t, known := s.Tokens[r.TokenID]
 	switch {
 	case !known || !pki.SecretMatches(r.Secret, t.Hash):
@@ -127,7 +127,7 @@ func checkJoin(s *fsm.State, raft consensus.Status, r transport.JoinRequest, now
 		return notLeaderError(s, raft)
 	case now.After(t.Expires):
 		return rpc.Refusef("the join token expired at %s: make another with `matriarch token create` on a node", t.Expires.Format(time.RFC3339))
-	case t.Uses <= 0 && !again:
+	case t.Uses <= 0 && !isRepeated:
 		return rpc.Refusef("the join token is used up: make another with `matriarch token create` on a node")
 	}
 	return checkHost(s, r, now)
@@ -151,7 +151,7 @@ func checkHost(s *fsm.State, r transport.JoinRequest, now time.Time) error {
 	if limit := s.Cluster.Settings.MaximumClockSkew; skew > limit {
 		return rpc.Refusef("the clock of the new host is %s off (here it is %s, there %s); at most %s is allowed: correct it (chrony, systemd-timesyncd) and join again", skew.Round(time.Millisecond), now.UTC().Format(time.RFC3339), r.Now.UTC().Format(time.RFC3339), limit)
 	}
-	if ours, theirs := majorVersion(version.Number), majorVersion(r.Version); ours != theirs && ours != "" && theirs != "" {
+	if local, joining := majorVersion(version.Number), majorVersion(r.Version); local != joining && local != "" && joining != "" {
 		return rpc.Refusef("the new host runs matriarch %s, the cluster %s: install a version of the same major number", r.Version, version.Number)
 	}
 	for _, m := range s.Members(fsm.GroupID(r.Group)) {

@@ -61,7 +61,7 @@ func TestWhoMayJoin(t *testing.T) {
 	}
 }
 
-// TestTheLeaderIsToldToTokensOnly: a node that does not lead sends a host on, but nobody without the token's secret.
+// A node that does not lead redirects a host to the leader only if the host has the token's secret.
 func TestTheLeaderIsToldToTokensOnly(t *testing.T) {
 	now := time.Now()
 	s := fsm.NewState()

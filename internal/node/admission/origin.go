@@ -42,8 +42,8 @@ func (gate *Gate) checkAdopted(ctx context.Context, s *fsm.State, r transport.Jo
 	if r.Census == nil {
 		return nil
 	}
-	var theirs citus.Census
-	if err := json.Unmarshal(r.Census, &theirs); err != nil {
+	var worker citus.Census
+	if err := json.Unmarshal(r.Census, &worker); err != nil {
 		return rpc.Refusef("read the Citus metadata of %s: %v", r.Name, err)
 	}
 	wants, err := plan.WantAll(s)
@@ -53,19 +53,19 @@ func (gate *Gate) checkAdopted(ctx context.Context, s *fsm.State, r transport.Jo
 	if gate.Citus == nil {
 		return rpc.Refusef("this cluster runs without Citus, so it adopts no worker")
 	}
-	ours, err := gate.Citus.Admin.Census(ctx, wants)
+	coordinator, err := gate.Citus.Admin.Census(ctx, wants)
 	if err != nil {
 		return rpc.Refusef("compare %s with the coordinator: %v; try again when 'matriarch list' shows a primary of group 0", r.Name, err)
 	}
 	g := fsm.GroupID(r.Group)
-	if err := ours.Owns(theirs, g); err != nil {
+	if err := coordinator.Owns(worker, g); err != nil {
 		return rpc.Refusef("the data directory of %s does not belong to this coordinator: %v; it is of another cluster or another time, or shards are being moved", r.Name, err)
 	}
 	at, err := plan.ParseAddr(r.Addresses.PG)
 	if err != nil {
 		return rpc.Refusef("%v", err)
 	}
-	for _, l := range ours.Of(g) {
+	for _, l := range coordinator.Of(g) {
 		if row := l.Workers[g].Addr; isServedElsewhere(ctx, row, at) {
 			return rpc.Refusef("the coordinator reaches group %d at %s, where a server answers, and %s is at %s: adopt that server; if it is the same one, give that address with --pg-listen, or change the row with citus_update_node", g, row, r.Name, at)
 		}
@@ -75,12 +75,12 @@ func (gate *Gate) checkAdopted(ctx context.Context, s *fsm.State, r transport.Jo
 
 // isServedElsewhere reports whether a server other than the joining host answers at the worker's address. Adopting a
 // copy of that server would lose its newer writes.
-func isServedElsewhere(ctx context.Context, row, newcomer plan.Addr) bool {
+func isServedElsewhere(ctx context.Context, row, joining plan.Addr) bool {
 	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
 	defer cancel()
 	there, _ := net.DefaultResolver.LookupHost(ctx, row.Host) // A name that does not resolve has no server.
-	here, _ := net.DefaultResolver.LookupHost(ctx, newcomer.Host)
-	if row.Port == newcomer.Port && slices.ContainsFunc(there, func(ip string) bool { return slices.Contains(here, ip) }) {
+	here, _ := net.DefaultResolver.LookupHost(ctx, joining.Host)
+	if row.Port == joining.Port && slices.ContainsFunc(there, func(ip string) bool { return slices.Contains(here, ip) }) {
 		return false
 	}
 	c, err := new(net.Dialer).DialContext(ctx, "tcp", row.String())

@@ -199,7 +199,7 @@ func (jobs *Runner) newProgressMeter(what string) func(done, total int64) {
 
 // restoreFromBackup builds a copy from the newest backup that ended before the given time, following the group's own
 // timelines. A restore test ignores the time, because the state names its backup.
-func (jobs *Runner) restoreFromBackup(ctx context.Context, p rebuild.RestoreSpec, before time.Time, doing string) error {
+func (jobs *Runner) restoreFromBackup(ctx context.Context, p rebuild.RestoreSpec, before time.Time, stepPrefix string) error {
 	s := jobs.State()
 	g := s.Groups[jobs.Group()]
 	t, err := jobs.tools.Tool(s)
@@ -227,13 +227,13 @@ func (jobs *Runner) restoreFromBackup(ctx context.Context, p rebuild.RestoreSpec
 	if p.Tablespaces, err = t.Tablespaces(ctx, from.Label); err != nil {
 		return err
 	}
-	jobs.reportStep(doing + "restoring backup " + from.Label)
+	jobs.reportStep(stepPrefix + "restoring backup " + from.Label)
 	last, _ := g.Recorded().LastGrant()
 	p.Timeline, p.Size = last.Timeline, from.Size
 	p.Unpack = func(ctx context.Context, dir, wal string, spaces map[string]string) error {
 		return t.Restore(ctx, from.Label, backup.Place{Dir: dir, WAL: wal, Spaces: spaces})
 	}
-	defer jobs.trackRestoreProgress(&p, from, g.Archived.LSN, doing)()
+	defer jobs.trackRestoreProgress(&p, from, g.Archived.LSN, stepPrefix)()
 	jobs.Archiver.Missed()
 	if err := jobs.pg.Restorer.BuildCopy(ctx, p); err != nil {
 		if name := jobs.Archiver.Missed(); name != "" && ctx.Err() == nil {

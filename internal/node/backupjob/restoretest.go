@@ -49,16 +49,16 @@ func (jobs *Runner) runRestoreTest(ctx context.Context, t fsm.RestoreTest) {
 const firstTestReserve = 1 << 30
 
 func (jobs *Runner) restoreAndVerify(ctx context.Context, t fsm.RestoreTest) error {
-	const doing = "restore test: "
+	const stepPrefix = "restore test: "
 	g := jobs.State().Groups[jobs.Group()]
 	if b, ok := g.BackupToTest(t.Repo); t.First && ok {
 		if err := jobs.pg.Restorer.CheckRoomForCopy(ctx, b.Size+b.Size/2+firstTestReserve); err != nil {
 			return err
 		}
 	}
-	if err := jobs.restoreFromBackup(ctx, rebuild.RestoreSpec{ID: t.ID, ArchiveEnd: g.Archived.LSN}, time.Time{}, doing); err != nil {
+	if err := jobs.restoreFromBackup(ctx, rebuild.RestoreSpec{ID: t.ID, ArchiveEnd: g.Archived.LSN}, time.Time{}, stepPrefix); err != nil {
 		return err
 	}
-	jobs.reportStep(doing + "checking the copy")
+	jobs.reportStep(stepPrefix + "checking the copy")
 	return jobs.pg.Restorer.VerifyChecksums(ctx)
 }

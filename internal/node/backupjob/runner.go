@@ -32,13 +32,13 @@ type Runner struct {
 
 // New returns the Runner and the archiver for a server, and registers the handlers of the calls about backups.
 func New(e *env.Env, pg *pgmanager.Instance, cfg host.Config, pool *citus.Pool) *Runner {
-	n := &Runner{Env: e, pg: pg, citus: pool, tools: &toolCache{cfg: cfg, pg: pg, self: e.Self.NodeID}}
-	n.Archiver = archive.New(archive.Config{
+	jobs := &Runner{Env: e, pg: pg, citus: pool, tools: &toolCache{cfg: cfg, pg: pg, self: e.Self.NodeID}}
+	jobs.Archiver = archive.New(archive.Config{
 		Self: e.Self.NodeID, Socket: postgres.LogSocket(cfg), State: e.State, Current: e.CatchUp, WAL: pg.WAL, Staging: pg.Staging, Local: pg.State.Read,
-		Store: n.tools.Store, Log: e.Log,
+		Store: jobs.tools.Store, Log: e.Log,
 	})
-	n.handleCalls(e.Router)
-	return n
+	jobs.handleCalls(e.Router)
+	return jobs
 }
 
 // Progress returns how far the running backup or restore is, or nil if none runs.

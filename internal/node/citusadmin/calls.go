@@ -30,12 +30,12 @@ type Admin struct {
 }
 
 // NewPool returns a pool of superuser sessions with the servers of the cluster.
-func NewPool(n *env.Env, server *pgmanager.Instance, pg host.Config) *citus.Pool {
+func NewPool(e *env.Env, server *pgmanager.Instance, pg host.Config) *citus.Pool {
 	return citus.NewPool(metadata.Config{User: pg.Superuser, Secret: server.Sessions.SuperuserPassword, TLS: server.Host.TLSPaths(), Files: server.Host.Account.Do, Access: func() pgconf.Security {
 		if !pg.TLS {
 			return pgconf.Passwords
 		}
-		return pgconf.Security(n.LinkSecurity())
+		return pgconf.Security(e.LinkSecurity())
 	}})
 }
 

@@ -43,7 +43,7 @@ const (
 // and a frozen or lost host never closes their connections.
 func (dc *Disconnector) Run(ctx context.Context) error {
 	if dc.CatchUp(ctx) != nil {
-		return nil //nolint:nilerr // the node is stopping
+		return nil //nolint:nilerr // The node is stopping.
 	}
 	var since map[fsm.NodeID]time.Time
 	for {

@@ -24,7 +24,8 @@ type AddressInvalidator struct {
 	invalidated sync.Map // by database, the epoch in which its addresses were invalidated
 }
 
-// AwaitPromotion implements agent.Postgres. The leader must not see the old rows either, or it would copy them to workers.
+// AwaitPromotion implements agent.Postgres. The leader must not see the old rows either, because it would copy them to
+// the workers.
 func (p *AddressInvalidator) AwaitPromotion(ctx context.Context) (tl, parent fsm.Timeline, fork fsm.LSN, err error) {
 	if tl, parent, fork, err = p.Postgres.AwaitPromotion(ctx); err == nil {
 		err = p.invalidateAddresses(ctx)

@@ -37,32 +37,32 @@ type Manager struct {
 
 // NewForArbiter returns the Manager of an arbiter, which has its certificate signed by a database node.
 func NewForArbiter(e *env.Env) *Manager {
-	n := &Manager{Env: e}
-	n.Keeper = certificates.New(certificates.Config{
-		Dir: n.Dir, Self: n.Self, TLS: n.TLS, Life: n.Config.Certificates.Lifetime, Issue: n.requestCertificate, Log: n.Log,
+	m := &Manager{Env: e}
+	m.Keeper = certificates.New(certificates.Config{
+		Dir: m.Dir, Self: m.Self, TLS: m.TLS, Life: m.Config.Certificates.Lifetime, Issue: m.requestCertificate, Log: m.Log,
 	})
-	admin.Certificates.Handle(e.Router, n.describeCertificates)
-	return n
+	admin.Certificates.Handle(e.Router, m.describeCertificates)
+	return m
 }
 
 // New returns the Manager of a database node, and registers its handlers. Call Keeper.Ensure before PostgreSQL starts.
 func New(e *env.Env, server *pgmanager.Instance, pg host.Config, onPasswordChange func()) *Manager {
-	n := &Manager{Env: e, pg: server, onPasswordChange: onPasswordChange}
+	m := &Manager{Env: e, pg: server, onPasswordChange: onPasswordChange}
 	cfg := certificates.Config{
-		Dir: n.Dir, Self: n.Self, TLS: n.TLS, Host: pg.Address, Hosts: ServerNames(n.Config),
-		Super: pg.Superuser, Repl: pg.ReplicationUser, Life: n.Config.Certificates.Lifetime, Removed: n.removedNodes, Log: n.Log,
-		Own: certificates.Own{CertFile: n.Config.Certificates.CertFile, KeyFile: n.Config.Certificates.KeyFile, CAFile: n.Config.Certificates.CAFile},
+		Dir: m.Dir, Self: m.Self, TLS: m.TLS, Host: pg.Address, Hosts: ServerNames(m.Config),
+		Super: pg.Superuser, Repl: pg.ReplicationUser, Life: m.Config.Certificates.Lifetime, Removed: m.removedNodes, Log: m.Log,
+		Own: certificates.Own{CertFile: m.Config.Certificates.CertFile, KeyFile: m.Config.Certificates.KeyFile, CAFile: m.Config.Certificates.CAFile},
 	}
 	if pg.TLS {
-		cfg.Postgres, cfg.Reload = n.pg.Credentials, n.pg.Applier.Reload
+		cfg.Postgres, cfg.Reload = m.pg.Credentials, m.pg.Applier.Reload
 	} else {
-		n.Log.Warn("the server keeps the certificates that postgresql.parameters names: this server is no part of postgresql_tls until they are removed there")
+		m.Log.Warn("the server keeps the certificates that postgresql.parameters names: this server is no part of postgresql_tls until they are removed there")
 	}
-	n.Keeper = certificates.New(cfg)
-	admin.Certificates.Handle(e.Router, n.describeCertificates)
-	admin.Keys.Handle(e.Router, n.runRotationStep)
-	peer.IssueCertificate.HandleFrom(e.Router, n.issueCertificate)
-	return n
+	m.Keeper = certificates.New(cfg)
+	admin.Certificates.Handle(e.Router, m.describeCertificates)
+	admin.Keys.Handle(e.Router, m.runRotationStep)
+	peer.IssueCertificate.HandleFrom(e.Router, m.issueCertificate)
+	return m
 }
 
 // expiresSoon is the limit of the alert MatriarchCertificateExpires.

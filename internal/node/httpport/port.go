@@ -37,30 +37,30 @@ type Port struct {
 
 // Open opens the port, which Start then serves. own is the certificate for HTTPS if the configuration names none.
 func Open(e *env.Env, s admin.Node, metrics *obs.Metrics, own pgconf.KeyPair) (_ *Port, err error) {
-	n := &Port{Env: e}
-	n.listener, err = net.Listen("tcp", n.Config.API.Listen) //nolint:noctx // an address to listen on needs no waiting for
+	p := &Port{Env: e}
+	p.listener, err = net.Listen("tcp", p.Config.API.Listen) //nolint:noctx // an address to listen on needs no waiting for
 	if err != nil {
-		return nil, config.ListenError(err, "api.listen", n.Config.API.Listen)
+		return nil, config.ListenError(err, "api.listen", p.Config.API.Listen)
 	}
-	access, err := apiAccess(n.Config)
+	access, err := apiAccess(p.Config)
 	if err != nil {
-		return nil, errors.Join(err, n.listener.Close())
+		return nil, errors.Join(err, p.listener.Close())
 	}
-	access.Revoked = n.isRevoked
-	cfg := api.Config{Source: s, Metrics: metrics, Log: n.Log, Access: access}
-	n.https = newTLSConfig(n.Config.API, own, n.Log)
-	page := n.Config.API.UI != "off"
+	access.Revoked = p.isRevoked
+	cfg := api.Config{Source: s, Metrics: metrics, Log: p.Log, Access: access}
+	p.https = newTLSConfig(p.Config.API, own, p.Log)
+	page := p.Config.API.UI != "off"
 	switch {
-	case n.Config.API.HTTPS():
-		cfg.TLS = n.https
+	case p.Config.API.HTTPS():
+		cfg.TLS = p.https
 	case page:
-		cfg.TLS = n.tlsWhileInvited()
+		cfg.TLS = p.tlsWhileInvited()
 	}
-	n.api = api.New(cfg)
+	p.api = api.New(cfg)
 	if page {
-		n.mountPage(s)
+		p.mountPage(s)
 	}
-	return n, nil
+	return p, nil
 }
 
 // HandleCalls registers the handler of admin.Page.

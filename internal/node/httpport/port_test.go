@@ -57,7 +57,7 @@ func TestAPINames(t *testing.T) {
 	}
 }
 
-// TestAPICredentials: the files are read anew each time, and none that is too weak lets anybody in.
+// The files are read again for each request, and a weak credential admits no client.
 func TestAPICredentials(t *testing.T) {
 	dir := t.TempDir()
 	cfg := config.API{Username: "admin", TokenFile: filepath.Join(dir, "token"), PasswordFile: filepath.Join(dir, "password")}

@@ -15,7 +15,8 @@ import (
 	"matriarch/internal/postgres"
 )
 
-// Member keeps the cluster's record of this node up to date, and notices when the node no longer belongs to the cluster.
+// Member keeps the cluster's record of this node up to date, and notices when the node no longer belongs to the
+// cluster.
 type Member struct {
 	*env.Env
 

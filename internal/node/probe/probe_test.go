@@ -42,7 +42,7 @@ func TestWitness(t *testing.T) {
 				began := time.Now()
 				p, err := checkPrimary(t.Context(), c.port, c.heard)
 				took, says := time.Since(began), p.Text
-				time.Sleep(3 * probeTimeout) // until nobody is left who was slow
+				time.Sleep(3 * probeTimeout) // Let the slow goroutines finish.
 				if err != nil {
 					says = err.Error()
 				}
@@ -54,7 +54,7 @@ func TestWitness(t *testing.T) {
 	}
 }
 
-// slowly answers when nobody waits any more.
+// slowly answers only after the caller has stopped waiting.
 func slowly(heard func(context.Context) (time.Duration, bool)) func(context.Context) (time.Duration, bool) {
 	return func(ctx context.Context) (time.Duration, bool) {
 		time.Sleep(3 * probeTimeout)

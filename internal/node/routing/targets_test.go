@@ -143,7 +143,7 @@ func TestTargetsSayWhoAndWhere(t *testing.T) {
 	}
 }
 
-// A primary that never says that it is open is entered after a while all the same, and what it says later ends nobody's session.
+// A primary that never reports that it is open gets clients after a delay, and its later reports end no session.
 func TestOpenGrace(t *testing.T) {
 	r, at := newTestRoles(config.ProxyStandby{Groups: "coordinator"}), time.Unix(1000, 0)
 	silent := castState(report("c1", func(r *fsm.Report) { r.Open = false }))
@@ -245,7 +245,7 @@ func TestStoppingAsksTheLeader(t *testing.T) {
 	}
 }
 
-// The lists follow the state and the clock, and nobody is woken for nothing.
+// The lists follow the state and the clock, and the proxy is woken only if they change.
 func TestRolesRun(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var state atomic.Pointer[fsm.State]

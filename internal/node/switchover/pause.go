@@ -102,8 +102,8 @@ func (pl Planner) Pause(ctx context.Context, term uint64, s *fsm.State, g fsm.Gr
 // clientPause implements leader.Pause.
 type clientPause struct {
 	*pause.Pause
-	n Planner
-	g fsm.GroupID
+	planner Planner
+	group   fsm.GroupID
 }
 
 // Resume implements leader.Pause.
@@ -113,11 +113,11 @@ func (h clientPause) Resume(ctx context.Context, s *fsm.State) error {
 		h.Cancel()
 		return err
 	}
-	if err := h.n.WaitOpen(ctx, s, h.g); err != nil {
-		h.n.Log.Warn("resuming clients, although the new primary may not accept them yet", "group", int(h.g), "error", err)
+	if err := h.planner.WaitOpen(ctx, s, h.group); err != nil {
+		h.planner.Log.Warn("resuming clients, although the new primary may not accept them yet", "group", int(h.group), "error", err)
 	}
 	t, err := h.Pause.Resume(ctx, ws)
-	h.n.Log.Info("pause over", "lock", t.Lock.String(), "rows", t.Rows.String(), "write", t.Write.String(), "held", t.Held.String())
+	h.planner.Log.Info("pause over", "lock", t.Lock.String(), "rows", t.Rows.String(), "write", t.Write.String(), "held", t.Held.String())
 	return err
 }
 
