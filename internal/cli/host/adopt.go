@@ -1,13 +1,12 @@
 package host
 
 import (
+	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"log/slog"
 	"slices"
-
-	"github.com/urfave/cli/v2"
 
 	"matriarch/citus"
 	"matriarch/fsm"
@@ -50,10 +49,10 @@ func (x existing) handOver(f *cmdutil.Factory, cfg config.Config, secrets map[st
 }
 
 // begin puts what the coordinator's data says into the first command of a cluster.
-func (x existing) begin(c *cli.Context, first *fsm.Bootstrap) {
+func (x existing) begin(first *fsm.Bootstrap, keepDatabases bool) {
 	first.Origin = x.origin
 	set := &first.Settings
-	if len(x.databases) > 0 && !c.IsSet("database") {
+	if len(x.databases) > 0 && !keepDatabases {
 		set.Databases = nil
 	}
 	for _, db := range x.databases {
@@ -70,7 +69,7 @@ func earlyManager(f *cmdutil.Factory, cfg pghost.Config) (*pgmanager.Instance, e
 }
 
 // examineExisting looks at a data directory, running or stopped, and fills in what the configuration has to say about it.
-func examineExisting(c *cli.Context, f *cmdutil.Factory, cfg *config.Config, worker bool) (x existing, err error) {
+func examineExisting(ctx context.Context, f *cmdutil.Factory, cfg *config.Config, wantGroup *fsm.GroupID, isWorker bool) (x existing, err error) {
 	cfg.PostgreSQL.Superuser = adoptedSuperuser
 	pgcfg, err := postgres.ConfigWith(cfg.Complete(), identity.NewPassword(), identity.NewPassword())
 	if err != nil {
@@ -81,12 +80,15 @@ func examineExisting(c *cli.Context, f *cmdutil.Factory, cfg *config.Config, wor
 		return x, err
 	}
 	defer m.Close()
-	a, err := m.Adopter.Inspect(c.Context)
+	a, err := m.Adopter.Inspect(ctx)
 	if err != nil {
 		return x, err
 	}
-	if x.census, err = censusOf(c, m, a); err == nil {
-		err = takeGroup(c, cfg, x.census, worker)
+	if cfg.Citus.Enabled {
+		x.census, err = censusOf(ctx, m, a)
+	}
+	if err == nil {
+		err = takeGroup(cfg, x.census, wantGroup, isWorker)
 	}
 	if err != nil {
 		return x, fmt.Errorf("adopt %s: %w", pgcfg.DataDir, err)
@@ -99,14 +101,14 @@ func examineExisting(c *cli.Context, f *cmdutil.Factory, cfg *config.Config, wor
 		return x, fmt.Errorf("the adopted server's settings make no valid configuration: %w", err)
 	}
 	x.origin.Awaited, x.databases = x.census.Workers(), x.census.Databases()
-	if !worker && len(x.origin.Awaited) > 0 {
+	if !isWorker && len(x.origin.Awaited) > 0 {
 		a.Notes = append(a.Notes, "set citus.recover_2pc_interval = -1 on the workers before you start matriarch: Citus' own recovery can undo half of a transaction while an adopted server starts")
 	}
 	x.take = func(m *pgmanager.Instance) error {
-		err := m.Adopter.Adopt(c.Context, a)
+		err := m.Adopter.Adopt(ctx, a)
 		if err == nil {
 			f.Note(append(a.Notes, postgres.Weak(a.HBA)...)...)
-			if exposure := view.Describe(postgres.FindOwnExposure(c.Context, *cfg)); exposure != "" {
+			if exposure := view.Describe(postgres.FindOwnExposure(ctx, *cfg)); exposure != "" {
 				f.Note(exposure)
 			}
 		}
@@ -115,11 +117,8 @@ func examineExisting(c *cli.Context, f *cmdutil.Factory, cfg *config.Config, wor
 	return x, nil
 }
 
-func censusOf(c *cli.Context, m *pgmanager.Instance, a adopt.Adoption) (all citus.Census, err error) {
-	if c.Bool("no-citus") {
-		return citus.Census{}, nil
-	}
-	b, err := m.Adopter.QueryCitus(c.Context, a, citus.LayoutSQL)
+func censusOf(ctx context.Context, m *pgmanager.Instance, a adopt.Adoption) (all citus.Census, err error) {
+	b, err := m.Adopter.QueryCitus(ctx, a, citus.LayoutSQL)
 	if err == nil {
 		err = json.Unmarshal(b, &all)
 	}
@@ -130,22 +129,22 @@ func censusOf(c *cli.Context, m *pgmanager.Instance, a adopt.Adoption) (all citu
 }
 
 // takeGroup gives the node the group of its data.
-func takeGroup(c *cli.Context, cfg *config.Config, census citus.Census, worker bool) error {
+func takeGroup(cfg *config.Config, census citus.Census, want *fsm.GroupID, isWorker bool) error {
 	g, err := census.Group()
-	alone := len(census.Workers()) == 0
+	hasNoWorkers := len(census.Workers()) == 0
 	switch {
 	case err != nil:
 		return err
-	case alone && worker:
+	case hasNoWorkers && isWorker:
 		return errors.New("it has no Citus metadata that makes it a worker: if it is one, run SELECT start_metadata_sync_to_all_nodes() on its coordinator; else use 'matriarch bootstrap --adopt'")
-	case alone:
+	case hasNoWorkers:
 		return nil
-	case g == 0 && worker:
+	case g == 0 && isWorker:
 		return errors.New("it is a coordinator: 'matriarch bootstrap --adopt' takes that over")
-	case g != 0 && !worker:
+	case g != 0 && !isWorker:
 		return fmt.Errorf("it is a worker, group %d: run 'matriarch bootstrap --adopt' on its coordinator, then 'matriarch join --adopt' here", g)
-	case c.IsSet("group") && c.Int("group") != int(g):
-		return fmt.Errorf("it holds group %d, not group %d: check --data-dir, or leave --group out", g, c.Int("group"))
+	case want != nil && *want != g:
+		return fmt.Errorf("it holds group %d, not group %d: check --data-dir, or leave --group out", g, *want)
 	}
 	cfg.Node.Group = int(g)
 	return nil

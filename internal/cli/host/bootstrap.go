@@ -1,6 +1,7 @@
 package host
 
 import (
+	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -38,76 +39,92 @@ func bootstrapVerb(f *cmdutil.Factory) *cli.Command {
 			&cli.DurationFlag{Name: "token-ttl", Usage: "how long the printed join token is valid", Value: 24 * time.Hour},
 			&cli.IntFlag{Name: "token-uses", Usage: "how many hosts may use it", Value: 50}),
 		Before: cmdutil.RefuseContext,
-		Action: func(c *cli.Context) error { return bootstrap(c, f) },
+		Action: func(c *cli.Context) error {
+			opts, err := readBootstrapFlags(c, f)
+			if err != nil {
+				return err
+			}
+			return bootstrap(c.Context, f, opts)
+		},
 	}
 }
 
-type bootstrapResult struct {
-	ClusterID string `json:"cluster_id" yaml:"cluster_id"`
-	NodeID    string `json:"node_id" yaml:"node_id"`
-	Config    string `json:"config" yaml:"config"`
-	Token     string `json:"token" yaml:"token"`
-	Join      string `json:"join" yaml:"join"`
+type bootstrapOptions struct {
+	hostOptions
+
+	settings     fsm.Settings
+	hasDatabases bool // --database was given.
+	tokenTTL     time.Duration
+	tokenUses    int
+	fromBackup   *copyOrder // nil without --from-backup
 }
 
-// setDatabases takes the names that 'config set databases=' takes.
-func setDatabases(c *cli.Context, set *fsm.Settings) error {
-	if err := fsm.ClusterSettings(set).Set("databases", strings.Join(c.StringSlice("database"), ",")); err != nil {
-		return cmdutil.Usagef("--database: %v", err)
+func readBootstrapFlags(c *cli.Context, f *cmdutil.Factory) (bootstrapOptions, error) {
+	common, err := readHostFlags(c, f)
+	opts := bootstrapOptions{
+		hostOptions: common, settings: fsm.DefaultSettings(), hasDatabases: c.IsSet("database"),
+		tokenTTL: c.Duration("token-ttl"), tokenUses: c.Int("token-uses"),
 	}
-	return nil
-}
-
-func bootstrap(c *cli.Context, f *cmdutil.Factory) error {
-	cfg, err := hostConfig(c, f)
 	if err != nil {
+		return opts, err
+	}
+	settings := &opts.settings
+	if err := fsm.ClusterSettings(settings).Set("databases", strings.Join(c.StringSlice("database"), ",")); err != nil {
+		return opts, cmdutil.Usagef("--database: %v", err)
+	}
+	settings.TTL = c.Duration("ttl")
+	if opts.adopt { // The server's present clients keep their access.
+		settings.PostgresTLS, settings.ClosedByDefault = fsm.LinksOff, false
+	}
+	if c.IsSet("from-backup") {
+		opts.fromBackup, err = readCopyOrder(c)
+	} else if c.IsSet("to") || c.IsSet("backup-tool") || c.IsSet("timeline") {
+		err = cmdutil.Usagef("--to, --backup-tool and --timeline need --from-backup")
+	}
+	return opts, err
+}
+
+// checkBootstrap returns an error unless this host can become the first node. It changes nothing.
+func checkBootstrap(configFile string, opts bootstrapOptions) error {
+	if err := member(identity.Dir(opts.cfg.StateDir)); err != nil {
 		return err
 	}
-	if err := setDatabases(c, new(fsm.Settings)); err != nil {
-		return err
-	}
-	dir := identity.Dir(cfg.StateDir)
-	if err := member(dir); err != nil {
-		return err
-	}
-	if free, err := config.Free(f.ConfigFile); err != nil {
+	if free, err := config.Free(configFile); err != nil {
 		return err
 	} else if !free {
-		return fmt.Errorf("%s exists: bootstrap writes this file; move it away, or name another with --config", f.ConfigFile)
+		return fmt.Errorf("%s exists: bootstrap writes this file; move it away, or name another with --config", configFile)
 	}
-	if _, err := checkHost(cfg, c.Bool("adopt")); err != nil {
+	if _, err := checkHost(opts.cfg, opts.adopt); err != nil {
 		return err
 	}
-	full := cfg.Complete()
-	if c.Duration("ttl") < fsm.MinTTL {
-		return fmt.Errorf("--ttl %s: at least %s, or one change of the Raft leader stops every primary", c.Duration("ttl"), fsm.MinTTL)
+	if ttl := opts.settings.TTL; ttl < fsm.MinTTL {
+		return fmt.Errorf("--ttl %s: at least %s, or one change of the Raft leader stops every primary", ttl, fsm.MinTTL)
 	}
-	if err := checkDataForBootstrap(full.PostgreSQL.User, full.PostgreSQL.DataDir, c.Bool("adopt")); err != nil {
-		return err
-	}
-	m, err := newMembership(c, &cfg)
-	if err != nil {
-		return err
-	}
-	return m.found(c, f, cfg, dir)
+	pg := opts.cfg.Complete().PostgreSQL
+	return checkDataForBootstrap(pg.User, pg.DataDir, opts.adopt)
 }
 
-// found writes the first node, with the data that it brings along.
-func (m membership) found(c *cli.Context, f *cmdutil.Factory, cfg config.Config, dir identity.Dir) (err error) {
+func bootstrap(ctx context.Context, f *cmdutil.Factory, opts bootstrapOptions) error {
+	if err := checkBootstrap(f.ConfigFile, opts); err != nil {
+		return err
+	}
+	cfg, dir := opts.cfg, identity.Dir(opts.cfg.StateDir)
+	cfg.Node.ID = uuid.NewString()
+	m, err := newMembership(f, cfg.Complete(), opts)
+	if err != nil {
+		return err
+	}
 	var data existing
-	switch {
-	case c.IsSet("from-backup"):
-		data, err = copyCoordinator(c, f, &cfg)
-		m.first.Settings.Citus = cfg.Citus.Enabled
-	case c.IsSet("to") || c.IsSet("backup-tool") || c.IsSet("timeline"):
-		err = cmdutil.Usagef("--to, --backup-tool and --timeline need --from-backup")
-	case c.Bool("adopt"):
-		data, err = examineExisting(c, f, &cfg, false)
+	if opts.fromBackup != nil {
+		data, err = copyCoordinator(ctx, f, &cfg, *opts.fromBackup)
+	} else if opts.adopt {
+		data, err = examineExisting(ctx, f, &cfg, opts.group, false)
 	}
 	if err != nil {
 		return err
 	}
-	data.begin(c, &m.first)
+	m.first.Settings.Citus = cfg.Citus.Enabled
+	data.begin(&m.first, opts.hasDatabases)
 	if err := m.write(dir); err != nil {
 		return err
 	}
@@ -120,7 +137,7 @@ func (m membership) found(c *cli.Context, f *cmdutil.Factory, cfg config.Config,
 	for _, g := range data.origin.Awaited {
 		f.Note(fmt.Sprintf("worker group %d comes next: once this node runs, run %s", g, data.origin.HowToJoin(g)))
 	}
-	return m.print(f, cfg.Complete())
+	return m.print(f, cfg.Node.Group)
 }
 
 // checkDataForBootstrap refuses to begin a new database beside an old one.
@@ -150,53 +167,44 @@ type membership struct {
 	material identity.Material
 	secrets  map[string]string
 	first    fsm.Bootstrap
-	token    string
+	token    cmdutil.IssuedToken
 }
 
-func newMembership(c *cli.Context, cfg *config.Config) (membership, error) {
-	now := time.Now()
-	cluster, nodeID := uuid.NewString(), uuid.NewString()
-	cfg.Node.ID = nodeID
-	full := cfg.Complete()
+func newMembership(f *cmdutil.Factory, cfg config.Config, opts bootstrapOptions) (membership, error) {
+	clusterID, node := uuid.NewString(), identity.Member(cfg, fsm.NodeID(cfg.Node.ID))
 	m := membership{
-		id:      identity.Identity{ClusterID: cluster, Incarnation: 1, NodeID: fsm.NodeID(nodeID), Name: cfg.Node.Name},
+		id:      identity.Identity{ClusterID: clusterID, Incarnation: 1, NodeID: node.ID, Name: node.Name},
 		secrets: map[string]string{identity.Superuser: identity.NewPassword(), identity.Replication: identity.NewPassword()},
 	}
-	ca, err := pki.NewCA(cluster, now)
+	ca, err := pki.NewCA(clusterID, f.Now())
 	if err != nil {
 		return m, fmt.Errorf("make the CA: %w", err)
 	}
+	if m.material, err = issueNodeMaterial(ca, node, f.Now()); err != nil {
+		return m, err
+	}
+	if m.token, err = f.IssueToken(clusterID, ca.Fingerprint(), cfg.Advertise, opts.tokenTTL, opts.tokenUses); err != nil {
+		return m, fmt.Errorf("make the join token: %w", err)
+	}
+	m.first = fsm.Bootstrap{ClusterID: clusterID, Incarnation: 1, Settings: opts.settings, Node: node, Token: &m.token.Record}
+	return m, nil
+}
+
+// issueNodeMaterial makes a key and a certificate for a node, and returns them with the CA and its key.
+func issueNodeMaterial(ca *pki.CA, n fsm.Node, now time.Time) (m identity.Material, err error) {
 	key, csr, err := pki.NewKeyAndCSR()
 	if err != nil {
 		return m, fmt.Errorf("make the node's key: %w", err)
 	}
-	cert, err := ca.SignCSR(csr, nodeID, cfg.Node.Name, now)
+	cert, err := ca.SignCSR(csr, string(n.ID), n.Name, now)
 	if err != nil {
 		return m, fmt.Errorf("sign the node's certificate: %w", err)
 	}
 	caKey, err := ca.KeyPEM()
 	if err != nil {
-		return m, fmt.Errorf("make the CA: %w", err)
+		return m, fmt.Errorf("encode the CA's key: %w", err)
 	}
-	m.material = identity.Material{Cert: cert, Key: key, CA: ca.CertPEM(), CAKey: caKey}
-	expires := now.Add(c.Duration("token-ttl"))
-	t := pki.NewToken(cluster, ca.Fingerprint(), expires, full.Advertise)
-	if m.token, err = t.Encode(); err != nil {
-		return m, fmt.Errorf("make the join token: %w", err)
-	}
-	set := fsm.DefaultSettings()
-	if err := setDatabases(c, &set); err != nil {
-		return m, err
-	}
-	set.TTL, set.Citus = c.Duration("ttl"), !c.Bool("no-citus")
-	if c.Bool("adopt") { // who uses the server now goes on as before
-		set.PostgresTLS, set.ClosedByDefault = fsm.LinksOff, false
-	}
-	m.first = fsm.Bootstrap{
-		ClusterID: cluster, Incarnation: 1, Settings: set, Node: identity.Member(full, fsm.NodeID(nodeID)),
-		Token: &fsm.Token{ID: t.ID, Hash: pki.HashSecret(t.Secret), Expires: expires.UTC().Truncate(time.Second), Uses: c.Int("token-uses"), Made: now.UTC().Truncate(time.Second)},
-	}
-	return m, nil
+	return identity.Material{Cert: cert, Key: key, CA: ca.CertPEM(), CAKey: caKey}, nil
 }
 
 // write puts everything in place; identity.json comes last and makes it count.
@@ -225,15 +233,18 @@ func (m membership) undo(dir identity.Dir) error {
 	)
 }
 
-func (m membership) print(f *cmdutil.Factory, cfg config.Config) error {
-	r := bootstrapResult{
-		ClusterID: m.id.ClusterID, NodeID: string(m.id.NodeID), Config: f.ConfigFile, Token: m.token,
-		Join: cmdutil.IssuedToken{Text: m.token, Addr: cfg.Advertise}.CommandLine("join"),
-	}
-	return f.Print(r, func(io.Writer) {
-		fmt.Fprintf(f.Out, "cluster %s is ready to run; its first node is %s, group %d\n", r.ClusterID, m.id.Name, cfg.Node.Group)
-		fmt.Fprintf(f.Out, "configuration  %s\n", r.Config)
-		fmt.Fprintf(f.Out, "start it with  matriarch run --config %s\n\n", r.Config)
-		fmt.Fprintf(f.Out, "on every other host (%d uses, until %s; add --name and --group):\n  %s\n", m.first.Token.Uses, render.Time(m.first.Token.Expires), r.Join)
+func (m membership) print(f *cmdutil.Factory, group int) error {
+	result := struct {
+		ClusterID string     `json:"cluster_id"`
+		NodeID    fsm.NodeID `json:"node_id"`
+		Config    string     `json:"config"`
+		Token     string     `json:"token"`
+		Join      string     `json:"join"`
+	}{m.id.ClusterID, m.id.NodeID, f.ConfigFile, m.token.Text, m.token.CommandLine("join")}
+	return f.Print(result, func(w io.Writer) {
+		fmt.Fprintf(w, "cluster %s is ready to run; its first node is %s, group %d\n", m.id.ClusterID, m.id.Name, group)
+		fmt.Fprintf(w, "configuration  %s\nstart it with  matriarch run --config %[1]s\n\n", f.ConfigFile)
+		fmt.Fprintf(w, "on every other host (%d uses, until %s; add --name and --group):\n  %s\n",
+			m.token.Record.Uses, render.Time(m.token.Record.Expires), result.Join)
 	})
 }

@@ -44,58 +44,57 @@ type copyOrder struct {
 	timelines map[fsm.GroupID]fsm.Timeline
 }
 
-func readCopyOrder(c *cli.Context) (o copyOrder, err error) {
-	o.from, o.timelines = fsm.Source{Tool: c.String("backup-tool"), Name: c.String("from-backup")}, map[fsm.GroupID]fsm.Timeline{}
+func readCopyOrder(c *cli.Context) (opts *copyOrder, err error) {
+	opts = &copyOrder{
+		from:      fsm.Source{Tool: c.String("backup-tool"), Name: c.String("from-backup")},
+		timelines: map[fsm.GroupID]fsm.Timeline{},
+	}
 	if c.Bool("adopt") || c.Int("group") != 0 {
-		return o, cmdutil.Usagef("--from-backup makes group 0 in an empty data directory: leave --adopt and --group out")
+		return opts, cmdutil.Usagef("--from-backup makes group 0 in an empty data directory: leave --adopt and --group out")
 	}
-	if stem, ok := strings.CutSuffix(o.from.Name, "0"); ok && !strings.Contains(stem, "%g") {
-		o.from.Name = stem + "%g"
+	if stem, ok := strings.CutSuffix(opts.from.Name, "0"); ok && !strings.Contains(stem, "%g") {
+		opts.from.Name = stem + "%g"
 	}
-	if o.from.Name == "" || fsm.ClusterSettings(new(fsm.Settings)).Set("backup_name", o.from.Name) != nil {
-		return o, cmdutil.Usagef("--from-backup %q: give the name of group 0, as matriarch-67bcb861-0, or a name with %%g for the group; 'pgbackrest info' lists the names", c.String("from-backup"))
+	if opts.from.Name == "" || fsm.ClusterSettings(new(fsm.Settings)).Set("backup_name", opts.from.Name) != nil {
+		return opts, cmdutil.Usagef("--from-backup %q: give the name of group 0, as matriarch-67bcb861-0, or a name with %%g for the group; 'pgbackrest info' lists the names", c.String("from-backup"))
 	}
 	for _, pair := range c.StringSlice("timeline") {
 		var g fsm.GroupID
 		var tl fsm.Timeline
 		if _, err := fmt.Sscanf(pair+"\n", "%d=%d\n", &g, &tl); err != nil || tl == 0 {
-			return o, cmdutil.Usagef("--timeline %q: write GROUP=TIMELINE, as 0=12", pair)
+			return opts, cmdutil.Usagef("--timeline %q: write GROUP=TIMELINE, as 0=12", pair)
 		}
-		o.timelines[g] = tl
+		opts.timelines[g] = tl
 	}
 	switch to := c.String("to"); {
 	case to == fsm.Latest:
 	case to != "" && unicode.IsLetter(rune(to[0])):
-		o.to.Name = to
+		opts.to.Name = to
 	default:
-		o.to.Time, err = cmdutil.ParsePastTime(to, time.Now())
+		opts.to.Time, err = cmdutil.ParsePastTime(to, time.Now())
 	}
-	return o, err
+	return opts, err
 }
 
 // copyCoordinator makes the data of a new cluster's first node from another cluster's backups.
-func copyCoordinator(c *cli.Context, f *cmdutil.Factory, cfg *config.Config) (x existing, err error) {
-	o, err := readCopyOrder(c)
+func copyCoordinator(ctx context.Context, f *cmdutil.Factory, cfg *config.Config, opts copyOrder) (x existing, err error) {
+	copier, err := newCopier(f, *cfg, opts.from)
 	if err != nil {
 		return x, err
 	}
-	cp, err := newCopier(f, *cfg, o.from)
-	if err != nil {
-		return x, err
-	}
-	defer cp.PG.Close()
-	made, err := cp.Coordinator(c.Context, o.to, o.timelines)
+	defer copier.PG.Close()
+	made, err := copier.Coordinator(ctx, opts.to, opts.timelines)
 	if err == nil && made.Census != nil && !cfg.Citus.Enabled {
 		err = errors.New("its data needs Citus: leave --no-citus out")
 	}
 	if err != nil {
-		return x, errors.Join(fmt.Errorf("copy %s: %w", o.from.Of(0), err), cp.PG.Restorer.DropCopy())
+		return x, errors.Join(fmt.Errorf("copy %s: %w", opts.from.Of(0), err), copier.PG.Restorer.DropCopy())
 	}
 	cfg.PostgreSQL.Superuser, cfg.Citus.Enabled = made.Superuser, made.Census != nil
 	f.Note(append(made.Notes, "the copy archives nothing, and has none of the settings that 'matriarch config set' gave the original")...)
 	return existing{
-		origin: fsm.Origin{Awaited: made.Census.Workers(), Source: &cp.From}, databases: append(made.Databases, made.Census.Databases()...),
-		take: func(m *pgmanager.Instance) error { return m.Restorer.InstallSeparateCopy(c.Context) },
+		origin: fsm.Origin{Awaited: made.Census.Workers(), Source: &copier.From}, databases: append(made.Databases, made.Census.Databases()...),
+		take: func(m *pgmanager.Instance) error { return m.Restorer.InstallSeparateCopy(ctx) },
 	}, nil
 }
 
@@ -114,14 +113,14 @@ func copyWorker(ctx context.Context, f *cmdutil.Factory, cfg config.Config, addr
 	case !x.origin.Awaits(g):
 		return x, fmt.Errorf("join --from-backup: the cluster waits for the groups %v, not for group %d: name one with --group; standbys join without --from-backup", x.origin.Awaited, g)
 	}
-	cp, err := newCopier(f, cfg, *x.origin.Source)
+	copier, err := newCopier(f, cfg, *x.origin.Source)
 	if err != nil {
 		return x, err
 	}
-	defer cp.PG.Close()
-	made, err := cp.Worker(ctx, g)
+	defer copier.PG.Close()
+	made, err := copier.Worker(ctx, g)
 	if err != nil {
-		return x, fmt.Errorf("copy %s: %w", cp.From.Of(g), err)
+		return x, fmt.Errorf("copy %s: %w", copier.From.Of(g), err)
 	}
 	f.Note(made.Notes...)
 	x.take = func(m *pgmanager.Instance) error { return m.Restorer.InstallSeparateCopy(ctx) }

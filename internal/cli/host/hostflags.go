@@ -12,6 +12,7 @@ import (
 
 	"github.com/urfave/cli/v2"
 
+	"matriarch/fsm"
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/config"
 	"matriarch/internal/identity"
@@ -46,15 +47,29 @@ func hostFlags() []cli.Flag {
 // systemSockets is where the distributions' psql looks for a server.
 const systemSockets = "/run/postgresql"
 
-// hostConfig turns the flags into a configuration, which Save validates.
-func hostConfig(c *cli.Context, f *cmdutil.Factory) (config.Config, error) {
+// hostOptions are the options that bootstrap and join share.
+type hostOptions struct {
+	cfg   config.Config // is validated when it is saved
+	group *fsm.GroupID  // nil unless --group was given
+	adopt bool
+}
+
+func readHostFlags(c *cli.Context, f *cmdutil.Factory) (hostOptions, error) {
+	cfg, err := configFromFlags(c, f)
+	return hostOptions{cfg, cmdutil.Group(c), c.Bool("adopt")}, err
+}
+
+func configFromFlags(c *cli.Context, f *cmdutil.Factory) (config.Config, error) {
 	cfg := config.Default()
 	if err := identity.CheckNewConfigFile(f.ConfigFile); err != nil {
 		return cfg, err
 	}
-	cfg.Listen, cfg.Advertise, cfg.API.Listen, cfg.PostgreSQL.Listen = c.String("listen"), c.String("advertise"), c.String("api"), c.String("pg-listen")
-	cfg.StateDir, cfg.PostgreSQL.BinDir, cfg.PostgreSQL.DataDir, cfg.PostgreSQL.User = c.String("state-dir"), c.String("pg-bin"), c.String("data-dir"), c.String("pg-user")
-	cfg.Proxy.Coordinator.Listen, cfg.Proxy.Worker.Listen, cfg.Proxy.Standby.Listen = c.String("proxy-coordinator"), c.String("proxy-worker"), c.String("proxy-standby")
+	pg, proxy := &cfg.PostgreSQL, &cfg.Proxy
+	cfg.Listen, cfg.Advertise, cfg.API.Listen = c.String("listen"), c.String("advertise"), c.String("api")
+	cfg.StateDir, pg.DataDir, pg.WALDir = c.String("state-dir"), c.String("data-dir"), c.String("wal-dir")
+	pg.Listen, pg.BinDir, pg.User = c.String("pg-listen"), c.String("pg-bin"), c.String("pg-user")
+	proxy.Coordinator.Listen, proxy.Worker.Listen = c.String("proxy-coordinator"), c.String("proxy-worker")
+	proxy.Standby.Listen = c.String("proxy-standby")
 	cfg.Node.Group, cfg.Node.Zone, cfg.Node.Arbiter = c.Int("group"), c.String("zone"), c.Bool("arbiter")
 	cfg.Citus.Enabled = !c.Bool("no-citus")
 	if cfg.Node.Name = c.String("name"); cfg.Node.Name == "" {
@@ -64,18 +79,17 @@ func hostConfig(c *cli.Context, f *cmdutil.Factory) (config.Config, error) {
 		}
 		cfg.Node.Name, _, _ = strings.Cut(strings.ToLower(name), ".")
 	}
-	cfg.PostgreSQL.WALDir = c.String("wal-dir")
 	for _, pair := range c.StringSlice("tablespace-map") {
 		from, to, ok := strings.Cut(pair, "=")
 		if !ok {
 			return cfg, fmt.Errorf("--tablespace-map %s: want OLD=NEW", pair)
 		}
-		if cfg.PostgreSQL.TablespaceMap == nil {
-			cfg.PostgreSQL.TablespaceMap = map[string]string{}
+		if pg.TablespaceMap == nil {
+			pg.TablespaceMap = map[string]string{}
 		}
-		cfg.PostgreSQL.TablespaceMap[filepath.Clean(from)] = filepath.Clean(to)
+		pg.TablespaceMap[filepath.Clean(from)] = filepath.Clean(to)
 	}
-	for _, path := range []*string{&cfg.StateDir, &cfg.PostgreSQL.WALDir, &cfg.PostgreSQL.DataDir, &cfg.PostgreSQL.BinDir} {
+	for _, path := range []*string{&cfg.StateDir, &pg.WALDir, &pg.DataDir, &pg.BinDir} {
 		if *path == "" {
 			continue
 		}
@@ -85,8 +99,9 @@ func hostConfig(c *cli.Context, f *cmdutil.Factory) (config.Config, error) {
 		}
 		*path = abs
 	}
-	if st, err := os.Stat(systemSockets); err == nil && st.IsDir() && cfg.StateDir == config.Default().StateDir { // the host's only node
-		cfg.PostgreSQL.SocketDir = systemSockets
+	// A node in the default state directory is the host's only node, so it may use the system's socket directory.
+	if st, err := os.Stat(systemSockets); err == nil && st.IsDir() && cfg.StateDir == config.Default().StateDir {
+		pg.SocketDir = systemSockets
 	}
 	if err := applyTags(&cfg, c.StringSlice("tag")); err != nil {
 		return cfg, err
@@ -156,25 +171,25 @@ func chooseAdvertise(cfg *config.Config) error {
 // checkHost looks for everything that would stop the node later, and changes nothing. PostgreSQL's port may be in use by the
 // server to be adopted.
 func checkHost(cfg config.Config, adopt bool) (pghost.Tools, error) {
-	done := cfg.Complete()
-	done.Node.ID = "00000000-0000-4000-8000-000000000000" // drawn later
+	full := cfg.Complete()
+	full.Node.ID = "00000000-0000-4000-8000-000000000000" // drawn later
 	var errs []error
-	if err := done.Validate(); err != nil {
+	if err := full.Validate(); err != nil {
 		errs = append(errs, err)
 	}
-	server := !cfg.Node.Arbiter
+	hasServer := !cfg.Node.Arbiter
 	var tools pghost.Tools
-	if server {
+	if hasServer {
 		var err error
-		tools, err = pghost.FindTools(done.PostgreSQL.BinDir)
+		tools, err = pghost.FindTools(full.PostgreSQL.BinDir)
 		errs = append(errs, err)
 	}
-	ports := [][2]string{{"--listen", done.Listen}, {"--api", done.API.Listen}}
-	for kind, addr := range done.Proxy.Listeners() {
+	ports := [][2]string{{"--listen", full.Listen}, {"--api", full.API.Listen}}
+	for kind, addr := range full.Proxy.Listeners() {
 		ports = append(ports, [2]string{"--proxy-" + kind, addr})
 	}
-	if server && !adopt {
-		ports = append(ports, [2]string{"--pg-listen", done.PostgreSQL.Listen})
+	if hasServer && !adopt {
+		ports = append(ports, [2]string{"--pg-listen", full.PostgreSQL.Listen})
 	}
 	for _, l := range ports {
 		ln, err := net.Listen("tcp", l[1]) //nolint:noctx // a look whether the port is free
@@ -184,10 +199,10 @@ func checkHost(cfg config.Config, adopt bool) (pghost.Tools, error) {
 		}
 		errs = append(errs, ln.Close())
 	}
-	if server && !adopt { // one that is taken over works as it is, and its owner is told
-		errs = append(errs, datadir.CheckNotMountPoint(done.PostgreSQL.User, done.PostgreSQL.DataDir))
+	if hasServer && !adopt { // one that is taken over works as it is, and its owner is told
+		errs = append(errs, datadir.CheckNotMountPoint(full.PostgreSQL.User, full.PostgreSQL.DataDir))
 	}
-	errs = append(errs, cmp.Or(identity.CheckFolders(done), writable(done.StateDir)))
+	errs = append(errs, cmp.Or(identity.CheckFolders(full), writable(full.StateDir)))
 	return tools, errors.Join(errs...)
 }
 

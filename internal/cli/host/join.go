@@ -1,6 +1,7 @@
 package host
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -38,25 +39,19 @@ func joinVerb(f *cmdutil.Factory) *cli.Command {
 		Description: "Checks the cluster's CA by the token's fingerprint, gets a certificate and writes the configuration file. It may be repeated.\n" +
 			"Example: matriarch join 10.0.0.11:7400 --token mt1.... --name work1-1 --group 1\n" +
 			"         matriarch join 10.0.0.11:7400 --token mt1.... --arbiter --zone c",
-		Flags: append([]cli.Flag{
+		Flags: slices.Concat([]cli.Flag{
 			&cli.BoolFlag{Name: "arbiter", Usage: "only vote, without PostgreSQL and without the cluster's secrets: the third host beside two with a database"},
 			&cli.BoolFlag{Name: "adopt", Usage: "take over the Citus worker that is in the data directory, running or stopped; its group comes from the data"},
 			&cli.BoolFlag{Name: "from-backup", Usage: "restore --group as the first node of that group, in a cluster that 'bootstrap --from-backup' made"},
 			&cli.BoolFlag{Name: "rebalance", Usage: "move shards to this host's group once it is registered with Citus; without: 'matriarch citus rebalance' does, later"},
-			&cli.StringFlag{Name: "token", Usage: "join token, the `TOKEN` that bootstrap or 'matriarch token create' printed", EnvVars: []string{"MATRIARCH_TOKEN"}},
-			&cli.StringFlag{Name: "token-file", Usage: "`FILE` with the token, so that it is on no command line; -: standard input"},
-		}, hostFlags()...),
+		}, cmdutil.TokenFlags("join token, the `TOKEN` that bootstrap or 'matriarch token create' printed"), hostFlags()),
 		Before: cmdutil.RefuseContext,
 		Action: func(c *cli.Context) error {
-			for _, name := range c.LocalFlagNames() {
-				if c.Bool("arbiter") && slices.Contains(ofServers, name) {
-					return cmdutil.Usagef("--%s is for a node with a PostgreSQL, which an arbiter does not have", name)
-				}
+			opts, err := readJoinFlags(c, f)
+			if err != nil {
+				return err
 			}
-			if c.Bool("adopt") && c.Bool("from-backup") {
-				return cmdutil.Usagef("--adopt takes existing data, --from-backup needs an empty data directory: use one")
-			}
-			return join(c, f)
+			return join(c.Context, f, opts)
 		},
 	}
 }
@@ -69,31 +64,46 @@ var ofServers = []string{
 
 const joinLimit = 30 * time.Second
 
-func join(c *cli.Context, f *cmdutil.Factory) error {
-	token, err := cmdutil.ReadToken(c)
-	if err != nil {
-		return err
+type joinOptions struct {
+	hostOptions
+
+	addr                  string
+	token                 pki.Token
+	hasName               bool // --name was given.
+	fromBackup, rebalance bool
+}
+
+func readJoinFlags(c *cli.Context, f *cmdutil.Factory) (opts joinOptions, err error) {
+	opts = joinOptions{hasName: c.IsSet("name"), fromBackup: c.Bool("from-backup"), rebalance: c.Bool("rebalance")}
+	for _, name := range c.LocalFlagNames() {
+		if c.Bool("arbiter") && slices.Contains(ofServers, name) {
+			return opts, cmdutil.Usagef("--%s is for a node with a PostgreSQL, which an arbiter does not have", name)
+		}
 	}
-	addr := c.Args().First()
-	if addr == "" {
-		addr = token.Server
+	if c.Bool("adopt") && opts.fromBackup {
+		return opts, cmdutil.Usagef("--adopt takes existing data, --from-backup needs an empty data directory: use one")
 	}
-	if addr == "" {
-		return cmdutil.Usagef("join needs the address of a node of the cluster")
+	if opts.token, err = cmdutil.ReadToken(c); err != nil {
+		return opts, err
 	}
-	cfg, err := hostConfig(c, f)
-	if err != nil {
-		return err
+	if opts.addr = cmp.Or(c.Args().First(), opts.token.Server); opts.addr == "" {
+		return opts, cmdutil.Usagef("join needs the address of a node of the cluster")
 	}
+	opts.hostOptions, err = readHostFlags(c, f)
 	if old, err := f.LoadConfig(); err == nil && !c.IsSet("state-dir") {
-		cfg.StateDir = old.StateDir // a repeated join need not name it again
+		opts.cfg.StateDir = old.StateDir // A repeated join need not name the directory again.
 	}
+	return opts, err
+}
+
+func join(ctx context.Context, f *cmdutil.Factory, opts joinOptions) error {
+	cfg := opts.cfg
 	dir := identity.Dir(cfg.StateDir)
-	again, err := joinedBefore(c, f, dir, token, &cfg)
+	knownID, err := joinedBefore(f, opts, &cfg)
 	if err != nil {
 		return err
 	}
-	tools, err := hostTools(cfg, again, c.Bool("adopt"))
+	tools, err := hostTools(cfg, knownID != "", opts.adopt)
 	if err != nil {
 		return err
 	}
@@ -101,11 +111,8 @@ func join(c *cli.Context, f *cmdutil.Factory) error {
 	if err != nil {
 		return err
 	}
-	if again == "" {
-		again = d.NodeID
-	}
-	cfg.Node.ID = again
-	res, err := becomeMember(c, f, &cfg, addr, token, d, tools.Version.Major())
+	cfg.Node.ID = cmp.Or(knownID, d.NodeID)
+	res, err := becomeMember(ctx, f, opts, &cfg, d, tools.Version.Major())
 	if err != nil {
 		return err
 	}
@@ -114,19 +121,20 @@ func join(c *cli.Context, f *cmdutil.Factory) error {
 	}
 	noteLibraries(f, tools, cfg)
 	f.Warn(res.Warnings...)
-	if c.Bool("rebalance") {
+	if opts.rebalance {
 		if err := os.WriteFile(dir.RebalanceFile(), nil, 0o600); err != nil {
 			return fmt.Errorf("record the rebalance request (the node has joined; 'matriarch citus rebalance' does it later): %w", err)
 		}
 	}
-	return f.Print(map[string]string{"cluster_id": res.ClusterID, "node_id": cfg.Node.ID, "config": f.ConfigFile}, func(io.Writer) {
-		fmt.Fprintf(f.Out, "%s has joined cluster %s\nconfiguration  %s\nstart it with  matriarch run --config %s\n", called(cfg.Node), res.ClusterID, f.ConfigFile, f.ConfigFile)
+	result := map[string]string{"cluster_id": res.ClusterID, "node_id": cfg.Node.ID, "config": f.ConfigFile}
+	return f.Print(result, func(w io.Writer) {
+		fmt.Fprintf(w, "%s has joined cluster %s\nconfiguration  %s\nstart it with  matriarch run --config %s\n", called(cfg.Node), res.ClusterID, f.ConfigFile, f.ConfigFile)
 	})
 }
 
 // becomeMember asks the cluster, and hands existing data over only when the cluster has accepted it.
-func becomeMember(c *cli.Context, f *cmdutil.Factory, cfg *config.Config, addr string, token pki.Token, d draft, pgMajor int) (res transport.JoinResponse, err error) {
-	data, err := broughtAlong(c, f, cfg, addr, token)
+func becomeMember(ctx context.Context, f *cmdutil.Factory, opts joinOptions, cfg *config.Config, d draft, pgMajor int) (res transport.JoinResponse, err error) {
+	data, err := broughtAlong(ctx, f, opts, cfg)
 	if err != nil {
 		return res, err
 	}
@@ -140,17 +148,18 @@ func becomeMember(c *cli.Context, f *cmdutil.Factory, cfg *config.Config, addr s
 	if err != nil {
 		return res, err
 	}
-	ctx, cancel := context.WithTimeout(c.Context, joinLimit)
+	joinCtx, cancel := context.WithTimeout(ctx, joinLimit)
 	defer cancel()
-	if res, err = transport.Join(ctx, transport.TCP{Source: transport.SourceOf(cfg.Listen)}, addr, token, req); err != nil {
+	network := transport.TCP{Source: transport.SourceOf(cfg.Listen)}
+	if res, err = transport.Join(joinCtx, network, opts.addr, opts.token, req); err != nil {
 		return res, err
 	}
-	own := maps.Clone(cfg.PostgreSQL.Parameters)
+	localParameters := maps.Clone(cfg.PostgreSQL.Parameters)
 	if err := settle(identity.Dir(cfg.StateDir), cfg, d, res); err != nil {
 		return res, err
 	}
-	if c.Bool("adopt") { // a worker does not get the coordinator's
-		cfg.PostgreSQL.Parameters = own
+	if opts.adopt { // a worker does not get the coordinator's
+		cfg.PostgreSQL.Parameters = localParameters
 	}
 	if err := data.handOver(f, *cfg, res.Secrets); err != nil {
 		return res, fmt.Errorf("%w; then repeat this command", err)
@@ -159,17 +168,17 @@ func becomeMember(c *cli.Context, f *cmdutil.Factory, cfg *config.Config, addr s
 }
 
 // broughtAlong is the data of a group's first node. A join that has written its configuration has handed it over.
-func broughtAlong(c *cli.Context, f *cmdutil.Factory, cfg *config.Config, addr string, token pki.Token) (existing, error) {
-	if !c.Bool("adopt") && !c.Bool("from-backup") {
+func broughtAlong(ctx context.Context, f *cmdutil.Factory, opts joinOptions, cfg *config.Config) (existing, error) {
+	if !opts.adopt && !opts.fromBackup {
 		return existing{}, nil
 	}
-	if first, err := config.Free(f.ConfigFile); err != nil || !first {
+	if isFirstJoin, err := config.Free(f.ConfigFile); err != nil || !isFirstJoin {
 		return existing{}, err
 	}
-	if c.Bool("from-backup") {
-		return copyWorker(c.Context, f, *cfg, addr, token)
+	if opts.fromBackup {
+		return copyWorker(ctx, f, *cfg, opts.addr, opts.token)
 	}
-	return examineExisting(c, f, cfg, true)
+	return examineExisting(ctx, f, cfg, opts.group, true)
 }
 
 func called(n config.Node) string {
@@ -187,7 +196,8 @@ func noteLibraries(f *cmdutil.Factory, tools pghost.Tools, cfg config.Config) {
 }
 
 // joinedBefore lets a join be repeated: the same node renews its certificate. Another cluster's state is never overwritten.
-func joinedBefore(c *cli.Context, f *cmdutil.Factory, dir identity.Dir, token pki.Token, cfg *config.Config) (nodeID string, err error) {
+func joinedBefore(f *cmdutil.Factory, opts joinOptions, cfg *config.Config) (nodeID string, err error) {
+	dir := identity.Dir(cfg.StateDir)
 	if !dir.Exists() {
 		if free, err := config.Free(f.ConfigFile); err != nil {
 			return "", err
@@ -200,11 +210,12 @@ func joinedBefore(c *cli.Context, f *cmdutil.Factory, dir identity.Dir, token pk
 	if err != nil {
 		return "", err
 	}
-	if id.ClusterID != token.ClusterID {
-		return "", fmt.Errorf("this host is node %s of cluster %s; the token is for cluster %s: nothing was changed", id.Name, id.ClusterID, token.ClusterID)
+	if id.ClusterID != opts.token.ClusterID {
+		return "", fmt.Errorf("this host is node %s of cluster %s; the token is for cluster %s: nothing was changed", id.Name, id.ClusterID, opts.token.ClusterID)
 	}
 	if old, err := f.LoadConfig(); err == nil { // what was configured by hand since stays
-		if c.IsSet("name") && c.String("name") != old.Node.Name || c.IsSet("group") && c.Int("group") != old.Node.Group || c.Bool("arbiter") && !old.Node.Arbiter || c.IsSet("group") && old.Node.Arbiter {
+		if opts.hasName && cfg.Node.Name != old.Node.Name || cfg.Node.Arbiter && !old.Node.Arbiter ||
+			opts.group != nil && (cfg.Node.Group != old.Node.Group || old.Node.Arbiter) {
 			return "", fmt.Errorf("this host is node %s already and cannot become %s: nothing was changed; take it out with `matriarch remove %s` first, then join with an empty state directory",
 				called(old.Node), strings.TrimSuffix(called(cfg.Node), ","), old.Node.Name)
 		}
@@ -214,11 +225,11 @@ func joinedBefore(c *cli.Context, f *cmdutil.Factory, dir identity.Dir, token pk
 }
 
 // hostTools checks the host before a first join; a repeated one finds its own ports in use.
-func hostTools(cfg config.Config, again string, adopt bool) (pghost.Tools, error) {
-	if again != "" && cfg.Node.Arbiter {
+func hostTools(cfg config.Config, isRepeated, adopt bool) (pghost.Tools, error) {
+	if isRepeated && cfg.Node.Arbiter {
 		return pghost.Tools{}, nil
 	}
-	if again != "" {
+	if isRepeated {
 		return pghost.FindTools(cfg.PostgreSQL.BinDir)
 	}
 	return checkHost(cfg, adopt)

@@ -2,7 +2,9 @@ package host
 
 import (
 	"bufio"
+	"errors"
 	"fmt"
+	"io"
 	"strings"
 
 	"github.com/urfave/cli/v2"
@@ -10,6 +12,7 @@ import (
 	"matriarch/consensus"
 	"matriarch/fsm"
 	"matriarch/internal/cli/cmdutil"
+	"matriarch/internal/config"
 	"matriarch/internal/identity"
 	"matriarch/internal/view"
 )
@@ -28,16 +31,15 @@ func recoverVerb(f *cmdutil.Factory) *cli.Command {
 			&cli.StringFlag{Name: "confirm", Usage: "`NAME` of this node, instead of typing it"},
 		},
 		Before: cmdutil.RefuseContext,
-		Action: func(c *cli.Context) error { return recoverNode(c, f) },
+		Action: func(c *cli.Context) error {
+			return recoverNode(f, c.Bool("dry-run"), c.String("confirm"))
+		},
 	}
 }
 
-func recoverNode(c *cli.Context, f *cmdutil.Factory) error {
-	cfg, err := f.LoadConfig()
+func recoverNode(f *cmdutil.Factory, dryRun bool, confirmation string) error {
+	cfg, err := loadServerConfig(f)
 	if err != nil {
-		return err
-	}
-	if err := f.RefuseArbiter(cfg); err != nil {
 		return err
 	}
 	dir := identity.Dir(cfg.StateDir)
@@ -53,15 +55,17 @@ func recoverNode(c *cli.Context, f *cmdutil.Factory) error {
 		return fmt.Errorf("the Raft log in %s is empty: nothing was changed; run 'matriarch recover' on another node, "+
 			"or use 'matriarch snapshot restore'", cfg.RaftDir)
 	}
-	showRecovery(f, id, s, index, term)
+	fmt.Fprintf(f.Out, "cluster %s as %s knows it: term %d, index %d, incarnation %d\n",
+		s.Cluster.ID, id.Name, term, index, s.Cluster.Incarnation)
+	printGroups(f.Out, summarizeGroups(s))
 	newest, err := newestIncarnation(f, dir, id, s)
 	if err != nil {
 		return err
 	}
-	if c.Bool("dry-run") {
+	if dryRun {
 		return nil
 	}
-	if err := confirmName(c, f, id.Name); err != nil {
+	if err := confirmName(f, id.Name, confirmation); err != nil {
 		return err
 	}
 	// The handshake's incarnation goes up first: should this end half-way, nobody of the old one is let in.
@@ -72,9 +76,8 @@ func recoverNode(c *cli.Context, f *cmdutil.Factory) error {
 	if _, err := consensus.Recover(cfg.RaftDir, id.NodeID); err != nil {
 		return err
 	}
-	fmt.Fprintf(f.Out, "control plane rebuilt: %s is the only voter, incarnation %d\n"+
-		"1. start it: matriarch run --config %s\n2. make a token: matriarch token create\n"+
-		"3. on every other host: stop matriarch, run the join line it prints with the host's own flags, start matriarch\n", id.Name, id.Incarnation, f.ConfigFile)
+	fmt.Fprintf(f.Out, "control plane rebuilt: %s is the only voter, incarnation %d\n"+stepsAfterRecovery,
+		id.Name, id.Incarnation, f.ConfigFile)
 	return nil
 }
 
@@ -97,31 +100,58 @@ func newestIncarnation(f *cmdutil.Factory, dir identity.Dir, id identity.Identit
 	return max(id.Incarnation, by.Incarnation), nil
 }
 
-func showRecovery(f *cmdutil.Factory, id identity.Identity, s *fsm.State, index, term uint64) {
-	w := f.Out
-	fmt.Fprintf(w, "cluster %s as %s knows it: term %d, index %d, incarnation %d\n", s.Cluster.ID, id.Name, term, index, s.Cluster.Incarnation)
-	for _, g := range s.GroupIDs() {
-		gr := s.Groups[g]
-		fmt.Fprintf(w, "  group %d: last primary %s, epoch %s, members", g, s.Name(gr.LastHolder), gr.Epoch)
-		for _, n := range s.Members(g) {
-			fmt.Fprintf(w, " %s", n.Name)
+// stepsAfterRecovery is a format that takes the path of the configuration file.
+const stepsAfterRecovery = `1. start it: matriarch run --config %s
+2. make a token: matriarch token create
+3. on every other host: stop matriarch, run the join line it prints with the host's own flags, start matriarch
+`
+
+// loadServerConfig reads the node's configuration, and refuses an arbiter's.
+func loadServerConfig(f *cmdutil.Factory) (config.Config, error) {
+	cfg, err := f.LoadConfig()
+	if err != nil {
+		return cfg, err
+	}
+	return cfg, f.RefuseArbiter(cfg)
+}
+
+// groupSummary is a group as a stopped node or a snapshot knows it.
+type groupSummary struct {
+	ID      fsm.GroupID `json:"group"`
+	Primary string      `json:"primary"`
+	Epoch   string      `json:"epoch"`
+	Members []string    `json:"members"`
+}
+
+func summarizeGroups(s *fsm.State) (groups []groupSummary) {
+	for _, id := range s.GroupIDs() {
+		g := groupSummary{ID: id, Primary: s.Name(s.Groups[id].LastHolder), Epoch: s.Groups[id].Epoch.String()}
+		for _, n := range s.Members(id) {
+			g.Members = append(g.Members, n.Name)
 		}
-		fmt.Fprintln(w)
+		groups = append(groups, g)
+	}
+	return groups
+}
+
+func printGroups(w io.Writer, groups []groupSummary) {
+	for _, g := range groups {
+		fmt.Fprintf(w, "  group %d: last primary %s, epoch %s, members %s\n", g.ID, g.Primary, g.Epoch, strings.Join(g.Members, " "))
 	}
 }
 
-func confirmName(c *cli.Context, f *cmdutil.Factory, name string) error {
-	got := c.String("confirm")
-	if got == "" {
+// confirmName has the operator type the node's name, unless typed holds it from the command line.
+func confirmName(f *cmdutil.Factory, name, typed string) error {
+	if typed == "" {
 		fmt.Fprintf(f.Out, "\nEntries that only lost nodes had are gone; entries that were never committed here become committed.\nType the name of this node (%s) to go on: ", name)
 		line, err := bufio.NewReader(f.In).ReadString('\n')
 		if err != nil && line == "" {
-			return fmt.Errorf("recover: no confirmation: nothing was changed")
+			return errors.New("recover: no confirmation: nothing was changed")
 		}
-		got = strings.TrimSpace(line)
+		typed = strings.TrimSpace(line)
 	}
-	if got != name {
-		return fmt.Errorf("recover: %q is not the name of this node (%s): nothing was changed", got, name)
+	if typed != name {
+		return fmt.Errorf("recover: %q is not the name of this node (%s): nothing was changed", typed, name)
 	}
 	return nil
 }

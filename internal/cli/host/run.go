@@ -1,6 +1,8 @@
 package host
 
 import (
+	"context"
+
 	"github.com/urfave/cli/v2"
 
 	"matriarch/internal/cli/cmdutil"
@@ -15,16 +17,18 @@ func runVerb(f *cmdutil.Factory) *cli.Command {
 		Description: "Runs until it is stopped. SIGTERM ends matriarch and leaves PostgreSQL running under its sentinel: start matriarch again within the time of a lease (ttl) " +
 			"and clients notice nothing. SIGHUP does both, and so reads the configuration again, if that is valid. SIGINT ends the whole node cleanly: a primary is handed over first (stop.handover_timeout), then PostgreSQL is stopped.\nExample: matriarch run --config /etc/matriarch/matriarch.yml",
 		Before: cmdutil.RefuseContext,
-		Action: func(c *cli.Context) error {
-			cfg, err := f.LoadConfig()
-			if err != nil {
-				return err
-			}
-			log, _, err := obs.NewLogger(f.Err, obs.LogOptions{Level: cfg.Log.Level, Format: cfg.Log.Format})
-			if err != nil {
-				return err
-			}
-			return node.Run(c.Context, cfg, f.ConfigFile, log)
-		},
+		Action: f.Action(runNode),
 	}
+}
+
+func runNode(ctx context.Context, f *cmdutil.Factory) error {
+	cfg, err := f.LoadConfig()
+	if err != nil {
+		return err
+	}
+	log, _, err := obs.NewLogger(f.Err, obs.LogOptions{Level: cfg.Log.Level, Format: cfg.Log.Format})
+	if err != nil {
+		return err
+	}
+	return node.Run(ctx, cfg, f.ConfigFile, log)
 }

@@ -1,6 +1,7 @@
 package host
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"io"
@@ -18,6 +19,7 @@ import (
 	"matriarch/internal/config"
 	"matriarch/internal/identity"
 	"matriarch/rpc"
+	"matriarch/transport/pki"
 )
 
 func snapshotVerb(f *cmdutil.Factory) *cli.Command {
@@ -28,12 +30,12 @@ func snapshotVerb(f *cmdutil.Factory) *cli.Command {
 			{
 				Name: "save", Usage: "write the control plane to a new file", ArgsUsage: "FILE",
 				Description: "Reads the newest state through the leader. The file gets mode 0600.\nExample:\n   matriarch snapshot save /root/matriarch.snapshot",
-				Action:      func(c *cli.Context) error { return snapshotSave(c, f) },
+				Action:      func(c *cli.Context) error { return saveSnapshot(c.Context, f, c.Args().First()) },
 			},
 			{
 				Name: "inspect", Usage: "show what a file holds, without its secrets", ArgsUsage: "FILE",
 				Description: "Checks the file as well. Needs no running node.\nExample:\n   matriarch snapshot inspect /root/matriarch.snapshot",
-				Action:      func(c *cli.Context) error { return snapshotInspect(c, f) },
+				Action:      func(c *cli.Context) error { return inspectSnapshot(f, c.Args().First()) },
 			},
 			{
 				Name: "restore", Usage: "make this host the first node of a new incarnation of the control plane", ArgsUsage: "FILE",
@@ -41,8 +43,10 @@ func snapshotVerb(f *cmdutil.Factory) *cli.Command {
 					"host first. This host must be one of the nodes in the file, named by its configuration file (node: name). Its old Raft state is set aside, PostgreSQL's data is\n" +
 					"not touched. All other nodes join again. A group gets a primary once all its members are back, or when an operator names the data directory to trust\n" +
 					"(matriarch failover --group G --candidate N --trust).\nExample:\n   matriarch snapshot restore /root/matriarch.snapshot",
-				Flags:  []cli.Flag{&cli.StringFlag{Name: "confirm", Usage: "`NAME` of this node, instead of typing it"}},
-				Action: func(c *cli.Context) error { return snapshotRestore(c, f) },
+				Flags: []cli.Flag{&cli.StringFlag{Name: "confirm", Usage: "`NAME` of this node, instead of typing it"}},
+				Action: func(c *cli.Context) error {
+					return restoreSnapshot(f, c.Args().First(), c.String("confirm"))
+				},
 			},
 		},
 	}
@@ -58,7 +62,7 @@ type snapshotView struct {
 	Index       uint64         `json:"index"`
 	Gate        int            `json:"gate"`
 	Nodes       []snapshotNode `json:"nodes"`
-	Groups      []snapshotPart `json:"groups"`
+	Groups      []groupSummary `json:"groups"`
 }
 
 type snapshotNode struct {
@@ -68,61 +72,41 @@ type snapshotNode struct {
 	Group int        `json:"group"`
 }
 
-type snapshotPart struct {
-	ID      fsm.GroupID `json:"group"`
-	Primary string      `json:"primary"`
-	Epoch   string      `json:"epoch"`
-	Members []string    `json:"members"`
-}
-
 func viewBackup(file string, b backup, s *fsm.State) snapshotView {
 	v := snapshotView{File: file, Made: b.Made, Version: b.Version, ClusterID: b.ClusterID, Incarnation: b.Incarnation, Index: b.Index, Gate: s.Cluster.Gate}
 	for _, id := range s.NodeIDs() {
 		n := s.Nodes[id]
 		v.Nodes = append(v.Nodes, snapshotNode{n.Name, id, n.Peer, int(n.Group)})
 	}
-	for _, id := range s.GroupIDs() {
-		g := snapshotPart{ID: id, Primary: s.Name(s.Groups[id].LastHolder), Epoch: s.Groups[id].Epoch.String()}
-		for _, n := range s.Members(id) {
-			g.Members = append(g.Members, n.Name)
-		}
-		v.Groups = append(v.Groups, g)
-	}
+	v.Groups = summarizeGroups(s)
 	return v
 }
 
 func (v snapshotView) render(w io.Writer) {
 	fmt.Fprintf(w, "%s, made %s by matriarch %s\ncluster %s: incarnation %d, index %d, %d nodes\n", v.File, render.Time(v.Made), v.Version, v.ClusterID, v.Incarnation, v.Index, len(v.Nodes))
-	for _, g := range v.Groups {
-		fmt.Fprintf(w, "  group %d: last primary %s, epoch %s, members", g.ID, g.Primary, g.Epoch)
-		for _, m := range g.Members {
-			fmt.Fprintf(w, " %s", m)
-		}
-		fmt.Fprintln(w)
-	}
+	printGroups(w, v.Groups)
 }
 
-func snapshotSave(c *cli.Context, f *cmdutil.Factory) error {
-	args := c.Args().Slice()
-	at, err := f.Target()
+func saveSnapshot(ctx context.Context, f *cmdutil.Factory, file string) error {
+	target, err := f.Target()
 	if err != nil {
 		return err
 	}
-	if at.User == nil {
-		if err := f.RefuseArbiter(at.Node); err != nil {
+	if target.User == nil {
+		if err := f.RefuseArbiter(target.Node); err != nil {
 			return err
 		}
 	}
-	cl, err := f.Open(at)
+	cl, err := f.Open(target)
 	if err != nil {
 		return err
 	}
 	defer cl.Close()
-	state, err := admin.Snapshot.Send(c.Context, cl, rpc.Nearest, rpc.None{})
+	state, err := admin.Snapshot.Send(ctx, cl, rpc.Nearest, rpc.None{})
 	if err != nil {
 		return err
 	}
-	v, err := vaultOf(c.Context, cl, at)
+	v, err := vaultOf(ctx, cl, target)
 	if err != nil {
 		return err
 	}
@@ -130,36 +114,31 @@ func snapshotSave(c *cli.Context, f *cmdutil.Factory) error {
 	if err != nil {
 		return err
 	}
-	if err := b.write(args[0]); err != nil {
+	if err := b.write(file); err != nil {
 		return err
 	}
-	shown := viewBackup(args[0], b, s)
+	shown := viewBackup(file, b, s)
 	return f.Print(shown, func(w io.Writer) {
 		shown.render(w)
 		fmt.Fprintln(w, "It holds the CA's key and the passwords: keep it as safe as those.")
 	})
 }
 
-func snapshotInspect(c *cli.Context, f *cmdutil.Factory) error {
-	args := c.Args().Slice()
-	b, s, err := readBackup(args[0])
+func inspectSnapshot(f *cmdutil.Factory, file string) error {
+	b, s, err := readBackup(file)
 	if err != nil {
 		return err
 	}
-	v := viewBackup(args[0], b, s)
+	v := viewBackup(file, b, s)
 	return f.Print(v, v.render)
 }
 
-func snapshotRestore(c *cli.Context, f *cmdutil.Factory) error {
-	args := c.Args().Slice()
-	cfg, err := f.LoadConfig()
+func restoreSnapshot(f *cmdutil.Factory, file, confirmation string) error {
+	cfg, err := loadServerConfig(f)
 	if err != nil {
 		return err
 	}
-	if err := f.RefuseArbiter(cfg); err != nil {
-		return err
-	}
-	b, s, err := readBackup(args[0])
+	b, s, err := readBackup(file)
 	if err != nil {
 		return err
 	}
@@ -170,13 +149,13 @@ func snapshotRestore(c *cli.Context, f *cmdutil.Factory) error {
 	if err := notRunning(cfg.RaftDir); err != nil {
 		return err
 	}
-	viewBackup(args[0], b, s).render(f.Out)
+	viewBackup(file, b, s).render(f.Out)
 	dir := identity.Dir(cfg.StateDir)
 	newest, err := newestIncarnation(f, dir, id, s)
 	if err != nil {
 		return err
 	}
-	if err := confirmName(c, f, id.Name); err != nil {
+	if err := confirmName(f, id.Name, confirmation); err != nil {
 		return err
 	}
 	if !known {
@@ -199,9 +178,7 @@ func snapshotRestore(c *cli.Context, f *cmdutil.Factory) error {
 	if err := consensus.Restore(cfg.RaftDir, id.NodeID, s); err != nil {
 		return err
 	}
-	fmt.Fprintf(f.Out, "control plane rebuilt as of %s: %s is the only voter, incarnation %d\n%s"+
-		"1. start it: matriarch run --config %s\n2. make a token: matriarch token create\n"+
-		"3. on every other host: stop matriarch, run the join line it prints with the host's own flags, start matriarch\n",
+	fmt.Fprintf(f.Out, "control plane rebuilt as of %s: %s is the only voter, incarnation %d\n%s"+stepsAfterRecovery,
 		render.Time(b.Made), id.Name, id.Incarnation, aside, f.ConfigFile)
 	return nil
 }
@@ -233,7 +210,11 @@ func restoredIdentity(cfg config.Config, b backup, s *fsm.State) (id identity.Id
 
 // found gives an empty state directory what every node has. The identity itself comes later, and makes it count.
 func (b backup) found(dir identity.Dir, n fsm.Node, now time.Time) error {
-	m, err := b.material(n, now)
+	ca, err := pki.LoadCA([]byte(b.CA), []byte(b.CAKey))
+	if err != nil {
+		return fmt.Errorf("read the snapshot's CA: %w", err)
+	}
+	m, err := issueNodeMaterial(ca, n, now)
 	if err != nil {
 		return err
 	}

@@ -17,7 +17,6 @@ import (
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/identity"
 	"matriarch/internal/version"
-	"matriarch/transport/pki"
 )
 
 const backupFormat = 1
@@ -54,9 +53,9 @@ type vault struct {
 }
 
 // vaultOf reads this node's state directory, or, from elsewhere, asks the node that answers.
-func vaultOf(ctx context.Context, cl cmdutil.Client, at cmdutil.Target) (v vault, err error) {
-	if at.User == nil {
-		dir := identity.Dir(at.Node.StateDir)
+func vaultOf(ctx context.Context, cl cmdutil.Client, target cmdutil.Target) (v vault, err error) {
+	if target.User == nil {
+		dir := identity.Dir(target.Node.StateDir)
 		ca, err := dir.CA()
 		if err != nil {
 			return v, err
@@ -127,21 +126,4 @@ func readBackup(path string) (backup, *fsm.State, error) {
 	}
 	s, err := fsm.ReadSnapshot(bytes.NewReader(b.State))
 	return b, s, err
-}
-
-// material makes a certificate for a node of the snapshot, by the snapshot's own CA.
-func (b backup) material(n fsm.Node, now time.Time) (identity.Material, error) {
-	ca, err := pki.LoadCA([]byte(b.CA), []byte(b.CAKey))
-	if err != nil {
-		return identity.Material{}, fmt.Errorf("read the snapshot's CA: %w", err)
-	}
-	key, csr, err := pki.NewKeyAndCSR()
-	if err != nil {
-		return identity.Material{}, fmt.Errorf("make the node's key: %w", err)
-	}
-	cert, err := ca.SignCSR(csr, string(n.ID), n.Name, now)
-	if err != nil {
-		return identity.Material{}, fmt.Errorf("sign the node's certificate: %w", err)
-	}
-	return identity.Material{Cert: cert, Key: key, CA: []byte(b.CA), CAKey: []byte(b.CAKey)}, nil
 }

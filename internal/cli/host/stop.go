@@ -29,19 +29,23 @@ func stopVerb() *cli.Command {
 		},
 		Before: cmdutil.RefuseContext,
 		Action: func(c *cli.Context) error {
-			if c.String("pid") == "" {
-				return nil
-			}
-			var pid int
-			if _, err := fmt.Sscanf(c.String("pid"), "%d", &pid); err != nil || pid < 2 {
-				return cmdutil.Usagef("--pid %q is not a process", c.String("pid"))
-			}
-			if restarting(c.Context, c.String("unit")) {
-				return nil
-			}
-			return interrupt(pid)
+			return stopNode(c.Context, c.String("unit"), c.String("pid"))
 		},
 	}
+}
+
+func stopNode(ctx context.Context, unit, mainPID string) error {
+	if mainPID == "" {
+		return nil
+	}
+	var pid int
+	if _, err := fmt.Sscanf(mainPID, "%d", &pid); err != nil || pid < 2 {
+		return cmdutil.Usagef("--pid %q is not a process", mainPID)
+	}
+	if restarting(ctx, unit) {
+		return nil
+	}
+	return interrupt(pid)
 }
 
 // askSystemd bounds the question for the unit's job.

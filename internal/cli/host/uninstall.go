@@ -1,6 +1,7 @@
 package host
 
 import (
+	"context"
 	"fmt"
 	"io"
 	"log/slog"
@@ -28,25 +29,22 @@ func uninstallVerb(f *cmdutil.Factory) *cli.Command {
 			"Example: matriarch uninstall",
 		Flags:  []cli.Flag{&cli.BoolFlag{Name: "force", Usage: "even if this host may lack writes that its group acknowledged"}, cmdutil.YesFlag()},
 		Before: cmdutil.RefuseContext,
-		Action: func(c *cli.Context) error {
-			return uninstall(c, f)
-		},
+		Action: func(c *cli.Context) error { return uninstall(c.Context, f, c.Bool("force")) },
 	}
 }
 
-func uninstall(c *cli.Context, f *cmdutil.Factory) error {
-	cfg, err := f.LoadConfig()
+func uninstall(ctx context.Context, f *cmdutil.Factory, force bool) error {
+	cfg, err := loadServerConfig(f)
 	if err != nil {
-		return err
-	}
-	if err := f.RefuseArbiter(cfg); err != nil {
 		return err
 	}
 	if err := notRunning(cfg.RaftDir); err != nil {
 		return err
 	}
-	if err := hasAllWrites(c, cfg); err != nil {
-		return err
+	if !force {
+		if err := hasAllWrites(ctx, cfg); err != nil {
+			return err
+		}
 	}
 	pgcfg, err := postgres.ConfigOf(cfg, identity.Dir(cfg.StateDir))
 	if err != nil {
@@ -61,12 +59,11 @@ func uninstall(c *cli.Context, f *cmdutil.Factory) error {
 	if err := f.Confirm("yes", question); err != nil {
 		return err
 	}
-	plain, err := m.Adopter.Release(c.Context)
+	plain, err := m.Adopter.Release(ctx)
 	if err != nil {
 		return err
 	}
-	return f.Print(plain, func(io.Writer) {
-		w := f.Out
+	return f.Print(plain, func(w io.Writer) {
 		fmt.Fprintf(w, "PostgreSQL in %s no longer needs matriarch. It is stopped\nsettings  %s\naccess    %s\n", cfg.PostgreSQL.DataDir, plain.ConfigFile, plain.HBAFile)
 		fmt.Fprintf(w, "start it  runuser -u %s -- %s\n", plain.User, quoted(plain.Start))
 		if plain.Standby {
@@ -79,21 +76,18 @@ func uninstall(c *cli.Context, f *cmdutil.Factory) error {
 }
 
 // hasAllWrites refuses to make a server of its own of one that may lack what its group acknowledged.
-func hasAllWrites(c *cli.Context, cfg config.Config) error {
-	if c.Bool("force") {
-		return nil
-	}
+func hasAllWrites(ctx context.Context, cfg config.Config) error {
 	cl, err := admin.Open(cfg)
 	if err != nil {
 		return err
 	}
 	defer cl.Close()
-	s, _, _, unread := consensus.Inspect(cfg.RaftDir)
-	if st, err := cl.Status(c.Context); err == nil && (unread != nil || st.State.Index > s.Index) {
-		s, unread = st.State, nil
+	s, _, _, readErr := consensus.Inspect(cfg.RaftDir)
+	if st, err := cl.Status(ctx); err == nil && (readErr != nil || st.State.Index > s.Index) {
+		s, readErr = st.State, nil
 	}
-	if unread != nil {
-		return fmt.Errorf("uninstall: whether this host has all writes of its group is not known: nothing was changed: %w; --force goes on anyway", unread)
+	if readErr != nil {
+		return fmt.Errorf("uninstall: whether this host has all writes of its group is not known: nothing was changed: %w; --force goes on anyway", readErr)
 	}
 	if why := mayLack(s, cl.Self().NodeID); why != "" {
 		return fmt.Errorf("uninstall: this host may lack acknowledged writes: nothing was changed: %s; --force goes on anyway", why)
