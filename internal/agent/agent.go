@@ -3,9 +3,9 @@ package agent
 import (
 	"context"
 	"errors"
+	"fmt"
 	"log/slog"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"matriarch/consensus/lease"
@@ -13,220 +13,202 @@ import (
 	"matriarch/fsm/decide"
 )
 
-// ErrRemoved ends Run when the node was taken out of the cluster for good.
-var ErrRemoved = errors.New("this node was removed from the cluster permanently; its data directory is untouched: to join again, put its state directory and configuration file aside and use a new token")
+// ErrRemoved is returned by Run when the node was removed from the cluster permanently.
+var ErrRemoved = errors.New("this node was removed from the cluster permanently; its data directory is untouched: " +
+	"to join again, put its state directory and configuration file aside and use a new token")
 
-// Config is what an agent is made of.
+// Config holds the dependencies of an Agent.
 type Config struct {
-	Self        fsm.NodeID
-	Control     Control
-	Postgres    Postgres
-	Sentinel    Sentinel
-	Clock       lease.Clock
-	Hooks       Hooks // nil: none
-	AfterReload bool  // it begins anew since its configuration was to be read again
-	Peers       Peers // nil: no member can be asked, so there is no failsafe
-	Log         *slog.Logger
-	// OnDecision is told every decision whose rule differs from the one before.
+	Self     fsm.NodeID
+	Control  Control
+	Sentinel Sentinel
+	Clock    lease.Clock
+	Log      *slog.Logger
+
+	// The operations on PostgreSQL.
+	Observer     Observer
+	Recorder     Recorder
+	Configurator Configurator
+	Rebuilder    Rebuilder
+	Replayer     Replayer
+	Promoter     Promoter
+	Slots        SlotManager
+	Shutdown     ShutdownAssistant
+	// RepairRoles lets Matriarch's superusers log in to the stopped server again. No other server has the WAL that
+	// the repair writes.
+	RepairRoles func(context.Context) error
+	// Probe opens a new session, and calls onConnect once it is open. On a primary it then writes WAL and flushes it
+	// locally.
+	Probe func(ctx context.Context, isPrimary bool, onConnect func()) fsm.Trial
+	// CheckDisks examines the file systems of the data directory and of pg_wal. It hangs if they hang.
+	CheckDisks func() []fsm.Disk
+
+	// The remaining fields are optional. None of the functions may block.
+	Hooks       Hooks
+	Peers       Peers // Without Peers there is no failsafe.
+	AfterReload bool  // The agent was restarted to read its configuration again.
+	// OnDecision is called with every decision whose rule differs from the previous one.
 	OnDecision func(decide.Plan)
-	// OnRound is told of every round of the loop, at least one a second or two while it is healthy. It never blocks. nil: not wanted.
+	// OnRound is called in every round of the loop, which is at least every two seconds unless the loop hangs.
 	OnRound func()
-	// Expiring returns a condition if certificates expire soon. It never blocks, and it may be nil.
+	// Expiring returns a condition if certificates expire soon.
 	Expiring func() fsm.Condition
-	// IsSuperseded reports whether a newer incarnation has replaced this node's cluster. It never blocks. It may be nil.
+	// IsSuperseded reports whether a newer incarnation has replaced this node's cluster.
 	IsSuperseded func() bool
-	// RecoveryProgress is how far a replay is while PostgreSQL accepts no connections, and where the local WAL ends; 0: unknown. It may be nil.
-	RecoveryProgress func() (at, end fsm.LSN)
+	// RecoveryProgress returns the replay position and the end of the local WAL while PostgreSQL accepts no
+	// connections. A position is 0 if it is unknown.
+	RecoveryProgress func() (replayed, end fsm.LSN)
 }
 
 // Agent runs one node.
 type Agent struct {
-	cfg  Config
-	wake chan struct{}
+	*env
+	cfg      Config
+	requests chan func(context.Context) // work that other goroutines hand to the loop
 
-	lease    leaseTracker
-	sentinel sentinelBox
-	poke     chan struct{} // the state moved: a lease may wait for its first keepalive
-	moved    chan struct{} // an entry was applied: for the job that waits for it
-	news     chan struct{} // the report changed: the next keepalive is wanted soon
-	opened   chan struct{} // PostgreSQL lets clients in, some of which wait for this: the next keepalive is wanted now
+	// These parts have a goroutine of their own.
+	renewer  *leaseRenewer
+	failsafe *failsafeKeeper
+	health   *healthChecker
 
-	recruits chan recruitCall
-	restarts chan chan error
-	reinits  chan reinitCall
-	unfit    unfitBox
-	pledge   *pledgeGuard
-	failsafe failsafeBox
-	stopping atomic.Int32                  // stops of PostgreSQL under way: what it refuses meanwhile is no sickness
-	health   atomic.Pointer[fsm.Condition] // the fault that is reported
-	jobs     chan jobDone
-	equipped atomic.Pointer[equipment]
-	removed  atomic.Bool // by the leader's word
-	presence presenceBox
+	// These parts carry out actions.
+	starter     *starter
+	stopper     *stopper
+	rebuilder   *rebuilder
+	recruiter   *recruiter
+	promoter    *promoter
+	releaser    *releaser
+	overrides   *syncOverrideTracker
+	maintenance *maintenanceSwitch
 
-	cleanStart atomic.Pointer[cleanStart] // nil once that server has answered or was configured
-
-	unrecordedOverride atomic.Pointer[fsm.Epoch] // see restoreSync; nil if every override is in the Raft log
-	seenSyncResets     uint64                    // the highest Observation.SyncResets; only the loop uses it
-
-	// Below: owned by the loop.
-	job        *job
-	obs        Observation
-	backoff    time.Time
-	failed     string // what failed last, and the job's name
-	failedJob  string
-	failures   int
-	started    time.Time                // when a start of PostgreSQL last began
-	starts     int                      // how many have begun since it last answered
-	missing    map[fsm.NodeID]time.Time // when a standby was last seen streaming
-	primaryAt  time.Time
-	links      links
-	route      routeTracker
-	revision   revision
-	tried      tried
-	informed   bool // the newest state was asked for before the first start; only a job that starts PostgreSQL uses it
-	lastRule   string
-	restarting bool // PostgreSQL is stopped on request, to start again
-	course     callbackTracker
-	gauge      progressTracker
-
-	view atomic.Pointer[Snapshot]
+	// Only the loop uses the remaining fields.
+	jobs      jobRunner
+	observed  Observation // the latest observation
+	lastRule  string
+	senders   senderTracker
+	links     linksTracker
+	trial     trialTracker
+	route     routeTracker
+	progress  progressTracker
+	callbacks callbackTracker
 }
 
-// Snapshot is what readers see of the loop: the newest decision and what it rested on.
-type Snapshot struct {
-	At            time.Time
-	View          decide.View
-	Plan          decide.Plan
-	Report        fsm.Report
-	SetAsidePaths []string   // what was set aside, and where
-	Slots         []SlotSeen // replication slots
-	Replay        Replay     // of a standby
-	Decisions     []Decision // newest last
-}
-
-// Decision is one change of the deciding rule.
-type Decision struct {
-	At     time.Time `json:"at"`
-	Rule   string    `json:"rule"`
-	Name   string    `json:"name"`
-	Reason string    `json:"reason"`
-}
-
-const pastDecisions = 50
-
-// New makes an agent; Run starts it.
+// New returns an agent, which Run starts.
 func New(cfg Config) *Agent {
 	if cfg.Hooks == nil {
 		cfg.Hooks = noHooks{}
 	}
-	if cfg.OnRound == nil {
-		cfg.OnRound = func() {}
+	e := &env{
+		self: cfg.Self, log: cfg.Log, clock: cfg.Clock, wakeLoop: newSignal(), reportChanged: newSignal(),
+		control:  &controlPlane{Control: cfg.Control, self: cfg.Self, entryApplied: newSignal()},
+		sentinel: &sentinelMonitor{Sentinel: cfg.Sentinel},
+		store:    localStore{cfg.Observer, cfg.Recorder},
+		pledge:   newPledgeGuard(),
 	}
+	stop := &stopper{env: e, pg: cfg.Shutdown, repair: cfg.RepairRoles, hooks: cfg.Hooks}
+	health := &healthChecker{env: e, tryServer: cfg.Probe, checkDisks: cfg.CheckDisks, stopper: stop}
+	renewer := &leaseRenewer{env: e, health: health, stateChanged: newSignal(), opened: newSignal()}
+	overrides := &syncOverrideTracker{env: e, pg: cfg.Configurator}
+	release := &releaser{env: e, pg: cfg.Shutdown, replayer: cfg.Replayer, overrides: overrides}
 	return &Agent{
-		cfg: cfg, pledge: newPledgeGuard(), wake: make(chan struct{}, 1), poke: make(chan struct{}, 1), news: make(chan struct{}, 1), opened: make(chan struct{}, 1), moved: make(chan struct{}, 1),
-		recruits: make(chan recruitCall), restarts: make(chan chan error), reinits: make(chan reinitCall), jobs: make(chan jobDone, 1), missing: map[fsm.NodeID]time.Time{}, course: callbackTracker{afterReload: cfg.AfterReload},
+		env: e, cfg: cfg, requests: make(chan func(context.Context)),
+		renewer: renewer, health: health, stopper: stop, overrides: overrides, releaser: release,
+		failsafe:    &failsafeKeeper{env: e, peers: cfg.Peers},
+		starter:     &starter{env: e, pg: cfg.Configurator, shutdown: cfg.Shutdown},
+		rebuilder:   &rebuilder{env: e, pg: cfg.Rebuilder, stopper: stop},
+		recruiter:   &recruiter{e, cfg.Observer, cfg.Configurator, cfg.Replayer, release, health},
+		maintenance: &maintenanceSwitch{e, cfg.Configurator},
+		promoter: &promoter{
+			env: e, pg: cfg.Promoter, configurator: cfg.Configurator, slots: cfg.Slots, hooks: cfg.Hooks,
+			releaser: release,
+		},
+		jobs:      jobRunner{env: e, done: make(chan error, 1)},
+		callbacks: callbackTracker{afterReload: cfg.AfterReload},
 	}
 }
 
-// StateChanged tells the agent of every applied entry. It never blocks, and does not wake the loop for an entry that moves nothing.
-func (a *Agent) StateChanged(prev, next *fsm.State) {
-	nudge(a.moved)
-	if fsm.Moved(prev, next) {
-		nudge(a.wake)
-		nudge(a.poke)
-	}
-}
-
-// MarkRemoved tells the agent that the node was taken out for good, which its own copy of the state may never say.
-func (a *Agent) MarkRemoved() {
-	a.removed.Store(true)
-	nudge(a.wake)
-}
-
-func nudge(c chan struct{}) {
-	select {
-	case c <- struct{}{}:
-	default:
-	}
-}
-
-// Snapshot is the newest decision, nil before the first.
-func (a *Agent) Snapshot() *Snapshot { return a.view.Load() }
-
-// Run drives the node until ctx ends or the node is removed. PostgreSQL keeps running: the sentinel is its parent.
+// Run drives the node until ctx ends or the node is removed. PostgreSQL keeps running afterwards, because the sentinel
+// is its parent.
 func (a *Agent) Run(ctx context.Context) error {
 	ctx, cancel := context.WithCancel(ctx)
 	var wg sync.WaitGroup
-	if e, until, ok := a.cfg.Sentinel.RememberedDeadline(); ok {
-		a.lease.restore(a.cfg.Sentinel.Instance(), e, until)
+	if e, until, ok := a.sentinel.RememberedDeadline(); ok {
+		a.lease.restore(a.sentinel.Instance(), e, until)
 	}
-	a.present(nil)
-	a.pledge.syncWithStore(a.cfg.Clock, a.cfg.Postgres)
-	a.meet(ctx)
-	wg.Go(func() { a.keepalives(ctx) })
-	wg.Go(func() { a.heartbeat(ctx) })
-	wg.Go(func() { a.keepFailsafe(ctx) })
-	wg.Go(func() { a.examine(ctx) })
-	wg.Go(func() { a.keepSlots(ctx) })
+	a.control.presence.update(nil)
+	a.pledge.syncWithStore(a.clock, a.store)
+	a.awaitSentinel(ctx)
+	wg.Go(func() { a.renewer.run(ctx) })
+	wg.Go(func() { a.sentinel.run(ctx, a.control, a.wakeLoop) })
+	wg.Go(func() { a.failsafe.run(ctx) })
+	wg.Go(func() { a.health.run(ctx) })
+	wg.Go(func() { slotKeeper{a.env, a.cfg.Slots}.run(ctx) })
 	err := a.loop(ctx)
 	cancel()
-	if a.job != nil {
-		<-a.jobs
+	if a.jobs.current != nil {
+		<-a.jobs.done
 	}
 	wg.Wait()
 	return err
 }
 
-// meet waits for the sentinel's first answer: before it, nothing is known of a PostgreSQL that may be running. A sentinel that
-// leaves the end of the lease it remembers unanswered counts as lost.
-func (a *Agent) meet(ctx context.Context) {
-	e, _, _ := a.cfg.Sentinel.RememberedDeadline()
+// awaitSentinel waits for the sentinel's first answer, because until then the agent cannot know whether PostgreSQL is
+// running. A sentinel counts as lost if it is still silent when its remembered lease ends.
+func (a *Agent) awaitSentinel(ctx context.Context) {
+	e, _, _ := a.sentinel.RememberedDeadline()
 	for ctx.Err() == nil {
-		err := a.ping(ctx)
-		if err == nil || errors.Is(err, ErrSentinelGone) || a.lease.timeLeft(a.cfg.Sentinel.Instance(), e, a.cfg.Clock()) <= 0 {
+		err := a.sentinel.refresh(ctx)
+		if err == nil || errors.Is(err, ErrSentinelGone) || a.lease.timeLeft(a.sentinel.Instance(), e, a.clock()) <= 0 {
 			return
 		}
 	}
 }
 
-// sentinelBox holds the last answer of the sentinel, and since when one is owed.
-type sentinelBox struct {
-	mu    sync.Mutex
-	last  decide.Sentinel
-	asked time.Time // when the oldest question without an answer was put; zero: none
-}
-
-func (b *sentinelBox) ask() {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	if b.asked.IsZero() {
-		b.asked = time.Now()
+// Stop shuts PostgreSQL down and releases the lease. The shutdown becomes immediate after fastTimeout. Run must have
+// returned.
+func (a *Agent) Stop(ctx context.Context, fastTimeout time.Duration) error {
+	if err := a.sentinel.refresh(ctx); err != nil {
+		return fmt.Errorf("ask the sentinel: %w", err)
 	}
-}
-
-func (b *sentinelBox) put(s decide.Sentinel, err error) {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	if err != nil {
-		if errors.Is(err, ErrSentinelGone) {
-			b.last.Connected = false
+	if a.sentinel.status().Postmaster != 0 {
+		fastCtx, cancel := context.WithTimeout(ctx, fastTimeout)
+		err := a.stopper.stopAfterHook(fastCtx)
+		cancel()
+		if err != nil && fastCtx.Err() != nil {
+			err = a.stopper.stopImmediately(ctx)
 		}
-		return
+		if err != nil {
+			return err
+		}
 	}
-	s.Connected = true
-	b.last, b.asked = s, time.Time{}
+	s := a.control.State()
+	g := a.control.group(s)
+	a.notifyHooks(s, serverState{}, g.Epoch)
+	defer a.cfg.Hooks.Drain(ctx) // The release must not wait for the hooks.
+	if !g.Held() || g.Lease.Holder != a.self {
+		return nil
+	}
+	releaseCtx, cancel := context.WithTimeout(ctx, 5*time.Second)
+	defer cancel()
+	return a.releaser.release(releaseCtx, g.ID, g.Lease.Epoch, "the node is being stopped")
 }
 
-// ErrSentinelGone is returned by Sentinel methods when its process is gone, not merely slow.
-var ErrSentinelGone = errors.New("the sentinel is gone")
-
-func (b *sentinelBox) get() decide.Sentinel {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	s := b.last
-	if !b.asked.IsZero() {
-		s.Silent = time.Since(b.asked)
+// StateChanged must be called for every applied Raft entry. It never blocks, and wakes the loop only if the entry can
+// change a decision.
+func (a *Agent) StateChanged(prev, next *fsm.State) {
+	a.control.entryApplied.notify()
+	if fsm.Moved(prev, next) {
+		a.wakeLoop.notify()
+		a.renewer.stateChanged.notify()
 	}
-	return s
 }
+
+// MarkRemoved notifies the agent that its node was removed permanently. The node's own copy of the state may never
+// show the removal.
+func (a *Agent) MarkRemoved() {
+	a.renewer.isRemoved.Store(true)
+	a.wakeLoop.notify()
+}
+
+// Snapshot returns the latest decision, or nil before the first one.
+func (a *Agent) Snapshot() *Snapshot { return a.snapshot.Load() }

@@ -260,7 +260,7 @@ func TestFrozenAtTheEndOfTheLease(t *testing.T) {
 				time.Sleep(time.Second)
 				b.update(func() { b.leaderSilent = true })
 				time.Sleep(time.Second)
-				left := b.agent.lease.timeLeft("i", epochN(1), b.agent.cfg.Clock())
+				left := b.agent.lease.timeLeft("i", epochN(1), b.agent.clock())
 				if left < time.Second {
 					b.t.Fatalf("%s: %v left", name, left)
 				}
@@ -581,7 +581,7 @@ func TestRefusedPromotionGivesTheLeaseBack(t *testing.T) {
 		promotes bool
 		unfit    string
 	}{
-		{"hook", func(b *fixture) { b.agent.cfg.Hooks = refusingHooks{} }, false, "exit status 1"},
+		{"hook", func(b *fixture) { b.agent.promoter.hooks = refusingHooks{} }, false, "exit status 1"},
 		{"watchdog", refuse(ErrIneligible), true, "exit status 1"},
 		{"spent", refuse(ErrEpochRefused), true, ""},
 	} {

@@ -10,61 +10,57 @@ import (
 	"matriarch/fsm"
 )
 
-// Arbiter is the agent of a node without PostgreSQL. It lets the leader know that the node is there, and learns from it when the node was removed.
+// Arbiter is the agent of a node without PostgreSQL. It sends keepalives so that the Raft leader knows that the node is
+// alive, and learns from the answers when the node was removed.
 type Arbiter struct {
 	Self    fsm.NodeID
 	Control Control
 	Log     *slog.Logger
-	OnRound func() // is told of every round; nil: not wanted
+	OnRound func() // If not nil, OnRound is called before every keepalive.
 
-	removed atomic.Bool
-	round   atomic.Pointer[time.Time]
+	isRemoved atomic.Bool
+	lastRound atomic.Pointer[time.Time]
 }
 
-// ArbiterReport is what an arbiter says of itself.
+// ArbiterReport is the report of every arbiter.
 var ArbiterReport = fsm.Report{State: fsm.StateRunning}
 
-// MarkRemoved tells it that the node was taken out for good, which the leader may not be able to say.
-func (a *Arbiter) MarkRemoved() { a.removed.Store(true) }
+// MarkRemoved notifies the arbiter that its node was removed permanently. The leader may be unable to report that.
+func (a *Arbiter) MarkRemoved() { a.isRemoved.Store(true) }
 
-// SinceLastRound is how long ago the last round began; 0 before the first.
+// SinceLastRound returns how long ago the last round began, or 0 before the first round.
 func (a *Arbiter) SinceLastRound(now time.Time) time.Duration {
-	if at := a.round.Load(); at != nil {
+	if at := a.lastRound.Load(); at != nil {
 		return max(now.Sub(*at), 0)
 	}
 	return 0
 }
 
-// Run sends keepalives until ctx ends. It returns ErrRemoved when the node was taken out of the cluster.
+// Run sends keepalives until ctx ends. It returns ErrRemoved if the node was removed from the cluster.
 func (a *Arbiter) Run(ctx context.Context) error {
-	every := lease.Interval(fsm.DefaultSettings().TTL)
+	interval := lease.Interval(fsm.DefaultSettings().TTL)
 	for {
-		now := time.Now()
-		a.round.Store(&now)
+		a.lastRound.Store(new(time.Now()))
 		if a.OnRound != nil {
 			a.OnRound()
 		}
-		next := every
-		actx, cancel := context.WithTimeout(ctx, 2*every)
-		ans, err := a.Control.Keepalive(actx, lease.Keepalive{Node: a.Self, Group: fsm.NoGroup, Report: ArbiterReport})
+		wait := interval
+		sendCtx, cancel := context.WithTimeout(ctx, 2*interval)
+		answer, err := a.Control.Keepalive(sendCtx, lease.Keepalive{Node: a.Self, Group: fsm.NoGroup, Report: ArbiterReport})
 		cancel()
 		switch {
 		case err != nil:
 			a.Log.Debug("keepalive not answered", "error", err)
-		case ans.Removed:
+		case answer.Removed:
 			a.MarkRemoved()
-		case ans.NextIn > 0 && ans.NextIn <= 2*every:
-			next += ans.NextIn // as every node without a lease: half as often is enough to be known alive
+		case answer.NextIn > 0 && answer.NextIn <= 2*interval:
+			wait += answer.NextIn // Without a lease to renew, half the rate is enough to count as alive.
 		}
-		if a.removed.Load() {
+		if a.isRemoved.Load() {
 			return ErrRemoved
 		}
-		t := time.NewTimer(next)
-		select {
-		case <-ctx.Done():
-			t.Stop()
+		if !sleep(ctx, wait) {
 			return nil
-		case <-t.C:
 		}
 	}
 }

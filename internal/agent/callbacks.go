@@ -5,98 +5,101 @@ import (
 	"matriarch/fsm/decide"
 )
 
-// What becomes of PostgreSQL, by the names of Patroni's callbacks.
+// The callbacks, which have the same names as in Patroni.
 const (
 	OnStart      = "on_start"
 	OnStop       = "on_stop"
-	OnRestart    = "on_restart" // on purpose, in the same role: nothing is told in between
+	OnRestart    = "on_restart" // replaces OnStop and OnStart for a planned restart into the same role
 	OnReload     = "on_reload"
 	OnRoleChange = "on_role_change"
 )
 
-// serverState is what the loop sees of PostgreSQL in one round.
+// serverState is what the callbacks depend on in one round of the loop.
 type serverState struct {
-	postmaster   int
-	role         string // primary or standby; empty: not settled yet
-	isRestarting bool   // if it is down, that is for a restart on purpose
-	revision     uint64 // one more than that of the operators' parameters in force; 0: not known
+	postmaster   int    // the PID, or 0 if no server is running
+	role         string // "primary" or "standby", or empty while the role is not final
+	isRestarting bool   // If the server is down, the reason is a planned restart.
+	revision     uint64 // the revision of the parameters in effect plus one, or 0 if it is unknown
 }
 
-// callbackTracker is what has been told of PostgreSQL. The zero value has seen nothing.
+// callback is a callback that is due, with the role that it refers to.
+type callback struct{ name, role string }
+
+// callbackTracker derives the callbacks from successive states of the server.
 type callbackTracker struct {
-	afterReload bool // the agent begins anew since its configuration was to be read again
-	begun       bool
-	postmaster  int    // that has a role; 0: none
-	role        string // the last one
-	restart     bool
-	revision    uint64
+	afterReload        bool        // see Config.AfterReload
+	isRestartRequested bool        // Agent.Restart was called, and the server has no role again yet.
+	isInitialized      bool        // The server has been seen stopped, or with a role.
+	last               serverState // the state that the last callbacks reported
 }
 
-// advance returns what is to be told, in order, with the role that each is about. A server that runs when the agent begins is no news.
-func (c *callbackTracker) advance(g serverState) (told [][2]string) {
-	tell := func(action, role string) { told = append(told, [2]string{action, role}) }
-	if c.postmaster != 0 && g.postmaster != c.postmaster { // it has ended, and another may run already
-		c.postmaster, c.restart = 0, g.isRestarting
-		if !c.restart {
-			tell(OnStop, c.role)
+// advance returns the callbacks that are due, in order. A server that was running before the agent causes none.
+func (c *callbackTracker) advance(now serverState) (due []callback) {
+	last := &c.last
+	if last.postmaster != 0 && now.postmaster != last.postmaster { // Another postmaster may be running already.
+		last.postmaster, last.isRestarting = 0, now.isRestarting
+		if !now.isRestarting {
+			due = append(due, callback{OnStop, last.role})
 		}
 	}
-	first := !c.begun
-	if g.postmaster == 0 {
-		c.begun = true
+	if now.postmaster == 0 || now.role == "" {
+		c.isInitialized = c.isInitialized || now.postmaster == 0
+		return due
 	}
-	if g.postmaster == 0 || g.role == "" {
-		return told
-	}
-	c.begun = true
+	name := ""
 	switch {
-	case first && c.afterReload:
-		tell(OnReload, g.role)
-	case first:
-	case c.role != "" && c.role != g.role:
-		tell(OnRoleChange, g.role)
-	case c.postmaster == 0 && c.restart:
-		tell(OnRestart, g.role)
-	case c.postmaster == 0:
-		tell(OnStart, g.role)
-	case g.revision > c.revision && c.revision != 0:
-		tell(OnReload, g.role)
+	case !c.isInitialized && c.afterReload:
+		name = OnReload
+	case !c.isInitialized:
+	case last.role != "" && last.role != now.role:
+		name = OnRoleChange
+	case last.postmaster == 0 && last.isRestarting:
+		name = OnRestart
+	case last.postmaster == 0:
+		name = OnStart
+	case now.revision > last.revision && last.revision != 0:
+		name = OnReload
 	}
-	c.postmaster, c.role, c.restart, c.revision = g.postmaster, g.role, false, max(c.revision, g.revision)
-	return told
+	if name != "" {
+		due = append(due, callback{name, now.role})
+	}
+	c.isInitialized, *last = true, serverState{now.postmaster, now.role, false, max(last.revision, now.revision)}
+	return due
 }
 
-// tellCourse tells the hooks what has become of PostgreSQL.
-func (a *Agent) tellCourse(v decide.View, rep fsm.Report) {
-	self, known := v.State.Nodes[v.Self]
-	if !known { // an agent that begins has no state yet
+// runCallbacks queues the callbacks for the changes that this round of the loop has seen.
+func (a *Agent) runCallbacks(v decide.View, r fsm.Report) {
+	self, ok := v.State.Nodes[v.Self]
+	if !ok { // An agent that has just started has no state yet.
 		return
 	}
 	op := v.State.Groups[self.Group].Op
-	planned := op.Pausing() && op.Kind == fsm.Restart && op.From == v.Self && op.Forward()
-	g := serverState{postmaster: v.Sentinel.Postmaster, role: string(rep.Role), isRestarting: planned || a.restarting, revision: callbackRevision(v)}
-	if v.Job != "" || rep.State == fsm.StatePromoting || planned && rep.Role != fsm.RolePrimary { // a primary starts as a standby
-		g.role = ""
+	isPlanned := op.Pausing() && op.Kind == fsm.Restart && op.From == v.Self && op.Forward()
+	isRestarting := isPlanned || a.callbacks.isRestartRequested
+	now := serverState{v.Sentinel.Postmaster, string(r.Role), isRestarting, callbackRevision(v)}
+	// The role is not final in a planned restart either, because a primary starts as a standby.
+	if v.Job != "" || r.State == fsm.StatePromoting || isPlanned && r.Role != fsm.RolePrimary {
+		now.role = ""
 	}
-	if g.role != "" {
-		a.restarting = false
+	if now.role != "" {
+		a.callbacks.isRestartRequested = false
 	}
-	a.tell(v.State, a.course.advance(g), rep.Epoch)
+	a.notifyHooks(v.State, now, r.Epoch)
 }
 
-// callbackRevision is glance.revision.
+func (a *Agent) notifyHooks(s *fsm.State, now serverState, e fsm.Epoch) {
+	for _, c := range a.callbacks.advance(now) {
+		a.cfg.Hooks.Notify(a.control.topology(s), c.name, c.role, e)
+	}
+}
+
+// callbackRevision returns the value of serverState.revision.
 func callbackRevision(v decide.View) uint64 {
 	switch {
 	case v.Conf.Phase == "":
 		return 0
-	case v.Conf.Access == "": // just started: it has the current parameters, but its Conf names none yet
+	case v.Conf.Access == "": // A server that has just started has the current parameters, but its Conf has no revision.
 		return v.Revision + 1
 	}
 	return v.Conf.Revision + 1
-}
-
-func (a *Agent) tell(s *fsm.State, told [][2]string, e fsm.Epoch) {
-	for _, t := range told {
-		a.cfg.Hooks.Notify(a.roster(s), t[0], t[1], e)
-	}
 }

@@ -36,8 +36,8 @@ func TestCourse(t *testing.T) {
 	} {
 		c, got := callbackTracker{afterReload: tt.reloaded}, []string{}
 		for _, g := range tt.looks {
-			for _, told := range c.advance(g) {
-				got = append(got, fmt.Sprintf("%s %s", told[0], told[1]))
+			for _, due := range c.advance(g) {
+				got = append(got, fmt.Sprintf("%s %s", due.name, due.role))
 			}
 		}
 		if s := strings.Join(got, ", "); s != tt.want {

@@ -484,12 +484,11 @@ func (m *protocol) act(n *member) {
 }
 
 func (m *protocol) promote(n *member, e fsm.Epoch, now lease.Stamp) {
-	if !m.wordsBindNobody && (!m.earlierClock || !n.word.loaded || n.word.word.Left(m.earlier(n)) > 0) {
-		leave, err := n.word.beginPromotion(now)
-		if err != nil {
+	if !m.wordsBindNobody && (!m.earlierClock || !n.word.isLoaded || n.word.pledge.Left(m.earlier(n)) > 0) {
+		if n.word.beginPromotion(now) != nil {
 			return
 		}
-		defer leave()
+		defer n.word.endPromotion()
 	}
 	n.disk.Lineage = map[fsm.Timeline]fsm.Epoch{0: e}
 	_, until, _ := n.lease.holder.Until()
@@ -578,4 +577,11 @@ func (m *protocol) restart(n *member) {
 		n.disk.Pledge = 0
 	}
 	n.word.syncWithStore(m.clock(n), n)
+}
+
+func membersOf(s *fsm.State, g fsm.GroupID) (ids []fsm.NodeID) {
+	for _, n := range s.Members(g) {
+		ids = append(ids, n.ID)
+	}
+	return ids
 }

@@ -92,8 +92,11 @@ func withAgent(t *testing.T, self fsm.NodeID, prepare func(*fixture), body func(
 		ctx, stop := context.WithCancel(context.Background())
 		b := &fixture{t: t, began: time.Now(), stop: stop, done: make(chan error, 1), state: startState(), callTimes: map[string][]time.Duration{}, hooks: map[string]func(context.Context) error{}}
 		prepare(b)
+		pg := fakePostgres{b}
 		b.agent = New(Config{
-			Self: self, Control: fakeControl{b}, Peers: fakePeers{b}, Postgres: fakePostgres{b}, Sentinel: &fakeSentinel{b, make(chan struct{})},
+			Observer: pg, Recorder: pg, Configurator: pg, Rebuilder: pg, Replayer: pg, Promoter: pg, Slots: pg,
+			Shutdown: pg, RepairRoles: pg.RepairRoles, Probe: pg.Try, CheckDisks: pg.Disks,
+			Self: self, Control: fakeControl{b}, Peers: fakePeers{b}, Sentinel: &fakeSentinel{b, make(chan struct{})},
 			Clock: func() lease.Stamp { return lease.Stamp{Raw: time.Since(b.began), Boot: time.Since(b.began)} }, Log: slog.New(slog.DiscardHandler),
 		})
 		go func() { b.done <- b.agent.Run(ctx) }()
@@ -239,8 +242,8 @@ func (p fakePostgres) IdentifySystem(ctx context.Context) (string, fsm.Timeline,
 	return "sys", 1, p.call(ctx, "identify")
 }
 
-func (p fakePostgres) Clone(ctx context.Context, n fsm.Node, e fsm.Epoch, _ map[fsm.Timeline]fsm.Epoch, how CloneOptions) error {
-	return p.call(ctx, "clone %s %s prefix=%v", n.ID, e, how.IsPrefix)
+func (p fakePostgres) Clone(ctx context.Context, from RebuildSource, how CloneOptions) error {
+	return p.call(ctx, "clone %s %s prefix=%v", from.Node.ID, from.Epoch, how.IsPrefix)
 }
 
 func (p fakePostgres) CheckCloneSpace(ctx context.Context, n fsm.Node, _ CloneOptions) error {
@@ -263,8 +266,8 @@ func (p fakePostgres) WritesShutdownCheckpoint(context.Context) bool { return p.
 
 func (p fakePostgres) CopyProgress() (copied, size int64) { return 0, 0 }
 
-func (p fakePostgres) Rewind(ctx context.Context, n fsm.Node, e fsm.Epoch, _ map[fsm.Timeline]fsm.Epoch, _ fsm.LSN) error {
-	return p.call(ctx, "rewind %s %s", n.ID, e)
+func (p fakePostgres) Rewind(ctx context.Context, from RebuildSource, _ fsm.LSN) error {
+	return p.call(ctx, "rewind %s %s", from.Node.ID, from.Epoch)
 }
 
 func (p fakePostgres) Configure(ctx context.Context, _ Topology, c decide.Conf) error {
@@ -383,7 +386,7 @@ func (p fakePostgres) Disks() []fsm.Disk {
 	return p.disks
 }
 
-func (p fakePostgres) Stopped() bool { return false }
+func (*fakeSentinel) IsPostmasterFrozen() bool { return false }
 
 func (p fakePostgres) EnsureRolesAndDatabases(ctx context.Context, _ Topology) error {
 	return p.call(ctx, "equip")

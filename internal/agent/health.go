@@ -1,8 +1,10 @@
 package agent
 
 import (
+	"cmp"
 	"context"
 	"slices"
+	"sync/atomic"
 	"time"
 
 	"matriarch/fsm"
@@ -10,214 +12,217 @@ import (
 )
 
 const (
-	// primaryProbeInterval is the pace on a primary while nothing changes, standbyProbeInterval that on a standby, whose health decides nothing before the next
-	// election: a new session costs ten milliseconds of processor time.
+	// A standby is probed less often than a primary. A new session costs ten milliseconds of processor time, and a
+	// standby's health does not matter until the next election.
 	primaryProbeInterval = 2 * time.Second
 	standbyProbeInterval = 5 * time.Second
-	// turnEvery is the pace while looks disagree with what is told.
-	turnEvery = 500 * time.Millisecond
-	// maxTrials is how many trials may hang at once. They are not given up, since each holds a process of PostgreSQL that would stay
-	// behind, and since the first to end cleanly shows that it is healthy.
-	maxTrials = 2
+	// recheckInterval applies while the latest results contradict the reported health.
+	recheckInterval = 500 * time.Millisecond
+	// maxProbes limits the probes that may hang at once. A probe that hangs is not canceled: its backend would stay
+	// behind, and its success would show that the server has recovered.
+	maxProbes = 2
 )
 
-// trial is a session that has not ended.
-type trial struct {
-	began     time.Time
-	cancel    context.CancelFunc
-	connected bool
+// probe is a call of Config.Probe that has not returned.
+type probe struct {
+	began       time.Time
+	cancel      context.CancelFunc
+	isConnected bool
 }
 
-// tidings are what a trial says: that its session is there, or how it ended.
-type tidings struct {
-	of    *trial
-	ended bool
-	fsm.Trial
+// probeEvent reports that a probe has connected, or has ended.
+type probeEvent struct {
+	probe  *probe
+	result *fsm.Trial // nil if the probe has only connected
 }
 
-// examiner finds out whether PostgreSQL is unhealthy; one goroutine owns it.
-type examiner struct {
-	a       *Agent
-	server  int // pid of the postmaster the trials are of; 0: none
-	primary bool
-	remains bool     // the postmaster is gone, and processes of it are not
-	open    []*trial // oldest first
-	last    fsm.Trial
-	next    time.Time // when another may begin
-	said    chan tidings
-
-	disks  []fsm.Disk
-	looked chan []fsm.Disk
-	asked  time.Time // when a look at the disks began that has not ended; zero: none
-
-	course decide.Course
-	warned string
+// probeTarget identifies the server that is probed. When it changes, earlier results no longer count.
+type probeTarget struct {
+	postmaster   int // the PID, or 0 if no server is running
+	isPrimary    bool
+	hasLeftovers bool // The postmaster has exited, but some of its children have not.
 }
 
-// examine runs until ctx ends. A look that hangs with its disk is left behind.
-func (a *Agent) examine(ctx context.Context) {
-	e := &examiner{a: a, said: make(chan tidings), looked: make(chan []fsm.Disk, 1)}
-	defer e.drop()
+// healthChecker finds out whether PostgreSQL is unhealthy.
+type healthChecker struct {
+	*env
+	tryServer  func(context.Context, bool, func()) fsm.Trial // see Config.Probe
+	checkDisks func() []fsm.Disk
+	stopper    *stopper
+	published  atomic.Pointer[fsm.Condition]
+
+	// Only the goroutine of run uses the remaining fields.
+	target      probeTarget
+	probes      []*probe // oldest first
+	probeEvents chan probeEvent
+	lastResult  fsm.Trial
+	nextCheck   time.Time
+
+	disks          []fsm.Disk
+	diskResults    chan []fsm.Disk
+	diskCheckBegan time.Time // zero unless a check of the disks is in progress
+
+	course      decide.Course
+	lastWarning string
+}
+
+// run checks the server until ctx ends. It does not wait for a check that hangs on a disk.
+func (h *healthChecker) run(ctx context.Context) {
+	h.probeEvents, h.diskResults = make(chan probeEvent), make(chan []fsm.Disk, 1)
+	defer h.cancelProbes()
 	for {
-		e.begin(ctx)
-		t := time.NewTimer(e.pace())
+		h.startDueChecks(ctx)
+		wait := max(time.Until(h.nextCheck), time.Millisecond)
+		if h.course.Turning() || len(h.probes) > 0 || !h.diskCheckBegan.IsZero() {
+			wait = recheckInterval
+		}
 		select {
 		case <-ctx.Done():
-			t.Stop()
 			return
-		case x := <-e.said:
-			e.take(x)
-		case e.disks = <-e.looked:
-			began := e.asked
-			e.asked = time.Time{}
-			e.judge(began)
-		case <-t.C:
-			e.judge(time.Time{})
+		case event := <-h.probeEvents:
+			h.onProbeEvent(event)
+		case h.disks = <-h.diskResults:
+			began := h.diskCheckBegan
+			h.diskCheckBegan = time.Time{}
+			h.evaluate(began)
+		case <-time.After(wait):
+			h.evaluate(time.Now())
 		}
-		t.Stop()
 	}
 }
 
-func (e *examiner) patience() time.Duration {
-	if d := e.a.cfg.Control.State().Cluster.Settings.UnhealthyAfter; d != 0 {
-		return d
-	}
-	return fsm.DefaultSettings().UnhealthyAfter // The state is empty until the Raft log has been read.
+// unhealthyAfter returns for how long checks must fail before the server is reported as unhealthy.
+func (h *healthChecker) unhealthyAfter() time.Duration {
+	// The state is empty until the Raft log has been read.
+	return cmp.Or(h.control.State().Cluster.Settings.UnhealthyAfter, fsm.DefaultSettings().UnhealthyAfter)
 }
 
-func (e *examiner) pace() time.Duration {
-	if e.course.Turning() || len(e.open) > 0 || !e.asked.IsZero() {
-		return turnEvery
+// startDueChecks starts a check of the disks and a probe, if they are due. While the first probe hangs, a second one
+// starts after half of unhealthyAfter.
+func (h *healthChecker) startDueChecks(ctx context.Context) {
+	status := h.sentinel.status()
+	if h.stopper.stopsInProgress.Load() > 0 && !status.Remains {
+		status.Postmaster = 0 // A server that refuses sessions because it is shutting down is not unhealthy.
 	}
-	return max(time.Until(e.next), time.Millisecond)
-}
-
-// begin starts what is due: a trial, or a second one while the first hangs, and a look at the disks.
-func (e *examiner) begin(ctx context.Context) {
-	st := e.a.sentinel.get()
-	if e.a.stopping.Load() > 0 && !st.Remains {
-		st.Postmaster = 0 // as good as gone
-	}
-	if st.Postmaster != e.server || st.Primary != e.primary || st.Remains != e.remains {
-		e.drop()
-		e.server, e.primary, e.remains, e.last, e.next = st.Postmaster, st.Primary, st.Remains, fsm.Trial{}, time.Time{}
+	if target := (probeTarget{status.Postmaster, status.Primary, status.Remains}); target != h.target {
+		h.cancelProbes()
+		h.target, h.lastResult, h.nextCheck = target, fsm.Trial{}, time.Time{}
 	}
 	now := time.Now()
-	if now.Before(e.next) {
+	if now.Before(h.nextCheck) {
 		return
 	}
 	switch {
-	case e.course.Turning():
-		e.next = now.Add(turnEvery)
-	case e.primary:
-		e.next = now.Add(primaryProbeInterval)
+	case h.course.Turning():
+		h.nextCheck = now.Add(recheckInterval)
+	case h.target.isPrimary:
+		h.nextCheck = now.Add(primaryProbeInterval)
 	default:
-		e.next = now.Add(standbyProbeInterval)
+		h.nextCheck = now.Add(standbyProbeInterval)
 	}
-	if e.asked.IsZero() {
-		e.asked = now
-		go func() { e.looked <- e.a.cfg.Postgres.Disks() }()
+	if h.diskCheckBegan.IsZero() {
+		h.diskCheckBegan = now
+		go func() { h.diskResults <- h.checkDisks() }()
 	}
-	if e.server == 0 || e.remains || len(e.open) >= maxTrials {
+	if h.target.postmaster == 0 || h.target.hasLeftovers || len(h.probes) >= maxProbes {
 		return
 	}
-	if len(e.open) > 0 {
-		if second := e.open[0].began.Add(e.patience() / 2); now.Before(second) {
-			e.next = second
+	if len(h.probes) > 0 {
+		if second := h.probes[0].began.Add(h.unhealthyAfter() / 2); now.Before(second) {
+			h.nextCheck = second
 			return
 		}
 	}
-	tctx, cancel := context.WithCancel(ctx)
-	t := &trial{began: now, cancel: cancel}
-	e.open = append(e.open, t)
-	primary := e.primary
-	go func() {
-		tell := func(x tidings) {
-			select {
-			case e.said <- x:
-			case <-tctx.Done():
-			}
+	ctx, cancel := context.WithCancel(ctx)
+	p := &probe{began: now, cancel: cancel}
+	h.probes = append(h.probes, p)
+	go h.runProbe(ctx, p, h.target.isPrimary)
+}
+
+func (h *healthChecker) runProbe(ctx context.Context, p *probe, isPrimary bool) {
+	send := func(result *fsm.Trial) {
+		select {
+		case h.probeEvents <- probeEvent{p, result}:
+		case <-ctx.Done():
 		}
-		tell(tidings{t, true, e.a.cfg.Postgres.Try(tctx, primary, func() { tell(tidings{of: t}) })})
-	}()
-}
-
-// drop gives every trial up.
-func (e *examiner) drop() {
-	for _, t := range e.open {
-		t.cancel()
 	}
-	e.open = nil
+	send(new(h.tryServer(ctx, isPrimary, func() { send(nil) })))
 }
 
-func (e *examiner) take(x tidings) {
-	i := slices.Index(e.open, x.of)
+func (h *healthChecker) cancelProbes() {
+	for _, p := range h.probes {
+		p.cancel()
+	}
+	h.probes = nil
+}
+
+func (h *healthChecker) onProbeEvent(event probeEvent) {
+	i := slices.Index(h.probes, event.probe)
 	switch {
-	case i < 0: // of another server
+	case i < 0: // The probe was canceled.
 		return
-	case !x.ended:
-		x.of.connected = true
+	case event.result == nil:
+		event.probe.isConnected = true
 		return
 	}
-	x.of.cancel()
-	e.open = slices.Delete(e.open, i, i+1)
-	e.last = x.Trial
-	if !x.Failed {
-		e.drop() // what hangs besides proves nothing any more
+	event.probe.cancel()
+	h.probes = slices.Delete(h.probes, i, i+1)
+	if h.lastResult = *event.result; !h.lastResult.Failed {
+		h.cancelProbes() // After a success, a probe that still hangs proves nothing.
 	}
-	e.judge(x.of.began)
+	h.evaluate(event.probe.began)
 }
 
-// judge takes in what is known now. began is when the look that has just ended did; zero: none has.
-func (e *examiner) judge(began time.Time) {
-	now, patience := time.Now(), e.patience()
-	s := decide.Signs{Running: e.server != 0, Primary: e.primary, Remains: e.remains, Trial: e.last, Disks: e.disks}
-	if began.IsZero() {
-		began = now
+// evaluate updates the health from all results. began is the start time of the check that has just ended, or the
+// current time if none has.
+func (h *healthChecker) evaluate(began time.Time) {
+	now, limit := time.Now(), h.unhealthyAfter()
+	signs := decide.Signs{
+		Running: h.target.postmaster != 0, Primary: h.target.isPrimary, Remains: h.target.hasLeftovers,
+		Trial: h.lastResult, Disks: h.disks,
 	}
-	if n := len(e.open); n == maxTrials && now.Sub(e.open[n-1].began) >= patience/2 {
-		s.Hangs, s.Trial.Connected, s.Stopped = true, e.open[n-1].connected, e.a.cfg.Postgres.Stopped()
-		began = e.open[0].began
+	if n := len(h.probes); n == maxProbes && now.Sub(h.probes[n-1].began) >= limit/2 {
+		signs.Hangs, signs.Trial.Connected = true, h.probes[n-1].isConnected
+		signs.Stopped, began = h.sentinel.IsPostmasterFrozen(), h.probes[0].began
 	}
-	if !e.asked.IsZero() && now.Sub(e.asked) >= patience/2 {
-		s.Silent, began = true, e.asked
+	if !h.diskCheckBegan.IsZero() && now.Sub(h.diskCheckBegan) >= limit/2 {
+		signs.Silent, began = true, h.diskCheckBegan
 	}
-	before := e.course.Now
-	e.course = e.course.Look(decide.Diagnose(s, before.Code), began, now, patience)
-	e.tell(before, e.course.Now)
-	if why := decide.CannotTell(e.last); why != e.warned {
-		if e.warned = why; why != "" && e.course.Now.Code == "" && !e.course.Turning() {
-			e.a.cfg.Log.Warn("could not check PostgreSQL's health", "reason", why)
+	before := h.course.Now
+	h.course = h.course.Look(decide.Diagnose(signs, before.Code), began, now, limit)
+	if h.course.Now != before {
+		h.publish(before, h.course.Now)
+	}
+	if reason := decide.CannotTell(h.lastResult); reason != h.lastWarning {
+		if h.lastWarning = reason; reason != "" && h.course.Now.Code == "" && !h.course.Turning() {
+			h.log.Warn("could not check PostgreSQL's health", "reason", reason)
 		}
 	}
 }
 
-func (e *examiner) tell(before, now fsm.Condition) {
-	if before == now {
-		return
-	}
-	e.a.health.Store(&now)
+func (h *healthChecker) publish(before, now fsm.Condition) {
+	h.published.Store(&now)
 	if now.Code != "" {
-		e.a.cfg.Log.Error("the server is unhealthy", "reason", now.String())
+		h.log.Error("the server is unhealthy", "reason", now.String())
 	} else {
-		e.a.cfg.Log.Info("the server is healthy again", "was", before.String())
+		h.log.Info("the server is healthy again", "was", before.String())
 	}
-	nudge(e.a.wake)
-	nudge(e.a.news)
+	h.wakeLoop.notify()
+	h.reportChanged.notify()
 }
 
-// fault returns the condition that makes this node unhealthy, or the zero Condition.
-func (a *Agent) fault() fsm.Condition {
-	if h := a.health.Load(); h != nil {
-		return *h
+// fault returns the condition that makes the server unhealthy, or the zero Condition.
+func (h *healthChecker) fault() fsm.Condition {
+	if c := h.published.Load(); c != nil {
+		return *c
 	}
 	return fsm.Condition{}
 }
 
-// withFault returns a copy of a report with the node's present fault, in place of any earlier one.
-func (a *Agent) withFault(r fsm.Report) fsm.Report {
+// addToReport returns a copy of r with the current fault in place of any earlier one.
+func (h *healthChecker) addToReport(r fsm.Report) fsm.Report {
 	stale := r.Fault()
 	r.Conditions = slices.DeleteFunc(slices.Clone(r.Conditions), func(c fsm.Condition) bool { return c == stale })
-	r.Conditions.Add(a.fault())
+	r.Conditions.Add(h.fault())
 	return r
 }

@@ -82,7 +82,7 @@ func TestSicknessIsTold(t *testing.T) {
 				if b.reportedFault() != tc.reason || most.Load() != 2 {
 					t.Errorf("after a minute: %q, with up to %d sessions", b.reportedFault(), most.Load())
 				}
-				if s := b.agent.fault(); s.Code == "" || b.agent.Snapshot().Report.Fault() != s {
+				if s := b.agent.health.fault(); s.Code == "" || b.agent.Snapshot().Report.Fault() != s {
 					t.Errorf("it tells %+v, its report is %+v", s, b.agent.Snapshot().Report)
 				}
 				close(let)

@@ -2,141 +2,114 @@ package agent
 
 import (
 	"context"
+	"sync/atomic"
 	"time"
 
 	"matriarch/consensus/lease"
-	"matriarch/fsm"
 	"matriarch/fsm/decide"
 )
 
-// partingLimit bounds the keepalives that a leaving agent still sends, until one is answered.
-const partingLimit = time.Second
+// finalRenewalTimeout limits how long a stopping agent tries to renew its lease.
+const finalRenewalTimeout = time.Second
 
-// keepalives renews the lease and reports, on the leader's grid. It stops renewing while the sentinel is silent: a lease
-// that no sentinel could fence must run out.
-func (a *Agent) keepalives(ctx context.Context) {
+// leaseRenewer sends keepalives, which renew the lease and carry the node's report.
+type leaseRenewer struct {
+	*env
+	health       *healthChecker
+	stateChanged signal      // A newly granted lease may be waiting for its first keepalive.
+	opened       signal      // PostgreSQL has begun to admit clients, and some clients are waiting for that report.
+	isRemoved    atomic.Bool // The node was removed from the cluster.
+}
+
+// run sends keepalives at the times that the leader asks for, and earlier if there is something to report.
+func (r *leaseRenewer) run(ctx context.Context) {
 	next := time.Now()
 	for {
-		t := time.NewTimer(time.Until(next))
 		select {
 		case <-ctx.Done():
-			t.Stop()
-			a.part(context.WithoutCancel(ctx))
+			r.renewBeforeExit(context.WithoutCancel(ctx))
 			return
-		case <-a.poke:
-			t.Stop()
-			if !a.unanswered() {
+		case <-r.stateChanged:
+			if !r.hasUnconfirmedGrant() {
 				continue
 			}
-		case <-a.opened:
-			t.Stop()
-		case <-a.news:
-			t.Stop()
-			if soon := time.Now().Add(a.interval() / 2); soon.Before(next) {
-				next = soon // never later: a busy node must not put its keepalive off for ever
+		case <-r.opened:
+		case <-r.reportChanged:
+			// The keepalive is never postponed, or a node whose report keeps changing would send none.
+			if soon := time.Now().Add(r.control.keepaliveInterval() / 2); soon.Before(next) {
+				next = soon
 			}
 			continue
-		case <-t.C:
+		case <-time.After(time.Until(next)):
 		}
-		in, _ := a.beat(ctx)
-		next = time.Now().Add(in)
+		wait, _ := r.sendKeepalive(ctx)
+		next = time.Now().Add(wait)
 	}
 }
 
-// part renews the lease once more: the next agent has the whole of it to begin in.
-func (a *Agent) part(ctx context.Context) {
-	ctx, cancel := context.WithTimeout(ctx, partingLimit)
+// renewBeforeExit renews the lease once more, so that the next agent has a full TTL in which to start.
+func (r *leaseRenewer) renewBeforeExit(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, finalRenewalTimeout)
 	defer cancel()
 	for {
-		again, answered := a.beat(ctx)
-		if answered {
+		if wait, answered := r.sendKeepalive(ctx); answered || !sleep(ctx, wait) {
 			return
 		}
-		select {
-		case <-ctx.Done():
-			return
-		case <-time.After(again):
-		}
 	}
 }
 
-// unanswered reports whether the state has given us a lease that no keepalive has confirmed yet.
-func (a *Agent) unanswered() bool {
-	s := a.cfg.Control.State()
-	instance := a.cfg.Sentinel.Instance()
-	l := s.Groups[s.Nodes[a.cfg.Self].Group].Lease
-	return l.Holder == a.cfg.Self && l.Instance == instance && !l.Revoked && a.lease.timeLeft(instance, l.Epoch, a.cfg.Clock()) <= 0
+// hasUnconfirmedGrant reports whether the state grants this node a lease that no keepalive has confirmed yet.
+func (r *leaseRenewer) hasUnconfirmedGrant() bool {
+	l, instance := r.control.group(r.control.State()).Lease, r.sentinel.Instance()
+	return l.Holder == r.self && l.Instance == instance && !l.Revoked &&
+		r.lease.timeLeft(instance, l.Epoch, r.clock()) <= 0
 }
 
-func (a *Agent) interval() time.Duration {
-	ttl := a.cfg.Control.State().Cluster.Settings.TTL
-	if ttl == 0 {
-		ttl = fsm.DefaultSettings().TTL
+// sendKeepalive sends one keepalive. It returns the time until the next one, and whether the leader answered.
+func (r *leaseRenewer) sendKeepalive(ctx context.Context) (wait time.Duration, answered bool) {
+	s := r.control.State()
+	n, isMember := s.Nodes[r.self]
+	interval := r.control.keepaliveInterval()
+	if !isMember {
+		return interval, true
 	}
-	return lease.Interval(ttl)
-}
-
-// beat sends one keepalive and says when to send the next, and whether it was answered.
-func (a *Agent) beat(ctx context.Context) (next time.Duration, answered bool) {
-	s := a.cfg.Control.State()
-	n, member := s.Nodes[a.cfg.Self]
-	every := a.interval()
-	if !member {
-		return every, true
+	instance := r.sentinel.Instance()
+	k := lease.Keepalive{Node: r.self, Instance: instance, Group: n.Group, Report: n.Report}
+	if snap := r.snapshot.Load(); snap != nil {
+		k.Report = r.health.addToReport(snap.Report) // The snapshot is stale if the loop hangs on a disk.
 	}
-	instance := a.cfg.Sentinel.Instance()
-	b := lease.Keepalive{Node: a.cfg.Self, Instance: instance, Group: n.Group, Report: n.Report}
-	if snap := a.view.Load(); snap != nil {
-		b.Report = a.withFault(snap.Report) // the loop may hang with the disk
+	// A lease that no sentinel could enforce must expire, so it is not renewed while the sentinel is silent.
+	l, status := s.Groups[n.Group].Lease, r.sentinel.status()
+	if l.Holder == r.self && l.Instance == instance && status.Connected && status.Silent < decide.SentinelSilence {
+		k.Epoch = l.Epoch
 	}
-	l := s.Groups[n.Group].Lease
-	if l.Holder == a.cfg.Self && l.Instance == instance && a.sentinelAnswers() {
-		b.Epoch = l.Epoch
+	timeout := 2 * interval
+	if s.Large() { // A timeout closes the connection, and a handshake costs a busy leader more than many keepalives.
+		timeout = s.Cluster.Settings.TTL / 4
 	}
-	patience := 2 * every
-	if s.Large() { // giving up closes the connection, and a handshake costs a busy leader more than many keepalives
-		patience = s.Cluster.Settings.TTL / 4
-	}
-	sent := a.cfg.Clock()
-	actx, cancel := context.WithTimeout(ctx, patience)
-	ans, err := a.cfg.Control.Keepalive(actx, b)
+	sent := r.clock()
+	sendCtx, cancel := context.WithTimeout(ctx, timeout)
+	answer, err := r.control.Keepalive(sendCtx, k)
 	cancel()
 	if err != nil {
-		a.cfg.Log.Debug("keepalive not answered", "error", err)
-		return every / 5, false
+		r.log.Debug("keepalive not answered", "error", err)
+		return interval / 5, false
 	}
-	if ans.Removed && a.removed.CompareAndSwap(false, true) {
-		nudge(a.wake)
+	if answer.Removed && r.isRemoved.CompareAndSwap(false, true) {
+		r.wakeLoop.notify()
 	}
-	a.present(ans.Present)
-	if ans.Held {
-		if until, moved := a.lease.renew(sent, instance, ans); moved {
-			a.renewed(ctx, ans.Lease.Epoch, until)
+	r.control.presence.update(answer.Present)
+	if answer.Held {
+		if until, moved := r.lease.renew(sent, instance, answer); moved {
+			r.onLeaseExtended(ctx, answer.Lease.Epoch, until)
 		}
 	}
-	next = every
-	if ans.NextIn > 0 && ans.NextIn <= 2*every {
-		next = ans.NextIn
+	wait = interval
+	if answer.NextIn > 0 && answer.NextIn <= 2*interval {
+		wait = answer.NextIn
 	}
-	if b.Epoch.IsZero() {
-		next += every // nothing to renew: half as often is enough to be known alive
+	if k.Epoch.IsZero() {
+		wait += interval // Without a lease to renew, half the rate is enough to count as alive.
 	}
-	return next, true
-}
-
-func (a *Agent) sentinelAnswers() bool {
-	st := a.sentinel.get()
-	return st.Connected && st.Silent < decide.SentinelSilence
-}
-
-// renewed hands the new deadline to the sentinel, and wakes the loop when it is the first of its epoch.
-func (a *Agent) renewed(ctx context.Context, e fsm.Epoch, until lease.Stamp) {
-	dctx, cancel := context.WithTimeout(ctx, pingTimeout)
-	defer cancel()
-	if err := a.cfg.Sentinel.SetDeadline(dctx, e, until); err != nil {
-		a.cfg.Log.Warn("hand the deadline to the sentinel", "epoch", e.String(), "error", err)
-	}
-	if snap := a.view.Load(); snap == nil || snap.View.LeaseLeft <= 0 {
-		nudge(a.wake)
-	}
+	return wait, true
 }

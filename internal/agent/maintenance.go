@@ -2,7 +2,6 @@ package agent
 
 import (
 	"context"
-	"errors"
 	"fmt"
 
 	"matriarch/consensus/lease"
@@ -10,116 +9,85 @@ import (
 	"matriarch/fsm/decide"
 )
 
-// errMaintained is the answer to whoever wants this node's PostgreSQL stopped or cloned.
-var errMaintained = errors.New("its group is under maintenance: do it by hand, or end the maintenance first")
-
-func (a *Agent) maintained() bool {
-	s := a.cfg.Control.State()
-	return a.sentinel.get().Free || s.Groups[s.Nodes[a.cfg.Self].Group].Maintenance != nil
+// maintenanceSwitch hands PostgreSQL over to the operator for a maintenance, and takes it back afterwards.
+type maintenanceSwitch struct {
+	*env
+	pg Configurator
 }
 
-// atMaintenance maps the actions of maintenance to what is done; nil: it is none of them.
-func (a *Agent) atMaintenance(r Topology, action decide.Action) (name string, run func(context.Context) error) {
-	const begin, end = "beginning the maintenance", "ending the maintenance"
-	switch x := action.(type) {
-	case decide.LetGo:
-		return begin, func(ctx context.Context) error { return a.letGo(ctx, r, x.Maintenance) }
-	case decide.TakeBack:
-		return end, func(ctx context.Context) error { return a.takeBack(ctx, r, x.Maintenance) }
-	case decide.Guard:
-		return end, a.guard
-	case decide.Watch:
-		return "watching", func(ctx context.Context) error { return a.watch(ctx, x) }
-	case decide.ReplaceSentinel:
-		return "starting another sentinel", a.replaceSentinel
-	}
-	return "", nil
+// confirmInProgress returns the latest state of the group, or errRetry unless the numbered maintenance is in progress.
+// A stale copy of the state may show a maintenance that has ended.
+func (m *maintenanceSwitch) confirmInProgress(ctx context.Context, t Topology, number uint64) (g fsm.Group, err error) {
+	err = m.control.confirmDecision(ctx, t.Group.ID, func(_ *fsm.State, latest fsm.Group) bool {
+		g = latest
+		return g.Maintenance != nil && g.Maintenance.Number == number
+	})
+	return g, err
 }
 
-// letGo leaves PostgreSQL alone. The newest state must say so: an older one may tell of a maintenance that is over.
-func (a *Agent) letGo(ctx context.Context, r Topology, number uint64) error {
-	g, err := a.underMaintenance(ctx, r, number)
+// begin suspends fencing, so that the operator can do anything with the server.
+func (m *maintenanceSwitch) begin(ctx context.Context, t Topology, number uint64) error {
+	g, err := m.confirmInProgress(ctx, t, number)
 	if err != nil {
 		return err
 	}
-	if st := a.sentinel.get(); st.Primary && (g.Lease.Holder != r.Self || g.Lease.Epoch != st.Epoch) {
-		return errNotYet
+	if status := m.sentinel.status(); status.Primary && (g.Lease.Holder != m.self || g.Lease.Epoch != status.Epoch) {
+		return errRetry
 	}
-	if err := a.cfg.Postgres.SetFree(number); err != nil {
+	if err := m.store.SetFree(number); err != nil {
 		return fmt.Errorf("record the maintenance: %w", err)
 	}
-	if local, err := a.cfg.Postgres.Local(); err == nil && g.Lease.Holder != r.Self && a.sentinel.get().Postmaster == 0 && !local.Unmanaged && local.HasData && local.Unfinished == "" {
-		// A former primary that a person starts must not come up as one.
-		if err := a.cfg.Postgres.PrepareStart(ctx, r, decide.Conf{Phase: decide.Closed, Alone: true}); err != nil {
+	local, err := m.store.Local()
+	isStopped := m.sentinel.status().Postmaster == 0 && !local.Unmanaged
+	if err == nil && g.Lease.Holder != m.self && isStopped && local.HasData && local.Unfinished == "" {
+		// If the operator starts a former primary, it must come up as a standby.
+		if err := m.pg.PrepareStart(ctx, t, decide.Conf{Phase: decide.Closed, Alone: true}); err != nil {
 			return fmt.Errorf("prepare a start by hand: %w", err)
 		}
 	}
-	if err := a.cfg.Sentinel.SuspendFencing(ctx); err != nil {
-		return fmt.Errorf("leave PostgreSQL alone: %w", err)
-	}
-	_ = a.ping(ctx) // the heartbeat will tell otherwise
-	return nil
+	return m.sentinel.finishCommand(ctx, "leave PostgreSQL alone", m.sentinel.SuspendFencing(ctx))
 }
 
-// underMaintenance reads the newest state and checks that it has this very maintenance.
-func (a *Agent) underMaintenance(ctx context.Context, r Topology, number uint64) (fsm.Group, error) {
-	s, err := a.cfg.Control.Read(ctx)
-	if err != nil {
-		return fsm.Group{}, fmt.Errorf("read the newest state first: %w", err)
-	}
-	g := s.Groups[r.Group.ID]
-	if m := g.Maintenance; m == nil || m.Number != number {
-		return g, errNotYet
-	}
-	return g, nil
-}
-
-// takeBack ends the maintenance on the holder of the lease. A state read after the clocks were that still has the maintenance is as good as an answered
-// keepalive: the lease can end a full ttl after the maintenance at the earliest. So the server has its deadline before anybody may propose that end.
-func (a *Agent) takeBack(ctx context.Context, r Topology, number uint64) error {
-	asked := a.cfg.Clock()
-	g, err := a.underMaintenance(ctx, r, number)
+// endAsHolder ends the maintenance on the lease holder. The lease cannot expire until a full TTL after the maintenance,
+// so a state that still shows the maintenance, and was read after the clock, is as good as an answered keepalive. The
+// server therefore has its deadline before the end of the maintenance is proposed.
+func (m *maintenanceSwitch) endAsHolder(ctx context.Context, t Topology, number uint64) error {
+	asked := m.clock()
+	g, err := m.confirmInProgress(ctx, t, number)
 	if err != nil {
 		return err
 	}
 	l := g.Lease
-	if l.Holder != r.Self {
-		return errNotYet
+	if l.Holder != m.self {
+		return errRetry
 	}
-	l.Instance = a.cfg.Sentinel.Instance()
-	until, _ := a.lease.renew(asked, l.Instance, lease.KeepaliveAnswer{Held: true, Lease: l, Index: r.Group.Maintenance.Number})
-	if err := a.cfg.Sentinel.ResumeFencing(ctx, l.Epoch, until); err != nil {
+	l.Instance = m.sentinel.Instance()
+	answer := lease.KeepaliveAnswer{Held: true, Lease: l, Index: t.Group.Maintenance.Number}
+	until, _ := m.lease.renew(asked, l.Instance, answer)
+	if err := m.sentinel.ResumeFencing(ctx, l.Epoch, until); err != nil {
 		return fmt.Errorf("give PostgreSQL its deadline back: %w", err)
 	}
-	if err := a.submit(ctx, fsm.MaintenanceOver{Group: g.ID, Number: number, Instance: l.Instance}); err != nil {
+	if err := m.control.submit(ctx, fsm.MaintenanceOver{Group: g.ID, Number: number, Instance: l.Instance}); err != nil {
 		return err
 	}
-	_ = a.ping(ctx) // the heartbeat will tell otherwise
-	return a.cfg.Postgres.SetFree(0)
+	_ = m.sentinel.refresh(ctx) // If this ping fails, the monitor catches up.
+	return m.store.SetFree(0)
 }
 
-// guard ends the maintenance on a node without the lease.
-func (a *Agent) guard(ctx context.Context) error {
-	if err := a.cfg.Sentinel.ResumeFencing(ctx, fsm.Epoch{}, lease.Stamp{}); err != nil {
-		return fmt.Errorf("manage PostgreSQL again: %w", err)
+// endAsStandby ends the maintenance on a node without the lease.
+func (m *maintenanceSwitch) endAsStandby(ctx context.Context) error {
+	err := m.sentinel.ResumeFencing(ctx, fsm.Epoch{}, lease.Stamp{})
+	if err := m.sentinel.finishCommand(ctx, "manage PostgreSQL again", err); err != nil {
+		return err
 	}
-	_ = a.ping(ctx) // the heartbeat will tell otherwise
-	return a.cfg.Postgres.SetFree(0)
+	return m.store.SetFree(0)
 }
 
-// watch shows a server that a person started to the sentinel, which leaves it alone.
-func (a *Agent) watch(ctx context.Context, x decide.Watch) error {
-	if err := a.cfg.Sentinel.Adopt(ctx, x.Epoch); err != nil {
-		return fmt.Errorf("watch the PostgreSQL that was started by hand: %w", err)
-	}
-	_ = a.ping(ctx) // the heartbeat will tell otherwise
-	return nil
+// watchUnmanaged lets the sentinel report on a server that the operator has started. The server is not fenced.
+func (m *maintenanceSwitch) watchUnmanaged(ctx context.Context, _ Topology, e fsm.Epoch) error {
+	return m.sentinel.finishCommand(ctx, "watch the PostgreSQL that was started by hand", m.sentinel.Adopt(ctx, e))
 }
 
-func (a *Agent) replaceSentinel(ctx context.Context) error {
-	if err := a.cfg.Sentinel.Replace(ctx); err != nil {
-		return fmt.Errorf("start another sentinel: %w", err)
-	}
-	_ = a.ping(ctx) // the heartbeat will tell otherwise
-	return nil
+func (m *maintenanceSwitch) replaceSentinel(ctx context.Context) error {
+	return m.sentinel.finishCommand(ctx, "start another sentinel", m.sentinel.Replace(ctx))
 }

@@ -8,50 +8,43 @@ import (
 	"matriarch/internal/progress"
 )
 
-// A standby shows the progress of its replay from when it is farBehind until it is nearly there. Less is ordinary lag.
+// A standby reports the progress of its replay from when it is longReplayLag behind, until it is caughtUpLag behind.
 const (
-	farBehind   = 64 << 20
-	nearlyThere = 1 << 20
+	longReplayLag = 64 << 20
+	caughtUpLag   = 1 << 20
 )
 
 // progressTracker measures a clone, a rewind or a long replay.
 type progressTracker struct {
-	meter progress.Meter
-	from  fsm.LSN // where the long replay began; 0: there is none
+	meter       progress.Meter
+	replayStart fsm.LSN // where the long replay began, or 0 if there is none
 }
 
-func (a *Agent) withProgress(r fsm.Report, primary fsm.LSN) fsm.Report {
-	var at, end fsm.LSN
-	if a.cfg.RecoveryProgress != nil {
-		at, end = a.cfg.RecoveryProgress()
+// addToReport returns r with the progress, the rate and the remaining time. primary is the primary's last reported
+// position, or 0. replayed and end are the results of Config.RecoveryProgress.
+func (p *progressTracker) addToReport(now time.Time, r fsm.Report, primary, replayed, end fsm.LSN) fsm.Report {
+	isStarting := replayed != 0
+	if !isStarting {
+		replayed, end = r.Replay, r.Receive
 	}
-	return a.gauge.addToReport(time.Now(), r, primary, at, end)
-}
-
-// addToReport adds the figures to a report. primary is where the primary last was; 0: there is none. at and end are from Config.Recovery.
-func (p *progressTracker) addToReport(now time.Time, r fsm.Report, primary, at, end fsm.LSN) fsm.Report {
-	recovering := at != 0
-	if !recovering {
-		at, end = r.Replay, r.Receive
+	end = max(primary, end, replayed)
+	switch lag := end - replayed; {
+	case isStarting: // PostgreSQL reads the checkpoint record first, and then goes back to the redo point.
+		p.replayStart = min(cmp.Or(p.replayStart, replayed), replayed)
+	case r.Role != fsm.RoleStandby || r.Delay != "" || replayed < p.replayStart || lag < caughtUpLag:
+		p.replayStart = 0
+	case p.replayStart == 0 && lag >= longReplayLag:
+		p.replayStart = replayed
 	}
-	end = max(primary, end, at)
-	switch behind := end - at; {
-	case recovering:
-		p.from = min(cmp.Or(p.from, at), at) // PostgreSQL reads the checkpoint, then goes back to its redo point
-	case r.Role != fsm.RoleStandby || r.Delay != "" || at < p.from || behind < nearlyThere:
-		p.from = 0
-	case p.from == 0 && behind >= farBehind:
-		p.from = at
-	}
-	if p.from != 0 {
-		r.Replayed, r.ToReplay = int64(at-p.from), int64(end-p.from)
+	if p.replayStart != 0 {
+		r.Replayed, r.ToReplay = int64(replayed-p.replayStart), int64(end-p.replayStart)
 	}
 	f := p.meter.Measure(now, Progress(r))
 	r.Rate, r.Left = f.Rate, f.Left.Round(time.Second)
 	return r
 }
 
-// Progress is how far the clone, rewind or long replay in a report is; zero if there is none.
+// Progress returns the progress of the clone, rewind or long replay in a report, or the zero value if there is none.
 func Progress(r fsm.Report) progress.Figures {
 	f := progress.Figures{What: "cloning", Done: r.Copied, Total: r.ToCopy, Rate: r.Rate, Left: r.Left}
 	switch {

@@ -4,189 +4,208 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
+	"sync/atomic"
 	"time"
 
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
 )
 
-// promote makes PostgreSQL writable. The sentinel checks the deadline once more, by itself.
-func (a *Agent) promote(ctx context.Context, r Topology, x decide.Promote) error {
-	if err := a.cfg.Postgres.Configure(ctx, r, x.Conf); err != nil {
-		return fmt.Errorf("configure before promotion: %w", err)
-	}
-	if err := a.cfg.Hooks.PrePromote(ctx, r, x.Epoch); err != nil {
-		return a.giveBack(ctx, r, x.Epoch, err)
-	}
-	if err := a.cfg.Postgres.PreparePromotion(ctx, r); err != nil {
-		return fmt.Errorf("prepare the promotion: %w", err)
-	}
-	leave, err := a.pledge.beginPromotion(a.cfg.Clock())
-	if err != nil {
-		return err
-	}
-	defer leave()
-	a.lease.mu.Lock()
-	e, until, ok := a.lease.holder.Until()
-	a.lease.mu.Unlock()
-	if !ok || e != x.Epoch {
-		return errNotYet
-	}
-	if err := a.claim(x.Epoch, x.From); err != nil {
-		return fmt.Errorf("record the promotion to come: %w", err)
-	}
-	if err := a.cfg.Sentinel.SetDeadline(ctx, e, until); err != nil {
-		return fmt.Errorf("hand over the deadline: %w", err)
-	}
-	err = a.cfg.Sentinel.Promote(ctx, x.Epoch)
-	if errors.Is(err, ErrIneligible) || errors.Is(err, ErrEpochRefused) {
-		return a.giveBack(ctx, r, x.Epoch, err)
-	}
-	if err != nil {
-		return fmt.Errorf("promote under epoch %s: %w", x.Epoch, err)
-	}
-	if err := a.record(ctx, r, x.Epoch, &x); err != nil {
-		return err
-	}
-	_ = a.ping(ctx) // the heartbeat will tell otherwise
-	return nil
+const (
+	// confirmTimeout limits the wait for the synchronous standbys. The loop then decides again, and may replace them.
+	confirmTimeout   = time.Second
+	openPollInterval = 2 * time.Millisecond
+)
+
+// promoter turns the lease holder's server into a primary that accepts clients.
+type promoter struct {
+	*env
+	pg           Promoter
+	configurator Configurator
+	slots        SlotManager
+	hooks        Hooks
+	releaser     *releaser
+	provisioned  atomic.Pointer[provisioning]
 }
 
-// configure applies a configuration. Following an epoch is written down before the first byte of it can arrive.
-func (a *Agent) configure(ctx context.Context, r Topology, c decide.Conf, apply func(context.Context, Topology, decide.Conf) error) error {
-	a.cleanStart.Store(nil)
-	if c.Upstream != "" {
-		local, err := a.cfg.Postgres.Local()
-		if err != nil {
-			return err
-		}
-		last, _ := r.Group.LastGrant()
-		if c.Epoch.Less(local.Promise) || last.Epoch != c.Epoch || last.Timeline == 0 {
-			return errNotYet
-		}
-		// All of the way: it may stop anywhere on it.
-		if err := a.cfg.Postgres.SetLineage(r.Group.Lineage()); err != nil {
-			return fmt.Errorf("record the timelines followed: %w", err)
-		}
-	}
-	return apply(ctx, r, c)
-}
-
-// claim writes down, before the promotion, that whatever timeline stands above the present one is of this epoch. Older claims
-// on such numbers were never followed up.
-func (a *Agent) claim(e fsm.Epoch, present fsm.Timeline) error {
-	local, err := a.cfg.Postgres.Local()
-	if err != nil {
-		return err
-	}
-	made := map[fsm.Timeline]fsm.Epoch{0: e}
-	if _, listed := local.Lineage[present]; !listed {
-		made[present] = local.LineageOf(present) // it may rest on an older claim
-	}
-	for tl := range local.Lineage {
-		if tl > present {
-			made[tl] = e
-		}
-	}
-	return a.cfg.Postgres.SetLineage(made)
-}
-
-// record makes the slots while PostgreSQL ends recovery, then tells the state which timeline the promotion made. Only then may standbys follow, and whoever the state by then lets
-// in enters. x is nil for a late record.
-func (a *Agent) record(ctx context.Context, r Topology, e fsm.Epoch, x *decide.Promote) error {
-	if err := a.cfg.Postgres.EnsureMemberSlots(ctx, r); err != nil {
-		return fmt.Errorf("make the members' slots: %w", err)
-	}
-	tl, parent, fork, err := a.cfg.Postgres.AwaitPromotion(ctx)
-	if err != nil {
-		return fmt.Errorf("wait for the end of recovery: %w", err)
-	}
-	if err := a.cfg.Postgres.SetLineage(map[fsm.Timeline]fsm.Epoch{tl: e}); err != nil {
-		return fmt.Errorf("record the new timeline: %w", err)
-	}
-	done := fsm.Promoted{Group: r.Group.ID, Epoch: e, Timeline: tl, Parent: parent, Fork: fork, Armed: x != nil && x.Armed}
-	if err := a.submit(ctx, done); err != nil || x == nil {
-		return err
-	}
-	return a.letIn(ctx, r, x.Conf)
-}
-
-// equipment is what a primary was last seen to have: the roles of an epoch, and these databases.
-type equipment struct {
+// provisioning records the epoch in which the roles and the listed databases were last ensured.
+type provisioning struct {
 	epoch     fsm.Epoch
 	databases []string
 }
 
-// equip runs once per epoch, and when the databases change; what is there already costs one look.
-func (a *Agent) equip(ctx context.Context, r Topology, e fsm.Epoch) error {
-	if err := a.cfg.Postgres.EnsureRolesAndDatabases(ctx, r); err != nil {
-		return fmt.Errorf("make roles and databases: %w", err)
+// promote makes PostgreSQL writable. The sentinel checks the deadline once more, independently.
+func (p *promoter) promote(ctx context.Context, t Topology, x decide.Promote) error {
+	if err := p.configurator.Configure(ctx, t, x.Conf); err != nil {
+		return fmt.Errorf("configure before promotion: %w", err)
 	}
-	a.equipped.Store(&equipment{e, r.Databases})
-	return nil
-}
-
-// confirm passes the barrier, makes the first synchronous commit of the epoch, and ends the joint phase.
-func (a *Agent) confirm(ctx context.Context, r Topology, x decide.Confirm) error {
-	if err := a.cfg.Postgres.Configure(ctx, r, x.Conf); err != nil {
-		return fmt.Errorf("set the synchronous standbys: %w", err)
+	if err := p.hooks.PrePromote(ctx, t, x.Epoch); err != nil {
+		return p.releaser.decline(ctx, t.Group.ID, x.Epoch, err)
 	}
-	bctx, cancel := context.WithTimeout(ctx, barrierTimeout)
-	defer cancel()
-	var err error
-	if x.Arm {
-		err = a.cfg.Postgres.ActivateSyncCommit(bctx)
+	if err := p.pg.PreparePromotion(ctx, t); err != nil {
+		return fmt.Errorf("prepare the promotion: %w", err)
 	}
-	if err == nil {
-		err = a.cfg.Postgres.PassSyncBarrier(bctx, r, x.Conf)
-	}
-	if err != nil {
-		if ctx.Err() == nil && bctx.Err() != nil {
-			return errNotYet
-		}
-		return fmt.Errorf("pass the barrier: %w", err)
-	}
-	if !r.Group.Opened() {
-		if err := a.cfg.Postgres.MakeFirstCommit(bctx, x.Epoch); err != nil {
-			if ctx.Err() == nil && bctx.Err() != nil {
-				return errNotYet // a standby went away: the set may have to change first
-			}
-			return fmt.Errorf("first synchronous commit: %w", err)
-		}
-	}
-	done := fsm.SyncConfirm{Group: r.Group.ID, Epoch: x.Epoch, Pair: x.Pair, Asked: r.Group.Sync.Asked}
-	if err := a.submit(ctx, done); err != nil || r.Group.Opened() {
+	if err := p.pledge.beginPromotion(p.clock()); err != nil {
 		return err
 	}
-	return a.letIn(ctx, r, x.Conf)
-}
-
-// letIn lets in at once whom the state of now says: the loop would need another look first. Sessions that Citus has just made stay as they are.
-func (a *Agent) letIn(ctx context.Context, r Topology, was decide.Conf) error {
-	c := decide.PrimaryConf(a.cfg.Control.State(), a.cfg.Self, was)
-	if c.Phase == decide.Closed || c.Epoch != was.Epoch {
-		return nil
+	defer p.pledge.endPromotion()
+	until, ok := p.lease.deadline(x.Epoch)
+	if !ok {
+		return errRetry
 	}
-	if err := a.cfg.Postgres.Configure(ctx, r, c); err != nil {
-		return fmt.Errorf("let in %s: %w", c.Phase, err)
+	if err := p.claimNewTimelines(x.Epoch, x.From); err != nil {
+		return fmt.Errorf("record the promotion to come: %w", err)
 	}
+	if err := p.sentinel.SetDeadline(ctx, x.Epoch, until); err != nil {
+		return fmt.Errorf("hand over the deadline: %w", err)
+	}
+	err := p.sentinel.Promote(ctx, x.Epoch)
+	if errors.Is(err, ErrIneligible) || errors.Is(err, ErrEpochRefused) {
+		return p.releaser.decline(ctx, t.Group.ID, x.Epoch, err)
+	}
+	if err != nil {
+		return fmt.Errorf("promote under epoch %s: %w", x.Epoch, err)
+	}
+	if err := p.recordPromotion(ctx, t, x); err != nil {
+		return err
+	}
+	if err := p.admitConnections(ctx, t, x.Conf); err != nil {
+		return err
+	}
+	_ = p.sentinel.refresh(ctx) // If this ping fails, the monitor catches up.
 	return nil
 }
 
-// WaitOpen returns when clients may enter PostgreSQL under this epoch or a later one, or ctx ends.
+// claimNewTimelines records, before the promotion, that every timeline above the current one belongs to the epoch. It
+// overwrites older claims on those timelines, which never led to a promotion.
+func (p *promoter) claimNewTimelines(e fsm.Epoch, current fsm.Timeline) error {
+	local, err := p.store.Local()
+	if err != nil {
+		return err
+	}
+	epochs := map[fsm.Timeline]fsm.Epoch{0: e}
+	if _, isListed := local.Lineage[current]; !isListed {
+		epochs[current] = local.LineageOf(current) // The current timeline may depend on the claim that is replaced.
+	}
+	for tl := range local.Lineage {
+		if tl > current {
+			epochs[tl] = e
+		}
+	}
+	return p.store.SetLineage(epochs)
+}
+
+// recordPromotion creates the members' slots while PostgreSQL ends recovery, and then records the new timeline in the
+// replicated state. Standbys may follow only after that.
+func (p *promoter) recordPromotion(ctx context.Context, t Topology, x decide.Promote) error {
+	if err := p.slots.EnsureMemberSlots(ctx, t); err != nil {
+		return fmt.Errorf("make the members' slots: %w", err)
+	}
+	tl, parent, fork, err := p.pg.AwaitPromotion(ctx)
+	if err != nil {
+		return fmt.Errorf("wait for the end of recovery: %w", err)
+	}
+	if err := p.store.setTimelineEpoch(tl, x.Epoch); err != nil {
+		return fmt.Errorf("record the new timeline: %w", err)
+	}
+	done := fsm.Promoted{Group: t.Group.ID, Epoch: x.Epoch, Timeline: tl, Parent: parent, Fork: fork, Armed: x.Armed}
+	return p.control.submit(ctx, done)
+}
+
+// adopt puts a running primary that the sentinel did not start under the lease. No new timeline is created.
+func (p *promoter) adopt(ctx context.Context, t Topology, e fsm.Epoch) error {
+	until, isHeld := p.lease.deadline(e)
+	if err := p.pledge.beginPromotion(p.clock()); err != nil {
+		return err
+	}
+	defer p.pledge.endPromotion()
+	last, isGranted := t.Group.LastGrant()
+	if !isHeld || !isGranted || last.Epoch != e {
+		return errRetry
+	}
+	if err := p.store.setTimelineEpoch(last.Timeline, e); err != nil {
+		return fmt.Errorf("record the timeline that goes on: %w", err)
+	}
+	// The deadline comes first. Without it the sentinel would report a primary of another epoch, which is fenced.
+	if err := p.sentinel.SetDeadline(ctx, e, until); err != nil {
+		return fmt.Errorf("hand over the deadline: %w", err)
+	}
+	if err := p.sentinel.finishCommand(ctx, "adopt the running server", p.sentinel.Adopt(ctx, e)); err != nil {
+		return err
+	}
+	return p.configurator.Configure(ctx, t, decide.Conf{Phase: decide.Members, Epoch: e})
+}
+
+// confirmSyncSet passes the barrier, makes the epoch's first synchronous commit, and ends the joint phase.
+func (p *promoter) confirmSyncSet(ctx context.Context, t Topology, x decide.Confirm) error {
+	if err := p.configurator.Configure(ctx, t, x.Conf); err != nil {
+		return fmt.Errorf("set the synchronous standbys: %w", err)
+	}
+	waitCtx, cancel := context.WithTimeout(ctx, confirmTimeout)
+	defer cancel()
+	if err := p.awaitSyncStandbys(waitCtx, t, x); err != nil {
+		if ctx.Err() == nil && waitCtx.Err() != nil {
+			return errRetry // A standby may be gone, and the set may have to change first.
+		}
+		return err
+	}
+	done := fsm.SyncConfirm{Group: t.Group.ID, Epoch: x.Epoch, Pair: x.Pair, Asked: t.Group.Sync.Asked}
+	if err := p.control.submit(ctx, done); err != nil || t.Group.Opened() {
+		return err
+	}
+	return p.admitConnections(ctx, t, x.Conf)
+}
+
+// awaitSyncStandbys returns once commits demonstrably wait for the new synchronous standbys.
+func (p *promoter) awaitSyncStandbys(ctx context.Context, t Topology, x decide.Confirm) (err error) {
+	if x.Arm {
+		err = p.configurator.ActivateSyncCommit(ctx)
+	}
+	if err == nil {
+		err = p.pg.PassSyncBarrier(ctx, t, x.Conf)
+	}
+	if err != nil || t.Group.Opened() {
+		return wrap("pass the barrier", err)
+	}
+	return wrap("first synchronous commit", p.pg.MakeFirstCommit(ctx, x.Epoch))
+}
+
+// admitConnections applies the access phase that the current state allows, without waiting for the loop's next round.
+// It keeps the sessions that Citus has just opened.
+func (p *promoter) admitConnections(ctx context.Context, t Topology, current decide.Conf) error {
+	c := decide.PrimaryConf(p.control.State(), p.self, current)
+	if c.Phase == decide.Closed || c.Epoch != current.Epoch {
+		return nil
+	}
+	return wrap("let in "+string(c.Phase), p.configurator.Configure(ctx, t, c))
+}
+
+// provision ensures the group's roles and databases. It runs once per epoch, and when the list of databases changes.
+func (p *promoter) provision(ctx context.Context, t Topology, e fsm.Epoch) error {
+	if err := p.pg.EnsureRolesAndDatabases(ctx, t); err != nil {
+		return fmt.Errorf("make roles and databases: %w", err)
+	}
+	p.provisioned.Store(&provisioning{e, t.Databases})
+	return nil
+}
+
+// provisionedEpoch returns the epoch in which provision last succeeded for these databases, or the zero epoch.
+func (p *promoter) provisionedEpoch(databases []string) fsm.Epoch {
+	if last := p.provisioned.Load(); last != nil && slices.Equal(last.databases, databases) {
+		return last.epoch
+	}
+	return fsm.Epoch{}
+}
+
+// WaitOpen waits until PostgreSQL accepts clients as the primary of the given epoch or of a later one.
 func (a *Agent) WaitOpen(ctx context.Context, e fsm.Epoch) error {
-	tick := time.NewTicker(openPoll)
-	defer tick.Stop()
 	for {
-		if c := a.cfg.Postgres.AppliedConf(); c.Phase == decide.Open && c.Upstream == "" && !c.Epoch.Less(e) {
+		if c := a.cfg.Configurator.AppliedConf(); c.Phase == decide.Open && c.Upstream == "" && !c.Epoch.Less(e) {
 			return nil
 		}
-		select {
-		case <-ctx.Done():
+		if !sleep(ctx, openPollInterval) {
 			return fmt.Errorf("wait until the primary accepts clients: %w", ctx.Err())
-		case <-tick.C:
 		}
 	}
 }
-
-const openPoll = 2 * time.Millisecond

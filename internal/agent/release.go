@@ -5,207 +5,98 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"sync/atomic"
 	"time"
 
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
 )
 
-// While PostgreSQL stops for planned work, clients wait: what holds it up is ended, the more firmly the longer it takes.
-const (
-	shutdownPollInterval = 250 * time.Millisecond // between looks at how far a stop is
-	senderGrace          = time.Second            // from the last record on: walsenders that wait for a standby which does not confirm it
-	senderTimeout        = 3 * time.Second        // all of them: one may keep the last record from being written
-	fastShutdownTimeout  = 5 * time.Second        // then whatever is left; the member with the last record is still looked at
-	hookLimit            = 5 * time.Second        // for the operator's hook before all that
-)
+// ineligibleFor is how long a node whose promotion was refused leaves the lease to other nodes.
+const ineligibleFor = 30 * time.Second
 
-// stop stops PostgreSQL cleanly, after the operator's hook.
-func (a *Agent) stop(ctx context.Context) error {
-	a.beforeStop(ctx)
-	return a.stopped(ctx, false)
+// releaser releases the lease, and remembers why a promotion was refused.
+type releaser struct {
+	*env
+	pg          ShutdownAssistant
+	replayer    Replayer
+	overrides   *syncOverrideTracker
+	lastRefusal atomic.Pointer[refusedPromotion]
 }
 
-// stopUnplanned is stop for a rule: no hook of a primary may hold up a fence.
-func (a *Agent) stopUnplanned(ctx context.Context) error {
-	if a.sentinel.get().Primary {
-		return a.stopped(ctx, false)
+type refusedPromotion struct {
+	reason string
+	at     time.Time
+}
+
+// ineligibleReason returns why this node must not become primary now, or "" if it may.
+func (r *releaser) ineligibleReason() string {
+	reason := r.sentinel.status().Unfit
+	if last := r.lastRefusal.Load(); reason == "" && last != nil && time.Since(last.at) <= ineligibleFor {
+		return last.reason
 	}
-	return a.stop(ctx)
+	return reason
 }
 
-func (a *Agent) beforeStop(ctx context.Context) {
-	role := "standby"
-	switch st := a.sentinel.get(); {
-	case st.Postmaster == 0:
-		return
-	case st.Primary:
-		role = "primary"
-	}
-	a.cfg.Hooks.BeforeStop(ctx, a.roster(a.cfg.Control.State()), role)
-}
-
-// stopped stops PostgreSQL and returns when the sentinel has seen the last process go.
-func (a *Agent) stopped(ctx context.Context, immediate bool) error {
-	a.stopping.Add(1)
-	defer a.stopping.Add(-1)
-	if err := a.cfg.Sentinel.Stop(ctx, immediate); err != nil {
-		return fmt.Errorf("stop PostgreSQL: %w", err)
-	}
-	_ = a.ping(ctx) // the heartbeat will tell otherwise
-	return nil
-}
-
-// stepDown stops PostgreSQL cleanly, so that the standbys have everything up to its last record.
-func (a *Agent) stepDown(ctx context.Context) error {
-	hctx, end := context.WithTimeout(ctx, hookLimit)
-	a.beforeStop(hctx)
-	end()
-	sctx, done := context.WithCancel(ctx)
-	defer done()
-	go a.endSenders(sctx)
-	fctx, cancel := context.WithTimeout(ctx, fastShutdownTimeout)
-	defer cancel()
-	err := a.stopped(fctx, false)
-	if err == nil || fctx.Err() == nil || ctx.Err() != nil {
+// release releases the lease, and reports the shutdown checkpoint if PostgreSQL has stopped cleanly. A refusal is not
+// an error: it means that the lease is already free, which this node's state will soon show.
+func (r *releaser) release(ctx context.Context, group fsm.GroupID, e fsm.Epoch, reason string) error {
+	if err := r.overrides.recordPending(ctx, group, e); err != nil { // The next election must know of an override.
 		return err
 	}
-	if a.awaitRestartCheckpoint(ctx) {
-		return nil
-	}
-	return a.stopped(ctx, true)
-}
-
-// awaitRestartCheckpoint lets a primary that restarts finish its shutdown checkpoint, because an immediate shutdown
-// would empty the unlogged tables. It reports whether PostgreSQL has stopped.
-func (a *Agent) awaitRestartCheckpoint(ctx context.Context) bool {
-	op := a.roster(a.cfg.Control.State()).Group.Op
-	if op == nil || op.Kind != fsm.Restart || !a.cfg.Postgres.WritesShutdownCheckpoint(ctx) {
-		return false
-	}
-	ctx, cancel := context.WithTimeout(ctx, decide.RestartCheckpointLimit)
-	defer cancel()
-	go a.endSenders(ctx)
-	return a.stopped(ctx, false) == nil
-}
-
-// endSenders ends the walsenders that hold up a stop. Without the last record no standby follows on and the former primary has to be rewound, so they
-// get the time that the server needs to write it, which is long on a busy host.
-func (a *Agent) endSenders(ctx context.Context) {
-	tick := time.NewTicker(shutdownPollInterval)
-	defer tick.Stop()
-	end := time.Now().Add(senderTimeout)
-	for written := false; time.Now().Before(end); {
-		select {
-		case <-ctx.Done():
-			return
-		case <-tick.C:
-		}
-		if written {
-			continue
-		}
-		if _, _, ok, err := a.cfg.Postgres.Ended(ctx); err == nil && ok {
-			written, end = true, time.Now().Add(senderGrace)
-		}
-	}
-	if err := a.cfg.Postgres.EndSenders(ctx); err != nil && ctx.Err() == nil {
-		a.cfg.Log.Warn("walsenders delay the shutdown", "error", err)
-	}
-}
-
-// Restart stops a standby's PostgreSQL cleanly; the rules start it again. A primary is restarted by an operation, whose
-// clients wait.
-func (a *Agent) Restart(ctx context.Context) error {
-	return patient(ctx, func() error {
-		reply := make(chan error, 1)
-		select {
-		case a.restarts <- reply:
-			return <-reply
-		case <-ctx.Done():
-			return fmt.Errorf("restart: %w", ctx.Err())
-		}
-	})
-}
-
-// busyError names what a node does just now.
-type busyError struct{ job string }
-
-func (e busyError) Error() string { return e.job + " is under way here: try again later" }
-
-// patient asks the loop again while it is busy. Most of what it does takes a moment.
-func patient(ctx context.Context, ask func() error) error {
-	ctx, cancel := context.WithTimeout(ctx, quickTimeout)
-	defer cancel()
-	for {
-		err := ask()
-		if _, busy := errors.AsType[busyError](err); !busy {
-			return err
-		}
-		select {
-		case <-ctx.Done():
-			return err
-		case <-time.After(startupGrace):
-		}
-	}
-}
-
-// restart runs in the loop.
-func (a *Agent) restart(ctx context.Context) error {
-	switch st := a.sentinel.get(); {
-	case a.maintained():
-		return errMaintained
-	case a.job != nil:
-		return busyError{a.job.name}
-	case st.Primary:
-		return errors.New("it is the primary: restart it with its group")
-	case st.Postmaster == 0:
-		return errors.New("PostgreSQL is not running here")
-	}
-	a.restarting = true
-	a.start(ctx, "restarting", quick, promoteTimeout, func(ctx context.Context) error { return a.stop(ctx) })
-	return nil
-}
-
-// release gives the lease back, with the last record of a PostgreSQL that stopped cleanly. A refusal means that it is free
-// already, which this node's state will show in a moment.
-func (a *Agent) release(ctx context.Context, r Topology, e fsm.Epoch, why string) error {
-	if err := a.recordOverride(ctx, r.Group.ID, e); err != nil { // The election that follows must know of it.
-		return err
-	}
-	c := fsm.Release{Group: r.Group.ID, Epoch: e, Reason: cmp.Or(why, "its PostgreSQL has ended")}
-	if tl, last, ok, err := a.ended(ctx, e); err != nil {
-		a.cfg.Log.Warn("could not read PostgreSQL's shutdown state: the election continues without it", "error", err)
+	cmd := fsm.Release{Group: group, Epoch: e, Reason: cmp.Or(reason, "its PostgreSQL has ended")}
+	if tl, last, ok, err := r.findCleanShutdown(ctx, e); err != nil {
+		r.log.Warn("could not read PostgreSQL's shutdown state: the election continues without it", "error", err)
 	} else if ok {
-		c.Timeline, c.LSN = tl, last
+		cmd.Timeline, cmd.LSN = tl, last
 	}
-	if _, err := a.propose(ctx, c); err != nil {
-		return fmt.Errorf("give the lease back: %w", err)
-	}
-	return nil
+	_, err := r.control.propose(ctx, cmd)
+	return wrap("give the lease back", err)
 }
 
-// ended tells of a clean end on the timeline that this very epoch made.
-func (a *Agent) ended(ctx context.Context, e fsm.Epoch) (fsm.Timeline, fsm.LSN, bool, error) {
-	local, err := a.cfg.Postgres.Local()
+// findCleanShutdown returns the position of the shutdown checkpoint, if it is on a timeline that the epoch created.
+func (r *releaser) findCleanShutdown(ctx context.Context, e fsm.Epoch) (fsm.Timeline, fsm.LSN, bool, error) {
+	local, err := r.store.Local()
 	if err != nil || !local.HasData || local.Unfinished != "" || local.Unmanaged {
 		return 0, 0, false, err
 	}
-	tl, last, ok, err := a.cfg.Postgres.Ended(ctx)
+	tl, last, ok, err := r.pg.Ended(ctx)
 	return tl, last, ok && local.LineageOf(tl) == e, err
 }
 
-// repairRoles stops the last primary for it. By an old state another may have come after it, whose log has to win.
-func (a *Agent) repairRoles(ctx context.Context, r Topology, last fsm.Epoch) error {
-	s, err := a.cfg.Control.Read(ctx)
+// decline releases a lease under which the server was not promoted, so that another node can try. The sentinel refuses
+// the epoch first, so that a later agent with a stale copy of the state cannot promote under it.
+func (r *releaser) decline(ctx context.Context, group fsm.GroupID, e fsm.Epoch, cause error) error {
+	if ctx.Err() != nil {
+		return cause
+	}
+	if err := r.sentinel.RefuseEpoch(ctx, e); err != nil {
+		return fmt.Errorf("%w; renounce epoch %s: %w", cause, e, err)
+	}
+	if !errors.Is(cause, ErrEpochRefused) { // A refused epoch does not keep this node from winning the next one.
+		r.lastRefusal.Store(&refusedPromotion{cause.Error(), time.Now()})
+	}
+	if err := r.release(ctx, group, e, cause.Error()); err != nil {
+		return fmt.Errorf("%w; %w", cause, err)
+	}
+	r.log.Error("lease released so that another node can take it", "epoch", e.String(), "error", cause)
+	return errRetry
+}
+
+// declineIfReplayFellShort declines the lease if replay has not reached the position that won the election. It checks
+// the position again, because the observation may have been made just before the last record was replayed.
+func (r *releaser) declineIfReplayFellShort(ctx context.Context, t Topology, x decide.GiveBack) error {
+	end, err := r.replayer.FindWALEnd(ctx)
 	if err != nil {
-		return fmt.Errorf("read the newest state first: %w", err)
+		return fmt.Errorf("find where replay ended: %w", err)
 	}
-	g := s.Groups[r.Group.ID]
-	if now, _ := g.LastGrant(); g.Held() || now.Epoch != last {
-		return errNotYet
-	}
-	if err := a.stopped(ctx, false); err != nil {
+	local, err := r.store.Local()
+	if err != nil {
 		return err
 	}
-	return a.cfg.Postgres.RepairRoles(ctx)
+	if end.LSN >= x.Stood && local.LineageOf(end.Timeline) == x.From {
+		return errRetry
+	}
+	return r.decline(ctx, t.Group.ID, x.Epoch, fmt.Errorf("its WAL was to reach %s, and replay ended at %s on "+
+		"timeline %d: damaged WAL, or another branch in the WAL archive", x.Stood, end.LSN, end.Timeline))
 }

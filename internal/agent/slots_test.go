@@ -28,9 +28,9 @@ func TestPermanentSlotsAreKept(t *testing.T) {
 		{"none are wanted", "a", asPrimary, ""},
 		{"a failover slot of a former primary", "b", func(b *fixture) {
 			asStandby(b)
-			b.obs.Slots = []SlotSeen{{Name: "theirs", Failover: true}}
+			b.obs.Slots = []decide.SlotSeen{{Name: "theirs", Failover: true}}
 		}, "keep-slots b of a"},
-		{"somebody's slot", "b", func(b *fixture) { asStandby(b); b.obs.Slots = []SlotSeen{{Name: "theirs"}} }, ""},
+		{"somebody's slot", "b", func(b *fixture) { asStandby(b); b.obs.Slots = []decide.SlotSeen{{Name: "theirs"}} }, ""},
 		{"not streaming", "b", func(b *fixture) { asStandby(b); withSlot(b); b.obs.PG.Streaming = false }, ""},
 		{"not open yet", "a", func(b *fixture) {
 			asPrimary(b)
@@ -73,7 +73,7 @@ func TestAbsentMembersLoseTheirSlots(t *testing.T) {
 		absent := func() (out []fsm.NodeID) {
 			synctest.Wait()
 			s := b.agent.cfg.Control.State()
-			return b.agent.roster(s).Absent
+			return b.agent.control.topology(s).Absent
 		}
 		time.Sleep(2 * ttl)
 		if got := absent(); len(got) != 0 {
@@ -109,17 +109,18 @@ func TestAbsentMembersLoseTheirSlots(t *testing.T) {
 
 func TestNewLeaderMissesNobody(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		var a Agent
-		a.present([]fsm.NodeID{"a", "b"})
+		var p presenceTracker
+		members := []fsm.Node{{ID: "b"}}
+		p.update([]fsm.NodeID{"a", "b"})
 		time.Sleep(time.Second)
-		a.present([]fsm.NodeID{"a"}) // it has yet to hear from b
+		p.update([]fsm.NodeID{"a"}) // it has yet to hear from b
 		time.Sleep(time.Second)
-		if a.presence.missed("b") {
+		if len(p.missing(members)) > 0 {
 			t.Error("b is missed after one answer")
 		}
 		time.Sleep(time.Second)
-		a.present([]fsm.NodeID{"a"})
-		if !a.presence.missed("b") {
+		p.update([]fsm.NodeID{"a"})
+		if len(p.missing(members)) == 0 {
 			t.Error("b is never missed")
 		}
 	})

@@ -3,58 +3,98 @@ package agent
 import (
 	"context"
 	"fmt"
+	"sync/atomic"
 	"time"
 
 	"matriarch/fsm/decide"
 )
 
-// cleanStart is a postmaster that began with the data of a primary that stopped cleanly.
+const (
+	// firstReadTimeout is how long the agent's first start of PostgreSQL waits for the latest state.
+	firstReadTimeout = 2 * time.Second
+	// startupGrace is the time within which most failed starts end.
+	startupGrace = 50 * time.Millisecond
+	// minStartDelay separates two starts. The backoff of jobs is not enough, because a recruitment cancels the job
+	// before it can notice the failure. The delay doubles up to maxStartDoublings times until the server answers.
+	minStartDelay     = 250 * time.Millisecond
+	maxStartDoublings = 4
+)
+
+// starter starts PostgreSQL, and limits the rate of attempts.
+type starter struct {
+	*env
+	pg       Configurator
+	shutdown ShutdownAssistant
+
+	// Only the loop uses these two fields.
+	lastAttempt time.Time
+	attempts    int // the number of starts since the server last answered
+
+	hasReadState bool                       // Only the job that starts PostgreSQL uses this field.
+	cleanStart   atomic.Pointer[cleanStart] // nil once the server has answered or was configured
+}
+
+// cleanStart describes a postmaster that started on the data of a primary that had shut down cleanly.
 type cleanStart struct {
-	decide.Shutdown
+	shutdown   decide.Shutdown
 	postmaster int
 }
 
-// startPG starts a standby that follows no server. It serves readers what it has.
-func (a *Agent) startPG(ctx context.Context, r Topology) error {
-	if !a.informed { // what was set while this host was away is to count from the start
-		a.informed = true
-		rctx, cancel := context.WithTimeout(ctx, informedWithin)
-		s, err := a.cfg.Control.Read(rctx)
-		cancel()
-		if err == nil && s.RevisionOf(a.cfg.Self) != r.Parameters.Revision {
-			return errNotYet
-		}
+// admitAttempt reports whether enough time has passed since the last start. If so, it counts a new attempt.
+func (s *starter) admitAttempt() bool {
+	if time.Since(s.lastAttempt) < minStartDelay<<min(max(s.attempts-1, 0), maxStartDoublings) {
+		return false
 	}
-	if err := a.cfg.Postgres.PrepareStart(ctx, r, decide.Conf{Phase: decide.Closed}); err != nil {
-		return fmt.Errorf("prepare the start: %w", err)
-	}
-	a.cleanStart.Store(nil)
-	tl, last, clean, unknown := a.cfg.Postgres.Ended(ctx)
-	if err := a.cfg.Sentinel.Start(ctx); err != nil {
-		return fmt.Errorf("start PostgreSQL: %w", err)
-	}
-	err := a.firstBreath(ctx)
-	if err == nil && unknown == nil && clean {
-		a.cleanStart.Store(&cleanStart{decide.Shutdown{Timeline: tl, LSN: last}, a.sentinel.get().Postmaster})
-	}
-	return err
+	s.lastAttempt = time.Now()
+	s.attempts++
+	return true
 }
 
-// firstBreath waits until the new postmaster has outlived the moment in which most failed starts end, so that one that
-// cannot start is not started again at once.
-func (a *Agent) firstBreath(ctx context.Context) error {
-	t := time.NewTimer(startupGrace)
-	defer t.Stop()
-	select {
-	case <-t.C:
-	case <-ctx.Done():
+func (s *starter) onServerReachable() {
+	s.attempts = 0
+	s.cleanStart.Store(nil)
+}
+
+// shutdownBefore returns the clean shutdown that preceded the start of a postmaster, or the zero value.
+func (s *starter) shutdownBefore(postmaster int) decide.Shutdown {
+	if c := s.cleanStart.Load(); c != nil && c.postmaster == postmaster {
+		return c.shutdown
+	}
+	return decide.Shutdown{}
+}
+
+// start starts PostgreSQL as a standby without an upstream.
+func (s *starter) start(ctx context.Context, t Topology) error {
+	if !s.hasReadState { // Parameters that were set while this host was down must apply from the first start.
+		s.hasReadState = true
+		readCtx, cancel := context.WithTimeout(ctx, firstReadTimeout)
+		latest, err := s.control.Read(readCtx)
+		cancel()
+		if err == nil && latest.RevisionOf(s.self) != t.Parameters.Revision {
+			return errRetry
+		}
+	}
+	if err := s.pg.PrepareStart(ctx, t, decide.Conf{Phase: decide.Closed}); err != nil {
+		return fmt.Errorf("prepare the start: %w", err)
+	}
+	s.cleanStart.Store(nil)
+	tl, last, wasClean, readErr := s.shutdown.Ended(ctx)
+	if err := s.sentinel.Start(ctx); err != nil {
+		return fmt.Errorf("start PostgreSQL: %w", err)
+	}
+	// A postmaster that exits at once must count as a failure, or it would be started again without a backoff.
+	if !sleep(ctx, startupGrace) {
 		return ctx.Err()
 	}
-	if err := a.ping(ctx); err != nil {
+	if err := s.sentinel.refresh(ctx); err != nil {
 		return fmt.Errorf("ask the sentinel after the start: %w", err)
 	}
-	if st := a.sentinel.get(); st.Postmaster == 0 {
-		return fmt.Errorf("PostgreSQL ended at once (%s): its log has the reason", st.Exit)
+	status := s.sentinel.status()
+	if status.Postmaster == 0 {
+		return fmt.Errorf("PostgreSQL ended at once (%s): its log has the reason", status.Exit)
+	}
+	if readErr == nil && wasClean {
+		s.cleanStart.Store(&cleanStart{decide.Shutdown{Timeline: tl, LSN: last}, status.Postmaster})
 	}
 	return nil
 }

@@ -21,9 +21,9 @@ func TestPendingOverrideIsRecordedBeforeRelease(t *testing.T) {
 			b.hooks["submit-sync_overridden"] = func(context.Context) error { return tc.submitErr }
 		}, func(b *fixture) {
 			epoch := epochN(7) // The running loop holds another epoch, and leaves this override alone.
-			b.agent.unrecordedOverride.Store(&epoch)
-			err := b.agent.release(context.Background(), Topology{}, epoch, "")
-			isPending := b.agent.hasUnrecordedOverride(epoch)
+			b.agent.overrides.pending.Store(&epoch)
+			err := b.agent.releaser.release(context.Background(), 0, epoch, "")
+			isPending := b.agent.overrides.isPending(epoch)
 			records, releases := b.count("submit-sync_overridden"), b.count("submit-release")
 			if records != tc.records || releases != tc.releases || isPending != (tc.submitErr != nil) {
 				t.Errorf("%s: %v, %d records, %d releases, pending %v", tc.name, err, records, releases, isPending)
@@ -35,14 +35,13 @@ func TestPendingOverrideIsRecordedBeforeRelease(t *testing.T) {
 func TestOverrideThatWasUndoneUnseenIsRecorded(t *testing.T) {
 	var view decide.View
 	view.Sentinel.Primary, view.Sentinel.Epoch = true, epochN(7)
-	var a Agent
+	var overrides syncOverrideTracker
 	for i, step := range []struct {
 		resets    uint64
 		isPending bool
 	}{{0, false}, {1, true}, {1, false}, {0, false}, {1, false}, {2, true}} {
-		a.unrecordedOverride.Store(nil)
-		a.obs.SyncResets = step.resets
-		if a.noticeSyncResets(view); a.hasUnrecordedOverride(epochN(7)) != step.isPending {
+		overrides.pending.Store(nil)
+		if overrides.noticeResets(step.resets, view.Sentinel); overrides.isPending(epochN(7)) != step.isPending {
 			t.Errorf("step %d, after %d resets: want pending %v", i, step.resets, step.isPending)
 		}
 	}

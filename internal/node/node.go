@@ -295,7 +295,10 @@ func (n *node) wireAgent(ctx context.Context, pgcfg host.Config) (err error) {
 	n.shards = &shardguard.Guard{Env: n.Env, Citus: n.citus, Postgres: n.postgres}
 	n.agent = agent.New(agent.Config{
 		Self: n.Self.NodeID, Control: control{n.Consensus}, Sentinel: n.sentinel, Peers: peers{n.Router}, Clock: clock,
-		Postgres:     &citusadmin.AddressInvalidator{Postgres: n.shards.Wrap(), Env: n.Env, PG: n.pg},
+		Observer: n.postgres, Recorder: n.postgres, Configurator: n.postgres, Replayer: n.postgres, Slots: n.postgres,
+		Shutdown: n.postgres, RepairRoles: n.postgres.RepairRoles, Probe: n.postgres.Try, CheckDisks: n.postgres.Disks,
+		Rebuilder:    n.shards.Wrap(n.postgres),
+		Promoter:     &citusadmin.AddressInvalidator{Promoter: n.postgres, Env: n.Env, PG: n.pg},
 		IsSuperseded: func() bool { return n.member.Superseded() != nil },
 		Hooks:        postgres.NewHooks(ctx, n.Config.Hooks, obs.Scope(n.Self.ClusterID), n.pg.Host, n.Log),
 		Log:          n.Log, OnDecision: n.onNodeDecision, OnRound: n.systemd.Alive, AfterReload: reloaded,

@@ -10,6 +10,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
+	"matriarch/internal/agent"
 	"matriarch/pgmanager"
 	pghost "matriarch/pgmanager/host"
 	"matriarch/pgmanager/pgconf"
@@ -45,7 +46,8 @@ func (p *Postgres) CopyProgress() (copied, size int64) {
 }
 
 // Rewind implements agent.Postgres.
-func (p *Postgres) Rewind(ctx context.Context, from fsm.Node, epoch fsm.Epoch, lineage map[fsm.Timeline]fsm.Epoch, fork fsm.LSN) error {
+func (p *Postgres) Rewind(ctx context.Context, src agent.RebuildSource, fork fsm.LSN) error {
+	from, epoch, lineage := src.Node, src.Epoch, src.Lineage
 	up, err := p.source(from, epoch)
 	if err != nil {
 		return err

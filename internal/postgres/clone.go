@@ -41,7 +41,8 @@ type clones struct {
 const backupPatience = 10 * time.Minute
 
 // Clone implements agent.Postgres. It takes a backup where the rules prefer one, and the member where that fails.
-func (p *Postgres) Clone(ctx context.Context, from fsm.Node, epoch fsm.Epoch, lineage map[fsm.Timeline]fsm.Epoch, how agent.CloneOptions) error {
+func (p *Postgres) Clone(ctx context.Context, src agent.RebuildSource, how agent.CloneOptions) error {
+	from, epoch, lineage := src.Node, src.Epoch, src.Lineage
 	up, err := p.cloneSource(from, epoch, how)
 	if err != nil {
 		return err

@@ -15,8 +15,8 @@ func (p *Postgres) Try(ctx context.Context, primary bool, connected func()) fsm.
 // Disks implements agent.Postgres.
 func (p *Postgres) Disks() []fsm.Disk { return p.m.Data.Disks() }
 
-// Stopped implements agent.Postgres. It touches no file but the kernel's, as the disk may hang.
-func (p *Postgres) Stopped() bool { return frozen(p.sentinel.Status().Postmaster) }
+// IsPostmasterFrozen implements agent.Sentinel. It touches no file but the kernel's, as the disk may hang.
+func (s *Sentinel) IsPostmasterFrozen() bool { return frozen(s.Status().Postmaster) }
 
 // frozen reports whether a process exists and is stopped by a signal.
 func frozen(pid int) bool {

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"matriarch/fsm"
+	"matriarch/fsm/decide"
 	"matriarch/internal/agent"
 	"matriarch/internal/leader"
 	"matriarch/internal/progress"
@@ -84,8 +85,8 @@ type Self struct {
 	Postgres   Postgres           `json:"postgres"`
 	Failsafe   *agent.Failsafe    `json:"failsafe,omitempty"` // nil: off, and no pledge of its is in force
 
-	Slots     []agent.SlotSeen `json:"slots,omitempty"`     // replication slots of this server
-	Databases []string         `json:"databases,omitempty"` // of the settings, once this primary has them all
+	Slots     []decide.SlotSeen `json:"slots,omitempty"`     // replication slots of this server
+	Databases []string          `json:"databases,omitempty"` // of the settings, once this primary has them all
 }
 
 // Processes are the pids and times that the node's loop does not know.

@@ -20,7 +20,7 @@ type world struct {
 	servers map[fsm.NodeID]*server
 }
 
-// server is a PostgreSQL that does at once what it is told, and its sentinel. It implements agent.Postgres. Guarded by world.mu.
+// server is a PostgreSQL that does at once what it is told, and its sentinel. It implements the agent's interfaces. Guarded by world.mu.
 type server struct {
 	w        *world
 	id       fsm.NodeID
@@ -40,7 +40,6 @@ type server struct {
 }
 
 var (
-	_ agent.Postgres = (*server)(nil)
 	_ agent.Sentinel = sentinel{}
 )
 
@@ -126,19 +125,19 @@ func (s *server) IdentifySystem(context.Context) (string, fsm.Timeline, error) {
 	return s.systemID, s.tl, nil
 }
 
-func (s *server) Clone(_ context.Context, from fsm.Node, _ fsm.Epoch, lineage map[fsm.Timeline]fsm.Epoch, _ agent.CloneOptions) error {
+func (s *server) Clone(_ context.Context, from agent.RebuildSource, _ agent.CloneOptions) error {
 	s.w.mu.Lock()
 	defer s.w.mu.Unlock()
-	up := s.w.servers[from.ID]
+	up := s.w.servers[from.Node.ID]
 	if up == nil || !up.up {
 		return errDown
 	}
-	s.systemID, s.tl, s.lsn, s.lineage = up.systemID, up.tl, up.lsn, maps.Clone(lineage)
+	s.systemID, s.tl, s.lsn, s.lineage = up.systemID, up.tl, up.lsn, maps.Clone(from.Lineage)
 	return nil
 }
 
-func (s *server) Rewind(ctx context.Context, from fsm.Node, e fsm.Epoch, lineage map[fsm.Timeline]fsm.Epoch, _ fsm.LSN) error {
-	return s.Clone(ctx, from, e, lineage, agent.CloneOptions{})
+func (s *server) Rewind(ctx context.Context, from agent.RebuildSource, _ fsm.LSN) error {
+	return s.Clone(ctx, from, agent.CloneOptions{})
 }
 
 func (s *server) Configure(_ context.Context, _ agent.Topology, c decide.Conf) error {
@@ -246,7 +245,6 @@ func (*server) WritesShutdownCheckpoint(context.Context) bool          { return 
 func (*server) ActivateSyncCommit(context.Context) error                      { return nil }
 func (*server) MakeFirstCommit(context.Context, fsm.Epoch) error              { return nil }
 func (*server) Disks() []fsm.Disk                                             { return nil }
-func (*server) Stopped() bool                                                 { return false }
 func (*server) EnsureRolesAndDatabases(context.Context, agent.Topology) error { return nil }
 func (*server) Try(_ context.Context, _ bool, connected func()) fsm.Trial {
 	connected()
@@ -310,3 +308,5 @@ func (c sentinel) RefuseEpoch(context.Context, fsm.Epoch) error                {
 func (c sentinel) SetDeadline(context.Context, fsm.Epoch, lease.Stamp) error   { return nil }
 func (c sentinel) Events() <-chan struct{}                                     { return c.s.events }
 func (c sentinel) KillAndReplace(ctx context.Context) error                    { return c.Stop(ctx, true) }
+
+func (sentinel) IsPostmasterFrozen() bool { return false }

@@ -13,13 +13,11 @@ import (
 	"matriarch/internal/agent"
 )
 
-// executor implements agent.Postgres on the model. Every method passes the gate of the agent's process, before and after.
+// executor implements the agent's operations on PostgreSQL for the model. Every method passes the gate of the agent's process, before and after.
 type executor struct {
 	s *server
 	g *gate
 }
-
-var _ agent.Postgres = executor{}
 
 // enter passes the gate, works for a while and takes the mutex.
 func (h executor) enter(ctx context.Context, lo, hi int) error {
@@ -233,11 +231,9 @@ func (h executor) Disks() []fsm.Disk {
 	return nil
 }
 
-func (h executor) Stopped() bool { return false }
-
 func (h executor) CopyProgress() (copied, size int64) { return 0, 0 }
 
-func (h executor) Clone(ctx context.Context, from fsm.Node, e fsm.Epoch, lineage map[fsm.Timeline]fsm.Epoch, _ agent.CloneOptions) error {
+func (h executor) Clone(ctx context.Context, from agent.RebuildSource, _ agent.CloneOptions) error {
 	if err := h.enter(ctx, 0, 20); err != nil {
 		return err
 	}
@@ -251,7 +247,7 @@ func (h executor) Clone(ctx context.Context, from fsm.Node, e fsm.Epoch, lineage
 		h.s.reclone = true // until the copy is complete the old directory is whole
 	}
 	h.leave()
-	got, err := h.fetch(ctx, from, e)
+	got, err := h.fetch(ctx, from.Node, from.Epoch)
 	if err == nil {
 		err = h.onDisk(ctx)
 	}
@@ -265,7 +261,7 @@ func (h executor) Clone(ctx context.Context, from fsm.Node, e fsm.Epoch, lineage
 	if h.s.dir != nil {
 		h.s.aside++
 	}
-	h.take(got.dir, lineage)
+	h.take(got.dir, from.Lineage)
 	return nil
 }
 
@@ -283,7 +279,7 @@ func (h executor) take(d *dataDir, lineage map[fsm.Timeline]fsm.Epoch) {
 	h.s.w.noteLocked("%s: data directory copied, timeline %d at %s", h.s.m.name, d.tl, lsn(len(d.wal)))
 }
 
-func (h executor) Rewind(ctx context.Context, from fsm.Node, e fsm.Epoch, lineage map[fsm.Timeline]fsm.Epoch, _ fsm.LSN) error {
+func (h executor) Rewind(ctx context.Context, from agent.RebuildSource, _ fsm.LSN) error {
 	if err := h.enter(ctx, 0, 20); err != nil {
 		return err
 	}
@@ -292,7 +288,7 @@ func (h executor) Rewind(ctx context.Context, from fsm.Node, e fsm.Epoch, lineag
 		return errors.New("PostgreSQL is running, or unfinished")
 	}
 	h.leave()
-	got, err := h.fetch(ctx, from, e)
+	got, err := h.fetch(ctx, from.Node, from.Epoch)
 	if err == nil {
 		err = h.onDisk(ctx)
 	}
@@ -315,6 +311,6 @@ func (h executor) Rewind(ctx context.Context, from fsm.Node, e fsm.Epoch, lineag
 	if h.s.dir.sameByNumbers(got.dir) { // "no rewind required"
 		got.dir = h.s.dir
 	}
-	h.take(got.dir, lineage)
+	h.take(got.dir, from.Lineage)
 	return nil
 }

@@ -205,8 +205,11 @@ func (m *machine) startAgent(first *fsm.Bootstrap) error {
 		p.run(mux, rpc, arbiter.Run)
 		return nil
 	}
+	pg := executor{m.server, &p.gate}
 	p.agent = agent.New(agent.Config{
-		Self: m.id, Control: control{p}, Postgres: executor{m.server, &p.gate}, Sentinel: port{m, &p.gate}, Peers: control{p},
+		Observer: pg, Recorder: pg, Configurator: pg, Rebuilder: pg, Replayer: pg, Promoter: pg, Slots: pg,
+		Shutdown: pg, RepairRoles: pg.RepairRoles, Probe: pg.Try, CheckDisks: pg.Disks,
+		Self: m.id, Control: control{p}, Sentinel: port{m, &p.gate}, Peers: control{p},
 		Clock: func() lease.Stamp { p.gate.pass(); return m.clock() }, Log: log,
 	})
 	transport.Register(rpc, "recruit", func(ctx context.Context, _ transport.Peer, req recruitRequest) (decide.Recruit, error) {

@@ -394,3 +394,5 @@ func (c port) KillAndReplace(ctx context.Context) error {
 	c.m.w.noteLocked("%s: another sentinel, %s", c.m.name, c.m.sentinel.instance)
 	return nil
 }
+
+func (port) IsPostmasterFrozen() bool { return false }

@@ -13,7 +13,7 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"matriarch/fsm"
-	"matriarch/internal/agent"
+	"matriarch/fsm/decide"
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/cli/render"
 	"matriarch/internal/progress"
@@ -138,13 +138,13 @@ type slotRow struct {
 	Node  string      `json:"node"`
 	Role  string      `json:"role"`
 	Kind  string      `json:"kind"` // member, permanent, citus or other; missing: permanent and not there
-	agent.SlotSeen
+	decide.SlotSeen
 
 	// Unsafe is set if the slot's consumer may have skipped changes after a failover.
 	Unsafe *fsm.SlotFork `json:"unsafe,omitempty"`
 }
 
-func newSlotRow(g fsm.Group, m view.Member, kind string, s agent.SlotSeen) slotRow {
+func newSlotRow(g fsm.Group, m view.Member, kind string, s decide.SlotSeen) slotRow {
 	row := slotRow{Group: g.ID, Node: m.Name, Role: m.Role, Kind: kind, SlotSeen: s}
 	for _, permanent := range g.Slots {
 		if permanent.Name == s.Name && permanent.IsUnsafe() {
@@ -187,7 +187,7 @@ func slotsOf(ctx context.Context, cl cmdutil.Client, st view.Status) slotView {
 		}
 		for _, s := range g.Slots {
 			if m.Role == view.RolePrimary && !here[s.Name] && !s.Dropped {
-				missing := agent.SlotSeen{Name: s.Name, Type: s.Type, Database: s.Database, Plugin: s.Plugin}
+				missing := decide.SlotSeen{Name: s.Name, Type: s.Type, Database: s.Database, Plugin: s.Plugin}
 				v.Slots = append(v.Slots, newSlotRow(g, m, "missing", missing))
 			}
 		}

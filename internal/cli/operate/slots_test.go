@@ -7,7 +7,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"matriarch/fsm"
-	"matriarch/internal/agent"
+	"matriarch/fsm/decide"
 	"matriarch/internal/cli/clitest"
 	"matriarch/internal/view/viewtest"
 )
@@ -65,7 +65,7 @@ func TestSlotsList(t *testing.T) {
 	f := clitest.NewFake()
 	f.EditGroup(0, func(g *fsm.Group) { g.Slots = []fsm.Slot{{Name: "cdc", Type: fsm.Logical, Made: true}} })
 	st := f.Nodes[viewtest.Coord1]
-	st.Self.Slots = []agent.SlotSeen{{Name: "m_a", Type: fsm.Physical, Active: true, WALStatus: "reserved", Retained: 2048}, {Name: "theirs", Type: fsm.Physical, WALStatus: "lost"}}
+	st.Self.Slots = []decide.SlotSeen{{Name: "m_a", Type: fsm.Physical, Active: true, WALStatus: "reserved", Retained: 2048}, {Name: "theirs", Type: fsm.Physical, WALStatus: "lost"}}
 	f.EditNode(viewtest.Coord1, func(n *fsm.Node) {
 		n.Report.Conditions.Add(fsm.UnmanagedSlotLost.With("theirs"))
 	})

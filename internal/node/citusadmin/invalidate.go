@@ -17,28 +17,28 @@ import (
 // AddressInvalidator invalidates the addresses in pg_dist_node before a group's first primary after a recovery opens.
 // The leader could only do that after clients have entered.
 type AddressInvalidator struct {
-	agent.Postgres
+	agent.Promoter
 	Env *env.Env
 	PG  *pgmanager.Instance
 
 	invalidated sync.Map // by database, the epoch in which its addresses were invalidated
 }
 
-// AwaitPromotion implements agent.Postgres. The leader must not see the old rows either, because it would copy them to
+// AwaitPromotion implements agent.Promoter. The leader must not see the old rows either, because it would copy them to
 // the workers.
 func (p *AddressInvalidator) AwaitPromotion(ctx context.Context) (tl, parent fsm.Timeline, fork fsm.LSN, err error) {
-	if tl, parent, fork, err = p.Postgres.AwaitPromotion(ctx); err == nil {
+	if tl, parent, fork, err = p.Promoter.AwaitPromotion(ctx); err == nil {
 		err = p.invalidateAddresses(ctx)
 	}
 	return tl, parent, fork, err
 }
 
-// MakeFirstCommit implements agent.Postgres. An adopted server opens without a promotion.
+// MakeFirstCommit implements agent.Promoter. An adopted server opens without a promotion.
 func (p *AddressInvalidator) MakeFirstCommit(ctx context.Context, e fsm.Epoch) error {
 	if err := p.invalidateAddresses(ctx); err != nil {
 		return err
 	}
-	return p.Postgres.MakeFirstCommit(ctx, e)
+	return p.Promoter.MakeFirstCommit(ctx, e)
 }
 
 func (p *AddressInvalidator) invalidateAddresses(ctx context.Context) error {

@@ -13,7 +13,6 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/agent"
 	"matriarch/internal/node/env"
-	"matriarch/internal/postgres"
 	"matriarch/rpc"
 )
 
@@ -26,35 +25,31 @@ const (
 type Guard struct {
 	*env.Env
 	Citus    *citus.Pool // nil without Citus
-	Postgres *postgres.Postgres
+	Postgres agent.LocalReader
 }
 
-// Wrap returns the agent's PostgreSQL with a check before every rewind and clone.
-func (n *Guard) Wrap() agent.Postgres { return guardedPostgres{n.Postgres, n} }
+// Wrap returns a Rebuilder that calls CheckLocalData before every rewind and clone.
+func (n *Guard) Wrap(r agent.Rebuilder) agent.Rebuilder { return guardedRebuilder{r, n} }
 
-type guardedPostgres struct {
-	*postgres.Postgres
+type guardedRebuilder struct {
+	agent.Rebuilder
 	guard *Guard
 }
 
-// Rewind implements agent.Postgres.
-func (g guardedPostgres) Rewind(
-	ctx context.Context, from fsm.Node, epoch fsm.Epoch, lineage map[fsm.Timeline]fsm.Epoch, fork fsm.LSN,
-) error {
+// Rewind implements agent.Rebuilder.
+func (g guardedRebuilder) Rewind(ctx context.Context, from agent.RebuildSource, fork fsm.LSN) error {
 	if err := g.guard.CheckLocalData(ctx); err != nil {
 		return err
 	}
-	return g.Postgres.Rewind(ctx, from, epoch, lineage, fork)
+	return g.Rebuilder.Rewind(ctx, from, fork)
 }
 
-// Clone implements agent.Postgres.
-func (g guardedPostgres) Clone(
-	ctx context.Context, from fsm.Node, epoch fsm.Epoch, lineage map[fsm.Timeline]fsm.Epoch, how agent.CloneOptions,
-) error {
+// Clone implements agent.Rebuilder.
+func (g guardedRebuilder) Clone(ctx context.Context, from agent.RebuildSource, opts agent.CloneOptions) error {
 	if err := g.guard.CheckLocalData(ctx); err != nil {
 		return err
 	}
-	return g.Postgres.Clone(ctx, from, epoch, lineage, how)
+	return g.Rebuilder.Clone(ctx, from, opts)
 }
 
 // CheckLocalData returns an error if this node's data directory has the shards of another group, or if

@@ -1,0 +1,154 @@
+package agent
+
+import (
+	"context"
+	"fmt"
+
+	"matriarch/fsm"
+	"matriarch/fsm/decide"
+)
+
+// The names of the jobs that other code has to recognize. They are also the node's state while the job runs.
+const (
+	jobStart  = string(fsm.StateStarting)
+	jobInitDB = string(fsm.StateInitializing)
+	jobClone  = string(fsm.StateCloning)
+	jobRewind = string(fsm.StateRewinding)
+)
+
+// act starts an action as a job, unless the action has to wait or a job of at least the same priority is running.
+func (a *Agent) act(ctx context.Context, v decide.View, action decide.Action) {
+	if action == nil {
+		return
+	}
+	j := a.jobFor(v, action)
+	if v.Backoff > 0 && j.name == a.jobs.failedJob {
+		return // Safety rules precede the rule that waits for the backoff, so their jobs are delayed here.
+	}
+	if j.name == jobStart && !a.starter.admitAttempt() {
+		return
+	}
+	if a.jobs.current != nil {
+		if j.priority <= a.jobs.current.priority {
+			return
+		}
+		a.jobs.abort()
+	}
+	a.jobs.start(ctx, j)
+}
+
+// jobFor returns the job that carries out an action. Every job that can do harm checks its epoch again when it runs.
+func (a *Agent) jobFor(v decide.View, action decide.Action) job {
+	t := a.control.topology(v.State)
+	switch x := action.(type) {
+	case decide.Fence:
+		run := a.stopper.stopImmediately
+		if x.Late {
+			run = a.stopper.fenceAfterDeadline
+		}
+		return job{"stopping PostgreSQL at once", fencing, actionTimeout, run}
+	case decide.KillAll:
+		return job{"killing PostgreSQL", killing, actionTimeout, a.stopper.killAll}
+	case decide.StopPG:
+		return job{"stopping PostgreSQL", fencing, slowActionTimeout, a.stopper.stopUnplanned}
+	case decide.RepairRoles:
+		return job{"repairing the roles", fencing, slowActionTimeout, bind(a.stopper.repairRoles, t, x.Epoch)}
+	case decide.StepDown:
+		return job{"stopping for planned work", routine, slowActionTimeout, a.stopper.stepDown}
+	case decide.StartPG:
+		return shortJob(jobStart, func(ctx context.Context) error { return a.starter.start(ctx, t) })
+	case decide.Release:
+		return shortJob("giving the lease back", func(ctx context.Context) error {
+			return a.releaser.release(ctx, t.Group.ID, x.Epoch, v.Sentinel.Exit)
+		})
+	case decide.GiveBack:
+		return shortJob("giving the lease back", bind(a.releaser.declineIfReplayFellShort, t, x))
+	case decide.Configure:
+		return shortJob("configuring", a.configure(t, x.Conf, a.cfg.Configurator.Configure))
+	case decide.Preset:
+		return shortJob("configuring", a.configure(t, x.Conf, a.cfg.Configurator.PrepareStart))
+	case decide.FreeReplay:
+		return shortJob("unblocking replay", a.cfg.Replayer.UnblockReplay)
+	case decide.Slots:
+		return shortJob("slots", func(ctx context.Context) error { return a.cfg.Slots.EnsureMemberSlots(ctx, t) })
+
+	case decide.InitDB:
+		return job{jobInitDB, routine, dataDirTimeout, bind(a.rebuilder.initDB, t, x)}
+	case decide.Announce:
+		return shortJob("announcing", bind(a.rebuilder.announceSystemID, t, x))
+	case decide.Clone:
+		return job{jobClone, routine, copyTimeout, bind(a.rebuilder.clone, v, x)}
+	case decide.Rewind:
+		return job{jobRewind, routine, copyTimeout, bind(a.rebuilder.rewind, v, x)}
+	case decide.TrimWAL:
+		return job{"setting WAL aside", routine, dataDirTimeout, bind(a.rebuilder.trimWAL, t, x)}
+	case decide.PutRestored:
+		return job{"putting restored data in place", routine, dataDirTimeout, bind(a.rebuilder.installRestore, t, x.ID)}
+
+	case decide.Promote:
+		return job{"promoting", routine, slowActionTimeout, bind(a.promoter.promote, t, x)}
+	case decide.Adopt:
+		return shortJob("adopting", bind(a.promoter.adopt, t, x.Epoch))
+	case decide.Record:
+		return shortJob("recording", bind(a.promoter.recordPromotion, t, decide.Promote{Epoch: x.Epoch}))
+	case decide.Confirm:
+		return shortJob("confirming", bind(a.promoter.confirmSyncSet, t, x))
+	case decide.Equip:
+		return job{"creating roles and databases", routine, slowActionTimeout, bind(a.promoter.provision, t, x.Epoch)}
+	case decide.ProposeSync:
+		return shortJob("changing the synchronous set", func(ctx context.Context) error {
+			return a.control.submit(ctx, fsm.SyncPropose{Group: t.Group.ID, Epoch: x.Epoch, Pair: x.Pair, Reason: x.Reason})
+		})
+	case decide.RestoreSync:
+		return shortJob("restoring synchronous_standby_names", bind(a.overrides.restoreSetting, t, x))
+	case decide.MakeEligible:
+		return shortJob("making members eligible", bind(a.failsafe.makeEligible, t, x))
+
+	case decide.LetGo:
+		return shortJob("beginning the maintenance", bind(a.maintenance.begin, t, x.Maintenance))
+	case decide.TakeBack:
+		return shortJob("ending the maintenance", bind(a.maintenance.endAsHolder, t, x.Maintenance))
+	case decide.Guard:
+		return shortJob("ending the maintenance", a.maintenance.endAsStandby)
+	case decide.Watch:
+		return shortJob("watching", bind(a.maintenance.watchUnmanaged, t, x.Epoch))
+	case decide.ReplaceSentinel:
+		return shortJob("starting another sentinel", a.maintenance.replaceSentinel)
+	}
+	return shortJob("nothing", func(context.Context) error { return fmt.Errorf("action %T has no executor", action) })
+}
+
+// shortJob returns a routine job with the default timeout.
+func shortJob(name string, run func(context.Context) error) job {
+	return job{name, routine, actionTimeout, run}
+}
+
+// bind fixes all arguments of f except for the context.
+func bind[A, B any](f func(context.Context, A, B) error, a A, b B) func(context.Context) error {
+	return func(ctx context.Context) error { return f(ctx, a, b) }
+}
+
+// configure returns a function that applies c. If c follows an epoch, the function first records the epoch's lineage,
+// before any of its WAL can arrive.
+func (a *Agent) configure(
+	t Topology, c decide.Conf, apply func(context.Context, Topology, decide.Conf) error,
+) func(context.Context) error {
+	return func(ctx context.Context) error {
+		a.starter.cleanStart.Store(nil)
+		if c.Upstream != "" {
+			local, err := a.store.Local()
+			if err != nil {
+				return err
+			}
+			last, _ := t.Group.LastGrant()
+			if c.Epoch.Less(local.Promise) || last.Epoch != c.Epoch || last.Timeline == 0 {
+				return errRetry
+			}
+			// The whole lineage is recorded, because the standby may stop on any of its timelines.
+			if err := a.store.SetLineage(t.Group.Lineage()); err != nil {
+				return fmt.Errorf("record the timelines followed: %w", err)
+			}
+		}
+		return apply(ctx, t, c)
+	}
+}

@@ -1,0 +1,90 @@
+package agent
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"time"
+
+	"matriarch/consensus/lease"
+	"matriarch/fsm"
+)
+
+// applyTimeout is how long propose waits for a committed command to reach this node's copy of the state.
+const applyTimeout = 300 * time.Millisecond
+
+// controlPlane is this node's access to the replicated state.
+type controlPlane struct {
+	Control
+	self         fsm.NodeID
+	entryApplied signal
+	presence     presenceTracker
+	revision     revisionTracker
+}
+
+// group returns this node's group.
+func (c *controlPlane) group(s *fsm.State) fsm.Group { return s.Groups[s.Nodes[c.self].Group] }
+
+// topology extracts from s what this node's PostgreSQL depends on.
+func (c *controlPlane) topology(s *fsm.State) Topology {
+	group, settings := s.Nodes[c.self].Group, s.Cluster.Settings
+	members := s.Members(group)
+	return Topology{
+		Self: c.self, Group: s.Groups[group], Members: members, Proxies: s.ProxiesTo(group), Addresses: s.Addresses(),
+		Absent: c.presence.absent(members, settings.MemberSlotsTTL), Databases: settings.Databases,
+		Security: settings.PostgresTLS, Parameters: s.ParametersOf(c.self, c.revision.target.Load()),
+		Backups: settings.Backups, ClosedByDefault: settings.ClosedByDefault,
+		Incarnation: s.Cluster.Incarnation, Index: s.Index,
+	}
+}
+
+// confirmDecision reads the latest state, and returns errRetry unless isValid accepts that state and the group in it.
+// Every step that cannot be undone calls it first, because the step was decided on a copy that may be stale.
+func (c *controlPlane) confirmDecision(
+	ctx context.Context, group fsm.GroupID, isValid func(*fsm.State, fsm.Group) bool,
+) error {
+	s, err := c.Read(ctx)
+	if err != nil {
+		return fmt.Errorf("read the newest state first: %w", err)
+	}
+	if !isValid(s, s.Groups[group]) {
+		return errRetry
+	}
+	return nil
+}
+
+// submit proposes a command, and treats a refusal as an error.
+func (c *controlPlane) submit(ctx context.Context, cmd fsm.Command) error {
+	res, err := c.propose(ctx, cmd)
+	if err != nil {
+		return fmt.Errorf("propose %s: %w", cmd.Kind(), err)
+	}
+	if !res.OK {
+		return fmt.Errorf("propose %s: refused: %s", cmd.Kind(), res.Reason)
+	}
+	return nil
+}
+
+// propose submits a command and waits briefly until this node has applied it. With the older state, the loop would
+// decide on the same action again.
+func (c *controlPlane) propose(ctx context.Context, cmd fsm.Command) (fsm.Result, error) {
+	res, err := c.Submit(ctx, cmd)
+	if err != nil {
+		return res, err
+	}
+	ctx, cancel := context.WithTimeout(ctx, applyTimeout)
+	defer cancel()
+	for c.State().Index < res.Index {
+		select {
+		case <-c.entryApplied:
+		case <-ctx.Done():
+			return res, nil
+		}
+	}
+	return res, nil
+}
+
+// keepaliveInterval returns the default time between two keepalives.
+func (c *controlPlane) keepaliveInterval() time.Duration {
+	return lease.Interval(cmp.Or(c.State().Cluster.Settings.TTL, fsm.DefaultSettings().TTL))
+}

@@ -1,0 +1,69 @@
+package agent
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+	"sync/atomic"
+	"time"
+
+	"matriarch/consensus/lease"
+	"matriarch/fsm"
+)
+
+// env holds the dependencies and the state that the parts of an agent share. Every field is safe for concurrent use.
+type env struct {
+	self     fsm.NodeID
+	log      *slog.Logger
+	clock    lease.Clock
+	control  *controlPlane
+	sentinel *sentinelMonitor
+	store    localStore
+	lease    leaseTracker
+	pledge   *pledgeGuard
+	snapshot atomic.Pointer[Snapshot] // written by the loop only
+
+	wakeLoop      signal
+	reportChanged signal // asks for an early keepalive
+}
+
+// localStore reads and writes the node's durable record.
+type localStore struct {
+	LocalReader
+	Recorder
+}
+
+// setTimelineEpoch records that a timeline belongs to an epoch.
+func (s localStore) setTimelineEpoch(tl fsm.Timeline, e fsm.Epoch) error {
+	return s.SetLineage(map[fsm.Timeline]fsm.Epoch{tl: e})
+}
+
+// signal wakes one goroutine. Notifications that arrive while the goroutine is busy are merged into one.
+type signal chan struct{}
+
+func newSignal() signal { return make(signal, 1) }
+
+func (s signal) notify() {
+	select {
+	case s <- struct{}{}:
+	default:
+	}
+}
+
+// sleep waits for d. It returns false if ctx ends first.
+func sleep(ctx context.Context, d time.Duration) bool {
+	select {
+	case <-ctx.Done():
+		return false
+	case <-time.After(d):
+		return true
+	}
+}
+
+// wrap prefixes an error with the step that failed. It returns nil if err is nil.
+func wrap(step string, err error) error {
+	if err == nil {
+		return nil
+	}
+	return fmt.Errorf("%s: %w", step, err)
+}

@@ -1,0 +1,94 @@
+package agent
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+)
+
+const (
+	// The timeouts of jobs. A clone or a rewind has no practical timeout, and reports its progress instead.
+	actionTimeout     = 10 * time.Second
+	slowActionTimeout = time.Minute
+	dataDirTimeout    = 5 * time.Minute
+	copyTimeout       = 30 * 24 * time.Hour
+
+	// The longest delays before a failed job is retried.
+	maxBackoff       = 10 * time.Second
+	maxSafetyBackoff = 100 * time.Millisecond
+)
+
+// errRetry ends a job without counting as a failure. The loop decides again at once.
+var errRetry = errors.New("not yet")
+
+// priority orders jobs. A job cancels a running job of lower priority.
+type priority int
+
+const (
+	routine priority = iota
+	fencing          // stops PostgreSQL through the sentinel
+	killing          // kills PostgreSQL without the sentinel
+)
+
+// job is an action that is ready to run.
+type job struct {
+	name     string
+	priority priority
+	timeout  time.Duration
+	run      func(context.Context) error
+}
+
+// jobRunner runs one job at a time, and computes the backoff after failures. Only the loop calls its methods.
+type jobRunner struct {
+	*env
+	current *job // nil if no job is running
+	cancel  context.CancelFunc
+	done    chan error // The loop receives the current job's result here, and passes it to finish.
+
+	failures  int    // consecutive failures
+	failedJob string // the name of the job that failed last
+	lastError string
+	retryAt   time.Time
+}
+
+// start runs j in a new goroutine. No other job may be running.
+func (r *jobRunner) start(ctx context.Context, j job) {
+	jobCtx, cancel := context.WithTimeout(ctx, j.timeout)
+	r.current, r.cancel = &j, cancel
+	go func() {
+		err := j.run(jobCtx)
+		if err != nil && ctx.Err() == nil && errors.Is(jobCtx.Err(), context.DeadlineExceeded) {
+			err = fmt.Errorf("%s took longer than %s: %w", j.name, j.timeout, err)
+		}
+		cancel()
+		r.done <- err
+	}()
+}
+
+// abort cancels the current job and waits until it has ended.
+func (r *jobRunner) abort() {
+	r.cancel()
+	r.finish(<-r.done)
+}
+
+// finish records the result of the current job. The backoff doubles with every consecutive failure.
+func (r *jobRunner) finish(err error) {
+	j := r.current
+	r.current = nil
+	switch {
+	case err == nil:
+		r.failures, r.lastError, r.failedJob, r.retryAt = 0, "", "", time.Time{}
+	case errors.Is(err, errRetry) || errors.Is(err, context.Canceled):
+	default:
+		r.failures++
+		r.lastError, r.failedJob = fmt.Sprintf("%s: %v", j.name, err), j.name
+		limit := maxBackoff
+		if j.priority > routine {
+			limit = maxSafetyBackoff
+		}
+		r.retryAt = time.Now().Add(min(100*time.Millisecond<<min(r.failures, 10), limit))
+		r.log.Error("action failed", "action", j.name, "error", err, "again_in", time.Until(r.retryAt).String())
+	}
+	r.wakeLoop.notify()
+}

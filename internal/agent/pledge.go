@@ -1,0 +1,160 @@
+package agent
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync"
+	"time"
+
+	"matriarch/consensus/lease"
+	"matriarch/fsm/decide"
+)
+
+// Pledge answers a primary of this node's group that cannot reach a Raft leader. A nil result is this node's pledge not
+// to become primary for the requested time, and is returned only after the pledge is durable.
+func (a *Agent) Pledge(ctx context.Context, r decide.PledgeRequest) error {
+	received := a.clock()
+	if err := a.checkMayPledge(ctx, r); err != nil {
+		return err
+	}
+	if err := a.pledge.give(received, r.Length, a.store); err != nil {
+		return err
+	}
+	// The second check sees a promotion that was ordered before the pledge. A later promotion sees the pledge.
+	return a.checkMayPledge(ctx, r)
+}
+
+func (a *Agent) checkMayPledge(ctx context.Context, r decide.PledgeRequest) error {
+	local, err := a.store.Local()
+	if err != nil {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(ctx, decide.SentinelSilence)
+	defer cancel()
+	status, err := a.sentinel.Ping(ctx)
+	if err != nil {
+		status = decide.Sentinel{}
+	}
+	rule, reason := decide.MayPledge(decide.PledgeView{
+		Self: a.self, State: a.control.State(), Hears: a.control.SinceLeaderContact(), Local: local, Sentinel: status,
+		Promoting: a.pledge.isPromoting(), Asked: r,
+	})
+	if !rule.Give {
+		return errors.New(reason)
+	}
+	return nil
+}
+
+// pledgeGuard makes this node's pledge and its promotions mutually exclusive.
+type pledgeGuard struct {
+	// storeLock is held while the store is accessed, and guards stored. It is acquired before mu. It is a channel so
+	// that waiting for it counts as blocked under testing/synctest.
+	storeLock chan struct{}
+	stored    time.Duration // the length of the pledge in the store
+
+	mu         sync.Mutex
+	pledge     lease.Pledge
+	isLoaded   bool // pledge includes what an earlier process has stored.
+	promotions int  // the number of promotions in progress
+}
+
+func newPledgeGuard() *pledgeGuard { return &pledgeGuard{storeLock: make(chan struct{}, 1)} }
+
+// pledgeStore keeps a pledge across restarts of the agent.
+type pledgeStore interface {
+	LocalReader
+	SetPledge(length time.Duration) error
+}
+
+// syncWithStore loads the pledge of an earlier process as if it were given now, and clears a pledge that has expired.
+func (g *pledgeGuard) syncWithStore(clock lease.Clock, store pledgeStore) {
+	g.storeLock <- struct{}{}
+	defer func() { <-g.storeLock }()
+	if !g.isLoaded { // This read needs no mu, because the only writer also holds storeLock.
+		local, err := store.Local()
+		if err != nil {
+			return // The node counts as pledged until the store can be read. The loop logs the error.
+		}
+		g.stored = local.Pledge
+		g.load(clock(), local.Pledge)
+	}
+	if g.stored > 0 && g.timeLeft(clock()) <= 0 && store.SetPledge(0) == nil {
+		g.stored = 0
+	}
+}
+
+func (g *pledgeGuard) load(now lease.Stamp, length time.Duration) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	g.isLoaded = true
+	if length > 0 {
+		g.pledge.Give(now, length)
+	}
+}
+
+// give puts a pledge in force and stores its length. A later process counts that length from its own start.
+func (g *pledgeGuard) give(received lease.Stamp, length time.Duration, store pledgeStore) error {
+	g.storeLock <- struct{}{}
+	defer func() { <-g.storeLock }()
+	if err := g.giveInMemory(received, length); err != nil {
+		return err
+	}
+	if g.stored < length {
+		if err := store.SetPledge(length); err != nil {
+			return fmt.Errorf("record the pledge: %w", err)
+		}
+		g.stored = length
+	}
+	return nil
+}
+
+func (g *pledgeGuard) giveInMemory(received lease.Stamp, length time.Duration) error {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	switch {
+	case !g.isLoaded:
+		return errors.New("it has just started")
+	case g.promotions > 0:
+		return errors.New("it is being promoted")
+	}
+	g.pledge.Give(received, length)
+	return nil
+}
+
+// beginPromotion returns errRetry while a pledge is in force. Otherwise no pledge is given until endPromotion.
+func (g *pledgeGuard) beginPromotion(now lease.Stamp) error {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if g.timeLeftLocked(now) > 0 {
+		return errRetry
+	}
+	g.promotions++
+	return nil
+}
+
+func (g *pledgeGuard) endPromotion() {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	g.promotions--
+}
+
+func (g *pledgeGuard) isPromoting() bool {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	return g.promotions > 0
+}
+
+// timeLeft returns for how long the pledge is still in force.
+func (g *pledgeGuard) timeLeft(now lease.Stamp) time.Duration {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	return g.timeLeftLocked(now)
+}
+
+func (g *pledgeGuard) timeLeftLocked(now lease.Stamp) time.Duration {
+	if !g.isLoaded {
+		return decide.MaxPledge
+	}
+	return g.pledge.Left(now)
+}

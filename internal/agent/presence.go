@@ -1,0 +1,81 @@
+package agent
+
+import (
+	"sync"
+	"time"
+
+	"matriarch/fsm"
+	"matriarch/fsm/decide"
+)
+
+// presenceTracker records when the Raft leader last saw each member of the group, according to the answers to
+// keepalives.
+type presenceTracker struct {
+	mu         sync.Mutex
+	since      time.Time // when tracking began; no member counts as missing before
+	lastAnswer time.Time
+	seen       map[fsm.NodeID]time.Time
+}
+
+// update records the members that the leader sees now. An empty list means that the leader does not report them.
+func (p *presenceTracker) update(present []fsm.NodeID) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	now := time.Now()
+	p.lastAnswer = now
+	if len(present) == 0 {
+		p.since, p.seen = now, nil
+		return
+	}
+	if p.seen == nil {
+		p.seen = map[fsm.NodeID]time.Time{}
+	}
+	for _, id := range present {
+		p.seen[id] = now
+	}
+}
+
+func (p *presenceTracker) lastSeenLocked(id fsm.NodeID) time.Time {
+	if at := p.seen[id]; at.After(p.since) {
+		return at
+	}
+	return p.since
+}
+
+// missing returns for how long each missing member has not been seen. One answer without a member is not enough,
+// because a new leader has not yet had a keepalive from every node.
+func (p *presenceTracker) missing(members []fsm.Node) map[fsm.NodeID]time.Duration {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.seen == nil {
+		return nil
+	}
+	missing := map[fsm.NodeID]time.Duration{}
+	for _, n := range members {
+		if seen := p.lastSeenLocked(n.ID); p.lastAnswer.Sub(seen) > decide.AliveWithin {
+			missing[n.ID] = time.Since(seen)
+		}
+	}
+	return missing
+}
+
+// absent lists the members that no leader has seen for slotTTL.
+func (p *presenceTracker) absent(members []fsm.Node, slotTTL time.Duration) (ids []fsm.NodeID) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if slotTTL <= 0 || p.since.IsZero() {
+		return nil
+	}
+	for _, n := range members {
+		if time.Since(p.lastSeenLocked(n.ID)) >= slotTTL {
+			ids = append(ids, n.ID)
+		}
+	}
+	return ids
+}
+
+// MissingMembers returns the members of this node's group that the Raft leader does not see, and for how long.
+func (a *Agent) MissingMembers() map[fsm.NodeID]time.Duration {
+	s := a.control.State()
+	return a.control.presence.missing(s.Members(s.Nodes[a.self].Group))
+}

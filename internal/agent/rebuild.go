@@ -1,0 +1,144 @@
+package agent
+
+import (
+	"context"
+	"fmt"
+	"time"
+
+	"matriarch/fsm"
+	"matriarch/fsm/decide"
+)
+
+// RebuildSource is the member that a clone or a rewind copies from.
+type RebuildSource struct {
+	Node    fsm.Node
+	Epoch   fsm.Epoch                  // the epoch of the group's primary
+	Lineage map[fsm.Timeline]fsm.Epoch // the lineage of that primary; see decide.Local
+}
+
+// CloneOptions control how a clone replaces the data directory.
+type CloneOptions struct {
+	IsPrefix bool   // The primary has all WAL of the old directory, so the directory need not be kept.
+	OneCopy  bool   // The old directory is deleted before the copy begins.
+	Source   string // If not empty, Source overrides the setting replica_sources.
+}
+
+// CloneResult describes a finished clone.
+type CloneResult struct {
+	At       time.Time `json:"at"`
+	From     string    `json:"from"`               // a member's name, or "backup" and a label
+	Fallback string    `json:"fallback,omitempty"` // why the chosen backup could not be used
+}
+
+// rebuilder runs the jobs that create or replace the data directory.
+type rebuilder struct {
+	*env
+	pg      Rebuilder
+	stopper *stopper
+}
+
+func (r *rebuilder) initDB(ctx context.Context, t Topology, _ decide.InitDB) error {
+	if err := r.confirmInitClaim(ctx, t); err != nil {
+		return err
+	}
+	return r.pg.InitDB(ctx)
+}
+
+// announceSystemID records the system identifier and the first timeline of a new group.
+func (r *rebuilder) announceSystemID(ctx context.Context, t Topology, _ decide.Announce) error {
+	if err := r.confirmInitClaim(ctx, t); err != nil {
+		return err
+	}
+	id, tl, err := r.pg.IdentifySystem(ctx)
+	if err != nil {
+		return fmt.Errorf("identify the data directory: %w", err)
+	}
+	if err := r.store.setTimelineEpoch(tl, fsm.Epoch{}); err != nil {
+		return fmt.Errorf("record the first timeline: %w", err)
+	}
+	return r.control.submit(ctx, fsm.Initialised{Group: t.Group.ID, Node: r.self, SystemID: id, Timeline: tl})
+}
+
+// confirmInitClaim checks that the group still has no data, and that this node is to create it. A starting node
+// replays old Raft entries, in which the group had no data yet.
+func (r *rebuilder) confirmInitClaim(ctx context.Context, t Topology) error {
+	return r.control.confirmDecision(ctx, t.Group.ID, func(_ *fsm.State, g fsm.Group) bool {
+		return g.SystemID == "" && g.ClaimedBy == r.self
+	})
+}
+
+// confirmPrimary checks that the primary of the epoch is still the group's primary. That primary must be open, unless
+// its group is strict and may need this standby in order to open.
+func (r *rebuilder) confirmPrimary(ctx context.Context, group fsm.GroupID, e fsm.Epoch) error {
+	return r.control.confirmDecision(ctx, group, func(s *fsm.State, g fsm.Group) bool {
+		_, isPromoted := s.Promoted(g.ID)
+		return g.Epoch == e && (g.Opened() || isPromoted && g.Waits())
+	})
+}
+
+// confirmAndStop calls confirmPrimary, and then stops the server if it is running.
+func (r *rebuilder) confirmAndStop(ctx context.Context, group fsm.GroupID, e fsm.Epoch, isRunning bool) error {
+	if err := r.confirmPrimary(ctx, group, e); err != nil || !isRunning {
+		return err
+	}
+	return r.stopper.stopAfterHook(ctx)
+}
+
+func (r *rebuilder) clone(ctx context.Context, v decide.View, x decide.Clone) error {
+	g, from := r.control.group(v.State), v.State.Nodes[x.From]
+	if err := r.confirmPrimary(ctx, g.ID, x.Epoch); err != nil {
+		return err
+	}
+	// A standby that follows the primary and finds its next WAL removed has no WAL of its own.
+	opts := CloneOptions{IsPrefix: v.PG.WALRemoved && v.Conf.Upstream != ""}
+	if v.Sentinel.Postmaster != 0 {
+		// A running standby still serves readers, so it is not stopped for a clone that would not fit.
+		if err := r.pg.CheckCloneSpace(ctx, from, opts); err != nil {
+			return err
+		}
+		if err := r.stopper.stopAfterHook(ctx); err != nil {
+			return err
+		}
+	}
+	return r.pg.Clone(ctx, RebuildSource{from, x.Epoch, g.Lineage()}, opts)
+}
+
+func (r *rebuilder) rewind(ctx context.Context, v decide.View, x decide.Rewind) error {
+	g := r.control.group(v.State)
+	if err := r.confirmAndStop(ctx, g.ID, x.Epoch, v.Sentinel.Postmaster != 0); err != nil {
+		return err
+	}
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	go func() { // The rewind is canceled when the epoch ends, because the WAL that it waits for will not arrive.
+		defer cancel()
+		for sleep(ctx, idleInterval) {
+			if l := r.control.State().Groups[g.ID].Lease; l.Holder == "" || l.Epoch != x.Epoch {
+				return
+			}
+		}
+	}()
+	err := r.pg.Rewind(ctx, RebuildSource{v.State.Nodes[x.From], x.Epoch, g.Lineage()}, x.Fork)
+	_ = r.sentinel.refresh(ctx) // The rewind starts the server. If this ping fails, the monitor catches up.
+	return err
+}
+
+func (r *rebuilder) trimWAL(ctx context.Context, t Topology, x decide.TrimWAL) error {
+	if err := r.confirmAndStop(ctx, t.Group.ID, x.Epoch, true); err != nil {
+		return err
+	}
+	return r.pg.TrimWAL(ctx, x.Timeline, x.Fork)
+}
+
+// installRestore replaces the data directory with the result of a restore, unless an operator has canceled the restore.
+func (r *rebuilder) installRestore(ctx context.Context, t Topology, id string) error {
+	if err := r.control.confirmDecision(ctx, t.Group.ID, func(s *fsm.State, g fsm.Group) bool {
+		return g.Restore != nil && g.Restore.ID == id && s.Restorable(t.Group.ID)
+	}); err != nil {
+		return err
+	}
+	if err := r.pg.InstallRestoredCopy(ctx, id); err != nil {
+		return err
+	}
+	return r.control.submit(ctx, fsm.RestoreMove{Group: t.Group.ID, ID: id, Done: true})
+}

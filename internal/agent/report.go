@@ -1,0 +1,94 @@
+package agent
+
+import (
+	"slices"
+	"time"
+
+	"matriarch/fsm"
+	"matriarch/fsm/decide"
+)
+
+// slowStartAfter is when a start is reported as slow. PostgreSQL waits forever if a copied data directory misses WAL.
+const slowStartAfter = time.Minute
+
+// report returns what this node reports about itself to the rest of the cluster.
+func (a *Agent) report(v decide.View, p decide.Plan) fsm.Report {
+	g, o := a.control.group(v.State), a.observed
+	isPromoting := v.Sentinel.Primary && v.PG.InRecovery // The observation still shows the standby, which was open.
+	r := fsm.Report{
+		Timeline: v.PG.Timeline, Receive: o.ReceiveLSN, Replay: v.PG.LSN, Flushed: o.Flushed, Archived: o.Archived,
+		PGVersion: o.Version, Rule: p.Rule, RuleClass: p.Class, Conditions: a.conditions(v), Free: v.Sentinel.Free,
+		Parameters: v.Conf.Revision, Pending: len(o.PendingRestart) > 0, LowersLimits: o.LowersLimits,
+		SetAside: o.SetAsideCount, Delay: o.ApplyDelay,
+		Open: v.PG.Reachable && v.Conf.Phase == decide.Open && !isPromoting,
+	}
+	if r.Flushed.LSN != 0 {
+		r.Flushed.Epoch = v.Local.LineageOf(r.Flushed.Timeline)
+	}
+	if o.IsPendingStale && r.Parameters > 0 { // A client that waits for a revision also needs its pending restarts.
+		r.Parameters--
+	}
+	r.Copied, r.ToCopy = a.cfg.Rebuilder.CopyProgress()
+	switch {
+	case v.Job != "" && v.Sentinel.Postmaster == 0:
+		r.State = fsm.NodeState(v.Job)
+	case v.Sentinel.Postmaster == 0 && !v.Local.Unmanaged:
+		r.State = fsm.StateStopped
+	case !v.PG.Reachable:
+		r.State = fsm.StateStarting
+	case v.Sentinel.Primary:
+		r.State, r.Role, r.Epoch = fsm.StateRunning, fsm.RolePrimary, v.Sentinel.Epoch
+	case v.Sentinel.Free && !v.PG.InRecovery: // An operator has promoted the server during maintenance.
+		r.State, r.Role = fsm.StateRunning, fsm.RolePrimary
+	case v.PG.Streaming:
+		r.State, r.Role, r.Epoch = fsm.StateStreaming, fsm.RoleStandby, v.Conf.Epoch
+	default:
+		r.State, r.Role = fsm.StateRunning, fsm.RoleStandby
+	}
+	if g.Held() && g.Lease.Holder == v.Self && !g.Opened() && v.Sentinel.Primary {
+		r.State = fsm.StatePromoting
+	}
+	r = a.health.addToReport(addRouteToReport(r, v, a.failure(v)))
+	var replayed, end fsm.LSN
+	if a.cfg.RecoveryProgress != nil {
+		replayed, end = a.cfg.RecoveryProgress()
+	}
+	return a.progress.addToReport(time.Now(), r, v.State.Nodes[g.Lease.Holder].Report.Replay, replayed, end)
+}
+
+// conditions returns the conditions of the last observation, and those that the agent finds itself.
+func (a *Agent) conditions(v decide.View) fsm.Conditions {
+	found := slices.Clone(a.observed.Conditions)
+	found.Add(v.Sentinel.Watchdog)
+	if reason := a.releaser.ineligibleReason(); reason != "" {
+		found.Add(fsm.CannotPromote.With(reason))
+	}
+	if a.cfg.Expiring != nil {
+		found.Add(a.cfg.Expiring())
+	}
+	if a.starter.attempts > 2 { // The second start uses the settings that last worked.
+		found.Add(fsm.StartFails.With())
+	}
+	if v.Sentinel.Adopted && !v.Sentinel.Free {
+		found.Add(fsm.WeakFence.With())
+	}
+	return found
+}
+
+// failure returns the condition that keeps a standby from streaming, or the action that keeps failing on a primary. It
+// returns the zero Condition if nothing fails.
+func (a *Agent) failure(v decide.View) fsm.Condition {
+	isFailing, started := !v.PG.Streaming, a.starter.lastAttempt
+	switch {
+	case v.Sentinel.Primary:
+		isFailing = time.Since(a.jobs.retryAt) < maxBackoff
+	case !v.PG.Reachable && v.Sentinel.Words != "":
+		return fsm.ServerExited.With(v.Sentinel.Words)
+	case !v.PG.Reachable && v.Sentinel.Postmaster != 0 && !started.IsZero() && time.Since(started) > slowStartAfter:
+		return fsm.StartSlow.With()
+	}
+	if isFailing && v.Failed != "" {
+		return fsm.ActionFailed.With(v.Failed)
+	}
+	return fsm.Condition{}
+}

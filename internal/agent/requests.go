@@ -1,0 +1,165 @@
+package agent
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"matriarch/fsm"
+	"matriarch/fsm/decide"
+)
+
+// busyRetryInterval is the time between two attempts of an operator's request while a job is running.
+const busyRetryInterval = 50 * time.Millisecond
+
+var (
+	errBusy          = errors.New("is under way here: try again later")
+	errInMaintenance = errors.New("its group is under maintenance: do it by hand, or end the maintenance first")
+)
+
+// runInLoop hands f to the loop's goroutine, which calls it with the loop's context. It does not wait for f to return.
+func (a *Agent) runInLoop(ctx context.Context, name string, f func(context.Context)) error {
+	select {
+	case a.requests <- f:
+		return nil
+	case <-ctx.Done():
+		return wrap(name, ctx.Err())
+	}
+}
+
+// requestJob calls newJob in the loop and starts the job. While newJob returns errBusy, requestJob retries for a short
+// time, because most jobs end quickly.
+func (a *Agent) requestJob(ctx context.Context, name string, newJob func() (job, error)) error {
+	retryCtx, cancel := context.WithTimeout(ctx, actionTimeout)
+	defer cancel()
+	result := make(chan error, 1)
+	for {
+		err := a.runInLoop(ctx, name, func(loopCtx context.Context) {
+			j, err := newJob()
+			if err == nil {
+				a.jobs.start(loopCtx, j)
+			}
+			result <- err
+		})
+		if err == nil {
+			err = <-result
+		}
+		if !errors.Is(err, errBusy) || !sleep(retryCtx, busyRetryInterval) {
+			return err
+		}
+	}
+}
+
+// checkAcceptsRequests returns an error during maintenance and while a job is running.
+func (a *Agent) checkAcceptsRequests() error {
+	switch {
+	case a.control.group(a.control.State()).Maintenance != nil || a.sentinel.status().Free:
+		return errInMaintenance
+	case a.jobs.current != nil:
+		return fmt.Errorf("%s %w", a.jobs.current.name, errBusy)
+	}
+	return nil
+}
+
+// Restart begins a clean shutdown of a standby, after which the rules start it again. A primary is restarted by an
+// operation instead, during which its clients wait.
+func (a *Agent) Restart(ctx context.Context) error {
+	return a.requestJob(ctx, "restart", func() (job, error) {
+		switch status, err := a.sentinel.status(), a.checkAcceptsRequests(); {
+		case err != nil:
+			return job{}, err
+		case status.Primary:
+			return job{}, errors.New("it is the primary: restart it with its group")
+		case status.Postmaster == 0:
+			return job{}, errors.New("PostgreSQL is not running here")
+		}
+		a.callbacks.isRestartRequested = true
+		return job{"restarting", routine, slowActionTimeout, a.stopper.stopAfterHook}, nil
+	})
+}
+
+// ReinitRequest asks a standby to replace its data directory with a new clone.
+type ReinitRequest struct {
+	From       fsm.NodeID `json:"from,omitempty"` // If empty, replica_sources chooses a backup or the primary.
+	FromBackup bool       `json:"from_backup,omitempty"`
+	OneCopy    bool       `json:"one_copy,omitempty"`
+}
+
+// Options returns the options of the requested clone.
+func (r ReinitRequest) Options() CloneOptions {
+	opts := CloneOptions{OneCopy: r.OneCopy}
+	switch {
+	case r.FromBackup:
+		opts.Source = decide.SourceBackup
+	case r.From != "":
+		opts.Source = decide.SourceMember
+	}
+	return opts
+}
+
+// Reinit begins to clone this standby again, and does not wait for the result. The rules resume the clone after a
+// restart of the agent. If the clone fails, or an election needs the old data before the new copy is complete, the
+// server starts again on the old data.
+func (a *Agent) Reinit(ctx context.Context, req ReinitRequest) error {
+	return a.requestJob(ctx, "reinit", func() (job, error) { return a.newReinitJob(req) })
+}
+
+func (a *Agent) newReinitJob(req ReinitRequest) (job, error) {
+	s := a.control.State()
+	from, err := ResolveCloneSource(s, a.self, req.From)
+	if err != nil {
+		return job{}, err
+	}
+	status := a.sentinel.status()
+	if err := a.checkAcceptsRequests(); err != nil {
+		return job{}, err
+	}
+	if status.Primary {
+		return job{}, errors.New("it is a primary: switch over first")
+	}
+	local, err := a.store.Local()
+	switch {
+	case err != nil:
+		return job{}, err
+	case local.Unmanaged:
+		return job{}, errors.New("a PostgreSQL runs here that matriarch did not start: stop it first")
+	}
+	// A standby has no WAL of its own if it streams on the epoch's timeline, or if it follows the epoch's primary and
+	// finds its next WAL removed.
+	g, pg, conf, opts := a.control.group(s), a.observed.PG, a.observed.Conf, req.Options()
+	opts.IsPrefix = conf.Epoch == g.Epoch &&
+		(pg.Streaming && local.LineageOf(pg.Timeline) == g.Epoch || pg.WALRemoved && conf.Upstream != "")
+	if opts.OneCopy && !opts.IsPrefix && local.HasData {
+		return job{}, errors.New("it does not follow the primary, so its data directory may have writes that no " +
+			"other node has: stop its agent, move or delete the directory yourself, and start the agent")
+	}
+	return job{jobClone, routine, copyTimeout, func(ctx context.Context) error {
+		if err := a.rebuilder.confirmAndStop(ctx, g.ID, g.Epoch, status.Postmaster != 0); err != nil {
+			return err
+		}
+		return a.cfg.Rebuilder.Clone(ctx, RebuildSource{from, g.Epoch, g.Lineage()}, opts)
+	}}, nil
+}
+
+// ResolveCloneSource returns the member from which the target may be cloned. If from is empty, that is the primary.
+func ResolveCloneSource(s *fsm.State, target, from fsm.NodeID) (fsm.Node, error) {
+	group := s.Nodes[target].Group
+	g := s.Groups[group]
+	from = cmp.Or(from, g.Lease.Holder)
+	source, ok := s.Nodes[from]
+	switch {
+	case g.Lease.Holder == target:
+		return source, errors.New("it is the primary of its group: switch over first")
+	case !g.Opened():
+		return source, fmt.Errorf("group %d has no open primary: its data may be the last copy", group)
+	case !ok || source.Group != group:
+		return source, errors.New("the source is not a member of its group")
+	case from == target:
+		return source, errors.New("a node cannot be cloned from itself")
+	case from != g.Lease.Holder && !source.Report.StreamsIn(g.Epoch):
+		return source, fmt.Errorf("%s does not stream from the primary: take another source", source.Name)
+	}
+	return source, nil
+}

@@ -1,0 +1,66 @@
+package agent
+
+import (
+	"maps"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"matriarch/fsm"
+	"matriarch/fsm/decide"
+)
+
+// The types in this file decide when a change in the replicated state reaches this node's PostgreSQL.
+
+// linksTracker delays a new value of decide.Links until decide.TellLinks allows it.
+type linksTracker struct {
+	isInitialized   bool
+	applied, latest uint64
+	latestSince     time.Time
+}
+
+// update returns the value that PostgreSQL should use now.
+func (l *linksTracker) update(s *fsm.State) uint64 {
+	if latest := decide.Links(s); latest != l.latest || !l.isInitialized {
+		l.latest, l.latestSince = latest, time.Now()
+	}
+	if !l.isInitialized || l.applied != l.latest && decide.TellLinks(s, time.Since(l.latestSince)) {
+		l.isInitialized, l.applied = true, l.latest
+	}
+	return l.applied
+}
+
+// revisionTracker delays a new revision of the operators' parameters until decide.Revision allows it.
+type revisionTracker struct {
+	target      atomic.Uint64 // Any goroutine may read target. Only the loop uses the other fields.
+	latest      uint64
+	latestSince time.Time
+}
+
+// update returns the revision that PostgreSQL should use now.
+func (r *revisionTracker) update(s *fsm.State, self fsm.NodeID) uint64 {
+	if latest := s.RevisionOf(self); latest != r.latest {
+		r.latest, r.latestSince = latest, time.Now()
+	}
+	target := decide.Revision(s, self, r.target.Load(), time.Since(r.latestSince))
+	r.target.Store(target)
+	return target
+}
+
+// trialTracker lists the parameters that PostgreSQL runs with on trial, until they are no longer in effect.
+type trialTracker []string
+
+// needsRestart reports whether a trial has ended, but one of its parameters stays in effect until a restart.
+func (t *trialTracker) needsRestart(v decide.View, o Observation) bool {
+	switch {
+	case v.State.Tries(v.Self):
+		*t = slices.Collect(maps.Keys(v.State.Cluster.Tuning.Scopes[fsm.OnTrial(v.Self)].Values))
+		return false
+	case v.Sentinel.Postmaster == 0: // The next start does not use the parameters.
+		*t = nil
+	case o.IsPendingStale || v.Conf.Revision != v.State.RevisionOf(v.Self): // The reload is still to come.
+		return false
+	}
+	*t = slices.DeleteFunc(*t, func(name string) bool { return !slices.Contains(o.PendingRestart, name) })
+	return len(*t) > 0
+}

@@ -1,0 +1,90 @@
+package agent
+
+import (
+	"context"
+	"errors"
+	"sync"
+	"time"
+
+	"matriarch/fsm/decide"
+)
+
+const (
+	// primaryPingInterval applies while the node has a lease or a primary, which a frozen sentinel could not fence.
+	primaryPingInterval = 400 * time.Millisecond
+	idlePingInterval    = time.Second
+	pingTimeout         = 2 * time.Second
+)
+
+// sentinelMonitor caches the sentinel's last answer, and measures for how long the sentinel has been silent.
+type sentinelMonitor struct {
+	Sentinel
+	mu          sync.Mutex
+	last        decide.Sentinel
+	silentSince time.Time // when the oldest unanswered ping was sent; zero if every ping was answered
+}
+
+// run pings the sentinel often enough to notice its silence, and at once after each of its events. It wakes the loop
+// when the status has changed or a silence may have ended.
+func (m *sentinelMonitor) run(ctx context.Context, control *controlPlane, wakeLoop signal) {
+	for ctx.Err() == nil {
+		before := m.status()
+		_ = m.refresh(ctx) // The loop sees a failure as silence.
+		after := m.status()
+		if after.Silent = before.Silent; after != before || before.Silent >= decide.SentinelSilence {
+			wakeLoop.notify()
+		}
+		interval := idlePingInterval
+		if g := control.group(control.State()); before.Primary || g.Lease.Holder == control.self {
+			interval = primaryPingInterval
+		}
+		select {
+		case <-ctx.Done():
+		case <-time.After(interval):
+		case <-m.Events():
+		}
+	}
+}
+
+// refresh pings the sentinel and caches the answer.
+func (m *sentinelMonitor) refresh(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, pingTimeout)
+	defer cancel()
+	m.mu.Lock()
+	if m.silentSince.IsZero() {
+		m.silentSince = time.Now()
+	}
+	m.mu.Unlock()
+
+	status, err := m.Ping(ctx)
+
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if err == nil {
+		status.Connected = true
+		m.last, m.silentSince = status, time.Time{}
+	} else if errors.Is(err, ErrSentinelGone) {
+		m.last.Connected = false
+	}
+	return err
+}
+
+// finishCommand takes the result of a command to the sentinel. It wraps an error with step. After a success it
+// refreshes the status, so that the next decision sees the command's effect.
+func (m *sentinelMonitor) finishCommand(ctx context.Context, step string, err error) error {
+	if err == nil {
+		_ = m.refresh(ctx) // If this ping fails, run catches up.
+	}
+	return wrap(step, err)
+}
+
+// status returns the last answer, and for how long the sentinel has been silent.
+func (m *sentinelMonitor) status() decide.Sentinel {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	status := m.last
+	if !m.silentSince.IsZero() {
+		status.Silent = time.Since(m.silentSince)
+	}
+	return status
+}

@@ -1,0 +1,155 @@
+package agent
+
+import (
+	"context"
+	"sync/atomic"
+	"time"
+
+	"matriarch/fsm"
+	"matriarch/fsm/decide"
+)
+
+// Clients wait while a primary stops for planned work, so whatever delays the shutdown is ended after these times.
+const (
+	beforeStopHookTimeout = 5 * time.Second
+	shutdownPollInterval  = 250 * time.Millisecond
+	// senderGrace is how long walsenders may wait for their standbys to confirm the shutdown checkpoint.
+	senderGrace = time.Second
+	// senderTimeout applies while that checkpoint is not written, because a walsender may be what prevents it.
+	senderTimeout = 3 * time.Second
+	// fastShutdownTimeout is the time after which the shutdown becomes immediate.
+	fastShutdownTimeout = 5 * time.Second
+)
+
+// lateFenceTimeout is how long the sentinel gets to stop a server that it should already have fenced. It is well below
+// the half second that must pass between a lease's deadline and the next grant.
+const lateFenceTimeout = 100 * time.Millisecond
+
+// stopper stops PostgreSQL.
+type stopper struct {
+	*env
+	pg              ShutdownAssistant
+	repair          func(context.Context) error // see Config.RepairRoles
+	hooks           Hooks
+	stopsInProgress atomic.Int32
+}
+
+// stop returns when the sentinel has seen the last process of PostgreSQL exit.
+func (s *stopper) stop(ctx context.Context, immediate bool) error {
+	s.stopsInProgress.Add(1)
+	defer s.stopsInProgress.Add(-1)
+	return s.sentinel.finishCommand(ctx, "stop PostgreSQL", s.sentinel.Stop(ctx, immediate))
+}
+
+func (s *stopper) stopImmediately(ctx context.Context) error { return s.stop(ctx, true) }
+
+// stopAfterHook runs the operator's hook, and then shuts PostgreSQL down cleanly.
+func (s *stopper) stopAfterHook(ctx context.Context) error {
+	s.runBeforeStopHook(ctx)
+	return s.stop(ctx, false)
+}
+
+// stopUnplanned shuts PostgreSQL down cleanly. It skips the hook on a primary, because no hook may delay fencing.
+func (s *stopper) stopUnplanned(ctx context.Context) error {
+	if s.sentinel.status().Primary {
+		return s.stop(ctx, false)
+	}
+	return s.stopAfterHook(ctx)
+}
+
+func (s *stopper) runBeforeStopHook(ctx context.Context) {
+	role := fsm.RoleStandby
+	switch status := s.sentinel.status(); {
+	case status.Postmaster == 0:
+		return
+	case status.Primary:
+		role = fsm.RolePrimary
+	}
+	s.hooks.BeforeStop(ctx, s.control.topology(s.control.State()), string(role))
+}
+
+// fenceAfterDeadline stops a server that has outlived its lease. The sentinel may have frozen a moment ago, so the
+// server is killed if the sentinel does not stop it in time.
+func (s *stopper) fenceAfterDeadline(ctx context.Context) error {
+	stopCtx, cancel := context.WithTimeout(ctx, lateFenceTimeout)
+	defer cancel()
+	if err := s.stopImmediately(stopCtx); err == nil || ctx.Err() != nil {
+		return err
+	}
+	return s.killAll(ctx)
+}
+
+func (s *stopper) killAll(ctx context.Context) error {
+	return s.sentinel.finishCommand(ctx, "kill PostgreSQL and start another sentinel", s.sentinel.KillAndReplace(ctx))
+}
+
+// stepDown shuts a primary down cleanly, so that its standbys receive all WAL up to the shutdown checkpoint.
+func (s *stopper) stepDown(ctx context.Context) error {
+	hookCtx, cancelHook := context.WithTimeout(ctx, beforeStopHookTimeout)
+	s.runBeforeStopHook(hookCtx)
+	cancelHook()
+	sendersCtx, cancelSenders := context.WithCancel(ctx)
+	defer cancelSenders()
+	go s.terminateSlowSenders(sendersCtx)
+	fastCtx, cancel := context.WithTimeout(ctx, fastShutdownTimeout)
+	defer cancel()
+	if err := s.stop(fastCtx, false); err == nil || fastCtx.Err() == nil || ctx.Err() != nil {
+		return err
+	}
+	if s.awaitRestartCheckpoint(ctx) {
+		return nil
+	}
+	return s.stopImmediately(ctx)
+}
+
+// awaitRestartCheckpoint lets a primary that restarts finish its shutdown checkpoint, because an immediate shutdown
+// would empty the unlogged tables. It reports whether PostgreSQL has stopped.
+func (s *stopper) awaitRestartCheckpoint(ctx context.Context) bool {
+	op := s.control.group(s.control.State()).Op
+	if op == nil || op.Kind != fsm.Restart || !s.pg.WritesShutdownCheckpoint(ctx) {
+		return false
+	}
+	ctx, cancel := context.WithTimeout(ctx, decide.RestartCheckpointLimit)
+	defer cancel()
+	go s.terminateSlowSenders(ctx)
+	return s.stop(ctx, false) == nil
+}
+
+// terminateSlowSenders terminates the walsenders that delay a shutdown. It first waits for the shutdown checkpoint,
+// which takes long on a busy host: if the standbys miss that record, the former primary has to be rewound.
+func (s *stopper) terminateSlowSenders(ctx context.Context) {
+	tick := time.NewTicker(shutdownPollInterval)
+	defer tick.Stop()
+	deadline := time.Now().Add(senderTimeout)
+	for isWritten := false; time.Now().Before(deadline); {
+		select {
+		case <-ctx.Done():
+			return
+		case <-tick.C:
+		}
+		if isWritten {
+			continue
+		}
+		if _, _, ok, err := s.pg.Ended(ctx); err == nil && ok {
+			isWritten, deadline = true, time.Now().Add(senderGrace)
+		}
+	}
+	if err := s.pg.EndSenders(ctx); err != nil && ctx.Err() == nil {
+		s.log.Warn("walsenders delay the shutdown", "error", err)
+	}
+}
+
+// repairRoles stops the group's last primary and repairs its roles. It first confirms that no other node has become
+// primary since, because that node's WAL must prevail.
+func (s *stopper) repairRoles(ctx context.Context, t Topology, lastEpoch fsm.Epoch) error {
+	if err := s.control.confirmDecision(ctx, t.Group.ID, func(_ *fsm.State, g fsm.Group) bool {
+		last, _ := g.LastGrant()
+		return !g.Held() && last.Epoch == lastEpoch
+	}); err != nil {
+		return err
+	}
+	if err := s.stop(ctx, false); err != nil {
+		return err
+	}
+	return s.repair(ctx)
+}
