@@ -22,7 +22,7 @@ import (
 	"matriarch/internal/config"
 	"matriarch/internal/doctor"
 	"matriarch/internal/identity"
-	"matriarch/internal/postgres"
+	"matriarch/internal/serverconfig"
 	"matriarch/internal/version"
 	"matriarch/pgmanager"
 	"matriarch/pgmanager/host"
@@ -155,7 +155,7 @@ var tables = map[string]string{
 
 // serverTables asks PostgreSQL, if it runs here.
 func serverTables(ctx context.Context, cfg config.Config) (map[string]string, error) {
-	pg, err := postgres.ConfigOf(cfg, identity.Dir(cfg.StateDir))
+	pg, err := serverconfig.Load(cfg, identity.Dir(cfg.StateDir))
 	if err != nil {
 		return nil, err
 	}

@@ -14,8 +14,8 @@ import (
 	"matriarch/internal/authz"
 	"matriarch/internal/config"
 	"matriarch/internal/identity"
-	"matriarch/internal/postgres"
 	"matriarch/internal/redact"
+	"matriarch/internal/serverconfig"
 	"matriarch/pgmanager/settings"
 )
 
@@ -58,7 +58,7 @@ func hostFragments(cfg config.Config) (secrets []string) {
 	own := fsm.Parameters{Values: cfg.PostgreSQL.Parameters, HBA: cfg.PostgreSQL.HBA}
 	secrets = append(secrets, parameterSecrets(own)...)
 	// Without PostgreSQL's account or address the bundle has nothing from the server either.
-	if pg, err := postgres.ConfigWith(cfg, "", ""); err == nil && !cfg.Node.Arbiter {
+	if pg, err := serverconfig.WithPasswords(cfg, "", ""); err == nil && !cfg.Node.Arbiter {
 		settings, hba := settings.ReadUserSettings(pg)
 		secrets = append(secrets, parameterSecrets(fsm.Parameters{HBA: hba})...)
 		for _, s := range settings {

@@ -22,6 +22,7 @@ import (
 	"matriarch/internal/authz"
 	"matriarch/internal/certificates"
 	"matriarch/internal/config"
+	"matriarch/internal/hooks"
 	"matriarch/internal/identity"
 	"matriarch/internal/leader"
 	"matriarch/internal/node/access"
@@ -41,6 +42,7 @@ import (
 	"matriarch/internal/obs"
 	"matriarch/internal/peer"
 	"matriarch/internal/postgres"
+	"matriarch/internal/serverconfig"
 	"matriarch/internal/version"
 	"matriarch/pgmanager"
 	"matriarch/pgmanager/fence"
@@ -110,7 +112,7 @@ func wire(
 }
 
 func (n *node) wireDatabaseNode(ctx context.Context, common localadmin.Common, pendingRestart []error) error {
-	pgcfg, err := postgres.ConfigOf(n.Config, n.Dir)
+	pgcfg, err := serverconfig.Load(n.Config, n.Dir)
 	if err != nil {
 		return err
 	}
@@ -119,7 +121,7 @@ func (n *node) wireDatabaseNode(ctx context.Context, common localadmin.Common, p
 		pgcfg.Conditions.Add(fsm.ConfigOutdated.With(w))
 	}
 	pgcfg.IsValueVisible = authz.IsParameterVisible
-	if pgcfg.WALClient, err = postgres.LogClient(pgcfg); err != nil {
+	if pgcfg.WALClient, err = serverconfig.WALClientCommand(pgcfg); err != nil {
 		return err
 	}
 	if err := n.openManager(pgcfg); err != nil {
@@ -300,7 +302,7 @@ func (n *node) wireAgent(ctx context.Context, pgcfg host.Config) (err error) {
 		Rebuilder:    n.shards.Wrap(n.postgres),
 		Promoter:     &citusadmin.AddressInvalidator{Promoter: n.postgres, Env: n.Env, PG: n.pg},
 		IsSuperseded: func() bool { return n.member.Superseded() != nil },
-		Hooks:        postgres.NewHooks(ctx, n.Config.Hooks, obs.Scope(n.Self.ClusterID), n.pg.Host, n.Log),
+		Hooks:        hooks.New(ctx, n.Config.Hooks, obs.Scope(n.Self.ClusterID), n.pg.Host, n.Log),
 		Log:          n.Log, OnDecision: n.onNodeDecision, OnRound: n.systemd.Alive, AfterReload: reloaded,
 		RecoveryProgress: n.pg.Monitor.RecoveryProgress, Expiring: n.credentials.ExpiringSoon,
 	})
@@ -349,7 +351,7 @@ func (n *node) run(ctx context.Context) error {
 		select {
 		case <-ctx.Done():
 			return nil
-		case <-n.sentinel.Taken():
+		case <-n.sentinel.Superseded():
 			return errors.New("another matriarch on this host has taken over the sentinel: this one ends")
 		}
 	})

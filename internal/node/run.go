@@ -17,7 +17,7 @@ import (
 	"matriarch/internal/node/membership"
 	"matriarch/internal/node/process"
 	"matriarch/internal/node/switchover"
-	"matriarch/internal/postgres"
+	"matriarch/internal/serverconfig"
 	"matriarch/internal/version"
 )
 
@@ -45,7 +45,7 @@ func Run(ctx context.Context, cfg config.Config, file string, log *slog.Logger) 
 	if err := identity.CheckFolders(cfg); err != nil {
 		return err
 	}
-	started := postgres.AsStarted(ctx, cfg)
+	started := serverconfig.WithRunningLocation(ctx, cfg)
 	waits := process.PendingRestart(started, cfg)
 	cfg = started
 	if err := process.Confine(cfg, file, log); err != nil {

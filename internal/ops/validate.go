@@ -12,8 +12,9 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/internal/admin"
-	"matriarch/internal/postgres"
+	"matriarch/internal/serverconfig"
 	"matriarch/internal/view"
+	"matriarch/pgmanager/pgconf"
 	"matriarch/pgmanager/settings"
 )
 
@@ -63,14 +64,14 @@ func (r *Runner) validateParameters(
 ) (*ParameterReport, error) {
 	s, old, next := st.State, st.State.Cluster.Tuning.Scopes[put.Scope], put.Parameters
 	if err := errors.Join(
-		postgres.CheckLines("hba", addedLines(old.HBA, next.HBA)),
-		postgres.CheckMaps("ident", addedLines(old.Ident, next.Ident)),
+		pgconf.ValidateHBALines("hba", addedLines(old.HBA, next.HBA)),
+		pgconf.ValidateIdentLines("ident", addedLines(old.Ident, next.Ident)),
 	); err != nil {
 		return nil, &InvalidError{err}
 	}
 	report := &ParameterReport{
 		Scope: s.ScopeName(put.Scope), Until: next.Until, Changes: []ParameterChange{}, Lines: DiffAccessRules(old, next),
-		Warnings: postgres.Weak(addedLines(old.HBA, next.HBA)), Overridden: findOverrides(s, put.Scope, old, next),
+		Warnings: pgconf.WarnOfWeakHBALines(addedLines(old.HBA, next.HBA)), Overridden: findOverrides(s, put.Scope, old, next),
 	}
 	changed, nodes := s.With(put.Scope, next), listScopeNodes(s, put.Scope)
 	if put.Scope.Trial() {
@@ -98,8 +99,8 @@ func (r *Runner) validateParameters(
 			}
 		}
 		report.addChanges(n.Name, a.changes)
-		text := view.Describe(postgres.FindClusterExposure(changed, n))
-		if text != view.Describe(postgres.FindClusterExposure(s, n)) {
+		text := view.Describe(serverconfig.FindClusterExposure(changed, n))
+		if text != view.Describe(serverconfig.FindClusterExposure(s, n)) {
 			exposure = cmp.Or(exposure, text)
 		}
 	}

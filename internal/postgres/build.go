@@ -83,7 +83,7 @@ func (p *Postgres) catchUp(ctx context.Context, from fsm.Node, up pghost.Upstrea
 		if err == nil {
 			return
 		}
-		sctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 2*immediateStop)
+		sctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 2*immediateStopTimeout)
 		defer cancel()
 		err = errors.Join(err, p.sentinel.Stop(sctx, true))
 	}()

@@ -96,8 +96,8 @@ func (p *Postgres) cloneBackup(ctx context.Context, up rebuild.Source, b fsm.Bac
 
 func (p *Postgres) copying(done, total int64) { p.copied.Store(&[2]int64{done, total}) }
 
-// Cloned is the last clone that this agent has finished; nil: none.
-func (p *Postgres) Cloned() *agent.CloneResult { return p.cloned.Load() }
+// LastClone is the last clone that this agent has finished; nil: none.
+func (p *Postgres) LastClone() *agent.CloneResult { return p.cloned.Load() }
 
 // CheckCloneSpace reports why a clone of the node could not be made now, before anything is touched.
 func (p *Postgres) CheckCloneSpace(ctx context.Context, from fsm.Node, how agent.CloneOptions) error {

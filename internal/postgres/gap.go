@@ -17,19 +17,19 @@ const (
 	askLimit = 5 * time.Second
 )
 
-// gap is what a standby that gets no log knows of its primary.
-type gap struct {
-	from    fsm.NodeID // whom it follows
-	at      fsm.LSN    // end of what it has
-	next    time.Time  // when to ask
-	removed bool       // the answer: what it needs next is gone
-	refusal string     // why the primary sends it nothing; empty: nothing is known
+// stall is what a standby that gets no log knows of its primary.
+type stall struct {
+	from         fsm.NodeID // whom it follows
+	at           fsm.LSN    // end of what it has
+	next         time.Time  // when to ask
+	isWALRemoved bool       // the answer: what it needs next is gone
+	refusal      string     // why the primary sends it nothing; empty: nothing is known
 }
 
-// look takes in where the standby stands without a stream, and says whether to ask the primary now.
-func (g *gap) look(from fsm.NodeID, at fsm.LSN, now time.Time) (ask bool) {
+// update takes in where the standby stands without a stream, and says whether to ask the primary now.
+func (g *stall) update(from fsm.NodeID, at fsm.LSN, now time.Time) (ask bool) {
 	if g.from != from || g.at != at || g.next.IsZero() {
-		*g = gap{from: from, at: at, next: now.Add(askEvery)}
+		*g = stall{from: from, at: at, next: now.Add(askEvery)}
 	}
 	if now.Before(g.next) {
 		return false
@@ -38,10 +38,10 @@ func (g *gap) look(from fsm.NodeID, at fsm.LSN, now time.Time) (ask bool) {
 	return true
 }
 
-// answer takes in what the primary said to a standby at that position.
-func (g *gap) answer(from fsm.NodeID, at fsm.LSN, removed bool, refusal string, now time.Time) {
+// recordAnswer takes in what the primary said to a standby at that position.
+func (g *stall) recordAnswer(from fsm.NodeID, at fsm.LSN, removed bool, refusal string, now time.Time) {
 	if g.from == from && g.at == at {
-		g.removed, g.refusal, g.next = removed, refusal, now.Add(askEvery)
+		g.isWALRemoved, g.refusal, g.next = removed, refusal, now.Add(askEvery)
 	}
 }
 
@@ -54,13 +54,13 @@ func (p *Postgres) unsent(ctx context.Context, r agent.Topology, c decide.Conf, 
 		return false, "" // a receiver says so for a moment, too, before it is refused: what is known stays
 	}
 	from, ok := member(r, c.Upstream)
-	if ok && (o.Settled || o.Torn) && p.gap.look(c.Upstream, o.Position, time.Now()) {
+	if ok && (o.Settled || o.Torn) && p.gap.update(c.Upstream, o.Position, time.Now()) {
 		go p.askForWAL(context.WithoutCancel(ctx), from, o)
 	}
 	if p.gap.from != c.Upstream || p.gap.at != o.Position {
 		return false, ""
 	}
-	return p.gap.removed, p.gap.refusal
+	return p.gap.isWALRemoved, p.gap.refusal
 }
 
 // streams reports whether a standby gets its primary's log. A receiver of a torn log only says so.
@@ -88,7 +88,7 @@ func (p *Postgres) askForWAL(ctx context.Context, from fsm.Node, o pgmanager.Obs
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.gap.answer(from.ID, o.Position, !kept, refusal, time.Now())
+	p.gap.recordAnswer(from.ID, o.Position, !kept, refusal, time.Now())
 }
 
 func member(r agent.Topology, id fsm.NodeID) (fsm.Node, bool) {

@@ -9,7 +9,7 @@ import (
 
 // A standby asks its primary for the log only after it has waited for it in vain, and goes by the answer for as long as it stands there.
 func TestGap(t *testing.T) {
-	var g gap
+	var g stall
 	at := func(ms int) time.Time { return time.UnixMilli(int64(ms) + 1e6) }
 	for _, x := range []struct {
 		name string
@@ -25,23 +25,23 @@ func TestGap(t *testing.T) {
 		{"elsewhere", 20, 7001, false},
 		{"in vain there", 20, 8001, true},
 	} {
-		if ask := g.look(other, x.lsn, at(x.ms)); ask != x.ask {
+		if ask := g.update(other, x.lsn, at(x.ms)); ask != x.ask {
 			t.Errorf("%s: asks %v", x.name, ask)
 		}
 	}
-	if g.answer(other, 10, true, "", at(8100)); g.removed {
+	if g.recordAnswer(other, 10, true, "", at(8100)); g.isWALRemoved {
 		t.Error("an answer to an earlier question counts")
 	}
-	if g.answer(third, 20, true, "", at(8100)); g.removed {
+	if g.recordAnswer(third, 20, true, "", at(8100)); g.isWALRemoved {
 		t.Error("another server's answer counts")
 	}
-	if g.answer(other, 20, true, "", at(8100)); !g.removed {
+	if g.recordAnswer(other, 20, true, "", at(8100)); !g.isWALRemoved {
 		t.Error("the answer does not count")
 	}
-	if g.look(other, 20, at(8200)) || !g.removed || !g.look(other, 20, at(9100)) {
+	if g.update(other, 20, at(8200)) || !g.isWALRemoved || !g.update(other, 20, at(9100)) {
 		t.Error("it is asked again too soon, or not at all")
 	}
-	if g.look(third, 20, at(9200)); g.removed {
+	if g.update(third, 20, at(9200)); g.isWALRemoved {
 		t.Error("the answer of one primary counts for the next")
 	}
 }

@@ -39,7 +39,7 @@ func (p *Postgres) Observe(ctx context.Context, r agent.Topology) agent.Observat
 		out.PG.Waits, out.ApplyDelay = o.ReplayWaits, o.ReplayDelay
 		out.Replay = agent.Replay{Paused: o.ReplayPaused, At: o.Replayed}
 		out.PG.Streaming = streams(o)
-		out.PG.SlotsWrong = slotsWrong(relaySlots(r), o)
+		out.PG.SlotsWrong = memberSlotsDiffer(relaySlots(r), o)
 		out.PG.Delayed = o.ReplayDelay != ""
 		out.PG.EndTimeline, out.PG.End = p.delayedEnd(r, out.Conf, o)
 		out.PG.CopySlots = p.restartForSlots(r)
@@ -51,9 +51,9 @@ func (p *Postgres) Observe(ctx context.Context, r agent.Topology) agent.Observat
 	}
 	archived, failing := p.archive.Report()
 	out.Archived = archived
-	out.PG.Senders = senders(r, o)
+	out.PG.Senders = memberSenders(r, o)
 	out.PG.SyncOverridden = !matchesPairInForce(o.SyncNames, r.Group)
-	out.PG.SlotsWrong = slotsWrong(wantedSlots(r), o)
+	out.PG.SlotsWrong = memberSlotsDiffer(memberSlots(r), o)
 	out.Conditions.Add(decide.CheckPrimarySlots(p.reportedSlotView(r, o), pgconf.SlotPrefix)...)
 	out.Conditions.Add(checkSubscriptions(r, o), failing)
 	return out
@@ -91,8 +91,8 @@ func (p *Postgres) starved(ctx context.Context) bool {
 	return low
 }
 
-// senders are the members that stream under their name of this epoch and through their own slot: one name, one vote.
-func senders(r agent.Topology, o pgmanager.Observation) []decide.Sender {
+// memberSenders are the members that stream under their name of this epoch and through their own slot: one name, one vote.
+func memberSenders(r agent.Topology, o pgmanager.Observation) []decide.Sender {
 	var out []decide.Sender
 	for _, n := range r.Members {
 		if n.ID == r.Self {
@@ -117,7 +117,7 @@ func senderOf(id fsm.NodeID, e fsm.Epoch, o pgmanager.Observation) (pgmanager.Se
 	return pgmanager.Sender{}, false
 }
 
-func slotsWrong(want []string, o pgmanager.Observation) bool {
+func memberSlotsDiffer(want []string, o pgmanager.Observation) bool {
 	have := map[string]bool{}
 	for _, s := range o.Slots {
 		if len(s.Name) > len(pgconf.SlotPrefix) && s.Name[:len(pgconf.SlotPrefix)] == pgconf.SlotPrefix && s.Type == "physical" {
@@ -149,7 +149,7 @@ func (p *Postgres) effective(r agent.Topology, o pgmanager.Observation) decide.C
 	if !o.Reachable {
 		return applied
 	}
-	now := readConninfo(r, o.Conninfo)
+	now := confFromConninfo(r, o.Conninfo)
 	if streamSource(now) == streamSource(applied) && (now.Upstream == "" || now.Epoch == applied.Epoch) && syncNames(applied) == o.SyncNames {
 		return applied
 	}
@@ -165,8 +165,8 @@ func (p *Postgres) effective(r agent.Topology, o pgmanager.Observation) decide.C
 	return now
 }
 
-// readConninfo finds the node and the epoch that a standby follows.
-func readConninfo(r agent.Topology, conninfo string) decide.Conf {
+// confFromConninfo finds the node and the epoch that a standby follows.
+func confFromConninfo(r agent.Topology, conninfo string) decide.Conf {
 	ci, err := pgconf.ParseConninfo(conninfo)
 	if err != nil || ci["host"] == "" {
 		return decide.Conf{}
@@ -203,7 +203,7 @@ func (p *Postgres) PassSyncBarrier(ctx context.Context, r agent.Topology, c deci
 	old := map[int]time.Time{}
 	replies := map[int]int{}
 	for _, s := range o.Senders {
-		if releases(r.Group, s) {
+		if mayReleaseCommits(r.Group, s) {
 			old[s.PID] = s.ReplyTime
 		}
 	}
@@ -225,7 +225,7 @@ func (p *Postgres) PassSyncBarrier(ctx context.Context, r agent.Topology, c deci
 		if o.SyncNames != syncNames(c) {
 			return fmt.Errorf("synchronous_standby_names is %q, not %q", o.SyncNames, syncNames(c))
 		}
-		ready = ready || reloaded(o.Senders, old, replies)
+		ready = ready || haveSendersReloaded(o.Senders, old, replies)
 		if target != 0 && flushed(r, c, o, target) >= c.Sync.K {
 			return nil
 		}
@@ -237,10 +237,10 @@ func (p *Postgres) PassSyncBarrier(ctx context.Context, r agent.Topology, c deci
 	}
 }
 
-// releases reports whether a walsender may release commits: it does so only for a standby that stands in the list it goes by. That is one of the
+// mayReleaseCommits reports whether a walsender may release commits: it does so only for a standby that stands in the list it goes by. That is one of the
 // pairs in force, or what an adopted server was set to; which standbys it finds there PostgreSQL tells itself. Backups, pg_receivewal and
 // subscribers reply when they like, and decide nothing.
-func releases(g fsm.Group, s pgmanager.Sender) bool {
+func mayReleaseCommits(g fsm.Group, s pgmanager.Sender) bool {
 	return s.SyncState != "async" || slices.ContainsFunc(g.Sync.Pairs, func(p fsm.Pair) bool {
 		return slices.ContainsFunc(p.S, func(id fsm.NodeID) bool { return strings.EqualFold(s.AppName, pgconf.AppName(id, g.Epoch)) })
 	})
@@ -287,7 +287,7 @@ func (p *Postgres) arm(ctx context.Context, a *arming) {
 	close(a.done)
 }
 
-func reloaded(senders []pgmanager.Sender, old map[int]time.Time, replies map[int]int) bool {
+func haveSendersReloaded(senders []pgmanager.Sender, old map[int]time.Time, replies map[int]int) bool {
 	ok := true
 	for _, s := range senders {
 		before, known := old[s.PID]

@@ -15,7 +15,7 @@ const self, other, third fsm.NodeID = "aaaaaaaa-0000-4000-8000-000000000001", "b
 
 func epoch(n uint64) fsm.Epoch { return fsm.Epoch{Inc: 1, N: n} }
 
-func roster() agent.Topology {
+func testTopology() agent.Topology {
 	return agent.Topology{
 		Self: self, Group: fsm.Group{Epoch: epoch(2), Grants: []fsm.Grant{{}, {Epoch: epoch(1)}, {Epoch: epoch(2)}}},
 		Members: []fsm.Node{{ID: self, Postgres: "10.0.0.1:5432"}, {ID: other, Postgres: "10.0.0.2:5432"}, {ID: third, Postgres: "10.0.0.3:5432"}},
@@ -42,7 +42,7 @@ func TestSenders(t *testing.T) {
 		"catching up":   {[]pgmanager.Sender{catching}, []bool{false, false}},
 		"nobody at all": {nil, []bool{false, false}},
 	} {
-		got := senders(roster(), pgmanager.Observation{Senders: tc.of, CurrentLSN: 100})
+		got := memberSenders(testTopology(), pgmanager.Observation{Senders: tc.of, CurrentLSN: 100})
 		if len(got) != 2 || got[0].Streaming != tc.want[0] || got[1].Streaming != tc.want[1] {
 			t.Errorf("%s: %+v, want %v", name, got, tc.want)
 		}
@@ -68,9 +68,9 @@ func TestReadConninfo(t *testing.T) {
 		"an IPv6 nearly":  {ci("fd00::", epoch(2)), decide.Conf{Upstream: "[fd00::]:5432"}},
 		"a stranger":      {ci("10.9.9.9", epoch(2)), decide.Conf{Upstream: "10.9.9.9:5432"}},
 	} {
-		r := roster()
+		r := testTopology()
 		r.Members = append(r.Members, fsm.Node{ID: "six", Postgres: "[fd00::2]:5432"}, fsm.Node{ID: "named", Postgres: "db4.example:05432"})
-		if got := readConninfo(r, tc.in); !got.Equal(tc.want) {
+		if got := confFromConninfo(r, tc.in); !got.Equal(tc.want) {
 			t.Errorf("%s: %+v, want %+v", name, got, tc.want)
 		}
 	}
@@ -90,7 +90,7 @@ func TestReloaded(t *testing.T) {
 		{[]pgmanager.Sender{{PID: 1, ReplyTime: at(2)}, {PID: 3, ReplyTime: at(1)}}, true}, // 2 is gone, 3 is new
 		{[]pgmanager.Sender{{PID: 1, ReplyTime: at(2)}, {PID: 2, ReplyTime: at(3)}}, true},
 	} {
-		if got := reloaded(step.now, old, replies); got != step.want {
+		if got := haveSendersReloaded(step.now, old, replies); got != step.want {
 			t.Errorf("step %d: %v", i, got)
 		}
 	}
@@ -98,7 +98,7 @@ func TestReloaded(t *testing.T) {
 
 // Only those who may release commits are waited for: members named in a pair in force, and whom PostgreSQL itself counts.
 func TestReleases(t *testing.T) {
-	g := roster().Group
+	g := testTopology().Group
 	g.Sync.Pairs = []fsm.Pair{fsm.NewPair(1, other), fsm.NewPair(1, third)}
 	async := func(s pgmanager.Sender) pgmanager.Sender { s.SyncState = "async"; return s }
 	catching := async(sender(other, epoch(2)))
@@ -117,7 +117,7 @@ func TestReleases(t *testing.T) {
 		"a subscriber":                         {pgmanager.Sender{AppName: "sub", State: "streaming", SyncState: "async"}, false},
 		"a standby of an adopted server":       {pgmanager.Sender{AppName: "walreceiver", State: "streaming", SyncState: "sync"}, true},
 	} {
-		if got := releases(g, tc.s); got != tc.want {
+		if got := mayReleaseCommits(g, tc.s); got != tc.want {
 			t.Errorf("%s: %t", name, got)
 		}
 	}
@@ -127,7 +127,7 @@ func TestSlotsWrong(t *testing.T) {
 	slot := func(id fsm.NodeID, active bool, status string) pgmanager.Slot {
 		return pgmanager.Slot{Name: pgconf.SlotName(id), Type: "physical", Active: active, WALStatus: status}
 	}
-	want := wantedSlots(roster())
+	want := memberSlots(testTopology())
 	for name, tc := range map[string]struct {
 		want  []string
 		slots []pgmanager.Slot
@@ -142,7 +142,7 @@ func TestSlotsWrong(t *testing.T) {
 		"standby, none":          {nil, nil, false},
 		"standby, left from was": {nil, []pgmanager.Slot{slot(other, false, "reserved")}, true},
 	} {
-		if got := slotsWrong(tc.want, pgmanager.Observation{Slots: tc.slots}); got != tc.wrong {
+		if got := memberSlotsDiffer(tc.want, pgmanager.Observation{Slots: tc.slots}); got != tc.wrong {
 			t.Errorf("%s: %v", name, got)
 		}
 	}

@@ -16,6 +16,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
 	"matriarch/internal/agent"
+	"matriarch/internal/serverconfig"
 	"matriarch/pgmanager"
 	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/pgconf"
@@ -34,7 +35,7 @@ type Postgres struct {
 	applied decide.Conf // what Configure wrote last
 	loaded  bool        // and the server was seen to go by it
 	armed   *arming     // the checkpoint after which commits wait; nil: none since they last did not
-	gap     gap
+	gap     stall
 	end     atomic.Pointer[walEnd]
 	slots   slotBox
 	access  atomic.Pointer[fsm.Condition] // what Tend last found wrong with access to the server
@@ -177,7 +178,7 @@ func (p *Postgres) wanted(r agent.Topology, c decide.Conf) (settings.Desired, er
 	}
 	w := settings.Desired{
 		Phase: phases[c.Phase], SyncNames: syncNames(c), Databases: len(r.Databases), Links: c.Links, Security: how,
-		Nodes: hosts(members), Standbys: hosts(members), Cluster: GivenBy(r.Parameters),
+		Nodes: hosts(members), Standbys: hosts(members), Cluster: serverconfig.ClusterParameters(r.Parameters),
 	}
 	w.Cluster.ClosedByDefault, w.Archive, w.Fetch = r.ClosedByDefault, r.Backups.Tool, c.Fetch
 	w.Cluster.Node, w.Cluster.Incarnation, w.Cluster.Index = r.Self, r.Incarnation, r.Index
@@ -185,7 +186,7 @@ func (p *Postgres) wanted(r agent.Topology, c decide.Conf) (settings.Desired, er
 		w.Nodes = hosts(strings.Fields(r.Addresses))
 	}
 	major := p.m.Host.Tools.Version.Major()
-	w.Parameters = slotParameters(c, major)
+	w.Parameters = logicalSlotParameters(c, major)
 	w.SlotSync = c.Logical && major*10000 >= decide.FailoverSlots
 	if c.Upstream == "" {
 		if !c.Epoch.IsZero() { // it is to be promoted, and clients wait for what it still has to replay
@@ -211,8 +212,8 @@ var promptReplay = map[string]string{"recovery_min_apply_delay": "0", "max_stand
 
 var phases = map[decide.Phase]pgconf.Phase{decide.Closed: pgconf.Closed, decide.Members: pgconf.Members, decide.Open: pgconf.Open}
 
-// nobody is a name that no standby has.
-const nobody = "m_nobody"
+// placeholderStandby is a name that no standby has.
+const placeholderStandby = "m_nobody"
 
 // syncNames renders the pair. Backends wait for standbys only once the checkpointer has seen that there are names, which a long
 // checkpoint puts off: so a server that is not primary has a name already, nobody's, and needs no such moment when promoted.
@@ -221,7 +222,7 @@ func syncNames(c decide.Conf) string {
 		return ""
 	}
 	if primary := c.Upstream == "" && !c.Epoch.IsZero(); !primary {
-		return pgconf.SyncNames(1, []string{nobody})
+		return pgconf.SyncNames(1, []string{placeholderStandby})
 	}
 	ids, render := c.Sync.S, pgconf.SyncNames
 	if c.Order != nil {
@@ -237,7 +238,7 @@ func standbyNames(ids []fsm.NodeID, e fsm.Epoch) []string {
 		names = append(names, pgconf.AppName(id, e))
 	}
 	if len(names) == 0 { // without a name commits would not wait, whatever K
-		names = []string{nobody}
+		names = []string{placeholderStandby}
 	}
 	return names
 }

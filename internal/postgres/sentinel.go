@@ -31,33 +31,33 @@ type SentinelConfig struct {
 
 // Sentinel is the agent's connection to the parent of PostgreSQL.
 type Sentinel struct {
-	cfg    SentinelConfig
-	pg     *pgmanager.Instance
-	events chan struct{}
-	taken  chan struct{}
-	once   sync.Once
+	cfg             SentinelConfig
+	pg              *pgmanager.Instance
+	events          chan struct{}
+	superseded      chan struct{}
+	closeSuperseded sync.Once
 
 	dialing sync.Mutex // held while another connection is made: the newest one wins, also over one's own
 
-	mu     sync.Mutex
-	client *fence.Client
-	last   fence.Status
-	words  *lastWords
+	mu       sync.Mutex
+	client   *fence.Client
+	last     fence.Status
+	lastExit *exitReason
 }
 
-// lastWords are what the server's log says of one of its ends.
-type lastWords struct {
-	ended time.Time
-	done  chan struct{} // closed when text is known
-	text  string
+// exitReason are what the server's log says of one of its ends.
+type exitReason struct {
+	exitedAt time.Time
+	done     chan struct{} // closed when text is known
+	text     string
 }
 
-// wordsWait is how long an answer of the sentinel may be held up for them: the log's disk may hang, and the lease must not wait for it.
-const wordsWait = 100 * time.Millisecond
+// exitReasonTimeout is how long an answer of the sentinel may be held up for them: the log's disk may hang, and the lease must not wait for it.
+const exitReasonTimeout = 100 * time.Millisecond
 
 // OpenSentinel connects to the sentinel that runs, or starts one.
 func OpenSentinel(ctx context.Context, cfg SentinelConfig, pg *pgmanager.Instance) (*Sentinel, error) {
-	s := &Sentinel{cfg: cfg, pg: pg, events: make(chan struct{}, 1), taken: make(chan struct{})}
+	s := &Sentinel{cfg: cfg, pg: pg, events: make(chan struct{}, 1), superseded: make(chan struct{})}
 	if st, err := fence.Peek(ctx, cfg.Spawn.Socket); err == nil {
 		go reap(st.SentinelPID)
 	} else {
@@ -84,15 +84,15 @@ func reap(pid int) {
 	}
 }
 
-// Taken is closed when another agent has taken the sentinel over: this one must end.
-func (s *Sentinel) Taken() <-chan struct{} { return s.taken }
+// Superseded is closed when another agent has taken the sentinel over: this one must end.
+func (s *Sentinel) Superseded() <-chan struct{} { return s.superseded }
 
 func (s *Sentinel) dial(ctx context.Context) error {
 	c, err := fence.Dial(ctx, s.cfg.Spawn.Socket)
 	if err != nil {
 		return err
 	}
-	st, err := s.tellWatchdog(ctx, c)
+	st, err := s.configureWatchdog(ctx, c)
 	if err != nil {
 		_ = c.Close()
 		return err
@@ -100,12 +100,12 @@ func (s *Sentinel) dial(ctx context.Context) error {
 	s.mu.Lock()
 	s.client, s.last = c, st
 	s.mu.Unlock()
-	go s.listen(c)
+	go s.forwardEvents(c)
 	return nil
 }
 
-// tellWatchdog hands the setting over.
-func (s *Sentinel) tellWatchdog(ctx context.Context, c *fence.Client) (fence.Status, error) {
+// configureWatchdog hands the setting over.
+func (s *Sentinel) configureWatchdog(ctx context.Context, c *fence.Client) (fence.Status, error) {
 	w := s.cfg.Watchdog
 	if w.Mode == "" {
 		return c.Greeting(), nil
@@ -113,10 +113,10 @@ func (s *Sentinel) tellWatchdog(ctx context.Context, c *fence.Client) (fence.Sta
 	return c.Watchdog(ctx, w)
 }
 
-func (s *Sentinel) listen(c *fence.Client) {
+func (s *Sentinel) forwardEvents(c *fence.Client) {
 	for e := range c.Events() {
 		if e.Kind == fence.Superseded {
-			s.once.Do(func() { close(s.taken) })
+			s.closeSuperseded.Do(func() { close(s.superseded) })
 		}
 		select {
 		case s.events <- struct{}{}:
@@ -170,7 +170,7 @@ func (s *Sentinel) Ping(ctx context.Context) (decide.Sentinel, error) {
 	c := s.conn()
 	st, err := c.Status(ctx)
 	if errors.Is(err, fence.ErrClosed) {
-		st, err = s.again(ctx, c)
+		st, err = s.reconnect(ctx, c)
 	}
 	if err != nil {
 		return decide.Sentinel{}, err
@@ -178,9 +178,9 @@ func (s *Sentinel) Ping(ctx context.Context) (decide.Sentinel, error) {
 	s.mu.Lock()
 	s.last = st
 	s.mu.Unlock()
-	d := translate(st, s.cfg.Watchdog.Mode)
+	d := translateStatus(st, s.cfg.Watchdog.Mode)
 	if x := st.LastExit; x != nil && !x.Fenced {
-		if words := s.lastWords(x.At, x.Code > 0); words != "" {
+		if words := s.findExitReason(x.At, x.Code > 0); words != "" {
 			d.Exit += ": " + words
 			d.Words = words
 		}
@@ -188,13 +188,13 @@ func (s *Sentinel) Ping(ctx context.Context) (decide.Sentinel, error) {
 	return d, nil
 }
 
-// lastWords looks them up once for each end; empty until they are known.
-func (s *Sentinel) lastWords(ended time.Time, refused bool) string {
+// findExitReason looks them up once for each end; empty until they are known.
+func (s *Sentinel) findExitReason(ended time.Time, refused bool) string {
 	s.mu.Lock()
-	w := s.words
-	if w == nil || !w.ended.Equal(ended) {
-		w = &lastWords{ended: ended, done: make(chan struct{})}
-		s.words = w
+	w := s.lastExit
+	if w == nil || !w.exitedAt.Equal(ended) {
+		w = &exitReason{exitedAt: ended, done: make(chan struct{})}
+		s.lastExit = w
 		go func() {
 			w.text = s.pg.Startup.ExitReason(refused)
 			close(w.done)
@@ -204,13 +204,13 @@ func (s *Sentinel) lastWords(ended time.Time, refused bool) string {
 	select {
 	case <-w.done:
 		return w.text
-	case <-time.After(wordsWait):
+	case <-time.After(exitReasonTimeout):
 		return ""
 	}
 }
 
-// again dials once more after a connection broke. A refused connection means that the sentinel is gone; silence does not.
-func (s *Sentinel) again(ctx context.Context, broken *fence.Client) (fence.Status, error) {
+// reconnect dials once more after a connection broke. A refused connection means that the sentinel is gone; silence does not.
+func (s *Sentinel) reconnect(ctx context.Context, broken *fence.Client) (fence.Status, error) {
 	if !s.dialing.TryLock() {
 		return fence.Status{}, errors.New("another connection to the sentinel is being made")
 	}
@@ -219,7 +219,7 @@ func (s *Sentinel) again(ctx context.Context, broken *fence.Client) (fence.Statu
 		return c.Status(ctx)
 	}
 	select {
-	case <-s.taken:
+	case <-s.superseded:
 		return fence.Status{}, errors.New("another agent has taken the sentinel over")
 	default:
 	}
@@ -233,7 +233,7 @@ func (s *Sentinel) again(ctx context.Context, broken *fence.Client) (fence.Statu
 	return s.conn().Status(ctx)
 }
 
-func translate(st fence.Status, mode fence.WatchdogMode) decide.Sentinel {
+func translateStatus(st fence.Status, mode fence.WatchdogMode) decide.Sentinel {
 	d := decide.Sentinel{
 		Connected: true, Postmaster: st.Postmaster, Primary: st.Role == fence.RolePrimary, Epoch: fsm.Epoch(st.Epoch), Adopted: st.Weak, Free: st.Free,
 	}
@@ -275,15 +275,15 @@ func (s *Sentinel) Start(ctx context.Context) error {
 }
 
 const (
-	fastStop      = 30 * time.Second
-	immediateStop = time.Second
+	fastStopTimeout      = 30 * time.Second
+	immediateStopTimeout = time.Second
 )
 
 // Stop implements agent.Sentinel: it returns when no process is left.
 func (s *Sentinel) Stop(ctx context.Context, immediate bool) error {
-	r := fence.StopRequest{Mode: fence.Fast, TimeoutMS: fastStop.Milliseconds()}
+	r := fence.StopRequest{Mode: fence.Fast, TimeoutMS: fastStopTimeout.Milliseconds()}
 	if immediate {
-		r = fence.StopRequest{Mode: fence.Immediate, TimeoutMS: immediateStop.Milliseconds()}
+		r = fence.StopRequest{Mode: fence.Immediate, TimeoutMS: immediateStopTimeout.Milliseconds()}
 	}
 	_, err := s.conn().Stop(ctx, r)
 	if errors.Is(err, fence.ErrNotRunning) {

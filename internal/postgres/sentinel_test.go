@@ -45,7 +45,7 @@ func TestResetIsNoTakeover(t *testing.T) {
 			},
 			DataDir: filepath.Join(dir, "data"),
 		},
-		events: make(chan struct{}, 1), taken: make(chan struct{}),
+		events: make(chan struct{}, 1), superseded: make(chan struct{}),
 	}
 	if err := fence.Spawn(t.Context(), s.cfg.Spawn); err != nil {
 		t.Fatal(err)
@@ -71,7 +71,7 @@ func TestResetIsNoTakeover(t *testing.T) {
 	stop()
 	<-asked
 	select {
-	case <-s.Taken():
+	case <-s.Superseded():
 		t.Error("the agent takes itself for another one")
 	default:
 	}

@@ -19,9 +19,9 @@ import (
 )
 
 const (
-	copyStagger = 5 * time.Second // between the restarts of a group's standbys that all lack a slot
-	copyAgain   = time.Minute     // before another restart for the same
-	slotsLimit  = 10 * time.Second
+	slotRestartStagger = 5 * time.Second // between the restarts of a group's standbys that all lack a slot
+	copyAgain          = time.Minute     // before another restart for the same
+	slotsLimit         = 10 * time.Second
 )
 
 // slotBox is what is known between two looks at a standby's slots.
@@ -38,8 +38,8 @@ type slotBox struct {
 	gone      []string // see decide.SlotView
 }
 
-// wantedSlots are those of the members that are, or may soon be, there.
-func wantedSlots(r agent.Topology) []string {
+// memberSlots are those of the members that are, or may soon be, there.
+func memberSlots(r agent.Topology) []string {
 	var want []string
 	for _, n := range r.Members {
 		if n.ID != r.Self && !slices.Contains(r.Absent, n.ID) && !r.Group.ArchiveOnly(n) {
@@ -51,7 +51,7 @@ func wantedSlots(r agent.Topology) []string {
 
 // EnsureMemberSlots implements agent.Postgres.
 func (p *Postgres) EnsureMemberSlots(ctx context.Context, r agent.Topology) error {
-	want := wantedSlots(r)
+	want := memberSlots(r)
 	if r.Group.Lease.Holder != r.Self && p.m.Monitor.Observe(ctx).InRecovery {
 		want = relaySlots(r)
 	}
@@ -253,7 +253,7 @@ func (p *Postgres) restartForSlots(r agent.Topology) bool {
 			turn++
 		}
 	}
-	return time.Since(p.slots.since) >= time.Duration(turn)*copyStagger
+	return time.Since(p.slots.since) >= time.Duration(turn)*slotRestartStagger
 }
 
 // copySlots brings what is lacking before a start. Without it the standby is a standby all the same.
@@ -320,9 +320,9 @@ func seen(all []pgmanager.Slot) []decide.SlotSeen {
 	return out
 }
 
-// slotParameters are what PostgreSQL needs so that logical slots get to the standbys. A commit that a logical consumer sees is then on
+// logicalSlotParameters are what PostgreSQL needs so that logical slots get to the standbys. A commit that a logical consumer sees is then on
 // every standby that could be elected without the others.
-func slotParameters(c decide.Conf, major int) map[string]string {
+func logicalSlotParameters(c decide.Conf, major int) map[string]string {
 	if !c.Logical || c.NoStream || c.Phase == decide.Closed && c.Upstream == "" {
 		return nil
 	}

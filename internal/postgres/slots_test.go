@@ -28,26 +28,26 @@ func TestSlotParameters(t *testing.T) {
 		{"standby 15", decide.Conf{Phase: decide.Open, Upstream: other, Logical: true}, 15, map[string]string{"hot_standby_feedback": "on"}},
 		{"standby 17", decide.Conf{Phase: decide.Closed, Upstream: other, Logical: true}, 17, map[string]string{"hot_standby_feedback": "on", "sync_replication_slots": "on"}},
 	} {
-		if diff := cmp.Diff(tc.want, slotParameters(tc.conf, tc.major)); diff != "" {
+		if diff := cmp.Diff(tc.want, logicalSlotParameters(tc.conf, tc.major)); diff != "" {
 			t.Errorf("%s: %s", tc.name, diff)
 		}
 	}
 }
 
 func TestAbsentMembersHaveNoSlot(t *testing.T) {
-	r := roster()
-	if got := wantedSlots(r); !slices.Equal(got, []string{pgconf.SlotName(other), pgconf.SlotName(third)}) {
+	r := testTopology()
+	if got := memberSlots(r); !slices.Equal(got, []string{pgconf.SlotName(other), pgconf.SlotName(third)}) {
 		t.Errorf("%v", got)
 	}
 	r.Absent = []fsm.NodeID{third}
-	if got := wantedSlots(r); !slices.Equal(got, []string{pgconf.SlotName(other)}) {
+	if got := memberSlots(r); !slices.Equal(got, []string{pgconf.SlotName(other)}) {
 		t.Errorf("%v", got)
 	}
 }
 
 // TestStandbysTakeTurns: they are not restarted for slots at one moment, nor again and again.
 func TestStandbysTakeTurns(t *testing.T) {
-	r := roster()
+	r := testTopology()
 	r.Group.Lease.Holder = other
 	p := &Postgres{}
 	if p.restartForSlots(r) {
@@ -61,7 +61,7 @@ func TestStandbysTakeTurns(t *testing.T) {
 	if p.restartForSlots(r) {
 		t.Error("the second does not wait")
 	}
-	p.slots.since = time.Now().Add(-copyStagger)
+	p.slots.since = time.Now().Add(-slotRestartStagger)
 	if !p.restartForSlots(r) {
 		t.Error("the second waits for ever")
 	}

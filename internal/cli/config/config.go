@@ -18,9 +18,10 @@ import (
 	"matriarch/internal/cli/render"
 	"matriarch/internal/config"
 	"matriarch/internal/identity"
-	"matriarch/internal/postgres"
+	"matriarch/internal/serverconfig"
 	"matriarch/internal/tty"
 	"matriarch/internal/view"
+	"matriarch/pgmanager/pgconf"
 )
 
 func configVerb(f *cmdutil.Factory) *cli.Command {
@@ -74,13 +75,13 @@ func configValidate(c *cli.Context, f *cmdutil.Factory) error {
 	if err != nil {
 		return err
 	}
-	if err := postgres.CheckHBA(cfg); err != nil {
+	if err := pgconf.ValidateHBALines("postgresql.hba", cfg.PostgreSQL.HBA); err != nil {
 		return err
 	}
-	for _, n := range append(postgres.Notes(cfg), postgres.Weak(cfg.PostgreSQL.HBA)...) {
+	for _, n := range append(pgconf.WarnIfLocalClientsExcluded(cfg.PostgreSQL.HBA), pgconf.WarnOfWeakHBALines(cfg.PostgreSQL.HBA)...) {
 		fmt.Fprintln(f.Err, "note:", n)
 	}
-	if exposure := view.Describe(postgres.FindOwnExposure(c.Context, cfg)); exposure != "" {
+	if exposure := view.Describe(serverconfig.FindOwnExposure(c.Context, cfg)); exposure != "" {
 		f.Note(exposure)
 	}
 	return f.Done("%s is valid", file)

@@ -19,8 +19,9 @@ import (
 	"matriarch/internal/admin"
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/cli/render"
-	"matriarch/internal/postgres"
+	"matriarch/internal/serverconfig"
 	"matriarch/internal/view"
+	"matriarch/pgmanager/pgconf"
 	"matriarch/pgmanager/settings"
 )
 
@@ -100,8 +101,8 @@ func changeParameters(c *cli.Context, f *cmdutil.Factory, cl cmdutil.Client, st 
 		}
 		was := t.Scopes[scope]
 		if err := cmp.Or(next.Validate(), errors.Join(
-			postgres.CheckLines("hba", without(next.HBA, was.HBA)),
-			postgres.CheckMaps("ident", without(next.Ident, was.Ident)),
+			pgconf.ValidateHBALines("hba", without(next.HBA, was.HBA)),
+			pgconf.ValidateIdentLines("ident", without(next.Ident, was.Ident)),
 		)); err != nil {
 			return fmt.Errorf("%s: nothing was changed: %w", f.Command, err)
 		}
@@ -116,7 +117,7 @@ func changeParameters(c *cli.Context, f *cmdutil.Factory, cl cmdutil.Client, st 
 			return err
 		}
 		exposure := newExposure(st.State, scope, next)
-		if v.Weak = postgres.Weak(without(next.HBA, was.HBA)); exposure != "" {
+		if v.Weak = pgconf.WarnOfWeakHBALines(without(next.HBA, was.HBA)); exposure != "" {
 			v.Weak = append(v.Weak, exposure)
 		}
 		if c.Bool("dry-run") {
@@ -153,8 +154,8 @@ func changeParameters(c *cli.Context, f *cmdutil.Factory, cl cmdutil.Client, st 
 func newExposure(s *fsm.State, scope fsm.Scope, next fsm.Parameters) string {
 	changed := s.With(scope, next)
 	for _, n := range reached(s, scope) {
-		text := view.Describe(postgres.FindClusterExposure(changed, n))
-		if text != "" && text != view.Describe(postgres.FindClusterExposure(s, n)) {
+		text := view.Describe(serverconfig.FindClusterExposure(changed, n))
+		if text != "" && text != view.Describe(serverconfig.FindClusterExposure(s, n)) {
 			return text
 		}
 	}

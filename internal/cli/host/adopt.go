@@ -13,11 +13,12 @@ import (
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/config"
 	"matriarch/internal/identity"
-	"matriarch/internal/postgres"
+	"matriarch/internal/serverconfig"
 	"matriarch/internal/view"
 	"matriarch/pgmanager"
 	"matriarch/pgmanager/adopt"
 	pghost "matriarch/pgmanager/host"
+	"matriarch/pgmanager/pgconf"
 )
 
 // adoptedSuperuser is the role that an adopted database gets for us: no role that is there is touched.
@@ -36,7 +37,7 @@ func (x existing) handOver(f *cmdutil.Factory, cfg config.Config, secrets map[st
 	if x.take == nil {
 		return nil
 	}
-	pgcfg, err := postgres.ConfigWith(cfg.Complete(), secrets[identity.Superuser], secrets[identity.Replication])
+	pgcfg, err := serverconfig.WithPasswords(cfg.Complete(), secrets[identity.Superuser], secrets[identity.Replication])
 	if err != nil {
 		return err
 	}
@@ -71,7 +72,7 @@ func earlyManager(f *cmdutil.Factory, cfg pghost.Config) (*pgmanager.Instance, e
 // examineExisting looks at a data directory, running or stopped, and fills in what the configuration has to say about it.
 func examineExisting(ctx context.Context, f *cmdutil.Factory, cfg *config.Config, wantGroup *fsm.GroupID, isWorker bool) (x existing, err error) {
 	cfg.PostgreSQL.Superuser = adoptedSuperuser
-	pgcfg, err := postgres.ConfigWith(cfg.Complete(), identity.NewPassword(), identity.NewPassword())
+	pgcfg, err := serverconfig.WithPasswords(cfg.Complete(), identity.NewPassword(), identity.NewPassword())
 	if err != nil {
 		return x, err
 	}
@@ -107,8 +108,8 @@ func examineExisting(ctx context.Context, f *cmdutil.Factory, cfg *config.Config
 	x.take = func(m *pgmanager.Instance) error {
 		err := m.Adopter.Adopt(ctx, a)
 		if err == nil {
-			f.Note(append(a.Notes, postgres.Weak(a.HBA)...)...)
-			if exposure := view.Describe(postgres.FindOwnExposure(ctx, *cfg)); exposure != "" {
+			f.Note(append(a.Notes, pgconf.WarnOfWeakHBALines(a.HBA)...)...)
+			if exposure := view.Describe(serverconfig.FindOwnExposure(ctx, *cfg)); exposure != "" {
 				f.Note(exposure)
 			}
 		}

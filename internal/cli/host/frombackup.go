@@ -17,8 +17,8 @@ import (
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/config"
 	"matriarch/internal/identity"
-	"matriarch/internal/postgres"
 	"matriarch/internal/progress"
+	"matriarch/internal/serverconfig"
 	"matriarch/internal/source"
 	"matriarch/internal/tty"
 	"matriarch/pgmanager"
@@ -128,7 +128,7 @@ func copyWorker(ctx context.Context, f *cmdutil.Factory, cfg config.Config, addr
 }
 
 func newCopier(f *cmdutil.Factory, cfg config.Config, from fsm.Source) (*source.Copier, error) {
-	pgcfg, err := postgres.ConfigWith(cfg.Complete(), identity.NewPassword(), identity.NewPassword())
+	pgcfg, err := serverconfig.WithPasswords(cfg.Complete(), identity.NewPassword(), identity.NewPassword())
 	if err != nil {
 		return nil, err
 	}
@@ -141,7 +141,7 @@ func newCopier(f *cmdutil.Factory, cfg config.Config, from fsm.Source) (*source.
 		return nil, fmt.Errorf("make the state directory: %w", err)
 	}
 	pgcfg.Superuser = pgconf.ManagerRole
-	if pgcfg.WALClient, err = postgres.LogClient(pgcfg); err != nil {
+	if pgcfg.WALClient, err = serverconfig.WALClientCommand(pgcfg); err != nil {
 		return nil, err
 	}
 	m, err := earlyManager(f, pgcfg)
@@ -158,5 +158,5 @@ func newCopier(f *cmdutil.Factory, cfg config.Config, from fsm.Source) (*source.
 		defer mu.Unlock()
 		live.Show(progress.Task{Name: "copy", Figures: figures})
 	}
-	return &source.Copier{PG: m, Socket: postgres.LogSocket(pgcfg), From: from, Say: say, Show: show}, err
+	return &source.Copier{PG: m, Socket: serverconfig.WALSocket(pgcfg), From: from, Say: say, Show: show}, err
 }

@@ -16,7 +16,7 @@ import (
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/config"
 	"matriarch/internal/identity"
-	"matriarch/internal/postgres"
+	"matriarch/internal/serverconfig"
 	"matriarch/pgmanager"
 )
 
@@ -46,7 +46,7 @@ func uninstall(ctx context.Context, f *cmdutil.Factory, force bool) error {
 			return err
 		}
 	}
-	pgcfg, err := postgres.ConfigOf(cfg, identity.Dir(cfg.StateDir))
+	pgcfg, err := serverconfig.Load(cfg, identity.Dir(cfg.StateDir))
 	if err != nil {
 		return err
 	}

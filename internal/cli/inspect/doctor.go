@@ -15,7 +15,7 @@ import (
 	"matriarch/internal/config"
 	"matriarch/internal/doctor"
 	"matriarch/internal/identity"
-	"matriarch/internal/postgres"
+	"matriarch/internal/serverconfig"
 	"matriarch/internal/view"
 	"matriarch/transport"
 )
@@ -61,7 +61,7 @@ func runDoctor(ctx context.Context, f *cmdutil.Factory, opts doctorOptions) erro
 
 // doctorRequest describes what to examine. A host that is not a node yet is examined with the default configuration.
 func doctorRequest(ctx context.Context, f *cmdutil.Factory, opts doctorOptions) doctor.Request {
-	q := doctor.Request{ConfigFile: f.ConfigFile, Config: config.Default().Complete(), Find: postgres.Programs}
+	q := doctor.Request{ConfigFile: f.ConfigFile, Config: config.Default().Complete(), Find: serverconfig.FindBinDir}
 	if free, err := config.Free(q.ConfigFile); err != nil || !free {
 		q.Configured = true
 		cfg, err := f.LoadConfig()
@@ -83,7 +83,7 @@ func doctorRequest(ctx context.Context, f *cmdutil.Factory, opts doctorOptions) 
 	}
 	if !opts.localOnly && q.Configured && q.ConfigErr == "" {
 		askCluster(ctx, f, &q)
-		if exposure := view.Describe(postgres.FindOwnExposure(ctx, q.Config)); exposure != "" && q.AgentPID == 0 {
+		if exposure := view.Describe(serverconfig.FindOwnExposure(ctx, q.Config)); exposure != "" && q.AgentPID == 0 {
 			q.AccessProblems = append(q.AccessProblems, exposure)
 		}
 	}

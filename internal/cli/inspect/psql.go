@@ -20,7 +20,7 @@ import (
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/cli/render"
 	"matriarch/internal/identity"
-	"matriarch/internal/postgres"
+	"matriarch/internal/serverconfig"
 	"matriarch/internal/view"
 	"matriarch/pgmanager/pgconf"
 )
@@ -168,7 +168,7 @@ func execPsql(ctx context.Context, f *cmdutil.Factory, opts connectionOptions, u
 		if err := f.RefuseArbiter(cfg); err != nil {
 			return fmt.Errorf("%w, or name a role with --user", err)
 		}
-		pg, err := postgres.ConfigOf(cfg, identity.Dir(cfg.StateDir))
+		pg, err := serverconfig.Load(cfg, identity.Dir(cfg.StateDir))
 		if err != nil {
 			return fmt.Errorf("psql: %w: only root connects as the superuser; name a role with --user", err)
 		}

@@ -12,8 +12,8 @@ import (
 	"matriarch/internal/archive"
 	"matriarch/internal/backup"
 	"matriarch/internal/node/env"
-	"matriarch/internal/postgres"
 	"matriarch/internal/progress"
+	"matriarch/internal/serverconfig"
 	"matriarch/pgmanager"
 	"matriarch/pgmanager/host"
 	"matriarch/rpc"
@@ -34,7 +34,7 @@ type Runner struct {
 func New(e *env.Env, pg *pgmanager.Instance, cfg host.Config, pool *citus.Pool) *Runner {
 	jobs := &Runner{Env: e, pg: pg, citus: pool, tools: &toolCache{cfg: cfg, pg: pg, self: e.Self.NodeID}}
 	jobs.Archiver = archive.New(archive.Config{
-		Self: e.Self.NodeID, Socket: postgres.LogSocket(cfg), State: e.State, Current: e.CatchUp, WAL: pg.WAL, Staging: pg.Staging, Local: pg.State.Read,
+		Self: e.Self.NodeID, Socket: serverconfig.WALSocket(cfg), State: e.State, Current: e.CatchUp, WAL: pg.WAL, Staging: pg.Staging, Local: pg.State.Read,
 		Store: jobs.tools.Store, Log: e.Log,
 	})
 	jobs.handleCalls(e.Router)

@@ -14,7 +14,7 @@ import (
 	"matriarch/internal/node/env"
 	"matriarch/internal/node/membership"
 	"matriarch/internal/node/process"
-	"matriarch/internal/postgres"
+	"matriarch/internal/serverconfig"
 	"matriarch/internal/version"
 	"matriarch/internal/view"
 	"matriarch/rpc"
@@ -87,7 +87,7 @@ func (n *Common) collectSupportFiles(ctx context.Context) (map[string]string, er
 	if err != nil {
 		return nil, err
 	}
-	q := doctor.Request{Config: n.Config, Configured: true, AgentPID: os.Getpid(), Find: postgres.Programs}
+	q := doctor.Request{Config: n.Config, Configured: true, AgentPID: os.Getpid(), Find: serverconfig.FindBinDir}
 	files := bundle.Host(ctx, q, doctor.Here)
 	redactor := bundle.NewRedactor(secrets, n.State())
 	for name, text := range files {

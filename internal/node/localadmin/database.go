@@ -19,8 +19,10 @@ import (
 	"matriarch/internal/node/routing"
 	"matriarch/internal/node/shardguard"
 	"matriarch/internal/postgres"
+	"matriarch/internal/serverconfig"
 	"matriarch/internal/view"
 	"matriarch/pgmanager"
+	"matriarch/pgmanager/pgconf"
 	"matriarch/pgmanager/settings"
 	"matriarch/pgmanager/unlogged"
 	"matriarch/rpc"
@@ -53,7 +55,7 @@ func (n *DatabaseNode) HandleCalls() {
 	admin.UnloggedTables.Handle(r, rpc.NoRequest(n.listUnloggedTables))
 	admin.ValidateParameters.Handle(r, n.validateParameters)
 	admin.LocalParameters.Handle(r, func(context.Context, rpc.None) (fsm.Parameters, error) {
-		return postgres.OwnParameters(n.Config.PostgreSQL), nil
+		return serverconfig.PortableParameters(n.Config.PostgreSQL), nil
 	})
 	admin.Snapshot.Handle(r, func(ctx context.Context, _ rpc.None) (json.RawMessage, error) {
 		state, err := n.Consensus.Read(ctx)
@@ -94,7 +96,7 @@ func (n *DatabaseNode) Status(context.Context) view.Status {
 		st.Self.Failsafe = &f
 	}
 	if st.Self != nil {
-		st.Self.Cloned = n.Postgres.Cloned()
+		st.Self.Cloned = n.Postgres.LastClone()
 	}
 	return st
 }
@@ -128,10 +130,10 @@ func (n *DatabaseNode) listUnloggedTables(ctx context.Context) ([]unlogged.Table
 }
 
 func (n *DatabaseNode) validateParameters(ctx context.Context, p fsm.Parameters) ([]settings.Change, error) {
-	if err := postgres.CheckMaps("ident", p.Ident); err != nil {
+	if err := pgconf.ValidateIdentLines("ident", p.Ident); err != nil {
 		return nil, err
 	}
-	return n.PG.Validator.ValidateParameters(ctx, postgres.GivenBy(p))
+	return n.PG.Validator.ValidateParameters(ctx, serverconfig.ClusterParameters(p))
 }
 
 // reinit answers admin.Reinit. The slow checks run here, so that they do not block the agent's loop.

@@ -12,7 +12,7 @@ import (
 	"matriarch/internal/identity"
 	"matriarch/internal/node/env"
 	"matriarch/internal/peer"
-	"matriarch/internal/postgres"
+	"matriarch/internal/serverconfig"
 )
 
 // Member keeps the cluster's record of this node up to date, and notices when the node no longer belongs to the
@@ -87,7 +87,7 @@ func (m *Member) describeSelf(ctx context.Context) fsm.Node {
 	if self.Arbiter() {
 		return self
 	}
-	self.Proxy = postgres.DescribeProxy(ctx, m.Config)
+	self.Proxy = serverconfig.DescribeProxy(ctx, m.Config)
 	if secret, err := m.Dir.Secret(identity.Superuser); err != nil {
 		m.Log.Warn("this node's settings cannot be compared with those of other nodes", "error", err)
 	} else {

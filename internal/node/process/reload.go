@@ -8,7 +8,7 @@ import (
 	"matriarch/internal/account"
 	"matriarch/internal/config"
 	"matriarch/internal/identity"
-	"matriarch/internal/postgres"
+	"matriarch/pgmanager/pgconf"
 )
 
 // restartOnlyKeys are the keys with which PostgreSQL and its sentinel were started. Both keep running during a reload.
@@ -37,7 +37,7 @@ func CheckReloadable(now config.Config, file string) error {
 		return err
 	}
 	errs := PendingRestart(now.Complete(), next.Complete())
-	return errors.Join(append(errs, postgres.CheckHBA(next), identity.CheckFolders(next))...)
+	return errors.Join(append(errs, pgconf.ValidateHBALines("postgresql.hba", next.PostgreSQL.HBA), identity.CheckFolders(next))...)
 }
 
 // PendingRestart lists the configuration changes that take effect only after a restart of the whole node.

@@ -1,10 +1,8 @@
-package postgres
+package pgconf
 
 import (
 	"strings"
 	"testing"
-
-	"matriarch/internal/config"
 )
 
 // Lines that shut the host's own clients out are valid, and are told of.
@@ -24,9 +22,7 @@ func TestNotes(t *testing.T) {
 		"by address and mask": {[]string{"host all all 127.0.0.1 255.255.255.255 scram-sha-256"}, 0},
 		"a file":              {[]string{`include "/etc/postgresql/hba.conf"`}, 0},
 	} {
-		cfg := config.Default()
-		cfg.PostgreSQL.HBA = tt.hba
-		if got := Notes(cfg); len(got) != tt.want {
+		if got := WarnIfLocalClientsExcluded(tt.hba); len(got) != tt.want {
 			t.Errorf("%s: %q", name, got)
 		}
 	}
@@ -44,7 +40,7 @@ func TestWeak(t *testing.T) {
 		"local all postgres peer":                               "", "host all all 127.0.0.1/32 scram-sha-256": "", "host all all all reject": "",
 		"default": "", "include more.conf": "", "host all": "",
 	} {
-		got := strings.Join(Weak([]string{line}), "")
+		got := strings.Join(WarnOfWeakHBALines([]string{line}), "")
 		if want == "" && got != "" || !strings.HasSuffix(got, want) {
 			t.Errorf("%s: %q, want %q", line, got, want)
 		}
@@ -57,9 +53,7 @@ func TestCheckHBA(t *testing.T) {
 		"host all all 10.0.0.0 255.0.0.0 md5": "", `host "my app" all all trust`: "", "host app, web all all trust": "", "include_dir hba.d": "",
 		"host all all 10.0.0.0/33 scram-sha-256": "not a network", "host all all 10.0.0.0/8 scramsha": "scramsha is not a method", "hots all all all trust": "begins with", "host all all trust": "lacks a column",
 	} {
-		var cfg config.Config
-		cfg.PostgreSQL.HBA = []string{line}
-		if err := CheckHBA(cfg); want == "" && err != nil || want != "" && (err == nil || !strings.Contains(err.Error(), want)) {
+		if err := ValidateHBALines("postgresql.hba", []string{line}); want == "" && err != nil || want != "" && (err == nil || !strings.Contains(err.Error(), want)) {
 			t.Errorf("%s: %v, want %q", line, err, want)
 		}
 	}

@@ -1,4 +1,4 @@
-package postgres
+package serverconfig
 
 import (
 	"context"
@@ -11,9 +11,9 @@ import (
 	"matriarch/pgmanager/host"
 )
 
-// AsStarted is a configuration with the data directory, the port and the socket of the PostgreSQL that runs on under its sentinel: it would not be
+// WithRunningLocation is a configuration with the data directory, the port and the socket of the PostgreSQL that runs on under its sentinel: it would not be
 // found by others.
-func AsStarted(ctx context.Context, cfg config.Config) config.Config {
+func WithRunningLocation(ctx context.Context, cfg config.Config) config.Config {
 	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
 	defer cancel()
 	st, err := fence.Peek(ctx, cfg.Sentinel.Socket)

@@ -1,4 +1,4 @@
-package postgres
+package serverconfig
 
 import (
 	"context"

@@ -1,4 +1,4 @@
-package postgres
+package hooks
 
 import (
 	"context"
@@ -38,7 +38,7 @@ func (r *ran) RunHook(_ context.Context, name string, argv, env []string) error 
 
 func epochOf(n uint64) fsm.Epoch { return fsm.Epoch{Inc: 1, N: n} }
 
-func rosterOf(grants []fsm.Grant, ended bool) agent.Topology {
+func topologyWithGrants(grants []fsm.Grant, ended bool) agent.Topology {
 	r := agent.Topology{Self: "b", Group: fsm.Group{ID: 3, Epoch: grants[len(grants)-1].Epoch, Grants: grants}}
 	if ended {
 		r.Group.Ended = &fsm.End{}
@@ -76,7 +76,7 @@ func TestPrePromote(t *testing.T) {
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			r := &ran{env: map[string][]string{}, fails: c.fails}
-			err := NewHooks(t.Context(), c.cfg, "", r, slog.New(slog.DiscardHandler)).PrePromote(t.Context(), rosterOf(c.grants, c.ended), epochOf(9))
+			err := New(t.Context(), c.cfg, "", r, slog.New(slog.DiscardHandler)).PrePromote(t.Context(), topologyWithGrants(c.grants, c.ended), epochOf(9))
 			if (err != nil) != c.failed {
 				t.Errorf("error %v", err)
 			}
@@ -97,8 +97,8 @@ func TestPrePromote(t *testing.T) {
 func TestTell(t *testing.T) {
 	r := &ran{env: map[string][]string{}, told: make(chan string)}
 	cb := config.Callbacks{OnStop: []string{"/s", "x"}, OnRoleChange: []string{"/c"}}
-	h := NewHooks(t.Context(), config.Hooks{OnRoleChange: []string{"/r"}, Patroni: cb, Timeout: time.Second}, "0abc", r, slog.New(slog.DiscardHandler))
-	roster := rosterOf([]fsm.Grant{{Epoch: epochOf(9), Holder: "b"}}, false)
+	h := New(t.Context(), config.Hooks{OnRoleChange: []string{"/r"}, Patroni: cb, Timeout: time.Second}, "0abc", r, slog.New(slog.DiscardHandler))
+	roster := topologyWithGrants([]fsm.Grant{{Epoch: epochOf(9), Holder: "b"}}, false)
 	h.Notify(roster, agent.OnStop, "primary", epochOf(9))
 	h.Notify(roster, agent.OnStart, "standby", epochOf(9)) // no hook
 	h.Notify(roster, agent.OnRoleChange, "standby", epochOf(9))
@@ -120,10 +120,10 @@ func TestTell(t *testing.T) {
 		select {
 		case <-r.told:
 			continue
-		case <-h.idle:
+		case <-h.drained:
 		}
-		if told < mostWaiting {
-			t.Errorf("%d of %d were run", told, mostWaiting)
+		if told < maxQueued {
+			t.Errorf("%d of %d were run", told, maxQueued)
 		}
 		return
 	}
@@ -132,8 +132,8 @@ func TestTell(t *testing.T) {
 // TestBeforeStop: a hook that fails keeps nothing from being stopped.
 func TestBeforeStop(t *testing.T) {
 	r := &ran{env: map[string][]string{}, fails: "before_stop"}
-	h := NewHooks(t.Context(), config.Hooks{BeforeStop: []string{"/b"}, Timeout: time.Second}, "", r, slog.New(slog.DiscardHandler))
-	h.BeforeStop(t.Context(), rosterOf([]fsm.Grant{{Epoch: epochOf(9), Holder: "b"}}, false), "primary")
+	h := New(t.Context(), config.Hooks{BeforeStop: []string{"/b"}, Timeout: time.Second}, "", r, slog.New(slog.DiscardHandler))
+	h.BeforeStop(t.Context(), topologyWithGrants([]fsm.Grant{{Epoch: epochOf(9), Holder: "b"}}, false), "primary")
 	if e := r.env["before_stop"]; !slices.Contains(e, "MATRIARCH_ROLE=primary") || !slices.Contains(e, "MATRIARCH_NODE=host-b") {
 		t.Errorf("environment %v", e)
 	}

@@ -1,4 +1,4 @@
-package postgres
+package serverconfig
 
 import (
 	"fmt"
@@ -14,8 +14,8 @@ import (
 	"matriarch/pgmanager/settings"
 )
 
-// ConfigOf is what a host's configuration and secrets make of its PostgreSQL.
-func ConfigOf(cfg config.Config, dir identity.Dir) (pghost.Config, error) {
+// Load is what a host's configuration and secrets make of its PostgreSQL.
+func Load(cfg config.Config, dir identity.Dir) (pghost.Config, error) {
 	super, err := dir.Secret(identity.Superuser)
 	if err != nil {
 		return pghost.Config{}, err
@@ -24,11 +24,11 @@ func ConfigOf(cfg config.Config, dir identity.Dir) (pghost.Config, error) {
 	if err != nil {
 		return pghost.Config{}, err
 	}
-	return ConfigWith(cfg, super, repl)
+	return WithPasswords(cfg, super, repl)
 }
 
-// ConfigWith is ConfigOf for a host that has not stored the passwords.
-func ConfigWith(cfg config.Config, super, repl string) (pghost.Config, error) {
+// WithPasswords is Load for a host that has not stored the passwords.
+func WithPasswords(cfg config.Config, super, repl string) (pghost.Config, error) {
 	p := cfg.PostgreSQL
 	host, _, err := net.SplitHostPort(p.Advertise)
 	if err != nil {
@@ -46,7 +46,7 @@ func ConfigWith(cfg config.Config, super, repl string) (pghost.Config, error) {
 		BinDir: p.BinDir, DataDir: p.DataDir, RunDir: runDir(cfg), SocketDir: p.SocketDir, Address: host, Port: num,
 		ListenAddresses: listenAddresses(listen), User: p.User, Superuser: p.Superuser, ReplicationUser: p.ReplicationUser, SuperuserPassword: super,
 		ReplicationPassword: repl, Name: cfg.Node.Name, Parameters: p.Parameters, HBA: p.HBA, Citus: cfg.Citus.Enabled, ServerLogFile: p.LogFile,
-		SetAsideLimit: p.SetAsideLimit, TLS: !ownSSL(p.Parameters), ForeignCA: cfg.Certificates.CAFile != "",
+		SetAsideLimit: p.SetAsideLimit, TLS: !hasManualSSL(p.Parameters), ForeignCA: cfg.Certificates.CAFile != "",
 		WALDir: p.WALDir, TablespaceMap: p.TablespaceMap,
 	}, nil
 }
@@ -61,8 +61,8 @@ func listenAddresses(host string) string {
 	return host
 }
 
-// ownSSL reports whether the operator set PostgreSQL's ssl settings by hand, which then stay as they are.
-func ownSSL(parameters map[string]string) bool {
+// hasManualSSL reports whether the operator set PostgreSQL's ssl settings by hand, which then stay as they are.
+func hasManualSSL(parameters map[string]string) bool {
 	for name := range parameters {
 		switch strings.ToLower(name) {
 		case "ssl", "ssl_cert_file", "ssl_key_file", "ssl_ca_file", "ssl_crl_file":
@@ -72,25 +72,25 @@ func ownSSL(parameters map[string]string) bool {
 	return false
 }
 
-// GivenBy is what operators have set for a node's server.
-func GivenBy(p fsm.Parameters) settings.ClusterParameters {
+// ClusterParameters is what operators have set for a node's server.
+func ClusterParameters(p fsm.Parameters) settings.ClusterParameters {
 	return settings.ClusterParameters{Parameters: p.Values, HBA: p.HBA, Ident: p.Ident, Tried: p.Tried, Revision: p.Revision}
 }
 
-// OwnParameters are those of a node's file that other nodes could have as well: they name no files of its host.
-func OwnParameters(p config.PostgreSQL) fsm.Parameters {
+// PortableParameters are those of a node's file that other nodes could have as well: they name no files of its host.
+func PortableParameters(p config.PostgreSQL) fsm.Parameters {
 	own := fsm.Parameters{Values: map[string]string{}, HBA: p.HBA}
 	for name, v := range p.Parameters {
 		name = strings.ToLower(strings.TrimSpace(name))
-		if name != "ident_file" && !ownSSL(map[string]string{name: v}) {
+		if name != "ident_file" && !hasManualSSL(map[string]string{name: v}) {
 			own.Values[name] = v
 		}
 	}
 	return own
 }
 
-// Programs finds PostgreSQL's programs for the doctor; binDir may be empty.
-func Programs(binDir string) (string, error) {
+// FindBinDir finds PostgreSQL's programs for the doctor; binDir may be empty.
+func FindBinDir(binDir string) (string, error) {
 	t, err := pghost.FindTools(binDir)
 	return t.Dir, err
 }

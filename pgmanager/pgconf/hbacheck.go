@@ -1,4 +1,4 @@
-package postgres
+package pgconf
 
 import (
 	"errors"
@@ -9,25 +9,22 @@ import (
 	"strings"
 
 	"matriarch/fsm"
-	"matriarch/internal/config"
-	"matriarch/pgmanager/pgconf"
 )
 
-// Notes says what is valid in a configuration, and perhaps not meant.
-func Notes(cfg config.Config) []string {
-	lines := cfg.PostgreSQL.HBA
-	if len(lines) == 0 || slices.ContainsFunc(lines, fromHere) {
+// WarnIfLocalClientsExcluded says what is valid in a configuration, and perhaps not meant.
+func WarnIfLocalClientsExcluded(lines []string) []string {
+	if len(lines) == 0 || slices.ContainsFunc(lines, mayAdmitLocalClients) {
 		return nil
 	}
 	return []string{"postgresql.hba takes the place of the default lines, and none of its own lets clients of this host in: " +
-		"add the line " + pgconf.DefaultLine + ", which stands for the default ones"}
+		"add the line " + DefaultLine + ", which stands for the default ones"}
 }
 
-// fromHere reports whether a line of pg_hba.conf may let clients of the host itself in.
-func fromHere(line string) bool {
+// mayAdmitLocalClients reports whether a line of pg_hba.conf may let clients of the host itself in.
+func mayAdmitLocalClients(line string) bool {
 	f := strings.Fields(line)
 	switch {
-	case strings.EqualFold(strings.TrimSpace(line), pgconf.DefaultLine), len(f) > 0 && (f[0] == "local" || strings.HasPrefix(f[0], "include")):
+	case strings.EqualFold(strings.TrimSpace(line), DefaultLine), len(f) > 0 && (f[0] == "local" || strings.HasPrefix(f[0], "include")):
 		return true
 	case len(f) < 4:
 		return false
@@ -43,14 +40,14 @@ func fromHere(line string) bool {
 	return p.Contains(netip.AddrFrom4([4]byte{127, 0, 0, 1})) || p.Contains(netip.IPv6Loopback())
 }
 
-// Weak says which lines of pg_hba.conf open more than a new cluster's default lines do, and what.
-func Weak(lines []string) []string {
+// WarnOfWeakHBALines says which lines of pg_hba.conf open more than a new cluster's default lines do, and what.
+func WarnOfWeakHBALines(lines []string) []string {
 	var out []string
 	for _, line := range lines {
 		text, _, _ := strings.Cut(line, "#")
 		f := strings.Fields(text)
-		if at := methodAt(f); at < len(f) && slices.Contains(pgconf.HBATypes, f[0]) {
-			if found := weaknesses(f, f[at], strings.Contains(text, "clientcert=")); len(found) > 0 {
+		if at := hbaMethodColumn(f); at < len(f) && slices.Contains(HBATypes, f[0]) {
+			if found := listHBAWeaknesses(f, f[at], strings.Contains(text, "clientcert=")); len(found) > 0 {
 				out = append(out, fmt.Sprintf("pg_hba.conf: %q %s", strings.Join(f[:at+1], " "), strings.Join(found, ", ")))
 			}
 		}
@@ -58,7 +55,7 @@ func Weak(lines []string) []string {
 	return out
 }
 
-func weaknesses(f []string, method string, certificate bool) (found []string) {
+func listHBAWeaknesses(f []string, method string, certificate bool) (found []string) {
 	remote := f[0] != "local" && !slices.Contains([]string{"localhost", "samehost", "127.0.0.1/32", "127.0.0.0/8", "127.0.0.1", "::1/128", "::1"}, f[3])
 	for _, w := range []struct {
 		so   bool
@@ -76,8 +73,8 @@ func weaknesses(f []string, method string, certificate bool) (found []string) {
 	return found
 }
 
-// methodAt is the column of a line's method.
-func methodAt(f []string) int {
+// hbaMethodColumn is the column of a line's method.
+func hbaMethodColumn(f []string) int {
 	switch {
 	case len(f) == 0 || f[0] == "local":
 		return 3
@@ -91,21 +88,18 @@ func methodAt(f []string) int {
 
 // CheckHBA finds lines of postgresql.hba that PostgreSQL would refuse. A running server rejects the clients of these.
 // Lines with quotes, lists with spaces and includes are left to PostgreSQL.
-func CheckHBA(cfg config.Config) error { return CheckLines("postgresql.hba", cfg.PostgreSQL.HBA) }
-
-// CheckLines does so with lines that stand somewhere else.
-func CheckLines(where string, lines []string) error {
+func ValidateHBALines(where string, lines []string) error {
 	var errs []error
 	for i, line := range lines {
-		if why := hbaMistake(line); why != "" {
+		if why := findHBALineError(line); why != "" {
 			errs = append(errs, fmt.Errorf("%s[%d]: %q: %s", where, i, fsm.ParseAuthLine(line).WithoutOptions(), why))
 		}
 	}
 	return errors.Join(errs...)
 }
 
-// CheckMaps finds lines of pg_ident.conf that PostgreSQL would refuse, which then goes by none of its maps.
-func CheckMaps(where string, lines []string) error {
+// ValidateIdentLines finds lines of pg_ident.conf that PostgreSQL would refuse, which then goes by none of its maps.
+func ValidateIdentLines(where string, lines []string) error {
 	var errs []error
 	for i, line := range lines {
 		text, _, _ := strings.Cut(line, "#")
@@ -123,19 +117,19 @@ func CheckMaps(where string, lines []string) error {
 	return errors.Join(errs...)
 }
 
-func hbaMistake(line string) string {
+func findHBALineError(line string) string {
 	if err := fsm.CheckOneAuthLine(line); err != nil {
 		return err.Error()
 	}
 	line, _, _ = strings.Cut(line, "#")
 	f := strings.Fields(line)
-	if len(f) == 0 || strings.ContainsAny(line, `"@`) || strings.Contains(line, ", ") || strings.HasPrefix(f[0], "include") || strings.EqualFold(strings.TrimSpace(line), pgconf.DefaultLine) {
+	if len(f) == 0 || strings.ContainsAny(line, `"@`) || strings.Contains(line, ", ") || strings.HasPrefix(f[0], "include") || strings.EqualFold(strings.TrimSpace(line), DefaultLine) {
 		return ""
 	}
-	method := methodAt(f)
+	method := hbaMethodColumn(f)
 	switch {
-	case !slices.Contains(pgconf.HBATypes, f[0]):
-		return "a line begins with one of " + strings.Join(pgconf.HBATypes, ", ")
+	case !slices.Contains(HBATypes, f[0]):
+		return "a line begins with one of " + strings.Join(HBATypes, ", ")
 	case len(f) <= method:
 		return "it lacks a column: type, database, user, for hosts an address, method"
 	}
