@@ -88,13 +88,13 @@ var Support = rpc.Declare(rpc.Call[rpc.None, map[string]string]{
 
 // RestartStandby begins a restart of a node's PostgreSQL, which must be a standby.
 var RestartStandby = rpc.Declare(rpc.Call[rpc.None, rpc.None]{
-	Name: "restart_standby", Timeout: shortTimeout, ErrorFormat: "restart %s: %w",
+	Name: "restart_standby", Timeout: shortTimeout, ErrorFormat: "%s: %w",
 	Purpose: "restart a standby", Allowed: rpc.OperatorLevel, Audit: "restart", AuditNamesNode: true,
 })
 
 // Reinit has a standby begin to replace its data directory with a new clone.
 var Reinit = rpc.Declare(rpc.Call[ReinitRequest, rpc.None]{
-	Name: "reinit", Timeout: longTimeout, ErrorFormat: "reinit %s: %w",
+	Name: "reinit", Timeout: longTimeout, ErrorFormat: "%s: %w",
 	Purpose: "clone a standby again", Allowed: rpc.OperatorLevel, Audit: "reinit", AuditNamesNode: true,
 })
 

@@ -266,7 +266,3 @@ func CheckMaySubmit(ctx context.Context, s rpc.Sender, cmd fsm.Command) error {
 	}
 	return err
 }
-
-// MaxConflictRetries limits how often a configuration change is repeated after fsm.Result.Conflict. Each conflict means
-// that another change succeeded, so this many concurrent changes all complete.
-const MaxConflictRetries = 50

@@ -22,6 +22,7 @@ import (
 	"matriarch/internal/view"
 	"matriarch/internal/view/viewtest"
 	"matriarch/pgmanager/settings"
+	"matriarch/pgmanager/unlogged"
 	"matriarch/rpc"
 	"matriarch/transport"
 	"matriarch/transport/pki"
@@ -38,7 +39,7 @@ type writer struct {
 	wins     fsm.NodeID // in place of the candidate
 	fails    string     // why operations are given up
 	hangs    bool       // they never end
-	unlogged []admin.UnloggedTable
+	unlogged []unlogged.Table
 
 	others        map[fsm.NodeID]view.Status // replaces the healthy status of other nodes
 	repositoryErr error
@@ -109,7 +110,7 @@ func (w *writer) Send(ctx context.Context, to fsm.Node, m *rpc.Method, req, resp
 	case admin.CheckRepository.Name:
 		err = w.repositoryErr
 	case admin.UnloggedTables.Name:
-		*resp.(*[]admin.UnloggedTable) = w.unlogged
+		*resp.(*[]unlogged.Table) = w.unlogged
 	case admin.ValidateParameters.Name:
 		validate := judge
 		if w.validate != nil {

@@ -17,6 +17,7 @@ import (
 	"matriarch/internal/view"
 	"matriarch/internal/view/viewtest"
 	"matriarch/pgmanager/settings"
+	"matriarch/pgmanager/unlogged"
 	"matriarch/rpc"
 )
 
@@ -47,7 +48,7 @@ func waiting(st *view.Status) { st.Self.Report.Pending = true }
 func TestPatronisRequests(t *testing.T) {
 	hangs := func(w *writer) { w.hangs = true }
 	standby := on(viewtest.Coord2, nil)
-	unlogged := func(w *writer) { w.unlogged = []admin.UnloggedTable{{Database: "app", Name: "public.cache"}} }
+	unlogged := func(w *writer) { w.unlogged = []unlogged.Table{{Database: "app", Name: "public.cache"}} }
 	const emptied = "\nWarning: These unlogged tables will lose the rows that group 0 holds: " +
 		"public.cache (database app). To keep a table's rows, first run ALTER TABLE ... SET LOGGED."
 	for _, tc := range []struct {

@@ -20,9 +20,10 @@ import (
 
 // BackupOptions describes backups or restore tests, which run in all given groups at once.
 type BackupOptions struct {
-	Groups []fsm.Group
-	Full   bool // Makes full backups even if none is due.
-	OnDone func(g fsm.GroupID, title string, took time.Duration)
+	Settings fsm.Backups
+	Groups   []fsm.Group
+	Full     bool // Makes full backups even if none is due.
+	OnDone   func(g fsm.GroupID, title string, took time.Duration)
 }
 
 // job is a backup or a restore test.
@@ -41,9 +42,9 @@ type jobKind struct {
 }
 
 // CreateBackups has the primary of each group make a backup, and waits for all of them.
-func (r *Runner) CreateBackups(ctx context.Context, s *fsm.State, o BackupOptions) error {
+func (r *Runner) CreateBackups(ctx context.Context, o BackupOptions) error {
 	begin := func(g fsm.Group, id string) fsm.Command {
-		full := o.Full || decide.NeedsFull(s.Cluster.Settings.Backups, g, r.Now())
+		full := o.Full || decide.NeedsFull(o.Settings, g, r.Now())
 		return fsm.BackupBegin{Group: g.ID, ID: id, Full: full, By: r.By}
 	}
 	return r.runJobs(ctx, o, jobKind{"backup", begin, func(b fsm.GroupBackups) (running, last job) {

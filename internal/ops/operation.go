@@ -61,7 +61,16 @@ type AbortedError struct {
 	Operation fsm.Operation
 }
 
-func (e *AbortedError) Error() string { return "given up: " + view.EndingText(e.Operation.Ending) }
+func (e *AbortedError) Error() string {
+	op, reason := e.Operation, view.EndingText(e.Operation.Ending)
+	if op.Kind == fsm.Failover {
+		return "failover was given up: " + reason
+	}
+	if op.Forward() {
+		reason += ". The primary had been told to stop, so clients may have had errors: see 'matriarch status'"
+	}
+	return fmt.Sprintf("%s of group %d was given up: %s", op.Kind, e.Group, reason)
+}
 
 // AwaitOperation waits for the end of op, which was submitted when its group was in the state before. It ignores a
 // status without a state, and stops at an error of read. onStep may be nil.

@@ -242,3 +242,8 @@ func (r *Runner) BeginTrial(ctx context.Context, st view.Status, n fsm.Node, o T
 	}
 	return fmt.Errorf("%w\nthe trial has ended", restartErr)
 }
+
+// EndTrial ends a node's trial before its time.
+func (r *Runner) EndTrial(ctx context.Context, st view.Status, n fsm.Node, o ParameterOptions) error {
+	return r.putParameters(ctx, st, replaceWith(fsm.OnTrial(n.ID), fsm.Parameters{}), o)
+}

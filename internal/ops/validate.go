@@ -47,13 +47,6 @@ func (p *ParameterReport) NeedsRestart() bool {
 	})
 }
 
-// UnvalidatedError reports that live servers could not validate new parameters. Nothing was changed.
-type UnvalidatedError struct{ NodeErrors }
-
-func (e *UnvalidatedError) Error() string {
-	return "nothing was changed, as not every server could validate it: " + e.NodeErrors.Error()
-}
-
 // validateParameters checks a change locally and on every server of its scope, and asks for confirmation if it may lock
 // clients out or admit them without a credential.
 //
@@ -111,7 +104,8 @@ func (r *Runner) validateParameters(
 	case err != nil:
 		return nil, &InvalidError{err}
 	case unvalidated != nil && !o.Force:
-		return nil, &UnvalidatedError{unvalidated}
+		return nil, fmt.Errorf("nothing was changed, as not every server could validate it; "+
+			"--force goes on without them: %w", unvalidated)
 	case o.DryRun || o.skipQuestions:
 		return report, nil
 	case hasDefaultRules(old.HBA) && !hasDefaultRules(next.HBA):

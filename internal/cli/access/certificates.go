@@ -1,12 +1,10 @@
 package access
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"fmt"
 	"io"
-	"slices"
 	"strings"
 
 	"github.com/urfave/cli/v2"
@@ -16,8 +14,7 @@ import (
 	"matriarch/internal/certificates"
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/cli/render"
-	"matriarch/rpc"
-	"matriarch/transport"
+	"matriarch/internal/ops"
 )
 
 func certificatesVerb(f *cmdutil.Factory) *cli.Command {
@@ -42,90 +39,6 @@ func certificatesVerb(f *cmdutil.Factory) *cli.Command {
 	}
 }
 
-func caVerb(f *cmdutil.Factory) *cli.Command {
-	return &cli.Command{
-		Name: "ca", Usage: "replace the cluster's CA", Category: "Change",
-		Description: "Every database node has the CA's key. After a theft, follow " +
-			"docs/security.md#when-a-secret-leaks.\nExample:\n   matriarch ca rotate --keep-users",
-		Subcommands: []*cli.Command{{
-			Name: "rotate", Usage: "replace the CA while everything runs, and revoke users and tokens",
-			Description: "Lists everything that grants access or runs code, revokes all tokens, and removes all " +
-				"users except the caller.\nThen all nodes trust a new CA too, use its certificates, and stop " +
-				"trusting the old CA.\nAfter an interruption, run it again on any database node: it finishes " +
-				"that rotation, and then makes another.\n" +
-				"Example:\n   matriarch ca rotate --dry-run\n   matriarch ca rotate --keep-users",
-			Flags: []cli.Flag{
-				&cli.BoolFlag{Name: "dry-run", Usage: "only list what grants access or runs code"},
-				&cli.BoolFlag{Name: "keep-users", Usage: "remove no user, for a routine rotation"},
-				&cli.BoolFlag{Name: "force", Usage: "continue although a node is down; that node must join again"},
-				&cli.BoolFlag{Name: "abandon", Usage: "abandon an unfinished rotation, if no node uses certificates of the new CA yet; no other operator may be running it"},
-				cmdutil.YesFlag(),
-			},
-			Action: func(c *cli.Context) error { return caRotate(c, f) },
-		}},
-	}
-}
-
-func passwordVerb(f *cmdutil.Factory) *cli.Command {
-	return &cli.Command{
-		Name: "password", Usage: "change the generated passwords", Category: "Change",
-		Description: "Those of the superuser and of the replication user.\nExample:\n   matriarch password rotate",
-		Subcommands: []*cli.Command{{
-			Name: "rotate", Usage: "generate and apply new passwords without downtime",
-			Description: "Needs all database nodes, and postgresql_tls both or on: links that log in with the " +
-				"password would fail in between.\nAfter an interruption, run it again: it finishes that rotation, " +
-				"and then makes another.\n" +
-				"Example:\n   matriarch password rotate",
-			Flags:  []cli.Flag{cmdutil.YesFlag()},
-			Action: func(c *cli.Context) error { return passwordRotate(c.Context, f) },
-		}},
-	}
-}
-
-// away names nodes that did not answer.
-type away []error
-
-func (a away) Error() string {
-	words := make([]string, 0, len(a))
-	for _, err := range a {
-		words = append(words, err.Error())
-	}
-	return strings.Join(words, "; ")
-}
-
-// refused reports whether one of the nodes answered with a refusal.
-func (a away) refused() bool {
-	return slices.ContainsFunc(a, func(err error) bool {
-		_, isRefusal := errors.AsType[*transport.Error](err)
-		return isRefusal
-	})
-}
-
-// readNewestState returns the replicated state with every committed entry, from a database node's own copy. It requires
-// the admin role and a Raft leader. The leader's status is no substitute, because an arbiter may be the leader.
-func readNewestState(ctx context.Context, cl cmdutil.Client) (*fsm.State, error) {
-	snapshot, err := admin.Snapshot.Send(ctx, cl, rpc.Nearest, rpc.None{})
-	if err != nil {
-		return nil, err
-	}
-	return fsm.ReadSnapshot(bytes.NewReader(snapshot))
-}
-
-// askDatabaseNodes sends a request to every node of s except the arbiters. The second result is nil if all answered.
-func askDatabaseNodes(
-	ctx context.Context, cl cmdutil.Client, s *fsm.State, r admin.KeysRequest,
-) (answers map[fsm.NodeID]admin.KeysAnswer, failed away) {
-	answers = map[fsm.NodeID]admin.KeysAnswer{}
-	for _, n := range s.Servers() {
-		if a, err := admin.Keys.Send(ctx, cl, n, r); err != nil {
-			failed = append(failed, err)
-		} else {
-			answers[n.ID] = a
-		}
-	}
-	return answers, failed
-}
-
 var certificateHeader = []string{"Node", "Certificate", "CA", "Valid until", "Renewed at", "Names"}
 
 func showCertificates(ctx context.Context, f *cmdutil.Factory, r admin.CertificatesRequest) error {
@@ -134,7 +47,7 @@ func showCertificates(ctx context.Context, f *cmdutil.Factory, r admin.Certifica
 		return err
 	}
 	s, reports := st.State, map[fsm.NodeID]certificates.Report{}
-	var gone away
+	var gone ops.NodeErrors
 	for _, n := range append(s.Servers(), s.Members(fsm.NoGroup)...) {
 		if report, err := admin.Certificates.Send(ctx, cl, n, r); err != nil {
 			gone = append(gone, err)
@@ -151,7 +64,7 @@ func showCertificates(ctx context.Context, f *cmdutil.Factory, r admin.Certifica
 		}
 		out = append(out, report)
 		for _, x := range report.Certs {
-			rows = append(rows, []string{s.Name(id), x.Use, short(x.Issuer), render.Time(x.NotAfter), render.Time(x.Due), strings.Join(x.Hosts, " ")})
+			rows = append(rows, []string{s.Name(id), x.Use, ops.ShortFingerprint(x.Issuer), render.Time(x.NotAfter), render.Time(x.Due), strings.Join(x.Hosts, " ")})
 		}
 	}
 	if err := f.Print(out, func(w io.Writer) {
@@ -174,12 +87,4 @@ func refusedFiles(f *cmdutil.Factory, s *fsm.State, reports map[fsm.NodeID]certi
 		}
 	}
 	return errors.Join(errs...)
-}
-
-// short is enough of a fingerprint to tell CAs apart.
-func short(fingerprint string) string {
-	if fingerprint == "" {
-		return "unknown"
-	}
-	return fmt.Sprintf("%.12s", strings.TrimPrefix(fingerprint, "sha256:"))
 }

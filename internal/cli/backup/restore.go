@@ -1,29 +1,23 @@
 package backup
 
 import (
-	"context"
-	"errors"
 	"fmt"
-	"io"
 	"strings"
 	"time"
 	"unicode"
 
-	"github.com/google/uuid"
 	"github.com/urfave/cli/v2"
 
 	"matriarch/fsm"
-	"matriarch/internal/admin"
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/cli/render"
-	"matriarch/internal/progress"
-	"matriarch/internal/tty"
+	"matriarch/internal/ops"
 	"matriarch/internal/view"
 )
 
 func restoreVerb(f *cmdutil.Factory) *cli.Command {
 	return &cli.Command{
-		Name: "restore", Usage: "take the cluster, or a group, back to an earlier time", Category: "Change", Action: func(c *cli.Context) error { return restore(c, f) },
+		Name: "restore", Usage: "take the cluster, or a group, back to an earlier time", Category: "Change",
 		Description: "The backup is restored beside the data, while clients keep working. Once it is complete the servers stop, the copy takes the place of the data on one of them, and the\n" +
 			"others are cloned from it. What was there before is set aside on each host, with all that was written since.\n" +
 			"Example:\n   matriarch restore --to '2026-12-21 02:10' --dry-run\n   matriarch restore --to before-migration\n   matriarch restore --to latest",
@@ -31,90 +25,70 @@ func restoreVerb(f *cmdutil.Factory) *cli.Command {
 			cmdutil.GroupFlag("only this group; those of a Citus cluster go together"),
 			&cli.StringFlag{Name: "to", Usage: "`TARGET`: a time (2026-12-21 02:10:30 in this terminal's time zone, or 2026-12-21T02:10:30+01:00), the name of a restore point, or latest"},
 			&cli.BoolFlag{Name: "abort", Usage: "cancel a running restore and keep the current data"},
-			&cli.BoolFlag{Name: "dry-run", Usage: "only say what would happen"}, cmdutil.YesFlag(),
+			&cli.BoolFlag{Name: "dry-run", Usage: "only say what would happen"},
+			cmdutil.YesFlag(),
+		},
+		Action: func(c *cli.Context) error {
+			run := restore
+			if c.Bool("abort") {
+				if c.IsSet("to") || c.Bool("dry-run") {
+					return cmdutil.Usagef("--abort takes neither --to nor --dry-run")
+				}
+				run = abortRestore
+			}
+			return f.RunProcedure(c.Context, func(r *ops.Runner, st view.Status) error { return run(c, f, r, st) })
 		},
 	}
 }
 
-func restore(c *cli.Context, f *cmdutil.Factory) error {
-	if c.Bool("abort") && (c.IsSet("to") || c.Bool("dry-run")) {
-		return cmdutil.Usagef("--abort takes neither --to nor --dry-run")
+func restore(c *cli.Context, f *cmdutil.Factory, r *ops.Runner, st view.Status) (err error) {
+	o := ops.RestoreOptions{All: !c.IsSet("group") && st.State.Cluster.Settings.Citus}
+	if !o.All {
+		g, err := cmdutil.FindGroup(st, cmdutil.Group(c))
+		if err != nil {
+			return err
+		}
+		o.Group = g.ID
 	}
-	cl, st, err := f.Cluster(c.Context)
+	if to := c.String("to"); to != "" && unicode.IsLetter(rune(to[0])) {
+		o.Point = to
+	} else if o.Time, err = cmdutil.ParsePastTime(to, f.Now()); err != nil {
+		return err
+	}
+	plan, err := r.PlanRestore(c.Context, st, o)
 	if err != nil {
 		return err
 	}
-	if c.Bool("abort") {
-		return abortRestore(c, f, cl, st.State)
+	for _, part := range plan.Parts {
+		cmdutil.WarnOfUnloggedTables(c.Context, r, st, part.Group)
 	}
-	begin, err := restoring(c, st, f.Now())
-	if err != nil {
-		return err
-	}
-	if err := admin.CheckMaySubmit(c.Context, cl, begin); err != nil {
-		return fmt.Errorf("restore: %w", err)
-	}
-	plan, err := st.State.PlanRestore(begin, f.Now())
-	if err != nil {
-		return fmt.Errorf("restore: %w", err)
-	}
-	for _, part := range plan {
-		cmdutil.WarnOfUnloggedTables(c.Context, f, cl, st, part.Group)
-	}
-	text := restoreText(st.State, plan, f.Now())
+	text := restoreText(st.State, plan.Parts, f.Now())
 	if c.Bool("dry-run") {
 		return f.Done("%s\nNothing was changed.", text)
 	}
 	if err := f.Confirm("restore", text); err != nil {
 		return err
 	}
-	defer cmdutil.CatchInterrupt(c)()
-	if err := f.Submit(c.Context, cl, begin); err != nil {
+	ctx, stop := cmdutil.CancelOnInterrupt(c.Context)
+	defer stop()
+	to, err := plan.Run(ctx)
+	if err != nil {
 		return err
 	}
-	to, err := awaitRestore(c.Context, f, cl, plan)
-	if errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded) {
-		return errors.New("restore: not finished; it continues in the background: 'matriarch list' shows it, 'matriarch restore --abort' cancels it")
+	return f.Done("restored to %s; the former data is set aside on each host: 'matriarch status NODE' names the place",
+		render.Time(to))
+}
+
+func abortRestore(c *cli.Context, f *cmdutil.Factory, r *ops.Runner, st view.Status) error {
+	groups := st.State.GroupIDs()
+	if g := cmdutil.Group(c); g != nil {
+		groups = []fsm.GroupID{*g}
 	}
+	id, err := r.AbortRestore(c.Context, st.State, groups)
 	if err != nil {
-		return fmt.Errorf("restore: %w", err)
+		return err
 	}
-	return f.Done("restored to %s; the former data is set aside on each host: 'matriarch status NODE' names the place", render.Time(to))
-}
-
-// restoring reads the command line. The groups of a Citus cluster go back together.
-func restoring(c *cli.Context, st view.Status, now time.Time) (r fsm.RestoreBegin, err error) {
-	r = fsm.RestoreBegin{ID: uuid.NewString(), By: cmdutil.Operator(), All: !c.IsSet("group") && st.State.Cluster.Settings.Citus}
-	f := view.NewCluster(st)
-	if !r.All {
-		if err := cmdutil.DefaultGroup(c, st); err != nil {
-			return r, err
-		}
-		r.Group = fsm.GroupID(c.Int("group"))
-		if _, ok := st.State.Groups[r.Group]; !ok {
-			return r, fmt.Errorf("restore: there is no group %d: %s", r.Group, render.GroupNames(f))
-		}
-	}
-	for _, m := range f.Members {
-		if m.Silent {
-			r.Silent = append(r.Silent, m.ID)
-		}
-	}
-	if to := c.String("to"); to != "" && unicode.IsLetter(rune(to[0])) {
-		r.Name = to
-	} else {
-		r.To, err = cmdutil.ParsePastTime(to, now)
-	}
-	return r, err
-}
-
-func abortRestore(c *cli.Context, f *cmdutil.Factory, cl cmdutil.Client, s *fsm.State) error {
-	for _, id := range s.GroupIDs() {
-		if r := s.Groups[id].Restore; r != nil && (!c.IsSet("group") || int(id) == c.Int("group")) {
-			return f.Apply(c.Context, cl, fsm.RestoreMove{Group: id, ID: r.ID, Failed: "given up by " + cmdutil.Operator()}, "%s", view.EndingText(fsm.Ending{Cause: s.AfterAbort(r.ID)}))
-		}
-	}
-	return errors.New("restore: none is under way")
+	return f.Done("%s", view.EndingText(fsm.Ending{Cause: st.State.AfterAbort(id)}))
 }
 
 // restoreText says what will happen, with times in the zone of now.
@@ -146,89 +120,4 @@ func restoreText(s *fsm.State, plan []fsm.RestorePart, now time.Time) string {
 		}
 	}
 	return strings.Join(append(lines, "Matriarch first makes a copy beside the data, while clients keep working.", "Then clients are cut off until the copy has replaced the data, usually for a few seconds."), "\n")
-}
-
-// awaitRestore returns once all groups take writes again, and tells the time that they went back to.
-func awaitRestore(ctx context.Context, f *cmdutil.Factory, cl cmdutil.Client, plan []fsm.RestorePart) (to time.Time, err error) {
-	live := tty.NewLive(f.Err)
-	defer live.Show()
-	err = admin.Poll(ctx, time.Second, func() (bool, error) {
-		st, err := cl.Cluster(ctx)
-		if err != nil {
-			return false, nil //nolint:nilerr // the next node may answer
-		}
-		var tasks []progress.Task
-		open := 0
-		for _, part := range plan {
-			g, text := st.State.Groups[part.Group], ""
-			switch last := g.LastRestore; {
-			case last != nil && last.ID == part.ID && !last.Succeeded():
-				return false, errors.New(last.Detail)
-			case last != nil && last.ID == part.ID && g.Opened():
-				open, to = open+1, last.To
-			case last != nil && last.ID == part.ID:
-				text = "the restored data is in place; waiting for a primary"
-			case g.Restore == nil || g.Restore.ID != part.ID:
-				return false, errors.New("it is no longer running: 'matriarch history --all' may show why")
-			case g.Restore.Ready:
-				text = "the copy is complete"
-			default:
-				maker, err := cl.StatusOf(ctx, st.State.Nodes[g.Restore.Node])
-				if tasks = append(tasks, backupTask(g.ID, maker)); err != nil {
-					text = st.State.Name(g.Restore.Node) + ", which makes the copy, does not answer"
-				}
-			}
-			if text != "" {
-				tasks = append(tasks, render.Step(fmt.Sprintf("group %d", g.ID), text))
-			}
-		}
-		live.Show(tasks...)
-		return open == len(plan), nil
-	})
-	return to, err
-}
-
-func backupPoint(c *cli.Context, f *cmdutil.Factory) error {
-	args := c.Args().Slice()
-	cl, st, err := f.Cluster(c.Context)
-	if err != nil {
-		return err
-	}
-	if err := st.State.MayNamePoint(args[0]); err != nil {
-		return fmt.Errorf("backup point: %w", err)
-	}
-	point, err := cmdutil.CallLeader(c.Context, f, cl, func(leader fsm.Node) (fsm.Point, error) {
-		return admin.CreateRestorePoint.Send(c.Context, cl, leader, args[0])
-	})
-	if err != nil {
-		return fmt.Errorf("backup %w; no restore point was recorded", err)
-	}
-	return f.Done("restore point %s written at %s", point.Name, view.Time(point.At, f.Now().Location()))
-}
-
-// renderPoints shows the restore points that are not older than the oldest backup.
-func renderPoints(w io.Writer, st view.Status, from time.Time) {
-	s := st.State
-	if s.Together() {
-		fmt.Fprintln(w, "The groups go back together, and only to a restore point:")
-		runs := s.PointsAfter(from)
-		const shown = 5
-		if len(runs) == 0 {
-			fmt.Fprintln(w, "  none by the schedule yet (restore_point_every)")
-		} else if more := len(runs) - shown; more > 0 {
-			tty.Of(w).Linef("  from %s to %s, with gaps", render.Time(runs[0].From), render.Time(runs[more-1].To))
-			runs = runs[more:]
-		}
-		for _, r := range runs {
-			tty.Of(w).Linef("  every %s from %s to %s", r.Every, render.Time(r.From), render.Time(r.To))
-		}
-	}
-	if st.NoPoint != "" {
-		tty.Of(w).Linef("The last scheduled restore point was skipped: %s", st.NoPoint)
-	}
-	for _, p := range s.NamedPoints {
-		if !p.From.Before(from) {
-			tty.Of(w).Linef("Restore point %s: %s", p.Name, render.Time(p.At))
-		}
-	}
 }

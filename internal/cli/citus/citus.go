@@ -14,6 +14,7 @@ import (
 	"matriarch/internal/admin"
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/cli/render"
+	"matriarch/internal/ops"
 	"matriarch/internal/view"
 	"matriarch/rpc"
 )
@@ -152,9 +153,8 @@ func callLeader(ctx context.Context, f *cmdutil.Factory, call *admin.CitusCall, 
 	if err != nil {
 		return nil, err
 	}
-	return cmdutil.CallLeader(ctx, f, cl, func(leader fsm.Node) ([]admin.CitusAnswer, error) {
-		return call.Send(ctx, cl, leader, req)
-	})
+	answers, err := ops.CallLeader(ctx, cl, call, req)
+	return answers, f.NameError(err)
 }
 
 // joinDatabaseErrors returns one error with the failures of all databases, or nil if there were none.

@@ -97,10 +97,13 @@ func (f *Fake) Submit(_ context.Context, r fsm.Command) (fsm.Result, error) {
 	return fsm.Result{OK: true}, nil
 }
 
-func (f *Fake) Send(_ context.Context, n fsm.Node, m *rpc.Method, req, resp any) error {
+func (f *Fake) Send(ctx context.Context, n fsm.Node, m *rpc.Method, req, resp any) error {
 	switch m.Name {
 	case admin.CheckPermission.Name:
 		return nil
+	case admin.Status.Name:
+		st, err := f.StatusOf(ctx, n)
+		return rpctest.Answer(resp, st, err)
 	case admin.RestartStandby.Name:
 		st := f.Nodes[n.ID]
 		self := *st.Self

@@ -11,6 +11,7 @@ import (
 	"matriarch/internal/admin"
 	"matriarch/internal/config"
 	"matriarch/internal/identity"
+	"matriarch/internal/ops"
 	"matriarch/internal/view"
 	"matriarch/rpc"
 	"matriarch/transport"
@@ -56,12 +57,14 @@ func (f *Factory) Target() (Target, error) {
 }
 
 // Open returns a new client for the target, which the caller closes. Most commands use Client instead.
-func (f *Factory) Open(target Target) (Client, error) {
+func (f *Factory) Open(target Target) (cl Client, err error) {
 	if target.User == nil {
-		return f.OpenAsNode(target.Node)
+		cl, err = f.OpenAsNode(target.Node)
+	} else {
+		f.usedContext = target.User.Name
+		cl, err = f.OpenAsUser(target.User)
 	}
-	f.usedContext = target.User.Name
-	return f.OpenAsUser(target.User)
+	return watchedClient{cl, f}, err
 }
 
 // Client returns the command's client, which the first call opens and Execute closes.
@@ -75,7 +78,7 @@ func (f *Factory) Client() (Client, error) {
 		if err != nil {
 			return nil, err
 		}
-		f.client = accessWatcher{cl, f.onAccessLost}
+		f.client = cl
 	}
 	return f.client, nil
 }
@@ -100,55 +103,60 @@ func (f *Factory) Status(ctx context.Context) (Client, view.Status, error) {
 	return cl, st, err
 }
 
-// accessWatcher cancels a waiting command when the user's access is revoked.
-type accessWatcher struct {
+// watchedClient cancels a waiting command when the user's access is revoked, and explains a slow submission.
+type watchedClient struct {
 	Client
 
-	cancel context.CancelCauseFunc
+	f *Factory
 }
 
-func (w accessWatcher) Cluster(ctx context.Context) (view.Status, error) {
-	return w.checkAccess(w.Client.Cluster(ctx))
+func (w watchedClient) Cluster(ctx context.Context) (view.Status, error) {
+	st, err := w.Client.Cluster(ctx)
+	return st, w.checkAccess(err)
 }
 
-func (w accessWatcher) StatusOf(ctx context.Context, n fsm.Node) (view.Status, error) {
-	return w.checkAccess(w.Client.StatusOf(ctx, n))
+func (w watchedClient) StatusOf(ctx context.Context, n fsm.Node) (view.Status, error) {
+	st, err := w.Client.StatusOf(ctx, n)
+	return st, w.checkAccess(err)
 }
 
-func (w accessWatcher) checkAccess(st view.Status, err error) (view.Status, error) {
-	if refusal, ok := errors.AsType[*transport.Error](err); ok && refusal.Code == transport.CodeNoAccess {
-		w.cancel(refusal)
+func (w watchedClient) Send(ctx context.Context, to fsm.Node, m *rpc.Method, req, resp any) error {
+	err := w.Client.Send(ctx, to, m, req, resp)
+	if m.Name == admin.Status.Name {
+		return w.checkAccess(err)
 	}
-	return st, err
+	return err
 }
 
-// SlowSubmitAfter is how long Submit waits for an answer before it prints a notice.
+func (w watchedClient) checkAccess(err error) error {
+	if refusal, ok := errors.AsType[*transport.Error](err); ok && refusal.Code == transport.CodeNoAccess {
+		w.f.onAccessLost(refusal)
+	}
+	return err
+}
+
+// SlowSubmitAfter is how long a submission waits for an answer before it prints a notice.
 const SlowSubmitAfter = 2 * time.Second
 
-// Submit proposes a change, and returns a *RefusalError if the state machine refuses it.
-func (f *Factory) Submit(ctx context.Context, cl Client, cmd fsm.Command) error {
-	var res fsm.Result
-	answer := make(chan error, 1)
+func (w watchedClient) Submit(ctx context.Context, cmd fsm.Command) (res fsm.Result, err error) {
+	answered := make(chan struct{})
 	go func() {
-		var err error
-		res, err = cl.Submit(ctx, cmd)
-		answer <- err
+		defer close(answered)
+		res, err = w.Client.Submit(ctx, cmd)
 	}()
-	var err error
 	select {
-	case err = <-answer:
+	case <-answered:
 	case <-time.After(SlowSubmitAfter):
-		fmt.Fprintf(f.Err, "%s: no answer from a Raft leader yet, and changes need one: "+
-			"'matriarch list' shows which nodes are silent\n", f.Command)
-		err = <-answer
+		fmt.Fprintf(w.f.Err, "%s: no answer from a Raft leader yet, and changes need one: "+
+			"'matriarch list' shows which nodes are silent\n", w.f.Command)
+		<-answered
 	}
-	switch {
-	case err != nil:
-		return fmt.Errorf("%s: %w", f.Command, err)
-	case !res.OK:
-		return &RefusalError{Result: res, command: f.Command}
-	}
-	return nil
+	return res, err
+}
+
+// Submit proposes a change. A refusal by the state machine is an error that wraps *ops.RefusedError.
+func (f *Factory) Submit(ctx context.Context, cl Client, cmd fsm.Command) error {
+	return f.NameError(ops.AsError(cl.Submit(ctx, cmd)))
 }
 
 // Apply is Submit, followed by Done if the change was committed.
@@ -159,51 +167,9 @@ func (f *Factory) Apply(ctx context.Context, cl Client, cmd fsm.Command, format 
 	return f.Done(format, args...)
 }
 
-// RefusalError reports that the state machine refused the proposal of a command.
-type RefusalError struct {
-	fsm.Result
-
-	command string
-}
-
-// Error implements error.
-func (e *RefusalError) Error() string { return fmt.Sprintf("%s refused: %s", e.command, e.Reason) }
-
 // Await polls isDone until it reports true or an error, or until the timeout expires.
 func Await(ctx context.Context, timeout time.Duration, isDone func(context.Context) (bool, error)) error {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	return admin.Poll(ctx, admin.Often, func() (bool, error) { return isDone(ctx) })
-}
-
-// electionTimeout is how long a command waits for a Raft leader. An election takes a second or two.
-const electionTimeout = 10 * time.Second
-
-// CallLeader makes a call to the Raft leader. It repeats the call only if the node answers that it is no longer the
-// leader, because then the node has done nothing.
-func CallLeader[T any](ctx context.Context, f *Factory, cl Client, call func(fsm.Node) (T, error)) (out T, err error) {
-	err = errors.New("there is no Raft leader just now: see 'matriarch list'")
-	pollErr := Await(ctx, electionTimeout, func(ctx context.Context) (bool, error) {
-		st, statusErr := cl.Cluster(ctx)
-		if statusErr != nil {
-			return false, statusErr
-		}
-		leader, ok := st.State.Nodes[st.Raft.Leader]
-		if !ok {
-			return false, nil
-		}
-		answer, callErr := call(leader)
-		if e, ok := errors.AsType[*transport.Error](callErr); ok && e.Code == transport.CodeNotLeader {
-			return false, nil
-		}
-		out, err = answer, callErr
-		return true, nil
-	})
-	if pollErr != nil && !errors.Is(pollErr, context.DeadlineExceeded) {
-		err = pollErr
-	}
-	if err != nil {
-		return out, fmt.Errorf("%s: %w", f.Command, err)
-	}
-	return out, nil
 }

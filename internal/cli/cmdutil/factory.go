@@ -128,11 +128,20 @@ func (f *Factory) RefuseArbiter(cfg config.Config) error {
 
 // Confirm asks a question and returns an error unless the operator types word. Without a terminal it requires --yes.
 func (f *Factory) Confirm(word, question string) error {
+	if err := f.ask(word, question); err != nil {
+		return unconfirmedError{fmt.Errorf("%s: %w", f.Command, err)}
+	}
+	return nil
+}
+
+type unconfirmedError struct{ error }
+
+func (f *Factory) ask(word, question string) error {
 	if f.AssumeYes {
 		return nil
 	}
 	if in, ok := f.In.(*os.File); ok && !term.IsTerminal(int(in.Fd())) {
-		return fmt.Errorf("%s: not confirmed: give --yes when there is no terminal to ask", f.Command)
+		return errors.New("not confirmed: give --yes when there is no terminal to ask")
 	}
 	if f.usedContext != "" {
 		question = "Context " + f.usedContext + ": " + question
@@ -141,10 +150,10 @@ func (f *Factory) Confirm(word, question string) error {
 	fmt.Fprintf(f.Err, "Type %q to go on: ", word)
 	line, err := bufio.NewReader(f.In).ReadString('\n')
 	if err != nil && err != io.EOF {
-		return fmt.Errorf("%s: read the confirmation: %w", f.Command, err)
+		return fmt.Errorf("read the confirmation: %w", err)
 	}
 	if strings.TrimSpace(line) != word {
-		return fmt.Errorf("%s: not confirmed, nothing was changed", f.Command)
+		return errors.New("not confirmed, nothing was changed")
 	}
 	return nil
 }
@@ -166,15 +175,4 @@ func Operator() string {
 // process, so the command can say what continues without it.
 func CancelOnInterrupt(ctx context.Context) (_ context.Context, stop context.CancelFunc) {
 	return signal.NotifyContext(ctx, os.Interrupt, syscall.SIGTERM)
-}
-
-// CatchInterrupt applies CancelOnInterrupt to c.Context until stop is called.
-func CatchInterrupt(c *cli.Context) (stop func()) {
-	before := c.Context
-	ctx, cancel := CancelOnInterrupt(before)
-	c.Context = ctx
-	return func() {
-		cancel()
-		c.Context = before
-	}
 }

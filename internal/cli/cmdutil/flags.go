@@ -69,13 +69,13 @@ func RequireGroup(st view.Status, group *fsm.GroupID) (fsm.GroupID, error) {
 	return 0, Usagef("--group is missing (%s)", render.GroupNames(view.NewCluster(st)))
 }
 
-// DefaultGroup sets --group to the result of RequireGroup.
-func DefaultGroup(c *cli.Context, st view.Status) error {
-	id, err := RequireGroup(st, Group(c))
-	if err != nil {
-		return err
+// FindGroup returns the group that RequireGroup selects, or an error if it does not exist.
+func FindGroup(st view.Status, group *fsm.GroupID) (fsm.Group, error) {
+	id, err := RequireGroup(st, group)
+	if err == nil {
+		_, err = ViewGroup(st, &id)
 	}
-	return c.Set("group", fmt.Sprint(id))
+	return st.State.Groups[id], err
 }
 
 // FindNode returns the node with the given name or id. Its error lists the nodes that exist.
@@ -98,6 +98,14 @@ func FindServer(s *fsm.State, name string) (fsm.Node, error) {
 		err = fmt.Errorf("%s is an arbiter, which has no PostgreSQL", n.Name)
 	}
 	return n, err
+}
+
+// FindOptionalServer is FindServer for the value of an optional flag. It returns the zero Node for an empty name.
+func FindOptionalServer(s *fsm.State, name string) (fsm.Node, error) {
+	if name == "" {
+		return fsm.Node{}, nil
+	}
+	return FindServer(s, name)
 }
 
 // ColumnsFlag returns --columns, which lets the user choose among the named columns of a table.

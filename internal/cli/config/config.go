@@ -2,22 +2,20 @@ package config
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"io"
 	"slices"
 	"strings"
-	"time"
 
 	"github.com/urfave/cli/v2"
 	"go.yaml.in/yaml/v3"
 
 	"matriarch/fsm"
-	"matriarch/internal/admin"
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/cli/render"
 	"matriarch/internal/config"
 	"matriarch/internal/identity"
+	"matriarch/internal/ops"
 	"matriarch/internal/serverconfig"
 	"matriarch/internal/tty"
 	"matriarch/internal/view"
@@ -151,79 +149,29 @@ func configSet(c *cli.Context, f *cmdutil.Factory) error {
 	if c.IsSet("group") {
 		return groupSet(c, f)
 	}
-	probe := fsm.DefaultSettings()
-	for _, a := range c.Args().Slice() {
-		err := fsm.ClusterSettings(&probe).Assign(a)
-		if err != nil && new(fsm.GroupSet).Assign(a) == nil {
-			return cmdutil.Usagef("%s is for one group: name it with --group", a)
-		}
-		if err != nil {
-			return cmdutil.Usagef("%v", err)
-		}
-	}
-	cl, st, err := f.Cluster(c.Context)
-	if err != nil {
-		return err
-	}
-	before, s, err := applySettings(c, f, cl, st.State)
-	if err != nil {
-		return err
-	}
-	if !slices.Equal(s.Databases, before.Cluster.Settings.Databases) {
-		if err := awaitDatabases(c.Context, cl, before, s.Databases); err != nil {
-			return err
-		}
-	}
-	return f.Done("set %s", strings.Join(c.Args().Slice(), " "))
-}
-
-// applySettings commits the KEY=VALUE arguments on top of the settings in state. After a concurrent change it reads the
-// state again and starts over. It returns the state that the change was finally based on, and the new settings.
-func applySettings(c *cli.Context, f *cmdutil.Factory, cl cmdutil.Client, state *fsm.State) (*fsm.State, fsm.Settings, error) {
-	for retries := 0; ; retries++ {
-		s := state.Cluster.Settings
-		for _, a := range c.Args().Slice() {
-			if err := fsm.ClusterSettings(&s).Assign(a); err != nil {
-				return nil, s, cmdutil.Usagef("%v", err)
+	args := c.Args().Slice()
+	assign := func(s *fsm.Settings) error {
+		for _, a := range args {
+			if err := fsm.ClusterSettings(s).Assign(a); err != nil && new(fsm.GroupSet).Assign(a) == nil {
+				return cmdutil.Usagef("%s is for one group: name it with --group", a)
+			} else if err != nil {
+				return cmdutil.Usagef("%v", err)
 			}
 		}
-		if err := prepareRepositories(c, f, cl, state, s.Backups); err != nil {
-			return nil, s, err
-		}
-		err := f.Submit(c.Context, cl, state.Cluster.ReplaceSettings(s, cmdutil.Operator()))
-		refusal, refused := errors.AsType[*cmdutil.RefusalError](err)
-		if !refused || !refusal.Conflict || retries == admin.MaxConflictRetries {
-			return state, s, err
-		}
-		st, err := cl.Cluster(c.Context)
-		if err != nil {
-			return nil, s, err
-		}
-		state = st.State
+		return nil
 	}
-}
-
-// databasesWait is how long primaries may take to make a database.
-const databasesWait = 30 * time.Second
-
-// awaitDatabases returns when every primary has the databases: the next command may be about them.
-func awaitDatabases(ctx context.Context, cl cmdutil.Client, s *fsm.State, want []string) error {
-	ctx, cancel := context.WithTimeout(ctx, databasesWait)
-	defer cancel()
-	for _, id := range s.GroupIDs() {
-		p, ok := s.Primary(id)
-		if !ok {
-			continue
-		}
-		err := admin.Poll(ctx, admin.Often, func() (bool, error) {
-			st, err := cl.StatusOf(ctx, p)
-			return err == nil && st.Self != nil && slices.Equal(st.Self.Databases, want), nil
-		})
-		if err != nil {
-			return fmt.Errorf("config set: the databases are set, but %s has not made them yet: see 'matriarch explain %s'", p.Name, p.Name)
-		}
+	if err := assign(new(fsm.DefaultSettings())); err != nil { // A usage error needs no cluster.
+		return err
 	}
-	return nil
+	namesRepository := slices.ContainsFunc(args, func(a string) bool {
+		return strings.HasPrefix(a, "backup=") || strings.HasPrefix(a, "backup_name=")
+	})
+	return f.RunProcedure(c.Context, func(r *ops.Runner, st view.Status) error {
+		if err := r.ChangeSettings(c.Context, st, assign, namesRepository); err != nil {
+			return err
+		}
+		return f.Done("set %s", strings.Join(args, " "))
+	})
 }
 
 // groupSet changes the policy of one group.

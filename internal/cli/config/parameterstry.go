@@ -1,16 +1,14 @@
 package config
 
 import (
-	"context"
 	"errors"
-	"fmt"
-	"slices"
 	"time"
 
 	"github.com/urfave/cli/v2"
 
-	"matriarch/fsm"
 	"matriarch/internal/cli/cmdutil"
+	"matriarch/internal/ops"
+	"matriarch/internal/view"
 )
 
 func tryVerb(f *cmdutil.Factory) *cli.Command {
@@ -40,61 +38,21 @@ func configTry(c *cli.Context, f *cmdutil.Factory) error {
 	case c.Duration("for") <= 0:
 		return cmdutil.Usagef("--for %s must be positive", c.Duration("for"))
 	}
-	cl, st, err := f.Cluster(c.Context)
-	if err != nil {
-		return err
-	}
-	n, err := cmdutil.FindNode(st.State, c.String("node"))
-	if err != nil {
-		return err
-	}
-	scope := fsm.OnTrial(n.ID)
-	if c.Bool("end") {
-		return changeParameters(c, f, cl, st, scope, how{}, func(fsm.Parameters) (fsm.Parameters, error) { return fsm.Parameters{}, nil })
-	}
-	if st.State.Groups[n.Group].Lease.Holder == n.ID {
-		return fmt.Errorf("config try: %s is the primary of group %d: name one of its standbys", n.Name, n.Group)
-	}
-	next := merged(st.State.Cluster.Tuning.Scopes[scope], set)
-	if len(next.Values) == 0 {
-		return cmdutil.Usagef("no value is left to try: --end ends the trial")
-	}
-	next.Until = st.At.Add(c.Duration("for")).UTC().Truncate(time.Second) // the leader's clock
-	v, err := judge(c, f, cl, st, scope, next, how{})
-	if err != nil {
-		return err
-	}
-	if len(v.Silent) > 0 {
-		return fmt.Errorf("config try: %s does not answer: nothing was changed", n.Name)
-	}
-	restarts := slices.ContainsFunc(v.Changes, judgedGroup.restarts)
-	if restarts {
-		if err := f.Confirm("yes", fmt.Sprintf("PostgreSQL restarts on %s now, and when the trial is over.", n.Name)); err != nil {
+	return runChange(c, f, func(r *ops.Runner, st view.Status, o ops.ParameterOptions) error {
+		n, err := cmdutil.FindServer(st.State, c.String("node"))
+		if err != nil {
 			return err
 		}
-	}
-	err = changeParameters(c, f, cl, st, scope, how{}, func(fsm.Parameters) (fsm.Parameters, error) { return next, nil })
-	if err != nil || !restarts {
+		if c.Bool("end") {
+			return r.EndTrial(c.Context, st, n, o)
+		}
+		err = r.BeginTrial(c.Context, st, n, ops.TrialOptions{
+			Values: set, For: c.Duration("for"), Timeout: c.Duration("wait"),
+			OnChange: o.OnChange, OnRestart: f.PrintRestart,
+		})
+		if errors.Is(err, ops.ErrEmptyTrial) {
+			return cmdutil.Usagef("%v: --end ends the trial", err)
+		}
 		return err
-	}
-	if err := cmdutil.RestartStandby(c, f, cl, n); err != nil {
-		return errors.Join(err, endTrial(c.Context, cl, scope))
-	}
-	return nil
-}
-
-// endTrial takes back what the server does not run with.
-func endTrial(ctx context.Context, cl cmdutil.Client, scope fsm.Scope) error {
-	st, err := cl.Cluster(ctx)
-	if err != nil {
-		return err
-	}
-	res, err := cl.Submit(ctx, fsm.ParametersPut{Scope: scope, Base: st.State.Cluster.Tuning.Revision, By: cmdutil.Operator()})
-	if err == nil && !res.OK {
-		err = errors.New(res.Reason)
-	}
-	if err != nil {
-		return fmt.Errorf("end the trial: %w", err)
-	}
-	return errors.New("the trial has ended")
+	})
 }

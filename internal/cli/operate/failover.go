@@ -1,21 +1,15 @@
 package operate
 
 import (
-	"context"
-	"errors"
 	"fmt"
 	"io"
-	"slices"
-	"strings"
 	"time"
 
-	"github.com/google/uuid"
 	"github.com/urfave/cli/v2"
 
 	"matriarch/fsm"
-	"matriarch/fsm/decide"
-	"matriarch/internal/admin"
 	"matriarch/internal/cli/cmdutil"
+	"matriarch/internal/ops"
 	"matriarch/internal/view"
 )
 
@@ -41,132 +35,56 @@ func failoverVerb(f *cmdutil.Factory) *cli.Command {
 			if c.Bool("accept-data-loss") && (c.String("candidate") == "" || c.Bool("trust")) {
 				return cmdutil.Usagef("--accept-data-loss needs --candidate, and excludes --trust")
 			}
-			cl, err := f.Client()
-			if err != nil {
-				return err
-			}
-			return failover(c, f, cl)
+			return runOnGroup(c, f, failover)
 		},
 	}
 }
 
-func failover(c *cli.Context, f *cmdutil.Factory, cl cmdutil.Client) error {
-	st, g, err := groupOf(c, f, cl)
+func failover(c *cli.Context, f *cmdutil.Factory, r *ops.Runner, st view.Status, g fsm.Group) error {
+	to, err := cmdutil.FindOptionalServer(st.State, c.String("candidate"))
 	if err != nil {
 		return err
 	}
-	id := g.ID
-	to, err := candidate(c, cl, st, g)
+	plan, err := r.PlanFailover(c.Context, st, g, ops.FailoverOptions{
+		Candidate: to.ID, Trust: c.Bool("trust"), AcceptLoss: c.Bool("accept-data-loss"), Timeout: c.Duration("wait"),
+	})
 	if err != nil {
 		return err
 	}
-	cmdutil.WarnOfUnloggedTables(c.Context, f, cl, st, id)
+	cmdutil.WarnOfUnloggedTables(c.Context, r, st, g.ID)
 	word := "yes"
-	if c.Bool("trust") || c.Bool("accept-data-loss") { // habit must not give commits up
-		word = st.State.Name(to)
+	if plan.Operation.Trust || plan.Operation.AcceptLoss { // A "yes" typed out of habit must not give up commits.
+		word = to.Name
 	}
-	if err := f.Confirm(word, failoverQuestion(c, st, g, to)); err != nil {
+	if err := f.Confirm(word, failoverQuestion(st, g, plan.Operation)); err != nil {
 		return err
 	}
-	op := fsm.Operation{ID: uuid.NewString(), Kind: "failover", To: to, Trust: c.Bool("trust"), AcceptLoss: c.Bool("accept-data-loss"), By: cmdutil.Operator(), At: f.Now().UTC().Truncate(time.Millisecond)}
-	defer cmdutil.CatchInterrupt(c)()
+	ctx, stop := cmdutil.CancelOnInterrupt(c.Context)
+	defer stop()
 	began := time.Now()
-	if err := f.Submit(c.Context, cl, fsm.OperationPut{Group: id, Operation: op}); err != nil {
-		return err
-	}
-	s, err := follow(c.Context, cl, g, op.ID, c.Duration("wait"))
+	res, err := plan.Run(ctx)
 	if err != nil {
 		return err
 	}
-	return reportFailover(f, g, s, time.Since(began))
+	return reportFailover(f, g, res.State, time.Since(began))
 }
 
-// candidate is the node named, or the one that a switchover would choose when the group has a primary that would otherwise win again. A primary whose
-// agent is silent leaves the choice to the election: nobody streams from it any more.
-func candidate(c *cli.Context, cl cmdutil.Client, st view.Status, g fsm.Group) (fsm.NodeID, error) {
-	if name := c.String("candidate"); name != "" {
-		n, err := cmdutil.FindServer(st.State, name)
-		if err != nil {
-			return "", err
-		}
-		return n.ID, heardOut(c.Context, cl, st, func(now view.Status) error {
-			if g.Held() && !silent(now, g.Lease.Holder) && silent(now, n.ID) {
-				return fmt.Errorf("failover: %s does not answer, and %s is a healthy primary: nothing was changed", n.Name, now.State.Name(g.Lease.Holder))
-			}
-			return nil
-		})
-	}
-	if !g.Held() {
-		return "", nil
-	}
-	to, err := bestStandby(c.Context, cl, g.ID)
-	if err != nil {
-		if now, nowErr := cl.Cluster(c.Context); nowErr == nil && silent(now, g.Lease.Holder) {
-			return "", nil
-		}
-		return "", fmt.Errorf("failover: no standby of group %d can take over from %s: %w; nothing was changed", g.ID, st.State.Name(g.Lease.Holder), err)
-	}
-	return to, nil
-}
-
-func silent(st view.Status, id fsm.NodeID) bool {
-	ago, heard := st.Heard[id]
-	return !heard || ago >= decide.AliveWithin
-}
-
-// youngLeader is how long a new Raft leader may take to hear of all members.
-const youngLeader = 3 * time.Second
-
-// heardOut looks again before it refuses: a new leader may not have heard of a node that is well.
-func heardOut(ctx context.Context, cl cmdutil.Client, st view.Status, refused func(view.Status) error) error {
-	err := refused(st)
-	if err == nil {
-		return nil
-	}
-	ctx, cancel := context.WithTimeout(ctx, youngLeader)
-	defer cancel()
-	_ = admin.Poll(ctx, admin.Often, func() (bool, error) {
-		if now, asked := cl.Cluster(ctx); asked == nil {
-			err = refused(now)
-		}
-		return err == nil, nil
-	})
-	return err
-}
-
-func bestStandby(ctx context.Context, cl cmdutil.Client, id fsm.GroupID) (to fsm.NodeID, err error) {
-	ctx, cancel := context.WithTimeout(ctx, youngLeader)
-	defer cancel()
-	_ = admin.Poll(ctx, admin.Often, func() (bool, error) {
-		var st view.Status
-		if st, err = cl.Cluster(ctx); err != nil {
-			return false, err
-		}
-		to, err = decide.Fit(st.State, st.State.Groups[id], "", st.Heard)
-		unheard := slices.ContainsFunc(st.State.Members(id), func(n fsm.Node) bool { _, ok := st.Heard[n.ID]; return !ok })
-		return err == nil || !unheard, nil
-	})
-	return to, err
-}
-
-func failoverQuestion(c *cli.Context, st view.Status, g fsm.Group, to fsm.NodeID) string {
-	var b strings.Builder
-	b.WriteString(handOverText(st, g, to) + "\n")
+func failoverQuestion(st view.Status, g fsm.Group, op fsm.Operation) string {
+	text := "Clients can write again as soon as the new primary has replayed its WAL."
 	if g.Held() {
-		fmt.Fprintf(&b, "Open transactions end with an error. Clients wait about 2 s, or up to %s more if %s does not answer.", view.Span(g.Lease.TTL), st.State.Name(g.Lease.Holder))
-	} else {
-		b.WriteString("Clients can write again as soon as the new primary has replayed its WAL.")
+		text = fmt.Sprintf("Open transactions end with an error. Clients wait about 2 s, or up to %s more if %s does "+
+			"not answer.", view.Span(g.Lease.TTL), st.State.Name(g.Lease.Holder))
 	}
-	if c.Bool("trust") {
-		fmt.Fprintf(&b, " Commits that %s does not have are given up.", st.State.Name(to))
+	if op.Trust {
+		text += fmt.Sprintf(" Commits that %s does not have are given up.", st.State.Name(op.To))
 	}
-	if c.Bool("accept-data-loss") {
-		b.WriteString(" " + lossText(st.State, g, to))
+	if op.AcceptLoss {
+		text += " " + lossText(st.State, g, op.To)
 	}
-	return b.String()
+	return handOverText(st, g, op.To) + "\n" + text
 }
 
-// lossText says what a candidate lacks by the last reports. They are up to some seconds old: it may be less, and it may be more.
+// lossText estimates the WAL that a candidate is missing. The reports may be some seconds old, so the loss may differ.
 func lossText(s *fsm.State, g fsm.Group, to fsm.NodeID) string {
 	var most fsm.Node
 	c := s.Nodes[to]
@@ -187,39 +105,6 @@ func lossText(s *fsm.State, g fsm.Group, to fsm.NodeID) string {
 }
 
 func reported(r fsm.Report) fsm.LSN { return max(r.Receive, r.Replay) }
-
-// follow waits until the group has an open primary in a later epoch, or the operation was given up.
-func follow(ctx context.Context, cl cmdutil.Client, before fsm.Group, op string, wait time.Duration) (*fsm.State, error) {
-	ctx, cancel := context.WithTimeout(ctx, wait)
-	defer cancel()
-	var s *fsm.State
-	var last view.Status
-	err := admin.Poll(ctx, admin.Often, func() (bool, error) {
-		st, err := cl.Cluster(ctx)
-		if err != nil {
-			return false, nil //nolint:nilerr // nodes may be silent in between
-		}
-		last, s = st, st.State
-		g, ok := s.Groups[before.ID]
-		switch {
-		case !ok:
-			return false, fmt.Errorf("failover: group %d is gone", before.ID)
-		case before.Epoch.Less(g.Epoch):
-			return g.Opened(), nil
-		case g.LastOp != nil && g.LastOp.ID == op:
-			return false, fmt.Errorf("failover was given up: %s", view.EndingText(g.LastOp.Ending))
-		}
-		return false, nil
-	})
-	if err != nil && (errors.Is(err, context.DeadlineExceeded) || errors.Is(err, context.Canceled)) {
-		reason := "no node answers"
-		if p, ok := last.Plans[before.ID]; ok {
-			reason = p.Reason
-		}
-		return nil, fmt.Errorf("failover: not finished, and still asked for: %s: watch it with 'matriarch list --watch'", reason)
-	}
-	return s, err
-}
 
 func reportFailover(f *cmdutil.Factory, before fsm.Group, s *fsm.State, took time.Duration) error {
 	g := s.Groups[before.ID]
@@ -243,7 +128,7 @@ func reportFailover(f *cmdutil.Factory, before fsm.Group, s *fsm.State, took tim
 		fmt.Fprintln(w)
 	})
 	if err == nil && before.Held() && g.Lease.Holder == before.Lease.Holder {
-		return fmt.Errorf("failover: %s was elected again: see 'matriarch explain --group %d'", v.Primary, g.ID)
+		return fmt.Errorf("%s was elected again: see 'matriarch explain --group %d'", v.Primary, g.ID)
 	}
 	return err
 }

@@ -2,14 +2,13 @@ package operate
 
 import (
 	"encoding/json"
-	"errors"
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"matriarch/fsm"
 	"matriarch/internal/cli/clitest"
+	"matriarch/internal/ops"
 	"matriarch/internal/view"
 	"matriarch/internal/view/viewtest"
 )
@@ -108,8 +107,10 @@ func TestFailoverChoosesAsASwitchoverDoes(t *testing.T) {
 	f := clitest.NewFake()
 	f.EditGroup(0, func(g *fsm.Group) { g.Sync.Pairs = []fsm.Pair{fsm.NewPair(1, viewtest.Coord2, viewtest.Coord3)} })
 	f.EditNode(viewtest.Coord2, func(n *fsm.Node) { n.Report.Conditions.Add(fsm.FaultDiskFull.With("/data", 32)) })
-	if to, err := bestStandby(t.Context(), f, 0); err != nil || to != viewtest.Coord3 {
-		t.Errorf("%s, %v", to, err)
+	runner := &ops.Runner{Client: f, Now: time.Now}
+	plan, err := runner.PlanFailover(t.Context(), f.Leader, f.Leader.State.Groups[0], ops.FailoverOptions{})
+	if err != nil || plan.Operation.To != viewtest.Coord3 {
+		t.Errorf("%+v, %v", plan, err)
 	}
 	f.EditNode(viewtest.Coord3, func(n *fsm.Node) { n.Report.State = "starting" })
 	got := clitest.Invoke(t, f, "", "failover", "--group", "0", "--yes")
@@ -163,31 +164,4 @@ func TestFailoverToADeadNode(t *testing.T) {
 	if got := clitest.Invoke(t, f, "", "failover", "--yes", "--group", "1", "--candidate", "work1-1"); got.Code != 1 || len(f.Submitted) != 0 || !strings.Contains(got.Err, "work1-1 does not answer") {
 		t.Errorf("%+v, %d requests", got, len(f.Submitted))
 	}
-}
-
-// TestNewLeader: one that has not heard of a node yet refuses nothing for that.
-func TestNewLeader(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		f := clitest.NewFake()
-		full := f.Leader
-		f.OnCluster = func(n int) view.Status {
-			if n > 3 {
-				return full
-			}
-			return view.Status{}
-		}
-		refused := func(st view.Status) error {
-			if silent(st, viewtest.Work1) {
-				return errors.New("it does not answer")
-			}
-			return nil
-		}
-		if err := heardOut(t.Context(), f, view.Status{}, refused); err != nil {
-			t.Error(err)
-		}
-		full = view.Status{}
-		if began := time.Now(); heardOut(t.Context(), f, full, refused) == nil || time.Since(began) != youngLeader {
-			t.Errorf("a dead node is found out after %s", time.Since(began))
-		}
-	})
 }

@@ -2,8 +2,6 @@ package operate
 
 import (
 	"cmp"
-	"context"
-	"errors"
 	"fmt"
 	"slices"
 	"time"
@@ -11,13 +9,9 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"matriarch/fsm"
-	"matriarch/fsm/decide"
 	"matriarch/internal/admin"
-	"matriarch/internal/agent"
 	"matriarch/internal/cli/cmdutil"
-	"matriarch/internal/cli/render"
-	"matriarch/internal/progress"
-	"matriarch/internal/tty"
+	"matriarch/internal/ops"
 	"matriarch/internal/view"
 )
 
@@ -36,70 +30,53 @@ func reinitVerb(f *cmdutil.Factory) *cli.Command {
 			cmdutil.YesFlag(),
 		},
 		Action: func(c *cli.Context) error {
-			args := c.Args().Slice()
 			if c.IsSet("from") && c.Bool("from-backup") {
 				return cmdutil.Usagef("give --from or --from-backup, not both")
 			}
-			cl, err := f.Client()
-			if err != nil {
-				return err
-			}
-			return reinit(c, f, cl, args[0])
+			return f.RunProcedure(c.Context, func(r *ops.Runner, st view.Status) error {
+				return reinit(c, f, r, st.State)
+			})
 		},
 	}
 }
 
-func reinit(c *cli.Context, f *cmdutil.Factory, cl cmdutil.Client, name string) error {
-	st, err := cl.Cluster(c.Context)
+func reinit(c *cli.Context, f *cmdutil.Factory, r *ops.Runner, s *fsm.State) error {
+	n, err := cmdutil.FindServer(s, c.Args().First())
 	if err != nil {
 		return err
 	}
-	n, err := cmdutil.FindServer(st.State, name)
+	from, err := cmdutil.FindOptionalServer(s, c.String("from"))
 	if err != nil {
 		return err
 	}
-	var from fsm.Node
-	if c.IsSet("from") {
-		if from, err = cmdutil.FindServer(st.State, c.String("from")); err != nil {
-			return err
-		}
+	o := admin.ReinitRequest{From: from.ID, FromBackup: c.Bool("from-backup"), OneCopy: c.Bool("one-copy")}
+	plan, err := r.PlanReinit(s, n, o)
+	if err == nil {
+		err = r.Confirm(reinitQuestion(s, n, plan.Source, o.OneCopy))
 	}
-	src, err := agent.ResolveCloneSource(st.State, n.ID, from.ID)
+	if err == nil {
+		err = plan.Run(c.Context)
+	}
 	if err != nil {
-		return fmt.Errorf("reinit %s: %w", n.Name, err)
-	}
-	req, source := admin.ReinitRequest{From: from.ID, FromBackup: c.Bool("from-backup"), OneCopy: c.Bool("one-copy")}, src.Name
-	if rule, b := decide.Source(decide.SourceView{State: st.State, Group: n.Group, Asked: req.Options().Source}); rule.Then == decide.SourceBackup {
-		source = "backup " + b.Label
-	} else if req.FromBackup {
-		return fmt.Errorf("reinit %s from a backup: %s: see 'matriarch backup list', or leave --from-backup out", n.Name, rule.Name)
-	}
-	if err := f.Confirm("yes", reinitQuestion(st.State, n, source, req.OneCopy)); err != nil {
-		return err
-	}
-	before, err := cl.StatusOf(c.Context, n)
-	if err != nil {
-		return fmt.Errorf("reinit: %w", err)
-	}
-	if _, err := admin.Reinit.Send(c.Context, cl, n, req); err != nil {
 		return err
 	}
 	if !c.Bool("wait") {
-		return f.Done("%s is being cloned from %s: 'matriarch list' shows the progress", n.Name, source)
+		return f.Done("%s is being cloned from %s: 'matriarch list' shows the progress", n.Name, plan.Source)
 	}
-	defer cmdutil.CatchInterrupt(c)()
+	ctx, stop := cmdutil.CancelOnInterrupt(c.Context)
+	defer stop()
 	began := time.Now()
-	made, err := followClone(c.Context, f, cl, n, before)
+	cloned, err := plan.Await(ctx)
 	if err != nil {
 		return err
 	}
-	if made.Fallback != "" {
-		tty.Of(f.Err).Linef("%s: %s", n.Name, made.Fallback)
+	if cloned.Fallback != "" {
+		r.Notify(n.Name + ": " + cloned.Fallback)
 	}
-	return f.Done("%s was cloned from %s in %s and streams", n.Name, cmp.Or(made.From, source), time.Since(began).Round(time.Second))
+	return f.Done("%s was cloned from %s in %s and streams",
+		n.Name, cmp.Or(cloned.From, plan.Source), time.Since(began).Round(time.Second))
 }
 
-// reinitQuestion says what is about to happen.
 func reinitQuestion(s *fsm.State, n fsm.Node, source string, oneCopy bool) string {
 	if !oneCopy {
 		return fmt.Sprintf("PostgreSQL of %s is stopped, cloned again from %s, and its data directory set aside.", n.Name, source)
@@ -109,47 +86,4 @@ func reinitQuestion(s *fsm.State, n fsm.Node, source string, oneCopy bool) strin
 		text += " No other standby streams: until the clone is complete, no node can take over from the primary."
 	}
 	return text
-}
-
-// followClone shows the progress until the node streams again, with another server than before.
-func followClone(ctx context.Context, f *cmdutil.Factory, cl cmdutil.Client, n fsm.Node, before view.Status) (made agent.CloneResult, err error) {
-	var why string
-	live := tty.NewLive(f.Err)
-	err = admin.Poll(ctx, admin.Often, func() (bool, error) {
-		st, err := cl.StatusOf(ctx, n)
-		if err != nil || st.Self == nil {
-			if now, err := cl.Cluster(ctx); err == nil && now.State.Removed[n.ID] != "" {
-				return false, fmt.Errorf("reinit %s: it was removed from the cluster meanwhile", n.Name)
-			}
-			return false, nil // it may be busy
-		}
-		self := st.Self
-		if why = self.Reason; self.Failed != "" {
-			why = self.Failed
-		}
-		task := progress.Task{Name: n.Name, Figures: agent.Progress(self.Report)}
-		task.What = cmp.Or(task.What, string(self.Report.State))
-		if self.Failed != "" && self.Job == "" {
-			task = render.Step(n.Name, self.Failed)
-		}
-		same := before.Self != nil && before.Self.Postmaster == self.Postmaster
-		if !same {
-			live.Show(task)
-		}
-		if !self.Report.Follows() || same {
-			return false, nil
-		}
-		if c, b := self.Cloned, before.Self; c != nil && (b == nil || b.Cloned == nil || !c.At.Equal(b.Cloned.At)) {
-			made = *c
-			return true, nil
-		}
-		if b := before.Self; b != nil && b.Postmaster != 0 && !slices.ContainsFunc(self.SetAside, func(path string) bool { return !slices.Contains(b.SetAside, path) }) {
-			return false, fmt.Errorf("reinit %s: the clone was given up, and the node streams with the data that it had: its log has the reason; try again", n.Name)
-		}
-		return true, nil
-	})
-	if errors.Is(err, context.DeadlineExceeded) || errors.Is(err, context.Canceled) {
-		return made, fmt.Errorf("reinit %s: it goes on, last seen: %s", n.Name, why)
-	}
-	return made, err
 }

@@ -86,10 +86,8 @@ func (h *Handover) switchOver(ctx context.Context) error {
 		}
 		led := h.newLeaderCheck()
 		read := func() (view.Status, error) { return view.Status{State: h.State()}, led() }
-		if _, err := ops.AwaitOperation(ctx, read, s.Groups[h.Group()], op, nil); err != nil {
-			return false, fmt.Errorf("switchover %w", err)
-		}
-		return true, nil
+		_, err = ops.AwaitOperation(ctx, read, s.Groups[h.Group()], op, nil)
+		return true, err
 	})
 }
 

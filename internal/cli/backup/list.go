@@ -1,0 +1,178 @@
+package backup
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+	"time"
+
+	"github.com/urfave/cli/v2"
+
+	"matriarch/fsm"
+	"matriarch/internal/cli/cmdutil"
+	"matriarch/internal/cli/render"
+	"matriarch/internal/ops"
+	"matriarch/internal/tty"
+	"matriarch/internal/view"
+)
+
+// backupsOf is what backup list shows of a group.
+type backupsOf struct {
+	Group     fsm.GroupID       `json:"group"`
+	From      time.Time         `json:"recoverable_from,omitzero"`
+	To        time.Time         `json:"recoverable_to,omitzero"`
+	Backups   []listedBackup    `json:"backups"`
+	Run       *fsm.BackupRun    `json:"under_way,omitempty"`
+	Last      *fsm.BackupResult `json:"last,omitempty"`
+	Tested    *fsm.RestoreTest  `json:"restore_test,omitempty"`
+	Returns   []fsm.Return      `json:"taken_back,omitempty"`
+	Points    []fsm.Points      `json:"restore_points,omitempty"`
+	Named     []fsm.Point       `json:"named_restore_points,omitempty"`
+	Holes     []fsm.Hole        `json:"missing_wal,omitempty"`
+	Archiving string            `json:"archive_error,omitempty"`
+
+	Repositories []fsm.Repository `json:"repositories,omitempty"`
+
+	group      fsm.Group
+	needsPoint bool // it has a usable backup, and goes back only together with the other groups
+}
+
+// listedBackup is a backup with the reason why it is not usable, if there is one.
+type listedBackup struct {
+	fsm.Backup
+
+	Defect fsm.BackupDefect `json:"defect,omitempty"`
+}
+
+func backupList(c *cli.Context, f *cmdutil.Factory) error {
+	return runOnGroups(c, f, func(_ *ops.Runner, st view.Status, groups []fsm.Group) error {
+		if st.State.Cluster.Settings.Backups.Tool == "" {
+			return errors.New("backups are off: choose a tool (matriarch config set backup=pgbackrest)")
+		}
+		out := []backupsOf{}
+		for _, g := range groups {
+			b := backupsOf{
+				Group: g.ID, Run: g.Backups.Run, Last: g.Backups.Last, Tested: g.Backups.Tested, Returns: g.Returns,
+				Archiving: st.State.Nodes[g.Lease.Holder].Report.ArchiveError(), Repositories: g.Backups.Repositories,
+				Points: st.State.Points, Named: st.State.NamedPoints, Holes: g.Backups.Holes, group: g,
+			}
+			for _, k := range g.Backups.Kept {
+				b.Backups = append(b.Backups, listedBackup{k, g.CheckBackup(k)})
+			}
+			b.From, b.To = st.State.Recoverable(g)
+			b.needsPoint = st.State.Together() && !g.Retired && len(g.Usable()) > 0
+			out = append(out, b)
+		}
+		return f.Print(out, func(w io.Writer) {
+			for _, b := range out {
+				b.render(w)
+			}
+			var from time.Time
+			for _, g := range st.State.Groups {
+				counts := st.State.Together() && !g.Retired || slices.ContainsFunc(out, func(b backupsOf) bool { return b.Group == g.ID })
+				if ended, _ := g.Recoverable(); counts && ended.After(from) {
+					from = ended
+				}
+			}
+			renderPoints(w, st, from)
+		})
+	})
+}
+
+var backupHeader = []string{"Backup", "Kind", "Ended", "Data", "Stored"}
+
+func (b backupsOf) render(w io.Writer) {
+	switch {
+	case b.needsPoint && b.From.IsZero():
+		tty.Of(w).Linef("Group %d cannot be restored yet: no restore point follows a backup of every group.", b.Group)
+	case b.needsPoint:
+		tty.Of(w).Linef("Group %d can be restored to the restore points from %s to %s.", b.Group, render.Time(b.From), render.Time(b.To))
+	case b.From.IsZero() && len(b.Holes) > 0:
+		fmt.Fprintf(w, "Group %d cannot be restored to the present: it has no backup from after the missing WAL.\n", b.Group)
+	case b.From.IsZero() && len(b.Backups) > 0:
+		tty.Of(w).Linef("Group %d cannot be restored: it has no usable backup.", b.Group)
+	case b.From.IsZero():
+		tty.Of(w).Linef("Group %d cannot be restored: it has no backup.", b.Group)
+	case b.To.Before(b.From):
+		tty.Of(w).Linef("Group %d can be restored to the end of its archive only: use --to latest.", b.Group)
+	default:
+		tty.Of(w).Linef("Group %d can be restored to any time from %s to %s.", b.Group, render.Time(b.From), render.Time(b.To))
+	}
+	for _, r := range b.Repositories {
+		if r.Problem() != "" {
+			tty.Of(w).Linef("Problem: %s", r.Problem())
+		}
+	}
+	for _, h := range b.Holes {
+		fmt.Fprintf(w, "%s: an older backup can be restored only up to there.\n", b.group.Backups.DescribeHole(h))
+	}
+	for _, r := range b.Returns {
+		if !b.From.IsZero() && r.From.After(b.From) {
+			resumed := r.From.Add(time.Second - 1).Truncate(time.Second) // Both printed times can be restored.
+			tty.Of(w).Linef("Not to a time between %s and %s: a restore discarded that period.",
+				render.Time(r.To), render.Time(resumed))
+		}
+	}
+	if b.Archiving != "" {
+		tty.Of(w).Linef("WAL archiving fails: %s", b.Archiving)
+	}
+	if b.Run != nil {
+		tty.Of(w).Linef("A backup is under way since %s, asked for by %s.", render.Time(b.Run.At), b.Run.By)
+	}
+	if b.Last != nil && !b.Last.Succeeded() {
+		tty.Of(w).Linef("The last one failed at %s: %s", render.Time(b.Last.Ended), view.EndingText(b.Last.Ending))
+	}
+	if t := b.Tested; t != nil && !t.Succeeded() {
+		tty.Of(w).Linef("The last restore test failed at %s: %s", render.Time(t.Ended), t.Detail)
+	} else if t != nil {
+		tty.Of(w).Linef("The last restore test, at %s, passed in %s.", render.Time(t.Ended), t.Ended.Sub(t.At).Round(time.Second))
+	}
+	if len(b.Backups) > 0 {
+		b.renderTable(w)
+	}
+}
+
+func (b backupsOf) renderTable(w io.Writer) {
+	var rows [][]string
+	for _, k := range b.Backups {
+		kind := "changes"
+		if k.Full {
+			kind = "full"
+		}
+		kind = cmp.Or(view.DescribeDefect(b.group, k.Backup), kind)
+		if len(b.Repositories) > 1 {
+			kind = fsm.Repository{ID: k.Repo}.Name() + ", " + kind
+		}
+		rows = append(rows, []string{k.Label, kind, render.Time(k.Ended), render.SizeText(k.Size), render.SizeText(k.Stored)})
+	}
+	render.Grid(w, "", backupHeader, rows, -1, "Data", "Stored")
+}
+
+// renderPoints shows the restore points that are not older than the oldest backup.
+func renderPoints(w io.Writer, st view.Status, from time.Time) {
+	s := st.State
+	if s.Together() {
+		fmt.Fprintln(w, "The groups go back together, and only to a restore point:")
+		runs := s.PointsAfter(from)
+		const shown = 5
+		if len(runs) == 0 {
+			fmt.Fprintln(w, "  none by the schedule yet (restore_point_every)")
+		} else if more := len(runs) - shown; more > 0 {
+			tty.Of(w).Linef("  from %s to %s, with gaps", render.Time(runs[0].From), render.Time(runs[more-1].To))
+			runs = runs[more:]
+		}
+		for _, r := range runs {
+			tty.Of(w).Linef("  every %s from %s to %s", r.Every, render.Time(r.From), render.Time(r.To))
+		}
+	}
+	if st.NoPoint != "" {
+		tty.Of(w).Linef("The last scheduled restore point was skipped: %s", st.NoPoint)
+	}
+	for _, p := range s.NamedPoints {
+		if !p.From.Before(from) {
+			tty.Of(w).Linef("Restore point %s: %s", p.Name, render.Time(p.At))
+		}
+	}
+}

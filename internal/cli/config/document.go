@@ -1,0 +1,140 @@
+package config
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"os/exec"
+	"strings"
+
+	"github.com/urfave/cli/v2"
+	"go.yaml.in/yaml/v3"
+
+	"matriarch/fsm"
+	"matriarch/internal/cli/cmdutil"
+	"matriarch/internal/ops"
+	"matriarch/internal/tty"
+	"matriarch/internal/view"
+)
+
+// document is the YAML form of parameters that config edit and config apply read.
+type document struct {
+	Parameters map[string]*string `yaml:"parameters"`
+	HBA        []string           `yaml:"hba,omitempty"`
+	Ident      []string           `yaml:"ident,omitempty"`
+}
+
+func (d document) isEmpty() bool { return d.Parameters == nil && d.HBA == nil && d.Ident == nil }
+
+func (d document) patch(replace bool) ops.ParameterPatch {
+	return ops.ParameterPatch{Values: d.Parameters, HBA: d.HBA, Ident: d.Ident, Replace: replace}
+}
+
+func readDocument(b []byte) (d document, err error) {
+	dec := yaml.NewDecoder(bytes.NewReader(b))
+	dec.KnownFields(true)
+	if err := dec.Decode(&d); err != nil && !errors.Is(err, io.EOF) {
+		return d, fmt.Errorf("read the parameters: %w", err)
+	}
+	if err := dec.Decode(&struct{}{}); !errors.Is(err, io.EOF) {
+		return d, errors.New("read the parameters: there is more than one document")
+	}
+	for name, v := range d.Parameters {
+		if low := strings.ToLower(name); low != name {
+			delete(d.Parameters, name)
+			d.Parameters[low] = v
+		}
+	}
+	return d, nil
+}
+
+const documentHead = `# PostgreSQL's parameters for %s. An empty file changes nothing.
+# Under parameters stand names and values as in postgresql.conf, under hba lines of pg_hba.conf for clients,
+# where the line default stands for those that hold for more servers, or Matriarch's own, and under ident lines of pg_ident.conf.
+`
+
+// formatDocument returns the text that config edit opens.
+func formatDocument(scope string, p fsm.Parameters) []byte {
+	d := document{Parameters: map[string]*string{}, HBA: p.HBA, Ident: p.Ident}
+	for name, v := range p.Values {
+		d.Parameters[name] = &v
+	}
+	var b bytes.Buffer
+	fmt.Fprintf(&b, documentHead, scope)
+	enc := yaml.NewEncoder(&b)
+	enc.SetIndent(2)
+	_ = enc.Encode(d) // Encoding strings into memory cannot fail.
+	return b.Bytes()
+}
+
+func editParameters(c *cli.Context, f *cmdutil.Factory) error {
+	return runChange(c, f, func(r *ops.Runner, st view.Status, o ops.ParameterOptions) error {
+		scope, err := parseScope(c, st.State)
+		if err != nil {
+			return err
+		}
+		text := formatDocument(st.State.ScopeName(scope), st.State.Cluster.Tuning.Scopes[scope])
+		text, file, err := editor(c.Context, f, text)
+		if err != nil {
+			return err
+		}
+		d, err := readDocument(text)
+		if err == nil && d.isEmpty() {
+			err = f.Done("the file is empty: nothing was changed")
+		} else if err == nil {
+			err = r.ChangeParameters(c.Context, st, scope, d.patch(true), o)
+		}
+		if err != nil {
+			return fmt.Errorf("%w; your text is in %s", err, file)
+		}
+		return os.Remove(file)
+	})
+}
+
+// editor opens a text in the operator's editor, and returns the result and its file, which the caller removes.
+func editor(ctx context.Context, f *cmdutil.Factory, text []byte) (now []byte, file string, err error) {
+	temp, err := os.CreateTemp("", "matriarch-parameters-*.yml")
+	if err == nil {
+		_, err = temp.Write(text)
+		err = errors.Join(err, temp.Close())
+	}
+	if err != nil {
+		return nil, "", err
+	}
+	with := cmp.Or(os.Getenv("VISUAL"), os.Getenv("EDITOR"), "vi")
+	cmd := exec.CommandContext(ctx, "/bin/sh", "-c", with+` "$1"`, "sh", temp.Name()) //nolint:gosec // The operator chooses the editor.
+	cmd.Stdin, cmd.Stdout, cmd.Stderr = f.In, tty.Of(f.Out).Writer, tty.Of(f.Err).Writer
+	if err := cmd.Run(); err != nil {
+		if now, _ := os.ReadFile(temp.Name()); bytes.Equal(now, text) {
+			_ = os.Remove(temp.Name())
+		}
+		return nil, temp.Name(), fmt.Errorf("%s: %w: set EDITOR to another", with, err)
+	}
+	now, err = os.ReadFile(temp.Name())
+	return now, temp.Name(), err
+}
+
+func applyFile(c *cli.Context, f *cmdutil.Factory) (err error) {
+	var text []byte
+	file := c.Args().First()
+	if file == "-" {
+		text, err = io.ReadAll(f.In)
+	} else {
+		text, err = os.ReadFile(file)
+	}
+	if err != nil {
+		return f.NameError(err)
+	}
+	d, err := readDocument(text)
+	if err == nil && d.isEmpty() {
+		err = fmt.Errorf("%s is empty: nothing was changed; 'parameters: {}' takes all away with --replace", file)
+	}
+	if err != nil {
+		return f.NameError(err)
+	}
+	return patchScope(c, f, d.patch(c.Bool("replace")))
+}

@@ -1,0 +1,132 @@
+package config
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"io"
+	"maps"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/urfave/cli/v2"
+
+	"matriarch/fsm"
+	"matriarch/internal/cli/cmdutil"
+	"matriarch/internal/cli/render"
+	"matriarch/internal/ops"
+	"matriarch/internal/view"
+)
+
+var revisionHeader = []string{"Revision", "Time", "By", "For", "Change"}
+
+func configHistory(ctx context.Context, f *cmdutil.Factory) error {
+	_, st, err := f.Cluster(ctx)
+	if err != nil {
+		return err
+	}
+	t := st.State.Cluster.Tuning
+	return f.Print(t.Past, func(w io.Writer) {
+		rows := [][]string{}
+		for _, x := range slices.Backward(t.Past) {
+			rows = append(rows, []string{strconv.FormatUint(x.Revision, 10), render.Time(x.At), x.By, st.State.ScopeName(x.Scope), strings.Join(differences(t, x.Revision-1, x.Revision), "\n")})
+		}
+		render.Grid(w, "", revisionHeader, rows, -1, "Revision")
+	})
+}
+
+// differences lists what two revisions do not have in common, a line each.
+func differences(t fsm.Tuning, from, to uint64) (out []string) {
+	a, _ := t.At(from)
+	b, _ := t.At(to)
+	for _, scope := range slices.Sorted(maps.Keys(b)) {
+		was, is := a[scope], b[scope]
+		names := maps.Clone(was.Values)
+		if names == nil {
+			names = map[string]string{}
+		}
+		maps.Copy(names, is.Values)
+		for _, name := range slices.Sorted(maps.Keys(names)) {
+			if a, b := shown(was, name), shown(is, name); a != b {
+				out = append(out, fmt.Sprintf("%s: %s -> %s", name, clipped(a), clipped(b)))
+			}
+		}
+		out = append(out, ops.DiffAccessRules(was, is)...)
+	}
+	return out
+}
+
+func configDiff(c *cli.Context, f *cmdutil.Factory) error {
+	_, st, err := f.Cluster(c.Context)
+	if err != nil {
+		return err
+	}
+	t := st.State.Cluster.Tuning
+	from, err := revision(c, t, 0, 1)
+	if err != nil {
+		return err
+	}
+	to, err := revision(c, t, 1, 0)
+	if err != nil {
+		return err
+	}
+	diff := differences(t, from, to)
+	return f.Print(diff, func(w io.Writer) {
+		fmt.Fprintf(w, "revision %d -> %d\n", from, to)
+		for _, l := range diff {
+			fmt.Fprintln(w, "  "+l)
+		}
+	})
+}
+
+func shown(p fsm.Parameters, name string) string {
+	if v, set := p.Values[name]; set {
+		return cmp.Or(v, "''")
+	}
+	return "not set"
+}
+
+// revision reads an argument; the default is that many before the last.
+func revision(c *cli.Context, t fsm.Tuning, arg int, before uint64) (uint64, error) {
+	if t.Revision == 0 {
+		return 0, fmt.Errorf("PostgreSQL's parameters were never changed: 'matriarch config set -p NAME=VALUE' does")
+	}
+	n := t.Revision - min(before, t.Revision)
+	if text := c.Args().Get(arg); text != "" {
+		v, err := strconv.ParseUint(text, 10, 64)
+		if err != nil {
+			return 0, cmdutil.Usagef("%q is not a revision", text)
+		}
+		n = v
+	}
+	if _, ok := t.At(n); !ok {
+		return 0, fmt.Errorf("revision %d is not known any more, or not yet: 'matriarch config history' lists them", n)
+	}
+	return n, nil
+}
+
+func rollBack(c *cli.Context, f *cmdutil.Factory) error {
+	return runChange(c, f, func(r *ops.Runner, st view.Status, o ops.ParameterOptions) error {
+		t := st.State.Cluster.Tuning
+		to, err := revision(c, t, 0, t.Revision-t.Before())
+		if err != nil {
+			return err
+		}
+		plan := r.PlanRollback(st, to)
+		if plan == nil {
+			return f.Done("nothing to change: revision %d has what is set now", to)
+		}
+		if len(plan.Restored) > 0 {
+			fmt.Fprintf(f.Err, "The rollback restores items that can grant access or run code:%s\n",
+				ops.FormatItems("", plan.Restored))
+			if !o.DryRun {
+				err = r.Confirm("Stop here if you do not recognize one of them.")
+			}
+		}
+		if err != nil {
+			return err
+		}
+		return plan.Run(c.Context, o)
+	})
+}

@@ -1,0 +1,113 @@
+package config
+
+import (
+	"cmp"
+	"fmt"
+	"io"
+	"maps"
+	"slices"
+	"strings"
+
+	"matriarch/fsm"
+	"matriarch/internal/cli/cmdutil"
+	"matriarch/internal/cli/render"
+	"matriarch/internal/ops"
+)
+
+// printReport prints the effect of a change of parameters.
+func printReport(f *cmdutil.Factory, p *ops.ParameterReport, isDryRun bool) error {
+	if p.IsEmpty {
+		return f.Done("nothing to change for %s", p.Scope)
+	}
+	return f.Print(p, func(w io.Writer) {
+		renderChanges(w, p.Changes)
+		for _, line := range p.Lines {
+			fmt.Fprintln(w, line)
+		}
+		for _, warning := range p.Warnings {
+			fmt.Fprintln(w, "note:", warning)
+		}
+		for _, name := range p.Overridden {
+			fmt.Fprintln(w, "overridden by a more specific setting:", name)
+		}
+		endsTrial := p.Trial != "" && p.Until.IsZero()
+		switch {
+		case isDryRun:
+		case endsTrial:
+			fmt.Fprintf(w, "%s has ended, revision %d\n", p.Scope, p.Revision)
+		default:
+			fmt.Fprintf(w, "set for %s, revision %d\n", p.Scope, p.Revision)
+		}
+		if behind := slices.Concat(p.Waiting, p.Silent); len(behind) > 0 {
+			fmt.Fprintf(w, "not in force yet on %s: they read it as soon as they can\n", strings.Join(behind, ", "))
+		}
+		switch {
+		case isDryRun:
+			fmt.Fprintln(w, "nothing was changed")
+		case endsTrial && p.NeedsRestart():
+			fmt.Fprintln(w, "PostgreSQL restarts there to restore the former values")
+		case p.Trial != "" && !endsTrial:
+			fmt.Fprintf(w, "it ends at %s, or with 'matriarch config try --end --node %s'\n", render.Time(p.Until), p.Trial)
+		case p.NeedsRestart():
+			fmt.Fprintln(w, "parameters that need a restart wait for 'matriarch restart --all --pending'")
+		}
+	})
+}
+
+// renderChanges writes a table of changes, which are sorted by name. It names the nodes only if they differ.
+func renderChanges(w io.Writer, changes []ops.ParameterChange) {
+	header, columns := []string{"Parameter", "Now", "Then", "Takes effect", "On"}, 4
+	var rows [][]string
+	for i, c := range changes {
+		if i > 0 && c.Name == changes[i-1].Name {
+			columns = 5
+		}
+		next, when := cmp.Or(c.Then, "''"), c.When
+		if c.Default {
+			next = "the default"
+		}
+		switch {
+		case c.System != "" && c.System != c.Then:
+			when = "not here: ALTER SYSTEM has set " + clipped(c.System)
+		case c.Own == "" || c.System != "":
+		case c.Own == c.Then:
+			when = "as the node's own file has it"
+		default:
+			when = "not here: the node's own file says " + clipped(c.Own)
+		}
+		rows = append(rows, []string{c.Name, clipped(c.Now), clipped(next), when, strings.Join(c.Nodes, ", ")})
+	}
+	if len(rows) > 0 {
+		render.Grid(w, "", header[:columns], rows, -1)
+	}
+}
+
+// renderParameters lists the parameters and access rules that are set, the widest scope first.
+func renderParameters(w io.Writer, s *fsm.State) {
+	var rows [][]string
+	for _, scope := range slices.Sorted(maps.Keys(s.Cluster.Tuning.Scopes)) {
+		p := s.Cluster.Tuning.Scopes[scope]
+		for _, name := range slices.Sorted(maps.Keys(p.Values)) {
+			rows = append(rows, []string{s.ScopeName(scope), name, p.Values[name]})
+		}
+		for _, l := range p.HBA {
+			rows = append(rows, []string{s.ScopeName(scope), "pg_hba.conf", l})
+		}
+		for _, l := range p.Ident {
+			rows = append(rows, []string{s.ScopeName(scope), "pg_ident.conf", l})
+		}
+	}
+	if len(rows) > 0 {
+		fmt.Fprintln(w, "\nPostgreSQL's parameters:")
+		render.Grid(w, "", []string{"For", "Parameter", "Value"}, rows, 0)
+	}
+}
+
+// clipped shortens a value for a table.
+func clipped(s string) string {
+	const most = 32
+	if r := []rune(s); len(r) > most {
+		return string(r[:most-1]) + "…"
+	}
+	return s
+}

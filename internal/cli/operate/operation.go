@@ -1,0 +1,134 @@
+package operate
+
+import (
+	"fmt"
+	"io"
+	"time"
+
+	"github.com/urfave/cli/v2"
+
+	"matriarch/fsm"
+	"matriarch/internal/cli/cmdutil"
+	"matriarch/internal/cli/render"
+	"matriarch/internal/ops"
+	"matriarch/internal/progress"
+	"matriarch/internal/view"
+)
+
+// groupCommand is the body of a command that works on the group which --group selects.
+type groupCommand func(*cli.Context, *cmdutil.Factory, *ops.Runner, view.Status, fsm.Group) error
+
+func runOnGroup(c *cli.Context, f *cmdutil.Factory, run groupCommand) error {
+	return f.RunProcedure(c.Context, func(r *ops.Runner, st view.Status) error {
+		g, err := cmdutil.FindGroup(st, cmdutil.Group(c))
+		if err != nil {
+			return err
+		}
+		return run(c, f, r, st, g)
+	})
+}
+
+// cancelOperation implements --cancel of switchover and restart.
+func cancelOperation(c *cli.Context, f *cmdutil.Factory, r *ops.Runner, _ view.Status, g fsm.Group) error {
+	op, drop, err := r.PlanCancel(g)
+	if err == nil {
+		err = r.Submit(c.Context, drop)
+	}
+	if err != nil {
+		return err
+	}
+	return f.Done("the %s of group %d is cancelled", op.Kind, g.ID)
+}
+
+// printer prints the progress of a switchover or of a primary's restart.
+type printer struct{ f *cmdutil.Factory }
+
+func (p printer) printStep(step fsm.Step) {
+	if p.f.IsTable() {
+		fmt.Fprintf(p.f.Out, "  %-8s %6d ms\n", step.Phase, step.Took)
+	}
+}
+
+// printOperation prints an operation that has ended or is scheduled.
+func (p printer) printOperation(g fsm.GroupID, op fsm.Operation) {
+	if op.Due.IsZero() {
+		_ = p.f.Print(op, func(w io.Writer) { fmt.Fprintln(w, view.EndingText(op.Ending)) })
+		return
+	}
+	_ = p.f.Done("%s of group %d planned for %s; 'matriarch list' shows it, "+
+		"'matriarch %[1]s --group %[2]d --cancel' drops it", op.Kind, g, render.Time(op.Due))
+}
+
+// handOverText names the old and the new primary, with the new primary's lag.
+func handOverText(st view.Status, g fsm.Group, to fsm.NodeID) string {
+	text := fmt.Sprintf("Group %d: %s -> %s", g.ID, nameOr(st.State, g.Lease.Holder, "no primary"), nameOr(st.State, to, "the best standby"))
+	for _, m := range view.Members(st) {
+		if lag := render.GreaterLag(m); m.ID == to && lag != nil {
+			return text + " (" + progress.Size(*lag) + " behind)."
+		}
+	}
+	return text + "."
+}
+
+// pauseText says what clients notice of a switchover or of a primary's restart. It estimates the pause from the group's
+// last operation of the same kind.
+func pauseText(s *fsm.State, g fsm.Group, kind fsm.OperationKind, force bool) string {
+	text := "Clients usually wait less than 1 s"
+	if kind == fsm.Restart {
+		text = "Clients wait while a primary restarts, usually about 1 s"
+	}
+	var ms int64
+	for _, c := range view.ChangesOf(s, g.ID) {
+		if c.Kind == kind && c.Timed {
+			ms = c.GapMS
+		}
+	}
+	if last := g.LastOp; last != nil && last.Kind == kind && last.Succeeded() {
+		ms = max(ms, last.PausedMS)
+	}
+	if ms > 0 {
+		text = fmt.Sprintf("Clients wait about %.2f s, as in the last %s of group %d", float64(ms)/1000, kind, g.ID)
+	}
+	text += "; sessions on the primary end."
+	if limit := s.Cluster.Settings.PauseLockTimeout; force {
+		text += " --force ends blocking transactions."
+	} else if s.Cluster.Settings.Citus && limit > 0 {
+		text += " Open transactions can add up to " + view.Span(limit) + "."
+	}
+	if g.Backups.Run != nil {
+		text += " The running backup ends, and Matriarch repeats it after a minute."
+	}
+	return text
+}
+
+func nameOr(s *fsm.State, id fsm.NodeID, or string) string {
+	if id == "" {
+		return or
+	}
+	return s.Name(id)
+}
+
+// parseSchedule reads --at, which is a timestamp or the next occurrence of a time of day.
+func parseSchedule(at string, now time.Time) (time.Time, error) {
+	if at == "" {
+		return time.Time{}, nil
+	}
+	if t, ok := render.ParseTime(at, now.Location()); ok {
+		at = t.Format(time.RFC3339)
+	}
+	if t, err := time.Parse(time.RFC3339, at); err == nil {
+		if !t.After(now) {
+			return t, fmt.Errorf("--at %s is in the past; it is %s", at, render.Time(now))
+		}
+		return t.UTC(), nil
+	}
+	clock, err := time.Parse("15:04", at)
+	if err != nil {
+		return clock, cmdutil.Usagef("--at %q is not a time: use 2026-03-01T03:00:00Z or 03:00", at)
+	}
+	t := time.Date(now.Year(), now.Month(), now.Day(), clock.Hour(), clock.Minute(), 0, 0, now.Location())
+	if !t.After(now) {
+		t = t.AddDate(0, 0, 1)
+	}
+	return t.UTC(), nil
+}

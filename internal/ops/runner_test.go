@@ -1,0 +1,47 @@
+package ops
+
+import (
+	"context"
+	"errors"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"matriarch/internal/view"
+	"matriarch/internal/view/viewtest"
+)
+
+// statusClient is a Client that only answers Cluster.
+type statusClient struct {
+	Client
+	status func() view.Status
+}
+
+func (c statusClient) Cluster(context.Context) (view.Status, error) { return c.status(), nil }
+
+// A new Raft leader that has not heard from a node yet causes no refusal.
+func TestNewLeader(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		full, calls := viewtest.Status(viewtest.Coord1), 0
+		r := &Runner{Client: statusClient{status: func() view.Status {
+			if calls++; calls > 3 {
+				return full
+			}
+			return view.Status{}
+		}}}
+		check := func(st view.Status) error {
+			if isSilent(st, viewtest.Work1) {
+				return errors.New("it does not answer")
+			}
+			return nil
+		}
+		if err := r.checkWithNewLeader(t.Context(), view.Status{}, check); err != nil {
+			t.Error(err)
+		}
+		full = view.Status{}
+		began := time.Now()
+		if r.checkWithNewLeader(t.Context(), full, check) == nil || time.Since(began) != keepaliveTimeout {
+			t.Errorf("a dead node is detected after %s", time.Since(began))
+		}
+	})
+}
