@@ -49,7 +49,7 @@ func (s *Server) Maintain(ctx context.Context, primary bool) (found fsm.Conditio
 		return err
 	}))
 	if changed {
-		err = errors.Join(err, s.host.SignalReload())
+		err = errors.Join(err, s.host.Postmaster.SignalReload())
 	}
 	if primary {
 		err = errors.Join(err, s.roles.Ensure(ctx), s.reserveWALSender(ctx))

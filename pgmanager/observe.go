@@ -146,7 +146,7 @@ const (
 func (m *Monitor) Observe(ctx context.Context) Observation {
 	ctx, cancel := context.WithTimeout(ctx, host.ObserveTimeout)
 	defer cancel()
-	p, running := m.host.ReadPostmaster()
+	p, running := m.host.Postmaster.Read()
 	o := Observation{PID: p.PID, Running: running}
 	if !running {
 		o.Reason = "not running"

@@ -30,7 +30,7 @@ func TestObserveOfAServerThatDoesNotAnswer(t *testing.T) {
 	_, err := n.Initializer.InitDB(n.Ctx())
 	n.Must(err)
 	n.Start()
-	pid, ok := n.Host.RunningPostmaster()
+	pid, ok := n.Host.Postmaster.Running()
 	if !ok || pid != n.Cmd.Process.Pid {
 		t.Fatalf("postmaster %d %v", pid, ok)
 	}
@@ -70,12 +70,12 @@ func TestObserveOfAServerThatDoesNotAnswer(t *testing.T) {
 	}
 	n.Must(os.WriteFile(file, b, 0o600))
 	n.End(syscall.SIGKILL)
-	if _, ok := n.Host.RunningPostmaster(); ok {
+	if _, ok := n.Host.Postmaster.Running(); ok {
 		t.Fatal("a dead postmaster counts as running")
 	}
 	_, rest, _ := strings.Cut(string(b), "\n")
 	n.Must(os.WriteFile(file, []byte(strconv.Itoa(os.Getpid())+"\n"+rest), 0o600))
-	if _, ok := n.Host.RunningPostmaster(); ok {
+	if _, ok := n.Host.Postmaster.Running(); ok {
 		t.Fatal("another program with the old number counts as running")
 	}
 }

@@ -73,7 +73,7 @@ var recovering = regexp.MustCompile(`(?:recovering|waiting for) ([0-9A-F]{24})`)
 
 // readRecovery reads the position from the title of the startup process. It keeps the last one if the title has none.
 func (m *Monitor) readRecovery(ctx context.Context) {
-	pids, _ := m.host.FindChildren("startup")
+	pids, _ := m.host.Postmaster.FindChildren("startup")
 	if len(pids) == 0 {
 		return
 	}

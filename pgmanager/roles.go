@@ -33,7 +33,7 @@ func (r *Roles) Ensure(ctx context.Context) error {
 // Repair lets Matriarch's superusers log in again to a stopped server that has refused all of them. No other server
 // gets the WAL that this writes, so it is only for the last primary.
 func (r *Roles) Repair(ctx context.Context) error {
-	if pid, ok := r.host.RunningPostmaster(); ok {
+	if pid, ok := r.host.Postmaster.Running(); ok {
 		return fmt.Errorf("repair the roles: %w (pid %d)", host.ErrRunning, pid)
 	}
 	if err := r.host.RemoveFile(r.host.DataPath("standby.signal")); err != nil {

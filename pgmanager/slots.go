@@ -205,7 +205,7 @@ func resetXmin(ctx context.Context, c *pgx.Conn, name string, to fsm.LSN) error 
 // CopyLogical copies logical slots from the primary into the data directory of this stopped standby, each with the
 // snapshot at which decoding begins. It skips slots that exist here. Both servers must have the same major version.
 func (s *Slots) CopyLogical(ctx context.Context, up host.Upstream, names []string) error {
-	if err := s.host.RequireStopped(); err != nil {
+	if err := s.host.Postmaster.RequireStopped(); err != nil {
 		return fmt.Errorf("copy slots: %w", err)
 	}
 	c, err := s.sessions.ConnectTo(ctx, up)

@@ -72,10 +72,10 @@ func (s *Starter) prepareStart(ctx context.Context) error {
 	if l.IsBroken() && !s.rewinder.IsCatchingUp() {
 		return fmt.Errorf("%w (%s since %s): clone again", host.ErrUnfinished, l.Unfinished.Kind, l.Unfinished.Since.Format(time.RFC3339))
 	}
-	if pid, ok := s.host.RunningPostmaster(); ok {
+	if pid, ok := s.host.Postmaster.Running(); ok {
 		return fmt.Errorf("%w already (pid %d)", host.ErrRunning, pid)
 	}
-	if err := errors.Join(s.data.AbandonClone(), s.data.CancelExclusiveBackup(), s.host.ReleaseStaleLocks()); err != nil {
+	if err := errors.Join(s.data.AbandonClone(), s.data.CancelExclusiveBackup(), s.host.Postmaster.ReleaseStaleLocks()); err != nil {
 		return err
 	}
 	if err := s.host.MakeRunDirs(); err != nil {

@@ -34,7 +34,7 @@ type Request struct {
 	AccessProblems []string // access rules that do not load, or that a proxy exposes
 
 	ZoneWarnings []ZoneWarning
-	// Find looks for PostgreSQL's programs; it is pgmanager.Find, which this package does not import.
+	// Find looks for PostgreSQL's programs; it is host.FindTools, which this package does not import.
 	Find func(binDir string) (dir string, err error)
 }
 
@@ -82,7 +82,7 @@ func serverUser(cfg config.Config) (name, problem string) {
 	name = cfg.PostgreSQL.User
 	if name == "" && os.Getuid() == 0 {
 		name = "postgres"
-		// The agent runs PostgreSQL as the account that controls the data directory; see pgmanager.AccountFor.
+		// The agent runs PostgreSQL as the account that controls the data directory; see host.AccountFor.
 		if uid, err := account.Decides(cfg.PostgreSQL.DataDir); err == nil && uid != 0 && uid != account.Others {
 			owner, err := account.Numbered(uid)
 			if err != nil {

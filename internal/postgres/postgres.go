@@ -79,7 +79,7 @@ func (p *Postgres) Local() (decide.Local, error) {
 			return d, err
 		}
 	}
-	if pid, ok := p.m.Host.RunningPostmaster(); ok && pid != p.sentinel.Status().Postmaster {
+	if pid, ok := p.m.Host.Postmaster.Running(); ok && pid != p.sentinel.Status().Postmaster {
 		d.Unmanaged, d.Frozen, d.Writable = true, frozen(pid), !p.m.Host.HasStandbySignal()
 	}
 	return d, nil
@@ -100,7 +100,7 @@ func (p *Postgres) PrepareStart(ctx context.Context, r agent.Topology, c decide.
 	}
 	p.remember(c)
 	if starting {
-		return p.m.Host.SignalReload()
+		return p.m.Host.Postmaster.SignalReload()
 	}
 	if op := r.Group.Op; op != nil && op.Kind == fsm.Restart && op.To == r.Self {
 		if err := p.m.Settings.LowerLimits(ctx); err != nil {
@@ -381,7 +381,7 @@ func (p *Postgres) Ended(ctx context.Context) (fsm.Timeline, fsm.LSN, bool, erro
 }
 
 // EndSenders implements agent.Postgres.
-func (p *Postgres) EndSenders(ctx context.Context) error { return p.m.Host.EndSenders(ctx) }
+func (p *Postgres) EndSenders(ctx context.Context) error { return p.m.Host.Postmaster.EndSenders(ctx) }
 
 // MakeFirstCommit implements agent.Postgres.
 func (p *Postgres) MakeFirstCommit(ctx context.Context, e fsm.Epoch) error {

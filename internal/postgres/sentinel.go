@@ -62,7 +62,7 @@ func OpenSentinel(ctx context.Context, cfg SentinelConfig, pg *pgmanager.Instanc
 		go reap(st.SentinelPID)
 	} else {
 		// The sentinel died, perhaps with the postmaster, and a session of the latter may live a moment longer.
-		if _, running := pg.Host.RunningPostmaster(); !running {
+		if _, running := pg.Host.Postmaster.Running(); !running {
 			if err := fence.KillAll(ctx, cfg.Account, cfg.DataDir); err != nil {
 				return nil, fmt.Errorf("end what an earlier PostgreSQL left: %w", err)
 			}
@@ -317,7 +317,7 @@ func (s *Sentinel) RefuseEpoch(ctx context.Context, e fsm.Epoch) error {
 
 // Adopt implements agent.Sentinel.
 func (s *Sentinel) Adopt(ctx context.Context, e fsm.Epoch) error {
-	pid, ok := s.pg.Host.RunningPostmaster()
+	pid, ok := s.pg.Host.Postmaster.Running()
 	if !ok {
 		return errors.New("the server to adopt is not running any more")
 	}

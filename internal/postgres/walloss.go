@@ -24,7 +24,7 @@ func (p *Postgres) SummarizeWAL(ctx context.Context) (decide.WALSummary, error) 
 	if err != nil {
 		return decide.WALSummary{}, err
 	}
-	_, running := p.m.Host.RunningPostmaster()
+	_, running := p.m.Host.Postmaster.Running()
 	s := decide.WALSummary{
 		SystemID: wal.SystemID, Timeline: wal.History.At(wal.End), End: wal.End, LastCommit: wal.LastCommit,
 		Extent: wal.Extent, IsOlderCopy: local.Older,

@@ -22,10 +22,10 @@ import (
 	"matriarch/pgmanager/rebuild"
 )
 
-// Copier makes one group's copy beside an empty data directory. pgmanager's TakeSeparate puts it in place.
+// Copier makes one group's copy beside an empty data directory. InstallSeparateCopy puts it in place.
 type Copier struct {
 	PG     *pgmanager.Instance // with pgconf.ManagerRole as its superuser, which every cluster has
-	Socket string              // that its LogClient calls
+	Socket string              // that its WALClient calls
 	From   fsm.Source
 	Say    func(format string, args ...any)
 	Show   func(progress.Figures) // between calls of Say
@@ -197,7 +197,7 @@ func (c *Copier) make(ctx context.Context, g *group, to time.Time) (made Copy, e
 	return made, g.explainShortWAL(err, p, target)
 }
 
-// explainShortWAL replaces a *pgmanager.WALEndsEarlyError by an error that names the missing segment or the latest
+// explainShortWAL replaces a *rebuild.WALEndsEarlyError by an error that names the missing segment or the latest
 // target.
 func (g *group) explainShortWAL(err error, p rebuild.RestoreSpec, target string) error {
 	short, ok := errors.AsType[*rebuild.WALEndsEarlyError](err)

@@ -112,14 +112,14 @@ const admitTimeout = 5 * time.Second
 func (ad *Adopter) admitSuperuser(ctx context.Context, a Adoption) error {
 	ctx, cancel := context.WithTimeout(ctx, admitTimeout)
 	defer cancel()
-	pid, ok := ad.host.RunningPostmaster()
+	pid, ok := ad.host.Postmaster.Running()
 	if !ok {
 		return errors.New("the running server has ended meanwhile: adopt it stopped")
 	}
 	if _, err := ad.files.WriteMemberRules(settings.Desired{}); err != nil {
 		return err
 	}
-	if err := ad.host.SendSIGHUP(pid); err != nil {
+	if err := ad.host.Postmaster.SendSIGHUP(pid); err != nil {
 		return fmt.Errorf("have the running server read its pg_hba.conf: %w", err)
 	}
 	tick := time.NewTicker(20 * time.Millisecond)
@@ -148,7 +148,7 @@ func (ad *Adopter) saveRecord(a Adoption) error {
 
 // undoAdoption reverts an adoption that has failed.
 func (ad *Adopter) undoAdoption() error {
-	return errors.Join(settings.RemoveMemberRules(ad.host), ad.host.SignalReload(), ad.host.RemoveAdoptionRecord())
+	return errors.Join(settings.RemoveMemberRules(ad.host), ad.host.Postmaster.SignalReload(), ad.host.RemoveAdoptionRecord())
 }
 
 // copyIdentFile copies a pg_ident.conf that lies elsewhere into the data directory, from where clones get it.

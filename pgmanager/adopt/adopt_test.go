@@ -110,7 +110,7 @@ func TestAdoptRunning(t *testing.T) {
 	if now, err := os.ReadFile(conf); err != nil || !bytes.Equal(now, mine) {
 		t.Fatalf("postgresql.conf was touched before there is a lease: %v", err)
 	}
-	pid, _ := n.Host.RunningPostmaster()
+	pid, _ := n.Host.Postmaster.Running()
 	n.Host.HBA = a.HBA
 	for _, tc := range []struct {
 		phase pgconf.Phase
@@ -122,7 +122,7 @@ func TestAdoptRunning(t *testing.T) {
 		}
 		n.Eventually("has our names", func(o pgmanager.Observation) bool { return strings.Contains(o.SyncNames, tc.phase.String()) })
 	}
-	if now, _ := n.Host.RunningPostmaster(); now != pid {
+	if now, _ := n.Host.Postmaster.Running(); now != pid {
 		t.Fatal("the server was restarted")
 	}
 	n.Eventually("tells what waits for a restart", func(o pgmanager.Observation) bool {

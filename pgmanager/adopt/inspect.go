@@ -98,7 +98,7 @@ func (ad *Adopter) inspect(ctx context.Context) (Adoption, error) {
 		return Adoption{}, err
 	}
 	a := Adoption{SystemID: c.SystemID, Timeline: c.LastTimeline(), timelineIsCurrent: true}
-	_, a.Running = ad.host.RunningPostmaster()
+	_, a.Running = ad.host.Postmaster.Running()
 	if err := ad.checkAdoptable(c, a.Running); err != nil {
 		return a, err
 	}
@@ -280,7 +280,7 @@ func (ad *Adopter) inspectRunning(ctx context.Context, a *Adoption) (map[string]
 }
 
 func (ad *Adopter) findSocket(a *Adoption) error {
-	p, err := ad.host.ReadPidFile(ad.host.DataDir)
+	p, err := ad.host.Postmaster.ReadPidFile(ad.host.DataDir)
 	if err != nil {
 		return fmt.Errorf("look for the running server: %w", err)
 	}

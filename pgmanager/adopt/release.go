@@ -54,7 +54,7 @@ func (ad *Adopter) release(ctx context.Context) (Standalone, error) {
 	if l.IsBroken() {
 		return p, fmt.Errorf("%w (%s): there is nothing here to start", host.ErrUnfinished, l.Unfinished.Kind)
 	}
-	if err := ad.host.RequireStopped(); err != nil {
+	if err := ad.host.Postmaster.RequireStopped(); err != nil {
 		return p, err
 	}
 	managed, err := host.ReadRunFile(ad.host.ManagedFile())

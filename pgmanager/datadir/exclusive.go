@@ -37,7 +37,7 @@ func (d *Dir) CancelExclusiveBackup() error {
 // crashedHere reports whether postmaster.pid comes from a server that ran on these very files. The files of a copy are
 // newer than the start of the server.
 func (d *Dir) crashedHere() bool {
-	pid, perr := d.host.ReadPidFile(d.host.DataDir)
+	pid, perr := d.host.Postmaster.ReadPidFile(d.host.DataDir)
 	info, err := d.host.Account.Stat(d.host.DataPath("PG_VERSION"))
 	return perr == nil && err == nil && info.Sys().(*syscall.Stat_t).Ctim.Sec <= pid.Started.Unix()
 }

@@ -45,7 +45,7 @@ func (d *Dir) ResumeSwap() (done bool, err error) {
 		}
 		return false, nil
 	}
-	if err := d.host.RequireStopped(); err != nil {
+	if err := d.host.Postmaster.RequireStopped(); err != nil {
 		return true, fmt.Errorf("put the finished clone in place: %w", err)
 	}
 	err = d.swap(*l.Unfinished.Swap)

@@ -15,12 +15,12 @@ import (
 // Disconnect shuts down the TCP connections from PostgreSQL's processes to these addresses, and returns their number.
 // No signal interrupts a process that waits in libpq's PQcancel, but a lost connection does. Disconnect needs Linux 5.6
 // and the right to trace the processes.
-func (h *Host) Disconnect(from []netip.AddrPort) (n int, err error) {
-	postmaster, ok := h.RunningPostmaster()
+func (pm *Postmaster) Disconnect(from []netip.AddrPort) (n int, err error) {
+	postmaster, ok := pm.Running()
 	if !ok {
 		return 0, nil
 	}
-	err = h.Account.Do(func() (err error) {
+	err = pm.host.Account.Do(func() (err error) {
 		n, err = disconnect(postmaster, from)
 		return err
 	})

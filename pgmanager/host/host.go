@@ -15,12 +15,12 @@ import (
 // postmaster process.
 type Host struct {
 	Config
-	Tools   Tools
-	Account account.Account // the account that PostgreSQL runs as
-	Log     *slog.Logger
+	Tools      Tools
+	Account    account.Account // the account that PostgreSQL runs as
+	Log        *slog.Logger
+	Postmaster *Postmaster
 
 	runningPrograms atomic.Int32 // the programs that RunProgram has started and that have not ended
-	lastPID         atomic.Int64 // the process that last ran on the data directory, or 0
 	cachedControl   atomic.Pointer[controlCache]
 }
 
@@ -37,6 +37,7 @@ func New(cfg Config, log *slog.Logger) (*Host, error) {
 	cfg.ListenAddresses = cmp.Or(cfg.ListenAddresses, cfg.Address)
 	cfg.ConfigFile = cmp.Or(cfg.ConfigFile, record.ConfigFile, cfg.DataPath("postgresql.conf"))
 	h := &Host{Config: cfg, Account: as, Log: log}
+	h.Postmaster = NewPostmaster(h)
 	if h.Tools, err = findToolsFor(as, cfg.BinDir, h.dataMajor()); err != nil {
 		return nil, err
 	}

@@ -25,7 +25,7 @@ const (
 	PostgresOwned                      // PostgreSQL owns the file, as it requires for keys; the content is not trusted
 )
 
-func (h *Host) modeFor(who FileAccess) (uid, gid uint32, mode fs.FileMode) {
+func modeFor(h *Host, who FileAccess) (uid, gid uint32, mode fs.FileMode) {
 	switch {
 	case os.Geteuid() != 0:
 		return uint32(os.Geteuid()), uint32(os.Getegid()), 0o600
@@ -39,7 +39,7 @@ func (h *Host) modeFor(who FileAccess) (uid, gid uint32, mode fs.FileMode) {
 
 // WriteRunFile durably writes a file in the run directory.
 func (h *Host) WriteRunFile(path string, content []byte, who FileAccess) error {
-	uid, gid, mode := h.modeFor(who)
+	uid, gid, mode := modeFor(h, who)
 	return account.Own(func() error {
 		return writeAtomically(path, content, mode, func(f *os.File) error { return f.Chown(int(uid), int(gid)) })
 	})
@@ -47,7 +47,7 @@ func (h *Host) WriteRunFile(path string, content []byte, who FileAccess) error {
 
 // UpdateRunFile is WriteRunFile for content that rarely changes. It reports whether it has written the file.
 func (h *Host) UpdateRunFile(path string, content []byte, who FileAccess) (changed bool, err error) {
-	uid, _, mode := h.modeFor(who)
+	uid, _, mode := modeFor(h, who)
 	if st, err := os.Lstat(path); err == nil && st.Mode() == mode && account.Owner(st) == uid {
 		old, err := h.Account.ReadFile(path, MaxConfSize)
 		if err == nil && bytes.Equal(old, content) {

@@ -233,7 +233,7 @@ type spareSession struct {
 
 // Borrow returns the spare session or a new one. The caller must pass its last error to the returned function.
 func (s *Sessions) Borrow(ctx context.Context) (*pgx.Conn, func(error), error) {
-	pid, _ := s.Host.RunningPostmaster()
+	pid, _ := s.Host.Postmaster.Running()
 	select {
 	case idle := <-s.spare:
 		if idle.pid == pid && idle.Conn.Ping(ctx) == nil {

@@ -172,6 +172,7 @@ func NewFakeNode(t *testing.T) *FakeNode {
 		Config: host.Config{DataDir: filepath.Join(base, "pgdata"), RunDir: filepath.Join(base, "run"), SocketDir: filepath.Join(base, "sock"), Port: 5432},
 		Log:    slog.New(slog.DiscardHandler), Account: account.Account{UID: uint32(os.Geteuid())},
 	})}
+	h.Host.Postmaster = host.NewPostmaster(h.Host)
 	h.link("big/data", "pgdata")
 	h.file("big/data/PG_VERSION", "15\n")
 	h.file("big/data/precious", "old")

@@ -265,7 +265,7 @@ func (n *Node) KeepsOut(s *Node) {
 	for _, sender := range n.Answer().Senders {
 		ended[sender.PID] = true
 	}
-	s.Must(s.Host.EndReceiver(s.Ctx()))
+	s.Must(s.Host.Postmaster.EndReceiver(s.Ctx()))
 	begun := time.Now()
 	for left := 1; left > 0 || time.Since(begun) < time.Second; <-time.After(20 * time.Millisecond) {
 		o := n.Answer()

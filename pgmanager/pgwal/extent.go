@@ -135,7 +135,7 @@ func (d *Dir) Summarize(ctx context.Context) (Summary, error) {
 	scanner := pgconf.NewWALScanner(s.End, c.SegmentSize, f.read)
 	s.Extent, s.LastCommit = scanner.FindExtent(), scanner.FindLastCommit(commitSearchLimit)
 	s.Extent.Expected = max(l.Flushed.LimitTo(f.history), c.Checkpoint+1) // The checkpoint record must be complete.
-	if _, running := d.host.RunningPostmaster(); !running {
+	if _, running := d.host.Postmaster.Running(); !running {
 		afterGap := f.findRecordsAfterGap(scanner, max(s.End, s.Extent.Partial), l.Flushed)
 		s.Extent.Expected = max(s.Extent.Expected, afterGap)
 	}

@@ -70,7 +70,7 @@ func (c *Cloner) Clone(ctx context.Context, up Source, prefix bool, progress fun
 }
 
 func (c *Cloner) clone(ctx context.Context, up Source, prefix bool, progress func(done, total int64)) error {
-	if err := c.host.RequireStopped(); err != nil {
+	if err := c.host.Postmaster.RequireStopped(); err != nil {
 		return err
 	}
 	if done, err := c.data.ResumeSwap(); done {

@@ -246,13 +246,13 @@ func (r *Restorer) inspectCopy(ctx context.Context) (dir string, now pgconf.Cont
 // answersClients reports whether the server in dir accepts connections. Without hot_standby that is once recovery has
 // ended.
 func (r *Restorer) answersClients(dir string) bool {
-	p, err := r.host.ReadPidFile(dir)
+	p, err := r.host.Postmaster.ReadPidFile(dir)
 	return err == nil && p.Status == "ready"
 }
 
 // InstallCopy sets the data directory aside and puts the finished copy of a restore in its place. It is idempotent.
 func (r *Restorer) InstallCopy(restore string) error {
-	if err := r.host.RequireStopped(); err != nil {
+	if err := r.host.Postmaster.RequireStopped(); err != nil {
 		return fmt.Errorf("put restored data in place: %w", err)
 	}
 	if _, err := r.data.ResumeSwap(); err != nil {

@@ -68,7 +68,7 @@ func (r *Rewinder) rewind(ctx context.Context, up host.Upstream, from fsm.LSN, c
 	if err := r.host.CheckDataDir(); err != nil {
 		return err
 	}
-	if err := r.host.RequireStopped(); err != nil {
+	if err := r.host.Postmaster.RequireStopped(); err != nil {
 		return err
 	}
 	l, err := r.state.Read()
@@ -172,7 +172,7 @@ func (r *Rewinder) recoverSingleUser(ctx context.Context) error {
 	if err != nil || c.Clean() {
 		return err
 	}
-	if err := errors.Join(r.data.CancelExclusiveBackup(), r.host.ReleaseStaleLocks()); err != nil {
+	if err := errors.Join(r.data.CancelExclusiveBackup(), r.host.Postmaster.ReleaseStaleLocks()); err != nil {
 		return err
 	}
 	if err := r.host.RemoveFile(r.host.DataPath("standby.signal")); err != nil {
@@ -256,7 +256,7 @@ func (r *Rewinder) TrimWAL(ctx context.Context, tl fsm.Timeline, fork fsm.LSN) e
 }
 
 func (r *Rewinder) trimWAL(ctx context.Context, tl fsm.Timeline, fork fsm.LSN) error {
-	if err := r.host.RequireStopped(); err != nil {
+	if err := r.host.Postmaster.RequireStopped(); err != nil {
 		return err
 	}
 	c, err := r.host.ControlData(ctx)

@@ -222,7 +222,7 @@ func (a *AccessRules) check(ctx context.Context, c *pgx.Conn, pid int, policy fa
 	}
 	changed, err := a.write(nil, policy)
 	if repaired := hadAdoptedError && len(refused) == 0; changed || repaired {
-		err = errors.Join(err, a.host.SendSIGHUP(pid))
+		err = errors.Join(err, a.host.Postmaster.SendSIGHUP(pid))
 	}
 	return err
 }
@@ -262,7 +262,7 @@ func (a *AccessRules) recordRefusedRules(hbaFile string, refused []refusedRule) 
 // replaces a line only if the previous call has failed too: a lookup may fail once, or a file may be half written, and
 // PostgreSQL keeps the rules that it has loaded.
 func (a *AccessRules) Maintain(ctx context.Context) error {
-	pid, running := a.host.RunningPostmaster()
+	pid, running := a.host.Postmaster.Running()
 	if !running {
 		return nil
 	}
@@ -277,7 +277,7 @@ func (a *AccessRules) Maintain(ctx context.Context) error {
 		return retryErr
 	}
 	if changed {
-		err = errors.Join(err, a.host.SendSIGHUP(pid))
+		err = errors.Join(err, a.host.Postmaster.SendSIGHUP(pid))
 	}
 	return errors.Join(retryErr, err, a.sessions.WithConn(ctx, "check the access rules", func(c *pgx.Conn) error {
 		err := a.check(ctx, c, pid, policy)

@@ -81,7 +81,7 @@ const (
 // that block the reload are commented out. An error names the source that overrides a value, or wraps ErrUnverified if
 // the server does not answer. Without a running server Reload does nothing.
 func (a *Applier) Reload(ctx context.Context) error {
-	pid, ok := a.host.RunningPostmaster()
+	pid, ok := a.host.Postmaster.Running()
 	if !ok {
 		return nil
 	}
@@ -105,7 +105,7 @@ func (a *Applier) Reload(ctx context.Context) error {
 	before, loadErr := loadTime(ctx, c, connErr)
 	now := time.Now()
 	a.signalledAt.Store(&now)
-	if err := a.host.SendSIGHUP(pid); err != nil {
+	if err := a.host.Postmaster.SendSIGHUP(pid); err != nil {
 		return fmt.Errorf("reload: %w", err)
 	}
 	if loadErr != nil {
@@ -182,7 +182,7 @@ func (a *Applier) ClearUpstream(ctx context.Context, w Desired) error {
 	if _, err := a.Apply(w); err != nil {
 		return fmt.Errorf("clear the upstream: %w", err)
 	}
-	if err := errors.Join(a.Reload(ctx), a.host.EndReceiver(ctx)); err != nil {
+	if err := errors.Join(a.Reload(ctx), a.host.Postmaster.EndReceiver(ctx)); err != nil {
 		return fmt.Errorf("clear the upstream: %w", err)
 	}
 	return nil

@@ -175,7 +175,7 @@ func (f *Files) memberRules(w Desired) pgconf.HBA {
 // usesManagedIdent reports whether the server reads the generated pg_ident.conf. A server that Matriarch did not start
 // does not read it before its next start.
 func (f *Files) usesManagedIdent() bool {
-	if _, running := f.host.RunningPostmaster(); !running {
+	if _, running := f.host.Postmaster.Running(); !running {
 		return true
 	}
 	b, err := f.host.Account.ReadFile(f.host.DataPath("postmaster.opts"), host.MaxSmallFileSize)

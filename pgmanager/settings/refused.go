@@ -64,7 +64,7 @@ func (f *Files) unblockReload(ctx context.Context, c *pgx.Conn, pid int) error {
 	if !f.commentOutLines(found) {
 		return fmt.Errorf("PostgreSQL reads none of its settings because of these lines, correct them: %v", found)
 	}
-	return f.host.SendSIGHUP(pid)
+	return f.host.Postmaster.SendSIGHUP(pid)
 }
 
 // commentOutLines comments out the refused lines, and reports whether any file has changed.

@@ -54,7 +54,7 @@ func RunSingleUserIn(ctx context.Context, h *host.Host, dir, configFile, databas
 
 // RunSingleUserWith runs SQL in single-user mode in the data directory dir, with more options, and returns the output.
 func RunSingleUserWith(ctx context.Context, h *host.Host, dir, configFile, database, sql string, more ...string) (string, error) {
-	if err := h.ReleaseStaleLocks(); err != nil {
+	if err := h.Postmaster.ReleaseStaleLocks(); err != nil {
 		return "", err
 	}
 	args := slices.Concat([]string{"--single", "-D", dir}, host.ConfigArgs(dir, configFile), more)

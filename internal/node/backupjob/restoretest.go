@@ -25,7 +25,7 @@ func (jobs *Runner) runRestoreTest(ctx context.Context, t fsm.RestoreTest) {
 	isCurrent := func() bool { now := jobs.assignedRestoreTest(); return now != nil && now.ID == t.ID }
 	var stopped atomic.Bool
 	err := jobs.runWhile(ctx, func() bool {
-		if _, runs := jobs.pg.Host.RunningPostmaster(); !runs { // Without a server this node may have to be cloned.
+		if _, runs := jobs.pg.Host.Postmaster.Running(); !runs { // Without a server this node may have to be cloned.
 			stopped.Store(true)
 		}
 		return isCurrent() && !stopped.Load()

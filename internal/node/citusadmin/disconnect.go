@@ -75,7 +75,7 @@ func (dc *Disconnector) Run(ctx context.Context) error {
 
 // disconnect closes the connections to the addresses, and returns the delay before the next attempt.
 func (dc *Disconnector) disconnect(addrs []netip.AddrPort) time.Duration {
-	closed, err := dc.pg.Host.Disconnect(addrs)
+	closed, err := dc.pg.Host.Postmaster.Disconnect(addrs)
 	if err != nil {
 		dc.Log.Warn("sessions may wait for a former primary until its host answers: stop its PostgreSQL or restart that host", "error", err)
 		return disconnectPeriod

@@ -95,7 +95,7 @@ func SystemIDOf(as account.Account, dir string) (string, error) {
 
 // ControlData runs pg_controldata on the data directory. The result is cached while the server is stopped.
 func (h *Host) ControlData(ctx context.Context) (pgconf.ControlData, error) {
-	_, running := h.RunningPostmaster()
+	_, running := h.Postmaster.Running()
 	st, err := h.Account.Stat(h.DataPath("global", "pg_control"))
 	if last := h.cachedControl.Load(); err == nil && !running && last != nil && os.SameFile(last.file, st) && last.file.ModTime().Equal(st.ModTime()) {
 		return last.data, nil

@@ -29,10 +29,10 @@ func TestEndSendersLetsAShutdownEnd(t *testing.T) {
 	p.Close()
 	p.Must(p.Cmd.Process.Signal(syscall.SIGINT))
 	<-time.After(300 * time.Millisecond)
-	if _, ok := p.Host.RunningPostmaster(); !ok {
+	if _, ok := p.Host.Postmaster.Running(); !ok {
 		t.Skip("the shutdown did not wait for the frozen standby")
 	}
-	p.Must(p.Host.EndSenders(p.Ctx()))
+	p.Must(p.Host.Postmaster.EndSenders(p.Ctx()))
 	server := p.Cmd
 	p.End(syscall.SIGINT)
 	c, err := p.Host.ControlData(p.Ctx())
@@ -81,7 +81,7 @@ func TestFreeLocks(t *testing.T) {
 	} {
 		rest := c.dir + "\n1700000000\n5432\n/tmp\n\n  131085 7\n"
 		h.Must(os.WriteFile(c.path, []byte(strconv.Itoa(c.pid)+"\n"+rest), 0o600))
-		h.Must(h.Host.ReleaseStaleLocks())
+		h.Must(h.Host.Postmaster.ReleaseStaleLocks())
 		want := strconv.Itoa(c.pid)
 		if !c.stays {
 			want = freed
@@ -93,7 +93,7 @@ func TestFreeLocks(t *testing.T) {
 	}
 	for _, text := range []string{"", "\x00\x00\x00", strconv.Itoa(zombie.Process.Pid) + "\n"} { // as a power cut leaves them
 		h.Must(os.WriteFile(pid, []byte(text), 0o600))
-		h.Must(h.Host.ReleaseStaleLocks())
+		h.Must(h.Host.Postmaster.ReleaseStaleLocks())
 		if got := h.Read(pid); got != freed+"\n" {
 			t.Errorf("%q: %q", text, got)
 		}
