@@ -91,8 +91,13 @@ func newApp(f *cmdutil.Factory) *cli.App {
 				Name: "config", Usage: "the node's configuration `FILE`", Value: defaultConfigFile,
 				EnvVars: []string{"MATRIARCH_CONFIG"},
 			},
-			&cli.StringFlag{Name: "context", Usage: "work as a user on the cluster that 'matriarch login' saved as `NAME`"},
-			&cli.StringFlag{Name: "output", Aliases: []string{"o"}, Usage: "print in this `FORMAT`: table, json or yaml", Value: "table"},
+			&cli.StringFlag{
+				Name: "context", Usage: "work as a user on the cluster that 'matriarch login' saved as `NAME`",
+			},
+			&cli.StringFlag{
+				Name: "output", Aliases: []string{"o"}, Usage: "print in this `FORMAT`: table, json or yaml",
+				Value: "table",
+			},
 			&cli.StringFlag{Name: "color", Usage: "`WHEN` to colour troubles: auto, always or never", Value: "auto"},
 		},
 		Commands: slices.Concat(

@@ -21,8 +21,10 @@ import (
 func demoCommand(f *cmdutil.Factory) *cli.Command {
 	return &cli.Command{
 		Name: "demo", Usage: "seven nodes on this machine: start, kill, count what survived", Category: "Demo",
-		Description: "Without a command: the whole show. It starts a cluster on loopback addresses, writes to it, kills the postmaster of a worker's primary and then\n" +
-			"a whole coordinator node, counts, and leaves nothing behind. Exit code 1 if a single acknowledged write is missing.\n" +
+		Description: "Without a command: the whole show. It starts a cluster on loopback addresses, writes to it, " +
+			"kills the postmaster of a worker's primary and then\n" +
+			"a whole coordinator node, counts, and leaves nothing behind. " +
+			"Exit code 1 if a single acknowledged write is missing.\n" +
 			"Example:\n   matriarch demo\n   matriarch demo up && matriarch demo kill work1-1",
 		Flags:  demoFlags(&cli.BoolFlag{Name: "keep", Usage: "leave the nodes running at the end"}),
 		Before: cmdutil.RefuseContext,
@@ -40,28 +42,43 @@ func demoClusterCommands(f *cmdutil.Factory) []*cli.Command {
 	return []*cli.Command{
 		{
 			Name: "up", Usage: "start all nodes and wait until they are healthy",
-			Description: "Makes the nodes by the same commands that real hosts use.\nExample:\n   matriarch demo up --dir /var/tmp/demo",
-			Flags:       demoFlags(&cli.BoolFlag{Name: "keep", Usage: "start the nodes that are in the directory already"}),
-			Action:      withDemo(f, func(c *cli.Context, d *demo.Demo) error { return startDemo(c.Context, f, d, c.Bool("keep")) }),
+			Description: "Makes the nodes by the same commands that real hosts use.\nExample:\n" +
+				"   matriarch demo up --dir /var/tmp/demo",
+			Flags: demoFlags(&cli.BoolFlag{
+				Name: "keep", Usage: "start the nodes that are in the directory already",
+			}),
+			Action: withDemo(f, func(c *cli.Context, d *demo.Demo) error {
+				return startDemo(c.Context, f, d, c.Bool("keep"))
+			}),
 		},
 		{
 			Name: "down", Usage: "end all nodes and remove their directory",
-			Description: "Kills whatever runs. With --keep it stops everything cleanly and leaves the files.\nExample:\n   matriarch demo down",
-			Flags:       demoFlags(&cli.BoolFlag{Name: "keep", Usage: "stop cleanly and keep the files, for 'up --keep'"}),
-			Action:      withDemo(f, func(c *cli.Context, d *demo.Demo) error { return d.Down(c.Context, c.Bool("keep")) }),
+			Description: "Kills whatever runs. With --keep it stops everything cleanly and leaves the files.\n" +
+				"Example:\n   matriarch demo down",
+			Flags: demoFlags(&cli.BoolFlag{
+				Name: "keep", Usage: "stop cleanly and keep the files, for 'up --keep'",
+			}),
+			Action: withDemo(f, func(c *cli.Context, d *demo.Demo) error {
+				return d.Down(c.Context, c.Bool("keep"))
+			}),
 		},
 		{
 			Name: "status", Usage: "show where everything is and what runs",
-			Description: "Shows per node its group, address, directories, log and the pids of agent, sentinel and postmaster (0: it does not run).\nExample:\n   matriarch demo status --output json",
-			Flags:       demoFlags(cmdutil.GridFlag(demoHeader)),
-			Action:      withDemo(f, func(c *cli.Context, d *demo.Demo) error { return showDemo(c.Context, f, d) }),
+			Description: "Shows per node its group, address, directories, log and the pids of agent, " +
+				"sentinel and postmaster (0: it does not run).\nExample:\n   matriarch demo status --output json",
+			Flags:  demoFlags(cmdutil.GridFlag(demoHeader)),
+			Action: withDemo(f, func(c *cli.Context, d *demo.Demo) error { return showDemo(c.Context, f, d) }),
 		},
 		{
 			Name: "measure", Usage: "repeat the outages and print medians",
-			Description: "Each run starts a new cluster, watches it idle, kills the postmaster of a worker's primary, then that whole node, then the coordinator's\n" +
-				"primary node, all under writes. Takes about a minute a run.\nExample:\n   matriarch demo measure --runs 5 --output json",
-			Flags:  demoFlags(&cli.IntFlag{Name: "runs", Usage: "how many", Value: 5}),
-			Action: withDemo(f, func(c *cli.Context, d *demo.Demo) error { return measureDemo(c.Context, f, d, c.Int("runs")) }),
+			Description: "Each run starts a new cluster, watches it idle, " +
+				"kills the postmaster of a worker's primary, then that whole node, then the coordinator's\n" +
+				"primary node, all under writes. Takes about a minute a run.\nExample:\n" +
+				"   matriarch demo measure --runs 5 --output json",
+			Flags: demoFlags(&cli.IntFlag{Name: "runs", Usage: "how many", Value: 5}),
+			Action: withDemo(f, func(c *cli.Context, d *demo.Demo) error {
+				return measureDemo(c.Context, f, d, c.Int("runs"))
+			}),
 		},
 	}
 }
@@ -76,14 +93,21 @@ func demoNodeCommands(f *cmdutil.Factory) []*cli.Command {
 		{
 			Name: "stop", Usage: "stop a node cleanly", ArgsUsage: "NODE", Flags: demoFlags(),
 			Description: "Stops PostgreSQL, then agent and sentinel.\nExample:\n   matriarch demo stop work1-1",
-			Action:      withDemo(f, func(c *cli.Context, d *demo.Demo) error { return d.Stop(c.Context, c.Args().First()) }),
+			Action: withDemo(f, func(c *cli.Context, d *demo.Demo) error {
+				return d.Stop(c.Context, c.Args().First())
+			}),
 		},
 		{
 			Name: "kill", Usage: "kill a node with SIGKILL", ArgsUsage: "NODE",
-			Description: "Kills everything of the node in one go: agent, sentinel, postmaster and all its processes.\n" +
+			Description: "Kills everything of the node in one go: " +
+				"agent, sentinel, postmaster and all its processes.\n" +
 				"Example:\n   matriarch demo kill work1-1\n   matriarch demo kill work1-1 --only postmaster",
-			Flags:  demoFlags(&cli.StringFlag{Name: "only", Usage: "kill one process: `agent`, sentinel or postmaster"}),
-			Action: withDemo(f, func(c *cli.Context, d *demo.Demo) error { return d.Kill(c.Args().First(), c.String("only")) }),
+			Flags: demoFlags(&cli.StringFlag{
+				Name: "only", Usage: "kill one process: `agent`, sentinel or postmaster",
+			}),
+			Action: withDemo(f, func(c *cli.Context, d *demo.Demo) error {
+				return d.Kill(c.Args().First(), c.String("only"))
+			}),
 		},
 	}
 }
@@ -135,8 +159,14 @@ func showDemo(ctx context.Context, f *cmdutil.Factory, d *demo.Demo) error {
 
 func demoFlags(more ...cli.Flag) []cli.Flag {
 	return append([]cli.Flag{
-		&cli.StringFlag{Name: "dir", Usage: "`DIR` for everything of the demo", Value: defaultDemoDir(), DefaultText: "matriarch-demo in $TMPDIR or /var/tmp"},
-		&cli.StringFlag{Name: "pg-bin", Usage: "`DIR` of PostgreSQL's programs", DefaultText: "the distribution's", EnvVars: []string{"MATRIARCH_PG_BIN"}},
+		&cli.StringFlag{
+			Name: "dir", Usage: "`DIR` for everything of the demo", Value: defaultDemoDir(),
+			DefaultText: "matriarch-demo in $TMPDIR or /var/tmp",
+		},
+		&cli.StringFlag{
+			Name: "pg-bin", Usage: "`DIR` of PostgreSQL's programs", DefaultText: "the distribution's",
+			EnvVars: []string{"MATRIARCH_PG_BIN"},
+		},
 	}, more...)
 }
 
@@ -147,17 +177,21 @@ func defaultDemoDir() string {
 	return "/var/tmp/matriarch-demo"
 }
 
-var demoHeader = []string{"Group", "Node", "PostgreSQL", "API", "Agent", "Sentinel", "Postmaster", "Role", "State", "Directory"}
+var demoHeader = []string{
+	"Group", "Node", "PostgreSQL", "API", "Agent", "Sentinel", "Postmaster", "Role", "State", "Directory",
+}
 
 func renderDemo(w io.Writer, nodes []demo.NodeStatus) {
 	var rows [][]string
 	for _, n := range nodes {
 		rows = append(rows, []string{
-			strconv.Itoa(n.Group), n.Name, n.Postgres, "http://" + n.API, pidText(n.Pids.Agent), pidText(n.Pids.Sentinel), pidText(n.Pids.Postmaster), n.Role, n.State, n.Dir,
+			strconv.Itoa(n.Group), n.Name, n.Postgres, "http://" + n.API, pidText(n.Pids.Agent),
+			pidText(n.Pids.Sentinel), pidText(n.Pids.Postmaster), n.Role, n.State, n.Dir,
 		})
 	}
 	render.Grid(w, "", demoHeader, rows, 0, "Group", "Agent", "Sentinel", "Postmaster")
-	fmt.Fprintln(w, "On the address of every node: port 6433 leads clients to the coordinator's primary, 6434 to any worker's, 6435 to the coordinator's standbys.")
+	fmt.Fprintln(w, "On the address of every node: port 6433 leads clients to the coordinator's primary, "+
+		"6434 to any worker's, 6435 to the coordinator's standbys.")
 }
 
 func pidText(pid int) string {
@@ -182,8 +216,10 @@ func measureDemo(ctx context.Context, f *cmdutil.Factory, d *demo.Demo, runs int
 			"write gap, worker node killed", fmt.Sprintf("%d ms", m.WorkerNode),
 			"write gap, coordinator node killed", fmt.Sprintf("%d ms", m.CoordinatorNode),
 			"up until healthy and registered", fmt.Sprintf("%.1f s", float64(m.UpMS)/1000),
-			"memory of agent and sentinel", fmt.Sprintf("%.1f MB, the greatest of the seven nodes", float64(m.RSSKB)/1024),
-			"idle CPU of all seven", fmt.Sprintf("%.1f %% of a core; with PostgreSQL %.1f %%", m.IdleCPU, m.IdleCPUWithServer),
+			"memory of agent and sentinel",
+			fmt.Sprintf("%.1f MB, the greatest of the seven nodes", float64(m.RSSKB)/1024),
+			"idle CPU of all seven",
+			fmt.Sprintf("%.1f %% of a core; with PostgreSQL %.1f %%", m.IdleCPU, m.IdleCPUWithServer),
 			"acknowledged writes", fmt.Sprintf("%d, lost %d", m.Acknowledged, m.Lost),
 		)
 	})

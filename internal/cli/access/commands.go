@@ -15,10 +15,10 @@ func Commands(f *cmdutil.Factory) []*cli.Command {
 	return []*cli.Command{
 		caVerb(f),
 		certificatesVerb(f),
-		contextVerb(f),
-		loginVerb(f),
+		contextCommand(f),
+		loginCommand(f),
 		passwordVerb(f),
-		tokenVerb(f),
-		userVerb(f),
+		tokenCommand(f),
+		userCommand(f),
 	}
 }

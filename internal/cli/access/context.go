@@ -17,12 +17,15 @@ import (
 	"matriarch/transport/pki"
 )
 
-func loginVerb(f *cmdutil.Factory) *cli.Command {
+func loginCommand(f *cmdutil.Factory) *cli.Command {
 	return &cli.Command{
-		Name: "login", Usage: "work on a cluster from this machine, which is not a node", ArgsUsage: "[ADDRESS]", Category: "Look",
-		Description: "Makes a key, which never leaves this machine, and a context that other commands use from then on, unless another is in use. The token is from 'matriarch user add' and good once.\n" +
+		Name: "login", Usage: "work on a cluster from this machine, which is not a node", ArgsUsage: "[ADDRESS]",
+		Category: "Look",
+		Description: "Makes a key, which never leaves this machine, and a context that other commands use from then " +
+			"on, unless another is in use. The token is from 'matriarch user add' and good once.\n" +
 			"With --context the context gets that name; without: default.\n" +
-			"Example:\n   matriarch login 10.0.0.11:7400 --token mt1....\n   matriarch --context prod login 10.0.0.11:7400 --token-file -",
+			"Example:\n   matriarch login 10.0.0.11:7400 --token mt1....\n" +
+			"   matriarch --context prod login 10.0.0.11:7400 --token-file -",
 		Flags: cmdutil.TokenFlags("the `TOKEN` that 'matriarch user add' printed"),
 		Action: func(c *cli.Context) error {
 			token, err := cmdutil.ReadToken(c)
@@ -37,10 +40,12 @@ func loginVerb(f *cmdutil.Factory) *cli.Command {
 func login(ctx context.Context, f *cmdutil.Factory, addr string, token pki.Token) error {
 	saved := &cmdutil.UserContext{Name: cmp.Or(f.ContextName, "default"), ClusterID: token.ClusterID}
 	if !cmdutil.ValidContextName.MatchString(saved.Name) {
-		return cmdutil.Usagef("context %q: a name has 1 to 63 letters, digits, dots, dashes and underscores", saved.Name)
+		return cmdutil.Usagef("context %q: a name has 1 to 63 letters, digits, dots, dashes and underscores",
+			saved.Name)
 	}
 	if old, err := cmdutil.ReadContext(saved.Name); err == nil && old.ClusterID != saved.ClusterID {
-		return fmt.Errorf("login: context %s is for cluster %s, the token for %s: give this one a name, as in 'matriarch --context NAME login ...'", saved.Name, old.ClusterID, saved.ClusterID)
+		return fmt.Errorf("login: context %s is for cluster %s, the token for %s: give this one a name, "+
+			"as in 'matriarch --context NAME login ...'", saved.Name, old.ClusterID, saved.ClusterID)
 	}
 	key, keyPEM, err := transport.NewUserKey()
 	if err != nil {
@@ -50,7 +55,7 @@ func login(ctx context.Context, f *cmdutil.Factory, addr string, token pki.Token
 	if err != nil {
 		return err
 	}
-	defer func() { _ = pending.Cleanup() }() // does nothing once it is written
+	defer func() { _ = pending.Cleanup() }() // It does nothing after Commit.
 	res, err := transport.Login(ctx, transport.TCP{}, addr, token, key)
 	if err != nil {
 		return err
@@ -60,35 +65,47 @@ func login(ctx context.Context, f *cmdutil.Factory, addr string, token pki.Token
 	if err := saved.Commit(pending); err != nil {
 		return err
 	}
-	text, err := useFirst(saved.Name)
+	text, err := useIfNoneInUse(saved.Name)
 	if err != nil {
 		return err
 	}
 	return f.Done("%s may work on cluster %s from here, as %s: %s", saved.User, saved.ClusterID, res.Role, text)
 }
 
-// useFirst uses a new context where none is in use: verbs must not go to another cluster than before unasked.
-func useFirst(name string) (text string, err error) {
+// useIfNoneInUse makes a new context the current one, unless another is in use: commands must not go to a different
+// cluster without the user's choice. It returns a sentence that says which context is in use.
+func useIfNoneInUse(name string) (text string, err error) {
 	current := cmdutil.CurrentContext()
 	if _, err := cmdutil.ReadContext(current); err == nil && current != name {
-		return fmt.Sprintf("context %s stays in use; 'matriarch context use %s' changes that, 'matriarch --context %s' is for one command", current, name, name), nil
+		return fmt.Sprintf("context %s stays in use; 'matriarch context use %s' changes that, "+
+			"'matriarch --context %s' is for one command", current, name, name), nil
 	}
 	return fmt.Sprintf("context %s is in use", name), cmdutil.SetCurrentContext(name)
 }
 
-func contextVerb(f *cmdutil.Factory) *cli.Command {
+func contextCommand(f *cmdutil.Factory) *cli.Command {
 	return &cli.Command{
 		Name: "context", Usage: "choose among the clusters that this account has logged in to", Category: "Look",
-		Description: "A context is a cluster and this account's key to it. 'matriarch --context NAME' uses one for one command. On a node, without --context, commands are about that node's cluster.\nExample:\n   matriarch context use prod",
+		Description: "A context is a cluster and this account's key to it. " +
+			"'matriarch --context NAME' uses one for one command. On a node, without --context, " +
+			"commands are about that node's cluster.\nExample:\n   matriarch context use prod",
 		Subcommands: []*cli.Command{
-			{Name: "list", Usage: "show the contexts", Description: "Asks no node.\nExample:\n   matriarch context list", Action: f.Action(listContexts), Flags: []cli.Flag{cmdutil.GridFlag(contextHeader)}},
 			{
-				Name: "use", Usage: "have commands use a context from now on", ArgsUsage: "NAME", Description: "Example:\n   matriarch context use prod",
-				Action: func(c *cli.Context) error { return useContext(f, c.Args().First()) },
+				Name: "list", Usage: "show the contexts",
+				Description: "Asks no node.\nExample:\n   matriarch context list", Action: f.Action(listContexts),
+				Flags: []cli.Flag{cmdutil.GridFlag(contextHeader)},
+			},
+			{
+				Name: "use", Usage: "have commands use a context from now on", ArgsUsage: "NAME",
+				Description: "Example:\n   matriarch context use prod",
+				Action:      func(c *cli.Context) error { return useContext(f, c.Args().First()) },
 			},
 			{
 				Name: "remove", Usage: "forget a context and its key", ArgsUsage: "NAME",
-				Description: "The cluster still knows the key: 'matriarch user remove' ends that.\nExample:\n   matriarch context remove prod", Action: func(c *cli.Context) error { return removeContext(f, c.Args().First()) },
+				Description: "The cluster still knows the key: 'matriarch user remove' ends that.\nExample:\n" +
+					"   matriarch context remove prod", Action: func(c *cli.Context) error {
+					return removeContext(f, c.Args().First())
+				},
 			},
 		},
 	}
@@ -120,7 +137,9 @@ func listContexts(_ context.Context, f *cmdutil.Factory) error {
 			fmt.Fprintln(f.Err, "matriarch:", err)
 			continue
 		}
-		out = append(out, contextView{saved.Name, saved.Name == cmdutil.CurrentContext(), saved.User, saved.ClusterID, saved.Nodes})
+		out = append(out, contextView{
+			saved.Name, saved.Name == cmdutil.CurrentContext(), saved.User, saved.ClusterID, saved.Nodes,
+		})
 	}
 	return f.Print(out, func(w io.Writer) {
 		var rows [][]string

@@ -48,7 +48,7 @@ func TestContexts(t *testing.T) {
 			t.Errorf("%q: %+v", tt.args, got)
 		}
 	}
-	if text, err := useFirst("test"); err != nil || cmdutil.CurrentContext() != "prod" || !strings.Contains(text, "prod stays in use") {
+	if text, err := useIfNoneInUse("test"); err != nil || cmdutil.CurrentContext() != "prod" || !strings.Contains(text, "prod stays in use") {
 		t.Errorf("a second cluster: %q %v, in use %q", text, err, cmdutil.CurrentContext())
 	}
 	file := filepath.Join(home, ".config", "matriarch", "prod.json")
@@ -73,7 +73,7 @@ func TestContexts(t *testing.T) {
 	if got := clitest.Invoke(t, clitest.NewFake(), "", "context", "remove", "prod"); got.Code != 0 || cmdutil.CurrentContext() != "" {
 		t.Errorf("%+v, in use %q", got, cmdutil.CurrentContext())
 	}
-	if _, err := useFirst("test"); err != nil || cmdutil.CurrentContext() != "test" {
+	if _, err := useIfNoneInUse("test"); err != nil || cmdutil.CurrentContext() != "test" {
 		t.Errorf("the first cluster: %v, in use %q", err, cmdutil.CurrentContext())
 	}
 }

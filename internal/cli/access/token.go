@@ -17,20 +17,23 @@ import (
 	"matriarch/internal/cli/render"
 )
 
-func tokenVerb(f *cmdutil.Factory) *cli.Command {
+func tokenCommand(f *cmdutil.Factory) *cli.Command {
 	return &cli.Command{
 		Name: "token", Usage: "list, make and revoke join tokens", Category: "Change",
-		Description: "A token lets hosts join until it expires, is used up or is revoked.\nExample:\n   matriarch token create --ttl 2h --uses 3",
+		Description: "A token lets hosts join until it expires, is used up or is revoked.\nExample:\n" +
+			"   matriarch token create --ttl 2h --uses 3",
 		Subcommands: []*cli.Command{
 			{
 				Name: "list", Usage: "show the tokens",
-				Description: "Shows each token's remaining time and uses; secrets are not kept anywhere.\nExample:\n   matriarch token list",
-				Action:      f.Action(listTokens),
-				Flags:       []cli.Flag{cmdutil.GridFlag(tokenHeader)},
+				Description: "Shows each token's remaining time and uses; secrets are not kept anywhere.\nExample:\n" +
+					"   matriarch token list",
+				Action: f.Action(listTokens),
+				Flags:  []cli.Flag{cmdutil.GridFlag(tokenHeader)},
 			},
 			{
 				Name: "create", Usage: "make a token and print the whole join line",
-				Description: "Prints one line for the other hosts. It is shown once: the cluster keeps only a hash.\nExample:\n   matriarch token create --ttl 24h --uses 20",
+				Description: "Prints one line for the other hosts. It is shown once: the cluster keeps only a hash.\n" +
+					"Example:\n   matriarch token create --ttl 24h --uses 20",
 				Flags: []cli.Flag{
 					&cli.DurationFlag{Name: "ttl", Usage: "how long the token is valid", Value: 24 * time.Hour},
 					&cli.IntFlag{Name: "uses", Usage: "how many hosts may join by it", Value: 20},
@@ -48,7 +51,7 @@ func tokenVerb(f *cmdutil.Factory) *cli.Command {
 	}
 }
 
-// tokenView is a token as list shows it.
+// tokenView is a row of 'token list'.
 type tokenView struct {
 	ID      string    `json:"id"`
 	Expires time.Time `json:"expires"`
@@ -66,18 +69,20 @@ func listTokens(ctx context.Context, f *cmdutil.Factory) error {
 	}
 	out := []tokenView{}
 	for _, id := range slices.Sorted(maps.Keys(st.State.Tokens)) {
-		out = append(out, viewToken(st.State.Tokens[id], f.Now()))
+		out = append(out, newTokenView(st.State.Tokens[id], f.Now()))
 	}
 	return f.Print(out, func(w io.Writer) {
 		var rows [][]string
 		for _, t := range out {
-			rows = append(rows, []string{t.ID, t.State, strconv.Itoa(t.Uses), render.Time(t.Expires), render.Time(t.Made)})
+			rows = append(rows, []string{
+				t.ID, t.State, strconv.Itoa(t.Uses), render.Time(t.Expires), render.Time(t.Made),
+			})
 		}
 		render.Grid(w, "", tokenHeader, rows, -1, "Uses left")
 	})
 }
 
-func viewToken(t fsm.Token, now time.Time) tokenView {
+func newTokenView(t fsm.Token, now time.Time) tokenView {
 	v := tokenView{ID: t.ID, Expires: t.Expires, Uses: t.Uses, Made: t.Made, State: "good"}
 	switch {
 	case t.Uses <= 0:
@@ -88,11 +93,11 @@ func viewToken(t fsm.Token, now time.Time) tokenView {
 	return v
 }
 
-// tokenMade is a new token; Token is the secret and shown this once.
-type tokenMade struct {
+// createdToken is the result of 'token create'. Token contains the secret, which is shown only once.
+type createdToken struct {
 	ID      string    `json:"id"`
 	Token   string    `json:"token"`
-	Join    string    `json:"join"` // the whole line
+	Join    string    `json:"join"` // the command for the new host
 	Expires time.Time `json:"expires"`
 	Uses    int       `json:"uses"`
 }
@@ -112,7 +117,7 @@ func createToken(ctx context.Context, f *cmdutil.Factory, ttl time.Duration, use
 	if err := f.Submit(ctx, cl, fsm.TokenPut{Token: token.Record}); err != nil {
 		return err
 	}
-	made := tokenMade{token.Record.ID, token.Text, token.CommandLine("join"), token.Record.Expires, uses}
+	made := createdToken{token.Record.ID, token.Text, token.CommandLine("join"), token.Record.Expires, uses}
 	return f.Print(made, func(w io.Writer) {
 		fmt.Fprintf(w, "%s\n\nRun this on the new host, with --name and --group. Good until %s for %d hosts; "+
 			"revoke it with: matriarch token revoke %s\n", made.Join, render.Time(made.Expires), uses, made.ID)
@@ -131,7 +136,8 @@ func issueToken(ctx context.Context, f *cmdutil.Factory, ttl time.Duration, uses
 		return cmdutil.IssuedToken{}, fmt.Errorf("%s: learn the cluster's CA: %w", f.Command, err)
 	}
 	if keys.Report.Next != "" || keys.Report.Old != "" {
-		fmt.Fprintln(f.Err, "The cluster's CA is being replaced ('matriarch ca rotate'): the end of that revokes this token.")
+		fmt.Fprintln(f.Err, "The cluster's CA is being replaced ('matriarch ca rotate'): "+
+			"the end of that revokes this token.")
 	}
 	return f.IssueToken(st.State.Cluster.ID, keys.Report.Signing, n.Peer, ttl, uses)
 }

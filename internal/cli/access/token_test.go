@@ -18,7 +18,7 @@ func TestTokenCreate(t *testing.T) {
 	if got.Code != 0 {
 		t.Fatal(got)
 	}
-	var made tokenMade
+	var made createdToken
 	if err := json.Unmarshal([]byte(got.Out), &made); err != nil {
 		t.Fatal(err)
 	}

@@ -17,11 +17,14 @@ import (
 	"matriarch/internal/cli/render"
 )
 
-func userVerb(f *cmdutil.Factory) *cli.Command {
-	role := &cli.StringFlag{Name: "role", Usage: "what the user may do: the `ROLE` viewer, operator or admin", Required: true}
+func userCommand(f *cmdutil.Factory) *cli.Command {
+	role := &cli.StringFlag{
+		Name: "role", Usage: "what the user may do: the `ROLE` viewer, operator or admin", Required: true,
+	}
 	return &cli.Command{
 		Name: "user", Usage: "manage remote access for users and programs", Category: "Change",
-		Description: "Each has a key of its own, which gives no access to PostgreSQL or to the connections between nodes.\n" +
+		Description: "Each has a key of its own, which gives no access to PostgreSQL or to the connections between " +
+			"nodes.\n" +
 			"   viewer    reads the status, and the values of allow-listed parameters\n" +
 			"   operator  also switches over, fails over, restarts, clones, and sets allow-listed parameters\n" +
 			"   admin     everything that root on a node may\n" +
@@ -29,51 +32,64 @@ func userVerb(f *cmdutil.Factory) *cli.Command {
 		Subcommands: []*cli.Command{
 			{
 				Name: "add", Usage: "print a login command for a user", ArgsUsage: "NAME",
-				Description: "The line is for the user's machine, and good once, within an hour. For a user that is known, the new key takes the place of the old one.\n" +
+				Description: "The line is for the user's machine, and good once, within an hour. " +
+					"For a user that is known, the new key takes the place of the old one.\n" +
 					"Example:\n   matriarch user add anna --role operator --for 90d",
-				Flags: []cli.Flag{role, &cli.StringFlag{Name: "for", Usage: "end the access after this `TIME`, as 90d, 12h or never; without: as before, and never for a new user"}},
+				Flags: []cli.Flag{
+					role, &cli.StringFlag{
+						Name: "for",
+						Usage: "end the access after this `TIME`, as 90d, 12h or never; without: as before, " +
+							"and never for a new user",
+					},
+				},
 				Action: func(c *cli.Context) error {
 					user := fsm.User{Name: c.Args().First(), Role: fsm.Role(c.String("role"))}
 					return addUser(c.Context, f, user, c.String("for"))
 				},
 			},
-			{Name: "list", Usage: "show the users", Description: "Example:\n   matriarch user list", Action: f.Action(listUsers), Flags: []cli.Flag{cmdutil.GridFlag(userHeader)}},
 			{
-				Name: "set-role", Usage: "change what a user may do", ArgsUsage: "NAME ROLE", Description: "From the next call on.\nExample:\n   matriarch user set-role anna viewer",
+				Name: "list", Usage: "show the users", Description: "Example:\n   matriarch user list",
+				Action: f.Action(listUsers), Flags: []cli.Flag{cmdutil.GridFlag(userHeader)},
+			},
+			{
+				Name: "set-role", Usage: "change what a user may do", ArgsUsage: "NAME ROLE",
+				Description: "From the next call on.\nExample:\n   matriarch user set-role anna viewer",
 				Action: func(c *cli.Context) error {
 					return setUserRole(c.Context, f, c.Args().Get(0), fsm.Role(c.Args().Get(1)))
 				},
 			},
 			{
 				Name: "remove", Usage: "revoke a user's access", ArgsUsage: "NAME",
-				Description: "At once, and what the user has under way is given up where that is possible. An admin may have kept the CA's key: see 'matriarch ca rotate'.\nExample:\n   matriarch user remove anna",
-				Flags:       []cli.Flag{cmdutil.YesFlag()},
-				Action:      func(c *cli.Context) error { return removeUser(c.Context, f, c.Args().First()) },
+				Description: "At once, and what the user has under way is given up where that is possible. " +
+					"An admin may have kept the CA's key: see 'matriarch ca rotate'.\nExample:\n" +
+					"   matriarch user remove anna",
+				Flags:  []cli.Flag{cmdutil.YesFlag()},
+				Action: func(c *cli.Context) error { return removeUser(c.Context, f, c.Args().First()) },
 			},
 		},
 	}
 }
 
-// forEver is --for of an access that does not end.
-const forEver = "never"
+// noExpiry is the value of --for that gives access without an end.
+const noExpiry = "never"
 
-// loginLimit is how long a user's token is good.
-const loginLimit = time.Hour
+// loginTokenTTL is how long a login token is valid.
+const loginTokenTTL = time.Hour
 
-// userMade is a new token for a user; Token is the secret and shown this once.
-type userMade struct {
+// addedUser is the result of 'user add'. Token contains the secret, which is shown only once.
+type addedUser struct {
 	User    string    `json:"user"`
 	Role    fsm.Role  `json:"role"`
 	Token   string    `json:"token"`
-	Login   string    `json:"login"` // the whole line
+	Login   string    `json:"login"` // the command for the user's machine
 	Expires time.Time `json:"expires"`
 }
 
 // addUser adds a user, or gives a known user a new login token. An empty lifetime keeps a known user's expiry.
 func addUser(ctx context.Context, f *cmdutil.Factory, u fsm.User, lifetime string) error {
 	now := f.Now().UTC().Truncate(time.Second)
-	if lifetime != "" && lifetime != forEver {
-		d, err := days(lifetime)
+	if lifetime != "" && lifetime != noExpiry {
+		d, err := parseLifetime(lifetime)
 		if err != nil {
 			return cmdutil.Usagef("--for: %v", err)
 		}
@@ -88,11 +104,12 @@ func addUser(ctx context.Context, f *cmdutil.Factory, u fsm.User, lifetime strin
 	}
 	if lifetime == "" {
 		if u.Expires = st.State.Users[u.Name].Expires; !u.Expires.IsZero() && !now.Before(u.Expires) {
-			return cmdutil.Usagef("the access of %s ended at %s: say with --for how long the new one lasts, as 90d or %s",
-				u.Name, render.Time(u.Expires), forEver)
+			return cmdutil.Usagef("the access of %s ended at %s: say with --for how long the new one lasts, "+
+				"as 90d or %s",
+				u.Name, render.Time(u.Expires), noExpiry)
 		}
 	}
-	token, err := issueToken(ctx, f, loginLimit, 1)
+	token, err := issueToken(ctx, f, loginTokenTTL, 1)
 	if err != nil {
 		return err
 	}
@@ -100,15 +117,15 @@ func addUser(ctx context.Context, f *cmdutil.Factory, u fsm.User, lifetime strin
 	if err := f.Submit(ctx, cl, fsm.UserPut{User: u, By: cmdutil.Operator()}); err != nil {
 		return err
 	}
-	made := userMade{u.Name, u.Role, token.Text, token.CommandLine("login"), u.Token.Expires}
+	made := addedUser{u.Name, u.Role, token.Text, token.CommandLine("login"), u.Token.Expires}
 	return f.Print(made, func(w io.Writer) {
 		fmt.Fprintf(w, "%s\n\nRun this on the machine of %s, who may then do what the role %s allows. "+
 			"Good once, until %s.\n", made.Login, u.Name, u.Role, render.Time(made.Expires))
 	})
 }
 
-// days reads a time like 90d, or what Go reads.
-func days(text string) (time.Duration, error) {
+// parseLifetime parses a number of days, such as 90d, or a Go duration.
+func parseLifetime(text string) (time.Duration, error) {
 	d, err := time.ParseDuration(text)
 	if n, isDays := strings.CutSuffix(text, "d"); isDays {
 		var count uint64
@@ -129,7 +146,7 @@ type userView struct {
 	Expires time.Time `json:"expires,omitzero"`
 }
 
-func viewUser(u fsm.User, now time.Time) userView {
+func newUserView(u fsm.User, now time.Time) userView {
 	v := userView{Name: u.Name, Role: u.Role, Key: u.Key, Expires: u.Expires, State: "may log in"}
 	switch {
 	case !u.Expires.IsZero() && now.After(u.Expires):
@@ -151,7 +168,7 @@ func listUsers(ctx context.Context, f *cmdutil.Factory) error {
 	}
 	out := []userView{}
 	for _, name := range slices.Sorted(maps.Keys(st.State.Users)) {
-		out = append(out, viewUser(st.State.Users[name], f.Now()))
+		out = append(out, newUserView(st.State.Users[name], f.Now()))
 	}
 	return f.Print(out, func(w io.Writer) {
 		var rows [][]string

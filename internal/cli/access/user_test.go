@@ -14,7 +14,7 @@ import (
 func TestUserAdd(t *testing.T) {
 	f := clitest.NewFake()
 	got := clitest.Invoke(t, f, "", "user", "add", "anna", "--role", "operator", "--for", "90d", "--output", "json")
-	var made userMade
+	var made addedUser
 	if err := json.Unmarshal([]byte(got.Out), &made); err != nil {
 		t.Fatal(err, got)
 	}

@@ -19,16 +19,18 @@ import (
 	"matriarch/rpc"
 )
 
-func citusVerb(f *cmdutil.Factory) *cli.Command {
+func citusCommand(f *cmdutil.Factory) *cli.Command {
 	return &cli.Command{
 		Name: "citus", Usage: "show the Citus metadata, move shards, take worker groups out", Category: "Change",
-		Description: "Matriarch maintains pg_dist_node by itself; these commands are for an operator's decisions.\nExample:\n   matriarch citus status",
+		Description: "Matriarch maintains pg_dist_node by itself; these commands are for an operator's decisions.\n" +
+			"Example:\n   matriarch citus status",
 		Subcommands: []*cli.Command{
 			{
 				Name: "status", Usage: "compare the metadata of every node with what is wanted",
-				Description: "Says for each database whether pg_dist_node is right, and shows its rows.\nExample:\n   matriarch citus status --database app",
+				Description: "Says for each database whether pg_dist_node is right, and shows its rows.\nExample:\n" +
+					"   matriarch citus status --database app",
 				Flags: []cli.Flag{
-					databaseFlag(), cmdutil.ColumnsFlag(citusColumns.Names()),
+					databaseFlag(), cmdutil.ColumnsFlag(metadataColumns.Names()),
 					&cli.BoolFlag{Name: "check", Usage: "exit with 1 if a node does not answer or anything differs"},
 				},
 				Action: func(c *cli.Context) error {
@@ -37,12 +39,20 @@ func citusVerb(f *cmdutil.Factory) *cli.Command {
 			},
 			{
 				Name: "rebalance", Usage: "spread shards over the groups",
-				Description: "Shards move in the background, while clients read and write. With --watch it shows what moves until all is done; a job under way is joined, and a\n" +
+				Description: "Shards move in the background, while clients read and write. " +
+					"With --watch it shows what moves until all is done; a job under way is joined, and a\n" +
 					"failover in between only makes it take longer.\n" +
-					"Example:\n   matriarch citus rebalance --plan\n   matriarch citus rebalance --watch\n   matriarch citus rebalance --stop",
+					"Example:\n   matriarch citus rebalance --plan\n   matriarch citus rebalance --watch\n" +
+					"   matriarch citus rebalance --stop",
 				Flags: append(moveFlags(), cmdutil.GridFlag(moveHeader),
-					&cli.StringFlag{Name: "strategy", Usage: "`NAME` in pg_dist_rebalance_strategy: by_disk_size, by_shard_count; without: the database's default"},
-					&cli.BoolFlag{Name: "plan", Aliases: []string{"dry-run"}, Usage: "say what would move, and change nothing"},
+					&cli.StringFlag{
+						Name: "strategy",
+						Usage: "`NAME` in pg_dist_rebalance_strategy: by_disk_size, by_shard_count; without: " +
+							"the database's default",
+					},
+					&cli.BoolFlag{
+						Name: "plan", Aliases: []string{"dry-run"}, Usage: "say what would move, and change nothing",
+					},
 					&cli.BoolFlag{Name: "stop", Usage: "cancel the running job; moved shards stay where they are"},
 				),
 				Action: func(c *cli.Context) error {
@@ -60,8 +70,11 @@ func citusVerb(f *cmdutil.Factory) *cli.Command {
 			},
 			{
 				Name: "drain", Usage: "move all shards away from a worker group", ArgsUsage: "GROUP",
-				Description: "The group takes no new shards, either. It stays a part of the cluster.\nExample:\n   matriarch citus drain 2 --watch\n   matriarch citus drain 2 --undo",
-				Flags:       append(moveFlags(), &cli.BoolFlag{Name: "undo", Usage: "let it take shards again; nothing moves before the next rebalance"}),
+				Description: "The group takes no new shards, either. It stays a part of the cluster.\nExample:\n" +
+					"   matriarch citus drain 2 --watch\n   matriarch citus drain 2 --undo",
+				Flags: append(moveFlags(), &cli.BoolFlag{
+					Name: "undo", Usage: "let it take shards again; nothing moves before the next rebalance",
+				}),
 				Action: withGroupArgument(func(c *cli.Context, group fsm.GroupID) error {
 					opts, err := readMoveFlags(c)
 					if err != nil {
@@ -76,7 +89,9 @@ func citusVerb(f *cmdutil.Factory) *cli.Command {
 			},
 			{
 				Name: "remove-group", Usage: "take a drained worker group out of the metadata", ArgsUsage: "GROUP",
-				Description: "Refused while it has the only copy of a shard. Its nodes go on until 'matriarch remove' takes them out, the last one included; data directories stay.\n" +
+				Description: "Refused while it has the only copy of a shard. " +
+					"Its nodes go on until 'matriarch remove' takes them out, the last one included; " +
+					"data directories stay.\n" +
 					"Example:\n   matriarch citus remove-group 2",
 				Flags: []cli.Flag{cmdutil.YesFlag(), &cli.BoolFlag{
 					Name: "drop-copies", Usage: "give up the group's copies of shards that other groups have, too",
@@ -87,8 +102,13 @@ func citusVerb(f *cmdutil.Factory) *cli.Command {
 			},
 			{
 				Name: "add-group", Usage: "take a retired worker group back", ArgsUsage: "GROUP",
-				Description: "A new group needs no command: it is registered when its first node joins.\nExample:\n   matriarch citus add-group 2",
-				Flags:       []cli.Flag{&cli.DurationFlag{Name: "wait", Usage: "how long to wait until it is registered", Value: time.Minute}},
+				Description: "A new group needs no command: it is registered when its first node joins.\nExample:\n" +
+					"   matriarch citus add-group 2",
+				Flags: []cli.Flag{
+					&cli.DurationFlag{
+						Name: "wait", Usage: "how long to wait until it is registered", Value: time.Minute,
+					},
+				},
 				Action: withGroupArgument(func(c *cli.Context, group fsm.GroupID) error {
 					return addGroup(c.Context, f, group, c.Duration("wait"))
 				}),
@@ -98,14 +118,21 @@ func citusVerb(f *cmdutil.Factory) *cli.Command {
 }
 
 func databaseFlag() cli.Flag {
-	return &cli.StringFlag{Name: "database", Aliases: []string{"d"}, Usage: "only this `DATABASE`; without: all that are listed in the settings"}
+	return &cli.StringFlag{
+		Name: "database", Aliases: []string{"d"},
+		Usage: "only this `DATABASE`; without: all that are listed in the settings",
+	}
 }
 
-// moveFlags are those of everything that makes shards move.
+// moveFlags returns the flags that readMoveFlags reads.
 func moveFlags() []cli.Flag {
 	return []cli.Flag{
 		databaseFlag(),
-		&cli.StringFlag{Name: "mode", Usage: "how a shard is copied: auto (refuses tables without a primary key or replica identity), force_logical or block_writes", Value: "auto"},
+		&cli.StringFlag{
+			Name: "mode",
+			Usage: "how a shard is copied: auto (refuses tables without a primary key or replica identity), " +
+				"force_logical or block_writes", Value: "auto",
+		},
 		&cli.BoolFlag{Name: "watch", Aliases: []string{"W"}, Usage: "show the progress until it is done"},
 		&cli.Float64Flag{Name: "interval", Aliases: []string{"w"}, Usage: "watch, every so many `SECONDS`", Value: 1},
 	}
@@ -148,7 +175,9 @@ func withGroupArgument(action func(*cli.Context, fsm.GroupID) error) cli.ActionF
 }
 
 // callLeader sends a request that changes the metadata, which only the Raft leader may do.
-func callLeader(ctx context.Context, f *cmdutil.Factory, call *admin.CitusCall, req admin.CitusRequest) ([]admin.CitusAnswer, error) {
+func callLeader(
+	ctx context.Context, f *cmdutil.Factory, call *admin.CitusCall, req admin.CitusRequest,
+) ([]admin.CitusAnswer, error) {
 	cl, err := f.Client()
 	if err != nil {
 		return nil, err
@@ -189,7 +218,8 @@ func removeGroup(ctx context.Context, f *cmdutil.Factory, g fsm.GroupID, dropCop
 	if _, err := callLeader(ctx, f, admin.CitusRemove, req); err != nil {
 		return err
 	}
-	return f.Done("group %d is out of the metadata; take its nodes out with 'matriarch remove NODE', or the group back with 'matriarch citus add-group %d'", g, g)
+	return f.Done("group %d is out of the metadata; take its nodes out with 'matriarch remove NODE', "+
+		"or the group back with 'matriarch citus add-group %d'", g, g)
 }
 
 func addGroup(ctx context.Context, f *cmdutil.Factory, id fsm.GroupID, wait time.Duration) error {
@@ -200,9 +230,11 @@ func addGroup(ctx context.Context, f *cmdutil.Factory, id fsm.GroupID, wait time
 	g, ok := st.State.Groups[id]
 	switch {
 	case !ok:
-		return fmt.Errorf("add-group: there is no group %d: %s; a new one begins with 'matriarch join --group %d'", id, render.GroupNames(view.NewCluster(st)), id)
+		return fmt.Errorf("add-group: there is no group %d: %s; a new one begins with 'matriarch join --group %d'", id,
+			render.GroupNames(view.NewCluster(st)), id)
 	case !g.Retired:
-		return fmt.Errorf("add-group: group %d is not retired: it is registered by itself, see 'matriarch citus status'", id)
+		return fmt.Errorf("add-group: group %d is not retired: it is registered by itself, "+
+			"see 'matriarch citus status'", id)
 	}
 	f.Warn(view.MissingSlotWarnings(st.State, id)...)
 	if err := f.Submit(ctx, cl, fsm.GroupSet{Group: id, Retired: new(false), By: cmdutil.Operator()}); err != nil {
@@ -210,16 +242,17 @@ func addGroup(ctx context.Context, f *cmdutil.Factory, id fsm.GroupID, wait time
 	}
 	err = cmdutil.Await(ctx, wait, func(ctx context.Context) (bool, error) {
 		answers, err := admin.CitusStatus.Send(ctx, cl, rpc.Nearest, admin.CitusRequest{})
-		return err == nil && registered(answers, id), nil
+		return err == nil && isRegistered(answers, id), nil
 	})
 	if err != nil {
-		return fmt.Errorf("add-group: group %d is taken back, but not registered after %s: see 'matriarch citus status'", id, wait)
+		return fmt.Errorf("add-group: group %d is taken back, but not registered after %s: "+
+			"see 'matriarch citus status'", id, wait)
 	}
 	return f.Done("group %d is registered again; 'matriarch citus rebalance' gives it shards", id)
 }
 
-// registered reports whether the coordinator has the group's row in every database.
-func registered(answers []admin.CitusAnswer, g fsm.GroupID) bool {
+// isRegistered reports whether the coordinator has the group's row in every database.
+func isRegistered(answers []admin.CitusAnswer, g fsm.GroupID) bool {
 	for _, a := range answers {
 		has := false
 		for _, n := range a.Status.Nodes {

@@ -12,5 +12,5 @@ var Irreversible = []string{"remove-group"}
 
 // Commands returns the commands of this family.
 func Commands(f *cmdutil.Factory) []*cli.Command {
-	return []*cli.Command{citusVerb(f)}
+	return []*cli.Command{citusCommand(f)}
 }

@@ -79,7 +79,10 @@ func undrainGroup(ctx context.Context, f *cmdutil.Factory, req admin.CitusReques
 
 // startMoves starts a background job in each database, and watches the jobs if the user asked for that. It prints
 // idleReason for a database in which nothing has to move.
-func startMoves(ctx context.Context, f *cmdutil.Factory, cl cmdutil.Client, call *admin.CitusCall, opts moveOptions, idleReason string) error {
+func startMoves(
+	ctx context.Context, f *cmdutil.Factory, cl cmdutil.Client, call *admin.CitusCall, opts moveOptions,
+	idleReason string,
+) error {
 	answers, err := callLeader(ctx, f, call, opts.request)
 	if err != nil {
 		return err
@@ -101,7 +104,8 @@ func startMoves(ctx context.Context, f *cmdutil.Factory, cl cmdutil.Client, call
 			}
 		}
 		if len(jobs) > 0 && !watch {
-			f.Stdout().Linef("watch it with 'matriarch citus rebalance --watch', cancel it with 'matriarch citus rebalance --stop'")
+			f.Stdout().Linef("watch it with 'matriarch citus rebalance --watch', " +
+				"cancel it with 'matriarch citus rebalance --stop'")
 		}
 	} else if !watch {
 		if err := f.Print(answers, nil); err != nil {
@@ -130,28 +134,32 @@ func fetchActiveJobs(ctx context.Context, cl cmdutil.Client, req admin.CitusRequ
 }
 
 // watchMoves shows the jobs' progress until all have ended. It keeps asking while the coordinator fails over.
-func watchMoves(ctx context.Context, f *cmdutil.Factory, cl cmdutil.Client, opts moveOptions, jobs map[string]int64) error {
+func watchMoves(
+	ctx context.Context, f *cmdutil.Factory, cl cmdutil.Client, opts moveOptions, jobs map[string]int64,
+) error {
 	ctx, stop := cmdutil.CancelOnInterrupt(ctx)
 	defer stop()
-	show, meters := tty.NewLive(io.Discard), meters{}
+	show, meters := tty.NewLive(io.Discard), moveMeters{}
 	if f.IsTable() {
 		show = tty.NewLive(f.Out)
 	}
 	t := time.NewTicker(opts.interval)
 	defer t.Stop()
 	for {
-		answers, err := admin.CitusProgress.Send(ctx, cl, rpc.Nearest, admin.CitusRequest{Database: opts.request.Database})
+		answers, err := admin.CitusProgress.Send(ctx, cl, rpc.Nearest,
+			admin.CitusRequest{Database: opts.request.Database})
 		answers = slices.DeleteFunc(answers, func(a admin.CitusAnswer) bool { return jobs[a.Database] == 0 })
 		err = cmp.Or(err, joinDatabaseErrors(f, answers))
 		switch {
 		case ctx.Err() != nil:
-			return fmt.Errorf("%s: not finished; it continues in the background: 'matriarch citus rebalance --watch' shows it again", f.Command)
+			return fmt.Errorf("%s: not finished; it continues in the background: "+
+				"'matriarch citus rebalance --watch' shows it again", f.Command)
 		case err != nil:
 			show.Show(render.Step("progress unknown, asking again", err.Error()))
 		default:
-			show.Show(meters.moves(f.Now(), answers)...)
-			if ended(answers, jobs) {
-				return endOfMoves(f, answers)
+			show.Show(meters.progressLines(f.Now(), answers)...)
+			if haveJobsEnded(answers, jobs) {
+				return reportEndedJobs(f, answers)
 			}
 		}
 		select {
@@ -161,7 +169,7 @@ func watchMoves(ctx context.Context, f *cmdutil.Factory, cl cmdutil.Client, opts
 	}
 }
 
-func ended(answers []admin.CitusAnswer, jobs map[string]int64) bool {
+func haveJobsEnded(answers []admin.CitusAnswer, jobs map[string]int64) bool {
 	for _, a := range answers {
 		if j := a.Progress.Job; j == nil || j.ID < jobs[a.Database] || j.Active() {
 			return false
@@ -170,7 +178,7 @@ func ended(answers []admin.CitusAnswer, jobs map[string]int64) bool {
 	return len(answers) == len(jobs)
 }
 
-func endOfMoves(f *cmdutil.Factory, answers []admin.CitusAnswer) error {
+func reportEndedJobs(f *cmdutil.Factory, answers []admin.CitusAnswer) error {
 	if !f.IsTable() {
 		if err := f.Print(answers, nil); err != nil {
 			return err
@@ -179,7 +187,8 @@ func endOfMoves(f *cmdutil.Factory, answers []admin.CitusAnswer) error {
 	var bad []string
 	for _, a := range answers {
 		if j := a.Progress.Job; j.State != "finished" {
-			bad = append(bad, strings.Join(append([]string{fmt.Sprintf("database %s: job %d is %s", a.Database, j.ID, j.State)}, j.Errors...), ": "))
+			bad = append(bad, strings.Join(append([]string{fmt.Sprintf("database %s: job %d is %s", a.Database, j.ID,
+				j.State)}, j.Errors...), ": "))
 		}
 	}
 	if len(bad) > 0 {
@@ -200,24 +209,27 @@ func renderPlan(w io.Writer, answers []admin.CitusAnswer) {
 		var all int64
 		for _, m := range a.Moves {
 			all += m.Bytes
-			rows = append(rows, []string{m.Table, fmt.Sprint(m.Shard), progress.Size(m.Bytes), m.From.String(), m.To.String()})
+			rows = append(rows, []string{
+				m.Table, fmt.Sprint(m.Shard), progress.Size(m.Bytes), m.From.String(), m.To.String(),
+			})
 		}
-		render.Grid(w, fmt.Sprintf("%s: %d to move, %s", a.Database, len(a.Moves), progress.Size(all)), moveHeader, rows, -1, "Shard", "Size")
+		render.Grid(w, fmt.Sprintf("%s: %d to move, %s", a.Database, len(a.Moves), progress.Size(all)), moveHeader,
+			rows, -1, "Shard", "Size")
 	}
 }
 
-// meters measure jobs and shards by their names: Citus tells only sizes.
-type meters map[string]progress.Meter
+// moveMeters measures the rate of each job and shard by its name, because Citus reports only sizes.
+type moveMeters map[string]progress.Meter
 
-func (ms meters) measure(now time.Time, name string, done, total int64) progress.Figures {
+func (ms moveMeters) measure(now time.Time, name string, done, total int64) progress.Figures {
 	m := ms[name]
 	f := m.Measure(now, progress.Figures{Done: done, Total: total})
 	ms[name] = m
 	return f
 }
 
-// moves is a line for each database, and one for each shard on its way.
-func (ms meters) moves(now time.Time, answers []admin.CitusAnswer) (out []progress.Task) {
+// progressLines returns a line for each database, and a line for each shard that is moving.
+func (ms moveMeters) progressLines(now time.Time, answers []admin.CitusAnswer) (out []progress.Task) {
 	for _, a := range answers {
 		j := a.Progress.Job
 		if j == nil {
@@ -226,7 +238,8 @@ func (ms meters) moves(now time.Time, answers []admin.CitusAnswer) (out []progre
 		}
 		did, all := j.Done()
 		part, job := float64(did), len(out)
-		out = append(out, render.Step(a.Database, fmt.Sprintf("job %d %s, %d of %d moves done", j.ID, j.State, did, all)))
+		out = append(out, render.Step(a.Database,
+			fmt.Sprintf("job %d %s, %d of %d moves done", j.ID, j.State, did, all)))
 		var copied citus.Move
 		for _, m := range a.Progress.Moves {
 			if m.State != "moving" {
@@ -238,9 +251,10 @@ func (ms meters) moves(now time.Time, answers []admin.CitusAnswer) (out []progre
 			out = append(out, progress.Task{Name: name, Figures: f})
 			copied.Copied, copied.Bytes = copied.Copied+m.Copied, copied.Bytes+m.Bytes
 		}
-		// Citus does not tell the sizes of moves that have not begun, so all count alike. One move may copy many colocated shards.
+		// Citus does not report the sizes of moves that have not begun, so all moves count alike. One move may copy
+		// many colocated shards.
 		const unit = 1 << 20
-		if part += share(copied) * float64(max(j.Tasks["running"], 1)); j.Active() {
+		if part += fractionCopied(copied) * float64(max(j.Tasks["running"], 1)); j.Active() {
 			out[job].Left = ms.measure(now, a.Database, int64(part*unit), int64(all)*unit).Left
 		}
 		for _, e := range j.Errors {
@@ -250,7 +264,7 @@ func (ms meters) moves(now time.Time, answers []admin.CitusAnswer) (out []progre
 	return out
 }
 
-func share(m citus.Move) float64 {
+func fractionCopied(m citus.Move) float64 {
 	if m.Bytes <= 0 {
 		return 0
 	}

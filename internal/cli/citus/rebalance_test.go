@@ -113,9 +113,9 @@ func TestRebalance(t *testing.T) {
 }
 
 func TestMovesShowRateAndTimeLeft(t *testing.T) {
-	ms := meters{}
-	ms.moves(viewtest.Now, moving("running", 0, 2, move("moving", 10<<20)))
-	got := ms.moves(viewtest.Now.Add(10*time.Second), moving("running", 0, 2, move("moving", 30<<20)))
+	ms := moveMeters{}
+	ms.progressLines(viewtest.Now, moving("running", 0, 2, move("moving", 10<<20)))
+	got := ms.progressLines(viewtest.Now.Add(10*time.Second), moving("running", 0, 2, move("moving", 30<<20)))
 	if len(got) != 2 || got[0].Left == 0 || !strings.HasSuffix(got[1].String(), "75 %, 30.0 of 40.0 MB, 2.0 MB/s, 5 s left") {
 		t.Error(got)
 	}

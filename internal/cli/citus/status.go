@@ -55,7 +55,8 @@ func showStatus(ctx context.Context, f *cmdutil.Factory, database string, check 
 			renderDatabase(w, d, f.Columns)
 		}
 		if len(all) == 0 {
-			w.Linef("No database is listed: 'matriarch config set databases=...' names the databases whose metadata Matriarch maintains.")
+			w.Linef("No database is listed: 'matriarch config set databases=...' names the databases whose metadata " +
+				"Matriarch maintains.")
 		}
 	})
 	if err == nil && !inSync && check {
@@ -64,34 +65,35 @@ func showStatus(ctx context.Context, f *cmdutil.Factory, database string, check 
 	return err
 }
 
-// citusColumns are in the order of databaseRow's cells.
-var citusColumns = tty.Columns[[]string]{
-	{Header: "Group", Right: true, Cell: cell(0)},
-	{Header: "Role", Cell: cell(1)},
-	{Header: "Wanted", Cell: cell(2)},
-	{Header: "Node ID", From: 120, Right: true, Cell: cell(3)},
-	{Header: "On coordinator", Cell: cell(4)},
-	{Header: "Other copies", Cell: cell(5)},
-	{Header: "Synced", From: 120, Cell: cell(6)},
-	{Header: "Shards", From: 120, Cell: cell(7)},
-	{Header: "Pool", From: 200, Cell: cell(8)},
+// metadataColumns are in the order of the result of metadataCells.
+var metadataColumns = tty.Columns[[]string]{
+	{Header: "Group", Right: true, Cell: cellAt(0)},
+	{Header: "Role", Cell: cellAt(1)},
+	{Header: "Wanted", Cell: cellAt(2)},
+	{Header: "Node ID", From: 120, Right: true, Cell: cellAt(3)},
+	{Header: "On coordinator", Cell: cellAt(4)},
+	{Header: "Other copies", Cell: cellAt(5)},
+	{Header: "Synced", From: 120, Cell: cellAt(6)},
+	{Header: "Shards", From: 120, Cell: cellAt(7)},
+	{Header: "Pool", From: 200, Cell: cellAt(8)},
 }
 
-func cell(i int) func([]string) string { return func(cells []string) string { return cells[i] } }
+func cellAt(i int) func([]string) string { return func(cells []string) string { return cells[i] } }
 
-// renderDatabase has a line for every row that is wanted or there.
+// renderDatabase prints a line for each row of pg_dist_node that is wanted or that exists.
 func renderDatabase(w tty.Stream, d citus.DatabaseStatus, columns []string) {
-	first := copyOf(d, 0)
+	first := metadataOfGroup(d, 0)
 	seen := map[int]bool{}
 	var rows [][]string
 	for _, want := range d.Wanted {
-		have, ok := rowFor(first.Rows, want)
+		have, ok := findRow(first.Rows, want)
 		seen[have.NodeID] = ok
-		rows = append(rows, databaseRow(d, want, have, ok))
+		rows = append(rows, metadataCells(d, want, have, ok))
 	}
 	for _, have := range first.Rows {
 		if !seen[have.NodeID] {
-			rows = append(rows, databaseRow(d, citus.WantedRow{Group: have.Group, Role: have.Role, Addr: "none"}, have, true))
+			rows = append(rows, metadataCells(d, citus.WantedRow{Group: have.Group, Role: have.Role, Addr: "none"},
+				have, true))
 		}
 	}
 	slices.SortStableFunc(rows, func(a, b []string) int {
@@ -100,7 +102,7 @@ func renderDatabase(w tty.Stream, d citus.DatabaseStatus, columns []string) {
 		return x - y
 	})
 	w.Linef("\npg_dist_node in %s:", d.Database)
-	if t := citusColumns.Pick(columns, w.Width).Table(rows...); w.Width > 0 {
+	if t := metadataColumns.Pick(columns, w.Width).Table(rows...); w.Width > 0 {
 		w.Table(t)
 	} else {
 		w.Grid("", t, slices.Index(t.Header, "Group"))
@@ -129,8 +131,8 @@ func renderDifferences(w tty.Stream, d citus.DatabaseStatus) {
 	}
 }
 
-// copyOf is what the primary of a group shows.
-func copyOf(d citus.DatabaseStatus, g fsm.GroupID) citus.NodeStatus {
+// metadataOfGroup returns the metadata that a group's primary reported.
+func metadataOfGroup(d citus.DatabaseStatus, g fsm.GroupID) citus.NodeStatus {
 	for _, n := range d.Nodes {
 		if n.Group == g {
 			return n
@@ -139,8 +141,8 @@ func copyOf(d citus.DatabaseStatus, g fsm.GroupID) citus.NodeStatus {
 	return citus.NodeStatus{}
 }
 
-// rowFor finds the row that is meant: a primary's by its group, a standby's by its address.
-func rowFor(rows []citus.NodeRow, want citus.WantedRow) (citus.NodeRow, bool) {
+// findRow returns the row that corresponds to want. It finds a primary by its group, and a standby by its address.
+func findRow(rows []citus.NodeRow, want citus.WantedRow) (citus.NodeRow, bool) {
 	i := slices.IndexFunc(rows, func(r citus.NodeRow) bool {
 		return r.Group == want.Group && r.Role == want.Role && (want.Role == "primary" || r.Addr == want.Addr)
 	})
@@ -150,7 +152,7 @@ func rowFor(rows []citus.NodeRow, want citus.WantedRow) (citus.NodeRow, bool) {
 	return rows[i], true
 }
 
-func databaseRow(d citus.DatabaseStatus, want citus.WantedRow, have citus.NodeRow, ok bool) []string {
+func metadataCells(d citus.DatabaseStatus, want citus.WantedRow, have citus.NodeRow, ok bool) []string {
 	role := want.Role
 	if have.Cluster != "" && have.Cluster != "default" {
 		role += " in " + have.Cluster
@@ -170,11 +172,12 @@ func databaseRow(d citus.DatabaseStatus, want citus.WantedRow, have citus.NodeRo
 	if have.HasMetadata {
 		synced = render.YesNo(have.Synced)
 	}
-	return append(out[:3], strconv.Itoa(have.NodeID), at, copiesText(d, have), synced, render.YesNo(have.TakesShards), have.Pool)
+	return append(out[:3], strconv.Itoa(have.NodeID), at, describeOtherCopies(d, have), synced,
+		render.YesNo(have.TakesShards), have.Pool)
 }
 
-// copiesText compares a row of the coordinator with that of every other node that has a copy.
-func copiesText(d citus.DatabaseStatus, row citus.NodeRow) string {
+// describeOtherCopies compares a row of the coordinator with the same row on every worker that has metadata.
+func describeOtherCopies(d citus.DatabaseStatus, row citus.NodeRow) string {
 	same := 0
 	var others []string
 	for _, n := range d.Nodes {

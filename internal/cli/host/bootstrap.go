@@ -26,17 +26,25 @@ import (
 	"matriarch/transport/pki"
 )
 
-func bootstrapVerb(f *cmdutil.Factory) *cli.Command {
+func bootstrapCommand(f *cmdutil.Factory) *cli.Command {
 	return &cli.Command{
 		Name:  "bootstrap",
 		Usage: "make this host the first node of a new cluster",
-		Description: "Makes the cluster's CA and passwords, writes the configuration file and prints one line that makes any other host join.\n" +
+		Description: "Makes the cluster's CA and passwords, writes the configuration file and prints one line that " +
+			"makes any other host join.\n" +
 			"Example: matriarch bootstrap --name coord-1 --advertise 10.0.0.11:7400",
 		Flags: append(append(hostFlags(), fromBackupFlags()...),
-			&cli.StringSliceFlag{Name: "database", Usage: "database that every group has; repeatable", Value: cli.NewStringSlice(fsm.DefaultSettings().Databases...)},
+			&cli.StringSliceFlag{
+				Name: "database", Usage: "database that every group has; repeatable",
+				Value: cli.NewStringSlice(fsm.DefaultSettings().Databases...),
+			},
 			&cli.DurationFlag{Name: "ttl", Usage: "length of a primary's lease", Value: fsm.DefaultSettings().TTL},
-			&cli.BoolFlag{Name: "adopt", Usage: "take over the PostgreSQL that is in the data directory, running or stopped"},
-			&cli.DurationFlag{Name: "token-ttl", Usage: "how long the printed join token is valid", Value: 24 * time.Hour},
+			&cli.BoolFlag{
+				Name: "adopt", Usage: "take over the PostgreSQL that is in the data directory, running or stopped",
+			},
+			&cli.DurationFlag{
+				Name: "token-ttl", Usage: "how long the printed join token is valid", Value: 24 * time.Hour,
+			},
 			&cli.IntFlag{Name: "token-uses", Usage: "how many hosts may use it", Value: 50}),
 		Before: cmdutil.RefuseContext,
 		Action: func(c *cli.Context) error {
@@ -56,7 +64,7 @@ type bootstrapOptions struct {
 	hasDatabases bool // --database was given.
 	tokenTTL     time.Duration
 	tokenUses    int
-	fromBackup   *copyOrder // nil without --from-backup
+	fromBackup   *fromBackupOptions // nil without --from-backup
 }
 
 func readBootstrapFlags(c *cli.Context, f *cmdutil.Factory) (bootstrapOptions, error) {
@@ -77,7 +85,7 @@ func readBootstrapFlags(c *cli.Context, f *cmdutil.Factory) (bootstrapOptions, e
 		settings.PostgresTLS, settings.ClosedByDefault = fsm.LinksOff, false
 	}
 	if c.IsSet("from-backup") {
-		opts.fromBackup, err = readCopyOrder(c)
+		opts.fromBackup, err = readFromBackupFlags(c)
 	} else if c.IsSet("to") || c.IsSet("backup-tool") || c.IsSet("timeline") {
 		err = cmdutil.Usagef("--to, --backup-tool and --timeline need --from-backup")
 	}
@@ -86,19 +94,21 @@ func readBootstrapFlags(c *cli.Context, f *cmdutil.Factory) (bootstrapOptions, e
 
 // checkBootstrap returns an error unless this host can become the first node. It changes nothing.
 func checkBootstrap(configFile string, opts bootstrapOptions) error {
-	if err := member(identity.Dir(opts.cfg.StateDir)); err != nil {
+	if err := checkNotMember(identity.Dir(opts.cfg.StateDir)); err != nil {
 		return err
 	}
 	if free, err := config.Free(configFile); err != nil {
 		return err
 	} else if !free {
-		return fmt.Errorf("%s exists: bootstrap writes this file; move it away, or name another with --config", configFile)
+		return fmt.Errorf("%s exists: bootstrap writes this file; move it away, or name another with --config",
+			configFile)
 	}
 	if _, err := checkHost(opts.cfg, opts.adopt); err != nil {
 		return err
 	}
 	if ttl := opts.settings.TTL; ttl < fsm.MinTTL {
-		return fmt.Errorf("--ttl %s: at least %s, or one change of the Raft leader stops every primary", ttl, fsm.MinTTL)
+		return fmt.Errorf("--ttl %s: at least %s, or one change of the Raft leader stops every primary", ttl,
+			fsm.MinTTL)
 	}
 	pg := opts.cfg.Complete().PostgreSQL
 	return checkDataForBootstrap(pg.User, pg.DataDir, opts.adopt)
@@ -110,29 +120,29 @@ func bootstrap(ctx context.Context, f *cmdutil.Factory, opts bootstrapOptions) e
 	}
 	cfg, dir := opts.cfg, identity.Dir(opts.cfg.StateDir)
 	cfg.Node.ID = uuid.NewString()
-	m, err := newMembership(f, cfg.Complete(), opts)
+	m, err := newFirstNode(f, cfg.Complete(), opts)
 	if err != nil {
 		return err
 	}
-	var data existing
+	var data initialData
 	if opts.fromBackup != nil {
 		data, err = copyCoordinator(ctx, f, &cfg, *opts.fromBackup)
 	} else if opts.adopt {
-		data, err = examineExisting(ctx, f, &cfg, opts.group, false)
+		data, err = inspectAdoptedData(ctx, f, &cfg, opts.group, false)
 	}
 	if err != nil {
 		return err
 	}
-	m.first.Settings.Citus = cfg.Citus.Enabled
-	data.begin(&m.first, opts.hasDatabases)
+	m.command.Settings.Citus = cfg.Citus.Enabled
+	data.addToBootstrap(&m.command, opts.hasDatabases)
 	if err := m.write(dir); err != nil {
 		return err
 	}
-	if err := data.handOver(f, cfg, m.secrets); err != nil {
-		return errors.Join(err, m.undo(dir))
+	if err := data.installFor(f, cfg, m.secrets); err != nil {
+		return errors.Join(err, m.remove(dir))
 	}
 	if err := saveConfig(cfg, f.ConfigFile); err != nil {
-		return errors.Join(fmt.Errorf("write the configuration: %w", err), m.undo(dir))
+		return errors.Join(fmt.Errorf("write the configuration: %w", err), m.remove(dir))
 	}
 	for _, g := range data.origin.Awaited {
 		f.Note(fmt.Sprintf("worker group %d comes next: once this node runs, run %s", g, data.origin.HowToJoin(g)))
@@ -140,7 +150,7 @@ func bootstrap(ctx context.Context, f *cmdutil.Factory, opts bootstrapOptions) e
 	return m.print(f, cfg.Node.Group)
 }
 
-// checkDataForBootstrap refuses to begin a new database beside an old one.
+// checkDataForBootstrap requires an empty data directory for a new cluster, and a non-empty one for an adoption.
 func checkDataForBootstrap(osUser, dataDir string, adopt bool) error {
 	as, err := pghost.AccountFor(osUser, dataDir)
 	if err != nil {
@@ -161,20 +171,22 @@ func checkDataForBootstrap(osUser, dataDir string, adopt bool) error {
 	return nil
 }
 
-// membership is all that makes a host the first node.
-type membership struct {
+// firstNode holds the contents of the state directory of a new cluster's first node.
+type firstNode struct {
 	id       identity.Identity
 	material identity.Material
 	secrets  map[string]string
-	first    fsm.Bootstrap
+	command  fsm.Bootstrap
 	token    cmdutil.IssuedToken
 }
 
-func newMembership(f *cmdutil.Factory, cfg config.Config, opts bootstrapOptions) (membership, error) {
+func newFirstNode(f *cmdutil.Factory, cfg config.Config, opts bootstrapOptions) (firstNode, error) {
 	clusterID, node := uuid.NewString(), identity.Member(cfg, fsm.NodeID(cfg.Node.ID))
-	m := membership{
-		id:      identity.Identity{ClusterID: clusterID, Incarnation: 1, NodeID: node.ID, Name: node.Name},
-		secrets: map[string]string{identity.Superuser: identity.NewPassword(), identity.Replication: identity.NewPassword()},
+	m := firstNode{
+		id: identity.Identity{ClusterID: clusterID, Incarnation: 1, NodeID: node.ID, Name: node.Name},
+		secrets: map[string]string{
+			identity.Superuser: identity.NewPassword(), identity.Replication: identity.NewPassword(),
+		},
 	}
 	ca, err := pki.NewCA(clusterID, f.Now())
 	if err != nil {
@@ -183,10 +195,13 @@ func newMembership(f *cmdutil.Factory, cfg config.Config, opts bootstrapOptions)
 	if m.material, err = issueNodeMaterial(ca, node, f.Now()); err != nil {
 		return m, err
 	}
-	if m.token, err = f.IssueToken(clusterID, ca.Fingerprint(), cfg.Advertise, opts.tokenTTL, opts.tokenUses); err != nil {
+	if m.token, err = f.IssueToken(clusterID, ca.Fingerprint(), cfg.Advertise, opts.tokenTTL,
+		opts.tokenUses); err != nil {
 		return m, fmt.Errorf("make the join token: %w", err)
 	}
-	m.first = fsm.Bootstrap{ClusterID: clusterID, Incarnation: 1, Settings: opts.settings, Node: node, Token: &m.token.Record}
+	m.command = fsm.Bootstrap{
+		ClusterID: clusterID, Incarnation: 1, Settings: opts.settings, Node: node, Token: &m.token.Record,
+	}
 	return m, nil
 }
 
@@ -207,15 +222,15 @@ func issueNodeMaterial(ca *pki.CA, n fsm.Node, now time.Time) (m identity.Materi
 	return identity.Material{Cert: cert, Key: key, CA: ca.CertPEM(), CAKey: caKey}, nil
 }
 
-// write puts everything in place; identity.json comes last and makes it count.
-func (m membership) write(dir identity.Dir) error {
+// write fills the state directory. It writes identity.json last, because that file makes the host a member.
+func (m firstNode) write(dir identity.Dir) error {
 	if err := dir.SaveMaterial(m.material); err != nil {
 		return err
 	}
 	if err := dir.SaveSecrets(m.secrets); err != nil {
 		return err
 	}
-	b, err := json.Marshal(m.first)
+	b, err := json.Marshal(m.command)
 	if err != nil {
 		return fmt.Errorf("encode the first command: %w", err)
 	}
@@ -225,15 +240,15 @@ func (m membership) write(dir identity.Dir) error {
 	return dir.Save(m.id)
 }
 
-// undo takes back what write did, so that a failed bootstrap can be repeated.
-func (m membership) undo(dir identity.Dir) error {
+// remove deletes the files of write, so that a failed bootstrap can be repeated.
+func (m firstNode) remove(dir identity.Dir) error {
 	return errors.Join(
 		os.Remove(dir.File()), os.Remove(dir.FirstFile()),
 		os.RemoveAll(filepath.Dir(dir.CAFile())), os.RemoveAll(filepath.Dir(dir.SecretFile(identity.Superuser))),
 	)
 }
 
-func (m membership) print(f *cmdutil.Factory, group int) error {
+func (m firstNode) print(f *cmdutil.Factory, group int) error {
 	result := struct {
 		ClusterID string     `json:"cluster_id"`
 		NodeID    fsm.NodeID `json:"node_id"`

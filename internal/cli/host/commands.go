@@ -13,14 +13,14 @@ var Irreversible = []string{"recover", "restore", "uninstall"}
 // Commands returns the commands of this family.
 func Commands(f *cmdutil.Factory) []*cli.Command {
 	return []*cli.Command{
-		bootstrapVerb(f),
-		joinVerb(f),
-		recoverVerb(f),
-		runVerb(f),
-		sentinelVerb(),
-		snapshotVerb(f),
-		stopVerb(),
-		uninstallVerb(f),
-		walVerb(f),
+		bootstrapCommand(f),
+		joinCommand(f),
+		recoverCommand(f),
+		runCommand(f),
+		sentinelCommand(),
+		snapshotCommand(f),
+		stopCommand(),
+		uninstallCommand(f),
+		walCommand(f),
 	}
 }

@@ -30,33 +30,48 @@ import (
 
 func fromBackupFlags() []cli.Flag {
 	return []cli.Flag{
-		&cli.StringFlag{Name: "from-backup", Usage: "begin as a separate copy of another cluster: `NAME` of its coordinator in the repository, or its backup_name with %g"},
-		&cli.StringFlag{Name: "to", Usage: "with --from-backup: a `TIME`, the name of a restore point, or latest", Value: fsm.Latest},
-		&cli.StringFlag{Name: "backup-tool", Usage: "with --from-backup: pgbackrest, or the `PROGRAM` that keeps those backups", Value: fsm.PgBackRest},
-		&cli.StringSliceFlag{Name: "timeline", Usage: "with --from-backup: `GROUP=TIMELINE` to follow where the archive's history branches; repeatable"},
+		&cli.StringFlag{
+			Name: "from-backup",
+			Usage: "begin as a separate copy of another cluster: `NAME` of its coordinator in the repository, " +
+				"or its backup_name with %g",
+		},
+		&cli.StringFlag{
+			Name: "to", Usage: "with --from-backup: a `TIME`, the name of a restore point, or latest",
+			Value: fsm.Latest,
+		},
+		&cli.StringFlag{
+			Name: "backup-tool", Usage: "with --from-backup: pgbackrest, or the `PROGRAM` that keeps those backups",
+			Value: fsm.PgBackRest,
+		},
+		&cli.StringSliceFlag{
+			Name:  "timeline",
+			Usage: "with --from-backup: `GROUP=TIMELINE` to follow where the archive's history branches; repeatable",
+		},
 	}
 }
 
-// copyOrder is what the command line says about a copy.
-type copyOrder struct {
+// fromBackupOptions select the backups from which a new cluster is copied, and the recovery target.
+type fromBackupOptions struct {
 	from      fsm.Source
 	to        source.Target
 	timelines map[fsm.GroupID]fsm.Timeline
 }
 
-func readCopyOrder(c *cli.Context) (opts *copyOrder, err error) {
-	opts = &copyOrder{
+func readFromBackupFlags(c *cli.Context) (opts *fromBackupOptions, err error) {
+	opts = &fromBackupOptions{
 		from:      fsm.Source{Tool: c.String("backup-tool"), Name: c.String("from-backup")},
 		timelines: map[fsm.GroupID]fsm.Timeline{},
 	}
 	if c.Bool("adopt") || c.Int("group") != 0 {
-		return opts, cmdutil.Usagef("--from-backup makes group 0 in an empty data directory: leave --adopt and --group out")
+		return opts, cmdutil.Usagef("--from-backup makes group 0 in an empty data directory: " +
+			"leave --adopt and --group out")
 	}
 	if stem, ok := strings.CutSuffix(opts.from.Name, "0"); ok && !strings.Contains(stem, "%g") {
 		opts.from.Name = stem + "%g"
 	}
 	if opts.from.Name == "" || fsm.ClusterSettings(new(fsm.Settings)).Set("backup_name", opts.from.Name) != nil {
-		return opts, cmdutil.Usagef("--from-backup %q: give the name of group 0, as matriarch-67bcb861-0, or a name with %%g for the group; 'pgbackrest info' lists the names", c.String("from-backup"))
+		return opts, cmdutil.Usagef("--from-backup %q: give the name of group 0, as matriarch-67bcb861-0, "+
+			"or a name with %%g for the group; 'pgbackrest info' lists the names", c.String("from-backup"))
 	}
 	for _, pair := range c.StringSlice("timeline") {
 		var g fsm.GroupID
@@ -76,11 +91,13 @@ func readCopyOrder(c *cli.Context) (opts *copyOrder, err error) {
 	return opts, err
 }
 
-// copyCoordinator makes the data of a new cluster's first node from another cluster's backups.
-func copyCoordinator(ctx context.Context, f *cmdutil.Factory, cfg *config.Config, opts copyOrder) (x existing, err error) {
+// copyCoordinator restores the data of a new cluster's first node from another cluster's backups.
+func copyCoordinator(
+	ctx context.Context, f *cmdutil.Factory, cfg *config.Config, opts fromBackupOptions,
+) (data initialData, err error) {
 	copier, err := newCopier(f, *cfg, opts.from)
 	if err != nil {
-		return x, err
+		return data, err
 	}
 	defer copier.PG.Close()
 	made, err := copier.Coordinator(ctx, opts.to, opts.timelines)
@@ -88,43 +105,50 @@ func copyCoordinator(ctx context.Context, f *cmdutil.Factory, cfg *config.Config
 		err = errors.New("its data needs Citus: leave --no-citus out")
 	}
 	if err != nil {
-		return x, errors.Join(fmt.Errorf("copy %s: %w", opts.from.Of(0), err), copier.PG.Restorer.DropCopy())
+		return data, errors.Join(fmt.Errorf("copy %s: %w", opts.from.Of(0), err), copier.PG.Restorer.DropCopy())
 	}
 	cfg.PostgreSQL.Superuser, cfg.Citus.Enabled = made.Superuser, made.Census != nil
-	f.Note(append(made.Notes, "the copy archives nothing, and has none of the settings that 'matriarch config set' gave the original")...)
-	return existing{
-		origin: fsm.Origin{Awaited: made.Census.Workers(), Source: &copier.From}, databases: append(made.Databases, made.Census.Databases()...),
-		take: func(m *pgmanager.Instance) error { return m.Restorer.InstallSeparateCopy(ctx) },
+	f.Note(append(made.Notes,
+		"the copy archives nothing, and has none of the settings that 'matriarch config set' gave the original")...)
+	return initialData{
+		origin:    fsm.Origin{Awaited: made.Census.Workers(), Source: &copier.From},
+		databases: append(made.Databases, made.Census.Databases()...),
+		install:   func(m *pgmanager.Instance) error { return m.Restorer.InstallSeparateCopy(ctx) },
 	}, nil
 }
 
-// copyWorker makes the data of a worker group's first node, up to the restore point of the cluster that it joins.
-func copyWorker(ctx context.Context, f *cmdutil.Factory, cfg config.Config, addr string, token pki.Token) (x existing, err error) {
+// copyWorker restores the data of a worker group's first node, up to the restore point at which the coordinator was
+// copied.
+func copyWorker(
+	ctx context.Context, f *cmdutil.Factory, cfg config.Config, addr string, token pki.Token,
+) (data initialData, err error) {
 	b, err := transport.Origin(ctx, transport.TCP{Source: transport.SourceOf(cfg.Listen)}, addr, token)
 	if err == nil {
-		err = json.Unmarshal(b, &x.origin)
+		err = json.Unmarshal(b, &data.origin)
 	}
 	g := fsm.GroupID(cfg.Node.Group)
 	switch {
 	case err != nil:
-		return x, err
-	case x.origin.Source == nil:
-		return x, errors.New("join --from-backup: this cluster was not made by 'matriarch bootstrap --from-backup': check the address and the token")
-	case !x.origin.Awaits(g):
-		return x, fmt.Errorf("join --from-backup: the cluster waits for the groups %v, not for group %d: name one with --group; standbys join without --from-backup", x.origin.Awaited, g)
+		return data, err
+	case data.origin.Source == nil:
+		return data, errors.New("join --from-backup: this cluster was not made by " +
+			"'matriarch bootstrap --from-backup': check the address and the token")
+	case !data.origin.Awaits(g):
+		return data, fmt.Errorf("join --from-backup: the cluster waits for the groups %v, not for group %d: "+
+			"name one with --group; standbys join without --from-backup", data.origin.Awaited, g)
 	}
-	copier, err := newCopier(f, cfg, *x.origin.Source)
+	copier, err := newCopier(f, cfg, *data.origin.Source)
 	if err != nil {
-		return x, err
+		return data, err
 	}
 	defer copier.PG.Close()
 	made, err := copier.Worker(ctx, g)
 	if err != nil {
-		return x, fmt.Errorf("copy %s: %w", copier.From.Of(g), err)
+		return data, fmt.Errorf("copy %s: %w", copier.From.Of(g), err)
 	}
 	f.Note(made.Notes...)
-	x.take = func(m *pgmanager.Instance) error { return m.Restorer.InstallSeparateCopy(ctx) }
-	return x, nil
+	data.install = func(m *pgmanager.Instance) error { return m.Restorer.InstallSeparateCopy(ctx) }
+	return data, nil
 }
 
 func newCopier(f *cmdutil.Factory, cfg config.Config, from fsm.Source) (*source.Copier, error) {
@@ -135,7 +159,8 @@ func newCopier(f *cmdutil.Factory, cfg config.Config, from fsm.Source) (*source.
 	if id, err := datadir.DataSystemID(pgcfg.User, pgcfg.DataDir); err != nil {
 		return nil, err
 	} else if id != "" {
-		return nil, fmt.Errorf("data directory %s is not empty: move it away, or name another with --data-dir", pgcfg.DataDir)
+		return nil, fmt.Errorf("data directory %s is not empty: move it away, or name another with --data-dir",
+			pgcfg.DataDir)
 	}
 	if err := account.Passage(cfg.StateDir); err != nil {
 		return nil, fmt.Errorf("make the state directory: %w", err)
@@ -144,13 +169,13 @@ func newCopier(f *cmdutil.Factory, cfg config.Config, from fsm.Source) (*source.
 	if pgcfg.WALClient, err = serverconfig.WALClientCommand(pgcfg); err != nil {
 		return nil, err
 	}
-	m, err := earlyManager(f, pgcfg)
+	m, err := openInstance(f, pgcfg)
 	var mu sync.Mutex // guards live
 	live := tty.NewLive(f.Err)
 	say := func(format string, args ...any) {
 		mu.Lock()
 		defer mu.Unlock()
-		live = tty.NewLive(f.Err) // the last progress line stays
+		live = tty.NewLive(f.Err) // The last progress line stays on the screen.
 		tty.Of(f.Err).Linef(format, args...)
 	}
 	show := func(figures progress.Figures) {

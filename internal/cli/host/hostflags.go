@@ -20,32 +20,63 @@ import (
 	pghost "matriarch/pgmanager/host"
 )
 
-// hostFlags describe a host that is about to become a node.
+// hostFlags returns the flags that readHostFlags reads.
 func hostFlags() []cli.Flag {
 	return []cli.Flag{
-		&cli.StringFlag{Name: "name", Usage: "name of this node, unique in the cluster", DefaultText: "the host's name"},
+		&cli.StringFlag{
+			Name: "name", Usage: "name of this node, unique in the cluster", DefaultText: "the host's name",
+		},
 		&cli.IntFlag{Name: "group", Usage: "group of this node: 0 is the coordinator, 1, 2, 3 ... are workers"},
 		&cli.StringFlag{Name: "zone", Usage: "failure zone: voters are spread over zones"},
 		&cli.StringFlag{Name: "listen", Usage: "`HOST:PORT` for the other nodes", Value: config.Default().Listen},
-		&cli.StringFlag{Name: "advertise", Usage: "`HOST:PORT` under which the other nodes reach it", DefaultText: "listen, or this host's first address"},
+		&cli.StringFlag{
+			Name: "advertise", Usage: "`HOST:PORT` under which the other nodes reach it",
+			DefaultText: "listen, or this host's first address",
+		},
 		&cli.StringFlag{Name: "api", Usage: "`HOST:PORT` of the HTTP API", Value: config.Default().API.Listen},
-		&cli.StringFlag{Name: "pg-listen", Usage: "`HOST:PORT` of PostgreSQL", Value: config.Default().PostgreSQL.Listen},
-		&cli.StringFlag{Name: "proxy-coordinator", Usage: "`HOST:PORT` through which clients reach the coordinator's primary", DefaultText: "off"},
-		&cli.StringFlag{Name: "proxy-worker", Usage: "`HOST:PORT` through which clients reach any worker's primary", DefaultText: "off"},
-		&cli.StringFlag{Name: "proxy-standby", Usage: "`HOST:PORT` through which clients reach the coordinator's standbys", DefaultText: "off"},
+		&cli.StringFlag{
+			Name: "pg-listen", Usage: "`HOST:PORT` of PostgreSQL", Value: config.Default().PostgreSQL.Listen,
+		},
+		&cli.StringFlag{
+			Name: "proxy-coordinator", Usage: "`HOST:PORT` through which clients reach the coordinator's primary",
+			DefaultText: "off",
+		},
+		&cli.StringFlag{
+			Name: "proxy-worker", Usage: "`HOST:PORT` through which clients reach any worker's primary",
+			DefaultText: "off",
+		},
+		&cli.StringFlag{
+			Name: "proxy-standby", Usage: "`HOST:PORT` through which clients reach the coordinator's standbys",
+			DefaultText: "off",
+		},
 		&cli.StringFlag{Name: "pg-bin", Usage: "`DIR` of PostgreSQL's programs", DefaultText: "the distribution's"},
-		&cli.StringFlag{Name: "state-dir", Usage: "`DIR` for everything of Matriarch's on this host", Value: config.Default().StateDir},
-		&cli.StringFlag{Name: "data-dir", Usage: "PostgreSQL's data `DIR`", DefaultText: "pgdata in the state directory"},
+		&cli.StringFlag{
+			Name: "state-dir", Usage: "`DIR` for everything of Matriarch's on this host",
+			Value: config.Default().StateDir,
+		},
+		&cli.StringFlag{
+			Name: "data-dir", Usage: "PostgreSQL's data `DIR`", DefaultText: "pgdata in the state directory",
+		},
 		&cli.StringFlag{Name: "wal-dir", Usage: "`DIR` on a disk for WAL", DefaultText: "in the data directory"},
-		&cli.StringSliceFlag{Name: "tablespace-map", Usage: "`OLD=NEW`: this host keeps the tablespace of location OLD in directory NEW; repeatable"},
-		&cli.StringFlag{Name: "pg-user", Usage: "operating system `USER` that PostgreSQL runs as", DefaultText: "postgres when run as root"},
-		&cli.StringSliceFlag{Name: "tag", Usage: "`KEY=VALUE`: nofailover, nosync, noloadbalance, clonefrom, failover_priority, sync_priority, or your own; repeatable"},
+		&cli.StringSliceFlag{
+			Name:  "tablespace-map",
+			Usage: "`OLD=NEW`: this host keeps the tablespace of location OLD in directory NEW; repeatable",
+		},
+		&cli.StringFlag{
+			Name: "pg-user", Usage: "operating system `USER` that PostgreSQL runs as",
+			DefaultText: "postgres when run as root",
+		},
+		&cli.StringSliceFlag{
+			Name: "tag",
+			Usage: "`KEY=VALUE`: nofailover, nosync, noloadbalance, clonefrom, failover_priority, sync_priority, " +
+				"or your own; repeatable",
+		},
 		&cli.BoolFlag{Name: "no-citus", Usage: "plain PostgreSQL, without the Citus extension"},
 	}
 }
 
-// systemSockets is where the distributions' psql looks for a server.
-const systemSockets = "/run/postgresql"
+// systemSocketDir is where the distributions' psql looks for a server.
+const systemSocketDir = "/run/postgresql"
 
 // hostOptions are the options that bootstrap and join share.
 type hostOptions struct {
@@ -100,8 +131,8 @@ func configFromFlags(c *cli.Context, f *cmdutil.Factory) (config.Config, error) 
 		*path = abs
 	}
 	// A node in the default state directory is the host's only node, so it may use the system's socket directory.
-	if st, err := os.Stat(systemSockets); err == nil && st.IsDir() && cfg.StateDir == config.Default().StateDir {
-		pg.SocketDir = systemSockets
+	if st, err := os.Stat(systemSocketDir); err == nil && st.IsDir() && cfg.StateDir == config.Default().StateDir {
+		pg.SocketDir = systemSocketDir
 	}
 	if err := applyTags(&cfg, c.StringSlice("tag")); err != nil {
 		return cfg, err
@@ -116,7 +147,10 @@ func applyTags(cfg *config.Config, tags []string) error {
 		if !ok || k == "" {
 			return fmt.Errorf("tag %q: want KEY=VALUE", kv)
 		}
-		flags := map[string]*bool{"nofailover": &t.NoFailover, "nosync": &t.NoSync, "noloadbalance": &t.NoLoadBalance, "clonefrom": &t.CloneFrom, "nostream": &t.NoStream}
+		flags := map[string]*bool{
+			"nofailover": &t.NoFailover, "nosync": &t.NoSync, "noloadbalance": &t.NoLoadBalance,
+			"clonefrom": &t.CloneFrom, "nostream": &t.NoStream,
+		}
 		if f, ok := flags[k]; ok {
 			if v != "true" && v != "false" {
 				return fmt.Errorf("tag %s: want true or false, not %q", k, v)
@@ -143,7 +177,7 @@ func applyTags(cfg *config.Config, tags []string) error {
 	return nil
 }
 
-// chooseAdvertise finds the address others use when the node listens on all.
+// chooseAdvertise sets the address under which other nodes reach a node that listens on all interfaces.
 func chooseAdvertise(cfg *config.Config) error {
 	host, port, err := net.SplitHostPort(cfg.Listen)
 	if err != nil {
@@ -168,11 +202,11 @@ func chooseAdvertise(cfg *config.Config) error {
 	return errors.New("this host has no address that others could reach: give one with --advertise HOST:PORT")
 }
 
-// checkHost looks for everything that would stop the node later, and changes nothing. PostgreSQL's port may be in use by the
-// server to be adopted.
+// checkHost returns all problems that would stop the node later, and changes nothing. With adopt, PostgreSQL's port may
+// be in use.
 func checkHost(cfg config.Config, adopt bool) (pghost.Tools, error) {
 	full := cfg.Complete()
-	full.Node.ID = "00000000-0000-4000-8000-000000000000" // drawn later
+	full.Node.ID = "00000000-0000-4000-8000-000000000000" // The real id is generated later.
 	var errs []error
 	if err := full.Validate(); err != nil {
 		errs = append(errs, err)
@@ -192,22 +226,22 @@ func checkHost(cfg config.Config, adopt bool) (pghost.Tools, error) {
 		ports = append(ports, [2]string{"--pg-listen", full.PostgreSQL.Listen})
 	}
 	for _, l := range ports {
-		ln, err := net.Listen("tcp", l[1]) //nolint:noctx // a look whether the port is free
+		ln, err := net.Listen("tcp", l[1]) //nolint:noctx // only tests whether the port is free
 		if err != nil {
 			errs = append(errs, config.ListenError(err, l[0], l[1]))
 			continue
 		}
 		errs = append(errs, ln.Close())
 	}
-	if hasServer && !adopt { // one that is taken over works as it is, and its owner is told
+	if hasServer && !adopt { // An adopted directory works as it is; its owner gets a note.
 		errs = append(errs, datadir.CheckNotMountPoint(full.PostgreSQL.User, full.PostgreSQL.DataDir))
 	}
-	errs = append(errs, cmp.Or(identity.CheckFolders(full), writable(full.StateDir)))
+	errs = append(errs, cmp.Or(identity.CheckFolders(full), checkWritable(full.StateDir)))
 	return tools, errors.Join(errs...)
 }
 
-// writable reports whether a directory can be made or written, by its nearest existing parent.
-func writable(dir string) error {
+// checkWritable returns an error unless dir, or its nearest existing parent, can be written.
+func checkWritable(dir string) error {
 	for p := dir; ; p = filepath.Dir(p) {
 		st, err := os.Stat(p)
 		if errors.Is(err, fs.ErrNotExist) && p != "/" {
@@ -221,14 +255,15 @@ func writable(dir string) error {
 		}
 		probe, err := os.CreateTemp(p, ".matriarch-probe-")
 		if err != nil {
-			return fmt.Errorf("state directory %s: %s cannot be written: %w: run as root, or choose another with --state-dir", dir, p, err)
+			return fmt.Errorf("state directory %s: %s cannot be written: %w: run as root, "+
+				"or choose another with --state-dir", dir, p, err)
 		}
 		return errors.Join(probe.Close(), os.Remove(probe.Name()))
 	}
 }
 
-// member refuses a host that belongs to a cluster already.
-func member(dir identity.Dir) error {
+// checkNotMember returns an error if the host already belongs to a cluster.
+func checkNotMember(dir identity.Dir) error {
 	if !dir.Exists() {
 		return nil
 	}
@@ -236,10 +271,11 @@ func member(dir identity.Dir) error {
 	if err != nil {
 		return err
 	}
-	return fmt.Errorf("this host is node %s of cluster %s already (state directory %s): nothing was changed", id.Name, id.ClusterID, dir)
+	return fmt.Errorf("this host is node %s of cluster %s already (state directory %s): nothing was changed", id.Name,
+		id.ClusterID, dir)
 }
 
-// saveConfig writes the node's configuration, on a fresh host into a new directory.
+// saveConfig writes the node's configuration file, and creates its directory if necessary.
 func saveConfig(cfg config.Config, path string) error {
 	if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil { //nolint:gosec // the file itself is private
 		return fmt.Errorf("make the configuration's directory: %w", err)

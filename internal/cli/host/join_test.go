@@ -30,28 +30,28 @@ func TestOldLogIsSetAside(t *testing.T) {
 		return found
 	}
 	write()
-	if err := leaveOldLog(dir, raft, 1); err != nil || len(aside()) != 0 {
+	if err := setOldRaftLogAside(dir, raft, 1); err != nil || len(aside()) != 0 {
 		t.Fatalf("a host that belongs to no cluster: %v %v", err, aside())
 	}
 	if err := dir.Save(identity.Identity{ClusterID: "c", Incarnation: 1, NodeID: "n", Name: "a"}); err != nil {
 		t.Fatal(err)
 	}
-	if err := leaveOldLog(dir, raft, 1); err != nil || len(aside()) != 0 {
+	if err := setOldRaftLogAside(dir, raft, 1); err != nil || len(aside()) != 0 {
 		t.Fatalf("a repeated join: %v %v", err, aside())
 	}
-	if err := leaveOldLog(dir, raft, 2); err != nil || len(aside()) != 1 {
+	if err := setOldRaftLogAside(dir, raft, 2); err != nil || len(aside()) != 1 {
 		t.Fatalf("a join into incarnation 2: %v %v", err, aside())
 	}
 	if _, err := os.Stat(raft); !os.IsNotExist(err) {
 		t.Errorf("the old log is still in place: %v", err)
 	}
-	if err := leaveOldLog(dir, raft, 2); err != nil || len(aside()) != 1 {
+	if err := setOldRaftLogAside(dir, raft, 2); err != nil || len(aside()) != 1 {
 		t.Errorf("the same join again: %v %v", err, aside())
 	}
 }
 
 func TestJoinAsArbiterTakesNoServersFlags(t *testing.T) {
-	for _, flag := range ofServers {
+	for _, flag := range serverOnlyFlags {
 		got := clitest.Invoke(t, clitest.NewFake(), "", "join", "10.0.0.1:7400", "--token", "x", "--arbiter", "--"+flag+"=1")
 		if got.Code != 2 || !strings.Contains(got.Err, "--"+flag+" is for a node with a PostgreSQL") {
 			t.Errorf("%s: %+v", flag, got)

@@ -17,12 +17,14 @@ import (
 	"matriarch/internal/view"
 )
 
-func recoverVerb(f *cmdutil.Factory) *cli.Command {
+func recoverCommand(f *cmdutil.Factory) *cli.Command {
 	return &cli.Command{
 		Name:  "recover",
 		Usage: "rebuild the control plane from this node after the Raft majority is lost permanently",
-		Description: "Stop matriarch on this host first, and make sure that the lost nodes stay off. This node becomes the only voter of a new incarnation; every other node must\n" +
-			"join again. What the synchronous sets were is unknown afterwards: a group gets a primary once all its members are back, or when an operator names\n" +
+		Description: "Stop matriarch on this host first, and make sure that the lost nodes stay off. " +
+			"This node becomes the only voter of a new incarnation; every other node must\n" +
+			"join again. What the synchronous sets were is unknown afterwards: " +
+			"a group gets a primary once all its members are back, or when an operator names\n" +
 			"the data directory to trust (matriarch failover --group G --candidate N --trust).\n" +
 			"Run it on the node with the highest term and index: `recover --dry-run` shows them.\n" +
 			"Example: matriarch recover --config /etc/matriarch/matriarch.yml",
@@ -68,7 +70,7 @@ func recoverNode(f *cmdutil.Factory, dryRun bool, confirmation string) error {
 	if err := confirmName(f, id.Name, confirmation); err != nil {
 		return err
 	}
-	// The handshake's incarnation goes up first: should this end half-way, nobody of the old one is let in.
+	// The incarnation is raised first, so that no node of the old one is admitted even if the recovery is interrupted.
 	id.Incarnation = newest + 1
 	if err := dir.Save(id); err != nil {
 		return err
@@ -136,14 +138,17 @@ func summarizeGroups(s *fsm.State) (groups []groupSummary) {
 
 func printGroups(w io.Writer, groups []groupSummary) {
 	for _, g := range groups {
-		fmt.Fprintf(w, "  group %d: last primary %s, epoch %s, members %s\n", g.ID, g.Primary, g.Epoch, strings.Join(g.Members, " "))
+		fmt.Fprintf(w, "  group %d: last primary %s, epoch %s, members %s\n", g.ID, g.Primary, g.Epoch,
+			strings.Join(g.Members, " "))
 	}
 }
 
 // confirmName has the operator type the node's name, unless typed holds it from the command line.
 func confirmName(f *cmdutil.Factory, name, typed string) error {
 	if typed == "" {
-		fmt.Fprintf(f.Out, "\nEntries that only lost nodes had are gone; entries that were never committed here become committed.\nType the name of this node (%s) to go on: ", name)
+		fmt.Fprintf(f.Out, "\nEntries that only lost nodes had are gone; "+
+			"entries that were never committed here become committed.\nType the name of this node (%s) to go on: ",
+			name)
 		line, err := bufio.NewReader(f.In).ReadString('\n')
 		if err != nil && line == "" {
 			return errors.New("recover: no confirmation: nothing was changed")

@@ -10,12 +10,15 @@ import (
 	"matriarch/internal/obs"
 )
 
-func runVerb(f *cmdutil.Factory) *cli.Command {
+func runCommand(f *cmdutil.Factory) *cli.Command {
 	return &cli.Command{
 		Name:  "run",
 		Usage: "run this node",
-		Description: "Runs until it is stopped. SIGTERM ends matriarch and leaves PostgreSQL running under its sentinel: start matriarch again within the time of a lease (ttl) " +
-			"and clients notice nothing. SIGHUP does both, and so reads the configuration again, if that is valid. SIGINT ends the whole node cleanly: a primary is handed over first (stop.handover_timeout), then PostgreSQL is stopped.\nExample: matriarch run --config /etc/matriarch/matriarch.yml",
+		Description: "Runs until it is stopped. SIGTERM ends matriarch and leaves PostgreSQL running under its " +
+			"sentinel: start matriarch again within the time of a lease (ttl) " +
+			"and clients notice nothing. SIGHUP does both, and so reads the configuration again, if that is valid. " +
+			"SIGINT ends the whole node cleanly: a primary is handed over first (stop.handover_timeout), " +
+			"then PostgreSQL is stopped.\nExample: matriarch run --config /etc/matriarch/matriarch.yml",
 		Before: cmdutil.RefuseContext,
 		Action: f.Action(runNode),
 	}

@@ -8,16 +8,19 @@ import (
 	"matriarch/pgmanager/fence"
 )
 
-func sentinelVerb() *cli.Command {
+func sentinelCommand() *cli.Command {
 	return &cli.Command{
 		Name:  "sentinel",
 		Usage: "be the parent of PostgreSQL (started by run, not by hand)",
-		Description: "A small process that survives restarts and upgrades of matriarch, starts PostgreSQL as a standby only, promotes under a valid lease and kills at its end.\n" +
+		Description: "A small process that survives restarts and upgrades of matriarch, " +
+			"starts PostgreSQL as a standby only, promotes under a valid lease and kills at its end.\n" +
 			"Example: matriarch sentinel --socket /var/lib/matriarch/sentinel.sock",
-		Flags:  []cli.Flag{&cli.StringFlag{Name: "socket", Usage: "Unix `SOCKET` that the agent connects to", Required: true}},
+		Flags: []cli.Flag{
+			&cli.StringFlag{Name: "socket", Usage: "Unix `SOCKET` that the agent connects to", Required: true},
+		},
 		Before: cmdutil.RefuseContext,
 		Action: func(c *cli.Context) error {
-			_, _ = fence.DropStartup() // before its memory is locked
+			_, _ = fence.DropStartup() // This has to precede the locking of the process's memory.
 			return fence.Run(c.Context, fence.Config{Socket: c.String("socket"), Version: version.Number})
 		},
 	}

@@ -22,27 +22,38 @@ import (
 	"matriarch/transport/pki"
 )
 
-func snapshotVerb(f *cmdutil.Factory) *cli.Command {
+func snapshotCommand(f *cmdutil.Factory) *cli.Command {
 	return &cli.Command{
-		Name: "snapshot", Usage: "save the control plane to a file, look into one, rebuild from one", Category: "Make and run nodes",
-		Description: "The file holds the replicated state, the CA with its key and the generated passwords: keep it where you keep such things. It holds no data of PostgreSQL.\nExample:\n   matriarch snapshot save /root/matriarch.snapshot",
+		Name: "snapshot", Usage: "save the control plane to a file, look into one, rebuild from one",
+		Category: "Make and run nodes",
+		Description: "The file holds the replicated state, the CA with its key and the generated passwords: " +
+			"keep it where you keep such things. It holds no data of PostgreSQL.\nExample:\n" +
+			"   matriarch snapshot save /root/matriarch.snapshot",
 		Subcommands: []*cli.Command{
 			{
 				Name: "save", Usage: "write the control plane to a new file", ArgsUsage: "FILE",
-				Description: "Reads the newest state through the leader. The file gets mode 0600.\nExample:\n   matriarch snapshot save /root/matriarch.snapshot",
-				Action:      func(c *cli.Context) error { return saveSnapshot(c.Context, f, c.Args().First()) },
+				Description: "Reads the newest state through the leader. The file gets mode 0600.\nExample:\n" +
+					"   matriarch snapshot save /root/matriarch.snapshot",
+				Action: func(c *cli.Context) error { return saveSnapshot(c.Context, f, c.Args().First()) },
 			},
 			{
 				Name: "inspect", Usage: "show what a file holds, without its secrets", ArgsUsage: "FILE",
-				Description: "Checks the file as well. Needs no running node.\nExample:\n   matriarch snapshot inspect /root/matriarch.snapshot",
-				Action:      func(c *cli.Context) error { return inspectSnapshot(f, c.Args().First()) },
+				Description: "Checks the file as well. Needs no running node.\nExample:\n" +
+					"   matriarch snapshot inspect /root/matriarch.snapshot",
+				Action: func(c *cli.Context) error { return inspectSnapshot(f, c.Args().First()) },
 			},
 			{
-				Name: "restore", Usage: "make this host the first node of a new incarnation of the control plane", ArgsUsage: "FILE",
-				Description: "For the day when all nodes have lost their Raft state; while one still has it, use `matriarch recover` there instead, which knows more. Stop matriarch on every\n" +
-					"host first. This host must be one of the nodes in the file, named by its configuration file (node: name). Its old Raft state is set aside, PostgreSQL's data is\n" +
-					"not touched. All other nodes join again. A group gets a primary once all its members are back, or when an operator names the data directory to trust\n" +
-					"(matriarch failover --group G --candidate N --trust).\nExample:\n   matriarch snapshot restore /root/matriarch.snapshot",
+				Name: "restore", Usage: "make this host the first node of a new incarnation of the control plane",
+				ArgsUsage: "FILE",
+				Description: "For the day when all nodes have lost their Raft state; while one still has it, " +
+					"use `matriarch recover` there instead, which knows more. Stop matriarch on every\n" +
+					"host first. This host must be one of the nodes in the file, " +
+					"named by its configuration file (node: name). Its old Raft state is set aside, " +
+					"PostgreSQL's data is\n" +
+					"not touched. All other nodes join again. A group gets a primary once all its members are back, " +
+					"or when an operator names the data directory to trust\n" +
+					"(matriarch failover --group G --candidate N --trust).\nExample:\n" +
+					"   matriarch snapshot restore /root/matriarch.snapshot",
 				Flags: []cli.Flag{&cli.StringFlag{Name: "confirm", Usage: "`NAME` of this node, instead of typing it"}},
 				Action: func(c *cli.Context) error {
 					return restoreSnapshot(f, c.Args().First(), c.String("confirm"))
@@ -52,7 +63,7 @@ func snapshotVerb(f *cmdutil.Factory) *cli.Command {
 	}
 }
 
-// snapshotView is what may be shown of a file.
+// snapshotView describes a snapshot file without its secrets.
 type snapshotView struct {
 	File        string         `json:"file"`
 	Made        time.Time      `json:"made"`
@@ -72,8 +83,11 @@ type snapshotNode struct {
 	Group int        `json:"group"`
 }
 
-func viewBackup(file string, b backup, s *fsm.State) snapshotView {
-	v := snapshotView{File: file, Made: b.Made, Version: b.Version, ClusterID: b.ClusterID, Incarnation: b.Incarnation, Index: b.Index, Gate: s.Cluster.Gate}
+func newSnapshotView(file string, snap snapshotFile, s *fsm.State) snapshotView {
+	v := snapshotView{
+		File: file, Made: snap.Made, Version: snap.Version, ClusterID: snap.ClusterID, Incarnation: snap.Incarnation,
+		Index: snap.Index, Gate: s.Cluster.Gate,
+	}
 	for _, id := range s.NodeIDs() {
 		n := s.Nodes[id]
 		v.Nodes = append(v.Nodes, snapshotNode{n.Name, id, n.Peer, int(n.Group)})
@@ -83,7 +97,8 @@ func viewBackup(file string, b backup, s *fsm.State) snapshotView {
 }
 
 func (v snapshotView) render(w io.Writer) {
-	fmt.Fprintf(w, "%s, made %s by matriarch %s\ncluster %s: incarnation %d, index %d, %d nodes\n", v.File, render.Time(v.Made), v.Version, v.ClusterID, v.Incarnation, v.Index, len(v.Nodes))
+	fmt.Fprintf(w, "%s, made %s by matriarch %s\ncluster %s: incarnation %d, index %d, %d nodes\n", v.File,
+		render.Time(v.Made), v.Version, v.ClusterID, v.Incarnation, v.Index, len(v.Nodes))
 	printGroups(w, v.Groups)
 }
 
@@ -106,18 +121,18 @@ func saveSnapshot(ctx context.Context, f *cmdutil.Factory, file string) error {
 	if err != nil {
 		return err
 	}
-	v, err := vaultOf(ctx, cl, target)
+	v, err := readClusterSecrets(ctx, cl, target)
 	if err != nil {
 		return err
 	}
-	b, s, err := newBackup(state, v, f.Now())
+	snap, s, err := newSnapshotFile(state, v, f.Now())
 	if err != nil {
 		return err
 	}
-	if err := b.write(file); err != nil {
+	if err := snap.write(file); err != nil {
 		return err
 	}
-	shown := viewBackup(file, b, s)
+	shown := newSnapshotView(file, snap, s)
 	return f.Print(shown, func(w io.Writer) {
 		shown.render(w)
 		fmt.Fprintln(w, "It holds the CA's key and the passwords: keep it as safe as those.")
@@ -125,11 +140,11 @@ func saveSnapshot(ctx context.Context, f *cmdutil.Factory, file string) error {
 }
 
 func inspectSnapshot(f *cmdutil.Factory, file string) error {
-	b, s, err := readBackup(file)
+	snap, s, err := readSnapshotFile(file)
 	if err != nil {
 		return err
 	}
-	v := viewBackup(file, b, s)
+	v := newSnapshotView(file, snap, s)
 	return f.Print(v, v.render)
 }
 
@@ -138,18 +153,18 @@ func restoreSnapshot(f *cmdutil.Factory, file, confirmation string) error {
 	if err != nil {
 		return err
 	}
-	b, s, err := readBackup(file)
+	snap, s, err := readSnapshotFile(file)
 	if err != nil {
 		return err
 	}
-	id, known, err := restoredIdentity(cfg, b, s)
+	id, known, err := restoredIdentity(cfg, snap, s)
 	if err != nil {
 		return err
 	}
-	if err := notRunning(cfg.RaftDir); err != nil {
+	if err := checkNotRunning(cfg.RaftDir); err != nil {
 		return err
 	}
-	viewBackup(file, b, s).render(f.Out)
+	newSnapshotView(file, snap, s).render(f.Out)
 	dir := identity.Dir(cfg.StateDir)
 	newest, err := newestIncarnation(f, dir, id, s)
 	if err != nil {
@@ -159,12 +174,12 @@ func restoreSnapshot(f *cmdutil.Factory, file, confirmation string) error {
 		return err
 	}
 	if !known {
-		if err := b.found(dir, s.Nodes[id.NodeID], f.Now()); err != nil {
+		if err := snap.initStateDir(dir, s.Nodes[id.NodeID], f.Now()); err != nil {
 			return err
 		}
 	}
-	// As in recover: should this end half-way, nobody of the old incarnation is let in.
-	id.Incarnation = max(newest, b.Incarnation) + 1
+	// The incarnation is raised first, so that no node of the old one is admitted even if the restore is interrupted.
+	id.Incarnation = max(newest, snap.Incarnation) + 1
 	if err := dir.Save(id); err != nil {
 		return err
 	}
@@ -179,38 +194,46 @@ func restoreSnapshot(f *cmdutil.Factory, file, confirmation string) error {
 		return err
 	}
 	fmt.Fprintf(f.Out, "control plane rebuilt as of %s: %s is the only voter, incarnation %d\n%s"+stepsAfterRecovery,
-		render.Time(b.Made), id.Name, id.Incarnation, aside, f.ConfigFile)
+		render.Time(snap.Made), id.Name, id.Incarnation, aside, f.ConfigFile)
 	return nil
 }
 
-// restoredIdentity is who this host is in the snapshot: by its own identity where it has one, else by its configured name.
-func restoredIdentity(cfg config.Config, b backup, s *fsm.State) (id identity.Identity, known bool, err error) {
+// restoredIdentity returns this host's identity in the snapshot. If the state directory has no identity, known is false
+// and the node is found by its configured name.
+func restoredIdentity(
+	cfg config.Config, snap snapshotFile, s *fsm.State,
+) (id identity.Identity, known bool, err error) {
 	dir := identity.Dir(cfg.StateDir)
 	if !dir.Exists() {
 		n, ok := s.NodeByName(cfg.Node.Name)
 		switch {
 		case !ok:
-			return id, false, fmt.Errorf("snapshot restore: no node of the snapshot is called %q (node: name in the configuration): nothing was changed", cfg.Node.Name)
+			return id, false, fmt.Errorf("snapshot restore: no node of the snapshot is called %q (node: "+
+				"name in the configuration): nothing was changed", cfg.Node.Name)
 		case string(n.ID) != cfg.Node.ID:
-			return id, false, fmt.Errorf("snapshot restore: %s has the id %s in the snapshot, not %s: write that as node: id into the configuration; nothing was changed", n.Name, n.ID, cfg.Node.ID)
+			return id, false, fmt.Errorf("snapshot restore: %s has the id %s in the snapshot, not %s: "+
+				"write that as node: id into the configuration; nothing was changed", n.Name, n.ID, cfg.Node.ID)
 		}
-		return identity.Identity{ClusterID: b.ClusterID, NodeID: n.ID, Name: n.Name}, false, nil
+		return identity.Identity{ClusterID: snap.ClusterID, NodeID: n.ID, Name: n.Name}, false, nil
 	}
 	if id, err = dir.Load(); err != nil {
 		return id, false, err
 	}
-	if id.ClusterID != b.ClusterID {
-		return id, false, fmt.Errorf("snapshot restore: this host belongs to cluster %s, the snapshot to %s: nothing was changed", id.ClusterID, b.ClusterID)
+	if id.ClusterID != snap.ClusterID {
+		return id, false, fmt.Errorf("snapshot restore: this host belongs to cluster %s, the snapshot to %s: "+
+			"nothing was changed", id.ClusterID, snap.ClusterID)
 	}
 	if _, ok := s.Nodes[id.NodeID]; !ok {
-		return id, false, fmt.Errorf("snapshot restore: %s is not among the nodes of the snapshot: use a host that is; nothing was changed", id.Name)
+		return id, false, fmt.Errorf("snapshot restore: %s is not among the nodes of the snapshot: "+
+			"use a host that is; nothing was changed", id.Name)
 	}
 	return id, true, nil
 }
 
-// found gives an empty state directory what every node has. The identity itself comes later, and makes it count.
-func (b backup) found(dir identity.Dir, n fsm.Node, now time.Time) error {
-	ca, err := pki.LoadCA([]byte(b.CA), []byte(b.CAKey))
+// initStateDir writes certificates and passwords into an empty state directory. The caller saves the identity
+// afterwards.
+func (snap snapshotFile) initStateDir(dir identity.Dir, n fsm.Node, now time.Time) error {
+	ca, err := pki.LoadCA([]byte(snap.CA), []byte(snap.CAKey))
 	if err != nil {
 		return fmt.Errorf("read the snapshot's CA: %w", err)
 	}
@@ -221,16 +244,16 @@ func (b backup) found(dir identity.Dir, n fsm.Node, now time.Time) error {
 	if err := dir.SaveMaterial(m); err != nil {
 		return err
 	}
-	return dir.SaveSecrets(b.Secrets)
+	return dir.SaveSecrets(snap.Secrets)
 }
 
-// notRunning refuses a folder on which a matriarch runs.
-func notRunning(raftDir string) error {
+// checkNotRunning returns an error if a running node uses the Raft directory.
+func checkNotRunning(raftDir string) error {
 	_, _, _, err := consensus.Inspect(raftDir)
 	if errors.Is(err, consensus.ErrRunning) {
 		return err
 	}
-	return nil // damaged or absent: it is set aside, whatever it is
+	return nil // A damaged or missing directory is no obstacle.
 }
 
 func setRaftAside(f *cmdutil.Factory, raftDir string) (string, error) {

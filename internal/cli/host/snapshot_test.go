@@ -48,11 +48,11 @@ func saved(t *testing.T, rename ...fsm.NodeID) string {
 	if err := fsm.WriteSnapshot(&state, s); err != nil {
 		t.Fatal(err)
 	}
-	v, err := vaultOf(t.Context(), nil, cmdutil.Target{Node: config.Config{StateDir: string(dir)}})
+	v, err := readClusterSecrets(t.Context(), nil, cmdutil.Target{Node: config.Config{StateDir: string(dir)}})
 	if err != nil {
 		t.Fatal(err)
 	}
-	b, _, err := newBackup(state.Bytes(), v, viewtest.Now)
+	b, _, err := newSnapshotFile(state.Bytes(), v, viewtest.Now)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -63,12 +63,12 @@ func saved(t *testing.T, rename ...fsm.NodeID) string {
 	return file
 }
 
-func TestBackup(t *testing.T) {
+func TestSnapshotFile(t *testing.T) {
 	file := saved(t)
 	if info, err := os.Stat(file); err != nil || info.Mode().Perm() != 0o600 {
 		t.Errorf("mode %v, %v", info.Mode(), err)
 	}
-	b, s, err := readBackup(file)
+	b, s, err := readSnapshotFile(file)
 	if err != nil || b.Secrets[identity.Superuser] != "s3cret" || len(s.Nodes) != len(clitest.NewFake().Leader.State.Nodes) {
 		t.Fatalf("read back: %v, %d nodes", err, len(s.Nodes))
 	}
@@ -83,7 +83,7 @@ func TestBackup(t *testing.T) {
 		}
 		return f
 	}
-	newer, err := json.Marshal(backup{Format: backupFormat + 1, Version: "9.0"})
+	newer, err := json.Marshal(snapshotFile{Format: snapshotFormat + 1, Version: "9.0"})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -94,7 +94,7 @@ func TestBackup(t *testing.T) {
 		"install a newer one":    write(newer),
 		"unexpected end of JSON": write(text[:len(text)/2]),
 	} {
-		if _, _, err := readBackup(f); err == nil || !strings.Contains(err.Error(), want) {
+		if _, _, err := readSnapshotFile(f); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("error %v, want %q", err, want)
 		}
 	}

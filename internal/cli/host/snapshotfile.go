@@ -19,10 +19,11 @@ import (
 	"matriarch/internal/version"
 )
 
-const backupFormat = 1
+const snapshotFormat = 1
 
-// backup is the file that `snapshot save` writes: all that the control plane is made of. Whoever has it can become a node.
-type backup struct {
+// snapshotFile is the file that 'snapshot save' writes. It holds the whole control plane, so its owner can act as a
+// node.
+type snapshotFile struct {
 	Format      int               `json:"format"`
 	Made        time.Time         `json:"made"`
 	Version     string            `json:"version"` // of the binary that wrote it
@@ -33,12 +34,12 @@ type backup struct {
 	CA          string            `json:"ca"`
 	CAKey       string            `json:"ca_key"`
 	Secrets     map[string]string `json:"secrets"`
-	Sum         string            `json:"sha256"` // of the rest
+	Sum         string            `json:"sha256"` // of all other fields
 }
 
-func (b backup) sum() (string, error) {
-	b.Sum = ""
-	text, err := json.Marshal(b)
+func (snap snapshotFile) checksum() (string, error) {
+	snap.Sum = ""
+	text, err := json.Marshal(snap)
 	if err != nil {
 		return "", fmt.Errorf("checksum the snapshot: %w", err)
 	}
@@ -46,14 +47,14 @@ func (b backup) sum() (string, error) {
 	return hex.EncodeToString(h[:]), nil
 }
 
-// vault is what every node has besides the state.
-type vault struct {
-	ca, key []byte // PEM
-	secrets map[string]string
+// clusterSecrets are the secrets that every database node keeps outside the replicated state.
+type clusterSecrets struct {
+	ca, caKey []byte // PEM
+	passwords map[string]string
 }
 
-// vaultOf reads this node's state directory, or, from elsewhere, asks the node that answers.
-func vaultOf(ctx context.Context, cl cmdutil.Client, target cmdutil.Target) (v vault, err error) {
+// readClusterSecrets reads this node's state directory. For a user's context it asks the first node that answers.
+func readClusterSecrets(ctx context.Context, cl cmdutil.Client, target cmdutil.Target) (v clusterSecrets, err error) {
 	if target.User == nil {
 		dir := identity.Dir(target.Node.StateDir)
 		ca, err := dir.CA()
@@ -61,10 +62,10 @@ func vaultOf(ctx context.Context, cl cmdutil.Client, target cmdutil.Target) (v v
 			return v, err
 		}
 		v.ca = ca.CertPEM()
-		if v.key, err = ca.KeyPEM(); err != nil {
+		if v.caKey, err = ca.KeyPEM(); err != nil {
 			return v, fmt.Errorf("read the CA key: %w", err)
 		}
-		v.secrets, err = dir.Secrets()
+		v.passwords, err = dir.Secrets()
 		return v, err
 	}
 	st, err := cl.Status(ctx)
@@ -77,29 +78,29 @@ func vaultOf(ctx context.Context, cl cmdutil.Client, target cmdutil.Target) (v v
 		return v, err
 	}
 	ca, err := admin.Keys.Send(ctx, cl, n, admin.KeysRequest{Do: admin.KeysHand, CA: passwords.Report.Signing})
-	return vault{ca.Cert, ca.Key, passwords.Secrets}, err
+	return clusterSecrets{ca.Cert, ca.Key, passwords.Secrets}, err
 }
 
-// newBackup is a state with what every node has besides.
-func newBackup(state []byte, v vault, now time.Time) (backup, *fsm.State, error) {
+func newSnapshotFile(state []byte, v clusterSecrets, now time.Time) (snapshotFile, *fsm.State, error) {
 	s, err := fsm.ReadSnapshot(bytes.NewReader(state))
 	if err != nil {
-		return backup{}, nil, err
+		return snapshotFile{}, nil, err
 	}
-	b := backup{
-		Format: backupFormat, Made: now.UTC().Truncate(time.Second), Version: version.Number, ClusterID: s.Cluster.ID, Incarnation: s.Cluster.Incarnation, Index: s.Index,
-		State: bytes.TrimSpace(state), CA: string(v.ca), CAKey: string(v.key), Secrets: v.secrets,
+	snap := snapshotFile{
+		Format: snapshotFormat, Made: now.UTC().Truncate(time.Second), Version: version.Number, ClusterID: s.Cluster.ID,
+		Incarnation: s.Cluster.Incarnation, Index: s.Index,
+		State: bytes.TrimSpace(state), CA: string(v.ca), CAKey: string(v.caKey), Secrets: v.passwords,
 	}
-	b.Sum, err = b.sum()
-	return b, s, err
+	snap.Sum, err = snap.checksum()
+	return snap, s, err
 }
 
-// write makes a file that did not exist, readable for its owner only.
-func (b backup) write(path string) error {
+// write creates a file that only its owner can read. It refuses to replace a file.
+func (snap snapshotFile) write(path string) error {
 	if _, err := os.Lstat(path); err == nil {
 		return fmt.Errorf("write %s: it exists: name another file", path)
 	}
-	text, err := json.Marshal(b)
+	text, err := json.Marshal(snap)
 	if err == nil {
 		err = renameio.WriteFile(path, append(text, '\n'), 0o600)
 	}
@@ -109,21 +110,23 @@ func (b backup) write(path string) error {
 	return nil
 }
 
-func readBackup(path string) (backup, *fsm.State, error) {
-	var b backup
+func readSnapshotFile(path string) (snapshotFile, *fsm.State, error) {
+	var snap snapshotFile
 	text, err := os.ReadFile(path)
 	if err != nil {
-		return b, nil, fmt.Errorf("read the snapshot: %w", err)
+		return snap, nil, fmt.Errorf("read the snapshot: %w", err)
 	}
-	if err := json.Unmarshal(text, &b); err != nil {
-		return b, nil, fmt.Errorf("read the snapshot: %s is not a file of `matriarch snapshot save`: %w", path, err)
+	if err := json.Unmarshal(text, &snap); err != nil {
+		return snap, nil, fmt.Errorf("read the snapshot: %s is not a file of `matriarch snapshot save`: %w", path, err)
 	}
-	if b.Format > backupFormat {
-		return b, nil, fmt.Errorf("read the snapshot: %s was written by matriarch %s in a form that this one does not know: install a newer one", path, b.Version)
+	if snap.Format > snapshotFormat {
+		return snap, nil, fmt.Errorf("read the snapshot: %s was written by matriarch %s in a form that this one does "+
+			"not know: install a newer one", path, snap.Version)
 	}
-	if sum, err := b.sum(); err != nil || sum != b.Sum {
-		return b, nil, fmt.Errorf("read the snapshot: %s is damaged or was changed: its checksum does not match; take another copy", path)
+	if sum, err := snap.checksum(); err != nil || sum != snap.Sum {
+		return snap, nil, fmt.Errorf("read the snapshot: %s is damaged or was changed: its checksum does not match; "+
+			"take another copy", path)
 	}
-	s, err := fsm.ReadSnapshot(bytes.NewReader(b.State))
-	return b, s, err
+	s, err := fsm.ReadSnapshot(bytes.NewReader(snap.State))
+	return snap, s, err
 }

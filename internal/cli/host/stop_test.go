@@ -22,14 +22,14 @@ func TestRestartJob(t *testing.T) {
 		"another unit": {"7 my-matriarch.service restart waiting\n", false},
 		"both":         {"7 my-matriarch.service restart waiting\n1234 matriarch.service stop running\n", false},
 	} {
-		if got := restartJob(tc.jobs, "matriarch.service"); got != tc.want {
+		if got := hasRestartJob(tc.jobs, "matriarch.service"); got != tc.want {
 			t.Errorf("%s: %t", name, got)
 		}
 	}
 }
 
-// TestStopVerb: it interrupts the process and waits for its end, and has nothing to do for one that has ended.
-func TestStopVerb(t *testing.T) {
+// TestStopCommand: it interrupts the process and waits for its end, and has nothing to do for one that has ended.
+func TestStopCommand(t *testing.T) {
 	t.Setenv("MAINPID", "")
 	stop := func(args ...string) (int, string) {
 		var out, errs bytes.Buffer

@@ -20,14 +20,18 @@ import (
 	"matriarch/pgmanager"
 )
 
-func uninstallVerb(f *cmdutil.Factory) *cli.Command {
+func uninstallCommand(f *cmdutil.Factory) *cli.Command {
 	return &cli.Command{
 		Name:  "uninstall",
 		Usage: "let this host's PostgreSQL run without Matriarch",
-		Description: "For the node that was the last primary of its group, once all nodes are stopped. PostgreSQL keeps its data, settings and access rules, and commits\n" +
+		Description: "For the node that was the last primary of its group, once all nodes are stopped. " +
+			"PostgreSQL keeps its data, settings and access rules, and commits\n" +
 			"wait for no standby any more. Nothing is deleted; 'matriarch run' takes it back.\n" +
 			"Example: matriarch uninstall",
-		Flags:  []cli.Flag{&cli.BoolFlag{Name: "force", Usage: "even if this host may lack writes that its group acknowledged"}, cmdutil.YesFlag()},
+		Flags: []cli.Flag{
+			&cli.BoolFlag{Name: "force", Usage: "even if this host may lack writes that its group acknowledged"},
+			cmdutil.YesFlag(),
+		},
 		Before: cmdutil.RefuseContext,
 		Action: func(c *cli.Context) error { return uninstall(c.Context, f, c.Bool("force")) },
 	}
@@ -38,11 +42,11 @@ func uninstall(ctx context.Context, f *cmdutil.Factory, force bool) error {
 	if err != nil {
 		return err
 	}
-	if err := notRunning(cfg.RaftDir); err != nil {
+	if err := checkNotRunning(cfg.RaftDir); err != nil {
 		return err
 	}
 	if !force {
-		if err := hasAllWrites(ctx, cfg); err != nil {
+		if err := checkHasAllWrites(ctx, cfg); err != nil {
 			return err
 		}
 	}
@@ -55,7 +59,8 @@ func uninstall(ctx context.Context, f *cmdutil.Factory, force bool) error {
 		return err
 	}
 	defer m.Close()
-	question := fmt.Sprintf("PostgreSQL in %s is set up to run without Matriarch: commits wait for no standby, and the other members are cloned again if it comes back.", cfg.PostgreSQL.DataDir)
+	question := fmt.Sprintf("PostgreSQL in %s is set up to run without Matriarch: commits wait for no standby, "+
+		"and the other members are cloned again if it comes back.", cfg.PostgreSQL.DataDir)
 	if err := f.Confirm("yes", question); err != nil {
 		return err
 	}
@@ -64,19 +69,23 @@ func uninstall(ctx context.Context, f *cmdutil.Factory, force bool) error {
 		return err
 	}
 	return f.Print(plain, func(w io.Writer) {
-		fmt.Fprintf(w, "PostgreSQL in %s no longer needs matriarch. It is stopped\nsettings  %s\naccess    %s\n", cfg.PostgreSQL.DataDir, plain.ConfigFile, plain.HBAFile)
-		fmt.Fprintf(w, "start it  runuser -u %s -- %s\n", plain.User, quoted(plain.Start))
+		fmt.Fprintf(w, "PostgreSQL in %s no longer needs matriarch. It is stopped\nsettings  %s\naccess    %s\n",
+			cfg.PostgreSQL.DataDir, plain.ConfigFile, plain.HBAFile)
+		fmt.Fprintf(w, "start it  runuser -u %s -- %s\n", plain.User, joinForShell(plain.Start))
 		if plain.Standby {
-			fmt.Fprintln(w, "it was a standby when it stopped, and starts as one: 'pg_ctl promote' makes it take writes. Do that on one host of a group only")
+			fmt.Fprintln(w, "it was a standby when it stopped, and starts as one: "+
+				"'pg_ctl promote' makes it take writes. Do that on one host of a group only")
 		}
-		fmt.Fprintln(w, "and keep matriarch from starting it, too, on every host of the group: systemctl disable matriarch")
-		fmt.Fprintln(w, "What is written from now on is on this host only. To go back, start matriarch here first, and on the others once 'matriarch list' has this host as primary:\n"+
+		fmt.Fprintln(w, "and keep matriarch from starting it, too, on every host of the group: "+
+			"systemctl disable matriarch")
+		fmt.Fprintln(w, "What is written from now on is on this host only. To go back, start matriarch here first, "+
+			"and on the others once 'matriarch list' has this host as primary:\n"+
 			"else one of them takes over without these writes, which are then set aside here")
 	})
 }
 
-// hasAllWrites refuses to make a server of its own of one that may lack what its group acknowledged.
-func hasAllWrites(ctx context.Context, cfg config.Config) error {
+// checkHasAllWrites returns an error if this host may be missing writes that its group acknowledged.
+func checkHasAllWrites(ctx context.Context, cfg config.Config) error {
 	cl, err := admin.Open(cfg)
 	if err != nil {
 		return err
@@ -87,17 +96,20 @@ func hasAllWrites(ctx context.Context, cfg config.Config) error {
 		s, readErr = st.State, nil
 	}
 	if readErr != nil {
-		return fmt.Errorf("uninstall: whether this host has all writes of its group is not known: nothing was changed: %w; --force goes on anyway", readErr)
+		return fmt.Errorf("uninstall: whether this host has all writes of its group is not known: "+
+			"nothing was changed: %w; --force goes on anyway", readErr)
 	}
-	if why := mayLack(s, cl.Self().NodeID); why != "" {
-		return fmt.Errorf("uninstall: this host may lack acknowledged writes: nothing was changed: %s; --force goes on anyway", why)
+	if why := whyWritesMayBeMissing(s, cl.Self().NodeID); why != "" {
+		return fmt.Errorf("uninstall: this host may lack acknowledged writes: nothing was changed: %s; "+
+			"--force goes on anyway", why)
 	}
 	return nil
 }
 
-// mayLack says why a stopped node may lack writes that its group acknowledged; empty: it has them all. The state may be older than the group's last
-// primary. So it counts only who could become primary without this node: nobody, once its commits waited for no standby.
-func mayLack(s *fsm.State, self fsm.NodeID) string {
+// whyWritesMayBeMissing returns the reason why a stopped node may be missing acknowledged writes, or "" if it has them
+// all. The state may be older than the group's last failover. So the node is safe only if no other member could have
+// been promoted, which is the case once commits waited for no standby.
+func whyWritesMayBeMissing(s *fsm.State, self fsm.NodeID) string {
 	n, known := s.Nodes[self]
 	if !known {
 		return "it was removed from the cluster"
@@ -114,13 +126,14 @@ func mayLack(s *fsm.State, self fsm.NodeID) string {
 	case g.Maintenance != nil:
 		return "its group is under maintenance, in which another server may have been promoted by hand"
 	case g.Mode == fsm.Off, g.Sync.Unknown, !slices.ContainsFunc(g.Sync.Pairs, alone):
-		return "it was the primary when it last had contact with the cluster, and another member may have taken over since. If none has, this is the right host"
+		return "it was the primary when it last had contact with the cluster, " +
+			"and another member may have taken over since. If none has, this is the right host"
 	}
 	return ""
 }
 
-// quoted writes a command for a shell.
-func quoted(args []string) string {
+// joinForShell returns a command line, with quotes around the arguments that need them.
+func joinForShell(args []string) string {
 	out := make([]string, len(args))
 	for i, a := range args {
 		if out[i] = a; strings.ContainsAny(a, " '\"$\\") {

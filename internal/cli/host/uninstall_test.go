@@ -30,7 +30,7 @@ func TestMayLack(t *testing.T) {
 		g := s.Groups[0]
 		tc.was(&g)
 		s.Groups[0] = g
-		if why := mayLack(s, tc.self); (why == "") != (tc.why == "") || !strings.Contains(why, tc.why) {
+		if why := whyWritesMayBeMissing(s, tc.self); (why == "") != (tc.why == "") || !strings.Contains(why, tc.why) {
 			t.Errorf("%s: %q, want %q", tc.name, why, tc.why)
 		}
 	}

@@ -10,17 +10,17 @@ import (
 // Commands returns the commands of this family.
 func Commands(f *cmdutil.Factory) []*cli.Command {
 	return []*cli.Command{
-		doctorVerb(f),
-		dsnVerb(f),
-		explainVerb(f),
-		historyVerb(f),
-		listVerb(f),
-		psqlVerb(f),
-		runbookVerb(f),
-		statusVerb(f),
-		supportVerb(f),
-		topologyVerb(f),
-		uiVerb(f),
-		versionVerb(f),
+		doctorCommand(f),
+		dsnCommand(f),
+		explainCommand(f),
+		historyCommand(f),
+		listCommand(f),
+		psqlCommand(f),
+		runbookCommand(f),
+		statusCommand(f),
+		supportBundleCommand(f),
+		topologyCommand(f),
+		uiCommand(f),
+		versionCommand(f),
 	}
 }

@@ -20,21 +20,27 @@ import (
 	"matriarch/transport"
 )
 
-func doctorVerb(f *cmdutil.Factory) *cli.Command {
+func doctorCommand(f *cmdutil.Factory) *cli.Command {
 	return &cli.Command{
 		Name: "doctor", Usage: "examine this host, before it becomes a node and afterwards", Category: "Look",
-		Description: "Looks at PostgreSQL, Citus, clocks, disks, ports, the other nodes, kernel settings, names, watchdog, rights and certificates, and says how to fix\n" +
+		Description: "Looks at PostgreSQL, Citus, clocks, disks, ports, the other nodes, kernel settings, names, " +
+			"watchdog, rights and certificates, and says how to fix\n" +
 			"each problem. Changes nothing. Exit code 1: at least one line says fail.\n" +
 			"Example:\n   matriarch doctor\n   matriarch doctor --peer 10.0.0.11:7400 --data-dir /data/pg",
 		Flags: []cli.Flag{
 			&cli.StringSliceFlag{Name: "peer", Usage: "`HOST:PORT` that must be reached; may be repeated"},
 			&cli.StringFlag{Name: "pg-bin", Usage: "`DIR` of PostgreSQL's programs, instead of the configuration's"},
-			&cli.StringFlag{Name: "state-dir", Usage: "`DIR` for everything of Matriarch's, instead of the configuration's"},
+			&cli.StringFlag{
+				Name: "state-dir", Usage: "`DIR` for everything of Matriarch's, instead of the configuration's",
+			},
 			&cli.StringFlag{Name: "data-dir", Usage: "PostgreSQL's data `DIR`, instead of the configuration's"},
 		},
 		Before: cmdutil.RefuseContext,
 		Action: func(c *cli.Context) error {
-			opts := doctorOptions{peers: c.StringSlice("peer"), binDir: c.String("pg-bin"), dataDir: c.String("data-dir"), stateDir: c.String("state-dir")}
+			opts := doctorOptions{
+				peers: c.StringSlice("peer"), binDir: c.String("pg-bin"), dataDir: c.String("data-dir"),
+				stateDir: c.String("state-dir"),
+			}
 			return runDoctor(c.Context, f, opts)
 		},
 	}
@@ -82,7 +88,7 @@ func doctorRequest(ctx context.Context, f *cmdutil.Factory, opts doctorOptions) 
 		q.Reach = append(q.Reach, doctor.Reach{Node: addr, What: "the port given", Addr: addr})
 	}
 	if !opts.localOnly && q.Configured && q.ConfigErr == "" {
-		askCluster(ctx, f, &q)
+		addClusterFacts(ctx, f, &q)
 		if exposure := view.Describe(serverconfig.FindOwnExposure(ctx, q.Config)); exposure != "" && q.AgentPID == 0 {
 			q.AccessProblems = append(q.AccessProblems, exposure)
 		}
@@ -90,15 +96,16 @@ func doctorRequest(ctx context.Context, f *cmdutil.Factory, opts doctorOptions) 
 	return q
 }
 
-// askCluster adds what the nodes say; nobody has to answer.
-func askCluster(ctx context.Context, f *cmdutil.Factory, q *doctor.Request) {
+// addClusterFacts adds what this node and the other nodes report. It skips nodes that do not answer.
+func addClusterFacts(ctx context.Context, f *cmdutil.Factory, q *doctor.Request) {
 	cl, err := f.OpenAsNode(q.Config)
 	if err != nil {
 		return
 	}
 	defer cl.Close()
 	self := cl.Self()
-	if own, err := cl.StatusOf(ctx, fsm.Node{ID: self.NodeID, Name: self.Name, Peer: q.Config.Advertise}); err == nil && own.Self != nil {
+	if own, err := cl.StatusOf(ctx, fsm.Node{ID: self.NodeID, Name: self.Name, Peer: q.Config.Advertise}); err == nil &&
+		own.Self != nil {
 		q.AgentPID = own.Self.Processes.Agent
 		addNodeWarnings(q, self.Name, own)
 	}
@@ -112,7 +119,7 @@ func askCluster(ctx context.Context, f *cmdutil.Factory, q *doctor.Request) {
 			q.ZoneWarnings = append(q.ZoneWarnings, doctor.ZoneWarning{Text: w.Text, Hint: w.Hint})
 		}
 	}
-	for _, n := range othersOf(ctx, cl, q.Config.StateDir) {
+	for _, n := range listOtherNodes(ctx, cl, q.Config.StateDir) {
 		q.Reach = append(q.Reach, doctor.Reach{Node: n.Name, What: "the peer port", Addr: n.Peer})
 		if n.Postgres != "" && !q.Config.Node.Arbiter {
 			q.Reach = append(q.Reach, doctor.Reach{Node: n.Name, What: "PostgreSQL", Addr: n.Postgres})
@@ -127,7 +134,9 @@ func askCluster(ctx context.Context, f *cmdutil.Factory, q *doctor.Request) {
 		}
 		addNodeWarnings(q, n.Name, other)
 		took := f.Now().Sub(asked)
-		q.PeerClocks = append(q.PeerClocks, doctor.PeerClock{Name: n.Name, Offset: other.At.Sub(asked.Add(took / 2)), Within: took/2 + time.Millisecond})
+		q.PeerClocks = append(q.PeerClocks, doctor.PeerClock{
+			Name: n.Name, Offset: other.At.Sub(asked.Add(took / 2)), Within: took/2 + time.Millisecond,
+		})
 	}
 }
 
@@ -144,8 +153,8 @@ func addNodeWarnings(q *doctor.Request, name string, st view.Status) {
 	}
 }
 
-// othersOf are the other nodes, by the state or, where this node has none yet, as they were last known.
-func othersOf(ctx context.Context, cl cmdutil.Client, stateDir string) (out []fsm.Node) {
+// listOtherNodes returns the other nodes from the replicated state or, if no node has one, from the saved peers.
+func listOtherNodes(ctx context.Context, cl cmdutil.Client, stateDir string) (out []fsm.Node) {
 	self := cl.Self().NodeID
 	if st, err := cl.Status(ctx); err == nil && len(st.State.Nodes) > 0 {
 		for _, id := range st.State.NodeIDs() {

@@ -19,12 +19,15 @@ import (
 	"matriarch/internal/view"
 )
 
-func explainVerb(f *cmdutil.Factory) *cli.Command {
+func explainCommand(f *cmdutil.Factory) *cli.Command {
 	return &cli.Command{
 		Name: "explain", Usage: "say what a node or group does, and why", ArgsUsage: "[NODE]", Category: "Look",
-		Description: "Every decision is the first matching rule of a table. This shows the current rule, its reason, and the rules before it.\n" +
+		Description: "Every decision is the first matching rule of a table. This shows the current rule, its reason, " +
+			"and the rules before it.\n" +
 			"Without a node: this one.\nExample:\n   matriarch explain work1-2\n   matriarch explain --group 1",
-		Flags: []cli.Flag{cmdutil.GroupFlag("explain what the leader does about group"), cmdutil.ColumnsFlag(earlierColumns.Names())},
+		Flags: []cli.Flag{
+			cmdutil.GroupFlag("explain what the leader does about group"), cmdutil.ColumnsFlag(recentColumns.Names()),
+		},
 		Action: func(c *cli.Context) error {
 			group := cmdutil.Group(c)
 			switch {
@@ -38,7 +41,7 @@ func explainVerb(f *cmdutil.Factory) *cli.Command {
 	}
 }
 
-// explanation is why something is as it is.
+// explanation is the result of the explain command, for a node or a group.
 type explanation struct {
 	Subject   string              `json:"subject"`
 	Answer    string              `json:"answer"`
@@ -79,18 +82,22 @@ func explainNode(ctx context.Context, f *cmdutil.Factory, name string) error {
 	return f.Print(e, func(w io.Writer) { renderExplanation(w, e) })
 }
 
-// nodeExplanation is what a node says of its own rule.
+// nodeExplanation returns the current rule and the recent decisions from a node's own status.
 func nodeExplanation(n fsm.Node, own view.Status) (explanation, error) {
 	self := own.Self
 	if self == nil {
 		return explanation{}, fmt.Errorf("explain %s: it has decided nothing yet", n.Name)
 	}
-	return explanation{Subject: n.Name, Answer: nodeAnswer(n, own), Rule: self.Rule, Name: self.Name, Reason: self.Reason, Without: view.Describe(self.Report.Conditions.Find(fsm.SettingsReverted)), Since: self.Since, Decisions: self.Past}, nil
+	return explanation{
+		Subject: n.Name, Answer: describeNode(n, own), Rule: self.Rule, Name: self.Name,
+		Reason: self.Reason, Without: view.Describe(self.Report.Conditions.Find(fsm.SettingsReverted)),
+		Since: self.Since, Decisions: self.Past,
+	}, nil
 }
 
-const shownHistory = 15
+const maxExplainedEvents = 15
 
-func nodeAnswer(n fsm.Node, own view.Status) string {
+func describeNode(n fsm.Node, own view.Status) string {
 	r := own.Self.Report
 	switch open, why := own.Writable(); {
 	case n.Arbiter():
@@ -102,7 +109,8 @@ func nodeAnswer(n fsm.Node, own view.Status) string {
 	case r.State == fsm.StateStreaming:
 		return fmt.Sprintf("%s is a streaming standby of group %d.", n.Name, n.Group)
 	}
-	return fmt.Sprintf("%s of group %d does not stream: %s.", n.Name, n.Group, cmp.Or(agent.Progress(r).String(), string(r.State)))
+	return fmt.Sprintf("%s of group %d does not stream: %s.", n.Name, n.Group,
+		cmp.Or(agent.Progress(r).String(), string(r.State)))
 }
 
 func explainGroup(ctx context.Context, f *cmdutil.Factory, group *fsm.GroupID) error {
@@ -118,43 +126,48 @@ func explainGroup(ctx context.Context, f *cmdutil.Factory, group *fsm.GroupID) e
 	return f.Print(e, func(w io.Writer) { renderExplanation(w, e) })
 }
 
-// groupExplanation is what the leader does about a group.
-func groupExplanation(st view.Status, f view.Cluster, v view.Group) explanation {
+// groupExplanation returns the Raft leader's current rule for a group, with the group's problems and history.
+func groupExplanation(st view.Status, cluster view.Cluster, v view.Group) explanation {
 	g, past := st.State.Groups[v.ID], view.History(st.State, v.ID)
 	plan, ok := st.Plans[g.ID]
 	if !ok {
-		plan = leader.Decision{Rule: "-", Name: "unknown", Reason: "no Raft leader answered, and only the leader decides about groups"}
+		plan = leader.Decision{
+			Rule: "-", Name: "unknown", Reason: "no Raft leader answered, and only the leader decides about groups",
+		}
 	}
 	e := explanation{
-		Subject: fmt.Sprintf("group %d", g.ID), Rule: plan.Rule, Name: plan.Name, Reason: plan.Reason, History: past[max(0, len(past)-shownHistory):], Lease: &g.Lease, Sync: &g.Sync,
-		Findings: slices.DeleteFunc(slices.Clone(f.Findings), func(t view.Problem) bool { return t.Group != g.ID && t.Code != "no-leader" || t.Grade == view.Note }),
+		Subject: fmt.Sprintf("group %d", g.ID), Rule: plan.Rule, Name: plan.Name, Reason: plan.Reason,
+		History: past[max(0, len(past)-maxExplainedEvents):], Lease: &g.Lease, Sync: &g.Sync,
+		Findings: slices.DeleteFunc(slices.Clone(cluster.Findings), func(t view.Problem) bool {
+			return t.Group != g.ID && t.Code != "no-leader" || t.Grade == view.Note
+		}),
 	}
 	switch {
-	case f.Summary.Old && f.Summary.Grade == view.Down:
-		e.Answer = f.Summary.Sign + " " + f.Summary.Headline
-	case f.Summary.Old:
+	case cluster.Summary.Old && cluster.Summary.Grade == view.Down:
+		e.Answer = cluster.Summary.Sign + " " + cluster.Summary.Headline
+	case cluster.Summary.Old:
 		e.Answer = fmt.Sprintf("Whether group %d takes writes is not known: this picture is old.", g.ID)
-	case render.ServesWrites(f, v):
+	case render.ServesWrites(cluster, v):
 		e.Answer = fmt.Sprintf("Group %d: %s takes writes.", g.ID, v.Primary)
 		if st.Raft.Leads {
 			e.IfLost = view.IfLost(st, g)
 		}
-	case render.MayWrite(f, v):
+	case render.MayWrite(cluster, v):
 		e.Answer = fmt.Sprintf("Group %d may take no writes.", g.ID)
 	default:
 		e.Answer = fmt.Sprintf("Group %d takes no writes.", g.ID)
 	}
-	for _, text := range render.DescribeOperations(f, v) {
+	for _, text := range render.DescribeOperations(cluster, v) {
 		e.Answer += "\nOperation: " + text + "."
 	}
 	return e
 }
 
-// shownEarlier is what a terminal shows of the past.
-const shownEarlier = 5
+// maxRecentLines is how many earlier events a terminal shows.
+const maxRecentLines = 5
 
-// earlierColumns are those of the past. A node's decisions have no epoch, timeline or LSN.
-var earlierColumns = eventColumns.Pick([]string{"time", "event", "epoch", "tl", "lsn", "what"}, 0)
+// recentColumns are the columns of the earlier events. A node's decisions have no epoch, timeline or LSN.
+var recentColumns = eventColumns.Pick([]string{"time", "event", "epoch", "tl", "lsn", "what"}, 0)
 
 func renderExplanation(out io.Writer, e explanation) {
 	tty.Of(out).Answer(func(w tty.Stream) { w.Linef("%s", e.Answer) }, func(w tty.Stream) { renderReasons(w, e) })
@@ -173,16 +186,16 @@ func renderReasons(w tty.Stream, e explanation) {
 		earlier = append(earlier, historyLine{At: d.At, Kind: d.Rule + " " + d.Name, Text: d.Reason})
 	}
 	for _, h := range e.History {
-		earlier = append(earlier, lineOf(h))
+		earlier = append(earlier, newHistoryLine(h))
 	}
-	if n := len(earlier); w.Width > 0 && n > shownEarlier {
-		w.Linef("\nEarlier (the last %d; a pipe gets %d):", shownEarlier, n)
-		earlier = earlier[n-shownEarlier:]
+	if n := len(earlier); w.Width > 0 && n > maxRecentLines {
+		w.Linef("\nEarlier (the last %d; a pipe gets %d):", maxRecentLines, n)
+		earlier = earlier[n-maxRecentLines:]
 	} else if n > 0 {
 		w.Linef("\nEarlier:")
 	}
 	if len(w.Columns) > 0 || w.Width >= 120 && len(e.History) > 0 {
-		w.Table(earlierColumns.Pick(w.Columns, w.Width).Table(earlier...))
+		w.Table(recentColumns.Pick(w.Columns, w.Width).Table(earlier...))
 		return
 	}
 	for _, l := range earlier {

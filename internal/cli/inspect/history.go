@@ -18,14 +18,17 @@ import (
 	"matriarch/internal/view"
 )
 
-func historyVerb(f *cmdutil.Factory) *cli.Command {
+func historyCommand(f *cmdutil.Factory) *cli.Command {
 	return &cli.Command{
 		Name: "history", Usage: "show the changes of primary, or everything that happened", Category: "Look",
-		Description: "Shows a line for each change of primary, oldest first. The cluster keeps the last 100 events of each group.\n" +
+		Description: "Shows a line for each change of primary, oldest first. " +
+			"The cluster keeps the last 100 events of each group.\n" +
 			"JSON and YAML always have every event.\nExample:\n   matriarch history --group 1",
 		Flags: []cli.Flag{
 			cmdutil.GroupFlag("only this group"), historyColumnsFlag(),
-			&cli.BoolFlag{Name: "all", Usage: "show every event: leases, promotions, the synchronous set, settings, requests"},
+			&cli.BoolFlag{
+				Name: "all", Usage: "show every event: leases, promotions, the synchronous set, settings, requests",
+			},
 		},
 		Action: func(c *cli.Context) error {
 			return showHistory(c.Context, f, cmdutil.Group(c), c.Bool("all"))
@@ -42,7 +45,7 @@ func showHistory(ctx context.Context, f *cmdutil.Factory, group *fsm.GroupID, al
 	if err != nil {
 		return err
 	}
-	lines := historyOf(st.State, cluster.Groups)
+	lines := listEvents(st.State, cluster.Groups)
 	if !f.IsTable() {
 		warnOfOldHistory(tty.Of(f.Err), cluster)
 	}
@@ -52,7 +55,7 @@ func showHistory(ctx context.Context, f *cmdutil.Factory, group *fsm.GroupID, al
 		if allEvents {
 			w.Table(eventColumns.Pick(w.Columns, w.Width).Table(lines...))
 		} else {
-			renderChanges(w, changesOf(st.State, cluster.Groups), cluster.At, w.Columns)
+			renderChanges(w, listChanges(st.State, cluster.Groups), cluster.At, w.Columns)
 		}
 	})
 }
@@ -71,12 +74,12 @@ func historyColumnsFlag() cli.Flag {
 	}
 }
 
-// warnOfOldHistory is silent on a follower that has a leader: its history is current.
-func warnOfOldHistory(w tty.Stream, f view.Cluster) {
-	if s := f.Summary; f.Raft.Leader == "" {
+// warnOfOldHistory prints a warning if the answering node has no Raft leader, because its history may be incomplete.
+func warnOfOldHistory(w tty.Stream, cluster view.Cluster) {
+	if s := cluster.Summary; cluster.Raft.Leader == "" {
 		w.Item(render.GradeStyle(s.Grade), s.Sign+" ", s.Headline)
 		render.NextStep(w, s.You, s.Runbook)
-		w.Linef("This history lacks what happened since %s lost the Raft leader.\n", f.AnsweredBy)
+		w.Linef("This history lacks what happened since %s lost the Raft leader.\n", cluster.AnsweredBy)
 	}
 }
 
@@ -93,7 +96,7 @@ type historyLine struct {
 	index    uint64
 }
 
-func lineOf(h view.HistoryEntry) historyLine {
+func newHistoryLine(h view.HistoryEntry) historyLine {
 	l := historyLine{At: h.At, Kind: h.Label, Timeline: h.Timeline, Text: h.Text, index: h.Index}
 	if !h.Epoch.IsZero() {
 		l.Epoch = h.Epoch.String()
@@ -104,11 +107,11 @@ func lineOf(h view.HistoryEntry) historyLine {
 	return l
 }
 
-func historyOf(s *fsm.State, groups []view.Group) []historyLine {
+func listEvents(s *fsm.State, groups []view.Group) []historyLine {
 	out := []historyLine{}
 	for _, g := range groups {
 		for _, h := range view.History(s, g.ID) {
-			l := lineOf(h)
+			l := newHistoryLine(h)
 			l.Group = g.ID
 			if h.Node != "" {
 				l.Node = s.Name(h.Node)
@@ -135,7 +138,11 @@ var changeColumns = tty.Columns[view.Change]{
 	{Header: "Time", Cell: func(c view.Change) string { return render.Time(c.At) }},
 	{Header: "Group", Right: true, Cell: func(c view.Change) string { return fmt.Sprint(c.Group) }},
 	{Header: "Kind", Cell: func(c view.Change) string { return string(c.Kind) }},
-	{Header: "Primary", Cell: func(c view.Change) string { return strings.TrimPrefix(c.From+" -> "+cmp.Or(c.To, "?"), " -> ") }},
+	{
+		Header: "Primary", Cell: func(c view.Change) string {
+			return strings.TrimPrefix(c.From+" -> "+cmp.Or(c.To, "?"), " -> ")
+		},
+	},
 	{Header: "No writes", Right: true, Cell: gapText},
 	{Header: "By", From: 120, Cell: func(c view.Change) string { return c.By }},
 	{Header: "TL", From: 120, Right: true, Cell: func(c view.Change) string { return render.TimelineText(c.Timeline) }},
@@ -164,7 +171,7 @@ func stepsText(c view.Change) string {
 	return strings.Join(parts, ", ")
 }
 
-func changesOf(s *fsm.State, groups []view.Group) []view.Change {
+func listChanges(s *fsm.State, groups []view.Group) []view.Change {
 	return slices.DeleteFunc(view.Changes(s), func(c view.Change) bool {
 		return !slices.ContainsFunc(groups, func(g view.Group) bool { return g.ID == c.Group })
 	})
@@ -184,7 +191,7 @@ func renderChanges(w tty.Stream, changes []view.Change, now time.Time, columns [
 	caused := slices.DeleteFunc(slices.Clone(changes), func(c view.Change) bool { return c.Cause == "" })
 	if len(caused) > 0 && len(columns) == 0 {
 		w.Linef("\nCauses of the last unplanned changes:")
-		for _, c := range caused[max(0, len(caused)-shownEarlier):] {
+		for _, c := range caused[max(0, len(caused)-maxRecentLines):] {
 			w.Item(tty.Plain, render.Time(c.At)+"  ", render.LocalTimes(c.Cause))
 		}
 	}

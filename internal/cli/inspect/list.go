@@ -13,7 +13,7 @@ import (
 	"matriarch/internal/view"
 )
 
-func listVerb(f *cmdutil.Factory) *cli.Command {
+func listCommand(f *cmdutil.Factory) *cli.Command {
 	return &cli.Command{
 		Name: "list", Usage: "show all members with role, state and lag", Category: "Look",
 		Description: "Shows the cluster as the Raft leader knows it, or as any node knows it when there is none.\n" +
@@ -21,8 +21,13 @@ func listVerb(f *cmdutil.Factory) *cli.Command {
 			"Example:\n   matriarch list --watch\n   matriarch list --group 1 --output json",
 		Flags: []cli.Flag{
 			cmdutil.GroupFlag("only this group"), cmdutil.ColumnsFlag(render.MemberColumns.Names()),
-			&cli.BoolFlag{Name: "watch", Aliases: []string{"W"}, Usage: "keep it current on the whole screen, until q; in a pipe, print a line for each change"},
-			&cli.Float64Flag{Name: "interval", Aliases: []string{"w"}, Usage: "watch, every so many `SECONDS`", Value: 2},
+			&cli.BoolFlag{
+				Name: "watch", Aliases: []string{"W"},
+				Usage: "keep it current on the whole screen, until q; in a pipe, print a line for each change",
+			},
+			&cli.Float64Flag{
+				Name: "interval", Aliases: []string{"w"}, Usage: "watch, every so many `SECONDS`", Value: 2,
+			},
 		},
 		Action: func(c *cli.Context) error {
 			seconds := c.Float64("interval")

@@ -44,10 +44,12 @@ func connectionFlags() []cli.Flag {
 	}
 }
 
-func dsnVerb(f *cmdutil.Factory) *cli.Command {
+func dsnCommand(f *cmdutil.Factory) *cli.Command {
 	return &cli.Command{
-		Name: "dsn", Usage: "print the connection string of a group's primary", ArgsUsage: "[DATABASE]", Category: "Look",
-		Description: "It names all servers of the group, so that it leads to the primary whichever of them that is. Programs that use libpq take it as it is.\n" +
+		Name: "dsn", Usage: "print the connection string of a group's primary", ArgsUsage: "[DATABASE]",
+		Category: "Look",
+		Description: "It names all servers of the group, so that it leads to the primary whichever of them that is. " +
+			"Programs that use libpq take it as it is.\n" +
 			"Example:\n   matriarch dsn app\n   psql \"$(matriarch dsn --group 1 app) user=anna\"",
 		Flags: connectionFlags(),
 		Action: func(c *cli.Context) error {
@@ -56,12 +58,17 @@ func dsnVerb(f *cmdutil.Factory) *cli.Command {
 	}
 }
 
-func psqlVerb(f *cmdutil.Factory) *cli.Command {
+func psqlCommand(f *cmdutil.Factory) *cli.Command {
 	return &cli.Command{
-		Name: "psql", Usage: "open psql on a group's primary", ArgsUsage: "[DATABASE] [-- PSQL'S OPTIONS]", Category: "Look",
-		Description: "For root on a node: it connects as the superuser, or with --user as that role, with the role's own password. From elsewhere it connects as psql itself would, and has to reach PostgreSQL.\n" +
-			"Example:\n   matriarch psql\n   matriarch psql --group 1 --standby app -- -c 'SELECT count(*) FROM orders'",
-		Flags: append(connectionFlags(), &cli.StringFlag{Name: "user", Aliases: []string{"U"}, Usage: "connect as this `ROLE`"}),
+		Name: "psql", Usage: "open psql on a group's primary", ArgsUsage: "[DATABASE] [-- PSQL'S OPTIONS]",
+		Category: "Look",
+		Description: "For root on a node: it connects as the superuser, or with --user as that role, " +
+			"with the role's own password. From elsewhere it connects as psql itself would, " +
+			"and has to reach PostgreSQL.\n" +
+			"Example:\n   matriarch psql\n" +
+			"   matriarch psql --group 1 --standby app -- -c 'SELECT count(*) FROM orders'",
+		Flags: append(connectionFlags(),
+			&cli.StringFlag{Name: "user", Aliases: []string{"U"}, Usage: "connect as this `ROLE`"}),
 		Action: func(c *cli.Context) error {
 			database, psqlArgs := "", c.Args().Slice()
 			if len(psqlArgs) > 0 && !strings.HasPrefix(psqlArgs[0], "-") {
@@ -119,7 +126,10 @@ func buildConninfo(ctx context.Context, f *cmdutil.Factory, opts connectionOptio
 	if len(hosts) == 0 {
 		return nil, fmt.Errorf("%s: group %d has no server: %s", f.Command, id, render.GroupNames(view.NewCluster(st)))
 	}
-	conninfo := pgconf.Conninfo{"host": strings.Join(hosts, ","), "port": strings.Join(ports, ","), "target_session_attrs": targetSessionAttrs(f, opts, st.State, id), "connect_timeout": "3"}
+	conninfo := pgconf.Conninfo{
+		"host": strings.Join(hosts, ","), "port": strings.Join(ports, ","),
+		"target_session_attrs": targetSessionAttrs(f, opts, st.State, id), "connect_timeout": "3",
+	}
 	switch all := st.State.Cluster.Settings.Databases; {
 	case opts.database != "":
 		conninfo["dbname"] = opts.database
@@ -180,7 +190,8 @@ func execPsql(ctx context.Context, f *cmdutil.Factory, opts connectionOptions, u
 	if err != nil {
 		return err
 	}
-	return syscall.Exec(path, append([]string{"psql", "-d", conninfo.String()}, args...), env) //nolint:gosec // the user's arguments
+	argv := append([]string{"psql", "-d", conninfo.String()}, args...)
+	return syscall.Exec(path, argv, env) //nolint:gosec // the user's arguments
 }
 
 // findPsql prefers the psql in binDir to the one in PATH. Root runs no psql that another account, such as PostgreSQL's,

@@ -17,10 +17,11 @@ type runbook struct {
 	Text  string `json:"text,omitempty"` // Markdown
 }
 
-func runbookVerb(f *cmdutil.Factory) *cli.Command {
+func runbookCommand(f *cmdutil.Factory) *cli.Command {
 	return &cli.Command{
 		Name: "runbook", Usage: "show what to do about a trouble", ArgsUsage: "[NAME]", Category: "Look",
-		Description: "NAME is a runbook, or the code of a trouble or an alert. Without it, the\nrunbooks are listed. No cluster is needed.\nExample:\n   matriarch runbook no-primary",
+		Description: "NAME is a runbook, or the code of a trouble or an alert. Without it, the\n" +
+			"runbooks are listed. No cluster is needed.\nExample:\n   matriarch runbook no-primary",
 		Action: func(c *cli.Context) error {
 			if !c.Args().Present() {
 				return listRunbooks(f)

@@ -23,10 +23,12 @@ import (
 	"matriarch/pgmanager/pgconf"
 )
 
-func statusVerb(f *cmdutil.Factory) *cli.Command {
+func statusCommand(f *cmdutil.Factory) *cli.Command {
 	return &cli.Command{
-		Name: "status", Usage: "say whether clients can write and what to do, or show one node", ArgsUsage: "[NODE]", Category: "Look",
-		Description: "Without a node: whether clients can write, and each trouble with its next step. With a node: what that node reports.\nExample:\n   matriarch status\n   matriarch status work1-2",
+		Name: "status", Usage: "say whether clients can write and what to do, or show one node", ArgsUsage: "[NODE]",
+		Category: "Look",
+		Description: "Without a node: whether clients can write, and each trouble with its next step. With a node: " +
+			"what that node reports.\nExample:\n   matriarch status\n   matriarch status work1-2",
 		Flags: []cli.Flag{
 			cmdutil.ColumnsFlag(groupColumns(view.Cluster{}).Names()),
 			&cli.BoolFlag{
@@ -48,14 +50,14 @@ func statusVerb(f *cmdutil.Factory) *cli.Command {
 	}
 }
 
-// nodeView is one node: as the leader sees it, and as it sees itself when it answers.
+// nodeView is the result of 'status NODE': the Raft leader's view of the node, and the node's own if it answers.
 type nodeView struct {
 	Member  view.Member           `json:"member"`
 	Version string                `json:"version,omitempty"`
 	Self    *view.Self            `json:"self,omitempty"`
 	Raft    *view.Raft            `json:"raft,omitempty"`
-	Proxy   []proxy.ListenerStats `json:"proxy,omitempty"` // its listeners for clients
-	Error   string                `json:"error,omitempty"` // why it did not answer
+	Proxy   []proxy.ListenerStats `json:"proxy,omitempty"` // the node's listeners for clients
+	Error   string                `json:"error,omitempty"` // why the node did not answer
 }
 
 func showNodeStatus(ctx context.Context, f *cmdutil.Factory, name string) error {
@@ -68,7 +70,11 @@ func showNodeStatus(ctx context.Context, f *cmdutil.Factory, name string) error 
 		return err
 	}
 	members := view.Members(st)
-	v := nodeView{Member: members[slices.IndexFunc(members, func(m view.Member) bool { return m.ID == n.ID })], Version: n.Version}
+	v := nodeView{
+		Member: members[slices.IndexFunc(members, func(m view.Member) bool {
+			return m.ID == n.ID
+		})], Version: n.Version,
+	}
 	if own, err := cl.StatusOf(ctx, n); err != nil {
 		v.Error = err.Error()
 	} else {
@@ -91,20 +97,24 @@ func showClusterStatus(ctx context.Context, f *cmdutil.Factory, check bool) erro
 	}
 	cluster := view.NewCluster(st)
 	err = f.Print(cluster, func(w io.Writer) {
-		tty.Of(w).Answer(func(w tty.Stream) { render.Summary(w, cluster) }, func(w tty.Stream) { renderStatus(w, cluster, st.State) })
+		tty.Of(w).Answer(func(w tty.Stream) {
+			render.Summary(w, cluster)
+		}, func(w tty.Stream) { renderStatus(w, cluster, st.State) })
 	})
 	failed := slices.ContainsFunc(cluster.Findings, view.Problem.FailsCheck) ||
-		slices.ContainsFunc(cluster.Groups, func(g view.Group) bool { return !g.Retired && !render.ServesWrites(cluster, g) })
+		slices.ContainsFunc(cluster.Groups, func(g view.Group) bool {
+			return !g.Retired && !render.ServesWrites(cluster, g)
+		})
 	if err == nil && failed && check {
 		return cmdutil.ErrReported
 	}
 	return err
 }
 
-func groupColumns(f view.Cluster) tty.Columns[view.Group] {
+func groupColumns(cluster view.Cluster) tty.Columns[view.Group] {
 	return tty.Columns[view.Group]{
 		{Header: "Group", Right: true, Cell: func(g view.Group) string { return fmt.Sprint(g.ID) }},
-		{Header: "State", Cell: func(g view.Group) string { text, _ := render.WritesText(f, g); return text }},
+		{Header: "State", Cell: func(g view.Group) string { text, _ := render.WritesText(cluster, g); return text }},
 		{Header: "Primary", Cell: func(g view.Group) string { return cmp.Or(g.Primary, "none") }},
 		{Header: "Epoch", From: 120, Cell: func(g view.Group) string { return g.Epoch }},
 		{Header: "Commits wait for", Cell: commitsText},
@@ -113,26 +123,27 @@ func groupColumns(f view.Cluster) tty.Columns[view.Group] {
 	}
 }
 
-func renderStatus(w tty.Stream, f view.Cluster, s *fsm.State) {
-	if len(f.Findings) > 0 {
+func renderStatus(w tty.Stream, cluster view.Cluster, s *fsm.State) {
+	if len(cluster.Findings) > 0 {
 		fmt.Fprintln(w)
-		render.Problems(w, f, true)
+		render.Problems(w, cluster, true)
 	}
-	t := groupColumns(f).Pick(w.Columns, w.Width).Table(f.Groups...)
-	for i, g := range f.Groups {
-		_, t.Rows[i].Style = render.WritesText(f, g)
+	t := groupColumns(cluster).Pick(w.Columns, w.Width).Table(cluster.Groups...)
+	for i, g := range cluster.Groups {
+		_, t.Rows[i].Style = render.WritesText(cluster, g)
 	}
 	fmt.Fprintln(w)
 	w.Table(t)
-	render.Activity(w, f)
+	render.Activity(w, cluster)
 	fmt.Fprintln(w)
-	for _, g := range f.Groups {
+	for _, g := range cluster.Groups {
 		for _, line := range render.DescribeProofs(g.Archive) {
 			w.Item(tty.Plain, fmt.Sprintf("Backups of group %d: ", g.ID), line)
 		}
 	}
-	render.ControlPlane(w, f)
-	w.Item(tty.Plain, "Cluster: ", fmt.Sprintf("%s, incarnation %d, lease %s", f.ClusterID, f.Incarnation, view.Span(s.Cluster.Settings.TTL)))
+	render.ControlPlane(w, cluster)
+	w.Item(tty.Plain, "Cluster: ", fmt.Sprintf("%s, incarnation %d, lease %s", cluster.ClusterID, cluster.Incarnation,
+		view.Span(s.Cluster.Settings.TTL)))
 }
 
 func commitsText(g view.Group) string {
@@ -145,23 +156,24 @@ func commitsText(g view.Group) string {
 	return g.Sync
 }
 
-// renderNodeSummary says what the node is, and what is wrong with it.
-func renderNodeSummary(w tty.Stream, v nodeView, f view.Cluster) {
+// renderNodeSummary prints the node's role, state and problems.
+func renderNodeSummary(w tty.Stream, v nodeView, cluster view.Cluster) {
 	w.Item(tty.Plain, v.Member.Name+": ", v.Member.Role+", "+render.StateText(v.Member))
 	w.Item(tty.Plain, "  ", v.Member.Progress.Line(w.Width-2))
 	w.Item(tty.Yellow, "! ", v.Error)
-	own := slices.DeleteFunc(f.Findings, func(t view.Problem) bool { return t.Node != v.Member.Name })
+	own := slices.DeleteFunc(cluster.Findings, func(t view.Problem) bool { return t.Node != v.Member.Name })
 	render.Problems(w, view.Cluster{Findings: own}, true)
 	fmt.Fprintln(w)
 }
 
-func renderNode(w tty.Stream, v nodeView, f view.Cluster, s *fsm.State) {
-	renderNodeSummary(w, v, f)
+func renderNode(w tty.Stream, v nodeView, cluster view.Cluster, s *fsm.State) {
+	renderNodeSummary(w, v, cluster)
 	m := v.Member
 	render.Pairs(w,
 		"node", fmt.Sprintf("%s (%s), version %s", m.Name, m.ID, v.Version),
 		"group", render.GroupNumber(m),
-		"postgresql", m.Host, "peers", m.Peer, "api", m.API, "zone", m.Zone, "tags", render.TagText(m.Tags), "raft", m.Suffrage, "fence", m.Fence,
+		"postgresql", m.Host, "peers", m.Peer, "api", m.API, "zone", m.Zone, "tags", render.TagText(m.Tags), "raft",
+		m.Suffrage, "fence", m.Fence,
 		"watchdog", m.Watchdog, "unfit", m.WhyIneligible, "unhealthy", m.Fault,
 	)
 	if v.Self == nil {
@@ -169,7 +181,8 @@ func renderNode(w tty.Stream, v nodeView, f view.Cluster, s *fsm.State) {
 	}
 	self := v.Self
 	if m.Role == view.RoleArbiter {
-		render.Pairs(w, "agent", fmt.Sprintf("pid %d, last keepalive %s ago", self.Processes.Agent, self.Age.Round(time.Millisecond)))
+		render.Pairs(w, "agent",
+			fmt.Sprintf("pid %d, last keepalive %s ago", self.Processes.Agent, self.Age.Round(time.Millisecond)))
 		return
 	}
 	render.Pairs(w,
@@ -194,7 +207,8 @@ func renderNode(w tty.Stream, v nodeView, f view.Cluster, s *fsm.State) {
 		if x.Active {
 			use = "in use"
 		}
-		w.Linef("  slot %s (%s, %s): %s, WAL %s, keeps %s", x.Name, x.Type, view.SlotKind(s.Groups[m.Group], x.Name), use, cmp.Or(x.WALStatus, "none"), progress.Size(x.Retained))
+		w.Linef("  slot %s (%s, %s): %s, WAL %s, keeps %s", x.Name, x.Type, view.SlotKind(s.Groups[m.Group], x.Name),
+			use, cmp.Or(x.WALStatus, "none"), progress.Size(x.Retained))
 	}
 	render.Proxy(w, v.Proxy)
 }
@@ -206,7 +220,8 @@ func leaseText(self *view.Self) string {
 	return fmt.Sprintf("epoch %s, %s left", self.Epoch, self.LeaseLeft.Round(10*time.Millisecond))
 }
 
-// failsafeText says what a node knows of failsafe, which the replicated state cannot: it is for when that stands still.
+// failsafeText describes a node's failsafe state. Only the node knows it, because failsafe is active while the
+// replicated state cannot change.
 func failsafeText(failsafe *agent.Failsafe, s *fsm.State) string {
 	if failsafe == nil {
 		return ""
@@ -214,7 +229,8 @@ func failsafeText(failsafe *agent.Failsafe, s *fsm.State) string {
 	var parts []string
 	switch {
 	case failsafe.Active:
-		parts = append(parts, "active since "+render.Time(failsafe.Since)+": the primary stays up on the members' pledges")
+		parts = append(parts, "active since "+render.Time(failsafe.Since)+": "+
+			"the primary stays up on the members' pledges")
 	case failsafe.On:
 		parts = append(parts, fmt.Sprintf("on, %s %s", failsafe.Rule, failsafe.Name))
 	}
@@ -222,7 +238,8 @@ func failsafeText(failsafe *agent.Failsafe, s *fsm.State) string {
 		parts = append(parts, fmt.Sprintf("%s did not pledge: %s", s.Name(id), failsafe.Refusals[id]))
 	}
 	if failsafe.PledgeLeft > 0 {
-		parts = append(parts, fmt.Sprintf("pledged not to become primary for another %s", failsafe.PledgeLeft.Round(100*time.Millisecond)))
+		parts = append(parts, fmt.Sprintf("pledged not to become primary for another %s",
+			failsafe.PledgeLeft.Round(100*time.Millisecond)))
 	}
 	return strings.Join(parts, "\n")
 }
@@ -243,5 +260,6 @@ func serverText(self *view.Self) string {
 		}
 	}
 	r := self.Report
-	return fmt.Sprintf("pid %d, version %s, %s, timeline %d, at %s, access: %s", self.Postmaster, pgconf.Version(r.PGVersion), kind, r.Timeline, r.Replay, pg.Phase)
+	return fmt.Sprintf("pid %d, version %s, %s, timeline %d, at %s, access: %s", self.Postmaster,
+		pgconf.Version(r.PGVersion), kind, r.Timeline, r.Replay, pg.Phase)
 }

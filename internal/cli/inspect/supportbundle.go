@@ -27,10 +27,12 @@ import (
 	"matriarch/rpc"
 )
 
-func supportVerb(f *cmdutil.Factory) *cli.Command {
+func supportBundleCommand(f *cmdutil.Factory) *cli.Command {
 	return &cli.Command{
-		Name: "support-bundle", Usage: "gather state, logs and settings, without secrets, in one archive", ArgsUsage: "[FILE]", Category: "Look",
-		Description: "Gathers what remote support needs: the state, list, explain and history, and of every node that answers its status, doctor's answer, logs, metrics,\n" +
+		Name: "support-bundle", Usage: "gather state, logs and settings, without secrets, in one archive",
+		ArgsUsage: "[FILE]", Category: "Look",
+		Description: "Gathers what remote support needs: the state, list, explain and history, " +
+			"and of every node that answers its status, doctor's answer, logs, metrics,\n" +
 			"PostgreSQL's settings and pg_controldata. Secrets and the string constants of logged SQL are removed;\n" +
 			"names, addresses and error messages remain: look before you send it.\n" +
 			"Example:\n   matriarch support-bundle /tmp/support.tar.gz\n   matriarch support-bundle --local",
@@ -65,7 +67,7 @@ func writeSupportBundle(ctx context.Context, f *cmdutil.Factory, file string, lo
 	if err != nil {
 		return fmt.Errorf("support-bundle: %w", err)
 	}
-	files, state, missing := bundleFiles(ctx, f, target, localOnly)
+	files, state, missing := collectFiles(ctx, f, target, localOnly)
 	w := bundle.NewWriter(out, "matriarch-support", bundle.NewRedactor(secrets, state), f.Now())
 	if len(missing) > 0 {
 		files["missing.txt"] = strings.Join(missing, "\n") + "\n"
@@ -84,11 +86,14 @@ func writeSupportBundle(ctx context.Context, f *cmdutil.Factory, file string, lo
 	})
 }
 
-// bundleFiles returns all texts by name, the cluster's state unless no node answered, and what could not be collected.
-func bundleFiles(ctx context.Context, f *cmdutil.Factory, target cmdutil.Target, localOnly bool) (files map[string]string, state *fsm.State, missing []string) {
+// collectFiles returns all texts by name, the cluster's state unless no node answered, and what could not be collected.
+func collectFiles(
+	ctx context.Context, f *cmdutil.Factory, target cmdutil.Target, localOnly bool,
+) (files map[string]string, state *fsm.State, missing []string) {
 	files = map[string]string{}
 	if target.User == nil {
-		for name, text := range bundle.Host(ctx, doctorRequest(ctx, f, doctorOptions{localOnly: localOnly}), f.GatherFacts) {
+		for name, text := range bundle.Host(ctx, doctorRequest(ctx, f, doctorOptions{localOnly: localOnly}),
+			f.GatherFacts) {
 			files["nodes/"+target.Node.Node.Name+"/"+name] = text
 		}
 	}
@@ -101,7 +106,7 @@ func bundleFiles(ctx context.Context, f *cmdutil.Factory, target cmdutil.Target,
 	if err != nil {
 		return files, nil, []string{err.Error()}
 	}
-	formationFiles(authz.RedactStatus(st.Public()), files)
+	addClusterFiles(authz.RedactStatus(st.Public()), files)
 	// Each node is asked once, even if a forged state lists it many times.
 	nodes := slices.SortedFunc(maps.Values(st.State.Nodes), func(a, b fsm.Node) int { return cmp.Compare(a.ID, b.ID) })
 	nodes = slices.CompactFunc(nodes, func(a, b fsm.Node) bool { return a.ID == b.ID })
@@ -112,7 +117,7 @@ func bundleFiles(ctx context.Context, f *cmdutil.Factory, target cmdutil.Target,
 	var wg sync.WaitGroup
 	for _, n := range nodes {
 		wg.Go(func() {
-			got, errs := askNode(ctx, cl, n)
+			got, errs := collectNodeFiles(ctx, cl, n)
 			mu.Lock()
 			defer mu.Unlock()
 			for name, text := range got {
@@ -128,24 +133,24 @@ func bundleFiles(ctx context.Context, f *cmdutil.Factory, target cmdutil.Target,
 	return files, st.State, missing
 }
 
-// formationFiles is the cluster as the leader, or the node that answers, knows it.
-func formationFiles(st view.Status, files map[string]string) {
-	f := view.NewCluster(st)
-	files["formation/formation.json"] = indented(f)
-	files["formation/state.json"] = indented(st.State)
-	files["formation/history.json"] = indented(historyOf(st.State, view.NewCluster(st).Groups))
+// addClusterFiles adds the files that describe the whole cluster.
+func addClusterFiles(st view.Status, files map[string]string) {
+	cluster := view.NewCluster(st)
+	files["formation/formation.json"] = indentedJSON(cluster)
+	files["formation/state.json"] = indentedJSON(st.State)
+	files["formation/history.json"] = indentedJSON(listEvents(st.State, view.NewCluster(st).Groups))
 	var list bytes.Buffer
-	render.List(&list, f)
+	render.List(&list, cluster)
 	files["formation/list.txt"] = list.String()
-	for _, g := range f.Groups {
+	for _, g := range cluster.Groups {
 		var b bytes.Buffer
-		renderExplanation(&b, groupExplanation(st, f, g))
+		renderExplanation(&b, groupExplanation(st, cluster, g))
 		files[fmt.Sprintf("formation/explain-group-%d.txt", g.ID)] = b.String()
 	}
 }
 
-// askNode asks for a node's status and, of another host, for its files.
-func askNode(ctx context.Context, cl cmdutil.Client, n fsm.Node) (files map[string]string, errs []error) {
+// collectNodeFiles fetches a node's status and, unless the node is this host, its files.
+func collectNodeFiles(ctx context.Context, cl cmdutil.Client, n fsm.Node) (files map[string]string, errs []error) {
 	files = map[string]string{}
 	if n.ID != cl.Self().NodeID {
 		got, err := admin.Support.Send(ctx, cl, n, rpc.None{})
@@ -167,12 +172,12 @@ func askNode(ctx context.Context, cl cmdutil.Client, n fsm.Node) (files map[stri
 		renderExplanation(&b, e)
 		files["explain.txt"] = b.String()
 	}
-	st.State = nil // it is in formation/
-	files["status.json"] = indented(st)
+	st.State = nil // The state is in the cluster's files.
+	files["status.json"] = indentedJSON(st)
 	return files, errs
 }
 
-func indented(v any) string {
+func indentedJSON(v any) string {
 	b, err := json.MarshalIndent(v, "", "  ")
 	if err != nil {
 		return err.Error()

@@ -16,12 +16,13 @@ import (
 	"matriarch/internal/view"
 )
 
-func topologyVerb(f *cmdutil.Factory) *cli.Command {
+func topologyCommand(f *cmdutil.Factory) *cli.Command {
 	return &cli.Command{
 		Name: "topology", Usage: "show replication as a tree", Category: "Look",
-		Description: "Shows groups, their primaries and the standbys that stream from them.\nExample:\n   matriarch topology --group 0",
-		Flags:       []cli.Flag{cmdutil.GroupFlag("only this group")},
-		Action:      func(c *cli.Context) error { return showTopology(c.Context, f, cmdutil.Group(c)) },
+		Description: "Shows groups, their primaries and the standbys that stream from them.\nExample:\n" +
+			"   matriarch topology --group 0",
+		Flags:  []cli.Flag{cmdutil.GroupFlag("only this group")},
+		Action: func(c *cli.Context) error { return showTopology(c.Context, f, cmdutil.Group(c)) },
 	}
 }
 
@@ -41,13 +42,13 @@ func treeLines(isLast bool) (branch, trunk string) {
 	return "+-- ", "|   "
 }
 
-func renderTopology(w io.Writer, f view.Cluster) {
-	fmt.Fprintf(w, "cluster %s\n", f.ClusterID)
-	for i, g := range f.Groups {
-		branch, trunk := treeLines(i == len(f.Groups)-1)
+func renderTopology(w io.Writer, cluster view.Cluster) {
+	fmt.Fprintf(w, "cluster %s\n", cluster.ClusterID)
+	for i, g := range cluster.Groups {
+		branch, trunk := treeLines(i == len(cluster.Groups)-1)
 		fmt.Fprintf(w, "%s%s\n", branch, groupText(g))
 		var members []view.Member
-		for _, m := range f.Members {
+		for _, m := range cluster.Members {
 			if m.Group == g.ID {
 				members = append(members, m)
 			}
@@ -59,16 +60,16 @@ func renderTopology(w io.Writer, f view.Cluster) {
 		}
 		renderStandbys(w, indent, members, "")
 	}
-	for _, m := range f.Members {
+	for _, m := range cluster.Members {
 		if m.Role == view.RoleArbiter {
 			fmt.Fprintf(w, "%s  arbiter, %s\n", m.Name, render.StateText(m))
 		}
 	}
 }
 
-// renderStandbys prints the standbys that stream from upstream, each with those below it; empty: from the primary.
+// renderStandbys prints the tree of standbys that stream from upstream. An empty upstream means the primary.
 func renderStandbys(w io.Writer, indent string, all []view.Member, upstream string) {
-	below := slices.DeleteFunc(slices.Clone(all), func(m view.Member) bool { return parent(all, m) != upstream })
+	below := slices.DeleteFunc(slices.Clone(all), func(m view.Member) bool { return shownUpstream(all, m) != upstream })
 	for i, m := range below {
 		branch, trunk := treeLines(i == len(below)-1)
 		fmt.Fprintf(w, "%s%s%s\n", indent, branch, memberText(m))
@@ -76,8 +77,9 @@ func renderStandbys(w io.Writer, indent string, all []view.Member, upstream stri
 	}
 }
 
-// parent is the standby under which m is shown. Reports are of different moments: where they do not lead to the primary, it has none.
-func parent(all []view.Member, m view.Member) string {
+// shownUpstream returns the standby under which m is shown, or "" for the primary. The nodes report at different times,
+// so a chain of upstreams may not reach the primary; m is then shown under the primary.
+func shownUpstream(all []view.Member, m view.Member) string {
 	next := m.Upstream
 	for range all {
 		i := slices.IndexFunc(all, func(x view.Member) bool { return x.Name == next })

@@ -12,11 +12,12 @@ import (
 	"matriarch/internal/cli/cmdutil"
 )
 
-func uiVerb(f *cmdutil.Factory) *cli.Command {
+func uiCommand(f *cmdutil.Factory) *cli.Command {
 	return &cli.Command{
 		Name: "ui", Usage: "print a link that logs in to the web page", ArgsUsage: "[NODE]", Category: "Look",
-		Description: "Every node serves the page. The link works once, for 60 s, and needs no Raft leader.\nWithout NODE it leads to the first node that answers.\nExample:\n   matriarch ui\n   matriarch ui coord-2",
-		Action:      func(c *cli.Context) error { return printLoginLink(c.Context, f, c.Args().First()) },
+		Description: "Every node serves the page. The link works once, for 60 s, and needs no Raft leader.\n" +
+			"Without NODE it leads to the first node that answers.\nExample:\n   matriarch ui\n   matriarch ui coord-2",
+		Action: func(c *cli.Context) error { return printLoginLink(c.Context, f, c.Args().First()) },
 	}
 }
 

@@ -13,11 +13,12 @@ import (
 	"matriarch/internal/version"
 )
 
-func versionVerb(f *cmdutil.Factory) *cli.Command {
+func versionCommand(f *cmdutil.Factory) *cli.Command {
 	return &cli.Command{
 		Name: "version", Usage: "print the version of this binary", Category: "Look",
-		Description: "Prints the version and the newest log entry that it understands.\nExample:\n   matriarch version --output json",
-		Action:      f.Action(showVersion),
+		Description: "Prints the version and the newest log entry that it understands.\nExample:\n" +
+			"   matriarch version --output json",
+		Action: f.Action(showVersion),
 	}
 }
 

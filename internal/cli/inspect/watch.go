@@ -20,22 +20,23 @@ import (
 	"matriarch/internal/view"
 )
 
-// watch is the state of list --watch. Nothing in it changes the cluster.
+// watch is the state of 'list --watch', which never changes the cluster.
 type watch struct {
-	now     func() time.Time
-	every   time.Duration
-	columns []string
+	now      func() time.Time
+	interval time.Duration
+	columns  []string
 
-	st     view.Status // the last answer; its State is nil before the first
-	at     time.Time   // when it came
-	err    error       // of the last question
-	group  fsm.GroupID // fsm.NoGroup: all
-	page   string      // the key that opened it; empty: the list
-	frozen bool
+	status     view.Status // the last answer; its State is nil before the first
+	answeredAt time.Time
+	err        error       // of the last request
+	group      fsm.GroupID // fsm.NoGroup shows all groups.
+	page       string      // the key that opened the current page; empty for the list
+	frozen     bool
 }
 
-// overdue is how late an answer may be before the picture counts as old. A node that hangs returns no error for longer.
-const overdue = 3 * time.Second
+// answerGracePeriod is how late an answer may be before the display is marked as old. A request to a hung node takes
+// longer than this to fail.
+const answerGracePeriod = 3 * time.Second
 
 const watchKeys = `0-9      only this group
 Tab      the next group
@@ -56,13 +57,13 @@ func watchCluster(ctx context.Context, f *cmdutil.Factory, group *fsm.GroupID, i
 	}
 	ctx, stop := cmdutil.CancelOnInterrupt(ctx)
 	defer stop()
-	w := &watch{now: f.Now, every: interval, columns: f.Columns, group: fsm.NoGroup}
+	w := &watch{now: f.Now, interval: interval, columns: f.Columns, group: fsm.NoGroup}
 	if group != nil {
 		w.group = *group
 	}
 	screen := tty.NewScreen(f.In, f.Stdout())
 	if screen == nil || !f.IsTable() {
-		return w.lines(ctx, f, cl, group)
+		return w.printChanges(ctx, f, cl, group)
 	}
 	updates := make(chan func())
 	send := func(update func()) {
@@ -71,12 +72,12 @@ func watchCluster(ctx context.Context, f *cmdutil.Factory, group *fsm.GroupID, i
 		case <-ctx.Done():
 		}
 	}
-	go repeat(ctx, time.Second, func() { send(func() {}) }) // the picture ages while no answer comes
+	go repeatUntilDone(ctx, time.Second, func() { send(func() {}) }) // This redraws the age while no answer comes.
 	go func() {
 		defer screen.Restore()
-		repeat(ctx, interval, func() {
+		repeatUntilDone(ctx, interval, func() {
 			if st, err := cl.Cluster(ctx); ctx.Err() == nil {
-				send(func() { w.answer(st, err) })
+				send(func() { w.onAnswer(st, err) })
 			}
 		})
 	}()
@@ -90,17 +91,17 @@ func watchCluster(ctx context.Context, f *cmdutil.Factory, group *fsm.GroupID, i
 	return nil
 }
 
-// repeat calls do now and every so often until ctx ends.
-func repeat(ctx context.Context, every time.Duration, do func()) {
+// repeatUntilDone calls do immediately and then at each interval, until ctx is done.
+func repeatUntilDone(ctx context.Context, every time.Duration, do func()) {
 	_ = admin.Poll(ctx, every, func() (bool, error) { do(); return false, nil })
 }
 
-func (w *watch) answer(st view.Status, err error) {
+func (w *watch) onAnswer(st view.Status, err error) {
 	if w.frozen {
 		return
 	}
 	if w.err = err; err == nil {
-		w.st, w.at = st, w.now()
+		w.status, w.answeredAt = st, w.now()
 	}
 }
 
@@ -108,7 +109,7 @@ func (w *watch) answer(st view.Status, err error) {
 func (w *watch) Key(key string) bool {
 	switch key {
 	case " ":
-		w.frozen = !w.frozen && w.st.State != nil
+		w.frozen = !w.frozen && w.status.State != nil
 		return false
 	case w.page, "\x1b":
 		w.page = ""
@@ -117,8 +118,8 @@ func (w *watch) Key(key string) bool {
 	case "a":
 		w.group = fsm.NoGroup
 	case "\t":
-		if w.st.State != nil {
-			ids := append(w.st.State.GroupIDs(), fsm.NoGroup)
+		if w.status.State != nil {
+			ids := append(w.status.State.GroupIDs(), fsm.NoGroup)
 			w.group = ids[(slices.Index(ids, w.group)+1)%len(ids)]
 		}
 	default:
@@ -134,30 +135,30 @@ func (w *watch) Key(key string) bool {
 // Draw implements tty.Page.
 func (w *watch) Draw(head, body tty.Stream) string {
 	const foot = "q quit  ? keys  0-9/a group  Enter explain  h history  Space freeze"
-	if w.st.State == nil {
+	if w.status.State == nil {
 		head.Item(tty.Yellow, "? ", "No node has answered yet")
 		w.drawError(head)
 		return "q quit"
 	}
-	f := view.NewCluster(w.st)
-	switch age := w.now().Sub(w.at); {
+	cluster := view.NewCluster(w.status)
+	switch age := w.now().Sub(w.answeredAt); {
 	case w.frozen:
 		head.Item(tty.Yellow, "? ", "Frozen: this picture is "+view.Span(age)+" old")
-		render.Summary(head, f)
-	case w.err != nil || age > w.every+overdue:
+		render.Summary(head, cluster)
+	case w.err != nil || age > w.interval+answerGracePeriod:
 		why := "No node answers"
 		if w.err == nil {
 			why = "Waiting for an answer"
 		}
 		head.Item(tty.Yellow, "? ", why+": this picture is "+view.Span(age)+" old")
-		head.Item(tty.Plain, "  Seen  ", render.Time(f.At)+" by "+f.AnsweredBy)
-		head.Item(tty.Plain, "  Then  ", f.Summary.Headline)
+		head.Item(tty.Plain, "  Seen  ", render.Time(cluster.At)+" by "+cluster.AnsweredBy)
+		head.Item(tty.Plain, "  Then  ", cluster.Summary.Headline)
 		w.drawError(head)
-		f.Summary = view.Summary{Old: true}
+		cluster.Summary = view.Summary{Old: true}
 	default:
-		render.Summary(head, f)
+		render.Summary(head, cluster)
 	}
-	w.drawPage(body, f)
+	w.drawPage(body, cluster)
 	return foot
 }
 
@@ -167,9 +168,9 @@ func (w *watch) drawError(head tty.Stream) {
 	}
 }
 
-func (w *watch) drawPage(body tty.Stream, f view.Cluster) {
+func (w *watch) drawPage(body tty.Stream, cluster view.Cluster) {
 	if w.group != fsm.NoGroup && w.page != "?" {
-		if err := cmdutil.KeepGroup(&f, w.group); err != nil {
+		if err := cmdutil.KeepGroup(&cluster, w.group); err != nil {
 			body.Linef("\n%v", err)
 			return
 		}
@@ -178,24 +179,25 @@ func (w *watch) drawPage(body tty.Stream, f view.Cluster) {
 	case "?":
 		body.Linef("\n%s", watchKeys)
 	case "h":
-		changes := changesOf(w.st.State, f.Groups)
+		changes := listChanges(w.status.State, cluster.Groups)
 		slices.Reverse(changes)
 		fmt.Fprintln(body)
 		body.Table(changeColumns.Pick(nil, body.Width).Table(changes...))
 	case "\r":
-		for _, g := range f.Groups {
+		for _, g := range cluster.Groups {
 			fmt.Fprintln(body)
-			renderExplanation(body, groupExplanation(w.st, f, g))
+			renderExplanation(body, groupExplanation(w.status, cluster, g))
 		}
 	default:
-		render.Members(body, f, w.columns)
+		render.Members(body, cluster, w.columns)
 	}
 }
 
-// lines is the watch without a screen: the list once, and then a line for each change. JSON and YAML get every answer.
-func (w *watch) lines(ctx context.Context, f *cmdutil.Factory, cl cmdutil.Client, group *fsm.GroupID) error {
+// printChanges is the watch for a pipe: it prints the list once, and then a line for each change. In JSON and YAML it
+// prints every answer.
+func (w *watch) printChanges(ctx context.Context, f *cmdutil.Factory, cl cmdutil.Client, group *fsm.GroupID) error {
 	var before []fact
-	err := admin.Poll(ctx, w.every, func() (bool, error) {
+	err := admin.Poll(ctx, w.interval, func() (bool, error) {
 		st, err := cl.Cluster(ctx)
 		if ctx.Err() != nil {
 			return true, ctx.Err()
@@ -211,17 +213,17 @@ func (w *watch) lines(ctx context.Context, f *cmdutil.Factory, cl cmdutil.Client
 			printLine(st.Name + " answers")
 		}
 		if w.err = err; err != nil {
-			return false, nil //nolint:nilerr // an outage is what people watch
+			return false, nil //nolint:nilerr // The watch has to outlast an outage.
 		}
 		cluster, err := cmdutil.ViewGroup(st, group)
 		if err != nil {
 			return false, err
 		}
 		was := before
-		if before = factsAfter(was, cluster); was == nil || !table {
+		if before = updateFacts(was, cluster); was == nil || !table {
 			return false, f.Print(cluster, func(out io.Writer) { render.List(out, cluster, w.columns...) })
 		}
-		for _, text := range news(was, before) {
+		for _, text := range describeFactChanges(was, before) {
 			printLine(text)
 		}
 		return false, nil
@@ -232,61 +234,64 @@ func (w *watch) lines(ctx context.Context, f *cmdutil.Factory, cl cmdutil.Client
 	return err
 }
 
-// fact is one statement about the cluster, with what is said when it begins and when it ends.
+// fact is one statement about the cluster, with the lines to print when it becomes true and when it stops being true.
 type fact struct {
-	key, begins, ends string
-	needsLeader       bool // an old picture cannot tell that it has ended
+	key, onStart, onEnd string
+	needsLeader         bool // A view without a Raft leader cannot show that the fact has ended.
 }
 
-// factsAfter keeps the troubles that an old picture merely does not see.
-func factsAfter(before []fact, f view.Cluster) []fact {
-	now := factsOf(f)
+// updateFacts returns the current facts. Without a Raft leader it keeps the earlier problems, which may still exist.
+func updateFacts(before []fact, cluster view.Cluster) []fact {
+	now := listFacts(cluster)
 	for _, x := range before {
-		if f.Summary.Old && x.needsLeader && lacksFact(now, x) {
+		if cluster.Summary.Old && x.needsLeader && isFactMissing(now, x) {
 			now = append(now, x)
 		}
 	}
 	return now
 }
 
-func lacksFact(in []fact, x fact) bool {
+func isFactMissing(in []fact, x fact) bool {
 	return !slices.ContainsFunc(in, func(y fact) bool { return y.key == x.key })
 }
 
-// ticking are ages, which change though nothing happens.
-var ticking = regexp.MustCompile(`(?: for)? (?:[\d.]+ ?(?:ms|s|min|m|h|days))+\b`)
+// agePattern matches durations, which change although nothing has happened.
+var agePattern = regexp.MustCompile(`(?: for)? (?:[\d.]+ ?(?:ms|s|min|m|h|days))+\b`)
 
-func factsOf(f view.Cluster) (out []fact) {
-	state := func(text string) { out = append(out, fact{key: ticking.ReplaceAllString(text, ""), begins: text}) }
-	state(strings.TrimSpace(f.Summary.Sign + " " + f.Summary.Headline))
-	state("Raft leader: " + cmp.Or(f.Raft.Leader, "none"))
-	for _, g := range f.Groups {
-		for _, text := range render.DescribeOperations(f, g) {
+func listFacts(cluster view.Cluster) (out []fact) {
+	state := func(text string) { out = append(out, fact{key: agePattern.ReplaceAllString(text, ""), onStart: text}) }
+	state(strings.TrimSpace(cluster.Summary.Sign + " " + cluster.Summary.Headline))
+	state("Raft leader: " + cmp.Or(cluster.Raft.Leader, "none"))
+	for _, g := range cluster.Groups {
+		for _, text := range render.DescribeOperations(cluster, g) {
 			state(fmt.Sprintf("group %d: %s", g.ID, text))
 		}
 	}
-	for _, m := range f.Members {
+	for _, m := range cluster.Members {
 		state(m.Name + ": " + m.Role + ", " + render.StateText(m))
-		out = append(out, fact{key: string(m.ID), ends: m.Name + " has left the cluster"})
+		out = append(out, fact{key: string(m.ID), onEnd: m.Name + " has left the cluster"})
 		if p := m.Progress; p.What != "" {
-			out = append(out, fact{key: fmt.Sprint(m.ID, p.What, p.Percent()/10), begins: m.Name + ": " + p.String()})
+			out = append(out, fact{key: fmt.Sprint(m.ID, p.What, p.Percent()/10), onStart: m.Name + ": " + p.String()})
 		}
 	}
-	for _, t := range f.Findings {
-		out = append(out, fact{fmt.Sprint(t.Code, t.Grade, t.Group, t.Node), t.Grade.Sign() + " " + t.Text, "over: " + t.Text, t.Code != "no-leader"})
+	for _, t := range cluster.Findings {
+		out = append(out, fact{
+			fmt.Sprint(t.Code, t.Grade, t.Group, t.Node), t.Grade.Sign() + " " + t.Text, "over: " + t.Text,
+			t.Code != "no-leader",
+		})
 	}
 	return out
 }
 
-func news(before, now []fact) (out []string) {
+func describeFactChanges(before, now []fact) (out []string) {
 	for _, x := range now {
-		if x.begins != "" && lacksFact(before, x) {
-			out = append(out, x.begins)
+		if x.onStart != "" && isFactMissing(before, x) {
+			out = append(out, x.onStart)
 		}
 	}
 	for _, x := range before {
-		if x.ends != "" && lacksFact(now, x) {
-			out = append(out, x.ends)
+		if x.onEnd != "" && isFactMissing(now, x) {
+			out = append(out, x.onEnd)
 		}
 	}
 	return out

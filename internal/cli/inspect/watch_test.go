@@ -226,13 +226,13 @@ func TestWatchPrintsALineForEachChange(t *testing.T) {
 	}
 	later := clitest.Troubled()
 	later.Leader.At, later.Leader.Heard[viewtest.Coord3] = viewtest.Now.Add(time.Hour), time.Hour
-	if got := news(factsOf(view.NewCluster(clitest.Troubled().Leader)), factsOf(view.NewCluster(later.Leader))); len(got) > 0 {
+	if got := describeFactChanges(listFacts(view.NewCluster(clitest.Troubled().Leader)), listFacts(view.NewCluster(later.Leader))); len(got) > 0 {
 		t.Errorf("only time has passed: %q", got)
 	}
 }
 
 func TestWatchOfANodeThatHangs(t *testing.T) {
-	w := &watch{now: viewtest.Now.Local, every: 2 * time.Second, st: clitest.NewFake().Leader, at: viewtest.Now.Add(-7 * time.Second), group: fsm.NoGroup}
+	w := &watch{now: viewtest.Now.Local, interval: 2 * time.Second, status: clitest.NewFake().Leader, answeredAt: viewtest.Now.Add(-7 * time.Second), group: fsm.NoGroup}
 	var b strings.Builder
 	out := tty.Stream{Writer: &b, Width: 80}
 	if w.Draw(out, out); !strings.Contains(b.String(), "7 s old") || strings.Contains(b.String(), "): takes writes") {
@@ -242,12 +242,12 @@ func TestWatchOfANodeThatHangs(t *testing.T) {
 
 func TestWatchEndsNoTroubleWithoutALeader(t *testing.T) {
 	const over = "over: work1-1 is silent"
-	before := factsOf(view.NewCluster(viewtest.Degraded()))
-	blind := factsAfter(before, view.NewCluster(viewtest.NoLeader()))
-	if got := news(before, blind); slices.Contains(got, over) {
+	before := listFacts(view.NewCluster(viewtest.Degraded()))
+	blind := updateFacts(before, view.NewCluster(viewtest.NoLeader()))
+	if got := describeFactChanges(before, blind); slices.Contains(got, over) {
 		t.Errorf("without a leader: %q", got)
 	}
-	if got := news(blind, factsAfter(blind, view.NewCluster(viewtest.Healthy()))); !slices.Contains(got, over) {
+	if got := describeFactChanges(blind, updateFacts(blind, view.NewCluster(viewtest.Healthy()))); !slices.Contains(got, over) {
 		t.Errorf("afterwards: %q", got)
 	}
 }

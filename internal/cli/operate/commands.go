@@ -17,12 +17,12 @@ func Commands(f *cmdutil.Factory) []*cli.Command {
 		leaveVerb(f),
 		maintenanceVerb(f),
 		reinitVerb(f),
-		reloadVerb(f),
+		reloadCommand(f),
 		removeVerb(f),
 		restartVerb(f),
-		slotsVerb(f),
+		slotsCommand(f),
 		switchoverVerb(f),
-		transferVerb(f),
-		upgradeVerb(f),
+		transferLeaderCommand(f),
+		upgradeCommand(f),
 	}
 }

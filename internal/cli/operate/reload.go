@@ -17,14 +17,16 @@ import (
 	"matriarch/rpc"
 )
 
-// reloadWait is how long an agent may take to begin anew.
-const reloadWait = 30 * time.Second
+// reloadTimeout is how long an agent may take to restart.
+const reloadTimeout = 30 * time.Second
 
-func reloadVerb(f *cmdutil.Factory) *cli.Command {
+func reloadCommand(f *cmdutil.Factory) *cli.Command {
 	return &cli.Command{
 		Name: "reload", Usage: "reload the nodes' configuration files", ArgsUsage: "[NODE ...]", Category: "Change",
-		Description: "One after the other; without a name all of them. PostgreSQL runs on; clients of that node's proxy have to connect again. A file that 'config validate' refuses changes nothing.\nExample:\n   matriarch reload work1-1",
-		Action:      func(c *cli.Context) error { return reloadNodes(c.Context, f, c.Args().Slice()) },
+		Description: "One after the other; without a name all of them. PostgreSQL runs on; " +
+			"clients of that node's proxy have to connect again. A file that 'config validate' refuses changes " +
+			"nothing.\nExample:\n   matriarch reload work1-1",
+		Action: func(c *cli.Context) error { return reloadNodes(c.Context, f, c.Args().Slice()) },
 	}
 }
 
@@ -50,7 +52,7 @@ func reloadNodes(ctx context.Context, f *cmdutil.Factory, names []string) error 
 	var reloaded []string
 	var errs []error
 	for _, n := range nodes {
-		if err := reload(ctx, cl, n); err != nil {
+		if err := reloadNode(ctx, cl, n); err != nil {
 			errs = append(errs, err)
 		} else {
 			reloaded = append(reloaded, n.Name)
@@ -63,8 +65,8 @@ func reloadNodes(ctx context.Context, f *cmdutil.Factory, names []string) error 
 	return f.Done("read again by %s", strings.Join(reloaded, ", "))
 }
 
-// reload returns when the node answers with its new configuration.
-func reload(ctx context.Context, cl cmdutil.Client, n fsm.Node) error {
+// reloadNode returns when the node answers with its new configuration.
+func reloadNode(ctx context.Context, cl cmdutil.Client, n fsm.Node) error {
 	before, err := cl.StatusOf(ctx, n)
 	if err != nil {
 		return fmt.Errorf("reload: %w", err)
@@ -72,7 +74,7 @@ func reload(ctx context.Context, cl cmdutil.Client, n fsm.Node) error {
 	if _, err := admin.Reload.Send(ctx, cl, n, rpc.None{}); err != nil {
 		return err
 	}
-	err = cmdutil.Await(ctx, reloadWait, func(ctx context.Context) (bool, error) {
+	err = cmdutil.Await(ctx, reloadTimeout, func(ctx context.Context) (bool, error) {
 		now, err := cl.StatusOf(ctx, n)
 		return err == nil && now.Began.After(before.Began), nil
 	})

@@ -20,13 +20,19 @@ import (
 	"matriarch/internal/view"
 )
 
-func slotsVerb(f *cmdutil.Factory) *cli.Command {
-	group := &cli.IntFlag{Name: "group", Aliases: []string{"g"}, Usage: "of this `GROUP`; without it: 0, the coordinator"}
-	owningGroup := &cli.IntFlag{Name: "group", Aliases: []string{"g"}, Usage: "of this `GROUP`; without it: the only one that has it"}
+func slotsCommand(f *cmdutil.Factory) *cli.Command {
+	group := &cli.IntFlag{
+		Name: "group", Aliases: []string{"g"}, Usage: "of this `GROUP`; without it: 0, the coordinator",
+	}
+	owningGroup := &cli.IntFlag{
+		Name: "group", Aliases: []string{"g"}, Usage: "of this `GROUP`; without it: the only one that has it",
+	}
 	return &cli.Command{
 		Name: "slots", Usage: "show and change replication slots that survive a failover", Category: "Change",
-		Description: "A permanent slot is made on the current primary of its group and kept on the standbys. Slots of the members and of Citus are none of these; any other\n" +
-			"slot is left alone.\nExample:\n   matriarch slots add cdc --type logical --database app --plugin pgoutput\n   matriarch slots list",
+		Description: "A permanent slot is made on the current primary of its group and kept on the standbys. " +
+			"Slots of the members and of Citus are none of these; any other\n" +
+			"slot is left alone.\nExample:\n" +
+			"   matriarch slots add cdc --type logical --database app --plugin pgoutput\n   matriarch slots list",
 		Subcommands: []*cli.Command{
 			{
 				Name: "list", Usage: "show all slots of every primary and standby that answers",
@@ -42,10 +48,15 @@ func slotsVerb(f *cmdutil.Factory) *cli.Command {
 					&cli.StringFlag{Name: "type", Usage: "physical or logical", Value: string(fsm.Physical)},
 					&cli.StringFlag{Name: "database", Usage: "`DATABASE` of a logical slot"},
 					&cli.StringFlag{Name: "plugin", Usage: "output `PLUGIN` of a logical slot, for instance pgoutput"},
-					&cli.DurationFlag{Name: "wait", Usage: "how long to wait until it is there", Value: 15 * time.Second},
+					&cli.DurationFlag{
+						Name: "wait", Usage: "how long to wait until it is there", Value: 15 * time.Second,
+					},
 				},
 				Action: func(c *cli.Context) error {
-					slot := fsm.Slot{Name: c.Args().First(), Type: fsm.SlotType(c.String("type")), Database: c.String("database"), Plugin: c.String("plugin")}
+					slot := fsm.Slot{
+						Name: c.Args().First(), Type: fsm.SlotType(c.String("type")), Database: c.String("database"),
+						Plugin: c.String("plugin"),
+					}
 					return addSlot(c.Context, f, fsm.GroupID(c.Int("group")), slot, c.Duration("wait"))
 				},
 			},
@@ -79,7 +90,7 @@ func addSlot(ctx context.Context, f *cmdutil.Factory, g fsm.GroupID, s fsm.Slot,
 	return f.Done("slot %s is permanent in group %d", s, g)
 }
 
-// awaitSlot returns when the primary has made a slot. Else the error says what it waits for.
+// awaitSlot returns when the primary has created a slot. After a timeout, its error says what the primary waits for.
 func awaitSlot(ctx context.Context, cl cmdutil.Client, g fsm.GroupID, name string, wait time.Duration) error {
 	why := "its group has no primary that could make it"
 	err := cmdutil.Await(ctx, wait, func(ctx context.Context) (bool, error) {
@@ -113,7 +124,9 @@ func dropSlot(ctx context.Context, f *cmdutil.Factory, name string, group *fsm.G
 }
 
 // findSlot returns the permanent slot with the given name. If group is nil, only one group may have such a slot.
-func findSlot(f *cmdutil.Factory, s *fsm.State, name string, group *fsm.GroupID) (g fsm.GroupID, slot fsm.Slot, err error) {
+func findSlot(
+	f *cmdutil.Factory, s *fsm.State, name string, group *fsm.GroupID,
+) (g fsm.GroupID, slot fsm.Slot, err error) {
 	found := 0
 	for _, id := range s.GroupIDs() {
 		for _, x := range s.Groups[id].Slots {
@@ -127,7 +140,8 @@ func findSlot(f *cmdutil.Factory, s *fsm.State, name string, group *fsm.GroupID)
 	case found > 1:
 		return g, slot, cmdutil.Usagef("%s is a slot of %d groups: say which with --group", name, found)
 	case found == 0:
-		return g, slot, fmt.Errorf("slots %s: %s is not a permanent slot here: 'matriarch slots list' shows which there are", f.Command, name)
+		return g, slot, fmt.Errorf("slots %s: %s is not a permanent slot here: "+
+			"'matriarch slots list' shows which there are", f.Command, name)
 	}
 	return g, slot, nil
 }
@@ -137,7 +151,8 @@ type slotRow struct {
 	Group fsm.GroupID `json:"group"`
 	Node  string      `json:"node"`
 	Role  string      `json:"role"`
-	Kind  string      `json:"kind"` // member, permanent, citus or other; missing: permanent and not there
+	// member, permanent, citus, other, or missing for a permanent slot that does not exist
+	Kind string `json:"kind"`
 	decide.SlotSeen
 
 	// Unsafe is set if the slot's consumer may have skipped changes after a failover.
@@ -164,11 +179,11 @@ func listSlots(ctx context.Context, f *cmdutil.Factory) error {
 	if err != nil {
 		return err
 	}
-	v := slotsOf(ctx, cl, st)
+	v := fetchSlots(ctx, cl, st)
 	return f.Print(v, func(w io.Writer) { renderSlots(w, v) })
 }
 
-func slotsOf(ctx context.Context, cl cmdutil.Client, st view.Status) slotView {
+func fetchSlots(ctx context.Context, cl cmdutil.Client, st view.Status) slotView {
 	v := slotView{Slots: []slotRow{}}
 	for _, m := range view.Members(st) {
 		g := st.State.Groups[m.Group]
@@ -213,7 +228,10 @@ func renderSlots(w io.Writer, v slotView) {
 		if s.Unsafe != nil {
 			s.Kind += ", unsafe"
 		}
-		rows = append(rows, []string{strconv.Itoa(int(s.Group)), s.Node, s.Name, s.Kind, string(s.Type), s.Database, s.Plugin, render.YesNo(s.Active), s.WALStatus, progress.Size(s.Retained)})
+		rows = append(rows, []string{
+			strconv.Itoa(int(s.Group)), s.Node, s.Name, s.Kind, string(s.Type), s.Database, s.Plugin,
+			render.YesNo(s.Active), s.WALStatus, progress.Size(s.Retained),
+		})
 	}
 	render.Grid(w, "", slotHeader, rows, 0, "Group", "Kept")
 	for _, n := range v.Notes {

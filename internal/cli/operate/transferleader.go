@@ -11,10 +11,12 @@ import (
 	"matriarch/internal/cli/cmdutil"
 )
 
-func transferVerb(f *cmdutil.Factory) *cli.Command {
+func transferLeaderCommand(f *cmdutil.Factory) *cli.Command {
 	return &cli.Command{
-		Name: "transfer-leader", Usage: "transfer Raft leadership to another node", ArgsUsage: "[NODE]", Category: "Change",
-		Description: "No primary changes and no client notices. Without NODE a voter is chosen whose host holds no lease. With the setting leader_avoid on, leadership leaves\n" +
+		Name: "transfer-leader", Usage: "transfer Raft leadership to another node", ArgsUsage: "[NODE]",
+		Category: "Change",
+		Description: "No primary changes and no client notices. Without NODE a voter is chosen whose host holds no " +
+			"lease. With the setting leader_avoid on, leadership leaves\n" +
 			"a host that holds a lease again while another voter is free.\n" +
 			"Example:\n   matriarch transfer-leader\n   matriarch transfer-leader work1-2",
 		Action: func(c *cli.Context) error { return transferLeader(c.Context, f, c.Args().First()) },

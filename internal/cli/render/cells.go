@@ -14,9 +14,10 @@ import (
 	"matriarch/internal/view"
 )
 
-func GroupNames(f view.Cluster) string {
-	ids := make([]string, 0, len(f.Groups))
-	for _, g := range f.Groups {
+// GroupNames lists the groups, for an error about a group that does not exist.
+func GroupNames(cluster view.Cluster) string {
+	ids := make([]string, 0, len(cluster.Groups))
+	for _, g := range cluster.Groups {
 		ids = append(ids, strconv.Itoa(int(g.ID)))
 	}
 	return "groups are " + strings.Join(ids, ", ")
@@ -54,6 +55,7 @@ func operationText(op view.OperationView, now time.Time) string {
 	return out
 }
 
+// StateText returns a member's state, with its upstream, its delay and whether a restart is pending.
 func StateText(m view.Member) string {
 	text := string(m.State)
 	if m.Upstream != "" {
@@ -68,7 +70,7 @@ func StateText(m view.Member) string {
 	return text
 }
 
-// GroupNumber is empty for an arbiter, which has none.
+// GroupNumber returns a member's group, or "" for an arbiter.
 func GroupNumber(m view.Member) string {
 	if m.Role == view.RoleArbiter {
 		return ""
@@ -76,6 +78,7 @@ func GroupNumber(m view.Member) string {
 	return strconv.Itoa(int(m.Group))
 }
 
+// TimelineText formats a timeline, or returns "" if it is not known.
 func TimelineText(tl fsm.Timeline) string {
 	if tl == 0 {
 		return ""
@@ -83,7 +86,7 @@ func TimelineText(tl fsm.Timeline) string {
 	return strconv.Itoa(int(tl))
 }
 
-// lagText is empty for a primary and an arbiter, which have none.
+// lagText formats a standby's lag. It returns "" for a primary and for an arbiter.
 func lagText(m view.Member, n *int64) string {
 	switch {
 	case m.Role == view.RolePrimary || m.Role == wasPrimary || m.Role == view.RoleArbiter:
@@ -94,6 +97,7 @@ func lagText(m view.Member, n *int64) string {
 	return progress.Size(*n)
 }
 
+// TagText formats a node's tags in the order of their names.
 func TagText(tags map[string]any) string {
 	parts := make([]string, 0, len(tags))
 	for _, k := range slices.Sorted(maps.Keys(tags)) {

@@ -11,8 +11,9 @@ import (
 	"matriarch/internal/view"
 )
 
+// MemberColumns are the columns of the table of members.
 var MemberColumns = tty.Columns[view.Member]{
-	{Header: "Group", Below: 1, Right: true, Cell: GroupNumber}, // a terminal has it in the headings
+	{Header: "Group", Below: 1, Right: true, Cell: GroupNumber}, // A terminal shows the group in headings.
 	{Header: "Member", Cell: func(m view.Member) string { return m.Name }},
 	{Header: "Host", From: 120, Cell: func(m view.Member) string { return m.Host }},
 	{Header: "Role", Cell: func(m view.Member) string { return m.Role }},
@@ -20,7 +21,11 @@ var MemberColumns = tty.Columns[view.Member]{
 	{Header: "Lag", Below: 120, Right: true, Cell: func(m view.Member) string { return lagText(m, GreaterLag(m)) }},
 	{Header: "TL", From: 120, Right: true, Cell: func(m view.Member) string { return TimelineText(m.Timeline) }},
 	{Header: "Receive LSN", From: 200, Right: true, Cell: func(m view.Member) string { return m.ReceiveLSN }},
-	{Header: "Receive lag", From: 120, Right: true, Cell: func(m view.Member) string { return lagText(m, m.ReceiveLag) }},
+	{
+		Header: "Receive lag", From: 120, Right: true, Cell: func(m view.Member) string {
+			return lagText(m, m.ReceiveLag)
+		},
+	},
 	{Header: "Replay LSN", From: 200, Right: true, Cell: func(m view.Member) string { return m.ReplayLSN }},
 	{Header: "Replay lag", From: 120, Right: true, Cell: func(m view.Member) string { return lagText(m, m.ReplayLag) }},
 	{Header: "Zone", From: 200, Cell: func(m view.Member) string { return m.Zone }},
@@ -28,9 +33,12 @@ var MemberColumns = tty.Columns[view.Member]{
 	{Header: "Version", From: 200, Cell: func(m view.Member) string { return m.Version }},
 }
 
-// pipedColumns are patronictl's, in its order, on which scripts rely.
-var pipedColumns = []string{"group", "member", "host", "role", "state", "tl", "receive_lsn", "receive_lag", "replay_lsn", "replay_lag", "tags"}
+// pipedColumns are patronictl's columns in patronictl's order, on which scripts rely.
+var pipedColumns = []string{
+	"group", "member", "host", "role", "state", "tl", "receive_lsn", "receive_lag", "replay_lsn", "replay_lag", "tags",
+}
 
+// GreaterLag returns the greater of a member's receive lag and replay lag, or nil if neither is known.
 func GreaterLag(m view.Member) *int64 {
 	if m.ReplayLag == nil || m.ReceiveLag != nil && *m.ReceiveLag > *m.ReplayLag {
 		return m.ReceiveLag
@@ -38,48 +46,49 @@ func GreaterLag(m view.Member) *int64 {
 	return m.ReplayLag
 }
 
-// List prints the summary, the members and the troubles.
-func List(w io.Writer, f view.Cluster, columns ...string) {
-	tty.Of(w).Answer(func(w tty.Stream) { Summary(w, f) }, func(w tty.Stream) { Members(w, f, columns) })
+// List prints the summary, the members and the problems.
+func List(w io.Writer, cluster view.Cluster, columns ...string) {
+	tty.Of(w).Answer(func(w tty.Stream) { Summary(w, cluster) }, func(w tty.Stream) { Members(w, cluster, columns) })
 }
 
-func Members(w tty.Stream, f view.Cluster, columns []string) {
+// Members prints the table of members, the problems and the state of the control plane.
+func Members(w tty.Stream, cluster view.Cluster, columns []string) {
 	if w.Width == 0 {
-		renderMemberGrid(w, f, columns)
+		renderMemberGrid(w, cluster, columns)
 	} else {
 		fmt.Fprintln(w)
-		w.Table(memberTable(f, MemberColumns.Pick(columns, w.Width), w.Width))
+		w.Table(memberTable(cluster, MemberColumns.Pick(columns, w.Width), w.Width))
 		fmt.Fprintln(w)
 	}
-	Problems(w, f, false)
-	ControlPlane(w, f)
+	Problems(w, cluster, false)
+	ControlPlane(w, cluster)
 }
 
-func renderMemberGrid(w tty.Stream, f view.Cluster, columns []string) {
+func renderMemberGrid(w tty.Stream, cluster view.Cluster, columns []string) {
 	title := ""
 	if len(columns) == 0 {
-		title, columns = "Cluster: "+f.ClusterID, pipedColumns
+		title, columns = "Cluster: "+cluster.ClusterID, pipedColumns
 	}
-	w.Grid(title, MemberColumns.Pick(columns, 0).Table(f.Members...), slices.Index(columns, "group"))
-	Activity(w, f)
+	w.Grid(title, MemberColumns.Pick(columns, 0).Table(cluster.Members...), slices.Index(columns, "group"))
+	Activity(w, cluster)
 }
 
 // Activity prints the operations of all groups, and the progress of all members.
-func Activity(w tty.Stream, f view.Cluster) {
-	for _, g := range f.Groups {
-		for _, text := range append(archiveOf(f, g), DescribeOperations(f, g)...) {
+func Activity(w tty.Stream, cluster view.Cluster) {
+	for _, g := range cluster.Groups {
+		for _, text := range append(describeArchive(cluster, g), DescribeOperations(cluster, g)...) {
 			w.Item(tty.Plain, fmt.Sprintf("Group %d: ", g.ID), text)
 		}
 	}
-	for _, m := range f.Members {
-		if !f.Summary.Old {
+	for _, m := range cluster.Members {
+		if !cluster.Summary.Old {
 			w.Item(tty.Plain, m.Name+": ", m.Progress.Line(w.Width-len(m.Name)-2))
 		}
 	}
 }
 
-// archiveOf says how far a group's archive is behind, and what can be restored.
-func archiveOf(f view.Cluster, g view.Group) (lines []string) {
+// describeArchive says how far a group's WAL archive is behind, and to which times the group can be restored.
+func describeArchive(cluster view.Cluster, g view.Group) (lines []string) {
 	a := g.Archive
 	switch {
 	case a == nil:
@@ -87,9 +96,10 @@ func archiveOf(f view.Cluster, g view.Group) (lines []string) {
 	case a.Until.IsZero():
 		lines = append(lines, "no WAL is archived yet")
 	case a.Behind == nil:
-		lines = append(lines, fmt.Sprintf("the newest archived WAL is %s old", Age(f.At, a.Until)))
+		lines = append(lines, fmt.Sprintf("the newest archived WAL is %s old", Age(cluster.At, a.Until)))
 	default:
-		lines = append(lines, fmt.Sprintf("the archive is %s behind, its newest WAL is %s old", SizeText(*a.Behind), Age(f.At, a.Until)))
+		lines = append(lines, fmt.Sprintf("the archive is %s behind, its newest WAL is %s old", SizeText(*a.Behind),
+			Age(cluster.At, a.Until)))
 	}
 	if !a.From.IsZero() && a.To.IsZero() {
 		lines = append(lines, "recoverable to the end of the archive only, with --to latest")
@@ -120,18 +130,18 @@ func DescribeProofs(a *view.Archive) (lines []string) {
 	return lines
 }
 
-func memberTable(f view.Cluster, columns tty.Columns[view.Member], width int) tty.Table {
+func memberTable(cluster view.Cluster, columns tty.Columns[view.Member], width int) tty.Table {
 	t := columns.Table()
 	t.Indent = 4
 	members := func(id fsm.GroupID) {
-		for _, m := range f.Members {
+		for _, m := range cluster.Members {
 			if m.Group != id {
 				continue
 			}
-			if f.Summary.Old && m.Role == view.RolePrimary {
+			if cluster.Summary.Old && m.Role == view.RolePrimary {
 				m.Role = wasPrimary
 			}
-			r, grade := columns.Row(m), gravest(f, func(t view.Problem) bool { return t.Node == m.Name })
+			r, grade := columns.Row(m), worstGrade(cluster, func(t view.Problem) bool { return t.Node == m.Name })
 			if r.Sign, r.Style = "  "+grade.Sign(), GradeStyle(grade); grade == "" && m.Role == view.RolePrimary {
 				r.Style = tty.Bold
 			}
@@ -141,19 +151,22 @@ func memberTable(f view.Cluster, columns tty.Columns[view.Member], width int) tt
 			t.Rows = append(t.Rows, r, tty.Row{Sign: "      ", Text: m.Progress.Line(width - 6)})
 		}
 	}
-	for _, g := range f.Groups {
-		writes, style := WritesText(f, g)
-		lines := append([]string{writes + ", automatic failover " + AutomaticText(g)}, DescribeOperations(f, g)...)
-		t.Rows = append(t.Rows, tty.Row{Sign: fmt.Sprintf("Group %d (%s): ", g.ID, GroupKind(g)), Text: strings.Join(lines, "\n"), Style: style})
+	for _, g := range cluster.Groups {
+		writes, style := WritesText(cluster, g)
+		lines := append([]string{writes + ", automatic failover " + AutomaticText(g)},
+			DescribeOperations(cluster, g)...)
+		t.Rows = append(t.Rows, tty.Row{
+			Sign: fmt.Sprintf("Group %d (%s): ", g.ID, GroupKind(g)), Text: strings.Join(lines, "\n"), Style: style,
+		})
 		members(g.ID)
-		t.Rows = append(t.Rows, tty.Row{Sign: "    ", Text: strings.Join(archiveOf(f, g), "\n")})
+		t.Rows = append(t.Rows, tty.Row{Sign: "    ", Text: strings.Join(describeArchive(cluster, g), "\n")})
 	}
-	if slices.ContainsFunc(f.Members, func(m view.Member) bool { return m.Role == view.RoleArbiter }) {
+	if slices.ContainsFunc(cluster.Members, func(m view.Member) bool { return m.Role == view.RoleArbiter }) {
 		t.Rows = append(t.Rows, tty.Row{Text: "No group:"})
 		members(fsm.NoGroup)
 	}
 	return t
 }
 
-// wasPrimary is the role of a primary in an old picture.
+// wasPrimary replaces the role of a primary if the view is out of date.
 const wasPrimary = "was Primary"

@@ -11,6 +11,7 @@ import (
 	"matriarch/internal/tty"
 )
 
+// Proxy prints the counters and the servers of each of a node's listeners.
 func Proxy(w io.Writer, listeners []proxy.ListenerStats) {
 	for _, l := range listeners {
 		tty.Of(w).Linef("  proxy %s at %s: %s", l.Kind, l.Addr, strings.Join(proxyCounts(l), ", "))
@@ -24,9 +25,12 @@ func Proxy(w io.Writer, listeners []proxy.ListenerStats) {
 	}
 }
 
-// proxyCounts leaves out what never happened.
+// proxyCounts formats a listener's counters, and omits the rare ones that are zero.
 func proxyCounts(l proxy.ListenerStats) []string {
-	out := []string{fmt.Sprintf("%d sessions", l.Active), fmt.Sprintf("%d waiting", l.Waiting), fmt.Sprintf("%d accepted", l.Accepted)}
+	out := []string{
+		fmt.Sprintf("%d sessions", l.Active), fmt.Sprintf("%d waiting", l.Waiting),
+		fmt.Sprintf("%d accepted", l.Accepted),
+	}
 	for _, reason := range slices.Sorted(maps.Keys(l.Refused)) {
 		out = append(out, fmt.Sprintf("%d refused (%s)", l.Refused[reason], reason))
 	}

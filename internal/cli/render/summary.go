@@ -9,17 +9,17 @@ import (
 	"matriarch/internal/view"
 )
 
-// GradeStyle colours only what pages a person.
+// GradeStyle returns the colour for a problem's grade. Notes have none.
 func GradeStyle(g view.Grade) tty.Style {
 	return map[view.Grade]tty.Style{view.Down: tty.Red, view.Risk: tty.Yellow}[g]
 }
 
-// Summary prints the first lines of status and list: whether clients can write, whether that is current, what Matriarch does, what
-// the reader does, and what changed last.
-func Summary(w tty.Stream, f view.Cluster) {
-	s := f.Summary
+// Summary prints the first lines of status and list: whether clients can write, how current that is, what Matriarch is
+// doing, what the operator should do, and the last change.
+func Summary(w tty.Stream, cluster view.Cluster) {
+	s := cluster.Summary
 	w.Item(GradeStyle(s.Grade), strings.TrimLeft(s.Sign+" ", " "), LocalTimes(s.Headline))
-	seen := Time(f.At) + " by " + f.AnsweredBy
+	seen := Time(cluster.At) + " by " + cluster.AnsweredBy
 	if s.Age >= time.Second {
 		seen += ", which heard the Raft leader " + view.Span(s.Age) + " before"
 	}
@@ -29,6 +29,7 @@ func Summary(w tty.Stream, f view.Cluster) {
 	w.Item(tty.Plain, "  Last  ", LocalTimes(s.Last))
 }
 
+// NextStep prints the operator's next step, and the runbook unless the step names it.
 func NextStep(w tty.Stream, next, runbook string) {
 	w.Item(tty.Plain, "  You   ", LocalTimes(next))
 	if runbook != "" && !strings.Contains(next, "matriarch runbook") {
@@ -36,20 +37,20 @@ func NextStep(w tty.Stream, next, runbook string) {
 	}
 }
 
-// Problems prints every trouble with the reader's next step, unless the summary has it. In full it adds since when, what Matriarch
-// does, and the runbook, except to notes.
-func Problems(w tty.Stream, f view.Cluster, full bool) {
-	for _, t := range f.Findings {
+// Problems prints each problem with the operator's next step, unless the summary has that step. With full, it adds the
+// start time, Matriarch's action and the runbook to each problem that is more than a note.
+func Problems(w tty.Stream, cluster view.Cluster, full bool) {
+	for _, t := range cluster.Findings {
 		w.Item(GradeStyle(t.Grade), t.Grade.Sign()+" ", LocalTimes(t.Text))
 		full := full && t.Grade != view.Note
 		if full && !t.Since.IsZero() {
 			w.Item(tty.Plain, "  Since ", Time(t.Since))
 		}
-		if full && t.Does != f.Summary.Now {
+		if full && t.Does != cluster.Summary.Now {
 			w.Item(tty.Plain, "  Now   ", LocalTimes(t.Does))
 		}
 		switch {
-		case t.Next == f.Summary.You:
+		case t.Next == cluster.Summary.You:
 		case full:
 			NextStep(w, t.Next, t.Runbook)
 		default:
@@ -58,38 +59,41 @@ func Problems(w tty.Stream, f view.Cluster, full bool) {
 	}
 }
 
-// gravest is the grade of the first trouble that matches and is more than a note; empty: there is none.
-func gravest(f view.Cluster, match func(view.Problem) bool) view.Grade {
-	if i := slices.IndexFunc(f.Findings, match); i >= 0 && f.Findings[i].Grade != view.Note {
-		return f.Findings[i].Grade
+// worstGrade returns the grade of the gravest matching problem, or "" if only notes match.
+func worstGrade(cluster view.Cluster, match func(view.Problem) bool) view.Grade {
+	if i := slices.IndexFunc(cluster.Findings, match); i >= 0 && cluster.Findings[i].Grade != view.Note {
+		return cluster.Findings[i].Grade
 	}
 	return ""
 }
 
-// ServesWrites is false, too, where that is not known.
-func ServesWrites(f view.Cluster, g view.Group) bool {
-	return g.Open && !f.Summary.Old && gravest(f, func(t view.Problem) bool { return t.Group == g.ID }) != view.Down
+// ServesWrites reports whether a group is known to take writes.
+func ServesWrites(cluster view.Cluster, g view.Group) bool {
+	return g.Open && !cluster.Summary.Old && worstGrade(cluster, func(t view.Problem) bool {
+		return t.Group == g.ID
+	}) != view.Down
 }
 
-// MayWrite reports whether the group's gravest trouble leaves open if clients can write.
-func MayWrite(f view.Cluster, g view.Group) bool {
-	i := slices.IndexFunc(f.Findings, func(t view.Problem) bool { return t.Group == g.ID })
-	return i >= 0 && f.Findings[i].Uncertain()
+// MayWrite reports whether the group's gravest problem leaves it uncertain if clients can write.
+func MayWrite(cluster view.Cluster, g view.Group) bool {
+	i := slices.IndexFunc(cluster.Findings, func(t view.Problem) bool { return t.Group == g.ID })
+	return i >= 0 && cluster.Findings[i].Uncertain()
 }
 
 // WritesText says whether clients can write to a group.
-func WritesText(f view.Cluster, g view.Group) (string, tty.Style) {
+func WritesText(cluster view.Cluster, g view.Group) (string, tty.Style) {
 	switch {
-	case f.Summary.Old:
+	case cluster.Summary.Old:
 		return "state unknown", tty.Yellow
-	case ServesWrites(f, g):
+	case ServesWrites(cluster, g):
 		return "takes writes", tty.Plain
-	case MayWrite(f, g):
+	case MayWrite(cluster, g):
 		return "WRITES IN DOUBT", tty.Red
 	}
 	return "NO WRITES", tty.Red
 }
 
+// AutomaticText says whether a group's automatic failover is on.
 func AutomaticText(g view.Group) string {
 	switch {
 	case g.Maintenance != nil:
@@ -100,6 +104,7 @@ func AutomaticText(g view.Group) string {
 	return "on"
 }
 
+// GroupKind returns "coordinator" or "worker".
 func GroupKind(g view.Group) string {
 	if g.ID == 0 {
 		return "coordinator"
@@ -108,18 +113,19 @@ func GroupKind(g view.Group) string {
 }
 
 // DescribeOperations lists a group's operations, running or planned.
-func DescribeOperations(f view.Cluster, g view.Group) (out []string) {
+func DescribeOperations(cluster view.Cluster, g view.Group) (out []string) {
 	for _, op := range []*view.OperationView{g.Operation, g.Planned} {
 		if op != nil {
-			out = append(out, operationText(*op, f.At))
+			out = append(out, operationText(*op, cluster.At))
 		}
 	}
 	return out
 }
 
-func ControlPlane(w tty.Stream, f view.Cluster) {
-	w.Item(tty.Plain, "Raft: ", raftText(f.Raft))
-	if f.Metadata != nil && f.Metadata.Synced && !f.Summary.Old {
-		w.Linef("Citus metadata: in sync, checked %s ago", Age(f.At, f.Metadata.At))
+// ControlPlane prints the state of Raft and of the Citus metadata.
+func ControlPlane(w tty.Stream, cluster view.Cluster) {
+	w.Item(tty.Plain, "Raft: ", raftText(cluster.Raft))
+	if cluster.Metadata != nil && cluster.Metadata.Synced && !cluster.Summary.Old {
+		w.Linef("Citus metadata: in sync, checked %s ago", Age(cluster.At, cluster.Metadata.At))
 	}
 }

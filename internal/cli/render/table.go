@@ -11,7 +11,9 @@ import (
 	"matriarch/internal/tty"
 )
 
-// Grid prints a table, with borders where they fit. Columns named in right are aligned right. --columns applies if the table has all that it names.
+// Grid prints a table, with borders if they fit. A line separates rows that differ in the column separateBy, unless
+// that is -1. The columns named in right are aligned right. --columns applies if the table has all columns that it
+// names.
 func Grid(w io.Writer, title string, header []string, rows [][]string, separateBy int, right ...string) {
 	s, all := tty.Of(w), GridColumns(header, right...)
 	shown := all.Pick(s.Columns, 0)
@@ -25,9 +27,12 @@ func Grid(w io.Writer, title string, header []string, rows [][]string, separateB
 	s.Grid(title, t, separateBy)
 }
 
+// GridColumns returns the columns of a table whose rows are slices of strings.
 func GridColumns(header []string, right ...string) (all tty.Columns[[]string]) {
 	for i, h := range header {
-		all = append(all, tty.Column[[]string]{Header: h, Right: slices.Contains(right, h), Cell: func(row []string) string { return row[i] }})
+		all = append(all, tty.Column[[]string]{
+			Header: h, Right: slices.Contains(right, h), Cell: func(row []string) string { return row[i] },
+		})
 	}
 	return all
 }
