@@ -43,11 +43,12 @@ func (s *Server) reserveWALSender(ctx context.Context) error {
 // and, on a primary, altered roles. It returns a condition that only an operator can repair, if there is one.
 func (s *Server) Maintain(ctx context.Context, primary bool) (found fsm.Condition, err error) {
 	changed := false
-	err = errors.Join(settings.RestoreInclude(s.host), s.sessions.WithConn(ctx, "check the settings", func(c *pgx.Conn) error {
-		removed, err := s.applier.ResetAlterSystem(ctx, c)
-		changed = len(removed) > 0
-		return err
-	}))
+	err = errors.Join(settings.RestoreInclude(s.host),
+		s.sessions.WithConn(ctx, "check the settings", func(c *pgx.Conn) error {
+			removed, err := s.applier.ResetAlterSystem(ctx, c)
+			changed = len(removed) > 0
+			return err
+		}))
 	if changed {
 		err = errors.Join(err, s.host.Postmaster.SignalReload())
 	}

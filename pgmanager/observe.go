@@ -287,5 +287,6 @@ func (o Observation) WALProgress() pgwal.Progress {
 // primary had to send.
 func (o Observation) hasAllWAL() bool {
 	r := o.Receiver
-	return !o.InRecovery || r != nil && r.Status == "streaming" && r.LatestLSN > 0 && r.FlushedLSN >= r.LatestLSN && r.FlushedLSN >= o.ReplayLSN
+	return !o.InRecovery || r != nil && r.Status == "streaming" && r.LatestLSN > 0 && r.FlushedLSN >= r.LatestLSN &&
+		r.FlushedLSN >= o.ReplayLSN
 }

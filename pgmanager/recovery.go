@@ -37,7 +37,8 @@ func (m *Monitor) RecoveryProgress() (at, end fsm.LSN) {
 	if at, ok := m.staging.ClonePosition(); ok {
 		return at, 0
 	}
-	if seen, p := m.recovery.starting.Load(), m.recovery.position.Load(); seen != nil && p != nil && time.Since(*seen) < recoveryStale {
+	if seen, p := m.recovery.starting.Load(), m.recovery.position.Load(); seen != nil && p != nil &&
+		time.Since(*seen) < recoveryStale {
 		return p[0], p[1]
 	}
 	return 0, 0
@@ -95,7 +96,8 @@ func (m *Monitor) readRecovery(ctx context.Context) {
 		end = max(end, before[1])
 	}
 	for ; ctx.Err() == nil; end += fsm.LSN(size) {
-		if path := filepath.Join(dir, pgconf.SegmentName(tl, end, size)); !m.host.Exists(path) || !m.wal.IsSegmentUsed(path, end) {
+		if path := filepath.Join(dir, pgconf.SegmentName(tl, end, size)); !m.host.Exists(path) ||
+			!m.wal.IsSegmentUsed(path, end) {
 			break
 		}
 	}

@@ -48,7 +48,8 @@ func (r *Roles) Repair(ctx context.Context) error {
 	sql.WriteString("END $matriarch$;\n")
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), settings.SingleUserTimeout)
 	defer cancel()
-	r.host.Log.Warn("the roles are repaired, as PostgreSQL has refused every login", "roles", r.host.Superuser+", "+pgconf.ManagerRole)
+	r.host.Log.Warn("the roles are repaired, as PostgreSQL has refused every login", "roles",
+		r.host.Superuser+", "+pgconf.ManagerRole)
 	if err := r.files.RunSingleUser(ctx, r.host.ConfigFile, sql.String()); err != nil {
 		return fmt.Errorf("repair the roles: %w", err)
 	}
@@ -96,14 +97,16 @@ func (r *Roles) ensureMaintenanceDB(ctx context.Context, c *pgx.Conn) error {
 	if _, err := c.Exec(ctx, sql); err != nil {
 		return fmt.Errorf("open database %s, which Matriarch needs: %w", host.MaintenanceDB, err)
 	}
-	r.host.Log.Info("a database that Matriarch needs was closed or gone, and is open again", "database", host.MaintenanceDB)
+	r.host.Log.Info("a database that Matriarch needs was closed or gone, and is open again", "database",
+		host.MaintenanceDB)
 	return nil
 }
 
 // ensureLinkRole creates a role without login and privileges on this server only. Every group creates its own.
 func ensureLinkRole(ctx context.Context, c *pgx.Conn) error {
 	var there bool
-	if err := c.QueryRow(ctx, "SELECT EXISTS (SELECT FROM pg_roles WHERE rolname = $1)", pgconf.LinkRole).Scan(&there); err != nil || there {
+	if err := c.QueryRow(ctx, "SELECT EXISTS (SELECT FROM pg_roles WHERE rolname = $1)",
+		pgconf.LinkRole).Scan(&there); err != nil || there {
 		return err
 	}
 	_, err := c.Exec(ctx, "CREATE ROLE "+pgconf.LinkRole+" NOLOGIN")
@@ -174,7 +177,8 @@ func (r *Roles) EnsureDatabase(ctx context.Context, name string) error {
 		if err != nil || made {
 			return err
 		}
-		if err := c.QueryRow(ctx, "SELECT EXISTS (SELECT FROM pg_database WHERE datname = $1)", name).Scan(&there); err != nil {
+		if err := c.QueryRow(ctx, "SELECT EXISTS (SELECT FROM pg_database WHERE datname = $1)",
+			name).Scan(&there); err != nil {
 			return err
 		}
 		if !there {

@@ -230,7 +230,8 @@ func (s *Server) resetReplayDelay(ctx context.Context, c *pgx.Conn) error {
 	if err != nil || len(names) == 0 {
 		return err
 	}
-	if err := settings.ResetParameters(ctx, s.host, c, names, "they would hold up a promotion: set them again on the standby that should have them"); err != nil {
+	if err := settings.ResetParameters(ctx, s.host, c, names,
+		"they would hold up a promotion: set them again on the standby that should have them"); err != nil {
 		return err
 	}
 	_, err = c.Exec(ctx, "SELECT pg_reload_conf()")
@@ -245,7 +246,8 @@ func (s *Server) SwitchWAL(ctx context.Context) (tl fsm.Timeline, end fsm.LSN, e
 		if _, err := c.Exec(ctx, "SELECT pg_logical_emit_message(true, 'matriarch', 'restore')"); err != nil {
 			return err
 		}
-		if err := c.QueryRow(ctx, "SELECT pg_walfile_name(at), at::text FROM pg_switch_wal() at").Scan(&segment, &at); err != nil {
+		if err := c.QueryRow(ctx, "SELECT pg_walfile_name(at), at::text FROM pg_switch_wal() at").Scan(&segment,
+			&at); err != nil {
 			return err
 		}
 		n, err := strconv.ParseUint(segment[:min(8, len(segment))], 16, 32)

@@ -107,7 +107,8 @@ func (s *Slots) DropRelaySlots(ctx context.Context, keep fsm.Epoch) error {
 	}
 	var names []string
 	for _, e := range entries {
-		if strings.HasPrefix(e.Name(), pgconf.RelayPrefix) && !strings.HasPrefix(e.Name(), pgconf.RelaySlotName("", keep)) {
+		if strings.HasPrefix(e.Name(), pgconf.RelayPrefix) &&
+			!strings.HasPrefix(e.Name(), pgconf.RelaySlotName("", keep)) {
 			names = append(names, e.Name())
 		}
 	}
@@ -170,7 +171,9 @@ func (s *Slots) Advance(ctx context.Context, slot fsm.Slot, to fsm.LSN) error {
 		return err
 	}
 	if slot.Type == fsm.Physical {
-		return s.sessions.WithConn(ctx, what, func(c *pgx.Conn) error { return errors.Join(move(c), resetXmin(ctx, c, slot.Name, to)) })
+		return s.sessions.WithConn(ctx, what, func(c *pgx.Conn) error {
+			return errors.Join(move(c), resetXmin(ctx, c, slot.Name, to))
+		})
 	}
 	return s.sessions.InDatabase(ctx, what, slot.Database, move)
 }
@@ -186,7 +189,8 @@ func resetXmin(ctx context.Context, c *pgx.Conn, name string, to fsm.LSN) error 
 	}
 	const meanwhile = pgconf.SlotPrefix + "meanwhile"
 	var early bool
-	if err := c.QueryRow(ctx, "SELECT lsn <= $2::pg_lsn FROM pg_create_physical_replication_slot($1, true, true)", meanwhile, to.String()).Scan(&early); err != nil {
+	if err := c.QueryRow(ctx, "SELECT lsn <= $2::pg_lsn FROM pg_create_physical_replication_slot($1, true, true)",
+		meanwhile, to.String()).Scan(&early); err != nil {
 		return err
 	}
 	if early {

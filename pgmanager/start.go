@@ -70,12 +70,14 @@ func (s *Starter) prepareStart(ctx context.Context) error {
 		return err
 	}
 	if l.IsBroken() && !s.rewinder.IsCatchingUp() {
-		return fmt.Errorf("%w (%s since %s): clone again", host.ErrUnfinished, l.Unfinished.Kind, l.Unfinished.Since.Format(time.RFC3339))
+		return fmt.Errorf("%w (%s since %s): clone again", host.ErrUnfinished, l.Unfinished.Kind,
+			l.Unfinished.Since.Format(time.RFC3339))
 	}
 	if pid, ok := s.host.Postmaster.Running(); ok {
 		return fmt.Errorf("%w already (pid %d)", host.ErrRunning, pid)
 	}
-	if err := errors.Join(s.data.AbandonClone(), s.data.CancelExclusiveBackup(), s.host.Postmaster.ReleaseStaleLocks()); err != nil {
+	if err := errors.Join(s.data.AbandonClone(), s.data.CancelExclusiveBackup(),
+		s.host.Postmaster.ReleaseStaleLocks()); err != nil {
 		return err
 	}
 	if err := s.host.MakeRunDirs(); err != nil {
@@ -89,7 +91,8 @@ func (s *Starter) prepareStart(ctx context.Context) error {
 			return err
 		}
 	}
-	if err := errors.Join(settings.WriteMainConf(s.host), settings.RemoveMemberRules(s.host), s.files.RaiseMinimalWALLevel(ctx), s.wal.RemoveReservations()); err != nil {
+	if err := errors.Join(settings.WriteMainConf(s.host), settings.RemoveMemberRules(s.host),
+		s.files.RaiseMinimalWALLevel(ctx), s.wal.RemoveReservations()); err != nil {
 		return err
 	}
 	if err := s.unlogged.Preserve(ctx); err != nil {

@@ -36,10 +36,12 @@ func (d *lossDetector) trackCheckpoint(o Observation, checkpoint fsm.LSN) error 
 		isOriginalRestored = now != "" && now != l.OlderCopyID && (l.Directory == "" || now == l.Directory)
 	}
 	switch {
-	case !l.IsOlderCopy && checkpoint == l.Checkpoint, l.IsOlderCopy && !isOriginalRestored && !isProvedCompleteBy(l, o):
+	case !l.IsOlderCopy && checkpoint == l.Checkpoint, l.IsOlderCopy && !isOriginalRestored &&
+		!isProvedCompleteBy(l, o):
 		return nil
 	case !l.IsOlderCopy && checkpoint < l.Checkpoint:
-		d.host.Log.Warn("the data directory is older than the one that ran here before", "checkpoint", checkpoint.String(), "before", l.Checkpoint.String())
+		d.host.Log.Warn("the data directory is older than the one that ran here before", "checkpoint",
+			checkpoint.String(), "before", l.Checkpoint.String())
 		err := d.state.Update(func(l *host.LocalState) error { l.IsOlderCopy, l.OlderCopyID = true, d.directoryIdentity(); return nil })
 		if err != nil {
 			return fmt.Errorf("record that the data directory is an older copy: %w", err)

@@ -44,7 +44,8 @@ func (ad *Adopter) adoptStopped(ctx context.Context, a Adoption) error {
 	if err != nil {
 		return err
 	}
-	if _, err := settings.RunSingleUserIn(ctx, ad.host, ad.host.DataDir, a.ConfigFile, host.MaintenanceDB, sql); err != nil {
+	if _, err := settings.RunSingleUserIn(ctx, ad.host, ad.host.DataDir, a.ConfigFile, host.MaintenanceDB,
+		sql); err != nil {
 		return fmt.Errorf("create Matriarch's roles in single-user mode: %w", err)
 	}
 	a.HBAFile = "" // The first start already uses the generated file.
@@ -148,7 +149,8 @@ func (ad *Adopter) saveRecord(a Adoption) error {
 
 // undoAdoption reverts an adoption that has failed.
 func (ad *Adopter) undoAdoption() error {
-	return errors.Join(settings.RemoveMemberRules(ad.host), ad.host.Postmaster.SignalReload(), ad.host.RemoveAdoptionRecord())
+	return errors.Join(settings.RemoveMemberRules(ad.host), ad.host.Postmaster.SignalReload(),
+		ad.host.RemoveAdoptionRecord())
 }
 
 // copyIdentFile copies a pg_ident.conf that lies elsewhere into the data directory, from where clones get it.

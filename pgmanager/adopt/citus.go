@@ -18,7 +18,8 @@ import (
 func (ad *Adopter) QueryCitus(ctx context.Context, a Adoption, query string) (json.RawMessage, error) {
 	var databases []string
 	if strings.Contains(a.configured["shared_preload_libraries"], "citus") {
-		list, err := ad.queryValue(ctx, a, host.MaintenanceDB, "SELECT json_agg(datname) FROM pg_database WHERE datallowconn AND datconnlimit <> -2")
+		list, err := ad.queryValue(ctx, a, host.MaintenanceDB,
+			"SELECT json_agg(datname) FROM pg_database WHERE datallowconn AND datconnlimit <> -2")
 		if err == nil {
 			err = json.Unmarshal(list, &databases)
 		}
@@ -43,7 +44,8 @@ var hexAnswer = regexp.MustCompile(`answer:([0-9a-f]+)`)
 
 // queryValue returns the one value of a query. The value is sent in hex, because single-user mode formats its output.
 func (ad *Adopter) queryValue(ctx context.Context, a Adoption, database, query string) (value []byte, err error) {
-	sql := "SELECT 'answer:' || encode(convert_to((" + strings.ReplaceAll(query, "\n", " ") + ")::text, 'UTF8'), 'hex');\n"
+	sql := "SELECT 'answer:' || encode(convert_to((" + strings.ReplaceAll(query, "\n",
+		" ") + ")::text, 'UTF8'), 'hex');\n"
 	var out string
 	if a.Running {
 		out, err = ad.psqlIn(ctx, a, database, ad.host.SessionSettings("psql"), sql)
@@ -62,7 +64,8 @@ func (ad *Adopter) queryValue(ctx context.Context, a Adoption, database, query s
 
 var linkCredential = regexp.MustCompile(`\b(password|passfile|sslcert|sslkey)\s*=`)
 
-// CheckCitusLinks returns an error if Citus could not log in to the other nodes once Matriarch sets citus.node_conninfo.
+// CheckCitusLinks returns an error if Citus could not log in to the other nodes once Matriarch sets
+// citus.node_conninfo.
 func (a Adoption) CheckCitusLinks() error {
 	if found := linkCredential.FindStringSubmatch(a.configured["citus.node_conninfo"]); found != nil {
 		return fmt.Errorf("citus.node_conninfo has %s, and Matriarch replaces this setting: move the credentials to pg_dist_authinfo first", found[1])

@@ -116,7 +116,8 @@ func (ad *Adopter) inspect(ctx context.Context) (Adoption, error) {
 	}
 	a.Parameters, a.IdentFile = ad.keptParameters(s, a.configured), s["ident_file"]
 	tls, without := ad.findTLSFiles(s)
-	a.TLS, a.Notes = tls, slices.Concat(a.Notes, ad.describeAdoption(a, s), ad.describeChanges(a), ad.describeRewindLimits(c), without)
+	a.TLS, a.Notes = tls, slices.Concat(a.Notes, ad.describeAdoption(a, s), ad.describeChanges(a),
+		ad.describeRewindLimits(c), without)
 	return a, nil
 }
 
@@ -133,7 +134,8 @@ func (ad *Adopter) checkAdoptable(c pgconf.ControlData, running bool) error {
 	case standby:
 		return errStandby
 	case ad.host.SystemID != "" && ad.host.SystemID != c.SystemID:
-		return fmt.Errorf("%w: it has system identifier %s, this group has %s", host.ErrForeignCluster, c.SystemID, ad.host.SystemID)
+		return fmt.Errorf("%w: it has system identifier %s, this group has %s", host.ErrForeignCluster, c.SystemID,
+			ad.host.SystemID)
 	case l.Unfinished != nil:
 		return fmt.Errorf("%w (%s)", host.ErrUnfinished, l.Unfinished.Kind)
 	}
@@ -144,8 +146,10 @@ var errStandby = errors.New("it is a standby: adopt its primary; this host then 
 
 // inspectedSettings lists the settings that an adoption depends on, besides those of adjustableSettings.
 var inspectedSettings = []string{
-	"config_file", "hba_file", "ident_file", "port", "unix_socket_directories", "listen_addresses", "wal_level", "max_wal_senders",
-	"max_replication_slots", "shared_preload_libraries", "synchronous_standby_names", "ssl", "ssl_cert_file", "ssl_key_file", "ssl_ca_file",
+	"config_file", "hba_file", "ident_file", "port", "unix_socket_directories", "listen_addresses", "wal_level",
+	"max_wal_senders",
+	"max_replication_slots", "shared_preload_libraries", "synchronous_standby_names", "ssl", "ssl_cert_file",
+	"ssl_key_file", "ssl_ca_file",
 }
 
 // adjustableSettings returns the managed settings whose value the user may choose.
@@ -165,7 +169,8 @@ func (ad *Adopter) adjustableSettings() []string {
 // inspectStopped reads the configuration as the server would at its next start.
 func (ad *Adopter) inspectStopped(ctx context.Context, a *Adoption) (map[string]string, error) {
 	if a.ConfigFile = ad.findConfigFile(); a.ConfigFile == "" {
-		return nil, fmt.Errorf("its postgresql.conf was not found: start it once, or link its configuration to %s", ad.host.DataPath("postgresql.conf"))
+		return nil, fmt.Errorf("its postgresql.conf was not found: start it once, or link its configuration to %s",
+			ad.host.DataPath("postgresql.conf"))
 	}
 	s, err := ad.settingsOf(ctx, a.ConfigFile, append(ad.adjustableSettings(), inspectedSettings...))
 	if err != nil {
@@ -237,7 +242,8 @@ func (ad *Adopter) inspectRunning(ctx context.Context, a *Adoption) (map[string]
 		return nil, err
 	}
 	if a.Port != ad.host.Port {
-		return nil, fmt.Errorf("the running server listens on port %d, not %d: give --pg-listen with port %d", a.Port, ad.host.Port, a.Port)
+		return nil, fmt.Errorf("the running server listens on port %d, not %d: give --pg-listen with port %d", a.Port,
+			ad.host.Port, a.Port)
 	}
 	var ans struct {
 		InRecovery bool              `json:"in_recovery"`
@@ -247,7 +253,8 @@ func (ad *Adopter) inspectRunning(ctx context.Context, a *Adoption) (map[string]
 		Own        map[string]string `json:"own"`
 	}
 	// The usual settings need a superuser.
-	super, err := ad.Psql(ctx, *a, map[string]string{"role": "none", "local_preload_libraries": ""}, "SHOW is_superuser;\n")
+	super, err := ad.Psql(ctx, *a, map[string]string{"role": "none", "local_preload_libraries": ""},
+		"SHOW is_superuser;\n")
 	if err != nil {
 		return nil, ad.loginError(a, err)
 	}
@@ -255,7 +262,8 @@ func (ad *Adopter) inspectRunning(ctx context.Context, a *Adoption) (map[string]
 		return nil, fmt.Errorf("role %s of the running server is not a superuser: as one run ALTER ROLE %s SUPERUSER, or stop the server and adopt it stopped", ad.host.Account.Name, pgconf.QuoteIdent(ad.host.Account.Name))
 	}
 	names := append(ad.adjustableSettings(), inspectedSettings...)
-	out, err := ad.Psql(ctx, *a, ad.host.SessionSettings("psql"), fmt.Sprintf(inspectSQL, pgconf.QuoteLiteral("{"+strings.Join(names, ",")+"}")))
+	out, err := ad.Psql(ctx, *a, ad.host.SessionSettings("psql"),
+		fmt.Sprintf(inspectSQL, pgconf.QuoteLiteral("{"+strings.Join(names, ",")+"}")))
 	if err == nil {
 		err = json.Unmarshal([]byte(out), &ans)
 	}
@@ -268,7 +276,8 @@ func (ad *Adopter) inspectRunning(ctx context.Context, a *Adoption) (map[string]
 		return nil, errStandby
 	}
 	if len(ans.BadLines) > 0 {
-		return nil, fmt.Errorf("%s has mistakes in lines %v, so that the server would not read it again: correct them", a.HBAFile, ans.BadLines)
+		return nil, fmt.Errorf("%s has mistakes in lines %v, so that the server would not read it again: correct them",
+			a.HBAFile, ans.BadLines)
 	}
 	tl, err := strconv.ParseUint(ans.Timeline, 16, 32)
 	if err != nil {
@@ -309,13 +318,17 @@ func (ad *Adopter) Psql(ctx context.Context, a Adoption, settings map[string]str
 	return ad.psqlIn(ctx, a, host.MaintenanceDB, settings, sql)
 }
 
-func (ad *Adopter) psqlIn(ctx context.Context, a Adoption, database string, settings map[string]string, sql string) (string, error) {
+func (ad *Adopter) psqlIn(
+	ctx context.Context, a Adoption, database string, settings map[string]string, sql string,
+) (string, error) {
 	if !ad.host.Exists(ad.host.Tools.Path("psql")) {
-		return "", fmt.Errorf("%s is missing: install PostgreSQL's client package of the same version", ad.host.Tools.Path("psql"))
+		return "", fmt.Errorf("%s is missing: install PostgreSQL's client package of the same version",
+			ad.host.Tools.Path("psql"))
 	}
 	out, err := ad.host.Run(ctx, host.Command{Name: "psql", Stdin: sql, Env: []string{"PGOPTIONS=" + pgconf.Options(settings)}, Args: []string{
 		"-X", "-q", "-A", "-t", "-w", "-v", "ON_ERROR_STOP=1", "-v", "VERBOSITY=terse", "-v", "SHOW_CONTEXT=never",
-		"-h", a.SocketDir, "-p", strconv.Itoa(a.Port), "-U", ad.host.Account.Name, "-d", pgconf.Conninfo{"dbname": database}.String(),
+		"-h", a.SocketDir, "-p", strconv.Itoa(a.Port), "-U", ad.host.Account.Name, "-d",
+		pgconf.Conninfo{"dbname": database}.String(),
 	}})
 	return strings.TrimSpace(string(out)), err
 }

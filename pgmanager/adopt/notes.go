@@ -58,9 +58,11 @@ func (ad *Adopter) findRestartReasons(s map[string]string) []string {
 	few("max_wal_senders", enoughSenders)
 	few("max_replication_slots", enoughSlots)
 	if !listensOn(s["listen_addresses"], ad.host.Address) {
-		out = append(out, fmt.Sprintf("listen_addresses is %s, without %s", pgconf.QuoteSetting(s["listen_addresses"]), ad.host.Address))
+		out = append(out, fmt.Sprintf("listen_addresses is %s, without %s", pgconf.QuoteSetting(s["listen_addresses"]),
+			ad.host.Address))
 	}
-	if ad.host.Citus && !slices.ContainsFunc(strings.Split(s["shared_preload_libraries"], ","), func(l string) bool { return strings.Trim(l, `" `) == "citus" }) {
+	if ad.host.Citus && !slices.ContainsFunc(strings.Split(s["shared_preload_libraries"], ","),
+		func(l string) bool { return strings.Trim(l, `" `) == "citus" }) {
 		out = append(out, "shared_preload_libraries lacks citus")
 	}
 	return out

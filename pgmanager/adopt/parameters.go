@@ -15,12 +15,15 @@ import (
 // hostSpecific lists the settings that other nodes do not get. They name files on this host, or are adopted in another
 // way.
 var hostSpecific = []string{
-	"config_file", "data_directory", "hba_file", "ident_file", "external_pid_file", "stats_temp_directory", "krb_server_keyfile",
+	"config_file", "data_directory", "hba_file", "ident_file", "external_pid_file", "stats_temp_directory",
+	"krb_server_keyfile",
 	"ssl", "ssl_cert_file", "ssl_key_file", "ssl_ca_file", "ssl_crl_file", "ssl_crl_dir",
 }
 
 // readConfiguredSettings returns the settings in the files of a stopped server, with their values at the next start.
-func (ad *Adopter) readConfiguredSettings(ctx context.Context, file string, known map[string]string) (map[string]string, error) {
+func (ad *Adopter) readConfiguredSettings(
+	ctx context.Context, file string, known map[string]string,
+) (map[string]string, error) {
 	r := settings.Reader{Account: ad.host.Account, Budget: host.MaxConfSize}
 	r.Read(file, 0)
 	r.Read(ad.host.DataPath(host.AutoConfName), 0)
@@ -55,10 +58,12 @@ func (ad *Adopter) describeChanges(a Adoption) []string {
 	for _, name := range slices.Sorted(maps.Keys(a.configured)) {
 		was, now := a.configured[name], managed[name]
 		_, ok := managed[name]
-		if _, taken := a.Parameters[name]; taken || !ok || slices.Contains(reportedElsewhere, name) || pgconf.SameValue(was, now) {
+		if _, taken := a.Parameters[name]; taken || !ok || slices.Contains(reportedElsewhere, name) ||
+			pgconf.SameValue(was, now) {
 			continue
 		}
-		note := fmt.Sprintf("%s = %s becomes %s at the next start", name, pgconf.QuoteSetting(was), pgconf.QuoteSetting(now))
+		note := fmt.Sprintf("%s = %s becomes %s at the next start", name, pgconf.QuoteSetting(was),
+			pgconf.QuoteSetting(now))
 		if why[name] != "" {
 			note += ": " + why[name]
 		}
@@ -88,7 +93,8 @@ func (ad *Adopter) keptParameters(s, own map[string]string) map[string]string {
 	}
 	for name, v := range own {
 		one := pgconf.Settings{Parameters: map[string]string{name: v}, Citus: ad.host.Citus, Databases: room}
-		if _, kept := out[name]; kept || slices.Contains(hostSpecific, name) || strings.ContainsAny(v, "\r\n") || one.Validate() != nil {
+		if _, kept := out[name]; kept || slices.Contains(hostSpecific, name) || strings.ContainsAny(v, "\r\n") ||
+			one.Validate() != nil {
 			continue
 		}
 		out[name] = v

@@ -72,7 +72,8 @@ func (ad *Adopter) release(ctx context.Context) (Standalone, error) {
 	if err != nil {
 		return p, err
 	}
-	if err := errors.Join(settings.RemoveMemberRules(ad.host), ad.host.ReplaceFile(p.HBAFile, ad.standaloneRules(), 0o600)); err != nil {
+	if err := errors.Join(settings.RemoveMemberRules(ad.host),
+		ad.host.ReplaceFile(p.HBAFile, ad.standaloneRules(), 0o600)); err != nil {
 		return p, err
 	}
 	more = append(more, ad.standaloneArchiveSettings()...)
@@ -96,7 +97,8 @@ func (ad *Adopter) release(ctx context.Context) (Standalone, error) {
 func (ad *Adopter) standaloneArchiveSettings() (out []pgconf.Setting) {
 	push, get := ad.files.UserArchiveCommands()
 	if push != "" {
-		out = append(out, pgconf.Setting{Name: "archive_mode", Value: "on"}, pgconf.Setting{Name: "archive_command", Value: push})
+		out = append(out, pgconf.Setting{Name: "archive_mode", Value: "on"},
+			pgconf.Setting{Name: "archive_command", Value: push})
 	}
 	if get != "" {
 		out = append(out, pgconf.Setting{Name: "restore_command", Value: get})

@@ -38,7 +38,8 @@ func (d *Dir) ListSetAside() ([]Aside, error) {
 	var out []Aside
 	for _, path := range paths {
 		a := Aside{Path: path}
-		if b, err := d.host.Account.ReadFile(filepath.Join(path, noteFile), host.MaxConfSize); err == nil && json.Unmarshal(b, &a.Note) != nil {
+		if b, err := d.host.Account.ReadFile(filepath.Join(path, noteFile), host.MaxConfSize); err == nil &&
+			json.Unmarshal(b, &a.Note) != nil {
 			a.Note = host.SetAsideNote{}
 		}
 		out = append(out, a)

@@ -15,7 +15,8 @@ import (
 // A restored backup needs its label. So the label is renamed only if a server crashed here and the file is as that
 // server wrote it. Tools that restore files set their modification times.
 func (d *Dir) CancelExclusiveBackup() error {
-	if method, _ := d.host.ReadBackupLabel(d.host.DataDir, "BACKUP METHOD"); method != "pg_start_backup" || !d.crashedHere() {
+	if method, _ := d.host.ReadBackupLabel(d.host.DataDir, "BACKUP METHOD"); method != "pg_start_backup" ||
+		!d.crashedHere() {
 		return nil
 	}
 	info, err := d.host.Account.Stat(d.host.DataPath("backup_label"))

@@ -131,7 +131,8 @@ func (d *Dir) checkLayout(l Layout) error {
 	}
 	for _, dir := range l.Dirs()[1:] {
 		if err := d.host.Account.Do(func() error { return probeWritable(filepath.Dir(dir)) }); err != nil {
-			return fmt.Errorf("make a directory for the clone in %s: %w: mount or make it, and let it belong to %s", filepath.Dir(dir), err, d.host.Account.Name)
+			return fmt.Errorf("make a directory for the clone in %s: %w: mount or make it, and let it belong to %s",
+				filepath.Dir(dir), err, d.host.Account.Name)
 		}
 	}
 	return nil
@@ -258,7 +259,8 @@ func (d *Dir) PlanRestore(ctx context.Context, size int64) (Layout, error) {
 	disks, err := d.sumPerDisk(l.Needs)
 	for _, usage := range disks {
 		if usage.Free < usage.Need {
-			return l, fmt.Errorf("%w on the disk of %s: it takes %d MB there, %d MB are free: make room", ErrNoRoom, usage.dir, usage.Need>>20, usage.Free>>20)
+			return l, fmt.Errorf("%w on the disk of %s: it takes %d MB there, %d MB are free: make room", ErrNoRoom,
+				usage.dir, usage.Need>>20, usage.Free>>20)
 		}
 	}
 	return l, err
@@ -278,7 +280,9 @@ const backupSlack = 64 << 20
 
 // WatchUnpack reports the size of the directories into which a backup is restored, until stop has returned. Measuring
 // the directories works with every backup tool.
-func (d *Dir) WatchUnpack(ctx context.Context, dir string, spaces map[string]string, report func(size int64)) (stop func()) {
+func (d *Dir) WatchUnpack(
+	ctx context.Context, dir string, spaces map[string]string, report func(size int64),
+) (stop func()) {
 	dirs := slices.AppendSeq([]string{dir}, maps.Values(spaces))
 	return PollUntilStopped(ctx, func(ctx context.Context) {
 		if size := d.SizeOf(ctx, dirs...); ctx.Err() == nil {

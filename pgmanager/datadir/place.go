@@ -234,7 +234,9 @@ func (d *Dir) isolateParts(dir, stamp string) {
 		if IsManagedDir(p.Dir) {
 			continue
 		}
-		name, belongs := filepath.Base(p.Link), func(e fs.DirEntry) bool { return strings.HasPrefix(e.Name(), fmt.Sprintf("PG_%d_", major)) }
+		name, belongs := filepath.Base(p.Link), func(e fs.DirEntry) bool {
+			return strings.HasPrefix(e.Name(), fmt.Sprintf("PG_%d_", major))
+		}
 		if name == host.WALDirName {
 			name, belongs = "wal", isWALEntry
 		}
@@ -243,7 +245,8 @@ func (d *Dir) isolateParts(dir, stamp string) {
 			err = d.host.Account.Do(func() error { return movePart(p, ManagedDirFor(p.Dir, name, stamp), belongs) })
 		}
 		if err != nil || used {
-			d.host.Log.Warn("a part of the old data directory stays where it is", "path", p.Dir, "used_by_another_server", used, "error", err)
+			d.host.Log.Warn("a part of the old data directory stays where it is", "path", p.Dir,
+				"used_by_another_server", used, "error", err)
 		}
 	}
 }

@@ -67,7 +67,8 @@ func (c Config) Validate() error {
 	if n := len(fmt.Sprintf("%s/.s.PGSQL.%d", c.SocketDir, c.Port)); n > maxSocketPath {
 		errs = append(errs, fmt.Errorf("socket_dir %s: the socket's path has %d bytes, %d are possible: choose a shorter one", c.SocketDir, n, maxSocketPath))
 	}
-	if c.Address == "" || c.Superuser == "" || c.ReplicationUser == "" || c.SuperuserPassword == "" || c.ReplicationPassword == "" {
+	if c.Address == "" || c.Superuser == "" || c.ReplicationUser == "" || c.SuperuserPassword == "" ||
+		c.ReplicationPassword == "" {
 		errs = append(errs, errors.New("host, both roles and both passwords are needed"))
 	}
 	if c.Superuser == c.ReplicationUser {

@@ -50,7 +50,8 @@ func (c *Credentials) WriteCredential(e fsm.Epoch, how pgconf.Security) (string,
 	if c.host.UsesCertificates(how) && !how.PasswordLinks() {
 		return path, RemoveRunFile(path)
 	}
-	_, err = c.host.UpdateRunFile(path, []byte(pgconf.PassfileLine(c.host.ReplicationUser, c.sessions.Passwords().Replication)), PostgresOwned)
+	_, err = c.host.UpdateRunFile(path,
+		[]byte(pgconf.PassfileLine(c.host.ReplicationUser, c.sessions.Passwords().Replication)), PostgresOwned)
 	return path, err
 }
 
@@ -98,7 +99,8 @@ func (c Config) TLSFilePaths() *pgconf.TLS {
 		return pgconf.KeyPair{Cert: filepath.Join(c.tlsDir(), name+certSuffix), Key: filepath.Join(c.tlsDir(), name+keySuffix)}
 	}
 	t := &pgconf.TLS{
-		Server: pair("server"), Superuser: pair("superuser"), Replication: pair("replication"), CAFile: filepath.Join(c.tlsDir(), "ca.crt"),
+		Server: pair("server"), Superuser: pair("superuser"), Replication: pair("replication"),
+		CAFile: filepath.Join(c.tlsDir(), "ca.crt"),
 	}
 	if !c.ForeignCA { // With a revocation list, OpenSSL would reject every CA that has none.
 		t.CRLFile = filepath.Join(c.tlsDir(), "ca.crl")
@@ -164,7 +166,8 @@ func (c *Credentials) refreshCredentials() error {
 		if n, _ := fmt.Sscanf(e.Name(), "e%d_%d", &of.Inc, &of.N); n != 2 || e.Name() != of.Suffix()+certSuffix {
 			continue
 		}
-		if err := c.copyPair(c.host.TLSFilePaths().Replication, epochPair(filepath.Join(c.host.PassDir(), of.Suffix()))); err != nil {
+		if err := c.copyPair(c.host.TLSFilePaths().Replication,
+			epochPair(filepath.Join(c.host.PassDir(), of.Suffix()))); err != nil {
 			return fmt.Errorf("install certificates: %w", err)
 		}
 	}
@@ -175,8 +178,10 @@ func (c *Credentials) refreshCredentials() error {
 func (c *Credentials) ReadTLS() (f TLSFiles, err error) {
 	t := c.host.TLSFilePaths()
 	for path, into := range map[string]*[]byte{
-		t.CAFile: &f.CA, t.CRLFile: &f.CRL, t.Server.Key: &f.ServerKey, t.Server.Cert: &f.ServerCert, t.Superuser.Key: &f.SuperuserKey,
-		t.Superuser.Cert: &f.SuperuserCert, t.Replication.Key: &f.ReplicationKey, t.Replication.Cert: &f.ReplicationCert,
+		t.CAFile: &f.CA, t.CRLFile: &f.CRL, t.Server.Key: &f.ServerKey, t.Server.Cert: &f.ServerCert,
+		t.Superuser.Key:  &f.SuperuserKey,
+		t.Superuser.Cert: &f.SuperuserCert, t.Replication.Key: &f.ReplicationKey,
+		t.Replication.Cert: &f.ReplicationCert,
 	} {
 		if path == "" {
 			continue

@@ -42,7 +42,8 @@ func (h *Host) CheckDataDir() error {
 			h.DataDir, uid, h.Account.Name, h.Account.UID, h.Account.Name, h.DataDir)
 	}
 	if perm := st.Mode().Perm(); perm&^0o750 != 0 {
-		return fmt.Errorf("data directory %s has mode %04o, PostgreSQL demands 0700 or 0750: chmod 0700 %s", h.DataDir, perm, h.DataDir)
+		return fmt.Errorf("data directory %s has mode %04o, PostgreSQL demands 0700 or 0750: chmod 0700 %s", h.DataDir,
+			perm, h.DataDir)
 	}
 	if _, err := h.Account.Stat(h.DataPath("PG_VERSION")); err != nil {
 		return fmt.Errorf("data directory %s holds no PostgreSQL cluster: %w", h.DataDir, err)
@@ -97,7 +98,8 @@ func SystemIDOf(as account.Account, dir string) (string, error) {
 func (h *Host) ControlData(ctx context.Context) (pgconf.ControlData, error) {
 	_, running := h.Postmaster.Running()
 	st, err := h.Account.Stat(h.DataPath("global", "pg_control"))
-	if last := h.cachedControl.Load(); err == nil && !running && last != nil && os.SameFile(last.file, st) && last.file.ModTime().Equal(st.ModTime()) {
+	if last := h.cachedControl.Load(); err == nil && !running && last != nil && os.SameFile(last.file, st) &&
+		last.file.ModTime().Equal(st.ModTime()) {
 		return last.data, nil
 	}
 	c, err := h.ControlDataOf(ctx, h.DataDir)

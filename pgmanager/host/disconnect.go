@@ -46,7 +46,8 @@ func disconnect(parent int, from []netip.AddrPort) (n int, err error) {
 				switch failed := shutSocket(p.PID, int(fd), name); {
 				case failed == nil:
 					n++
-				case !errors.Is(failed, unix.ESRCH) && !errors.Is(failed, unix.EBADF) && !errors.Is(failed, unix.ENOTCONN):
+				case !errors.Is(failed, unix.ESRCH) && !errors.Is(failed, unix.EBADF) &&
+					!errors.Is(failed, unix.ENOTCONN):
 					err = failed
 				}
 			}
@@ -69,7 +70,8 @@ func socketsTo(addrs []netip.AddrPort) (map[string]bool, error) {
 		}
 		for _, l := range lines {
 			ip, _ := netip.AddrFromSlice(l.RemAddr)
-			if (l.St == unix.BPF_TCP_ESTABLISHED || l.St == unix.BPF_TCP_SYN_SENT) && slices.Contains(addrs, netip.AddrPortFrom(ip.Unmap(), uint16(l.RemPort))) {
+			if (l.St == unix.BPF_TCP_ESTABLISHED || l.St == unix.BPF_TCP_SYN_SENT) &&
+				slices.Contains(addrs, netip.AddrPortFrom(ip.Unmap(), uint16(l.RemPort))) {
 				found[socketName(l.Inode)] = true
 			}
 		}

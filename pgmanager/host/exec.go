@@ -67,7 +67,9 @@ func (h *Host) Run(ctx context.Context, t Command) ([]byte, error) {
 
 // Execute runs a program as PostgreSQL's account. The program dies with the agent, so that it never works on a data
 // directory that a restarted agent uses. A cancelled program gets the grace period to clean up.
-func (h *Host) Execute(ctx context.Context, path string, t Command, grace time.Duration, stderr io.Writer) ([]byte, error) {
+func (h *Host) Execute(
+	ctx context.Context, path string, t Command, grace time.Duration, stderr io.Writer,
+) ([]byte, error) {
 	ctx, stop := context.WithCancel(ctx)
 	defer stop()
 	cmd := exec.CommandContext(ctx, path, t.Args...)
@@ -125,7 +127,8 @@ func (h *Host) Environment() []string {
 	for _, kv := range os.Environ() {
 		k, _, _ := strings.Cut(kv, "=")
 		switch {
-		case pgconf.ClientVariable(k), strings.HasPrefix(k, "MATRIARCH"), strings.HasPrefix(k, "LISTEN_"), strings.HasPrefix(k, "LC_"):
+		case pgconf.ClientVariable(k), strings.HasPrefix(k, "MATRIARCH"), strings.HasPrefix(k,
+			"LISTEN_"), strings.HasPrefix(k, "LC_"):
 		case k == "HOME", k == "USER", k == "LOGNAME", k == "LANG", k == "NOTIFY_SOCKET", k == "WATCHDOG_USEC", k == "WATCHDOG_PID", k == "INVOCATION_ID":
 		default:
 			env = append(env, kv)

@@ -42,7 +42,8 @@ func (h *Host) replaceFileIfChanged(path string, content []byte, mode fs.FileMod
 
 // writeAtomically durably replaces a file. If owner is not nil, it is called before the content is written.
 func writeAtomically(path string, content []byte, mode fs.FileMode, owner func(*os.File) error) error {
-	f, err := renameio.NewPendingFile(path, renameio.WithTempDir(filepath.Dir(path)), renameio.WithStaticPermissions(mode))
+	f, err := renameio.NewPendingFile(path, renameio.WithTempDir(filepath.Dir(path)),
+		renameio.WithStaticPermissions(mode))
 	if err != nil {
 		return fmt.Errorf("write %s: %w", path, err)
 	}
@@ -70,7 +71,8 @@ func (h *Host) MakeDir(path string, mode fs.FileMode) error {
 // MakeConfiguredDir creates a directory that the node's file names, and gives it to PostgreSQL's account. It may use
 // root's rights, so the path must not depend on a parameter or on a file of that account.
 func (h *Host) MakeConfiguredDir(path string, mode fs.FileMode) error {
-	return h.MakeDirWith(func(create func() error) error { return h.Account.WithCreateRights(path, create) }, path, mode)
+	return h.MakeDirWith(func(create func() error) error { return h.Account.WithCreateRights(path, create) }, path,
+		mode)
 }
 
 // MakeDirWith is MakeDir with the rights under which the function by runs its argument.

@@ -29,6 +29,7 @@ type FlushUpdate struct {
 // flushFileSize is the fixed size of the file in bytes. It is one disk sector, so a write in place is never torn.
 const flushFileSize = 512
 
+// FlushFilePath returns the path of flushed.json.
 func (s *StateStore) FlushFilePath() string { return filepath.Join(s.host.RunDir, "flushed.json") }
 
 // applyFlushUpdate sets l.Flushed to the newest record. A missing or unreadable file leaves it unchanged.

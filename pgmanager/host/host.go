@@ -66,7 +66,8 @@ func AccountFor(name, dataDir string) (a account.Account, err error) {
 		return a, errors.New("run PostgreSQL as root: it refuses; name an ordinary one in postgresql.user")
 	}
 	if me := os.Geteuid(); me != 0 && a.UID != uint32(me) {
-		return a, fmt.Errorf("run PostgreSQL as %s: we are uid %d; start matriarch as root or as %s", a.Name, me, a.Name)
+		return a, fmt.Errorf("run PostgreSQL as %s: we are uid %d; start matriarch as root or as %s", a.Name, me,
+			a.Name)
 	}
 	return a, nil
 }

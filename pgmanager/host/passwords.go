@@ -51,7 +51,8 @@ func (s *Sessions) WritePassFile(up Upstream, role string) (env []string, done f
 		return nil, func() {}, nil
 	}
 	text := pgconf.PassfileLine(s.Host.ReplicationUser, s.Passwords().Replication) +
-		pgconf.PassfileLine(s.Host.Superuser, s.Passwords().Superuser) + pgconf.PassfileLine(pgconf.ManagerRole, s.Passwords().Superuser)
+		pgconf.PassfileLine(s.Host.Superuser, s.Passwords().Superuser) + pgconf.PassfileLine(pgconf.ManagerRole,
+		s.Passwords().Superuser)
 	path, done, err := s.Host.WriteSecretFile(text)
 	return []string{"PGPASSFILE=" + path}, done, err
 }
@@ -83,7 +84,8 @@ func deriveVerifier(password string, salt []byte, iterations int) (string, error
 	}
 	stored := sha256.Sum256(mac(salted, "Client Key"))
 	b64 := base64.StdEncoding.EncodeToString
-	return fmt.Sprintf("SCRAM-SHA-256$%d:%s$%s:%s", iterations, b64(salt), b64(stored[:]), b64(mac(salted, "Server Key"))), nil
+	return fmt.Sprintf("SCRAM-SHA-256$%d:%s$%s:%s", iterations, b64(salt), b64(stored[:]),
+		b64(mac(salted, "Server Key"))), nil
 }
 
 func mac(key []byte, text string) []byte {

@@ -78,7 +78,8 @@ const noProcess = 1 << 22
 // the PID is replaced, because PostgreSQL needs the rest to find shared memory that is still in use.
 func (pm *Postmaster) ReleaseStaleLocks() error {
 	socket := filepath.Join(pm.host.SocketDir, fmt.Sprintf(".s.PGSQL.%d.lock", pm.host.Port))
-	return errors.Join(pm.releaseStaleLock(pm.host.DataPath("postmaster.pid"), pm.host.DataDir), pm.releaseStaleLock(socket, ""))
+	return errors.Join(pm.releaseStaleLock(pm.host.DataPath("postmaster.pid"), pm.host.DataDir),
+		pm.releaseStaleLock(socket, ""))
 }
 
 // releaseStaleLock releases one lock file. If dataDir is empty, the file names the data directory of its holder.
@@ -127,8 +128,8 @@ func (pm *Postmaster) EndReceiver(ctx context.Context) error {
 // EndSenders terminates all walsenders without using SQL. A fast shutdown would wait for them.
 func (pm *Postmaster) EndSenders(ctx context.Context) error { return pm.endChildren(ctx, "walsender") }
 
-// endChildren terminates the postmaster's children of one kind until a scan finds none. It repeats the signal: after the first one,
-// a walsender with a full socket waits to send its error message.
+// endChildren terminates the postmaster's children of one kind until none is left. It repeats the signal, because after
+// the first one a walsender with a full socket waits to send its error message.
 func (pm *Postmaster) endChildren(ctx context.Context, kind string) error {
 	tick := time.NewTicker(endPoll)
 	defer tick.Stop()

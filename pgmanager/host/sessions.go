@@ -63,10 +63,11 @@ func (s *Sessions) ConnectWith(ctx context.Context, edit func(*pgx.ConnConfig)) 
 	if !errors.Is(err, fs.ErrNotExist) && !errors.Is(err, fs.ErrPermission) && !errors.Is(err, syscall.ECONNREFUSED) {
 		return c, err
 	}
-	c, second := s.ConnectToWith(ctx, Upstream{Host: s.Host.Address, Port: s.Host.Port, Security: pgconf.Both}, func(cfg *pgx.ConnConfig) {
-		cfg.Host = s.Host.loopbackAddress() // The certificate is still checked against the node's address.
-		edit(cfg)
-	})
+	c, second := s.ConnectToWith(ctx, Upstream{Host: s.Host.Address, Port: s.Host.Port, Security: pgconf.Both},
+		func(cfg *pgx.ConnConfig) {
+			cfg.Host = s.Host.loopbackAddress() // The certificate is still checked against the node's address.
+			edit(cfg)
+		})
 	if second != nil {
 		return nil, err
 	}
@@ -270,7 +271,8 @@ func (s *Sessions) borrowMonitoring(ctx context.Context) (*pgx.Conn, func(error)
 
 // giveBack keeps a session as the spare if it is idle and still has its privileges. Otherwise it closes the session.
 func (s *Sessions) giveBack(idle spareSession, err error) {
-	if s.IsUsualLogin(idle.Conn) && !idle.Conn.IsClosed() && idle.Conn.PgConn().TxStatus() == 'I' && pgsql.State(err) != noPrivilege {
+	if s.IsUsualLogin(idle.Conn) && !idle.Conn.IsClosed() && idle.Conn.PgConn().TxStatus() == 'I' &&
+		pgsql.State(err) != noPrivilege {
 		select {
 		case s.spare <- idle:
 			return

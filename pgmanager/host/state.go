@@ -143,7 +143,8 @@ func (s *StateStore) readText() ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	if was := s.cachedInfo; was != nil && os.SameFile(st, was) && st.ModTime().Equal(was.ModTime()) && st.Size() == was.Size() {
+	if was := s.cachedInfo; was != nil && os.SameFile(st, was) && st.ModTime().Equal(was.ModTime()) &&
+		st.Size() == was.Size() {
 		return s.cachedText, nil
 	}
 	b, err := ReadRunFile(s.Path())

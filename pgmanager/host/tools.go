@@ -29,6 +29,7 @@ type Tools struct {
 // Path returns the full path of one program.
 func (t Tools) Path(name string) string { return filepath.Join(t.Dir, name) }
 
+// RequiredPrograms lists the programs that a directory must have to be usable.
 var RequiredPrograms = []string{"postgres", "initdb", "pg_basebackup", "pg_rewind", "pg_controldata"}
 
 var searchPatterns = []string{"/usr/lib/postgresql/*/bin", "/usr/pgsql-*/bin"}
@@ -143,7 +144,8 @@ func inspectTools(as account.Account, dir string) (Tools, error) {
 		return Tools{}, err
 	}
 	if !v.Supported() {
-		return Tools{}, fmt.Errorf("%w: %s holds version %s; %d to %d work", ErrNoPostgres, dir, v, pgconf.OldestMajor, pgconf.NewestMajor)
+		return Tools{}, fmt.Errorf("%w: %s holds version %s; %d to %d work", ErrNoPostgres, dir, v, pgconf.OldestMajor,
+			pgconf.NewestMajor)
 	}
 	return Tools{Dir: dir, Version: v}, nil
 }

@@ -166,6 +166,7 @@ type FakeNode struct {
 	Base string
 }
 
+// NewFakeNode creates the directories of a FakeNode.
 func NewFakeNode(t *testing.T) *FakeNode {
 	base := t.TempDir()
 	h := &FakeNode{T: t, Base: base, Instance: pgmanager.Assemble(&host.Host{
@@ -187,8 +188,10 @@ func NewFakeNode(t *testing.T) *FakeNode {
 	return h
 }
 
+// Path returns the path of a file below the node's base directory.
 func (h *FakeNode) Path(name string) string { return filepath.Join(h.Base, name) }
 
+// Must fails the test if err is not nil.
 func (h *FakeNode) Must(err error) {
 	h.T.Helper()
 	if err != nil {
@@ -214,6 +217,7 @@ func (h *FakeNode) Read(path ...string) string {
 	return string(b)
 }
 
+// SkipUnlessRoot skips a test that needs root.
 func SkipUnlessRoot(t *testing.T) {
 	t.Helper()
 	if os.Geteuid() != 0 {

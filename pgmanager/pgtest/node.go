@@ -27,7 +27,7 @@ import (
 	"matriarch/pgmanager/settings"
 )
 
-// Node is one real PostgreSQL under test.
+// Node is one real PostgreSQL server under test. Its methods fail the test on an error.
 type Node struct {
 	*pgmanager.Instance
 	T   *testing.T
@@ -38,15 +38,16 @@ type Node struct {
 
 var nodeCount atomic.Int32
 
-// Everyone admits the whole loopback network as members: a client's source address is 127.0.0.1 whatever it connects to.
+// Everyone admits the whole loopback network as members, because every client's source address is 127.0.0.1.
 var Everyone = []string{"127.0.0.0/8"}
 
+// Epoch returns the n-th epoch of the first incarnation.
 func Epoch(n uint64) fsm.Epoch { return fsm.Epoch{Inc: 1, N: n} }
 
 // Parallel has the tests that wait for others already.
 var Parallel sync.Map
 
-// NewNode lays out a node without data. Tests without PostgreSQL on the machine are skipped.
+// NewNode returns a node without data. It skips the test if PostgreSQL is not installed.
 func NewNode(t *testing.T, edit ...func(*host.Config)) *Node {
 	t.Helper()
 	if testing.Short() {
@@ -100,15 +101,17 @@ func OpenDir(t *testing.T) string {
 	return dir
 }
 
-// Timeout is the limit for what takes a second or two on an idle machine.
+// Timeout limits a step that takes a second or two on an idle machine.
 const Timeout = 2 * time.Minute
 
+// Ctx returns a context that ends after Timeout.
 func (n *Node) Ctx() context.Context {
 	ctx, cancel := context.WithTimeout(n.T.Context(), Timeout)
 	n.T.Cleanup(cancel)
 	return ctx
 }
 
+// Must fails the test if err is not nil.
 func (n *Node) Must(err error) {
 	n.T.Helper()
 	if err != nil {
@@ -123,7 +126,7 @@ func (n *Node) Start() {
 	n.Answer()
 }
 
-// Launch runs the postmaster as the sentinel would.
+// Launch starts the postmaster as the sentinel would, without waiting.
 func (n *Node) Launch() {
 	n.T.Helper()
 	s, err := n.Starter.Prepare(n.Ctx())
@@ -200,6 +203,7 @@ func standingIn(dir string) (pids []int) {
 	return pids
 }
 
+// Eventually observes the server until ok accepts an observation, and returns that observation.
 func (n *Node) Eventually(what string, ok func(pgmanager.Observation) bool) pgmanager.Observation {
 	n.T.Helper()
 	deadline := time.Now().Add(Timeout)
@@ -216,7 +220,7 @@ func (n *Node) Eventually(what string, ok func(pgmanager.Observation) bool) pgma
 	}
 }
 
-// Answer looks until the server answers: one look may take too long.
+// Answer waits until the server answers. A single observation may time out.
 func (n *Node) Answer() pgmanager.Observation {
 	n.T.Helper()
 	return n.Eventually("answers", func(o pgmanager.Observation) bool { return o.Reachable })
@@ -280,6 +284,7 @@ func (n *Node) KeepsOut(s *Node) {
 
 func Tail(s string, n int) string { return s[max(0, len(s)-n):] }
 
+// Apply applies a configuration and reloads it.
 func (n *Node) Apply(c settings.Desired) {
 	n.T.Helper()
 	_, err := n.Applier.Apply(c)
@@ -287,13 +292,14 @@ func (n *Node) Apply(c settings.Desired) {
 	n.Must(n.Applier.Reload(n.Ctx()))
 }
 
-// Promote does what the sentinel does, and waits for the end of it.
+// Promote promotes the server as the sentinel would, and waits for the end of the promotion.
 func (n *Node) Promote() {
 	n.T.Helper()
 	n.SQL("SELECT pg_promote(true, 30)")
 	n.Eventually("became primary", func(o pgmanager.Observation) bool { return o.Reachable && !o.InRecovery })
 }
 
+// SQL runs a statement in a new session.
 func (n *Node) SQL(q string, args ...any) {
 	n.T.Helper()
 	c, err := n.Sessions.Connect(n.Ctx())
@@ -424,6 +430,7 @@ func (n *Node) Login(user, password, db string) string {
 	return err.Error()
 }
 
+// Contains fails the test unless the message of err contains all words.
 func Contains(t *testing.T, err error, words ...string) {
 	t.Helper()
 	if err == nil {
@@ -436,6 +443,7 @@ func Contains(t *testing.T, err error, words ...string) {
 	}
 }
 
+// Exists reports whether a file exists.
 func Exists(path string) bool {
 	_, err := os.Stat(path)
 	return err == nil

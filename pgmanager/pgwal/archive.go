@@ -40,7 +40,8 @@ func (d *Dir) Unarchived() (u Unarchived, err error) {
 			continue
 		}
 		u.Names = append(u.Names, name)
-		if st, err := d.host.Account.Stat(filepath.Join(dir, e.Name())); err == nil && (u.Oldest.IsZero() || st.ModTime().Before(u.Oldest)) {
+		if st, err := d.host.Account.Stat(filepath.Join(dir, e.Name())); err == nil &&
+			(u.Oldest.IsZero() || st.ModTime().Before(u.Oldest)) {
 			u.Oldest = st.ModTime()
 		}
 	}

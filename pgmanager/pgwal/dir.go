@@ -89,7 +89,8 @@ func (d *Dir) ListFrom(ctx context.Context, from fsm.LSN) (names []string, size 
 	for _, e := range entries {
 		_, history := pgconf.ParseHistoryName(e.Name())
 		_, start, segment := pgconf.ParseSegmentName(e.Name(), c.SegmentSize)
-		if !history && (!segment || uint64(start)+c.SegmentSize <= uint64(from) || !d.IsSegmentUsed(filepath.Join(wal, e.Name()), start)) {
+		if !history && (!segment || uint64(start)+c.SegmentSize <= uint64(from) ||
+			!d.IsSegmentUsed(filepath.Join(wal, e.Name()), start)) {
 			continue
 		}
 		info, err := d.host.Account.Stat(filepath.Join(wal, e.Name()))

@@ -79,7 +79,9 @@ func (d *Dir) FindExtent(p Progress, end fsm.LSN) (fsm.WALExtent, error) {
 // PostgreSQL syncs a segment before it writes the next, so a record in a later segment always proves damage. Within
 // one segment a power cut can leave the same pattern in WAL that was never flushed or confirmed. So can pg_rewind,
 // which copies segments while the source writes them.
-func (f *timelineReader) findRecordsAfterGap(scanner pgconf.WALScanner, intact fsm.LSN, record host.FlushRecord) fsm.LSN {
+func (f *timelineReader) findRecordsAfterGap(
+	scanner pgconf.WALScanner, intact fsm.LSN, record host.FlushRecord,
+) fsm.LSN {
 	const searchLimit = 16 << 20 // bytes of each segment
 	if record.Boot == "" {
 		return 0

@@ -53,7 +53,7 @@ type CloneMethod struct {
 // prefix means that all WAL of the old directory came from the present primary. Only such directories are ever deleted,
 // oldest first, when more than Config.SetAsideLimit are kept. The errors ErrAsideFull, ErrNoRoom and ErrMountPoint of
 // package datadir are returned before anything is changed.
-func (c *Cloner) Clone(ctx context.Context, up Source, prefix bool, progress func(done, total int64)) error {
+func (c *Cloner) Clone(ctx context.Context, up Source, prefix bool, progress ProgressFunc) error {
 	c.staging.mu.Lock() // A restore in progress ends soon, because no server runs here.
 	defer c.staging.mu.Unlock()
 	err := c.clone(ctx, up, prefix, progress)
@@ -69,7 +69,7 @@ func (c *Cloner) Clone(ctx context.Context, up Source, prefix bool, progress fun
 	return fmt.Errorf("clone from %s: %w", up.Address(), err)
 }
 
-func (c *Cloner) clone(ctx context.Context, up Source, prefix bool, progress func(done, total int64)) error {
+func (c *Cloner) clone(ctx context.Context, up Source, prefix bool, progress ProgressFunc) error {
 	if err := c.host.Postmaster.RequireStopped(); err != nil {
 		return err
 	}
@@ -122,7 +122,9 @@ func (c *Cloner) clone(ctx context.Context, up Source, prefix bool, progress fun
 }
 
 // fillClone writes the new data directory and returns its timeline.
-func (c *Cloner) fillClone(ctx context.Context, up Source, src SourceInfo, l datadir.Layout, progress func(done, total int64)) (fsm.Timeline, error) {
+func (c *Cloner) fillClone(
+	ctx context.Context, up Source, src SourceInfo, l datadir.Layout, progress ProgressFunc,
+) (fsm.Timeline, error) {
 	if b := up.Method.Backup; b != nil {
 		if err := c.fromBackup(ctx, up.primary(), *b, l, progress); err != nil {
 			return 0, fmt.Errorf("%w: %w", ErrFromBackup, err)
@@ -138,26 +140,32 @@ func (c *Cloner) fillClone(ctx context.Context, up Source, src SourceInfo, l dat
 	return c.backupTimeline(l.Dir)
 }
 
-func (c *Cloner) baseBackup(ctx context.Context, up Source, useSlot bool, l datadir.Layout, progress func(done, total int64)) error {
-	pass, done, err := c.sessions.WritePassFile(up.Upstream, c.host.ReplicationUser)
+func (c *Cloner) baseBackup(
+	ctx context.Context, up Source, useSlot bool, l datadir.Layout, progress ProgressFunc,
+) error {
+	cmd, done, err := c.baseBackupCommand(up, append(l.BaseBackupArgs(), "-D", l.Dir, "-X", "stream", "-P")...)
 	if err != nil {
 		return err
 	}
 	defer done()
-	args := append([]string{
-		"-D", l.Dir, "-X", "stream", "-c", "fast", "-w", "-P",
-		"-h", up.Host, "-p", strconv.Itoa(up.Port), "-U", c.host.ReplicationUser,
-	}, l.BaseBackupArgs()...)
+	if useSlot {
+		cmd.Args = append(cmd.Args, "-S", up.Slot)
+	}
+	cmd.OnLine = progressLines(progress)
+	_, err = c.host.Run(ctx, cmd)
+	return err
+}
+
+// baseBackupCommand returns a run of pg_basebackup against the source. done removes its password file. A cancelled run
+// is killed at once, because an election may be waiting for its end.
+func (c *Cloner) baseBackupCommand(up Source, args ...string) (cmd host.Command, done func(), err error) {
+	pass, done, err := c.sessions.WritePassFile(up.Upstream, c.host.ReplicationUser)
+	args = append(args, "-c", "fast", "-w", "-h", up.Host, "-p", strconv.Itoa(up.Port), "-U", c.host.ReplicationUser)
 	if rate := up.Method.MaxRate; rate > 0 {
 		args = append(args, fmt.Sprintf("--max-rate=%dk", rate>>10))
 	}
-	if useSlot {
-		args = append(args, "-S", up.Slot)
-	}
 	env := append(linkEnv(c.host.Config, up.Upstream, c.host.TLSFilePaths().Replication), pass...)
-	// An election may be waiting.
-	_, err = c.host.Run(ctx, host.Command{Name: "pg_basebackup", Args: args, Env: env, OnLine: progressLines(progress), CancelSignal: syscall.SIGKILL})
-	return err
+	return host.Command{Name: "pg_basebackup", Args: args, Env: env, CancelSignal: syscall.SIGKILL}, done, err
 }
 
 // backupTimeline reads from backup_label which timeline a base backup starts on.
@@ -241,7 +249,8 @@ func (c *Cloner) fetchWALFile(ctx context.Context, conn *pgx.Conn, name, to stri
 	defer c.host.Account.Do(func() error { return os.Remove(part) }) //nolint:errcheck // it has its name by now
 	for at := int64(0); ; at += fetchChunkSize {
 		var b []byte
-		if err := conn.QueryRow(ctx, "SELECT pg_read_binary_file('pg_wal/' || $1, $2, $3)", name, at, fetchChunkSize).Scan(&b); err != nil {
+		if err := conn.QueryRow(ctx, "SELECT pg_read_binary_file('pg_wal/' || $1, $2, $3)", name, at,
+			fetchChunkSize).Scan(&b); err != nil {
 			return err
 		}
 		err := c.host.Account.Do(func() error { return writeAt(part, at, b) })

@@ -33,7 +33,9 @@ type CloneBackup struct {
 
 // fromBackup fills l from a backup, and replays the archive up to a checkpoint that the primary writes now. The copy
 // then has every commit that this node has ever confirmed, and no WAL that is missing from the archive.
-func (c *Cloner) fromBackup(ctx context.Context, primary host.Upstream, b CloneBackup, l datadir.Layout, progress func(done, total int64)) error {
+func (c *Cloner) fromBackup(
+	ctx context.Context, primary host.Upstream, b CloneBackup, l datadir.Layout, progress ProgressFunc,
+) error {
 	var watching sync.WaitGroup
 	defer watching.Wait()
 	ctx, cancel := context.WithCancelCause(ctx)
@@ -66,7 +68,9 @@ func (c *Cloner) fromBackup(ctx context.Context, primary host.Upstream, b CloneB
 }
 
 // writeRestorePoint has the primary write a checkpoint and then the restore point of p, and switch to a new segment.
-func (c *Cloner) writeRestorePoint(ctx context.Context, primary host.Upstream, p RestoreSpec) (checkpoint, end fsm.LSN, err error) {
+func (c *Cloner) writeRestorePoint(
+	ctx context.Context, primary host.Upstream, p RestoreSpec,
+) (checkpoint, end fsm.LSN, err error) {
 	conn, err := c.sessions.ConnectTo(ctx, primary)
 	if err != nil {
 		return 0, 0, err
@@ -107,7 +111,8 @@ func (c *Cloner) replayClone(ctx context.Context, u *unpackedBackup, p RestoreSp
 		return err
 	}
 	if control.State != "shut down in recovery" || control.Timeline != p.Timeline || control.Checkpoint < checkpoint {
-		return fmt.Errorf("the copy is %s at %s on timeline %d, and has to reach %s on timeline %d", control.State, control.Checkpoint, control.Timeline, checkpoint, p.Timeline)
+		return fmt.Errorf("the copy is %s at %s on timeline %d, and has to reach %s on timeline %d", control.State,
+			control.Checkpoint, control.Timeline, checkpoint, p.Timeline)
 	}
 	return errors.Join(undo(), c.host.Account.Do(func() error { return durable.SyncDir(dir) }))
 }
@@ -142,7 +147,9 @@ func (c *Cloner) copyConfiguration(ctx context.Context, from host.Upstream, dir 
 
 // watchBackup reports the progress of a clone from a backup, and returns an error if it stalls. It also advances this
 // node's slot, so that archived WAL does not fill the primary's disk.
-func (c *Cloner) watchBackup(ctx context.Context, primary host.Upstream, b CloneBackup, u *unpackedBackup, progress func(done, total int64)) error {
+func (c *Cloner) watchBackup(
+	ctx context.Context, primary host.Upstream, b CloneBackup, u *unpackedBackup, progress ProgressFunc,
+) error {
 	var bytes, segments int64
 	var slot fsm.LSN
 	for moved := time.Now(); time.Since(moved) < b.StallTimeout; {

@@ -45,7 +45,8 @@ func (r *Rewinder) holdWAL(ctx context.Context, fork fsm.LSN) (held heldWAL, err
 	for _, e := range slices.Backward(entries) {
 		path := filepath.Join(wal, e.Name())
 		_, start, segment := pgconf.ParseSegmentName(e.Name(), c.SegmentSize)
-		if !segment || uint64(start)+c.SegmentSize > uint64(fork) || !r.wal.IsSegmentUsed(path, start) || len(held) == maxHeldSegments {
+		if !segment || uint64(start)+c.SegmentSize > uint64(fork) || !r.wal.IsSegmentUsed(path, start) ||
+			len(held) == maxHeldSegments {
 			continue
 		}
 		f, err := r.host.Account.Open(path)

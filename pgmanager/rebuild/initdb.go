@@ -78,7 +78,8 @@ func (i *Initializer) checkExisting() (id string, done bool, err error) {
 	}
 	id, err = i.host.ReadSystemID()
 	if err != nil || id != l.SystemID || l.Unfinished != nil {
-		return "", false, fmt.Errorf("initialise %s: %w: adopt it, choose another data_dir, or move it away", i.host.DataDir, host.ErrForeignCluster)
+		return "", false, fmt.Errorf("initialise %s: %w: adopt it, choose another data_dir, or move it away",
+			i.host.DataDir, host.ErrForeignCluster)
 	}
 	return id, true, nil
 }
@@ -137,7 +138,9 @@ func (i *Initializer) CreateCluster(ctx context.Context, dir string) error {
 
 // CreateScratchCluster creates a temporary cluster beside the data directory, and returns its path and its control
 // file.
-func (i *Initializer) CreateScratchCluster(ctx context.Context) (dir string, control []byte, remove func() error, err error) {
+func (i *Initializer) CreateScratchCluster(
+	ctx context.Context,
+) (dir string, control []byte, remove func() error, err error) {
 	p, err := i.data.Locate()
 	if err != nil {
 		return "", nil, nil, err

@@ -4,9 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"strconv"
 	"strings"
-	"syscall"
 	"time"
 
 	"matriarch/internal/pgsql"
@@ -21,7 +19,8 @@ const secondCopyWait = time.Minute
 // awaitSecondCopy waits until another standby has the primary's present WAL, or until none is connected. This node may
 // be the only one that has confirmed a commit.
 func (c *Cloner) awaitSecondCopy(ctx context.Context, primary host.Upstream) error {
-	ctx, cancel := context.WithTimeoutCause(ctx, secondCopyWait, errors.New("all of them lag behind: try again when one has caught up"))
+	ctx, cancel := context.WithTimeoutCause(ctx, secondCopyWait,
+		errors.New("all of them lag behind: try again when one has caught up"))
 	defer cancel()
 	conn, err := c.sessions.ConnectTo(ctx, primary)
 	if err != nil {
@@ -61,28 +60,20 @@ func (c *Cloner) deleteOld(ctx context.Context, primary host.Upstream, l datadir
 // checkSourceReadable takes a base backup of the source and discards it. It fails where a clone would fail: on a page
 // with a wrong checksum, or on a file that the source cannot read.
 func (c *Cloner) checkSourceReadable(ctx context.Context, up Source, src SourceInfo) error {
-	pass, done, err := c.sessions.WritePassFile(up.Upstream, c.host.ReplicationUser)
+	// With -X none, the source would wait until its WAL is archived, possibly forever.
+	cmd, done, err := c.baseBackupCommand(up, "-X", "fetch", "--no-manifest")
 	if err != nil {
 		return err
 	}
 	defer done()
-	args := []string{ // With -X none, the source would wait until its WAL is archived, possibly for ever.
-		"-X", "fetch", "-c", "fast", "-w", "--no-manifest",
-		"-h", up.Host, "-p", strconv.Itoa(up.Port), "-U", c.host.ReplicationUser,
-	}
-	if rate := up.Method.MaxRate; rate > 0 {
-		args = append(args, fmt.Sprintf("--max-rate=%dk", rate>>10))
-	}
-	env := append(linkEnv(c.host.Config, up.Upstream, c.host.TLSFilePaths().Replication), pass...)
 	var output checkOutput
 	switch {
 	case c.host.Tools.Version.Major() >= 15:
-		args = append(args, "--target=blackhole")
-		check := host.Command{Name: "pg_basebackup", Args: args, Env: env, CancelSignal: syscall.SIGKILL, OnLine: output.addLine}
-		_, err = c.host.Run(ctx, check)
+		cmd.Args, cmd.OnLine = append(cmd.Args, "--target=blackhole"), output.addLine
+		_, err = c.host.Run(ctx, cmd)
 	case len(src.Tablespaces) == 0:
 		script := []string{"/bin/sh", "-c", `exec pg_basebackup -Ft -D - "$@" >/dev/null`, "sh"}
-		if _, err = c.host.RunProgram(ctx, append(script, args...), env, output.addLine); err != nil {
+		if _, err = c.host.RunProgram(ctx, append(script, cmd.Args...), cmd.Env, output.addLine); err != nil {
 			err = fmt.Errorf("pg_basebackup: %w: %s", err, output.last)
 		}
 	default: // PostgreSQL 14 cannot send several tablespaces to standard output.

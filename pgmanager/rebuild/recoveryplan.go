@@ -66,7 +66,9 @@ func (e *WALEndsEarlyError) Error() string {
 
 // planRecovery reads the WAL from the start of the unpacked backup to the target. It returns a *WALEndsEarlyError if
 // the WAL ends too early.
-func (u *unpackedBackup) planRecovery(ctx context.Context, p RestoreSpec, source walSource) (plan recoveryPlan, err error) {
+func (u *unpackedBackup) planRecovery(
+	ctx context.Context, p RestoreSpec, source walSource,
+) (plan recoveryPlan, err error) {
 	u.scanning.Store(true)
 	defer u.scanning.Store(false)
 	s, dir := u.staging, u.layout.Dir
@@ -191,7 +193,8 @@ func (s *Staging) findResourceManagerLibraries(dir string) []string {
 	const setting, longestLibrary = "shared_preload_libraries", 1 << 30
 	names, libDir := s.files.ReadNextStartValues()[setting], s.host.Tools.LibraryDir()
 	for _, name := range []string{"postgresql.conf", host.AutoConfName} {
-		file, _ := s.host.Account.ReadFile(filepath.Join(dir, name), host.MaxConfSize) // A backup need not have these files.
+		// A backup need not have these files.
+		file, _ := s.host.Account.ReadFile(filepath.Join(dir, name), host.MaxConfSize)
 		for _, line := range pgconf.ParseFile(file) {
 			if line.Name == setting {
 				names += "," + line.Value

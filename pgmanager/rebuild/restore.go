@@ -234,7 +234,8 @@ func (r *Restorer) inspectCopy(ctx context.Context) (dir string, now pgconf.Cont
 	if now, err = r.host.ControlDataOf(ctx, dir); err != nil {
 		return dir, now, fork, err
 	}
-	file, err := r.host.Account.ReadFile(filepath.Join(dir, host.WALDirName, pgconf.HistoryName(now.Timeline)), host.MaxSmallFileSize)
+	file, err := r.host.Account.ReadFile(filepath.Join(dir, host.WALDirName, pgconf.HistoryName(now.Timeline)),
+		host.MaxSmallFileSize)
 	if err != nil {
 		return dir, now, fork, err
 	}
@@ -329,7 +330,8 @@ func (r *Restorer) dropCopy() error {
 // copyPort names the socket of a restored copy, which listens on no network address.
 const copyPort = 1
 
-// visitDatabases opens every database of the running restored copy that allows connections, and calls f there unless f is nil.
+// visitDatabases opens every database of the running restored copy that allows connections, and calls f there unless f
+// is nil.
 func (r *Restorer) visitDatabases(ctx context.Context, f func(context.Context, *pgx.Conn) error) error {
 	if f == nil {
 		f = func(context.Context, *pgx.Conn) error { return nil }
@@ -350,10 +352,11 @@ func (r *Restorer) visitDatabases(ctx context.Context, f func(context.Context, *
 }
 
 func (r *Restorer) inCopy(ctx context.Context, database string, f func(context.Context, *pgx.Conn) error) error {
-	c, err := r.sessions.ConnectToWith(ctx, host.Upstream{Host: r.host.SocketDir, Port: copyPort}, func(cfg *pgx.ConnConfig) {
-		cfg.Database, cfg.ConnectTimeout = database, 0
-		cfg.RuntimeParams["session_replication_role"] = "replica" // triggers of extensions need their libraries
-	})
+	c, err := r.sessions.ConnectToWith(ctx, host.Upstream{Host: r.host.SocketDir, Port: copyPort},
+		func(cfg *pgx.ConnConfig) {
+			cfg.Database, cfg.ConnectTimeout = database, 0
+			cfg.RuntimeParams["session_replication_role"] = "replica" // triggers of extensions need their libraries
+		})
 	if err != nil {
 		return err
 	}

@@ -37,7 +37,8 @@ type Rewinder struct {
 
 // NewRewinder returns the Rewinder of a server. A server must have only one.
 func NewRewinder(
-	h *host.Host, state *host.StateStore, sessions *host.Sessions, wal *pgwal.Dir, data *datadir.Dir, applier *settings.Applier,
+	h *host.Host, state *host.StateStore, sessions *host.Sessions, wal *pgwal.Dir, data *datadir.Dir,
+	applier *settings.Applier,
 ) *Rewinder {
 	return &Rewinder{host: h, state: state, sessions: sessions, wal: wal, data: data, applier: applier}
 }
@@ -50,7 +51,9 @@ func NewRewinder(
 // missing here. So catchUp must start the server as a standby of up, and return once it answers. catchUp may be nil if
 // up accepts no writes. After a failure the data directory stays marked as unfinished, and must be cloned. progress may
 // be nil, and counts bytes.
-func (r *Rewinder) Rewind(ctx context.Context, up host.Upstream, from fsm.LSN, catchUp func(context.Context) error, progress func(done, total int64)) error {
+func (r *Rewinder) Rewind(
+	ctx context.Context, up host.Upstream, from fsm.LSN, catchUp func(context.Context) error, progress ProgressFunc,
+) error {
 	err := r.rewind(ctx, up, from, catchUp, progress)
 	if err == nil {
 		return nil
@@ -64,7 +67,9 @@ func (r *Rewinder) Rewind(ctx context.Context, up host.Upstream, from fsm.LSN, c
 	}))
 }
 
-func (r *Rewinder) rewind(ctx context.Context, up host.Upstream, from fsm.LSN, catchUp func(context.Context) error, progress func(done, total int64)) error {
+func (r *Rewinder) rewind(
+	ctx context.Context, up host.Upstream, from fsm.LSN, catchUp func(context.Context) error, progress ProgressFunc,
+) error {
 	if err := r.host.CheckDataDir(); err != nil {
 		return err
 	}
@@ -76,7 +81,8 @@ func (r *Rewinder) rewind(ctx context.Context, up host.Upstream, from fsm.LSN, c
 		return err
 	}
 	if l.IsBroken() {
-		return fmt.Errorf("%w (%s since %s): clone instead", host.ErrUnfinished, l.Unfinished.Kind, l.Unfinished.Since.Format(time.RFC3339))
+		return fmt.Errorf("%w (%s since %s): clone instead", host.ErrUnfinished, l.Unfinished.Kind,
+			l.Unfinished.Since.Format(time.RFC3339))
 	}
 	src, err := InspectSource(ctx, r.sessions, up)
 	if err != nil {
@@ -117,7 +123,9 @@ func (r *Rewinder) rewind(ctx context.Context, up host.Upstream, from fsm.LSN, c
 	return nil
 }
 
-func (r *Rewinder) pgRewind(ctx context.Context, up host.Upstream, src SourceInfo, fork fsm.LSN, progress func(done, total int64)) error {
+func (r *Rewinder) pgRewind(
+	ctx context.Context, up host.Upstream, src SourceInfo, fork fsm.LSN, progress ProgressFunc,
+) error {
 	held, err := r.holdWAL(ctx, fork)
 	if err != nil {
 		return err
@@ -179,7 +187,8 @@ func (r *Rewinder) recoverSingleUser(ctx context.Context) error {
 		return fmt.Errorf("recover before the rewind: %w", err)
 	}
 	args := append([]string{"--single", "-D", r.host.DataDir}, r.host.ConfigFileArgs()...)
-	args = append(args, "-c", "archive_mode=off", "-c", "synchronous_standby_names=", "-c", "wal_keep_size=2147483647", "-c", "max_slot_wal_keep_size=-1", "template1")
+	args = append(args, "-c", "archive_mode=off", "-c", "synchronous_standby_names=", "-c", "wal_keep_size=2147483647",
+		"-c", "max_slot_wal_keep_size=-1", "template1")
 	if _, err := r.host.Run(ctx, host.Command{Name: "postgres", Args: args}); err != nil {
 		return fmt.Errorf("recover before the rewind: %w", err)
 	}
@@ -215,7 +224,9 @@ func (r *Rewinder) setWALAside(ctx context.Context, from fsm.LSN) error {
 	}
 	if err := r.copyWAL(ctx, names, dir); err != nil {
 		// A partial copy is useless, and the WAL is still in place.
-		return errors.Join(fmt.Errorf("set the WAL aside: %w", err), account.Own(func() error { return os.RemoveAll(dir) }))
+		return errors.Join(fmt.Errorf("set the WAL aside: %w", err), account.Own(func() error {
+			return os.RemoveAll(dir)
+		}))
 	}
 	r.host.Log.Info("WAL set aside before the rewind", "path", dir, "from", from)
 	return account.Own(func() error { return errors.Join(durable.SyncDir(dir), durable.SyncDir(base)) })

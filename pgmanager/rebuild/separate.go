@@ -51,7 +51,8 @@ func (r *Restorer) InstallSeparateCopy(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		sql += fmt.Sprintf("UPDATE pg_authid SET rolpassword = %s WHERE rolname = %s;\n", pgconf.QuoteLiteral(v), pgconf.QuoteLiteral(role))
+		sql += fmt.Sprintf("UPDATE pg_authid SET rolpassword = %s WHERE rolname = %s;\n", pgconf.QuoteLiteral(v),
+			pgconf.QuoteLiteral(role))
 	}
 	if err = r.host.RemoveFile(filepath.Join(dir, "standby.signal")); err == nil {
 		err = r.runSingleInCopy(ctx, dir, sql)
@@ -81,7 +82,8 @@ func (r *Restorer) runSingleInCopy(ctx context.Context, dir, sql string) error {
 		return err
 	}
 	values := r.staging.dataSettings(dir, control, len(r.host.ReadOrigins(dir)))
-	if _, err := settings.RunSingleUserWith(ctx, r.host, dir, os.DevNull, host.MaintenanceDB, sql, host.SettingArgs(values)...); err != nil {
+	if _, err := settings.RunSingleUserWith(ctx, r.host, dir, os.DevNull, host.MaintenanceDB, sql,
+		host.SettingArgs(values)...); err != nil {
 		return err
 	}
 	path := filepath.Join(dir, "postgresql.conf")

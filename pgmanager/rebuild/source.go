@@ -62,7 +62,8 @@ func InspectSource(ctx context.Context, s *host.Sessions, up host.Upstream) (Sou
 		return info, fmt.Errorf("ask the source: %w", err)
 	}
 	if want := cmp.Or(up.SystemID, s.Host.SystemID); want != "" && want != info.systemID {
-		return info, fmt.Errorf("%w: %s there, %s expected here; check the address", ErrOtherSystem, info.systemID, want)
+		return info, fmt.Errorf("%w: %s there, %s expected here; check the address", ErrOtherSystem, info.systemID,
+			want)
 	}
 	if info.Tablespaces, err = queryTablespaces(ctx, c); err != nil {
 		return info, fmt.Errorf("ask the source for its tablespaces: %w", err)
@@ -115,8 +116,11 @@ func linkEnv(c host.Config, up host.Upstream, as pgconf.KeyPair) []string {
 	return env
 }
 
+// ProgressFunc is called with the bytes that a clone or rewind has copied, and with their expected total.
+type ProgressFunc func(done, total int64)
+
 // progressLines returns a function that passes the numbers in a program's progress lines to progress, which may be nil.
-func progressLines(progress func(done, total int64)) func(string) {
+func progressLines(progress ProgressFunc) func(string) {
 	return func(line string) {
 		if d, t, ok := ParseProgress(line); ok && progress != nil {
 			progress(d, t)

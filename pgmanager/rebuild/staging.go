@@ -65,7 +65,8 @@ func (s *Staging) SegmentSize(ctx context.Context) (uint64, error) {
 	return c.SegmentSize, err
 }
 
-// CloneReplays reports whether a clone from a backup is replaying archived WAL. There may be no data directory meanwhile.
+// CloneReplays reports whether a clone from a backup is replaying archived WAL. There may be no data directory
+// meanwhile.
 func (s *Staging) CloneReplays() bool {
 	u := s.replaying.Load()
 	return u != nil && strings.HasSuffix(u.layout.Dir, datadir.CloneSuffix)
@@ -124,7 +125,8 @@ func (u *unpackedBackup) unpack(ctx context.Context, p RestoreSpec) error {
 	}
 	for oid, dir := range u.tablespaceDirs {
 		if !s.data.AnyPartIn(parts, dir) {
-			return fmt.Errorf("the backup tool has not linked pg_tblspc/%s to %s: fix how it restores tablespaces", oid, dir)
+			return fmt.Errorf("the backup tool has not linked pg_tblspc/%s to %s: fix how it restores tablespaces", oid,
+				dir)
 		}
 	}
 	c, err := s.host.ControlDataOf(ctx, l.Dir)
@@ -139,7 +141,8 @@ func (u *unpackedBackup) unpack(ctx context.Context, p RestoreSpec) error {
 // makeTablespaceDir creates the directory for a tablespace that the group has, or had, at location.
 func (u *unpackedBackup) makeTablespaceDir(oid, location string) error {
 	s, dir := u.staging, u.layout.TablespaceDir(oid, location)
-	if place := datadir.ConfiguredLocation(location); u.separate && u.layout.TablespaceMap[place] == "" && u.isLocationUsed(place) {
+	if place := datadir.ConfiguredLocation(location); u.separate && u.layout.TablespaceMap[place] == "" &&
+		u.isLocationUsed(place) {
 		return fmt.Errorf("place tablespace %s: %s has the files of another server: name a directory for the copy with --tablespace-map %[2]s=DIRECTORY", oid, place)
 	}
 	err := s.state.Update(func(rec *host.LocalState) error {
@@ -162,7 +165,8 @@ func (u *unpackedBackup) makeTablespaceDir(oid, location string) error {
 func (u *unpackedBackup) isLocationUsed(location string) bool {
 	entries, _ := u.staging.host.Account.ReadDir(location) // A missing directory is unused.
 	return slices.ContainsFunc(entries, func(e fs.DirEntry) bool {
-		return strings.HasPrefix(e.Name(), "PG_") || datadir.IsManagedDir(e.Name()) && !strings.HasSuffix(e.Name(), u.layout.Stamp)
+		return strings.HasPrefix(e.Name(), "PG_") || datadir.IsManagedDir(e.Name()) &&
+			!strings.HasSuffix(e.Name(), u.layout.Stamp)
 	})
 }
 
@@ -242,7 +246,8 @@ func (u *unpackedBackup) createTablespace(t pgconf.NewTablespace) error {
 	if err != nil || len(control) < catalogVersionAt+4 {
 		return errors.Join(errors.New("read the catalog version in pg_control"), err)
 	}
-	version := fmt.Sprintf("PG_%d_%d", s.host.MajorOf(u.layout.Dir), binary.NativeEndian.Uint32(control[catalogVersionAt:]))
+	version := fmt.Sprintf("PG_%d_%d", s.host.MajorOf(u.layout.Dir),
+		binary.NativeEndian.Uint32(control[catalogVersionAt:]))
 	if oid := filepath.Base(link); t.Location != "" {
 		if err := u.makeTablespaceDir(oid, t.Location); err != nil {
 			return err
@@ -252,7 +257,8 @@ func (u *unpackedBackup) createTablespace(t pgconf.NewTablespace) error {
 		}
 	}
 	return s.host.Account.Do(func() error {
-		return errors.Join(os.MkdirAll(filepath.Join(link, version), 0o700), durable.SyncDir(link+"/"), durable.SyncDir(link+"/.."), durable.SyncDir(filepath.Dir(link)))
+		return errors.Join(os.MkdirAll(filepath.Join(link, version), 0o700), durable.SyncDir(link+"/"),
+			durable.SyncDir(link+"/.."), durable.SyncDir(filepath.Dir(link)))
 	})
 }
 
@@ -277,7 +283,8 @@ func (u *unpackedBackup) eachSegment(f func(start fsm.LSN, path string) error) e
 	}
 	for _, e := range entries {
 		path := filepath.Join(dir, e.Name())
-		if _, start, ok := pgconf.ParseSegmentName(strings.TrimSuffix(e.Name(), ".partial"), u.size); ok && u.staging.wal.IsSegmentUsed(path, start) {
+		if _, start, ok := pgconf.ParseSegmentName(strings.TrimSuffix(e.Name(), ".partial"), u.size); ok &&
+			u.staging.wal.IsSegmentUsed(path, start) {
 			if err := f(start, path); err != nil {
 				return err
 			}

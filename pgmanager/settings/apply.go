@@ -46,7 +46,8 @@ func (a *Applier) Apply(w Desired) (changed bool, err error) {
 	if err != nil {
 		return false, fmt.Errorf("apply settings: %w", err)
 	}
-	if err := errors.Join(a.host.MakeRunDirs(), WriteMainConf(a.host), a.files.storeClusterParameters(w.Cluster)); err != nil {
+	if err := errors.Join(a.host.MakeRunDirs(), WriteMainConf(a.host),
+		a.files.storeClusterParameters(w.Cluster)); err != nil {
 		return false, fmt.Errorf("apply settings: %w", err)
 	}
 	s := a.files.Effective(w)

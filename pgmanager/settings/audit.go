@@ -143,7 +143,8 @@ func (a *Auditor) refresh(ctx context.Context, conn *pgx.Conn, standby bool) err
 // those that only a restart changes.
 func (a *Auditor) filterPending(ctx context.Context, c *pgx.Conn, pending []string) ([]string, error) {
 	safe, _ := pgconf.Overridden(a.host.Tools.Version.Major())
-	pending = slices.DeleteFunc(pending, func(name string) bool { _, never := safe[name]; return never || name == identSetting })
+	pending = slices.DeleteFunc(pending,
+		func(name string) bool { _, never := safe[name]; return never || name == identSetting })
 	if !a.files.usesManagedIdent() {
 		pending = append(pending, identSetting)
 	}

@@ -54,8 +54,10 @@ type Desired struct {
 // FromConfig returns the settings of the managed file for a node's configuration and a desired state.
 func FromConfig(c host.Config, w Desired) pgconf.Settings {
 	s := pgconf.Settings{
-		Name: c.Name, Host: c.Address, Port: c.Port, ListenAddresses: c.ListenAddresses, SocketDir: c.SocketDir, DataDir: c.DataDir, LogBase: filepath.Dir(c.ServerLogFile),
-		HBAFile: c.HBAFile(), IdentFile: c.IdentFile(), SyncNames: w.SyncNames, Citus: c.Citus, Databases: w.Databases, Links: w.Links,
+		Name: c.Name, Host: c.Address, Port: c.Port, ListenAddresses: c.ListenAddresses, SocketDir: c.SocketDir,
+		DataDir: c.DataDir, LogBase: filepath.Dir(c.ServerLogFile),
+		HBAFile: c.HBAFile(), IdentFile: c.IdentFile(), SyncNames: w.SyncNames, Citus: c.Citus, Databases: w.Databases,
+		Links:  w.Links,
 		Secure: w.Security, ReadOnly: w.Phase < pgconf.Open, Parameters: map[string]string{},
 	}
 	if c.TLS {
@@ -160,7 +162,8 @@ func (f *Files) ReadNextStartValues() map[string]string {
 // memberRules returns the access rules without the user's lines.
 func (f *Files) memberRules(w Desired) pgconf.HBA {
 	h := pgconf.HBA{
-		Phase: w.Phase, Superuser: f.host.Superuser, ReplicationUser: f.host.ReplicationUser, Mapped: f.usesManagedIdent(), Nodes: w.Nodes, Standbys: w.Standbys, Links: f.host.Citus,
+		Phase: w.Phase, Superuser: f.host.Superuser, ReplicationUser: f.host.ReplicationUser,
+		Mapped: f.usesManagedIdent(), Nodes: w.Nodes, Standbys: w.Standbys, Links: f.host.Citus,
 		ClosedByDefault: f.ClusterParameters().ClosedByDefault, NoTLS: f.host.LacksTLS(),
 	}
 	if w.Standbys == nil {
@@ -179,7 +182,8 @@ func (f *Files) usesManagedIdent() bool {
 		return true
 	}
 	b, err := f.host.Account.ReadFile(f.host.DataPath("postmaster.opts"), host.MaxSmallFileSize)
-	return err == nil && bytes.Contains(b, []byte(identSetting+"="+f.host.IdentFile())) || f.LastApplied()[identSetting] == f.host.IdentFile()
+	return err == nil && bytes.Contains(b, []byte(identSetting+"="+f.host.IdentFile())) ||
+		f.LastApplied()[identSetting] == f.host.IdentFile()
 }
 
 // ConfiguredRules returns the user's lines of pg_hba.conf: those of the node's file, or else the cluster's.
@@ -249,8 +253,9 @@ func ensureInclude(h *host.Host, dir string) error {
 	return err
 }
 
-// RestoreInclude makes the include of the managed file the last line of postgresql.conf again. A server that was adopted
-// or started by hand reads the managed settings only through that line. Before an adoption the file is left alone.
+// RestoreInclude makes the include of the managed file the last line of postgresql.conf again. A server that was
+// adopted or started by hand reads the managed settings only through that line. Before an adoption the file is left
+// alone.
 func RestoreInclude(h *host.Host) error {
 	if !h.Exists(h.ManagedFile()) {
 		return nil
@@ -273,6 +278,7 @@ func stripAutoConf(h *host.Host, dir string) (removed []string, err error) {
 	if len(removed) == 0 {
 		return nil, nil
 	}
-	h.Log.Warn("settings in postgresql.auto.conf removed, they would override the managed ones", "path", path, "settings", removed)
+	h.Log.Warn("settings in postgresql.auto.conf removed, they would override the managed ones", "path", path,
+		"settings", removed)
 	return removed, h.ReplaceFile(path, text, 0o600)
 }

@@ -86,7 +86,9 @@ func (f *Files) LimitsTooLow(ctx context.Context) (low bool, err error) {
 
 // dropUnchangedLimits removes from pending the limits that a restart would not change: a standby needs those of its
 // primary, and some have a minimum. lowers reports that a restart would lower limits of this primary and raise none.
-func (f *Files) dropUnchangedLimits(ctx context.Context, c *pgx.Conn, standby bool, pending []string) (names []string, lowers bool, err error) {
+func (f *Files) dropUnchangedLimits(
+	ctx context.Context, c *pgx.Conn, standby bool, pending []string,
+) (names []string, lowers bool, err error) {
 	if !slices.ContainsFunc(Limits, func(l Limit) bool { return slices.Contains(pending, l.Name) }) {
 		return pending, false, nil
 	}

@@ -58,7 +58,8 @@ func (g ClusterParameters) olderThan(o ClusterParameters) bool {
 }
 
 func (g ClusterParameters) equal(o ClusterParameters) bool {
-	return maps.Equal(g.Parameters, o.Parameters) && maps.Equal(g.Tried, o.Tried) && slices.Equal(g.HBA, o.HBA) && slices.Equal(g.Ident, o.Ident) &&
+	return maps.Equal(g.Parameters, o.Parameters) && maps.Equal(g.Tried, o.Tried) && slices.Equal(g.HBA, o.HBA) &&
+		slices.Equal(g.Ident, o.Ident) &&
 		g.ClosedByDefault == o.ClosedByDefault
 }
 

@@ -83,7 +83,8 @@ func (f *Files) commentOutLines(found []refusedConfLine) (done bool) {
 			changed, err = f.host.EditFile(file, out)
 		}
 		if err != nil {
-			f.host.Log.Error("lines that PostgreSQL refuses cannot be commented out: correct them", "file", file, "lines", lines[file], "error", err)
+			f.host.Log.Error("lines that PostgreSQL refuses cannot be commented out: correct them", "file", file,
+				"lines", lines[file], "error", err)
 		}
 		done = done || changed
 	}

@@ -43,7 +43,8 @@ func (l *LogCollector) prepareStart() []string {
 	}
 	dir := s["log_directory"]
 	// Root creates only the default directory, because a parameter chooses any other.
-	if err := l.host.MakeConfiguredDir(pgconf.DefaultLogDirectory(filepath.Dir(l.host.ServerLogFile)), 0o750); err != nil {
+	if err := l.host.MakeConfiguredDir(pgconf.DefaultLogDirectory(filepath.Dir(l.host.ServerLogFile)),
+		0o750); err != nil {
 		l.host.Log.Warn("could not create the default directory of the logging collector", "error", err)
 	}
 	err := l.host.MakeDir(dir, 0o750)
@@ -95,7 +96,8 @@ func (l *LogCollector) checkDisk() fsm.Condition {
 // collector, and before it starts, the server writes to logFile. PostgreSQL's account chooses the path, so the file
 // must be opened with the rights of that account.
 func FindServerLog(as account.Account, dataDir, logFile string) (path, format string) {
-	b, err := as.ReadFile(filepath.Join(dataDir, "current_logfiles"), host.MaxSmallFileSize) // PostgreSQL removes it at a start without a collector
+	// PostgreSQL removes it at a start without a collector
+	b, err := as.ReadFile(filepath.Join(dataDir, "current_logfiles"), host.MaxSmallFileSize)
 	if err != nil {
 		return logFile, "stderr"
 	}

@@ -49,20 +49,26 @@ func RunSingleUserIn(ctx context.Context, h *host.Host, dir, configFile, databas
 	if err != nil {
 		return "", err
 	}
-	return RunSingleUserWith(ctx, h, dir, configFile, database, sql, "-c", "max_prepared_transactions="+strconv.Itoa(control.MaxPreparedXacts))
+	return RunSingleUserWith(ctx, h, dir, configFile, database, sql, "-c",
+		"max_prepared_transactions="+strconv.Itoa(control.MaxPreparedXacts))
 }
 
 // RunSingleUserWith runs SQL in single-user mode in the data directory dir, with more options, and returns the output.
-func RunSingleUserWith(ctx context.Context, h *host.Host, dir, configFile, database, sql string, more ...string) (string, error) {
+func RunSingleUserWith(
+	ctx context.Context, h *host.Host, dir, configFile, database, sql string, more ...string,
+) (string, error) {
 	if err := h.Postmaster.ReleaseStaleLocks(); err != nil {
 		return "", err
 	}
 	args := slices.Concat([]string{"--single", "-D", dir}, host.ConfigArgs(dir, configFile), more)
 	settings := pgconf.Session(h.Tools.Version.Major(), map[string]string{
-		"exit_on_error": "on", "wal_level": "logical", "wal_log_hints": "on", "shared_preload_libraries": "", "synchronous_standby_names": "",
-		"log_destination": "stderr", "log_min_messages": "warning", "log_error_verbosity": "terse", "log_min_error_statement": "panic",
-		"log_statement": "none", "log_min_duration_statement": "-1", "log_min_duration_sample": "-1", "log_transaction_sample_rate": "0",
-		"debug_print_parse": "off", "debug_print_rewritten": "off", "debug_print_plan": "off",
+		"exit_on_error": "on", "wal_level": "logical", "wal_log_hints": "on", "shared_preload_libraries": "",
+		"synchronous_standby_names": "",
+		"log_destination":           "stderr", "log_min_messages": "warning", "log_error_verbosity": "terse",
+		"log_min_error_statement": "panic",
+		"log_statement":           "none", "log_min_duration_statement": "-1", "log_min_duration_sample": "-1",
+		"log_transaction_sample_rate": "0",
+		"debug_print_parse":           "off", "debug_print_rewritten": "off", "debug_print_plan": "off",
 	})
 	args = append(args, host.SettingArgs(settings)...)
 	out, err := h.Run(ctx, host.Command{Name: "postgres", Stdin: sql, Args: append(args, "--", database)})

@@ -129,11 +129,13 @@ func (s *Startup) recordGoodStart(ctx context.Context, c *pgx.Conn, standby bool
 		}
 		maps.DeleteFunc(later, func(name, _ string) bool { return !slices.Contains(names, name) })
 		b.Rejected, b.Error = later, r.message
-		if g := s.files.cluster.Load(); g != nil && slices.ContainsFunc(names, func(name string) bool { _, ok := g.Parameters[name]; return ok }) {
+		if g := s.files.cluster.Load(); g != nil &&
+			slices.ContainsFunc(names, func(name string) bool { _, ok := g.Parameters[name]; return ok }) {
 			b.Revision = g.Revision
 		}
 		if len(later) > 0 {
-			s.host.Log.Error("new settings kept PostgreSQL from starting, it runs with the former values", "settings", names, "error", r.message)
+			s.host.Log.Error("new settings kept PostgreSQL from starting, it runs with the former values", "settings",
+				names, "error", r.message)
 		}
 	}
 	return s.saveGoodStart(b)

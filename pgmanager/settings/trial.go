@@ -16,8 +16,6 @@ import (
 	"matriarch/pgmanager/pgconf"
 )
 
-// A reload takes some settings with which no start succeeds: the running server goes on with its former TLS, and says so in its log only.
-
 // reloadable matches the settings that a reload accepts although a start fails with them. For instance, a running
 // server keeps its previous TLS settings and only logs the error.
 const reloadable = `^(ssl.*|m(ax|in)_wal_size|wal_consistency_checking)$`
@@ -70,13 +68,17 @@ var fatalMessage = regexp.MustCompile(`FATAL: +([^;]+)`)
 
 // runTrialServer starts PostgreSQL with its own configuration in a temporary data directory that has no data. The start
 // always ends with an error.
-func runTrialServer(ctx context.Context, h *host.Host, settings map[string]string, hba []string, onLine func(string)) (err error) {
-	all := map[string]string{"ssl_cert_file": "server.crt", "ssl_key_file": "server.key"} // PostgreSQL's defaults, in the data directory
+func runTrialServer(
+	ctx context.Context, h *host.Host, settings map[string]string, hba []string, onLine func(string),
+) (err error) {
+	// PostgreSQL's defaults, in the data directory
+	all := map[string]string{"ssl_cert_file": "server.crt", "ssl_key_file": "server.key"}
 	maps.Copy(all, settings)
 	var conf strings.Builder
 	for _, name := range slices.Sorted(maps.Keys(all)) {
 		value := all[name]
-		if strings.HasPrefix(name, "ssl_") && (strings.HasSuffix(name, "_file") || strings.HasSuffix(name, "_dir")) && value != "" && !filepath.IsAbs(value) {
+		if strings.HasPrefix(name, "ssl_") && (strings.HasSuffix(name, "_file") || strings.HasSuffix(name, "_dir")) &&
+			value != "" && !filepath.IsAbs(value) {
 			value = h.DataPath(value)
 		}
 		fmt.Fprintf(&conf, "%s = %s\n", name, pgconf.QuoteSetting(value))
@@ -125,7 +127,8 @@ func runTrialServer(ctx context.Context, h *host.Host, settings map[string]strin
 // tryParameter has PostgreSQL parse a file with one setting, and returns the reason if PostgreSQL refuses it.
 func tryParameter(ctx context.Context, h *host.Host, name, value string) (refused string, err error) {
 	file := filepath.Join(h.RunDir, "trial.conf")
-	if err := h.WriteRunFile(file, fmt.Appendf(nil, "%s = %s\n", name, pgconf.QuoteSetting(value)), host.PostgresReadable); err != nil {
+	if err := h.WriteRunFile(file, fmt.Appendf(nil, "%s = %s\n", name, pgconf.QuoteSetting(value)),
+		host.PostgresReadable); err != nil {
 		return "", err
 	}
 	defer func() { _ = host.RemoveRunFile(file) }()

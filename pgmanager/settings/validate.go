@@ -102,7 +102,9 @@ func (v *Validator) ValidateParameters(ctx context.Context, next ClusterParamete
 	return slices.Concat(out, rules, mappings), err
 }
 
-func (v *Validator) validateParameter(ctx context.Context, c *pgx.Conn, name string, next ClusterParameters) (Change, error) {
+func (v *Validator) validateParameter(
+	ctx context.Context, c *pgx.Conn, name string, next ClusterParameters,
+) (Change, error) {
 	value, set := next.Parameters[name]
 	ch := Change{Name: name, Then: value, Default: !set}
 	_, tried := next.Tried[name]
@@ -137,7 +139,8 @@ func (v *Validator) validateParameter(ctx context.Context, c *pgx.Conn, name str
 	if !set {
 		return ch, nil
 	}
-	if ch.Refused = cmp.Or(v.whyForbidden(name, next.Parameters), checkInputFile(v.host, name, value)); ch.Refused != "" {
+	if ch.Refused = cmp.Or(v.whyForbidden(name, next.Parameters),
+		checkInputFile(v.host, name, value)); ch.Refused != "" {
 		return ch, nil
 	}
 	if name == "shared_buffers" {
@@ -152,7 +155,8 @@ func (v *Validator) validateParameter(ctx context.Context, c *pgx.Conn, name str
 		ch.Refused = fmt.Sprintf("PostgreSQL %d has no such parameter", v.host.Tools.Version.Major())
 		return ch, nil
 	}
-	if missing := v.host.Tools.MissingLibraries(value); strings.HasSuffix(name, "_preload_libraries") && len(missing) > 0 {
+	if missing := v.host.Tools.MissingLibraries(value); strings.HasSuffix(name, "_preload_libraries") &&
+		len(missing) > 0 {
 		ch.Refused = fmt.Sprintf("%s is not installed on this host", strings.Join(missing, ", "))
 		return ch, nil
 	}
@@ -218,7 +222,8 @@ func (v *Validator) reservedConnections(next map[string]string) (kept, most int)
 		}
 		return std
 	}
-	return number("superuser_reserved_connections", 3) + number("reserved_connections", 0), number("max_connections", 100)
+	return number("superuser_reserved_connections", 3) + number("reserved_connections", 0), number("max_connections",
+		100)
 }
 
 // validateInSession has the running server check a parameter of a loaded library, and returns its message or "".
@@ -260,7 +265,8 @@ func (v *Validator) validateStart(ctx context.Context, c *pgx.Conn, changes []Ch
 		return err
 	}
 	var name, value string
-	if _, err := pgx.ForEachRow(rows, []any{&name, &value}, func() error { conf[name] = value; return nil }); err != nil {
+	if _, err := pgx.ForEachRow(rows, []any{&name, &value},
+		func() error { conf[name] = value; return nil }); err != nil {
 		return err
 	}
 	why, err := trialStart(ctx, v.host, conf)

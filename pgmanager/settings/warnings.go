@@ -102,7 +102,8 @@ func (a *Auditor) checkSessionLibraries(ctx context.Context, c *pgx.Conn) (out f
 	return out, err
 }
 
-// checkReadOnly finds where default_transaction_read_only is on. Clients that look for a writable server then find none.
+// checkReadOnly finds where default_transaction_read_only is on. Clients that look for a writable server then find
+// none.
 func (a *Auditor) checkReadOnly(ctx context.Context, c *pgx.Conn) (out fsm.Conditions, err error) {
 	rows, _ := c.Query(ctx, `SELECT coalesce(datname::text, ''), '', 0
 			FROM pg_db_role_setting s LEFT JOIN pg_database d ON d.oid = s.setdatabase
@@ -170,7 +171,8 @@ func (a *Auditor) checkNextStart(ctx context.Context, c *pgx.Conn) fsm.Condition
 	if len(missing) == 0 {
 		return fsm.Condition{}
 	}
-	return fsm.PreloadLibraryMissing.With(a.host.ReportableValue("shared_preload_libraries", strings.Join(missing, ", ")))
+	return fsm.PreloadLibraryMissing.With(a.host.ReportableValue("shared_preload_libraries",
+		strings.Join(missing, ", ")))
 }
 
 // hostMemory returns the memory of this host in bytes, including swap space.

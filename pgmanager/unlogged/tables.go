@@ -85,13 +85,14 @@ func (r *Relations) listTables(ctx context.Context) ([]Table, error) {
 	}
 	var tables []Table
 	for _, database := range databases {
-		err := r.sessions.InDatabase(ctx, "list the unlogged tables of database "+database, database, func(c *pgx.Conn) error {
-			names, err := queryTables(ctx, c)
-			for _, name := range names {
-				tables = append(tables, Table{Database: database, Name: name})
-			}
-			return err
-		})
+		err := r.sessions.InDatabase(ctx, "list the unlogged tables of database "+database, database,
+			func(c *pgx.Conn) error {
+				names, err := queryTables(ctx, c)
+				for _, name := range names {
+					tables = append(tables, Table{Database: database, Name: name})
+				}
+				return err
+			})
 		if err != nil {
 			return nil, err
 		}
