@@ -33,7 +33,9 @@ type Config struct {
 	Replayer     Replayer
 	Promoter     Promoter
 	Slots        SlotManager
-	Shutdown     ShutdownAssistant
+	Shutdown     ShutdownReader
+	// EndSenders terminates every walsender, because a fast shutdown waits for them.
+	EndSenders func(context.Context) error
 	// RepairRoles lets Matriarch's superusers log in to the stopped server again. No other server has the WAL that
 	// the repair writes.
 	RepairRoles func(context.Context) error
@@ -105,7 +107,7 @@ func New(cfg Config) *Agent {
 		store:    localStore{cfg.Observer, cfg.Recorder},
 		pledge:   newPledgeGuard(),
 	}
-	stop := &stopper{env: e, pg: cfg.Shutdown, repair: cfg.RepairRoles, hooks: cfg.Hooks}
+	stop := &stopper{env: e, pg: cfg.Shutdown, endSenders: cfg.EndSenders, repair: cfg.RepairRoles, hooks: cfg.Hooks}
 	health := &healthChecker{env: e, tryServer: cfg.Probe, checkDisks: cfg.CheckDisks, stopper: stop}
 	renewer := &leaseRenewer{env: e, health: health, stateChanged: newSignal(), opened: newSignal()}
 	overrides := &syncOverrideTracker{env: e, pg: cfg.Configurator}

@@ -95,7 +95,7 @@ func withAgent(t *testing.T, self fsm.NodeID, prepare func(*fixture), body func(
 		pg := fakePostgres{b}
 		b.agent = New(Config{
 			Observer: pg, Recorder: pg, Configurator: pg, Rebuilder: pg, Replayer: pg, Promoter: pg, Slots: pg,
-			Shutdown: pg, RepairRoles: pg.RepairRoles, Probe: pg.Try, CheckDisks: pg.Disks,
+			Shutdown: pg, EndSenders: pg.EndSenders, RepairRoles: pg.RepairRoles, Probe: pg.Probe, CheckDisks: pg.Disks,
 			Self: self, Control: fakeControl{b}, Peers: fakePeers{b}, Sentinel: &fakeSentinel{b, make(chan struct{})},
 			Clock: func() lease.Stamp { return lease.Stamp{Raw: time.Since(b.began), Boot: time.Since(b.began)} }, Log: slog.New(slog.DiscardHandler),
 		})
@@ -328,7 +328,7 @@ func (p fakePostgres) InstallRestoredCopy(context.Context, string) error {
 	return p.call(context.Background(), "put-restored")
 }
 
-func (p fakePostgres) SetFree(maintenance uint64) error {
+func (p fakePostgres) SetMaintenanceIndex(maintenance uint64) error {
 	p.mu.Lock()
 	p.local.Free = maintenance
 	p.mu.Unlock()
@@ -349,7 +349,7 @@ func (p fakePostgres) AppliedConf() decide.Conf {
 	return p.obs.Conf
 }
 
-func (p fakePostgres) Ended(ctx context.Context) (fsm.Timeline, fsm.LSN, bool, error) {
+func (p fakePostgres) ReadShutdownState(ctx context.Context) (fsm.Timeline, fsm.LSN, bool, error) {
 	err := p.call(ctx, "ended")
 	return 2, 99, p.stoppedCleanly, err
 }
@@ -368,7 +368,7 @@ func (p fakePostgres) MakeFirstCommit(ctx context.Context, e fsm.Epoch) error {
 	return p.call(ctx, "commit %s", e)
 }
 
-func (p fakePostgres) Try(ctx context.Context, primary bool, connected func()) fsm.Trial {
+func (p fakePostgres) Probe(ctx context.Context, primary bool, connected func()) fsm.Trial {
 	p.mu.Lock()
 	try := p.probe
 	p.probes++

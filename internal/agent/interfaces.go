@@ -51,8 +51,8 @@ type Recorder interface {
 	SetLineage(epochs map[fsm.Timeline]fsm.Epoch) error
 	// SetPledge records for how long the node has pledged not to become primary. 0 clears the pledge.
 	SetPledge(length time.Duration) error
-	// SetFree records the number of the maintenance during which the server is not managed. 0 clears the number.
-	SetFree(maintenance uint64) error
+	// SetMaintenanceIndex records the number of the maintenance during which the server is not managed. 0 clears the number.
+	SetMaintenanceIndex(maintenance uint64) error
 }
 
 // Configurator changes PostgreSQL's configuration.
@@ -128,13 +128,11 @@ type SlotManager interface {
 	ReconcileSlots(ctx context.Context, t Topology, primary fsm.Node) ([]fsm.Command, error)
 }
 
-// ShutdownAssistant works on a server that is stopping or has stopped.
-type ShutdownAssistant interface {
-	// Ended returns the timeline and the position of a primary's shutdown checkpoint. ok is false unless the primary
-	// has shut down cleanly. A primary that only waits for standbys to confirm that record counts as shut down.
-	Ended(ctx context.Context) (tl fsm.Timeline, last fsm.LSN, ok bool, err error)
-	// EndSenders terminates every walsender, because a fast shutdown waits for them.
-	EndSenders(ctx context.Context) error
+// ShutdownReader reports how far a server's shutdown has come.
+type ShutdownReader interface {
+	// ReadShutdownState returns the timeline and the position of a primary's shutdown checkpoint. ok is false unless
+	// the shutdown was clean. A primary that only waits for standbys to confirm that record counts as shut down.
+	ReadShutdownState(ctx context.Context) (tl fsm.Timeline, last fsm.LSN, ok bool, err error)
 	// WritesShutdownCheckpoint reports whether a stopping primary has ended all sessions and is writing dirty pages.
 	WritesShutdownCheckpoint(ctx context.Context) bool
 }

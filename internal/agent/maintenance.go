@@ -34,7 +34,7 @@ func (m *maintenanceSwitch) begin(ctx context.Context, t Topology, number uint64
 	if status := m.sentinel.status(); status.Primary && (g.Lease.Holder != m.self || g.Lease.Epoch != status.Epoch) {
 		return errRetry
 	}
-	if err := m.store.SetFree(number); err != nil {
+	if err := m.store.SetMaintenanceIndex(number); err != nil {
 		return fmt.Errorf("record the maintenance: %w", err)
 	}
 	local, err := m.store.Local()
@@ -71,7 +71,7 @@ func (m *maintenanceSwitch) endAsHolder(ctx context.Context, t Topology, number 
 		return err
 	}
 	_ = m.sentinel.refresh(ctx) // If this ping fails, the monitor catches up.
-	return m.store.SetFree(0)
+	return m.store.SetMaintenanceIndex(0)
 }
 
 // endAsStandby ends the maintenance on a node without the lease.
@@ -80,7 +80,7 @@ func (m *maintenanceSwitch) endAsStandby(ctx context.Context) error {
 	if err := m.sentinel.finishCommand(ctx, "manage PostgreSQL again", err); err != nil {
 		return err
 	}
-	return m.store.SetFree(0)
+	return m.store.SetMaintenanceIndex(0)
 }
 
 // watchUnmanaged lets the sentinel report on a server that the operator has started. The server is not fenced.

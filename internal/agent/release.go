@@ -18,7 +18,7 @@ const ineligibleFor = 30 * time.Second
 // releaser releases the lease, and remembers why a promotion was refused.
 type releaser struct {
 	*env
-	pg          ShutdownAssistant
+	pg          ShutdownReader
 	replayer    Replayer
 	overrides   *syncOverrideTracker
 	lastRefusal atomic.Pointer[refusedPromotion]
@@ -60,7 +60,7 @@ func (r *releaser) findCleanShutdown(ctx context.Context, e fsm.Epoch) (fsm.Time
 	if err != nil || !local.HasData || local.Unfinished != "" || local.Unmanaged {
 		return 0, 0, false, err
 	}
-	tl, last, ok, err := r.pg.Ended(ctx)
+	tl, last, ok, err := r.pg.ReadShutdownState(ctx)
 	return tl, last, ok && local.LineageOf(tl) == e, err
 }
 

@@ -24,7 +24,7 @@ const (
 type starter struct {
 	*env
 	pg       Configurator
-	shutdown ShutdownAssistant
+	shutdown ShutdownReader
 
 	// Only the loop uses these two fields.
 	lastAttempt time.Time
@@ -78,7 +78,7 @@ func (s *starter) start(ctx context.Context, t Topology) error {
 		return fmt.Errorf("prepare the start: %w", err)
 	}
 	s.cleanStart.Store(nil)
-	tl, last, wasClean, readErr := s.shutdown.Ended(ctx)
+	tl, last, wasClean, readErr := s.shutdown.ReadShutdownState(ctx)
 	if err := s.sentinel.Start(ctx); err != nil {
 		return fmt.Errorf("start PostgreSQL: %w", err)
 	}

@@ -28,7 +28,8 @@ const lateFenceTimeout = 100 * time.Millisecond
 // stopper stops PostgreSQL.
 type stopper struct {
 	*env
-	pg              ShutdownAssistant
+	pg              ShutdownReader
+	endSenders      func(context.Context) error // see Config.EndSenders
 	repair          func(context.Context) error // see Config.RepairRoles
 	hooks           Hooks
 	stopsInProgress atomic.Int32
@@ -130,11 +131,11 @@ func (s *stopper) terminateSlowSenders(ctx context.Context) {
 		if isWritten {
 			continue
 		}
-		if _, _, ok, err := s.pg.Ended(ctx); err == nil && ok {
+		if _, _, ok, err := s.pg.ReadShutdownState(ctx); err == nil && ok {
 			isWritten, deadline = true, time.Now().Add(senderGrace)
 		}
 	}
-	if err := s.pg.EndSenders(ctx); err != nil && ctx.Err() == nil {
+	if err := s.endSenders(ctx); err != nil && ctx.Err() == nil {
 		s.log.Warn("walsenders delay the shutdown", "error", err)
 	}
 }

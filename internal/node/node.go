@@ -70,7 +70,7 @@ type node struct {
 	// These parts are nil on an arbiter.
 	pg           *pgmanager.Instance
 	sentinel     *postgres.Sentinel
-	postgres     *postgres.Postgres
+	postgres     postgres.Adapters
 	backups      *backupjob.Runner
 	shards       *shardguard.Guard
 	agent        *agent.Agent
@@ -178,7 +178,7 @@ func (n *node) wireServices() {
 	peer.Recruit.Handle(n.Router, n.agent.Recruit)
 	peer.WaitOpen.Handle(n.Router, rpc.NoAnswer(n.agent.WaitOpen))
 	peer.Pledge.HandleFrom(n.Router, n.answerPledge)
-	peer.SummarizeWAL.Handle(n.Router, rpc.NoRequest(n.postgres.SummarizeWAL))
+	peer.SummarizeWAL.Handle(n.Router, rpc.NoRequest(n.postgres.Observer.SummarizeWAL))
 }
 
 // wireArbiter creates the parts of a node that only votes. It has no PostgreSQL, no proxy and none of the secrets.
@@ -292,15 +292,19 @@ func (n *node) wireAgent(ctx context.Context, pgcfg host.Config) (err error) {
 	if err != nil {
 		return err
 	}
-	sources := postgres.Sources{Self: n.Self.NodeID, State: n.Consensus.State, Open: n.backups.OpenBackup}
-	n.postgres = postgres.NewPostgres(n.pg, pgcfg, n.sentinel, n.backups.Archiver, sources, n.LinkSecurity, n.Log)
-	n.shards = &shardguard.Guard{Env: n.Env, Citus: n.citus, Postgres: n.postgres}
+	n.postgres = postgres.New(postgres.Config{
+		Self: n.Self.NodeID, Instance: n.pg, Sentinel: n.sentinel, Archive: n.backups.Archiver, Log: n.Log,
+		State: n.Consensus.State, LinkSecurity: n.LinkSecurity, OpenBackup: n.backups.OpenBackup,
+	})
+	pg := n.postgres
+	n.shards = &shardguard.Guard{Env: n.Env, Citus: n.citus, Postgres: pg.Observer}
 	n.agent = agent.New(agent.Config{
 		Self: n.Self.NodeID, Control: control{n.Consensus}, Sentinel: n.sentinel, Peers: peers{n.Router}, Clock: clock,
-		Observer: n.postgres, Recorder: n.postgres, Configurator: n.postgres, Replayer: n.postgres, Slots: n.postgres,
-		Shutdown: n.postgres, RepairRoles: n.postgres.RepairRoles, Probe: n.postgres.Try, CheckDisks: n.postgres.Disks,
-		Rebuilder:    n.shards.Wrap(n.postgres),
-		Promoter:     &citusadmin.AddressInvalidator{Promoter: n.postgres, Env: n.Env, PG: n.pg},
+		Observer: pg.Observer, Configurator: pg.Configurator, Replayer: pg.Replayer, Slots: pg.Slots,
+		Recorder: n.pg.State, Shutdown: n.pg.Host, EndSenders: n.pg.Host.Postmaster.EndSenders,
+		RepairRoles: n.pg.Roles.Repair, Probe: n.pg.Monitor.Probe, CheckDisks: n.pg.Data.Disks,
+		Rebuilder:    n.shards.Wrap(pg.Rebuilder),
+		Promoter:     &citusadmin.AddressInvalidator{Promoter: pg.Promoter, Env: n.Env, PG: n.pg},
 		IsSuperseded: func() bool { return n.member.Superseded() != nil },
 		Hooks:        hooks.New(ctx, n.Config.Hooks, obs.Scope(n.Self.ClusterID), n.pg.Host, n.Log),
 		Log:          n.Log, OnDecision: n.onNodeDecision, OnRound: n.systemd.Alive, AfterReload: reloaded,
@@ -326,7 +330,7 @@ func (n *node) run(ctx context.Context) error {
 	g.Go(func() error { return n.admin.TrackProblems(ctx) })
 	g.Go(func() error { return n.disconnector.Run(ctx) })
 	g.Go(func() error { return n.admin.Citus.RebalanceAfterJoin(ctx) })
-	g.Go(func() error { return n.postgres.Tend(ctx) })
+	g.Go(func() error { return n.postgres.Access.Run(ctx) })
 	g.Go(func() error { return n.backups.Archiver.Run(ctx) })
 	g.Go(func() error { return n.backups.WatchArchive(ctx) })
 	g.Go(func() error { return n.backups.RunBackups(ctx) })

@@ -1,5 +1,6 @@
-// Package postgres binds the agent to a real server: pgmanager works on PostgreSQL, the sentinel is the parent of its process.
+// Package postgres implements the interfaces of internal/agent for a real server, with one type per interface.
+// pgmanager does the work on PostgreSQL, and the sentinel is the parent of its process.
 //
-// Called by: internal/node. It translates between the group's terms (nodes, epochs, pairs) and PostgreSQL's (addresses, application
-// names, settings), and decides nothing.
+// The package translates between the group's terms (nodes, epochs, pairs) and PostgreSQL's (addresses, application
+// names, settings). The decisions are made by fsm/decide.
 package postgres

@@ -2,11 +2,8 @@ package postgres
 
 import (
 	"context"
-	"fmt"
-	"net"
-	"slices"
-	"strconv"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"matriarch/fsm"
@@ -16,298 +13,191 @@ import (
 	"matriarch/pgmanager/pgconf"
 )
 
-// Observe implements agent.Postgres.
-func (p *Postgres) Observe(ctx context.Context, r agent.Topology) agent.Observation {
-	o := p.m.Monitor.Observe(ctx)
-	aside := p.m.Data.AsidePaths()
-	out := agent.Observation{
-		PG:   decide.Postgres{Reachable: o.Reachable, Why: o.Reason, Refuses: o.Refused, InRecovery: o.InRecovery, Timeline: o.Timeline, LSN: o.CurrentLSN},
-		Conf: p.effective(r, o), ReceiveLSN: o.ReceiveLSN, Version: int(o.Version), PendingRestart: o.PendingRestart, IsPendingStale: o.Stale,
-		LowersLimits: o.LowersLimits, SetAsideCount: len(aside), SetAsidePaths: aside, Conditions: o.Conditions,
+// Observer implements agent.Observer.
+type Observer struct {
+	server
+	sentinel *Sentinel
+	archive  Archive
+	conf     *Configurator
+	slots    *SlotManager
+	access   *AccessKeeper
+	stall    stallDetector
+	walEnd   atomic.Pointer[cachedWALEnd]
+}
+
+// Local implements agent.Observer.
+func (ob *Observer) Local() (decide.Local, error) {
+	l, err := ob.pg.State.Read()
+	if err != nil {
+		return decide.Local{}, err
 	}
-	out.Conditions.Add(p.checkLogin(o), pgconf.FindExposure(o.Rules, r.Self, r.Proxies))
-	if len(aside) > 0 && p.m.Data.AsideFull() {
+	local := decide.Local{
+		HasData: ob.pg.Host.HasData(), Promise: l.Promise, Lineage: l.Lineage, Pledge: l.Pledge, Free: l.MaintenanceIndex,
+		Older: l.IsOlderCopy, StoppedAsPrimary: ob.pg.Unlogged.StoppedAsPrimary(),
+	}
+	if l.Unfinished != nil && l.Unfinished.OldDataIntact {
+		local.Reclone = true
+	} else if l.Unfinished != nil {
+		local.Unfinished = "unfinished " + l.Unfinished.Kind
+		if l.Unfinished.Error != "" {
+			local.Unfinished += " (" + l.Unfinished.Error + ")"
+		}
+	}
+	if local.HasData {
+		if local.SystemID, err = ob.pg.Host.ReadSystemID(); err != nil {
+			return local, err
+		}
+	}
+	if pid, ok := ob.pg.Host.Postmaster.Running(); ok && pid != ob.sentinel.Status().Postmaster {
+		local.Unmanaged, local.Frozen, local.Writable = true, isFrozen(pid), !ob.pg.Host.HasStandbySignal()
+	}
+	return local, nil
+}
+
+// Observe implements agent.Observer.
+func (ob *Observer) Observe(ctx context.Context, t agent.Topology) agent.Observation {
+	o := ob.pg.Monitor.Observe(ctx)
+	setAside := ob.pg.Data.AsidePaths()
+	out := agent.Observation{
+		PG: decide.Postgres{
+			Reachable: o.Reachable, Why: o.Reason, Refuses: o.Refused, InRecovery: o.InRecovery, Timeline: o.Timeline,
+			LSN: o.CurrentLSN,
+		},
+		Conf: ob.conf.effectiveConf(t, o), ReceiveLSN: o.ReceiveLSN, Version: int(o.Version),
+		PendingRestart: o.PendingRestart, IsPendingStale: o.Stale, LowersLimits: o.LowersLimits,
+		SetAsideCount: len(setAside), SetAsidePaths: setAside, Conditions: o.Conditions,
+	}
+	out.Conditions.Add(ob.access.checkLogin(o), pgconf.FindExposure(o.Rules, t.Self, t.Proxies))
+	if len(setAside) > 0 && ob.pg.Data.AsideFull() {
 		out.Conditions.Add(fsm.AsideLimitReached.With())
 	}
 	if !o.Reachable {
 		return out
 	}
-	out.Slots, out.Flushed, out.SyncResets = seen(o.Slots), o.Flushed, o.SyncResets
+	out.Slots, out.Flushed, out.SyncResets = translateSlots(o.Slots), o.Flushed, o.SyncResets
 	if o.InRecovery {
-		out.PG.LSN = o.ReplayLSN
-		out.PG.Settled = o.Settled && o.Receiver == nil
-		out.PG.Waits, out.ApplyDelay = o.ReplayWaits, o.ReplayDelay
-		out.Replay = agent.Replay{Paused: o.ReplayPaused, At: o.Replayed}
-		out.PG.Streaming = streams(o)
-		out.PG.SlotsWrong = memberSlotsDiffer(relaySlots(r), o)
-		out.PG.Delayed = o.ReplayDelay != ""
-		out.PG.EndTimeline, out.PG.End = p.delayedEnd(r, out.Conf, o)
-		out.PG.CopySlots = p.restartForSlots(r)
-		out.Conditions.Add(p.checkSlotCopies(r, o))
-		out.PG.Starved = o.ReplayPaused && p.starved(ctx)
-		out.PG.WALRemoved, out.PG.Refusal = p.unsent(ctx, r, out.Conf, o)
-		out.PG.Archive, out.PG.Lacks = p.archive.Gives(), p.archive.Lacks(o.Position)
+		ob.addStandbyFacts(ctx, t, o, &out)
 		return out
 	}
-	archived, failing := p.archive.Report()
+	archived, failing := ob.archive.Report()
 	out.Archived = archived
-	out.PG.Senders = memberSenders(r, o)
-	out.PG.SyncOverridden = !matchesPairInForce(o.SyncNames, r.Group)
-	out.PG.SlotsWrong = memberSlotsDiffer(memberSlots(r), o)
-	out.Conditions.Add(decide.CheckPrimarySlots(p.reportedSlotView(r, o), pgconf.SlotPrefix)...)
-	out.Conditions.Add(checkSubscriptions(r, o), failing)
+	out.PG.Senders = memberSenders(t, o)
+	out.PG.SyncOverridden = !matchesPairInForce(o.SyncNames, t.Group)
+	out.PG.SlotsWrong = memberSlotsDiffer(memberSlots(t), o)
+	out.Conditions.Add(decide.CheckPrimarySlots(ob.slots.reportedView(t, o), pgconf.SlotPrefix)...)
+	out.Conditions.Add(checkSubscriptions(t, o), failing)
 	return out
 }
 
-// checkSlotCopies returns a condition if the promotion of this standby would lose permanent slots.
-func (p *Postgres) checkSlotCopies(r agent.Topology, o pgmanager.Observation) fsm.Condition {
-	if len(r.Group.Slots) == 0 {
-		return fsm.Condition{}
+func (ob *Observer) addStandbyFacts(ctx context.Context, t agent.Topology, o pgmanager.Observation, out *agent.Observation) {
+	pg := &out.PG
+	pg.LSN, pg.Settled, pg.Streaming = o.ReplayLSN, o.Settled && o.Receiver == nil, isStreaming(o)
+	pg.Waits, pg.Delayed, out.ApplyDelay = o.ReplayWaits, o.ReplayDelay != "", o.ReplayDelay
+	out.Replay = agent.Replay{Paused: o.ReplayPaused, At: o.Replayed}
+	pg.SlotsWrong = memberSlotsDiffer(relaySlots(t), o)
+	if pg.Delayed && out.Conf.Upstream == "" && o.Receiver == nil {
+		pg.EndTimeline, pg.End = ob.findDelayedWALEnd(t.Group.Epoch, o)
 	}
-	l, err := p.m.State.Read()
+	pg.CopySlots = ob.slots.needsRestart(t)
+	out.Conditions.Add(ob.slots.checkCopies(t, o))
+	if o.ReplayPaused { // PostgreSQL pauses replay by itself if a limit is lower than on the primary.
+		var err error
+		if pg.Starved, err = ob.pg.Settings.LimitsTooLow(ctx); err != nil {
+			ob.log.Warn("could not find out why replay is paused", "error", err)
+		}
+	}
+	pg.WALRemoved, pg.Refusal = ob.stall.diagnose(ctx, t, out.Conf, o)
+	pg.Archive, pg.Lacks = ob.archive.Gives(), ob.archive.Lacks(o.Position)
+}
+
+// isStreaming reports whether a standby receives WAL. If the local WAL ends in a torn record, the walreceiver reports
+// "streaming" although it receives nothing.
+func isStreaming(o pgmanager.Observation) bool {
+	return o.Receiver != nil && o.Receiver.Status == "streaming" && !o.Torn
+}
+
+// cachedWALEnd is the end of the WAL of a standby without an upstream. It is valid until a restart or another stream.
+type cachedWALEnd struct {
+	started  time.Time
+	received fsm.LSN
+	epoch    fsm.Epoch
+	timeline fsm.Timeline
+	lsn      fsm.LSN
+}
+
+// findDelayedWALEnd returns where the WAL of a delayed standby without an upstream ends, or zeros if that is unknown.
+func (ob *Observer) findDelayedWALEnd(e fsm.Epoch, o pgmanager.Observation) (fsm.Timeline, fsm.LSN) {
+	c := ob.walEnd.Load()
+	if c != nil && c.started.Equal(o.PostmasterStart) && c.received == o.ReceiveLSN && c.epoch == e {
+		return c.timeline, c.lsn
+	}
+	tl, lsn, err := ob.pg.WAL.FindEnd(o.WALProgress())
 	if err != nil {
-		return fsm.Condition{} // it is told elsewhere
+		ob.log.Warn("the end of the WAL of this delayed standby is not known", "error", err)
+		return 0, 0
 	}
-	v := p.reportedSlotView(r, o)
-	v.Ready = l.ReadySlots.NamesFor(r.Group.Epoch)
-	return decide.CheckSlotCopies(v)
+	ob.walEnd.Store(&cachedWALEnd{o.PostmasterStart, o.ReceiveLSN, e, tl, lsn})
+	return tl, lsn
 }
 
 // checkSubscriptions returns a condition if apply workers do not wait for standbys, which is PostgreSQL's default. The
 // publisher then discards rows that a failover may lose.
-func checkSubscriptions(r agent.Topology, o pgmanager.Observation) fsm.Condition {
-	if r.Group.Mode == fsm.Off || len(o.Unconfirmed) == 0 {
+func checkSubscriptions(t agent.Topology, o pgmanager.Observation) fsm.Condition {
+	if t.Group.Mode == fsm.Off || len(o.Unconfirmed) == 0 {
 		return fsm.Condition{}
 	}
 	return fsm.SubscriptionsAsync.With(strings.Join(o.Unconfirmed, ", "))
 }
 
-// starved reports whether replay stopped because a limit is lower than where the log was written. Else an operator paused it.
-func (p *Postgres) starved(ctx context.Context) bool {
-	low, err := p.m.Settings.LimitsTooLow(ctx)
-	if err != nil {
-		p.log.Warn("could not find out why replay is paused", "error", err)
-	}
-	return low
-}
-
-// memberSenders are the members that stream under their name of this epoch and through their own slot: one name, one vote.
-func memberSenders(r agent.Topology, o pgmanager.Observation) []decide.Sender {
-	var out []decide.Sender
-	for _, n := range r.Members {
-		if n.ID == r.Self {
+// memberSenders returns a row for every other member of the group.
+func memberSenders(t agent.Topology, o pgmanager.Observation) []decide.Sender {
+	var senders []decide.Sender
+	for _, n := range t.Members {
+		if n.ID == t.Self {
 			continue
 		}
 		s := decide.Sender{Node: n.ID}
-		if x, ok := senderOf(n.ID, r.Group.Epoch, o); ok {
-			s.Streaming, s.Lag = true, int64(o.CurrentLSN)-int64(x.FlushLSN)
+		if found, ok := findSender(n.ID, t.Group.Epoch, o); ok {
+			s.Streaming, s.Lag = true, int64(o.CurrentLSN)-int64(found.FlushLSN)
 		}
-		out = append(out, s)
+		senders = append(senders, s)
 	}
-	return out
+	return senders
 }
 
-func senderOf(id fsm.NodeID, e fsm.Epoch, o pgmanager.Observation) (pgmanager.Sender, bool) {
+// findSender returns the walsender that streams to a member under the member's application name for the epoch, and
+// through the member's own slot. Only one walsender can use a slot, so no member counts twice.
+func findSender(id fsm.NodeID, e fsm.Epoch, o pgmanager.Observation) (pgmanager.Sender, bool) {
 	app, slot := pgconf.AppName(id, e), pgconf.SlotName(id)
-	for _, x := range o.Senders {
-		if x.AppName == app && x.SlotName == slot && x.State == "streaming" {
-			return x, true
+	for _, s := range o.Senders {
+		if s.AppName == app && s.SlotName == slot && s.State == "streaming" {
+			return s, true
 		}
 	}
 	return pgmanager.Sender{}, false
 }
 
-func memberSlotsDiffer(want []string, o pgmanager.Observation) bool {
-	have := map[string]bool{}
-	for _, s := range o.Slots {
-		if len(s.Name) > len(pgconf.SlotPrefix) && s.Name[:len(pgconf.SlotPrefix)] == pgconf.SlotPrefix && s.Type == "physical" {
-			have[s.Name] = s.WALStatus != "lost"
+// SummarizeWAL describes this node's WAL for decide.CheckMaintenanceEnd. The server may be running or stopped.
+func (ob *Observer) SummarizeWAL(ctx context.Context) (decide.WALSummary, error) {
+	local, err := ob.Local()
+	if err != nil || !local.HasData || local.Unfinished != "" {
+		return decide.WALSummary{}, err
+	}
+	wal, err := ob.pg.WAL.Summarize(ctx)
+	if err != nil {
+		return decide.WALSummary{}, err
+	}
+	_, isRunning := ob.pg.Host.Postmaster.Running()
+	s := decide.WALSummary{
+		SystemID: wal.SystemID, Timeline: wal.History.At(wal.End), End: wal.End, LastCommit: wal.LastCommit,
+		Extent: wal.Extent, IsOlderCopy: local.Older,
+		IsWritable: isRunning && !ob.pg.Host.HasStandbySignal(), IsStandby: ob.pg.Host.HasStandbySignal(),
+	}
+	s.Lineage = local.LineageOf(s.Timeline)
+	for _, e := range wal.History.Entries {
+		if e.End < wal.End {
+			s.Forks = append(s.Forks, decide.TimelineEnd{Timeline: e.Timeline, LSN: e.End})
 		}
 	}
-	for _, w := range want {
-		if !have[w] {
-			return true
-		}
-		delete(have, w)
-	}
-	for name := range have { // a stranger's, unless it is in use: that one is left alone until it is not
-		for _, s := range o.Slots {
-			if s.Name == name && !s.Active {
-				return true
-			}
-		}
-	}
-	return false
-}
-
-// effective is what PostgreSQL is set to, in the group's terms: what was applied last if the effective values agree, and
-// else what can be read from them.
-func (p *Postgres) effective(r agent.Topology, o pgmanager.Observation) decide.Conf {
-	p.mu.Lock()
-	applied := p.applied
-	p.mu.Unlock()
-	if !o.Reachable {
-		return applied
-	}
-	now := confFromConninfo(r, o.Conninfo)
-	if streamSource(now) == streamSource(applied) && (now.Upstream == "" || now.Epoch == applied.Epoch) && syncNames(applied) == o.SyncNames {
-		return applied
-	}
-	p.mu.Lock()
-	if p.applied.Equal(applied) {
-		p.loaded = false // somebody has set it otherwise since
-	}
-	if o.SyncNames == "" { // commits have stopped waiting, so an earlier checkpoint of Arm no longer counts
-		p.armed = nil
-	}
-	p.mu.Unlock()
-	now.Phase = decide.Closed
-	return now
-}
-
-// confFromConninfo finds the node and the epoch that a standby follows.
-func confFromConninfo(r agent.Topology, conninfo string) decide.Conf {
-	ci, err := pgconf.ParseConninfo(conninfo)
-	if err != nil || ci["host"] == "" {
-		return decide.Conf{}
-	}
-	for _, n := range r.Members {
-		host, port, err := splitAddress(n.Postgres)
-		if err != nil || host != ci["host"] || strconv.Itoa(port) != ci["port"] {
-			continue
-		}
-		c := decide.Conf{Upstream: n.ID}
-		for _, g := range r.Group.Grants {
-			if pgconf.AppName(r.Self, g.Epoch) == ci["application_name"] {
-				c.Epoch = g.Epoch
-				if ci["target_session_attrs"] == "standby" {
-					c.Upstream, c.Via = g.Holder, n.ID
-				}
-			}
-		}
-		return c
-	}
-	return decide.Conf{Upstream: fsm.NodeID(net.JoinHostPort(ci["host"], ci["port"]))} // a server that is no member: to be left
-}
-
-// PassSyncBarrier implements agent.Postgres. (a) Every walsender that may release commits is gone, is new, or was seen with two newer reply times
-// since the reload: it goes by the new list. (b) K of S have flushed a position read after that.
-func (p *Postgres) PassSyncBarrier(ctx context.Context, r agent.Topology, c decide.Conf) error {
-	if c.Sync.K == 0 {
-		return nil
-	}
-	o := p.m.Monitor.Observe(ctx)
-	if !o.Reachable {
-		return fmt.Errorf("PostgreSQL does not answer: %s", o.Reason)
-	}
-	old := map[int]time.Time{}
-	replies := map[int]int{}
-	for _, s := range o.Senders {
-		if mayReleaseCommits(r.Group, s) {
-			old[s.PID] = s.ReplyTime
-		}
-	}
-	var target fsm.LSN
-	ready := len(old) == 0
-	for {
-		if target == 0 {
-			lsn, err := p.m.Server.MarkWAL(ctx) // standbys answer it, an idle one would answer once a second only
-			if err != nil {
-				return err
-			}
-			if ready {
-				target = lsn
-			}
-		}
-		if o = p.m.Monitor.Observe(ctx); !o.Reachable {
-			return fmt.Errorf("PostgreSQL does not answer: %s", o.Reason)
-		}
-		if o.SyncNames != syncNames(c) {
-			return fmt.Errorf("synchronous_standby_names is %q, not %q", o.SyncNames, syncNames(c))
-		}
-		ready = ready || haveSendersReloaded(o.Senders, old, replies)
-		if target != 0 && flushed(r, c, o, target) >= c.Sync.K {
-			return nil
-		}
-		select {
-		case <-ctx.Done():
-			return ctx.Err()
-		case <-time.After(settlePoll):
-		}
-	}
-}
-
-// mayReleaseCommits reports whether a walsender may release commits: it does so only for a standby that stands in the list it goes by. That is one of the
-// pairs in force, or what an adopted server was set to; which standbys it finds there PostgreSQL tells itself. Backups, pg_receivewal and
-// subscribers reply when they like, and decide nothing.
-func mayReleaseCommits(g fsm.Group, s pgmanager.Sender) bool {
-	return s.SyncState != "async" || slices.ContainsFunc(g.Sync.Pairs, func(p fsm.Pair) bool {
-		return slices.ContainsFunc(p.S, func(id fsm.NodeID) bool { return strings.EqualFold(s.AppName, pgconf.AppName(id, g.Epoch)) })
-	})
-}
-
-// arming is a checkpoint under way, or done.
-type arming struct {
-	done chan struct{}
-	err  error // once done is closed
-}
-
-// armLimit is longer than a checkpoint of the busiest server takes.
-const armLimit = time.Hour
-
-// ActivateSyncCommit implements agent.Postgres. On a busy server it takes longer than a caller waits: there is one checkpoint for all of them.
-func (p *Postgres) ActivateSyncCommit(ctx context.Context) error {
-	p.mu.Lock()
-	a := p.armed
-	if a == nil {
-		a = &arming{done: make(chan struct{})}
-		p.armed = a
-		go p.arm(context.WithoutCancel(ctx), a)
-	}
-	p.mu.Unlock()
-	select {
-	case <-a.done:
-		return a.err
-	case <-ctx.Done():
-		return ctx.Err()
-	}
-}
-
-func (p *Postgres) arm(ctx context.Context, a *arming) {
-	ctx, cancel := context.WithTimeout(ctx, armLimit)
-	defer cancel()
-	a.err = p.m.Server.ArmSynchronousCommit(ctx)
-	if a.err != nil {
-		p.mu.Lock()
-		if p.armed == a {
-			p.armed = nil
-		}
-		p.mu.Unlock()
-	}
-	close(a.done)
-}
-
-func haveSendersReloaded(senders []pgmanager.Sender, old map[int]time.Time, replies map[int]int) bool {
-	ok := true
-	for _, s := range senders {
-		before, known := old[s.PID]
-		if !known {
-			continue
-		}
-		if !s.ReplyTime.Equal(before) {
-			old[s.PID] = s.ReplyTime
-			replies[s.PID]++
-		}
-		ok = ok && replies[s.PID] >= 2
-	}
-	return ok
-}
-
-func flushed(r agent.Topology, c decide.Conf, o pgmanager.Observation, target fsm.LSN) (n int) {
-	for _, id := range c.Sync.S {
-		if x, ok := senderOf(id, r.Group.Epoch, o); ok && x.FlushLSN >= target {
-			n++
-		}
-	}
-	return n
+	return s, nil
 }

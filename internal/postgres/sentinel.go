@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"log/slog"
 	"net"
-	"os"
 	"sync"
 	"time"
 
@@ -19,12 +18,12 @@ import (
 	"matriarch/pgmanager/fence"
 )
 
-// SentinelConfig tells how to reach the sentinel, and how to start one.
+// SentinelConfig describes how to reach the sentinel, and how to start one.
 type SentinelConfig struct {
 	Spawn   fence.SpawnConfig
 	DataDir string
-	Account account.Account // that PostgreSQL runs as
-	// Watchdog is told to every sentinel that is met.
+	Account account.Account // the account that PostgreSQL runs as
+	// Watchdog is sent to the sentinel on every new connection.
 	Watchdog fence.WatchdogRequest
 	Log      *slog.Logger
 }
@@ -37,7 +36,9 @@ type Sentinel struct {
 	superseded      chan struct{}
 	closeSuperseded sync.Once
 
-	dialing sync.Mutex // held while another connection is made: the newest one wins, also over one's own
+	// dialing is held while a connection is made. The sentinel accepts only its newest connection, so two concurrent
+	// dials would look like a takeover by another agent.
+	dialing sync.Mutex
 
 	mu       sync.Mutex
 	client   *fence.Client
@@ -45,23 +46,24 @@ type Sentinel struct {
 	lastExit *exitReason
 }
 
-// exitReason are what the server's log says of one of its ends.
+// exitReason is what the server's log says about one exit of the postmaster.
 type exitReason struct {
 	exitedAt time.Time
 	done     chan struct{} // closed when text is known
 	text     string
 }
 
-// exitReasonTimeout is how long an answer of the sentinel may be held up for them: the log's disk may hang, and the lease must not wait for it.
+// exitReasonTimeout limits how long Ping waits for the exit reason. The disk of the server's log may hang, and the
+// lease must not wait for it.
 const exitReasonTimeout = 100 * time.Millisecond
 
-// OpenSentinel connects to the sentinel that runs, or starts one.
+// OpenSentinel connects to the running sentinel, or starts one.
 func OpenSentinel(ctx context.Context, cfg SentinelConfig, pg *pgmanager.Instance) (*Sentinel, error) {
 	s := &Sentinel{cfg: cfg, pg: pg, events: make(chan struct{}, 1), superseded: make(chan struct{})}
 	if st, err := fence.Peek(ctx, cfg.Spawn.Socket); err == nil {
-		go reap(st.SentinelPID)
+		go reapSentinel(st.SentinelPID)
 	} else {
-		// The sentinel died, perhaps with the postmaster, and a session of the latter may live a moment longer.
+		// The sentinel has died. If the postmaster has died too, some of its backends may still be running.
 		if _, running := pg.Host.Postmaster.Running(); !running {
 			if err := fence.KillAll(ctx, cfg.Account, cfg.DataDir); err != nil {
 				return nil, fmt.Errorf("end what an earlier PostgreSQL left: %w", err)
@@ -77,14 +79,7 @@ func OpenSentinel(ctx context.Context, cfg SentinelConfig, pg *pgmanager.Instanc
 	return s, nil
 }
 
-// reap waits for the end of a sentinel that this process started before it began anew: nobody else does, and it would stay a zombie.
-func reap(pid int) {
-	if p, err := os.FindProcess(pid); err == nil {
-		_, _ = p.Wait() // one that another process started is not waited for
-	}
-}
-
-// Superseded is closed when another agent has taken the sentinel over: this one must end.
+// Superseded is closed when another agent has taken the sentinel over. This agent must then exit.
 func (s *Sentinel) Superseded() <-chan struct{} { return s.superseded }
 
 func (s *Sentinel) dial(ctx context.Context) error {
@@ -104,7 +99,7 @@ func (s *Sentinel) dial(ctx context.Context) error {
 	return nil
 }
 
-// configureWatchdog hands the setting over.
+// configureWatchdog sends the watchdog setting, if there is one, and returns the sentinel's status.
 func (s *Sentinel) configureWatchdog(ctx context.Context, c *fence.Client) (fence.Status, error) {
 	w := s.cfg.Watchdog
 	if w.Mode == "" {
@@ -134,7 +129,7 @@ func (s *Sentinel) conn() *fence.Client {
 // Close leaves the sentinel and PostgreSQL running.
 func (s *Sentinel) Close() error { return s.conn().Close() }
 
-// Shutdown ends the sentinel; no process of PostgreSQL may be left.
+// Shutdown makes the sentinel exit. PostgreSQL must have stopped.
 func (s *Sentinel) Shutdown(ctx context.Context) error { return s.conn().Shutdown(ctx) }
 
 // Instance implements agent.Sentinel.
@@ -144,12 +139,15 @@ func (s *Sentinel) Instance() string {
 	return s.last.Instance
 }
 
-// Status is the sentinel's last own answer.
+// Status returns the sentinel's last answer.
 func (s *Sentinel) Status() fence.Status {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.last
 }
+
+// IsPostmasterFrozen implements agent.Sentinel.
+func (s *Sentinel) IsPostmasterFrozen() bool { return isFrozen(s.Status().Postmaster) }
 
 // Events implements agent.Sentinel.
 func (s *Sentinel) Events() <-chan struct{} { return s.events }
@@ -165,7 +163,7 @@ func (s *Sentinel) RememberedDeadline() (fsm.Epoch, lease.Stamp, bool) {
 	return fsm.Epoch(d.Epoch), lease.Stamp{Raw: d.Raw, Boot: d.Boot}, true
 }
 
-// Ping implements agent.Sentinel. A connection that broke is made anew as long as the sentinel lives.
+// Ping implements agent.Sentinel. It reconnects if the connection has broken.
 func (s *Sentinel) Ping(ctx context.Context) (decide.Sentinel, error) {
 	c := s.conn()
 	st, err := c.Status(ctx)
@@ -180,15 +178,15 @@ func (s *Sentinel) Ping(ctx context.Context) (decide.Sentinel, error) {
 	s.mu.Unlock()
 	d := translateStatus(st, s.cfg.Watchdog.Mode)
 	if x := st.LastExit; x != nil && !x.Fenced {
-		if words := s.findExitReason(x.At, x.Code > 0); words != "" {
-			d.Exit += ": " + words
-			d.Words = words
+		if reason := s.findExitReason(x.At, x.Code > 0); reason != "" {
+			d.Exit += ": " + reason
+			d.Words = reason
 		}
 	}
 	return d, nil
 }
 
-// findExitReason looks them up once for each end; empty until they are known.
+// findExitReason reads the server's log once for each exit. It returns "" until the reason is known.
 func (s *Sentinel) findExitReason(ended time.Time, refused bool) string {
 	s.mu.Lock()
 	w := s.lastExit
@@ -209,7 +207,8 @@ func (s *Sentinel) findExitReason(ended time.Time, refused bool) string {
 	}
 }
 
-// reconnect dials once more after a connection broke. A refused connection means that the sentinel is gone; silence does not.
+// reconnect dials again after a connection has broken. A refused connection means that the sentinel is gone, but a
+// timeout does not.
 func (s *Sentinel) reconnect(ctx context.Context, broken *fence.Client) (fence.Status, error) {
 	if !s.dialing.TryLock() {
 		return fence.Status{}, errors.New("another connection to the sentinel is being made")
@@ -235,10 +234,11 @@ func (s *Sentinel) reconnect(ctx context.Context, broken *fence.Client) (fence.S
 
 func translateStatus(st fence.Status, mode fence.WatchdogMode) decide.Sentinel {
 	d := decide.Sentinel{
-		Connected: true, Postmaster: st.Postmaster, Primary: st.Role == fence.RolePrimary, Epoch: fsm.Epoch(st.Epoch), Adopted: st.Weak, Free: st.Free,
+		Connected: true, Postmaster: st.Postmaster, Primary: st.Role == fence.RolePrimary,
+		Epoch: fsm.Epoch(st.Epoch), Adopted: st.Weak, Free: st.Free,
 	}
 	if st.Postmaster == 0 && st.Left > 0 {
-		d.Postmaster, d.Remains = st.SentinelPID, true // something of it is left: not gone yet
+		d.Postmaster, d.Remains = st.SentinelPID, true // The server counts as running while any process is left.
 	}
 	if x := st.LastExit; x != nil {
 		d.Exit = x.Reason
@@ -247,8 +247,8 @@ func translateStatus(st fence.Status, mode fence.WatchdogMode) decide.Sentinel {
 	return d
 }
 
-// checkWatchdog returns the watchdog's condition, and says why a required one forbids a promotion.
-func checkWatchdog(w *fence.WatchdogStatus, mode fence.WatchdogMode) (found fsm.Condition, unfit string) {
+// checkWatchdog returns the watchdog's condition, and a reason if the watchdog forbids a promotion.
+func checkWatchdog(w *fence.WatchdogStatus, mode fence.WatchdogMode) (found fsm.Condition, ineligible string) {
 	if mode == "" || mode == fence.WatchdogOff {
 		return found, ""
 	}
@@ -259,9 +259,9 @@ func checkWatchdog(w *fence.WatchdogStatus, mode fence.WatchdogMode) (found fsm.
 		return fsm.WatchdogEnabled.With(mode, w.State, w.Problem), ""
 	}
 	if mode == fence.WatchdogRequired {
-		unfit = "watchdog is required, and failed: " + w.Problem
+		ineligible = "watchdog is required, and failed: " + w.Problem
 	}
-	return fsm.WatchdogFailed.With(mode, w.State, w.Problem), unfit
+	return fsm.WatchdogFailed.With(mode, w.State, w.Problem), ineligible
 }
 
 // Start implements agent.Sentinel.
@@ -270,7 +270,9 @@ func (s *Sentinel) Start(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	_, err = s.conn().Start(ctx, fence.StartRequest{Argv: c.Argv, Env: c.Env, Dir: c.Dir, UID: c.UID, GID: c.GID, Groups: c.Groups, LogFile: c.LogFile})
+	_, err = s.conn().Start(ctx, fence.StartRequest{
+		Argv: c.Argv, Env: c.Env, Dir: c.Dir, UID: c.UID, GID: c.GID, Groups: c.Groups, LogFile: c.LogFile,
+	})
 	return err
 }
 
@@ -279,7 +281,7 @@ const (
 	immediateStopTimeout = time.Second
 )
 
-// Stop implements agent.Sentinel: it returns when no process is left.
+// Stop implements agent.Sentinel.
 func (s *Sentinel) Stop(ctx context.Context, immediate bool) error {
 	r := fence.StopRequest{Mode: fence.Fast, TimeoutMS: fastStopTimeout.Milliseconds()}
 	if immediate {
@@ -302,7 +304,7 @@ func (s *Sentinel) Promote(ctx context.Context, e fsm.Epoch) error {
 		return fmt.Errorf("%w: %w", agent.ErrIneligible, err)
 	}
 	if errors.Is(err, fence.ErrEpoch) {
-		// A server that runs under an epoch is refused with this code, too: that one is stopped first.
+		// A server that already runs under an epoch gets the same error. The rules stop that server first.
 		if st, serr := s.conn().Status(ctx); serr == nil && st.Role == fence.RoleStandby && st.Epoch.IsZero() {
 			return fmt.Errorf("%w: %w", agent.ErrEpochRefused, err)
 		}
@@ -339,7 +341,7 @@ func (s *Sentinel) SuspendFencing(ctx context.Context) error {
 func (s *Sentinel) ResumeFencing(ctx context.Context, e fsm.Epoch, until lease.Stamp) error {
 	var d *fence.Deadline
 	if !e.IsZero() {
-		d = &fence.Deadline{Instance: s.Instance(), Epoch: fence.Epoch(e), Raw: until.Raw, Boot: until.Boot}
+		d = new(s.deadline(e, until))
 	}
 	_, err := s.conn().Hold(ctx, d)
 	return err
@@ -347,11 +349,15 @@ func (s *Sentinel) ResumeFencing(ctx context.Context, e fsm.Epoch, until lease.S
 
 // SetDeadline implements agent.Sentinel.
 func (s *Sentinel) SetDeadline(ctx context.Context, e fsm.Epoch, until lease.Stamp) error {
-	err := s.conn().SetDeadline(ctx, fence.Deadline{Instance: s.Instance(), Epoch: fence.Epoch(e), Raw: until.Raw, Boot: until.Boot})
-	if errors.Is(err, fence.ErrStale) { // it has this one already, or a later one
+	err := s.conn().SetDeadline(ctx, s.deadline(e, until))
+	if errors.Is(err, fence.ErrStale) { // The sentinel already has this deadline or a later one.
 		return nil
 	}
 	return err
+}
+
+func (s *Sentinel) deadline(e fsm.Epoch, until lease.Stamp) fence.Deadline {
+	return fence.Deadline{Instance: s.Instance(), Epoch: fence.Epoch(e), Raw: until.Raw, Boot: until.Boot}
 }
 
 // KillAndReplace implements agent.Sentinel.

@@ -3,10 +3,8 @@ package postgres
 import (
 	"context"
 	"errors"
-	"fmt"
 	"maps"
 	"slices"
-	"strings"
 	"sync"
 	"time"
 
@@ -19,336 +17,338 @@ import (
 )
 
 const (
-	slotRestartStagger = 5 * time.Second // between the restarts of a group's standbys that all lack a slot
-	copyAgain          = time.Minute     // before another restart for the same
-	slotsLimit         = 10 * time.Second
+	// slotRestartStagger separates the restarts of a group's standbys that are all missing a slot.
+	slotRestartStagger = 5 * time.Second
+	// slotCopyRetryDelay is the least time between two restarts of one standby to copy slots.
+	slotCopyRetryDelay = time.Minute
+	reconcileTimeout   = 10 * time.Second
 )
 
-// slotBox is what is known between two looks at a standby's slots.
-type slotBox struct {
-	mu      sync.Mutex
-	epoch   fsm.Epoch         // the primary's that is followed
-	bounds  map[string]uint32 // see decide.SlotView; of that epoch
-	lacking []string          // logical slots to be copied at the next start
-	since   time.Time         // when they were first seen to lack
-	tried   time.Time         // when they were last copied
-	making  map[string]bool   // logical slots that wait for open transactions
+// SlotManager implements agent.SlotManager.
+type SlotManager struct {
+	server
+	conf *Configurator
 
-	databases []string // as last seen on this primary; nil: not known
-	gone      []string // see decide.SlotView
+	mu            sync.Mutex
+	boundsEpoch   fsm.Epoch         // the epoch of the primary that bounds refers to
+	bounds        map[string]uint32 // see decide.SlotView
+	missing       []string          // the logical slots to copy at the next start
+	missingSince  time.Time
+	lastCopy      time.Time
+	creating      map[string]bool // the logical slots whose creation waits for open transactions
+	databases     []string        // the databases last seen on this primary, or nil if they are unknown
+	lostOnPrimary []string        // see decide.SlotView
 }
 
-// memberSlots are those of the members that are, or may soon be, there.
-func memberSlots(r agent.Topology) []string {
-	var want []string
-	for _, n := range r.Members {
-		if n.ID != r.Self && !slices.Contains(r.Absent, n.ID) && !r.Group.ArchiveOnly(n) {
-			want = append(want, pgconf.SlotName(n.ID))
-		}
-	}
-	return want
-}
-
-// EnsureMemberSlots implements agent.Postgres.
-func (p *Postgres) EnsureMemberSlots(ctx context.Context, r agent.Topology) error {
-	want := memberSlots(r)
-	if r.Group.Lease.Holder != r.Self && p.m.Monitor.Observe(ctx).InRecovery {
-		want = relaySlots(r)
-	}
-	_, err := p.m.Slots.EnsureMembers(ctx, want)
-	return err
-}
-
-// ReconcileSlots implements agent.Postgres.
-func (p *Postgres) ReconcileSlots(ctx context.Context, r agent.Topology, primary fsm.Node) (_ []fsm.Command, err error) {
-	life := ctx
-	ctx, cancel := context.WithTimeout(ctx, slotsLimit)
+// ReconcileSlots implements agent.SlotManager.
+func (m *SlotManager) ReconcileSlots(
+	agentCtx context.Context, t agent.Topology, primary fsm.Node,
+) (commands []fsm.Command, err error) {
+	ctx, cancel := context.WithTimeout(agentCtx, reconcileTimeout)
 	defer cancel()
-	o := p.m.Monitor.Observe(ctx)
-	if !o.Reachable || o.InRecovery == (primary.ID == r.Self) {
-		return nil, nil // on its way from one role to the other
+	o := m.pg.Monitor.Observe(ctx)
+	if !o.Reachable || o.InRecovery == (primary.ID == t.Self) {
+		return nil, nil // The server is changing its role.
 	}
-	idle := p.advanceIdle(ctx, r, o)
-	v := slotView(r, o)
+	idleErr := m.advanceIdleSlots(ctx, t, o)
+	v := newSlotView(t, o)
 	switch {
 	case len(v.Wanted) == 0 && !slices.ContainsFunc(v.Here, func(s decide.SlotSeen) bool { return s.Failover }):
 	case v.Primary:
-		v.Databases, err = p.m.Roles.ListDatabases(ctx)
-	case p.AppliedConf().NoStream:
-		v = withoutCopies(v)
+		v.Databases, err = m.pg.Roles.ListDatabases(ctx)
+	case m.conf.AppliedConf().NoStream: // An archive-only standby sends no feedback, so copies of slots are useless.
+		v.Wanted = slices.Clone(v.Wanted)
+		for i := range v.Wanted {
+			v.Wanted[i].Dropped = true
+		}
 	default:
-		if v.OldestWAL, err = p.m.WAL.FindOldest(o.WALProgress()); err == nil {
-			v, err = p.compare(ctx, r, v, primary)
+		if v.OldestWAL, err = m.pg.WAL.FindOldest(o.WALProgress()); err == nil {
+			err = m.addPrimarySlots(ctx, t, &v, primary)
 		}
 	}
-	p.slots.mu.Lock()
-	p.slots.databases, p.slots.gone = v.Databases, v.LostOnPrimary
-	p.slots.mu.Unlock()
+	m.mu.Lock()
+	m.databases, m.lostOnPrimary = v.Databases, v.LostOnPrimary
+	m.mu.Unlock()
 	if err != nil {
-		return nil, errors.Join(idle, err)
+		return nil, errors.Join(idleErr, err)
 	}
 	steps := decide.PlanSlots(v)
 	for _, s := range steps {
-		if s.Do == decide.SlotCreate && s.Slot.Type == fsm.Logical {
-			p.makeLogical(life, s)
+		switch {
+		case s.Do == decide.SlotCreate && s.Slot.Type == fsm.Logical:
+			m.createLogicalSlot(agentCtx, s)
+		case s.Do == decide.SlotMade:
+			commands = append(commands, fsm.SlotMade{Group: t.Group.ID, Name: s.Slot.Name})
+		case s.Do == decide.SlotClearUnsafe:
+			commands = append(commands,
+				fsm.SlotClearUnsafe{Group: t.Group.ID, Name: s.Slot.Name, Epoch: s.Slot.Unsafe.Epoch})
 		}
 	}
-	err = p.slotSteps(ctx, steps, host.ReadySlots{Epoch: r.Group.Epoch, Names: v.Ready})
-	return slotCommands(r.Group.ID, steps), errors.Join(idle, err)
+	err = m.executeSteps(ctx, steps, host.ReadySlots{Epoch: t.Group.Epoch, Names: v.Ready})
+	return commands, errors.Join(idleErr, err)
 }
 
-// slotCommands returns the commands for the steps that change the replicated state.
-func slotCommands(group fsm.GroupID, steps []decide.SlotStep) (commands []fsm.Command) {
-	for _, s := range steps {
-		switch s.Do {
-		case decide.SlotMade:
-			commands = append(commands, fsm.SlotMade{Group: group, Name: s.Slot.Name})
-		case decide.SlotClearUnsafe:
-			epoch := s.Slot.Unsafe.Epoch
-			commands = append(commands, fsm.SlotClearUnsafe{Group: group, Name: s.Slot.Name, Epoch: epoch})
-		}
+func newSlotView(t agent.Topology, o pgmanager.Observation) decide.SlotView {
+	return decide.SlotView{
+		Primary: !o.InRecovery, Version: int(o.Version), Wanted: t.Group.Slots, Here: translateSlots(o.Slots),
+		Replayed: o.ReplayLSN,
 	}
-	return commands
 }
 
-// reportedSlotView adds to slotView what the last call of ReconcileSlots has found out. It is for reports only.
-func (p *Postgres) reportedSlotView(r agent.Topology, o pgmanager.Observation) decide.SlotView {
-	v := slotView(r, o)
-	p.slots.mu.Lock()
-	defer p.slots.mu.Unlock()
-	v.Databases, v.LostOnPrimary = p.slots.databases, p.slots.gone
+// reportedView adds to newSlotView what the last call of ReconcileSlots has found. It is for reports only.
+func (m *SlotManager) reportedView(t agent.Topology, o pgmanager.Observation) decide.SlotView {
+	v := newSlotView(t, o)
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	v.Databases, v.LostOnPrimary = m.databases, m.lostOnPrimary
 	return v
 }
 
-func slotView(r agent.Topology, o pgmanager.Observation) decide.SlotView {
-	return decide.SlotView{Primary: !o.InRecovery, Version: int(o.Version), Wanted: r.Group.Slots, Here: seen(o.Slots), Replayed: o.ReplayLSN}
+// checkCopies returns a condition if the promotion of this standby would lose permanent slots.
+func (m *SlotManager) checkCopies(t agent.Topology, o pgmanager.Observation) fsm.Condition {
+	if len(t.Group.Slots) == 0 {
+		return fsm.Condition{}
+	}
+	l, err := m.pg.State.Read()
+	if err != nil {
+		return fsm.Condition{} // The agent's loop reports this error.
+	}
+	v := m.reportedView(t, o)
+	v.Ready = l.ReadySlots.NamesFor(t.Group.Epoch)
+	return decide.CheckSlotCopies(v)
 }
 
-// compare fills in what a standby must know of its primary.
-func (p *Postgres) compare(ctx context.Context, r agent.Topology, v decide.SlotView, primary fsm.Node) (decide.SlotView, error) {
-	up, err := p.source(primary, fsm.Epoch{})
+// addPrimarySlots completes a standby's view with the state of the slots on its primary.
+func (m *SlotManager) addPrimarySlots(ctx context.Context, t agent.Topology, v *decide.SlotView, primary fsm.Node) error {
+	up, err := m.remote(primary)
 	if err != nil {
-		return v, err
+		return err
 	}
-	src, err := pgmanager.QuerySlots(ctx, p.m.Sessions, up, pgconf.SlotName(r.Self))
+	source, err := pgmanager.QuerySlots(ctx, m.pg.Sessions, up, pgconf.SlotName(t.Self))
 	if err != nil {
-		return v, err
+		return err
 	}
-	l, err := p.m.State.Read()
+	l, err := m.pg.State.Read()
 	if err != nil {
-		return v, err
+		return err
 	}
-	v.There, v.Feedback = seen(src.Slots), src.Feedback
-	v.LostOnPrimary = decide.GoneSlots(v)
-	if via := p.AppliedConf().Via; via != "" {
-		if v.Feedback, err = p.relayedFeedback(ctx, r, via); err != nil {
-			return v, err
+	v.There, v.Feedback = translateSlots(source.Slots), source.Feedback
+	v.LostOnPrimary = decide.GoneSlots(*v)
+	if relay := m.conf.AppliedConf().Via; relay != "" {
+		if v.Feedback, err = m.isFeedbackRelayed(ctx, t, relay); err != nil {
+			return err
 		}
 	}
-	here := func(name string) bool {
+	existsHere := func(name string) bool {
 		return slices.ContainsFunc(v.Here, func(s decide.SlotSeen) bool { return s.Name == name })
 	}
-	before := l.ReadySlots.NamesFor(r.Group.Epoch)
-	v.Ready = slices.DeleteFunc(slices.Clone(before), func(name string) bool { return !here(name) })
-	if len(v.Ready) < len(before) {
-		if err := p.m.State.SetReadySlots(host.ReadySlots{Epoch: r.Group.Epoch, Names: v.Ready}); err != nil {
-			return v, err
+	wasReady := l.ReadySlots.NamesFor(t.Group.Epoch)
+	v.Ready = slices.DeleteFunc(slices.Clone(wasReady), func(name string) bool { return !existsHere(name) })
+	if len(v.Ready) < len(wasReady) {
+		if err := m.pg.State.SetReadySlots(host.ReadySlots{Epoch: t.Group.Epoch, Names: v.Ready}); err != nil {
+			return err
 		}
 	}
-	p.slots.mu.Lock()
-	defer p.slots.mu.Unlock()
-	if p.slots.bounds == nil || p.slots.epoch != r.Group.Epoch {
-		p.slots.epoch, p.slots.bounds = r.Group.Epoch, map[string]uint32{}
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if m.bounds == nil || m.boundsEpoch != t.Group.Epoch {
+		m.boundsEpoch, m.bounds = t.Group.Epoch, map[string]uint32{}
 	}
 	for _, s := range v.There {
-		if _, known := p.slots.bounds[s.Name]; !known && v.Feedback && here(s.Name) {
-			p.slots.bounds[s.Name] = s.CatalogXmin
+		if _, isKnown := m.bounds[s.Name]; !isKnown && v.Feedback && existsHere(s.Name) {
+			m.bounds[s.Name] = s.CatalogXmin
 		}
 	}
-	v.Bounds = maps.Clone(p.slots.bounds)
-	return v, nil
+	v.Bounds = maps.Clone(m.bounds)
+	return nil
 }
 
-// slotSteps does what the plan says. One slot's failure does not keep the others from being looked after.
-func (p *Postgres) slotSteps(ctx context.Context, steps []decide.SlotStep, ready host.ReadySlots) error {
+// isFeedbackRelayed reports whether this cascading standby's hot_standby_feedback reaches the primary. Every server on
+// the way must keep catalog rows for the server below it.
+func (m *SlotManager) isFeedbackRelayed(ctx context.Context, t agent.Topology, relay fsm.NodeID) (bool, error) {
+	below := t.Self
+	for range t.Members {
+		id, slot := relay, pgconf.RelaySlotName(below, t.Group.Epoch)
+		if relay == "" {
+			id, slot = t.Group.Lease.Holder, pgconf.SlotName(below)
+		}
+		n, _ := t.Member(id)
+		up, err := m.remote(n)
+		if err != nil {
+			return false, err
+		}
+		source, err := pgmanager.QuerySlots(ctx, m.pg.Sessions, up, slot)
+		if err != nil || !source.Feedback || relay == "" {
+			return source.Feedback, err
+		}
+		below, relay = id, n.Report.Via
+	}
+	return false, nil
+}
+
+// executeSteps carries out a plan. A failure on one slot does not prevent the steps for the other slots.
+func (m *SlotManager) executeSteps(ctx context.Context, steps []decide.SlotStep, ready host.ReadySlots) error {
 	var errs []error
-	var lacking []string
+	var missing []string
 	for _, s := range steps {
 		var err error
 		switch s.Do {
 		case decide.SlotCreate:
 			if s.Slot.Type == fsm.Logical {
-				continue // see makeLogical
+				continue // See createLogicalSlot.
 			}
-			err = p.m.Slots.Create(ctx, s.Slot)
+			err = m.pg.Slots.Create(ctx, s.Slot)
 		case decide.SlotDrop:
-			err = p.m.Slots.Drop(ctx, s.Slot.Name)
+			err = m.pg.Slots.Drop(ctx, s.Slot.Name)
 		case decide.SlotAdvance:
-			err = p.m.Slots.Advance(ctx, s.Slot, s.To)
+			err = m.pg.Slots.Advance(ctx, s.Slot, s.To)
 		case decide.SlotReady:
 			ready.Names = append(ready.Names, s.Slot.Name)
-			err = p.m.State.SetReadySlots(ready)
+			err = m.pg.State.SetReadySlots(ready)
 		case decide.SlotCopy:
-			lacking = append(lacking, s.Slot.Name)
+			missing = append(missing, s.Slot.Name)
 		case decide.SlotTell, decide.SlotMade, decide.SlotClearUnsafe:
 		}
 		if err == nil && (s.Do == decide.SlotCreate || s.Do == decide.SlotDrop || s.Do == decide.SlotReady) {
-			p.log.Info("replication slot", "do", string(s.Do), "slot", s.Slot.Name, "rule", s.Rule, "reason", s.Reason)
+			m.logStep(s)
 		}
 		errs = append(errs, err)
 	}
-	p.lack(lacking)
+	m.setMissing(missing)
 	return errors.Join(errs...)
 }
 
-// makeLogical has PostgreSQL make a logical slot, which takes until every transaction that is open now has ended. Broken off it would begin anew.
-func (p *Postgres) makeLogical(ctx context.Context, s decide.SlotStep) {
-	p.slots.mu.Lock()
-	defer p.slots.mu.Unlock()
-	if p.slots.making[s.Slot.Name] {
+func (m *SlotManager) logStep(s decide.SlotStep) {
+	m.log.Info("replication slot", "do", string(s.Do), "slot", s.Slot.Name, "rule", s.Rule, "reason", s.Reason)
+}
+
+// createLogicalSlot creates a logical slot in the background, without a timeout. The creation waits for all open
+// transactions, and would start over if it were interrupted.
+func (m *SlotManager) createLogicalSlot(ctx context.Context, s decide.SlotStep) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if m.creating[s.Slot.Name] {
 		return
 	}
-	if p.slots.making == nil {
-		p.slots.making = map[string]bool{}
+	if m.creating == nil {
+		m.creating = map[string]bool{}
 	}
-	p.slots.making[s.Slot.Name] = true
+	m.creating[s.Slot.Name] = true
 	go func() {
-		err := p.m.Slots.Create(ctx, s.Slot)
-		if err == nil {
-			p.log.Info("replication slot", "do", string(s.Do), "slot", s.Slot.Name, "rule", s.Rule, "reason", s.Reason)
+		if err := m.pg.Slots.Create(ctx, s.Slot); err == nil {
+			m.logStep(s)
 		} else if ctx.Err() == nil {
-			p.log.Warn("replication slots need work", "error", err)
+			m.log.Warn("replication slots need work", "error", err)
 		}
-		p.slots.mu.Lock()
-		defer p.slots.mu.Unlock()
-		delete(p.slots.making, s.Slot.Name)
+		m.mu.Lock()
+		defer m.mu.Unlock()
+		delete(m.creating, s.Slot.Name)
 	}()
 }
 
-func (p *Postgres) lack(names []string) {
-	p.slots.mu.Lock()
-	defer p.slots.mu.Unlock()
-	if len(names) > 0 && len(p.slots.lacking) == 0 {
-		p.slots.since = time.Now()
+// setMissing records the logical slots that have to be copied from the primary.
+func (m *SlotManager) setMissing(names []string) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if len(names) > 0 && len(m.missing) == 0 {
+		m.missingSince = time.Now()
 	}
-	p.slots.lacking = names
-	for _, n := range names {
-		delete(p.slots.bounds, n)
+	m.missing = names
+	for _, name := range names {
+		delete(m.bounds, name)
 	}
 }
 
-// restartForSlots reports whether a restart would bring slots that are lacking. The standbys of a group take turns.
-func (p *Postgres) restartForSlots(r agent.Topology) bool {
-	p.slots.mu.Lock()
-	defer p.slots.mu.Unlock()
-	if len(p.slots.lacking) == 0 || !p.slots.tried.IsZero() && time.Since(p.slots.tried) < copyAgain {
+// needsRestart reports whether this standby should restart now to copy missing slots. A group's standbys take turns.
+func (m *SlotManager) needsRestart(t agent.Topology) bool {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if len(m.missing) == 0 || time.Since(m.lastCopy) < slotCopyRetryDelay {
 		return false
 	}
-	turn := 0
-	for _, n := range r.Members {
-		if n.ID == r.Self {
+	var delay time.Duration
+	for _, n := range t.Members {
+		if n.ID == t.Self {
 			break
 		}
-		if n.ID != r.Group.Lease.Holder {
-			turn++
+		if n.ID != t.Group.Lease.Holder {
+			delay += slotRestartStagger
 		}
 	}
-	return time.Since(p.slots.since) >= time.Duration(turn)*slotRestartStagger
+	return time.Since(m.missingSince) >= delay
 }
 
-// copySlots brings what is lacking before a start. Without it the standby is a standby all the same.
-func (p *Postgres) copySlots(ctx context.Context, r agent.Topology) {
-	p.slots.mu.Lock()
-	names := p.slots.lacking
-	p.slots.lacking = nil
+// copyMissingSlots copies the missing slots from the primary while the server is stopped. A failure is only logged,
+// because the standby works without the slots.
+func (m *SlotManager) copyMissingSlots(ctx context.Context, t agent.Topology) {
+	m.mu.Lock()
+	names := m.missing
+	m.missing = nil
 	if len(names) > 0 {
-		p.slots.tried = time.Now()
+		m.lastCopy = time.Now()
 	}
-	p.slots.mu.Unlock()
-	holder := r.Group.Lease.Holder
-	i := slices.IndexFunc(r.Members, func(n fsm.Node) bool { return n.ID == holder && n.ID != r.Self })
-	if len(names) == 0 || i < 0 {
+	m.mu.Unlock()
+	primary, ok := t.Member(t.Group.Lease.Holder)
+	if len(names) == 0 || !ok || primary.ID == t.Self {
 		return
 	}
-	up, err := p.source(r.Members[i], fsm.Epoch{})
+	up, err := m.remote(primary)
 	if err == nil {
-		err = p.m.Slots.CopyLogical(ctx, up, names)
+		err = m.pg.Slots.CopyLogical(ctx, up, names)
 	}
 	if err != nil {
-		p.log.Warn("logical slots are not copied, trying again later", "error", err)
+		m.log.Warn("logical slots are not copied, trying again later", "error", err)
 	}
 }
 
 // dropIncompleteCopies drops the copies of logical slots that a standby must not keep when it is promoted. A node that
 // was the last primary has the original slots, and keeps them.
-func (p *Postgres) dropIncompleteCopies(ctx context.Context, r agent.Topology) error {
-	if !r.Group.HasLogicalSlots() {
+func (m *SlotManager) dropIncompleteCopies(ctx context.Context, t agent.Topology) error {
+	if !t.Group.HasLogicalSlots() {
 		return nil
 	}
-	l, err := p.m.State.Read()
+	l, err := m.pg.State.Read()
 	if err != nil {
 		return err
 	}
-	served := decide.LastServedGrant(r.Group, l.Lineage)
-	if served.Holder == r.Self {
+	served := decide.LastServedGrant(t.Group, l.Lineage)
+	if served.Holder == t.Self {
 		return nil
 	}
-	o := p.m.Monitor.Observe(ctx)
-	if !o.Reachable {
-		return fmt.Errorf("PostgreSQL does not answer: %s", o.Reason)
+	o, err := m.observeReachable(ctx)
+	if err != nil {
+		return err
 	}
-	v := slotView(r, o)
+	v := newSlotView(t, o)
 	v.Ready = l.ReadySlots.NamesFor(served.Epoch)
 	for _, s := range decide.Unready(v) {
-		p.log.Warn("a logical slot is dropped: the copy here was not complete at the promotion, so that its consumer would silently miss changes", "slot", s.Name)
-		if err := p.m.Slots.Drop(ctx, s.Name); err != nil {
+		m.log.Warn("a logical slot is dropped: the copy here was not complete at the promotion, "+
+			"so that its consumer would silently miss changes", "slot", s.Name)
+		if err := m.pg.Slots.Drop(ctx, s.Name); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// seen are a server's slots as decisions see them.
-func seen(all []pgmanager.Slot) []decide.SlotSeen {
-	out := make([]decide.SlotSeen, 0, len(all))
-	for _, s := range all {
-		out = append(out, decide.SlotSeen{
-			Name: s.Name, Type: fsm.SlotType(s.Type), Database: s.Database, Plugin: s.Plugin, Active: s.Active, Temporary: s.Temporary, Failover: s.Failover, Synced: s.Synced,
-			WALStatus: s.WALStatus, Restart: s.RestartLSN, Confirmed: s.ConfirmedLSN, CatalogXmin: s.CatalogXmin, Retained: s.Retained,
-		})
-	}
-	return out
-}
-
-// logicalSlotParameters are what PostgreSQL needs so that logical slots get to the standbys. A commit that a logical consumer sees is then on
-// every standby that could be elected without the others.
-func logicalSlotParameters(c decide.Conf, major int) map[string]string {
-	if !c.Logical || c.NoStream || c.Phase == decide.Closed && c.Upstream == "" {
-		return nil
-	}
-	out := map[string]string{}
-	if c.Upstream != "" {
-		out["hot_standby_feedback"] = "on"
-	}
-	switch {
-	case major*10000 < decide.FailoverSlots:
-	case c.Upstream != "":
-		out["sync_replication_slots"] = "on"
-	default:
-		names := make([]string, 0, len(c.Sync.S))
-		for _, id := range c.Sync.S {
-			names = append(names, pgconf.SlotName(id))
-		}
-		out["synchronized_standby_slots"] = strings.Join(names, ", ")
-	}
-	return out
-}
-
-// HasLibrary reports whether a node's server has a shared library, such as an output plugin.
-func (p *Postgres) HasLibrary(ctx context.Context, n fsm.Node, name string) (bool, error) {
-	server, err := p.source(n, fsm.Epoch{})
+// HasLibrary reports whether a node's server has a shared library, such as a slot's output plugin.
+func (m *SlotManager) HasLibrary(ctx context.Context, n fsm.Node, name string) (bool, error) {
+	up, err := m.remote(n)
 	if err != nil {
 		return false, err
 	}
-	return pgmanager.HasLibrary(ctx, p.m.Sessions, server, name)
+	return pgmanager.HasLibrary(ctx, m.pg.Sessions, up, name)
+}
+
+// translateSlots converts a server's slots into the form that the rules use.
+func translateSlots(slots []pgmanager.Slot) []decide.SlotSeen {
+	out := make([]decide.SlotSeen, 0, len(slots))
+	for _, s := range slots {
+		out = append(out, decide.SlotSeen{
+			Name: s.Name, Type: fsm.SlotType(s.Type), Database: s.Database, Plugin: s.Plugin, Active: s.Active,
+			Temporary: s.Temporary, Failover: s.Failover, Synced: s.Synced, WALStatus: s.WALStatus,
+			Restart: s.RestartLSN, Confirmed: s.ConfirmedLSN, CatalogXmin: s.CatalogXmin, Retained: s.Retained,
+		})
+	}
+	return out
 }

@@ -49,24 +49,24 @@ func TestAbsentMembersHaveNoSlot(t *testing.T) {
 func TestStandbysTakeTurns(t *testing.T) {
 	r := testTopology()
 	r.Group.Lease.Holder = other
-	p := &Postgres{}
-	if p.restartForSlots(r) {
+	p := &SlotManager{}
+	if p.needsRestart(r) {
 		t.Error("nothing is lacking")
 	}
-	p.lack([]string{"cdc"})
-	if !p.restartForSlots(r) {
+	p.setMissing([]string{"cdc"})
+	if !p.needsRestart(r) {
 		t.Error("the first standby waits")
 	}
 	r.Self = third
-	if p.restartForSlots(r) {
+	if p.needsRestart(r) {
 		t.Error("the second does not wait")
 	}
-	p.slots.since = time.Now().Add(-slotRestartStagger)
-	if !p.restartForSlots(r) {
+	p.missingSince = time.Now().Add(-slotRestartStagger)
+	if !p.needsRestart(r) {
 		t.Error("the second waits for ever")
 	}
-	p.slots.tried = time.Now()
-	if p.restartForSlots(r) {
+	p.lastCopy = time.Now()
+	if p.needsRestart(r) {
 		t.Error("again at once")
 	}
 }

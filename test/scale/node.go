@@ -144,7 +144,7 @@ func (h *host) add(i int, first *fsm.Bootstrap) (*node, error) {
 	n.agent = agent.New(agent.Config{
 		Self: m.ID, Control: control{n}, Sentinel: sentinel{pg}, Peers: peers{n.client}, Clock: clock, Log: log,
 		Observer: pg, Recorder: pg, Configurator: pg, Rebuilder: pg, Replayer: pg, Promoter: pg, Slots: pg,
-		Shutdown: pg, RepairRoles: pg.RepairRoles, Probe: pg.Try, CheckDisks: pg.Disks,
+		Shutdown: pg, EndSenders: pg.EndSenders, RepairRoles: pg.RepairRoles, Probe: pg.Probe, CheckDisks: pg.Disks,
 	})
 	transport.Register(rpc, "recruit", func(ctx context.Context, _ transport.Peer, e fsm.Epoch) (decide.Recruit, error) {
 		return n.agent.Recruit(ctx, e)

@@ -230,11 +230,13 @@ func (*server) RepairRoles(context.Context) error                               
 func (*server) UnblockReplay(context.Context) error                                 { return nil }
 func (*server) TrimWAL(context.Context, fsm.Timeline, fsm.LSN) error                { return nil }
 func (*server) InstallRestoredCopy(context.Context, string) error                   { return nil }
-func (*server) SetFree(uint64) error                                                { return nil }
+func (*server) SetMaintenanceIndex(uint64) error                                    { return nil }
 func (*server) SetPledge(time.Duration) error                                       { return nil }
-func (*server) Ended(context.Context) (fsm.Timeline, fsm.LSN, bool, error)          { return 0, 0, false, nil }
-func (*server) EndSenders(context.Context) error                                    { return nil }
-func (*server) EnsureMemberSlots(context.Context, agent.Topology) error             { return nil }
+func (*server) ReadShutdownState(context.Context) (fsm.Timeline, fsm.LSN, bool, error) {
+	return 0, 0, false, nil
+}
+func (*server) EndSenders(context.Context) error                        { return nil }
+func (*server) EnsureMemberSlots(context.Context, agent.Topology) error { return nil }
 func (*server) ReconcileSlots(context.Context, agent.Topology, fsm.Node) ([]fsm.Command, error) {
 	return nil, nil
 }
@@ -246,7 +248,7 @@ func (*server) ActivateSyncCommit(context.Context) error                      { 
 func (*server) MakeFirstCommit(context.Context, fsm.Epoch) error              { return nil }
 func (*server) Disks() []fsm.Disk                                             { return nil }
 func (*server) EnsureRolesAndDatabases(context.Context, agent.Topology) error { return nil }
-func (*server) Try(_ context.Context, _ bool, connected func()) fsm.Trial {
+func (*server) Probe(_ context.Context, _ bool, connected func()) fsm.Trial {
 	connected()
 	return fsm.Trial{Connected: true}
 }

@@ -179,8 +179,8 @@ func (h executor) fetch(ctx context.Context, from fsm.Node, e fsm.Epoch) (copied
 	return msg, nil
 }
 
-// Try is a session that writes through the log, on a primary. The record itself is left out: one more or less proves nothing here.
-func (h executor) Try(ctx context.Context, primary bool, connected func()) fsm.Trial {
+// Probe is a session that writes through the log, on a primary. The record itself is left out: one more or less proves nothing here.
+func (h executor) Probe(ctx context.Context, primary bool, connected func()) fsm.Trial {
 	if err := h.enter(ctx, 0, 5); err != nil {
 		return fsm.Trial{Failed: true, Text: err.Error()}
 	}

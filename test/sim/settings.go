@@ -179,7 +179,7 @@ func (h executor) SetPledge(length time.Duration) error {
 // InstallRestoredCopy is never asked for: nobody restores here.
 func (h executor) InstallRestoredCopy(context.Context, string) error { return nil }
 
-func (h executor) SetFree(maintenance uint64) error {
+func (h executor) SetMaintenanceIndex(maintenance uint64) error {
 	h.g.pass()
 	h.s.w.mu.Lock()
 	defer h.leave()

@@ -103,7 +103,7 @@ func (p *proc) query(ctx context.Context, ok func() bool) error {
 	return nil
 }
 
-func (h executor) Ended(ctx context.Context) (fsm.Timeline, fsm.LSN, bool, error) {
+func (h executor) ReadShutdownState(ctx context.Context) (fsm.Timeline, fsm.LSN, bool, error) {
 	if err := h.enter(ctx, 0, 5); err != nil {
 		return 0, 0, false, err
 	}

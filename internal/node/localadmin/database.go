@@ -32,7 +32,7 @@ import (
 type DatabaseNode struct {
 	Common
 	PG       *pgmanager.Instance
-	Postgres *postgres.Postgres
+	Postgres postgres.Adapters
 	Sentinel *postgres.Sentinel
 	Agent    *agent.Agent
 	Leader   *leader.Leader
@@ -96,7 +96,7 @@ func (n *DatabaseNode) Status(context.Context) view.Status {
 		st.Self.Failsafe = &f
 	}
 	if st.Self != nil {
-		st.Self.Cloned = n.Postgres.LastClone()
+		st.Self.Cloned = n.Postgres.Rebuilder.LastClone()
 	}
 	return st
 }
@@ -149,7 +149,7 @@ func (n *DatabaseNode) reinit(ctx context.Context, r admin.ReinitRequest) error 
 		return fmt.Errorf("--one-copy would delete data that may be the only intact copy: "+
 			"the last backup, of the source %s, failed: %s", src.Name, last.Detail)
 	}
-	if err := n.Postgres.CheckCloneSpace(ctx, src, r.Options()); err != nil {
+	if err := n.Postgres.Rebuilder.CheckCloneSpace(ctx, src, r.Options()); err != nil {
 		return err
 	}
 	return n.Agent.Reinit(ctx, r)

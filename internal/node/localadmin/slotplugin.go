@@ -18,7 +18,7 @@ func (n *DatabaseNode) checkSlotPlugin(ctx context.Context, c fsm.Command) error
 	if !open {
 		return nil
 	}
-	switch installed, err := n.Postgres.HasLibrary(ctx, primary, put.Slot.Plugin); {
+	switch installed, err := n.Postgres.Slots.HasLibrary(ctx, primary, put.Slot.Plugin); {
 	case err != nil:
 		return rpc.Refusef("nothing was changed: could not look for output plugin %q: %v", put.Slot.Plugin, err)
 	case !installed:

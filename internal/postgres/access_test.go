@@ -7,7 +7,6 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/view"
 	"matriarch/pgmanager"
-	"matriarch/pgmanager/host"
 )
 
 // TestLoginIsTold: whoever reads `list` learns what is wrong with the way into PostgreSQL, and what to do.
@@ -25,8 +24,8 @@ func TestLoginIsTold(t *testing.T) {
 		{"no socket", pgmanager.Observation{Running: true, Reachable: true}, &removed, "its Unix socket /run/socket was removed"},
 		{"no server", pgmanager.Observation{}, &removed, ""},
 	} {
-		p := &Postgres{cfg: host.Config{Superuser: "boss"}}
-		p.access.Store(tc.trouble)
+		p := &AccessKeeper{superuser: "boss"}
+		p.problem.Store(tc.trouble)
 		if got := view.Describe(p.checkLogin(tc.seen)); (got == "") != (tc.want == "") || !strings.Contains(got, tc.want) {
 			t.Errorf("%s: %q, want %q", tc.name, got, tc.want)
 		}

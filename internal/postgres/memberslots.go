@@ -1,0 +1,77 @@
+package postgres
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"strings"
+
+	"matriarch/fsm"
+	"matriarch/internal/agent"
+	"matriarch/pgmanager"
+	"matriarch/pgmanager/pgconf"
+)
+
+// EnsureMemberSlots implements agent.SlotManager.
+func (m *SlotManager) EnsureMemberSlots(ctx context.Context, t agent.Topology) error {
+	names := memberSlots(t)
+	if t.Group.Lease.Holder != t.Self && m.pg.Monitor.Observe(ctx).InRecovery {
+		names = relaySlots(t)
+	}
+	_, err := m.pg.Slots.EnsureMembers(ctx, names)
+	return err
+}
+
+// memberSlots returns the names of the slots that a primary keeps for the members that stream, or may soon stream.
+func memberSlots(t agent.Topology) (names []string) {
+	for _, n := range t.Members {
+		if n.ID != t.Self && !slices.Contains(t.Absent, n.ID) && !t.Group.ArchiveOnly(n) {
+			names = append(names, pgconf.SlotName(n.ID))
+		}
+	}
+	return names
+}
+
+// relaySlots returns the names of the slots that a standby keeps for the members that name it in replicatefrom.
+func relaySlots(t agent.Topology) (names []string) {
+	for _, id := range t.Downstream() {
+		names = append(names, pgconf.RelaySlotName(id, t.Group.Epoch))
+	}
+	return names
+}
+
+// memberSlotsDiffer reports whether a wanted slot is missing or invalidated, or an unwanted member slot can be dropped.
+// An unwanted slot is left alone while it is active.
+func memberSlotsDiffer(wanted []string, o pgmanager.Observation) bool {
+	isUsable := map[string]bool{}
+	for _, s := range o.Slots {
+		if s.Name == pgconf.SlotPrefix || !strings.HasPrefix(s.Name, pgconf.SlotPrefix) || s.Type != "physical" {
+			continue
+		}
+		if !s.Active && !slices.Contains(wanted, s.Name) {
+			return true
+		}
+		isUsable[s.Name] = s.WALStatus != "lost"
+	}
+	return slices.ContainsFunc(wanted, func(name string) bool { return !isUsable[name] })
+}
+
+// advanceIdleSlots advances the unused slots of cascading standbys. Such a standby has a slot on the primary and a slot
+// on its relay, so that it can switch between them at any time, but uses only one of them.
+func (m *SlotManager) advanceIdleSlots(ctx context.Context, t agent.Topology, o pgmanager.Observation) (err error) {
+	for _, n := range t.Members {
+		if n.Tags.ReplicateFrom == "" || !n.Report.StreamsIn(t.Group.Epoch) {
+			continue
+		}
+		name, to := pgconf.SlotName(n.ID), n.Report.Receive
+		if o.InRecovery {
+			name, to = pgconf.RelaySlotName(n.ID, t.Group.Epoch), min(to, o.ReplayLSN)
+		}
+		if slices.ContainsFunc(o.Slots, func(s pgmanager.Slot) bool {
+			return s.Name == name && !s.Active && s.RestartLSN != 0 && s.RestartLSN < to
+		}) {
+			err = errors.Join(err, m.pg.Slots.Advance(ctx, fsm.Slot{Name: name, Type: fsm.Physical}, to))
+		}
+	}
+	return err
+}

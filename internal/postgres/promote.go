@@ -1,0 +1,157 @@
+package postgres
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"matriarch/fsm"
+	"matriarch/fsm/decide"
+	"matriarch/internal/agent"
+	"matriarch/pgmanager"
+	"matriarch/pgmanager/pgconf"
+)
+
+// Promoter implements agent.Promoter.
+type Promoter struct {
+	server
+	slots *SlotManager
+}
+
+// PreparePromotion implements agent.Promoter.
+func (p *Promoter) PreparePromotion(ctx context.Context, t agent.Topology) error {
+	if err := p.slots.dropIncompleteCopies(ctx, t); err != nil {
+		return fmt.Errorf("drop incomplete copies of slots: %w", err)
+	}
+	return p.pg.Server.ReinstateUnlogged(ctx)
+}
+
+// AwaitPromotion implements agent.Promoter.
+func (p *Promoter) AwaitPromotion(ctx context.Context) (tl, parent fsm.Timeline, fork fsm.LSN, err error) {
+	tick := time.NewTicker(2 * time.Millisecond)
+	defer tick.Stop()
+	for {
+		p.pg.Server.AwaitPromotion(ctx, 100*time.Millisecond)
+		o := p.pg.Monitor.Observe(ctx)
+		if o.Reachable && !o.InRecovery {
+			if err := p.pg.Unlogged.RemovePreservedLinks(); err != nil {
+				return 0, 0, 0, err
+			}
+			return p.pg.Server.PromotionPoint(o)
+		}
+		if !o.Running {
+			return 0, 0, 0, errors.New("PostgreSQL ended during the promotion: see its log")
+		}
+		select {
+		case <-ctx.Done():
+			return 0, 0, 0, fmt.Errorf("promotion still replays, at %s: %w", o.ReplayLSN, ctx.Err())
+		case <-tick.C:
+		}
+	}
+}
+
+// PassSyncBarrier implements agent.Promoter, in two steps. First, every walsender that may release commits must use the
+// new synchronous_standby_names: it has exited, is new, or has had two replies since the reload. Second, enough
+// synchronous standbys must have flushed a position that was read after the first step.
+func (p *Promoter) PassSyncBarrier(ctx context.Context, t agent.Topology, c decide.Conf) error {
+	if c.Sync.K == 0 {
+		return nil
+	}
+	o, err := p.observeReachable(ctx)
+	if err != nil {
+		return err
+	}
+	lastReply, replies := map[int]time.Time{}, map[int]int{} // by the walsender's PID
+	for _, s := range o.Senders {
+		if mayReleaseCommits(t.Group, s) {
+			lastReply[s.PID] = s.ReplyTime
+		}
+	}
+	var target fsm.LSN
+	isReloaded := len(lastReply) == 0
+	for {
+		if target == 0 {
+			lsn, err := p.pg.Server.MarkWAL(ctx) // New WAL makes the standbys reply. An idle one replies once a second.
+			if err != nil {
+				return err
+			}
+			if isReloaded {
+				target = lsn
+			}
+		}
+		if o, err = p.observeReachable(ctx); err != nil {
+			return err
+		}
+		if o.SyncNames != syncNames(c) {
+			return fmt.Errorf("synchronous_standby_names is %q, not %q", o.SyncNames, syncNames(c))
+		}
+		isReloaded = isReloaded || haveSendersReloaded(o.Senders, lastReply, replies)
+		if target != 0 && countFlushed(c.Sync.S, t.Group.Epoch, o, target) >= c.Sync.K {
+			return nil
+		}
+		if !sleep(ctx, pollInterval) {
+			return ctx.Err()
+		}
+	}
+}
+
+// mayReleaseCommits reports whether a walsender's standby is in a list that the walsender may still use. That is a pair
+// in force, or the old setting of an adopted server, which sync_state reveals. Base backups, pg_receivewal and
+// subscribers release no commits, and must be ignored because they may never reply.
+func mayReleaseCommits(g fsm.Group, s pgmanager.Sender) bool {
+	return s.SyncState != "async" || slices.ContainsFunc(g.Sync.Pairs, func(p fsm.Pair) bool {
+		return slices.ContainsFunc(p.S, func(id fsm.NodeID) bool {
+			return strings.EqualFold(s.AppName, pgconf.AppName(id, g.Epoch))
+		})
+	})
+}
+
+// haveSendersReloaded updates lastReply and replies. It reports whether every walsender in lastReply that still exists
+// has had two replies.
+func haveSendersReloaded(senders []pgmanager.Sender, lastReply map[int]time.Time, replies map[int]int) bool {
+	ok := true
+	for _, s := range senders {
+		before, isTracked := lastReply[s.PID]
+		if !isTracked {
+			continue
+		}
+		if !s.ReplyTime.Equal(before) {
+			lastReply[s.PID] = s.ReplyTime
+			replies[s.PID]++
+		}
+		ok = ok && replies[s.PID] >= 2
+	}
+	return ok
+}
+
+// countFlushed returns how many of the standbys have flushed the WAL up to target.
+func countFlushed(standbys []fsm.NodeID, e fsm.Epoch, o pgmanager.Observation, target fsm.LSN) (n int) {
+	for _, id := range standbys {
+		if s, ok := findSender(id, e, o); ok && s.FlushLSN >= target {
+			n++
+		}
+	}
+	return n
+}
+
+// MakeFirstCommit implements agent.Promoter.
+func (p *Promoter) MakeFirstCommit(ctx context.Context, e fsm.Epoch) error {
+	_, err := p.pg.Server.FirstCommit(ctx, e)
+	return err
+}
+
+// EnsureRolesAndDatabases implements agent.Promoter.
+func (p *Promoter) EnsureRolesAndDatabases(ctx context.Context, t agent.Topology) error {
+	if err := p.pg.Roles.Ensure(ctx); err != nil {
+		return err
+	}
+	for _, name := range t.Databases {
+		if err := p.pg.Roles.EnsureDatabase(ctx, name); err != nil {
+			return err
+		}
+	}
+	return nil
+}

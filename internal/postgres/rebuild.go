@@ -1,0 +1,251 @@
+package postgres
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"sync/atomic"
+	"time"
+
+	"matriarch/fsm"
+	"matriarch/fsm/decide"
+	"matriarch/internal/agent"
+	"matriarch/pgmanager"
+	"matriarch/pgmanager/datadir"
+	"matriarch/pgmanager/host"
+	"matriarch/pgmanager/pgconf"
+	"matriarch/pgmanager/rebuild"
+	"matriarch/pgmanager/settings"
+)
+
+// repositoryTimeout is how long a clone waits for a backup repository that hangs.
+const repositoryTimeout = 10 * time.Minute
+
+var errServerExited = errors.New("PostgreSQL ended: see its log")
+
+// Rebuilder implements agent.Rebuilder. Only one clone or rewind runs at a time.
+type Rebuilder struct {
+	server
+	sentinel   *Sentinel
+	conf       *Configurator
+	self       fsm.NodeID
+	state      func() *fsm.State
+	openBackup func(context.Context, fsm.Backup) (rebuild.RestoreSpec, error)
+
+	failedBackup string                   // the label of the last backup from which a clone failed
+	progress     atomic.Pointer[[2]int64] // bytes copied and total; nil unless a copy is running
+	lastClone    atomic.Pointer[agent.CloneResult]
+}
+
+// InitDB implements agent.Rebuilder.
+func (r *Rebuilder) InitDB(ctx context.Context) error {
+	_, err := r.pg.Initializer.InitDB(ctx)
+	return err
+}
+
+// IdentifySystem implements agent.Rebuilder.
+func (r *Rebuilder) IdentifySystem(ctx context.Context) (string, fsm.Timeline, error) {
+	control, err := r.pg.Host.ControlData(ctx)
+	return control.SystemID, control.LastTimeline(), err
+}
+
+// InstallRestoredCopy implements agent.Rebuilder.
+func (r *Rebuilder) InstallRestoredCopy(_ context.Context, restoreID string) error {
+	return r.pg.Restorer.InstallCopy(restoreID)
+}
+
+// TrimWAL implements agent.Rebuilder.
+func (r *Rebuilder) TrimWAL(ctx context.Context, tl fsm.Timeline, fork fsm.LSN) error {
+	return r.pg.Rewinder.TrimWAL(ctx, tl, fork)
+}
+
+// CopyProgress implements agent.Rebuilder.
+func (r *Rebuilder) CopyProgress() (copied, total int64) {
+	if p := r.progress.Load(); p != nil {
+		return p[0], p[1]
+	}
+	return 0, 0
+}
+
+func (r *Rebuilder) setProgress(copied, total int64) { r.progress.Store(&[2]int64{copied, total}) }
+
+// LastClone returns the last clone that this agent has finished, or nil.
+func (r *Rebuilder) LastClone() *agent.CloneResult { return r.lastClone.Load() }
+
+// Clone implements agent.Rebuilder. If a clone from a backup fails, it falls back to the member.
+func (r *Rebuilder) Clone(ctx context.Context, from agent.RebuildSource, opts agent.CloneOptions) error {
+	source, err := r.cloneSource(from, opts)
+	if err != nil {
+		return err
+	}
+	if l, err := r.pg.State.Read(); err == nil && l.Unfinished != nil && opts.Source == "" {
+		source.Method.RequestedSource = l.Unfinished.RequestedSource // An earlier agent began this clone.
+	}
+	defer r.progress.Store(nil)
+	result := agent.CloneResult{From: from.Node.Name}
+	rule, backup := decide.Source(decide.SourceView{
+		State: r.state(), Group: from.Node.Group, Asked: source.Method.RequestedSource, Failed: r.failedBackup,
+	})
+	r.log.Info("source of the clone chosen", "from", rule.Then, "rule", rule.ID, "reason", rule.Name)
+	if rule.Then == decide.SourceBackup {
+		err := r.cloneFromBackup(ctx, source, backup, opts.IsPrefix)
+		if err == nil {
+			r.lastClone.Store(&agent.CloneResult{At: time.Now(), From: "backup " + backup.Label})
+		}
+		if !errors.Is(err, rebuild.ErrFromBackup) || ctx.Err() != nil || r.group().Lease.Epoch != from.Epoch {
+			return err
+		}
+		r.log.Warn("the clone from a backup failed: cloning from a member",
+			"backup", backup.Label, "from", from.Node.Name, "error", err)
+		r.failedBackup, source.Method.RequestedSource = backup.Label, decide.SourceMember
+		result.Fallback = "backup " + backup.Label + " failed: " + err.Error()
+	}
+	if err := r.pg.Cloner.Clone(ctx, source, opts.IsPrefix, r.setProgress); err != nil {
+		return err
+	}
+	result.At = time.Now()
+	r.lastClone.Store(&result)
+	return nil
+}
+
+func (r *Rebuilder) group() fsm.Group {
+	s := r.state()
+	return s.Groups[s.Nodes[r.self].Group]
+}
+
+func (r *Rebuilder) cloneFromBackup(ctx context.Context, source rebuild.Source, b fsm.Backup, isPrefix bool) error {
+	openCtx, cancel := context.WithTimeout(ctx, repositoryTimeout)
+	defer cancel()
+	spec, err := r.openBackup(openCtx, b)
+	if err != nil {
+		return fmt.Errorf("%w: %w", rebuild.ErrFromBackup, err)
+	}
+	archived := func() (fsm.Archived, error) {
+		g := r.group()
+		if g.Lease.Epoch != source.Epoch {
+			return fsm.Archived{}, errors.New("the group has another primary by now")
+		}
+		if reason := r.state().Nodes[g.Lease.Holder].Report.ArchiveError(); reason != "" {
+			return fsm.Archived{}, errors.New(reason)
+		}
+		return g.Archived, nil
+	}
+	source.Method.Backup = &rebuild.CloneBackup{Spec: spec, StallTimeout: repositoryTimeout, Archived: archived}
+	return r.pg.Cloner.Clone(ctx, source, isPrefix, r.setProgress)
+}
+
+// CheckCloneSpace implements agent.Rebuilder.
+func (r *Rebuilder) CheckCloneSpace(ctx context.Context, from fsm.Node, opts agent.CloneOptions) error {
+	source, err := r.cloneSource(agent.RebuildSource{Node: from}, opts)
+	if err != nil {
+		return err
+	}
+	return r.pg.Cloner.CheckSpace(ctx, source)
+}
+
+// cloneSource translates the source and the options of a clone into pgmanager's terms.
+func (r *Rebuilder) cloneSource(from agent.RebuildSource, opts agent.CloneOptions) (rebuild.Source, error) {
+	s := r.state()
+	member, memberErr := r.remote(from.Node)
+	primary, primaryErr := r.remote(s.Nodes[cmp.Or(s.Groups[from.Node.Group].Lease.Holder, from.Node.ID)])
+	member.Epoch, member.Lineage = from.Epoch, from.Lineage
+	primary.Epoch, primary.Slot = from.Epoch, pgconf.SlotName(r.self)
+	method := rebuild.CloneMethod{Primary: &primary, RequestedSource: opts.Source, MaxRate: s.Cluster.Settings.ReplicaMaxRate}
+	switch {
+	case opts.OneCopy:
+		method.OneCopy = datadir.DeleteFirst
+	case opts.IsPrefix && s.Cluster.Settings.ReplicaOneCopy:
+		method.OneCopy = datadir.DeleteIfShort
+	}
+	return rebuild.Source{Upstream: member, Method: method}, errors.Join(memberErr, primaryErr)
+}
+
+// Rewind implements agent.Rebuilder.
+func (r *Rebuilder) Rewind(ctx context.Context, from agent.RebuildSource, fork fsm.LSN) error {
+	up, err := r.remote(from.Node)
+	if err != nil {
+		return err
+	}
+	up.Epoch, up.Lineage = from.Epoch, from.Lineage
+	defer r.progress.Store(nil)
+	catchUp := func(ctx context.Context) error {
+		r.progress.Store(nil)
+		return r.catchUpAfterRewind(ctx, from.Node.ID, up)
+	}
+	return r.pg.Rewinder.Rewind(ctx, up, fork, catchUp, r.setProgress)
+}
+
+// catchUpAfterRewind starts a rewound server and waits until it is consistent. The server streams under an application
+// name that confirms no commits. After a failure the server is stopped, because its data is unusable.
+func (r *Rebuilder) catchUpAfterRewind(ctx context.Context, from fsm.NodeID, up host.Upstream) (err error) {
+	up.AppName = "matriarch_rewound"
+	if up.PassFile, err = r.pg.Credentials.WriteCredential(up.Epoch, up.Security); err != nil {
+		return err
+	}
+	start := func() error {
+		desired := settings.Desired{Phase: pgconf.Closed, Upstream: &up, Security: up.Security}
+		if _, err := r.pg.Applier.Apply(desired); err != nil {
+			return err
+		}
+		r.conf.setWritten(decide.Conf{Phase: decide.Closed, Upstream: from, Epoch: up.Epoch}, false)
+		return r.sentinel.Start(ctx)
+	}
+	if err := start(); err != nil {
+		return err
+	}
+	// As with any start, the second attempt omits the settings and access rules that may have caused the failure.
+	if err = r.awaitConsistency(ctx, up); errors.Is(err, errServerExited) && start() == nil {
+		err = r.awaitConsistency(ctx, up)
+	}
+	if err == nil {
+		return nil
+	}
+	stopCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 2*immediateStopTimeout)
+	defer cancel()
+	return errors.Join(err, r.sentinel.Stop(stopCtx, true))
+}
+
+// awaitConsistency waits until a rewound server accepts connections, for which it needs the WAL of its source.
+func (r *Rebuilder) awaitConsistency(ctx context.Context, from host.Upstream) error {
+	query := time.NewTicker(sourceQueryInterval)
+	defer query.Stop()
+	for {
+		_, unreachable := r.observeReachable(ctx)
+		if unreachable == nil {
+			return nil
+		}
+		status, err := r.sentinel.Ping(ctx)
+		if err != nil {
+			return err
+		}
+		if status.Postmaster == 0 {
+			return errServerExited
+		}
+		select {
+		case <-ctx.Done():
+			return fmt.Errorf("%w: %w", unreachable, ctx.Err())
+		case <-query.C:
+			if err := r.checkSourceHasWAL(ctx, from); err != nil {
+				return err
+			}
+		case <-time.After(pollInterval):
+		}
+	}
+}
+
+// checkSourceHasWAL returns an error if the source has removed WAL that the rewound server needs to become consistent.
+// A source that does not answer is not an error.
+func (r *Rebuilder) checkSourceHasWAL(ctx context.Context, from host.Upstream) error {
+	control, err := r.pg.Host.ControlData(ctx)
+	if err != nil {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(ctx, sourceQueryTimeout)
+	defer cancel()
+	if hasWAL, err := pgmanager.KeepsWAL(ctx, r.pg.Sessions, from, control.MinRecoveryEnd); err == nil && !hasWAL {
+		return fmt.Errorf("the source has removed the WAL that PostgreSQL needs to replay, up to %s",
+			control.MinRecoveryEnd)
+	}
+	return nil
+}

@@ -1,0 +1,207 @@
+package postgres
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"net"
+	"slices"
+	"strconv"
+	"strings"
+
+	"matriarch/fsm"
+	"matriarch/fsm/decide"
+	"matriarch/internal/agent"
+	"matriarch/internal/serverconfig"
+	"matriarch/pgmanager/host"
+	"matriarch/pgmanager/pgconf"
+	"matriarch/pgmanager/settings"
+)
+
+// placeholderStandby is an application name that no standby has.
+const placeholderStandby = "m_nobody"
+
+// undelayedReplay has the parameters with which neither an apply delay nor a conflicting query delays replay.
+var undelayedReplay = map[string]string{
+	"recovery_min_apply_delay": "0", "max_standby_streaming_delay": "0", "max_standby_archive_delay": "0",
+}
+
+var accessPhases = map[decide.Phase]pgconf.Phase{
+	decide.Closed: pgconf.Closed, decide.Members: pgconf.Members, decide.Open: pgconf.Open,
+}
+
+// prepareSettings translates c into PostgreSQL's settings, and prepares the files that those settings depend on.
+func (cf *Configurator) prepareSettings(t agent.Topology, c decide.Conf) (settings.Desired, error) {
+	var members []string
+	for _, n := range t.Members {
+		members = append(members, n.Postgres)
+	}
+	major := cf.pg.Host.Tools.Version.Major()
+	s := settings.Desired{
+		Phase: accessPhases[c.Phase], SyncNames: syncNames(c), Databases: len(t.Databases), Links: c.Links,
+		Security: pgconf.Security(t.Security), Nodes: hbaHosts(members), Standbys: hbaHosts(members),
+		Cluster: serverconfig.ClusterParameters(t.Parameters), Archive: t.Backups.Tool, Fetch: c.Fetch,
+		Parameters: logicalSlotParameters(c, major), SlotSync: c.Logical && hasFailoverSlots(major),
+	}
+	s.Cluster.ClosedByDefault = t.ClosedByDefault
+	s.Cluster.Node, s.Cluster.Incarnation, s.Cluster.Index = t.Self, t.Incarnation, t.Index
+	if cf.pg.Host.Config.Citus {
+		s.Nodes = hbaHosts(strings.Fields(t.Addresses))
+	}
+	if c.Upstream == "" {
+		if !c.Epoch.IsZero() { // The server is about to be promoted, and clients wait for the rest of its replay.
+			if err := cf.pg.WAL.ReserveTimelines(decide.Taken(t.Group)); err != nil {
+				return s, err
+			}
+			parameters := maps.Clone(undelayedReplay)
+			maps.Copy(parameters, s.Parameters)
+			s.Parameters = parameters
+		}
+		return s, nil
+	}
+	err := cf.pg.Unlogged.DiscardContents() // The upstream's WAL makes the contents stale.
+	if s.NoStream = c.NoStream; err == nil && streamSource(c) != "" {
+		s.Upstream, err = cf.prepareUpstream(t, c, s.SlotSync)
+	}
+	return s, err
+}
+
+// prepareUpstream writes the walreceiver's credential, and returns how the walreceiver connects.
+func (cf *Configurator) prepareUpstream(t agent.Topology, c decide.Conf, syncsSlots bool) (*host.Upstream, error) {
+	n, ok := t.Member(streamSource(c))
+	if !ok {
+		return nil, fmt.Errorf("follow %s: it is not a member of the group", streamSource(c))
+	}
+	up := &host.Upstream{
+		AppName: pgconf.AppName(t.Self, c.Epoch), Slot: pgconf.SlotName(t.Self), Epoch: c.Epoch,
+		Security: pgconf.Security(t.Security),
+	}
+	if c.Via != "" {
+		up.Relay, up.Slot = true, pgconf.RelaySlotName(t.Self, c.Epoch)
+	}
+	if syncsSlots {
+		up.Database = host.MaintenanceDB
+	}
+	var err error
+	if up.Host, up.Port, err = splitAddress(n.Postgres); err != nil {
+		return nil, err
+	}
+	up.PassFile, err = cf.pg.Credentials.WriteCredential(c.Epoch, up.Security)
+	return up, err
+}
+
+// streamSource returns the member that primary_conninfo names, or "" if there is none.
+func streamSource(c decide.Conf) fsm.NodeID {
+	if c.NoStream && !c.Histories {
+		return ""
+	}
+	return cmp.Or(c.Via, c.Upstream)
+}
+
+// confFromConninfo returns the member and the epoch that a standby with this primary_conninfo follows.
+func confFromConninfo(t agent.Topology, conninfo string) decide.Conf {
+	values, err := pgconf.ParseConninfo(conninfo)
+	if err != nil || values["host"] == "" {
+		return decide.Conf{}
+	}
+	for _, n := range t.Members {
+		host, port, err := splitAddress(n.Postgres)
+		if err != nil || host != values["host"] || strconv.Itoa(port) != values["port"] {
+			continue
+		}
+		c := decide.Conf{Upstream: n.ID}
+		for _, g := range t.Group.Grants {
+			if pgconf.AppName(t.Self, g.Epoch) == values["application_name"] {
+				c.Epoch = g.Epoch
+				if values["target_session_attrs"] == "standby" {
+					c.Upstream, c.Via = g.Holder, n.ID
+				}
+			}
+		}
+		return c
+	}
+	// The upstream is not a member. No rule wants it, so the standby will be detached.
+	return decide.Conf{Upstream: fsm.NodeID(net.JoinHostPort(values["host"], values["port"]))}
+}
+
+// syncNames returns the value of synchronous_standby_names. Backends wait for standbys only after the checkpointer has
+// seen a nonempty value, which a long checkpoint delays. A standby therefore has a placeholder, so that commits wait
+// from the moment of its promotion.
+func syncNames(c decide.Conf) string {
+	if c.Alone {
+		return ""
+	}
+	if isPrimary := c.Upstream == "" && !c.Epoch.IsZero(); !isPrimary {
+		return pgconf.SyncNames(1, []string{placeholderStandby})
+	}
+	ids, render := c.Sync.S, pgconf.SyncNames
+	if c.Order != nil {
+		ids, render = c.Order, pgconf.FirstSyncNames
+	}
+	return render(c.Sync.K, standbyNames(ids, c.Epoch))
+}
+
+// standbyNames returns the application names under which the members stream from the primary of an epoch.
+func standbyNames(ids []fsm.NodeID, e fsm.Epoch) []string {
+	var names []string
+	for _, id := range ids {
+		names = append(names, pgconf.AppName(id, e))
+	}
+	if len(names) == 0 { // With an empty list, commits would not wait, however many standbys are required.
+		names = []string{placeholderStandby}
+	}
+	return names
+}
+
+// matchesPairInForce reports whether a value of synchronous_standby_names is one of the group's pairs in force.
+func matchesPairInForce(value string, g fsm.Group) bool {
+	return slices.ContainsFunc(g.Sync.Pairs, func(p fsm.Pair) bool {
+		return pgconf.SyncNamesMatch(value, p.K, standbyNames(p.S, g.Epoch))
+	})
+}
+
+// hbaHosts returns the distinct hosts of the addresses, in the form that pg_hba.conf needs.
+func hbaHosts(addresses []string) []string {
+	var hosts []string
+	seen := map[string]bool{}
+	for _, address := range addresses {
+		host, _, err := net.SplitHostPort(address)
+		if err != nil {
+			continue
+		}
+		if ip := net.ParseIP(host); ip.To4() != nil && ip.IsLoopback() {
+			host = "127.0.0.0/8" // Nodes that share a machine may connect from any loopback address.
+		}
+		if !seen[host] {
+			seen[host] = true
+			hosts = append(hosts, host)
+		}
+	}
+	return hosts
+}
+
+// logicalSlotParameters returns the parameters that bring logical slots to the standbys. With failover slots, a logical
+// consumer then sees a commit only after every standby that could win an election has it.
+func logicalSlotParameters(c decide.Conf, major int) map[string]string {
+	if !c.Logical || c.NoStream || c.Phase == decide.Closed && c.Upstream == "" {
+		return nil
+	}
+	parameters := map[string]string{}
+	if c.Upstream != "" {
+		parameters["hot_standby_feedback"] = "on"
+	}
+	switch {
+	case !hasFailoverSlots(major):
+	case c.Upstream != "":
+		parameters["sync_replication_slots"] = "on"
+	default:
+		var slots []string
+		for _, id := range c.Sync.S {
+			slots = append(slots, pgconf.SlotName(id))
+		}
+		parameters["synchronized_standby_slots"] = strings.Join(slots, ", ")
+	}
+	return parameters
+}
+
+func hasFailoverSlots(major int) bool { return major*10000 >= decide.FailoverSlots }

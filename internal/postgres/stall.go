@@ -1,0 +1,98 @@
+package postgres
+
+import (
+	"context"
+	"fmt"
+	"sync"
+	"time"
+
+	"matriarch/fsm"
+	"matriarch/fsm/decide"
+	"matriarch/internal/agent"
+	"matriarch/pgmanager"
+)
+
+const (
+	// sourceQueryInterval is how long a standby waits for WAL before it queries its source, and between two queries.
+	sourceQueryInterval = time.Second
+	sourceQueryTimeout  = 5 * time.Second
+)
+
+// stall describes a standby that receives no WAL at one position.
+type stall struct {
+	upstream     fsm.NodeID
+	lsn          fsm.LSN // the end of the standby's WAL
+	nextQuery    time.Time
+	isWALRemoved bool   // The upstream no longer has the WAL that the standby needs next.
+	refusal      string // why the upstream sends nothing, or empty if that is unknown
+}
+
+// update records where the standby is stalled, and reports whether a query to the upstream is due.
+func (s *stall) update(upstream fsm.NodeID, lsn fsm.LSN, now time.Time) bool {
+	if s.upstream != upstream || s.lsn != lsn || s.nextQuery.IsZero() {
+		*s = stall{upstream: upstream, lsn: lsn, nextQuery: now.Add(sourceQueryInterval)}
+	}
+	if now.Before(s.nextQuery) {
+		return false
+	}
+	s.nextQuery = now.Add(sourceQueryTimeout + sourceQueryInterval) // An answer shortens this delay.
+	return true
+}
+
+// recordAnswer stores the upstream's answer, unless the standby has moved on since the query.
+func (s *stall) recordAnswer(upstream fsm.NodeID, lsn fsm.LSN, isWALRemoved bool, refusal string, now time.Time) {
+	if s.upstream == upstream && s.lsn == lsn {
+		s.isWALRemoved, s.refusal, s.nextQuery = isWALRemoved, refusal, now.Add(sourceQueryInterval)
+	}
+}
+
+// stallDetector finds out why a standby receives no WAL. It queries the primary in the background, and only while the
+// standby has replayed everything and waits for more.
+type stallDetector struct {
+	server
+	mu    sync.Mutex
+	stall stall
+}
+
+// diagnose returns the primary's last answer: whether it has removed the WAL that the standby needs next, and why it
+// refuses to stream.
+func (d *stallDetector) diagnose(
+	ctx context.Context, t agent.Topology, c decide.Conf, o pgmanager.Observation,
+) (isWALRemoved bool, refusal string) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if c.Upstream == "" || c.NoStream || isStreaming(o) {
+		return false, "" // The answer is kept, because a walreceiver also reports "streaming" just before a refusal.
+	}
+	primary, ok := t.Member(c.Upstream)
+	if ok && (o.Settled || o.Torn) && d.stall.update(c.Upstream, o.Position, time.Now()) {
+		go d.queryPrimary(context.WithoutCancel(ctx), primary, o)
+	}
+	if d.stall.upstream != c.Upstream || d.stall.lsn != o.Position {
+		return false, ""
+	}
+	return d.stall.isWALRemoved, d.stall.refusal
+}
+
+func (d *stallDetector) queryPrimary(ctx context.Context, primary fsm.Node, o pgmanager.Observation) {
+	ctx, cancel := context.WithTimeout(ctx, sourceQueryTimeout)
+	defer cancel()
+	up, err := d.remote(primary)
+	hasWAL, refusal := true, ""
+	switch {
+	case err != nil:
+	case o.Torn:
+		refusal = fmt.Sprintf("the WAL here ends within a record of a server that died, and %s has yet to come to %s",
+			primary.Name, o.Receiver.StartLSN)
+		err = pgmanager.EndSegment(ctx, d.pg.Sessions, up, o.Receiver.StartLSN)
+	default:
+		refusal = pgmanager.ProbeReplication(ctx, d.pg.Sessions, up)
+		hasWAL, err = pgmanager.KeepsWAL(ctx, d.pg.Sessions, up, o.Position)
+	}
+	if err != nil {
+		d.log.Debug("could not check whether the primary has the WAL that this node needs", "error", err)
+	}
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	d.stall.recordAnswer(primary.ID, o.Position, err == nil && !hasWAL, refusal, time.Now())
+}
