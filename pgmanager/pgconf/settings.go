@@ -196,34 +196,40 @@ func (s Settings) normal() map[string]string {
 
 var namePattern = regexp.MustCompile(`^[a-z_][a-z0-9_$]*(\.[a-z_][a-z0-9_$]*)?$`)
 
-// Validate refuses user parameters that Matriarch sets itself or that would break a promise of it; one error per key.
+// Validate refuses the user's parameters that Matriarch sets itself or that would break one of its guarantees. It returns
+// one error for each such parameter.
 func (s Settings) Validate() error {
 	var errs []error
-	fixed, floors, params := s.fixed(), s.floors(), s.normal()
-	for _, k := range slices.Sorted(maps.Keys(params)) {
-		v := params[k]
-		switch {
-		case !namePattern.MatchString(k):
-			errs = append(errs, fmt.Errorf("parameter %q: not the name of a PostgreSQL setting", k))
-		case strings.ContainsRune(v, 0):
-			errs = append(errs, fmt.Errorf("parameter %s: its value contains a zero byte", k))
-		case never[k].why != "":
-			errs = append(errs, fmt.Errorf("parameter %s: may not be set: %s; remove it", k, never[k].why))
-		default:
-			if is, ok := fixed[k]; ok && !SameValue(is, v) && !slices.Contains(Handed, k) { // people bring the same from their former tools
-				errs = append(errs, fmt.Errorf("parameter %s: Matriarch sets it itself; remove it", k))
-			}
+	for _, name := range slices.Sorted(maps.Keys(s.normal())) {
+		if !namePattern.MatchString(name) {
+			errs = append(errs, fmt.Errorf("parameter %q: not the name of a PostgreSQL setting", name))
+		} else if err := s.ValidateParameter(name); err != nil {
+			errs = append(errs, fmt.Errorf("parameter %s: %w", name, err))
 		}
-		if least, ok := floors[k]; ok {
-			if n, err := strconv.Atoi(v); err != nil || n < least {
-				errs = append(errs, fmt.Errorf("parameter %s: %q is too low here; want a number from %d, or remove it", k, v, least))
-			}
-		}
-	}
-	if n, err := strconv.Atoi(params["max_connections"]); params["max_connections"] != "" && (err != nil || n < 20) {
-		errs = append(errs, fmt.Errorf("parameter max_connections: %q: want a number from 20", params["max_connections"]))
 	}
 	return errors.Join(errs...)
+}
+
+// ValidateParameter checks the value of one of the user's parameters. The name must be in lower case.
+func (s Settings) ValidateParameter(name string) error {
+	value := s.normal()[name]
+	fixed, isFixed := s.fixed()[name]
+	least, hasFloor := s.floors()[name]
+	n, err := strconv.Atoi(value)
+	switch {
+	case strings.ContainsRune(value, 0):
+		return errors.New("its value contains a zero byte")
+	case never[name].why != "":
+		return fmt.Errorf("may not be set: %s; remove it", never[name].why)
+	case isFixed && !SameValue(fixed, value) && !slices.Contains(Handed, name):
+		// An equal value is accepted, because users bring it along from their former tools.
+		return errors.New("Matriarch sets it itself; remove it") //nolint:staticcheck // The text begins with a name.
+	case hasFloor && (err != nil || n < least):
+		return fmt.Errorf("%q is too low here; want a number from %d, or remove it", value, least)
+	case name == "max_connections" && value != "" && (err != nil || n < 20):
+		return fmt.Errorf("%q: want a number from 20", value)
+	}
+	return nil
 }
 
 // logDirectory keeps the log out of the data directory: a clone would copy it, and a rewind replace it.

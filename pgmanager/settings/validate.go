@@ -205,10 +205,8 @@ func (v *Validator) whyForbidden(name string, next map[string]string) string {
 	if n, ok := next["max_connections"]; ok { // Other limits depend on it.
 		s.Parameters["max_connections"] = n
 	}
-	for err := range strings.SplitSeq(fmt.Sprint(s.Validate()), "\n") {
-		if _, why, ok := strings.Cut(err, "parameter "+name+": "); ok {
-			return why
-		}
+	if err := s.ValidateParameter(name); err != nil {
+		return err.Error()
 	}
 	return ""
 }
