@@ -60,11 +60,12 @@ const (
 
 // SlotStep is one step of the plan.
 type SlotStep struct {
-	Do     SlotDo
-	Rule   string
-	Slot   fsm.Slot
-	To     fsm.LSN
-	Reason string // see slotRule.Why
+	Do        SlotDo
+	Rule      string
+	Slot      fsm.Slot
+	To        fsm.LSN
+	Reason    string
+	Condition fsm.ConditionCode // what SlotTell reports
 }
 
 // FailoverSlots is the first version whose standbys copy logical slots by themselves.
@@ -80,61 +81,62 @@ type slotCase struct {
 
 // slotRule is one row of the table.
 type slotRule struct {
-	ID   string
-	When func(c slotCase) bool
-	Do   SlotDo
-	Why  string // for the log; with SlotTell, the code of the condition to report
+	ID        string
+	When      func(c slotCase) bool
+	Do        SlotDo
+	Why       string            // for the log
+	Condition fsm.ConditionCode // what SlotTell reports
 }
 
 // slotRules is ordered: what must go, the primary, the standby.
 var slotRules = []slotRule{
-	{"S100", func(c slotCase) bool { return c.Slot.Dropped && c.Here != nil && !c.Here.Active && !c.Here.Synced }, SlotDrop, "it is no longer permanent"},
-	{"S110", func(c slotCase) bool { return c.Slot.Dropped }, "", ""},
-	{"S120", func(c slotCase) bool { return c.Here != nil && !c.Here.is(c.Slot) }, SlotTell, string(fsm.SlotNameTaken)},
+	{"S100", func(c slotCase) bool { return c.Slot.Dropped && c.Here != nil && !c.Here.Active && !c.Here.Synced }, SlotDrop, "it is no longer permanent", ""},
+	{"S110", func(c slotCase) bool { return c.Slot.Dropped }, "", "", ""},
+	{"S120", func(c slotCase) bool { return c.Here != nil && !c.Here.is(c.Slot) }, SlotTell, "", fsm.SlotNameTaken},
 
 	{
 		"S180", func(c slotCase) bool { return c.mustReplaceUnsafeSlot() && c.Here == nil },
-		SlotClearUnsafe, "the unsafe slot is dropped",
+		SlotClearUnsafe, "the unsafe slot is dropped", "",
 	},
 	{
 		"S185", func(c slotCase) bool { return c.mustReplaceUnsafeSlot() && c.Here.Active },
-		SlotTell, string(fsm.SlotResetBlocked),
+		SlotTell, "", fsm.SlotResetBlocked,
 	},
-	{"S190", slotCase.mustReplaceUnsafeSlot, SlotDrop, "it is unsafe, and an operator has reset it"},
+	{"S190", slotCase.mustReplaceUnsafeSlot, SlotDrop, "it is unsafe, and an operator has reset it", ""},
 	{
 		"S210", func(c slotCase) bool { return c.Primary && c.Here == nil && c.logical() && !c.hasDatabase() },
-		SlotTell, string(fsm.SlotDatabaseMissing),
+		SlotTell, "", fsm.SlotDatabaseMissing,
 	},
 	{
 		"S200", func(c slotCase) bool { return c.Primary && c.Here == nil && c.logical() && c.Slot.Made },
-		SlotTell, string(fsm.SlotMissing),
+		SlotTell, "", fsm.SlotMissing,
 	},
-	{"S220", func(c slotCase) bool { return c.Primary && c.Here == nil }, SlotCreate, "a permanent slot is missing"},
-	{"S230", func(c slotCase) bool { return c.Primary && c.Here.Lost() && c.logical() && c.Slot.Made }, SlotTell, string(fsm.SlotLost)},
-	{"S240", func(c slotCase) bool { return c.Primary && c.Here.Lost() && !c.Here.Active }, SlotDrop, "the WAL that it needs is gone: it is made again"},
-	{"S245", func(c slotCase) bool { return c.Primary && c.Here.begun() }, SlotTell, string(fsm.SlotCreationWaits)},
-	{"S250", func(c slotCase) bool { return c.Primary && !c.Slot.Made }, SlotMade, "it is there"},
-	{"S260", func(c slotCase) bool { return c.Primary && c.synced() && !c.Here.Failover }, SlotTell, string(fsm.SlotWithoutFailover)},
-	{"S290", func(c slotCase) bool { return c.Primary }, "", ""},
+	{"S220", func(c slotCase) bool { return c.Primary && c.Here == nil }, SlotCreate, "a permanent slot is missing", ""},
+	{"S230", func(c slotCase) bool { return c.Primary && c.Here.Lost() && c.logical() && c.Slot.Made }, SlotTell, "", fsm.SlotLost},
+	{"S240", func(c slotCase) bool { return c.Primary && c.Here.Lost() && !c.Here.Active }, SlotDrop, "the WAL that it needs is gone: it is made again", ""},
+	{"S245", func(c slotCase) bool { return c.Primary && c.Here.begun() }, SlotTell, "", fsm.SlotCreationWaits},
+	{"S250", func(c slotCase) bool { return c.Primary && !c.Slot.Made }, SlotMade, "it is there", ""},
+	{"S260", func(c slotCase) bool { return c.Primary && c.synced() && !c.Here.Failover }, SlotTell, "", fsm.SlotWithoutFailover},
+	{"S290", func(c slotCase) bool { return c.Primary }, "", "", ""},
 
-	{"S300", func(c slotCase) bool { return c.There == nil || c.There.Lost() || !c.There.is(c.Slot) }, "", ""},
-	{"S310", func(c slotCase) bool { return c.synced() && c.Here != nil && !c.Here.Synced && !c.Here.Active }, SlotDrop, "it is left from this node's time as primary, and blocks the copy of the new primary's slot"},
-	{"S320", func(c slotCase) bool { return c.synced() }, "", ""},
-	{"S330", func(c slotCase) bool { return c.Here != nil && c.Here.Lost() && !c.Here.Active }, SlotDrop, "the WAL that it needs is gone here: another copy follows"},
+	{"S300", func(c slotCase) bool { return c.There == nil || c.There.Lost() || !c.There.is(c.Slot) }, "", "", ""},
+	{"S310", func(c slotCase) bool { return c.synced() && c.Here != nil && !c.Here.Synced && !c.Here.Active }, SlotDrop, "it is left from this node's time as primary, and blocks the copy of the new primary's slot", ""},
+	{"S320", func(c slotCase) bool { return c.synced() }, "", "", ""},
+	{"S330", func(c slotCase) bool { return c.Here != nil && c.Here.Lost() && !c.Here.Active }, SlotDrop, "the WAL that it needs is gone here: another copy follows", ""},
 	{
 		"S335", slotCase.copyIsAhead,
-		SlotDrop, "the copy is ahead of the primary's slot and would skip changes: another copy follows",
+		SlotDrop, "the copy is ahead of the primary's slot and would skip changes: another copy follows", "",
 	},
 	{
 		"S337", func(c slotCase) bool { return c.Here != nil && !c.Here.Active && c.isMissingWALOf(*c.Here) },
-		SlotDrop, "this standby does not have the WAL that the copy needs: another copy follows",
+		SlotDrop, "this standby does not have the WAL that the copy needs: another copy follows", "",
 	},
 	// A copy is useless until the consumer has moved on to WAL that this standby has.
-	{"S338", func(c slotCase) bool { return c.Here == nil && c.isMissingWALOf(*c.There) }, "", ""},
-	{"S340", func(c slotCase) bool { return c.Here == nil && !c.logical() }, SlotCreate, "the primary has it"},
-	{"S350", func(c slotCase) bool { return c.Here == nil }, SlotCopy, "the primary has it"},
-	{"S360", func(c slotCase) bool { return c.whole() }, SlotReady, "its catalog rows are kept"},
-	{"S370", func(c slotCase) bool { return !c.Here.Active && c.target() > c.Here.at() }, SlotAdvance, "the primary's slot has advanced"},
+	{"S338", func(c slotCase) bool { return c.Here == nil && c.isMissingWALOf(*c.There) }, "", "", ""},
+	{"S340", func(c slotCase) bool { return c.Here == nil && !c.logical() }, SlotCreate, "the primary has it", ""},
+	{"S350", func(c slotCase) bool { return c.Here == nil }, SlotCopy, "the primary has it", ""},
+	{"S360", func(c slotCase) bool { return c.whole() }, SlotReady, "its catalog rows are kept", ""},
+	{"S370", func(c slotCase) bool { return !c.Here.Active && c.target() > c.Here.at() }, SlotAdvance, "the primary's slot has advanced", ""},
 }
 
 // PlanSlots says what to do about a server's permanent slots, by the first rule that holds for each.
@@ -147,7 +149,7 @@ func PlanSlots(v SlotView) []SlotStep {
 				continue
 			}
 			if r.Do != "" {
-				out = append(out, SlotStep{Do: r.Do, Rule: r.ID, Slot: w, To: c.target(), Reason: r.Why})
+				out = append(out, SlotStep{Do: r.Do, Rule: r.ID, Slot: w, To: c.target(), Reason: r.Why, Condition: r.Condition})
 			}
 			break
 		}
@@ -282,7 +284,7 @@ func CheckSlotCopies(v SlotView) fsm.Condition {
 func CheckPrimarySlots(v SlotView, memberPrefix string) (found fsm.Conditions) {
 	for _, s := range PlanSlots(v) {
 		if s.Do == SlotTell {
-			found.Add(fsm.ConditionCode(s.Reason).With(s.Slot.Name))
+			found.Add(s.Condition.With(s.Slot.Name))
 		}
 	}
 	for _, s := range v.Here {

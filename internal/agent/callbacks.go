@@ -16,14 +16,17 @@ const (
 
 // serverState is what the callbacks depend on in one round of the loop.
 type serverState struct {
-	postmaster   int    // the PID, or 0 if no server is running
-	role         string // "primary" or "standby", or empty while the role is not final
-	isRestarting bool   // If the server is down, the reason is a planned restart.
-	revision     uint64 // the revision of the parameters in effect plus one, or 0 if it is unknown
+	postmaster   int            // the PID, or 0 if no server is running
+	role         fsm.ServerRole // empty while the role is not final
+	isRestarting bool           // If the server is down, the reason is a planned restart.
+	revision     uint64         // the revision of the parameters in effect plus one, or 0 if it is unknown
 }
 
 // callback is a callback that is due, with the role that it refers to.
-type callback struct{ name, role string }
+type callback struct {
+	name string
+	role fsm.ServerRole
+}
 
 // callbackTracker derives the callbacks from successive states of the server.
 type callbackTracker struct {
@@ -76,7 +79,7 @@ func (a *Agent) runCallbacks(v decide.View, r fsm.Report) {
 	op := v.State.Groups[self.Group].Op
 	isPlanned := op.Pausing() && op.Kind == fsm.Restart && op.From == v.Self && op.Forward()
 	isRestarting := isPlanned || a.callbacks.isRestartRequested
-	now := serverState{v.Sentinel.Postmaster, string(r.Role), isRestarting, callbackRevision(v)}
+	now := serverState{v.Sentinel.Postmaster, r.Role, isRestarting, callbackRevision(v)}
 	// The role is not final in a planned restart either, because a primary starts as a standby.
 	if v.Job != "" || r.State == fsm.StatePromoting || isPlanned && r.Role != fsm.RolePrimary {
 		now.role = ""

@@ -5,12 +5,15 @@ import (
 	"strings"
 	"testing"
 
+	"matriarch/fsm"
 	"matriarch/fsm/decide"
 )
 
 // TestCourse: each thing that becomes of PostgreSQL is told once, in order.
 func TestCourse(t *testing.T) {
-	up := func(pid int, role string) serverState { return serverState{postmaster: pid, role: role, revision: 1} }
+	up := func(pid int, role fsm.ServerRole) serverState {
+		return serverState{postmaster: pid, role: role, revision: 1}
+	}
 	down, restart := serverState{}, serverState{isRestarting: true}
 	revision := func(g serverState, r uint64) serverState { g.revision = r; return g }
 	set := func(c decide.Conf) serverState {

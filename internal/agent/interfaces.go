@@ -187,9 +187,9 @@ type Hooks interface {
 	// PrePromote runs before a promotion. If it returns an error, the lease is released.
 	PrePromote(ctx context.Context, t Topology, e fsm.Epoch) error
 	// BeforeStop runs before a clean shutdown of a server with the given role. The shutdown waits for it.
-	BeforeStop(ctx context.Context, t Topology, role string)
+	BeforeStop(ctx context.Context, t Topology, role fsm.ServerRole)
 	// Notify queues a callback such as OnStart. It never blocks.
-	Notify(t Topology, callback, role string, e fsm.Epoch)
+	Notify(t Topology, callback string, role fsm.ServerRole, e fsm.Epoch)
 	// Drain waits for the queued callbacks. Notify must not be called afterwards.
 	Drain(ctx context.Context)
 }
@@ -197,6 +197,6 @@ type Hooks interface {
 type noHooks struct{}
 
 func (noHooks) PrePromote(context.Context, Topology, fsm.Epoch) error { return nil }
-func (noHooks) BeforeStop(context.Context, Topology, string)          {}
-func (noHooks) Notify(Topology, string, string, fsm.Epoch)            {}
+func (noHooks) BeforeStop(context.Context, Topology, fsm.ServerRole)  {}
+func (noHooks) Notify(Topology, string, fsm.ServerRole, fsm.Epoch)    {}
 func (noHooks) Drain(context.Context)                                 {}

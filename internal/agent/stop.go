@@ -66,7 +66,7 @@ func (s *stopper) runBeforeStopHook(ctx context.Context) {
 	case status.Primary:
 		role = fsm.RolePrimary
 	}
-	s.hooks.BeforeStop(ctx, s.control.topology(s.control.State()), string(role))
+	s.hooks.BeforeStop(ctx, s.control.topology(s.control.State()), role)
 }
 
 // fenceAfterDeadline stops a server that has outlived its lease. The sentinel may have frozen a moment ago, so the

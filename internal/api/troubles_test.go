@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
+	"github.com/google/go-cmp/cmp/cmpopts"
 
 	"matriarch/internal/view"
 	"matriarch/internal/view/viewtest"
@@ -18,9 +19,10 @@ func TestTroublesAreThoseOfTheList(t *testing.T) {
 		}
 		return out
 	}
+	notInJSON := cmpopts.IgnoreFields(view.Problem{}, "Headline")
 	for name, st := range viewtest.States() {
 		got, want := read(st), view.NewCluster(st)
-		if diff := cmp.Diff(want.Findings, got.Troubles) + cmp.Diff(&want.Summary, got.Summary); diff != "" || got.Complete != st.Raft.Leads {
+		if diff := cmp.Diff(want.Findings, got.Troubles, notInJSON) + cmp.Diff(&want.Summary, got.Summary); diff != "" || got.Complete != st.Raft.Leads {
 			t.Errorf("%s: complete %v\n%s", name, got.Complete, diff)
 		}
 	}

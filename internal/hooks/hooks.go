@@ -70,18 +70,18 @@ func (h *Runner) runHook(ctx context.Context, name string, argv, env []string) e
 }
 
 // BeforeStop implements agent.Hooks.
-func (h *Runner) BeforeStop(ctx context.Context, r agent.Topology, role string) {
+func (h *Runner) BeforeStop(ctx context.Context, r agent.Topology, role fsm.ServerRole) {
 	if len(h.cfg.BeforeStop) == 0 {
 		return
 	}
-	if err := h.runHook(ctx, "before_stop", h.cfg.BeforeStop, append(baseEnv(r, r.Group.Epoch), "MATRIARCH_ROLE="+role)); err != nil {
+	if err := h.runHook(ctx, "before_stop", h.cfg.BeforeStop, append(baseEnv(r, r.Group.Epoch), "MATRIARCH_ROLE="+string(role))); err != nil {
 		h.log.Error("before_stop failed, PostgreSQL is stopped anyway", "error", err)
 	}
 }
 
 // Notify implements agent.Hooks.
-func (h *Runner) Notify(r agent.Topology, action, role string, e fsm.Epoch) {
-	env := append(baseEnv(r, e), "MATRIARCH_ROLE="+role)
+func (h *Runner) Notify(r agent.Topology, action string, role fsm.ServerRole, e fsm.Epoch) {
+	env := append(baseEnv(r, e), "MATRIARCH_ROLE="+string(role))
 	if action == agent.OnRoleChange {
 		h.enqueue(queuedHook{action, h.cfg.OnRoleChange, env})
 	}
@@ -90,10 +90,10 @@ func (h *Runner) Notify(r agent.Topology, action, role string, e fsm.Epoch) {
 		agent.OnStart: p.OnStart, agent.OnStop: p.OnStop, agent.OnRestart: p.OnRestart, agent.OnReload: p.OnReload, agent.OnRoleChange: p.OnRoleChange,
 	}[action]
 	if len(argv) > 0 {
-		if role == "standby" {
+		if role == fsm.RoleStandby {
 			role = "replica"
 		}
-		argv = slices.Concat(argv, []string{action, role, h.scope})
+		argv = slices.Concat(argv, []string{action, string(role), h.scope})
 	}
 	h.enqueue(queuedHook{"patroni." + action, argv, env})
 }
