@@ -34,27 +34,27 @@ type Credentials struct {
 	Password string //nolint:gosec // a field, not a secret
 }
 
-// certified reports whether a request came with a client certificate that counts. It was verified in the handshake.
-func (a Access) certified(r *http.Request) bool {
+// hasCertificate reports whether a request came with a client certificate that counts. It was verified in the handshake.
+func (a Access) hasCertificate(r *http.Request) bool {
 	return r.TLS != nil && len(r.TLS.VerifiedChains) > 0 && (a.Revoked == nil || !a.Revoked(r.TLS.VerifiedChains[0][0]))
 }
 
-// shown reports whether a request carries a credential, right or wrong.
-func (a Access) shown(r *http.Request) bool {
-	return r.Header.Get("Authorization") != "" || a.certified(r)
+// hasCredential reports whether a request carries a credential, right or wrong.
+func (a Access) hasCredential(r *http.Request) bool {
+	return r.Header.Get("Authorization") != "" || a.hasCertificate(r)
 }
 
 // admits reports whether a request carries one of the credentials.
 func (c Credentials) admits(r *http.Request) bool {
 	if token, ok := strings.CutPrefix(r.Header.Get("Authorization"), "Bearer "); ok {
-		return c.Token != "" && same(token, c.Token)
+		return c.Token != "" && equalSecrets(token, c.Token)
 	}
 	user, password, ok := r.BasicAuth()
-	return ok && c.User != "" && c.Password != "" && same(user+"\x00"+password, c.User+"\x00"+c.Password)
+	return ok && c.User != "" && c.Password != "" && equalSecrets(user+"\x00"+password, c.User+"\x00"+c.Password)
 }
 
-// same compares in a time that tells nothing, not even the length.
-func same(a, b string) bool {
+// equalSecrets compares in constant time, without revealing the lengths.
+func equalSecrets(a, b string) bool {
 	x, y := sha256.Sum256([]byte(a)), sha256.Sum256([]byte(b))
 	return subtle.ConstantTimeCompare(x[:], y[:]) == 1
 }
@@ -88,7 +88,7 @@ func (g *gate) enter(next http.Handler) http.Handler {
 			writeError(w, http.StatusTooManyRequests, "too_many", "too many requests from this address", "send fewer requests, or raise api.rate_limit")
 		case g.access.TLSOnly && r.TLS == nil:
 			writeError(w, http.StatusBadRequest, "plain_http", "this port speaks HTTPS only", "use https://, or set api.tls: off in the node's configuration")
-		case !g.access.own(r):
+		case !g.access.isOwnHost(r):
 			writeError(w, http.StatusMisdirectedRequest, "misdirected", fmt.Sprintf("%q is not a name or address of this node", r.Host),
 				"ask for the node's own name or address, or add this one to api.names in the node's configuration")
 		default:
@@ -124,7 +124,7 @@ func (g *gate) authorised(w http.ResponseWriter, r *http.Request) bool {
 			"set one (api in docs/configuration.md), then ask by https://; replace a secret that has been sent in clear")
 		return false
 	}
-	if g.access.certified(r) {
+	if g.access.hasCertificate(r) {
 		return true
 	}
 	if r.Header.Get("Authorization") != "" {

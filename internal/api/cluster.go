@@ -57,7 +57,7 @@ func clusterView(st view.Status) any {
 	f := view.NewCluster(st)
 	n, _ := st.Me()
 	g := st.State.Groups[n.Group]
-	out := cluster{Scope: obs.Scope(f.ClusterID), Incarnation: f.Incarnation, Raft: nodeStatus(st).Raft, Members: []member{}, Pause: unattended(g)}
+	out := cluster{Scope: obs.Scope(f.ClusterID), Incarnation: f.Incarnation, Raft: nodeStatus(st).Raft, Members: []member{}, Pause: isPaused(g)}
 	if st.Raft.Leads || st.Raft.Leader == "" { // others cannot tell
 		out.Troubles = f.Troubles
 	}

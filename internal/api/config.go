@@ -20,28 +20,39 @@ import (
 // applyTimeout is how long an answer waits until this node has applied the requested change.
 const applyTimeout = 2 * time.Second
 
-// ignored are keys of Patroni's for which nothing here has to be set.
-var ignored = []string{"loop_wait", "retry_timeout", "use_pg_rewind", "use_slots"}
+// ignoredKeys are settings of Patroni that need no counterpart.
+var ignoredKeys = []string{"loop_wait", "retry_timeout", "use_pg_rewind", "use_slots"}
 
-// key is one of Patroni's settings, and what stands for it here.
-type key struct {
-	name  string
-	group bool                              // it is the group's, not the cluster's
-	ours  string                            // as 'matriarch config set' has it
-	get   func(fsm.Settings, fsm.Group) any // as Patroni writes it
-	text  func(string) string               // Patroni's value as ours; nil: the same
+// patroniKey maps a setting of Patroni to one of Matriarch.
+type patroniKey struct {
+	name           string
+	isGroupSetting bool
+	setting        string                            // the key for 'matriarch config set'
+	get            func(fsm.Settings, fsm.Group) any // the value in Patroni's form
+	convert        func(string) string               // from Patroni's form; nil if the forms are equal
 }
 
-var keys = []key{
+var patroniKeys = []patroniKey{
 	{"ttl", false, "ttl", func(s fsm.Settings, _ fsm.Group) any { return s.TTL.Seconds() }, inSeconds},
-	{"maximum_lag_on_failover", false, "maximum_lag", func(s fsm.Settings, _ fsm.Group) any { return s.MaximumLag }, nil},
-	{"primary_start_timeout", false, "restart_wait", func(s fsm.Settings, _ fsm.Group) any { return s.RestartWait.Seconds() }, inSeconds},
-	{"pause", true, "paused", func(_ fsm.Settings, g fsm.Group) any { return unattended(g) }, nil},
+	{"maximum_lag_on_failover", false, "maximum_lag", func(s fsm.Settings, _ fsm.Group) any { return s.MaximumLag },
+		nil},
+	{"primary_start_timeout", false, "restart_wait", func(s fsm.Settings,
+		_ fsm.Group) any {
+		return s.RestartWait.Seconds()
+	}, inSeconds},
+	{"pause", true, "paused", func(_ fsm.Settings, g fsm.Group) any { return isPaused(g) }, nil},
 	{"failsafe_mode", true, "failsafe", func(_ fsm.Settings, g fsm.Group) any { return g.Failsafe }, nil},
-	{"synchronous_mode", true, "mode", func(_ fsm.Settings, g fsm.Group) any { return patroniMode(g.Mode) }, ourMode},
+	{"synchronous_mode", true, "mode", func(_ fsm.Settings, g fsm.Group) any { return patroniMode(g.Mode) },
+		convertMode},
 	{"synchronous_mode_strict", true, "strict", func(_ fsm.Settings, g fsm.Group) any { return g.Strict }, nil},
-	{"synchronous_node_count", true, "synchronous_node_count", func(_ fsm.Settings, g fsm.Group) any { return g.Confirmers() }, nil},
-	{"maximum_lag_on_syncnode", true, "maximum_lag_on_syncnode", func(_ fsm.Settings, g fsm.Group) any { return g.SyncLag }, orNoLimit},
+	{"synchronous_node_count", true, "synchronous_node_count", func(_ fsm.Settings,
+		g fsm.Group) any {
+		return g.Confirmers()
+	}, nil},
+	{"maximum_lag_on_syncnode", true, "maximum_lag_on_syncnode", func(_ fsm.Settings,
+		g fsm.Group) any {
+		return g.SyncLag
+	}, orNoLimit},
 }
 
 func inSeconds(v string) string {
@@ -58,7 +69,7 @@ func patroniMode(m fsm.Mode) any {
 	return m == fsm.On
 }
 
-func ourMode(v string) string {
+func convertMode(v string) string {
 	switch v {
 	case "true":
 		return string(fsm.On)
@@ -79,8 +90,9 @@ func orNoLimit(v string) string {
 func configView(st view.Status) any {
 	n, _ := st.Me()
 	g, set := st.State.Groups[n.Group], st.State.Cluster.Settings
-	out := map[string]any{"postgresql": postgresqlView(st.State.ParametersOf(n.ID, st.State.RevisionOf(n.ID))), "matriarch": others(set)}
-	for _, k := range keys {
+	out := map[string]any{"postgresql": postgresqlView(st.State.ParametersOf(n.ID, st.State.RevisionOf(n.ID))),
+		"matriarch": matriarchSection(set)}
+	for _, k := range patroniKeys {
 		out[k.name] = k.get(set, g)
 	}
 	if slots := slotsView(g); len(slots) > 0 {
@@ -89,25 +101,27 @@ func configView(st view.Status) any {
 	return out
 }
 
-// others are the cluster's settings for which Patroni has no key.
-func others(set fsm.Settings) map[string]any {
+// matriarchSection returns the cluster's settings for which Patroni has no key.
+func matriarchSection(set fsm.Settings) map[string]any {
 	out := map[string]any{}
 	for _, x := range fsm.ClusterSettings(&set) {
-		if !slices.ContainsFunc(keys, func(k key) bool { return !k.group && k.ours == x.Key }) {
+		isSame := func(k patroniKey) bool { return !k.isGroupSetting && k.setting == x.Key }
+		if !slices.ContainsFunc(patroniKeys, isSame) {
 			out[x.Key] = x.Get()
 		}
 	}
 	return out
 }
 
-// configure changes what GET /config shows. null is a key's default, and whole takes every key that is missing for null, but those of Matriarch's own.
+// configure answers PATCH /config and, if whole is true, PUT /config. null selects a key's default. A PUT treats a
+// missing key as null, except in the section matriarch.
 func (s *Server) configure(ctx context.Context, r request, whole bool) (answer, error) {
 	var doc map[string]any
-	if err := r.needed(&doc); err != nil {
+	if err := r.decodeRequired(&doc); err != nil {
 		return answer{}, err
 	}
 	if len(doc) == 0 {
-		return answer{}, bad("no setting is named")
+		return answer{}, badRequestf("no setting is named")
 	}
 	_, n, _, err := s.localGroup(ctx)
 	if err != nil {
@@ -122,15 +136,15 @@ func (s *Server) configure(ctx context.Context, r request, whole bool) (answer, 
 	if whole {
 		shown := configView(st).(map[string]any)
 		delete(shown, "matriarch")
-		shown["postgresql"] = postgresqlView(st.State.Cluster.Tuning.Scopes[tuned(st.State, n)])
-		replace(doc, shown)
+		shown["postgresql"] = postgresqlView(st.State.Cluster.Tuning.Scopes[parameterScope(st.State, n)])
+		nullMissingKeys(doc, shown)
 	}
 	res, err := runner.Configure(ctx, st, ops.ConfigOptions{
-		Edit:  func(state *fsm.State) ([]fsm.Command, error) { return changes(state, n, doc, r.by) },
+		Edit:  func(state *fsm.State) ([]fsm.Command, error) { return buildCommands(state, n, doc, r.by) },
 		Merge: !whole, // A repeated PUT would undo the concurrent change.
 	})
 	if _, isInvalid := errors.AsType[*ops.InvalidError](err); isInvalid {
-		return answer{}, bad("%w", err)
+		return answer{}, badRequestf("%w", err)
 	} else if err != nil {
 		return answer{}, withRefusalStatus(err, http.StatusConflict)
 	}
@@ -143,8 +157,8 @@ func (s *Server) configure(ctx context.Context, r request, whole bool) (answer, 
 	return answer{http.StatusOK, configView(st)}, nil
 }
 
-// replace sets what is shown and missing in doc to null.
-func replace(doc, shown map[string]any) {
+// nullMissingKeys sets each key of shown that doc does not have to null.
+func nullMissingKeys(doc, shown map[string]any) {
 	for k, v := range shown {
 		given, there := doc[k]
 		if !there {
@@ -154,32 +168,34 @@ func replace(doc, shown map[string]any) {
 		inner, a := given.(map[string]any)
 		old, b := v.(map[string]any)
 		if a && b {
-			replace(inner, old)
+			nullMissingKeys(inner, old)
 		}
 	}
 }
 
-// changes are the commands that a document stands for. What is so already needs none.
-func changes(s *fsm.State, n fsm.Node, doc map[string]any, by string) (todo []fsm.Command, err error) {
+// buildCommands returns the commands that apply a document. A key that has the requested value already needs none.
+func buildCommands(s *fsm.State, n fsm.Node, doc map[string]any, by string) (todo []fsm.Command, err error) {
 	g := s.Groups[n.Group]
 	set, policy := s.Cluster.Settings, fsm.GroupSet{Group: g.ID, By: by}
 	for _, name := range slices.Sorted(maps.Keys(doc)) {
 		v := doc[name]
 		var more []fsm.Command
-		switch i := slices.IndexFunc(keys, func(k key) bool { return k.name == name }); {
+		switch i := slices.IndexFunc(patroniKeys, func(k patroniKey) bool { return k.name == name }); {
 		case name == "pause" && g.Maintenance != nil && v != true:
-			err = refuse(http.StatusConflict, "group %d is under maintenance, begun by %s: end it with 'matriarch maintenance end --group %d'", g.ID, g.Maintenance.By, g.ID)
+			err = statusErrorf(http.StatusConflict, "group %d is under maintenance, begun by %s: end it with "+
+				"'matriarch maintenance end --group %d'", g.ID, g.Maintenance.By, g.ID)
 		case i >= 0:
-			err = keys[i].change(&set, &policy, s.Cluster.Settings, g, v)
-		case slices.Contains(ignored, name):
+			err = patroniKeys[i].change(&set, &policy, s.Cluster.Settings, g, v)
+		case slices.Contains(ignoredKeys, name):
 		case name == "postgresql":
-			more, err = postgresql(s, n, v, by)
+			more, err = buildParameterCommands(s, n, v, by)
 		case name == "slots":
-			more, err = slots(g, v)
+			more, err = buildSlotCommands(g, v)
 		case name == "matriarch":
-			err = ours(&set, v)
+			err = applyMatriarchSection(&set, v)
 		default:
-			err = bad("unknown setting %q: GET /config shows all there are, those that Patroni does not have under matriarch", name)
+			err = badRequestf("unknown setting %q: GET /config shows all there are, those that Patroni does not "+
+				"have under matriarch", name)
 		}
 		if err != nil {
 			return nil, err
@@ -195,8 +211,8 @@ func changes(s *fsm.State, n fsm.Node, doc map[string]any, by string) (todo []fs
 	return todo, nil
 }
 
-// change sets one of Patroni's keys, unless it has that value.
-func (k key) change(set *fsm.Settings, policy *fsm.GroupSet, now fsm.Settings, g fsm.Group, v any) error {
+// change sets one of Patroni's keys, unless it has the value already.
+func (k patroniKey) change(set *fsm.Settings, policy *fsm.GroupSet, now fsm.Settings, g fsm.Group, v any) error {
 	if v == nil {
 		v = k.get(fsm.DefaultSettings(), now.NewGroup(g.ID))
 	}
@@ -207,22 +223,22 @@ func (k key) change(set *fsm.Settings, policy *fsm.GroupSet, now fsm.Settings, g
 	if text == fmt.Sprint(k.get(now, g)) {
 		return nil
 	}
-	if k.text != nil {
-		text = k.text(text)
+	if k.convert != nil {
+		text = k.convert(text)
 	}
-	if k.group {
-		err = policy.Assign(k.ours + "=" + text)
+	if k.isGroupSetting {
+		err = policy.Assign(k.setting + "=" + text)
 	} else {
-		err = fsm.ClusterSettings(set).Set(k.ours, text)
+		err = fsm.ClusterSettings(set).Set(k.setting, text)
 	}
 	if err != nil {
-		return bad("%s: %w", k.name, err)
+		return badRequestf("%s: %w", k.name, err)
 	}
 	return nil
 }
 
-// ours changes the cluster's settings for which Patroni has no key.
-func ours(set *fsm.Settings, v any) error {
+// applyMatriarchSection changes the cluster's settings for which Patroni has no key.
+func applyMatriarchSection(set *fsm.Settings, v any) error {
 	section, err := object("matriarch", v)
 	if err != nil {
 		return err
@@ -230,17 +246,17 @@ func ours(set *fsm.Settings, v any) error {
 	for _, name := range slices.Sorted(maps.Keys(section)) {
 		v := section[name]
 		if v == nil {
-			v = others(fsm.DefaultSettings())[name]
+			v = matriarchSection(fsm.DefaultSettings())[name]
 		}
 		text, err := scalar("matriarch."+name, v)
 		if err != nil {
 			return err
 		}
-		if text == others(*set)[name] {
+		if text == matriarchSection(*set)[name] {
 			continue
 		}
 		if err := fsm.ClusterSettings(set).Set(name, text); err != nil {
-			return bad("matriarch: %w", err)
+			return badRequestf("matriarch: %w", err)
 		}
 	}
 	return nil
@@ -249,16 +265,16 @@ func ours(set *fsm.Settings, v any) error {
 func scalar(name string, v any) (string, error) {
 	switch v.(type) {
 	case map[string]any, []any, nil:
-		return "", bad("%s: a text, a number, true or false is needed", name)
+		return "", badRequestf("%s: a text, a number, true or false is needed", name)
 	}
 	return fmt.Sprint(v), nil
 }
 
-// object is a section; null is an empty one.
+// object returns a section of a document. null is an empty section.
 func object(name string, v any) (map[string]any, error) {
 	section, ok := v.(map[string]any)
 	if !ok && v != nil {
-		return nil, bad("%s: an object is needed", name)
+		return nil, badRequestf("%s: an object is needed", name)
 	}
 	return section, nil
 }

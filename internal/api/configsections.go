@@ -26,9 +26,9 @@ func slotsView(g fsm.Group) map[string]any {
 	return out
 }
 
-// tuned names the servers that Patroni's parameters are for: those of the node's group. Where there is no other group they are all, as for 'matriarch
-// config set', unless the group has some of its own, which stand above.
-func tuned(s *fsm.State, n fsm.Node) fsm.Scope {
+// parameterScope returns the scope that Patroni's parameters apply to, which is the node's group. In a cluster with one
+// group it is all servers, as for 'matriarch config set', unless the group has parameters that would override those.
+func parameterScope(s *fsm.State, n fsm.Node) fsm.Scope {
 	group := fsm.OfGroup(n.Group)
 	if len(s.Groups) == 1 && s.Cluster.Tuning.Scopes[group].Equal(fsm.Parameters{}) {
 		return fsm.EveryServer
@@ -51,8 +51,9 @@ func postgresqlView(p fsm.Parameters) map[string]any {
 	return out
 }
 
-// postgresql merges Patroni's section into what is set for the node's group: null takes a parameter away, and lists replace.
-func postgresql(s *fsm.State, n fsm.Node, v any, by string) ([]fsm.Command, error) {
+// buildParameterCommands merges the section postgresql into the parameters of the node's scope. null removes a
+// parameter, and a list replaces the present lines.
+func buildParameterCommands(s *fsm.State, n fsm.Node, v any, by string) ([]fsm.Command, error) {
 	if v == nil {
 		v = map[string]any{"parameters": nil, "pg_hba": nil, "pg_ident": nil}
 	}
@@ -60,7 +61,7 @@ func postgresql(s *fsm.State, n fsm.Node, v any, by string) ([]fsm.Command, erro
 	if err != nil {
 		return nil, err
 	}
-	scope := tuned(s, n)
+	scope := parameterScope(s, n)
 	old, now := s.Cluster.Tuning.Scopes[scope], s.ParametersOf(n.ID, s.RevisionOf(n.ID))
 	next := fsm.Parameters{Values: maps.Clone(old.Values), HBA: old.HBA, Ident: old.Ident}
 	if next.Values == nil {
@@ -68,15 +69,15 @@ func postgresql(s *fsm.State, n fsm.Node, v any, by string) ([]fsm.Command, erro
 	}
 	for _, k := range slices.Sorted(maps.Keys(section)) {
 		switch {
-		case slices.Contains(ignored, k):
+		case slices.Contains(ignoredKeys, k):
 		case k == "parameters":
 			err = mergeParameters(next.Values, now.Values, section[k])
 		case k == "pg_hba":
-			next.HBA, err = lines(k, section[k], old.HBA, now.HBA)
+			next.HBA, err = parseLines(k, section[k], old.HBA, now.HBA)
 		case k == "pg_ident":
-			next.Ident, err = lines(k, section[k], old.Ident, now.Ident)
+			next.Ident, err = parseLines(k, section[k], old.Ident, now.Ident)
 		default:
-			err = bad("postgresql.%s: there are parameters, pg_hba and pg_ident", k)
+			err = badRequestf("postgresql.%s: there are parameters, pg_hba and pg_ident", k)
 		}
 		if err != nil {
 			return nil, err
@@ -85,10 +86,11 @@ func postgresql(s *fsm.State, n fsm.Node, v any, by string) ([]fsm.Command, erro
 	if next.Equal(old) {
 		return nil, nil
 	}
-	return []fsm.Command{fsm.ParametersPut{Scope: scope, Base: s.Cluster.Tuning.Revision, Parameters: next, By: by}}, nil
+	return []fsm.Command{fsm.ParametersPut{Scope: scope, Base: s.Cluster.Tuning.Revision, Parameters: next,
+		By: by}}, nil
 }
 
-// mergeParameters leaves out what holds already, by a wider scope for instance.
+// mergeParameters skips values that are in force already, for instance through a wider scope.
 func mergeParameters(into, now map[string]string, v any) error {
 	section, err := object("postgresql.parameters", v)
 	if err != nil {
@@ -102,7 +104,8 @@ func mergeParameters(into, now map[string]string, v any) error {
 		if value == nil {
 			_, here := into[low]
 			if _, there := now[low]; there && !here {
-				return bad("%s is set, but not for this group: 'matriarch config show' shows for which servers, 'matriarch config set -p %s=null' resets it", low, low)
+				return badRequestf("%s is set, but not for this group: 'matriarch config show' shows for which "+
+					"servers, 'matriarch config set -p %s=null' resets it", low, low)
 			}
 			delete(into, low)
 			continue
@@ -118,15 +121,15 @@ func mergeParameters(into, now map[string]string, v any) error {
 	return nil
 }
 
-func lines(name string, v any, old, now []string) (out []string, err error) {
+func parseLines(name string, v any, old, now []string) (out []string, err error) {
 	all, ok := v.([]any)
 	if !ok && v != nil {
-		return nil, bad("postgresql.%s: a list of lines is needed", name)
+		return nil, badRequestf("postgresql.%s: a list of lines is needed", name)
 	}
 	for _, x := range all {
 		l, ok := x.(string)
 		if !ok {
-			return nil, bad("postgresql.%s: a list of lines is needed", name)
+			return nil, badRequestf("postgresql.%s: a list of lines is needed", name)
 		}
 		out = append(out, l)
 	}
@@ -136,12 +139,12 @@ func lines(name string, v any, old, now []string) (out []string, err error) {
 	return out, nil
 }
 
-// slots makes slots permanent in the group, and drops those that are null.
-func slots(g fsm.Group, v any) (todo []fsm.Command, err error) {
+// buildSlotCommands makes slots permanent in the group, and drops the slots that are null.
+func buildSlotCommands(g fsm.Group, v any) (todo []fsm.Command, err error) {
 	section, err := object("slots", v)
 	if v == nil {
 		section = map[string]any{}
-		replace(section, slotsView(g))
+		nullMissingKeys(section, slotsView(g))
 	}
 	for _, name := range slices.Sorted(maps.Keys(section)) {
 		i := slices.IndexFunc(g.Slots, func(x fsm.Slot) bool { return x.Name == name && !x.Dropped })
@@ -160,7 +163,8 @@ func slots(g fsm.Group, v any) (todo []fsm.Command, err error) {
 		if err := (request{body: b}).decode(&slot); err != nil {
 			return nil, fmt.Errorf("slots.%s: %w", name, err)
 		}
-		want := fsm.Slot{Name: name, Type: cmp.Or(slot.Type, fsm.Physical), Database: slot.Database, Plugin: slot.Plugin}
+		want := fsm.Slot{Name: name, Type: cmp.Or(slot.Type, fsm.Physical), Database: slot.Database,
+			Plugin: slot.Plugin}
 		if i < 0 || g.Slots[i].String() != want.String() {
 			todo = append(todo, fsm.SlotPut{Group: g.ID, Slot: want})
 		}

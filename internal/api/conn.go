@@ -16,32 +16,32 @@ import (
 // chain of certificates.
 const maxRequestBytes = maxHeader + maxBody + 16<<10
 
-// openings accepts connections that are looked at before net/http sees them.
-type openings struct {
+// sniffListener returns each accepted connection as a sniffedConn.
+type sniffListener struct {
 	net.Listener
 	tls *tls.Config // nil: plain HTTP only
 }
 
-func (l openings) Accept() (net.Conn, error) {
+func (l sniffListener) Accept() (net.Conn, error) {
 	c, err := l.Listener.Accept()
 	if err != nil {
 		return nil, err
 	}
-	plain := &peeked{BudgetConn: &limit.BudgetConn{Conn: c}}
+	plain := &peekedConn{BudgetConn: &limit.BudgetConn{Conn: c}}
 	plain.SetBudget(maxRequestBytes)
 	if l.tls == nil {
-		return &opening{Conn: plain, plain: plain}, nil
+		return &sniffedConn{Conn: plain, plain: plain}, nil
 	}
-	return &opening{Conn: tls.Server(plain, l.tls), plain: plain}, nil
+	return &sniffedConn{Conn: tls.Server(plain, l.tls), plain: plain}, nil
 }
 
-// peeked is a connection whose first byte was looked at, and is still to be read.
-type peeked struct {
+// peekedConn is a connection whose first byte has been inspected, and is returned by the next Read.
+type peekedConn struct {
 	*limit.BudgetConn
 	first []byte
 }
 
-func (c *peeked) Read(p []byte) (int, error) {
+func (c *peekedConn) Read(p []byte) (int, error) {
 	if len(c.first) == 0 {
 		return c.BudgetConn.Read(p)
 	}
@@ -50,23 +50,24 @@ func (c *peeked) Read(p []byte) (int, error) {
 	return n, nil
 }
 
-// opening is a connection that speaks TLS if its first byte says so, else plain HTTP. Its first request becomes one of HTTP/1.0, which needs no
-// Host header, if it has none: net/http refuses those of HTTP/1.1, as HAProxy's checks are.
-type opening struct {
-	net.Conn // a *tls.Conn where there is TLS: one that has made no handshake closes as a plain one does
+// sniffedConn is a connection that speaks TLS if its first byte begins a handshake, and plain HTTP otherwise. A first
+// request without a Host header is downgraded to HTTP/1.0, because HAProxy's checks have none and net/http would refuse
+// them as HTTP/1.1.
+type sniffedConn struct {
+	net.Conn // a *tls.Conn if the port offers TLS; without a handshake it closes like a plain connection
 
-	plain  *peeked
-	secure bool   // known from the first Read on
-	judged bool   // so is the first request
-	head   []byte // read, and not handed on
+	plain     *peekedConn
+	isTLS     bool   // set by the first Read
+	hasHeader bool   // readFirstHeader has run.
+	head      []byte // the buffered bytes that Read has not returned yet
 }
 
-// handshake is the first byte of TLS, and of no request.
-const handshake = 0x16
+// tlsHandshakeByte is the first byte of a TLS handshake. No HTTP request begins with it.
+const tlsHandshakeByte = 0x16
 
-func (c *opening) Read(p []byte) (int, error) {
-	if !c.judged {
-		if err := c.judge(); len(c.head) == 0 {
+func (c *sniffedConn) Read(p []byte) (int, error) {
+	if !c.hasHeader {
+		if err := c.readFirstHeader(); len(c.head) == 0 {
 			return 0, err
 		}
 	}
@@ -78,15 +79,15 @@ func (c *opening) Read(p []byte) (int, error) {
 	return n, nil
 }
 
-// judge reads the header of the first request, as far as it comes.
-func (c *opening) judge() error {
+// readFirstHeader detects TLS, and buffers as much of the first request's header as arrives.
+func (c *sniffedConn) readFirstHeader() error {
 	first := make([]byte, 1)
 	if _, err := c.plain.Read(first); err != nil {
 		return err
 	}
 	c.plain.first = first
-	if _, both := c.Conn.(*tls.Conn); both && first[0] == handshake {
-		c.secure = true
+	if _, both := c.Conn.(*tls.Conn); both && first[0] == tlsHandshakeByte {
+		c.isTLS = true
 		_ = c.SetWriteDeadline(time.Now().Add(readTimeout)) // net/http sets one once it has a request
 	}
 	var err error
@@ -97,32 +98,33 @@ func (c *opening) judge() error {
 		c.head = append(c.head, part[:n]...)
 		whole = bytes.Contains(c.head, []byte("\r\n\r\n")) || bytes.Contains(c.head, []byte("\n\n"))
 	}
-	c.judged, c.head = true, older(c.head)
+	c.hasHeader, c.head = true, downgradeToHTTP10(c.head)
 	return err
 }
 
-func (c *opening) Write(p []byte) (int, error) {
+func (c *sniffedConn) Write(p []byte) (int, error) {
 	c.plain.SetBudget(maxRequestBytes)
 	return c.stream().Write(p)
 }
 
-func (c *opening) stream() net.Conn {
-	if c.secure {
+func (c *sniffedConn) stream() net.Conn {
+	if c.isTLS {
 		return c.Conn
 	}
 	return c.plain
 }
 
-type connection struct{}
+type connKey struct{}
 
-// remember lets a request find its connection, and secured tells it of its TLS.
-func remember(ctx context.Context, c net.Conn) context.Context {
-	return context.WithValue(ctx, connection{}, c)
+// storeConn puts a connection into its requests' context.
+func storeConn(ctx context.Context, c net.Conn) context.Context {
+	return context.WithValue(ctx, connKey{}, c)
 }
 
-func secured(next http.Handler) http.Handler {
+// withTLSState sets Request.TLS, which net/http sets only for a *tls.Conn.
+func withTLSState(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if c, ok := r.Context().Value(connection{}).(*opening); ok && c.secure {
+		if c, ok := r.Context().Value(connKey{}).(*sniffedConn); ok && c.isTLS {
 			st := c.Conn.(*tls.Conn).ConnectionState()
 			r.TLS = &st
 		}
@@ -130,8 +132,8 @@ func secured(next http.Handler) http.Handler {
 	})
 }
 
-// older makes the first request one of HTTP/1.0 if it names no host.
-func older(head []byte) []byte {
+// downgradeToHTTP10 changes the version of a request that has no Host header.
+func downgradeToHTTP10(head []byte) []byte {
 	line, rest, _ := bytes.Cut(head, []byte("\n"))
 	for l := range bytes.Lines(rest) {
 		if len(bytes.TrimSpace(l)) == 0 {
@@ -147,9 +149,9 @@ func older(head []byte) []byte {
 	return head
 }
 
-// spelled lets paths be written with more slashes, where the library would redirect, which load balancers take for success. OPTIONS * asks for
-// the same as /.
-func spelled(next http.Handler) http.Handler {
+// withCleanPath removes extra slashes from the path. net/http would answer with a redirect, which load balancers count
+// as a success. OPTIONS * is treated as a request for /.
+func withCleanPath(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.RequestURI == "*" {
 			r.RequestURI, r.URL.Path = "/", "/"

@@ -8,33 +8,33 @@ import (
 
 // These limits on open connections keep clients of the HTTP port from using up the agent's file descriptors.
 const (
-	mostOpen    = 1000
-	mostFromOne = 100 // See limit.Source.
+	maxConns          = 1000
+	maxConnsPerSource = 100 // See limit.Source.
 )
 
-// crowd is a listener that bounds its open connections; see limit.Conns.Add.
-type crowd struct {
+// limitListener is a listener that bounds its open connections; see limit.Conns.Add.
+type limitListener struct {
 	net.Listener
 
 	open limit.Conns
 }
 
-// guest is one open connection.
-type guest struct {
+// limitedConn is a connection that counts against the limits until it is closed.
+type limitedConn struct {
 	net.Conn
-	crowd *crowd
+	listener *limitListener
 }
 
-func (c *crowd) Accept() (net.Conn, error) {
+func (c *limitListener) Accept() (net.Conn, error) {
 	conn, err := c.Listener.Accept()
 	if err != nil {
 		return nil, err
 	}
-	c.open.Add(limit.Source(conn.RemoteAddr().String()), conn, mostFromOne, mostOpen)
-	return &guest{Conn: conn, crowd: c}, nil
+	c.open.Add(limit.Source(conn.RemoteAddr().String()), conn, maxConnsPerSource, maxConns)
+	return &limitedConn{Conn: conn, listener: c}, nil
 }
 
-func (g *guest) Close() error {
-	g.crowd.open.Remove(g.Conn)
+func (g *limitedConn) Close() error {
+	g.listener.open.Remove(g.Conn)
 	return g.Conn.Close()
 }

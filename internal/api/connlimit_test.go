@@ -8,13 +8,13 @@ import (
 	"time"
 )
 
-// TestCrowd: who holds too many connections loses the oldest of them, and nobody else loses any.
-func TestCrowd(t *testing.T) {
+// TestLimitListener: who holds too many connections loses the oldest of them, and nobody else loses any.
+func TestLimitListener(t *testing.T) {
 	tcp, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
-	l := &crowd{Listener: tcp}
+	l := &limitListener{Listener: tcp}
 	var serving sync.WaitGroup
 	serving.Go(func() {
 		for {
@@ -43,7 +43,7 @@ func TestCrowd(t *testing.T) {
 		return err == nil
 	}
 	conns := []net.Conn{dial("127.0.0.2")}
-	for range mostFromOne + 1 {
+	for range maxConnsPerSource + 1 {
 		conns = append(conns, dial("127.0.0.1"))
 	}
 	if !answers(conns[len(conns)-1]) || answers(conns[1]) || !answers(conns[2]) || !answers(conns[0]) {

@@ -163,7 +163,7 @@ func liveness(st view.Status, _ url.Values) (bool, error) {
 	if !st.Self.Writable {
 		ttl *= 2
 	}
-	return unattended(st.State.Groups[n.Group]) || st.Self.Age <= ttl, nil
+	return isPaused(st.State.Groups[n.Group]) || st.Self.Age <= ttl, nil
 }
 
 // readiness passes for an open primary, and for a standby that streams and lags little: mode apply (default) or write says by which position.

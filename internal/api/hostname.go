@@ -7,9 +7,10 @@ import (
 	"strings"
 )
 
-// own reports whether a request asks for this server, and not for a name that somebody else's DNS leads here: a web page could then read the
-// answers as its own. Ports do not matter. HTTP/1.0, which load balancers speak, needs no name; browsers always send one.
-func (a Access) own(r *http.Request) bool {
+// isOwnHost reports whether a request names this server. It prevents DNS rebinding, by which a foreign web page could
+// read the answers. Ports are ignored. A request without a name passes, because load balancers send none and browsers
+// always send one.
+func (a Access) isOwnHost(r *http.Request) bool {
 	host := hostOf(r.Host)
 	if host == "" {
 		return true

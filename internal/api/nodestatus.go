@@ -136,7 +136,7 @@ func nodeStatus(st view.Status) node {
 	}
 	if member && !n.Arbiter() {
 		g := st.State.Groups[n.Group]
-		out.Group, out.Tags, out.SystemID, out.Pause, out.ClusterUnlocked = n.Group, view.TagMap(n.Tags), g.SystemID, unattended(g), !g.Held()
+		out.Group, out.Tags, out.SystemID, out.Pause, out.ClusterUnlocked = n.Group, view.TagMap(n.Tags), g.SystemID, isPaused(g), !g.Held()
 		out.ScheduledRestart = plannedRestart(g, n.ID)
 		if g.Held() {
 			out.Epoch = g.Epoch.String()
@@ -151,8 +151,8 @@ func nodeStatus(st view.Status) node {
 	return out
 }
 
-// unattended is Patroni's pause: no other primary is chosen.
-func unattended(g fsm.Group) bool { return g.Paused || g.Maintenance != nil }
+// isPaused is Patroni's pause: no other primary is chosen.
+func isPaused(g fsm.Group) bool { return g.Paused || g.Maintenance != nil }
 
 func fillSelf(out *node, st view.Status) {
 	self := st.Self
@@ -278,7 +278,7 @@ func patroniMetrics(st view.Status) obs.Patroni {
 	p := obs.Patroni{Version: patroniVersionNumber, ConsensusSeen: lastSeen(st), State: stateOf(st)}
 	if n, ok := st.Me(); ok {
 		g := st.State.Groups[n.Group]
-		p.ClusterUnlocked, p.Paused = !g.Held(), unattended(g)
+		p.ClusterUnlocked, p.Paused = !g.Held(), isPaused(g)
 	}
 	p.Primary, _ = st.Writable()
 	if st.Self == nil {

@@ -52,19 +52,19 @@ func (c primaryChange) check(kind fsm.OperationKind, s *fsm.State, g fsm.Group) 
 	to, isKnown := s.NodeByName(c.Candidate)
 	switch {
 	case kind == fsm.Failover && c.Candidate == "":
-		return bad("Failover could be performed only to a specific candidate")
+		return badRequestf("Failover could be performed only to a specific candidate")
 	case kind == fsm.Switchover && c.Leader == "":
-		return bad("Switchover could be performed only from a specific leader")
+		return badRequestf("Switchover could be performed only from a specific leader")
 	case kind == fsm.Failover && c.ScheduledAt != "":
-		return bad("Failover can't be scheduled")
-	case unattended(g) && c.ScheduledAt != "":
-		return bad("Can't schedule switchover in the paused state")
+		return badRequestf("Failover can't be scheduled")
+	case isPaused(g) && c.ScheduledAt != "":
+		return badRequestf("Can't schedule switchover in the paused state")
 	case c.Leader == c.Candidate:
-		return bad("Switchover target and source are the same")
+		return badRequestf("Switchover target and source are the same")
 	case c.Leader != "" && c.Leader != s.Name(g.Lease.Holder):
-		return refuse(http.StatusPreconditionFailed, "leader name does not match")
+		return statusErrorf(http.StatusPreconditionFailed, "leader name does not match")
 	case c.Candidate != "" && (!isKnown || to.Group != g.ID):
-		return refuse(http.StatusPreconditionFailed, "candidate does not exists")
+		return statusErrorf(http.StatusPreconditionFailed, "candidate does not exists")
 	}
 	return nil
 }
@@ -72,7 +72,7 @@ func (c primaryChange) check(kind fsm.OperationKind, s *fsm.State, g fsm.Group) 
 // changePrimary answers POST /switchover and POST /failover. A failover that names the primary is a switchover.
 func (s *Server) changePrimary(ctx context.Context, kind fsm.OperationKind, r request) (answer, error) {
 	var c primaryChange
-	if err := r.needed(&c); err != nil {
+	if err := r.decodeRequired(&c); err != nil {
 		return answer{}, err
 	}
 	c.Candidate = cmp.Or(c.Candidate, c.Member)
@@ -103,7 +103,7 @@ func (s *Server) changePrimary(ctx context.Context, kind fsm.OperationKind, r re
 		current, _ := runner.Client.Cluster(ctx) // Only a read through the Raft log can fail.
 		o := ops.FailoverOptions{Candidate: to.ID, Timeout: switchoverTimeout}
 		if plan, err = runner.PlanFailover(ctx, current, g, o); err != nil {
-			err = refusal{http.StatusPreconditionFailed, err}
+			err = statusError{http.StatusPreconditionFailed, err}
 		}
 	}
 	if err != nil {
@@ -113,7 +113,7 @@ func (s *Server) changePrimary(ctx context.Context, kind fsm.OperationKind, r re
 	if err != nil {
 		return answer{}, err
 	}
-	return answer{a.code, fmt.Sprint(a.said) + <-warning}, nil
+	return answer{a.status, fmt.Sprint(a.body) + <-warning}, nil
 }
 
 // runPrimaryChange words the result as Patroni does, for which any other primary than before is a success.
@@ -159,15 +159,15 @@ func parseSchedule(text, operation string) (time.Time, error) {
 			switch {
 			case err != nil:
 			case zone == "":
-				return at, bad("Timezone information is mandatory for the scheduled %s", operation)
+				return at, badRequestf("Timezone information is mandatory for the scheduled %s", operation)
 			case at.Before(time.Now()):
-				return at, refuse(http.StatusUnprocessableEntity, "Cannot schedule %s in the past", operation)
+				return at, statusErrorf(http.StatusUnprocessableEntity, "Cannot schedule %s in the past", operation)
 			default:
 				return at.UTC(), nil
 			}
 		}
 	}
-	return time.Time{}, refuse(http.StatusUnprocessableEntity,
+	return time.Time{}, statusErrorf(http.StatusUnprocessableEntity,
 		"Unable to parse scheduled timestamp. It should be in an unambiguous format, e.g. ISO 8601")
 }
 
@@ -181,7 +181,7 @@ func (s *Server) cancelScheduled(kind fsm.OperationKind, success, notFound strin
 		runner := s.runner(r, false)
 		op, drop, err := runner.PlanCancel(g)
 		if err != nil || op != g.Planned || op.Kind != kind {
-			return answer{}, refuse(http.StatusNotFound, "%s", notFound)
+			return answer{}, statusErrorf(http.StatusNotFound, "%s", notFound)
 		}
 		return answer{http.StatusOK, success}, withRefusalStatus(runner.Submit(ctx, drop), http.StatusConflict)
 	}
@@ -197,16 +197,16 @@ func (s *Server) restart(ctx context.Context, r request) (answer, error) {
 	switch isScheduled := !o.At.IsZero(); {
 	case err != nil:
 		return answer{}, err
-	case isScheduled && unattended(g):
-		return answer{}, refuse(http.StatusInternalServerError, "Can't schedule restart in the paused state")
+	case isScheduled && isPaused(g):
+		return answer{}, statusErrorf(http.StatusInternalServerError, "Can't schedule restart in the paused state")
 	case isScheduled && g.Planned != nil && g.Planned.Kind == fsm.Restart:
-		return answer{}, refuse(http.StatusConflict, "Another restart is already scheduled")
+		return answer{}, statusErrorf(http.StatusConflict, "Another restart is already scheduled")
 	}
 	o.Groups, o.Node = []fsm.GroupID{g.ID}, n.ID
 	plan, err := s.runner(r, false).PlanRestart(ctx, st.State, o)
 	switch {
 	case errors.Is(err, ops.ErrStandbyScheduled):
-		return answer{}, bad("%w", err)
+		return answer{}, badRequestf("%w", err)
 	case err != nil:
 	case len(plan.Servers) == 0:
 		return answer{}, errors.New("restart conditions are not satisfied")
@@ -219,6 +219,9 @@ func (s *Server) restart(ctx context.Context, r request) (answer, error) {
 		err = errors.New(view.EndingText(aborted.Operation.Ending))
 	}
 	if _, isUnfinished := errors.AsType[*ops.UnfinishedError](err); isUnfinished {
+		if g.Lease.Holder != n.ID {
+			return answer{}, fmt.Errorf("postgres is still starting: %w", err)
+		}
 		return answer{}, errors.New("postgres is still starting")
 	} else if err != nil {
 		return answer{}, fmt.Errorf("restart failed: %w", err)
@@ -242,22 +245,22 @@ func parseRestart(r request) (o ops.RestartOptions, err error) {
 		case "role":
 			o.SkipPrimaries, o.SkipStandbys = text != "primary" && text != "master", text != "replica"
 			if o.SkipPrimaries && o.SkipStandbys && text != "standby_leader" {
-				return o, bad("PostgreSQL role should be either primary, standby_leader, or replica")
+				return o, badRequestf("PostgreSQL role should be either primary, standby_leader, or replica")
 			}
 		case "postgres_version":
 			if o.OlderThan, err = pgconf.ParseVersion(text); err != nil {
-				return o, bad("%w", err)
+				return o, badRequestf("%w", err)
 			}
 		case "timeout":
 			if o.Timeout, err = time.ParseDuration(strings.TrimSuffix(text, "s") + "s"); err != nil || o.Timeout <= 0 {
-				return o, bad("Timeout should be a positive number of seconds")
+				return o, badRequestf("Timeout should be a positive number of seconds")
 			}
 		case "restart_pending": // Patroni ignores the value.
 			o.OnlyPending = true
 		case "force":
 			o.Force = text == "true"
 		default:
-			return o, bad("Unknown filter for the scheduled restart: %s", key)
+			return o, badRequestf("Unknown filter for the scheduled restart: %s", key)
 		}
 	}
 	return o, nil
@@ -286,9 +289,9 @@ func (s *Server) reinitialize(ctx context.Context, r request) (answer, error) {
 	case err != nil:
 		return answer{}, err
 	case !g.Held():
-		return answer{}, refuse(http.StatusServiceUnavailable, "Cluster has no leader, can not reinitialize")
+		return answer{}, statusErrorf(http.StatusServiceUnavailable, "Cluster has no leader, can not reinitialize")
 	case g.Lease.Holder == n.ID:
-		return answer{}, refuse(http.StatusServiceUnavailable, "I am the leader, can not reinitialize")
+		return answer{}, statusErrorf(http.StatusServiceUnavailable, "I am the leader, can not reinitialize")
 	}
 	plan, err := s.runner(r, false).PlanReinit(st.State, n, admin.ReinitRequest{})
 	if err == nil {

@@ -14,7 +14,7 @@ func (s *Server) Mount(page http.Handler) {
 
 // Certified is the name in a request's client certificate, and whether it has one that counts.
 func (s *Server) Certified(r *http.Request) (string, bool) {
-	if !s.cfg.Access.certified(r) {
+	if !s.cfg.Access.hasCertificate(r) {
 		return "", false
 	}
 	return r.TLS.VerifiedChains[0][0].Subject.CommonName, true
@@ -34,7 +34,7 @@ func (s *Server) Guess(r *http.Request, right func() bool) int {
 // Password reports whether these are api.username and its password.
 func (s *Server) Password(user, password string) bool {
 	c := s.credentials()
-	return c.User != "" && c.Password != "" && same(user+"\x00"+password, c.User+"\x00"+c.Password)
+	return c.User != "" && c.Password != "" && equalSecrets(user+"\x00"+password, c.User+"\x00"+c.Password)
 }
 
 // Seal changes when the port's credentials do.

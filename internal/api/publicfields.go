@@ -10,54 +10,66 @@ import (
 
 // resource is a path that shows a part of the state as JSON.
 type resource struct {
-	of    func(view.Status) any
-	state bool // it needs a copy of the replicated state
-	// told says of every field whether it is told without a credential: what health checks and monitoring need, and no address, setting,
-	// file or text. A field that is missing is not told, and fails a test. nil: the whole resource needs a credential.
-	told map[string]bool
+	view       func(view.Status) any
+	needsState bool
+	// public says for every field whether a client without a credential sees it. Public fields are those that health
+	// checks and monitoring need, and include no address, setting, file or text. A field that is not listed is private,
+	// and fails a test. If the map is nil, the whole resource needs a credential.
+	public map[string]bool
 }
 
 func resources() map[string]resource {
 	return map[string]resource{
-		"/patroni":  {of: func(st view.Status) any { return nodeStatus(st) }, told: toldOfNode},
-		"/failsafe": {of: func(st view.Status) any { return failsafeView(st) }, told: toldOfFailsafe},
-		"/cluster":  {of: clusterView, state: true, told: toldOfCluster},
-		"/troubles": {of: troublesView, state: true},
-		"/history":  {of: historyView, state: true},
-		"/config":   {of: configView, state: true},
+		"/patroni":  {view: func(st view.Status) any { return nodeStatus(st) }, public: publicNodeFields},
+		"/failsafe": {view: func(st view.Status) any { return failsafeView(st) }, public: publicFailsafeFields},
+		"/cluster":  {view: clusterView, needsState: true, public: publicClusterFields},
+		"/troubles": {view: troublesView, needsState: true},
+		"/history":  {view: historyView, needsState: true},
+		"/config":   {view: configView, needsState: true},
 	}
 }
 
-// toldOfNode is for the health checks, too.
-var toldOfNode = map[string]bool{
-	"state": true, "role": true, "postmaster_start_time": true, "server_version": true, "timeline": true, "pending_restart": true, "scheduled_restart.schedule": true,
-	"xlog.location": true, "xlog.received_location": true, "xlog.replayed_location": true, "xlog.replayed_timestamp": true, "xlog.paused": true,
+// publicNodeFields also applies to the bodies of health checks.
+var publicNodeFields = map[string]bool{
+	"state": true, "role": true, "postmaster_start_time": true, "server_version": true, "timeline": true,
+	"pending_restart": true, "scheduled_restart.schedule": true,
+	"xlog.location": true, "xlog.received_location": true, "xlog.replayed_location": true,
+	"xlog.replayed_timestamp": true, "xlog.paused": true,
 	"replication_state": true, "sync_standby": true, "quorum_standby": true,
-	"replication.application_name": true, "replication.state": true, "replication.sync_state": true, "replication.sync_priority": true, "replication.lag": true,
-	"pause": true, "cluster_unlocked": true, "dcs_last_seen": true, "failsafe_mode_is_active": true, "watchdog_failed": true,
-	"patroni.version": true, "patroni.scope": true, "patroni.name": true, "group": true, "lease_remaining_ms": true, "sick": true,
+	"replication.application_name": true, "replication.state": true, "replication.sync_state": true,
+	"replication.sync_priority": true, "replication.lag": true,
+	"pause": true, "cluster_unlocked": true, "dcs_last_seen": true, "failsafe_mode_is_active": true,
+	"watchdog_failed": true,
+	"patroni.version": true, "patroni.scope": true, "patroni.name": true, "group": true, "lease_remaining_ms": true,
+	"sick":        true,
 	"raft.leader": true, "raft.term": true, "raft.state": true, "raft.applied": true,
 
-	"pending_restart_reason": false, "tags": false, "database_system_identifier": false, "epoch": false, "fence": false, "sick_text": false, "rule": false, "reason": false,
+	"pending_restart_reason": false, "tags": false, "database_system_identifier": false, "epoch": false,
+	"fence": false, "sick_text": false, "rule": false, "reason": false,
 }
 
-var toldOfFailsafe = map[string]bool{
+var publicFailsafeFields = map[string]bool{
 	"failsafe": true, "failsafe_active": true, "since": true, "lease_remaining_ms": true, "word_remaining_ms": true,
 
 	"reason": false, "without": false,
 }
 
-var toldOfCluster = map[string]bool{
-	"members.name": true, "members.role": true, "members.state": true, "members.timeline": true, "members.pending_restart": true, "members.scheduled_restart.schedule": true, "members.group": true,
-	"members.receive_lsn": true, "members.receive_lag": true, "members.replay_lsn": true, "members.replay_lag": true, "members.lsn": true, "members.lag": true,
-	"scope": true, "pause": true, "scheduled_switchover.at": true, "scheduled_switchover.from": true, "scheduled_switchover.to": true, "raft.leader": true, "raft.term": true, "raft.state": true, "raft.applied": true,
+var publicClusterFields = map[string]bool{
+	"members.name": true, "members.role": true, "members.state": true, "members.timeline": true,
+	"members.pending_restart": true, "members.scheduled_restart.schedule": true, "members.group": true,
+	"members.receive_lsn": true, "members.receive_lag": true, "members.replay_lsn": true,
+	"members.replay_lag": true, "members.lsn": true, "members.lag": true,
+	"scope": true, "pause": true, "scheduled_switchover.at": true, "scheduled_switchover.from": true,
+	"scheduled_switchover.to": true, "raft.leader": true, "raft.term": true, "raft.state": true,
+	"raft.applied": true,
 
-	"members.api_url": false, "members.host": false, "members.port": false, "members.tags": false, "members.pending_restart_reason": false, "members.epoch": false, "members.fence": false,
+	"members.api_url": false, "members.host": false, "members.port": false, "members.tags": false,
+	"members.pending_restart_reason": false, "members.epoch": false, "members.fence": false,
 	"incarnation": false, "troubles": false,
 }
 
-// tell is what is left of a resource for a client without a credential.
-func tell(whole any, told map[string]bool) any {
+// keepPublicFields returns the part of a resource that a client without a credential may see.
+func keepPublicFields(whole any, public map[string]bool) any {
 	var out any
 	b, err := json.Marshal(whole)
 	if err != nil {
@@ -68,24 +80,24 @@ func tell(whole any, told map[string]bool) any {
 	if d.Decode(&out) != nil {
 		return nil
 	}
-	strip(out, "", told)
+	dropPrivateFields(out, "", public)
 	return out
 }
 
-// strip drops every field that is not told. Lists have no part in a field's name.
-func strip(v any, under string, told map[string]bool) {
+// dropPrivateFields removes every field that is not public. A list adds nothing to a field's name.
+func dropPrivateFields(v any, under string, public map[string]bool) {
 	switch v := v.(type) {
 	case []any:
 		for _, x := range v {
-			strip(x, under, told)
+			dropPrivateFields(x, under, public)
 		}
 	case map[string]any:
 		for key, x := range v {
 			field := under + key
 			switch {
-			case told[field]:
-			case hasFields(field, told):
-				strip(x, field+".", told)
+			case public[field]:
+			case hasFields(field, public):
+				dropPrivateFields(x, field+".", public)
 			default:
 				delete(v, key)
 			}
@@ -93,8 +105,8 @@ func strip(v any, under string, told map[string]bool) {
 	}
 }
 
-func hasFields(field string, told map[string]bool) bool {
-	for f := range told {
+func hasFields(field string, public map[string]bool) bool {
+	for f := range public {
 		if strings.HasPrefix(f, field+".") {
 			return true
 		}

@@ -39,10 +39,10 @@ func fieldsOf(t reflect.Type, under string) []string {
 // TestEveryFieldIsDecidedUpon: a new field is put among those that are told without a credential, or among the others.
 func TestEveryFieldIsDecidedUpon(t *testing.T) {
 	for path, v := range resources() {
-		if v.told == nil {
+		if v.public == nil {
 			continue
 		}
-		have, want := slices.Sorted(slices.Values(fieldsOf(reflect.TypeOf(v.of(everything())), ""))), slices.Sorted(maps.Keys(v.told))
+		have, want := slices.Sorted(slices.Values(fieldsOf(reflect.TypeOf(v.view(everything())), ""))), slices.Sorted(maps.Keys(v.public))
 		if diff := cmp.Diff(want, have); diff != "" {
 			t.Errorf("%s (-table +fields):\n%s", path, diff)
 		}
@@ -64,7 +64,7 @@ func TestSecurityPageListsWhatIsTold(t *testing.T) {
 		} else {
 			t.Errorf("%s is not in the list", path)
 		}
-		for f, yes := range v.told {
+		for f, yes := range v.public {
 			if yes {
 				told = append(told, f)
 			}

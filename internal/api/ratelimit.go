@@ -9,8 +9,8 @@ import (
 	"matriarch/internal/limit"
 )
 
-// mostAddresses is the number of buckets in a limiter.
-const mostAddresses = 4096
+// maxAddresses is the number of buckets in a limiter.
+const maxAddresses = 4096
 
 // limiter keeps a token bucket for each IPv4 address and each IPv6 /64 network. It drops only buckets that are full
 // again. While it has no room, all further addresses share one bucket.
@@ -58,13 +58,13 @@ func (l *limiter) bucketOf(network netip.Addr, now time.Time) *bucket {
 	if b := l.buckets[network]; b != nil {
 		return b
 	}
-	if len(l.buckets) >= mostAddresses {
+	if len(l.buckets) >= maxAddresses {
 		maps.DeleteFunc(l.buckets, func(_ netip.Addr, b *bucket) bool {
 			l.refill(b, now)
 			return b.used == 0
 		})
 	}
-	if len(l.buckets) >= mostAddresses {
+	if len(l.buckets) >= maxAddresses {
 		return &l.overflow
 	}
 	l.buckets[network] = &bucket{}

@@ -74,7 +74,7 @@ func TestFullLimiterForgetsNoAddress(t *testing.T) {
 	l, now, guesser := newLimiter(1.0/60, 1), viewtest.Now, netip.MustParseAddr("192.0.2.1")
 	l.take(guesser, now)
 	granted := 0
-	for i := range 3 * mostAddresses {
+	for i := range 3 * maxAddresses {
 		if l.take(netip.AddrFrom4([4]byte{10, 0, byte(i >> 8), byte(i)}), now) {
 			granted++
 		}
@@ -82,8 +82,8 @@ func TestFullLimiterForgetsNoAddress(t *testing.T) {
 	if l.take(guesser, now) {
 		t.Error("other addresses have refilled an empty bucket")
 	}
-	if granted > mostAddresses || len(l.buckets) > mostAddresses {
-		t.Errorf("%d tokens were granted from %d buckets, want at most %d", granted, len(l.buckets), mostAddresses)
+	if granted > maxAddresses || len(l.buckets) > maxAddresses {
+		t.Errorf("%d tokens were granted from %d buckets, want at most %d", granted, len(l.buckets), maxAddresses)
 	}
 	for _, addr := range []string{"192.0.2.2", "192.0.2.3"} {
 		if !l.take(netip.MustParseAddr(addr), now.Add(2*time.Minute)) {

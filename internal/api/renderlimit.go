@@ -10,9 +10,9 @@ import (
 // rendersPerSource is how many answers about the whole cluster are built at once for one address; see limit.Source.
 const rendersPerSource = 2
 
-// queued bounds the concurrent work of a handler whose cost grows with the cluster. The handler writes to memory, so
-// that a client that reads slowly delays no other request from its address.
-func (s *Server) queued(next http.HandlerFunc) http.HandlerFunc {
+// limitRenders bounds the concurrent work of a handler whose cost grows with the cluster. The handler writes to memory,
+// so that a client that reads slowly delays no other request from its address.
+func (s *Server) limitRenders(next http.HandlerFunc) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		release, err := s.renders.Acquire(r.Context(), limit.Source(r.RemoteAddr), rendersPerSource)
 		if err != nil {

@@ -46,14 +46,14 @@ func New(cfg Config) *Server {
 	s := &Server{cfg: cfg, gate: newGate(cfg.Access)}
 	s.http = &http.Server{
 		Handler: s.Handler(), ReadHeaderTimeout: readTimeout / 2, ReadTimeout: readTimeout, WriteTimeout: readTimeout, IdleTimeout: idleTimeout,
-		DisableGeneralOptionsHandler: true, MaxHeaderBytes: maxHeader, ErrorLog: slog.NewLogLogger(cfg.Log.Handler(), slog.LevelDebug), ConnContext: remember,
+		DisableGeneralOptionsHandler: true, MaxHeaderBytes: maxHeader, ErrorLog: slog.NewLogLogger(cfg.Log.Handler(), slog.LevelDebug), ConnContext: storeConn,
 	}
 	return s
 }
 
 // Serve answers on l until Close; then it returns nil.
 func (s *Server) Serve(l net.Listener) error {
-	l = openings{&crowd{Listener: l}, s.cfg.TLS}
+	l = sniffListener{&limitListener{Listener: l}, s.cfg.TLS}
 	if err := s.http.Serve(l); err != nil && !errors.Is(err, http.ErrServerClosed) {
 		return fmt.Errorf("serve HTTP on %s: %w", l.Addr(), err)
 	}
@@ -70,29 +70,29 @@ func (s *Server) Handler() http.Handler {
 		if path == "/" {
 			path = "/{$}"
 		}
-		mux.HandleFunc(path, s.reading(s.check(check)))
+		mux.HandleFunc(path, s.guardRead(s.check(check)))
 	}
 	for path, v := range resources() {
-		mux.HandleFunc(path, s.reading(s.queued(s.show(v))))
+		mux.HandleFunc(path, s.guardRead(s.limitRenders(s.show(v))))
 	}
 	if s.page != nil {
 		mux.Handle("/ui", s.page)
 		mux.Handle("/ui/", s.page)
 	}
 	if s.cfg.Metrics != nil {
-		mux.HandleFunc("/metrics", s.reading(s.queued(s.metrics)))
+		mux.HandleFunc("/metrics", s.guardRead(s.limitRenders(s.metrics)))
 	}
-	for pattern, do := range s.writes() {
-		mux.HandleFunc(pattern, s.writing(do))
+	for pattern, do := range s.writeHandlers() {
+		mux.HandleFunc(pattern, s.guardWrite(do))
 	}
-	mux.HandleFunc("/", s.reading(func(w http.ResponseWriter, r *http.Request) {
+	mux.HandleFunc("/", s.guardRead(func(w http.ResponseWriter, r *http.Request) {
 		writeError(w, http.StatusNotFound, "not_found", fmt.Sprintf("there is no %s here", r.URL.Path), "see docs for the paths; /cluster shows the cluster")
 	}))
-	return secured(s.gate.enter(spelled(http.MaxBytesHandler(mux, maxBody))))
+	return withTLSState(s.gate.enter(withCleanPath(http.MaxBytesHandler(mux, maxBody))))
 }
 
-// reading refuses everything that would change something, and answers OPTIONS like HEAD.
-func (s *Server) reading(next http.HandlerFunc) http.HandlerFunc {
+// guardRead refuses every method that would change something, and answers OPTIONS like HEAD.
+func (s *Server) guardRead(next http.HandlerFunc) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		switch r.Method {
 		case http.MethodGet, http.MethodHead:
@@ -100,7 +100,7 @@ func (s *Server) reading(next http.HandlerFunc) http.HandlerFunc {
 		case http.MethodOptions:
 			next(statusOnly{w}, r)
 		default:
-			s.notOffered(w, r)
+			s.refuseMethod(w, r)
 		}
 	}
 }
@@ -127,25 +127,26 @@ func (s *Server) check(ok checkFunc) http.HandlerFunc {
 			w.WriteHeader(code) // the status is all that a load balancer needs
 			return
 		}
-		writeJSON(w, code, tell(nodeStatus(st), toldOfNode))
+		writeJSON(w, code, keepPublicFields(nodeStatus(st), publicNodeFields))
 	}
 }
 
-// show gives everything to clients with a credential, and to others what they are told. A wrong credential is refused, lest it be guessed.
+// show returns the whole resource to a client with a credential, and its public fields to other clients. A wrong
+// credential is refused, so that it counts against the limit on guesses.
 func (s *Server) show(v resource) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
-		whole := v.told == nil || s.cfg.Access.ReadsClosed || s.cfg.Access.shown(r)
+		whole := v.public == nil || s.cfg.Access.ReadsClosed || s.cfg.Access.hasCredential(r)
 		if whole && !s.gate.authorised(w, r) {
 			return
 		}
 		st := s.cfg.Source.Status(r.Context())
-		if v.state && (st.State == nil || st.State.Cluster.ID == "") { // it has just started
+		if v.needsState && (st.State == nil || st.State.Cluster.ID == "") { // it has just started
 			writeError(w, http.StatusServiceUnavailable, "no_state", "this node has no copy of the cluster's state yet", "ask another node, or wait until it has heard from a Raft leader")
 			return
 		}
-		out := v.of(st)
+		out := v.view(st)
 		if !whole {
-			out = tell(out, v.told)
+			out = keepPublicFields(out, v.public)
 		}
 		writeJSON(w, http.StatusOK, out)
 	}

@@ -21,70 +21,86 @@ import (
 	"matriarch/transport"
 )
 
-// request is one that changes something.
+// request is an authorized request that changes something.
 type request struct {
 	by   string // for the history
 	body []byte
 }
 
-// answer is what became of it, in Patroni's words and with its code: a text, or a document as JSON.
+// answer is the response to a request, with Patroni's status and wording. A string is sent as text, and any other body
+// as JSON.
 type answer struct {
-	code int
-	said any
+	status int
+	body   any
 }
 
-// refusal is an error with its code. Any other error is a 503, Patroni's code for what did not work.
-type refusal struct {
-	code int
+// statusError is an error with an HTTP status. Any other error is answered with 503, Patroni's status for a failure.
+type statusError struct {
+	status int
 	error
 }
 
-func refuse(code int, format string, args ...any) error {
-	return refusal{code, fmt.Errorf(format, args...)}
+func statusErrorf(code int, format string, args ...any) error {
+	return statusError{code, fmt.Errorf(format, args...)}
 }
 
-func bad(format string, args ...any) error { return refuse(http.StatusBadRequest, format, args...) }
+func badRequestf(format string, args ...any) error {
+	return statusErrorf(http.StatusBadRequest, format, args...)
+}
 
 // writeHandler answers a request that changes something.
 type writeHandler func(context.Context, request) (answer, error)
 
-// writes are the requests that change something. Each returns when it is done, or clearly will not be: Patroni's clients take 200 for that.
-func (s *Server) writes() map[string]writeHandler {
+// writeHandlers returns the handlers by their patterns. Each waits until its work has succeeded or failed, because
+// Patroni's clients take 200 for success.
+func (s *Server) writeHandlers() map[string]writeHandler {
 	return map[string]writeHandler{
-		"POST /switchover":   func(ctx context.Context, r request) (answer, error) { return s.changePrimary(ctx, fsm.Switchover, r) },
-		"POST /failover":     func(ctx context.Context, r request) (answer, error) { return s.changePrimary(ctx, fsm.Failover, r) },
-		"DELETE /switchover": s.cancelScheduled(fsm.Switchover, "scheduled switchover deleted", "no switchover is scheduled"),
+		"POST /switchover": func(ctx context.Context, r request) (answer, error) {
+			return s.changePrimary(ctx,
+				fsm.Switchover, r)
+		},
+		"POST /failover": func(ctx context.Context, r request) (answer, error) {
+			return s.changePrimary(ctx,
+				fsm.Failover, r)
+		},
+		"DELETE /switchover": s.cancelScheduled(fsm.Switchover, "scheduled switchover deleted",
+			"no switchover is scheduled"),
 		"POST /restart":      s.restart,
 		"DELETE /restart":    s.cancelScheduled(fsm.Restart, "scheduled restart deleted", "no restarts are scheduled"),
 		"POST /reload":       s.reload,
 		"POST /reinitialize": s.reinitialize,
-		"PATCH /config":      func(ctx context.Context, r request) (answer, error) { return s.configure(ctx, r, false) },
-		"PUT /config":        func(ctx context.Context, r request) (answer, error) { return s.configure(ctx, r, true) },
+		"PATCH /config": func(ctx context.Context, r request) (answer, error) {
+			return s.configure(ctx, r,
+				false)
+		},
+		"PUT /config": func(ctx context.Context, r request) (answer, error) { return s.configure(ctx, r, true) },
 	}
 }
 
-// writing asks for the credential, then carries out. A client that hangs up stops nothing.
-func (s *Server) writing(do writeHandler) http.HandlerFunc {
+// guardWrite checks the credential, the origin and the body of a request, and then calls the handler. The handler
+// continues if the client disconnects.
+func (s *Server) guardWrite(do writeHandler) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		if !s.cfg.Access.Writes {
-			s.notOffered(w, r)
+			s.refuseMethod(w, r)
 			return
 		}
 		if !s.gate.authorised(w, r) {
 			return
 		}
-		if err := foreignPages.Check(r); err != nil {
+		if err := crossOrigin.Check(r); err != nil {
 			writeError(w, http.StatusForbidden, "cross_origin", "a web page of another site sent this", "")
 			return
 		}
 		if kind, ok := jsonBody(r); !ok {
-			writeError(w, http.StatusUnsupportedMediaType, "content_type", fmt.Sprintf("the body is %s, and only application/json is understood", kind), "")
+			writeError(w, http.StatusUnsupportedMediaType, "content_type",
+				fmt.Sprintf("the body is %s, and only application/json is understood", kind), "")
 			return
 		}
 		var a answer
 		body, err := io.ReadAll(r.Body)
 		if _, large := errors.AsType[*http.MaxBytesError](err); large {
-			err = refuse(http.StatusRequestEntityTooLarge, "a request may have %d bytes", maxBody)
+			err = statusErrorf(http.StatusRequestEntityTooLarge, "a request may have %d bytes", maxBody)
 		}
 		if err == nil {
 			conn := http.NewResponseController(w) // tests have none
@@ -94,8 +110,8 @@ func (s *Server) writing(do writeHandler) http.HandlerFunc {
 		}
 		if err != nil {
 			a = answer{http.StatusServiceUnavailable, err.Error()}
-			if why, ok := errors.AsType[refusal](err); ok {
-				a.code = why.code
+			if why, ok := errors.AsType[statusError](err); ok {
+				a.status = why.status
 			}
 		}
 		a.write(w)
@@ -103,22 +119,22 @@ func (s *Server) writing(do writeHandler) http.HandlerFunc {
 }
 
 func (a answer) write(w http.ResponseWriter) {
-	text, ok := a.said.(string)
+	text, ok := a.body.(string)
 	if !ok {
-		writeJSON(w, a.code, a.said)
+		writeJSON(w, a.status, a.body)
 		return
 	}
 	w.Header().Set("Content-Type", "text/plain; charset=utf-8")
 	w.Header().Set("X-Content-Type-Options", "nosniff") // it may name what the client sent
-	w.WriteHeader(a.code)
+	w.WriteHeader(a.status)
 	_, _ = io.WriteString(w, text)
 }
 
-// foreignPages protects a browser that knows a credential.
-var foreignPages = http.NewCrossOriginProtection()
+// crossOrigin protects a browser that has a credential from requests of other sites.
+var crossOrigin = http.NewCrossOriginProtection()
 
-// jsonBody reports whether a body is said to be JSON. curl -d calls everything a form, as in Patroni's own examples, and saying nothing is
-// as common.
+// jsonBody returns the content type, and whether the body may be read as JSON. It accepts a missing type, and also a
+// form, which curl -d sends in Patroni's own examples.
 func jsonBody(r *http.Request) (string, bool) {
 	said := r.Header.Get("Content-Type")
 	kind, _, err := mime.ParseMediaType(said)
@@ -128,13 +144,14 @@ func jsonBody(r *http.Request) (string, bool) {
 	return strconv.Quote(said), false
 }
 
-// notOffered names the methods that the path has.
-func (s *Server) notOffered(w http.ResponseWriter, r *http.Request) {
+// refuseMethod answers 405 with the methods that the path supports.
+func (s *Server) refuseMethod(w http.ResponseWriter, r *http.Request) {
 	allow := []string{"GET", "HEAD", "OPTIONS"}
-	code, why, hint := "read_only", ": this interface only reads", "use the command line: matriarch --help; or set api.writes"
+	code, why, hint := "read_only", ": this interface only reads",
+		"use the command line: matriarch --help; or set api.writes"
 	if s.cfg.Access.Writes {
 		code, why, hint = "method_not_allowed", " for "+r.URL.Path, "see docs/clients.md for the supported requests"
-		for pattern := range s.writes() {
+		for pattern := range s.writeHandlers() {
 			if method, path, _ := strings.Cut(pattern, " "); path == r.URL.Path {
 				allow = append(allow, method)
 			}
@@ -145,7 +162,7 @@ func (s *Server) notOffered(w http.ResponseWriter, r *http.Request) {
 	writeError(w, http.StatusMethodNotAllowed, code, r.Method+" is not offered"+why, hint)
 }
 
-// decode is strict: a mistyped key must not mean something else than was meant. No body is an empty object.
+// decode refuses unknown keys, so that a typing error cannot change the meaning. An empty body is an empty object.
 func (r request) decode(into any) error {
 	if len(bytes.TrimSpace(r.body)) == 0 {
 		return nil
@@ -154,18 +171,18 @@ func (r request) decode(into any) error {
 	d.DisallowUnknownFields()
 	d.UseNumber() // 1048576 shall not become 1.048576e+06
 	if err := d.Decode(into); err != nil {
-		return bad("read the request: %w", err)
+		return badRequestf("read the request: %w", err)
 	}
 	if d.More() {
-		return bad("read the request: there is more than one document")
+		return badRequestf("read the request: there is more than one document")
 	}
 	return nil
 }
 
-// needed decodes a body that must be there.
-func (r request) needed(into any) error {
+// decodeRequired is decode for a body that must not be empty.
+func (r request) decodeRequired(into any) error {
 	if len(bytes.TrimSpace(r.body)) == 0 {
-		return refuse(http.StatusLengthRequired, "a JSON document is needed")
+		return statusErrorf(http.StatusLengthRequired, "a JSON document is needed")
 	}
 	return r.decode(into)
 }
@@ -195,7 +212,7 @@ func (s *Server) authorizeCall(to fsm.Node, m *rpc.Method, _ any) error {
 func withRefusalStatus(err error, status int) error {
 	_, isRefusal := errors.AsType[*ops.RefusedError](err)
 	if e, ok := errors.AsType[*transport.Error](err); isRefusal || ok && e.Code == transport.CodeRefused {
-		return refusal{status, err}
+		return statusError{status, err}
 	}
 	return err
 }

@@ -125,7 +125,8 @@ func (r *Runner) PlanMaintenanceBegin(
 			return nil, fmt.Errorf("the agent of %s, the primary, does not answer: nothing was changed; "+
 				"start it first, or the primary stops and no other takes over", server.Node)
 		case server.job != "":
-			return nil, fmt.Errorf("%s: %s is under way: nothing was changed; wait for its end", server.Node, server.job)
+			return nil, fmt.Errorf("%s: %s is under way: nothing was changed; wait for its end", server.Node,
+				server.job)
 		}
 	}
 	begin := fsm.MaintenanceSet{Group: g.ID, On: true, For: o.For, By: r.By}
@@ -167,7 +168,8 @@ func (all Servers) checkUnchanged(g fsm.Group) error {
 		case s.State != ServerWritable && s.State != ServerStandby:
 			return fmt.Errorf("%s or its PostgreSQL does not answer: start it, or use the command", s.Node)
 		case s.Primary != (s.State == ServerWritable) || s.Timeline > last.Timeline:
-			return fmt.Errorf("the role of %s was changed by hand: use the command, which asks whose data to keep", s.Node)
+			return fmt.Errorf("the role of %s was changed by hand: use the command, which asks whose data to keep",
+				s.Node)
 		}
 	}
 	return nil
@@ -207,7 +209,8 @@ func (p *MaintenancePlan) Run(ctx context.Context) error {
 			return self.Report.Free, nil
 		})
 		return orUnfinished(err, "%s, the primary, still stops PostgreSQL when its lease ends, although the "+
-			"maintenance has begun: 'matriarch maintenance end --group %d' takes it back; see 'matriarch explain %[1]s'",
+			"maintenance has begun: 'matriarch maintenance end --group %d' takes it back; see 'matriarch explain "+
+			"%[1]s'",
 			p.Holder.Name, p.Group)
 	}
 	ctx, cancel := context.WithTimeout(ctx, p.timeout)

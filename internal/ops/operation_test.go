@@ -53,7 +53,8 @@ func TestAwaitOperation(t *testing.T) {
 				}
 				ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 				defer cancel()
-				if _, err := AwaitOperation(ctx, read, before, op, nil); reflect.TypeOf(err) != reflect.TypeOf(tc.want) {
+				_, err := AwaitOperation(ctx, read, before, op, nil)
+				if reflect.TypeOf(err) != reflect.TypeOf(tc.want) {
 					t.Errorf("got %T: %[1]v, want %T", err, tc.want)
 				}
 			})

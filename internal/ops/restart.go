@@ -238,7 +238,8 @@ func (p *RestartPlan) restartStandby(ctx context.Context, n fsm.Node) error {
 	res, err := p.r.RestartStandby(ctx, n, p.o.Timeout)
 	switch {
 	case err != nil && len(p.Servers) > 1:
-		err = fmt.Errorf("%w; the restart stopped at this server; the order was: %s", err, strings.Join(p.Order(), ", "))
+		err = fmt.Errorf("%w; the restart stopped at this server; the order was: %s", err, strings.Join(p.Order(),
+			", "))
 	case err == nil && p.o.OnStandby != nil:
 		p.o.OnStandby(res)
 	}

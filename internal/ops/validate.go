@@ -63,8 +63,10 @@ func (r *Runner) validateParameters(
 		return nil, &InvalidError{err}
 	}
 	report := &ParameterReport{
-		Scope: s.ScopeName(put.Scope), Until: next.Until, Changes: []ParameterChange{}, Lines: DiffAccessRules(old, next),
-		Warnings: pgconf.WarnOfWeakHBALines(addedLines(old.HBA, next.HBA)), Overridden: findOverrides(s, put.Scope, old, next),
+		Scope: s.ScopeName(put.Scope), Until: next.Until, Changes: []ParameterChange{}, Lines: DiffAccessRules(old,
+			next),
+		Warnings: pgconf.WarnOfWeakHBALines(addedLines(old.HBA, next.HBA)), Overridden: findOverrides(s, put.Scope,
+			old, next),
 	}
 	changed, nodes := s.With(put.Scope, next), listScopeNodes(s, put.Scope)
 	if put.Scope.Trial() {
@@ -140,7 +142,8 @@ func (p *ParameterReport) collectRefusals() error {
 	var refusals NodeErrors
 	for _, c := range p.Changes {
 		if c.Refused != "" {
-			refusals = append(refusals, fmt.Errorf("%s = %s: %s (%s)", c.Name, c.Then, c.Refused, strings.Join(c.Nodes, ", ")))
+			refusals = append(refusals, fmt.Errorf("%s = %s: %s (%s)", c.Name, c.Then, c.Refused,
+				strings.Join(c.Nodes, ", ")))
 		}
 	}
 	return refusals.orNil()

@@ -14,8 +14,8 @@ import (
 	"matriarch/rpc"
 )
 
-// actions are all that a click may do. Each fills a plan and changes nothing. None gives up a commit, ends a transaction by force, or takes
-// more than the role operator.
+// actions lists the actions of the page. Each function fills a plan and changes nothing. No action gives up a commit,
+// ends a transaction by force, or needs more than the operator role.
 var actions = map[string]func(*plan, context.Context) error{
 	"switchover":        (*plan).switchover,
 	"cancel":            (*plan).cancel,
@@ -27,17 +27,18 @@ var actions = map[string]func(*plan, context.Context) error{
 	"rebalance-stop":    (*plan).stopRebalance,
 }
 
-// about names an action. Title and command have a place for the group.
-func (a *plan) about(title, button, command string) {
+// setTitle names an action. title and command are formats that take the group's number.
+func (a *plan) setTitle(title, button, command string) {
 	a.Title, a.Button, a.Command = fmt.Sprintf(title, a.g.ID), button, fmt.Sprintf(command, a.g.ID)
 }
 
-func (a *plan) effect(format string, args ...any) {
+func (a *plan) addEffect(format string, args ...any) {
 	a.Effects = append(a.Effects, fmt.Sprintf(format, args...))
 }
 
-// standby adds a choice of the group's standbys, and returns the chosen one; the zero node: none is chosen.
-func (a *plan) standby(label string) (chosen fsm.Node, err error) {
+// chooseStandby adds a field that offers the group's standbys. It returns the chosen standby, or the zero Node if none
+// is chosen.
+func (a *plan) chooseStandby(label string) (chosen fsm.Node, err error) {
 	f := field{Name: "node", Label: label, Value: a.options.Get("node")}
 	for _, n := range a.state.Members(a.g.ID) {
 		if n.ID != a.g.Lease.Holder {
@@ -54,13 +55,14 @@ func (a *plan) standby(label string) (chosen fsm.Node, err error) {
 }
 
 func (a *plan) switchover(ctx context.Context) error {
-	a.about("Switch group %d over?", "Switch over", "matriarch switchover --group %d")
-	to, err := a.standby("New primary")
+	a.setTitle("Switch group %d over?", "Switch over", "matriarch switchover --group %d")
+	to, err := a.chooseStandby("New primary")
 	if err != nil {
 		return err
 	}
 	now, at := a.s.now(), a.options.Get("at")
-	a.Fields = append(a.Fields, field{Name: "at", Label: "When (" + now.Local().Format("MST") + "; empty: now)", Type: "datetime-local", Value: at})
+	a.Fields = append(a.Fields, field{Name: "at", Label: "When (" + now.Local().Format("MST") + "; empty: now)",
+		Type: "datetime-local", Value: at})
 	o := ops.SwitchoverOptions{Candidate: to.ID}
 	if at != "" {
 		due, err := time.ParseInLocation("2006-01-02T15:04", at, time.Local)
@@ -69,7 +71,7 @@ func (a *plan) switchover(ctx context.Context) error {
 		}
 		o.At = due.UTC()
 		a.Command += " --at " + o.At.Format(time.RFC3339)
-		a.effect("It begins at %s, after the same checks.", stamp(due))
+		a.addEffect("It begins at %s, after the same checks.", stamp(due))
 	}
 	op := a.runner.PlanSwitchover(a.g, o)
 	if op.Operation.To, err = op.AskCandidate(ctx); err != nil {
@@ -78,17 +80,18 @@ func (a *plan) switchover(ctx context.Context) error {
 	from, to := a.state.Nodes[a.g.Lease.Holder], a.state.Nodes[op.Operation.To]
 	a.options.Set("node", to.Name)
 	a.Fields[0].Value, a.Confirm, a.Command = to.Name, from.Name, a.Command+" --candidate "+to.Name
-	a.effect("%s (%s behind) becomes the primary, and %s its standby. No commit is lost.", to.Name, size(max(0, int64(from.Report.Replay)-int64(to.Report.Replay))), from.Name)
+	a.addEffect("%s (%s behind) becomes the primary, and %s its standby. No commit is lost.", to.Name, size(max(0,
+		int64(from.Report.Replay)-int64(to.Report.Replay))), from.Name)
 	wait := "usually for less than a second"
 	for _, c := range view.ChangesOf(a.state, a.g.ID) {
 		wait = either(c.Kind == fsm.Switchover && c.Timed, "last time for "+c.Gap(), wait)
 	}
-	a.effect("Clients wait, %s. Sessions on %s end.", wait, from.Name)
+	a.addEffect("Clients wait, %s. Sessions on %s end.", wait, from.Name)
 	if warning := a.runner.UnloggedWarning(ctx, a.st, a.g.ID); warning != "" {
-		a.effect("%s", warning)
+		a.addEffect("%s", warning)
 	}
 	if a.g.Backups.Run != nil {
-		a.effect("The running backup ends, and Matriarch repeats it after a minute.")
+		a.addEffect("The running backup ends, and Matriarch repeats it after a minute.")
 	}
 	a.cmd = op.OperationPut
 	return nil
@@ -99,28 +102,35 @@ func (a *plan) cancel(context.Context) error {
 	if err != nil {
 		return err
 	}
-	a.about("Cancel the "+string(op.Kind)+" of group %d?", "Cancel the "+string(op.Kind), "matriarch "+string(op.Kind)+" --group %d --cancel")
-	a.effect("The %s that %s requested is dropped. The primary stays.", op.Kind, op.By)
+	a.setTitle("Cancel the "+string(op.Kind)+" of group %d?", "Cancel the "+string(op.Kind),
+		"matriarch "+string(op.Kind)+" --group %d --cancel")
+	a.addEffect("The %s that %s requested is dropped. The primary stays.", op.Kind, op.By)
 	a.subject, a.cmd = op.ID, drop
 	return nil
 }
 
 func (a *plan) pause(context.Context) error {
-	a.about("Pause automatic failover in group %d?", "Pause failover", "matriarch config set --group %d automatic_failover=false")
-	a.effect("Clients notice nothing now. If the primary fails, the group takes no writes until it is back or a person acts.")
-	a.Reason, a.cmd = true, fsm.GroupSet{Group: a.g.ID, Values: fsm.SettingValues{fsm.AutomaticFailover: "false"}, By: a.runner.By}
+	a.setTitle("Pause automatic failover in group %d?", "Pause failover",
+		"matriarch config set --group %d automatic_failover=false")
+	a.addEffect("Clients notice nothing now. If the primary fails, the group takes no writes until it is back or a " +
+		"person acts.")
+	a.Reason, a.cmd = true, fsm.GroupSet{Group: a.g.ID, Values: fsm.SettingValues{fsm.AutomaticFailover: "false"},
+		By: a.runner.By}
 	return either(a.g.Paused, errors.New("automatic failover is off already"), nil)
 }
 
 func (a *plan) resume(context.Context) error {
-	a.about("Resume automatic failover in group %d?", "Resume failover", "matriarch config set --group %d automatic_failover=true")
-	a.effect("%s", either(a.g.Held(), "If the primary fails, a standby takes over.", "The group has no primary: an election begins at once."))
-	a.Reason, a.cmd = true, fsm.GroupSet{Group: a.g.ID, Values: fsm.SettingValues{fsm.AutomaticFailover: "true"}, By: a.runner.By}
+	a.setTitle("Resume automatic failover in group %d?", "Resume failover",
+		"matriarch config set --group %d automatic_failover=true")
+	a.addEffect("%s", either(a.g.Held(), "If the primary fails, a standby takes over.",
+		"The group has no primary: an election begins at once."))
+	a.Reason, a.cmd = true, fsm.GroupSet{Group: a.g.ID, Values: fsm.SettingValues{fsm.AutomaticFailover: "true"},
+		By: a.runner.By}
 	return either(a.g.Paused, nil, errors.New("automatic failover is on already"))
 }
 
 func (a *plan) beginMaintenance(ctx context.Context) error {
-	a.about("Begin maintenance of group %d?", "Begin maintenance", "matriarch maintenance begin --group %d")
+	a.setTitle("Begin maintenance of group %d?", "Begin maintenance", "matriarch maintenance begin --group %d")
 	text := cmp.Or(a.options.Get("for"), "4h")
 	a.Fields = []field{{Name: "for", Label: "Alert if it lasts longer than", Type: "text", Value: text}}
 	d, err := time.ParseDuration(text)
@@ -129,9 +139,10 @@ func (a *plan) beginMaintenance(ctx context.Context) error {
 	}
 	primary := a.state.Nodes[a.g.Lease.Holder]
 	a.Command, a.Confirm = a.Command+" --for "+text, primary.Name
-	a.effect("Matriarch leaves PostgreSQL alone on all members until you end the maintenance.")
-	a.effect("If %s fails meanwhile, no other member takes over.", primary.Name)
-	begin, err := a.runner.PlanMaintenanceBegin(ctx, a.state, a.g, ops.MaintenanceOptions{For: d, Timeout: actLimit})
+	a.addEffect("Matriarch leaves PostgreSQL alone on all members until you end the maintenance.")
+	a.addEffect("If %s fails meanwhile, no other member takes over.", primary.Name)
+	begin, err := a.runner.PlanMaintenanceBegin(ctx, a.state, a.g, ops.MaintenanceOptions{For: d,
+		Timeout: actionTimeout})
 	if err == nil {
 		a.cmd, a.run = begin.MaintenanceSet, begin.Run
 	}
@@ -141,8 +152,8 @@ func (a *plan) beginMaintenance(ctx context.Context) error {
 // endMaintenance is offered only if every server runs in its former role. Otherwise an operator may have to choose
 // whose data to keep, which only the command line can do.
 func (a *plan) endMaintenance(ctx context.Context) error {
-	a.about("End maintenance of group %d?", "End maintenance", "matriarch maintenance end --group %d")
-	a.effect("Matriarch manages PostgreSQL again, and %s stays the primary.", a.state.Name(a.g.Lease.Holder))
+	a.setTitle("End maintenance of group %d?", "End maintenance", "matriarch maintenance end --group %d")
+	a.addEffect("Matriarch manages PostgreSQL again, and %s stays the primary.", a.state.Name(a.g.Lease.Holder))
 	end, err := a.runner.PlanMaintenanceEnd(ctx, a.state, a.g, ops.MaintenanceOptions{RequireUnchanged: true})
 	if err == nil {
 		a.cmd = end.MaintenanceSet
@@ -151,8 +162,8 @@ func (a *plan) endMaintenance(ctx context.Context) error {
 }
 
 func (a *plan) restart(ctx context.Context) error {
-	a.about("Restart a standby of group %d?", "Restart", "matriarch restart --group %d --role standby")
-	n, err := a.standby("Standby")
+	a.setTitle("Restart a standby of group %d?", "Restart", "matriarch restart --group %d --role standby")
+	n, err := a.chooseStandby("Standby")
 	switch {
 	case err != nil:
 		return err
@@ -162,9 +173,10 @@ func (a *plan) restart(ctx context.Context) error {
 		return errors.New("the group has no primary, or other work is under way")
 	}
 	a.Command, a.Confirm = "matriarch restart --node "+n.Name, n.Name
-	a.effect("PostgreSQL on %s shuts down cleanly and starts again. Its sessions end.", n.Name)
+	a.addEffect("PostgreSQL on %s shuts down cleanly and starts again. Its sessions end.", n.Name)
 	if set := a.g.Sync.Target(); set.Has(n.ID) && len(set.S) <= set.K {
-		a.effect("Commits need this standby, and wait %s.", either(a.g.Strict, "until it is back", "for up to "+a.state.Cluster.Settings.DegradeAfter.String()))
+		a.addEffect("Commits need this standby, and wait %s.", either(a.g.Strict, "until it is back",
+			"for up to "+a.state.Cluster.Settings.DegradeAfter.String()))
 	}
 	a.audit = fsm.Asked{Node: n.ID, What: "restart of " + n.Name}
 	a.run = func(ctx context.Context) error { // The page does not wait until the standby streams again.
@@ -194,7 +206,8 @@ func (a *plan) stopRebalance(ctx context.Context) error {
 	for _, x := range all {
 		if x.Progress != nil && x.Progress.Job != nil && x.Progress.Job.Active() {
 			a.subject += fmt.Sprintf("%q %d ", x.Database, x.Progress.Job.ID)
-			a.effect("Job %d in %s is cancelled. Shards that have moved stay where they are.", x.Progress.Job.ID, x.Database)
+			a.addEffect("Job %d in %s is cancelled. Shards that have moved stay where they are.", x.Progress.Job.ID,
+				x.Database)
 		}
 	}
 	a.audit = fsm.Asked{What: "citus stop"}

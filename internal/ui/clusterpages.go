@@ -98,7 +98,7 @@ func (p *screen) shardMoves(a admin.CitusAnswer) section {
 		}
 	}
 	s.Table.Head = []string{"Shard", "From", "To", "State", "Copied"}
-	for _, m := range a.Progress.Moves[:min(len(a.Progress.Moves), mostLines)] {
+	for _, m := range a.Progress.Moves[:min(len(a.Progress.Moves), maxHistoryLines)] {
 		s.Table.add(fmt.Sprint(m.Table, " ", m.Shard), m.From.String(), m.To.String(), cmp.Or(m.Detail, m.State), size(m.Copied)+" of "+size(m.Bytes))
 	}
 	return s

@@ -14,8 +14,8 @@ import (
 	"matriarch/rpc"
 )
 
-// patience is how long a page waits for other nodes. After 3 s without a page the script says that this node does not answer.
-const patience = 700 * time.Millisecond
+// collectTimeout is how long a page waits for other nodes. After 3 s without a page the script says that this node does not answer.
+const collectTimeout = 700 * time.Millisecond
 
 var errPending = errors.New("no answer yet")
 
@@ -107,7 +107,7 @@ func (s *Server) statusOf(ctx context.Context, n fsm.Node) (st view.Status, err 
 
 // collect asks the leader, and the members of the group on screen. Without the leader's answer the screen keeps this node's own copy.
 func (s *Server) collect(p *screen, citus bool) {
-	ctx, cancel := context.WithTimeout(p.r.Context(), patience)
+	ctx, cancel := context.WithTimeout(p.r.Context(), collectTimeout)
 	defer cancel()
 	own, now := p.st, s.now()
 	var wg sync.WaitGroup

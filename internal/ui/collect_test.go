@@ -18,13 +18,13 @@ func TestCollectorSurvives(t *testing.T) {
 		c := collector[int]{every: time.Second, limit: time.Second}
 		get := func(ask func(context.Context) (int, error)) answer[int] {
 			time.Sleep(time.Second)
-			ctx, cancel := context.WithTimeout(t.Context(), patience)
+			ctx, cancel := context.WithTimeout(t.Context(), collectTimeout)
 			defer cancel()
 			return c.get(ctx, time.Now(), "leader", ask)
 		}
 		hang := func(ctx context.Context) (int, error) { <-ctx.Done(); return 0, ctx.Err() }
 		get(func(context.Context) (int, error) { return 7, nil })
-		if a := get(hang); a.value != 7 || time.Since(a.at) != time.Second+patience {
+		if a := get(hang); a.value != 7 || time.Since(a.at) != time.Second+collectTimeout {
 			t.Errorf("while the leader is slow: %+v, want the last answer with its age", a)
 		}
 		if a := get(hang); !errors.Is(a.err, context.DeadlineExceeded) {
@@ -39,10 +39,10 @@ func TestCollectorSurvives(t *testing.T) {
 func TestNinthPageIsRefused(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s, w := New(Config{}), httptest.NewRecorder()
-		for range mostRendering {
+		for range maxRendering {
 			s.turns <- struct{}{}
 		}
-		if s.say(w, &screen{r: httptest.NewRequest("GET", "/ui", nil)}, 200, "", ""); w.Code != 503 {
+		if s.renderMessage(w, &screen{r: httptest.NewRequest("GET", "/ui", nil)}, 200, "", ""); w.Code != 503 {
 			t.Errorf("status %d", w.Code)
 		}
 	})

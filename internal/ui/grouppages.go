@@ -177,8 +177,8 @@ func (p *screen) failovers() {
 	p.Title, p.Body = "Changes of primary", timelines(view.Changes(p.st.State), 30)
 }
 
-// mostLines bounds the history of all groups; one group has fewer.
-const mostLines = 200
+// maxHistoryLines bounds the history of all groups; one group has fewer.
+const maxHistoryLines = 200
 
 func (p *screen) history() {
 	s, group, show := p.st.State, p.r.FormValue("group"), p.r.FormValue("show")
@@ -217,7 +217,7 @@ func (p *screen) history() {
 		}
 	}
 	slices.SortStableFunc(lines, func(a, b line) int { return cmp.Compare(a.index, b.index) })
-	for _, l := range slices.Backward(lines[max(0, len(lines)-mostLines):]) {
+	for _, l := range slices.Backward(lines[max(0, len(lines)-maxHistoryLines):]) {
 		b.Lines.add(stamp(l.at), l.group, l.kind, l.text)
 	}
 	p.Title, p.Body = "History", b

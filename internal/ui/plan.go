@@ -18,17 +18,17 @@ import (
 	"matriarch/rpc"
 )
 
-// actLimit ends an action, and its dry run, before the port ends the answer.
-const actLimit = 8 * time.Second
+// actionTimeout ends an action or its dry run before the HTTP server's write timeout does.
+const actionTimeout = 8 * time.Second
 
-// plan is what an action would do.
+// plan describes an action. The template of the dry run shows its exported fields.
 type plan struct {
 	Title, Button string
-	Fields        []field // changing one takes another dry run
+	Fields        []field // A changed field needs another dry run.
 	Effects       []string
-	Command       string // that does the same
-	Confirm       string // a name that the person has to type
-	Reason        bool   // the person says why
+	Command       string // the equivalent command line
+	Confirm       string // a name that the visitor has to type
+	Reason        bool   // The visitor has to give a reason.
 	Refusal       string
 	Form          string // the secret of the form, once the dry run has passed
 
@@ -38,8 +38,8 @@ type plan struct {
 	state   *fsm.State // read through the Raft log
 	g       fsm.Group
 	leader  fsm.Node
-	subject string                      // the operation or the jobs that it ends, which Command does not name
-	options url.Values                  // the dry run adds what it chose
+	subject string                      // the operation or the jobs that the action ends; not part of Command
+	options url.Values                  // The dry run adds its own choices.
 	cmd     fsm.Command                 // the action's command; nil if it only makes a call
 	audit   fsm.Asked                   // the history's entry for an action without a command
 	run     func(context.Context) error // carries the action out; nil: cmd is submitted
@@ -50,7 +50,7 @@ type field struct {
 	Choices                  []string
 }
 
-// form is a dry run that has passed. It is good for one action, on what the person saw.
+// form records a successful dry run. It permits one action, on the state that the visitor saw.
 type form struct {
 	who, path, command, subject string
 	lease                       fsm.Lease
@@ -58,8 +58,8 @@ type form struct {
 	options                     url.Values
 }
 
-// forbidden says why the visitor may change nothing; empty: the visitor may. A visitor exists over HTTPS only.
-func (p *screen) forbidden(s *fsm.State) string {
+// denyReason says why the visitor may change nothing, or returns "" if the visitor may. Visitors exist only over HTTPS.
+func (p *screen) denyReason(s *fsm.State) string {
 	switch {
 	case !p.s.cfg.Writes:
 		return "This page only reads: api.writes is off on this node."
@@ -71,14 +71,16 @@ func (p *screen) forbidden(s *fsm.State) string {
 	return ""
 }
 
-// admit answers a request for an action that the visitor may not make, or that does not exist.
-func (s *Server) admit(w http.ResponseWriter, p *screen) bool {
-	switch why := p.forbidden(p.st.State); {
+// admitAction reports whether an action exists and the visitor may request it. Otherwise it answers the request.
+func (s *Server) admitAction(w http.ResponseWriter, p *screen) bool {
+	switch why := p.denyReason(p.st.State); {
 	case why != "":
-		s.say(w, p, http.StatusForbidden, "Not allowed", why)
+		s.renderMessage(w, p, http.StatusForbidden, "Not allowed", why)
 	case strings.HasSuffix(p.r.Header.Get("Sec-Fetch-Site"), "-site"):
-		// A dry run is a GET, but costs an entry in the Raft log, and browsers send client certificates along for any site.
-		s.say(w, p, http.StatusForbidden, "Not allowed", "Another site sent this request. Open the group, and choose the action there.")
+		// A dry run is a GET, but costs an entry in the Raft log, and browsers send client certificates along for any
+		// site.
+		s.renderMessage(w, p, http.StatusForbidden, "Not allowed",
+			"Another site sent this request. Open the group, and choose the action there.")
 	case actions[p.r.PathValue("action")] == nil || p.st.State == nil || !p.findGroup():
 		s.notFound(w, p)
 	default:
@@ -87,14 +89,15 @@ func (s *Server) admit(w http.ResponseWriter, p *screen) bool {
 	return false
 }
 
-// plan changes nothing. It reads the state through the log: a node that is cut off may not know of a new primary, or of a removed user.
-func (p *screen) plan(ctx context.Context, options url.Values, reason string) (*plan, error) {
+// buildPlan checks an action and changes nothing. It reads the state through the Raft log, because a node that is cut
+// off may not know of a new primary or of a removed user.
+func (p *screen) buildPlan(ctx context.Context, options url.Values, reason string) (*plan, error) {
 	a := &plan{Title: "Not possible", s: p.s, options: options}
 	state, err := p.s.cfg.Source.Snapshot(ctx)
 	if err != nil {
 		return a, fmt.Errorf("no Raft leader answers this node: %w", err)
 	}
-	if why := p.forbidden(state); why != "" {
+	if why := p.denyReason(state); why != "" {
 		return a, errors.New(why)
 	}
 	var known bool
@@ -137,39 +140,42 @@ func (a *plan) execute(ctx context.Context) error {
 
 func (s *Server) dryRun(w http.ResponseWriter, r *http.Request) {
 	p := s.screen(r)
-	if !s.admit(w, p) {
+	if !s.admitAction(w, p) {
 		return
 	}
-	ctx, cancel := context.WithTimeout(r.Context(), actLimit)
+	ctx, cancel := context.WithTimeout(r.Context(), actionTimeout)
 	defer cancel()
-	a, err := p.plan(ctx, r.URL.Query(), "")
+	a, err := p.buildPlan(ctx, r.URL.Query(), "")
 	if err != nil {
 		a.Refusal = err.Error()
 	} else {
-		a.Form = s.forms.put(s.now(), p.Who.Name, form{p.Who.Name, p.Path, a.Command, a.subject, a.g.Lease, a.g.Epoch, a.options})
+		a.Form = s.forms.put(s.now(), p.Who.Name, form{p.Who.Name, p.Path, a.Command, a.subject, a.g.Lease,
+			a.g.Epoch, a.options})
 	}
 	p.Title, p.At, p.Body = a.Title, stamp(s.now()), a
 	s.render(w, p, http.StatusOK, "action")
 }
 
-// mostReason bounds what a person adds to the history, in characters.
-const mostReason = 100
+// maxReasonLength bounds the text that a visitor adds to the history, in characters.
+const maxReasonLength = 100
 
-// act repeats the dry run, and carries the action out if nothing has changed. A browser that hangs up stops nothing.
-func (s *Server) act(w http.ResponseWriter, r *http.Request) {
+// executeAction repeats the dry run, and carries the action out if nothing has changed. The action continues if the
+// browser disconnects.
+func (s *Server) executeAction(w http.ResponseWriter, r *http.Request) {
 	p := s.screen(r)
-	if !s.admit(w, p) {
+	if !s.admitAction(w, p) {
 		return
 	}
 	f, ok := s.forms.get(s.now(), r.PostFormValue("form"), true)
 	if !ok || f.who != p.Who.Name || f.path != p.Path {
-		s.say(w, p, http.StatusConflict, "Form already used", "This form was sent before, or is older than ten minutes. This request changed nothing. Look at the group before you try again.")
+		s.renderMessage(w, p, http.StatusConflict, "Form already used", "This form was sent before, or is older "+
+			"than ten minutes. This request changed nothing. Look at the group before you try again.")
 		return
 	}
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(r.Context()), actLimit)
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(r.Context()), actionTimeout)
 	defer cancel()
 	reason := strings.TrimSpace(r.PostFormValue("reason"))
-	a, err := p.plan(ctx, f.options, reason)
+	a, err := p.buildPlan(ctx, f.options, reason)
 	switch {
 	case a.state != nil && (a.g.Epoch != f.epoch || a.g.Lease != f.lease):
 		err = errors.New("the primary of the group has changed since the dry run")
@@ -178,11 +184,11 @@ func (s *Server) act(w http.ResponseWriter, r *http.Request) {
 		err = errors.New("the group has changed since the dry run")
 	case strings.TrimSpace(r.PostFormValue("confirm")) != a.Confirm:
 		err = fmt.Errorf("the name that you typed is not %s", a.Confirm)
-	case a.Reason && reason == "", len([]rune(reason)) > mostReason, strings.ContainsFunc(reason, unprintable):
-		err = fmt.Errorf("give a reason of 1 to %d printable characters", mostReason)
+	case a.Reason && reason == "", len([]rune(reason)) > maxReasonLength, strings.ContainsFunc(reason, isUnprintable):
+		err = fmt.Errorf("give a reason of 1 to %d printable characters", maxReasonLength)
 	}
 	if err != nil {
-		s.say(w, p, http.StatusConflict, "Nothing was changed", "Refused: "+err.Error())
+		s.renderMessage(w, p, http.StatusConflict, "Nothing was changed", "Refused: "+err.Error())
 		return
 	}
 	s.cfg.Log.Info("action on the web page", "by", a.runner.By, "command", a.Command)
@@ -191,13 +197,15 @@ func (s *Server) act(w http.ResponseWriter, r *http.Request) {
 	s.citus.forget()
 	switch _, isRefusal := errors.AsType[*ops.RefusedError](err); {
 	case isRefusal:
-		s.say(w, p, http.StatusConflict, "Nothing was changed", "Refused: "+err.Error())
+		s.renderMessage(w, p, http.StatusConflict, "Nothing was changed", "Refused: "+err.Error())
 	case err != nil:
-		s.say(w, p, http.StatusServiceUnavailable, "Not confirmed", "Look at the group before you try again: "+err.Error())
+		s.renderMessage(w, p, http.StatusServiceUnavailable, "Not confirmed",
+			"Look at the group before you try again: "+err.Error())
 	default:
-		http.Redirect(w, r, either(r.PathValue("action") == "rebalance-stop", "/ui/citus", fmt.Sprintf("/ui/group/%d", p.Group)), http.StatusSeeOther)
+		http.Redirect(w, r, either(r.PathValue("action") == "rebalance-stop", "/ui/citus",
+			fmt.Sprintf("/ui/group/%d", p.Group)), http.StatusSeeOther)
 	}
 }
 
-// unprintable keeps escape sequences out of the terminals that show the history.
-func unprintable(r rune) bool { return !unicode.IsPrint(r) }
+// isUnprintable keeps escape sequences out of the terminals that show the history.
+func isUnprintable(r rune) bool { return !unicode.IsPrint(r) }

@@ -101,7 +101,7 @@ func (p *screen) old() bool { return !p.st.Raft.Leads }
 func (p *screen) summarise() {
 	p.date()
 	f := p.cluster
-	p.Summary, p.ReadOnly = &f.Summary, p.forbidden(p.st.State)
+	p.Summary, p.ReadOnly = &f.Summary, p.denyReason(p.st.State)
 	if p.ReadOnly == "" && p.old() {
 		p.ReadOnly = "Actions are off while no Raft leader answers."
 	}

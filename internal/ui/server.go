@@ -41,12 +41,12 @@ type Door interface {
 }
 
 const (
-	mostRendering = 8
-	turnLimit     = 500 * time.Millisecond // for one of those turns
-	policy        = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; form-action 'self'; base-uri 'none'; frame-ancestors 'none'"
+	maxRendering = 8
+	turnLimit    = 500 * time.Millisecond // for one of those turns
+	policy       = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; form-action 'self'; base-uri 'none'; frame-ancestors 'none'"
 )
 
-// turnsPerClient is how many of the mostRendering turns one client can hold or wait for.
+// turnsPerClient is how many of the maxRendering turns one client can hold or wait for.
 const turnsPerClient = 2
 
 //go:embed templates static
@@ -66,9 +66,9 @@ type Server struct {
 	clients limit.Semaphores // See acquireTurn.
 
 	invited  atomic.Pointer[time.Time] // when the last code was made
-	codes    vault[visitor]
-	sessions vault[visitor]
-	forms    vault[form]
+	codes    secretStore[visitor]
+	sessions secretStore[visitor]
+	forms    secretStore[form]
 	statuses collector[view.Status]
 	citus    collector[[]admin.CitusAnswer]
 	lags     lags
@@ -76,7 +76,7 @@ type Server struct {
 
 // New makes a Server.
 func New(cfg Config) *Server {
-	s := &Server{cfg: cfg, now: cfg.Now, turns: make(chan struct{}, mostRendering)}
+	s := &Server{cfg: cfg, now: cfg.Now, turns: make(chan struct{}, maxRendering)}
 	s.codes.life, s.codes.idle = time.Minute, time.Minute
 	s.sessions.life, s.sessions.idle = 12*time.Hour, 30*time.Minute
 	s.forms.life, s.forms.idle = 10*time.Minute, 10*time.Minute
@@ -94,7 +94,7 @@ func New(cfg Config) *Server {
 	mux.HandleFunc("GET /ui/runbook", s.runbook)
 	mux.HandleFunc("GET /ui/runbook/{name}", s.runbook)
 	mux.HandleFunc("GET /ui/group/{group}/{action}", s.dryRun)
-	mux.HandleFunc("POST /ui/group/{group}/{action}", s.act)
+	mux.HandleFunc("POST /ui/group/{group}/{action}", s.executeAction)
 	mux.HandleFunc("GET /ui/login", func(w http.ResponseWriter, r *http.Request) { s.loginForm(w, r, http.StatusOK, "") })
 	mux.HandleFunc("POST /ui/login", s.login)
 	mux.HandleFunc("POST /ui/logout", s.logout)
@@ -129,7 +129,7 @@ func (s *Server) show(name string, fill func(*screen)) http.HandlerFunc {
 			s.loginForm(w, r, http.StatusForbidden, "")
 			return
 		case p.st.State == nil || p.st.State.Cluster.ID == "":
-			s.say(w, p, http.StatusOK, "No picture yet", "This node has not heard from a Raft leader since it started, and has no copy of the cluster's state. Open the page of another node, or see 'matriarch runbook lost-majority'.")
+			s.renderMessage(w, p, http.StatusOK, "No picture yet", "This node has not heard from a Raft leader since it started, and has no copy of the cluster's state. Open the page of another node, or see 'matriarch runbook lost-majority'.")
 			return
 		case !p.findGroup():
 			s.notFound(w, p)
@@ -196,12 +196,12 @@ func (s *Server) render(w http.ResponseWriter, p *screen, status int, name strin
 	_, _ = w.Write(b.Bytes())
 }
 
-func (s *Server) say(w http.ResponseWriter, p *screen, status int, title, text string) {
+func (s *Server) renderMessage(w http.ResponseWriter, p *screen, status int, title, text string) {
 	p.Title, p.Body = title, text
 	s.render(w, p, status, "message")
 }
 
 func (s *Server) notFound(w http.ResponseWriter, p *screen) {
 	p.Live = false
-	s.say(w, p, http.StatusNotFound, "Not found", "There is no such page, group or runbook.")
+	s.renderMessage(w, p, http.StatusNotFound, "Not found", "There is no such page, group or runbook.")
 }

@@ -21,40 +21,42 @@ const (
 	mostKept   = 1000 // values in a vault; see evict
 )
 
-// vault keeps values for a while, each under a random secret. Nothing of it is replicated or written to disk.
-type vault[V any] struct {
+// secretStore keeps values for a while, each under a random secret. Nothing of it is replicated or written to disk.
+type secretStore[V any] struct {
 	life, idle time.Duration
 
 	mu   sync.Mutex
-	kept map[[sha256.Size]byte]kept[V] // by hash: the time of a lookup tells nothing of a secret
+	kept map[[sha256.Size]byte]storedSecret[V] // by hash: the time of a lookup tells nothing of a secret
 }
 
-type kept[V any] struct {
+type storedSecret[V any] struct {
 	value      V
 	owner      string
 	made, used time.Time
 }
 
-func (v *vault[V]) sweep(now time.Time) {
-	maps.DeleteFunc(v.kept, func(_ [sha256.Size]byte, k kept[V]) bool { return now.Sub(k.made) > v.life || now.Sub(k.used) > v.idle })
+func (v *secretStore[V]) sweep(now time.Time) {
+	maps.DeleteFunc(v.kept, func(_ [sha256.Size]byte, k storedSecret[V]) bool {
+		return now.Sub(k.made) > v.life || now.Sub(k.used) > v.idle
+	})
 }
 
-func (v *vault[V]) put(now time.Time, owner string, value V) (secret string) {
+func (v *secretStore[V]) put(now time.Time, owner string, value V) (secret string) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	if v.kept == nil {
-		v.kept = map[[sha256.Size]byte]kept[V]{}
+		v.kept = map[[sha256.Size]byte]storedSecret[V]{}
 	}
 	if v.sweep(now); len(v.kept) >= mostKept {
 		v.evict()
 	}
 	secret = rand.Text()
-	v.kept[sha256.Sum256([]byte(secret))] = kept[V]{value, owner, now, now}
+	v.kept[sha256.Sum256([]byte(secret))] = storedSecret[V]{value, owner, now, now}
 	return secret
 }
 
 // evict drops the least recently used value of the owner who has most. So a viewer who logs in again and again ends no operator's session.
-func (v *vault[V]) evict() {
+func (v *secretStore[V]) evict() {
 	count, most := map[string]int{}, 0
 	for _, k := range v.kept {
 		count[k.owner]++
@@ -70,14 +72,14 @@ func (v *vault[V]) evict() {
 }
 
 // get finds a value; with last, for the last time.
-func (v *vault[V]) get(now time.Time, secret string, last bool) (V, bool) {
+func (v *secretStore[V]) get(now time.Time, secret string, last bool) (V, bool) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	v.sweep(now)
 	key := sha256.Sum256([]byte(secret))
 	k, ok := v.kept[key]
 	if delete(v.kept, key); ok && !last {
-		v.kept[key] = kept[V]{k.value, k.owner, k.made, now}
+		v.kept[key] = storedSecret[V]{k.value, k.owner, k.made, now}
 	}
 	return k.value, ok
 }

@@ -31,7 +31,8 @@ func caVerb(f *cmdutil.Factory) *cli.Command {
 				&cli.BoolFlag{Name: "dry-run", Usage: "only list what grants access or runs code"},
 				&cli.BoolFlag{Name: "keep-users", Usage: "remove no user, for a routine rotation"},
 				&cli.BoolFlag{Name: "force", Usage: "continue although a node is down; that node must join again"},
-				&cli.BoolFlag{Name: "abandon", Usage: "abandon an unfinished rotation, if no node uses certificates of the new CA yet; no other operator may be running it"},
+				&cli.BoolFlag{Name: "abandon", Usage: "abandon an unfinished rotation, if no node uses certificates " +
+					"of the new CA yet; no other operator may be running it"},
 				cmdutil.YesFlag(),
 			},
 			Action: func(c *cli.Context) error { return runCARotate(c, f) },
@@ -106,7 +107,8 @@ func rotateCA(ctx context.Context, f *cmdutil.Factory, r *ops.Runner, rotation *
 	s := rotation.State
 	printAccess(f.Err, ops.ListAccess(s))
 	if unfinished != "" {
-		r.Notify("An unfinished rotation to the CA " + unfinished + " was found. It is finished first, and that CA is " +
+		r.Notify("An unfinished rotation to the CA " + unfinished + " was found. It is finished first, and that CA " +
+			"is " +
 			"then replaced too. If no operator began it, an attacker did: see docs/security.md#when-a-secret-leaks.")
 	}
 	question := fmt.Sprintf("The CA of cluster %s is replaced on %d nodes, and all tokens are revoked.",

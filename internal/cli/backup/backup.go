@@ -13,31 +13,44 @@ import (
 	"matriarch/internal/view"
 )
 
-func backupVerb(f *cmdutil.Factory) *cli.Command {
+func backupCommand(f *cmdutil.Factory) *cli.Command {
 	return &cli.Command{
 		Name: "backup", Usage: "make, list and check base backups", Category: "Change",
-		Description: "The tool that keeps them is a setting of the cluster: matriarch config set backup=pgbackrest\nExample:\n   matriarch backup create --full\n   matriarch backup list",
+		Description: "The tool that keeps them is a setting of the cluster: matriarch config set backup=pgbackrest\n" +
+			"Example:\n   matriarch backup create --full\n   matriarch backup list",
 		Subcommands: []*cli.Command{
 			{
-				Name: "create", Usage: "have the primary of each group make a backup now", Action: func(c *cli.Context) error { return runJobs(c, f, (*ops.Runner).CreateBackups) },
-				Description: "Waits for the end. Without --full a backup has what changed since the last one, unless a full one is due.\nExample:\n   matriarch backup create --group 1 --full",
-				Flags:       []cli.Flag{cmdutil.GroupFlag("only this group"), &cli.BoolFlag{Name: "full", Usage: "make a full backup"}},
+				Name: "create", Usage: "have the primary of each group make a backup now",
+				Action: func(c *cli.Context) error { return runJobs(c, f, (*ops.Runner).CreateBackups) },
+				Description: "Waits for the end. Without --full a backup has what changed since the last one, " +
+					"unless a full one is due.\nExample:\n   matriarch backup create --group 1 --full",
+				Flags: []cli.Flag{cmdutil.GroupFlag("only this group"), &cli.BoolFlag{Name: "full",
+					Usage: "make a full backup"}},
 			},
 			{
-				Name: "list", Usage: "show the backups, and to which times each group can be restored", Action: func(c *cli.Context) error { return backupList(c, f) },
-				Description: "Example:\n   matriarch backup list --output json", Flags: []cli.Flag{cmdutil.GroupFlag("only this group"), cmdutil.GridFlag(backupHeader)},
+				Name: "list", Usage: "show the backups, and to which times each group can be restored",
+				Action:      func(c *cli.Context) error { return listBackups(c, f) },
+				Description: "Example:\n   matriarch backup list --output json",
+				Flags:       []cli.Flag{cmdutil.GroupFlag("only this group"), cmdutil.GridFlag(backupHeader)},
 			},
 			{
-				Name: "point", Usage: "write a restore point with a name in all groups", ArgsUsage: "NAME", Action: func(c *cli.Context) error { return createRestorePoint(c, f) },
-				Description: "'matriarch restore --to NAME' goes back to it.\nExample:\n   matriarch backup point before-migration",
+				Name: "point", Usage: "write a restore point with a name in all groups", ArgsUsage: "NAME",
+				Action: func(c *cli.Context) error { return createRestorePoint(c, f) },
+				Description: "'matriarch restore --to NAME' goes back to it.\nExample:\n" +
+					"   matriarch backup point before-migration",
 			},
 			{
-				Name: "test", Usage: "test a full restore in a temporary directory", Action: func(c *cli.Context) error { return runJobs(c, f, (*ops.Runner).TestRestores) },
-				Description: "A standby makes it, if one streams, and needs room for a second copy. The setting restore_test_every has the cluster do it by itself.\nExample:\n   matriarch backup test --group 0", Flags: []cli.Flag{cmdutil.GroupFlag("only this group")},
+				Name: "test", Usage: "test a full restore in a temporary directory",
+				Action: func(c *cli.Context) error { return runJobs(c, f, (*ops.Runner).TestRestores) },
+				Description: "A standby makes it, if one streams, and needs room for a second copy. The setting " +
+					"restore_test_every has the cluster do it by itself.\nExample:\n" +
+					"   matriarch backup test --group 0", Flags: []cli.Flag{cmdutil.GroupFlag("only this group")},
 			},
 			{
-				Name: "verify", Usage: "check the whole repository with the backup tool", Action: func(c *cli.Context) error { return verifyBackups(c, f) },
-				Description: "It may take as long as a backup.\nExample:\n   matriarch backup verify --group 0", Flags: []cli.Flag{cmdutil.GroupFlag("only this group")},
+				Name: "verify", Usage: "check the whole repository with the backup tool",
+				Action:      func(c *cli.Context) error { return verifyBackups(c, f) },
+				Description: "It may take as long as a backup.\nExample:\n   matriarch backup verify --group 0",
+				Flags:       []cli.Flag{cmdutil.GroupFlag("only this group")},
 			},
 		},
 	}
@@ -59,7 +72,9 @@ func runOnGroups(c *cli.Context, f *cmdutil.Factory, run func(*ops.Runner, view.
 }
 
 // runJobs runs backups or restore tests, and prints each success.
-func runJobs(c *cli.Context, f *cmdutil.Factory, run func(*ops.Runner, context.Context, ops.BackupOptions) error) error {
+func runJobs(
+	c *cli.Context, f *cmdutil.Factory, run func(*ops.Runner, context.Context, ops.BackupOptions) error,
+) error {
 	return runOnGroups(c, f, func(r *ops.Runner, st view.Status, groups []fsm.Group) error {
 		ctx, stop := cmdutil.CancelOnInterrupt(c.Context)
 		defer stop()

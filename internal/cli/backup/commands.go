@@ -12,5 +12,5 @@ var Irreversible = []string{"restore"}
 
 // Commands returns the commands of this family.
 func Commands(f *cmdutil.Factory) []*cli.Command {
-	return []*cli.Command{backupVerb(f), restoreVerb(f)}
+	return []*cli.Command{backupCommand(f), restoreCommand(f)}
 }

@@ -18,8 +18,8 @@ import (
 	"matriarch/internal/view"
 )
 
-// backupsOf is what backup list shows of a group.
-type backupsOf struct {
+// groupBackups is the result of backup list for one group.
+type groupBackups struct {
 	Group     fsm.GroupID       `json:"group"`
 	From      time.Time         `json:"recoverable_from,omitzero"`
 	To        time.Time         `json:"recoverable_to,omitzero"`
@@ -36,7 +36,7 @@ type backupsOf struct {
 	Repositories []fsm.Repository `json:"repositories,omitempty"`
 
 	group      fsm.Group
-	needsPoint bool // it has a usable backup, and goes back only together with the other groups
+	needsPoint bool // The group has a usable backup, but can be restored only together with the other groups.
 }
 
 // listedBackup is a backup with the reason why it is not usable, if there is one.
@@ -46,14 +46,14 @@ type listedBackup struct {
 	Defect fsm.BackupDefect `json:"defect,omitempty"`
 }
 
-func backupList(c *cli.Context, f *cmdutil.Factory) error {
+func listBackups(c *cli.Context, f *cmdutil.Factory) error {
 	return runOnGroups(c, f, func(_ *ops.Runner, st view.Status, groups []fsm.Group) error {
 		if st.State.Cluster.Settings.Backups.Tool == "" {
 			return errors.New("backups are off: choose a tool (matriarch config set backup=pgbackrest)")
 		}
-		out := []backupsOf{}
+		out := []groupBackups{}
 		for _, g := range groups {
-			b := backupsOf{
+			b := groupBackups{
 				Group: g.ID, Run: g.Backups.Run, Last: g.Backups.Last, Tested: g.Backups.Tested, Returns: g.Returns,
 				Archiving: st.State.Nodes[g.Lease.Holder].Report.ArchiveError(), Repositories: g.Backups.Repositories,
 				Points: st.State.Points, Named: st.State.NamedPoints, Holes: g.Backups.Holes, group: g,
@@ -71,7 +71,8 @@ func backupList(c *cli.Context, f *cmdutil.Factory) error {
 			}
 			var from time.Time
 			for _, g := range st.State.Groups {
-				counts := st.State.Together() && !g.Retired || slices.ContainsFunc(out, func(b backupsOf) bool { return b.Group == g.ID })
+				counts := st.State.Together() && !g.Retired || slices.ContainsFunc(out,
+					func(b groupBackups) bool { return b.Group == g.ID })
 				if ended, _ := g.Recoverable(); counts && ended.After(from) {
 					from = ended
 				}
@@ -83,14 +84,16 @@ func backupList(c *cli.Context, f *cmdutil.Factory) error {
 
 var backupHeader = []string{"Backup", "Kind", "Ended", "Data", "Stored"}
 
-func (b backupsOf) render(w io.Writer) {
+func (b groupBackups) render(w io.Writer) {
 	switch {
 	case b.needsPoint && b.From.IsZero():
 		tty.Of(w).Linef("Group %d cannot be restored yet: no restore point follows a backup of every group.", b.Group)
 	case b.needsPoint:
-		tty.Of(w).Linef("Group %d can be restored to the restore points from %s to %s.", b.Group, render.Time(b.From), render.Time(b.To))
+		tty.Of(w).Linef("Group %d can be restored to the restore points from %s to %s.", b.Group,
+			render.Time(b.From), render.Time(b.To))
 	case b.From.IsZero() && len(b.Holes) > 0:
-		fmt.Fprintf(w, "Group %d cannot be restored to the present: it has no backup from after the missing WAL.\n", b.Group)
+		fmt.Fprintf(w, "Group %d cannot be restored to the present: it has no backup from after the missing WAL.\n",
+			b.Group)
 	case b.From.IsZero() && len(b.Backups) > 0:
 		tty.Of(w).Linef("Group %d cannot be restored: it has no usable backup.", b.Group)
 	case b.From.IsZero():
@@ -98,7 +101,8 @@ func (b backupsOf) render(w io.Writer) {
 	case b.To.Before(b.From):
 		tty.Of(w).Linef("Group %d can be restored to the end of its archive only: use --to latest.", b.Group)
 	default:
-		tty.Of(w).Linef("Group %d can be restored to any time from %s to %s.", b.Group, render.Time(b.From), render.Time(b.To))
+		tty.Of(w).Linef("Group %d can be restored to any time from %s to %s.", b.Group, render.Time(b.From),
+			render.Time(b.To))
 	}
 	for _, r := range b.Repositories {
 		if r.Problem() != "" {
@@ -127,14 +131,15 @@ func (b backupsOf) render(w io.Writer) {
 	if t := b.Tested; t != nil && !t.Succeeded() {
 		tty.Of(w).Linef("The last restore test failed at %s: %s", render.Time(t.Ended), t.Detail)
 	} else if t != nil {
-		tty.Of(w).Linef("The last restore test, at %s, passed in %s.", render.Time(t.Ended), t.Ended.Sub(t.At).Round(time.Second))
+		tty.Of(w).Linef("The last restore test, at %s, passed in %s.", render.Time(t.Ended),
+			t.Ended.Sub(t.At).Round(time.Second))
 	}
 	if len(b.Backups) > 0 {
 		b.renderTable(w)
 	}
 }
 
-func (b backupsOf) renderTable(w io.Writer) {
+func (b groupBackups) renderTable(w io.Writer) {
 	var rows [][]string
 	for _, k := range b.Backups {
 		kind := "changes"
@@ -145,7 +150,8 @@ func (b backupsOf) renderTable(w io.Writer) {
 		if len(b.Repositories) > 1 {
 			kind = fsm.Repository{ID: k.Repo}.Name() + ", " + kind
 		}
-		rows = append(rows, []string{k.Label, kind, render.Time(k.Ended), render.SizeText(k.Size), render.SizeText(k.Stored)})
+		rows = append(rows, []string{k.Label, kind, render.Time(k.Ended), render.SizeText(k.Size),
+			render.SizeText(k.Stored)})
 	}
 	render.Grid(w, "", backupHeader, rows, -1, "Data", "Stored")
 }

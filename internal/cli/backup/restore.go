@@ -15,15 +15,19 @@ import (
 	"matriarch/internal/view"
 )
 
-func restoreVerb(f *cmdutil.Factory) *cli.Command {
+func restoreCommand(f *cmdutil.Factory) *cli.Command {
 	return &cli.Command{
 		Name: "restore", Usage: "take the cluster, or a group, back to an earlier time", Category: "Change",
-		Description: "The backup is restored beside the data, while clients keep working. Once it is complete the servers stop, the copy takes the place of the data on one of them, and the\n" +
-			"others are cloned from it. What was there before is set aside on each host, with all that was written since.\n" +
-			"Example:\n   matriarch restore --to '2026-12-21 02:10' --dry-run\n   matriarch restore --to before-migration\n   matriarch restore --to latest",
+		Description: "The backup is restored beside the data, while clients keep working. Once it is complete the " +
+			"servers stop, the copy takes the place of the data on one of them, and the\n" +
+			"others are cloned from it. What was there before is set aside on each host, with all that was written " +
+			"since.\n" +
+			"Example:\n   matriarch restore --to '2026-12-21 02:10' --dry-run\n" +
+			"   matriarch restore --to before-migration\n   matriarch restore --to latest",
 		Flags: []cli.Flag{
 			cmdutil.GroupFlag("only this group; those of a Citus cluster go together"),
-			&cli.StringFlag{Name: "to", Usage: "`TARGET`: a time (2026-12-21 02:10:30 in this terminal's time zone, or 2026-12-21T02:10:30+01:00), the name of a restore point, or latest"},
+			&cli.StringFlag{Name: "to", Usage: "`TARGET`: a time (2026-12-21 02:10:30 in this terminal's time zone, " +
+				"or 2026-12-21T02:10:30+01:00), the name of a restore point, or latest"},
 			&cli.BoolFlag{Name: "abort", Usage: "cancel a running restore and keep the current data"},
 			&cli.BoolFlag{Name: "dry-run", Usage: "only say what would happen"},
 			cmdutil.YesFlag(),
@@ -91,13 +95,14 @@ func abortRestore(c *cli.Context, f *cmdutil.Factory, r *ops.Runner, st view.Sta
 	return f.Done("%s", view.EndingText(fsm.Ending{Cause: st.State.AfterAbort(id)}))
 }
 
-// restoreText says what will happen, with times in the zone of now.
+// restoreText describes a planned restore, with times in the zone of now.
 func restoreText(s *fsm.State, plan []fsm.RestorePart, now time.Time) string {
 	r, what := plan[0], fmt.Sprintf("Group %d goes", plan[0].Group)
 	if len(plan) > 1 {
 		what = fmt.Sprintf("All %d groups go", len(plan))
 	}
-	lines := []string{fmt.Sprintf("%s back to %s, which is %s ago.", what, view.Time(r.To, now.Location()), now.Sub(r.To).Round(time.Second))}
+	lines := []string{fmt.Sprintf("%s back to %s, which is %s ago.", what, view.Time(r.To, now.Location()),
+		now.Sub(r.To).Round(time.Second))}
 	if r.Point != "" {
 		lines = append(lines, fmt.Sprintf("That is the restore point %q.", r.Point))
 	}
@@ -119,5 +124,6 @@ func restoreText(s *fsm.State, plan []fsm.RestorePart, now time.Time) string {
 			}
 		}
 	}
-	return strings.Join(append(lines, "Matriarch first makes a copy beside the data, while clients keep working.", "Then clients are cut off until the copy has replaced the data, usually for a few seconds."), "\n")
+	return strings.Join(append(lines, "Matriarch first makes a copy beside the data, while clients keep working.",
+		"Then clients are cut off until the copy has replaced the data, usually for a few seconds."), "\n")
 }

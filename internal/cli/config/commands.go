@@ -9,5 +9,5 @@ import (
 
 // Commands returns the commands of this family.
 func Commands(f *cmdutil.Factory) []*cli.Command {
-	return []*cli.Command{configVerb(f)}
+	return []*cli.Command{configCommand(f)}
 }

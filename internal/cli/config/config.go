@@ -22,34 +22,43 @@ import (
 	"matriarch/pgmanager/pgconf"
 )
 
-func configVerb(f *cmdutil.Factory) *cli.Command {
+func configCommand(f *cmdutil.Factory) *cli.Command {
 	return &cli.Command{
 		Name: "config", Usage: "show and change the cluster's settings and PostgreSQL's parameters", Category: "Change",
-		Description: "The cluster's settings and PostgreSQL's parameters change live, on all servers at once; a node's file has its identity, its paths and the settings of its host.\n" +
+		Description: "The cluster's settings and PostgreSQL's parameters change live, on all servers at once; a " +
+			"node's file has its identity, its paths and the settings of its host.\n" +
 			"Example:\n   matriarch config show\n   matriarch config set -p work_mem=64MB",
-		Subcommands: append(parameterVerbs(f), []*cli.Command{
+		Subcommands: append(parameterCommands(f), []*cli.Command{
 			{
 				Name: "validate", Usage: "check a node's configuration file", ArgsUsage: "[FILE]",
-				Description: "Names every mistake with its line and the remedy.\nExample:\n   matriarch config validate /etc/matriarch/matriarch.yml",
-				Action:      func(c *cli.Context) error { return configValidate(c, f) },
+				Description: "Names every mistake with its line and the remedy.\nExample:\n" +
+					"   matriarch config validate /etc/matriarch/matriarch.yml",
+				Action: func(c *cli.Context) error { return validateFile(c, f) },
 			},
 			{
 				Name: "show", Usage: "show the cluster's settings and this node's configuration",
-				Description: "Shows both with everything filled in that follows from other values.\nExample:\n   matriarch config show --output yaml",
-				Action:      func(c *cli.Context) error { return configShow(c.Context, f) },
-				Flags:       []cli.Flag{cmdutil.GridFlag(settingHeader)},
+				Description: "Shows both with everything filled in that follows from other values.\nExample:\n" +
+					"   matriarch config show --output yaml",
+				Action: func(c *cli.Context) error { return showConfig(c.Context, f) },
+				Flags:  []cli.Flag{cmdutil.GridFlag(settingHeader)},
 			},
 			{
-				Name: "set", Usage: "change settings of the cluster, or PostgreSQL's parameters", ArgsUsage: "[KEY=VALUE ...]",
-				Description: "With -p, PostgreSQL's parameters. Every server validates them before anything changes:\n   matriarch config set -p work_mem=64MB -p jit=null --workers\n" +
+				Name: "set", Usage: "change settings of the cluster, or PostgreSQL's parameters",
+				ArgsUsage: "[KEY=VALUE ...]",
+				Description: "With -p, PostgreSQL's parameters. Every server validates them before anything " +
+					"changes:\n   matriarch config set -p work_mem=64MB -p jit=null --workers\n" +
 					"The keys:\n" + settingsHelp(fsm.ClusterSettings(&fsm.Settings{})) +
 					"With --group, the policy of one group:\n" + settingsHelp(fsm.GroupSettings(&fsm.Group{})) +
-					"Example:\n   matriarch config set ttl=6s degrade_after=3s\n   matriarch config set --group 2 mode=off\n   matriarch config set --group 1 mode=on strict=true synchronous_node_count=2",
+					"Example:\n   matriarch config set ttl=6s degrade_after=3s\n" +
+					"   matriarch config set --group 2 mode=off\n   matriarch config set --group 1 mode=on " +
+					"strict=true synchronous_node_count=2",
 				Flags: append(scopeFlags(),
 					parameterFlag(),
-					&cli.GenericFlag{Name: "add-hba", Usage: "`LINE` of pg_hba.conf to put before all others; repeatable", Value: &texts{}},
-					&cli.GenericFlag{Name: "drop-hba", Usage: "`LINE` of pg_hba.conf to remove; repeatable", Value: &texts{}}, dryRunFlag(), withoutFlag(), cmdutil.YesFlag()),
-				Action: func(c *cli.Context) error { return configSet(c, f) },
+					&cli.GenericFlag{Name: "add-hba",
+						Usage: "`LINE` of pg_hba.conf to put before all others; repeatable", Value: &repeatedFlag{}},
+					&cli.GenericFlag{Name: "drop-hba", Usage: "`LINE` of pg_hba.conf to remove; repeatable",
+						Value: &repeatedFlag{}}, dryRunFlag(), forceFlag(), cmdutil.YesFlag()),
+				Action: func(c *cli.Context) error { return runSet(c, f) },
 			},
 		}...),
 	}
@@ -63,7 +72,7 @@ func settingsHelp(table fsm.SettingTable) string {
 	return b.String()
 }
 
-func configValidate(c *cli.Context, f *cmdutil.Factory) error {
+func validateFile(c *cli.Context, f *cmdutil.Factory) error {
 	args := c.Args().Slice()
 	file, load := f.ConfigFile, identity.LoadConfig
 	if len(args) > 0 { // A draft may lie anywhere, because validation runs nothing that the file names.
@@ -76,23 +85,22 @@ func configValidate(c *cli.Context, f *cmdutil.Factory) error {
 	if err := pgconf.ValidateHBALines("postgresql.hba", cfg.PostgreSQL.HBA); err != nil {
 		return err
 	}
-	for _, n := range append(pgconf.WarnIfLocalClientsExcluded(cfg.PostgreSQL.HBA), pgconf.WarnOfWeakHBALines(cfg.PostgreSQL.HBA)...) {
-		fmt.Fprintln(f.Err, "note:", n)
-	}
+	f.Note(pgconf.WarnIfLocalClientsExcluded(cfg.PostgreSQL.HBA)...)
+	f.Note(pgconf.WarnOfWeakHBALines(cfg.PostgreSQL.HBA)...)
 	if exposure := view.Describe(serverconfig.FindOwnExposure(c.Context, cfg)); exposure != "" {
 		f.Note(exposure)
 	}
 	return f.Done("%s is valid", file)
 }
 
-// configView is all that holds for a node.
+// configView is the result of config show.
 type configView struct {
 	Cluster    map[string]string            `json:"cluster"`
-	PostgreSQL map[fsm.Scope]fsm.Parameters `json:"postgresql,omitempty"` // PostgreSQL's parameters, by the servers that they are for
+	PostgreSQL map[fsm.Scope]fsm.Parameters `json:"postgresql,omitempty"`
 	Node       map[string]any               `json:"node,omitempty"`
 }
 
-func configShow(ctx context.Context, f *cmdutil.Factory) error {
+func showConfig(ctx context.Context, f *cmdutil.Factory) error {
 	at, err := f.Target()
 	if err != nil {
 		return err
@@ -106,7 +114,8 @@ func configShow(ctx context.Context, f *cmdutil.Factory) error {
 	if err != nil {
 		return err
 	}
-	v := configView{Cluster: fsm.ClusterSettings(&st.State.Cluster.Settings).Values(), PostgreSQL: st.State.Cluster.Tuning.Scopes}
+	v := configView{Cluster: fsm.ClusterSettings(&st.State.Cluster.Settings).Values(),
+		PostgreSQL: st.State.Cluster.Tuning.Scopes}
 	var text []byte
 	if at.User == nil {
 		if text, err = yaml.Marshal(at.Node); err == nil {
@@ -136,7 +145,7 @@ func renderSettings(w io.Writer, s fsm.Settings) {
 	render.Grid(w, "", settingHeader, rows, -1)
 }
 
-func configSet(c *cli.Context, f *cmdutil.Factory) error {
+func runSet(c *cli.Context, f *cmdutil.Factory) error {
 	if c.IsSet("p") || c.IsSet("add-hba") || c.IsSet("drop-hba") {
 		return setParameters(c, f)
 	}
@@ -147,7 +156,7 @@ func configSet(c *cli.Context, f *cmdutil.Factory) error {
 		return cmdutil.Usagef("--workers, --node and --dry-run are for PostgreSQL's parameters (-p)")
 	}
 	if c.IsSet("group") {
-		return groupSet(c, f)
+		return setGroupSettings(c, f)
 	}
 	args := c.Args().Slice()
 	assign := func(s *fsm.Settings) error {
@@ -174,8 +183,8 @@ func configSet(c *cli.Context, f *cmdutil.Factory) error {
 	})
 }
 
-// groupSet changes the policy of one group.
-func groupSet(c *cli.Context, f *cmdutil.Factory) error {
+// setGroupSettings implements config set with --group.
+func setGroupSettings(c *cli.Context, f *cmdutil.Factory) error {
 	set := fsm.GroupSet{Group: fsm.GroupID(c.Int("group")), By: cmdutil.Operator()}
 	for _, a := range c.Args().Slice() {
 		if err := set.Assign(a); err != nil {

@@ -54,7 +54,8 @@ func readDocument(b []byte) (d document, err error) {
 
 const documentHead = `# PostgreSQL's parameters for %s. An empty file changes nothing.
 # Under parameters stand names and values as in postgresql.conf, under hba lines of pg_hba.conf for clients,
-# where the line default stands for those that hold for more servers, or Matriarch's own, and under ident lines of pg_ident.conf.
+# where the line default stands for those that hold for more servers, or Matriarch's own,
+	and under ident lines of pg_ident.conf.
 `
 
 // formatDocument returns the text that config edit opens.
@@ -78,7 +79,7 @@ func editParameters(c *cli.Context, f *cmdutil.Factory) error {
 			return err
 		}
 		text := formatDocument(st.State.ScopeName(scope), st.State.Cluster.Tuning.Scopes[scope])
-		text, file, err := editor(c.Context, f, text)
+		text, file, err := runEditor(c.Context, f, text)
 		if err != nil {
 			return err
 		}
@@ -95,8 +96,8 @@ func editParameters(c *cli.Context, f *cmdutil.Factory) error {
 	})
 }
 
-// editor opens a text in the operator's editor, and returns the result and its file, which the caller removes.
-func editor(ctx context.Context, f *cmdutil.Factory, text []byte) (now []byte, file string, err error) {
+// runEditor opens a text in the operator's editor, and returns the result and its file, which the caller removes.
+func runEditor(ctx context.Context, f *cmdutil.Factory, text []byte) (now []byte, file string, err error) {
 	temp, err := os.CreateTemp("", "matriarch-parameters-*.yml")
 	if err == nil {
 		_, err = temp.Write(text)
@@ -106,7 +107,7 @@ func editor(ctx context.Context, f *cmdutil.Factory, text []byte) (now []byte, f
 		return nil, "", err
 	}
 	with := cmp.Or(os.Getenv("VISUAL"), os.Getenv("EDITOR"), "vi")
-	cmd := exec.CommandContext(ctx, "/bin/sh", "-c", with+` "$1"`, "sh", temp.Name()) //nolint:gosec // The operator chooses the editor.
+	cmd := exec.CommandContext(ctx, "/bin/sh", "-c", with+` "$1"`, "sh", temp.Name())
 	cmd.Stdin, cmd.Stdout, cmd.Stderr = f.In, tty.Of(f.Out).Writer, tty.Of(f.Err).Writer
 	if err := cmd.Run(); err != nil {
 		if now, _ := os.ReadFile(temp.Name()); bytes.Equal(now, text) {

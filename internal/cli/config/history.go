@@ -21,7 +21,7 @@ import (
 
 var revisionHeader = []string{"Revision", "Time", "By", "For", "Change"}
 
-func configHistory(ctx context.Context, f *cmdutil.Factory) error {
+func showHistory(ctx context.Context, f *cmdutil.Factory) error {
 	_, st, err := f.Cluster(ctx)
 	if err != nil {
 		return err
@@ -30,14 +30,15 @@ func configHistory(ctx context.Context, f *cmdutil.Factory) error {
 	return f.Print(t.Past, func(w io.Writer) {
 		rows := [][]string{}
 		for _, x := range slices.Backward(t.Past) {
-			rows = append(rows, []string{strconv.FormatUint(x.Revision, 10), render.Time(x.At), x.By, st.State.ScopeName(x.Scope), strings.Join(differences(t, x.Revision-1, x.Revision), "\n")})
+			rows = append(rows, []string{strconv.FormatUint(x.Revision, 10), render.Time(x.At), x.By,
+				st.State.ScopeName(x.Scope), strings.Join(diffRevisions(t, x.Revision-1, x.Revision), "\n")})
 		}
 		render.Grid(w, "", revisionHeader, rows, -1, "Revision")
 	})
 }
 
-// differences lists what two revisions do not have in common, a line each.
-func differences(t fsm.Tuning, from, to uint64) (out []string) {
+// diffRevisions returns one line for each difference between two revisions.
+func diffRevisions(t fsm.Tuning, from, to uint64) (out []string) {
 	a, _ := t.At(from)
 	b, _ := t.At(to)
 	for _, scope := range slices.Sorted(maps.Keys(b)) {
@@ -48,8 +49,8 @@ func differences(t fsm.Tuning, from, to uint64) (out []string) {
 		}
 		maps.Copy(names, is.Values)
 		for _, name := range slices.Sorted(maps.Keys(names)) {
-			if a, b := shown(was, name), shown(is, name); a != b {
-				out = append(out, fmt.Sprintf("%s: %s -> %s", name, clipped(a), clipped(b)))
+			if a, b := formatValue(was, name), formatValue(is, name); a != b {
+				out = append(out, fmt.Sprintf("%s: %s -> %s", name, clip(a), clip(b)))
 			}
 		}
 		out = append(out, ops.DiffAccessRules(was, is)...)
@@ -57,21 +58,21 @@ func differences(t fsm.Tuning, from, to uint64) (out []string) {
 	return out
 }
 
-func configDiff(c *cli.Context, f *cmdutil.Factory) error {
+func showDiff(c *cli.Context, f *cmdutil.Factory) error {
 	_, st, err := f.Cluster(c.Context)
 	if err != nil {
 		return err
 	}
 	t := st.State.Cluster.Tuning
-	from, err := revision(c, t, 0, 1)
+	from, err := parseRevision(c, t, 0, 1)
 	if err != nil {
 		return err
 	}
-	to, err := revision(c, t, 1, 0)
+	to, err := parseRevision(c, t, 1, 0)
 	if err != nil {
 		return err
 	}
-	diff := differences(t, from, to)
+	diff := diffRevisions(t, from, to)
 	return f.Print(diff, func(w io.Writer) {
 		fmt.Fprintf(w, "revision %d -> %d\n", from, to)
 		for _, l := range diff {
@@ -80,15 +81,16 @@ func configDiff(c *cli.Context, f *cmdutil.Factory) error {
 	})
 }
 
-func shown(p fsm.Parameters, name string) string {
+func formatValue(p fsm.Parameters, name string) string {
 	if v, set := p.Values[name]; set {
 		return cmp.Or(v, "''")
 	}
 	return "not set"
 }
 
-// revision reads an argument; the default is that many before the last.
-func revision(c *cli.Context, t fsm.Tuning, arg int, before uint64) (uint64, error) {
+// parseRevision reads the argument with the index arg. Without the argument, it goes back by before from the newest
+// revision.
+func parseRevision(c *cli.Context, t fsm.Tuning, arg int, before uint64) (uint64, error) {
 	if t.Revision == 0 {
 		return 0, fmt.Errorf("PostgreSQL's parameters were never changed: 'matriarch config set -p NAME=VALUE' does")
 	}
@@ -109,7 +111,7 @@ func revision(c *cli.Context, t fsm.Tuning, arg int, before uint64) (uint64, err
 func rollBack(c *cli.Context, f *cmdutil.Factory) error {
 	return runChange(c, f, func(r *ops.Runner, st view.Status, o ops.ParameterOptions) error {
 		t := st.State.Cluster.Tuning
-		to, err := revision(c, t, 0, t.Revision-t.Before())
+		to, err := parseRevision(c, t, 0, t.Revision-t.Before())
 		if err != nil {
 			return err
 		}

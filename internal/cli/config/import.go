@@ -12,12 +12,13 @@ import (
 	"matriarch/internal/view"
 )
 
-func importVerb(f *cmdutil.Factory) *cli.Command {
+func importCommand(f *cmdutil.Factory) *cli.Command {
 	return &cli.Command{
 		Name: "import", Usage: "take over PostgreSQL's parameters from the nodes' files",
-		Description: "What the files of all nodes have in common is set for the cluster, and what those of a group have in common for the group. Then it says what may be taken out of the files. " +
+		Description: "What the files of all nodes have in common is set for the cluster, and what those of a group " +
+			"have in common for the group. Then it says what may be taken out of the files. " +
 			"PostgreSQL goes on with the same values.\nExample:\n   matriarch config import --dry-run",
-		Flags:  []cli.Flag{dryRunFlag(), withoutFlag()},
+		Flags:  []cli.Flag{dryRunFlag(), forceFlag()},
 		Action: func(c *cli.Context) error { return importParameters(c, f) },
 	}
 }
@@ -41,7 +42,8 @@ func renderImported(w io.Writer, v ops.ImportResult) {
 	if len(v.Remove) == 0 {
 		fmt.Fprintln(w, "the nodes' files have no parameters in common")
 	} else {
-		fmt.Fprintln(w, "\nA node's own file overrides what is set for the cluster. Once the import is made, take these keys out of the files, then run 'matriarch reload':")
+		fmt.Fprintln(w, "\nA node's own file overrides what is set for the cluster. Once the import is made, take "+
+			"these keys out of the files, then run 'matriarch reload':")
 		list(v.Remove)
 	}
 	if len(v.Keep) > 0 {

@@ -12,38 +12,45 @@ import (
 	"matriarch/internal/view"
 )
 
-// parameterVerbs returns the subcommands of config that concern PostgreSQL's parameters only.
-func parameterVerbs(f *cmdutil.Factory) []*cli.Command {
+// parameterCommands returns the subcommands of config that concern PostgreSQL's parameters only.
+func parameterCommands(f *cmdutil.Factory) []*cli.Command {
 	return []*cli.Command{
-		importVerb(f), tryVerb(f),
+		importCommand(f), tryCommand(f),
 		{
 			Name: "edit", Usage: "edit PostgreSQL's parameters in your editor",
-			Description: "Opens what is set for the cluster, or for the servers named, in $VISUAL or $EDITOR. Every server validates it before anything changes.\nExample:\n   matriarch config edit --workers",
-			Flags:       append(scopeFlags(), withoutFlag(), cmdutil.YesFlag()),
-			Action:      func(c *cli.Context) error { return editParameters(c, f) },
+			Description: "Opens what is set for the cluster, or for the servers named, in $VISUAL or $EDITOR. Every " +
+				"server validates it before anything changes.\nExample:\n   matriarch config edit --workers",
+			Flags:  append(scopeFlags(), forceFlag(), cmdutil.YesFlag()),
+			Action: func(c *cli.Context) error { return editParameters(c, f) },
 		},
 		{
 			Name: "apply", Usage: "take PostgreSQL's parameters from a file", ArgsUsage: "FILE",
-			Description: "The file, - for standard input, has what 'config edit' shows. Parameters that it omits are unchanged, and null resets one. A list of lines replaces the current list; include the line default to keep the default rules.\nExample:\n   matriarch config apply parameters.yml --dry-run",
-			Flags:       append(scopeFlags(), &cli.BoolFlag{Name: "replace", Usage: "remove the parameters that the file does not name"}, dryRunFlag(), withoutFlag(), cmdutil.YesFlag()),
-			Action:      func(c *cli.Context) error { return applyFile(c, f) },
+			Description: "The file, - for standard input, has what 'config edit' shows. Parameters that it omits " +
+				"are unchanged, and null resets one. A list of lines replaces the current list; include the line " +
+				"default to keep the default rules.\nExample:\n   matriarch config apply parameters.yml --dry-run",
+			Flags: append(scopeFlags(), &cli.BoolFlag{Name: "replace", Usage: "remove the parameters that the " +
+				"file does not name"}, dryRunFlag(), forceFlag(), cmdutil.YesFlag()),
+			Action: func(c *cli.Context) error { return applyFile(c, f) },
 		},
 		{
 			Name: "history", Usage: "show who changed PostgreSQL's parameters, and when",
-			Action:      func(c *cli.Context) error { return configHistory(c.Context, f) },
+			Action:      func(c *cli.Context) error { return showHistory(c.Context, f) },
 			Flags:       []cli.Flag{cmdutil.GridFlag(revisionHeader)},
 			Description: "The last 30 changes.\nExample:\n   matriarch config history",
 		},
 		{
-			Name: "diff", Usage: "compare PostgreSQL's parameters with those of a former revision", ArgsUsage: "[REVISION] [REVISION]",
-			Action:      func(c *cli.Context) error { return configDiff(c, f) },
+			Name: "diff", Usage: "compare PostgreSQL's parameters with those of a former revision",
+			ArgsUsage:   "[REVISION] [REVISION]",
+			Action:      func(c *cli.Context) error { return showDiff(c, f) },
 			Description: "Without a revision it shows the last change.\nExample:\n   matriarch config diff 12",
 		},
 		{
-			Name: "rollback", Usage: "roll back to PostgreSQL's parameters of a former revision", ArgsUsage: "[REVISION]",
-			Action:      func(c *cli.Context) error { return rollBack(c, f) },
-			Description: "Without a revision it takes the last change back, and once more the one before it. The old parameters become a new revision.\nExample:\n   matriarch config rollback 12",
-			Flags:       []cli.Flag{dryRunFlag(), withoutFlag(), cmdutil.YesFlag()},
+			Name: "rollback", Usage: "roll back to PostgreSQL's parameters of a former revision",
+			ArgsUsage: "[REVISION]",
+			Action:    func(c *cli.Context) error { return rollBack(c, f) },
+			Description: "Without a revision it takes the last change back, and once more the one before it. The " +
+				"old parameters become a new revision.\nExample:\n   matriarch config rollback 12",
+			Flags: []cli.Flag{dryRunFlag(), forceFlag(), cmdutil.YesFlag()},
 		},
 	}
 }
@@ -52,12 +59,13 @@ func dryRunFlag() cli.Flag {
 	return &cli.BoolFlag{Name: "dry-run", Usage: "validate on each server, and change nothing"}
 }
 
-func withoutFlag() cli.Flag {
+func forceFlag() cli.Flag {
 	return &cli.BoolFlag{Name: "force", Usage: "go on without servers that cannot be asked"}
 }
 
 func parameterFlag() cli.Flag {
-	return &cli.GenericFlag{Name: "p", Usage: "PostgreSQL's `NAME=VALUE`, or NAME=null to remove it; repeatable", Value: &texts{}}
+	return &cli.GenericFlag{Name: "p", Usage: "PostgreSQL's `NAME=VALUE`, or NAME=null to remove it; repeatable",
+		Value: &repeatedFlag{}}
 }
 
 // scopeFlags returns the flags that select the servers for which parameters are set.
@@ -69,17 +77,17 @@ func scopeFlags() []cli.Flag {
 	}
 }
 
-// texts is a flag that may be repeated. Commas belong to its values.
-type texts []string
+// repeatedFlag collects the values of a flag that may be repeated. It does not split values at commas.
+type repeatedFlag []string
 
 // Set implements cli.Generic.
-func (t *texts) Set(v string) error { *t = append(*t, v); return nil }
+func (t *repeatedFlag) Set(v string) error { *t = append(*t, v); return nil }
 
 // String implements cli.Generic.
-func (t *texts) String() string { return strings.Join(*t, " ") }
+func (t *repeatedFlag) String() string { return strings.Join(*t, " ") }
 
-func given(c *cli.Context, flag string) []string {
-	if t, ok := c.Generic(flag).(*texts); ok {
+func repeatedValues(c *cli.Context, flag string) []string {
+	if t, ok := c.Generic(flag).(*repeatedFlag); ok {
 		return *t
 	}
 	return nil
@@ -109,10 +117,10 @@ func parseScope(c *cli.Context, s *fsm.State) (fsm.Scope, error) {
 	return "", cmdutil.Usagef("choose one of --group, --workers and --node")
 }
 
-// assignments reads each -p; a nil value removes the parameter.
-func assignments(c *cli.Context) (map[string]*string, error) {
+// parseAssignments reads each -p; a nil value removes the parameter.
+func parseAssignments(c *cli.Context) (map[string]*string, error) {
 	set := map[string]*string{}
-	for _, a := range given(c, "p") {
+	for _, a := range repeatedValues(c, "p") {
 		name, value, ok := strings.Cut(a, "=")
 		name = strings.ToLower(strings.TrimSpace(name))
 		if !ok || name == "" {
@@ -149,13 +157,15 @@ func patchScope(c *cli.Context, f *cmdutil.Factory, patch ops.ParameterPatch) er
 // setParameters implements config set with -p, --add-hba or --drop-hba.
 func setParameters(c *cli.Context, f *cmdutil.Factory) error {
 	if c.NArg() > 0 {
-		return cmdutil.Usagef("%q is a setting of the cluster, and -p one of PostgreSQL: change them one after the other",
+		return cmdutil.Usagef("%q is a setting of the cluster, and -p one of PostgreSQL: change them one after the "+
+			"other",
 			c.Args().First())
 	}
-	values, err := assignments(c)
+	values, err := parseAssignments(c)
 	if err != nil {
 		return err
 	}
-	patch := ops.ParameterPatch{Values: values, AddHBA: given(c, "add-hba"), DropHBA: given(c, "drop-hba")}
+	patch := ops.ParameterPatch{Values: values, AddHBA: repeatedValues(c, "add-hba"), DropHBA: repeatedValues(c,
+		"drop-hba")}
 	return patchScope(c, f, patch)
 }

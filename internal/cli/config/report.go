@@ -47,7 +47,8 @@ func printReport(f *cmdutil.Factory, p *ops.ParameterReport, isDryRun bool) erro
 		case endsTrial && p.NeedsRestart():
 			fmt.Fprintln(w, "PostgreSQL restarts there to restore the former values")
 		case p.Trial != "" && !endsTrial:
-			fmt.Fprintf(w, "it ends at %s, or with 'matriarch config try --end --node %s'\n", render.Time(p.Until), p.Trial)
+			fmt.Fprintf(w, "it ends at %s, or with 'matriarch config try --end --node %s'\n", render.Time(p.Until),
+				p.Trial)
 		case p.NeedsRestart():
 			fmt.Fprintln(w, "parameters that need a restart wait for 'matriarch restart --all --pending'")
 		}
@@ -68,14 +69,14 @@ func renderChanges(w io.Writer, changes []ops.ParameterChange) {
 		}
 		switch {
 		case c.System != "" && c.System != c.Then:
-			when = "not here: ALTER SYSTEM has set " + clipped(c.System)
+			when = "not here: ALTER SYSTEM has set " + clip(c.System)
 		case c.Own == "" || c.System != "":
 		case c.Own == c.Then:
 			when = "as the node's own file has it"
 		default:
-			when = "not here: the node's own file says " + clipped(c.Own)
+			when = "not here: the node's own file says " + clip(c.Own)
 		}
-		rows = append(rows, []string{c.Name, clipped(c.Now), clipped(next), when, strings.Join(c.Nodes, ", ")})
+		rows = append(rows, []string{c.Name, clip(c.Now), clip(next), when, strings.Join(c.Nodes, ", ")})
 	}
 	if len(rows) > 0 {
 		render.Grid(w, "", header[:columns], rows, -1)
@@ -103,8 +104,8 @@ func renderParameters(w io.Writer, s *fsm.State) {
 	}
 }
 
-// clipped shortens a value for a table.
-func clipped(s string) string {
+// clip shortens a value for a table.
+func clip(s string) string {
 	const most = 32
 	if r := []rune(s); len(r) > most {
 		return string(r[:most-1]) + "…"

@@ -11,11 +11,13 @@ import (
 	"matriarch/internal/view"
 )
 
-func tryVerb(f *cmdutil.Factory) *cli.Command {
+func tryCommand(f *cmdutil.Factory) *cli.Command {
 	return &cli.Command{
 		Name: "try", Usage: "try PostgreSQL's parameters on one standby for a while",
-		Description: "The standby restarts if a value needs it, and again when the time is over. Until then it takes over only after the others. 'config set' keeps a value permanently.\nExample:\n" +
-			"   matriarch config try -p shared_buffers=8GB --node work1-2 --for 2h\n   matriarch config try --end --node work1-2",
+		Description: "The standby restarts if a value needs it, and again when the time is over. Until then it " +
+			"takes over only after the others. 'config set' keeps a value permanently.\nExample:\n" +
+			"   matriarch config try -p shared_buffers=8GB --node work1-2 --for 2h\n" +
+			"   matriarch config try --end --node work1-2",
 		Flags: []cli.Flag{
 			parameterFlag(),
 			&cli.StringFlag{Name: "node", Usage: "the standby's `NODE`", Required: true},
@@ -24,12 +26,12 @@ func tryVerb(f *cmdutil.Factory) *cli.Command {
 			&cli.DurationFlag{Name: "wait", Usage: "`TIME` that the restart may take", Value: 3 * time.Minute},
 			cmdutil.YesFlag(),
 		},
-		Action: func(c *cli.Context) error { return configTry(c, f) },
+		Action: func(c *cli.Context) error { return runTry(c, f) },
 	}
 }
 
-func configTry(c *cli.Context, f *cmdutil.Factory) error {
-	set, err := assignments(c)
+func runTry(c *cli.Context, f *cmdutil.Factory) error {
+	set, err := parseAssignments(c)
 	switch {
 	case err != nil:
 		return err

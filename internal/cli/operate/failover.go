@@ -16,9 +16,12 @@ import (
 func failoverVerb(f *cmdutil.Factory) *cli.Command {
 	return &cli.Command{
 		Name: "failover", Usage: "give a group another primary", Category: "Change",
-		Description: "Takes the lease from the present primary, if there is one, and elects another that has every acknowledged commit. Clients see a short break.\n" +
-			"--trust is for a group whose synchronous set is unknown after 'matriarch recover': the candidate's data counts, whatever others have.\n" +
-			"--accept-data-loss is for a candidate that lacks acknowledged commits, when the nodes that have them are gone: it says how many bytes are given up.\n" +
+		Description: "Takes the lease from the present primary, if there is one, and elects another that has every " +
+			"acknowledged commit. Clients see a short break.\n" +
+			"--trust is for a group whose synchronous set is unknown after 'matriarch recover': the candidate's " +
+			"data counts, whatever others have.\n" +
+			"--accept-data-loss is for a candidate that lacks acknowledged commits, when the nodes that have them " +
+			"are gone: it says how many bytes are given up.\n" +
 			"Example:\n   matriarch failover --group 1 --candidate work1-2",
 		Flags: []cli.Flag{
 			cmdutil.GroupFlag("the group"),
@@ -81,7 +84,7 @@ func failoverQuestion(st view.Status, g fsm.Group, op fsm.Operation) string {
 	if op.AcceptLoss {
 		text += " " + lossText(st.State, g, op.To)
 	}
-	return handOverText(st, g, op.To) + "\n" + text
+	return primaryChangeText(st, g, op.To) + "\n" + text
 }
 
 // lossText estimates the WAL that a candidate is missing. The reports may be some seconds old, so the loss may differ.
@@ -89,22 +92,27 @@ func lossText(s *fsm.State, g fsm.Group, to fsm.NodeID) string {
 	var most fsm.Node
 	c := s.Nodes[to]
 	for _, n := range s.Members(g.ID) {
-		if a, b := n.Report, most.Report; a.Timeline > b.Timeline || a.Timeline == b.Timeline && reported(a) > reported(b) {
+		a, b := n.Report, most.Report
+		if a.Timeline > b.Timeline || a.Timeline == b.Timeline && reportedLSN(a) > reportedLSN(b) {
 			most = n
 		}
 	}
-	switch ahead, have := reported(most.Report), reported(c.Report); {
+	switch ahead, have := reportedLSN(most.Report), reportedLSN(c.Report); {
 	case have == 0 || ahead == 0:
 		return fmt.Sprintf("How much %s lacks is not known: every commit that it does not have is lost.", c.Name)
 	case most.Report.Timeline != c.Report.Timeline:
-		return fmt.Sprintf("%s is on timeline %d at %s and %s on timeline %d at %s: everything since they diverged is lost, %d bytes or more.", c.Name, c.Report.Timeline, have, most.Name, most.Report.Timeline, ahead, max(int64(ahead)-int64(have), 0))
+		return fmt.Sprintf("%s is on timeline %d at %s and %s on timeline %d at %s: everything since they diverged "+
+			"is lost, %d bytes or more.", c.Name, c.Report.Timeline, have, most.Name, most.Report.Timeline, ahead,
+			max(int64(ahead)-int64(have), 0))
 	case ahead > have:
-		return fmt.Sprintf("By the last reports %s lacks %d bytes that %s has: commits in them are LOST, though acknowledged, as are later ones that were not reported.", c.Name, ahead-have, most.Name)
+		return fmt.Sprintf("By the last reports %s lacks %d bytes that %s has: commits in them are LOST, though "+
+			"acknowledged, as are later ones that were not reported.", c.Name, ahead-have, most.Name)
 	}
-	return fmt.Sprintf("By the last reports %s lacks 0 bytes; commits after them that it does not have are LOST, though acknowledged.", c.Name)
+	return fmt.Sprintf("By the last reports %s lacks 0 bytes; commits after them that it does not have are LOST, "+
+		"though acknowledged.", c.Name)
 }
 
-func reported(r fsm.Report) fsm.LSN { return max(r.Receive, r.Replay) }
+func reportedLSN(r fsm.Report) fsm.LSN { return max(r.Receive, r.Replay) }
 
 func reportFailover(f *cmdutil.Factory, before fsm.Group, s *fsm.State, took time.Duration) error {
 	g := s.Groups[before.ID]
@@ -121,7 +129,8 @@ func reportFailover(f *cmdutil.Factory, before fsm.Group, s *fsm.State, took tim
 		v.From = s.Name(before.Lease.Holder)
 	}
 	err := f.Print(v, func(w io.Writer) {
-		fmt.Fprintf(w, "group %d: %s is primary, epoch %s, timeline %d, after %d ms", v.Group, v.Primary, v.Epoch, v.Timeline, v.TookMS)
+		fmt.Fprintf(w, "group %d: %s is primary, epoch %s, timeline %d, after %d ms", v.Group, v.Primary, v.Epoch,
+			v.Timeline, v.TookMS)
 		if v.From != "" {
 			fmt.Fprintf(w, "; it was %s", v.From)
 		}

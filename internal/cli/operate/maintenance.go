@@ -21,29 +21,36 @@ func maintenanceVerb(f *cmdutil.Factory) *cli.Command {
 	wait := &cli.DurationFlag{Name: "wait", Usage: "how long to wait for the group's nodes", Value: 30 * time.Second}
 	return &cli.Command{
 		Name: "maintenance", Usage: "work on PostgreSQL by hand while Matriarch leaves it alone", Category: "Change",
-		Description: "Between begin and end PostgreSQL may be stopped, started and restarted by hand, agents restarted and upgraded, and the majority lost: Matriarch stops, starts, promotes and\n" +
-			"clones nothing in the group, and no other node becomes primary. To keep only the primary where it is, and everything else managed: matriarch config set --group N automatic_failover=false\n" +
+		Description: "Between begin and end PostgreSQL may be stopped, started and restarted by hand, agents " +
+			"restarted and upgraded, and the majority lost: Matriarch stops, starts, promotes and\n" +
+			"clones nothing in the group, and no other node becomes primary. To keep only the primary where it is, " +
+			"and everything else managed: matriarch config set --group N automatic_failover=false\n" +
 			"Example:\n   matriarch maintenance begin --group 1 --for 2h\n   matriarch maintenance end --group 1",
 		Subcommands: []*cli.Command{
 			{
 				Name: "begin", Usage: "leave the PostgreSQL servers of a group alone",
-				Description: "Returns when the primary's node has stopped managing its PostgreSQL.\nExample:\n   matriarch maintenance begin --group 1 --for 2h",
+				Description: "Returns when the primary's node has stopped managing its PostgreSQL.\nExample:\n" +
+					"   matriarch maintenance begin --group 1 --for 2h",
 				Flags: []cli.Flag{
 					cmdutil.GroupFlag("the group"), wait, cmdutil.YesFlag(),
-					&cli.DurationFlag{Name: "for", Usage: "after this `TIME` an alert reports the maintenance as overdue; it ends by 'maintenance end' only", Value: 4 * time.Hour},
+					&cli.DurationFlag{Name: "for", Usage: "after this `TIME` an alert reports the maintenance as " +
+						"overdue; it ends by 'maintenance end' only", Value: 4 * time.Hour},
 				},
 				Action: func(c *cli.Context) error { return runOnGroup(c, f, beginMaintenance) },
 			},
 			{
 				Name: "end", Usage: "manage the PostgreSQL servers of a group again",
-				Description: "Shows each server's role first. A running primary stays primary; stopped servers are started.\nExample:\n   matriarch maintenance end --group 1\n   matriarch maintenance end --group 1 --primary work1-2",
+				Description: "Shows each server's role first. A running primary stays primary; stopped servers are " +
+					"started.\nExample:\n   matriarch maintenance end --group 1\n" +
+					"   matriarch maintenance end --group 1 --primary work1-2",
 				Flags: []cli.Flag{
 					cmdutil.GroupFlag("the group"), wait, cmdutil.YesFlag(),
 					&cli.BoolFlag{
 						Name:  "accept-data-loss",
 						Usage: "also if another server has, or may have, commits that the next primary does not have",
 					},
-					&cli.StringFlag{Name: "primary", Usage: "the `NODE` whose data to keep, if another server was promoted by hand or the primary's host is lost"},
+					&cli.StringFlag{Name: "primary", Usage: "the `NODE` whose data to keep, if another server was " +
+						"promoted by hand or the primary's host is lost"},
 				},
 				Action: func(c *cli.Context) error { return runOnGroup(c, f, endMaintenance) },
 			},

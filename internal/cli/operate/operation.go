@@ -59,9 +59,10 @@ func (p printer) printOperation(g fsm.GroupID, op fsm.Operation) {
 		"'matriarch %[1]s --group %[2]d --cancel' drops it", op.Kind, g, render.Time(op.Due))
 }
 
-// handOverText names the old and the new primary, with the new primary's lag.
-func handOverText(st view.Status, g fsm.Group, to fsm.NodeID) string {
-	text := fmt.Sprintf("Group %d: %s -> %s", g.ID, nameOr(st.State, g.Lease.Holder, "no primary"), nameOr(st.State, to, "the best standby"))
+// primaryChangeText names the old and the new primary, with the new primary's lag.
+func primaryChangeText(st view.Status, g fsm.Group, to fsm.NodeID) string {
+	text := fmt.Sprintf("Group %d: %s -> %s", g.ID, nameOr(st.State, g.Lease.Holder, "no primary"), nameOr(st.State,
+		to, "the best standby"))
 	for _, m := range view.Members(st) {
 		if lag := render.GreaterLag(m); m.ID == to && lag != nil {
 			return text + " (" + progress.Size(*lag) + " behind)."

@@ -18,14 +18,20 @@ import (
 func reinitVerb(f *cmdutil.Factory) *cli.Command {
 	return &cli.Command{
 		Name: "reinit", Usage: "clone a standby again", ArgsUsage: "NODE", Category: "Change",
-		Description: "The node's data directory is set aside once the clone is complete; until then both need room. Refused for a primary, when the disk is too small, and when\n" +
+		Description: "The node's data directory is set aside once the clone is complete; until then both need room. " +
+			"Refused for a primary, when the disk is too small, and when\n" +
 			"postgresql.set_aside_limit directories are kept that may hold writes the group does not have.\n" +
-			"The data comes from a backup or from the primary, by the setting replica_sources. If the backup or the archive fails, it comes from the primary.\n" +
-			"Example:\n   matriarch reinit work1-2 --wait\n   matriarch reinit work1-2 --from work1-3\n   matriarch reinit work1-2 --from-backup --one-copy",
+			"The data comes from a backup or from the primary, by the setting replica_sources. If the backup or the " +
+			"archive fails, it comes from the primary.\n" +
+			"Example:\n   matriarch reinit work1-2 --wait\n   matriarch reinit work1-2 --from work1-3\n" +
+			"   matriarch reinit work1-2 --from-backup --one-copy",
 		Flags: []cli.Flag{
-			&cli.StringFlag{Name: "from", Usage: "clone from this `NODE`, a standby that streams, to spare the primary"},
-			&cli.BoolFlag{Name: "from-backup", Usage: "restore the newest backup and replay the archive, to spare all members"},
-			&cli.BoolFlag{Name: "one-copy", Usage: "delete the node's data first, where the disk has no room for two copies; only if all of it came from the primary"},
+			&cli.StringFlag{Name: "from",
+				Usage: "clone from this `NODE`, a standby that streams, to spare the primary"},
+			&cli.BoolFlag{Name: "from-backup",
+				Usage: "restore the newest backup and replay the archive, to spare all members"},
+			&cli.BoolFlag{Name: "one-copy", Usage: "delete the node's data first, where the disk has no room for " +
+				"two copies; only if all of it came from the primary"},
 			&cli.BoolFlag{Name: "wait", Usage: "show the progress and return when the node streams"},
 			cmdutil.YesFlag(),
 		},
@@ -79,10 +85,13 @@ func reinit(c *cli.Context, f *cmdutil.Factory, r *ops.Runner, s *fsm.State) err
 
 func reinitQuestion(s *fsm.State, n fsm.Node, source string, oneCopy bool) string {
 	if !oneCopy {
-		return fmt.Sprintf("PostgreSQL of %s is stopped, cloned again from %s, and its data directory set aside.", n.Name, source)
+		return fmt.Sprintf("PostgreSQL of %s is stopped, cloned again from %s, and its data directory set aside.",
+			n.Name, source)
 	}
-	text := fmt.Sprintf("PostgreSQL of %s is stopped, its data directory DELETED, and then cloned again from %s.", n.Name, source)
-	if !slices.ContainsFunc(s.Members(n.Group), func(o fsm.Node) bool { return o.ID != n.ID && o.Report.State == fsm.StateStreaming }) {
+	text := fmt.Sprintf("PostgreSQL of %s is stopped, its data directory DELETED, and then cloned again from %s.",
+		n.Name, source)
+	isOtherStandby := func(o fsm.Node) bool { return o.ID != n.ID && o.Report.State == fsm.StateStreaming }
+	if !slices.ContainsFunc(s.Members(n.Group), isOtherStandby) {
 		text += " No other standby streams: until the clone is complete, no node can take over from the primary."
 	}
 	return text

@@ -15,9 +15,10 @@ import (
 func leaveVerb(f *cmdutil.Factory) *cli.Command {
 	return &cli.Command{
 		Name: "leave", Usage: "take this node out of the cluster permanently", Category: "Change",
-		Description: "The node stops PostgreSQL and itself; its data directory stays as it is. A primary is refused: fail over first.\nExample:\n   matriarch leave",
-		Flags:       []cli.Flag{cmdutil.YesFlag()},
-		Before:      cmdutil.RefuseContext,
+		Description: "The node stops PostgreSQL and itself; its data directory stays as it is. A primary is " +
+			"refused: fail over first.\nExample:\n   matriarch leave",
+		Flags:  []cli.Flag{cmdutil.YesFlag()},
+		Before: cmdutil.RefuseContext,
 		Action: func(c *cli.Context) error {
 			cl, err := f.Client()
 			if err != nil {
@@ -34,8 +35,10 @@ func leaveVerb(f *cmdutil.Factory) *cli.Command {
 func removeVerb(f *cmdutil.Factory) *cli.Command {
 	return &cli.Command{
 		Name: "remove", Usage: "take a node out of the cluster permanently", ArgsUsage: "NODE", Category: "Change",
-		Description: "For a node that will not come back, or that should go. Its identity can never be used again; the host may join again with an empty state\n" +
-			"directory. A primary is refused: fail over first. The last node of a group goes only after 'matriarch citus remove-group'.\nExample:\n   matriarch remove work1-2",
+		Description: "For a node that will not come back, or that should go. Its identity can never be used again; " +
+			"the host may join again with an empty state\n" +
+			"directory. A primary is refused: fail over first. The last node of a group goes only after 'matriarch " +
+			"citus remove-group'.\nExample:\n   matriarch remove work1-2",
 		Flags:  []cli.Flag{cmdutil.YesFlag()},
 		Action: func(c *cli.Context) error { return removeNode(c.Context, f, c.Args().First()) },
 	}
@@ -71,7 +74,8 @@ func removalQuestion(s *fsm.State, n fsm.Node) string {
 	if n.Arbiter() {
 		kind = "an arbiter"
 		if left := s.Servers(); len(left) == 2 {
-			effect = fmt.Sprintf(" Then one of %s and %s has the only vote: when that host is lost, the other stops, too.",
+			effect = fmt.Sprintf(" Then one of %s and %s has the only vote: when that host is lost, the other "+
+				"stops, too.",
 				left[0].Name, left[1].Name)
 		}
 	} else if s.Groups[n.Group].Retired && len(s.Members(n.Group)) == 1 {

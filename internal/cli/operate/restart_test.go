@@ -172,3 +172,17 @@ func TestRestartAllOrNothing(t *testing.T) {
 		})
 	}
 }
+
+// A standby may be the candidate of a switchover that is under way.
+func TestNoStandbyRestartsDuringASwitchover(t *testing.T) {
+	f := clitest.NewFake()
+	f.EditGroup(1, func(g *fsm.Group) { g.Op = &fsm.Operation{Kind: fsm.Switchover} })
+	args := []string{"restart", "--yes", "--node", "work1-1"}
+	got := clitest.Invoke(t, f, "", args...)
+	if got.Code != 1 || !strings.Contains(got.Err, "a switchover of group 1 is under way") || len(f.Actions) > 0 {
+		t.Errorf("%+v, restarted %v", got, f.Actions)
+	}
+	if got := clitest.Invoke(t, f, "", append(args, "--force")...); got.Code != 0 || len(f.Actions) != 1 {
+		t.Errorf("with --force: %+v, restarted %v", got, f.Actions)
+	}
+}

@@ -17,19 +17,28 @@ import (
 
 func switchoverVerb(f *cmdutil.Factory) *cli.Command {
 	return &cli.Command{
-		Name: "switchover", Usage: "hand a group over to a standby; sessions on the old primary end", Category: "Change",
-		Description: "Clients of the whole cluster wait for a moment, mostly less than a second, while the primary stops cleanly and the standby takes over. Nothing has\n" +
+		Name: "switchover", Usage: "hand a group over to a standby; sessions on the old primary end",
+		Category: "Change",
+		Description: "Clients of the whole cluster wait for a moment, mostly less than a second, while the primary " +
+			"stops cleanly and the standby takes over. Nothing has\n" +
 			"changed when it is refused or gives up before the primary stops.\n" +
-			"Sessions on the old primary end (SQLSTATE 57P01) and must reconnect. In a worker's switchover, sessions on the coordinator only wait.\n" +
-			"Example:\n   matriarch switchover --group 1\n   matriarch switchover --group 1 --candidate work1-2 --at 2026-03-01T03:00:00Z\n   matriarch switchover --group 1 --cancel",
+			"Sessions on the old primary end (SQLSTATE 57P01) and must reconnect. In a worker's switchover, " +
+			"sessions on the coordinator only wait.\n" +
+			"Example:\n   matriarch switchover --group 1\n   matriarch switchover --group 1 --candidate work1-2 " +
+			"--at 2026-03-01T03:00:00Z\n   matriarch switchover --group 1 --cancel",
 		Flags: []cli.Flag{
 			cmdutil.GroupFlag("the group"),
 			&cli.StringFlag{Name: "candidate", Usage: "the `NODE` that becomes primary; without: the best standby"},
-			&cli.StringFlag{Name: "at", Usage: "wait until this `TIME`, as 2026-03-01T03:00:00Z or 03:00 (today or tomorrow, local time)"},
-			&cli.BoolFlag{Name: "cancel", Usage: "cancel a planned switchover, or roll one back before its point of no return"},
-			&cli.BoolFlag{Name: "dry-run", Usage: "show which standby would take over, or why none can, and change nothing"},
-			&cli.BoolFlag{Name: "force", Usage: "end blocking transactions, and give up permanent slots that are not copied yet"},
-			&cli.DurationFlag{Name: "wait-moves", Usage: "wait up to this `TIME` for shard moves to finish; without: refuse while shards move"},
+			&cli.StringFlag{Name: "at",
+				Usage: "wait until this `TIME`, as 2026-03-01T03:00:00Z or 03:00 (today or tomorrow, local time)"},
+			&cli.BoolFlag{Name: "cancel",
+				Usage: "cancel a planned switchover, or roll one back before its point of no return"},
+			&cli.BoolFlag{Name: "dry-run",
+				Usage: "show which standby would take over, or why none can, and change nothing"},
+			&cli.BoolFlag{Name: "force",
+				Usage: "end blocking transactions, and give up permanent slots that are not copied yet"},
+			&cli.DurationFlag{Name: "wait-moves",
+				Usage: "wait up to this `TIME` for shard moves to finish; without: refuse while shards move"},
 			&cli.DurationFlag{Name: "wait", Usage: "how long to follow what happens", Value: 3 * time.Minute},
 			cmdutil.YesFlag(),
 		},
@@ -83,7 +92,7 @@ func switchover(c *cli.Context, f *cmdutil.Factory, r *ops.Runner, st view.Statu
 
 func switchoverQuestion(st view.Status, g fsm.Group, op fsm.Operation) string {
 	to, err := decide.FitToSwitch(st.State, g, op.To, st.Heard)
-	text := handOverText(st, g, cmp.Or(to, op.To))
+	text := primaryChangeText(st, g, cmp.Or(to, op.To))
 	switch {
 	case !op.Due.IsZero():
 		text += " It begins at " + render.Time(op.Due) + "."
