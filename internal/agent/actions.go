@@ -97,7 +97,9 @@ func (a *Agent) jobFor(v decide.View, action decide.Action) job {
 		return job{"creating roles and databases", routine, slowActionTimeout, bind(a.promoter.provision, t, x.Epoch)}
 	case decide.ProposeSync:
 		return shortJob("changing the synchronous set", func(ctx context.Context) error {
-			return a.control.submit(ctx, fsm.SyncPropose{Group: t.Group.ID, Epoch: x.Epoch, Pair: x.Pair, Reason: x.Reason})
+			return a.control.submit(ctx, fsm.SyncPropose{
+				Group: t.Group.ID, Epoch: x.Epoch, Pair: x.Pair, Reason: x.Reason,
+			})
 		})
 	case decide.RestoreSync:
 		return shortJob("restoring synchronous_standby_names", bind(a.overrides.restoreSetting, t, x))

@@ -46,7 +46,9 @@ func (a *Arbiter) Run(ctx context.Context) error {
 		}
 		wait := interval
 		sendCtx, cancel := context.WithTimeout(ctx, 2*interval)
-		answer, err := a.Control.Keepalive(sendCtx, lease.Keepalive{Node: a.Self, Group: fsm.NoGroup, Report: ArbiterReport})
+		answer, err := a.Control.Keepalive(sendCtx, lease.Keepalive{
+			Node: a.Self, Group: fsm.NoGroup, Report: ArbiterReport,
+		})
 		cancel()
 		switch {
 		case err != nil:

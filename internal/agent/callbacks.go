@@ -101,7 +101,7 @@ func callbackRevision(v decide.View) uint64 {
 	switch {
 	case v.Conf.Phase == "":
 		return 0
-	case v.Conf.Access == "": // A server that has just started has the current parameters, but its Conf has no revision.
+	case v.Conf.Access == "": // A newly started server has the current parameters, but no revision in its Conf.
 		return v.Revision + 1
 	}
 	return v.Conf.Revision + 1

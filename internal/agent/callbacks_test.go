@@ -9,8 +9,8 @@ import (
 	"matriarch/fsm/decide"
 )
 
-// TestCourse: each thing that becomes of PostgreSQL is told once, in order.
-func TestCourse(t *testing.T) {
+// Each change of the server causes one callback, in order.
+func TestCallbackTracker(t *testing.T) {
 	up := func(pid int, role fsm.ServerRole) serverState {
 		return serverState{postmaster: pid, role: role, revision: 1}
 	}
@@ -25,17 +25,59 @@ func TestCourse(t *testing.T) {
 		looks    []serverState
 		want     string
 	}{
-		{"the agent comes back to a server that runs", false, []serverState{up(7, ""), up(7, "primary"), up(7, "primary")}, ""},
-		{"and may have been told to read its configuration again", true, []serverState{up(7, ""), up(7, "primary"), up(7, "primary")}, "on_reload primary"},
-		{"first start, and a promotion", false, []serverState{down, up(7, ""), up(7, "standby"), up(7, ""), up(7, "primary")}, "on_start standby, on_role_change primary"},
-		{"a switchover", false, []serverState{up(7, "primary"), down, up(8, ""), up(8, "standby")}, "on_stop primary, on_role_change standby"},
-		{"a restart", false, []serverState{up(7, "primary"), restart, restart, up(8, ""), up(8, "primary")}, "on_restart primary"},
-		{"a restart that another node's promotion ends", false, []serverState{up(7, "primary"), restart, down, up(8, "standby")}, "on_role_change standby"},
-		{"a crash that no round has seen", false, []serverState{up(7, "standby"), up(8, ""), up(8, "standby")}, "on_stop standby, on_start standby"},
-		{"another start in vain", false, []serverState{up(7, "standby"), down, up(8, ""), down, up(9, "standby")}, "on_stop standby, on_start standby"},
-		{"other parameters", false, []serverState{up(7, "standby"), revision(up(7, "standby"), 0), revision(up(7, "standby"), 2), revision(up(7, "standby"), 2)}, "on_reload standby"},
-		{"seen between its start and its first configuration", false, []serverState{down, set(decide.Conf{Phase: decide.Closed}), set(decide.Conf{Phase: decide.Closed, Access: "a", Revision: 3})}, "on_start standby"},
-		{"other parameters by a restart", false, []serverState{up(7, "standby"), restart, revision(up(8, "standby"), 2)}, "on_restart standby"},
+		{
+			"the agent comes back to a server that runs", false,
+			[]serverState{up(7, ""), up(7, "primary"), up(7, "primary")}, "",
+		},
+		{
+			"and may have been told to read its configuration again", true,
+			[]serverState{up(7, ""), up(7, "primary"), up(7, "primary")}, "on_reload primary",
+		},
+		{
+			"first start, and a promotion", false,
+			[]serverState{down, up(7, ""), up(7, "standby"), up(7, ""), up(7, "primary")},
+			"on_start standby, on_role_change primary",
+		},
+		{
+			"a switchover", false, []serverState{up(7, "primary"), down, up(8, ""), up(8, "standby")},
+			"on_stop primary, on_role_change standby",
+		},
+		{
+			"a restart", false, []serverState{up(7, "primary"), restart, restart, up(8, ""), up(8, "primary")},
+			"on_restart primary",
+		},
+		{
+			"a restart that another node's promotion ends", false,
+			[]serverState{up(7, "primary"), restart, down, up(8, "standby")}, "on_role_change standby",
+		},
+		{
+			"a crash that no round has seen", false, []serverState{up(7, "standby"), up(8, ""), up(8, "standby")},
+			"on_stop standby, on_start standby",
+		},
+		{
+			"another failed start", false, []serverState{up(7, "standby"), down, up(8, ""), down, up(9, "standby")},
+			"on_stop standby, on_start standby",
+		},
+		{
+			"other parameters", false,
+			[]serverState{
+				up(7, "standby"), revision(up(7, "standby"), 0), revision(up(7, "standby"), 2),
+				revision(up(7, "standby"), 2),
+			},
+			"on_reload standby",
+		},
+		{
+			"seen between its start and its first configuration", false,
+			[]serverState{
+				down, set(decide.Conf{Phase: decide.Closed}),
+				set(decide.Conf{Phase: decide.Closed, Access: "a", Revision: 3}),
+			},
+			"on_start standby",
+		},
+		{
+			"other parameters by a restart", false,
+			[]serverState{up(7, "standby"), restart, revision(up(8, "standby"), 2)}, "on_restart standby",
+		},
 	} {
 		c, got := callbackTracker{afterReload: tt.reloaded}, []string{}
 		for _, g := range tt.looks {

@@ -14,12 +14,12 @@ import (
 	"matriarch/test/harness/turn"
 )
 
-// A small model of the protocol of docs/adr/0027-failsafe.md: one group of three, a fourth node that joins, a leader elsewhere that comes and
-// goes, clocks within their drift, lost and late messages, restarted agents whose copy of the state is older than before. The leader
-// grants a free lease to whoever is drawn, without any election. The parts under test are the real ones: fsm.Apply, lease.Lessor, leaseTracker,
-// wordBox, decide.Hold and decide.GiveWord.
+// This file models the protocol of docs/adr/0027-failsafe.md. The model has a group of three, a fourth node that joins,
+// an intermittent Raft leader, drifting clocks, lost and late messages, and agents that restart with an older state.
+// The leader grants a free lease to a random node, without an election. The parts under test are the real ones:
+// fsm.Apply, lease.Lessor, leaseTracker, pledgeGuard, decide.Hold and decide.MayPledge.
 
-// TestFailsafeModel: at no time may two servers write.
+// At no time may two servers accept writes.
 func TestFailsafeModel(t *testing.T) {
 	runs, upheld, successions := 0, 0, 0
 	turn.Property(t, func(t *rapid.T) {
@@ -30,28 +30,42 @@ func TestFailsafeModel(t *testing.T) {
 				t.Fatalf("at %s %v may write at once", m.now, open)
 			}
 		}
-		runs, upheld, successions = runs+1, upheld+m.upheld, successions+m.promotions
+		runs, upheld, successions = runs+1, upheld+m.extensions, successions+m.promotions
 	})
 	if 5*upheld < runs || successions < runs {
 		t.Errorf("%d times upheld, %d promotions in %d runs: the model shows nothing", upheld, successions, runs)
 	}
 }
 
-// TestFailsafeModelFindsMistakes: without any one rule of the argument the schedule that it is there for makes two writers. With all
-// rules the same schedules make none.
-func TestFailsafeModelFindsMistakes(t *testing.T) {
+// Each rule has a schedule that produces two writers without the rule, and none with all rules.
+func TestFailsafeModelNeedsEveryRule(t *testing.T) {
 	for _, tc := range []struct {
 		name     string
 		schedule func(*protocol)
 		breaks   func(*protocol)
 	}{
-		{"anybody may be granted the lease", (*protocol).newcomerUnknown, func(m *protocol) { m.grantAnybody = true }},
-		{"a word does not keep from promotion", (*protocol).holderCutOff, func(m *protocol) { m.wordsBindNobody = true }},
-		{"a word is forgotten at a restart", (*protocol).membersRestart, func(m *protocol) { m.forgetful = true }},
-		{"a restarted agent asks those it knows", (*protocol).holderRestarts, func(m *protocol) { m.askUnconfirmed = true }},
-		{"members are taken in while words are out", (*protocol).newcomerMeanwhile, func(m *protocol) { m.takeInAnytime = true }},
-		{"words count from their arrival", (*protocol).slowAnswers, func(m *protocol) { m.countFromArrival = true }},
-		{"a word ends on the earlier clock", (*protocol).holderCutOff, func(m *protocol) { m.earlierClock = true }},
+		{
+			"anybody may be granted the lease", (*protocol).newcomerUnknown,
+			func(m *protocol) { m.grantIneligible = true },
+		},
+		{
+			"a pledge does not prevent a promotion", (*protocol).holderCutOff,
+			func(m *protocol) { m.ignorePledges = true },
+		},
+		{
+			"a pledge is forgotten at a restart", (*protocol).membersRestart,
+			func(m *protocol) { m.forgetPledges = true },
+		},
+		{
+			"a restarted agent asks those it knows", (*protocol).holderRestarts,
+			func(m *protocol) { m.askUnconfirmed = true },
+		},
+		{
+			"members become eligible while pledges are in force", (*protocol).newcomerMeanwhile,
+			func(m *protocol) { m.makeEligibleAnytime = true },
+		},
+		{"pledges count from their arrival", (*protocol).slowAnswers, func(m *protocol) { m.countFromArrival = true }},
+		{"a pledge ends on the earlier clock", (*protocol).holderCutOff, func(m *protocol) { m.earlierClock = true }},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			for seed := range uint64(2000) {
@@ -68,7 +82,7 @@ func TestFailsafeModelFindsMistakes(t *testing.T) {
 	}
 }
 
-// play runs a schedule after a calm while, and answers when there were two writers.
+// play runs a schedule after a quiet period, and returns the time at which there were two writers.
 func play(seed uint64, schedule, breaks func(*protocol)) time.Duration {
 	m := newProtocol(rand.New(rand.NewPCG(seed, 4)))
 	m.calm = true
@@ -99,12 +113,12 @@ func (m *protocol) holder() (int, *member) {
 
 func (m *protocol) join() { m.apply(fsm.Join{Node: m.nodeOf(protoNodes - 1), Token: "t"}) }
 
-// holderCutOff: the majority is elsewhere and reaches everybody but the holder, which reaches the members.
-func (m *protocol) holderCutOff() { _, h := m.holder(); h.near = false }
+// holderCutOff separates the holder from the leader. The holder still reaches the members.
+func (m *protocol) holderCutOff() { _, h := m.holder(); h.reachesLeader = false }
 
 func (m *protocol) slowAnswers() { m.holderCutOff(); m.late = 0.4 }
 
-// membersRestart: and their agents are started again now and then.
+// membersRestart is holderCutOff with occasional restarts of the members' agents.
 func (m *protocol) membersRestart() {
 	m.holderCutOff()
 	for i := range 20 {
@@ -116,10 +130,10 @@ func (m *protocol) membersRestart() {
 	}
 }
 
-// newcomerUnknown: a node joins that the holder cannot hear of, and is preferred.
-func (m *protocol) newcomerUnknown() { m.holderCutOff(); m.join(); m.favour = protoNodes - 1 }
+// newcomerUnknown lets a node join that the holder does not learn of, and that the leader prefers.
+func (m *protocol) newcomerUnknown() { m.holderCutOff(); m.join(); m.preferred = protoNodes - 1 }
 
-// holderRestarts: it had heard of the newcomer and taken it in, but its new agent's copy of the state is older.
+// holderRestarts restarts a holder that has made a new member eligible. The new agent's state is older.
 func (m *protocol) holderRestarts() {
 	before := len(m.log) - 1
 	m.join()
@@ -130,19 +144,21 @@ func (m *protocol) holderRestarts() {
 func (m *protocol) newcomerKnown(before int) {
 	i, h := m.holder()
 	m.holderCutOff()
-	m.favour = protoNodes - 1
+	m.preferred = protoNodes - 1
 	m.restart(h)
-	h.copy = min(h.copy, before)
-	m.cut[[2]int{min(i, m.favour), max(i, m.favour)}] = true
+	h.applied = min(h.applied, before)
+	m.cut[[2]int{min(i, m.preferred), max(i, m.preferred)}] = true
 }
 
-// newcomerMeanwhile: the holder hears the log, but none of its keepalives is answered; it hears of the newcomer while words are out, and
-// cannot reach it.
+// newcomerMeanwhile lets a holder that receives the Raft log, but no answers to keepalives, learn of an unreachable new
+// member while pledges are in force.
 func (m *protocol) newcomerMeanwhile() {
 	i, h := m.holder()
-	h.mute, m.favour = true, protoNodes-1
-	m.cut[[2]int{min(i, m.favour), max(i, m.favour)}] = true
-	m.mail = append(m.mail, message{m.now + 1500*time.Millisecond + time.Duration(m.rng.Int64N(int64(time.Second))), m.join})
+	h.losesKeepalives, m.preferred = true, protoNodes-1
+	m.cut[[2]int{min(i, m.preferred), max(i, m.preferred)}] = true
+	m.mail = append(m.mail, message{
+		m.now + 1500*time.Millisecond + time.Duration(m.rng.Int64N(int64(time.Second))), m.join,
+	})
 }
 
 const (
@@ -152,31 +168,31 @@ const (
 
 // member is one node of the model.
 type member struct {
-	id        fsm.NodeID
-	raw, boot float64 // rates
-	copy      int     // how much of the log its state has
-	run       int     // of its agent
-	lease     *leaseTracker
-	word      *pledgeGuard
-	disk      decide.Local
-	bound     fsm.Epoch // of its sentinel
-	end       lease.Stamp
-	used      fsm.Epoch // newest epoch ever bound
-	near      bool      // reaches the leader
-	mute      bool      // but its keepalives do not
-	asking    *question
+	id              fsm.NodeID
+	raw, boot       float64 // the rates of the two clocks
+	applied         int     // the last entry in the member's copy of the state
+	generation      int     // counts the restarts of the agent
+	lease           *leaseTracker
+	pledge          *pledgeGuard
+	disk            decide.Local
+	bound           fsm.Epoch // the epoch under which the sentinel runs a primary
+	end             lease.Stamp
+	used            fsm.Epoch // newest epoch ever bound
+	reachesLeader   bool
+	losesKeepalives bool
+	asking          *pledgeRound
 }
 
-type question struct {
+type pledgeRound struct {
 	asked lease.Stamp
 	epoch fsm.Epoch
 	of    []fsm.NodeID
 	open  map[fsm.NodeID]bool
 
-	patience time.Duration
+	timeout time.Duration
 }
 
-// Local and SetWord implement wordStore.
+// Local implements pledgeStore.
 func (n *member) Local() (decide.Local, error) { return n.disk, nil }
 
 func (n *member) SetPledge(length time.Duration) error { n.disk.Pledge = length; return nil }
@@ -187,39 +203,43 @@ type message struct {
 }
 
 type protocol struct {
-	rng    *rand.Rand
-	now    time.Duration
-	nodes  []*member
-	log    []*fsm.State
-	lessor *lease.Lessor // nil: no leader
-	leader int           // whose clock it has
-	mail   []message
-	cut    map[[2]int]bool
-	upheld int // times that words prolonged a lease
-	reqs   int
+	rng        *rand.Rand
+	now        time.Duration
+	nodes      []*member
+	log        []*fsm.State
+	lessor     *lease.Lessor // nil: no leader
+	leader     int           // the member whose clock the leader uses
+	mail       []message
+	cut        map[[2]int]bool
+	extensions int // how often pledges extended a lease
+	reqs       int
 
 	promotions int
 
-	calm   bool    // nothing breaks by itself
-	favour int     // granted first, when a member; 0: drawn
-	late   float64 // how many messages take seconds
+	calm      bool    // nothing breaks by itself
+	preferred int     // granted first, when a member; 0: drawn
+	late      float64 // how many messages take seconds
 
-	grantAnybody, wordsBindNobody, forgetful, askUnconfirmed, takeInAnytime, countFromArrival, earlierClock bool
+	grantIneligible, ignorePledges, forgetPledges, askUnconfirmed bool
+	makeEligibleAnytime, countFromArrival, earlierClock           bool
 }
 
 func newProtocol(rng *rand.Rand) *protocol {
 	m := &protocol{rng: rng, late: 0.05, cut: map[[2]int]bool{}}
 	for i := range protoNodes {
 		n := &member{
-			id: fsm.NodeID('a' + rune(i)), raw: 1 + (rng.Float64()*2-1)*lease.Drift/1000, boot: 1 + (rng.Float64()*2-1)*0.2, near: true,
-			lease: &leaseTracker{}, word: newPledgeGuard(), disk: decide.Local{Lineage: map[fsm.Timeline]fsm.Epoch{}},
+			id: fsm.NodeID('a' + rune(i)), raw: 1 + (rng.Float64()*2-1)*lease.Drift/1000,
+			boot: 1 + (rng.Float64()*2-1)*0.2, reachesLeader: true,
+			lease: &leaseTracker{}, pledge: newPledgeGuard(), disk: decide.Local{Lineage: map[fsm.Timeline]fsm.Epoch{}},
 		}
-		n.word.syncWithStore(m.clock(n), n)
+		n.pledge.syncWithStore(m.clock(n), n)
 		m.nodes = append(m.nodes, n)
 	}
 	m.log = []*fsm.State{fsm.NewState()}
 	settings := fsm.DefaultSettings()
-	m.apply(fsm.Bootstrap{ClusterID: "x", Incarnation: 1, Settings: settings, Node: m.nodeOf(0), Token: &fsm.Token{ID: "t", Uses: 9}})
+	m.apply(fsm.Bootstrap{
+		ClusterID: "x", Incarnation: 1, Settings: settings, Node: m.nodeOf(0), Token: &fsm.Token{ID: "t", Uses: 9},
+	})
 	for i := range protoNodes - 1 {
 		if i > 0 {
 			m.apply(fsm.Join{Node: m.nodeOf(i), Token: "t"})
@@ -233,12 +253,18 @@ func newProtocol(rng *rand.Rand) *protocol {
 }
 
 func (m *protocol) nodeOf(i int) fsm.Node {
-	return fsm.Node{ID: m.nodes[i].id, Name: string(m.nodes[i].id), Peer: fmt.Sprint("p", i), Postgres: fmt.Sprint("q", i), Protocol: fsm.Protocol}
+	return fsm.Node{
+		ID: m.nodes[i].id, Name: string(m.nodes[i].id), Peer: fmt.Sprint("p", i), Postgres: fmt.Sprint("q", i),
+		Protocol: fsm.Protocol,
+	}
 }
 
 func (m *protocol) clock(n *member) lease.Clock {
 	return func() lease.Stamp {
-		return lease.Stamp{Raw: time.Hour + time.Duration(float64(m.now)*n.raw), Boot: time.Hour + time.Duration(float64(m.now)*n.boot)}
+		return lease.Stamp{
+			Raw:  time.Hour + time.Duration(float64(m.now)*n.raw),
+			Boot: time.Hour + time.Duration(float64(m.now)*n.boot),
+		}
 	}
 }
 
@@ -247,7 +273,7 @@ func (m *protocol) state() *fsm.State          { return m.log[len(m.log)-1] }
 func (m *protocol) chance(p float64) bool      { return m.rng.Float64() < p }
 func (m *protocol) any() int                   { return m.rng.IntN(protoNodes) }
 
-// apply appends an entry; only a leader calls it.
+// apply appends an entry to the Raft log. Only a leader calls it.
 func (m *protocol) apply(c fsm.Command) fsm.Result {
 	m.reqs++
 	data, err := fsm.Encode(c, fmt.Sprint("r", m.reqs), time.Unix(0, 0))
@@ -255,7 +281,7 @@ func (m *protocol) apply(c fsm.Command) fsm.Result {
 		panic(err)
 	}
 	s := m.state()
-	if _, grant := c.(fsm.GrantCmd); grant && m.grantAnybody {
+	if _, grant := c.(fsm.GrantCmd); grant && m.grantIneligible {
 		free := *s
 		g := s.Groups[0]
 		g.Eligible = nil
@@ -275,7 +301,7 @@ func (m *protocol) elect(i int) {
 	m.lessor = lease.NewLessor(m.read(m.nodes[i]), m.state())
 }
 
-// post delivers later, or never.
+// post delivers a message late, or loses it.
 func (m *protocol) post(do func()) {
 	if !m.calm && m.chance(0.03) {
 		return
@@ -287,32 +313,32 @@ func (m *protocol) post(do func()) {
 	m.mail = append(m.mail, message{m.now + wait, do})
 }
 
-// step lets a moment pass and something happen.
+// step advances the time a little, and makes one random event happen.
 func (m *protocol) step() {
 	m.pass(time.Duration(m.rng.Int64N(int64(80 * time.Millisecond))))
 	for i, n := range m.nodes {
 		if m.chance(0.25) {
-			m.beat(n)
+			m.sendKeepalive(n)
 		}
 		if m.chance(0.25) {
-			m.hold(i, n)
+			m.requestPledges(i, n)
 		}
 		if m.chance(0.3) {
 			m.act(n)
 		}
-		if n.near && m.lessor != nil && m.chance(0.4) && n.copy < len(m.log)-1 {
-			n.copy += 1 + m.rng.IntN(len(m.log)-1-n.copy)
+		if n.reachesLeader && m.lessor != nil && m.chance(0.4) && n.applied < len(m.log)-1 {
+			n.applied += 1 + m.rng.IntN(len(m.log)-1-n.applied)
 		}
 	}
 	if m.lessor != nil {
 		m.lead()
 	}
 	if !m.calm {
-		m.harm()
+		m.injectFault()
 	}
 }
 
-// pass moves time to each message in turn, and lets sentinels fence.
+// pass advances the time from message to message, and lets the sentinels fence.
 func (m *protocol) pass(d time.Duration) {
 	for end := m.now + d; ; {
 		next, at := -1, end
@@ -350,52 +376,58 @@ func (m *protocol) writers() (open []fsm.NodeID) {
 	return open
 }
 
-// beat sends a keepalive as the copy of the state wants it.
-func (m *protocol) beat(n *member) {
-	l := m.log[n.copy].Groups[0].Lease
+// sendKeepalive sends a keepalive based on the member's copy of the state.
+func (m *protocol) sendKeepalive(n *member) {
+	l := m.log[n.applied].Groups[0].Lease
 	if l.Holder != n.id {
 		return
 	}
-	sent, run := m.read(n), n.run
+	sent, run := m.read(n), n.generation
 	m.post(func() {
-		if m.lessor == nil || !n.near || n.mute {
+		if m.lessor == nil || !n.reachesLeader || n.losesKeepalives {
 			return
 		}
 		m.lessor.Enter(m.read(m.nodes[m.leader]), m.state().Groups[0], l.Epoch, "i-"+string(n.id))
 		got, held := lease.Answer(m.state(), 0, n.id, "i-"+string(n.id), l.Epoch)
 		index := m.state().Index
 		m.post(func() {
-			if !held || n.run != run {
+			if !held || n.generation != run {
 				return
 			}
-			if until, moved := n.lease.renew(sent, "i-"+string(n.id), lease.KeepaliveAnswer{Held: true, Lease: got, Index: index}); moved {
-				m.tell(n, got.Epoch, until)
+			if until, moved := n.lease.renew(sent, "i-"+string(n.id), lease.KeepaliveAnswer{
+				Held: true, Lease: got, Index: index,
+			}); moved {
+				m.setDeadline(n, got.Epoch, until)
 			}
 		})
 	})
 }
 
-// tell hands a deadline to the sentinel.
-func (m *protocol) tell(n *member, e fsm.Epoch, until lease.Stamp) {
+// setDeadline gives a deadline to the member's sentinel.
+func (m *protocol) setDeadline(n *member, e fsm.Epoch, until lease.Stamp) {
 	if n.bound == e && m.mayWrite(n) {
 		n.end = lease.Stamp{Raw: max(n.end.Raw, until.Raw), Boot: max(n.end.Boot, until.Boot)}
 	}
 }
 
-// hold is Agent.hold.
-func (m *protocol) hold(i int, n *member) {
-	s := m.log[n.copy]
+// requestPledges models failsafeKeeper.extendLease.
+func (m *protocol) requestPledges(i int, n *member) {
+	s := m.log[n.applied]
 	g := s.Groups[0]
 	asked := m.read(n)
 	rule := decide.Hold(decide.HoldView{
-		Self: n.id, State: s, Instance: "i-" + string(n.id), LeaseLeft: n.lease.timeLeft("i-"+string(n.id), g.Lease.Epoch, asked),
+		Self: n.id, State: s, Instance: "i-" + string(n.id),
+		LeaseLeft: n.lease.timeLeft("i-"+string(n.id), g.Lease.Epoch, asked),
 		Sentinel:  decide.Sentinel{Connected: true, Postmaster: 1, Primary: m.mayWrite(n), Epoch: n.bound},
 		Confirmed: m.askUnconfirmed || n.lease.isConfirmed("i-"+string(n.id), g.Lease.Epoch, s.Index),
 	})
-	if !rule.Ask || n.asking != nil && m.now < n.asking.patience {
+	if !rule.Ask || n.asking != nil && m.now < n.asking.timeout {
 		return
 	}
-	q := &question{asked: asked, epoch: g.Lease.Epoch, of: membersOf(s, 0), open: map[fsm.NodeID]bool{}, patience: m.now + 500*time.Millisecond + time.Duration(m.rng.Int64N(int64(3*time.Second)))}
+	q := &pledgeRound{
+		asked: asked, epoch: g.Lease.Epoch, of: membersOf(s, 0), open: map[fsm.NodeID]bool{},
+		timeout: m.now + 500*time.Millisecond + time.Duration(m.rng.Int64N(int64(3*time.Second))),
+	}
 	n.asking = q
 	for j, o := range m.nodes {
 		if _, known := s.Nodes[o.id]; !known || o == n {
@@ -403,7 +435,8 @@ func (m *protocol) hold(i int, n *member) {
 		}
 		q.open[o.id] = true
 		m.post(func() {
-			if m.cut[[2]int{min(i, j), max(i, j)}] || !m.answer(o, decide.PledgeRequest{Holder: n.id, Epoch: q.epoch, Length: protoTTL}) {
+			if m.cut[[2]int{min(i, j), max(i, j)}] ||
+				!m.answerPledge(o, decide.PledgeRequest{Holder: n.id, Epoch: q.epoch, Length: protoTTL}) {
 				return
 			}
 			m.post(func() { m.answered(n, o, q) })
@@ -412,14 +445,14 @@ func (m *protocol) hold(i int, n *member) {
 	m.complete(n, q)
 }
 
-func (m *protocol) answered(n, o *member, q *question) {
+func (m *protocol) answered(n, o *member, q *pledgeRound) {
 	if n.asking == q {
 		delete(q.open, o.id)
 		m.complete(n, q)
 	}
 }
 
-func (m *protocol) complete(n *member, q *question) {
+func (m *protocol) complete(n *member, q *pledgeRound) {
 	if len(q.open) > 0 {
 		return
 	}
@@ -433,29 +466,30 @@ func (m *protocol) complete(n *member, q *question) {
 		n.lease.confirmedEpoch = q.epoch
 	}
 	if until, moved := n.lease.extend(asked, m.read(n), instance, q.epoch, protoTTL, q.of); moved {
-		m.upheld++
-		m.tell(n, q.epoch, until)
+		m.extensions++
+		m.setDeadline(n, q.epoch, until)
 	}
 }
 
-// answer is Agent.Word.
-func (m *protocol) answer(o *member, r decide.PledgeRequest) bool {
+// answerPledge models Agent.Pledge.
+func (m *protocol) answerPledge(o *member, r decide.PledgeRequest) bool {
 	v := decide.PledgeView{
-		Self: o.id, State: m.log[o.copy], Hears: -1, Local: o.disk, Sentinel: decide.Sentinel{Connected: true, Primary: m.mayWrite(o), Epoch: o.bound}, Asked: r,
+		Self: o.id, State: m.log[o.applied], Hears: -1, Local: o.disk,
+		Sentinel: decide.Sentinel{Connected: true, Primary: m.mayWrite(o), Epoch: o.bound}, Asked: r,
 	}
 	if _, member := v.State.Nodes[o.id]; !member {
-		v.State = m.state() // it knows itself
+		v.State = m.state() // A member's state always includes the member.
 	}
 	if rule, _ := decide.MayPledge(v); !rule.Give {
 		return false
 	}
-	return o.word.give(m.read(o), r.Length, o) == nil
+	return o.pledge.give(m.read(o), r.Length, o) == nil
 }
 
-// act does what the agent's loop does for a holder.
+// act models the loop of a lease holder's agent.
 func (m *protocol) act(n *member) {
-	n.word.syncWithStore(m.clock(n), n)
-	s := m.log[n.copy]
+	n.pledge.syncWithStore(m.clock(n), n)
+	s := m.log[n.applied]
 	g, instance, now := s.Groups[0], "i-"+string(n.id), m.read(n)
 	e := g.Lease.Epoch
 	if g.Lease.Holder != n.id {
@@ -477,18 +511,20 @@ func (m *protocol) act(n *member) {
 		if len(g.Eligible) == len(nodes) {
 			return
 		}
-		if n.lease.isConfirmed(instance, e, s.Index) && (m.takeInAnytime || n.lease.isRenewedByLeader(instance, e, s.Index) && n.lease.requirePledges(instance, e, nodes)) {
+		if n.lease.isConfirmed(instance, e, s.Index) &&
+			(m.makeEligibleAnytime ||
+				n.lease.isRenewedByLeader(instance, e, s.Index) && n.lease.requirePledges(instance, e, nodes)) {
 			m.propose(n, fsm.EligibleSet{Epoch: e, Nodes: nodes})
 		}
 	}
 }
 
 func (m *protocol) promote(n *member, e fsm.Epoch, now lease.Stamp) {
-	if !m.wordsBindNobody && (!m.earlierClock || !n.word.isLoaded || n.word.pledge.Left(m.earlier(n)) > 0) {
-		if n.word.beginPromotion(now) != nil {
+	if !m.ignorePledges && (!m.earlierClock || !n.pledge.isLoaded || n.pledge.pledge.Left(m.earlier(n)) > 0) {
+		if n.pledge.beginPromotion(now) != nil {
 			return
 		}
-		defer n.word.endPromotion()
+		defer n.pledge.endPromotion()
 	}
 	n.disk.Lineage = map[fsm.Timeline]fsm.Epoch{0: e}
 	_, until, _ := n.lease.holder.Until()
@@ -496,23 +532,23 @@ func (m *protocol) promote(n *member, e fsm.Epoch, now lease.Stamp) {
 	m.promotions++
 }
 
-// earlier is a reading in which both clocks show what the faster one does.
+// earlier returns a reading in which both clocks have the value of the faster one.
 func (m *protocol) earlier(n *member) lease.Stamp {
 	s := m.read(n)
 	fast := max(s.Raw, s.Boot)
 	return lease.Stamp{Raw: fast, Boot: fast}
 }
 
-// propose reaches the leader of then, whatever became of the proposer.
+// propose delivers a command to the node that is leader on arrival, even if the proposer has restarted.
 func (m *protocol) propose(n *member, c fsm.Command) {
 	m.post(func() {
-		if m.lessor != nil && n.near {
+		if m.lessor != nil && n.reachesLeader {
 			m.apply(c)
 		}
 	})
 }
 
-// lead expires and grants.
+// lead lets the leader expire and grant leases.
 func (m *protocol) lead() {
 	now := m.read(m.nodes[m.leader])
 	for _, x := range m.lessor.Expired(now) {
@@ -523,16 +559,16 @@ func (m *protocol) lead() {
 		return
 	}
 	n := m.nodes[m.any()]
-	if m.favour > 0 {
-		n = m.nodes[m.favour]
+	if m.preferred > 0 {
+		n = m.nodes[m.preferred]
 	}
 	if _, known := m.state().Nodes[n.id]; known {
 		m.apply(fsm.GrantCmd{Prev: g.Epoch, Holder: n.id, Instance: "i-" + string(n.id), TTL: protoTTL})
 	}
 }
 
-// harm breaks and repairs.
-func (m *protocol) harm() {
+// injectFault causes or repairs one random fault.
+func (m *protocol) injectFault() {
 	n := m.nodes[m.any()]
 	switch dice := m.rng.IntN(1000); {
 	case dice < 4:
@@ -542,12 +578,12 @@ func (m *protocol) harm() {
 	case dice < 20 && m.lessor == nil:
 		m.elect(m.any())
 	case dice < 28:
-		n.near = !n.near
+		n.reachesLeader = !n.reachesLeader
 	case dice < 30:
-		n.mute = !n.mute
+		n.losesKeepalives = !n.losesKeepalives
 	case dice < 34:
 		for _, o := range m.nodes {
-			o.near = m.chance(0.5)
+			o.reachesLeader = m.chance(0.5)
 		}
 	case dice < 40:
 		i, j := m.any(), m.any()
@@ -565,18 +601,18 @@ func (m *protocol) harm() {
 	}
 }
 
-// restart is a new agent: its copy of the state is older, and what it held in memory is gone.
+// restart replaces the member's agent by one with an older copy of the state and nothing in memory.
 func (m *protocol) restart(n *member) {
-	n.run++
-	n.asking, n.lease, n.word = nil, &leaseTracker{}, newPledgeGuard()
-	n.copy -= m.rng.IntN(min(n.copy, 40) + 1)
+	n.generation++
+	n.asking, n.lease, n.pledge = nil, &leaseTracker{}, newPledgeGuard()
+	n.applied -= m.rng.IntN(min(n.applied, 40) + 1)
 	if !n.bound.IsZero() {
 		n.lease.restore("i-"+string(n.id), n.bound, n.end)
 	}
-	if m.forgetful {
+	if m.forgetPledges {
 		n.disk.Pledge = 0
 	}
-	n.word.syncWithStore(m.clock(n), n)
+	n.pledge.syncWithStore(m.clock(n), n)
 }
 
 func membersOf(s *fsm.State, g fsm.GroupID) (ids []fsm.NodeID) {

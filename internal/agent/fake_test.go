@@ -20,7 +20,7 @@ import (
 
 func epochN(n uint64) fsm.Epoch { return fsm.Epoch{Inc: 1, N: n} }
 
-// fixture is one agent among fakes. Everything the agent does is in calls, in order.
+// fixture is one agent whose dependencies are fakes. The fakes record every call, in order.
 type fixture struct {
 	t     *testing.T
 	agent *Agent
@@ -30,31 +30,32 @@ type fixture struct {
 
 	mu                 sync.Mutex
 	calls              []string
-	callTimes          map[string][]time.Duration // when each was made
+	callTimes          map[string][]time.Duration // by the first word of the call
 	state              *fsm.State
 	obs                Observation
 	local              decide.Local
 	sentinel           decide.Sentinel
-	stoppedCleanly     bool                                       // PostgreSQL ended so
-	sentinelGone       bool                                       // the sentinel
-	sentinelSilent     bool                                       // it does not answer
-	leaderSilent       bool                                       // the leader does not answer
-	hooks              map[string]func(ctx context.Context) error // by call
+	stoppedCleanly     bool
+	sentinelGone       bool
+	sentinelSilent     bool
+	leaderSilent       bool
+	hooks              map[string]func(ctx context.Context) error // by the first word of the call
 	keepalives         []lease.Keepalive
-	sinceLeaderContact time.Duration                              // since the leader
-	answerPledge       func(fsm.Node, decide.PledgeRequest) error // the members' answers
+	sinceLeaderContact time.Duration
+	answerPledge       func(fsm.Node, decide.PledgeRequest) error
 	rememberedEpoch    fsm.Epoch
-	probe              func(ctx context.Context, primary bool, connected func()) fsm.Trial // nil: all is well
+	probe              func(ctx context.Context, primary bool, connected func()) fsm.Trial // optional
 	probes             int
 	disks              []fsm.Disk
-	diskBlocked        chan struct{} // what touches the disk waits for it
+	diskBlocked        chan struct{} // If not nil, Local blocks until it is closed.
 	createdSlots       []string      // slots that ReconcileSlots has made
 
 	checkpointing bool         // the answer of WritesShutdownCheckpoint
-	present       []fsm.NodeID // members that the leader hears of
+	present       []fsm.NodeID // the members that the leader sees
 }
 
-// state with nodes a and b in group 0; a holds epoch 1 on timeline 2, open, without standbys.
+// startState returns a state with nodes a and b in group 0. Node a is the open primary of epoch 1 on timeline 2, and
+// has no synchronous standby.
 func startState() *fsm.State {
 	s := fsm.NewState()
 	s.Index = 1
@@ -63,21 +64,30 @@ func startState() *fsm.State {
 		s.Nodes[id] = fsm.Node{ID: id, Name: string(id), Postgres: string(id) + ":1", Peer: string(id) + ":2"}
 	}
 	s.Groups[0] = fsm.Group{
-		Mode: fsm.Quorum, SystemID: "sys", LastHolder: "a", Epoch: epochN(1), Lease: fsm.Lease{Holder: "a", Instance: "i", Epoch: epochN(1), TTL: 5 * time.Second},
-		Sync:   fsm.Sync{Pairs: []fsm.Pair{{}}, Confirmed: epochN(1)},
-		Grants: []fsm.Grant{{Holder: "a", Timeline: 1}, {Epoch: epochN(1), Holder: "a", Timeline: 2, Parent: 1, Fork: 50}},
+		Mode: fsm.Quorum, SystemID: "sys", LastHolder: "a", Epoch: epochN(1),
+		Lease: fsm.Lease{Holder: "a", Instance: "i", Epoch: epochN(1), TTL: 5 * time.Second},
+		Sync:  fsm.Sync{Pairs: []fsm.Pair{{}}, Confirmed: epochN(1)},
+		Grants: []fsm.Grant{
+			{Holder: "a", Timeline: 1}, {Epoch: epochN(1), Holder: "a", Timeline: 2, Parent: 1, Fork: 50},
+		},
 	}
 	return s
 }
 
-// asPrimary is node a at rest as primary; asStandby is node b at rest, following a.
+// asPrimary sets the fixture up as node a, an idle primary.
 func asPrimary(b *fixture) {
 	b.sentinel = decide.Sentinel{Postmaster: 1, Primary: true, Epoch: epochN(1)}
 	b.rememberedEpoch = epochN(1)
-	b.local = decide.Local{HasData: true, SystemID: "sys", Promise: epochN(1), Lineage: map[fsm.Timeline]fsm.Epoch{1: {}, 2: epochN(1)}}
-	b.obs = Observation{PG: decide.Postgres{Reachable: true, Timeline: 2, LSN: 100}, Conf: decide.Conf{Phase: decide.Open, Epoch: epochN(1), Access: b.state.Addresses()}}
+	b.local = decide.Local{
+		HasData: true, SystemID: "sys", Promise: epochN(1), Lineage: map[fsm.Timeline]fsm.Epoch{1: {}, 2: epochN(1)},
+	}
+	b.obs = Observation{
+		PG:   decide.Postgres{Reachable: true, Timeline: 2, LSN: 100},
+		Conf: decide.Conf{Phase: decide.Open, Epoch: epochN(1), Access: b.state.Addresses()},
+	}
 }
 
+// asStandby sets the fixture up as node b, an idle standby that follows a.
 func asStandby(b *fixture) {
 	asPrimary(b)
 	b.sentinel, b.rememberedEpoch = decide.Sentinel{Postmaster: 1}, fsm.Epoch{}
@@ -85,19 +95,23 @@ func asStandby(b *fixture) {
 	b.obs.Conf.Upstream = "a"
 }
 
-// withAgent runs a test of node self in a bubble. The agent runs once prepare has set the scene.
+// withAgent calls prepare, starts an agent for node self in a synctest bubble, and calls body.
 func withAgent(t *testing.T, self fsm.NodeID, prepare func(*fixture), body func(*fixture)) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
 		ctx, stop := context.WithCancel(context.Background())
-		b := &fixture{t: t, began: time.Now(), stop: stop, done: make(chan error, 1), state: startState(), callTimes: map[string][]time.Duration{}, hooks: map[string]func(context.Context) error{}}
+		b := &fixture{
+			t: t, began: time.Now(), stop: stop, done: make(chan error, 1), state: startState(),
+			callTimes: map[string][]time.Duration{}, hooks: map[string]func(context.Context) error{},
+		}
 		prepare(b)
 		pg := fakePostgres{b}
 		b.agent = New(Config{
 			Observer: pg, Recorder: pg, Configurator: pg, Rebuilder: pg, Replayer: pg, Promoter: pg, Slots: pg,
 			Shutdown: pg, EndSenders: pg.EndSenders, RepairRoles: pg.RepairRoles, Probe: pg.Probe, CheckDisks: pg.Disks,
 			Self: self, Control: fakeControl{b}, Peers: fakePeers{b}, Sentinel: &fakeSentinel{b, make(chan struct{})},
-			Clock: func() lease.Stamp { return lease.Stamp{Raw: time.Since(b.began), Boot: time.Since(b.began)} }, Log: slog.New(slog.DiscardHandler),
+			Clock: func() lease.Stamp { return lease.Stamp{Raw: time.Since(b.began), Boot: time.Since(b.began)} },
+			Log:   slog.New(slog.DiscardHandler),
 		})
 		go func() { b.done <- b.agent.Run(ctx) }()
 		defer func() {
@@ -108,16 +122,16 @@ func withAgent(t *testing.T, self fsm.NodeID, prepare func(*fixture), body func(
 	})
 }
 
-// update changes the scene and tells the agent.
+// update calls f to change the fixture, and wakes the agent.
 func (b *fixture) update(f func()) {
-	synctest.Wait() // what the agent does at this moment would mix with the new scene
+	synctest.Wait() // The agent must not see half of the change.
 	b.mu.Lock()
 	f()
 	b.mu.Unlock()
 	b.agent.StateChanged(fsm.NewState(), b.state)
 }
 
-// updateGroup changes the group in the state.
+// updateGroup replaces the state by a copy in which f has changed the group.
 func (b *fixture) updateGroup(f func(*fsm.Group)) {
 	s := *b.state
 	s.Groups = maps.Clone(s.Groups)
@@ -149,7 +163,7 @@ func (b *fixture) count(verb string) int {
 	return len(b.callTimes[verb])
 }
 
-// assertOrder checks that the wanted calls came in this order, others between them or not.
+// assertOrder checks that the wanted calls were made in this order. Other calls may come between them.
 func (b *fixture) assertOrder(want ...string) {
 	b.t.Helper()
 	b.mu.Lock()
@@ -164,7 +178,7 @@ func (b *fixture) assertOrder(want ...string) {
 	}
 }
 
-// hang is a hook that waits for its context.
+// hang is a hook that blocks until its context ends.
 func hang(ctx context.Context) error { <-ctx.Done(); return ctx.Err() }
 
 type fakeControl struct{ *fixture }
@@ -192,7 +206,7 @@ func (c fakeControl) SinceLeaderContact() time.Duration {
 type fakePeers struct{ *fixture }
 
 func (p fakePeers) RequestPledge(ctx context.Context, to fsm.Node, r decide.PledgeRequest) error {
-	if err := p.call(ctx, "word %s %s %s", to.ID, r.Epoch, r.Length); err != nil {
+	if err := p.call(ctx, "pledge %s %s %s", to.ID, r.Epoch, r.Length); err != nil {
 		return err
 	}
 	p.mu.Lock()
@@ -212,7 +226,10 @@ func (c fakeControl) Keepalive(ctx context.Context, b lease.Keepalive) (lease.Ke
 	if deaf {
 		return lease.KeepaliveAnswer{}, hang(ctx)
 	}
-	return lease.KeepaliveAnswer{Held: l.Holder == b.Node && l.Instance == b.Instance && l.Epoch == b.Epoch, Lease: l, Index: 1, NextIn: 500 * time.Millisecond, Present: present}, c.call(ctx, "keepalive")
+	return lease.KeepaliveAnswer{
+		Held: l.Holder == b.Node && l.Instance == b.Instance && l.Epoch == b.Epoch, Lease: l, Index: 1,
+		NextIn: 500 * time.Millisecond, Present: present,
+	}, c.call(ctx, "keepalive")
 }
 
 type fakePostgres struct{ *fixture }
@@ -319,7 +336,7 @@ func (p fakePostgres) SetPledge(length time.Duration) error {
 	p.mu.Lock()
 	p.local.Pledge = length
 	p.mu.Unlock()
-	return p.call(context.Background(), "set-word %s", length)
+	return p.call(context.Background(), "set-pledge %s", length)
 }
 
 func (fakePostgres) TrimWAL(context.Context, fsm.Timeline, fsm.LSN) error { return nil }
@@ -389,7 +406,7 @@ func (p fakePostgres) Disks() []fsm.Disk {
 func (*fakeSentinel) IsPostmasterFrozen() bool { return false }
 
 func (p fakePostgres) EnsureRolesAndDatabases(ctx context.Context, _ Topology) error {
-	return p.call(ctx, "equip")
+	return p.call(ctx, "ensure-roles")
 }
 
 type fakeSentinel struct {
@@ -485,4 +502,13 @@ func (s *fakeSentinel) KillAndReplace(ctx context.Context) error {
 		s.sentinelGone, s.sentinelSilent, s.sentinel = false, false, decide.Sentinel{}
 	}
 	return err
+}
+
+func grantLeaseToB(b *fixture) {
+	b.obs.PG.Streaming, b.obs.PG.Settled, b.obs.Conf = false, true, decide.Conf{Phase: decide.Closed}
+	b.updateGroup(func(g *fsm.Group) {
+		g.Epoch, g.LastHolder = epochN(2), "b"
+		g.Lease = fsm.Lease{Holder: "b", Instance: "i", Epoch: epochN(2), TTL: 5 * time.Second}
+		g.Grants = append(g.Grants, fsm.Grant{Epoch: epochN(2), Holder: "b"})
+	})
 }

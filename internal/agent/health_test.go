@@ -9,7 +9,7 @@ import (
 	"matriarch/fsm"
 )
 
-// reportedFault is what the last keepalive said, and the time of the first that said so in a row.
+// reportedFault returns the fault in the last keepalive.
 func (b *fixture) reportedFault() fsm.ConditionCode {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -19,7 +19,7 @@ func (b *fixture) reportedFault() fsm.ConditionCode {
 	return b.keepalives[len(b.keepalives)-1].Report.Fault().Code
 }
 
-// awaitFault waits for what keepalives say and returns how long that took.
+// awaitFault waits until keepalives report the fault, and returns how long that took.
 func (b *fixture) awaitFault(reason fsm.ConditionCode) time.Duration {
 	b.t.Helper()
 	began := time.Now()
@@ -39,8 +39,10 @@ func assertBetween(t *testing.T, what string, d, least, most time.Duration) {
 	}
 }
 
-// hangingProbe is a try that hangs until it is let go.
-func hangingProbe(open *atomic.Int32, most *atomic.Int32, connects bool, let chan struct{}) func(context.Context, bool, func()) fsm.Trial {
+// hangingProbe returns a probe that blocks until let is closed. It counts the probes that block at once.
+func hangingProbe(
+	open *atomic.Int32, most *atomic.Int32, connects bool, let chan struct{},
+) func(context.Context, bool, func()) fsm.Trial {
 	return func(ctx context.Context, _ bool, connected func()) fsm.Trial {
 		if n := open.Add(1); n > most.Load() {
 			most.Store(n)
@@ -58,8 +60,8 @@ func hangingProbe(open *atomic.Int32, most *atomic.Int32, connects bool, let cha
 	}
 }
 
-// TestSicknessIsTold: after the patience, not before; and so is the cure. No more than two sessions hang.
-func TestSicknessIsTold(t *testing.T) {
+// A fault and the recovery from it are each reported only after unhealthy_after. At most two probes hang.
+func TestFaultIsReported(t *testing.T) {
 	for name, tc := range map[string]struct {
 		self     fsm.NodeID
 		prepare  func(*fixture)
@@ -92,8 +94,8 @@ func TestSicknessIsTold(t *testing.T) {
 	}
 }
 
-// TestNoSickness: moments, refusals with a reason, and what a stop refuses.
-func TestNoSickness(t *testing.T) {
+// Brief failures, a full server and a shutdown in progress are not faults.
+func TestHealthyServerReportsNoFault(t *testing.T) {
 	fails := func(code string) func(context.Context, bool, func()) fsm.Trial {
 		return func(context.Context, bool, func()) fsm.Trial {
 			return fsm.Trial{Failed: true, Code: code, Text: code}
@@ -153,8 +155,8 @@ func TestNoSickness(t *testing.T) {
 	})
 }
 
-// TestSicknessIsToldByALoopThatHangs: a disk that hangs takes the node's loop with it, but not its keepalives.
-func TestSicknessIsToldByALoopThatHangs(t *testing.T) {
+// A disk that hangs blocks the loop, but not the keepalives.
+func TestFaultIsReportedWhileLoopHangs(t *testing.T) {
 	withAgent(t, "a", asPrimary, func(b *fixture) {
 		time.Sleep(2 * time.Second)
 		block := make(chan struct{})

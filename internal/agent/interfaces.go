@@ -51,7 +51,7 @@ type Recorder interface {
 	SetLineage(epochs map[fsm.Timeline]fsm.Epoch) error
 	// SetPledge records for how long the node has pledged not to become primary. 0 clears the pledge.
 	SetPledge(length time.Duration) error
-	// SetMaintenanceIndex records the number of the maintenance during which the server is not managed. 0 clears the number.
+	// SetMaintenanceIndex records the maintenance during which the server is not managed. 0 clears the record.
 	SetMaintenanceIndex(maintenance uint64) error
 }
 

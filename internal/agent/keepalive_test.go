@@ -1,11 +1,16 @@
 package agent
 
 import (
+	"context"
 	"fmt"
+	"slices"
 	"testing"
+	"testing/synctest"
 	"time"
 
+	"matriarch/consensus/lease"
 	"matriarch/fsm"
+	"matriarch/fsm/decide"
 )
 
 func TestLargeClustersWaitForABusyLeader(t *testing.T) {
@@ -25,4 +30,61 @@ func TestLargeClustersWaitForABusyLeader(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestLeaseIsNotRenewedWhileSentinelIsSilent(t *testing.T) {
+	withAgent(t, "a", asPrimary, func(b *fixture) {
+		time.Sleep(time.Second)
+		b.update(func() { b.sentinelSilent = true })
+		time.Sleep(time.Second)
+		b.mu.Lock()
+		b.keepalives = nil
+		b.mu.Unlock()
+		time.Sleep(8 * time.Second)
+		b.mu.Lock()
+		for _, x := range b.keepalives {
+			if !x.Epoch.IsZero() {
+				b.t.Fatalf("renews epoch %s while the sentinel is silent", x.Epoch)
+			}
+		}
+		resets := b.callTimes["reset"]
+		b.mu.Unlock()
+		if len(resets) == 0 || resets[0] > 6500*time.Millisecond {
+			b.t.Fatalf("killed at %v", resets)
+		}
+	})
+}
+
+func TestChangesDoNotStarveKeepalives(t *testing.T) {
+	withAgent(t, "a", asPrimary, func(b *fixture) {
+		for range 100 {
+			time.Sleep(100 * time.Millisecond)
+			b.update(func() { b.obs.SetAsideCount++ })
+		}
+		if n := b.count("keepalive"); n < 18 || n > 60 {
+			b.t.Errorf("%d keepalives in 10 s of changes", n)
+		}
+		synctest.Wait()
+	})
+}
+
+// Clients may be waiting for the report that PostgreSQL is open, so it must not wait for the next regular keepalive.
+func TestOpenIsReportedAtOnce(t *testing.T) {
+	withAgent(t, "a", func(b *fixture) {
+		asPrimary(b)
+		b.obs.Conf.Phase = decide.Members
+		b.hooks["configure"] = func(context.Context) error { time.Sleep(900 * time.Millisecond); return nil }
+	}, func(b *fixture) {
+		time.Sleep(3 * time.Second)
+		b.mu.Lock()
+		defer b.mu.Unlock()
+		i := slices.IndexFunc(b.keepalives, func(x lease.Keepalive) bool { return x.Report.Open })
+		if i < 1 {
+			b.t.Fatalf("beat %d of %d is the first that says open", i, len(b.keepalives))
+		}
+		opened := b.callTimes["configure"][0] + 900*time.Millisecond
+		if late := b.callTimes["keepalive"][i] - opened; late > 10*time.Millisecond {
+			b.t.Errorf("said %s late", late)
+		}
+	})
 }

@@ -67,7 +67,8 @@ func (m *maintenanceSwitch) endAsHolder(ctx context.Context, t Topology, number 
 	if err := m.sentinel.ResumeFencing(ctx, l.Epoch, until); err != nil {
 		return fmt.Errorf("give PostgreSQL its deadline back: %w", err)
 	}
-	if err := m.control.submit(ctx, fsm.MaintenanceOver{Group: g.ID, Number: number, Instance: l.Instance}); err != nil {
+	over := fsm.MaintenanceOver{Group: g.ID, Number: number, Instance: l.Instance}
+	if err := m.control.submit(ctx, over); err != nil {
 		return err
 	}
 	_ = m.sentinel.refresh(ctx) // If this ping fails, the monitor catches up.

@@ -7,7 +7,7 @@ import (
 	"matriarch/fsm"
 )
 
-func TestGauge(t *testing.T) {
+func TestProgressTracker(t *testing.T) {
 	standby := func(mb fsm.LSN) fsm.Report { return fsm.Report{Role: "standby", State: "streaming", Replay: mb << 20} }
 	var p progressTracker
 	for i, c := range []struct {
@@ -15,8 +15,14 @@ func TestGauge(t *testing.T) {
 		want string
 	}{
 		{fsm.Report{State: "rewinding", ToCopy: 40 << 20}, "rewinding [..........] 0 %, 0 B of 40.0 MB"},
-		{fsm.Report{State: "rewinding", Copied: 10 << 20, ToCopy: 40 << 20}, "rewinding [##........] 25 %, 10.0 of 40.0 MB, 1.0 MB/s, 30 s left"},
-		{fsm.Report{State: fsm.StateCloning, Copied: 20 << 20, ToCopy: 40 << 20}, "cloning [#####.....] 50 %, 20.0 of 40.0 MB"},
+		{
+			fsm.Report{State: "rewinding", Copied: 10 << 20, ToCopy: 40 << 20},
+			"rewinding [##........] 25 %, 10.0 of 40.0 MB, 1.0 MB/s, 30 s left",
+		},
+		{
+			fsm.Report{State: fsm.StateCloning, Copied: 20 << 20, ToCopy: 40 << 20},
+			"cloning [#####.....] 50 %, 20.0 of 40.0 MB",
+		},
 		{fsm.Report{State: "starting"}, ""},
 		{standby(100), "replaying WAL [..........] 0 %, 0 B of 100.0 MB"},
 		{standby(150), "replaying WAL [#####.....] 50 %, 50.0 of 100.0 MB, 5.0 MB/s, 10 s left"},
@@ -31,7 +37,7 @@ func TestGauge(t *testing.T) {
 	}
 }
 
-func TestGaugeWithoutSQL(t *testing.T) {
+func TestProgressBeforeServerAcceptsConnections(t *testing.T) {
 	clone, starting := fsm.Report{State: fsm.StateCloning, Copied: 1, ToCopy: 1}, fsm.Report{State: "starting"}
 	var p progressTracker
 	for i, c := range []struct {

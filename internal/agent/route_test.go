@@ -7,13 +7,14 @@ import (
 	"matriarch/fsm/decide"
 )
 
-// TestRelayFailed looks once a second: s streams, - gets no WAL, w waits in replay, p is set to the primary; F is a look that says "failed".
+// Each character is one observation per second: s streams, - receives no WAL, w waits in replay, p follows the primary.
+// In the result, F means that the relay counts as failed.
 func TestRelayFailed(t *testing.T) {
 	for name, tc := range map[string][2]string{
-		"short breaks":         {"ss----ss----ss", ".............."},
-		"refused at once":      {"--s-s-p", ".....FF"},
-		"replay waits":         {"wwwwwwww--", ".........."},
-		"dead, and tried anew": {"------pppppppppppppppp", ".....FFFFFFFFFFFFFFF.."},
+		"short breaks":          {"ss----ss----ss", ".............."},
+		"refused at once":       {"--s-s-p", ".....FF"},
+		"replay waits":          {"wwwwwwww--", ".........."},
+		"dead, and tried again": {"------pppppppppppppppp", ".....FFFFFFFFFFFFFFF.."},
 	} {
 		var w routeTracker
 		for i, look := range tc[0] {
@@ -31,7 +32,7 @@ func TestRelayFailed(t *testing.T) {
 	}
 }
 
-func TestStandstill(t *testing.T) {
+func TestStalledFor(t *testing.T) {
 	var w routeTracker
 	w.stalledFor(1, 2, time.Unix(0, 0))
 	idle := w.stalledFor(1, 2, time.Unix(100, 0))

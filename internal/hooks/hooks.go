@@ -2,7 +2,6 @@ package hooks
 
 import (
 	"context"
-	"fmt"
 	"log/slog"
 	"slices"
 	"strconv"
@@ -13,42 +12,45 @@ import (
 	"matriarch/internal/config"
 )
 
-// executor runs one command; *host.Host is one.
+// executor runs one command. *host.Host implements it.
 type executor interface {
 	RunHook(ctx context.Context, name string, argv, env []string) error
 }
 
-// Runner implements agent.Hooks by the configuration.
+// Runner implements agent.Hooks with the commands in the node's configuration.
 type Runner struct {
 	cfg     config.Hooks
 	scope   string
 	exec    executor
 	log     *slog.Logger
 	queue   chan queuedHook
-	drained chan struct{} // closed after the last notice
+	drained chan struct{} // closed after the last callback has run
 }
 
-// queuedHook is one command to be run.
+// queuedHook is a callback that waits to be run.
 type queuedHook struct {
 	name      string
 	argv, env []string
 }
 
-// maxQueued is how many commands may wait for those before them.
+// maxQueued is how many callbacks may wait for earlier ones. Further callbacks are skipped.
 const maxQueued = 32
 
-// New makes the hooks. Those that tell what has happened run one after the other, until Finish or the end of the program. Patroni's get scope as
-// the cluster's name.
+// New returns a Runner, which runs callbacks one at a time until Drain. Patroni-style callbacks receive scope as the
+// cluster's name.
 func New(ctx context.Context, cfg config.Hooks, scope string, run executor, log *slog.Logger) *Runner {
-	h := &Runner{cfg: cfg, scope: scope, exec: run, log: log, queue: make(chan queuedHook, maxQueued), drained: make(chan struct{})}
+	h := &Runner{
+		cfg: cfg, scope: scope, exec: run, log: log, queue: make(chan queuedHook, maxQueued),
+		drained: make(chan struct{}),
+	}
 	go h.runQueue(context.WithoutCancel(ctx))
 	return h
 }
 
-// PrePromote implements agent.Hooks: first the fence of the primary before, then the operator's own check.
-func (h *Runner) PrePromote(ctx context.Context, r agent.Topology, e fsm.Epoch) error {
-	env := baseEnv(r, e)
-	if old, ok := formerPrimaryEnv(r); ok && len(h.cfg.FenceCommand) > 0 {
+// PrePromote implements agent.Hooks. It fences the former primary, and then runs the operator's own check.
+func (h *Runner) PrePromote(ctx context.Context, t agent.Topology, e fsm.Epoch) error {
+	env := baseEnv(t, e)
+	if old, ok := formerPrimaryEnv(t); ok && len(h.cfg.FenceCommand) > 0 {
 		err := h.runHook(ctx, "fence_command", h.cfg.FenceCommand, append(env, old...))
 		if err != nil && (h.cfg.FenceFailure != "ignore" || ctx.Err() != nil) {
 			return err
@@ -70,24 +72,26 @@ func (h *Runner) runHook(ctx context.Context, name string, argv, env []string) e
 }
 
 // BeforeStop implements agent.Hooks.
-func (h *Runner) BeforeStop(ctx context.Context, r agent.Topology, role fsm.ServerRole) {
+func (h *Runner) BeforeStop(ctx context.Context, t agent.Topology, role fsm.ServerRole) {
 	if len(h.cfg.BeforeStop) == 0 {
 		return
 	}
-	if err := h.runHook(ctx, "before_stop", h.cfg.BeforeStop, append(baseEnv(r, r.Group.Epoch), "MATRIARCH_ROLE="+string(role))); err != nil {
+	env := append(baseEnv(t, t.Group.Epoch), "MATRIARCH_ROLE="+string(role))
+	if err := h.runHook(ctx, "before_stop", h.cfg.BeforeStop, env); err != nil {
 		h.log.Error("before_stop failed, PostgreSQL is stopped anyway", "error", err)
 	}
 }
 
 // Notify implements agent.Hooks.
-func (h *Runner) Notify(r agent.Topology, action string, role fsm.ServerRole, e fsm.Epoch) {
-	env := append(baseEnv(r, e), "MATRIARCH_ROLE="+string(role))
+func (h *Runner) Notify(t agent.Topology, action string, role fsm.ServerRole, e fsm.Epoch) {
+	env := append(baseEnv(t, e), "MATRIARCH_ROLE="+string(role))
 	if action == agent.OnRoleChange {
 		h.enqueue(queuedHook{action, h.cfg.OnRoleChange, env})
 	}
 	p := h.cfg.Patroni
 	argv := map[string][]string{
-		agent.OnStart: p.OnStart, agent.OnStop: p.OnStop, agent.OnRestart: p.OnRestart, agent.OnReload: p.OnReload, agent.OnRoleChange: p.OnRoleChange,
+		agent.OnStart: p.OnStart, agent.OnStop: p.OnStop, agent.OnRestart: p.OnRestart, agent.OnReload: p.OnReload,
+		agent.OnRoleChange: p.OnRoleChange,
 	}[action]
 	if len(argv) > 0 {
 		if role == fsm.RoleStandby {
@@ -128,37 +132,42 @@ func (h *Runner) Drain(ctx context.Context) {
 	}
 }
 
-// baseEnv tells a hook where it runs and why.
-func baseEnv(r agent.Topology, e fsm.Epoch) []string {
-	env := []string{"MATRIARCH_GROUP=" + strconv.Itoa(int(r.Group.ID)), "MATRIARCH_EPOCH=" + e.String(), "MATRIARCH_TIME=" + time.Now().UTC().Format(time.RFC3339)}
-	for _, n := range r.Members {
-		if n.ID == r.Self {
+// baseEnv returns the environment variables that every hook receives.
+func baseEnv(t agent.Topology, e fsm.Epoch) []string {
+	env := []string{
+		"MATRIARCH_GROUP=" + strconv.Itoa(int(t.Group.ID)), "MATRIARCH_EPOCH=" + e.String(),
+		"MATRIARCH_TIME=" + time.Now().UTC().Format(time.RFC3339),
+	}
+	for _, n := range t.Members {
+		if n.ID == t.Self {
 			env = append(env, "MATRIARCH_NODE="+n.Name, "MATRIARCH_POSTGRES="+n.Postgres)
 		}
 	}
 	return env
 }
 
-// formerPrimaryEnv describes the last primary whose end was not seen: one that is another node, and has not given its lease back.
-func formerPrimaryEnv(r agent.Topology) ([]string, bool) {
-	if r.Group.Ended != nil {
+// formerPrimaryEnv returns the environment variables that describe the previous primary. It returns false if that
+// primary needs no fencing, because it is this node or has released its lease.
+func formerPrimaryEnv(t agent.Topology) ([]string, bool) {
+	if t.Group.Ended != nil {
 		return nil, false
 	}
-	for i, g := range slices.Backward(r.Group.Grants) {
-		if g.Timeline == 0 && g.Epoch != r.Group.Epoch && i > 0 {
-			continue // never promoted
+	for i, g := range slices.Backward(t.Group.Grants) {
+		if g.Timeline == 0 && g.Epoch != t.Group.Epoch && i > 0 {
+			continue // The holder was never promoted.
 		}
-		if g.Epoch == r.Group.Epoch {
-			continue // ours
+		if g.Epoch == t.Group.Epoch {
+			continue // This is the grant that is being promoted.
 		}
-		if g.Holder == r.Self {
+		if g.Holder == t.Self {
 			return nil, false
 		}
 		env := []string{"MATRIARCH_OLD_PRIMARY=" + string(g.Holder), "MATRIARCH_OLD_EPOCH=" + g.Epoch.String()}
-		for _, n := range r.Members {
+		for _, n := range t.Members {
 			if n.ID == g.Holder {
 				env[0] = "MATRIARCH_OLD_PRIMARY=" + n.Name
-				env = append(env, "MATRIARCH_OLD_POSTGRES="+n.Postgres, "MATRIARCH_OLD_PEER="+n.Peer, fmt.Sprintf("MATRIARCH_OLD_ZONE=%s", n.Zone))
+				env = append(env, "MATRIARCH_OLD_POSTGRES="+n.Postgres, "MATRIARCH_OLD_PEER="+n.Peer,
+					"MATRIARCH_OLD_ZONE="+n.Zone)
 			}
 		}
 		return env, true

@@ -16,19 +16,19 @@ import (
 	"matriarch/internal/config"
 )
 
-// ran is a runner that notes what it is to run; those named in fails fail.
-type ran struct {
+// fakeExecutor records the hooks that it is asked to run. The hook named by fails returns an error.
+type fakeExecutor struct {
 	names []string
 	env   map[string][]string
 	fails string
-	told  chan string
+	calls chan string
 }
 
-func (r *ran) RunHook(_ context.Context, name string, argv, env []string) error {
+func (r *fakeExecutor) RunHook(_ context.Context, name string, argv, env []string) error {
 	r.names = append(r.names, name)
 	r.env[name] = env
-	if r.told != nil {
-		r.told <- name + " " + strings.Join(argv, " ")
+	if r.calls != nil {
+		r.calls <- name + " " + strings.Join(argv, " ")
 	}
 	if name == r.fails {
 		return errors.New("no")
@@ -50,11 +50,13 @@ func topologyWithGrants(grants []fsm.Grant, ended bool) agent.Topology {
 }
 
 func TestPrePromote(t *testing.T) {
-	all := config.Hooks{PrePromote: []string{"/p"}, FenceCommand: []string{"/f"}, FenceFailure: "refuse", Timeout: time.Second}
+	all := config.Hooks{
+		PrePromote: []string{"/p"}, FenceCommand: []string{"/f"}, FenceFailure: "refuse", Timeout: time.Second,
+	}
 	lenient := all
 	lenient.FenceFailure = "ignore"
-	mine := fsm.Grant{Epoch: epochOf(9), Holder: "b"}
-	crashed := []fsm.Grant{{Epoch: epochOf(8), Holder: "a", Timeline: 4}, mine}
+	current := fsm.Grant{Epoch: epochOf(9), Holder: "b"}
+	crashed := []fsm.Grant{{Epoch: epochOf(8), Holder: "a", Timeline: 4}, current}
 	for _, c := range []struct {
 		name   string
 		cfg    config.Hooks
@@ -68,15 +70,26 @@ func TestPrePromote(t *testing.T) {
 		{"nothing configured", config.Hooks{Timeout: time.Second}, crashed, false, "", nil, "", false},
 		{"after a failure", all, crashed, false, "", []string{"fence_command", "pre_promote"}, "host-a", false},
 		{"after a switchover", all, crashed, true, "", []string{"pre_promote"}, "", false},
-		{"this node again", all, []fsm.Grant{{Epoch: epochOf(8), Holder: "b", Timeline: 4}, mine}, false, "", []string{"pre_promote"}, "", false},
-		{"a candidate before gave up", all, []fsm.Grant{{Epoch: epochOf(7), Holder: "a", Timeline: 4}, {Epoch: epochOf(8), Holder: "c"}, mine}, false, "", []string{"fence_command", "pre_promote"}, "host-a", false},
+		{
+			"this node again", all, []fsm.Grant{{Epoch: epochOf(8), Holder: "b", Timeline: 4}, current}, false, "",
+			[]string{"pre_promote"}, "", false,
+		},
+		{
+			"a candidate before gave up", all,
+			[]fsm.Grant{{Epoch: epochOf(7), Holder: "a", Timeline: 4}, {Epoch: epochOf(8), Holder: "c"}, current},
+			false, "", []string{"fence_command", "pre_promote"}, "host-a", false,
+		},
 		{"the fence fails", all, crashed, false, "fence_command", []string{"fence_command"}, "host-a", true},
-		{"the fence fails, ignored", lenient, crashed, false, "fence_command", []string{"fence_command", "pre_promote"}, "host-a", false},
+		{
+			"the fence fails, ignored", lenient, crashed, false, "fence_command",
+			[]string{"fence_command", "pre_promote"}, "host-a", false,
+		},
 		{"the check fails", all, crashed, true, "pre_promote", []string{"pre_promote"}, "", true},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			r := &ran{env: map[string][]string{}, fails: c.fails}
-			err := New(t.Context(), c.cfg, "", r, slog.New(slog.DiscardHandler)).PrePromote(t.Context(), topologyWithGrants(c.grants, c.ended), epochOf(9))
+			r := &fakeExecutor{env: map[string][]string{}, fails: c.fails}
+			err := New(t.Context(), c.cfg, "", r, slog.New(slog.DiscardHandler)).PrePromote(t.Context(),
+				topologyWithGrants(c.grants, c.ended), epochOf(9))
 			if (err != nil) != c.failed {
 				t.Errorf("error %v", err)
 			}
@@ -93,48 +106,54 @@ func TestPrePromote(t *testing.T) {
 	}
 }
 
-// TestTell: what has happened is told to both kinds of hooks, one after the other, and never holds up who tells it.
-func TestTell(t *testing.T) {
-	r := &ran{env: map[string][]string{}, told: make(chan string)}
+// Both kinds of callbacks run one at a time, and Notify never blocks.
+func TestNotify(t *testing.T) {
+	r := &fakeExecutor{env: map[string][]string{}, calls: make(chan string)}
 	cb := config.Callbacks{OnStop: []string{"/s", "x"}, OnRoleChange: []string{"/c"}}
-	h := New(t.Context(), config.Hooks{OnRoleChange: []string{"/r"}, Patroni: cb, Timeout: time.Second}, "0abc", r, slog.New(slog.DiscardHandler))
-	roster := topologyWithGrants([]fsm.Grant{{Epoch: epochOf(9), Holder: "b"}}, false)
-	h.Notify(roster, agent.OnStop, "primary", epochOf(9))
-	h.Notify(roster, agent.OnStart, "standby", epochOf(9)) // no hook
-	h.Notify(roster, agent.OnRoleChange, "standby", epochOf(9))
-	for _, want := range []string{"patroni.on_stop /s x on_stop primary 0abc", "on_role_change /r", "patroni.on_role_change /c on_role_change replica 0abc"} {
-		if got := <-r.told; got != want {
+	h := New(t.Context(), config.Hooks{OnRoleChange: []string{"/r"}, Patroni: cb, Timeout: time.Second}, "0abc", r,
+		slog.New(slog.DiscardHandler))
+	topology := topologyWithGrants([]fsm.Grant{{Epoch: epochOf(9), Holder: "b"}}, false)
+	h.Notify(topology, agent.OnStop, "primary", epochOf(9))
+	h.Notify(topology, agent.OnStart, "standby", epochOf(9)) // no hook
+	h.Notify(topology, agent.OnRoleChange, "standby", epochOf(9))
+	for _, want := range []string{
+		"patroni.on_stop /s x on_stop primary 0abc", "on_role_change /r",
+		"patroni.on_role_change /c on_role_change replica 0abc",
+	} {
+		if got := <-r.calls; got != want {
 			t.Errorf("ran %s, want %s", got, want)
 		}
 	}
 	if e := r.env["patroni.on_role_change"]; !slices.Contains(e, "MATRIARCH_ROLE=standby") {
 		t.Errorf("environment %v", e)
 	}
-	for range 100 { // no one takes them: it must not block
-		h.Notify(roster, agent.OnStop, "primary", epochOf(9))
+	for range 100 { // The executor is blocked, but Notify must not block.
+		h.Notify(topology, agent.OnStop, "primary", epochOf(9))
 	}
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
 	h.Drain(ctx)
-	for told := 0; ; told++ { // what was told before is still dealt with
+	for count := 0; ; count++ { // The queued callbacks still run.
 		select {
-		case <-r.told:
+		case <-r.calls:
 			continue
 		case <-h.drained:
 		}
-		if told < maxQueued {
-			t.Errorf("%d of %d were run", told, maxQueued)
+		if count < maxQueued {
+			t.Errorf("%d of %d were run", count, maxQueued)
 		}
 		return
 	}
 }
 
-// TestBeforeStop: a hook that fails keeps nothing from being stopped.
+// A hook that fails does not prevent the shutdown.
 func TestBeforeStop(t *testing.T) {
-	r := &ran{env: map[string][]string{}, fails: "before_stop"}
-	h := New(t.Context(), config.Hooks{BeforeStop: []string{"/b"}, Timeout: time.Second}, "", r, slog.New(slog.DiscardHandler))
+	r := &fakeExecutor{env: map[string][]string{}, fails: "before_stop"}
+	h := New(t.Context(), config.Hooks{BeforeStop: []string{"/b"}, Timeout: time.Second}, "", r,
+		slog.New(slog.DiscardHandler))
 	h.BeforeStop(t.Context(), topologyWithGrants([]fsm.Grant{{Epoch: epochOf(9), Holder: "b"}}, false), "primary")
-	if e := r.env["before_stop"]; !slices.Contains(e, "MATRIARCH_ROLE=primary") || !slices.Contains(e, "MATRIARCH_NODE=host-b") {
+	if e := r.env["before_stop"]; !slices.Contains(e, "MATRIARCH_ROLE=primary") ||
+		!slices.Contains(e, "MATRIARCH_NODE=host-b") {
 		t.Errorf("environment %v", e)
 	}
 }

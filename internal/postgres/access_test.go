@@ -9,24 +9,37 @@ import (
 	"matriarch/pgmanager"
 )
 
-// TestLoginIsTold: whoever reads `list` learns what is wrong with the way into PostgreSQL, and what to do.
-func TestLoginIsTold(t *testing.T) {
+// The condition says what hinders logins to PostgreSQL, and how to fix that.
+func TestCheckLogin(t *testing.T) {
 	removed := fsm.SocketRemoved.With("/run/socket")
 	for _, tc := range []struct {
 		name    string
 		seen    pgmanager.Observation
-		trouble *fsm.Condition
+		problem *fsm.Condition
 		want    string
 	}{
 		{"well", pgmanager.Observation{Running: true, Reachable: true}, nil, ""},
-		{"starting", pgmanager.Observation{Running: true, Reason: "the database system is starting up (57P03)"}, nil, ""},
-		{"refused", pgmanager.Observation{Running: true, Reason: `role "boss" is not permitted to log in (28000)`, Refused: true}, nil, "ALTER ROLE boss SUPERUSER LOGIN"},
-		{"no socket", pgmanager.Observation{Running: true, Reachable: true}, &removed, "its Unix socket /run/socket was removed"},
+		{
+			"starting", pgmanager.Observation{Running: true, Reason: "the database system is starting up (57P03)"}, nil,
+			"",
+		},
+		{
+			"refused",
+			pgmanager.Observation{
+				Running: true, Reason: `role "boss" is not permitted to log in (28000)`, Refused: true,
+			},
+			nil, "ALTER ROLE boss SUPERUSER LOGIN",
+		},
+		{
+			"no socket", pgmanager.Observation{Running: true, Reachable: true}, &removed,
+			"its Unix socket /run/socket was removed",
+		},
 		{"no server", pgmanager.Observation{}, &removed, ""},
 	} {
 		p := &AccessKeeper{superuser: "boss"}
-		p.problem.Store(tc.trouble)
-		if got := view.Describe(p.checkLogin(tc.seen)); (got == "") != (tc.want == "") || !strings.Contains(got, tc.want) {
+		p.problem.Store(tc.problem)
+		if got := view.Describe(p.checkLogin(tc.seen)); (got == "") != (tc.want == "") ||
+			!strings.Contains(got, tc.want) {
 			t.Errorf("%s: %q, want %q", tc.name, got, tc.want)
 		}
 	}

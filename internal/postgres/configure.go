@@ -130,7 +130,8 @@ func (cf *Configurator) effectiveConf(t agent.Topology, o pgmanager.Observation)
 		return written
 	}
 	observed := confFromConninfo(t, o.Conninfo)
-	if streamSource(observed) == streamSource(written) && (observed.Upstream == "" || observed.Epoch == written.Epoch) &&
+	if streamSource(observed) == streamSource(written) &&
+		(observed.Upstream == "" || observed.Epoch == written.Epoch) &&
 		syncNames(written) == o.SyncNames {
 		return written
 	}

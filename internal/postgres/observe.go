@@ -32,8 +32,8 @@ func (ob *Observer) Local() (decide.Local, error) {
 		return decide.Local{}, err
 	}
 	local := decide.Local{
-		HasData: ob.pg.Host.HasData(), Promise: l.Promise, Lineage: l.Lineage, Pledge: l.Pledge, Free: l.MaintenanceIndex,
-		Older: l.IsOlderCopy, StoppedAsPrimary: ob.pg.Unlogged.StoppedAsPrimary(),
+		HasData: ob.pg.Host.HasData(), Promise: l.Promise, Lineage: l.Lineage, Pledge: l.Pledge,
+		Free: l.MaintenanceIndex, Older: l.IsOlderCopy, StoppedAsPrimary: ob.pg.Unlogged.StoppedAsPrimary(),
 	}
 	if l.Unfinished != nil && l.Unfinished.OldDataIntact {
 		local.Reclone = true
@@ -89,7 +89,9 @@ func (ob *Observer) Observe(ctx context.Context, t agent.Topology) agent.Observa
 	return out
 }
 
-func (ob *Observer) addStandbyFacts(ctx context.Context, t agent.Topology, o pgmanager.Observation, out *agent.Observation) {
+func (ob *Observer) addStandbyFacts(
+	ctx context.Context, t agent.Topology, o pgmanager.Observation, out *agent.Observation,
+) {
 	pg := &out.PG
 	pg.LSN, pg.Settled, pg.Streaming = o.ReplayLSN, o.Settled && o.Receiver == nil, isStreaming(o)
 	pg.Waits, pg.Delayed, out.ApplyDelay = o.ReplayWaits, o.ReplayDelay != "", o.ReplayDelay

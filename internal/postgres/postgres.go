@@ -60,7 +60,7 @@ func New(cfg Config) Adapters {
 	slots := &SlotManager{server: s}
 	conf := &Configurator{server: s, slots: slots}
 	slots.conf = conf
-	access := &AccessKeeper{server: s, sentinel: cfg.Sentinel, conf: conf, superuser: cfg.Instance.Host.Config.Superuser}
+	access := &AccessKeeper{server: s, sentinel: cfg.Sentinel, conf: conf, superuser: s.pg.Host.Superuser}
 	return Adapters{
 		Configurator: conf, Slots: slots, Access: access, Replayer: &Replayer{s}, Promoter: &Promoter{s, slots},
 		Observer: &Observer{

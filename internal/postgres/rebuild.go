@@ -151,7 +151,9 @@ func (r *Rebuilder) cloneSource(from agent.RebuildSource, opts agent.CloneOption
 	primary, primaryErr := r.remote(s.Nodes[cmp.Or(s.Groups[from.Node.Group].Lease.Holder, from.Node.ID)])
 	member.Epoch, member.Lineage = from.Epoch, from.Lineage
 	primary.Epoch, primary.Slot = from.Epoch, pgconf.SlotName(r.self)
-	method := rebuild.CloneMethod{Primary: &primary, RequestedSource: opts.Source, MaxRate: s.Cluster.Settings.ReplicaMaxRate}
+	method := rebuild.CloneMethod{
+		Primary: &primary, RequestedSource: opts.Source, MaxRate: s.Cluster.Settings.ReplicaMaxRate,
+	}
 	switch {
 	case opts.OneCopy:
 		method.OneCopy = datadir.DeleteFirst

@@ -11,7 +11,7 @@ import (
 	"matriarch/pgmanager/fence"
 )
 
-// asSentinel has this program, started once more, be a sentinel on the socket named.
+// asSentinel is the environment variable that makes the test binary run as a sentinel on the given socket.
 const asSentinel = "MATRIARCH_TEST_SENTINEL"
 
 func TestMain(m *testing.M) {
@@ -25,9 +25,9 @@ func TestMain(m *testing.M) {
 	os.Exit(m.Run())
 }
 
-// TestResetIsNoTakeover: while another sentinel is started the loop asks on. Both make a connection, and the agent must not take
-// its own for another agent's, for which it would end.
-func TestResetIsNoTakeover(t *testing.T) {
+// The loop keeps pinging while the sentinel is replaced, so both may connect. The agent must not mistake its own second
+// connection for another agent's, or it would exit.
+func TestReplacementIsNoTakeover(t *testing.T) {
 	if testing.Short() {
 		t.Skip("starts processes")
 	}

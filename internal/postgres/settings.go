@@ -45,7 +45,7 @@ func (cf *Configurator) prepareSettings(t agent.Topology, c decide.Conf) (settin
 	}
 	s.Cluster.ClosedByDefault = t.ClosedByDefault
 	s.Cluster.Node, s.Cluster.Incarnation, s.Cluster.Index = t.Self, t.Incarnation, t.Index
-	if cf.pg.Host.Config.Citus {
+	if cf.pg.Host.Citus {
 		s.Nodes = hbaHosts(strings.Fields(t.Addresses))
 	}
 	if c.Upstream == "" {

@@ -119,7 +119,9 @@ func (m *SlotManager) checkCopies(t agent.Topology, o pgmanager.Observation) fsm
 }
 
 // addPrimarySlots completes a standby's view with the state of the slots on its primary.
-func (m *SlotManager) addPrimarySlots(ctx context.Context, t agent.Topology, v *decide.SlotView, primary fsm.Node) error {
+func (m *SlotManager) addPrimarySlots(
+	ctx context.Context, t agent.Topology, v *decide.SlotView, primary fsm.Node,
+) error {
 	up, err := m.remote(primary)
 	if err != nil {
 		return err

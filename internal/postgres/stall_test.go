@@ -7,8 +7,9 @@ import (
 	"matriarch/fsm"
 )
 
-// A standby asks its primary for the log only after it has waited for it in vain, and goes by the answer for as long as it stands there.
-func TestGap(t *testing.T) {
+// A standby queries its primary only after it has waited for WAL. The answer counts until the standby's position
+// changes.
+func TestStall(t *testing.T) {
 	var g stall
 	at := func(ms int) time.Time { return time.UnixMilli(int64(ms) + 1e6) }
 	for _, x := range []struct {
@@ -19,11 +20,11 @@ func TestGap(t *testing.T) {
 	}{
 		{"it has just begun", 10, 0, false},
 		{"a moment later", 10, 900, false},
-		{"in vain", 10, 1000, true},
+		{"after waiting", 10, 1000, true},
 		{"not answered yet", 10, 2500, false},
 		{"nor ever", 10, 7000, true},
 		{"elsewhere", 20, 7001, false},
-		{"in vain there", 20, 8001, true},
+		{"after waiting there", 20, 8001, true},
 	} {
 		if ask := g.update(other, x.lsn, at(x.ms)); ask != x.ask {
 			t.Errorf("%s: asks %v", x.name, ask)

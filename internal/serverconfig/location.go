@@ -11,13 +11,13 @@ import (
 	"matriarch/pgmanager/host"
 )
 
-// WithRunningLocation is a configuration with the data directory, the port and the socket of the PostgreSQL that runs on under its sentinel: it would not be
-// found by others.
+// WithRunningLocation returns cfg with the data directory, port and socket directory of the server that is still
+// running under the sentinel. After a change of those settings, the agent would not find that server otherwise.
 func WithRunningLocation(ctx context.Context, cfg config.Config) config.Config {
 	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
 	defer cancel()
 	st, err := fence.Peek(ctx, cfg.Sentinel.Socket)
-	if err != nil || st.Postmaster == 0 || st.Weak { // of an adopted one the files tell
+	if err != nil || st.Postmaster == 0 || st.Weak { // The location of an adopted server is read from its files.
 		return cfg
 	}
 	location, err := host.ReadLocation(runDir(cfg))

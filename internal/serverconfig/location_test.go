@@ -9,8 +9,8 @@ import (
 	"matriarch/pgmanager/host"
 )
 
-// TestStartedWith: what PostgreSQL runs with counts, not what the file says by now.
-func TestStartedWith(t *testing.T) {
+// The values that PostgreSQL is running with override the configuration file.
+func TestWithLocation(t *testing.T) {
 	pg := func(dir, listen, advertise, socket string) config.PostgreSQL {
 		return config.PostgreSQL{DataDir: dir, Listen: listen, Advertise: advertise, SocketDir: socket}
 	}
@@ -21,10 +21,21 @@ func TestStartedWith(t *testing.T) {
 		at         host.Location
 		file, want config.PostgreSQL
 	}{
-		"the same":                 {runs, pg("/data", "0.0.0.0:5432", "10.0.0.1:5432", "/run/pg"), pg("/data", "0.0.0.0:5432", "10.0.0.1:5432", "/run/pg")},
-		"another port":             {runs, pg("/data", "0.0.0.0:5433", "10.0.0.1:5433", "/run/pg"), pg("/data", "0.0.0.0:5432", "10.0.0.1:5432", "/run/pg")},
-		"another port, translated": {runs, pg("/data", "0.0.0.0:5433", "10.0.0.1:7000", "/run/pg"), pg("/data", "0.0.0.0:5432", "10.0.0.1:7000", "/run/pg")},
-		"another directory":        {runs, pg("/old", ":5432", "[fd00::1]:5432", "/tmp"), pg("/data", ":5432", "[fd00::1]:5432", "/run/pg")},
+		"the same": {
+			runs, pg("/data", "0.0.0.0:5432", "10.0.0.1:5432", "/run/pg"),
+			pg("/data", "0.0.0.0:5432", "10.0.0.1:5432", "/run/pg"),
+		},
+		"another port": {
+			runs, pg("/data", "0.0.0.0:5433", "10.0.0.1:5433", "/run/pg"),
+			pg("/data", "0.0.0.0:5432", "10.0.0.1:5432", "/run/pg"),
+		},
+		"another port, translated": {
+			runs, pg("/data", "0.0.0.0:5433", "10.0.0.1:7000", "/run/pg"),
+			pg("/data", "0.0.0.0:5432", "10.0.0.1:7000", "/run/pg"),
+		},
+		"another directory": {
+			runs, pg("/old", ":5432", "[fd00::1]:5432", "/tmp"), pg("/data", ":5432", "[fd00::1]:5432", "/run/pg"),
+		},
 		"one address": {
 			onOne, pg("/data", "0.0.0.0:5433", "db1:5433", "/run/pg"),
 			pg("/data", "[fd00::1]:5432", "db1:5432", "/run/pg"),

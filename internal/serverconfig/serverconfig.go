@@ -14,7 +14,7 @@ import (
 	"matriarch/pgmanager/settings"
 )
 
-// Load is what a host's configuration and secrets make of its PostgreSQL.
+// Load returns the server's configuration, with the passwords that are stored in the state directory.
 func Load(cfg config.Config, dir identity.Dir) (pghost.Config, error) {
 	super, err := dir.Secret(identity.Superuser)
 	if err != nil {
@@ -27,7 +27,7 @@ func Load(cfg config.Config, dir identity.Dir) (pghost.Config, error) {
 	return WithPasswords(cfg, super, repl)
 }
 
-// WithPasswords is Load for a host that has not stored the passwords.
+// WithPasswords returns the server's configuration, with the given passwords.
 func WithPasswords(cfg config.Config, super, repl string) (pghost.Config, error) {
 	p := cfg.PostgreSQL
 	host, _, err := net.SplitHostPort(p.Advertise)
@@ -44,8 +44,10 @@ func WithPasswords(cfg config.Config, super, repl string) (pghost.Config, error)
 	}
 	return pghost.Config{
 		BinDir: p.BinDir, DataDir: p.DataDir, RunDir: runDir(cfg), SocketDir: p.SocketDir, Address: host, Port: num,
-		ListenAddresses: listenAddresses(listen), User: p.User, Superuser: p.Superuser, ReplicationUser: p.ReplicationUser, SuperuserPassword: super,
-		ReplicationPassword: repl, Name: cfg.Node.Name, Parameters: p.Parameters, HBA: p.HBA, Citus: cfg.Citus.Enabled, ServerLogFile: p.LogFile,
+		ListenAddresses: listenAddresses(listen), User: p.User, Superuser: p.Superuser,
+		ReplicationUser: p.ReplicationUser, SuperuserPassword: super,
+		ReplicationPassword: repl, Name: cfg.Node.Name, Parameters: p.Parameters, HBA: p.HBA, Citus: cfg.Citus.Enabled,
+		ServerLogFile: p.LogFile,
 		SetAsideLimit: p.SetAsideLimit, TLS: !hasManualSSL(p.Parameters), ForeignCA: cfg.Certificates.CAFile != "",
 		WALDir: p.WALDir, TablespaceMap: p.TablespaceMap,
 	}, nil
@@ -53,7 +55,7 @@ func WithPasswords(cfg config.Config, super, repl string) (pghost.Config, error)
 
 func runDir(cfg config.Config) string { return filepath.Join(cfg.StateDir, "pg") }
 
-// listenAddresses is what PostgreSQL's setting says of an address to listen on.
+// listenAddresses returns the value of listen_addresses for the host part of postgresql.listen.
 func listenAddresses(host string) string {
 	if ip := net.ParseIP(host); host == "" || (ip != nil && ip.IsUnspecified()) {
 		return "*"
@@ -61,7 +63,7 @@ func listenAddresses(host string) string {
 	return host
 }
 
-// hasManualSSL reports whether the operator set PostgreSQL's ssl settings by hand, which then stay as they are.
+// hasManualSSL reports whether the operator has set any of PostgreSQL's ssl parameters. Matriarch then sets none.
 func hasManualSSL(parameters map[string]string) bool {
 	for name := range parameters {
 		switch strings.ToLower(name) {
@@ -72,12 +74,15 @@ func hasManualSSL(parameters map[string]string) bool {
 	return false
 }
 
-// ClusterParameters is what operators have set for a node's server.
+// ClusterParameters converts the parameters that operators have set for a node into pgmanager's type.
 func ClusterParameters(p fsm.Parameters) settings.ClusterParameters {
-	return settings.ClusterParameters{Parameters: p.Values, HBA: p.HBA, Ident: p.Ident, Tried: p.Tried, Revision: p.Revision}
+	return settings.ClusterParameters{
+		Parameters: p.Values, HBA: p.HBA, Ident: p.Ident, Tried: p.Tried, Revision: p.Revision,
+	}
 }
 
-// PortableParameters are those of a node's file that other nodes could have as well: they name no files of its host.
+// PortableParameters returns the parameters in a node's configuration file that would also be valid on other hosts,
+// because they name no local files.
 func PortableParameters(p config.PostgreSQL) fsm.Parameters {
 	own := fsm.Parameters{Values: map[string]string{}, HBA: p.HBA}
 	for name, v := range p.Parameters {
@@ -89,7 +94,7 @@ func PortableParameters(p config.PostgreSQL) fsm.Parameters {
 	return own
 }
 
-// FindBinDir finds PostgreSQL's programs for the doctor; binDir may be empty.
+// FindBinDir returns the directory of PostgreSQL's programs. If binDir is empty, the usual places are searched.
 func FindBinDir(binDir string) (string, error) {
 	t, err := pghost.FindTools(binDir)
 	return t.Dir, err

@@ -9,12 +9,13 @@ import (
 	"matriarch/pgmanager/pgconf"
 )
 
-// WALSocket is where PostgreSQL hands its log in: its account has to get there, and the name is no longer than that of PostgreSQL's own socket.
+// WALSocket returns the path of the socket through which PostgreSQL archives and fetches WAL. PostgreSQL's account can
+// reach the directory, and the name is no longer than that of PostgreSQL's own socket.
 func WALSocket(cfg host.Config) string {
 	return filepath.Join(cfg.SocketDir, fmt.Sprintf(".s.WAL.%d", cfg.Port))
 }
 
-// WALClientCommand is what PostgreSQL calls for that.
+// WALClientCommand returns the command with which PostgreSQL connects to WALSocket.
 func WALClientCommand(cfg host.Config) (string, error) {
 	exe, err := os.Executable()
 	if err != nil {

@@ -11,20 +11,22 @@ import (
 	"matriarch/fsm"
 )
 
-// WarnIfLocalClientsExcluded says what is valid in a configuration, and perhaps not meant.
+// WarnIfLocalClientsExcluded returns a warning if the lines of postgresql.hba admit no client on the same host, which
+// is valid but rarely intended.
 func WarnIfLocalClientsExcluded(lines []string) []string {
 	if len(lines) == 0 || slices.ContainsFunc(lines, mayAdmitLocalClients) {
 		return nil
 	}
-	return []string{"postgresql.hba takes the place of the default lines, and none of its own lets clients of this host in: " +
-		"add the line " + DefaultLine + ", which stands for the default ones"}
+	return []string{"postgresql.hba takes the place of the default lines, and none of its own lets clients of this " +
+		"host in: add the line " + DefaultLine + ", which stands for the default ones"}
 }
 
-// mayAdmitLocalClients reports whether a line of pg_hba.conf may let clients of the host itself in.
+// mayAdmitLocalClients reports whether a line of pg_hba.conf may admit clients on the server's own host.
 func mayAdmitLocalClients(line string) bool {
 	f := strings.Fields(line)
 	switch {
-	case strings.EqualFold(strings.TrimSpace(line), DefaultLine), len(f) > 0 && (f[0] == "local" || strings.HasPrefix(f[0], "include")):
+	case strings.EqualFold(strings.TrimSpace(line), DefaultLine),
+		len(f) > 0 && (f[0] == "local" || strings.HasPrefix(f[0], "include")):
 		return true
 	case len(f) < 4:
 		return false
@@ -40,7 +42,8 @@ func mayAdmitLocalClients(line string) bool {
 	return p.Contains(netip.AddrFrom4([4]byte{127, 0, 0, 1})) || p.Contains(netip.IPv6Loopback())
 }
 
-// WarnOfWeakHBALines says which lines of pg_hba.conf open more than a new cluster's default lines do, and what.
+// WarnOfWeakHBALines returns a warning for each line of pg_hba.conf that is less strict than a new cluster's default
+// lines.
 func WarnOfWeakHBALines(lines []string) []string {
 	var out []string
 	for _, line := range lines {
@@ -48,7 +51,8 @@ func WarnOfWeakHBALines(lines []string) []string {
 		f := strings.Fields(text)
 		if at := hbaMethodColumn(f); at < len(f) && slices.Contains(HBATypes, f[0]) {
 			if found := listHBAWeaknesses(f, f[at], strings.Contains(text, "clientcert=")); len(found) > 0 {
-				out = append(out, fmt.Sprintf("pg_hba.conf: %q %s", strings.Join(f[:at+1], " "), strings.Join(found, ", ")))
+				out = append(out,
+					fmt.Sprintf("pg_hba.conf: %q %s", strings.Join(f[:at+1], " "), strings.Join(found, ", ")))
 			}
 		}
 	}
@@ -56,24 +60,25 @@ func WarnOfWeakHBALines(lines []string) []string {
 }
 
 func listHBAWeaknesses(f []string, method string, certificate bool) (found []string) {
-	remote := f[0] != "local" && !slices.Contains([]string{"localhost", "samehost", "127.0.0.1/32", "127.0.0.0/8", "127.0.0.1", "::1/128", "::1"}, f[3])
+	loopback := []string{"localhost", "samehost", "127.0.0.1/32", "127.0.0.0/8", "127.0.0.1", "::1/128", "::1"}
+	remote := f[0] != "local" && !slices.Contains(loopback, f[3])
 	for _, w := range []struct {
-		so   bool
-		says string
+		applies bool
+		text    string
 	}{
 		{method == "trust" && !certificate, "asks for no password"},
 		{method == "md5", "takes passwords that are stored as MD5"},
 		{remote && f[0] != "hostssl" && f[0] != "hostgssenc", "works without TLS"},
 		{remote && f[2] == "all", "admits superusers"},
 	} {
-		if w.so && method != "reject" {
-			found = append(found, w.says)
+		if w.applies && method != "reject" {
+			found = append(found, w.text)
 		}
 	}
 	return found
 }
 
-// hbaMethodColumn is the column of a line's method.
+// hbaMethodColumn returns the index of the authentication method among the fields of a line.
 func hbaMethodColumn(f []string) int {
 	switch {
 	case len(f) == 0 || f[0] == "local":
@@ -86,8 +91,8 @@ func hbaMethodColumn(f []string) int {
 	return 4
 }
 
-// CheckHBA finds lines of postgresql.hba that PostgreSQL would refuse. A running server rejects the clients of these.
-// Lines with quotes, lists with spaces and includes are left to PostgreSQL.
+// ValidateHBALines returns an error for each line of pg_hba.conf that PostgreSQL would refuse. It skips lines with
+// quotes, lists with spaces, and includes. The errors name the lines as elements of where.
 func ValidateHBALines(where string, lines []string) error {
 	var errs []error
 	for i, line := range lines {
@@ -98,7 +103,8 @@ func ValidateHBALines(where string, lines []string) error {
 	return errors.Join(errs...)
 }
 
-// ValidateIdentLines finds lines of pg_ident.conf that PostgreSQL would refuse, which then goes by none of its maps.
+// ValidateIdentLines returns an error for each line of pg_ident.conf that PostgreSQL would refuse. One such line makes
+// PostgreSQL ignore the whole file.
 func ValidateIdentLines(where string, lines []string) error {
 	var errs []error
 	for i, line := range lines {
@@ -107,7 +113,8 @@ func ValidateIdentLines(where string, lines []string) error {
 		switch {
 		case strings.Contains(text, `"`) || len(f) > 0 && strings.HasPrefix(f[0], "include"):
 		case len(f) != 3:
-			errs = append(errs, fmt.Errorf("%s[%d]: %q: a line has three columns: map, system user, database user", where, i, line))
+			errs = append(errs,
+				fmt.Errorf("%s[%d]: %q: a line has three columns: map, system user, database user", where, i, line))
 		case strings.HasPrefix(f[1], "/"):
 			if _, err := regexp.Compile(f[1][1:]); err != nil {
 				errs = append(errs, fmt.Errorf("%s[%d]: %q: %w", where, i, line, err))
@@ -123,7 +130,8 @@ func findHBALineError(line string) string {
 	}
 	line, _, _ = strings.Cut(line, "#")
 	f := strings.Fields(line)
-	if len(f) == 0 || strings.ContainsAny(line, `"@`) || strings.Contains(line, ", ") || strings.HasPrefix(f[0], "include") || strings.EqualFold(strings.TrimSpace(line), DefaultLine) {
+	if len(f) == 0 || strings.ContainsAny(line, `"@`) || strings.Contains(line, ", ") ||
+		strings.HasPrefix(f[0], "include") || strings.EqualFold(strings.TrimSpace(line), DefaultLine) {
 		return ""
 	}
 	method := hbaMethodColumn(f)

@@ -5,8 +5,7 @@ import (
 	"testing"
 )
 
-// Lines that shut the host's own clients out are valid, and are told of.
-func TestNotes(t *testing.T) {
+func TestWarnIfLocalClientsExcluded(t *testing.T) {
 	for name, tt := range map[string]struct {
 		hba  []string
 		want int
@@ -28,17 +27,18 @@ func TestNotes(t *testing.T) {
 	}
 }
 
-// TestWeak: what a new cluster would not have is told line by line.
-func TestWeak(t *testing.T) {
+func TestWarnOfWeakHBALines(t *testing.T) {
+	const remote = "works without TLS, admits superusers"
 	for line, want := range map[string]string{
-		"host all all 0.0.0.0/0 trust":                          "asks for no password, works without TLS, admits superusers",
-		"host all all 10.0.0.0 255.0.0.0 md5 # old":             "takes passwords that are stored as MD5, works without TLS, admits superusers",
+		"host all all 0.0.0.0/0 trust":                          "asks for no password, " + remote,
+		"host all all 10.0.0.0 255.0.0.0 md5 # old":             "takes passwords that are stored as MD5, " + remote,
 		"hostssl app app 10.0.0.0/8 scram-sha-256":              "",
 		"hostssl app,web all 10.0.0.0/8 scram-sha-256":          "admits superusers",
 		"hostssl app app 10.0.0.0/8 trust clientcert=verify-ca": "",
 		"local all all trust":                                   "asks for no password",
-		"local all postgres peer":                               "", "host all all 127.0.0.1/32 scram-sha-256": "", "host all all all reject": "",
-		"default": "", "include more.conf": "", "host all": "",
+		"local all postgres peer":                               "", "host all all 127.0.0.1/32 scram-sha-256": "",
+		"host all all all reject": "",
+		"default":                 "", "include more.conf": "", "host all": "",
 	} {
 		got := strings.Join(WarnOfWeakHBALines([]string{line}), "")
 		if want == "" && got != "" || !strings.HasSuffix(got, want) {
@@ -47,13 +47,19 @@ func TestWeak(t *testing.T) {
 	}
 }
 
-func TestCheckHBA(t *testing.T) {
+func TestValidateHBALines(t *testing.T) {
 	for line, want := range map[string]string{
-		"host all all 10.0.0.0/8 scram-sha-256": "", "default": "", "local all all peer map=mine": "", "hostssl app app samenet cert clientcert=verify-full # ours": "",
-		"host all all 10.0.0.0 255.0.0.0 md5": "", `host "my app" all all trust`: "", "host app, web all all trust": "", "include_dir hba.d": "",
-		"host all all 10.0.0.0/33 scram-sha-256": "not a network", "host all all 10.0.0.0/8 scramsha": "scramsha is not a method", "hots all all all trust": "begins with", "host all all trust": "lacks a column",
+		"host all all 10.0.0.0/8 scram-sha-256": "", "default": "", "local all all peer map=mine": "",
+		"hostssl app app samenet cert clientcert=verify-full # ours": "",
+		"host all all 10.0.0.0 255.0.0.0 md5":                        "", `host "my app" all all trust`: "",
+		"host app, web all all trust":            "",
+		"include_dir hba.d":                      "",
+		"host all all 10.0.0.0/33 scram-sha-256": "not a network",
+		"host all all 10.0.0.0/8 scramsha":       "scramsha is not a method", "hots all all all trust": "begins with",
+		"host all all trust": "lacks a column",
 	} {
-		if err := ValidateHBALines("postgresql.hba", []string{line}); want == "" && err != nil || want != "" && (err == nil || !strings.Contains(err.Error(), want)) {
+		if err := ValidateHBALines("postgresql.hba", []string{line}); want == "" && err != nil || want != "" &&
+			(err == nil || !strings.Contains(err.Error(), want)) {
 			t.Errorf("%s: %v, want %q", line, err, want)
 		}
 	}

@@ -1,0 +1,88 @@
+package agent
+
+import (
+	"context"
+	"strings"
+	"testing"
+	"time"
+
+	"matriarch/fsm"
+	"matriarch/fsm/decide"
+)
+
+func TestIdleAgentOnlyRenewsItsLease(t *testing.T) {
+	for _, tc := range []struct {
+		self    fsm.NodeID
+		prepare func(*fixture)
+	}{{"a", func(b *fixture) { asPrimary(b); b.hooks["ensure-roles"] = nil }}, {"b", asStandby}} {
+		withAgent(t, tc.self, tc.prepare, func(b *fixture) {
+			time.Sleep(2 * time.Second)
+			b.mu.Lock()
+			b.calls = nil
+			b.mu.Unlock()
+			time.Sleep(10 * time.Second)
+			b.mu.Lock()
+			defer b.mu.Unlock()
+			for _, c := range b.calls {
+				if c != "keepalive" && !strings.HasPrefix(c, "deadline") {
+					b.t.Errorf("node %s at rest: %s", tc.self, c)
+				}
+			}
+			if n := len(b.callTimes["keepalive"]); n < 10 || n > 30 {
+				b.t.Errorf("node %s: %d keepalives in 12 s", tc.self, n)
+			}
+		})
+	}
+}
+
+// A restarted agent replays the Raft log from the beginning, and sees old states.
+func TestStaleStateDoesNotStopPrimary(t *testing.T) {
+	withAgent(t, "a", func(b *fixture) { asPrimary(b); b.state = fsm.NewState() }, func(b *fixture) {
+		time.Sleep(time.Second)
+		b.update(func() {
+			b.state = startState()
+			b.updateGroup(func(g *fsm.Group) { g.Lease, g.Epoch = fsm.Lease{}, fsm.Epoch{} })
+		})
+		time.Sleep(time.Second)
+		b.update(func() { b.state = startState() })
+		time.Sleep(10 * time.Second)
+		if b.count("stop")+b.count("reset")+b.count("submit-release") > 0 {
+			b.t.Fatalf("an upgrade cost the primary: %v", b.calls)
+		}
+	})
+}
+
+// A restarted agent's state may have an old synchronous set. The agent changes nothing until the leader has answered
+// and the state is as new as that answer.
+func TestRestartedAgentWaitsForTheState(t *testing.T) {
+	withAgent(t, "a", func(b *fixture) {
+		asPrimary(b)
+		b.obs.Conf.Sync, b.obs.PG.SlotsWrong, b.obs.PG.Senders = fsm.NewPair(1, "b"), true, []decide.Sender{
+			{Node: "b", Streaming: true},
+		}
+		b.state.Index = 0 // The leader's answers have index 1.
+		b.hooks["slots"] = func(context.Context) error {
+			b.mu.Lock()
+			defer b.mu.Unlock()
+			b.obs.PG.SlotsWrong = false
+			return nil
+		}
+	}, func(b *fixture) {
+		time.Sleep(3 * time.Second)
+		b.mu.Lock()
+		for _, c := range b.calls {
+			if c != "keepalive" && !strings.HasPrefix(c, "deadline") {
+				b.t.Errorf("with an old state: %s", c)
+			}
+		}
+		b.mu.Unlock()
+		b.update(func() { b.updateGroup(func(g *fsm.Group) { g.Sync.Pairs = []fsm.Pair{fsm.NewPair(1, "b")} }) })
+		time.Sleep(time.Second)
+		b.assertOrder("slots")
+		b.mu.Lock()
+		defer b.mu.Unlock()
+		if !b.obs.Conf.Sync.Has("b") {
+			b.t.Errorf("a synchronous set of the past: %+v", b.obs.Conf)
+		}
+	})
+}

@@ -1,0 +1,91 @@
+package agent
+
+import (
+	"context"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"matriarch/fsm"
+	"matriarch/fsm/decide"
+)
+
+func TestPromotionOrder(t *testing.T) {
+	withAgent(t, "b", asStandby, func(b *fixture) {
+		time.Sleep(time.Second)
+		b.update(func() {
+			b.obs.PG.Streaming, b.obs.PG.Settled, b.obs.Conf = false, true, decide.Conf{Phase: decide.Closed}
+			b.updateGroup(func(g *fsm.Group) {
+				g.Epoch, g.LastHolder = epochN(2), "b"
+				g.Lease = fsm.Lease{Holder: "b", Instance: "i", Epoch: epochN(2), TTL: 5 * time.Second}
+				g.Grants = append(g.Grants, fsm.Grant{Epoch: epochN(2), Holder: "b"})
+			})
+		})
+		time.Sleep(200 * time.Millisecond)
+		b.assertOrder("configure closed", "lineage 0=1.2", "deadline 1.2", "promote 1.2", "slots", "promoted",
+			"lineage 3=1.2", "submit-promoted")
+		b.update(func() {
+			b.updateGroup(func(g *fsm.Group) {
+				g.Grants[2] = fsm.Grant{Epoch: epochN(2), Holder: "b", Timeline: 3, Parent: 2, Fork: 100}
+			})
+		})
+		time.Sleep(200 * time.Millisecond)
+		b.assertOrder("submit-promoted", "configure members", "barrier", "commit 1.2", "submit-sync_confirm")
+		if b.count("promote") != 1 {
+			b.t.Error("promoted twice")
+		}
+	})
+}
+
+// The current timeline is covered only by an older claim, which the new claim replaces.
+func TestClaimKeepsEpochOfCurrentTimeline(t *testing.T) {
+	withAgent(t, "b", asStandby, func(b *fixture) {
+		time.Sleep(time.Second)
+		b.update(func() {
+			b.obs.PG.Streaming, b.obs.PG.Settled, b.obs.Conf = false, true, decide.Conf{Phase: decide.Closed}
+			b.local.Lineage = map[fsm.Timeline]fsm.Epoch{0: epochN(1)}
+			grantLeaseToB(b)
+		})
+		time.Sleep(200 * time.Millisecond)
+		b.assertOrder("lineage 0=1.2 2=1.1", "promote 1.2")
+	})
+}
+
+// The primary had no synchronous standby. A restarted agent must not assume that commits wait now.
+func TestConfirmWaitsUntilCommitsAreSynchronous(t *testing.T) {
+	withAgent(t, "a", func(b *fixture) {
+		asPrimary(b)
+		b.obs.PG.Senders = []decide.Sender{{Node: "b", Streaming: true}}
+		b.updateGroup(func(g *fsm.Group) { g.Sync.Pairs = []fsm.Pair{{}, fsm.NewPair(1, "b")} })
+		b.hooks["arm"] = func(ctx context.Context) error { // a long checkpoint
+			if time.Since(b.began) > 5*time.Second {
+				return nil
+			}
+			return hang(ctx)
+		}
+	}, func(b *fixture) {
+		time.Sleep(4 * time.Second)
+		if b.count("barrier")+b.count("submit-sync_confirm") > 0 {
+			b.t.Fatalf("confirmed before commits wait: %v", b.calls)
+		}
+		time.Sleep(4 * time.Second)
+		b.assertOrder("arm", "barrier", "submit-sync_confirm")
+	})
+}
+
+func TestIncompleteSlotsAreDroppedBeforePromotion(t *testing.T) {
+	withAgent(t, "b", func(b *fixture) {
+		asStandby(b)
+		b.updateGroup(func(g *fsm.Group) {
+			g.Epoch, g.LastHolder, g.Lease = epochN(2), "b", fsm.Lease{
+				Holder: "b", Instance: "i", Epoch: epochN(2), TTL: 5 * time.Second,
+			}
+			g.Grants = append(g.Grants, fsm.Grant{Epoch: epochN(2), Holder: "b"})
+		})
+		b.obs.PG.Settled, b.obs.PG.Streaming, b.obs.Conf = true, false, decide.Conf{Phase: decide.Closed}
+	}, func(b *fixture) {
+		time.Sleep(time.Second)
+		synctest.Wait()
+		b.assertOrder("drop-unready", "promote", "promoted", "slots", "submit-promoted")
+	})
+}

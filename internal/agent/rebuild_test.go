@@ -1,0 +1,75 @@
+package agent
+
+import (
+	"context"
+	"errors"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"matriarch/fsm"
+	"matriarch/fsm/decide"
+)
+
+// A strict group may need a member in order to open, so its members clone before it is open. Other groups' members
+// wait.
+func TestCloneBeforeStrictGroupOpens(t *testing.T) {
+	for _, strict := range []bool{true, false} {
+		withAgent(t, "b", func(b *fixture) {
+			b.sentinel, b.local, b.obs = decide.Sentinel{}, decide.Local{}, Observation{}
+			b.updateGroup(func(g *fsm.Group) {
+				g.Strict, g.Sync = strict, fsm.Sync{Pairs: []fsm.Pair{fsm.NewPair(1, "b")}}
+			})
+			b.hooks["clone"] = hang
+		}, func(b *fixture) {
+			time.Sleep(time.Second)
+			if got := b.count("clone") == 1; got != strict {
+				b.t.Errorf("strict %t: clones %d times, calls %v", strict, b.count("clone"), b.calls)
+			}
+		})
+	}
+}
+
+// A strict group cannot open without the former primary, which has to be rewound first.
+func TestRewindBeforeStrictGroupOpens(t *testing.T) {
+	for _, strict := range []bool{true, false} {
+		withAgent(t, "b", func(b *fixture) {
+			asStandby(b)
+			b.updateGroup(func(g *fsm.Group) {
+				g.Strict, g.Epoch, g.Lease.Epoch, g.Lease.Instance = strict, epochN(2), epochN(2), "ia"
+				g.Grants = append(g.Grants, fsm.Grant{Epoch: epochN(2), Holder: "a", Timeline: 3, Parent: 2, Fork: 90})
+				g.Sync.Pairs = append(g.Sync.Pairs, fsm.NewPair(1, "b"))
+			})
+			b.local.Promise = epochN(2)
+			b.obs.PG.Settled, b.obs.PG.Streaming, b.obs.Conf = true, false, decide.Conf{Phase: decide.Closed}
+			b.hooks["rewind"] = hang
+		}, func(b *fixture) {
+			time.Sleep(3 * time.Second)
+			synctest.Wait()
+			if got := b.count("rewind") > 0; got != strict {
+				t.Errorf("strict %v: %v", strict, b.calls)
+			}
+		})
+	}
+}
+
+func TestAStandbyIsNotStoppedForACloneThatDoesNotFit(t *testing.T) {
+	withAgent(t, "b", func(b *fixture) {
+		asStandby(b)
+		b.obs.PG.Streaming, b.obs.PG.WALRemoved = false, true
+		b.hooks["room"] = func(context.Context) error { return errors.New("not enough room") }
+	}, func(b *fixture) {
+		time.Sleep(5 * time.Second)
+		synctest.Wait()
+		if b.count("room") == 0 || b.count("stop") > 0 || b.count("clone") > 0 {
+			t.Errorf("%v", b.calls)
+		}
+		if p := b.agent.Snapshot().Plan; p.Rule != "R126" || p.Reason == "" {
+			t.Errorf("explain shows %+v", p)
+		}
+		b.update(func() { delete(b.hooks, "room") })
+		time.Sleep(15 * time.Second)
+		synctest.Wait()
+		b.assertOrder("room a", "stop", "clone a") // asked again
+	})
+}

@@ -1,0 +1,134 @@
+package agent
+
+import (
+	"context"
+	"errors"
+	"strings"
+	"testing"
+	"time"
+
+	"matriarch/fsm"
+	"matriarch/fsm/decide"
+)
+
+func TestRecruitCancelsRoutineJob(t *testing.T) {
+	withAgent(t, "b", func(b *fixture) {
+		asStandby(b)
+		b.obs.Conf.Phase = decide.Closed // there is something to configure
+		b.hooks["configure"] = hang
+	}, func(b *fixture) {
+		time.Sleep(time.Second)
+		r, err := b.agent.Recruit(context.Background(), epochN(2))
+		if err != nil {
+			b.t.Fatal(err)
+		}
+		if want := (decide.Recruit{
+			Node: "b", Instance: "i", Promise: epochN(2), Timeline: 2, Lineage: epochN(1), LSN: 100,
+		}); r != want {
+			b.t.Errorf("answered %+v, want %+v", r, want)
+		}
+		b.assertOrder("configure", "promise 1.2", "flushed")
+		time.Sleep(5 * time.Second)
+		b.mu.Lock()
+		defer b.mu.Unlock()
+		if n := len(b.callTimes["configure"]); n != 1 {
+			b.t.Errorf("followed a promised-away epoch again (%d times): %v", n, b.calls)
+		}
+	})
+}
+
+func TestRecruitRefusals(t *testing.T) {
+	for _, tc := range []struct {
+		name  string
+		scene func(*fixture)
+		e     fsm.Epoch
+		why   string
+	}{
+		{"primary", func(b *fixture) {
+			b.sentinel.Primary, b.sentinel.Epoch = true, epochN(1)
+			b.hooks["stop"], b.hooks["reset"] = hang, hang
+		}, epochN(2), "under way"},
+		{"stopped", func(b *fixture) { b.sentinel.Postmaster = 0; b.hooks["start"] = hang }, epochN(2), "not running"},
+		{
+			"no data", func(b *fixture) { b.local, b.sentinel.Postmaster = decide.Local{}, 0; b.hooks["clone"] = hang },
+			epochN(2), "creating replica is under way",
+		},
+		{"foreign data", func(b *fixture) { b.local.SystemID = "x"; b.hooks["stop"] = hang }, epochN(2), "under way"},
+		{"promised more", func(b *fixture) { b.local.Promise = epochN(9) }, epochN(2), "has promised"},
+		{"an old state here", func(*fixture) {}, epochN(7), "not the one this election rests on"},
+		{"granted already", func(*fixture) {}, epochN(1), "not the one this election rests on"},
+		{"a silent sentinel", func(b *fixture) { b.sentinelSilent = true }, epochN(2), "does not answer"},
+		{
+			"the promise fails",
+			func(b *fixture) { b.hooks["promise"] = func(context.Context) error { return errors.New("disk full") } },
+			epochN(2), "disk full",
+		},
+		{"endless replay", func(b *fixture) { b.hooks["flushed"] = hang }, epochN(2), "replay"},
+	} {
+		withAgent(t, "b", asStandby, func(b *fixture) {
+			time.Sleep(time.Second)
+			b.update(func() { tc.scene(b) })
+			time.Sleep(1500 * time.Millisecond)
+			ctx, cancel := context.WithTimeout(context.Background(), 3*time.Second)
+			defer cancel()
+			if _, err := b.agent.Recruit(ctx, tc.e); err == nil ||
+				(!strings.Contains(err.Error(), tc.why) && !errors.Is(err, context.DeadlineExceeded)) {
+				b.t.Errorf("%s: %v, want %q", tc.name, err, tc.why)
+			}
+			if tc.why != "disk full" && tc.why != "replay" && b.count("promise") != 0 {
+				b.t.Errorf("%s: promised all the same", tc.name)
+			}
+		})
+	}
+}
+
+// The node died after its promotion, before it could record the new timeline.
+func TestRecruitRecordsInterruptedPromotion(t *testing.T) {
+	withAgent(t, "b", func(b *fixture) {
+		asStandby(b)
+		b.updateGroup(func(g *fsm.Group) {
+			g.Epoch, g.Lease, g.LastHolder = epochN(2), fsm.Lease{}, "b"
+			g.Grants = append(g.Grants, fsm.Grant{Epoch: epochN(2), Holder: "b"})
+		})
+		b.local.Lineage[0] = epochN(2)
+		b.obs.PG.Timeline, b.obs.PG.Streaming, b.obs.Conf.Upstream = 3, false, ""
+	}, func(b *fixture) {
+		time.Sleep(time.Second)
+		r, err := b.agent.Recruit(context.Background(), epochN(3))
+		if err != nil || r.Lineage != epochN(2) {
+			b.t.Fatalf("%+v %v", r, err)
+		}
+		b.assertOrder("promise 1.3", "flushed", "origin 3", "lineage 3=1.2",
+			"submit-promoted {Group:0 Epoch:1.2 Timeline:3 Parent:2")
+	})
+}
+
+// The primary and its disk are lost while a standby is being cloned. The standby's old data may be the only copy.
+func TestElectionCancelsClone(t *testing.T) {
+	for _, broken := range []bool{false, true} {
+		withAgent(t, "b", func(b *fixture) {
+			asStandby(b)
+			b.hooks["clone"] = hang
+		}, func(b *fixture) {
+			time.Sleep(time.Second)
+			if err := b.agent.Reinit(context.Background(), ReinitRequest{}); err != nil {
+				b.t.Fatal(err)
+			}
+			time.Sleep(time.Second)
+			b.update(func() {
+				b.updateGroup(func(g *fsm.Group) { g.Lease = fsm.Lease{} })
+				b.sentinel.Postmaster = 0
+				if broken { // The clone has begun to replace the data directory.
+					b.local.Unfinished = "unfinished clone"
+				}
+			})
+			if _, err := b.agent.Recruit(context.Background(), epochN(2)); err == nil {
+				b.t.Error("recruited without a server")
+			}
+			time.Sleep(time.Second)
+			if started := b.count("start") > 0; started == broken {
+				b.t.Errorf("broken %v: %v", broken, b.calls)
+			}
+		})
+	}
+}

@@ -1,0 +1,94 @@
+package agent
+
+import (
+	"context"
+	"strings"
+	"testing"
+	"time"
+
+	"matriarch/fsm"
+)
+
+// Restart stops a standby, and the rules start it again. A primary refuses.
+func TestRestartOfAStandby(t *testing.T) {
+	withAgent(t, "b", func(b *fixture) {
+		asStandby(b)
+	}, func(b *fixture) {
+		time.Sleep(time.Second)
+		if err := b.agent.Restart(context.Background()); err != nil {
+			b.t.Fatal(err)
+		}
+		time.Sleep(time.Second)
+		if b.count("stop") != 1 || b.count("start") == 0 {
+			b.t.Errorf("calls %v", b.calls)
+		}
+	})
+	withAgent(t, "b", func(b *fixture) { // The request arrives while a job is running.
+		asStandby(b)
+		b.obs.Conf.Upstream, b.obs.PG.Streaming, b.obs.PG.Settled = "", false, true
+		b.hooks["configure"] = func(context.Context) error { time.Sleep(2 * time.Second); return nil }
+	}, func(b *fixture) {
+		time.Sleep(time.Second)
+		if err := b.agent.Restart(context.Background()); err != nil || time.Since(b.began) < 2*time.Second {
+			b.t.Errorf("%v after %s, calls %v", err, time.Since(b.began), b.calls)
+		}
+	})
+	withAgent(t, "a", asPrimary, func(b *fixture) {
+		time.Sleep(time.Second)
+		if err := b.agent.Restart(context.Background()); err == nil || b.count("stop") != 0 {
+			b.t.Errorf("%v, calls %v", err, b.calls)
+		}
+	})
+}
+
+func TestReinit(t *testing.T) {
+	withAgent(t, "b", asStandby, func(b *fixture) {
+		time.Sleep(time.Second)
+		if err := b.agent.Reinit(context.Background(), ReinitRequest{}); err != nil {
+			b.t.Fatal(err)
+		}
+		time.Sleep(time.Second)
+		b.assertOrder("stop immediate=false", "clone a 1.1 prefix=")
+	})
+	withAgent(t, "b", func(b *fixture) {
+		asStandby(b)
+		b.obs.PG.Streaming = false
+	}, func(b *fixture) {
+		time.Sleep(time.Second)
+		if err := b.agent.Reinit(context.Background(), ReinitRequest{OneCopy: true}); err == nil ||
+			!strings.Contains(err.Error(), "no other node has") {
+			b.t.Errorf("one copy of a standby that does not stream: %v", err)
+		}
+	})
+	withAgent(t, "a", asPrimary, func(b *fixture) {
+		time.Sleep(time.Second)
+		if err := b.agent.Reinit(context.Background(), ReinitRequest{}); err == nil ||
+			b.count("stop")+b.count("clone") != 0 {
+			b.t.Errorf("%v, calls %v", err, b.calls)
+		}
+	})
+}
+
+func TestResolveCloneSource(t *testing.T) {
+	s := startState()
+	s.Nodes["c"] = fsm.Node{ID: "c", Name: "c", Report: fsm.Report{State: "streaming", Epoch: epochN(1)}}
+	s.Nodes["w"] = fsm.Node{ID: "w", Name: "w", Group: 1}
+	s.Groups[1] = fsm.Group{ID: 1}
+	for _, c := range []struct {
+		self, from, want fsm.NodeID
+	}{
+		{"b", "", "a"},
+		{"b", "c", "c"},
+		{"c", "b", ""}, // does not stream
+		{"b", "b", ""},
+		{"b", "w", ""},
+		{"b", "nobody", ""},
+		{"a", "", ""}, // the primary
+		{"w", "", ""}, // its group has none
+	} {
+		if got, err := ResolveCloneSource(s, c.self, c.from); (err == nil) != (c.want != "") ||
+			(err == nil && got.ID != c.want) {
+			t.Errorf("%s from %q: %s, %v; want %q", c.self, c.from, got.ID, err, c.want)
+		}
+	}
+}

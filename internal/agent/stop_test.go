@@ -1,0 +1,177 @@
+package agent
+
+import (
+	"context"
+	"errors"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"matriarch/consensus/lease"
+	"matriarch/fsm"
+	"matriarch/fsm/decide"
+)
+
+// The sentinel freezes so shortly before the deadline that its silence is not noticed yet. PostgreSQL must be killed
+// within the lease's margin anyway.
+func TestSentinelFreezesAtEndOfLease(t *testing.T) {
+	restarted := func(b *fixture) { asPrimary(b); b.rememberedEpoch, b.leaderSilent = epochN(1), true }
+	for name, prepare := range map[string]func(*fixture){"all along": asPrimary, "restarted agent": restarted} {
+		for before := 10 * time.Millisecond; before < decide.SentinelSilence; before += 70 * time.Millisecond {
+			withAgent(t, "a", prepare, func(b *fixture) {
+				began := time.Now()
+				time.Sleep(time.Second)
+				b.update(func() { b.leaderSilent = true })
+				time.Sleep(time.Second)
+				left := b.agent.lease.timeLeft("i", epochN(1), b.agent.clock())
+				if left < time.Second {
+					b.t.Fatalf("%s: %v left", name, left)
+				}
+				over := time.Since(began) + left
+				time.Sleep(left - before)
+				b.update(func() { b.sentinelSilent, b.hooks["stop"] = true, hang })
+				time.Sleep(before + lease.Margin)
+				b.mu.Lock()
+				defer b.mu.Unlock()
+				if resets := b.callTimes["reset"]; len(resets) == 0 || resets[0] < over ||
+					resets[0] > over+lease.Margin/2 {
+					b.t.Errorf("%s, frozen %v before the end at %v: killed at %v", name, before, over, resets)
+				}
+			})
+		}
+	}
+}
+
+// A node repairs the roles only after the latest state has confirmed that it was the last primary.
+func TestOnlyLastPrimaryRepairsRoles(t *testing.T) {
+	for _, knows := range []bool{true, false} {
+		withAgent(t, "a", func(b *fixture) {
+			asPrimary(b)
+			b.sentinel = decide.Sentinel{Postmaster: 1}
+			b.obs.PG = decide.Postgres{Refuses: true, Why: "no"}
+			b.updateGroup(func(g *fsm.Group) { g.Lease = fsm.Lease{} })
+			if !knows {
+				b.hooks["read"] = func(context.Context) error { return errors.New("no leader") }
+			}
+		}, func(b *fixture) {
+			time.Sleep(time.Second)
+			stops, repairs := b.count("stop"), b.count("repair")
+			if done := stops > 0 && repairs > 0; done != knows || stops+repairs > 0 && !knows {
+				b.t.Errorf("knows %t: %v", knows, b.calls)
+			}
+		})
+	}
+}
+
+// A planned shutdown is clean, walsenders cannot delay it for long, and the release reports the shutdown checkpoint.
+func TestStepDown(t *testing.T) {
+	demote := func(b *fixture) {
+		b.update(func() {
+			b.updateGroup(func(g *fsm.Group) {
+				g.Op = &fsm.Operation{Kind: fsm.Switchover, Phase: fsm.Demote, Epoch: epochN(1)}
+			})
+		})
+	}
+	t.Run("in good order", func(t *testing.T) {
+		withAgent(t, "a", func(b *fixture) {
+			asPrimary(b)
+			b.stoppedCleanly = true
+		}, func(b *fixture) {
+			demote(b)
+			time.Sleep(200 * time.Millisecond)
+			if b.count("stop") != 1 || b.count("end") != 0 {
+				b.t.Errorf("calls %v", b.calls)
+			}
+			b.assertOrder("stop immediate=false", "ended",
+				"submit-release {Group:0 Epoch:1.1 Reason:its PostgreSQL has ended Timeline:2 LSN:0/63}")
+		})
+	})
+	t.Run("on a timeline of another epoch", func(t *testing.T) {
+		withAgent(t, "a", func(b *fixture) {
+			asPrimary(b)
+			b.stoppedCleanly = true
+		}, func(b *fixture) {
+			demote(b)
+			b.mu.Lock()
+			b.local.Lineage = map[fsm.Timeline]fsm.Epoch{2: epochN(0)}
+			b.mu.Unlock()
+			time.Sleep(200 * time.Millisecond)
+			b.assertOrder("submit-release {Group:0 Epoch:1.1 Reason:its PostgreSQL has ended Timeline:0 LSN:0/0}")
+		})
+	})
+	t.Run("held up by a standby that does not confirm the last record", func(t *testing.T) {
+		withAgent(t, "a", func(b *fixture) {
+			asPrimary(b)
+			b.stoppedCleanly = true
+			b.hooks["stop"] = hang
+		}, func(b *fixture) {
+			demote(b)
+			time.Sleep(senderGrace)
+			if b.count("end") != 0 {
+				b.t.Errorf("walsenders had no time to send it: %v", b.calls)
+			}
+			time.Sleep(2 * shutdownPollInterval)
+			if b.count("end") != 1 {
+				b.t.Errorf("calls %v", b.calls)
+			}
+		})
+	})
+	t.Run("held up", func(t *testing.T) {
+		withAgent(t, "a", func(b *fixture) {
+			asPrimary(b)
+			b.hooks["stop"] = func(ctx context.Context) error {
+				if b.count("stop") == 1 {
+					return hang(ctx)
+				}
+				return nil
+			}
+		}, func(b *fixture) {
+			demote(b)
+			time.Sleep(senderTimeout - shutdownPollInterval)
+			if b.count("end") != 0 {
+				b.t.Errorf("walsenders were ended before the last record was written: %v", b.calls)
+			}
+			time.Sleep(fastShutdownTimeout - senderTimeout)
+			if b.count("end") != 1 || b.count("stop") != 1 {
+				b.t.Errorf("calls %v", b.calls)
+			}
+			time.Sleep(time.Second)
+			b.assertOrder("stop immediate=false", "end senders", "stop immediate=true",
+				"submit-release {Group:0 Epoch:1.1 Reason:its PostgreSQL has ended Timeline:0 LSN:0/0}")
+		})
+	})
+}
+
+// An immediate shutdown empties the unlogged tables, so a restart avoids it while the checkpoint is being written.
+func TestSlowShutdownBecomesImmediate(t *testing.T) {
+	for _, tc := range []struct {
+		kind          fsm.OperationKind
+		checkpointing bool
+		wantSecond    string
+	}{
+		{fsm.Restart, true, "stop immediate=false"},
+		{fsm.Restart, false, "stop immediate=true"},
+		{fsm.Switchover, true, "stop immediate=true"},
+	} {
+		withAgent(t, "a", func(b *fixture) {
+			asPrimary(b)
+			b.checkpointing = tc.checkpointing
+			b.hooks["stop"] = func(ctx context.Context) error {
+				if b.count("stop") == 1 {
+					<-ctx.Done()
+				}
+				return ctx.Err()
+			}
+			b.updateGroup(func(g *fsm.Group) {
+				g.Op = &fsm.Operation{Kind: tc.kind, Phase: fsm.Demote, Epoch: epochN(1)}
+			})
+		}, func(b *fixture) {
+			time.Sleep(2 * fastShutdownTimeout)
+			synctest.Wait()
+			b.assertOrder("stop immediate=false", tc.wantSecond)
+			if b.count("stop") != 2 {
+				t.Errorf("%+v: %d requests to stop", tc, b.count("stop"))
+			}
+		})
+	}
+}

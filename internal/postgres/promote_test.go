@@ -1,0 +1,64 @@
+package postgres
+
+import (
+	"testing"
+	"time"
+
+	"matriarch/fsm"
+	"matriarch/pgmanager"
+)
+
+// A walsender counts as reloaded only after two newer replies. A walsender that started later has the new setting.
+func TestHaveSendersReloaded(t *testing.T) {
+	at := func(s int) time.Time { return time.Unix(int64(s), 0) }
+	old, replies := map[int]time.Time{1: at(0), 2: at(0)}, map[int]int{}
+	for i, step := range []struct {
+		now  []pgmanager.Sender
+		want bool
+	}{
+		{[]pgmanager.Sender{{PID: 1, ReplyTime: at(0)}, {PID: 2, ReplyTime: at(0)}}, false},
+		{[]pgmanager.Sender{{PID: 1, ReplyTime: at(1)}, {PID: 2, ReplyTime: at(1)}}, false},
+		{[]pgmanager.Sender{{PID: 1, ReplyTime: at(2)}, {PID: 2, ReplyTime: at(1)}}, false},
+		{[]pgmanager.Sender{{PID: 1, ReplyTime: at(2)}, {PID: 3, ReplyTime: at(1)}}, true}, // 2 is gone, 3 is new
+		{[]pgmanager.Sender{{PID: 1, ReplyTime: at(2)}, {PID: 2, ReplyTime: at(3)}}, true},
+	} {
+		if got := haveSendersReloaded(step.now, old, replies); got != step.want {
+			t.Errorf("step %d: %v", i, got)
+		}
+	}
+}
+
+// The barrier waits only for members of a pair in force, and for standbys that PostgreSQL itself counts as synchronous.
+func TestMayReleaseCommits(t *testing.T) {
+	g := testTopology().Group
+	g.Sync.Pairs = []fsm.Pair{fsm.NewPair(1, other), fsm.NewPair(1, third)}
+	async := func(s pgmanager.Sender) pgmanager.Sender { s.SyncState = "async"; return s }
+	catching := async(sender(other, epoch(2)))
+	catching.State, catching.SlotName = "catchup", ""
+	for name, tc := range map[string]struct {
+		s    pgmanager.Sender
+		want bool
+	}{
+		"a member of the old pair":             {async(sender(other, epoch(2))), true},
+		"a member of the new pair":             {async(sender(third, epoch(2))), true},
+		"one that catches up, without a slot":  {catching, true},
+		"a member under an older epoch's name": {async(sender(other, epoch(1))), false},
+		"a member in no pair":                  {async(sender(self, epoch(2))), false},
+		"a backup": {
+			pgmanager.Sender{AppName: "pg_basebackup", State: "backup", SyncState: "async"}, false,
+		},
+		"pg_receivewal": {
+			pgmanager.Sender{AppName: "pg_receivewal", State: "streaming", SyncState: "async"}, false,
+		},
+		"a subscriber": {
+			pgmanager.Sender{AppName: "sub", State: "streaming", SyncState: "async"}, false,
+		},
+		"a standby of an adopted server": {
+			pgmanager.Sender{AppName: "walreceiver", State: "streaming", SyncState: "sync"}, true,
+		},
+	} {
+		if got := mayReleaseCommits(g, tc.s); got != tc.want {
+			t.Errorf("%s: %t", name, got)
+		}
+	}
+}

@@ -1,0 +1,97 @@
+package postgres
+
+import (
+	"testing"
+
+	"github.com/google/go-cmp/cmp"
+
+	"matriarch/fsm"
+	"matriarch/fsm/decide"
+	"matriarch/pgmanager/pgconf"
+)
+
+func TestConfFromConninfo(t *testing.T) {
+	ci := func(host string, e fsm.Epoch) string {
+		return pgconf.Conninfo{"host": host, "port": "5432", "application_name": pgconf.AppName(self, e)}.String()
+	}
+	for name, tc := range map[string]struct {
+		in   string
+		want decide.Conf
+	}{
+		"nobody":          {"", decide.Conf{}},
+		"a member":        {ci("10.0.0.2", epoch(2)), decide.Conf{Upstream: other, Epoch: epoch(2)}},
+		"of an old epoch": {ci("10.0.0.2", epoch(1)), decide.Conf{Upstream: other, Epoch: epoch(1)}},
+		"by IPv6":         {ci("fd00::2", epoch(2)), decide.Conf{Upstream: "six", Epoch: epoch(2)}},
+		"by name":         {ci("db4.example", epoch(2)), decide.Conf{Upstream: "named", Epoch: epoch(2)}},
+		"an IPv6 nearly":  {ci("fd00::", epoch(2)), decide.Conf{Upstream: "[fd00::]:5432"}},
+		"not a member":    {ci("10.9.9.9", epoch(2)), decide.Conf{Upstream: "10.9.9.9:5432"}},
+	} {
+		r := testTopology()
+		r.Members = append(r.Members, fsm.Node{ID: "six", Postgres: "[fd00::2]:5432"},
+			fsm.Node{ID: "named", Postgres: "db4.example:05432"})
+		if got := confFromConninfo(r, tc.in); !got.Equal(tc.want) {
+			t.Errorf("%s: %+v, want %+v", name, got, tc.want)
+		}
+	}
+}
+
+func TestSyncNames(t *testing.T) {
+	e := fsm.Epoch{Inc: 1, N: 2}
+	for name, tc := range map[string]struct {
+		conf decide.Conf
+		want string
+	}{
+		"standby": {decide.Conf{Epoch: e, Upstream: "a"}, `ANY 1 ("m_nobody")`},
+		"alone":   {decide.Conf{Epoch: e}, ""},
+		"any": {
+			decide.Conf{Epoch: e, Sync: fsm.NewPair(2, "b", "c")}, `ANY 2 ("m_b_e1_2", "m_c_e1_2")`,
+		},
+		"by priority": {
+			decide.Conf{Epoch: e, Sync: fsm.NewPair(1, "b", "c"), Order: []fsm.NodeID{"c", "b"}},
+			`FIRST 1 ("m_c_e1_2", "m_b_e1_2")`,
+		},
+		"more than there are":   {decide.Conf{Epoch: e, Sync: fsm.NewPair(2, "b")}, `ANY 2 ("m_b_e1_2")`},
+		"one, and nobody there": {decide.Conf{Epoch: e, Sync: fsm.NewPair(1)}, `ANY 1 ("m_nobody")`},
+	} {
+		if got := syncNames(tc.conf); got != tc.want {
+			t.Errorf("%s: %s, want %s", name, got, tc.want)
+		}
+	}
+}
+
+func TestLogicalSlotParameters(t *testing.T) {
+	pair := fsm.NewPair(1, other, third)
+	for _, tc := range []struct {
+		name  string
+		conf  decide.Conf
+		major int
+		want  map[string]string
+	}{
+		{"no logical slots", decide.Conf{Phase: decide.Open, Sync: pair}, 17, nil},
+		{"primary 15", decide.Conf{Phase: decide.Open, Sync: pair, Logical: true}, 15, map[string]string{}},
+		{
+			"primary 17", decide.Conf{Phase: decide.Open, Sync: pair, Logical: true}, 17,
+			map[string]string{"synchronized_standby_slots": pgconf.SlotName(other) + ", " + pgconf.SlotName(third)},
+		},
+		{
+			"primary 17, nobody confirms", decide.Conf{Phase: decide.Open, Logical: true}, 17,
+			map[string]string{"synchronized_standby_slots": ""},
+		},
+		{
+			"about to be promoted: the slots are not there yet",
+			decide.Conf{Phase: decide.Closed, Sync: pair, Logical: true}, 17, nil,
+		},
+		{
+			"standby 15", decide.Conf{Phase: decide.Open, Upstream: other, Logical: true}, 15,
+			map[string]string{"hot_standby_feedback": "on"},
+		},
+		{
+			"standby 17", decide.Conf{Phase: decide.Closed, Upstream: other, Logical: true}, 17,
+			map[string]string{"hot_standby_feedback": "on", "sync_replication_slots": "on"},
+		},
+	} {
+		if diff := cmp.Diff(tc.want, logicalSlotParameters(tc.conf, tc.major)); diff != "" {
+			t.Errorf("%s: %s", tc.name, diff)
+		}
+	}
+}
