@@ -117,7 +117,7 @@ func (p *RestartPlan) checkServer(n fsm.Node, members []fsm.Node) error {
 			view.Describe(n.Report.Conditions.Find(fsm.StartBlockers...)))
 	case p.o.Force:
 		return nil
-	case !p.isPrimary(n) && g.Op.Pausing():
+	case !p.isPrimary(n) && g.Op.Pausing() && g.Op.Phase != fsm.Resume:
 		return fmt.Errorf("a %s of group %d is under way: nothing was restarted; wait for its end", g.Op.Kind, g.ID)
 	}
 	hasStreamingStandby := slices.ContainsFunc(members, func(m fsm.Node) bool {

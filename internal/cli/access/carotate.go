@@ -15,7 +15,7 @@ import (
 	"matriarch/transport"
 )
 
-func caVerb(f *cmdutil.Factory) *cli.Command {
+func caCommand(f *cmdutil.Factory) *cli.Command {
 	return &cli.Command{
 		Name: "ca", Usage: "replace the cluster's CA", Category: "Change",
 		Description: "Every database node has the CA's key. After a theft, follow " +

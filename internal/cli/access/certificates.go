@@ -17,16 +17,21 @@ import (
 	"matriarch/internal/ops"
 )
 
-func certificatesVerb(f *cmdutil.Factory) *cli.Command {
+func certificatesCommand(f *cmdutil.Factory) *cli.Command {
 	return &cli.Command{
 		Name: "certificates", Usage: "show and renew the nodes' certificates", Category: "Change",
-		Description: "Certificates renew themselves after two thirds of their life.\nExample:\n   matriarch certificates show",
+		Description: "Certificates renew themselves after two thirds of their life.\nExample:\n" +
+			"   matriarch certificates show",
 		Subcommands: []*cli.Command{
 			{
 				Name: "show", Usage: "show each node's certificates and when they expire",
-				Description: "Asks every node, and names those that do not answer.\nExample:\n   matriarch certificates show",
-				Action:      func(c *cli.Context) error { return showCertificates(c.Context, f, admin.CertificatesRequest{}) },
-				Flags:       []cli.Flag{cmdutil.GridFlag(certificateHeader)},
+				Description: "Asks every node, and names those that do not answer.\nExample:\n" +
+					"   matriarch certificates show",
+				Action: func(c *cli.Context) error {
+					return showCertificates(c.Context, f,
+						admin.CertificatesRequest{})
+				},
+				Flags: []cli.Flag{cmdutil.GridFlag(certificateHeader)},
 			},
 			{
 				Name: "renew", Usage: "issue every certificate again, now",
@@ -64,7 +69,8 @@ func showCertificates(ctx context.Context, f *cmdutil.Factory, r admin.Certifica
 		}
 		out = append(out, report)
 		for _, x := range report.Certs {
-			rows = append(rows, []string{s.Name(id), x.Use, ops.ShortFingerprint(x.Issuer), render.Time(x.NotAfter), render.Time(x.Due), strings.Join(x.Hosts, " ")})
+			rows = append(rows, []string{s.Name(id), x.Use, ops.ShortFingerprint(x.Issuer), render.Time(x.NotAfter),
+				render.Time(x.Due), strings.Join(x.Hosts, " ")})
 		}
 	}
 	if err := f.Print(out, func(w io.Writer) {
@@ -75,11 +81,11 @@ func showCertificates(ctx context.Context, f *cmdutil.Factory, r admin.Certifica
 	if gone != nil {
 		return fmt.Errorf("%s: not all nodes answered: %w", f.Command, gone)
 	}
-	return refusedFiles(f, s, reports)
+	return joinRefusedFiles(f, s, reports)
 }
 
-// refusedFiles tells of files that the operator brought and that are not in use.
-func refusedFiles(f *cmdutil.Factory, s *fsm.State, reports map[fsm.NodeID]certificates.Report) error {
+// joinRefusedFiles returns an error that names each node which does not use the operator's certificate files, and why.
+func joinRefusedFiles(f *cmdutil.Factory, s *fsm.State, reports map[fsm.NodeID]certificates.Report) error {
 	var errs []error
 	for _, id := range s.NodeIDs() {
 		if why := reports[id].Refused; why != "" {

@@ -13,11 +13,11 @@ var Irreversible = []string{"remove", "revoke", "rotate"}
 // Commands returns the commands of this family.
 func Commands(f *cmdutil.Factory) []*cli.Command {
 	return []*cli.Command{
-		caVerb(f),
-		certificatesVerb(f),
+		caCommand(f),
+		certificatesCommand(f),
 		contextCommand(f),
 		loginCommand(f),
-		passwordVerb(f),
+		passwordCommand(f),
 		tokenCommand(f),
 		userCommand(f),
 	}

@@ -8,7 +8,7 @@ import (
 	"matriarch/internal/cli/cmdutil"
 )
 
-func passwordVerb(f *cmdutil.Factory) *cli.Command {
+func passwordCommand(f *cmdutil.Factory) *cli.Command {
 	return &cli.Command{
 		Name: "password", Usage: "change the generated passwords", Category: "Change",
 		Description: "Those of the superuser and of the replication user.\nExample:\n   matriarch password rotate",

@@ -13,15 +13,15 @@ var Irreversible = []string{"remove", "leave", "reinit", "failover", "begin", "e
 // Commands returns the commands of this family.
 func Commands(f *cmdutil.Factory) []*cli.Command {
 	return []*cli.Command{
-		failoverVerb(f),
-		leaveVerb(f),
-		maintenanceVerb(f),
-		reinitVerb(f),
+		failoverCommand(f),
+		leaveCommand(f),
+		maintenanceCommand(f),
+		reinitCommand(f),
 		reloadCommand(f),
-		removeVerb(f),
-		restartVerb(f),
+		removeCommand(f),
+		restartCommand(f),
 		slotsCommand(f),
-		switchoverVerb(f),
+		switchoverCommand(f),
 		transferLeaderCommand(f),
 		upgradeCommand(f),
 	}

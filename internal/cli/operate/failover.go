@@ -13,7 +13,7 @@ import (
 	"matriarch/internal/view"
 )
 
-func failoverVerb(f *cmdutil.Factory) *cli.Command {
+func failoverCommand(f *cmdutil.Factory) *cli.Command {
 	return &cli.Command{
 		Name: "failover", Usage: "give a group another primary", Category: "Change",
 		Description: "Takes the lease from the present primary, if there is one, and elects another that has every " +

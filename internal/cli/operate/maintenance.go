@@ -17,7 +17,7 @@ import (
 	"matriarch/internal/view"
 )
 
-func maintenanceVerb(f *cmdutil.Factory) *cli.Command {
+func maintenanceCommand(f *cmdutil.Factory) *cli.Command {
 	wait := &cli.DurationFlag{Name: "wait", Usage: "how long to wait for the group's nodes", Value: 30 * time.Second}
 	return &cli.Command{
 		Name: "maintenance", Usage: "work on PostgreSQL by hand while Matriarch leaves it alone", Category: "Change",

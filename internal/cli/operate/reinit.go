@@ -15,7 +15,7 @@ import (
 	"matriarch/internal/view"
 )
 
-func reinitVerb(f *cmdutil.Factory) *cli.Command {
+func reinitCommand(f *cmdutil.Factory) *cli.Command {
 	return &cli.Command{
 		Name: "reinit", Usage: "clone a standby again", ArgsUsage: "NODE", Category: "Change",
 		Description: "The node's data directory is set aside once the clone is complete; until then both need room. " +

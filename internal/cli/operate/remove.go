@@ -12,7 +12,7 @@ import (
 	"matriarch/internal/view"
 )
 
-func leaveVerb(f *cmdutil.Factory) *cli.Command {
+func leaveCommand(f *cmdutil.Factory) *cli.Command {
 	return &cli.Command{
 		Name: "leave", Usage: "take this node out of the cluster permanently", Category: "Change",
 		Description: "The node stops PostgreSQL and itself; its data directory stays as it is. A primary is " +
@@ -32,7 +32,7 @@ func leaveVerb(f *cmdutil.Factory) *cli.Command {
 	}
 }
 
-func removeVerb(f *cmdutil.Factory) *cli.Command {
+func removeCommand(f *cmdutil.Factory) *cli.Command {
 	return &cli.Command{
 		Name: "remove", Usage: "take a node out of the cluster permanently", ArgsUsage: "NODE", Category: "Change",
 		Description: "For a node that will not come back, or that should go. Its identity can never be used again; " +

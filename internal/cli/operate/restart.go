@@ -16,7 +16,7 @@ import (
 	"matriarch/pgmanager/pgconf"
 )
 
-func restartVerb(f *cmdutil.Factory) *cli.Command {
+func restartCommand(f *cmdutil.Factory) *cli.Command {
 	return &cli.Command{
 		Name: "restart", Usage: "restart PostgreSQL; sessions on a restarted server end", Category: "Change",
 		Description: "Standbys restart one by one, each only after the one before streams again; then the primary, " +

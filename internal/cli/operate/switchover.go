@@ -15,7 +15,7 @@ import (
 	"matriarch/internal/view"
 )
 
-func switchoverVerb(f *cmdutil.Factory) *cli.Command {
+func switchoverCommand(f *cmdutil.Factory) *cli.Command {
 	return &cli.Command{
 		Name: "switchover", Usage: "hand a group over to a standby; sessions on the old primary end",
 		Category: "Change",
