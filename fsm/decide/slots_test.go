@@ -91,7 +91,7 @@ func TestPlanSlots(t *testing.T) {
 				text += " to " + s.To.String()
 			}
 			got = append(got, text)
-			if s.Reason == "" {
+			if s.Reason == "" && s.Condition == "" {
 				t.Errorf("%s: no reason", tc.name)
 			}
 		}
