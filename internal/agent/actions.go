@@ -56,7 +56,7 @@ func (a *Agent) jobFor(v decide.View, action decide.Action) job {
 	case decide.StepDown:
 		return job{"stopping for planned work", routine, slowActionTimeout, a.stopper.stepDown}
 	case decide.StartPG:
-		return shortJob(jobStart, func(ctx context.Context) error { return a.starter.start(ctx, t) })
+		return shortJob(jobStart, bind1(a.starter.start, t))
 	case decide.Release:
 		return shortJob("giving the lease back", func(ctx context.Context) error {
 			return a.releaser.release(ctx, t.Group.ID, x.Epoch, v.Sentinel.Exit)
@@ -70,12 +70,12 @@ func (a *Agent) jobFor(v decide.View, action decide.Action) job {
 	case decide.FreeReplay:
 		return shortJob("unblocking replay", a.cfg.Replayer.UnblockReplay)
 	case decide.Slots:
-		return shortJob("slots", func(ctx context.Context) error { return a.cfg.Slots.EnsureMemberSlots(ctx, t) })
+		return shortJob("slots", bind1(a.cfg.Slots.EnsureMemberSlots, t))
 
 	case decide.InitDB:
-		return job{jobInitDB, routine, dataDirTimeout, bind(a.rebuilder.initDB, t, x)}
+		return job{jobInitDB, routine, dataDirTimeout, bind1(a.rebuilder.initDB, t)}
 	case decide.Announce:
-		return shortJob("announcing", bind(a.rebuilder.announceSystemID, t, x))
+		return shortJob("announcing", bind1(a.rebuilder.announceSystemID, t))
 	case decide.Clone:
 		return job{jobClone, routine, copyTimeout, bind(a.rebuilder.clone, v, x)}
 	case decide.Rewind:
@@ -96,11 +96,8 @@ func (a *Agent) jobFor(v decide.View, action decide.Action) job {
 	case decide.Equip:
 		return job{"creating roles and databases", routine, slowActionTimeout, bind(a.promoter.provision, t, x.Epoch)}
 	case decide.ProposeSync:
-		return shortJob("changing the synchronous set", func(ctx context.Context) error {
-			return a.control.submit(ctx, fsm.SyncPropose{
-				Group: t.Group.ID, Epoch: x.Epoch, Pair: x.Pair, Reason: x.Reason,
-			})
-		})
+		var cmd fsm.Command = fsm.SyncPropose{Group: t.Group.ID, Epoch: x.Epoch, Pair: x.Pair, Reason: x.Reason}
+		return shortJob("changing the synchronous set", bind1(a.control.submit, cmd))
 	case decide.RestoreSync:
 		return shortJob("restoring synchronous_standby_names", bind(a.overrides.restoreSetting, t, x))
 	case decide.MakeEligible:
@@ -113,7 +110,7 @@ func (a *Agent) jobFor(v decide.View, action decide.Action) job {
 	case decide.Guard:
 		return shortJob("ending the maintenance", a.maintenance.endAsStandby)
 	case decide.Watch:
-		return shortJob("watching", bind(a.maintenance.watchUnmanaged, t, x.Epoch))
+		return shortJob("watching", bind1(a.maintenance.watchUnmanaged, x.Epoch))
 	case decide.ReplaceSentinel:
 		return shortJob("starting another sentinel", a.maintenance.replaceSentinel)
 	}
@@ -128,6 +125,11 @@ func shortJob(name string, run func(context.Context) error) job {
 // bind fixes all arguments of f except for the context.
 func bind[A, B any](f func(context.Context, A, B) error, a A, b B) func(context.Context) error {
 	return func(ctx context.Context) error { return f(ctx, a, b) }
+}
+
+// bind1 is bind for a function with one argument besides the context.
+func bind1[A any](f func(context.Context, A) error, a A) func(context.Context) error {
+	return func(ctx context.Context) error { return f(ctx, a) }
 }
 
 // configure returns a function that applies c. If c follows an epoch, the function first records the epoch's lineage,

@@ -11,6 +11,8 @@ import (
 	"matriarch/consensus/lease"
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
+	"matriarch/internal/agent/health"
+	"matriarch/internal/progress"
 )
 
 // ErrRemoved is returned by Run when the node was removed from the cluster permanently.
@@ -39,10 +41,8 @@ type Config struct {
 	// RepairRoles lets Matriarch's superusers log in to the stopped server again. No other server has the WAL that
 	// the repair writes.
 	RepairRoles func(context.Context) error
-	// Probe opens a new session, and calls onConnect once it is open. On a primary it then writes WAL and flushes it
-	// locally.
-	Probe func(ctx context.Context, isPrimary bool, onConnect func()) fsm.Trial
-	// CheckDisks examines the file systems of the data directory and of pg_wal. It hangs if they hang.
+	// Probe and CheckDisks are described in health.Checker.
+	Probe      func(ctx context.Context, isPrimary bool, onConnect func()) fsm.Trial
 	CheckDisks func() []fsm.Disk
 
 	// The remaining fields are optional. None of the functions may block.
@@ -71,7 +71,7 @@ type Agent struct {
 	// These parts have a goroutine of their own.
 	renewer  *leaseRenewer
 	failsafe *failsafeKeeper
-	health   *healthChecker
+	health   *health.Checker
 
 	// These parts carry out actions.
 	starter     *starter
@@ -91,7 +91,7 @@ type Agent struct {
 	links     linksTracker
 	trial     trialTracker
 	route     routeTracker
-	progress  progressTracker
+	progress  progress.ReportTracker
 	callbacks callbackTracker
 }
 
@@ -108,17 +108,21 @@ func New(cfg Config) *Agent {
 		pledge:   newPledgeGuard(),
 	}
 	stop := &stopper{env: e, pg: cfg.Shutdown, endSenders: cfg.EndSenders, repair: cfg.RepairRoles, hooks: cfg.Hooks}
-	health := &healthChecker{env: e, tryServer: cfg.Probe, checkDisks: cfg.CheckDisks, stopper: stop}
-	renewer := &leaseRenewer{env: e, health: health, stateChanged: newSignal(), opened: newSignal()}
+	checker := &health.Checker{
+		Probe: cfg.Probe, CheckDisks: cfg.CheckDisks, ServerStatus: stop.statusUnlessStopping, Log: cfg.Log,
+		IsFrozen: cfg.Sentinel.IsPostmasterFrozen, State: cfg.Control.State,
+		OnChange: func() { e.wakeLoop.notify(); e.reportChanged.notify() },
+	}
+	renewer := &leaseRenewer{env: e, health: checker, stateChanged: newSignal(), opened: newSignal()}
 	overrides := &syncOverrideTracker{env: e, pg: cfg.Configurator}
 	release := &releaser{env: e, pg: cfg.Shutdown, replayer: cfg.Replayer, overrides: overrides}
 	return &Agent{
 		env: e, cfg: cfg, requests: make(chan func(context.Context)),
-		renewer: renewer, health: health, stopper: stop, overrides: overrides, releaser: release,
+		renewer: renewer, health: checker, stopper: stop, overrides: overrides, releaser: release,
 		failsafe:    &failsafeKeeper{env: e, peers: cfg.Peers},
 		starter:     &starter{env: e, pg: cfg.Configurator, shutdown: cfg.Shutdown},
 		rebuilder:   &rebuilder{env: e, pg: cfg.Rebuilder, stopper: stop},
-		recruiter:   &recruiter{e, cfg.Observer, cfg.Configurator, cfg.Replayer, release, health},
+		recruiter:   &recruiter{e, cfg.Observer, cfg.Configurator, cfg.Replayer, release, checker},
 		maintenance: &maintenanceSwitch{e, cfg.Configurator},
 		promoter: &promoter{
 			env: e, pg: cfg.Promoter, configurator: cfg.Configurator, slots: cfg.Slots, hooks: cfg.Hooks,
@@ -143,7 +147,7 @@ func (a *Agent) Run(ctx context.Context) error {
 	wg.Go(func() { a.renewer.run(ctx) })
 	wg.Go(func() { a.sentinel.run(ctx, a.control, a.wakeLoop) })
 	wg.Go(func() { a.failsafe.run(ctx) })
-	wg.Go(func() { a.health.run(ctx) })
+	wg.Go(func() { a.health.Run(ctx) })
 	wg.Go(func() { slotKeeper{a.env, a.cfg.Slots}.run(ctx) })
 	err := a.loop(ctx)
 	cancel()

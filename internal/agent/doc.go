@@ -8,7 +8,7 @@
 //   - leaseRenewer sends keepalives, and never waits for PostgreSQL;
 //   - sentinelMonitor pings the sentinel;
 //   - failsafeKeeper asks the group's members for pledges while no Raft leader answers;
-//   - healthChecker probes PostgreSQL and its disks;
+//   - health.Checker probes PostgreSQL and its disks;
 //   - slotKeeper reconciles the permanent replication slots.
 //
 // PostgreSQL, the sentinel and the control plane are interfaces (interfaces.go). internal/postgres implements the first

@@ -7,6 +7,7 @@ import (
 
 	"matriarch/consensus/lease"
 	"matriarch/fsm/decide"
+	"matriarch/internal/agent/health"
 )
 
 // finalRenewalTimeout limits how long a stopping agent tries to renew its lease.
@@ -15,7 +16,7 @@ const finalRenewalTimeout = time.Second
 // leaseRenewer sends keepalives, which renew the lease and carry the node's report.
 type leaseRenewer struct {
 	*env
-	health       *healthChecker
+	health       *health.Checker
 	stateChanged signal      // A newly granted lease may be waiting for its first keepalive.
 	opened       signal      // PostgreSQL has begun to admit clients, and some clients are waiting for that report.
 	isRemoved    atomic.Bool // The node was removed from the cluster.
@@ -76,7 +77,7 @@ func (r *leaseRenewer) sendKeepalive(ctx context.Context) (wait time.Duration, a
 	instance := r.sentinel.Instance()
 	k := lease.Keepalive{Node: r.self, Instance: instance, Group: n.Group, Report: n.Report}
 	if snap := r.snapshot.Load(); snap != nil {
-		k.Report = r.health.addToReport(snap.Report) // The snapshot is stale if the loop hangs on a disk.
+		k.Report = r.health.AddToReport(snap.Report) // The snapshot is stale if the loop hangs on a disk.
 	}
 	// A lease that no sentinel could enforce must expire, so it is not renewed while the sentinel is silent.
 	l, status := s.Groups[n.Group].Lease, r.sentinel.status()

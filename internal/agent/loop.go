@@ -91,66 +91,6 @@ func nextRoundIn(v decide.View, plan decide.Plan) time.Duration {
 	return wait
 }
 
-// observe gathers all inputs of one decision.
-func (a *Agent) observe(ctx context.Context) decide.View {
-	s := a.control.State()
-	g := a.control.group(s)
-	v := decide.View{
-		Self: a.self, State: s, Instance: a.sentinel.Instance(), Sentinel: a.sentinel.status(),
-		Failed: a.jobs.lastError, Removed: a.renewer.isRemoved.Load(),
-		Links: a.links.update(s), Revision: a.control.revision.update(s, a.self),
-		Superseded: a.cfg.IsSuperseded != nil && a.cfg.IsSuperseded(), Backoff: max(time.Until(a.jobs.retryAt), 0),
-	}
-	var err error
-	if v.Local, err = a.store.Local(); err != nil {
-		a.log.Error("read the node's own record", "error", err)
-		v.Backoff, v.Failed = max(v.Backoff, idleInterval), err.Error()
-	}
-	switch old := a.observed; {
-	case a.jobs.current != nil:
-		v.Job = a.jobs.current.name
-	case v.Sentinel.Postmaster != 0 || v.Local.Unmanaged:
-		a.observeServer(ctx, s, v.Sentinel.Primary || g.Lease.Holder == a.self)
-	default:
-		a.observed = Observation{SetAsideCount: old.SetAsideCount, SetAsidePaths: old.SetAsidePaths}
-		a.observed.Conditions.Add(old.Conditions.Find(fsm.AsideLimitReached))
-	}
-	v.Equipped = a.promoter.provisionedEpoch(s.Cluster.Settings.Databases)
-	v.Shutdown = a.starter.shutdownBefore(v.Sentinel.Postmaster)
-	v.PG, v.Conf = a.observed.PG, a.observed.Conf
-	v.Tried = a.trial.needsRestart(v, a.observed)
-	v.PG.Senders = a.senders.update(v, g)
-
-	epoch := g.Lease.Epoch
-	if v.Sentinel.Primary {
-		epoch = v.Sentinel.Epoch
-	}
-	a.overrides.noticeResets(a.observed.SyncResets, v.Sentinel)
-	v.PG.SyncOverridden = v.PG.SyncOverridden || a.overrides.isPending(epoch)
-	now := a.clock()
-	v.Fresh = a.lease.isConfirmed(v.Instance, epoch, s.Index)
-	v.LeaseLeft = a.lease.timeLeft(v.Instance, epoch, now)
-	v.Leased = a.lease.isRenewedByLeader(v.Instance, epoch, s.Index)
-	v.PledgeLeft = max(a.pledge.timeLeft(now), 0)
-	if v.Sentinel.Free && g.Lease.Holder == a.self && (g.Maintenance != nil || v.Local.Free > s.Index) {
-		v.LeaseLeft = g.Lease.TTL // A lease does not expire during maintenance.
-	}
-	return a.addRouteFacts(v)
-}
-
-// observeServer queries the running server, and stores the result in a.observed.
-func (a *Agent) observeServer(ctx context.Context, s *fsm.State, leaseDependsOnIt bool) {
-	timeout := standbyObserveTimeout
-	if leaseDependsOnIt {
-		timeout = observeTimeout
-	}
-	ctx, cancel := context.WithTimeout(ctx, timeout)
-	defer cancel()
-	if a.observed = a.cfg.Observer.Observe(ctx, a.control.topology(s)); a.observed.PG.Reachable {
-		a.starter.onServerReachable()
-	}
-}
-
 // publish stores the decision as the new Snapshot, logs a change of rule, and notifies the hooks and the keepalives.
 func (a *Agent) publish(v decide.View, p decide.Plan) {
 	snap := &Snapshot{

@@ -85,7 +85,7 @@ func (m *maintenanceSwitch) endAsStandby(ctx context.Context) error {
 }
 
 // watchUnmanaged lets the sentinel report on a server that the operator has started. The server is not fenced.
-func (m *maintenanceSwitch) watchUnmanaged(ctx context.Context, _ Topology, e fsm.Epoch) error {
+func (m *maintenanceSwitch) watchUnmanaged(ctx context.Context, e fsm.Epoch) error {
 	return m.sentinel.finishCommand(ctx, "watch the PostgreSQL that was started by hand", m.sentinel.Adopt(ctx, e))
 }
 

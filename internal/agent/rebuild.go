@@ -37,7 +37,7 @@ type rebuilder struct {
 	stopper *stopper
 }
 
-func (r *rebuilder) initDB(ctx context.Context, t Topology, _ decide.InitDB) error {
+func (r *rebuilder) initDB(ctx context.Context, t Topology) error {
 	if err := r.confirmInitClaim(ctx, t); err != nil {
 		return err
 	}
@@ -45,7 +45,7 @@ func (r *rebuilder) initDB(ctx context.Context, t Topology, _ decide.InitDB) err
 }
 
 // announceSystemID records the system identifier and the first timeline of a new group.
-func (r *rebuilder) announceSystemID(ctx context.Context, t Topology, _ decide.Announce) error {
+func (r *rebuilder) announceSystemID(ctx context.Context, t Topology) error {
 	if err := r.confirmInitClaim(ctx, t); err != nil {
 		return err
 	}

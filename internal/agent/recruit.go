@@ -8,6 +8,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
+	"matriarch/internal/agent/health"
 )
 
 // Recruit answers the leader's call for an election. The node promises to follow no epoch below e, and reports where
@@ -67,7 +68,7 @@ type recruiter struct {
 	configurator Configurator
 	replayer     Replayer
 	releaser     *releaser
-	health       *healthChecker
+	health       *health.Checker
 }
 
 // checkMayCancel returns an error if a job must not be canceled for an election.
@@ -135,7 +136,7 @@ func (r *recruiter) checkMayPromise(ctx context.Context, g fsm.Group, e fsm.Epoc
 func (r *recruiter) promise(ctx context.Context, t Topology, e fsm.Epoch) (decide.Recruit, error) {
 	rec := decide.Recruit{
 		Node: r.self, Instance: r.sentinel.Instance(), Promise: e,
-		Unfit: r.releaser.ineligibleReason(), Sick: r.health.fault().Code,
+		Unfit: r.releaser.ineligibleReason(), Sick: r.health.Fault().Code,
 	}
 	local, err := r.store.Local()
 	if err != nil {

@@ -48,12 +48,12 @@ func (a *Agent) report(v decide.View, p decide.Plan) fsm.Report {
 	if g.Held() && g.Lease.Holder == v.Self && !g.Opened() && v.Sentinel.Primary {
 		r.State = fsm.StatePromoting
 	}
-	r = a.health.addToReport(addRouteToReport(r, v, a.failure(v)))
+	r = a.health.AddToReport(addRouteToReport(r, v, a.failure(v)))
 	var replayed, end fsm.LSN
 	if a.cfg.RecoveryProgress != nil {
 		replayed, end = a.cfg.RecoveryProgress()
 	}
-	return a.progress.addToReport(time.Now(), r, v.State.Nodes[g.Lease.Holder].Report.Replay, replayed, end)
+	return a.progress.AddToReport(time.Now(), r, v.State.Nodes[g.Lease.Holder].Report.Replay, replayed, end)
 }
 
 // conditions returns the conditions of the last observation, and those that the agent finds itself.

@@ -42,6 +42,16 @@ func (s *stopper) stop(ctx context.Context, immediate bool) error {
 	return s.sentinel.finishCommand(ctx, "stop PostgreSQL", s.sentinel.Stop(ctx, immediate))
 }
 
+// statusUnlessStopping returns the sentinel's status, but without a postmaster that is being stopped. A server that
+// refuses sessions because it is shutting down is not unhealthy.
+func (s *stopper) statusUnlessStopping() decide.Sentinel {
+	status := s.sentinel.status()
+	if s.stopsInProgress.Load() > 0 && !status.Remains {
+		status.Postmaster = 0
+	}
+	return status
+}
+
 func (s *stopper) stopImmediately(ctx context.Context) error { return s.stop(ctx, true) }
 
 // stopAfterHook runs the operator's hook, and then shuts PostgreSQL down cleanly.

@@ -6,7 +6,6 @@ import (
 	"time"
 
 	"matriarch/fsm"
-	"matriarch/internal/agent"
 	"matriarch/internal/progress"
 )
 
@@ -113,7 +112,7 @@ func member(st Status, n fsm.Node) Member {
 		m.Silent, m.State = true, "unknown" // only a leader hears the nodes, so there is no age to tell
 	}
 	if !m.Silent {
-		m.Progress = agent.Progress(r)
+		m.Progress = progress.OfReport(r)
 	}
 	if m.State == fsm.StateStreaming {
 		m.Upstream, m.Fallback = nameOf(st.State, r.Via), describeProblem(r.Conditions, "upstream-unused")

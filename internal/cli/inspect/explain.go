@@ -15,6 +15,7 @@ import (
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/cli/render"
 	"matriarch/internal/leader"
+	"matriarch/internal/progress"
 	"matriarch/internal/tty"
 	"matriarch/internal/view"
 )
@@ -110,7 +111,7 @@ func describeNode(n fsm.Node, own view.Status) string {
 		return fmt.Sprintf("%s is a streaming standby of group %d.", n.Name, n.Group)
 	}
 	return fmt.Sprintf("%s of group %d does not stream: %s.", n.Name, n.Group,
-		cmp.Or(agent.Progress(r).String(), string(r.State)))
+		cmp.Or(progress.OfReport(r).String(), string(r.State)))
 }
 
 func explainGroup(ctx context.Context, f *cmdutil.Factory, group *fsm.GroupID) error {

@@ -1,4 +1,4 @@
-package agent
+package progress
 
 import (
 	"testing"
@@ -7,9 +7,9 @@ import (
 	"matriarch/fsm"
 )
 
-func TestProgressTracker(t *testing.T) {
+func TestReportTracker(t *testing.T) {
 	standby := func(mb fsm.LSN) fsm.Report { return fsm.Report{Role: "standby", State: "streaming", Replay: mb << 20} }
-	var p progressTracker
+	var p ReportTracker
 	for i, c := range []struct {
 		r    fsm.Report
 		want string
@@ -30,16 +30,16 @@ func TestProgressTracker(t *testing.T) {
 		{standby(190), ""}, // ordinary lag
 		{fsm.Report{Role: "standby", Replay: 1 << 20, Delay: "1h"}, ""},
 	} {
-		got := p.addToReport(time.Unix(int64(10*i), 0), c.r, 200<<20, 0, 0)
-		if Progress(got).String() != c.want || !got.SameButLSN(c.r) {
-			t.Errorf("step %d: %q, want %q", i, Progress(got), c.want)
+		got := p.AddToReport(time.Unix(int64(10*i), 0), c.r, 200<<20, 0, 0)
+		if OfReport(got).String() != c.want || !got.SameButLSN(c.r) {
+			t.Errorf("step %d: %q, want %q", i, OfReport(got), c.want)
 		}
 	}
 }
 
 func TestProgressBeforeServerAcceptsConnections(t *testing.T) {
 	clone, starting := fsm.Report{State: fsm.StateCloning, Copied: 1, ToCopy: 1}, fsm.Report{State: "starting"}
-	var p progressTracker
+	var p ReportTracker
 	for i, c := range []struct {
 		r                fsm.Report
 		primary, at, end fsm.LSN // in MB
@@ -52,9 +52,9 @@ func TestProgressBeforeServerAcceptsConnections(t *testing.T) {
 		{starting, 0, 210, 240, "replaying WAL [##........] 25 %, 10.0 of 40.0 MB, 1.0 MB/s, 30 s left"},
 		{starting, 0, 190, 240, "replaying WAL [..........] 0 %, 0 B of 50.0 MB"},
 	} {
-		got := p.addToReport(time.Unix(int64(10*i), 0), c.r, c.primary<<20, c.at<<20, c.end<<20)
-		if Progress(got).String() != c.want || got.Replay != 0 {
-			t.Errorf("step %d: %q at %s, want %q", i, Progress(got), got.Replay, c.want)
+		got := p.AddToReport(time.Unix(int64(10*i), 0), c.r, c.primary<<20, c.at<<20, c.end<<20)
+		if OfReport(got).String() != c.want || got.Replay != 0 {
+			t.Errorf("step %d: %q at %s, want %q", i, OfReport(got), got.Replay, c.want)
 		}
 	}
 }

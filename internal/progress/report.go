@@ -1,11 +1,10 @@
-package agent
+package progress
 
 import (
 	"cmp"
 	"time"
 
 	"matriarch/fsm"
-	"matriarch/internal/progress"
 )
 
 // A standby reports the progress of its replay from when it is longReplayLag behind, until it is caughtUpLag behind.
@@ -14,15 +13,16 @@ const (
 	caughtUpLag   = 1 << 20
 )
 
-// progressTracker measures a clone, a rewind or a long replay.
-type progressTracker struct {
-	meter       progress.Meter
+// ReportTracker measures a clone, a rewind or a long replay.
+type ReportTracker struct {
+	meter       Meter
 	replayStart fsm.LSN // where the long replay began, or 0 if there is none
 }
 
-// addToReport returns r with the progress, the rate and the remaining time. primary is the primary's last reported
-// position, or 0. replayed and end are the results of Config.RecoveryProgress.
-func (p *progressTracker) addToReport(now time.Time, r fsm.Report, primary, replayed, end fsm.LSN) fsm.Report {
+// AddToReport returns r with the progress, the rate and the remaining time. primary is the primary's last reported
+// position, or 0. replayed and end describe the recovery of a server that accepts no connections yet, and are 0
+// otherwise.
+func (p *ReportTracker) AddToReport(now time.Time, r fsm.Report, primary, replayed, end fsm.LSN) fsm.Report {
 	isStarting := replayed != 0
 	if !isStarting {
 		replayed, end = r.Replay, r.Receive
@@ -39,19 +39,19 @@ func (p *progressTracker) addToReport(now time.Time, r fsm.Report, primary, repl
 	if p.replayStart != 0 {
 		r.Replayed, r.ToReplay = int64(replayed-p.replayStart), int64(end-p.replayStart)
 	}
-	f := p.meter.Measure(now, Progress(r))
+	f := p.meter.Measure(now, OfReport(r))
 	r.Rate, r.Left = f.Rate, f.Left.Round(time.Second)
 	return r
 }
 
-// Progress returns the progress of the clone, rewind or long replay in a report, or the zero value if there is none.
-func Progress(r fsm.Report) progress.Figures {
-	f := progress.Figures{What: "cloning", Done: r.Copied, Total: r.ToCopy, Rate: r.Rate, Left: r.Left}
+// OfReport returns the progress of the clone, rewind or long replay in a report, or the zero value if there is none.
+func OfReport(r fsm.Report) Figures {
+	f := Figures{What: "cloning", Done: r.Copied, Total: r.ToCopy, Rate: r.Rate, Left: r.Left}
 	switch {
 	case r.ToReplay > 0:
 		f.What, f.Done, f.Total = "replaying WAL", r.Replayed, r.ToReplay
 	case r.ToCopy <= 0:
-		return progress.Figures{}
+		return Figures{}
 	case r.State == fsm.StateRewinding:
 		f.What = string(r.State)
 	}

@@ -1,0 +1,236 @@
+// Package health checks whether PostgreSQL and its disks work. It runs the probes; fsm/decide evaluates their results.
+package health
+
+import (
+	"cmp"
+	"context"
+	"log/slog"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"matriarch/fsm"
+	"matriarch/fsm/decide"
+)
+
+const (
+	// A standby is probed less often than a primary. A new session costs ten milliseconds of processor time, and a
+	// standby's health does not matter until the next election.
+	primaryProbeInterval = 2 * time.Second
+	standbyProbeInterval = 5 * time.Second
+	// recheckInterval applies while the latest results contradict the reported health.
+	recheckInterval = 500 * time.Millisecond
+	// maxProbes limits the probes that may hang at once. A probe that hangs is not canceled: its backend would stay
+	// behind, and its success would show that the server has recovered.
+	maxProbes = 2
+)
+
+// probe is a call of Checker.Probe that has not returned.
+type probe struct {
+	began       time.Time
+	cancel      context.CancelFunc
+	isConnected bool
+}
+
+// probeEvent reports that a probe has connected, or has ended.
+type probeEvent struct {
+	probe  *probe
+	result *fsm.Trial // nil if the probe has only connected
+}
+
+// probeTarget identifies the server that is probed. When it changes, earlier results no longer count.
+type probeTarget struct {
+	postmaster   int // the PID, or 0 if no server is running
+	isPrimary    bool
+	hasLeftovers bool // The postmaster has exited, but some of its children have not.
+}
+
+// Checker finds out whether PostgreSQL is unhealthy. All exported fields must be set.
+type Checker struct {
+	// Probe opens a new session, and calls onConnect once it is open. On a primary it then writes WAL and flushes it
+	// locally.
+	Probe func(ctx context.Context, isPrimary bool, onConnect func()) fsm.Trial
+	// CheckDisks examines the file systems of the data directory and of pg_wal. It hangs if they hang.
+	CheckDisks func() []fsm.Disk
+	// ServerStatus returns the status of the server that is to be probed.
+	ServerStatus func() decide.Sentinel
+	// IsFrozen reports whether the postmaster is stopped by a signal.
+	IsFrozen func() bool
+	State    func() *fsm.State
+	// OnChange is called when the result of Fault has changed.
+	OnChange func()
+	Log      *slog.Logger
+
+	published atomic.Pointer[fsm.Condition]
+
+	// Only the goroutine of Run uses the remaining fields.
+	target      probeTarget
+	probes      []*probe // oldest first
+	probeEvents chan probeEvent
+	lastResult  fsm.Trial
+	nextCheck   time.Time
+
+	disks          []fsm.Disk
+	diskResults    chan []fsm.Disk
+	diskCheckBegan time.Time // zero unless a check of the disks is in progress
+
+	course      decide.Course
+	lastWarning string
+}
+
+// Run checks the server until ctx ends. It does not wait for a check that hangs on a disk.
+func (c *Checker) Run(ctx context.Context) {
+	c.probeEvents, c.diskResults = make(chan probeEvent), make(chan []fsm.Disk, 1)
+	defer c.cancelProbes()
+	for {
+		c.startDueChecks(ctx)
+		wait := max(time.Until(c.nextCheck), time.Millisecond)
+		if c.course.Turning() || len(c.probes) > 0 || !c.diskCheckBegan.IsZero() {
+			wait = recheckInterval
+		}
+		select {
+		case <-ctx.Done():
+			return
+		case event := <-c.probeEvents:
+			c.onProbeEvent(event)
+		case c.disks = <-c.diskResults:
+			began := c.diskCheckBegan
+			c.diskCheckBegan = time.Time{}
+			c.evaluate(began)
+		case <-time.After(wait):
+			c.evaluate(time.Now())
+		}
+	}
+}
+
+// unhealthyAfter returns for how long checks must fail before the server is reported as unhealthy.
+func (c *Checker) unhealthyAfter() time.Duration {
+	// The state is empty until the Raft log has been read.
+	return cmp.Or(c.State().Cluster.Settings.UnhealthyAfter, fsm.DefaultSettings().UnhealthyAfter)
+}
+
+// startDueChecks starts a check of the disks and a probe, if they are due. While the first probe hangs, a second one
+// starts after half of unhealthyAfter.
+func (c *Checker) startDueChecks(ctx context.Context) {
+	status := c.ServerStatus()
+	if target := (probeTarget{status.Postmaster, status.Primary, status.Remains}); target != c.target {
+		c.cancelProbes()
+		c.target, c.lastResult, c.nextCheck = target, fsm.Trial{}, time.Time{}
+	}
+	now := time.Now()
+	if now.Before(c.nextCheck) {
+		return
+	}
+	switch {
+	case c.course.Turning():
+		c.nextCheck = now.Add(recheckInterval)
+	case c.target.isPrimary:
+		c.nextCheck = now.Add(primaryProbeInterval)
+	default:
+		c.nextCheck = now.Add(standbyProbeInterval)
+	}
+	if c.diskCheckBegan.IsZero() {
+		c.diskCheckBegan = now
+		go func() { c.diskResults <- c.CheckDisks() }()
+	}
+	if c.target.postmaster == 0 || c.target.hasLeftovers || len(c.probes) >= maxProbes {
+		return
+	}
+	if len(c.probes) > 0 {
+		if second := c.probes[0].began.Add(c.unhealthyAfter() / 2); now.Before(second) {
+			c.nextCheck = second
+			return
+		}
+	}
+	ctx, cancel := context.WithCancel(ctx)
+	p := &probe{began: now, cancel: cancel}
+	c.probes = append(c.probes, p)
+	go c.runProbe(ctx, p, c.target.isPrimary)
+}
+
+func (c *Checker) runProbe(ctx context.Context, p *probe, isPrimary bool) {
+	send := func(result *fsm.Trial) {
+		select {
+		case c.probeEvents <- probeEvent{p, result}:
+		case <-ctx.Done():
+		}
+	}
+	send(new(c.Probe(ctx, isPrimary, func() { send(nil) })))
+}
+
+func (c *Checker) cancelProbes() {
+	for _, p := range c.probes {
+		p.cancel()
+	}
+	c.probes = nil
+}
+
+func (c *Checker) onProbeEvent(event probeEvent) {
+	i := slices.Index(c.probes, event.probe)
+	switch {
+	case i < 0: // The probe was canceled.
+		return
+	case event.result == nil:
+		event.probe.isConnected = true
+		return
+	}
+	event.probe.cancel()
+	c.probes = slices.Delete(c.probes, i, i+1)
+	if c.lastResult = *event.result; !c.lastResult.Failed {
+		c.cancelProbes() // After a success, a probe that still hangs proves nothing.
+	}
+	c.evaluate(event.probe.began)
+}
+
+// evaluate updates the health from all results. began is the start time of the check that has just ended, or the
+// current time if none has.
+func (c *Checker) evaluate(began time.Time) {
+	now, limit := time.Now(), c.unhealthyAfter()
+	signs := decide.Signs{
+		Running: c.target.postmaster != 0, Primary: c.target.isPrimary, Remains: c.target.hasLeftovers,
+		Trial: c.lastResult, Disks: c.disks,
+	}
+	if n := len(c.probes); n == maxProbes && now.Sub(c.probes[n-1].began) >= limit/2 {
+		signs.Hangs, signs.Trial.Connected = true, c.probes[n-1].isConnected
+		signs.Stopped, began = c.IsFrozen(), c.probes[0].began
+	}
+	if !c.diskCheckBegan.IsZero() && now.Sub(c.diskCheckBegan) >= limit/2 {
+		signs.Silent, began = true, c.diskCheckBegan
+	}
+	before := c.course.Now
+	c.course = c.course.Look(decide.Diagnose(signs, before.Code), began, now, limit)
+	if c.course.Now != before {
+		c.publish(before, c.course.Now)
+	}
+	if reason := decide.CannotTell(c.lastResult); reason != c.lastWarning {
+		if c.lastWarning = reason; reason != "" && c.course.Now.Code == "" && !c.course.Turning() {
+			c.Log.Warn("could not check PostgreSQL's health", "reason", reason)
+		}
+	}
+}
+
+func (c *Checker) publish(before, now fsm.Condition) {
+	c.published.Store(&now)
+	if now.Code != "" {
+		c.Log.Error("the server is unhealthy", "reason", now.String())
+	} else {
+		c.Log.Info("the server is healthy again", "was", before.String())
+	}
+	c.OnChange()
+}
+
+// Fault returns the condition that makes the server unhealthy, or the zero Condition.
+func (c *Checker) Fault() fsm.Condition {
+	if fault := c.published.Load(); fault != nil {
+		return *fault
+	}
+	return fsm.Condition{}
+}
+
+// AddToReport returns a copy of r with the current fault in place of any earlier one.
+func (c *Checker) AddToReport(r fsm.Report) fsm.Report {
+	stale := r.Fault()
+	r.Conditions = slices.DeleteFunc(slices.Clone(r.Conditions), func(x fsm.Condition) bool { return x == stale })
+	r.Conditions.Add(c.Fault())
+	return r
+}

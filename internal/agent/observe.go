@@ -1,0 +1,142 @@
+package agent
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"time"
+
+	"matriarch/fsm"
+	"matriarch/fsm/decide"
+)
+
+// Observation is the result of one query of PostgreSQL's state.
+type Observation struct {
+	PG         decide.Postgres // Senders do not have Missing filled in yet.
+	Conf       decide.Conf     // the effective configuration
+	Version    int
+	Conditions fsm.Conditions
+	Slots      []decide.SlotSeen
+
+	Flushed    fsm.WALPosition // how far the WAL is durable, without the epoch; zero if unknown
+	Archived   fsm.Archived    // how much of a primary's WAL is archived
+	ReceiveLSN fsm.LSN
+	ApplyDelay string // a standby's recovery_min_apply_delay, or empty
+	Replay     Replay
+
+	PendingRestart []string // the parameters whose change takes effect only after a restart
+	IsPendingStale bool     // PendingRestart was computed before the last reload.
+	LowersLimits   bool     // see fsm.Report.LowersLimits
+	SyncResets     uint64   // how often an ALTER SYSTEM SET synchronous_standby_names was undone; 0 if unknown
+
+	// The old data directories and WAL that were kept instead of being deleted.
+	SetAsideCount int
+	SetAsidePaths []string
+}
+
+// Replay describes how current a standby's data is.
+type Replay struct {
+	Paused bool      `json:"paused,omitempty"` // by pg_wal_replay_pause
+	At     time.Time `json:"at,omitzero"`      // the commit time of the last replayed transaction
+}
+
+// WALEnd describes the end of the WAL on a standby's disk.
+type WALEnd struct {
+	Timeline      fsm.Timeline
+	LSN           fsm.LSN // the end of the last complete record
+	Extent        fsm.WALExtent
+	ReplayBlocker string // what blocks replay, for display; empty if nothing does
+}
+
+// senderTracker measures for how long each standby has not streamed from this primary.
+type senderTracker struct {
+	primarySince time.Time
+	lastStreamed map[fsm.NodeID]time.Time
+}
+
+// update returns the observed walsenders with Missing filled in, and adds a row for every synchronous standby that has
+// none. It returns nil unless the server is a primary.
+func (t *senderTracker) update(v decide.View, g fsm.Group) []decide.Sender {
+	isUnmanagedPrimary := v.Local.Unmanaged && v.PG.Reachable && !v.PG.InRecovery
+	if !v.Sentinel.Primary && !isUnmanagedPrimary {
+		*t = senderTracker{}
+		return nil
+	}
+	now := time.Now()
+	if t.primarySince.IsZero() {
+		*t = senderTracker{now, map[fsm.NodeID]time.Time{}}
+	}
+	senders := slices.Clone(v.PG.Senders)
+	for _, id := range g.Sync.Target().S {
+		if !slices.ContainsFunc(senders, func(s decide.Sender) bool { return s.Node == id }) {
+			senders = append(senders, decide.Sender{Node: id})
+		}
+	}
+	for i, s := range senders {
+		if s.Streaming {
+			t.lastStreamed[s.Node] = now
+		}
+		senders[i].Missing = now.Sub(cmp.Or(t.lastStreamed[s.Node], t.primarySince))
+	}
+	return senders
+}
+
+// observe gathers all inputs of one decision.
+func (a *Agent) observe(ctx context.Context) decide.View {
+	s := a.control.State()
+	g := a.control.group(s)
+	v := decide.View{
+		Self: a.self, State: s, Instance: a.sentinel.Instance(), Sentinel: a.sentinel.status(),
+		Failed: a.jobs.lastError, Removed: a.renewer.isRemoved.Load(),
+		Links: a.links.update(s), Revision: a.control.revision.update(s, a.self),
+		Superseded: a.cfg.IsSuperseded != nil && a.cfg.IsSuperseded(), Backoff: max(time.Until(a.jobs.retryAt), 0),
+	}
+	var err error
+	if v.Local, err = a.store.Local(); err != nil {
+		a.log.Error("read the node's own record", "error", err)
+		v.Backoff, v.Failed = max(v.Backoff, idleInterval), err.Error()
+	}
+	switch old := a.observed; {
+	case a.jobs.current != nil:
+		v.Job = a.jobs.current.name
+	case v.Sentinel.Postmaster != 0 || v.Local.Unmanaged:
+		a.observeServer(ctx, s, v.Sentinel.Primary || g.Lease.Holder == a.self)
+	default:
+		a.observed = Observation{SetAsideCount: old.SetAsideCount, SetAsidePaths: old.SetAsidePaths}
+		a.observed.Conditions.Add(old.Conditions.Find(fsm.AsideLimitReached))
+	}
+	v.Equipped = a.promoter.provisionedEpoch(s.Cluster.Settings.Databases)
+	v.Shutdown = a.starter.shutdownBefore(v.Sentinel.Postmaster)
+	v.PG, v.Conf = a.observed.PG, a.observed.Conf
+	v.Tried = a.trial.needsRestart(v, a.observed)
+	v.PG.Senders = a.senders.update(v, g)
+
+	epoch := g.Lease.Epoch
+	if v.Sentinel.Primary {
+		epoch = v.Sentinel.Epoch
+	}
+	a.overrides.noticeResets(a.observed.SyncResets, v.Sentinel)
+	v.PG.SyncOverridden = v.PG.SyncOverridden || a.overrides.isPending(epoch)
+	now := a.clock()
+	v.Fresh = a.lease.isConfirmed(v.Instance, epoch, s.Index)
+	v.LeaseLeft = a.lease.timeLeft(v.Instance, epoch, now)
+	v.Leased = a.lease.isRenewedByLeader(v.Instance, epoch, s.Index)
+	v.PledgeLeft = max(a.pledge.timeLeft(now), 0)
+	if v.Sentinel.Free && g.Lease.Holder == a.self && (g.Maintenance != nil || v.Local.Free > s.Index) {
+		v.LeaseLeft = g.Lease.TTL // A lease does not expire during maintenance.
+	}
+	return a.addRouteFacts(v)
+}
+
+// observeServer queries the running server, and stores the result in a.observed.
+func (a *Agent) observeServer(ctx context.Context, s *fsm.State, leaseDependsOnIt bool) {
+	timeout := standbyObserveTimeout
+	if leaseDependsOnIt {
+		timeout = observeTimeout
+	}
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	if a.observed = a.cfg.Observer.Observe(ctx, a.control.topology(s)); a.observed.PG.Reachable {
+		a.starter.onServerReachable()
+	}
+}
