@@ -27,7 +27,9 @@ func TestMixedVersions(t *testing.T) {
 	nodes := c.Nodes
 	w := c.Write(0)
 	run := func(n *cluster.Node, bin string) {
-		n.Stop()
+		if n.Running() {
+			n.Stop()
+		}
 		n.Use(bin)
 		n.Start()
 		protocol := map[string]int{older: fsm.Protocol, newer: fsm.Protocol + 1}[bin]
