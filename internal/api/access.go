@@ -8,7 +8,7 @@ import (
 	"net"
 	"net/http"
 	"net/netip"
-	"strconv"
+	"slices"
 	"strings"
 	"time"
 )
@@ -50,7 +50,11 @@ func (c Credentials) admits(r *http.Request) bool {
 		return c.Token != "" && equalSecrets(token, c.Token)
 	}
 	user, password, ok := r.BasicAuth()
-	return ok && c.User != "" && c.Password != "" && equalSecrets(user+"\x00"+password, c.User+"\x00"+c.Password)
+	return ok && c.matchesPassword(user, password)
+}
+
+func (c Credentials) matchesPassword(user, password string) bool {
+	return c.User != "" && c.Password != "" && equalSecrets(user+"\x00"+password, c.User+"\x00"+c.Password)
 }
 
 // equalSecrets compares in constant time, without revealing the lengths.
@@ -98,15 +102,8 @@ func (g *gate) enter(next http.Handler) http.Handler {
 }
 
 func (g *gate) allowed(from netip.Addr) bool {
-	if len(g.access.Allow) == 0 {
-		return true
-	}
-	for _, p := range g.access.Allow {
-		if p.Contains(from) {
-			return true
-		}
-	}
-	return false
+	contains := func(p netip.Prefix) bool { return p.Contains(from) }
+	return len(g.access.Allow) == 0 || slices.ContainsFunc(g.access.Allow, contains)
 }
 
 // authorised answers a request without the right credential itself.
@@ -162,15 +159,9 @@ func ParseAllow(list []string) ([]netip.Prefix, error) {
 			p, err = netip.PrefixFrom(a, a.BitLen()), nil
 		}
 		if err != nil {
-			return nil, &badNetwork{s}
+			return nil, fmt.Errorf("%q is not an address or network: write 10.0.0.7 or 10.0.0.0/8", s)
 		}
 		out = append(out, p.Masked())
 	}
 	return out, nil
-}
-
-type badNetwork struct{ text string }
-
-func (e *badNetwork) Error() string {
-	return strconv.Quote(e.text) + " is not an address or network: write 10.0.0.7 or 10.0.0.0/8"
 }

@@ -113,9 +113,10 @@ func matriarchSection(set fsm.Settings) map[string]any {
 	return out
 }
 
-// configure answers PATCH /config and, if whole is true, PUT /config. null selects a key's default. A PUT treats a
-// missing key as null, except in the section matriarch.
-func (s *Server) configure(ctx context.Context, r request, whole bool) (answer, error) {
+// configure answers PATCH /config and PUT /config. null selects a key's default. A PUT treats a missing key as null,
+// except in the section matriarch.
+func (s *Server) configure(ctx context.Context, r request) (answer, error) {
+	whole := r.pattern == "PUT /config"
 	var doc map[string]any
 	if err := r.decodeRequired(&doc); err != nil {
 		return answer{}, err

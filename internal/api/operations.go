@@ -48,14 +48,14 @@ type primaryChange struct {
 }
 
 // check returns Patroni's error for a request that Patroni would refuse.
-func (c primaryChange) check(kind fsm.OperationKind, s *fsm.State, g fsm.Group) error {
+func (c primaryChange) check(isFailover bool, s *fsm.State, g fsm.Group) error {
 	to, isKnown := s.NodeByName(c.Candidate)
 	switch {
-	case kind == fsm.Failover && c.Candidate == "":
+	case isFailover && c.Candidate == "":
 		return badRequestf("Failover could be performed only to a specific candidate")
-	case kind == fsm.Switchover && c.Leader == "":
+	case !isFailover && c.Leader == "":
 		return badRequestf("Switchover could be performed only from a specific leader")
-	case kind == fsm.Failover && c.ScheduledAt != "":
+	case isFailover && c.ScheduledAt != "":
 		return badRequestf("Failover can't be scheduled")
 	case isPaused(g) && c.ScheduledAt != "":
 		return badRequestf("Can't schedule switchover in the paused state")
@@ -70,7 +70,7 @@ func (c primaryChange) check(kind fsm.OperationKind, s *fsm.State, g fsm.Group) 
 }
 
 // changePrimary answers POST /switchover and POST /failover. A failover that names the primary is a switchover.
-func (s *Server) changePrimary(ctx context.Context, kind fsm.OperationKind, r request) (answer, error) {
+func (s *Server) changePrimary(ctx context.Context, r request) (answer, error) {
 	var c primaryChange
 	if err := r.decodeRequired(&c); err != nil {
 		return answer{}, err
@@ -78,7 +78,7 @@ func (s *Server) changePrimary(ctx context.Context, kind fsm.OperationKind, r re
 	c.Candidate = cmp.Or(c.Candidate, c.Member)
 	st, _, g, err := s.localGroup(ctx)
 	if err == nil {
-		err = c.check(kind, st.State, g)
+		err = c.check(r.pattern == "POST /failover", st.State, g)
 	}
 	if err != nil {
 		return answer{}, err

@@ -33,8 +33,7 @@ func (s *Server) Guess(r *http.Request, right func() bool) int {
 
 // Password reports whether these are api.username and its password.
 func (s *Server) Password(user, password string) bool {
-	c := s.credentials()
-	return c.User != "" && c.Password != "" && equalSecrets(user+"\x00"+password, c.User+"\x00"+c.Password)
+	return s.credentials().matchesPassword(user, password)
 }
 
 // Seal changes when the port's credentials do.

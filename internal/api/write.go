@@ -23,8 +23,9 @@ import (
 
 // request is an authorized request that changes something.
 type request struct {
-	by   string // for the history
-	body []byte
+	pattern string // the key in writeHandlers
+	by      string // for the history
+	body    []byte
 }
 
 // answer is the response to a request, with Patroni's status and wording. A string is sent as text, and any other body
@@ -55,25 +56,16 @@ type writeHandler func(context.Context, request) (answer, error)
 // Patroni's clients take 200 for success.
 func (s *Server) writeHandlers() map[string]writeHandler {
 	return map[string]writeHandler{
-		"POST /switchover": func(ctx context.Context, r request) (answer, error) {
-			return s.changePrimary(ctx,
-				fsm.Switchover, r)
-		},
-		"POST /failover": func(ctx context.Context, r request) (answer, error) {
-			return s.changePrimary(ctx,
-				fsm.Failover, r)
-		},
+		"POST /switchover": s.changePrimary,
+		"POST /failover":   s.changePrimary,
 		"DELETE /switchover": s.cancelScheduled(fsm.Switchover, "scheduled switchover deleted",
 			"no switchover is scheduled"),
 		"POST /restart":      s.restart,
 		"DELETE /restart":    s.cancelScheduled(fsm.Restart, "scheduled restart deleted", "no restarts are scheduled"),
 		"POST /reload":       s.reload,
 		"POST /reinitialize": s.reinitialize,
-		"PATCH /config": func(ctx context.Context, r request) (answer, error) {
-			return s.configure(ctx, r,
-				false)
-		},
-		"PUT /config": func(ctx context.Context, r request) (answer, error) { return s.configure(ctx, r, true) },
+		"PATCH /config":      s.configure,
+		"PUT /config":        s.configure,
 	}
 }
 
@@ -105,7 +97,7 @@ func (s *Server) guardWrite(do writeHandler) http.HandlerFunc {
 		if err == nil {
 			conn := http.NewResponseController(w) // tests have none
 			_, _ = conn.SetReadDeadline(time.Time{}), conn.SetWriteDeadline(time.Time{})
-			a, err = do(context.WithoutCancel(r.Context()), request{"http client " + clientOf(r).String(), body})
+			a, err = do(context.WithoutCancel(r.Context()), request{r.Pattern, "http client " + clientOf(r).String(), body})
 			_ = conn.SetWriteDeadline(time.Now().Add(readTimeout))
 		}
 		if err != nil {

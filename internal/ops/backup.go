@@ -26,49 +26,38 @@ type BackupOptions struct {
 	OnDone   func(g fsm.GroupID, title string, took time.Duration)
 }
 
-// job is a backup or a restore test.
+// job is the state of a backup or a restore test.
 type job struct {
-	id      string
-	node    fsm.NodeID
-	took    time.Duration
-	failure string
-}
-
-// jobKind says how to begin and follow a backup or a restore test.
-type jobKind struct {
-	title string
-	begin func(g fsm.Group, id string) fsm.Command
-	find  func(fsm.GroupBackups) (running, last job)
+	node   fsm.NodeID // the node that runs it; empty once it has ended
+	ending fsm.Ending
+	took   time.Duration
 }
 
 // CreateBackups has the primary of each group make a backup, and waits for all of them.
 func (r *Runner) CreateBackups(ctx context.Context, o BackupOptions) error {
-	begin := func(g fsm.Group, id string) fsm.Command {
+	return r.runJobs(ctx, o, "backup", func(g fsm.Group, id string) fsm.Command {
 		full := o.Full || decide.NeedsFull(o.Settings, g, r.Now())
 		return fsm.BackupBegin{Group: g.ID, ID: id, Full: full, By: r.By}
+	})
+}
+
+// findJob returns the backup or restore test with the given ID, or the zero job.
+func findJob(b fsm.GroupBackups, id string) job {
+	switch {
+	case b.Last != nil && b.Last.ID == id:
+		return job{ending: b.Last.Ending, took: b.Last.Ended.Sub(b.Last.At)}
+	case b.Tested != nil && b.Tested.ID == id:
+		return job{ending: b.Tested.Ending, took: b.Tested.Ended.Sub(b.Tested.At)}
+	case b.Run != nil && b.Run.ID == id:
+		return job{node: b.Run.Node}
+	case b.Testing != nil && b.Testing.ID == id:
+		return job{node: b.Testing.Node}
 	}
-	return r.runJobs(ctx, o, jobKind{"backup", begin, func(b fsm.GroupBackups) (running, last job) {
-		if x := b.Run; x != nil {
-			running = job{id: x.ID, node: x.Node}
-		}
-		if x := b.Last; x != nil {
-			last = job{x.ID, x.Node, x.Ended.Sub(x.At), view.EndingText(x.Ending)}
-		}
-		return running, last
-	}})
+	return job{}
 }
 
 // TestRestores runs a restore test from each repository in turn, and waits for all of them.
 func (r *Runner) TestRestores(ctx context.Context, o BackupOptions) (err error) {
-	find := func(b fsm.GroupBackups) (running, last job) {
-		if x := b.Testing; x != nil {
-			running = job{id: x.ID, node: x.Node}
-		}
-		if x := b.Tested; x != nil {
-			last = job{x.ID, x.Node, x.Ended.Sub(x.At), view.EndingText(x.Ending)}
-		}
-		return running, last
-	}
 	for i := 0; len(o.Groups) > 0 && ctx.Err() == nil; i++ {
 		title, repos := "restore test", map[fsm.GroupID]int{}
 		for _, g := range o.Groups {
@@ -79,7 +68,7 @@ func (r *Runner) TestRestores(ctx context.Context, o BackupOptions) (err error) 
 		begin := func(g fsm.Group, id string) fsm.Command {
 			return fsm.RestoreTestBegin{Group: g.ID, ID: id, By: r.By, Repo: repos[g.ID]}
 		}
-		err = errors.Join(err, r.runJobs(ctx, o, jobKind{title, begin, find}))
+		err = errors.Join(err, r.runJobs(ctx, o, title, begin))
 		o.Groups = slices.DeleteFunc(o.Groups, func(g fsm.Group) bool { return len(g.Backups.Repositories) <= i+1 })
 	}
 	return err
@@ -89,26 +78,28 @@ func (r *Runner) TestRestores(ctx context.Context, o BackupOptions) (err error) 
 var errJobGone = errors.New("it is no longer running: 'matriarch history --all' may show why")
 
 // runJobs begins a job in every group, and then waits for each.
-func (r *Runner) runJobs(ctx context.Context, o BackupOptions, kind jobKind) (failures error) {
+func (r *Runner) runJobs(
+	ctx context.Context, o BackupOptions, title string, begin func(g fsm.Group, id string) fsm.Command,
+) (failures error) {
 	ids := map[fsm.GroupID]string{}
 	for _, g := range o.Groups {
 		ids[g.ID] = uuid.NewString()
-		if err := r.Submit(ctx, kind.begin(g, ids[g.ID])); err != nil {
+		if err := r.Submit(ctx, begin(g, ids[g.ID])); err != nil {
 			return err
 		}
 	}
 	for _, g := range o.Groups {
-		var running, last job
+		var j job
 		err := r.pollCluster(ctx, time.Second, func(st view.Status) (bool, error) {
-			switch running, last = kind.find(st.State.Groups[g.ID].Backups); {
-			case last.id == ids[g.ID] && last.failure != "":
-				return false, errors.New(last.failure)
-			case last.id == ids[g.ID]:
-				return true, nil
-			case running.id != ids[g.ID]:
+			switch j = findJob(st.State.Groups[g.ID].Backups, ids[g.ID]); {
+			case j == job{}:
 				return false, errJobGone
+			case j.ending.Succeeded():
+				return true, nil
+			case j.ending.Outcome != "":
+				return false, errors.New(view.EndingText(j.ending))
 			}
-			if own, err := fetchStatus(ctx, r.Client, st.State.Nodes[running.node]); err == nil && own.Backup != "" {
+			if own, err := fetchStatus(ctx, r.Client, st.State.Nodes[j.node]); err == nil && own.Backup != "" {
 				r.showProgress(groupTask(g.ID, cmp.Or(own.Progress, progress.Figures{What: own.Backup})))
 			}
 			return false, nil
@@ -116,12 +107,12 @@ func (r *Runner) runJobs(ctx context.Context, o BackupOptions, kind jobKind) (fa
 		r.showProgress()
 		switch {
 		case err == nil:
-			o.OnDone(g.ID, kind.title, last.took)
+			o.OnDone(g.ID, title, j.took)
 		case ctx.Err() != nil:
 			return orUnfinished(err,
 				"not finished; it continues in the background: 'matriarch backup list' shows how it ends")
 		default:
-			failures = errors.Join(failures, fmt.Errorf("%s of group %d: %w", kind.title, g.ID, err))
+			failures = errors.Join(failures, fmt.Errorf("%s of group %d: %w", title, g.ID, err))
 		}
 	}
 	return failures

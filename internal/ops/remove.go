@@ -18,22 +18,13 @@ import (
 // drainTimeout is how long a standby may take to leave the synchronous set.
 const drainTimeout = 30 * time.Second
 
-// RemovalPlan is a checked request to remove a node permanently.
-type RemovalPlan struct {
-	r    *Runner
-	node fsm.Node
-}
-
-// PlanRemoval refuses a removal that would lose data, block commits, or leave Raft without a majority.
-func (r *Runner) PlanRemoval(ctx context.Context, st view.Status, n fsm.Node) (*RemovalPlan, error) {
+// CheckRemoval refuses a removal that would lose data, block commits, or leave Raft without a majority.
+func (r *Runner) CheckRemoval(ctx context.Context, st view.Status, n fsm.Node) error {
 	err := r.checkWithNewLeader(ctx, st, func(st view.Status) error { return checkMajorityWithout(st, n) })
-	if err == nil && !n.Arbiter() {
-		err = r.checkGroupWithout(ctx, st.State, n)
+	if err != nil || n.Arbiter() {
+		return err
 	}
-	if err != nil {
-		return nil, err
-	}
-	return &RemovalPlan{r, n}, nil
+	return r.checkGroupWithout(ctx, st.State, n)
 }
 
 // checkMajorityWithout refuses to remove a voter while the other live voters are no majority, because the set of
@@ -101,10 +92,9 @@ func countSyncCandidates(s *fsm.State, g fsm.Group, except fsm.NodeID) (n int) {
 	return n
 }
 
-// Run has the primary take the node out of the synchronous set, by the tag nosync, and then removes the node. After an
-// error it restores the tag, also if ctx has ended.
-func (p *RemovalPlan) Run(ctx context.Context) (err error) {
-	r, n := p.r, p.node
+// Remove removes a node that CheckRemoval has accepted. It first has the primary take the node out of the synchronous
+// set, by the tag nosync. After an error it restores the tag, also if ctx has ended.
+func (r *Runner) Remove(ctx context.Context, n fsm.Node) (err error) {
 	st, err := r.Client.Cluster(ctx)
 	if err != nil {
 		return err

@@ -208,7 +208,7 @@ func (p *RestartPlan) restartWithLowerLimits(ctx context.Context, n fsm.Node) er
 	}
 	restart, _ := st.State.Groups[n.Group].LastGrant()
 	var heldBack string
-	err = p.r.pollNode(ctx, n, p.o.Timeout, func(self *view.Self) (bool, error) {
+	err = p.r.PollNode(ctx, n, p.o.Timeout, func(self *view.Self) (bool, error) {
 		switch r := self.Report; {
 		case r.Replay >= restart.Fork:
 			return r.Follows(), nil
@@ -257,7 +257,7 @@ func (r *Runner) RestartStandby(ctx context.Context, n fsm.Node, timeout time.Du
 		return StandbyRestart{}, err
 	}
 	state := "it does not answer"
-	err = r.pollNode(ctx, n, timeout, func(self *view.Self) (bool, error) {
+	err = r.PollNode(ctx, n, timeout, func(self *view.Self) (bool, error) {
 		switch {
 		case before.Self != nil && self.Postmaster == before.Self.Postmaster:
 			state = "it has not stopped"

@@ -145,8 +145,9 @@ func (r *Runner) pollCluster(ctx context.Context, every time.Duration, done func
 	})
 }
 
-// pollNode is like pollCluster for the status of one database node, and also ends after the timeout.
-func (r *Runner) pollNode(
+// PollNode reads a database node's status until done returns true or an error, or until the timeout expires. It ignores
+// failed reads.
+func (r *Runner) PollNode(
 	ctx context.Context, n fsm.Node, timeout time.Duration, done func(*view.Self) (bool, error),
 ) error {
 	ctx, cancel := context.WithTimeout(ctx, timeout)

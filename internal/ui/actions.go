@@ -194,7 +194,7 @@ func (a *plan) restart(ctx context.Context) error {
 func (a *plan) stopRebalance(ctx context.Context) error {
 	a.Title, a.Button, a.Command = "Stop the rebalance?", "Stop the rebalance", "matriarch citus rebalance --stop"
 	ask := func(ctx context.Context, call *admin.CitusCall) ([]admin.CitusAnswer, error) {
-		out, err := call.Send(ctx, a.runner.Client, a.leader, admin.CitusRequest{})
+		out, err := ops.CallLeader(ctx, a.runner.Client, call, admin.CitusRequest{})
 		for _, x := range out {
 			if x.Error != "" {
 				err = errors.Join(err, fmt.Errorf("database %s: %s", x.Database, x.Error))

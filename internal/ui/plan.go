@@ -37,7 +37,6 @@ type plan struct {
 	st      view.Status
 	state   *fsm.State // read through the Raft log
 	g       fsm.Group
-	leader  fsm.Node
 	subject string                      // the operation or the jobs that the action ends; not part of Command
 	options url.Values                  // The dry run adds its own choices.
 	cmd     fsm.Command                 // the action's command; nil if it only makes a call
@@ -105,7 +104,7 @@ func (p *screen) buildPlan(ctx context.Context, options url.Values, reason strin
 		return a, errors.New("the group was removed")
 	}
 	a.st = p.s.cfg.Source.Status(ctx)
-	a.st.State, a.state, a.leader = state, state, state.Nodes[a.st.Raft.Leader]
+	a.st.State, a.state = state, state
 	caller := rpc.CallerWithRole(p.Who.role(state, p.s.now()))
 	authorize := func(to fsm.Node, m *rpc.Method, request any) error {
 		body, err := json.Marshal(request)

@@ -50,8 +50,7 @@ func removeNode(ctx context.Context, f *cmdutil.Factory, name string) error {
 		if err != nil {
 			return err
 		}
-		plan, err := r.PlanRemoval(ctx, st, n)
-		if err == nil {
+		if err = r.CheckRemoval(ctx, st, n); err == nil {
 			err = f.Confirm(n.Name, removalQuestion(st.State, n))
 		}
 		if err != nil {
@@ -59,7 +58,7 @@ func removeNode(ctx context.Context, f *cmdutil.Factory, name string) error {
 		}
 		ctx, stop := cmdutil.CancelOnInterrupt(ctx)
 		defer stop()
-		if err := plan.Run(ctx); err != nil {
+		if err := r.Remove(ctx, n); err != nil {
 			return err
 		}
 		if n.Arbiter() {

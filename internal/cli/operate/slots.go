@@ -16,6 +16,7 @@ import (
 	"matriarch/fsm/decide"
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/cli/render"
+	"matriarch/internal/ops"
 	"matriarch/internal/progress"
 	"matriarch/internal/view"
 )
@@ -287,7 +288,7 @@ func resetSlot(ctx context.Context, f *cmdutil.Factory, opts resetSlotOptions) e
 	case !s.IsUnsafe():
 		return f.Apply(ctx, cl, reset, "slot %s of group %d is made again where it is lost", s.Name, id)
 	}
-	if err := checkSlotIsIdle(ctx, cl, st.State, id, s.Name); err != nil {
+	if err := checkSlotIsIdle(ctx, f.Runner(cl), st.State, id, s.Name); err != nil {
 		return fmt.Errorf("slots reset: %w", err)
 	}
 	if err := f.Submit(ctx, cl, reset); err != nil {
@@ -300,18 +301,14 @@ func resetSlot(ctx context.Context, f *cmdutil.Factory, opts resetSlotOptions) e
 }
 
 // checkSlotIsIdle returns an error unless the group's primary reports that no consumer uses the slot.
-func checkSlotIsIdle(ctx context.Context, cl cmdutil.Client, s *fsm.State, id fsm.GroupID, name string) error {
+func checkSlotIsIdle(ctx context.Context, r *ops.Runner, s *fsm.State, id fsm.GroupID, name string) error {
 	primary, ok := s.Primary(id)
 	if !ok {
 		return fmt.Errorf("group %d has no primary: nothing was changed; see 'matriarch status'", id)
 	}
 	problem := fmt.Errorf("%s does not answer: nothing was changed", primary.Name)
-	err := cmdutil.Await(ctx, slotReleaseTimeout, func(ctx context.Context) (bool, error) {
-		st, err := cl.StatusOf(ctx, primary)
-		if err != nil || st.Self == nil {
-			return false, nil //nolint:nilerr // The next attempt may succeed.
-		}
-		for _, slot := range st.Self.Slots {
+	err := r.PollNode(ctx, primary, slotReleaseTimeout, func(self *view.Self) (bool, error) {
+		for _, slot := range self.Slots {
 			if slot.Name == name && slot.Active {
 				problem = fmt.Errorf("slot %s is in use on %s: nothing was changed; stop its consumer first",
 					name, primary.Name)
