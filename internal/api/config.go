@@ -34,25 +34,29 @@ type patroniKey struct {
 
 var patroniKeys = []patroniKey{
 	{"ttl", false, "ttl", func(s fsm.Settings, _ fsm.Group) any { return s.TTL.Seconds() }, inSeconds},
-	{"maximum_lag_on_failover", false, "maximum_lag", func(s fsm.Settings, _ fsm.Group) any { return s.MaximumLag },
-		nil},
-	{"primary_start_timeout", false, "restart_wait", func(s fsm.Settings,
-		_ fsm.Group) any {
-		return s.RestartWait.Seconds()
-	}, inSeconds},
+	{
+		"maximum_lag_on_failover", false, "maximum_lag",
+		func(s fsm.Settings, _ fsm.Group) any { return s.MaximumLag }, nil,
+	},
+	{
+		"primary_start_timeout", false, "restart_wait",
+		func(s fsm.Settings, _ fsm.Group) any { return s.RestartWait.Seconds() }, inSeconds,
+	},
 	{"pause", true, "paused", func(_ fsm.Settings, g fsm.Group) any { return isPaused(g) }, nil},
 	{"failsafe_mode", true, "failsafe", func(_ fsm.Settings, g fsm.Group) any { return g.Failsafe }, nil},
-	{"synchronous_mode", true, "mode", func(_ fsm.Settings, g fsm.Group) any { return patroniMode(g.Mode) },
-		convertMode},
+	{
+		"synchronous_mode", true, "mode",
+		func(_ fsm.Settings, g fsm.Group) any { return patroniMode(g.Mode) }, convertMode,
+	},
 	{"synchronous_mode_strict", true, "strict", func(_ fsm.Settings, g fsm.Group) any { return g.Strict }, nil},
-	{"synchronous_node_count", true, "synchronous_node_count", func(_ fsm.Settings,
-		g fsm.Group) any {
-		return g.Confirmers()
-	}, nil},
-	{"maximum_lag_on_syncnode", true, "maximum_lag_on_syncnode", func(_ fsm.Settings,
-		g fsm.Group) any {
-		return g.SyncLag
-	}, orNoLimit},
+	{
+		"synchronous_node_count", true, "synchronous_node_count",
+		func(_ fsm.Settings, g fsm.Group) any { return g.Confirmers() }, nil,
+	},
+	{
+		"maximum_lag_on_syncnode", true, "maximum_lag_on_syncnode",
+		func(_ fsm.Settings, g fsm.Group) any { return g.SyncLag }, orNoLimit,
+	},
 }
 
 func inSeconds(v string) string {
@@ -90,8 +94,10 @@ func orNoLimit(v string) string {
 func configView(st view.Status) any {
 	n, _ := st.Me()
 	g, set := st.State.Groups[n.Group], st.State.Cluster.Settings
-	out := map[string]any{"postgresql": postgresqlView(st.State.ParametersOf(n.ID, st.State.RevisionOf(n.ID))),
-		"matriarch": matriarchSection(set)}
+	out := map[string]any{
+		"postgresql": postgresqlView(st.State.ParametersOf(n.ID, st.State.RevisionOf(n.ID))),
+		"matriarch":  matriarchSection(set),
+	}
 	for _, k := range patroniKeys {
 		out[k.name] = k.get(set, g)
 	}

@@ -86,8 +86,9 @@ func buildParameterCommands(s *fsm.State, n fsm.Node, v any, by string) ([]fsm.C
 	if next.Equal(old) {
 		return nil, nil
 	}
-	return []fsm.Command{fsm.ParametersPut{Scope: scope, Base: s.Cluster.Tuning.Revision, Parameters: next,
-		By: by}}, nil
+	return []fsm.Command{
+		fsm.ParametersPut{Scope: scope, Base: s.Cluster.Tuning.Revision, Parameters: next, By: by},
+	}, nil
 }
 
 // mergeParameters skips values that are in force already, for instance through a wider scope.
@@ -163,8 +164,10 @@ func buildSlotCommands(g fsm.Group, v any) (todo []fsm.Command, err error) {
 		if err := (request{body: b}).decode(&slot); err != nil {
 			return nil, fmt.Errorf("slots.%s: %w", name, err)
 		}
-		want := fsm.Slot{Name: name, Type: cmp.Or(slot.Type, fsm.Physical), Database: slot.Database,
-			Plugin: slot.Plugin}
+		want := fsm.Slot{
+			Name: name, Type: cmp.Or(slot.Type, fsm.Physical), Database: slot.Database,
+			Plugin: slot.Plugin,
+		}
 		if i < 0 || g.Slots[i].String() != want.String() {
 			todo = append(todo, fsm.SlotPut{Group: g.ID, Slot: want})
 		}

@@ -74,8 +74,10 @@ func (patch ParameterPatch) apply(old fsm.Parameters) (fsm.Parameters, error) {
 func (r *Runner) ChangeParameters(
 	ctx context.Context, st view.Status, scope fsm.Scope, patch ParameterPatch, o ParameterOptions,
 ) error {
-	return r.putParameters(ctx, st, parameterEdit{scope: scope, apply: patch.apply, merge: !patch.Replace,
-		ask: true}, o)
+	return r.putParameters(ctx, st, parameterEdit{
+		scope: scope, apply: patch.apply, merge: !patch.Replace,
+		ask: true,
+	}, o)
 }
 
 // parameterEdit computes the next parameters of a scope from the present ones.

@@ -61,8 +61,10 @@ func (a *plan) switchover(ctx context.Context) error {
 		return err
 	}
 	now, at := a.s.now(), a.options.Get("at")
-	a.Fields = append(a.Fields, field{Name: "at", Label: "When (" + now.Local().Format("MST") + "; empty: now)",
-		Type: "datetime-local", Value: at})
+	a.Fields = append(a.Fields, field{
+		Name: "at", Label: "When (" + now.Local().Format("MST") + "; empty: now)",
+		Type: "datetime-local", Value: at,
+	})
 	o := ops.SwitchoverOptions{Candidate: to.ID}
 	if at != "" {
 		due, err := time.ParseInLocation("2006-01-02T15:04", at, time.Local)
@@ -80,8 +82,8 @@ func (a *plan) switchover(ctx context.Context) error {
 	from, to := a.state.Nodes[a.g.Lease.Holder], a.state.Nodes[op.Operation.To]
 	a.options.Set("node", to.Name)
 	a.Fields[0].Value, a.Confirm, a.Command = to.Name, from.Name, a.Command+" --candidate "+to.Name
-	a.addEffect("%s (%s behind) becomes the primary, and %s its standby. No commit is lost.", to.Name, size(max(0,
-		int64(from.Report.Replay)-int64(to.Report.Replay))), from.Name)
+	a.addEffect("%s (%s behind) becomes the primary, and %s its standby. No commit is lost.", to.Name,
+		size(max(0, int64(from.Report.Replay)-int64(to.Report.Replay))), from.Name)
 	wait := "usually for less than a second"
 	for _, c := range view.ChangesOf(a.state, a.g.ID) {
 		wait = either(c.Kind == fsm.Switchover && c.Timed, "last time for "+c.Gap(), wait)
@@ -114,8 +116,10 @@ func (a *plan) pause(context.Context) error {
 		"matriarch config set --group %d automatic_failover=false")
 	a.addEffect("Clients notice nothing now. If the primary fails, the group takes no writes until it is back or a " +
 		"person acts.")
-	a.Reason, a.cmd = true, fsm.GroupSet{Group: a.g.ID, Values: fsm.SettingValues{fsm.AutomaticFailover: "false"},
-		By: a.runner.By}
+	a.Reason, a.cmd = true, fsm.GroupSet{
+		Group: a.g.ID, Values: fsm.SettingValues{fsm.AutomaticFailover: "false"},
+		By: a.runner.By,
+	}
 	return either(a.g.Paused, errors.New("automatic failover is off already"), nil)
 }
 
@@ -124,8 +128,10 @@ func (a *plan) resume(context.Context) error {
 		"matriarch config set --group %d automatic_failover=true")
 	a.addEffect("%s", either(a.g.Held(), "If the primary fails, a standby takes over.",
 		"The group has no primary: an election begins at once."))
-	a.Reason, a.cmd = true, fsm.GroupSet{Group: a.g.ID, Values: fsm.SettingValues{fsm.AutomaticFailover: "true"},
-		By: a.runner.By}
+	a.Reason, a.cmd = true, fsm.GroupSet{
+		Group: a.g.ID, Values: fsm.SettingValues{fsm.AutomaticFailover: "true"},
+		By: a.runner.By,
+	}
 	return either(a.g.Paused, nil, errors.New("automatic failover is on already"))
 }
 
@@ -141,8 +147,10 @@ func (a *plan) beginMaintenance(ctx context.Context) error {
 	a.Command, a.Confirm = a.Command+" --for "+text, primary.Name
 	a.addEffect("Matriarch leaves PostgreSQL alone on all members until you end the maintenance.")
 	a.addEffect("If %s fails meanwhile, no other member takes over.", primary.Name)
-	begin, err := a.runner.PlanMaintenanceBegin(ctx, a.state, a.g, ops.MaintenanceOptions{For: d,
-		Timeout: actionTimeout})
+	begin, err := a.runner.PlanMaintenanceBegin(ctx, a.state, a.g, ops.MaintenanceOptions{
+		For:     d,
+		Timeout: actionTimeout,
+	})
 	if err == nil {
 		a.cmd, a.run = begin.MaintenanceSet, begin.Run
 	}

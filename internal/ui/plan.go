@@ -148,8 +148,10 @@ func (s *Server) dryRun(w http.ResponseWriter, r *http.Request) {
 	if err != nil {
 		a.Refusal = err.Error()
 	} else {
-		a.Form = s.forms.put(s.now(), p.Who.Name, form{p.Who.Name, p.Path, a.Command, a.subject, a.g.Lease,
-			a.g.Epoch, a.options})
+		a.Form = s.forms.put(s.now(), p.Who.Name, form{
+			p.Who.Name, p.Path, a.Command, a.subject, a.g.Lease,
+			a.g.Epoch, a.options,
+		})
 	}
 	p.Title, p.At, p.Body = a.Title, stamp(s.now()), a
 	s.render(w, p, http.StatusOK, "action")

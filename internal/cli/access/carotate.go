@@ -31,8 +31,10 @@ func caCommand(f *cmdutil.Factory) *cli.Command {
 				&cli.BoolFlag{Name: "dry-run", Usage: "only list what grants access or runs code"},
 				&cli.BoolFlag{Name: "keep-users", Usage: "remove no user, for a routine rotation"},
 				&cli.BoolFlag{Name: "force", Usage: "continue although a node is down; that node must join again"},
-				&cli.BoolFlag{Name: "abandon", Usage: "abandon an unfinished rotation, if no node uses certificates " +
-					"of the new CA yet; no other operator may be running it"},
+				&cli.BoolFlag{
+					Name: "abandon", Usage: "abandon an unfinished rotation, if no node uses certificates " +
+						"of the new CA yet; no other operator may be running it",
+				},
 				cmdutil.YesFlag(),
 			},
 			Action: func(c *cli.Context) error { return runCARotate(c, f) },

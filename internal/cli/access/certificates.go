@@ -28,8 +28,7 @@ func certificatesCommand(f *cmdutil.Factory) *cli.Command {
 				Description: "Asks every node, and names those that do not answer.\nExample:\n" +
 					"   matriarch certificates show",
 				Action: func(c *cli.Context) error {
-					return showCertificates(c.Context, f,
-						admin.CertificatesRequest{})
+					return showCertificates(c.Context, f, admin.CertificatesRequest{})
 				},
 				Flags: []cli.Flag{cmdutil.GridFlag(certificateHeader)},
 			},
@@ -69,8 +68,10 @@ func showCertificates(ctx context.Context, f *cmdutil.Factory, r admin.Certifica
 		}
 		out = append(out, report)
 		for _, x := range report.Certs {
-			rows = append(rows, []string{s.Name(id), x.Use, ops.ShortFingerprint(x.Issuer), render.Time(x.NotAfter),
-				render.Time(x.Due), strings.Join(x.Hosts, " ")})
+			rows = append(rows, []string{
+				s.Name(id), x.Use, ops.ShortFingerprint(x.Issuer), render.Time(x.NotAfter),
+				render.Time(x.Due), strings.Join(x.Hosts, " "),
+			})
 		}
 	}
 	if err := f.Print(out, func(w io.Writer) {

@@ -24,8 +24,9 @@ func backupCommand(f *cmdutil.Factory) *cli.Command {
 				Action: func(c *cli.Context) error { return runJobs(c, f, (*ops.Runner).CreateBackups) },
 				Description: "Waits for the end. Without --full a backup has what changed since the last one, " +
 					"unless a full one is due.\nExample:\n   matriarch backup create --group 1 --full",
-				Flags: []cli.Flag{cmdutil.GroupFlag("only this group"), &cli.BoolFlag{Name: "full",
-					Usage: "make a full backup"}},
+				Flags: []cli.Flag{
+					cmdutil.GroupFlag("only this group"), &cli.BoolFlag{Name: "full", Usage: "make a full backup"},
+				},
 			},
 			{
 				Name: "list", Usage: "show the backups, and to which times each group can be restored",
@@ -44,7 +45,8 @@ func backupCommand(f *cmdutil.Factory) *cli.Command {
 				Action: func(c *cli.Context) error { return runJobs(c, f, (*ops.Runner).TestRestores) },
 				Description: "A standby makes it, if one streams, and needs room for a second copy. The setting " +
 					"restore_test_every has the cluster do it by itself.\nExample:\n" +
-					"   matriarch backup test --group 0", Flags: []cli.Flag{cmdutil.GroupFlag("only this group")},
+					"   matriarch backup test --group 0",
+				Flags: []cli.Flag{cmdutil.GroupFlag("only this group")},
 			},
 			{
 				Name: "verify", Usage: "check the whole repository with the backup tool",

@@ -150,8 +150,10 @@ func (b groupBackups) renderTable(w io.Writer) {
 		if len(b.Repositories) > 1 {
 			kind = fsm.Repository{ID: k.Repo}.Name() + ", " + kind
 		}
-		rows = append(rows, []string{k.Label, kind, render.Time(k.Ended), render.SizeText(k.Size),
-			render.SizeText(k.Stored)})
+		rows = append(rows, []string{
+			k.Label, kind, render.Time(k.Ended), render.SizeText(k.Size),
+			render.SizeText(k.Stored),
+		})
 	}
 	render.Grid(w, "", backupHeader, rows, -1, "Data", "Stored")
 }

@@ -26,8 +26,10 @@ func restoreCommand(f *cmdutil.Factory) *cli.Command {
 			"   matriarch restore --to before-migration\n   matriarch restore --to latest",
 		Flags: []cli.Flag{
 			cmdutil.GroupFlag("only this group; those of a Citus cluster go together"),
-			&cli.StringFlag{Name: "to", Usage: "`TARGET`: a time (2026-12-21 02:10:30 in this terminal's time zone, " +
-				"or 2026-12-21T02:10:30+01:00), the name of a restore point, or latest"},
+			&cli.StringFlag{
+				Name: "to", Usage: "`TARGET`: a time (2026-12-21 02:10:30 in this terminal's time zone, " +
+					"or 2026-12-21T02:10:30+01:00), the name of a restore point, or latest",
+			},
 			&cli.BoolFlag{Name: "abort", Usage: "cancel a running restore and keep the current data"},
 			&cli.BoolFlag{Name: "dry-run", Usage: "only say what would happen"},
 			cmdutil.YesFlag(),
@@ -101,8 +103,10 @@ func restoreText(s *fsm.State, plan []fsm.RestorePart, now time.Time) string {
 	if len(plan) > 1 {
 		what = fmt.Sprintf("All %d groups go", len(plan))
 	}
-	lines := []string{fmt.Sprintf("%s back to %s, which is %s ago.", what, view.Time(r.To, now.Location()),
-		now.Sub(r.To).Round(time.Second))}
+	lines := []string{
+		fmt.Sprintf("%s back to %s, which is %s ago.", what, view.Time(r.To, now.Location()),
+			now.Sub(r.To).Round(time.Second)),
+	}
 	if r.Point != "" {
 		lines = append(lines, fmt.Sprintf("That is the restore point %q.", r.Point))
 	}

@@ -54,10 +54,14 @@ func configCommand(f *cmdutil.Factory) *cli.Command {
 					"strict=true synchronous_node_count=2",
 				Flags: append(scopeFlags(),
 					parameterFlag(),
-					&cli.GenericFlag{Name: "add-hba",
-						Usage: "`LINE` of pg_hba.conf to put before all others; repeatable", Value: &repeatedFlag{}},
-					&cli.GenericFlag{Name: "drop-hba", Usage: "`LINE` of pg_hba.conf to remove; repeatable",
-						Value: &repeatedFlag{}}, dryRunFlag(), forceFlag(), cmdutil.YesFlag()),
+					&cli.GenericFlag{
+						Name:  "add-hba",
+						Usage: "`LINE` of pg_hba.conf to put before all others; repeatable", Value: &repeatedFlag{},
+					},
+					&cli.GenericFlag{
+						Name: "drop-hba", Usage: "`LINE` of pg_hba.conf to remove; repeatable",
+						Value: &repeatedFlag{},
+					}, dryRunFlag(), forceFlag(), cmdutil.YesFlag()),
 				Action: func(c *cli.Context) error { return runSet(c, f) },
 			},
 		}...),
@@ -114,8 +118,10 @@ func showConfig(ctx context.Context, f *cmdutil.Factory) error {
 	if err != nil {
 		return err
 	}
-	v := configView{Cluster: fsm.ClusterSettings(&st.State.Cluster.Settings).Values(),
-		PostgreSQL: st.State.Cluster.Tuning.Scopes}
+	v := configView{
+		Cluster:    fsm.ClusterSettings(&st.State.Cluster.Settings).Values(),
+		PostgreSQL: st.State.Cluster.Tuning.Scopes,
+	}
 	var text []byte
 	if at.User == nil {
 		if text, err = yaml.Marshal(at.Node); err == nil {

@@ -30,8 +30,10 @@ func showHistory(ctx context.Context, f *cmdutil.Factory) error {
 	return f.Print(t.Past, func(w io.Writer) {
 		rows := [][]string{}
 		for _, x := range slices.Backward(t.Past) {
-			rows = append(rows, []string{strconv.FormatUint(x.Revision, 10), render.Time(x.At), x.By,
-				st.State.ScopeName(x.Scope), strings.Join(diffRevisions(t, x.Revision-1, x.Revision), "\n")})
+			rows = append(rows, []string{
+				strconv.FormatUint(x.Revision, 10), render.Time(x.At), x.By,
+				st.State.ScopeName(x.Scope), strings.Join(diffRevisions(t, x.Revision-1, x.Revision), "\n"),
+			})
 		}
 		render.Grid(w, "", revisionHeader, rows, -1, "Revision")
 	})

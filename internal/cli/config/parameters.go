@@ -28,8 +28,9 @@ func parameterCommands(f *cmdutil.Factory) []*cli.Command {
 			Description: "The file, - for standard input, has what 'config edit' shows. Parameters that it omits " +
 				"are unchanged, and null resets one. A list of lines replaces the current list; include the line " +
 				"default to keep the default rules.\nExample:\n   matriarch config apply parameters.yml --dry-run",
-			Flags: append(scopeFlags(), &cli.BoolFlag{Name: "replace", Usage: "remove the parameters that the " +
-				"file does not name"}, dryRunFlag(), forceFlag(), cmdutil.YesFlag()),
+			Flags: append(scopeFlags(), &cli.BoolFlag{
+				Name: "replace", Usage: "remove the parameters that the file does not name",
+			}, dryRunFlag(), forceFlag(), cmdutil.YesFlag()),
 			Action: func(c *cli.Context) error { return applyFile(c, f) },
 		},
 		{
@@ -64,8 +65,10 @@ func forceFlag() cli.Flag {
 }
 
 func parameterFlag() cli.Flag {
-	return &cli.GenericFlag{Name: "p", Usage: "PostgreSQL's `NAME=VALUE`, or NAME=null to remove it; repeatable",
-		Value: &repeatedFlag{}}
+	return &cli.GenericFlag{
+		Name: "p", Usage: "PostgreSQL's `NAME=VALUE`, or NAME=null to remove it; repeatable",
+		Value: &repeatedFlag{},
+	}
 }
 
 // scopeFlags returns the flags that select the servers for which parameters are set.
@@ -165,7 +168,8 @@ func setParameters(c *cli.Context, f *cmdutil.Factory) error {
 	if err != nil {
 		return err
 	}
-	patch := ops.ParameterPatch{Values: values, AddHBA: repeatedValues(c, "add-hba"), DropHBA: repeatedValues(c,
-		"drop-hba")}
+	patch := ops.ParameterPatch{
+		Values: values, AddHBA: repeatedValues(c, "add-hba"), DropHBA: repeatedValues(c, "drop-hba"),
+	}
 	return patchScope(c, f, patch)
 }

@@ -33,8 +33,10 @@ func maintenanceCommand(f *cmdutil.Factory) *cli.Command {
 					"   matriarch maintenance begin --group 1 --for 2h",
 				Flags: []cli.Flag{
 					cmdutil.GroupFlag("the group"), wait, cmdutil.YesFlag(),
-					&cli.DurationFlag{Name: "for", Usage: "after this `TIME` an alert reports the maintenance as " +
-						"overdue; it ends by 'maintenance end' only", Value: 4 * time.Hour},
+					&cli.DurationFlag{
+						Name: "for", Usage: "after this `TIME` an alert reports the maintenance as " +
+							"overdue; it ends by 'maintenance end' only", Value: 4 * time.Hour,
+					},
 				},
 				Action: func(c *cli.Context) error { return runOnGroup(c, f, beginMaintenance) },
 			},
@@ -49,8 +51,10 @@ func maintenanceCommand(f *cmdutil.Factory) *cli.Command {
 						Name:  "accept-data-loss",
 						Usage: "also if another server has, or may have, commits that the next primary does not have",
 					},
-					&cli.StringFlag{Name: "primary", Usage: "the `NODE` whose data to keep, if another server was " +
-						"promoted by hand or the primary's host is lost"},
+					&cli.StringFlag{
+						Name: "primary", Usage: "the `NODE` whose data to keep, if another server was " +
+							"promoted by hand or the primary's host is lost",
+					},
 				},
 				Action: func(c *cli.Context) error { return runOnGroup(c, f, endMaintenance) },
 			},

@@ -26,12 +26,18 @@ func reinitCommand(f *cmdutil.Factory) *cli.Command {
 			"Example:\n   matriarch reinit work1-2 --wait\n   matriarch reinit work1-2 --from work1-3\n" +
 			"   matriarch reinit work1-2 --from-backup --one-copy",
 		Flags: []cli.Flag{
-			&cli.StringFlag{Name: "from",
-				Usage: "clone from this `NODE`, a standby that streams, to spare the primary"},
-			&cli.BoolFlag{Name: "from-backup",
-				Usage: "restore the newest backup and replay the archive, to spare all members"},
-			&cli.BoolFlag{Name: "one-copy", Usage: "delete the node's data first, where the disk has no room for " +
-				"two copies; only if all of it came from the primary"},
+			&cli.StringFlag{
+				Name:  "from",
+				Usage: "clone from this `NODE`, a standby that streams, to spare the primary",
+			},
+			&cli.BoolFlag{
+				Name:  "from-backup",
+				Usage: "restore the newest backup and replay the archive, to spare all members",
+			},
+			&cli.BoolFlag{
+				Name: "one-copy", Usage: "delete the node's data first, where the disk has no room for " +
+					"two copies; only if all of it came from the primary",
+			},
 			&cli.BoolFlag{Name: "wait", Usage: "show the progress and return when the node streams"},
 			cmdutil.YesFlag(),
 		},

@@ -29,13 +29,19 @@ func restartCommand(f *cmdutil.Factory) *cli.Command {
 			&cli.BoolFlag{Name: "all", Usage: "the whole cluster, standbys first"},
 			&cli.BoolFlag{Name: "pending", Usage: "only where a setting waits for a restart"},
 			&cli.StringFlag{Name: "role", Usage: "only servers that are `primary` or standby"},
-			&cli.StringFlag{Name: "older-than", Usage: "only servers that run a `VERSION` of PostgreSQL before this " +
-				"one, as after an upgrade of its package"},
-			&cli.StringFlag{Name: "at", Usage: "restart the primary at this `TIME`, as 2026-03-01T03:00:00Z or " +
-				"03:00 (today or tomorrow, local time)"},
+			&cli.StringFlag{
+				Name: "older-than", Usage: "only servers that run a `VERSION` of PostgreSQL before this " +
+					"one, as after an upgrade of its package",
+			},
+			&cli.StringFlag{
+				Name: "at", Usage: "restart the primary at this `TIME`, as 2026-03-01T03:00:00Z or " +
+					"03:00 (today or tomorrow, local time)",
+			},
 			&cli.BoolFlag{Name: "cancel", Usage: "drop a restart that is planned"},
-			&cli.BoolFlag{Name: "force",
-				Usage: "end blocking transactions, and continue although another server did not start"},
+			&cli.BoolFlag{
+				Name:  "force",
+				Usage: "end blocking transactions, and continue although another server did not start",
+			},
 			&cli.DurationFlag{Name: "wait", Usage: "how long one server may take", Value: 3 * time.Minute},
 			cmdutil.YesFlag(),
 		},

@@ -29,16 +29,26 @@ func switchoverCommand(f *cmdutil.Factory) *cli.Command {
 		Flags: []cli.Flag{
 			cmdutil.GroupFlag("the group"),
 			&cli.StringFlag{Name: "candidate", Usage: "the `NODE` that becomes primary; without: the best standby"},
-			&cli.StringFlag{Name: "at",
-				Usage: "wait until this `TIME`, as 2026-03-01T03:00:00Z or 03:00 (today or tomorrow, local time)"},
-			&cli.BoolFlag{Name: "cancel",
-				Usage: "cancel a planned switchover, or roll one back before its point of no return"},
-			&cli.BoolFlag{Name: "dry-run",
-				Usage: "show which standby would take over, or why none can, and change nothing"},
-			&cli.BoolFlag{Name: "force",
-				Usage: "end blocking transactions, and give up permanent slots that are not copied yet"},
-			&cli.DurationFlag{Name: "wait-moves",
-				Usage: "wait up to this `TIME` for shard moves to finish; without: refuse while shards move"},
+			&cli.StringFlag{
+				Name:  "at",
+				Usage: "wait until this `TIME`, as 2026-03-01T03:00:00Z or 03:00 (today or tomorrow, local time)",
+			},
+			&cli.BoolFlag{
+				Name:  "cancel",
+				Usage: "cancel a planned switchover, or roll one back before its point of no return",
+			},
+			&cli.BoolFlag{
+				Name:  "dry-run",
+				Usage: "show which standby would take over, or why none can, and change nothing",
+			},
+			&cli.BoolFlag{
+				Name:  "force",
+				Usage: "end blocking transactions, and give up permanent slots that are not copied yet",
+			},
+			&cli.DurationFlag{
+				Name:  "wait-moves",
+				Usage: "wait up to this `TIME` for shard moves to finish; without: refuse while shards move",
+			},
 			&cli.DurationFlag{Name: "wait", Usage: "how long to follow what happens", Value: 3 * time.Minute},
 			cmdutil.YesFlag(),
 		},
