@@ -93,13 +93,10 @@ var RestartStandby = rpc.Declare(rpc.Call[rpc.None, rpc.None]{
 })
 
 // Reinit has a standby begin to replace its data directory with a new clone.
-var Reinit = rpc.Declare(rpc.Call[ReinitRequest, rpc.None]{
+var Reinit = rpc.Declare(rpc.Call[agent.ReinitRequest, rpc.None]{
 	Name: "reinit", Timeout: longTimeout, ErrorFormat: "%s: %w",
 	Purpose: "clone a standby again", Allowed: rpc.OperatorLevel, Audit: "reinit", AuditNamesNode: true,
 })
-
-// ReinitRequest is the request of Reinit.
-type ReinitRequest = agent.ReinitRequest
 
 // Reload has a node begin to reload its configuration file, if the file is valid.
 var Reload = rpc.Declare(rpc.Call[rpc.None, rpc.None]{

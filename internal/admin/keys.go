@@ -9,7 +9,7 @@ const (
 	KeysSign   = "sign"   // Sign with CA from now on.
 	KeysDrop   = "drop"   // Trust only CA.
 	KeysForget = "forget" // Stop trusting CA, which must not be the signer.
-	KeysHand   = "hand"   // Return the certificate and key of CA, or the staged passwords if CA is empty.
+	KeysExport = "hand"   // Return the certificate and key of CA, or the staged passwords if CA is empty.
 	KeysStage  = "stage"  // Store Secrets as the staged passwords.
 	KeysSet    = "set"    // Give the staged passwords to the roles on a primary.
 	KeysCommit = "commit" // Make the staged passwords the current ones.

@@ -48,12 +48,12 @@ func Serve(r *rpc.Router, n Node) {
 		if err != nil {
 			return fsm.Result{}, err
 		}
-		return Carry(ctx, n, cmd)
+		return CheckAndSubmit(ctx, n, cmd)
 	})
 }
 
 // CheckAndSubmit applies the checks for an operator's command, and then submits it. A refusal is a Result or an error.
-func Carry(ctx context.Context, src Node, cmd fsm.Command) (res fsm.Result, err error) {
+func CheckAndSubmit(ctx context.Context, src Node, cmd fsm.Command) (res fsm.Result, err error) {
 	switch c := cmd.(type) {
 	case fsm.NodePut:
 		cmd, err = keepAllButTags(src.Status(ctx).State, c)

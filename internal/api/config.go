@@ -12,8 +12,8 @@ import (
 	"time"
 
 	"matriarch/fsm"
-	"matriarch/internal/admin"
 	"matriarch/internal/ops"
+	"matriarch/internal/poll"
 	"matriarch/internal/view"
 )
 
@@ -157,7 +157,7 @@ func (s *Server) configure(ctx context.Context, r request) (answer, error) {
 	}
 	ctx, cancel := context.WithTimeout(ctx, applyTimeout)
 	defer cancel()
-	_ = admin.Poll(ctx, admin.Often, func() (bool, error) { // After a timeout, the answer shows an older state.
+	_ = poll.Until(ctx, poll.Interval, func() (bool, error) { // After a timeout, the answer shows an older state.
 		st = s.cfg.Source.Status(ctx)
 		return st.State.Index >= res.Index, nil
 	})

@@ -13,6 +13,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/internal/admin"
+	"matriarch/internal/agent"
 	"matriarch/internal/ops"
 	"matriarch/internal/view"
 	"matriarch/pgmanager/pgconf"
@@ -293,7 +294,7 @@ func (s *Server) reinitialize(ctx context.Context, r request) (answer, error) {
 	case g.Lease.Holder == n.ID:
 		return answer{}, statusErrorf(http.StatusServiceUnavailable, "I am the leader, can not reinitialize")
 	}
-	plan, err := s.runner(r, false).PlanReinit(st.State, n, admin.ReinitRequest{})
+	plan, err := s.runner(r, false).PlanReinit(st.State, n, agent.ReinitRequest{})
 	if err == nil {
 		err = plan.Run(ctx)
 	}

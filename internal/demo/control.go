@@ -10,8 +10,8 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
-	"matriarch/internal/admin"
 	"matriarch/internal/demo/process"
+	"matriarch/internal/poll"
 )
 
 // NodeStatus is one node for scripts: where everything is, and what runs.
@@ -164,7 +164,7 @@ func (d *Demo) stop(ctx context.Context, n Node, wait time.Duration) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, wait)
 	defer cancel()
-	err = admin.Poll(ctx, 50*time.Millisecond, func() (bool, error) {
+	err = poll.Until(ctx, 50*time.Millisecond, func() (bool, error) {
 		all, err := processes()
 		return err == nil && len(n.everything(all)) == 0, err
 	})

@@ -7,8 +7,8 @@ import (
 	"strings"
 	"time"
 
-	"matriarch/internal/admin"
 	"matriarch/internal/demo/workload"
+	"matriarch/internal/poll"
 )
 
 // ErrLost says that acknowledged writes are missing.
@@ -151,7 +151,7 @@ func (d *Demo) waitRecovered(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, healthyWait)
 	defer cancel()
 	var last string
-	err := admin.Poll(ctx, look, func() (bool, error) {
+	err := poll.Until(ctx, look, func() (bool, error) {
 		_, f, err := d.formation(ctx)
 		if err != nil {
 			return false, nil //nolint:nilerr // asked again

@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"matriarch/fsm"
-	"matriarch/internal/admin"
+	"matriarch/internal/poll"
 	"matriarch/internal/tty"
 	"matriarch/internal/view"
 )
@@ -60,7 +60,7 @@ func again(ctx context.Context, ask func(context.Context) error) error {
 	wait, cancel := context.WithTimeout(ctx, answerWait)
 	defer cancel()
 	var last error
-	if err := admin.Poll(wait, look, func() (bool, error) { last = ask(wait); return last == nil, nil }); err != nil {
+	if err := poll.Until(wait, look, func() (bool, error) { last = ask(wait); return last == nil, nil }); err != nil {
 		return errors.Join(ctx.Err(), fmt.Errorf("asked for %s: %w", answerWait, last))
 	}
 	return nil
@@ -74,7 +74,7 @@ func (d *Demo) waitAnswer(ctx context.Context, began time.Time) error {
 	ctx, cancel := context.WithTimeout(ctx, answerWait)
 	defer cancel()
 	var last error
-	err := admin.Poll(ctx, look/4, func() (bool, error) {
+	err := poll.Until(ctx, look/4, func() (bool, error) {
 		st, _, err := d.formation(ctx)
 		last = err
 		return err == nil && st.Raft.Leads, d.ended(d.Nodes()[0])
@@ -118,7 +118,7 @@ func (d *Demo) waitHealthy(ctx context.Context, began time.Time) (time.Duration,
 	}
 	defer c.Close()
 	last := "no node answers"
-	err = admin.Poll(ctx, look, func() (bool, error) {
+	err = poll.Until(ctx, look, func() (bool, error) {
 		st, err := c.Cluster(ctx)
 		if err != nil {
 			p.show("waiting for an answer")

@@ -235,7 +235,7 @@ func (c *CARotation) finishEarlierRotation(
 }
 
 func (c *CARotation) fetchCA(ctx context.Context, holder fsm.Node, fingerprint string) (caKeyPair, error) {
-	a, err := admin.Keys.Send(ctx, c.r.Client, holder, admin.KeysRequest{Do: admin.KeysHand, CA: fingerprint})
+	a, err := admin.Keys.Send(ctx, c.r.Client, holder, admin.KeysRequest{Do: admin.KeysExport, CA: fingerprint})
 	if err != nil {
 		return caKeyPair{}, fmt.Errorf("fetch the CA %s of the unfinished rotation: %w", fingerprint, err)
 	}

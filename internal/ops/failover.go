@@ -8,7 +8,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
-	"matriarch/internal/admin"
+	"matriarch/internal/poll"
 	"matriarch/internal/view"
 )
 
@@ -56,7 +56,7 @@ func (r *Runner) chooseStandby(ctx context.Context, g fsm.Group) (to fsm.NodeID,
 	ctx, cancel := context.WithTimeout(ctx, keepaliveTimeout)
 	defer cancel()
 	var last view.Status
-	pollErr := r.pollCluster(ctx, admin.Often, func(st view.Status) (bool, error) {
+	pollErr := r.pollCluster(ctx, poll.Interval, func(st view.Status) (bool, error) {
 		last = st
 		to, err = decide.Fit(st.State, st.State.Groups[g.ID], "", st.Heard)
 		return err == nil || !slices.ContainsFunc(st.State.Members(g.ID), func(n fsm.Node) bool {

@@ -59,5 +59,5 @@ func (l Local) Submit(ctx context.Context, c fsm.Command) (fsm.Result, error) {
 	}
 	ctx, cancel := context.WithTimeout(ctx, admin.Submit.Timeout)
 	defer cancel()
-	return admin.Carry(ctx, l.Node, c)
+	return admin.CheckAndSubmit(ctx, l.Node, c)
 }

@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"matriarch/fsm"
-	"matriarch/internal/admin"
+	"matriarch/internal/poll"
 	"matriarch/internal/view"
 )
 
@@ -216,7 +216,7 @@ func (p *MaintenancePlan) Run(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, p.timeout)
 	defer cancel()
 	state := "its state is not known"
-	err := p.r.pollCluster(ctx, admin.Often, func(st view.Status) (isWritable bool, _ error) {
+	err := p.r.pollCluster(ctx, poll.Interval, func(st view.Status) (isWritable bool, _ error) {
 		if n, isOpen := st.State.Primary(p.Group); isOpen { // If all servers were stopped, another may start first.
 			p.Holder = n
 		}

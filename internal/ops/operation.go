@@ -9,7 +9,7 @@ import (
 	"github.com/google/uuid"
 
 	"matriarch/fsm"
-	"matriarch/internal/admin"
+	"matriarch/internal/poll"
 	"matriarch/internal/view"
 )
 
@@ -80,7 +80,7 @@ func AwaitOperation(
 	ctx context.Context, read func() (view.Status, error), before fsm.Group, op fsm.Operation, onStep func(fsm.Step),
 ) (OperationResult, error) {
 	res, reason, reported := OperationResult{Operation: op}, "no node answers", 0
-	err := admin.Poll(ctx, admin.Often, func() (bool, error) {
+	err := poll.Until(ctx, poll.Interval, func() (bool, error) {
 		st, err := read()
 		if err != nil || st.State == nil {
 			return false, err

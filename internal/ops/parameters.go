@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"matriarch/fsm"
-	"matriarch/internal/admin"
+	"matriarch/internal/poll"
 	"matriarch/internal/view"
 )
 
@@ -124,7 +124,7 @@ func (r *Runner) putParameters(ctx context.Context, st view.Status, e parameterE
 func (r *Runner) awaitParameters(ctx context.Context, scope fsm.Scope, base uint64, report *ParameterReport) error {
 	ctx, cancel := context.WithTimeout(ctx, applyTimeout)
 	defer cancel()
-	err := r.pollCluster(ctx, admin.Often, func(st view.Status) (bool, error) {
+	err := r.pollCluster(ctx, poll.Interval, func(st view.Status) (bool, error) {
 		revision := st.State.Cluster.Tuning.Scopes[scope].Revision
 		if revision <= base {
 			return false, nil

@@ -67,7 +67,7 @@ func (r *Runner) RotatePasswords(ctx context.Context) error {
 	}
 	if staged >= 0 { // Some roles may have the staged passwords already, so all nodes must keep knowing them.
 		var a admin.KeysAnswer
-		if a, err = admin.Keys.Send(ctx, r.Client, nodes[staged], admin.KeysRequest{Do: admin.KeysHand}); err == nil {
+		if a, err = admin.Keys.Send(ctx, r.Client, nodes[staged], admin.KeysRequest{Do: admin.KeysExport}); err == nil {
 			err = r.installPasswords(ctx, a.Secrets)
 		}
 	}
@@ -105,7 +105,7 @@ func (r *Runner) installPasswords(ctx context.Context, passwords map[string]stri
 	if err != nil {
 		return fmt.Errorf("nodes know the old and the new passwords: %w", err)
 	}
-	if err := ask(admin.KeysRequest{Do: admin.KeysHand}); err != nil {
+	if err := ask(admin.KeysRequest{Do: admin.KeysExport}); err != nil {
 		return fmt.Errorf("verify the new passwords: %w", err)
 	}
 	for _, n := range s.Servers() {

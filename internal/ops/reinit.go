@@ -9,6 +9,7 @@ import (
 	"matriarch/fsm/decide"
 	"matriarch/internal/admin"
 	"matriarch/internal/agent"
+	"matriarch/internal/poll"
 	"matriarch/internal/progress"
 	"matriarch/internal/view"
 )
@@ -19,12 +20,12 @@ type ReinitPlan struct {
 
 	r       *Runner
 	node    fsm.Node
-	request admin.ReinitRequest
+	request agent.ReinitRequest
 	before  *view.Self
 }
 
 // PlanReinit finds the source of a standby's new data.
-func (r *Runner) PlanReinit(s *fsm.State, n fsm.Node, o admin.ReinitRequest) (*ReinitPlan, error) {
+func (r *Runner) PlanReinit(s *fsm.State, n fsm.Node, o agent.ReinitRequest) (*ReinitPlan, error) {
 	source, err := agent.ResolveCloneSource(s, n.ID, o.From)
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", n.Name, err)
@@ -55,7 +56,7 @@ func (p *ReinitPlan) Run(ctx context.Context) error {
 func (p *ReinitPlan) Await(ctx context.Context) (cloned agent.CloneResult, err error) {
 	var state string
 	name, before := p.node.Name, cmp.Or(p.before, &view.Self{})
-	err = admin.Poll(ctx, admin.Often, func() (bool, error) {
+	err = poll.Until(ctx, poll.Interval, func() (bool, error) {
 		self := p.r.fetchSelf(ctx, p.node)
 		if self == nil {
 			if st, err := p.r.Client.Cluster(ctx); err == nil && st.State.Removed[p.node.ID] != "" {

@@ -11,7 +11,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
-	"matriarch/internal/admin"
+	"matriarch/internal/poll"
 	"matriarch/internal/view"
 )
 
@@ -115,7 +115,7 @@ func (r *Runner) Remove(ctx context.Context, n fsm.Node) (err error) {
 		}
 		ctx, cancel := context.WithTimeout(ctx, drainTimeout)
 		defer cancel()
-		if r.pollCluster(ctx, admin.Often, func(st view.Status) (bool, error) {
+		if r.pollCluster(ctx, poll.Interval, func(st view.Status) (bool, error) {
 			return !st.State.Groups[g.ID].Sync.Has(n.ID), nil
 		}) != nil {
 			return fmt.Errorf("%s is still in the synchronous set of group %d after %s: "+

@@ -11,6 +11,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/internal/admin"
+	"matriarch/internal/poll"
 	"matriarch/internal/progress"
 	"matriarch/internal/view"
 	"matriarch/rpc"
@@ -137,7 +138,7 @@ func (r *Runner) showProgress(tasks ...progress.Task) {
 // pollCluster reads the cluster's status until done returns true or an error, or ctx ends. It ignores failed reads,
 // because nodes may be unreachable for a moment.
 func (r *Runner) pollCluster(ctx context.Context, every time.Duration, done func(view.Status) (bool, error)) error {
-	return admin.Poll(ctx, every, func() (bool, error) {
+	return poll.Until(ctx, every, func() (bool, error) {
 		if st, err := r.Client.Cluster(ctx); err == nil {
 			return done(st)
 		}
@@ -152,7 +153,7 @@ func (r *Runner) PollNode(
 ) error {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	return admin.Poll(ctx, admin.Often, func() (bool, error) {
+	return poll.Until(ctx, poll.Interval, func() (bool, error) {
 		if self := r.fetchSelf(ctx, n); self != nil {
 			return done(self)
 		}
@@ -209,7 +210,7 @@ func CallLeader[Req, Resp any](
 	electionCtx, cancel := context.WithTimeout(ctx, electionTimeout)
 	defer cancel()
 	askErr := errors.New("there is no Raft leader just now: see 'matriarch list'")
-	err = admin.Poll(electionCtx, admin.Often, func() (bool, error) {
+	err = poll.Until(electionCtx, poll.Interval, func() (bool, error) {
 		st, err := c.Cluster(electionCtx)
 		if err != nil {
 			return false, err
@@ -238,7 +239,7 @@ func (r *Runner) checkWithNewLeader(ctx context.Context, st view.Status, check f
 	if err != nil {
 		ctx, cancel := context.WithTimeout(ctx, keepaliveTimeout)
 		defer cancel()
-		_ = r.pollCluster(ctx, admin.Often, func(st view.Status) (bool, error) {
+		_ = r.pollCluster(ctx, poll.Interval, func(st view.Status) (bool, error) {
 			err = check(st)
 			return err == nil, nil
 		})

@@ -165,5 +165,5 @@ func handOut(t *testing.T, arbiter, server *cluster.Node) (admin.KeysAnswer, err
 	defer cl.Close()
 	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
 	defer cancel()
-	return admin.Keys.Send(ctx, cl, fsm.Node{ID: server.ID(), Name: server.Name, Peer: server.Peer()}, admin.KeysRequest{Do: admin.KeysHand})
+	return admin.Keys.Send(ctx, cl, fsm.Node{ID: server.ID(), Name: server.Name, Peer: server.Peer()}, admin.KeysRequest{Do: admin.KeysExport})
 }

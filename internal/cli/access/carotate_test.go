@@ -161,7 +161,7 @@ func (k *keyedCluster) Keys(_ context.Context, n fsm.Node, r admin.KeysRequest) 
 		err = dir.StageSecrets(r.Secrets)
 	case admin.KeysCommit:
 		err = dir.CommitSecrets(identity.Superuser, identity.Replication)
-	case admin.KeysHand:
+	case admin.KeysExport:
 		a = k.hand(dir, r.CA)
 	}
 	if err != nil {

@@ -10,6 +10,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/internal/admin"
+	"matriarch/internal/agent"
 	"matriarch/internal/identity"
 	"matriarch/internal/view"
 	"matriarch/internal/view/viewtest"
@@ -116,7 +117,7 @@ func (f *Fake) Send(ctx context.Context, n fsm.Node, m *rpc.Method, req, resp an
 		}
 		return nil
 	case admin.Reinit.Name:
-		r := req.(admin.ReinitRequest)
+		r := req.(agent.ReinitRequest)
 		from := r.From
 		if r.FromBackup {
 			from = "a backup"

@@ -12,6 +12,7 @@ import (
 	"matriarch/internal/config"
 	"matriarch/internal/identity"
 	"matriarch/internal/ops"
+	"matriarch/internal/poll"
 	"matriarch/internal/view"
 	"matriarch/rpc"
 	"matriarch/transport"
@@ -171,5 +172,5 @@ func (f *Factory) Apply(ctx context.Context, cl Client, cmd fsm.Command, format 
 func Await(ctx context.Context, timeout time.Duration, isDone func(context.Context) (bool, error)) error {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	return admin.Poll(ctx, admin.Often, func() (bool, error) { return isDone(ctx) })
+	return poll.Until(ctx, poll.Interval, func() (bool, error) { return isDone(ctx) })
 }

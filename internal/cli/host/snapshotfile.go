@@ -73,11 +73,11 @@ func readClusterSecrets(ctx context.Context, cl cmdutil.Client, target cmdutil.T
 		return v, err
 	}
 	n, _ := st.Me()
-	passwords, err := admin.Keys.Send(ctx, cl, n, admin.KeysRequest{Do: admin.KeysHand})
+	passwords, err := admin.Keys.Send(ctx, cl, n, admin.KeysRequest{Do: admin.KeysExport})
 	if err != nil {
 		return v, err
 	}
-	ca, err := admin.Keys.Send(ctx, cl, n, admin.KeysRequest{Do: admin.KeysHand, CA: passwords.Report.Signing})
+	ca, err := admin.Keys.Send(ctx, cl, n, admin.KeysRequest{Do: admin.KeysExport, CA: passwords.Report.Signing})
 	return clusterSecrets{ca.Cert, ca.Key, passwords.Secrets}, err
 }
 

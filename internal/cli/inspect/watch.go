@@ -13,9 +13,9 @@ import (
 	"time"
 
 	"matriarch/fsm"
-	"matriarch/internal/admin"
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/cli/render"
+	"matriarch/internal/poll"
 	"matriarch/internal/tty"
 	"matriarch/internal/view"
 )
@@ -93,7 +93,7 @@ func watchCluster(ctx context.Context, f *cmdutil.Factory, group *fsm.GroupID, i
 
 // repeatUntilDone calls do immediately and then at each interval, until ctx is done.
 func repeatUntilDone(ctx context.Context, every time.Duration, do func()) {
-	_ = admin.Poll(ctx, every, func() (bool, error) { do(); return false, nil })
+	_ = poll.Until(ctx, every, func() (bool, error) { do(); return false, nil })
 }
 
 func (w *watch) onAnswer(st view.Status, err error) {
@@ -197,7 +197,7 @@ func (w *watch) drawPage(body tty.Stream, cluster view.Cluster) {
 // prints every answer.
 func (w *watch) printChanges(ctx context.Context, f *cmdutil.Factory, cl cmdutil.Client, group *fsm.GroupID) error {
 	var before []fact
-	err := admin.Poll(ctx, w.interval, func() (bool, error) {
+	err := poll.Until(ctx, w.interval, func() (bool, error) {
 		st, err := cl.Cluster(ctx)
 		if ctx.Err() != nil {
 			return true, ctx.Err()

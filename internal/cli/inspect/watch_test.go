@@ -20,8 +20,8 @@ import (
 	"golang.org/x/sys/unix"
 
 	"matriarch/fsm"
-	"matriarch/internal/admin"
 	"matriarch/internal/cli/clitest"
+	"matriarch/internal/poll"
 	"matriarch/internal/tty"
 	"matriarch/internal/view"
 	"matriarch/internal/view/viewtest"
@@ -143,7 +143,7 @@ func (s *session) until(what string, ok func(text string, alternate bool) bool) 
 	s.t.Helper()
 	ctx, cancel := context.WithTimeout(s.t.Context(), time.Minute)
 	defer cancel()
-	if admin.Poll(ctx, 10*time.Millisecond, func() (bool, error) { return ok(s.screen()), nil }) != nil {
+	if poll.Until(ctx, 10*time.Millisecond, func() (bool, error) { return ok(s.screen()), nil }) != nil {
 		text, _ := s.screen()
 		s.t.Fatalf("never %q:\n%s", what, text)
 	}

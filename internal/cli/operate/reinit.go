@@ -9,7 +9,7 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"matriarch/fsm"
-	"matriarch/internal/admin"
+	"matriarch/internal/agent"
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/ops"
 	"matriarch/internal/view"
@@ -61,7 +61,7 @@ func reinit(c *cli.Context, f *cmdutil.Factory, r *ops.Runner, s *fsm.State) err
 	if err != nil {
 		return err
 	}
-	o := admin.ReinitRequest{From: from.ID, FromBackup: c.Bool("from-backup"), OneCopy: c.Bool("one-copy")}
+	o := agent.ReinitRequest{From: from.ID, FromBackup: c.Bool("from-backup"), OneCopy: c.Bool("one-copy")}
 	plan, err := r.PlanReinit(s, n, o)
 	if err == nil {
 		err = r.Confirm(reinitQuestion(s, n, plan.Source, o.OneCopy))

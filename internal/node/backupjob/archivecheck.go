@@ -11,9 +11,9 @@ import (
 	"time"
 
 	"matriarch/fsm"
-	"matriarch/internal/admin"
 	"matriarch/internal/archive"
 	"matriarch/internal/backup"
+	"matriarch/internal/poll"
 )
 
 const (
@@ -28,7 +28,7 @@ func (jobs *Runner) WatchArchive(ctx context.Context) error {
 	var asked, listed time.Time
 	var epoch fsm.Epoch
 	var made string
-	return admin.Poll(ctx, pollInterval, func() (bool, error) {
+	return poll.Until(ctx, pollInterval, func() (bool, error) {
 		s := jobs.State()
 		g := s.Groups[jobs.Group()]
 		if last := g.Backups.Last; last != nil && (last.ID != made || g.Epoch != epoch) {

@@ -12,11 +12,11 @@ import (
 	"matriarch/citus"
 	"matriarch/citus/plan"
 	"matriarch/fsm"
-	"matriarch/internal/admin"
 	"matriarch/internal/backup"
 	"matriarch/internal/leader"
 	"matriarch/internal/node/citusadmin"
 	"matriarch/internal/node/env"
+	"matriarch/internal/poll"
 	"matriarch/internal/progress"
 	"matriarch/pgmanager/rebuild"
 )
@@ -27,7 +27,7 @@ func (jobs *Runner) RunRestores(ctx context.Context) error {
 	if err := jobs.CatchUp(ctx); err != nil {
 		return err
 	}
-	return admin.Poll(ctx, pollInterval, func() (bool, error) {
+	return poll.Until(ctx, pollInterval, func() (bool, error) {
 		if t := jobs.assignedRestoreTest(); t != nil {
 			jobs.runRestoreTest(ctx, *t)
 		}
@@ -157,7 +157,7 @@ func (jobs *Runner) waitUntilArchived(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	err = admin.Poll(ctx, admin.Often, func() (bool, error) {
+	err = poll.Until(ctx, poll.Interval, func() (bool, error) {
 		now := jobs.State()
 		if why := now.Nodes[jobs.Self.NodeID].Report.ArchiveError(); why != "" {
 			jobs.reportStep(waits + ": " + why)
@@ -281,7 +281,7 @@ func (jobs *Runner) runWhile(ctx context.Context, wanted func() bool, f func(con
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	go func() {
-		if admin.Poll(ctx, pollInterval, func() (bool, error) { return !wanted(), nil }) == nil {
+		if poll.Until(ctx, pollInterval, func() (bool, error) { return !wanted(), nil }) == nil {
 			cancel(errJobObsolete)
 		}
 	}()

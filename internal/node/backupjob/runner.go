@@ -12,6 +12,7 @@ import (
 	"matriarch/internal/archive"
 	"matriarch/internal/backup"
 	"matriarch/internal/node/env"
+	"matriarch/internal/poll"
 	"matriarch/internal/progress"
 	"matriarch/internal/serverconfig"
 	"matriarch/pgmanager"
@@ -113,7 +114,7 @@ const pollInterval = time.Second
 
 // RunBackups runs the backups that the state assigns to this node, until ctx ends.
 func (jobs *Runner) RunBackups(ctx context.Context) error {
-	return admin.Poll(ctx, pollInterval, func() (bool, error) {
+	return poll.Until(ctx, pollInterval, func() (bool, error) {
 		if run := jobs.assignedBackup(); run != nil {
 			jobs.runBackup(ctx, *run)
 		}

@@ -37,7 +37,7 @@ func (m *Manager) runRotationStep(ctx context.Context, r admin.KeysRequest) (a a
 	case admin.KeysForget:
 		err = m.Keeper.Forget(ctx, r.CA)
 		m.Mux.Recheck()
-	case admin.KeysHand:
+	case admin.KeysExport:
 		if r.CA == "" {
 			a.Secrets = map[string]string{}
 			a.Secrets[identity.Superuser], a.Secrets[identity.Replication], err = m.stagedPasswords()

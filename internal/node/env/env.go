@@ -10,9 +10,9 @@ import (
 
 	"matriarch/consensus"
 	"matriarch/fsm"
-	"matriarch/internal/admin"
 	"matriarch/internal/config"
 	"matriarch/internal/identity"
+	"matriarch/internal/poll"
 	"matriarch/rpc"
 	"matriarch/transport"
 )
@@ -71,7 +71,7 @@ func (e *Env) LastSeen(s *fsm.State) map[fsm.NodeID]time.Duration {
 // CatchUp waits until this node's copy of the state has been up to date at least once since the start. Until then the
 // node may still be replaying old entries of the Raft log.
 func (e *Env) CatchUp(ctx context.Context) error {
-	return admin.Poll(ctx, time.Second, func() (bool, error) {
+	return poll.Until(ctx, time.Second, func() (bool, error) {
 		if !e.caughtUp.Load() {
 			if _, err := e.Consensus.Read(ctx); err == nil {
 				e.caughtUp.Store(true)

@@ -137,7 +137,7 @@ func (n *DatabaseNode) validateParameters(ctx context.Context, p fsm.Parameters)
 }
 
 // reinit answers admin.Reinit. The slow checks run here, so that they do not block the agent's loop.
-func (n *DatabaseNode) reinit(ctx context.Context, r admin.ReinitRequest) error {
+func (n *DatabaseNode) reinit(ctx context.Context, r agent.ReinitRequest) error {
 	src, err := agent.ResolveCloneSource(n.State(), n.Self.NodeID, r.From)
 	if err != nil {
 		return err

@@ -7,9 +7,9 @@ import (
 	"time"
 
 	"matriarch/fsm"
-	"matriarch/internal/admin"
 	"matriarch/internal/node/env"
 	"matriarch/internal/ops"
+	"matriarch/internal/poll"
 	"matriarch/internal/view"
 	"matriarch/pgmanager"
 )
@@ -64,7 +64,7 @@ func (h *Handover) warnOfUnloggedTables(ctx context.Context) {
 // the cluster at a time, so nodes that stop together take turns.
 func (h *Handover) switchOver(ctx context.Context) error {
 	led := h.newLeaderCheck()
-	return admin.Poll(ctx, admin.Often, func() (bool, error) {
+	return poll.Until(ctx, poll.Interval, func() (bool, error) {
 		s := h.State()
 		switch {
 		case !h.IsPrimary(s):
@@ -125,7 +125,7 @@ func (h *Handover) drain(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, drainTimeout)
 	defer cancel()
 	led := h.newLeaderCheck()
-	return admin.Poll(ctx, admin.Often, func() (bool, error) { return !h.isRequiredForCommits(h.State()), led() })
+	return poll.Until(ctx, poll.Interval, func() (bool, error) { return !h.isRequiredForCommits(h.State()), led() })
 }
 
 // isRequiredForCommits reports whether the group's primary cannot commit without this standby.

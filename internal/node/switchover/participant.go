@@ -7,8 +7,8 @@ import (
 	"time"
 
 	"matriarch/fsm"
-	"matriarch/internal/admin"
 	"matriarch/internal/peer"
+	"matriarch/internal/poll"
 	"matriarch/pgmanager"
 	"matriarch/rpc"
 )
@@ -52,7 +52,7 @@ func (p participant) awaitPosition(ctx context.Context, to fsm.LSN) (why string,
 	var o pgmanager.Observation
 	wait, cancel := context.WithTimeout(ctx, receiveTimeout)
 	defer cancel()
-	if admin.Poll(wait, admin.Often, func() (bool, error) {
+	if poll.Until(wait, poll.Interval, func() (bool, error) {
 		o = p.pg.Monitor.Observe(wait)
 		return o.Position >= to || o.ReplayPaused, nil
 	}) != nil {
@@ -75,7 +75,7 @@ const replayTimeout = 2 * time.Second
 func (p participant) awaitReplay(ctx context.Context, to fsm.LSN) (why string, err error) {
 	ctx, cancel := context.WithTimeout(ctx, replayTimeout)
 	defer cancel()
-	err = admin.Poll(ctx, admin.Often, func() (bool, error) {
+	err = poll.Until(ctx, poll.Interval, func() (bool, error) {
 		o := p.pg.Monitor.Observe(ctx)
 		if !o.Reachable {
 			return false, nil

@@ -11,8 +11,8 @@ import (
 	"matriarch/citus/pause"
 	"matriarch/citus/plan"
 	"matriarch/fsm"
-	"matriarch/internal/admin"
 	"matriarch/internal/leader"
+	"matriarch/internal/poll"
 )
 
 // metadataSyncTimeout is how long a check waits for the maintenance daemon of Citus, which syncs the workers' metadata
@@ -32,7 +32,7 @@ func (pl Planner) checkPause(ctx context.Context, term uint64, s *fsm.State, g f
 	var refusals []pause.Refusal
 	wctx, cancel := context.WithTimeout(ctx, metadataSyncTimeout)
 	defer cancel()
-	err = admin.Poll(wctx, 5*admin.Often, func() (bool, error) {
+	err = poll.Until(wctx, 5*poll.Interval, func() (bool, error) {
 		refusals, err = pause.Check(pl.Citus, ctx, term, ws, g.ID)
 		synced := slices.ContainsFunc(refusals, func(r pause.Refusal) bool { return r.Kind != pause.RefusalUnsynced })
 		return len(refusals) == 0 || synced, err

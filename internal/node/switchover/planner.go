@@ -14,6 +14,7 @@ import (
 	"matriarch/internal/admin"
 	"matriarch/internal/node/env"
 	"matriarch/internal/peer"
+	"matriarch/internal/poll"
 	"matriarch/internal/view"
 	"matriarch/rpc"
 )
@@ -148,7 +149,7 @@ func (e silentError) Error() string {
 
 // cancelOnSilence cancels ctx as soon as one of the nodes has sent no keepalive for maxSilence.
 func (pl Planner) cancelOnSilence(ctx context.Context, cancel context.CancelCauseFunc, s *fsm.State, nodes ...fsm.NodeID) {
-	_ = admin.Poll(ctx, 5*admin.Often, func() (bool, error) {
+	_ = poll.Until(ctx, 5*poll.Interval, func() (bool, error) {
 		heard := pl.LastSeen(s)
 		for _, id := range nodes {
 			if ago, known := heard[id]; known && ago > maxSilence {

@@ -1,0 +1,26 @@
+// Package poll waits for a condition by checking it repeatedly.
+package poll
+
+import (
+	"context"
+	"time"
+)
+
+// Interval is the interval for a condition for which an operator is waiting.
+const Interval = 100 * time.Millisecond
+
+// Until calls isDone at once and then at the given interval, until it returns true or an error, or until ctx ends.
+func Until(ctx context.Context, interval time.Duration, isDone func() (bool, error)) error {
+	t := time.NewTicker(interval)
+	defer t.Stop()
+	for {
+		if ok, err := isDone(); ok || err != nil {
+			return err
+		}
+		select {
+		case <-ctx.Done():
+			return ctx.Err()
+		case <-t.C:
+		}
+	}
+}
