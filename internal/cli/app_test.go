@@ -2,17 +2,21 @@ package cli
 
 import (
 	"errors"
+	"fmt"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
 
 	"github.com/urfave/cli/v2"
 
+	"matriarch/docs/runbooks"
 	"matriarch/fsm"
 	"matriarch/internal/cli/clitest"
 	"matriarch/internal/cli/cmdutil"
+	"matriarch/internal/view"
 	"matriarch/internal/view/viewtest"
 )
 
@@ -122,21 +126,37 @@ func TestRefusals(t *testing.T) {
 		args string
 		want string
 	}{
-		"no node answers":     {broken, "list", "no node of the cluster answered"},
-		"unknown node":        {clitest.NewFake(), "status nobody", `there is no node "nobody": nodes are coord-1, coord-2, coord-3, work1-1, work1-2`},
-		"unknown group":       {clitest.NewFake(), "list --group 7", "there is no group 7: groups are 0, 1"},
-		"revoke refused":      {refusing(), "token revoke abc", "revoke refused: not today"},
-		"remove a primary":    {clitest.NewFake(), "remove work1-2 --yes", "first 'matriarch switchover --group 1'"},
-		"leave as primary":    {primary, "leave --yes", "leave refused: coord-2 is the primary of group 0: first 'matriarch switchover --group 0'"},
-		"failover refused":    {refusing(), "failover --group 1 --candidate work1-1 --yes", "failover refused: not today"},
-		"transfer refused":    {&clitest.Fake{Leader: clitest.NewFake().Leader, ActionErr: errors.New("no other voter answers")}, "transfer-leader coord-2", "transfer-leader: no other voter answers"},
+		"no node answers": {broken, "list", "no node of the cluster answered"},
+		"unknown node": {
+			clitest.NewFake(), "status nobody",
+			`there is no node "nobody": nodes are coord-1, coord-2, coord-3, work1-1, work1-2`,
+		},
+		"unknown group":    {clitest.NewFake(), "list --group 7", "there is no group 7: groups are 0, 1"},
+		"revoke refused":   {refusing(), "token revoke abc", "revoke refused: not today"},
+		"remove a primary": {clitest.NewFake(), "remove work1-2 --yes", "first 'matriarch switchover --group 1'"},
+		"leave as primary": {
+			primary, "leave --yes",
+			"leave refused: coord-2 is the primary of group 0: first 'matriarch switchover --group 0'",
+		},
+		"failover refused": {
+			refusing(), "failover --group 1 --candidate work1-1 --yes", "failover refused: not today",
+		},
+		"transfer refused": {
+			&clitest.Fake{Leader: clitest.NewFake().Leader, ActionErr: errors.New("no other voter answers")},
+			"transfer-leader coord-2", "transfer-leader: no other voter answers",
+		},
 		"transfer, nobody":    {leaderless, "transfer-leader", "there is no Raft leader just now"},
 		"failover, bad group": {clitest.NewFake(), "failover --group 9 --yes", "there is no group 9"},
 		"no config":           {clitest.NewFake(), "list --config /nowhere/matriarch.yml", "/nowhere/matriarch.yml"},
 		"bad config":          {clitest.NewFake(), "config validate /dev/null", "node.id"},
-		"no demo":             {clitest.NewFake(), "demo status --dir /nowhere/demo", "there is no demo in /nowhere/demo"},
-		"no such demo node":   {clitest.NewFake(), "demo kill moon-1 --dir /nowhere/demo", "nodes are coord-1"},
-		"kill what":           {clitest.NewFake(), "demo kill coord-1 --only tail --dir /nowhere/demo", "must be agent, sentinel or postmaster"},
+		"no demo": {
+			clitest.NewFake(), "demo status --dir /nowhere/demo", "there is no demo in /nowhere/demo",
+		},
+		"no such demo node": {clitest.NewFake(), "demo kill moon-1 --dir /nowhere/demo", "nodes are coord-1"},
+		"kill what": {
+			clitest.NewFake(), "demo kill coord-1 --only tail --dir /nowhere/demo",
+			"must be agent, sentinel or postmaster",
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			got := clitest.Invoke(t, c.f, "", strings.Fields(c.args)...)
@@ -147,13 +167,14 @@ func TestRefusals(t *testing.T) {
 	}
 }
 
-// TestEveryVerbHasAnExample: also those of other files, and each example names an existing verb.
-func TestEveryVerbHasAnExample(t *testing.T) {
+// Every command has a usage line, and an example that shows this command.
+func TestEveryCommandHasAnExample(t *testing.T) {
 	var check func(path string, commands []*cli.Command)
 	check = func(path string, commands []*cli.Command) {
 		for _, c := range commands {
 			name := path + " " + c.Name
-			if c.Usage == "" || !strings.Contains(c.Description, "Example:") || !strings.Contains(c.Description, "matriarch ") {
+			if c.Usage == "" || !strings.Contains(c.Description, "Example:") ||
+				!strings.Contains(c.Description, "matriarch ") {
 				t.Errorf("%s: no usage or no example: %q", name, c.Description)
 			}
 			if !strings.Contains(c.Description, name) && len(c.Subcommands) == 0 {
@@ -165,21 +186,24 @@ func TestEveryVerbHasAnExample(t *testing.T) {
 	check("matriarch", newApp(&cmdutil.Factory{}).Commands)
 }
 
-// A verb that is mistyped, or another tool's, never leads to one that cannot be undone. Whatever asks before it acts is such a verb, or is
-// named here.
+// A mistyped command, or another tool's, never leads to the suggestion of an irreversible command. Every command that
+// asks for confirmation is irreversible unless this test names it.
 func TestNothingLastingIsSuggested(t *testing.T) {
-	undone := []string{"restart", "switchover", "try", "set", "edit", "apply", "rollback"}
+	reversible := []string{"restart", "switchover", "try", "set", "edit", "apply", "rollback"}
 	var check func(path []string, among []*cli.Command)
 	check = func(path []string, among []*cli.Command) {
 		for _, c := range among {
-			asks := slices.ContainsFunc(c.Flags, func(f cli.Flag) bool { return f.Names()[0] == "yes" || f.Names()[0] == "confirm" })
-			if asks && !slices.Contains(irreversible, c.Name) && !slices.Contains(undone, c.Name) {
-				t.Errorf("%s asks before it acts: is it lasting?", c.Name)
+			asks := slices.ContainsFunc(c.Flags, func(f cli.Flag) bool {
+				return f.Names()[0] == "yes" || f.Names()[0] == "confirm"
+			})
+			if asks && !slices.Contains(irreversible, c.Name) && !slices.Contains(reversible, c.Name) {
+				t.Errorf("%s asks before it acts: is it irreversible?", c.Name)
 			}
 			if slices.Contains(irreversible, c.Name) {
 				for i := 1; i < len(c.Name); i++ {
 					typo := c.Name[:i] + c.Name[i+1:]
-					if got := clitest.Invoke(t, clitest.NewFake(), "", append(slices.Clone(path), typo)...); strings.Contains(got.Err, "did you mean "+c.Name+"?") {
+					if got := clitest.Invoke(t, clitest.NewFake(), "",
+						append(slices.Clone(path), typo)...); strings.Contains(got.Err, "did you mean "+c.Name+"?") {
 						t.Errorf("%v %s: %s", path, typo, got.Err)
 					}
 				}
@@ -188,10 +212,13 @@ func TestNothingLastingIsSuggested(t *testing.T) {
 		}
 	}
 	check(nil, newApp(&cmdutil.Factory{}).Commands)
-	for _, other := range []string{"resume", "reload", "pause", "remover", "reint", "restor", "rebuild", "rejoin", "recreate", "edit-config"} {
+	for _, other := range []string{
+		"resume", "reload", "pause", "remover", "reint", "restor", "rebuild", "rejoin",
+		"recreate", "edit-config",
+	} {
 		got := clitest.Invoke(t, clitest.NewFake(), "", other)
-		for _, verb := range irreversible {
-			if strings.Contains(got.Err, "did you mean "+verb) {
+		for _, name := range irreversible {
+			if strings.Contains(got.Err, "did you mean "+name) {
 				t.Errorf("%s: %s", other, got.Err)
 			}
 		}
@@ -226,5 +253,113 @@ func TestRootUsesNoReplaceableConfiguration(t *testing.T) {
 	code, out := run(file, "bootstrap", "--state-dir", t.TempDir())
 	if code != 1 || !strings.Contains(out, file+" can be changed by") {
 		t.Errorf("bootstrap: exit %d: %s", code, out)
+	}
+}
+
+func newFakeWithArbiter() *clitest.Fake {
+	f := clitest.NewFake()
+	f.Leader.State.Nodes["third"] = fsm.Node{
+		ID: "third", Name: "third", Group: fsm.NoGroup, Peer: "10.0.0.9:7400", Protocol: fsm.Protocol,
+		Report: fsm.Report{State: "running"},
+	}
+	f.Nodes["third"] = f.Leader
+	return f
+}
+
+func TestArbiterIsShown(t *testing.T) {
+	for args, want := range map[string]string{
+		"list": "third", "status third": "Arbiter", "topology": "third  arbiter, ", "list -o json": `"role": "Arbiter"`,
+	} {
+		if got := clitest.Invoke(t, newFakeWithArbiter(), "", strings.Fields(args)...); got.Code != 0 ||
+			!strings.Contains(got.Out, want) {
+			t.Errorf("%s: no %q in\n%s%s", args, want, got.Out, got.Err)
+		}
+	}
+}
+
+// Commands that need a PostgreSQL server refuse an arbiter, and say why.
+func TestArbiterHasNoPostgreSQL(t *testing.T) {
+	for _, args := range []string{
+		"reinit third --yes", "restart --node third --yes",
+		"switchover --group 1 --candidate third --yes", "failover --group 1 --candidate third --yes",
+	} {
+		f := newFakeWithArbiter()
+		if got := clitest.Invoke(t, f, "", strings.Fields(args)...); got.Code != 1 ||
+			!strings.Contains(got.Err, "third is an arbiter") || len(f.Submitted) > 0 {
+			t.Errorf("%s: exit %d %s%s, asked %v", args, got.Code, got.Out, got.Err, f.Submitted)
+		}
+	}
+}
+
+func TestArbiterIsRemoved(t *testing.T) {
+	f := newFakeWithArbiter()
+	got := clitest.Invoke(t, f, "", "remove", "third", "--yes")
+	if got.Code != 0 || !slices.ContainsFunc(f.Submitted, func(r fsm.Command) bool {
+		return clitest.Is[fsm.NodeRemove](r) && r.(fsm.NodeRemove).Node == "third"
+	}) || len(f.Submitted) != 1 {
+		t.Errorf("%+v, asked %v", got, f.Submitted)
+	}
+}
+
+// checkCommand returns an error if a command line uses a command, flag, argument or setting that does not exist.
+func checkCommand(line string) error {
+	app := newApp(&cmdutil.Factory{})
+	command, flags := &cli.Command{Subcommands: app.Commands}, append(app.Flags, cli.HelpFlag)
+	for words := strings.Fields(line)[1:]; len(words) > 0; words = words[1:] {
+		word := words[0]
+		key, _, setting := strings.Cut(word, "=")
+		switch {
+		case word[0] == '-':
+			if !slices.ContainsFunc(flags, func(f cli.Flag) bool {
+				return slices.Contains(f.Names(), strings.TrimLeft(key, "-"))
+			}) {
+				return fmt.Errorf("there is no flag %s", word)
+			}
+			line := commandLine{levels: []level{{command: &cli.Command{Flags: flags}}}}
+			if _, flag := line.findFlag(word); flag.TakesValue() && !setting {
+				if words = words[1:]; len(words) == 0 {
+					return fmt.Errorf("%s needs a value", word)
+				}
+			}
+		case len(command.Subcommands) > 0:
+			if command = command.Command(word); command == nil {
+				return fmt.Errorf("there is no command %s", word)
+			}
+			flags = append(flags, command.Flags...)
+		case strings.TrimSpace(command.ArgsUsage) == "":
+			return fmt.Errorf("%s takes no argument %s", command.Name, word)
+		case setting && !strings.Contains(command.Description, "   "+key+" "):
+			return fmt.Errorf("there is no setting %s", key)
+		}
+	}
+	return nil
+}
+
+func TestAdviceNamesCommandsThatExist(t *testing.T) {
+	texts := map[string]string{}
+	for _, name := range runbooks.Names() {
+		texts["runbook "+name], _ = runbooks.Text(name)
+	}
+	for _, k := range view.ProblemKinds {
+		texts["trouble "+k.Code] = k.Next
+	}
+	for name, st := range viewtest.States() {
+		texts["state "+name] = view.NewCluster(st).Summary.You
+	}
+	command := regexp.MustCompile("(?m)(?:^|`|: )(matriarch [^`\n]+)")
+	for where, text := range texts {
+		for _, m := range command.FindAllStringSubmatch(text, -1) {
+			if err := checkCommand(m[1]); err != nil {
+				t.Errorf("%s: %s: %v", where, m[1], err)
+			}
+		}
+	}
+	for _, wrong := range []string{
+		"pause", "backup make", "restart N", "failover --lose", "config set tll=4s",
+		"explain --group",
+	} {
+		if checkCommand("matriarch "+wrong) == nil {
+			t.Errorf("%q passes the check", wrong)
+		}
 	}
 }

@@ -32,10 +32,14 @@ func TestArrange(t *testing.T) {
 	}
 }
 
-func TestGlobalFlagBeforeTheVerb(t *testing.T) {
+func TestGlobalFlagBeforeTheCommand(t *testing.T) {
 	file := clitest.NodeConfig(t)
-	for _, args := range [][]string{{"--config", file, "config", "validate"}, {"config", "validate", "--config", file}, {"config", "validate", file}} {
-		if got := clitest.Invoke(t, clitest.NewFake(), "", args...); got.Code != 0 || !strings.Contains(got.Out, file+" is valid") {
+	for _, args := range [][]string{
+		{"--config", file, "config", "validate"}, {"config", "validate", "--config", file},
+		{"config", "validate", file},
+	} {
+		if got := clitest.Invoke(t, clitest.NewFake(), "", args...); got.Code != 0 ||
+			!strings.Contains(got.Out, file+" is valid") {
 			t.Errorf("%v: %+v", args, got)
 		}
 	}

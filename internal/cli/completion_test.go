@@ -75,14 +75,18 @@ func TestShellsComplete(t *testing.T) {
 	dir := t.TempDir()
 	self, err := os.Executable()
 	if err == nil {
-		err = errors.Join(os.Symlink(self, filepath.Join(dir, "matriarch")), os.WriteFile(filepath.Join(dir, "x.snap"), nil, 0o600))
+		err = errors.Join(os.Symlink(self, filepath.Join(dir, "matriarch")),
+			os.WriteFile(filepath.Join(dir, "x.snap"), nil, 0o600))
 	}
 	if err != nil {
 		t.Fatal(err)
 	}
-	env := append(os.Environ(), asProgram+"=1", "PATH="+dir+":"+os.Getenv("PATH"), "HOME="+dir, "MATRIARCH_CONFIG="+configWithPeers(t))
+	env := append(os.Environ(), asProgram+"=1", "PATH="+dir+":"+os.Getenv("PATH"), "HOME="+dir,
+		"MATRIARCH_CONFIG="+configWithPeers(t))
 	for shell, around := range map[string][2]string{
-		"bash": {"", `COMP_WORDS=(matriarch WORDS); COMP_CWORD=$((${#COMP_WORDS[@]} - 1)); _matriarch; echo "${COMPREPLY[@]}"`},
+		"bash": {
+			"", `COMP_WORDS=(matriarch WORDS); COMP_CWORD=$((${#COMP_WORDS[@]} - 1)); _matriarch; echo "${COMPREPLY[@]}"`,
+		},
 		"zsh": {
 			"compdef() { :; }; _files() { echo x*; }; _describe() { echo ${${(P)2}%%:*}; }\n",
 			`words=(matriarch WORDS); CURRENT=$#words; _matriarch`,
@@ -99,10 +103,12 @@ func TestShellsComplete(t *testing.T) {
 				"snapshot inspect x": "x.snap",
 			} {
 				words := "'" + strings.ReplaceAll(line, " ", "' '") + "'"
-				replacer := strings.NewReplacer("matriarch WORDS", "matriarch "+words, "matriarch LINE", "matriarch "+line)
+				replacer := strings.NewReplacer("matriarch WORDS", "matriarch "+words, "matriarch LINE",
+					"matriarch "+line)
 				cmd := exec.CommandContext(t.Context(), shell, "-c", replacer.Replace(script))
 				cmd.Dir, cmd.Env = dir, env
-				if out, err := cmd.CombinedOutput(); err != nil || strings.Join(strings.Fields(string(out)), " ") != want {
+				if out, err := cmd.CombinedOutput(); err != nil ||
+					strings.Join(strings.Fields(string(out)), " ") != want {
 					t.Errorf("%q offers %q, want %q (%v)", line, out, want, err)
 				}
 			}

@@ -23,7 +23,7 @@ func onTerminal(t *testing.T, f *clitest.Fake, width int, args ...string) string
 	master, slave := clitest.OpenPty(t, width)
 	got := make(chan []byte)
 	go func() {
-		b, _ := io.ReadAll(master) // it ends with EIO
+		b, _ := io.ReadAll(master) // Reading ends with EIO.
 		got <- b
 	}()
 	Run(t.Context(), clitest.NewFactory(f, "", slave, slave), append([]string{"matriarch"}, args...))
@@ -32,8 +32,14 @@ func onTerminal(t *testing.T, f *clitest.Fake, width int, args ...string) string
 }
 
 var (
-	firstAsked = []string{"list", "status", "status work1-1", "explain work1-1", "explain --group 0", "explain --group 1", "history", "history --all", "citus status"}
-	alsoAsked  = []string{"token list", "slots list", "upgrade status", "switchover -g 1", "switchover -g 1 --at 03:00 --yes", "status nobody"}
+	goldenCommands = []string{
+		"list", "status", "status work1-1", "explain work1-1", "explain --group 0", "explain --group 1", "history",
+		"history --all", "citus status",
+	}
+	otherCommands = []string{
+		"token list", "slots list", "upgrade status", "switchover -g 1", "switchover -g 1 --at 03:00 --yes",
+		"status nobody",
+	}
 )
 
 func TestWidths(t *testing.T) {
@@ -41,14 +47,15 @@ func TestWidths(t *testing.T) {
 	t.Setenv("NO_COLOR", "1")
 	for _, width := range []int{80, 120, 200} {
 		var all strings.Builder
-		for _, args := range slices.Concat(firstAsked, alsoAsked) {
+		for _, args := range slices.Concat(goldenCommands, otherCommands) {
 			out := onTerminal(t, clitest.Eventful(), width, strings.Fields(args)...)
-			if clitest.WantFits(t, args, out, width); slices.Contains(firstAsked, args) {
+			if clitest.WantFits(t, args, out, width); slices.Contains(goldenCommands, args) {
 				fmt.Fprintf(&all, "$ matriarch %s\n%s\n", args, out)
 			}
 		}
 		clitest.Golden(t, fmt.Sprint("terminal-", width), all.String())
-		list, f := strings.Join(strings.Fields(onTerminal(t, clitest.Eventful(), width, "list")), " "), view.NewCluster(clitest.Eventful().Leader)
+		list, f := strings.Join(strings.Fields(onTerminal(t, clitest.Eventful(), width, "list")), " "),
+			view.NewCluster(clitest.Eventful().Leader)
 		for _, x := range f.Findings {
 			if !strings.Contains(list, x.Text) {
 				t.Errorf("%d columns: list lacks %q", width, x.Text)
@@ -73,12 +80,16 @@ func TestColour(t *testing.T) {
 	for _, c := range []struct {
 		term, noColor, flag string
 		want                bool
-	}{{"xterm", "0", "auto", false}, {"dumb", "", "auto", false}, {"xterm", "", "never", false}, {"dumb", "1", "always", true}, {"xterm", "", "auto", true}} {
+	}{
+		{"xterm", "0", "auto", false}, {"dumb", "", "auto", false}, {"xterm", "", "never", false},
+		{"dumb", "1", "always", true}, {"xterm", "", "auto", true},
+	} {
 		t.Setenv("TERM", c.term)
 		t.Setenv("NO_COLOR", c.noColor)
 		got := false
-		for _, args := range slices.Concat(firstAsked, alsoAsked) {
-			got = got || strings.Contains(onTerminal(t, clitest.Eventful(), 80, strings.Fields(args+" --color "+c.flag)...), "\x1b")
+		for _, args := range slices.Concat(goldenCommands, otherCommands) {
+			got = got || strings.Contains(onTerminal(t, clitest.Eventful(), 80,
+				strings.Fields(args+" --color "+c.flag)...), "\x1b")
 		}
 		if got != c.want {
 			t.Errorf("%+v: escape sequences: %v", c, got)
@@ -91,9 +102,11 @@ func TestColour(t *testing.T) {
 
 func TestPipesHaveLocalTimesAndNoEscapes(t *testing.T) {
 	t.Setenv("TERM", "xterm")
-	local, other := regexp.MustCompile(`\d{4}-\d\d-\d\d \d\d:\d\d:\d\d CET`), regexp.MustCompile(`\d{4}-\d\d-\d\d|\d\d:\d\d:\d\d|\x1b`)
-	for _, args := range slices.Concat(firstAsked, alsoAsked) {
-		if got := clitest.Invoke(t, clitest.Eventful(), "", strings.Fields(args)...); other.MatchString(local.ReplaceAllString(got.Out+got.Err, "")) {
+	local, other := regexp.MustCompile(`\d{4}-\d\d-\d\d \d\d:\d\d:\d\d CET`),
+		regexp.MustCompile(`\d{4}-\d\d-\d\d|\d\d:\d\d:\d\d|\x1b`)
+	for _, args := range slices.Concat(goldenCommands, otherCommands) {
+		if got := clitest.Invoke(t, clitest.Eventful(), "",
+			strings.Fields(args)...); other.MatchString(local.ReplaceAllString(got.Out+got.Err, "")) {
 			t.Errorf("%s: %+v", args, got)
 		}
 	}
@@ -125,18 +138,20 @@ func TestColumnsAndCheck(t *testing.T) {
 		{clitest.Eventful(), "citus status", 0, "not right"},
 		{clitest.Eventful(), "citus status --check", 1, "not right"},
 	} {
-		if got := clitest.Invoke(t, c.f, "", strings.Fields(c.args)...); got.Code != c.code || !strings.Contains(got.Out+got.Err, c.want) {
+		if got := clitest.Invoke(t, c.f, "", strings.Fields(c.args)...); got.Code != c.code ||
+			!strings.Contains(got.Out+got.Err, c.want) {
 			t.Errorf("%s: %+v", c.args, got)
 		}
 	}
 }
 
-// TestPrompts answers none of them: --force is no answer.
+// No question is answered here, so no command may go on. --force does not count as an answer.
 func TestPrompts(t *testing.T) {
 	t.Setenv("MATRIARCH_CONFIG", clitest.NodeConfig(t))
 	var all strings.Builder
 	for _, args := range []string{
-		"switchover -g 0", "switchover -g 0 --candidate coord-3", "switchover -g 1 --force --at 03:00", "restart -g 1 --force", "restart --node work1-1",
+		"switchover -g 0", "switchover -g 0 --candidate coord-3", "switchover -g 1 --force --at 03:00",
+		"restart -g 1 --force", "restart --node work1-1",
 		"failover -g 1", "failover -g 0 --candidate coord-3 --accept-data-loss",
 	} {
 		f := clitest.NewFake()

@@ -11,7 +11,7 @@ import (
 	"matriarch/transport"
 )
 
-// TestContexts: a verb goes to the node's own cluster unless a context is named, and the file of a context is for its owner alone.
+// A command goes to the node's own cluster unless a context is named. Only its owner may read a context's file.
 func TestContexts(t *testing.T) {
 	home := t.TempDir()
 	t.Setenv("HOME", home)
@@ -20,7 +20,9 @@ func TestContexts(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	a := cmdutil.UserContext{Name: "prod", ClusterID: "c", User: "anna", Nodes: []string{"10.0.0.1:7400"}, Key: string(key)}
+	a := cmdutil.UserContext{
+		Name: "prod", ClusterID: "c", User: "anna", Nodes: []string{"10.0.0.1:7400"}, Key: string(key),
+	}
 	f, err := a.CreateFile()
 	if err == nil {
 		err = a.Commit(f)
@@ -44,18 +46,21 @@ func TestContexts(t *testing.T) {
 		{[]string{"--context", "prod", "leave"}, 2, "is about the host that it runs on"},
 		{[]string{"--context", "prod", "explain"}, 2, "say which node"},
 	} {
-		if got := clitest.Invoke(t, clitest.NewFake(), "no\n", tt.args...); got.Code != tt.code || !strings.Contains(got.Out+got.Err, tt.want) {
+		if got := clitest.Invoke(t, clitest.NewFake(), "no\n", tt.args...); got.Code != tt.code ||
+			!strings.Contains(got.Out+got.Err, tt.want) {
 			t.Errorf("%q: %+v", tt.args, got)
 		}
 	}
-	if text, err := useIfNoneInUse("test"); err != nil || cmdutil.CurrentContext() != "prod" || !strings.Contains(text, "prod stays in use") {
+	if text, err := useIfNoneInUse("test"); err != nil || cmdutil.CurrentContext() != "prod" ||
+		!strings.Contains(text, "prod stays in use") {
 		t.Errorf("a second cluster: %q %v, in use %q", text, err, cmdutil.CurrentContext())
 	}
 	file := filepath.Join(home, ".config", "matriarch", "prod.json")
 	if err := os.Chmod(file, 0o640); err != nil {
 		t.Fatal(err)
 	}
-	if got := clitest.Invoke(t, clitest.NewFake(), "", "--context", "prod", "list"); got.Code != 1 || !strings.Contains(got.Err, "chmod 600") {
+	if got := clitest.Invoke(t, clitest.NewFake(), "", "--context", "prod", "list"); got.Code != 1 ||
+		!strings.Contains(got.Err, "chmod 600") {
 		t.Errorf("%+v", got)
 	}
 	if err := os.Chmod(file, 0o600); err != nil {
@@ -64,13 +69,16 @@ func TestContexts(t *testing.T) {
 	if err := os.WriteFile(file, []byte("{"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if got := clitest.Invoke(t, clitest.NewFake(), "", "--context", "prod", "list"); got.Code != 1 || !strings.Contains(got.Err, "log in again") {
+	if got := clitest.Invoke(t, clitest.NewFake(), "", "--context", "prod", "list"); got.Code != 1 ||
+		!strings.Contains(got.Err, "log in again") {
 		t.Errorf("%+v", got)
 	}
-	if got := clitest.Invoke(t, clitest.NewFake(), "", "context", "remove", "../prod"); got.Code != 1 || !strings.Contains(got.Err, "there is no context") {
+	if got := clitest.Invoke(t, clitest.NewFake(), "", "context", "remove", "../prod"); got.Code != 1 ||
+		!strings.Contains(got.Err, "there is no context") {
 		t.Errorf("%+v", got)
 	}
-	if got := clitest.Invoke(t, clitest.NewFake(), "", "context", "remove", "prod"); got.Code != 0 || cmdutil.CurrentContext() != "" {
+	if got := clitest.Invoke(t, clitest.NewFake(), "", "context", "remove", "prod"); got.Code != 0 ||
+		cmdutil.CurrentContext() != "" {
 		t.Errorf("%+v, in use %q", got, cmdutil.CurrentContext())
 	}
 	if _, err := useIfNoneInUse("test"); err != nil || cmdutil.CurrentContext() != "test" {

@@ -27,7 +27,8 @@ func TestTokenCreate(t *testing.T) {
 		t.Fatal(err)
 	}
 	put := f.Submitted[0].(fsm.TokenPut).Token
-	if !pki.SecretMatches(token.Secret, put.Hash) || put.ID != token.ID || put.Uses != 3 || !put.Expires.Equal(viewtest.Now.Add(2*time.Hour)) {
+	if !pki.SecretMatches(token.Secret, put.Hash) || put.ID != token.ID || put.Uses != 3 ||
+		!put.Expires.Equal(viewtest.Now.Add(2*time.Hour)) {
 		t.Errorf("token %+v was put as %+v", token, put)
 	}
 	if strings.Contains(put.Hash, token.Secret) {
@@ -41,7 +42,8 @@ func TestTokenCreate(t *testing.T) {
 func TestTokenMadeWhileTheCAIsReplaced(t *testing.T) {
 	f := clitest.NewFake()
 	f.KeysAnswer.Report.Next = "aa"
-	if got := clitest.Invoke(t, f, "", "token", "create"); got.Code != 0 || !strings.Contains(got.Err, "revokes this token") {
+	if got := clitest.Invoke(t, f, "", "token", "create"); got.Code != 0 ||
+		!strings.Contains(got.Err, "revokes this token") {
 		t.Errorf("%+v", got)
 	}
 }

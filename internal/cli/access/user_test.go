@@ -23,21 +23,26 @@ func TestUserAdd(t *testing.T) {
 		t.Fatal(err)
 	}
 	put := f.Submitted[0].(fsm.UserPut).User
-	if !pki.SecretMatches(token.Secret, put.Token.Hash) || put.Token.ID != token.ID || put.Role != fsm.Operator || !put.Expires.Equal(viewtest.Now.Add(90*24*time.Hour)) || !put.Token.Expires.Equal(viewtest.Now.Add(time.Hour)) {
+	if !pki.SecretMatches(token.Secret, put.Token.Hash) || put.Token.ID != token.ID || put.Role != fsm.Operator ||
+		!put.Expires.Equal(viewtest.Now.Add(90*24*time.Hour)) || !put.Token.Expires.Equal(viewtest.Now.Add(time.Hour)) {
 		t.Errorf("%+v with token %+v", put, put.Token)
 	}
 	if made.Login != "matriarch login 10.0.0.1:7400 --token "+made.Token {
 		t.Errorf("login line %q", made.Login)
 	}
-	for _, bad := range [][]string{{"anna"}, {"anna", "--role", "root"}, {"anna", "--role", "admin", "--for", "3"}, {"anna", "--role", "admin", "--for", "d"}, {"anna", "--role", "admin", "--for", "-1d"}} {
+	for _, bad := range [][]string{
+		{"anna"}, {"anna", "--role", "root"}, {"anna", "--role", "admin", "--for", "3"},
+		{"anna", "--role", "admin", "--for", "d"}, {"anna", "--role", "admin", "--for", "-1d"},
+	} {
 		f := clitest.NewFake()
-		if got := clitest.Invoke(t, f, "", append([]string{"user", "add"}, bad...)...); got.Code != 2 || len(f.Submitted) != 0 {
+		if got := clitest.Invoke(t, f, "", append([]string{"user", "add"}, bad...)...); got.Code != 2 ||
+			len(f.Submitted) != 0 {
 			t.Errorf("%q: %+v", bad, got)
 		}
 	}
 }
 
-// TestUserAddAgain: a new key, as after the loss of a laptop, does not change how long the access lasts.
+// A new key, as after the loss of a laptop, does not change how long the access lasts.
 func TestUserAddAgain(t *testing.T) {
 	soon, past := viewtest.Now.Add(time.Hour), viewtest.Now.Add(-time.Hour)
 	for _, tc := range []struct {

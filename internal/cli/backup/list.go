@@ -14,6 +14,7 @@ import (
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/cli/render"
 	"matriarch/internal/ops"
+	"matriarch/internal/progress"
 	"matriarch/internal/tty"
 	"matriarch/internal/view"
 )
@@ -151,8 +152,8 @@ func (b groupBackups) renderTable(w io.Writer) {
 			kind = fsm.Repository{ID: k.Repo}.Name() + ", " + kind
 		}
 		rows = append(rows, []string{
-			k.Label, kind, render.Time(k.Ended), render.SizeText(k.Size),
-			render.SizeText(k.Stored),
+			k.Label, kind, render.Time(k.Ended), progress.Size(k.Size),
+			progress.Size(k.Stored),
 		})
 	}
 	render.Grid(w, "", backupHeader, rows, -1, "Data", "Stored")

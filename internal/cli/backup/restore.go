@@ -12,6 +12,7 @@ import (
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/cli/render"
 	"matriarch/internal/ops"
+	"matriarch/internal/progress"
 	"matriarch/internal/view"
 )
 
@@ -118,7 +119,7 @@ func restoreText(s *fsm.State, plan []fsm.RestorePart, now time.Time) string {
 	for _, part := range plan {
 		line := fmt.Sprintf("  group %d: on %s, from backup %s", part.Group, s.Name(part.Node), part.Backup.Label)
 		if part.Backup.Size > 0 {
-			line += ", needs " + render.SizeText(part.Backup.Size)
+			line += ", needs " + progress.Size(part.Backup.Size)
 		}
 		lines = append(lines, line)
 		for _, h := range s.Groups[part.Group].Backups.Holes {

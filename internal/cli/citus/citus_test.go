@@ -15,7 +15,8 @@ import (
 )
 
 func TestDrainAndRemove(t *testing.T) {
-	holds := errors.New("remove group 1: it holds the only copy of shards: database app: table facts shard 102008: drain it first")
+	holds := errors.New("remove group 1: it holds the only copy of shards: database app: table facts shard 102008: " +
+		"drain it first")
 	for name, c := range map[string]struct {
 		args  string
 		typed string
@@ -24,12 +25,19 @@ func TestDrainAndRemove(t *testing.T) {
 		did   []string
 		says  string
 	}{
-		"drain":             {"drain 1", "", nil, 0, []string{admin.CitusDrain.Name}, "app: job 5 has begun"},
-		"undrain":           {"drain 1 --undo", "", nil, 0, []string{admin.CitusUndrain.Name}, "takes shards again"},
-		"drain refused":     {"drain 9", "", errors.New("there is no group 9"), 1, []string{admin.CitusDrain.Name}, "drain: there is no group 9"},
-		"remove":            {"remove-group 1", "yes\n", nil, 0, []string{admin.CitusRemove.Name}, "'matriarch remove NODE'"},
-		"remove, mistyped":  {"remove-group 1", "y\n", nil, 1, nil, "nothing was changed"},
-		"remove with shard": {"remove-group 1 --yes", "", holds, 1, []string{admin.CitusRemove.Name}, "table facts shard 102008"},
+		"drain":   {"drain 1", "", nil, 0, []string{admin.CitusDrain.Name}, "app: job 5 has begun"},
+		"undrain": {"drain 1 --undo", "", nil, 0, []string{admin.CitusUndrain.Name}, "takes shards again"},
+		"drain refused": {
+			"drain 9", "", errors.New("there is no group 9"), 1, []string{admin.CitusDrain.Name},
+			"drain: there is no group 9",
+		},
+		"remove": {
+			"remove-group 1", "yes\n", nil, 0, []string{admin.CitusRemove.Name}, "'matriarch remove NODE'",
+		},
+		"remove, mistyped": {"remove-group 1", "y\n", nil, 1, nil, "nothing was changed"},
+		"remove with shard": {
+			"remove-group 1 --yes", "", holds, 1, []string{admin.CitusRemove.Name}, "table facts shard 102008",
+		},
 	} {
 		f := clitest.NewFake()
 		f.OnCitus = func(_ fsm.NodeID, call string, r admin.CitusRequest) ([]admin.CitusAnswer, error) {
@@ -55,7 +63,8 @@ func TestAddGroup(t *testing.T) {
 		}
 		return statusAnswers(d), nil
 	}
-	if got := clitest.Invoke(t, f, "", "citus", "add-group", "1"); got.Code != 1 || !strings.Contains(got.Err, "is not retired") || len(f.Submitted) != 0 {
+	if got := clitest.Invoke(t, f, "", "citus", "add-group", "1"); got.Code != 1 ||
+		!strings.Contains(got.Err, "is not retired") || len(f.Submitted) != 0 {
 		t.Errorf("%+v", got)
 	}
 	f.EditGroup(1, func(g *fsm.Group) { g.Retired = true })
@@ -66,10 +75,12 @@ func TestAddGroup(t *testing.T) {
 	if got.Code != 0 || looks != 2 || !strings.Contains(got.Out, "group 1 is registered again") {
 		t.Errorf("%+v after %d looks", got, looks)
 	}
-	if diff := cmp.Diff(fsm.GroupSet{Group: 1, Retired: new(bool), By: cmdutil.Operator()}, f.Submitted[0].(fsm.GroupSet)); diff != "" {
+	if diff := cmp.Diff(fsm.GroupSet{Group: 1, Retired: new(bool), By: cmdutil.Operator()},
+		f.Submitted[0].(fsm.GroupSet)); diff != "" {
 		t.Error(diff)
 	}
-	if got := clitest.Invoke(t, f, "", "citus", "add-group", "9"); got.Code != 1 || !strings.Contains(got.Err, "matriarch join --group 9") {
+	if got := clitest.Invoke(t, f, "", "citus", "add-group", "9"); got.Code != 1 ||
+		!strings.Contains(got.Err, "matriarch join --group 9") {
 		t.Errorf("%+v", got)
 	}
 }

@@ -16,8 +16,8 @@ import (
 	"matriarch/transport"
 )
 
-// moving is a job at one moment.
-func moving(state string, did, all int, moves ...citus.Move) []admin.CitusAnswer {
+// jobProgress returns the answer for a job that has finished did of all moves.
+func jobProgress(state string, did, all int, moves ...citus.Move) []admin.CitusAnswer {
 	job := &citus.Job{ID: 5, State: state, Tasks: map[string]int{"done": did, "runnable": all - did}}
 	return []admin.CitusAnswer{{Database: "app", Progress: &citus.Progress{Job: job, Moves: moves}}}
 }
@@ -29,7 +29,7 @@ func move(state string, copied int64) citus.Move {
 	}
 }
 
-// TestRebalanceWatched: a coordinator that fails over and a leader that changes in the middle cost nothing but time.
+// The watch survives a failover of the coordinator and a change of the Raft leader.
 func TestRebalanceWatched(t *testing.T) {
 	f := clitest.NewFake()
 	looks, asked := 0, 0
@@ -51,15 +51,16 @@ func TestRebalanceWatched(t *testing.T) {
 		case 1:
 			return []admin.CitusAnswer{{Database: "app", Progress: &citus.Progress{}}}, nil
 		case 2:
-			return moving("running", 0, 2, move("moving", 10<<20)), nil
+			return jobProgress("running", 0, 2, move("moving", 10<<20)), nil
 		case 3:
 			return nil, errors.New("no node of the cluster answered")
 		case 4:
-			return []admin.CitusAnswer{{Database: "app", Error: "progress of app: the coordinator has no primary now"}}, nil
+			return []admin.CitusAnswer{{Database: "app", Error: "progress of app: the coordinator has no primary now"}},
+				nil
 		case 5:
-			return moving("running", 1, 2, move("moving", 30<<20)), nil
+			return jobProgress("running", 1, 2, move("moving", 30<<20)), nil
 		}
-		return moving("finished", 2, 2), nil
+		return jobProgress("finished", 2, 2), nil
 	}
 	got := clitest.Invoke(t, f, "", "citus", "rebalance", "--watch", "--interval", "0.05", "--strategy", "by_disk_size")
 	if got.Code != 0 || got.Err != "" {
@@ -69,7 +70,7 @@ func TestRebalanceWatched(t *testing.T) {
 }
 
 func TestRebalance(t *testing.T) {
-	failed := moving("failed", 1, 2)
+	failed := jobProgress("failed", 1, 2)
 	failed[0].Progress.Job.Errors = []string{"task 3, tried again 30 times: no such host"}
 	for name, c := range map[string]struct {
 		args     string
@@ -79,13 +80,18 @@ func TestRebalance(t *testing.T) {
 		did      []string
 		says     string
 	}{
-		"plan":           {"--plan", nil, 0, 0, nil, "102008"},
-		"started":        {"", nil, 5, 0, []string{admin.CitusRebalance.Name}, "app: job 5 has begun"},
-		"nothing to do":  {"", nil, 0, 0, []string{admin.CitusRebalance.Name}, "nothing has to move"},
-		"stop":           {"--stop", nil, 0, 0, []string{admin.CitusStop.Name}, "cancelled"},
-		"joined":         {"--watch --interval 0.05", moving("running", 1, 2), 0, 1, nil, "job 5 is failed: task 3, tried again 30 times: no such host"},
-		"in json":        {"-o json", nil, 5, 0, []string{admin.CitusRebalance.Name}, `"job": 5`},
-		"watched, json":  {"--watch --interval 0.05 -o json", moving("running", 1, 2), 0, 1, nil, `"state": "failed"`},
+		"plan":          {"--plan", nil, 0, 0, nil, "102008"},
+		"started":       {"", nil, 5, 0, []string{admin.CitusRebalance.Name}, "app: job 5 has begun"},
+		"nothing to do": {"", nil, 0, 0, []string{admin.CitusRebalance.Name}, "nothing has to move"},
+		"stop":          {"--stop", nil, 0, 0, []string{admin.CitusStop.Name}, "cancelled"},
+		"joined": {
+			"--watch --interval 0.05", jobProgress("running", 1, 2), 0, 1, nil,
+			"job 5 is failed: task 3, tried again 30 times: no such host",
+		},
+		"in json": {"-o json", nil, 5, 0, []string{admin.CitusRebalance.Name}, `"job": 5`},
+		"watched, json": {
+			"--watch --interval 0.05 -o json", jobProgress("running", 1, 2), 0, 1, nil, `"state": "failed"`,
+		},
 		"other database": {"--database web", nil, 5, 1, nil, "there is no database"},
 	} {
 		f := clitest.NewFake()
@@ -114,9 +120,10 @@ func TestRebalance(t *testing.T) {
 
 func TestMovesShowRateAndTimeLeft(t *testing.T) {
 	ms := moveMeters{}
-	ms.progressLines(viewtest.Now, moving("running", 0, 2, move("moving", 10<<20)))
-	got := ms.progressLines(viewtest.Now.Add(10*time.Second), moving("running", 0, 2, move("moving", 30<<20)))
-	if len(got) != 2 || got[0].Left == 0 || !strings.HasSuffix(got[1].String(), "75 %, 30.0 of 40.0 MB, 2.0 MB/s, 5 s left") {
+	ms.progressLines(viewtest.Now, jobProgress("running", 0, 2, move("moving", 10<<20)))
+	got := ms.progressLines(viewtest.Now.Add(10*time.Second), jobProgress("running", 0, 2, move("moving", 30<<20)))
+	if len(got) != 2 || got[0].Left == 0 ||
+		!strings.HasSuffix(got[1].String(), "75 %, 30.0 of 40.0 MB, 2.0 MB/s, 5 s left") {
 		t.Error(got)
 	}
 }

@@ -11,12 +11,21 @@ import (
 	"matriarch/rpc"
 )
 
-// rows are what every node's copy of the sample has.
-func rows() []citus.NodeRow {
+// sampleRows returns the rows of pg_dist_node that every node has in a healthy cluster.
+func sampleRows() []citus.NodeRow {
 	return []citus.NodeRow{
-		{NodeID: 1, Group: 0, Role: "primary", Addr: "10.0.0.1:5432", Cluster: "default", Active: true, HasMetadata: true, Synced: true},
-		{NodeID: 2, Group: 1, Role: "primary", Addr: "10.0.0.5:5432", Cluster: "default", Active: true, HasMetadata: true, Synced: true, TakesShards: true},
-		{NodeID: 3, Group: 1, Role: "secondary", Addr: "10.0.0.4:5432", Cluster: "default", Active: true, TakesShards: true},
+		{
+			NodeID: 1, Group: 0, Role: "primary", Addr: "10.0.0.1:5432", Cluster: "default", Active: true,
+			HasMetadata: true, Synced: true,
+		},
+		{
+			NodeID: 2, Group: 1, Role: "primary", Addr: "10.0.0.5:5432", Cluster: "default", Active: true,
+			HasMetadata: true, Synced: true, TakesShards: true,
+		},
+		{
+			NodeID: 3, Group: 1, Role: "secondary", Addr: "10.0.0.4:5432", Cluster: "default", Active: true,
+			TakesShards: true,
+		},
 	}
 }
 
@@ -29,8 +38,8 @@ func databaseStatus() citus.DatabaseStatus {
 			{Group: 1, Role: "secondary", Addr: "10.0.0.4:5432", Cluster: "default"},
 		},
 		Nodes: []citus.NodeStatus{
-			{Group: 0, Addr: "10.0.0.1:5432", Extension: "13.2-1", Rows: rows()},
-			{Group: 1, Addr: "10.0.0.5:5432", Extension: "13.2-1", Rows: rows()},
+			{Group: 0, Addr: "10.0.0.1:5432", Extension: "13.2-1", Rows: sampleRows()},
+			{Group: 1, Addr: "10.0.0.5:5432", Extension: "13.2-1", Rows: sampleRows()},
 		},
 	}
 }
@@ -43,13 +52,16 @@ func statusAnswers(d ...citus.DatabaseStatus) []admin.CitusAnswer {
 	return out
 }
 
-// wrong is a cluster in which everything is wrong that the status can show.
-func wrong() citus.DatabaseStatus {
+// brokenStatus returns a status with every kind of difference that the command shows.
+func brokenStatus() citus.DatabaseStatus {
 	d := databaseStatus()
-	d.Wanted = append(d.Wanted, citus.WantedRow{Group: 2, Role: "primary", Addr: "10.0.0.6:5432"}, citus.WantedRow{Group: 1, Role: "secondary", Addr: "10.0.0.7:5432", Keep: true})
+	d.Wanted = append(d.Wanted, citus.WantedRow{Group: 2, Role: "primary", Addr: "10.0.0.6:5432"},
+		citus.WantedRow{Group: 1, Role: "secondary", Addr: "10.0.0.7:5432", Keep: true})
 	have := d.Nodes[0].Rows
 	have[1].Synced, have[1].Active, have[2].Cluster, have[1].Pool = false, false, "reports", "port='6432'"
-	d.Nodes[0].Rows = append(have, citus.NodeRow{NodeID: 9, Group: 7, Role: "primary", Addr: "10.0.0.9:5432", Active: true, HasMetadata: true, Synced: true})
+	d.Nodes[0].Rows = append(have, citus.NodeRow{
+		NodeID: 9, Group: 7, Role: "primary", Addr: "10.0.0.9:5432", Active: true, HasMetadata: true, Synced: true,
+	})
 	other := d.Nodes[1].Rows
 	other[0].Addr = "10.0.0.2:5432"
 	d.Nodes = append(d.Nodes, citus.NodeStatus{Group: 2, Addr: "10.0.0.6:5432", Error: "connection refused"})
@@ -66,7 +78,7 @@ func TestCitusStatus(t *testing.T) {
 	}{
 		"citus-status":       {databaseStatus(), "citus status", 0},
 		"citus-status-yaml":  {databaseStatus(), "citus status -o yaml", 0},
-		"citus-status-wrong": {wrong(), "citus status --check", 1},
+		"citus-status-wrong": {brokenStatus(), "citus status --check", 1},
 	} {
 		f := clitest.NewFake()
 		f.OnCitus = func(to fsm.NodeID, call string, r admin.CitusRequest) ([]admin.CitusAnswer, error) {

@@ -26,7 +26,7 @@ import (
 
 var update = flag.Bool("update", false, "rewrite the golden files")
 
-// NodeConfig writes a configuration and a CA, as a node has them.
+// NodeConfig writes a node's configuration file and CA certificate, and returns the file's path.
 func NodeConfig(t *testing.T) string {
 	t.Helper()
 	dir := t.TempDir()
@@ -48,11 +48,13 @@ func NodeConfig(t *testing.T) string {
 	return file
 }
 
+// Result is the exit code and the output of a command line.
 type Result struct {
 	Code     int
 	Out, Err string
 }
 
+// Golden compares got with the file testdata/NAME.golden, which the flag -update rewrites.
 func Golden(t *testing.T, name, got string) {
 	t.Helper()
 	file := filepath.Join("testdata", name+".golden")
@@ -70,6 +72,7 @@ func Golden(t *testing.T, name, got string) {
 	}
 }
 
+// WantPhrases fails the test unless text contains each phrase, however the lines are wrapped.
 func WantPhrases(t *testing.T, text string, phrases ...string) {
 	t.Helper()
 	for _, p := range phrases {
@@ -79,6 +82,7 @@ func WantPhrases(t *testing.T, text string, phrases ...string) {
 	}
 }
 
+// OpenPty opens a pseudo-terminal of the given width until the test ends.
 func OpenPty(t *testing.T, width int) (master, slave *os.File) {
 	t.Helper()
 	master, slave, err := harness.OpenTerminal(uint16(width), 24)
@@ -89,6 +93,7 @@ func OpenPty(t *testing.T, width int) (master, slave *os.File) {
 	return master, slave
 }
 
+// WantFits fails the test unless every line of out is printable ASCII and at most width columns wide.
 func WantFits(t *testing.T, what, out string, width int) {
 	t.Helper()
 	for line := range strings.SplitSeq(out, "\n") {
@@ -98,8 +103,10 @@ func WantFits(t *testing.T, what, out string, width int) {
 	}
 }
 
+// OtherUID is the id of an account that is not root.
 const OtherUID = 4711
 
+// SkipUnlessRoot skips a test of the protections that only root needs.
 func SkipUnlessRoot(t *testing.T) {
 	t.Helper()
 	if os.Geteuid() != 0 {

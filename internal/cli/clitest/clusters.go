@@ -10,25 +10,29 @@ import (
 	"matriarch/internal/view/viewtest"
 )
 
-// Troubled is a cluster in which everything is wrong that list can show.
+// Troubled returns a cluster with many problems that the list command shows.
 func Troubled() *Fake {
 	f := NewFake()
 	f.EditGroup(0, func(g *fsm.Group) {
-		g.Op = &fsm.Operation{ID: "op", Kind: "failover", To: viewtest.Coord2, By: "root@h1", At: viewtest.Now.Add(-3 * time.Second)}
+		g.Op = &fsm.Operation{
+			ID: "op", Kind: "failover", To: viewtest.Coord2, By: "root@h1", At: viewtest.Now.Add(-3 * time.Second),
+		}
 		g.Sync.Pairs = []fsm.Pair{fsm.NewPair(1, viewtest.Coord2), fsm.NewPair(1, viewtest.Coord2, viewtest.Coord3)}
 	})
 	f.EditGroup(1, func(g *fsm.Group) {
 		g.Paused = true
 		g.Sync.Pairs = []fsm.Pair{{}}
 	})
-	f.EditNode(viewtest.Work2, func(n *fsm.Node) { n.Report.Conditions, n.Report.Pending = fsm.Conditions{{Code: fsm.WeakFence}}, true })
+	f.EditNode(viewtest.Work2, func(n *fsm.Node) {
+		n.Report.Conditions, n.Report.Pending = fsm.Conditions{{Code: fsm.WeakFence}}, true
+	})
 	f.EditNode(viewtest.Work1, func(n *fsm.Node) { n.Report = fsm.Report{State: "creating replica"} })
 	f.Leader.Heard[viewtest.Coord3] = 12 * time.Second
 	f.Leader.Metadata.Synced, f.Leader.Metadata.Error = false, "group 1: connection refused"
 	return f
 }
 
-// Eventful is troubled, with a clone, a failover, a plan and wrong metadata.
+// Eventful returns Troubled with a running clone, a failover, a planned switchover and wrong Citus metadata.
 func Eventful() *Fake {
 	f, at := Troubled(), viewtest.Now.Add(-time.Hour)
 	f.EditNode(viewtest.Work1, func(n *fsm.Node) {
@@ -45,20 +49,23 @@ func Eventful() *Fake {
 			}},
 		},
 		fsm.HistoryEntry{Index: 13, At: at, Event: fsm.Event{
-			Kind: fsm.EventOperationPlanned, Operation: fsm.Switchover, By: "anna", Time: time.Date(2026, 3, 2, 2, 0, 0, 0, time.UTC),
+			Kind: fsm.EventOperationPlanned, Operation: fsm.Switchover, By: "anna",
+			Time: time.Date(2026, 3, 2, 2, 0, 0, 0, time.UTC),
 		}})
 	f.OnCitus = func(fsm.NodeID, string, admin.CitusRequest) ([]admin.CitusAnswer, error) {
 		row := citus.NodeRow{NodeID: 2, Group: 1, Role: "primary", Addr: "10.0.0.4:5432", Active: true}
 		return []admin.CitusAnswer{{Status: &citus.DatabaseStatus{
 			Database: "app", Wanted: []citus.WantedRow{{Group: 1, Role: "primary", Addr: "10.0.0.5:5432"}},
-			Nodes:       []citus.NodeStatus{{Rows: []citus.NodeRow{row}}, {Group: 1, Addr: "10.0.0.5:5432", Error: "connection refused"}},
+			Nodes: []citus.NodeStatus{
+				{Rows: []citus.NodeRow{row}}, {Group: 1, Addr: "10.0.0.5:5432", Error: "connection refused"},
+			},
 			Differences: []string{"group 0: row 2 goes from 10.0.0.4:5432 to 10.0.0.5:5432"},
 		}}}, nil
 	}
 	return f
 }
 
-// BackedUp is a cluster with a backup tool: group 0 has backups, group 1 none yet.
+// BackedUp returns a cluster with a backup tool. Group 0 has backups, and group 1 has none yet.
 func BackedUp() *Fake {
 	f := NewFake()
 	f.Leader.State.Cluster.Settings.Backups.Tool = fsm.PgBackRest
@@ -66,18 +73,29 @@ func BackedUp() *Fake {
 	f.EditGroup(0, func(g *fsm.Group) {
 		g.Archived = fsm.Archived{Timeline: 2, LSN: 0x3000000, To: viewtest.Now.Add(-time.Minute)}
 		g.Backups.Kept = []fsm.Backup{
-			{Label: "20260228-020000F", Full: true, Began: at, Ended: at.Add(10 * time.Minute), Size: 3 << 30, Stored: 900 << 20},
-			{Label: "20260228-020000F_20260301-020000I", Began: at.AddDate(0, 0, 1), Ended: at.AddDate(0, 0, 1).Add(time.Minute), Size: 3 << 30, Stored: 1234567},
+			{
+				Label: "20260228-020000F", Full: true, Began: at, Ended: at.Add(10 * time.Minute), Size: 3 << 30,
+				Stored: 900 << 20,
+			},
+			{
+				Label: "20260228-020000F_20260301-020000I", Began: at.AddDate(0, 0, 1),
+				Ended: at.AddDate(0, 0, 1).Add(time.Minute), Size: 3 << 30, Stored: 1234567,
+			},
 			{Label: "20260301-030000F", Full: true, Began: at, Ended: at.Add(25 * time.Hour), Failed: "a page is torn"},
 		}
 	})
 	f.EditGroup(1, func(g *fsm.Group) {
-		g.Backups.Last = &fsm.BackupResult{Ended: viewtest.Now.Add(-time.Hour), Ending: fsm.EndingOf("no space left on device")}
-		g.Backups.Run = &fsm.BackupRun{ID: "k", Node: viewtest.Work2, By: "matriarch", At: viewtest.Now.Add(-time.Minute)}
+		g.Backups.Last = &fsm.BackupResult{
+			Ended: viewtest.Now.Add(-time.Hour), Ending: fsm.EndingOf("no space left on device"),
+		}
+		g.Backups.Run = &fsm.BackupRun{
+			ID: "k", Node: viewtest.Work2, By: "matriarch", At: viewtest.Now.Add(-time.Minute),
+		}
 	})
 	return f
 }
 
+// CDCSlot is a permanent logical slot.
 var CDCSlot = fsm.Slot{Name: "cdc", Type: fsm.Logical, Database: "app", Plugin: "pgoutput", Made: true}
 
 // FakeWithSlot returns a cluster whose group 1 has a permanent slot, and whose primary reports the given slots.

@@ -20,33 +20,33 @@ import (
 	"matriarch/rpc/rpctest"
 )
 
-// Fake is a cluster without nodes.
+// Fake is a cmdutil.Client that answers from its fields, and records what it was asked to do.
 type Fake struct {
-	Unlogged map[fsm.NodeID][]unlogged.Table // nil: every node answers that it has none
+	Unlogged map[fsm.NodeID][]unlogged.Table // If this is nil, every node answers that it has none.
 
 	Leader       view.Status
-	Nodes        map[fsm.NodeID]view.Status // who answers StatusOf
+	Nodes        map[fsm.NodeID]view.Status // the nodes that answer StatusOf
 	Submitted    []fsm.Command
 	OnSubmit     func(fsm.Command) (fsm.Result, error)
-	OnCluster    func(n int) view.Status // the n-th Formation, when the state moves
+	OnCluster    func(n int) view.Status // replaces Leader in the n-th call of Cluster
 	ClusterCalls int
 	ClusterErr   error
 
-	StatusOfErr error // answers StatusOf
+	StatusOfErr error
 	Actions     []string
-	OnRestart   func(fsm.Node)    // what becomes of a restarted standby
-	OnReinit    func()            // what becomes of it
-	Journals    map[string]string // what nodes have in their logs
+	OnRestart   func(fsm.Node)    // runs after a standby's restart
+	OnReinit    func()            // runs after a request to clone
+	Journals    map[string]string // the log of each node, by name
 	ActionErr   error
 	KeysAnswer  admin.KeysAnswer
 
-	FileParameters map[fsm.NodeID]fsm.Parameters // by the nodes' files
+	FileParameters map[fsm.NodeID]fsm.Parameters // the parameters in each node's own file
 	OnValidate     func(fsm.Node, fsm.Parameters) ([]settings.Change, error)
 	OnCitus        func(to fsm.NodeID, call string, r admin.CitusRequest) ([]admin.CitusAnswer, error)
-	CitusWrites    []string // of the leader
+	CitusWrites    []string // the names of the calls that change Citus metadata
 
-	mu             sync.Mutex // guards backups
-	BackupCalls    []string   // nodes whose tool was asked, and for what
+	mu             sync.Mutex // guards BackupCalls
+	BackupCalls    []string   // the node and the name of each call to a backup tool
 	BackupProblems []string
 	BackupErr      error
 }
@@ -58,6 +58,7 @@ func (f userFake) Self() identity.Identity {
 	return identity.Identity{ClusterID: f.Leader.State.Cluster.ID}
 }
 
+// NewFake returns the healthy cluster of the package viewtest, as seen from the node coord-2.
 func NewFake() *Fake {
 	f := &Fake{Leader: viewtest.Status(viewtest.Coord1), Nodes: map[fsm.NodeID]view.Status{}}
 	f.KeysAnswer.Report.Signing = "sha256:" + strings.Repeat("a", 64)
@@ -67,14 +68,20 @@ func NewFake() *Fake {
 	return f
 }
 
+// Self implements cmdutil.Client.
 func (f *Fake) Self() identity.Identity {
-	return identity.Identity{ClusterID: f.Leader.State.Cluster.ID, Incarnation: 1, NodeID: viewtest.Coord2, Name: "coord-2"}
+	return identity.Identity{
+		ClusterID: f.Leader.State.Cluster.ID, Incarnation: 1, NodeID: viewtest.Coord2, Name: "coord-2",
+	}
 }
 
+// Close implements cmdutil.Client.
 func (f *Fake) Close() {}
 
+// Status implements cmdutil.Client.
 func (f *Fake) Status(ctx context.Context) (view.Status, error) { return f.Cluster(ctx) }
 
+// Cluster implements cmdutil.Client.
 func (f *Fake) Cluster(context.Context) (view.Status, error) {
 	f.ClusterCalls++
 	if f.OnCluster != nil {
@@ -83,6 +90,7 @@ func (f *Fake) Cluster(context.Context) (view.Status, error) {
 	return f.Leader, f.ClusterErr
 }
 
+// StatusOf implements cmdutil.Client.
 func (f *Fake) StatusOf(_ context.Context, n fsm.Node) (view.Status, error) {
 	if st, ok := f.Nodes[n.ID]; ok {
 		return st, f.StatusOfErr
@@ -90,6 +98,7 @@ func (f *Fake) StatusOf(_ context.Context, n fsm.Node) (view.Status, error) {
 	return view.Status{}, errors.New("ask " + n.Name + ": connection refused; is matriarch running there?")
 }
 
+// Submit implements cmdutil.Client.
 func (f *Fake) Submit(_ context.Context, r fsm.Command) (fsm.Result, error) {
 	f.Submitted = append(f.Submitted, r)
 	if f.OnSubmit != nil {
@@ -98,6 +107,7 @@ func (f *Fake) Submit(_ context.Context, r fsm.Command) (fsm.Result, error) {
 	return fsm.Result{OK: true}, nil
 }
 
+// Send implements cmdutil.Client.
 func (f *Fake) Send(ctx context.Context, n fsm.Node, m *rpc.Method, req, resp any) error {
 	switch m.Name {
 	case admin.CheckPermission.Name:
@@ -143,7 +153,8 @@ func (f *Fake) Send(ctx context.Context, n fsm.Node, m *rpc.Method, req, resp an
 		return rpctest.Answer(resp, b.Bytes(), errors.Join(err, f.ClusterErr))
 	case admin.WouldSwitch.Name:
 		return rpctest.Answer(resp, req.(admin.SwitchQuestion).To, f.ActionErr)
-	case admin.CheckRepository.Name, admin.CreateRepository.Name, admin.VerifyBackups.Name, admin.CreateRestorePoint.Name:
+	case admin.CheckRepository.Name, admin.CreateRepository.Name, admin.VerifyBackups.Name,
+		admin.CreateRestorePoint.Name:
 		f.mu.Lock()
 		defer f.mu.Unlock()
 		f.BackupCalls = append(f.BackupCalls, n.Name+" "+strings.TrimPrefix(m.Name, "backup_"))
@@ -195,18 +206,19 @@ func (f *Fake) Send(ctx context.Context, n fsm.Node, m *rpc.Method, req, resp an
 	panic("unexpected call " + m.Name)
 }
 
-// EditGroup changes a group of the fake's state.
+// EditGroup changes a group in the leader's state.
 func (f *Fake) EditGroup(id fsm.GroupID, change func(*fsm.Group)) {
 	g := f.Leader.State.Groups[id]
 	change(&g)
 	f.Leader.State.Groups[id] = g
 }
 
+// EditNode changes a node in the leader's state, and changes the node's own report likewise.
 func (f *Fake) EditNode(id fsm.NodeID, change func(*fsm.Node)) {
 	n := f.Leader.State.Nodes[id]
 	change(&n)
 	f.Leader.State.Nodes[id] = n
-	if own := f.Nodes[id]; own.Self != nil { // it says the same of itself
+	if own := f.Nodes[id]; own.Self != nil {
 		self := *own.Self
 		n.Report = self.Report
 		change(&n)

@@ -50,7 +50,8 @@ func (f *Factory) Target() (Target, error) {
 			return Target{Node: cfg}, err
 		}
 		if name = CurrentContext(); name == "" {
-			return Target{}, fmt.Errorf("%w; 'matriarch login' makes a cluster known to a machine that is not a node", err)
+			return Target{}, fmt.Errorf("%w; 'matriarch login' makes a cluster known to a machine that is not a node",
+				err)
 		}
 	}
 	user, err := ReadContext(name)

@@ -22,7 +22,9 @@ func RefuseContext(c *cli.Context) error {
 
 // YesFlag returns --yes, which Factory.Confirm obeys.
 func YesFlag() cli.Flag {
-	return &cli.BoolFlag{Name: "yes", Aliases: []string{"y"}, Usage: "answer the question with yes; nothing else changes"}
+	return &cli.BoolFlag{
+		Name: "yes", Aliases: []string{"y"}, Usage: "answer the question with yes; nothing else changes",
+	}
 }
 
 // GroupFlag returns --group, which Group reads.

@@ -20,7 +20,10 @@ func ParsePastTime(text string, now time.Time) (time.Time, error) {
 	if utc, ok := strings.CutSuffix(text, " UTC"); ok {
 		text, zone = utc, time.UTC
 	}
-	for _, layout := range []string{time.RFC3339, "2006-01-02 15:04:05Z07", "2006-01-02 15:04:05Z07:00", "2006-01-02 15:04:05", "2006-01-02 15:04", "2006-01-02T15:04:05", "2006-01-02T15:04"} {
+	for _, layout := range []string{
+		time.RFC3339, "2006-01-02 15:04:05Z07", "2006-01-02 15:04:05Z07:00",
+		"2006-01-02 15:04:05", "2006-01-02 15:04", "2006-01-02T15:04:05", "2006-01-02T15:04",
+	} {
 		if t, err := time.ParseInLocation(layout, text, zone); err == nil {
 			if t.After(now) {
 				return t, fmt.Errorf("%s is in the future; it is %s", render.Time(t), render.Time(now))

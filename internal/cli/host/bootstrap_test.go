@@ -14,13 +14,20 @@ import (
 	"matriarch/pgmanager/datadir"
 )
 
-// Names of databases that the cluster's settings refuse are refused at its beginning, before anything is written.
+// Bootstrap refuses invalid names of databases before it writes anything.
 func TestBootstrapRefusesDatabases(t *testing.T) {
-	for name, want := range map[string]string{"My-App": "must be 1 to 63 of a-z", "postgres": "PostgreSQL's own", "a,a": "is listed twice"} {
+	for name, want := range map[string]string{
+		"My-App": "must be 1 to 63 of a-z", "postgres": "PostgreSQL's own",
+		"a,a": "is listed twice",
+	} {
 		dir := t.TempDir()
 		var out, errs bytes.Buffer
-		args := []string{"matriarch", "bootstrap", "--config", filepath.Join(dir, "m.yml"), "--name", "n1", "--advertise", "127.0.0.1:7400", "--state-dir", filepath.Join(dir, "state"), "--database", name}
-		if code := clitest.RunReal(t.Context(), args, nil, &out, &errs); code == 0 || !strings.Contains(errs.String(), want) {
+		args := []string{
+			"matriarch", "bootstrap", "--config", filepath.Join(dir, "m.yml"), "--name", "n1", "--advertise",
+			"127.0.0.1:7400", "--state-dir", filepath.Join(dir, "state"), "--database", name,
+		}
+		if code := clitest.RunReal(t.Context(), args, nil, &out, &errs); code == 0 ||
+			!strings.Contains(errs.String(), want) {
 			t.Errorf("%q: exit %d: %s", name, code, errs.String())
 		}
 		if files, _ := filepath.Glob(filepath.Join(dir, "*")); len(files) > 0 {
@@ -38,7 +45,8 @@ func TestMountPointAsDataDirectory(t *testing.T) {
 	if me.Uid == "0" {
 		me.Username = "nobody"
 	}
-	if err := errors.Join(os.Chmod(filepath.Dir(dir), 0o755), os.Chmod(dir, 0o755), os.Mkdir(filepath.Join(dir, "lost+found"), 0o700)); err != nil {
+	if err := errors.Join(os.Chmod(filepath.Dir(dir), 0o755), os.Chmod(dir, 0o755),
+		os.Mkdir(filepath.Join(dir, "lost+found"), 0o700)); err != nil {
 		t.Fatal(err)
 	}
 	_, join := datadir.DataSystemID(me.Username, dir)

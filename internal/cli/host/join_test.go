@@ -52,7 +52,8 @@ func TestOldLogIsSetAside(t *testing.T) {
 
 func TestJoinAsArbiterTakesNoServersFlags(t *testing.T) {
 	for _, flag := range serverOnlyFlags {
-		got := clitest.Invoke(t, clitest.NewFake(), "", "join", "10.0.0.1:7400", "--token", "x", "--arbiter", "--"+flag+"=1")
+		got := clitest.Invoke(t, clitest.NewFake(), "", "join", "10.0.0.1:7400", "--token", "x", "--arbiter",
+			"--"+flag+"=1")
 		if got.Code != 2 || !strings.Contains(got.Err, "--"+flag+" is for a node with a PostgreSQL") {
 			t.Errorf("%s: %+v", flag, got)
 		}

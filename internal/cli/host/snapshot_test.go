@@ -19,8 +19,9 @@ import (
 	"matriarch/transport/pki"
 )
 
-// saved writes a snapshot of the fake's cluster, made by a host that has everything.
-func saved(t *testing.T, rename ...fsm.NodeID) string {
+// writeSnapshot saves the fake cluster with a CA and passwords. If rename holds two ids, the node with the first gets
+// the second.
+func writeSnapshot(t *testing.T, rename ...fsm.NodeID) string {
 	t.Helper()
 	dir := identity.Dir(filepath.Join(t.TempDir(), "state"))
 	ca, err := pki.NewCA(clitest.NewFake().Leader.State.Cluster.ID, time.Now())
@@ -34,11 +35,14 @@ func saved(t *testing.T, rename ...fsm.NodeID) string {
 	if err := dir.SaveMaterial(identity.Material{CA: ca.CertPEM(), CAKey: key}); err != nil {
 		t.Fatal(err)
 	}
-	if err := dir.SaveSecrets(map[string]string{identity.Superuser: "s3cret", identity.Replication: "r3plication"}); err != nil {
+	if err := dir.SaveSecrets(map[string]string{
+		identity.Superuser:   "s3cret",
+		identity.Replication: "r3plication",
+	}); err != nil {
 		t.Fatal(err)
 	}
 	s := clitest.NewFake().Leader.State
-	if len(rename) == 2 { // a node by the id that a configuration file takes
+	if len(rename) == 2 { // A configuration file accepts only a UUID.
 		n := s.Nodes[rename[0]]
 		delete(s.Nodes, n.ID)
 		n.ID = rename[1]
@@ -64,12 +68,13 @@ func saved(t *testing.T, rename ...fsm.NodeID) string {
 }
 
 func TestSnapshotFile(t *testing.T) {
-	file := saved(t)
+	file := writeSnapshot(t)
 	if info, err := os.Stat(file); err != nil || info.Mode().Perm() != 0o600 {
 		t.Errorf("mode %v, %v", info.Mode(), err)
 	}
 	b, s, err := readSnapshotFile(file)
-	if err != nil || b.Secrets[identity.Superuser] != "s3cret" || len(s.Nodes) != len(clitest.NewFake().Leader.State.Nodes) {
+	if err != nil || b.Secrets[identity.Superuser] != "s3cret" ||
+		len(s.Nodes) != len(clitest.NewFake().Leader.State.Nodes) {
 		t.Fatalf("read back: %v, %d nodes", err, len(s.Nodes))
 	}
 	text, err := os.ReadFile(file)
@@ -101,7 +106,7 @@ func TestSnapshotFile(t *testing.T) {
 }
 
 func TestSnapshotInspectShowsNoSecrets(t *testing.T) {
-	file := saved(t)
+	file := writeSnapshot(t)
 	for _, o := range []string{"table", "json", "yaml"} {
 		got := clitest.Invoke(t, clitest.NewFake(), "", "snapshot", "inspect", file, "--output", o)
 		if got.Code != 0 || !strings.Contains(got.Out, "coord-2") || !strings.Contains(got.Out, "coord-3") {
@@ -115,8 +120,8 @@ func TestSnapshotInspectShowsNoSecrets(t *testing.T) {
 	}
 }
 
-// restore runs the verb as the given node, with this state directory.
-func restore(t *testing.T, state, id, name, file, typed string) clitest.Result {
+// runRestore runs 'snapshot restore' as the given node, in the state directory state.
+func runRestore(t *testing.T, state, id, name, file, typed string) clitest.Result {
 	t.Helper()
 	cfg := config.Default()
 	cfg.Node.ID, cfg.Node.Name, cfg.StateDir = id, name, state
@@ -130,21 +135,25 @@ func restore(t *testing.T, state, id, name, file, typed string) clitest.Result {
 
 func TestSnapshotRestore(t *testing.T) {
 	uuids := []string{"0ccccccc-0000-4000-8000-000000000001", "0ccccccc-0000-4000-8000-000000000002"}
-	file, dir := saved(t, viewtest.Coord2, fsm.NodeID(uuids[1])), filepath.Join(t.TempDir(), "state")
-	if got := restore(t, dir, uuids[0], "stranger", file, "stranger\n"); got.Code != 1 || !strings.Contains(got.Err, "no node of the snapshot is called") {
+	file, dir := writeSnapshot(t, viewtest.Coord2, fsm.NodeID(uuids[1])), filepath.Join(t.TempDir(), "state")
+	if got := runRestore(t, dir, uuids[0], "stranger", file, "stranger\n"); got.Code != 1 ||
+		!strings.Contains(got.Err, "no node of the snapshot is called") {
 		t.Errorf("exit %d %s", got.Code, got.Err)
 	}
-	if got := restore(t, dir, uuids[0], "coord-2", file, "coord-2\n"); got.Code != 1 || !strings.Contains(got.Err, "write that as node: id") {
+	if got := runRestore(t, dir, uuids[0], "coord-2", file, "coord-2\n"); got.Code != 1 ||
+		!strings.Contains(got.Err, "write that as node: id") {
 		t.Errorf("exit %d %s", got.Code, got.Err)
 	}
-	if got := restore(t, dir, uuids[1], "coord-2", file, "yes\n"); got.Code != 1 || !strings.Contains(got.Err, "nothing was changed") {
+	if got := runRestore(t, dir, uuids[1], "coord-2", file, "yes\n"); got.Code != 1 ||
+		!strings.Contains(got.Err, "nothing was changed") {
 		t.Errorf("exit %d %s", got.Code, got.Err)
 	}
 	if _, err := os.Stat(dir); err == nil {
 		t.Error("an unconfirmed restore wrote something")
 	}
-	for round, wantInc := range []uint64{2, 3} { // on an empty host, and once more on what the first made
-		got := restore(t, dir, uuids[1], "coord-2", file, "coord-2\n")
+	// The first round restores on an empty host, and the second on the result.
+	for round, wantInc := range []uint64{2, 3} {
+		got := runRestore(t, dir, uuids[1], "coord-2", file, "coord-2\n")
 		if got.Code != 0 {
 			t.Fatalf("round %d: exit %d %s%s", round, got.Code, got.Out, got.Err)
 		}
@@ -156,7 +165,8 @@ func TestSnapshotRestore(t *testing.T) {
 			t.Errorf("round %d: identity %+v, %v", round, id, err)
 		}
 		s, index, _, err := consensus.Inspect(filepath.Join(dir, "raft"))
-		if err != nil || index != clitest.NewFake().Leader.State.Index || len(s.Nodes) != len(clitest.NewFake().Leader.State.Nodes) {
+		if err != nil || index != clitest.NewFake().Leader.State.Index ||
+			len(s.Nodes) != len(clitest.NewFake().Leader.State.Nodes) {
 			t.Errorf("round %d: index %d, %v", round, index, err)
 		}
 	}

@@ -28,12 +28,13 @@ func TestRestartJob(t *testing.T) {
 	}
 }
 
-// TestStopCommand: it interrupts the process and waits for its end, and has nothing to do for one that has ended.
+// The command interrupts the process and waits for its exit. It does nothing if the process has already exited.
 func TestStopCommand(t *testing.T) {
 	t.Setenv("MAINPID", "")
 	stop := func(args ...string) (int, string) {
 		var out, errs bytes.Buffer
-		return clitest.RunReal(t.Context(), append([]string{"matriarch", "stop"}, args...), nil, &out, &errs), errs.String()
+		return clitest.RunReal(t.Context(), append([]string{"matriarch", "stop"}, args...), nil, &out, &errs),
+			errs.String()
 	}
 	if code, says := stop(); code != 0 {
 		t.Errorf("without a process: exit %d %s", code, says)

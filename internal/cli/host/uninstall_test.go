@@ -8,7 +8,7 @@ import (
 	"matriarch/internal/view/viewtest"
 )
 
-// TestMayLack: coord-1 was the primary of three, by a state that may be old.
+// In a state that may be out of date, coord-1 was the primary of three members.
 func TestMayLack(t *testing.T) {
 	alone := func(g *fsm.Group) { g.Sync.Pairs = []fsm.Pair{fsm.NewPair(0)} }
 	for _, tc := range []struct {
@@ -18,12 +18,34 @@ func TestMayLack(t *testing.T) {
 		why  string // empty: it has all writes
 	}{
 		{"a standby", viewtest.Coord2, alone, "coord-1 was the last primary"},
-		{"the primary, and a standby confirmed its commits", viewtest.Coord1, func(*fsm.Group) {}, "may have taken over"},
+		{
+			"the primary, and a standby confirmed its commits", viewtest.Coord1, func(*fsm.Group) {},
+			"may have taken over",
+		},
 		{"the primary, and no standby was left", viewtest.Coord1, alone, ""},
-		{"the primary, which was about to need a standby", viewtest.Coord1, func(g *fsm.Group) { g.Sync.Pairs = append([]fsm.Pair{fsm.NewPair(0)}, g.Sync.Pairs...) }, ""},
-		{"commits never wait", viewtest.Coord1, func(g *fsm.Group) { alone(g); g.Mode = fsm.Off }, "may have taken over"},
-		{"the control plane was rebuilt", viewtest.Coord1, func(g *fsm.Group) { alone(g); g.Sync.Unknown = true }, "may have taken over"},
-		{"people worked on the servers", viewtest.Coord1, func(g *fsm.Group) { alone(g); g.Maintenance = &fsm.Maintenance{} }, "promoted by hand"},
+		{
+			"the primary, which was about to need a standby", viewtest.Coord1, func(g *fsm.Group) {
+				g.Sync.Pairs = append([]fsm.Pair{fsm.NewPair(0)}, g.Sync.Pairs...)
+			}, "",
+		},
+		{
+			"commits never wait", viewtest.Coord1, func(g *fsm.Group) {
+				alone(g)
+				g.Mode = fsm.Off
+			}, "may have taken over",
+		},
+		{
+			"the control plane was rebuilt", viewtest.Coord1, func(g *fsm.Group) {
+				alone(g)
+				g.Sync.Unknown = true
+			}, "may have taken over",
+		},
+		{
+			"people worked on the servers", viewtest.Coord1, func(g *fsm.Group) {
+				alone(g)
+				g.Maintenance = &fsm.Maintenance{}
+			}, "promoted by hand",
+		},
 		{"removed", "id-gone", alone, "removed"},
 	} {
 		s := viewtest.State()

@@ -22,13 +22,17 @@ func examine(t *testing.T, facts doctor.Facts, args ...string) (clitest.Result, 
 }
 
 func TestDoctor(t *testing.T) {
-	facts := doctor.Facts{ConfigFile: "/etc/matriarch/matriarch.yml", Config: config.Default().Complete(), User: "postgres", PostgreSQL: doctor.PostgreSQL{Err: "no PostgreSQL found"}}
+	facts := doctor.Facts{
+		ConfigFile: "/etc/matriarch/matriarch.yml", Config: config.Default().Complete(), User: "postgres",
+		PostgreSQL: doctor.PostgreSQL{Err: "no PostgreSQL found"},
+	}
 	got, asked := examine(t, facts, "--peer", "10.9.9.9:7400", "--pg-bin", "/opt/bin")
 	if got.Code != 1 || got.Err != "" {
 		t.Errorf("exit code %d, stderr %q", got.Code, got.Err)
 	}
 	clitest.Golden(t, "doctor", got.Out)
-	if asked.Config.PostgreSQL.BinDir != "/opt/bin" || asked.Reach[0].Addr != "10.9.9.9:7400" || len(asked.Reach) != 1+2*4 || len(asked.PeerClocks) != 4 || asked.AgentPID == 0 || !asked.Configured {
+	if asked.Config.PostgreSQL.BinDir != "/opt/bin" || asked.Reach[0].Addr != "10.9.9.9:7400" ||
+		len(asked.Reach) != 1+2*4 || len(asked.PeerClocks) != 4 || asked.AgentPID == 0 || !asked.Configured {
 		t.Errorf("asked %+v", asked)
 	}
 	facts.PostgreSQL.Err = ""
@@ -38,7 +42,8 @@ func TestDoctor(t *testing.T) {
 		Worst    doctor.Level
 		Findings []doctor.Finding
 	}
-	if err := json.Unmarshal([]byte(got.Out), &v); err != nil || got.Code != 0 || v.Worst != doctor.Warn || len(v.Findings) < len(doctor.Checks()) {
+	if err := json.Unmarshal([]byte(got.Out), &v); err != nil || got.Code != 0 || v.Worst != doctor.Warn ||
+		len(v.Findings) < len(doctor.Checks()) {
 		t.Errorf("%+v, %v", got, err)
 	}
 	if got, _ := examine(t, facts, "extra"); got.Code != 2 {

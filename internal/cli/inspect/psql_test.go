@@ -16,19 +16,23 @@ import (
 func TestDSN(t *testing.T) {
 	f := clitest.NewFake()
 	got := clitest.Invoke(t, f, "", "dsn", "--group", "1")
-	if want := "connect_timeout='3' dbname='app' host='10.0.0.5,10.0.0.4' port='5432,5432' target_session_attrs='read-write'\n"; got.Out != want {
+	if want := "connect_timeout='3' dbname='app' host='10.0.0.5,10.0.0.4' port='5432,5432' " +
+		"target_session_attrs='read-write'\n"; got.Out != want {
 		t.Errorf("%+v\nwant %s", got, want)
 	}
-	if got := clitest.Invoke(t, f, "", "dsn", "--standby", "web"); !strings.Contains(got.Out, "dbname='web'") || !strings.Contains(got.Out, "prefer-standby") {
+	if got := clitest.Invoke(t, f, "", "dsn", "--standby", "web"); !strings.Contains(got.Out, "dbname='web'") ||
+		!strings.Contains(got.Out, "prefer-standby") {
 		t.Errorf("%+v", got)
 	}
 	former := f.Leader.State.Nodes[viewtest.Work1]
-	former.Report.Role, former.Report.Conditions, f.Leader.Heard[former.ID] = "primary", fsm.Conditions{{Code: fsm.WeakFence}}, time.Minute
+	former.Report.Role, former.Report.Conditions, f.Leader.Heard[former.ID] = "primary",
+		fsm.Conditions{{Code: fsm.WeakFence}}, time.Minute
 	f.Leader.State.Nodes[former.ID] = former
 	if got := clitest.Invoke(t, f, "", "dsn", "--group", "1"); !strings.Contains(got.Out, "host='10.0.0.5' ") {
 		t.Errorf("a former primary that may still take writes: %+v", got)
 	}
-	if got := clitest.Invoke(t, f, "", "dsn", "--group", "9"); got.Code == 0 || !strings.Contains(got.Err, "groups are 0, 1") {
+	if got := clitest.Invoke(t, f, "", "dsn", "--group", "9"); got.Code == 0 ||
+		!strings.Contains(got.Err, "groups are 0, 1") {
 		t.Errorf("%+v", got)
 	}
 }
@@ -37,7 +41,8 @@ func TestDSN(t *testing.T) {
 func TestPsqlRefusesDbname(t *testing.T) {
 	t.Setenv("PATH", "") // psql would take the place of the test
 	for _, args := range []string{"-- -d x", "app -- -At -dx", "-- --dbname=x"} {
-		if got := clitest.Invoke(t, clitest.NewFake(), "", strings.Fields("psql "+args)...); got.Code != 2 || !strings.Contains(got.Err, "psql's -d") {
+		if got := clitest.Invoke(t, clitest.NewFake(), "", strings.Fields("psql "+args)...); got.Code != 2 ||
+			!strings.Contains(got.Err, "psql's -d") {
 			t.Errorf("%s: %+v", args, got)
 		}
 	}

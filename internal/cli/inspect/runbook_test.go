@@ -12,12 +12,14 @@ import (
 func TestRunbookNeedsNoCluster(t *testing.T) {
 	read := func(args ...string) (string, int) {
 		var out strings.Builder
-		code := clitest.RunReal(t.Context(), append([]string{"matriarch", "--config", "/no/such/file", "runbook"}, args...), strings.NewReader(""), &out, &out)
+		code := clitest.RunReal(t.Context(), append([]string{"matriarch", "--config", "/no/such/file", "runbook"},
+			args...), strings.NewReader(""), &out, &out)
 		return out.String(), code
 	}
 	list, _ := read()
 	for _, name := range runbooks.Names() {
-		if out, code := read(name); code != 0 || !strings.HasPrefix(out, runbooks.Title(name)+"\n===") || !strings.Contains(list, name) {
+		if out, code := read(name); code != 0 || !strings.HasPrefix(out, runbooks.Title(name)+"\n===") ||
+			!strings.Contains(list, name) {
 			t.Errorf("%s: exit %d\n%s", name, code, out)
 		}
 	}

@@ -13,7 +13,10 @@ import (
 )
 
 func TestSize(t *testing.T) {
-	for n, want := range map[int64]string{0: "0 B", 1: "1 B", 1023: "1023 B", 1024: "1 kB", 1 << 20: "1.0 MB", 16 << 20: "16.0 MB", 3 << 30: "3.0 GB"} {
+	for n, want := range map[int64]string{
+		0: "0 B", 1: "1 B", 1023: "1023 B", 1024: "1 kB", 1 << 20: "1.0 MB",
+		16 << 20: "16.0 MB", 3 << 30: "3.0 GB",
+	} {
 		if got := progress.Size(n); got != want {
 			t.Errorf("%d: %s", n, got)
 		}
@@ -41,7 +44,8 @@ func TestAnswersInAnOutage(t *testing.T) {
 	} {
 		f := clitest.NewFake()
 		f.Leader = c.st
-		if got := clitest.Invoke(t, f, "", strings.Fields(c.args)...); !strings.HasPrefix(got.Out, c.first) || !strings.Contains(got.Out, c.has) {
+		if got := clitest.Invoke(t, f, "", strings.Fields(c.args)...); !strings.HasPrefix(got.Out, c.first) ||
+			!strings.Contains(got.Out, c.has) {
 			t.Errorf("%s: %+v", c.args, got)
 		}
 	}

@@ -22,8 +22,11 @@ import (
 	"matriarch/test/harness"
 )
 
-// planted are secrets in every place where a bundle could pick one up.
-var planted = []string{"hunter22-superuser", "hunter22-replication", "hunter22-aws", "hunter22-in-sql", "hunter22-conninfo", "hunter22-journal", "hunter22-hash", "MHcCAQEEIHunter22"}
+// planted lists secrets that the tests put wherever a bundle could pick one up.
+var planted = []string{
+	"hunter22-superuser", "hunter22-replication", "hunter22-aws", "hunter22-in-sql", "hunter22-conninfo",
+	"hunter22-journal", "hunter22-hash", "MHcCAQEEIHunter22",
+}
 
 func supportHost(t *testing.T) (file string, cfg config.Config) {
 	t.Helper()
@@ -32,15 +35,24 @@ func supportHost(t *testing.T) (file string, cfg config.Config) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	cfg.PostgreSQL.Parameters = map[string]string{"archive_command": "AWS_SECRET_ACCESS_KEY=hunter22-aws push %p", "work_mem": "4MB"}
+	cfg.PostgreSQL.Parameters = map[string]string{
+		"archive_command": "AWS_SECRET_ACCESS_KEY=hunter22-aws push %p", "work_mem": "4MB",
+	}
 	cfg.API.Listen, cfg.API.Advertise = "127.0.0.1:1", "" // nobody listens there
 	dir := identity.Dir(cfg.StateDir)
 	giveLogToServer(t, cfg)
-	log := "LOG:  statement: ALTER ROLE app PASSWORD 'hunter22-in-sql'\nFATAL: host=h password=hunter22-conninfo user=r\nLOG: checkpoint complete, superuser has hunter22-superuser\n"
+	log := "LOG:  statement: ALTER ROLE app PASSWORD 'hunter22-in-sql'\n" +
+		"FATAL: host=h password=hunter22-conninfo user=r\nLOG: checkpoint complete, superuser has hunter22-superuser\n"
 	if err := errors.Join(
-		cfg.Save(file), dir.SaveSecrets(map[string]string{identity.Superuser: "hunter22-superuser", identity.Replication: "hunter22-replication"}),
-		dir.SaveMaterial(identity.Material{CA: []byte("ca"), Cert: []byte("cert"), Key: []byte("-----BEGIN EC PRIVATE KEY-----\nMHcCAQEEIHunter22\n-----END EC PRIVATE KEY-----\n")}),
-		os.WriteFile(cfg.PostgreSQL.LogFile, []byte(log), 0o600), os.WriteFile(filepath.Join(cfg.StateDir, "sentinel.log"), []byte(`{"password":"hunter22-replication"}`), 0o600),
+		cfg.Save(file), dir.SaveSecrets(map[string]string{
+			identity.Superuser: "hunter22-superuser", identity.Replication: "hunter22-replication",
+		}),
+		dir.SaveMaterial(identity.Material{
+			CA: []byte("ca"), Cert: []byte("cert"),
+			Key: []byte("-----BEGIN EC PRIVATE KEY-----\nMHcCAQEEIHunter22\n-----END EC PRIVATE KEY-----\n"),
+		}),
+		os.WriteFile(cfg.PostgreSQL.LogFile, []byte(log), 0o600), os.WriteFile(filepath.Join(cfg.StateDir,
+			"sentinel.log"), []byte(`{"password":"hunter22-replication"}`), 0o600),
 	); err != nil {
 		t.Fatal(err)
 	}
@@ -96,10 +108,14 @@ func TestSupportBundle(t *testing.T) {
 		}
 	}
 	for name, want := range map[string]string{
-		"formation/list.txt": "coord-1", "formation/state.json": `"cluster"`, "formation/formation.json": `"members"`, "formation/history.json": "{", "formation/explain-group-1.txt": "Group 1",
-		"nodes/coord-2/doctor.txt": "fail", "nodes/coord-2/matriarch.yml": "work_mem: 4MB", "nodes/coord-2/version.txt": version.Number, "nodes/coord-2/logs/postgresql.log": "checkpoint complete",
-		"nodes/coord-2/logs/sentinel.log": "[removed]", "nodes/coord-2/errors.txt": "metrics.txt: ", "nodes/coord-2/status.json": `"node"`, "nodes/coord-2/explain.txt": "coord-2 is a",
-		"nodes/coord-1/logs/journal.txt": "a line\npassword=[removed]", "nodes/work1-2/status.json": `"name"`, "missing.txt": "coord-3",
+		"formation/list.txt": "coord-1", "formation/state.json": `"cluster"`, "formation/formation.json": `"members"`,
+		"formation/history.json": "{", "formation/explain-group-1.txt": "Group 1",
+		"nodes/coord-2/doctor.txt": "fail", "nodes/coord-2/matriarch.yml": "work_mem: 4MB",
+		"nodes/coord-2/version.txt": version.Number, "nodes/coord-2/logs/postgresql.log": "checkpoint complete",
+		"nodes/coord-2/logs/sentinel.log": "[removed]", "nodes/coord-2/errors.txt": "metrics.txt: ",
+		"nodes/coord-2/status.json": `"node"`, "nodes/coord-2/explain.txt": "coord-2 is a",
+		"nodes/coord-1/logs/journal.txt": "a line\npassword=[removed]", "nodes/work1-2/status.json": `"name"`,
+		"missing.txt": "coord-3",
 	} {
 		if !strings.Contains(files[name], want) {
 			t.Errorf("%s: no %q in %q", name, want, files[name])
@@ -118,10 +134,12 @@ func TestSupportBundleOfThisHostOnly(t *testing.T) {
 	broken := clitest.NewFake()
 	broken.ClusterErr = errors.New("no node of the cluster answered")
 	got, files, file := bundleOf(t, broken)
-	if got.Code != 0 || !strings.Contains(files["missing.txt"], "no node of the cluster answered") || files["nodes/coord-2/matriarch.yml"] == "" {
+	if got.Code != 0 || !strings.Contains(files["missing.txt"], "no node of the cluster answered") ||
+		files["nodes/coord-2/matriarch.yml"] == "" {
 		t.Errorf("%+v, %v", got, files["missing.txt"])
 	}
-	if got := clitest.Invoke(t, clitest.NewFake(), "", "support-bundle", file); got.Code != 1 || !strings.Contains(got.Err, "exists") {
+	if got := clitest.Invoke(t, clitest.NewFake(), "", "support-bundle", file); got.Code != 1 ||
+		!strings.Contains(got.Err, "exists") {
 		t.Errorf("overwritten: %+v", got)
 	}
 }

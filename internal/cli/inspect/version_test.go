@@ -11,13 +11,16 @@ import (
 
 func TestVersionInEveryForm(t *testing.T) {
 	var v map[string]any
-	if err := json.Unmarshal([]byte(clitest.Invoke(t, clitest.NewFake(), "", "version", "--output", "json").Out), &v); err != nil || v["version"] != version.Number {
+	if err := json.Unmarshal([]byte(clitest.Invoke(t, clitest.NewFake(), "", "version", "--output", "json").Out),
+		&v); err != nil || v["version"] != version.Number {
 		t.Errorf("%v, %v", v, err)
 	}
-	if got := clitest.Invoke(t, clitest.NewFake(), "", "--output", "yaml", "version"); !strings.HasPrefix(got.Out, "version: "+version.Number+"\n") {
+	if got := clitest.Invoke(t, clitest.NewFake(), "", "--output", "yaml", "version"); !strings.HasPrefix(got.Out,
+		"version: "+version.Number+"\n") {
 		t.Error(got.Out)
 	}
-	if got := clitest.Invoke(t, clitest.NewFake(), "", "version"); !strings.HasPrefix(got.Out, "matriarch "+version.Number) {
+	if got := clitest.Invoke(t, clitest.NewFake(), "", "version"); !strings.HasPrefix(got.Out,
+		"matriarch "+version.Number) {
 		t.Error(got.Out)
 	}
 }

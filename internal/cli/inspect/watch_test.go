@@ -28,8 +28,8 @@ import (
 	"matriarch/test/harness"
 )
 
-// watchedBy makes the test binary run list --watch. It names a file that says how the cluster answers.
-const watchedBy = "MATRIARCH_TEST_WATCH"
+// watchFileVariable makes the test binary run list --watch. It names a file that says how the cluster answers.
+const watchFileVariable = "MATRIARCH_TEST_WATCH"
 
 type watched struct {
 	*clitest.Fake
@@ -51,7 +51,7 @@ func (w watched) Cluster(context.Context) (view.Status, error) {
 
 // RunWatchIfChild runs list --watch and exits, if a test has started this process for that purpose.
 func RunWatchIfChild() {
-	file := os.Getenv(watchedBy)
+	file := os.Getenv(watchFileVariable)
 	if file == "" {
 		return
 	}
@@ -82,8 +82,11 @@ func startWatch(t *testing.T, term string) *session {
 	s := &session{t: t, cmd: exec.CommandContext(t.Context(), os.Args[0]), file: filepath.Join(t.TempDir(), "how")}
 	s.master, s.slave = clitest.OpenPty(t, 80)
 	s.before = s.modes()
-	s.cmd.Env = append(os.Environ(), watchedBy+"="+s.file, "MATRIARCH_CONFIG="+clitest.NodeConfig(t), "TERM="+term, "NO_COLOR=1")
-	s.cmd.Stdin, s.cmd.Stdout, s.cmd.Stderr, s.cmd.SysProcAttr = s.slave, s.slave, s.slave, &syscall.SysProcAttr{Setsid: true, Setctty: true}
+	s.cmd.Env = append(os.Environ(), watchFileVariable+"="+s.file, "MATRIARCH_CONFIG="+clitest.NodeConfig(t),
+		"TERM="+term, "NO_COLOR=1")
+	s.cmd.Stdin, s.cmd.Stdout, s.cmd.Stderr, s.cmd.SysProcAttr = s.slave, s.slave, s.slave, &syscall.SysProcAttr{
+		Setsid: true, Setctty: true,
+	}
 	s.must(s.cmd.Start())
 	t.Cleanup(func() { _ = s.cmd.Wait() })
 	go func() { _, _ = io.Copy(s, s.master) }()
@@ -119,7 +122,7 @@ func (s *session) cluster(how string) {
 
 var drawnLine = regexp.MustCompile(`\x1b\[(\d+)H\x1b\[K([^\x1b]*)`)
 
-// screen is what a terminal shows by now, and whether that is its alternate screen.
+// screen returns what the terminal shows, and whether that is its alternate screen.
 func (s *session) screen() (text string, alternate bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -161,7 +164,10 @@ func (s *session) restored() {
 
 func TestWatch(t *testing.T) {
 	s := startWatch(t, "xterm")
-	for _, step := range [][2]string{{"1\r", "work1-1 would take over"}, {"h", "No writes"}, {"?", "No key changes"}, {"?7", "there is no group 7"}, {"a", "coord-3"}, {" ", "Frozen"}} {
+	for _, step := range [][2]string{
+		{"1\r", "work1-1 would take over"}, {"h", "No writes"}, {"?", "No key changes"},
+		{"?7", "there is no group 7"}, {"a", "coord-3"}, {" ", "Frozen"},
+	} {
 		s.press(step[0])
 		s.shows(step[1])
 	}
@@ -217,7 +223,10 @@ func TestWatchLeavesTheTerminalAsItWas(t *testing.T) {
 
 func TestWatchPrintsALineForEachChange(t *testing.T) {
 	s := startWatch(t, "dumb")
-	for _, step := range [][2]string{{"silent", "CET  ? connection refused"}, {"troubled", "CET  work1-1: Standby, creating replica"}, {"", "CET  over: "}} {
+	for _, step := range [][2]string{
+		{"silent", "CET  ? connection refused"},
+		{"troubled", "CET  work1-1: Standby, creating replica"}, {"", "CET  over: "},
+	} {
 		s.cluster(step[0])
 		s.shows(step[1])
 	}
@@ -226,13 +235,17 @@ func TestWatchPrintsALineForEachChange(t *testing.T) {
 	}
 	later := clitest.Troubled()
 	later.Leader.At, later.Leader.Heard[viewtest.Coord3] = viewtest.Now.Add(time.Hour), time.Hour
-	if got := describeFactChanges(listFacts(view.NewCluster(clitest.Troubled().Leader)), listFacts(view.NewCluster(later.Leader))); len(got) > 0 {
+	if got := describeFactChanges(listFacts(view.NewCluster(clitest.Troubled().Leader)),
+		listFacts(view.NewCluster(later.Leader))); len(got) > 0 {
 		t.Errorf("only time has passed: %q", got)
 	}
 }
 
 func TestWatchOfANodeThatHangs(t *testing.T) {
-	w := &watch{now: viewtest.Now.Local, interval: 2 * time.Second, status: clitest.NewFake().Leader, answeredAt: viewtest.Now.Add(-7 * time.Second), group: fsm.NoGroup}
+	w := &watch{
+		now: viewtest.Now.Local, interval: 2 * time.Second, status: clitest.NewFake().Leader,
+		answeredAt: viewtest.Now.Add(-7 * time.Second), group: fsm.NoGroup,
+	}
 	var b strings.Builder
 	out := tty.Stream{Writer: &b, Width: 80}
 	if w.Draw(out, out); !strings.Contains(b.String(), "7 s old") || strings.Contains(b.String(), "): takes writes") {
@@ -247,7 +260,8 @@ func TestWatchEndsNoTroubleWithoutALeader(t *testing.T) {
 	if got := describeFactChanges(before, blind); slices.Contains(got, over) {
 		t.Errorf("without a leader: %q", got)
 	}
-	if got := describeFactChanges(blind, updateFacts(blind, view.NewCluster(viewtest.Healthy()))); !slices.Contains(got, over) {
+	if got := describeFactChanges(blind, updateFacts(blind, view.NewCluster(viewtest.Healthy()))); !slices.Contains(got,
+		over) {
 		t.Errorf("afterwards: %q", got)
 	}
 }

@@ -19,13 +19,24 @@ func TestSlotsChange(t *testing.T) {
 		want fsm.Command // nil: refused
 		says string
 	}{
-		{"add archive --group 1", fsm.SlotPut{Group: 1, Slot: fsm.Slot{Name: "archive", Type: fsm.Physical}}, "slot archive (physical) is permanent in group 1"},
-		{"add cdc --type logical --database app --plugin pgoutput", fsm.SlotPut{Slot: logical}, "slot cdc (logical, database app, plugin pgoutput) is permanent in group 0"},
+		{
+			"add archive --group 1", fsm.SlotPut{Group: 1, Slot: fsm.Slot{Name: "archive", Type: fsm.Physical}},
+			"slot archive (physical) is permanent in group 1",
+		},
+		{
+			"add cdc --type logical --database app --plugin pgoutput", fsm.SlotPut{Slot: logical},
+			"slot cdc (logical, database app, plugin pgoutput) is permanent in group 0",
+		},
 		{"add cdc --type logical", nil, "needs a database and a plugin"},
 		{"add m_x", nil, "the members' own"},
 		{"add", nil, "NAME"},
 		{"drop archive --group 1", fsm.SlotDrop{Group: 1, Name: "archive"}, "dropped once no client uses it"},
-		{"reset cdc", fsm.SlotPut{Slot: fsm.Slot{Name: "cdc", Type: fsm.Logical, Database: "app", Plugin: "pgoutput", Made: true}, Anew: true}, "made again"},
+		{
+			"reset cdc", fsm.SlotPut{Slot: fsm.Slot{
+				Name: "cdc", Type: fsm.Logical, Database: "app", Plugin: "pgoutput",
+				Made: true,
+			}, Anew: true}, "made again",
+		},
 		{"drop archive", fsm.SlotDrop{Group: 1, Name: "archive"}, "slot archive of group 1 is dropped"},
 		{"drop archive --group 0", nil, "not a permanent slot here"},
 		{"reset other", nil, "not a permanent slot here"},
@@ -33,7 +44,9 @@ func TestSlotsChange(t *testing.T) {
 		t.Run(tc.args, func(t *testing.T) {
 			f := clitest.NewFake()
 			f.EditGroup(0, func(g *fsm.Group) { made := logical; made.Made = true; g.Slots = []fsm.Slot{made} })
-			f.EditGroup(1, func(g *fsm.Group) { g.Slots = []fsm.Slot{{Name: "archive", Type: fsm.Physical, Made: true}} })
+			f.EditGroup(1, func(g *fsm.Group) {
+				g.Slots = []fsm.Slot{{Name: "archive", Type: fsm.Physical, Made: true}}
+			})
 			got := clitest.Invoke(t, f, "", append([]string{"slots"}, strings.Fields(tc.args)...)...)
 			if !strings.Contains(got.Out+got.Err, tc.says) || (got.Code == 0) != (tc.want != nil) {
 				t.Errorf("%+v, want %q", got, tc.says)
@@ -49,14 +62,15 @@ func TestSlotsChange(t *testing.T) {
 	}
 }
 
-// TestSlotIsWaitedFor: a program that wants to use it finds it, or its operator hears why not.
+// 'slots add' waits until the slot exists, or else says why it does not.
 func TestSlotIsWaitedFor(t *testing.T) {
 	f := clitest.NewFake()
 	f.EditNode(viewtest.Coord1, func(n *fsm.Node) {
 		n.Report.Conditions = fsm.Conditions{fsm.SlotLost.With("cdc2"), fsm.SlotCreationWaits.With("cdc")}
 	})
 	got := clitest.Invoke(t, f, "", "slots", "add", "cdc", "--wait", "1ms")
-	if got.Code != 1 || !strings.Contains(got.Err, "permanent in group 0, but not there yet: slot cdc: it is created once all transactions") {
+	if got.Code != 1 || !strings.Contains(got.Err,
+		"permanent in group 0, but not there yet: slot cdc: it is created once all transactions") {
 		t.Errorf("%+v", got)
 	}
 }
@@ -65,17 +79,23 @@ func TestSlotsList(t *testing.T) {
 	f := clitest.NewFake()
 	f.EditGroup(0, func(g *fsm.Group) { g.Slots = []fsm.Slot{{Name: "cdc", Type: fsm.Logical, Made: true}} })
 	st := f.Nodes[viewtest.Coord1]
-	st.Self.Slots = []decide.SlotSeen{{Name: "m_a", Type: fsm.Physical, Active: true, WALStatus: "reserved", Retained: 2048}, {Name: "theirs", Type: fsm.Physical, WALStatus: "lost"}}
+	st.Self.Slots = []decide.SlotSeen{
+		{Name: "m_a", Type: fsm.Physical, Active: true, WALStatus: "reserved", Retained: 2048}, {
+			Name: "theirs", Type: fsm.Physical, WALStatus: "lost",
+		},
+	}
 	f.EditNode(viewtest.Coord1, func(n *fsm.Node) {
 		n.Report.Conditions.Add(fsm.UnmanagedSlotLost.With("theirs"))
 	})
 	delete(f.Nodes, viewtest.Coord3)
 	got := clitest.Invoke(t, f, "", "slots", "list")
 	clitest.Golden(t, "slots-list", got.Out)
-	if got := clitest.Invoke(t, f, "", "list"); !strings.Contains(got.Out, "- coord-1: slot theirs, which Matriarch does not manage") {
+	if got := clitest.Invoke(t, f, "", "list"); !strings.Contains(got.Out,
+		"- coord-1: slot theirs, which Matriarch does not manage") {
 		t.Errorf("list does not mention it:\n%s", got.Out)
 	}
-	if got := clitest.Invoke(t, f, "", "status", "coord-1"); !strings.Contains(got.Out, "slot theirs (physical, other): not in use, WAL lost") {
+	if got := clitest.Invoke(t, f, "", "status", "coord-1"); !strings.Contains(got.Out,
+		"slot theirs (physical, other): not in use, WAL lost") {
 		t.Errorf("status:\n%s", got.Out)
 	}
 }

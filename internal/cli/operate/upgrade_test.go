@@ -11,7 +11,8 @@ import (
 
 func TestUpgradeFinish(t *testing.T) {
 	f := clitest.NewFake()
-	if got := clitest.Invoke(t, f, "", "upgrade", "finish"); got.Code != 0 || !strings.Contains(got.Out, "nothing to finish") || len(f.Submitted) != 0 {
+	if got := clitest.Invoke(t, f, "", "upgrade", "finish"); got.Code != 0 ||
+		!strings.Contains(got.Out, "nothing to finish") || len(f.Submitted) != 0 {
 		t.Errorf("exit %d %s%s", got.Code, got.Out, got.Err)
 	}
 	for _, id := range f.Leader.State.NodeIDs() {
@@ -21,7 +22,8 @@ func TestUpgradeFinish(t *testing.T) {
 	if got := clitest.Invoke(t, f, "", "list"); !strings.Contains(got.Out, "the upgrade is not finished") {
 		t.Errorf("list says nothing of it: %s", got.Out)
 	}
-	if got := clitest.Invoke(t, f, "", "upgrade", "finish"); got.Code != 0 || len(f.Submitted) != 1 || f.Submitted[0].(fsm.GateSet).Gate != fsm.Protocol+1 {
+	if got := clitest.Invoke(t, f, "", "upgrade", "finish"); got.Code != 0 || len(f.Submitted) != 1 ||
+		f.Submitted[0].(fsm.GateSet).Gate != fsm.Protocol+1 {
 		t.Errorf("exit %d %s%s, asked %+v", got.Code, got.Out, got.Err, f.Submitted)
 	}
 	f.EditNode(viewtest.Work1, func(n *fsm.Node) { n.Protocol = fsm.Protocol })

@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"matriarch/fsm"
+	"matriarch/internal/progress"
 	"matriarch/internal/tty"
 	"matriarch/internal/view"
 )
@@ -98,7 +99,8 @@ func describeArchive(cluster view.Cluster, g view.Group) (lines []string) {
 	case a.Behind == nil:
 		lines = append(lines, fmt.Sprintf("the newest archived WAL is %s old", Age(cluster.At, a.Until)))
 	default:
-		lines = append(lines, fmt.Sprintf("the archive is %s behind, its newest WAL is %s old", SizeText(*a.Behind),
+		lines = append(lines, fmt.Sprintf("the archive is %s behind, its newest WAL is %s old",
+			progress.Size(*a.Behind),
 			Age(cluster.At, a.Until)))
 	}
 	if !a.From.IsZero() && a.To.IsZero() {

@@ -13,10 +13,15 @@ func TestRenderProxy(t *testing.T) {
 	var b bytes.Buffer
 	Proxy(&b, []proxy.ListenerStats{
 		{
-			Kind: proxy.Coordinator, Addr: "10.0.0.1:6433", Active: 3, Waiting: 1, Accepted: 20, Deposed: 2, Cancels: 5, Refused: map[proxy.Reason]uint64{"no_server": 4, "limit": 1},
+			Kind: proxy.Coordinator, Addr: "10.0.0.1:6433", Active: 3, Waiting: 1, Accepted: 20, Deposed: 2, Cancels: 5,
+			Refused: map[proxy.Reason]uint64{"no_server": 4, "limit": 1},
 			Servers: []proxy.ServerStats{{Name: "c1", Addr: "10.0.0.1:5432", Sessions: 3}},
 		},
-		{Kind: proxy.Standby, Addr: "10.0.0.1:6435", Servers: []proxy.ServerStats{{Name: "c2", Addr: "10.0.0.2:5432", Draining: true}}},
+		{
+			Kind: proxy.Standby, Addr: "10.0.0.1:6435", Servers: []proxy.ServerStats{
+				{Name: "c2", Addr: "10.0.0.2:5432", Draining: true},
+			},
+		},
 	})
 	want := `  proxy coordinator at 10.0.0.1:6433: 3 sessions, 1 waiting, 20 accepted, 1 refused (limit), 4 refused (no_server), 5 cancel requests, 2 ended with their server's role
     to c1 at 10.0.0.1:5432: 3 sessions

@@ -4,8 +4,6 @@ import (
 	"fmt"
 	"io"
 	"slices"
-	"strconv"
-	"strings"
 
 	"matriarch/internal/progress"
 	"matriarch/internal/tty"
@@ -53,13 +51,4 @@ func Pairs(w io.Writer, kv ...string) {
 // Step is a progress line without figures.
 func Step(name, what string) progress.Task {
 	return progress.Task{Name: name, Figures: progress.Figures{What: what}}
-}
-
-// SizeText writes bytes for people.
-func SizeText(n int64) string {
-	v, units := float64(n), []string{"B", "kB", "MB", "GB", "TB"}
-	for len(units) > 1 && v >= 1000 {
-		v, units = v/1024, units[1:]
-	}
-	return strings.TrimSuffix(strconv.FormatFloat(v, 'f', 1, 64), ".0") + " " + units[0]
 }
