@@ -13,7 +13,7 @@ import (
 	raftboltdb "github.com/hashicorp/raft-boltdb/v2"
 
 	"matriarch/fsm"
-	"matriarch/rpc"
+	"matriarch/transport/rpc"
 )
 
 // LogLoss says why a node's Raft log may be missing entries that the node once acknowledged. Such a node neither votes

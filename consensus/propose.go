@@ -13,8 +13,8 @@ import (
 
 	"matriarch/consensus/lease"
 	"matriarch/fsm"
-	"matriarch/rpc"
 	"matriarch/transport"
+	"matriarch/transport/rpc"
 )
 
 // How a proposal or a read may fail. A refusal by the state is no error: see fsm.Result.

@@ -6,8 +6,8 @@ import (
 
 	"matriarch/consensus/lease"
 	"matriarch/fsm"
-	"matriarch/rpc"
 	"matriarch/transport"
+	"matriarch/transport/rpc"
 )
 
 // Propose asks the leader to append a command. The guard of Config.RPC decides who may propose which command.

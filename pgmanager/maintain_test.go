@@ -10,7 +10,7 @@ import (
 	"matriarch/pgmanager"
 	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/pgconf"
-	"matriarch/pgmanager/pgtest"
+	"matriarch/test/harness/pgtest"
 	"matriarch/test/harness/turn"
 )
 

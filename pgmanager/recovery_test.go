@@ -9,8 +9,8 @@ import (
 	"matriarch/pgmanager"
 	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/pgconf"
-	"matriarch/pgmanager/pgtest"
 	"matriarch/pgmanager/settings"
+	"matriarch/test/harness/pgtest"
 	"matriarch/test/harness/turn"
 )
 

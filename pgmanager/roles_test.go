@@ -6,8 +6,8 @@ import (
 	"testing"
 
 	"matriarch/pgmanager/host"
-	"matriarch/pgmanager/pgtest"
 	"matriarch/pgmanager/rebuild"
+	"matriarch/test/harness/pgtest"
 )
 
 func TestRolesAndDatabases(t *testing.T) {

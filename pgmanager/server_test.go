@@ -12,8 +12,8 @@ import (
 	"matriarch/internal/pgsql"
 	"matriarch/pgmanager"
 	"matriarch/pgmanager/pgconf"
-	"matriarch/pgmanager/pgtest"
 	"matriarch/pgmanager/settings"
+	"matriarch/test/harness/pgtest"
 	"matriarch/test/harness/turn"
 )
 

@@ -10,8 +10,8 @@ import (
 	"matriarch/pgmanager"
 	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/pgconf"
-	"matriarch/pgmanager/pgtest"
 	"matriarch/pgmanager/rebuild"
+	"matriarch/test/harness/pgtest"
 	"matriarch/test/harness/turn"
 )
 

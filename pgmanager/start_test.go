@@ -10,7 +10,7 @@ import (
 	"syscall"
 	"testing"
 
-	"matriarch/pgmanager/pgtest"
+	"matriarch/test/harness/pgtest"
 	"matriarch/test/harness/turn"
 )
 

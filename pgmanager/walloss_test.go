@@ -12,9 +12,9 @@ import (
 	"matriarch/pgmanager"
 	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/pgconf"
-	"matriarch/pgmanager/pgtest"
 	"matriarch/pgmanager/pgwal"
 	"matriarch/pgmanager/settings"
+	"matriarch/test/harness/pgtest"
 )
 
 // TestOlderCopyIsDetected: an older copy in the place of the data directory is known as one until it has everything that the primary has; a restart is none.

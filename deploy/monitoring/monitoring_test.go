@@ -23,7 +23,7 @@ import (
 	"matriarch/internal/obs"
 	"matriarch/internal/proxy"
 	"matriarch/internal/view"
-	"matriarch/internal/view/viewtest"
+	"matriarch/test/harness/viewtest"
 )
 
 func mustAlerts(t *testing.T) []Alert {

@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"matriarch/fsm"
-	"matriarch/rpc"
+	"matriarch/transport/rpc"
 )
 
 func TestSetAuthorReplacesForgedNames(t *testing.T) {

@@ -13,7 +13,7 @@ import (
 	"matriarch/internal/view"
 	"matriarch/pgmanager/settings"
 	"matriarch/pgmanager/unlogged"
-	"matriarch/rpc"
+	"matriarch/transport/rpc"
 )
 
 const (

@@ -14,8 +14,8 @@ import (
 	"matriarch/internal/config"
 	"matriarch/internal/identity"
 	"matriarch/internal/view"
-	"matriarch/rpc"
 	"matriarch/transport"
+	"matriarch/transport/rpc"
 )
 
 const (

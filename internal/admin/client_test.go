@@ -21,10 +21,10 @@ import (
 	"matriarch/internal/config"
 	"matriarch/internal/identity"
 	"matriarch/internal/view"
-	"matriarch/internal/view/viewtest"
-	"matriarch/rpc"
+	"matriarch/test/harness/viewtest"
 	"matriarch/transport"
 	"matriarch/transport/pki"
+	"matriarch/transport/rpc"
 )
 
 // node serves the two calls like a real one.

@@ -7,8 +7,8 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/internal/view"
-	"matriarch/rpc"
 	"matriarch/transport"
+	"matriarch/transport/rpc"
 )
 
 // Node is the running node as its REST API and its web page use it. Its methods are safe for concurrent use.

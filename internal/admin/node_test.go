@@ -9,7 +9,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/admin"
 	"matriarch/internal/identity"
-	"matriarch/internal/view/viewtest"
+	"matriarch/test/harness/viewtest"
 	"matriarch/transport/pki"
 )
 

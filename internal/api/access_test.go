@@ -20,12 +20,12 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/admin"
 	"matriarch/internal/view"
-	"matriarch/internal/view/viewtest"
 	"matriarch/pgmanager/settings"
 	"matriarch/pgmanager/unlogged"
-	"matriarch/rpc"
+	"matriarch/test/harness/viewtest"
 	"matriarch/transport"
 	"matriarch/transport/pki"
+	"matriarch/transport/rpc"
 )
 
 const goodToken = "a-token-of-twenty-characters"

@@ -8,8 +8,8 @@ import (
 	"time"
 
 	"matriarch/fsm"
-	"matriarch/internal/view/viewtest"
 	"matriarch/pgmanager/settings"
+	"matriarch/test/harness/viewtest"
 )
 
 // racingWriter commits another user's change of the settings just before the first command that it is given.

@@ -4,7 +4,7 @@ import (
 	"testing"
 
 	"matriarch/fsm"
-	"matriarch/internal/view/viewtest"
+	"matriarch/test/harness/viewtest"
 )
 
 // TestStandbyFromBeforeRestore: readers are not sent to data that was taken back.

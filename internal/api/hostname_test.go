@@ -9,7 +9,7 @@ import (
 	"strings"
 	"testing"
 
-	"matriarch/internal/view/viewtest"
+	"matriarch/test/harness/viewtest"
 )
 
 // TestOwnNames: a name that somebody else's DNS leads here gets no answer, and no health check is lost.

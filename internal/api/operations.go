@@ -17,7 +17,7 @@ import (
 	"matriarch/internal/ops"
 	"matriarch/internal/view"
 	"matriarch/pgmanager/pgconf"
-	"matriarch/rpc"
+	"matriarch/transport/rpc"
 )
 
 const (

@@ -15,10 +15,10 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/admin"
 	"matriarch/internal/view"
-	"matriarch/internal/view/viewtest"
 	"matriarch/pgmanager/settings"
 	"matriarch/pgmanager/unlogged"
-	"matriarch/rpc"
+	"matriarch/test/harness/viewtest"
+	"matriarch/transport/rpc"
 )
 
 // on makes the asked node another one.

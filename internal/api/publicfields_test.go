@@ -17,7 +17,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/agent"
 	"matriarch/internal/view"
-	"matriarch/internal/view/viewtest"
+	"matriarch/test/harness/viewtest"
 )
 
 // fieldsOf lists the fields of a view's type, as the tables name them.

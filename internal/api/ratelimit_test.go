@@ -16,7 +16,7 @@ import (
 	"time"
 
 	"matriarch/internal/view"
-	"matriarch/internal/view/viewtest"
+	"matriarch/test/harness/viewtest"
 	"matriarch/transport/pki"
 )
 

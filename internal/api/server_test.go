@@ -21,7 +21,7 @@ import (
 	"matriarch/internal/admin"
 	"matriarch/internal/obs"
 	"matriarch/internal/view"
-	"matriarch/internal/view/viewtest"
+	"matriarch/test/harness/viewtest"
 )
 
 type source struct {

@@ -17,8 +17,8 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/admin"
 	"matriarch/internal/ops"
-	"matriarch/rpc"
 	"matriarch/transport"
+	"matriarch/transport/rpc"
 )
 
 // request is an authorized request that changes something.

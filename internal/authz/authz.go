@@ -8,8 +8,8 @@ import (
 	"strings"
 
 	"matriarch/fsm"
-	"matriarch/rpc"
 	"matriarch/transport"
+	"matriarch/transport/rpc"
 )
 
 // CommandRules returns the rules for commands, in the order in which they apply.

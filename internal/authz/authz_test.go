@@ -13,8 +13,8 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/admin"
 	"matriarch/internal/authz"
-	"matriarch/internal/view/viewtest"
-	"matriarch/rpc"
+	"matriarch/test/harness/viewtest"
+	"matriarch/transport/rpc"
 )
 
 func marshal(t *testing.T, v any) json.RawMessage {

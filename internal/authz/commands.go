@@ -6,7 +6,7 @@ import (
 	"slices"
 
 	"matriarch/fsm"
-	"matriarch/rpc"
+	"matriarch/transport/rpc"
 )
 
 // commandRules is the part of the permission table for the commands of the state machine. A condition for operators

@@ -11,7 +11,7 @@ import (
 
 	"matriarch/internal/authz"
 	_ "matriarch/internal/peer" // declares calls
-	"matriarch/rpc"
+	"matriarch/transport/rpc"
 )
 
 var update = flag.Bool("update", false, "rewrite the generated part of docs/security.md")

@@ -5,7 +5,7 @@ import (
 	"strings"
 
 	"matriarch/fsm"
-	"matriarch/rpc"
+	"matriarch/transport/rpc"
 )
 
 // operatorParameters are the parameters that an operator may set. They affect performance and the use of resources.

@@ -7,7 +7,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/internal/view"
-	"matriarch/rpc"
+	"matriarch/transport/rpc"
 )
 
 // Hidden replaces a value that the reader may not see.

@@ -7,9 +7,9 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/admin"
 	"matriarch/internal/authz"
-	"matriarch/internal/view/viewtest"
 	"matriarch/pgmanager/settings"
-	"matriarch/rpc"
+	"matriarch/test/harness/viewtest"
+	"matriarch/transport/rpc"
 )
 
 func TestViewerSeesOnlyAllowListedValues(t *testing.T) {

@@ -14,10 +14,10 @@ import (
 
 	"matriarch/docs/runbooks"
 	"matriarch/fsm"
-	"matriarch/internal/cli/clitest"
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/view"
-	"matriarch/internal/view/viewtest"
+	"matriarch/test/harness/clitest"
+	"matriarch/test/harness/viewtest"
 )
 
 func TestGolden(t *testing.T) {

@@ -4,8 +4,8 @@ import (
 	"strings"
 	"testing"
 
-	"matriarch/internal/cli/clitest"
 	"matriarch/internal/cli/cmdutil"
+	"matriarch/test/harness/clitest"
 )
 
 func TestArrange(t *testing.T) {

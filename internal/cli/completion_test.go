@@ -10,8 +10,8 @@ import (
 	"testing"
 
 	"matriarch/fsm"
-	"matriarch/internal/cli/clitest"
 	"matriarch/internal/identity"
+	"matriarch/test/harness/clitest"
 )
 
 // configWithPeers returns the configuration file of a node that knows other nodes.

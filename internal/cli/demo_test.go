@@ -4,8 +4,8 @@ import (
 	"bytes"
 	"testing"
 
-	"matriarch/internal/cli/clitest"
 	"matriarch/internal/demo"
+	"matriarch/test/harness/clitest"
 )
 
 func TestDemoTable(t *testing.T) {

@@ -5,8 +5,8 @@ import (
 	"os"
 	"testing"
 
-	"matriarch/internal/cli/clitest"
 	"matriarch/internal/cli/cmdutil"
+	"matriarch/test/harness/clitest"
 )
 
 func TestMain(m *testing.M) {

@@ -12,9 +12,9 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"matriarch/fsm"
-	"matriarch/internal/cli/clitest"
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/view"
+	"matriarch/test/harness/clitest"
 )
 
 // onTerminal runs a command line on a pty, and returns what arrives there.

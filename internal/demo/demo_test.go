@@ -15,7 +15,7 @@ import (
 
 	"matriarch/internal/demo/process"
 	"matriarch/internal/view"
-	"matriarch/internal/view/viewtest"
+	"matriarch/test/harness/viewtest"
 )
 
 func quiet(dir string) *Demo {

@@ -11,8 +11,8 @@ import (
 	"matriarch/fsm/decide"
 	"matriarch/internal/peer"
 	"matriarch/pgmanager/fence"
-	"matriarch/rpc"
 	"matriarch/transport"
+	"matriarch/transport/rpc"
 )
 
 // control implements agent.Control.

@@ -48,8 +48,8 @@ import (
 	"matriarch/pgmanager/fence"
 	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/pgconf"
-	"matriarch/rpc"
 	"matriarch/transport"
+	"matriarch/transport/rpc"
 )
 
 // node holds the parts of a running daemon. They are created in the order of their dependencies, and closed in reverse.

@@ -25,9 +25,9 @@ import (
 	"matriarch/internal/node/membership"
 	"matriarch/pgmanager"
 	"matriarch/pgmanager/host"
-	"matriarch/rpc"
 	"matriarch/transport"
 	"matriarch/transport/pki"
+	"matriarch/transport/rpc"
 )
 
 // examples holds a request for each rule that shares its name with other rules, by the rule's purpose. The other rules

@@ -5,7 +5,7 @@ import (
 	"testing"
 
 	"matriarch/fsm"
-	"matriarch/internal/view/viewtest"
+	"matriarch/test/harness/viewtest"
 )
 
 func TestTroubleSeries(t *testing.T) {

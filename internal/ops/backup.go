@@ -15,7 +15,7 @@ import (
 	"matriarch/internal/admin"
 	"matriarch/internal/progress"
 	"matriarch/internal/view"
-	"matriarch/rpc"
+	"matriarch/transport/rpc"
 )
 
 // BackupOptions describes backups or restore tests, which run in all given groups at once.

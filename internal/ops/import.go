@@ -10,7 +10,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/admin"
 	"matriarch/internal/view"
-	"matriarch/rpc"
+	"matriarch/transport/rpc"
 )
 
 // ImportResult says which keys an operator may remove from the nodes' files after an import, and which must stay.

@@ -7,7 +7,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/admin"
 	"matriarch/internal/view"
-	"matriarch/rpc"
+	"matriarch/transport/rpc"
 )
 
 // localStatusTimeout limits a question for another node's status, so that a dead node does not delay an HTTP answer.

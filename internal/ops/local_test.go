@@ -6,7 +6,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/internal/admin"
-	"matriarch/rpc"
+	"matriarch/transport/rpc"
 )
 
 // A front end's refusal stops calls and commands before they reach the node, which is nil here.

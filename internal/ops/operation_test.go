@@ -9,7 +9,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/internal/view"
-	"matriarch/internal/view/viewtest"
+	"matriarch/test/harness/viewtest"
 )
 
 func TestAwaitOperation(t *testing.T) {

@@ -10,7 +10,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/admin"
 	"matriarch/internal/identity"
-	"matriarch/rpc"
+	"matriarch/transport/rpc"
 )
 
 // ReadNewestState returns the replicated state with every committed entry, from a database node's own copy. It requires

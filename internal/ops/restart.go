@@ -13,7 +13,7 @@ import (
 	"matriarch/internal/admin"
 	"matriarch/internal/view"
 	"matriarch/pgmanager/pgconf"
-	"matriarch/rpc"
+	"matriarch/transport/rpc"
 )
 
 // RestartOptions selects the servers to restart, and describes their restart.

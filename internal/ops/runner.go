@@ -14,8 +14,8 @@ import (
 	"matriarch/internal/poll"
 	"matriarch/internal/progress"
 	"matriarch/internal/view"
-	"matriarch/rpc"
 	"matriarch/transport"
+	"matriarch/transport/rpc"
 )
 
 // Client is a caller's connection to the cluster, with that caller's rights. admin.Client and Local implement it.

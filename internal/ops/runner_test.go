@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"matriarch/internal/view"
-	"matriarch/internal/view/viewtest"
+	"matriarch/test/harness/viewtest"
 )
 
 // statusClient is a Client that only answers Cluster.

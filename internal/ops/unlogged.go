@@ -10,7 +10,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/admin"
 	"matriarch/internal/view"
-	"matriarch/rpc"
+	"matriarch/transport/rpc"
 )
 
 // unloggedTimeout is short, because an operator who asks for a failover must not wait long for a dead member.

@@ -7,7 +7,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
-	"matriarch/rpc"
+	"matriarch/transport/rpc"
 )
 
 // Identify asks a node which process it is.

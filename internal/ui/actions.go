@@ -11,7 +11,7 @@ import (
 	"matriarch/internal/admin"
 	"matriarch/internal/ops"
 	"matriarch/internal/view"
-	"matriarch/rpc"
+	"matriarch/transport/rpc"
 )
 
 // actions lists the actions of the page. Each function fills a plan and changes nothing. No action gives up a commit,

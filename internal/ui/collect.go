@@ -11,7 +11,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/admin"
 	"matriarch/internal/view"
-	"matriarch/rpc"
+	"matriarch/transport/rpc"
 )
 
 // collectTimeout is how long a page waits for other nodes. After 3 s without a page the script says that this node does not answer.

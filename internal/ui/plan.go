@@ -15,7 +15,7 @@ import (
 	"matriarch/internal/authz"
 	"matriarch/internal/ops"
 	"matriarch/internal/view"
-	"matriarch/rpc"
+	"matriarch/transport/rpc"
 )
 
 // actionTimeout ends an action or its dry run before the HTTP server's write timeout does.

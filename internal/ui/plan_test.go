@@ -14,7 +14,7 @@ import (
 	"matriarch/internal/admin"
 	"matriarch/internal/api"
 	"matriarch/internal/ui"
-	"matriarch/internal/ui/uitest"
+	"matriarch/test/harness/uitest"
 )
 
 const switchover = "/ui/group/1/switchover"

@@ -19,7 +19,7 @@ import (
 	"matriarch/internal/admin"
 	"matriarch/internal/api"
 	"matriarch/internal/ui"
-	"matriarch/internal/ui/uitest"
+	"matriarch/test/harness/uitest"
 )
 
 var update = flag.Bool("update", false, "rewrite the golden files")

@@ -8,8 +8,8 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/internal/api"
-	"matriarch/internal/ui/uitest"
 	"matriarch/internal/view"
+	"matriarch/test/harness/uitest"
 )
 
 func TestChanges(t *testing.T) {

@@ -12,7 +12,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
 	"matriarch/internal/view"
-	"matriarch/internal/view/viewtest"
+	"matriarch/test/harness/viewtest"
 )
 
 // declaredCodes returns the value of each constant of type fsm.ConditionCode.

@@ -14,7 +14,7 @@ import (
 	"matriarch/fsm/decide"
 	"matriarch/internal/leader"
 	"matriarch/internal/view"
-	"matriarch/internal/view/viewtest"
+	"matriarch/test/harness/viewtest"
 )
 
 type edit = func(*view.Status)

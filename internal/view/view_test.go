@@ -14,8 +14,8 @@ import (
 	"matriarch/fsm/decide"
 	"matriarch/internal/agent"
 	"matriarch/internal/view"
-	"matriarch/internal/view/viewtest"
 	"matriarch/test/harness/turn"
+	"matriarch/test/harness/viewtest"
 )
 
 func TestMembersInOrder(t *testing.T) {

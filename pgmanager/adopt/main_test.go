@@ -3,7 +3,7 @@ package adopt_test
 import (
 	"testing"
 
-	"matriarch/pgmanager/pgtest"
+	"matriarch/test/harness/pgtest"
 )
 
 func TestMain(m *testing.M) { pgtest.Main(m) }

@@ -8,7 +8,7 @@ import (
 	"testing"
 
 	"matriarch/pgmanager/adopt"
-	"matriarch/pgmanager/pgtest"
+	"matriarch/test/harness/pgtest"
 )
 
 // The adopted socket directory goes into the node's file, and root would recreate it for PostgreSQL after a reboot.

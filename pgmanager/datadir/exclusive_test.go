@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"matriarch/pgmanager/pgtest"
+	"matriarch/test/harness/pgtest"
 )
 
 func TestCrashInExclusiveBackup(t *testing.T) {

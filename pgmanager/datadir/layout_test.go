@@ -9,7 +9,7 @@ import (
 	"matriarch/pgmanager"
 	"matriarch/pgmanager/datadir"
 	"matriarch/pgmanager/host"
-	"matriarch/pgmanager/pgtest"
+	"matriarch/test/harness/pgtest"
 )
 
 // TestRoomForOneCopy: the old data counts as room only where it may go, and goes only where it has to.

@@ -19,7 +19,7 @@ import (
 	"matriarch/pgmanager"
 	"matriarch/pgmanager/datadir"
 	"matriarch/pgmanager/host"
-	"matriarch/pgmanager/pgtest"
+	"matriarch/test/harness/pgtest"
 )
 
 // finished makes what a complete clone is, and records it.

@@ -20,7 +20,7 @@ import (
 
 	"matriarch/internal/account"
 	"matriarch/pgmanager/host"
-	"matriarch/pgmanager/pgtest"
+	"matriarch/test/harness/pgtest"
 )
 
 // Environment variables that turn the test binary into another program.

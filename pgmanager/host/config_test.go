@@ -6,7 +6,7 @@ import (
 
 	"matriarch/pgmanager"
 	"matriarch/pgmanager/host"
-	"matriarch/pgmanager/pgtest"
+	"matriarch/test/harness/pgtest"
 )
 
 func TestConfigRefusals(t *testing.T) {

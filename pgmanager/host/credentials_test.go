@@ -24,9 +24,9 @@ import (
 	"matriarch/pgmanager"
 	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/pgconf"
-	"matriarch/pgmanager/pgtest"
 	"matriarch/pgmanager/rebuild"
 	"matriarch/pgmanager/settings"
+	"matriarch/test/harness/pgtest"
 	"matriarch/test/harness/turn"
 	"matriarch/transport/pki"
 )

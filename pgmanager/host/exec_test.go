@@ -20,7 +20,7 @@ import (
 
 	"matriarch/pgmanager"
 	"matriarch/pgmanager/host"
-	"matriarch/pgmanager/pgtest"
+	"matriarch/test/harness/pgtest"
 )
 
 func TestToolsAreStoppedByTheContext(t *testing.T) {

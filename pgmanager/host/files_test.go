@@ -7,7 +7,7 @@ import (
 	"testing"
 
 	"matriarch/internal/account"
-	"matriarch/pgmanager/pgtest"
+	"matriarch/test/harness/pgtest"
 )
 
 // TestLinksAreLeftAlone: a folder for PostgreSQL that is a link to something out of its account's reach stays as it is, and so does that.

@@ -11,7 +11,7 @@ import (
 
 	"matriarch/pgmanager"
 	"matriarch/pgmanager/host"
-	"matriarch/pgmanager/pgtest"
+	"matriarch/test/harness/pgtest"
 )
 
 func TestEndSendersLetsAShutdownEnd(t *testing.T) {

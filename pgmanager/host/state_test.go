@@ -12,8 +12,8 @@ import (
 	"matriarch/internal/account"
 	"matriarch/pgmanager"
 	"matriarch/pgmanager/host"
-	"matriarch/pgmanager/pgtest"
 	"matriarch/pgmanager/settings"
+	"matriarch/test/harness/pgtest"
 )
 
 func TestLocalRecord(t *testing.T) {

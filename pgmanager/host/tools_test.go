@@ -8,7 +8,7 @@ import (
 
 	"matriarch/internal/account"
 	"matriarch/pgmanager/host"
-	"matriarch/pgmanager/pgtest"
+	"matriarch/test/harness/pgtest"
 )
 
 func TestFind(t *testing.T) {

@@ -13,9 +13,9 @@ import (
 	"matriarch/pgmanager"
 	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/pgconf"
-	"matriarch/pgmanager/pgtest"
 	"matriarch/pgmanager/pgwal"
 	"matriarch/pgmanager/rebuild"
+	"matriarch/test/harness/pgtest"
 )
 
 // handing has PostgreSQL hand its log to a client that takes none before open is there, and lists what it took.

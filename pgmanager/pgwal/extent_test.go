@@ -10,9 +10,9 @@ import (
 	"matriarch/pgmanager"
 	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/pgconf"
-	"matriarch/pgmanager/pgtest"
 	"matriarch/pgmanager/pgwal"
 	"matriarch/pgmanager/settings"
+	"matriarch/test/harness/pgtest"
 	"matriarch/test/harness/turn"
 )
 

@@ -7,8 +7,8 @@ import (
 	"matriarch/fsm"
 	"matriarch/pgmanager"
 	"matriarch/pgmanager/pgconf"
-	"matriarch/pgmanager/pgtest"
 	"matriarch/pgmanager/settings"
+	"matriarch/test/harness/pgtest"
 )
 
 // TestReserveTimelines: a promotion does not use the number of a timeline that is taken, and nobody is kept from following.

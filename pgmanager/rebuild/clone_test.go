@@ -20,8 +20,8 @@ import (
 	"matriarch/pgmanager/datadir"
 	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/pgconf"
-	"matriarch/pgmanager/pgtest"
 	"matriarch/pgmanager/rebuild"
+	"matriarch/test/harness/pgtest"
 	"matriarch/test/harness/turn"
 )
 

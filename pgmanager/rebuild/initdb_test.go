@@ -10,7 +10,7 @@ import (
 
 	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/pgconf"
-	"matriarch/pgmanager/pgtest"
+	"matriarch/test/harness/pgtest"
 )
 
 func TestInitDB(t *testing.T) {

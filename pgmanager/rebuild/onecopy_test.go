@@ -13,8 +13,8 @@ import (
 	"matriarch/pgmanager"
 	"matriarch/pgmanager/datadir"
 	"matriarch/pgmanager/host"
-	"matriarch/pgmanager/pgtest"
 	"matriarch/pgmanager/rebuild"
+	"matriarch/test/harness/pgtest"
 )
 
 // TestCloneMethods: data that may be the only copy of a write stays, whatever fails; the source is told the rate limit.

@@ -19,9 +19,9 @@ import (
 	"matriarch/pgmanager/datadir"
 	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/pgconf"
-	"matriarch/pgmanager/pgtest"
 	"matriarch/pgmanager/rebuild"
 	"matriarch/pgmanager/settings"
+	"matriarch/test/harness/pgtest"
 	"matriarch/test/harness/turn"
 )
 

@@ -5,8 +5,8 @@ import (
 	"path/filepath"
 	"testing"
 
-	"matriarch/pgmanager/pgtest"
 	"matriarch/pgmanager/settings"
+	"matriarch/test/harness/pgtest"
 )
 
 func TestRootCreatesNoLogDirectory(t *testing.T) {

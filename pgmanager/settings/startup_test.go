@@ -13,8 +13,8 @@ import (
 	"matriarch/pgmanager"
 	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/pgconf"
-	"matriarch/pgmanager/pgtest"
 	"matriarch/pgmanager/settings"
+	"matriarch/test/harness/pgtest"
 )
 
 // TestFallbackToPreviousValues: a value with which PostgreSQL does not start goes back by itself, alone and also for an agent that starts anew; it is told until there is

@@ -11,8 +11,8 @@ import (
 	"matriarch/internal/view"
 	"matriarch/pgmanager"
 	"matriarch/pgmanager/pgconf"
-	"matriarch/pgmanager/pgtest"
 	"matriarch/pgmanager/settings"
+	"matriarch/test/harness/pgtest"
 	"matriarch/test/harness/turn"
 )
 

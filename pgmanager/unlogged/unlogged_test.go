@@ -11,9 +11,9 @@ import (
 
 	"matriarch/pgmanager"
 	"matriarch/pgmanager/pgconf"
-	"matriarch/pgmanager/pgtest"
 	"matriarch/pgmanager/settings"
 	"matriarch/pgmanager/unlogged"
+	"matriarch/test/harness/pgtest"
 )
 
 // createUnlogged makes an unlogged table with 1000 rows, a TOAST table, a sequence and a B-tree index.

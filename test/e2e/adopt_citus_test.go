@@ -6,8 +6,8 @@ import (
 	"syscall"
 	"testing"
 
-	"matriarch/pgmanager/pgtest"
 	"matriarch/test/harness/cluster"
+	"matriarch/test/harness/pgtest"
 )
 
 // refusedWith wants a command to have failed with these words.

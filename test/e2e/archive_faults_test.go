@@ -19,8 +19,8 @@ import (
 	"matriarch/internal/view"
 	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/pgconf"
-	"matriarch/pgmanager/pgtest"
 	"matriarch/test/harness/cluster"
+	"matriarch/test/harness/pgtest"
 	"matriarch/test/harness/turn"
 )
 

@@ -7,8 +7,8 @@ import (
 	"testing"
 
 	"matriarch/pgmanager/host"
-	"matriarch/pgmanager/pgtest"
 	"matriarch/test/harness/cluster"
+	"matriarch/test/harness/pgtest"
 	"matriarch/test/harness/turn"
 )
 

@@ -12,8 +12,8 @@ import (
 	"testing"
 
 	"matriarch/internal/admin"
-	"matriarch/pgmanager/pgtest"
 	"matriarch/test/harness/cluster"
+	"matriarch/test/harness/pgtest"
 	"matriarch/transport"
 )
 

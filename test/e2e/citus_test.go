@@ -18,8 +18,8 @@ import (
 	"matriarch/citus/metadata"
 	"matriarch/internal/view"
 	"matriarch/pgmanager/host"
-	"matriarch/pgmanager/pgtest"
 	"matriarch/test/harness/cluster"
+	"matriarch/test/harness/pgtest"
 )
 
 const facts = 1000

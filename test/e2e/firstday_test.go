@@ -14,9 +14,9 @@ import (
 	"testing"
 
 	"matriarch/pgmanager/host"
-	"matriarch/pgmanager/pgtest"
 	"matriarch/test/harness"
 	"matriarch/test/harness/cluster"
+	"matriarch/test/harness/pgtest"
 )
 
 // TestFirstDay does what docs/first-day.md says, line by line, and compares what comes back. MATRIARCH_WRITE_DOC=1 writes that into the document.

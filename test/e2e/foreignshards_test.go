@@ -5,8 +5,8 @@ import (
 	"path/filepath"
 	"testing"
 
-	"matriarch/pgmanager/pgtest"
 	"matriarch/test/harness/cluster"
+	"matriarch/test/harness/pgtest"
 	"matriarch/test/harness/turn"
 )
 

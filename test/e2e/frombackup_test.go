@@ -11,8 +11,8 @@ import (
 	"time"
 
 	"matriarch/fsm"
-	"matriarch/pgmanager/pgtest"
 	"matriarch/test/harness/cluster"
+	"matriarch/test/harness/pgtest"
 	"matriarch/test/harness/turn"
 )
 

@@ -18,8 +18,8 @@ import (
 
 	"matriarch/internal/demo/workload"
 	"matriarch/pgmanager/host"
-	"matriarch/pgmanager/pgtest"
 	"matriarch/test/harness/cluster"
+	"matriarch/test/harness/pgtest"
 )
 
 // legacy is a PostgreSQL that somebody ran before there was a Matriarch: a shop with its own role, database and access rules.

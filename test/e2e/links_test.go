@@ -15,8 +15,8 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"matriarch/pgmanager/host"
-	"matriarch/pgmanager/pgtest"
 	"matriarch/test/harness/cluster"
+	"matriarch/test/harness/pgtest"
 	"matriarch/transport/pki"
 )
 

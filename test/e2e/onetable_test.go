@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"matriarch/pgmanager/host"
-	"matriarch/pgmanager/pgtest"
+	"matriarch/test/harness/pgtest"
 )
 
 // TestBringBackDistributedTable follows both recipes of the manual beside a cluster whose nodes log in to each other

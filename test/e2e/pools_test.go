@@ -10,8 +10,8 @@ import (
 	"strings"
 	"testing"
 
-	"matriarch/pgmanager/pgtest"
 	"matriarch/test/harness/cluster"
+	"matriarch/test/harness/pgtest"
 )
 
 const poolPort = 6499

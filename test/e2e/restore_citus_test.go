@@ -16,8 +16,8 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/internal/view"
-	"matriarch/pgmanager/pgtest"
 	"matriarch/test/harness/cluster"
+	"matriarch/test/harness/pgtest"
 	"matriarch/test/harness/turn"
 )
 

@@ -14,9 +14,9 @@ import (
 	"matriarch/internal/admin"
 	"matriarch/internal/api"
 	"matriarch/internal/ui"
-	"matriarch/internal/ui/uitest"
 	"matriarch/test/harness/browser"
 	"matriarch/test/harness/turn"
+	"matriarch/test/harness/uitest"
 )
 
 type site struct {

@@ -6,8 +6,8 @@ import (
 	"strings"
 	"testing"
 
-	"matriarch/internal/cli/clitest"
 	"matriarch/internal/cli/cmdutil"
+	"matriarch/test/harness/clitest"
 	"matriarch/transport"
 )
 

@@ -4,7 +4,7 @@ import (
 	"testing"
 
 	"matriarch/internal/cli"
-	"matriarch/internal/cli/clitest"
+	"matriarch/test/harness/clitest"
 )
 
 func TestMain(m *testing.M) {

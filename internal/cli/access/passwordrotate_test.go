@@ -5,8 +5,8 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/internal/admin"
-	"matriarch/internal/cli/clitest"
-	"matriarch/internal/view/viewtest"
+	"matriarch/test/harness/clitest"
+	"matriarch/test/harness/viewtest"
 )
 
 func TestStagedPasswordsAreReplaced(t *testing.T) {

@@ -6,8 +6,8 @@ import (
 	"time"
 
 	"matriarch/fsm"
-	"matriarch/internal/cli/clitest"
-	"matriarch/internal/view/viewtest"
+	"matriarch/test/harness/clitest"
+	"matriarch/test/harness/viewtest"
 	"matriarch/transport/pki"
 )
 

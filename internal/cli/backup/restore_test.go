@@ -8,10 +8,10 @@ import (
 	"time"
 
 	"matriarch/fsm"
-	"matriarch/internal/cli/clitest"
 	"matriarch/internal/cli/render"
 	"matriarch/internal/progress"
-	"matriarch/internal/view/viewtest"
+	"matriarch/test/harness/clitest"
+	"matriarch/test/harness/viewtest"
 )
 
 // recoverable is a cluster whose group 1 has a backup that ended a day ago.

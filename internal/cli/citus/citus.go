@@ -16,7 +16,7 @@ import (
 	"matriarch/internal/cli/render"
 	"matriarch/internal/ops"
 	"matriarch/internal/view"
-	"matriarch/rpc"
+	"matriarch/transport/rpc"
 )
 
 func citusCommand(f *cmdutil.Factory) *cli.Command {

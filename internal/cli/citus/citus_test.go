@@ -10,8 +10,8 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/internal/admin"
-	"matriarch/internal/cli/clitest"
 	"matriarch/internal/cli/cmdutil"
+	"matriarch/test/harness/clitest"
 )
 
 func TestDrainAndRemove(t *testing.T) {

@@ -15,7 +15,7 @@ import (
 	"matriarch/internal/cli/render"
 	"matriarch/internal/progress"
 	"matriarch/internal/tty"
-	"matriarch/rpc"
+	"matriarch/transport/rpc"
 )
 
 // rebalance spreads the shards over the groups, or only prints the moves if planOnly is set.

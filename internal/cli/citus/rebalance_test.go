@@ -11,8 +11,8 @@ import (
 	"matriarch/citus/plan"
 	"matriarch/fsm"
 	"matriarch/internal/admin"
-	"matriarch/internal/cli/clitest"
-	"matriarch/internal/view/viewtest"
+	"matriarch/test/harness/clitest"
+	"matriarch/test/harness/viewtest"
 	"matriarch/transport"
 )
 

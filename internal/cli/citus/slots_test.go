@@ -7,7 +7,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
 	"matriarch/internal/admin"
-	"matriarch/internal/cli/clitest"
+	"matriarch/test/harness/clitest"
 )
 
 func TestCitusCommandsNameUnreadSlots(t *testing.T) {

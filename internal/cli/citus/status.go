@@ -15,7 +15,7 @@ import (
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/cli/render"
 	"matriarch/internal/tty"
-	"matriarch/rpc"
+	"matriarch/transport/rpc"
 )
 
 // showStatus compares the metadata of all nodes. With check, it fails if the metadata differs anywhere.

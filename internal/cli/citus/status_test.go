@@ -7,8 +7,8 @@ import (
 	"matriarch/citus"
 	"matriarch/fsm"
 	"matriarch/internal/admin"
-	"matriarch/internal/cli/clitest"
-	"matriarch/rpc"
+	"matriarch/test/harness/clitest"
+	"matriarch/transport/rpc"
 )
 
 // sampleRows returns the rows of pg_dist_node that every node has in a healthy cluster.

@@ -14,8 +14,8 @@ import (
 	"matriarch/internal/ops"
 	"matriarch/internal/poll"
 	"matriarch/internal/view"
-	"matriarch/rpc"
 	"matriarch/transport"
+	"matriarch/transport/rpc"
 )
 
 // Client calls the nodes of a cluster. Tests replace it with a fake.

@@ -10,8 +10,8 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"matriarch/fsm"
-	"matriarch/internal/cli/clitest"
 	"matriarch/internal/cli/cmdutil"
+	"matriarch/test/harness/clitest"
 )
 
 func TestConfigSet(t *testing.T) {

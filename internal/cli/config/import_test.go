@@ -8,8 +8,8 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"matriarch/fsm"
-	"matriarch/internal/cli/clitest"
-	"matriarch/internal/view/viewtest"
+	"matriarch/test/harness/clitest"
+	"matriarch/test/harness/viewtest"
 )
 
 // TestImportParameters: what files have in common is set for as many servers as have it, and the files may lose it.

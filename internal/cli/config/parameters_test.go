@@ -11,9 +11,9 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"matriarch/fsm"
-	"matriarch/internal/cli/clitest"
-	"matriarch/internal/view/viewtest"
 	"matriarch/pgmanager/settings"
+	"matriarch/test/harness/clitest"
+	"matriarch/test/harness/viewtest"
 )
 
 // tuned makes a fake whose state takes parameters, and whose nodes read them at once.

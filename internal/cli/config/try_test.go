@@ -7,8 +7,8 @@ import (
 	"time"
 
 	"matriarch/fsm"
-	"matriarch/internal/cli/clitest"
-	"matriarch/internal/view/viewtest"
+	"matriarch/test/harness/clitest"
+	"matriarch/test/harness/viewtest"
 )
 
 // TestTryParameters: one standby tries a value, with the restart that it needs; what does not work there is over at once.

@@ -10,8 +10,8 @@ import (
 	"strings"
 	"testing"
 
-	"matriarch/internal/cli/clitest"
 	"matriarch/pgmanager/datadir"
+	"matriarch/test/harness/clitest"
 )
 
 // Bootstrap refuses invalid names of databases before it writes anything.

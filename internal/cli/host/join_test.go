@@ -6,8 +6,8 @@ import (
 	"strings"
 	"testing"
 
-	"matriarch/internal/cli/clitest"
 	"matriarch/internal/identity"
+	"matriarch/test/harness/clitest"
 )
 
 // Nodes that rejoin a recovered cluster with their old logs elect each other and overwrite what was recovered.

@@ -18,8 +18,8 @@ import (
 	"matriarch/internal/cli/render"
 	"matriarch/internal/config"
 	"matriarch/internal/identity"
-	"matriarch/rpc"
 	"matriarch/transport/pki"
+	"matriarch/transport/rpc"
 )
 
 func snapshotCommand(f *cmdutil.Factory) *cli.Command {

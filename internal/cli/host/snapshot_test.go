@@ -11,11 +11,11 @@ import (
 
 	"matriarch/consensus"
 	"matriarch/fsm"
-	"matriarch/internal/cli/clitest"
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/config"
 	"matriarch/internal/identity"
-	"matriarch/internal/view/viewtest"
+	"matriarch/test/harness/clitest"
+	"matriarch/test/harness/viewtest"
 	"matriarch/transport/pki"
 )
 

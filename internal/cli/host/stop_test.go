@@ -7,7 +7,7 @@ import (
 	"strconv"
 	"testing"
 
-	"matriarch/internal/cli/clitest"
+	"matriarch/test/harness/clitest"
 )
 
 func TestRestartJob(t *testing.T) {

@@ -5,7 +5,7 @@ import (
 	"testing"
 
 	"matriarch/fsm"
-	"matriarch/internal/view/viewtest"
+	"matriarch/test/harness/viewtest"
 )
 
 // In a state that may be out of date, coord-1 was the primary of three members.

@@ -5,10 +5,10 @@ import (
 	"encoding/json"
 	"testing"
 
-	"matriarch/internal/cli/clitest"
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/config"
 	"matriarch/internal/doctor"
+	"matriarch/test/harness/clitest"
 )
 
 func examine(t *testing.T, facts doctor.Facts, args ...string) (clitest.Result, doctor.Request) {

@@ -4,10 +4,10 @@ import (
 	"strings"
 	"testing"
 
-	"matriarch/internal/cli/clitest"
 	"matriarch/internal/tty"
 	"matriarch/internal/view"
-	"matriarch/internal/view/viewtest"
+	"matriarch/test/harness/clitest"
+	"matriarch/test/harness/viewtest"
 )
 
 func TestHistoryExplainsAtLeast(t *testing.T) {

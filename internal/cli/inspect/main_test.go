@@ -4,8 +4,8 @@ import (
 	"testing"
 
 	"matriarch/internal/cli"
-	"matriarch/internal/cli/clitest"
 	"matriarch/internal/cli/inspect"
+	"matriarch/test/harness/clitest"
 )
 
 func TestMain(m *testing.M) {

@@ -5,8 +5,8 @@ import (
 	"testing"
 
 	"matriarch/docs/runbooks"
-	"matriarch/internal/cli/clitest"
 	"matriarch/internal/view"
+	"matriarch/test/harness/clitest"
 )
 
 func TestRunbookNeedsNoCluster(t *testing.T) {

@@ -5,11 +5,11 @@ import (
 	"testing"
 	"time"
 
-	"matriarch/internal/cli/clitest"
 	"matriarch/internal/progress"
 	"matriarch/internal/view"
-	"matriarch/internal/view/viewtest"
 	"matriarch/pgmanager/pgconf"
+	"matriarch/test/harness/clitest"
+	"matriarch/test/harness/viewtest"
 )
 
 func TestSize(t *testing.T) {

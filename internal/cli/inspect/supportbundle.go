@@ -24,7 +24,7 @@ import (
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/cli/render"
 	"matriarch/internal/view"
-	"matriarch/rpc"
+	"matriarch/transport/rpc"
 )
 
 func supportBundleCommand(f *cmdutil.Factory) *cli.Command {

@@ -11,15 +11,15 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/internal/admin"
-	"matriarch/internal/cli/clitest"
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/config"
 	"matriarch/internal/identity"
 	"matriarch/internal/version"
 	"matriarch/pgmanager/host"
-	"matriarch/rpc"
-	"matriarch/rpc/rpctest"
 	"matriarch/test/harness"
+	"matriarch/test/harness/clitest"
+	"matriarch/test/harness/rpctest"
+	"matriarch/transport/rpc"
 )
 
 // planted lists secrets that the tests put wherever a bundle could pick one up.

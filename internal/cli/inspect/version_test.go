@@ -5,8 +5,8 @@ import (
 	"strings"
 	"testing"
 
-	"matriarch/internal/cli/clitest"
 	"matriarch/internal/version"
+	"matriarch/test/harness/clitest"
 )
 
 func TestVersionInEveryForm(t *testing.T) {

@@ -20,12 +20,12 @@ import (
 	"golang.org/x/sys/unix"
 
 	"matriarch/fsm"
-	"matriarch/internal/cli/clitest"
 	"matriarch/internal/poll"
 	"matriarch/internal/tty"
 	"matriarch/internal/view"
-	"matriarch/internal/view/viewtest"
 	"matriarch/test/harness"
+	"matriarch/test/harness/clitest"
+	"matriarch/test/harness/viewtest"
 )
 
 // watchFileVariable makes the test binary run list --watch. It names a file that says how the cluster answers.

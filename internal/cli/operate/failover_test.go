@@ -7,10 +7,10 @@ import (
 	"time"
 
 	"matriarch/fsm"
-	"matriarch/internal/cli/clitest"
 	"matriarch/internal/ops"
 	"matriarch/internal/view"
-	"matriarch/internal/view/viewtest"
+	"matriarch/test/harness/clitest"
+	"matriarch/test/harness/viewtest"
 )
 
 // failing makes a fake in which a failover of group 1 goes the given way.

@@ -5,7 +5,7 @@ import (
 	"testing"
 
 	"matriarch/fsm"
-	"matriarch/internal/cli/clitest"
+	"matriarch/test/harness/clitest"
 )
 
 // TestUnderMaintenance: what needs Matriarch's hand on the servers is refused at once, with the way out.

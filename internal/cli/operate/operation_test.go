@@ -5,9 +5,9 @@ import (
 	"testing"
 
 	"matriarch/fsm"
-	"matriarch/internal/cli/clitest"
-	"matriarch/internal/view/viewtest"
 	"matriarch/pgmanager/unlogged"
+	"matriarch/test/harness/clitest"
+	"matriarch/test/harness/viewtest"
 )
 
 func TestCommandsNameUnloggedTables(t *testing.T) {

@@ -14,7 +14,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/admin"
 	"matriarch/internal/cli/cmdutil"
-	"matriarch/rpc"
+	"matriarch/transport/rpc"
 )
 
 // reloadTimeout is how long an agent may take to restart.

@@ -4,7 +4,7 @@ import (
 	"strings"
 	"testing"
 
-	"matriarch/internal/cli/clitest"
+	"matriarch/test/harness/clitest"
 )
 
 func TestReload(t *testing.T) {

@@ -7,9 +7,9 @@ import (
 	"testing/synctest"
 
 	"matriarch/fsm"
-	"matriarch/internal/cli/clitest"
 	"matriarch/internal/view"
-	"matriarch/internal/view/viewtest"
+	"matriarch/test/harness/clitest"
+	"matriarch/test/harness/viewtest"
 )
 
 // TestRestartOrder: standbys first, each for itself, then the primaries by operations.

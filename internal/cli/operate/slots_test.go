@@ -8,8 +8,8 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
-	"matriarch/internal/cli/clitest"
-	"matriarch/internal/view/viewtest"
+	"matriarch/test/harness/clitest"
+	"matriarch/test/harness/viewtest"
 )
 
 func TestSlotsChange(t *testing.T) {

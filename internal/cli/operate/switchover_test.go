@@ -12,9 +12,9 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"matriarch/fsm"
-	"matriarch/internal/cli/clitest"
 	"matriarch/internal/cli/cmdutil"
-	"matriarch/internal/view/viewtest"
+	"matriarch/test/harness/clitest"
+	"matriarch/test/harness/viewtest"
 )
 
 // switching is a fake whose group 1 goes through a switchover once it is asked for.

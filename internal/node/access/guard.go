@@ -6,8 +6,8 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/authz"
 	"matriarch/internal/node/env"
-	"matriarch/rpc"
 	"matriarch/transport"
+	"matriarch/transport/rpc"
 )
 
 // Guard checks the connections and calls that reach a node's peer port.

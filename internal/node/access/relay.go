@@ -11,8 +11,8 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/authz"
 	"matriarch/internal/config"
-	"matriarch/rpc"
 	"matriarch/transport"
+	"matriarch/transport/rpc"
 )
 
 // stateReadTimeout is how long a user's change may wait for a Raft leader. Without a leader, no node knows whether the

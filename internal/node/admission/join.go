@@ -17,9 +17,9 @@ import (
 	"matriarch/internal/node/shardguard"
 	"matriarch/internal/version"
 	"matriarch/internal/view"
-	"matriarch/rpc"
 	"matriarch/transport"
 	"matriarch/transport/pki"
+	"matriarch/transport/rpc"
 )
 
 // Gate answers the hosts and users who show a token. On an arbiter only Env is set.

@@ -6,9 +6,9 @@ import (
 	"time"
 
 	"matriarch/fsm"
-	"matriarch/rpc"
 	"matriarch/transport"
 	"matriarch/transport/pki"
+	"matriarch/transport/rpc"
 )
 
 // login registers a user's key in exchange for a token. It checks the secret first, because the caller may be an

@@ -10,9 +10,9 @@ import (
 	"matriarch/citus"
 	"matriarch/citus/plan"
 	"matriarch/fsm"
-	"matriarch/rpc"
 	"matriarch/transport"
 	"matriarch/transport/pki"
+	"matriarch/transport/rpc"
 )
 
 // describeOrigin tells a host that is about to restore a group from which backups the cluster was created.

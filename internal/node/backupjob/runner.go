@@ -17,7 +17,7 @@ import (
 	"matriarch/internal/serverconfig"
 	"matriarch/pgmanager"
 	"matriarch/pgmanager/host"
-	"matriarch/rpc"
+	"matriarch/transport/rpc"
 )
 
 // Runner runs the backups, restores and restore tests that the state assigns to this node.

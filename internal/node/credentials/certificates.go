@@ -22,8 +22,8 @@ import (
 	"matriarch/internal/peer"
 	"matriarch/pgmanager"
 	"matriarch/pgmanager/host"
-	"matriarch/rpc"
 	"matriarch/transport"
+	"matriarch/transport/rpc"
 )
 
 // Manager keeps a node's certificates and passwords, and answers the calls about them.

@@ -13,8 +13,8 @@ import (
 	"matriarch/internal/config"
 	"matriarch/internal/identity"
 	"matriarch/internal/poll"
-	"matriarch/rpc"
 	"matriarch/transport"
+	"matriarch/transport/rpc"
 )
 
 // Env is the identity of a node and its access to the rest of the cluster. Package node fills it in while it starts,

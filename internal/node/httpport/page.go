@@ -11,8 +11,8 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/admin"
 	"matriarch/internal/ui"
-	"matriarch/rpc"
 	"matriarch/transport"
+	"matriarch/transport/rpc"
 )
 
 // mountPage adds the web page to the port.

@@ -8,7 +8,7 @@ import (
 	"matriarch/internal/agent"
 	"matriarch/internal/authz"
 	"matriarch/internal/view"
-	"matriarch/rpc"
+	"matriarch/transport/rpc"
 )
 
 // Arbiter implements admin.Node on an arbiter.

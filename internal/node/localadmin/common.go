@@ -17,7 +17,7 @@ import (
 	"matriarch/internal/serverconfig"
 	"matriarch/internal/version"
 	"matriarch/internal/view"
-	"matriarch/rpc"
+	"matriarch/transport/rpc"
 )
 
 // Common is the part of admin.Node that database nodes and arbiters share.

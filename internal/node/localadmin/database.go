@@ -25,7 +25,7 @@ import (
 	"matriarch/pgmanager/pgconf"
 	"matriarch/pgmanager/settings"
 	"matriarch/pgmanager/unlogged"
-	"matriarch/rpc"
+	"matriarch/transport/rpc"
 )
 
 // DatabaseNode implements admin.Node on a node with a PostgreSQL. All fields must be set before the node serves.

@@ -8,7 +8,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
 	"matriarch/internal/peer"
-	"matriarch/rpc"
+	"matriarch/transport/rpc"
 )
 
 // endMaintenance asks the members for their WAL, and proposes the end of a maintenance unless that might discard

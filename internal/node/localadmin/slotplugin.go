@@ -4,7 +4,7 @@ import (
 	"context"
 
 	"matriarch/fsm"
-	"matriarch/rpc"
+	"matriarch/transport/rpc"
 )
 
 // checkSlotPlugin refuses a logical slot whose output plugin the group's primary does not have. A group without a

@@ -9,8 +9,8 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/internal/peer"
-	"matriarch/rpc"
 	"matriarch/transport"
+	"matriarch/transport/rpc"
 )
 
 // ErrDuplicate ends a node whose identity is in use at another address.

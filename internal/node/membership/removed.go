@@ -6,8 +6,8 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/internal/peer"
-	"matriarch/rpc"
 	"matriarch/transport"
+	"matriarch/transport/rpc"
 )
 
 // answerWasRemoved handles peer.WasRemoved. A removal is permanent, so any copy of the state that has it is right.

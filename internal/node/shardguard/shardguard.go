@@ -13,7 +13,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/agent"
 	"matriarch/internal/node/env"
-	"matriarch/rpc"
+	"matriarch/transport/rpc"
 )
 
 const (

@@ -10,7 +10,7 @@ import (
 	"matriarch/internal/peer"
 	"matriarch/internal/poll"
 	"matriarch/pgmanager"
-	"matriarch/rpc"
+	"matriarch/transport/rpc"
 )
 
 // participant prepares this node's PostgreSQL for a switchover in which it is the primary or the candidate.

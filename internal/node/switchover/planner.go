@@ -16,7 +16,7 @@ import (
 	"matriarch/internal/peer"
 	"matriarch/internal/poll"
 	"matriarch/internal/view"
-	"matriarch/rpc"
+	"matriarch/transport/rpc"
 )
 
 // Planner implements leader.Planner. It runs on the Raft leader.

@@ -16,8 +16,8 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/internal/demo/process"
-	"matriarch/pgmanager/pgtest"
 	"matriarch/test/harness"
+	"matriarch/test/harness/pgtest"
 )
 
 // Ports of every node; the addresses differ.

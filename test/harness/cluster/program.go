@@ -17,7 +17,7 @@ import (
 	"testing"
 
 	"matriarch/pgmanager/host"
-	"matriarch/pgmanager/pgtest"
+	"matriarch/test/harness/pgtest"
 )
 
 // guardianOf is the environment variable that turns a copy of the test program into the guardian of a directory.

@@ -13,11 +13,11 @@ import (
 	"matriarch/internal/agent"
 	"matriarch/internal/identity"
 	"matriarch/internal/view"
-	"matriarch/internal/view/viewtest"
 	"matriarch/pgmanager/settings"
 	"matriarch/pgmanager/unlogged"
-	"matriarch/rpc"
-	"matriarch/rpc/rpctest"
+	"matriarch/test/harness/rpctest"
+	"matriarch/test/harness/viewtest"
+	"matriarch/transport/rpc"
 )
 
 // Fake is a cmdutil.Client that answers from its fields, and records what it was asked to do.

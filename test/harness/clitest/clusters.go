@@ -7,7 +7,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
 	"matriarch/internal/admin"
-	"matriarch/internal/view/viewtest"
+	"matriarch/test/harness/viewtest"
 )
 
 // Troubled returns a cluster with many problems that the list command shows.

@@ -19,8 +19,8 @@ import (
 	"matriarch/internal/config"
 	"matriarch/internal/doctor"
 	"matriarch/internal/identity"
-	"matriarch/internal/view/viewtest"
 	"matriarch/test/harness"
+	"matriarch/test/harness/viewtest"
 	"matriarch/transport/pki"
 )
 

@@ -24,7 +24,7 @@ import (
 	"matriarch/internal/leader"
 	"matriarch/internal/ui"
 	"matriarch/internal/view"
-	"matriarch/rpc"
+	"matriarch/transport/rpc"
 )
 
 // Cluster has two groups of three. coord-1 serves the page, and coord-2 is the Raft leader. Change its fields inside With while it is served.
