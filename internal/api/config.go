@@ -150,8 +150,8 @@ func (s *Server) configure(ctx context.Context, r request) (answer, error) {
 		Edit:  func(state *fsm.State) ([]fsm.Command, error) { return buildCommands(state, n, doc, r.by) },
 		Merge: !whole, // A repeated PUT would undo the concurrent change.
 	})
-	if _, isInvalid := errors.AsType[*ops.InvalidError](err); isInvalid {
-		return answer{}, badRequestf("%w", err)
+	if invalid, ok := errors.AsType[*ops.InvalidError](err); ok {
+		return answer{}, badRequestf("%w", invalid.Err)
 	} else if err != nil {
 		return answer{}, withRefusalStatus(err, http.StatusConflict)
 	}

@@ -55,7 +55,7 @@ func readDocument(b []byte) (d document, err error) {
 const documentHead = `# PostgreSQL's parameters for %s. An empty file changes nothing.
 # Under parameters stand names and values as in postgresql.conf, under hba lines of pg_hba.conf for clients,
 # where the line default stands for those that hold for more servers, or Matriarch's own,
-	and under ident lines of pg_ident.conf.
+# and under ident lines of pg_ident.conf.
 `
 
 // formatDocument returns the text that config edit opens.
