@@ -1,4 +1,4 @@
-# The linters are few and each has a reason; the import rules below are the architecture (docs/design.md, "Folders and who may import whom").
+# The linters are few and each has a reason; the import rules below are the architecture (docs/design.md, "Packages").
 version: "2"
 
 run:
@@ -54,6 +54,13 @@ linters:
             - { pkg: crypto/rand$, desc: "pure package: no randomness" }
             - { pkg: log$, desc: "pure package: return data, let the caller log" }
             - { pkg: log/slog$, desc: "pure package: return data, let the caller log" }
+        citus-plan:
+          list-mode: strict
+          files: ["**/citus/plan/*.go", "!$test"]
+          allow:
+            - $gostd
+            - matriarch/fsm$
+            - matriarch/pgmanager/pgconf$
         fsm-adapter:
           list-mode: strict
           files: ["**/fsm/machine.go", "**/fsm/snapshot.go"]
@@ -87,7 +94,7 @@ linters:
           allow: [$gostd, matriarch/fsm$]
         pgmanager:
           list-mode: strict
-          files: ["**/pgmanager/*.go", "!$test"]
+          files: ["**/pgmanager/*.go", "**/pgmanager/*/*.go", "!$test"]
           allow:
             - $gostd
             - github.com/jackc/pgx/v5
@@ -96,9 +103,12 @@ linters:
             - golang.org/x/sync
             - golang.org/x/sys
             - matriarch/fsm$
-            - matriarch/pgmanager/pgconf$
-            - matriarch/internal/account$
+            - matriarch/pgmanager/
+            - matriarch/internal/poll$
+            - matriarch/internal/pgsql$
+            - matriarch/internal/durable$
             - matriarch/internal/limit$
+            - matriarch/internal/account$
         fence:
           list-mode: strict
           files: ["**/pgmanager/fence/**/*.go", "**/pgmanager/fence/*.go", "!$test"]
@@ -113,25 +123,39 @@ linters:
           allow: [$gostd, matriarch/fsm$, matriarch/pgmanager/pgconf$, matriarch/internal/redact$]
         citus:
           list-mode: strict
-          files: ["**/citus/*.go", "!$test"]
+          files: ["**/citus/*.go", "**/citus/metadata/*.go", "**/citus/pause/*.go", "!**/internal/cli/**", "!$test"]
           allow:
             - $gostd
             - github.com/jackc/pgx/v5
             - golang.org/x/sync
             - matriarch/fsm$
+            - matriarch/citus
             - matriarch/pgmanager/pgconf$
+            - matriarch/internal/poll$
+            - matriarch/internal/pgsql$
         transport:
           list-mode: strict
-          files: ["**/transport/**/*.go", "**/transport/*.go", "!$test"]
-          allow: [$gostd, matriarch/transport, matriarch/internal/limit$]
+          files: ["**/transport/*.go", "**/transport/pki/*.go", "**/transport/transporttest/*.go", "!$test"]
+          allow:
+            - $gostd
+            - matriarch/transport/pki$
+            - matriarch/internal/limit$
+            - matriarch/internal/poll$
+        rpc:
+          list-mode: strict
+          files: ["**/transport/rpc/*.go", "!$test"]
+          allow:
+            - $gostd
+            - matriarch/fsm$
+            - matriarch/transport$
         config:
           list-mode: strict
           files: ["**/internal/config/*.go", "!$test"]
-          allow: [$gostd, go.yaml.in/yaml/v3, github.com/google/renameio/v2, github.com/google/uuid]
+          allow: [$gostd, go.yaml.in/yaml/v3, github.com/google/renameio/v2, github.com/google/uuid, matriarch/internal/durable$]
         terminal:
           list-mode: strict
           files: ["**/internal/tty/*.go", "**/internal/progress/*.go", "!$test"]
-          allow: [$gostd, golang.org/x/term, github.com/jedib0t/go-pretty/v6, matriarch/internal/progress$]
+          allow: [$gostd, golang.org/x/term, github.com/jedib0t/go-pretty/v6, matriarch/fsm$, matriarch/internal/progress$]
         obs:
           list-mode: strict
           files: ["**/internal/obs/*.go", "!$test"]
@@ -139,7 +163,47 @@ linters:
         ui:
           list-mode: strict
           files: ["**/internal/ui/*.go", "!$test"]
-          allow: [$gostd, matriarch/fsm, matriarch/citus$, matriarch/internal/view$, matriarch/internal/admin$, matriarch/internal/authz$, matriarch/internal/limit$, matriarch/docs/runbooks$]
+          allow:
+            - $gostd
+            - matriarch/fsm
+            - matriarch/citus$
+            - matriarch/docs/runbooks$
+            - matriarch/transport/rpc$
+            - matriarch/internal/admin$
+            - matriarch/internal/authz$
+            - matriarch/internal/limit$
+            - matriarch/internal/ops$
+            - matriarch/internal/poll$
+            - matriarch/internal/view$
+        ops:
+          list-mode: lax
+          files: ["**/internal/ops/*.go", "!$test"]
+          deny:
+            - { pkg: github.com/urfave/cli, desc: "a procedure knows no front end" }
+            - { pkg: net/http, desc: "a procedure knows no front end" }
+            - { pkg: matriarch/internal/tty, desc: "a procedure knows no front end" }
+        cli:
+          list-mode: lax
+          files: ["$all", "!**/internal/cli/**", "!**/cmd/**", "!**/test/**"]
+          deny:
+            - { pkg: matriarch/internal/cli, desc: "only the command line uses its packages" }
+        cli-families:
+          list-mode: lax
+          files: ["**/internal/cli/*/*.go", "!$test"]
+          deny:
+            - { pkg: matriarch/internal/cli/access$, desc: "shared code belongs in cmdutil, render or ops" }
+            - { pkg: matriarch/internal/cli/backup$, desc: "shared code belongs in cmdutil, render or ops" }
+            - { pkg: matriarch/internal/cli/citus$, desc: "shared code belongs in cmdutil, render or ops" }
+            - { pkg: matriarch/internal/cli/config$, desc: "shared code belongs in cmdutil, render or ops" }
+            - { pkg: matriarch/internal/cli/host$, desc: "shared code belongs in cmdutil, render or ops" }
+            - { pkg: matriarch/internal/cli/inspect$, desc: "shared code belongs in cmdutil, render or ops" }
+            - { pkg: matriarch/internal/cli/operate$, desc: "shared code belongs in cmdutil, render or ops" }
+        product:
+          list-mode: lax
+          files: ["$all", "!$test", "!**/test/**"]
+          deny:
+            - { pkg: matriarch/test, desc: "the product imports no test code" }
+            - { pkg: matriarch/transport/transporttest, desc: "the product imports no test code" }
         browser:
           list-mode: lax
           files: ["$all", "!$test", "!**/test/**"]
@@ -152,9 +216,9 @@ linters:
             - { pkg: matriarch/consensus$, desc: "declare the small interface you need; internal/node wires it" }
         node:
           list-mode: lax
-          files: ["$all", "!**/cmd/matriarch/run.go"]
+          files: ["$all", "!**/internal/cli/host/run.go"]
           deny:
-            - { pkg: matriarch/internal/node$, desc: "internal/node puts the daemon together; only the verb run starts it" }
+            - { pkg: matriarch/internal/node$, desc: "internal/node puts the daemon together; only the run command starts it" }
         tests:
           list-mode: lax
           files: [$all]
@@ -222,11 +286,11 @@ linters:
     generated: strict
     presets: [std-error-handling, common-false-positives]
     rules:
-      - { linters: [forbidigo], text: "pure package", path-except: ^(fsm|pgmanager/pgconf)/ }
+      - { linters: [forbidigo], text: "pure package", path-except: ^(fsm|pgmanager/pgconf|citus/plan)/ }
       - { linters: [forbidigo], text: "pure package", path: _test\.go$ }
       - { linters: [forbidigo], text: "sleep:|exit:|context:|print:", path: _test\.go$ }
       - { linters: [forbidigo], text: "sleep:|context:", path: ^test/ }
-      - { linters: [forbidigo], text: "exit:|context:|print:", path: ^(cmd|deploy)/ }
+      - { linters: [forbidigo], text: "exit:|context:|print:", path: ^(cmd|deploy|internal/cli)/ }
       - { linters: [forbidigo], text: "context:", path: ^internal/node/ }
       - { linters: [errcheck, bodyclose, godot, revive], path: _test\.go$ }
       - { linters: [revive], text: "function-length|exported", path: ^test/ }
