@@ -13,16 +13,8 @@ import (
 	"matriarch/pgmanager/pgconf"
 )
 
-// EnsureDatabase makes, on one primary, the database, unless it was there once and somebody dropped it, the extension, table matriarch.conductor and
-// the password with which the nodes log in to each other. What is there already stays. The server must have citus in shared_preload_libraries. Reconcile
-// does it where it finds something missing. The error is ErrNewerTerm when the database has seen a higher term.
-func (p *Pool) EnsureDatabase(ctx context.Context, term uint64, addr plan.Addr, database string) error {
-	p.Gate.mu.Lock()
-	defer p.Gate.mu.Unlock()
-	p.setTerm(term)
-	return p.ensureDatabase(ctx, addr, database)
-}
-
+// ensureDatabase creates what is missing on one primary: the database (unless a user has dropped it), the extension,
+// the schema matriarch and the password between nodes. It returns ErrNewerTerm if the database has seen a higher term.
 func (p *Pool) ensureDatabase(ctx context.Context, addr plan.Addr, database string) error {
 	if err := p.createDatabase(ctx, addr, database); err != nil {
 		return fmt.Errorf("create database %s on %s: %w", database, addr, err)
@@ -32,10 +24,7 @@ func (p *Pool) ensureDatabase(ctx context.Context, addr plan.Addr, database stri
 		return fmt.Errorf("prepare database %s: %w", database, err)
 	}
 	defer pgsql.Close(c)
-	if err := p.prepareDatabase(ctx, c); err != nil {
-		return fmt.Errorf("prepare database %s on %s: %w", database, addr, err)
-	}
-	return nil
+	return metadata.Wrap(p.prepareDatabase(ctx, c), "prepare database %s on %s", database, addr)
 }
 
 // CloseUnlistedDatabases ends the sessions with databases that are not listed any more and returns their names. They are left as they are:
@@ -125,10 +114,8 @@ func (p *Pool) writePassword(ctx context.Context, tx pgx.Tx) error {
 		_, err = tx.Exec(ctx, "DELETE FROM pg_dist_authinfo WHERE rolename = current_user AND nodeid = 0")
 	}
 	if err == nil && have != info && info != "" {
-		_, err = tx.CopyFrom(ctx, pgx.Identifier{"pg_catalog", "pg_dist_authinfo"}, []string{"nodeid", "rolename", "authinfo"}, pgx.CopyFromRows([][]any{{0, tx.Conn().Config().User, info}}))
+		table, columns := pgx.Identifier{"pg_catalog", "pg_dist_authinfo"}, []string{"nodeid", "rolename", "authinfo"}
+		_, err = tx.CopyFrom(ctx, table, columns, pgx.CopyFromRows([][]any{{0, tx.Conn().Config().User, info}}))
 	}
-	if err != nil {
-		return fmt.Errorf("store the password for other nodes: %w", err)
-	}
-	return nil
+	return metadata.Wrap(err, "store the password for other nodes")
 }

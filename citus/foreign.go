@@ -88,25 +88,19 @@ func (p *Admin) ShardHolders(ctx context.Context, servers []plan.Addr, databases
 }
 
 // readShardHolders returns no holders for a database that does not exist yet, or has no Citus yet.
-func (p *Admin) readShardHolders(ctx context.Context, server plan.Addr, database string) ([]ShardHolder, error) {
+func (p *Admin) readShardHolders(ctx context.Context, at plan.Addr, database string) (all []ShardHolder, err error) {
 	const sql = `SELECT current_database()::text, groupid, nodename, nodeport, count(*)
 		FROM pg_dist_node JOIN pg_dist_placement USING (groupid) WHERE noderole = 'primary'
 		GROUP BY groupid, nodename, nodeport ORDER BY groupid`
 	const undefinedDatabase, undefinedTable = "3D000", "42P01"
-	ctx, cancel := context.WithTimeout(ctx, p.Dialer.Scale(metadata.ConnectTimeout+metadata.ObserveTimeout))
-	defer cancel()
-	var holders []ShardHolder
-	c, err := p.Dialer.Dial(ctx, 0, server, database, metadata.CloseTimeout)
-	if err == nil {
-		defer pgsql.Close(c)
-		rows, _ := c.Query(ctx, sql)
-		holders, err = pgx.CollectRows(rows, func(r pgx.CollectableRow) (h ShardHolder, err error) {
-			err = r.Scan(&h.Database, &h.Group, &h.Addr.Host, &h.Addr.Port, &h.Shards)
-			return h, err
-		})
-	}
+	err = p.Dialer.Inspect(ctx, at, database, func(ctx context.Context, c *pgx.Conn) (err error) {
+		all, err = metadata.Collect(ctx, c, func(h *ShardHolder) []any {
+			return []any{&h.Database, &h.Group, &h.Addr.Host, &h.Addr.Port, &h.Shards}
+		}, sql)
+		return err
+	})
 	if code := pgsql.State(err); code == undefinedDatabase || code == undefinedTable {
 		return nil, nil
 	}
-	return holders, err
+	return all, err
 }

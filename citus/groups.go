@@ -1,6 +1,7 @@
 package citus
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -28,18 +29,14 @@ type RebalanceOptions struct {
 	// Mode is how a shard is copied: auto, force_logical or block_writes; empty: auto, which refuses a table that has neither a
 	// primary key nor a replica identity. A logical move does not pass a pool that lacks the replication protocol.
 	Mode string `json:"mode,omitempty"`
-	// drain moves shards off groups that take none, and nothing else.
-	drain bool
 }
 
-func startRebalance(ctx context.Context, q metadata.Querier, o RebalanceOptions) (int64, error) {
-	if o.Mode == "" {
-		o.Mode = "auto"
-	}
+func startRebalance(ctx context.Context, q metadata.Querier, o RebalanceOptions, drainOnly bool) (int64, error) {
 	const sql = `SELECT citus_rebalance_start(rebalance_strategy := nullif($1, '')::name, drain_only := $2,
 		shard_transfer_mode := $3::citus.shard_transfer_mode)`
 	var job *int64
-	if err := q.QueryRow(ctx, sql, o.Strategy, o.drain, o.Mode).Scan(&job); err != nil || job == nil {
+	mode := cmp.Or(o.Mode, "auto")
+	if err := q.QueryRow(ctx, sql, o.Strategy, drainOnly, mode).Scan(&job); err != nil || job == nil {
 		return 0, err
 	}
 	return *job, nil
@@ -76,20 +73,18 @@ func listShards(ctx context.Context, q metadata.Querier, sql string, g fsm.Group
 
 // Rebalance starts moving shards in the background of one database and returns the job's id; 0: nothing has to move. It returns
 // ErrNewerTerm when the database has seen a higher term.
-func (p *Admin) Rebalance(ctx context.Context, term uint64, want plan.Wanted, o RebalanceOptions) (int64, error) {
-	var job int64
-	err := p.onCoordinator(ctx, term, want, func(ctx context.Context, s *metadata.Session) error {
-		err := p.Dialer.Write(ctx, s, false, func(pgx.Tx) error { return nil }) // proves the term, without holding the rows while Citus plans
-		if err != nil {
-			return err
+func (p *Admin) Rebalance(
+	ctx context.Context, term uint64, want plan.Wanted, o RebalanceOptions,
+) (job int64, err error) {
+	err = p.onCoordinator(ctx, term, want, func(ctx context.Context, s *metadata.Session) error {
+		// An empty transaction proves the term, so that pg_dist_node is not locked while Citus plans.
+		err := p.Dialer.Write(ctx, s, false, func(pgx.Tx) error { return nil })
+		if err == nil {
+			job, err = startRebalance(ctx, s, o, false)
 		}
-		job, err = startRebalance(ctx, s, o)
 		return err
 	})
-	if err != nil {
-		return 0, fmt.Errorf("start rebalance of %s: %w", want.Database, err)
-	}
-	return job, nil
+	return job, metadata.Wrap(err, "start rebalance of %s", want.Database)
 }
 
 // StopRebalance cancels the running job of one database. Shards that were moved stay where they are.
@@ -100,40 +95,33 @@ func (p *Admin) StopRebalance(ctx context.Context, term uint64, want plan.Wanted
 			return err
 		})
 	})
-	if err != nil {
-		return fmt.Errorf("stop rebalance of %s: %w", want.Database, err)
-	}
-	return nil
+	return metadata.Wrap(err, "stop rebalance of %s", want.Database)
 }
 
 // Drain lets a group take no more shards of one database and starts moving away those it has. It returns the job's id; 0: there
 // is nothing to move.
-func (p *Admin) Drain(ctx context.Context, term uint64, want plan.Wanted, g fsm.GroupID, o RebalanceOptions) (int64, error) {
-	var job int64
-	o.drain = true
-	err := p.onCoordinator(ctx, term, want, func(ctx context.Context, s *metadata.Session) error {
+func (p *Admin) Drain(
+	ctx context.Context, term uint64, want plan.Wanted, g fsm.GroupID, o RebalanceOptions,
+) (job int64, err error) {
+	err = p.onCoordinator(ctx, term, want, func(ctx context.Context, s *metadata.Session) error {
 		err := p.setShouldHaveShards(ctx, s, g, false)
 		if err == nil {
-			job, err = startRebalance(ctx, s, o)
+			job, err = startRebalance(ctx, s, o, true)
 		}
 		if err == nil && job == 0 {
 			err = checkNoReplicasLeft(ctx, s, g)
 		}
 		return err
 	})
-	if err != nil {
-		return 0, fmt.Errorf("drain group %d of %s: %w", g, want.Database, err)
-	}
-	return job, nil
+	return job, metadata.Wrap(err, "drain group %d of %s", g, want.Database)
 }
 
 // Undrain lets a group take shards again. Nothing moves before the next rebalance.
 func (p *Admin) Undrain(ctx context.Context, term uint64, want plan.Wanted, g fsm.GroupID) error {
-	err := p.onCoordinator(ctx, term, want, func(ctx context.Context, s *metadata.Session) error { return p.setShouldHaveShards(ctx, s, g, true) })
-	if err != nil {
-		return fmt.Errorf("undrain group %d of %s: %w", g, want.Database, err)
-	}
-	return nil
+	err := p.onCoordinator(ctx, term, want, func(ctx context.Context, s *metadata.Session) error {
+		return p.setShouldHaveShards(ctx, s, g, true)
+	})
+	return metadata.Wrap(err, "undrain group %d of %s", g, want.Database)
 }
 
 // setShouldHaveShards marks all rows of a group, since the first may become a secondary's.

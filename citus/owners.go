@@ -39,8 +39,7 @@ func (o owner) text(at plan.Addr, certificates bool) string {
 // describeRefusedOwners names the roles that own distributed tables and cannot log in between the nodes. Citus makes, copies and moves a table as its
 // owner, so one such role fails everybody's create_distributed_table and rebalance.
 func (p *Admin) describeRefusedOwners(ctx context.Context, want plan.Wanted, seen map[fsm.GroupID]plan.Actual) []string {
-	c, answers := seen[0]
-	if !answers || c.Extension == "" {
+	if seen[0].Extension == "" {
 		return nil
 	}
 	var mu sync.Mutex
@@ -51,28 +50,24 @@ func (p *Admin) describeRefusedOwners(ctx context.Context, want plan.Wanted, see
 			continue
 		}
 		wg.Go(func() {
-			owners, err := p.listOwnersWithoutCredentials(ctx, at)
-			if err != nil {
-				return // the look that was there a moment ago says more
-			}
+			owners, _ := p.listOwnersWithoutCredentials(ctx, g, at) // The status already reports a failed server.
 			mu.Lock()
 			defer mu.Unlock()
-			for _, o := range owners {
-				o.group = g
-				found = append(found, o)
-			}
+			found = append(found, owners...)
 		})
 	}
 	wg.Wait()
 	if len(found) == 0 {
 		return nil
 	}
-	slices.SortFunc(found, func(a, b owner) int { return strings.Compare(fmt.Sprint(a.group, a.name), fmt.Sprint(b.group, b.name)) })
+	slices.SortFunc(found, func(a, b owner) int {
+		return strings.Compare(fmt.Sprint(a.group, a.name), fmt.Sprint(b.group, b.name))
+	})
 	return p.tryOwners(ctx, want, found)
 }
 
 // listOwnersWithoutCredentials lists the owners that a server neither lets in by the cluster's certificates nor has a password for.
-func (p *Admin) listOwnersWithoutCredentials(ctx context.Context, at plan.Endpoint) ([]owner, error) {
+func (p *Admin) listOwnersWithoutCredentials(ctx context.Context, g fsm.GroupID, at plan.Endpoint) ([]owner, error) {
 	const sql = `WITH RECURSIVE linked AS (SELECT oid FROM pg_roles WHERE rolname = $1
 			UNION SELECT m.member FROM pg_auth_members m JOIN linked l ON m.roleid = l.oid)
 		SELECT r.rolname::text, min(t.logicalrelid::text), r.rolcanlogin
@@ -87,39 +82,31 @@ func (p *Admin) listOwnersWithoutCredentials(ctx context.Context, at plan.Endpoi
 		return nil, err
 	}
 	defer pgsql.Close(c)
-	rows, err := c.Query(ctx, sql, pgconf.LinkRole)
-	if err != nil {
-		return nil, err
-	}
-	return pgx.CollectRows(rows, func(r pgx.CollectableRow) (o owner, err error) {
-		err = r.Scan(&o.name, &o.table, &o.login)
-		return o, err
-	})
+	return metadata.Collect(ctx, c, func(o *owner) []any {
+		o.group = g
+		return []any{&o.name, &o.table, &o.login}
+	}, sql, pgconf.LinkRole)
 }
 
 // tryOwners has Citus connect as each of them from the coordinator, since lines of the user's in pg_hba.conf may let them in, and tells of those who
 // fail.
-func (p *Admin) tryOwners(ctx context.Context, want plan.Wanted, owners []owner) []string {
-	ctx, cancel := context.WithTimeout(ctx, p.Dialer.Scale(metadata.ConnectTimeout+metadata.ObserveTimeout))
-	defer cancel()
-	at := want.PrimaryEndpoints()
-	c, err := p.Dialer.Dial(ctx, 0, at[0].Addr, want.Database, metadata.CloseTimeout)
-	if err != nil {
-		return nil
-	}
-	defer pgsql.Close(c)
-	var out []string
-	for _, o := range owners {
-		var ok bool
-		err := pgx.BeginFunc(ctx, c, func(tx pgx.Tx) error {
-			if _, err := tx.Exec(ctx, "SET LOCAL ROLE "+pgconf.QuoteIdent(o.name)); err != nil {
-				return err
+func (p *Admin) tryOwners(ctx context.Context, want plan.Wanted, owners []owner) (problems []string) {
+	const check = "SELECT citus_check_connection_to_node($1, $2::int)"
+	// The status already reports a coordinator that does not answer.
+	_ = p.Dialer.Inspect(ctx, want.Primaries[0].Addr, want.Database, func(ctx context.Context, c *pgx.Conn) error {
+		for _, o := range owners {
+			at, ok := want.Primaries[o.group].Addr, false
+			err := pgx.BeginFunc(ctx, c, func(tx pgx.Tx) error {
+				if _, err := tx.Exec(ctx, "SET LOCAL ROLE "+pgconf.QuoteIdent(o.name)); err != nil {
+					return err
+				}
+				return tx.QueryRow(ctx, check, at.Host, at.Port).Scan(&ok)
+			})
+			if err == nil && !ok {
+				problems = append(problems, o.text(at, p.Dialer.Security().Certificates()))
 			}
-			return tx.QueryRow(ctx, "SELECT citus_check_connection_to_node($1, $2::int)", at[o.group].Addr.Host, at[o.group].Addr.Port).Scan(&ok)
-		})
-		if err == nil && !ok {
-			out = append(out, o.text(at[o.group].Addr, p.Dialer.Security().Certificates()))
 		}
-	}
-	return out
+		return nil
+	})
+	return problems
 }

@@ -2,6 +2,8 @@ package citus
 
 import (
 	"context"
+	"maps"
+	"slices"
 	"sync"
 	"time"
 
@@ -39,7 +41,8 @@ func NewPool(cfg metadata.Config) *Pool {
 	dialer := metadata.NewDialer(cfg)
 	return &Pool{
 		Dialer: dialer, Admin: Admin{Dialer: dialer, RecoverEvery: time.Minute},
-		sessions: map[plan.Endpoint]*metadata.Session{}, recovery: map[string]recovered{}, published: map[string]string{}, absences: plan.Absences{},
+		sessions: map[plan.Endpoint]*metadata.Session{}, recovery: map[string]recovered{},
+		published: map[string]string{}, absences: plan.Absences{},
 	}
 }
 
@@ -105,12 +108,9 @@ func (p *Pool) existingSession(at plan.Endpoint) *metadata.Session {
 
 // closeUnwantedSessions ends the sessions of a database with servers that are not wanted any more.
 func (p *Pool) closeUnwantedSessions(want plan.Wanted) {
-	keep := map[plan.Endpoint]bool{}
-	for _, at := range want.PrimaryEndpoints() {
-		keep[at] = true
-	}
+	wanted := slices.Collect(maps.Values(want.PrimaryEndpoints()))
 	for at, s := range p.sessions {
-		if at.Database == want.Database && !keep[at] {
+		if at.Database == want.Database && !slices.Contains(wanted, at) {
 			pgsql.Close(s.Conn)
 			delete(p.sessions, at)
 		}

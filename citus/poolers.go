@@ -9,6 +9,7 @@ import (
 	"sync"
 
 	"github.com/jackc/pgx/v5"
+	"golang.org/x/sync/errgroup"
 
 	"matriarch/citus/metadata"
 	"matriarch/citus/plan"
@@ -18,26 +19,18 @@ import (
 // TryPools connects to the connection pool beside each PostgreSQL, to each database, as Citus does where pg_dist_poolinfo names its port, and sees
 // whether the server behind it is the right one. servers are the addresses of PostgreSQL by cluster_name. The error names what failed, node by node.
 func (p *Admin) TryPools(ctx context.Context, port int, servers map[string]plan.Addr, databases []string) error {
-	var mu sync.Mutex
+	names := slices.Sorted(maps.Keys(servers))
+	errs := make([]error, len(names))
 	var wg sync.WaitGroup
-	failed := map[string]error{}
-	for name, at := range servers {
-		at.Port = port
+	for i, name := range names {
+		at := plan.Addr{Host: servers[name].Host, Port: port}
+		var node errgroup.Group
 		for _, database := range databases {
-			wg.Go(func() {
-				if err := p.tryPool(ctx, name, at, database); err != nil {
-					mu.Lock()
-					defer mu.Unlock()
-					failed[name] = fmt.Errorf("%s: %w", name, err)
-				}
-			})
+			node.Go(func() error { return p.tryPool(ctx, name, at, database) })
 		}
+		wg.Go(func() { errs[i] = metadata.Wrap(node.Wait(), "%s", name) })
 	}
 	wg.Wait()
-	var errs []error
-	for _, name := range slices.Sorted(maps.Keys(failed)) {
-		errs = append(errs, failed[name])
-	}
 	return errors.Join(errs...)
 }
 

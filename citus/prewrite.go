@@ -3,8 +3,6 @@ package citus
 import (
 	"context"
 	"errors"
-	"fmt"
-	"sync"
 
 	"github.com/jackc/pgx/v5"
 
@@ -23,30 +21,23 @@ func (p *Pool) PrewriteAddress(ctx context.Context, term uint64, wants []plan.Wa
 	defer p.Gate.mu.Unlock()
 	ctx, done := p.Gate.yieldToPause(ctx)
 	defer done()
-	var mu sync.Mutex
-	var wg sync.WaitGroup
-	var errs []error
+	var all metadata.Parallel
 	for _, w := range wants {
 		w.Secondaries = nil // their rows swap addresses with the primaries'; more is for Reconcile
 		for g, at := range w.PrimaryEndpoints() {
 			if s := p.existingSession(at); g == group || g == 0 && (s == nil || s.Fresh) {
 				continue
 			}
-			wg.Go(func() {
+			all.Go(func() error {
 				s, err := p.session(ctx, at) // the round that gave way may have cost one
 				if err == nil {
 					err = p.prewriteOn(ctx, s, w, g, open)
 				}
-				if err != nil {
-					mu.Lock()
-					defer mu.Unlock()
-					errs = append(errs, fmt.Errorf("database %s of group %d: %w", w.Database, g, err))
-				}
+				return metadata.Wrap(err, "database %s of group %d", w.Database, g)
 			})
 		}
 	}
-	wg.Wait()
-	return errors.Join(errs...)
+	return errors.Join(all.Wait()...)
 }
 
 func (p *Pool) prewriteOn(ctx context.Context, s *metadata.Session, want plan.Wanted, on fsm.GroupID, open <-chan struct{}) error {
@@ -54,7 +45,7 @@ func (p *Pool) prewriteOn(ctx context.Context, s *metadata.Session, want plan.Wa
 	if err != nil {
 		return err
 	}
-	steps := plan.AddressSteps(plan.Diff(want, map[fsm.GroupID]plan.Actual{on: a}))
+	steps := plan.DiffAddresses(want, on, a)
 	if len(steps) == 0 {
 		return nil
 	}

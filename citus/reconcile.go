@@ -3,7 +3,6 @@ package citus
 import (
 	"context"
 	"errors"
-	"fmt"
 	"slices"
 	"sync"
 	"time"
@@ -65,7 +64,7 @@ func (p *Pool) Reconcile(ctx context.Context, term uint64, want plan.Wanted) (Re
 	if c, ok := r.seen[0]; ok {
 		r.want = p.absences.ApplyGrace(r.want, c.Rows, time.Now())
 	}
-	r.want.Recover = want.Recover || p.recoveryDue(want, r.seen)
+	r.want.Recover = want.Recover || r.recoveryDue()
 	steps := plan.Diff(r.want, r.seen)
 	r.report.Problems = plan.Problems(r.want, r.seen)
 	if !r.apply(ctx, steps) {
@@ -83,16 +82,8 @@ type round struct {
 	timedOut   map[fsm.GroupID]error // groups that did not answer in time when there was something to tell
 	earlySteps []plan.Step           // done before the look
 	report     Report
-	mu         sync.Mutex
-	errs       []error
-}
-
-func (r *round) fail(err error) {
-	if err != nil {
-		r.mu.Lock()
-		r.errs = append(r.errs, err)
-		r.mu.Unlock()
-	}
+	mu         sync.Mutex // guards timedOut and earlySteps
+	errs       []error    // may contain nil
 }
 
 // publishAddresses is the short way for a primary that moved: each server with which there is a session already gets the address at once, by
@@ -101,14 +92,14 @@ func (r *round) fail(err error) {
 func (r *round) publishAddresses(ctx context.Context) {
 	var wg sync.WaitGroup
 	for g, at := range r.want.PrimaryEndpoints() {
-		way := func() error { _, err := r.session(ctx, at); return err }
+		publish := func() error { _, err := r.session(ctx, at); return err }
 		if s := r.existingSession(at); s != nil && (!s.Fresh || g != 0) {
-			way = func() error { return r.publishTo(ctx, g, at) }
+			publish = func() error { return r.publishTo(ctx, g, at) }
 		} else if g == 0 { // a new coordinator's first transaction settles it
 			continue
 		}
 		wg.Go(func() {
-			if err := way(); errors.Is(err, context.DeadlineExceeded) || pgconn.Timeout(err) {
+			if err := publish(); errors.Is(err, context.DeadlineExceeded) || pgconn.Timeout(err) {
 				r.mu.Lock()
 				r.timedOut[g] = err
 				r.mu.Unlock()
@@ -127,7 +118,7 @@ func (r *round) publishTo(ctx context.Context, g fsm.GroupID, at plan.Endpoint) 
 	if g == 0 {
 		want = r.absences.ApplyGrace(want, a.Rows, time.Now())
 	}
-	steps := plan.AddressSteps(plan.Diff(want, map[fsm.GroupID]plan.Actual{g: a}))
+	steps := plan.DiffAddresses(want, g, a)
 	if len(steps) == 0 {
 		return nil
 	}
@@ -143,8 +134,7 @@ func (r *round) publishTo(ctx context.Context, g fsm.GroupID, at plan.Endpoint) 
 // observeAll looks at everybody at once. A coordinator that is new to the pool is settled on the way.
 func (r *round) observeAll(ctx context.Context) {
 	r.closeUnwantedSessions(r.want)
-	var failed map[fsm.GroupID]error
-	r.seen, failed = r.Dialer.ObserveAll(ctx, r.want, func(ctx context.Context, g fsm.GroupID, at plan.Endpoint) (plan.Actual, error) {
+	observe := func(ctx context.Context, g fsm.GroupID, at plan.Endpoint) (plan.Actual, error) {
 		if err := r.timedOut[g]; err != nil {
 			return plan.Actual{}, err
 		}
@@ -154,9 +144,11 @@ func (r *round) observeAll(ctx context.Context) {
 			}
 		}
 		return r.observe(ctx, at)
-	})
+	}
+	var failed map[fsm.GroupID]error
+	r.seen, failed = r.Dialer.ObserveAll(ctx, r.want, observe)
 	for _, g := range r.want.Groups() {
-		r.fail(failed[g])
+		r.errs = append(r.errs, failed[g])
 	}
 }
 
@@ -177,15 +169,15 @@ func (r *round) correctNewCoordinator(ctx context.Context, at plan.Endpoint) err
 // apply runs the steps: extensions and rows on all nodes at once, then members and recovery one by one. It reports whether it came to the end: all
 // but the rows gives way to a Pause.
 func (r *round) apply(ctx context.Context, steps []plan.Step) bool {
-	long, done := r.Gate.yieldToPause(ctx)
+	slowCtx, done := r.Gate.yieldToPause(ctx)
 	defer done()
 	rows := map[fsm.GroupID][]plan.Step{}
 	var members, recoveries []plan.Step
-	var wg sync.WaitGroup
+	var all metadata.Parallel
 	for _, s := range steps {
 		switch s := s.(type) {
 		case plan.CreateExtension:
-			wg.Go(func() { r.fail(r.create(long, s)) })
+			all.Go(func() error { return r.create(slowCtx, s) })
 		case plan.UpdateNode, plan.UpdateRow, plan.FixRow, plan.CopyRow, plan.DropRow, plan.SetPool, plan.DropPool:
 			rows[s.On()] = append(rows[s.On()], s)
 		case plan.RecoverPrepared:
@@ -195,25 +187,25 @@ func (r *round) apply(ctx context.Context, steps []plan.Step) bool {
 		}
 	}
 	for g, steps := range rows {
-		wg.Go(func() { r.fail(r.transact(ctx, g, false, steps...)) })
+		all.Go(func() error { return r.transact(ctx, g, false, steps...) })
 	}
-	wg.Wait()
+	r.errs = append(r.errs, all.Wait()...)
 	for _, s := range members {
-		r.fail(r.applyMemberStep(long, s))
+		r.errs = append(r.errs, r.applyMemberStep(slowCtx, s))
 	}
-	recovered := 0
+	succeeded := 0
 	for _, s := range recoveries {
-		n, err := r.recoverPrepared(long, r.want, s.On(), r.seen)
-		r.fail(err)
+		n, err := r.recoverPrepared(slowCtx, s.On())
+		r.errs = append(r.errs, err)
 		r.report.Recovered += n
 		if err == nil {
-			recovered++
+			succeeded++
 		}
 	}
-	if recovered > 0 && recovered == len(recoverable(r.want, r.seen)) {
-		r.noteRecovery(r.want, r.seen)
+	if succeeded > 0 && succeeded == len(r.recoverable()) {
+		r.recovery[r.want.Database] = recovered{at: time.Now(), of: r.recoverableFingerprint()}
 	}
-	return long.Err() == nil || ctx.Err() != nil
+	return slowCtx.Err() == nil || ctx.Err() != nil
 }
 
 func (r *round) create(ctx context.Context, s plan.CreateExtension) error {
@@ -222,50 +214,56 @@ func (r *round) create(ctx context.Context, s plan.CreateExtension) error {
 	return r.ensureDatabase(ctx, r.want.Primaries[s.Group].Addr, r.want.Database)
 }
 
-func (r *round) transact(ctx context.Context, g fsm.GroupID, durable bool, steps ...plan.Step) error {
+// write runs f on a group's primary, in a transaction that proves the leader's term.
+func (r *round) write(ctx context.Context, g fsm.GroupID, durable bool, f func(context.Context, pgx.Tx) error) error {
 	ctx, cancel := context.WithTimeout(ctx, memberTimeout)
 	defer cancel()
 	s, err := r.session(ctx, r.want.PrimaryEndpoints()[g])
 	if err != nil {
-		return fmt.Errorf("write metadata on group %d: %w", g, err)
+		return err
 	}
-	if err := r.Dialer.Write(ctx, s, durable, func(tx pgx.Tx) error { return metadata.Apply(ctx, tx, true, steps...) }); err != nil {
-		return fmt.Errorf("write metadata on group %d: %w", g, err)
-	}
-	return nil
+	return r.Dialer.Write(ctx, s, durable, func(tx pgx.Tx) error { return f(ctx, tx) })
+}
+
+// transact applies steps on a group's primary, in one transaction.
+func (r *round) transact(ctx context.Context, g fsm.GroupID, durable bool, steps ...plan.Step) error {
+	err := r.write(ctx, g, durable, func(ctx context.Context, tx pgx.Tx) error {
+		return metadata.Apply(ctx, tx, true, steps...)
+	})
+	return metadata.Wrap(err, "write metadata on group %d", g)
 }
 
 // fillReport fills the report.
 func (r *round) fillReport(ctx context.Context, steps []plan.Step) {
-	open := false
 	for _, s := range slices.Concat(r.earlySteps, steps) {
 		if _, ok := s.(plan.RecoverPrepared); !ok {
 			r.report.Differences = append(r.report.Differences, s.String())
-			open = true
 		}
 	}
 	r.report.Prepared = r.Admin.listOldPrepared(r.want, r.seen)
-	if !open {
+	if len(r.report.Differences) == 0 {
 		r.report.Waits = plan.Waits(r.want, r.seen)
 	}
 	if len(r.report.Waits) > 0 {
-		r.report.Waits = append(r.report.Waits, metadata.DescribeMetadataLockers(ctx, r.want, r.seen, func(ctx context.Context, at plan.Endpoint) (metadata.Querier, func(), error) {
+		borrow := func(ctx context.Context, at plan.Endpoint) (metadata.Querier, func(), error) {
 			s, err := r.session(ctx, at)
 			return s, func() {}, err
-		})...)
+		}
+		r.report.Waits = append(r.report.Waits, metadata.DescribeMetadataLockers(ctx, r.want, r.seen, borrow)...)
 	}
-	r.report.Synced = !open && len(r.errs) == 0 && len(r.report.Problems) == 0 && len(r.report.Waits) == 0
+	r.report.Synced = errors.Join(r.errs...) == nil &&
+		len(r.report.Differences)+len(r.report.Problems)+len(r.report.Waits) == 0
 	for _, g := range r.want.Groups() {
 		if r.want.IsRetired(g) {
 			continue
 		}
 		a, answered := r.seen[g]
 		row, _ := r.seen[0].PrimaryRow(g)
-		st := RowStatus{
-			Group: g, Role: plan.RolePrimary, NodeID: row.NodeID, Wanted: r.want.Primaries[g].Addr.String(), Actual: row.Addr.String(),
+		r.report.Rows = append(r.report.Rows, RowStatus{
+			Group: g, Role: plan.RolePrimary, NodeID: row.NodeID,
+			Wanted: r.want.Primaries[g].Addr.String(), Actual: row.Addr.String(),
 			Synced: row.Synced, Answered: answered, Extension: a.Extension,
-		}
-		r.report.Rows = append(r.report.Rows, st)
+		})
 		r.reportSecondaries(g)
 	}
 }
@@ -278,7 +276,8 @@ func (r *round) reportSecondaries(g fsm.GroupID) {
 			continue
 		}
 		r.report.Rows = append(r.report.Rows, RowStatus{
-			Group: g, Role: plan.RoleSecondary, NodeID: row.NodeID, Wanted: s.Addr.String(), Actual: row.Addr.String(), Synced: has, Answered: has,
+			Group: g, Role: plan.RoleSecondary, NodeID: row.NodeID,
+			Wanted: s.Addr.String(), Actual: row.Addr.String(), Synced: has, Answered: has,
 		})
 	}
 }

@@ -389,7 +389,7 @@ func TestNewConductorEndsOlderSessions(t *testing.T) {
 	turn.Take(t, 3, citustest.Changes...)
 	t.Parallel()
 	f := citustest.NewCluster(t, 1)
-	next := citus.NewPool(metadata.Config{User: citustest.Superuser, Password: citustest.Password})
+	next := citus.NewPool(citustest.Credentials)
 	defer next.Close()
 	sessions := "SELECT count(*) FROM pg_stat_activity WHERE application_name = 'matriarch conductor term=1'"
 	var n int
@@ -436,7 +436,7 @@ func BenchmarkRound(b *testing.B) {
 			s := citustest.NewServer(b)
 			s.Listen = "*"
 			s.Create("max_connections = 600", "log_statement = 'none'")
-			pool := citus.NewPool(metadata.Config{User: citustest.Superuser, Password: citustest.Password})
+			pool := citus.NewPool(citustest.Credentials)
 			b.Cleanup(pool.Close)
 			pool.Dialer.TimeoutFactor = citustest.TimeoutFactor // with the first round, which connects to all: that is not measured
 			want := plan.Wanted{Database: citustest.AppDB, Primaries: map[fsm.GroupID]plan.Primary{0: {Addr: s.Addr, Timeline: s.Timeline()}}}

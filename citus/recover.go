@@ -22,36 +22,30 @@ var errUnproven = errors.New("a primary row may lead to a server in recovery")
 // finished and forgets the commit, so a server that was in recovery for a moment would cost acknowledged rows. It asks the active nodes one by
 // one, and forgets for each by itself: so those that are not proven are inactive meanwhile, in this transaction only, and keep their records.
 // Records are forgotten only by the commit: it is given after a second look has found every primary that was asked on the timeline of the first.
-func (p *Pool) recoverPrepared(ctx context.Context, want plan.Wanted, g fsm.GroupID, seen map[fsm.GroupID]plan.Actual) (int, error) {
-	ctx, cancel := context.WithTimeout(ctx, memberTimeout)
-	defer cancel()
-	s, err := p.session(ctx, want.PrimaryEndpoints()[g])
-	if err != nil {
-		return 0, fmt.Errorf("recover prepared transactions of group %d: %w", g, err)
-	}
-	n := 0
-	err = p.Dialer.Write(ctx, s, false, func(tx pgx.Tx) error {
+func (r *round) recoverPrepared(ctx context.Context, g fsm.GroupID) (n int, err error) {
+	err = r.write(ctx, g, false, func(ctx context.Context, tx pgx.Tx) error {
 		a, err := metadata.Observe(ctx, tx)
 		if err != nil {
 			return err
 		}
-		asked := plan.VerifiedGroups(want, a.Rows, seen)
+		asked := plan.VerifiedGroups(r.want, a.Rows, r.seen)
 		if !slices.Contains(asked, g) {
 			return errUnproven
 		}
-		if p.BeforeRecovery != nil {
-			p.BeforeRecovery(ctx)
+		if r.BeforeRecovery != nil {
+			r.BeforeRecovery(ctx)
 		}
 		if n, err = recoverFrom(ctx, tx, a.Rows, asked); err != nil {
 			return err
 		}
-		again, _ := p.Dialer.ObserveAll(ctx, want.RestrictTo(asked), func(ctx context.Context, of fsm.GroupID, at plan.Endpoint) (plan.Actual, error) {
+		observe := func(ctx context.Context, of fsm.GroupID, at plan.Endpoint) (plan.Actual, error) {
 			if of == g {
 				return metadata.Observe(ctx, tx)
 			}
-			return p.observe(ctx, at)
-		})
-		if !slices.Equal(plan.VerifiedGroups(want, a.Rows, again), asked) {
+			return r.observe(ctx, at)
+		}
+		again, _ := r.Dialer.ObserveAll(ctx, r.want.RestrictTo(asked), observe)
+		if !slices.Equal(plan.VerifiedGroups(r.want, a.Rows, again), asked) {
 			return errUnproven
 		}
 		return nil
@@ -100,22 +94,21 @@ func (p *Pool) observe(ctx context.Context, at plan.Endpoint) (plan.Actual, erro
 
 // recoverable lists the groups that can finish what they began and be told how others ended what they prepared there: those that have the
 // metadata and were seen to be the primary that is meant.
-func recoverable(want plan.Wanted, seen map[fsm.GroupID]plan.Actual) []fsm.GroupID {
-	return slices.DeleteFunc(want.Groups(), func(g fsm.GroupID) bool {
-		a := seen[g]
-		return !want.IsVerifiedPrimary(g, a) || a.LocalGroup != g || len(a.Rows) == 0
+func (r *round) recoverable() []fsm.GroupID {
+	return slices.DeleteFunc(r.want.Groups(), func(g fsm.GroupID) bool {
+		a := r.seen[g]
+		return !r.want.IsVerifiedPrimary(g, a) || a.LocalGroup != g || len(a.Rows) == 0
 	})
 }
 
-// recoveryDue reports whether another group can take part than in the last recovery, or has another primary, or that was long ago.
-func (p *Pool) recoveryDue(want plan.Wanted, seen map[fsm.GroupID]plan.Actual) bool {
-	last := p.recovery[want.Database]
-	return last.of != fingerprint(want.RestrictTo(recoverable(want, seen))) || time.Since(last.at) >= p.Admin.RecoverEvery
+func (r *round) recoverableFingerprint() string {
+	return fingerprint(r.want.RestrictTo(r.recoverable()))
 }
 
-// noteRecovery remembers a recovery in which all took part who could.
-func (p *Pool) noteRecovery(want plan.Wanted, seen map[fsm.GroupID]plan.Actual) {
-	p.recovery[want.Database] = recovered{at: time.Now(), of: fingerprint(want.RestrictTo(recoverable(want, seen)))}
+// recoveryDue reports whether another group can take part than in the last recovery, or has another primary, or that was long ago.
+func (r *round) recoveryDue() bool {
+	last := r.recovery[r.want.Database]
+	return last.of != r.recoverableFingerprint() || time.Since(last.at) >= r.Admin.RecoverEvery
 }
 
 // fingerprint tells one set of primaries from another.

@@ -6,12 +6,15 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"matriarch/citus/metadata"
 	"matriarch/citus/plan"
 	"matriarch/fsm"
 	"matriarch/pgmanager/pgconf"
 )
 
 // The functions here work on one database of a restored copy that has not loaded Citus and reaches no other server. They do nothing where Citus is not installed.
+
+const hasCitusSQL = "SELECT to_regclass('pg_catalog.pg_dist_node') IS NOT NULL"
 
 // AfterRestore ends the shard moves that were under way: their replication slots are in no backup. Citus drops the half-copied shards itself, by pg_dist_cleanup.
 func AfterRestore(ctx context.Context, c *pgx.Conn) error {
@@ -36,7 +39,7 @@ func AfterRestore(ctx context.Context, c *pgx.Conn) error {
 // standbys again. It refuses data that needs a group which is not among them.
 func Readdress(ctx context.Context, c *pgx.Conn, primaries map[fsm.GroupID]plan.Addr) error {
 	var installed bool
-	if err := c.QueryRow(ctx, "SELECT to_regclass('pg_catalog.pg_dist_node') IS NOT NULL").Scan(&installed); err != nil || !installed {
+	if err := c.QueryRow(ctx, hasCitusSQL).Scan(&installed); err != nil || !installed {
 		return err
 	}
 	rows, _ := c.Query(ctx, "SELECT groupid FROM pg_dist_node WHERE noderole = 'primary'")
@@ -55,10 +58,7 @@ func Readdress(ctx context.Context, c *pgx.Conn, primaries map[fsm.GroupID]plan.
 		}
 		b.Queue("UPDATE pg_dist_node SET nodename = $2, nodeport = $3 WHERE groupid = $1", int(g), to.Host, to.Port)
 	}
-	if err := c.SendBatch(ctx, b).Close(); err != nil {
-		return fmt.Errorf("write pg_dist_node: %w", err)
-	}
-	return nil
+	return metadata.Wrap(c.SendBatch(ctx, b).Close(), "write pg_dist_node")
 }
 
 // Nowhere begins a host name that leads to no server. libpq takes it for a socket's folder, so it fails at once and asks no name server.
@@ -68,7 +68,7 @@ const Nowhere = "/detached/"
 // groups join. Roles that had a password for Citus' links get the new cluster's certificates instead.
 func Detach(ctx context.Context, c *pgx.Conn, superuser string) (l *Layout, err error) {
 	var installed bool
-	if err := c.QueryRow(ctx, "SELECT to_regclass('pg_catalog.pg_dist_node') IS NOT NULL").Scan(&installed); err != nil || !installed {
+	if err := c.QueryRow(ctx, hasCitusSQL).Scan(&installed); err != nil || !installed {
 		return nil, err
 	}
 	if err := c.QueryRow(ctx, LayoutSQL).Scan(&l); err != nil {

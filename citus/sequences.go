@@ -11,7 +11,6 @@ import (
 	"matriarch/citus/metadata"
 	"matriarch/citus/plan"
 	"matriarch/fsm"
-	"matriarch/internal/pgsql"
 )
 
 // Citus gives every bigint sequence on a worker the range that begins at (group << 48) + 1, and restarts the sequence
@@ -55,10 +54,8 @@ func readRecordedBlocks(ctx context.Context, coordinator metadata.Querier, g fsm
 		FROM matriarch.sequence_blocks
 			LEFT JOIN pg_class c ON c.oid = sequence LEFT JOIN pg_namespace n ON n.oid = relnamespace
 		WHERE groupid = $1::int AND (sequence::oid = 0 OR relkind = 'S')`
-	if err := coordinator.QueryRow(ctx, sql, int(g)).Scan(&blocks); err != nil {
-		return nil, fmt.Errorf("read the used sequence blocks of group %d: %w", g, err)
-	}
-	return blocks, nil
+	err = coordinator.QueryRow(ctx, sql, int(g)).Scan(&blocks)
+	return blocks, metadata.Wrap(err, "read the used sequence blocks of group %d", g)
 }
 
 // readReachedBlocks returns the block from which each sequence of the worker has drawn its last value. A sequence at
@@ -68,10 +65,7 @@ func readReachedBlocks(ctx context.Context, worker metadata.Querier, g fsm.Group
 			least((last_value - min_value - 1) >> $2::int, $3::int))
 		FROM pg_sequences WHERE min_value = $1::bigint AND last_value > min_value`
 	err = worker.QueryRow(ctx, sql, sequenceRangeStart(g), sequenceBlockBits, lastSequenceBlock).Scan(&blocks)
-	if err != nil {
-		return nil, fmt.Errorf("read the sequences of group %d: %w", g, err)
-	}
-	return blocks, nil
+	return blocks, metadata.Wrap(err, "read the sequences of group %d", g)
 }
 
 const dropSequenceTrigger = `SET LOCAL citus.enable_ddl_propagation = off; SET LOCAL client_min_messages = warning;
@@ -114,7 +108,8 @@ func (r *round) applyMemberStep(ctx context.Context, step plan.Step) error {
 	case plan.ActivateNode:
 		return r.activateWorker(ctx, s.Row.Group, step)
 	case plan.RemoveNode:
-		return r.transact(ctx, 0, true, append(stepsToRecordReachedBlocks(ctx, r.Dialer, r.want.Database, s.Row), step)...)
+		record := stepsToRecordReachedBlocks(ctx, r.Dialer, r.want.Database, s.Row)
+		return r.transact(ctx, 0, true, append(record, step)...)
 	}
 	return r.transact(ctx, step.On(), true, step)
 }
@@ -132,7 +127,8 @@ func (r *round) activateWorker(ctx context.Context, g fsm.GroupID, step plan.Ste
 	if err != nil {
 		return fmt.Errorf("prepare the sequences of group %d: %w", g, err)
 	}
-	err = r.transact(ctx, 0, true, plan.RecordSequenceBlocks{Group: g, Blocks: nextSequenceBlocks(recorded, reached)}, step)
+	record := plan.RecordSequenceBlocks{Group: g, Blocks: nextSequenceBlocks(recorded, reached)}
+	err = r.transact(ctx, 0, true, record, step)
 	// A trigger that stays behind only moves sequences forward, and the next activation replaces it.
 	return errors.Join(err, r.execOnPrimary(ctx, g, dropSequenceTrigger))
 }
@@ -158,13 +154,7 @@ func (r *round) readUsedBlocks(ctx context.Context, g fsm.GroupID) (recorded, re
 
 // execOnPrimary runs statements on a group's primary, in one transaction that proves the leader's term.
 func (r *round) execOnPrimary(ctx context.Context, g fsm.GroupID, statements string) error {
-	ctx, cancel := context.WithTimeout(ctx, memberTimeout)
-	defer cancel()
-	s, err := r.session(ctx, r.want.PrimaryEndpoints()[g])
-	if err != nil {
-		return err
-	}
-	return r.Dialer.Write(ctx, s, false, func(tx pgx.Tx) error {
+	return r.write(ctx, g, false, func(ctx context.Context, tx pgx.Tx) error {
 		_, err := tx.Exec(ctx, statements, pgx.QueryExecModeSimpleProtocol)
 		return err
 	})
@@ -173,20 +163,17 @@ func (r *round) execOnPrimary(ctx context.Context, g fsm.GroupID, statements str
 // stepsToRecordReachedBlocks returns the step that records how far the sequences of a departing primary have come.
 // It returns no step for a secondary, or if the primary does not answer: the blocks of its registration then remain
 // the last ones.
-func stepsToRecordReachedBlocks(ctx context.Context, p *metadata.Dialer, database string, row plan.Row) []plan.Step {
+func stepsToRecordReachedBlocks(ctx context.Context, d *metadata.Dialer, database string, row plan.Row) []plan.Step {
 	if !row.IsPrimary() {
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, p.Scale(metadata.ConnectTimeout+metadata.ObserveTimeout))
-	defer cancel()
-	worker, err := p.Dial(ctx, 0, row.Addr, database, metadata.CloseTimeout)
+	step := plan.RecordSequenceBlocks{Group: row.Group}
+	err := d.Inspect(ctx, row.Addr, database, func(ctx context.Context, worker *pgx.Conn) (err error) {
+		step.Blocks, err = readReachedBlocks(ctx, worker, row.Group)
+		return err
+	})
 	if err != nil {
 		return nil
 	}
-	defer pgsql.Close(worker)
-	blocks, err := readReachedBlocks(ctx, worker, row.Group)
-	if err != nil {
-		return nil
-	}
-	return []plan.Step{plan.RecordSequenceBlocks{Group: row.Group, Blocks: blocks}}
+	return []plan.Step{step}
 }

@@ -109,8 +109,8 @@ func (p *Admin) Status(ctx context.Context, wants []plan.Wanted) []DatabaseStatu
 func (p *Admin) statusOf(ctx context.Context, want plan.Wanted) DatabaseStatus {
 	want.Recover = false
 	seen, failed := p.Dialer.ObserveAll(ctx, want, p.observeWithRetry)
-	d := DatabaseStatus{Database: want.Database, Problems: plan.Problems(want, seen), Waits: plan.Waits(want, seen), Prepared: p.listOldPrepared(want, seen)}
-	d.Problems = append(d.Problems, p.describeRefusedOwners(ctx, want, seen)...)
+	d := DatabaseStatus{Database: want.Database, Waits: plan.Waits(want, seen), Prepared: p.listOldPrepared(want, seen)}
+	d.Problems = append(plan.Problems(want, seen), p.describeRefusedOwners(ctx, want, seen)...)
 	if len(d.Waits) > 0 {
 		d.Waits = append(d.Waits, metadata.DescribeMetadataLockers(ctx, want, seen, p.Dialer.DialOnce)...)
 	}
@@ -122,10 +122,15 @@ func (p *Admin) statusOf(ctx context.Context, want plan.Wanted) DatabaseStatus {
 		if want.IsRetired(g) {
 			continue
 		}
-		d.Wanted = append(d.Wanted, WantedRow{Group: g, Role: plan.RolePrimary, Addr: want.Primaries[g].Addr.String(), Cluster: plan.DefaultCluster})
+		d.Wanted = append(d.Wanted, WantedRow{
+			Group: g, Role: plan.RolePrimary, Addr: want.Primaries[g].Addr.String(), Cluster: plan.DefaultCluster,
+		})
 		for _, s := range want.Secondaries[g] {
 			if s.Availability != plan.Unavailable {
-				d.Wanted = append(d.Wanted, WantedRow{Group: g, Role: plan.RoleSecondary, Addr: s.Addr.String(), Cluster: s.NodeCluster, Keep: s.Availability == plan.Uncertain})
+				d.Wanted = append(d.Wanted, WantedRow{
+					Group: g, Role: plan.RoleSecondary, Addr: s.Addr.String(), Cluster: s.NodeCluster,
+					Keep: s.Availability == plan.Uncertain,
+				})
 			}
 		}
 	}

@@ -6,7 +6,6 @@ import (
 	"time"
 
 	"matriarch/citus"
-	"matriarch/citus/metadata"
 	"matriarch/citus/plan"
 	"matriarch/test/harness/citustest"
 	"matriarch/test/harness/turn"
@@ -21,7 +20,7 @@ func TestWhoHoldsTheRowsUp(t *testing.T) {
 		f.Servers[1].Exec(citustest.AppDB, "UPDATE pg_dist_node SET nodename = '127.254.0.1' WHERE groupid = 0")
 		c := f.Prepared(1, "xa1", lock)
 		g := *f
-		g.Pool = citus.NewPool(metadata.Config{User: citustest.Superuser, Password: citustest.Password})
+		g.Pool = citus.NewPool(citustest.Credentials)
 		g.Pool.Dialer.TimeoutFactor, g.Pool.Dialer.LockWait = citustest.ShortTimeoutFactor, 5*time.Second // a busy machine takes its time to say who it is
 		var err error
 		for end := time.Now().Add(citustest.Timeout); time.Now().Before(end); {

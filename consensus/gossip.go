@@ -12,6 +12,7 @@ import (
 	"log"
 	"math/rand/v2"
 	"net"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -20,6 +21,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"matriarch/fsm"
+	"matriarch/internal/poll"
 	"matriarch/transport"
 )
 
@@ -88,28 +90,16 @@ func (g *gossip) run(ctx context.Context) error {
 	if g == nil {
 		return nil
 	}
-	t := time.NewTimer(0)
-	defer t.Stop()
-	for g.list == nil {
-		select {
-		case <-ctx.Done():
-			return nil
-		case <-t.C:
-		}
+	for g.list == nil && ctx.Err() == nil {
 		if g.n.leader() == "" {
 			g.n.meetContacts(ctx)
 		}
-		t.Reset(joinEvery)
+		poll.Sleep(ctx, joinEvery)
 	}
-	for {
-		select {
-		case <-ctx.Done():
-			if err := g.list.Shutdown(); err != nil {
-				return fmt.Errorf("stop gossip: %w", err)
-			}
-			return nil
-		case <-t.C:
-		}
+	if g.list == nil {
+		return nil
+	}
+	for ctx.Err() == nil {
 		known := map[string]bool{}
 		for _, m := range g.list.Members() {
 			known[m.Name] = true
@@ -127,11 +117,16 @@ func (g *gossip) run(ctx context.Context) error {
 		if _, err := g.list.Join(missing[:min(len(missing), joinAtOnce)]); err != nil {
 			g.n.cfg.Log.Debug("gossip reaches no new node", "error", err)
 		}
-		t.Reset(joinEvery)
+		wait := joinEvery
 		if len(g.list.Members()) == 1 {
-			t.Reset(lonelyEvery)
+			wait = lonelyEvery
 		}
+		poll.Sleep(ctx, wait)
 	}
+	if err := g.list.Shutdown(); err != nil {
+		return fmt.Errorf("stop gossip: %w", err)
+	}
+	return nil
 }
 
 // meetContacts asks at the configured addresses who is there. That is how nodes find each other when all have moved.
@@ -171,29 +166,19 @@ func (*gossip) LocalState(bool) []byte { return nil }
 func (*gossip) MergeRemoteState([]byte, bool) {}
 
 // NotifyJoin implements memberlist.EventDelegate.
-func (g *gossip) NotifyJoin(m *memberlist.Node) {
-	g.NotifyUpdate(m)
-	g.hint(m, true)
-}
+func (g *gossip) NotifyJoin(m *memberlist.Node) { g.NotifyUpdate(m) }
 
 // NotifyUpdate implements memberlist.EventDelegate.
 func (g *gossip) NotifyUpdate(m *memberlist.Node) {
-	var says meta
-	if json.Unmarshal(m.Meta, &says) == nil && says.ID == fsm.NodeID(m.Name) && says.ID != g.n.cfg.ID {
-		g.n.book.hear(says.ID, says.Addr)
+	var info meta
+	if json.Unmarshal(m.Meta, &info) == nil && info.ID == fsm.NodeID(m.Name) && info.ID != g.n.cfg.ID {
+		g.n.book.hear(info.ID, info.Addr)
 	}
 }
 
 // NotifyLeave implements memberlist.EventDelegate.
 func (g *gossip) NotifyLeave(m *memberlist.Node) {
 	g.n.book.hear(fsm.NodeID(m.Name), "")
-	g.hint(m, false)
-}
-
-func (g *gossip) hint(m *memberlist.Node, alive bool) {
-	if g.n.cfg.OnPeer != nil && m.Name != string(g.n.cfg.ID) {
-		g.n.cfg.OnPeer(fsm.NodeID(m.Name), alive)
-	}
 }
 
 // pseudoIP stands for a node where memberlist wants an IP address.
@@ -269,7 +254,7 @@ func (t *gossipNet) receive(c net.Conn) {
 		}
 		return
 	}
-	defer func() { _ = c.Close() }()
+	defer c.Close()
 	for r := bufio.NewReader(c); ; {
 		var size [2]byte
 		if _, err := io.ReadFull(r, size[:]); err != nil {
@@ -327,7 +312,7 @@ func (t *gossipNet) WriteToAddress(b []byte, a memberlist.Address) (time.Time, e
 		t.wg.Go(func() { t.send(id, q) })
 	}
 	select {
-	case q <- append([]byte(nil), b...):
+	case q <- slices.Clone(b):
 	default:
 	}
 	return time.Now(), nil
@@ -344,9 +329,7 @@ func (t *gossipNet) send(id fsm.NodeID, q chan []byte) {
 	if err != nil {
 		return
 	}
-	defer func() { _ = c.Close() }()
-	idle := time.NewTimer(time.Minute)
-	defer idle.Stop()
+	defer c.Close()
 	for {
 		select {
 		case b := <-q:
@@ -354,8 +337,7 @@ func (t *gossipNet) send(id fsm.NodeID, q chan []byte) {
 			if _, err := c.Write(append(binary.BigEndian.AppendUint16(nil, uint16(len(b))), b...)); err != nil {
 				return
 			}
-			idle.Reset(time.Minute)
-		case <-idle.C:
+		case <-time.After(time.Minute):
 			return
 		case <-t.ctx.Done():
 			return

@@ -26,7 +26,7 @@ func TestLibraryLog(t *testing.T) {
 		if !strings.Contains(out.String(), "peer_id=b") || !strings.Contains(out.String(), "5 ms") {
 			t.Errorf("arguments are lost:\n%s", &out)
 		}
-		time.Sleep(repeatAfter)
+		time.Sleep(time.Minute)
 		l.Error("failed to heartbeat")
 		if n := strings.Count(out.String(), "\n"); n != 3 {
 			t.Errorf("a minute later:\n%s", &out)

@@ -66,7 +66,8 @@ func (l Leadership) Heard(id fsm.NodeID) (ago time.Duration, ok bool) {
 	if h, ok := l.Live(id); ok {
 		return time.Since(h.At), true
 	}
-	if answered, _ := l.t.n.net.contacts.of(id, l.Term); l.t.former != nil && id == *l.t.former && answered.IsZero() && !l.t.orphaned.IsZero() {
+	answered, _ := l.t.n.net.contacts.of(id, l.Term)
+	if l.t.former != nil && id == *l.t.former && answered.IsZero() && !l.t.orphaned.IsZero() {
 		return time.Since(l.t.orphaned), false
 	}
 	return time.Since(l.t.ready), false
@@ -100,13 +101,11 @@ func (n *Node) leadership(ctx context.Context, rf *raft.Raft) {
 			n.lead(ctx, rf, rf.CurrentTerm())
 			again = leadAgain
 		}
-		t := time.NewTimer(again)
 		select {
 		case <-ctx.Done():
 		case <-rf.LeaderCh():
-		case <-t.C:
+		case <-time.After(again):
 		}
-		t.Stop()
 		if ctx.Err() != nil {
 			return
 		}
@@ -190,12 +189,10 @@ func (n *Node) transfer(begin func() raft.Future) {
 func (n *Node) handedOver(begin func() raft.Future) error {
 	done := make(chan error, 1)
 	go func() { done <- begin().Error() }()
-	t := time.NewTimer(handOverTimeout)
-	defer t.Stop()
 	select {
 	case err := <-done:
 		return err
-	case <-t.C:
+	case <-time.After(handOverTimeout):
 		return fmt.Errorf("not done within %s", handOverTimeout)
 	}
 }

@@ -122,7 +122,7 @@ func (n *Node) fetchRequiredEntry(ctx context.Context) (entryID, error) {
 	var ans readAnswer
 	err := n.insist(ctx, func(ctx context.Context) (err error) {
 		id, known := n.logCheck.sender.Load().(fsm.NodeID)
-		if known && n.book.call(ctx, id, readCall.Name, rpc.None{}, &ans) == nil {
+		if known && n.book.callWith(ctx, n.cfg.Client.Call, id, readCall.Name, rpc.None{}, &ans) == nil {
 			return nil
 		}
 		if ans, err = askLeader(ctx, n, readCall, rpc.None{}); err != nil {

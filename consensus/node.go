@@ -1,6 +1,7 @@
 package consensus
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -50,8 +51,6 @@ type Config struct {
 	OnTick func(time.Duration)
 	// OnWrite is called before entries are written to the log. While it blocks the disk hangs: for tests.
 	OnWrite func()
-	// OnPeer is a hint of gossip that a node came or went. It must not block.
-	OnPeer func(id fsm.NodeID, alive bool)
 	// Lead runs while this node leads, and must return when ctx ends.
 	Lead func(ctx context.Context, l Leadership)
 }
@@ -68,24 +67,15 @@ type Timing struct {
 }
 
 func (t Timing) withDefaults() Timing {
-	d := func(v *time.Duration, def time.Duration) {
-		if *v == 0 {
-			*v = def
-		}
-	}
-	d(&t.Heartbeat, 500*time.Millisecond)
-	d(&t.Election, 500*time.Millisecond)
-	d(&t.Lease, 400*time.Millisecond)
-	d(&t.Commit, 50*time.Millisecond)
-	d(&t.Transport, 2*time.Second)
-	d(&t.Patience, time.Second)
-	d(&t.SnapshotEvery, 2*time.Minute)
-	if t.SnapshotThreshold == 0 {
-		t.SnapshotThreshold = 1024
-	}
-	if t.TrailingLogs == 0 {
-		t.TrailingLogs = 2048
-	}
+	t.Heartbeat = cmp.Or(t.Heartbeat, 500*time.Millisecond)
+	t.Election = cmp.Or(t.Election, 500*time.Millisecond)
+	t.Lease = cmp.Or(t.Lease, 400*time.Millisecond)
+	t.Commit = cmp.Or(t.Commit, 50*time.Millisecond)
+	t.Transport = cmp.Or(t.Transport, 2*time.Second)
+	t.Patience = cmp.Or(t.Patience, time.Second)
+	t.SnapshotEvery = cmp.Or(t.SnapshotEvery, 2*time.Minute)
+	t.SnapshotThreshold = cmp.Or(t.SnapshotThreshold, 1024)
+	t.TrailingLogs = cmp.Or(t.TrailingLogs, 2048)
 	return t
 }
 
@@ -193,7 +183,8 @@ func (n *Node) Bootstrap(c fsm.Bootstrap) error {
 }
 
 func soleVoter(id fsm.NodeID) raft.Configuration {
-	return raft.Configuration{Servers: []raft.Server{{Suffrage: raft.Voter, ID: raft.ServerID(id), Address: raft.ServerAddress(id)}}}
+	server := raft.Server{Suffrage: raft.Voter, ID: raft.ServerID(id), Address: raft.ServerAddress(id)}
+	return raft.Configuration{Servers: []raft.Server{server}}
 }
 
 // Run takes part in the cluster until ctx ends, hands leadership over if it has it, and returns when nothing of it runs any
@@ -241,9 +232,11 @@ func (n *Node) start(peers *streams) (rf *raft.Raft, err error) {
 	log := newLibLog(n.cfg.Log, "raft")
 	n.net = &network{
 		NetworkTransport: raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{
-			Logger: log, Stream: peers, MaxPool: 2, MaxRPCsInFlight: 1, Timeout: t.Transport, MsgpackUseNewTimeFormat: true,
+			Logger: log, Stream: peers, MaxPool: 2, MaxRPCsInFlight: 1, Timeout: t.Transport,
+			MsgpackUseNewTimeFormat: true,
 		}),
-		busy: &n.store.busy, patience: t.Patience, contacts: newContacts(), ctx: peers.ctx, idle: idleBeats * t.Heartbeat,
+		busy: &n.store.busy, patience: t.Patience, contacts: newContacts(),
+		ctx: peers.ctx, idle: idleBeats * t.Heartbeat,
 	}
 	n.net.admitted = make(chan raft.RPC)
 	go n.logCheck.filterMessages(peers.ctx, n.net.NetworkTransport.Consumer(), n.net.admitted)
@@ -261,7 +254,8 @@ func (n *Node) start(peers *streams) (rf *raft.Raft, err error) {
 	}
 	c := raft.DefaultConfig()
 	c.LocalID = raft.ServerID(n.cfg.ID)
-	c.HeartbeatTimeout, c.ElectionTimeout, c.LeaderLeaseTimeout, c.CommitTimeout = t.Heartbeat, t.Election, t.Lease, t.Commit
+	c.HeartbeatTimeout, c.ElectionTimeout = t.Heartbeat, t.Election
+	c.LeaderLeaseTimeout, c.CommitTimeout = t.Lease, t.Commit
 	if n.logCheck.currentLoss() != "" {
 		c.HeartbeatTimeout, c.ElectionTimeout = noElectionTimeout, noElectionTimeout
 	}

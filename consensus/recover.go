@@ -3,10 +3,10 @@ package consensus
 import (
 	"errors"
 	"fmt"
-	"log/slog"
 	"os"
 	"path/filepath"
 
+	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
 
 	"matriarch/fsm"
@@ -38,7 +38,7 @@ func Recover(dir string, id fsm.NodeID) (s *fsm.State, err error) {
 	var broken error
 	m := fsm.NewMachine(fsm.Apply, func(_, _ *fsm.State) {}, func(err error) { broken = err })
 	c := raft.DefaultConfig()
-	c.LocalID, c.Logger = raft.ServerID(id), newLibLog(slog.New(slog.DiscardHandler), "raft")
+	c.LocalID, c.Logger = raft.ServerID(id), hclog.NewNullLogger()
 	_, unused := raft.NewInmemTransport(raft.ServerAddress(id))
 	if err = raft.RecoverCluster(c, guard{m}, b, b, snaps, unused, soleVoter(id)); err == nil {
 		err = broken
@@ -76,7 +76,7 @@ func openStopped(dir string, readOnly bool) (*store, raft.SnapshotStore, error) 
 	if err != nil {
 		return nil, nil, err
 	}
-	snaps, err := openSnapshots(dir, newLibLog(slog.New(slog.DiscardHandler), "raft"))
+	snaps, err := openSnapshots(dir, hclog.NewNullLogger())
 	if err != nil {
 		return nil, nil, errors.Join(storeError(dir, err), b.Close())
 	}

@@ -3,9 +3,9 @@ package consensus
 import (
 	"errors"
 	"fmt"
-	"log/slog"
 	"os"
 
+	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
 
 	"matriarch/fsm"
@@ -22,7 +22,7 @@ func Restore(dir string, id fsm.NodeID, s *fsm.State) (err error) {
 		return err
 	}
 	defer func() { err = errors.Join(err, st.Close()) }()
-	snaps, err := openSnapshots(dir, newLibLog(slog.New(slog.DiscardHandler), "raft"))
+	snaps, err := openSnapshots(dir, hclog.NewNullLogger())
 	if err != nil {
 		return storeError(dir, err)
 	}

@@ -3,6 +3,7 @@ package consensus
 import (
 	"io"
 
+	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
 
 	"matriarch/internal/account"
@@ -11,7 +12,7 @@ import (
 // snapshots are the library's files, which it makes and removes in goroutines of its own: in a confined process these have no rights on them.
 type snapshots struct{ raft.SnapshotStore }
 
-func openSnapshots(dir string, log *libLog) (s snapshots, err error) {
+func openSnapshots(dir string, log hclog.Logger) (s snapshots, err error) {
 	err = account.Own(func() error {
 		s.SnapshotStore, err = raft.NewFileSnapshotStoreWithLogger(dir, keepSnapshot, log)
 		return err

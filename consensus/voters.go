@@ -28,8 +28,7 @@ const (
 
 // keepPace keeps the times after which this node misses its leader right for one with a vote, or without, and remembers who has one.
 func (n *Node) keepPace(ctx context.Context, rf *raft.Raft) {
-	every := time.NewTicker(stewardEvery)
-	defer every.Stop()
+	tick := time.Tick(stewardEvery)
 	for {
 		refilled := n.refilled.wait()
 		if f := rf.GetConfiguration(); f.Error() == nil {
@@ -48,7 +47,7 @@ func (n *Node) keepPace(ctx context.Context, rf *raft.Raft) {
 		case <-ctx.Done():
 			return
 		case <-refilled:
-		case <-every.C:
+		case <-tick:
 		}
 	}
 }
@@ -75,8 +74,7 @@ func (n *Node) setPace(rf *raft.Raft, votes bool) {
 
 // steward keeps Raft's servers equal to the state's nodes, the voters as decided, and leadership off hosts that hold leases.
 func (n *Node) steward(ctx context.Context, t *term) {
-	every := time.NewTicker(stewardEvery)
-	defer every.Stop()
+	tick := time.Tick(stewardEvery)
 	leases, changed := held(n.State()), t.ready
 	for {
 		s := n.State()
@@ -92,18 +90,14 @@ func (n *Node) steward(ctx context.Context, t *term) {
 		select {
 		case <-ctx.Done():
 			return
-		case <-every.C:
+		case <-tick:
 		}
 	}
 }
 
 // handOn gives an arbiter's leadership to a host that can elect primaries. It led since its log was the newest, and the others have that by now.
 func (n *Node) handOn(t *term, s *fsm.State) {
-	f := t.rf.GetConfiguration()
-	if f.Error() != nil {
-		return
-	}
-	if to, ok := decide.Successor(n.electors(t, s, f.Configuration().Servers)); ok {
+	if to, ok := decide.Successor(n.electors(t, s, t.servers())); ok {
 		n.cfg.Log.Info("leadership moves", "to", to.ID, "name", to.Name, "reason", "this node is an arbiter")
 		n.transfer(t.to(to.ID))
 	}
@@ -133,7 +127,8 @@ func (n *Node) reconcile(t *term, s *fsm.State) bool {
 		if has[raft.ServerID(id)] {
 			continue
 		}
-		if !n.change(t, "node joins Raft", id, "", t.rf.AddNonvoter(raft.ServerID(id), raft.ServerAddress(id), 0, changeTimeout)) {
+		added := t.rf.AddNonvoter(raft.ServerID(id), raft.ServerAddress(id), 0, changeTimeout)
+		if !n.change(t, "node joins Raft", id, "", added) {
 			return true
 		}
 		joined = true
@@ -159,7 +154,8 @@ func (n *Node) reconcile(t *term, s *fsm.State) bool {
 	case c.Op == decide.AddVoter:
 		n.net.votes.Store(nil) // it has to hear all from the first moment on
 		n.net.news.fire()
-		n.change(t, "node becomes a voter", c.Node, c.Reason, t.rf.AddVoter(id, raft.ServerAddress(c.Node), f.Index(), changeTimeout))
+		added := t.rf.AddVoter(id, raft.ServerAddress(c.Node), f.Index(), changeTimeout)
+		n.change(t, "node becomes a voter", c.Node, c.Reason, added)
 		return true
 	case c.Op == decide.DemoteVoter && c.Node == n.cfg.ID:
 		return n.moveTo(t, electors, c.Reason)
@@ -210,18 +206,15 @@ func (n *Node) moveAway(t *term, s *fsm.State) {
 	if !s.Cluster.Settings.LeaderAvoid || !holdsLease(s, n.cfg.ID) || time.Since(n.moved) < moveEvery || !t.calm(s) {
 		return
 	}
-	f := t.rf.GetConfiguration()
-	if f.Error() != nil {
-		return
-	}
-	free := slices.DeleteFunc(n.electors(t, s, f.Configuration().Servers), func(e decide.Elector) bool { return holdsLease(s, e.ID) })
+	free := slices.DeleteFunc(n.electors(t, s, t.servers()), func(e decide.Elector) bool { return holdsLease(s, e.ID) })
 	n.moveTo(t, free, "this host holds a lease, and the new leader's host does not")
 }
 
 // calm reports whether a change of leader would cost nothing. It ends a switchover's pause, and gives a silent holder's lease a full TTL again.
 func (t *term) calm(s *fsm.State) bool {
 	for _, g := range s.Groups {
-		if ago, _ := (Leadership{Term: t.number, t: t}).Heard(g.Lease.Holder); g.Op.Pausing() || g.Held() && g.Maintenance == nil && ago > decide.EarlyAfter {
+		ago, _ := Leadership{Term: t.number, t: t}.Heard(g.Lease.Holder)
+		if g.Op.Pausing() || g.Held() && g.Maintenance == nil && ago > decide.EarlyAfter {
 			return false
 		}
 	}
@@ -279,4 +272,12 @@ func (n *Node) moveTo(t *term, electors []decide.Elector, reason string) bool {
 	n.cfg.Log.Info("leadership moves", "to", to.ID, "name", to.Name, "reason", reason)
 	n.transfer(t.to(to.ID))
 	return true
+}
+
+// servers returns the servers of the current Raft configuration, or nil if it cannot be read.
+func (t *term) servers() []raft.Server {
+	if f := t.rf.GetConfiguration(); f.Error() == nil {
+		return f.Configuration().Servers
+	}
+	return nil
 }

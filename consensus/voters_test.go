@@ -344,7 +344,7 @@ func TestGateHolds(t *testing.T) {
 		for _, p := range all {
 			ctx, cancel := context.WithTimeout(t.Context(), 3*time.Second)
 			var ans proposeAnswer
-			err := p.book.call(ctx, h.leader().id, "propose", ProposeRequest{newer}, &ans)
+			err := p.book.callWith(ctx, p.cfg.Client.Call, h.leader().id, "propose", ProposeRequest{newer}, &ans)
 			cancel()
 			if p != h.leader() && (err == nil || !strings.Contains(err.Error(), "upgrade every node")) {
 				t.Errorf("a follower's newer command: %v", err)

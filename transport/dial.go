@@ -1,6 +1,7 @@
 package transport
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"errors"
@@ -70,10 +71,7 @@ func (m *credentials) accept(cs tls.ConnectionState, want, expectNodeID string) 
 
 // dialTLS connects, shakes hands and waits for the server's word, all until ctx or timeout ends.
 func dialTLS(ctx context.Context, network Network, addr string, cfg *tls.Config, timeout time.Duration) (*conn, error) {
-	if timeout == 0 {
-		timeout = defaultHandshakeTimeout
-	}
-	ctx, cancel := context.WithTimeout(ctx, timeout)
+	ctx, cancel := context.WithTimeout(ctx, cmp.Or(timeout, defaultHandshakeTimeout))
 	defer cancel()
 	raw, err := network.Dial(ctx, addr)
 	if err != nil {

@@ -54,11 +54,6 @@ const (
 	refusal = 'R'
 )
 
-func writeWelcome(w io.Writer) error {
-	_, err := w.Write([]byte{welcome})
-	return err
-}
-
 func writeRefusal(w io.Writer, why string) {
 	why = why[:min(len(why), 255)]
 	_, _ = w.Write(append([]byte{refusal, byte(len(why))}, why...)) // the connection is given up either way

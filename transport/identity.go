@@ -117,9 +117,6 @@ func (n *NodeTLS) Expires() time.Time { return n.cur.Load().leaf.Leaf.NotAfter }
 // Incarnation is the one that handshakes demand now.
 func (n *NodeTLS) Incarnation() uint64 { return n.incarnation.Load() }
 
-// SetIncarnation changes what later handshakes demand. Connections made before stay open: close the Mux and the Client as well.
-func (n *NodeTLS) SetIncarnation(i uint64) { n.incarnation.Store(i) }
-
 // verify checks the other side's chain against the CAs and the cluster, without any host name.
 func (m *credentials) verify(cs tls.ConnectionState) (Peer, error) {
 	leaf, err := verifyChain(cs.PeerCertificates, m.roots)
@@ -142,7 +139,7 @@ func verifyChain(certs []*x509.Certificate, roots *x509.CertPool) (*x509.Certifi
 		return nil, fmt.Errorf("%w: none was shown", ErrUntrusted)
 	}
 	_, err := certs[0].Verify(x509.VerifyOptions{Roots: roots, CurrentTime: time.Now()})
-	if unknown := (x509.UnknownAuthorityError{}); errors.As(err, &unknown) {
+	if _, ok := errors.AsType[x509.UnknownAuthorityError](err); ok {
 		return nil, fmt.Errorf("%w: %w: %w: check the address; if the CA was replaced while one of the two nodes was away, that one joins again (docs/operations.md, certificates)", ErrUntrusted, ErrOtherCA, err)
 	}
 	if err != nil {

@@ -1,6 +1,9 @@
 package transport
 
 import (
+	"context"
+	"crypto/x509"
+	"errors"
 	"strings"
 	"testing"
 	"time"
@@ -52,4 +55,87 @@ func TestPeerOfCertificate(t *testing.T) {
 	if p, err := peerOfCert(leaf); err != nil || p != (Peer{ClusterID: clusterA, NodeID: nodeC}) {
 		t.Fatalf("%v, %v", p, err)
 	}
+}
+
+func arbiterIdentity(t *testing.T, ca *pki.CA) *NodeTLS {
+	t.Helper()
+	key, csr, err := pki.NewKeyAndCSR()
+	if err != nil {
+		t.Fatal(err)
+	}
+	cert, err := ca.SignArbiterCSR(csr, "arbiter", "third", time.Now())
+	if err != nil {
+		t.Fatal(err)
+	}
+	id, err := NewNodeTLS(cert, key, ca.CertPEM(), 1)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return id
+}
+
+func TestArbiterCertificateIsNoClientCertificate(t *testing.T) {
+	m := arbiterIdentity(t, newCA(t, clusterA)).cur.Load()
+	_, err := m.leaf.Leaf.Verify(x509.VerifyOptions{
+		Roots: m.roots, KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth},
+	})
+	if err == nil || !m.self.IsArbiter {
+		t.Errorf("verification as a client certificate gives %v; the node is %+v", err, m.self)
+	}
+}
+
+func TestArbiterReceivesNoSecret(t *testing.T) {
+	var atLeader JoinRequest
+	admit := func(_ context.Context, r JoinRequest) (JoinResponse, error) {
+		atLeader = r
+		return JoinResponse{}, &Error{Code: CodeRefused, Message: "seen"}
+	}
+	inJoinBed(t, map[string]admitFunc{"n1:7400": admit}, func(t *testing.T, b *joinBed) {
+		const addr = "third:7400"
+		admitAll := func(Kind, Peer) error { return nil }
+		mux, err := Listen(b.net.Host(addr), addr, ServerConfig{
+			Identity: arbiterIdentity(t, b.ca), Tokens: b.hashes, Allow: admitAll,
+		})
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer mux.Close()
+		join := NewJoinServer(nil, func(_ context.Context, r JoinRequest) (JoinResponse, error) {
+			if r.Secret != "" {
+				t.Error("the arbiter has received the token's secret")
+			}
+			return JoinResponse{}, &Error{Code: CodeNotLeader, Leader: "n1:7400"}
+		})
+		defer join.Close()
+		rpc := NewRPCServer(nil)
+		defer rpc.Close()
+		Register(rpc, "echo", func(_ context.Context, _ Peer, text string) (string, error) {
+			if text == "secret" {
+				t.Error("the arbiter has received a call for database nodes")
+			}
+			return text, nil
+		})
+		go func() { _ = join.Serve(mux.Listener(KindJoin)) }()
+		go func() { _ = rpc.Serve(mux.Listener(KindRPC)) }()
+
+		if _, err := b.join(t, addr, b.token, JoinRequest{}); atLeader.Secret != b.token.Secret {
+			t.Errorf("the join has not reached the leader: %v", err)
+		}
+		client := NewClient(&Dialer{Network: b.net.Host("n2"), Identity: identity(t, b.ca, nodeC, 1)})
+		defer client.Close()
+		if err := client.Call(t.Context(), addr, "", "echo", "public", nil); err != nil {
+			t.Error(err)
+		}
+		if err := client.CallDatabaseNode(t.Context(), addr, "", "echo", "secret", nil); !errors.Is(err, ErrArbiter) {
+			t.Errorf("CallDatabaseNode gives %v", err)
+		}
+		key, _, err := NewUserKey()
+		if err != nil {
+			t.Fatal(err)
+		}
+		user := &UserDialer{Network: b.net.Host("laptop"), ClusterID: clusterA, Key: key, CAs: b.ca.CertPEM()}
+		if _, err := user.Dial(t.Context(), addr); !errors.Is(err, ErrArbiter) {
+			t.Errorf("a user's connection gives %v", err)
+		}
+	})
 }

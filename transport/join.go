@@ -112,39 +112,42 @@ func NewJoinServer(log *slog.Logger, admit func(context.Context, JoinRequest) (J
 	if log == nil {
 		log = slog.New(slog.DiscardHandler)
 	}
-	e := &endpoint{name: "join", log: log, limit: maxJoinRequest, hideInternalErrors: true}
-	e.call = func(ctx context.Context, c net.Conn, body []byte) (any, error) {
-		ctx, cancel := context.WithTimeout(ctx, joinTimeout)
-		defer cancel()
-		req, err := decodeRequest[JoinRequest](body)
-		if err != nil {
-			return nil, err
-		}
+	routes := http.NewServeMux()
+	s := &JoinServer{log, routes, newHTTPServer(routes, log)}
+	s.http.IdleTimeout = headerTimeout
+	handleTokenCall(s, "join", func(ctx context.Context, c net.Conn, req JoinRequest) (any, error) {
 		if req.Protocol != JoinProtocol {
 			return nil, &Error{
-				Code: CodeRefused, Message: fmt.Sprintf("join protocol %d, this cluster speaks %d", req.Protocol, JoinProtocol),
-				Hint: "install the cluster's version of matriarch on the new host",
+				Code:    CodeRefused,
+				Message: fmt.Sprintf("join protocol %d, this cluster speaks %d", req.Protocol, JoinProtocol),
+				Hint:    "install the cluster's version of matriarch on the new host",
 			}
 		}
 		if c != nil {
 			req.From = c.RemoteAddr().String()
 		}
 		return admit(ctx, req)
+	})
+	return s
+}
+
+// handleTokenCall registers the handler of POST /name, for clients that have a token and no certificate.
+func handleTokenCall[Req any](s *JoinServer, name string, handle func(context.Context, net.Conn, Req) (any, error)) {
+	e := &endpoint{name: name, log: s.log, limit: maxJoinRequest, hideInternalErrors: true}
+	e.call = func(ctx context.Context, c net.Conn, body []byte) (any, error) {
+		ctx, cancel := context.WithTimeout(ctx, joinTimeout)
+		defer cancel()
+		req, err := decodeRequest[Req](body)
+		if err != nil {
+			return nil, err
+		}
+		return handle(ctx, c, req)
 	}
-	mux := http.NewServeMux()
-	mux.Handle("POST /join", e)
-	s := newHTTPServer(mux, log)
-	s.IdleTimeout = headerTimeout
-	return &JoinServer{log, mux, s}
+	s.routes.Handle("POST /"+name, e)
 }
 
 // Serve answers on l, normally Mux.Listener(KindJoin), until Close or until l is closed; then it returns nil.
-func (s *JoinServer) Serve(l net.Listener) error {
-	if err := serve(s.http, l); err != nil {
-		return fmt.Errorf("serve join: %w", err)
-	}
-	return nil
-}
+func (s *JoinServer) Serve(l net.Listener) error { return serve("join", s.http, l) }
 
 // Close ends the server and its connections at once.
 func (s *JoinServer) Close() error { return s.http.Close() }
@@ -157,8 +160,6 @@ func Join(ctx context.Context, network Network, addr string, token pki.Token, re
 		return JoinResponse{}, fmt.Errorf("join: %w", err)
 	}
 	req.TokenID, req.Secret, req.Protocol = token.ID, token.Secret, JoinProtocol
-	ctx, cancel := context.WithTimeout(ctx, joinTimeout)
-	defer cancel()
 	var res JoinResponse
 	addr, err := askByToken(ctx, network, addr, token, "/join", req, &res)
 	if err == nil {
@@ -171,12 +172,13 @@ func Join(ctx context.Context, network Network, addr string, token pki.Token, re
 }
 
 // checkNotExpired returns an error if the token has expired. command is the command that creates a new token.
-func checkNotExpired(t pki.Token, verb string) error {
+func checkNotExpired(t pki.Token, command string) error {
 	if !t.Expired(time.Now()) {
 		return nil
 	}
 	return fmt.Errorf("%w at %s (this host's clock says %s): make a new one with 'matriarch %s', or set the clock",
-		pki.ErrTokenExpired, time.Unix(t.Expires, 0).UTC().Format(time.RFC3339), time.Now().UTC().Format(time.RFC3339), verb)
+		pki.ErrTokenExpired, time.Unix(t.Expires, 0).UTC().Format(time.RFC3339),
+		time.Now().UTC().Format(time.RFC3339), command)
 }
 
 func checkMembership(res JoinResponse, token pki.Token) error {
@@ -193,6 +195,8 @@ func checkMembership(res JoinResponse, token pki.Token) error {
 // askByToken sends a request that contains the token's secret, and follows redirections to the leader. It returns the
 // address that it asked last.
 func askByToken(ctx context.Context, network Network, addr string, t pki.Token, path string, req, res any) (string, error) {
+	ctx, cancel := context.WithTimeout(ctx, joinTimeout)
+	defer cancel()
 	for hop := 1; ; hop++ {
 		err := sendToOneNode(ctx, network, addr, t, path, req, res)
 		e, ok := errors.AsType[*Error](err)
@@ -300,22 +304,14 @@ func verifyJoinServer(t pki.Token, cs tls.ConnectionState) error {
 
 // HandleOrigins lets a host ask, before it joins, from which backup the cluster was created. The handler must check the
 // token's secret first.
-func (s *JoinServer) HandleOrigins(tell func(JoinRequest) (any, error)) {
-	e := &endpoint{name: "origin", log: s.log, limit: maxJoinRequest, hideInternalErrors: true}
-	e.call = func(_ context.Context, _ net.Conn, body []byte) (any, error) {
-		req, err := decodeRequest[JoinRequest](body)
-		if err != nil {
-			return nil, err
-		}
-		return tell(req)
-	}
-	s.routes.Handle("POST /origin", e)
+func (s *JoinServer) HandleOrigins(handle func(JoinRequest) (any, error)) {
+	handleTokenCall(s, "origin", func(_ context.Context, _ net.Conn, req JoinRequest) (any, error) {
+		return handle(req)
+	})
 }
 
 // Origin asks the node at addr from which backup the cluster was created. It does not use up the token.
 func Origin(ctx context.Context, network Network, addr string, token pki.Token) (res json.RawMessage, err error) {
-	ctx, cancel := context.WithTimeout(ctx, joinTimeout)
-	defer cancel()
 	if err = checkNotExpired(token, "token create"); err == nil {
 		request := JoinRequest{TokenID: token.ID, Secret: token.Secret}
 		addr, err = askByToken(ctx, network, addr, token, "/origin", request, &res)

@@ -25,6 +25,8 @@ const (
 	CodeNoAccess   = "no_access" // whoever asks has lost the access, and need not ask again
 )
 
+const seeLogHint = "see the log of the node that was asked"
+
 // Error crosses the wire. A handler that returns one (wrapped or not) has it arrive as it is; any other error becomes CodeInternal.
 type Error struct {
 	Code    string `json:"code"`
@@ -91,13 +93,19 @@ func newHTTPServer(h http.Handler, log *slog.Logger) *http.Server {
 
 type connKey struct{}
 
+// connOf returns the connection on which a request arrived.
+func connOf(ctx context.Context) net.Conn {
+	c, _ := ctx.Value(connKey{}).(net.Conn)
+	return c
+}
+
 // serve runs s on l until either is closed, which is no error.
-func serve(s *http.Server, l net.Listener) error {
+func serve(name string, s *http.Server, l net.Listener) error {
 	err := s.Serve(l)
 	if errors.Is(err, http.ErrServerClosed) || errors.Is(err, net.ErrClosed) {
 		return nil
 	}
-	return err
+	return fmt.Errorf("serve %s: %w", name, err)
 }
 
 // endpoint answers a JSON request by a JSON answer.
@@ -109,7 +117,7 @@ type endpoint struct {
 	hideInternalErrors bool // internal errors stay in the log: the client has not authenticated
 
 	// mayLogFailure limits how often a failure is logged. If it is nil, every failure is logged.
-	mayLogFailure func(context.Context) bool
+	mayLogFailure func() bool
 }
 
 func (e *endpoint) ServeHTTP(w http.ResponseWriter, r *http.Request) {
@@ -118,10 +126,10 @@ func (e *endpoint) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	_ = rc.SetReadDeadline(time.Now().Add(bodyTimeout))
 	body, err := io.ReadAll(http.MaxBytesReader(w, r.Body, e.limit))
 	var out any
-	switch {
+	switch _, tooLarge := errors.AsType[*http.MaxBytesError](err); {
 	case err == nil:
 		out, err = e.run(r.Context(), body)
-	case isTooLarge(err):
+	case tooLarge:
 		err = &Error{Code: CodeTooLarge, Message: fmt.Sprintf("request of more than %d bytes", e.limit)}
 	default:
 		err = &Error{Code: CodeBadRequest, Message: "read request: " + err.Error()}
@@ -130,11 +138,11 @@ func (e *endpoint) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	if err != nil {
 		we := wireError(err)
 		if we.Code == CodeInternal {
-			if e.mayLogFailure == nil || e.mayLogFailure(r.Context()) {
+			if e.mayLogFailure == nil || e.mayLogFailure() {
 				e.log.Warn("request failed", "request", e.name, "error", err)
 			}
 			if e.hideInternalErrors {
-				we = &Error{Code: CodeInternal, Message: "internal error", Hint: "see the log of the node that was asked"}
+				we = &Error{Code: CodeInternal, Message: "internal error", Hint: seeLogHint}
 			}
 		}
 		status, reply = we.status(), we
@@ -155,16 +163,10 @@ func (e *endpoint) run(ctx context.Context, body []byte) (out any, err error) {
 	defer func() {
 		if p := recover(); p != nil {
 			e.log.Error("request handler panicked", "request", e.name, "panic", fmt.Sprint(p), "stack", string(debug.Stack()))
-			out, err = nil, &Error{Code: CodeInternal, Message: "request " + e.name + " failed unexpectedly", Hint: "see the log of the node that was asked"}
+			err = &Error{Code: CodeInternal, Message: "request " + e.name + " failed unexpectedly", Hint: seeLogHint}
 		}
 	}()
-	c, _ := ctx.Value(connKey{}).(net.Conn)
-	return e.call(ctx, c, body)
-}
-
-func isTooLarge(err error) bool {
-	_, ok := errors.AsType[*http.MaxBytesError](err)
-	return ok
+	return e.call(ctx, connOf(ctx), body)
 }
 
 func decodeRequest[T any](body []byte) (req T, err error) {

@@ -1,6 +1,7 @@
 package transport
 
 import (
+	"cmp"
 	"crypto/tls"
 	"errors"
 	"fmt"
@@ -58,7 +59,7 @@ type Mux struct {
 	cfg        ServerConfig
 	ln         net.Listener
 	kinds      map[Kind]*kindListener
-	logLimiter logLimiter
+	logLimiter limit.LogRate
 	done       chan struct{}
 	wg         sync.WaitGroup
 
@@ -81,17 +82,15 @@ func Listen(network Network, addr string, cfg ServerConfig) (*Mux, error) {
 	if cfg.Log == nil {
 		cfg.Log = slog.New(slog.DiscardHandler)
 	}
-	if cfg.HandshakeTimeout == 0 {
-		cfg.HandshakeTimeout = defaultHandshakeTimeout
-	}
-	if cfg.MaxHandshakes == 0 {
-		cfg.MaxHandshakes = defaultMaxHandshakes
-	}
+	cfg.HandshakeTimeout = cmp.Or(cfg.HandshakeTimeout, defaultHandshakeTimeout)
+	cfg.MaxHandshakes = cmp.Or(cfg.MaxHandshakes, defaultMaxHandshakes)
 	ln, err := network.Listen(addr)
 	if err != nil {
 		return nil, fmt.Errorf("open peer port %s: %w", addr, err)
 	}
-	m := &Mux{cfg: cfg, ln: ln, kinds: map[Kind]*kindListener{}, done: make(chan struct{}), live: map[*conn]struct{}{}}
+	m := &Mux{
+		cfg: cfg, ln: ln, kinds: map[Kind]*kindListener{}, done: make(chan struct{}), live: map[*conn]struct{}{},
+	}
 	for _, k := range Kinds() {
 		m.kinds[k] = &kindListener{mux: m, conns: make(chan net.Conn), done: make(chan struct{})}
 	}
@@ -200,7 +199,7 @@ func (m *Mux) startHandshake(raw net.Conn) {
 				c.Close()
 			}
 			raw.Close()
-			m.logHandshakeFailure(raw.RemoteAddr(), kind, err)
+			m.logHandshakeFailure(raw, kind, err)
 			return
 		}
 		m.deliver(c, kind)
@@ -236,7 +235,7 @@ func (m *Mux) handshake(raw net.Conn) (*conn, Kind, error) {
 		writeRefusal(t, err.Error())
 		return c, a.kind, fmt.Errorf("%s: %w", a.peer, err)
 	}
-	if err := writeWelcome(t); err != nil {
+	if _, err := t.Write([]byte{welcome}); err != nil {
 		return c, a.kind, err
 	}
 	budgeted.SetBudget(math.MaxInt64)
@@ -286,12 +285,10 @@ func (m *Mux) admit(c *conn, k Kind) error {
 // deliver waits a while for the kind's listener; no other connection waits meanwhile.
 func (m *Mux) deliver(c *conn, k Kind) {
 	l := m.kinds[k]
-	t := time.NewTimer(m.cfg.HandshakeTimeout)
-	defer t.Stop()
 	select {
 	case l.conns <- c:
 		return
-	case <-t.C:
+	case <-time.After(m.cfg.HandshakeTimeout):
 		m.warn(string(k), "connection dropped: no listener accepts this kind", nil, "kind", k)
 	case <-l.done:
 	case <-m.done:
@@ -300,17 +297,13 @@ func (m *Mux) deliver(c *conn, k Kind) {
 }
 
 // logHandshakeFailure logs why a handshake failed, at a bounded rate.
-func (m *Mux) logHandshakeFailure(from net.Addr, k Kind, err error) {
-	host, _, err2 := net.SplitHostPort(from.String())
-	if err2 != nil {
-		host = from.String()
+func (m *Mux) logHandshakeFailure(c net.Conn, k Kind, err error) {
+	from := c.RemoteAddr().String()
+	if errors.Is(err, io.EOF) || errors.Is(err, net.ErrClosed) {
+		m.cfg.Log.Debug("handshake abandoned", "remote", from, "error", err)
+		return
 	}
-	switch {
-	case errors.Is(err, io.EOF), errors.Is(err, net.ErrClosed):
-		m.cfg.Log.Debug("handshake abandoned", "remote", from.String(), "error", err)
-	default:
-		m.warn(limit.Source(from.String())+reason(err), "handshake refused", err, "remote", host, "kind", k)
-	}
+	m.warn(limit.Source(from)+reason(err), "handshake refused", err, "remote", remoteHost(c), "kind", k)
 }
 
 func reason(err error) string {
@@ -323,40 +316,13 @@ func reason(err error) string {
 }
 
 func (m *Mux) warn(key, msg string, err error, args ...any) {
-	if !m.logLimiter.allow(key) {
+	if !m.logLimiter.Allow(key) {
 		return
 	}
 	if err != nil {
 		args = append(args, "error", err)
 	}
 	m.cfg.Log.Warn(msg, args...) //nolint:sloglint // the callers' messages are constants
-}
-
-// logLimiter allows one log line a minute for each key, and for at most 1024 keys.
-type logLimiter struct {
-	mu   sync.Mutex
-	last map[string]time.Time
-}
-
-func (q *logLimiter) allow(key string) bool {
-	const every, most = time.Minute, 1024
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	now := time.Now()
-	if t, ok := q.last[key]; ok && now.Sub(t) < every {
-		return false
-	}
-	if q.last == nil {
-		q.last = map[string]time.Time{}
-	}
-	if len(q.last) >= most {
-		maps.DeleteFunc(q.last, func(_ string, t time.Time) bool { return now.Sub(t) >= every })
-	}
-	if len(q.last) >= most {
-		return false
-	}
-	q.last[key] = now
-	return true
 }
 
 // kindListener implements net.Listener for one kind.

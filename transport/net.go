@@ -1,6 +1,7 @@
 package transport
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"net"
@@ -63,20 +64,14 @@ func tuneSocket(_, _ string, c syscall.RawConn) error {
 	err := c.Control(func(fd uintptr) {
 		serr = syscall.SetsockoptInt(int(fd), syscall.IPPROTO_TCP, tcpUserTimeout, int(unackedTimeout.Milliseconds()))
 	})
-	if err != nil {
-		return err
-	}
-	return serr
+	return cmp.Or(err, serr)
 }
 
 // SourceOf is the address that outgoing connections leave from, when the node listens on one address only.
 func SourceOf(listen string) net.IP {
-	host, _, err := net.SplitHostPort(listen)
-	if err != nil {
-		return nil
-	}
+	host, _, _ := net.SplitHostPort(listen) // The host is empty after an error.
 	ip := net.ParseIP(host)
-	if ip == nil || ip.IsUnspecified() {
+	if ip.IsUnspecified() {
 		return nil
 	}
 	return ip

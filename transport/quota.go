@@ -33,8 +33,7 @@ func (s *RPCServer) LimitUsers(quotaOf func(Peer) Quota) {
 	}
 	next := s.http.Handler
 	s.http.Handler = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		c, _ := r.Context().Value(connKey{}).(net.Conn)
-		from, _ := PeerOf(c)
+		from, _ := PeerOf(connOf(r.Context()))
 		if allowed := quotaOf(from).RequestBytes; r.ContentLength < 0 || r.ContentLength > allowed {
 			e := &Error{
 				Code:    CodeTooLarge,

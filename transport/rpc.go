@@ -53,9 +53,10 @@ func NewRPCServer(log *slog.Logger) *RPCServer {
 	s := &RPCServer{log: log, names: http.NewServeMux()}
 	s.names.HandleFunc("/", func(w http.ResponseWriter, r *http.Request) {
 		name := strings.TrimPrefix(r.URL.Path, "/rpc/")
-		e := endpoint{name: "unknown", log: log, limit: MaxRequest, call: func(context.Context, net.Conn, []byte) (any, error) {
+		e := endpoint{name: "unknown", log: log, limit: MaxRequest}
+		e.call = func(context.Context, net.Conn, []byte) (any, error) {
 			return nil, &Error{Code: CodeNotFound, Message: fmt.Sprintf("this node knows no call %q", name), Hint: "upgrade it to the version of the caller"}
-		}}
+		}
 		e.ServeHTTP(w, r)
 	})
 	s.http = newHTTPServer(s.names, log)
@@ -98,22 +99,11 @@ func callTimeout(header string) time.Duration {
 	if err != nil || ms <= 0 {
 		return defaultCallTimeout
 	}
-	if ms > maxCallTimeout.Milliseconds() {
-		return maxCallTimeout
-	}
-	return time.Duration(ms) * time.Millisecond
+	return time.Duration(min(ms, maxCallTimeout.Milliseconds())) * time.Millisecond
 }
 
 // Serve answers on l, normally Mux.Listener(KindRPC), until Close or until l is closed; then it returns nil.
-func (s *RPCServer) Serve(l net.Listener) error {
-	if err := serve(s.http, l); err != nil {
-		return fmt.Errorf("serve RPC: %w", err)
-	}
-	return nil
-}
-
-// Shutdown stops accepting and waits for running calls until ctx ends.
-func (s *RPCServer) Shutdown(ctx context.Context) error { return s.http.Shutdown(ctx) }
+func (s *RPCServer) Serve(l net.Listener) error { return serve("RPC", s.http, l) }
 
 // Close ends the server and its connections at once.
 func (s *RPCServer) Close() error { return s.http.Close() }

@@ -5,10 +5,8 @@ import (
 	"context"
 	"crypto/ecdsa"
 	"crypto/rand"
-	"crypto/sha256"
 	"crypto/tls"
 	"crypto/x509"
-	"encoding/hex"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -19,6 +17,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"matriarch/internal/limit"
 	"matriarch/transport/pki"
 )
 
@@ -26,10 +25,7 @@ import (
 func alpnUser(clusterID string) string { return "matriarch/user/" + clusterID + "/1" }
 
 // keyHash is how the cluster knows a user's key: a hash of the public one.
-func keyHash(c *x509.Certificate) string {
-	sum := sha256.Sum256(c.RawSubjectPublicKeyInfo)
-	return "sha256:" + hex.EncodeToString(sum[:])
-}
+func keyHash(c *x509.Certificate) string { return pki.FingerprintDER(c.RawSubjectPublicKeyInfo) }
 
 // UserKey is a user's private key. No CA signs it: the certificate that carries it is made anew for each run.
 type UserKey struct{ cert tls.Certificate }
@@ -50,14 +46,14 @@ func LoadUserKey(keyPEM []byte) (UserKey, error) {
 	if err != nil {
 		return UserKey{}, fmt.Errorf("load the user's key: %w", err)
 	}
-	leaf, der, err := selfSigned(key)
+	leaf, err := selfSigned(key)
 	if err != nil {
 		return UserKey{}, fmt.Errorf("load the user's key: %w", err)
 	}
-	return UserKey{tls.Certificate{Certificate: [][]byte{der}, PrivateKey: key, Leaf: leaf}}, nil
+	return UserKey{tls.Certificate{Certificate: [][]byte{leaf.Raw}, PrivateKey: key, Leaf: leaf}}, nil
 }
 
-func selfSigned(key *ecdsa.PrivateKey) (*x509.Certificate, []byte, error) {
+func selfSigned(key *ecdsa.PrivateKey) (*x509.Certificate, error) {
 	now := time.Now()
 	tmpl := &x509.Certificate{
 		SerialNumber: big.NewInt(1), NotBefore: now.Add(-pki.Backdate), NotAfter: now.Add(24 * time.Hour),
@@ -65,10 +61,9 @@ func selfSigned(key *ecdsa.PrivateKey) (*x509.Certificate, []byte, error) {
 	}
 	der, err := x509.CreateCertificate(rand.Reader, tmpl, tmpl, key.Public(), key)
 	if err != nil {
-		return nil, nil, err
+		return nil, err
 	}
-	leaf, err := x509.ParseCertificate(der)
-	return leaf, der, err
+	return x509.ParseCertificate(der)
 }
 
 // Hash is how the cluster knows the key.
@@ -148,21 +143,19 @@ type Relay func(ctx context.Context, from Peer, node, call string, req json.RawM
 
 // NewRelayServer makes a server for users' calls, to serve on Mux.Listener(KindUser).
 func NewRelayServer(log *slog.Logger, relay Relay) *RPCServer {
-	s, failures := NewRPCServer(log), &logLimiter{}
+	s, failures := NewRPCServer(log), &limit.LogRate{}
 	s.names.HandleFunc("POST /rpc/{call}", func(w http.ResponseWriter, r *http.Request) {
 		call, node := r.PathValue("call"), r.Header.Get(nodeHeader)
-		e := &endpoint{name: call, log: s.log, limit: MaxRequest, call: func(ctx context.Context, c net.Conn, body []byte) (any, error) {
-			from, ok := PeerOf(c)
+		from, ok := PeerOf(connOf(r.Context()))
+		e := &endpoint{name: call, log: s.log, limit: MaxRequest}
+		e.call = func(ctx context.Context, _ net.Conn, body []byte) (any, error) {
 			if !ok || !json.Valid(body) {
 				return nil, &Error{Code: CodeBadRequest, Message: "a call needs a user's key and a request in JSON"}
 			}
 			return relay(ctx, from, node, call, body)
-		}}
-		e.mayLogFailure = func(ctx context.Context) bool { // A viewer can repeat a failing call without end.
-			c, _ := ctx.Value(connKey{}).(net.Conn)
-			from, _ := PeerOf(c)
-			return failures.allow(from.Key + " " + call)
 		}
+		// A viewer can repeat a failing call without end.
+		e.mayLogFailure = func() bool { return failures.Allow(from.Key + " " + call) }
 		e.within(w, r)
 	})
 	return s
@@ -185,26 +178,16 @@ type LoginResponse struct {
 
 // HandleLogins has the server answer users who have a token as well. What admit checks first must be the token's secret. Call it before Serve.
 func (s *JoinServer) HandleLogins(admit func(context.Context, LoginRequest) (LoginResponse, error)) {
-	e := &endpoint{name: "login", log: s.log, limit: maxJoinRequest, hideInternalErrors: true}
-	e.call = func(ctx context.Context, _ net.Conn, body []byte) (any, error) {
-		ctx, cancel := context.WithTimeout(ctx, joinTimeout)
-		defer cancel()
-		req, err := decodeRequest[LoginRequest](body)
-		if err != nil {
-			return nil, err
-		}
+	handleTokenCall(s, "login", func(ctx context.Context, _ net.Conn, req LoginRequest) (any, error) {
 		if _, err := pki.ParseFingerprint(req.Key); err != nil {
 			return nil, &Error{Code: CodeBadRequest, Message: "key: " + err.Error()}
 		}
 		return admit(ctx, req)
-	}
-	s.routes.Handle("POST /login", e)
+	})
 }
 
 // Login has the node at addr exchange a token for a key. Errors are those of Join.
 func Login(ctx context.Context, network Network, addr string, token pki.Token, key UserKey) (res LoginResponse, err error) {
-	ctx, cancel := context.WithTimeout(ctx, joinTimeout)
-	defer cancel()
 	err = checkNotExpired(token, "user add")
 	if err == nil {
 		request := LoginRequest{TokenID: token.ID, Secret: token.Secret, Key: key.Hash()}

@@ -12,6 +12,7 @@ import (
 	"matriarch/citus/plan"
 	"matriarch/fsm"
 	"matriarch/internal/pgsql"
+	"matriarch/internal/poll"
 	"matriarch/pgmanager/pgconf"
 )
 
@@ -29,33 +30,30 @@ type Blocker struct {
 	Move     bool          `json:"move"`    // it moves shards
 	Age      time.Duration `json:"age"`     // of the transaction
 
-	Began       time.Time
+	Began       time.Time `json:"-"`
 	backend     string
 	isMatriarch bool
-	Session     Querier // a session on the same server and database
+	Session     Querier `json:"-"` // a session on the same server and database
 }
 
 func (b Blocker) String() string {
-	var s strings.Builder
-	fmt.Fprintf(&s, "database %s of group %d at %s: ", b.Database, b.Group, b.Node)
-	s.WriteString(b.describeTransaction())
-	return s.String()
+	return fmt.Sprintf("database %s of group %d at %s: %s", b.Database, b.Group, b.Node, b.describeTransaction())
 }
 
 // describeTransaction names the transaction without its place.
 func (b Blocker) describeTransaction() string {
+	age := b.Age.Round(time.Millisecond)
 	if b.GID != "" {
-		return fmt.Sprintf("prepared transaction %s, user %s, %s old", pgconf.QuoteLiteral(b.GID), b.User, b.Age.Round(time.Millisecond))
+		return fmt.Sprintf("prepared transaction %s, user %s, %s old", pgconf.QuoteLiteral(b.GID), b.User, age)
 	}
-	var s strings.Builder
+	s := fmt.Sprintf("pid %d, user %s, application %q, %s for %s", b.Pid, b.User, b.App, b.State, age)
 	if b.Move {
-		s.WriteString("shard move, ")
+		s = "shard move, " + s
 	}
-	fmt.Fprintf(&s, "pid %d, user %s, application %q, %s for %s", b.Pid, b.User, b.App, b.State, b.Age.Round(time.Millisecond))
 	if b.Command != "" {
-		fmt.Fprintf(&s, " (%s)", b.Command)
+		s += " (" + b.Command + ")"
 	}
-	return s.String()
+	return s
 }
 
 // Remedy is the statement that ends it, to be run in its database on its server.
@@ -76,22 +74,20 @@ const heldLocks = `SELECT DISTINCT coalesce(a.datname, p.database, current_datab
 		upper(coalesce(substring(a.query FROM '^\s*(\w+)'), '')),
 		coalesce(a.query ~* 'citus_(move|copy)_shard_placement|citus_split_shard|isolate_tenant|rebalance_table_shards|citus_drain_node|citus_schema_move', false),
 		coalesce(a.backend_type, ''), coalesce(a.usename IN (current_user, '` + pgconf.ManagerRole + `') AND a.application_name LIKE 'matriarch%', false),
-		coalesce(a.xact_start, p.prepared), extract(epoch FROM statement_timestamp() - coalesce(a.xact_start, p.prepared))::float8
+		coalesce(a.xact_start, p.prepared),
+		extract(epoch FROM statement_timestamp() - coalesce(a.xact_start, p.prepared))::float8
 	FROM pg_locks l LEFT JOIN pg_stat_activity a ON a.pid = l.pid
 		LEFT JOIN (pg_locks x JOIN pg_prepared_xacts p ON x.locktype = 'transactionid' AND x.pid IS NULL AND x.transactionid = p.transaction)
 			ON l.pid IS NULL AND x.virtualtransaction = l.virtualtransaction
 	WHERE l.granted AND l.pid IS DISTINCT FROM pg_backend_pid() AND coalesce(a.xact_start, p.prepared) < statement_timestamp() - interval '100 ms' AND `
 
 // ListLockHolders lists the transactions that hold certain locks for longer than a moment, each once. which is a condition on the locks, l.
-func ListLockHolders(ctx context.Context, q Querier, which string, args ...any) ([]Blocker, error) {
-	rows, err := q.Query(ctx, heldLocks+which, args...)
-	if err != nil {
-		return nil, err
-	}
-	return pgx.CollectRows(rows, func(r pgx.CollectableRow) (Blocker, error) {
-		var b Blocker
+func ListLockHolders(ctx context.Context, q Querier, condition string, args ...any) ([]Blocker, error) {
+	rows, _ := q.Query(ctx, heldLocks+condition, args...)
+	return pgx.CollectRows(rows, func(r pgx.CollectableRow) (b Blocker, err error) {
 		var age float64
-		err := r.Scan(&b.Database, &b.Pid, &b.GID, &b.User, &b.App, &b.State, &b.Command, &b.Move, &b.backend, &b.isMatriarch, &b.Began, &age)
+		err = r.Scan(&b.Database, &b.Pid, &b.GID, &b.User, &b.App, &b.State, &b.Command, &b.Move,
+			&b.backend, &b.isMatriarch, &b.Began, &age)
 		b.Age = time.Duration(age * float64(time.Second))
 		return b, err
 	})
@@ -152,23 +148,13 @@ func (b Blocker) Terminate(ctx context.Context) (bool, error) {
 		sql = daemon
 	}
 	var ended bool
-	if err := b.Session.QueryRow(ctx, sql, b.Pid, b.Began).Scan(&ended); err != nil {
-		return false, fmt.Errorf("database %s of group %d at %s: end pid %d: %w", b.Database, b.Group, b.Node, b.Pid, err)
-	}
-	return ended, nil
+	err := b.Session.QueryRow(ctx, sql, b.Pid, b.Began).Scan(&ended)
+	return ended, Wrap(err, "database %s of group %d at %s: end pid %d", b.Database, b.Group, b.Node, b.Pid)
 }
 
 // UserBlockers leaves those that an operator may have to do something about.
 func UserBlockers(found []Blocker) []Blocker {
 	return slices.DeleteFunc(slices.Clone(found), func(b Blocker) bool { return b.isMatriarch || b.IsBackground() })
-}
-
-// Sleep returns after a time, or earlier when the context ends.
-func Sleep(ctx context.Context, d time.Duration) {
-	select {
-	case <-ctx.Done():
-	case <-time.After(d):
-	}
 }
 
 // withBlockersInError runs f, which uses a session. If f fails after it had to wait for other transactions, the error names them and what ends them.
@@ -177,7 +163,7 @@ func (p *Dialer) withBlockersInError(ctx context.Context, c *pgx.Conn, f func() 
 	ctx, cancel := context.WithCancel(ctx)
 	go func() {
 		var found []Blocker
-		for Sleep(ctx, explainAfter); len(found) == 0 && ctx.Err() == nil; Sleep(ctx, explainAfter) { // it may come to that lock only after others
+		for poll.Sleep(ctx, explainAfter); len(found) == 0 && ctx.Err() == nil; poll.Sleep(ctx, explainAfter) { // it may come to that lock only after others
 			found = p.findBlockersOf(ctx, c)
 		}
 		seen <- found
@@ -207,9 +193,6 @@ func (p *Dialer) findBlockersOf(ctx context.Context, c *pgx.Conn) []Blocker {
 		return nil
 	}
 	defer pgsql.Close(o)
-	found, err := ListLockHolders(ctx, o, locksOfWaiter, int64(c.PgConn().PID()))
-	if err != nil {
-		return nil
-	}
+	found, _ := ListLockHolders(ctx, o, locksOfWaiter, int64(c.PgConn().PID())) // It is nil after an error.
 	return found
 }

@@ -15,6 +15,7 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/jackc/pgx/v5/pgconn/ctxwatch"
+	"golang.org/x/sys/unix"
 
 	"matriarch/citus/plan"
 	"matriarch/internal/pgsql"
@@ -27,18 +28,16 @@ const (
 	lockTimeout    = 2 * time.Second
 	CloseTimeout   = 200 * time.Millisecond
 	CancelGrace    = 500 * time.Millisecond // for a server to confirm a cancelled statement or a rollback
-	userTimeoutOpt = 0x12                   // TCP_USER_TIMEOUT of Linux, which package syscall does not name
 	userTimeout    = 3 * time.Second
 )
 
-// Config is how sessions are opened and how often recovery is due.
+// Config holds the credentials with which a Dialer opens sessions.
 type Config struct {
 	User     string
-	Password string
-	Secret   func() string            // the password, when it may change; nil: Password
-	TLS      pgconf.TLS               // certificates, as Access demands
-	Files    func(func() error) error // runs what reads the certificates with the rights that it needs; nil: ours
-	Access   func() pgconf.Security   // how sessions and Citus' links prove themselves now; nil: by the password
+	Password func() string            // returns the current password
+	TLS      pgconf.TLS               // used when Security requires certificates
+	Files    func(func() error) error // runs a function with the rights to read the certificates; may be nil
+	Security func() pgconf.Security   // how sessions and Citus authenticate now; nil: by password
 }
 
 // NewDialer returns a Dialer with the default timeouts.
@@ -46,9 +45,13 @@ func NewDialer(cfg Config) *Dialer {
 	if cfg.Files == nil {
 		cfg.Files = func(f func() error) error { return f() }
 	}
+	if cfg.Security == nil {
+		cfg.Security = func() pgconf.Security { return pgconf.Passwords }
+	}
 	return &Dialer{cfg: cfg, TimeoutFactor: 1, LockWait: lockTimeout}
 }
 
+// Session is a connection whose application_name contains a Raft term.
 type Session struct {
 	*pgx.Conn
 	Term  uint64 // in its name, and proven by what it writes
@@ -69,7 +72,7 @@ func disableTransactionTimeout(ctx context.Context, c *pgconn.PgConn) error {
 func setTCPUserTimeout(_, _ string, c syscall.RawConn) error {
 	var failed error
 	err := c.Control(func(fd uintptr) {
-		failed = syscall.SetsockoptInt(int(fd), syscall.IPPROTO_TCP, userTimeoutOpt, int(userTimeout.Milliseconds()))
+		failed = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT, int(userTimeout.Milliseconds()))
 	})
 	return errors.Join(err, failed)
 }
@@ -102,30 +105,33 @@ func (p *Dialer) DialOnce(ctx context.Context, at plan.Endpoint) (Querier, func(
 	return c, func() { pgsql.Close(c) }, nil
 }
 
+// Inspect calls f with a new session that has no term, and bounds the connection attempt and f together.
+func (p *Dialer) Inspect(
+	ctx context.Context, addr plan.Addr, database string, f func(context.Context, *pgx.Conn) error,
+) error {
+	ctx, cancel := context.WithTimeout(ctx, p.Scale(ConnectTimeout+ObserveTimeout))
+	defer cancel()
+	c, err := p.Dial(ctx, 0, addr, database, CloseTimeout)
+	if err != nil {
+		return err
+	}
+	defer pgsql.Close(c)
+	return f(ctx, c)
+}
+
 // Authinfo is what Citus' links of the superuser need beside certificates; empty: nothing.
 func (p *Dialer) Authinfo() string {
 	if !p.Security().PasswordLinks() {
 		return ""
 	}
-	return "password='" + strings.NewReplacer(`\`, `\\`, `'`, `\'`).Replace(p.password()) + "'"
+	return "password='" + strings.NewReplacer(`\`, `\\`, `'`, `\'`).Replace(p.cfg.Password()) + "'"
 }
 
-func (p *Dialer) password() string {
-	if p.cfg.Secret == nil {
-		return p.cfg.Password
-	}
-	return p.cfg.Secret()
-}
-
-func (p *Dialer) Security() pgconf.Security {
-	if p.cfg.Access == nil {
-		return pgconf.Passwords
-	}
-	return p.cfg.Access()
-}
+// Security returns how sessions and Citus authenticate now.
+func (p *Dialer) Security() pgconf.Security { return p.cfg.Security() }
 
 // Scale is a limit for an answer.
-func (p *Dialer) Scale(d time.Duration) time.Duration { return d * p.TimeoutFactor }
+func (p *Dialer) Scale(timeout time.Duration) time.Duration { return timeout * p.TimeoutFactor }
 
 // Dial opens a session that carries a term. A statement whose context ends is cancelled; the server has the time of grace
 // to say so, or the session is over.
@@ -171,7 +177,7 @@ func (p *Dialer) ConnConfig(addr plan.Addr, database string) (*pgx.ConnConfig, e
 	}
 	cfg.User, cfg.Password, cfg.Database, cfg.ConnectTimeout = p.cfg.User, "", database, p.Scale(ConnectTimeout)
 	if how.PasswordLinks() {
-		cfg.Password = p.password()
+		cfg.Password = p.cfg.Password()
 	}
 	cfg.RequireAuth, cfg.MaxProtocolMessageBodyLen = pgconf.NoCleartext, pgconf.MostMessage
 	cfg.DialFunc = (&net.Dialer{Timeout: p.Scale(ConnectTimeout), Control: setTCPUserTimeout}).DialContext

@@ -20,6 +20,15 @@ type Querier interface {
 	QueryRow(ctx context.Context, sql string, args ...any) pgx.Row
 }
 
+// Collect runs a query and scans each row into the fields of a T that columns lists.
+func Collect[T any](ctx context.Context, q Querier, columns func(*T) []any, sql string, args ...any) ([]T, error) {
+	rows, _ := q.Query(ctx, sql, args...) // CollectRows returns the error.
+	return pgx.CollectRows(rows, func(r pgx.CollectableRow) (v T, err error) {
+		err = r.Scan(columns(&v)...)
+		return v, err
+	})
+}
+
 const observeServer = `SELECT pg_is_in_recovery(),
 	CASE WHEN pg_is_in_recovery() THEN 0 ELSE ('x' || substr(pg_walfile_name(pg_current_wal_insert_lsn()), 1, 8))::bit(32)::bigint END,
 	coalesce((SELECT extversion FROM pg_extension WHERE extname = 'citus'), ''),
@@ -64,8 +73,8 @@ func observe(ctx context.Context, q Querier, before *nodeCache) (plan.Actual, er
 	}
 	if digest != before.digest {
 		var err error
-		if before.rows, err = readNodes(ctx, q); err != nil {
-			return plan.Actual{}, err
+		if before.rows, err = Collect(ctx, q, nodeColumns, observeNodes); err != nil {
+			return plan.Actual{}, fmt.Errorf("observe pg_dist_node: %w", err)
 		}
 		before.digest = digest // of before they were read: what changed since is read again
 	}
@@ -77,21 +86,11 @@ func observe(ctx context.Context, q Querier, before *nodeCache) (plan.Actual, er
 	return a, nil
 }
 
-func readNodes(ctx context.Context, q Querier) ([]plan.Row, error) {
-	rows, err := q.Query(ctx, observeNodes)
-	if err != nil {
-		return nil, fmt.Errorf("observe pg_dist_node: %w", err)
+func nodeColumns(r *plan.Row) []any {
+	return []any{
+		&r.NodeID, &r.Group, &r.Addr.Host, &r.Addr.Port, &r.Rack, &r.Role, &r.Cluster,
+		&r.Active, &r.HasMetadata, &r.Synced, &r.TakesShards, &r.Clone,
 	}
-	out, err := pgx.CollectRows(rows, func(r pgx.CollectableRow) (plan.Row, error) {
-		var n plan.Row
-		err := r.Scan(&n.NodeID, &n.Group, &n.Addr.Host, &n.Addr.Port, &n.Rack, &n.Role, &n.Cluster, &n.Active, &n.HasMetadata,
-			&n.Synced, &n.TakesShards, &n.Clone)
-		return n, err
-	})
-	if err != nil {
-		return nil, fmt.Errorf("observe pg_dist_node: %w", err)
-	}
-	return out, nil
 }
 
 // WasDatabaseCreated reports whether a database was there once. It is asked in database postgres.
@@ -104,7 +103,8 @@ func WasDatabaseCreated(ctx context.Context, q Querier, database string) (made b
 }
 
 // ObserveAll asks all primaries at once. A group that does not answer is missing in the result and named in the errors.
-func (p *Dialer) ObserveAll(ctx context.Context, want plan.Wanted, ask func(context.Context, fsm.GroupID, plan.Endpoint) (plan.Actual, error),
+func (p *Dialer) ObserveAll(
+	ctx context.Context, want plan.Wanted, ask func(context.Context, fsm.GroupID, plan.Endpoint) (plan.Actual, error),
 ) (map[fsm.GroupID]plan.Actual, map[fsm.GroupID]error) {
 	var mu sync.Mutex
 	var wg sync.WaitGroup
@@ -114,7 +114,11 @@ func (p *Dialer) ObserveAll(ctx context.Context, want plan.Wanted, ask func(cont
 			a, err := ask(ctx, g, at)
 			const noDatabase = "3D000"
 			if pgsql.State(err) == noDatabase {
-				a, err = p.observeMissingDatabase(ctx, at)
+				a = plan.Actual{Missing: true}
+				err = p.Inspect(ctx, at.Addr, "postgres", func(ctx context.Context, c *pgx.Conn) (err error) {
+					a.Dropped, err = WasDatabaseCreated(ctx, c, at.Database)
+					return err
+				})
 			}
 			mu.Lock()
 			defer mu.Unlock()
@@ -148,17 +152,4 @@ func (p *Dialer) ObserveOnce(ctx context.Context, term uint64, at plan.Endpoint)
 	}
 	defer pgsql.Close(c)
 	return p.ObserveSession(ctx, &Session{Conn: c})
-}
-
-// observeMissingDatabase is what a server shows that has no such database.
-func (p *Dialer) observeMissingDatabase(ctx context.Context, at plan.Endpoint) (plan.Actual, error) {
-	ctx, cancel := context.WithTimeout(ctx, p.Scale(ConnectTimeout+ObserveTimeout))
-	defer cancel()
-	c, err := p.Dial(ctx, 0, at.Addr, "postgres", CloseTimeout)
-	if err != nil {
-		return plan.Actual{}, err
-	}
-	defer pgsql.Close(c)
-	dropped, err := WasDatabaseCreated(ctx, c, at.Database)
-	return plan.Actual{Missing: true, Dropped: dropped}, err
 }

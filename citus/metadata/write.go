@@ -11,7 +11,6 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"matriarch/citus/plan"
-	"matriarch/fsm"
 	"matriarch/internal/pgsql"
 )
 
@@ -30,10 +29,8 @@ func EndOlderSessions(ctx context.Context, q Querier, term uint64) (int, error) 
 		WHERE application_name LIKE $1 || '%' AND substr(application_name, length($1) + 1) ~ '^[0-9]{1,18}$'
 		AND substr(application_name, length($1) + 1)::bigint < $2 AND pid <> pg_backend_pid()`
 	var n int
-	if err := q.QueryRow(ctx, end, appName, int64(term)).Scan(&n); err != nil {
-		return 0, fmt.Errorf("end sessions of older leaders: %w", err)
-	}
-	return n, nil
+	err := q.QueryRow(ctx, end, appName, int64(term)).Scan(&n)
+	return n, Wrap(err, "end sessions of older leaders")
 }
 
 // ProveTerm writes the term into table matriarch.conductor unless a higher one is there. The row stays locked to the end of the
@@ -45,28 +42,25 @@ func ProveTerm(ctx context.Context, tx pgx.Tx, term uint64) error {
 }
 
 func queueProof(b *pgx.Batch, term uint64) {
-	const mine = `INSERT INTO matriarch.conductor AS c (term) VALUES ($1)
+	const upsert = `INSERT INTO matriarch.conductor AS c (term) VALUES ($1)
 		ON CONFLICT (one) DO UPDATE SET term = excluded.term, at = now() WHERE c.term <= excluded.term`
 	queue(b, fmt.Sprintf("prove term %d", term), func(n int64) error {
 		if n == 0 {
 			return ErrNewerTerm
 		}
 		return nil
-	}, mine, int64(term))
+	}, upsert, int64(term))
 }
 
 // queue adds a statement to a batch, which costs one exchange with the server however many it holds: clients wait for some of
 // them, on hosts that are busy with a failover. Judge, if there is one, gets the number of its rows; what names it in an error.
-func queue(b *pgx.Batch, what string, judge func(rows int64) error, sql string, args ...any) {
+func queue(b *pgx.Batch, what string, checkRows func(rows int64) error, sql string, args ...any) {
 	b.Queue(sql, args...).Fn = func(br pgx.BatchResults) error {
 		tag, err := br.Exec()
-		if err == nil && judge != nil {
-			err = judge(tag.RowsAffected())
+		if err == nil && checkRows != nil {
+			err = checkRows(tag.RowsAffected())
 		}
-		if err != nil {
-			return fmt.Errorf("%s: %w", what, err)
-		}
-		return nil
+		return Wrap(err, "%s", what)
 	}
 }
 
@@ -249,6 +243,7 @@ func (p *Dialer) Write(ctx context.Context, s *Session, durable bool, f func(pgx
 	return p.withBlockersInError(ctx, s.Conn, func() error { return p.Transaction(ctx, s, durable, f) })
 }
 
+// Transaction is Write without the search for blocking sessions.
 func (p *Dialer) Transaction(ctx context.Context, s *Session, durable bool, f func(pgx.Tx) error) error {
 	tx, err := s.Begin(ctx)
 	if err != nil {
@@ -299,7 +294,7 @@ func (p *Dialer) CorrectCoordinator(ctx context.Context, s *Session, want plan.W
 		if err != nil {
 			return err
 		}
-		done = plan.AddressSteps(plan.Diff(absences.ApplyGrace(want, a.Rows, time.Now()), map[fsm.GroupID]plan.Actual{0: a}))
+		done = plan.DiffAddresses(absences.ApplyGrace(want, a.Rows, time.Now()), 0, a)
 		return Apply(ctx, tx, true, done...)
 	})
 	const undefinedTable, invalidSchema, readOnly, inRecovery = "42P01", "3F000", "25006", "55000"

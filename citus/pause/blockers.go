@@ -31,20 +31,17 @@ func (h *Pause) findBlockers(ctx context.Context) ([]metadata.Blocker, error) {
 	var all []metadata.Blocker
 	errs := h.each(func(s *participant) error {
 		found, err := h.findBlockersOn(ctx, s)
-		if err != nil {
-			return fmt.Errorf("find blocking sessions: %w", err)
-		}
 		mu.Lock()
 		defer mu.Unlock()
 		all = append(all, found...)
-		return nil
+		return metadata.Wrap(err, "find blocking sessions")
 	})
 	slices.SortFunc(all, func(a, b metadata.Blocker) int { return a.Began.Compare(b.Began) })
 	return all, errors.Join(errs...)
 }
 
 // CheckBlockers says which transactions a Pause would have to wait for now, and for longer than a moment. It holds nothing; nil: none.
-func CheckBlockers(p *citus.Pool, ctx context.Context, wants []plan.Wanted, group fsm.GroupID, mode Mode) error {
+func CheckBlockers(ctx context.Context, pool *citus.Pool, wants []plan.Wanted, group fsm.GroupID, mode Mode) error {
 	blocked := &Blocked{}
 	for _, w := range wants {
 		places := w.PrimaryEndpoints()
@@ -53,7 +50,7 @@ func CheckBlockers(p *citus.Pool, ctx context.Context, wants []plan.Wanted, grou
 			if !ok || g == group {
 				continue
 			}
-			q, end, err := p.Dialer.DialOnce(ctx, at)
+			q, end, err := pool.Dialer.DialOnce(ctx, at)
 			if err != nil {
 				return err
 			}
@@ -69,7 +66,8 @@ func CheckBlockers(p *citus.Pool, ctx context.Context, wants []plan.Wanted, grou
 			}
 			for _, b := range metadata.UserBlockers(found) {
 				if b.Group, b.Node = g, at.Addr; b.Age >= time.Second {
-					blocked.Blockers, blocked.Waited = append(blocked.Blockers, b), max(blocked.Waited, b.Age.Round(time.Millisecond))
+					blocked.Blockers = append(blocked.Blockers, b)
+					blocked.Waited = max(blocked.Waited, b.Age.Round(time.Millisecond))
 				}
 			}
 		}
@@ -88,10 +86,8 @@ func hasOnlyReferenceTables(ctx context.Context, q metadata.Querier, group fsm.G
 	}
 	const only = `SELECT to_regproc('pg_catalog.citus_pause_node_within_txn') IS NOT NULL AND NOT EXISTS (SELECT FROM pg_dist_placement p JOIN pg_dist_shard s USING (shardid)
 		JOIN pg_dist_partition t USING (logicalrelid) WHERE p.groupid = $1::int AND NOT (t.partmethod = 'n' AND t.repmodel = 't'))`
-	if err := q.QueryRow(ctx, only, int(group)).Scan(&yes); err != nil {
-		return false, fmt.Errorf("read the coordinator's locks: %w", err)
-	}
-	return yes, nil
+	err = q.QueryRow(ctx, only, int(group)).Scan(&yes)
+	return yes, metadata.Wrap(err, "read the coordinator's locks")
 }
 
 // locks are those that are in the way of a pause, as a condition for holders.

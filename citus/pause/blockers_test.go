@@ -26,11 +26,11 @@ func pausePrepared(t *testing.T, f *citustest.Cluster) {
 		if !errors.As(err, &b) || len(b.Blockers) != 1 || !strings.Contains(err.Error(), "ROLLBACK PREPARED 'xa''1'") {
 			t.Errorf("%s: %v, want the one transaction in the way and what ends it", sql, err)
 		}
-		if err := pause.CheckBlockers(f.Pool, t.Context(), f.Wanting(), 1, pause.ModeFull); err == nil || !strings.Contains(err.Error(), "ROLLBACK PREPARED 'xa''1'") {
+		if err := pause.CheckBlockers(t.Context(), f.Pool, f.Wanting(), 1, pause.ModeFull); err == nil || !strings.Contains(err.Error(), "ROLLBACK PREPARED 'xa''1'") {
 			t.Errorf("%s: without a pause it is said that %v is in the way", sql, err)
 		}
 		f.Ended(c, "xa''1")
-		if err := pause.CheckBlockers(f.Pool, t.Context(), f.Wanting(), 1, pause.ModeFull); err != nil {
+		if err := pause.CheckBlockers(t.Context(), f.Pool, f.Wanting(), 1, pause.ModeFull); err != nil {
 			t.Errorf("%s: it has ended, and yet: %v", sql, err)
 		}
 	}
@@ -91,7 +91,7 @@ func pauseCheckLocked(t *testing.T, f *citustest.Cluster) {
 	c := f.Prepared(1, "xa1", "LOCK pg_dist_node IN EXCLUSIVE MODE")
 	<-time.After(150 * time.Millisecond)
 	f.Servers[0].Exec(citustest.AppDB, "UPDATE pg_dist_node SET metadatasynced = false WHERE groupid = 1")
-	refusals, err := pause.Check(f.Pool, t.Context(), f.Term, f.Wants(), 2)
+	refusals, err := pause.Check(t.Context(), f.Pool, f.Term, f.Wants(), 2)
 	if err != nil || len(refusals) != 1 || !strings.Contains(refusals[0].Text, "ROLLBACK PREPARED 'xa1'") {
 		t.Errorf("%v, %v, want the transaction that has locked the rows", refusals, err)
 	}

@@ -39,17 +39,18 @@ func (r Refusal) String() string { return fmt.Sprintf("database %s: %s", r.Datab
 
 // Check looks, without locks, whether the metadata permits a pause for a group. It changes nothing and takes no time from
 // clients. Transactions in the way now are Hold's to wait for. The error is that of a context, or ErrPaused.
-func Check(p *citus.Pool, ctx context.Context, term uint64, wants []plan.Wanted, group fsm.GroupID) ([]Refusal, error) {
-	if p.Gate.IsPaused() {
+func Check(ctx context.Context, pool *citus.Pool, term uint64, wants []plan.Wanted, group fsm.GroupID) ([]Refusal, error) {
+	if pool.Gate.IsPaused() {
 		return nil, citus.ErrPaused
+	}
+	observe := func(ctx context.Context, _ fsm.GroupID, at plan.Endpoint) (plan.Actual, error) {
+		return pool.Dialer.ObserveOnce(ctx, term, at)
 	}
 	var out []Refusal
 	for _, w := range wants {
-		c := checker{want: w, group: group}
+		c := checker{want: w}
 		var failed map[fsm.GroupID]error
-		c.seen, failed = p.Dialer.ObserveAll(ctx, w, func(ctx context.Context, _ fsm.GroupID, at plan.Endpoint) (plan.Actual, error) {
-			return p.Dialer.ObserveOnce(ctx, term, at)
-		})
+		c.seen, failed = pool.Dialer.ObserveAll(ctx, w, observe)
 		if ctx.Err() != nil {
 			return nil, fmt.Errorf("check metadata of database %s: %w", w.Database, ctx.Err())
 		}
@@ -61,10 +62,10 @@ func Check(p *citus.Pool, ctx context.Context, term uint64, wants []plan.Wanted,
 		c.servers()
 		c.rows()
 		if failed[0] == nil && c.seen[0].Extension != "" {
-			c.moves(p.Admin.MovesRunning(ctx, w))
+			c.moves(pool.Admin.MovesRunning(ctx, w))
 		}
 		if i := slices.IndexFunc(c.out, func(r Refusal) bool { return r.Kind == RefusalUnsynced }); i >= 0 {
-			for _, l := range metadata.DescribeMetadataLockers(ctx, w, c.seen, p.Dialer.DialOnce) {
+			for _, l := range metadata.DescribeMetadataLockers(ctx, w, c.seen, pool.Dialer.DialOnce) {
 				c.out[i].Text += "; " + l
 			}
 		}
@@ -74,10 +75,9 @@ func Check(p *citus.Pool, ctx context.Context, term uint64, wants []plan.Wanted,
 }
 
 type checker struct {
-	want  plan.Wanted
-	group fsm.GroupID
-	seen  map[fsm.GroupID]plan.Actual
-	out   []Refusal
+	want plan.Wanted
+	seen map[fsm.GroupID]plan.Actual
+	out  []Refusal
 }
 
 func (c *checker) refuse(kind RefusalKind, g fsm.GroupID, format string, args ...any) {

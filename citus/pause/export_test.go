@@ -1,6 +1,8 @@
 package pause
 
 import (
+	"sync"
+
 	"github.com/jackc/pgx/v5"
 
 	"matriarch/fsm"
@@ -17,3 +19,6 @@ func (h *Pause) Transactions() map[fsm.GroupID]pgx.Tx {
 	}
 	return all
 }
+
+// Mutex returns the mutex that a ping needs.
+func (h *Pause) Mutex() *sync.Mutex { return &h.Mu }

@@ -1,13 +1,16 @@
 package pause
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"matriarch/citus/metadata"
 	"matriarch/internal/pgsql"
+	"matriarch/internal/poll"
 )
 
 const (
@@ -71,7 +74,7 @@ func (h *Pause) acquire(ctx context.Context) error {
 			failed = time.Now()
 			continue
 		}
-		metadata.Sleep(ctx, lookEvery)
+		poll.Sleep(ctx, lookEvery)
 	}
 }
 
@@ -87,17 +90,10 @@ func (h *Pause) attempt(ctx context.Context) error {
 	if len(errs) == 0 {
 		return nil
 	}
-	errs = append(errs, h.each(func(s *participant) error { return s.rollback(ctx, h.pool.Dialer.Scale(metadata.CancelGrace)) })...)
-	var hard []error
-	for _, err := range errs {
-		if !errors.Is(err, errLockTimeout) {
-			hard = append(hard, err)
-		}
-	}
-	if len(hard) > 0 {
-		return errors.Join(hard...)
-	}
-	return errors.Join(errs...)
+	grace := h.pool.Dialer.Scale(metadata.CancelGrace)
+	errs = append(errs, h.each(func(s *participant) error { return s.rollback(ctx, grace) })...)
+	permanent := slices.DeleteFunc(slices.Clone(errs), func(err error) bool { return errors.Is(err, errLockTimeout) })
+	return cmp.Or(errors.Join(permanent...), errors.Join(errs...))
 }
 
 // begin opens the transaction and proves the term in it, before any client has to wait. Its commit waits for no standby, else one
@@ -110,7 +106,9 @@ func (h *Pause) begin(ctx context.Context, s *participant) error {
 	s.tx = tx
 	const settings = `SELECT set_config('lock_timeout', $1, true), set_config('idle_in_transaction_session_timeout', $2, true),
 		set_config('synchronous_commit', 'local', true)`
-	if _, err := tx.Exec(ctx, settings, fmt.Sprintf("%dms", attemptTimeout.Milliseconds()), fmt.Sprintf("%dms", h.pool.Dialer.Scale(idleSessionTimeout).Milliseconds())); err != nil {
+	lockTimeout := fmt.Sprintf("%dms", attemptTimeout.Milliseconds())
+	idleTimeout := fmt.Sprintf("%dms", h.pool.Dialer.Scale(idleSessionTimeout).Milliseconds())
+	if _, err := tx.Exec(ctx, settings, lockTimeout, idleTimeout); err != nil {
 		return fmt.Errorf("set timeouts: %w", err)
 	}
 	return markRetryable(metadata.ProveTerm(ctx, tx, h.term))
@@ -124,10 +122,7 @@ func (h *Pause) lock(ctx context.Context, s *participant) error {
 	} else {
 		_, err = s.tx.Exec(ctx, "LOCK TABLE pg_catalog.pg_dist_node IN ACCESS EXCLUSIVE MODE")
 	}
-	if err != nil {
-		return fmt.Errorf("lock: %w", markRetryable(err))
-	}
-	return nil
+	return metadata.Wrap(markRetryable(err), "lock")
 }
 
 // markRetryable marks the errors that another attempt may not meet.
@@ -174,7 +169,8 @@ func (h *Pause) force(ctx context.Context, blocked *Blocked) error {
 
 // waitUntilUnblocked waits until those who were ended are gone.
 func (h *Pause) waitUntilUnblocked(ctx context.Context) error {
-	for limit := time.Now().Add(time.Second); time.Now().Before(limit) && ctx.Err() == nil; metadata.Sleep(ctx, lookEvery) {
+	deadline := time.Now().Add(time.Second)
+	for ; time.Now().Before(deadline) && ctx.Err() == nil; poll.Sleep(ctx, lookEvery) {
 		found, err := h.findBlockers(ctx)
 		if err != nil || len(found) == 0 {
 			return err

@@ -1,11 +1,11 @@
 package pause
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"slices"
-	"strings"
 	"sync"
 	"time"
 
@@ -99,25 +99,22 @@ type participant struct {
 	staged              plan.Addr // where the group's row leads in tx; zero: as before
 }
 
-func (s *participant) wrap(err error) error {
-	return fmt.Errorf("database %s of group %d at %s: %w", s.Database, s.group, s.Addr, err)
-}
-
 // Prepare opens the sessions of a Pause and ends those of leaders of lower terms. It locks nothing. wants are all databases;
 // the group's own primary is left out, as its clients are disconnected anyway, and so are groups without a primary and databases
 // that are not set up yet. A primary that does not answer is an error. The rows should be in order (Check), and a round of
 // Reconcile of this term have met the coordinator.
-func Prepare(p *citus.Pool, ctx context.Context, term uint64, wants []plan.Wanted, group fsm.GroupID, opts Options) (*Pause, error) {
-	if opts.Mode == "" {
-		opts.Mode = ModeFull
-	}
+func Prepare(ctx context.Context, pool *citus.Pool, term uint64, wants []plan.Wanted, group fsm.GroupID, opts Options) (*Pause, error) {
+	opts.Mode = cmp.Or(opts.Mode, ModeFull)
 	if opts.Mode != ModeFull && opts.Mode != ModeGroup {
 		return nil, fmt.Errorf("prepare pause: unknown mode %q", opts.Mode)
 	}
 	if opts.LockTimeout <= 0 {
 		opts.LockTimeout = defaultLockTimeout
 	}
-	h := &Pause{pool: p, term: term, group: group, opts: opts, lost: make(chan struct{}), warm: map[plan.Endpoint]*metadata.Session{}}
+	h := &Pause{
+		pool: pool, term: term, group: group, opts: opts,
+		lost: make(chan struct{}), warm: map[plan.Endpoint]*metadata.Session{},
+	}
 	h.life, h.end = context.WithCancel(context.WithoutCancel(ctx))
 	for _, w := range wants {
 		for g, at := range w.PrimaryEndpoints() {
@@ -127,12 +124,9 @@ func Prepare(p *citus.Pool, ctx context.Context, term uint64, wants []plan.Wante
 		}
 	}
 	slices.SortFunc(h.participants, func(a, b *participant) int {
-		if c := strings.Compare(a.Database, b.Database); c != 0 {
-			return c
-		}
-		return int(a.group) - int(b.group)
+		return cmp.Or(cmp.Compare(a.Database, b.Database), cmp.Compare(a.group, b.group))
 	})
-	err := TakeOver(p, ctx, term, wants, group)
+	err := TakeOver(ctx, pool, term, wants, group)
 	if err == nil {
 		err = errors.Join(h.each(func(s *participant) error { return h.open(ctx, s) })...)
 	}
@@ -141,7 +135,7 @@ func Prepare(p *citus.Pool, ctx context.Context, term uint64, wants []plan.Wante
 		return nil, fmt.Errorf("prepare pause of group %d: %w", group, err)
 	}
 	h.participants = slices.DeleteFunc(h.participants, func(s *participant) bool { return s.Session == nil })
-	if h.opts.Mode == ModeFull && !slices.ContainsFunc(h.participants, func(s *participant) bool { return !s.onlyReferenceTables }) {
+	if !slices.ContainsFunc(h.participants, func(s *participant) bool { return !s.onlyReferenceTables }) {
 		h.opts.Mode = ModeGroup
 	}
 	return h, nil
@@ -149,35 +143,28 @@ func Prepare(p *citus.Pool, ctx context.Context, term uint64, wants []plan.Wante
 
 // TakeOver ends what leaders of lower terms hold on all primaries but one group's, pauses of theirs above all. It asks from
 // database postgres: in the others the first statement of a session waits for the session that has locked the rows.
-func TakeOver(p *citus.Pool, ctx context.Context, term uint64, wants []plan.Wanted, but fsm.GroupID) error {
+func TakeOver(ctx context.Context, pool *citus.Pool, term uint64, wants []plan.Wanted, except fsm.GroupID) error {
 	at := map[plan.Addr]fsm.GroupID{}
 	for _, w := range wants {
 		for g, place := range w.PrimaryEndpoints() {
-			if g != but {
+			if g != except {
 				at[place.Addr] = g
 			}
 		}
 	}
-	var mu sync.Mutex
-	var wg sync.WaitGroup
-	var errs []error
+	var all metadata.Parallel
 	for addr, g := range at {
-		wg.Go(func() {
-			if err := endOlderSessionsAt(p, ctx, term, addr); err != nil {
-				mu.Lock()
-				errs = append(errs, fmt.Errorf("group %d at %s: %w", g, addr, err))
-				mu.Unlock()
-			}
+		all.Go(func() error {
+			return metadata.Wrap(endOlderSessionsAt(ctx, pool.Dialer, term, addr), "group %d at %s", g, addr)
 		})
 	}
-	wg.Wait()
-	return errors.Join(errs...)
+	return errors.Join(all.Wait()...)
 }
 
-func endOlderSessionsAt(p *citus.Pool, ctx context.Context, term uint64, addr plan.Addr) error {
-	ctx, cancel := context.WithTimeout(ctx, p.Dialer.Scale(2*metadata.ConnectTimeout))
+func endOlderSessionsAt(ctx context.Context, d *metadata.Dialer, term uint64, addr plan.Addr) error {
+	ctx, cancel := context.WithTimeout(ctx, d.Scale(2*metadata.ConnectTimeout))
 	defer cancel()
-	c, err := p.Dialer.Dial(ctx, term, addr, "postgres", metadata.CancelGrace)
+	c, err := d.Dial(ctx, term, addr, "postgres", metadata.CancelGrace)
 	if err != nil {
 		return err
 	}
@@ -233,38 +220,28 @@ func (h *Pause) dial(ctx context.Context, at plan.Endpoint) (*metadata.Session, 
 // Warm opens sessions with the server that is to be the new primary, so that Resume need not. A coordinator to be is asked
 // nothing: its first statement must be Resume's. Without Warm, or if its sessions break, Resume connects by itself.
 func (h *Pause) Warm(ctx context.Context, addr plan.Addr) error {
-	var mu sync.Mutex
-	var wg sync.WaitGroup
-	var errs []error
-	found := map[plan.Endpoint]*metadata.Session{}
+	var all metadata.Parallel
 	for _, database := range h.databases() {
-		wg.Go(func() {
+		all.Go(func() error {
 			at := plan.Endpoint{Addr: addr, Database: database}
 			s, err := h.dial(ctx, at)
-			if err == nil && h.group != 0 {
+			if err != nil {
+				return err
+			}
+			if h.group != 0 {
 				_, err = metadata.Observe(ctx, s)
 			}
-			mu.Lock()
-			defer mu.Unlock()
-			if s != nil {
-				found[at] = s
+			h.Mu.Lock()
+			defer h.Mu.Unlock()
+			if h.phase == over || h.warm[at] != nil {
+				pgsql.Close(s.Conn)
+			} else {
+				h.warm[at] = s
 			}
-			if err != nil {
-				errs = append(errs, err)
-			}
+			return err
 		})
 	}
-	wg.Wait()
-	h.Mu.Lock()
-	defer h.Mu.Unlock()
-	for at, s := range found {
-		if h.phase == over || h.warm[at] != nil {
-			pgsql.Close(s.Conn)
-			continue
-		}
-		h.warm[at] = s
-	}
-	return errors.Join(errs...)
+	return errors.Join(all.Wait()...)
 }
 
 func (h *Pause) databases() []string {
@@ -306,20 +283,11 @@ func (h *Pause) withLifetime(ctx context.Context) (context.Context, context.Canc
 
 // each runs f on all seats at once and returns what failed.
 func (h *Pause) each(f func(*participant) error) []error {
-	var mu sync.Mutex
-	var wg sync.WaitGroup
-	var errs []error
+	var all metadata.Parallel
 	for _, s := range h.participants {
-		wg.Go(func() {
-			if err := f(s); err != nil {
-				mu.Lock()
-				errs = append(errs, s.wrap(err))
-				mu.Unlock()
-			}
-		})
+		all.Go(func() error { return metadata.Wrap(f(s), "database %s of group %d at %s", s.Database, s.group, s.Addr) })
 	}
-	wg.Wait()
-	return errs
+	return all.Wait()
 }
 
 // release rolls back what is open and ends all sessions. The caller holds the mutex.
@@ -330,11 +298,10 @@ func (h *Pause) release() {
 	h.phase = over
 	h.end()
 	h.each(func(s *participant) error {
-		if s.Session == nil {
-			return nil
+		if s.Session != nil {
+			_ = s.rollback(h.life, h.pool.Dialer.Scale(metadata.CancelGrace))
+			pgsql.Close(s.Conn)
 		}
-		_ = s.rollback(h.life, h.pool.Dialer.Scale(metadata.CancelGrace))
-		pgsql.Close(s.Conn)
 		return nil
 	})
 	for _, s := range h.warm {
@@ -362,13 +329,11 @@ func (s *participant) rollback(ctx context.Context, grace time.Duration) error {
 
 // keepAlive shows the servers that their client is still there, until the Pause is over.
 func (h *Pause) keepAlive() {
-	tick := time.NewTicker(pingEvery)
-	defer tick.Stop()
-	for {
+	for tick := time.Tick(pingEvery); ; {
 		select {
 		case <-h.life.Done():
 			return
-		case <-tick.C:
+		case <-tick:
 		}
 		if !h.ping() {
 			return

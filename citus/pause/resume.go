@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"maps"
 	"slices"
-	"sync"
 	"time"
 
 	"github.com/jackc/pgx/v5"
@@ -82,22 +81,17 @@ func (h *Pause) Resume(ctx context.Context, wants []plan.Wanted) (Timings, error
 	ctx, stop := context.WithTimeout(ctx, h.pool.Dialer.Scale(resumeWrite))
 	defer stop()
 	start := time.Now()
-	var wg sync.WaitGroup
-	own := make([]error, len(wants))
-	for i, w := range wants {
-		wg.Go(func() {
-			if err := h.updateNewPrimary(ctx, wantOf(wants, w.Database)); err != nil {
-				own[i] = fmt.Errorf("new primary, database %s: %w", w.Database, err)
-			}
+	var newPrimary metadata.Parallel
+	for _, w := range wants {
+		newPrimary.Go(func() error {
+			err := h.updateNewPrimary(ctx, wantOf(wants, w.Database))
+			return metadata.Wrap(err, "new primary, database %s", w.Database)
 		})
 	}
 	errs := h.each(func(s *participant) error { return h.finish(ctx, s, wantOf(wants, s.Database)) })
 	h.timings.Write, h.timings.Held = time.Since(start), time.Since(h.since)
-	wg.Wait()
-	if err := errors.Join(append(errs, own...)...); err != nil {
-		return h.timings, fmt.Errorf("resume group %d: %w", h.group, err)
-	}
-	return h.timings, nil
+	errs = append(errs, newPrimary.Wait()...)
+	return h.timings, metadata.Wrap(errors.Join(errs...), "resume group %d", h.group)
 }
 
 // planAddressSteps reads one copy and finds the changes of address that lead it to the new primary.
@@ -106,7 +100,7 @@ func (h *Pause) planAddressSteps(ctx context.Context, q metadata.Querier, w plan
 	if err != nil {
 		return nil, err
 	}
-	steps := plan.AddressSteps(plan.Diff(w, map[fsm.GroupID]plan.Actual{on: a}))
+	steps := plan.DiffAddresses(w, on, a)
 	row, ok := a.PrimaryRow(h.group)
 	for _, step := range plan.AsRowUpdates(slices.Clone(steps)) {
 		if u, _ := step.(plan.UpdateRow); u.NodeID == row.NodeID {
@@ -132,10 +126,7 @@ func (h *Pause) finish(ctx context.Context, s *participant, w plan.Wanted) error
 	}
 	err := s.tx.Commit(ctx)
 	s.tx = nil
-	if err != nil {
-		return fmt.Errorf("commit: %w", err)
-	}
-	return nil
+	return metadata.Wrap(err, "commit")
 }
 
 // updateNewPrimary puts the new primary's own copy right. For a coordinator that must be the first statement.
@@ -160,5 +151,6 @@ func (h *Pause) updateNewPrimary(ctx context.Context, w plan.Wanted) (err error)
 	if err != nil || len(steps) == 0 {
 		return err
 	}
-	return h.pool.Dialer.Write(ctx, s, false, func(tx pgx.Tx) error { return metadata.Apply(ctx, tx, true, steps...) })
+	apply := func(tx pgx.Tx) error { return metadata.Apply(ctx, tx, true, steps...) }
+	return h.pool.Dialer.Write(ctx, s, false, apply)
 }

@@ -170,9 +170,9 @@ func (d *differ) targets() map[int]Addr {
 			taken[r.Addr] = true
 		}
 	}
-	seats := d.assignAllSecondaries()
+	standbys := d.assignAllSecondaries()
 	for _, r := range d.final {
-		if s, ok := seats[r.NodeID]; ok && !taken[s.Addr] {
+		if s, ok := standbys[r.NodeID]; ok && !taken[s.Addr] {
 			t[r.NodeID], taken[s.Addr] = s.Addr, true
 		}
 	}
@@ -182,8 +182,8 @@ func (d *differ) targets() map[int]Addr {
 // isSurplus reports whether a secondary row has no standby. In a group without a primary none has.
 func (d *differ) isSurplus(r Row) bool {
 	p, known := d.want.Primaries[r.Group]
-	_, seated := d.assignAllSecondaries()[r.NodeID]
-	return known && !p.Addr.IsZero() && r.isSecondary() && !seated
+	_, assigned := d.assignAllSecondaries()[r.NodeID]
+	return known && !p.Addr.IsZero() && r.isSecondary() && !assigned
 }
 
 // addSecondaries registers the standbys that have no row, in groups that are registered themselves.

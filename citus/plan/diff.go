@@ -217,7 +217,7 @@ func (d *differ) diffPoolInfo(g fsm.GroupID) {
 		}
 	}
 	for _, id := range slices.Sorted(maps.Keys(a.Pool)) {
-		if _, keep := wanted[id]; !keep && isManagedPoolInfo(a.Pool[id]) {
+		if _, keep := wanted[id]; !keep && managedPoolInfo.MatchString(a.Pool[id]) {
 			d.add(DropPool{Node: g, NodeID: id})
 		}
 	}
@@ -232,8 +232,6 @@ func (d *differ) diffPoolInfo(g fsm.GroupID) {
 func PoolInfo(port int) string { return fmt.Sprintf("port='%d'", port) }
 
 var managedPoolInfo = regexp.MustCompile(`^port='\d+'$`)
-
-func isManagedPoolInfo(info string) bool { return managedPoolInfo.MatchString(info) }
 
 // diffMembers adds and removes rows, for which Citus needs every metadata node reachable and in sync. What comes is added before
 // what has to go is removed: a group keeps a standby to read from.
@@ -297,9 +295,8 @@ func (d *differ) allCopiesInSync() bool {
 		switch s.(type) {
 		case UpdateRow, CopyRow, DropRow:
 			return true
-		default:
-			return false
 		}
+		return false
 	})
 }
 
@@ -325,5 +322,20 @@ func VerifiedGroups(want Wanted, rows []Row, actual map[fsm.GroupID]Actual) []fs
 	return slices.DeleteFunc(want.Groups(), func(g fsm.GroupID) bool {
 		r, has := Actual{Rows: rows}.PrimaryRow(g)
 		return !has || r.Addr != want.Primaries[g].Addr || !want.IsVerifiedPrimary(g, actual[g])
+	})
+}
+
+// DiffAddresses returns the steps of Diff that change an address, if only the primary of group g was observed.
+func DiffAddresses(want Wanted, g fsm.GroupID, a Actual) []Step {
+	return addressSteps(Diff(want, map[fsm.GroupID]Actual{g: a}))
+}
+
+func addressSteps(steps []Step) []Step {
+	return slices.DeleteFunc(steps, func(s Step) bool {
+		switch s.(type) {
+		case UpdateNode, UpdateRow:
+			return false
+		}
+		return true
 	})
 }

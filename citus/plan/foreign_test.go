@@ -40,7 +40,7 @@ func TestPromotedCloneKeepsItsAddress(t *testing.T) {
 	w.Standbys = map[Addr]Member{addr("w1b"): {Name: "standby", Group: 1}}
 	w.Secondaries = map[fsm.GroupID][]Secondary{1: {standby("w1b", Serving)}}
 	everywhere(a, func(a *Actual) { a.Rows = append(a.Rows, secondary(8, 1, "gone"), row(9, 3, "w1b")) })
-	if steps := AddressSteps(Diff(w, a)); len(steps) > 0 {
+	if steps := addressSteps(Diff(w, a)); len(steps) > 0 {
 		t.Errorf("steps %v", steps)
 	}
 }

@@ -56,7 +56,7 @@ func (m *mover) makeRoom() {
 			continue
 		}
 		left := m.at[id]
-		if m.rows[o].Group == m.rows[id].Group && !m.isTarget(left) {
+		if m.rows[o].Group == m.rows[id].Group && !slices.Contains(slices.Collect(maps.Values(m.target)), left) {
 			m.target[o] = left
 			continue
 		}
@@ -64,23 +64,8 @@ func (m *mover) makeRoom() {
 	}
 }
 
-func (m *mover) isTarget(a Addr) bool {
-	for _, t := range m.target {
-		if t == a {
-			return true
-		}
-	}
-	return false
-}
-
 func (m *mover) pending() []int {
-	var ids []int
-	for _, id := range slices.Sorted(maps.Keys(m.target)) {
-		if m.at[id] != m.target[id] {
-			ids = append(ids, id)
-		}
-	}
-	return ids
+	return slices.DeleteFunc(slices.Sorted(maps.Keys(m.target)), func(id int) bool { return m.at[id] == m.target[id] })
 }
 
 func (m *mover) occupant(a Addr) (int, bool) {

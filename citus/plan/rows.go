@@ -1,10 +1,6 @@
 package plan
 
-import (
-	"slices"
-
-	"matriarch/fsm"
-)
+import "matriarch/fsm"
 
 // Row is one row of pg_dist_node.
 type Row struct {
@@ -49,11 +45,12 @@ type Actual struct {
 
 // RowAt finds the row with an address.
 func (a Actual) RowAt(at Addr) (Row, bool) {
-	i := slices.IndexFunc(a.Rows, func(r Row) bool { return r.Addr == at })
-	if i < 0 {
-		return Row{}, false
+	for _, r := range a.Rows {
+		if r.Addr == at {
+			return r, true
+		}
 	}
-	return a.Rows[i], true
+	return Row{}, false
 }
 
 // PrimaryRow finds the row of a group's primary.

@@ -1,6 +1,7 @@
 package plan
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
 	"slices"
@@ -47,10 +48,8 @@ func listSecondaries(s *fsm.State, g fsm.Group, primary fsm.Node) ([]Secondary, 
 		if err != nil {
 			return nil, fmt.Errorf("address of node %s: %w", n.Name, err)
 		}
-		x := Secondary{Addr: addr, NodeCluster: DefaultCluster, Availability: Unavailable}
-		if c := n.Tags.User[clusterTag]; c != "" {
-			x.NodeCluster = c
-		}
+		nodeCluster := cmp.Or(n.Tags.User[clusterTag], DefaultCluster)
+		x := Secondary{Addr: addr, NodeCluster: nodeCluster, Availability: Unavailable}
 		if n.Report.StreamsIn(g.Epoch) {
 			x.Availability = availabilityByLag(primary.Report, n.Report, s.Cluster.Settings.CitusSecondaryLag)
 			if x.Availability == Unavailable {
@@ -129,7 +128,7 @@ func (a Absences) ApplyGrace(want Wanted, rows []Row, now time.Time) Wanted {
 // the addresses of standbys without a row, so that no row has to be added or removed. The rest is left out.
 func assignSecondaries(rows []Row, standbys []Secondary) map[int]Secondary {
 	out := map[int]Secondary{}
-	seated := map[Addr]bool{}
+	assigned := map[Addr]bool{}
 	var free []Row
 	for _, r := range rows {
 		i := slices.IndexFunc(standbys, func(s Secondary) bool { return s.Addr == r.Addr && s.Availability != Unavailable })
@@ -137,10 +136,10 @@ func assignSecondaries(rows []Row, standbys []Secondary) map[int]Secondary {
 			free = append(free, r)
 			continue
 		}
-		out[r.NodeID], seated[r.Addr] = standbys[i], true
+		out[r.NodeID], assigned[r.Addr] = standbys[i], true
 	}
 	for _, s := range standbys {
-		if s.Availability != Serving || seated[s.Addr] || len(free) == 0 {
+		if s.Availability != Serving || assigned[s.Addr] || len(free) == 0 {
 			continue
 		}
 		i := max(0, slices.IndexFunc(free, func(r Row) bool { return r.Cluster == s.NodeCluster }))

@@ -95,18 +95,6 @@ type DropPool struct {
 // RecoverPrepared finishes the distributed transactions that a node left prepared elsewhere.
 type RecoverPrepared struct{ Node fsm.GroupID }
 
-// AddressSteps leaves of steps those that change an address.
-func AddressSteps(steps []Step) []Step {
-	var out []Step
-	for _, s := range steps {
-		switch s.(type) {
-		case UpdateNode, UpdateRow:
-			out = append(out, s)
-		}
-	}
-	return out
-}
-
 // On is the group whose primary gets the extension.
 func (s CreateExtension) On() fsm.GroupID { return s.Group }
 

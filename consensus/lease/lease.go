@@ -104,7 +104,6 @@ func (h *Holder) Until() (fsm.Epoch, Stamp, bool) { return h.epoch, h.until, h.v
 // Releases, Revokes and Expires. A Lessor serves one term; a new leader makes a new one.
 type Lessor struct {
 	deadlines map[fsm.GroupID]deadline
-	ready     Stamp
 }
 
 type deadline struct {
@@ -114,7 +113,7 @@ type deadline struct {
 
 // NewLessor begins a term: after the Barrier, every held lease gets a full ttl from now.
 func NewLessor(now Stamp, s *fsm.State) *Lessor {
-	l := &Lessor{deadlines: map[fsm.GroupID]deadline{}, ready: now}
+	l := &Lessor{deadlines: map[fsm.GroupID]deadline{}}
 	l.Applied(now, s)
 	return l
 }
@@ -144,8 +143,7 @@ func (l *Lessor) Enter(received Stamp, g fsm.Group, epoch fsm.Epoch, instance st
 	if !ok || d.epoch != epoch || g.Lease.Epoch != epoch || g.Lease.Instance != instance || g.Lease.Revoked {
 		return
 	}
-	to := received.Add(g.Lease.TTL)
-	d.at = Stamp{max(d.at.Raw, to.Raw), max(d.at.Boot, to.Boot)}
+	d.at = d.at.later(received.Add(g.Lease.TTL))
 	l.deadlines[g.ID] = d
 }
 

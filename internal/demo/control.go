@@ -1,6 +1,7 @@
 package demo
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -12,6 +13,7 @@ import (
 
 	"matriarch/internal/demo/process"
 	"matriarch/internal/poll"
+	"matriarch/internal/view"
 )
 
 // NodeStatus is one node for scripts: where everything is, and what runs.
@@ -50,17 +52,18 @@ func (d *Demo) Status(ctx context.Context) ([]NodeStatus, error) {
 	if err != nil {
 		return nil, err
 	}
-	roles := map[string][2]string{}
-	if _, f, err := d.formation(ctx); err == nil {
-		for _, m := range f.Members {
-			roles[m.Name] = [2]string{m.Role, string(m.State)}
-		}
+	members := map[string]view.Member{}
+	_, cluster, _ := d.formation(ctx) // It is empty after an error.
+	for _, m := range cluster.Members {
+		members[m.Name] = m
 	}
-	out := make([]NodeStatus, 0, 7)
+	var out []NodeStatus
 	for _, n := range d.Nodes() {
 		out = append(out, NodeStatus{
-			Name: n.Name, Group: n.Group, Address: n.IP, Port: pgPort, Postgres: n.postgres(), Peer: n.peer(), API: n.api(), Proxy: Proxy{n.at(proxyCoordinator), n.at(proxyWorker), n.at(proxyStandby)}, Dir: n.dir, StateDir: n.stateDir(),
-			DataDir: n.dataDir(), Config: n.configFile(), Log: n.logFile(), Pids: n.pids(all), Role: roles[n.Name][0], State: roles[n.Name][1],
+			Name: n.Name, Group: n.Group, Address: n.IP, Port: pgPort, Postgres: n.postgres(), Peer: n.peer(),
+			API: n.api(), Proxy: Proxy{n.at(proxyCoordinator), n.at(proxyWorker), n.at(proxyStandby)},
+			Dir: n.dir, StateDir: n.stateDir(), DataDir: n.dataDir(), Config: n.configFile(), Log: n.logFile(),
+			Pids: n.pids(all), Role: members[n.Name].Role, State: string(members[n.Name].State),
 		})
 	}
 	return out, nil
@@ -121,12 +124,8 @@ func (d *Demo) Start(name string) error {
 	if !n.made() {
 		return fmt.Errorf("start %s: there is no demo in %s: 'matriarch demo up' makes it", name, d.cfg.Dir)
 	}
-	all, err := processes()
-	if err != nil {
+	if ids, err := n.currentPids(); err != nil || ids.Agent != 0 {
 		return err
-	}
-	if n.pids(all).Agent != 0 {
-		return nil
 	}
 	return d.run(n)
 }
@@ -165,8 +164,8 @@ func (d *Demo) stop(ctx context.Context, n Node, wait time.Duration) error {
 	ctx, cancel := context.WithTimeout(ctx, wait)
 	defer cancel()
 	err = poll.Until(ctx, 50*time.Millisecond, func() (bool, error) {
-		all, err := processes()
-		return err == nil && len(n.everything(all)) == 0, err
+		left, err := n.currentProcesses()
+		return len(left) == 0, err
 	})
 	if err != nil {
 		return fmt.Errorf("stop %s: it has not ended after %s: see %s", n.Name, wait, n.logFile())
@@ -183,11 +182,10 @@ func (d *Demo) Kill(name, only string) error {
 	if only == "" {
 		return n.killAll()
 	}
-	all, err := processes()
+	ids, err := n.currentPids()
 	if err != nil {
 		return err
 	}
-	ids := n.pids(all)
 	pid, known := map[string]int{"agent": ids.Agent, "sentinel": ids.Sentinel, "postmaster": ids.Postmaster}[only]
 	if !known {
 		return fmt.Errorf("kill %s: --only %q must be agent, sentinel or postmaster", name, only)
@@ -229,12 +227,8 @@ func (d *Demo) putDown(ctx context.Context, n Node) error {
 	if err == nil {
 		return nil
 	}
-	all, perr := processes()
-	if perr != nil {
-		return perr
-	}
-	if n.pids(all).Postmaster != 0 {
-		return err
+	if ids, listErr := n.currentPids(); listErr != nil || ids.Postmaster != 0 {
+		return cmp.Or(listErr, err)
 	}
 	return n.killAll()
 }

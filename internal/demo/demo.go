@@ -62,7 +62,8 @@ func (d *Demo) Nodes() []Node {
 	}{{"coord", 3}, {"work1", 2 + d.cfg.Extra}, {"work2", 2}} {
 		for i := 1; i <= g.count; i++ {
 			name := fmt.Sprintf("%s-%d", g.name, i)
-			out = append(out, Node{name, group, fmt.Sprintf("127.0.77.%d", (group+1)*10+i), filepath.Join(d.cfg.Dir, name)})
+			ip := fmt.Sprintf("127.0.77.%d", (group+1)*10+i)
+			out = append(out, Node{name, group, ip, filepath.Join(d.cfg.Dir, name)})
 		}
 	}
 	return out
@@ -70,7 +71,7 @@ func (d *Demo) Nodes() []Node {
 
 // Node finds one by name.
 func (d *Demo) Node(name string) (Node, error) {
-	names := make([]string, 0, 7)
+	var names []string
 	for _, n := range d.Nodes() {
 		if n.Name == name {
 			return n, nil
@@ -94,9 +95,11 @@ func (n Node) made() bool         { _, err := os.Stat(n.configFile()); return er
 // flags are what an operator would give to bootstrap or join on this host.
 func (d *Demo) flags(n Node) []string {
 	f := []string{
-		"--config", n.configFile(), "--output", "json", "--name", n.Name, "--group", fmt.Sprint(n.Group), "--listen", n.peer(), "--api", n.api(), "--pg-listen", n.postgres(),
-		"--proxy-coordinator", n.at(proxyCoordinator), "--proxy-worker", n.at(proxyWorker), "--proxy-standby", n.at(proxyStandby),
-		"--state-dir", n.stateDir(), "--data-dir", n.dataDir(), "--zone", fmt.Sprintf("zone%s", n.Name[len(n.Name)-1:]),
+		"--config", n.configFile(), "--output", "json", "--name", n.Name, "--group", fmt.Sprint(n.Group),
+		"--listen", n.peer(), "--api", n.api(), "--pg-listen", n.postgres(),
+		"--proxy-coordinator", n.at(proxyCoordinator), "--proxy-worker", n.at(proxyWorker),
+		"--proxy-standby", n.at(proxyStandby),
+		"--state-dir", n.stateDir(), "--data-dir", n.dataDir(), "--zone", "zone" + n.Name[len(n.Name)-1:],
 	}
 	if d.cfg.PGBin != "" {
 		f = append(f, "--pg-bin", d.cfg.PGBin)
@@ -111,7 +114,8 @@ func (d *Demo) command(ctx context.Context, args ...string) ([]byte, error) {
 	cmd.Stderr = &stderr
 	out, err := cmd.Output()
 	if err != nil {
-		return nil, fmt.Errorf("matriarch %s: %w: %s", args[0], err, strings.TrimSpace(strings.TrimPrefix(stderr.String(), "matriarch: ")))
+		message := strings.TrimSpace(strings.TrimPrefix(stderr.String(), "matriarch: "))
+		return nil, fmt.Errorf("matriarch %s: %w: %s", args[0], err, message)
 	}
 	return out, nil
 }

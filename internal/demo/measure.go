@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"matriarch/internal/demo/workload"
+	"matriarch/internal/poll"
 )
 
 // Figures are the medians of several runs.
@@ -90,22 +91,19 @@ func (d *Demo) measureOnce(ctx context.Context) (r Run, err error) {
 		return r, err
 	}
 	defer w.Stop()
-	for _, blow := range []struct {
+	for _, failure := range []struct {
 		group int
 		only  string
 		gap   *time.Duration
 	}{{1, "postmaster", &r.WorkerPostmaster}, {1, "", &r.WorkerNode}, {0, "", &r.CoordinatorNode}} {
-		n, err := d.primary(ctx, blow.group)
+		n, err := d.primary(ctx, failure.group)
 		if err != nil {
 			return r, err
 		}
-		if *blow.gap, err = d.outage(ctx, w, func() error { return d.Kill(n.Name, blow.only) }); err != nil {
-			return r, fmt.Errorf("%s %s: %w", n.Name, blow.only, err)
+		if *failure.gap, err = d.outage(ctx, w, n, failure.only); err != nil {
+			return r, fmt.Errorf("%s %s: %w", n.Name, failure.only, err)
 		}
-		if err := d.Start(n.Name); err != nil {
-			return r, err
-		}
-		if _, err := d.waitHealthy(ctx, time.Now()); err != nil {
+		if err := d.restart(ctx, n); err != nil {
 			return r, err
 		}
 	}
@@ -116,30 +114,30 @@ func (d *Demo) measureOnce(ctx context.Context) (r Run, err error) {
 
 // measureIdle watches memory and CPU of a cluster that has nothing to do.
 func (d *Demo) measureIdle(ctx context.Context, r *Run) error {
-	if !workload.Sleep(ctx, 3*time.Second) { // the start has its own cost
+	if !poll.Sleep(ctx, 3*time.Second) { // the start has its own cost
 		return ctx.Err()
 	}
-	mine, all, _, err := d.usage()
+	agents, all, _, err := d.usage()
 	if err != nil {
 		return err
 	}
 	from := time.Now()
-	if !workload.Sleep(ctx, idleFor) {
+	if !poll.Sleep(ctx, idleFor) {
 		return ctx.Err()
 	}
-	mine2, all2, rss, err := d.usage()
+	agents2, all2, rss, err := d.usage()
 	if err != nil {
 		return err
 	}
 	took := time.Since(from)
-	r.CPU, r.CPUAll, r.RSSKB = percent(mine2-mine, took), percent(all2-all, took), rss
+	r.CPU, r.CPUAll, r.RSSKB = percent(agents2-agents, took), percent(all2-all, took), rss
 	return nil
 }
 
 func percent(cpu, took time.Duration) float64 { return 100 * cpu.Seconds() / took.Seconds() }
 
 // usage sums CPU times: of agents and sentinels, and of everything; rss is the greatest of one node's agent and sentinel, in kB.
-func (d *Demo) usage() (mine, all time.Duration, rss int64, err error) {
+func (d *Demo) usage() (agents, all time.Duration, rss int64, err error) {
 	ps, err := processes()
 	if err != nil {
 		return 0, 0, 0, err
@@ -150,18 +148,18 @@ func (d *Demo) usage() (mine, all time.Duration, rss int64, err error) {
 		for _, p := range n.everything(ps) {
 			all += p.CPU
 			if p.PID == ids.Agent || p.PID == ids.Sentinel {
-				mine += p.CPU
+				agents += p.CPU
 				own += p.RSS
 			}
 		}
 		rss = max(rss, own)
 	}
-	return mine, all, rss, nil
+	return agents, all, rss, nil
 }
 
 // median takes the middle one, the lower of two.
 func median[T cmp.Ordered](runs []Run, of func(Run) T) T {
-	values := make([]T, 0, len(runs))
+	var values []T
 	for _, r := range runs {
 		values = append(values, of(r))
 	}

@@ -67,7 +67,7 @@ func (d *Demo) outages(ctx context.Context) error {
 		return err
 	}
 	d.say("Killing the postmaster of %s, primary of worker group 1.", worker.Name)
-	gap1, err := d.outage(ctx, w, func() error { return d.Kill(worker.Name, "postmaster") })
+	gap1, err := d.outage(ctx, w, worker, "postmaster")
 	if err != nil {
 		return err
 	}
@@ -77,15 +77,12 @@ func (d *Demo) outages(ctx context.Context) error {
 		return err
 	}
 	d.say("Killing everything on %s, primary of the coordinator group, in one go.", coordinator.Name)
-	gap2, err := d.outage(ctx, w, func() error { return d.Kill(coordinator.Name, "") })
+	gap2, err := d.outage(ctx, w, coordinator, "")
 	if err != nil {
 		return err
 	}
 	d.say("Writes were unavailable for %d ms. Starting %s again.", gap2.Milliseconds(), coordinator.Name)
-	if err := d.Start(coordinator.Name); err != nil {
-		return err
-	}
-	if _, err := d.waitHealthy(ctx, time.Now()); err != nil {
+	if err := d.restart(ctx, coordinator); err != nil {
 		return err
 	}
 	w.Stop()
@@ -122,7 +119,7 @@ func (d *Demo) beginWriting(ctx context.Context) (*workload.Writer, error) {
 	}
 	d.say("A distributed table is there; a client inserts a row every %s through the coordinator.", writeEvery)
 	w := startWriter(ctx, dsn)
-	if err := waitWriting(ctx, w, int(calm/writeEvery)); err != nil {
+	if err := waitWriting(ctx, w); err != nil {
 		w.Stop()
 		return nil, err
 	}
@@ -130,16 +127,16 @@ func (d *Demo) beginWriting(ctx context.Context) (*workload.Writer, error) {
 }
 
 // outage lets something happen and waits until writes have been calm again and the cluster can stand the next blow.
-func (d *Demo) outage(ctx context.Context, w *workload.Writer, strike func() error) (time.Duration, error) {
+func (d *Demo) outage(ctx context.Context, w *workload.Writer, n Node, only string) (time.Duration, error) {
 	from := time.Now()
-	if err := strike(); err != nil {
+	if err := d.Kill(n.Name, only); err != nil {
 		return 0, err
 	}
 	// Acknowledgements under way when the blow fell may still arrive.
-	if !workload.Sleep(ctx, 100*time.Millisecond) {
+	if !poll.Sleep(ctx, 100*time.Millisecond) {
 		return 0, ctx.Err()
 	}
-	if err := waitWriting(ctx, w, int(calm/writeEvery)); err != nil {
+	if err := waitWriting(ctx, w); err != nil {
 		return 0, err
 	}
 	gap := w.LongestGap(from).Took
@@ -187,3 +184,12 @@ func (d *Demo) list(ctx context.Context) error {
 }
 
 func (d *Demo) say(format string, args ...any) { fmt.Fprintf(d.cfg.Out, format+"\n", args...) }
+
+// restart starts a killed node and waits until the cluster is healthy.
+func (d *Demo) restart(ctx context.Context, n Node) error {
+	err := d.Start(n.Name)
+	if err == nil {
+		_, err = d.waitHealthy(ctx, time.Now())
+	}
+	return err
+}

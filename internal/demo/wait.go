@@ -87,12 +87,8 @@ func (d *Demo) waitAnswer(ctx context.Context, began time.Time) error {
 
 // ended is an error when the node's agent runs no more, with the last line of its log.
 func (d *Demo) ended(n Node) error {
-	all, err := processes()
-	if err != nil {
+	if ids, err := n.currentPids(); err != nil || ids.Agent != 0 {
 		return err
-	}
-	if n.pids(all).Agent != 0 {
-		return nil
 	}
 	return fmt.Errorf("%s has ended: %s (all of it: %s)", n.Name, lastLine(n.logFile()), n.logFile())
 }

@@ -13,6 +13,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"matriarch/internal/demo/workload"
+	"matriarch/internal/pgsql"
 )
 
 const (
@@ -59,20 +60,22 @@ func (d *Demo) Superuser() (url.Values, error) {
 // worker group is not hidden by inserts into another.
 func startWriter(ctx context.Context, dsn string) *workload.Writer {
 	slot := 0
-	return workload.StartWriter(ctx, &workload.Ledger{}, workload.Options{DSN: dsn, Interval: writeEvery, Timeout: writeTimeout, Insert: func(ctx context.Context, c *pgx.Conn, n int64) error {
-		_, err := c.Exec(ctx, insertSQL, slot%slots, n)
+	insert := func(ctx context.Context, c *pgx.Conn, n int64) error {
+		_, err := c.Exec(ctx, "INSERT INTO matriarch_demo (slot, n) VALUES ($1, $2)", slot%slots, n)
 		if err == nil {
 			slot++
 		}
 		return err
-	}})
+	}
+	opts := workload.Options{DSN: dsn, Interval: writeEvery, Timeout: writeTimeout, Insert: insert}
+	return workload.StartWriter(ctx, &workload.Ledger{}, opts)
 }
 
 // waitWriting waits until so many inserts were acknowledged after now.
-func waitWriting(ctx context.Context, w *workload.Writer, count int) error {
+func waitWriting(ctx context.Context, w *workload.Writer) error {
 	ctx, cancel := context.WithTimeout(ctx, outageWait)
 	defer cancel()
-	if err := w.WaitAck(ctx, count); err != nil {
+	if err := w.WaitAck(ctx, int(calm/writeEvery)); err != nil {
 		return fmt.Errorf("writes have not come back within %s: %w", outageWait, err)
 	}
 	return nil
@@ -93,22 +96,14 @@ func (d *Demo) count(ctx context.Context, w *workload.Writer) (workload.Tally, e
 	if err != nil {
 		return workload.Tally{}, fmt.Errorf("count rows: %w", err)
 	}
-	defer func() { _ = conn.Close(ctx) }()
-	rows, err := conn.Query(ctx, selectSQL)
-	if err != nil {
-		return workload.Tally{}, fmt.Errorf("count rows: %w", err)
-	}
+	defer pgsql.Close(conn)
+	rows, _ := conn.Query(ctx, "SELECT n FROM matriarch_demo")
 	present, err := pgx.CollectRows(rows, pgx.RowTo[int64])
 	if err != nil {
 		return workload.Tally{}, fmt.Errorf("count rows: %w", err)
 	}
 	return w.Tally(present), nil
 }
-
-const (
-	insertSQL = "INSERT INTO matriarch_demo (slot, n) VALUES ($1, $2)"
-	selectSQL = "SELECT n FROM matriarch_demo"
-)
 
 // createTable makes the distributed table and returns what calls itself Citus.
 func createTable(ctx context.Context, dsn string) (string, error) {
@@ -118,13 +113,14 @@ func createTable(ctx context.Context, dsn string) (string, error) {
 	}
 	ctx, cancel := context.WithTimeout(ctx, 30*time.Second)
 	defer cancel()
-	defer func() { _ = conn.Close(ctx) }()
+	defer pgsql.Close(conn)
 	var citus string
 	if err := conn.QueryRow(ctx, "SELECT citus_version()").Scan(&citus); err != nil {
 		return "", fmt.Errorf("create the table: %w", err)
 	}
 	for _, sql := range []string{
-		"SET citus.shard_count = 8", "CREATE TABLE matriarch_demo (slot int NOT NULL, n bigint NOT NULL, PRIMARY KEY (slot, n))",
+		"SET citus.shard_count = 8",
+		"CREATE TABLE matriarch_demo (slot int NOT NULL, n bigint NOT NULL, PRIMARY KEY (slot, n))",
 		"SELECT create_distributed_table('matriarch_demo', 'slot')",
 	} {
 		if _, err := conn.Exec(ctx, sql); err != nil {

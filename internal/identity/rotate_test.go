@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"matriarch/transport/pki"
+	"matriarch/transport/transporttest"
 )
 
 // rotating is a directory that trusts a next CA.
@@ -40,7 +41,7 @@ func (d Dir) trusts(t *testing.T) (all []string) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if all, err = pki.Fingerprints(bundle); err != nil {
+	if all, err = transporttest.Fingerprints(bundle); err != nil {
 		t.Fatal(err)
 	}
 	slices.Sort(all)

@@ -124,7 +124,7 @@ func (c *Leader) reconcileUntilPrimaryChanges(ctx context.Context, lead Leadersh
 func (c *Leader) endEarlierSessions(ctx context.Context, term uint64, s *fsm.State) {
 	ws, err := plan.WantAll(s)
 	if err == nil {
-		err = pause.TakeOver(c.cfg.Citus, ctx, term, ws, everyGroup)
+		err = pause.TakeOver(ctx, c.cfg.Citus, term, ws, everyGroup)
 	}
 	if err != nil {
 		c.cfg.Log.Debug("could not end all sessions of earlier Raft leaders", "error", err)

@@ -24,3 +24,15 @@ func Until(ctx context.Context, interval time.Duration, isDone func() (bool, err
 		}
 	}
 }
+
+// Sleep waits for a while, and reports false when ctx ended before.
+func Sleep(ctx context.Context, d time.Duration) bool {
+	t := time.NewTimer(d)
+	defer t.Stop()
+	select {
+	case <-ctx.Done():
+		return false
+	case <-t.C:
+		return true
+	}
+}

@@ -18,7 +18,7 @@ import (
 
 	"matriarch/internal/demo"
 	"matriarch/internal/demo/process"
-	"matriarch/internal/demo/workload"
+	"matriarch/internal/poll"
 	"matriarch/internal/view"
 )
 
@@ -238,7 +238,7 @@ func soon(ctx context.Context, what string, ok func() (bool, error)) error {
 			return err
 		case time.Now().After(end):
 			return fmt.Errorf("%s takes too long", what)
-		case !workload.Sleep(ctx, time.Millisecond):
+		case !poll.Sleep(ctx, time.Millisecond):
 			return ctx.Err()
 		}
 	}

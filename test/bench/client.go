@@ -15,6 +15,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"matriarch/internal/demo/workload"
+	"matriarch/internal/poll"
 )
 
 const (
@@ -70,12 +71,12 @@ func (c *client) run(ctx context.Context) {
 		began := time.Now()
 		for !c.attempt(ctx, slot, next) {
 			next += int64(c.rows)
-			if !workload.Sleep(ctx, retryWait) {
+			if !poll.Sleep(ctx, retryWait) {
 				return
 			}
 		}
 		next += int64(c.rows)
-		if !workload.Sleep(ctx, max(0, c.every-time.Since(began))) {
+		if !poll.Sleep(ctx, max(0, c.every-time.Since(began))) {
 			return
 		}
 	}

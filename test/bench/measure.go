@@ -9,7 +9,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"matriarch/internal/demo/workload"
+	"matriarch/internal/poll"
 )
 
 // clientResult is what one client of one run noticed. Durations are in milliseconds.
@@ -123,7 +123,7 @@ func countLost(ctx context.Context, dsn string, first int64, clients []*client, 
 		if lost+torn == 0 {
 			return late, nil
 		}
-		if !workload.Sleep(ctx, time.Second) {
+		if !poll.Sleep(ctx, time.Second) {
 			return 0, ctx.Err()
 		}
 	}

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"matriarch/internal/demo/workload"
+	"matriarch/internal/poll"
 )
 
 const (
@@ -173,7 +174,7 @@ func (st *stage) ready(ctx context.Context, sc scenario) error {
 	if err := st.whole(ctx); err != nil {
 		return err
 	}
-	if hit, ok := st.lastHit[sc.group]; ok && !workload.Sleep(ctx, spacing-time.Since(hit)) {
+	if hit, ok := st.lastHit[sc.group]; ok && !poll.Sleep(ctx, spacing-time.Since(hit)) {
 		return ctx.Err()
 	}
 	if sc.leads {
@@ -237,7 +238,7 @@ func steady(ctx context.Context, clients []*client, least time.Duration) error {
 		if rough < 0 && time.Since(began) >= least {
 			return nil
 		}
-		if !workload.Sleep(ctx, 20*time.Millisecond) {
+		if !poll.Sleep(ctx, 20*time.Millisecond) {
 			if rough < 0 {
 				return ctx.Err()
 			}
@@ -261,7 +262,7 @@ func (st *stage) strike(ctx context.Context, sc scenario, r *run) (err error) {
 		if err := st.kill(ctx, r.Victim, sc.kill); err != nil {
 			return err
 		}
-		if !workload.Sleep(ctx, respawn) {
+		if !poll.Sleep(ctx, respawn) {
 			return ctx.Err()
 		}
 		return st.start(ctx, r.Victim)
@@ -279,7 +280,7 @@ func (st *stage) strike(ctx context.Context, sc scenario, r *run) (err error) {
 func (st *stage) watch(ctx context.Context, from time.Time) <-chan time.Duration {
 	out := make(chan time.Duration, 1)
 	go func() {
-		workload.Sleep(ctx, time.Second)
+		poll.Sleep(ctx, time.Second)
 		if err := st.whole(ctx); err != nil {
 			out <- 0
 			return

@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"matriarch/internal/demo/process"
-	"matriarch/internal/demo/workload"
+	"matriarch/internal/poll"
 )
 
 // database is the one that Citus works in.
@@ -86,7 +86,7 @@ func until(ctx context.Context, what string, limit time.Duration, ok func(contex
 		if ctx.Err() == nil {
 			last = err
 		}
-		if !workload.Sleep(ctx, 300*time.Millisecond) {
+		if !poll.Sleep(ctx, 300*time.Millisecond) {
 			return fmt.Errorf("%s: not within %s: %w", what, limit, last)
 		}
 	}
@@ -111,6 +111,6 @@ func freezeAll(ctx context.Context, hold time.Duration, match func(process.Proce
 		}
 		defer func() { _ = process.Signal(p.PID, syscall.SIGCONT) }()
 	}
-	workload.Sleep(ctx, hold)
+	poll.Sleep(ctx, hold)
 	return ctx.Err()
 }

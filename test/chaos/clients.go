@@ -12,6 +12,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"matriarch/internal/demo/workload"
+	"matriarch/internal/poll"
 )
 
 const (
@@ -73,7 +74,7 @@ func (r *registers) work(ctx context.Context, dsn string, client int, plain bool
 	s := workload.Session{DSN: dsn, Timeout: opTimeout}
 	defer s.Close()
 	var unique, seen int64
-	for workload.Sleep(ctx, regEvery) {
+	for poll.Sleep(ctx, regEvery) {
 		unique++
 		op := regOp{key: int64(time.Since(began) / keyLife), kind: []string{"read", "write", "cas"}[rnd.IntN(3)], old: seen, v: unique*100 + int64(client) + 1}
 		call := time.Since(began)
@@ -144,7 +145,7 @@ func (s *sampler) sample(ctx context.Context, dsn string, node int, began time.T
 	if leaseAlone {
 		statements = []string{fmt.Sprintf(sampleSQL, "local", node), lookSQL}
 	}
-	for i := 0; workload.Sleep(ctx, sampleEvery); i++ {
+	for i := 0; poll.Sleep(ctx, sampleEvery); i++ {
 		var walfile string
 		a := ack{node: node}
 		_, err := c.Do(ctx, func(ctx context.Context, conn *pgx.Conn) error {

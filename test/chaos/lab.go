@@ -16,8 +16,8 @@ import (
 	"time"
 
 	"matriarch/internal/config"
-	"matriarch/internal/demo/workload"
 	"matriarch/internal/identity"
+	"matriarch/internal/poll"
 	"matriarch/internal/view"
 )
 
@@ -167,7 +167,7 @@ func (f *lab) supervise(ctx context.Context, n *node) {
 			err := f.runAgent(n)
 			f.trace.note("agent of %s ended: %v", n.name(), err)
 		}
-		workload.Sleep(ctx, restartAfter)
+		poll.Sleep(ctx, restartAfter)
 	}
 }
 
@@ -313,7 +313,7 @@ func until(ctx context.Context, limit time.Duration, ok func() error) error {
 		if err == nil {
 			return nil
 		}
-		if !workload.Sleep(ctx, 500*time.Millisecond) || time.Now().After(deadline) {
+		if !poll.Sleep(ctx, 500*time.Millisecond) || time.Now().After(deadline) {
 			return fmt.Errorf("not within %s: %w", limit, err)
 		}
 	}

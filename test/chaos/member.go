@@ -10,7 +10,7 @@ import (
 	"path/filepath"
 	"time"
 
-	"matriarch/internal/demo/workload"
+	"matriarch/internal/poll"
 )
 
 const (
@@ -108,7 +108,7 @@ const (
 
 // tidy is the operator who looks through what was set aside: a node refuses to set more aside than fits, or than it may keep.
 func (n *nemesis) tidy(ctx context.Context) {
-	for workload.Sleep(ctx, tidyEvery) {
+	for poll.Sleep(ctx, tidyEvery) {
 		for _, node := range n.f.nodes {
 			if err := node.tidy(); err != nil {
 				n.trace.note("look through what %s has set aside: %v", node.name(), err)

@@ -8,7 +8,7 @@ import (
 	"sync"
 	"time"
 
-	"matriarch/internal/demo/workload"
+	"matriarch/internal/poll"
 )
 
 // nemesis carries faults out and repairs them.
@@ -41,7 +41,7 @@ func (n *nemesis) run(ctx context.Context, faults []fault) error {
 	defer stop()
 	go n.tidy(tctx)
 	for _, f := range faults {
-		if !workload.Sleep(ctx, f.after) {
+		if !poll.Sleep(ctx, f.after) {
 			break
 		}
 		n.wg.Go(func() {
@@ -71,7 +71,7 @@ func (n *nemesis) play(ctx context.Context, f fault) error {
 	n.mu.Lock()
 	n.struck = append(n.struck, struck{f, began, target})
 	n.mu.Unlock()
-	workload.Sleep(ctx, f.lasts)
+	poll.Sleep(ctx, f.lasts)
 	if mend != nil {
 		err = mend()
 	}

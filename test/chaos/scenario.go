@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"matriarch/internal/demo/workload"
+	"matriarch/internal/poll"
 )
 
 // scenario is an incident that others had, as faults in a fixed order. When it begins h1 is the primary of group 0 and h4 that of group 1.
@@ -185,7 +186,7 @@ func (n *nemesis) staged() map[string]strike {
 			if err := signalAll(part(all, "agent", 0), syscall.SIGINT); err != nil {
 				return nil, err
 			}
-			workload.Sleep(ctx, 30*time.Millisecond)
+			poll.Sleep(ctx, 30*time.Millisecond)
 			err = errors.Join(signalAll(part(all, "agent", 0), syscall.SIGKILL), signalAll(part(all, "sentinel", 0), syscall.SIGKILL))
 			return func() error { n.letGo(t); return nil }, err
 		},

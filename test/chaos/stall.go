@@ -7,7 +7,7 @@ import (
 	"os/exec"
 	"time"
 
-	"matriarch/internal/demo/workload"
+	"matriarch/internal/poll"
 )
 
 const (
@@ -26,7 +26,7 @@ func worstStall(ctx context.Context) <-chan time.Duration {
 	out := make(chan time.Duration, 1)
 	go func() {
 		var worst time.Duration
-		for last := time.Now(); workload.Sleep(ctx, every); last = time.Now() {
+		for last := time.Now(); poll.Sleep(ctx, every); last = time.Now() {
 			worst = max(worst, time.Since(last)-every)
 		}
 		out <- worst

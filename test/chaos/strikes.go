@@ -11,6 +11,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"matriarch/internal/demo/workload"
+	"matriarch/internal/poll"
 )
 
 // strike carries a fault out and returns what repairs it; nothing when it repairs itself.
@@ -125,7 +126,7 @@ func (n *nemesis) fullDisk(f fault, t int) (func() error, error) {
 	n.wg.Go(func() {
 		s := workload.Session{DSN: n.f.dsn("read-write", members(groupOf[t])...), Timeout: opTimeout}
 		defer s.Close()
-		for workload.Sleep(ctx, spendEvery) {
+		for poll.Sleep(ctx, spendEvery) {
 			_, _ = s.Do(ctx, func(ctx context.Context, c *pgx.Conn) error {
 				_, err := c.Exec(ctx, "INSERT INTO chaos_probe (node) VALUES (-1); SELECT pg_switch_wal()", pgx.QueryExecModeSimpleProtocol)
 				return err

@@ -19,6 +19,7 @@ import (
 	"matriarch/test/harness/turn"
 	"matriarch/transport"
 	"matriarch/transport/pki"
+	"matriarch/transport/transporttest"
 )
 
 // rotation is a replacement of the CA that stops anywhere: it asks the nodes one by one, as 'matriarch ca rotate' does.
@@ -83,7 +84,7 @@ func trusted(t *testing.T, n *cluster.Node) []string {
 	if err != nil {
 		t.Fatal(err)
 	}
-	all, err := pki.Fingerprints(bundle)
+	all, err := transporttest.Fingerprints(bundle)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -18,6 +18,7 @@ import (
 	"matriarch/test/harness/turn"
 	"matriarch/transport"
 	"matriarch/transport/pki"
+	"matriarch/transport/transporttest"
 )
 
 // TestSecurity changes every secret of a cluster under a writer, and then lets strangers knock.
@@ -73,7 +74,7 @@ func TestSecurity(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			if all, err := pki.Fingerprints(bundle); err != nil || len(all) != 1 || all[0] == old {
+			if all, err := transporttest.Fingerprints(bundle); err != nil || len(all) != 1 || all[0] == old {
 				t.Errorf("%s trusts %v, the old one was %s: %v", n.Name, all, old, err)
 			}
 		}

@@ -2,6 +2,7 @@ package pki
 
 import (
 	"bytes"
+	"cmp"
 	"crypto/ecdsa"
 	"crypto/elliptic"
 	"crypto/rand"
@@ -12,7 +13,6 @@ import (
 	"encoding/pem"
 	"errors"
 	"fmt"
-	"math/big"
 	"net/url"
 	"time"
 )
@@ -51,7 +51,6 @@ func NewCA(clusterID string, now time.Time) (*CA, error) {
 		return nil, fmt.Errorf("make CA key: %w", err)
 	}
 	tmpl := &x509.Certificate{
-		SerialNumber:          newSerial(),
 		Subject:               pkix.Name{CommonName: "Matriarch CA " + clusterID},
 		URIs:                  []*url.URL{{Scheme: "matriarch", Host: clusterID, Path: "/ca"}},
 		NotBefore:             now.Add(-Backdate),
@@ -125,20 +124,30 @@ func (c *CA) signNode(csrPEM []byte, nodeID, name string, now time.Time, usage .
 	if err := errors.Join(CheckID("node id", nodeID), CheckID("node name", name)); err != nil {
 		return nil, fmt.Errorf("sign certificate: %w", err)
 	}
-	tmpl := &x509.Certificate{
-		SerialNumber: nodeSerial(nodeID),
-		Subject:      pkix.Name{CommonName: nodeID},
-		URIs:         []*url.URL{NodeURI(c.clusterID, nodeID)},
-		NotBefore:    now.Add(-Backdate),
-		NotAfter:     c.notAfter(now),
-		KeyUsage:     x509.KeyUsageDigitalSignature,
-		ExtKeyUsage:  usage,
-	}
+	tmpl := c.newTemplate(nodeID, "/node/", now)
+	tmpl.ExtKeyUsage = usage
 	der, err := x509.CreateCertificate(rand.Reader, tmpl, c.cert, pub, c.key)
 	if err != nil {
 		return nil, fmt.Errorf("sign certificate of node %s: %w", name, err)
 	}
 	return encodePEM(pemCert, der), nil
+}
+
+// newTemplate returns what the certificates of a node and of its PostgreSQL have in common. Their URI is uriPath
+// followed by the node's id. No certificate outlives the CA.
+func (c *CA) newTemplate(nodeID, uriPath string, now time.Time) *x509.Certificate {
+	notAfter := now.Add(cmp.Or(c.NodeLifetime, NodeLifetime))
+	if notAfter.After(c.cert.NotAfter) {
+		notAfter = c.cert.NotAfter
+	}
+	return &x509.Certificate{
+		SerialNumber: nodeSerial(nodeID),
+		Subject:      pkix.Name{CommonName: nodeID},
+		URIs:         []*url.URL{{Scheme: "matriarch", Host: c.clusterID, Path: uriPath + nodeID}},
+		NotBefore:    now.Add(-Backdate),
+		NotAfter:     notAfter,
+		KeyUsage:     x509.KeyUsageDigitalSignature,
+	}
 }
 
 // NewKeyAndCSR creates a node's private key and a certificate signing request. The key never leaves the node.
@@ -208,13 +217,6 @@ func CheckID(what, s string) error {
 	return nil
 }
 
-func newSerial() *big.Int {
-	var b [16]byte
-	rand.Read(b[:]) // never fails
-	b[0] &= 0x7f    // a serial is positive
-	return new(big.Int).SetBytes(b[:])
-}
-
 func encodePEM(kind string, der []byte) []byte {
 	return pem.EncodeToMemory(&pem.Block{Type: kind, Bytes: der})
 }
@@ -264,9 +266,4 @@ func ParseCertificates(certPEM []byte) ([]*x509.Certificate, error) {
 		}
 		certs = append(certs, c)
 	}
-}
-
-// NodeURI returns the URI by which a certificate names its node.
-func NodeURI(clusterID, nodeID string) *url.URL {
-	return &url.URL{Scheme: "matriarch", Host: clusterID, Path: "/node/" + nodeID}
 }

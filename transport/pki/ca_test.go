@@ -30,7 +30,7 @@ func TestCASignsWhatTheCallerSays(t *testing.T) {
 	}
 	greedy := &x509.CertificateRequest{
 		Subject: pkix.Name{CommonName: "root"}, DNSNames: []string{"other"}, IPAddresses: []net.IP{net.IPv4(9, 9, 9, 9)},
-		URIs:            []*url.URL{NodeURI(clusterA, "victim")},
+		URIs:            []*url.URL{{Scheme: "matriarch", Host: clusterA, Path: "/node/victim"}},
 		ExtraExtensions: []pkix.Extension{{Id: []int{2, 5, 29, 19}, Critical: true, Value: []byte{0x30, 3, 1, 1, 0xff}}},
 	}
 	der, err := x509.CreateCertificateRequest(rand.Reader, greedy, key)

@@ -1,7 +1,6 @@
 package pki
 
 import (
-	"bytes"
 	"crypto/x509"
 	"encoding/pem"
 	"errors"
@@ -26,14 +25,14 @@ func VerifyServerCertificate(certPEM, caPEM []byte, host string, now time.Time) 
 	if err != nil {
 		return err
 	}
-	roots, between := x509.NewCertPool(), x509.NewCertPool()
+	roots, intermediates := x509.NewCertPool(), x509.NewCertPool()
 	for _, ca := range cas {
 		roots.AddCert(ca)
 	}
 	for _, c := range chain[1:] {
-		between.AddCert(c)
+		intermediates.AddCert(c)
 	}
-	_, err = leaf.Verify(x509.VerifyOptions{Roots: roots, Intermediates: between, CurrentTime: now, KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth}})
+	_, err = leaf.Verify(x509.VerifyOptions{Roots: roots, Intermediates: intermediates, CurrentTime: now}) // as a TLS server
 	if err != nil {
 		return fmt.Errorf("no CA that the nodes trust has signed it (%w): name its CA in certificates.ca_file, on all nodes", err)
 	}
@@ -63,13 +62,13 @@ func CheckValidity(c *x509.Certificate, now time.Time) error {
 
 // ExtractCertificates returns the certificates of a PEM file, without comments and keys.
 func ExtractCertificates(file []byte) []byte {
-	var out bytes.Buffer
+	var out []byte
 	for block, rest := pem.Decode(file); block != nil; block, rest = pem.Decode(rest) {
 		if block.Type == pemCert {
-			out.Write(encodePEM(pemCert, block.Bytes))
+			out = append(out, encodePEM(pemCert, block.Bytes)...)
 		}
 	}
-	return out.Bytes()
+	return out
 }
 
 // CheckCAs returns an error unless the bundle contains only CA certificates, at least one of which is valid now.
@@ -93,15 +92,12 @@ func CheckCAs(caPEM []byte, now time.Time) error {
 
 // ExternalCAs returns the CAs of a bundle that an operator supplied, omitting those that a cluster created.
 func ExternalCAs(bundle []byte) []byte {
-	cas, err := ParseCertificates(bundle)
-	if err != nil {
-		return nil
-	}
-	var out bytes.Buffer
+	cas, _ := ParseCertificates(bundle) // It returns nil after an error.
+	var out []byte
 	for _, c := range cas {
 		if !slices.ContainsFunc(c.URIs, func(u *url.URL) bool { return u.Scheme == "matriarch" }) {
-			out.Write(EncodeCertificate(c))
+			out = append(out, EncodeCertificate(c)...)
 		}
 	}
-	return out.Bytes()
+	return out
 }

@@ -8,7 +8,6 @@ import (
 	"crypto/sha256"
 	"crypto/tls"
 	"crypto/x509"
-	"crypto/x509/pkix"
 	"encoding/pem"
 	"fmt"
 	"math/big"
@@ -35,17 +34,11 @@ func (c *CA) IssuePostgres(p PostgresCert, now time.Time) (certPEM, keyPEM []byt
 	if err != nil {
 		return nil, nil, fmt.Errorf("make a key for PostgreSQL: %w", err)
 	}
-	tmpl := &x509.Certificate{
-		SerialNumber: nodeSerial(p.NodeID),
-		Subject:      pkix.Name{CommonName: p.Role},
-		URIs:         []*url.URL{{Scheme: "matriarch", Host: c.clusterID, Path: "/postgres/" + p.NodeID}},
-		NotBefore:    now.Add(-Backdate),
-		NotAfter:     c.notAfter(now),
-		KeyUsage:     x509.KeyUsageDigitalSignature,
-		ExtKeyUsage:  []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth},
-	}
-	if p.Role == "" {
-		tmpl.Subject.CommonName = p.NodeID
+	tmpl := c.newTemplate(p.NodeID, "/postgres/", now)
+	if p.Role != "" {
+		tmpl.Subject.CommonName = p.Role
+		tmpl.ExtKeyUsage = []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth}
+	} else {
 		tmpl.ExtKeyUsage = []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth}
 		for _, h := range p.Hosts {
 			if ip := net.ParseIP(h); ip != nil {
@@ -70,25 +63,13 @@ func nodeSerial(nodeID string) *big.Int {
 	return new(big.Int).SetBytes(sum[:16])
 }
 
-// notAfter returns the expiry of a certificate that is signed now. No certificate outlives the CA.
-func (c *CA) notAfter(now time.Time) time.Time {
-	life := c.NodeLifetime
-	if life == 0 {
-		life = NodeLifetime
-	}
-	end := now.Add(life)
-	if end.After(c.cert.NotAfter) {
-		end = c.cert.NotAfter
-	}
-	return end
-}
-
 // RevokePostgres signs a revocation list for the PostgreSQL certificates of the given nodes. The list is valid as long
 // as the CA, because an expired list would reject all clients.
 func (c *CA) RevokePostgres(nodeIDs []string, now time.Time) ([]byte, error) {
 	list := &x509.RevocationList{Number: big.NewInt(now.UnixMilli()), ThisUpdate: now.Add(-Backdate), NextUpdate: c.cert.NotAfter}
 	for _, id := range nodeIDs {
-		list.RevokedCertificateEntries = append(list.RevokedCertificateEntries, x509.RevocationListEntry{SerialNumber: nodeSerial(id), RevocationTime: now})
+		entry := x509.RevocationListEntry{SerialNumber: nodeSerial(id), RevocationTime: now}
+		list.RevokedCertificateEntries = append(list.RevokedCertificateEntries, entry)
 	}
 	der, err := x509.CreateRevocationList(rand.Reader, list, c.cert, c.key)
 	if err != nil {
@@ -102,7 +83,7 @@ const pemCRL = "X509 CRL"
 // RevokesExactly reports whether crlPEM has one revocation list from each CA, in order, and whether each list revokes
 // exactly the given nodes.
 func RevokesExactly(crlPEM []byte, nodeIDs []string, cas ...*CA) bool {
-	want := make([]string, 0, len(nodeIDs))
+	var want []string
 	for _, id := range nodeIDs {
 		want = append(want, nodeSerial(id).String())
 	}
@@ -117,7 +98,7 @@ func RevokesExactly(crlPEM []byte, nodeIDs []string, cas ...*CA) bool {
 		if err != nil || list.CheckSignatureFrom(ca.cert) != nil {
 			return false
 		}
-		have := make([]string, 0, len(list.RevokedCertificateEntries))
+		var have []string
 		for _, e := range list.RevokedCertificateEntries {
 			have = append(have, e.SerialNumber.String())
 		}
@@ -153,7 +134,8 @@ func Describe(certPEM, caPEM []byte) (Certificate, error) {
 	}
 	c := certs[0]
 	out := Certificate{
-		Subject: c.Subject.CommonName, Fingerprint: FingerprintDER(c.Raw), NotBefore: c.NotBefore, NotAfter: c.NotAfter, Hosts: slices.Clone(c.DNSNames),
+		Subject: c.Subject.CommonName, Fingerprint: FingerprintDER(c.Raw),
+		NotBefore: c.NotBefore, NotAfter: c.NotAfter, Hosts: slices.Clone(c.DNSNames),
 	}
 	for _, ip := range c.IPAddresses {
 		out.Hosts = append(out.Hosts, ip.String())
@@ -181,19 +163,6 @@ func CheckKeyPair(certPEM, keyPEM []byte) error {
 		return fmt.Errorf("key and certificate do not match: %w", err)
 	}
 	return nil
-}
-
-// Fingerprints returns the fingerprints of a PEM bundle's certificates, in order.
-func Fingerprints(bundle []byte) ([]string, error) {
-	certs, err := ParseCertificates(bundle)
-	if err != nil {
-		return nil, fmt.Errorf("fingerprint: %w", err)
-	}
-	out := make([]string, 0, len(certs))
-	for _, c := range certs {
-		out = append(out, FingerprintDER(c.Raw))
-	}
-	return out, nil
 }
 
 // IsPostgresCertificate reports whether a certificate was issued for a node's PostgreSQL. PostgreSQL's account can read

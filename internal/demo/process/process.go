@@ -3,21 +3,20 @@
 package process
 
 import (
-	"bytes"
 	"errors"
 	"fmt"
 	"os"
-	"path/filepath"
-	"strconv"
 	"strings"
 	"syscall"
 	"time"
+
+	"github.com/prometheus/procfs"
 )
 
 // Process describes a process, as read from /proc.
 type Process struct {
 	PID, Parent int
-	Args        []string
+	Args        []string // never empty
 	Cwd         string
 	RSS         int64 // kB
 	CPU         time.Duration
@@ -26,45 +25,33 @@ type Process struct {
 // String returns the process id and the command line.
 func (p Process) String() string { return fmt.Sprintf("%d %s", p.PID, strings.Join(p.Args, " ")) }
 
-// tick is the unit of CPU times in /proc; Linux has it at 100 Hz on every platform Go runs on.
-const tick = 10 * time.Millisecond
-
 // List returns the processes that match, except zombies and the calling process.
 func List(match func(Process) bool) ([]Process, error) {
-	entries, err := os.ReadDir("/proc")
+	procs, err := procfs.AllProcs()
 	if err != nil {
 		return nil, fmt.Errorf("read processes: %w", err)
 	}
 	var out []Process
-	for _, e := range entries {
-		pid, err := strconv.Atoi(e.Name())
-		if err != nil || pid == os.Getpid() {
+	for _, proc := range procs {
+		stat, err := proc.Stat()
+		if err != nil || stat.State == "Z" || stat.State == "X" || proc.PID == os.Getpid() {
 			continue
 		}
-		if p, ok := read(pid); ok && match(p) {
+		p := Process{
+			PID: proc.PID, Parent: stat.PPID, RSS: int64(stat.ResidentMemory()) / 1024,
+			CPU: time.Duration(stat.CPUTime() * float64(time.Second)),
+		}
+		// The process may have exited, or belong to another user.
+		p.Args, _ = proc.CmdLine()
+		p.Cwd, _ = proc.Cwd()
+		if len(p.Args) == 0 {
+			p.Args = []string{""}
+		}
+		if match(p) {
 			out = append(out, p)
 		}
 	}
 	return out, nil
-}
-
-func read(pid int) (p Process, ok bool) {
-	dir := filepath.Join("/proc", strconv.Itoa(pid))
-	stat, err := os.ReadFile(filepath.Join(dir, "stat"))
-	if err != nil {
-		return p, false
-	}
-	// The command name is in parentheses and may contain any character, so the fields are read after the last one.
-	f := strings.Fields(string(stat[bytes.LastIndexByte(stat, ')')+1:]))
-	if len(f) < 22 || f[0] == "Z" || f[0] == "X" {
-		return p, false
-	}
-	number := func(i int) int64 { n, _ := strconv.ParseInt(f[i], 10, 64); return n }
-	p = Process{PID: pid, Parent: int(number(1)), CPU: time.Duration(number(11)+number(12)) * tick, RSS: number(21) * int64(os.Getpagesize()) / 1024}
-	cmdline, _ := os.ReadFile(filepath.Join(dir, "cmdline"))
-	p.Args = strings.Split(strings.TrimRight(string(cmdline), "\x00"), "\x00")
-	p.Cwd, _ = os.Readlink(filepath.Join(dir, "cwd"))
-	return p, true
 }
 
 // endLimit is how long processes may take to exit after SIGKILL.

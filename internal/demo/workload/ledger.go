@@ -1,6 +1,7 @@
 package workload
 
 import (
+	"maps"
 	"slices"
 	"sync"
 	"time"
@@ -198,11 +199,8 @@ func (n *Ledger) Tally(present []int64) Tally {
 		}
 		delete(there, x)
 	}
-	for x := range there {
-		t.UnexpectedNumbers = append(t.UnexpectedNumbers, x)
-	}
 	slices.Sort(t.LostNumbers)
-	slices.Sort(t.UnexpectedNumbers)
+	t.UnexpectedNumbers = slices.Sorted(maps.Keys(there))
 	t.Lost, t.Unexpected = len(t.LostNumbers), len(t.UnexpectedNumbers)
 	return t
 }

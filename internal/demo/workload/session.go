@@ -9,6 +9,8 @@ import (
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
+
+	"matriarch/internal/pgsql"
 )
 
 // Session is a connection that is opened on demand, and closed after an error that makes it unusable.
@@ -24,7 +26,6 @@ func (s *Session) Do(ctx context.Context, op func(context.Context, *pgx.Conn) er
 	defer cancel()
 	if s.conn == nil {
 		if s.conn, err = connect(ctx, s.DSN); err != nil {
-			s.conn = nil
 			return false, err
 		}
 	}
@@ -42,12 +43,7 @@ func (s *Session) survives(err error) bool {
 
 // Close closes the connection, if one is open.
 func (s *Session) Close() {
-	if s.conn == nil {
-		return
-	}
-	ctx, cancel := context.WithTimeout(context.Background(), 100*time.Millisecond)
-	defer cancel()
-	_ = s.conn.Close(ctx)
+	pgsql.Close(s.conn)
 	s.conn = nil
 }
 
@@ -74,16 +70,4 @@ func connect(ctx context.Context, dsn string) (*pgx.Conn, error) {
 	conn, err := pgx.ConnectConfig(ctx, cfg)
 	open.Store(true)
 	return conn, err
-}
-
-// Sleep waits for a while, and reports false when ctx ended before.
-func Sleep(ctx context.Context, d time.Duration) bool {
-	t := time.NewTimer(d)
-	defer t.Stop()
-	select {
-	case <-ctx.Done():
-		return false
-	case <-t.C:
-		return true
-	}
 }

@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5"
+
+	"matriarch/internal/poll"
 )
 
 // Options configures a Writer.
@@ -48,39 +50,26 @@ func (w *Writer) Stop() {
 func (w *Writer) run(ctx context.Context, how Options) {
 	s := Session{DSN: how.DSN, Timeout: how.Timeout}
 	defer s.Close()
-	t := time.NewTicker(how.Interval)
-	defer t.Stop()
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-t.C:
-		}
+	for wait := how.Interval; poll.Sleep(ctx, wait); {
 		n, host := w.next(), ""
 		sent, err := s.Do(ctx, func(ctx context.Context, c *pgx.Conn) error {
 			host, _, _ = net.SplitHostPort(c.PgConn().Conn().RemoteAddr().String())
 			return how.Insert(ctx, c, n)
 		})
 		w.record(n, host, sent, err)
-		wait := how.Interval
+		wait = how.Interval
 		if !sent {
 			wait = max(how.ReconnectDelay, how.Interval)
 		}
-		t.Reset(wait)
 	}
 }
 
 // WaitAck waits until count numbers are acknowledged whose attempts began after the call.
 func (w *Writer) WaitAck(ctx context.Context, count int) error {
 	after := w.Tried()
-	t := time.NewTicker(5 * time.Millisecond)
-	defer t.Stop()
-	for w.countAcksAfter(after) < count {
-		select {
-		case <-ctx.Done():
-			return errors.Join(fmt.Errorf("no write was acknowledged: %w", ctx.Err()), w.LastError())
-		case <-t.C:
-		}
+	err := poll.Until(ctx, 5*time.Millisecond, func() (bool, error) { return w.countAcksAfter(after) >= count, nil })
+	if err != nil {
+		return errors.Join(fmt.Errorf("no write was acknowledged: %w", err), w.LastError())
 	}
 	return nil
 }

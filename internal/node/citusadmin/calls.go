@@ -31,7 +31,7 @@ type Admin struct {
 
 // NewPool returns a pool of superuser sessions with the servers of the cluster.
 func NewPool(e *env.Env, server *pgmanager.Instance, pg host.Config) *citus.Pool {
-	return citus.NewPool(metadata.Config{User: pg.Superuser, Secret: server.Sessions.SuperuserPassword, TLS: server.Host.TLSPaths(), Files: server.Host.Account.Do, Access: func() pgconf.Security {
+	return citus.NewPool(metadata.Config{User: pg.Superuser, Password: server.Sessions.SuperuserPassword, TLS: server.Host.TLSPaths(), Files: server.Host.Account.Do, Security: func() pgconf.Security {
 		if !pg.TLS {
 			return pgconf.Passwords
 		}

@@ -33,7 +33,7 @@ func (pl Planner) checkPause(ctx context.Context, term uint64, s *fsm.State, g f
 	wctx, cancel := context.WithTimeout(ctx, metadataSyncTimeout)
 	defer cancel()
 	err = poll.Until(wctx, 5*poll.Interval, func() (bool, error) {
-		refusals, err = pause.Check(pl.Citus, ctx, term, ws, g.ID)
+		refusals, err = pause.Check(ctx, pl.Citus, term, ws, g.ID)
 		synced := slices.ContainsFunc(refusals, func(r pause.Refusal) bool { return r.Kind != pause.RefusalUnsynced })
 		return len(refusals) == 0 || synced, err
 	})
@@ -60,7 +60,7 @@ func (pl Planner) checkBlockers(ctx context.Context, s *fsm.State, g fsm.Group) 
 	if err != nil {
 		return err
 	}
-	return pause.CheckBlockers(pl.Citus, ctx, ws, g.ID, mode)
+	return pause.CheckBlockers(ctx, pl.Citus, ws, g.ID, mode)
 }
 
 // Pause implements leader.Planner. It makes clients wait for a lock on pg_dist_node.
@@ -73,7 +73,7 @@ func (pl Planner) Pause(ctx context.Context, term uint64, s *fsm.State, g fsm.Gr
 	if err != nil {
 		return nil, err
 	}
-	h, err := pause.Prepare(pl.Citus, ctx, term, ws, g.ID, pause.Options{Mode: mode, LockTimeout: s.Cluster.Settings.PauseLockTimeout, Force: g.Op.Force})
+	h, err := pause.Prepare(ctx, pl.Citus, term, ws, g.ID, pause.Options{Mode: mode, LockTimeout: s.Cluster.Settings.PauseLockTimeout, Force: g.Op.Force})
 	if err != nil {
 		return nil, err
 	}

@@ -23,6 +23,7 @@ import (
 	"matriarch/citus/plan"
 	"matriarch/fsm"
 	"matriarch/internal/pgsql"
+	"matriarch/internal/poll"
 	"matriarch/pgmanager/pgconf"
 )
 
@@ -48,7 +49,7 @@ const Timeout = 2 * time.Minute
 // NewCluster starts a coordinator and workers and has them registered.
 func NewCluster(t *testing.T, workers int, settings ...string) *Cluster {
 	t.Helper()
-	f := &Cluster{T: t, Term: 1, Servers: map[fsm.GroupID]*Server{}, Pool: citus.NewPool(metadata.Config{User: Superuser, Password: Password})}
+	f := &Cluster{T: t, Term: 1, Servers: map[fsm.GroupID]*Server{}, Pool: citus.NewPool(Credentials)}
 	t.Cleanup(func() { f.Pool.Close() })
 	f.Pool.Dialer.TimeoutFactor = TimeoutFactor
 	for g := range workers + 1 {
@@ -255,7 +256,7 @@ func (f *Cluster) Wanting(databases ...string) []plan.Wanted {
 
 func (f *Cluster) Prepare(group fsm.GroupID, opts pause.Options, databases ...string) *pause.Pause {
 	f.T.Helper()
-	h, err := pause.Prepare(f.Pool, f.T.Context(), f.Term, f.Wanting(databases...), group, opts)
+	h, err := pause.Prepare(f.T.Context(), f.Pool, f.Term, f.Wanting(databases...), group, opts)
 	if err != nil {
 		f.T.Fatal(err)
 	}
@@ -433,7 +434,7 @@ func (f *Cluster) SwitchOver(g fsm.GroupID, to *Server) (pause.Timings, time.Dur
 	if _, err := control.Exec(ctx, "SELECT pg_promote(false)"); err != nil {
 		f.T.Fatal(err)
 	}
-	for in := true; in; metadata.Sleep(ctx, time.Millisecond) {
+	for in := true; in; poll.Sleep(ctx, time.Millisecond) {
 		if err := control.QueryRow(ctx, "SELECT pg_is_in_recovery()").Scan(&in); err != nil {
 			f.T.Fatal(err)
 		}
@@ -517,3 +518,6 @@ func (f *Cluster) Serve(g fsm.GroupID, s *Server) {
 	}
 	f.Standbys[g] = append(f.Standbys[g], plan.Secondary{Addr: s.Addr, NodeCluster: "default"})
 }
+
+// Credentials log in to the servers of a Cluster.
+var Credentials = metadata.Config{User: Superuser, Password: func() string { return Password }}

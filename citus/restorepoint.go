@@ -89,12 +89,7 @@ func (p *Pool) openParticipants(ctx context.Context, wants []plan.Wanted) (all [
 func inParallel(all []participant, f func(participant) error) error {
 	var g errgroup.Group
 	for _, x := range all {
-		g.Go(func() error {
-			if err := f(x); err != nil {
-				return fmt.Errorf("group %d: %w", x.group, err)
-			}
-			return nil
-		})
+		g.Go(func() error { return metadata.Wrap(f(x), "group %d", x.group) })
 	}
 	return g.Wait()
 }
@@ -157,9 +152,7 @@ func (p *Pool) waitForStandbys(ctx context.Context, all []participant) error {
 			return nil
 		}
 		err := x.execScript(ctx, "SELECT set_config('synchronous_commit', 'on', true), pg_logical_emit_message(true, 'matriarch', 'restore point')")
-		if err = errors.Join(err, ctx.Err()); err != nil { // a cancelled wait for standbys ends with a mere warning
-			return fmt.Errorf("wait for the standbys: %w", err)
-		}
-		return nil
+		// A cancelled wait for standbys ends with a warning, not with an error.
+		return metadata.Wrap(errors.Join(err, ctx.Err()), "wait for the standbys")
 	})
 }

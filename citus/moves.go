@@ -3,6 +3,7 @@ package citus
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"time"
 
@@ -47,13 +48,10 @@ func (j Job) Active() bool {
 
 // Done returns how many tasks of how many are done.
 func (j Job) Done() (done, all int) {
-	for state, n := range j.Tasks {
+	for _, n := range j.Tasks {
 		all += n
-		if state == "done" {
-			done += n
-		}
 	}
-	return done, all
+	return j.Tasks["done"], all
 }
 
 // Progress is what moves in one database.
@@ -66,37 +64,26 @@ const nowMoving = `SELECT table_name::text, shardid, coalesce(source_shard_size,
 	targetname, targetport, CASE progress WHEN 0 THEN 'waiting' WHEN 1 THEN 'moving' ELSE 'done' END, coalesce(status, '')
 	FROM get_rebalance_progress()`
 
-func movesOf(ctx context.Context, q metadata.Querier, sql string, args ...any) ([]Move, error) {
-	rows, err := q.Query(ctx, sql, args...)
-	if err != nil {
-		return nil, err
+func moveColumns(m *Move) []any {
+	return []any{
+		&m.Table, &m.Shard, &m.Bytes, &m.Copied, &m.From.Host, &m.From.Port, &m.To.Host, &m.To.Port,
+		&m.State, &m.Detail,
 	}
-	return pgx.CollectRows(rows, func(r pgx.CollectableRow) (Move, error) {
-		var m Move
-		err := r.Scan(&m.Table, &m.Shard, &m.Bytes, &m.Copied, &m.From.Host, &m.From.Port, &m.To.Host, &m.To.Port, &m.State, &m.Detail)
-		return m, err
-	})
 }
 
 func newestJob(ctx context.Context, q metadata.Querier) (*Job, error) {
 	const sql = `SELECT job_id, state::text, coalesce(description, ''), started_at, finished_at, coalesce(details, '{}')
 		FROM citus_rebalance_status() ORDER BY job_id DESC LIMIT 1`
-	rows, err := q.Query(ctx, sql)
+	var j Job
+	var details []byte
+	err := q.QueryRow(ctx, sql).Scan(&j.ID, &j.State, &j.Description, &j.Started, &j.Finished, &details)
+	if errors.Is(err, pgx.ErrNoRows) {
+		return nil, nil
+	}
 	if err != nil {
 		return nil, err
 	}
-	jobs, err := pgx.CollectRows(rows, func(r pgx.CollectableRow) (*Job, error) {
-		var j Job
-		var details []byte
-		if err := r.Scan(&j.ID, &j.State, &j.Description, &j.Started, &j.Finished, &details); err != nil {
-			return nil, err
-		}
-		return &j, j.read(details)
-	})
-	if err != nil || len(jobs) == 0 {
-		return nil, err
-	}
-	return jobs[0], nil
+	return &j, j.read(details)
 }
 
 // read takes from Citus' description of the tasks what people need.
@@ -122,25 +109,15 @@ func (j *Job) read(details []byte) error {
 }
 
 // Plan lists what a rebalance would move. It changes nothing and needs no term.
-func (p *Admin) Plan(ctx context.Context, want plan.Wanted, o RebalanceOptions) ([]Move, error) {
-	var out []Move
-	err := p.onCoordinator(ctx, 0, want, func(ctx context.Context, s *metadata.Session) error {
-		const sql = `SELECT table_name::text, shardid, coalesce(shard_size, 0), 0::bigint, sourcename, sourceport, targetname, targetport,
-			'planned', '' FROM get_rebalance_table_shards_plan(rebalance_strategy := nullif($1, '')::name, drain_only := $2)`
-		var err error
-		out, err = movesOf(ctx, s, sql, o.Strategy, o.drain)
+func (p *Admin) Plan(ctx context.Context, want plan.Wanted, o RebalanceOptions) (moves []Move, err error) {
+	const sql = `SELECT table_name::text, shardid, coalesce(shard_size, 0), 0::bigint,
+			sourcename, sourceport, targetname, targetport, 'planned', ''
+		FROM get_rebalance_table_shards_plan(rebalance_strategy := nullif($1, '')::name, drain_only := $2)`
+	err = p.onCoordinator(ctx, 0, want, func(ctx context.Context, s *metadata.Session) (err error) {
+		moves, err = metadata.Collect(ctx, s, moveColumns, sql, o.Strategy, false)
 		return err
 	})
-	if err != nil {
-		return nil, fmt.Errorf("plan rebalance of %s: %w", want.Database, err)
-	}
-	return out, nil
-}
-
-// PlanDrain lists what would leave the groups that take no shards.
-func (p *Admin) PlanDrain(ctx context.Context, want plan.Wanted, o RebalanceOptions) ([]Move, error) {
-	o.drain = true
-	return p.Plan(ctx, want, o)
+	return moves, metadata.Wrap(err, "plan rebalance of %s", want.Database)
 }
 
 // Progress looks at the newest rebalance of one database and at the shards that move now. It needs no term.
@@ -150,7 +127,7 @@ func (p *Admin) Progress(ctx context.Context, want plan.Wanted) (Progress, error
 		if out.Job, err = newestJob(ctx, s); err != nil {
 			return err
 		}
-		out.Moves, err = movesOf(ctx, s, nowMoving)
+		out.Moves, err = metadata.Collect(ctx, s, moveColumns, nowMoving)
 		return err
 	})
 	if err != nil {

@@ -53,14 +53,12 @@ func (t *network) needless(id raft.ServerID, req *raft.AppendEntriesRequest) boo
 		if len(req.Entries) == 0 && !heartbeat(req) {
 			return true
 		}
-		turn := time.NewTimer(rest)
 		select {
 		case <-news:
 		case <-called:
-		case <-turn.C:
+		case <-time.After(rest):
 		case <-t.ctx.Done():
 		}
-		turn.Stop()
 	}
 }
 

@@ -20,7 +20,6 @@ type book struct {
 	self   fsm.NodeID
 	state  func() *fsm.State
 	dialer *transport.Dialer
-	client *transport.Client
 
 	mu     sync.Mutex
 	seeds  map[fsm.NodeID]string // from before the state is known: the log's tail, the join
@@ -30,7 +29,7 @@ type book struct {
 
 func newBook(cfg Config, state func() *fsm.State) *book {
 	b := &book{
-		self: cfg.ID, state: state, dialer: cfg.Dialer, client: cfg.Client,
+		self: cfg.ID, state: state, dialer: cfg.Dialer,
 		seeds: map[fsm.NodeID]string{}, gossip: map[fsm.NodeID]string{}, works: map[fsm.NodeID]string{},
 	}
 	maps.Copy(b.seeds, cfg.Seeds)
@@ -98,17 +97,11 @@ func (b *book) peers() []fsm.NodeID {
 	s := b.state()
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	ids := map[fsm.NodeID]bool{}
-	for id := range s.Nodes {
-		ids[id] = true
+	ids := maps.Keys(s.Nodes)
+	if len(s.Nodes) == 0 {
+		ids = maps.Keys(b.seeds)
 	}
-	if len(ids) == 0 {
-		for id := range b.seeds {
-			ids[id] = true
-		}
-	}
-	delete(ids, b.self)
-	return slices.Sorted(maps.Keys(ids))
+	return slices.DeleteFunc(slices.Sorted(ids), func(id fsm.NodeID) bool { return id == b.self })
 }
 
 var errNoAddress = errors.New("no address of this node is known yet")
@@ -149,14 +142,10 @@ func (b *book) dial(ctx context.Context, kind transport.Kind, id fsm.NodeID) (c 
 	return c, err
 }
 
-// call asks a node. Errors are classified as fromWire does.
-func (b *book) call(ctx context.Context, id fsm.NodeID, name string, req, resp any) error {
-	return b.callWith(ctx, b.client.Call, id, name, req, resp)
-}
-
 // sendFunc is transport.Client.Call or transport.Client.CallDatabaseNode.
 type sendFunc func(ctx context.Context, addr, id, name string, req, resp any) error
 
+// callWith sends a call to a node, and classifies the error as fromWire does.
 func (b *book) callWith(ctx context.Context, send sendFunc, id fsm.NodeID, name string, req, resp any) error {
 	err := b.try(ctx, id, func(ctx context.Context, addr string) error {
 		return fromWire(send(ctx, addr, string(id), name, req, resp))

@@ -94,15 +94,15 @@ func (c Census) Of(g fsm.GroupID) Census {
 
 // Owns returns nil if a worker's data is the coordinator's group g. Citus has no identifier for a cluster, so both must say the same of that group.
 func (c Census) Owns(worker Census, g fsm.GroupID) error {
-	ours, theirs := c.Of(g), worker.Of(g)
-	if len(ours) == 0 {
+	expected, found := c.Of(g), worker.Of(g)
+	if len(expected) == 0 {
 		return fmt.Errorf("the coordinator has no group %d in pg_dist_node", g)
 	}
-	for _, db := range ours.Databases() {
-		want := ours[db].Workers[g]
-		have, ok := theirs[db].Workers[g]
+	for _, db := range expected.Databases() {
+		want := expected[db].Workers[g]
+		have, ok := found[db].Workers[g]
 		switch {
-		case !ok || theirs[db].Group != g:
+		case !ok || found[db].Group != g:
 			return fmt.Errorf("it is not group %d in database %s", g, db)
 		case have.NodeID != want.NodeID || have.Addr != want.Addr:
 			return fmt.Errorf("in database %s it is node %d at %s, and the coordinator's group %d is node %d at %s", db, have.NodeID, have.Addr, g, want.NodeID, want.Addr)

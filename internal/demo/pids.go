@@ -57,14 +57,21 @@ func (n Node) everything(all []process.Process) []process.Process {
 }
 
 // killAll kills what a node has until nothing is left.
-func (n Node) killAll() error {
-	return process.KillAll(func() ([]process.Process, error) {
-		all, err := processes()
-		return n.everything(all), err
-	})
-}
+func (n Node) killAll() error { return process.KillAll(n.currentProcesses) }
 
 // processes are all of this machine.
 func processes() ([]process.Process, error) {
 	return process.List(func(process.Process) bool { return true })
+}
+
+// currentPids finds the node's processes among those that are running now.
+func (n Node) currentPids() (Pids, error) {
+	all, err := processes()
+	return n.pids(all), err
+}
+
+// currentProcesses lists all of the node's processes that are running now.
+func (n Node) currentProcesses() ([]process.Process, error) {
+	all, err := processes()
+	return n.everything(all), err
 }
