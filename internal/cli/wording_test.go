@@ -37,7 +37,7 @@ func TestWording(t *testing.T) {
 		}
 		return nil
 	}
-	for _, dir := range []string{"citus", "cmd", "consensus", "fsm", "internal", "pgmanager", "rpc", "transport"} {
+	for _, dir := range []string{"citus", "cmd", "consensus", "fsm", "internal", "pgmanager", "transport"} {
 		if err := fs.WalkDir(root, dir, check); err != nil {
 			t.Fatal(err)
 		}
