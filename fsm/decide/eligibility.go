@@ -13,8 +13,19 @@ import (
 // MaxPlannedLag is how many bytes a candidate may be behind when clients are paused for it.
 const MaxPlannedLag = 16 << 20
 
+// Describer returns the sentence for a condition; package view has the sentences. It affects only the wording of
+// reasons. If it is nil, a reason has the condition's code.
+type Describer func(fsm.Condition) string
+
+func (describe Describer) faultOf(n fsm.Node) string {
+	if describe == nil {
+		return string(n.Report.Fault().Code)
+	}
+	return describe(n.Report.Fault())
+}
+
 // TakeoverObstacle says why a member cannot be the candidate of a switchover, or returns "".
-func Unfit(s *fsm.State, g fsm.Group, n fsm.Node, heard map[fsm.NodeID]time.Duration) string {
+func Unfit(s *fsm.State, g fsm.Group, n fsm.Node, heard map[fsm.NodeID]time.Duration, describe Describer) string {
 	ago, known := heard[n.ID]
 	switch {
 	case n.ID == g.Lease.Holder:
@@ -28,7 +39,7 @@ func Unfit(s *fsm.State, g fsm.Group, n fsm.Node, heard map[fsm.NodeID]time.Dura
 	case n.Report.Conditions.Has(fsm.CannotPromote):
 		return cmp.Or(n.Report.Conditions.Find(fsm.CannotPromote).Args[0], "it cannot be promoted")
 	case n.Report.IsUnhealthy():
-		return "it is unhealthy: " + string(n.Report.Fault().Code)
+		return "it is unhealthy: " + describe.faultOf(n)
 	case !known:
 		return "its agent is silent"
 	case ago >= AliveWithin:
@@ -68,15 +79,19 @@ func countSyncCandidates(s *fsm.State, g fsm.Group, candidate fsm.NodeID, heard 
 
 // ChooseCandidate returns the requested member if it can take over, or else the best member that can. The error gives
 // the obstacle of each member.
-func Fit(s *fsm.State, g fsm.Group, to fsm.NodeID, heard map[fsm.NodeID]time.Duration) (fsm.NodeID, error) {
-	return chooseEligible(s, g, to, func(n fsm.Node) string { return Unfit(s, g, n, heard) })
+func Fit(
+	s *fsm.State, g fsm.Group, to fsm.NodeID, heard map[fsm.NodeID]time.Duration, describe Describer,
+) (fsm.NodeID, error) {
+	return chooseEligible(s, g, to, func(n fsm.Node) string { return Unfit(s, g, n, heard, describe) })
 }
 
 // ChooseSwitchoverCandidate is like ChooseCandidate, but also refuses a read-only standby. A failover may have no
 // alternative to such a standby.
-func FitToSwitch(s *fsm.State, g fsm.Group, to fsm.NodeID, heard map[fsm.NodeID]time.Duration) (fsm.NodeID, error) {
+func FitToSwitch(
+	s *fsm.State, g fsm.Group, to fsm.NodeID, heard map[fsm.NodeID]time.Duration, describe Describer,
+) (fsm.NodeID, error) {
 	return chooseEligible(s, g, to, func(n fsm.Node) string {
-		why := Unfit(s, g, n, heard)
+		why := Unfit(s, g, n, heard, describe)
 		if why == "" && n.Report.IsReadOnlyLocally() {
 			return "it would take no writes, as default_transaction_read_only is on there: 'matriarch status' shows the fix"
 		}

@@ -63,7 +63,7 @@ func TestFit(t *testing.T) {
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			s, g, heard := scene(tc.edit)
-			got, err := Fit(s, g, tc.to, heard)
+			got, err := Fit(s, g, tc.to, heard, nil)
 			if got != tc.want || (err != nil) != (tc.why != "") || err != nil && !strings.Contains(err.Error(), tc.why) {
 				t.Errorf("%q, %v; want %q, %q", got, err, tc.want, tc.why)
 			}

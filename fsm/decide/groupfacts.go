@@ -40,6 +40,8 @@ type GroupView struct {
 	// SinceUnhealthySwitchover is the age of the last operation if it was such a switchover, and otherwise 0.
 	TriedSick time.Duration
 	Unhealthy map[fsm.NodeID]time.Duration // SinceUnhealthy omits the members that were never unhealthy.
+
+	Describe Describer
 }
 
 // GroupFacts are derived once from a GroupView.

@@ -37,7 +37,7 @@ var unhealthyRules = []ClusterRule{
 		"C138", "holder unhealthy, and stays", "",
 		func(f GroupFacts) bool { return f.holderIsUnhealthy() },
 		func(f GroupFacts) (ClusterAction, string) {
-			return nil, "it stays primary: " + f.stayText()
+			return nil, f.faultText() + "; it stays primary: " + f.stayText()
 		},
 	).withClass(ClassUnhealthyStays),
 }
@@ -54,7 +54,8 @@ func (f GroupFacts) holderIsUnhealthy() bool {
 }
 
 func (f GroupFacts) faultText() string {
-	return fmt.Sprintf("%s is unhealthy: %s", f.State.Name(f.Group.Lease.Holder), f.holderFault())
+	holder := f.State.Nodes[f.Group.Lease.Holder]
+	return holder.Name + " is unhealthy: " + f.Describe.faultOf(holder)
 }
 
 // unhealthyFailoverObstacle says why the group keeps a holder that is unhealthy, or "".
@@ -88,7 +89,7 @@ func (f GroupFacts) unhealthyFailoverObstacle() string {
 func (f GroupFacts) healthyWitnesses() (out []fsm.NodeID) {
 	for _, n := range f.Members {
 		n.Tags.NoFailover, n.Tags.FailoverPriority = false, 0
-		if Unfit(f.State, f.Group, n, f.Heard) == "" && !f.wasRecentlyUnhealthy(n.ID) {
+		if Unfit(f.State, f.Group, n, f.Heard, f.Describe) == "" && !f.wasRecentlyUnhealthy(n.ID) {
 			out = append(out, n.ID)
 		}
 	}
@@ -111,7 +112,7 @@ func (f GroupFacts) stayText() string {
 // healthyCandidates returns the standbys that could take over now and were not unhealthy recently.
 func (f GroupFacts) healthyCandidates() (out []fsm.Node) {
 	for _, n := range f.Members {
-		if Unfit(f.State, f.Group, n, f.Heard) == "" && !f.wasRecentlyUnhealthy(n.ID) {
+		if Unfit(f.State, f.Group, n, f.Heard, f.Describe) == "" && !f.wasRecentlyUnhealthy(n.ID) {
 			out = append(out, n)
 		}
 	}
@@ -133,7 +134,7 @@ func (f GroupFacts) wasRecentlyUnhealthy(id fsm.NodeID) bool {
 func (f GroupFacts) ineligibleText() string {
 	var parts []string
 	for _, n := range f.Members {
-		why := Unfit(f.State, f.Group, n, f.Heard)
+		why := Unfit(f.State, f.Group, n, f.Heard, f.Describe)
 		if why == "" && f.wasRecentlyUnhealthy(n.ID) {
 			why = fmt.Sprintf("it was unhealthy %s ago", f.Unhealthy[n.ID].Round(time.Second))
 		}

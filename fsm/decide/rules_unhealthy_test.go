@@ -52,7 +52,7 @@ func TestUnhealthyFailoverNeverFlaps(t *testing.T) {
 					break
 				}
 				w.taken(t, cool, sick, p)
-				if why := Unfit(w.s, w.group(), w.s.Nodes[a.Operation.To], w.view(nil).Heard); why != "" || w.ailedIn(a.Operation.To, cool) {
+				if why := Unfit(w.s, w.group(), w.s.Nodes[a.Operation.To], w.view(nil).Heard, nil); why != "" || w.ailedIn(a.Operation.To, cool) {
 					t.Fatalf("switches over to %s: %s", a.Operation.To, why)
 				}
 				w.at(fsm.OperationPut{Operation: a.Operation})

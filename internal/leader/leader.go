@@ -41,6 +41,7 @@ type Config struct {
 	// WaitOpen returns when the primary accepts clients. If it is nil, the replicated state is trusted for that.
 	WaitOpen func(context.Context, *fsm.State, fsm.GroupID) error
 	Log      *slog.Logger
+	Describe decide.Describer
 	// Decided is called for each decision whose rule differs from that of the previous decision.
 	Decided func(fsm.GroupID, decide.ClusterPlan)
 }
@@ -305,7 +306,7 @@ func timeSince(at time.Time) time.Duration {
 func (t *term) groupView(s *fsm.State, g fsm.Group, e *election) decide.GroupView {
 	v := decide.GroupView{
 		State: s, Group: g, Heard: map[fsm.NodeID]time.Duration{}, Leading: time.Since(t.began),
-		Reference: s.Nodes[g.LastHolder].Report.Replay,
+		Reference: s.Nodes[g.LastHolder].Report.Replay, Describe: t.cfg.Describe,
 	}
 	for _, n := range s.Members(g.ID) {
 		if ago, ok := t.leadership.Heard(n.ID); ok {

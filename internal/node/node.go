@@ -44,6 +44,7 @@ import (
 	"matriarch/internal/postgres"
 	"matriarch/internal/serverconfig"
 	"matriarch/internal/version"
+	"matriarch/internal/view"
 	"matriarch/pgmanager"
 	"matriarch/pgmanager/fence"
 	"matriarch/pgmanager/host"
@@ -160,7 +161,7 @@ func (n *node) wireServices() {
 	planner := switchover.Planner{Env: n.Env, Citus: n.citus}
 	n.leader = leader.New(leader.Config{
 		Recruiter: peers{n.Router}, Citus: n.citus, Planner: planner, WaitOpen: planner.WaitOpen, Log: n.Log,
-		Decided: n.onGroupDecision,
+		Decided: n.onGroupDecision, Describe: view.Describe,
 	})
 	a := n.admin
 	a.Postgres, a.Sentinel, a.Agent, a.Leader = n.postgres, n.sentinel, n.agent, n.leader

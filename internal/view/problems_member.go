@@ -127,7 +127,7 @@ func (f *problemFinder) addUnhealthyMember(m Member, n fsm.Node) {
 	}
 	switch plan := f.st.Plans[m.Group]; plan.Class {
 	case decide.ClassUnhealthyStays: // Only the leader's rule knows the reason.
-		t.Text += "; " + plan.Reason
+		t.Text = plan.Reason
 		t.Does, t.Next = "leaves {node} primary ("+plan.Rule+")", "repair the host, or: matriarch failover --group {group}"
 	case decide.ClassMaintenance:
 		t.Does = "does not fail over during maintenance"

@@ -121,7 +121,7 @@ var wordings = []struct {
 	{"primary-opening", "group 1: clients wait while work1-2 becomes primary", 0, edited(group1(func(g *fsm.Group) { g.Sync.Confirmed = fsm.Epoch{} }))},
 	{"primary-opening", "group 1: commits on work1-2 wait for its first standby", 0, edited(group1(func(g *fsm.Group) { g.Ended = &fsm.End{} }))},
 	{"primary-unhealthy", "work1-2 is unhealthy: it refuses sessions: its own log has the reason; it stays primary: why", time.Minute, edited(primary(func(r *fsm.Report) { r.Conditions.Add(fsm.FaultRefuses.With()) }), func(st *view.Status) {
-		st.Plans[1] = leader.Decision{Rule: "C138", Class: decide.ClassUnhealthyStays, Reason: "it stays primary: why"}
+		st.Plans[1] = leader.Decision{Rule: "C138", Class: decide.ClassUnhealthyStays, Reason: "work1-2 is unhealthy: it refuses sessions: its own log has the reason; it stays primary: why"}
 		viewtest.Happened(st, 1, time.Minute, fsm.Event{Kind: fsm.EventUnhealthy, Node: viewtest.Work2})
 		viewtest.Happened(st, 1, time.Second, fsm.Event{Kind: fsm.EventUnhealthy, Node: viewtest.Work1})
 	})},

@@ -74,7 +74,7 @@ func whyNot(st Status, g fsm.Group, class fsm.RuleClass) string {
 // IfLost says which node would take over if the primary's host were lost now, and when. It is empty without an open
 // primary, and unless the status is the leader's.
 func IfLost(st Status, g fsm.Group) string {
-	switch to, unfit := decide.Fit(st.State, g, "", st.Heard); {
+	switch to, unfit := decide.Fit(st.State, g, "", st.Heard, Describe); {
 	case !g.Opened() || !st.Raft.Leads:
 		return ""
 	case g.Maintenance != nil:

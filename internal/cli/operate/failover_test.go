@@ -114,7 +114,8 @@ func TestFailoverChoosesAsASwitchoverDoes(t *testing.T) {
 	}
 	f.EditNode(viewtest.Coord3, func(n *fsm.Node) { n.Report.State = "starting" })
 	got := clitest.Invoke(t, f, "", "failover", "--group", "0", "--yes")
-	if got.Code != 1 || len(f.Submitted) != 0 || !strings.Contains(got.Err, "coord-2: it is unhealthy: disk_full; coord-3: it does not stream") {
+	want := "coord-2: it is unhealthy: " + view.Describe(fsm.FaultDiskFull.With("/data", 32)) + "; coord-3: it does not stream"
+	if got.Code != 1 || len(f.Submitted) != 0 || !strings.Contains(got.Err, want) {
 		t.Errorf("%+v, %d requests", got, len(f.Submitted))
 	}
 	f.Leader.Heard[viewtest.Coord1] = time.Minute // nobody streams from a dead primary: whoever has everything will do

@@ -74,7 +74,7 @@ func (pl Planner) chooseCandidate(ctx context.Context, s *fsm.State, g fsm.Group
 	}
 	for end := time.Now().Add(candidateTimeout); ; {
 		heard := pl.LastSeen(s)
-		to, err := choose(s, g, asked, heard)
+		to, err := choose(s, g, asked, heard, view.Describe)
 		soon := false
 		for _, m := range s.Members(g.ID) {
 			ago, ok := heard[m.ID]

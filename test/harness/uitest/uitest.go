@@ -159,7 +159,7 @@ func (c *Cluster) Send(_ context.Context, to fsm.Node, m *rpc.Method, req, resp 
 		*out = c.status(to.ID)
 	case *fsm.NodeID:
 		q := req.(admin.SwitchQuestion)
-		*out, err = decide.FitToSwitch(c.State, c.State.Groups[q.Group], q.To, c.status(to.ID).Heard)
+		*out, err = decide.FitToSwitch(c.State, c.State.Groups[q.Group], q.To, c.status(to.ID).Heard, view.Describe)
 	case *[]admin.CitusAnswer:
 		c.Calls[m.Name]++
 		*out = citusAnswers()
