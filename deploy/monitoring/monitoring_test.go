@@ -46,10 +46,10 @@ func (s source) Status(context.Context) view.Status { return s.st }
 func exported(t *testing.T) map[string][][]string {
 	t.Helper()
 	m := obs.NewMetrics("scope", "coord-1", "test")
-	m.Certificate("node", time.Now)
-	m.Tick(time.Millisecond)
-	m.Decision("R110")
-	m.Failover(1)
+	m.RegisterCertificate("node", time.Now)
+	m.ObserveTick(time.Millisecond)
+	m.CountDecision("R110")
+	m.CountFailover(1)
 	obs.NewEvents(slog.New(slog.DiscardHandler), m, 1).Emit(t.Context(), obs.Event{Kind: obs.Promoted})
 	st := viewtest.Status(viewtest.Coord1)
 	st.Proxy = []proxy.ListenerStats{{Kind: proxy.Coordinator, Refused: map[proxy.Reason]uint64{"full": 1}}}

@@ -14,7 +14,7 @@ func TestSource(t *testing.T) {
 	won := map[string]bool{}
 	for name, tc := range map[string]struct {
 		kept                            []fsm.Backup
-		setting, asked, failed, trouble string
+		setting, asked, failed, problem string
 		gap                             fsm.LSN
 		rule, label                     string
 	}{
@@ -23,7 +23,7 @@ func TestSource(t *testing.T) {
 		"no backup":               {asked: SourceBackup, rule: "B20"},
 		"of another history":      {kept: []fsm.Backup{left}, rule: "B20"},
 		"before a gap":            {kept: []fsm.Backup{cheap}, gap: 160, rule: "B20"},
-		"the archive is full":     {kept: []fsm.Backup{cheap}, asked: SourceBackup, trouble: "no space", rule: "B30"},
+		"the archive is full":     {kept: []fsm.Backup{cheap}, asked: SourceBackup, problem: "no space", rule: "B30"},
 		"failed before":           {kept: []fsm.Backup{cheap}, setting: SourceBackup, failed: "cheap", rule: "B40"},
 		"failed, and asked for":   {kept: []fsm.Backup{cheap}, setting: SourceMember, asked: SourceBackup, failed: "cheap", rule: "B50", label: "cheap"},
 		"backups at any price":    {kept: []fsm.Backup{dear}, setting: SourceBackup, rule: "B50", label: "dear"},
@@ -32,8 +32,8 @@ func TestSource(t *testing.T) {
 	} {
 		s := world(openB, archived(3, 400), func(g *fsm.Group) { g.Backups.Kept, g.Archived.Gap = tc.kept, tc.gap })
 		primary := s.Nodes["b"]
-		if tc.trouble != "" {
-			primary.Report.Conditions.Add(fsm.ArchiveFailing.With(tc.trouble))
+		if tc.problem != "" {
+			primary.Report.Conditions.Add(fsm.ArchiveFailing.With(tc.problem))
 		}
 		s.Nodes["b"], s.Cluster.Settings.ReplicaSources = primary, tc.setting
 		r, b := Source(SourceView{State: s, Group: primary.Group, Asked: tc.asked, Failed: tc.failed})

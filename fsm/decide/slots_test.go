@@ -116,7 +116,7 @@ func TestUnready(t *testing.T) {
 	}
 }
 
-func TestSlotTroubles(t *testing.T) {
+func TestSlotConditions(t *testing.T) {
 	v := SlotView{Primary: true, Wanted: wants(made(cdc), made(archive)), Here: seenSlots(
 		slot(archive, 1, func(s *SlotSeen) { s.WALStatus = "unreserved" }), slot(fsm.Slot{Name: "m_a", Type: fsm.Physical}, 1),
 		slot(fsm.Slot{Name: "citus_shard_move_slot_1", Type: fsm.Logical}, 1), slot(fsm.Slot{Name: "used", Type: fsm.Physical}, 1, active),

@@ -42,7 +42,7 @@ type cluster struct {
 	Switchover  *switchover `json:"scheduled_switchover,omitempty"`
 	Incarnation uint64      `json:"incarnation"`
 	Raft        raft        `json:"raft"`
-	Troubles    []string    `json:"troubles,omitempty"` // of all groups, where the Raft leader is asked
+	Problems    []string    `json:"troubles,omitempty"` // of all groups, where the Raft leader is asked
 }
 
 // switchover is one that waits for its time.
@@ -55,11 +55,11 @@ type switchover struct {
 // clusterView shows the asked node's group, which is Patroni's whole cluster: its clients take the one leader for theirs. Arbiters belong to all.
 func clusterView(st view.Status) any {
 	f := view.NewCluster(st)
-	n, _ := st.Me()
+	n, _ := st.OwnNode()
 	g := st.State.Groups[n.Group]
 	out := cluster{Scope: obs.Scope(f.ClusterID), Incarnation: f.Incarnation, Raft: nodeStatus(st).Raft, Members: []member{}, Pause: isPaused(g)}
 	if st.Raft.Leads || st.Raft.Leader == "" { // others cannot tell
-		out.Troubles = f.Troubles
+		out.Problems = f.HealthProblems
 	}
 	for _, m := range f.Members {
 		if m.Group == n.Group || m.Role == view.RoleArbiter || n.Arbiter() {

@@ -92,7 +92,7 @@ func orNoLimit(v string) string {
 
 // configView shows the asked node's group in Patroni's shape, and the cluster's other settings as text.
 func configView(st view.Status) any {
-	n, _ := st.Me()
+	n, _ := st.OwnNode()
 	g, set := st.State.Groups[n.Group], st.State.Cluster.Settings
 	out := map[string]any{
 		"postgresql": postgresqlView(st.State.ParametersOf(n.ID, st.State.RevisionOf(n.ID))),

@@ -73,7 +73,7 @@ func primary(st view.Status, _ url.Values) (bool, error) {
 
 // holdsLease is Patroni's "holds the leader lock", whatever PostgreSQL does.
 func holdsLease(st view.Status) bool {
-	n, ok := st.Me()
+	n, ok := st.OwnNode()
 	return ok && st.Self != nil && st.State.Groups[n.Group].Lease.Holder == n.ID && st.Self.LeaseLeft > 0
 }
 
@@ -81,7 +81,7 @@ func running(st view.Status) bool { return st.Self != nil && st.Self.Postgres.Re
 
 // standby passes for a running standby whose tags and lag the query allows.
 func standby(st view.Status, q url.Values) (bool, error) {
-	n, ok := st.Me()
+	n, ok := st.OwnNode()
 	if !ok || !running(st) || !st.Self.Postgres.InRecovery || n.Tags.NoLoadBalance {
 		return false, nil
 	}
@@ -126,7 +126,7 @@ func lagAllowed(st view.Status, limit string, most int64, at fsm.LSN) (bool, err
 	if most < 0 {
 		return true, nil
 	}
-	n, _ := st.Me()
+	n, _ := st.OwnNode()
 	p, known := st.State.Nodes[st.State.Groups[n.Group].Lease.Holder]
 	if !known || p.Report.Replay == 0 {
 		return false, nil
@@ -135,13 +135,13 @@ func lagAllowed(st view.Status, limit string, most int64, at fsm.LSN) (bool, err
 }
 
 func inQuorum(st view.Status, _ url.Values) (bool, error) {
-	n, ok := st.Me()
+	n, ok := st.OwnNode()
 	return ok && st.State.Groups[n.Group].Sync.Target().Has(n.ID), nil
 }
 
 // hasEveryCommit passes when every acknowledged commit waited for this very standby.
 func hasEveryCommit(st view.Status, _ url.Values) (bool, error) {
-	n, ok := st.Me()
+	n, ok := st.OwnNode()
 	if !ok {
 		return false, nil
 	}
@@ -152,7 +152,7 @@ func hasEveryCommit(st view.Status, _ url.Values) (bool, error) {
 
 // liveness passes while the node's loop turns.
 func liveness(st view.Status, _ url.Values) (bool, error) {
-	n, ok := st.Me()
+	n, ok := st.OwnNode()
 	switch {
 	case st.Self == nil:
 		return false, nil
@@ -171,7 +171,7 @@ func readiness(st view.Status, q url.Values) (bool, error) {
 	if ok, err := primary(st, q); ok || err != nil {
 		return ok, err
 	}
-	if _, ok := st.Me(); !ok || !running(st) || !st.Self.Postgres.Streaming {
+	if _, ok := st.OwnNode(); !ok || !running(st) || !st.Self.Postgres.Streaming {
 		return false, nil
 	}
 	at := st.Self.Report.Replay

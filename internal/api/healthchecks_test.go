@@ -10,7 +10,7 @@ import (
 // TestStandbyFromBeforeRestore: readers are not sent to data that was taken back.
 func TestStandbyFromBeforeRestore(t *testing.T) {
 	st := viewtest.Status(viewtest.Coord2)
-	n, _ := st.Me()
+	n, _ := st.OwnNode()
 	for made, want := range map[fsm.Timeline]bool{st.Self.Report.Timeline: true, st.Self.Report.Timeline + 1: false} {
 		g := st.State.Groups[n.Group]
 		g.Returns = []fsm.Return{{Fork: &fsm.Fork{Timeline: made, Parent: made - 1}}}

@@ -129,7 +129,7 @@ func nodeStatus(st view.Status) node {
 		State: obs.StateStarting.String(), Role: "replica", LastSeen: lastSeen(st).Unix(), Patroni: patroniInfo{Version: patroniVersion, Name: st.Name},
 		Raft: raft{Term: st.Raft.Term, State: st.Raft.State, Applied: st.Raft.Applied, Leader: string(st.Raft.Leader)},
 	}
-	n, member := st.Me()
+	n, member := st.OwnNode()
 	if st.State != nil {
 		out.Patroni.Scope = obs.Scope(st.State.Cluster.ID)
 		out.Raft.Leader = st.State.Name(st.Raft.Leader)
@@ -222,7 +222,7 @@ func failsafeView(st view.Status) failsafe {
 
 // senders are the standbys as pg_stat_replication shows them.
 func senders(st view.Status) []sender {
-	n, _ := st.Me()
+	n, _ := st.OwnNode()
 	var g fsm.Group
 	var order []fsm.NodeID
 	if st.State != nil {
@@ -276,7 +276,7 @@ func stateOf(st view.Status) obs.PostgresState {
 
 func patroniMetrics(st view.Status) obs.Patroni {
 	p := obs.Patroni{Version: patroniVersionNumber, ConsensusSeen: lastSeen(st), State: stateOf(st)}
-	if n, ok := st.Me(); ok {
+	if n, ok := st.OwnNode(); ok {
 		g := st.State.Groups[n.Group]
 		p.ClusterUnlocked, p.Paused = !g.Held(), isPaused(g)
 	}
@@ -307,7 +307,7 @@ func patroniMetrics(st view.Status) obs.Patroni {
 // historyView lists the switches of timelines of the node's group as Patroni does: timeline left, position, reason, time, new primary.
 func historyView(st view.Status) any {
 	out := [][]any{}
-	n, ok := st.Me()
+	n, ok := st.OwnNode()
 	if !ok {
 		return out
 	}

@@ -29,7 +29,7 @@ const (
 // localGroup returns the status of the asked node, that node, and its group, which is Patroni's whole cluster.
 func (s *Server) localGroup(ctx context.Context) (view.Status, fsm.Node, fsm.Group, error) {
 	st := s.cfg.Source.Status(ctx)
-	n, ok := st.Me()
+	n, ok := st.OwnNode()
 	if !ok {
 		return st, n, fsm.Group{}, fmt.Errorf("%s has no copy of the cluster's state yet: ask another node", st.Name)
 	}

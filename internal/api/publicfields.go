@@ -23,7 +23,7 @@ func resources() map[string]resource {
 		"/patroni":  {view: func(st view.Status) any { return nodeStatus(st) }, public: publicNodeFields},
 		"/failsafe": {view: func(st view.Status) any { return failsafeView(st) }, public: publicFailsafeFields},
 		"/cluster":  {view: clusterView, needsState: true, public: publicClusterFields},
-		"/troubles": {view: troublesView, needsState: true},
+		"/troubles": {view: problemsView, needsState: true},
 		"/history":  {view: historyView, needsState: true},
 		"/config":   {view: configView, needsState: true},
 	}

@@ -158,10 +158,10 @@ func (s *Server) metrics(w http.ResponseWriter, r *http.Request) {
 	}
 	st := s.cfg.Source.Status(r.Context())
 	m := s.cfg.Metrics
-	if n, _ := st.Me(); !n.Arbiter() { // there is no PostgreSQL to tell of
-		m.Patroni(patroniMetrics(st))
+	if n, _ := st.OwnNode(); !n.Arbiter() { // there is no PostgreSQL to tell of
+		m.SetPatroni(patroniMetrics(st))
 	}
-	m.Show(st)
+	m.SetStatus(st)
 	m.Handler().ServeHTTP(w, r)
 }
 

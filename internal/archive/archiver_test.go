@@ -236,22 +236,22 @@ func TestFailureIsToldOnceAndCleared(t *testing.T) {
 		for range 3 {
 			r.want(r.hand(t.Context(), name(2, 4)), failed)
 		}
-		if _, trouble := r.Report(); !strings.Contains(trouble.Args[0], "disk is full") || strings.Count(r.log.String(), "\n") != 1 {
-			t.Errorf("reported %q, logged %s", trouble, &r.log)
+		if _, problem := r.Report(); !strings.Contains(problem.Args[0], "disk is full") || strings.Count(r.log.String(), "\n") != 1 {
+			t.Errorf("reported %q, logged %s", problem, &r.log)
 		}
 		full = nil
 		r.want(r.hand(t.Context(), name(2, 4)), 0)
 		want := fsm.Archived{Timeline: 2, LSN: 5 * size, To: written}
-		if at, trouble := r.Report(); trouble.Code != "" || at != want {
-			t.Errorf("reported %+v, %q", at, trouble)
+		if at, problem := r.Report(); problem.Code != "" || at != want {
+			t.Errorf("reported %+v, %q", at, problem)
 		}
 
 		full = errors.New("full again")
 		r.want(r.hand(t.Context(), name(2, 5)), failed)
 		r.change(archived(2, 9))
 		r.want(r.hand(t.Context(), name(2, 5)), 0)
-		if _, trouble := r.Report(); trouble.Code != "" || strings.Count(r.log.String(), "\n") != 2 {
-			t.Errorf("reported %q, logged %s", trouble, &r.log)
+		if _, problem := r.Report(); problem.Code != "" || strings.Count(r.log.String(), "\n") != 2 {
+			t.Errorf("reported %q, logged %s", problem, &r.log)
 		}
 	})
 }
@@ -263,8 +263,8 @@ func TestFailureEndsWithArchiving(t *testing.T) {
 		r.want(r.hand(t.Context(), name(2, 4)), failed)
 		synctest.Wait()
 		r.cfg.Store = func(*fsm.State) (Store, bool, error) { return nil, false, nil }
-		if _, trouble := r.Report(); trouble.Code != "" {
-			t.Errorf("reported %q", trouble)
+		if _, problem := r.Report(); problem.Code != "" {
+			t.Errorf("reported %q", problem)
 		}
 	})
 }
@@ -276,17 +276,17 @@ func TestStoreThatHangs(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
 		got := r.hand(ctx, name(2, 4))
 		time.Sleep(hangs)
-		if _, trouble := r.Report(); trouble.Code != "" {
-			t.Errorf("too early: %s", trouble)
+		if _, problem := r.Report(); problem.Code != "" {
+			t.Errorf("too early: %s", problem)
 		}
 		time.Sleep(time.Second)
-		if _, trouble := r.Report(); !strings.Contains(trouble.Args[0], "does the repository answer") {
-			t.Errorf("reported %q", trouble)
+		if _, problem := r.Report(); !strings.Contains(problem.Args[0], "does the repository answer") {
+			t.Errorf("reported %q", problem)
 		}
 		cancel() // PostgreSQL stops
 		r.want(got, endsNow)
-		if _, trouble := r.Report(); trouble.Code != "" || r.log.Len() > 0 {
-			t.Errorf("a stop is no failure: %q, %s", trouble, &r.log)
+		if _, problem := r.Report(); problem.Code != "" || r.log.Len() > 0 {
+			t.Errorf("a stop is no failure: %q, %s", problem, &r.log)
 		}
 	})
 }
@@ -332,8 +332,8 @@ func TestAnotherContent(t *testing.T) {
 				r := newRig(t, "a")
 				r.store.push = func(context.Context, string) error { return backup.ErrDiffers }
 				r.want(r.hand(t.Context(), tc.file), tc.code)
-				if at, trouble := r.Report(); at.Gap != tc.gap || (trouble.Code != "") != (tc.code != 0) {
-					t.Errorf("reported %+v, %q", at, trouble)
+				if at, problem := r.Report(); at.Gap != tc.gap || (problem.Code != "") != (tc.code != 0) {
+					t.Errorf("reported %+v, %q", at, problem)
 				}
 				if !strings.Contains(r.log.String(), tc.says) {
 					t.Errorf("said %s, want %q", &r.log, tc.says)

@@ -161,8 +161,8 @@ func TestSocketIsRemoved(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	done := make(chan error, 1)
 	go func() { done <- r.Run(ctx) }()
-	for trouble := (fsm.Condition{}); trouble.Code == ""; { // its folder is not there, which ends no agent
-		_, trouble = r.Report()
+	for problem := (fsm.Condition{}); problem.Code == ""; { // its folder is not there, which ends no agent
+		_, problem = r.Report()
 	}
 	if err := os.Mkdir(dir, 0o700); err != nil {
 		t.Fatal(err)
@@ -173,8 +173,8 @@ func TestSocketIsRemoved(t *testing.T) {
 		}
 	}
 	answered()
-	if _, trouble := r.Report(); trouble.Code != "" {
-		t.Errorf("it is there, and yet: %s", trouble)
+	if _, problem := r.Report(); problem.Code != "" {
+		t.Errorf("it is there, and yet: %s", problem)
 	}
 	if err := os.Remove(r.cfg.Socket); err != nil {
 		t.Fatal(err)

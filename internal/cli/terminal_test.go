@@ -56,7 +56,7 @@ func TestWidths(t *testing.T) {
 		clitest.Golden(t, fmt.Sprint("terminal-", width), all.String())
 		list, f := strings.Join(strings.Fields(onTerminal(t, clitest.Eventful(), width, "list")), " "),
 			view.NewCluster(clitest.Eventful().Leader)
-		for _, x := range f.Findings {
+		for _, x := range f.Problems {
 			if !strings.Contains(list, x.Text) {
 				t.Errorf("%d columns: list lacks %q", width, x.Text)
 			}
@@ -131,7 +131,7 @@ func TestColumnsAndCheck(t *testing.T) {
 		{clitest.NewFake(), "history --columns event", 2, `unknown column "event"`},
 		{clitest.NewFake(), "upgrade status --columns version,member", 0, "\n| 0.1.0   | coord-1 |\n"},
 		{clitest.NewFake(), "slots list --columns weight", 2, `unknown column "weight"`},
-		{clitest.Troubled(), "status --check", 0, "takes writes"},
+		{clitest.WithProblems(), "status --check", 0, "takes writes"},
 		{down, "status", 0, "NO WRITES"},
 		{down, "status --check", 1, "NO WRITES"},
 		{blind, "status --check", 1, "state unknown"},

@@ -121,8 +121,8 @@ func (d *Demo) waitHealthy(ctx context.Context, began time.Time) (time.Duration,
 			return false, nil //nolint:nilerr // nodes may be silent while they start
 		}
 		f := view.NewCluster(st)
-		if len(f.Troubles) > 0 {
-			last = strings.Join(f.Troubles, "; ")
+		if len(f.HealthProblems) > 0 {
+			last = strings.Join(f.HealthProblems, "; ")
 		}
 		healthy := f.Healthy && len(f.Members) == len(d.Nodes()) && len(f.Groups) == 3
 		p.show(summary(f, len(d.Nodes()), healthy))

@@ -49,7 +49,7 @@ func (n *node) onStateChange(prev, next *fsm.State) {
 
 // lead runs while this node is the Raft leader.
 func (n *node) lead(ctx context.Context, l consensus.Leadership) {
-	n.metrics.Election()
+	n.metrics.CountElection()
 	if n.arbiter != nil {
 		return // An arbiter elects no primary, and transfers its leadership at once.
 	}
@@ -60,11 +60,11 @@ func (n *node) lead(ctx context.Context, l consensus.Leadership) {
 }
 
 func (n *node) onNodeDecision(p decide.Plan) {
-	n.metrics.Decision(p.Rule)
+	n.metrics.CountDecision(p.Rule)
 	n.systemd.Status(p.Rule + " " + p.Name + ": " + p.Reason)
 }
 
-func (n *node) onGroupDecision(_ fsm.GroupID, p decide.ClusterPlan) { n.metrics.Decision(p.Rule) }
+func (n *node) onGroupDecision(_ fsm.GroupID, p decide.ClusterPlan) { n.metrics.CountDecision(p.Rule) }
 
 // historyEvents maps the kinds of a group's history to typed events.
 var historyEvents = map[fsm.EventKind]obs.Kind{
@@ -92,7 +92,7 @@ func (n *node) emitEvents(prev, next *fsm.State) {
 			}
 			n.events.Emit(context.Background(), obs.Event{Time: time.Now(), Kind: kind, Node: next.Name(h.Node), Group: id, Epoch: h.Epoch, Message: view.EventText(next, id, h.Event)})
 			if kind == obs.FailoverDone {
-				n.metrics.Failover(id)
+				n.metrics.CountFailover(id)
 			}
 		}
 	}

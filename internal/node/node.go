@@ -207,7 +207,7 @@ func (n *node) wireArbiter(common localadmin.Common) (err error) {
 // exportExpiry adds a metric for the expiry of each of the given certificates.
 func (n *node) exportExpiry(uses []string) {
 	for _, use := range uses {
-		n.metrics.Certificate(use, func() time.Time { return n.credentials.Keeper.Expires(use) })
+		n.metrics.RegisterCertificate(use, func() time.Time { return n.credentials.Keeper.Expires(use) })
 	}
 }
 
@@ -255,7 +255,7 @@ func (n *node) openPeerPort() error {
 	n.Consensus, err = consensus.Open(consensus.Config{
 		ID: n.Self.NodeID, Name: n.Self.Name, Advertise: n.Config.Advertise, Dir: n.Config.RaftDir, Seeds: n.KnownPeers(), Contacts: n.Config.Peers,
 		Mux: n.Mux, Dialer: n.Dialer, RPC: n.rpc, Client: n.Client, Clock: clock, Log: n.Log,
-		OnChange: n.onStateChange, OnTick: n.metrics.Tick, Lead: n.lead, WatermarkFile: n.Dir.WatermarkFile(),
+		OnChange: n.onStateChange, OnTick: n.metrics.ObserveTick, Lead: n.lead, WatermarkFile: n.Dir.WatermarkFile(),
 	})
 	n.Opened.Store(err == nil)
 	n.Mux.Recheck() // Until now, the removed nodes were unknown.

@@ -108,22 +108,22 @@ func (m *Metrics) Handler() http.Handler {
 	return promhttp.HandlerFor(m.registry, promhttp.HandlerOpts{})
 }
 
-// Decision counts a decision taken by the rule with this id.
-func (m *Metrics) Decision(rule string) { m.decisions.WithLabelValues(rule).Inc() }
+// CountDecision counts a decision taken by the rule with this id.
+func (m *Metrics) CountDecision(rule string) { m.decisions.WithLabelValues(rule).Inc() }
 
-// Election counts that this node became the leader of the control plane.
-func (m *Metrics) Election() { m.elections.Inc() }
+// CountElection counts that this node became the leader of the control plane.
+func (m *Metrics) CountElection() { m.elections.Inc() }
 
-// Tick records how long one tick took from proposal to commit.
-func (m *Metrics) Tick(d time.Duration) { m.tick.Observe(d.Seconds()) }
+// ObserveTick records how long one tick took from proposal to commit.
+func (m *Metrics) ObserveTick(d time.Duration) { m.tick.Observe(d.Seconds()) }
 
-// Failover counts that a primary of the group opened under a new epoch.
-func (m *Metrics) Failover(group fsm.GroupID) {
+// CountFailover counts that a primary of the group opened under a new epoch.
+func (m *Metrics) CountFailover(group fsm.GroupID) {
 	m.failovers.WithLabelValues(strconv.Itoa(int(group))).Inc()
 }
 
-// Patroni replaces what the patroni_* series say.
-func (m *Metrics) Patroni(s Patroni) { m.patroni.current.Store(&s) }
+// SetPatroni replaces what the patroni_* series say.
+func (m *Metrics) SetPatroni(s Patroni) { m.patroni.current.Store(&s) }
 
 func (m *Metrics) event(k Kind) { m.events.WithLabelValues(string(k)).Inc() }
 

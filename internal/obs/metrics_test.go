@@ -37,13 +37,13 @@ func value(t *testing.T, m *Metrics, series string) string {
 
 func TestMatriarchSeries(t *testing.T) {
 	m := NewMetrics("c", "n1", "1.2.3")
-	m.Show(view.Status{Raft: view.Raft{Leads: true, Term: 7, Applied: 1234}, Self: &view.Self{Epoch: fsm.Epoch{Inc: 2, N: 17}, LeaseLeft: 3500 * time.Millisecond}})
-	m.Election()
-	m.Tick(7 * time.Millisecond)
-	m.Tick(3 * time.Second)
-	m.Decision("R110")
-	m.Decision("R110")
-	m.Failover(0)
+	m.SetStatus(view.Status{Raft: view.Raft{Leads: true, Term: 7, Applied: 1234}, Self: &view.Self{Epoch: fsm.Epoch{Inc: 2, N: 17}, LeaseLeft: 3500 * time.Millisecond}})
+	m.CountElection()
+	m.ObserveTick(7 * time.Millisecond)
+	m.ObserveTick(3 * time.Second)
+	m.CountDecision("R110")
+	m.CountDecision("R110")
+	m.CountFailover(0)
 	const own = `{name="n1",scope="c"}`
 	for series, want := range map[string]string{
 		"matriarch_raft_leader" + own:                                            "1",
@@ -73,19 +73,19 @@ func TestBackupSeries(t *testing.T) {
 	for name, tc := range map[string]struct {
 		tool string
 		have fsm.GroupBackups
-		log  view.Log
+		log  view.ArchiveBacklog
 		want string // files, their age, archived until, age of the newest backup, whether the last one failed
 	}{
 		"nobody keeps any": {want: "0 0 0 0 0"},
 		"none yet":         {tool: fsm.PgBackRest, want: "0 0 0 +Inf 0"},
 		"some":             {tool: fsm.PgBackRest, have: fsm.GroupBackups{Kept: one, Last: &fsm.BackupResult{Ending: fsm.EndingOf("")}}, want: "0 0 0 3600 0"},
-		"the last failed":  {tool: fsm.PgBackRest, have: fsm.GroupBackups{Kept: one, Last: &fsm.BackupResult{Ending: fsm.EndingOf("why")}}, log: view.Log{Files: 3, Since: now.Add(-time.Minute)}, want: "3 60 0 3600 1"},
+		"the last failed":  {tool: fsm.PgBackRest, have: fsm.GroupBackups{Kept: one, Last: &fsm.BackupResult{Ending: fsm.EndingOf("why")}}, log: view.ArchiveBacklog{Files: 3, Since: now.Add(-time.Minute)}, want: "3 60 0 3600 1"},
 	} {
 		s := fsm.NewState()
 		s.Cluster.ID, s.Cluster.Settings.Backups.Tool = "c", tc.tool
 		s.Groups[0] = fsm.Group{Backups: tc.have}
 		m := NewMetrics("c", "n1", "v")
-		m.Show(view.Status{At: now, State: s, Raft: view.Raft{Leads: true}, Log: tc.log})
+		m.SetStatus(view.Status{At: now, State: s, Raft: view.Raft{Leads: true}, Backlog: tc.log})
 		const group = `{group="0",name="n1",scope="c"}`
 		var got []string
 		for _, series := range []string{
@@ -108,8 +108,8 @@ func TestLeaseMetricsOfNoLease(t *testing.T) {
 		"none":    {nil},
 	} {
 		m := NewMetrics("c", "n1", "v")
-		m.Show(view.Status{Self: &view.Self{Epoch: fsm.Epoch{Inc: 1, N: 1}, LeaseLeft: time.Second}})
-		m.Show(view.Status{Self: tc.self})
+		m.SetStatus(view.Status{Self: &view.Self{Epoch: fsm.Epoch{Inc: 1, N: 1}, LeaseLeft: time.Second}})
+		m.SetStatus(view.Status{Self: tc.self})
 		for _, series := range []string{"remaining_seconds", "incarnation", "epoch"} {
 			if got := value(t, m, `matriarch_lease_`+series+`{name="n1",scope="c"}`); got != "0" {
 				t.Errorf("%s: %s %s, want 0", name, series, got)
@@ -135,7 +135,7 @@ func TestPatroniSeries(t *testing.T) {
 		t.Error("series before the first observation")
 	}
 	// Each value is unlike the others of its type, so that a mixed-up pair shows.
-	m.Patroni(Patroni{
+	m.SetPatroni(Patroni{
 		Version: 40104, PostgresRunning: true, PostmasterStart: time.Unix(1000, 500_000_000), Primary: true, SyncStandby: true,
 		Location: 11, ReceivedLocation: 12, ReplayedLocation: 13, ReplayedTime: time.Unix(2000, 0), Streaming: true, ServerVersion: 150020,
 		ClusterUnlocked: true, Timeline: 4, ConsensusSeen: time.Unix(3000, 0), PendingRestart: true, State: StateCrashed,
@@ -182,7 +182,7 @@ func TestPatroniFlags(t *testing.T) {
 		"patroni_is_paused":                    {Paused: true},
 	} {
 		m := NewMetrics("c", "n1", "v")
-		m.Patroni(p)
+		m.SetPatroni(p)
 		var on []string
 		for _, match := range regexp.MustCompile(`(?m)^(patroni_\w+)\{.*\} 1$`).FindAllStringSubmatch(scrape(t, m), -1) {
 			on = append(on, match[1])

@@ -13,7 +13,7 @@ func TestProxySeries(t *testing.T) {
 	if got := value(t, m, "matriarch_proxy_active"+coordinator); got != "" {
 		t.Errorf("a node without a proxy says %q", got)
 	}
-	m.Show(view.Status{Proxy: []proxy.ListenerStats{
+	m.SetStatus(view.Status{Proxy: []proxy.ListenerStats{
 		{Kind: "coordinator", Active: 3, Waiting: 2, Accepted: 17, Cancels: 4, Deposed: 5, ToServer: 600, ToClient: 700, Refused: map[proxy.Reason]uint64{"no_server": 8}},
 		{Kind: "standby", Active: 1},
 	}})

@@ -13,12 +13,12 @@ import (
 	"matriarch/internal/view"
 )
 
-// Show replaces what the series say of the node, its slots and proxies and, on the Raft leader, of the cluster.
-func (m *Metrics) Show(st view.Status) {
+// SetStatus replaces what the series say of the node, its slots and proxies and, on the Raft leader, of the cluster.
+func (m *Metrics) SetStatus(st view.Status) {
 	m.status.current.Store(&st)
 	m.raftLeader.Set(number(st.Raft.Leads))
 	m.raftTerm.Set(float64(st.Raft.Term))
-	me, _ := st.Me()
+	me, _ := st.OwnNode()
 	m.arbiter.Set(number(me.Arbiter()))
 	m.raftApplied.Set(float64(st.Raft.Applied))
 	m.leaderContact.Set(st.Raft.LastContact.Seconds())
@@ -33,10 +33,10 @@ func (m *Metrics) Show(st view.Status) {
 	m.leaseEpoch.Set(float64(self.Epoch.N))
 	m.leaseRemaining.Set(self.LeaseLeft.Seconds())
 	m.failsafe.Set(number(self.Failsafe != nil && self.Failsafe.Active))
-	m.logWaits.Set(float64(st.Log.Files))
+	m.logWaits.Set(float64(st.Backlog.Files))
 	m.logAge.Set(0)
-	if !st.Log.Since.IsZero() {
-		m.logAge.Set(max(0, st.At.Sub(st.Log.Since).Seconds()))
+	if !st.Backlog.Since.IsZero() {
+		m.logAge.Set(max(0, st.At.Sub(st.Backlog.Since).Seconds()))
 	}
 	m.setAside.Set(float64(len(self.SetAside)))
 	m.weakFence.Set(number(self.Report.Conditions.Has(fsm.WeakFence)))
@@ -45,8 +45,8 @@ func (m *Metrics) Show(st view.Status) {
 	}
 }
 
-// Certificate has one of the node's certificates shown, by the function that tells when it expires. It is called once for each.
-func (m *Metrics) Certificate(name string, expires func() time.Time) {
+// RegisterCertificate has one of the node's certificates shown, by the function that tells when it expires. It is called once for each.
+func (m *Metrics) RegisterCertificate(name string, expires func() time.Time) {
 	m.labelled.MustRegister(prometheus.NewGaugeFunc(prometheus.GaugeOpts{
 		Name: "matriarch_certificate_expiry_timestamp_seconds", Help: "Unix time at which a certificate of this node expires; 0: there is none.",
 		ConstLabels: prometheus.Labels{"certificate": name},
@@ -148,7 +148,7 @@ func (c *statusCollector) Collect(ch chan<- prometheus.Metric) {
 	case st.Raft.Leads:
 		collectCluster(gauge, *st)
 	case st.Raft.Leader == "":
-		collectTroubles(gauge, view.NewCluster(*st).Findings, false)
+		collectTroubles(gauge, view.NewCluster(*st).Problems, false)
 	}
 }
 
@@ -171,7 +171,7 @@ func collectProxy(ch chan<- prometheus.Metric, l proxy.ListenerStats) {
 
 func collectCluster(gauge func(*prometheus.Desc, float64, ...string), st view.Status) {
 	f := view.NewCluster(st)
-	collectTroubles(gauge, f.Findings, true)
+	collectTroubles(gauge, f.Problems, true)
 	gauge(formationHealthy, number(f.Healthy))
 	gauge(formationVoters, float64(len(f.Raft.Voters)))
 	gauge(formationTick, st.Raft.SlowestTick.Seconds())

@@ -100,7 +100,7 @@ func (r *Runner) runJobs(
 				return false, errors.New(view.EndingText(j.ending))
 			}
 			if own, err := fetchStatus(ctx, r.Client, st.State.Nodes[j.node]); err == nil && own.Backup != "" {
-				r.showProgress(groupTask(g.ID, cmp.Or(own.Progress, progress.Figures{What: own.Backup})))
+				r.showProgress(groupTask(g.ID, cmp.Or(own.Progress, progress.Stats{What: own.Backup})))
 			}
 			return false, nil
 		})
@@ -118,8 +118,8 @@ func (r *Runner) runJobs(
 	return failures
 }
 
-func groupTask(g fsm.GroupID, f progress.Figures) progress.Task {
-	return progress.Task{Name: fmt.Sprintf("group %d", g), Figures: f}
+func groupTask(g fsm.GroupID, f progress.Stats) progress.Task {
+	return progress.Task{Name: fmt.Sprintf("group %d", g), Stats: f}
 }
 
 // VerifyBackups has the group's primary read the whole repository, and returns the problems that it finds.

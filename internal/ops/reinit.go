@@ -68,10 +68,10 @@ func (p *ReinitPlan) Await(ctx context.Context) (cloned agent.CloneResult, err e
 		if p.before != nil && before.Postmaster == self.Postmaster {
 			return false, nil
 		}
-		task := progress.Task{Name: name, Figures: progress.OfReport(self.Report)}
+		task := progress.Task{Name: name, Stats: progress.OfReport(self.Report)}
 		task.What = cmp.Or(task.What, string(self.Report.State))
 		if self.Failed != "" && self.Job == "" {
-			task.Figures = progress.Figures{What: self.Failed}
+			task.Stats = progress.Stats{What: self.Failed}
 		}
 		p.r.showProgress(task)
 		switch c := self.Cloned; {

@@ -54,7 +54,7 @@ func (p *RestorePlan) Run(ctx context.Context) (restoredTo time.Time, err error)
 	err = p.r.pollCluster(ctx, time.Second, func(st view.Status) (bool, error) {
 		var unfinished []progress.Task
 		for _, part := range p.Parts {
-			var f progress.Figures
+			var f progress.Stats
 			g := st.State.Groups[part.Group]
 			switch hasEnded := g.LastRestore != nil && g.LastRestore.ID == part.ID; {
 			case hasEnded && !g.LastRestore.Succeeded():
@@ -70,7 +70,7 @@ func (p *RestorePlan) Run(ctx context.Context) (restoredTo time.Time, err error)
 				f.What = "the copy is complete"
 			default:
 				own, err := fetchStatus(ctx, p.r.Client, st.State.Nodes[g.Restore.Node])
-				if f = cmp.Or(own.Progress, progress.Figures{What: own.Backup}); err != nil {
+				if f = cmp.Or(own.Progress, progress.Stats{What: own.Backup}); err != nil {
 					f.What = st.State.Name(g.Restore.Node) + ", which makes the copy, does not answer"
 				}
 			}

@@ -8,8 +8,8 @@ import (
 	"time"
 )
 
-// Figures say how far some work is.
-type Figures struct {
+// Stats say how far some work is.
+type Stats struct {
 	What  string        `json:"what"`              // cloning, replaying WAL, ...
 	Done  int64         `json:"done,omitempty"`    // bytes
 	Total int64         `json:"total,omitempty"`   // bytes; 0: unknown
@@ -18,7 +18,7 @@ type Figures struct {
 }
 
 // Percent is 0 to 100, and 0 while the total is unknown.
-func (f Figures) Percent() int {
+func (f Stats) Percent() int {
 	if f.Total <= 0 {
 		return 0
 	}
@@ -26,10 +26,10 @@ func (f Figures) Percent() int {
 }
 
 // String is the progress line. It leaves out what is unknown.
-func (f Figures) String() string { return f.Line(0) }
+func (f Stats) String() string { return f.Line(0) }
 
 // Line is String without the bar if it would be longer than width; 0: no limit.
-func (f Figures) Line(width int) string {
+func (f Stats) Line(width int) string {
 	var parts []string
 	switch {
 	case f.Total > 0:
@@ -45,7 +45,7 @@ func (f Figures) Line(width int) string {
 		parts = append(parts, Size(f.Rate)+"/s")
 	}
 	if f.Left > 0 {
-		parts = append(parts, span(f.Left)+" left")
+		parts = append(parts, formatRemaining(f.Left)+" left")
 	}
 	text, full := strings.Join(parts, ", "), f.Percent()/10
 	if f.Total <= 0 {
@@ -58,7 +58,7 @@ func (f Figures) Line(width int) string {
 	return line
 }
 
-func span(d time.Duration) string {
+func formatRemaining(d time.Duration) string {
 	switch {
 	case d < 2*time.Minute:
 		return fmt.Sprintf("%.0f s", max(d.Seconds(), 1))
@@ -90,13 +90,13 @@ const window = time.Minute
 type Meter struct{ past []sample }
 
 type sample struct {
-	Figures
+	Stats
 
 	at time.Time
 }
 
 // Measure returns f with its rate and time left. Other work, or a count that goes back, starts a new measurement.
-func (m *Meter) Measure(now time.Time, f Figures) Figures {
+func (m *Meter) Measure(now time.Time, f Stats) Stats {
 	if n := len(m.past); n > 0 && (m.past[n-1].What != f.What || m.past[n-1].Done > f.Done || (m.past[n-1].Total == 0) != (f.Total == 0)) {
 		m.past = nil
 	}
@@ -123,7 +123,7 @@ func (m *Meter) Measure(now time.Time, f Figures) Figures {
 
 // Task is one progress line.
 type Task struct {
-	Figures
+	Stats
 
 	Name string // of the node, group or database
 }

@@ -19,9 +19,9 @@ func TestMeter(t *testing.T) {
 		"copy [..........] 0 %, 500.0 MB of 2.0 TB, 100.0 MB/s, 5.8 h left": {{0, 0, 2 << 20}, {5, 500, 2 << 20}},
 	} {
 		var m Meter
-		var got Figures
+		var got Stats
 		for _, s := range samples {
-			got = m.Measure(time.Unix(s.second, 0), Figures{What: "copy", Done: s.done << 20, Total: s.total << 20})
+			got = m.Measure(time.Unix(s.second, 0), Stats{What: "copy", Done: s.done << 20, Total: s.total << 20})
 		}
 		if got.String() != want {
 			t.Errorf("got  %s\nwant %s", got, want)

@@ -28,7 +28,7 @@ type Copier struct {
 	Socket string              // that its WALClient calls
 	From   fsm.Source
 	Say    func(format string, args ...any)
-	Show   func(progress.Figures) // between calls of Say
+	Show   func(progress.Stats) // between calls of Say
 
 	scratch string
 	control []byte
@@ -161,7 +161,7 @@ func (c *Copier) make(ctx context.Context, g *group, to time.Time) (made Copy, e
 		c.Say("restoring backup %s of %s", part.Backup, g.name)
 		var meter progress.Meter
 		stop := c.PG.Data.WatchUnpack(ctx, dir, spaces, func(size int64) {
-			c.Show(meter.Measure(time.Now(), progress.Figures{What: "restoring backup", Done: size, Total: part.Size}))
+			c.Show(meter.Measure(time.Now(), progress.Stats{What: "restoring backup", Done: size, Total: part.Size}))
 		})
 		err := g.Restore(ctx, part.Backup, backup.Place{Dir: dir, WAL: wal, Spaces: spaces})
 		if stop(); err != nil {
@@ -236,7 +236,7 @@ func (c *Copier) wal(g *group, step string) func(ctx context.Context, name, path
 			return fmt.Errorf("WAL segment %s of %s has %d bytes: the repository is damaged", name, g.name, st.Size())
 		}
 		first = min(first, start)
-		replayed := progress.Figures{What: step, Done: int64(start-first) + st.Size()}
+		replayed := progress.Stats{What: step, Done: int64(start-first) + st.Size()}
 		if _, end, known := pgconf.ParseSegmentName(last, uint64(st.Size())); known {
 			replayed.Total = int64(max(end, start)-first) + st.Size()
 		}

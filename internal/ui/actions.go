@@ -73,7 +73,7 @@ func (a *plan) switchover(ctx context.Context) error {
 		}
 		o.At = due.UTC()
 		a.Command += " --at " + o.At.Format(time.RFC3339)
-		a.addEffect("It begins at %s, after the same checks.", stamp(due))
+		a.addEffect("It begins at %s, after the same checks.", formatTime(due))
 	}
 	op := a.runner.PlanSwitchover(a.g, o)
 	if op.Operation.To, err = op.AskCandidate(ctx); err != nil {
@@ -83,7 +83,7 @@ func (a *plan) switchover(ctx context.Context) error {
 	a.options.Set("node", to.Name)
 	a.Fields[0].Value, a.Confirm, a.Command = to.Name, from.Name, a.Command+" --candidate "+to.Name
 	a.addEffect("%s (%s behind) becomes the primary, and %s its standby. No commit is lost.", to.Name,
-		size(max(0, int64(from.Report.Replay)-int64(to.Report.Replay))), from.Name)
+		formatSize(max(0, int64(from.Report.Replay)-int64(to.Report.Replay))), from.Name)
 	wait := "usually for less than a second"
 	for _, c := range view.ChangesOf(a.state, a.g.ID) {
 		wait = either(c.Kind == fsm.Switchover && c.Timed, "last time for "+c.Gap(), wait)

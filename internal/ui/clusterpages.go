@@ -31,8 +31,10 @@ func (s *section) fact(name, format string, args ...any) {
 	s.Facts = append(s.Facts, [2]string{name, fmt.Sprintf(format, args...)})
 }
 
-// ago tells a time and its age, by the clock of the node that answered.
-func (p *screen) ago(t time.Time) string { return stamp(t) + ", " + view.Span(p.st.At.Sub(t)) + " ago" }
+// formatWithAge tells a time and its age, by the clock of the node that answered.
+func (p *screen) formatWithAge(t time.Time) string {
+	return formatTime(t) + ", " + view.Span(p.st.At.Sub(t)) + " ago"
+}
 
 func (p *screen) citus() {
 	var out []section
@@ -44,7 +46,7 @@ func (p *screen) citus() {
 	}
 	for _, a := range p.rows.value {
 		if a.Status != nil {
-			out = append(out, metadata(*a.Status, p.s.now().Sub(p.rows.at)))
+			out = append(out, metadataSection(*a.Status, p.s.now().Sub(p.rows.at)))
 		}
 	}
 	for _, a := range p.moves.value {
@@ -53,7 +55,7 @@ func (p *screen) citus() {
 	p.Title, p.Body = "Citus", out
 }
 
-func metadata(d citus.DatabaseStatus, age time.Duration) section {
+func metadataSection(d citus.DatabaseStatus, age time.Duration) section {
 	s := section{Title: "Metadata of " + d.Database, Faults: slices.Concat(d.Problems, d.Waits, d.Differences)}
 	s.fact("pg_dist_node", "%s, read %s ago", either(d.InSync(), "in sync on every primary", "not in sync"), view.Span(age))
 	for _, n := range d.Nodes {
@@ -99,7 +101,7 @@ func (p *screen) shardMoves(a admin.CitusAnswer) section {
 	}
 	s.Table.Head = []string{"Shard", "From", "To", "State", "Copied"}
 	for _, m := range a.Progress.Moves[:min(len(a.Progress.Moves), maxHistoryLines)] {
-		s.Table.add(fmt.Sprint(m.Table, " ", m.Shard), m.From.String(), m.To.String(), cmp.Or(m.Detail, m.State), size(m.Copied)+" of "+size(m.Bytes))
+		s.Table.add(fmt.Sprint(m.Table, " ", m.Shard), m.From.String(), m.To.String(), cmp.Or(m.Detail, m.State), formatSize(m.Copied)+" of "+formatSize(m.Bytes))
 	}
 	return s
 }
@@ -116,7 +118,7 @@ func (p *screen) backups() {
 	all.fact("Tool", "%s", set.Tool)
 	all.fact("Backups", "%s; a full one every %s; %d full ones are kept", either(set.At == fsm.Never, "on request only", "daily at "+set.At+" UTC"), view.Span(set.Full), set.Keep)
 	if point, ok := state.PointBefore(p.st.At); ok {
-		all.fact("Last restore point", "%s", p.ago(point.At))
+		all.fact("Last restore point", "%s", p.formatWithAge(point.At))
 	}
 	out := []section{all}
 	for _, id := range state.GroupIDs() {
@@ -141,30 +143,30 @@ func (p *screen) backupsOf(g fsm.Group) section {
 	for _, h := range b.Holes {
 		s.Faults = append(s.Faults, b.DescribeHole(h))
 	}
-	s.fact("WAL archived", "%s", either(g.Archived.To.IsZero(), "none yet", "up to "+p.ago(g.Archived.To)))
+	s.fact("WAL archived", "%s", either(g.Archived.To.IsZero(), "none yet", "up to "+p.formatWithAge(g.Archived.To)))
 	switch from, to := p.st.State.Recoverable(g); {
 	case len(g.Usable()) == 0:
 		s.Faults = append(s.Faults, "the group cannot be restored: it has no usable backup")
 	case from.IsZero():
 		s.fact("Can be restored", "not yet: no restore point follows a backup of every group")
 	default:
-		s.fact("Can be restored", "from %s to %s", stamp(from), stamp(to))
+		s.fact("Can be restored", "from %s to %s", formatTime(from), formatTime(to))
 	}
 	if b.Run != nil {
-		s.fact("Backup under way", "on %s since %s", p.st.State.Name(b.Run.Node), p.ago(b.Run.At))
+		s.fact("Backup under way", "on %s since %s", p.st.State.Name(b.Run.Node), p.formatWithAge(b.Run.At))
 	}
 	if r := g.Restore; r != nil {
 		s.fact("Restore under way", "requested by %s", r.By)
 	}
 	switch t := b.Tested; {
 	case b.Testing != nil:
-		s.fact("Restore test", "under way since %s", p.ago(b.Testing.At))
+		s.fact("Restore test", "under way since %s", p.formatWithAge(b.Testing.At))
 	case t == nil:
 		s.fact("Restore test", "never run")
 	case b.RestoreTestFailure() != "":
 		s.Faults = append(s.Faults, "the last restore test failed: "+b.RestoreTestFailure())
 	default:
-		s.fact("Restore test", "passed %s", p.ago(t.Ended))
+		s.fact("Restore test", "passed %s", p.formatWithAge(t.Ended))
 	}
 	s.Table.Head = []string{"Backup", "Kind", "Finished", "Data", "In the repository"}
 	for _, k := range slices.Backward(b.Kept) {
@@ -175,7 +177,7 @@ func (p *screen) backupsOf(g fsm.Group) section {
 		if defect := view.DescribeDefect(g, k); defect != "" {
 			kind += ", " + defect
 		}
-		s.Table.add(k.Label, kind, stamp(k.Ended), size(k.Size), size(k.Stored))
+		s.Table.add(k.Label, kind, formatTime(k.Ended), formatSize(k.Size), formatSize(k.Stored))
 	}
 	return s
 }
@@ -184,7 +186,7 @@ func (p *screen) settings() {
 	state := p.st.State
 	author := func(key string) string {
 		a, ok := state.Authors[key]
-		return either(ok, a.By+", "+stamp(a.At), "")
+		return either(ok, a.By+", "+formatTime(a.At), "")
 	}
 	head := []string{"Setting", "Value", "Default", "Changed by", "Meaning"}
 	all := section{Title: "Cluster", Table: table{Head: head}, Hint: "To change one: 'matriarch config set KEY=VALUE'."}
@@ -192,7 +194,7 @@ func (p *screen) settings() {
 		all.Table.add(x.Key, x.Get(), x.Default, author(x.Key), x.Help)
 	}
 	slices.SortStableFunc(all.Table.Rows, func(a, b []string) int { return either(a[1] == a[2], 1, 0) - either(b[1] == b[2], 1, 0) })
-	out := []section{parameters(state), all}
+	out := []section{parametersSection(state), all}
 	usual := fsm.GroupSettings(new(state.Cluster.Settings.NewGroup(0))).Values()
 	for _, id := range state.GroupIDs() {
 		own := fsm.GroupSettings(new(state.Groups[id]))
@@ -205,8 +207,8 @@ func (p *screen) settings() {
 	p.Title, p.Body = "Settings", out
 }
 
-// parameters hides values that may hold secrets from every role: pages end up in screenshots.
-func parameters(state *fsm.State) section {
+// parametersSection hides values that may hold secrets from every role: pages end up in screenshots.
+func parametersSection(state *fsm.State) section {
 	t := state.Cluster.Tuning
 	s := section{Title: "PostgreSQL parameters", Hint: "To set one: 'matriarch config set -p NAME=VALUE'. Those in the file of a node are not shown."}
 	s.Table.Head = []string{"Parameter", "Value", "For", "Changed by"}
@@ -217,7 +219,7 @@ func parameters(state *fsm.State) section {
 				continue
 			}
 			for _, name := range fsm.Changed(c.Was, after) {
-				authors[name] = cmp.Or(authors[name], c.By+", "+stamp(c.At))
+				authors[name] = cmp.Or(authors[name], c.By+", "+formatTime(c.At))
 			}
 			after = c.Was
 		}

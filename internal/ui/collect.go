@@ -21,40 +21,40 @@ var errPending = errors.New("no answer yet")
 
 // collector asks a question once in a while at most, however many tabs want its answer, and only while one does.
 type collector[V any] struct {
-	every, limit time.Duration
+	interval, timeout time.Duration
 
-	mu    sync.Mutex
-	asked map[string]*question[V]
+	mu      sync.Mutex
+	fetches map[string]*fetchState[V]
 }
 
-type question[V any] struct {
+type fetchState[V any] struct {
 	at   time.Time
 	done chan struct{}
 	busy bool
-	last answer[V]
+	last fetchResult[V]
 }
 
-type answer[V any] struct {
+type fetchResult[V any] struct {
 	value V
 	err   error
 	at    time.Time // when it was asked for
 }
 
 // get waits for the answer until ctx ends, and then takes the one before, if that is recent.
-func (c *collector[V]) get(ctx context.Context, now time.Time, key string, ask func(context.Context) (V, error)) answer[V] {
+func (c *collector[V]) get(ctx context.Context, now time.Time, key string, ask func(context.Context) (V, error)) fetchResult[V] {
 	c.sweep(now)
 	c.mu.Lock()
-	if c.asked == nil {
-		c.asked = map[string]*question[V]{}
+	if c.fetches == nil {
+		c.fetches = map[string]*fetchState[V]{}
 	}
-	q := c.asked[key]
+	q := c.fetches[key]
 	if q == nil {
-		q = &question[V]{last: answer[V]{err: errPending}}
-		c.asked[key] = q
+		q = &fetchState[V]{last: fetchResult[V]{err: errPending}}
+		c.fetches[key] = q
 	}
-	if !q.busy && now.Sub(q.at) >= c.every {
+	if !q.busy && now.Sub(q.at) >= c.interval {
 		q.at, q.busy, q.done = now, true, make(chan struct{})
-		go c.ask(context.WithoutCancel(ctx), q, ask)
+		go c.runFetch(context.WithoutCancel(ctx), q, ask)
 	}
 	done := q.done
 	c.mu.Unlock()
@@ -67,10 +67,10 @@ func (c *collector[V]) get(ctx context.Context, now time.Time, key string, ask f
 	return q.last
 }
 
-func (c *collector[V]) ask(ctx context.Context, q *question[V], ask func(context.Context) (V, error)) {
-	ctx, cancel := context.WithTimeout(ctx, c.limit)
+func (c *collector[V]) runFetch(ctx context.Context, q *fetchState[V], ask func(context.Context) (V, error)) {
+	ctx, cancel := context.WithTimeout(ctx, c.timeout)
 	defer cancel()
-	var a answer[V]
+	var a fetchResult[V]
 	defer func() {
 		if p := recover(); p != nil { // a page must not end the process that renews the lease
 			a.err = fmt.Errorf("internal error: %v", p)
@@ -88,17 +88,17 @@ func (c *collector[V]) ask(ctx context.Context, q *question[V], ask func(context
 func (c *collector[V]) sweep(now time.Time) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	maps.DeleteFunc(c.asked, func(_ string, q *question[V]) bool { return !q.busy && now.Sub(q.at) > 2*c.every+c.limit })
+	maps.DeleteFunc(c.fetches, func(_ string, q *fetchState[V]) bool { return !q.busy && now.Sub(q.at) > 2*c.interval+c.timeout })
 }
 
-// forget makes the next page show what an action did.
-func (c *collector[V]) forget() {
+// invalidate makes the next page show what an action did.
+func (c *collector[V]) invalidate() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	clear(c.asked)
+	clear(c.fetches)
 }
 
-func (s *Server) statusOf(ctx context.Context, n fsm.Node) (st view.Status, err error) {
+func (s *Server) fetchStatus(ctx context.Context, n fsm.Node) (st view.Status, err error) {
 	if st, err = admin.Status.Send(ctx, s.cfg.Source, n, rpc.None{}); err == nil && st.State == nil {
 		err = errors.New("it has no copy of the cluster's state")
 	}
@@ -119,7 +119,7 @@ func (s *Server) collect(p *screen, citus bool) {
 			continue
 		}
 		wg.Go(func() {
-			a := s.statuses.get(ctx, now, string(id), func(ctx context.Context) (view.Status, error) { return s.statusOf(ctx, n) })
+			a := s.statuses.get(ctx, now, string(id), func(ctx context.Context) (view.Status, error) { return s.fetchStatus(ctx, n) })
 			if a.err != nil {
 				return
 			}
@@ -131,15 +131,15 @@ func (s *Server) collect(p *screen, citus bool) {
 		})
 	}
 	if citus && own.State.Cluster.Settings.Citus {
-		wg.Go(func() { p.rows = s.askCitus(ctx, own, admin.CitusStatus) })
-		wg.Go(func() { p.moves = s.askCitus(ctx, own, admin.CitusProgress) })
+		wg.Go(func() { p.rows = s.fetchCitus(ctx, own, admin.CitusStatus) })
+		wg.Go(func() { p.moves = s.fetchCitus(ctx, own, admin.CitusProgress) })
 	}
 	wg.Wait()
 }
 
-// askCitus has the Raft leader read from PostgreSQL, so that the pages of all nodes share its connections. Without a
+// fetchCitus has the Raft leader read from PostgreSQL, so that the pages of all nodes share its connections. Without a
 // leader that can, this node reads.
-func (s *Server) askCitus(ctx context.Context, own view.Status, call *admin.CitusCall) answer[[]admin.CitusAnswer] {
+func (s *Server) fetchCitus(ctx context.Context, own view.Status, call *admin.CitusCall) fetchResult[[]admin.CitusAnswer] {
 	return s.citus.get(ctx, s.now(), call.Name, func(ctx context.Context) ([]admin.CitusAnswer, error) {
 		reader, ok := own.State.Nodes[own.Raft.Leader]
 		if !ok || reader.Arbiter() {
@@ -150,19 +150,19 @@ func (s *Server) askCitus(ctx context.Context, own view.Status, call *admin.Citu
 }
 
 const (
-	sampleEvery = 5 * time.Second
-	samples     = 120 // ten minutes
+	sampleInterval = 5 * time.Second
+	maxSamples     = 120 // ten minutes
 )
 
-// lags are the last samples of each member's lag in bytes, oldest first; -1: unknown. A list is never changed.
-type lags struct {
-	mu sync.Mutex
-	of map[fsm.NodeID][]int64
+// lagHistory are the last samples of each member's lag in bytes, oldest first; -1: unknown. A list is never changed.
+type lagHistory struct {
+	mu     sync.Mutex
+	byNode map[fsm.NodeID][]int64
 }
 
 // Run samples the lag from this node's own copy of the state until ctx ends.
 func (s *Server) Run(ctx context.Context) error {
-	tick := time.NewTicker(sampleEvery)
+	tick := time.NewTicker(sampleInterval)
 	defer tick.Stop()
 	for {
 		select {
@@ -176,15 +176,15 @@ func (s *Server) Run(ctx context.Context) error {
 	}
 }
 
-func (l *lags) sample(members []view.Member) {
+func (l *lagHistory) sample(members []view.Member) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	next := map[fsm.NodeID][]int64{}
 	for _, m := range members {
-		past := l.of[m.ID]
-		next[m.ID] = append(past[max(0, len(past)-samples+1):], lagOf(m))
+		past := l.byNode[m.ID]
+		next[m.ID] = append(past[max(0, len(past)-maxSamples+1):], lagOf(m))
 	}
-	l.of = next
+	l.byNode = next
 }
 
 func lagOf(m view.Member) int64 {
@@ -197,9 +197,9 @@ func lagOf(m view.Member) int64 {
 // chart is a line in a box of 120 by 30.
 type chart struct{ Path, Peak string }
 
-func (l *lags) chart(id fsm.NodeID) *chart {
+func (l *lagHistory) chart(id fsm.NodeID) *chart {
 	l.mu.Lock()
-	past := l.of[id]
+	past := l.byNode[id]
 	l.mu.Unlock()
 	peak := int64(-1)
 	for _, v := range past {
@@ -215,7 +215,7 @@ func (l *lags) chart(id fsm.NodeID) *chart {
 			pen = 'M'
 			continue
 		}
-		path, pen = fmt.Appendf(path, "%c%d %dh1", pen, samples-len(past)+i, 28-26*v/max(peak, 1<<20)), 'L'
+		path, pen = fmt.Appendf(path, "%c%d %dh1", pen, maxSamples-len(past)+i, 28-26*v/max(peak, 1<<20)), 'L'
 	}
-	return &chart{string(path), size(peak)}
+	return &chart{string(path), formatSize(peak)}
 }

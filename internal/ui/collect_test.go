@@ -15,8 +15,8 @@ import (
 
 func TestCollectorSurvives(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := collector[int]{every: time.Second, limit: time.Second}
-		get := func(ask func(context.Context) (int, error)) answer[int] {
+		c := collector[int]{interval: time.Second, timeout: time.Second}
+		get := func(ask func(context.Context) (int, error)) fetchResult[int] {
 			time.Sleep(time.Second)
 			ctx, cancel := context.WithTimeout(t.Context(), collectTimeout)
 			defer cancel()
@@ -40,7 +40,7 @@ func TestNinthPageIsRefused(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s, w := New(Config{}), httptest.NewRecorder()
 		for range maxRendering {
-			s.turns <- struct{}{}
+			s.renderSlots <- struct{}{}
 		}
 		if s.renderMessage(w, &screen{r: httptest.NewRequest("GET", "/ui", nil)}, 200, "", ""); w.Code != 503 {
 			t.Errorf("status %d", w.Code)
@@ -72,11 +72,11 @@ func TestOneViewerCannotTakeAllTurns(t *testing.T) {
 }
 
 func TestChartLeavesOutWhatIsUnknown(t *testing.T) {
-	var l lags
-	for _, lag := range append(make([]*int64, 2*samples), new(int64(0)), new(int64(2<<20)), nil, new(int64(1<<20))) {
+	var l lagHistory
+	for _, lag := range append(make([]*int64, 2*maxSamples), new(int64(0)), new(int64(2<<20)), nil, new(int64(1<<20))) {
 		l.sample([]view.Member{{ID: "a", ReplayLag: lag}})
 	}
-	if got, want := *l.chart("a"), (chart{"M116 28h1L117 2h1M119 15h1", "2.0 MB"}); got != want || len(l.of["a"]) != samples {
-		t.Errorf("%v of %d samples, want %v", got, len(l.of["a"]), want)
+	if got, want := *l.chart("a"), (chart{"M116 28h1L117 2h1M119 15h1", "2.0 MB"}); got != want || len(l.byNode["a"]) != maxSamples {
+		t.Errorf("%v of %d samples, want %v", got, len(l.byNode["a"]), want)
 	}
 }

@@ -13,7 +13,7 @@ import (
 	"matriarch/internal/view"
 )
 
-func stamp(t time.Time) string { return view.Time(t, nil) }
+func formatTime(t time.Time) string { return view.Time(t, nil) }
 
 func either[T any](first bool, a, b T) T {
 	if first {
@@ -22,12 +22,12 @@ func either[T any](first bool, a, b T) T {
 	return b
 }
 
-// capital begins one of the page's own words with a capital letter.
-func capital(word string) string {
+// capitalize begins one of the page's own words with a capital letter.
+func capitalize(word string) string {
 	return strings.ToUpper(word[:min(1, len(word))]) + word[min(1, len(word)):]
 }
 
-func size(n int64) string {
+func formatSize(n int64) string {
 	v, unit := float64(n), 0
 	for ; v >= 1024 && unit < 4; unit++ {
 		v /= 1024
@@ -36,22 +36,22 @@ func size(n int64) string {
 }
 
 var (
-	command = regexp.MustCompile("(?:&#39;|`)((?:matriarch|systemctl|journalctl) .*?)(?:&#39;|`)")
-	closing = regexp.MustCompile(`(^|: )((?:matriarch|systemctl|journalctl) [-\w =.]+)$`)
-	markup  = regexp.MustCompile("`([^`]+)`" + `|\*\*(.+?)\*\*|\[([^]]+)\]\(([^)#]*)[^)]*\)`)
-	item    = regexp.MustCompile(`^([-*]|\d+\.) +(.*)`)
+	quotedCommand   = regexp.MustCompile("(?:&#39;|`)((?:matriarch|systemctl|journalctl) .*?)(?:&#39;|`)")
+	trailingCommand = regexp.MustCompile(`(^|: )((?:matriarch|systemctl|journalctl) [-\w =.]+)$`)
+	markup          = regexp.MustCompile("`([^`]+)`" + `|\*\*(.+?)\*\*|\[([^]]+)\]\(([^)#]*)[^)]*\)`)
+	listItem        = regexp.MustCompile(`^([-*]|\d+\.) +(.*)`)
 )
 
 // prose escapes a message, and sets the commands that it quotes, or ends with, as code.
 func prose(text string) template.HTML {
-	text = closing.ReplaceAllString(html.EscapeString(text), "$1<code>$2</code>")
-	return template.HTML(command.ReplaceAllString(text, "<code>$1</code>"))
+	text = trailingCommand.ReplaceAllString(html.EscapeString(text), "$1<code>$2</code>")
+	return template.HTML(quotedCommand.ReplaceAllString(text, "<code>$1</code>"))
 }
 
 // inline escapes a line of a runbook, and renders its code, bold text and links. Only links to other runbooks lead anywhere.
-func inline(text string) template.HTML { return template.HTML(marked(html.EscapeString(text))) }
+func inline(text string) template.HTML { return template.HTML(renderMarkup(html.EscapeString(text))) }
 
-func marked(escaped string) string {
+func renderMarkup(escaped string) string {
 	return markup.ReplaceAllStringFunc(escaped, func(found string) string {
 		m := markup.FindStringSubmatch(found)
 		name := strings.TrimSuffix(m[4], ".md")
@@ -59,11 +59,11 @@ func marked(escaped string) string {
 		case m[1] != "":
 			return "<code>" + m[1] + "</code>"
 		case m[2] != "":
-			return "<strong>" + marked(m[2]) + "</strong>"
+			return "<strong>" + renderMarkup(m[2]) + "</strong>"
 		case known:
-			return `<a href="/ui/runbook/` + name + `">` + marked(m[3]) + "</a>"
+			return `<a href="/ui/runbook/` + name + `">` + renderMarkup(m[3]) + "</a>"
 		}
-		return marked(m[3]) + either(m[4] == "", "", " ("+strings.Replace(m[4], "../", "docs/", 1)+")")
+		return renderMarkup(m[3]) + either(m[4] == "", "", " ("+strings.Replace(m[4], "../", "docs/", 1)+")")
 	})
 }
 
@@ -73,8 +73,8 @@ type block struct {
 	Lines       []string
 }
 
-// blocks reads the Markdown that runbooks.Text promises, without the title.
-func blocks(text string) (out []block) {
+// parseBlocks reads the Markdown that runbooks.Text promises, without the title.
+func parseBlocks(text string) (out []block) {
 	open := ""
 	begin := func(kind, start string) {
 		if open != kind {
@@ -84,7 +84,7 @@ func blocks(text string) (out []block) {
 	add := func(line string) { out[len(out)-1].Lines = append(out[len(out)-1].Lines, line) }
 	for _, raw := range strings.Split(text, "\n")[1:] {
 		line := strings.TrimSpace(raw)
-		switch m, fence := item.FindStringSubmatch(line), strings.HasPrefix(line, "```"); {
+		switch m, fence := listItem.FindStringSubmatch(line), strings.HasPrefix(line, "```"); {
 		case open == "pre" && !fence:
 			add(raw)
 		case open == "pre" || line == "":
@@ -109,13 +109,13 @@ func blocks(text string) (out []block) {
 
 // runbook needs no login where reads are open: it tells nothing of this cluster.
 func (s *Server) runbook(w http.ResponseWriter, r *http.Request) {
-	p, name := s.screen(r), r.PathValue("name")
+	p, name := s.newScreen(r), r.PathValue("name")
 	text, known := runbooks.Text(name)
 	switch {
 	case p.Who == nil && s.cfg.ReadsClosed:
 		s.loginForm(w, r, http.StatusForbidden, "")
 	case known:
-		s.render(w, p, http.StatusOK, "runbook", func(p *screen) { p.Title, p.Body = runbooks.Title(name), blocks(text) })
+		s.render(w, p, http.StatusOK, "runbook", func(p *screen) { p.Title, p.Body = runbooks.Title(name), parseBlocks(text) })
 	case name == "":
 		list := block{Kind: "ul"}
 		for _, name := range runbooks.Names() {

@@ -19,14 +19,14 @@ type groupBody struct {
 	LeftMS, TTLMS int64
 	Sync, IfLost  string
 	Work          string
-	Members       []member
-	Troubles      []view.Problem
+	Members       []memberDetails
+	Problems      []view.Problem
 	Changes       []timeline
 	Actions       []link
 }
 
-type member struct {
-	seat
+type memberDetails struct {
+	memberRow
 	Host, Flush, Tags string
 	Timeline          fsm.Timeline
 	Done, Total       int64
@@ -36,10 +36,10 @@ type member struct {
 
 func (p *screen) group() {
 	g := p.st.State.Groups[p.Group]
-	b := groupBody{Lease: "No member holds it.", IfLost: view.IfLost(p.st, g), Work: work(g), Changes: timelines(view.ChangesOf(p.st.State, p.Group), 5)}
+	b := groupBody{Lease: "No member holds it.", IfLost: view.DescribeTakeover(p.st, g), Work: describeOperation(g), Changes: timelines(view.ChangesOf(p.st.State, p.Group), 5)}
 	for _, v := range p.cluster.Groups {
 		if v.ID == p.Group {
-			b.Card, b.Sync = p.card(v), fmt.Sprintf("Commits wait for %s. Mode %s.", cmp.Or(strings.Join(v.Joint, " and "), v.Sync), g.Replication())
+			b.Card, b.Sync = p.newCard(v), fmt.Sprintf("Commits wait for %s. Mode %s.", cmp.Or(strings.Join(v.Joint, " and "), v.Sync), g.Replication())
 		}
 	}
 	holder, primary := fmt.Sprintf("%s, epoch %s: ", p.st.State.Name(g.Lease.Holder), g.Epoch), p.selves[g.Lease.Holder]
@@ -57,28 +57,28 @@ func (p *screen) group() {
 	}
 	for _, m := range p.cluster.Members {
 		if m.Group == p.Group {
-			b.Members = append(b.Members, p.member(m, primary))
+			b.Members = append(b.Members, p.newMemberDetails(m, primary))
 		}
 	}
-	b.Troubles = slices.DeleteFunc(slices.Clone(p.cluster.Findings), func(t view.Problem) bool { return t.Group != p.Group })
-	b.Actions = p.offered(g)
+	b.Problems = slices.DeleteFunc(slices.Clone(p.cluster.Problems), func(t view.Problem) bool { return t.Group != p.Group })
+	b.Actions = p.offeredActions(g)
 	p.Title, p.Body = fmt.Sprintf("Group %d", p.Group), b
 }
 
-// member prefers the primary's own view of a standby: the state's is up to 5 s old.
-func (p *screen) member(m view.Member, primary *view.Self) member {
-	out := member{seat: p.seat(m), Host: m.Host, Timeline: m.Timeline, Done: m.Progress.Done, Total: m.Progress.Total}
+// newMemberDetails prefers the primary's own view of a standby: the state's is up to 5 s old.
+func (p *screen) newMemberDetails(m view.Member, primary *view.Self) memberDetails {
+	out := memberDetails{memberRow: p.newMemberRow(m), Host: m.Host, Timeline: m.Timeline, Done: m.Progress.Done, Total: m.Progress.Total}
 	out.Progress = m.Progress.Line(1) // without the bar
 	out.State += either(m.Upstream == "", "", " from "+m.Upstream) + either(m.Delay == "", "", ", delayed by "+m.Delay)
 	if !out.Primary {
 		out.Chart = p.s.lags.chart(m.ID)
 	}
 	if m.ReceiveLag != nil && !m.Silent {
-		out.Flush = size(*m.ReceiveLag)
+		out.Flush = formatSize(*m.ReceiveLag)
 	}
 	for _, x := range cmp.Or(primary, &view.Self{}).Postgres.Senders {
 		if x.Node == m.ID && x.Streaming {
-			out.Flush = size(x.Lag)
+			out.Flush = formatSize(x.Lag)
 		}
 	}
 	var tags []string
@@ -90,21 +90,21 @@ func (p *screen) member(m view.Member, primary *view.Self) member {
 	return out
 }
 
-// work is the operation under way, or how the last one ended: an action leads here.
-func work(g fsm.Group) string {
+// describeOperation is the operation under way, or how the last one ended: an action leads here.
+func describeOperation(g fsm.Group) string {
 	switch {
 	case g.Op != nil:
 		return fmt.Sprintf("A %s requested by %s is under way%s.", g.Op.Kind, g.Op.By, either(g.Op.Phase == "", "", ", in phase "+g.Op.Phase))
 	case g.Planned != nil:
-		return fmt.Sprintf("%s planned a %s for %s.", g.Planned.By, g.Planned.Kind, stamp(g.Planned.Due))
+		return fmt.Sprintf("%s planned a %s for %s.", g.Planned.By, g.Planned.Kind, formatTime(g.Planned.Due))
 	case g.LastOp != nil:
-		return fmt.Sprintf("The %s requested at %s %s: %s.", g.LastOp.Kind, stamp(g.LastOp.At), either(g.LastOp.Succeeded(), "is done", "was given up"), view.EndingText(g.LastOp.Ending))
+		return fmt.Sprintf("The %s requested at %s %s: %s.", g.LastOp.Kind, formatTime(g.LastOp.At), either(g.LastOp.Succeeded(), "is done", "was given up"), view.EndingText(g.LastOp.Ending))
 	}
 	return ""
 }
 
-// offered are the actions that make sense for a group now.
-func (p *screen) offered(g fsm.Group) (out []link) {
+// offeredActions are the actions that make sense for a group now.
+func (p *screen) offeredActions(g fsm.Group) (out []link) {
 	offer := func(when bool, text, action string) {
 		if when && p.ReadOnly == "" {
 			out = append(out, link{Text: text + "…", To: fmt.Sprintf("/ui/group/%d/%s", g.ID, action)})
@@ -125,21 +125,21 @@ func (p *screen) why() {
 	s := p.st.State
 	g := s.Groups[p.Group]
 	b := struct {
-		Rules         []view.Checked
+		Rules         []view.RuleCheck
 		Members, Past table
 		Resume        bool
-	}{Rules: view.Why(p.st, p.Group), Resume: g.Paused && p.ReadOnly == ""}
+	}{Rules: view.CheckRules(p.st, p.Group), Resume: g.Paused && p.ReadOnly == ""}
 	b.Members.Head, b.Past.Head = []string{"Member", "What it does", "Ready for a switchover", "Rule"}, []string{"Since", "Decision", "Rule"}
 	for _, n := range s.Members(p.Group) {
-		self, ready := cmp.Or(p.selves[n.ID], &view.Self{Reason: "it does not answer"}), either(p.old(), "unknown", "no: the group has no primary")
-		if g.Held() && !p.old() {
+		self, ready := cmp.Or(p.selves[n.ID], &view.Self{Reason: "it does not answer"}), either(p.isStale(), "unknown", "no: the group has no primary")
+		if g.Held() && !p.isStale() {
 			why := decide.Unfit(s, g, n, p.st.Heard, view.Describe)
 			ready = either(why == "", "yes", "no: "+why)
 		}
 		b.Members.add(n.Name, self.Reason, ready, self.Rule)
 	}
 	for _, d := range slices.Backward(p.st.Plans[p.Group].Past) {
-		b.Past.add(stamp(d.At), d.Reason, d.Rule)
+		b.Past.add(formatTime(d.At), d.Reason, d.Rule)
 	}
 	p.Title, p.Body = fmt.Sprintf("Why does group %d not fail over?", p.Group), b
 }
@@ -218,7 +218,7 @@ func (p *screen) history() {
 	}
 	slices.SortStableFunc(lines, func(a, b line) int { return cmp.Compare(a.index, b.index) })
 	for _, l := range slices.Backward(lines[max(0, len(lines)-maxHistoryLines):]) {
-		b.Lines.add(stamp(l.at), l.group, l.kind, l.text)
+		b.Lines.add(formatTime(l.at), l.group, l.kind, l.text)
 	}
 	p.Title, p.Body = "History", b
 }

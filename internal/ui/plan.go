@@ -115,7 +115,7 @@ func (p *screen) buildPlan(ctx context.Context, options url.Values, reason strin
 	}
 	a.runner = &ops.Runner{
 		Client: ops.Local{Node: p.s.cfg.Source, Authorize: authorize}, Now: p.s.now,
-		By: fmt.Sprintf("%s (web page, %s%s)", p.Who.Name, client(p.r), either(reason == "", "", ": "+reason)),
+		By: fmt.Sprintf("%s (web page, %s%s)", p.Who.Name, clientHost(p.r), either(reason == "", "", ": "+reason)),
 	}
 	if err := actions[p.r.PathValue("action")](a, ctx); err != nil || a.cmd == nil {
 		return a, err
@@ -138,7 +138,7 @@ func (a *plan) execute(ctx context.Context) error {
 }
 
 func (s *Server) dryRun(w http.ResponseWriter, r *http.Request) {
-	p := s.screen(r)
+	p := s.newScreen(r)
 	if !s.admitAction(w, p) {
 		return
 	}
@@ -153,7 +153,7 @@ func (s *Server) dryRun(w http.ResponseWriter, r *http.Request) {
 			a.g.Epoch, a.options,
 		})
 	}
-	p.Title, p.At, p.Body = a.Title, stamp(s.now()), a
+	p.Title, p.At, p.Body = a.Title, formatTime(s.now()), a
 	s.render(w, p, http.StatusOK, "action")
 }
 
@@ -163,7 +163,7 @@ const maxReasonLength = 100
 // executeAction repeats the dry run, and carries the action out if nothing has changed. The action continues if the
 // browser disconnects.
 func (s *Server) executeAction(w http.ResponseWriter, r *http.Request) {
-	p := s.screen(r)
+	p := s.newScreen(r)
 	if !s.admitAction(w, p) {
 		return
 	}
@@ -194,8 +194,8 @@ func (s *Server) executeAction(w http.ResponseWriter, r *http.Request) {
 	}
 	s.cfg.Log.Info("action on the web page", "by", a.runner.By, "command", a.Command)
 	err = a.execute(ctx)
-	s.statuses.forget()
-	s.citus.forget()
+	s.statuses.invalidate()
+	s.citus.invalidate()
 	switch _, isRefusal := errors.AsType[*ops.RefusedError](err); {
 	case isRefusal:
 		s.renderMessage(w, p, http.StatusConflict, "Nothing was changed", "Refused: "+err.Error())

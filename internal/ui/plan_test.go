@@ -156,7 +156,7 @@ func TestSessionsEnd(t *testing.T) {
 				v.want(v.get("/ui/history"), 200, "")
 				v.pass(29 * time.Minute)
 			}
-			if v.Page.Expects() {
+			if v.Page.MayHaveLogins() {
 				v.t.Error("the port still speaks HTTPS for it")
 			}
 		},

@@ -24,7 +24,7 @@ type screen struct {
 	Busy        bool     // an operation is under way: it does so more often
 	Summary     *view.Summary
 	Age, At     string      // of the picture
-	Troubled    fsm.GroupID // the first group that is down
+	DownGroup   fsm.GroupID // the first group that is down
 	Group       fsm.GroupID // on screen
 	Others      []link      // for when this node stops answering
 	Facts       []string
@@ -37,7 +37,7 @@ type screen struct {
 	age         time.Duration
 	cluster     view.Cluster
 	selves      map[fsm.NodeID]*view.Self
-	rows, moves answer[[]admin.CitusAnswer]
+	rows, moves fetchResult[[]admin.CitusAnswer]
 }
 
 type link struct {
@@ -53,9 +53,9 @@ type table struct {
 
 func (t *table) add(cells ...string) { t.Rows = append(t.Rows, cells) }
 
-func (s *Server) screen(r *http.Request) *screen {
-	p := &screen{s: s, r: r, st: s.cfg.Source.Status(r.Context()), Path: r.URL.Path, Group: fsm.NoGroup, Troubled: fsm.NoGroup}
-	if p.Who = s.visitor(r, p.st.State); p.Who != nil || !s.cfg.ReadsClosed {
+func (s *Server) newScreen(r *http.Request) *screen {
+	p := &screen{s: s, r: r, st: s.cfg.Source.Status(r.Context()), Path: r.URL.Path, Group: fsm.NoGroup, DownGroup: fsm.NoGroup}
+	if p.Who = s.identifyVisitor(r, p.st.State); p.Who != nil || !s.cfg.ReadsClosed {
 		p.Node = p.st.Name
 	}
 	return p
@@ -77,16 +77,16 @@ func (p *screen) Nav() []link {
 	out := []link{{"Overview", "/ui/", p.Page == "overview"}}
 	for _, name := range []string{"failovers", "citus", "backups", "settings", "history"} {
 		if p.Who != nil {
-			out = append(out, link{capital(name), "/ui/" + name, p.Page == name})
+			out = append(out, link{capitalize(name), "/ui/" + name, p.Page == name})
 		}
 	}
 	return append(out, link{"Runbooks", "/ui/runbook", p.Page == "runbook"})
 }
 
-// date makes the view, and says how old it is. A picture that is not the leader's is old: it cannot tell which nodes are silent.
-func (p *screen) date() {
+// buildCluster makes the view, and says how old it is. A picture that is not the leader's is old: it cannot tell which nodes are silent.
+func (p *screen) buildCluster() {
 	p.cluster = view.NewCluster(p.st)
-	p.At, p.Age = stamp(p.st.At), fmt.Sprintf("%.1f s old", (p.age+max(p.cluster.Summary.Age, 0)).Seconds())
+	p.At, p.Age = formatTime(p.st.At), fmt.Sprintf("%.1f s old", (p.age+max(p.cluster.Summary.Age, 0)).Seconds())
 	switch ago := p.st.Raft.LastContact; {
 	case ago < 0:
 		p.Age = "age unknown"
@@ -95,21 +95,21 @@ func (p *screen) date() {
 	}
 }
 
-func (p *screen) old() bool { return !p.st.Raft.Leads }
+func (p *screen) isStale() bool { return !p.st.Raft.Leads }
 
 // summarise fills what stands above and below every page.
 func (p *screen) summarise() {
-	p.date()
+	p.buildCluster()
 	f := p.cluster
 	p.Summary, p.ReadOnly = &f.Summary, p.denyReason(p.st.State)
-	if p.ReadOnly == "" && p.old() {
+	if p.ReadOnly == "" && p.isStale() {
 		p.ReadOnly = "Actions are off while no Raft leader answers."
 	}
 	automatic, voters := 0, 0
 	for _, g := range slices.Backward(f.Groups) {
 		p.Busy = p.Busy || g.Operation != nil
 		if p.grade(g.ID) == view.Down {
-			p.Troubled = g.ID
+			p.DownGroup = g.ID
 		}
 		if !g.Paused && g.Maintenance == nil {
 			automatic++
@@ -128,7 +128,7 @@ func (p *screen) summarise() {
 		}
 	}
 	p.Facts = []string{fmt.Sprintf("Automatic failover on in %d of %d groups", automatic, len(f.Groups))}
-	if p.old() {
+	if p.isStale() {
 		p.Facts = append(p.Facts, "No Raft leader answers")
 		return
 	}
@@ -140,7 +140,7 @@ func (p *screen) summarise() {
 
 // grade is that of a group's gravest trouble that pages a person.
 func (p *screen) grade(g fsm.GroupID) view.Grade {
-	for _, t := range p.cluster.Findings {
+	for _, t := range p.cluster.Problems {
 		if t.Group == g && t.Grade != view.Note {
 			return t.Grade
 		}
@@ -154,38 +154,38 @@ type card struct {
 	Kind, State, Tone string
 	Marks             []string
 	Open              bool
-	Members           []seat
+	Members           []memberRow
 }
 
-type seat struct {
+type memberRow struct {
 	Name, Role, State, Lag string
-	Primary, Troubled      bool
+	Primary, HasProblem    bool
 }
 
-func (p *screen) seat(m view.Member) seat {
-	s := seat{Name: m.Name, Role: strings.ToLower(m.Role), State: string(m.State), Primary: m.Role == view.RolePrimary}
+func (p *screen) newMemberRow(m view.Member) memberRow {
+	s := memberRow{Name: m.Name, Role: strings.ToLower(m.Role), State: string(m.State), Primary: m.Role == view.RolePrimary}
 	if lag := lagOf(m); lag >= 0 {
-		s.Lag = size(lag)
+		s.Lag = formatSize(lag)
 	}
-	if p.old() {
+	if p.isStale() {
 		s.Role = "was " + s.Role
 		return s
 	}
-	s.Troubled = m.Silent || slices.ContainsFunc(p.cluster.Findings, func(t view.Problem) bool { return t.Node == m.Name && t.Grade != view.Note })
+	s.HasProblem = m.Silent || slices.ContainsFunc(p.cluster.Problems, func(t view.Problem) bool { return t.Node == m.Name && t.Grade != view.Note })
 	return s
 }
 
 const noWrites = "X no writes"
 
-func (p *screen) card(g view.Group) card {
+func (p *screen) newCard(g view.Group) card {
 	c := card{ID: g.ID, State: "takes writes", Tone: "fine"}
 	if p.st.State.Cluster.Settings.Citus {
 		c.Kind = either(g.ID == 0, "coordinator", "worker")
 	}
 	switch grade := p.grade(g.ID); {
-	case p.old():
+	case p.isStale():
 		c.State, c.Tone = "? unknown", "old"
-	case !g.Open || g.Waiting || slices.ContainsFunc(p.cluster.Findings, func(t view.Problem) bool { return t.Group == g.ID && t.Code == "read-only" }):
+	case !g.Open || g.Waiting || slices.ContainsFunc(p.cluster.Problems, func(t view.Problem) bool { return t.Group == g.ID && t.Code == "read-only" }):
 		c.State, c.Tone = noWrites, "down"
 	case grade == view.Down:
 		c.State, c.Tone = "X writes in doubt", "down"
@@ -202,11 +202,11 @@ func (p *screen) card(g view.Group) card {
 		c.Marks = append(c.Marks, string(op.Kind)+" under way")
 	}
 	if op := g.Planned; op != nil {
-		c.Marks = append(c.Marks, string(op.Kind)+" planned for "+stamp(op.Due))
+		c.Marks = append(c.Marks, string(op.Kind)+" planned for "+formatTime(op.Due))
 	}
 	for _, m := range p.cluster.Members {
 		if m.Group == g.ID {
-			c.Members = append(c.Members, p.seat(m))
+			c.Members = append(c.Members, p.newMemberRow(m))
 		}
 	}
 	c.Open = c.Tone != "fine" || len(c.Marks) > 0 || len(p.cluster.Groups) <= 6
@@ -215,21 +215,21 @@ func (p *screen) card(g view.Group) card {
 
 type overview struct {
 	Cards    []card
-	Arbiters []seat
-	Troubles []view.Problem
+	Arbiters []memberRow
+	Problems []view.Problem
 	Last     []timeline
 }
 
 // cards are all groups, the troubled ones first.
 func (p *screen) cards() (o overview) {
 	for _, g := range p.cluster.Groups {
-		o.Cards = append(o.Cards, p.card(g))
+		o.Cards = append(o.Cards, p.newCard(g))
 	}
 	rank := map[string]int{"down": -2, "risk": -1}
 	slices.SortStableFunc(o.Cards, func(a, b card) int { return cmp.Compare(rank[a.Tone], rank[b.Tone]) })
 	for _, m := range p.cluster.Members {
 		if m.Role == view.RoleArbiter {
-			o.Arbiters = append(o.Arbiters, p.seat(m))
+			o.Arbiters = append(o.Arbiters, p.newMemberRow(m))
 		}
 	}
 	return o
@@ -237,13 +237,13 @@ func (p *screen) cards() (o overview) {
 
 func (p *screen) overview() {
 	o := p.cards()
-	o.Troubles, o.Last = p.cluster.Findings, timelines(view.Changes(p.st.State), 1)
+	o.Problems, o.Last = p.cluster.Problems, timelines(view.Changes(p.st.State), 1)
 	p.Title, p.Body = "Overview", o
 }
 
 // public is the overview for a stranger. It has a headline of its own: the texts of troubles name people, addresses and files.
 func (p *screen) public() {
-	p.date()
+	p.buildCluster()
 	o := p.cards()
 	var down []string
 	for _, c := range o.Cards {
@@ -253,9 +253,9 @@ func (p *screen) public() {
 	}
 	sum := view.Summary{Headline: "All groups take writes"}
 	switch {
-	case p.old() && p.cluster.Summary.Grade == view.Down: // no majority; that headline names only this node
+	case p.isStale() && p.cluster.Summary.Grade == view.Down: // no majority; that headline names only this node
 		sum = view.Summary{Grade: view.Down, Sign: view.Down.Sign(), Old: true, Headline: p.cluster.Summary.Headline}
-	case p.old():
+	case p.isStale():
 		sum = view.Summary{Sign: "?", Old: true, Headline: "Old picture: no Raft leader answers this node"}
 	case len(down) > 0:
 		sum = view.Summary{Grade: view.Down, Sign: view.Down.Sign(), Headline: strings.Join(down, ". ")}

@@ -20,7 +20,7 @@ import (
 // Config is what a Server is made of.
 type Config struct {
 	Source admin.Node
-	Door   Door
+	Auth   Authenticator
 	Log    *slog.Logger
 	Now    func() time.Time
 	// TrustedCAs returns the certificates of the CAs that the node's peer port trusts now.
@@ -32,8 +32,8 @@ type Config struct {
 	Passwords   bool // api.username is set
 }
 
-// Door is what the HTTP port knows of credentials. See api.Server.
-type Door interface {
+// Authenticator is what the HTTP port knows of credentials. See api.Server.
+type Authenticator interface {
 	Certified(*http.Request) (name string, ok bool)
 	Guess(r *http.Request, right func() bool) (status int)
 	Password(user, password string) bool
@@ -41,56 +41,56 @@ type Door interface {
 }
 
 const (
-	maxRendering = 8
-	turnLimit    = 500 * time.Millisecond // for one of those turns
-	policy       = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; form-action 'self'; base-uri 'none'; frame-ancestors 'none'"
+	maxRendering          = 8
+	renderSlotTimeout     = 500 * time.Millisecond // for one of those turns
+	contentSecurityPolicy = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; form-action 'self'; base-uri 'none'; frame-ancestors 'none'"
 )
 
-// turnsPerClient is how many of the maxRendering turns one client can hold or wait for.
-const turnsPerClient = 2
+// renderSlotsPerClient is how many of the maxRendering turns one client can hold or wait for.
+const renderSlotsPerClient = 2
 
 //go:embed templates static
 var files embed.FS
 
 // templates are parsed on first use: the sentinel and the command line are the same binary.
 var templates = sync.OnceValue(func() *template.Template {
-	return template.Must(template.New("").Funcs(template.FuncMap{"time": stamp, "inline": inline, "prose": prose, "capital": capital}).ParseFS(files, "templates/*.html"))
+	return template.Must(template.New("").Funcs(template.FuncMap{"time": formatTime, "inline": inline, "prose": prose, "capitalize": capitalize}).ParseFS(files, "templates/*.html"))
 })
 
 // Server serves the page.
 type Server struct {
-	cfg     Config
-	handler http.Handler
-	now     func() time.Time
-	turns   chan struct{}
-	clients limit.Semaphores // See acquireTurn.
+	cfg         Config
+	handler     http.Handler
+	now         func() time.Time
+	renderSlots chan struct{}
+	clients     limit.Semaphores // See acquireRenderSlot.
 
-	invited  atomic.Pointer[time.Time] // when the last code was made
-	codes    secretStore[visitor]
-	sessions secretStore[visitor]
-	forms    secretStore[form]
-	statuses collector[view.Status]
-	citus    collector[[]admin.CitusAnswer]
-	lags     lags
+	lastCodeAt atomic.Pointer[time.Time] // when the last code was made
+	codes      secretStore[visitor]
+	sessions   secretStore[visitor]
+	forms      secretStore[form]
+	statuses   collector[view.Status]
+	citus      collector[[]admin.CitusAnswer]
+	lags       lagHistory
 }
 
 // New makes a Server.
 func New(cfg Config) *Server {
-	s := &Server{cfg: cfg, now: cfg.Now, turns: make(chan struct{}, maxRendering)}
-	s.codes.life, s.codes.idle = time.Minute, time.Minute
-	s.sessions.life, s.sessions.idle = 12*time.Hour, 30*time.Minute
-	s.forms.life, s.forms.idle = 10*time.Minute, 10*time.Minute
-	s.statuses.every, s.statuses.limit = time.Second, time.Second
-	s.citus.every, s.citus.limit = 5*time.Second, 15*time.Second
+	s := &Server{cfg: cfg, now: cfg.Now, renderSlots: make(chan struct{}, maxRendering)}
+	s.codes.lifetime, s.codes.idleTimeout = time.Minute, time.Minute
+	s.sessions.lifetime, s.sessions.idleTimeout = 12*time.Hour, 30*time.Minute
+	s.forms.lifetime, s.forms.idleTimeout = 10*time.Minute, 10*time.Minute
+	s.statuses.interval, s.statuses.timeout = time.Second, time.Second
+	s.citus.interval, s.citus.timeout = 5*time.Second, 15*time.Second
 	mux := http.NewServeMux() // the port has cut the slash off the end of a path
-	mux.HandleFunc("GET /ui", s.show("overview", (*screen).overview))
-	mux.HandleFunc("GET /ui/group/{group}", s.show("group", (*screen).group))
-	mux.HandleFunc("GET /ui/group/{group}/why", s.show("why", (*screen).why))
-	mux.HandleFunc("GET /ui/failovers", s.show("failovers", (*screen).failovers))
-	mux.HandleFunc("GET /ui/citus", s.show("citus", (*screen).citus))
-	mux.HandleFunc("GET /ui/backups", s.show("backups", (*screen).backups))
-	mux.HandleFunc("GET /ui/settings", s.show("settings", (*screen).settings))
-	mux.HandleFunc("GET /ui/history", s.show("history", (*screen).history))
+	mux.HandleFunc("GET /ui", s.livePage("overview", (*screen).overview))
+	mux.HandleFunc("GET /ui/group/{group}", s.livePage("group", (*screen).group))
+	mux.HandleFunc("GET /ui/group/{group}/why", s.livePage("why", (*screen).why))
+	mux.HandleFunc("GET /ui/failovers", s.livePage("failovers", (*screen).failovers))
+	mux.HandleFunc("GET /ui/citus", s.livePage("citus", (*screen).citus))
+	mux.HandleFunc("GET /ui/backups", s.livePage("backups", (*screen).backups))
+	mux.HandleFunc("GET /ui/settings", s.livePage("settings", (*screen).settings))
+	mux.HandleFunc("GET /ui/history", s.livePage("history", (*screen).history))
 	mux.HandleFunc("GET /ui/runbook", s.runbook)
 	mux.HandleFunc("GET /ui/runbook/{name}", s.runbook)
 	mux.HandleFunc("GET /ui/group/{group}/{action}", s.dryRun)
@@ -104,7 +104,7 @@ func New(cfg Config) *Server {
 			http.ServeFileFS(w, r, files, "static/"+name)
 		})
 	}
-	mux.HandleFunc("/", func(w http.ResponseWriter, r *http.Request) { s.notFound(w, s.screen(r)) })
+	mux.HandleFunc("/", func(w http.ResponseWriter, r *http.Request) { s.notFound(w, s.newScreen(r)) })
 	s.handler = http.NewCrossOriginProtection().Handler(mux)
 	return s
 }
@@ -112,17 +112,17 @@ func New(cfg Config) *Server {
 // ServeHTTP implements http.Handler. It sets no HSTS, which would bind the host's other ports, too.
 func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	h := w.Header()
-	h.Set("Content-Security-Policy", policy)
+	h.Set("Content-Security-Policy", contentSecurityPolicy)
 	h.Set("X-Content-Type-Options", "nosniff")
 	h.Set("Referrer-Policy", "no-referrer")
 	h.Set("Cache-Control", "no-store")
 	s.handler.ServeHTTP(w, r)
 }
 
-// show serves a page that refreshes itself. A stranger gets the public overview in the place of the overview and of a group, which is where alerts lead.
-func (s *Server) show(name string, fill func(*screen)) http.HandlerFunc {
+// livePage serves a page that refreshes itself. A stranger gets the public overview in the place of the overview and of a group, which is where alerts lead.
+func (s *Server) livePage(name string, fill func(*screen)) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
-		p := s.screen(r)
+		p := s.newScreen(r)
 		p.Live = true
 		switch {
 		case p.Who == nil && (s.cfg.ReadsClosed || name != "overview" && name != "group"):
@@ -144,23 +144,23 @@ func (s *Server) show(name string, fill func(*screen)) http.HandlerFunc {
 	}
 }
 
-// acquireTurn waits for one of the turns to render a page. A visitor, or an address without a login, competes for only
-// turnsPerClient of them at once, so that one client cannot keep the others waiting.
-func (s *Server) acquireTurn(p *screen) (release func(), ok bool) {
-	ctx, cancel := context.WithTimeout(p.r.Context(), turnLimit)
+// acquireRenderSlot waits for one of the turns to render a page. A visitor, or an address without a login, competes for only
+// renderSlotsPerClient of them at once, so that one client cannot keep the others waiting.
+func (s *Server) acquireRenderSlot(p *screen) (release func(), ok bool) {
+	ctx, cancel := context.WithTimeout(p.r.Context(), renderSlotTimeout)
 	defer cancel()
 	key := "address " + limit.Source(p.r.RemoteAddr)
 	if p.Who != nil {
 		key = "visitor " + p.Who.Name
 	}
-	releaseClient, err := s.clients.Acquire(ctx, key, turnsPerClient)
+	releaseClient, err := s.clients.Acquire(ctx, key, renderSlotsPerClient)
 	if err != nil {
 		return nil, false
 	}
 	select {
-	case s.turns <- struct{}{}:
+	case s.renderSlots <- struct{}{}:
 		return func() {
-			<-s.turns
+			<-s.renderSlots
 			releaseClient()
 		}, true
 	case <-ctx.Done():
@@ -171,7 +171,7 @@ func (s *Server) acquireTurn(p *screen) (release func(), ok bool) {
 
 // render fills a screen and sends it. A slow reader holds no turn.
 func (s *Server) render(w http.ResponseWriter, p *screen, status int, name string, fill ...func(*screen)) {
-	release, ok := s.acquireTurn(p)
+	release, ok := s.acquireRenderSlot(p)
 	if !ok {
 		w.Header().Set("Retry-After", "2")
 		http.Error(w, "This node is rendering too many pages. Try again, or open another node.", http.StatusServiceUnavailable)

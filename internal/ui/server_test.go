@@ -53,7 +53,7 @@ func (v *visit) as(who admin.PageRequest) *visit {
 
 // loginForm returns a form with a new code that the node from has asked for.
 func (v *visit) loginForm(from ui.Requester, who admin.PageRequest) url.Values {
-	return url.Values{"code": {v.Page.Invite(v.t.Context(), from, who)}}
+	return url.Values{"code": {v.Page.IssueLoginCode(v.t.Context(), from, who)}}
 }
 
 func (v *visit) ask(method, path string, form url.Values) *httptest.ResponseRecorder {

@@ -18,57 +18,57 @@ import (
 
 const (
 	cookieName = "__Host-matriarch"
-	mostKept   = 1000 // values in a vault; see evict
+	maxSecrets = 1000 // values in a vault; see evict
 )
 
 // secretStore keeps values for a while, each under a random secret. Nothing of it is replicated or written to disk.
 type secretStore[V any] struct {
-	life, idle time.Duration
+	lifetime, idleTimeout time.Duration
 
-	mu   sync.Mutex
-	kept map[[sha256.Size]byte]storedSecret[V] // by hash: the time of a lookup tells nothing of a secret
+	mu      sync.Mutex
+	entries map[[sha256.Size]byte]storedSecret[V] // by hash: the time of a lookup tells nothing of a secret
 }
 
 type storedSecret[V any] struct {
-	value      V
-	owner      string
-	made, used time.Time
+	value         V
+	owner         string
+	created, used time.Time
 }
 
 func (v *secretStore[V]) sweep(now time.Time) {
-	maps.DeleteFunc(v.kept, func(_ [sha256.Size]byte, k storedSecret[V]) bool {
-		return now.Sub(k.made) > v.life || now.Sub(k.used) > v.idle
+	maps.DeleteFunc(v.entries, func(_ [sha256.Size]byte, k storedSecret[V]) bool {
+		return now.Sub(k.created) > v.lifetime || now.Sub(k.used) > v.idleTimeout
 	})
 }
 
 func (v *secretStore[V]) put(now time.Time, owner string, value V) (secret string) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	if v.kept == nil {
-		v.kept = map[[sha256.Size]byte]storedSecret[V]{}
+	if v.entries == nil {
+		v.entries = map[[sha256.Size]byte]storedSecret[V]{}
 	}
-	if v.sweep(now); len(v.kept) >= mostKept {
+	if v.sweep(now); len(v.entries) >= maxSecrets {
 		v.evict()
 	}
 	secret = rand.Text()
-	v.kept[sha256.Sum256([]byte(secret))] = storedSecret[V]{value, owner, now, now}
+	v.entries[sha256.Sum256([]byte(secret))] = storedSecret[V]{value, owner, now, now}
 	return secret
 }
 
 // evict drops the least recently used value of the owner who has most. So a viewer who logs in again and again ends no operator's session.
 func (v *secretStore[V]) evict() {
 	count, most := map[string]int{}, 0
-	for _, k := range v.kept {
+	for _, k := range v.entries {
 		count[k.owner]++
 		most = max(most, count[k.owner])
 	}
 	var oldest [sha256.Size]byte
-	for key, k := range v.kept {
-		if o, ok := v.kept[oldest]; count[k.owner] == most && (!ok || k.used.Before(o.used)) {
+	for key, k := range v.entries {
+		if o, ok := v.entries[oldest]; count[k.owner] == most && (!ok || k.used.Before(o.used)) {
 			oldest = key
 		}
 	}
-	delete(v.kept, oldest)
+	delete(v.entries, oldest)
 }
 
 // get finds a value; with last, for the last time.
@@ -77,9 +77,9 @@ func (v *secretStore[V]) get(now time.Time, secret string, last bool) (V, bool) 
 	defer v.mu.Unlock()
 	v.sweep(now)
 	key := sha256.Sum256([]byte(secret))
-	k, ok := v.kept[key]
-	if delete(v.kept, key); ok && !last {
-		v.kept[key] = storedSecret[V]{k.value, k.owner, k.made, now}
+	k, ok := v.entries[key]
+	if delete(v.entries, key); ok && !last {
+		v.entries[key] = storedSecret[V]{k.value, k.owner, k.created, now}
 	}
 	return k.value, ok
 }
@@ -89,7 +89,7 @@ type visitor struct {
 	Name      string
 	Certified bool // by a client certificate, from which there is no logging out
 
-	user      bool   // of the state, which has the role
+	isUser    bool   // of the state, which has the role
 	key       string // of that user, at the login
 	requester Requester
 	seal      [sha256.Size]byte // Server.computeSeal when the code was made, or the password was checked
@@ -111,7 +111,7 @@ func (v visitor) role(s *fsm.State, now time.Time) fsm.Role {
 		}
 	}
 	role := fsm.Operator
-	if v.user {
+	if v.isUser {
 		u, ok := s.UserOf(v.key)
 		if !ok || !u.Expires.IsZero() && !now.Before(u.Expires) {
 			return ""
@@ -127,7 +127,7 @@ func (v visitor) role(s *fsm.State, now time.Time) fsm.Role {
 // computeSeal returns a digest that changes with the port's credentials and with the trusted CAs. Codes and sessions
 // end when it changes. The CAs are included because the holder of a CA's key can ask for a code in any node's name.
 func (s *Server) computeSeal() [sha256.Size]byte {
-	credentials := s.cfg.Door.Seal()
+	credentials := s.cfg.Auth.Seal()
 	return sha256.Sum256(append(credentials[:], s.cfg.TrustedCAs()...))
 }
 
@@ -136,42 +136,42 @@ func (s *Server) isValid(v visitor, state *fsm.State) bool {
 	return v.seal == s.computeSeal() && v.role(state, s.now()) != ""
 }
 
-// Invite makes a code that logs in once, within a minute. The code and its session end when the node from is removed,
+// IssueLoginCode makes a code that logs in once, within a minute. The code and its session end when the node from is removed,
 // and when the trusted CAs change (decision 94).
-func (s *Server) Invite(ctx context.Context, from Requester, r admin.PageRequest) string {
-	v := visitor{Name: r.By, user: r.User, requester: from, seal: s.computeSeal()}
+func (s *Server) IssueLoginCode(ctx context.Context, from Requester, r admin.PageRequest) string {
+	v := visitor{Name: r.By, isUser: r.User, requester: from, seal: s.computeSeal()}
 	if r.User {
 		v.key = s.cfg.Source.Status(ctx).State.Users[r.By].Key
 	}
-	s.invited.Store(new(s.now()))
+	s.lastCodeAt.Store(new(s.now()))
 	return s.codes.put(s.now(), v.Name, v)
 }
 
-// Expects reports whether a login code, or a session made with one, may exist.
-func (s *Server) Expects() bool {
-	at := s.invited.Load()
-	return at != nil && s.now().Sub(*at) < s.codes.life+s.sessions.life
+// MayHaveLogins reports whether a login code, or a session made with one, may exist.
+func (s *Server) MayHaveLogins() bool {
+	at := s.lastCodeAt.Load()
+	return at != nil && s.now().Sub(*at) < s.codes.lifetime+s.sessions.lifetime
 }
 
-// visitor is who sent a request; nil: a stranger.
-func (s *Server) visitor(r *http.Request, state *fsm.State) *visitor {
+// identifyVisitor is who sent a request; nil: a stranger.
+func (s *Server) identifyVisitor(r *http.Request, state *fsm.State) *visitor {
 	if c, err := r.Cookie(cookieName); err == nil && r.TLS != nil {
 		if v, ok := s.sessions.get(s.now(), c.Value, false); ok && s.isValid(v, state) {
 			return &v
 		}
 	}
-	if name, ok := s.cfg.Door.Certified(r); ok {
+	if name, ok := s.cfg.Auth.Certified(r); ok {
 		return &visitor{Name: "certificate " + name, Certified: true}
 	}
 	return nil
 }
 
-// ownPath is where a login may lead.
-var ownPath = regexp.MustCompile(`^/ui/(group/\d+(/why)?|failovers|citus|backups|settings|history|runbook/[a-z-]+)$`)
+// redirectTargets is where a login may lead.
+var redirectTargets = regexp.MustCompile(`^/ui/(group/\d+(/why)?|failovers|citus|backups|settings|history|runbook/[a-z-]+)$`)
 
-func next(r *http.Request) string {
+func redirectTarget(r *http.Request) string {
 	for _, path := range []string{r.FormValue("next"), r.URL.Path} {
-		if ownPath.MatchString(path) {
+		if redirectTargets.MatchString(path) {
 			return path
 		}
 	}
@@ -179,11 +179,11 @@ func next(r *http.Request) string {
 }
 
 func (s *Server) loginForm(w http.ResponseWriter, r *http.Request, status int, refusal string) {
-	p := s.screen(r)
+	p := s.newScreen(r)
 	body := struct {
 		Refusal, Next, Elsewhere string
 		Secure, Passwords        bool
-	}{Refusal: refusal, Next: next(r), Secure: r.TLS != nil, Passwords: s.cfg.Passwords}
+	}{Refusal: refusal, Next: redirectTarget(r), Secure: r.TLS != nil, Passwords: s.cfg.Passwords}
 	if s.cfg.HTTPS {
 		body.Elsewhere = "https://" + r.Host + "/ui/login?next=" + body.Next
 	}
@@ -197,9 +197,9 @@ func (s *Server) login(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	v := visitor{Name: r.PostFormValue("user"), seal: s.computeSeal()}
-	status := s.cfg.Door.Guess(r, func() (ok bool) {
+	status := s.cfg.Auth.Guess(r, func() (ok bool) {
 		if v.Name != "" {
-			return s.cfg.Door.Password(v.Name, r.PostFormValue("password"))
+			return s.cfg.Auth.Password(v.Name, r.PostFormValue("password"))
 		}
 		v, ok = s.codes.get(s.now(), strings.ToUpper(strings.TrimSpace(r.PostFormValue("code"))), true)
 		if !ok || !s.isValid(v, s.cfg.Source.Status(r.Context()).State) {
@@ -209,7 +209,7 @@ func (s *Server) login(w http.ResponseWriter, r *http.Request) {
 		return true
 	})
 	if status == http.StatusForbidden { // without the name, which may be a mistyped password
-		s.cfg.Log.Warn("login to the web page failed", "client", client(r))
+		s.cfg.Log.Warn("login to the web page failed", "client", clientHost(r))
 	}
 	switch {
 	case status == http.StatusTooManyRequests:
@@ -220,9 +220,9 @@ func (s *Server) login(w http.ResponseWriter, r *http.Request) {
 		s.loginForm(w, r, status, "The code is used, older than 60 s, or for another node. Get a new one.")
 	default:
 		s.endSession(r) // a logout could no longer reach it
-		s.cfg.Log.Info("login to the web page", "name", v.Name, "client", client(r))
-		setCookie(w, s.sessions.put(s.now(), v.Name, v), int(s.sessions.life.Seconds()))
-		http.Redirect(w, r, next(r), http.StatusSeeOther)
+		s.cfg.Log.Info("login to the web page", "name", v.Name, "client", clientHost(r))
+		setCookie(w, s.sessions.put(s.now(), v.Name, v), int(s.sessions.lifetime.Seconds()))
+		http.Redirect(w, r, redirectTarget(r), http.StatusSeeOther)
 	}
 }
 
@@ -243,7 +243,7 @@ func setCookie(w http.ResponseWriter, value string, seconds int) {
 	http.SetCookie(w, &http.Cookie{Name: cookieName, Value: value, Path: "/", MaxAge: seconds, Secure: true, HttpOnly: true, SameSite: http.SameSiteLaxMode})
 }
 
-func client(r *http.Request) string {
+func clientHost(r *http.Request) string {
 	host, _, _ := net.SplitHostPort(r.RemoteAddr)
 	return host
 }

@@ -13,20 +13,20 @@ import (
 
 // Cluster is the whole cluster as list and status show it.
 type Cluster struct {
-	ClusterID   string                 `json:"cluster_id"`
-	Incarnation uint64                 `json:"incarnation"`
-	AnsweredBy  string                 `json:"answered_by"`
-	At          time.Time              `json:"at"`
-	Index       uint64                 `json:"index"` // last log entry in the picture
-	Members     []Member               `json:"members"`
-	Groups      []Group                `json:"groups"`
-	Raft        RaftView               `json:"raft"`
-	Metadata    *leader.MetadataReport `json:"metadata,omitempty"`
-	Summary     Summary                `json:"summary"`
-	Findings    []Problem              `json:"findings"` // gravest first; the three fields below are derived from it
-	Healthy     bool                   `json:"healthy"`
-	Troubles    []string               `json:"troubles,omitempty"` // what keeps it from being healthy, one sentence each
-	Notes       []string               `json:"notes,omitempty"`    // what an operator should know besides
+	ClusterID      string                 `json:"cluster_id"`
+	Incarnation    uint64                 `json:"incarnation"`
+	AnsweredBy     string                 `json:"answered_by"`
+	At             time.Time              `json:"at"`
+	Index          uint64                 `json:"index"` // last log entry in the picture
+	Members        []Member               `json:"members"`
+	Groups         []Group                `json:"groups"`
+	Raft           RaftView               `json:"raft"`
+	Metadata       *leader.MetadataReport `json:"metadata,omitempty"`
+	Summary        Summary                `json:"summary"`
+	Problems       []Problem              `json:"findings"` // gravest first; the three fields below are derived from it
+	Healthy        bool                   `json:"healthy"`
+	HealthProblems []string               `json:"troubles,omitempty"` // what keeps it from being healthy, one sentence each
+	Notes          []string               `json:"notes,omitempty"`    // what an operator should know besides
 }
 
 // Group is one replication set.
@@ -75,7 +75,7 @@ type OperationView struct {
 	AcceptLoss bool `json:"accept_loss,omitempty"`
 }
 
-func operationView(s *fsm.State, op *fsm.Operation) *OperationView {
+func newOperationView(s *fsm.State, op *fsm.Operation) *OperationView {
 	if op == nil {
 		return nil
 	}
@@ -111,15 +111,15 @@ func NewCluster(st Status) Cluster {
 	for _, id := range s.GroupIDs() {
 		f.Groups = append(f.Groups, newGroup(st, s.Groups[id]))
 	}
-	f.Findings = findProblems(st, f)
-	for _, t := range f.Findings {
+	f.Problems = findProblems(st, f)
+	for _, t := range f.Problems {
 		if t.affectsHealth() {
-			f.Troubles = append(f.Troubles, t.Text)
+			f.HealthProblems = append(f.HealthProblems, t.Text)
 		} else {
 			f.Notes = append(f.Notes, t.Text)
 		}
 	}
-	f.Healthy, f.Summary = len(f.Troubles) == 0, summary(st, f)
+	f.Healthy, f.Summary = len(f.HealthProblems) == 0, newSummary(st, f)
 	return f
 }
 
@@ -127,8 +127,8 @@ func newGroup(st Status, g fsm.Group) Group {
 	s := st.State
 	v := Group{
 		ID: g.ID, Mode: g.Mode, Primary: nameOf(s, g.Lease.Holder), Open: g.Opened(), Epoch: g.Epoch.String(), Sync: pairText(s, g, g.Sync.Target()), Paused: g.Paused, Retired: g.Retired, Maintenance: g.Maintenance, Restore: g.Restore,
-		Degraded: g.Mode != fsm.Off && g.Opened() && g.Sync.Target().K < min(g.Confirmers(), syncable(s, g)),
-		Strict:   g.Strict, SyncCount: g.Confirmers(), SyncLag: g.SyncLag, Waiting: waiting(st, g),
+		Degraded: g.Mode != fsm.Off && g.Opened() && g.Sync.Target().K < min(g.Confirmers(), countSyncCandidates(s, g)),
+		Strict:   g.Strict, SyncCount: g.Confirmers(), SyncLag: g.SyncLag, Waiting: commitsWait(st, g),
 	}
 	switch {
 	case g.Failsafe && g.Eligible == nil:
@@ -142,7 +142,7 @@ func newGroup(st Status, g fsm.Group) Group {
 		}
 	}
 	v.Archive = newArchive(s, g)
-	v.Operation, v.Planned = operationView(s, g.Op), operationView(s, g.Planned)
+	v.Operation, v.Planned = newOperationView(s, g.Op), newOperationView(s, g.Planned)
 	if st.Raft.Leads && g.Held() {
 		v.Early, v.NotEarly = "yes", decide.Early(decide.GroupView{State: s, Group: g, Heard: st.Heard})
 		if v.NotEarly != "" {
@@ -155,8 +155,8 @@ func newGroup(st Status, g fsm.Group) Group {
 	return v
 }
 
-// syncable counts the members that could acknowledge commits of the holder.
-func syncable(s *fsm.State, g fsm.Group) (n int) {
+// countSyncCandidates counts the members that could acknowledge commits of the holder.
+func countSyncCandidates(s *fsm.State, g fsm.Group) (n int) {
 	for _, m := range s.Members(g.ID) {
 		if m.ID != g.Lease.Holder && !m.Tags.NoSync && !m.Report.Cascades {
 			n++
@@ -172,9 +172,9 @@ func nameOf(s *fsm.State, id fsm.NodeID) string {
 	return s.Name(id)
 }
 
-// waiting reports whether a strict group has fewer standbys that stream, by their last reports and as far as they are
+// commitsWait reports whether a strict group has fewer standbys that stream, by their last reports and as far as they are
 // heard of, than have to confirm a commit.
-func waiting(st Status, g fsm.Group) bool {
+func commitsWait(st Status, g fsm.Group) bool {
 	if !g.Waits() || !g.Held() {
 		return false
 	}

@@ -48,7 +48,7 @@ func TestEveryConditionHasARow(t *testing.T) {
 				t.Errorf("%s has no valid row in conditionRows: %q", code, text)
 			}
 			add := func(r *fsm.Report) { r.Conditions.Add(c) }
-			problems := view.NewCluster(edited(primary(add), standby(add))).Findings
+			problems := view.NewCluster(edited(primary(add), standby(add))).Problems
 			isListed := slices.ContainsFunc(problems, func(p view.Problem) bool {
 				return strings.Contains(p.Text, text) && p.Next != c.String()
 			})
@@ -89,7 +89,7 @@ func TestReadOnly(t *testing.T) {
 		{fsm.ReadOnlyByDatabase.With(`o'l"d`), "bad-setting", `"o'\''l""d"`, false},
 	} {
 		set := func(r *fsm.Report) { r.Conditions.Add(c.source) }
-		if got := troubleOf(edited(primary(set)), c.code); !strings.Contains(got.Next, c.fix) {
+		if got := problemOf(edited(primary(set)), c.code); !strings.Contains(got.Next, c.fix) {
 			t.Errorf("%s: %+v", c.source, got)
 		}
 		st := edited(standby(set))
@@ -107,7 +107,7 @@ func TestRulesExplainAFault(t *testing.T) {
 	st := edited(primary(add), standby(add))
 	g, want := st.State.Groups[1], " is unhealthy: "+view.Describe(fault)
 	plan := decide.Cluster(decide.GroupView{State: st.State, Group: g, Heard: st.Heard, Describe: view.Describe})
-	for _, text := range []string{plan.Reason, view.IfLost(st, g)} {
+	for _, text := range []string{plan.Reason, view.DescribeTakeover(st, g)} {
 		if !strings.Contains(text, want) || strings.Contains(text, string(fault.Code)) {
 			t.Errorf("got %q, want %q in it", text, want)
 		}

@@ -57,7 +57,7 @@ type Member struct {
 	Silent          bool           `json:"silent,omitempty"`   // no keepalive lately, by the leader's word
 	Suffrage        string         `json:"suffrage,omitempty"`
 
-	Progress progress.Figures `json:"progress,omitzero"` // of a clone, a rewind or a long replay
+	Progress progress.Stats `json:"progress,omitzero"` // of a clone, a rewind or a long replay
 }
 
 // Members lists the nodes by group, in each the primary first, then the synchronous standbys, then by name; arbiters
@@ -66,7 +66,7 @@ func Members(st Status) []Member {
 	s := st.State
 	out := make([]Member, 0, len(s.Nodes))
 	for _, id := range s.NodeIDs() {
-		out = append(out, member(st, s.Nodes[id]))
+		out = append(out, newMember(st, s.Nodes[id]))
 	}
 	rank := map[string]int{RolePrimary: 0, RoleQuorumStandby: 1, RoleStandby: 2}
 	arbiter := func(m Member) int {
@@ -81,9 +81,9 @@ func Members(st Status) []Member {
 	return out
 }
 
-func member(st Status, n fsm.Node) Member {
+func newMember(st Status, n fsm.Node) Member {
 	g := st.State.Groups[n.Group]
-	r, blind := st.reportOf(n), st.blind()
+	r, blind := st.reportOf(n), st.isLeaderless()
 	m := Member{
 		Group: n.Group, Name: n.Name, ID: n.ID, Host: n.Postgres, Peer: n.Peer, API: n.API, Role: roleOf(g, n), State: r.State, Timeline: r.Timeline,
 		Tags: TagMap(n.Tags), Zone: n.Zone, Version: n.Version, Suffrage: st.Raft.Suffrage[n.ID], Fence: FenceOf(r),
@@ -132,7 +132,7 @@ func member(st Status, n fsm.Node) Member {
 // reportOf is what is known of a node now. The reports in the state are as old as the last leader.
 func (st Status) reportOf(n fsm.Node) fsm.Report {
 	switch {
-	case !st.blind():
+	case !st.isLeaderless():
 		return n.Report
 	case n.ID == st.Node && st.Self != nil:
 		return st.Self.Report
@@ -140,8 +140,8 @@ func (st Status) reportOf(n fsm.Node) fsm.Report {
 	return fsm.Report{}
 }
 
-// blind reports whether the status is that of a node which knows of no leader: what the others do it cannot know.
-func (st Status) blind() bool {
+// isLeaderless reports whether the status is that of a node which knows of no leader: what the others do it cannot know.
+func (st Status) isLeaderless() bool {
 	return st.Raft.Leader == "" && (st.Raft.LastContact <= 0 || st.Raft.LastContact > silentAfter)
 }
 

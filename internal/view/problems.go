@@ -98,7 +98,7 @@ func findProblems(st Status, c Cluster) []Problem {
 		f.checkGroup(g)
 	}
 	for _, m := range c.Members {
-		if !st.blind() || m.ID == st.Node {
+		if !st.isLeaderless() || m.ID == st.Node {
 			f.checkMember(m)
 		}
 	}
@@ -113,7 +113,7 @@ func findProblems(st Status, c Cluster) []Problem {
 		fill := strings.NewReplacer("{group}", strconv.Itoa(int(t.Group)), "{node}", t.Node)
 		t.Does, t.Next = fill.Replace(t.Does), fill.Replace(t.Next)
 		if t.Since.IsZero() {
-			t.Since = st.Onsets[t.Key()]
+			t.Since = st.ProblemStarts[t.Key()]
 		}
 		if t.Since.After(st.At) { // The time comes from another host's clock.
 			t.Since = st.At

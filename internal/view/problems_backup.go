@@ -8,8 +8,8 @@ import (
 )
 
 const (
-	backupTooOld = 36 * time.Hour // as in the alert MatriarchNoBackup
-	pointsMissed = 3              // a switchover or a busy moment costs one or two
+	maxBackupAge    = 36 * time.Hour // as in the alert MatriarchNoBackup
+	maxMissedPoints = 3              // a switchover or a busy moment costs one or two
 )
 
 // checkArchive notes what the primary has found in the group's archive.
@@ -42,9 +42,9 @@ func (f *problemFinder) checkBackups(g fsm.Group) {
 	var missing *Problem
 	if have := g.Usable(); len(have) == 0 {
 		missing = f.add("no-backup", g.ID, "", "group %d has no backup that can be restored", g.ID)
-	} else if last := have[len(have)-1].Ended; f.st.At.Sub(last) > backupTooOld {
+	} else if last := have[len(have)-1].Ended; f.st.At.Sub(last) > maxBackupAge {
 		missing = f.addForGroup("no-backup", g.ID, "", "the newest backup is %s old", Span(f.st.At.Sub(last)))
-		missing.Since = last.Add(backupTooOld)
+		missing.Since = last.Add(maxBackupAge)
 	} else if repo, ok := repositoryWithoutBackup(g); ok {
 		missing = f.add("no-backup", g.ID, "", "group %d has no usable backup in %s", g.ID, repo.Name())
 	}
@@ -95,7 +95,7 @@ func repositoryWithoutBackup(g fsm.Group) (fsm.Repository, bool) {
 func (f *problemFinder) checkRestorePoints() {
 	s := f.st.State
 	every := s.Cluster.Settings.Backups.Points
-	if f.st.NoPoint == "" || every == 0 || !s.Together() {
+	if f.st.RestorePointError == "" || every == 0 || !s.Together() {
 		return
 	}
 	p, found := s.PointBefore(f.st.At)
@@ -112,7 +112,7 @@ func (f *problemFinder) checkRestorePoints() {
 			}
 		}
 	}
-	if age := f.st.At.Sub(since); age > pointsMissed*every {
-		f.add("no-restore-point", fsm.NoGroup, "", "no restore point for %s, so %s: %s", Span(age), effect, f.st.NoPoint).Since = since
+	if age := f.st.At.Sub(since); age > maxMissedPoints*every {
+		f.add("no-restore-point", fsm.NoGroup, "", "no restore point for %s, so %s: %s", Span(age), effect, f.st.RestorePointError).Since = since
 	}
 }

@@ -35,7 +35,7 @@ func (f *problemFinder) checkWrites(g Group, raw fsm.Group) bool {
 		t.Since = lost
 		f.explainElection(t, raw)
 	case g.Waiting && !g.Open:
-		f.add("commits-wait", g.ID, "", "group %d is strict and waiting for a standby: %s opens once %s confirmed its first commit", g.ID, g.Primary, counted(k, "standby has", "standbys have")).Since = lost
+		f.add("commits-wait", g.ID, "", "group %d is strict and waiting for a standby: %s opens once %s confirmed its first commit", g.ID, g.Primary, pluralize(k, "standby has", "standbys have")).Since = lost
 	case g.Waiting:
 		f.add("commits-wait", g.ID, "", "group %d is strict and waiting for a standby: commits on %s need %s", g.ID, g.Primary, g.Sync)
 	case !g.Open:
@@ -92,11 +92,11 @@ func (f *problemFinder) explainElection(t *Problem, g fsm.Group) {
 	case plan.Class == decide.ClassAwaitingLeaseEnd:
 		t.Does = fmt.Sprintf("waits up to %s for the lease of %s to end (%s)", Span(g.Lease.TTL), s.Name(g.Lease.Holder), plan.Rule)
 	case g.Op != nil:
-		t.Does = working(g)
+		t.Does = describeOperation(g)
 	}
 }
 
-func working(g fsm.Group) string {
+func describeOperation(g fsm.Group) string {
 	kind := g.Op.Kind
 	if r := g.LastRestore; r != nil && g.Op.ID == r.OperationID() {
 		kind = Restored
@@ -107,12 +107,12 @@ func working(g fsm.Group) string {
 func (f *problemFinder) checkDurability(g Group, raw fsm.Group) {
 	switch k := raw.Sync.Target().K; {
 	case raw.Sync.Unknown:
-		f.addForGroup("sync-unknown", g.ID, "", "the synchronous set is unknown after 'matriarch recover'").Since = f.st.newest(g.ID, fsm.EventRecovered, "").At
+		f.addForGroup("sync-unknown", g.ID, "", "the synchronous set is unknown after 'matriarch recover'").Since = f.st.lastEvent(g.ID, fsm.EventRecovered, "").At
 	case raw.Sync.Overridden:
 		f.addForGroup("sync-overridden", g.ID, g.Primary, "synchronous_standby_names on %s was changed outside "+
 			"Matriarch, so its standbys may be missing commits", g.Primary)
 	case g.Degraded && k > 0:
-		f.addForGroup("degraded", g.ID, "", "commits wait for %s instead of %d", counted(k, "standby", "standbys"), g.SyncCount).Next = f.degradedHint(g.ID)
+		f.addForGroup("degraded", g.ID, "", "commits wait for %s instead of %d", pluralize(k, "standby", "standbys"), g.SyncCount).Next = f.degradedHint(g.ID)
 	case g.Degraded:
 		t := f.addForGroup("degraded", g.ID, "", "commits stand on %s alone", g.Primary)
 		t.Since, t.Next = f.unreplicatedSince(raw), f.degradedHint(g.ID)
@@ -126,7 +126,7 @@ func (f *problemFinder) degradedHint(g fsm.GroupID) string {
 	var down, stuck, lagging, rebuilding string
 	for _, m := range f.cluster.Members {
 		switch n := f.st.State.Nodes[m.ID]; {
-		case m.Group != g || f.st.blind():
+		case m.Group != g || f.st.isLeaderless():
 		case m.Role == RolePrimary && m.Silent:
 			return "start " + m.Name
 		case m.Role != RoleStandby || m.Delay != "" || n.Tags.NoSync || n.Report.Cascades:
@@ -145,7 +145,7 @@ func (f *problemFinder) degradedHint(g fsm.GroupID) string {
 
 // unreplicatedSince is when the present primary lost its last synchronous standby.
 func (f *problemFinder) unreplicatedSince(g fsm.Group) time.Time {
-	if h := f.st.newest(g.ID, fsm.EventSyncProposed, ""); h.Epoch == g.Epoch {
+	if h := f.st.lastEvent(g.ID, fsm.EventSyncProposed, ""); h.Epoch == g.Epoch {
 		return h.At
 	}
 	return time.Time{}
@@ -154,7 +154,7 @@ func (f *problemFinder) unreplicatedSince(g fsm.Group) time.Time {
 // checkPolicy notes what people have set or begun in a group.
 func (f *problemFinder) checkPolicy(g Group, raw fsm.Group) {
 	if g.Paused {
-		f.addForGroup("paused", g.ID, "", "automatic_failover is off").Since = f.st.newest(g.ID, fsm.EventFailoverOff, "").At
+		f.addForGroup("paused", g.ID, "", "automatic_failover is off").Since = f.st.lastEvent(g.ID, fsm.EventFailoverOff, "").At
 	}
 	if r := g.Restore; r != nil {
 		t := f.addForGroup("restoring", g.ID, "", "%s is restoring it to %s", r.By, Time(r.To, time.UTC))
@@ -173,7 +173,7 @@ func (f *problemFinder) checkPolicy(g Group, raw fsm.Group) {
 		f.addSlowFailover(raw, g.NotEarly)
 	}
 	if g.Retired {
-		f.add("retired", g.ID, "", "group %d is retired: Citus no longer uses it", g.ID).Since = f.st.newest(g.ID, fsm.EventRetired, "").At
+		f.add("retired", g.ID, "", "group %d is retired: Citus no longer uses it", g.ID).Since = f.st.lastEvent(g.ID, fsm.EventRetired, "").At
 	}
 }
 
@@ -201,10 +201,10 @@ func (f *problemFinder) addSlowFailover(g fsm.Group, why string) {
 	f.addForGroup("slow-failover", g.ID, "", "a failover would wait for the lease (%s): %s", Span(g.Lease.TTL), why)
 }
 
-// A group that lost its primary is noted for changedFor. It flaps with more than flapsAbove losses in an hour.
+// A group that lost its primary is noted for recentChangeWindow. It flaps with more than maxLossesPerHour losses in an hour.
 const (
-	changedFor = 10 * time.Minute
-	flapsAbove = 4
+	recentChangeWindow = 10 * time.Minute
+	maxLossesPerHour   = 4
 )
 
 func (f *problemFinder) checkFailovers(g Group) {
@@ -215,16 +215,16 @@ func (f *problemFinder) checkFailovers(g Group) {
 		}
 	}
 	switch n := len(times); {
-	case n > flapsAbove:
+	case n > maxLossesPerHour:
 		f.add("primary-flaps", g.ID, "", "group %d lost its primary %d times in the last hour", g.ID, n).Since = times[0]
-	case n > 0 && g.Open && f.st.At.Sub(times[n-1]) < changedFor:
+	case n > 0 && g.Open && f.st.At.Sub(times[n-1]) < recentChangeWindow:
 		f.add("primary-changed", g.ID, "", "group %d has recovered from the loss of its primary", g.ID).Since = times[n-1]
 	}
 }
 
-// newest is the last entry of a kind in a group's history, about one node or, without one, about any. It is zero if
+// lastEvent is the last entry of a kind in a group's history, about one node or, without one, about any. It is zero if
 // there is none.
-func (st Status) newest(g fsm.GroupID, kind fsm.EventKind, node fsm.NodeID) fsm.HistoryEntry {
+func (st Status) lastEvent(g fsm.GroupID, kind fsm.EventKind, node fsm.NodeID) fsm.HistoryEntry {
 	for _, h := range slices.Backward(st.State.History[g]) {
 		if h.Kind == kind && (node == "" || h.Node == node) {
 			return h
@@ -233,7 +233,7 @@ func (st Status) newest(g fsm.GroupID, kind fsm.EventKind, node fsm.NodeID) fsm.
 	return fsm.HistoryEntry{}
 }
 
-func counted(n int, one, many string) string {
+func pluralize(n int, one, many string) string {
 	if n == 1 {
 		return "1 " + one
 	}

@@ -121,7 +121,7 @@ func (f *problemFinder) addUnhealthyMember(m Member, n fsm.Node) {
 		code = "primary-unhealthy"
 	}
 	t := f.addForMember(m, code, "%s is unhealthy", m.Name).withDetail(m.Fault)
-	t.Since = f.st.newest(m.Group, fsm.EventUnhealthy, n.ID).At
+	t.Since = f.st.lastEvent(m.Group, fsm.EventUnhealthy, n.ID).At
 	if m.Role != RolePrimary {
 		return
 	}
@@ -144,7 +144,7 @@ func (f *problemFinder) checkWarnings(m Member, r fsm.Report) {
 		f.addForMember(m, "trial", "%s tries %s for another %s", m.Name, strings.Join(slices.Sorted(maps.Keys(p.Values)), ", "), Span(p.Until.Sub(f.st.At)))
 	}
 	if r.SetAside > 0 {
-		f.addForMember(m, "set-aside", "%s has set aside %s of its former data", m.Name, counted(r.SetAside, "copy", "copies"))
+		f.addForMember(m, "set-aside", "%s has set aside %s of its former data", m.Name, pluralize(r.SetAside, "copy", "copies"))
 	}
 }
 

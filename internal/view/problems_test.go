@@ -42,7 +42,7 @@ func backedUp(age time.Duration) edit {
 
 func gap(g *fsm.Group) { g.Backups.Holes = []fsm.Hole{{First: "07", Segments: 1, End: 8}} }
 
-func pointFails(st *view.Status) { st.NoPoint = "timeout" }
+func pointFails(st *view.Status) { st.RestorePointError = "timeout" }
 
 func lastPoint(age time.Duration) edit {
 	return func(st *view.Status) {
@@ -247,8 +247,8 @@ var wordings = []struct {
 	{"upgrade-open", "the upgrade is not finished: every node knows command version 1, the cluster uses 0", 0, edited(func(st *view.Status) { st.State.Cluster.Gate = 0 })},
 }
 
-func troubleOf(st view.Status, code string) view.Problem {
-	for _, t := range view.NewCluster(st).Findings {
+func problemOf(st view.Status, code string) view.Problem {
+	for _, t := range view.NewCluster(st).Problems {
 		if t.Code == code {
 			return t
 		}
@@ -260,10 +260,10 @@ func withRepositories(repos ...fsm.Repository) view.Status {
 	return edited(backedUp(time.Hour), group1(func(g *fsm.Group) { g.Backups.Repositories = repos }))
 }
 
-func TestTroubles(t *testing.T) {
+func TestProblems(t *testing.T) {
 	unfit := regexp.MustCompile(`[{}]|%!|  |\d\d:\d\d:\d\d($|[^ ]| [^A-Z])|\b(sick|formation|mended)\b`)
 	for _, c := range wordings {
-		got, since := troubleOf(c.st, c.code), time.Time{}
+		got, since := problemOf(c.st, c.code), time.Time{}
 		if c.age > 0 {
 			since = ago(c.age)
 		}
@@ -304,7 +304,7 @@ func TestEveryCodeHasAGradeARunbookAndAWording(t *testing.T) {
 	}
 }
 
-func TestWhatIsNoTrouble(t *testing.T) {
+func TestWhatIsNoProblem(t *testing.T) {
 	for name, st := range map[string]view.Status{
 		"healthy":                 viewtest.Healthy(),
 		"an archive-only standby": edited(report(viewtest.Coord3, func(r *fsm.Report) { r.State = fsm.StateArchiveRecovery })),
@@ -316,12 +316,12 @@ func TestWhatIsNoTrouble(t *testing.T) {
 		"the schedule just began":  edited(backedUp(time.Hour), lastPoint(time.Hour)),
 		"the first point left out": edited(backedUp(time.Minute), pointFails),
 	} {
-		if f := view.NewCluster(st); len(f.Findings) > 0 || !f.Healthy {
-			t.Errorf("%s: %+v", name, f.Findings)
+		if f := view.NewCluster(st); len(f.Problems) > 0 || !f.Healthy {
+			t.Errorf("%s: %+v", name, f.Problems)
 		}
 	}
 	if f := view.NewCluster(edited(changedPrimary(6, false))); !f.Healthy {
-		t.Errorf("the past keeps the cluster unhealthy: %q", f.Troubles)
+		t.Errorf("the past keeps the cluster unhealthy: %q", f.HealthProblems)
 	}
 }
 
@@ -383,14 +383,14 @@ func TestFiveAnswers(t *testing.T) {
 func TestOnsets(t *testing.T) {
 	stopped := standby(func(r *fsm.Report) { r.State = "stopped" })
 	newLeader := func(st *view.Status) { st.Raft.Leader = viewtest.Coord2 }
-	var onsets view.Onsets
+	var onsets view.ProblemTracker
 	now := viewtest.Now
 	look := func(seconds int, edits ...edit) (since time.Time) {
 		for range seconds {
 			st := edited(edits...)
 			st.At, now = now, now.Add(time.Second)
-			st.Onsets = onsets.See(st)
-			since = troubleOf(st, "not-streaming").Since
+			st.ProblemStarts = onsets.Observe(st)
+			since = problemOf(st, "not-streaming").Since
 		}
 		return since
 	}

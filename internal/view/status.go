@@ -17,24 +17,24 @@ import (
 
 // Status is what one node knows: the replicated state as far as it has it, the control plane, and itself.
 type Status struct {
-	Node     fsm.NodeID                      `json:"node"`
-	Name     string                          `json:"name"`
-	Version  string                          `json:"version"`
-	At       time.Time                       `json:"at"`             // the node's clock when it answered
-	Began    time.Time                       `json:"began,omitzero"` // when its agent did
-	State    *fsm.State                      `json:"state"`
-	Raft     Raft                            `json:"raft"`
-	Self     *Self                           `json:"self,omitempty"`      // nil until the first decision
-	Heard    map[fsm.NodeID]time.Duration    `json:"heard_ns,omitempty"`  // on the leader: since each node's last keepalive
-	NoPoint  string                          `json:"no_point,omitempty"`  // on the leader: why the last scheduled restore point was left out
-	Onsets   map[string]time.Time            `json:"onsets,omitempty"`    // on voters: when problems began, by Problem.Key
-	Missed   map[fsm.NodeID]time.Duration    `json:"missed_ns,omitempty"` // on the others: which members of the node's group the leader does not hear, and since when
-	Plans    map[fsm.GroupID]leader.Decision `json:"plans,omitempty"`     // on the leader
-	Metadata *leader.MetadataReport          `json:"metadata,omitempty"`  // on the leader
-	Proxy    []proxy.ListenerStats           `json:"proxy,omitempty"`     // the node's listeners for clients
-	Backup   string                          `json:"backup,omitempty"`    // how far the backup or restore that it makes is, as a line
-	Progress progress.Figures                `json:"progress,omitzero"`   // the same in figures
-	Log      Log                             `json:"log,omitzero"`        // that waits for the archive
+	Node              fsm.NodeID                      `json:"node"`
+	Name              string                          `json:"name"`
+	Version           string                          `json:"version"`
+	At                time.Time                       `json:"at"`             // the node's clock when it answered
+	Began             time.Time                       `json:"began,omitzero"` // when its agent did
+	State             *fsm.State                      `json:"state"`
+	Raft              Raft                            `json:"raft"`
+	Self              *Self                           `json:"self,omitempty"`      // nil until the first decision
+	Heard             map[fsm.NodeID]time.Duration    `json:"heard_ns,omitempty"`  // on the leader: since each node's last keepalive
+	RestorePointError string                          `json:"no_point,omitempty"`  // on the leader: why the last scheduled restore point was left out
+	ProblemStarts     map[string]time.Time            `json:"onsets,omitempty"`    // on voters: when problems began, by Problem.Key
+	Missed            map[fsm.NodeID]time.Duration    `json:"missed_ns,omitempty"` // on the others: which members of the node's group the leader does not hear, and since when
+	Plans             map[fsm.GroupID]leader.Decision `json:"plans,omitempty"`     // on the leader
+	Metadata          *leader.MetadataReport          `json:"metadata,omitempty"`  // on the leader
+	Proxy             []proxy.ListenerStats           `json:"proxy,omitempty"`     // the node's listeners for clients
+	Backup            string                          `json:"backup,omitempty"`    // how far the backup or restore that it makes is, as a line
+	Progress          progress.Stats                  `json:"progress,omitzero"`   // the same in figures
+	Backlog           ArchiveBacklog                  `json:"log,omitzero"`        // that waits for the archive
 
 	// Superseded is the newer incarnation that has replaced the node's cluster; nil if the node knows of none.
 	Superseded *fsm.Superseded `json:"superseded,omitempty"`
@@ -43,8 +43,8 @@ type Status struct {
 	LogLoss map[string]string `json:"log_loss,omitempty"`
 }
 
-// Log is what a node's PostgreSQL keeps until the archive has it.
-type Log struct {
+// ArchiveBacklog is what a node's PostgreSQL keeps until the archive has it.
+type ArchiveBacklog struct {
 	Files int       `json:"files"`
 	Since time.Time `json:"since,omitzero"` // when the first of these was ready
 }
@@ -158,8 +158,8 @@ func NewSelf(snap *agent.Snapshot, now time.Time, p Processes) *Self {
 	return s
 }
 
-// Me is the node's own entry in the state; ok is false before the state has reached it.
-func (st Status) Me() (fsm.Node, bool) {
+// OwnNode is the node's own entry in the state; ok is false before the state has reached it.
+func (st Status) OwnNode() (fsm.Node, bool) {
 	if st.State == nil {
 		return fsm.Node{}, false
 	}
@@ -169,7 +169,7 @@ func (st Status) Me() (fsm.Node, bool) {
 
 // Writable reports whether clients may write here: the lease is valid and PostgreSQL is open under it. If not, why.
 func (st Status) Writable() (bool, string) {
-	n, ok := st.Me()
+	n, ok := st.OwnNode()
 	if !ok {
 		return false, "the node is not a member of the cluster, or has no copy of its state yet"
 	}

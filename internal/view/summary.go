@@ -23,15 +23,15 @@ type Summary struct {
 	Old      bool          `json:"old,omitempty"`  // the picture may no longer be true
 }
 
-const allWrite = "All groups take writes"
+const healthyHeadline = "All groups take writes"
 
-func summary(st Status, c Cluster) Summary {
-	s := Summary{Headline: allWrite, Last: lastChange(st, c.Groups), Age: max(st.Raft.LastContact, 0), Old: !st.Raft.Leads}
+func newSummary(st Status, c Cluster) Summary {
+	s := Summary{Headline: healthyHeadline, Last: lastChange(st, c.Groups), Age: max(st.Raft.LastContact, 0), Old: !st.Raft.Leads}
 	var t Problem
-	if len(c.Findings) > 0 {
-		t = c.Findings[0]
+	if len(c.Problems) > 0 {
+		t = c.Problems[0]
 	}
-	unsaved := slices.IndexFunc(c.Findings, func(t Problem) bool { return t.Code == "no-backup" && len(st.State.Groups[t.Group].Usable()) == 0 })
+	unsaved := slices.IndexFunc(c.Problems, func(t Problem) bool { return t.Code == "no-backup" && len(st.State.Groups[t.Group].Usable()) == 0 })
 	switch {
 	case st.Superseded != nil:
 		s.Sign = Down.Sign()
@@ -39,7 +39,7 @@ func summary(st Status, c Cluster) Summary {
 	case st.Raft.Leader == "" && len(st.LogLoss) > 0:
 		s.Sign, s.Headline = Down.Sign(), "No leader: "+st.Abstentions()
 	case st.Raft.Leader == "" && st.Raft.Suffrage[st.Node] == "voter":
-		s.Sign, s.Headline = Down.Sign(), noMajority(st)
+		s.Sign, s.Headline = Down.Sign(), noMajorityHeadline(st)
 	case s.Old:
 		k := ProblemKinds[rank("old-picture")]
 		t = Problem{Grade: k.Grade, Does: k.Does, Next: k.Next, Runbook: k.Runbook}
@@ -48,25 +48,25 @@ func summary(st Status, c Cluster) Summary {
 			s.Headline = fmt.Sprintf("Old picture: %s has heard no leader since it started", st.Name)
 		}
 	case t.Grade == Down:
-		s.Sign, s.Headline = Down.Sign(), noWrites(st, c.Findings)
+		s.Sign, s.Headline = Down.Sign(), noWritesHeadline(st, c.Problems)
 	case c.Misrouted() != "":
 		k := ProblemKinds[rank("citus-metadata")]
 		t = Problem{Grade: k.Grade, Does: k.Does, Next: k.Next, Runbook: k.Runbook}
 		s.Sign, s.Headline = Risk.Sign(), c.Misrouted()
 	case t.Grade == Risk:
-		s.Sign, s.Headline = Risk.Sign(), allWrite+". "+atRisk(t)
+		s.Sign, s.Headline = Risk.Sign(), healthyHeadline+". "+riskHeadline(t)
 	case t.Code == "paused" || t.Code == "maintenance" || t.Code == "maintenance-overdue":
-		s.Sign, s.Headline = "=", allWrite+". "+unattended(st, c)
+		s.Sign, s.Headline = "=", healthyHeadline+". "+failoverOffHeadline(st, c)
 	case unsaved >= 0: // the problem stays a note, or a playbook that waits for health would wait for the first backup
-		t = c.Findings[unsaved]
-		t.Grade, s.Sign, s.Headline = Risk, Risk.Sign(), fmt.Sprintf("%s. Group %d at risk: it has no usable backup", allWrite, t.Group)
+		t = c.Problems[unsaved]
+		t.Grade, s.Sign, s.Headline = Risk, Risk.Sign(), fmt.Sprintf("%s. Group %d at risk: it has no usable backup", healthyHeadline, t.Group)
 	default:
 		t = Problem{}
 	}
 	s.Grade, s.Now, s.You, s.Runbook = t.Grade, t.Does, t.Next, t.Runbook
 	for _, g := range c.Groups {
 		if g.Operation != nil && s.Now == "" {
-			s.Now = working(st.State.Groups[g.ID])
+			s.Now = describeOperation(st.State.Groups[g.ID])
 		}
 	}
 	return s
@@ -92,9 +92,9 @@ func (c Cluster) Misrouted() string {
 	return "Queries may not reach " + groupList(ids) + ": pg_dist_node has a wrong address"
 }
 
-// noMajority is the headline of a voter without a leader. It cannot tell whether the others are down or it is cut off
+// noMajorityHeadline is the headline of a voter without a leader. It cannot tell whether the others are down or it is cut off
 // from them.
-func noMajority(st Status) string {
+func noMajorityHeadline(st Status) string {
 	age, ttl := st.Raft.LastContact, st.State.Cluster.Settings.TTL
 	switch {
 	case st.failsafeActive():
@@ -111,7 +111,7 @@ func noMajority(st Status) string {
 	return "No majority: writes have stopped, or stop within " + Span(ttl)
 }
 
-func noWrites(st Status, all []Problem) string {
+func noWritesHeadline(st Status, all []Problem) string {
 	t := all[0]
 	text := fmt.Sprintf("Group %d takes no writes", t.Group)
 	switch t.Code {
@@ -146,16 +146,16 @@ func noWrites(st Status, all []Problem) string {
 	return text
 }
 
-// atRisk returns the part of the summary's headline that names a risk.
-func atRisk(t Problem) string {
+// riskHeadline returns the part of the summary's headline that names a risk.
+func riskHeadline(t Problem) string {
 	if t.Group == fsm.NoGroup {
 		return "At risk: " + t.Headline
 	}
 	return fmt.Sprintf("Group %d at risk: %s", t.Group, t.Headline)
 }
 
-// unattended names the groups that do not fail over and, if it is one, who asked for that.
-func unattended(st Status, c Cluster) string {
+// failoverOffHeadline names the groups that do not fail over and, if it is one, who asked for that.
+func failoverOffHeadline(st Status, c Cluster) string {
 	var ids []fsm.GroupID
 	for _, g := range c.Groups {
 		if g.Paused || g.Maintenance != nil {
@@ -169,7 +169,7 @@ func unattended(st Status, c Cluster) string {
 	if m := st.State.Groups[ids[0]].Maintenance; m != nil {
 		return fmt.Sprintf("Group %d is under maintenance: %s, %s ago", ids[0], m.By, Span(st.At.Sub(m.At)))
 	}
-	if h := st.newest(ids[0], fsm.EventFailoverOff, ""); h.By != "" {
+	if h := st.lastEvent(ids[0], fsm.EventFailoverOff, ""); h.By != "" {
 		text += fmt.Sprintf(": %s, %s ago", h.By, Span(st.At.Sub(h.At)))
 	}
 	return text

@@ -27,18 +27,18 @@ func TestLast(t *testing.T) {
 	}
 }
 
-func TestTroublesAgree(t *testing.T) {
+func TestProblemsAgree(t *testing.T) {
 	running := standby(func(r *fsm.Report) { r.State = "running" })
 	lost := edited(from(viewtest.Paused), changedPrimary(1, false), silent(viewtest.Work2), running)
 	for _, code := range []string{"primary-changed", "not-streaming"} {
-		if got := troubleOf(lost, code); got.Text != "" {
+		if got := problemOf(lost, code); got.Text != "" {
 			t.Errorf("beside a silent primary: %s", got.Text)
 		}
 	}
-	if got := troubleOf(edited(running), "not-streaming"); !strings.Contains(got.Text, "receives no WAL") {
+	if got := problemOf(edited(running), "not-streaming"); !strings.Contains(got.Text, "receives no WAL") {
 		t.Error(got)
 	}
-	if got := troubleOf(edited(group1(func(g *fsm.Group) { g.Sync.Pairs = []fsm.Pair{{}} })), "degraded"); !strings.Contains(got.Next, "work1-1 is connected") {
+	if got := problemOf(edited(group1(func(g *fsm.Group) { g.Sync.Pairs = []fsm.Pair{{}} })), "degraded"); !strings.Contains(got.Next, "work1-1 is connected") {
 		t.Error(got)
 	}
 }
@@ -66,7 +66,7 @@ func TestAdviceFitsTheCause(t *testing.T) {
 		if s := f.Summary; s.Sign != c.sign || !strings.Contains(s.Now, c.now) || !strings.Contains(s.You, c.you) {
 			t.Errorf("%+v, want %s, %q, %q", s, c.sign, c.now, c.you)
 		}
-		for _, x := range f.Findings {
+		for _, x := range f.Problems {
 			if strings.Contains(x.Next, "standbys back") || strings.Contains(x.Next, "fix the cause") {
 				t.Errorf("beside %q: %+v", c.you, x)
 			}

@@ -62,8 +62,8 @@ func TestWithoutLeader(t *testing.T) {
 			t.Errorf("%s is %q, want %q", m.Name, m.State, want)
 		}
 	}
-	if f := view.NewCluster(st); !strings.Contains(f.Troubles[0], "majority of the voters (coord-1") {
-		t.Errorf("%q", f.Troubles)
+	if f := view.NewCluster(st); !strings.Contains(f.HealthProblems[0], "majority of the voters (coord-1") {
+		t.Errorf("%q", f.HealthProblems)
 	}
 }
 
@@ -78,7 +78,7 @@ func TestFollowerKnowsTheDead(t *testing.T) {
 	}
 }
 
-func TestNotesAreNoTroubles(t *testing.T) {
+func TestNotesDoNotAffectHealth(t *testing.T) {
 	st := viewtest.Status(viewtest.Coord1)
 	g, n := st.State.Groups[1], st.State.Nodes[viewtest.Coord2]
 	g.Retired, st.Metadata.Left = true, []string{"old"}
@@ -87,7 +87,7 @@ func TestNotesAreNoTroubles(t *testing.T) {
 	st.State.Groups[1], st.State.Nodes[n.ID] = g, n
 	f := view.NewCluster(st)
 	if !f.Healthy || len(f.Notes) != 6 {
-		t.Errorf("troubles %q, notes %q", f.Troubles, f.Notes)
+		t.Errorf("troubles %q, notes %q", f.HealthProblems, f.Notes)
 	}
 }
 

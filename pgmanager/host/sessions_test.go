@@ -95,8 +95,8 @@ func TestNobodyLocksTheManagerOut(t *testing.T) {
 			if _, err := p.Server.FirstCommit(p.Ctx(), pgtest.Epoch(1)); err != nil {
 				t.Error(err)
 			}
-			if trouble, err := p.Server.Maintain(p.Ctx(), true); trouble.Code != "" || err != nil {
-				t.Errorf("%s: %v", trouble, err)
+			if problem, err := p.Server.Maintain(p.Ctx(), true); problem.Code != "" || err != nil {
+				t.Errorf("%s: %v", problem, err)
 			}
 			if err := usual(p); err != nil {
 				t.Errorf("not repaired: %v", err)
@@ -116,10 +116,10 @@ func TestNobodyLocksTheManagerOut(t *testing.T) {
 		if trial := p.Monitor.Probe(p.Ctx(), true, func() {}); trial.Failed {
 			t.Errorf("a new session: %+v", trial)
 		}
-		trouble, err := p.Server.Maintain(p.Ctx(), true)
+		problem, err := p.Server.Maintain(p.Ctx(), true)
 		p.Must(err)
-		if trouble != fsm.SocketRemoved.With(socket) {
-			t.Errorf("told %q", trouble)
+		if problem != fsm.SocketRemoved.With(socket) {
+			t.Errorf("told %q", problem)
 		}
 	})
 	p.T = t

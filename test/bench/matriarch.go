@@ -162,7 +162,7 @@ func (m *matriarch) whole(ctx context.Context) error {
 		case err != nil:
 			return err
 		case !f.Healthy:
-			return errors.New(strings.Join(f.Troubles, "; "))
+			return errors.New(strings.Join(f.HealthProblems, "; "))
 		case len(f.Members) != len(m.Nodes()):
 			return fmt.Errorf("%d of %d nodes", len(f.Members), len(m.Nodes()))
 		}

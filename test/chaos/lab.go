@@ -241,7 +241,7 @@ func (f *lab) converge(ctx context.Context, limit time.Duration) (time.Duration,
 
 func whole(l view.Cluster, nodes int) error {
 	if !l.Healthy || len(l.Members) != nodes || len(l.Groups) != len(groups()) {
-		return fmt.Errorf("%d members, %d groups; %s", len(l.Members), len(l.Groups), strings.Join(l.Troubles, "; "))
+		return fmt.Errorf("%d members, %d groups; %s", len(l.Members), len(l.Groups), strings.Join(l.HealthProblems, "; "))
 	}
 	timelines := map[int]uint32{}
 	for _, m := range l.Members {

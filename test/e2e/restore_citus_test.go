@@ -59,7 +59,7 @@ func waitPoint(c *cluster.Cluster, after time.Time) (at time.Time) {
 	c.WaitState("a restore point of all groups", func(st view.Status) error {
 		p, _ := st.State.PointBefore(time.Now())
 		if at = p.At; !p.From.After(after) {
-			return fmt.Errorf("none after %s: %s %+v", after, st.NoPoint, st.State.Points)
+			return fmt.Errorf("none after %s: %s %+v", after, st.RestorePointError, st.State.Points)
 		}
 		return nil
 	})

@@ -134,8 +134,8 @@ func (o *operator) enter(n *cluster.Node, line string) (string, error) {
 	return r.Out + r.Err, fmt.Errorf("exit %d", r.Code)
 }
 
-// troubles asks a node as the command line does.
-func (o *operator) troubles() (f view.Cluster, err error) {
+// fetchCluster asks a node as the command line does.
+func (o *operator) fetchCluster() (f view.Cluster, err error) {
 	n := o.c.Nodes[slices.IndexFunc(o.c.Nodes, (*cluster.Node).Running)]
 	r := n.CLI("list", "--output", "json")
 	if err := json.Unmarshal([]byte(r.Out), &f); err != nil {
@@ -148,12 +148,12 @@ func (o *operator) troubles() (f view.Cluster, err error) {
 func (o *operator) sees(code string) (found view.Problem) {
 	o.c.T.Helper()
 	o.c.Eventually("the trouble "+code, func() error {
-		f, err := o.troubles()
-		i := slices.IndexFunc(f.Findings, func(t view.Problem) bool { return t.Code == code })
+		f, err := o.fetchCluster()
+		i := slices.IndexFunc(f.Problems, func(t view.Problem) bool { return t.Code == code })
 		if i < 0 || f.Summary.Old && code != "no-leader" {
-			return errors.Join(err, fmt.Errorf("listed are %q and %q", f.Troubles, f.Notes))
+			return errors.Join(err, fmt.Errorf("listed are %q and %q", f.HealthProblems, f.Notes))
 		}
-		found = f.Findings[i]
+		found = f.Problems[i]
 		return above(anybody(o.c.T, o.c, "matriarch_trouble", `code="`+code+`"`), 0)
 	})
 	o.c.T.Log(found.Text)
@@ -167,9 +167,9 @@ func (o *operator) sees(code string) (found view.Problem) {
 func (o *operator) fixed(code string) {
 	o.c.T.Helper()
 	o.c.Eventually("the end of the trouble "+code, func() error {
-		f, err := o.troubles()
-		if f.Summary.Old || slices.ContainsFunc(f.Findings, func(t view.Problem) bool { return t.Code == code }) {
-			return fmt.Errorf("listed are %q and %q", f.Troubles, f.Notes)
+		f, err := o.fetchCluster()
+		if f.Summary.Old || slices.ContainsFunc(f.Problems, func(t view.Problem) bool { return t.Code == code }) {
+			return fmt.Errorf("listed are %q and %q", f.HealthProblems, f.Notes)
 		}
 		return err
 	})

@@ -46,8 +46,8 @@ func TestKindsOfStandbys(t *testing.T) {
 		holds(leaf, from, upstream.IP)
 		c.WaitState("the cluster is healthy", func(st view.Status) error {
 			sync := st.State.Groups[0].Sync
-			if troubles := view.NewCluster(st).Troubles; len(troubles) > 0 || !sync.Has(confirmer.ID()) || sync.Has(cold.ID()) || sync.Has(late.ID()) {
-				return fmt.Errorf("%v, %+v", troubles, sync)
+			if problems := view.NewCluster(st).HealthProblems; len(problems) > 0 || !sync.Has(confirmer.ID()) || sync.Has(cold.ID()) || sync.Has(late.ID()) {
+				return fmt.Errorf("%v, %+v", problems, sync)
 			}
 			return nil
 		})

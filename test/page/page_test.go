@@ -37,7 +37,7 @@ func open(t *testing.T, state string) *site {
 	}))
 	t.Cleanup(s.server.Close)
 	s.Tab = browser.Open(t, s.server.Listener.Addr().String())
-	s.LogIn(s.Page.Invite(t.Context(), ui.Requester{Node: "coord-1"}, admin.PageRequest{By: "root@h1"}))
+	s.LogIn(s.Page.IssueLoginCode(t.Context(), ui.Requester{Node: "coord-1"}, admin.PageRequest{By: "root@h1"}))
 	return s
 }
 

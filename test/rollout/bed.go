@@ -76,7 +76,7 @@ func (b *bed) until(ctx context.Context, limit time.Duration, what string, look 
 // status is what `matriarch status` says, as far as it is needed here.
 type status struct {
 	Healthy  bool     `json:"healthy"`
-	Troubles []string `json:"troubles"`
+	Problems []string `json:"troubles"`
 	Members  []struct {
 		Name    string `json:"member"`
 		Version string `json:"version"`
@@ -103,7 +103,7 @@ func (b *bed) healthy(ctx context.Context, from *host) error {
 	return b.until(ctx, 3*time.Minute, "the cluster is healthy", func() error {
 		f, err := b.status(ctx, from)
 		if err == nil && !f.Healthy {
-			err = fmt.Errorf("troubles: %q", f.Troubles)
+			err = fmt.Errorf("troubles: %q", f.Problems)
 		}
 		return err
 	})

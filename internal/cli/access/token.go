@@ -130,7 +130,7 @@ func issueToken(ctx context.Context, f *cmdutil.Factory, ttl time.Duration, uses
 	if err != nil {
 		return cmdutil.IssuedToken{}, err
 	}
-	n, _ := st.Me()
+	n, _ := st.OwnNode()
 	keys, err := admin.Keys.Send(ctx, cl, n, admin.KeysRequest{Do: admin.KeysShow})
 	if err != nil {
 		return cmdutil.IssuedToken{}, fmt.Errorf("%s: learn the cluster's CA: %w", f.Command, err)

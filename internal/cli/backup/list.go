@@ -176,8 +176,8 @@ func renderPoints(w io.Writer, st view.Status, from time.Time) {
 			tty.Of(w).Linef("  every %s from %s to %s", r.Every, render.Time(r.From), render.Time(r.To))
 		}
 	}
-	if st.NoPoint != "" {
-		tty.Of(w).Linef("The last scheduled restore point was skipped: %s", st.NoPoint)
+	if st.RestorePointError != "" {
+		tty.Of(w).Linef("The last scheduled restore point was skipped: %s", st.RestorePointError)
 	}
 	for _, p := range s.NamedPoints {
 		if !p.From.Before(from) {

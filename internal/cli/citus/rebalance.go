@@ -221,9 +221,9 @@ func renderPlan(w io.Writer, answers []admin.CitusAnswer) {
 // moveMeters measures the rate of each job and shard by its name, because Citus reports only sizes.
 type moveMeters map[string]progress.Meter
 
-func (ms moveMeters) measure(now time.Time, name string, done, total int64) progress.Figures {
+func (ms moveMeters) measure(now time.Time, name string, done, total int64) progress.Stats {
 	m := ms[name]
-	f := m.Measure(now, progress.Figures{Done: done, Total: total})
+	f := m.Measure(now, progress.Stats{Done: done, Total: total})
 	ms[name] = m
 	return f
 }
@@ -248,7 +248,7 @@ func (ms moveMeters) progressLines(now time.Time, answers []admin.CitusAnswer) (
 			name := fmt.Sprintf("  %s %d", m.Table, m.Shard)
 			f := ms.measure(now, a.Database+name, m.Copied, m.Bytes)
 			f.What = strings.ToLower(cmp.Or(m.Detail, m.State)) + " to " + m.To.String()
-			out = append(out, progress.Task{Name: name, Figures: f})
+			out = append(out, progress.Task{Name: name, Stats: f})
 			copied.Copied, copied.Bytes = copied.Copied+m.Copied, copied.Bytes+m.Bytes
 		}
 		// Citus does not report the sizes of moves that have not begun, so all moves count alike. One move may copy

@@ -178,10 +178,10 @@ func newCopier(f *cmdutil.Factory, cfg config.Config, from fsm.Source) (*source.
 		live = tty.NewLive(f.Err) // The last progress line stays on the screen.
 		tty.Of(f.Err).Linef(format, args...)
 	}
-	show := func(figures progress.Figures) {
+	show := func(figures progress.Stats) {
 		mu.Lock()
 		defer mu.Unlock()
-		live.Show(progress.Task{Name: "copy", Figures: figures})
+		live.Show(progress.Task{Name: "copy", Stats: figures})
 	}
 	return &source.Copier{PG: m, Socket: serverconfig.WALSocket(pgcfg), From: from, Say: say, Show: show}, err
 }

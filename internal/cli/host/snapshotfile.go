@@ -72,7 +72,7 @@ func readClusterSecrets(ctx context.Context, cl cmdutil.Client, target cmdutil.T
 	if err != nil {
 		return v, err
 	}
-	n, _ := st.Me()
+	n, _ := st.OwnNode()
 	passwords, err := admin.Keys.Send(ctx, cl, n, admin.KeysRequest{Do: admin.KeysExport})
 	if err != nil {
 		return v, err

@@ -139,7 +139,7 @@ func groupExplanation(st view.Status, cluster view.Cluster, v view.Group) explan
 	e := explanation{
 		Subject: fmt.Sprintf("group %d", g.ID), Rule: plan.Rule, Name: plan.Name, Reason: plan.Reason,
 		History: past[max(0, len(past)-maxExplainedEvents):], Lease: &g.Lease, Sync: &g.Sync,
-		Findings: slices.DeleteFunc(slices.Clone(cluster.Findings), func(t view.Problem) bool {
+		Findings: slices.DeleteFunc(slices.Clone(cluster.Problems), func(t view.Problem) bool {
 			return t.Group != g.ID && t.Code != "no-leader" || t.Grade == view.Note
 		}),
 	}
@@ -151,7 +151,7 @@ func groupExplanation(st view.Status, cluster view.Cluster, v view.Group) explan
 	case render.ServesWrites(cluster, v):
 		e.Answer = fmt.Sprintf("Group %d: %s takes writes.", g.ID, v.Primary)
 		if st.Raft.Leads {
-			e.IfLost = view.IfLost(st, g)
+			e.IfLost = view.DescribeTakeover(st, g)
 		}
 	case render.MayWrite(cluster, v):
 		e.Answer = fmt.Sprintf("Group %d may take no writes.", g.ID)
@@ -176,7 +176,7 @@ func renderExplanation(out io.Writer, e explanation) {
 
 func renderReasons(w tty.Stream, e explanation) {
 	w.Item(tty.Plain, "If the primary failed now: ", e.IfLost)
-	render.Problems(w, view.Cluster{Findings: e.Findings}, true)
+	render.Problems(w, view.Cluster{Problems: e.Findings}, true)
 	w.Item(tty.Yellow, "! ", e.Without)
 	w.Item(tty.Plain, "Rule ", fmt.Sprintf("%s %s: %s", e.Rule, e.Name, render.LocalTimes(e.Reason)))
 	if !e.Since.IsZero() {

@@ -101,7 +101,7 @@ func showClusterStatus(ctx context.Context, f *cmdutil.Factory, check bool) erro
 			render.Summary(w, cluster)
 		}, func(w tty.Stream) { renderStatus(w, cluster, st.State) })
 	})
-	failed := slices.ContainsFunc(cluster.Findings, view.Problem.FailsCheck) ||
+	failed := slices.ContainsFunc(cluster.Problems, view.Problem.FailsCheck) ||
 		slices.ContainsFunc(cluster.Groups, func(g view.Group) bool {
 			return !g.Retired && !render.ServesWrites(cluster, g)
 		})
@@ -124,7 +124,7 @@ func groupColumns(cluster view.Cluster) tty.Columns[view.Group] {
 }
 
 func renderStatus(w tty.Stream, cluster view.Cluster, s *fsm.State) {
-	if len(cluster.Findings) > 0 {
+	if len(cluster.Problems) > 0 {
 		fmt.Fprintln(w)
 		render.Problems(w, cluster, true)
 	}
@@ -161,8 +161,8 @@ func renderNodeSummary(w tty.Stream, v nodeView, cluster view.Cluster) {
 	w.Item(tty.Plain, v.Member.Name+": ", v.Member.Role+", "+render.StateText(v.Member))
 	w.Item(tty.Plain, "  ", v.Member.Progress.Line(w.Width-2))
 	w.Item(tty.Yellow, "! ", v.Error)
-	own := slices.DeleteFunc(cluster.Findings, func(t view.Problem) bool { return t.Node != v.Member.Name })
-	render.Problems(w, view.Cluster{Findings: own}, true)
+	own := slices.DeleteFunc(cluster.Problems, func(t view.Problem) bool { return t.Node != v.Member.Name })
+	render.Problems(w, view.Cluster{Problems: own}, true)
 	fmt.Fprintln(w)
 }
 

@@ -274,7 +274,7 @@ func listFacts(cluster view.Cluster) (out []fact) {
 			out = append(out, fact{key: fmt.Sprint(m.ID, p.What, p.Percent()/10), onStart: m.Name + ": " + p.String()})
 		}
 	}
-	for _, t := range cluster.Findings {
+	for _, t := range cluster.Problems {
 		out = append(out, fact{
 			fmt.Sprint(t.Code, t.Grade, t.Group, t.Node), t.Grade.Sign() + " " + t.Text, "over: " + t.Text,
 			t.Code != "no-leader",

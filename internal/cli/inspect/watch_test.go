@@ -233,9 +233,9 @@ func TestWatchPrintsALineForEachChange(t *testing.T) {
 	if text, _ := s.screen(); strings.Contains(text, "\x1b") || strings.Count(text, "Member") != 1 {
 		t.Error(text)
 	}
-	later := clitest.Troubled()
+	later := clitest.WithProblems()
 	later.Leader.At, later.Leader.Heard[viewtest.Coord3] = viewtest.Now.Add(time.Hour), time.Hour
-	if got := describeFactChanges(listFacts(view.NewCluster(clitest.Troubled().Leader)),
+	if got := describeFactChanges(listFacts(view.NewCluster(clitest.WithProblems().Leader)),
 		listFacts(view.NewCluster(later.Leader))); len(got) > 0 {
 		t.Errorf("only time has passed: %q", got)
 	}
@@ -253,7 +253,7 @@ func TestWatchOfANodeThatHangs(t *testing.T) {
 	}
 }
 
-func TestWatchEndsNoTroubleWithoutALeader(t *testing.T) {
+func TestWatchEndsNoProblemWithoutALeader(t *testing.T) {
 	const over = "over: work1-1 is silent"
 	before := listFacts(view.NewCluster(viewtest.Degraded()))
 	blind := updateFacts(before, view.NewCluster(viewtest.NoLeader()))

@@ -40,7 +40,7 @@ func NextStep(w tty.Stream, next, runbook string) {
 // Problems prints each problem with the operator's next step, unless the summary has that step. With full, it adds the
 // start time, Matriarch's action and the runbook to each problem that is more than a note.
 func Problems(w tty.Stream, cluster view.Cluster, full bool) {
-	for _, t := range cluster.Findings {
+	for _, t := range cluster.Problems {
 		w.Item(GradeStyle(t.Grade), t.Grade.Sign()+" ", LocalTimes(t.Text))
 		full := full && t.Grade != view.Note
 		if full && !t.Since.IsZero() {
@@ -61,8 +61,8 @@ func Problems(w tty.Stream, cluster view.Cluster, full bool) {
 
 // worstGrade returns the grade of the gravest matching problem, or "" if only notes match.
 func worstGrade(cluster view.Cluster, match func(view.Problem) bool) view.Grade {
-	if i := slices.IndexFunc(cluster.Findings, match); i >= 0 && cluster.Findings[i].Grade != view.Note {
-		return cluster.Findings[i].Grade
+	if i := slices.IndexFunc(cluster.Problems, match); i >= 0 && cluster.Problems[i].Grade != view.Note {
+		return cluster.Problems[i].Grade
 	}
 	return ""
 }
@@ -76,8 +76,8 @@ func ServesWrites(cluster view.Cluster, g view.Group) bool {
 
 // MayWrite reports whether the group's gravest problem leaves it uncertain if clients can write.
 func MayWrite(cluster view.Cluster, g view.Group) bool {
-	i := slices.IndexFunc(cluster.Findings, func(t view.Problem) bool { return t.Group == g.ID })
-	return i >= 0 && cluster.Findings[i].Uncertain()
+	i := slices.IndexFunc(cluster.Problems, func(t view.Problem) bool { return t.Group == g.ID })
+	return i >= 0 && cluster.Problems[i].Uncertain()
 }
 
 // WritesText says whether clients can write to a group.

@@ -50,5 +50,5 @@ func Pairs(w io.Writer, kv ...string) {
 
 // Step is a progress line without figures.
 func Step(name, what string) progress.Task {
-	return progress.Task{Name: name, Figures: progress.Figures{What: what}}
+	return progress.Task{Name: name, Stats: progress.Stats{What: what}}
 }

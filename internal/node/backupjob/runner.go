@@ -28,7 +28,7 @@ type Runner struct {
 	pg       *pgmanager.Instance
 	citus    *citus.Pool // nil without Citus
 	tools    *toolCache
-	progress atomic.Pointer[progress.Figures]
+	progress atomic.Pointer[progress.Stats]
 }
 
 // New returns the Runner and the archiver for a server, and registers the handlers of the calls about backups.
@@ -43,7 +43,7 @@ func New(e *env.Env, pg *pgmanager.Instance, cfg host.Config, pool *citus.Pool) 
 }
 
 // Progress returns how far the running backup or restore is, or nil if none runs.
-func (jobs *Runner) Progress() *progress.Figures { return jobs.progress.Load() }
+func (jobs *Runner) Progress() *progress.Stats { return jobs.progress.Load() }
 
 func (jobs *Runner) handleCalls(r *rpc.Router) {
 	admin.CheckRepository.Handle(r, rpc.NoAnswer(func(ctx context.Context, settings fsm.Backups) error {

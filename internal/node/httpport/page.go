@@ -19,7 +19,7 @@ import (
 func (p *Port) mountPage(s admin.Node) {
 	a := p.Config.API
 	p.page = ui.New(ui.Config{
-		Source: s, Door: p.api, Log: p.Log, Now: time.Now, Writes: a.Writes == "on", ReadsClosed: a.Reads == "closed", HTTPS: a.HTTPS(), Passwords: a.Username != "",
+		Source: s, Auth: p.api, Log: p.Log, Now: time.Now, Writes: a.Writes == "on", ReadsClosed: a.Reads == "closed", HTTPS: a.HTTPS(), Passwords: a.Username != "",
 		TrustedCAs: func() []byte { return p.TLS.CAs() },
 	})
 	p.api.Mount(p.page)
@@ -29,7 +29,7 @@ func (p *Port) mountPage(s admin.Node) {
 // clients see a certificate only for 12 hours after 'matriarch ui'.
 func (p *Port) tlsWhileInvited() *tls.Config {
 	return &tls.Config{MinVersion: tls.VersionTLS12, GetConfigForClient: func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
-		if !p.page.Expects() {
+		if !p.page.MayHaveLogins() {
 			return nil, errors.New("no login to the web page is expected")
 		}
 		return p.https.GetConfigForClient(hello)
@@ -45,7 +45,7 @@ func (p *Port) invite(ctx context.Context, from transport.Peer, r admin.PageRequ
 	if err != nil {
 		return link, rpc.Refusef("a login needs HTTPS, and this node has no certificate for it: name another node, or set api.cert_file (%v)", err)
 	}
-	code := p.page.Invite(ctx, ui.Requester{Node: fsm.NodeID(from.NodeID), IsArbiter: from.IsArbiter}, r)
+	code := p.page.IssueLoginCode(ctx, ui.Requester{Node: fsm.NodeID(from.NodeID), IsArbiter: from.IsArbiter}, r)
 	return admin.PageLink{
 		URL: "https://" + p.Config.API.Advertise + "/ui/login", Code: code, Writes: p.Config.API.Writes == "on",
 		Fingerprint: fmt.Sprintf("%x", sha256.Sum256(cfg.Certificates[0].Certificate[0])),

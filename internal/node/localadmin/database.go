@@ -80,12 +80,12 @@ func (n *DatabaseNode) Status(context.Context) view.Status {
 		st.Backup, st.Progress = b.String(), *b
 	}
 	if began := n.problemStarts.Load(); began != nil {
-		st.Onsets = *began
+		st.ProblemStarts = *began
 	}
 	waits := n.Backups.Archiver.Behind()
-	st.Log = view.Log{Files: len(waits.Names), Since: waits.Oldest}
+	st.Backlog = view.ArchiveBacklog{Files: len(waits.Names), Since: waits.Oldest}
 	if st.Raft.Leads {
-		st.Metadata, st.NoPoint = n.Leader.MetadataReport(), n.Leader.NoPoint()
+		st.Metadata, st.RestorePointError = n.Leader.MetadataReport(), n.Leader.NoPoint()
 		st.Heard = n.LastSeen(st.State)
 	} else {
 		st.Missed = n.Agent.MissingMembers()

@@ -10,7 +10,7 @@ import (
 // TrackProblems records when each problem begins, even if no client asks for the status. Every voter does so, because
 // it may become the Raft leader.
 func (n *DatabaseNode) TrackProblems(ctx context.Context) error {
-	var onsets view.Onsets
+	var onsets view.ProblemTracker
 	tick := time.NewTicker(time.Second)
 	defer tick.Stop()
 	for {
@@ -21,7 +21,7 @@ func (n *DatabaseNode) TrackProblems(ctx context.Context) error {
 		}
 		var began map[string]time.Time
 		if st := n.Status(ctx); st.Raft.Suffrage[st.Node] == "voter" {
-			began = onsets.See(st)
+			began = onsets.Observe(st)
 		}
 		n.problemStarts.Store(&began)
 	}

@@ -10,8 +10,8 @@ import (
 	"matriarch/test/harness/viewtest"
 )
 
-// Troubled returns a cluster with many problems that the list command shows.
-func Troubled() *Fake {
+// WithProblems returns a cluster with many problems that the list command shows.
+func WithProblems() *Fake {
 	f := NewFake()
 	f.EditGroup(0, func(g *fsm.Group) {
 		g.Op = &fsm.Operation{
@@ -34,7 +34,7 @@ func Troubled() *Fake {
 
 // Eventful returns Troubled with a running clone, a failover, a planned switchover and wrong Citus metadata.
 func Eventful() *Fake {
-	f, at := Troubled(), viewtest.Now.Add(-time.Hour)
+	f, at := WithProblems(), viewtest.Now.Add(-time.Hour)
 	f.EditNode(viewtest.Work1, func(n *fsm.Node) {
 		n.Report.Copied, n.Report.ToCopy, n.Report.Rate, n.Report.Left = 37<<30, 100<<30, 215<<20, 5*time.Minute
 	})

@@ -203,7 +203,7 @@ func describe(st view.Status) string {
 		fmt.Fprintf(&b, "  group %d: primary %s open %v epoch %s sync %s joint %v; %s: %s\n", g.ID, g.Primary, g.Open, g.Epoch, g.Sync, g.Joint, g.Rule, g.Reason)
 	}
 	fmt.Fprintf(&b, "  raft: leader %s term %d voters %v\n", f.Raft.Leader, f.Raft.Term, f.Raft.Voters)
-	for _, t := range f.Troubles {
+	for _, t := range f.HealthProblems {
 		fmt.Fprintf(&b, "  ! %s\n", t)
 	}
 	return b.String()

@@ -58,7 +58,7 @@ func New(t testing.TB, state string, access api.Access) *Cluster {
 	log := slog.New(slog.NewTextHandler(t.Output(), &slog.HandlerOptions{Level: slog.LevelError}))
 	port := api.New(api.Config{Source: c, Log: log, Access: access})
 	c.Page = ui.New(ui.Config{
-		Source: c, Door: port, Log: log, Writes: access.Writes, ReadsClosed: access.ReadsClosed, HTTPS: true, Passwords: true,
+		Source: c, Auth: port, Log: log, Writes: access.Writes, ReadsClosed: access.ReadsClosed, HTTPS: true, Passwords: true,
 		TrustedCAs: func() (cas []byte) { c.With(func() { cas = []byte(c.CAs) }); return cas },
 		Now:        func() (now time.Time) { c.With(func() { now = c.Now }); return now },
 	})

@@ -29,7 +29,7 @@ func alertsFor(all []Alert, code string) (names []string) {
 	return names
 }
 
-func TestAlertsFollowTheTroubles(t *testing.T) {
+func TestAlertsFollowTheProblemKinds(t *testing.T) {
 	alerts := mustAlerts(t)
 	name := regexp.MustCompile(`\{\{ \$labels\.\w+ \}\}|\{group\}|\{node\}|\bG\b`)
 	seen := map[string]bool{}
@@ -80,7 +80,7 @@ func TestRunbooksNameTheirAlerts(t *testing.T) {
 	}
 }
 
-func TestTroublesAreDocumented(t *testing.T) {
+func TestProblemKindsAreDocumented(t *testing.T) {
 	const file, header = "../../docs/troubles.md", "| code | grade | Matriarch | you | runbook | alerts |\n|---|---|---|---|---|---|\n"
 	page, err := os.ReadFile(file)
 	if err != nil {

@@ -10,18 +10,18 @@ import (
 // settleTime is how long a new Raft leader needs to hear every node and to check the Citus metadata.
 const settleTime = 5 * time.Second
 
-// Onsets remembers when problems began whose beginning the replicated state does not record. The zero value is ready
+// ProblemTracker remembers when problems began whose beginning the replicated state does not record. The zero value is ready
 // for use.
-type Onsets struct {
+type ProblemTracker struct {
 	leader fsm.NodeID
 	steady time.Time // since when the pictures have come under this leader, without a gap
 	last   time.Time
 	began  map[string]time.Time
 }
 
-// See takes a node's next status and returns the value for Status.Onsets. A problem that may have begun unseen keeps
+// Observe takes a node's next status and returns the value for Status.Onsets. A problem that may have begun unseen keeps
 // the zero time: an unknown time is better than a wrong one.
-func (o *Onsets) See(st Status) map[string]time.Time {
+func (o *ProblemTracker) Observe(st Status) map[string]time.Time {
 	gap := st.At.Sub(o.last) > settleTime
 	if gap {
 		o.began = nil
@@ -34,7 +34,7 @@ func (o *Onsets) See(st Status) map[string]time.Time {
 	if !settled { // what the picture lacks may not have ended
 		maps.Copy(next, o.began)
 	}
-	for _, t := range NewCluster(st).Findings {
+	for _, t := range NewCluster(st).Problems {
 		at, known := o.began[t.Key()]
 		if !known && settled {
 			at = st.At

@@ -8,11 +8,11 @@ import (
 	"matriarch/test/harness/viewtest"
 )
 
-func TestTroubleSeries(t *testing.T) {
+func TestProblemSeries(t *testing.T) {
 	m := NewMetrics("c", "n1", "1")
 	st := viewtest.Degraded()
 	viewtest.ChangeNode(&st, viewtest.Coord2, func(n *fsm.Node) { n.Report.Conditions.Add(fsm.LogDiskFull.With(), fsm.PIDFileChanged.With()) })
-	m.Show(st)
+	m.SetStatus(st)
 	for series, want := range map[string]string{
 		`{code="degraded",grade="risk",group="1",member=""`:                         "1",
 		`_since_timestamp_seconds{code="degraded",grade="risk",group="1",member=""`: "1.77236639e+09",
@@ -23,7 +23,7 @@ func TestTroubleSeries(t *testing.T) {
 			t.Errorf("%s: %q, want %q", series, got, want)
 		}
 	}
-	m.Show(viewtest.NoLeader())
+	m.SetStatus(viewtest.NoLeader())
 	if got := scrape(t, m); strings.Count(got, "matriarch_trouble{") != 1 || !strings.Contains(got, `matriarch_trouble{code="no-leader"`) {
 		t.Errorf("without a leader:\n%s", got)
 	}

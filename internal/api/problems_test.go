@@ -12,8 +12,8 @@ import (
 	"matriarch/test/harness/viewtest"
 )
 
-func TestTroublesAreThoseOfTheList(t *testing.T) {
-	read := func(st view.Status) (out troubles) {
+func TestProblemsAreThoseOfTheList(t *testing.T) {
+	read := func(st view.Status) (out problemList) {
 		if err := json.Unmarshal(get(t, st, http.MethodGet, "/troubles").Body.Bytes(), &out); err != nil {
 			t.Fatal(err)
 		}
@@ -22,11 +22,11 @@ func TestTroublesAreThoseOfTheList(t *testing.T) {
 	notInJSON := cmpopts.IgnoreFields(view.Problem{}, "Headline")
 	for name, st := range viewtest.States() {
 		got, want := read(st), view.NewCluster(st)
-		if diff := cmp.Diff(want.Findings, got.Troubles, notInJSON) + cmp.Diff(&want.Summary, got.Summary); diff != "" || got.Complete != st.Raft.Leads {
+		if diff := cmp.Diff(want.Problems, got.Problems, notInJSON) + cmp.Diff(&want.Summary, got.Summary); diff != "" || got.Complete != st.Raft.Leads {
 			t.Errorf("%s: complete %v\n%s", name, got.Complete, diff)
 		}
 	}
-	if got := read(viewtest.Status(viewtest.Coord2)); got.Complete || got.Leader != "10.0.0.1:8008" || got.Summary != nil || len(got.Troubles) > 0 {
+	if got := read(viewtest.Status(viewtest.Coord2)); got.Complete || got.Leader != "10.0.0.1:8008" || got.Summary != nil || len(got.Problems) > 0 {
 		t.Errorf("a follower of a healthy cluster: %+v", got)
 	}
 }

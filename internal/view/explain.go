@@ -7,27 +7,27 @@ import (
 	"matriarch/fsm/decide"
 )
 
-// Checked is one of the leader's rules, and what it found.
-type Checked struct {
+// RuleCheck is one of the leader's rules, and what it found.
+type RuleCheck struct {
 	Rule   string `json:"rule"`
 	Name   string `json:"name"`
 	Answer string `json:"answer"`         // no, yes, or not reached
 	Text   string `json:"text,omitempty"` // why, for the rule that holds and for those on the way to a failover
 }
 
-// Why lists the leader's rules for a group in their order: the first that holds decides. Later ones rely on those
+// CheckRules lists the leader's rules for a group in their order: the first that holds decides. Later ones rely on those
 // before, and are not evaluated. It is nil unless the status is the leader's.
-func Why(st Status, id fsm.GroupID) (out []Checked) {
+func CheckRules(st Status, id fsm.GroupID) (out []RuleCheck) {
 	d := st.Plans[id]
 	holds := slices.IndexFunc(decide.ClusterRules, func(r decide.ClusterRule) bool { return r.ID == d.Rule })
 	if holds < 0 {
 		return nil
 	}
 	for i, r := range decide.ClusterRules {
-		c := Checked{Rule: r.ID, Name: r.Name, Answer: "not reached"}
+		c := RuleCheck{Rule: r.ID, Name: r.Name, Answer: "not reached"}
 		switch {
 		case i < holds:
-			c.Answer, c.Text = "no", whyNot(st, st.State.Groups[id], r.Class)
+			c.Answer, c.Text = "no", explainSkippedRule(st, st.State.Groups[id], r.Class)
 		case i == holds:
 			c.Answer, c.Text = "yes", d.Reason
 		}
@@ -36,8 +36,8 @@ func Why(st Status, id fsm.GroupID) (out []Checked) {
 	return out
 }
 
-// notEarly says why a failover of the group would now wait for the end of the lease; empty: it would not.
-func notEarly(st Status, g fsm.Group) string {
+// earlyFailoverObstacle says why a failover of the group would now wait for the end of the lease; empty: it would not.
+func earlyFailoverObstacle(st Status, g fsm.Group) string {
 	v := decide.GroupView{State: st.State, Group: g, Heard: st.Heard}
 	if !g.Moved.IsZero() {
 		v.Moved = max(st.At.Sub(g.Moved), 1)
@@ -45,7 +45,7 @@ func notEarly(st Status, g fsm.Group) string {
 	return decide.Early(v)
 }
 
-func whyNot(st Status, g fsm.Group, class fsm.RuleClass) string {
+func explainSkippedRule(st Status, g fsm.Group, class fsm.RuleClass) string {
 	holder := st.State.Nodes[g.Lease.Holder]
 	ago, heard := st.Heard[holder.ID]
 	switch {
@@ -53,8 +53,8 @@ func whyNot(st Status, g fsm.Group, class fsm.RuleClass) string {
 		return "the group is not under maintenance"
 	case class == decide.ClassHolderDead && heard && ago < decide.EarlyAfter:
 		return holder.Name + " sends its keepalives"
-	case class == decide.ClassHolderDead && notEarly(st, g) != "":
-		return "the group cannot fail over early: " + notEarly(st, g)
+	case class == decide.ClassHolderDead && earlyFailoverObstacle(st, g) != "":
+		return "the group cannot fail over early: " + earlyFailoverObstacle(st, g)
 	case class == decide.ClassHolderDead:
 		return holder.Name + " is silent, but the standbys have not found its PostgreSQL gone"
 	case class == decide.ClassHolderUnhealthy && g.Held() && !holder.Report.IsUnhealthy():
@@ -71,9 +71,9 @@ func whyNot(st Status, g fsm.Group, class fsm.RuleClass) string {
 	return ""
 }
 
-// IfLost says which node would take over if the primary's host were lost now, and when. It is empty without an open
+// DescribeTakeover says which node would take over if the primary's host were lost now, and when. It is empty without an open
 // primary, and unless the status is the leader's.
-func IfLost(st Status, g fsm.Group) string {
+func DescribeTakeover(st Status, g fsm.Group) string {
 	switch to, unfit := decide.Fit(st.State, g, "", st.Heard, Describe); {
 	case !g.Opened() || !st.Raft.Leads:
 		return ""
@@ -85,7 +85,7 @@ func IfLost(st Status, g fsm.Group) string {
 		return "no standby is ready to take over: " + unfit.Error()
 	case needsPrimary(st, g):
 		return "the group would wait: the standbys that answer may lack acknowledged commits"
-	case notEarly(st, g) != "":
+	case earlyFailoverObstacle(st, g) != "":
 		return st.State.Name(to) + " would take over when the lease ends, in about " + Span(g.Lease.TTL)
 	default:
 		return st.State.Name(to) + " would take over in about 2 s"

@@ -8,8 +8,8 @@ import (
 	"matriarch/fsm"
 )
 
-// ofHost are settings that follow the size of a host: they may well differ.
-var ofHost = []string{
+// hostSizedSettings are settings that follow the size of a host: they may well differ.
+var hostSizedSettings = []string{
 	"shared_buffers", "effective_cache_size", "work_mem", "maintenance_work_mem", "autovacuum_work_mem", "logical_decoding_work_mem", "temp_buffers", "huge_pages",
 	"max_wal_size", "min_wal_size", "wal_buffers", "random_page_cost", "seq_page_cost", "effective_io_concurrency", "maintenance_io_concurrency",
 	"max_parallel_workers", "max_parallel_workers_per_gather", "max_parallel_maintenance_workers",
@@ -22,22 +22,22 @@ func (f *problemFinder) checkSettings(g fsm.Group) {
 	if !ok {
 		return
 	}
-	if have := syncable(s, g); g.Mode != fsm.Off && g.SyncCount > max(have, 1) {
-		f.addForGroup("too-few-standbys", g.ID, "", "synchronous_node_count is %d, but %s can confirm commits", g.SyncCount, counted(have, "standby", "standbys"))
+	if have := countSyncCandidates(s, g); g.Mode != fsm.Off && g.SyncCount > max(have, 1) {
+		f.addForGroup("too-few-standbys", g.ID, "", "synchronous_node_count is %d, but %s can confirm commits", g.SyncCount, pluralize(have, "standby", "standbys"))
 	}
 	for _, n := range s.Members(g.ID) {
 		if len(n.Settings) == 0 || len(primary.Settings) == 0 || n.SettingsKey != primary.SettingsKey {
 			continue
 		}
-		if names := differing(primary.Settings, n.Settings); len(names) > 0 {
+		if names := differingSettings(primary.Settings, n.Settings); len(names) > 0 {
 			f.add("settings-differ", g.ID, n.Name, "a failover from %s to %s would change these settings: %s", primary.Name, n.Name, strings.Join(names, ", "))
 		}
 	}
 }
 
-func differing(a, b map[string]string) []string {
+func differingSettings(a, b map[string]string) []string {
 	all := maps.Clone(a)
 	maps.Copy(all, b)
-	maps.DeleteFunc(all, func(name, _ string) bool { return a[name] == b[name] || slices.Contains(ofHost, name) })
+	maps.DeleteFunc(all, func(name, _ string) bool { return a[name] == b[name] || slices.Contains(hostSizedSettings, name) })
 	return slices.Sorted(maps.Keys(all))
 }
