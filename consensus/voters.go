@@ -144,7 +144,7 @@ func (n *Node) reconcile(t *term, s *fsm.State) bool {
 		if fsm.NodeID(v.ID) == n.cfg.ID {
 			return n.moveTo(t, electors, "this node was removed from the cluster")
 		}
-		if v.Suffrage != raft.Voter || decide.MayLose(electors, fsm.NodeID(v.ID)) {
+		if v.Suffrage != raft.Voter || decide.KeepsMajorityWithout(electors, fsm.NodeID(v.ID)) {
 			n.change(t, "node leaves Raft", fsm.NodeID(v.ID), "", t.rf.RemoveServer(v.ID, f.Index(), changeTimeout))
 			return true
 		}

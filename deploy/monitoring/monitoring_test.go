@@ -53,7 +53,7 @@ func exported(t *testing.T) map[string][][]string {
 	obs.NewEvents(slog.New(slog.DiscardHandler), m, 1).Emit(t.Context(), obs.Event{Kind: obs.Promoted})
 	st := viewtest.Status(viewtest.Coord1)
 	st.Proxy = []proxy.ListenerStats{{Kind: proxy.Coordinator, Refused: map[proxy.Reason]uint64{"full": 1}}}
-	st.Self.Slots = []decide.SlotSeen{{Name: "cdc", Type: fsm.Logical}}
+	st.Self.Slots = []decide.ObservedSlot{{Name: "cdc", Type: fsm.Logical}}
 	s := api.New(api.Config{Source: source{st: st}, Metrics: m, Log: slog.New(slog.DiscardHandler), Access: api.Access{Names: []string{"example.com"}}})
 	w := httptest.NewRecorder()
 	s.Handler().ServeHTTP(w, httptest.NewRequestWithContext(t.Context(), http.MethodGet, "/metrics", nil))

@@ -7,7 +7,7 @@ type ArchiveView struct {
 	State    *fsm.State
 	Self     fsm.NodeID
 	File     fsm.LogFile
-	Kept     bool // The WAL is archived at all.
+	Enabled  bool // The WAL is archived at all.
 	Compares bool // The tool can compare a file with the archived file of the same name.
 }
 
@@ -16,9 +16,9 @@ type Verdict string
 
 // These are the verdicts.
 const (
-	Forget Verdict = "forget" // PostgreSQL may remove the file.
-	HandIn Verdict = "hand in"
-	Keep   Verdict = "keep" // PostgreSQL keeps the file and asks again.
+	Discard Verdict = "forget" // PostgreSQL may remove the file.
+	Upload  Verdict = "hand in"
+	Keep    Verdict = "keep" // PostgreSQL keeps the file and asks again.
 )
 
 // ArchiveRule is one row of the table.
@@ -32,34 +32,39 @@ type ArchiveRule struct {
 var ArchiveRules = []ArchiveRule{
 	{
 		"A10", "archiving is off", "",
-		func(v ArchiveView) bool { return !v.Kept }, Forget,
+		func(v ArchiveView) bool { return !v.Enabled }, Discard,
 	},
 	{
 		"A20", "the file is archived", "every member keeps its WAL until then, as it may be the next primary",
 		func(v ArchiveView) bool {
 			return v.isInCurrentHistory() && v.group().Archived.Has(v.File.Timeline, v.File.End)
-		}, Forget,
+		}, Discard,
 	},
 	{
-		"A30", "a primary archives its WAL", "one node of a group archives, and only recorded timelines, so two histories never share a file name",
+		"A30", "a primary archives its WAL",
+		"one node of a group archives, and only recorded timelines, so two histories never share a file name",
 		func(v ArchiveView) bool {
 			begins, all := v.group().OnWay(v.File)
 			return v.isRecordedPrimary() && (all || begins && v.File.Kind == fsm.Partial)
-		}, HandIn,
+		}, Upload,
 	},
 	{
 		"A40", "an abandoned timeline", "the primary's WAL has every acknowledged commit of that timeline",
 		func(v ArchiveView) bool {
 			last, _ := v.group().LastGrant()
-			return v.isRecordedPrimary() || v.File.Timeline < last.Timeline && v.group().Opened() && !v.isInCurrentHistory()
-		}, Forget,
+			return v.isRecordedPrimary() ||
+				v.File.Timeline < last.Timeline && v.group().Opened() && !v.isInCurrentHistory()
+		}, Discard,
 	},
 	{
-		"A50", "a standby whose archive cannot be compared", "most archive commands refuse a file that is there, so it must not come twice: after a failover the archive may lack WAL",
-		func(v ArchiveView) bool { return !v.Compares }, Forget,
+		"A50", "a standby whose archive cannot be compared",
+		"most archive commands refuse a file that is there, so it must not come twice: " +
+			"after a failover the archive may lack WAL",
+		func(v ArchiveView) bool { return !v.Compares }, Discard,
 	},
 	{
-		"A60", "waiting for the archive", "this node archives the file if it becomes primary before the file is archived",
+		"A60", "waiting for the archive",
+		"this node archives the file if it becomes primary before the file is archived",
 		func(ArchiveView) bool { return true }, Keep,
 	},
 }
@@ -87,7 +92,7 @@ func (v ArchiveView) isRecordedPrimary() bool {
 
 // MayFetchFromArchive reports whether a standby may get a file from the archive, which requires that its primary has
 // all of that file too. The end of a segment in which a timeline was left belongs to another history.
-func Serves(s *fsm.State, self fsm.NodeID, promised fsm.Epoch, f fsm.LogFile) bool {
+func MayFetchFromArchive(s *fsm.State, self fsm.NodeID, promised fsm.Epoch, f fsm.LogFile) bool {
 	g := s.Groups[s.Nodes[self].Group]
 	last, ok := g.LastGrant()
 	if _, all := g.OnWay(f); !all || !ok {
@@ -96,9 +101,9 @@ func Serves(s *fsm.State, self fsm.NodeID, promised fsm.Epoch, f fsm.LogFile) bo
 	return g.Held() && g.Lease.Holder != self && last.Epoch == g.Lease.Epoch && !g.Lease.Epoch.Less(promised)
 }
 
-// Unrecorded reports whether an archive-only standby asks for a timeline before its agent has recorded which epoch made it. Its restore_command
+// IsTimelineUnrecorded reports whether an archive-only standby asks for a timeline before its agent has recorded which epoch made it. Its restore_command
 // is always set, and with that WAL it would count as another history.
-func Unrecorded(s *fsm.State, self fsm.NodeID, lineage map[fsm.Timeline]fsm.Epoch, f fsm.LogFile) bool {
+func IsTimelineUnrecorded(s *fsm.State, self fsm.NodeID, lineage map[fsm.Timeline]fsm.Epoch, f fsm.LogFile) bool {
 	n := s.Nodes[self]
 	made, known := s.Groups[n.Group].Lineage()[f.Timeline]
 	return n.Tags.NoStream && known && lineage[f.Timeline] != made
@@ -107,7 +112,7 @@ func Unrecorded(s *fsm.State, self fsm.NodeID, lineage map[fsm.Timeline]fsm.Epoc
 // ReservedTimelines lists, in order, the timeline numbers that the coming promotion must not use. PostgreSQL takes the
 // first number for which it finds no history file, and two timelines with one number would collide in the archive.
 // Numbers are reserved after a promotion that no standby followed, and if another server archives to the same place.
-func Taken(g fsm.Group) (taken []fsm.Timeline) {
+func ReservedTimelines(g fsm.Group) (taken []fsm.Timeline) {
 	last, ok := g.LastGrant()
 	if !ok || last.Timeline != 0 || last.From.IsZero() {
 		return nil

@@ -13,7 +13,7 @@ func segment(tl fsm.Timeline, start fsm.LSN) fsm.LogFile {
 
 // forgets is the question of a node of world() about a file of the log, which an archive that can be compared keeps.
 func forgets(self fsm.NodeID, f fsm.LogFile, edit ...func(*fsm.Group)) ArchiveView {
-	return ArchiveView{State: world(edit...), Self: self, File: f, Kept: true, Compares: true}
+	return ArchiveView{State: world(edit...), Self: self, File: f, Enabled: true, Compares: true}
 }
 
 func archived(tl fsm.Timeline, at fsm.LSN) func(*fsm.Group) {
@@ -28,19 +28,19 @@ var archiveExamples = []struct {
 	view       ArchiveView
 	want       Verdict
 }{
-	{"no archive", "A10", ArchiveView{State: world(), Self: "b", File: segment(2, 140)}, Forget},
-	{"a standby's, archived", "A20", forgets("b", segment(2, 140), archived(2, 160)), Forget},
-	{"a primary's, archived before it was restarted", "A20", forgets("a", segment(2, 140), archived(2, 160)), Forget},
-	{"the primary's", "A30", forgets("a", segment(2, 140), archived(2, 140)), HandIn},
-	{"of the timeline before, which a new primary received", "A30", forgets("b", segment(2, 140), openB, archived(2, 140)), HandIn},
-	{"the history of its own timeline", "A30", forgets("b", fsm.LogFile{Kind: fsm.Past, Timeline: 3}, openB), HandIn},
-	{"the end of the timeline before", "A30", forgets("b", fsm.LogFile{Kind: fsm.Partial, Timeline: 2, Start: 170, End: 190}, openB), HandIn},
-	{"a primary's, of a branch that was left", "A40", forgets("b", segment(2, 180), openB), Forget},
-	{"the segment in which it was left, which a standby took for whole", "A40", forgets("b", segment(2, 170), openB), Forget},
-	{"what a former primary had alone", "A40", forgets("a", segment(2, 180), openB), Forget},
+	{"no archive", "A10", ArchiveView{State: world(), Self: "b", File: segment(2, 140)}, Discard},
+	{"a standby's, archived", "A20", forgets("b", segment(2, 140), archived(2, 160)), Discard},
+	{"a primary's, archived before it was restarted", "A20", forgets("a", segment(2, 140), archived(2, 160)), Discard},
+	{"the primary's", "A30", forgets("a", segment(2, 140), archived(2, 140)), Upload},
+	{"of the timeline before, which a new primary received", "A30", forgets("b", segment(2, 140), openB, archived(2, 140)), Upload},
+	{"the history of its own timeline", "A30", forgets("b", fsm.LogFile{Kind: fsm.Past, Timeline: 3}, openB), Upload},
+	{"the end of the timeline before", "A30", forgets("b", fsm.LogFile{Kind: fsm.Partial, Timeline: 2, Start: 170, End: 190}, openB), Upload},
+	{"a primary's, of a branch that was left", "A40", forgets("b", segment(2, 180), openB), Discard},
+	{"the segment in which it was left, which a standby took for whole", "A40", forgets("b", segment(2, 170), openB), Discard},
+	{"what a former primary had alone", "A40", forgets("a", segment(2, 180), openB), Discard},
 	{"the same, before the new one is open", "A60", forgets("a", segment(2, 180), promotedB), Keep},
-	{"a standby's that cannot be compared", "A50", blind(forgets("b", segment(2, 140))), Forget},
-	{"the primary's that cannot be compared", "A30", blind(forgets("a", segment(2, 140))), HandIn},
+	{"a standby's that cannot be compared", "A50", blind(forgets("b", segment(2, 140))), Discard},
+	{"the primary's that cannot be compared", "A30", blind(forgets("a", segment(2, 140))), Upload},
 	{"a standby's", "A60", forgets("b", segment(2, 140), archived(2, 140)), Keep},
 	{"without a primary", "A60", forgets("b", segment(2, 140), free), Keep},
 	{"of a promotion that the state does not know yet", "A60", forgets("b", segment(3, 180), fresh), Keep},
@@ -62,8 +62,8 @@ func TestArchive(t *testing.T) {
 	}
 }
 
-// TestServes: a standby gets from the archive only what the primary that it follows has, too.
-func TestServes(t *testing.T) {
+// TestMayFetchFromArchive: a standby gets from the archive only what the primary that it follows has, too.
+func TestMayFetchFromArchive(t *testing.T) {
 	for _, tc := range []struct {
 		name     string
 		self     fsm.NodeID
@@ -83,14 +83,14 @@ func TestServes(t *testing.T) {
 		{"before the promotion", "c", segment(2, 140), 1, fresh, false},
 		{"promised to a later primary", "b", segment(2, 140), 2, archived(2, 160), false},
 	} {
-		if got := Serves(world(tc.edit), tc.self, ep(tc.promised), tc.file); got != tc.want {
+		if got := MayFetchFromArchive(world(tc.edit), tc.self, ep(tc.promised), tc.file); got != tc.want {
 			t.Errorf("%s: %v", tc.name, got)
 		}
 	}
 }
 
-// TestTaken: numbers of timelines that a promotion has to skip.
-func TestTaken(t *testing.T) {
+// TestReservedTimelines: numbers of timelines that a promotion has to skip.
+func TestReservedTimelines(t *testing.T) {
 	branch := func(tl fsm.Timeline) func(*fsm.Group) { // a promoted once more, and nobody followed
 		return func(g *fsm.Group) {
 			g.Grants = append(slices.Clone(g.Grants), fsm.Grant{Epoch: ep(2), Holder: "a", Timeline: tl, Parent: tl - 1, Fork: 150, From: ep(1)})
@@ -114,11 +114,11 @@ func TestTaken(t *testing.T) {
 		{"it stands on that branch itself", []func(*fsm.Group){branch(3), elected(2)}, nil},
 		{"nobody knows where it stands", []func(*fsm.Group){branch(3), elected(0)}, nil},
 	} {
-		if got := Taken(world(tc.edit...).Groups[0]); !slices.Equal(got, tc.want) {
+		if got := ReservedTimelines(world(tc.edit...).Groups[0]); !slices.Equal(got, tc.want) {
 			t.Errorf("%s: %v, want %v", tc.name, got, tc.want)
 		}
 	}
-	if got := Taken(fsm.Group{}); got != nil {
+	if got := ReservedTimelines(fsm.Group{}); got != nil {
 		t.Errorf("no group: %v", got)
 	}
 }

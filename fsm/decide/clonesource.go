@@ -39,7 +39,9 @@ var SourceRules = []SourceRule{
 		func(v SourceView, _ fsm.Backup) bool { return v.wanted() == SourceMember }, SourceMember,
 	},
 	{
-		"B20", "the group has no usable backup", "a backup from before a gap in the archive, or of a history that a restore or a failover has left, does not lead to the primary",
+		"B20", "the group has no usable backup",
+		"a backup from before a gap in the archive, or of a history that a restore or a failover has left, " +
+			"does not lead to the primary",
 		func(_ SourceView, b fsm.Backup) bool { return b.Label == "" }, SourceMember,
 	},
 	{

@@ -22,7 +22,8 @@ func (f GroupFacts) awaitsRequestedCandidate() bool {
 
 // candidateGrace is how long the election waits for the candidate asked for.
 func (f GroupFacts) candidateGrace() time.Duration {
-	if to := f.Group.Op.To; f.Group.Op.Kind == fsm.Restart && f.isAlive(to) && !f.State.Nodes[to].Report.Conditions.Has(fsm.StartFails) {
+	if to := f.Group.Op.To; f.Group.Op.Kind == fsm.Restart && f.isAlive(to) &&
+		!f.State.Nodes[to].Report.Conditions.Has(fsm.StartFails) {
 		return RestartGrace
 	}
 	return AliveWithin
@@ -59,7 +60,7 @@ func (f GroupFacts) winner() *Recruit {
 			return &r
 		}
 	}
-	if f.acceptsLoss() && f.Asking >= AliveWithin {
+	if f.acceptsLoss() && f.RecruitingFor >= AliveWithin {
 		return f.recruitOf(to)
 	}
 	return nil
@@ -84,7 +85,8 @@ func failedGrantee(g fsm.Group) fsm.NodeID {
 // group's history.
 func (f GroupFacts) acceptsLoss() bool {
 	op := f.Group.Op
-	return op != nil && op.AcceptLoss && slices.ContainsFunc(f.Recruits, func(r Recruit) bool { return r.Node == op.To && r.hasGroupHistory(f.Group) })
+	return op != nil && op.AcceptLoss &&
+		slices.ContainsFunc(f.Recruits, func(r Recruit) bool { return r.Node == op.To && r.hasGroupHistory(f.Group) })
 }
 
 // These are the delays before the leader's reason suggests a manual failover.
@@ -96,15 +98,18 @@ const (
 
 // manualFailoverHint returns the command that elects a primary from the members that have answered.
 func (f GroupFacts) manualFailoverHint() string {
-	starting := slices.ContainsFunc(f.memberIDs(), func(id fsm.NodeID) bool { return f.isAlive(id) && !f.isRecruited(id) })
-	if f.Asking < failoverHintAfter || starting && f.Asking < failoverHintAfterIfStarting || f.Group.Op != nil {
+	starting := slices.ContainsFunc(f.memberIDs(),
+		func(id fsm.NodeID) bool { return f.isAlive(id) && !f.isRecruited(id) })
+	if f.RecruitingFor < failoverHintAfter || starting && f.RecruitingFor < failoverHintAfterIfStarting ||
+		f.Group.Op != nil {
 		return ""
 	}
 	first, how := "", "--accept-data-loss"
 	if f.Group.Sync.Unknown {
 		how = "--trust"
 	}
-	all := slices.DeleteFunc(slices.Concat(f.Ranked, f.True, f.Recruits), func(r Recruit) bool { return !f.Group.MayHold(r.Node) })
+	all := slices.DeleteFunc(slices.Concat(f.Ranked, f.QuorumRecruits, f.Recruits),
+		func(r Recruit) bool { return !f.Group.MayHold(r.Node) })
 	if len(all) == 0 {
 		return "; start a member that has the group's data"
 	}
@@ -116,12 +121,14 @@ func (f GroupFacts) manualFailoverHint() string {
 		first, how = "'matriarch recover', and then ", "--trust"
 	}
 	for _, r := range all { // A member that has lost WAL may still have more than the others.
-		if r.HasLostWAL(f.State, f.Group) && r.hasGroupHistory(f.Group) && r.Lineage == best.Lineage && r.LSN > best.LSN {
+		if r.HasLostWAL(f.State, f.Group) && r.hasGroupHistory(f.Group) && r.Lineage == best.Lineage &&
+			r.LSN > best.LSN {
 			best = r
 		}
 	}
 	name := f.State.Name(best.Node)
-	return fmt.Sprintf("; only if the others never come back: %s'matriarch failover --group %d --candidate %s %s' goes on with what %s has", first, f.Group.ID, name, how, name)
+	return fmt.Sprintf("; only if the others never come back: %s'matriarch failover --group %d --candidate %s %s' "+
+		"goes on with what %s has", first, f.Group.ID, name, how, name)
 }
 
 // winnerText says why the recruit was chosen.
@@ -130,8 +137,9 @@ func (f GroupFacts) winnerText(w Recruit) string {
 	switch {
 	case op == nil || op.To != w.Node || !op.AcceptLoss || f.hasQuorum() && f.hasAllCommits(w):
 		return "best"
-	case f.Reference > w.LSN:
-		return fmt.Sprintf("named by %s, who accepts the loss of what it lacks (%d bytes of what %s had reported), one", op.By, f.Reference-w.LSN, f.State.Name(f.Group.LastHolder))
+	case f.LastReportedLSN > w.LSN:
+		return fmt.Sprintf("named by %s, who accepts the loss of what it lacks (%d bytes of what %s had reported), one",
+			op.By, f.LastReportedLSN-w.LSN, f.State.Name(f.Group.LastHolder))
 	}
 	return fmt.Sprintf("named by %s, who accepts the loss of what it lacks, one", op.By)
 }
@@ -145,8 +153,9 @@ func (f GroupFacts) hasQuorum() bool {
 // witnessesHaveAllCommits reports whether the recruits that prove something have every acknowledged commit, and if not,
 // why.
 func (f GroupFacts) witnessesHaveAllCommits() (bool, string) {
-	hasLastRecord := slices.ContainsFunc(f.True, func(r Recruit) bool { return hasShutdownRecord(f.Group, r) })
-	return f.checkSufficient(nodesOf(f.True), hasLastRecord)
+	hasLastRecord := slices.ContainsFunc(f.QuorumRecruits,
+		func(r Recruit) bool { return hasShutdownRecord(f.Group, r) })
+	return f.checkSufficient(nodesOf(f.QuorumRecruits), hasLastRecord)
 }
 
 func (f GroupFacts) recruitOf(id fsm.NodeID) *Recruit {
@@ -172,13 +181,15 @@ func (f GroupFacts) syncCandidates(winner fsm.NodeID) (out []fsm.NodeID) {
 // that it can come back.
 func (f GroupFacts) inFailoverCooldown() bool {
 	last := f.Group.LastHolder
-	return f.Group.Op == nil && failedGrantee(f.Group) == "" && f.changedPrimaryRecently() && f.isAlive(last) && !f.State.Nodes[last].Report.Conditions.Has(fsm.StartFails)
+	return f.Group.Op == nil && failedGrantee(f.Group) == "" && f.changedPrimaryRecently() && f.isAlive(last) &&
+		!f.State.Nodes[last].Report.Conditions.Has(fsm.StartFails)
 }
 
 // awaitsCrashedPrimary reports whether a crashed primary gets time to start again.
 func (f GroupFacts) awaitsCrashedPrimary() bool {
 	last := f.Group.LastHolder
-	return f.Group.Stay && f.Group.Op == nil && failedGrantee(f.Group) == "" && f.Asking < ReturnWait && f.Ends <= maxCrashReturns &&
+	return f.Group.Stay && f.Group.Op == nil && failedGrantee(f.Group) == "" && f.RecruitingFor < CrashRestartWait &&
+		f.RecentLeaseEnds <= maxCrashReturns &&
 		f.isAlive(last) && !f.lastPrimaryIsUnhealthy() && !f.State.Nodes[last].Report.Conditions.Has(fsm.StartFails)
 }
 
@@ -194,14 +205,15 @@ func (f GroupFacts) lastPrimaryIsRestarting() bool {
 		return true
 	}
 	released := g.Ended != nil && g.Ended.Epoch == g.Epoch
-	return released && f.Asking < RestartGrace && f.isAlive(last) && !f.State.Nodes[last].Report.Conditions.Has(fsm.StartFails)
+	return released && f.RecruitingFor < RestartGrace && f.isAlive(last) &&
+		!f.State.Nodes[last].Report.Conditions.Has(fsm.StartFails)
 }
 
 // isFailoverOff reports whether only the last primary may be elected, because automatic_failover is off.
 func (f GroupFacts) isFailoverOff() bool { return f.Group.Paused && f.Group.Op == nil }
 
 func (f GroupFacts) isAlive(id fsm.NodeID) bool {
-	ago, heard := f.Heard[id]
+	ago, heard := f.SinceKeepalive[id]
 	return heard && ago < AliveWithin
 }
 
@@ -213,7 +225,9 @@ func (f GroupFacts) outageLimit() time.Duration {
 	return RestartGrace
 }
 
-func (f GroupFacts) changedPrimaryRecently() bool { return f.Moved > 0 && f.Moved < ChangeBudget }
+func (f GroupFacts) changedPrimaryRecently() bool {
+	return f.SinceFailover > 0 && f.SinceFailover < FailoverCooldown
+}
 
 func (f GroupFacts) isRecruited(id fsm.NodeID) bool { return slices.Contains(nodesOf(f.Recruits), id) }
 
@@ -221,7 +235,7 @@ func (f GroupFacts) isRecruited(id fsm.NodeID) bool { return slices.Contains(nod
 // suffice by themselves. Other recruits may have more WAL, which was never acknowledged.
 func (f GroupFacts) hasAllCommits(c Recruit) bool {
 	var behind []fsm.NodeID
-	for _, r := range f.True {
+	for _, r := range f.QuorumRecruits {
 		if r.Node == c.Node || r.Lineage.Less(c.Lineage) || (r.Lineage == c.Lineage && r.LSN <= c.LSN) {
 			behind = append(behind, r.Node)
 		}

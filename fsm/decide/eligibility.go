@@ -25,7 +25,8 @@ func (describe Describer) faultOf(n fsm.Node) string {
 }
 
 // TakeoverObstacle says why a member cannot be the candidate of a switchover, or returns "".
-func Unfit(s *fsm.State, g fsm.Group, n fsm.Node, heard map[fsm.NodeID]time.Duration, describe Describer) string {
+func TakeoverObstacle(s *fsm.State, g fsm.Group, n fsm.Node, heard map[fsm.NodeID]time.Duration,
+	describe Describer) string {
 	ago, known := heard[n.ID]
 	switch {
 	case n.ID == g.Lease.Holder:
@@ -51,11 +52,13 @@ func Unfit(s *fsm.State, g fsm.Group, n fsm.Node, heard map[fsm.NodeID]time.Dura
 	case n.Report.Cascades || n.Report.Via != "":
 		return "it streams from another standby: remove its tag replicatefrom first"
 	case !n.Report.StreamsIn(g.Epoch):
-		return fmt.Sprintf("it does not stream from %s (last reported: %s)", s.Name(g.Lease.Holder), cmp.Or(n.Report.State, "nothing"))
+		return fmt.Sprintf("it does not stream from %s (last reported: %s)",
+			s.Name(g.Lease.Holder), cmp.Or(n.Report.State, "nothing"))
 	case g.Mode != fsm.Off && !g.Sync.Target().Has(n.ID):
 		return "it is not in the synchronous set, so it may lack commits"
 	case g.Waits() && countSyncCandidates(s, g, n.ID, heard) < g.Confirmers():
-		return fmt.Sprintf("the group is strict, and its commits would wait: %d standbys have to confirm them, %d would be there", g.Confirmers(), countSyncCandidates(s, g, n.ID, heard))
+		return fmt.Sprintf("the group is strict, and its commits would wait: %d standbys have to confirm them, "+
+			"%d would be there", g.Confirmers(), countSyncCandidates(s, g, n.ID, heard))
 	}
 	return ""
 }
@@ -64,7 +67,8 @@ func Unfit(s *fsm.State, g fsm.Group, n fsm.Node, heard map[fsm.NodeID]time.Dura
 func MissesSlotCopies(n fsm.Node) bool { return n.Report.Conditions.Has(fsm.SlotCopiesMissing) }
 
 // countSyncCandidates counts the members that could confirm a candidate's commits at once: those that stream now, and the present primary.
-func countSyncCandidates(s *fsm.State, g fsm.Group, candidate fsm.NodeID, heard map[fsm.NodeID]time.Duration) (count int) {
+func countSyncCandidates(s *fsm.State, g fsm.Group, candidate fsm.NodeID,
+	heard map[fsm.NodeID]time.Duration) (count int) {
 	for _, n := range s.Members(g.ID) {
 		if n.ID == candidate || n.Tags.NoSync {
 			continue
@@ -79,21 +83,22 @@ func countSyncCandidates(s *fsm.State, g fsm.Group, candidate fsm.NodeID, heard 
 
 // ChooseCandidate returns the requested member if it can take over, or else the best member that can. The error gives
 // the obstacle of each member.
-func Fit(
+func ChooseCandidate(
 	s *fsm.State, g fsm.Group, to fsm.NodeID, heard map[fsm.NodeID]time.Duration, describe Describer,
 ) (fsm.NodeID, error) {
-	return chooseEligible(s, g, to, func(n fsm.Node) string { return Unfit(s, g, n, heard, describe) })
+	return chooseEligible(s, g, to, func(n fsm.Node) string { return TakeoverObstacle(s, g, n, heard, describe) })
 }
 
 // ChooseSwitchoverCandidate is like ChooseCandidate, but also refuses a read-only standby. A failover may have no
 // alternative to such a standby.
-func FitToSwitch(
+func ChooseSwitchoverCandidate(
 	s *fsm.State, g fsm.Group, to fsm.NodeID, heard map[fsm.NodeID]time.Duration, describe Describer,
 ) (fsm.NodeID, error) {
 	return chooseEligible(s, g, to, func(n fsm.Node) string {
-		why := Unfit(s, g, n, heard, describe)
+		why := TakeoverObstacle(s, g, n, heard, describe)
 		if why == "" && n.Report.IsReadOnlyLocally() {
-			return "it would take no writes, as default_transaction_read_only is on there: 'matriarch status' shows the fix"
+			return "it would take no writes, as default_transaction_read_only is on there: " +
+				"'matriarch status' shows the fix"
 		}
 		return why
 	})

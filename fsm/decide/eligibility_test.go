@@ -8,7 +8,7 @@ import (
 	"matriarch/fsm"
 )
 
-func TestFit(t *testing.T) {
+func TestChooseCandidate(t *testing.T) {
 	scene := func(edit func(map[fsm.NodeID]*fsm.Node, *fsm.Group, map[fsm.NodeID]time.Duration)) (*fsm.State, fsm.Group, map[fsm.NodeID]time.Duration) {
 		s := world()
 		g := s.Groups[0]
@@ -63,7 +63,7 @@ func TestFit(t *testing.T) {
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			s, g, heard := scene(tc.edit)
-			got, err := Fit(s, g, tc.to, heard, nil)
+			got, err := ChooseCandidate(s, g, tc.to, heard, nil)
 			if got != tc.want || (err != nil) != (tc.why != "") || err != nil && !strings.Contains(err.Error(), tc.why) {
 				t.Errorf("%q, %v; want %q, %q", got, err, tc.want, tc.why)
 			}

@@ -34,8 +34,10 @@ type HoldRule struct {
 // HoldRules are searched in order; the last always holds.
 var HoldRules = []HoldRule{
 	{"F10", "failsafe is off", "", func(_ HoldView, g fsm.Group) bool { return !g.Failsafe }, false},
-	{"F15", "under maintenance", "the lease does not end", func(_ HoldView, g fsm.Group) bool { return g.Maintenance != nil }, false},
-	{"F20", "not an open primary", "only a primary with a valid lease can extend its deadline", HoldView.isNotOpenPrimary, false},
+	{"F15", "under maintenance", "the lease does not end",
+		func(_ HoldView, g fsm.Group) bool { return g.Maintenance != nil }, false},
+	{"F20", "not an open primary", "only a primary with a valid lease can extend its deadline",
+		HoldView.isNotOpenPrimary, false},
 	{
 		"F30", "its fence does not answer", "a server that cannot be fenced gets no extension",
 		func(v HoldView, _ fsm.Group) bool {
@@ -43,18 +45,21 @@ var HoldRules = []HoldRule{
 		}, false,
 	},
 	{
-		"F40", "lease not confirmed since the start", "the state may be older than what an earlier agent knew: there may be members that it lacks",
+		"F40", "lease not confirmed since the start",
+		"the state may be older than what an earlier agent knew: there may be members that it lacks",
 		func(v HoldView, _ fsm.Group) bool { return !v.Confirmed }, false,
 	},
 	{
-		"F50", "newcomers could be elected", "until the list of eligible members is in force, a member unknown to this node could get the lease",
+		"F50", "newcomers could be elected",
+		"until the list of eligible members is in force, a member unknown to this node could get the lease",
 		func(v HoldView, g fsm.Group) bool { return g.Eligible == nil || !g.MayHold(v.Self) }, false,
 	},
 	{
 		"F60", "the lease is long enough", "a change of the Raft leader takes a second or two",
 		func(v HoldView, g fsm.Group) bool { return v.LeaseLeft > pledgeThreshold(g.Lease.TTL) }, false,
 	},
-	{"F90", "ask every member for a pledge", "a member does not become primary while its pledge lasts", func(HoldView, fsm.Group) bool { return true }, true},
+	{"F90", "ask every member for a pledge", "a member does not become primary while its pledge lasts",
+		func(HoldView, fsm.Group) bool { return true }, true},
 }
 
 // pledgeThreshold is what may be left of a lease before the members are asked. Asking needs time before PostgreSQL is stopped softly, a
@@ -63,7 +68,8 @@ func pledgeThreshold(ttl time.Duration) time.Duration { return ttl * 6 / 10 }
 
 func (v HoldView) isNotOpenPrimary(g fsm.Group) bool {
 	l := g.Lease
-	return l.Holder != v.Self || l.Instance != v.Instance || l.Revoked || !g.Opened() || v.Sentinel.Postmaster == 0 || !v.Sentinel.Primary ||
+	return l.Holder != v.Self || l.Instance != v.Instance || l.Revoked || !g.Opened() || v.Sentinel.Postmaster == 0 ||
+		!v.Sentinel.Primary ||
 		v.Sentinel.Epoch != l.Epoch || v.LeaseLeft <= 0
 }
 
@@ -148,7 +154,8 @@ var PledgeRules = []PledgeRule{
 		}, false,
 	},
 	{
-		"W50", "a newer epoch", "by its own durable records: it promised to leave this primary, or has followed or been another",
+		"W50", "a newer epoch", "by its own durable records: it promised to leave this primary, " +
+			"or has followed or been another",
 		func(v PledgeView, _ fsm.Group) bool { return v.Asked.Epoch.Less(v.newestKnownEpoch()) },
 		func(v PledgeView, _ fsm.Group) string { return fmt.Sprintf("it knows epoch %s", v.newestKnownEpoch()) }, false,
 	},

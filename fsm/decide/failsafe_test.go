@@ -130,7 +130,7 @@ func TestNewcomersAreNotElected(t *testing.T) {
 	s := world()
 	g := s.Groups[0]
 	g.Eligible = []fsm.NodeID{"a", "b"}
-	if why := Unfit(s, g, s.Nodes["c"], nil, nil); !strings.Contains(why, "made it eligible") {
+	if why := TakeoverObstacle(s, g, s.Nodes["c"], nil, nil); !strings.Contains(why, "made it eligible") {
 		t.Errorf("fit for a switchover: %q", why)
 	}
 }

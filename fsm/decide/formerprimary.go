@@ -2,8 +2,8 @@ package decide
 
 import "matriarch/fsm"
 
-// Deposed lists the nodes of other Citus groups that were replaced as primary and have not reported since. Sessions on self may still wait for them.
-func Deposed(s *fsm.State, self fsm.NodeID) (out []fsm.Node) {
+// ReplacedPrimaries lists the nodes of other Citus groups that were replaced as primary and have not reported since. Sessions on self may still wait for them.
+func ReplacedPrimaries(s *fsm.State, self fsm.NodeID) (out []fsm.Node) {
 	if !s.Cluster.Settings.Citus {
 		return nil
 	}

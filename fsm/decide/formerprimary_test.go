@@ -6,7 +6,7 @@ import (
 	"matriarch/fsm"
 )
 
-func TestDeposed(t *testing.T) {
+func TestReplacedPrimaries(t *testing.T) {
 	for _, c := range []struct {
 		name         string
 		self, holder fsm.NodeID
@@ -24,7 +24,7 @@ func TestDeposed(t *testing.T) {
 		s := world()
 		s.Nodes["x"], s.Nodes["y"] = fsm.Node{ID: "x", Group: 1, Report: fsm.Report{Role: c.role}}, fsm.Node{ID: "y", Group: 1}
 		s.Groups[1] = fsm.Group{ID: 1, Lease: fsm.Lease{Holder: c.holder}, Op: c.op}
-		if got := Deposed(s, c.self); len(got) != c.want {
+		if got := ReplacedPrimaries(s, c.self); len(got) != c.want {
 			t.Errorf("%s: %v", c.name, got)
 		}
 	}

@@ -10,10 +10,10 @@ type (
 	ClaimGroup struct{ Node fsm.NodeID }
 	// RevokeLease ends the renewals of a lease.
 	RevokeLease struct {
-		Epoch  fsm.Epoch
-		Reason string
-		Early  bool // The next grant does not wait for the end of the lease.
-		Sick   bool // The lease is revoked because its holder is unhealthy.
+		Epoch     fsm.Epoch
+		Reason    string
+		Early     bool // The next grant does not wait for the end of the lease.
+		Unhealthy bool // The lease is revoked because its holder is unhealthy.
 	}
 	// ProbeHolder asks members whether the holder lives.
 	ProbeHolder struct{ Witnesses []fsm.NodeID }

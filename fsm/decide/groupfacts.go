@@ -14,32 +14,32 @@ type GroupView struct {
 	State *fsm.State
 	Group fsm.Group
 	// SinceKeepalive has the time since each node's last keepalive. It omits nodes that sent none in this term.
-	Heard    map[fsm.NodeID]time.Duration
-	Recruits []Recruit             // Recruits are the answers for the next epoch.
-	Refusals map[fsm.NodeID]string // Refusals say why other members could not be recruited yet.
-	Asking   time.Duration         // RecruitingFor is 0 until recruiting for the next epoch begins.
-	Enough   time.Duration         // QuorumFor is how long the recruits have sufficed, or 0.
+	SinceKeepalive map[fsm.NodeID]time.Duration
+	Recruits       []Recruit             // Recruits are the answers for the next epoch.
+	Refusals       map[fsm.NodeID]string // Refusals say why other members could not be recruited yet.
+	RecruitingFor  time.Duration         // RecruitingFor is 0 until recruiting for the next epoch begins.
+	QuorumFor      time.Duration         // QuorumFor is how long the recruits have sufficed, or 0.
 	// LeadingFor is the age of this term, and so the silence of the nodes that SinceKeepalive omits.
-	Leading time.Duration
+	LeadingFor time.Duration
 	// HolderSilence applies to a holder that SinceKeepalive omits. It exceeds LeadingFor if the holder was the previous
 	// Raft leader.
-	Unheard   time.Duration
-	Reference fsm.LSN // LastReportedLSN is the last position that the last holder reported.
+	HolderSilence   time.Duration
+	LastReportedLSN fsm.LSN // LastReportedLSN is the last position that the last holder reported.
 	// RecentLeaseEnds counts the ends of the last holder's lease within CrashRestartWindow.
-	Ends int
+	RecentLeaseEnds int
 	// SinceFailover is the time since the last unplanned change of primary, or 0 if there was none.
-	Moved   time.Duration
-	Due     bool          // The scheduled operation is due.
-	Late    time.Duration // Overdue is how long it has been due.
-	Work    Work
-	Probes  map[fsm.NodeID]Probe // Probes are the recent probes of this epoch's holder.
-	Probing bool                 // Probes are running, or too recent to be repeated.
+	SinceFailover time.Duration
+	Due           bool          // The scheduled operation is due.
+	Overdue       time.Duration // Overdue is how long it has been due.
+	Work          Work
+	Probes        map[fsm.NodeID]Probe // Probes are the recent probes of this epoch's holder.
+	Probing       bool                 // Probes are running, or too recent to be repeated.
 
 	// SinceUnhealthyFailover is the time since an unhealthy primary was last replaced, or 0.
-	SinceSick time.Duration
+	SinceUnhealthyFailover time.Duration
 	// SinceUnhealthySwitchover is the age of the last operation if it was such a switchover, and otherwise 0.
-	TriedSick time.Duration
-	Unhealthy map[fsm.NodeID]time.Duration // SinceUnhealthy omits the members that were never unhealthy.
+	SinceUnhealthySwitchover time.Duration
+	SinceUnhealthy           map[fsm.NodeID]time.Duration // SinceUnhealthy omits the members that were never unhealthy.
 
 	Describe Describer
 }
@@ -47,12 +47,12 @@ type GroupView struct {
 // GroupFacts are derived once from a GroupView.
 type GroupFacts struct {
 	GroupView
-	Members  []fsm.Node
-	True     []Recruit // QuorumRecruits are the recruits whose WAL is evidence of acknowledged commits.
-	Suffices bool
-	Lacking  string
-	Ranked   []Recruit
-	Pending  []fsm.NodeID // Pending lists the live members that have neither answered nor refused.
+	Members        []fsm.Node
+	QuorumRecruits []Recruit // QuorumRecruits are the recruits whose WAL is evidence of acknowledged commits.
+	Suffices       bool
+	Shortfall      string
+	Ranked         []Recruit
+	Pending        []fsm.NodeID // Pending lists the live members that have neither answered nor refused.
 }
 
 func groupFacts(v GroupView) GroupFacts {
@@ -61,22 +61,23 @@ func groupFacts(v GroupView) GroupFacts {
 	for _, r := range v.Recruits {
 		got = append(got, r.Node)
 		if r.countsForQuorum(v.State, v.Group) {
-			f.True = append(f.True, r)
+			f.QuorumRecruits = append(f.QuorumRecruits, r)
 		}
 	}
-	f.Suffices, f.Lacking = f.witnessesHaveAllCommits()
+	f.Suffices, f.Shortfall = f.witnessesHaveAllCommits()
 	if v.Group.Mode == fsm.Off && !f.Suffices && !v.Group.Sync.Unknown && v.Group.Sync.Target().K == 0 {
-		f.Suffices, f.Lacking = f.asyncSufficient()
+		f.Suffices, f.Shortfall = f.asyncSufficient()
 	}
 	op := v.Group.Op
 	isTrusted := op != nil && op.Trust && slices.Contains(got, op.To) && !f.namedPrimaryHasLostWAL()
-	if isTrusted || f.acceptsLoss() && v.Asking >= AliveWithin {
-		f.Suffices, f.Lacking = true, ""
+	if isTrusted || f.acceptsLoss() && v.RecruitingFor >= AliveWithin {
+		f.Suffices, f.Shortfall = true, ""
 	}
-	f.Lacking = f.withNodeNames(f.Lacking)
+	f.Shortfall = f.withNodeNames(f.Shortfall)
 	f.Ranked = Candidates(v.State, v.Group, v.Recruits)
 	for _, n := range f.Members {
-		if ago, heard := v.Heard[n.ID]; heard && ago < AliveWithin && !slices.Contains(got, n.ID) && v.Refusals[n.ID] == "" {
+		if ago, heard := v.SinceKeepalive[n.ID]; heard && ago < AliveWithin && !slices.Contains(got, n.ID) &&
+			v.Refusals[n.ID] == "" {
 			f.Pending = append(f.Pending, n.ID)
 		}
 	}
@@ -109,19 +110,22 @@ func nodesOf(rs []Recruit) (ids []fsm.NodeID) {
 // asyncSufficient lets an asynchronous group elect a standby that is at most maximum_lag behind the last reported
 // position. The former primary first gets time to come back.
 func (f GroupFacts) asyncSufficient() (bool, string) {
-	ago, heard := f.Heard[f.Group.LastHolder]
-	if heard && ago < AliveWithin && f.Asking < f.State.Cluster.Settings.RestartWait {
-		return false, fmt.Sprintf("asynchronous group: giving %s %s to come back", f.State.Name(f.Group.LastHolder), (f.State.Cluster.Settings.RestartWait - f.Asking).Round(time.Second))
+	ago, heard := f.SinceKeepalive[f.Group.LastHolder]
+	if heard && ago < AliveWithin && f.RecruitingFor < f.State.Cluster.Settings.RestartWait {
+		return false, fmt.Sprintf("asynchronous group: giving %s %s to come back", f.State.Name(f.Group.LastHolder),
+			(f.State.Cluster.Settings.RestartWait - f.RecruitingFor).Round(time.Second))
 	}
 	ranked := Candidates(f.State, f.Group, f.Recruits)
 	if len(ranked) == 0 {
 		return false, "no candidate has answered"
 	}
-	if lag := int64(f.Reference) - int64(ranked[0].LSN); lag > f.State.Cluster.Settings.MaximumLag {
-		return false, fmt.Sprintf("asynchronous group: %s is %d bytes behind the last position known of %s, more than maximum_lag %d", f.State.Name(ranked[0].Node), lag, f.State.Name(f.Group.LastHolder), f.State.Cluster.Settings.MaximumLag)
+	if lag := int64(f.LastReportedLSN) - int64(ranked[0].LSN); lag > f.State.Cluster.Settings.MaximumLag {
+		return false, fmt.Sprintf(
+			"asynchronous group: %s is %d bytes behind the last position known of %s, more than maximum_lag %d",
+			f.State.Name(ranked[0].Node), lag, f.State.Name(f.Group.LastHolder), f.State.Cluster.Settings.MaximumLag)
 	}
 	return true, ""
 }
 
-// Enough reports whether the recruits of a view suffice for an election.
-func Enough(v GroupView) bool { return groupFacts(v).Suffices }
+// HasQuorum reports whether the recruits of a view suffice for an election.
+func HasQuorum(v GroupView) bool { return groupFacts(v).Suffices }

@@ -8,15 +8,15 @@ import (
 )
 
 // HealthSigns are what a node observes through new sessions to its PostgreSQL, and on its disks.
-type Signs struct {
-	Running bool       // a postmaster of the sentinel's lives
-	Primary bool       // and it is writable
-	Remains bool       // the postmaster is gone, and others of its processes are not, though killed
-	Stopped bool       // the postmaster does not run, by the kernel's word: SIGSTOP, or a debugger
-	Hangs   bool       // a trial has had long enough and did not end: Trial tells how far it is
-	Trial   fsm.Trial  // the newest that ended; the zero Trial succeeded
-	Silent  bool       // the file systems do not answer
-	Disks   []fsm.Disk // those of the data directory and of its log
+type HealthSigns struct {
+	Running        bool       // a postmaster of the sentinel's lives
+	Primary        bool       // and it is writable
+	ChildrenRemain bool       // the postmaster is gone, and others of its processes are not, though killed
+	Stopped        bool       // the postmaster does not run, by the kernel's word: SIGSTOP, or a debugger
+	Hangs          bool       // a trial has had long enough and did not end: Trial tells how far it is
+	Trial          fsm.Trial  // the newest that ended; the zero Trial succeeded
+	Silent         bool       // the file systems do not answer
+	Disks          []fsm.Disk // those of the data directory and of its log
 }
 
 // StillWrites reports whether a server with this fault still takes writes, so that a switchover can replace it.
@@ -33,13 +33,14 @@ func readOnly(d fsm.Disk) bool { return d.ReadOnly || d.Errno == "EROFS" }
 func failing(d fsm.Disk) bool  { return d.Errno == "EIO" }
 
 // failed: the trial ended with this code of PostgreSQL's or the system's, or these words.
-func (s Signs) failed(code, errno, words string) bool {
+func (s HealthSigns) failed(code, errno, words string) bool {
 	t := s.Trial
-	return t.Failed && !s.Hangs && (code != "" && t.Code == code || t.Errno == errno || words != "" && strings.Contains(t.Text, words))
+	return t.Failed && !s.Hangs &&
+		(code != "" && t.Code == code || t.Errno == errno || words != "" && strings.Contains(t.Text, words))
 }
 
 // path is that of the first disk for which something holds.
-func (s Signs) path(is func(fsm.Disk) bool) string {
+func (s HealthSigns) path(is func(fsm.Disk) bool) string {
 	for _, d := range s.Disks {
 		if is(d) {
 			return d.Path
@@ -53,8 +54,8 @@ func (s Signs) path(is func(fsm.Disk) bool) string {
 //
 // Disks come first, because they cause many of the other signs. Failures that are not listed are no faults: another host
 // would do no better with a wrong password.
-func Diagnose(s Signs, previous fsm.ConditionCode) fsm.Condition {
-	if !s.Running || s.Remains {
+func Diagnose(s HealthSigns, previous fsm.ConditionCode) fsm.Condition {
+	if !s.Running || s.ChildrenRemain {
 		s.Trial, s.Hangs = fsm.Trial{}, false // Other rules handle a server that is not running.
 	}
 	low := int64(DiskLow)
@@ -63,7 +64,7 @@ func Diagnose(s Signs, previous fsm.ConditionCode) fsm.Condition {
 	}
 	full := func(d fsm.Disk) bool { return d.Errno == "" && (d.Free < low || d.Inodes == 0) }
 	switch {
-	case s.Silent || s.Remains:
+	case s.Silent || s.ChildrenRemain:
 		return fsm.FaultDiskHangs.With(!s.Silent)
 	case s.path(readOnly) != "":
 		return fsm.FaultReadOnly.With(s.path(readOnly))
@@ -93,21 +94,23 @@ func Diagnose(s Signs, previous fsm.ConditionCode) fsm.Condition {
 	return fsm.Condition{}
 }
 
-// CannotTell says why a trial that failed says nothing of PostgreSQL's health, or "".
-func CannotTell(t fsm.Trial) string {
+// InconclusiveReason says why a trial that failed says nothing of PostgreSQL's health, or "".
+func InconclusiveReason(t fsm.Trial) string {
 	switch {
 	case !t.Failed:
 		return ""
 	case t.Code == "53300":
-		return "all connections are in use, those reserved for superusers too: the server counts as healthy, but raise max_connections or superuser_reserved_connections, or end some"
+		return "all connections are in use, those reserved for superusers too: the server counts as healthy, " +
+			"but raise max_connections or superuser_reserved_connections, or end some"
 	case t.Errno == "ENOENT":
-		return "its Unix socket was removed: the server counts as healthy, and the next start of PostgreSQL makes it again"
+		return "its Unix socket was removed: the server counts as healthy, " +
+			"and the next start of PostgreSQL makes it again"
 	}
 	return t.Text
 }
 
 // HealthTracker follows a server's health over time, so that a single observation neither reports nor clears a fault.
-type Course struct {
+type HealthTracker struct {
 	Now   fsm.Condition // the fault that is reported
 	since time.Time
 	looks int
@@ -115,7 +118,7 @@ type Course struct {
 
 // Look takes in what was found. began is when the look at it began: what hangs was ill from its beginning. Two looks at least,
 // and patience in time, must agree before what is told changes between sick and well.
-func (c Course) Look(found fsm.Condition, began, now time.Time, patience time.Duration) Course {
+func (c HealthTracker) Look(found fsm.Condition, began, now time.Time, patience time.Duration) HealthTracker {
 	if (found.Code == "") == (c.Now.Code == "") {
 		c.since, c.looks = time.Time{}, 0
 		if found.Code != "" {
@@ -129,10 +132,10 @@ func (c Course) Look(found fsm.Condition, began, now time.Time, patience time.Du
 		}
 	}
 	if c.looks >= 2 && now.Sub(c.since) >= patience {
-		c = Course{Now: found}
+		c = HealthTracker{Now: found}
 	}
 	return c
 }
 
 // Turning reports whether looks disagree with what is told: then the next should come soon.
-func (c Course) Turning() bool { return c.looks > 0 }
+func (c HealthTracker) Turning() bool { return c.looks > 0 }

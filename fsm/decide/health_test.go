@@ -31,7 +31,7 @@ func sick(id fsm.NodeID, fault fsm.ConditionCode) func(*GroupView) {
 // ill is a recruit that says of itself that it is unhealthy.
 func ill(id fsm.NodeID, lsn fsm.LSN) Recruit {
 	r := rec(id, lsn)
-	r.Sick = fsm.FaultDiskFull
+	r.Fault = fsm.FaultDiskFull
 	return r
 }
 
@@ -44,32 +44,32 @@ func disk(free, inodes int64) fsm.Disk { return fsm.Disk{Path: "/d", Free: free,
 const plenty = 1 << 30
 
 func TestDiagnose(t *testing.T) {
-	up := func(edit ...func(*Signs)) Signs {
-		s := Signs{Running: true, Primary: true, Disks: []fsm.Disk{disk(plenty, 100)}}
+	up := func(edit ...func(*HealthSigns)) HealthSigns {
+		s := HealthSigns{Running: true, Primary: true, Disks: []fsm.Disk{disk(plenty, 100)}}
 		for _, f := range edit {
 			f(&s)
 		}
 		return s
 	}
-	standby := func(s *Signs) { s.Primary = false }
-	down := func(s *Signs) { s.Running = false }
-	hangs := func(s *Signs) { s.Hangs = true }
-	connected := func(s *Signs) { s.Trial.Connected = true }
-	trial := func(x fsm.Trial) func(*Signs) { return func(s *Signs) { s.Trial = x } }
-	disks := func(d ...fsm.Disk) func(*Signs) { return func(s *Signs) { s.Disks = d } }
+	standby := func(s *HealthSigns) { s.Primary = false }
+	down := func(s *HealthSigns) { s.Running = false }
+	hangs := func(s *HealthSigns) { s.Hangs = true }
+	connected := func(s *HealthSigns) { s.Trial.Connected = true }
+	trial := func(x fsm.Trial) func(*HealthSigns) { return func(s *HealthSigns) { s.Trial = x } }
+	disks := func(d ...fsm.Disk) func(*HealthSigns) { return func(s *HealthSigns) { s.Disks = d } }
 	for _, tc := range []struct {
 		name      string
-		s         Signs
+		s         HealthSigns
 		was, want fsm.ConditionCode
 	}{
 		{"well", up(), "", ""},
 		{"well on a standby", up(standby), "", ""},
 		{"not running", up(down), "", ""},
 		{"not running, and what it said last", up(down, hangs, trial(failedWith("53100", "", ""))), "", ""},
-		{"no answer from the disk", up(func(s *Signs) { s.Silent = true }, hangs), "", fsm.FaultDiskHangs},
-		{"killed, and still there", up(func(s *Signs) { s.Remains = true }, hangs), fsm.FaultWALHangs, fsm.FaultDiskHangs},
-		{"stopped", up(hangs, func(s *Signs) { s.Stopped = true }), "", fsm.FaultStopped},
-		{"stopped, but sessions come", up(func(s *Signs) { s.Stopped = true }), "", ""},
+		{"no answer from the disk", up(func(s *HealthSigns) { s.Silent = true }, hangs), "", fsm.FaultDiskHangs},
+		{"killed, and still there", up(func(s *HealthSigns) { s.ChildrenRemain = true }, hangs), fsm.FaultWALHangs, fsm.FaultDiskHangs},
+		{"stopped", up(hangs, func(s *HealthSigns) { s.Stopped = true }), "", fsm.FaultStopped},
+		{"stopped, but sessions come", up(func(s *HealthSigns) { s.Stopped = true }), "", ""},
 		{"no new session", up(hangs), "", fsm.FaultSessionsHang},
 		{"no new session, the backlog is full", up(trial(failedWith("", "EAGAIN", "resource temporarily unavailable"))), "", fsm.FaultSessionsHang},
 		{"no new session on a standby", up(standby, hangs), "", fsm.FaultSessionsHang},
@@ -110,13 +110,13 @@ func TestDiagnose(t *testing.T) {
 			}
 		})
 	}
-	if why := CannotTell(failedWith("53300", "", "sorry")); !strings.Contains(why, "counts as healthy") {
+	if why := InconclusiveReason(failedWith("53300", "", "sorry")); !strings.Contains(why, "counts as healthy") {
 		t.Errorf("too many clients: %q", why)
 	}
 }
 
-// TestCourse: neither one bad moment nor one good one changes what is told.
-func TestCourse(t *testing.T) {
+// TestHealthTracker: neither one bad moment nor one good one changes what is told.
+func TestHealthTracker(t *testing.T) {
 	const patience = 5 * time.Second
 	full, well := fsm.FaultDiskFull.With(), fsm.Condition{}
 	at := func(s float64) time.Time { return time.Unix(1000, int64(s*1e9)) }
@@ -132,7 +132,7 @@ func TestCourse(t *testing.T) {
 		"a slow cure":          {{0, 0, full, ""}, {5, 5, full, fsm.FaultDiskFull}, {60, 0, well, fsm.FaultDiskFull}, {61, 61, well, fsm.FaultDiskFull}, {65, 65, well, ""}},
 		"a cure takes as long": {{0, 0, full, ""}, {5, 5, full, fsm.FaultDiskFull}, {6, 6, well, fsm.FaultDiskFull}, {8, 8, full, fsm.FaultDiskFull}, {9, 9, well, fsm.FaultDiskFull}, {13, 13, well, fsm.FaultDiskFull}, {14, 14, well, ""}},
 	} {
-		var c Course
+		var c HealthTracker
 		for i, l := range looks {
 			if c = c.Look(l.found, at(l.began), at(l.at), patience); c.Now.Code != l.told {
 				t.Errorf("%s: look %d tells %q, want %q", name, i, c.Now.Code, l.told)
@@ -151,20 +151,20 @@ func (w *ward) ago(at time.Time) time.Duration {
 func (w *ward) view(recruits []Recruit) GroupView {
 	g := w.group()
 	v := GroupView{
-		State: w.s, Group: g, Heard: map[fsm.NodeID]time.Duration{}, Leading: time.Hour, Recruits: recruits, SinceSick: w.ago(g.SickMoved),
-		Unhealthy: map[fsm.NodeID]time.Duration{}, Moved: time.Hour,
+		State: w.s, Group: g, SinceKeepalive: map[fsm.NodeID]time.Duration{}, LeadingFor: time.Hour, Recruits: recruits, SinceUnhealthyFailover: w.ago(g.SickMoved),
+		SinceUnhealthy: map[fsm.NodeID]time.Duration{}, SinceFailover: time.Hour,
 	}
 	if g.LastOp != nil && g.LastOp.Sick {
-		v.TriedSick = w.ago(g.LastOp.At)
+		v.SinceUnhealthySwitchover = w.ago(g.LastOp.At)
 	}
 	for _, id := range w.ids {
-		v.Heard[id] = 0
+		v.SinceKeepalive[id] = 0
 		if at := w.s.Nodes[id].Report.SickAt; !at.IsZero() {
-			v.Unhealthy[id] = w.ago(at)
+			v.SinceUnhealthy[id] = w.ago(at)
 		}
 	}
 	if recruits != nil {
-		v.Asking, v.Enough = time.Minute, time.Minute
+		v.RecruitingFor, v.QuorumFor = time.Minute, time.Minute
 	}
 	return v
 }
@@ -250,7 +250,7 @@ func (w *ward) elect(t *rapid.T, cool time.Duration, sick map[fsm.NodeID]fsm.Con
 		}
 		r := Recruit{Node: id, Instance: "i", Timeline: fsm.Timeline(10 + w.group().Epoch.N), Lineage: w.group().Epoch, LSN: fsm.LSN(rapid.IntRange(100, 102).Draw(t, "lsn"))}
 		if sick[id] != "" {
-			r.Sick = "sick"
+			r.Fault = "sick"
 		}
 		rs = append(rs, r)
 	}

@@ -24,7 +24,7 @@ type WALSummary struct {
 	Extent   fsm.WALExtent `json:"extent"`
 	// LastCommit is a position after which the WAL has no commit of a client.
 	LastCommit  fsm.LSN `json:"last_commit"`
-	IsOlderCopy bool    `json:"older_copy,omitempty"` // see Local.Older
+	IsOlderCopy bool    `json:"older_copy,omitempty"` // See Local.IsOlderCopy.
 	IsWritable  bool    `json:"writable,omitempty"`   // the server runs, and is not in recovery
 	IsStandby   bool    `json:"standby,omitempty"`    // the data directory has standby.signal
 }
@@ -128,7 +128,7 @@ func (e maintenanceEnd) describeLoss(id fsm.NodeID) string {
 	}
 	answer := Recruit{
 		Node: id, Timeline: wal.Timeline, Lineage: wal.Lineage, LSN: wal.End, Extent: wal.Extent,
-		Older: wal.IsOlderCopy,
+		IsOlderCopy: wal.IsOlderCopy,
 	}
 	return answer.describeLoss(e.state, e.group)
 }

@@ -5,8 +5,8 @@ import (
 	"strings"
 )
 
-// Dump renders the tables as markdown, in the order in which they are searched; docs/rules.md is its output.
-func Dump() string {
+// Markdown renders the tables as markdown, in the order in which they are searched; docs/rules.md is its output.
+func Markdown() string {
 	var b strings.Builder
 	b.WriteString("# Rules\n\nGenerated from fsm/decide by `go test ./fsm/decide -update`. The first row that holds decides. `matriarch explain` prints which one that is.\n")
 	b.WriteString("\n## A node about its PostgreSQL\n\n| id | rule | why |\n|---|---|---|\n")
@@ -25,7 +25,8 @@ func Dump() string {
 	for _, r := range PledgeRules {
 		fmt.Fprintf(&b, "| %s | %s | %s |\n", r.ID, r.Name, r.Why)
 	}
-	b.WriteString("\n## A WAL file that PostgreSQL wants to archive\n\n| id | rule | why | answer |\n|---|---|---|---|\n")
+	b.WriteString("\n## A WAL file that PostgreSQL wants to archive\n\n| id | rule | why | answer " +
+		"|\n|---|---|---|---|\n")
 	for _, r := range ArchiveRules {
 		fmt.Fprintf(&b, "| %s | %s | %s | %s |\n", r.ID, r.Name, r.Why, r.Then)
 	}

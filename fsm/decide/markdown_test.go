@@ -11,7 +11,7 @@ import (
 func TestRulesAreDocumented(t *testing.T) {
 	path := filepath.Join("..", "..", "docs", "rules.md")
 	if *update {
-		if err := os.WriteFile(path, []byte(Dump()), 0o644); err != nil {
+		if err := os.WriteFile(path, []byte(Markdown()), 0o644); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -19,7 +19,7 @@ func TestRulesAreDocumented(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if d := cmp.Diff(string(b), Dump()); d != "" {
+	if d := cmp.Diff(string(b), Markdown()); d != "" {
 		t.Errorf("run `go test ./fsm/decide -update`:\n%s", d)
 	}
 }

@@ -25,8 +25,8 @@ type (
 	RepairRoles struct{ Epoch fsm.Epoch }
 	// InitDB creates the group's first data directory.
 	InitDB struct{}
-	// Announce records the group's system identifier.
-	Announce struct{}
+	// RecordSystemID records the group's system identifier.
+	RecordSystemID struct{}
 	// Clone copies another node's data directory; what was there is set aside.
 	Clone struct {
 		From  fsm.NodeID
@@ -44,21 +44,21 @@ type (
 		Timeline fsm.Timeline
 		Fork     fsm.LSN
 	}
-	// PutRestored puts the finished restored copy in the place of the data directory, which is set aside.
-	PutRestored struct{ ID string }
+	// InstallRestoredCopy puts the finished restored copy in the place of the data directory, which is set aside.
+	InstallRestoredCopy struct{ ID string }
 	// StartPG starts PostgreSQL, always as a standby.
 	StartPG struct{}
 	// Adopt puts a running server under the sentinel's watch.
 	Adopt struct{ Epoch fsm.Epoch }
 	// Configure writes and reloads the configuration. A Conf with an upstream makes the server follow it.
 	Configure struct{ Conf Conf }
-	// Preset is Configure for a server that is still starting: it does not wait for an answer.
-	Preset struct{ Conf Conf }
+	// ConfigureStarting is Configure for a server that is still starting: it does not wait for an answer.
+	ConfigureStarting struct{ Conf Conf }
 	// UnblockReplay removes whatever blocks the replay of an elected standby.
-	FreeReplay struct{}
+	UnblockReplay struct{}
 	// DeclineGrant releases the lease of Epoch, because replay ended before Stood or on a timeline that From did not
 	// make.
-	GiveBack struct {
+	DeclineGrant struct {
 		Epoch fsm.Epoch
 		Stood fsm.LSN
 		From  fsm.Epoch
@@ -71,9 +71,9 @@ type (
 		Armed bool // See fsm.Promoted.
 	}
 	// RecordTimeline creates the members' slots, and then records the timeline that the promotion made.
-	Record struct{ Epoch fsm.Epoch }
-	// Confirm passes the barrier for Pair and makes the first synchronous commit.
-	Confirm struct {
+	RecordTimeline struct{ Epoch fsm.Epoch }
+	// ConfirmSync passes the barrier for Pair and makes the first synchronous commit.
+	ConfirmSync struct {
 		Epoch fsm.Epoch
 		Pair  fsm.Pair
 		Conf  Conf
@@ -86,23 +86,23 @@ type (
 		Conf  Conf
 	}
 	// ReconcileSlots creates the members' slots and drops those of former members.
-	Slots struct{}
+	ReconcileSlots struct{}
 	// EnsureRolesAndDatabases creates the roles and databases that every group has.
-	Equip struct{ Epoch fsm.Epoch }
+	EnsureRolesAndDatabases struct{ Epoch fsm.Epoch }
 	// MakeEligible adds all members that the state knows to those that may take over.
 	MakeEligible struct {
 		Epoch fsm.Epoch
 		Nodes []fsm.NodeID
 	}
 	// BeginMaintenance stops managing the server.
-	LetGo struct{ Maintenance uint64 }
+	BeginMaintenance struct{ Maintenance uint64 }
 	// EndMaintenanceAsHolder gives the lease holder's server a deadline again, and then ends the group's maintenance.
-	TakeBack struct{ Maintenance uint64 }
+	EndMaintenanceAsHolder struct{ Maintenance uint64 }
 	// EndMaintenance resumes managing a server that does not hold the lease, and stops it if it is writable.
-	Guard struct{}
+	EndMaintenance struct{}
 	// WatchUnmanaged makes a sentinel watch, but not manage, a server that was started by hand. For a primary, Epoch is
 	// the epoch of the node's lease.
-	Watch struct{ Epoch fsm.Epoch }
+	WatchUnmanaged struct{ Epoch fsm.Epoch }
 	// ReplaceSentinel starts another sentinel and touches no server.
 	ReplaceSentinel struct{}
 	// ProposeSync asks for another synchronous pair.
@@ -113,35 +113,35 @@ type (
 	}
 )
 
-func (Exit) action()            {}
-func (Fence) action()           {}
-func (KillAll) action()         {}
-func (Release) action()         {}
-func (StopPG) action()          {}
-func (RepairRoles) action()     {}
-func (StepDown) action()        {}
-func (InitDB) action()          {}
-func (Announce) action()        {}
-func (Clone) action()           {}
-func (Rewind) action()          {}
-func (TrimWAL) action()         {}
-func (PutRestored) action()     {}
-func (StartPG) action()         {}
-func (Adopt) action()           {}
-func (Configure) action()       {}
-func (Preset) action()          {}
-func (FreeReplay) action()      {}
-func (GiveBack) action()        {}
-func (Promote) action()         {}
-func (Record) action()          {}
-func (Confirm) action()         {}
-func (RestoreSync) action()     {}
-func (Slots) action()           {}
-func (Equip) action()           {}
-func (MakeEligible) action()    {}
-func (ProposeSync) action()     {}
-func (LetGo) action()           {}
-func (TakeBack) action()        {}
-func (Guard) action()           {}
-func (Watch) action()           {}
-func (ReplaceSentinel) action() {}
+func (Exit) action()                    {}
+func (Fence) action()                   {}
+func (KillAll) action()                 {}
+func (Release) action()                 {}
+func (StopPG) action()                  {}
+func (RepairRoles) action()             {}
+func (StepDown) action()                {}
+func (InitDB) action()                  {}
+func (RecordSystemID) action()          {}
+func (Clone) action()                   {}
+func (Rewind) action()                  {}
+func (TrimWAL) action()                 {}
+func (InstallRestoredCopy) action()     {}
+func (StartPG) action()                 {}
+func (Adopt) action()                   {}
+func (Configure) action()               {}
+func (ConfigureStarting) action()       {}
+func (UnblockReplay) action()           {}
+func (DeclineGrant) action()            {}
+func (Promote) action()                 {}
+func (RecordTimeline) action()          {}
+func (ConfirmSync) action()             {}
+func (RestoreSync) action()             {}
+func (ReconcileSlots) action()          {}
+func (EnsureRolesAndDatabases) action() {}
+func (MakeEligible) action()            {}
+func (ProposeSync) action()             {}
+func (BeginMaintenance) action()        {}
+func (EndMaintenanceAsHolder) action()  {}
+func (EndMaintenance) action()          {}
+func (WatchUnmanaged) action()          {}
+func (ReplaceSentinel) action()         {}

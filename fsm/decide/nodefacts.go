@@ -22,21 +22,21 @@ type Facts struct {
 	Running bool // Some process of PostgreSQL is running.
 	Primary bool // PostgreSQL is writable
 	// HoldsValidLease means that the state has an unrevoked lease for this node and its present sentinel.
-	Mine bool
+	HoldsValidLease bool
 	// NamedAsHolder means that the state has a lease for this node, whichever sentinel it was granted to.
-	HoldsAny bool
+	NamedAsHolder bool
 	// MayRelease means that the lease's sentinel is the present one, or ran on this host since its last boot. This node
 	// then knows whether that sentinel's PostgreSQL still runs.
-	Ours bool
+	MayRelease bool
 	// StateIsStale means that this node has seen a newer epoch of its group than its copy of the state has.
-	Stale    bool
-	Epoch    fsm.Epoch // Epoch is the epoch of the group's lease.
-	Last     fsm.Grant
-	HasLast  bool
-	Upstream bool // CanFollow means that another node is primary, and that this node may follow it.
-	Clonable bool // Clonable means that this node may also clone or rewind from that primary.
-	Relation Relation
-	Fork     fsm.LSN // Fork is where the primary's history left this node's, unless Relation is Follows.
+	StateIsStale bool
+	Epoch        fsm.Epoch // Epoch is the epoch of the group's lease.
+	LastGrant    fsm.Grant
+	HasGrant     bool
+	CanFollow    bool // CanFollow means that another node is primary, and that this node may follow it.
+	Clonable     bool // Clonable means that this node may also clone or rewind from that primary.
+	Relation     Relation
+	Fork         fsm.LSN // Fork is where the primary's history left this node's, unless Relation is Follows.
 }
 
 func nodeFacts(v View) Facts {
@@ -49,18 +49,19 @@ func nodeFacts(v View) Facts {
 	f.Running = v.Sentinel.Postmaster != 0
 	f.Primary = f.Running && v.Sentinel.Primary
 	l := f.Group.Lease
-	f.HoldsAny = f.Member && l.Holder == v.Self
-	f.Mine = f.HoldsAny && l.Instance == v.Instance && !l.Revoked
-	f.Ours = f.HoldsAny && (l.Instance == v.Instance || fsm.SameBoot(l.Instance, v.Instance))
+	f.NamedAsHolder = f.Member && l.Holder == v.Self
+	f.HoldsValidLease = f.NamedAsHolder && l.Instance == v.Instance && !l.Revoked
+	f.MayRelease = f.NamedAsHolder && (l.Instance == v.Instance || fsm.SameBoot(l.Instance, v.Instance))
 	f.Epoch = l.Epoch
-	f.Last, f.HasLast = f.Group.LastGrant()
-	f.Stale = f.Group.Epoch.Less(f.newestKnownEpoch())
-	f.Upstream = f.Member && !f.Stale && f.Group.Held() && !f.HoldsAny && f.HasLast && f.Last.Epoch == l.Epoch &&
-		f.Last.Timeline != 0 && !l.Epoch.Less(v.Local.Promise)
+	f.LastGrant, f.HasGrant = f.Group.LastGrant()
+	f.StateIsStale = f.Group.Epoch.Less(f.newestKnownEpoch())
+	f.CanFollow = f.Member && !f.StateIsStale && f.Group.Held() && !f.NamedAsHolder && f.HasGrant &&
+		f.LastGrant.Epoch == l.Epoch &&
+		f.LastGrant.Timeline != 0 && !l.Epoch.Less(v.Local.Promise)
 	// The primary of a strict group may need this node in order to open. It has every acknowledged commit even before
 	// it opens.
-	f.Clonable = f.Upstream && (f.Group.Opened() || f.Group.Waits())
-	if f.Upstream {
+	f.Clonable = f.CanFollow && (f.Group.Opened() || f.Group.Waits())
+	if f.CanFollow {
 		f.Relation, f.Fork = Relate(f.Group, f.PG.Timeline, f.PG.LSN, v.Local.LineageOf(f.PG.Timeline))
 	}
 	return f
@@ -83,9 +84,9 @@ func (f Facts) newestKnownEpoch() fsm.Epoch {
 // hasOnlyPrimaryWAL reports whether the last server that this node followed is the present primary, under its present
 // lease or under the lease that made the parent timeline.
 func (f Facts) hasOnlyPrimaryWAL() bool {
-	before, ok := f.Group.GrantOf(f.Last.Parent)
+	before, ok := f.Group.GrantOf(f.LastGrant.Parent)
 	newest := f.newestKnownEpoch()
-	return newest == f.Last.Epoch || ok && before.Holder == f.Last.Holder && before.Epoch == newest
+	return newest == f.LastGrant.Epoch || ok && before.Holder == f.LastGrant.Holder && before.Epoch == newest
 }
 
 // isLastWriter reports whether this node made the group's newest timeline and still has it.
@@ -123,7 +124,7 @@ func (f Facts) rejoinWithoutLogin() (a Action, how string) {
 // to follow before it accepts connections.
 func (f Facts) canFollowWhileStarting() bool {
 	end := f.Shutdown
-	if !f.Upstream || end.LSN == 0 || f.Group.ArchiveOnly(f.Node) {
+	if !f.CanFollow || end.LSN == 0 || f.Group.ArchiveOnly(f.Node) {
 		return false
 	}
 	relation, _ := Relate(f.Group, end.Timeline, end.LSN+1, f.Local.LineageOf(end.Timeline))
@@ -188,7 +189,8 @@ func (f Facts) hasUnlistedMember() bool {
 	if !f.Group.Opened() || !f.Group.Failsafe && f.Group.Eligible == nil {
 		return false
 	}
-	return f.Group.Eligible == nil || slices.ContainsFunc(f.memberIDs(), func(id fsm.NodeID) bool { return !f.Group.MayHold(id) })
+	return f.Group.Eligible == nil ||
+		slices.ContainsFunc(f.memberIDs(), func(id fsm.NodeID) bool { return !f.Group.MayHold(id) })
 }
 
 func (f Facts) memberIDs() (ids []fsm.NodeID) {
@@ -222,17 +224,19 @@ func (f Facts) cloneSource() fsm.NodeID {
 // PrimaryConf returns the configuration of a lease holder. It keeps the values of was that change on their own
 // schedule.
 func PrimaryConf(s *fsm.State, self fsm.NodeID, was Conf) Conf {
-	return nodeFacts(View{State: s, Self: self, Links: was.Links, Revision: was.Revision}).wantPrimaryConf()
+	return nodeFacts(View{State: s, Self: self, ReconnectGeneration: was.ReconnectGeneration,
+		Revision: was.Revision}).wantPrimaryConf()
 }
 
 // wantPrimaryConf returns the configuration of the lease holder, before and after its promotion.
 func (f Facts) wantPrimaryConf() Conf {
 	target := f.Group.Sync.Target()
-	c := f.withClusterSettings(Conf{Phase: Closed, Sync: target, Order: SyncOrder(f.State, f.Group, target.S), Epoch: f.Epoch})
+	c := f.withClusterSettings(Conf{Phase: Closed, Sync: target, Order: SyncOrder(f.State, f.Group, target.S),
+		Epoch: f.Epoch})
 	switch {
 	case f.Group.Opened():
 		c.Phase = Open
-	case f.Last.Epoch == f.Epoch && f.Last.Timeline != 0:
+	case f.LastGrant.Epoch == f.Epoch && f.LastGrant.Timeline != 0:
 		c.Phase = Members
 	}
 	return c
@@ -241,9 +245,10 @@ func (f Facts) wantPrimaryConf() Conf {
 // wantStandbyConf returns the configuration of a standby. A standby opens only after it has streamed, because a former
 // primary may have commits that were never acknowledged.
 func (f Facts) wantStandbyConf() Conf {
-	c := f.withClusterSettings(Conf{Phase: f.Conf.Phase, Epoch: f.Epoch, Upstream: f.Group.Lease.Holder, Fetch: f.needsArchiveWAL()})
+	c := f.withClusterSettings(Conf{Phase: f.Conf.Phase, Epoch: f.Epoch, Upstream: f.Group.Lease.Holder,
+		FetchFromArchive: f.needsArchiveWAL()})
 	if f.Group.ArchiveOnly(f.Node) {
-		c.NoStream, c.Fetch, c.Histories = true, true, f.skipsTimeline()
+		c.NoStream, c.FetchFromArchive, c.Histories = true, true, f.skipsTimeline()
 	} else {
 		c.Via = f.activeRelay()
 	}
@@ -256,18 +261,19 @@ func (f Facts) wantStandbyConf() Conf {
 // needsArchiveWAL reports whether the standby should fetch WAL that its upstream has removed. A standby reads the
 // archive in no other case, because a former primary may have archived WAL that no other member has.
 func (f Facts) needsArchiveWAL() bool {
-	return f.PG.Archive && !f.PG.Lacks && !f.PG.Streaming && (f.PG.WALRemoved || f.Conf.Fetch)
+	return f.PG.HasArchive && !f.PG.ArchiveMissesWAL && !f.PG.Streaming && (f.PG.WALRemoved || f.Conf.FetchFromArchive)
 }
 
 // withClusterSettings fills in the fields that do not depend on the node's role.
 func (f Facts) withClusterSettings(c Conf) Conf {
-	c.Access, c.Links, c.Spaces, c.Logical, c.Security = f.State.Addresses(), f.Links, len(f.Settings.Databases), f.Group.HasLogicalSlots(), Security(f.State)
+	c.Access, c.ReconnectGeneration, c.DatabaseCount, c.Logical, c.Security = f.State.Addresses(),
+		f.ReconnectGeneration, len(f.Settings.Databases), f.Group.HasLogicalSlots(), LinkSecurity(f.State)
 	c.Revision, c.ClosedByDefault, c.Archive = f.Revision, f.Settings.ClosedByDefault, f.Settings.Backups.Tool
 	return c
 }
 
 // LinkSecurity returns how connections between nodes are authenticated. It is empty for passwords.
-func Security(s *fsm.State) string {
+func LinkSecurity(s *fsm.State) string {
 	how := string(s.Cluster.Settings.PostgresTLS)
 	if how == string(fsm.LinksOff) {
 		how = ""
@@ -282,7 +288,7 @@ func Security(s *fsm.State) string {
 // After a change of primary, ShouldReconnect delays the new number. A restart leaves no time for that, so the number
 // changes while the server is down. A group's first primary does not count: reconnecting can fail a session's next DDL,
 // and tables are created just then.
-func Links(s *fsm.State) uint64 {
+func ReconnectGeneration(s *fsm.State) uint64 {
 	if !s.Cluster.Settings.Citus {
 		return 0
 	}
@@ -303,7 +309,7 @@ func Links(s *fsm.State) uint64 {
 // ShouldReconnect reports whether a ReconnectGeneration that has been stable for the given time should take effect. All
 // sessions then reconnect to all groups, which is too expensive right after a change of primary. The delay is safe,
 // because only a switchover or restart makes a stopped server primary again that soon.
-func TellLinks(s *fsm.State, since time.Duration) bool {
+func ShouldReconnect(s *fsm.State, since time.Duration) bool {
 	const calm = 5 * time.Second
 	for _, g := range s.Groups {
 		if g.Op.Pausing() {
@@ -316,7 +322,7 @@ func TellLinks(s *fsm.State, since time.Duration) bool {
 // WantedRevision returns the revision of the cluster's parameters that a server should use. It uses the revision now,
 // and a newer one has existed for the time waited. A primary waits for a standby to go first, so that a bad value shows
 // where no client writes.
-func Revision(s *fsm.State, self fsm.NodeID, now uint64, waited time.Duration) uint64 {
+func WantedRevision(s *fsm.State, self fsm.NodeID, now uint64, waited time.Duration) uint64 {
 	const patience = 10 * time.Second
 	next, g := s.RevisionOf(self), s.Groups[s.Nodes[self].Group]
 	if next == now || g.Lease.Holder != self || waited >= patience {
@@ -340,37 +346,38 @@ func Revision(s *fsm.State, self fsm.NodeID, now uint64, waited time.Duration) u
 
 // epochAlreadyPromoted reports whether PostgreSQL was promoted under the present lease and is a standby again.
 func (f Facts) epochAlreadyPromoted() bool {
-	return f.PG.Reachable && f.PG.InRecovery && f.Last.Epoch == f.Epoch && (f.Last.Timeline != 0 || f.Local.LineageOf(f.PG.Timeline) == f.Epoch)
+	return f.PG.Reachable && f.PG.InRecovery && f.LastGrant.Epoch == f.Epoch &&
+		(f.LastGrant.Timeline != 0 || f.Local.LineageOf(f.PG.Timeline) == f.Epoch)
 }
 
 // exitMessageText quotes the server's log on why it ended.
 func (f Facts) exitMessageText() string {
-	if f.Sentinel.Words == "" {
+	if f.Sentinel.ExitMessage == "" {
 		return ""
 	}
-	return ", it last ended with: " + f.Sentinel.Words
+	return ", it last ended with: " + f.Sentinel.ExitMessage
 }
 
 // isReplayingForPromotion reports whether this node holds the lease and still has WAL to replay.
 func (f Facts) isReplayingForPromotion() bool {
-	return f.Mine && !f.Primary && f.Fresh && !f.PG.Settled
+	return f.HoldsValidLease && !f.Primary && f.StateIsFresh && !f.PG.ReplayComplete
 }
 
 // replayMissedElectedLSN reports whether replay has ended without reaching the WAL for which this node was elected.
 func (f Facts) replayMissedElectedLSN() bool {
-	return f.Last.Epoch == f.Epoch && f.Last.Timeline == 0 && f.Last.Stood != 0 &&
-		(f.PG.LSN < f.Last.Stood || f.Local.LineageOf(f.PG.Timeline) != f.Last.From)
+	return f.LastGrant.Epoch == f.Epoch && f.LastGrant.Timeline == 0 && f.LastGrant.Stood != 0 &&
+		(f.PG.LSN < f.LastGrant.Stood || f.Local.LineageOf(f.PG.Timeline) != f.LastGrant.From)
 }
 
 func (f Facts) sentinelSilent() bool { return f.Sentinel.Silent >= SentinelSilence }
 
 // couldBePrimary allows for a silent sentinel, whose last known role may be out of date.
-func (f Facts) couldBePrimary() bool { return f.Primary || f.HoldsAny }
+func (f Facts) couldBePrimary() bool { return f.Primary || f.NamedAsHolder }
 
 // followsEndedEpoch reports whether the standby is set to follow an epoch that has ended. The candidate of a switchover
 // is exempt, because it detaches when it is recruited.
 func (f Facts) followsEndedEpoch() bool {
-	if !f.Member || f.Stale || f.HoldsAny || f.Conf.Upstream == "" || f.Conf.Epoch == f.Epoch {
+	if !f.Member || f.StateIsStale || f.NamedAsHolder || f.Conf.Upstream == "" || f.Conf.Epoch == f.Epoch {
 		return false
 	}
 	return f.Group.Held() || !f.Group.Op.Pausing() || f.Group.Op.To != f.Self

@@ -7,8 +7,8 @@ import (
 	"matriarch/fsm"
 )
 
-// TestRevision: a primary reads other parameters once a standby has, or after a while.
-func TestRevision(t *testing.T) {
+// TestWantedRevision: a primary reads other parameters once a standby has, or after a while.
+func TestWantedRevision(t *testing.T) {
 	const old, next = 3, 4
 	for _, c := range []struct {
 		name    string
@@ -28,7 +28,7 @@ func TestRevision(t *testing.T) {
 		s.Cluster.Tuning = fsm.Tuning{Revision: next, Scopes: map[fsm.Scope]fsm.Parameters{fsm.EveryServer: {Revision: next}}}
 		s.Nodes["a"], s.Nodes["b"] = fsm.Node{ID: "a"}, fsm.Node{ID: "b", Report: fsm.Report{State: c.state, Parameters: c.read}}
 		s.Groups[0] = fsm.Group{Lease: fsm.Lease{Holder: "a"}}
-		if got := Revision(s, c.self, old, c.waited); got != c.holders {
+		if got := WantedRevision(s, c.self, old, c.waited); got != c.holders {
 			t.Errorf("%s: revision %d, want %d", c.name, got, c.holders)
 		}
 	}
@@ -36,15 +36,15 @@ func TestRevision(t *testing.T) {
 
 // TestDetached: a standby that leaves its primary changes nothing else. Every other change has Citus' sessions connect anew.
 func TestDetached(t *testing.T) {
-	c := Conf{Phase: Open, Sync: fsm.NewPair(1, "b"), Order: []fsm.NodeID{"b"}, Epoch: fsm.Epoch{N: 3}, Upstream: "b", Access: "x", Links: 7, Spaces: 2, Logical: true, Security: "on", Revision: 9}
-	want := Conf{Phase: Open, Access: "x", Links: 7, Spaces: 2, Logical: true, Security: "on", Revision: 9}
+	c := Conf{Phase: Open, Sync: fsm.NewPair(1, "b"), Order: []fsm.NodeID{"b"}, Epoch: fsm.Epoch{N: 3}, Upstream: "b", Access: "x", ReconnectGeneration: 7, DatabaseCount: 2, Logical: true, Security: "on", Revision: 9}
+	want := Conf{Phase: Open, Access: "x", ReconnectGeneration: 7, DatabaseCount: 2, Logical: true, Security: "on", Revision: 9}
 	if got := c.Detached(); !got.Equal(want) {
 		t.Errorf("%+v", got)
 	}
 	s := fsm.NewState()
 	s.Groups[0] = fsm.Group{Lease: fsm.Lease{Holder: "a"}}
 	s.Nodes["a"] = fsm.Node{ID: "a"}
-	if got := PrimaryConf(s, "a", c); got.Links != 7 || got.Revision != 9 {
+	if got := PrimaryConf(s, "a", c); got.ReconnectGeneration != 7 || got.Revision != 9 {
 		t.Errorf("a primary that opens: %+v", got)
 	}
 }
@@ -75,15 +75,15 @@ func TestStandbyFollowsPrimaryThatWasAdoptedAgain(t *testing.T) {
 	}
 }
 
-// TestLinks: after every change of primary there is another number, and during a switchover's pause there is none.
-func TestLinks(t *testing.T) {
+// TestReconnectGeneration: after every change of primary there is another number, and during a switchover's pause there is none.
+func TestReconnectGeneration(t *testing.T) {
 	op := func(kind fsm.OperationKind, phase string) *fsm.Operation {
 		return &fsm.Operation{Kind: kind, Phase: phase}
 	}
 	links := func(confirmed uint64, op *fsm.Operation) uint64 {
 		s := world(func(g *fsm.Group) { g.Sync.Confirmed, g.Op = ep(confirmed), op })
 		s.Groups[1] = fsm.Group{Sync: fsm.Sync{Confirmed: ep(12)}}
-		return Links(s)
+		return ReconnectGeneration(s)
 	}
 	type moment struct {
 		confirmed uint64
@@ -103,14 +103,14 @@ func TestLinks(t *testing.T) {
 		}
 	}
 	s := world()
-	if TellLinks(s, time.Second) || !TellLinks(s, 5*time.Second) {
+	if ShouldReconnect(s, time.Second) || !ShouldReconnect(s, 5*time.Second) {
 		t.Error("sessions connect anew to all groups while a failover is under way, or never")
 	}
-	if !TellLinks(world(func(g *fsm.Group) { g.Op = op(fsm.Switchover, fsm.Check) }), 0) {
+	if !ShouldReconnect(world(func(g *fsm.Group) { g.Op = op(fsm.Switchover, fsm.Check) }), 0) {
 		t.Error("a former primary can be primary again before sessions have let go of it")
 	}
 	s.Cluster.Settings.Citus = false
-	if Links(s) != 0 {
+	if ReconnectGeneration(s) != 0 {
 		t.Error("a formation without Citus has nothing to forget")
 	}
 }

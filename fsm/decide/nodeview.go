@@ -18,29 +18,29 @@ type View struct {
 	// on a standby to this node's lease in State.
 	LeaseLeft time.Duration
 	// StateIsFresh means that State is as new as the answer to such a keepalive that this process sent.
-	Fresh bool
+	StateIsFresh bool
 	// LeaseConfirmed means that LeaseLeft rests only on keepalives of this process, and that State is as new as their
 	// answers.
-	Leased     bool
-	PledgeLeft time.Duration // PledgeLeft is the remaining time of this node's pledge not to become primary.
-	Sentinel   Sentinel
-	PG         Postgres
-	Local      Local
-	Conf       Conf          // Conf has the values that are in effect in PostgreSQL.
-	Equipped   fsm.Epoch     // RolesEnsuredEpoch is the last epoch in which the roles and databases were verified.
-	Job        string        // Job names the running action, if there is one.
-	Backoff    time.Duration // Backoff is the time until a failed action may be repeated.
-	Failed     string        // LastFailure is only displayed.
-	Links      uint64        // ReconnectGeneration and Revision are the wanted values of the same fields of Conf.
-	Revision   uint64
-	Tried      bool // RunsExpiredTrial means that PostgreSQL still uses a setting whose trial has ended.
+	LeaseConfirmed      bool
+	PledgeLeft          time.Duration // PledgeLeft is the remaining time of this node's pledge not to become primary.
+	Sentinel            Sentinel
+	PG                  Postgres
+	Local               Local
+	Conf                Conf          // Conf has the values that are in effect in PostgreSQL.
+	RolesEnsuredEpoch   fsm.Epoch     // RolesEnsuredEpoch is the last epoch in which the roles and databases were verified.
+	Job                 string        // Job names the running action, if there is one.
+	Backoff             time.Duration // Backoff is the time until a failed action may be repeated.
+	LastFailure         string        // LastFailure is only displayed.
+	ReconnectGeneration uint64        // ReconnectGeneration and Revision are the wanted values of the same fields of Conf.
+	Revision            uint64
+	RunsExpiredTrial    bool // RunsExpiredTrial means that PostgreSQL still uses a setting whose trial has ended.
 
 	// Shutdown describes the data directory as this postmaster found it. It is set until the server answers or follows.
 	Shutdown Shutdown
 
-	Silent      []fsm.NodeID  // Silent lists the members whose keepalives do not reach the Raft leader.
-	RelayFailed bool          // The standby that replicatefrom names has sent no WAL recently.
-	Standstill  time.Duration // ReplayStalledFor is how long replay has stood still although the archive has more WAL.
+	Silent           []fsm.NodeID  // Silent lists the members whose keepalives do not reach the Raft leader.
+	RelayFailed      bool          // The standby that replicatefrom names has sent no WAL recently.
+	ReplayStalledFor time.Duration // ReplayStalledFor is how long replay has stood still although the archive has more WAL.
 }
 
 // Shutdown locates the shutdown checkpoint of a primary that stopped cleanly. It is zero after any other stop.
@@ -51,37 +51,37 @@ type Shutdown struct {
 
 // Sentinel is the state of the sentinel, which is the postmaster's parent process.
 type Sentinel struct {
-	Connected  bool
-	Silent     time.Duration // Silent is the time since its last answer.
-	Postmaster int           // Postmaster is a process id, or 0 if no process of PostgreSQL is left.
-	Remains    bool          // The postmaster has exited, but some of its children have not.
-	Primary    bool          // The server is writable, however it was promoted.
-	Epoch      fsm.Epoch     // Epoch is the epoch of the promotion.
-	Adopted    bool          // The sentinel did not start this postmaster.
-	Exit       string        // Exit says how the last postmaster ended.
-	Words      string        // ExitMessage is the reason that the server's log gave, if any.
-	Watchdog   fsm.Condition // Watchdog is zero if the watchdog is off.
-	Unfit      string        // PromotionObstacle says why the sentinel would refuse a promotion.
-	Free       bool          // The sentinel leaves the server alone, whatever the server does.
+	Connected         bool
+	Silent            time.Duration // Silent is the time since its last answer.
+	Postmaster        int           // Postmaster is a process id, or 0 if no process of PostgreSQL is left.
+	ChildrenRemain    bool          // The postmaster has exited, but some of its children have not.
+	Primary           bool          // The server is writable, however it was promoted.
+	Epoch             fsm.Epoch     // Epoch is the epoch of the promotion.
+	Adopted           bool          // The sentinel did not start this postmaster.
+	Exit              string        // Exit says how the last postmaster ended.
+	ExitMessage       string        // ExitMessage is the reason that the server's log gave, if any.
+	Watchdog          fsm.Condition // Watchdog is zero if the watchdog is off.
+	PromotionObstacle string        // PromotionObstacle says why the sentinel would refuse a promotion.
+	InMaintenance     bool          // The sentinel leaves the server alone, whatever the server does.
 }
 
 // Postgres is the observed state of the server.
 type Postgres struct {
-	Reachable  bool
-	Why        string
-	Refuses    bool // The server runs, but refuses all of the agent's logins.
-	InRecovery bool
-	Timeline   fsm.Timeline
-	LSN        fsm.LSN // LSN is the end of the replayed WAL.
-	Settled    bool    // The standby has replayed all of its WAL and receives none.
-	Waits      string  // ReplayObstacle says what blocks replay at present, if anything.
-	Streaming  bool
-	WALRemoved bool   // The upstream has removed WAL that this standby needs.
-	Refusal    string // UpstreamRefusal says why the upstream sends no WAL, if that is known.
-	Archive    bool
-	Lacks      bool // The archive does not have the removed WAL either.
-	Starved    bool // Replay has stopped, because a limit is lower than on the server that wrote the WAL.
-	CopySlots  bool // The primary's logical slots can be copied while this standby is stopped.
+	Reachable         bool
+	UnreachableReason string
+	RefusesLogins     bool // The server runs, but refuses all of the agent's logins.
+	InRecovery        bool
+	Timeline          fsm.Timeline
+	LSN               fsm.LSN // LSN is the end of the replayed WAL.
+	ReplayComplete    bool    // The standby has replayed all of its WAL and receives none.
+	ReplayObstacle    string  // ReplayObstacle says what blocks replay at present, if anything.
+	Streaming         bool
+	WALRemoved        bool   // The upstream has removed WAL that this standby needs.
+	UpstreamRefusal   string // UpstreamRefusal says why the upstream sends no WAL, if that is known.
+	HasArchive        bool
+	ArchiveMissesWAL  bool // The archive does not have the removed WAL either.
+	LimitsTooLow      bool // Replay has stopped, because a limit is lower than on the server that wrote the WAL.
+	CopySlots         bool // The primary's logical slots can be copied while this standby is stopped.
 	// SlotsWrong means that the members' slots need changes. A primary has a slot for every member, and a standby for
 	// each member that cascades from it.
 	SlotsWrong bool
@@ -121,10 +121,10 @@ type Local struct {
 	Frozen    bool // That postmaster is stopped by a signal.
 	Writable  bool // That postmaster runs without standby.signal.
 	// MaintenanceNumber identifies the maintenance in which the server is left alone. It is 0 for a managed server.
-	Free uint64
+	MaintenanceNumber uint64
 	// IsOlderCopy means that the data directory was replaced by an older copy, which may be missing commits that this
 	// node has confirmed.
-	Older bool
+	IsOlderCopy bool
 
 	// StoppedAsPrimary is set if the server has followed no other server since its clean shutdown as a primary.
 	StoppedAsPrimary bool
@@ -154,18 +154,18 @@ type Conf struct {
 	Phase Phase
 	Sync  fsm.Pair
 	// Order ranks Sync.S, of which the first K connected standbys confirm commits. If it is nil, any K do.
-	Order    []fsm.NodeID
-	Epoch    fsm.Epoch  // Epoch is the epoch of the standby names in Sync, or of the upstream.
-	Upstream fsm.NodeID // Upstream is empty if the server follows no other.
-	Access   string     // Access lists the addresses that the phase Members admits; see fsm.State.Addresses.
-	Links    uint64     // See the function ReconnectGeneration.
-	Spaces   int        // DatabaseCount is the number of databases that need worker processes.
-	Logical  bool       // The group has logical slots, which standbys keep too.
-	Security string     // See LinkSecurity.
-	Revision uint64     // Revision is the revision of the cluster's parameters.
-	Alone    bool       // Commits wait for no standby if an operator promotes this server by hand.
-	Archive  string     // Archive is the backup tool that archives the WAL, if there is one.
-	Fetch    bool       // The standby fetches WAL that its upstream has removed.
+	Order               []fsm.NodeID
+	Epoch               fsm.Epoch  // Epoch is the epoch of the standby names in Sync, or of the upstream.
+	Upstream            fsm.NodeID // Upstream is empty if the server follows no other.
+	Access              string     // Access lists the addresses that the phase Members admits; see fsm.State.Addresses.
+	ReconnectGeneration uint64     // See the function ReconnectGeneration.
+	DatabaseCount       int        // DatabaseCount is the number of databases that need worker processes.
+	Logical             bool       // The group has logical slots, which standbys keep too.
+	Security            string     // See LinkSecurity.
+	Revision            uint64     // Revision is the revision of the cluster's parameters.
+	AsyncIfPromoted     bool       // Commits wait for no standby if an operator promotes this server by hand.
+	Archive             string     // Archive is the backup tool that archives the WAL, if there is one.
+	FetchFromArchive    bool       // The standby fetches WAL that its upstream has removed.
 
 	ClosedByDefault bool // ClosedByDefault is the cluster's setting of that name.
 
@@ -177,15 +177,19 @@ type Conf struct {
 
 // Equal compares two configurations.
 func (c Conf) Equal(o Conf) bool {
-	return c.Phase == o.Phase && c.Sync.Equal(o.Sync) && slices.Equal(c.Order, o.Order) && c.Epoch == o.Epoch && c.Upstream == o.Upstream && c.Access == o.Access &&
-		c.Links == o.Links && c.Spaces == o.Spaces && c.Logical == o.Logical && c.Security == o.Security && c.Revision == o.Revision && c.Alone == o.Alone && c.ClosedByDefault == o.ClosedByDefault && c.Archive == o.Archive && c.Fetch == o.Fetch &&
+	return c.Phase == o.Phase && c.Sync.Equal(o.Sync) && slices.Equal(c.Order, o.Order) && c.Epoch == o.Epoch &&
+		c.Upstream == o.Upstream && c.Access == o.Access &&
+		c.ReconnectGeneration == o.ReconnectGeneration && c.DatabaseCount == o.DatabaseCount &&
+		c.Logical == o.Logical && c.Security == o.Security && c.Revision == o.Revision &&
+		c.AsyncIfPromoted == o.AsyncIfPromoted && c.ClosedByDefault == o.ClosedByDefault && c.Archive == o.Archive &&
+		c.FetchFromArchive == o.FetchFromArchive &&
 		c.Via == o.Via && c.NoStream == o.NoStream && c.Histories == o.Histories
 }
 
 // Detached returns the configuration of a standby that stops following. The other fields stay, because any other change
 // makes Citus sessions reconnect.
 func (c Conf) Detached() Conf {
-	c.Upstream, c.Epoch, c.Sync, c.Order, c.Fetch = "", fsm.Epoch{}, fsm.Pair{}, nil, false
+	c.Upstream, c.Epoch, c.Sync, c.Order, c.FetchFromArchive = "", fsm.Epoch{}, fsm.Pair{}, nil, false
 	c.Via, c.NoStream, c.Histories = "", false, false
 	return c
 }

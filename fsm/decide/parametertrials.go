@@ -7,8 +7,8 @@ import (
 	"matriarch/fsm"
 )
 
-// TrialsOver ends the trials of settings whose time has come, and those on a node that has become primary.
-func TrialsOver(s *fsm.State, now time.Time) (out []fsm.ParametersPut) {
+// EndExpiredTrials ends the trials of settings whose time has come, and those on a node that has become primary.
+func EndExpiredTrials(s *fsm.State, now time.Time) (out []fsm.ParametersPut) {
 	for scope, p := range s.Cluster.Tuning.Scopes {
 		if !scope.Trial() || p.Until.IsZero() {
 			continue

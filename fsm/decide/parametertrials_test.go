@@ -7,21 +7,21 @@ import (
 	"matriarch/fsm"
 )
 
-// TestTrialsOver: a trial ends with its time, or when its node is primary; until then the node takes over after the others.
-func TestTrialsOver(t *testing.T) {
+// TestEndExpiredTrials: a trial ends with its time, or when its node is primary; until then the node takes over after the others.
+func TestEndExpiredTrials(t *testing.T) {
 	end := time.Date(2026, 3, 1, 3, 0, 0, 0, time.UTC)
 	s := fsm.NewState()
 	s.Cluster.Tuning.Scopes = map[fsm.Scope]fsm.Parameters{fsm.OnTrial("b"): {Until: end}}
 	s.Nodes["a"], s.Nodes["b"] = fsm.Node{ID: "a", Name: "a"}, fsm.Node{ID: "b", Name: "b"}
-	if got := TrialsOver(s, end.Add(-time.Second)); len(got) != 0 {
+	if got := EndExpiredTrials(s, end.Add(-time.Second)); len(got) != 0 {
 		t.Errorf("before its end: %+v", got)
 	}
-	if got := TrialsOver(s, end); len(got) != 1 || got[0].Scope != fsm.OnTrial("b") || !got[0].Parameters.Until.IsZero() {
+	if got := EndExpiredTrials(s, end); len(got) != 1 || got[0].Scope != fsm.OnTrial("b") || !got[0].Parameters.Until.IsZero() {
 		t.Errorf("at its end: %+v", got)
 	}
 	e := fsm.Epoch{N: 1}
 	s.Groups[0] = fsm.Group{Lease: fsm.Lease{Holder: "b", Epoch: e}, Epoch: e, Sync: fsm.Sync{Confirmed: e}}
-	if got := TrialsOver(s, end.Add(-time.Hour)); len(got) != 1 {
+	if got := EndExpiredTrials(s, end.Add(-time.Hour)); len(got) != 1 {
 		t.Errorf("a primary: %+v", got)
 	}
 	f := GroupFacts{GroupView: GroupView{State: s}, Ranked: []Recruit{{Node: "b", LSN: 2}, {Node: "a", LSN: 1}}}

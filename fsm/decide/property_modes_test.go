@@ -85,7 +85,7 @@ func (l *lab) configure(c Conf) {
 }
 
 // pass is the barrier: all walsenders go by the newest setting. Backends that wait for nobody hear of it from the checkpointer only.
-func (l *lab) pass(a Confirm) {
+func (l *lab) pass(a ConfirmSync) {
 	l.acting = slices.DeleteFunc(l.acting, func(p fsm.Pair) bool { return !p.Equal(a.Conf.Sync) && (p.K > 0 || a.Arm) })
 }
 
@@ -135,7 +135,7 @@ func (l *lab) commit() {
 func (l *lab) view() View {
 	v := primary(func(v *View) {
 		v.Self, v.State, v.Instance, v.Conf = l.holder(), l.s, "i", l.conf
-		v.Sentinel.Epoch, v.Equipped, v.PG.Senders = l.group().Epoch, l.group().Epoch, nil
+		v.Sentinel.Epoch, v.RolesEnsuredEpoch, v.PG.Senders = l.group().Epoch, l.group().Epoch, nil
 		for _, id := range l.ids {
 			if id != l.holder() {
 				v.PG.Senders = append(v.PG.Senders, Sender{Node: id, Streaming: l.streams[id], Missing: l.missing[id], Lag: l.lag[id]})
@@ -155,7 +155,7 @@ func (l *lab) step() {
 		}
 	case Configure:
 		l.configure(a.Conf)
-	case Confirm:
+	case ConfirmSync:
 		l.configure(a.Conf)
 		if l.bool("ends before the barrier") {
 			return
@@ -337,7 +337,7 @@ func TestModesSettle(t *testing.T) {
 // settle is a step that nothing interrupts.
 func (l *lab) settle() {
 	switch a := Node(l.view()).Action.(type) {
-	case Confirm:
+	case ConfirmSync:
 		l.configure(a.Conf)
 		n := 0
 		for _, id := range a.Pair.S {

@@ -159,16 +159,16 @@ func drawView(t *rapid.T, s *fsm.State, self fsm.NodeID) View {
 		},
 		PG: Postgres{
 			Reachable: b("reachable"), InRecovery: b("recovery"), Timeline: fsm.Timeline(rapid.IntRange(1, 4).Draw(t, "my tl")),
-			LSN: fsm.LSN(rapid.IntRange(90, 210).Draw(t, "lsn")), Settled: b("settled"), Streaming: b("streaming"), WALRemoved: b("removed wal"), SlotsWrong: b("slots"),
-			Archive: b("archive"), Lacks: b("archive lacks it"),
+			LSN: fsm.LSN(rapid.IntRange(90, 210).Draw(t, "lsn")), ReplayComplete: b("settled"), Streaming: b("streaming"), WALRemoved: b("removed wal"), SlotsWrong: b("slots"),
+			HasArchive: b("archive"), ArchiveMissesWAL: b("archive lacks it"),
 		},
 		Local: Local{
 			HasData: b("data"), Promise: drawEpoch(t), SystemID: rapid.SampledFrom([]string{"sys", "other", ""}).Draw(t, "sys"), Unmanaged: b("stray"),
 			Lineage: map[fsm.Timeline]fsm.Epoch{1: {}, 2: drawEpoch(t), 3: drawEpoch(t)},
 		},
-		Conf: Conf{Phase: Open, Epoch: drawEpoch(t), Upstream: rapid.SampledFrom([]fsm.NodeID{"", "a", "b"}).Draw(t, "upstream"), Fetch: b("fetch")},
+		Conf: Conf{Phase: Open, Epoch: drawEpoch(t), Upstream: rapid.SampledFrom([]fsm.NodeID{"", "a", "b"}).Draw(t, "upstream"), FetchFromArchive: b("fetch")},
 	}
-	v.Fresh = b("fresh")
+	v.StateIsFresh = b("fresh")
 	if b("job") {
 		v.Job = "work"
 	}
@@ -192,7 +192,7 @@ func TestNodeIsSafe(t *testing.T) {
 			switch a := p.Action.(type) {
 			case Promote:
 				promoted++
-				if !f.Mine || v.LeaseLeft <= 0 || a.Epoch != s.Groups[0].Lease.Epoch || f.Primary || !f.Running {
+				if !f.HoldsValidLease || v.LeaseLeft <= 0 || a.Epoch != s.Groups[0].Lease.Epoch || f.Primary || !f.Running {
 					t.Fatalf("%s promotes without the right to: %+v", p.Rule, v)
 				}
 				if a.Conf.Phase != Closed && s.Groups[0].Grants[len(s.Groups[0].Grants)-1].Timeline == 0 {
@@ -209,7 +209,7 @@ func TestNodeIsSafe(t *testing.T) {
 				if a.Conf.Phase == Open && f.Primary && !s.Groups[0].Opened() {
 					t.Fatalf("%s opens too early", p.Rule)
 				}
-				if a.Conf.Fetch && a.Conf.Upstream == "" {
+				if a.Conf.FetchFromArchive && a.Conf.Upstream == "" {
 					t.Fatalf("%s reads the archive without following: %+v", p.Rule, v)
 				}
 			case Release:
@@ -251,7 +251,7 @@ func drawElection(t *rapid.T) GroupView {
 		}
 		g.Sync.Pairs = append(g.Sync.Pairs, p)
 	}
-	v := GroupView{State: s, Group: g, Heard: map[fsm.NodeID]time.Duration{}, Asking: time.Minute, Enough: time.Minute, Refusals: map[fsm.NodeID]string{}}
+	v := GroupView{State: s, Group: g, SinceKeepalive: map[fsm.NodeID]time.Duration{}, RecruitingFor: time.Minute, QuorumFor: time.Minute, Refusals: map[fsm.NodeID]string{}}
 	for _, id := range s.NodeIDs() {
 		n := s.Nodes[id]
 		n.Tags.NoFailover = rapid.IntRange(0, 3).Draw(t, "nofailover") == 0
@@ -261,7 +261,7 @@ func drawElection(t *rapid.T) GroupView {
 			if rapid.IntRange(0, 4).Draw(t, "foreign") == 0 {
 				r.Lineage = ep(0)
 			}
-			r.Older = rapid.IntRange(0, 4).Draw(t, "older") == 0
+			r.IsOlderCopy = rapid.IntRange(0, 4).Draw(t, "older") == 0
 			v.Recruits = append(v.Recruits, r)
 		}
 	}
@@ -313,12 +313,12 @@ func TestGrantIsSafe(t *testing.T) {
 		for _, r := range v.Recruits {
 			if r.Lineage == ep(1) && r.LSN <= grant.To.LSN {
 				behind = append(behind, r.Node)
-				if !r.Older {
+				if !r.IsOlderCopy {
 					proven = append(proven, r.Node)
 				}
 			}
 		}
-		if grant.To.Older {
+		if grant.To.IsOlderCopy {
 			t.Fatalf("%s wins with an older copy of its data", grant.To.Node)
 		}
 		if ok, why := Sufficient(g, all, proven, hasShutdownRecord(g, grant.To)); !ok {

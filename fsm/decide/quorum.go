@@ -30,7 +30,9 @@ func Sufficient(g fsm.Group, members, r []fsm.NodeID, atEnd bool) (bool, string)
 	if g.Sync.Unknown {
 		for _, m := range members {
 			if !slices.Contains(r, m) {
-				return false, "the synchronous set is unknown since the control plane was rebuilt: every member of the group must answer, or an operator must name the data directory to trust (matriarch failover --group G --candidate N --trust)"
+				return false, "the synchronous set is unknown since the control plane was rebuilt: " +
+					"every member of the group must answer, or an operator must name the data directory to trust " +
+					"(matriarch failover --group G --candidate N --trust)"
 			}
 		}
 		return len(members) > 0, ""
@@ -39,7 +41,9 @@ func Sufficient(g fsm.Group, members, r []fsm.NodeID, atEnd bool) (bool, string)
 		return true, ""
 	}
 	if e := g.Ended; !atEnd && e != nil && !e.Seen.IsZero() {
-		return false, fmt.Sprintf("clients may have read all that the primary of epoch %s had when it stopped; the members that answered lack some of that WAL", e.Epoch)
+		return false, fmt.Sprintf(
+			"clients may have read all that the primary of epoch %s had when it stopped; "+
+				"the members that answered lack some of that WAL", e.Epoch)
 	}
 	pairs, since := pairsInForce(g)
 	if atEnd {
@@ -92,5 +96,6 @@ func missingStandbysText(p fsm.Pair, r []fsm.NodeID) string {
 			names = append(names, string(id))
 		}
 	}
-	return fmt.Sprintf("any %d of %d standbys could have acknowledged a commit; %s did not answer", p.K, len(p.S), strings.Join(names, ", "))
+	return fmt.Sprintf("any %d of %d standbys could have acknowledged a commit; %s did not answer",
+		p.K, len(p.S), strings.Join(names, ", "))
 }

@@ -21,7 +21,7 @@ func Candidates(s *fsm.State, g fsm.Group, recruits []Recruit) []Recruit {
 	var out []Recruit
 	for _, r := range recruits {
 		n, ok := s.Nodes[r.Node]
-		if !ok || r.Unfit != "" || !g.MayHold(r.Node) || n.Tags.NoFailover || n.Tags.FailoverPriority < 0 {
+		if !ok || r.PromotionObstacle != "" || !g.MayHold(r.Node) || n.Tags.NoFailover || n.Tags.FailoverPriority < 0 {
 			continue
 		}
 		if !r.countsForQuorum(s, g) || isOnOldTimeline(s, g, r) {
@@ -68,7 +68,8 @@ func (f GroupFacts) preferred() []Recruit {
 			return 5
 		case f.State.Nodes[r.Node].Report.IsReadOnlyLocally():
 			return 4
-		case r.Waits != "" || f.State.Nodes[r.Node].Report.Delay != "" || MissesSlotCopies(f.State.Nodes[r.Node]):
+		case r.ReplayObstacle != "" || f.State.Nodes[r.Node].Report.Delay != "" ||
+			MissesSlotCopies(f.State.Nodes[r.Node]):
 			return 3
 		case f.State.Tries(r.Node):
 			return 2
@@ -92,7 +93,8 @@ func bestCandidate(s *fsm.State, g fsm.Group, fit []fsm.Node) fsm.Node {
 	return slices.MinFunc(fit, func(a, b fsm.Node) int {
 		return cmp.Or(
 			compareBool(!a.Report.IsReadOnlyLocally(), !b.Report.IsReadOnlyLocally()),
-			compareBool(!MissesSlotCopies(a), !MissesSlotCopies(b)), compareBool(!s.Tries(a.ID), !s.Tries(b.ID)), compareWishes(s, g, a, b),
+			compareBool(!MissesSlotCopies(a), !MissesSlotCopies(b)), compareBool(!s.Tries(a.ID), !s.Tries(b.ID)),
+			compareWishes(s, g, a, b),
 			cmp.Compare(b.Report.Receive, a.Report.Receive), cmp.Compare(a.Name, b.Name),
 		)
 	})
@@ -135,7 +137,8 @@ func SyncOrder(s *fsm.State, g fsm.Group, ids []fsm.NodeID) []fsm.NodeID {
 	}
 	out := slices.Clone(ids)
 	slices.SortFunc(out, func(a, b fsm.NodeID) int {
-		return cmp.Or(cmp.Compare(s.Nodes[b].Tags.SyncPriority, s.Nodes[a].Tags.SyncPriority), cmp.Compare(s.Name(a), s.Name(b)), cmp.Compare(a, b))
+		return cmp.Or(cmp.Compare(s.Nodes[b].Tags.SyncPriority, s.Nodes[a].Tags.SyncPriority),
+			cmp.Compare(s.Name(a), s.Name(b)), cmp.Compare(a, b))
 	})
 	return out
 }

@@ -18,14 +18,14 @@ type Recruit struct {
 	Lineage  fsm.Epoch    `json:"lineage"` // Lineage is the epoch that made Timeline, by the node's own record.
 	LSN      fsm.LSN      `json:"lsn"`
 	// ReplayObstacle says what blocks the node's replay. The node streams only after the replay.
-	Waits string `json:"waits,omitempty"`
+	ReplayObstacle string `json:"waits,omitempty"`
 	// Primary is set for an adopted server that is writable already.
 	Primary bool `json:"primary,omitempty"`
 	// PromotionObstacle says why the node must not become primary now. Its promise still counts.
-	Unfit  string            `json:"unfit,omitempty"`
-	Sick   fsm.ConditionCode `json:"sick,omitempty"`  // Healthy members are preferred.
-	Older  bool              `json:"older,omitempty"` // See Local.IsOlderCopy.
-	Extent fsm.WALExtent     `json:"extent,omitzero"`
+	PromotionObstacle string            `json:"unfit,omitempty"`
+	Fault             fsm.ConditionCode `json:"sick,omitempty"`  // Healthy members are preferred.
+	IsOlderCopy       bool              `json:"older,omitempty"` // See Local.IsOlderCopy.
+	Extent            fsm.WALExtent     `json:"extent,omitzero"`
 
 	StoppedAsPrimary bool `json:"stopped_as_primary,omitempty"` // See Local.StoppedAsPrimary.
 }
@@ -65,7 +65,8 @@ func isOnOldTimeline(s *fsm.State, g fsm.Group, r Recruit) bool {
 func (f GroupFacts) followers(w Recruit) []fsm.NodeID {
 	var out []fsm.NodeID
 	for _, r := range f.Recruits {
-		if r.Node != w.Node && r.Lineage == w.Lineage && r.Timeline == w.Timeline && r.LSN <= w.LSN && r.Waits == "" && !f.State.Nodes[r.Node].Tags.NoSync {
+		if r.Node != w.Node && r.Lineage == w.Lineage && r.Timeline == w.Timeline && r.LSN <= w.LSN &&
+			r.ReplayObstacle == "" && !f.State.Nodes[r.Node].Tags.NoSync {
 			out = append(out, r.Node)
 		}
 	}
@@ -84,10 +85,12 @@ func (f GroupFacts) refusalText() string {
 			case r.Node != n.ID:
 			case r.HasLostWAL(f.State, f.Group):
 				why = r.describeLoss(f.State, f.Group)
-			case r.Unfit == "" && isOnOldTimeline(f.State, f.Group, r):
-				why = fmt.Sprintf("has not reached the newest timeline, which the setting check_timeline asks for: it is on timeline %d", r.Timeline)
+			case r.PromotionObstacle == "" && isOnOldTimeline(f.State, f.Group, r):
+				why = fmt.Sprintf(
+					"has not reached the newest timeline, which the setting check_timeline asks for: "+
+						"it is on timeline %d", r.Timeline)
 			default:
-				why = r.Unfit
+				why = r.PromotionObstacle
 				if !f.Group.MayHold(r.Node) {
 					why = "joined without the last primary's knowledge, which may stay up by failsafe"
 				}

@@ -85,7 +85,7 @@ func TestTablesAreWellFormed(t *testing.T) {
 
 func TestEventRulesExist(t *testing.T) {
 	for kind, id := range eventRules {
-		if !strings.Contains(Dump(), "| "+id+" |") {
+		if !strings.Contains(Markdown(), "| "+id+" |") {
 			t.Errorf("the event %s refers to the unknown rule %s", kind, id)
 		}
 	}

@@ -15,17 +15,17 @@ const (
 	// standbys may follow at once.
 	RecruitGrace = 100 * time.Millisecond
 	// HealthyGrace is how long an election with only unhealthy candidates waits for a healthy one.
-	WellGrace = 2 * time.Second
+	HealthyGrace = 2 * time.Second
 	// firstHostWait is how long a leader waits for a group's first host before a later one may begin.
 	firstHostWait = 10 * time.Second
 	// FailoverCooldown prevents flapping. Within this time, a group has at most one unplanned change away from a live
 	// holder, and at most one early failover.
-	ChangeBudget = 30 * time.Second
-	// ReturnWait is how long a group whose on_crash is stay waits for its crashed primary.
-	ReturnWait = 10 * time.Second
+	FailoverCooldown = 30 * time.Second
+	// CrashRestartWait is how long a group whose on_crash is stay waits for its crashed primary.
+	CrashRestartWait = 10 * time.Second
 	// CrashRestartWindow is the time in which the group waits at most maxCrashReturns times.
-	ReturnWindow    = 10 * time.Minute
-	maxCrashReturns = 2
+	CrashRestartWindow = 10 * time.Minute
+	maxCrashReturns    = 2
 	// reclaimAfter is how long a silent node keeps the right to create the first data directory.
 	reclaimAfter = time.Minute
 )
@@ -57,26 +57,30 @@ var beginRules = []ClusterRule{
 			return f.Group.SystemID == "" && f.initialiser() != "" && f.initialiser() != f.Group.ClaimedBy
 		},
 		func(f GroupFacts) (ClusterAction, string) {
-			return ClaimGroup{f.initialiser()}, fmt.Sprintf("%s may create the data directory of group %d", f.State.Name(f.initialiser()), f.Group.ID)
+			return ClaimGroup{f.initialiser()},
+				fmt.Sprintf("%s may create the data directory of group %d", f.State.Name(f.initialiser()), f.Group.ID)
 		},
 	),
 	rule(
 		"C110", "waiting for the first data directory", "",
 		func(f GroupFacts) bool { return f.Group.SystemID == "" },
 		func(f GroupFacts) (ClusterAction, string) {
-			return nil, fmt.Sprintf("group %d is being initialised by %s", f.Group.ID, orElse(f.State.Name(f.Group.ClaimedBy), "no member yet"))
+			return nil, fmt.Sprintf("group %d is being initialised by %s",
+				f.Group.ID, orElse(f.State.Name(f.Group.ClaimedBy), "no member yet"))
 		},
 	),
 }
 
 var electionRules = []ClusterRule{
 	rule(
-		"C200", "revoke for a requested failover", "renewals end; the holder stops and gives the lease back, or it expires",
+		"C200", "revoke for a requested failover",
+		"renewals end; the holder stops and gives the lease back, or it expires",
 		func(f GroupFacts) bool {
 			return f.Group.Held() && f.Group.Op != nil && !f.Group.Op.Pausing() && !f.Group.Lease.Revoked
 		},
 		func(f GroupFacts) (ClusterAction, string) {
-			why := fmt.Sprintf("%s to %s asked for by %s", f.Group.Op.Kind, orElse(f.State.Name(f.Group.Op.To), "the best standby"), f.Group.Op.By)
+			why := fmt.Sprintf("%s to %s asked for by %s",
+				f.Group.Op.Kind, orElse(f.State.Name(f.Group.Op.To), "the best standby"), f.Group.Op.By)
 			return RevokeLease{Epoch: f.Group.Lease.Epoch, Reason: why}, why
 		},
 	).withClass(ClassFailoverRequested),
@@ -84,81 +88,105 @@ var electionRules = []ClusterRule{
 		"C210", "revoked, not free yet", "",
 		func(f GroupFacts) bool { return f.Group.Held() && f.Group.Lease.Revoked && !f.Group.Lease.Early },
 		func(f GroupFacts) (ClusterAction, string) {
-			return nil, fmt.Sprintf("epoch %s of %s is revoked: waiting until it is given back or expires", f.Group.Epoch, f.State.Name(f.Group.Lease.Holder))
+			return nil, fmt.Sprintf("epoch %s of %s is revoked: waiting until it is given back or expires",
+				f.Group.Epoch, f.State.Name(f.Group.Lease.Holder))
 		},
 	).withClass(ClassAwaitingLeaseEnd),
 	rule(
 		"C220", "held", "",
 		func(f GroupFacts) bool { return f.Group.Held() && !f.Group.Lease.Early },
 		func(f GroupFacts) (ClusterAction, string) {
-			if _, heard := f.Heard[f.Group.Lease.Holder]; !heard {
-				return nil, fmt.Sprintf("%s holds epoch %s, not heard since this Raft leader took over %s ago", f.State.Name(f.Group.Lease.Holder), f.Group.Epoch, round(f.Leading))
+			if _, heard := f.SinceKeepalive[f.Group.Lease.Holder]; !heard {
+				return nil, fmt.Sprintf("%s holds epoch %s, not heard since this Raft leader took over %s ago",
+					f.State.Name(f.Group.Lease.Holder), f.Group.Epoch, round(f.LeadingFor))
 			}
-			return nil, fmt.Sprintf("%s holds epoch %s, last heard %s ago", f.State.Name(f.Group.Lease.Holder), f.Group.Epoch, round(f.Heard[f.Group.Lease.Holder]))
+			return nil, fmt.Sprintf("%s holds epoch %s, last heard %s ago",
+				f.State.Name(f.Group.Lease.Holder), f.Group.Epoch, round(f.SinceKeepalive[f.Group.Lease.Holder]))
 		},
 	).withClass(ClassHeld),
 	rule(
 		"C230", "automatic_failover off, and the last primary is away", "no automatic change of primary",
 		func(f GroupFacts) bool { return f.isFailoverOff() && !f.isAlive(f.Group.LastHolder) },
 		func(f GroupFacts) (ClusterAction, string) {
-			return nil, fmt.Sprintf("group %d has no primary, and automatic_failover is off: bring %s back, switch it on (matriarch config set --group %d automatic_failover=true), or fail over by hand", f.Group.ID, f.State.Name(f.Group.LastHolder), f.Group.ID)
+			return nil, fmt.Sprintf(
+				"group %d has no primary, and automatic_failover is off: bring %s back, "+
+					"switch it on (matriarch config set --group %d automatic_failover=true), or fail over by hand",
+				f.Group.ID, f.State.Name(f.Group.LastHolder), f.Group.ID)
 		},
 	).withClass(ClassFailoverOff),
 	rule(
 		"C300", "recruit", "members promise to follow no older epoch, and report their WAL positions",
-		func(f GroupFacts) bool { return f.Asking == 0 },
+		func(f GroupFacts) bool { return f.RecruitingFor == 0 },
 		func(f GroupFacts) (ClusterAction, string) {
-			return RecruitAll{}, fmt.Sprintf("the lease of group %d is free since epoch %s: recruiting %d members", f.Group.ID, f.Group.Epoch, len(f.Members))
+			return RecruitAll{}, fmt.Sprintf("the lease of group %d is free since epoch %s: recruiting %d members",
+				f.Group.ID, f.Group.Epoch, len(f.Members))
 		},
 	).withClass(ClassRecruiting),
 	rule(
-		"C305", "planned work that became an outage", "it would keep every other group from planned work, for as long as this one waits",
-		func(f GroupFacts) bool { return f.Group.Op.Pausing() && !f.Suffices && f.Asking > f.outageLimit() },
+		"C305", "planned work that became an outage",
+		"it would keep every other group from planned work, for as long as this one waits",
+		func(f GroupFacts) bool {
+			return f.Group.Op.Pausing() && !f.Suffices && f.RecruitingFor > f.outageLimit()
+		},
 		func(f GroupFacts) (ClusterAction, string) {
-			why := fmt.Sprintf("%s: no primary for %s: %s%s; the group waits on without it", f.operationText(), round(f.Asking), f.Lacking, f.refusalText())
+			why := fmt.Sprintf("%s: no primary for %s: %s%s; the group waits on without it",
+				f.operationText(), round(f.RecruitingFor), f.Shortfall, f.refusalText())
 			return DropOperation{f.Group.Op.ID, why}, why
 		},
 	).withClass(ClassElectionDelayed),
 	rule(
-		"C310", "too few members to be sure of every acknowledged commit", "an election among these members could lose a commit",
+		"C310", "too few members to be sure of every acknowledged commit",
+		"an election among these members could lose a commit",
 		func(f GroupFacts) bool { return !f.Suffices },
 		func(f GroupFacts) (ClusterAction, string) {
-			return RecruitAll{}, fmt.Sprintf("%d of %d members recruited after %s: %s%s", len(f.Recruits), len(f.Members), round(f.Asking), f.Lacking, f.refusalText()) + f.manualFailoverHint()
+			return RecruitAll{}, fmt.Sprintf("%d of %d members recruited after %s: %s%s", len(f.Recruits),
+				len(f.Members), round(f.RecruitingFor), f.Shortfall, f.refusalText()) + f.manualFailoverHint()
 		},
 	).withClass(ClassNoQuorum),
 	rule(
 		"C320", "short grace for further answers", "",
 		func(f GroupFacts) bool {
-			return len(f.Pending) > 0 && f.Enough < RecruitGrace && (!f.Group.Op.Pausing() || f.winner() == nil)
+			return len(f.Pending) > 0 && f.QuorumFor < RecruitGrace && (!f.Group.Op.Pausing() || f.winner() == nil)
 		},
 		func(f GroupFacts) (ClusterAction, string) {
-			return nil, fmt.Sprintf("%d recruited suffice; waiting %s for %d more", len(f.Recruits), RecruitGrace, len(f.Pending))
+			return nil, fmt.Sprintf("%d recruited suffice; waiting %s for %d more",
+				len(f.Recruits), RecruitGrace, len(f.Pending))
 		},
 	).withClass(ClassElectionDelayed),
 	rule(
-		"C322", "waiting for a healthy member", "a member that is or recently was unhealthy is elected only if no other can be",
+		"C322", "waiting for a healthy member",
+		"a member that is or recently was unhealthy is elected only if no other can be",
 		func(f GroupFacts) bool {
 			c := f.winner()
-			return c != nil && f.isLastResort(*c) && c.Node != f.opCandidate() && len(f.Pending) > 0 && f.Enough < WellGrace
+			return c != nil && f.isLastResort(*c) && c.Node != f.opCandidate() && len(f.Pending) > 0 &&
+				f.QuorumFor < HealthyGrace
 		},
 		func(f GroupFacts) (ClusterAction, string) {
-			return RecruitAll{}, fmt.Sprintf("%s could be elected, but is or was unhealthy: waiting up to %s for %d more", f.State.Name(f.winner().Node), WellGrace, len(f.Pending))
+			return RecruitAll{}, fmt.Sprintf(
+				"%s could be elected, but is or was unhealthy: waiting up to %s for %d more",
+				f.State.Name(f.winner().Node), HealthyGrace, len(f.Pending))
 		},
 	).withClass(ClassElectionDelayed),
 	rule(
-		"C325", "the holder comes back, as the group has just changed", "at most one unplanned change in 30 s while the holder lives: this prevents flapping",
+		"C325", "the holder comes back, as the group has just changed",
+		"at most one unplanned change in 30 s while the holder lives: this prevents flapping",
 		func(f GroupFacts) bool {
-			return f.inFailoverCooldown() && !f.isRecruited(f.Group.LastHolder) && (!f.lastPrimaryIsUnhealthy() || f.winner() == nil || f.isLastResort(*f.winner()))
+			return f.inFailoverCooldown() && !f.isRecruited(f.Group.LastHolder) &&
+				(!f.lastPrimaryIsUnhealthy() || f.winner() == nil || f.isLastResort(*f.winner()))
 		},
 		func(f GroupFacts) (ClusterAction, string) {
-			return RecruitAll{}, fmt.Sprintf("%s took over %s ago and is up: waiting up to %s for it to come back%s", f.State.Name(f.Group.LastHolder), round(f.Moved), round(ChangeBudget-f.Moved), f.refusalText())
+			return RecruitAll{}, fmt.Sprintf("%s took over %s ago and is up: waiting up to %s for it to come back%s",
+				f.State.Name(f.Group.LastHolder), round(f.SinceFailover), round(FailoverCooldown-f.SinceFailover),
+				f.refusalText())
 		},
 	).withClass(ClassElectionDelayed),
 	rule(
-		"C326", "the primary crashed, and comes back", "by on_crash: the same host stays primary, unless it crashes again and again",
+		"C326", "the primary crashed, and comes back",
+		"by on_crash: the same host stays primary, unless it crashes again and again",
 		func(f GroupFacts) bool { return f.awaitsCrashedPrimary() && !f.isRecruited(f.Group.LastHolder) },
 		func(f GroupFacts) (ClusterAction, string) {
-			return RecruitAll{}, fmt.Sprintf("on_crash is stay: waiting up to %s for %s%s", ReturnWait, f.State.Name(f.Group.LastHolder), f.refusalText())
+			return RecruitAll{}, fmt.Sprintf("on_crash is stay: waiting up to %s for %s%s",
+				CrashRestartWait, f.State.Name(f.Group.LastHolder), f.refusalText())
 		},
 	).withClass(ClassElectionDelayed),
 	// This rule makes a clean stop and start of the primary a restart instead of a failover. See decision 85.
@@ -173,16 +201,18 @@ var electionRules = []ClusterRule{
 	).withClass(ClassElectionDelayed),
 	rule(
 		"C328", "waiting for the requested candidate", "a server that restarts on request gets time to start",
-		func(f GroupFacts) bool { return f.awaitsRequestedCandidate() && f.Asking <= f.candidateGrace() },
+		func(f GroupFacts) bool { return f.awaitsRequestedCandidate() && f.RecruitingFor <= f.candidateGrace() },
 		func(f GroupFacts) (ClusterAction, string) {
-			return RecruitAll{}, fmt.Sprintf("waiting up to %s for %s%s", f.candidateGrace(), f.State.Name(f.opCandidate()), f.refusalText())
+			return RecruitAll{}, fmt.Sprintf("waiting up to %s for %s%s",
+				f.candidateGrace(), f.State.Name(f.opCandidate()), f.refusalText())
 		},
 	).withClass(ClassElectionDelayed),
 	rule(
 		"C330", "the requested candidate cannot be elected", "",
 		func(f GroupFacts) bool { return f.awaitsRequestedCandidate() },
 		func(f GroupFacts) (ClusterAction, string) {
-			why := fmt.Sprintf("%s does not have everything that %s has%s", f.State.Name(f.opCandidate()), f.State.Name(f.Ranked[0].Node), f.refusalText())
+			why := fmt.Sprintf("%s does not have everything that %s has%s",
+				f.State.Name(f.opCandidate()), f.State.Name(f.Ranked[0].Node), f.refusalText())
 			if !f.isRecruited(f.opCandidate()) {
 				why = fmt.Sprintf("%s cannot be asked%s", f.State.Name(f.opCandidate()), f.refusalText())
 			}
@@ -193,14 +223,19 @@ var electionRules = []ClusterRule{
 		"C335", "automatic_failover off: the last primary comes back, and no other", "no automatic change of primary",
 		func(f GroupFacts) bool { return f.isFailoverOff() && f.winner() == nil },
 		func(f GroupFacts) (ClusterAction, string) {
-			return RecruitAll{}, fmt.Sprintf("group %d: automatic_failover is off: waiting until %s is back with every acknowledged commit; switch it on, or fail over by hand, and another takes over%s", f.Group.ID, f.State.Name(f.Group.LastHolder), f.refusalText())
+			return RecruitAll{}, fmt.Sprintf(
+				"group %d: automatic_failover is off: waiting until %s is back with every acknowledged commit; "+
+					"switch it on, or fail over by hand, and another takes over%s", f.Group.ID,
+				f.State.Name(f.Group.LastHolder), f.refusalText())
 		},
 	).withClass(ClassElectionDelayed),
 	rule(
 		"C340", "no candidate", "",
 		func(f GroupFacts) bool { return f.winner() == nil },
 		func(f GroupFacts) (ClusterAction, string) {
-			return RecruitAll{}, fmt.Sprintf("%d members recruited, none may become primary (nofailover, a timeline that is not the recorded one, or behind a node that may not)%s", len(f.Recruits), f.refusalText()) + f.manualFailoverHint()
+			return RecruitAll{}, fmt.Sprintf(
+				"%d members recruited, none may become primary (nofailover, a timeline that is not the recorded one, "+
+					"or behind a node that may not)%s", len(f.Recruits), f.refusalText()) + f.manualFailoverHint()
 		},
 	).withClass(ClassNoCandidate),
 	rule(
@@ -212,7 +247,9 @@ var electionRules = []ClusterRule{
 			if f.Group.Op.Pausing() {
 				p = f.plannedPair(w.Node)
 			}
-			return GrantLease{w, p}, fmt.Sprintf("%s stands at %s on timeline %d, %s of %d recruited; %d of %d will confirm", f.State.Name(w.Node), w.LSN, w.Timeline, f.winnerText(w), len(f.Recruits), p.K, len(p.S))
+			return GrantLease{w, p}, fmt.Sprintf(
+				"%s stands at %s on timeline %d, %s of %d recruited; %d of %d will confirm", f.State.Name(w.Node),
+				w.LSN, w.Timeline, f.winnerText(w), len(f.Recruits), p.K, len(p.S))
 		},
 	),
 }
@@ -220,20 +257,20 @@ var electionRules = []ClusterRule{
 // initialiser returns the node that should create the group's data: the node that has the claim, unless it is silent,
 // and otherwise the oldest live member.
 func (f GroupFacts) initialiser() fsm.NodeID {
-	silent, heard := f.Heard[f.Group.ClaimedBy]
+	silent, heard := f.SinceKeepalive[f.Group.ClaimedBy]
 	if !heard {
-		silent = f.Leading
+		silent = f.LeadingFor
 	}
 	if _, member := f.State.Nodes[f.Group.ClaimedBy]; member && silent < reclaimAfter {
 		return f.Group.ClaimedBy
 	}
 	for _, n := range f.Members {
-		ago, heard := f.Heard[n.ID]
+		ago, heard := f.SinceKeepalive[n.ID]
 		switch {
 		case n.Postgres == "":
 		case heard && ago < AliveWithin:
 			return n.ID
-		case !heard && f.Leading < firstHostWait:
+		case !heard && f.LeadingFor < firstHostWait:
 			return "" // The oldest member should initialise the group, and may still be starting.
 		}
 	}

@@ -14,8 +14,8 @@ import (
 func election(edit ...func(*GroupView)) GroupView {
 	s := world(free)
 	v := GroupView{
-		State: s, Group: s.Groups[0], Heard: map[fsm.NodeID]time.Duration{"a": 0, "b": 0, "c": 0}, Asking: time.Second, Enough: time.Second,
-		Recruits: []Recruit{rec("a", 200), rec("b", 200), rec("c", 200)}, Refusals: map[fsm.NodeID]string{}, Unhealthy: map[fsm.NodeID]time.Duration{},
+		State: s, Group: s.Groups[0], SinceKeepalive: map[fsm.NodeID]time.Duration{"a": 0, "b": 0, "c": 0}, RecruitingFor: time.Second, QuorumFor: time.Second,
+		Recruits: []Recruit{rec("a", 200), rec("b", 200), rec("c", 200)}, Refusals: map[fsm.NodeID]string{}, SinceUnhealthy: map[fsm.NodeID]time.Duration{},
 	}
 	for _, f := range edit {
 		f(&v)
@@ -51,7 +51,7 @@ func fails(id fsm.NodeID) func(*GroupView) {
 func held(v *GroupView) {
 	v.State = world()
 	v.Group = v.State.Groups[0]
-	v.Recruits, v.Asking = nil, 0
+	v.Recruits, v.RecruitingFor = nil, 0
 }
 
 func op(to fsm.NodeID, trust bool) func(*GroupView) {
@@ -75,7 +75,9 @@ func ended(at fsm.LSN) func(*GroupView) {
 }
 
 // silent: the holder's keepalives have been missing.
-func silent(ago time.Duration) func(*GroupView) { return func(v *GroupView) { v.Heard["a"] = ago } }
+func silent(ago time.Duration) func(*GroupView) {
+	return func(v *GroupView) { v.SinceKeepalive["a"] = ago }
+}
 
 func probes(dead ...bool) func(*GroupView) {
 	return func(v *GroupView) {
@@ -94,7 +96,7 @@ func closedPort(v *GroupView) {
 
 func early(g *fsm.Group) { g.Lease.Revoked, g.Lease.Early = true, true }
 
-func asked(v *GroupView) { v.Asking, v.Enough = time.Minute, time.Minute }
+func asked(v *GroupView) { v.RecruitingFor, v.QuorumFor = time.Minute, time.Minute }
 
 // afterEnd: after the clean end another was granted the lease, and failed; a may have confirmed commits for it.
 func afterEnd(g *fsm.Group) {
@@ -104,9 +106,9 @@ func afterEnd(g *fsm.Group) {
 	g.Sync.Pairs = []fsm.Pair{fsm.NewPair(1, "a")}
 }
 
-func changed(ago time.Duration) func(*GroupView) { return func(v *GroupView) { v.Moved = ago } }
+func changed(ago time.Duration) func(*GroupView) { return func(v *GroupView) { v.SinceFailover = ago } }
 
-func nobody(v *GroupView) { v.Recruits, v.Asking, v.Enough = nil, 0, 0 }
+func nobody(v *GroupView) { v.Recruits, v.RecruitingFor, v.QuorumFor = nil, 0, 0 }
 
 // stay: on_crash is stay.
 func stay(v *GroupView) { v.Group.Stay = true }
@@ -128,9 +130,9 @@ var clusterExamples = []struct {
 	{"under maintenance, and the holder is silent", "C050", election(held, silent(time.Hour), probes(true, true), edit(func(g *fsm.Group) { g.Maintenance = &fsm.Maintenance{By: "anna", Ending: true} })), ""},
 	{"a restore", "C060", election(edit(restored)), ""},
 	{"a new group", "C100", election(edit(func(g *fsm.Group) { *g = fsm.Group{} })), "ClaimGroup{Node:a}"},
-	{"the beginner died", "C100", election(edit(func(g *fsm.Group) { *g = fsm.Group{ClaimedBy: "a"} }), func(v *GroupView) { v.Heard["a"] = time.Hour }), "ClaimGroup{Node:b}"},
-	{"the beginner died before this leader came", "C100", election(edit(func(g *fsm.Group) { *g = fsm.Group{ClaimedBy: "a"} }), func(v *GroupView) { delete(v.Heard, "a"); v.Leading = time.Hour }), "ClaimGroup{Node:b}"},
-	{"the beginner may still come", "C110", election(edit(func(g *fsm.Group) { *g = fsm.Group{ClaimedBy: "a"} }), func(v *GroupView) { delete(v.Heard, "a"); v.Leading = time.Second }), ""},
+	{"the beginner died", "C100", election(edit(func(g *fsm.Group) { *g = fsm.Group{ClaimedBy: "a"} }), func(v *GroupView) { v.SinceKeepalive["a"] = time.Hour }), "ClaimGroup{Node:b}"},
+	{"the beginner died before this leader came", "C100", election(edit(func(g *fsm.Group) { *g = fsm.Group{ClaimedBy: "a"} }), func(v *GroupView) { delete(v.SinceKeepalive, "a"); v.LeadingFor = time.Hour }), "ClaimGroup{Node:b}"},
+	{"the beginner may still come", "C110", election(edit(func(g *fsm.Group) { *g = fsm.Group{ClaimedBy: "a"} }), func(v *GroupView) { delete(v.SinceKeepalive, "a"); v.LeadingFor = time.Second }), ""},
 	{"initialising", "C110", election(edit(func(g *fsm.Group) { *g = fsm.Group{ClaimedBy: "a"} })), ""},
 	{"asked for", "C200", election(held, op("b", false)), "RevokeLease{Epoch:1.1"},
 	{"revoked", "C210", election(held, edit(func(g *fsm.Group) { g.Lease.Revoked = true })), ""},
@@ -138,24 +140,24 @@ var clusterExamples = []struct {
 	{"silent", "C135", election(held, silent(700*time.Millisecond)), "ProbeHolder{Witnesses:[b c]}"},
 	{"silent, asked already", "C220", election(held, silent(700*time.Millisecond), func(v *GroupView) { v.Probing = true }), ""},
 	{"silent, but its standbys see it", "C135", election(held, silent(2*time.Second), probes(true, false)), "ProbeHolder"},
-	{"gone", "C130", election(held, silent(time.Second), probes(true, true)), "RevokeLease{Epoch:1.1 Reason:n-a has been silent for 1s, and n-b: no answer; n-c: no answer Early:true Sick:false}"},
+	{"gone", "C130", election(held, silent(time.Second), probes(true, true)), "RevokeLease{Epoch:1.1 Reason:n-a has been silent for 1s, and n-b: no answer; n-c: no answer Early:true Unhealthy:false}"},
 	{"its port is closed", "C130", election(held, silent(ProbeAfter), probes(true, true), closedPort), "RevokeLease"},
 	{"its port is only slow", "C135", election(held, silent(ProbeAfter), probes(true, true)), "ProbeHolder"},
 	{"its port is closed, one standby has not said", "C135", election(held, silent(ProbeAfter), probes(true), closedPort), "ProbeHolder"},
 	{"its port is closed, it may start again", "C135", election(held, silent(ProbeAfter), probes(true, true), closedPort, stay), "ProbeHolder"},
 	{"its port is closed, its agent lives", "C220", election(held, probes(true, true), closedPort), ""},
-	{"gone, one standby is away", "C220", election(held, silent(3*time.Second), probes(true), func(v *GroupView) { v.Heard["c"] = time.Minute }), ""},
+	{"gone, one standby is away", "C220", election(held, silent(3*time.Second), probes(true), func(v *GroupView) { v.SinceKeepalive["c"] = time.Minute }), ""},
 	{"gone, but early failover is off", "C220", election(held, silent(3*time.Second), probes(true, true), edit(func(g *fsm.Group) { g.NoEarly = true })), ""},
 	{"gone, but the group is paused", "C220", election(held, silent(3*time.Second), probes(true, true), edit(func(g *fsm.Group) { g.Paused = true })), ""},
 	{"gone, but commits did not wait", "C220", election(held, silent(3*time.Second), probes(true, true), edit(func(g *fsm.Group) { g.Sync.Pairs = []fsm.Pair{{}} })), ""},
 	{"gone, but a pair in force needs nobody", "C220", election(held, silent(3*time.Second), probes(true, true), edit(func(g *fsm.Group) { g.Sync.Pairs = append(g.Sync.Pairs, fsm.Pair{}) })), ""},
-	{"gone, but the group has just failed over early", "C220", election(held, silent(3*time.Second), probes(true, true), func(v *GroupView) { v.Moved, v.Group.MovedEarly = 5*time.Second, true }), ""},
+	{"gone, but the group has just failed over early", "C220", election(held, silent(3*time.Second), probes(true, true), func(v *GroupView) { v.SinceFailover, v.Group.MovedEarly = 5*time.Second, true }), ""},
 	{"gone, the group has just changed otherwise", "C130", election(held, silent(3*time.Second), probes(true, true), changed(5*time.Second)), "RevokeLease"},
-	{"it was the Raft leader, and its silence caused the election", "C130", election(held, probes(true, true), func(v *GroupView) { delete(v.Heard, "a"); v.Leading, v.Unheard = 0, time.Second }), "RevokeLease"},
-	{"it was the Raft leader, and a standby reaches it", "C135", election(held, probes(true, false), func(v *GroupView) { delete(v.Heard, "a"); v.Leading, v.Unheard = 0, time.Second }), "ProbeHolder"},
-	{"gone before this leader came", "C130", election(held, probes(true, true), func(v *GroupView) { delete(v.Heard, "a"); v.Leading = 2 * time.Second }), "RevokeLease"},
-	{"sick", "C136", election(held, sick("a", fsm.FaultWALHangs)), "RevokeLease{Epoch:1.1 Reason:n-a is unhealthy: wal_hangs Early:true Sick:true}"},
-	{"sick, early failover is off", "C136", election(held, sick("a", fsm.FaultWALHangs), edit(func(g *fsm.Group) { g.NoEarly = true })), "RevokeLease{Epoch:1.1 Reason:n-a is unhealthy: wal_hangs Early:false Sick:true}"},
+	{"it was the Raft leader, and its silence caused the election", "C130", election(held, probes(true, true), func(v *GroupView) { delete(v.SinceKeepalive, "a"); v.LeadingFor, v.HolderSilence = 0, time.Second }), "RevokeLease"},
+	{"it was the Raft leader, and a standby reaches it", "C135", election(held, probes(true, false), func(v *GroupView) { delete(v.SinceKeepalive, "a"); v.LeadingFor, v.HolderSilence = 0, time.Second }), "ProbeHolder"},
+	{"gone before this leader came", "C130", election(held, probes(true, true), func(v *GroupView) { delete(v.SinceKeepalive, "a"); v.LeadingFor = 2 * time.Second }), "RevokeLease"},
+	{"sick", "C136", election(held, sick("a", fsm.FaultWALHangs)), "RevokeLease{Epoch:1.1 Reason:n-a is unhealthy: wal_hangs Early:true Unhealthy:true}"},
+	{"sick, early failover is off", "C136", election(held, sick("a", fsm.FaultWALHangs), edit(func(g *fsm.Group) { g.NoEarly = true })), "RevokeLease{Epoch:1.1 Reason:n-a is unhealthy: wal_hangs Early:false Unhealthy:true}"},
 	{"sick, and silent", "C220", election(held, sick("a", fsm.FaultWALHangs), silent(time.Hour), func(v *GroupView) { v.Probing = true }), ""},
 	{"sick, and a failover asked for", "C200", election(held, sick("a", fsm.FaultWALHangs), op("b", false)), "RevokeLease{Epoch:1.1"},
 	{"sick, but planned work begins", "C150", election(held, sick("a", fsm.FaultWALHangs), func(v *GroupView) { v.Due, v.Group.Planned = true, &fsm.Operation{ID: "p", Kind: fsm.Switchover} }), "MoveOperation"},
@@ -163,17 +165,17 @@ var clusterExamples = []struct {
 	{"sick, but paused", "C138", election(held, sick("a", fsm.FaultWALHangs), edit(func(g *fsm.Group) { g.Paused = true })), ""},
 	{"sick, but asynchronous", "C138", election(held, sick("a", fsm.FaultWALHangs), edit(func(g *fsm.Group) { g.Mode = fsm.Off })), ""},
 	{"sick, but after a recovery", "C138", election(held, sick("a", fsm.FaultWALHangs), edit(func(g *fsm.Group) { g.Sync.Unknown = true })), ""},
-	{"sick, as another was", "C138", election(held, sick("a", fsm.FaultWALHangs), func(v *GroupView) { v.SinceSick = 9 * time.Minute }), ""},
-	{"sick, as another was long ago", "C136", election(held, sick("a", fsm.FaultWALHangs), func(v *GroupView) { v.SinceSick = 11 * time.Minute }), "RevokeLease"},
+	{"sick, as another was", "C138", election(held, sick("a", fsm.FaultWALHangs), func(v *GroupView) { v.SinceUnhealthyFailover = 9 * time.Minute }), ""},
+	{"sick, as another was long ago", "C136", election(held, sick("a", fsm.FaultWALHangs), func(v *GroupView) { v.SinceUnhealthyFailover = 11 * time.Minute }), "RevokeLease"},
 	{"sick, a standby is sick, too", "C138", election(held, sick("a", fsm.FaultWALHangs), sick("b", fsm.FaultDiskFull)), ""},
-	{"sick, a standby was so lately and may alone have commits", "C138", election(held, sick("a", fsm.FaultWALHangs), func(v *GroupView) { v.Unhealthy["b"] = time.Minute }), ""},
-	{"sick, a standby was so lately and confirms nothing", "C136", election(held, sick("a", fsm.FaultWALHangs), edit(func(g *fsm.Group) { g.Sync.Pairs = []fsm.Pair{fsm.NewPair(1, "c")} }), func(v *GroupView) { v.Unhealthy["b"] = time.Minute }), "RevokeLease"},
+	{"sick, a standby was so lately and may alone have commits", "C138", election(held, sick("a", fsm.FaultWALHangs), func(v *GroupView) { v.SinceUnhealthy["b"] = time.Minute }), ""},
+	{"sick, a standby was so lately and confirms nothing", "C136", election(held, sick("a", fsm.FaultWALHangs), edit(func(g *fsm.Group) { g.Sync.Pairs = []fsm.Pair{fsm.NewPair(1, "c")} }), func(v *GroupView) { v.SinceUnhealthy["b"] = time.Minute }), "RevokeLease"},
 	{"sick, a standby is no candidate, but proves", "C136", election(held, sick("a", fsm.FaultWALHangs), tag("b", noFailover)), "RevokeLease"},
 	{"sick, all standbys are no candidates", "C138", election(held, sick("a", fsm.FaultWALHangs), tag("b", noFailover), tag("c", noFailover)), ""},
 	{"sick, a standby does not stream", "C138", election(held, sick("a", fsm.FaultWALHangs), func(v *GroupView) { n := v.State.Nodes["b"]; n.Report.State = "starting"; v.State.Nodes["b"] = n }), ""},
 	{"sick, but writes", "C137", election(held, sick("a", fsm.FaultDiskFull)), "BeginOperation{Operation:{ID:sick-0-1.1 Kind:switchover From: To:b"},
-	{"sick, but writes, the first choice was sick lately", "C137", election(held, sick("a", fsm.FaultDiskFull), edit(func(g *fsm.Group) { g.Sync.Pairs = []fsm.Pair{fsm.NewPair(2, "b", "c")} }), func(v *GroupView) { v.Unhealthy["b"] = time.Minute }), "BeginOperation{Operation:{ID:sick-0-1.1 Kind:switchover From: To:c"},
-	{"sick, but writes, tried already", "C138", election(held, sick("a", fsm.FaultDiskFull), func(v *GroupView) { v.TriedSick = time.Minute }), ""},
+	{"sick, but writes, the first choice was sick lately", "C137", election(held, sick("a", fsm.FaultDiskFull), edit(func(g *fsm.Group) { g.Sync.Pairs = []fsm.Pair{fsm.NewPair(2, "b", "c")} }), func(v *GroupView) { v.SinceUnhealthy["b"] = time.Minute }), "BeginOperation{Operation:{ID:sick-0-1.1 Kind:switchover From: To:c"},
+	{"sick, but writes, tried already", "C138", election(held, sick("a", fsm.FaultDiskFull), func(v *GroupView) { v.SinceUnhealthySwitchover = time.Minute }), ""},
 	{"sick, but writes, another group pauses", "C138", election(held, sick("a", fsm.FaultDiskFull), func(v *GroupView) {
 		v.State.Groups[1] = fsm.Group{ID: 1, Op: &fsm.Operation{Kind: fsm.Switchover}}
 	}), ""},
@@ -183,12 +185,12 @@ var clusterExamples = []struct {
 	{"read-only, asynchronous, level", "C400", election(takesNoWrites("b"), edit(func(g *fsm.Group) { g.Mode = fsm.Off }), recruits(rec("a", 200), rec("b", 300), rec("c", 300))), "GrantLease{To:c"},
 	{"read-only, asynchronous, ahead", "C400", election(takesNoWrites("b"), edit(func(g *fsm.Group) { g.Mode = fsm.Off }), recruits(rec("a", 200), rec("b", 301), rec("c", 300))), "GrantLease{To:b"},
 	{"the best is sick", "C400", election(recruits(rec("a", 200), ill("b", 300), rec("c", 300))), "GrantLease{To:c"},
-	{"the best was sick lately", "C400", election(recruits(rec("a", 200), rec("b", 300), rec("c", 300)), func(v *GroupView) { v.Unhealthy["b"] = time.Minute }), "GrantLease{To:c"},
+	{"the best was sick lately", "C400", election(recruits(rec("a", 200), rec("b", 300), rec("c", 300)), func(v *GroupView) { v.SinceUnhealthy["b"] = time.Minute }), "GrantLease{To:c"},
 	{"only a sick one has everything", "C400", election(recruits(ill("b", 300), rec("c", 200)), silent(time.Hour)), "GrantLease{To:b"},
-	{"only a sick one has everything yet", "C322", election(recruits(ill("b", 300), rec("c", 200)), func(v *GroupView) { v.Enough = time.Second }), "RecruitAll"},
+	{"only a sick one has everything yet", "C322", election(recruits(ill("b", 300), rec("c", 200)), func(v *GroupView) { v.QuorumFor = time.Second }), "RecruitAll"},
 	{"all are sick", "C400", election(recruits(ill("a", 300), ill("b", 300), ill("c", 300))), "GrantLease{To:b"},
 	{"just changed, its holder lives and is sick", "C400", election(changed(5*time.Second), sick("a", fsm.FaultReadOnly), recruits(rec("b", 200), rec("c", 200))), "GrantLease{To:b"},
-	{"just changed, its holder lives and is sick as the others", "C325", election(changed(5*time.Second), sick("a", fsm.FaultReadOnly), recruits(ill("b", 200), ill("c", 200)), func(v *GroupView) { v.Enough = time.Minute }), "RecruitAll"},
+	{"just changed, its holder lives and is sick as the others", "C325", election(changed(5*time.Second), sick("a", fsm.FaultReadOnly), recruits(ill("b", 200), ill("c", 200)), func(v *GroupView) { v.QuorumFor = time.Minute }), "RecruitAll"},
 	{"just changed, its holder has come back sick", "C400", election(changed(5*time.Second), recruits(ill("a", 300), rec("b", 200), rec("c", 200))), "GrantLease{To:b"},
 	{"revoked early", "C300", election(held, edit(early), nobody), "RecruitAll"},
 	{"revoked early, not enough", "C310", election(held, edit(early), asked, recruits(rec("b", 200))), "RecruitAll"},
@@ -199,15 +201,15 @@ var clusterExamples = []struct {
 	{"paused, its primary is back", "C400", election(pausedGroup, asked, recruits(rec("a", 200), rec("b", 200), rec("c", 200)), tag("b", func(t *fsm.Tags) { t.FailoverPriority = 9 })), "GrantLease{To:a"},
 	{"paused, its primary is back with other data", "C335", election(pausedGroup, asked, recruits(Recruit{Node: "a", Instance: "ia", Timeline: 9, Lineage: ep(2), LSN: 300}, rec("b", 200), rec("c", 200))), "RecruitAll"},
 	{"paused, and a failover asked for", "C400", election(pausedGroup, asked, op("b", false), recruits(rec("a", 200), rec("b", 200), rec("c", 200))), "GrantLease{To:b"},
-	{"a restart took the only copy away", "C305", election(work(fsm.Promote, Work{}), alone, silent(time.Hour), asked, recruits(rec("b", 200)), func(v *GroupView) { v.Asking = 16 * time.Second }), "DropOperation{ID:o"},
-	{"a restart takes long where the only copy is", "C310", election(work(fsm.Promote, Work{}), alone, asked, recruits(rec("b", 200)), func(v *GroupView) { v.Asking = 16 * time.Second }), "RecruitAll"},
-	{"a switchover of a group that has no majority", "C305", election(work(fsm.Promote, Work{}), asked, recruits(), func(v *GroupView) { v.Asking, v.Heard["b"] = time.Minute, time.Minute }), "DropOperation{ID:o"},
-	{"told to shut down, as another was sick", "C136", election(held, sick("a", fsm.FaultShuttingDown), func(v *GroupView) { v.SinceSick = time.Minute }), "RevokeLease{Epoch:1.1 Reason:n-a is unhealthy: shutting_down Early:true Sick:false}"},
-	{"told to shut down, the others were sick lately", "C136", election(held, sick("a", fsm.FaultShuttingDown), func(v *GroupView) { v.Unhealthy["b"], v.Unhealthy["c"] = time.Minute, time.Minute }), "RevokeLease"},
+	{"a restart took the only copy away", "C305", election(work(fsm.Promote, Work{}), alone, silent(time.Hour), asked, recruits(rec("b", 200)), func(v *GroupView) { v.RecruitingFor = 16 * time.Second }), "DropOperation{ID:o"},
+	{"a restart takes long where the only copy is", "C310", election(work(fsm.Promote, Work{}), alone, asked, recruits(rec("b", 200)), func(v *GroupView) { v.RecruitingFor = 16 * time.Second }), "RecruitAll"},
+	{"a switchover of a group that has no majority", "C305", election(work(fsm.Promote, Work{}), asked, recruits(), func(v *GroupView) { v.RecruitingFor, v.SinceKeepalive["b"] = time.Minute, time.Minute }), "DropOperation{ID:o"},
+	{"told to shut down, as another was sick", "C136", election(held, sick("a", fsm.FaultShuttingDown), func(v *GroupView) { v.SinceUnhealthyFailover = time.Minute }), "RevokeLease{Epoch:1.1 Reason:n-a is unhealthy: shutting_down Early:true Unhealthy:false}"},
+	{"told to shut down, the others were sick lately", "C136", election(held, sick("a", fsm.FaultShuttingDown), func(v *GroupView) { v.SinceUnhealthy["b"], v.SinceUnhealthy["c"] = time.Minute, time.Minute }), "RevokeLease"},
 	{"told to shut down, the others are sick", "C138", election(held, sick("a", fsm.FaultShuttingDown), sick("b", fsm.FaultIOError), sick("c", fsm.FaultIOError)), ""},
 	{"planned, its time has come", "C150", election(held, func(v *GroupView) { v.Due, v.Group.Planned = true, &fsm.Operation{ID: "p", Kind: fsm.Switchover} }), "MoveOperation{ID:p From: To:check"},
 	{"planned, its time is long past", "C145", election(held, func(v *GroupView) {
-		v.Due, v.Late, v.Group.Planned = true, time.Hour, &fsm.Operation{ID: "p", Kind: fsm.Switchover}
+		v.Due, v.Overdue, v.Group.Planned = true, time.Hour, &fsm.Operation{ID: "p", Kind: fsm.Switchover}
 	}), "DropOperation{ID:p Reason:its time was 1h0m0s ago"},
 	{"planned, another group's turn comes first", "C220", election(held, func(v *GroupView) {
 		v.Due, v.Group.Planned = true, &fsm.Operation{ID: "p", Kind: fsm.Restart, Due: time.Unix(9, 0)}
@@ -219,34 +221,34 @@ var clusterExamples = []struct {
 	{"planned, its time has not come", "C220", election(held, edit(func(g *fsm.Group) { g.Planned = &fsm.Operation{ID: "p", Kind: fsm.Switchover} })), ""},
 	{"check", "C165", election(held, work(fsm.Check, Work{})), "StartWork{Phase:check}"},
 	{"checking", "C165", election(held, work(fsm.Check, Work{Busy: true})), ""},
-	{"checked", "C170", election(held, work(fsm.Check, Work{Ready: true, Fit: "b"})), "MoveOperation{ID:o From:check To:pause Node:b"},
-	{"refused", "C160", election(held, work(fsm.Check, Work{Ready: true, Refused: "lag"})), "DropOperation{ID:o Reason:lag}"},
-	{"check takes for ever", "C160", election(held, work(fsm.Check, Work{Busy: true, For: time.Hour})), "DropOperation"},
+	{"checked", "C170", election(held, work(fsm.Check, Work{Ready: true, Candidate: "b"})), "MoveOperation{ID:o From:check To:pause Node:b"},
+	{"refused", "C160", election(held, work(fsm.Check, Work{Ready: true, Refusal: "lag"})), "DropOperation{ID:o Reason:lag}"},
+	{"check takes for ever", "C160", election(held, work(fsm.Check, Work{Busy: true, Elapsed: time.Hour})), "DropOperation"},
 	{"paused", "C170", election(held, work(fsm.Pause, Work{Ready: true})), "MoveOperation{ID:o From:pause To:demote"},
 	{"the candidate fell out during the pause", "C162", election(held, work(fsm.Pause, Work{Ready: true}), edit(func(g *fsm.Group) { g.Sync.Pairs = []fsm.Pair{fsm.NewPair(1, "c")} })), "DropOperation"},
-	{"stopping", "C190", election(held, work(fsm.Demote, Work{For: time.Second})), ""},
-	{"does not stop", "C180", election(held, work(fsm.Demote, Work{For: time.Minute})), "RevokeLease{Epoch:1.1"},
+	{"stopping", "C190", election(held, work(fsm.Demote, Work{Elapsed: time.Second})), ""},
+	{"does not stop", "C180", election(held, work(fsm.Demote, Work{Elapsed: time.Minute})), "RevokeLease{Epoch:1.1"},
 	{"stopped in good order", "C300", election(work(fsm.Promote, Work{}), nobody), "RecruitAll"},
 	{"the candidate has the end", "C400", election(work(fsm.Promote, Work{}), ended(199), recruits(rec("b", 200))), "GrantLease{To:b {1 [a c]}}"},
 	{"the candidate lacks the end", "C310", election(work(fsm.Promote, Work{}), ended(200), recruits(rec("b", 200))), "RecruitAll"},
-	{"the candidate lacks the end, the former holder is back", "C330", election(work(fsm.Promote, Work{}), ended(210), recruits(rec("a", 211), rec("b", 200)), func(v *GroupView) { v.Asking = time.Minute }), "DropOperation{ID:o"},
+	{"the candidate lacks the end, the former holder is back", "C330", election(work(fsm.Promote, Work{}), ended(210), recruits(rec("a", 211), rec("b", 200)), func(v *GroupView) { v.RecruitingFor = time.Minute }), "DropOperation{ID:o"},
 	{
 		"nobody asked, somebody has the end", "C400",
-		election(ended(199), recruits(rec("b", 200)), func(v *GroupView) { v.Asking = RestartGrace }),
+		election(ended(199), recruits(rec("b", 200)), func(v *GroupView) { v.RecruitingFor = RestartGrace }),
 		"GrantLease{To:b",
 	},
 	{"the end is no proof for what came after it", "C310", election(edit(afterEnd), recruits(rec("b", 200))), "RecruitAll"},
 	{"the end, and who confirms what came after it", "C400", election(edit(afterEnd), asked, recruits(rec("a", 200), rec("b", 200))), "GrantLease{To:"},
-	{"a restart takes its time", "C328", election(work(fsm.Promote, Work{}), edit(func(g *fsm.Group) { g.Op.Kind, g.Op.To = fsm.Restart, "a" }), ended(199), recruits(rec("b", 200), rec("c", 200)), func(v *GroupView) { v.Asking = 10 * time.Second }), "RecruitAll"},
-	{"a restart does not come back", "C330", election(work(fsm.Promote, Work{}), edit(func(g *fsm.Group) { g.Op.Kind, g.Op.To = fsm.Restart, "a" }), ended(199), recruits(rec("b", 200), rec("c", 200)), func(v *GroupView) { v.Asking = 16 * time.Second }), "DropOperation"},
-	{"a restart fails", "C330", election(work(fsm.Promote, Work{}), edit(func(g *fsm.Group) { g.Op.Kind, g.Op.To = fsm.Restart, "a" }), ended(199), recruits(rec("b", 200), rec("c", 200)), fails("a"), func(v *GroupView) { v.Asking = 3 * time.Second }), "DropOperation"},
-	{"who was to restart has died", "C330", election(work(fsm.Promote, Work{}), edit(func(g *fsm.Group) { g.Op.Kind, g.Op.To = fsm.Restart, "a" }), ended(199), recruits(rec("b", 200), rec("c", 200)), func(v *GroupView) { v.Asking, v.Heard["a"] = 10*time.Second, time.Minute }), "DropOperation"},
+	{"a restart takes its time", "C328", election(work(fsm.Promote, Work{}), edit(func(g *fsm.Group) { g.Op.Kind, g.Op.To = fsm.Restart, "a" }), ended(199), recruits(rec("b", 200), rec("c", 200)), func(v *GroupView) { v.RecruitingFor = 10 * time.Second }), "RecruitAll"},
+	{"a restart does not come back", "C330", election(work(fsm.Promote, Work{}), edit(func(g *fsm.Group) { g.Op.Kind, g.Op.To = fsm.Restart, "a" }), ended(199), recruits(rec("b", 200), rec("c", 200)), func(v *GroupView) { v.RecruitingFor = 16 * time.Second }), "DropOperation"},
+	{"a restart fails", "C330", election(work(fsm.Promote, Work{}), edit(func(g *fsm.Group) { g.Op.Kind, g.Op.To = fsm.Restart, "a" }), ended(199), recruits(rec("b", 200), rec("c", 200)), fails("a"), func(v *GroupView) { v.RecruitingFor = 3 * time.Second }), "DropOperation"},
+	{"who was to restart has died", "C330", election(work(fsm.Promote, Work{}), edit(func(g *fsm.Group) { g.Op.Kind, g.Op.To = fsm.Restart, "a" }), ended(199), recruits(rec("b", 200), rec("c", 200)), func(v *GroupView) { v.RecruitingFor, v.SinceKeepalive["a"] = 10*time.Second, time.Minute }), "DropOperation"},
 	{"a restart comes back", "C400", election(work(fsm.Promote, Work{}), edit(func(g *fsm.Group) { g.Op.Kind, g.Op.To = fsm.Restart, "a" }), ended(199), recruits(rec("a", 200))), "GrantLease{To:a {1 [b c]}}"},
 	{"promoting", "C190", election(held, work(fsm.Promote, Work{})), ""},
 	{"open again", "C195", election(held, work(fsm.Resume, Work{})), "StartWork{Phase:resume}"},
 	{"resumed", "C198", election(held, work(fsm.Resume, Work{Ready: true, Paused: 142 * time.Millisecond})), "MoveOperation{ID:o From:resume To: Node: Text:switched over group 0: n-a -> n-b, writes paused 142 ms}"},
 	{"resumed, by force", "C198", election(held, work(fsm.Resume, Work{Ready: true, Paused: time.Millisecond, Ended: []string{"pid 7 of app"}})), "MoveOperation{ID:o From:resume To: Node: Text:switched over group 0: n-a -> n-b, writes paused 1 ms; ended blocking transactions: pid 7 of app}"},
-	{"resumed, but not all rows", "C198", election(held, work(fsm.Resume, Work{Refused: "no answer"})), "MoveOperation{ID:o From:resume To:"},
+	{"resumed, but not all rows", "C198", election(held, work(fsm.Resume, Work{Refusal: "no answer"})), "MoveOperation{ID:o From:resume To:"},
 	{"free", "C300", election(nobody), "RecruitAll"},
 	{"shut down cleanly", "C327", election(ended(199), recruits(rec("b", 200), rec("c", 200))), "RecruitAll"},
 	{
@@ -269,21 +271,21 @@ var clusterExamples = []struct {
 	},
 	{"crashed, and stays", "C326", election(stay, recruits(rec("b", 200), rec("c", 200))), "RecruitAll"},
 	{"crashed, stays, and is back", "C400", election(stay, recruits(rec("b", 200), rec("a", 200), rec("c", 200)), tag("b", func(t *fsm.Tags) { t.FailoverPriority = 9 })), "GrantLease{To:a"},
-	{"crashed, and does not come back", "C400", election(stay, recruits(rec("b", 200), rec("c", 200)), func(v *GroupView) { v.Asking = ReturnWait }), "GrantLease{To:b"},
-	{"crashed again and again", "C400", election(stay, recruits(rec("b", 200), rec("c", 200)), func(v *GroupView) { v.Ends = 3 }), "GrantLease{To:b"},
+	{"crashed, and does not come back", "C400", election(stay, recruits(rec("b", 200), rec("c", 200)), func(v *GroupView) { v.RecruitingFor = CrashRestartWait }), "GrantLease{To:b"},
+	{"crashed again and again", "C400", election(stay, recruits(rec("b", 200), rec("c", 200)), func(v *GroupView) { v.RecentLeaseEnds = 3 }), "GrantLease{To:b"},
 	{"crashed with its host", "C400", election(stay, recruits(rec("b", 200), rec("c", 200)), silent(time.Minute)), "GrantLease{To:b"},
 	{"crashed, as its disk is sick", "C400", election(stay, sick("a", fsm.FaultDiskFull), recruits(rec("b", 200), rec("c", 200))), "GrantLease{To:b"},
 	{"just changed, its holder lives", "C325", election(changed(5*time.Second), recruits(rec("b", 200), rec("c", 200))), "RecruitAll"},
 	{"just changed, its holder does not start", "C400", election(changed(5*time.Second), recruits(rec("b", 200), rec("c", 200)), fails("a")), "GrantLease{To:b"},
 	{"just changed, its holder has come back behind the best", "C400", election(changed(5*time.Second), recruits(rec("a", 200), rec("b", 300), rec("c", 300))), "GrantLease{To:a"},
-	{"just changed, its holder is dead", "C400", election(changed(5*time.Second), recruits(rec("b", 200), rec("c", 200)), func(v *GroupView) { v.Heard["a"] = time.Minute }), "GrantLease{To:b"},
+	{"just changed, its holder is dead", "C400", election(changed(5*time.Second), recruits(rec("b", 200), rec("c", 200)), func(v *GroupView) { v.SinceKeepalive["a"] = time.Minute }), "GrantLease{To:b"},
 	{"just changed, asked for", "C400", election(changed(5*time.Second), op("c", false), recruits(rec("b", 200), rec("c", 200))), "GrantLease{To:c"},
 	{"changed long ago", "C400", election(changed(time.Minute), recruits(rec("b", 200), rec("c", 200))), "GrantLease{To:b"},
 	{"one of two", "C310", election(recruits(rec("b", 200))), "RecruitAll"},
 	{"nobody", "C310", election(recruits()), "RecruitAll"},
 	{"a foreign timeline proves nothing", "C310", election(recruits(rec("b", 200), Recruit{Node: "a", Timeline: 2, Lineage: ep(0), LSN: 900})), "RecruitAll"},
-	{"more may come", "C320", election(recruits(rec("b", 200), rec("c", 200)), func(v *GroupView) { v.Enough = 50 * time.Millisecond }), ""},
-	{"the wanted one is behind", "C330", election(op("c", false), recruits(rec("a", 300), rec("b", 300), rec("c", 100)), func(v *GroupView) { v.Asking = time.Minute }, edit(func(g *fsm.Group) { g.Sync.Pairs = []fsm.Pair{fsm.NewPair(1, "b", "c")} })), "DropOperation"},
+	{"more may come", "C320", election(recruits(rec("b", 200), rec("c", 200)), func(v *GroupView) { v.QuorumFor = 50 * time.Millisecond }), ""},
+	{"the wanted one is behind", "C330", election(op("c", false), recruits(rec("a", 300), rec("b", 300), rec("c", 100)), func(v *GroupView) { v.RecruitingFor = time.Minute }, edit(func(g *fsm.Group) { g.Sync.Pairs = []fsm.Pair{fsm.NewPair(1, "b", "c")} })), "DropOperation"},
 	{"all tagged", "C340", election(tag("a", noFailover), tag("b", noFailover), tag("c", noFailover)), "RecruitAll"},
 	{"only a node that may not be primary has everything", "C340", election(tag("a", noFailover), recruits(rec("a", 300), rec("b", 200))), "RecruitAll"},
 	{"the best", "C400", election(recruits(rec("a", 200), rec("b", 300), rec("c", 250))), "GrantLease{To:b"},

@@ -30,32 +30,36 @@ const (
 // holder's commits, so it cannot acknowledge any, even if it runs until its sentinel stops it.
 var earlyRules = []ClusterRule{
 	rule(
-		"C130", "holder gone, by its silence and by what its standbys see", "evidence of both kinds; then the lease is not renewed, and the standbys decide",
+		"C130", "holder gone, by its silence and by what its standbys see",
+		"evidence of both kinds; then the lease is not renewed, and the standbys decide",
 		func(f GroupFacts) bool {
-			return f.earlyFailoverObstacle() == "" && f.holderSilence() >= f.requiredSilence() && f.probesFoundHolderDead()
+			return f.earlyFailoverObstacle() == "" && f.knownHolderSilence() >= f.requiredSilence() &&
+				f.probesFoundHolderDead()
 		},
 		func(f GroupFacts) (ClusterAction, string) {
-			why := fmt.Sprintf("%s has been silent for %s, and %s", f.State.Name(f.Group.Lease.Holder), round(f.holderSilence()), f.probeText())
+			why := fmt.Sprintf("%s has been silent for %s, and %s",
+				f.State.Name(f.Group.Lease.Holder), round(f.knownHolderSilence()), f.probeText())
 			return RevokeLease{Epoch: f.Group.Epoch, Reason: why, Early: true}, why
 		},
 	).withClass(ClassHolderDead),
 	rule(
 		"C135", "probe the lease holder", "its standbys probe its port and report when they last heard from it",
 		func(f GroupFacts) bool {
-			return f.earlyFailoverObstacle() == "" && f.holderSilence() >= ProbeAfter && !f.Probing
+			return f.earlyFailoverObstacle() == "" && f.knownHolderSilence() >= ProbeAfter && !f.Probing
 		},
 		func(f GroupFacts) (ClusterAction, string) {
-			return ProbeHolder{f.witnesses()}, fmt.Sprintf("%s has been silent for %s%s", f.State.Name(f.Group.Lease.Holder), round(f.holderSilence()), f.probeSuffix())
+			return ProbeHolder{f.witnesses()}, fmt.Sprintf("%s has been silent for %s%s",
+				f.State.Name(f.Group.Lease.Holder), round(f.knownHolderSilence()), f.probeSuffix())
 		},
 	).withClass(ClassProbing),
 }
 
-// holderSilence returns how long the holder is known to have sent no keepalive.
-func (f GroupFacts) holderSilence() time.Duration {
-	if ago, ok := f.Heard[f.Group.Lease.Holder]; ok {
+// knownHolderSilence returns how long the holder is known to have sent no keepalive.
+func (f GroupFacts) knownHolderSilence() time.Duration {
+	if ago, ok := f.SinceKeepalive[f.Group.Lease.Holder]; ok {
 		return ago
 	}
-	return max(f.Leading, f.Unheard)
+	return max(f.LeadingFor, f.HolderSilence)
 }
 
 // requiredSilence returns how long a holder that was found dead must be silent. A closed port needs less time, because
@@ -76,7 +80,8 @@ func (f GroupFacts) requiredSilence() time.Duration {
 func (f GroupFacts) witnesses() []fsm.NodeID {
 	var out []fsm.NodeID
 	for _, n := range f.Members {
-		if ago, heard := f.Heard[n.ID]; heard && ago < AliveWithin && n.ID != f.Group.Lease.Holder && n.Postgres != "" {
+		if ago, heard := f.SinceKeepalive[n.ID]; heard && ago < AliveWithin && n.ID != f.Group.Lease.Holder &&
+			n.Postgres != "" {
 			out = append(out, n.ID)
 		}
 	}
@@ -129,9 +134,10 @@ func (f GroupFacts) earlyFailoverObstacle() string {
 	case g.Sync.Unknown:
 		return "the synchronous set is unknown"
 	case g.MovedEarly && f.changedPrimaryRecently():
-		return fmt.Sprintf("it failed over early %s ago", round(f.Moved))
+		return fmt.Sprintf("it failed over early %s ago", round(f.SinceFailover))
 	}
-	alive := slices.DeleteFunc(f.witnesses(), func(id fsm.NodeID) bool { return f.State.Nodes[id].Tags.NoFailover && len(f.witnesses()) == 1 })
+	alive := slices.DeleteFunc(f.witnesses(),
+		func(id fsm.NodeID) bool { return f.State.Nodes[id].Tags.NoFailover && len(f.witnesses()) == 1 })
 	pairs, _ := pairsInForce(g)
 	for _, p := range pairs {
 		if !intersectsEveryQuorum(p, alive) {
@@ -144,5 +150,5 @@ func (f GroupFacts) earlyFailoverObstacle() string {
 	return ""
 }
 
-// Early says why a group could not fail over now before the end of its lease and without loss; "" when it could.
-func Early(v GroupView) string { return groupFacts(v).earlyFailoverObstacle() }
+// EarlyFailoverObstacle says why a group could not fail over now before the end of its lease and without loss; "" when it could.
+func EarlyFailoverObstacle(v GroupView) string { return groupFacts(v).earlyFailoverObstacle() }

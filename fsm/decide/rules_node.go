@@ -20,11 +20,14 @@ var startingRules = []NodeRule{
 		"R100", "sentinel silent while primary, lease over", "a frozen sentinel cannot fence: the agent must",
 		func(f Facts) bool { return f.Running && f.sentinelSilent() && f.LeaseLeft <= 0 && f.couldBePrimary() },
 		func(f Facts) (Action, string) {
-			return KillAll{}, fmt.Sprintf("the sentinel has not answered for %s and the lease is over: killing every process of PostgreSQL", round(f.Sentinel.Silent))
+			return KillAll{}, fmt.Sprintf(
+				"the sentinel has not answered for %s and the lease is over: killing every process of PostgreSQL",
+				round(f.Sentinel.Silent))
 		},
 	),
 	rule(
-		"R105", "sentinel lost", "PostgreSQL got SIGQUIT when its parent died; what is left is killed before another sentinel starts",
+		"R105", "sentinel lost", "PostgreSQL got SIGQUIT when its parent died; "+
+			"what is left is killed before another sentinel starts",
 		func(f Facts) bool { return !f.Sentinel.Connected },
 		func(Facts) (Action, string) {
 			return KillAll{}, "the sentinel is gone: killing what is left of PostgreSQL and starting another sentinel"
@@ -34,35 +37,51 @@ var startingRules = []NodeRule{
 		"R110", "primary without a lease", "a primary must not write once another node could be elected",
 		func(f Facts) bool { return f.Primary && f.LeaseLeft <= 0 },
 		func(f Facts) (Action, string) {
-			return Fence{Late: true}, fmt.Sprintf("PostgreSQL is writable under epoch %s, whose lease is over", f.Sentinel.Epoch)
+			return Fence{Late: true},
+				fmt.Sprintf("PostgreSQL is writable under epoch %s, whose lease is over", f.Sentinel.Epoch)
 		},
 	),
 	rule(
 		"R112", "primary under another epoch", "one promotion belongs to one epoch; a revoked one is never renewed",
-		func(f Facts) bool { return f.Primary && !f.Stale && (!f.Mine || f.Sentinel.Epoch != f.Epoch) },
+		func(f Facts) bool {
+			return f.Primary && !f.StateIsStale && (!f.HoldsValidLease || f.Sentinel.Epoch != f.Epoch)
+		},
 		func(f Facts) (Action, string) {
-			return Fence{}, fmt.Sprintf("PostgreSQL is writable under epoch %s, but the lease of group %d is %s", f.Sentinel.Epoch, f.Group.ID, f.leaseText())
+			return Fence{}, fmt.Sprintf("PostgreSQL is writable under epoch %s, but the lease of group %d is %s",
+				f.Sentinel.Epoch, f.Group.ID, f.leaseText())
 		},
 	),
 	rule(
-		"R113", "primary, the state is older", "after a restart of the agent the Raft log is read first; the sentinel keeps the deadline",
-		func(f Facts) bool { return f.Primary && (f.Stale || !f.Fresh) && !f.Removed && !f.Superseded },
+		"R113", "primary, the state is older",
+		"after a restart of the agent the Raft log is read first; the sentinel keeps the deadline",
+		func(f Facts) bool {
+			return f.Primary && (f.StateIsStale || !f.StateIsFresh) && !f.Removed && !f.Superseded
+		},
 		func(f Facts) (Action, string) {
-			if !f.Stale {
-				return nil, fmt.Sprintf("PostgreSQL is writable under epoch %s; nothing is changed before the leader has answered this agent and the state has caught up", f.Sentinel.Epoch)
+			if !f.StateIsStale {
+				return nil, fmt.Sprintf(
+					"PostgreSQL is writable under epoch %s; nothing is changed before the leader has answered this "+
+						"agent and the state has caught up", f.Sentinel.Epoch)
 			}
-			return nil, fmt.Sprintf("PostgreSQL is writable under epoch %s; waiting until the state, which has epoch %s, has caught up", f.Sentinel.Epoch, f.Group.Epoch)
+			return nil, fmt.Sprintf(
+				"PostgreSQL is writable under epoch %s; waiting until the state, which has epoch %s, has caught up",
+				f.Sentinel.Epoch, f.Group.Epoch)
 		},
 	),
 	rule(
 		"R114", "maintenance over", "a server that an operator made writable, without being the group's primary, stops",
-		func(f Facts) bool { return (f.Sentinel.Free || f.Local.Free != 0) && f.Job == "" },
-		func(Facts) (Action, string) { return Guard{}, "the maintenance is over: PostgreSQL is managed again" },
+		func(f Facts) bool { return (f.Sentinel.InMaintenance || f.Local.MaintenanceNumber != 0) && f.Job == "" },
+		func(Facts) (Action, string) {
+			return EndMaintenance{}, "the maintenance is over: PostgreSQL is managed again"
+		},
 	),
 	rule(
-		"R115", "holder without PostgreSQL", "a lease is given back at once when the last process is known to be gone; a lease from before a boot must expire, because this host may be a copy",
+		"R115", "holder without PostgreSQL",
+		"a lease is given back at once when the last process is known to be gone; "+
+			"a lease from before a boot must expire, because this host may be a copy",
 		func(f Facts) bool {
-			return f.Ours && !f.Removed && !f.Running && !f.Local.Unmanaged && f.Sentinel.Connected && !f.sentinelSilent()
+			return f.MayRelease && !f.Removed && !f.Running && !f.Local.Unmanaged && f.Sentinel.Connected &&
+				!f.sentinelSilent()
 		},
 		func(f Facts) (Action, string) {
 			return Release{f.Epoch}, "no process of PostgreSQL is left: " + orElse(f.Sentinel.Exit, "it is not running")
@@ -86,28 +105,35 @@ var startingRules = []NodeRule{
 		},
 	),
 	rule(
-		"R117", "stop for a switchover or restart", "clients wait meanwhile; the standbys get everything up to the last record",
+		"R117", "stop for a switchover or restart",
+		"clients wait meanwhile; the standbys get everything up to the last record",
 		func(f Facts) bool {
-			return f.Primary && f.Mine && f.Group.Op.Demoting(f.Epoch) && f.Job == ""
+			return f.Primary && f.HoldsValidLease && f.Group.Op.Demoting(f.Epoch) && f.Job == ""
 		},
 		func(f Facts) (Action, string) {
-			return StepDown{f.Epoch}, fmt.Sprintf("a %s was asked for by %s: stopping cleanly", f.Group.Op.Kind, f.Group.Op.By)
+			return StepDown{f.Epoch},
+				fmt.Sprintf("a %s was asked for by %s: stopping cleanly", f.Group.Op.Kind, f.Group.Op.By)
 		},
 	),
 	rule(
 		"R118", "holder must release the lease", "a revoked lease, or one of an earlier sentinel, cannot be renewed",
-		func(f Facts) bool { return f.Ours && !f.Mine && !f.Stale && f.Running && f.Job == "" },
+		func(f Facts) bool {
+			return f.MayRelease && !f.HoldsValidLease && !f.StateIsStale && f.Running && f.Job == ""
+		},
 		func(f Facts) (Action, string) {
 			return Fence{}, fmt.Sprintf("epoch %s is %s: stopping so that it can be given back", f.Epoch, f.leaseText())
 		},
 	),
 	rule(
-		"R119", "the grant is used up", "one epoch, one timeline: PostgreSQL that stopped under a lease needs another Grant to be promoted again",
+		"R119", "the grant is used up",
+		"one epoch, one timeline: PostgreSQL that stopped under a lease needs another Grant to be promoted again",
 		func(f Facts) bool {
-			return f.Mine && !f.Primary && !f.Stale && f.Running && f.epochAlreadyPromoted() && f.Job == ""
+			return f.HoldsValidLease && !f.Primary && !f.StateIsStale && f.Running && f.epochAlreadyPromoted() &&
+				f.Job == ""
 		},
 		func(f Facts) (Action, string) {
-			return Fence{}, fmt.Sprintf("epoch %s has made its timeline already: stopping so that the lease can be given back", f.Epoch)
+			return Fence{}, fmt.Sprintf(
+				"epoch %s has made its timeline already: stopping so that the lease can be given back", f.Epoch)
 		},
 	),
 	rule(
@@ -134,12 +160,13 @@ var startingRules = []NodeRule{
 		"R126", "backing off", "a failed action is not repeated at once",
 		func(f Facts) bool { return f.Backoff > 0 && !f.Primary }, // a primary has other duties meanwhile
 		func(f Facts) (Action, string) {
-			return nil, fmt.Sprintf("trying again in %s after: %s", round(f.Backoff), f.Failed)
+			return nil, fmt.Sprintf("trying again in %s after: %s", round(f.Backoff), f.LastFailure)
 		},
 	),
 	rule(
-		"R128", "frozen unmanaged server", "a kill freezes the postmaster first; an agent that dies in between leaves it so",
-		func(f Facts) bool { return f.Local.Unmanaged && f.Local.Frozen && f.HasLast },
+		"R128", "frozen unmanaged server",
+		"a kill freezes the postmaster first; an agent that dies in between leaves it so",
+		func(f Facts) bool { return f.Local.Unmanaged && f.Local.Frozen && f.HasGrant },
 		func(Facts) (Action, string) {
 			return KillAll{}, "an unmanaged PostgreSQL is stopped by a signal and cannot answer: killing it"
 		},
@@ -154,7 +181,10 @@ var startingRules = []NodeRule{
 			if f.Running {
 				a = StopPG{}
 			}
-			return a, fmt.Sprintf("the data directory belongs to another database cluster: its system identifier is %s, that of group %d is %s; move it away, and this node clones", f.Local.SystemID, f.Group.ID, f.Group.SystemID)
+			return a, fmt.Sprintf(
+				"the data directory belongs to another database cluster: its system identifier is %s, "+
+					"that of group %d is %s; move it away, and this node clones", f.Local.SystemID, f.Group.ID,
+				f.Group.SystemID)
 		},
 	).withClass(ClassNeedsOperator),
 	rule(
@@ -163,12 +193,15 @@ var startingRules = []NodeRule{
 			return f.Settings.RewindFailure == RewindStop && !f.Running && f.Local.RewindFailed
 		},
 		func(f Facts) (Action, string) {
-			return nil, fmt.Sprintf("%s: the setting rewind_failure says stop; its data stays as it is until 'matriarch reinit %s' clones it again", f.Local.Unfinished, f.Node.Name)
+			return nil, fmt.Sprintf(
+				"%s: the setting rewind_failure says stop; its data stays as it is until 'matriarch reinit %s' "+
+					"clones it again", f.Local.Unfinished, f.Node.Name)
 		},
 	).withClass(ClassNeedsOperator),
 	restoredData,
 	rule(
-		"R140", "create the group's first data directory", "the leader let this node, and only this one, initialise the group",
+		"R140", "create the group's first data directory",
+		"the leader let this node, and only this one, initialise the group",
 		func(f Facts) bool { return !f.Local.HasData && f.Group.SystemID == "" && f.Group.ClaimedBy == f.Self },
 		func(f Facts) (Action, string) {
 			return InitDB{}, fmt.Sprintf("group %d has no data yet and this node may create it", f.Group.ID)
@@ -180,17 +213,21 @@ var startingRules = []NodeRule{
 			return f.Local.HasData && f.Local.Unfinished == "" && f.Group.SystemID == "" && f.Group.ClaimedBy == f.Self
 		},
 		func(f Facts) (Action, string) {
-			return Announce{}, fmt.Sprintf("recording system identifier %s for group %d", f.Local.SystemID, f.Group.ID)
+			return RecordSystemID{}, fmt.Sprintf("recording system identifier %s for group %d",
+				f.Local.SystemID, f.Group.ID)
 		},
 	),
 	rule(
-		"R143", "writable server outside the lease", "a server that something else started would take writes beside the group's primary",
+		"R143", "writable server outside the lease",
+		"a server that something else started would take writes beside the group's primary",
 		func(f Facts) bool {
 			writable := f.Local.Writable || f.PG.Reachable && !f.PG.InRecovery // one that refuses the agent may still serve clients
-			return f.Local.Unmanaged && writable && f.Group.Held() && !f.HoldsAny && !f.Stale
+			return f.Local.Unmanaged && writable && f.Group.Held() && !f.NamedAsHolder && !f.StateIsStale
 		},
 		func(f Facts) (Action, string) {
-			return KillAll{}, fmt.Sprintf("a writable PostgreSQL that matriarch did not start runs here, while the lease of group %d is %s: killing it; disable whatever starts it", f.Group.ID, f.leaseText())
+			return KillAll{}, fmt.Sprintf(
+				"a writable PostgreSQL that matriarch did not start runs here, while the lease of group %d is %s: "+
+					"killing it; disable whatever starts it", f.Group.ID, f.leaseText())
 		},
 	),
 	rule(
@@ -207,19 +244,20 @@ var startingRules = []NodeRule{
 		"R145", "watch a standby started by hand", "it needs no lease",
 		func(f Facts) bool { return f.Local.Unmanaged && f.PG.Reachable && f.PG.InRecovery },
 		func(Facts) (Action, string) {
-			return Watch{}, "a standby runs here that matriarch did not start: watching it"
+			return WatchUnmanaged{}, "a standby runs here that matriarch did not start: watching it"
 		},
 	),
 	rule(
 		"R146", "waiting for a primary to clone", "",
 		func(f Facts) bool { return f.needsClone() && !f.Running },
 		func(f Facts) (Action, string) {
-			return nil, fmt.Sprintf("no usable data here (%s); waiting for a primary of group %d to clone from", orElse(f.Local.Unfinished, "no data directory"), f.Group.ID)
+			return nil, fmt.Sprintf("no usable data here (%s); waiting for a primary of group %d to clone from",
+				orElse(f.Local.Unfinished, "no data directory"), f.Group.ID)
 		},
 	),
 	rule(
 		"R147", "adopt a running server", "it is watched from outside until its next restart",
-		func(f Facts) bool { return f.Local.Unmanaged && f.Mine && f.LeaseLeft > 0 },
+		func(f Facts) bool { return f.Local.Unmanaged && f.HoldsValidLease && f.LeaseLeft > 0 },
 		func(f Facts) (Action, string) {
 			return Adopt{f.Epoch}, fmt.Sprintf("taking over the running server under epoch %s", f.Epoch)
 		},
@@ -228,16 +266,20 @@ var startingRules = []NodeRule{
 		"R148", "waiting to adopt", "",
 		func(f Facts) bool { return f.Local.Unmanaged },
 		func(f Facts) (Action, string) {
-			return nil, "a PostgreSQL that matriarch did not start runs here; waiting for a lease to take it over: group lease is " + f.leaseText()
+			return nil, "a PostgreSQL that matriarch did not start runs here; waiting for a lease to take it over: " +
+				"group lease is " + f.leaseText()
 		},
 	).withInterval(100 * time.Millisecond),
 	rule(
-		"R149", "Matriarch cannot log in", "only a primary can repair the roles; the last primary does so while stopped, if no standby has more WAL",
+		"R149", "Matriarch cannot log in",
+		"only a primary can repair the roles; the last primary does so while stopped, if no standby has more WAL",
 		func(f Facts) bool {
-			return f.PG.Refuses && !f.Group.Held() && f.isLastWriter() && !f.Local.Older && !f.Stale
+			return f.PG.RefusesLogins && !f.Group.Held() && f.isLastWriter() && !f.Local.IsOlderCopy && !f.StateIsStale
 		},
 		func(f Facts) (Action, string) {
-			return RepairRoles{f.Last.Epoch}, "PostgreSQL refuses every login of Matriarch's, and no primary is there to repair that: starting again with the roles repaired"
+			return RepairRoles{f.LastGrant.Epoch},
+				"PostgreSQL refuses every login of Matriarch's, and no primary is there to repair that: " +
+					"starting again with the roles repaired"
 		},
 	),
 	rule(
@@ -248,28 +290,37 @@ var startingRules = []NodeRule{
 		},
 	).withInterval(50 * time.Millisecond),
 	rule(
-		"R151", "follow without a login", "the primary's WAL brings the repaired roles; where the primary may lack some of what is here, a rewind does",
-		func(f Facts) bool { return f.PG.Refuses && f.Upstream },
+		"R151", "follow without a login",
+		"the primary's WAL brings the repaired roles; where the primary may lack some of what is here, a rewind does",
+		func(f Facts) bool { return f.PG.RefusesLogins && f.CanFollow },
 		func(f Facts) (Action, string) {
 			a, how := f.rejoinWithoutLogin()
-			return a, fmt.Sprintf("PostgreSQL refuses Matriarch's logins (%s), which the primary has repaired there: %s %s", f.PG.Why, how, f.State.Name(f.Group.Lease.Holder))
+			return a, fmt.Sprintf(
+				"PostgreSQL refuses Matriarch's logins (%s), which the primary has repaired there: %s %s",
+				f.PG.UnreachableReason, how, f.State.Name(f.Group.Lease.Holder))
 		},
 	),
 	rule(
-		"R152", "PostgreSQL does not answer yet", "a former primary that stopped cleanly gets its upstream meanwhile: commits may wait for it",
+		"R152", "PostgreSQL does not answer yet",
+		"a former primary that stopped cleanly gets its upstream meanwhile: commits may wait for it",
 		func(f Facts) bool { return !f.PG.Reachable },
 		func(f Facts) (Action, string) {
 			if f.canFollowWhileStarting() {
-				return Preset{f.wantStandbyConf()}, fmt.Sprintf("PostgreSQL is starting after a clean shutdown: following %s, which has all its WAL", f.State.Name(f.Group.Lease.Holder))
+				return ConfigureStarting{f.wantStandbyConf()},
+					fmt.Sprintf("PostgreSQL is starting after a clean shutdown: following %s, which has all its WAL",
+						f.State.Name(f.Group.Lease.Holder))
 			}
-			return nil, "PostgreSQL does not answer: " + f.PG.Why
+			return nil, "PostgreSQL does not answer: " + f.PG.UnreachableReason
 		},
 	).withInterval(10 * time.Millisecond),
 	rule(
-		"R155", "limits too low for the WAL", "max_connections and others must be at least the primary's, or replay stops; the next start raises them",
-		func(f Facts) bool { return f.PG.InRecovery && f.PG.Starved },
+		"R155", "limits too low for the WAL",
+		"max_connections and others must be at least the primary's, or replay stops; the next start raises them",
+		func(f Facts) bool { return f.PG.InRecovery && f.PG.LimitsTooLow },
 		func(f Facts) (Action, string) {
-			return StopPG{}, fmt.Sprintf("replay stopped at %s, as the WAL was written with higher limits than those here: starting again with those limits", f.PG.LSN)
+			return StopPG{}, fmt.Sprintf(
+				"replay stopped at %s, as the WAL was written with higher limits than those here: "+
+					"starting again with those limits", f.PG.LSN)
 		},
 	),
 }
@@ -277,9 +328,9 @@ var startingRules = []NodeRule{
 var primaryRules = []NodeRule{
 	rule(
 		"R210", "record the new timeline", "no standby follows a timeline before it is recorded",
-		func(f Facts) bool { return f.Primary && f.Last.Timeline == 0 },
+		func(f Facts) bool { return f.Primary && f.LastGrant.Timeline == 0 },
 		func(f Facts) (Action, string) {
-			return Record{f.Epoch}, fmt.Sprintf("recording the timeline of epoch %s", f.Epoch)
+			return RecordTimeline{f.Epoch}, fmt.Sprintf("recording the timeline of epoch %s", f.Epoch)
 		},
 	),
 	rule(
@@ -299,21 +350,26 @@ var primaryRules = []NodeRule{
 		},
 	),
 	rule(
-		"R218", "slots for synchronous standbys", "without its slot a new member streams nothing, and a strict group would wait for ever",
+		"R218", "slots for synchronous standbys",
+		"without its slot a new member streams nothing, and a strict group would wait for ever",
 		func(f Facts) bool {
 			t := f.Group.Sync.Target()
-			return f.Primary && f.PG.SlotsWrong && (f.Group.Sync.Joint() || !f.Group.Attached()) && f.countUsableStandbys(t.S) < t.K
+			return f.Primary && f.PG.SlotsWrong && (f.Group.Sync.Joint() || !f.Group.Attached()) &&
+				f.countUsableStandbys(t.S) < t.K
 		},
 		func(f Facts) (Action, string) {
-			return Slots{}, "too few standbys stream to confirm commits, and the members' replication slots need work"
+			return ReconcileSlots{}, "too few standbys stream to confirm commits, " +
+				"and the members' replication slots need work"
 		},
 	),
 	rule(
-		"R220", "confirm the synchronous set", "a change ends only after its barrier; after a failure clients connect after the first synchronous commit",
+		"R220", "confirm the synchronous set",
+		"a change ends only after its barrier; after a failure clients connect after the first synchronous commit",
 		func(f Facts) bool { return f.Primary && (f.Group.Sync.Joint() || !f.Group.Attached()) },
 		func(f Facts) (Action, string) {
 			t := f.Group.Sync.Target()
-			return Confirm{f.Epoch, t, f.wantPrimaryConf(), f.commitsMayNotWait()}, fmt.Sprintf("waiting until %d of %s have all WAL", t.K, f.nameList(t.S))
+			return ConfirmSync{f.Epoch, t, f.wantPrimaryConf(), f.commitsMayNotWait()},
+				fmt.Sprintf("waiting until %d of %s have all WAL", t.K, f.nameList(t.S))
 		},
 	),
 	rule(
@@ -322,28 +378,34 @@ var primaryRules = []NodeRule{
 		func(f Facts) (Action, string) { return Configure{f.wantPrimaryConf()}, f.confText(f.wantPrimaryConf()) },
 	),
 	rule(
-		"R235", "make members eligible for failover", "with failsafe, only members that the primary would ask for a pledge can be elected",
-		func(f Facts) bool { return f.Primary && f.Leased && f.hasUnlistedMember() },
+		"R235", "make members eligible for failover",
+		"with failsafe, only members that the primary would ask for a pledge can be elected",
+		func(f Facts) bool { return f.Primary && f.LeaseConfirmed && f.hasUnlistedMember() },
 		func(f Facts) (Action, string) {
-			return MakeEligible{f.Epoch, f.memberIDs()}, "failsafe: recording every member that this node knows as eligible for failover"
+			return MakeEligible{f.Epoch, f.memberIDs()},
+				"failsafe: recording every member that this node knows as eligible for failover"
 		},
 	),
 	rule(
 		"R240", "slots of the members", "a member always streams through its own slot",
 		func(f Facts) bool { return f.Primary && f.PG.SlotsWrong },
-		func(Facts) (Action, string) { return Slots{}, "the members' replication slots need work" },
+		func(Facts) (Action, string) { return ReconcileSlots{}, "the members' replication slots need work" },
 	),
 	rule(
 		"R245", "roles and databases", "every group has the same roles and databases",
-		func(f Facts) bool { return f.Primary && f.Equipped != f.Epoch },
-		func(f Facts) (Action, string) { return Equip{f.Epoch}, "checking roles and databases" },
+		func(f Facts) bool { return f.Primary && f.RolesEnsuredEpoch != f.Epoch },
+		func(f Facts) (Action, string) {
+			return EnsureRolesAndDatabases{f.Epoch}, "checking roles and databases"
+		},
 	),
 	rule(
 		"R250", "primary", "",
 		func(f Facts) bool { return f.Primary },
 		func(f Facts) (Action, string) {
 			t := f.Group.Sync.Target()
-			return nil, fmt.Sprintf("primary of group %d, epoch %s, timeline %d, lease valid for %s, %d of %s confirm commits", f.Group.ID, f.Epoch, f.PG.Timeline, round(f.LeaseLeft), t.K, f.nameList(t.S))
+			return nil, fmt.Sprintf(
+				"primary of group %d, epoch %s, timeline %d, lease valid for %s, %d of %s confirm commits", f.Group.ID,
+				f.Epoch, f.PG.Timeline, round(f.LeaseLeft), t.K, f.nameList(t.S))
 		},
 	),
 }

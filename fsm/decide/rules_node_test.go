@@ -48,13 +48,13 @@ const access = "a:2 b:2 c:2 " // of this world
 // primary is node a at rest, standby is node b at rest.
 func primary(edit ...func(*View)) View {
 	v := View{
-		Self: "a", State: world(), Instance: "h-ia", LeaseLeft: 4 * time.Second, Fresh: true, Equipped: ep(1),
+		Self: "a", State: world(), Instance: "h-ia", LeaseLeft: 4 * time.Second, StateIsFresh: true, RolesEnsuredEpoch: ep(1),
 		Sentinel: Sentinel{Connected: true, Postmaster: 7, Primary: true, Epoch: ep(1)},
 		PG: Postgres{Reachable: true, Timeline: 2, LSN: 200, Senders: []Sender{
 			{Node: "b", Streaming: true}, {Node: "c", Streaming: true},
 		}},
 		Local: Local{HasData: true, SystemID: "sys", Promise: ep(1), Lineage: map[fsm.Timeline]fsm.Epoch{1: {}, 2: ep(1)}},
-		Conf:  Conf{Phase: Open, Sync: fsm.NewPair(1, "b", "c"), Epoch: ep(1), Access: access, Spaces: 1},
+		Conf:  Conf{Phase: Open, Sync: fsm.NewPair(1, "b", "c"), Epoch: ep(1), Access: access, DatabaseCount: 1},
 	}
 	for _, f := range edit {
 		f(&v)
@@ -68,7 +68,7 @@ func standby(edit ...func(*View)) View {
 		Sentinel: Sentinel{Connected: true, Postmaster: 8},
 		PG:       Postgres{Reachable: true, InRecovery: true, Timeline: 2, LSN: 190, Streaming: true},
 		Local:    Local{HasData: true, SystemID: "sys", Promise: ep(1), Lineage: map[fsm.Timeline]fsm.Epoch{1: {}, 2: ep(1)}},
-		Conf:     Conf{Phase: Open, Epoch: ep(1), Upstream: "a", Access: access, Spaces: 1},
+		Conf:     Conf{Phase: Open, Epoch: ep(1), Upstream: "a", Access: access, DatabaseCount: 1},
 	}
 	for _, f := range edit {
 		f(&v)
@@ -118,7 +118,9 @@ func openB(g *fsm.Group) {
 	g.Sync = fsm.Sync{Pairs: []fsm.Pair{fsm.NewPair(1, "c")}, Confirmed: ep(2)}
 }
 
-func detached(v *View) { v.Conf, v.PG.Streaming, v.PG.Settled = Conf{Phase: Closed}, false, true }
+func detached(v *View) {
+	v.Conf, v.PG.Streaming, v.PG.ReplayComplete = Conf{Phase: Closed}, false, true
+}
 
 // begunBy: another made the timeline from which the primary's went on.
 func begunBy(id fsm.NodeID) func(*fsm.Group) {
@@ -132,18 +134,20 @@ func begunBy(id fsm.NodeID) func(*fsm.Group) {
 func first(v *View) { v.Local.Lineage = map[fsm.Timeline]fsm.Epoch{1: {}} }
 
 func startsFrom(last fsm.LSN) func(*View) {
-	return func(v *View) { v.PG, v.Shutdown = Postgres{Why: "starting"}, Shutdown{1, last} }
+	return func(v *View) { v.PG, v.Shutdown = Postgres{UnreachableReason: "starting"}, Shutdown{1, last} }
 }
 
 // lockedOut: PostgreSQL runs as a standby and lets the agent in by no way.
-func lockedOut(v *View) { v.Sentinel.Primary, v.PG = false, Postgres{Refuses: true, Why: "no"} }
+func lockedOut(v *View) {
+	v.Sentinel.Primary, v.PG = false, Postgres{RefusesLogins: true, UnreachableReason: "no"}
+}
 
 // elsewhere lets another group have a primary of its own.
 func elsewhere(v *View) {
 	s := *v.State
 	s.Groups = map[fsm.GroupID]fsm.Group{0: s.Groups[0], 1: {ID: 1, Sync: fsm.Sync{Confirmed: ep(2)}}}
 	v.State = &s
-	v.Links = Links(&s)
+	v.ReconnectGeneration = ReconnectGeneration(&s)
 }
 
 type nodeExample struct {
@@ -156,7 +160,7 @@ type nodeExample struct {
 // kept: the group is under maintenance, and its sentinels leave the servers alone.
 func kept(v *View) {
 	group(func(g *fsm.Group) { g.Maintenance = &fsm.Maintenance{Number: 9, By: "anna"} })(v)
-	v.Sentinel.Free, v.Local.Free = true, 9
+	v.Sentinel.InMaintenance, v.Local.MaintenanceNumber = true, 9
 }
 
 func isEnding(v *View) {
@@ -166,31 +170,33 @@ func isEnding(v *View) {
 func byHand(v *View) { v.Sentinel.Postmaster, v.Sentinel.Primary, v.Local.Unmanaged = 0, false, true }
 
 var nodeExamples = []nodeExample{
-	{"maintenance begins", "R035", primary(kept, func(v *View) { v.Sentinel.Free = false }), LetGo{9}},
-	{"maintenance begins, for a standby", "R035", standby(kept, func(v *View) { v.Sentinel.Free = false }), LetGo{9}},
-	{"maintenance begins, but this primary is one of the past", "R112", primary(kept, func(v *View) { v.Sentinel.Free, v.Local.Free, v.Sentinel.Epoch = false, 0, fsm.Epoch{} }), Fence{}},
-	{"maintenance, and the last answer is long ago", "R050", primary(kept, func(v *View) { v.LeaseLeft, v.Fresh = -time.Hour, false }), nil},
+	{"maintenance begins", "R035", primary(kept, func(v *View) { v.Sentinel.InMaintenance = false }), BeginMaintenance{9}},
+	{"maintenance begins, for a standby", "R035", standby(kept, func(v *View) { v.Sentinel.InMaintenance = false }), BeginMaintenance{9}},
+	{"maintenance begins, but this primary is one of the past", "R112", primary(kept, func(v *View) {
+		v.Sentinel.InMaintenance, v.Local.MaintenanceNumber, v.Sentinel.Epoch = false, 0, fsm.Epoch{}
+	}), Fence{}},
+	{"maintenance, and the last answer is long ago", "R050", primary(kept, func(v *View) { v.LeaseLeft, v.StateIsFresh = -time.Hour, false }), nil},
 	{"maintenance, and PostgreSQL was stopped by hand", "R050", primary(kept, func(v *View) { v.Sentinel.Postmaster, v.Sentinel.Primary, v.PG = 0, false, Postgres{} }), nil},
-	{"maintenance, and PostgreSQL was started by hand", "R025", primary(kept, byHand), Watch{ep(1)}},
-	{"maintenance, and a standby was started by hand", "R025", standby(kept, byHand), Watch{}},
-	{"maintenance, and a standby was promoted by hand", "R050", standby(kept, func(v *View) { v.Sentinel.Primary, v.PG.InRecovery, v.Conf.Alone = true, false, true }), nil},
-	{"maintenance, and a standby was started by hand: it follows again", "R045", standby(kept, detached), Configure{Conf{Phase: Closed, Epoch: ep(1), Upstream: "a", Alone: true}}},
-	{"maintenance, and a former primary was started by hand: a rewind has to wait", "R050", standby(kept, detached, func(v *View) { v.PG.Timeline, v.Conf.Alone = 7, true }), nil},
-	{"maintenance, and a standby could not commit if it were", "R045", standby(kept), Configure{Conf{Phase: Open, Epoch: ep(1), Upstream: "a", Alone: true}}},
+	{"maintenance, and PostgreSQL was started by hand", "R025", primary(kept, byHand), WatchUnmanaged{ep(1)}},
+	{"maintenance, and a standby was started by hand", "R025", standby(kept, byHand), WatchUnmanaged{}},
+	{"maintenance, and a standby was promoted by hand", "R050", standby(kept, func(v *View) { v.Sentinel.Primary, v.PG.InRecovery, v.Conf.AsyncIfPromoted = true, false, true }), nil},
+	{"maintenance, and a standby was started by hand: it follows again", "R045", standby(kept, detached), Configure{Conf{Phase: Closed, Epoch: ep(1), Upstream: "a", AsyncIfPromoted: true}}},
+	{"maintenance, and a former primary was started by hand: a rewind has to wait", "R050", standby(kept, detached, func(v *View) { v.PG.Timeline, v.Conf.AsyncIfPromoted = 7, true }), nil},
+	{"maintenance, and a standby could not commit if it were", "R045", standby(kept), Configure{Conf{Phase: Open, Epoch: ep(1), Upstream: "a", AsyncIfPromoted: true}}},
 	{"maintenance, and a standby was stopped by hand", "R045", primary(kept, func(v *View) { v.PG.Senders[0] = Sender{Node: "b", Missing: time.Hour} }), Configure{Conf{Phase: Open, Sync: fsm.NewPair(1, "c"), Epoch: ep(1)}}},
 	{"maintenance, and all of a strict group's were", "R050", primary(kept, group(func(g *fsm.Group) { g.Strict = true }), func(v *View) {
 		v.PG.Senders = []Sender{{Node: "b", Missing: time.Hour}, {Node: "c", Missing: time.Hour}}
 	}), nil},
-	{"maintenance, and a standby came back", "R040", primary(kept, func(v *View) { v.PG.SlotsWrong = true }), Slots{}},
+	{"maintenance, and a standby came back", "R040", primary(kept, func(v *View) { v.PG.SlotsWrong = true }), ReconcileSlots{}},
 	{"maintenance, and the sentinel died", "R015", primary(kept, func(v *View) { v.Sentinel.Connected = false }), ReplaceSentinel{}},
-	{"maintenance, as far as a restarted agent without a majority knows", "R020", primary(kept, group(func(g *fsm.Group) { g.Maintenance = nil }), func(v *View) { v.Local.Free = 99 }), nil},
+	{"maintenance, as far as a restarted agent without a majority knows", "R020", primary(kept, group(func(g *fsm.Group) { g.Maintenance = nil }), func(v *View) { v.Local.MaintenanceNumber = 99 }), nil},
 	{"maintenance, and an action goes on", "R010", primary(kept, func(v *View) { v.Job = "slots" }), nil},
 	{"the maintenance ends, and the database was replaced", "R028", primary(kept, isEnding, func(v *View) { v.Local.SystemID = "other" }), nil},
-	{"the maintenance ends", "R030", primary(kept, isEnding), TakeBack{9}},
-	{"the maintenance ends, and a standby waits for the primary", "R050", standby(kept, isEnding, func(v *View) { v.Conf.Alone = true }), nil},
-	{"the maintenance ends while the primary starts by hand", "R025", primary(kept, isEnding, byHand), Watch{ep(1)}},
-	{"a standby was started by hand", "R145", standby(byHand), Watch{}},
-	{"the maintenance is over", "R114", standby(kept, group(func(g *fsm.Group) { g.Maintenance = nil })), Guard{}},
+	{"the maintenance ends", "R030", primary(kept, isEnding), EndMaintenanceAsHolder{9}},
+	{"the maintenance ends, and a standby waits for the primary", "R050", standby(kept, isEnding, func(v *View) { v.Conf.AsyncIfPromoted = true }), nil},
+	{"the maintenance ends while the primary starts by hand", "R025", primary(kept, isEnding, byHand), WatchUnmanaged{ep(1)}},
+	{"a standby was started by hand", "R145", standby(byHand), WatchUnmanaged{}},
+	{"the maintenance is over", "R114", standby(kept, group(func(g *fsm.Group) { g.Maintenance = nil })), EndMaintenance{}},
 	{"the maintenance is over, and this one was promoted by hand", "R110", standby(kept, group(func(g *fsm.Group) { g.Maintenance = nil }), func(v *View) { v.Sentinel.Primary = true }), Fence{Late: true}},
 	{"a frozen sentinel and no lease", "R100", primary(func(v *View) { v.Sentinel.Silent, v.LeaseLeft = time.Second, 0 }), KillAll{}},
 	{"a frozen sentinel of a holder that was standby last", "R100", primary(func(v *View) { v.Sentinel.Primary, v.Sentinel.Silent, v.LeaseLeft = false, time.Second, 0 }), KillAll{}},
@@ -204,7 +210,7 @@ var nodeExamples = []nodeExample{
 	{"another holds the lease", "R112", primary(group(openB)), Fence{}},
 	{"another sentinel's lease", "R112", primary(func(v *View) { v.Instance = "new" }), Fence{}},
 	{"a restarted agent knows nothing yet", "R113", primary(func(v *View) { v.State = fsm.NewState() }), nil},
-	{"a restarted agent has not been answered yet: its state may have another pair, or a switchover of the past", "R113", primary(func(v *View) { v.Fresh = false }, group(func(g *fsm.Group) {
+	{"a restarted agent has not been answered yet: its state may have another pair, or a switchover of the past", "R113", primary(func(v *View) { v.StateIsFresh = false }, group(func(g *fsm.Group) {
 		g.Op, g.Sync.Pairs = &fsm.Operation{Kind: fsm.Switchover, Phase: fsm.Demote, Epoch: ep(1)}, []fsm.Pair{{}}
 	})), nil},
 	{"a restarted agent knows an old state", "R113", primary(func(v *View) { v.Sentinel.Epoch = ep(5) }), nil},
@@ -214,7 +220,7 @@ var nodeExamples = []nodeExample{
 		v.State = &s
 	}), StopPG{}},
 	{"it has stopped, and its log does not tell it more", "R122", primary(func(v *View) { v.Sentinel, v.Removed = Sentinel{Connected: true}, true }), Exit{}},
-	{"a superseded primary", "R116", primary(func(v *View) { v.Superseded, v.Fresh = true, false }), Fence{}},
+	{"a superseded primary", "R116", primary(func(v *View) { v.Superseded, v.StateIsFresh = true, false }), Fence{}},
 	{"a superseded standby", "R116", standby(func(v *View) { v.Superseded = true }), StopPG{}},
 	{"superseded and stopped", "R116", standby(func(v *View) { v.Superseded, v.Sentinel.Postmaster = true, 0 }), nil},
 	{"crashed", "R115", primary(func(v *View) { v.Sentinel = Sentinel{Connected: true, Exit: "signal 9"} }), Release{ep(1)}},
@@ -231,14 +237,14 @@ var nodeExamples = []nodeExample{
 	}), StartPG{}},
 	{"restarted under the lease it was primary under", "R119", primary(func(v *View) { v.Sentinel.Primary, v.PG.InRecovery = false, true }, detached), Fence{}},
 	{"restarted before the promotion was recorded", "R119", standby(group(fresh), detached, func(v *View) { v.PG.Timeline, v.Local.Lineage[0] = 3, ep(2) }), Fence{}},
-	{"granted, still replaying", "R190", standby(group(fresh), detached, func(v *View) { v.LeaseLeft, v.PG.Settled = time.Second, false }), nil},
-	{"granted, and its replay has a delay", "R185", standby(group(fresh), detached, func(v *View) { v.Fresh, v.PG.Settled, v.PG.Waits = true, false, "late" }), Configure{Conf{Phase: Closed, Sync: fsm.NewPair(1, "c"), Epoch: ep(2)}}},
+	{"granted, still replaying", "R190", standby(group(fresh), detached, func(v *View) { v.LeaseLeft, v.PG.ReplayComplete = time.Second, false }), nil},
+	{"granted, and its replay has a delay", "R185", standby(group(fresh), detached, func(v *View) { v.StateIsFresh, v.PG.ReplayComplete, v.PG.ReplayObstacle = true, false, "late" }), Configure{Conf{Phase: Closed, Sync: fsm.NewPair(1, "c"), Epoch: ep(2)}}},
 	{"granted, and readers hold up its replay", "R187", standby(group(fresh), detached, func(v *View) {
-		v.Fresh, v.PG.Settled, v.PG.Waits, v.Conf = true, false, "readers", Conf{Phase: Closed, Sync: fsm.NewPair(1, "c"), Epoch: ep(2), Access: access, Spaces: 1}
-	}), FreeReplay{}},
-	{"elected for more than it could replay", "R192", standby(group(fresh), group(stood(191)), detached, func(v *View) { v.Fresh = true }), GiveBack{ep(2), 191, ep(1)}},
-	{"replay went to another branch", "R192", standby(group(fresh), group(stood(190)), detached, func(v *View) { v.Fresh, v.PG.Timeline, v.PG.LSN, v.Local.Lineage[3] = true, 3, 300, ep(0) }), GiveBack{ep(2), 190, ep(1)}},
-	{"replay came to the end", "R205", standby(group(fresh), group(stood(190)), detached, func(v *View) { v.Fresh = true }), nil},
+		v.StateIsFresh, v.PG.ReplayComplete, v.PG.ReplayObstacle, v.Conf = true, false, "readers", Conf{Phase: Closed, Sync: fsm.NewPair(1, "c"), Epoch: ep(2), Access: access, DatabaseCount: 1}
+	}), UnblockReplay{}},
+	{"elected for more than it could replay", "R192", standby(group(fresh), group(stood(191)), detached, func(v *View) { v.StateIsFresh = true }), DeclineGrant{ep(2), 191, ep(1)}},
+	{"replay went to another branch", "R192", standby(group(fresh), group(stood(190)), detached, func(v *View) { v.StateIsFresh, v.PG.Timeline, v.PG.LSN, v.Local.Lineage[3] = true, 3, 300, ep(0) }), DeclineGrant{ep(2), 190, ep(1)}},
+	{"replay came to the end", "R205", standby(group(fresh), group(stood(190)), detached, func(v *View) { v.StateIsFresh = true }), nil},
 	{"work", "R120", standby(func(v *View) { v.Job = "cloning" }), nil},
 	{"removed", "R122", standby(func(v *View) { s := world(); delete(s.Nodes, "b"); s.Removed["b"] = "n-b"; v.State = s }), StopPG{}},
 	{"removed and stopped", "R122", standby(func(v *View) {
@@ -248,11 +254,11 @@ var nodeExamples = []nodeExample{
 		v.State, v.Sentinel.Postmaster = s, 0
 	}), Exit{}},
 	{"no state yet", "R124", standby(func(v *View) { v.State, v.Local = fsm.NewState(), Local{} }), nil},
-	{"after a failure", "R126", standby(func(v *View) { v.Backoff, v.Failed = time.Second, "starting: no disk" }), nil},
+	{"after a failure", "R126", standby(func(v *View) { v.Backoff, v.LastFailure = time.Second, "starting: no disk" }), nil},
 	{"foreign data", "R130", standby(func(v *View) { v.Local.SystemID, v.Sentinel.Postmaster = "other", 0 }), nil},
 	{"foreign data running", "R130", standby(func(v *View) { v.Local.SystemID = "other" }), StopPG{}},
 	{"may begin", "R140", primary(func(v *View) { v.Sentinel, v.Local = Sentinel{Connected: true}, Local{} }, group(func(g *fsm.Group) { *g = fsm.Group{ClaimedBy: "a"} })), InitDB{}},
-	{"has begun", "R142", primary(func(v *View) { v.Sentinel, v.Local.Lineage = Sentinel{Connected: true}, nil }, group(func(g *fsm.Group) { *g = fsm.Group{ClaimedBy: "a"} })), Announce{}},
+	{"has begun", "R142", primary(func(v *View) { v.Sentinel, v.Local.Lineage = Sentinel{Connected: true}, nil }, group(func(g *fsm.Group) { *g = fsm.Group{ClaimedBy: "a"} })), RecordSystemID{}},
 	{"new node", "R144", standby(func(v *View) { v.Sentinel, v.Local = Sentinel{Connected: true}, Local{} }), Clone{"a", ep(1)}},
 	{"broken clone", "R144", standby(func(v *View) { v.Sentinel, v.Local.Unfinished = Sentinel{Connected: true}, "unfinished clone" }), Clone{"a", ep(1)}},
 	{"broken rewind", "R144", standby(func(v *View) {
@@ -262,7 +268,7 @@ var nodeExamples = []nodeExample{
 		v.Sentinel, v.Local.Unfinished, v.Local.RewindFailed = Sentinel{Connected: true}, "unfinished rewind (no such file)", true
 	}), nil},
 	{"restored data, and the server runs", "R138", standby(group(restored)), StopPG{}},
-	{"restored data", "R138", standby(group(restored), func(v *View) { v.Sentinel = Sentinel{Connected: true} }), PutRestored{"r"}},
+	{"restored data", "R138", standby(group(restored), func(v *View) { v.Sentinel = Sentinel{Connected: true} }), InstallRestoredCopy{"r"}},
 	{"restored data on another node", "R900", standby(group(restored), group(func(g *fsm.Group) { g.Restore.Node = "c" }), func(v *View) { v.Conf.Upstream = "" }), nil},
 	{"broken clone, whatever becomes of rewinds", "R144", standby(rewindStop, func(v *View) { v.Sentinel, v.Local.Unfinished = Sentinel{Connected: true}, "unfinished clone" }), Clone{"a", ep(1)}},
 	{"interrupted clone", "R144", standby(func(v *View) { v.Sentinel, v.Local.Reclone = Sentinel{Connected: true}, true }), Clone{"a", ep(1)}},
@@ -276,17 +282,17 @@ var nodeExamples = []nodeExample{
 	{"unmanaged server beside a primary, and it does not answer", "R143", primary(byHand, group(openB), func(v *View) { v.PG, v.Local.Writable = Postgres{}, true }), KillAll{}},
 	{"unmanaged standby that is starting", "R148", primary(byHand, group(openB), func(v *View) { v.PG = Postgres{} }), nil},
 	{"half killed server", "R128", primary(byHand, group(free), func(v *View) { v.PG, v.Local.Frozen = Postgres{}, true }), KillAll{}},
-	{"frozen server during maintenance", "R025", primary(kept, byHand, func(v *View) { v.PG, v.Local.Frozen = Postgres{}, true }), Watch{ep(1)}},
+	{"frozen server during maintenance", "R025", primary(kept, byHand, func(v *View) { v.PG, v.Local.Frozen = Postgres{}, true }), WatchUnmanaged{ep(1)}},
 	{"stray server", "R148", primary(func(v *View) { v.Sentinel, v.Local.Unmanaged = Sentinel{Connected: true}, true }, group(free)), nil},
 	{"stopped", "R150", standby(func(v *View) { v.Sentinel = Sentinel{Connected: true} }), StartPG{}},
-	{"limits raised on the primary", "R155", standby(func(v *View) { v.PG.Starved = true }), StopPG{}},
-	{"starting", "R152", standby(func(v *View) { v.PG = Postgres{Why: "refused"} }), nil},
+	{"limits raised on the primary", "R155", standby(func(v *View) { v.PG.LimitsTooLow = true }), StopPG{}},
+	{"starting", "R152", standby(func(v *View) { v.PG = Postgres{UnreachableReason: "refused"} }), nil},
 	{
 		"granted and answered", "R200", standby(group(fresh), detached, func(v *View) { v.LeaseLeft = time.Second }),
 		Promote{Epoch: ep(2), From: 2, Conf: Conf{Phase: Closed, Sync: fsm.NewPair(1, "c"), Epoch: ep(2)}, Armed: true},
 	},
 	{"locked out, the last primary", "R149", primary(group(free), lockedOut), RepairRoles{ep(1)}},
-	{"starting, the primary has its shutdown record", "R152", standby(detached, first, startsFrom(99)), Preset{Conf{Phase: Closed, Epoch: ep(1), Upstream: "a"}}},
+	{"starting, the primary has its shutdown record", "R152", standby(detached, first, startsFrom(99)), ConfigureStarting{Conf{Phase: Closed, Epoch: ep(1), Upstream: "a"}}},
 	{"starting, the primary lacks its shutdown record", "R152", standby(detached, first, startsFrom(100)), nil},
 	{"starting after a clean shutdown, no primary", "R152", standby(detached, first, startsFrom(99), group(free)), nil},
 	{"locked out, the last primary has the lease", "R152", primary(lockedOut), nil},
@@ -298,23 +304,23 @@ var nodeExamples = []nodeExample{
 	{"granted, but its word binds it", "R195", standby(detached, group(fresh), func(v *View) { v.LeaseLeft, v.PledgeLeft = 4*time.Second, 3*time.Second }), nil},
 	{"its word binds no primary", "R250", primary(func(v *View) { v.PledgeLeft = 3 * time.Second }), nil},
 	{
-		"failsafe switched on", "R235", primary(group(func(g *fsm.Group) { g.Failsafe = true }), func(v *View) { v.Leased = true }),
+		"failsafe switched on", "R235", primary(group(func(g *fsm.Group) { g.Failsafe = true }), func(v *View) { v.LeaseConfirmed = true }),
 		MakeEligible{ep(1), []fsm.NodeID{"a", "b", "c"}},
 	},
 	{
-		"a member joined", "R235", primary(group(func(g *fsm.Group) { g.Failsafe, g.Eligible = true, []fsm.NodeID{"a", "b"} }), func(v *View) { v.Leased = true }),
+		"a member joined", "R235", primary(group(func(g *fsm.Group) { g.Failsafe, g.Eligible = true, []fsm.NodeID{"a", "b"} }), func(v *View) { v.LeaseConfirmed = true }),
 		MakeEligible{ep(1), []fsm.NodeID{"a", "b", "c"}},
 	},
 	{
-		"a member joined after failsafe was switched off", "R235", primary(group(func(g *fsm.Group) { g.Eligible = []fsm.NodeID{"a", "b"} }), func(v *View) { v.Leased = true }),
+		"a member joined after failsafe was switched off", "R235", primary(group(func(g *fsm.Group) { g.Eligible = []fsm.NodeID{"a", "b"} }), func(v *View) { v.LeaseConfirmed = true }),
 		MakeEligible{ep(1), []fsm.NodeID{"a", "b", "c"}},
 	},
 	{"a member joined, but words keep the lease", "R250", primary(group(func(g *fsm.Group) { g.Failsafe, g.Eligible = true, []fsm.NodeID{"a", "b"} })), nil},
-	{"failsafe in force", "R250", primary(group(trusting), func(v *View) { v.Leased = true }), nil},
+	{"failsafe in force", "R250", primary(group(trusting), func(v *View) { v.LeaseConfirmed = true }), nil},
 	{"granted", "R205", standby(group(fresh), detached), nil},
 	{"promoted", "R210", standby(group(fresh), detached, func(v *View) {
-		v.LeaseLeft, v.Sentinel.Primary, v.Sentinel.Epoch, v.Fresh = time.Second, true, ep(2), true
-	}), Record{ep(2)}},
+		v.LeaseLeft, v.Sentinel.Primary, v.Sentinel.Epoch, v.StateIsFresh = time.Second, true, ep(2), true
+	}), RecordTimeline{ep(2)}},
 	{
 		"a standby is missing", "R215", primary(func(v *View) { v.PG.Senders[1] = Sender{Node: "c", Missing: 3 * time.Second} }),
 		ProposeSync{Epoch: ep(1), Pair: fsm.NewPair(1, "b"), Reason: "n-c leaves the synchronous set: missing for 3s"},
@@ -334,7 +340,7 @@ var nodeExamples = []nodeExample{
 	},
 	{
 		"joint", "R220", primary(group(func(g *fsm.Group) { g.Sync.Pairs = append(g.Sync.Pairs, fsm.NewPair(1, "b")) }), func(v *View) { v.PG.Senders = v.PG.Senders[:1] }),
-		Confirm{ep(1), fsm.NewPair(1, "b"), Conf{Phase: Open, Sync: fsm.NewPair(1, "b"), Epoch: ep(1)}, false},
+		ConfirmSync{ep(1), fsm.NewPair(1, "b"), Conf{Phase: Open, Sync: fsm.NewPair(1, "b"), Epoch: ep(1)}, false},
 	},
 	{
 		"synchronous_standby_names was overridden", "R212", primary(func(v *View) { v.PG.SyncOverridden = true }),
@@ -345,67 +351,67 @@ var nodeExamples = []nodeExample{
 		primary(func(v *View) { v.PG.SyncOverridden = true }, group(func(g *fsm.Group) {
 			g.Sync = fsm.Sync{Pairs: []fsm.Pair{{}, fsm.NewPair(1, "b")}, Overridden: true}
 		})),
-		Confirm{ep(1), fsm.NewPair(1, "b"), Conf{Phase: Members, Sync: fsm.NewPair(1, "b"), Epoch: ep(1)}, true},
+		ConfirmSync{ep(1), fsm.NewPair(1, "b"), Conf{Phase: Members, Sync: fsm.NewPair(1, "b"), Epoch: ep(1)}, true},
 	},
 	{
 		"a primary that was alone has a standby again", "R220", primary(group(func(g *fsm.Group) { g.Sync.Pairs = []fsm.Pair{{}, fsm.NewPair(1, "b")} })),
-		Confirm{ep(1), fsm.NewPair(1, "b"), Conf{Phase: Open, Sync: fsm.NewPair(1, "b"), Epoch: ep(1)}, true},
+		ConfirmSync{ep(1), fsm.NewPair(1, "b"), Conf{Phase: Open, Sync: fsm.NewPair(1, "b"), Epoch: ep(1)}, true},
 	},
 	{
 		"the pair of a time before the Grant needed no standby", "R220", primary(group(func(g *fsm.Group) {
 			g.Sync = fsm.Sync{Pairs: []fsm.Pair{{}, fsm.NewPair(1, "b")}}
 		})),
-		Confirm{ep(1), fsm.NewPair(1, "b"), Conf{Phase: Members, Sync: fsm.NewPair(1, "b"), Epoch: ep(1)}, false},
+		ConfirmSync{ep(1), fsm.NewPair(1, "b"), Conf{Phase: Members, Sync: fsm.NewPair(1, "b"), Epoch: ep(1)}, false},
 	},
 	{
 		"the same, but it had been granted the lease before and had not promoted", "R220", primary(group(func(g *fsm.Group) {
 			g.Sync = fsm.Sync{Pairs: []fsm.Pair{{}, fsm.NewPair(1, "b")}}
 			g.Grants = []fsm.Grant{g.Grants[0], {Holder: "a"}, g.Grants[1]}
 		})),
-		Confirm{ep(1), fsm.NewPair(1, "b"), Conf{Phase: Members, Sync: fsm.NewPair(1, "b"), Epoch: ep(1)}, true},
+		ConfirmSync{ep(1), fsm.NewPair(1, "b"), Conf{Phase: Members, Sync: fsm.NewPair(1, "b"), Epoch: ep(1)}, true},
 	},
 	{
 		"adopted", "R220", primary(group(func(g *fsm.Group) {
 			g.Sync.Confirmed, g.Grants = fsm.Epoch{}, []fsm.Grant{g.Grants[0], {Epoch: ep(1), Holder: "a", Timeline: 2, Parent: 2}}
 		})),
-		Confirm{ep(1), fsm.NewPair(1, "b", "c"), Conf{Phase: Members, Sync: fsm.NewPair(1, "b", "c"), Epoch: ep(1)}, true},
+		ConfirmSync{ep(1), fsm.NewPair(1, "b", "c"), Conf{Phase: Members, Sync: fsm.NewPair(1, "b", "c"), Epoch: ep(1)}, true},
 	},
 	{
 		"not open yet", "R220", primary(group(func(g *fsm.Group) { g.Sync.Confirmed = fsm.Epoch{} })),
-		Confirm{ep(1), fsm.NewPair(1, "b", "c"), Conf{Phase: Members, Sync: fsm.NewPair(1, "b", "c"), Epoch: ep(1)}, false},
+		ConfirmSync{ep(1), fsm.NewPair(1, "b", "c"), Conf{Phase: Members, Sync: fsm.NewPair(1, "b", "c"), Epoch: ep(1)}, false},
 	},
 	{"set otherwise", "R230", primary(func(v *View) { v.Conf.Phase = Members }), Configure{Conf{Phase: Open, Sync: fsm.NewPair(1, "b", "c"), Epoch: ep(1)}}},
 	{
 		"a strict group's first standby comes before clients do", "R218", primary(func(v *View) { v.PG.SlotsWrong, v.PG.Senders = true, nil }, group(func(g *fsm.Group) {
 			g.Strict, g.Sync.Confirmed, g.Sync.Pairs = true, fsm.Epoch{}, []fsm.Pair{fsm.NewPair(1)}
-		})), Slots{},
+		})), ReconcileSlots{},
 	},
 	{
 		"slots can wait while enough confirm", "R220", primary(func(v *View) { v.PG.SlotsWrong = true }, group(func(g *fsm.Group) { g.Sync.Confirmed = fsm.Epoch{} })),
-		Confirm{ep(1), fsm.NewPair(1, "b", "c"), Conf{Phase: Members, Sync: fsm.NewPair(1, "b", "c"), Epoch: ep(1)}, false},
+		ConfirmSync{ep(1), fsm.NewPair(1, "b", "c"), Conf{Phase: Members, Sync: fsm.NewPair(1, "b", "c"), Epoch: ep(1)}, false},
 	},
-	{"slots", "R240", primary(func(v *View) { v.PG.SlotsWrong = true }), Slots{}},
-	{"roles", "R245", primary(func(v *View) { v.Equipped = fsm.Epoch{} }), Equip{ep(1)}},
+	{"slots", "R240", primary(func(v *View) { v.PG.SlotsWrong = true }), ReconcileSlots{}},
+	{"roles", "R245", primary(func(v *View) { v.RolesEnsuredEpoch = fsm.Epoch{} }), EnsureRolesAndDatabases{ep(1)}},
 	{"at rest", "R250", primary(), nil},
 	{"a new primary", "R300", standby(func(v *View) { v.Self, v.Instance = "c", "ic" }, group(promotedB)), Configure{Conf{Phase: Open}}},
-	{"replaying", "R302", standby(func(v *View) { v.Self, v.Instance = "c", "ic" }, group(promotedB), detached, func(v *View) { v.PG.Settled = false }), nil},
+	{"replaying", "R302", standby(func(v *View) { v.Self, v.Instance = "c", "ic" }, group(promotedB), detached, func(v *View) { v.PG.ReplayComplete = false }), nil},
 	{"another timeline 2", "R310", primary(func(v *View) { v.Sentinel.Primary, v.Local.Lineage[2] = false, ep(0) }, group(openB), detached), Clone{"b", ep(2)}},
 	{"has more than the fork", "R312", primary(func(v *View) { v.Sentinel.Primary = false }, group(openB), detached), Rewind{"b", ep(2), 180}},
 	{"follows with more than the fork", "R297", standby(first, func(v *View) { v.PG.Streaming, v.PG.Timeline, v.PG.LSN = false, 1, 101 }), Configure{Conf{Phase: Open}}},
 	{"follows, and stands at the fork", "R350", standby(first, func(v *View) { v.PG.Streaming, v.PG.Timeline, v.PG.LSN = false, 1, 100 }), nil},
 	{"diverged, not open", "R314", primary(func(v *View) { v.Sentinel.Primary = false }, group(promotedB), detached), nil},
 	{"WAL removed", "R320", standby(func(v *View) { v.PG.Streaming, v.PG.WALRemoved = false, true }), Clone{"a", ep(1)}},
-	{"WAL removed, an archive may have it", "R330", standby(removed), Configure{Conf{Phase: Open, Epoch: ep(1), Upstream: "a", Fetch: true}}},
+	{"WAL removed, an archive may have it", "R330", standby(removed), Configure{Conf{Phase: Open, Epoch: ep(1), Upstream: "a", FetchFromArchive: true}}},
 	{"getting it from there", "R350", standby(removed, fetching), nil},
 	{"while the primary does not answer, too", "R350", standby(removed, fetching, func(v *View) { v.PG.WALRemoved = false }), nil},
-	{"the archive does not have it either", "R320", standby(removed, fetching, func(v *View) { v.PG.Lacks = true }), Clone{"a", ep(1)}},
+	{"the archive does not have it either", "R320", standby(removed, fetching, func(v *View) { v.PG.ArchiveMissesWAL = true }), Clone{"a", ep(1)}},
 	{"streams again, and needs no archive", "R330", standby(fetching), Configure{Conf{Phase: Open, Epoch: ep(1), Upstream: "a"}}},
 	{"the archive is no second upstream", "R350", standby(removed, func(v *View) { v.PG.WALRemoved = false }), nil},
 	{"nor one without a primary", "R300", standby(removed, fetching, group(free)), Configure{Conf{Phase: Open}}},
 	{"a backup tool takes the log", "R230", primary(logKept), Configure{Conf{Phase: Open, Sync: fsm.NewPair(1, "b", "c"), Epoch: ep(1), Archive: fsm.PgBackRest}}},
-	{"slots of a former primary", "R335", standby(func(v *View) { v.PG.SlotsWrong = true }), Slots{}},
+	{"slots of a former primary", "R335", standby(func(v *View) { v.PG.SlotsWrong = true }), ReconcileSlots{}},
 	{"logical slots to copy", "R337", standby(func(v *View) { v.PG.CopySlots = true }), StopPG{}},
-	{"a trial has ended", "R338", standby(func(v *View) { v.Tried = true }), StopPG{}},
+	{"a trial has ended", "R338", standby(func(v *View) { v.RunsExpiredTrial = true }), StopPG{}},
 	{"logical slots to copy, but nobody to copy from", "R900", standby(group(free), detached, func(v *View) { v.PG.CopySlots = true }), nil},
 	{"a logical slot was asked for", "R330", standby(group(func(g *fsm.Group) { g.Slots = []fsm.Slot{{Name: "cdc", Type: fsm.Logical}} })), Configure{Conf{Phase: Open, Epoch: ep(1), Upstream: "a", Logical: true}}},
 	{"another primary elsewhere", "R230", primary(elsewhere), Configure{Conf{Phase: Open, Sync: fsm.NewPair(1, "b", "c"), Epoch: ep(1)}}},
@@ -438,9 +444,9 @@ var nodeExamples = []nodeExample{
 }
 
 // removed: the primary no longer has the log that this standby needs, and there is an archive.
-func removed(v *View) { v.PG.Streaming, v.PG.WALRemoved, v.PG.Archive = false, true, true }
+func removed(v *View) { v.PG.Streaming, v.PG.WALRemoved, v.PG.HasArchive = false, true, true }
 
-func fetching(v *View) { v.Conf.Fetch = true }
+func fetching(v *View) { v.Conf.FetchFromArchive = true }
 
 func logKept(v *View) {
 	s := *v.State
@@ -455,7 +461,7 @@ func rewindStop(v *View) {
 }
 
 // everywhere is what all nodes have alike.
-var everywhere = regexp.MustCompile(`Access:[a-c:2 ]* Links:\d+ Spaces:\d+`)
+var everywhere = regexp.MustCompile(`Access:[a-c:2 ]* ReconnectGeneration:\d+ DatabaseCount:\d+`)
 
 func TestNodeExamples(t *testing.T) {
 	won := map[string]bool{}
@@ -467,7 +473,7 @@ func TestNodeExamples(t *testing.T) {
 			if p.Rule != e.rule {
 				t.Fatalf("%s won (%s), want %s", p.Rule, p.Reason, e.rule)
 			}
-			if got, want := everywhere.ReplaceAllString(fmt.Sprintf("%T%+v", p.Action, p.Action), "Access: Links:0 Spaces:0"), fmt.Sprintf("%T%+v", e.want, e.want); got != want {
+			if got, want := everywhere.ReplaceAllString(fmt.Sprintf("%T%+v", p.Action, p.Action), "Access: ReconnectGeneration:0 DatabaseCount:0"), fmt.Sprintf("%T%+v", e.want, e.want); got != want {
 				t.Errorf("action %s, want %s", got, want)
 			}
 			if p.Reason == "" || strings.Contains(p.Reason, "%!") {

@@ -9,50 +9,63 @@ import (
 // replays that WAL.
 var promotionRules = []NodeRule{
 	rule(
-		"R185", "settings of a primary before the end of replay", "with them replay has no delay, and waits for no reader",
+		"R185", "settings of a primary before the end of replay",
+		"with them replay has no delay, and waits for no reader",
 		func(f Facts) bool { return f.isReplayingForPromotion() && !f.Conf.Equal(f.wantPrimaryConf()) },
 		func(f Facts) (Action, string) {
-			return Configure{f.wantPrimaryConf()}, fmt.Sprintf("epoch %s is granted; replaying without delay, at %s of %s", f.Epoch, f.PG.LSN, f.Last.Stood)
+			return Configure{f.wantPrimaryConf()},
+				fmt.Sprintf("epoch %s is granted; replaying without delay, at %s of %s",
+					f.Epoch, f.PG.LSN, f.LastGrant.Stood)
 		},
 	),
 	rule(
-		"R187", "replay is blocked before the promotion", "clients wait for a primary: Matriarch ends whatever blocks replay",
-		func(f Facts) bool { return f.isReplayingForPromotion() && f.PG.Waits != "" },
+		"R187", "replay is blocked before the promotion",
+		"clients wait for a primary: Matriarch ends whatever blocks replay",
+		func(f Facts) bool { return f.isReplayingForPromotion() && f.PG.ReplayObstacle != "" },
 		func(f Facts) (Action, string) {
-			return FreeReplay{}, fmt.Sprintf("epoch %s is granted; replay stands at %s of %s: %s; ending that", f.Epoch, f.PG.LSN, f.Last.Stood, f.PG.Waits)
+			return UnblockReplay{}, fmt.Sprintf("epoch %s is granted; replay stands at %s of %s: %s; ending that",
+				f.Epoch, f.PG.LSN, f.LastGrant.Stood, f.PG.ReplayObstacle)
 		},
 	).withInterval(20 * time.Millisecond),
 	rule(
 		"R190", "replaying before the promotion", "the end of its WAL must be known before a new timeline begins",
-		func(f Facts) bool { return f.Mine && !f.Primary && !f.PG.Settled },
+		func(f Facts) bool { return f.HoldsValidLease && !f.Primary && !f.PG.ReplayComplete },
 		func(f Facts) (Action, string) {
 			return nil, fmt.Sprintf("epoch %s is granted; replaying, at %s", f.Epoch, f.PG.LSN)
 		},
 	).withInterval(20 * time.Millisecond),
 	rule(
-		"R192", "replay ended elsewhere", "it was elected for the WAL it had on disk: without that WAL it may lack acknowledged commits",
-		func(f Facts) bool { return f.Mine && !f.Primary && f.Fresh && f.replayMissedElectedLSN() },
+		"R192", "replay ended elsewhere",
+		"it was elected for the WAL it had on disk: without that WAL it may lack acknowledged commits",
+		func(f Facts) bool {
+			return f.HoldsValidLease && !f.Primary && f.StateIsFresh && f.replayMissedElectedLSN()
+		},
 		func(f Facts) (Action, string) {
-			return GiveBack{f.Epoch, f.Last.Stood, f.Last.From}, fmt.Sprintf("epoch %s was granted for the WAL up to %s, but replay ended at %s on timeline %d: giving the lease back", f.Epoch, f.Last.Stood, f.PG.LSN, f.PG.Timeline)
+			return DeclineGrant{f.Epoch, f.LastGrant.Stood, f.LastGrant.From},
+				fmt.Sprintf("epoch %s was granted for the WAL up to %s, but replay ended at %s on timeline %d: "+
+					"giving the lease back", f.Epoch, f.LastGrant.Stood, f.PG.LSN, f.PG.Timeline)
 		},
 	),
 	rule(
 		"R195", "bound by its pledge", "a primary without a majority relies on the pledge, whatever the state says now",
-		func(f Facts) bool { return f.Mine && !f.Primary && f.PledgeLeft > 0 },
+		func(f Facts) bool { return f.HoldsValidLease && !f.Primary && f.PledgeLeft > 0 },
 		func(f Facts) (Action, string) {
-			return nil, fmt.Sprintf("epoch %s is granted, but this node pledged to a primary to stay a standby for another %s", f.Epoch, round(f.PledgeLeft))
+			return nil, fmt.Sprintf(
+				"epoch %s is granted, but this node pledged to a primary to stay a standby for another %s", f.Epoch,
+				round(f.PledgeLeft))
 		},
 	).withInterval(100 * time.Millisecond),
 	rule(
 		"R200", "promote", "this node holds the lease and its first keepalive was answered",
-		func(f Facts) bool { return f.Mine && !f.Primary && f.LeaseLeft > 0 },
+		func(f Facts) bool { return f.HoldsValidLease && !f.Primary && f.LeaseLeft > 0 },
 		func(f Facts) (Action, string) {
-			return Promote{f.Epoch, f.PG.Timeline, f.wantPrimaryConf(), !f.commitsMayNotWait()}, fmt.Sprintf("epoch %s is ours for %s: promoting at %s", f.Epoch, round(f.LeaseLeft), f.PG.LSN)
+			return Promote{f.Epoch, f.PG.Timeline, f.wantPrimaryConf(), !f.commitsMayNotWait()},
+				fmt.Sprintf("epoch %s is ours for %s: promoting at %s", f.Epoch, round(f.LeaseLeft), f.PG.LSN)
 		},
 	),
 	rule(
 		"R205", "waiting for the first answered keepalive", "a new grant is not valid until then",
-		func(f Facts) bool { return f.Mine && !f.Primary },
+		func(f Facts) bool { return f.HoldsValidLease && !f.Primary },
 		func(f Facts) (Action, string) {
 			return nil, fmt.Sprintf("epoch %s is granted, its first keepalive is not answered yet", f.Epoch)
 		},

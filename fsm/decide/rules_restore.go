@@ -12,7 +12,7 @@ var (
 		"R138", "restored data takes its place", "an operator requested the restore; the former data is set aside",
 		func(f Facts) bool {
 			r := f.Group.Restore
-			return r != nil && r.Final && r.Node == f.Self && !f.HoldsAny && !f.Stale
+			return r != nil && r.Final && r.Node == f.Self && !f.NamedAsHolder && !f.StateIsStale
 		},
 		func(f Facts) (Action, string) {
 			if f.Running {
@@ -21,7 +21,8 @@ var (
 			if !f.State.Restorable(f.Group.ID) {
 				return nil, "the restored copy is complete; waiting until the primaries of all groups have stopped"
 			}
-			return PutRestored{f.Group.Restore.ID}, "the restored copy takes the place of the data, which is set aside"
+			return InstallRestoredCopy{f.Group.Restore.ID},
+				"the restored copy takes the place of the data, which is set aside"
 		},
 	)
 
@@ -29,17 +30,20 @@ var (
 		"C060", "restored data takes its place", "an operator requested the restore",
 		func(f GroupFacts) bool { return f.Group.Restore != nil && f.Group.Restore.Final && !f.Group.Held() },
 		func(f GroupFacts) (ClusterAction, string) {
-			return nil, fmt.Sprintf("waiting until %s has put the restored copy in the place of its data; 'matriarch restore --abort' goes on with the former data", f.State.Name(f.Group.Restore.Node))
+			return nil, fmt.Sprintf(
+				"waiting until %s has put the restored copy in the place of its data; "+
+					"'matriarch restore --abort' goes on with the former data", f.State.Name(f.Group.Restore.Node))
 		},
 	)
 )
 
 // AbortOvertakenRestores aborts restores whose group has elected a primary since. The node with the copy may be gone,
 // and so cannot abort the restore itself.
-func RestoresLost(s *fsm.State) (out []fsm.Command) {
+func AbortOvertakenRestores(s *fsm.State) (out []fsm.Command) {
 	for _, id := range s.GroupIDs() {
 		if g := s.Groups[id]; g.Restore != nil && !g.Restore.Final && g.Restore.Epoch != g.Epoch {
-			out = append(out, fsm.RestoreMove{Group: id, ID: g.Restore.ID, Failed: fmt.Sprintf("group %d has elected a primary meanwhile; restore again", id)})
+			out = append(out, fsm.RestoreMove{Group: id, ID: g.Restore.ID,
+				Failed: fmt.Sprintf("group %d has elected a primary meanwhile; restore again", id)})
 		}
 	}
 	return out

@@ -10,14 +10,14 @@ import (
 
 // Work is the leader's progress in the present phase of a switchover or restart.
 type Work struct {
-	Phase   string
-	For     time.Duration // Elapsed counts from when this leader first saw the phase.
-	Busy    bool          // The phase's work is running.
-	Ready   bool          // The phase's work has succeeded.
-	Refused string        // Refusal says why the phase's work has failed.
-	Fit     fsm.NodeID    // Candidate is the result of the check.
-	Paused  time.Duration // Paused is how long clients have waited.
-	Ended   []string      // Ended lists the transactions that were terminated because they blocked the pause.
+	Phase     string
+	Elapsed   time.Duration // Elapsed counts from when this leader first saw the phase.
+	Busy      bool          // The phase's work is running.
+	Ready     bool          // The phase's work has succeeded.
+	Refusal   string        // Refusal says why the phase's work has failed.
+	Candidate fsm.NodeID    // Candidate is the result of the check.
+	Paused    time.Duration // Paused is how long clients have waited.
+	Ended     []string      // Ended lists the transactions that were terminated because they blocked the pause.
 }
 
 const (
@@ -28,8 +28,8 @@ const (
 	// RestartCheckpointLimit is the extra time for the shutdown checkpoint of a restart, which is the only checkpoint
 	// that writes the dirty pages of unlogged tables. The sentinel ends any fast shutdown after 30 s.
 	RestartCheckpointLimit = 24 * time.Second
-	// MaxLate is how long after its time planned work may still begin.
-	MaxLate = 10 * time.Minute
+	// MaxScheduleDelay is how long after its time planned work may still begin.
+	MaxScheduleDelay = 10 * time.Minute
 	// PlannedRecruit is how long a planned election asks its candidate only.
 	PlannedRecruit = time.Second
 	// RestartGrace is how long a restarting primary whose agent is alive may take before another member takes over. A
@@ -41,9 +41,9 @@ const (
 var plannedRules = []ClusterRule{
 	rule(
 		"C145", "too late for planned work", "operators no longer expect it",
-		func(f GroupFacts) bool { return f.Due && f.Group.Planned != nil && f.Late > MaxLate },
+		func(f GroupFacts) bool { return f.Due && f.Group.Planned != nil && f.Overdue > MaxScheduleDelay },
 		func(f GroupFacts) (ClusterAction, string) {
-			why := fmt.Sprintf("its time was %s ago, and no leader was there to begin it", f.Late.Round(time.Second))
+			why := fmt.Sprintf("its time was %s ago, and no leader was there to begin it", f.Overdue.Round(time.Second))
 			return DropOperation{f.Group.Planned.ID, why}, why
 		},
 	),
@@ -54,24 +54,27 @@ var plannedRules = []ClusterRule{
 		},
 		func(f GroupFacts) (ClusterAction, string) {
 			p := f.Group.Planned
-			return MoveOperation{ID: p.ID, To: fsm.Check}, fmt.Sprintf("the time of the %s planned by %s has come", p.Kind, p.By)
+			return MoveOperation{ID: p.ID, To: fsm.Check},
+				fmt.Sprintf("the time of the %s planned by %s has come", p.Kind, p.By)
 		},
 	),
 	rule(
 		"C160", "planned work refused", "nothing has changed yet: clients go on with the primary they have",
 		func(f GroupFacts) bool {
-			return f.canRollBack() && (f.Work.Refused != "" || f.Work.For > f.checkLimit())
+			return f.canRollBack() && (f.Work.Refusal != "" || f.Work.Elapsed > f.checkLimit())
 		},
 		func(f GroupFacts) (ClusterAction, string) {
-			why := orElse(f.Work.Refused, fmt.Sprintf("phase %s took longer than %s", f.Group.Op.Phase, f.checkLimit()))
+			why := orElse(f.Work.Refusal, fmt.Sprintf("phase %s took longer than %s", f.Group.Op.Phase, f.checkLimit()))
 			return DropOperation{f.Group.Op.ID, why}, why
 		},
 	),
 	rule(
-		"C162", "the candidate left the synchronous set", "it may lack commits by now, and the primary has not stopped yet",
+		"C162", "the candidate left the synchronous set",
+		"it may lack commits by now, and the primary has not stopped yet",
 		func(f GroupFacts) bool {
 			op := f.Group.Op
-			return f.canRollBack() && op.Kind == fsm.Switchover && op.Phase == fsm.Pause && f.Group.Mode != fsm.Off && !f.Group.Sync.Target().Has(op.To)
+			return f.canRollBack() && op.Kind == fsm.Switchover && op.Phase == fsm.Pause && f.Group.Mode != fsm.Off &&
+				!f.Group.Sync.Target().Has(op.To)
 		},
 		func(f GroupFacts) (ClusterAction, string) {
 			why := fmt.Sprintf("%s has left the synchronous set since the check", f.State.Name(f.Group.Op.To))
@@ -82,7 +85,7 @@ var plannedRules = []ClusterRule{
 		"C165", "check or pause", "choose and check the candidate, and make clients wait instead of fail",
 		func(f GroupFacts) bool { return f.canRollBack() && !f.Work.Ready },
 		func(f GroupFacts) (ClusterAction, string) {
-			why := fmt.Sprintf("%s: phase %s for %s", f.operationText(), f.Group.Op.Phase, round(f.Work.For))
+			why := fmt.Sprintf("%s: phase %s for %s", f.operationText(), f.Group.Op.Phase, round(f.Work.Elapsed))
 			if f.Work.Busy {
 				return nil, why
 			}
@@ -95,16 +98,18 @@ var plannedRules = []ClusterRule{
 		func(f GroupFacts) (ClusterAction, string) {
 			op := f.Group.Op
 			next := map[string]string{fsm.Check: fsm.Pause, fsm.Pause: fsm.Demote}[op.Phase]
-			return MoveOperation{ID: op.ID, From: op.Phase, To: next, Node: f.Work.Fit}, fmt.Sprintf("%s: %s done after %s", f.operationText(), op.Phase, round(f.Work.For))
+			return MoveOperation{ID: op.ID, From: op.Phase, To: next, Node: f.Work.Candidate},
+				fmt.Sprintf("%s: %s done after %s", f.operationText(), op.Phase, round(f.Work.Elapsed))
 		},
 	),
 	rule(
 		"C180", "the holder does not stop", "it is too late to roll back: the group fails over",
 		func(f GroupFacts) bool {
-			return f.Group.Held() && f.Group.Op.Demoting(f.Group.Epoch) && f.Work.For > f.demoteLimit()
+			return f.Group.Held() && f.Group.Op.Demoting(f.Group.Epoch) && f.Work.Elapsed > f.demoteLimit()
 		},
 		func(f GroupFacts) (ClusterAction, string) {
-			why := fmt.Sprintf("%s was asked to stop for a %s and has not for %s", f.State.Name(f.Group.Lease.Holder), f.Group.Op.Kind, round(f.Work.For))
+			why := fmt.Sprintf("%s was asked to stop for a %s and has not for %s",
+				f.State.Name(f.Group.Lease.Holder), f.Group.Op.Kind, round(f.Work.Elapsed))
 			return RevokeLease{Epoch: f.Group.Epoch, Reason: why}, why
 		},
 	),
@@ -114,16 +119,16 @@ var plannedRules = []ClusterRule{
 			return f.Group.Held() && f.Group.Op.Pausing() && f.Group.Op.Phase != fsm.Resume
 		},
 		func(f GroupFacts) (ClusterAction, string) {
-			return nil, fmt.Sprintf("%s: phase %s for %s", f.operationText(), f.Group.Op.Phase, round(f.Work.For))
+			return nil, fmt.Sprintf("%s: phase %s for %s", f.operationText(), f.Group.Op.Phase, round(f.Work.Elapsed))
 		},
 	),
 	rule(
 		"C195", "resume clients", "update pg_dist_node first, then resume waiting clients",
 		func(f GroupFacts) bool {
-			return f.Group.Op.Pausing() && f.Group.Op.Phase == fsm.Resume && !f.Work.Ready && f.Work.Refused == ""
+			return f.Group.Op.Pausing() && f.Group.Op.Phase == fsm.Resume && !f.Work.Ready && f.Work.Refusal == ""
 		},
 		func(f GroupFacts) (ClusterAction, string) {
-			why := fmt.Sprintf("%s: phase resume for %s", f.operationText(), round(f.Work.For))
+			why := fmt.Sprintf("%s: phase resume for %s", f.operationText(), round(f.Work.Elapsed))
 			if f.Work.Busy {
 				return nil, why
 			}
@@ -190,8 +195,9 @@ func (f GroupFacts) successText() string {
 	if len(f.Work.Ended) > 0 {
 		text += "; ended blocking transactions: " + strings.Join(f.Work.Ended, ", ")
 	}
-	if f.Work.Refused != "" {
-		text += "; not all rows of pg_dist_node could be written in the pause, Matriarch writes them later: " + f.Work.Refused
+	if f.Work.Refusal != "" {
+		text += "; not all rows of pg_dist_node could be written in the pause, Matriarch writes them later: " +
+			f.Work.Refusal
 	}
 	return text
 }
@@ -201,7 +207,8 @@ func (f GroupFacts) successText() string {
 func (f GroupFacts) plannedPair(winner fsm.NodeID) fsm.Pair {
 	var out []fsm.NodeID
 	for _, n := range f.Members {
-		was := n.ID == f.Group.Op.From || (f.Group.Ended != nil && len(f.Group.Ended.Pairs) > 0 && f.Group.Ended.Pairs[len(f.Group.Ended.Pairs)-1].Has(n.ID))
+		was := n.ID == f.Group.Op.From || (f.Group.Ended != nil && len(f.Group.Ended.Pairs) > 0 &&
+			f.Group.Ended.Pairs[len(f.Group.Ended.Pairs)-1].Has(n.ID))
 		if was && n.ID != winner && !n.Tags.NoSync {
 			out = append(out, n.ID)
 		}

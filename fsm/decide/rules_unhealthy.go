@@ -12,24 +12,29 @@ import (
 // most once per cool-down, because the same fault may strike the next host.
 var unhealthyRules = []ClusterRule{
 	rule(
-		"C136", "holder unhealthy, a healthy standby takes over", "it no longer takes writes: its lease is revoked, it is stopped at once, and the standbys decide",
+		"C136", "holder unhealthy, a healthy standby takes over",
+		"it no longer takes writes: its lease is revoked, it is stopped at once, and the standbys decide",
 		func(f GroupFacts) bool {
 			return f.holderIsUnhealthy() && !StillWrites(f.holderFault()) && f.unhealthyFailoverObstacle() == ""
 		},
 		func(f GroupFacts) (ClusterAction, string) {
 			why := f.faultText()
-			return RevokeLease{Epoch: f.Group.Epoch, Reason: why, Early: f.earlyFailoverObstacle() == "", Sick: !f.holderIsShuttingDown()}, why
+			return RevokeLease{Epoch: f.Group.Epoch, Reason: why, Early: f.earlyFailoverObstacle() == "",
+				Unhealthy: !f.holderIsShuttingDown()}, why
 		},
 	).withClass(ClassHolderUnhealthy),
 	rule(
-		"C137", "holder unhealthy, but can shut down cleanly", "it still takes writes: a switchover is tried once, as a refusal would repeat",
+		"C137", "holder unhealthy, but can shut down cleanly",
+		"it still takes writes: a switchover is tried once, as a refusal would repeat",
 		func(f GroupFacts) bool {
-			return f.holderIsUnhealthy() && StillWrites(f.holderFault()) && f.unhealthyFailoverObstacle() == "" && f.Group.Opened() && !f.triedSwitchover() && !f.anyGroupPausesClients()
+			return f.holderIsUnhealthy() && StillWrites(f.holderFault()) && f.unhealthyFailoverObstacle() == "" &&
+				f.Group.Opened() && !f.triedSwitchover() && !f.anyGroupPausesClients()
 		},
 		func(f GroupFacts) (ClusterAction, string) {
 			to := bestCandidate(f.State, f.Group, f.healthyCandidates()).ID
 			return BeginOperation{fsm.Operation{
-				ID: fmt.Sprintf("sick-%d-%s", f.Group.ID, f.Group.Epoch), Kind: fsm.Switchover, To: to, By: "matriarch, as the primary is unhealthy", Sick: true,
+				ID: fmt.Sprintf("sick-%d-%s", f.Group.ID, f.Group.Epoch), Kind: fsm.Switchover, To: to,
+				By: "matriarch, as the primary is unhealthy", Sick: true,
 			}}, f.faultText() + "; switching over to " + f.State.Name(to)
 		},
 	),
@@ -49,8 +54,9 @@ func (f GroupFacts) holderFault() fsm.ConditionCode {
 
 // holderIsUnhealthy reports whether a live holder reports a fault while no operation is running or due.
 func (f GroupFacts) holderIsUnhealthy() bool {
-	ago, heard := f.Heard[f.Group.Lease.Holder]
-	return f.Group.Held() && !f.Group.Lease.Revoked && f.Group.Op == nil && (!f.Due || f.Group.Planned == nil) && heard && ago < AliveWithin && f.holderFault() != ""
+	ago, heard := f.SinceKeepalive[f.Group.Lease.Holder]
+	return f.Group.Held() && !f.Group.Lease.Revoked && f.Group.Op == nil && (!f.Due || f.Group.Planned == nil) &&
+		heard && ago < AliveWithin && f.holderFault() != ""
 }
 
 func (f GroupFacts) faultText() string {
@@ -70,8 +76,9 @@ func (f GroupFacts) unhealthyFailoverObstacle() string {
 		return "it replicates asynchronously, so that a standby may lack commits"
 	case g.Sync.Unknown:
 		return "the synchronous set is unknown"
-	case f.SinceSick > 0 && f.SinceSick < cool && !f.holderIsShuttingDown():
-		return fmt.Sprintf("the group was taken from an unhealthy primary %s ago, and is left alone for %s", f.SinceSick.Round(time.Second), cool)
+	case f.SinceUnhealthyFailover > 0 && f.SinceUnhealthyFailover < cool && !f.holderIsShuttingDown():
+		return fmt.Sprintf("the group was taken from an unhealthy primary %s ago, and is left alone for %s",
+			f.SinceUnhealthyFailover.Round(time.Second), cool)
 	}
 	if len(f.healthyCandidates()) == 0 {
 		return "no standby could take over" + f.ineligibleText()
@@ -79,7 +86,8 @@ func (f GroupFacts) unhealthyFailoverObstacle() string {
 	pairs, _ := pairsInForce(g)
 	for _, p := range pairs {
 		if well := f.healthyWitnesses(); !intersectsEveryQuorum(p, well) {
-			return "the healthy standbys may lack commits: " + f.withNodeNames(missingStandbysText(p, well)) + f.ineligibleText()
+			return "the healthy standbys may lack commits: " + f.withNodeNames(missingStandbysText(p, well)) +
+				f.ineligibleText()
 		}
 	}
 	return ""
@@ -89,7 +97,7 @@ func (f GroupFacts) unhealthyFailoverObstacle() string {
 func (f GroupFacts) healthyWitnesses() (out []fsm.NodeID) {
 	for _, n := range f.Members {
 		n.Tags.NoFailover, n.Tags.FailoverPriority = false, 0
-		if Unfit(f.State, f.Group, n, f.Heard, f.Describe) == "" && !f.wasRecentlyUnhealthy(n.ID) {
+		if TakeoverObstacle(f.State, f.Group, n, f.SinceKeepalive, f.Describe) == "" && !f.wasRecentlyUnhealthy(n.ID) {
 			out = append(out, n.ID)
 		}
 	}
@@ -112,7 +120,7 @@ func (f GroupFacts) stayText() string {
 // healthyCandidates returns the standbys that could take over now and were not unhealthy recently.
 func (f GroupFacts) healthyCandidates() (out []fsm.Node) {
 	for _, n := range f.Members {
-		if Unfit(f.State, f.Group, n, f.Heard, f.Describe) == "" && !f.wasRecentlyUnhealthy(n.ID) {
+		if TakeoverObstacle(f.State, f.Group, n, f.SinceKeepalive, f.Describe) == "" && !f.wasRecentlyUnhealthy(n.ID) {
 			out = append(out, n)
 		}
 	}
@@ -127,16 +135,16 @@ func (f GroupFacts) holderIsShuttingDown() bool {
 // wasRecentlyUnhealthy reports whether a member had a fault within the cool-down. That is ignored if the holder is
 // shutting down, because any primary is then better than none.
 func (f GroupFacts) wasRecentlyUnhealthy(id fsm.NodeID) bool {
-	ago, known := f.Unhealthy[id]
+	ago, known := f.SinceUnhealthy[id]
 	return known && ago < f.State.Cluster.Settings.UnhealthyCooldown && !f.holderIsShuttingDown()
 }
 
 func (f GroupFacts) ineligibleText() string {
 	var parts []string
 	for _, n := range f.Members {
-		why := Unfit(f.State, f.Group, n, f.Heard, f.Describe)
+		why := TakeoverObstacle(f.State, f.Group, n, f.SinceKeepalive, f.Describe)
 		if why == "" && f.wasRecentlyUnhealthy(n.ID) {
-			why = fmt.Sprintf("it was unhealthy %s ago", f.Unhealthy[n.ID].Round(time.Second))
+			why = fmt.Sprintf("it was unhealthy %s ago", f.SinceUnhealthy[n.ID].Round(time.Second))
 		}
 		if why != "" && n.ID != f.Group.Lease.Holder {
 			parts = append(parts, n.Name+": "+why)
@@ -150,7 +158,7 @@ func (f GroupFacts) ineligibleText() string {
 
 // triedSwitchover reports whether a switchover was begun for this fault already.
 func (f GroupFacts) triedSwitchover() bool {
-	return f.TriedSick > 0 && f.TriedSick < f.State.Cluster.Settings.UnhealthyCooldown
+	return f.SinceUnhealthySwitchover > 0 && f.SinceUnhealthySwitchover < f.State.Cluster.Settings.UnhealthyCooldown
 }
 
 func (f GroupFacts) anyGroupPausesClients() bool {
@@ -169,5 +177,5 @@ func (f GroupFacts) lastPrimaryIsUnhealthy() bool {
 
 // isLastResort reports whether a recruit is elected only if no healthy recruit certainly has every commit.
 func (f GroupFacts) isLastResort(r Recruit) bool {
-	return r.Sick != "" || f.wasRecentlyUnhealthy(r.Node)
+	return r.Fault != "" || f.wasRecentlyUnhealthy(r.Node)
 }

@@ -40,7 +40,7 @@ func TestUnhealthyFailoverNeverFlaps(t *testing.T) {
 			switch a := p.Action.(type) {
 			case RevokeLease:
 				w.taken(t, cool, sick, p)
-				w.at(fsm.Revoke{Epoch: a.Epoch, Reason: a.Reason, Early: a.Early, Sick: a.Sick})
+				w.at(fsm.Revoke{Epoch: a.Epoch, Reason: a.Reason, Early: a.Early, Sick: a.Unhealthy})
 				w.at(fsm.Release{Epoch: a.Epoch})
 				w.elect(t, cool, sick)
 				handovers++
@@ -52,7 +52,7 @@ func TestUnhealthyFailoverNeverFlaps(t *testing.T) {
 					break
 				}
 				w.taken(t, cool, sick, p)
-				if why := Unfit(w.s, w.group(), w.s.Nodes[a.Operation.To], w.view(nil).Heard, nil); why != "" || w.ailedIn(a.Operation.To, cool) {
+				if why := TakeoverObstacle(w.s, w.group(), w.s.Nodes[a.Operation.To], w.view(nil).SinceKeepalive, nil); why != "" || w.ailedIn(a.Operation.To, cool) {
 					t.Fatalf("switches over to %s: %s", a.Operation.To, why)
 				}
 				w.at(fsm.OperationPut{Operation: a.Operation})

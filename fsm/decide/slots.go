@@ -7,8 +7,8 @@ import (
 	"matriarch/fsm"
 )
 
-// SlotSeen is a replication slot as one server has it.
-type SlotSeen struct {
+// ObservedSlot is a replication slot as one server has it.
+type ObservedSlot struct {
 	Name        string       `json:"name"`
 	Type        fsm.SlotType `json:"type"`
 	Database    string       `json:"database,omitempty"`
@@ -25,15 +25,15 @@ type SlotSeen struct {
 }
 
 // Lost reports whether the log that the slot needs is gone.
-func (s SlotSeen) Lost() bool { return s.WALStatus == "lost" }
+func (s ObservedSlot) Lost() bool { return s.WALStatus == "lost" }
 
 // SlotView holds everything that the plan for a server's permanent slots depends on.
 type SlotView struct {
 	Primary       bool
 	Version       int               // as server_version_num
 	Wanted        []fsm.Slot        // of the group, those not wanted any more included
-	Here          []SlotSeen        // on this server
-	There         []SlotSeen        // on the primary, of a standby
+	Here          []ObservedSlot    // on this server
+	There         []ObservedSlot    // on the primary, of a standby
 	Databases     []string          // on the primary; nil: not known
 	Replayed      fsm.LSN           // of a standby
 	OldestWAL     fsm.LSN           // start of a standby's contiguous WAL
@@ -43,24 +43,24 @@ type SlotView struct {
 	LostOnPrimary []string          // logical slots that the primary of this standby has lost
 }
 
-// SlotDo is what is done about one slot.
-type SlotDo string
+// SlotAction is what is done about one slot.
+type SlotAction string
 
 // What is done about slots.
 const (
-	SlotCreate      SlotDo = "create"
-	SlotDrop        SlotDo = "drop"
-	SlotAdvance     SlotDo = "advance" // a standby's, to To
-	SlotCopy        SlotDo = "copy"    // the primary's, which takes a restart
-	SlotMade        SlotDo = "made"    // record that it is there
-	SlotClearUnsafe SlotDo = "safe"    // record that the unsafe slot is gone
-	SlotReady       SlotDo = "ready"   // the copy is whole
-	SlotTell        SlotDo = "tell"    // nothing but to say so
+	SlotCreate      SlotAction = "create"
+	SlotDrop        SlotAction = "drop"
+	SlotAdvance     SlotAction = "advance" // a standby's, to To
+	SlotCopy        SlotAction = "copy"    // the primary's, which takes a restart
+	SlotMade        SlotAction = "made"    // record that it is there
+	SlotClearUnsafe SlotAction = "safe"    // record that the unsafe slot is gone
+	SlotReady       SlotAction = "ready"   // the copy is whole
+	SlotTell        SlotAction = "tell"    // nothing but to say so
 )
 
 // SlotStep is one step of the plan.
 type SlotStep struct {
-	Do        SlotDo
+	Do        SlotAction
 	Rule      string
 	Slot      fsm.Slot
 	To        fsm.LSN
@@ -75,22 +75,23 @@ const FailoverSlots = fsm.FailoverSlotsVersion
 type slotCase struct {
 	SlotView
 	Slot  fsm.Slot
-	Here  *SlotSeen
-	There *SlotSeen
+	Here  *ObservedSlot
+	There *ObservedSlot
 }
 
 // slotRule is one row of the table.
 type slotRule struct {
 	ID        string
 	When      func(c slotCase) bool
-	Do        SlotDo
+	Do        SlotAction
 	Why       string            // for the log
 	Condition fsm.ConditionCode // what SlotTell reports
 }
 
 // slotRules is ordered: what must go, the primary, the standby.
 var slotRules = []slotRule{
-	{"S100", func(c slotCase) bool { return c.Slot.Dropped && c.Here != nil && !c.Here.Active && !c.Here.Synced }, SlotDrop, "it is no longer permanent", ""},
+	{"S100", func(c slotCase) bool { return c.Slot.Dropped && c.Here != nil && !c.Here.Active && !c.Here.Synced },
+		SlotDrop, "it is no longer permanent", ""},
 	{"S110", func(c slotCase) bool { return c.Slot.Dropped }, "", "", ""},
 	{"S120", func(c slotCase) bool { return c.Here != nil && !c.Here.is(c.Slot) }, SlotTell, "", fsm.SlotNameTaken},
 
@@ -111,18 +112,24 @@ var slotRules = []slotRule{
 		"S200", func(c slotCase) bool { return c.Primary && c.Here == nil && c.logical() && c.Slot.Made },
 		SlotTell, "", fsm.SlotMissing,
 	},
-	{"S220", func(c slotCase) bool { return c.Primary && c.Here == nil }, SlotCreate, "a permanent slot is missing", ""},
-	{"S230", func(c slotCase) bool { return c.Primary && c.Here.Lost() && c.logical() && c.Slot.Made }, SlotTell, "", fsm.SlotLost},
-	{"S240", func(c slotCase) bool { return c.Primary && c.Here.Lost() && !c.Here.Active }, SlotDrop, "the WAL that it needs is gone: it is made again", ""},
+	{"S220", func(c slotCase) bool { return c.Primary && c.Here == nil }, SlotCreate, "a permanent slot is missing",
+		""},
+	{"S230", func(c slotCase) bool { return c.Primary && c.Here.Lost() && c.logical() && c.Slot.Made }, SlotTell, "",
+		fsm.SlotLost},
+	{"S240", func(c slotCase) bool { return c.Primary && c.Here.Lost() && !c.Here.Active }, SlotDrop,
+		"the WAL that it needs is gone: it is made again", ""},
 	{"S245", func(c slotCase) bool { return c.Primary && c.Here.begun() }, SlotTell, "", fsm.SlotCreationWaits},
 	{"S250", func(c slotCase) bool { return c.Primary && !c.Slot.Made }, SlotMade, "it is there", ""},
-	{"S260", func(c slotCase) bool { return c.Primary && c.synced() && !c.Here.Failover }, SlotTell, "", fsm.SlotWithoutFailover},
+	{"S260", func(c slotCase) bool { return c.Primary && c.synced() && !c.Here.Failover }, SlotTell, "",
+		fsm.SlotWithoutFailover},
 	{"S290", func(c slotCase) bool { return c.Primary }, "", "", ""},
 
 	{"S300", func(c slotCase) bool { return c.There == nil || c.There.Lost() || !c.There.is(c.Slot) }, "", "", ""},
-	{"S310", func(c slotCase) bool { return c.synced() && c.Here != nil && !c.Here.Synced && !c.Here.Active }, SlotDrop, "it is left from this node's time as primary, and blocks the copy of the new primary's slot", ""},
+	{"S310", func(c slotCase) bool { return c.synced() && c.Here != nil && !c.Here.Synced && !c.Here.Active }, SlotDrop,
+		"it is left from this node's time as primary, and blocks the copy of the new primary's slot", ""},
 	{"S320", func(c slotCase) bool { return c.synced() }, "", "", ""},
-	{"S330", func(c slotCase) bool { return c.Here != nil && c.Here.Lost() && !c.Here.Active }, SlotDrop, "the WAL that it needs is gone here: another copy follows", ""},
+	{"S330", func(c slotCase) bool { return c.Here != nil && c.Here.Lost() && !c.Here.Active }, SlotDrop,
+		"the WAL that it needs is gone here: another copy follows", ""},
 	{
 		"S335", slotCase.copyIsAhead,
 		SlotDrop, "the copy is ahead of the primary's slot and would skip changes: another copy follows", "",
@@ -136,7 +143,8 @@ var slotRules = []slotRule{
 	{"S340", func(c slotCase) bool { return c.Here == nil && !c.logical() }, SlotCreate, "the primary has it", ""},
 	{"S350", func(c slotCase) bool { return c.Here == nil }, SlotCopy, "the primary has it", ""},
 	{"S360", func(c slotCase) bool { return c.whole() }, SlotReady, "its catalog rows are kept", ""},
-	{"S370", func(c slotCase) bool { return !c.Here.Active && c.target() > c.Here.at() }, SlotAdvance, "the primary's slot has advanced", ""},
+	{"S370", func(c slotCase) bool { return !c.Here.Active && c.target() > c.Here.at() }, SlotAdvance,
+		"the primary's slot has advanced", ""},
 }
 
 // PlanSlots says what to do about a server's permanent slots, by the first rule that holds for each.
@@ -149,7 +157,8 @@ func PlanSlots(v SlotView) []SlotStep {
 				continue
 			}
 			if r.Do != "" {
-				out = append(out, SlotStep{Do: r.Do, Rule: r.ID, Slot: w, To: c.target(), Reason: r.Why, Condition: r.Condition})
+				out = append(out, SlotStep{Do: r.Do, Rule: r.ID, Slot: w, To: c.target(), Reason: r.Why,
+					Condition: r.Condition})
 			}
 			break
 		}
@@ -162,13 +171,15 @@ func (v SlotView) orphanedSlots() (out []SlotStep) {
 	for _, s := range v.Here {
 		named := slices.ContainsFunc(v.Wanted, func(w fsm.Slot) bool { return w.Name == s.Name })
 		if !v.Primary && s.Failover && !s.Synced && !s.Active && !named && slotNamed(v.There, s.Name) != nil {
-			out = append(out, SlotStep{Do: SlotDrop, Rule: "S400", Slot: fsm.Slot{Name: s.Name, Type: s.Type}, Reason: "a failover slot left from this node's time as primary, which blocks the copy of the new primary's slot"})
+			out = append(out, SlotStep{Do: SlotDrop, Rule: "S400", Slot: fsm.Slot{Name: s.Name, Type: s.Type},
+				Reason: "a failover slot left from this node's time as primary, " +
+					"which blocks the copy of the new primary's slot"})
 		}
 	}
 	return out
 }
 
-func slotNamed(all []SlotSeen, name string) *SlotSeen {
+func slotNamed(all []ObservedSlot, name string) *ObservedSlot {
 	for i := range all {
 		if all[i].Name == name {
 			return &all[i]
@@ -193,7 +204,7 @@ func (c slotCase) copyIsAhead() bool {
 
 // isMissingWALOf reports whether decoding from a logical slot would start before this standby's WAL, as after a clone.
 // PostgreSQL shows such a slot as reserved, and fails only when it reads the WAL.
-func (c slotCase) isMissingWALOf(s SlotSeen) bool {
+func (c slotCase) isMissingWALOf(s ObservedSlot) bool {
 	return c.logical() && s.Restart != 0 && s.Restart < c.OldestWAL
 }
 
@@ -202,15 +213,15 @@ func (c slotCase) hasDatabase() bool {
 }
 
 // is reports whether the slot is what is wanted.
-func (s SlotSeen) is(w fsm.Slot) bool {
+func (s ObservedSlot) is(w fsm.Slot) bool {
 	return s.Type == w.Type && !s.Temporary && s.Database == w.Database && s.Plugin == w.Plugin
 }
 
 // begun reports whether PostgreSQL is about to make the slot. If that is broken off, there is none.
-func (s SlotSeen) begun() bool { return s.Type == fsm.Logical && s.Confirmed == 0 && !s.Lost() }
+func (s ObservedSlot) begun() bool { return s.Type == fsm.Logical && s.Confirmed == 0 && !s.Lost() }
 
 // at is where the slot stands.
-func (s SlotSeen) at() fsm.LSN {
+func (s ObservedSlot) at() fsm.LSN {
 	if s.Type == fsm.Logical {
 		return s.Confirmed
 	}
@@ -232,10 +243,11 @@ func (c slotCase) whole() bool {
 	return c.logical() && c.Feedback && known && int32(c.Here.CatalogXmin-bound) >= 0 && !slices.Contains(c.Ready, c.Slot.Name) //nolint:gosec // transaction ids are compared so
 }
 
-// Unready lists the copies that a server which becomes primary must not keep: what they need may be gone.
-func Unready(v SlotView) (out []fsm.Slot) {
+// UnusableSlotCopies lists the copies that a server which becomes primary must not keep: what they need may be gone.
+func UnusableSlotCopies(v SlotView) (out []fsm.Slot) {
 	for _, w := range v.Wanted {
-		if s := slotNamed(v.Here, w.Name); s != nil && w.Type == fsm.Logical && !w.Dropped && v.Version < FailoverSlots && !slices.Contains(v.Ready, w.Name) {
+		if s := slotNamed(v.Here, w.Name); s != nil && w.Type == fsm.Logical && !w.Dropped &&
+			v.Version < FailoverSlots && !slices.Contains(v.Ready, w.Name) {
 			out = append(out, w)
 		}
 	}
@@ -269,7 +281,8 @@ func CheckSlotCopies(v SlotView) fsm.Condition {
 	var out []string
 	for _, w := range v.Wanted {
 		s := slotNamed(v.Here, w.Name)
-		whole := s != nil && !s.Temporary && !s.Lost() && (s.Synced || v.Version < FailoverSlots && slices.Contains(v.Ready, w.Name))
+		whole := s != nil && !s.Temporary && !s.Lost() &&
+			(s.Synced || v.Version < FailoverSlots && slices.Contains(v.Ready, w.Name))
 		if w.Type == fsm.Logical && w.Made && !w.Dropped && !whole && !slices.Contains(v.LostOnPrimary, w.Name) {
 			out = append(out, w.Name)
 		}

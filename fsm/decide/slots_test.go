@@ -20,8 +20,8 @@ var (
 func made(s fsm.Slot) fsm.Slot    { s.Made = true; return s }
 func dropped(s fsm.Slot) fsm.Slot { s.Dropped = true; return s }
 
-func slot(w fsm.Slot, at fsm.LSN, edit ...func(*SlotSeen)) SlotSeen {
-	s := SlotSeen{Name: w.Name, Type: w.Type, Database: w.Database, Plugin: w.Plugin, WALStatus: "reserved", Restart: at, CatalogXmin: 10}
+func slot(w fsm.Slot, at fsm.LSN, edit ...func(*ObservedSlot)) ObservedSlot {
+	s := ObservedSlot{Name: w.Name, Type: w.Type, Database: w.Database, Plugin: w.Plugin, WALStatus: "reserved", Restart: at, CatalogXmin: 10}
 	if w.Type == fsm.Logical {
 		s.Confirmed = at
 	}
@@ -31,13 +31,13 @@ func slot(w fsm.Slot, at fsm.LSN, edit ...func(*SlotSeen)) SlotSeen {
 	return s
 }
 
-func lost(s *SlotSeen)     { s.WALStatus = "lost" }
-func active(s *SlotSeen)   { s.Active = true }
-func failover(s *SlotSeen) { s.Failover = true }
-func synced(s *SlotSeen)   { s.Failover, s.Synced = true, true }
+func lost(s *ObservedSlot)     { s.WALStatus = "lost" }
+func active(s *ObservedSlot)   { s.Active = true }
+func failover(s *ObservedSlot) { s.Failover = true }
+func synced(s *ObservedSlot)   { s.Failover, s.Synced = true, true }
 
-func seenSlots(s ...SlotSeen) []SlotSeen { return s }
-func wants(s ...fsm.Slot) []fsm.Slot     { return s }
+func seenSlots(s ...ObservedSlot) []ObservedSlot { return s }
+func wants(s ...fsm.Slot) []fsm.Slot             { return s }
 
 func TestPlanSlots(t *testing.T) {
 	const pg15, pg17 = 150004, 170002
@@ -58,7 +58,7 @@ func TestPlanSlots(t *testing.T) {
 		{"primary, physical lost", SlotView{Primary: true, Wanted: wants(made(archive)), Here: seenSlots(slot(archive, 5, lost))}, "S240 drop archive"},
 		{"primary, logical lost", SlotView{Primary: true, Wanted: wants(made(cdc)), Here: seenSlots(slot(cdc, 5, lost))}, "S230 tell cdc"},
 		{"primary, logical lost and reset", SlotView{Primary: true, Wanted: wants(cdc), Here: seenSlots(slot(cdc, 5, lost))}, "S240 drop cdc"},
-		{"primary, other plugin", SlotView{Primary: true, Wanted: wants(cdc), Here: seenSlots(slot(cdc, 5, func(s *SlotSeen) { s.Plugin = "test_decoding" }))}, "S120 tell cdc"},
+		{"primary, other plugin", SlotView{Primary: true, Wanted: wants(cdc), Here: seenSlots(slot(cdc, 5, func(s *ObservedSlot) { s.Plugin = "test_decoding" }))}, "S120 tell cdc"},
 		{"primary, not wanted any more", SlotView{Primary: true, Wanted: wants(dropped(cdc)), Here: seenSlots(slot(cdc, 5))}, "S100 drop cdc"},
 		{"primary, not wanted but in use", SlotView{Primary: true, Wanted: wants(dropped(cdc)), Here: seenSlots(slot(cdc, 5, active))}, ""},
 		{"primary 17, no failover slot", SlotView{Primary: true, Version: pg17, Wanted: wants(made(cdc)), Here: seenSlots(slot(cdc, 5))}, "S260 tell cdc"},
@@ -101,24 +101,24 @@ func TestPlanSlots(t *testing.T) {
 	}
 }
 
-func TestUnready(t *testing.T) {
+func TestUnusableSlotCopies(t *testing.T) {
 	v := SlotView{Primary: true, Version: 150000, Wanted: wants(made(cdc), made(archive)), Here: seenSlots(slot(cdc, 5), slot(archive, 5), slot(fsm.Slot{Name: "theirs", Type: fsm.Logical}, 5))}
-	if got := Unready(v); len(got) != 1 || got[0].Name != "cdc" {
+	if got := UnusableSlotCopies(v); len(got) != 1 || got[0].Name != "cdc" {
 		t.Errorf("%v", got)
 	}
 	v.Ready = []string{"cdc"}
-	if got := Unready(v); len(got) != 0 {
+	if got := UnusableSlotCopies(v); len(got) != 0 {
 		t.Errorf("%v", got)
 	}
 	v.Ready, v.Version = nil, 170000
-	if got := Unready(v); len(got) != 0 {
+	if got := UnusableSlotCopies(v); len(got) != 0 {
 		t.Errorf("PostgreSQL 17 sees to that itself: %v", got)
 	}
 }
 
 func TestSlotConditions(t *testing.T) {
 	v := SlotView{Primary: true, Wanted: wants(made(cdc), made(archive)), Here: seenSlots(
-		slot(archive, 1, func(s *SlotSeen) { s.WALStatus = "unreserved" }), slot(fsm.Slot{Name: "m_a", Type: fsm.Physical}, 1),
+		slot(archive, 1, func(s *ObservedSlot) { s.WALStatus = "unreserved" }), slot(fsm.Slot{Name: "m_a", Type: fsm.Physical}, 1),
 		slot(fsm.Slot{Name: "citus_shard_move_slot_1", Type: fsm.Logical}, 1), slot(fsm.Slot{Name: "used", Type: fsm.Physical}, 1, active),
 		slot(fsm.Slot{Name: "left", Type: fsm.Physical}, 1), slot(fsm.Slot{Name: "gone", Type: fsm.Physical}, 1, lost),
 	)}
@@ -138,7 +138,7 @@ func TestPlanSlotsIsSafe(t *testing.T) {
 		lsn := rapid.Map(rapid.Uint64Range(1, 20), func(n uint64) fsm.LSN { return fsm.LSN(n) })
 		pool := []fsm.Slot{cdc, archive, {Name: "theirs", Type: fsm.Physical}, {Name: "citus_shard_move_slot_1", Type: fsm.Logical, Database: "app", Plugin: "pgoutput"}}
 		version := rapid.SampledFrom([]int{150000, 170000}).Draw(t, "version")
-		some := func(label string) (out []SlotSeen) {
+		some := func(label string) (out []ObservedSlot) {
 			for _, s := range pool {
 				if rapid.Bool().Draw(t, label+s.Name) {
 					x := slot(s, lsn.Draw(t, "at"))
@@ -202,7 +202,7 @@ func TestLackingSlots(t *testing.T) {
 		{"a whole copy", SlotView{Version: pg15, Wanted: wants(made(cdc)), Here: seenSlots(slot(cdc, 5)), Ready: []string{"cdc"}}, ""},
 		{"one that was whole and is gone", SlotView{Version: pg15, Wanted: wants(made(cdc)), Ready: []string{"cdc"}}, "cdc"},
 		{"PostgreSQL copies it", SlotView{Version: pg17, Wanted: wants(made(cdc)), Here: seenSlots(slot(cdc, 5, synced))}, ""},
-		{"PostgreSQL is about to copy it", SlotView{Version: pg17, Wanted: wants(made(cdc)), Here: seenSlots(slot(cdc, 5, synced, func(s *SlotSeen) { s.Temporary = true }))}, "cdc"},
+		{"PostgreSQL is about to copy it", SlotView{Version: pg17, Wanted: wants(made(cdc)), Here: seenSlots(slot(cdc, 5, synced, func(s *ObservedSlot) { s.Temporary = true }))}, "cdc"},
 		{"a copy that has lost its log", SlotView{Version: pg17, Wanted: wants(made(cdc)), Here: seenSlots(slot(cdc, 5, synced, lost))}, "cdc"},
 		{"its own from before", SlotView{Version: pg17, Wanted: wants(made(cdc)), Here: seenSlots(slot(cdc, 5, failover))}, "cdc"},
 		{"not made, not wanted, physical", SlotView{Version: pg15, Wanted: wants(cdc, made(dropped(cdc)), made(archive))}, ""},
@@ -216,7 +216,7 @@ func TestLackingSlots(t *testing.T) {
 func TestPlanSlotsAfterFailover(t *testing.T) {
 	reset := cdc
 	reset.Unsafe = &fsm.SlotFork{Epoch: ep(2), LSN: 5}
-	primary := func(wanted fsm.Slot, here ...SlotSeen) SlotView {
+	primary := func(wanted fsm.Slot, here ...ObservedSlot) SlotView {
 		return SlotView{Primary: true, Wanted: wants(wanted), Here: here}
 	}
 	standby := func(at fsm.LSN) SlotView {
@@ -285,14 +285,14 @@ func TestLastServedGrant(t *testing.T) {
 }
 
 func TestSlotIsNotCopiedWithoutItsWAL(t *testing.T) {
-	at := func(restart fsm.LSN) []SlotSeen {
+	at := func(restart fsm.LSN) []ObservedSlot {
 		s := slot(cdc, 50)
 		s.Restart = restart
 		return seenSlots(s)
 	}
 	for name, tc := range map[string]struct {
-		here, there []SlotSeen
-		want        SlotDo
+		here, there []ObservedSlot
+		want        SlotAction
 	}{
 		"the slot begins before the standby's WAL": {nil, at(15), ""},
 		"the consumer has advanced":                {nil, at(16), SlotCopy},
@@ -300,7 +300,7 @@ func TestSlotIsNotCopiedWithoutItsWAL(t *testing.T) {
 		"a copy has its WAL":                       {at(16), at(40), ""},
 	} {
 		view := SlotView{Wanted: wants(made(cdc)), Here: tc.here, There: tc.there, Replayed: 60, OldestWAL: 16}
-		var got SlotDo
+		var got SlotAction
 		for _, step := range PlanSlots(view) {
 			got = step.Do
 		}

@@ -49,18 +49,21 @@ func (f Facts) nextSyncChange() (fsm.Pair, string, bool) {
 func (f Facts) targetSyncChange() (fsm.Pair, string, bool) {
 	target := f.Group.Sync.Target()
 	if f.Group.Mode == fsm.Off {
-		return fsm.Pair{}, fmt.Sprintf("commits wait for no standby any more, not for %d of %s: mode off", target.K, f.nameList(target.S)), target.K > 0
+		return fsm.Pair{}, fmt.Sprintf("commits wait for no standby any more, not for %d of %s: mode off",
+			target.K, f.nameList(target.S)), target.K > 0
 	}
 	for _, id := range target.S {
 		if why := f.removalReason(id); why != "" && f.mayRemoveStandby(target, id) {
-			return f.pairOf(without(target.S, id)), fmt.Sprintf("%s leaves the synchronous set%s", f.State.Name(id), why), true
+			return f.pairOf(without(target.S, id)),
+				fmt.Sprintf("%s leaves the synchronous set%s", f.State.Name(id), why), true
 		}
 	}
 	if target.K == 0 && !f.Group.Attached() {
-		return fsm.Pair{}, "", false // see unarmed
+		return fsm.Pair{}, "", false // See commitsMayNotWait.
 	}
 	if p := f.pairOf(target.S); p.K != target.K {
-		return p, fmt.Sprintf("commits wait for %d of %s, not %d: %s", p.K, f.nameList(p.S), target.K, f.Group.Replication()), true
+		return p, fmt.Sprintf("commits wait for %d of %s, not %d: %s",
+			p.K, f.nameList(p.S), target.K, f.Group.Replication()), true
 	}
 	waits := f.Group.Waits() && f.countUsableStandbys(target.S) < target.K
 	if !waits && (f.Group.Sync.Joint() || !f.Group.Attached()) {
@@ -69,7 +72,8 @@ func (f Facts) targetSyncChange() (fsm.Pair, string, bool) {
 	for _, s := range f.PG.Senders {
 		n, member := f.State.Nodes[s.Node]
 		if member && s.Streaming && !target.Has(s.Node) && f.exclusionReason(n) == "" && s.Lag <= f.maxJoinLag() {
-			return f.pairOf(append([]fsm.NodeID{s.Node}, target.S...)), fmt.Sprintf("%s joins the synchronous set: streams, %d bytes behind", n.Name, s.Lag), true
+			return f.pairOf(append([]fsm.NodeID{s.Node}, target.S...)),
+				fmt.Sprintf("%s joins the synchronous set: streams, %d bytes behind", n.Name, s.Lag), true
 		}
 	}
 	return fsm.Pair{}, "", false
@@ -91,7 +95,8 @@ func (f Facts) commitsMayNotWait() bool {
 	case g.Attached():
 		return f.hasAsyncPair()
 	}
-	return f.Last.Timeline != 0 && f.Last.Parent == f.Last.Timeline || f.hasAsyncPair() && f.hadEarlierGrant()
+	return f.LastGrant.Timeline != 0 && f.LastGrant.Parent == f.LastGrant.Timeline ||
+		f.hasAsyncPair() && f.hadEarlierGrant()
 }
 
 // hasAsyncPair reports whether a pair in force needs no standby.

@@ -22,7 +22,7 @@ type Route struct {
 // RouteOf describes the route of a standby.
 func RouteOf(v View) Route {
 	f := nodeFacts(v)
-	if !f.Upstream || !f.PG.InRecovery {
+	if !f.CanFollow || !f.PG.InRecovery {
 		return Route{}
 	}
 	relay, fallback := f.relay()
@@ -62,7 +62,7 @@ func (f Facts) relay() (id fsm.NodeID, fallback fsm.Condition) {
 		return "", fsm.RelayNotStreaming.With(name)
 	case f.RelayFailed:
 		return "", fsm.RelayFailed.With(name)
-	case f.Local.Older:
+	case f.Local.IsOlderCopy:
 		return "", fsm.DirectForOlderCopy.With()
 	case f.Group.Op != nil && f.Group.Op.To == f.Self && f.Group.Op.Phase != fsm.Check: // the check of a switchover refuses it
 		return "", fsm.DirectForPromotion.With()
@@ -123,13 +123,14 @@ func (f Facts) countOtherSyncStandbys() (count int) {
 
 // followedPromotedRelay reports whether a relay that a person promoted has led this standby onto its own timeline.
 func (f Facts) followedPromotedRelay() bool {
-	return f.Upstream && f.Conf.Upstream != "" && f.Node.Tags.ReplicateFrom != "" && f.PG.Timeline > f.Last.Timeline && f.Relation == Foreign
+	return f.CanFollow && f.Conf.Upstream != "" && f.Node.Tags.ReplicateFrom != "" &&
+		f.PG.Timeline > f.LastGrant.Timeline && f.Relation == Foreign
 }
 
 // skipsTimeline reports whether a number is left out between this standby's timeline and the primary's. PostgreSQL asks an archive for one
 // history file after the other, and stops at the first that is missing.
 func (f Facts) skipsTimeline() bool {
-	return slices.ContainsFunc(f.Group.Descent(f.Last), func(g fsm.Grant) bool {
+	return slices.ContainsFunc(f.Group.Descent(f.LastGrant), func(g fsm.Grant) bool {
 		return g.Timeline > f.PG.Timeline && g.Timeline > g.Parent+1
 	})
 }
@@ -140,9 +141,9 @@ const stalledAfter = time.Minute
 // archiveFailure returns the condition that keeps WAL from an archive-only standby, or the zero Condition.
 func (f Facts) archiveFailure() fsm.Condition {
 	switch {
-	case !f.PG.Archive:
+	case !f.PG.HasArchive:
 		return fsm.NoArchiveToRead.With()
-	case f.PG.Waits == "" && f.Standstill >= stalledAfter:
+	case f.PG.ReplayObstacle == "" && f.ReplayStalledFor >= stalledAfter:
 		return fsm.ArchiveMissesWAL.With(f.PG.LSN, f.Node.Name)
 	}
 	return fsm.Condition{}
@@ -150,7 +151,8 @@ func (f Facts) archiveFailure() fsm.Condition {
 
 // isDelayedAndReplaying reports whether a delayed standby has no walreceiver because it still has WAL to replay.
 func (f Facts) isDelayedAndReplaying() bool {
-	return f.PG.Delayed && !f.PG.Streaming && (f.PG.Waits != "" || f.Conf.Upstream == "" && !f.PG.Settled)
+	return f.PG.Delayed && !f.PG.Streaming &&
+		(f.PG.ReplayObstacle != "" || f.Conf.Upstream == "" && !f.PG.ReplayComplete)
 }
 
 // delayedStandbyConf is what a delayed standby without an upstream is set to. It opens without having streamed if the primary has all of its WAL.

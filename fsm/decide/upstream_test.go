@@ -34,7 +34,7 @@ func cascading(v *View) {
 func archiveOnly(v *View) {
 	withNode("b", func(n *fsm.Node) { n.Tags.NoStream, n.Tags.NoSync = true, true })(v)
 	confirming(1, "c")(v)
-	v.PG.Streaming, v.PG.Archive, v.Conf.NoStream, v.Conf.Fetch = false, true, true, true
+	v.PG.Streaming, v.PG.HasArchive, v.Conf.NoStream, v.Conf.FetchFromArchive = false, true, true, true
 }
 
 // delayedAt: c has replayed and received so far, and b has left that timeline at 180.
@@ -59,11 +59,11 @@ var routeExamples = []nodeExample{
 	{"leaves its relay with the epoch", "R300", standby(cascading, group(free)), Configure{Conf{Phase: Open}}},
 	{"the relay may have what the primary removed", "R350", standby(cascading, func(v *View) { v.PG.Streaming, v.PG.WALRemoved = false, true }), nil},
 	{"archive only", "R345", standby(archiveOnly), nil},
-	{"the end of the archive is no reason to clone", "R345", standby(archiveOnly, func(v *View) { v.PG.WALRemoved, v.PG.Lacks = true, true }), nil},
-	{"nostream streams while commits wait for it", "R330", standby(archiveOnly, confirming(1, "b"), func(v *View) { v.Conf.Fetch = false }), Configure{Conf{Phase: Open, Epoch: ep(1), Upstream: "a"}}},
+	{"the end of the archive is no reason to clone", "R345", standby(archiveOnly, func(v *View) { v.PG.WALRemoved, v.PG.ArchiveMissesWAL = true, true }), nil},
+	{"nostream streams while commits wait for it", "R330", standby(archiveOnly, confirming(1, "b"), func(v *View) { v.Conf.FetchFromArchive = false }), Configure{Conf{Phase: Open, Epoch: ep(1), Upstream: "a"}}},
 	{
 		"a timeline's number was skipped", "R330", standby(archiveOnly, first, group(func(g *fsm.Group) { g.Grants[1].Timeline = 3 }), func(v *View) { v.PG.Timeline, v.PG.LSN = 1, 90 }),
-		Configure{Conf{Phase: Open, Epoch: ep(1), Upstream: "a", Fetch: true, NoStream: true, Histories: true}},
+		Configure{Conf{Phase: Open, Epoch: ep(1), Upstream: "a", FetchFromArchive: true, NoStream: true, Histories: true}},
 	},
 }
 
@@ -88,7 +88,7 @@ func TestRelay(t *testing.T) {
 		{"stopped", standby(cascading, withNode("c", func(n *fsm.Node) { n.Report.State = "stopped" })), "", false, fsm.RelayNotStreaming.With("n-c")},
 		{"in another epoch", standby(cascading, withNode("c", func(n *fsm.Node) { n.Report.Epoch = ep(0) })), "", false, fsm.RelayNotStreaming.With("n-c")},
 		{"out of reach", standby(cascading, func(v *View) { v.RelayFailed = true }), "", false, fsm.RelayFailed.With("n-c")},
-		{"an older copy", standby(cascading, func(v *View) { v.Local.Older = true }), "", false, fsm.DirectForOlderCopy.With()},
+		{"an older copy", standby(cascading, func(v *View) { v.Local.IsOlderCopy = true }), "", false, fsm.DirectForOlderCopy.With()},
 		{"candidate", standby(cascading, group(func(g *fsm.Group) { g.Op = &fsm.Operation{To: "b"} })), "", false, fsm.DirectForPromotion.With()},
 		{"named in a switchover", standby(cascading, group(func(g *fsm.Group) { g.Op = &fsm.Operation{Kind: fsm.Switchover, To: "b", Phase: fsm.Check} })), "c", true, fsm.Condition{}},
 		{"strict", standby(cascading, strict), "c", true, fsm.Condition{}},
@@ -102,7 +102,7 @@ func TestRelay(t *testing.T) {
 }
 
 func TestStateWithoutStream(t *testing.T) {
-	stalled := func(v *View) { v.Standstill = time.Hour }
+	stalled := func(v *View) { v.ReplayStalledFor = time.Hour }
 	for _, tc := range []struct {
 		name  string
 		view  View
@@ -111,9 +111,9 @@ func TestStateWithoutStream(t *testing.T) {
 	}{
 		{"an ordinary standby", standby(detached), "", ""},
 		{"archive only", standby(archiveOnly), fsm.StateArchiveRecovery, ""},
-		{"no archive", standby(archiveOnly, func(v *View) { v.PG.Archive = false }), "", fsm.NoArchiveToRead},
+		{"no archive", standby(archiveOnly, func(v *View) { v.PG.HasArchive = false }), "", fsm.NoArchiveToRead},
 		{"a hole", standby(archiveOnly, stalled), "", fsm.ArchiveMissesWAL},
-		{"a delay is no hole", standby(archiveOnly, stalled, func(v *View) { v.PG.Waits = "a delay" }), fsm.StateArchiveRecovery, ""},
+		{"a delay is no hole", standby(archiveOnly, stalled, func(v *View) { v.PG.ReplayObstacle = "a delay" }), fsm.StateArchiveRecovery, ""},
 		{"delayed", standby(delayedAt(150, 180)), fsm.StateReplaying, ""},
 		{"delayed, and nothing left", standby(delayedAt(180, 180), detached), "", ""},
 		{"delayed, after a restore", standby(delayedAt(150, 180), group(func(g *fsm.Group) { g.Grants[2].Timeline, g.Grants[2].Parent = 4, 3 })), "", fsm.TimelineAbandoned},
@@ -152,7 +152,7 @@ func TestWhoConfirms(t *testing.T) {
 func TestUnrecorded(t *testing.T) {
 	v := standby(archiveOnly)
 	file := fsm.LogFile{Timeline: 2}
-	if Unrecorded(v.State, "b", v.Local.Lineage, file) || !Unrecorded(v.State, "b", nil, file) {
+	if IsTimelineUnrecorded(v.State, "b", v.Local.Lineage, file) || !IsTimelineUnrecorded(v.State, "b", nil, file) {
 		t.Error("the archive must serve a timeline exactly when its epoch is recorded")
 	}
 }

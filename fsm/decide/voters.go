@@ -122,7 +122,8 @@ func (e electorate) grow() VoterChange {
 	best := slices.MinFunc(e.candidates, func(a, b Elector) int {
 		return compareFlaws(e.flaws(withElector(e.voters, a)), e.flaws(withElector(e.voters, b)))
 	})
-	return VoterChange{AddVoter, best.ID, fmt.Sprintf("%d voters wanted, there are %d: %s gets a vote", e.wanted, len(e.voters), best.Name)}
+	return VoterChange{AddVoter, best.ID,
+		fmt.Sprintf("%d voters wanted, there are %d: %s gets a vote", e.wanted, len(e.voters), best.Name)}
 }
 
 // replace adds the node that would cure the gravest flaw in the place of another voter. Taking the other's vote is the next change.
@@ -140,7 +141,8 @@ func (e electorate) replace() VoterChange {
 				continue
 			}
 			best = f
-			change = VoterChange{AddVoter, in.ID, fmt.Sprintf("%s gets a vote in place of %s: %s", in.Name, out.Name, e.fault(in, out))}
+			change = VoterChange{AddVoter, in.ID,
+				fmt.Sprintf("%s gets a vote in place of %s: %s", in.Name, out.Name, e.fault(in, out))}
 		}
 	}
 	return change
@@ -174,7 +176,8 @@ func (e electorate) demote() VoterChange {
 	if rest == nil {
 		return VoterChange{}
 	}
-	return VoterChange{DemoteVoter, out.ID, fmt.Sprintf("%d voters wanted, there are %d: %s loses its vote", e.wanted, len(e.voters), out.Name)}
+	return VoterChange{DemoteVoter, out.ID,
+		fmt.Sprintf("%d voters wanted, there are %d: %s loses its vote", e.wanted, len(e.voters), out.Name)}
 }
 
 // later prefers to demote others than the leader, and among them the one heard of last.
@@ -245,7 +248,8 @@ func (e electorate) flaws(voters []Elector) flaws {
 
 // graver compares what is worth a change of voters.
 func (f flaws) graver(o flaws) int {
-	return cmp.Or(cmp.Compare(f.arbiters, o.arbiters), cmp.Compare(f.unfit, o.unfit), cmp.Compare(f.groupExcess, o.groupExcess), cmp.Compare(f.zoneExcess, o.zoneExcess),
+	return cmp.Or(cmp.Compare(f.arbiters, o.arbiters), cmp.Compare(f.unfit, o.unfit),
+		cmp.Compare(f.groupExcess, o.groupExcess), cmp.Compare(f.zoneExcess, o.zoneExcess),
 		cmp.Compare(f.noArbiter, o.noArbiter))
 }
 
@@ -259,9 +263,10 @@ func withoutElector(voters []Elector, p Elector) []Elector {
 	return slices.DeleteFunc(slices.Clone(voters), func(v Elector) bool { return v.ID == p.ID })
 }
 
-// MayLose reports whether the voters without one of them have a healthy majority.
-func MayLose(peers []Elector, id fsm.NodeID) bool {
-	return healthyMajority(slices.DeleteFunc(slices.Clone(peers), func(p Elector) bool { return !p.Voter || p.ID == id }))
+// KeepsMajorityWithout reports whether the voters without one of them have a healthy majority.
+func KeepsMajorityWithout(peers []Elector, id fsm.NodeID) bool {
+	return healthyMajority(slices.DeleteFunc(slices.Clone(peers),
+		func(p Elector) bool { return !p.Voter || p.ID == id }))
 }
 
 // Successor chooses who shall lead when the leader would rather not: a fit and healthy voter that is no arbiter, whoever was heard of last.
@@ -272,5 +277,6 @@ func Successor(peers []Elector) (Elector, bool) {
 	if len(fit) == 0 {
 		return Elector{}, false
 	}
-	return slices.MinFunc(fit, func(a, b Elector) int { return cmp.Or(cmp.Compare(a.Heard, b.Heard), cmp.Compare(a.ID, b.ID)) }), true
+	return slices.MinFunc(fit,
+		func(a, b Elector) int { return cmp.Or(cmp.Compare(a.Heard, b.Heard), cmp.Compare(a.ID, b.ID)) }), true
 }

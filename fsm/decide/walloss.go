@@ -17,7 +17,7 @@ func (r Recruit) describeLoss(s *fsm.State, g fsm.Group) string {
 	isBehindReport := r.Lineage.Less(reported.Epoch) ||
 		r.Lineage == reported.Epoch && !r.Extent.Reaches(r.LSN, reported.LSN)
 	switch {
-	case r.Older:
+	case r.IsOlderCopy:
 		return "its data directory was replaced by an older copy, and may lack commits that it confirmed: " +
 			"put the newer one back, if it is there"
 	case !r.Extent.Reaches(r.LSN, r.Extent.Expected):

@@ -70,7 +70,7 @@ func TestMemberThatLostWALProvesNothing(t *testing.T) {
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			v := election(tc.edits...)
-			v.Asking = time.Hour
+			v.RecruitingFor = time.Hour
 			p := Cluster(v)
 			if grant, _ := p.Action.(GrantLease); grant.To.Node != tc.winner || !strings.Contains(p.Reason, tc.reason) {
 				t.Errorf("%s elects %q: %s; want %q and %q", p.Rule, grant.To.Node, p.Reason, tc.winner, tc.reason)

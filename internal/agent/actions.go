@@ -61,20 +61,20 @@ func (a *Agent) jobFor(v decide.View, action decide.Action) job {
 		return shortJob("giving the lease back", func(ctx context.Context) error {
 			return a.releaser.release(ctx, t.Group.ID, x.Epoch, v.Sentinel.Exit)
 		})
-	case decide.GiveBack:
+	case decide.DeclineGrant:
 		return shortJob("giving the lease back", bind(a.releaser.declineIfReplayFellShort, t, x))
 	case decide.Configure:
 		return shortJob("configuring", a.configure(t, x.Conf, a.cfg.Configurator.Configure))
-	case decide.Preset:
+	case decide.ConfigureStarting:
 		return shortJob("configuring", a.configure(t, x.Conf, a.cfg.Configurator.PrepareStart))
-	case decide.FreeReplay:
+	case decide.UnblockReplay:
 		return shortJob("unblocking replay", a.cfg.Replayer.UnblockReplay)
-	case decide.Slots:
+	case decide.ReconcileSlots:
 		return shortJob("slots", bind1(a.cfg.Slots.EnsureMemberSlots, t))
 
 	case decide.InitDB:
 		return job{jobInitDB, routine, dataDirTimeout, bind1(a.rebuilder.initDB, t)}
-	case decide.Announce:
+	case decide.RecordSystemID:
 		return shortJob("announcing", bind1(a.rebuilder.announceSystemID, t))
 	case decide.Clone:
 		return job{jobClone, routine, copyTimeout, bind(a.rebuilder.clone, v, x)}
@@ -82,18 +82,18 @@ func (a *Agent) jobFor(v decide.View, action decide.Action) job {
 		return job{jobRewind, routine, copyTimeout, bind(a.rebuilder.rewind, v, x)}
 	case decide.TrimWAL:
 		return job{"setting WAL aside", routine, dataDirTimeout, bind(a.rebuilder.trimWAL, t, x)}
-	case decide.PutRestored:
+	case decide.InstallRestoredCopy:
 		return job{"putting restored data in place", routine, dataDirTimeout, bind(a.rebuilder.installRestore, t, x.ID)}
 
 	case decide.Promote:
 		return job{"promoting", routine, slowActionTimeout, bind(a.promoter.promote, t, x)}
 	case decide.Adopt:
 		return shortJob("adopting", bind(a.promoter.adopt, t, x.Epoch))
-	case decide.Record:
+	case decide.RecordTimeline:
 		return shortJob("recording", bind(a.promoter.recordPromotion, t, decide.Promote{Epoch: x.Epoch}))
-	case decide.Confirm:
+	case decide.ConfirmSync:
 		return shortJob("confirming", bind(a.promoter.confirmSyncSet, t, x))
-	case decide.Equip:
+	case decide.EnsureRolesAndDatabases:
 		return job{"creating roles and databases", routine, slowActionTimeout, bind(a.promoter.provision, t, x.Epoch)}
 	case decide.ProposeSync:
 		var cmd fsm.Command = fsm.SyncPropose{Group: t.Group.ID, Epoch: x.Epoch, Pair: x.Pair, Reason: x.Reason}
@@ -103,13 +103,13 @@ func (a *Agent) jobFor(v decide.View, action decide.Action) job {
 	case decide.MakeEligible:
 		return shortJob("making members eligible", bind(a.failsafe.makeEligible, t, x))
 
-	case decide.LetGo:
+	case decide.BeginMaintenance:
 		return shortJob("beginning the maintenance", bind(a.maintenance.begin, t, x.Maintenance))
-	case decide.TakeBack:
+	case decide.EndMaintenanceAsHolder:
 		return shortJob("ending the maintenance", bind(a.maintenance.endAsHolder, t, x.Maintenance))
-	case decide.Guard:
+	case decide.EndMaintenance:
 		return shortJob("ending the maintenance", a.maintenance.endAsStandby)
-	case decide.Watch:
+	case decide.WatchUnmanaged:
 		return shortJob("watching", bind1(a.maintenance.watchUnmanaged, x.Epoch))
 	case decide.ReplaceSentinel:
 		return shortJob("starting another sentinel", a.maintenance.replaceSentinel)

@@ -11,7 +11,7 @@ func TestLineageIsWrittenBeforeFollowing(t *testing.T) {
 	withAgent(t, "b", asStandby, func(b *fixture) {
 		time.Sleep(time.Second)
 		b.update(func() {
-			b.obs.PG.Settled, b.obs.PG.Streaming = true, false
+			b.obs.PG.ReplayComplete, b.obs.PG.Streaming = true, false
 			b.updateGroup(func(g *fsm.Group) {
 				g.Epoch, g.Lease.Epoch = epochN(2), epochN(2)
 				g.Grants = append(g.Grants, fsm.Grant{Epoch: epochN(2), Holder: "a", Timeline: 3, Parent: 2, Fork: 100})

@@ -313,7 +313,7 @@ func (p fakePostgres) PromiseEpoch(ctx context.Context, _ Topology, e fsm.Epoch)
 
 func (p fakePostgres) FindWALEnd(ctx context.Context) (WALEnd, error) {
 	p.mu.Lock()
-	end := WALEnd{Timeline: p.obs.PG.Timeline, LSN: p.obs.PG.LSN, ReplayBlocker: p.obs.PG.Waits}
+	end := WALEnd{Timeline: p.obs.PG.Timeline, LSN: p.obs.PG.LSN, ReplayBlocker: p.obs.PG.ReplayObstacle}
 	p.mu.Unlock()
 	return end, p.call(ctx, "flushed")
 }
@@ -347,7 +347,7 @@ func (p fakePostgres) InstallRestoredCopy(context.Context, string) error {
 
 func (p fakePostgres) SetMaintenanceIndex(maintenance uint64) error {
 	p.mu.Lock()
-	p.local.Free = maintenance
+	p.local.MaintenanceNumber = maintenance
 	p.mu.Unlock()
 	return p.call(context.Background(), "set-free %d", maintenance)
 }
@@ -472,7 +472,7 @@ func (s *fakeSentinel) SuspendFencing(ctx context.Context) error {
 	err := s.call(ctx, "let go")
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.sentinel.Free = err == nil
+	s.sentinel.InMaintenance = err == nil
 	return err
 }
 
@@ -480,7 +480,7 @@ func (s *fakeSentinel) ResumeFencing(ctx context.Context, e fsm.Epoch, _ lease.S
 	err := s.call(ctx, "hold %s", e)
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.sentinel.Free = s.sentinel.Free && err != nil
+	s.sentinel.InMaintenance = s.sentinel.InMaintenance && err != nil
 	return err
 }
 
@@ -505,7 +505,7 @@ func (s *fakeSentinel) KillAndReplace(ctx context.Context) error {
 }
 
 func grantLeaseToB(b *fixture) {
-	b.obs.PG.Streaming, b.obs.PG.Settled, b.obs.Conf = false, true, decide.Conf{Phase: decide.Closed}
+	b.obs.PG.Streaming, b.obs.PG.ReplayComplete, b.obs.Conf = false, true, decide.Conf{Phase: decide.Closed}
 	b.updateGroup(func(g *fsm.Group) {
 		g.Epoch, g.LastHolder = epochN(2), "b"
 		g.Lease = fsm.Lease{Holder: "b", Instance: "i", Epoch: epochN(2), TTL: 5 * time.Second}

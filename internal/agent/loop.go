@@ -30,7 +30,7 @@ type Snapshot struct {
 	Plan          decide.Plan
 	Report        fsm.Report
 	SetAsidePaths []string
-	Slots         []decide.SlotSeen
+	Slots         []decide.ObservedSlot
 	Replay        Replay
 	Decisions     []Decision // oldest first
 }

@@ -41,7 +41,7 @@ func (m *maintenanceSwitch) begin(ctx context.Context, t Topology, number uint64
 	isStopped := m.sentinel.status().Postmaster == 0 && !local.Unmanaged
 	if err == nil && g.Lease.Holder != m.self && isStopped && local.HasData && local.Unfinished == "" {
 		// If the operator starts a former primary, it must come up as a standby.
-		if err := m.pg.PrepareStart(ctx, t, decide.Conf{Phase: decide.Closed, Alone: true}); err != nil {
+		if err := m.pg.PrepareStart(ctx, t, decide.Conf{Phase: decide.Closed, AsyncIfPromoted: true}); err != nil {
 			return fmt.Errorf("prepare a start by hand: %w", err)
 		}
 	}

@@ -16,7 +16,7 @@ type Observation struct {
 	Conf       decide.Conf     // the effective configuration
 	Version    int
 	Conditions fsm.Conditions
-	Slots      []decide.SlotSeen
+	Slots      []decide.ObservedSlot
 
 	Flushed    fsm.WALPosition // how far the WAL is durable, without the epoch; zero if unknown
 	Archived   fsm.Archived    // how much of a primary's WAL is archived
@@ -87,14 +87,14 @@ func (a *Agent) observe(ctx context.Context) decide.View {
 	g := a.control.group(s)
 	v := decide.View{
 		Self: a.self, State: s, Instance: a.sentinel.Instance(), Sentinel: a.sentinel.status(),
-		Failed: a.jobs.lastError, Removed: a.renewer.isRemoved.Load(),
-		Links: a.links.update(s), Revision: a.control.revision.update(s, a.self),
+		LastFailure: a.jobs.lastError, Removed: a.renewer.isRemoved.Load(),
+		ReconnectGeneration: a.links.update(s), Revision: a.control.revision.update(s, a.self),
 		Superseded: a.cfg.IsSuperseded != nil && a.cfg.IsSuperseded(), Backoff: max(time.Until(a.jobs.retryAt), 0),
 	}
 	var err error
 	if v.Local, err = a.store.Local(); err != nil {
 		a.log.Error("read the node's own record", "error", err)
-		v.Backoff, v.Failed = max(v.Backoff, idleInterval), err.Error()
+		v.Backoff, v.LastFailure = max(v.Backoff, idleInterval), err.Error()
 	}
 	switch old := a.observed; {
 	case a.jobs.current != nil:
@@ -105,10 +105,10 @@ func (a *Agent) observe(ctx context.Context) decide.View {
 		a.observed = Observation{SetAsideCount: old.SetAsideCount, SetAsidePaths: old.SetAsidePaths}
 		a.observed.Conditions.Add(old.Conditions.Find(fsm.AsideLimitReached))
 	}
-	v.Equipped = a.promoter.provisionedEpoch(s.Cluster.Settings.Databases)
+	v.RolesEnsuredEpoch = a.promoter.provisionedEpoch(s.Cluster.Settings.Databases)
 	v.Shutdown = a.starter.shutdownBefore(v.Sentinel.Postmaster)
 	v.PG, v.Conf = a.observed.PG, a.observed.Conf
-	v.Tried = a.trial.needsRestart(v, a.observed)
+	v.RunsExpiredTrial = a.trial.needsRestart(v, a.observed)
 	v.PG.Senders = a.senders.update(v, g)
 
 	epoch := g.Lease.Epoch
@@ -118,11 +118,11 @@ func (a *Agent) observe(ctx context.Context) decide.View {
 	a.overrides.noticeResets(a.observed.SyncResets, v.Sentinel)
 	v.PG.SyncOverridden = v.PG.SyncOverridden || a.overrides.isPending(epoch)
 	now := a.clock()
-	v.Fresh = a.lease.isConfirmed(v.Instance, epoch, s.Index)
+	v.StateIsFresh = a.lease.isConfirmed(v.Instance, epoch, s.Index)
 	v.LeaseLeft = a.lease.timeLeft(v.Instance, epoch, now)
-	v.Leased = a.lease.isRenewedByLeader(v.Instance, epoch, s.Index)
+	v.LeaseConfirmed = a.lease.isRenewedByLeader(v.Instance, epoch, s.Index)
 	v.PledgeLeft = max(a.pledge.timeLeft(now), 0)
-	if v.Sentinel.Free && g.Lease.Holder == a.self && (g.Maintenance != nil || v.Local.Free > s.Index) {
+	if v.Sentinel.InMaintenance && g.Lease.Holder == a.self && (g.Maintenance != nil || v.Local.MaintenanceNumber > s.Index) {
 		v.LeaseLeft = g.Lease.TTL // A lease does not expire during maintenance.
 	}
 	return a.addRouteFacts(v)

@@ -21,7 +21,7 @@ func TestPledge(t *testing.T) {
 				g.Grants = append(g.Grants, fsm.Grant{Epoch: epochN(2), Holder: "b"})
 				g.Sync.Pairs = append(g.Sync.Pairs, fsm.Pair{K: 0})
 			})
-			b.obs.PG.Streaming, b.obs.PG.Settled, b.obs.Conf.Upstream = false, true, ""
+			b.obs.PG.Streaming, b.obs.PG.ReplayComplete, b.obs.Conf.Upstream = false, true, ""
 		})
 	}
 	scene := func(b *fixture) { asStandby(b); enableFailsafe(b); b.sinceLeaderContact = time.Minute }

@@ -138,7 +138,7 @@ func (p *promoter) adopt(ctx context.Context, t Topology, e fsm.Epoch) error {
 }
 
 // confirmSyncSet passes the barrier, makes the epoch's first synchronous commit, and ends the joint phase.
-func (p *promoter) confirmSyncSet(ctx context.Context, t Topology, x decide.Confirm) error {
+func (p *promoter) confirmSyncSet(ctx context.Context, t Topology, x decide.ConfirmSync) error {
 	if err := p.configurator.Configure(ctx, t, x.Conf); err != nil {
 		return fmt.Errorf("set the synchronous standbys: %w", err)
 	}
@@ -158,7 +158,7 @@ func (p *promoter) confirmSyncSet(ctx context.Context, t Topology, x decide.Conf
 }
 
 // awaitSyncStandbys returns once commits demonstrably wait for the new synchronous standbys.
-func (p *promoter) awaitSyncStandbys(ctx context.Context, t Topology, x decide.Confirm) (err error) {
+func (p *promoter) awaitSyncStandbys(ctx context.Context, t Topology, x decide.ConfirmSync) (err error) {
 	if x.Arm {
 		err = p.configurator.ActivateSyncCommit(ctx)
 	}

@@ -14,7 +14,7 @@ func TestPromotionOrder(t *testing.T) {
 	withAgent(t, "b", asStandby, func(b *fixture) {
 		time.Sleep(time.Second)
 		b.update(func() {
-			b.obs.PG.Streaming, b.obs.PG.Settled, b.obs.Conf = false, true, decide.Conf{Phase: decide.Closed}
+			b.obs.PG.Streaming, b.obs.PG.ReplayComplete, b.obs.Conf = false, true, decide.Conf{Phase: decide.Closed}
 			b.updateGroup(func(g *fsm.Group) {
 				g.Epoch, g.LastHolder = epochN(2), "b"
 				g.Lease = fsm.Lease{Holder: "b", Instance: "i", Epoch: epochN(2), TTL: 5 * time.Second}
@@ -42,7 +42,7 @@ func TestClaimKeepsEpochOfCurrentTimeline(t *testing.T) {
 	withAgent(t, "b", asStandby, func(b *fixture) {
 		time.Sleep(time.Second)
 		b.update(func() {
-			b.obs.PG.Streaming, b.obs.PG.Settled, b.obs.Conf = false, true, decide.Conf{Phase: decide.Closed}
+			b.obs.PG.Streaming, b.obs.PG.ReplayComplete, b.obs.Conf = false, true, decide.Conf{Phase: decide.Closed}
 			b.local.Lineage = map[fsm.Timeline]fsm.Epoch{0: epochN(1)}
 			grantLeaseToB(b)
 		})
@@ -82,7 +82,7 @@ func TestIncompleteSlotsAreDroppedBeforePromotion(t *testing.T) {
 			}
 			g.Grants = append(g.Grants, fsm.Grant{Epoch: epochN(2), Holder: "b"})
 		})
-		b.obs.PG.Settled, b.obs.PG.Streaming, b.obs.Conf = true, false, decide.Conf{Phase: decide.Closed}
+		b.obs.PG.ReplayComplete, b.obs.PG.Streaming, b.obs.Conf = true, false, decide.Conf{Phase: decide.Closed}
 	}, func(b *fixture) {
 		time.Sleep(time.Second)
 		synctest.Wait()

@@ -41,7 +41,7 @@ func TestRewindBeforeStrictGroupOpens(t *testing.T) {
 				g.Sync.Pairs = append(g.Sync.Pairs, fsm.NewPair(1, "b"))
 			})
 			b.local.Promise = epochN(2)
-			b.obs.PG.Settled, b.obs.PG.Streaming, b.obs.Conf = true, false, decide.Conf{Phase: decide.Closed}
+			b.obs.PG.ReplayComplete, b.obs.PG.Streaming, b.obs.Conf = true, false, decide.Conf{Phase: decide.Closed}
 			b.hooks["rewind"] = hang
 		}, func(b *fixture) {
 			time.Sleep(3 * time.Second)

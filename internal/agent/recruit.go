@@ -91,8 +91,8 @@ func (r *recruiter) hasIntactData() bool {
 }
 
 func notRunningError(status decide.Sentinel) error {
-	if status.Words != "" {
-		return fmt.Errorf("PostgreSQL does not start: %s", status.Words)
+	if status.ExitMessage != "" {
+		return fmt.Errorf("PostgreSQL does not start: %s", status.ExitMessage)
 	}
 	return errors.New("PostgreSQL is not running yet")
 }
@@ -136,7 +136,7 @@ func (r *recruiter) checkMayPromise(ctx context.Context, g fsm.Group, e fsm.Epoc
 func (r *recruiter) promise(ctx context.Context, t Topology, e fsm.Epoch) (decide.Recruit, error) {
 	rec := decide.Recruit{
 		Node: r.self, Instance: r.sentinel.Instance(), Promise: e,
-		Unfit: r.releaser.ineligibleReason(), Sick: r.health.Fault().Code,
+		PromotionObstacle: r.releaser.ineligibleReason(), Fault: r.health.Fault().Code,
 	}
 	local, err := r.store.Local()
 	if err != nil {
@@ -152,11 +152,11 @@ func (r *recruiter) promise(ctx context.Context, t Topology, e fsm.Epoch) (decid
 	if err != nil {
 		return rec, fmt.Errorf("find the end of its WAL: %w", err)
 	}
-	if local, err = r.store.Local(); err != nil { // Local.Older is known only after the server was first observed.
+	if local, err = r.store.Local(); err != nil { // IsOlderCopy is known only after the server was first observed.
 		return rec, err
 	}
-	rec.Timeline, rec.LSN, rec.Extent, rec.Waits = end.Timeline, end.LSN, end.Extent, end.ReplayBlocker
-	rec.Lineage, rec.Older, rec.StoppedAsPrimary = local.LineageOf(end.Timeline), local.Older, local.StoppedAsPrimary
+	rec.Timeline, rec.LSN, rec.Extent, rec.ReplayObstacle = end.Timeline, end.LSN, end.Extent, end.ReplayBlocker
+	rec.Lineage, rec.IsOlderCopy, rec.StoppedAsPrimary = local.LineageOf(end.Timeline), local.IsOlderCopy, local.StoppedAsPrimary
 	if last, ok := t.Group.LastGrant(); ok && last.Holder == r.self && last.Timeline == 0 && rec.Lineage == last.Epoch {
 		return rec, r.recordInterruptedPromotion(ctx, t, end.Timeline, last.Epoch)
 	}
@@ -169,7 +169,7 @@ func (r *recruiter) describeUnmanagedPrimary(
 ) (decide.Recruit, error) {
 	pg := r.observer.Observe(ctx, t).PG
 	if !pg.Reachable {
-		return rec, fmt.Errorf("the running server does not answer: %s", pg.Why)
+		return rec, fmt.Errorf("the running server does not answer: %s", pg.UnreachableReason)
 	}
 	if pg.InRecovery {
 		return rec, errors.New("the running server is a standby: stop it, matriarch starts it itself")
@@ -179,7 +179,7 @@ func (r *recruiter) describeUnmanagedPrimary(
 		return rec, err
 	}
 	rec.Primary, rec.Timeline, rec.LSN = true, pg.Timeline, pg.LSN
-	rec.Lineage, rec.Older = local.LineageOf(pg.Timeline), local.Older
+	rec.Lineage, rec.IsOlderCopy = local.LineageOf(pg.Timeline), local.IsOlderCopy
 	return r.recordInterruptedAdoption(t, rec)
 }
 

@@ -31,7 +31,7 @@ type refusedPromotion struct {
 
 // ineligibleReason returns why this node must not become primary now, or "" if it may.
 func (r *releaser) ineligibleReason() string {
-	reason := r.sentinel.status().Unfit
+	reason := r.sentinel.status().PromotionObstacle
 	if last := r.lastRefusal.Load(); reason == "" && last != nil && time.Since(last.at) <= ineligibleFor {
 		return last.reason
 	}
@@ -85,7 +85,7 @@ func (r *releaser) decline(ctx context.Context, group fsm.GroupID, e fsm.Epoch, 
 
 // declineIfReplayFellShort declines the lease if replay has not reached the position that won the election. It checks
 // the position again, because the observation may have been made just before the last record was replayed.
-func (r *releaser) declineIfReplayFellShort(ctx context.Context, t Topology, x decide.GiveBack) error {
+func (r *releaser) declineIfReplayFellShort(ctx context.Context, t Topology, x decide.DeclineGrant) error {
 	end, err := r.replayer.FindWALEnd(ctx)
 	if err != nil {
 		return fmt.Errorf("find where replay ended: %w", err)

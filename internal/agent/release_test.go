@@ -20,11 +20,11 @@ func TestWinnerFinishesReplayOrReleasesLease(t *testing.T) {
 				time.Sleep(time.Second)
 				b.update(func() {
 					grantLeaseToB(b)
-					b.obs.PG.Settled, b.obs.PG.LSN, b.obs.PG.Waits = false, 50, "a session reads"
+					b.obs.PG.ReplayComplete, b.obs.PG.LSN, b.obs.PG.ReplayObstacle = false, 50, "a session reads"
 					b.hooks["free"] = func(context.Context) error {
 						b.mu.Lock()
 						defer b.mu.Unlock()
-						b.obs.PG.Settled, b.obs.PG.LSN, b.obs.PG.Waits = true, ends, ""
+						b.obs.PG.ReplayComplete, b.obs.PG.LSN, b.obs.PG.ReplayObstacle = true, ends, ""
 						return nil
 					}
 					b.updateGroup(func(g *fsm.Group) { g.Grants[2].Stood, g.Grants[2].From = 100, epochN(1) })

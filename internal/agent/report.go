@@ -17,7 +17,7 @@ func (a *Agent) report(v decide.View, p decide.Plan) fsm.Report {
 	isPromoting := v.Sentinel.Primary && v.PG.InRecovery // The observation still shows the standby, which was open.
 	r := fsm.Report{
 		Timeline: v.PG.Timeline, Receive: o.ReceiveLSN, Replay: v.PG.LSN, Flushed: o.Flushed, Archived: o.Archived,
-		PGVersion: o.Version, Rule: p.Rule, RuleClass: p.Class, Conditions: a.conditions(v), Free: v.Sentinel.Free,
+		PGVersion: o.Version, Rule: p.Rule, RuleClass: p.Class, Conditions: a.conditions(v), Free: v.Sentinel.InMaintenance,
 		Parameters: v.Conf.Revision, Pending: len(o.PendingRestart) > 0, LowersLimits: o.LowersLimits,
 		SetAside: o.SetAsideCount, Delay: o.ApplyDelay,
 		Open: v.PG.Reachable && v.Conf.Phase == decide.Open && !isPromoting,
@@ -38,7 +38,7 @@ func (a *Agent) report(v decide.View, p decide.Plan) fsm.Report {
 		r.State = fsm.StateStarting
 	case v.Sentinel.Primary:
 		r.State, r.Role, r.Epoch = fsm.StateRunning, fsm.RolePrimary, v.Sentinel.Epoch
-	case v.Sentinel.Free && !v.PG.InRecovery: // An operator has promoted the server during maintenance.
+	case v.Sentinel.InMaintenance && !v.PG.InRecovery: // An operator has promoted the server during maintenance.
 		r.State, r.Role = fsm.StateRunning, fsm.RolePrimary
 	case v.PG.Streaming:
 		r.State, r.Role, r.Epoch = fsm.StateStreaming, fsm.RoleStandby, v.Conf.Epoch
@@ -69,7 +69,7 @@ func (a *Agent) conditions(v decide.View) fsm.Conditions {
 	if a.starter.attempts > 2 { // The second start uses the settings that last worked.
 		found.Add(fsm.StartFails.With())
 	}
-	if v.Sentinel.Adopted && !v.Sentinel.Free {
+	if v.Sentinel.Adopted && !v.Sentinel.InMaintenance {
 		found.Add(fsm.WeakFence.With())
 	}
 	return found
@@ -82,13 +82,13 @@ func (a *Agent) failure(v decide.View) fsm.Condition {
 	switch {
 	case v.Sentinel.Primary:
 		isFailing = time.Since(a.jobs.retryAt) < maxBackoff
-	case !v.PG.Reachable && v.Sentinel.Words != "":
-		return fsm.ServerExited.With(v.Sentinel.Words)
+	case !v.PG.Reachable && v.Sentinel.ExitMessage != "":
+		return fsm.ServerExited.With(v.Sentinel.ExitMessage)
 	case !v.PG.Reachable && v.Sentinel.Postmaster != 0 && !started.IsZero() && time.Since(started) > slowStartAfter:
 		return fsm.StartSlow.With()
 	}
-	if isFailing && v.Failed != "" {
-		return fsm.ActionFailed.With(v.Failed)
+	if isFailing && v.LastFailure != "" {
+		return fsm.ActionFailed.With(v.LastFailure)
 	}
 	return fsm.Condition{}
 }

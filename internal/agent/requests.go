@@ -55,7 +55,7 @@ func (a *Agent) requestJob(ctx context.Context, name string, newJob func() (job,
 // checkAcceptsRequests returns an error during maintenance and while a job is running.
 func (a *Agent) checkAcceptsRequests() error {
 	switch {
-	case a.control.group(a.control.State()).Maintenance != nil || a.sentinel.status().Free:
+	case a.control.group(a.control.State()).Maintenance != nil || a.sentinel.status().InMaintenance:
 		return errInMaintenance
 	case a.jobs.current != nil:
 		return fmt.Errorf("%s %w", a.jobs.current.name, errBusy)

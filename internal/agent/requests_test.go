@@ -25,7 +25,7 @@ func TestRestartOfAStandby(t *testing.T) {
 	})
 	withAgent(t, "b", func(b *fixture) { // The request arrives while a job is running.
 		asStandby(b)
-		b.obs.Conf.Upstream, b.obs.PG.Streaming, b.obs.PG.Settled = "", false, true
+		b.obs.Conf.Upstream, b.obs.PG.Streaming, b.obs.PG.ReplayComplete = "", false, true
 		b.hooks["configure"] = func(context.Context) error { time.Sleep(2 * time.Second); return nil }
 	}, func(b *fixture) {
 		time.Sleep(time.Second)

@@ -12,7 +12,7 @@ import (
 
 // The types in this file decide when a change in the replicated state reaches this node's PostgreSQL.
 
-// linksTracker delays a new value of decide.Links until decide.TellLinks allows it.
+// linksTracker delays a new value of ReconnectGeneration until ShouldReconnect allows it.
 type linksTracker struct {
 	isInitialized   bool
 	applied, latest uint64
@@ -21,16 +21,16 @@ type linksTracker struct {
 
 // update returns the value that PostgreSQL should use now.
 func (l *linksTracker) update(s *fsm.State) uint64 {
-	if latest := decide.Links(s); latest != l.latest || !l.isInitialized {
+	if latest := decide.ReconnectGeneration(s); latest != l.latest || !l.isInitialized {
 		l.latest, l.latestSince = latest, time.Now()
 	}
-	if !l.isInitialized || l.applied != l.latest && decide.TellLinks(s, time.Since(l.latestSince)) {
+	if !l.isInitialized || l.applied != l.latest && decide.ShouldReconnect(s, time.Since(l.latestSince)) {
 		l.isInitialized, l.applied = true, l.latest
 	}
 	return l.applied
 }
 
-// revisionTracker delays a new revision of the operators' parameters until decide.Revision allows it.
+// revisionTracker delays a new revision of the operators' parameters until WantedRevision allows it.
 type revisionTracker struct {
 	target      atomic.Uint64 // Any goroutine may read target. Only the loop uses the other fields.
 	latest      uint64
@@ -42,7 +42,7 @@ func (r *revisionTracker) update(s *fsm.State, self fsm.NodeID) uint64 {
 	if latest := s.RevisionOf(self); latest != r.latest {
 		r.latest, r.latestSince = latest, time.Now()
 	}
-	target := decide.Revision(s, self, r.target.Load(), time.Since(r.latestSince))
+	target := decide.WantedRevision(s, self, r.target.Load(), time.Since(r.latestSince))
 	r.target.Store(target)
 	return target
 }

@@ -34,7 +34,7 @@ type routeTracker struct {
 // hasRelayFailed updates the tracker, and reports whether the standby should avoid its relay for now.
 func (t *routeTracker) hasRelayFailed(v decide.View, now time.Time) bool {
 	switch {
-	case v.Conf.Via == "" || !v.PG.Reachable || v.PG.Waits != "": // PostgreSQL does not connect while replay waits.
+	case v.Conf.Via == "" || !v.PG.Reachable || v.PG.ReplayObstacle != "": // PostgreSQL does not connect while replay waits.
 		t.brokenSince, t.streamingSince = time.Time{}, time.Time{}
 	case v.PG.Streaming && t.streamingSince.IsZero():
 		t.streamingSince = now
@@ -69,7 +69,7 @@ func (a *Agent) addRouteFacts(v decide.View) decide.View {
 		v.Silent, v.RelayFailed = slices.Sorted(maps.Keys(a.MissingMembers())), a.route.hasRelayFailed(v, now)
 	}
 	if n.Tags.NoStream {
-		v.Standstill = a.route.stalledFor(v.PG.LSN, v.State.Groups[n.Group].Archived.LSN, now)
+		v.ReplayStalledFor = a.route.stalledFor(v.PG.LSN, v.State.Groups[n.Group].Archived.LSN, now)
 	}
 	return v
 }

@@ -23,7 +23,7 @@ func TestRelayFailed(t *testing.T) {
 				v.Conf.Via = "b"
 			}
 			if look == 'w' {
-				v.PG.Waits = "a delay"
+				v.PG.ReplayObstacle = "a delay"
 			}
 			if got := w.hasRelayFailed(v, time.Unix(int64(i), 0)); got != (tc[1][i] == 'F') {
 				t.Errorf("%s: look %d says %t", name, i, got)

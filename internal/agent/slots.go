@@ -49,14 +49,14 @@ func (k slotKeeper) reconcile(ctx context.Context) error {
 	}
 	v, g := snap.View, k.control.group(s)
 	primary, isOpen := s.Primary(g.ID)
-	hasUnsynced := slices.ContainsFunc(snap.Slots, func(x decide.SlotSeen) bool { return x.Failover && !x.Synced })
+	hasUnsynced := slices.ContainsFunc(snap.Slots, func(x decide.ObservedSlot) bool { return x.Failover && !x.Synced })
 	hasCascade := slices.ContainsFunc(s.Members(g.ID), func(n fsm.Node) bool { return n.Tags.ReplicateFrom != "" })
 	if !isOpen || len(g.Slots) == 0 && !hasCascade && (!hasUnsynced || primary.ID == k.self) {
 		return nil
 	}
 	isCurrent := (v.PG.Streaming || v.Conf.NoStream) && v.Conf.Epoch == g.Epoch
 	if primary.ID == k.self {
-		isCurrent = v.Fresh && v.Sentinel.Primary && v.Sentinel.Epoch == g.Epoch
+		isCurrent = v.StateIsFresh && v.Sentinel.Primary && v.Sentinel.Epoch == g.Epoch
 	}
 	if !isCurrent {
 		return nil

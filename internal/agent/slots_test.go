@@ -25,10 +25,10 @@ func TestPermanentSlotsAreKept(t *testing.T) {
 		{"none are wanted", "a", asPrimary, ""},
 		{"a failover slot of a former primary", "b", func(b *fixture) {
 			asStandby(b)
-			b.obs.Slots = []decide.SlotSeen{{Name: "foreign", Failover: true}}
+			b.obs.Slots = []decide.ObservedSlot{{Name: "foreign", Failover: true}}
 		}, "keep-slots b of a"},
 		{
-			"a user's slot", "b", func(b *fixture) { asStandby(b); b.obs.Slots = []decide.SlotSeen{{Name: "foreign"}} },
+			"a user's slot", "b", func(b *fixture) { asStandby(b); b.obs.Slots = []decide.ObservedSlot{{Name: "foreign"}} },
 			"",
 		},
 		{"not streaming", "b", func(b *fixture) { asStandby(b); withSlot(b); b.obs.PG.Streaming = false }, ""},

@@ -46,7 +46,7 @@ func (s *stopper) stop(ctx context.Context, immediate bool) error {
 // refuses sessions because it is shutting down is not unhealthy.
 func (s *stopper) statusUnlessStopping() decide.Sentinel {
 	status := s.sentinel.status()
-	if s.stopsInProgress.Load() > 0 && !status.Remains {
+	if s.stopsInProgress.Load() > 0 && !status.ChildrenRemain {
 		status.Postmaster = 0
 	}
 	return status

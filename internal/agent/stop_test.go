@@ -48,7 +48,7 @@ func TestOnlyLastPrimaryRepairsRoles(t *testing.T) {
 		withAgent(t, "a", func(b *fixture) {
 			asPrimary(b)
 			b.sentinel = decide.Sentinel{Postmaster: 1}
-			b.obs.PG = decide.Postgres{Refuses: true, Why: "no"}
+			b.obs.PG = decide.Postgres{RefusesLogins: true, UnreachableReason: "no"}
 			b.updateGroup(func(g *fsm.Group) { g.Lease = fsm.Lease{} })
 			if !knows {
 				b.hooks["read"] = func(context.Context) error { return errors.New("no leader") }

@@ -339,7 +339,7 @@ func TestMetricsAreOfNow(t *testing.T) {
 		}
 	}
 	withSlot := viewtest.Status(viewtest.Coord1)
-	withSlot.Self.Slots = []decide.SlotSeen{{Name: "cdc", Type: fsm.Logical, Active: true, WALStatus: "lost", Retained: 7}}
+	withSlot.Self.Slots = []decide.ObservedSlot{{Name: "cdc", Type: fsm.Logical, Active: true, WALStatus: "lost", Retained: 7}}
 	text = get(t, withSlot, http.MethodGet, "/metrics").Body.String()
 	for _, want := range []string{`slot_active{name="coord-1",scope="scope",slot="cdc",type="logical"} 1`, `slot_lost{name="coord-1",scope="scope",slot="cdc",type="logical"} 1`, `slot_retained_bytes{name="coord-1",scope="scope",slot="cdc",type="logical"} 7`} {
 		if !strings.Contains(text, "matriarch_replication_"+want) {

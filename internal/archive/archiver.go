@@ -173,7 +173,7 @@ func (a *Archiver) push(ctx context.Context, r request) answer {
 			return a.refused(ctx, r.Name, err)
 		}
 		switch verdict {
-		case decide.Forget:
+		case decide.Discard:
 			a.cfg.Log.Debug("WAL file released", "file", r.Name, "rule", rule)
 			a.set(func() {
 				if a.failure = ""; keeper == nil { // list shows no archive that was switched off
@@ -181,10 +181,10 @@ func (a *Archiver) push(ctx context.Context, r request) answer {
 				}
 			})
 			return answer{}
-		case decide.HandIn:
+		case decide.Upload:
 			wanted, cancel := a.while(ctx, func() bool {
 				_, now, _, err := a.judge(a.cfg.State(), f)
-				return err == nil && now == decide.HandIn
+				return err == nil && now == decide.Upload
 			})
 			out := a.handIn(wanted, s, keeper, r.Name, f)
 			other := wanted.Err() != nil && ctx.Err() == nil
@@ -204,7 +204,7 @@ func (a *Archiver) push(ctx context.Context, r request) answer {
 
 func (a *Archiver) judge(s *fsm.State, f fsm.LogFile) (keeper Store, verdict decide.Verdict, rule string, err error) {
 	keeper, gives, err := a.cfg.Store(s)
-	verdict, rule = decide.Archive(decide.ArchiveView{State: s, Self: a.cfg.Self, File: f, Kept: keeper != nil, Compares: gives})
+	verdict, rule = decide.Archive(decide.ArchiveView{State: s, Self: a.cfg.Self, File: f, Enabled: keeper != nil, Compares: gives})
 	return keeper, verdict, rule, err
 }
 

@@ -29,8 +29,8 @@ func (a *Archiver) get(ctx context.Context, r request) answer {
 	if err := errors.Join(err, lerr); err != nil {
 		return answer{failed, err.Error()}
 	}
-	serves := func() bool { return decide.Serves(a.cfg.State(), a.cfg.Self, local.Promise, f) }
-	if keeper == nil || !gives || !serves() || decide.Unrecorded(a.cfg.State(), a.cfg.Self, local.Lineage, f) {
+	serves := func() bool { return decide.MayFetchFromArchive(a.cfg.State(), a.cfg.Self, local.Promise, f) }
+	if keeper == nil || !gives || !serves() || decide.IsTimelineUnrecorded(a.cfg.State(), a.cfg.Self, local.Lineage, f) {
 		return answer{failed, r.Name + " is not for this server"}
 	}
 	ctx, cancel := a.while(ctx, serves) // a promotion does not wait for an archive that hangs

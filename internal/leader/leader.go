@@ -213,7 +213,7 @@ func (t *term) decideAllGroups(ctx context.Context) (busy bool) {
 		v := t.groupView(s, g, t.elections[id])
 		v.Work = t.trackOperation(g).progress()
 		if pl := g.Planned; pl != nil && !time.Now().Before(pl.Due) {
-			v.Due, v.Late = true, time.Since(pl.Due)
+			v.Due, v.Overdue = true, time.Since(pl.Due)
 		}
 		v.Probes, v.Probing = t.freshProbes(g)
 		v.Probing = v.Probing || room <= 0
@@ -242,12 +242,13 @@ func (t *term) decideAllGroups(ctx context.Context) (busy bool) {
 			p.Class == decide.ClassHolderDead || p.Class == decide.ClassProbing
 	}
 	t.plans.Store(&plans)
-	for _, end := range decide.TrialsOver(s, time.Now()) {
+	for _, end := range decide.EndExpiredTrials(s, time.Now()) {
 		t.commit(ctx, end)
 	}
 	silent := func(n fsm.NodeID) bool { ago, ok := t.leadership.Heard(n); return ok && ago > restoreTestMaxSilence }
 	for _, c := range slices.Concat(
-		decide.BackupsDue(s, time.Now()), decide.RestoreTestsDue(s, time.Now(), silent), decide.RestoresLost(s),
+		decide.BackupsDue(s, time.Now()), decide.RestoreTestsDue(s, time.Now(), silent),
+		decide.AbortOvertakenRestores(s),
 	) {
 		t.commit(ctx, c)
 	}
@@ -284,13 +285,14 @@ const restoreTestMaxSilence = time.Minute
 // fillElapsedTimes sets the ages of earlier failovers and faults. They may precede this term, so it uses the wall
 // clock. A clock that was set back delays a change of primary, and never causes one.
 func fillElapsedTimes(s *fsm.State, g fsm.Group, v *decide.GroupView) {
-	v.Moved, v.SinceSick, v.Unhealthy = timeSince(g.Moved), timeSince(g.SickMoved), map[fsm.NodeID]time.Duration{}
+	v.SinceFailover, v.SinceUnhealthyFailover, v.SinceUnhealthy = timeSince(g.Moved), timeSince(g.SickMoved),
+		map[fsm.NodeID]time.Duration{}
 	if g.LastOp != nil && g.LastOp.Sick {
-		v.TriedSick = timeSince(g.LastOp.At)
+		v.SinceUnhealthySwitchover = timeSince(g.LastOp.At)
 	}
 	for _, n := range s.Members(g.ID) {
 		if at := n.Report.SickAt; !at.IsZero() {
-			v.Unhealthy[n.ID] = timeSince(at)
+			v.SinceUnhealthy[n.ID] = timeSince(at)
 		}
 	}
 }
@@ -305,14 +307,14 @@ func timeSince(at time.Time) time.Duration {
 
 func (t *term) groupView(s *fsm.State, g fsm.Group, e *election) decide.GroupView {
 	v := decide.GroupView{
-		State: s, Group: g, Heard: map[fsm.NodeID]time.Duration{}, Leading: time.Since(t.began),
-		Reference: s.Nodes[g.LastHolder].Report.Replay, Describe: t.cfg.Describe,
+		State: s, Group: g, SinceKeepalive: map[fsm.NodeID]time.Duration{}, LeadingFor: time.Since(t.began),
+		LastReportedLSN: s.Nodes[g.LastHolder].Report.Replay, Describe: t.cfg.Describe,
 	}
 	for _, n := range s.Members(g.ID) {
 		if ago, ok := t.leadership.Heard(n.ID); ok {
-			v.Heard[n.ID] = ago
+			v.SinceKeepalive[n.ID] = ago
 		} else if n.ID == g.Lease.Holder {
-			v.Unheard = ago
+			v.HolderSilence = ago
 		}
 	}
 	if e == nil {
@@ -320,24 +322,24 @@ func (t *term) groupView(s *fsm.State, g fsm.Group, e *election) decide.GroupVie
 	}
 	for _, h := range s.History[g.ID] {
 		if g.Stay && (h.Kind == fsm.EventReleased || h.Kind == fsm.EventExpired) &&
-			h.Node == g.LastHolder && time.Since(h.At) < decide.ReturnWindow {
-			v.Ends++
+			h.Node == g.LastHolder && time.Since(h.At) < decide.CrashRestartWindow {
+			v.RecentLeaseEnds++
 		}
 	}
-	v.Asking, v.Refusals = max(time.Since(e.began), 1), e.refusals
+	v.RecruitingFor, v.Refusals = max(time.Since(e.began), 1), e.refusals
 	for _, n := range s.Members(g.ID) {
 		if r, ok := e.recruits[n.ID]; ok {
 			v.Recruits = append(v.Recruits, r)
 		}
 	}
-	if !decide.Enough(v) {
+	if !decide.HasQuorum(v) {
 		e.sufficientSince = time.Time{}
 		return v
 	}
 	if e.sufficientSince.IsZero() {
 		e.sufficientSince = time.Now()
 	}
-	v.Enough = time.Since(e.sufficientSince)
+	v.QuorumFor = time.Since(e.sufficientSince)
 	return v
 }
 
@@ -353,7 +355,7 @@ func (t *term) execute(ctx context.Context, s *fsm.State, g fsm.Group, p decide.
 	case decide.RevokeLease:
 		silent, _ := t.leadership.Heard(g.Lease.Holder)
 		t.commit(ctx, fsm.Revoke{
-			Group: g.ID, Epoch: a.Epoch, Reason: a.Reason, Early: a.Early, Sick: a.Sick,
+			Group: g.ID, Epoch: a.Epoch, Reason: a.Reason, Early: a.Early, Sick: a.Unhealthy,
 			Rule: p.Rule, Class: p.Class, Silent: silent,
 		})
 	case decide.DropOperation:

@@ -50,8 +50,8 @@ func (c *Leader) writeScheduledRestorePoints(ctx context.Context, lead Leadershi
 	}
 }
 
-// NoPoint returns why the last scheduled restore point was skipped, or an empty string.
-func (c *Leader) NoPoint() string {
+// RestorePointError returns why the last scheduled restore point was skipped, or an empty string.
+func (c *Leader) RestorePointError() string {
 	if why := c.restorePointError.Load(); why != nil {
 		return *why
 	}

@@ -118,8 +118,8 @@ func (w *operationState) progress() decide.Work {
 		return decide.Work{}
 	}
 	v := decide.Work{
-		Phase: w.phase, For: time.Since(w.phaseBegan), Busy: w.busy, Ready: w.ready,
-		Refused: w.refusal, Fit: w.candidate, Paused: w.pauseDuration, Ended: w.endedTransactions,
+		Phase: w.phase, Elapsed: time.Since(w.phaseBegan), Busy: w.busy, Ready: w.ready,
+		Refusal: w.refusal, Candidate: w.candidate, Paused: w.pauseDuration, Ended: w.endedTransactions,
 	}
 	if w.pause != nil {
 		v.Paused = time.Since(w.pausedAt)

@@ -58,7 +58,7 @@ func (r *Runner) chooseStandby(ctx context.Context, g fsm.Group) (to fsm.NodeID,
 	var last view.Status
 	pollErr := r.pollCluster(ctx, poll.Interval, func(st view.Status) (bool, error) {
 		last = st
-		to, err = decide.Fit(st.State, st.State.Groups[g.ID], "", st.Heard, view.Describe)
+		to, err = decide.ChooseCandidate(st.State, st.State.Groups[g.ID], "", st.Heard, view.Describe)
 		return err == nil || !slices.ContainsFunc(st.State.Members(g.ID), func(n fsm.Node) bool {
 			_, heard := st.Heard[n.ID]
 			return !heard

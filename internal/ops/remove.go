@@ -45,7 +45,7 @@ func checkMajorityWithout(st view.Status, n fsm.Node) error {
 		}
 		voters = append(voters, v)
 	}
-	if st.Raft.Suffrage[n.ID] != "voter" || len(silent) == 0 || decide.MayLose(voters, n.ID) {
+	if st.Raft.Suffrage[n.ID] != "voter" || len(silent) == 0 || decide.KeepsMajorityWithout(voters, n.ID) {
 		return nil
 	}
 	slices.Sort(silent)

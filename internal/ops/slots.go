@@ -26,12 +26,12 @@ func (s UnreadSlot) String() string {
 }
 
 // findUnreadSlots compares a group's permanent slots with the slots that its server reported.
-func findUnreadSlots(g fsm.Group, reported []decide.SlotSeen) (unread []UnreadSlot) {
+func findUnreadSlots(g fsm.Group, reported []decide.ObservedSlot) (unread []UnreadSlot) {
 	for _, slot := range g.Slots {
 		if slot.Dropped {
 			continue
 		}
-		i := slices.IndexFunc(reported, func(r decide.SlotSeen) bool { return r.Name == slot.Name })
+		i := slices.IndexFunc(reported, func(r decide.ObservedSlot) bool { return r.Name == slot.Name })
 		if i < 0 || reported[i].Restart == 0 {
 			unread = append(unread, UnreadSlot{Name: slot.Name, Group: g.ID})
 			continue
@@ -47,7 +47,7 @@ func findUnreadSlots(g fsm.Group, reported []decide.SlotSeen) (unread []UnreadSl
 
 // FetchUnreadSlots asks the group's primary. Without an answer, every permanent slot counts as unread.
 func (r *Runner) FetchUnreadSlots(ctx context.Context, s *fsm.State, id fsm.GroupID) []UnreadSlot {
-	var reported []decide.SlotSeen
+	var reported []decide.ObservedSlot
 	if primary, open := s.Primary(id); open && len(s.Groups[id].Slots) > 0 {
 		if self := r.fetchSelf(ctx, primary); self != nil && self.Postgres.Reachable {
 			reported = self.Slots

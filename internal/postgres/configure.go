@@ -54,7 +54,7 @@ func (cf *Configurator) PrepareStart(ctx context.Context, t agent.Topology, c de
 			cf.log.Warn("could not lower PostgreSQL's limits", "error", err)
 		}
 	}
-	if c.Alone { // An operator will start the server, which needs the files that the starter prepares.
+	if c.AsyncIfPromoted { // An operator will start the server, which needs the files that the starter prepares.
 		_, err = cf.pg.Starter.Prepare(ctx)
 	}
 	return err

@@ -33,7 +33,7 @@ func (ob *Observer) Local() (decide.Local, error) {
 	}
 	local := decide.Local{
 		HasData: ob.pg.Host.HasData(), Promise: l.Promise, Lineage: l.Lineage, Pledge: l.Pledge,
-		Free: l.MaintenanceIndex, Older: l.IsOlderCopy, StoppedAsPrimary: ob.pg.Unlogged.StoppedAsPrimary(),
+		MaintenanceNumber: l.MaintenanceIndex, IsOlderCopy: l.IsOlderCopy, StoppedAsPrimary: ob.pg.Unlogged.StoppedAsPrimary(),
 	}
 	if l.Unfinished != nil && l.Unfinished.OldDataIntact {
 		local.Reclone = true
@@ -60,7 +60,7 @@ func (ob *Observer) Observe(ctx context.Context, t agent.Topology) agent.Observa
 	setAside := ob.pg.Data.AsidePaths()
 	out := agent.Observation{
 		PG: decide.Postgres{
-			Reachable: o.Reachable, Why: o.Reason, Refuses: o.Refused, InRecovery: o.InRecovery, Timeline: o.Timeline,
+			Reachable: o.Reachable, UnreachableReason: o.Reason, RefusesLogins: o.Refused, InRecovery: o.InRecovery, Timeline: o.Timeline,
 			LSN: o.CurrentLSN,
 		},
 		Conf: ob.conf.effectiveConf(t, o), ReceiveLSN: o.ReceiveLSN, Version: int(o.Version),
@@ -93,8 +93,8 @@ func (ob *Observer) addStandbyFacts(
 	ctx context.Context, t agent.Topology, o pgmanager.Observation, out *agent.Observation,
 ) {
 	pg := &out.PG
-	pg.LSN, pg.Settled, pg.Streaming = o.ReplayLSN, o.Settled && o.Receiver == nil, isStreaming(o)
-	pg.Waits, pg.Delayed, out.ApplyDelay = o.ReplayWaits, o.ReplayDelay != "", o.ReplayDelay
+	pg.LSN, pg.ReplayComplete, pg.Streaming = o.ReplayLSN, o.Settled && o.Receiver == nil, isStreaming(o)
+	pg.ReplayObstacle, pg.Delayed, out.ApplyDelay = o.ReplayWaits, o.ReplayDelay != "", o.ReplayDelay
 	out.Replay = agent.Replay{Paused: o.ReplayPaused, At: o.Replayed}
 	pg.SlotsWrong = memberSlotsDiffer(relaySlots(t), o)
 	if pg.Delayed && out.Conf.Upstream == "" && o.Receiver == nil {
@@ -104,12 +104,12 @@ func (ob *Observer) addStandbyFacts(
 	out.Conditions.Add(ob.slots.checkCopies(t, o))
 	if o.ReplayPaused { // PostgreSQL pauses replay by itself if a limit is lower than on the primary.
 		var err error
-		if pg.Starved, err = ob.pg.Settings.LimitsTooLow(ctx); err != nil {
+		if pg.LimitsTooLow, err = ob.pg.Settings.LimitsTooLow(ctx); err != nil {
 			ob.log.Warn("could not find out why replay is paused", "error", err)
 		}
 	}
-	pg.WALRemoved, pg.Refusal = ob.stall.diagnose(ctx, t, out.Conf, o)
-	pg.Archive, pg.Lacks = ob.archive.Gives(), ob.archive.Lacks(o.Position)
+	pg.WALRemoved, pg.UpstreamRefusal = ob.stall.diagnose(ctx, t, out.Conf, o)
+	pg.HasArchive, pg.ArchiveMissesWAL = ob.archive.Gives(), ob.archive.Lacks(o.Position)
 }
 
 // isStreaming reports whether a standby receives WAL. If the local WAL ends in a torn record, the walreceiver reports
@@ -192,7 +192,7 @@ func (ob *Observer) SummarizeWAL(ctx context.Context) (decide.WALSummary, error)
 	_, isRunning := ob.pg.Host.Postmaster.Running()
 	s := decide.WALSummary{
 		SystemID: wal.SystemID, Timeline: wal.History.At(wal.End), End: wal.End, LastCommit: wal.LastCommit,
-		Extent: wal.Extent, IsOlderCopy: local.Older,
+		Extent: wal.Extent, IsOlderCopy: local.IsOlderCopy,
 		IsWritable: isRunning && !ob.pg.Host.HasStandbySignal(), IsStandby: ob.pg.Host.HasStandbySignal(),
 	}
 	s.Lineage = local.LineageOf(s.Timeline)

@@ -180,7 +180,7 @@ func (s *Sentinel) Ping(ctx context.Context) (decide.Sentinel, error) {
 	if x := st.LastExit; x != nil && !x.Fenced {
 		if reason := s.findExitReason(x.At, x.Code > 0); reason != "" {
 			d.Exit += ": " + reason
-			d.Words = reason
+			d.ExitMessage = reason
 		}
 	}
 	return d, nil
@@ -235,15 +235,15 @@ func (s *Sentinel) reconnect(ctx context.Context, broken *fence.Client) (fence.S
 func translateStatus(st fence.Status, mode fence.WatchdogMode) decide.Sentinel {
 	d := decide.Sentinel{
 		Connected: true, Postmaster: st.Postmaster, Primary: st.Role == fence.RolePrimary,
-		Epoch: fsm.Epoch(st.Epoch), Adopted: st.Weak, Free: st.Free,
+		Epoch: fsm.Epoch(st.Epoch), Adopted: st.Weak, InMaintenance: st.Free,
 	}
 	if st.Postmaster == 0 && st.Left > 0 {
-		d.Postmaster, d.Remains = st.SentinelPID, true // The server counts as running while any process is left.
+		d.Postmaster, d.ChildrenRemain = st.SentinelPID, true // The server counts as running while any process is left.
 	}
 	if x := st.LastExit; x != nil {
 		d.Exit = x.Reason
 	}
-	d.Watchdog, d.Unfit = checkWatchdog(st.Watchdog, mode)
+	d.Watchdog, d.PromotionObstacle = checkWatchdog(st.Watchdog, mode)
 	return d
 }
 

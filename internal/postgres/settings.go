@@ -38,9 +38,9 @@ func (cf *Configurator) prepareSettings(t agent.Topology, c decide.Conf) (settin
 	}
 	major := cf.pg.Host.Tools.Version.Major()
 	s := settings.Desired{
-		Phase: accessPhases[c.Phase], SyncNames: syncNames(c), Databases: len(t.Databases), Links: c.Links,
+		Phase: accessPhases[c.Phase], SyncNames: syncNames(c), Databases: len(t.Databases), Links: c.ReconnectGeneration,
 		Security: pgconf.Security(t.Security), Nodes: hbaHosts(members), Standbys: hbaHosts(members),
-		Cluster: serverconfig.ClusterParameters(t.Parameters), Archive: t.Backups.Tool, Fetch: c.Fetch,
+		Cluster: serverconfig.ClusterParameters(t.Parameters), Archive: t.Backups.Tool, Fetch: c.FetchFromArchive,
 		Parameters: logicalSlotParameters(c, major), SlotSync: c.Logical && hasFailoverSlots(major),
 	}
 	s.Cluster.ClosedByDefault = t.ClosedByDefault
@@ -50,7 +50,7 @@ func (cf *Configurator) prepareSettings(t agent.Topology, c decide.Conf) (settin
 	}
 	if c.Upstream == "" {
 		if !c.Epoch.IsZero() { // The server is about to be promoted, and clients wait for the rest of its replay.
-			if err := cf.pg.WAL.ReserveTimelines(decide.Taken(t.Group)); err != nil {
+			if err := cf.pg.WAL.ReserveTimelines(decide.ReservedTimelines(t.Group)); err != nil {
 				return s, err
 			}
 			parameters := maps.Clone(undelayedReplay)
@@ -128,7 +128,7 @@ func confFromConninfo(t agent.Topology, conninfo string) decide.Conf {
 // seen a nonempty value, which a long checkpoint delays. A standby therefore has a placeholder, so that commits wait
 // from the moment of its promotion.
 func syncNames(c decide.Conf) string {
-	if c.Alone {
+	if c.AsyncIfPromoted {
 		return ""
 	}
 	if isPrimary := c.Upstream == "" && !c.Epoch.IsZero(); !isPrimary {

@@ -53,7 +53,7 @@ func (m *SlotManager) ReconcileSlots(
 	idleErr := m.advanceIdleSlots(ctx, t, o)
 	v := newSlotView(t, o)
 	switch {
-	case len(v.Wanted) == 0 && !slices.ContainsFunc(v.Here, func(s decide.SlotSeen) bool { return s.Failover }):
+	case len(v.Wanted) == 0 && !slices.ContainsFunc(v.Here, func(s decide.ObservedSlot) bool { return s.Failover }):
 	case v.Primary:
 		v.Databases, err = m.pg.Roles.ListDatabases(ctx)
 	case m.conf.AppliedConf().NoStream: // An archive-only standby sends no feedback, so copies of slots are useless.
@@ -142,7 +142,7 @@ func (m *SlotManager) addPrimarySlots(
 		}
 	}
 	existsHere := func(name string) bool {
-		return slices.ContainsFunc(v.Here, func(s decide.SlotSeen) bool { return s.Name == name })
+		return slices.ContainsFunc(v.Here, func(s decide.ObservedSlot) bool { return s.Name == name })
 	}
 	wasReady := l.ReadySlots.NamesFor(t.Group.Epoch)
 	v.Ready = slices.DeleteFunc(slices.Clone(wasReady), func(name string) bool { return !existsHere(name) })
@@ -323,7 +323,7 @@ func (m *SlotManager) dropIncompleteCopies(ctx context.Context, t agent.Topology
 	}
 	v := newSlotView(t, o)
 	v.Ready = l.ReadySlots.NamesFor(served.Epoch)
-	for _, s := range decide.Unready(v) {
+	for _, s := range decide.UnusableSlotCopies(v) {
 		m.log.Warn("a logical slot is dropped: the copy here was not complete at the promotion, "+
 			"so that its consumer would silently miss changes", "slot", s.Name)
 		if err := m.pg.Slots.Drop(ctx, s.Name); err != nil {
@@ -343,10 +343,10 @@ func (m *SlotManager) HasLibrary(ctx context.Context, n fsm.Node, name string) (
 }
 
 // translateSlots converts a server's slots into the form that the rules use.
-func translateSlots(slots []pgmanager.Slot) []decide.SlotSeen {
-	out := make([]decide.SlotSeen, 0, len(slots))
+func translateSlots(slots []pgmanager.Slot) []decide.ObservedSlot {
+	out := make([]decide.ObservedSlot, 0, len(slots))
 	for _, s := range slots {
-		out = append(out, decide.SlotSeen{
+		out = append(out, decide.ObservedSlot{
 			Name: s.Name, Type: fsm.SlotType(s.Type), Database: s.Database, Plugin: s.Plugin, Active: s.Active,
 			Temporary: s.Temporary, Failover: s.Failover, Synced: s.Synced, WALStatus: s.WALStatus,
 			Restart: s.RestartLSN, Confirmed: s.ConfirmedLSN, CatalogXmin: s.CatalogXmin, Retained: s.Retained,

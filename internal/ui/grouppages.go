@@ -133,7 +133,7 @@ func (p *screen) why() {
 	for _, n := range s.Members(p.Group) {
 		self, ready := cmp.Or(p.selves[n.ID], &view.Self{Reason: "it does not answer"}), either(p.isStale(), "unknown", "no: the group has no primary")
 		if g.Held() && !p.isStale() {
-			why := decide.Unfit(s, g, n, p.st.Heard, view.Describe)
+			why := decide.TakeoverObstacle(s, g, n, p.st.Heard, view.Describe)
 			ready = either(why == "", "yes", "no: "+why)
 		}
 		b.Members.add(n.Name, self.Reason, ready, self.Rule)

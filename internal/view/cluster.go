@@ -144,7 +144,7 @@ func newGroup(st Status, g fsm.Group) Group {
 	v.Archive = newArchive(s, g)
 	v.Operation, v.Planned = newOperationView(s, g.Op), newOperationView(s, g.Planned)
 	if st.Raft.Leads && g.Held() {
-		v.Early, v.NotEarly = "yes", decide.Early(decide.GroupView{State: s, Group: g, Heard: st.Heard})
+		v.Early, v.NotEarly = "yes", decide.EarlyFailoverObstacle(decide.GroupView{State: s, Group: g, SinceKeepalive: st.Heard})
 		if v.NotEarly != "" {
 			v.Early = "no: " + v.NotEarly
 		}

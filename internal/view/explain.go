@@ -38,11 +38,11 @@ func CheckRules(st Status, id fsm.GroupID) (out []RuleCheck) {
 
 // earlyFailoverObstacle says why a failover of the group would now wait for the end of the lease; empty: it would not.
 func earlyFailoverObstacle(st Status, g fsm.Group) string {
-	v := decide.GroupView{State: st.State, Group: g, Heard: st.Heard}
+	v := decide.GroupView{State: st.State, Group: g, SinceKeepalive: st.Heard}
 	if !g.Moved.IsZero() {
-		v.Moved = max(st.At.Sub(g.Moved), 1)
+		v.SinceFailover = max(st.At.Sub(g.Moved), 1)
 	}
-	return decide.Early(v)
+	return decide.EarlyFailoverObstacle(v)
 }
 
 func explainSkippedRule(st Status, g fsm.Group, class fsm.RuleClass) string {
@@ -74,7 +74,7 @@ func explainSkippedRule(st Status, g fsm.Group, class fsm.RuleClass) string {
 // DescribeTakeover says which node would take over if the primary's host were lost now, and when. It is empty without an open
 // primary, and unless the status is the leader's.
 func DescribeTakeover(st Status, g fsm.Group) string {
-	switch to, unfit := decide.Fit(st.State, g, "", st.Heard, Describe); {
+	switch to, unfit := decide.ChooseCandidate(st.State, g, "", st.Heard, Describe); {
 	case !g.Opened() || !st.Raft.Leads:
 		return ""
 	case g.Maintenance != nil:

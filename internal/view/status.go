@@ -85,8 +85,8 @@ type Self struct {
 	Postgres   Postgres           `json:"postgres"`
 	Failsafe   *agent.Failsafe    `json:"failsafe,omitempty"` // nil: off, and no pledge of its is in force
 
-	Slots     []decide.SlotSeen `json:"slots,omitempty"`     // replication slots of this server
-	Databases []string          `json:"databases,omitempty"` // of the settings, once this primary has them all
+	Slots     []decide.ObservedSlot `json:"slots,omitempty"`     // replication slots of this server
+	Databases []string              `json:"databases,omitempty"` // of the settings, once this primary has them all
 }
 
 // Processes are the pids and times that the node's loop does not know.
@@ -134,12 +134,12 @@ func NewSelf(snap *agent.Snapshot, now time.Time, p Processes) *Self {
 	v := snap.View
 	s := &Self{
 		Age: max(now.Sub(snap.At), 0), Rule: snap.Plan.Rule, Name: snap.Plan.Name, Reason: snap.Plan.Reason, Since: snap.At, Past: snap.Decisions,
-		Job: fsm.NodeState(v.Job), Failed: v.Failed, Instance: v.Instance, Epoch: v.Sentinel.Epoch, Writable: v.Sentinel.Primary, Processes: p,
+		Job: fsm.NodeState(v.Job), Failed: v.LastFailure, Instance: v.Instance, Epoch: v.Sentinel.Epoch, Writable: v.Sentinel.Primary, Processes: p,
 		Postmaster: v.Sentinel.Postmaster, Sentinel: "ok", Report: snap.Report, SetAside: snap.SetAsidePaths,
 		Slots: snap.Slots,
 	}
 	s.LeaseLeft = max(v.LeaseLeft-s.Age, 0)
-	if v.State != nil && !v.Equipped.IsZero() && v.Equipped == v.Sentinel.Epoch {
+	if v.State != nil && !v.RolesEnsuredEpoch.IsZero() && v.RolesEnsuredEpoch == v.Sentinel.Epoch {
 		s.Databases = v.State.Cluster.Settings.Databases
 	}
 	if n := len(snap.Decisions); n > 0 && snap.Decisions[n-1].Rule == s.Rule {
@@ -151,7 +151,7 @@ func NewSelf(snap *agent.Snapshot, now time.Time, p Processes) *Self {
 	case v.Sentinel.Silent > time.Second:
 		s.Sentinel = fmt.Sprintf("silent for %s", v.Sentinel.Silent.Round(100*time.Millisecond))
 	}
-	s.Postgres = Postgres{Reachable: v.PG.Reachable, Why: v.PG.Why, InRecovery: v.PG.InRecovery, Streaming: v.PG.Streaming, Phase: string(v.Conf.Phase), Replay: snap.Replay}
+	s.Postgres = Postgres{Reachable: v.PG.Reachable, Why: v.PG.UnreachableReason, InRecovery: v.PG.InRecovery, Streaming: v.PG.Streaming, Phase: string(v.Conf.Phase), Replay: snap.Replay}
 	for _, x := range v.PG.Senders {
 		s.Postgres.Senders = append(s.Postgres.Senders, Sender{Node: x.Node, Streaming: x.Streaming, Lag: x.Lag, Missing: x.Missing})
 	}

@@ -78,8 +78,8 @@ func TestFailover(t *testing.T) {
 		p := waitNext(c, epoch)
 		w.WaitAck()
 		// A new leader of Raft does not know when the group changed.
-		if p != old && c.Status().Raft.Term == term && time.Since(changed) < decide.ChangeBudget {
-			t.Errorf("%s took over: a group whose holder lives changes once in %s", p.Name, decide.ChangeBudget)
+		if p != old && c.Status().Raft.Term == term && time.Since(changed) < decide.FailoverCooldown {
+			t.Errorf("%s took over: a group whose holder lives changes once in %s", p.Name, decide.FailoverCooldown)
 		}
 		c.WaitHealthy()
 	})

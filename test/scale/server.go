@@ -82,13 +82,13 @@ func (s *server) Observe(_ context.Context, r agent.Topology) agent.Observation 
 	s.w.mu.Lock()
 	defer s.w.mu.Unlock()
 	if !s.up {
-		return agent.Observation{PG: decide.Postgres{Why: errDown.Error()}, Conf: s.conf}
+		return agent.Observation{PG: decide.Postgres{UnreachableReason: errDown.Error()}, Conf: s.conf}
 	}
 	up := s.source()
 	if up != nil {
 		s.tl, s.lsn = up.tl, up.lsn
 	}
-	o := agent.Observation{PG: decide.Postgres{Reachable: true, InRecovery: !s.primary, Timeline: s.tl, LSN: s.lsn, Settled: up == nil, Streaming: up != nil}, Conf: s.conf, ReceiveLSN: s.lsn, Version: 150000}
+	o := agent.Observation{PG: decide.Postgres{Reachable: true, InRecovery: !s.primary, Timeline: s.tl, LSN: s.lsn, ReplayComplete: up == nil, Streaming: up != nil}, Conf: s.conf, ReceiveLSN: s.lsn, Version: 150000}
 	if !s.primary {
 		return o
 	}

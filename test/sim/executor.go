@@ -46,12 +46,12 @@ func (h executor) answering(ctx context.Context) (*proc, error) {
 
 func (h executor) Observe(ctx context.Context, r agent.Topology) agent.Observation {
 	if err := h.enter(ctx, 0, 3); err != nil {
-		return agent.Observation{PG: decide.Postgres{Why: err.Error()}}
+		return agent.Observation{PG: decide.Postgres{UnreachableReason: err.Error()}}
 	}
 	defer h.leave()
 	p, err := h.answering(ctx)
 	if err != nil {
-		return agent.Observation{PG: decide.Postgres{Why: err.Error()}, Conf: h.s.conf}
+		return agent.Observation{PG: decide.Postgres{UnreachableReason: err.Error()}, Conf: h.s.conf}
 	}
 	h.s.grantedUnbound(p)
 	d := h.s.dir
@@ -61,7 +61,7 @@ func (h executor) Observe(ctx context.Context, r agent.Topology) agent.Observati
 		Flushed: fsm.WALPosition{Timeline: d.tl, LSN: lsn(len(d.wal))},
 	}
 	if !p.primary {
-		o.PG.Settled, o.PG.Waits = p.replayed == len(d.wal) && p.receiver == nil, p.waits()
+		o.PG.ReplayComplete, o.PG.ReplayObstacle = p.replayed == len(d.wal) && p.receiver == nil, p.waits()
 		o.PG.Streaming = p.receiver != nil && p.receiver.streaming
 		o.PG.SlotsWrong = !maps.Equal(d.relays, relaySlots(r))
 		return o
@@ -121,7 +121,7 @@ func (h executor) Local() (decide.Local, error) {
 	h.s.w.mu.Lock()
 	defer h.leave()
 	s := h.s
-	l := decide.Local{HasData: s.dir != nil, Promise: s.promise, Lineage: s.bound(maps.Clone(s.lineage)), Unfinished: s.unfinished, RewindFailed: s.unfinished == "unfinished rewind", Reclone: s.reclone, Pledge: s.word, Free: s.free, Older: s.older && !s.w.lacks(ruleAge)}
+	l := decide.Local{HasData: s.dir != nil, Promise: s.promise, Lineage: s.bound(maps.Clone(s.lineage)), Unfinished: s.unfinished, RewindFailed: s.unfinished == "unfinished rewind", Reclone: s.reclone, Pledge: s.word, MaintenanceNumber: s.free, IsOlderCopy: s.older && !s.w.lacks(ruleAge)}
 	if s.dir != nil {
 		l.SystemID = s.dir.systemID
 	}

@@ -48,7 +48,7 @@ func (pl planner) Check(ctx context.Context, _ uint64, s *fsm.State, g fsm.Group
 			}
 			young = young || !ok && ago < decide.AliveWithin
 		}
-		to, err := decide.Fit(s, g, g.Op.To, heard, nil)
+		to, err := decide.ChooseCandidate(s, g, g.Op.To, heard, nil)
 		if err == nil || !young || pause(ctx, 50*time.Millisecond) != nil {
 			return to, err
 		}

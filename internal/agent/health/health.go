@@ -74,7 +74,7 @@ type Checker struct {
 	diskResults    chan []fsm.Disk
 	diskCheckBegan time.Time // zero unless a check of the disks is in progress
 
-	course      decide.Course
+	course      decide.HealthTracker
 	lastWarning string
 }
 
@@ -113,7 +113,7 @@ func (c *Checker) unhealthyAfter() time.Duration {
 // starts after half of unhealthyAfter.
 func (c *Checker) startDueChecks(ctx context.Context) {
 	status := c.ServerStatus()
-	if target := (probeTarget{status.Postmaster, status.Primary, status.Remains}); target != c.target {
+	if target := (probeTarget{status.Postmaster, status.Primary, status.ChildrenRemain}); target != c.target {
 		c.cancelProbes()
 		c.target, c.lastResult, c.nextCheck = target, fsm.Trial{}, time.Time{}
 	}
@@ -186,8 +186,8 @@ func (c *Checker) onProbeEvent(event probeEvent) {
 // current time if none has.
 func (c *Checker) evaluate(began time.Time) {
 	now, limit := time.Now(), c.unhealthyAfter()
-	signs := decide.Signs{
-		Running: c.target.postmaster != 0, Primary: c.target.isPrimary, Remains: c.target.hasLeftovers,
+	signs := decide.HealthSigns{
+		Running: c.target.postmaster != 0, Primary: c.target.isPrimary, ChildrenRemain: c.target.hasLeftovers,
 		Trial: c.lastResult, Disks: c.disks,
 	}
 	if n := len(c.probes); n == maxProbes && now.Sub(c.probes[n-1].began) >= limit/2 {
@@ -202,7 +202,7 @@ func (c *Checker) evaluate(began time.Time) {
 	if c.course.Now != before {
 		c.publish(before, c.course.Now)
 	}
-	if reason := decide.CannotTell(c.lastResult); reason != c.lastWarning {
+	if reason := decide.InconclusiveReason(c.lastResult); reason != c.lastWarning {
 		if c.lastWarning = reason; reason != "" && c.course.Now.Code == "" && !c.course.Turning() {
 			c.Log.Warn("could not check PostgreSQL's health", "reason", reason)
 		}

@@ -13,7 +13,7 @@ import (
 func TestCitusCommandsNameUnreadSlots(t *testing.T) {
 	for _, args := range []string{"drain 1", "remove-group 1 --yes", "drain 1 -o json"} {
 		f := clitest.FakeWithSlot(clitest.CDCSlot,
-			decide.SlotSeen{Name: "cdc", Restart: 1000, Confirmed: 1000, Retained: 600})
+			decide.ObservedSlot{Name: "cdc", Restart: 1000, Confirmed: 1000, Retained: 600})
 		got := clitest.Invoke(t, f, "", strings.Fields("citus "+args)...)
 		text := got.Out
 		if strings.HasSuffix(args, "json") {

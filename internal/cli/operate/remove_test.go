@@ -104,20 +104,20 @@ func TestRemoveKeepsUnreadSlots(t *testing.T) {
 	dropped := clitest.CDCSlot
 	dropped.Dropped = true
 	physical := fsm.Slot{Name: "cdc", Type: fsm.Physical}
-	behind := decide.SlotSeen{Name: "cdc", Restart: 1000, Confirmed: 1500, Retained: 600}
+	behind := decide.ObservedSlot{Name: "cdc", Restart: 1000, Confirmed: 1500, Retained: 600}
 	for name, tt := range map[string]struct {
 		slot    fsm.Slot
-		seen    decide.SlotSeen
+		seen    decide.ObservedSlot
 		silent  bool
 		refusal string
 	}{
 		"unread": {clitest.CDCSlot, behind, false, "slot cdc of group 1 has unread changes"},
 		"all read": {
-			clitest.CDCSlot, decide.SlotSeen{Name: "cdc", Restart: 1000, Confirmed: 1600, Retained: 600}, false, "",
+			clitest.CDCSlot, decide.ObservedSlot{Name: "cdc", Restart: 1000, Confirmed: 1600, Retained: 600}, false, "",
 		},
 		"dropped":       {dropped, behind, false, ""},
-		"physical":      {physical, decide.SlotSeen{Name: "cdc", Restart: 1000, Retained: 1}, false, "has unread"},
-		"not reported":  {clitest.CDCSlot, decide.SlotSeen{Name: "other"}, false, "position is not known"},
+		"physical":      {physical, decide.ObservedSlot{Name: "cdc", Restart: 1000, Retained: 1}, false, "has unread"},
+		"not reported":  {clitest.CDCSlot, decide.ObservedSlot{Name: "other"}, false, "position is not known"},
 		"a silent node": {clitest.CDCSlot, behind, true, "position is not known"},
 	} {
 		f := clitest.FakeWithSlot(tt.slot, tt.seen)

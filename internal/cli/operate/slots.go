@@ -154,14 +154,14 @@ type slotRow struct {
 	Role  string      `json:"role"`
 	// member, permanent, citus, other, or missing for a permanent slot that does not exist
 	Kind string `json:"kind"`
-	decide.SlotSeen
+	decide.ObservedSlot
 
 	// Unsafe is set if the slot's consumer may have skipped changes after a failover.
 	Unsafe *fsm.SlotFork `json:"unsafe,omitempty"`
 }
 
-func newSlotRow(g fsm.Group, m view.Member, kind string, s decide.SlotSeen) slotRow {
-	row := slotRow{Group: g.ID, Node: m.Name, Role: m.Role, Kind: kind, SlotSeen: s}
+func newSlotRow(g fsm.Group, m view.Member, kind string, s decide.ObservedSlot) slotRow {
+	row := slotRow{Group: g.ID, Node: m.Name, Role: m.Role, Kind: kind, ObservedSlot: s}
 	for _, permanent := range g.Slots {
 		if permanent.Name == s.Name && permanent.IsUnsafe() {
 			row.Unsafe = permanent.Unsafe
@@ -203,7 +203,7 @@ func fetchSlots(ctx context.Context, cl cmdutil.Client, st view.Status) slotView
 		}
 		for _, s := range g.Slots {
 			if m.Role == view.RolePrimary && !here[s.Name] && !s.Dropped {
-				missing := decide.SlotSeen{Name: s.Name, Type: s.Type, Database: s.Database, Plugin: s.Plugin}
+				missing := decide.ObservedSlot{Name: s.Name, Type: s.Type, Database: s.Database, Plugin: s.Plugin}
 				v.Slots = append(v.Slots, newSlotRow(g, m, "missing", missing))
 			}
 		}

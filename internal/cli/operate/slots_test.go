@@ -79,7 +79,7 @@ func TestSlotsList(t *testing.T) {
 	f := clitest.NewFake()
 	f.EditGroup(0, func(g *fsm.Group) { g.Slots = []fsm.Slot{{Name: "cdc", Type: fsm.Logical, Made: true}} })
 	st := f.Nodes[viewtest.Coord1]
-	st.Self.Slots = []decide.SlotSeen{
+	st.Self.Slots = []decide.ObservedSlot{
 		{Name: "m_a", Type: fsm.Physical, Active: true, WALStatus: "reserved", Retained: 2048}, {
 			Name: "theirs", Type: fsm.Physical, WALStatus: "lost",
 		},

@@ -101,7 +101,7 @@ func switchover(c *cli.Context, f *cmdutil.Factory, r *ops.Runner, st view.Statu
 }
 
 func switchoverQuestion(st view.Status, g fsm.Group, op fsm.Operation) string {
-	to, err := decide.FitToSwitch(st.State, g, op.To, st.Heard, view.Describe)
+	to, err := decide.ChooseSwitchoverCandidate(st.State, g, op.To, st.Heard, view.Describe)
 	text := primaryChangeText(st, g, cmp.Or(to, op.To))
 	switch {
 	case !op.Due.IsZero():

@@ -50,7 +50,7 @@ func (dc *Disconnector) Run(ctx context.Context) error {
 		s, next := dc.State(), map[fsm.NodeID]time.Time{}
 		moved, again := dc.wake, (<-chan time.Time)(nil)
 		var addrs []netip.AddrPort
-		for _, d := range decide.Deposed(s, dc.Self.NodeID) {
+		for _, d := range decide.ReplacedPrimaries(s, dc.Self.NodeID) {
 			next[d.ID] = cmp.Or(since[d.ID], time.Now())
 			age := time.Since(next[d.ID])
 			if age >= disconnectPeriod {

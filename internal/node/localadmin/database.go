@@ -85,7 +85,7 @@ func (n *DatabaseNode) Status(context.Context) view.Status {
 	waits := n.Backups.Archiver.Behind()
 	st.Backlog = view.ArchiveBacklog{Files: len(waits.Names), Since: waits.Oldest}
 	if st.Raft.Leads {
-		st.Metadata, st.RestorePointError = n.Leader.MetadataReport(), n.Leader.NoPoint()
+		st.Metadata, st.RestorePointError = n.Leader.MetadataReport(), n.Leader.RestorePointError()
 		st.Heard = n.LastSeen(st.State)
 	} else {
 		st.Missed = n.Agent.MissingMembers()

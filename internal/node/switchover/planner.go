@@ -68,9 +68,9 @@ const candidateTimeout = 3 * time.Second
 
 // chooseCandidate returns the node that will become the primary. If asked is not empty, only that node is considered.
 func (pl Planner) chooseCandidate(ctx context.Context, s *fsm.State, g fsm.Group, asked fsm.NodeID) (fsm.NodeID, error) {
-	choose := decide.FitToSwitch
+	choose := decide.ChooseSwitchoverCandidate
 	if g.Op != nil && g.Op.Sick { // The leader's rule has chosen the candidate with the same function.
-		choose = decide.Fit
+		choose = decide.ChooseCandidate
 	}
 	for end := time.Now().Add(candidateTimeout); ; {
 		heard := pl.LastSeen(s)

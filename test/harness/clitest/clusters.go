@@ -99,7 +99,7 @@ func BackedUp() *Fake {
 var CDCSlot = fsm.Slot{Name: "cdc", Type: fsm.Logical, Database: "app", Plugin: "pgoutput", Made: true}
 
 // FakeWithSlot returns a cluster whose group 1 has a permanent slot, and whose primary reports the given slots.
-func FakeWithSlot(slot fsm.Slot, reported ...decide.SlotSeen) *Fake {
+func FakeWithSlot(slot fsm.Slot, reported ...decide.ObservedSlot) *Fake {
 	f := NewFake()
 	f.EditGroup(1, func(g *fsm.Group) { g.Slots = []fsm.Slot{slot} })
 	f.Nodes[f.Leader.State.Groups[1].Lease.Holder].Self.Slots = reported
