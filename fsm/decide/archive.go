@@ -101,8 +101,9 @@ func MayFetchFromArchive(s *fsm.State, self fsm.NodeID, promised fsm.Epoch, f fs
 	return g.Held() && g.Lease.Holder != self && last.Epoch == g.Lease.Epoch && !g.Lease.Epoch.Less(promised)
 }
 
-// IsTimelineUnrecorded reports whether an archive-only standby asks for a timeline before its agent has recorded which epoch made it. Its restore_command
-// is always set, and with that WAL it would count as another history.
+// IsTimelineUnrecorded reports whether an archive-only standby asks for a timeline before its agent has recorded which
+// epoch made that timeline. The standby's restore_command is always set, and with that WAL its data would count as
+// another history.
 func IsTimelineUnrecorded(s *fsm.State, self fsm.NodeID, lineage map[fsm.Timeline]fsm.Epoch, f fsm.LogFile) bool {
 	n := s.Nodes[self]
 	made, known := s.Groups[n.Group].Lineage()[f.Timeline]

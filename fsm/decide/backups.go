@@ -17,7 +17,8 @@ const (
 	almostOneDay = 23 * time.Hour
 )
 
-// BackupsDue ends backups whose primary is none any more, and begins those that are due. A backup belongs to nobody but the node that makes it: the next one begins anew.
+// BackupsDue ends the backups whose node is no longer primary, and begins those that are due. No other node continues a
+// backup: the next one starts from scratch.
 func BackupsDue(s *fsm.State, now time.Time) (out []fsm.Command) {
 	b := s.Cluster.Settings.Backups
 	for _, id := range s.GroupIDs() {
@@ -81,7 +82,8 @@ func hasNewEmptyRepository(g fsm.Group, since time.Time) bool {
 	})
 }
 
-// due: the first backup comes at once, as without one the log in the archive is worth nothing, and the others at their time of day.
+// isBackupDue reports whether a backup should begin. The first one begins at once, because archived WAL is useless
+// without it. The others begin at their time of day.
 func isBackupDue(b fsm.Backups, g fsm.Group, now time.Time) bool {
 	last := g.Backups.Last
 	if last.Interrupted() {

@@ -217,7 +217,8 @@ func (f GroupFacts) isAlive(id fsm.NodeID) bool {
 	return heard && ago < AliveWithin
 }
 
-// outageLimit is how long planned work may leave the group without a primary. A host that lives may have much to replay.
+// outageLimit returns how long an operation may leave the group without a primary. A live candidate gets longer,
+// because it may have much WAL to replay.
 func (f GroupFacts) outageLimit() time.Duration {
 	if f.isAlive(f.Group.Op.To) {
 		return checkLimit

@@ -66,7 +66,8 @@ func TakeoverObstacle(s *fsm.State, g fsm.Group, n fsm.Node, heard map[fsm.NodeI
 // MissesSlotCopies reports whether permanent slots would be lost if a standby became primary now.
 func MissesSlotCopies(n fsm.Node) bool { return n.Report.Conditions.Has(fsm.SlotCopiesMissing) }
 
-// countSyncCandidates counts the members that could confirm a candidate's commits at once: those that stream now, and the present primary.
+// countSyncCandidates counts the members that could confirm a candidate's commits at once: the streaming standbys and
+// the present primary.
 func countSyncCandidates(s *fsm.State, g fsm.Group, candidate fsm.NodeID,
 	heard map[fsm.NodeID]time.Duration) (count int) {
 	for _, n := range s.Members(g.ID) {

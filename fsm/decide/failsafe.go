@@ -7,8 +7,9 @@ import (
 	"matriarch/fsm"
 )
 
-// Failsafe in short: a primary whose keepalives are not answered asks every member of its group for a pledge not to become primary for
-// the length of a lease, and has that much longer. docs/adr/0027-failsafe.md has the proof.
+// With failsafe, a primary whose keepalives get no answer asks every member of its group for a pledge not to become
+// primary for the length of a lease. The primary may then run that much longer. docs/adr/0027-failsafe.md has the
+// proof.
 
 // HoldView is what a primary's decision to ask for pledges may depend on.
 type HoldView struct {
@@ -17,8 +18,8 @@ type HoldView struct {
 	Instance  string
 	Sentinel  Sentinel
 	LeaseLeft time.Duration
-	// Confirmed: a keepalive for this epoch was answered to this very process, and State is as new as that answer. Without it there may
-	// be members that State does not know.
+	// Confirmed means that this process got an answer to a keepalive for this epoch, and that State is as new as that
+	// answer. Otherwise there may be members that State does not list.
 	Confirmed bool
 }
 
@@ -62,8 +63,8 @@ var HoldRules = []HoldRule{
 		func(HoldView, fsm.Group) bool { return true }, true},
 }
 
-// pledgeThreshold is what may be left of a lease before the members are asked. Asking needs time before PostgreSQL is stopped softly, a
-// second before the end.
+// pledgeThreshold returns the remaining lease time at which the members are asked. They must have answered before
+// PostgreSQL is shut down, one second before the lease ends.
 func pledgeThreshold(ttl time.Duration) time.Duration { return ttl * 6 / 10 }
 
 func (v HoldView) isNotOpenPrimary(g fsm.Group) bool {

@@ -2,7 +2,8 @@ package decide
 
 import "matriarch/fsm"
 
-// ReplacedPrimaries lists the nodes of other Citus groups that were replaced as primary and have not reported since. Sessions on self may still wait for them.
+// ReplacedPrimaries lists the nodes of other Citus groups that were replaced as primary and have not reported since.
+// Sessions on self may still be waiting for them.
 func ReplacedPrimaries(s *fsm.State, self fsm.NodeID) (out []fsm.Node) {
 	if !s.Cluster.Settings.Citus {
 		return nil

@@ -23,7 +23,8 @@ type HealthSigns struct {
 func StillWrites(fault fsm.ConditionCode) bool { return fault == fsm.FaultDiskFull }
 
 const (
-	// DiskLow is how little room counts as none: two segments of the log, as PostgreSQL ends when it finds no room for one.
+	// DiskLow is the free space below which a disk counts as full. It is two WAL segments, because PostgreSQL panics
+	// when it cannot create one.
 	DiskLow = 32 << 20
 	// diskEased is how much there must be before a disk that was full is not full any more.
 	diskEased = 2 * DiskLow
@@ -32,7 +33,7 @@ const (
 func readOnly(d fsm.Disk) bool { return d.ReadOnly || d.Errno == "EROFS" }
 func failing(d fsm.Disk) bool  { return d.Errno == "EIO" }
 
-// failed: the trial ended with this code of PostgreSQL's or the system's, or these words.
+// failed reports whether the trial failed with the given SQLSTATE, errno or message of PostgreSQL.
 func (s HealthSigns) failed(code, errno, words string) bool {
 	t := s.Trial
 	return t.Failed && !s.Hangs &&
@@ -49,11 +50,11 @@ func (s HealthSigns) path(is func(fsm.Disk) bool) string {
 	return ""
 }
 
-// Diagnose returns the fault that the signs show, or the zero Condition. previous is the fault that was last reported: a
-// disk that was full needs more room to count as healthy again.
+// Diagnose returns the fault that the signs show, or the zero Condition. previous is the fault that was last reported:
+// a disk that was full needs more room to count as healthy again.
 //
-// Disks come first, because they cause many of the other signs. Failures that are not listed are no faults: another host
-// would do no better with a wrong password.
+// Disks come first, because they cause many of the other signs. Failures that are not listed are no faults: another
+// host would do no better with a wrong password.
 func Diagnose(s HealthSigns, previous fsm.ConditionCode) fsm.Condition {
 	if !s.Running || s.ChildrenRemain {
 		s.Trial, s.Hangs = fsm.Trial{}, false // Other rules handle a server that is not running.
@@ -116,8 +117,8 @@ type HealthTracker struct {
 	looks int
 }
 
-// Look takes in what was found. began is when the look at it began: what hangs was ill from its beginning. Two looks at least,
-// and patience in time, must agree before what is told changes between sick and well.
+// Look takes in what was found. began is when the look at it began: what hangs was ill from its beginning. Two looks at
+// least, and patience in time, must agree before what is told changes between sick and well.
 func (c HealthTracker) Look(found fsm.Condition, began, now time.Time, patience time.Duration) HealthTracker {
 	if (found.Code == "") == (c.Now.Code == "") {
 		c.since, c.looks = time.Time{}, 0

@@ -38,7 +38,8 @@ type (
 		Epoch fsm.Epoch
 		Fork  fsm.LSN
 	}
-	// TrimWAL sets aside the WAL of a timeline from Fork on, which is not replayed yet and which the primary of Epoch does not have.
+	// TrimWAL sets aside a timeline's WAL from Fork on. That WAL is not replayed yet, and the primary of Epoch does not
+	// have it.
 	TrimWAL struct {
 		Epoch    fsm.Epoch
 		Timeline fsm.Timeline

@@ -142,8 +142,8 @@ const (
 	Foreign Relation = "foreign"
 )
 
-// Relate compares a position with the history of the group's newest grant. lineage is the epoch that made the node's timeline,
-// by its own record. fork is where the primary's history left that timeline.
+// Relate compares a position with the history of the group's newest grant. lineage is the epoch that made the node's
+// timeline, by the node's own record. The returned LSN is where the primary's history left that timeline.
 func Relate(g fsm.Group, tl fsm.Timeline, lsn fsm.LSN, lineage fsm.Epoch) (Relation, fsm.LSN) {
 	for _, gr := range g.Grants {
 		if gr.ContinuesTimeline && gr.Timeline == tl && gr.From == lineage && lsn <= gr.Stood {

@@ -27,11 +27,11 @@ type View struct {
 	PG                  Postgres
 	Local               Local
 	Conf                Conf          // Conf has the values that are in effect in PostgreSQL.
-	RolesEnsuredEpoch   fsm.Epoch     // RolesEnsuredEpoch is the last epoch in which the roles and databases were verified.
+	RolesEnsuredEpoch   fsm.Epoch     // The roles and databases were last verified in this epoch.
 	Job                 string        // Job names the running action, if there is one.
 	Backoff             time.Duration // Backoff is the time until a failed action may be repeated.
 	LastFailure         string        // LastFailure is only displayed.
-	ReconnectGeneration uint64        // ReconnectGeneration and Revision are the wanted values of the same fields of Conf.
+	ReconnectGeneration uint64        // This field and the next are the wanted values for Conf.
 	Revision            uint64
 	RunsExpiredTrial    bool // RunsExpiredTrial means that PostgreSQL still uses a setting whose trial has ended.
 
@@ -40,7 +40,7 @@ type View struct {
 
 	Silent           []fsm.NodeID  // Silent lists the members whose keepalives do not reach the Raft leader.
 	RelayFailed      bool          // The standby that replicatefrom names has sent no WAL recently.
-	ReplayStalledFor time.Duration // ReplayStalledFor is how long replay has stood still although the archive has more WAL.
+	ReplayStalledFor time.Duration // Replay has stood still for so long although the archive has more WAL.
 }
 
 // Shutdown locates the shutdown checkpoint of a primary that stopped cleanly. It is zero after any other stop.

@@ -8,8 +8,9 @@ import (
 	"matriarch/fsm"
 )
 
-// intersectsEveryQuorum reports whether every set that can acknowledge a commit under p has a member in r: |r n S| >= n - k + 1.
-// A pair that needs no standby is met by the holder only; one that needs more than there are acknowledges nothing.
+// intersectsEveryQuorum reports whether every set that can acknowledge a commit under p has a member in r, which means
+// that r has at least |S| - K + 1 members of S. Only the holder satisfies a pair that needs no standby. A pair that
+// needs more standbys than it has acknowledges nothing.
 func intersectsEveryQuorum(p fsm.Pair, r []fsm.NodeID) bool {
 	if p.K == 0 {
 		return false
@@ -23,9 +24,10 @@ func intersectsEveryQuorum(p fsm.Pair, r []fsm.NodeID) bool {
 	return have >= len(p.S)-p.K+1
 }
 
-// Sufficient reports whether the recruited nodes r must together have every acknowledged commit of the group, and if not,
-// who is missing. The set suffices iff it has the last holder or the last writer with its data intact, or meets every pair in force. hasShutdownRecord says that
-// it has the last record of a holder that stopped cleanly: then the pairs in force at that time are met, too.
+// Sufficient reports whether the recruited nodes r together certainly have every acknowledged commit, and otherwise
+// says who is missing. They do if they include the last holder or the last writer with intact data, or if they
+// intersect the quorums of every pair in force. atEnd means that r has the shutdown checkpoint of a holder, which
+// satisfies the pairs that were in force at that shutdown.
 func Sufficient(g fsm.Group, members, r []fsm.NodeID, atEnd bool) (bool, string) {
 	if g.Sync.Unknown {
 		for _, m := range members {

@@ -81,8 +81,8 @@ func (f GroupFacts) preferred() []Recruit {
 	return out
 }
 
-// bestCandidate chooses the new primary of a planned change. All of fit are healthy, stream and, in a synchronous group, confirm commits, and the
-// old primary waits until the new one has everything. So the position comes late:
+// bestCandidate chooses the new primary of a planned change. All of fit are healthy, stream and, in a synchronous
+// group, confirm commits, and the old primary waits until the new one has everything. So the position comes late:
 //
 //  1. one that is not read-only, then one that has copies of all permanent slots;
 //  2. one that has no settings on trial;

@@ -40,8 +40,9 @@ func (r Recruit) countsForQuorum(s *fsm.State, g fsm.Group) bool {
 	return r.hasGroupHistory(g) && !r.HasLostWAL(s, g)
 }
 
-// isRecordedLineage reports whether the node's last timeline was made by the Grant recorded for that number. Two promotions can both
-// make timeline 2: such a node may neither be followed, followed on, rewound nor elected.
+// isRecordedLineage reports whether the node's last timeline was made by the grant that is recorded for that number.
+// Two promotions can both make timeline 2. A node on the unrecorded one may not be followed, rewound or elected, and
+// may not follow.
 func isRecordedLineage(g fsm.Group, tl fsm.Timeline, lineage fsm.Epoch) bool {
 	gr, ok := g.GrantOf(tl)
 	return ok && gr.Epoch == lineage

@@ -150,5 +150,5 @@ func (f GroupFacts) earlyFailoverObstacle() string {
 	return ""
 }
 
-// EarlyFailoverObstacle says why a group could not fail over now before the end of its lease and without loss; "" when it could.
+// EarlyFailoverObstacle says why a group could not safely fail over before the end of its lease, or returns "".
 func EarlyFailoverObstacle(v GroupView) string { return groupFacts(v).earlyFailoverObstacle() }

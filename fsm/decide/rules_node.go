@@ -12,7 +12,7 @@ func Node(v View) Plan { return evaluate(NodeRules, nodeFacts(v)) }
 // SentinelSilence is how long a sentinel may leave a heartbeat unanswered before the agent stops renewing the lease.
 const SentinelSilence = 500 * time.Millisecond
 
-// NodeRules is ordered: maintenance, safety, then work under way, then data, then a promotion, then primary, then standby.
+// NodeRules is ordered: maintenance, safety, running actions, data, promotion, primary, standby.
 var NodeRules = slices.Concat(maintenanceRules, startingRules, promotionRules, primaryRules, standbyRules)
 
 var startingRules = []NodeRule{
@@ -221,7 +221,8 @@ var startingRules = []NodeRule{
 		"R143", "writable server outside the lease",
 		"a server that something else started would take writes beside the group's primary",
 		func(f Facts) bool {
-			writable := f.Local.Writable || f.PG.Reachable && !f.PG.InRecovery // one that refuses the agent may still serve clients
+			// A server that refuses the agent may still serve clients.
+			writable := f.Local.Writable || f.PG.Reachable && !f.PG.InRecovery
 			return f.Local.Unmanaged && writable && f.Group.Held() && !f.NamedAsHolder && !f.StateIsStale
 		},
 		func(f Facts) (Action, string) {

@@ -166,7 +166,7 @@ func PlanSlots(v SlotView) []SlotStep {
 	return append(out, v.orphanedSlots()...)
 }
 
-// orphanedSlots are failover slots that a former primary still has as its own: as long as they are there, no slot is copied.
+// orphanedSlots returns the failover slots that a former primary still owns. They block the copying of slots.
 func (v SlotView) orphanedSlots() (out []SlotStep) {
 	for _, s := range v.Here {
 		named := slices.ContainsFunc(v.Wanted, func(w fsm.Slot) bool { return w.Name == s.Name })
@@ -190,7 +190,7 @@ func slotNamed(all []ObservedSlot, name string) *ObservedSlot {
 
 func (c slotCase) logical() bool { return c.Slot.Type == fsm.Logical }
 
-// synced: PostgreSQL itself copies it to the standbys.
+// synced reports whether PostgreSQL itself copies the slot to the standbys.
 func (c slotCase) synced() bool { return c.logical() && c.Version >= FailoverSlots }
 
 // mustReplaceUnsafeSlot reports whether this primary has to replace an unsafe slot that an operator has reset.
@@ -236,8 +236,8 @@ func (c slotCase) target() fsm.LSN {
 	return min(c.There.at(), c.Replayed)
 }
 
-// whole reports whether a copy has just become usable after a promotion: the primary keeps the catalog rows that this standby needs,
-// and kept those behind the copy until it did.
+// whole reports whether a copy has just become usable after a promotion: the primary keeps the catalog rows that this
+// standby needs, and kept those behind the copy until it did.
 func (c slotCase) whole() bool {
 	bound, known := c.Bounds[c.Slot.Name]
 	return c.logical() && c.Feedback && known && int32(c.Here.CatalogXmin-bound) >= 0 && !slices.Contains(c.Ready, c.Slot.Name) //nolint:gosec // transaction ids are compared so
@@ -316,7 +316,7 @@ func CheckPrimarySlots(v SlotView, memberPrefix string) (found fsm.Conditions) {
 	return found
 }
 
-// citusSlot: Citus makes slots while it moves shards, and drops them.
+// citusSlot reports whether Citus created the slot for a shard move. Citus also drops such slots.
 func citusSlot(name string) bool {
 	return strings.HasPrefix(name, "citus_shard_move_") || strings.HasPrefix(name, "citus_shard_split_")
 }

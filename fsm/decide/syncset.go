@@ -11,12 +11,12 @@ import (
 const (
 	// AttachTimeout is how long a planned holder waits for its first synchronous commit before the group degrades.
 	AttachTimeout = time.Second
-	// maxSyncLag keeps a standby out of the synchronous set, where commits would wait for it, until it has nearly caught up.
+	// maxSyncLag keeps a standby out of the synchronous set until it has nearly caught up.
 	maxSyncLag = 16 << 20
 )
 
-// PairFor chooses the synchronous pair of a new holder: k of the members that can follow it at once. A strict group that has too few of
-// them names all members that might come: its commits wait until k have.
+// PairFor chooses the synchronous pair of a new holder: K of the members that can follow it at once. A strict group
+// with too few of them names all members that might connect, and its commits wait until K have.
 func PairFor(g fsm.Group, followers, all []fsm.NodeID) fsm.Pair {
 	switch k := g.Confirmers(); {
 	case g.Mode == fsm.Off:
@@ -30,7 +30,8 @@ func PairFor(g fsm.Group, followers, all []fsm.NodeID) fsm.Pair {
 	}
 }
 
-// nextSyncChange says which pair the primary should ask for next, if any. Where k and a member change, one comes after the other.
+// nextSyncChange returns the pair that the primary should propose next, if any. K and a member never change in the same
+// step.
 func (f Facts) nextSyncChange() (fsm.Pair, string, bool) {
 	p, why, ok := f.targetSyncChange()
 	if !ok {
@@ -79,8 +80,9 @@ func (f Facts) targetSyncChange() (fsm.Pair, string, bool) {
 	return fsm.Pair{}, "", false
 }
 
-// commitsMayNotWait reports whether commits may still return at once, although the newest pair asks for standbys: backends wait only once the checkpointer
-// has told them that there are names, and a long checkpoint keeps it from reading them. A server starts with a name (0020), so names were missing
+// commitsMayNotWait reports whether commits may still return at once, although the newest pair asks for standbys:
+// backends wait only once the checkpointer has told them that there are names, and a long checkpoint keeps it from
+// reading them. A server starts with a name (0020), so names were missing
 //
 //   - while it was open with a pair that needs no standby, which stays in force until another is confirmed;
 //   - while the setting was overridden;

@@ -8,8 +8,9 @@ import (
 	"matriarch/fsm"
 )
 
-// A standby always follows the primary of one epoch. This file decides by which route the WAL arrives: directly, through another standby (a relay),
-// or through the archive. See docs/adr/0068-standbys-follow-an-epoch-by-any-route.md.
+// A standby always follows the primary of one epoch. This file decides by which route the WAL arrives: directly,
+// through another standby (a relay), or through the archive. See
+// docs/adr/0068-standbys-follow-an-epoch-by-any-route.md.
 
 // Route is what a standby reports about the way in which it gets WAL.
 type Route struct {
@@ -41,8 +42,8 @@ func RouteOf(v View) Route {
 	return r
 }
 
-// relay is the standby that the tag replicatefrom names, if this node can stream from it. Otherwise fallback says why it cannot; both are empty
-// without the tag, and when it names the primary.
+// relay returns the standby that the tag replicatefrom names, if this node can stream from it. Otherwise fallback says
+// why not. Both are empty if there is no tag, or if it names the primary.
 func (f Facts) relay() (id fsm.NodeID, fallback fsm.Condition) {
 	name := f.Node.Tags.ReplicateFrom
 	if name == "" {
@@ -64,7 +65,8 @@ func (f Facts) relay() (id fsm.NodeID, fallback fsm.Condition) {
 		return "", fsm.RelayFailed.With(name)
 	case f.Local.IsOlderCopy:
 		return "", fsm.DirectForOlderCopy.With()
-	case f.Group.Op != nil && f.Group.Op.To == f.Self && f.Group.Op.Phase != fsm.Check: // the check of a switchover refuses it
+	// The check of a switchover refuses a cascading candidate.
+	case f.Group.Op != nil && f.Group.Op.To == f.Self && f.Group.Op.Phase != fsm.Check:
 		return "", fsm.DirectForPromotion.With()
 	case f.Group.Waits() && f.countOtherSyncStandbys() < f.Group.Confirmers():
 		return "", fsm.DirectForStrictGroup.With()
@@ -127,8 +129,8 @@ func (f Facts) followedPromotedRelay() bool {
 		f.PG.Timeline > f.LastGrant.Timeline && f.Relation == Foreign
 }
 
-// skipsTimeline reports whether a number is left out between this standby's timeline and the primary's. PostgreSQL asks an archive for one
-// history file after the other, and stops at the first that is missing.
+// skipsTimeline reports whether a number is unused between this standby's timeline and the primary's. PostgreSQL
+// requests history files from an archive in sequence, and stops at the first missing one.
 func (f Facts) skipsTimeline() bool {
 	return slices.ContainsFunc(f.Group.Descent(f.LastGrant), func(g fsm.Grant) bool {
 		return g.Timeline > f.PG.Timeline && g.Timeline > g.Parent+1
@@ -155,7 +157,8 @@ func (f Facts) isDelayedAndReplaying() bool {
 		(f.PG.ReplayObstacle != "" || f.Conf.Upstream == "" && !f.PG.ReplayComplete)
 }
 
-// delayedStandbyConf is what a delayed standby without an upstream is set to. It opens without having streamed if the primary has all of its WAL.
+// delayedStandbyConf returns the configuration of a delayed standby without an upstream. The standby opens without
+// having streamed if the primary has all of its WAL.
 func (f Facts) delayedStandbyConf() Conf {
 	c := Conf{Phase: cmp.Or(f.Conf.Phase, Closed)}
 	if relation, _ := f.relateEnd(); relation == Follows {
@@ -168,7 +171,8 @@ func (f Facts) relateEnd() (Relation, fsm.LSN) {
 	return Relate(f.Group, f.PG.EndTimeline, f.PG.End, f.Local.LineageOf(f.PG.EndTimeline))
 }
 
-// unreplayedFork is where the WAL of a delayed standby leaves the primary's history, if replay has not passed that point; otherwise 0.
+// unreplayedFork returns where a delayed standby's WAL leaves the primary's history. It returns 0 if the WAL does not,
+// or if replay has passed that point.
 func (f Facts) unreplayedFork() fsm.LSN {
 	relation, fork := f.relateEnd()
 	if relation != Diverged || f.PG.LSN > fork {

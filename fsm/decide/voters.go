@@ -47,11 +47,11 @@ type VoterChange struct {
 	Reason string
 }
 
-// Voters decides the next single change of the voters. Wanted are 1, 3 or 5 of the eligible nodes, no dead one (unheard for
-// deadAfter, if that is set) while a caught-up node can take its place, no group and no zone with a majority where that can be had. An
-// arbiter votes where there is one, but there are never as many of them as hosts with a PostgreSQL: an arbiter that leads hands on, to one
-// of those. A replacement is added first; a vote is taken only while the rest has a healthy majority. Sitting voters stay unless one of
-// these reasons speaks against them.
+// Voters decides the next single change of the voters. Wanted are 1, 3 or 5 of the eligible nodes, no dead one (unheard
+// for deadAfter, if that is set) while a caught-up node can take its place, no group and no zone with a majority where
+// that can be had. An arbiter votes where there is one, but there are never as many of them as hosts with a PostgreSQL:
+// an arbiter that leads hands on, to one of those. A replacement is added first; a vote is taken only while the rest
+// has a healthy majority. Sitting voters stay unless one of these reasons speaks against them.
 func Voters(peers []Elector, deadAfter time.Duration) VoterChange {
 	e := newElectorate(peers, deadAfter)
 	switch {
@@ -126,7 +126,8 @@ func (e electorate) grow() VoterChange {
 		fmt.Sprintf("%d voters wanted, there are %d: %s gets a vote", e.wanted, len(e.voters), best.Name)}
 }
 
-// replace adds the node that would cure the gravest flaw in the place of another voter. Taking the other's vote is the next change.
+// replace adds the node that would cure the gravest flaw in the place of another voter. Taking the other's vote is the
+// next change.
 func (e electorate) replace() VoterChange {
 	if !e.mayAdd() {
 		return VoterChange{}
@@ -269,7 +270,8 @@ func KeepsMajorityWithout(peers []Elector, id fsm.NodeID) bool {
 		func(p Elector) bool { return !p.Voter || p.ID == id }))
 }
 
-// Successor chooses who shall lead when the leader would rather not: a fit and healthy voter that is no arbiter, whoever was heard of last.
+// Successor chooses who shall lead when the leader would rather not: a fit and healthy voter that is no arbiter,
+// whoever was heard of last.
 func Successor(peers []Elector) (Elector, bool) {
 	fit := slices.DeleteFunc(slices.Clone(peers), func(p Elector) bool {
 		return !p.Voter || p.Leader || p.NeverVoter || p.arbiter() || !p.CaughtUp || !p.healthy()
